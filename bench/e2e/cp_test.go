@@ -46,7 +46,8 @@ fails 3 missing cp missing demo:/
 fails 3 missing cp demo:/missing .
 fails 3 nodrive ls nodrive:/
 says '"copied":1' cp --json dir/f demo:/args/
-says '"skipped":1' cp --json dir/f demo:/args
+says '"copied":1' cp --json dir/f demo:/args
+says '"skipped":1' cp --json --checksum dir/f demo:/args
 ad cp -r dir demo:/args
 test "$(stat -c %a $M/args $M/args/f | xargs)" = '755 755'
 fails 6 'not a directory' cp -r dir demo:/args/f
@@ -70,6 +71,42 @@ cd $M/home; test "$(stat -c %u:%g f d d/g l x x/y x/y/f | uniq | xargs)" = '9:10
 mkdir -p $M/{up,down}/d; touch $M/{up,down}/{f,d/g}
 fails 1 'into itself*2 copied' cp -r $M/up demo:/up/d/copy
 fails 1 'into itself*2 copied' cp -r demo:/down $M/down/d/copy`},
+
+	{"growing log", `
+head -c 20M /dev/urandom >$M/log
+while echo line; do sleep .01; done >>$M/log & trap "kill $!" EXIT
+ad cp demo:/log got; ad cat demo:/log >printed
+for f in got printed; do size=$(stat -c %s $f); ((size >= 20 << 20)); cmp -n $size $f $M/log; done`},
+
+	{"mirror", `
+mkdir -p src out/mounted $M/mirror; touch src/{f,a.log,b.tmp} $M/mirror/{extra,kept.log}
+fails 2 'needs -r' cp --delete src/f demo:/mirror
+fails 2 'end the source with a slash' cp -r --delete src demo:/
+fails 2 'not a pattern' cp -r --exclude ./f src demo:/mirror
+mirror=(cp -r --delete --exclude '*.log' --exclude '*.tmp' src demo:/mirror)
+says 'delete extra?copy f?dry run: 1 copied*1 deleted' "${mirror[@]}" -n
+says '"deleted":1,"dry_run":true,"changes":?{"action":"delete","path":"extra"}' "${mirror[@]}" --dry-run --json
+ad "${mirror[@]}"; test "$(ls $M/mirror | xargs)" = 'f kept.log'
+mount --bind src out/mounted
+fails 1 'mounted: this is a mount point' cp -r --delete demo:/mirror out; test -e src/f
+mkdir $M/mirror/inner; touch $M/mirror/inner/g
+fails 1 'inner: this is the source' cp -r --delete $M/mirror/inner demo:/mirror; test -e $M/mirror/inner/g`},
+
+	{"pipes, mv and rm", `
+seq 300000 >want; says '1 copied' cp - demo:/pipes/a <want; echo end | ad cp - demo:/pipes/b
+ad cp demo:/pipes/a - | cmp - want
+ad cat demo:/pipes/{a,b} | cmp - <(cat want; echo end)
+"$BIN" cat demo:/pipes/a 2>errors | head -1 || test $? = 141; test ! -s errors
+fails 2 'not a pipe' cp - demo:/pipes/a </dev/null
+fails 2 'cannot be used' cp -n - demo:/pipes/a <want
+fails 2 'different drives' mv demo:/pipes/a other:/
+fails 2 DRIVE:/PATH rm demo
+fails 2 dot rm -r demo:/pipes/.
+fails 2 .. rm -r demo:/pipes/a demo:/pipes/..
+fails 6 root rm -r demo:
+says '1 moved' mv demo:/pipes/{a,c}; cmp want $M/pipes/c
+says 'delete /pipes/c*3 deleted' rm -rn demo:/pipes
+says '{"deleted":3,"failed":0}' rm -rf --json demo:/pipes demo:/missing; test ! -e $M/pipes`},
 
 	{"obstacles", `
 mkdir -p src/{sub,dir} out/g outside; echo new | tee src/{sub/f,f,g,ok}; mkfifo src/pipe
@@ -125,13 +162,20 @@ says '2 copied' cp -r src demo:/user/tree
 says '2 copied' cp -r demo:/user/tree out --token-file ro
 same src out; same src $M/user/tree; test $(stat -c %a out) = 555
 test $(ad ls demo:/) = tree/
+ad cp --inherit-owner src/secret demo:/user
+test "$(stat -c %u $M/user/{tree,tree/secret,secret} | xargs)" = '65534 65534 0'
+fails 6 root rm -r demo:/user
+fails 6 subtree mv demo:/user/tree demo:/tree
+fails 6 'needs rw' rm demo:/user/secret --token-file ro
+fails 2 'with a slash' cp -r --delete src demo:/
+says 'delete secret' cp -rn --delete src/locked/ demo:/
 fails 2 'the token is for "demo"' cp -r src other:/user
 fails 3 '"/user/missing"' ls demo:/user/missing
 fails 6 subtree ls demo:/username
 fails 6 'needs rw' cp -r src demo:/user --token-file ro`},
 }
 
-// TestCopy runs `agentdrive cp` and `ls`, and compares with a mount at $M.
+// TestCopy runs `agentdrive cp`, `ls`, `cat`, `mv` and `rm`, and compares with a mount at $M.
 func TestCopy(t *testing.T) {
 	fit(t, "unshare", "setpriv")
 	c := start(t, 1)

@@ -215,7 +215,11 @@ func (inv *invocation) leaf(c *Command) *cobra.Command {
 
 // completeArg offers file names only for arguments that are paths.
 func (c *Command) completeArg(_ *cobra.Command, args []string, _ string) ([]string, cobra.ShellCompDirective) {
-	if len(args) < len(c.Args) && slices.Contains([]string{"DIR", "FILE", "SOURCE", "SRC", "DST"}, c.Args[len(args)].Name) {
+	i := len(args)
+	if c.takesMany() {
+		i = min(i, len(c.Args)-1)
+	}
+	if i < len(c.Args) && slices.Contains([]string{"DIR", "FILE", "SOURCE", "SRC", "DST"}, c.Args[i].Name) {
 		return nil, cobra.ShellCompDirectiveDefault
 	}
 	return nil, cobra.ShellCompDirectiveNoFileComp

@@ -4,35 +4,53 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"agentdrive/cmd/internal/transfer"
-	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
-type cpOptions struct{ recursive bool }
+type cpOptions struct {
+	recursive, checksum, delete, dryRun, inheritOwner bool
+	exclude                                           []string
+}
 
 func cpCommand(in *Input) *Command {
 	o := new(cpOptions)
 	return &Command{
 		Name: "cp", Run: o.run, Summary: "copy files to or from a drive, without a mount",
-		Help: `One of SRC and DST is a local path, and the other is DRIVE:/PATH. With -r, the contents of SRC go into DST,
-whether or not that exists. A file goes into DST if that is a directory or ends in a slash.
+		Help: `Copies local paths to DRIVE:/PATH, or the reverse. With -r, the contents of a single SRC go into DST, whether or
+not that exists. Of several sources, DIR becomes DST/DIR and DIR/ stands for its contents, as in rsync. A file goes
+into DST if that is a directory or ends in a slash.
 
-Keeps modes, modification times, links and holes, and skips files whose size and time are unchanged. Repeat the
-command to continue an interrupted copy. When it succeeds, the copy is durable.`,
+Keeps modes, modification times, links and holes. A file that you name is copied, and unchanged files in a directory
+are skipped. Repeat the command to continue an interrupted copy. When it succeeds, the copy is durable.`,
 		Args: []Arg{
-			{Name: "SRC", Help: "local path, DRIVE:/PATH or DRIVE@SNAPSHOT:/PATH"},
-			{Name: "DST", Help: "DRIVE:/PATH or local path; missing directories are created"},
+			{Name: "SRC", Many: true, Help: "local path, DRIVE:/PATH, DRIVE@SNAPSHOT:/PATH, or - for standard input"},
+			{Name: "DST", Help: "DRIVE:/PATH, local path, or - for standard output; missing directories are created"},
 		},
-		Flags:    append(in.drivePathFlags(), Flag{Name: "recursive", Short: "r", To: boolVar(&o.recursive), NoEnv: true, Help: "copy a directory"}),
-		Examples: []Example{{"agentdrive cp -r ./dataset demo:/dataset", ""}, {"agentdrive cp demo@monday:/out/report.pdf .", ""}},
+		Flags: append(in.drivePathFlags(),
+			Flag{Name: "recursive", Short: "r", To: boolVar(&o.recursive), NoEnv: true, Help: "copy a directory"},
+			Flag{Name: "checksum", Short: "c", To: boolVar(&o.checksum), NoEnv: true, Help: "skip a file if and only if its contents are equal"},
+			Flag{Name: "exclude", To: listVar(&o.exclude), Value: "PATTERN", NoEnv: true, Help: "neither copy nor delete what matches an rsync pattern (repeatable)"},
+			Flag{Name: "delete", To: boolVar(&o.delete), NoEnv: true, Help: "delete from the copied directories what the source lacks"},
+			dryRunFlag(&o.dryRun),
+			Flag{Name: "inherit-owner", To: boolVar(&o.inheritOwner), NoEnv: true, Help: "give uploads the owner of their directory or of the old file, as root does"}),
+		Examples: []Example{
+			{"agentdrive cp -r ./dataset demo:/dataset", ""}, {"agentdrive cp demo@monday:/out/report.pdf .", ""},
+			{"agentdrive cp -r --delete --exclude .git ./app/ demo:/app", ""}, {"tar c src | agentdrive cp - demo:/src.tar", ""},
+		},
 	}
+}
+
+func dryRunFlag(p *bool) Flag {
+	return Flag{Name: "dry-run", Short: "n", To: boolVar(p), NoEnv: true, Help: "list the changes without making them"}
 }
 
 // copyResult is the answer of `cp`.
@@ -41,42 +59,131 @@ type copyResult struct {
 	Skipped int64 `json:"skipped"`
 	Failed  int64 `json:"failed"`
 	Bytes   int64 `json:"bytes"`
+	Deleted int64 `json:"deleted"`
+	dryRunResult
+}
+
+func (r copyResult) print(a *App) error {
+	text := fmt.Sprintf("%d copied (%s), %d unchanged, %d failed", r.Copied, size(uint64(r.Bytes)), r.Skipped, r.Failed)
+	if r.Deleted > 0 {
+		text += fmt.Sprintf(", %d deleted", r.Deleted)
+	}
+	return a.result(r, "%s", r.describe(text))
+}
+
+// dryRunResult is the part of an answer that --dry-run adds.
+type dryRunResult struct {
+	DryRun  bool              `json:"dry_run,omitempty"`
+	Changes []transfer.Change `json:"changes,omitempty"`
+}
+
+func (r *dryRunResult) record(from *transfer.Reporter) {
+	r.DryRun = true
+	from.OnChange = func(c transfer.Change) { r.Changes = append(r.Changes, c) }
+}
+
+func (r dryRunResult) describe(summary string) string {
+	if !r.DryRun {
+		return summary
+	}
+	var text strings.Builder
+	for _, c := range r.Changes {
+		fmt.Fprintln(&text, c.Action, quotePath(c.Path))
+	}
+	return text.String() + "dry run: " + summary
 }
 
 func (o *cpOptions) run(ctx context.Context, a *App, in *Input) error {
-	job := &transfer.Job{
-		From: transfer.Local{}, To: transfer.Local{}, Src: in.Args[0], Dst: in.Args[1], Recursive: o.recursive, OnError: a.reportFile,
-	}
-	if isDrivePath(job.Src) == isDrivePath(job.Dst) || job.Src == "" || job.Dst == "" {
+	sources, dst := in.Args[:len(in.Args)-1], in.Args[len(in.Args)-1]
+	if dst == "" || slices.ContainsFunc(sources, func(src string) bool { return src == "" || isDrivePath(src) == isDrivePath(dst) }) {
 		return usage("one of SRC and DST must be DRIVE:/PATH, and the other a local path").WithHint("write a local name that has a colon as ./NAME")
 	}
-	if job.Src == "-" || job.Dst == "-" {
-		return usage("cp does not use standard input or output").WithHint("write a file of that name as ./-")
+	var err error
+	switch {
+	case !slices.Contains(in.Args, "-"):
+		err = o.copyFiles(ctx, a, in, sources, dst)
+	case o.recursive || o.checksum || o.delete || o.dryRun || o.exclude != nil:
+		return usage("- cannot be used with -r, --checksum, --exclude, --delete or --dry-run").WithHint("write a file of that name as ./-")
+	case dst == "-":
+		return catFiles(ctx, a, in, sources)
+	case len(sources) > 1:
+		return usage("- must be the only source").WithHint("write a file of that name as ./-")
+	default:
+		err = o.copyInput(ctx, a, in, dst)
 	}
-	side, arg, mode := &job.From, &job.Src, meta.ReadOnly
-	if isDrivePath(job.Dst) {
-		side, arg, mode = &job.To, &job.Dst, meta.ReadWrite
+	if err != nil && ctx.Err() != nil {
+		return errs.E("", errs.Canceled, "the copy was interrupted", nil).WithHint("repeat the command to continue")
 	}
-	c, name, err := a.drivePath(in, *arg, mode)
+	return err
+}
+
+func (o *cpOptions) withOwner(d transfer.Drive) transfer.Drive {
+	if o.inheritOwner {
+		d.User = meta.Cred{}
+	}
+	return d
+}
+
+func (o *cpOptions) copyInput(ctx context.Context, a *App, in *Input, dst string) error {
+	if a.Stdin == nil {
+		return usage("standard input is not a pipe or file").WithHint("use it as in `COMMAND | agentdrive cp - DRIVE:/PATH`")
+	}
+	c, names, err := drivePaths(a, in, []string{dst}, meta.ReadWrite)
 	if err != nil {
 		return err
 	}
 	c.Dir, c.NeedsData = "(cp)", true
-	err = a.WithSession(ctx, c, func(client *fuseclient.Client) error {
-		*side, *arg = transfer.Drive{Client: client, Subtree: c.Path}, name
+	var written uint64
+	err = withDrive(ctx, a, in, c, func(d transfer.Drive) (err error) {
+		written, err = o.withOwner(d).Put(ctx, names[0], a.Stdin)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	return copyResult{Copied: 1, Bytes: int64(written)}.print(a)
+}
+
+func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []string, dst string) error {
+	exclude, err := transfer.ParsePatterns(o.exclude)
+	if err != nil {
+		return err
+	}
+	job := &transfer.Job{
+		From: transfer.Local{}, To: transfer.Local{}, Sources: sources, Dst: dst,
+		Recursive: o.recursive, Checksum: o.checksum, Delete: o.delete, DryRun: o.dryRun, Exclude: exclude,
+	}
+	job.OnError = a.reportFile
+	upload, args, mode := isDrivePath(dst), sources, meta.ReadOnly
+	if upload {
+		args, mode = []string{dst}, meta.ReadWrite
+	}
+	c, names, err := drivePaths(a, in, args, mode)
+	if err != nil {
+		return err
+	}
+	c.Dir, c.NeedsData = "(cp)", true
+	var r copyResult
+	if o.dryRun {
+		c.Mode = meta.ReadOnly
+		r.record(&job.Reporter)
+	}
+	err = withDrive(ctx, a, in, c, func(d transfer.Drive) error {
+		if upload {
+			job.To, job.Dst = o.withOwner(d), names[0]
+		} else {
+			job.From, job.Sources = d, names
+		}
 		if a.Terminal && !a.json {
 			defer a.showCopy(ctx, job)()
 		}
 		return job.Run(ctx)
 	})
-	r := copyResult{job.Copied.Load(), job.Skipped.Load(), job.Failed.Load(), job.Bytes.Load()}
-	switch {
-	case err != nil && ctx.Err() != nil:
-		return errs.E("", errs.Canceled, "the copy was interrupted", nil).WithHint("repeat the command to continue")
-	case err != nil && !errors.Is(err, transfer.ErrIncomplete):
-		return a.explain(in, err)
+	if err != nil && !errors.Is(err, transfer.ErrIncomplete) {
+		return err
 	}
-	return errors.Join(err, a.result(r, "%d copied (%s), %d unchanged, %d failed", r.Copied, size(uint64(r.Bytes)), r.Skipped, r.Failed))
+	r.Copied, r.Skipped, r.Failed, r.Bytes, r.Deleted = job.Copied.Load(), job.Skipped.Load(), job.Failed.Load(), job.Bytes.Load(), job.Deleted.Load()
+	return errors.Join(err, r.print(a))
 }
 
 const eraseLine = "\r\x1b[K"

@@ -1,8 +1,11 @@
 package cli
 
 import (
+	"context"
 	"fmt"
 	"io"
+	"os"
+	"os/signal"
 	"path"
 	"slices"
 	"strings"
@@ -10,6 +13,8 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/cmd/internal/roles"
+	"agentdrive/cmd/internal/transfer"
+	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -28,8 +33,8 @@ func (in *Input) drivePathFlags() []Flag {
 // drivePath returns the session for DRIVE:/PATH, and the clean path.
 func (a *App) drivePath(in *Input, arg string, mode meta.MountMode) (c roles.SessionConfig, name string, err error) {
 	drive, name, _ := strings.Cut(arg, ":")
-	if slices.Contains(strings.Split(name, "/"), "..") {
-		return c, "", usage("%q must not contain ..", arg)
+	if err := checkNoParent(arg); err != nil {
+		return c, "", err
 	}
 	if _, _, snapshot := meta.SplitSnapshot(drive); snapshot && mode != meta.ReadOnly {
 		return c, "", errs.E("", errs.ReadOnly, "a snapshot is read-only", nil).WithHint("make a writable copy with `agentdrive drive fork`")
@@ -50,11 +55,58 @@ func (a *App) drivePath(in *Input, arg string, mode meta.MountMode) (c roles.Ses
 	case c.Token == "" && c.Key == nil:
 		return c, "", usage("--servers needs --key or --token-file")
 	case c.Mode != mode:
-		return c, "", errs.E("", errs.Refused, fmt.Sprintf("the token has the mode %s, but a copy to a drive needs rw", c.Mode), nil).
+		return c, "", errs.E("", errs.Refused, fmt.Sprintf("the token has the mode %s, but changing a drive needs rw", c.Mode), nil).
 			WithHint("create one with `agentdrive token create`, without --read-only or --append-only")
 	}
 	name, err = withinSubtree(c.Path, name)
 	return c, name, err
+}
+
+func checkNoParent(arg string) error {
+	if _, name, _ := strings.Cut(arg, ":"); slices.Contains(strings.Split(name, "/"), "..") {
+		return usage("%q must not contain ..", arg)
+	}
+	return nil
+}
+
+// drivePaths is drivePath for several paths of one drive. The root gets a final slash.
+func drivePaths(a *App, in *Input, args []string, mode meta.MountMode) (c roles.SessionConfig, names []string, err error) {
+	first, _, _ := strings.Cut(args[0], ":")
+	for _, arg := range args {
+		if !isDrivePath(arg) {
+			return c, nil, usage("%q is not of the form DRIVE:/PATH", arg)
+		} else if !strings.HasPrefix(arg, first+":") {
+			return c, nil, usage("%q and %q are on different drives", args[0], arg).WithHint("one command works on one drive")
+		} else if err := checkNoParent(arg); err != nil {
+			return c, nil, err
+		}
+	}
+	if c, _, err = a.drivePath(in, args[0], mode); err != nil {
+		return c, nil, err
+	}
+	for _, arg := range args {
+		given := strings.TrimPrefix(arg, first+":")
+		name, err := withinSubtree(c.Path, given)
+		if err != nil {
+			return c, nil, err
+		}
+		if path.Join("/", given) == "/" {
+			name = strings.TrimSuffix(name, "/") + "/"
+		}
+		names = append(names, name)
+	}
+	return c, names, nil
+}
+
+// withDrive calls use with a session. A closed standard output does not kill the program
+// meanwhile, which would leave other clients waiting for the session to expire.
+func withDrive(ctx context.Context, a *App, in *Input, c roles.SessionConfig, use func(transfer.Drive) error) error {
+	pipe := make(chan os.Signal, 1)
+	signal.Notify(pipe, unix.SIGPIPE)
+	defer signal.Stop(pipe)
+	return a.explain(in, a.WithSession(ctx, c, func(client *fuseclient.Client) error {
+		return use(transfer.Drive{Client: client, Subtree: c.Path, User: meta.Cred{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}})
+	}))
 }
 
 // withinSubtree keeps a final slash. As for a mount, / stands for the subtree itself.

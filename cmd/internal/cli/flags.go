@@ -98,7 +98,7 @@ func seeHelp(c *Command) string { return "see `agentdrive " + c.Name + " --help`
 // completeInput fills in the flags that were not given, and checks the command line.
 func (c *Command) completeInput(in *Input, env []string) error {
 	for _, f := range in.flags {
-		if len(f.given) > 1 && f.To.Type != Pairs {
+		if len(f.given) > 1 && f.To.Type != Pairs && f.To.Type != List {
 			return usage("--%s is given twice", f.Name).WithHint(seeHelp(c))
 		}
 		if err := f.complete(env); err != nil {
@@ -131,6 +131,10 @@ func checkEnv(env []string) error {
 	return nil
 }
 
+func (c *Command) takesMany() bool {
+	return slices.ContainsFunc(c.Args, func(a Arg) bool { return a.Many })
+}
+
 func (c *Command) checkArgs(args []string) error {
 	need := 0
 	for _, a := range c.Args {
@@ -141,7 +145,7 @@ func (c *Command) checkArgs(args []string) error {
 	switch {
 	case len(args) < need:
 		return usage("`agentdrive %s` needs %s", c.Name, c.Args[len(args)].Name).WithHint("usage: " + c.usageLine())
-	case len(args) > len(c.Args) && (len(c.Args) == 0 || !c.Args[len(c.Args)-1].Many):
+	case len(args) > len(c.Args) && !c.takesMany():
 		return usage("`agentdrive %s` takes no argument %q", c.Name, args[len(c.Args)]).WithHint("usage: " + c.usageLine())
 	}
 	return nil

@@ -227,7 +227,7 @@ func FuzzParse(f *testing.F) {
 	}
 	f.Fuzz(func(t *testing.T, line string) {
 		c, in, err := parseOnly(strings.Fields(line), nil)
-		if c != nil && len(in.Args) > len(c.Args) && !c.Args[len(c.Args)-1].Many {
+		if c != nil && len(in.Args) > len(c.Args) && !c.takesMany() {
 			t.Fatalf("%q: %d arguments", line, len(in.Args))
 		}
 		if err != nil && !errs.Is(err, errs.Usage) {

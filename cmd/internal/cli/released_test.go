@@ -47,7 +47,7 @@ func TestReleasedCommandLine(t *testing.T) {
 func describeCommandLine(release string) string {
 	samples := map[Type]string{
 		Text: "text", Number: "7", Duration: "1m30s 7d", Address: "h:1", Addrs: "h:1,[::1]:2",
-		Size: "10GiB 2TB 5 none", Count: "5 none", Pairs: "a=b", Mebibytes: "7 2G",
+		Size: "10GiB 2TB 5 none", Count: "5 none", Pairs: "a=b", Mebibytes: "7 2G", List: "text",
 	}
 	var out strings.Builder
 	fmt.Fprintf(&out, "# The command line of release %s. Lines are never changed or removed.\n", release)

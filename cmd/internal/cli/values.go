@@ -25,6 +25,7 @@ const (
 	Count                 // integer >= 0, or "none"
 	Pairs                 // NAME=VALUE, can be given again and again
 	Mebibytes             // a size, in MiB if it has no unit
+	List                  // any string, can be given again and again
 )
 
 // Value binds a flag to a typed variable, as pflag's own values do. These accept more
@@ -175,6 +176,10 @@ func (p pairs) asMap() map[string]string {
 		m[pair.name] = pair.value
 	}
 	return m
+}
+
+func listVar(p *[]string) Value {
+	return newValue(List, p, func(_, text string) ([]string, string, error) { return append(*p, text), text, nil })
 }
 
 // pairsVar appends each NAME=VALUE. form describes a pair in errors.

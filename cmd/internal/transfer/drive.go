@@ -23,16 +23,21 @@ import (
 const maxInPlace = 1 << 20
 
 // Drive is a session as a Filesystem. Its paths start at the drive's root, and must be within Subtree.
-// A new file gets the owner of its directory, and a replacement that of the old file.
 type Drive struct {
 	Client  *fuseclient.Client
 	Subtree string // the session's root
+	// User owns what is written, unless that is root. Then a new file gets the owner of its
+	// directory, and a replacement that of the old file.
+	User meta.Cred
 }
 
 func (d Drive) scope() *direct.Scope { return direct.New(d.Client, meta.Cred{}) }
 
-// asOwnerOf returns a scope whose new files have the owner of a.
-func (d Drive) asOwnerOf(a meta.Attr) *direct.Scope {
+// creator returns a scope whose new files belong to User, or else to the owner of a.
+func (d Drive) creator(a meta.Attr) *direct.Scope {
+	if d.User.UID != 0 {
+		return direct.New(d.Client, d.User)
+	}
 	return direct.New(d.Client, meta.Cred{UID: a.UID, GID: a.GID})
 }
 
@@ -169,7 +174,7 @@ func (d *driveDir) open(ctx context.Context, name string) (source, error) {
 
 func (d *driveDir) prepareDir(ctx context.Context, e entry, old *entry) (err error) {
 	if old == nil {
-		s := d.drive.asOwnerOf(d.attr)
+		s := d.drive.creator(d.attr)
 		defer s.Release()
 		_, err = s.EnsureDir(ctx, d.attr.Ino, e.name, e.perm())
 	}
@@ -200,6 +205,13 @@ func (d *driveDir) setAttrs(ctx context.Context, e entry) error {
 	return d.held.Do(ctx, attrsOf(attr.Ino, e))
 }
 
+func (d *driveDir) remove(ctx context.Context, e entry) error {
+	if e.isDir() {
+		return d.held.Do(ctx, &meta.Rmdir{Parent: d.attr.Ino, Name: e.name})
+	}
+	return d.held.Do(ctx, &meta.Unlink{Parent: d.attr.Ino, Name: e.name})
+}
+
 func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) error {
 	owner := d.attr
 	if replace {
@@ -212,7 +224,7 @@ func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) error 
 			return err
 		}
 	}
-	s := d.drive.asOwnerOf(owner)
+	s := d.drive.creator(owner)
 	defer s.Release()
 	if !replace && !c.sparse && c.size <= maxInPlace {
 		attr, err := s.Make(ctx, meta.Make{Parent: d.attr.Ino, Name: c.name, Mode: meta.ModeRegular | c.perm()})
@@ -248,7 +260,7 @@ func fillDriveFile(ctx context.Context, s *direct.Scope, f *fuseclient.File, c *
 }
 
 func (d *driveDir) putSymlink(ctx context.Context, e entry) error {
-	s := d.drive.asOwnerOf(d.attr)
+	s := d.drive.creator(d.attr)
 	defer s.Release()
 	return placeOnDrive(ctx, s, d.attr.Ino, e.name, func(name string) error {
 		attr, err := s.Make(ctx, meta.Make{Parent: d.attr.Ino, Name: name, Mode: meta.ModeSymlink | 0o777, Target: e.target})

@@ -2,7 +2,9 @@ package transfer
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"hash/crc32"
 	"io"
 	"sync/atomic"
 
@@ -28,33 +30,29 @@ func checkKinds(e entry, old *entry) error {
 	return nil
 }
 
-// copyFile copies the file or symbolic link srcName to e.name.
-func (j *Job) copyFile(ctx context.Context, p *pair, srcName string, e entry, old *entry) (err error) {
-	same := old != nil && e.sameContent(*old)
-	switch {
-	case same && old.perm() == e.perm():
-		j.count(false, e.size)
-		return nil
-	case e.kind() == meta.ModeSymlink:
-		err = p.dst.putSymlink(ctx, e)
-	case same && old.links == 1:
-		err = p.dst.setAttrs(ctx, e)
-	default:
-		return j.copyContent(ctx, p, srcName, e.name, old != nil)
-	}
-	if err == nil {
-		j.count(true, e.size)
-	}
-	return err
+// fileCopy is a file or symbolic link, with the name that its copy gets.
+type fileCopy struct {
+	entry
+	srcName string
+	old     *entry // nil if the name is free
+	named   bool   // by the user, not found in a tree
 }
 
-func (p *Progress) count(copied bool, size uint64) {
-	p.Done.Add(int64(size))
-	if copied {
-		p.Copied.Add(1)
-	} else {
-		p.Skipped.Add(1)
+func (j *Job) copyFile(ctx context.Context, p *pair, f fileCopy) (changed bool, err error) {
+	same := j.hasContent(ctx, p, f)
+	switch {
+	case same && f.old.perm() == f.perm() && f.old.mtime == f.mtime:
+		j.Done.Add(int64(f.size))
+		return false, nil
+	case f.kind() == meta.ModeSymlink:
+		err = p.dst.putSymlink(ctx, f.entry)
+	case same && f.old.links == 1:
+		err = p.dst.setAttrs(ctx, f.entry)
+	default:
+		return true, j.copyContent(ctx, p, f.srcName, f.name, f.old != nil)
 	}
+	j.Done.Add(int64(f.size))
+	return true, err
 }
 
 func (j *Job) copyContent(ctx context.Context, p *pair, srcName, name string, replace bool) error {
@@ -70,10 +68,7 @@ func (j *Job) copyContent(ctx context.Context, p *pair, srcName, name string, re
 		return errChanged
 	}
 	e.name = name
-	if err = p.dst.putFile(ctx, &content{entry: e, from: f, progress: &j.Progress}, replace); err == nil {
-		j.Copied.Add(1)
-	}
-	return err
+	return p.dst.putFile(ctx, &content{entry: e, from: f, progress: &j.Progress}, replace)
 }
 
 // content is a file to be written.
@@ -83,35 +78,64 @@ type content struct {
 	progress *Progress
 }
 
-// copyTo calls write for each range that is not a hole. It fails if the file changes meanwhile.
+// copyTo calls write for each range that is not a hole, up to the size that c was seen with.
+// The file may grow meanwhile. It is an error if the bytes that were copied change.
 func (c *content) copyTo(ctx context.Context, write func(off uint64, r io.Reader) error) error {
+	copied, err := c.read(ctx, c.progress, write)
+	if err != nil {
+		return err
+	}
+	unsized := c.size == 0 && hasData(ctx, c.from)
+	now, err := c.from.stat(ctx)
+	switch {
+	case err != nil:
+		return err
+	case unsized && now.size == 0:
+		return errs.E("", errs.Unsupported, "the file has content but no size, as in /proc", nil).WithHint("pipe it to `agentdrive cp - DRIVE:/PATH`")
+	case now.looksLike(c.entry) && now.ctime == c.ctime:
+		return nil
+	case now.size < c.size:
+		return errChanged
+	}
+	// Only a second reading can tell an append from a rewrite.
+	again, err := c.read(ctx, new(Progress), func(_ uint64, r io.Reader) error {
+		_, err := io.Copy(io.Discard, r)
+		return err
+	})
+	if err == nil && again != copied {
+		return errChanged
+	}
+	return err
+}
+
+func hasData(ctx context.Context, f source) bool {
+	r := f.section(ctx, 0, 1)
+	defer r.Close()
+	n, _ := r.Read(make([]byte, 1))
+	return n > 0
+}
+
+// read passes the data to write, and returns a checksum of it and its offsets.
+func (c *content) read(ctx context.Context, progress *Progress, write func(off uint64, r io.Reader) error) (uint32, error) {
+	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
 	for off := uint64(0); off < c.size; {
 		start, end, err := c.nextData(ctx, off)
 		if err != nil {
-			return err
+			return 0, err
 		}
-		c.progress.Done.Add(int64(start - off))
-		r := &countingReader{ReadCloser: c.from.section(ctx, start, end-start), total: &c.progress.Done}
-		if err := errors.Join(write(start, r), r.Close()); err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
-			return err
+		progress.Done.Add(int64(start - off))
+		sum.Write(binary.BigEndian.AppendUint64(nil, start))
+		section := c.from.section(ctx, start, end-start)
+		r := &countingReader{Reader: io.TeeReader(section, sum), total: &progress.Done}
+		if err := errors.Join(write(start, r), section.Close()); err != nil && !errors.Is(err, io.ErrUnexpectedEOF) {
+			return 0, err
 		} else if err != nil || r.count != end-start {
-			return errChanged
+			return 0, errChanged
 		}
-		c.progress.Bytes.Add(int64(r.count))
+		progress.Bytes.Add(int64(r.count))
 		off = end
 	}
-	now, err := c.from.stat(ctx)
-	if err == nil && !now.sameContent(c.entry) {
-		return errChanged
-	}
-	if err == nil && c.size == 0 {
-		r := c.from.section(ctx, 0, 1)
-		defer r.Close()
-		if n, _ := r.Read(make([]byte, 1)); n > 0 {
-			return errs.E("", errs.Unsupported, "the file has content but no size, as in /proc", nil).WithHint("copy it to a regular file first")
-		}
-	}
-	return err
+	return sum.Sum32(), nil
 }
 
 func (c *content) nextData(ctx context.Context, off uint64) (start, end uint64, err error) {
@@ -126,13 +150,13 @@ func (c *content) nextData(ctx context.Context, off uint64) (start, end uint64, 
 }
 
 type countingReader struct {
-	io.ReadCloser
+	io.Reader
 	count uint64
 	total *atomic.Int64
 }
 
 func (r *countingReader) Read(p []byte) (int, error) {
-	n, err := r.ReadCloser.Read(p)
+	n, err := r.Reader.Read(p)
 	r.count += uint64(n)
 	r.total.Add(int64(n))
 	return n, err

@@ -151,6 +151,10 @@ func (d *localDir) stat(_ context.Context, name string) (entry, error) {
 	e := localEntry(info)
 	if e.kind() == meta.ModeSymlink {
 		e.target, err = d.root.Readlink(name)
+	} else if e.isDir() {
+		var st unix.Statx_t
+		known := unix.Statx(d.fd(), name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &st) == nil
+		e.mountPoint = known && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 	}
 	return e, localError(err)
 }
@@ -194,9 +198,17 @@ func (d *localDir) setAttrs(_ context.Context, e entry) error {
 	}
 	f, err := d.root.Open(e.name)
 	if err == nil {
-		err = errors.Join(f.Chmod(fileMode(e.perm())), f.Sync(), f.Close())
+		err = errors.Join(f.Chmod(fileMode(e.perm())), d.setTime(e.name, e.mtime), f.Sync(), f.Close())
 	}
 	return localError(err)
+}
+
+func (d *localDir) remove(_ context.Context, e entry) error {
+	flags := 0
+	if e.isDir() {
+		flags = unix.AT_REMOVEDIR
+	}
+	return localError(unix.Unlinkat(d.fd(), e.name, flags))
 }
 
 // canLinkUnnamed reports whether a file from O_TMPFILE can be given a name.

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
@@ -9,22 +10,21 @@ import (
 	"testing"
 )
 
-// The tests of whole copies are in bench/e2e/cp_test.go.
-
-// changingSource runs change just before the data is read.
+// changingSource runs change once the data has been read.
 type changingSource struct {
 	source
 	change func() error
 }
 
 func (s changingSource) section(ctx context.Context, off, length uint64) io.ReadCloser {
-	if err := s.change(); err != nil {
+	data, err := io.ReadAll(s.source.section(ctx, off, length))
+	if err := errors.Join(err, s.change()); err != nil {
 		panic(err)
 	}
-	return s.source.section(ctx, off, length)
+	return io.NopCloser(bytes.NewReader(data))
 }
 
-func TestChangingSourceKeepsTheOldFile(t *testing.T) {
+func TestSourceMayOnlyGrow(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
 	src, dst := filepath.Join(dir, "src"), filepath.Join(dir, "dst")
 	check := func(err error) {
@@ -46,7 +46,8 @@ func TestChangingSourceKeepsTheOldFile(t *testing.T) {
 			want   string
 		}{
 			{func() error { return os.Truncate(src, 1) }, errChanged, "old"},
-			{func() error { return os.Truncate(src, 9) }, errChanged, "old"},
+			{func() error { return os.WriteFile(src, []byte("rewritten"), 0) }, errChanged, "old"},
+			{func() error { return os.WriteFile(src, []byte("new and more"), 0) }, nil, "new"},
 			{func() error { return nil }, nil, "new"},
 		} {
 			check(errors.Join(os.WriteFile(src, []byte("new"), 0o644), os.WriteFile(dst, []byte("old"), 0o644)))

@@ -3,9 +3,8 @@ package transfer
 import (
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"path"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -43,22 +42,23 @@ func (j *Job) openPair(ctx context.Context, src, dst string) (p *pair, err error
 // treeCopy walks the directories on one goroutine, and hands their files to workers.
 type treeCopy struct {
 	*Job
-	top       *pair
-	topInode  uint64 // of the destination
-	stop      context.CancelCauseFunc
-	tasks     chan func()
-	linked    map[fileID]*firstLink // used only by the walk
-	reporting sync.Mutex
+	from   origin
+	top    *pair
+	target landmark // the top of the copy
+	tasks  chan func()
+	linked map[fileID]*firstLink // used only by the walk
 }
 
 // firstLink is the first name found of a file that has several.
 type firstLink struct {
 	path string
-	done chan struct{} // closed when err is set
+	done chan struct{} // closed when the fields below are set
+	kept *entry        // the old file, if it was left as it is
 	err  error
 }
 
-func (j *Job) copyTree(ctx context.Context, src, dst string, e entry, old *entry) error {
+func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry) error {
+	e := from.entry
 	if err := checkKinds(e, old); err != nil {
 		return err
 	}
@@ -66,27 +66,29 @@ func (j *Job) copyTree(ctx context.Context, src, dst string, e entry, old *entry
 		return err
 	}
 	_, made, err := j.To.locate(ctx, dst)
+	if err != nil && !(j.DryRun && errs.Is(err, errs.NotExist)) {
+		return err
+	}
+	top, err := j.openPair(ctx, from.path, dst)
 	if err != nil {
 		return err
 	}
-	top, err := j.openPair(ctx, src, dst)
-	if err != nil {
-		return err
-	}
-	// An existing destination, such as /tmp, keeps its mode. One that is read-only
-	// like the source is an earlier copy.
+	// An existing Dst, such as /tmp, keeps its mode. One that is read-only like the
+	// source is an earlier copy.
 	e.name = "."
 	if old == nil {
 		top.attrs = &e
-	} else if old.perm() == e.perm() && e.perm()&0o200 == 0 {
+		j.changed(Copy, from.as, e)
+	} else if from.as != "." || old.perm() == e.perm() && e.perm()&0o200 == 0 {
 		if top.attrs, err = &e, top.dst.prepareDir(ctx, e, old); err != nil {
 			top.close()
 			return err
 		}
 	}
-	ctx, stop := context.WithCancelCause(ctx)
-	defer stop(nil)
-	t := &treeCopy{Job: j, top: top, topInode: made.id.inode, stop: stop, tasks: make(chan func(), 4*workers), linked: map[fileID]*firstLink{}}
+	t := &treeCopy{
+		Job: j, from: from, top: top, target: landmark{j.To, dst, made.id.inode},
+		tasks: make(chan func(), 4*workers), linked: map[fileID]*firstLink{},
+	}
 	var running sync.WaitGroup
 	for range workers {
 		running.Go(func() {
@@ -100,8 +102,11 @@ func (j *Job) copyTree(ctx context.Context, src, dst string, e entry, old *entry
 	close(t.tasks)
 	running.Wait()
 	t.release(ctx, top)
-	return context.Cause(ctx)
+	return nil
 }
+
+// nameOf returns the path below Dst of a name in p.
+func (t *treeCopy) nameOf(p *pair, name string) string { return path.Join(t.from.as, p.path, name) }
 
 func (t *treeCopy) walk(ctx context.Context, p *pair) {
 	p.users.Add(1)
@@ -110,8 +115,11 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 	present, err := p.dst.list(ctx)
 	broken := t.To.broken()
 	if err := cmp.Or(srcErr, err, broken); err != nil {
-		t.report(ctx, p.path, err)
+		t.report(ctx, t.nameOf(p, "."), err)
 		return
+	}
+	if t.Delete {
+		present = t.prune(ctx, p, entries, present)
 	}
 	olds := make(map[string]*entry, len(present))
 	for i := range present {
@@ -121,8 +129,11 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 		if ctx.Err() != nil {
 			return
 		}
-		name, old := path.Join(p.path, e.name), olds[e.name]
-		if err := checkKinds(e, old); err != nil {
+		name, old := t.nameOf(p, e.name), olds[e.name]
+		if t.Exclude.match(name, e) {
+			continue
+		}
+		if err := t.admit(name, e, old); err != nil {
 			t.report(ctx, name, err)
 		} else if e.isDir() {
 			t.report(ctx, name, t.descend(ctx, p, e, old))
@@ -137,13 +148,34 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 	}
 }
 
+// prune deletes what the source lacks, and files and directories that are in each other's way.
+// It returns the rest of present.
+func (t *treeCopy) prune(ctx context.Context, p *pair, entries, present []entry) []entry {
+	wanted := make(map[string]entry, len(entries))
+	for _, e := range entries {
+		wanted[e.name] = e
+	}
+	r := remover{Reporter: &t.Reporter, exclude: t.Exclude, sources: t.landmarks}
+	return slices.DeleteFunc(present, func(old entry) bool {
+		name := t.nameOf(p, old.name)
+		e, found := wanted[old.name]
+		if found && (e.isDir() == old.isDir() || e.isSpecial() || t.Exclude.match(name, e)) {
+			return false
+		}
+		return r.remove(ctx, p.dst, name, old)
+	})
+}
+
 func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entry) (err error) {
 	p := &pair{path: path.Join(parent.path, e.name), attrs: &e}
 	if len(p.path) > meta.MaxPath {
 		return errs.E("", errs.NameTooLong, "the path is too long; is the destination mounted inside the source?", nil)
 	}
-	if t.isDestination(ctx, parent, e) {
+	if t.target.is(ctx, parent.src, e) {
 		return errs.E("", errs.Invalid, "this is the destination, seen through a mount; it is not copied into itself", nil)
+	}
+	if t.Delete && old != nil && t.landmarks.has(ctx, parent.dst, *old) {
+		return errIsSource
 	}
 	if p.src, err = parent.src.enter(ctx, e.name); err != nil {
 		return err
@@ -155,26 +187,23 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 		p.src.close()
 		return err
 	}
+	if old == nil {
+		t.changed(Copy, t.nameOf(p, "."), e)
+	}
 	t.walk(ctx, p)
 	return nil
 }
 
-// isDestination recognizes the top of the copy in the source, by its inode number and change time.
-// The workers may be advancing that time.
-func (t *treeCopy) isDestination(ctx context.Context, parent *pair, e entry) bool {
-	if e.id.inode != t.topInode {
-		return false
-	}
-	_, before, beforeErr := t.To.locate(ctx, t.Dst)
-	e, err := parent.src.stat(ctx, e.name)
-	_, after, afterErr := t.To.locate(ctx, t.Dst)
-	return cmp.Or(beforeErr, err, afterErr) == nil && before.ctime <= e.ctime && e.ctime <= after.ctime
-}
-
 func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) func() error {
-	copyFile := func() error { return t.copyFile(ctx, p, e.name, e, old) }
+	copyFile := func() (bool, error) { return t.copyFile(ctx, p, fileCopy{entry: e, srcName: e.name, old: old}) }
+	count := func(changed bool, err error) error {
+		if err == nil {
+			t.count(changed, t.nameOf(p, e.name), e)
+		}
+		return err
+	}
 	if e.links < 2 {
-		return copyFile
+		return func() error { return count(copyFile()) }
 	}
 	name, first := path.Join(p.path, e.name), t.linked[e.id]
 	if first == nil {
@@ -182,46 +211,30 @@ func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) f
 		t.linked[e.id] = first
 		return func() error {
 			defer close(first.done)
-			first.err = copyFile()
-			return first.err
+			changed, err := copyFile()
+			first.err = err
+			if !changed {
+				first.kept = old
+			}
+			return count(changed, err)
 		}
 	}
 	return func() error {
 		<-first.done
 		if first.err != nil { // tasks start in order, so the first has a worker
-			return copyFile()
+			return count(copyFile())
 		}
-		changed, err := t.top.dst.link(ctx, first.path, name)
-		if err == nil {
-			t.count(changed, e.size)
+		t.Done.Add(int64(e.size))
+		if first.kept != nil && old != nil && old.id == first.kept.id {
+			return count(false, nil)
 		}
-		return err
+		return count(t.top.dst.link(ctx, first.path, name))
 	}
 }
 
 func (t *treeCopy) release(ctx context.Context, p *pair) {
 	if p.users.Add(-1) == 0 {
-		t.report(ctx, p.path, p.dst.finish(ctx, p.attrs))
+		t.report(ctx, t.nameOf(p, "."), p.dst.finish(ctx, p.attrs))
 		p.close()
-	}
-}
-
-// report stops the copy if the other files would fail in the same way.
-func (t *treeCopy) report(ctx context.Context, name string, err error) {
-	if err == nil || ctx.Err() != nil {
-		return
-	}
-	if broken := errors.Join(t.From.broken(), t.To.broken()); broken != nil {
-		t.stop(broken)
-		return
-	}
-	switch errs.KindOf(err) {
-	case errs.Quota, errs.NoSpace, errs.ReadOnly:
-		t.stop(errs.E("", errs.Other, fmt.Sprintf("stopped at %q", name), err))
-	default:
-		t.Failed.Add(1)
-		t.reporting.Lock()
-		defer t.reporting.Unlock()
-		t.OnError(name, err)
 	}
 }

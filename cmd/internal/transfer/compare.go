@@ -1,0 +1,77 @@
+package transfer
+
+import (
+	"bytes"
+	"context"
+	"io"
+	"time"
+
+	"agentdrive/metaserver/meta"
+)
+
+// hasContent reports whether the old file already has the content of f.
+func (j *Job) hasContent(ctx context.Context, p *pair, f fileCopy) bool {
+	switch {
+	case f.old == nil || f.old.kind() != f.kind() || f.old.size != f.size:
+		return false
+	case !j.Checksum && (f.named || !f.looksLike(*f.old)):
+		return false
+	case f.kind() == meta.ModeSymlink:
+		return f.target == f.old.target
+	case !j.Checksum && timeIdentifies(f.entry, *f.old):
+		return true
+	}
+	return equalFiles(ctx, p, f)
+}
+
+// timeIdentifies reports whether an equal modification time shows that old is a copy of e.
+// A whole second does not, since archives and reproducible builds give it to every version.
+// Nor does the time of a source that has changed since old did, which may have been set back.
+func timeIdentifies(e, old entry) bool {
+	return e.mtime%int64(time.Second) != 0 && e.ctime < old.ctime
+}
+
+// equalFiles reads all but the holes that both files have. If it cannot, the file is copied,
+// which reports an unreadable source and replaces an unreadable destination.
+func equalFiles(ctx context.Context, p *pair, f fileCopy) bool {
+	src, err := p.src.open(ctx, f.srcName)
+	if err != nil {
+		return false
+	}
+	defer src.close()
+	dst, err := p.dst.open(ctx, f.name)
+	if err != nil {
+		return false
+	}
+	defer dst.close()
+	a, b := content{entry: f.entry, from: src}, content{entry: *f.old, from: dst}
+	for off := uint64(0); off < f.size; {
+		start, end, errA := a.nextData(ctx, off)
+		startB, endB, errB := b.nextData(ctx, off)
+		if startB < start {
+			start, end = startB, endB
+		}
+		if errA != nil || errB != nil || !equalRanges(ctx, src, dst, start, end-start) {
+			return false
+		}
+		off = end
+	}
+	return true
+}
+
+func equalRanges(ctx context.Context, a, b source, off, length uint64) bool {
+	ra, rb := a.section(ctx, off, length), b.section(ctx, off, length)
+	defer ra.Close()
+	defer rb.Close()
+	step := min(length, 256<<10)
+	bufA, bufB := make([]byte, step), make([]byte, step)
+	for ; length > 0; length -= step {
+		step = min(step, length)
+		_, errA := io.ReadFull(ra, bufA[:step])
+		_, errB := io.ReadFull(rb, bufB[:step])
+		if errA != nil || errB != nil || !bytes.Equal(bufA[:step], bufB[:step]) {
+			return false
+		}
+	}
+	return true
+}

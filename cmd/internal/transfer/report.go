@@ -1,0 +1,108 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"agentdrive/internal/errs"
+)
+
+// Progress can be read during a copy. Directories count only when they fail or are deleted.
+type Progress struct {
+	Copied, Skipped, Deleted, Failed atomic.Int64
+	Bytes                            atomic.Int64 // transferred
+	Done                             atomic.Int64 // bytes, with holes and unchanged files
+}
+
+// Action is what happens to a path.
+type Action string
+
+// The actions.
+const (
+	Copy   Action = "copy"
+	Delete Action = "delete"
+)
+
+// Change is an action on a path. That of a directory ends in a slash.
+type Change struct {
+	Action Action `json:"action"`
+	Path   string `json:"path"`
+}
+
+// ErrIncomplete says that everything but the paths given to OnError is done and durable.
+var ErrIncomplete = errs.E("", errs.IO, "some files were not copied or deleted", nil).WithHint("fix the causes and repeat the command")
+
+// Reporter tells how a Job or Removal goes. Its functions are called one at a time.
+// The paths of a Job are relative to its destination.
+type Reporter struct {
+	// OnError gets the failures after which the work goes on.
+	OnError  func(path string, err error)
+	OnChange func(Change) // optional
+	Progress
+
+	from, to Filesystem
+	stop     context.CancelCauseFunc
+	calling  sync.Mutex // held during OnError and OnChange; leaf
+}
+
+// run calls work, and makes its changes durable.
+func (r *Reporter) run(ctx context.Context, from, to Filesystem, work func(context.Context) error) error {
+	r.from, r.to = from, to
+	ctx, r.stop = context.WithCancelCause(ctx)
+	defer r.stop(nil)
+	err := work(ctx)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	if err == nil {
+		err = to.sync(ctx)
+	}
+	if err == nil && r.Failed.Load() > 0 {
+		return ErrIncomplete
+	}
+	return err
+}
+
+// report stops the work if the other files would fail in the same way.
+func (r *Reporter) report(ctx context.Context, name string, err error) {
+	if err == nil || ctx.Err() != nil {
+		return
+	}
+	if broken := errors.Join(r.from.broken(), r.to.broken()); broken != nil {
+		r.stop(broken)
+		return
+	}
+	switch errs.KindOf(err) {
+	case errs.Quota, errs.NoSpace, errs.ReadOnly:
+		r.stop(errs.E("", errs.Other, fmt.Sprintf("stopped at %q", name), err))
+	default:
+		r.Failed.Add(1)
+		r.calling.Lock()
+		defer r.calling.Unlock()
+		r.OnError(name, err)
+	}
+}
+
+func (r *Reporter) count(copied bool, name string, e entry) {
+	if copied {
+		r.Copied.Add(1)
+		r.changed(Copy, name, e)
+	} else {
+		r.Skipped.Add(1)
+	}
+}
+
+func (r *Reporter) changed(action Action, name string, e entry) {
+	if r.OnChange == nil {
+		return
+	}
+	if e.isDir() {
+		name += "/"
+	}
+	r.calling.Lock()
+	defer r.calling.Unlock()
+	r.OnChange(Change{action, name})
+}
