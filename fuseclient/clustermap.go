@@ -56,9 +56,9 @@ func (c *clusterMap) update(m *meta.MapReply, servers *members.Registry) error {
 	return servers.Set(addrs)
 }
 
-// replicas lists the servers to read a block from. Those known to lack it come
-// last, because they may have been repaired since. With moved, or if all of its
-// servers have been removed, those of later placement epochs follow.
+// replicas lists the servers to read a block from. With moved, or if all that have it
+// were removed, others follow: those known to lack it, because they may have been repaired
+// since, and those of later placement epochs. Nobody has checked their copies.
 func replicas(m *meta.MapReply, b *meta.BlockRef, moved bool) []chunk.ServerID {
 	var have, lack []chunk.ServerID
 	for _, id := range m.Holders(b.PG, b.Epoch) {
@@ -68,10 +68,10 @@ func replicas(m *meta.MapReply, b *meta.BlockRef, moved bool) []chunk.ServerID {
 			have = append(have, id)
 		}
 	}
-	all := append(have, lack...)
-	if !moved && len(all) > 0 {
-		return all
+	if !moved && len(have) > 0 {
+		return have
 	}
+	all := append(have, lack...)
 	if b.Cold() || m.Pruned(b.Epoch) || b.Epoch > m.Epoch() { // any server can relay it, or may have it
 		for _, s := range m.ChunkServers {
 			if !slices.Contains(all, s.ID) {
