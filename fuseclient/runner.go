@@ -387,7 +387,7 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 			return ctx.Err()
 		}
 	}
-	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1")
+	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1", meta.HeaderAccessLeases, "1")
 	s, err := r.client.OpenStreamOf(metaclient.ReportingUse(ctx), &r.history, r.id, r.group, ef.Hint)
 	if err != nil {
 		return err

@@ -102,6 +102,9 @@ func (c *client) boot() {
 	if c.w.plan.sliced() {
 		version = meta.ClusterV3
 	}
+	if c.w.plan.Untrusted && version == meta.ClusterV3 {
+		version = meta.ClusterV4
+	}
 	c.later(span(c.rng, 0, 50*ms), func() { c.post(client_core.ClusterVersion{Version: version}) })
 }
 

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"slices"
 	"sort"
+	"strings"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -38,7 +39,7 @@ type history struct {
 // histKey is something to look at: a name, the attributes of an inode, or an
 // extended attribute.
 type histKey struct {
-	kind byte // 'n', 'a', 'x'
+	kind byte // 'n', 'a', 'x', or 'p' for only the mode
 	ino  meta.Ino
 	name string
 }
@@ -112,6 +113,11 @@ func attrText(a *meta.Attr) string {
 		return fmt.Sprintf("%o, %d links", a.Mode, a.Nlink)
 	}
 	return fmt.Sprintf("%o, %d links, %d, mtime %d, ctime %d", a.Mode, a.Nlink, a.Size, a.Mtime, a.Ctime)
+}
+
+func modeText(attrText string) string {
+	mode, _, _ := strings.Cut(attrText, ",")
+	return mode
 }
 
 // name notes what a name was seen to stand for; 0 = nothing.
@@ -231,7 +237,7 @@ func shapeKeys(op meta.Op) []histKey {
 	case *meta.Rename:
 		return append(name(x.OldParent, x.OldName), name(x.NewParent, x.NewName)...)
 	case *meta.SetAttr:
-		return []histKey{{'a', x.Ino, ""}}
+		return []histKey{{'a', x.Ino, ""}, {'p', x.Ino, ""}}
 	case *meta.SetXattr:
 		return []histKey{{'a', x.Ino, ""}, {'x', x.Ino, x.Name}}
 	case *meta.RemoveXattr:
@@ -265,6 +271,9 @@ func (h *history) committed(index uint64, m *mutation, ch changes) {
 		m.index = index
 	}
 	for _, c := range ch {
+		if c.key.kind == 'a' && h.w.plan.Untrusted {
+			h.committed(index, m, changes{{histKey{'p', c.key.ino, ""}, modeText(c.value)}})
+		}
 		v := h.keys[c.key]
 		if v == nil {
 			v = &versions{list: []version{{value: absent}}}

@@ -36,6 +36,9 @@ func (k *kernel) run(x Step) {
 func (k *kernel) names(x Step) {
 	dir := k.pick(x.A, isDir)
 	name := nameOf(x.B)
+	if k.c.w.plan.Untrusted {
+		k.checkAccess(dir)
+	}
 	switch x.Kind {
 	case Lookup:
 		k.stat(dir, name)
@@ -57,6 +60,18 @@ func (k *kernel) names(x Step) {
 		if r := k.pick(x.C, func(r *ref) bool { return !isDir(r) }); r != nil {
 			k.link(dir, r, &meta.Link{Ino: r.ino, Parent: dir.ino, Name: name})
 		}
+	}
+}
+
+// checkAccess asks for a directory's permissions, as a path walk does.
+func (k *kernel) checkAccess(dir *ref) {
+	a := k.begin(dir)
+	x := k.issue(client_core.GetAccess{Ino: dir.ino}, nil, dir)
+	x.done = func(ans client_core.Answer) {
+		if res, ok := ans.Result.(*meta.AttrResult); ok {
+			k.c.w.history.look(k, histKey{'p', dir.ino, ""}, modeText(attrText(&res.Attr)), x.inv, "access")
+		}
+		a.end()
 	}
 }
 

@@ -293,6 +293,7 @@ func (o *oracle) internal(index uint64, now int64, op state.Internal, got meta.O
 		o.fs = newFSModel(now)
 		o.fs.block = o.blockOf
 		root := histKey{'a', meta.RootIno, ""}
+		o.w.history.keys[histKey{'p', meta.RootIno, ""}] = &versions{list: []version{{value: modeText(attrText(&o.fs.nodes[meta.RootIno].attr))}}}
 		o.w.history.keys[root] = &versions{list: []version{{value: attrText(&o.fs.nodes[meta.RootIno].attr)}}}
 	case *state.OpenSession:
 		o.opened(index, x, got)
@@ -425,7 +426,7 @@ func (o *oracle) replied(c *client, f *meta.Reply) {
 	}
 	if list, ok := f.Outcome.Result.(*meta.ListResult); ok {
 		o.stats.ListedMaps += len(list.Maps)
-		if x.op.(*meta.ListDir).Speculative {
+		if list, ok := x.op.(*meta.ListDir); ok && list.Speculative {
 			o.stats.Prefetches++
 		}
 	}

@@ -102,7 +102,7 @@ type Strike struct {
 
 // Plan is all that decides a run.
 type Plan struct {
-	Untrusted bool // most mounts lack the cluster key
+	Untrusted bool // most mounts lack the cluster key; all use cluster version 4, proofs and access leases
 	Liar      bool // a modified client is beside them
 
 	Seed    uint64

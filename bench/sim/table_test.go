@@ -64,7 +64,7 @@ func notice(t *testing.T, rule Rule) (*Plan, *Failure) {
 		plan := func(i int) *Plan {
 			p := NewPlan(some[i])
 			p.Liar = strings.HasPrefix(rule.String(), "U-")
-			p.Untrusted = p.Liar
+			p.Untrusted = p.Liar || strings.HasPrefix(rule.String(), "A-")
 			return p
 		}
 		for i, r := range runAll(len(some), rule, plan) {

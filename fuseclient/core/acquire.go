@@ -38,7 +38,7 @@ func (lt *leases) holds(want meta.Grant) bool {
 // mayRequest reports whether a write lease is worth asking for.
 func (lt *leases) mayRequest(ino meta.Ino) bool {
 	n := lt.nodeOf(ino)
-	return n == nil || n.readExtra().refusedUntil <= lt.c.now && n.mutating == 0
+	return n == nil || n.readExtra().refusedUntil <= lt.c.now && n.mutating == 0 && !n.accessOnly
 }
 
 // acquire requests leases and calls fn once the reply has been applied, or at

@@ -225,6 +225,8 @@ type Answer struct {
 	// kernel's knowledge. The adapter invalidates their attributes before it
 	// writes the reply (rule C11).
 	Stale []meta.Ino
+	// Contended is set with the attributes of a directory that many mounts change: see GetAccess.
+	Contended bool
 }
 
 // Cache holds the timeouts for which the kernel may cache an answer, in

@@ -188,6 +188,7 @@ func (c *Client) handleEvent(ev Event) {
 	case ClusterVersion:
 		c.prefetch.enabled = ev.Version >= meta.ClusterV2
 		c.watch.enable(ev.Version >= meta.ClusterV3)
+		c.cache.looksUpFiles = ev.Version >= meta.ClusterV4
 		c.slicer.enabled = ev.Version >= meta.ClusterV3
 	case Tick:
 		if now := c.now; now >= c.timerAt {

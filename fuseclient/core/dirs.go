@@ -20,6 +20,8 @@ type inodeCache struct {
 	recent   recentNames
 	removals removals
 	statFS   statFSCache
+
+	looksUpFiles bool // the servers know meta.LookupFile
 }
 
 // entry is the cached state of one name in a directory. The fields are laid out

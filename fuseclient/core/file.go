@@ -116,6 +116,9 @@ func (wb *writeBack) closeFile(ino meta.Ino) {
 	if wb.c.log.window > 0 && f.handles == 0 && !f.unlinked && len(f.parts) == 0 && f.dirty.bytes <= wb.c.cfg.BlockSize/4 {
 		wb.logIntoOpenBlock(ino)
 	}
+	if f.handles == 0 {
+		wb.c.leases.shareWhenClosed(ino)
+	}
 	wb.removeIfUnused(f)
 }
 

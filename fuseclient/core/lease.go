@@ -83,7 +83,7 @@ func (lt *leases) usableLeaseOf(ino meta.Ino) meta.LeaseKind {
 }
 
 func (lt *leases) usableLease(n *node) meta.LeaseKind {
-	if n.mutating > 0 || n.outsideSubtree || !lt.c.ses.leasesValid() {
+	if n.mutating > 0 || n.outsideSubtree || n.accessOnly || !lt.c.ses.leasesValid() {
 		return meta.LeaseNone
 	}
 	return min(n.lease, n.recallLimit)
@@ -93,7 +93,7 @@ func (lt *leases) usableLease(n *node) meta.LeaseKind {
 // recall is acknowledged, because no other session can change the inode
 // earlier.
 func (lt *leases) canRead(n *node) bool {
-	return n != nil && n.lease >= meta.LeaseRead && n.mutating == 0 && !n.outsideSubtree && lt.c.ses.leasesValid()
+	return n != nil && n.lease >= meta.LeaseRead && n.mutating == 0 && !n.outsideSubtree && !n.accessOnly && lt.c.ses.leasesValid()
 }
 
 // canMutate reports whether n may be changed locally: its write lease is usable
@@ -184,7 +184,8 @@ func (lt *leases) downgrade(n *node, to meta.LeaseKind) {
 	n.lease, n.localLocks, n.private = to, false, false
 	if to == meta.LeaseNone {
 		n.attrValid, n.heldName, n.outsideSubtree = false, nil, false
-		n.attr = meta.Attr{}
+		n.attr, n.accessOnly = meta.Attr{}, false
+		n.dropAccess()
 		if n.extra != nil {
 			n.extra.target = nil
 		}
@@ -213,6 +214,10 @@ func (lt *leases) downgrade(n *node, to meta.LeaseKind) {
 // LeaseNone marks an inode that the mutation changed without naming it.
 func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 	o.grants = grants
+	if o.grantsAccessOnly() {
+		lt.applyAccessGrant(o)
+		return
+	}
 	for _, g := range grants {
 		if g.Kind == meta.LeaseNone {
 			lt.c.cache.dropStaleAttr(g.Ino)
@@ -227,6 +232,8 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 			continue
 		}
 		lt.touchNode(n)
+		n.accessOnly = false
+		n.dropAccess()
 		if g.Kind > n.lease {
 			n.lease, n.grantedAt = g.Kind, lt.c.now
 			lt.c.slicer.noteGrant(g.Ino, g.Kind)

@@ -140,3 +140,13 @@ func (rp *readPlanner) waitForMapPrefetch(ino meta.Ino, fn func()) bool {
 	f.mapPrefetch.waiters = append(f.mapPrefetch.waiters, fn)
 	return true
 }
+
+// cacheListedMap caches a map from the reply to o, unless it may be stale. n is the node that
+// the reply grants, or nil.
+func (rp *readPlanner) cacheListedMap(o *op, n *node, m *meta.MapResult) bool {
+	current := n != nil && n.lastSeq <= o.afterSeq && o.id > n.changedAfter && rp.shouldPrefetchMap(n) && n.attr.DataVersion == m.Attr.DataVersion
+	if current {
+		rp.cacheMap(n.ino, m, 0, meta.MaxSize)
+	}
+	return current
+}

@@ -103,6 +103,9 @@ func (ic *inodeCache) selfRecall(o *op, t *touched) (items []Inval) {
 			ic.c.wb.logBufferedData(ino) // so that the reply's attributes include the data
 		}
 		n.mutating++
+		if !slices.ContainsFunc(t.names, func(k nameKey) bool { return k.parent == ino }) {
+			n.dropAccess()
+		}
 		if !broken {
 			items = ic.c.inval.invalAttr(items, n)
 			n.attrValid = false
@@ -192,7 +195,14 @@ func (ic *inodeCache) onMutationDone(o *op, res meta.Result, err error) {
 			ic.cacheName(o, b.OldParent, b.OldName, 0, 0)
 		}
 		ic.cacheName(o, b.NewParent, b.NewName, a.Attr.Ino, a.Attr.Mode)
+		ic.noteHeldName(o, b.NewParent, b.NewName, a.Attr.Ino)
 		ic.cacheAttrResult(o, res)
+	case *meta.Write:
+		ic.cacheAttrResult(o, res)
+		// The reply grants the write lease as soon as an Acquire could.
+		if n := ic.c.leases.nodeOf(b.Ino); n != nil && n.lease < meta.LeaseWrite && n.readExtra().refusedUntil != 0 {
+			n.extra.refusedUntil = ic.c.now + refusalBackoff
+		}
 	default:
 		ic.cacheAttrResult(o, res)
 	}
@@ -289,6 +299,7 @@ func (ic *inodeCache) dropStaleAttr(ino meta.Ino) {
 		ic.c.wb.logBufferedData(ino) // so that the next reply, ordered after the log, includes the data
 	}
 	n.attrValid, n.heldName = false, nil
+	n.dropAccess()
 	n.changedAfter = ic.c.ops.lastID
 	if items := ic.c.inval.invalAttr(nil, n); len(items) > 0 {
 		ic.c.inval.invalidate(items, nil)
@@ -321,6 +332,7 @@ func (ic *inodeCache) cacheEntryResult(o *op, dir meta.Ino, name string, res met
 		}
 		if n := ic.c.leases.grantedNode(o, e.Attr.Ino); n != nil {
 			ic.cacheAttr(o, n, &e.Attr)
+			n.forOthers = e.Created && ic.isContended(dir)
 			if e.Created && e.Attr.IsDir() && n.dir == nil {
 				ic.ensureDir(n).listedTo = listedAll // a new directory is empty
 			}
@@ -389,6 +401,7 @@ func (ic *inodeCache) cacheReadResult(o *op, res meta.Result, err error) {
 		ic.noteHeldName(o, b.Parent, b.Name, e.Attr.Ino)
 	case *meta.GetAttr:
 		ic.cacheAttrResult(o, res)
+		ic.cacheAccess(o, res)
 	case *meta.ReadDir:
 		if d, ok := res.(*meta.DirResult); ok {
 			ic.cacheDirPage(o, b, d)

@@ -21,6 +21,8 @@ type node struct {
 	attrValid      bool           // implies a lease
 	bytesEstimated bool           // attr.Bytes is an estimate
 	localLocks     bool           // advisory locks are decided locally while the write lease lasts
+	forOthers      bool           // created in a contended directory: see shareWhenClosed
+	accessOnly     bool           // the read lease covers only nodeExtra.access
 	private        bool           // created by this client and never recalled
 	draining       bool           // release the directory when its cache timeouts have expired
 	unlinked       bool           // its last name was removed
@@ -55,7 +57,8 @@ func (h *heldName) matches(k nameKey, now Time) bool { return h != nil && h.key 
 
 // nodeExtra holds the fields of a node that are zero for most inodes.
 type nodeExtra struct {
-	target            []byte // target of a symbolic link, if cached
+	target            []byte     // target of a symbolic link, if cached
+	access            *meta.Attr // of a directory; only its mode and owner are current
 	locks             nodeLocks
 	namesChangedAfter meta.OpID // like node.changedAfter, for synchronous changes of entries
 	refusedUntil      Time      // do not request a write lease before this time

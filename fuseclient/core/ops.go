@@ -9,18 +9,19 @@ import (
 
 // op is a mutation or read that is sent to the server.
 type op struct {
-	id       meta.OpID // 0 until sent; a retry after errs.Again gets a new id
-	body     meta.Op   // immutable once sent
-	read     bool
-	dropped  bool         // withdrawn before it was sent
-	canceled bool         // a cancelled SetLock; CancelOp is sent after it
-	awaited  bool         // a request waits for the reply; for Stats.Waits
-	ownsDir  bool         // it reads entries, and the directory was write-leased when it was sent
-	req      ReqID        // the request that a mutation carries out, or 0
-	afterSeq uint64       // the server must apply the log up to here first
-	touched  *touched     // the cached state that a synchronous mutation blocks
-	grants   []meta.Grant // from the reply; set before done runs
-	backoff  Time         // pause before the next attempt after errs.Again
+	id         meta.OpID // 0 until sent; a retry after errs.Again gets a new id
+	body       meta.Op   // immutable once sent
+	read       bool
+	dropped    bool         // withdrawn before it was sent
+	canceled   bool         // a cancelled SetLock; CancelOp is sent after it
+	awaited    bool         // a request waits for the reply; for Stats.Waits
+	accessOnly bool         // its reply has granted an access lease
+	ownsDir    bool         // it reads entries, and the directory was write-leased when it was sent
+	req        ReqID        // the request that a mutation carries out, or 0
+	afterSeq   uint64       // the server must apply the log up to here first
+	touched    *touched     // the cached state that a synchronous mutation blocks
+	grants     []meta.Grant // from the reply; set before done runs
+	backoff    Time         // pause before the next attempt after errs.Again
 	// done receives the outcome, either a result or an error. If the operation
 	// is withdrawn before it is sent, onWithdrawn, if set, is called instead.
 	done        func(meta.Result, error)

@@ -465,9 +465,7 @@ func (p *prefetcher) useMapsAndSubdirs(o *op, dir meta.Ino, list *meta.ListResul
 	for i := range list.Maps {
 		m := &list.Maps[i]
 		n := c.leases.nodeOf(m.Attr.Ino)
-		if n != nil && n.grantedBy == o.id && n.lastSeq <= o.afterSeq && o.id > n.changedAfter &&
-			c.reads.shouldPrefetchMap(n) && n.attr.DataVersion == m.Attr.DataVersion {
-			c.reads.cacheMap(n.ino, m, 0, meta.MaxSize)
+		if n != nil && n.grantedBy == o.id && c.reads.cacheListedMap(o, n, m) {
 			ahead.add(m)
 		}
 	}

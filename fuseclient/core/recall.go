@@ -32,7 +32,9 @@ type recallItem struct {
 // that no new local operation relies on more, sends locally decided locks to
 // the servers, and starts to invalidate the kernel's caches.
 func (c *Client) onRecall(f *meta.Recall) {
-	c.stats.Recalls++
+	if f.ID != ownRecall {
+		c.stats.Recalls++
+	}
 	rc := &recall{id: f.ID, start: c.now}
 	var items []Inval
 	for i := range f.Items {
@@ -47,6 +49,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 		if it.Mode != meta.RecallQuery && it.Mode != meta.RecallDrain {
 			rc.pendingLocks += c.locks.handOverLocksThen(n, func() { rc.pendingLocks-- })
 			n.heldName = nil
+			n.dropAccess()
 		}
 		n.recallLimit = min(n.recallLimit, it.remaining)
 		n.recalls++
@@ -196,6 +199,10 @@ func (c *Client) ackRecall(rc *recall) {
 			lowered = append(lowered, meta.Grant{Ino: it.Ino, Kind: n.lease})
 		}
 		c.leases.removeIfUnused(n)
+	}
+	if rc.id == ownRecall {
+		c.send(&meta.Release{LogSeq: rc.flushSeq, Leases: []meta.Grant{{Ino: rc.items[0].Ino, Kind: meta.LeaseRead}}})
+		return
 	}
 	c.emit(HandedOver{c.now - rc.start})
 	c.send(&meta.Ack{Recall: rc.id, LogSeq: rc.flushSeq, Less: lowered})

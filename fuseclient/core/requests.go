@@ -61,7 +61,10 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 	if c.cachesForever() {
 		cache, timeouts = c.snapshotTimeouts(result)
 	}
-	c.emit(Answer{ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts, Local: r.local, ReportRead: reportRead, Stale: r.stale})
+	c.emit(Answer{
+		ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts,
+		Local: r.local, ReportRead: reportRead, Stale: r.stale, Contended: c.cache.isOfContendedDir(result),
+	})
 	c.unlockDirs(r)
 }
 
@@ -154,6 +157,12 @@ func (c *Client) handleRequest(ev Request) {
 		if !c.slicer.acquireBeforeRead(r, o.(meta.Op), read) {
 			read()
 		}
+	case GetAccess:
+		if !c.cache.accessLocal(r, o.Ino) {
+			get := &meta.GetAttr{Ino: o.Ino}
+			r.args = get
+			c.readMetadata(r, get)
+		}
 	case *meta.PathOf, *meta.ListSorted:
 		c.callServerV3(r, o.(meta.Op))
 	case *meta.FindInode: // the adapter has checked the cluster version
@@ -202,7 +211,7 @@ func (c *Client) readMetadata(r *request, body meta.Op) {
 	if c.prefetch.observe(r, body) || local {
 		return
 	}
-	if l, ok := body.(*meta.Lookup); !ok || !c.cache.listBeforeLookup(r, l) {
+	if l, ok := body.(*meta.Lookup); !ok || !c.cache.listBeforeLookup(r, l) && !c.cache.lookupWithContent(r, l) {
 		c.callServer(r, body)
 	}
 }

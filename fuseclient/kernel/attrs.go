@@ -199,7 +199,7 @@ func replyAttrs(op any, a *core.Answer) iter.Seq2[*meta.Attr, core.Time] {
 		switch r := a.Result.(type) {
 		case *meta.AttrResult:
 			switch op.(type) {
-			case *meta.GetAttr, *meta.SetAttr:
+			case *meta.GetAttr, core.GetAccess, *meta.SetAttr:
 				yield(&r.Attr, a.Cache.Attr)
 			}
 		case *meta.EntryResult:

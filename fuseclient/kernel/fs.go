@@ -26,6 +26,7 @@ type fileSystem struct {
 	backend            Backend
 	conn               *conn
 	acl, locks         bool // as in Config
+	contended          contendedDirs
 }
 
 var _ fuse.RawFileSystem = (*fileSystem)(nil)
@@ -213,13 +214,18 @@ func (f *fileSystem) doAttr(h *fuse.InHeader, op any, kind answerKind, out *fuse
 // GETATTR.
 func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.Duration, error) {
 	ino, call := f.ino(h.NodeId), f.conn.call(h.Unique)
-	r, a, err := do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: ino})
+	var op any = &meta.GetAttr{Ino: ino}
+	if f.contended.has(ino) && f.contended.checksAccessOnly(caller(h.Pid)) {
+		op = core.GetAccess{Ino: ino}
+	}
+	r, a, err := do[*meta.AttrResult](f, h, op)
 	if call.retried = call.outOfOrder; call.retried {
 		r, a, err = do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: ino})
 	}
 	if err != nil {
 		return nil, 0, err
 	}
+	f.contended.note(ino, a.Contended)
 	switch late, ok := f.conn.syncKernelInode(call, &r.Attr, flags&fuse.FUSE_GETATTR_FH != 0); {
 	case !ok:
 		return nil, 0, errs.E("kernel.getattr", errs.Interrupted, "", nil)

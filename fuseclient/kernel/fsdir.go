@@ -31,15 +31,15 @@ func entryBytes(name string, plus bool) int {
 	return n
 }
 
-// OpenDir implements fuse.RawFileSystem. A directory handle has no state,
+// OpenDir implements fuse.RawFileSystem. A directory handle needs no state,
 // because cookies stay valid when the directory changes.
-func (f *fileSystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, _ *fuse.OpenOut) fuse.Status {
-	f.conn.openDirs.add(f.ino(in.NodeId), 1)
+func (*fileSystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	out.Fh = in.Unique
 	return fuse.OK
 }
 
 // ReleaseDir implements fuse.RawFileSystem.
-func (f *fileSystem) ReleaseDir(in *fuse.ReleaseIn) { f.conn.openDirs.add(f.ino(in.NodeId), -1) }
+func (f *fileSystem) ReleaseDir(in *fuse.ReleaseIn) { f.contended.takeRest(in.Fh, offStart) }
 
 // FsyncDir implements fuse.RawFileSystem. It makes the directory's entries
 // durable.
@@ -60,11 +60,12 @@ func (f *fileSystem) ReadDirPlus(_ <-chan struct{}, in *fuse.ReadIn, out *fuse.D
 
 // dirWriter fills the kernel's buffer.
 type dirWriter struct {
-	f    *fileSystem
-	out  *fuse.DirEntryList
-	dir  uint64 // node
-	free int    // bytes left
-	plus bool
+	f         *fileSystem
+	out       *fuse.DirEntryList
+	dir       uint64 // node
+	free      int    // bytes left
+	plus      bool
+	namesOnly bool // the entries have no attributes and pins, even if plus is set
 }
 
 // writeDots writes "." and ".." unless the stream has passed them. ".." shows
@@ -102,6 +103,8 @@ func (w *dirWriter) writeGroup(g []meta.DirEntry, timeouts []core.Cache) bool {
 		e := &g[i]
 		d := fuse.DirEntry{Name: e.Name, Ino: uint64(e.Attr.Ino), Mode: e.Attr.Mode, Off: e.Cookie}
 		switch {
+		case w.plus && w.namesOnly:
+			w.out.AddDirLookupEntry(d) // node 0
 		case w.plus && w.f.conn.holds.find(w.dir, e.Name) != nil:
 			w.out.AddDirLookupEntry(d) // node 0: the kernel keeps its existing entry
 			w.f.backend.Forget(e.Attr.Ino, 1)
@@ -127,19 +130,13 @@ func (f *fileSystem) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool)
 		w.writeDots(cookie, ino)
 		cookie = offStart
 	}
-	typical := direntBytes + typicalName
-	if plus {
-		typical += entryOutBytes
-	}
-	r, a, err := do[*meta.DirResult](f, &in.InHeader, &meta.ReadDir{
-		Dir: ino, Cookie: cookie, Limit: uint32(max(1, w.free/typical)), Plus: plus,
-	})
+	r, a, err := w.fetch(in, cookie)
 	if err != nil {
 		return err
 	}
 	given := 0 // entries taken into the reply
 	defer func() { f.unpin(r, given) }()
-	if plus && !r.Plus {
+	if plus && !w.namesOnly && !r.Plus {
 		return errs.E(op, errs.IO, "page without attributes", nil)
 	}
 	if len(r.Entries) == 0 && !r.EOF {
@@ -173,7 +170,29 @@ func (f *fileSystem) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool)
 	if given == 0 && len(r.Entries) > 0 && in.Offset >= offDotDot {
 		return errs.E(op, errs.IO, "entries of one cookie exceed the kernel's buffer", nil)
 	}
+	if w.namesOnly {
+		f.contended.keepRest(in.Fh, r, given)
+	}
 	return nil
+}
+
+// fetch returns the entries after cookie. Those of a contended directory come without attributes,
+// which could not be cached, and in one round trip for the whole listing.
+func (w *dirWriter) fetch(in *fuse.ReadIn, cookie uint64) (*meta.DirResult, core.Answer, error) {
+	if rest := w.f.contended.takeRest(in.Fh, cookie); rest != nil {
+		w.namesOnly = true
+		return rest, core.Answer{}, nil
+	}
+	typical := direntBytes + typicalName
+	if w.plus {
+		typical += entryOutBytes
+	}
+	op := &meta.ReadDir{Dir: w.f.ino(w.dir), Cookie: cookie, Limit: uint32(max(1, w.free/typical)), Plus: w.plus}
+	w.namesOnly = w.f.contended.has(op.Dir)
+	if w.namesOnly {
+		op.Limit, op.Plus = contendedPage, false
+	}
+	return do[*meta.DirResult](w.f, &in.InHeader, op)
 }
 
 // unpin returns the pins of the page's entries that did not fit into the reply.

@@ -3,3 +3,5 @@
 package kernel
 
 const oldRename = -1
+
+var olderPathCalls []int

@@ -87,10 +87,10 @@ func (ac *acquirer) latchAndExecute(a *acquireRequest, wants []meta.Grant) {
 	var specs []latchSpec
 	for _, w := range wants {
 		a.refused = a.refused || se.recalls.isRevoking(w.Ino)
-		// It would wait for all changes of a crowded directory, and block them, only to be refused.
-		a.refused = a.refused || w.Kind == meta.LeaseWrite && se.sharesDirectories() && se.drive.contention.deniesLeases(w.Ino)
+		// It would wait for all changes of a contended inode, and block them, only to be refused.
+		a.refused = a.refused || w.Kind == meta.LeaseWrite && se.drive.contention.isContended(w.Ino)
 		// Synchronous writes keep a contended file latched, so a reader has to queue with them.
-		queues := se.usesTimeSlices() && se.drive.contention.deniesWriteLease(w.Ino)
+		queues := se.usesTimeSlices() && se.drive.contention.isContended(w.Ino)
 		if w.Kind == meta.LeaseWrite || queues {
 			specs = append(specs, latchSpec{latchKey{ino: w.Ino}, latchExclusive})
 		}
@@ -192,9 +192,7 @@ func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResul
 				ac.recalls.drain(w.Ino, se)
 			}
 		default:
-			if se.usesTimeSlices() {
-				d.contention.recordWriter(attr.Ino, attr.IsDir(), se)
-			}
+			d.contention.recordWriter(attr.Ino, attr.IsDir(), se)
 			d.recordWaitingWriters(attr, se)
 			for _, l := range d.leases.on(w.Ino) {
 				if l.holder != se {
@@ -211,9 +209,6 @@ func (ac *acquirer) planAcquireRecalls(a *acquireRequest, res *meta.AcquireResul
 
 // recordWaitingWriters counts the sessions that queue behind se for an inode (rule S9).
 func (d *drive) recordWaitingWriters(attr *meta.Attr, se *session) {
-	if !se.usesTimeSlices() {
-		return
-	}
 	for _, waiter := range d.latches.waiters(attr.Ino) {
 		d.contention.recordWriter(attr.Ino, attr.IsDir(), waiter.owner)
 	}
@@ -223,7 +218,7 @@ func (d *drive) recordWaitingWriters(attr *meta.Attr, se *session) {
 // at it (rule S9).
 func (d *drive) allShareDirectory(dir meta.Ino, se *session) bool {
 	for _, l := range d.leases.on(dir) {
-		if !l.holder.sharesDirectories() {
+		if !l.holder.sharesDirectories() && !l.accessOnly {
 			return false
 		}
 	}
@@ -248,5 +243,9 @@ func (a *acquireRequest) grantWanted(g *grantBuilder, w meta.Grant, attr *meta.A
 	if w.Kind != meta.LeaseRead && se.mayGetWriteLease(w.Ino) && se.isOnlyUser(w.Ino) {
 		kind = meta.LeaseWrite
 	}
-	g.grantByType(attr, kind)
+	if w.Kind == meta.LeaseRead && !attr.IsDir() {
+		g.grant(w.Ino, kind) // for its content
+	} else {
+		g.grantUncontended(w.Ino, kind)
+	}
 }

@@ -43,6 +43,7 @@ type StreamOpened struct {
 	RefreshesMaps bool // see meta.HeaderRefreshesMaps
 	ReportsUse    bool // see meta.HeaderReportsUse
 	KeepsProofs   bool // see meta.HeaderKeepsProofs
+	AccessLeases  bool // see meta.HeaderAccessLeases
 	Keyless       bool // the client has not proved the cluster key, so its session is untrusted
 }
 

@@ -147,7 +147,7 @@ func (d *drive) leasesOfKind(kind meta.LeaseKind) (targets []recallTarget) {
 		}
 		slices.Sort(inos)
 		for _, ino := range inos {
-			targets = append(targets, recallTarget{holder: se, ino: ino, mode: mode, background: true})
+			targets = append(targets, recallTarget{holder: se, ino: ino, mode: mode})
 		}
 	}
 	return targets
@@ -200,7 +200,7 @@ func (k *barrierKeeper) recallCreated(se *session, records []meta.LogRecord) {
 	var targets []recallTarget
 	for _, r := range records {
 		if create, ok := r.Op.(*meta.Make); ok && se.leaseKind(create.Ino) == meta.LeaseWrite {
-			targets = append(targets, recallTarget{holder: se, ino: create.Ino, mode: meta.RecallDowngrade, background: true})
+			targets = append(targets, recallTarget{holder: se, ino: create.Ino, mode: meta.RecallDowngrade})
 		}
 	}
 	k.recalls.recallWithoutWaiting(targets)

@@ -6,36 +6,27 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// A lease that keeps moving between sessions costs more than it saves. So inodes that
-// several sessions use at once get fewer leases for a while (rule S4), and a directory that
-// only one session uses again is handed over to it (rule S7). Sessions that use time slices
-// get much work done between two recalls, so a few of them do not count (rule S9).
+// A lease that is recalled before it was of use costs more than it saves. A few sessions can take
+// turns at an inode, and get much done in each turn (rule S9). An inode whose recent users need
+// more turns than that is contended, and gets no leases that a change would have to recall (rule S4).
 
 const (
-	promoteAfterChanges = 8 // consecutive changes of a directory by one session
-	maxWriteRecalls     = 4 // recalls of an inode's write lease within contentionWindow
-
-	// maxSlicingWriters is how many sessions may take turns at writing one inode. More of
-	// them would wait too long for each other.
-	maxSlicingWriters = 4
+	// maxTurns is how many sessions may take turns at writing one inode. More of them would
+	// wait too long for each other.
+	maxTurns = 4
+	// readerTurns is what all readers of a file's content take together. They need a lease,
+	// and get none while two writers hand theirs to each other.
+	readerTurns = maxTurns - 1
+	// soleWriterRun is how many consecutive changes show that the other writers have stopped.
+	soleWriterRun = 8
 )
 
-// contentionWindow is how close the changes of two sessions must be to conflict: 2 s.
+// contentionWindow is how long a session counts as a user of an inode: 2 s.
 func (e *env) contentionWindow() Time { return e.cfg.TTL * 2 / 15 }
-
-// contentionPenalty is how long leases are withheld after a conflict: 30 s.
-func (e *env) contentionPenalty() Time { return e.cfg.TTL * 2 }
-
-// crowdPenalty replaces contentionPenalty for sessions that use time slices, because it costs
-// them little to try again: 2 s.
-func (e *env) crowdPenalty() Time { return e.contentionWindow() }
 
 // promotionQuiet is how long no other session must have used a directory before one session
 // may take it over: 1 s.
 func (e *env) promotionQuiet() Time { return e.cfg.TTL / 15 }
-
-// writerWindow is how long a session counts as a writer after it asked for the lease: 250 ms.
-func (e *env) writerWindow() Time { return e.cfg.TTL / 60 }
 
 // contention tracks the recent use of a drive's inodes.
 type contention struct {
@@ -48,24 +39,19 @@ type contention struct {
 type inodeActivity struct {
 	ino     meta.Ino
 	updated Time
+	users   []inodeUser // the latest ones, oldest first
 
-	// For a directory.
-	lastWriter       meta.SessionID // the last session that changed its entries
-	changes          int            // consecutive changes by that session
-	lastChange       Time
-	lastWriterShares bool           // see session.sharesDirectories
-	lastOtherUse     Time           // by any session but lastWriter
-	lastReader       meta.SessionID // the last such session that read it
-	noLeasesUntil    Time
-
-	writeRecalls      [maxWriteRecalls]Time // the latest recalls of a write lease, oldest first
-	noWriteLeaseUntil Time
-
-	writers []recentWriter // that took the write lease from another session, oldest first
+	lastWriter   meta.SessionID // the last session that changed it
+	changes      int            // consecutive changes by that session
+	lastChange   Time
+	lastOtherUse Time           // by any session but lastWriter
+	lastReader   meta.SessionID // the last such session that read its entries
 }
 
-type recentWriter struct {
+// inodeUser is a writer, or with session 0 the readers of a file's content.
+type inodeUser struct {
 	session meta.SessionID
+	turns   int
 	at      Time
 }
 
@@ -75,9 +61,6 @@ func (c *contention) activity(ino meta.Ino) *inodeActivity {
 	a := c.inodes[ino]
 	if a == nil {
 		a = &inodeActivity{ino: ino, lastChange: -c.contentionWindow(), lastOtherUse: -c.promotionQuiet()}
-		for i := range a.writeRecalls {
-			a.writeRecalls[i] = -2*c.contentionWindow() - 1
-		}
 		c.inodes[ino] = a
 		c.queue = append(c.queue, a)
 	}
@@ -89,33 +72,48 @@ func (c *contention) activity(ino meta.Ino) *inodeActivity {
 func (c *contention) expireSome() {
 	for i := 0; i < 2 && len(c.queue) > 0; i++ {
 		a := c.queue[0]
-		switch age := c.now - a.updated; {
-		case age <= c.contentionWindow():
-			return
-		case age <= c.contentionPenalty()+c.contentionWindow():
-			c.queue = append(c.queue[1:], a)
-		default:
-			c.queue = c.queue[1:]
+		c.queue = c.queue[1:]
+		if c.now-a.updated <= c.contentionWindow() {
+			c.queue = append(c.queue, a)
+		} else {
 			delete(c.inodes, a.ino)
 		}
 	}
 }
 
-// recordDirChange notes that a session changes the entries of a directory.
-func (c *contention) recordDirChange(dir meta.Ino, se *session) {
+func (c *contention) addUser(ino meta.Ino, user inodeUser) {
+	a, was := c.activity(ino), c.isContended(ino)
+	a.users = slices.DeleteFunc(a.users, func(u inodeUser) bool { return u.session == user.session })
+	a.users = append(slices.Delete(a.users, 0, max(0, len(a.users)-maxTurns)), user)
+	if !was && c.isContended(ino) {
+		c.stats.Contended++
+	}
+}
+
+// recordWriter notes that a session changes an inode, or recalls it in order to. A client without
+// time slices for it takes all turns, so it can share the inode with nobody.
+func (c *contention) recordWriter(ino meta.Ino, isDir bool, se *session) {
+	turns := maxTurns
+	if se.sharesDirectories() || !isDir && se.usesTimeSlices() {
+		turns = 1
+	}
+	c.addUser(ino, inodeUser{se.ID, turns, c.now})
+}
+
+// recordChange notes a synchronous change, or a logged one of a directory's entries.
+func (c *contention) recordChange(ino meta.Ino, isDir bool, se *session) {
 	if len(se.drive.sessions) < 2 {
 		return
 	}
-	a := c.activity(dir)
+	a := c.activity(ino)
 	if a.changes > 0 && a.lastWriter != se.ID {
-		bothShare := a.lastWriterShares && se.sharesDirectories()
-		if c.now-a.lastChange <= c.contentionWindow() && !bothShare {
-			c.penalize(&a.noLeasesUntil, c.contentionPenalty())
-		}
 		a.changes, a.lastOtherUse = 0, c.now
 	}
-	a.lastWriter, a.lastChange, a.lastWriterShares = se.ID, c.now, se.sharesDirectories()
-	a.changes++
+	a.lastWriter, a.lastChange = se.ID, c.now
+	if a.changes++; a.changes >= soleWriterRun {
+		a.users = slices.DeleteFunc(a.users, func(u inodeUser) bool { return u.session != 0 })
+	}
+	c.recordWriter(ino, isDir, se)
 }
 
 // recordDirRead notes that a session reads a directory.
@@ -125,61 +123,27 @@ func (c *contention) recordDirRead(dir meta.Ino, se *session) {
 	}
 }
 
-// recordWriteRecall notes that a write lease is recalled for another session.
-func (c *contention) recordWriteRecall(ino meta.Ino) {
-	a := c.activity(ino)
-	copy(a.writeRecalls[:], a.writeRecalls[1:])
-	a.writeRecalls[maxWriteRecalls-1] = c.now
-	if c.now-a.writeRecalls[0] <= c.contentionWindow() {
-		c.penalize(&a.noWriteLeaseUntil, c.contentionPenalty())
-	}
-}
-
-// recordWriter notes that a session recalls an inode in order to write it.
-func (c *contention) recordWriter(ino meta.Ino, isDir bool, se *session) {
-	a := c.activity(ino)
-	a.writers = slices.DeleteFunc(a.writers, func(w recentWriter) bool {
-		return w.session == se.ID || c.now-w.at > c.writerWindow()
-	})
-	a.writers = append(a.writers[max(0, len(a.writers)-maxSlicingWriters):], recentWriter{se.ID, c.now})
-	switch {
-	case len(a.writers) <= maxSlicingWriters:
-	case isDir:
-		c.penalize(&a.noLeasesUntil, c.crowdPenalty())
-	default:
-		c.penalize(&a.noWriteLeaseUntil, c.crowdPenalty())
-	}
-}
-
-// recordSynchronousChange keeps withholding the leases of an inode while many sessions change it.
-func (c *contention) recordSynchronousChange(ino meta.Ino, se *session) {
-	if c.deniesWriteLease(ino) && se.usesTimeSlices() {
-		c.recordWriter(ino, c.deniesLeases(ino), se)
-	}
-}
-
-// recordContentRead notes that a session reads a file which another one holds for writing.
-// The reader needs a lease, and gets none while two writers hand theirs to each other.
+// recordContentRead notes that a session reads a file which another one holds for writing. A
+// writer reads in its own turn.
 func (c *contention) recordContentRead(ino meta.Ino, se *session) {
-	a, others := c.inodes[ino], 0
-	if a == nil {
-		return
+	isWriter := func(u inodeUser) bool { return u.session == se.ID && c.now-u.at <= c.contentionWindow() }
+	if a := c.inodes[ino]; a != nil && !slices.ContainsFunc(a.users, isWriter) {
+		c.addUser(ino, inodeUser{0, readerTurns, c.now})
 	}
-	for _, w := range a.writers {
-		if w.session != se.ID && c.now-w.at <= c.writerWindow() {
-			others++
+}
+
+// isContended reports whether the recent users of an inode cannot take turns at its lease.
+func (c *contention) isContended(ino meta.Ino) bool {
+	a, turns := c.inodes[ino], 0
+	if a == nil || c.breaks.grantContended {
+		return false
+	}
+	for _, u := range a.users {
+		if c.now-u.at <= c.contentionWindow() {
+			turns += u.turns
 		}
 	}
-	if others > 1 {
-		c.penalize(&c.activity(ino).noWriteLeaseUntil, c.crowdPenalty())
-	}
-}
-
-func (c *contention) penalize(until *Time, duration Time) {
-	if *until <= c.now {
-		c.stats.Contended++
-	}
-	*until = max(*until, c.now+duration)
+	return turns > maxTurns
 }
 
 // isIdle reports whether the entries of a directory have not changed lately. A reader of an
@@ -201,18 +165,6 @@ func (c *contention) unusedByOthers(dir meta.Ino, se *session) bool {
 // other holders should drain their leases (rule S7).
 func (c *contention) shouldPromote(dir meta.Ino, se *session) bool {
 	a := c.inodes[dir]
-	return a != nil && a.lastWriter == se.ID && a.changes >= promoteAfterChanges &&
+	return a != nil && a.lastWriter == se.ID && a.changes >= soleWriterRun &&
 		c.now-a.lastOtherUse >= c.promotionQuiet()
-}
-
-// deniesLeases reports whether a directory may not be leased at all.
-func (c *contention) deniesLeases(dir meta.Ino) bool {
-	a := c.inodes[dir]
-	return a != nil && c.now < a.noLeasesUntil && !c.breaks.grantContended
-}
-
-// deniesWriteLease reports whether an inode may not be leased for writing.
-func (c *contention) deniesWriteLease(ino meta.Ino) bool {
-	a := c.inodes[ino]
-	return a != nil && c.now < max(a.noWriteLeaseUntil, a.noLeasesUntil) && !c.breaks.grantContended
 }

@@ -23,7 +23,7 @@ func (se *session) mayGetLeases() bool {
 // mayGetWriteLease reports whether the session's mode, the inode's contention and the
 // drive's barriers allow a write lease.
 func (se *session) mayGetWriteLease(ino meta.Ino) bool {
-	return se.mayWriteLocally() && !se.drive.contention.deniesWriteLease(ino) && !se.drive.barrier.withholds(meta.LeaseWrite)
+	return se.mayWriteLocally() && !se.drive.contention.isContended(ino) && !se.drive.barrier.withholds(meta.LeaseWrite)
 }
 
 // isOnlyUser reports whether no other session has a lease on an inode (rule S7).
@@ -71,12 +71,14 @@ func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.
 	g := grantBuilder{se: se, asOf: token}
 	switch op := op.(type) {
 	case *meta.Lookup:
-		g.grantDirIf(g.nameIsCurrent(op.Parent, op.Name), op.Parent, meta.LeaseRead)
+		g.grantIf(g.nameIsCurrent(op.Parent, op.Name), op.Parent, meta.LeaseRead)
 		g.grantEntries(o, se.leaseKind(op.Parent))
+	case *meta.LookupFile:
+		return grantsOfRead(se, &op.Lookup, o, token)
 	case *meta.ReadDir:
 		if o.Err == nil {
-			g.grantDirIf(g.inodeIsCurrent(op.Dir), op.Dir, meta.LeaseRead)
-			g.grantEntries(o, se.leaseKind(op.Dir))
+			g.grantIf(g.inodeIsCurrent(op.Dir), op.Dir, meta.LeaseRead)
+			g.grantListedEntries(op.Dir, o, se.leaseKind(op.Dir))
 		}
 	case *meta.ListSorted, *meta.FindInode: // no client caches them
 	case *meta.ListDir:
@@ -86,8 +88,8 @@ func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.
 	default:
 		switch ino, _ := readSubject(op); {
 		case ino == 0:
-		case se.sharesDirectories() && se.drive.contention.deniesLeases(ino):
-			g.countRefusal() // the next change would have to recall it
+		case op.Kind() != meta.KindReadMap && se.drive.contention.isContended(ino): // cached pages need a lease
+			g.grantAccess(op, inodeAttr(o))
 		case (g.inodeIsCurrent(ino) || g.joinsReaders(op, ino)) && !se.isUnleasedOrphan(inodeAttr(o)):
 			g.grant(ino, meta.LeaseRead)
 		default:
@@ -108,7 +110,7 @@ func grantsOfMutation(se *session, op meta.Op, o *meta.Outcome) []meta.Grant {
 	names := meta.Describe(op).Names
 	for i, n := range names {
 		if (i == 0 || n.Dir != names[i-1].Dir) && g.nameIsCurrent(n.Dir, n.Name) {
-			g.grantDir(n.Dir, se.bestLease(n.Dir))
+			g.grantUncontended(n.Dir, se.bestLease(n.Dir))
 		}
 	}
 	var attr *meta.Attr
@@ -123,7 +125,11 @@ func grantsOfMutation(se *session, op meta.Op, o *meta.Outcome) []meta.Grant {
 		}
 	}
 	if attr != nil && g.inodeIsCurrent(attr.Ino) {
-		g.grant(attr.Ino, se.bestLease(attr.Ino))
+		kind := se.bestLease(attr.Ino)
+		if move, ok := op.(*meta.Rename); ok && se.drive.contention.isContended(move.NewParent) {
+			kind = meta.LeaseRead // it has been put there for others to read
+		}
+		g.grantUncontended(attr.Ino, kind)
 	}
 	return g.grants
 }
@@ -222,23 +228,44 @@ func (g *grantBuilder) grant(ino meta.Ino, kind meta.LeaseKind) {
 	g.grants = append(g.grants, meta.Grant{Ino: ino, Kind: kind})
 }
 
-// grantDir is grant for a directory, which gets no lease while it is contended (rule S4).
-func (g *grantBuilder) grantDir(dir meta.Ino, kind meta.LeaseKind) { g.grantDirIf(true, dir, kind) }
+// grantUncontended is grant, unless the next change would have to recall the lease (rule S4).
+func (g *grantBuilder) grantUncontended(ino meta.Ino, kind meta.LeaseKind) {
+	g.grantIf(true, ino, kind)
+}
 
-func (g *grantBuilder) grantDirIf(current bool, dir meta.Ino, kind meta.LeaseKind) {
-	if !current || g.se.drive.contention.deniesLeases(dir) {
+func (g *grantBuilder) grantIf(current bool, ino meta.Ino, kind meta.LeaseKind) {
+	if !current || g.se.drive.contention.isContended(ino) {
 		g.countRefusal()
 		return
 	}
-	g.grant(dir, kind)
+	g.grant(ino, kind)
 }
 
-// grantByType calls grantDir or grant.
-func (g *grantBuilder) grantByType(a *meta.Attr, kind meta.LeaseKind) {
-	if a.IsDir() {
-		g.grantDir(a.Ino, kind)
-	} else {
-		g.grant(a.Ino, kind)
+// grantAccess grants an access lease with the attributes of a contended directory. A session
+// that still has an ordinary lease on it gets one when the next change has recalled that.
+func (g *grantBuilder) grantAccess(op meta.Op, attr *meta.Attr) {
+	se, d := g.se, g.se.drive
+	if op.Kind() != meta.KindGetAttr || attr == nil || !attr.IsDir() || attr.Nlink == 0 || !se.takesAccessLeases() {
+		g.countRefusal()
+		return
+	}
+	changing := d.latches.isLatchedItself(attr.Ino) || d.changes.changedItselfSince(attr.Ino, g.asOf)
+	if l := se.lease(attr.Ino); l != nil && !l.accessOnly || changing && !d.breaks.staleAccess {
+		g.countRefusal()
+		return
+	}
+	g.grant(attr.Ino, meta.LeaseRead)
+	if len(g.grants) > 0 {
+		se.lease(attr.Ino).accessOnly = true
+		g.grants = append(g.grants, meta.Grant{Ino: attr.Ino, Kind: meta.LeaseNone})
+	}
+}
+
+// grantListedEntries is grantEntries, unless the directory is contended. Its entries are
+// then likely to be replaced before the client uses them.
+func (g *grantBuilder) grantListedEntries(dir meta.Ino, o *meta.Outcome, dirLease meta.LeaseKind) {
+	if !g.se.drive.contention.isContended(dir) {
+		g.grantEntries(o, dirLease)
 	}
 }
 
@@ -250,9 +277,9 @@ func (g *grantBuilder) grantEntries(o *meta.Outcome, dirLease meta.LeaseKind) {
 		case !g.inodeIsCurrent(a.Ino):
 			g.countRefusal()
 		case dirLease == meta.LeaseWrite:
-			g.grantByType(a, g.se.bestLease(a.Ino))
+			g.grantUncontended(a.Ino, g.se.bestLease(a.Ino))
 		default:
-			g.grantByType(a, meta.LeaseRead)
+			g.grantUncontended(a.Ino, meta.LeaseRead)
 		}
 	})
 }
@@ -264,11 +291,11 @@ func (g *grantBuilder) grantListing(op *meta.ListDir, o *meta.Outcome) {
 	if op.Write {
 		kind = g.se.bestLease(op.Dir)
 	}
-	g.grantDirIf(g.inodeIsCurrent(op.Dir), op.Dir, kind)
+	g.grantIf(g.inodeIsCurrent(op.Dir), op.Dir, kind)
 	if !op.Speculative {
 		kind = g.se.leaseKind(op.Dir)
 	} else if len(g.grants) == 0 {
 		return // the client cannot use the entries without caching their names
 	}
-	g.grantEntries(o, kind)
+	g.grantListedEntries(op.Dir, o, kind)
 }

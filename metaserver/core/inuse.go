@@ -120,7 +120,7 @@ func (in *inquirer) ask(q *inquiry, x *question) {
 	var targets []recallTarget // an older mount reports only its locks, and only for a recall
 	for _, ino := range x.files {
 		if x.se.leaseKind(ino) == meta.LeaseWrite && x.se.lease(ino).managesLocks {
-			targets = append(targets, recallTarget{holder: x.se, ino: ino, mode: meta.RecallDowngrade, background: true})
+			targets = append(targets, recallTarget{holder: x.se, ino: ino, mode: meta.RecallDowngrade})
 		}
 	}
 	if len(targets) > 0 {

@@ -45,6 +45,7 @@ func (x sampleTree) samples() []sample {
 		mutation(&meta.Clone{Ino: x.file, Source: x.file}, "file release"),
 
 		read(&meta.Lookup{Parent: x.dir, Name: "file"}, "dir downgrade"),
+		read(&meta.LookupFile{Lookup: meta.Lookup{Parent: x.dir, Name: "file"}}, "dir downgrade"),
 		read(&meta.GetAttr{Ino: x.file}, "file query"),
 		read(&meta.Readlink{Ino: x.link}, "link query"),
 		read(&meta.ReadDir{Dir: x.dir, Limit: 9}, "dir downgrade"),

@@ -27,7 +27,7 @@ func (a latchKey) compare(b latchKey) int {
 type latchMode uint8
 
 const (
-	latchShared    latchMode = iota // any with this mode; for a directory whose entries change
+	latchShared    latchMode = iota // any with this mode; for a directory whose entries change, and a file that is written
 	latchSession                    // those of the same session; for an inode that changes
 	latchExclusive                  // none; for a name, and for the inodes of an Acquire
 )
@@ -39,7 +39,11 @@ type latchSpec struct {
 }
 
 // latchesFor returns the latches that protect a TouchSet, in locking order.
-func latchesFor(set *TouchSet) []latchSpec {
+func latchesFor(op meta.Op, set *TouchSet) []latchSpec {
+	inodeMode := latchSession
+	if _, writes := op.(*meta.Write); writes {
+		inodeMode = latchShared
+	}
 	specs := make([]latchSpec, 0, len(set.Names)+len(set.Dirs)+len(set.Inos))
 	for _, n := range set.Names {
 		specs = append(specs, latchSpec{latchKey{n.Dir, n.Name}, latchExclusive})
@@ -48,7 +52,7 @@ func latchesFor(set *TouchSet) []latchSpec {
 		specs = append(specs, latchSpec{latchKey{ino: ino}, latchShared})
 	}
 	for _, ino := range set.Inos {
-		specs = append(specs, latchSpec{latchKey{ino: ino}, latchSession})
+		specs = append(specs, latchSpec{latchKey{ino: ino}, inodeMode})
 	}
 	return sortLatches(specs)
 }

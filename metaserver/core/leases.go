@@ -18,9 +18,16 @@ type lease struct {
 	kind, logKind meta.LeaseKind
 
 	serial       uint64 // increases with each new lease of the holder; see leaseAges
+	accessOnly   bool   // see meta.HeaderAccessLeases
 	draining     bool   // the holder has been asked to release it when convenient
 	managesLocks bool   // the holder of a write lease may be granting file locks locally
 	grantsLocks  bool   // it said so when it reclaimed the lease; other sessions' locks are then false claims
+}
+
+// isEasyToRelease reports whether the holder can give up the lease on a directory while one of its
+// own requests has locked that. Without INC_EPOCH, its kernel caches names only under a write lease.
+func (l *lease) isEasyToRelease() bool {
+	return l.holder.sharesDirectories() || l.kind == meta.LeaseRead && l.holder.takesAccessLeases()
 }
 
 // leasedInode is an inode with at least one lease.
@@ -116,7 +123,7 @@ func (t *leaseTable) raise(se *session, ino meta.Ino, kind meta.LeaseKind) *leas
 			t.writers++
 		}
 	}
-	l.kind, l.logKind = max(l.kind, kind), max(l.logKind, kind)
+	l.kind, l.logKind, l.accessOnly = max(l.kind, kind), max(l.logKind, kind), false
 	return l
 }
 

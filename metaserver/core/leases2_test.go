@@ -67,6 +67,7 @@ func TestGrantsOfOldAnswers(t *testing.T) {
 		}
 		if brk == "" { // stamps are dropped when no read needs them
 			w.hold = nil
+			w.later(w.s.contentionWindow() + 1)
 			change2 := w.call(1, 2, &meta.SetAttr{Ino: f, Set: meta.SetMode, Mode: 0o601})
 			wantGrants(t, change2, show64(f)+"w")
 			if n := len(w.s.sessions.drive(1).changes.stamps); n != 0 {
@@ -216,6 +217,7 @@ func TestChildrenOfAHeldDirectory(t *testing.T) {
 // refused at once.
 func TestAcquire(t *testing.T) {
 	w, d, f := two(t, "")
+	w.useTimeSlices(false, 1, 2)
 	w.busy(2, d)
 	w.call(2, 1, &meta.GetAttr{Ino: f})
 	w.call(2, 2, &meta.ReadDir{Dir: d, Limit: 1})

@@ -215,12 +215,7 @@ func TestS4Contention(t *testing.T) {
 		}
 		w.call(1, 5, &meta.GetAttr{Ino: 1})
 		wantGrants(t, w.call(1, 2, wantWrite(1)), "")
-		w.renew(1, 2)
-		w.later(w.s.contentionPenalty() / 3)
-		w.renew(1, 2)
-		w.later(w.s.contentionPenalty() / 3)
-		w.renew(1, 2)
-		w.later(w.s.contentionPenalty() / 3)
+		w.later(w.s.contentionWindow() + 1)
 		wantGrants(t, w.call(2, 3, &meta.Lookup{Parent: 1, Name: "none"}), "1r")
 	}
 }
@@ -239,24 +234,21 @@ func TestS4SharedFile(t *testing.T) {
 		}
 		wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
 		take1(2, 1)
-		take1(1, 2)
-		take1(2, 1)
 		if brk != "" {
 			take1(1, 2)
-			take1(2, 1)
 			continue
 		}
-		// The fourth recall makes it contended, so the requester gets a read lease.
+		// Neither has time slices, so the second recall makes it contended.
 		w.op(1, 90, wantWrite(f))
-		rec := w.wantRecall(2, show64(f)+" release")
-		w.frame(2, &meta.Ack{Recall: rec.ID})
-		wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"r")
-		wantGrants(t, w.call(2, 91, wantWrite(f)), show64(f)+"r")
-		// A write is synchronous now, and recalls the readers' leases.
-		w.op(2, 92, &meta.SetAttr{Ino: f, Set: meta.SetSize, Size: 1})
-		rec = w.wantRecall(1, show64(f)+" release")
-		w.frame(1, &meta.Ack{Recall: rec.ID})
-		wantGrants(t, take[*meta.Reply](w, 2), show64(f)+"r")
+		w.frame(2, &meta.Ack{Recall: w.wantRecall(2, show64(f)+" release").ID})
+		wantGrants(t, take[*meta.Reply](w, 1), "")
+		wantGrants(t, w.call(2, 91, wantWrite(f)), "")
+		// Only a reader of the content gets a lease, which a synchronous write recalls.
+		wantGrants(t, w.call(1, 92, &meta.GetAttr{Ino: f}), "")
+		wantGrants(t, w.call(1, 93, &meta.ReadMap{Ino: f, Len: 1}), show64(f)+"r")
+		w.op(2, 94, &meta.SetAttr{Ino: f, Set: meta.SetSize, Size: 1})
+		w.frame(1, &meta.Ack{Recall: w.wantRecall(1, show64(f)+" release").ID})
+		wantGrants(t, take[*meta.Reply](w, 2), "")
 	}
 }
 
@@ -279,8 +271,8 @@ func TestS7NoWriteBesideOthers(t *testing.T) {
 func TestS7Promotion(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.call(2, 1, &meta.ReadDir{Dir: d, Limit: 4})
-	for i := range meta.OpID(promoteAfterChanges) {
-		w.later(w.s.promotionQuiet() / promoteAfterChanges)
+	for i := range meta.OpID(soleWriterRun) {
+		w.later(w.s.promotionQuiet() / soleWriterRun)
 		w.op(1, 10+i, mkdirIn(d, string(rune('a'+i))))
 		rec := take[*meta.Recall](w, 2)
 		w.frame(2, &meta.Ack{Recall: rec.ID})

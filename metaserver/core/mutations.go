@@ -150,13 +150,14 @@ func (m *mutation) planRecalls() []recallTarget {
 		for _, l := range d.leases.on(key.ino) {
 			done := l.kind != meta.LeaseWrite &&
 				(meta.OnlyReads(m.intent.Op, key.ino) || slices.Contains(m.recalled, recalledKey{l.holder, key}))
+			done = done || l.accessOnly && (!slices.Contains(m.touched.Inos, key.ino) || d.breaks.keepAccess)
 			if l.holder == m.se || done || slices.Contains(m.blocked, l.holder) {
 				continue
 			}
 			m.recalled = append(m.recalled, recalledKey{l.holder, key})
 			target := recallTarget{holder: l.holder, ino: key.ino, mode: mode, names: names}
-			if l.holder.sharesDirectories() && d.contention.deniesLeases(key.ino) {
-				// Otherwise every change of a crowded directory would ask each holder again.
+			if l.isEasyToRelease() && d.contention.isContended(key.ino) {
+				// Otherwise every change would ask each holder again.
 				target.mode, target.names = meta.RecallRelease, nil
 			}
 			targets = append(targets, target)
@@ -223,11 +224,11 @@ func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {
 	}
 	m.propose = func() {
 		for _, dir := range m.touched.Dirs {
-			se.drive.contention.recordDirChange(dir, se)
+			se.drive.contention.recordChange(dir, true, se)
 		}
-		for _, ino := range slices.Concat(m.touched.Dirs, m.touched.Inos) {
+		for _, ino := range m.touched.Inos {
 			if !meta.OnlyReads(f.Op, ino) {
-				se.drive.contention.recordSynchronousChange(ino, se)
+				se.drive.contention.recordChange(ino, false, se)
 			}
 		}
 		mu.proposals.add(proposal{item: m.item, mutation: m})
@@ -246,7 +247,7 @@ func (mu *mutator) start(m *mutation) {
 		mu.readTouchSet(m)
 	default:
 		m.touched = state.DeclaredBy(m.intent.Op)
-		mu.takeLatches(m, latchesFor(&m.touched))
+		mu.takeLatches(m, latchesFor(m.intent.Op, &m.touched))
 	}
 }
 
@@ -305,7 +306,7 @@ func (mu *mutator) onTouched(ev Touched) {
 		return
 	}
 	m.touched = set
-	specs := latchesFor(&set)
+	specs := latchesFor(m.intent.Op, &set)
 	if m.latches.covers(specs) {
 		mu.recallAndPropose(m)
 		return

@@ -126,6 +126,7 @@ func TestAcquireIsRefusedWhenItsSessionOwes(t *testing.T) {
 func TestOwingSessionIsRefused(t *testing.T) {
 	w, _, f := two(t, "")
 	w.open(3)
+	w.useTimeSlices(false, 1, 2, 3, 9)
 	w.call(2, 1, &meta.GetAttr{Ino: f})
 	w.call(3, 1, &meta.GetAttr{Ino: f})
 	w.op(1, 1, wantWrite(f)) // recalls both, holds the latch

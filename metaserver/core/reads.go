@@ -119,7 +119,7 @@ func (r *request) entriesToFlush(o *meta.Outcome) []recallTarget {
 	dir, readsEntries := readSubject(r.op)
 	// A client that looks up a name asks for the inode next, unless it may cache the reply.
 	// After a Query that would take a second recall.
-	downgrade := r.op.Kind() == meta.KindLookup || readsEntries && d.contention.isIdle(dir)
+	downgrade := r.op.Kind() == meta.KindLookup || r.op.Kind() == meta.KindLookupFile || readsEntries && d.contention.isIdle(dir)
 	var targets []recallTarget
 	forEachEntry(o, func(a *meta.Attr) {
 		if !r.needsFlush(a.Ino) {

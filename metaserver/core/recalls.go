@@ -28,8 +28,6 @@ type recallTarget struct {
 	ino    meta.Ino
 	mode   meta.RecallMode
 	names  []string // for meta.RecallNames
-
-	background bool // no other session wants the inode, so this is not contention
 }
 
 // recall is one Recall frame that has not completed.
@@ -238,9 +236,6 @@ func (rc *recaller) addItem(r *recall, t recallTarget) *recallItem {
 	if revokes(t.mode) {
 		t.holder.recalls.revoking[t.ino]++
 		t.holder.recalls.refuseAcquires(t.ino)
-		if !t.background && !t.holder.usesTimeSlices() && t.holder.leaseKind(t.ino) == meta.LeaseWrite {
-			t.holder.drive.contention.recordWriteRecall(t.ino)
-		}
 	}
 	return it
 }

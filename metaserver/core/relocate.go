@@ -63,7 +63,7 @@ func (r *relocator) targets(
 	for _, ino := range files {
 		for _, l := range d.leases.on(ino) {
 			if match(l) {
-				targets = append(targets, recallTarget{holder: l.holder, ino: ino, mode: mode, background: true})
+				targets = append(targets, recallTarget{holder: l.holder, ino: ino, mode: mode})
 			}
 		}
 	}

@@ -88,6 +88,8 @@ func (se *session) sharesDirectories() bool {
 	return se.usesTimeSlices() && se.stream.timeSlices.Directories
 }
 
+func (se *session) takesAccessLeases() bool { return se.stream != nil && se.stream.accessLeases }
+
 // confined reports whether the session is restricted to a subtree. The state enforces that
 // when it reads or applies an operation. In addition, the core lets such a session cause
 // no recall and no wait for an inode until the state has confirmed that the inode is inside.

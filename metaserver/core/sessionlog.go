@@ -115,7 +115,7 @@ func (se *session) admitRecord(op meta.Op, named []meta.Ino) (denied meta.Ino, o
 		}
 	}
 	for _, n := range desc.Names {
-		d.contention.recordDirChange(n.Dir, se)
+		d.contention.recordChange(n.Dir, true, se)
 	}
 	if create, ok := op.(*meta.Make); ok {
 		ino := create.Ino

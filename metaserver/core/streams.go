@@ -24,6 +24,7 @@ type stream struct {
 	refreshesMaps bool     // see meta.HeaderRefreshesMaps
 	reportsUse    bool     // see meta.HeaderReportsUse
 	keepsProofs   bool     // see meta.HeaderKeepsProofs
+	accessLeases  bool     // see meta.HeaderAccessLeases
 	keyless       bool     // see StreamOpened
 	greeted       bool     // an Open or Resume has been received
 	session       *session // set from Welcome until the stream is closed
@@ -78,7 +79,7 @@ type streamTable struct {
 func (t *streamTable) add(ev StreamOpened) {
 	t.byID[ev.Stream] = &stream{
 		id: ev.Stream, refreshesMaps: ev.RefreshesMaps, reportsUse: ev.ReportsUse, keepsProofs: ev.KeepsProofs, keyless: ev.Keyless,
-		answered: map[meta.OpID]bool{},
+		accessLeases: ev.AccessLeases, answered: map[meta.OpID]bool{},
 	}
 }
 

@@ -32,7 +32,7 @@ func TestS9LeaseKeepsMoving(t *testing.T) {
 		id++
 		wantGrants(t, w.call(1, id, wantWrite(ino)), show64(ino)+"w")
 		holder := StreamID(1)
-		for range 3 * maxWriteRecalls {
+		for range 3 * maxTurns {
 			id += 2
 			if ino == d {
 				entry := made(t, w.call(holder, id-1, mkdirIn(d, fmt.Sprint(id))))
@@ -60,7 +60,7 @@ func TestS9DirectoryNeedsBothSessions(t *testing.T) {
 // S9: one writer too many makes a file contended.
 func TestS9TooManyWriters(t *testing.T) {
 	w, _, f := two(t, "")
-	last := StreamID(maxSlicingWriters + 2)
+	last := StreamID(maxTurns + 2)
 	for st := StreamID(3); st <= last; st++ {
 		w.open(st)
 	}
@@ -68,18 +68,18 @@ func TestS9TooManyWriters(t *testing.T) {
 	wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
 	for st := StreamID(2); st <= last; st++ {
 		w.useTimeSlices(true, st)
-		want := "w"
+		want := show64(f) + "w"
 		if st == last {
-			want = "r"
+			want = ""
 		}
-		wantGrants(t, w.takeOver(st, st-1, 1, f), show64(f)+want)
+		wantGrants(t, w.takeOver(st, st-1, 1, f), want)
 	}
 }
 
 // S9: writers count as soon as they wait, and for as long as they write synchronously.
 func TestS9CrowdOfWriters(t *testing.T) {
 	w, _, f := two(t, "")
-	last := StreamID(maxSlicingWriters + 2)
+	last := StreamID(maxTurns + 2)
 	for st := StreamID(3); st <= last; st++ {
 		w.open(st)
 	}
@@ -92,20 +92,20 @@ func TestS9CrowdOfWriters(t *testing.T) {
 	}
 	w.release()
 	w.frame(1, &meta.Ack{Recall: w.wantRecall(1, show64(f)+" release").ID})
-	wantGrants(t, take[*meta.Reply](w, 2), show64(f)+"r")
+	wantGrants(t, take[*meta.Reply](w, 2), "")
 
 	d := w.s.sessions.byID[w.ids[1]].drive
-	for _, writers := range []StreamID{maxSlicingWriters + 1, maxSlicingWriters + 1, maxSlicingWriters} {
-		w.later(w.s.crowdPenalty() * 3 / 4)
-		if !d.contention.deniesWriteLease(f) {
+	for _, writers := range []StreamID{maxTurns + 1, maxTurns + 1, maxTurns} {
+		w.later(w.s.contentionWindow() * 3 / 4)
+		if !d.contention.isContended(f) {
 			t.Fatal("the write lease is available while the crowd writes")
 		}
 		for st := range writers {
-			d.contention.recordSynchronousChange(f, w.s.sessions.byID[w.ids[st+1]])
+			d.contention.recordChange(f, false, w.s.sessions.byID[w.ids[st+1]])
 		}
 	}
-	w.later(w.s.crowdPenalty() / 2)
-	if d.contention.deniesWriteLease(f) {
+	w.later(w.s.contentionWindow() / 2)
+	if d.contention.isContended(f) {
 		t.Fatal("the write lease is withheld after the crowd has gone")
 	}
 }
@@ -192,7 +192,7 @@ func TestS9ReaderBesideTwoWriters(t *testing.T) {
 	recall := w.wantRecall(1, show64(f)+" downgrade")
 	w.frame(1, &meta.Ack{Recall: recall.ID})
 	wantGrants(t, take[*meta.Reply](w, 3), show64(f)+"r")
-	wantGrants(t, w.call(2, 2, wantWrite(f)), show64(f)+"r")
+	wantGrants(t, w.call(2, 2, wantWrite(f)), "")
 
 	// The writes are synchronous now. A reader without a lease waits for its turn among them.
 	w.open(4)
@@ -200,9 +200,7 @@ func TestS9ReaderBesideTwoWriters(t *testing.T) {
 	w.op(1, 3, &meta.SetAttr{Ino: f, Set: meta.SetSize})
 	w.op(4, 1, &meta.Acquire{Wants: []meta.Grant{{Ino: f, Kind: meta.LeaseRead}}})
 	w.nothing(4)
-	for _, st := range []StreamID{2, 3} {
-		w.frame(st, &meta.Ack{Recall: w.wantRecall(st, show64(f)+" release").ID})
-	}
+	w.frame(3, &meta.Ack{Recall: w.wantRecall(3, show64(f)+" release").ID})
 	wantGrants(t, take[*meta.Reply](w, 4), show64(f)+"r")
 }
 
@@ -213,7 +211,7 @@ func TestS9CrowdedDirectory(t *testing.T) {
 	w.useTimeSlices(true, 1, 2)
 	wantGrants(t, w.call(2, 1, &meta.GetAttr{Ino: d}), show64(d)+"r")
 	contention := &w.s.sessions.byID[w.ids[1]].drive.contention
-	for id := range meta.SessionID(maxSlicingWriters + 1) {
+	for id := range meta.SessionID(maxTurns + 1) {
 		writer := &session{}
 		writer.ID = id
 		contention.recordWriter(d, true, writer)
@@ -225,7 +223,7 @@ func TestS9CrowdedDirectory(t *testing.T) {
 	wantGrants(t, w.call(2, 2, &meta.Lookup{Parent: d, Name: "none"}), "")
 	made(t, w.call(1, 2, mkdirIn(d, "b")))
 	w.nothing(2)
-	w.later(w.s.crowdPenalty())
+	w.later(w.s.contentionWindow() + 1)
 	wantGrants(t, w.call(2, 3, &meta.Lookup{Parent: d, Name: "none"}), show64(d)+"r")
 }
 
@@ -233,7 +231,7 @@ func TestS9CrowdedDirectory(t *testing.T) {
 // The directory is then not leased by any request, and an Acquire does not wait for its changes.
 func TestS9CrowdArrivesDuringRecall(t *testing.T) {
 	w, d, _ := two(t, "")
-	last := StreamID(maxSlicingWriters + 2)
+	last := StreamID(maxTurns + 2)
 	for st := StreamID(3); st <= last; st++ {
 		w.open(st)
 	}

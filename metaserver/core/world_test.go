@@ -14,22 +14,23 @@ import (
 // and inspect those that are sent. Effects wait in a queue, so that a test can hold some
 // back.
 type world struct {
-	t           testing.TB
-	s           *Server
-	now         Time
-	db          *kv.Mem
-	m           state.Machine
-	index       uint64
-	term        uint64
-	queue       []Effect
-	hold        func(Effect) bool // these stay in the queue
-	sent        map[StreamID][]meta.Frame
-	ids         map[StreamID]meta.SessionID
-	nonce       byte
-	busyAs      meta.OpID // see busy
-	notices     []string
-	keepsProofs bool // of the streams of open
-	trace       func(format string, args ...any)
+	t            testing.TB
+	s            *Server
+	now          Time
+	db           *kv.Mem
+	m            state.Machine
+	index        uint64
+	term         uint64
+	queue        []Effect
+	hold         func(Effect) bool // these stay in the queue
+	sent         map[StreamID][]meta.Frame
+	ids          map[StreamID]meta.SessionID
+	nonce        byte
+	busyAs       meta.OpID // see busy
+	notices      []string
+	accessLeases bool // of the streams of open
+	keepsProofs  bool // of the streams of open
+	trace        func(format string, args ...any)
 }
 
 func newWorld(t testing.TB, brk string) *world {
@@ -173,7 +174,7 @@ func (w *world) open(st StreamID, change ...func(*meta.Open)) {
 	for _, fn := range change {
 		fn(f)
 	}
-	w.step(StreamOpened{Stream: st, KeepsProofs: w.keepsProofs})
+	w.step(StreamOpened{Stream: st, KeepsProofs: w.keepsProofs, AccessLeases: w.accessLeases})
 	w.frame(st, f)
 	w.ids[st] = take[*meta.Welcome](w, st).Session
 }

@@ -64,6 +64,7 @@ func FuzzDecoders(f *testing.F) {
 		new(OpFrame),
 		new(Outcome),
 		new(FindInode),
+		new(LookupFile),
 		new(PathOf),
 		new(Pin),
 		new(Position),

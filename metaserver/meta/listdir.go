@@ -37,6 +37,15 @@ func (x *ListDir) ReadDir() *ReadDir {
 	return &ReadDir{Dir: x.Dir, Cookie: x.Cookie, Limit: x.Limit, Plus: true}
 }
 
+// LookupFile is Lookup with the extent map of a small file, which saves its reader a round trip.
+// It needs ClusterV4. Result: *ListResult with one entry.
+type LookupFile struct{ Lookup }
+
+// Kind implements Op.
+func (*LookupFile) Kind() OpKind { return KindLookupFile }
+
+func (x *LookupFile) minVersion() ClusterVersion { return ClusterV4 }
+
 // ListResult answers ListDir. Every entry of the page is pinned.
 type ListResult struct {
 	Page DirResult

@@ -39,6 +39,7 @@ const (
 	KindPathOf     OpKind = 76
 	KindListSorted OpKind = 77
 	KindFindInode  OpKind = 78
+	KindLookupFile OpKind = 79
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -118,6 +119,8 @@ func newRead(k OpKind) describedOp {
 		return new(ListDir)
 	case KindListSorted:
 		return new(ListSorted)
+	case KindLookupFile:
+		return new(LookupFile)
 	case KindFindInode:
 		return new(FindInode)
 	case KindPathOf:

@@ -42,21 +42,21 @@ type host struct {
 	tasks     context.Context // of the background work
 	stopTasks context.CancelFunc
 
-	core      *core.Server // owned by run
-	mail      *mailbox[core.Event]
-	calls     coreCalls
-	proposed  *mailbox[proposal]
-	readSlots chan struct{} // a slot for each read in flight
-	sortSlots chan struct{} // the same for meta.ListSorted, whose first page may take seconds
-	ctx       context.Context
-	stop      context.CancelFunc
-	wg        sync.WaitGroup
-	metrics   *metrics            // owned by run; nil: nothing is measured
-	timer     clock.Timer         // owned by run
-	lastNow   int64               // newest stamp given; owned by run
-	term      uint64              // of the core's newest term; owned by run
-	version   meta.ClusterVersion // that the core knows; owned by run
-	now       []core.Event        // what the core is to hear next; owned by run
+	core        *core.Server // owned by run
+	mail        *mailbox[core.Event]
+	calls       coreCalls
+	proposed    *mailbox[proposal]
+	reads       chan func() core.Event // for the goroutines of runReads
+	sortedReads chan func() core.Event // the same for meta.ListSorted, whose first page may take seconds
+	ctx         context.Context
+	stop        context.CancelFunc
+	wg          sync.WaitGroup
+	metrics     *metrics            // owned by run; nil: nothing is measured
+	timer       clock.Timer         // owned by run
+	lastNow     int64               // newest stamp given; owned by run
+	term        uint64              // of the core's newest term; owned by run
+	version     meta.ClusterVersion // that the core knows; owned by run
+	now         []core.Event        // what the core is to hear next; owned by run
 
 	credited map[core.StreamID]bool // streams that may hold credit; owned by run
 }
@@ -76,7 +76,7 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 		replica: &replica{id: id, group: g, log: cfg.Log, clock: cfg.Clock}, registry: cfg.Metrics,
 		core: core.New(core.Config{TTL: core.Time(cfg.TTL)}), metrics: newMetrics(cfg.Metrics, id),
 		mail: newMailbox[core.Event](), proposed: newMailbox[proposal](),
-		readSlots: make(chan struct{}, readers), sortSlots: make(chan struct{}, sortedReaders),
+		reads: make(chan func() core.Event, 64*readers), sortedReads: make(chan func() core.Event),
 		credited: map[core.StreamID]bool{},
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
@@ -103,6 +103,8 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	}
 	h.wg.Go(h.run)
 	h.wg.Go(h.collect)
+	h.runReads(h.reads, readers)
+	h.runReads(h.sortedReads, sortedReaders)
 	return h
 }
 
@@ -193,11 +195,11 @@ func (h *host) do(ef core.Effect) {
 	case core.ReadTouched:
 		h.readNow(func() core.Event { return h.reader.touched(ef) })
 	case core.ReadSession:
-		h.spawnRead(h.readSlots, func() core.Event { return h.reader.session(ef) })
+		h.queueRead(h.reads, func() core.Event { return h.reader.session(ef) })
 	case core.Prove:
-		h.spawnRead(h.readSlots, func() core.Event { return h.reader.prove(ef) })
+		h.queueRead(h.reads, func() core.Event { return h.reader.prove(ef) })
 	case core.ResolveNames:
-		h.spawnRead(h.readSlots, func() core.Event { return h.reader.resolveNames(ef) })
+		h.queueRead(h.reads, func() core.Event { return h.reader.resolveNames(ef) })
 	case core.FindOrphans:
 		h.wg.Go(func() { h.mail.put(h.reader.findOrphans()) })
 	case core.Submitted:
@@ -306,29 +308,48 @@ func (h *host) readNow(fn func() core.Event) {
 	if h.mail.empty() {
 		h.now = append(h.now, fn())
 	} else {
-		h.spawnRead(h.readSlots, fn)
+		h.queueRead(h.reads, fn)
 	}
 }
 
-// spawnRead reads the state in a goroutine of its own.
-func (h *host) spawnRead(slots chan struct{}, fn func() core.Event) {
-	h.wg.Go(func() {
-		select {
-		case slots <- struct{}{}:
-			defer func() { <-slots }()
-			h.mail.put(fn())
-		case <-h.ctx.Done():
-		}
-	})
+// runReads starts the goroutines that execute the reads of a queue. A new goroutine for
+// each read would spend more time growing its stack than reading.
+func (h *host) runReads(queue <-chan func() core.Event, goroutines int) {
+	for range goroutines {
+		h.wg.Go(func() {
+			for {
+				select {
+				case read := <-queue:
+					h.mail.put(read())
+				case <-h.ctx.Done():
+					return
+				}
+			}
+		})
+	}
+}
+
+// queueRead never blocks.
+func (h *host) queueRead(queue chan<- func() core.Event, read func() core.Event) {
+	select {
+	case queue <- read:
+	default:
+		h.wg.Go(func() {
+			select {
+			case queue <- read:
+			case <-h.ctx.Done():
+			}
+		})
+	}
 }
 
 func (h *host) startRead(ef core.Read) {
 	read := func() core.Event { return core.ReadDone{Token: ef.Token, Outcome: h.reader.read(ef)} }
 	switch ef.Op.(type) {
 	case *meta.ListSorted:
-		h.spawnRead(h.sortSlots, read)
+		h.queueRead(h.sortedReads, read)
 	case *meta.ReadDir, *meta.ListDir, *meta.PathOf: // these may take long
-		h.spawnRead(h.readSlots, read)
+		h.queueRead(h.reads, read)
 	default:
 		h.readNow(read)
 	}

@@ -171,7 +171,7 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 	}
 	s.mail.put(core.StreamOpened{
 		Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: hasHeader(meta.HeaderReportsUse),
-		KeepsProofs: hasHeader(meta.HeaderKeepsProofs), Keyless: !rpc.HoldsKey(fs.Context()),
+		AccessLeases: hasHeader(meta.HeaderAccessLeases), KeepsProofs: hasHeader(meta.HeaderKeepsProofs), Keyless: !rpc.HoldsKey(fs.Context()),
 	})
 	defer func() {
 		st.out.close()

@@ -45,3 +45,21 @@ func (s Space) listDir(v kv.View, x *meta.ListDir) (meta.Result, error) {
 	}
 	return res, nil
 }
+
+// lookupMapFile is the largest file whose map a LookupFile returns. Its client may not read it.
+const lookupMapFile = 16 << 10
+
+func (s Space) lookupFile(v kv.View, x *meta.LookupFile) (meta.Result, error) {
+	found, err := s.lookup(v, &x.Lookup)
+	if err != nil {
+		return nil, err
+	}
+	a := found.(*meta.EntryResult).Attr
+	res := &meta.ListResult{Page: meta.DirResult{Entries: []meta.DirEntry{{Name: x.Name, Cookie: meta.NameCookie(x.Name), Attr: a}}, Plus: true}}
+	if a.IsRegular() && a.Size > 0 && a.Size <= lookupMapFile {
+		if m, err := s.readMap(v, &meta.ReadMap{Ino: a.Ino, Len: meta.MaxSize, Limit: listMapExtents}); err == nil {
+			res.Maps = []meta.MapResult{*m.(*meta.MapResult)}
+		}
+	}
+	return res, nil
+}

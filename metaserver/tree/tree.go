@@ -184,6 +184,8 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 		return s.readDir(v, x)
 	case *meta.ListDir:
 		return s.listDir(v, x)
+	case *meta.LookupFile:
+		return s.lookupFile(v, x)
 	case *meta.ListSorted:
 		return s.listSorted(v, x)
 	case *meta.FindInode:

@@ -1,0 +1,122 @@
+package kernel
+
+import (
+	"bytes"
+	"os"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/metaserver/meta"
+)
+
+// contendedDirs saves round trips in directories that many mounts change, of which nothing but
+// the permissions can be cached.
+type contendedDirs struct {
+	// recent is only a hint, so directories that share a slot may replace each other.
+	recent [256]atomic.Uint64
+
+	lastCaller atomic.Pointer[syscallFile] // the garbage collector closes the last one
+
+	mu       sync.Mutex // guards listings; leaf
+	listings map[uint64]listingRest
+}
+
+// listingRest is what a directory handle has fetched and not returned yet.
+type listingRest struct {
+	cookie uint64 // at which it continues
+	page   meta.DirResult
+}
+
+// contendedPage is how many names of a contended directory are fetched at once.
+const contendedPage = 1024
+
+func (c *contendedDirs) slot(dir meta.Ino) *atomic.Uint64 {
+	return &c.recent[uint64(dir)*0x9e3779b97f4a7c15>>56] // Fibonacci hashing
+}
+
+func (c *contendedDirs) has(dir meta.Ino) bool { return c.slot(dir).Load() == uint64(dir) }
+
+// note records core.Answer.Contended.
+func (c *contendedDirs) note(dir meta.Ino, contended bool) {
+	if contended {
+		c.slot(dir).Store(uint64(dir))
+	} else {
+		c.slot(dir).CompareAndSwap(uint64(dir), 0)
+	}
+}
+
+// keepRest stores the entries of a page after the first given ones, and its end.
+func (c *contendedDirs) keepRest(handle uint64, page *meta.DirResult, given int) {
+	if given == 0 || given == len(page.Entries) && !page.EOF {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.listings == nil {
+		c.listings = map[uint64]listingRest{}
+	}
+	c.listings[handle] = listingRest{page.Entries[given-1].Cookie, meta.DirResult{Entries: page.Entries[given:], EOF: page.EOF}}
+}
+
+// takeRest removes what a handle has stored, and returns it if it continues at cookie.
+func (c *contendedDirs) takeRest(handle, cookie uint64) *meta.DirResult {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	rest, ok := c.listings[handle]
+	delete(c.listings, handle)
+	if !ok || rest.cookie != cookie {
+		return nil
+	}
+	return &rest.page
+}
+
+// checksAccessOnly reports whether a thread's system call uses no attribute of a directory but
+// its mode and owner. FUSE does not say why it wants attributes.
+func (c *contendedDirs) checksAccessOnly(t caller) bool {
+	last := c.lastCaller.Load()
+	if last == nil || last.thread != t {
+		file, err := os.Open(t.path("syscall"))
+		if err != nil {
+			return false
+		}
+		defer last.close()
+		last = &syscallFile{t, file}
+		c.lastCaller.Store(last)
+	}
+	var text [8]byte
+	// The request can arrive before the thread has gone to sleep on it.
+	for start := time.Now(); time.Since(start) < applyTime; nanosleep(fastPoll) {
+		n, err := last.file.ReadAt(text[:], 0)
+		if first, _, _ := bytes.Cut(text[:n], []byte(" ")); !bytes.HasPrefix(first, []byte("running")) {
+			number, parseErr := strconv.Atoi(string(first))
+			if err != nil {
+				c.lastCaller.CompareAndSwap(last, nil) // the thread may have ended, and its id been reused
+			}
+			return parseErr == nil && slices.Contains(pathCalls, number)
+		}
+	}
+	return false
+}
+
+// syscallFile is /proc/TID/syscall. Opening it costs more than reading it.
+type syscallFile struct {
+	thread caller
+	file   *os.File
+}
+
+func (s *syscallFile) close() {
+	if s != nil {
+		s.file.Close()
+	}
+}
+
+// pathCalls are the system calls that use paths, and return no attributes.
+var pathCalls = append([]int{
+	unix.SYS_OPENAT, unix.SYS_OPENAT2, unix.SYS_MKDIRAT, unix.SYS_MKNODAT, unix.SYS_UNLINKAT, unix.SYS_RENAMEAT2, unix.SYS_LINKAT,
+	unix.SYS_SYMLINKAT, unix.SYS_READLINKAT, unix.SYS_FACCESSAT, unix.SYS_FACCESSAT2, unix.SYS_CHDIR,
+}, olderPathCalls...)
