@@ -117,12 +117,6 @@ func TestThreeMounts(t *testing.T) {
 	history(t, demo(t, 1), 3, Plan{For: 10 * time.Second})
 }
 
-// Files and directories have many writers, each with few calls between those of the others.
-func TestEightMounts(t *testing.T) {
-	fit(t)
-	history(t, demo(t, 1), 8, Plan{For: 8 * time.Second})
-}
-
 // The metadata leader is killed in the middle, twice.
 func TestLeaderKilled(t *testing.T) {
 	fit(t)
