@@ -37,7 +37,7 @@ func (k *kernel) names(x Step) {
 	dir := k.pick(x.A, isDir)
 	name := nameOf(x.B)
 	if k.c.w.plan.Untrusted {
-		k.checkAccess(dir)
+		k.begin(dir).checkAccess(dir)
 	}
 	switch x.Kind {
 	case Lookup:
@@ -64,8 +64,8 @@ func (k *kernel) names(x Step) {
 }
 
 // checkAccess asks for a directory's permissions, as a path walk does.
-func (k *kernel) checkAccess(dir *ref) {
-	a := k.begin(dir)
+func (a *app) checkAccess(dir *ref) {
+	k := a.k
 	x := k.issue(client_core.GetAccess{Ino: dir.ino}, nil, dir)
 	x.done = func(ans client_core.Answer) {
 		if res, ok := ans.Result.(*meta.AttrResult); ok {

@@ -185,7 +185,7 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 	case *meta.ListDir:
 		return s.listDir(v, x)
 	case *meta.LookupFile:
-		return s.lookupFile(v, x)
+		return lookupFile(s, v, x)
 	case *meta.ListSorted:
 		return s.listSorted(v, x)
 	case *meta.FindInode:
