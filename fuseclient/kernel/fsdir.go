@@ -33,13 +33,17 @@ func entryBytes(name string, plus bool) int {
 
 // OpenDir implements fuse.RawFileSystem. A directory handle needs no state,
 // because cookies stay valid when the directory changes.
-func (*fileSystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+func (f *fileSystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	f.conn.openDirs.add(f.ino(in.NodeId), 1)
 	out.Fh = in.Unique
 	return fuse.OK
 }
 
 // ReleaseDir implements fuse.RawFileSystem.
-func (f *fileSystem) ReleaseDir(in *fuse.ReleaseIn) { f.contended.takeRest(in.Fh, offStart) }
+func (f *fileSystem) ReleaseDir(in *fuse.ReleaseIn) {
+	f.conn.openDirs.add(f.ino(in.NodeId), -1)
+	f.contended.takeRest(in.Fh, offStart)
+}
 
 // FsyncDir implements fuse.RawFileSystem. It makes the directory's entries
 // durable.
