@@ -2,6 +2,7 @@ package kernel
 
 import (
 	"bytes"
+	"io"
 	"os"
 	"slices"
 	"strconv"
@@ -50,9 +51,10 @@ func (c *contendedDirs) note(dir meta.Ino, contended bool) {
 	}
 }
 
-// keepRest stores the entries of a page after the first given ones, and its end.
+// keepRest stores the entries of a page after the first given ones, and its end. All directories
+// that a daemon of an earlier release opened have handle 0, so that keeps nothing.
 func (c *contendedDirs) keepRest(handle uint64, page *meta.DirResult, given int) {
-	if given == 0 || given == len(page.Entries) && !page.EOF {
+	if handle == 0 || given == 0 || given == len(page.Entries) && !page.EOF {
 		return
 	}
 	c.mu.Lock()
@@ -88,19 +90,27 @@ func (c *contendedDirs) checksAccessOnly(t caller) bool {
 		last = &syscallFile{t, file}
 		c.lastCaller.Store(last)
 	}
-	var text [8]byte
+	var text [256]byte
 	// The request can arrive before the thread has gone to sleep on it.
 	for start := time.Now(); time.Since(start) < applyTime; nanosleep(fastPoll) {
 		n, err := last.file.ReadAt(text[:], 0)
-		if first, _, _ := bytes.Cut(text[:n], []byte(" ")); !bytes.HasPrefix(first, []byte("running")) {
-			number, parseErr := strconv.Atoi(string(first))
-			if err != nil {
-				c.lastCaller.CompareAndSwap(last, nil) // the thread may have ended, and its id been reused
-			}
-			return parseErr == nil && slices.Contains(pathCalls, number)
+		if err != io.EOF {
+			c.lastCaller.CompareAndSwap(last, nil) // the thread may have ended, and its id been reused
+			return false
+		}
+		if !bytes.HasPrefix(text[:n], []byte("running")) {
+			return isPathCall(text[:n])
 		}
 	}
 	return false
+}
+
+// isPathCall reports whether /proc/TID/syscall shows one of pathCalls. A worker of io_uring shows
+// the last call of the thread that started it, but without a stack pointer and program counter.
+func isPathCall(text []byte) bool {
+	first, _, _ := bytes.Cut(text, []byte(" "))
+	number, err := strconv.Atoi(string(first))
+	return err == nil && slices.Contains(pathCalls, number) && !bytes.HasSuffix(text, []byte(" 0x0 0x0\n"))
 }
 
 // syscallFile is /proc/TID/syscall. Opening it costs more than reading it.
