@@ -30,7 +30,7 @@ func (c *cost) add(op meta.Op) {
 				c.written += uint64(e.Len)
 			}
 		}
-	case *meta.ReadMap:
+	case *meta.ReadMap, *meta.LookupFile:
 		c.readsData = true
 	case *meta.ListDir:
 		c.readsData = op.Maps

@@ -403,3 +403,11 @@ func BenchmarkSecond(b *testing.B) {
 		w.Activity(0)
 	}
 }
+
+func TestOperationsWithInlineDataWaitForBandwidth(t *testing.T) {
+	for _, op := range []meta.Op{&meta.ReadMap{}, &meta.ListDir{Maps: true}, &meta.LookupFile{}} {
+		if !costOf(&meta.OpFrame{Op: op}).readsData {
+			t.Errorf("%T does not wait for the limit of bytes", op)
+		}
+	}
+}
