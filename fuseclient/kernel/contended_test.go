@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"runtime"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -53,4 +54,23 @@ func TestIsPathCall(t *testing.T) {
 			t.Errorf("%q: got %v", text, got)
 		}
 	}
+}
+
+func TestBlockedOpenChecksAccessOnly(t *testing.T) {
+	fifo := filepath.Join(t.TempDir(), "fifo")
+	must(t, unix.Mkfifo(fifo, 0o600))
+	thread, opened := make(chan int, 1), make(chan error)
+	go func() {
+		runtime.LockOSThread()
+		defer runtime.UnlockOSThread()
+		thread <- unix.Gettid()
+		file, err := os.Open(fifo)
+		file.Close()
+		opened <- err
+	}()
+	var c contendedDirs
+	opener := caller(<-thread)
+	until(t, "the open is recognized", func() bool { return c.checksAccessOnly(opener) })
+	must(t, os.WriteFile(fifo, nil, 0))
+	must(t, <-opened)
 }
