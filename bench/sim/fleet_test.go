@@ -16,10 +16,6 @@ import (
 const (
 	maxRoundTrips = 20
 	maxRecalls    = 4
-
-	// maxGuestRoundTrips is above the target. Without INC_EPOCH the kernel looks up each component
-	// of a path, and the client asks the leader for the attributes of the 11 contended ones of a step.
-	maxGuestRoundTrips = maxRoundTrips + 11
 )
 
 const (
@@ -60,12 +56,8 @@ func TestFleetIsDeterministic(t *testing.T) {
 type fleetCounts struct{ steps, roundTrips, recalls float64 }
 
 func (c fleetCounts) check(cfg fleetConfig) error {
-	roundTrips := float64(maxRoundTrips)
-	if cfg.guests {
-		roundTrips = maxGuestRoundTrips
-	}
-	if c.roundTrips > roundTrips || c.recalls > maxRecalls {
-		return fmt.Errorf("a step takes %.2f round trips and %.2f recalls, but may take only %v and %v", c.roundTrips, c.recalls, roundTrips, maxRecalls)
+	if c.roundTrips > maxRoundTrips || c.recalls > maxRecalls {
+		return fmt.Errorf("a step takes %.2f round trips and %.2f recalls, but may take only %v and %v", c.roundTrips, c.recalls, maxRoundTrips, maxRecalls)
 	}
 	return nil
 }

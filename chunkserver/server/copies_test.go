@@ -1,6 +1,7 @@
 package server_test
 
 import (
+	"context"
 	"errors"
 	"log/slog"
 	"slices"
@@ -101,4 +102,21 @@ func TestGroupsKeepToTheirOwnBlocks(t *testing.T) {
 	chunktest.WantKind(t, err, errs.NotExist)
 	_, err = chunk.Get(t.Context(), c, g, victim.ID, 0, 1)
 	chunktest.WantKind(t, err, errs.NotExist)
+}
+
+// cutStore has lost the end of its log in a crash, so it cannot say that a block does not exist.
+type cutStore struct{ chunk.Store }
+
+func (cutStore) Read(context.Context, chunk.Grant, chunk.BlockID, uint32, []byte) error {
+	return errs.E("", errs.Corrupt, "torn or damaged", nil)
+}
+
+// The recovery of a write log takes errs.NotExist for its end. A server's grant has its formation in Root.
+func TestServersHearOfTornBlocks(t *testing.T) {
+	n := memnet.New()
+	c := dial(t, n.Host("m1"), serve(t, n.Host("c"), "c:0", cutStore{memstore.New(chunktest.Cluster)}))
+	g := chunktest.Grant()
+	g.Root = 7
+	_, err := chunk.Get(t.Context(), c, chunktest.Signed(g), chunk.BlockID{9}, 0, 1)
+	chunktest.WantKind(t, err, errs.Corrupt)
 }

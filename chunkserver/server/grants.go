@@ -44,7 +44,7 @@ func (s *Server) reaches(ctx context.Context, g *chunk.Grant, id chunk.BlockID, 
 	switch {
 	case err != nil:
 		return err
-	case info == nil && g.Root != 0 && !proven, ofAnotherGroup(g, info):
+	case info == nil && g.Owner.Drive != 0 && g.Root != 0 && !proven, ofAnotherGroup(g, info):
 		return errs.E(opGet, errs.NotExist, fmt.Sprintf("block %s", id), nil)
 	case info != nil && !reachesOwner(g, &info.Owner, proven):
 		return unreachable(id)

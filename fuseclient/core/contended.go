@@ -39,6 +39,7 @@ func (ic *inodeCache) cacheAccess(o *op, res meta.Result) {
 
 // accessLocal answers a GetAccess under an access lease, if it can.
 func (ic *inodeCache) accessLocal(r *request, ino meta.Ino) (done bool) {
+	ic.servesKernel = true
 	n := ic.c.leases.nodeOf(ino)
 	if n == nil || n.readExtra().access == nil || !ic.c.ses.leasesValid() {
 		return false
@@ -92,7 +93,7 @@ const ownRecall = 0
 // Another mount is likely to need it next, and would wait for a recall.
 func (lt *leases) shareWhenClosed(ino meta.Ino) {
 	n := lt.nodeOf(ino)
-	if n == nil || !n.forOthers || lt.usableLease(n) != meta.LeaseWrite || lt.c.ses.phase != phaseReady {
+	if n == nil || !n.forOthers || n.localLocks || lt.usableLease(n) != meta.LeaseWrite || lt.c.ses.phase != phaseReady {
 		return
 	}
 	name := n.heldName

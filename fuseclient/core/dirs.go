@@ -21,6 +21,7 @@ type inodeCache struct {
 	removals removals
 	statFS   statFSCache
 
+	servesKernel bool // it has had a GetAccess; other callers rely on the attributes of a Lookup
 	looksUpFiles bool // the servers know meta.LookupFile
 }
 
@@ -273,13 +274,21 @@ func (ic *inodeCache) lookupLocal(r *request, o *meta.Lookup) (done bool) {
 	}
 	n := ic.c.leases.nodeOf(ino)
 	pn, _ := ic.c.pins.table.Get(ino)
-	if !ic.c.leases.canRead(n) || !n.attrValid || pn.replies == 0 {
+	var attr meta.Attr
+	switch {
+	case n == nil || pn.replies == 0:
+		return false
+	case ic.c.leases.canRead(n) && n.attrValid:
+		attr = ic.c.wb.withLocalWrites(n.attr)
+	case ic.servesKernel && n.readExtra().access != nil: // they get no timeout, so a stat asks again
+		attr = *n.extra.access
+	default:
 		return false
 	}
 	ic.c.leases.touchNode(p)
 	ic.c.leases.touchNode(n)
 	ic.c.pins.pinLocal(ino)
-	res := &meta.EntryResult{Attr: ic.c.wb.withLocalWrites(n.attr)}
+	res := &meta.EntryResult{Attr: attr}
 	ic.c.answerCached(r, res, nil, Cache{
 		Entry: ic.c.inval.issueNameTimeout(p, o.Name), Attr: ic.c.inval.issueAttrTimeout(n),
 	}, nil)

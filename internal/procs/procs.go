@@ -31,7 +31,8 @@ const monitorSlack = "1000000"
 // polls every 20 us while any goroutine is in a system call, which takes a sixth of the processors
 // of a host with dozens of busy mounts. Call AddSpare too, to make up for its slower reaction.
 //
-// The monitor is the second thread of a Go program. Without CAP_SYS_NICE nothing changes.
+// The monitor is the second thread of a Go program. The few threads that it starts inherit its slack.
+// Without CAP_SYS_NICE nothing changes.
 func SlowMonitor() {
 	tasks, err := os.Open("/proc/self/task")
 	if err != nil {
