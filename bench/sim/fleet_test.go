@@ -27,7 +27,7 @@ const (
 
 // TestFleetCounts runs the fleet workload of `agentdrive bench`.
 func TestFleetCounts(t *testing.T) {
-	fleets := []fleetConfig{{mounts: 16}, {mounts: 128}, {mounts: 16, guests: true}, {mounts: 128, guests: true}}
+	fleets := []fleetConfig{{mounts: 16}, {mounts: 128}, {mounts: 16, guests: true}, {mounts: 128, guests: true}, {mounts: 1000}}
 	for _, cfg := range fleets[:testsize.Of(3, len(fleets))] {
 		t.Run(fmt.Sprintf("mounts=%d,guests=%v", cfg.mounts, cfg.guests), func(t *testing.T) {
 			if err := runFleet(t, cfg).check(cfg); err != nil {
