@@ -154,7 +154,11 @@ func (a *app) sawLookup(x *call, key dentry, ans client_core.Answer) {
 	switch e, ok := ans.Result.(*meta.EntryResult); {
 	case ok:
 		h.name(a, key, e.Attr.Ino, x.inv, "lookup")
-		if a.k.takes(e.Attr.Ino, x.version) {
+		switch {
+		case !a.k.takes(e.Attr.Ino, x.version):
+		case h.w.plan.Untrusted && e.Attr.IsDir() && ans.Cache.Attr == 0: // a stat asks again
+			h.look(a.k, histKey{'p', e.Attr.Ino, ""}, modeText(attrText(&e.Attr)), x.inv, "lookup")
+		default:
 			h.attr(a, &e.Attr, x.inv, "lookup")
 		}
 	case errs.Is(ans.Err, errs.NotExist):

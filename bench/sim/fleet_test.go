@@ -30,7 +30,7 @@ func TestFleetCounts(t *testing.T) {
 	fleets := []fleetConfig{{mounts: 16}, {mounts: 128}, {mounts: 16, guests: true}, {mounts: 128, guests: true}, {mounts: 1000}}
 	for _, cfg := range fleets[:testsize.Of(3, len(fleets))] {
 		t.Run(fmt.Sprintf("mounts=%d,guests=%v", cfg.mounts, cfg.guests), func(t *testing.T) {
-			if err := runFleet(t, cfg).check(cfg); err != nil {
+			if err := runFleet(t, cfg).check(); err != nil {
 				t.Error(err)
 			}
 		})
@@ -39,7 +39,7 @@ func TestFleetCounts(t *testing.T) {
 
 func TestFleetCountsNeedContentionRule(t *testing.T) {
 	cfg := fleetConfig{mounts: 16, broken: "S4-grant-contended"}
-	if runFleet(t, cfg).check(cfg) == nil {
+	if runFleet(t, cfg).check() == nil {
 		t.Error("a step stays within the limits although contended inodes get leases")
 	}
 }
@@ -55,7 +55,7 @@ func TestFleetIsDeterministic(t *testing.T) {
 // agentdrive_client_waits_total and agentdrive_client_recalls_total.
 type fleetCounts struct{ steps, roundTrips, recalls float64 }
 
-func (c fleetCounts) check(cfg fleetConfig) error {
+func (c fleetCounts) check() error {
 	if c.roundTrips > maxRoundTrips || c.recalls > maxRecalls {
 		return fmt.Errorf("a step takes %.2f round trips and %.2f recalls, but may take only %v and %v", c.roundTrips, c.recalls, maxRoundTrips, maxRecalls)
 	}
