@@ -70,6 +70,8 @@ func TestEveryKindIsExecuted(t *testing.T) {
 			op.Extents = []meta.Extent{{Len: 1, Kind: meta.ExtentInline, Inline: []byte("x")}}
 		case *meta.Fallocate:
 			op.Len = 1
+		case *meta.LookupFile:
+			op.Name = "name"
 		}
 		for field, value := range reflect.ValueOf(op).Elem().Fields() {
 			if field.Type.Kind() == reflect.String {
