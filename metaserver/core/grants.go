@@ -20,10 +20,11 @@ func (se *session) mayGetLeases() bool {
 		(d.reclaims.missing == 0 || d.breaks.grantBeforeReclaims)
 }
 
-// mayGetWriteLease reports whether the session's mode, the inode's contention and the
+// mayGetWriteLease reports whether the session's mode and client, the inode's contention and the
 // drive's barriers allow a write lease.
 func (se *session) mayGetWriteLease(ino meta.Ino) bool {
-	return se.mayWriteLocally() && !se.drive.contention.isContended(ino) && !se.drive.barrier.withholds(meta.LeaseWrite)
+	d := se.drive
+	return se.mayWriteLocally() && !d.contention.isContended(ino) && !d.barrier.withholds(meta.LeaseWrite) && !se.couldLoseClaims()
 }
 
 // isOnlyUser reports whether no other session has a lease on an inode (rule S7).

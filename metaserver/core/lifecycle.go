@@ -15,6 +15,8 @@ const (
 	// maxCreateTries bounds the attempts to create the subtree of a new session. Others may
 	// keep creating and removing the path, and a deleted drive looks like a missing path.
 	maxCreateTries = 8
+	// maxTokenSessions bounds the untrusted sessions of one token, since all other bounds are for each session.
+	maxTokenSessions = 1024
 )
 
 // sessionLifecycle opens, resumes, renews and ends sessions.
@@ -99,6 +101,13 @@ func (l *sessionLifecycle) openApplied(p *proposal, o meta.Outcome) deferredFram
 	se.Leases = se.Leases || open.Leases
 	se.drive.usesLeases = se.drive.usesLeases || se.Leases
 	se.drive.reclaims.arrive(se)
+	if (p.opener.keyless || se.untrusted) && se.drive.sessionsOf(se.Token.ID) > maxTokenSessions {
+		l.sessions.close(se)
+		if !p.opener.closed {
+			text := fmt.Sprintf("the token already has %d sessions; unmount some, or create another token", maxTokenSessions)
+			l.streams.evict(p.opener, errs.E("session.open", errs.Busy, text, nil))
+		}
+	}
 	if p.opener.closed {
 		return deferredFrames{}
 	}

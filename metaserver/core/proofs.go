@@ -6,6 +6,7 @@ import (
 	"crypto/cipher"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"agentdrive/metaserver/meta"
 )
@@ -101,6 +102,15 @@ func (se *session) orderOf(g meta.Grant) grantOrder {
 	return unproven
 }
 
+// couldLoseClaims reports whether a modified client could take a lease that is granted now from the
+// session at a new leader, because the session keeps no proofs. A session that opens later cannot:
+// it gets a proof only by recalling the lease, and of two claims without one the older session's wins.
+func (se *session) couldLoseClaims() bool {
+	return se.untrusted && !se.keepsProofs && slices.ContainsFunc(se.drive.sessions, func(other *session) bool {
+		return other.untrusted && other.Leases && other.Token.ID != se.Token.ID
+	})
+}
+
 // dropFalseClaims compares the claims of a drive's untrusted sessions with each other, and with
 // the leases that trusted ones have reclaimed. It moves the losers to claims.rejected.
 func dropFalseClaims(sessions []*session) {
@@ -109,6 +119,7 @@ func dropFalseClaims(sessions []*session) {
 		order   grantOrder
 		revoked bool // a read lease was granted later
 	}
+	slices.SortFunc(sessions, func(a, b *session) int { return cmp.Compare(a.ID, b.ID) })
 	writers := map[meta.Ino]writeClaim{}
 	eachClaim := func(kind meta.LeaseKind, visit func(*session, meta.Grant)) {
 		for _, se := range sessions {

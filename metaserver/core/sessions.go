@@ -26,6 +26,16 @@ type drive struct {
 	locks      fileLocks
 }
 
+// sessionsOf counts the sessions of a token.
+func (d *drive) sessionsOf(token meta.TokenID) (n int) {
+	for _, se := range d.sessions {
+		if se.Token.ID == token {
+			n++
+		}
+	}
+	return n
+}
+
 // sessionTable owns the sessions and their drives, and closes sessions that miss a deadline.
 type sessionTable struct {
 	*env

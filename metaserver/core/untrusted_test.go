@@ -462,3 +462,67 @@ func TestClaimOfANewInodeNeedsAWriteLease(t *testing.T) {
 		}
 	}
 }
+
+// openKeyless opens a session without the cluster key or a label.
+func (w *liarWorld) openKeyless(st StreamID, token byte, keepsProofs bool) {
+	w.step(StreamOpened{Stream: st, Keyless: true, KeepsProofs: keepsProofs})
+	f := &meta.Open{Nonce: [16]byte{1, byte(st), byte(st >> 8)}, Capability: meta.Capability{Drive: 1, Path: "/"}, Leases: true}
+	f.Capability.Facts.ID = meta.TokenID{token}
+	w.frame(st, f)
+}
+
+// A released mount with a token keeps no proofs. Whatever write lease it is granted, it keeps in an election.
+func TestReleasedClientLosesNoWriteLease(t *testing.T) {
+	for c := range 8 {
+		liarFirst, liarProves, order := c&1 == 1, c>>1&1 == 1, [][]StreamID{{1, 2}, {2, 1}}[c>>2]
+		w := &liarWorld{world: newWorld(t, "")}
+		w.step(VersionCommitted{meta.ClusterV4})
+		open := func(st StreamID) {
+			w.openKeyless(st, byte(st), st == 2 && liarProves)
+			w.ids[st] = take[*meta.Welcome](w.world, st).Session
+		}
+		want := meta.LeaseWrite
+		if liarFirst {
+			open(2)
+			w.ask(2, wantWrite(1))
+			w.frame(2, &meta.Release{Leases: claim(meta.LeaseNone, 1)})
+			want = meta.LeaseRead
+		}
+		open(1)
+		w.ask(1, wantWrite(1))
+		if got := w.leaseOf(1, 1); got != want {
+			t.Errorf("case %d: the released client is granted %v", c, got)
+		}
+		if liarFirst {
+			continue
+		}
+		open(2)
+		w.elect()
+		for _, st := range order {
+			se := w.s.sessions.byID[w.ids[st]]
+			w.step(StreamOpened{Stream: st + 10, Keyless: true, KeepsProofs: st == 2 && liarProves})
+			w.frame(st+10, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
+			w.frame(st+10, &meta.Reclaim{Leases: claim(meta.LeaseWrite, 1), Last: true})
+		}
+		if w.leaseOf(1, 1) != meta.LeaseWrite || w.leaseOf(2, 1) != meta.LeaseNone {
+			t.Errorf("case %d: %v", c, w.notices)
+		}
+	}
+}
+
+func TestSessionsOfATokenAreBounded(t *testing.T) {
+	w := &liarWorld{world: newWorld(t, "")}
+	for st := range StreamID(maxTokenSessions) {
+		w.openKeyless(st+1, 1, true)
+		take[*meta.Welcome](w.world, st+1)
+	}
+	w.openKeyless(2000, 1, true)
+	if refusal := take[*meta.Evicted](w.world, 2000); refusal.Err.Kind != errs.Busy || len(w.s.sessions.all) != maxTokenSessions {
+		t.Errorf("%v, with %d sessions", refusal.Err, len(w.s.sessions.all))
+	}
+	w.openKeyless(2001, 2, true)
+	take[*meta.Welcome](w.world, 2001)
+	w.frame(1, &meta.Close{})
+	w.openKeyless(2002, 1, true)
+	take[*meta.Welcome](w.world, 2002)
+}
