@@ -1,20 +1,14 @@
 package s3gateway
 
 import (
-	"context"
-	"errors"
 	"net/http"
 	"strings"
-	"time"
 
 	"github.com/versity/versitygw/s3err"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
-
-// lockWait is how long a write with If-Match waits for a program's lock on the file.
-const lockWait = 2 * time.Second
 
 func conflict(text string) error {
 	return apiError(http.StatusConflict, "ConditionalRequestConflict", text)
@@ -62,27 +56,18 @@ func (b *bucket) ifMatch(key, etag string, op func(match) meta.Op) error {
 	return conflict("The object keeps changing. Try again.")
 }
 
-// whileLocked runs change with both kinds of shared lock on a file. So it does not fall between
-// the read and the write of a program that locks the file on a mount.
+// whileLocked runs change under direct.Scope.LockShared.
 func (b *bucket) whileLocked(ino meta.Ino, change func() error) error {
-	owner := b.g.lockOwners.Add(1)
-	locks := []meta.FileLock{{Ino: ino, Owner: owner, Flock: true, End: meta.LockEOF}, {Ino: ino, Owner: owner, End: meta.ExecLockByte - 1}}
+	unlock, err := b.LockShared(b.ctx, ino)
 	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(b.ctx), stallTimeout)
-		defer cancel()
-		if err := errors.Join(b.Do(ctx, &meta.SetLock{Lock: locks[0]}), b.Do(ctx, &meta.SetLock{Lock: locks[1]})); err != nil {
+		if err := unlock(); err != nil {
 			b.g.cfg.Log.Warn("cannot unlock a file; the lock ends with the session", "bucket", b.name, "inode", uint64(ino), "err", err)
 		}
 	}()
-	ctx, cancel := context.WithTimeout(b.ctx, lockWait)
-	defer cancel()
-	for _, lock := range locks {
-		lock.Kind = meta.LockShared
-		if err := b.Do(ctx, &meta.SetLock{Lock: lock, Wait: true}); errs.Is(err, errs.Timeout) || errs.Is(err, errs.Deadlock) {
-			return conflict("A program on a mount has locked the file. Try again.")
-		} else if err != nil {
-			return err
-		}
+	if errs.Is(err, errs.WouldBlock) {
+		return conflict("A program on a mount has locked the file. Try again.")
+	} else if err != nil {
+		return err
 	}
 	return change()
 }

@@ -10,7 +10,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"sync/atomic"
 
 	"github.com/valyala/fasthttp"
 	"golang.org/x/sync/semaphore"
@@ -74,7 +73,6 @@ type Gateway struct {
 	buffers    *semaphore.Weighted // bytes of writeMemory
 	preflights *semaphore.Weighted
 	hashes     hashes
-	lockOwners atomic.Uint64 // the last one used
 
 	requests, failures *obs.Counter
 }

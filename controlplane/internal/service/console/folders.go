@@ -9,19 +9,12 @@ import (
 	"strings"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"agentdrive/controlplane/api"
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
-const (
-	deleteTimeout = 5 * time.Minute
-	// maxDepth bounds the memory of a deletion. No path can name anything deeper.
-	maxDepth = meta.MaxPath / 2
-)
+const deleteTimeout = 5 * time.Minute
 
 func (s *Service) deleteFolder(ctx context.Context, req *api.Request) (any, error) {
 	if name := req.Query.Get("path"); path.Clean("/"+name) == "/" || slices.Contains(strings.Split(name, "/"), "..") {
@@ -34,7 +27,7 @@ func (s *Service) deleteFolder(ctx context.Context, req *api.Request) (any, erro
 		return nil, err
 	}
 	defer r.close()
-	if err = ignoreMissing(r.removeFolder(ctx, name)); err == nil {
+	if err = r.removeFolder(ctx, name); err == nil || errs.Is(err, errs.NotExist) || errs.Is(err, errs.Stale) {
 		err = r.Sync(ctx)
 	}
 	switch {
@@ -58,46 +51,5 @@ func (r driveSession) removeFolder(ctx context.Context, name string) error {
 	if !dir.IsDir() {
 		return errs.E("", errs.Invalid, fmt.Sprintf("%.300q is not a directory; symbolic links are not followed", name), nil)
 	}
-	return r.removeTree(ctx, dir.Ino, &meta.Rmdir{Parent: parent.Ino, Name: path.Base(name)}, 0)
-}
-
-// removeTree empties dir and then removes it with rmdir.
-func (r driveSession) removeTree(ctx context.Context, dir meta.Ino, rmdir *meta.Rmdir, depth int) error {
-	if depth > maxDepth {
-		return errs.E("", errs.Invalid, fmt.Sprintf("directories are nested more than %d deep; use rm -r on a mount", maxDepth), nil)
-	}
-	remove := func(op meta.Op) error { return ignoreMissing(r.Do(ctx, op)) }
-	for cookie, done := uint64(0), false; !done; {
-		page, err := direct.Call[*meta.DirResult](ctx, r.Scope, &meta.ReadDir{Dir: dir, Cookie: cookie, Limit: 256})
-		if err != nil {
-			return ignoreMissing(err)
-		}
-		var unlinks errgroup.Group
-		unlinks.SetLimit(32)
-		for _, e := range page.Entries {
-			cookie = e.Cookie
-			if !e.Attr.IsDir() {
-				unlinks.Go(func() error { return remove(&meta.Unlink{Parent: dir, Name: e.Name}) })
-			}
-		}
-		err = unlinks.Wait()
-		for _, e := range page.Entries {
-			if err == nil && e.Attr.IsDir() {
-				err = r.removeTree(ctx, e.Attr.Ino, &meta.Rmdir{Parent: dir, Name: e.Name}, depth+1)
-			}
-		}
-		if err != nil {
-			return err
-		}
-		done = page.EOF
-	}
-	return remove(rmdir)
-}
-
-// ignoreMissing accepts that another client has removed a name or directory first.
-func ignoreMissing(err error) error {
-	if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Stale) {
-		return nil
-	}
-	return err
+	return r.RemoveTree(ctx, dir.Ino, parent.Ino, path.Base(name))
 }
