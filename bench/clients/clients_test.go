@@ -56,6 +56,7 @@ func TestClients(t *testing.T) {
 		"sandbox-no-loss":  savedWithoutLoss,
 		"sandbox-grace":    savedAfterGrace,
 		"drive-buckets":    driveBuckets,
+		"drive-tools":      driveTools,
 		"volume-refusals":  volumeRefusals,
 		"volume-race":      volumeRace,
 		"volume-templates": volumeTemplates,

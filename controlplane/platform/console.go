@@ -5,7 +5,9 @@ import (
 	"net/http"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/service/console"
+	"agentdrive/controlplane/internal/service/drive"
 	"agentdrive/metaserver/meta"
 )
 
@@ -15,6 +17,7 @@ type ConsoleStorage = console.Storage
 func (p *Platform) consoleService() api.Service {
 	return &console.Service{
 		Storage: p.Console, OperatorWorkspace: p.Workspace, Version: p.Version, FindDrive: p.drives.Find,
+		Access: p.consoleAccess,
 		Token: func(d meta.DriveInfo, mode meta.MountMode) (string, error) {
 			return p.Tokens.Issue(d, "/", mode, "console")
 		},
@@ -27,6 +30,16 @@ func (p *Platform) consoleService() api.Service {
 			return byID, err
 		},
 	}
+}
+
+// consoleAccess lets administrators browse every drive of their workspace.
+func (p *Platform) consoleAccess(ctx context.Context, who identity.Principal, name string) (console.Access, error) {
+	if who.Role == identity.RoleAdmin {
+		d, err := p.drives.Find(ctx, who.Workspace, name)
+		return console.Access{Drive: d, Path: "/", Mode: meta.ReadWrite}, err
+	}
+	a, err := p.drives.OpenBucket(ctx, drive.S3Caller{Principal: who}, name)
+	return console.Access{Drive: a.Drive, Path: a.Path, Mode: a.Mode}, err
 }
 
 func (p *Platform) withConsole(next http.Handler) http.Handler {

@@ -76,14 +76,21 @@ replace or remove files that programs have locked or open for writing: stop thos
 func withMetadata(run func(ctx context.Context, a *App, mc *metaclient.Client, args []string) error) runFunc {
 	return func(ctx context.Context, a *App, in *Input) error {
 		for _, arg := range in.Args {
-			if drive, _, _ := meta.SplitSnapshot(arg); meta.IsHiddenDrive(drive) {
-				return usage("drive names of this form are reserved for volumes").WithHint("see `agentdrive volume --help`")
+			if err := refuseHidden(arg); err != nil {
+				return err
 			}
 		}
 		ctx, cancel := context.WithTimeout(ctx, in.timeout)
 		defer cancel()
 		return a.withCluster(in, func(c Cluster) error { return explainOldServers(run(ctx, a, c.Metadata(), in.Args)) })
 	}
+}
+
+func refuseHidden(name string) error {
+	if drive, _, _ := meta.SplitSnapshot(name); meta.IsHiddenDrive(drive) {
+		return usage("drive names of this form are reserved for volumes").WithHint("see `agentdrive volume --help`")
+	}
+	return nil
 }
 
 func explainOldServers(err error) error {

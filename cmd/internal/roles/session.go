@@ -16,11 +16,14 @@ type SessionConfig struct {
 	mountd.Config
 	Timeout   time.Duration // for opening it
 	NeedsData bool          // fail if no chunk server is reachable
+	Brief     bool          // for one small request: take no leases, and reserve no memory
 }
 
 // WithSession opens a session for the duration of use, which must sync its own changes.
 func WithSession(ctx context.Context, c SessionConfig, use func(*fuseclient.Client) error) error {
-	defer runtime.KeepAlive(paceCollector())
+	if !c.Brief {
+		defer runtime.KeepAlive(paceCollector())
+	}
 	opening, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
 	log, logErr := logger(c.Log, "text", "warn")
@@ -33,7 +36,7 @@ func WithSession(ctx context.Context, c SessionConfig, use func(*fuseclient.Clie
 	}
 	client, err := fuseclient.Open(opening, fuseclient.Config{
 		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, CheckName: true, ExactName: true,
-		Path: c.Path, CreatePath: c.Mode == meta.ReadWrite, Mode: c.Mode, Dir: c.Dir, Log: log,
+		Path: c.Path, CreatePath: c.Mode == meta.ReadWrite, Mode: c.Mode, Dir: c.Dir, Log: log, NoLeases: c.Brief,
 		Cache: 64 << 20, MaxDirty: 128 << 20, Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
 	})
 	if err != nil {

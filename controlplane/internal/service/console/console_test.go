@@ -18,7 +18,6 @@ import (
 	"agentdrive/controlplane/api/apitest"
 	"agentdrive/controlplane/identity"
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/meta"
 )
 
 func TestPagesCoverTheDirectoryInOrder(t *testing.T) {
@@ -83,8 +82,8 @@ func TestRatesSurviveRestartsAndPauses(t *testing.T) {
 }
 
 func TestAccessAndValidation(t *testing.T) {
-	s := &Service{Storage: &Storage{}, OperatorWorkspace: "default", FindDrive: func(context.Context, string, string) (meta.DriveInfo, error) {
-		return meta.DriveInfo{}, errs.E("", errs.NotExist, "no such drive", nil)
+	s := &Service{Storage: &Storage{}, OperatorWorkspace: "default", Access: func(context.Context, identity.Principal, string) (Access, error) {
+		return Access{}, errs.E("", errs.NotExist, "no such drive", nil)
 	}}
 	for _, c := range []struct {
 		role      identity.Role

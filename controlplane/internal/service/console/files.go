@@ -114,11 +114,19 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 	if err != nil {
 		return nil, errs.E("", errs.Invalid, "cursor must be the nextCursor of an earlier page", nil)
 	}
-	r, dir, err := s.openPath(ctx, req)
+	r, name, err := s.openDrive(ctx, req, meta.ReadOnly)
 	if err != nil {
 		return nil, err
 	}
 	defer r.close()
+	step := r.access.stepFrom(name)
+	if step != "" { // show the way to the caller's subtree, and nothing else
+		r.access.Path = name
+	}
+	dir, err := r.resolve(ctx, name)
+	if err != nil {
+		return nil, err
+	}
 	if !dir.IsDir() {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.300q is not a directory", req.Query.Get("path")), nil)
 	}
@@ -127,7 +135,9 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 		if err != nil {
 			return nil, err
 		}
-		selector.add(e.Name, e.Attr.IsDir())
+		if step == "" || e.Name == step && e.Attr.IsDir() {
+			selector.add(e.Name, e.Attr.IsDir())
+		}
 	}
 	names, next := selector.page()
 	entries, err := r.describeAll(ctx, dir.Ino, names)
@@ -181,11 +191,15 @@ func (s *Service) readFile(ctx context.Context, req *api.Request) (any, error) {
 	if err := cmp.Or(offsetErr, err); err != nil {
 		return nil, err
 	}
-	r, before, err := s.openPath(ctx, req)
+	r, name, err := s.openDrive(ctx, req, meta.ReadOnly)
 	if err != nil {
 		return nil, err
 	}
 	defer r.close()
+	before, err := r.resolve(ctx, name)
+	if err != nil {
+		return nil, err
+	}
 	if !before.IsRegular() {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.300q is not a regular file", req.Query.Get("path")), nil)
 	}

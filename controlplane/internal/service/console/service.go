@@ -33,7 +33,9 @@ type Service struct {
 	OperatorWorkspace string
 	Version           string
 	FindDrive         func(ctx context.Context, workspace, name string) (meta.DriveInfo, error)
-	// Token returns a capability for a whole drive.
+	// Access applies a drive's permissions to a caller. errs.NotExist, errs.Access.
+	Access func(ctx context.Context, who identity.Principal, drive string) (Access, error)
+	// Token returns a capability for a whole drive. Paths are checked by name, since no link is followed.
 	Token func(meta.DriveInfo, meta.MountMode) (string, error)
 	// Workloads returns the running workloads of a workspace by instance ID.
 	Workloads func(ctx context.Context, workspace string) (map[string]Workload, error)

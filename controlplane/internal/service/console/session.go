@@ -24,6 +24,7 @@ const uploadBuffer = 32 << 20
 type driveSession struct {
 	*direct.Scope
 	client *fuseclient.Client
+	access Access
 }
 
 // openDrive also returns the request's clean path. The caller closes the session unless
@@ -33,10 +34,13 @@ func (s *Service) openDrive(ctx context.Context, req *api.Request, mode meta.Mou
 	if len(name) > meta.MaxPath || strings.Contains(name, "\x00") {
 		return r, "", errs.E("", errs.Invalid, "path must have at most 4096 bytes and no NUL", nil)
 	}
-	d, err := s.FindDrive(ctx, req.Workspace, req.Path["driveName"])
-	if err != nil {
+	if r.access, err = s.Access(ctx, req.Principal, req.Path["driveName"]); err != nil {
 		return r, "", err
 	}
+	if mode == meta.ReadWrite && r.access.Mode != meta.ReadWrite {
+		return r, "", errs.E("", errs.Access, "permission denied: the drive's permissions do not give you write access", nil)
+	}
+	d := r.access.Drive
 	token, err := s.Token(d, mode)
 	if err != nil {
 		return r, "", err
@@ -48,19 +52,6 @@ func (s *Service) openDrive(ctx context.Context, req *api.Request, mode meta.Mou
 	return r, path.Clean("/" + name), err
 }
 
-// openPath is openDrive for reading, and resolves the path.
-func (s *Service) openPath(ctx context.Context, req *api.Request) (driveSession, meta.Attr, error) {
-	r, name, err := s.openDrive(ctx, req, meta.ReadOnly)
-	if err != nil {
-		return r, meta.Attr{}, err
-	}
-	attr, err := r.resolve(ctx, name)
-	if err != nil {
-		r.close()
-	}
-	return r, attr, err
-}
-
 func (r driveSession) close() {
 	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 	defer cancel()
@@ -68,8 +59,11 @@ func (r driveSession) close() {
 	_ = r.client.Close(ctx) // writers sync first, and the session expires otherwise
 }
 
-// resolve is Resolve with the kinds of errors that have an HTTP status.
+// resolve is Resolve within the caller's subtree, with the kinds of errors that have an HTTP status.
 func (r driveSession) resolve(ctx context.Context, name string) (meta.Attr, error) {
+	if err := r.access.check(name); err != nil {
+		return meta.Attr{}, err
+	}
 	attr, err := r.Resolve(ctx, name)
 	if errs.Is(err, errs.NotDir) {
 		err = errs.E("", errs.Invalid, "", err)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"strings"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
@@ -14,22 +15,31 @@ import (
 
 // What a request may need of a drive.
 var (
-	readSome = access{mode: meta.ReadOnly} // at any path
-	readAll  = access{path: "/", mode: meta.ReadOnly}
-	writeAll = access{path: "/", mode: meta.ReadWrite}
+	readSome   = access{mode: meta.ReadOnly} // at any path
+	writeAll   = access{path: "/", mode: meta.ReadWrite}
+	readFiles  = access{path: "/", mode: meta.ReadOnly, files: true}
+	writeFiles = access{path: "/", mode: meta.ReadWrite, files: true}
 )
 
-// authorize refuses a workload that could not mount the drive with the needed access.
-// Permissions do not bind members, who can change them.
+// authorize refuses a caller that could not mount the drive with the needed access. Members manage
+// drives, so permissions bind them only where files are shown or changed, and administrators nowhere.
 func (s *Service) authorize(ctx context.Context, req *api.Request, r *resource, need access) error {
-	if req.Principal.Role != identity.RoleWorkload {
+	if role := req.Principal.Role; role == identity.RoleAdmin || role == identity.RoleMember && !need.files {
 		return nil
 	}
-	w, err := s.Workloads.Find(ctx, node.Spec{ID: req.Principal.ID, Workspace: req.Workspace, Name: req.Principal.Name})
+	w, err := asWorkload(ctx, s.Workloads, req.Principal, r)
 	if err == nil {
 		_, err = s.accessOf(w, r, need)
 	}
 	return err
+}
+
+// asWorkload treats an account as a workload without labels of its own, in the drive's region.
+func asWorkload(ctx context.Context, running Workloads, who identity.Principal, r *resource) (Workload, error) {
+	if who.Kind == identity.Workload || who.Role == identity.RoleWorkload {
+		return running.Find(ctx, node.Spec{ID: who.ID, Workspace: who.Workspace, Name: who.Name})
+	}
+	return Workload{Workspace: who.Workspace, Type: strings.ReplaceAll(string(who.Kind), "_", "-"), Name: who.Name, Region: r.Spec.Region}, nil
 }
 
 // accessOf returns what a workload may do with a drive, or errs.Access if that is less than it needs.

@@ -78,7 +78,7 @@ func (s *Service) openComparison(ctx context.Context, req *api.Request, name str
 		return c, errs.E("", errs.Invalid, "path must have at most 4096 bytes and no NUL", nil)
 	}
 	c.path = path.Clean("/" + name)
-	need := access{path: c.path, mode: meta.ReadOnly}
+	need := access{path: c.path, mode: meta.ReadOnly, files: true}
 	var r *resource
 	if r, c.to, err = s.openVersion(ctx, req, req.Path["driveName"], need); err != nil {
 		return c, err

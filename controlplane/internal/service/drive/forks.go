@@ -9,6 +9,7 @@ import (
 	"strings"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -84,41 +85,46 @@ func (s *Service) forkRoutes() []api.Route {
 }
 
 func (s *Service) fork(ctx context.Context, req *api.Request) (any, error) {
-	in := req.Body.(*DriveFork)
 	parent, err := s.open(ctx, req, writeAll)
 	if err != nil {
 		return nil, err
 	}
-	if err := s.checkFreeName(ctx, req.Workspace, in.TargetName); err != nil {
-		return nil, err
-	}
-	from := s.info(parent).Name
-	if in.SnapshotID != "" {
-		from += "@" + in.SnapshotID
-	}
-	if _, err := s.Meta.Fork(ctx, from, s.ClusterName(req.Workspace, in.TargetName)); err != nil {
-		return nil, err
-	}
-	if _, err := s.get(ctx, req.Workspace, in.TargetName); err != nil { // creates its record
-		return nil, err
-	}
-	r, err := s.Drives.Update(ctx, req.Workspace, in.TargetName, func(r *resource) error {
-		new(object.Metadata).Apply(&r.Meta, req.Principal)
-		return nil
-	})
+	r, err := ForkAs(ctx, s, req.Principal, s.info(parent), *req.Body.(*DriveFork))
 	if err != nil {
 		return nil, err
 	}
 	return s.render(req, r), nil
 }
 
+// ForkAs forks a drive of the caller's workspace, without checking its permissions. It is no
+// method, because those of Service are public API.
+func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta.DriveInfo, in DriveFork) (*resource, error) {
+	if err := s.checkFreeName(ctx, who.Workspace, in.TargetName); err != nil {
+		return nil, err
+	}
+	from := parent.Name
+	if in.SnapshotID != "" {
+		from += "@" + in.SnapshotID
+	}
+	if _, err := s.Meta.Fork(ctx, from, s.ClusterName(who.Workspace, in.TargetName)); err != nil {
+		return nil, err
+	}
+	if _, err := s.get(ctx, who.Workspace, in.TargetName); err != nil { // creates its record
+		return nil, err
+	}
+	return s.Drives.Update(ctx, who.Workspace, in.TargetName, func(r *resource) error {
+		new(object.Metadata).Apply(&r.Meta, who)
+		return nil
+	})
+}
+
 func (s *Service) merge(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*DriveMerge)
-	fork, err := s.open(ctx, req, readAll)
+	fork, err := s.open(ctx, req, readFiles)
 	if err != nil {
 		return nil, err
 	}
-	parent, err := s.openParent(ctx, req, fork, writeAll)
+	parent, err := s.openParent(ctx, req, fork, writeFiles)
 	if err != nil {
 		return nil, err
 	}

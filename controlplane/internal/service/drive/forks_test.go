@@ -179,6 +179,18 @@ func (f family) permissions() {
 			f.ask(apitest.As{Kind: identity.Workload, Role: identity.RoleWorkload, ID: w.ID, Name: w.Name, Workspace: "w"}, c.request, status, "")
 		}
 	}
+	// Members are bound where files are shown or changed.
+	member := func(name string) apitest.As {
+		return apitest.As{Kind: identity.ServiceAccount, Role: identity.RoleMember, Name: name, Workspace: "w"}
+	}
+	for request, reader := range map[string]int{"GET /open/diff": 200, "POST /open/merge {}": 403, "POST /ruled/snapshots/s/restore": 403} {
+		f.ask(member("writer"), request, 200, "")
+		f.ask(member("reader"), request, reader, "")
+		f.ask(member("stranger"), request, 403, "")
+	}
+	f.ask(member("subtree"), "GET /open/patch?path=/f", 403, "")
+	f.ask(member("stranger"), `POST /ruled/snapshots {"name":"u"}`, 200, "")
+	f.ask(member("stranger"), `POST /ruled/fork {"targetName":"theirs"}`, 200, ruledSpec)
 }
 
 func (f family) workspaces() {

@@ -80,6 +80,7 @@ type access struct {
 	denied bool
 	path   string
 	mode   meta.MountMode
+	files  bool // of what a request needs: it shows or changes files
 }
 
 // decide finds the first permission whose labels the workload all has. Without

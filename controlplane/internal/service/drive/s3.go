@@ -2,11 +2,9 @@ package drive
 
 import (
 	"context"
-	"strings"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
-	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -80,16 +78,13 @@ func (s *Service) Buckets(ctx context.Context, who S3Caller) (list []BucketAcces
 	return list, err
 }
 
-// bucketAccess treats an account as a workload without labels of its own, in the drive's region.
-func (s *Service) bucketAccess(ctx context.Context, who S3Caller, r *resource) (_ BucketAccess, err error) {
+func (s *Service) bucketAccess(ctx context.Context, who S3Caller, r *resource) (BucketAccess, error) {
 	if who.Only.Name != "" && who.Only.UID != r.UID {
 		return BucketAccess{}, errs.E("", errs.Access, "the token is for another drive", nil)
 	}
-	w := Workload{Workspace: who.Workspace, Type: strings.ReplaceAll(string(who.Kind), "_", "-"), Name: who.Name, Region: r.Spec.Region}
-	if who.Kind == identity.Workload {
-		if w, err = s.Workloads.Find(ctx, node.Spec{ID: who.ID, Workspace: who.Workspace, Name: who.Name}); err != nil {
-			return BucketAccess{}, err
-		}
+	w, err := asWorkload(ctx, s.Workloads, who.Principal, r)
+	if err != nil {
+		return BucketAccess{}, err
 	}
 	a, err := s.accessOf(w, r, readSome)
 	return BucketAccess{Name: r.Name, Drive: s.info(r), Path: a.path, Mode: a.mode}, err

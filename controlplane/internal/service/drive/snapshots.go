@@ -103,7 +103,7 @@ func (s *Service) deleteSnapshot(ctx context.Context, req *api.Request) (any, er
 }
 
 func (s *Service) rollback(ctx context.Context, req *api.Request) (any, error) {
-	r, err := s.open(ctx, req, writeAll)
+	r, err := s.open(ctx, req, writeFiles)
 	if err != nil {
 		return nil, err
 	}

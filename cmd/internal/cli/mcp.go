@@ -1,0 +1,112 @@
+package cli
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"path"
+	"strings"
+
+	"github.com/modelcontextprotocol/go-sdk/mcp"
+
+	"agentdrive/cmd/internal/roles"
+	"agentdrive/controlplane/drive"
+	"agentdrive/controlplane/drivemcp"
+	"agentdrive/fuseclient"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+type mcpOptions struct{ readOnly bool }
+
+func mcpCommand(in *Input) *Command {
+	o := new(mcpOptions)
+	return &Command{
+		Name: "mcp", Run: o.run, Summary: "serve a drive to an agent as MCP tools, on standard input and output",
+		Help: `The tools read, write, edit, list, move, delete, find and grep files. Their paths start at PATH, or else at the
+token's subtree, and cannot leave it. With the cluster key instead of a token or proxy, there are also snapshot, fork,
+diff and merge. --json affects only errors.`,
+		Args:  []Arg{{Name: "DRIVE[:/PATH]", Help: "DRIVE may be DRIVE@SNAPSHOT, which is read-only"}},
+		Flags: append(in.drivePathFlags(), Flag{Name: "read-only", To: boolVar(&o.readOnly), Help: "refuse all changes"}),
+		Examples: []Example{
+			{"agentdrive mcp demo", ""},
+			{"agentdrive mcp demo:/src --servers 10.0.0.1:7001 --token-file agent.token", ""},
+		},
+	}
+}
+
+func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
+	c, dir, err := a.drivePath(in, in.Args[0], meta.ReadOnly)
+	if err != nil {
+		return err
+	}
+	name, _, snapshot := meta.SplitSnapshot(c.Drive)
+	if name == "" || strings.Contains(name, "/") {
+		return usage("%q is not of the form DRIVE or DRIVE:/PATH", in.Args[0])
+	} else if err := refuseHidden(name); err != nil {
+		return err
+	}
+	c.Path, c.Mode = path.Clean(dir), modeOf(o.readOnly || snapshot, false)
+	if err := mayMount(in, &c.Config); err != nil { // limits the mode to the token's
+		return err
+	}
+	c.Dir, c.Brief = "(mcp)", true
+	config := drivemcp.Config{
+		Drive: drivemcp.Drive{Name: c.Drive, Path: c.Path, Mode: c.Mode}, Version: a.Version, Log: slog.New(slog.NewTextHandler(c.Log, nil)),
+		Session: func(ctx context.Context, d drivemcp.Drive, use func(*fuseclient.Client) error) (err error) {
+			c := c
+			c.Drive, c.Log = d.Name, io.Discard
+			if c.Token, err = readToken(in); err != nil { // the file may have a newer one
+				return err
+			}
+			return a.WithSession(ctx, c, use)
+		},
+	}
+	if err := checkSession(ctx, a, c); err != nil {
+		return a.explain(in, err)
+	}
+	if c.Token != "" || c.Proxy != "" || snapshot {
+		return serveMCP(ctx, config)
+	}
+	return a.withCluster(in, func(cluster Cluster) error {
+		if err := addForks(ctx, &config, cluster.Metadata()); err != nil {
+			return err
+		}
+		return serveMCP(ctx, config)
+	})
+}
+
+// checkSession reports a wrong drive, token or address at the start, and not in every call.
+func checkSession(ctx context.Context, a *App, c roles.SessionConfig) error {
+	return a.WithSession(ctx, c, func(*fuseclient.Client) error { return nil })
+}
+
+// addForks gives the agent the same subtree and mode in forks as in the drive.
+func addForks(ctx context.Context, c *drivemcp.Config, mc *metaclient.Client) (err error) {
+	served := c.Drive
+	c.Meta = mc
+	c.Find = func(ctx context.Context, name string) (drivemcp.Drive, error) {
+		if err := refuseHidden(name); err != nil {
+			return drivemcp.Drive{}, err
+		}
+		info, err := drive.Servers{Client: mc}.Find(ctx, name)
+		return drivemcp.Drive{Name: name, Info: info, Path: served.Path, Mode: served.Mode}, err
+	}
+	c.Fork = func(ctx context.Context, snapshot, name string) error {
+		if err := refuseHidden(name); err != nil {
+			return err
+		}
+		_, err := mc.Fork(ctx, strings.TrimSuffix(served.Name+"@"+snapshot, "@"), name)
+		return err
+	}
+	c.Drive, err = c.Find(ctx, served.Name)
+	return err
+}
+
+func serveMCP(ctx context.Context, c drivemcp.Config) error {
+	err := drivemcp.NewServer(c).Run(ctx, &mcp.StdioTransport{MaxLineLength: drivemcp.MaxMessage})
+	if ctx.Err() != nil { // clients stop their servers with a signal
+		return nil
+	}
+	return err
+}

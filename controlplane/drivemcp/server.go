@@ -1,0 +1,167 @@
+// Package drivemcp serves a drive as MCP tools, over any transport.
+//
+// Each call has its own session without leases, so it sees what mounts have written, and an idle
+// agent holds nothing. The session has only the caller's subtree and mode, which the servers enforce.
+// Paths start at that subtree; ".." is refused, and symbolic links are not followed. Snapshots, forks,
+// diffs and merges use the cluster key instead, so versions.go checks the caller's access itself.
+//
+// A change of a file is a new file that is renamed over the old one, under a meta.Condition.
+package drivemcp
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"runtime/debug"
+	"time"
+
+	"github.com/modelcontextprotocol/go-sdk/mcp"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/fuseclient"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+// MaxMessage is the size of the largest request that a transport should accept.
+const MaxMessage = 32 << 20
+
+const (
+	callTimeout = time.Minute
+	maxAnswer   = 64 << 10 // bytes of content, names or lines in one answer
+	maxFile     = 8 << 20  // write and edit hold a file in memory
+)
+
+// Drive is a caller's access to a drive.
+type Drive struct {
+	Name string         // as the caller knows it
+	Info meta.DriveInfo // needed only with Config.Meta
+	Path string         // the subtree; clean and absolute
+	Mode meta.MountMode
+}
+
+// Config describes one caller's view of a drive.
+type Config struct {
+	Drive Drive
+	// Session calls use with a session that has the subtree and mode of d, and takes no leases.
+	Session func(ctx context.Context, d Drive, use func(*fuseclient.Client) error) error
+
+	// Meta enables snapshot, fork, diff and merge, which also need Find and Fork. It may be nil.
+	Meta *metaclient.Client
+	// Find returns the caller's access to another drive.
+	Find func(ctx context.Context, name string) (Drive, error)
+	// Fork creates a fork of Drive at a snapshot, or for "" at its present state.
+	Fork func(ctx context.Context, snapshot, name string) error
+
+	Version string           // of the program
+	Schemas *mcp.SchemaCache // optional; for programs that create many servers
+	Log     *slog.Logger     // optional
+}
+
+type server struct {
+	Config
+	mcp *mcp.Server
+}
+
+// NewServer returns a server with the tools for c.Drive.
+func NewServer(c Config) *mcp.Server {
+	c.Log = cmp.Or(c.Log, slog.Default())
+	s := &server{Config: c, mcp: mcp.NewServer(&mcp.Implementation{Name: "agentdrive", Version: cmp.Or(c.Version, "dev")}, &mcp.ServerOptions{
+		Capabilities: &mcp.ServerCapabilities{Tools: &mcp.ToolCapabilities{}}, SchemaCache: c.Schemas,
+		Instructions: fmt.Sprintf("The files of drive %s (access: %s), which others may change at the same time. Paths start at /. "+
+			"Symbolic links are not followed. An answer that was cut has the field truncated, which says how to get the rest.", c.Drive.Name, c.Drive.Mode),
+	})}
+	addFileTool(s, "read", meta.ReadOnly, (*files).read,
+		"Read up to 64 KiB of a file, by lines or bytes, and get its version for write, edit and delete.")
+	addFileTool(s, "write", meta.AppendOnly, (*files).write,
+		"Atomically create a file of up to 8 MiB, and its parent directories. Replacing a file needs version or overwrite.")
+	addFileTool(s, "edit", meta.ReadWrite, (*files).edit,
+		"Atomically replace exact text in a UTF-8 file of up to 8 MiB. In a file whose lines all end in CRLF, LF stands for CRLF.")
+	addFileTool(s, "list", meta.ReadOnly, (*files).list, "List a directory in the order of names.")
+	addFileTool(s, "move", meta.ReadWrite, (*files).move, "Atomically move or rename a file or directory, and create its new parent directories.")
+	addFileTool(s, "delete", meta.ReadWrite, (*files).delete, "Delete a file, symbolic link or directory.")
+	addFileTool(s, "find", meta.ReadOnly, (*files).find, "Find files and directories by a glob. Directories end in a slash.")
+	addFileTool(s, "grep", meta.ReadOnly, (*files).grep, "Find the lines of text files that match a regular expression.")
+	if c.Meta != nil {
+		addTool(s, "snapshot", meta.AppendOnly, s.snapshot, "Record the state of the whole drive under a name, for diff and fork. It copies no data.")
+		addTool(s, "fork", meta.AppendOnly, s.fork,
+			"Create a writable copy of the drive, which copies no data. To work in it, pass its name as the argument fork of the other tools.")
+		addTool(s, "diff", meta.ReadOnly, s.diff, "List what a fork has changed, or what has changed since a snapshot.")
+		addTool(s, "merge", meta.ReadWrite, s.merge, "Apply the changes of a fork to the drive, completely or not at all. Files are merged whole.")
+	}
+	return s.mcp
+}
+
+// addTool derives the schemas of a tool from its types, and its annotations from its effect.
+func addTool[In, Out any](s *server, name string, effect meta.MountMode, run func(context.Context, In) (Out, error), description string) {
+	tool := &mcp.Tool{Name: name, Description: description, Annotations: &mcp.ToolAnnotations{
+		ReadOnlyHint: effect == meta.ReadOnly, DestructiveHint: new(effect == meta.ReadWrite || name == "write"), OpenWorldHint: new(false),
+	}}
+	mcp.AddTool(s.mcp, tool, func(ctx context.Context, _ *mcp.CallToolRequest, in In) (_ *mcp.CallToolResult, out Out, err error) {
+		defer func() { // the library calls tools in its own goroutines, where a panic would end the control plane
+			if p := recover(); p != nil {
+				s.Log.Error("panic in an MCP tool", "tool", name, "panic", p, "stack", string(debug.Stack()))
+				err = errors.New("internal error; see the server's log")
+			}
+		}()
+		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		defer cancel()
+		switch out, err = run(ctx, in); {
+		case err == nil:
+			return nil, out, nil
+		case ctx.Err() != nil && effect != meta.ReadOnly:
+			return nil, out, errors.New("the call did not finish in time, and may have taken effect; check before you repeat it")
+		}
+		return nil, out, errors.New(api.PublicText(err))
+	})
+}
+
+// inFork is an argument of all file tools.
+type inFork struct {
+	Fork string `json:"fork,omitempty" jsonschema:"Work in this fork instead of the drive"`
+}
+
+func (f inFork) fork() string { return f.Fork }
+
+// addFileTool adds a tool that runs in a session, and needs at least the given mode.
+func addFileTool[In interface{ fork() string }, Out any](s *server, name string, need meta.MountMode, run func(*files, In) (Out, error), description string) {
+	addTool(s, name, need, func(ctx context.Context, in In) (out Out, _ error) {
+		d, err := s.driveOrFork(ctx, in.fork())
+		if err != nil {
+			return out, err
+		}
+		if d.Mode > need {
+			return out, denied("%s is not allowed, because your access to drive %s is %s", name, d.Name, d.Mode)
+		}
+		err = s.Session(ctx, d, func(client *fuseclient.Client) (err error) {
+			f := newFiles(ctx, client)
+			defer f.release()
+			if out, err = run(f, in); err == nil && need != meta.ReadOnly {
+				err = f.Sync(ctx)
+			}
+			return err
+		})
+		return out, err
+	}, description)
+}
+
+func denied(format string, args ...any) error {
+	return errs.E("", errs.Access, "permission denied: "+fmt.Sprintf(format, args...), nil)
+}
+
+func invalid(format string, args ...any) error {
+	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
+}
+
+// budget counts the bytes of an answer.
+type budget struct{ used int }
+
+// take reports whether an item with n bytes of text still fits.
+func (b *budget) take(n int) bool {
+	const framing = 48 // of an item in JSON
+	b.used += n + framing
+	return b.used <= maxAnswer
+}

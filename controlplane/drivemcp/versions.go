@@ -1,0 +1,231 @@
+package drivemcp
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"path"
+	"strings"
+
+	"github.com/aymanbagabas/go-udiff"
+
+	"agentdrive/metaserver/meta"
+)
+
+const (
+	maxPatchFile = 256 << 10 // the largest file whose lines are compared
+	maxConflicts = 50        // that an answer names
+)
+
+// driveOrFork returns the drive for "", and otherwise a fork of it, at the same subtree.
+func (s *server) driveOrFork(ctx context.Context, name string) (Drive, error) {
+	switch {
+	case name == "":
+		return s.Drive, nil
+	case s.Meta == nil:
+		return Drive{}, denied("this server has only drive %s; leave out fork", s.Drive.Name)
+	case strings.Contains(name, "@"):
+		return Drive{}, invalid("fork must name a fork, not a snapshot")
+	}
+	d, err := s.Find(ctx, name)
+	if err != nil {
+		return d, err
+	}
+	h, err := s.Meta.History(ctx, d.Info.Name, false)
+	if err != nil {
+		return d, err
+	}
+	if len(h.Ancestors) == 0 || h.Ancestors[0].ID != s.Drive.Info.ID {
+		return d, invalid("drive %s is not a fork of %s", name, s.Drive.Name)
+	}
+	if _, ok := within(d.Path, s.Drive.Path); !ok {
+		return d, denied("you may use only %s of fork %s", d.Path, name)
+	}
+	d.Path = s.Drive.Path
+	return d, nil
+}
+
+// within returns a path of the drive as it is named in a subtree.
+func within(subtree, name string) (string, bool) {
+	rest, ok := strings.CutPrefix(name+"/", strings.TrimSuffix(subtree, "/")+"/")
+	return path.Clean("/" + rest), ok
+}
+
+// needWholeDrive refuses a tool that affects more than the caller may change.
+func (s *server) needWholeDrive(ctx context.Context, tool string) error {
+	if d := s.Drive; d.Path != "/" || d.Mode != meta.ReadWrite {
+		return denied("%s needs write access to all of drive %s, but yours is %s at %s", tool, d.Name, d.Mode, d.Path)
+	}
+	return s.checkName(ctx)
+}
+
+// checkName refuses a name that another drive has taken, since the calls of Meta go by name.
+func (s *server) checkName(ctx context.Context) error {
+	now, err := s.Find(ctx, s.Drive.Name)
+	if err == nil && now.Info.ID != s.Drive.Info.ID {
+		err = invalid("drive %s was deleted and created again; restart this server", s.Drive.Name)
+	}
+	return err
+}
+
+type named struct {
+	Name string `json:"name"`
+}
+
+func (s *server) snapshot(ctx context.Context, in named) (named, error) {
+	if err := s.needWholeDrive(ctx, "snapshot"); err != nil {
+		return in, err
+	}
+	_, err := s.Meta.CreateSnapshot(ctx, s.Drive.Info.Name, in.Name, "")
+	return in, err
+}
+
+type forkArgs struct {
+	Name     string `json:"name" jsonschema:"Of the new drive: lower-case letters, digits and hyphens"`
+	Snapshot string `json:"snapshot,omitempty" jsonschema:"Start from this snapshot instead of the present state"`
+}
+
+func (s *server) fork(ctx context.Context, in forkArgs) (named, error) {
+	if err := s.needWholeDrive(ctx, "fork"); err != nil {
+		return named{}, err
+	}
+	return named{in.Name}, s.Fork(ctx, in.Snapshot, in.Name)
+}
+
+type mergeArgs struct {
+	Fork   string `json:"fork"`
+	Prefer string `json:"prefer,omitempty" jsonschema:"Who wins conflicts: ours is the drive, theirs the fork. By default they stop the merge"`
+	DryRun bool   `json:"dryRun,omitempty" jsonschema:"Answer as a merge would, but change nothing"`
+}
+
+type mergeResult struct {
+	Applied   bool     `json:"applied"`
+	Added     uint64   `json:"added"`
+	Modified  uint64   `json:"modified"`
+	Removed   uint64   `json:"removed"`
+	Conflicts []string `json:"conflicts,omitempty"`
+	Truncated string   `json:"truncated,omitempty"`
+}
+
+func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ error) {
+	prefer := meta.MergeSide(in.Prefer)
+	if in.Fork == "" || prefer != "" && prefer != meta.MergeOurs && prefer != meta.MergeTheirs {
+		return out, invalid("fork must name a fork, and prefer must be ours or theirs if it is given")
+	}
+	if err := s.needWholeDrive(ctx, "merge"); err != nil {
+		return out, err
+	}
+	fork, err := s.driveOrFork(ctx, in.Fork)
+	if err != nil {
+		return out, err
+	}
+	r, err := s.Meta.MergeWith(ctx, fork.Info.Name, meta.MergeCall{Prefer: prefer, DryRun: in.DryRun})
+	out = mergeResult{Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed}
+	var room budget
+	for _, c := range r.Conflicts {
+		if len(out.Conflicts) < maxConflicts && room.take(len(c.Path)) {
+			out.Conflicts = append(out.Conflicts, string(c.Path))
+		}
+	}
+	if r.ConflictCount > uint64(len(out.Conflicts)) {
+		out.Truncated = fmt.Sprintf("there are %d conflicts; diff lists the fork's changes", r.ConflictCount)
+	}
+	if err == nil && r.ConflictCount > 0 && prefer == "" {
+		err = invalid("nothing was merged, because both sides have changed %d paths, among them %q; "+
+			"set prefer to ours for the drive's versions, or to theirs for the fork's", r.ConflictCount, out.Conflicts)
+	}
+	return out, err
+}
+
+type diffArgs struct {
+	Fork     string `json:"fork,omitempty" jsonschema:"The new side, instead of the drive. Alone, it is compared with its start or last merge"`
+	Snapshot string `json:"snapshot,omitempty" jsonschema:"The old side: a snapshot of the drive"`
+	Path     string `json:"path,omitempty" jsonschema:"Compare only this file or directory"`
+	Patch    bool   `json:"patch,omitempty" jsonschema:"Add the changed lines of text files"`
+}
+
+type change struct {
+	Kind    string `json:"kind" jsonschema:"added, removed, modified or renamed"`
+	Path    string `json:"path"`
+	OldPath string `json:"oldPath,omitempty"`
+	Type    string `json:"type"`
+	Patch   string `json:"patch,omitempty"`
+	Omitted string `json:"omitted,omitempty" jsonschema:"Why there is no patch: binary or large"`
+}
+
+type changes struct {
+	Changes   []change `json:"changes"`
+	Truncated string   `json:"truncated,omitempty"`
+}
+
+func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
+	if in.Fork == "" && in.Snapshot == "" {
+		return out, invalid("give a fork, a snapshot or both")
+	}
+	name, err := cleanPath(in.Path)
+	if err != nil {
+		return out, err
+	}
+	if err := s.checkName(ctx); err != nil {
+		return out, err
+	}
+	d, err := s.driveOrFork(ctx, in.Fork)
+	if err != nil {
+		return out, err
+	}
+	from, to := "", d.Info.Name
+	if in.Snapshot != "" {
+		from = s.Drive.Info.Name + "@" + in.Snapshot
+	}
+	out.Changes = []change{}
+	var room budget
+	for cursor, done := "", false; !done; done = cursor == "" {
+		page, err := s.Meta.Diff(ctx, from, to, path.Join(d.Path, name), cursor) // it sees no rename across that path
+		if err != nil {
+			return out, err
+		}
+		for _, c := range page.Changes {
+			item := change{Kind: string(c.Kind), Type: typeOf(cmp.Or(c.New.Mode, c.Old.Mode))}
+			item.Path, _ = within(d.Path, string(c.Path))
+			if c.OldPath != nil {
+				item.OldPath, _ = within(d.Path, string(c.OldPath))
+			}
+			if in.Patch {
+				if item.Patch, item.Omitted, err = s.patch(ctx, from, to, c); err != nil {
+					return out, err
+				}
+			}
+			if !room.take(len(item.Path) + len(item.OldPath) + len(item.Patch)) {
+				out.Truncated = "there are more changes; narrow path, or leave out patch"
+				return out, nil
+			}
+			out.Changes = append(out.Changes, item)
+		}
+		cursor = page.Cursor
+	}
+	return out, nil
+}
+
+// patch returns the hunks of a change, or why it has none. An empty from is the fork's merge base.
+func (s *server) patch(ctx context.Context, from, to string, c meta.PathChange) (hunks, omitted string, err error) {
+	if !c.Written && c.Old.Mode != 0 && c.New.Mode != 0 {
+		return "", "", nil
+	} else if max(c.Old.Size, c.New.Size) > maxPatchFile {
+		return "", "large", nil
+	}
+	var before, after []byte
+	if c.Old.Size > 0 {
+		before, err = s.Meta.ReadFile(ctx, cmp.Or(from, to), from == "", []byte(cmp.Or(string(c.OldPath), string(c.Path))))
+	}
+	if c.New.Size > 0 && err == nil {
+		after, err = s.Meta.ReadFile(ctx, to, false, c.Path)
+	}
+	if err != nil || !isText(before) || !isText(after) {
+		return "", "binary", explainRead(err)
+	}
+	hunks = strings.TrimPrefix(udiff.Unified("a", "b", string(before), string(after)), "--- a\n+++ b\n")
+	if len(hunks) > maxAnswer/2 {
+		return "", "large", nil
+	}
+	return hunks, "", nil
+}

@@ -1,0 +1,105 @@
+package platform
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"net/http"
+	"regexp"
+	"time"
+
+	"github.com/modelcontextprotocol/go-sdk/mcp"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/drivemcp"
+	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/service/drive"
+	"agentdrive/fuseclient"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+var mcpPath = regexp.MustCompile(`^/v0/drives/([^/]+)/mcp/?$`)
+
+// withMCP serves each drive as an MCP server. It keeps no MCP sessions, so credentials
+// and permissions are checked at each request.
+func (p *Platform) withMCP(next http.Handler) http.Handler {
+	if p.Console == nil {
+		return next
+	}
+	schemas := mcp.NewSchemaCache()
+	options := &mcp.StreamableHTTPOptions{
+		Stateless: true, JSONResponse: true, MaxRequestBodyBytes: drivemcp.MaxMessage, PropagateRequestCancellation: true,
+		DisableLocalhostProtection: true, // every request has a credential, and a proxy on this host may keep the Host header
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		match := mcpPath.FindStringSubmatch(r.URL.Path)
+		if match == nil || r.Method == http.MethodOptions || match[1] == "by-external-id" && r.Method != http.MethodPost {
+			next.ServeHTTP(w, r)
+			return
+		}
+		config, err := p.mcpConfig(r, match[1])
+		if err != nil {
+			api.WriteError(w, err)
+			return
+		}
+		config.Schemas = schemas
+		server := drivemcp.NewServer(config)
+		mcp.NewStreamableHTTPHandler(func(*http.Request) *mcp.Server { return server }, options).ServeHTTP(w, r)
+	})
+}
+
+// mcpConfig describes a drive as the sender of a request may use it.
+func (p *Platform) mcpConfig(r *http.Request, name string) (c drivemcp.Config, _ error) {
+	query := r.URL.Query()
+	who, err := p.Directory.Authenticate(r, cmp.Or(r.Header.Get("X-Blaxel-Workspace"), query.Get("workspace")))
+	if err != nil {
+		return c, err
+	}
+	for key := range query {
+		if key != "workspace" && key != "token" {
+			return c, errs.E("", errs.Invalid, fmt.Sprintf("unknown query parameter %.40q; the drive's permissions set the path and mode", key), nil)
+		}
+	}
+	user := mcpUser{p, who}
+	c = drivemcp.Config{Version: p.Version, Session: user.session, Meta: p.drives.Meta, Find: user.find, Log: p.Log}
+	c.Fork = func(ctx context.Context, snapshot, name string) error {
+		_, err := drive.ForkAs(ctx, p.drives, who, c.Drive.Info, drive.DriveFork{TargetName: name, SnapshotID: snapshot})
+		return err
+	}
+	c.Drive, err = user.find(r.Context(), name)
+	return c, err
+}
+
+// mcpUser has the access to drives that it has through S3.
+type mcpUser struct {
+	p   *Platform
+	who identity.Principal
+}
+
+func (u mcpUser) find(ctx context.Context, name string) (drivemcp.Drive, error) {
+	a, err := u.p.drives.OpenBucket(ctx, drive.S3Caller{Principal: u.who}, name)
+	return drivemcp.Drive{Name: a.Name, Info: a.Drive, Path: a.Path, Mode: a.Mode}, err
+}
+
+// session uses a token with only the caller's subtree and mode, so the servers enforce both.
+func (u mcpUser) session(ctx context.Context, d drivemcp.Drive, use func(*fuseclient.Client) error) error {
+	token, err := u.p.Tokens.Issue(d.Info, d.Path, d.Mode, u.who.ID)
+	if err != nil {
+		return err
+	}
+	client, err := fuseclient.Open(ctx, fuseclient.Config{
+		Link: u.p.Console.Link, Token: token, Drive: d.Name, Mode: d.Mode, CreatePath: d.Mode != meta.ReadOnly,
+		NoLeases: true, Dir: "(mcp)", Log: slog.New(slog.DiscardHandler),
+	})
+	if err != nil {
+		return err
+	}
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 5*time.Second)
+		defer cancel()
+		_ = client.Close(ctx) // it buffers nothing, and will expire
+	}()
+	return use(client)
+}
