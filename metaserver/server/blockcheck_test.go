@@ -352,7 +352,10 @@ func TestEndedSessionStoresNoBlocks(t *testing.T) {
 	g := w.guest(d, nil)
 	w.call(1, meta.CallEndSession, &meta.EndSessionCall{Group: 1, Session: g.welcome.Session}, &meta.Empty{})
 	var err error
-	for ; err == nil; time.Sleep(10 * time.Millisecond) {
+	for deadline := time.Now().Add(time.Minute); err == nil; time.Sleep(10 * time.Millisecond) {
+		if time.Now().After(deadline) {
+			t.Fatal("the chunk server still takes the session's blocks")
+		}
 		err = w.store(g.welcome.Grant, chunk.BlockID{1}, "one", 1)
 	}
 	wantError(t, err, errs.Refused, "has ended")
