@@ -6,9 +6,10 @@ import (
 	"crypto/rand"
 )
 
-// NotOverCold is a bit of Grant.Rights. The grant stores no block under the id of a cold one,
-// which has no copies that would refuse it. Servers up to release 5fe0fb56 ignore it.
-const NotOverCold uint8 = 32
+// Provisional is a bit of Grant.Rights. What the grant stores is served to others only while its
+// group's leader lists that copy, and it stores nothing where the leader lists one already.
+// Servers up to release 5fe0fb56 ignore it.
+const Provisional uint8 = 32
 
 // DigestKey compares copies that were stored before it was chosen. No client may see it:
 // whoever knows the key can make data with any digest.

@@ -127,9 +127,9 @@ func verify(b *chunk.ColdBlock, from int, data []byte) error {
 
 // readWhole reads a block from the store or, if it is cold, from its pieces.
 func (s *Server) readWhole(ctx context.Context, g *chunk.Grant, id chunk.BlockID, to *requestMemory) (owner chunk.Owner, data []byte, err error) {
-	info, err := find(ctx, s.store, g, id)
-	if err == nil && info == nil || ofAnotherGroup(g, info) {
-		err = errs.E("chunk.fetch", errs.NotExist, "block "+id.String(), nil)
+	info, err := s.reaches(ctx, g, id, false)
+	if err == nil && info == nil {
+		err = absent(id)
 	}
 	if err == nil {
 		owner, data = info.Owner, to.take(int(info.Len))

@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"fmt"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkrpc"
@@ -26,7 +25,7 @@ func (c copies) digests(ctx context.Context, req *chunkrpc.DigestsRequest) (wire
 	for i, id := range req.IDs {
 		info, err := find(ctx, c.s.store, &req.Grant, id)
 		if info != nil {
-			reply.Digests[i], err = c.digest(ctx, &req.Grant, req.Key, *info)
+			reply.Digests[i], err = c.digest(ctx, &req.Grant, req.Key, info.Info)
 		}
 		if err != nil {
 			return nil, err
@@ -48,40 +47,52 @@ func (c copies) digest(ctx context.Context, g *chunk.Grant, key chunk.DigestKey,
 	return chunk.Digest{Info: info, Sum: key.Sum(data)}, nil
 }
 
-// checkNotCold enforces chunk.NotOverCold. Reads would return the new block instead of the cold one.
-func (c copies) checkNotCold(ctx context.Context, op string, g *chunk.Grant, id chunk.BlockID) error {
-	if g.Rights&chunk.NotOverCold == 0 || c.s.cfg.Locate == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
-	defer cancel()
-	switch cold, err := c.s.cfg.Locate(ctx, g.Owner.Group, id); {
-	case err != nil:
-		return errs.E(op, errs.Unavailable, fmt.Sprintf("cannot look up block %s", id), err)
-	case cold != nil:
-		return errs.E(op, errs.Exist, fmt.Sprintf("block %s is in cold storage", id), nil)
-	}
-	return nil
-}
-
 // ofAnotherGroup reports whether a block here is not the one that the grant's group means by its id.
 // A session that has seen an id can publish other data under it in a group that does not know it.
-func ofAnotherGroup(g *chunk.Grant, info *chunk.Info) bool {
+func ofAnotherGroup(g *chunk.Grant, info *storedCopy) bool {
 	return info != nil && g.Owner.Group != 0 && info.Owner.Group != 0 && info.Owner.Group != g.Owner.Group
+}
+
+// foreign reports whether the block that is stored under id is of another group.
+func (c copies) foreign(ctx context.Context, g *chunk.Grant, id chunk.BlockID) (bool, error) {
+	lookup := *g
+	lookup.Rights |= chunk.RightRead
+	info, err := find(ctx, c.s.store, &lookup, id)
+	return ofAnotherGroup(g, info), err
+}
+
+// hasOwn is Store.Has, except for the blocks of other groups.
+func (c copies) hasOwn(ctx context.Context, g *chunk.Grant, ids []chunk.BlockID) ([]bool, error) {
+	has, err := c.s.store.Has(ctx, *g, ids)
+	for i := 0; i < len(has) && err == nil; i++ {
+		if has[i] {
+			var foreign bool
+			foreign, err = c.foreign(ctx, g, ids[i])
+			has[i] = !foreign
+		}
+	}
+	return has, err
 }
 
 // deleteOwn deletes blocks, except for those of other groups.
 func (c copies) deleteOwn(ctx context.Context, g *chunk.Grant, ids []chunk.BlockID) error {
-	own, lookup := make([]chunk.BlockID, 0, len(ids)), *g
-	lookup.Rights |= chunk.RightRead
+	own := make([]chunk.BlockID, 0, len(ids))
 	for _, id := range ids {
-		info, err := find(ctx, c.s.store, &lookup, id)
-		if err != nil {
+		if foreign, err := c.foreign(ctx, g, id); err != nil {
 			return err
-		}
-		if !ofAnotherGroup(g, info) {
+		} else if !foreign {
 			own = append(own, id)
 		}
 	}
 	return c.s.store.Delete(ctx, *g, own)
+}
+
+// read reads a copy that find has described. Of an absent one, only the store knows why,
+// and what has been stored since was not checked.
+func (c copies) read(ctx context.Context, g *chunk.Grant, id chunk.BlockID, found *storedCopy, off uint32, dst []byte) error {
+	err := c.s.store.Read(ctx, *g, id, off, dst)
+	if found == nil && err == nil {
+		return absent(id)
+	}
+	return err
 }

@@ -37,20 +37,25 @@ func owns(op string, g *chunk.Grant, owner *chunk.Owner) error {
 	return nil
 }
 
-// reaches checks that a grant reaches a block. One that is not here is
+// reaches returns the copy of a block, if a grant reaches it. One that is not here is
 // errs.NotExist for every session, which makes a mount fetch its extent map again.
-func (s *Server) reaches(ctx context.Context, g *chunk.Grant, id chunk.BlockID, proven bool) error {
+func (s *Server) reaches(ctx context.Context, g *chunk.Grant, id chunk.BlockID, proven bool) (*storedCopy, error) {
 	info, err := find(ctx, s.store, g, id)
+	if err == nil {
+		err = s.provisional.allowRead(ctx, g, info)
+	}
 	switch {
 	case err != nil:
-		return err
-	case info == nil && g.Owner.Drive != 0 && g.Root != 0 && !proven, ofAnotherGroup(g, info):
-		return errs.E(opGet, errs.NotExist, fmt.Sprintf("block %s", id), nil)
+		return nil, err
+	case info == nil && g.Owner.Drive != 0 && g.Root != 0 && !proven:
+		return nil, absent(id)
 	case info != nil && !reachesOwner(g, &info.Owner, proven):
-		return unreachable(id)
+		return nil, unreachable(id)
 	}
-	return nil // if it is not here, the store knows why
+	return info, nil
 }
+
+func absent(id chunk.BlockID) error { return errs.E(opGet, errs.NotExist, "block "+id.String(), nil) }
 
 // reachesOwner reports whether a grant may read a block that o wrote. A proof does not
 // reach beyond the drive, since a client can publish any id that its group does not know.

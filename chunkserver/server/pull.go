@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"fmt"
 	"sync"
 
 	"agentdrive/chunkserver/chunk"
@@ -72,19 +71,15 @@ func (s *Server) pullOne(ctx context.Context, g *chunk.Grant, peer *chunkclient.
 	if err != nil {
 		return errs.E(op, errs.Other, "", err)
 	}
-	return s.store.Put(ctx, *g, b)
+	return s.provisional.put(ctx, g, b)
 }
 
 // present tells whether the block that the peer has is stored here, too, and passes
-// its checks. Where a copy is missing, a session that has seen the id may have stored
-// other data under it: that goes.
+// its checks. Other data goes. A provisional copy does not count, since the peer's may be as false.
 func (s *Server) present(ctx context.Context, g *chunk.Grant, peer *chunkclient.Client, id chunk.BlockID) (bool, error) {
 	info, err := find(ctx, s.store, g, id)
-	if info == nil || err != nil {
+	if info == nil || err != nil || info.provisional || ofAnotherGroup(g, info) {
 		return false, err
-	}
-	if ofAnotherGroup(g, info) {
-		return false, errs.E("chunk.pull", errs.Exist, fmt.Sprintf("group %d has a block with the id %s", info.Owner.Group, id), nil)
 	}
 	key := chunk.NewDigestKey()
 	there, err := peer.Digests(ctx, *g, key, []chunk.BlockID{id})
@@ -94,8 +89,8 @@ func (s *Server) present(ctx context.Context, g *chunk.Grant, peer *chunkclient.
 	if there[0] == (chunk.Digest{}) {
 		return false, nil // the peer cannot tell what is right
 	}
-	if there[0].Info == *info {
-		here, err := copies{s}.digest(ctx, g, key, *info)
+	if there[0].Info == info.Info {
+		here, err := copies{s}.digest(ctx, g, key, info.Info)
 		if err != nil || here == there[0] || here == (chunk.Digest{}) {
 			return here == there[0], err
 		}
@@ -104,12 +99,12 @@ func (s *Server) present(ctx context.Context, g *chunk.Grant, peer *chunkclient.
 }
 
 // find describes a block as a store has it; nil: it does not.
-func find(ctx context.Context, s chunk.Store, g *chunk.Grant, id chunk.BlockID) (*chunk.Info, error) {
+func find(ctx context.Context, s chunk.Store, g *chunk.Grant, id chunk.BlockID) (*storedCopy, error) {
 	infos, err := s.List(ctx, *g, nil, before(id), 1)
 	if err != nil || len(infos) == 0 || infos[0].ID != id {
 		return nil, err
 	}
-	return &infos[0], nil
+	return new(unmark(infos[0])), nil
 }
 
 // maxPeers bounds the clients kept: addresses come from callers.

@@ -56,9 +56,9 @@ func (s *Server) readSlice(ctx context.Context, req chunkrpc.GetRequest, slice c
 // readBlock reads a local copy or a cold block. proven says that the request has a
 // valid proof for the range.
 func (s *Server) readBlock(ctx context.Context, reader chunk.Owner, req *chunkrpc.GetRequest, proven bool, dst []byte) error {
-	err := s.reaches(ctx, &req.Grant, req.ID, proven)
+	found, err := s.reaches(ctx, &req.Grant, req.ID, proven)
 	if err == nil {
-		err = s.tenants.inTurn(reader, len(dst), func() error { return s.store.Read(ctx, req.Grant, req.ID, req.Off, dst) })
+		err = s.tenants.inTurn(reader, len(dst), func() error { return copies{s}.read(ctx, &req.Grant, req.ID, found, req.Off, dst) })
 	}
 	return s.orCold(ctx, &req.Grant, req.ID, err, func(ctx context.Context, b *chunk.ColdBlock) error {
 		if !reachesOwner(&req.Grant, &b.Layout.Owner, proven) {

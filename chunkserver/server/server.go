@@ -40,6 +40,10 @@ type Config struct {
 	Locate  Locator        // nil: cold blocks are not served
 	Objects ObjectStore    // default: S3, as the environment describes it
 
+	// Listed asks a group's leader whether it lists this server's copy of a block. Without it,
+	// chunk.Provisional is ignored.
+	Listed func(ctx context.Context, group uint32, id chunk.BlockID) (bool, error)
+
 	Dir     string       // keeps the server's formation; "": it is kept in memory
 	Version string       // of the program
 	Log     *slog.Logger // default slog.Default()
@@ -60,6 +64,7 @@ type Server struct {
 	rosters rosters
 	uploads *uploads
 
+	provisional provisional
 	logLocks    logLocks
 	layouts     layouts
 	suspects    suspects
@@ -102,7 +107,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	}
 	s := &Server{store: store, cfg: cfg, witness: witness, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
 		peers: map[string]*chunkclient.Client{}, conns: map[net.Conn]bool{}}
-	s.uploads = newUploads(s)
+	s.uploads, s.provisional.s = newUploads(s), s
 	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.talks.Go(s.savePositions)
@@ -186,7 +191,7 @@ func (s *Server) has(ctx context.Context, req *chunkrpc.HasRequest) (wire.Messag
 	if err := chunk.CheckCount(op, len(req.IDs)); err != nil {
 		return nil, err
 	}
-	has, err := s.store.Has(ctx, req.Grant, req.IDs)
+	has, err := copies{s}.hasOwn(ctx, &req.Grant, req.IDs)
 	if err != nil {
 		return nil, err
 	}
@@ -221,7 +226,7 @@ func (s *Server) list(ctx context.Context, req *chunkrpc.ListRequest) (wire.Mess
 	if req.Owned {
 		owner = &req.Owner
 	}
-	infos, err := s.store.List(ctx, req.Grant, owner, req.After, limit)
+	infos, err := s.provisional.list(ctx, &req.Grant, owner, req.After, limit)
 	if err != nil {
 		return nil, err
 	}

@@ -39,10 +39,31 @@ func (s *Server) ownGrant() chunk.Grant {
 	return g
 }
 
-func (s *Server) shardStore(b *chunk.ColdBlock, i int) (chunk.Store, error) {
+// shardStore is another chunk server, or this one.
+type shardStore interface {
+	Put(ctx context.Context, g chunk.Grant, b chunk.Block) error
+	Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off uint32, dst []byte) error
+}
+
+// localShards treats provisional copies as a peer would.
+type localShards struct{ s *Server }
+
+func (l localShards) Put(ctx context.Context, g chunk.Grant, b chunk.Block) error {
+	return l.s.provisional.put(ctx, &g, b)
+}
+
+func (l localShards) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off uint32, dst []byte) error {
+	found, err := l.s.reaches(ctx, &g, id, false)
+	if err != nil {
+		return err
+	}
+	return copies(l).read(ctx, &g, id, found, off, dst)
+}
+
+func (s *Server) shardStore(b *chunk.ColdBlock, i int) (shardStore, error) {
 	switch server := b.Layout.Servers[i]; {
 	case server == s.cfg.ID:
-		return s.store, nil
+		return localShards{s}, nil
 	case b.Addrs[i] == "":
 		return nil, errs.E("chunk.shard", errs.NotExist, fmt.Sprintf("chunk server %d has been removed", server), nil)
 	}
@@ -234,5 +255,5 @@ func (s *Server) rebuildShard(ctx context.Context, req *chunkrpc.ColdRequest) (w
 		}
 		shard = shards[i]
 	}
-	return &chunkrpc.Empty{}, s.store.Put(ctx, req.Grant, shardBlock(b, i, shard))
+	return &chunkrpc.Empty{}, s.provisional.put(ctx, &req.Grant, shardBlock(b, i, shard))
 }

@@ -44,10 +44,10 @@ func (u *uploads) put(ctx context.Context, op string, g *chunk.Grant, b chunk.Bl
 			return err
 		}
 	}
-	if err := (copies{u.s}).checkNotCold(ctx, op, g, b.ID); err != nil {
+	if err := u.s.provisional.allowPut(ctx, op, g, b.ID); err != nil {
 		return err
 	}
-	err := u.s.tenants.inTurn(g.Owner, len(b.Data), func() error { return u.s.store.Put(ctx, *g, b) })
+	err := u.s.tenants.inTurn(g.Owner, len(b.Data), func() error { return u.s.provisional.put(ctx, g, b) })
 	if metered { // a refused block has used bandwidth too
 		u.note(chunk.Info{ID: b.ID, Owner: b.Owner, Len: uint32(len(b.Data))})
 	}

@@ -102,6 +102,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallSetPacking:       handle(settings.setPacking),
 		meta.CallSetLimits:        handle(settings.setLimits),
 		meta.CallSetTiers:         handle(tiers.setTiers),
+		meta.CallListed:           handle(s.replicas.listed),
 		meta.CallLocate:           handle(tiers.locate),
 		meta.CallClaimBucket:      handle(tiers.claimBucket),
 		meta.CallCheckOwner:       handle(tiers.checkOwner),

@@ -120,7 +120,7 @@ func (c *blockChecker) unpublished(id meta.SessionID, requests []request) (s sta
 			}
 			w.Blocks = slices.DeleteFunc(w.Blocks, func(b meta.NewBlock) (known bool) {
 				if err == nil && !executed {
-					known, err = tree.BlockExists(v, b.ID)
+					known, err = hasRecord(v, b.ID)
 				}
 				return known || executed
 			})
@@ -134,6 +134,15 @@ func (c *blockChecker) unpublished(id meta.SessionID, requests []request) (s sta
 		return nil
 	})
 	return s, blocks, err
+}
+
+// hasRecord is tree.BlockExists, but refuses the id of a cold block's shard.
+func hasRecord(v kv.View, id chunk.BlockID) (bool, error) {
+	block, _, known, err := tree.BlockOfPiece(v, id)
+	if known && block != id {
+		return false, errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("block %s has the id of a shard", id), nil)
+	}
+	return known, err
 }
 
 // worker returns one whose map has the placement epoch, if that exists.
@@ -155,7 +164,8 @@ func (c *blockChecker) worker(ctx context.Context, epoch uint64) (*maintenance.W
 }
 
 // checkNew asks the servers that are said to have blocks. If none of them confirms a block, it
-// asks all its members: another may have stored it since.
+// asks all its members: another may have stored it since. Any two majorities of an epoch's members
+// meet, so only for other blocks must it look further for one that has the id in another group.
 func (c *blockChecker) checkNew(ctx context.Context, owner chunk.Owner, blocks []*meta.NewBlock) error {
 	var epoch uint64
 	for _, b := range blocks {
@@ -179,6 +189,12 @@ func (c *blockChecker) checkNew(ctx context.Context, owner chunk.Owner, blocks [
 		}
 	}
 	survey.ask(ctx, lastCopyPatience)
+	for _, b := range blocks {
+		if 2*len(survey.holders(b)) <= len(b.Acked)+len(b.Missing) || b.Epoch != w.Map.Epoch() {
+			survey.addRest(b.ID, b.Len)
+		}
+	}
+	survey.ask(ctx, copyPatience)
 	for _, b := range blocks {
 		if err := survey.confirm(b); err != nil {
 			return err

@@ -208,7 +208,8 @@ func TestUnconfirmedCopiesAreMissing(t *testing.T) {
 	}
 	w.wantMissing(publish(1, []chunk.ServerID{1, 2, 3}, 1, 2, 3))
 	w.wantMissing(publish(2, []chunk.ServerID{1, 2}, 1, 2, 3), 3)
-	w.wantMissing(publish(3, []chunk.ServerID{1, 2, 3}, 2), 1, 3)
+	w.wantMissing(publish(3, []chunk.ServerID{1, 2, 3}, 1, 2), 3)
+	w.wantMissing(publish(7, []chunk.ServerID{1, 2}, 2), 3)
 	w.wantMissing(publish(4, []chunk.ServerID{3}, 1, 2), 1, 2)
 	w.register(3, "elsewhere") // a new epoch
 	w.down(1, true)
@@ -317,16 +318,6 @@ func TestLateCopiesAreCompared(t *testing.T) {
 	if data, err := chunk.Get(w.ctx, w.stores[3], g.welcome.Grant, b.ID, 0, 3); string(data) != "one" {
 		t.Errorf("after the repair: %q, %v", data, err)
 	}
-}
-
-func TestNoBlockIsStoredOverAColdOne(t *testing.T) {
-	w := newCold(t)
-	w.set(fourTwo, "")
-	w.settle()
-	g, id := w.guest(w.demo, nil), w.blocks[1].ID
-	wantError(t, w.store(g.welcome.Grant, id, "12345", 1), errs.Exist, "cold storage")
-	w.wantReadable(1)
-	g.store(chunk.BlockID{0xcc}, "new", 1)
 }
 
 func TestUploadsOfUntrustedSessionsAreMetered(t *testing.T) {

@@ -43,10 +43,7 @@ func (g *guard) sign(grant *chunk.Grant, now int64, trusted bool) {
 	if !trusted {
 		grant.Rights |= chunk.Metered
 		if version, err := read(g.group.view, state.ClusterVersion); err == nil && version >= meta.ClusterV4 {
-			grant.Rights &^= chunk.ContentIDsOnly // every leader compares the copies
-		}
-		if tiered, err := read(g.group.view, state.HasTieredDrives); tiered || err != nil {
-			grant.Rights |= chunk.NotOverCold
+			grant.Rights = grant.Rights&^chunk.ContentIDsOnly | chunk.Provisional // every leader compares the copies
 		}
 	}
 	grant.Sign(g.key)

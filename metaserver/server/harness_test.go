@@ -123,22 +123,33 @@ func (w *world) serveMeta(id uint32, join JoinState) *Server {
 func chunkHost(id chunk.ServerID) string { return fmt.Sprintf("c%d", id) }
 
 func (w *world) startChunk(id chunk.ServerID) {
-	host := w.net.Host(chunkHost(id))
 	w.stores[id] = memstore.New(testCluster)
-	dir := w.t.TempDir()
+	w.serveChunk(id, ":1")
+	w.register(id, chunkHost(id))
+}
+
+func (w *world) serveChunk(id chunk.ServerID, port string) (addr string) {
+	host, dir := w.net.Host(chunkHost(id)), w.t.TempDir()
 	joined, err := w.srv.formation.committed()
 	if err = errors.Join(err, formation.Store(dir, joined)); err != nil {
 		w.t.Fatal(err)
 	}
-	servertest.Serve(w.t, host, chunkHost(id)+":1", w.stores[id], chunkserver.Config{
+	return servertest.Serve(w.t, host, chunkHost(id)+port, w.stores[id], chunkserver.Config{
 		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Objects: &w.objects, Dir: dir,
 		Locate: func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
 			var reply meta.LocateReply
 			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id, Decrypts: true}, &reply)
 			return reply.Cold, err
 		},
+		Listed: func(ctx context.Context, group uint32, block chunk.BlockID) (bool, error) {
+			if group != 1 { // tests only pretend that it exists
+				return false, nil
+			}
+			var reply meta.ListedReply
+			err := w.mc.Leader(ctx, group, meta.CallListed, &meta.ListedCall{Group: group, Copy: meta.BlockCopy{ID: block, Server: id}}, &reply)
+			return reply.Listed, err
+		},
 	})
-	w.register(id, chunkHost(id))
 }
 
 func (w *world) register(id chunk.ServerID, domain string) {

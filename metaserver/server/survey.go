@@ -48,6 +48,15 @@ func (s *survey) add(id chunk.BlockID, length uint32, servers ...chunk.ServerID)
 	}
 }
 
+// addRest adds the servers that have neither been asked about a block, nor failed.
+func (s *survey) addRest(id chunk.BlockID, length uint32) {
+	for _, server := range s.worker.Map.ChunkServers {
+		if _, asked := s.found[meta.BlockCopy{ID: id, Server: server.ID}]; !asked && s.failed[server.ID] == nil {
+			s.add(id, length, server.ID)
+		}
+	}
+}
+
 // ask asks all servers at once. Each has patience for each call.
 func (s *survey) ask(ctx context.Context, patience time.Duration) {
 	var wg sync.WaitGroup
@@ -115,9 +124,11 @@ func (s *survey) confirm(b *meta.NewBlock) error {
 		return errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("no chunk server has block %s of this session with %d bytes", b.ID, b.Len), nil).
 			WithHint("unless the client was modified, the block was lost with a disk: see `agentdrive status`")
 	}
-	for _, server := range holders[1:] {
-		if s.found[meta.BlockCopy{ID: b.ID, Server: server}] != s.found[meta.BlockCopy{ID: b.ID, Server: holders[0]}] {
-			return errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("the copies of block %s on chunk servers %d and %d differ", b.ID, holders[0], server), nil)
+	first := s.found[meta.BlockCopy{ID: b.ID, Server: holders[0]}]
+	for _, server := range s.worker.Map.ChunkServers {
+		d := s.found[meta.BlockCopy{ID: b.ID, Server: server.ID}]
+		if d != (chunk.Digest{}) && (d.Sum != first.Sum || d.Owner.Group != first.Owner.Group) {
+			return errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("the copies of block %s on chunk servers %d and %d differ", b.ID, holders[0], server.ID), nil)
 		}
 	}
 	b.Acked = holders

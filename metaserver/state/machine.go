@@ -62,7 +62,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 		return nil, cmp.Or(Unreadable(err), err)
 	}
 	m = &Machine{Group: m.Group, version: version}
-	st := tree.Stamp{Index: index, Now: e.Now}
+	st := tree.Stamp{Index: index, Now: e.Now, Version: version}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {
 		it := &e.Items[i]

@@ -472,7 +472,7 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 // it already: it is not held against the quota (its credit was), and must not
 // be put off.
 func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, rec *meta.LogRecord, check *logChecker) error {
-	st := tree.Stamp{Index: index, Now: rec.Now}
+	st := tree.Stamp{Index: index, Now: rec.Now, Version: m.version}
 	_, err := m.execute(tx, s, rec.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
 		return check.execute(tx, st, d, in, rec.Op)
 	})

@@ -112,15 +112,6 @@ func tierPolicies(v kv.View) (map[meta.DriveID]meta.TierPolicy, error) {
 	})
 }
 
-// HasTieredDrives reports whether the group may have cold blocks.
-func HasTieredDrives(v kv.View) (found bool, err error) {
-	err = scanRecords(v, prefix(spaceTiers), func(*SetTiers) bool {
-		found = true
-		return false
-	})
-	return found, err
-}
-
 // TieredDrive is a drive that has, or has had, a tier policy.
 type TieredDrive struct {
 	DriveState

@@ -58,7 +58,7 @@ type world struct {
 }
 
 func newWorld(t testing.TB) *world {
-	w := &world{t: t, space: Space{Drive: 1, Layer: 2}, tx: &counting{Tx: kv.NewMem().Begin()}, st: Stamp{1, birth}}
+	w := &world{t: t, space: Space{Drive: 1, Layer: 2}, tx: &counting{Tx: kv.NewMem().Begin()}, st: Stamp{Index: 1, Now: birth}}
 	if err := w.space.Init(w.tx, w.st, 0o755, 0, 0); err != nil {
 		t.Fatal(err)
 	}

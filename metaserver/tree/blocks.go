@@ -216,7 +216,10 @@ func (u *unit) bookBlocks(fresh []newBlock, deltas []delta) error {
 				u.del(repairKey(server, d.id))
 			}
 			less.add(len(rec.Missing), rec.Len)
-			rec.State, rec.Missing = BlockFreed, nil
+			rec.State = BlockFreed
+			if u.Version < meta.ClusterV4 { // later, Missing still says which copies not to serve
+				rec.Missing = nil
+			}
 			u.set(freedKey(u.st.Index, d.id), encode(&freed{u.st.Now, rec.PG, rec.Epoch, rec.Len}))
 		}
 		u.set(blockKey(d.id), encode(&rec))
@@ -256,7 +259,7 @@ func LateAck(tx kv.Tx, copies []meta.BlockCopy) error {
 			return err
 		}
 		i := slices.Index(rec.Missing, x.Server)
-		if !ok || i < 0 {
+		if !ok || i < 0 || rec.State != BlockLive {
 			continue
 		}
 		rec.Missing = slices.Delete(rec.Missing, i, i+1)

@@ -224,11 +224,12 @@ func (c blockChecker) blocks(refs *cursor) error {
 		if rec.Live != live || (rec.Live == 0) != (rec.State == BlockFreed) {
 			c.report(fmt.Sprintf("block %v: %d live bytes, want %d, state %d", id, rec.Live, live, rec.State))
 		}
+		if rec.State == BlockFreed {
+			rec.Missing = nil
+			unlisted++
+		}
 		if !slices.Equal(rec.Missing, repairs) {
 			c.report(fmt.Sprintf("block %v: missing on %v, repair list says %v", id, rec.Missing, repairs))
-		}
-		if rec.State == BlockFreed {
-			unlisted++
 		}
 		return nil
 	})

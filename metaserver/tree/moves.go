@@ -49,7 +49,8 @@ func (x *BlockMove) piece(i int) chunk.BlockID {
 	return (&chunk.Layout{Tag: x.Tag}).PieceID(x.ID, int(x.Shards[i]))
 }
 
-// surplus is the record of a copy that waits for deletion after a move.
+// surplus is the record of a copy that waits for deletion after a move. Since is 0 if
+// the copy was missing: whatever the server has there is unchecked.
 type surplus struct{ Since int64 }
 
 // Wire codes the time.
@@ -94,6 +95,7 @@ func MoveBlock(tx kv.Tx, st Stamp, epoch uint64, m BlockMove) error {
 		}
 		rec.Cold.Servers[shard] = m.Added[i]
 	}
+	listSurplus(m.Dropped)
 	var resolved totals
 	rec.Epoch = epoch
 	rec.Missing = slices.DeleteFunc(rec.Missing, func(server chunk.ServerID) bool {
@@ -101,12 +103,14 @@ func MoveBlock(tx kv.Tx, st Stamp, epoch uint64, m BlockMove) error {
 			tx.Set(repairKey(server, m.ID), encode(&repair{rec.PG, epoch, rec.Len}))
 			return false
 		}
+		if i := slices.Index(m.Dropped, server); i >= 0 && st.Version >= meta.ClusterV4 {
+			tx.Set(surplusKey(server, m.piece(i)), encode(&surplus{}))
+		}
 		tx.Delete(repairKey(server, m.ID))
 		resolved.add(1, rec.Len)
 		return true
 	})
 	tx.Set(blockKey(m.ID), encode(&rec))
-	listSurplus(m.Dropped)
 	k, val, err := changeTotals(tx, totals{}, resolved)
 	if k != nil {
 		tx.Set(k, val)
@@ -137,6 +141,13 @@ func SurplusList(v kv.View, server chunk.ServerID, after chunk.BlockID, limit in
 func IsSurplus(v kv.View, server chunk.ServerID, id chunk.BlockID) (bool, error) {
 	_, ok, err := v.Get(surplusKey(server, id))
 	return ok, err
+}
+
+// WasListed reports whether a copy is on the surplus list, and was not missing before the move.
+func WasListed(v kv.View, x meta.BlockCopy) (bool, error) {
+	var s surplus
+	_, err := get(v, surplusKey(x.Server, x.ID), &s)
+	return s.Since != 0, err
 }
 
 // ForgetSurplus takes copies off the surplus list.

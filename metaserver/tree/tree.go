@@ -47,6 +47,8 @@ type Space struct {
 type Stamp struct {
 	Index uint64 // Raft index of the entry
 	Now   int64  // nanoseconds since the Unix epoch
+
+	Version meta.ClusterVersion // under whose rules the entry is applied
 }
 
 // maxCut bounds the extents that one operation removes or cuts itself; more

@@ -144,3 +144,12 @@ func locator(mc *metaclient.Client) chunkserver.Locator {
 		return reply.Cold, err
 	}
 }
+
+// lister lets a chunk server ask about its provisional copies.
+func lister(mc *metaclient.Client, server chunk.ServerID) func(context.Context, uint32, chunk.BlockID) (bool, error) {
+	return func(ctx context.Context, group uint32, id chunk.BlockID) (bool, error) {
+		var reply meta.ListedReply
+		err := mc.Leader(ctx, group, meta.CallListed, &meta.ListedCall{Group: group, Copy: meta.BlockCopy{ID: id, Server: server}}, &reply)
+		return reply.Listed, err
+	}
+}

@@ -1,0 +1,154 @@
+package server
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"sync"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+)
+
+const (
+	// provisionalBit is set in the stored Owner.Epoch of a provisional copy. No reply shows it.
+	provisionalBit = 1 << 63
+	maxListed      = 1 << 16
+)
+
+// storedCopy describes a block in the store.
+type storedCopy struct {
+	chunk.Info
+	provisional bool
+}
+
+func unmark(info chunk.Info) storedCopy {
+	c := storedCopy{info, info.Owner.Epoch&provisionalBit != 0}
+	c.Owner.Epoch &^= provisionalBit
+	return c
+}
+
+// provisional enforces chunk.Provisional. Safe for concurrent use.
+type provisional struct {
+	s    *Server
+	puts [1 << 12]sync.Mutex // by id; nothing is stored between the removal of a copy and its replacement
+
+	mu     sync.Mutex // guards listed; leaf
+	listed map[chunk.BlockID]bool
+}
+
+func (p *provisional) covers(g *chunk.Grant) bool {
+	return g.Rights&chunk.Provisional != 0 && p.s.cfg.Listed != nil
+}
+
+func (p *provisional) askLeader(ctx context.Context, group uint32, id chunk.BlockID) (bool, error) {
+	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
+	defer cancel()
+	listed, err := p.s.cfg.Listed(ctx, group, id)
+	if err != nil {
+		return false, errs.E("", errs.Unavailable, fmt.Sprintf("cannot look up block %s", id), err)
+	}
+	return listed, nil
+}
+
+// allowPut keeps a listed copy that is lost or damaged from being replaced by a session.
+func (p *provisional) allowPut(ctx context.Context, op string, g *chunk.Grant, id chunk.BlockID) error {
+	if !p.covers(g) {
+		return nil
+	}
+	listed, err := p.askLeader(ctx, g.Owner.Group, id)
+	if listed {
+		return errs.E(op, errs.Exist, fmt.Sprintf("block %s is published already", id), nil)
+	}
+	return err
+}
+
+// put stores a block. One that is not provisional replaces a copy that is, unless that is listed.
+func (p *provisional) put(ctx context.Context, g *chunk.Grant, b chunk.Block) error {
+	lock := &p.puts[int(binary.BigEndian.Uint16(b.ID[:]))%len(p.puts)]
+	lock.Lock()
+	defer lock.Unlock()
+	if p.covers(g) {
+		p.mu.Lock()
+		delete(p.listed, b.ID)
+		p.mu.Unlock()
+		b.Owner.Epoch |= provisionalBit
+		return p.s.store.Put(ctx, *g, b)
+	}
+	own := *g
+	own.Rights |= chunk.RightRead | chunk.RightDelete
+	old, err := find(ctx, p.s.store, &own, b.ID)
+	if err != nil {
+		return err
+	}
+	if old != nil && old.provisional {
+		listed, err := p.askLeader(ctx, old.Owner.Group, b.ID)
+		switch {
+		case err != nil:
+		case !listed:
+			old, err = nil, p.s.store.Delete(ctx, own, []chunk.BlockID{b.ID})
+		case old.Owner == b.Owner:
+			b.Owner.Epoch |= provisionalBit // the store lets only the owner replace a damaged copy
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if ofAnotherGroup(g, old) {
+		return errs.E("chunk.put", errs.Exist, fmt.Sprintf("group %d has a block with the id %s", old.Owner.Group, b.ID), nil)
+	}
+	return p.s.store.Put(ctx, *g, b)
+}
+
+// allowRead returns errs.NotExist if the grant's holder must not see a copy.
+func (p *provisional) allowRead(ctx context.Context, g *chunk.Grant, c *storedCopy) (err error) {
+	visible := !ofAnotherGroup(g, c)
+	if visible && c != nil && c.provisional && g.Owner != c.Owner {
+		// A grant without a group reads shards, which are never provisional.
+		if visible = g.Owner.Group != 0; visible {
+			visible, err = p.isListed(ctx, c)
+		}
+	}
+	if err == nil && !visible {
+		return absent(c.ID)
+	}
+	return err
+}
+
+// isListed remembers the leader's approvals, and forgets them all at once.
+func (p *provisional) isListed(ctx context.Context, c *storedCopy) (listed bool, err error) {
+	p.mu.Lock()
+	listed = p.listed[c.ID]
+	p.mu.Unlock()
+	if listed {
+		return true, nil
+	}
+	if listed, err = p.askLeader(ctx, c.Owner.Group, c.ID); listed {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if p.listed == nil || len(p.listed) == maxListed {
+			p.listed = map[chunk.BlockID]bool{}
+		}
+		p.listed[c.ID] = true
+	}
+	return listed, err
+}
+
+// list is Store.List for callers that do not know about provisionalBit.
+func (p *provisional) list(ctx context.Context, g *chunk.Grant, owner *chunk.Owner, after chunk.BlockID, limit int) ([]chunk.Info, error) {
+	infos, err := p.s.store.List(ctx, *g, owner, after, limit)
+	if err == nil && owner != nil {
+		marked, more := *owner, []chunk.Info(nil)
+		marked.Epoch |= provisionalBit
+		more, err = p.s.store.List(ctx, *g, &marked, after, limit)
+		infos = append(infos, more...)
+		slices.SortFunc(infos, func(a, b chunk.Info) int { return bytes.Compare(a.ID[:], b.ID[:]) })
+	}
+	infos = infos[:min(limit, len(infos))]
+	for i := range infos {
+		infos[i] = unmark(infos[i]).Info
+	}
+	return infos, err
+}
