@@ -111,8 +111,8 @@ func TestVMBuffersWrites(t *testing.T) {
 	h := vmHost{c, t}
 	t.Log("two guests share a file and a directory")
 	h.checkCoherence()
-	t.Log("one unpacks a tree and hibernates")
-	h.checkUnpacking()
+	t.Log("one works like a trusted mount, and hibernates")
+	h.checkHibernation(h.checkRoundTrips())
 	t.Log("its fork has none of its rights")
 	h.checkForkCredentials(api)
 
@@ -176,8 +176,11 @@ func (h vmHost) checkCoherence() {
 	}
 }
 
-func (h vmHost) checkUnpacking() {
-	const files, digest = 400, "find tree -type f | LC_ALL=C sort | xargs md5sum | md5sum"
+const digest = "find tree -type f | LC_ALL=C sort | xargs md5sum | md5sum"
+
+// checkRoundTrips leaves an unsynced tree in /work/guest, and returns its digest.
+func (h vmHost) checkRoundTrips() string {
+	const files = 400
 	source, host := h.t.TempDir(), h.Mount("shared", "host")
 	for i := range files {
 		name := fmt.Sprintf("%s/tree/%d/%d", source, i/10, i)
@@ -187,18 +190,30 @@ func (h vmHost) checkUnpacking() {
 	want := h.shell(source, "tar -cf tree.tar tree; cp tree.tar "+host+"; mkdir "+host+"/trusted; "+digest)
 
 	hostWaits := func() int { return read[struct{ Waits int }](h.t, h.Cluster, "stats", host).Waits }
-	before := hostWaits()
-	h.shell(source, "tar -xf tree.tar -C "+host+"/trusted")
-	trusted := hostWaits() - before
 	h.Do("sandbox", "exec", "one", "cp /work/tree.tar /tmp; mkdir /work/guest")
-	before = h.waits("one")
-	h.Do("sandbox", "exec", "one", "tar -xf /tmp/tree.tar -C /work/guest")
-	guest := h.waits("one") - before
-	h.t.Logf("round trips for %d files: %d on a trusted mount, %d in a guest", files, trusted, guest)
-	if guest > trusted+files/20 {
-		h.t.Error("the guest needs too many round trips")
+	const untar = "tar -xf $tar"
+	for _, script := range []string{
+		untar,
+		"cd tree; git init -q; git add .; git -c user.name=a -c user.email=a@b commit -qm all",
+		"rm -rf tree",
+		"dd if=/dev/zero of=large bs=64K count=256 conv=fsync status=none",
+		untar,
+	} {
+		before := hostWaits()
+		h.shell(source, "tar=$PWD/tree.tar; cd "+host+"/trusted; "+script)
+		trusted := hostWaits() - before
+		before = h.waits("one")
+		h.Do("sandbox", "exec", "one", "set -e; tar=/tmp/tree.tar; cd /work/guest; "+script)
+		guest := h.waits("one") - before
+		h.t.Logf("round trips: %d on a trusted mount, %d in a guest: %s", trusted, guest, script)
+		if guest > trusted+files/20 {
+			h.t.Error("the guest needs too many round trips")
+		}
 	}
+	return want
+}
 
+func (h vmHost) checkHibernation(want string) {
 	// This file is neither closed nor synced, and is still growing when the guest is frozen.
 	h.Do("sandbox", "exec", "one", `setsid python3 -c '
 import itertools, os, time
