@@ -70,12 +70,13 @@ func (p *provisional) put(ctx context.Context, g *chunk.Grant, b chunk.Block) er
 	lock := &p.puts[int(binary.BigEndian.Uint16(b.ID[:]))%len(p.puts)]
 	lock.Lock()
 	defer lock.Unlock()
+	marked := b
+	marked.Owner.Epoch |= provisionalBit
 	if p.covers(g) {
 		p.mu.Lock()
 		delete(p.listed, b.ID)
 		p.mu.Unlock()
-		b.Owner.Epoch |= provisionalBit
-		return p.s.store.Put(ctx, *g, b)
+		return p.s.store.Put(ctx, *g, marked)
 	}
 	own := *g
 	own.Rights |= chunk.RightRead | chunk.RightDelete
@@ -84,13 +85,14 @@ func (p *provisional) put(ctx context.Context, g *chunk.Grant, b chunk.Block) er
 		return err
 	}
 	if old != nil && old.provisional {
+		if old.Owner == b.Owner { // a late copy need not be written again
+			if err := p.s.store.Put(ctx, *g, marked); !errs.Is(err, errs.Exist) {
+				return err
+			}
+		}
 		listed, err := p.askLeader(ctx, old.Owner.Group, b.ID)
-		switch {
-		case err != nil:
-		case !listed:
+		if err == nil && !listed {
 			old, err = nil, p.s.store.Delete(ctx, own, []chunk.BlockID{b.ID})
-		case old.Owner == b.Owner:
-			b.Owner.Epoch |= provisionalBit // the store lets only the owner replace a damaged copy
 		}
 		if err != nil {
 			return err
