@@ -88,7 +88,7 @@ func (g *generation) loadSum(at Applied) (uint64, error) {
 func (v *View) computeSum(throttle func() error) (sum uint64, err error) {
 	var stopped error
 	n := 0
-	err = v.scanUnchecked([]byte{prefixUser}, []byte{prefixUser + 1}, func(key, val []byte) bool {
+	_, err = v.scanUnchecked([]byte{prefixUser}, []byte{prefixUser + 1}, func(key, val []byte) bool {
 		sum += pairHash(key[1:], val)
 		if n++; n%1024 == 0 {
 			stopped = throttle()

@@ -47,6 +47,7 @@ type generation struct {
 	dir string
 	db  *badger.DB
 
+	cache     cache
 	reserve   *disk.Reserve
 	compactor *compactor
 	discardTs atomic.Uint64            // as last told to Badger
@@ -96,6 +97,7 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 	if err != nil {
 		return nil, Applied{}, errors.Join(err, g.close())
 	}
+	g.cache.index = at.Index
 	return g, at, nil
 }
 

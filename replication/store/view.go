@@ -66,7 +66,16 @@ func (v *View) Release() {
 }
 
 // Get implements kv.View.
-func (v *View) Get(key []byte) ([]byte, bool, error) { return v.get(userKey(key)) }
+func (v *View) Get(key []byte) ([]byte, bool, error) {
+	if c, known := v.g.cache.get(key, v.at.Index); known {
+		return c.val, c.ok, v.checkRead()
+	}
+	val, ok, err := v.get(userKey(key))
+	if err == nil {
+		v.g.cache.add(key, cachedValue{val, ok, v.at.Index})
+	}
+	return val, ok, err
+}
 
 // Meta returns the record of the owner that Tx.SetMeta wrote.
 func (v *View) Meta(name string) ([]byte, bool, error) { return v.get(reservedKey("m" + name)) }
@@ -91,11 +100,43 @@ func (v *View) get(raw []byte) ([]byte, bool, error) {
 
 // Scan implements kv.View.
 func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
-	rawHi := []byte{prefixUser + 1}
-	if hi != nil {
-		rawHi = userKey(hi)
+	if hi == nil {
+		return v.scan(userKey(lo), []byte{prefixUser + 1}, func(key, val []byte) bool { return fn(key[1:], val) })
 	}
-	return v.scan(userKey(lo), rawHi, func(key, val []byte) bool { return fn(key[1:], val) })
+	if pairs, known := v.g.cache.scan(lo, hi, v.at.Index); known {
+		for _, p := range pairs {
+			if !fn(p.Key, p.Val) {
+				break
+			}
+		}
+		return v.checkRead()
+	}
+	keys, cacheable := 0, true
+	skipped, err := v.scanUnchecked(userKey(lo), userKey(hi), func(key, val []byte) bool {
+		more := fn(key[1:], val)
+		keys++
+		cacheable = cacheable && more && keys <= maxRangeKeys && len(key)+len(val) <= maxCachedValue
+		return more
+	})
+	if err != nil {
+		return err
+	}
+	if cacheable && skipped >= max(keys, minSkipped) {
+		return v.cacheRange(lo, hi)
+	}
+	return v.checkRead()
+}
+
+func (v *View) cacheRange(lo, hi []byte) error {
+	r := cachedRange{lo: bytes.Clone(lo), hi: bytes.Clone(hi), since: v.at.Index}
+	err := v.scan(userKey(lo), userKey(hi), func(key, val []byte) bool {
+		r.pairs = append(r.pairs, pair{bytes.Clone(key[1:]), bytes.Clone(val)})
+		return true
+	})
+	if err == nil {
+		v.g.cache.addRange(r)
+	}
+	return err
 }
 
 // maxStale is how many old versions of a key a scan passes one by one before it
@@ -104,13 +145,14 @@ func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 const maxStale = 3
 
 func (v *View) scan(lo, hi []byte, fn func(key, val []byte) bool) error {
-	if err := v.scanUnchecked(lo, hi, fn); err != nil {
+	if _, err := v.scanUnchecked(lo, hi, fn); err != nil {
 		return err
 	}
 	return v.checkRead()
 }
 
-func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) error {
+// scanUnchecked returns how many deleted keys and old versions it has passed.
+func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) (skipped int, err error) {
 	prefix := commonPrefix(lo, hi)
 	it := v.iterators.open(v.txn, prefix)
 	defer v.iterators.keep(it, prefix)
@@ -120,6 +162,7 @@ func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) error
 		item := it.Item()
 		key := item.Key()
 		if last != nil && bytes.Equal(key, last) {
+			skipped++
 			if stale++; stale > maxStale {
 				it.Seek(append(last, 0))
 			} else {
@@ -128,25 +171,27 @@ func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) error
 			continue
 		}
 		if bytes.Compare(key, hi) >= 0 {
-			return nil
+			return skipped, nil
 		}
 		last, stale = append(last[:0], key...), 0
-		if !item.IsDeletedOrExpired() {
+		if item.IsDeletedOrExpired() {
+			skipped++
+		} else {
 			more := true
 			err := item.Value(func(val []byte) error {
 				more = fn(key, val)
 				return nil
 			})
 			if err != nil {
-				return badgerError("store.scan", v.g.dir, err)
+				return skipped, badgerError("store.scan", v.g.dir, err)
 			}
 			if !more {
-				return nil
+				return skipped, nil
 			}
 		}
 		it.Next()
 	}
-	return nil
+	return skipped, nil
 }
 
 // commonPrefix lets Badger skip tables outside the range.
@@ -245,6 +290,7 @@ func (t *Tx) Commit(index, term uint64) error {
 		s.mu.Unlock()
 		return err
 	}
+	t.view.g.cache.commit(index, t.Overlay)
 	s.mu.Lock()
 	s.applied = at
 	for _, w := range s.watches {
