@@ -210,15 +210,27 @@ func (ws *watchers) sizeChanged(w *sizeWatch, writer *waiter) {
 // record does not name the moved inode, so it is looked up under its new name. If it has been
 // moved again since, that rename is announced too.
 func (ws *watchers) announceMove(mover *session, from, to meta.Ino, name string) {
-	for _, se := range mover.drive.sessions {
-		st := se.stream
-		if se == mover || st == nil || st.watches == nil || se.Root != from && !se.pins.has(from) {
-			continue
-		}
-		ws.readFor(st, &meta.Lookup{Parent: to, Name: name}, func(res meta.Result) {
-			if e, ok := res.(*meta.EntryResult); ok && e.Attr.IsDir() && se.pins.has(e.Attr.Ino) {
-				ws.send(st, &meta.Moved{Dir: e.Attr.Ino})
-			}
-		})
+	d := mover.drive
+	mayPinIt := func(se *session) bool {
+		return se != mover && se.stream != nil && se.stream.watches != nil && (se.Root == from || se.pins.has(from))
 	}
+	if !slices.ContainsFunc(d.sessions, mayPinIt) {
+		return
+	}
+	// Most renames move files, which one read shows for all sessions.
+	ws.stateReader.read(d.id, 0, &meta.Lookup{Parent: to, Name: name}, func(o meta.Outcome) {
+		e, ok := o.Result.(*meta.EntryResult)
+		if !ok || !e.Attr.IsDir() {
+			return
+		}
+		for _, se := range d.sessions {
+			if st := se.stream; mayPinIt(se) && se.pins.has(e.Attr.Ino) {
+				ws.readFor(st, &meta.GetAttr{Ino: e.Attr.Ino}, func(res meta.Result) {
+					if _, inSubtree := res.(*meta.AttrResult); inSubtree {
+						ws.send(st, &meta.Moved{Dir: e.Attr.Ino})
+					}
+				})
+			}
+		}
+	})
 }

@@ -80,3 +80,19 @@ func TestMovedAndPathOf(t *testing.T) {
 		t.Errorf("the way up: %+v", o)
 	}
 }
+
+func TestRenameOfAFileCostsOneReadForAllSessions(t *testing.T) {
+	w, d, _ := two(t, "")
+	made(t, w.call(9, 3, &meta.Make{Parent: d, Name: "old", Mode: meta.ModeRegular}))
+	for st := StreamID(20); st < 30; st++ {
+		w.open(st)
+		w.call(st, 1, &meta.Lookup{Parent: 1, Name: "d"})
+		w.frame(st, &meta.Release{Leases: []meta.Grant{{Ino: 1}, {Ino: d}}})
+		w.frame(st, &meta.Watch{})
+	}
+	before := w.s.tokens.last
+	w.call(9, 4, &meta.Rename{OldParent: d, OldName: "old", NewParent: d, NewName: "new"})
+	if n := w.s.tokens.last - before; n >= 10 {
+		t.Errorf("%d reads and proposals", n)
+	}
+}
