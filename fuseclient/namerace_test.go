@@ -3,6 +3,7 @@ package fuseclient_test
 import (
 	"os"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -24,6 +25,8 @@ type racedMount struct {
 
 	trap atomic.Pointer[trap]
 	late atomic.Uint64 // an inode whose invalidations do not reach the kernel
+
+	lookedUp sync.Map // names
 }
 
 // trap holds one request on its way from the kernel to the client.
@@ -37,7 +40,7 @@ func mountRaced(t *testing.T, c *fuseclient.Client) *racedMount {
 		t.Skip("needs root and /dev/fuse")
 	}
 	r := &racedMount{Client: c, t: t, dir: t.TempDir()}
-	m, err := kernel.New(r, kernel.Config{Dir: r.dir, Root: c.RootIno()})
+	m, err := kernel.New(r, kernel.Config{Dir: r.dir, Root: c.RootIno(), AllowOther: true})
 	r.must(err)
 	// A process that hangs in a call to its own mount cannot exit.
 	watchdog := time.AfterFunc(30*time.Second, func() { t.Error("the test hangs: connection aborted", m.Abort()) })
@@ -63,6 +66,9 @@ func (r *racedMount) Invalidate(items []core.Inval, done func()) {
 }
 
 func (r *racedMount) Do(call *kernel.Call, op any) core.Answer {
+	if o, ok := op.(*meta.Lookup); ok {
+		r.lookedUp.Store(o.Name, true)
+	}
 	if o, ok := op.(meta.Op); ok {
 		if tr := r.trap.Load(); tr != nil && tr.kind == o.Kind() && r.trap.CompareAndSwap(tr, nil) {
 			call.Blocks()

@@ -78,11 +78,18 @@ func (t *aliasTable) onRename(thread caller) {
 	delete(t.restarted, thread)
 }
 
+func (s systemCall) isRename() bool {
+	return s.number == oldRename || s.number == unix.SYS_RENAMEAT || s.number == unix.SYS_RENAMEAT2
+}
+
+func (s systemCall) isExchange() bool {
+	return s.number == unix.SYS_RENAMEAT2 && s.args[4]&unix.RENAME_EXCHANGE != 0
+}
+
 // isReplacingRename reports whether the call is a rename that may replace its
 // target.
 func (s systemCall) isReplacingRename() bool {
-	return s.number == oldRename || s.number == unix.SYS_RENAMEAT ||
-		s.number == unix.SYS_RENAMEAT2 && s.args[4]&unix.RENAME_NOREPLACE == 0
+	return s.isRename() && (s.number != unix.SYS_RENAMEAT2 || s.args[4]&unix.RENAME_NOREPLACE == 0)
 }
 
 // aliasIfRenameRaced turns the reply to a LOOKUP into an alias, if a rename

@@ -27,6 +27,7 @@ type Call struct {
 	retried        bool        // the call was repeated because of that
 	forcesAttrs    atomic.Bool // it is answered, and the kernel will apply the reply unconditionally
 	result         any         // the result of op, once it has succeeded
+	walk           *walk       // what the thread's previous requests have shown, or nil
 	counts         *opStats
 	onWritten      []func() // see WhenWritten
 

@@ -6,6 +6,7 @@ import (
 	"io"
 	"os"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -25,7 +26,13 @@ type systemCall struct {
 
 // parseSystemCall reads /proc/TID/syscall.
 func parseSystemCall(text string) (s systemCall, ok bool) {
-	_, err := fmt.Sscan(text, &s.number, &s.args[0], &s.args[1], &s.args[2], &s.args[3], &s.args[4])
+	field, text, _ := strings.Cut(text, " ")
+	number, err := strconv.Atoi(field)
+	for i := 0; i < len(s.args) && err == nil; i++ {
+		field, text, _ = strings.Cut(text, " ")
+		s.args[i], err = strconv.ParseUint(field, 0, 64)
+	}
+	s.number = number
 	return s, err == nil && s.number >= 0
 }
 

@@ -5,7 +5,7 @@ import (
 	"io"
 	"os"
 	"slices"
-	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -77,14 +77,14 @@ func (c *contendedDirs) takeRest(handle, cookie uint64) *meta.DirResult {
 	return &rest.page
 }
 
-// checksAccessOnly reports whether a thread's system call uses no attribute of a directory but
+// pathCall returns a thread's system call, if it uses no attribute of a directory but
 // its mode and owner. FUSE does not say why it wants attributes.
-func (c *contendedDirs) checksAccessOnly(t caller) bool {
+func (c *contendedDirs) pathCall(t caller) (systemCall, bool) {
 	last := c.lastCaller.Load()
 	if last == nil || last.thread != t {
 		file, err := os.Open(t.path("syscall"))
 		if err != nil {
-			return false
+			return systemCall{}, false
 		}
 		defer last.close()
 		last = &syscallFile{t, file}
@@ -96,21 +96,20 @@ func (c *contendedDirs) checksAccessOnly(t caller) bool {
 		n, err := last.file.ReadAt(text[:], 0)
 		if err != io.EOF {
 			c.lastCaller.CompareAndSwap(last, nil) // the thread may have ended, and its id been reused
-			return false
+			return systemCall{}, false
 		}
 		if !bytes.HasPrefix(text[:n], []byte("running")) {
-			return isPathCall(text[:n])
+			return parsePathCall(string(text[:n]))
 		}
 	}
-	return false
+	return systemCall{}, false
 }
 
-// isPathCall reports whether /proc/TID/syscall shows one of pathCalls. A worker of io_uring shows
+// parsePathCall reads /proc/TID/syscall, if that shows one of pathCalls. A worker of io_uring shows
 // the last call of the thread that started it, but without a stack pointer and program counter.
-func isPathCall(text []byte) bool {
-	first, _, _ := bytes.Cut(text, []byte(" "))
-	number, err := strconv.Atoi(string(first))
-	return err == nil && slices.Contains(pathCalls, number) && !bytes.HasSuffix(text, []byte(" 0x0 0x0\n"))
+func parsePathCall(text string) (systemCall, bool) {
+	call, ok := parseSystemCall(text)
+	return call, ok && slices.Contains(pathCalls, call.number) && !strings.HasSuffix(text, " 0x0 0x0\n")
 }
 
 // syscallFile is /proc/TID/syscall. Opening it costs more than reading it.

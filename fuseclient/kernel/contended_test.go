@@ -50,7 +50,7 @@ func TestIsPathCall(t *testing.T) {
 		"-1 0x7ffc 0x7f10\n":                                 false,
 		"":                                                   false,
 	} {
-		if got := isPathCall([]byte(text)); got != want {
+		if _, got := parsePathCall(text); got != want {
 			t.Errorf("%q: got %v", text, got)
 		}
 	}
@@ -70,7 +70,11 @@ func TestBlockedOpenChecksAccessOnly(t *testing.T) {
 	}()
 	var c contendedDirs
 	opener := caller(<-thread)
-	until(t, "the open is recognized", func() bool { return c.checksAccessOnly(opener) })
+	until(t, "the open is recognized", func() bool {
+		call, ok := c.pathCall(opener)
+		path, _ := call.createdPath()
+		return ok && opener.readPath(path) == fifo
+	})
 	must(t, os.WriteFile(fifo, nil, 0))
 	must(t, <-opened)
 }

@@ -167,9 +167,13 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 		f.fillEntry(out, a, core.Cache{Entry: core.Time(heldEntryTimeout)})
 		return fuse.OK
 	}
-	start := time.Now()
+	start, call := time.Now(), f.conn.call(h.Unique)
+	if f.skipsLookup(call, h, name) {
+		return fuse.ENOENT
+	}
 	r, t, err := f.doEntry(h, &meta.Lookup{Parent: f.ino(h.NodeId), Name: name}, answerEntry, out)
 	if err == nil {
+		f.conn.newNames.noteFound(call, &r.Attr)
 		if t.Entry > 0 && f.conn.renamed.mayHaveCrossed(dentryID(h.NodeId, name), start) {
 			t.Entry = 0
 			out.SetEntryTimeout(0)
@@ -215,8 +219,12 @@ func (f *fileSystem) doAttr(h *fuse.InHeader, op any, kind answerKind, out *fuse
 func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.Duration, error) {
 	ino, call := f.ino(h.NodeId), f.conn.call(h.Unique)
 	var op any = &meta.GetAttr{Ino: ino}
-	if f.contended.has(ino) && f.contended.checksAccessOnly(caller(h.Pid)) {
-		op = core.GetAccess{Ino: ino}
+	var check systemCall
+	var isCheck bool
+	if f.contended.has(ino) {
+		if check, isCheck = f.contended.pathCall(caller(h.Pid)); isCheck {
+			op = core.GetAccess{Ino: ino}
+		}
 	}
 	r, a, err := do[*meta.AttrResult](f, h, op)
 	if call.retried = call.outOfOrder; call.retried {
@@ -226,6 +234,9 @@ func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.D
 		return nil, 0, err
 	}
 	f.contended.note(ino, a.Contended)
+	if isCheck && a.Contended && a.Cache.Attr <= 0 {
+		f.conn.newNames.noteCheck(call, check, &r.Attr)
+	}
 	switch late, ok := f.conn.syncKernelInode(call, &r.Attr, flags&fuse.FUSE_GETATTR_FH != 0); {
 	case !ok:
 		return nil, 0, errs.E("kernel.getattr", errs.Interrupted, "", nil)

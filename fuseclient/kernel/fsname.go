@@ -108,10 +108,15 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 		Mode: in.Mode&meta.ModePerm | meta.ModeRegular, Excl: excl,
 	}
 	r, timeout, err := f.doEntry(h, f.withUmask(op, in.Umask), answerNew, &out.EntryOut)
-	if errs.Is(err, errs.Exist) && !excl {
-		return fuse.Status(syscall.ESTALE) // a symlink, a directory, ...
+	if err != nil || !r.Created {
+		f.conn.newNames.noteExisting(dentryID(h.NodeId, name))
 	}
-	if err != nil {
+	switch w := f.conn.call(h.Unique).walk; {
+	case errs.Is(err, errs.Exist) && !excl:
+		return fuse.Status(syscall.ESTALE) // a symlink, a directory, ...
+	case w != nil && w.skipped && (errs.Is(err, errs.NoSpace) || errs.Is(err, errs.Quota) || errs.Is(err, errs.ReadOnly)):
+		return fuse.Status(syscall.ESTALE) // if the file exists, it can still be opened
+	case err != nil:
 		return status(err)
 	}
 	ino := r.Attr.Ino
@@ -168,6 +173,11 @@ func mayOpen(a *meta.Attr, c meta.Cred, flags uint32) bool {
 	if flags&syscall.O_TRUNC != 0 {
 		want |= 0o2
 	}
+	return modeAllows(a, c, want)
+}
+
+// modeAllows reports whether the mode bits give c the wanted rights, whatever its other groups are.
+func modeAllows(a *meta.Attr, c meta.Cred, want uint32) bool {
 	switch {
 	case c.UID == a.UID:
 		return a.Mode>>6&want == want

@@ -31,11 +31,11 @@ type node struct {
 
 // nodeTable holds the inodes that the kernel knows, by node id.
 type nodeTable struct {
-	mu   sync.Mutex // guards the fields; a leaf: nothing is called under it
-	m    map[uint64]*node
-	dirs map[uint64]uint64 // node ids of directories, by dentryID
-	peak int               // largest size of m since it was allocated
-	root node              // not reference-counted
+	mu      sync.Mutex // guards the fields; a leaf: nothing is called under it
+	m       map[uint64]*node
+	entries map[uint64]uint64 // node ids, by the dentryID at which the kernel last saw them
+	peak    int               // largest size of m since it was allocated
+	root    node              // not reference-counted
 
 	saved *savedStore
 }
@@ -50,15 +50,15 @@ func (t *nodeTable) modify(id uint64, f func(*node)) {
 	dentry := n.dentry
 	t.apply(id, n, f)
 	gone := n.lookups == 0 && n.opens == 0
-	if n.dir && (gone || n.dentry != dentry) && t.dirs[dentry] == id {
-		delete(t.dirs, dentry)
+	if (gone || n.dentry != dentry) && t.entries[dentry] == id {
+		delete(t.entries, dentry)
 	}
 	if gone {
 		t.remove(id)
 		return
 	}
-	if n.dir && n.dentry != 0 {
-		t.dirs[n.dentry] = id
+	if n.dentry != 0 && (n.dir || n.dentry != dentry && t.dirAtLocked(n.dentry) == 0) {
+		t.entries[n.dentry] = id
 	}
 	t.m[id] = n
 }
@@ -89,7 +89,7 @@ func (t *nodeTable) remove(id uint64) {
 	t.peak = max(t.peak, len(t.m))
 	delete(t.m, id)
 	if t.peak >= shrinkFrom && len(t.m) < t.peak/4 {
-		t.m, t.peak = maps.Collect(maps.All(t.m)), 0
+		t.m, t.entries, t.peak = maps.Collect(maps.All(t.m)), maps.Collect(maps.All(t.entries)), 0
 	}
 }
 
@@ -97,7 +97,21 @@ func (t *nodeTable) remove(id uint64) {
 func (t *nodeTable) dirAt(dentry uint64) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.dirs[dentry]
+	return t.dirAtLocked(dentry)
+}
+
+func (t *nodeTable) dirAtLocked(dentry uint64) uint64 {
+	if id := t.entries[dentry]; t.m[id] != nil && t.m[id].dir {
+		return id
+	}
+	return 0
+}
+
+// hasEntry reports whether the kernel last saw an inode at a dentry.
+func (t *nodeTable) hasEntry(dentry uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.entries[dentry] != 0
 }
 
 // addRefs counts the references in a reply. It is called before the reply is
@@ -206,6 +220,6 @@ func (t *nodeTable) drain() map[uint64]*node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.m
-	t.m, t.dirs = map[uint64]*node{}, map[uint64]uint64{}
+	t.m, t.entries = map[uint64]*node{}, map[uint64]uint64{}
 	return m
 }

@@ -2,6 +2,6 @@
 
 package kernel
 
-const oldRename = -1
+const oldRename, oldOpen = -1, -1
 
 var olderPathCalls []int

@@ -62,6 +62,7 @@ type conn struct {
 	attrInvals      attrInvalQueue
 	resizes         resizeTable
 	aliases         *aliasTable
+	newNames        newNames
 	moves           movedDirs
 	renamed         renamedEntries
 	probeSlots      chan struct{} // semaphore of the running probes
@@ -115,7 +116,7 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 		ids:          idMap{cfg.RootUID, cfg.RootGID},
 		log:          cfg.Logger,
 		maxRunning:   cfg.MaxRunning,
-		nodes:        nodeTable{m: map[uint64]*node{}, dirs: map[uint64]uint64{}},
+		nodes:        nodeTable{m: map[uint64]*node{}, entries: map[uint64]uint64{}},
 		sequencer:    newSequencer(),
 		holds:        newHolds(),
 		stats:        newConnStats(cfg.Metrics),
@@ -188,7 +189,7 @@ func (c *conn) newRequest(h header, to fusetransport.Replier, msg []byte) *reque
 	req := &request{header: h, to: to, cancel: make(chan struct{}), start: time.Now()}
 	req.call = Call{
 		cancel: req.cancel, unique: h.unique &^ resentBit, sequencer: c.sequencer, counts: c.stats.op(h.op),
-		unordered: h.op == opRead, thread: h.pid, conn: c,
+		unordered: h.op == opRead, thread: h.pid, conn: c, walk: c.newNames.takeWalk(h.pid),
 	}
 	if (h.op == opRename || h.op == opRename2) && len(msg) >= renameDirAt+8 {
 		req.dir = binary.NativeEndian.Uint64(msg[renameDirAt:])
