@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/procs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -295,6 +296,10 @@ const (
 
 // nanosleep sleeps for times that are too short for Go's timers.
 func nanosleep(d time.Duration) {
+	if procs.Overloaded() { // the process has one slot in the scheduler, which a system call would keep
+		time.Sleep(d)
+		return
+	}
 	t := unix.NsecToTimespec(int64(d))
 	_ = unix.Nanosleep(&t, nil) // a signal may shorten it, which is harmless
 }

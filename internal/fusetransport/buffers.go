@@ -1,6 +1,10 @@
 package fusetransport
 
-import "sync"
+import (
+	"sync"
+
+	"agentdrive/internal/procs"
+)
 
 // maxWrite is the largest READ or WRITE that a connection may ask for.
 const maxWrite = 1 << 20
@@ -8,7 +12,10 @@ const maxWrite = 1 << 20
 // buffers are those that requests pass through. Connections share them: an idle
 // one keeps none.
 type buffers struct {
-	readBufs  sync.Pool // *[]byte of a largest request
+	// readBufs are free, and hold a largest request. A sync.Pool would make one for each slot of the
+	// scheduler and again after collections, which takes as long as hundreds of requests.
+	readBufs  chan []byte
+	readSize  int
 	replyBufs [len(replyClasses)]sync.Pool
 }
 
@@ -29,20 +36,33 @@ func newBuffers(write int) *buffers {
 	pool := func(n int) func() any {
 		return func() any { b := make([]byte, n); return &b }
 	}
-	b := &buffers{}
-	b.readBufs.New = func() any {
-		// A page fault in read(2) fails once the process is killed, and the kernel then
-		// answers the request with EIO instead of leaving it to the next daemon.
-		buf := make([]byte, write+8192)
-		for i := 0; i < len(buf); i += 4096 {
-			buf[i] = 1
-		}
-		return &buf
-	}
+	b := &buffers{readBufs: make(chan []byte, 2*procs.Available()+2), readSize: write + 8192}
 	for i, n := range replyClasses {
 		b.replyBufs[i].New = pool(n)
 	}
 	return b
+}
+
+func (b *buffers) getReadBuf() []byte {
+	select {
+	case buf := <-b.readBufs:
+		return buf
+	default:
+	}
+	// A page fault in read(2) fails once the process is killed, and the kernel then
+	// answers the request with EIO instead of leaving it to the next daemon.
+	buf := make([]byte, b.readSize)
+	for i := 0; i < len(buf); i += 4096 {
+		buf[i] = 1
+	}
+	return buf
+}
+
+func (b *buffers) putReadBuf(buf []byte) {
+	select {
+	case b.readBufs <- buf:
+	default:
+	}
 }
 
 // replyBuf returns a buffer of at least n bytes and what gives it back.

@@ -146,17 +146,22 @@ func (d *device) pollRead(buf []byte) (n, from int, err error) {
 	}
 	start := time.Now()
 	for i := 1; ; i++ {
-		got, _, e := unix.RawSyscall(unix.SYS_READ, uintptr(from), uintptr(unsafe.Pointer(&buf[0])), uintptr(len(buf)))
-		switch {
-		case e == 0:
-			return int(got), from, nil
-		case !again(e):
-			return 0, from, e
+		if got, err := readNow(from, buf); !again(err) {
+			return got, from, err
 		}
 		if i%16 == 0 && time.Since(start) > d.spin {
 			return 0, from, nil
 		}
 	}
+}
+
+// readNow reads a descriptor that does not block, without telling the scheduler.
+func readNow(fd int, buf []byte) (int, error) {
+	n, _, errno := unix.RawSyscall(unix.SYS_READ, uintptr(fd), uintptr(unsafe.Pointer(&buf[0])), uintptr(len(buf)))
+	if errno != 0 {
+		return 0, errno
+	}
+	return int(n), nil
 }
 
 // sever lets go of the connection while the descriptors stay valid: they become

@@ -12,7 +12,7 @@ import (
 //
 // A worker is either idle, in a read, or runs a job. One that takes a job starts
 // another if none is idle, and one that finishes leaves if enough are. So the device
-// is always read, however many jobs wait. See solo for the exception.
+// is always read, however many jobs wait. See solo and dispatch for the exceptions.
 type readers struct {
 	dev     *device
 	handler Handler
@@ -25,6 +25,9 @@ type readers struct {
 	idle    int
 	solo    solo
 	stopped bool
+
+	overloaded  func() bool // procs.Overloaded, except in tests
+	dispatching bool
 }
 
 func (p *readers) start(h Handler) {
@@ -55,7 +58,15 @@ func (p *readers) ensureReaderLocked() {
 // work is a worker. It begins counted as idle.
 func (p *readers) work() {
 	for {
-		job, err := p.next()
+		var job Job
+		var err error
+		if p.dev.poll < 0 || !p.overloaded() {
+			job, err = p.next()
+		} else if !p.becomeDispatcher() {
+			return
+		} else if err = p.dispatch(); err == nil {
+			continue
+		}
 		if err != nil {
 			p.mu.Lock()
 			p.idle--
@@ -120,12 +131,12 @@ func (p *readers) next() (Job, error) {
 
 // take reads one message. It returns nil, nil if there is nothing to run.
 func (p *readers) take(read func([]byte) (n, from int, err error)) (Job, error) {
-	buf := p.readBufs.Get().(*[]byte)
-	defer p.readBufs.Put(buf)
+	buf := p.getReadBuf()
+	defer p.putReadBuf(buf)
 	if p.isStopped() {
 		return nil, unix.ENODEV
 	}
-	n, fd, err := read(*buf)
+	n, fd, err := read(buf)
 	switch {
 	case err != nil:
 		return nil, err
@@ -134,7 +145,7 @@ func (p *readers) take(read func([]byte) (n, from int, err error)) (Job, error) 
 	case n == 0:
 		return nil, nil // another worker was faster
 	}
-	return p.handler.Accept((*buf)[:n], Replier{p, fd}), nil
+	return p.handler.Accept(buf[:n], Replier{p, fd}), nil
 }
 
 // Replier is the way back to the kernel for one request: the descriptor that it was

@@ -63,18 +63,18 @@ func New(fd int, cfg Config) (*Conn, error) {
 	}
 	dev.yield = cfg.Yield
 	c := &Conn{cfg: cfg, dev: dev}
-	c.readers = readers{dev: dev, buffers: buffersFor(cfg.MaxWrite), log: cfg.Log, maxIdle: cfg.IdleReaders, workers: &c.workers}
+	c.readers = readers{dev: dev, buffers: buffersFor(cfg.MaxWrite), log: cfg.Log, maxIdle: cfg.IdleReaders, workers: &c.workers, overloaded: procs.Overloaded}
 	c.readers.solo.anyThread = procs.Available() == 2
 	return c, nil
 }
 
 // ReadInit returns the kernel's first message. Reply with WriteInit.
 func (c *Conn) ReadInit() ([]byte, error) {
-	p := c.readers.readBufs.Get().(*[]byte)
-	defer c.readers.readBufs.Put(p)
+	buf := c.readers.getReadBuf()
+	defer c.readers.putReadBuf(buf)
 	c.dev.await()
-	n, _, err := c.dev.read(*p)
-	return append([]byte(nil), (*p)[:n]...), err
+	n, _, err := c.dev.read(buf)
+	return append([]byte(nil), buf[:n]...), err
 }
 
 // WriteInit reports whether the kernel took the reply to its first message.

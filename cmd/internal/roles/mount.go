@@ -64,7 +64,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 		return nil, err
 	}
 	procs.AddSpare()
-	procs.SlowMonitor()
+	procs.ShareProcessors()
 	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}, headroom: paceCollector()}
 	var following context.Context
 	following, f.stopEvents = context.WithCancel(context.Background())

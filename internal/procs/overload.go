@@ -1,0 +1,136 @@
+package procs
+
+import (
+	"fmt"
+	"os"
+	"runtime"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// A process that waits for a processor much longer than it runs gains nothing from several threads.
+// They wake each other for every hand-off, and the runtime's monitor thread polls as long as one of
+// them is runnable. With dozens of busy mounts on a host, that doubles their work, and it grows with the
+// overload. So such a process uses one slot in the scheduler, and its monitor wakes rarely.
+
+const (
+	// overloadRatio is the time waited for each time run at which an overload begins.
+	overloadRatio = 3
+
+	samplePeriod, overloadedSamplePeriod = 500 * time.Millisecond, 5 * time.Second
+	// The timer slack of the monitor thread, which otherwise polls every 20 us.
+	monitorSlack, overloadedMonitorSlack = time.Millisecond, 10 * time.Millisecond
+)
+
+// usage is the time that threads have run, and have waited for a processor.
+type usage struct{ ran, waited time.Duration }
+
+// isOverload judges the usage of one period. An overload lasts while the process waits longer than it
+// runs, since one thread waits less than many, and ends when the process has been idle.
+func (u usage) isOverload(period time.Duration, wasOverloaded bool) bool {
+	if wasOverloaded {
+		return u.waited > u.ran && period < 2*overloadedSamplePeriod
+	}
+	return u.ran > 0 && u.waited > overloadRatio*u.ran && u.waited > period/10
+}
+
+var (
+	started    = time.Now()
+	nextSample atomic.Int64 // since started; 0 before ShareProcessors
+	overloaded atomic.Bool
+
+	sampleMu  sync.Mutex // guards the variables below
+	lastUsage usage
+	sampledAt time.Duration
+)
+
+// ShareProcessors is for a process of which a host may run hundreds. It slows the monitor thread
+// down, and lets Overloaded adapt the scheduler. Call AddSpare too, to make up for the slower monitor.
+func ShareProcessors() {
+	slowMonitor(monitorSlack)
+	if os.Getenv("GOMAXPROCS") == "" {
+		nextSample.Store(1)
+	}
+}
+
+// Overloaded reports whether the process has only one slot in the scheduler, because its host is overloaded.
+// A goroutine that blocks in a system call then stops all others for 20 ms. The calls of Overloaded
+// take the samples, so that an idle process needs no timer.
+func Overloaded() bool {
+	next := nextSample.Load()
+	if next == 0 {
+		return false
+	}
+	if now := time.Since(started); int64(now) >= next && nextSample.CompareAndSwap(next, int64(now+samplePeriod)) {
+		sample(now)
+	}
+	return overloaded.Load()
+}
+
+func sample(now time.Duration) {
+	sampleMu.Lock()
+	defer sampleMu.Unlock()
+	was := overloaded.Load()
+	if !was && runnableThreads() <= overloadRatio*available { // much cheaper than totalUsage
+		return
+	}
+	total := totalUsage()
+	is := usage{total.ran - lastUsage.ran, total.waited - lastUsage.waited}.isOverload(now-sampledAt, was)
+	lastUsage, sampledAt = total, now
+	overloaded.Store(is)
+	if is {
+		nextSample.Store(int64(now + overloadedSamplePeriod))
+	}
+	switch {
+	case is && !was:
+		runtime.GOMAXPROCS(1)
+		slowMonitor(overloadedMonitorSlack)
+	case was && !is:
+		AddSpare()
+		slowMonitor(monitorSlack)
+	}
+}
+
+// runnableThreads counts those of the whole host, or returns 0.
+func runnableThreads() (n int) {
+	var average string
+	text, _ := os.ReadFile("/proc/loadavg")
+	_, _ = fmt.Sscanf(string(text), "%s %s %s %d/", &average, &average, &average, &n)
+	return n
+}
+
+// totalUsage is zero if the kernel keeps no such statistics.
+func totalUsage() (total usage) {
+	for _, thread := range threads() {
+		var u usage
+		text, _ := os.ReadFile("/proc/self/task/" + thread + "/schedstat")
+		_, _ = fmt.Sscan(string(text), &u.ran, &u.waited)
+		total = usage{total.ran + u.ran, total.waited + u.waited}
+	}
+	return total
+}
+
+// threads lists the threads of this process, oldest first.
+func threads() []string {
+	tasks, err := os.Open("/proc/self/task")
+	if err != nil {
+		return nil
+	}
+	defer tasks.Close()
+	names, _ := tasks.Readdirnames(-1)
+	return names
+}
+
+// slowMonitor sets the timer slack of the monitor, the second thread of a Go program. The threads that
+// it has started have inherited its slack, and get that of the first. Without CAP_SYS_NICE nothing changes.
+func slowMonitor(slack time.Duration) {
+	usual, _ := os.ReadFile("/proc/self/timerslack_ns")
+	for i, thread := range threads() {
+		value := usual
+		if i == 1 {
+			value = fmt.Append(nil, slack.Nanoseconds())
+		}
+		_ = os.WriteFile("/proc/"+thread+"/timerslack_ns", value, 0)
+	}
+}
