@@ -68,7 +68,7 @@ func (t *trial) measureFleet() error {
 		if before, err = t.readCounters(); err != nil {
 			return err
 		}
-		pause(ctx, time.Until(before.at.Add((t.cfg.Duration + stepPeriod - 1).Truncate(stepPeriod))))
+		pause(ctx, time.Until(before.done.Add((t.cfg.Duration + stepPeriod - 1).Truncate(stepPeriod))))
 		after, err = t.readCounters()
 		return err
 	})
@@ -81,19 +81,30 @@ func (t *trial) measureFleet() error {
 	return t.recordFleet(agents, before, after)
 }
 
-// counters are the totals of the machine and of a trial's mounts at one time.
+// counters are the totals of the machine and of a trial's mounts. Reading them from a hundred daemons
+// takes a second of processor time, so times and rates are measured between two readings.
 type counters struct {
-	at                  time.Time
-	cpu, waits, recalls float64
+	begun, done       time.Time
+	cpuBegun, cpuDone float64
+	waits, recalls    float64
 }
 
-// readCounters asks the mounts' daemons directly, because running "agentdrive stats"
-// for each would load the machine during the measurement.
+func (c *counters) middle() time.Time { return c.begun.Add(c.done.Sub(c.begun) / 2) }
+
 func (t *trial) readCounters() (c counters, err error) {
-	c.at = time.Now()
-	if c.cpu, err = cpuSeconds(); err != nil || t.target.cluster == nil {
-		return c, err
+	c.begun = time.Now()
+	if c.cpuBegun, err = cpuSeconds(); err == nil && t.target.cluster != nil {
+		c.waits, c.recalls, err = t.readMountCounters()
 	}
+	if err == nil {
+		c.cpuDone, err = cpuSeconds()
+	}
+	c.done = time.Now()
+	return c, err
+}
+
+// readMountCounters asks the daemons directly, which costs less than running "agentdrive stats" for each.
+func (t *trial) readMountCounters() (totalWaits, totalRecalls float64, err error) {
 	registry := mountd.Registry(filepath.Join(t.target.cluster.data, "mounts"))
 	var waits, recalls atomic.Int64
 	totals := map[string]*atomic.Int64{"agentdrive_client_waits_total": &waits, "agentdrive_client_recalls_total": &recalls}
@@ -111,8 +122,7 @@ func (t *trial) readCounters() (c counters, err error) {
 		}
 		return nil
 	})
-	c.waits, c.recalls = float64(waits.Load()), float64(recalls.Load())
-	return c, err
+	return float64(waits.Load()), float64(recalls.Load()), err
 }
 
 // stepsWithin returns the times of the steps that ended in window, and how many steps were made in it.
@@ -135,19 +145,20 @@ func stepsWithin(agents []*agent, window span) (times latencies, count float64) 
 }
 
 func (t *trial) recordFleet(agents []*agent, before, after counters) error {
-	times, steps := stepsWithin(agents, span{before.at, after.at})
+	times, steps := stepsWithin(agents, span{before.done, after.begun})
 	if len(times) == 0 {
 		return usage("increase --duration", "no step ended during the measurement")
 	}
-	s := Sample{CPU: after.cpu - before.cpu, Memory: residentMiB(t.target.processMark)}
+	s := Sample{CPU: after.cpuBegun - before.cpuDone, Memory: residentMiB(t.target.processMark)}
 	record := func(m Metric, value float64) {
 		m.Name, s.Value = fmt.Sprintf("fleet of %d: %s", len(agents), m.Name), value
 		t.record(m, s)
 	}
 	record(Metric{Name: "median step", Unit: "ms", LowerIsBetter: true, mounts: len(agents)}, median(times))
-	record(Metric{Name: "steps done", Unit: "steps/s"}, steps/after.at.Sub(before.at).Seconds())
+	record(Metric{Name: "steps done", Unit: "steps/s"}, steps/after.begun.Sub(before.done).Seconds())
 	record(Metric{Name: "steps planned", Unit: "steps/s"}, float64(len(agents))/stepPeriod.Seconds())
 	if t.target.cluster != nil {
+		_, steps := stepsWithin(agents, span{before.middle(), after.middle()})
 		record(Metric{Name: "round trips for each step", Unit: "count", LowerIsBetter: true}, (after.waits-before.waits)/steps)
 		record(Metric{Name: "recalls for each step", Unit: "count", LowerIsBetter: true}, (after.recalls-before.recalls)/steps)
 	}

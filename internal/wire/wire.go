@@ -291,9 +291,9 @@ func List[T any](c *Coder, p *[]T, elem func(*Coder, *T)) {
 			*p = make([]T, 0, min(n, 4096))
 		}
 		for i := 0; i < n && c.err == nil; i++ {
-			var v T
-			elem(c, &v)
-			*p = append(*p, v)
+			var zero T
+			*p = append(*p, zero)
+			elem(c, &(*p)[i])
 		}
 		return
 	}
