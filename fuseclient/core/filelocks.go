@@ -74,6 +74,9 @@ func (fl *fileLocks) setLock(r *request, x *meta.SetLock) {
 	}
 	n := fl.c.leases.nodeOf(x.Lock.Ino)
 	if !fl.decidesLocally(n) {
+		if x.Lock.Kind == meta.Unlocked {
+			fl.c.slicer.noteUnlock(x.Lock.Ino)
+		}
 		fl.lockAtServer(r, x)
 		return
 	}

@@ -162,6 +162,13 @@ func (ts *timeSlicer) noteUse(r *request, visit func(s *sharedInode, changes boo
 	}
 }
 
+// noteUnlock ends the time slice of a file whose lock goes back to the servers. The lock's next holder needs it.
+func (ts *timeSlicer) noteUnlock(ino meta.Ino) {
+	if s := ts.find(ino); s != nil {
+		s.unlocked = true
+	}
+}
+
 // noteGrant starts a time slice.
 func (ts *timeSlicer) noteGrant(ino meta.Ino, kind meta.LeaseKind) {
 	if s := ts.find(ino); s != nil {

@@ -131,6 +131,17 @@ func TestIdleHolderEndsItsTimeSlice(t *testing.T) {
 	h.wantAck()
 }
 
+func TestUnlockEndsTheTimeSlice(t *testing.T) {
+	h := sharing(t, meta.ClusterV3)
+	h.recallDir(2, meta.RecallRelease)
+	h.wantNoRecallStarted()
+	h.request(&meta.SetLock{Lock: meta.FileLock{Ino: sharedDir, Owner: 1, Flock: true, Kind: meta.Unlocked}})
+	h.advance(1)
+	if len(take[Invalidate](h)) == 0 {
+		t.Error("the recall is still postponed")
+	}
+}
+
 func TestRecallsThatStartAtOnce(t *testing.T) {
 	for version, mode := range map[meta.ClusterVersion]meta.RecallMode{
 		meta.ClusterV2: meta.RecallRelease,
