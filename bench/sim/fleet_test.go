@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/testsize"
+	"agentdrive/metaserver/meta"
 )
 
 // What a step of an agent may cost, with any number of mounts.
@@ -226,4 +227,62 @@ func (m *fleetMount) claimTask() error {
 		}
 	}
 	return nil
+}
+
+// pollForFiles has half of 16 mounts change a directory, and the others poll for one file after another in it.
+// It returns how many polls missed a file that had been created, and the round trips for each poll.
+func pollForFiles(t *testing.T, broken string) (stale int, roundTrips float64) {
+	f := newFleet(t, fleetConfig{mounts: 16, broken: broken})
+	f.mounts[0].start(func(m *fleetMount) error { return m.mkdir("d") })
+	f.awaitPrograms()
+	end, created, polls := f.w.now+4*s, 0, 0.0
+	repeat := func(m *fleetMount, longestPause int64, step func(n int) error) {
+		m.start(func(m *fleetMount) (err error) {
+			for n := 0; err == nil && f.w.now < end; n++ {
+				f.w.after(m.rng.Int64N(longestPause), m.resume)
+				m.suspend()
+				err = step(n)
+			}
+			return err
+		})
+	}
+	repeat(f.mounts[0], 100*ms, func(n int) error {
+		_, err := f.mounts[0].create(fmt.Sprint("d/flag", n), meta.ModeRegular|0o644)
+		created = n + 1
+		return err
+	})
+	for _, m := range f.mounts[1:8] {
+		repeat(m, 200*ms, func(n int) error { return m.writeText(fmt.Sprint("d/", m.id, "-", n), "", false) })
+	}
+	for _, m := range f.mounts[8:] {
+		next := 0
+		repeat(m, 2*ms, func(int) error {
+			polls++
+			exists := next < created
+			_, err := m.resolve(fmt.Sprint("d/flag", next))
+			if !errs.Is(err, errs.NotExist) {
+				next++
+				return err
+			} else if exists {
+				stale++
+			}
+			return nil
+		})
+	}
+	f.awaitPrograms()
+	for _, m := range f.mounts[8:] {
+		roundTrips += float64(m.core.Stats().Waits) / polls
+	}
+	return stale, roundTrips
+}
+
+func TestPollingInAContendedDirectory(t *testing.T) {
+	if stale, roundTrips := pollForFiles(t, ""); stale > 0 || roundTrips > 0.25 {
+		t.Errorf("%d polls missed a file, and each took %.2f round trips", stale, roundTrips)
+	}
+	for _, broken := range []string{"A-stale-absence", "A-keep-absence"} {
+		if stale, _ := pollForFiles(t, broken); stale == 0 {
+			t.Errorf("no poll misses a file although %s is broken", broken)
+		}
+	}
 }

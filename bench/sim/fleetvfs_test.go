@@ -177,6 +177,11 @@ func (m *fleetMount) resolve(file string) (*vfsInode, error) {
 	return n, m.permit(n)
 }
 
+// isNewName reports whether the adapter skips the lookup of a name that is about to be created.
+func (m *fleetMount) isNewName(dir *vfsInode, name string) bool {
+	return dir.contended && m.names[dentry{dir.ino, name}].inode == nil
+}
+
 // create is resolve, but creates what does not exist.
 func (m *fleetMount) create(file string, mode uint32) (*vfsInode, error) {
 	dir, err := m.parent(file)
@@ -184,12 +189,12 @@ func (m *fleetMount) create(file string, mode uint32) (*vfsInode, error) {
 		return nil, err
 	}
 	name := path.Base(file)
-	n, err := m.lookup(dir, name, false)
-	if err != nil {
-		return nil, err
-	}
-	if n != nil {
-		return n, m.permit(n)
+	if mode&meta.ModeType == meta.ModeDir || !m.isNewName(dir, name) {
+		if n, err := m.lookup(dir, name, false); err != nil {
+			return nil, err
+		} else if n != nil {
+			return n, m.permit(n)
+		}
 	}
 	if err := m.permit(dir); err != nil {
 		return nil, err
@@ -280,8 +285,10 @@ func (m *fleetMount) rename(from, to string) error {
 	if err != nil {
 		return err
 	}
-	if _, err := m.lookup(newDir, newKey.name, true); err != nil {
-		return err
+	if !oldDir.contended || !m.isNewName(newDir, newKey.name) {
+		if _, err := m.lookup(newDir, newKey.name, true); err != nil {
+			return err
+		}
 	}
 	if err := m.permit(oldDir, newDir); err != nil {
 		return err

@@ -16,6 +16,8 @@ var unitTests = map[string]unitTest{
 	"ahead-of-change":      {"bench/sim", "TestAheadOfChange", "it takes a look within microseconds of an own change"},
 	"C9-wait-for-log":      {"fuseclient/core", "TestLocalOperationsDoNotWait", "it costs time, not truth"},
 	"A-stale-grant":        {"metaserver/core", "TestNoAccessLeaseWhileTheModeChanges", "it takes a first look at a contended directory during its chmod"},
+	"A-stale-absence":      {"bench/sim", "TestPollingInAContendedDirectory", "it takes a mount that polls in a contended directory"},
+	"A-keep-absence":       {"bench/sim", "TestPollingInAContendedDirectory", "it takes a mount that polls in a contended directory"},
 	"U-early-ack":          {"metaserver/core", "TestLeaseOutlastsItsRecords", "the liar makes no change that the leader accepts"},
 	"keep-after-recall":    {"fuseclient/core", "TestPagesReadDuringRecall", "the adapter drops pages of READs that an invalidation overtook"},
 }

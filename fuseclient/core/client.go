@@ -81,7 +81,7 @@ func New(cfg Config) *Client {
 	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers can enforce append-only
 	c := &Client{cfg: cfg}
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
-	c.cache.c, c.prefetch.c, c.inval.c, c.watch.c, c.slicer.c = c, c, c, c, c
+	c.cache.c, c.cache.absent.c, c.prefetch.c, c.inval.c, c.watch.c, c.slicer.c = c, c, c, c, c, c
 	c.reads = readPlanner{c: c, maps: extentmap.New(mapCacheBytes, c.log.durable)}
 	c.wb = newWriteBack(c)
 	c.locks = fileLocks{c: c, table: locks.New()}

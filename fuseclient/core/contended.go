@@ -1,6 +1,9 @@
 package core
 
-import "agentdrive/metaserver/meta"
+import (
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
 
 // The kernel checks the permissions of a directory several times in each system call, and asks
 // for its attributes each time. A contended directory has no lease on those. But it can have
@@ -12,7 +15,7 @@ type GetAccess struct{ Ino meta.Ino }
 
 // grantsAccessOnly reports whether the reply to o has an access lease.
 func (o *op) grantsAccessOnly() bool {
-	return len(o.grants) == 2 && o.grants[1].Kind == meta.LeaseNone && o.body.Kind() == meta.KindGetAttr
+	return len(o.grants) == 2 && o.grants[1].Kind == meta.LeaseNone && (o.body.Kind() == meta.KindGetAttr || o.body.Kind() == meta.KindFindAbsent)
 }
 
 // applyAccessGrant is applyGrants for an access lease.
@@ -67,6 +70,11 @@ func (ic *inodeCache) lookupWithContent(r *request, lookup *meta.Lookup) bool {
 	if r.done || !ic.looksUpFiles || !ic.isContended(lookup.Parent) {
 		return false
 	}
+	if ic.absent.has(lookup) {
+		c.answer(r, nil, errs.E("lookup", errs.NotExist, lookup.Name, nil))
+		return true
+	}
+	ic.absent.askBeside(lookup)
 	o := &op{body: &meta.LookupFile{Lookup: *lookup}, afterSeq: c.seqBeforeRead(lookup), awaited: true}
 	o.done = func(res meta.Result, err error) {
 		o.body = lookup
@@ -102,7 +110,8 @@ func (lt *leases) shareWhenClosed(ino meta.Ino) {
 }
 
 // dropAccess is called before an inode's mode or owner may change, and when its lease ends.
-func (n *node) dropAccess() {
+func (ic *inodeCache) dropAccess(n *node) {
+	ic.absent.drop(n.ino)
 	if n.extra != nil {
 		n.extra.access = nil
 	}

@@ -3,6 +3,7 @@ package core
 import (
 	"testing"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -58,6 +59,71 @@ func TestAccessLeaseEnds(t *testing.T) {
 		end(h)
 		if !h.asksServers(GetAccess{10}) {
 			t.Errorf("the mode is still cached after %s", name)
+		}
+	}
+}
+
+// miss makes a lookup that the servers answer with "not found". It returns the FindAbsent that went with it, or nil.
+func (h *harness) miss(name string) (find *meta.OpFrame) {
+	h.t.Helper()
+	id := h.request(&meta.Lookup{Parent: 10, Name: name})
+	for _, f := range sentOps(h) {
+		if f.Op.Kind() == meta.KindFindAbsent {
+			find = f
+		} else {
+			h.frame(&meta.Reply{ID: f.ID, Outcome: meta.Failed(errs.E("lookup", errs.NotExist, name, nil))})
+		}
+	}
+	h.wantErr(id, errs.NotExist)
+	return find
+}
+
+// askingForAbsence returns a client that has listed a, b and c, has missed two, and awaits the reply to a FindAbsent.
+func askingForAbsence(t *testing.T) (h *harness, grant func()) {
+	h = withAccessLease(t)
+	h.c.cache.looksUpFiles = true
+	list := h.request(&meta.ReadDir{Dir: 10, Limit: 9})
+	h.replyWithGrants(h.op().ID, &meta.DirResult{Entries: []meta.DirEntry{{Name: "a", Cookie: 3}, {Name: "b", Cookie: 4}, {Name: "c", Cookie: 5}}, EOF: true}, nil)
+	h.answer(list)
+	if h.miss("unlisted") != nil || h.miss("a") != nil {
+		t.Fatal("it asks before a listed name was missing")
+	}
+	find := h.miss("b")
+	if find == nil || len(find.Op.(*meta.FindAbsent).Names) != 3 {
+		t.Fatalf("it asks %+v", find)
+	}
+	return h, func() { h.replyWithGrants(find.ID, &meta.NamesResult{Names: []string{"b", "c"}}, accessGrant(10)) }
+}
+
+func TestAbsentNamesNeedNoRoundTrip(t *testing.T) {
+	h, grant := askingForAbsence(t)
+	grant()
+	h.wantErr(h.request(&meta.Lookup{Parent: 10, Name: "c"}), errs.NotExist)
+	if h.miss("poll") != nil || h.miss("poll") == nil {
+		t.Error("polling does not ask at the second miss")
+	}
+}
+
+func TestAbsenceEnds(t *testing.T) {
+	for name, end := range map[string]func(*harness){
+		"recall": func(h *harness) {
+			h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallNames, Names: []string{"c"}}}})
+		},
+		"own change": func(h *harness) { h.asksServers(&meta.Make{Parent: 10, Name: "c", Mode: meta.ModeRegular}) },
+		"expiry":     func(h *harness) { h.now += 11e9 },
+	} {
+		for _, beforeReply := range []bool{false, true} {
+			h, grant := askingForAbsence(t)
+			if beforeReply {
+				end(h)
+			}
+			if grant(); !beforeReply {
+				end(h)
+			}
+			sentOps(h)
+			if !h.asksServers(&meta.Lookup{Parent: 10, Name: "c"}) {
+				t.Errorf("the name is still absent after %s (before the reply: %v)", name, beforeReply)
+			}
 		}
 	}
 }

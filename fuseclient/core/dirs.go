@@ -22,7 +22,8 @@ type inodeCache struct {
 	statFS   statFSCache
 
 	servesKernel bool // it has had a GetAccess; other callers rely on the attributes of a Lookup
-	looksUpFiles bool // the servers know meta.LookupFile
+	looksUpFiles bool // the servers know meta.LookupFile and meta.FindAbsent
+	absent       absentNames
 }
 
 // entry is the cached state of one name in a directory. The fields are laid out

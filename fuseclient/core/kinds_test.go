@@ -13,7 +13,7 @@ import (
 func TestEveryKindIsDispatched(t *testing.T) {
 	sentByCoreOnly := map[meta.OpKind]bool{
 		meta.KindWrite: true, meta.KindLateAck: true, meta.KindReadMap: true,
-		meta.KindAcquire: true, meta.KindListDir: true, meta.KindLookupFile: true,
+		meta.KindAcquire: true, meta.KindListDir: true, meta.KindLookupFile: true, meta.KindFindAbsent: true,
 	}
 	for kind := range 256 {
 		op := meta.NewOp(meta.OpKind(kind))

@@ -185,7 +185,7 @@ func (lt *leases) downgrade(n *node, to meta.LeaseKind) {
 	if to == meta.LeaseNone {
 		n.attrValid, n.heldName, n.outsideSubtree = false, nil, false
 		n.attr, n.accessOnly = meta.Attr{}, false
-		n.dropAccess()
+		lt.c.cache.dropAccess(n)
 		if n.extra != nil {
 			n.extra.target = nil
 		}
@@ -233,7 +233,7 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 		}
 		lt.touchNode(n)
 		n.accessOnly = false
-		n.dropAccess()
+		lt.c.cache.dropAccess(n)
 		if g.Kind > n.lease {
 			n.lease, n.grantedAt = g.Kind, lt.c.now
 			lt.c.slicer.noteGrant(g.Ino, g.Kind)

@@ -103,8 +103,9 @@ func (ic *inodeCache) selfRecall(o *op, t *touched) (items []Inval) {
 			ic.c.wb.logBufferedData(ino) // so that the reply's attributes include the data
 		}
 		n.mutating++
+		ic.absent.drop(ino)
 		if !slices.ContainsFunc(t.names, func(k nameKey) bool { return k.parent == ino }) {
-			n.dropAccess()
+			ic.dropAccess(n)
 		}
 		if !broken {
 			items = ic.c.inval.invalAttr(items, n)
@@ -299,7 +300,7 @@ func (ic *inodeCache) dropStaleAttr(ino meta.Ino) {
 		ic.c.wb.logBufferedData(ino) // so that the next reply, ordered after the log, includes the data
 	}
 	n.attrValid, n.heldName = false, nil
-	n.dropAccess()
+	ic.dropAccess(n)
 	n.changedAfter = ic.c.ops.lastID
 	if items := ic.c.inval.invalAttr(nil, n); len(items) > 0 {
 		ic.c.inval.invalidate(items, nil)

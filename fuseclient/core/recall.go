@@ -49,7 +49,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 		if it.Mode != meta.RecallQuery && it.Mode != meta.RecallDrain {
 			rc.pendingLocks += c.locks.handOverLocksThen(n, func() { rc.pendingLocks-- })
 			n.heldName = nil
-			n.dropAccess()
+			c.cache.dropAccess(n)
 		}
 		n.recallLimit = min(n.recallLimit, it.remaining)
 		n.recalls++

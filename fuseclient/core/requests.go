@@ -253,6 +253,7 @@ func (c *Client) onServerReply(r *request, o *op, res meta.Result, err error) {
 	c.cache.recent.update(body, res, err)
 	if body.Kind().IsRead() {
 		c.cache.cacheReadResult(o, res, err)
+		c.cache.absent.observe(body, res, err)
 	} else if meta.Describe(body).Access == meta.RemovesNames {
 		for _, g := range o.grants { // they list every leased inode that it changed
 			c.cache.noteStale(r, c.leases.nodeOf(g.Ino))

@@ -16,6 +16,8 @@ type breaks struct {
 	noQuery             bool // R-no-query: reads do not make writers flush
 	staleAccess         bool // A-stale-grant: an access lease is granted while the mode changes
 	keepAccess          bool // A-no-recall: a change of the mode does not recall it
+	staleAbsence        bool // A-stale-absence: it covers the absence of a name that is being created
+	keepAbsence         bool // A-keep-absence: the creation of such a name does not recall it
 	anyProof            bool // U-any-proof: the code of a proof is not checked
 	earlierGrantWins    bool // U-earlier-wins: of two write claims, the earlier grant wins
 	writerBeatsReader   bool // U-writer-wins: a write claim wins against a later read lease
@@ -30,7 +32,7 @@ var Breaks = []string{
 	"S1-no-wait", "S1-no-recheck", "S2-queue", "S3-no-confirm", "S4-grant-contended", "S5-no-wait", "S5-grant",
 	"S6-log-no-pin", "S7-grant-despite-holder", "G-stale-grant", "R-no-query",
 	"U-any-proof", "U-earlier-wins", "U-writer-wins", "U-no-wait", "U-unverified", "U-no-names", "U-early-ack",
-	"A-stale-grant", "A-no-recall",
+	"A-stale-grant", "A-no-recall", "A-stale-absence", "A-keep-absence",
 }
 
 func parseBreak(name string) breaks {
@@ -48,6 +50,8 @@ func parseBreak(name string) breaks {
 		noQuery:             name == "R-no-query",
 		staleAccess:         name == "A-stale-grant",
 		keepAccess:          name == "A-no-recall",
+		staleAbsence:        name == "A-stale-absence",
+		keepAbsence:         name == "A-keep-absence",
 		anyProof:            name == "U-any-proof",
 		earlierGrantWins:    name == "U-earlier-wins",
 		writerBeatsReader:   name == "U-writer-wins",

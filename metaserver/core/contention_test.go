@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"slices"
 	"testing"
 
 	"agentdrive/metaserver/meta"
@@ -62,6 +63,26 @@ func TestNoAccessLeaseWhileTheModeChanges(t *testing.T) {
 		w.call(1, 10, &meta.GetAttr{Ino: dir})
 		if w.hasAccessLease(1, dir) != (brk != "") {
 			t.Errorf("with rule %q broken, the access lease is %v", brk, w.hasAccessLease(1, dir))
+		}
+	}
+}
+
+func TestAccessLeaseCoversAbsentNames(t *testing.T) {
+	for _, brk := range []string{"", "A-stale-absence", "A-keep-absence"} {
+		w, dir, _ := crowded(t, brk)
+		find := &meta.FindAbsent{Dir: dir, Names: []string{"1", "absent", "changing"}}
+		wantGrants(t, w.call(1, 10, find), "")
+		w.call(1, 11, &meta.GetAttr{Ino: dir})
+		w.hold = holdPropose
+		w.op(2, 10, mkdirIn(dir, "changing"))
+		reply := w.call(1, 12, find)
+		w.release()
+		w.call(3, 10, mkdirIn(dir, "other"))
+		w.nothing(1)
+		w.op(3, 11, mkdirIn(dir, "absent"))
+		absent := reply.Outcome.Result.(*meta.NamesResult).Names
+		if right := len(reply.Grants) == 2 && slices.Equal(absent, []string{"absent"}) && len(w.sent[1]) == 1 && len(w.sent[3]) == 0; right != (brk == "") {
+			t.Errorf("with rule %q broken, %v are absent, and a creation sends %s", brk, absent, showFrames(w.sent[1]))
 		}
 	}
 }

@@ -81,6 +81,10 @@ func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.
 			g.grantIf(g.inodeIsCurrent(op.Dir), op.Dir, meta.LeaseRead)
 			g.grantListedEntries(op.Dir, o, se.leaseKind(op.Dir))
 		}
+	case *meta.FindAbsent:
+		if absent, ok := o.Result.(*meta.NamesResult); ok {
+			g.grantAbsence(op.Dir, absent)
+		}
 	case *meta.ListSorted, *meta.FindInode: // no client caches them
 	case *meta.ListDir:
 		if o.Err == nil {
@@ -255,11 +259,27 @@ func (g *grantBuilder) grantAccess(op meta.Op, attr *meta.Attr) {
 		g.countRefusal()
 		return
 	}
-	g.grant(attr.Ino, meta.LeaseRead)
+	g.grantAccessOnly(attr.Ino)
+}
+
+func (g *grantBuilder) grantAccessOnly(dir meta.Ino) (granted bool) {
+	g.grant(dir, meta.LeaseRead)
 	if len(g.grants) > 0 {
-		se.lease(attr.Ino).accessOnly = true
-		g.grants = append(g.grants, meta.Grant{Ino: attr.Ino, Kind: meta.LeaseNone})
+		g.se.lease(dir).accessOnly = true
+		g.grants = append(g.grants, meta.Grant{Ino: dir, Kind: meta.LeaseNone})
 	}
+	return len(g.grants) > 0
+}
+
+// grantAbsence extends an access lease to the absent names of a reply, from which it removes those that are changing.
+func (g *grantBuilder) grantAbsence(dir meta.Ino, absent *meta.NamesResult) {
+	if l := g.se.lease(dir); l == nil || !l.accessOnly || !g.grantAccessOnly(dir) {
+		return
+	}
+	absent.Names = slices.DeleteFunc(absent.Names, func(name string) bool {
+		return !g.nameIsCurrent(dir, name) && !g.se.drive.breaks.staleAbsence
+	})
+	g.se.leases.absentIn, g.se.leases.absent = dir, absent.Names
 }
 
 // grantListedEntries is grantEntries, unless the directory is contended. Its entries are

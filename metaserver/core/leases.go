@@ -50,6 +50,14 @@ type sessionLeases struct {
 	inodes map[meta.Ino]*leasedInode
 	writes int // how many are write leases
 	ages   leaseAges
+
+	// The access lease on one directory may also cover the absence of some names.
+	absentIn meta.Ino
+	absent   []string
+}
+
+func (s *sessionLeases) coversAbsenceOf(key latchKey) bool {
+	return s.absentIn == key.ino && slices.Contains(s.absent, key.name)
 }
 
 // lease returns the session's lease on an inode, or nil. The pointer is valid until the

@@ -65,6 +65,7 @@ func FuzzDecoders(f *testing.F) {
 		new(Outcome),
 		new(FindInode),
 		new(LookupFile),
+		&FindAbsent{Dir: 1, Names: []string{"a"}},
 		new(PathOf),
 		new(Pin),
 		new(Position),

@@ -40,6 +40,7 @@ const (
 	KindListSorted OpKind = 77
 	KindFindInode  OpKind = 78
 	KindLookupFile OpKind = 79
+	KindFindAbsent OpKind = 80
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -119,6 +120,8 @@ func newRead(k OpKind) describedOp {
 		return new(ListDir)
 	case KindListSorted:
 		return new(ListSorted)
+	case KindFindAbsent:
+		return new(FindAbsent)
 	case KindLookupFile:
 		return new(LookupFile)
 	case KindFindInode:

@@ -23,6 +23,27 @@ func (s Space) lookup(v kv.View, x *meta.Lookup) (meta.Result, error) {
 	return &meta.EntryResult{Attr: n.Attr}, nil
 }
 
+func (s Space) findAbsent(v kv.View, x *meta.FindAbsent) (meta.Result, error) {
+	if len(x.Names) > meta.MaxAbsentNames {
+		return nil, fail("tree.absent", errs.Invalid, "%d names, the limit is %d", len(x.Names), meta.MaxAbsentNames)
+	}
+	if _, err := s.dir(v, x.Dir); err != nil {
+		return nil, err
+	}
+	absent := &meta.NamesResult{}
+	for _, name := range x.Names {
+		if err := rules.CheckName(name); err != nil {
+			return nil, err
+		}
+		if _, found, err := s.entry(v, x.Dir, name); err != nil {
+			return nil, err
+		} else if !found {
+			absent.Names = append(absent.Names, name)
+		}
+	}
+	return absent, nil
+}
+
 func (s Space) findInode(v kv.View, x *meta.FindInode) (meta.Result, error) {
 	n, err := s.inode(v, x.Ino)
 	switch {
