@@ -131,7 +131,7 @@ M /symlink
 	must(t, one, "sh", "-ec", overwriteBig)
 	write(t, c.Root+"/patch", c.Do("drive", "diff", "demo", "one", "--patch", "--path", "big"))
 	if try(c.Root+"/patched", "git", "apply", "../patch") == nil {
-		t.Error("git accepts a patch that lacks a binary file")
+		t.Error("git accepts a patch that lacks a large file")
 	}
 	if got := c.Do("drive", "get", "two"); !strings.Contains(got, " 0 B own, 8.9 MiB shared") || !strings.Contains(got, " demo at ") {
 		t.Errorf("an unchanged fork:\n%s", got)

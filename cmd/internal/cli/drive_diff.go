@@ -30,7 +30,7 @@ with the same bytes, or if its mode, owner or extended attributes differ. Times 
 		Args: []Arg{{Name: "FROM", Help: "the old side"}, {Name: "TO", Optional: true, Help: "the new side"}},
 		Flags: in.adminFlags(
 			Flag{Name: "path", To: stringVar(&o.path), Value: "/SUB", NoEnv: true, Help: "compare only this file or directory"},
-			Flag{Name: "patch", To: boolVar(&o.patch), NoEnv: true, Help: "show the changed lines of text files up to 4 MiB, as git does"},
+			Flag{Name: "patch", To: boolVar(&o.patch), NoEnv: true, Help: "show the changes of files up to 4 MiB, as git diff --binary does"},
 			in.longTimeoutFlag(),
 		),
 		Examples: []Example{

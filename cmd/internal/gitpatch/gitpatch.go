@@ -16,7 +16,7 @@ import (
 type Reader func(path []byte, old bool) ([]byte, error)
 
 // Format returns the patch of one change. It is empty for what git does not record, such as
-// directories and owners. Large and binary files are only named.
+// directories and owners. Large files are only named.
 func Format(c meta.PathChange, read Reader) (string, error) {
 	old, new := file{c.Path, gitMode(c.Old.Mode), c.Old.Size}, file{c.Path, gitMode(c.New.Mode), c.New.Size}
 	if c.Kind == meta.DiffRenamed {
@@ -104,10 +104,9 @@ func format(old, new file, written bool, read Reader) (_ string, err error) {
 }
 
 func hunks(old, new file, read Reader) (string, error) {
-	// Without an index line, git would skip such a file instead of refusing the patch.
-	binary := fmt.Sprintf("index 0000000..0000000\nBinary files %s and %s differ\n", old.label("a/"), new.label("b/"))
 	if max(old.size, new.size) > meta.MaxReadFile {
-		return binary, nil
+		// Without an index line, git would skip such a file instead of refusing the patch.
+		return fmt.Sprintf("index 0000000..0000000\nBinary files %s and %s differ\n", old.label("a/"), new.label("b/")), nil
 	}
 	before, oldErr := old.content(read, true)
 	after, newErr := new.content(read, false)
@@ -115,7 +114,7 @@ func hunks(old, new file, read Reader) (string, error) {
 		return "", err
 	}
 	if bytes.IndexByte(before, 0) >= 0 || bytes.IndexByte(after, 0) >= 0 {
-		return binary, nil
+		return binaryPatch(old, new, before, after), nil
 	}
 	return udiff.Unified(old.label("a/"), new.label("b/"), string(before), string(after)), nil
 }
