@@ -117,7 +117,8 @@ func TestAbsenceEnds(t *testing.T) {
 			if beforeReply {
 				end(h)
 			}
-			if grant(); !beforeReply {
+			grant()
+			if !beforeReply {
 				end(h)
 			}
 			sentOps(h)

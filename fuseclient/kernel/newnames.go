@@ -114,7 +114,7 @@ func (n *newNames) existedLately(dentry uint64) bool {
 // skipsLookup reports whether a LOOKUP is for a name that its system call is about to create.
 // Only for an entry that it has found does the kernel check the sticky bit, and an entry that
 // it has already would be dropped, with the mounts on it.
-func (f *fileSystem) skipsLookup(c *Call, h *fuse.InHeader, name string) bool {
+func skipsLookup(f *fileSystem, c *Call, h *fuse.InHeader, name string) bool {
 	w, dentry := c.walk, dentryID(h.NodeId, name)
 	if w == nil || w.skipped || w.dir.Ino != f.ino(h.NodeId) || w.dir.Mode&syscall.S_ISVTX != 0 || f.conn.nodes.hasEntry(dentry) {
 		return false
@@ -123,7 +123,7 @@ func (f *fileSystem) skipsLookup(c *Call, h *fuse.InHeader, name string) bool {
 		w.skipped = w.call.isRename() && !w.call.isExchange()
 	} else if path, ok := w.call.createdPath(); ok && w.checks > 1 {
 		// A caller that may not create the file may still open it.
-		w.skipped = f.mayWriteIn(w.dir, h) && !f.conn.newNames.existedLately(dentry) &&
+		w.skipped = mayWriteIn(f, w.dir, h) && !f.conn.newNames.existedLately(dentry) &&
 			isOnlyLastComponent(name, caller(h.Pid).readPath(path))
 	}
 	if w.skipped {
@@ -133,7 +133,7 @@ func (f *fileSystem) skipsLookup(c *Call, h *fuse.InHeader, name string) bool {
 }
 
 // mayWriteIn reports whether the mode bits alone let the caller write in a directory.
-func (f *fileSystem) mayWriteIn(dir meta.Attr, h *fuse.InHeader) bool {
+func mayWriteIn(f *fileSystem, dir meta.Attr, h *fuse.InHeader) bool {
 	dir.UID, dir.GID = f.conn.ids.toMount(&dir)
 	switch {
 	case f.acl && dir.Xattrs:

@@ -224,7 +224,8 @@ func (ws *watchers) announceMove(mover *session, from, to meta.Ino, name string)
 			return
 		}
 		for _, se := range d.sessions {
-			if st := se.stream; mayPinIt(se) && se.pins.has(e.Attr.Ino) {
+			if mayPinIt(se) && se.pins.has(e.Attr.Ino) {
+				st := se.stream
 				ws.readFor(st, &meta.GetAttr{Ino: e.Attr.Ino}, func(res meta.Result) {
 					if _, inSubtree := res.(*meta.AttrResult); inSubtree {
 						ws.send(st, &meta.Moved{Dir: e.Attr.Ino})

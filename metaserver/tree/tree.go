@@ -191,7 +191,7 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 	case *meta.ListSorted:
 		return s.listSorted(v, x)
 	case *meta.FindAbsent:
-		return s.findAbsent(v, x)
+		return findAbsent(s, v, x)
 	case *meta.FindInode:
 		return s.findInode(v, x)
 	case *meta.PathOf:

@@ -116,7 +116,8 @@ func (c *cache) commit(index uint64, writes *kv.Overlay) {
 			if bytes.Compare(r.lo, key) > 0 || bytes.Compare(key, r.hi) >= 0 {
 				continue
 			}
-			if r.write(index, pair{key, val}, deleted); !fits || len(r.pairs) > maxRangeKeys {
+			r.write(index, pair{key, val}, deleted)
+			if !fits || len(r.pairs) > maxRangeKeys {
 				c.ranges = slices.Delete(c.ranges, i, i+1)
 			}
 		}

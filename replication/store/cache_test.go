@@ -34,7 +34,8 @@ func TestCacheAgainstModel(t *testing.T) {
 			if random.IntN(200) == 0 {
 				val = strings.Repeat("x", maxCachedValue)
 			}
-			if state[k] = val; random.IntN(2) == 0 {
+			state[k] = val
+			if random.IntN(2) == 0 {
 				tx.Set([]byte(k), []byte(val))
 			} else {
 				tx.Delete([]byte(k))
