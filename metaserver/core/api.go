@@ -153,6 +153,8 @@ type Submit struct {
 	Op    state.Internal
 	// First, if set, comes directly before Op in the log, under Op's barriers. Its outcome is not reported.
 	First state.Internal
+	// Only, if set, limits Op's recall of all leases to Names, the attributes of Dirs, and Inos. Write leases are still downgraded.
+	Only *TouchSet
 }
 
 // Tick advances the time when there is no other event; see Timer.

@@ -11,7 +11,7 @@ import (
 // granting write leases on the drive, and downgrades those that exist. When none is left, no
 // mount buffers anything, and the snapshot is proposed. Writers go on synchronously meanwhile.
 //
-// A merge or rollback may change any inode, so it recalls all leases. It then closes the
+// A merge or rollback also stops granting read leases, and recalls those on what it changes, or all. It then closes the
 // drive: reads, mutations and new sessions wait until its last entry is applied (rule S8).
 
 // barrierBatch bounds the leases that a barrier recalls at a time.
@@ -55,12 +55,13 @@ func (b *driveBarrier) wake(ready *readyQueue) {
 type barrier struct {
 	drive meta.DriveID
 	kind  meta.LeaseKind
+	only  *TouchSet // if set, read leases remain, but not on this
 }
 
 // barriersFor returns what must hold when an operation is proposed.
 func barriersFor(op state.Internal) []barrier {
 	d := state.Describe(op)
-	all := []barrier{{d.Flush, meta.LeaseWrite}, {d.Recall, meta.LeaseRead}}
+	all := []barrier{{drive: d.Flush, kind: meta.LeaseWrite}, {drive: d.Recall, kind: meta.LeaseRead}}
 	return slices.DeleteFunc(all, func(b barrier) bool { return b.drive == 0 })
 }
 
@@ -74,14 +75,18 @@ type barrierKeeper struct {
 }
 
 // submit proposes an operation once its barriers hold, which is at once if it has none.
-func (k *barrierKeeper) submit(token Token, first, op state.Internal) {
-	barriers, propose := barriersFor(op), k.proposals.delay(token, op)
-	for _, b := range barriers {
+func (k *barrierKeeper) submit(ev Submit) {
+	op := ev.Op
+	barriers, propose := barriersFor(op), k.proposals.delay(ev.Token, op)
+	for i, b := range barriers {
 		k.sessions.drive(b.drive).barrier.withheld[b.kind]++
+		if b.kind == meta.LeaseRead && ev.Only != nil {
+			barriers[i].only = new(*ev.Only)
+		}
 	}
 	k.await(barriers, func() {
-		if first != nil {
-			k.proposals.addInternal(first)
+		if ev.First != nil {
+			k.proposals.addInternal(ev.First)
 		}
 		propose()
 		if begin, ok := op.(*state.BeginMerge); ok {
@@ -116,17 +121,51 @@ func (k *barrierKeeper) await(barriers []barrier, then func()) {
 			d.barrier.wait(retry)
 		case d.reclaims.awaitsWriters() || b.kind == meta.LeaseRead && d.reclaims.awaitsAny():
 			d.reclaims.wait(retry)
-		case d.leases.writers > 0 || b.kind == meta.LeaseRead && d.leases.holders > 0:
+		case b.kind == meta.LeaseRead && b.only == nil && d.leases.holders > 0:
+			d.barrier.wait(retry)
+			k.recallInBatches(d, d.leasesOfKind(meta.LeaseRead))
+		case d.leases.writers > 0:
 			// Log records create inodes with write leases, so this may take several rounds.
 			d.barrier.wait(retry)
-			k.recallInBatches(d, d.leasesOfKind(b.kind))
+			k.recallInBatches(d, d.leasesOfKind(meta.LeaseWrite))
 		default:
+			if targets := d.takeLeasesOn(b.only); len(targets) > 0 {
+				k.recalls.recall(targets, retry)
+				return
+			}
 			d.barrier.delays = nil
 			continue
 		}
 		return
 	}
 	then()
+}
+
+// takeLeasesOn returns the recalls for a set, and empties it. One round is enough, because nothing is granted.
+func (d *drive) takeLeasesOn(set *TouchSet) (targets []recallTarget) {
+	if set == nil {
+		return nil
+	}
+	add := func(ino meta.Ino, mode meta.RecallMode, names ...string) {
+		for _, l := range d.leases.on(ino) {
+			targets = append(targets, recallTarget{holder: l.holder, ino: ino, mode: mode, names: names})
+		}
+	}
+	named := map[meta.Ino]bool{}
+	for _, n := range set.Names {
+		add(n.Dir, meta.RecallNames, n.Name)
+		named[n.Dir] = true
+	}
+	for _, dir := range set.Dirs {
+		if !named[dir] {
+			add(dir, meta.RecallAttr)
+		}
+	}
+	for _, ino := range set.Inos {
+		add(ino, meta.RecallRelease)
+	}
+	*set = TouchSet{}
+	return targets
 }
 
 // leasesOfKind returns the recalls that end all leases of at least this kind.

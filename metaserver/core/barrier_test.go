@@ -1,6 +1,8 @@
 package core
 
 import (
+	"fmt"
+	"maps"
 	"testing"
 
 	"agentdrive/internal/errs"
@@ -114,4 +116,36 @@ func TestS8ReadThatOverlapsARollbackIsRepeated(t *testing.T) {
 	w.nothing(1)
 	w.submit(&state.AdvanceMerge{Drive: 1, ID: 7})
 	wantGrants(t, take[*meta.Reply](w, 1), show64(f)+"r")
+}
+
+func TestS8MergeRecallsOnlyWhatItChanges(t *testing.T) {
+	w, d, f := two(t, "")
+	changed := made(t, w.call(9, 3, mk("changed")))
+	w.submit(&state.CreateSnapshot{Drive: 1, Name: "s"})
+	for i, ino := range []meta.Ino{1, d, f, changed} {
+		w.call(1, meta.OpID(i+1), &meta.GetAttr{Ino: ino})
+	}
+	only := &TouchSet{Names: []state.NameKey{{Dir: 1, Name: "a"}, {Dir: 1, Name: "b"}}, Dirs: []meta.Ino{1, d}, Inos: []meta.Ino{changed}}
+	w.step(Submit{Token: 99, Op: &state.BeginMerge{Drive: 1, ID: 7, From: meta.Version{Drive: 1, Snapshot: "s"}}, Only: only})
+	recall := take[*meta.Recall](w, 1)
+	modes := map[meta.Ino]string{}
+	for _, it := range recall.Items {
+		modes[it.Ino] = fmt.Sprint(it.Mode, it.Names)
+	}
+	want := map[meta.Ino]string{
+		1: fmt.Sprint(meta.RecallNames, []string{"a", "b"}), d: fmt.Sprint(meta.RecallAttr, []string{}), changed: fmt.Sprint(meta.RecallRelease, []string{}),
+	}
+	if !maps.Equal(modes, want) {
+		t.Errorf("recalled %v, want %v", modes, want)
+	}
+	wantGrants(t, w.call(2, 1, &meta.Lookup{Parent: 1, Name: "a"}), "")
+	w.frame(1, &meta.Ack{Recall: recall.ID})
+	w.op(2, 2, &meta.GetAttr{Ino: f})
+	w.nothing(2)
+	w.submit(&state.AdvanceMerge{Drive: 1, ID: 7})
+	take[*meta.Reply](w, 2)
+	w.nothing(1)
+	if !w.s.sessions.byID[w.ids[1]].hasLease(f) {
+		t.Error("the lease on another file is gone")
+	}
 }

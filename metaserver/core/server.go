@@ -249,7 +249,7 @@ func (s *Server) onSubmit(ev Submit) {
 		s.relocations.submit(ev.Token, op)
 		return
 	}
-	s.barriers.submit(ev.Token, ev.First, ev.Op)
+	s.barriers.submit(ev)
 }
 
 // onFrame routes one frame from a client.
