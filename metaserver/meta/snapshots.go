@@ -253,6 +253,14 @@ type MergeCall struct {
 	DryRun  bool      `json:",omitempty"`
 	Force   bool      `json:",omitempty"` // also replace files that are in use
 	Request uint64    `json:",omitempty"` // random, to recognize a repeated call
+
+	Options *MergeOptions `json:",omitempty"`
+}
+
+// MergeOptions says how a merge treats files.
+type MergeOptions struct {
+	// WholeFiles looks into no file and follows no rename: a path that both sides changed is a conflict.
+	WholeFiles bool `json:",omitempty"`
 }
 
 // MergeReply is the result of a merge or a rollback.

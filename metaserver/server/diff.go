@@ -14,7 +14,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
-	"agentdrive/replication/blockio"
 )
 
 func (s *snapshotService) diff(ctx context.Context, q *meta.DiffCall) (*meta.DiffReply, error) {
@@ -112,14 +111,7 @@ func (s *snapshotService) readFile(ctx context.Context, q *meta.ReadFileCall) (*
 	if err != nil {
 		return nil, err
 	}
-	w, err := h.workerWithMap(ctx, false)
-	if err != nil {
-		return nil, err
-	}
-	reader, err := blockio.NewReader(blockio.ReaderConfig{Stores: w.Chunks})
-	if err != nil {
-		return nil, err
-	}
+	reader := &blockReader{ctx: ctx, host: h}
 	blocks := map[chunk.BlockID]meta.BlockRef{}
 	for _, b := range file.Blocks {
 		blocks[b.ID] = b
@@ -129,7 +121,7 @@ func (s *snapshotService) readFile(ctx context.Context, q *meta.ReadFileCall) (*
 		dst, b := data[e.Off:][:e.Len], blocks[e.Block]
 		if e.Kind == meta.ExtentInline {
 			copy(dst, e.Inline)
-		} else if err := reader.Read(ctx, w.Grant(chunk.RightRead), w.Map.Members(b.PG, b.Epoch), b.ID, e.BlockOff, dst); err != nil {
+		} else if err := reader.ReadBlock(b, e.BlockOff, dst); err != nil {
 			return nil, err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 // mergeService answers the calls for merges and rollbacks. The merger of a group runs them.
@@ -38,7 +39,7 @@ func (s *mergeService) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (
 	if err := h.awaitRecovery(q.Drive); err != nil {
 		return nil, err
 	}
-	return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, "", q.Force, q.Undo)
+	return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, tree.MergeOptions{}, q.Force, q.Undo)
 }
 
 func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
@@ -50,8 +51,16 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 		return nil, err
 	}
 	var parent state.DriveState
+	o := tree.MergeOptions{Prefer: q.Prefer, Contents: tree.NewMergeContents(&blockReader{ctx: ctx, host: h})}
+	if q.Options != nil {
+		o.MergeOptions = *q.Options
+	}
 	err = h.view(func(v kv.View) (err error) {
-		_, parent, err = state.ForkMerge(v, q.Drive)
+		if _, parent, err = state.ForkMerge(v, q.Drive); err != nil {
+			return err
+		}
+		d, err := state.LoadDrive(v, q.Drive)
+		o.Fork = d.Name
 		return err
 	})
 	if err != nil {
@@ -59,10 +68,10 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	}
 	fork := meta.Version{Drive: q.Drive}
 	if !q.DryRun {
-		return h.merger.run(ctx, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, q.Prefer, q.Force, "")
+		return h.merger.run(ctx, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, o, q.Force, "")
 	}
 	reply, err := read(s.replicas.flushed(ctx, q.Group, fork, meta.Version{Drive: parent.ID}), func(v kv.View) (meta.MergeReply, error) {
-		return state.PreviewMerge(v, q.Drive, q.Prefer)
+		return state.PreviewMergeWith(v, q.Drive, o)
 	})
 	return &reply, err
 }
@@ -86,7 +95,7 @@ func (s *mergeService) checkRollback(ctx context.Context, q *meta.CheckRollbackC
 			return err
 		}
 		m := state.Merge{BeginMerge: state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}}, Source: snapshot.At}
-		_, err = m.StageIf(v, "", 0, collect, func(*state.StagePatch) error { return planned })
+		_, err = m.StageIf(v, tree.MergeOptions{}, 0, collect, func(*state.StagePatch) error { return planned })
 		return err
 	})
 	if !errors.Is(err, planned) {

@@ -18,6 +18,7 @@ import (
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 // merger runs the merges and rollbacks of one group.
@@ -38,7 +39,7 @@ type mergeGroup interface {
 // run takes a merge through the steps that package state describes. If the caller goes
 // away before the commit, the drive stays as it was. The files' users are looked for while the drive
 // is closed, so a program that comes later reads nothing from before the merge.
-func (m *merger) run(ctx context.Context, begin state.BeginMerge, prefer meta.MergeSide, force bool, undo string) (*meta.MergeReply, error) {
+func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string) (*meta.MergeReply, error) {
 	begin.ID = rand.Uint64() | 1
 	m.running.Store(begin.ID, true)
 	defer m.running.Delete(begin.ID)
@@ -59,7 +60,7 @@ func (m *merger) run(ctx context.Context, begin state.BeginMerge, prefer meta.Me
 			} else if merge.ID != begin.ID {
 				return m.group.leadingError()
 			}
-			reply, err = merge.StageIf(v, prefer, m.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
+			reply, err = merge.StageIf(v, o, m.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
 				if ctx.Err() != nil {
 					return contextError("drive.merge", ctx)
 				}

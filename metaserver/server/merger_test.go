@@ -8,6 +8,7 @@ import (
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 // newRollback returns a drive with the file "later", and a merger that rolls it back to before.
@@ -29,15 +30,15 @@ func TestFailedMergeLeavesTheDriveOpen(t *testing.T) {
 			t.Fatalf("after %v: merges %+v, file kept: %v", err, left, g.has("later"))
 		}
 	}
-	_, err := m.run(gone, begin, "", true, "")
+	_, err := m.run(gone, begin, tree.MergeOptions{}, true, "")
 	unchanged(err, errs.Canceled, "")
-	_, err = m.run(t.Context(), begin, "", true, "s")
+	_, err = m.run(t.Context(), begin, tree.MergeOptions{}, true, "s")
 	unchanged(err, errs.Exist, "already has a snapshot")
 	g.users = []core.FileUser{{FileUse: meta.FileUse{Ino: later, Kind: meta.UseLocked, PID: 42}}}
-	_, err = m.run(gone, begin, "", false, "")
+	_, err = m.run(gone, begin, tree.MergeOptions{}, false, "")
 	unchanged(err, errs.Busy, "locked by process 42")
 
-	if reply, err := m.run(t.Context(), begin, "", true, ""); err != nil || !reply.Applied || g.has("later") {
+	if reply, err := m.run(t.Context(), begin, tree.MergeOptions{}, true, ""); err != nil || !reply.Applied || g.has("later") {
 		t.Errorf("forced: %+v, %v", reply, err)
 	}
 }
@@ -50,7 +51,7 @@ func TestCommittedMergeIsFinishedByTheNextLeader(t *testing.T) {
 		}
 		return m.finishAbandoned() // a merge that is running is left alone
 	}
-	if reply, err := m.run(t.Context(), begin, "", true, ""); err != nil || !reply.Applied || len(must(read(g.view, state.Merges))) != 1 {
+	if reply, err := m.run(t.Context(), begin, tree.MergeOptions{}, true, ""); err != nil || !reply.Applied || len(must(read(g.view, state.Merges))) != 1 {
 		t.Fatalf("%+v, %v", reply, err)
 	}
 	g.beforeSubmit = nil

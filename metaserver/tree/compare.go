@@ -15,15 +15,17 @@ import (
 // side is one of the versions in a diff or a merge.
 type side struct {
 	Space
-	v kv.View
+	v   kv.View
+	raw kv.View // of the whole group
 }
 
-func (s Space) side(v kv.View) side { return side{s, s.view(v)} }
+func (s Space) side(v kv.View) side { return side{s, s.view(v), v} }
 
 // comparedFile is an inode of any type on one side. nil is a path that does not exist.
 type comparedFile struct {
 	inode
 	xattrs string // all names and values, for comparison
+	data   []byte // if Written is unwritten
 }
 
 func (f *comparedFile) isDir() bool { return f != nil && f.IsDir() }

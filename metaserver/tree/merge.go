@@ -7,11 +7,20 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Merge is a three-way merge by path, of whole files. It brings the changes from Base to
+// Merge is a three-way merge by path. It brings the changes from Base to
 // Theirs into Ours, which is a head. If Base is Ours, that is a rollback to Theirs.
 type Merge struct {
 	Base, Ours, Theirs Space
 	Prefer             meta.MergeSide
+	Options            *MergeOptions // nil merges whole files
+}
+
+// MergeOptions is what the caller of a merge chooses and provides.
+type MergeOptions struct {
+	meta.MergeOptions
+	Prefer   meta.MergeSide // instead of Merge.Prefer
+	Fork     string         // the name of Theirs
+	Contents *MergeContents // without it, no file can be read
 }
 
 // MergePlan is what a Merge will do to Ours. It is valid while its view is.
@@ -20,9 +29,11 @@ type MergePlan struct {
 	Summary meta.MergeReply
 
 	base, ours, theirs side
-	prefer             meta.MergeSide
+	options            MergeOptions
 	replacements       []replacement
 	directories        []directoryUpdate
+	written            []writtenFile
+	writtenBytes       int
 	budget             pathBudget
 	linkPlan
 }
@@ -45,7 +56,9 @@ type directoryUpdate struct{ ours, theirs *comparedFile }
 
 // Plan decides the merge, and changes nothing.
 func (m Merge) Plan(v kv.View) (*MergePlan, error) {
-	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v), prefer: m.Prefer, linkPlan: newLinkPlan()}
+	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v), linkPlan: newLinkPlan()}
+	p.options = *cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}})
+	p.options.Prefer = cmp.Or(p.options.Prefer, m.Prefer)
 	changes, err := compareAt(p.base, p.theirs, nil)
 	if changes == nil || err != nil {
 		return p, err
@@ -72,12 +85,11 @@ func (p *MergePlan) mergeDirectory(path string, d *pathDiff, ours *comparedFile)
 	if modified || p.isRollback() {
 		p.directories = append(p.directories, directoryUpdate{ours, d.new})
 	}
-	for _, child := range d.children {
-		if err := p.mergeEntry(path+"/"+child.name, child, ours); err != nil {
-			return err
-		}
+	children, err := p.mergeUnits(path, d, ours)
+	for i := 0; i < len(children) && err == nil; i++ {
+		err = p.mergeEntry(path+"/"+children[i].name, children[i], ours)
 	}
-	return nil
+	return err
 }
 
 func (p *MergePlan) mergeEntry(path string, d *pathDiff, dir *comparedFile) error {
@@ -92,6 +104,11 @@ func (p *MergePlan) mergeEntry(path string, d *pathDiff, dir *comparedFile) erro
 	if !take || err != nil {
 		return err
 	}
+	return p.replace(path, d, dir, ours)
+}
+
+// replace gives the name of d in our directory to their file, or removes it.
+func (p *MergePlan) replace(path string, d *pathDiff, dir, ours *comparedFile) (err error) {
 	p.replacements = append(p.replacements, replacement{dir, d.name, path, ours, d.new, d.old})
 	taken := pathDiff{old: ours, new: d.new}
 	if d.old.isDir() && !p.isRollback() || !sameState(d.old, ours) {
@@ -136,7 +153,7 @@ func (p *MergePlan) conflict(path string, d *pathDiff, ours *comparedFile) bool 
 		c := meta.Conflict{Path: []byte(cmp.Or(path, "/")), Ours: kindOf(d.old, ours), Theirs: kindOf(d.old, d.new)}
 		p.Summary.Conflicts = append(p.Summary.Conflicts, c)
 	}
-	return p.prefer == meta.MergeTheirs
+	return p.options.Prefer == meta.MergeTheirs
 }
 
 // count adds the difference between ours and theirs to the summary.

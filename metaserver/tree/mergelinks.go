@@ -120,7 +120,7 @@ func (p *MergePlan) mergeFile(path string, ours, theirs *comparedFile) error {
 		case sameState(theirs, base):
 			c.oursWins = true
 		case p.conflicted[ours.Ino]:
-			c.oursWins = p.prefer != meta.MergeTheirs
+			c.oursWins = p.options.Prefer != meta.MergeTheirs
 		default:
 			c.oursWins = !p.conflict(path, &pathDiff{old: base, new: theirs}, ours)
 		}

@@ -162,6 +162,11 @@ func (b *patchBuilder) build() error {
 			}
 		}
 	}
+	for _, w := range b.written {
+		if err := b.addWritten(w); err != nil {
+			return err
+		}
+	}
 	return nil
 }
 
@@ -221,6 +226,9 @@ func (b *patchBuilder) inodeFor(theirs *comparedFile) (*patchedInode, error) {
 		return b.edit(c.ours)
 	}
 	same := b.byIno[theirs.Ino]
+	if same != nil && same.old == nil {
+		same = nil // a new inode, whose number they happen to use too
+	}
 	if b.isFree(same) && sameFile(same.old, theirs) && same.old.Target == theirs.Target {
 		return same, nil
 	}
@@ -236,10 +244,14 @@ func (b *patchBuilder) inodeFor(theirs *comparedFile) (*patchedInode, error) {
 	if n := b.inPlace[theirs.Ino]; b.isFree(n) {
 		return n, nil
 	}
+	return b.newInode(), nil
+}
+
+func (b *patchBuilder) newInode() *patchedInode {
 	n := &patchedInode{ino: b.nextIno, links: map[meta.Ino]uint32{}}
 	b.nextIno++
-	b.inodes = append(b.inodes, n)
-	return n, nil
+	b.inodes, b.byIno[n.ino] = append(b.inodes, n), n
+	return n
 }
 
 // isFree reports whether n has lost all names, and is not set aside as a counterpart.

@@ -70,7 +70,9 @@ func (w *patchWriter) writeInode(p *patchedInode) {
 	n := old
 	if p.source != nil {
 		w.copyAttributes(&n, &p.source.inode)
-		if n.IsRegular() && !sameContent(&old, &p.source.inode) {
+		if p.source.Written == unwritten {
+			w.writeData(&n, p.source.data)
+		} else if n.IsRegular() && !sameContent(&old, &p.source.inode) {
 			w.copyContent(&n, &p.source.inode)
 		}
 	}

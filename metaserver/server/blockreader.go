@@ -1,0 +1,35 @@
+package server
+
+import (
+	"context"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/internal/maintenance"
+	"agentdrive/metaserver/meta"
+	"agentdrive/replication/blockio"
+)
+
+// blockReader reads file data on the leader for one call. It implements tree.BlockReader.
+type blockReader struct {
+	ctx  context.Context
+	host *host
+
+	worker *maintenance.Worker // these two are set by the first read
+	reader *blockio.Reader
+}
+
+func (r *blockReader) ReadBlock(b meta.BlockRef, off uint32, dst []byte) (err error) {
+	if r.reader == nil {
+		if r.worker, err = r.host.workerWithMap(r.ctx, false); err != nil {
+			return err
+		}
+		if r.reader, err = blockio.NewReader(blockio.ReaderConfig{Stores: r.worker.Chunks}); err != nil {
+			return err
+		}
+	} else if b.Epoch > uint64(len(r.worker.Map.Placements)) { // written between two plans of a merge
+		if err := r.worker.RefreshMap(r.ctx, true); err != nil {
+			return err
+		}
+	}
+	return r.reader.Read(r.ctx, r.worker.Grant(chunk.RightRead), r.worker.Map.Members(b.PG, b.Epoch), b.ID, off, dst)
+}

@@ -1,0 +1,94 @@
+package state
+
+import (
+	"cmp"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// The leader plans merges and rollbacks here, outside the Raft log.
+
+func wholeFiles(prefer meta.MergeSide) tree.MergeOptions {
+	return tree.MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}, Prefer: prefer}
+}
+
+// Limits of a page of a patch, which may be exceeded by one record.
+const (
+	patchPageBytes   = 128 << 10
+	patchPageRecords = 1024
+)
+
+// Stage plans the merge from a view in which it has begun, and passes the pages of its patch to
+// submit. Conflicts without a preferred side stage nothing. It merges whole files.
+func (x *Merge) Stage(v kv.View, prefer meta.MergeSide, now int64, submit func(*StagePatch) error) (meta.MergeReply, error) {
+	return x.StageIf(v, wholeFiles(prefer), now, nil, submit)
+}
+
+// StageIf is Stage with options, and the check of tree.MergePlan.CheckedPatch.
+func (x *Merge) StageIf(
+	v kv.View, o tree.MergeOptions, now int64, check func([]meta.ReplacedFile) error, submit func(*StagePatch) error,
+) (meta.MergeReply, error) {
+	d, err := LoadDrive(v, x.Drive)
+	merge, quota := tree.Merge{Base: d.Space(), Ours: d.Space()}, tree.Unlimited
+	if err == nil && !x.IsRollback() {
+		merge, d, err = ForkMerge(v, x.From.Drive)
+		quota = d.available(Reserved{})
+	}
+	if err != nil {
+		return meta.MergeReply{}, err
+	}
+	if reply, err := x.earlierReply(v, d.Name); err != nil || reply.Applied {
+		return reply, err
+	}
+	merge.Theirs, merge.Options = spaceAt(x.Source), &o
+	plan, err := merge.Plan(v)
+	if err != nil {
+		return meta.MergeReply{}, err
+	}
+	plan.Summary.Target = d.Name
+	if plan.Summary.ConflictCount > 0 && o.Prefer == "" {
+		return plan.Summary, nil
+	}
+	page, size := &StagePatch{Drive: x.Drive, ID: x.ID}, 0
+	err = plan.CheckedPatch(tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota}, check, func(key, val []byte) error {
+		page.Records = append(page.Records, Pair{key, val})
+		size += len(key) + len(val)
+		if size < patchPageBytes && len(page.Records) < patchPageRecords {
+			return nil
+		}
+		full := page
+		page, size = &StagePatch{Drive: x.Drive, ID: x.ID}, 0
+		return submit(full)
+	})
+	if err == nil {
+		page.Commit, page.Receipt = true, x.receipt(plan.Summary)
+		err = submit(page)
+	}
+	plan.Summary.Applied = err == nil
+	return plan.Summary, err
+}
+
+// PreviewMerge returns what a merge of a fork would do now, with whole files.
+func PreviewMerge(v kv.View, fork meta.DriveID, prefer meta.MergeSide) (meta.MergeReply, error) {
+	return PreviewMergeWith(v, fork, wholeFiles(prefer))
+}
+
+// PreviewMergeWith is PreviewMerge with options.
+func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.MergeReply, error) {
+	merge, parent, err := ForkMerge(v, fork)
+	if err := cmp.Or(err, CheckNotMerging(v, fork), CheckNotMerging(v, parent.ID)); err != nil {
+		return meta.MergeReply{}, err
+	}
+	merge.Options = &o
+	plan, err := merge.Plan(v)
+	if err != nil {
+		return meta.MergeReply{}, err
+	}
+	plan.Summary.Target = parent.Name
+	if plan.Summary.ConflictCount == 0 || o.Prefer != "" { // it would go on to check the quota
+		err = plan.Patch(tree.PatchOptions{Quota: parent.available(Reserved{})}, nil)
+	}
+	return plan.Summary, err
+}
