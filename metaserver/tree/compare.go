@@ -107,7 +107,7 @@ func sameState(a, b *comparedFile) bool {
 	if a == nil || b == nil {
 		return a == b
 	}
-	return a.Mode == b.Mode && a.UID == b.UID && a.GID == b.GID && a.xattrs == b.xattrs && sameContent(&a.inode, &b.inode)
+	return sameAttributes(a, b) && sameContent(&a.inode, &b.inode)
 }
 
 // identical is sameState with times and hard links.

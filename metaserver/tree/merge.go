@@ -36,6 +36,7 @@ type MergePlan struct {
 	writtenBytes       int
 	budget             pathBudget
 	linkPlan
+	renamePlan
 }
 
 // replacement gives a name in one of our directories to their file, with all that is below it.
@@ -54,23 +55,41 @@ func (r *replacement) isInPlace() bool {
 // directoryUpdate gives our directory the attributes of theirs.
 type directoryUpdate struct{ ours, theirs *comparedFile }
 
+// maxAttempts is how often a merge is planned with fewer renames, before it follows none.
+const maxAttempts = 4
+
 // Plan decides the merge, and changes nothing.
 func (m Merge) Plan(v kv.View) (*MergePlan, error) {
-	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v), linkPlan: newLinkPlan()}
-	p.options = *cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}})
-	p.options.Prefer = cmp.Or(p.options.Prefer, m.Prefer)
+	p := m.emptyPlan(v)
 	changes, err := compareAt(p.base, p.theirs, nil)
 	if changes == nil || err != nil {
 		return p, err
 	}
-	root, err := p.ours.file(meta.RootIno)
-	if err != nil {
+	root, rootErr := p.ours.file(meta.RootIno)
+	renames, err := p.findRenames(changes)
+	if err := cmp.Or(rootErr, err); err != nil {
 		return nil, err
 	}
-	if err := p.mergeDirectory("", changes, root); err != nil || p.isRollback() {
-		return p, err
+	for attempt := 1; ; attempt++ {
+		p.startFollowing(renames)
+		if err := p.mergeDirectory("", changes, root); err != nil || p.isRollback() {
+			return p, err
+		}
+		if !p.dropTangled() {
+			return p, p.matchFiles(changes)
+		}
+		if attempt == maxAttempts {
+			renames.byUs, renames.byThem = nil, nil
+		}
+		p = m.emptyPlan(v)
 	}
-	return p, p.matchFiles(changes)
+}
+
+func (m Merge) emptyPlan(v kv.View) *MergePlan {
+	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v), linkPlan: newLinkPlan()}
+	p.options = *cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}})
+	p.options.Prefer = cmp.Or(p.options.Prefer, m.Prefer)
+	return p
 }
 
 func (p *MergePlan) isRollback() bool { return p.base.Space == p.ours.Space }
@@ -97,8 +116,19 @@ func (p *MergePlan) mergeEntry(path string, d *pathDiff, dir *comparedFile) erro
 	if err != nil {
 		return err
 	}
+	if done, err := p.followRename(path, d, dir, ours); done || err != nil {
+		return err
+	}
+	return p.mergePath(path, d, dir, ours)
+}
+
+// mergePath merges their change d into ours, which has the name of d in dir.
+func (p *MergePlan) mergePath(path string, d *pathDiff, dir, ours *comparedFile) error {
 	if ours.isDir() && d.new.isDir() {
 		return p.mergeDirectory(path, d, ours)
+	}
+	if done, err := p.mergeBothChanged(path, d, dir, ours); done || err != nil {
+		return err
 	}
 	take, err := p.takesTheirs(path, d, ours)
 	if !take || err != nil {
@@ -109,12 +139,12 @@ func (p *MergePlan) mergeEntry(path string, d *pathDiff, dir *comparedFile) erro
 
 // replace gives the name of d in our directory to their file, or removes it.
 func (p *MergePlan) replace(path string, d *pathDiff, dir, ours *comparedFile) (err error) {
-	p.replacements = append(p.replacements, replacement{dir, d.name, path, ours, d.new, d.old})
+	p.replacements = append(p.replacements, replacement{dir, d.name, path, ours, p.keepingOurTime(d, ours), d.old})
 	taken := pathDiff{old: ours, new: d.new}
 	if d.old.isDir() && !p.isRollback() || !sameState(d.old, ours) {
 		d, err = (&comparison{old: p.ours, new: p.theirs}).compare(d.name, ours, d.new)
 	}
-	if d != nil {
+	if d = p.arrive(d); d != nil {
 		taken.children = d.children
 	}
 	if !p.isRollback() {
@@ -145,12 +175,15 @@ func (p *MergePlan) takesTheirs(path string, d *pathDiff, ours *comparedFile) (b
 
 // conflict records one, and reports whether their side wins.
 func (p *MergePlan) conflict(path string, d *pathDiff, ours *comparedFile) bool {
-	p.Summary.ConflictCount++
 	if ours != nil {
 		p.conflicted[ours.Ino] = true
 	}
+	return p.addConflict(meta.Conflict{Path: []byte(cmp.Or(path, "/")), Ours: kindOf(d.old, ours), Theirs: kindOf(d.old, d.new)})
+}
+
+func (p *MergePlan) addConflict(c meta.Conflict) bool {
+	p.Summary.ConflictCount++
 	if len(p.Summary.Conflicts) < meta.MaxListedConflicts {
-		c := meta.Conflict{Path: []byte(cmp.Or(path, "/")), Ours: kindOf(d.old, ours), Theirs: kindOf(d.old, d.new)}
 		p.Summary.Conflicts = append(p.Summary.Conflicts, c)
 	}
 	return p.options.Prefer == meta.MergeTheirs

@@ -85,7 +85,7 @@ func (p *MergePlan) matchFiles(changes *pathDiff) error {
 // findCounterpart looks under the names that their file had, and then under those it has.
 // The id alone is not enough: we have two copies of a file that the sides once renamed differently.
 func (p *MergePlan) findCounterpart(name takenName, paths []string, ours, theirs *pathCache) (*comparedFile, error) {
-	fits := func(f *comparedFile) bool { return sameFile(f, name.theirs) && !p.matched[f.Ino] }
+	fits := func(f *comparedFile) bool { return sameFile(f, name.theirs) && !p.matched[f.Ino] && !p.moved[f.Ino] }
 	if fits(name.ours) && (len(paths) == 0 || slices.Contains(paths, name.path)) {
 		return name.ours, nil
 	}

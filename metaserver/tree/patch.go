@@ -128,7 +128,7 @@ type patchedInode struct {
 	lastName string
 
 	entries, subdirs int   // what a directory gains
-	touched          int64 // the new times of a directory, if they are not its source's
+	touched          int64 // its new times, if they are not its source's
 }
 
 // build removes all names before it adds any, so that a renamed file finds its inode free.
@@ -167,6 +167,7 @@ func (b *patchBuilder) build() error {
 			return err
 		}
 	}
+	b.setTimes()
 	return nil
 }
 
@@ -187,10 +188,16 @@ func (b *patchBuilder) remove(dir *patchedInode, name, path string, ours *compar
 	}
 	b.setEntry(dir, n, name, path, nil)
 	n.relink(dir, name, -1)
+	if b.moved[ours.Ino] {
+		return b.carry(path, ours)
+	}
 	return b.ours.eachChild(ours, func(name string, child *comparedFile) error { return b.remove(n, name, path+"/"+name, child) })
 }
 
 func (b *patchBuilder) add(dir *patchedInode, name, path string, theirs *comparedFile) error {
+	if m := b.moves[theirs.Ino]; m != nil {
+		return b.addMoved(dir, name, path, m)
+	}
 	n, err := b.inodeFor(theirs)
 	if err != nil {
 		return err
@@ -256,7 +263,7 @@ func (b *patchBuilder) newInode() *patchedInode {
 
 // isFree reports whether n has lost all names, and is not set aside as a counterpart.
 func (b *patchBuilder) isFree(n *patchedInode) bool {
-	return n != nil && len(n.links) == 0 && !b.matched[n.ino]
+	return n != nil && len(n.links) == 0 && !b.matched[n.ino] && !b.moved[n.ino]
 }
 
 // relink adds or removes one name.

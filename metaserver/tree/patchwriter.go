@@ -69,7 +69,10 @@ func (w *patchWriter) writeInode(p *patchedInode) {
 	}
 	n := old
 	if p.source != nil {
-		w.copyAttributes(&n, &p.source.inode)
+		if p.old == nil || p.old.xattrs != p.source.xattrs {
+			w.copyXattrs(&n, &p.source.inode)
+		}
+		copyAttributes(&n, &p.source.inode)
 		if p.source.Written == unwritten {
 			w.writeData(&n, p.source.data)
 		} else if n.IsRegular() && !sameContent(&old, &p.source.inode) {
@@ -77,10 +80,10 @@ func (w *patchWriter) writeInode(p *patchedInode) {
 		}
 	}
 	w.writeLinks(&n, p)
+	n.Mtime, n.Ctime = cmp.Or(p.touched, n.Mtime), cmp.Or(p.touched, n.Ctime)
 	if n.IsDir() {
 		n.Size = old.Size + uint64(p.entries)
 		n.DataVersion++
-		n.Mtime, n.Ctime = cmp.Or(p.touched, n.Mtime), cmp.Or(p.touched, n.Ctime)
 		if n.Nlink > 0 {
 			n.Nlink = old.Nlink + uint32(p.subdirs)
 		}
@@ -113,7 +116,7 @@ func (w *patchWriter) writeLinks(n *inode, p *patchedInode) {
 	}
 }
 
-func (w *patchWriter) copyAttributes(n, source *inode) {
+func (w *patchWriter) copyXattrs(n, source *inode) {
 	ours, oursErr := w.ours.largeXattrs(n)
 	theirs, theirsErr := w.theirs.largeXattrs(source)
 	w.fail(cmp.Or(oursErr, theirsErr))
@@ -125,13 +128,16 @@ func (w *patchWriter) copyAttributes(n, source *inode) {
 	for _, name := range slices.Sorted(maps.Keys(theirs)) {
 		w.update(w.ours.xattrKey(n.Ino, name), encode(&xattrRec{[]byte(theirs[name])}))
 	}
+	n.Small, n.XattrSize, n.XattrKeys = source.Small, source.XattrSize, source.XattrKeys
+}
+
+func copyAttributes(n, source *inode) {
 	attr := source.Attr
 	attr.Ino, attr.Bytes, attr.DataVersion = n.Ino, n.Bytes, n.DataVersion
 	n.Attr, n.Target = attr, source.Target
 	if n.Original = source.id().ino; n.Original == n.Ino {
 		n.Original = 0
 	}
-	n.Small, n.XattrSize, n.XattrKeys = source.Small, source.XattrSize, source.XattrKeys
 }
 
 // copyContent gives n the extents of source, a page at a time. New extents get a new version,

@@ -1,0 +1,96 @@
+// Package textmerge merges two versions of a text by lines. Changes that overlap or touch
+// are a conflict, as in git, unless they are equal.
+package textmerge
+
+import (
+	"bytes"
+	"slices"
+	"strings"
+)
+
+// maxLines bounds the memory of a merge.
+const maxLines = 200_000
+
+// IsText reports whether Merge accepts data.
+func IsText(data []byte) bool {
+	return bytes.IndexByte(data, 0) < 0 && bytes.Count(data, []byte("\n")) <= maxLines
+}
+
+// Merge returns base with the changes of both sides. Unless it is clean, it has conflict
+// markers, which carry the labels.
+func Merge(base, ours, theirs []byte, ourLabel, theirLabel string) (merged []byte, clean bool) {
+	old := splitLines(base)
+	a, b := newVersion(old, ours), newVersion(old, theirs)
+	var out []string
+	clean, done := true, 0
+	for len(a.hunks)+len(b.hunks) > 0 {
+		start := min(a.nextStart(), b.nextStart())
+		fromA, fromB, end := start+a.shift, start+b.shift, start
+		for a.nextStart() <= end || b.nextStart() <= end {
+			end = b.advance(a.advance(end))
+		}
+		x, y := a.lines[fromA:end+a.shift], b.lines[fromB:end+b.shift]
+		out = append(out, old[done:start]...)
+		switch {
+		case slices.Equal(x, old[start:end]):
+			out = append(out, y...)
+		case slices.Equal(y, old[start:end]), slices.Equal(x, y):
+			out = append(out, x...)
+		default:
+			out, clean = appendConflict(out, x, y, ourLabel, theirLabel), false
+		}
+		done = end
+	}
+	return []byte(strings.Join(append(out, old[done:]...), "")), clean
+}
+
+func splitLines(data []byte) []string { return slices.Collect(strings.Lines(string(data))) }
+
+// version is one side, with the changes that are not merged yet.
+type version struct {
+	lines []string
+	hunks []hunk
+	shift int // how many lines the merged changes have added
+}
+
+func newVersion(old []string, data []byte) *version {
+	lines := splitLines(data)
+	return &version{lines: lines, hunks: diff(old, lines)}
+}
+
+func (v *version) nextStart() int {
+	if len(v.hunks) == 0 {
+		return 1 << 30
+	}
+	return v.hunks[0].Start
+}
+
+// advance takes the next hunk into a range of the base if it touches that, and returns the range's end.
+func (v *version) advance(end int) int {
+	if v.nextStart() > end {
+		return end
+	}
+	h := v.hunks[0]
+	v.hunks, v.shift = v.hunks[1:], h.ReplEnd-h.End
+	return max(end, h.End)
+}
+
+// appendConflict leaves the lines that both sides begin or end with outside the markers.
+func appendConflict(out, x, y []string, ourLabel, theirLabel string) []string {
+	for len(x) > 0 && len(y) > 0 && x[0] == y[0] {
+		out, x, y = append(out, x[0]), x[1:], y[1:]
+	}
+	n := 0
+	for n < min(len(x), len(y)) && x[len(x)-1-n] == y[len(y)-1-n] {
+		n++
+	}
+	section := func(lines []string) string {
+		text := strings.Join(lines[:len(lines)-n], "")
+		if text != "" && !strings.HasSuffix(text, "\n") {
+			text += "\n"
+		}
+		return text
+	}
+	out = append(out, "<<<<<<< "+ourLabel+"\n", section(x), "=======\n", section(y), ">>>>>>> "+theirLabel+"\n")
+	return append(out, x[len(x)-n:]...)
+}

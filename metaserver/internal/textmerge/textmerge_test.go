@@ -1,0 +1,85 @@
+package textmerge
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"agentdrive/internal/testing/testsize"
+)
+
+// A clean result is the one of git, and most of git's clean results are found.
+func TestAgreesWithGit(t *testing.T) {
+	dir := t.TempDir()
+	var ours, gits int
+	for seed := range uint64(testsize.Of(300, 5000)) {
+		r := rand.New(rand.NewPCG(seed, 0))
+		line := func() string { // like source code, in which a third of the lines repeat
+			return []string{"}\n", "\n", fmt.Sprintln(r.Int()), fmt.Sprintln(r.Int()), fmt.Sprintln(r.Int()), fmt.Sprintln(r.Int())}[r.IntN(6)]
+		}
+		edit := func(lines []string, edits int) []string {
+			lines = slices.Clone(lines)
+			for range edits {
+				at := r.IntN(len(lines) + 1)
+				lines = slices.Replace(lines, at, min(at+r.IntN(3), len(lines)), []string{line(), line()}[:r.IntN(3)]...)
+			}
+			return lines
+		}
+		var base []string
+		for range r.IntN(60) {
+			base = append(base, line())
+		}
+		both := edit(base, r.IntN(2))
+		var texts [3][]byte
+		for i, lines := range [][]string{edit(both, r.IntN(3)), base, edit(both, r.IntN(3))} {
+			if texts[i] = []byte(strings.Join(lines, "")); seed%7 == 0 {
+				texts[i] = []byte(strings.TrimSuffix(string(texts[i]), "\n"))
+			}
+			if err := os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), texts[i], 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		git := exec.Command("git", "merge-file", "-p", "0", "1", "2")
+		git.Dir = dir
+		want, err := git.Output()
+		if err == nil {
+			gits++
+		} else if git.ProcessState == nil {
+			t.Fatal(err)
+		}
+		if got, clean := Merge(texts[1], texts[0], texts[2], "a", "b"); clean {
+			if ours++; err != nil || string(got) != string(want) {
+				t.Errorf("seed %d: %q gave %q; git: %q, %v", seed, texts, got, want, err)
+			}
+		}
+	}
+	if ours < gits*9/10 {
+		t.Errorf("%d clean merges; git has %d", ours, gits)
+	}
+}
+
+func TestManyChanges(t *testing.T) {
+	var base, ours, theirs, want strings.Builder
+	for i := range 2000 {
+		const entry = "name %d\nversion %d\n{\n}\nlicense %d\n"
+		fmt.Fprintf(&base, entry, i, 0, i)
+		fmt.Fprintf(&ours, entry, i, i%2, i)
+		fmt.Fprintf(&theirs, entry, i, 0, -i)
+		fmt.Fprintf(&want, entry, i, i%2, -i)
+	}
+	if got, clean := Merge([]byte(base.String()), []byte(ours.String()), []byte(theirs.String()), "", ""); !clean || string(got) != want.String() {
+		t.Errorf("clean: %v; %d bytes, want %d", clean, len(got), want.Len())
+	}
+}
+
+func TestMarkers(t *testing.T) {
+	got, clean := Merge([]byte("a\nb"), []byte("a\nboth\nx"), []byte("a\nboth\ny"), "one", "two")
+	if want := "a\nboth\n<<<<<<< one\nx\n=======\ny\n>>>>>>> two\n"; clean || string(got) != want {
+		t.Errorf("%q, %v; want %q", got, clean, want)
+	}
+}
