@@ -1,0 +1,294 @@
+// Package gitmerge merges three versions of a git directory: .git, a bare repository, or that of
+// a submodule. It reads git's files itself, and returns the edits that turn ours into the result.
+// The working files are not its concern.
+package gitmerge
+
+import (
+	"bytes"
+	"cmp"
+	"maps"
+	"path"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Merge brings the changes from Base to Theirs into Ours.
+type Merge struct {
+	Base, Ours, Theirs Dir
+	Name               string // of Theirs
+	MaxWrite           int    // the most bytes that an Edit can have
+}
+
+// Labels start the names under which the refs of a side are kept. Theirs continues with Merge.Name.
+const ourLabel, theirLabel = "replaced", "from-"
+
+// Result says how to change ours.
+type Result struct {
+	Edits []Edit // by path; none is below another, and ours has the directory of each
+	Kept  []KeptRef
+	// Submodules are git directories of both sides that the edits leave alone. Each needs its own Merge.
+	Submodules []string
+}
+
+// Edit gives a path new bytes. Without Data, the path becomes what it is for them, or is removed.
+type Edit struct {
+	Path   string
+	Data   []byte
+	Remove bool
+}
+
+// KeptRef is a ref whose value on one side would be lost, and the new ref that has this value.
+type KeptRef struct{ Ref, As string }
+
+// IsRepository reports whether a directory is a git directory. has looks for one of its entries.
+func IsRepository(has func(name string) bool) bool {
+	return has("HEAD") && has("objects") && (has("refs") || has("packed-refs"))
+}
+
+// merger is one attempt at a Merge.
+type merger struct {
+	Merge
+	base, ours, theirs *version
+	conflict           string // the first reason
+
+	edits      map[string]Edit
+	refs       map[string]string // the refs that change; "" deletes
+	kept       []KeptRef
+	taken      refSet              // see keep
+	labelled   map[string][]string // their branches by the name without its first part
+	submodules []string
+}
+
+func (m Merge) start() *merger {
+	g := &merger{Merge: m, edits: map[string]Edit{}, refs: map[string]string{}}
+	g.base, g.ours, g.theirs = newVersion(m.Base, g.fail), newVersion(m.Ours, g.fail), newVersion(m.Theirs, g.fail)
+	g.findSubmodules("")
+	return g
+}
+
+// fail records a conflict. A name, if there is one, replaces the %s.
+func (g *merger) fail(format string, names ...string) {
+	if len(names) > 0 {
+		format = strings.Replace(format, "%s", strconv.Quote(names[0]), 1)
+	}
+	g.conflict = cmp.Or(g.conflict, format)
+}
+
+// Combine returns the result, or else the reason why the sides cannot be combined.
+func (m Merge) Combine() (r Result, conflict string) {
+	g := m.start()
+	switch {
+	case !g.differs(g.base, g.theirs, ""):
+	case !g.differs(g.base, g.ours, "") && !g.dropsOurCommits():
+		g.mirror("", true)
+	default:
+		g.checkCompatible()
+		if g.conflict == "" {
+			g.uniteObjects()
+			g.mergeFiles("")
+			g.mergeRefs()
+			g.mergeCheckouts()
+			g.writeRefs(g.ours)
+		}
+		return g.result(), g.conflict
+	}
+	return g.result(), ""
+}
+
+// Choose resolves a conflict for one side. The result also has the objects of the other side,
+// and under new names the refs that this has moved.
+func (m Merge) Choose(theirs bool) Result {
+	g := m.start()
+	winner, loser, label := g.ours, g.theirs, theirLabel+m.Name
+	if theirs {
+		winner, loser, label = loser, winner, ourLabel
+		g.mirror("", false)
+	}
+	g.conflict = ""
+	if g.checkFormats(); g.conflict != "" {
+		if theirs {
+			g.mirror("", true)
+		}
+		return g.result()
+	}
+	g.uniteObjects()
+	g.unite("shallow")
+	for _, name := range append(g.changedRefs(loser), g.heads(loser)...) {
+		if !sameRef(loser, g.base, name) && !sameRef(loser, winner, name) {
+			g.keep(name, loser, winner, label)
+		}
+	}
+	g.writeRefs(winner)
+	return g.result()
+}
+
+func (g *merger) result() Result {
+	r := Result{Kept: g.kept, Submodules: g.submodules}
+	for _, p := range slices.Sorted(maps.Keys(g.edits)) {
+		r.Edits = append(r.Edits, g.edits[p])
+	}
+	return r
+}
+
+// take makes a path what it is for them. If we lack its directory, it takes that.
+func (g *merger) take(p string) {
+	p = g.ours.firstMissing(p)
+	g.edits[p] = Edit{Path: p, Remove: g.theirs.Stat(p).Type == Missing}
+}
+
+func (g *merger) write(p string, data []byte) {
+	if len(data) > g.MaxWrite {
+		g.fail("the merged %s would be too large", p)
+	}
+	g.edits[p] = Edit{Path: p, Data: append([]byte{}, data...)}
+}
+
+func (g *merger) bothDirectories(p string) bool {
+	return g.ours.Stat(p).Type == Directory && g.theirs.Stat(p).Type == Directory
+}
+
+func (g *merger) findSubmodules(dir string) {
+	if dir == "" {
+		for _, checkout := range append(children("worktrees", g.ours), "") {
+			g.findSubmodules(path.Join(checkout, "modules"))
+		}
+		return
+	}
+	for _, p := range children(dir, g.ours) {
+		if g.ours.isRepository(p) && g.theirs.isRepository(p) {
+			g.submodules = append(g.submodules, p)
+		} else if g.bothDirectories(p) {
+			g.findSubmodules(p)
+		}
+	}
+}
+
+// differs reports whether two versions of a path differ in more than caches and logs.
+func (g *merger) differs(a, b *version, p string) bool {
+	x, y := a.Stat(p), b.Stat(p)
+	switch role := roleOf(p); {
+	case role == cache, slices.Contains(g.submodules, p):
+		return false
+	case role == reflog:
+		return !sameRef(a, b, stash)
+	case x.Type != y.Type:
+		return true
+	case role == objects && len(path.Base(p)) == 2 && x.Type == Directory:
+		return !slices.Equal(children(p, a), children(p, b))
+	case x.Type == Directory:
+		return slices.ContainsFunc(children(p, a, b), func(p string) bool { return g.differs(a, b, p) })
+	case x.Stamp == y.Stamp, role == objects:
+		return false
+	case role == index:
+		return !sameEntries(a.index(p), b.index(p))
+	}
+	return !sameFile(a, b, p)
+}
+
+// mirror makes a path what it is for them.
+func (g *merger) mirror(p string, withObjects bool) {
+	switch role := roleOf(p); {
+	case slices.Contains(g.submodules, p), role == objects && !withObjects:
+	case g.bothDirectories(p):
+		for _, child := range children(p, g.ours, g.theirs) {
+			g.mirror(child, withObjects)
+		}
+	case g.ours.Stat(p).Stamp == g.theirs.Stat(p).Stamp:
+	case role == index:
+		g.takeIndex(p)
+	default:
+		g.take(p)
+	}
+}
+
+// mergeFiles merges what is neither an object nor a ref, nor belongs to a checkout.
+func (g *merger) mergeFiles(p string) {
+	switch role := roleOf(p); {
+	case slices.Contains(g.submodules, p), role != plain && role != cache:
+	case g.bothDirectories(p):
+		for _, child := range children(p, g.ours, g.theirs) {
+			g.mergeFiles(child)
+		}
+	case role == cache:
+		if base := g.base.Stat(p).Stamp; g.ours.Stat(p).Stamp == base && g.theirs.Stat(p).Stamp != base {
+			g.take(p)
+		}
+	case !g.differs(g.base, g.theirs, p), !g.differs(g.ours, g.theirs, p):
+	case !g.differs(g.base, g.ours, p):
+		g.take(p)
+	case p == "config":
+		merged, ok := mergeConfig(string(g.base.read(p)), string(g.ours.read(p)), string(g.theirs.read(p)))
+		if !ok {
+			g.fail("both changed the same section of its config")
+		}
+		g.write(p, []byte(merged))
+	default:
+		g.fail("both changed %s", p)
+	}
+}
+
+// checkFormats fails unless both sides can use each other's objects and refs.
+func (g *merger) checkFormats() {
+	if g.ours.has("reftable") || g.theirs.has("reftable") {
+		g.fail("its refs are in the reftable format")
+	}
+	if g.ours.hash().Size() != g.theirs.hash().Size() {
+		g.fail("the object formats differ")
+	}
+}
+
+func (g *merger) checkCompatible() {
+	g.checkFormats()
+	if !bytes.Equal(g.ours.read("shallow"), g.theirs.read("shallow")) {
+		g.fail("the depths of the shallow clones differ")
+	}
+	for _, v := range []*version{g.ours, g.theirs} {
+		if p := v.operation(); p != "" {
+			g.fail("an operation is in progress: there is %s", p)
+		}
+	}
+}
+
+// unite gives a file the lines of both sides.
+func (g *merger) unite(p string) {
+	if ours, theirs := g.ours.read(p), g.theirs.read(p); !bytes.Equal(ours, theirs) {
+		g.write(p, appendNewLines(ours, theirs, nil))
+	}
+}
+
+// appendNewLines appends the lines of theirs that are neither in ours nor in base.
+func appendNewLines(ours, theirs, base []byte) []byte {
+	known := map[string]bool{}
+	for line := range bytes.Lines(slices.Concat(base, ours)) {
+		known[string(line)] = true
+	}
+	result := slices.Clone(ours)
+	for line := range bytes.Lines(theirs) {
+		if !known[string(line)] {
+			result = append(result, line...)
+		}
+	}
+	return result
+}
+
+// uniteObjects takes all objects that we lack, also those that we have pruned or packed:
+// their new commits may need them. Our indexes over several packs stay valid, as no pack goes.
+func (g *merger) uniteObjects() {
+	var add func(dir string)
+	add = func(dir string) {
+		ours := children(dir, g.ours)
+		for _, p := range children(dir, g.theirs) {
+			_, have := slices.BinarySearch(ours, p)
+			switch {
+			case roleOf(p) != objects:
+			case !have:
+				g.take(p)
+			case len(path.Base(p)) < 32 && g.bothDirectories(p): // longer names are those of objects
+				add(p)
+			}
+		}
+	}
+	add("")
+	g.unite(alternates)
+}

@@ -1,0 +1,230 @@
+package gitmerge
+
+import (
+	"cmp"
+	"crypto/sha1"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+)
+
+// diskDir is a Dir on a local filesystem.
+type diskDir string
+
+func (d diskDir) Stat(p string) File {
+	info, err := os.Lstat(filepath.Join(string(d), p))
+	switch {
+	case err != nil:
+		return File{}
+	case info.IsDir():
+		return File{Type: Directory, Stamp: "directory"}
+	}
+	size := uint64(info.Size())
+	return File{Type: Regular, Size: size, Seconds: info.ModTime().Unix(), Stamp: fmt.Sprint(sha1.Sum(d.ReadAt(p, 0, size)))}
+}
+
+func (d diskDir) List(p string) (names []string) {
+	entries, _ := os.ReadDir(filepath.Join(string(d), p))
+	for _, e := range entries {
+		names = append(names, e.Name())
+	}
+	return names
+}
+
+func (d diskDir) ReadAt(p string, offset, n uint64) []byte {
+	data, _ := os.ReadFile(filepath.Join(string(d), p))
+	return data[offset : offset+n]
+}
+
+// sh runs a script, in which "c FILE TEXT" commits a file with its text as the message.
+func sh(t testing.TB, dir, script string) string {
+	t.Helper()
+	cmd := exec.Command("sh", "-ec", `c() { mkdir -p "$(dirname $1)"; echo $2 >$1; git add $1; git commit -qm $2; }; `+script)
+	cmd.Dir = dir
+	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "GIT_CONFIG_NOSYSTEM=1", "GIT_ALLOW_PROTOCOL=file",
+		"GIT_AUTHOR_NAME=test", "GIT_AUTHOR_EMAIL=test@example.org", "GIT_COMMITTER_NAME=test", "GIT_COMMITTER_EMAIL=test@example.org"}
+	out, err := cmd.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s: %v\n%s", script, err, out)
+	}
+	return strings.Join(strings.Fields(string(out)), " ")
+}
+
+// mergeOnDisk merges a git directory below base, ours and theirs in root.
+func mergeOnDisk(t *testing.T, root, dir string, theirsWins bool) (kept []string, conflict string) {
+	ours, theirs := root+"/ours/"+dir, root+"/theirs/"+dir
+	m := Merge{Base: diskDir(root + "/base/" + dir), Ours: diskDir(ours), Theirs: diskDir(theirs), Name: "f", MaxWrite: 1 << 20}
+	r, conflict := m.Combine()
+	if conflict != "" {
+		r = m.Choose(theirsWins)
+	}
+	for _, e := range r.Edits {
+		err := os.RemoveAll(ours + "/" + e.Path)
+		if e.Data != nil {
+			err = os.WriteFile(ours+"/"+e.Path, e.Data, 0o644)
+		} else if !e.Remove {
+			err = exec.Command("cp", "-a", theirs+"/"+e.Path, ours+"/"+e.Path).Run()
+		}
+		if err != nil {
+			t.Fatal(e.Path, err)
+		}
+	}
+	for _, k := range r.Kept {
+		kept = append(kept, k.As)
+	}
+	for _, sub := range r.Submodules {
+		k, c := mergeOnDisk(t, root, dir+"/"+sub, theirsWins)
+		kept, conflict = append(kept, k...), cmp.Or(conflict, c)
+	}
+	return kept, conflict
+}
+
+func TestMerge(t *testing.T) {
+	const (
+		tips    = `git for-each-ref --format='%(refname:short)=%(subject)'; `
+		staged  = `git diff --cached --name-status; `
+		stashes = `git log --all --format=%s | grep ^On | sort; git stash list --format=%s`
+	)
+	for _, c := range []struct {
+		name, init, base, ours, theirs string
+		theirsWins                     bool
+		conflict, kept, check, want    string
+	}{
+		{name: "only they commit", ours: "touch a; git status", theirs: "c b t", want: "main=t"},
+		{name: "only we commit", ours: "c b o", theirs: "touch a; git status; echo x >.git/ORIG_HEAD", want: "main=o"},
+		{name: "both commit", ours: "c a o", theirs: "c a t", kept: "refs/heads/from-f/main", want: "from-f/main=t main=o"},
+		{name: "sha256", init: "--object-format=sha256", ours: "c a o", theirs: "c a t; git gc -q", kept: "refs/heads/from-f/main", want: "from-f/main=t main=o"},
+		{name: "both collect garbage", ours: "c a o; git gc -q", theirs: "c a t; git tag -am v v1; git gc -q", kept: "refs/heads/from-f/main",
+			want: "from-f/main=t main=o v1=v"},
+		{name: "we prune what they build on", base: "git checkout -qb old; c b old; git checkout -q main",
+			ours: "git branch -qD old; git reflog expire --expire=now --all; git gc -q --prune=now", theirs: "git branch new old", want: "main=base new=old"},
+		{name: "packed refs", base: "git branch x; git branch y; git branch z; git pack-refs --all", ours: "git branch -qD z; git tag o",
+			theirs: "git branch -qD x; c b t; git branch -f y; git pack-refs --all", want: "main=t y=t o=base"},
+		{name: "deleted and moved", base: "git branch x", ours: "git branch -qD x", theirs: "c b t; git branch -f x", kept: "refs/heads/from-f/x", want: "from-f/x=t main=t"},
+		{name: "a ref and a directory", ours: "git branch x", theirs: "git branch x/y", kept: "refs/heads/from-f/x/y", want: "from-f/x/y=base main=base x=base"},
+		{name: "a ref becomes a directory", base: "git branch x", ours: "git tag o", theirs: "git branch -qD x; git branch x/y", want: "main=base x/y=base o=base"},
+		{name: "the name is taken", ours: "c a o; git branch from-f/main", theirs: "c a t", kept: "refs/heads/from-f-2/main", want: "from-f-2/main=t from-f/main=o main=o"},
+		{name: "a second merge", base: "git branch from-f/main", ours: "c a o", theirs: "c a t", kept: "refs/heads/from-f/main", want: "from-f/main=t main=o"},
+		{name: "after a merge in the other direction", base: "c a o", theirs: "git branch from-p/main; git reset -q --hard @^; c b t", kept: "refs/heads/from-f/main",
+			want: "from-f/main=t from-p/main=o main=o"},
+		{name: "and git merge", base: "c a o", theirs: "git branch from-p/main; c b t", want: "from-p/main=o main=t"},
+		{name: "their own branch", ours: "c a o", theirs: "git checkout -qb x; c b t", check: tips + staged + "git branch --show-current", want: "main=o x=t main"},
+		{name: "detached", ours: "c a o", theirs: "git checkout -q --detach; c b t", kept: "refs/from-f/HEAD", want: "from-f/HEAD=t main=o"},
+		{name: "stashes", ours: "echo o >a; git stash -qm o", theirs: "echo 1 >a; git stash -qm t1; echo 2 >a; git stash -qm t2", kept: "refs/from-f/stash/* refs/from-f/stash/*",
+			check: stashes, want: "On main: o On main: t1 On main: t2 On main: o"},
+		{name: "their stashes", ours: "git tag o", theirs: "echo 1 >a; git stash -qm t1; echo 2 >a; git stash -qm t2", check: "git stash list --format=%s", want: "On main: t2 On main: t1"},
+		{name: "we stage, they commit", base: "git update-index --index-version 4", ours: "echo o >o; git add o; echo >n; git add -N n", theirs: "c d/b t; git rm -q a; git commit -qm t",
+			want: "main=t A o"},
+		{name: "both commit, they stage", ours: "c a o", theirs: "c b t; echo s >s; git add s", kept: "refs/heads/from-f/main", want: "from-f/main=t main=o A b A s"},
+		{name: "both stage a file", ours: "echo o >a; git add a", theirs: "echo t >a; git add a", conflict: `"a" is staged`, check: "git show :a", want: "o"},
+		{name: "a file and a directory", ours: "echo o >d; git add d", theirs: "c d/b t", conflict: "as a directory", kept: "refs/heads/from-f/main", want: "from-f/main=t main=base A d"},
+		{name: "they are merging", ours: "c b o", theirs: "git checkout -qb x; c a x; git checkout -q main; c a t; git merge x || :", theirsWins: true,
+			conflict: "MERGE_HEAD", kept: "refs/heads/replaced/main", want: "main=t replaced/main=o x=x U a"},
+		{name: "we hold a lock", ours: "touch .git/index.lock", theirs: "c a t", conflict: "index.lock", kept: "refs/heads/from-f/main", want: "from-f/main=t main=base"},
+		{name: "they move our new checkout", base: "git branch x", ours: "git checkout -q x", theirs: "c a t; git branch -f x", conflict: "checked out",
+			kept: "refs/heads/from-f/main refs/heads/from-f/x", want: "from-f/main=t from-f/x=t main=base x=base"},
+		{name: "config", ours: "git config o.k 1; git config s.k 3", theirs: "git config s.k 3; git config t.k 2", check: "git config --get-regexp '^.[.]k'", want: "o.k 1 s.k 3 t.k 2"},
+		{name: "one setting", ours: "git config s.k 1", theirs: "git config s.k 2", conflict: "config", check: "git config s.k", want: "1"},
+		{name: "a remote", ours: "git tag o", theirs: "git remote add -f r ../base; git remote set-head r main", check: "git log --format=%s r", want: "base"},
+		{name: "split index", base: "git update-index --split-index", ours: "echo >o; git add o", theirs: "c b t", conflict: "split", kept: "refs/heads/from-f/main",
+			want: "from-f/main=t main=base A o"},
+		{name: "worktree", base: "git worktree add -q w; echo ../../../w/.git >.git/worktrees/w/gitdir; echo 'gitdir: ../.git/worktrees/w' >w/.git",
+			ours: "c a o", theirs: "cd w; c b t", check: tips + "cd w; " + staged, want: "main=o w=t"},
+		{name: "submodule", base: "git clone -q . ../lib; git submodule -q add ../lib x/lib; git commit -qm base", ours: "cd x/lib; c a o", theirs: "cd x/lib; c a t",
+			kept: "refs/heads/from-f/main", check: "cd x/lib; git fsck; git log -1 --format=%s from-f/main", want: "t"},
+		{name: "bare", base: "git config core.bare true; rm .git/index", ours: "git update-ref HEAD $(git commit-tree -m o -p @ @^{tree}); git gc -q",
+			theirs: "git update-ref HEAD $(git commit-tree -m t -p @ @^{tree}); git gc -q", kept: "refs/heads/from-f/main",
+			check: tips + "git rev-list --use-bitmap-index --count --all", want: "from-f/main=t main=o 3"},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			root := t.TempDir()
+			sh(t, root, "git init -q -b main "+c.init+" base; cd base; c a base; "+cmp.Or(c.base, ":")+"; cp -a . ../ours; cp -a . ../theirs")
+			sh(t, root+"/ours", c.ours)
+			sh(t, root+"/theirs", c.theirs)
+			kept, conflict := mergeOnDisk(t, root, ".git", c.theirsWins)
+			if (conflict == "") != (c.conflict == "") || !strings.Contains(conflict, c.conflict) {
+				t.Errorf("conflict %q, want %q", conflict, c.conflict)
+			}
+			if !slices.EqualFunc(kept, strings.Fields(c.kept), func(got, want string) bool { ok, _ := filepath.Match(want, got); return ok }) {
+				t.Errorf("kept %q, want %q", kept, c.kept)
+			}
+			if got := sh(t, root+"/ours", "git fsck --strict --no-dangling; "+cmp.Or(c.check, tips+staged)); got != c.want {
+				t.Errorf("got %q, want %q", got, c.want)
+			}
+		})
+	}
+}
+
+// A file that changes in the second of its entry, and keeps its size, must not look clean in a newer index.
+func TestTakenIndexHidesNoChange(t *testing.T) {
+	root := t.TempDir()
+	sh(t, root, `git init -q base; cd base; git config core.checkStat minimal; git config core.trustctime false
+		echo 1 >a; touch -d @1000 a; git add a; git commit -qm a; touch -d @1000 .git/index; cp -a . ../ours; cp -a . ../theirs
+		cd ../theirs; c b t; cp b ../ours; cd ../ours; echo 2 >a; touch -d @1000 a`)
+	mergeOnDisk(t, root, ".git", false)
+	if got := sh(t, root+"/ours", "git status --short"); got != "M a" {
+		t.Errorf("status %q", got)
+	}
+}
+
+func TestReadsPackedCommits(t *testing.T) {
+	root := t.TempDir()
+	sh(t, root, `git init -q; for i in $(seq 12); do c n "$(seq -s- 150)-$i"; done`)
+	for _, offsets := range []string{"true", "false"} {
+		deltas := sh(t, root, "git -c repack.useDeltaBaseOffset="+offsets+" repack -qadf; git verify-pack -v .git/objects/pack/*.idx | awk '$2 == \"commit\" && NF == 7'")
+		if deltas == "" {
+			t.Fatal("no commit is a delta")
+		}
+		v := newVersion(diskDir(root+"/.git"), func(format string, names ...string) { t.Error(format, names) })
+		for pair := range slices.Chunk(strings.Fields(sh(t, root, "git log --format='%H %T'")), 2) {
+			if c, ok := v.commit(pair[0]); !ok || c.tree != pair[1] {
+				t.Errorf("commit %s: %v, want the tree %s", pair[0], c, pair[1])
+			}
+		}
+	}
+}
+
+// oneFile is a Dir in which every path is the same file.
+type oneFile []byte
+
+func (f oneFile) Stat(string) File                         { return File{Type: Regular, Size: uint64(len(f))} }
+func (f oneFile) List(string) []string                     { return []string{"p.idx"} }
+func (f oneFile) ReadAt(_ string, offset, n uint64) []byte { return f[offset : offset+n] }
+
+func FuzzParsers(f *testing.F) {
+	root := f.TempDir()
+	sh(f, root, "git init -q; c a 1; c d/b 2; git gc -q; cd .git; cp index index2; git -C .. update-index --index-version 4; cp objects/pack/*.idx idx; cp objects/pack/*.pack pack")
+	for _, name := range []string{"index", "index2", "packed-refs", "config", "idx", "pack"} {
+		data, err := os.ReadFile(root + "/.git/" + name)
+		if err != nil {
+			f.Fatal(err)
+		}
+		f.Add(data)
+	}
+	f.Fuzz(func(t *testing.T, data []byte) {
+		if x := parseIndex(data, sha1.Size); x.complete {
+			treeName(x.entries, "", sha1.New())
+			if !sameEntries(x, parseIndex(formatIndex(x.entries, sha1.New()), sha1.Size)) {
+				t.Error("the index changes when it is written")
+			}
+		}
+		if refs, ok := parsePackedRefs(data); ok {
+			if again, ok := parsePackedRefs(formatPackedRefs(refs)); !ok || len(again) != len(refs) {
+				t.Error("the refs change when they are written")
+			}
+		}
+		if merged, ok := mergeConfig("", string(data), ""); ok && strings.TrimSuffix(merged, "\n") != strings.TrimSuffix(string(data), "\n") {
+			t.Error("a config that only we changed is not kept")
+		}
+		v := newVersion(oneFile(data), func(string, ...string) {})
+		v.findInPack("", append(slices.Clone(data[:min(len(data), 1)]), make([]byte, 19)...))
+		v.commit(strings.Repeat("0", 40))
+		if len(v.unpack("", 12, sha1.Size, 0)) > 2*maxCommit || len(applyDelta([]byte("base"), data)) > 2*maxCommit {
+			t.Error("a commit exceeds the limit")
+		}
+	})
+}

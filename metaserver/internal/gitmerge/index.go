@@ -1,0 +1,165 @@
+package gitmerge
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"hash"
+	"slices"
+	"strings"
+)
+
+// indexFile is a file in the format of gitformat-index(5).
+type indexFile struct {
+	entries []indexEntry
+	// complete is false if the file is damaged, or needs an extension, as split and sparse indexes do.
+	complete bool
+}
+
+type indexEntry struct {
+	staged
+	stat [40]byte // of the working file, when git last compared it
+}
+
+// staged is the part of an entry that is not a cache.
+type staged struct {
+	name, object    string
+	mode            uint32
+	flags, extended uint16
+}
+
+const (
+	flagExtended = 0x4000
+	flagsStage   = 0x3000
+	flagsLength  = 0x0fff
+)
+
+func (e indexEntry) seconds() int64 { return int64(binary.BigEndian.Uint32(e.stat[8:])) }
+
+// unverified makes git compare the content of the file, by the size 0.
+func (e indexEntry) unverified() indexEntry {
+	clear(e.stat[36:])
+	return e
+}
+
+// index returns an empty one for a missing file.
+func (v *version) index(p string) *indexFile {
+	if v.indexes[p] == nil {
+		v.indexes[p] = &indexFile{complete: true}
+		if v.has(p) {
+			v.indexes[p] = parseIndex(v.read(p), v.hash().Size())
+		}
+	}
+	return v.indexes[p]
+}
+
+// isPlain reports whether the entries are all there is, and each has a name of its own.
+func (x *indexFile) isPlain() bool {
+	return x.complete && !slices.ContainsFunc(x.entries, func(e indexEntry) bool { return e.flags&flagsStage != 0 })
+}
+
+func (x *indexFile) byName() map[string]indexEntry {
+	entries := make(map[string]indexEntry, len(x.entries))
+	for _, e := range x.entries {
+		entries[e.name] = e
+	}
+	return entries
+}
+
+func sameEntries(a, b *indexFile) bool {
+	return a.complete && b.complete && slices.EqualFunc(a.entries, b.entries, func(a, b indexEntry) bool { return a.staged == b.staged })
+}
+
+func parseIndex(data []byte, hashSize int) *indexFile {
+	if len(data) < 12+hashSize || string(data[:7]) != "DIRC\x00\x00\x00" || data[7] < 2 || data[7] > 4 {
+		return &indexFile{}
+	}
+	x, rest, previous, nameBytes := &indexFile{}, data[12:len(data)-hashSize], "", 0
+	for range binary.BigEndian.Uint32(data[8:]) {
+		e, n := parseEntry(rest, hashSize, data[7] == 4, previous)
+		if nameBytes += len(e.name); n == 0 || nameBytes > maxFile {
+			return &indexFile{}
+		}
+		x.entries, rest, previous = append(x.entries, e), rest[n:], e.name
+	}
+	for len(rest) >= 8 && rest[0] >= 'A' && rest[0] <= 'Z' { // optional extensions
+		size := uint64(binary.BigEndian.Uint32(rest[4:])) + 8
+		if size > uint64(len(rest)) {
+			break
+		}
+		rest = rest[size:]
+	}
+	x.complete = len(rest) == 0
+	return x
+}
+
+// parseEntry also returns the length of the entry, or 0. Compressed names continue the previous one.
+func parseEntry(data []byte, hashSize int, compressed bool, previous string) (e indexEntry, n int) {
+	if n = len(e.stat) + hashSize + 2; len(data) < n+2 {
+		return e, 0
+	}
+	copy(e.stat[:], data)
+	e.mode, e.object = binary.BigEndian.Uint32(data[24:]), string(data[len(e.stat):n-2])
+	flags := binary.BigEndian.Uint16(data[n-2:])
+	if e.flags = flags &^ (flagsLength | flagExtended); flags&flagExtended != 0 {
+		e.extended = binary.BigEndian.Uint16(data[n:])
+		n += 2
+	}
+	if compressed {
+		drop, length := offsetNumber(data[n:])
+		if length == 0 || drop > uint64(len(previous)) {
+			return e, 0
+		}
+		e.name, n = previous[:len(previous)-int(drop)], n+length
+	}
+	name, _, ended := bytes.Cut(data[n:], []byte{0})
+	e.name += string(name)
+	if n += len(name) + 1; !compressed {
+		n = (n + 7) &^ 7
+	}
+	if !ended || n > len(data) || e.name == "" || len(e.name) > 4096 {
+		return e, 0
+	}
+	return e, n
+}
+
+// formatIndex writes no extensions. Git rebuilds those that it wants.
+func formatIndex(entries []indexEntry, h hash.Hash) []byte {
+	data := binary.BigEndian.AppendUint32([]byte("DIRC\x00\x00\x00\x02"), uint32(len(entries)))
+	for _, e := range entries {
+		start, flags := len(data), e.flags|uint16(min(len(e.name), flagsLength))
+		data = append(append(data, e.stat[:]...), e.object...)
+		if e.extended == 0 {
+			data = binary.BigEndian.AppendUint16(data, flags)
+		} else {
+			data[7] = 3
+			data = binary.BigEndian.AppendUint32(data, uint32(flags|flagExtended)<<16|uint32(e.extended))
+		}
+		data = append(data, e.name...)
+		data = append(data, make([]byte, 8-(len(data)-start)%8)...)
+	}
+	h.Write(data)
+	return h.Sum(data)
+}
+
+// treeName returns the name of the tree that a commit of the entries in dir would have.
+func treeName(entries []indexEntry, dir string, h hash.Hash) string {
+	var tree []byte
+	for len(entries) > 0 {
+		e, n := entries[0], 1
+		name, _, isDir := strings.Cut(e.name[len(dir):], "/")
+		if isDir {
+			below := e.name[:len(dir)+len(name)+1]
+			for n < len(entries) && strings.HasPrefix(entries[n].name, below) {
+				n++
+			}
+			object, _ := hex.DecodeString(treeName(entries[:n], below, h))
+			e.mode, e.object = 0o40000, string(object)
+		}
+		tree, entries = fmt.Appendf(tree, "%o %s\x00%s", e.mode, name, e.object), entries[n:]
+	}
+	h.Reset()
+	fmt.Fprintf(h, "tree %d\x00%s", len(tree), tree)
+	return hex.EncodeToString(h.Sum(nil))
+}

@@ -1,0 +1,334 @@
+package gitmerge
+
+import (
+	"bytes"
+	"encoding/hex"
+	"fmt"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+// The value of a ref is the name of an object, symbolic plus the name of a ref, or "" if there is none.
+const (
+	symbolic = "ref: "
+	stash    = "refs/stash"
+	branches = "refs/heads/"
+)
+
+func isObjectName(s string) bool {
+	_, err := hex.DecodeString(s)
+	return err == nil && (len(s) == 40 || len(s) == 64)
+}
+
+// parsePackedRefs leaves out the peeled values of tags, which git can work out.
+func parsePackedRefs(data []byte) (refs map[string]string, ok bool) {
+	refs = map[string]string{}
+	for line := range strings.Lines(string(data)) {
+		value, name, _ := strings.Cut(strings.TrimRight(line, "\r\n"), " ")
+		switch {
+		case line[0] == '#', line[0] == '^':
+		case isObjectName(value) && strings.HasPrefix(name, "refs/"):
+			refs[name] = value
+		default:
+			return refs, false
+		}
+	}
+	return refs, true
+}
+
+func formatPackedRefs(refs map[string]string) []byte {
+	data := []byte("# pack-refs with: sorted \n")
+	for _, name := range slices.Sorted(maps.Keys(refs)) {
+		data = fmt.Appendf(data, "%s %s\n", refs[name], name)
+	}
+	return data
+}
+
+func (v *version) packedRefs() map[string]string {
+	if v.packed == nil {
+		var ok bool
+		if v.packed, ok = parsePackedRefs(v.read("packed-refs")); !ok {
+			v.fail("%s is damaged", "packed-refs")
+		}
+	}
+	return v.packed
+}
+
+func (v *version) looseRefs() []string {
+	if v.loose == nil {
+		v.loose = []string{}
+		for todo := children("refs", v); len(todo) > 0; todo = todo[1:] {
+			if p := todo[0]; v.Stat(p).Type == Directory {
+				todo = append(todo, children(p, v)...)
+			} else {
+				v.loose = append(v.loose, p)
+			}
+		}
+	}
+	return v.loose
+}
+
+func (v *version) refNames() []string {
+	return slices.AppendSeq(slices.Clone(v.looseRefs()), maps.Keys(v.packedRefs()))
+}
+
+func (v *version) ref(name string) string {
+	if t := v.Stat(name).Type; t == Missing || t == Directory {
+		return v.packedRefs()[name]
+	}
+	value := strings.TrimSpace(string(v.read(name)))
+	if !isObjectName(value) && !strings.HasPrefix(value, symbolic) {
+		v.fail("%s is damaged", name)
+		return ""
+	}
+	return value
+}
+
+// resolve follows symbolic refs. It returns "" for a branch without commits.
+func resolve(name string, ref func(string) string) string {
+	for range 5 {
+		target, ok := strings.CutPrefix(ref(name), symbolic)
+		if !ok {
+			return target
+		}
+		name = target
+	}
+	return ""
+}
+
+// values returns the objects that a ref names. The older entries of the stash are in its log.
+func (v *version) values(name string) (values []string) {
+	if name == stash {
+		for line := range bytes.Lines(v.read("logs/" + stash)) {
+			if fields := strings.Fields(string(line)); len(fields) > 1 && isObjectName(fields[1]) {
+				values = append(values, fields[1])
+			}
+		}
+	}
+	if value := v.ref(name); value != "" {
+		values = append(values, value)
+	}
+	return slices.Compact(values)
+}
+
+func sameRef(a, b *version, name string) bool {
+	if f := a.Stat(name); name != stash && f.Type == Regular && f.Stamp == b.Stat(name).Stamp {
+		return true
+	}
+	return slices.Equal(a.values(name), b.values(name))
+}
+
+// changedRefs returns the sorted refs below refs/ that a side has added, moved or deleted.
+func (g *merger) changedRefs(v *version) []string {
+	names := append(v.refNames(), g.base.refNames()...)
+	slices.Sort(names)
+	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
+		return strings.HasSuffix(name, ".lock") || sameRef(g.base, v, name)
+	})
+}
+
+// merged returns a ref of the result.
+func (g *merger) merged(name string) string {
+	if value, ok := g.refs[name]; ok {
+		return value
+	}
+	return g.ours.ref(name)
+}
+
+func (g *merger) mergeRefs() {
+	var moved, rejected []string
+	for _, name := range g.changedRefs(g.theirs) {
+		switch {
+		case sameRef(g.ours, g.theirs, name):
+		case !sameRef(g.base, g.ours, name), g.dropsOurCommit(name):
+			rejected = append(rejected, name)
+		case g.theirs.ref(name) == "":
+			g.move(name)
+		default:
+			moved = append(moved, name)
+		}
+	}
+	taken := g.takenNames(g.ours)
+	for _, name := range moved {
+		if g.ours.ref(name) == "" && taken.blocks(name) {
+			rejected = append(rejected, name)
+		} else {
+			g.move(name)
+		}
+	}
+	for _, name := range rejected {
+		g.keep(name, g.theirs, g.ours, theirLabel+g.Name)
+	}
+}
+
+func (g *merger) move(name string) {
+	g.refs[name] = g.theirs.ref(name)
+	g.mergeLog(name)
+}
+
+// mergeLog brings their entries into the log of a ref that follows theirs.
+func (g *merger) mergeLog(name string) {
+	p := "logs/" + name
+	if path.Base(name) == "HEAD" && !strings.HasPrefix(name, "refs/") {
+		p = path.Join(path.Dir(name), "logs/HEAD")
+	}
+	switch ours := g.ours.Stat(p); {
+	case !g.ours.canHold(p), ours.Stamp == g.theirs.Stat(p).Stamp:
+	case g.theirs.ref(name) == "":
+		if ours.Type == Regular {
+			g.edits[p] = Edit{Path: p, Remove: true}
+		}
+	case g.theirs.Stat(p).Type != Regular:
+	case name == stash, ours.Type == Missing, ours.Stamp == g.base.Stat(p).Stamp:
+		g.take(p)
+	default:
+		g.write(p, appendNewLines(g.ours.read(p), g.theirs.read(p), g.base.read(p)))
+	}
+}
+
+// refSet has refs, and with a final slash their directories.
+type refSet map[string]bool
+
+func (s refSet) add(name string) {
+	s[name] = true
+	for dir := path.Dir(name); dir != "." && dir != "/"; dir = path.Dir(dir) {
+		s[dir+"/"] = true
+	}
+}
+
+// blocks reports whether another ref rules out a name: there cannot be both a and a/b.
+func (s refSet) blocks(name string) bool {
+	for dir := path.Dir(name); dir != "." && dir != "/"; dir = path.Dir(dir) {
+		if s[dir] {
+			return true
+		}
+	}
+	return s[name+"/"]
+}
+
+// takenNames returns the refs of the result so far, which starts from those of v.
+func (g *merger) takenNames(v *version) refSet {
+	taken := refSet{}
+	for _, name := range slices.AppendSeq(v.refNames(), maps.Keys(g.refs)) {
+		if value, changed := g.refs[name]; !changed || value != "" {
+			taken.add(name)
+		}
+	}
+	return taken
+}
+
+const maxAttempts = 1000
+
+var unsafeInLabel = regexp.MustCompile(`[^A-Za-z0-9_-]`)
+
+// keptName puts a label into the name of a ref. A branch stays a branch.
+func keptName(name, label string, attempt int) string {
+	label = unsafeInLabel.ReplaceAllString(label, "-")
+	if attempt > 1 {
+		label += fmt.Sprint("-", attempt)
+	}
+	if branch, ok := strings.CutPrefix(name, branches); ok {
+		return branches + label + "/" + branch
+	}
+	return "refs/" + label + "/" + strings.TrimPrefix(name, "refs/")
+}
+
+// keep gives new names to the loser's values of a ref. It reuses the name from an earlier merge
+// only if no commit becomes unreachable by that.
+func (g *merger) keep(name string, loser, winner *version, label string) {
+	known := append(g.base.values(name), winner.values(name)...)
+	for _, value := range loser.values(name) {
+		if !isObjectName(value) || name == stash && slices.Contains(known, value) {
+			continue
+		}
+		if g.taken == nil {
+			g.taken = g.takenNames(winner)
+		}
+		for attempt := 1; ; attempt++ {
+			if attempt > maxAttempts {
+				g.fail("there is no free name to keep %s", name)
+				return
+			}
+			as := keptName(name, label, attempt)
+			if name == stash {
+				as += "/" + value[:12]
+			}
+			old, changed := g.refs[as]
+			if !changed {
+				old = winner.ref(as)
+			}
+			canAdvance := old != "" && !changed && winner == g.ours && !g.isCheckedOut(as) && loser.descends(value, old)
+			if !g.taken.blocks(as) && (old == "" || old == value || canAdvance) {
+				g.refs[as], g.kept = value, append(g.kept, KeptRef{name, as})
+				g.taken.add(as)
+				break
+			}
+		}
+	}
+}
+
+// dropsOurCommit reports whether their branch only seems to follow ours. After a merge in the
+// other direction has kept our commit under a new name, the base has it, but their branch need not.
+func (g *merger) dropsOurCommit(name string) bool {
+	branch, isBranch := strings.CutPrefix(name, branches)
+	if !isBranch {
+		return false
+	}
+	if g.labelled == nil {
+		g.labelled = map[string][]string{}
+		for _, other := range g.theirs.refNames() {
+			if rest, ok := strings.CutPrefix(other, branches); ok && strings.HasPrefix(rest, theirLabel) {
+				_, rest, _ = strings.Cut(rest, "/")
+				g.labelled[rest] = append(g.labelled[rest], other)
+			}
+		}
+	}
+	isOurs := func(other string) bool {
+		return g.theirs.ref(other) == g.ours.ref(name) && g.ours.ref(other) != g.ours.ref(name)
+	}
+	return slices.ContainsFunc(g.labelled[branch], isOurs) && !g.theirs.descends(g.theirs.ref(name), g.ours.ref(name))
+}
+
+func (g *merger) dropsOurCommits() bool {
+	return slices.ContainsFunc(g.changedRefs(g.theirs), g.dropsOurCommit)
+}
+
+// writeRefs stores the changed refs among those of v. It takes their file where it can, and
+// otherwise packs a ref, which needs no directory.
+func (g *merger) writeRefs(v *version) {
+	packed := maps.Clone(v.packedRefs())
+	for _, name := range slices.Sorted(maps.Keys(g.refs)) {
+		value := g.refs[name]
+		isTheirFile := v == g.ours && g.theirs.Stat(name).Type == Regular && g.theirs.ref(name) == value && v.canHold(name)
+		switch first := g.ours.firstMissing(name); {
+		case isTheirFile && first == name:
+			g.take(name)
+		case strings.HasPrefix(value, symbolic):
+			if !isTheirFile || !g.agreesBelow(first) {
+				g.fail("%s cannot be added", name)
+			}
+			g.take(name)
+		case value == v.ref(name):
+		default:
+			if packed[name] = value; value == "" {
+				delete(packed, name)
+			}
+			if v == g.ours && v.Stat(name).Type == Regular {
+				g.edits[name] = Edit{Path: name, Remove: true}
+			}
+		}
+	}
+	if !maps.Equal(packed, v.packedRefs()) {
+		g.write("packed-refs", formatPackedRefs(packed))
+	}
+}
+
+// agreesBelow reports whether their loose refs in a directory are those of the result.
+func (g *merger) agreesBelow(dir string) bool {
+	return !slices.ContainsFunc(g.theirs.looseRefs(), func(name string) bool {
+		return strings.HasPrefix(name, dir+"/") && g.theirs.ref(name) != g.merged(name)
+	})
+}
