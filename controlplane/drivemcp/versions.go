@@ -104,6 +104,7 @@ type mergeResult struct {
 	Modified  uint64   `json:"modified"`
 	Removed   uint64   `json:"removed"`
 	Conflicts []string `json:"conflicts,omitempty"`
+	KeptRefs  []string `json:"keptRefs,omitempty"`
 	Truncated string   `json:"truncated,omitempty"`
 }
 
@@ -125,6 +126,11 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 	for _, c := range r.Conflicts {
 		if len(out.Conflicts) < maxConflicts && room.take(len(c.Path)) {
 			out.Conflicts = append(out.Conflicts, string(c.Path))
+		}
+	}
+	for _, k := range r.KeptRefs {
+		if text := fmt.Sprintf("%s in %s as %s", k.Ref, k.Repository, k.As); room.take(len(text)) {
+			out.KeptRefs = append(out.KeptRefs, text)
 		}
 	}
 	if r.ConflictCount > uint64(len(out.Conflicts)) {

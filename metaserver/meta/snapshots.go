@@ -272,6 +272,7 @@ type MergeReply struct {
 
 	ConflictCount uint64
 	Conflicts     []Conflict `json:",omitempty"` // the first MaxListedConflicts
+	KeptRefs      []KeptRef  `json:",omitempty"` // likewise
 
 	Unchecked []string `json:",omitempty"` // see CheckUnusedReply
 }
@@ -280,6 +281,13 @@ type MergeReply struct {
 type Conflict struct {
 	Path         []byte
 	Ours, Theirs DiffKind
+	Reason       string `json:",omitempty"` // why several files are one conflict
+}
+
+// KeptRef is a git ref that both sides have changed. The value that lost is in the new ref As.
+type KeptRef struct {
+	Repository []byte // the path of the git directory
+	Ref, As    string
 }
 
 // CallCheckTokenName takes a TokenNameCall to the leader of the token's group.

@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/fileunit"
 	"agentdrive/metaserver/meta"
 )
 
@@ -35,6 +36,7 @@ type MergePlan struct {
 	written            []writtenFile
 	writtenBytes       int
 	budget             pathBudget
+	unitRules          []fileunit.Rule // of the directories so far
 	linkPlan
 	renamePlan
 }

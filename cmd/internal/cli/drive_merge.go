@@ -43,20 +43,38 @@ type mergeResult struct {
 	Removed       uint64          `json:"removed"`
 	ConflictCount uint64          `json:"conflict_count"`
 	Conflicts     []mergeConflict `json:"conflicts"`
+	KeptRefs      []keptRef       `json:"kept_refs,omitempty"`
+}
+
+type keptRef struct {
+	Repository string `json:"repository"`
+	Ref        string `json:"ref"`
+	As         string `json:"as"`
 }
 
 type mergeConflict struct {
 	Path   string        `json:"path"`
 	Ours   meta.DiffKind `json:"ours"`
 	Theirs meta.DiffKind `json:"theirs"`
+	Reason string        `json:"reason,omitempty"`
 }
 
 func newMergeResult(reply meta.MergeReply) mergeResult {
-	r := mergeResult{reply.Target, reply.Applied, reply.Added, reply.Modified, reply.Removed, reply.ConflictCount, []mergeConflict{}}
+	r := mergeResult{reply.Target, reply.Applied, reply.Added, reply.Modified, reply.Removed, reply.ConflictCount, []mergeConflict{}, nil}
 	for _, c := range reply.Conflicts {
-		r.Conflicts = append(r.Conflicts, mergeConflict{string(c.Path), c.Ours, c.Theirs})
+		r.Conflicts = append(r.Conflicts, mergeConflict{string(c.Path), c.Ours, c.Theirs, c.Reason})
+	}
+	for _, k := range reply.KeptRefs {
+		r.KeptRefs = append(r.KeptRefs, keptRef{string(k.Repository), k.Ref, k.As})
 	}
 	return r
+}
+
+func (r *mergeResult) keptLines() (lines []string) {
+	for _, k := range r.KeptRefs {
+		lines = append(lines, fmt.Sprintf("both sides changed %s in %s; the other version is kept as %s", quotePath(k.Ref), quotePath(k.Repository), quotePath(k.As)))
+	}
+	return lines
 }
 
 func (r *mergeResult) counts() string {
@@ -87,6 +105,9 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	var lines []string
 	for _, c := range r.Conflicts {
 		lines = append(lines, fmt.Sprintf("%s: %s (%s in %s, %s in %s)", label, quotePath(c.Path), c.Ours, r.Drive, c.Theirs, args[0]))
+		if c.Reason != "" {
+			lines[len(lines)-1] += ": " + c.Reason
+		}
 	}
 	if more := r.ConflictCount - uint64(len(lines)); more > 0 {
 		lines = append(lines, fmt.Sprintf("and %d more", more))
@@ -99,6 +120,9 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 		lines = append(lines, fmt.Sprintf("would merge %s into %s: %s", args[0], r.Drive, r.counts()))
 	default:
 		lines = append(lines, fmt.Sprintf("merged %s into %s: %s", args[0], r.Drive, r.counts()))
+	}
+	if err == nil {
+		lines = append(lines, r.keptLines()...)
 	}
 	return cmp.Or(a.result(r, "%s", strings.Join(lines, "\n")), err)
 }

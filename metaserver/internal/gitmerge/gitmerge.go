@@ -174,7 +174,7 @@ func (g *merger) differs(a, b *version, p string) bool {
 		return !sameRef(a, b, stash)
 	case x.Type != y.Type:
 		return true
-	case role == objects && len(path.Base(p)) == 2 && x.Type == Directory:
+	case path.Dir(p) == "objects" && len(path.Base(p)) == 2 && x.Type == Directory: // loose objects
 		return !slices.Equal(children(p, a), children(p, b))
 	case x.Type == Directory:
 		return slices.ContainsFunc(children(p, a, b), func(p string) bool { return g.differs(a, b, p) })

@@ -37,6 +37,7 @@ type MergeResult struct {
 	Removed         uint64          `json:"removed"`
 	ConflictCount   uint64          `json:"conflictCount"`
 	Conflicts       []MergeConflict `json:"conflicts,omitempty" doc:"The first 500"`
+	KeptRefs        []KeptRef       `json:"keptRefs,omitempty" doc:"The first 500"`
 	UncheckedMounts int             `json:"uncheckedMounts,omitempty" doc:"How many mounts were too old to say whether they were writing the changed files"`
 }
 
@@ -45,6 +46,14 @@ type MergeConflict struct {
 	Path   string `json:"path"`
 	Ours   string `json:"ours" doc:"The kind of the parent's change"`
 	Theirs string `json:"theirs" doc:"The kind of the fork's change"`
+	Reason string `json:"reason,omitempty" doc:"Why several files are one conflict"`
+}
+
+// KeptRef is a git ref that both sides have changed.
+type KeptRef struct {
+	Repository string `json:"repository" doc:"The path of the git directory"`
+	Ref        string `json:"ref"`
+	As         string `json:"as" doc:"The new ref with the value that lost"`
 }
 
 // DriveHistory has the snapshots and relatives of a drive.
@@ -145,7 +154,10 @@ func renderMerge(target string, r meta.MergeReply) MergeResult {
 	out := MergeResult{Target: target, Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.ConflictCount}
 	out.UncheckedMounts = len(r.Unchecked)
 	for _, c := range r.Conflicts {
-		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs)})
+		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs), c.Reason})
+	}
+	for _, k := range r.KeptRefs {
+		out.KeptRefs = append(out.KeptRefs, KeptRef{string(k.Repository), k.Ref, k.As})
 	}
 	return out
 }

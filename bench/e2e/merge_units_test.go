@@ -1,0 +1,143 @@
+package e2e
+
+import (
+	"fmt"
+	"os/exec"
+	"strings"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+// forkedDrive is a new drive, with a mount.
+type forkedDrive struct {
+	t         *testing.T
+	c         *cluster.Cluster
+	name, dir string
+}
+
+func newForkedDrive(t *testing.T, c *cluster.Cluster, name, script string) forkedDrive {
+	c.Do("drive", "create", name)
+	d := forkedDrive{t, c, name, c.Mount(name, name)}
+	d.sh(script)
+	return d
+}
+
+func (d forkedDrive) sh(script string) string {
+	d.t.Helper()
+	return must(d.t, d.dir, "sh", "-ec", script)
+}
+
+func (d forkedDrive) fork(name string) forkedDrive {
+	d.c.Do("drive", "fork", d.name, name)
+	return forkedDrive{d.t, d.c, name, d.c.Mount(name, name)}
+}
+
+func (d forkedDrive) wantConflicts(want string, flags ...string) {
+	d.t.Helper()
+	r := d.c.Run(append([]string{"drive", "merge", d.name}, flags...)...)
+	if r.Code != 1 || r.Stdout != want {
+		d.t.Errorf("%v\nwant:\n%s", r, want)
+	}
+}
+
+// holdDatabase runs statements in a sqlite3 that then stays open, so that its changes are only in the WAL.
+func (d forkedDrive) holdDatabase(sql string) {
+	cmd := exec.Command("sqlite3", "-bail", d.dir+"/app.db")
+	in, err := cmd.StdinPipe()
+	noError(d.t, err)
+	out, err := cmd.StdoutPipe()
+	noError(d.t, err)
+	noError(d.t, cmd.Start())
+	d.t.Cleanup(func() {
+		noError(d.t, in.Close())
+		noError(d.t, cmd.Wait())
+	})
+	fmt.Fprintln(in, sql+"; select count(*) from notes;")
+	var rows int
+	_, err = fmt.Fscan(out, &rows)
+	noError(d.t, err)
+}
+
+func TestMergeUnits(t *testing.T) {
+	fit(t, "git", "sqlite3")
+	c := start(t, 1)
+
+	t.Run("sqlite", func(t *testing.T) {
+		insert := func(who string, rows int) string {
+			return fmt.Sprintf("insert into notes select '%s', hex(randomblob(50)) from generate_series(1, %d)", who, rows)
+		}
+		const check = `sqlite3 app.db "pragma integrity_check; select who, count(*) from notes group by who"`
+		parent := newForkedDrive(t, c, "db", `sqlite3 app.db "pragma journal_mode=wal; create table notes(who, body); create index i on notes(body); `+insert("base", 200)+`"`)
+		writer, reader, rejected := parent.fork("writer"), parent.fork("reader"), parent.fork("rejected")
+		writer.holdDatabase(insert("fork", 20))
+		rejected.holdDatabase(insert("rejected", 20))
+		reader.holdDatabase("")
+		parent.sh(`sqlite3 app.db "` + insert("parent", 500) + `"`)
+
+		c.Do("drive", "merge", "reader")
+		writer.wantConflicts("conflict: /app.db (modified in db, modified in writer): it is a database\n")
+		c.Do("drive", "merge", "rejected", "--ours")
+		wantText(t, "the parent's database", parent.sh("ls; "+check), "app.db\nok\nbase|200\nparent|500\n")
+		c.Do("drive", "merge", "writer", "--theirs")
+		wantText(t, "the fork's database", parent.sh(check), "ok\nbase|200\nfork|20\n")
+
+		late := parent.fork("late")
+		late.sh(`sqlite3 app.db "delete from notes where who = 'base'"`)
+		parent.sh(": >app.db-wal; echo opened >app.db-shm")
+		c.Do("drive", "merge", "late")
+		wantText(t, "a database that the parent only opened", parent.sh("ls; "+check), "app.db\nok\nfork|20\n")
+	})
+
+	t.Run("directories and patterns", func(t *testing.T) {
+		parent := newForkedDrive(t, c, "stores", `mkdir -p level pg/global pg/base data/index; touch level/CURRENT level/MANIFEST-1 level/1.log pg/PG_VERSION
+			seq 100 >a.shp; touch a.dbf b.shp b.dbf; printf '\357\273\277*.shp *.dbf\r\ndata/index/\r\n' >.merge-units`)
+		fork := parent.fork("stores-1")
+		parent.sh(`echo o >level/2.ldb; rm level/1.log; echo o >pg/postmaster.pid; sed -i 1d a.shp; echo o >data/index/o; echo o >b.shp`)
+		fork.sh(`echo t >level/3.ldb; echo t >pg/base/1; sed -i 99d a.shp; echo t >data/index/t`)
+		fork.wantConflicts(`conflict: /a.shp (modified in stores, modified in stores-1): .merge-units makes it a unit
+conflict: /data/index (modified in stores, modified in stores-1): .merge-units makes it a unit
+conflict: /level (modified in stores, modified in stores-1): it is the data directory of a database
+`)
+		fork.wantConflicts("conflict: /a.shp (modified in stores, modified in stores-1)\n", "--whole-files")
+		fork.sh(`echo '**/x' >data/.merge-units`)
+		wantFailure(t, c.Run("drive", "merge", fork.name), `"/data/.merge-units" in drive "stores-1": line 1`)
+		fork.sh("rm data/.merge-units")
+		c.Do("drive", "merge", fork.name, "--theirs")
+		must(t, c.Root, "diff", "-r", "--exclude=b.shp", parent.dir, fork.dir)
+		wantText(t, "another unit", parent.sh("cat b.shp"), "o\n")
+	})
+
+	t.Run("git", func(t *testing.T) {
+		commit := func(name string) string {
+			return fmt.Sprintf("echo %s >>%[1]s.txt; git add .; git commit -qm %[1]s; ", name)
+		}
+		const state = "git fsck --strict --no-dangling 2>&1; git branch --format='%(refname:short) %(subject)'; git status --short"
+		parent := newForkedDrive(t, c, "repo", "git init -q -b main; "+commit("base"))
+		one, two, idle, busy := parent.fork("one"), parent.fork("two"), parent.fork("idle"), parent.fork("busy")
+		one.sh(commit("one"))
+		two.sh(commit("two") + "git gc -q")
+		idle.sh("touch base.txt; git status")
+		busy.sh(commit("busy") + "git bisect start")
+
+		c.Do("drive", "merge", "one")
+		c.Do("drive", "merge", "idle")
+		wantText(t, "after one commit", parent.sh(state), "main one\n")
+		if got := c.Do("drive", "merge", "two", "--dry-run", "--json"); !strings.Contains(got, `"kept_refs":[{"repository":"/.git","ref":"refs/heads/main","as":"refs/heads/from-two/main"}]`) {
+			t.Errorf("a dry run: %s", got)
+		}
+		if got := c.Do("drive", "merge", "two"); !strings.HasSuffix(got, "both sides changed refs/heads/main in /.git; the other version is kept as refs/heads/from-two/main\n") {
+			t.Errorf("the second commit: %s", got)
+		}
+		wantText(t, "after two commits", parent.sh(state), "from-two/main two\nmain one\n?? two.txt\n")
+		two.sh(commit("more"))
+		c.Do("drive", "merge", "two")
+		wantText(t, "after a later commit", parent.sh(state), "from-two/main more\nmain one\n?? more.txt\n?? two.txt\n")
+		parent.sh("git add -A; git commit -qm merged; git merge -q -s ours -m joined from-two/main; git branch -qd from-two/main")
+
+		busy.wantConflicts(`conflict: /.git (modified in repo, modified in busy): it is a git repository, and an operation is in progress: there is "BISECT_START"` + "\n")
+		c.Do("drive", "merge", "busy", "--theirs")
+		wantText(t, "after a conflict", parent.sh(state), "main busy\nreplaced/main joined\n?? more.txt\n?? one.txt\n?? two.txt\n")
+	})
+	c.Do("fsck")
+}
