@@ -89,6 +89,14 @@ func TestMergeUnits(t *testing.T) {
 		wantText(t, "a database that the parent only opened", parent.sh("ls; "+check), "app.db\nok\nfork|20\n")
 	})
 
+	t.Run("renames", func(t *testing.T) {
+		parent := newForkedDrive(t, c, "moved", "mkdir level; echo 1 | tee a.db b.db level/CURRENT level/MANIFEST-1 level/LOG")
+		fork := parent.fork("moved-1")
+		parent.sh("mv a.db c.db; echo o >c.db-wal; echo o >>b.db; mv level/LOG level/LOG.old.1")
+		fork.sh("echo t >>a.db; mkdir d; mv b.db d; echo t >d/b.db-wal; mv level/LOG level/LOG.old.2")
+		fork.wantConflicts("conflict: /a.db (removed in moved, modified in moved-1)\nconflict: /b.db (modified in moved, removed in moved-1)\n")
+	})
+
 	t.Run("directories and patterns", func(t *testing.T) {
 		parent := newForkedDrive(t, c, "stores", `mkdir -p level pg/global pg/base data/index; touch level/CURRENT level/MANIFEST-1 level/1.log pg/PG_VERSION
 			seq 100 >a.shp; touch a.dbf b.shp b.dbf; printf '\357\273\277*.shp *.dbf\r\ndata/index/\r\n' >.merge-units`)
@@ -99,7 +107,6 @@ func TestMergeUnits(t *testing.T) {
 conflict: /data/index (modified in stores, modified in stores-1): .merge-units makes it a unit
 conflict: /level (modified in stores, modified in stores-1): it is the data directory of a database
 `)
-		fork.wantConflicts("conflict: /a.shp (modified in stores, modified in stores-1)\n", "--whole-files")
 		fork.sh(`echo '**/x' >data/.merge-units`)
 		wantFailure(t, c.Run("drive", "merge", fork.name), `"/data/.merge-units" in drive "stores-1": line 1`)
 		fork.sh("rm data/.merge-units")

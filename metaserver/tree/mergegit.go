@@ -35,7 +35,7 @@ func (d gitDir) Stat(p string) gitmerge.File {
 	if f == nil {
 		return gitmerge.File{}
 	}
-	s := gitmerge.File{Type: gitmerge.Special, Access: accessOf(f), Size: f.Size, Seconds: f.Mtime / 1e9}
+	s := gitmerge.File{Type: gitmerge.Special, Access: fmt.Sprint(f.Mode, f.UID, f.GID, f.xattrs), Size: f.Size, Seconds: f.Mtime / 1e9}
 	switch s.Stamp = fmt.Sprint(s.Access, f.Target, f.Rdev); {
 	case f.IsDir():
 		s.Type = gitmerge.Directory
@@ -48,7 +48,8 @@ func (d gitDir) Stat(p string) gitmerge.File {
 func (d gitDir) ReadAt(p string, offset, n uint64) []byte {
 	f, c := d.file(p), d.u.options.Contents
 	data, ok, err := c.bytes(d.files.side, f)
-	if d.u.fail(err); ok {
+	d.u.fail(err)
+	if ok {
 		return data[offset : offset+n]
 	}
 	if c == nil || d.u.err != nil || c.read+n > maxReadBytes {

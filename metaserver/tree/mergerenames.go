@@ -88,6 +88,13 @@ func (p *MergePlan) findRenames(changes *pathDiff) (*renames, error) {
 	_, theirList := departures(changes)
 	for _, t := range theirList {
 		base := t.from.old
+		if ours[base.Ino].isRename() || t.isRename() && changed[base.Ino] {
+			if in, err := p.isRenameInUnit(t); err != nil {
+				return nil, err
+			} else if in {
+				continue
+			}
+		}
 		switch o := ours[base.Ino]; {
 		case t.isRename() && o.isRename() && t.to.path == o.to.path:
 			r.byBoth[t.to.new.Ino] = base
@@ -163,6 +170,9 @@ func (p *MergePlan) followRename(path string, d *pathDiff, dir, ours *comparedFi
 		return true, p.mergePath(path, d, dir, ours)
 	}
 	if r := p.renames.byUs[d.old.Ino]; r != nil && ours == nil && d.new != nil && d.new.IsDir() == d.old.IsDir() {
+		if in, err := p.isInUnit(p.ours, r.to.path); in || err != nil {
+			return false, err
+		}
 		p.redirected = append(p.redirected, r)
 		there := *d
 		there.name = r.to.name

@@ -4,10 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
+	"strings"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/internal/fileunit"
 	"agentdrive/metaserver/internal/gitmerge"
+	"agentdrive/metaserver/meta"
 )
 
 // unitMerger merges the files of one directory that belong together. It keeps its first error.
@@ -26,7 +28,7 @@ func (u *unitMerger) fail(err error) { u.err = cmp.Or(u.err, err) }
 // mergeUnits merges those children of a directory that belong together, and returns the
 // others, which are then merged one by one.
 func (p *MergePlan) mergeUnits(path string, d *pathDiff, ours *comparedFile) ([]*pathDiff, error) {
-	if p.options.WholeFiles || p.isRollback() || len(d.children) == 0 {
+	if !p.mergesContents() || len(d.children) == 0 {
 		return d.children, nil
 	}
 	u := &unitMerger{MergePlan: p, path: path, dir: versions{d.old, ours, d.new}}
@@ -48,9 +50,12 @@ func (p *MergePlan) mergeUnits(path string, d *pathDiff, ours *comparedFile) ([]
 	}
 	u.readRules(p.ours, ours)
 	u.readRules(p.theirs, d.new)
+	isFile := func(name string) bool {
+		return u.find(p.theirs, d.new, name).isRegular() || u.find(p.ours, ours, name).isRegular()
+	}
 	merged := map[string]bool{}
 	for _, child := range d.children {
-		if unit, reason := u.unitOf(child); unit != nil && !merged[child.name] {
+		if unit, reason := u.unitOf(child.name, isFile); unit != nil && !merged[child.name] {
 			unit = slices.DeleteFunc(unit, func(m fileunit.Member) bool {
 				skip := merged[m.Name] || u.child(m.Name) == versions{}
 				merged[m.Name] = true
@@ -62,6 +67,34 @@ func (p *MergePlan) mergeUnits(path string, d *pathDiff, ours *comparedFile) ([]
 		}
 	}
 	return slices.DeleteFunc(slices.Clone(d.children), func(c *pathDiff) bool { return merged[c.name] }), u.err
+}
+
+// isInUnit reports whether a path of a side is part of a unit or of a git directory. A merge follows
+// no rename from or to such a path, which could pair a database with the other side's journal.
+func (p *MergePlan) isInUnit(s side, path string) (bool, error) {
+	u := &unitMerger{MergePlan: &MergePlan{base: p.base, ours: p.ours, options: p.options}}
+	dir, err := s.file(meta.RootIno)
+	u.fail(err)
+	for name := range strings.SplitSeq(path[1:], "/") {
+		if s.Space != p.base.Space { // an error in the base could not be corrected
+			u.readRules(s, dir)
+		}
+		unit, _ := u.unitOf(name, func(name string) bool { return u.find(s, dir, name).isRegular() })
+		if unit != nil || gitmerge.IsRepository(u.has(s, dir)) || u.isStore(s, dir) {
+			return true, u.err
+		}
+		dir, u.path = u.find(s, dir, name), u.path+"/"+name
+	}
+	return false, u.err
+}
+
+// isRenameInUnit reports whether their departure t starts or ends in a unit.
+func (p *MergePlan) isRenameInUnit(t *departure) (bool, error) {
+	in, err := p.isInUnit(p.base, t.from.path)
+	if in || err != nil || t.to == nil {
+		return in, err
+	}
+	return p.isInUnit(p.theirs, t.to.path)
 }
 
 func (u *unitMerger) find(s side, dir *comparedFile, name string) *comparedFile {
@@ -110,11 +143,8 @@ func (u *unitMerger) readRules(s side, dir *comparedFile) {
 }
 
 // unitOf returns the unit of a child, or nil. One that a user lists includes the journals of its databases.
-func (u *unitMerger) unitOf(child *pathDiff) (unit fileunit.Unit, reason string) {
-	isFile := func(name string) bool {
-		return u.find(u.theirs, u.dir.theirs, name).isRegular() || u.find(u.ours, u.dir.ours, name).isRegular()
-	}
-	database, name := fileunit.Database(child.name, isFile), child.name
+func (u *unitMerger) unitOf(name string, isFile func(string) bool) (unit fileunit.Unit, reason string) {
+	database := fileunit.Database(name, isFile)
 	if database != nil {
 		name = database[0].Name
 	}
@@ -172,11 +202,9 @@ func (u *unitMerger) differs(c *MergeContents, sa side, a *comparedFile, sb side
 	return d.any(func(d *pathDiff) bool {
 		equal, err := c.equal(sa, d.old, sb, d.new)
 		u.fail(err)
-		return !equal || d.old != nil && accessOf(d.old) != accessOf(d.new)
+		return !equal || d.old != nil && !sameAttributes(d.old, d.new)
 	})
 }
-
-func accessOf(f *comparedFile) string { return fmt.Sprint(f.Mode, f.UID, f.GID, f.xattrs) }
 
 // conflictBecause is conflict, with a reason for the user.
 func (u *unitMerger) conflictBecause(path string, at versions, reason string) bool {
@@ -203,7 +231,8 @@ func (u *unitMerger) takeWhole(dirPath string, dir *comparedFile, name string, t
 		}
 	} else if !sameState(ours, theirs) && u.err == nil {
 		d, err := (&comparison{old: u.ours, new: u.theirs}).compare(name, ours, theirs)
-		if u.fail(err); err == nil {
+		u.fail(err)
+		if err == nil {
 			u.fail(u.replace(path, d, dir, ours))
 		}
 	}

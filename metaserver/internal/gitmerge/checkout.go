@@ -41,7 +41,8 @@ func (g *merger) mergeCheckouts() {
 				result = theirs
 			}
 		case ours == base && theirs != base && !g.rejected(theirs):
-			if result = theirs; ours.head != theirs.head {
+			result = theirs
+			if ours.head != theirs.head {
 				g.take(head)
 			}
 			g.mergeLog(head)

@@ -144,7 +144,8 @@ func inflate(data []byte) []byte {
 // offsetNumber decodes git's "offset encoding", and returns its length or 0.
 func offsetNumber(data []byte) (value uint64, n int) {
 	for i, b := range data[:min(len(data), 9)] {
-		if value |= uint64(b & 0x7f); b < 0x80 {
+		value |= uint64(b & 0x7f)
+		if b < 0x80 {
 			return value, i + 1
 		}
 		value = (value + 1) << 7

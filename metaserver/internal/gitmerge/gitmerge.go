@@ -106,7 +106,8 @@ func (m Merge) Choose(theirs bool) Result {
 		g.mirror("", false)
 	}
 	g.conflict = ""
-	if g.checkFormats(); g.conflict != "" {
+	g.checkFormats()
+	if g.conflict != "" {
 		if theirs {
 			g.mirror("", true)
 		}

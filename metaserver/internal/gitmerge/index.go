@@ -102,7 +102,8 @@ func parseEntry(data []byte, hashSize int, compressed bool, previous string) (e 
 	copy(e.stat[:], data)
 	e.mode, e.object = binary.BigEndian.Uint32(data[24:]), string(data[len(e.stat):n-2])
 	flags := binary.BigEndian.Uint16(data[n-2:])
-	if e.flags = flags &^ (flagsLength | flagExtended); flags&flagExtended != 0 {
+	e.flags = flags &^ (flagsLength | flagExtended)
+	if flags&flagExtended != 0 {
 		e.extended = binary.BigEndian.Uint16(data[n:])
 		n += 2
 	}
@@ -115,7 +116,8 @@ func parseEntry(data []byte, hashSize int, compressed bool, previous string) (e 
 	}
 	name, _, ended := bytes.Cut(data[n:], []byte{0})
 	e.name += string(name)
-	if n += len(name) + 1; !compressed {
+	n += len(name) + 1
+	if !compressed {
 		n = (n + 7) &^ 7
 	}
 	if !ended || n > len(data) || e.name == "" || len(e.name) > 4096 {

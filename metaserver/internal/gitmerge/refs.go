@@ -313,7 +313,8 @@ func (g *merger) writeRefs(v *version) {
 			g.take(name)
 		case value == v.ref(name):
 		default:
-			if packed[name] = value; value == "" {
+			packed[name] = value
+			if value == "" {
 				delete(packed, name)
 			}
 			if v == g.ours && v.Stat(name).Type == Regular {
