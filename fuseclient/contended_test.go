@@ -10,12 +10,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/core"
 	"agentdrive/metaserver/meta"
 )
 
-// crowdedDir is the directory d of a real mount, which five other sessions keep changing.
+// crowdedDir is a directory of a real mount, which five other sessions keep changing.
 type crowdedDir struct {
 	*racedMount
+	name   string
 	ino    meta.Ino
 	others []*fuseclient.Client
 	made   int
@@ -24,11 +26,11 @@ type crowdedDir struct {
 func newCrowdedDir(t *testing.T) *crowdedDir {
 	c := newCluster(t, 1, 1)
 	c.createDrive("work", 1)
-	d := &crowdedDir{racedMount: mountRaced(t, c.open("mount", "work", "/"))}
+	d := &crowdedDir{name: "d", racedMount: mountRaced(t, c.open("mount", "work", "/"))}
 	for i := range 5 {
 		d.others = append(d.others, c.open(fmt.Sprint("other", i), "work", "/"))
 	}
-	d.ino = d.make(d.others[0].RootIno(), "d", meta.ModeDir|0o755, "")
+	d.ino = d.make(d.others[0].RootIno(), d.name, meta.ModeDir|0o755, "")
 	return d
 }
 
@@ -36,16 +38,19 @@ func newCrowdedDir(t *testing.T) *crowdedDir {
 func (d *crowdedDir) make(parent meta.Ino, name string, mode uint32, target string) meta.Ino {
 	d.made++
 	op := &meta.Make{Parent: parent, Name: name, Mode: mode, Target: target, Excl: true}
-	return do[*meta.EntryResult](d.t, d.others[d.made%len(d.others)], op).Attr.Ino
+	maker := d.others[d.made%len(d.others)]
+	ino := do[*meta.EntryResult](d.t, maker, op).Attr.Ino
+	do[*meta.EmptyResult](d.t, maker, core.SyncAll{}) // the others use it without a lookup
+	return ino
 }
 
 // contend renews the contention, and lets the mount notice it.
 func (d *crowdedDir) contend() {
-	for range 2 * len(d.others) {
+	for range 10 {
 		d.make(d.ino, fmt.Sprint("noise", d.made), meta.ModeRegular, "")
 	}
 	for range 2 {
-		d.must(unix.Stat(d.path("d"), new(unix.Stat_t)))
+		d.must(unix.Stat(d.path(d.name), new(unix.Stat_t)))
 	}
 }
 
@@ -135,6 +140,24 @@ func TestNewNamesInAContendedDirectory(t *testing.T) {
 	}
 	d.want("a missing source", d.rename("d/exchanged", "d/other", 0), unix.ENOENT)
 
+	// Two names that each need the one retry that Linux makes.
+	d.make(d.ino, "twice", link, "../second/twice")
+	second := &crowdedDir{racedMount: d.racedMount, others: d.others, name: "second"}
+	second.ino = d.make(d.others[0].RootIno(), second.name, dir, "")
+	d.make(second.ino, "twice", link, "end")
+	twice := d.make(second.ino, "end", file, "")
+	second.contend()
+	d.wantOpened("d/twice", twice)
+
+	// The source is looked up twice, because the kernel knows the file that it has replaced.
+	for i := range 10 {
+		d.must(unix.Stat(d.path("d/replaced"), new(unix.Stat_t)))
+		d.make(d.ino, "next", file, "")
+		do[*meta.AttrResult](t, d.others[0], &meta.Rename{OldParent: d.ino, OldName: "next", NewParent: d.ino, NewName: "replaced"})
+		d.must(d.rename("d/replaced", fmt.Sprint("d/claimed", i), 0))
+		d.make(d.ino, "replaced", file, "")
+	}
+
 	// A user who may not create files there can open one that exists.
 	shared := d.make(d.ino, "shared", file, "")
 	root, err := os.Open(d.dir)
@@ -149,4 +172,22 @@ func TestNewNamesInAContendedDirectory(t *testing.T) {
 		opened <- errors.Join(err, unix.Close(fd))
 	}()
 	d.want(fmt.Sprint("another user's open of inode ", shared), <-opened, nil)
+}
+
+// A rename ends in the kernel after its first lookup. When the contention is over, the thread's next lookup has no GETATTR before it.
+func TestLookupAfterAnAbandonedRename(t *testing.T) {
+	d := newCrowdedDir(t)
+	d.make(d.ino, "file", meta.ModeRegular, "")
+	d.make(d.ino, "other", meta.ModeRegular, "")
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	d.want("a path through a file", d.rename("d/file/x", "d/new", 0), unix.ENOTDIR)
+	d.others = d.others[:1]
+	cached := make(chan error)
+	go func() {
+		d.contend() // a run of one writer ends it
+		cached <- unix.Stat(d.path("d"), new(unix.Stat_t))
+	}()
+	d.must(<-cached)
+	d.must(unix.Stat(d.path("d/other"), new(unix.Stat_t)))
 }

@@ -147,6 +147,9 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 		if attr.IsDir() {
 			c.attrInvals.onDirShown(attr.Ino, call.thread)
 		}
+		if attr.IsDir() && timeout > 0 {
+			c.newNames.noteCached(attr.Ino)
+		}
 		// Make the kernel discard the reply if it is out of order, if a pending
 		// change by this mount would undo it, or if its larger size would
 		// expose the zero padding of a stale last page.

@@ -19,7 +19,7 @@ import (
 // the permissions can be cached.
 type contendedDirs struct {
 	// recent is only a hint, so directories that share a slot may replace each other.
-	recent [256]atomic.Uint64
+	recent [dirSlots]atomic.Uint64
 
 	lastCaller atomic.Pointer[syscallFile] // the garbage collector closes the last one
 
@@ -36,9 +36,12 @@ type listingRest struct {
 // contendedPage is how many names of a contended directory are fetched at once.
 const contendedPage = 1024
 
-func (c *contendedDirs) slot(dir meta.Ino) *atomic.Uint64 {
-	return &c.recent[uint64(dir)*0x9e3779b97f4a7c15>>56] // Fibonacci hashing
-}
+const dirSlots = 256
+
+// dirSlot is a Fibonacci hash below dirSlots.
+func dirSlot(dir meta.Ino) uint8 { return uint8(uint64(dir) * 0x9e3779b97f4a7c15 >> 56) }
+
+func (c *contendedDirs) slot(dir meta.Ino) *atomic.Uint64 { return &c.recent[dirSlot(dir)] }
 
 func (c *contendedDirs) has(dir meta.Ino) bool { return c.slot(dir).Load() == uint64(dir) }
 

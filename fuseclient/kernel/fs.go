@@ -173,7 +173,7 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 	}
 	r, t, err := f.doEntry(h, &meta.Lookup{Parent: f.ino(h.NodeId), Name: name}, answerEntry, out)
 	if err == nil {
-		f.conn.newNames.noteFound(call, &r.Attr)
+		f.conn.newNames.noteFound(call, dentryID(h.NodeId, name), &r.Attr)
 		if t.Entry > 0 && f.conn.renamed.mayHaveCrossed(dentryID(h.NodeId, name), start) {
 			t.Entry = 0
 			out.SetEntryTimeout(0)

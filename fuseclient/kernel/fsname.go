@@ -109,7 +109,7 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 	}
 	r, timeout, err := f.doEntry(h, f.withUmask(op, in.Umask), answerNew, &out.EntryOut)
 	if err != nil || !r.Created {
-		f.conn.newNames.noteExisting(dentryID(h.NodeId, name))
+		f.conn.newNames.addCaution(caution{dentry: dentryID(h.NodeId, name)})
 	}
 	switch w := f.conn.call(h.Unique).walk; {
 	case errs.Is(err, errs.Exist) && !excl:

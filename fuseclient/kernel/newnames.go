@@ -31,9 +31,10 @@ import (
 type walk struct {
 	call        systemCall
 	dir         meta.Attr
-	checks      int  // of the directory's permissions, in a row
-	foundSource bool // then a LOOKUP found a regular file
-	skipped     bool // then a LOOKUP was answered without asking
+	timesCached uint32 // see newNames.timesCached
+	checks      int    // of the directory's permissions, in a row
+	source      uint64 // the dentryID at which a LOOKUP then found a regular file, or 0
+	skipped     bool   // then a LOOKUP was answered without asking
 }
 
 // maxWalks bounds the walks of threads that have sent no further request.
@@ -42,11 +43,21 @@ const maxWalks = 1024
 // newNames finds the lookups of names that are about to be created.
 type newNames struct {
 	active atomic.Bool // walks is not empty
+	// timesCached counts the attribute timeouts of directories, by their dirSlot. After one, a later system
+	// call can reach its LOOKUP without a GETATTR, and must not continue the walk of an earlier one.
+	timesCached [dirSlots]atomic.Uint32
 
-	mu       sync.Mutex            // guards the fields below; a leaf
-	walks    map[uint32]*walk      // by thread
-	existing map[uint64]coarseTime // by dentryID: names that could not be created lately
+	mu       sync.Mutex       // guards the fields below; a leaf
+	walks    map[uint32]*walk // by thread
+	cautions map[caution]coarseTime
 	prunedAt coarseTime
+}
+
+// caution is a reason to ask the servers for a while: a name that could not be created, or a thread
+// that was answered ESTALE, after which Linux repeats a system call only once.
+type caution struct {
+	dentry uint64
+	thread uint32
 }
 
 // takeWalk removes a thread's walk, or returns nil. Each request takes it, and may continue it.
@@ -74,9 +85,9 @@ func (n *newNames) putWalk(thread uint32, w *walk) {
 
 // noteCheck records a permission check of a directory whose attributes the kernel will not cache.
 func (n *newNames) noteCheck(c *Call, call systemCall, dir *meta.Attr) {
-	w := c.walk
-	if w == nil || w.call != call || w.dir.Ino != dir.Ino || w.foundSource || w.skipped {
-		w = &walk{call: call}
+	w, timesCached := c.walk, n.timesCached[dirSlot(dir.Ino)].Load()
+	if w == nil || w.call != call || w.dir.Ino != dir.Ino || w.timesCached != timesCached || w.source != 0 || w.skipped {
+		w = &walk{call: call, timesCached: timesCached}
 	}
 	w.dir = *dir
 	w.checks++
@@ -84,50 +95,54 @@ func (n *newNames) noteCheck(c *Call, call systemCall, dir *meta.Attr) {
 }
 
 // noteFound records the result of a LOOKUP. A regular file ends a path.
-func (n *newNames) noteFound(c *Call, a *meta.Attr) {
+func (n *newNames) noteFound(c *Call, dentry uint64, a *meta.Attr) {
 	if w := c.walk; w != nil && a.IsRegular() && !w.skipped {
-		w.foundSource = true
+		w.source = dentry
 		n.putWalk(c.thread, w)
 	}
 }
 
-// noteExisting makes the next lookups of a name ask the servers.
-func (n *newNames) noteExisting(dentry uint64) {
+// noteCached is called when the kernel gets a directory's attributes with a timeout.
+func (n *newNames) noteCached(dir meta.Ino) { n.timesCached[dirSlot(dir)].Add(1) }
+
+func (n *newNames) addCaution(c caution) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.existing == nil {
-		n.existing = map[uint64]coarseTime{}
+	if n.cautions == nil {
+		n.cautions = map[caution]coarseTime{}
 	}
 	if !n.prunedAt.within(maxCacheTimeout) {
-		maps.DeleteFunc(n.existing, func(_ uint64, at coarseTime) bool { return !at.within(maxCacheTimeout) })
+		maps.DeleteFunc(n.cautions, func(_ caution, at coarseTime) bool { return !at.within(maxCacheTimeout) })
 		n.prunedAt = coarseNow()
 	}
-	n.existing[dentry] = coarseNow()
+	n.cautions[c] = coarseNow()
 }
 
-func (n *newNames) existedLately(dentry uint64) bool {
+func (n *newNames) hasCaution(dentry uint64, thread uint32) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	return n.existing[dentry].within(maxCacheTimeout)
+	return n.cautions[caution{dentry: dentry}].within(maxCacheTimeout) || n.cautions[caution{thread: thread}].within(maxCacheTimeout)
 }
 
 // skipsLookup reports whether a LOOKUP is for a name that its system call is about to create.
 // Only for an entry that it has found does the kernel check the sticky bit, and an entry that
 // it has already would be dropped, with the mounts on it.
 func skipsLookup(f *fileSystem, c *Call, h *fuse.InHeader, name string) bool {
-	w, dentry := c.walk, dentryID(h.NodeId, name)
-	if w == nil || w.skipped || w.dir.Ino != f.ino(h.NodeId) || w.dir.Mode&syscall.S_ISVTX != 0 || f.conn.nodes.hasEntry(dentry) {
+	n, w, dentry := &f.conn.newNames, c.walk, dentryID(h.NodeId, name)
+	if w == nil || w.skipped || w.dir.Ino != f.ino(h.NodeId) || w.timesCached != n.timesCached[dirSlot(w.dir.Ino)].Load() {
 		return false
 	}
-	if w.foundSource {
-		w.skipped = w.call.isRename() && !w.call.isExchange()
+	if w.dir.Mode&syscall.S_ISVTX != 0 || f.conn.nodes.hasEntry(dentry) {
+		return false
+	}
+	if w.source != 0 { // it is looked up twice if it has been replaced
+		w.skipped = dentry != w.source && w.call.isRename() && !w.call.isExchange()
 	} else if path, ok := w.call.createdPath(); ok && w.checks > 1 {
 		// A caller that may not create the file may still open it.
-		w.skipped = mayWriteIn(f, w.dir, h) && !f.conn.newNames.existedLately(dentry) &&
-			isOnlyLastComponent(name, caller(h.Pid).readPath(path))
+		w.skipped = mayWriteIn(f, w.dir, h) && !n.hasCaution(dentry, c.thread) && isOnlyLastComponent(name, caller(h.Pid).readPath(path))
 	}
 	if w.skipped {
-		f.conn.newNames.putWalk(c.thread, w)
+		n.putWalk(c.thread, w)
 	}
 	return w.skipped
 }

@@ -309,6 +309,9 @@ func (c *conn) run(req *request) {
 		}
 		reply = errorReply(req.unique, syscall.Errno(st))
 	}
+	if int32(uint32At(reply, 4)) == -int32(syscall.ESTALE) {
+		c.newNames.addCaution(caution{thread: req.pid})
+	}
 	c.sequencer.trimTimeouts(&req.call, req.header, req.in[0], reply, c.ino)
 	if r, ok := req.call.op.(core.ReadFile); ok && req.op == opRead {
 		c.sequencer.dropIfRaced(&req.call, r)
