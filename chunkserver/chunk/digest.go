@@ -11,6 +11,9 @@ import (
 // Servers up to release 5fe0fb56 ignore it.
 const Provisional uint8 = 32
 
+// NoProvisional is a bit of Grant.Rights for reading shards, which only servers store. It hides even listed provisional copies.
+const NoProvisional uint8 = 128
+
 // DigestKey compares copies that were stored before it was chosen. No client may see it:
 // whoever knows the key can make data with any digest.
 type DigestKey [16]byte

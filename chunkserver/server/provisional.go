@@ -108,8 +108,7 @@ func (p *provisional) put(ctx context.Context, g *chunk.Grant, b chunk.Block) er
 func (p *provisional) allowRead(ctx context.Context, g *chunk.Grant, c *storedCopy) (err error) {
 	visible := !ofAnotherGroup(g, c)
 	if visible && c != nil && c.provisional && g.Owner != c.Owner {
-		// A grant without a group reads shards, which are never provisional.
-		if visible = g.Owner.Group != 0; visible {
+		if visible = g.Rights&chunk.NoProvisional == 0; visible {
 			visible, err = p.isListed(ctx, c)
 		}
 	}

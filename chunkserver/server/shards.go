@@ -34,7 +34,7 @@ func (s *suspects) has(id chunk.ServerID) bool {
 
 // ownGrant reaches shards. It names no group, so a missing shard is not looked up.
 func (s *Server) ownGrant() chunk.Grant {
-	g := chunk.Grant{Cluster: s.cfg.Cluster, Rights: chunk.RightRead | chunk.RightWrite, Expires: s.cfg.Now().Add(10 * time.Minute).Unix()}
+	g := chunk.Grant{Cluster: s.cfg.Cluster, Rights: chunk.RightRead | chunk.RightWrite | chunk.NoProvisional, Expires: s.cfg.Now().Add(10 * time.Minute).Unix()}
 	g.Sign(s.cfg.Key)
 	return g
 }

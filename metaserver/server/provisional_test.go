@@ -64,7 +64,10 @@ func TestOnlyListedCopiesAreServed(t *testing.T) {
 			w.wantServed(writer.welcome.Grant, b.ID, map[chunk.ServerID]string{1: "one"})
 			writer.write(writer.ino, b)
 		}
-		for _, g := range []chunk.Grant{reader, w.worker().Grant(chunk.RightRead)} {
+		ofFsck := w.worker().Grant(chunk.RightRead)
+		ofFsck.Owner.Group = 0
+		ofFsck.Sign(testKey)
+		for _, g := range []chunk.Grant{reader, w.worker().Grant(chunk.RightRead), ofFsck} {
 			w.wantServed(g, b.ID, map[chunk.ServerID]string{1: "one", 2: "one", 3: ""})
 		}
 		w.passUntil("repair", func() bool { return len(w.blockRecord(b.ID).Missing) == 0 })
