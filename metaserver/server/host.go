@@ -382,12 +382,15 @@ func (h *host) watchLeadership(mayServe func() bool) {
 
 // submit proposes an internal operation and waits for its outcome.
 func (h *host) submit(ctx context.Context, op state.Internal) (meta.Result, error) {
-	return h.submitAfter(ctx, nil, op)
+	return h.submitWith(ctx, core.Submit{Op: op})
 }
 
-// submitAfter is submit with a core.Submit.First.
-func (h *host) submitAfter(ctx context.Context, first, op state.Internal) (meta.Result, error) {
-	answer, err := h.calls.ask(ctx, "group.submit", func(token core.Token) core.Event { return core.Submit{Token: token, Op: op, First: first} })
+// submitWith is submit with all fields but the token.
+func (h *host) submitWith(ctx context.Context, ev core.Submit) (meta.Result, error) {
+	answer, err := h.calls.ask(ctx, "group.submit", func(token core.Token) core.Event {
+		ev.Token = token
+		return ev
+	})
 	if err != nil {
 		return nil, err
 	}

@@ -28,6 +28,7 @@ type memGroup struct {
 	waiting      []func()     // poll calls one for each entry that it would wait for
 	users        []core.FileUser
 	beforeSubmit func(state.Internal) error
+	recalled     []*state.Touched // by each merge
 }
 
 const memDrive meta.DriveID = 1
@@ -123,11 +124,12 @@ func (g *memGroup) submit(_ context.Context, op state.Internal) (meta.Result, er
 	return g.apply(state.Item{Internal: op})
 }
 
-func (g *memGroup) submitAfter(ctx context.Context, first, op state.Internal) (meta.Result, error) {
-	if first != nil {
-		_, _ = g.submit(ctx, first) // the core does not report its outcome either
+func (g *memGroup) submitWith(ctx context.Context, ev core.Submit) (meta.Result, error) {
+	g.recalled = append(g.recalled, ev.Only)
+	if ev.First != nil {
+		_, _ = g.submit(ctx, ev.First) // the core does not report its outcome either
 	}
-	return g.submit(ctx, op)
+	return g.submit(ctx, ev.Op)
 }
 
 func (g *memGroup) findUsers(context.Context, meta.DriveID, []meta.Ino) ([]core.FileUser, error) {

@@ -31,15 +31,56 @@ type merger struct {
 
 type mergeGroup interface {
 	stateMachine
-	submitAfter(ctx context.Context, first, op state.Internal) (meta.Result, error)
+	submitWith(context.Context, core.Submit) (meta.Result, error)
 	findUsers(context.Context, meta.DriveID, []meta.Ino) ([]core.FileUser, error)
 	leadingError() error
 }
 
-// run takes a merge through the steps that package state describes. If the caller goes
-// away before the commit, the drive stays as it was. The files' users are looked for while the drive
-// is closed, so a program that comes later reads nothing from before the merge.
+// maxPredictions is how often a merge is tried before it recalls all leases.
+const maxPredictions = 3
+
+var errMispredicted = errors.New("the merge changes more than was recalled")
+
+// run merges with the least disturbance. It first plans while the drive is open, which reads the contents
+// and shows which leases to recall. If the drives change so that those are not enough, it starts over.
+// An undo snapshot can be taken only once, so its rollback recalls all leases.
 func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string) (*meta.MergeReply, error) {
+	for try := 0; try < maxPredictions && undo == ""; try++ {
+		only, err := m.predict(ctx, begin, o, force)
+		if errs.Is(err, errs.Busy) {
+			return nil, err
+		} else if err != nil {
+			only = &state.Touched{} // the attempt reports the error, if it lasts
+		}
+		if reply, err := m.attempt(ctx, begin, o, force, "", only); !errors.Is(err, errMispredicted) {
+			return reply, err
+		}
+	}
+	return m.attempt(ctx, begin, o, force, undo, nil)
+}
+
+func (m *merger) predict(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (*state.Touched, error) {
+	for _, drive := range slices.Compact([]meta.DriveID{begin.From.Drive, begin.Drive}) {
+		if _, err := m.group.submit(ctx, &state.FlushDrive{Drive: drive}); err != nil {
+			return nil, err
+		}
+	}
+	return read(m.group.view, func(v kv.View) (*state.Touched, error) {
+		return state.PredictMerge(v, begin, o, m.clock.Now().UnixNano(), func(files []meta.ReplacedFile) (err error) {
+			if !force {
+				_, err = m.checkUnused(ctx, begin.Drive, files)
+			}
+			return err
+		})
+	})
+}
+
+// attempt takes a merge through the steps that package state describes. If the caller goes
+// away before the commit, the drive stays as it was. The files' users are looked for while the drive
+// is closed, so a program that comes later reads nothing from before the merge. only is as in core.Submit.
+func (m *merger) attempt(
+	ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string, only *state.Touched,
+) (*meta.MergeReply, error) {
 	begin.ID = rand.Uint64() | 1
 	m.running.Store(begin.ID, true)
 	defer m.running.Delete(begin.ID)
@@ -51,7 +92,7 @@ func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOp
 		}
 		return err
 	}
-	_, err := m.group.submitAfter(m.ctx, undoSnapshot(begin, undo), &begin)
+	_, err := m.group.submitWith(m.ctx, core.Submit{First: undoSnapshot(begin, undo), Op: &begin, Only: only})
 	if err == nil {
 		err = m.group.view(func(v kv.View) error {
 			merge, _, err := state.MergeInto(v, begin.Drive)
@@ -60,6 +101,10 @@ func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOp
 			} else if merge.ID != begin.ID {
 				return m.group.leadingError()
 			}
+			effects, err := state.NewMergeEffects(v, begin.Drive)
+			if err != nil {
+				return err
+			}
 			reply, err = merge.StageIf(v, o, m.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
 				if ctx.Err() != nil {
 					return contextError("drive.merge", ctx)
@@ -67,8 +112,7 @@ func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOp
 				if err := checkUndo(v, begin, undo); err != nil {
 					return err
 				}
-				_, err := m.group.submit(m.ctx, page)
-				return err
+				return m.stage(page, effects, only)
 			})
 			return err
 		})
@@ -82,6 +126,18 @@ func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOp
 		return nil, err
 	}
 	return &reply, finishErr
+}
+
+func (m *merger) stage(page *state.StagePatch, effects *state.MergeEffects, recalled *state.Touched) error {
+	if err := effects.Add(page); err != nil {
+		return err
+	}
+	if !effects.IsWithin(recalled) {
+		return errMispredicted
+	}
+	effects.AddEvents(page)
+	_, err := m.group.submit(m.ctx, page)
+	return err
 }
 
 // finish applies or discards the staged patch, and so opens the drive.

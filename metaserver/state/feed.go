@@ -125,6 +125,10 @@ func tell(tx kv.Tx, d *DriveState, op meta.Op, res meta.Result) error {
 	if !ok {
 		return nil
 	}
+	return appendEvent(tx, d, &e)
+}
+
+func appendEvent(tx kv.Tx, d *DriveState, e *feedEvent) error {
 	var f feedState
 	if _, err := load(tx, keyFeedState(d.ID), &f); err != nil {
 		return err
@@ -135,7 +139,7 @@ func tell(tx kv.Tx, d *DriveState, op meta.Op, res meta.Result) error {
 		return nil
 	}
 	f.Last++
-	store(tx, keyFeed(d.ID, f.Last), &e)
+	store(tx, keyFeed(d.ID, f.Last), e)
 	if f.Last > f.Keep {
 		tx.Delete(keyFeed(d.ID, f.Last-f.Keep))
 	}

@@ -48,6 +48,9 @@ func ReadFeed(v kv.View, q *meta.FeedCall, places Places) (r *meta.FeedReply, st
 		return nil, stale, errs.E("feed", errs.Range, "changes were forgotten before they were read", nil).
 			WithHint("look at the files, and follow anew without a cursor")
 	}
+	if _, merging, err := MergeInto(v, d.ID); merging || err != nil { // half a patch has no valid paths
+		return &meta.FeedReply{Root: q.Root, Cursor: q.Cursor}, stale, err
+	}
 	t := teller{v: v, drive: d.ID, space: d.Space(), root: q.Root, deep: q.Recursive, places: places, was: map[meta.Ino]place{}}
 	r = &meta.FeedReply{Root: q.Root, Cursor: min(f.Last, q.Cursor+maxAnswer)}
 	if err := t.read(q.Cursor); err != nil {

@@ -98,7 +98,7 @@ func checkNoMergeInFamily(v kv.View, id meta.LayerID) error {
 	return err
 }
 
-// BeginMerge closes a drive. The leader first recalls all leases on it.
+// BeginMerge closes a drive. The leader first recalls the leases on all that may change.
 type BeginMerge struct {
 	Drive   meta.DriveID
 	ID      uint64       // random
@@ -243,5 +243,8 @@ func (x *Merge) applyPage(tx kv.Tx, st tree.Stamp) error {
 	if err := cmp.Or(driveErr, err); err != nil || len(page.Records) == 0 {
 		return err
 	}
-	return cmp.Or(d.Space().ApplyPatch(tx, st, page.all), interruptFeed(tx, &d))
+	if err := tellPatch(tx, &d, &page); err != nil {
+		return err
+	}
+	return d.Space().ApplyPatch(tx, st, page.all)
 }

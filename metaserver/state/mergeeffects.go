@@ -1,0 +1,203 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"slices"
+
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// A merge disturbs only what it changes: the leader recalls the leases on that, and watchers hear of each change.
+// Beyond these limits it recalls all leases, and tells watchers that they have missed events.
+const (
+	maxMergeEffects     = 8192
+	maxMergeEventsBytes = 128 << 10
+)
+
+// MergeEffects follows the pages of a patch.
+type MergeEffects struct {
+	drive    meta.DriveID
+	patch    *tree.PatchEffects
+	tooLarge bool
+	version  meta.ClusterVersion
+}
+
+// NewMergeEffects takes the view from which the patch is planned.
+func NewMergeEffects(v kv.View, drive meta.DriveID) (*MergeEffects, error) {
+	d, driveErr := LoadDrive(v, drive)
+	version, err := ClusterVersion(v)
+	return &MergeEffects{drive: drive, patch: tree.NewPatchEffects(d.Space(), v), version: version}, errors.Join(driveErr, err)
+}
+
+// PredictMerge returns the Touched of a merge that has not begun, if it were planned now.
+func PredictMerge(v kv.View, begin BeginMerge, o tree.MergeOptions, now int64, check func([]meta.ReplacedFile) error) (*Touched, error) {
+	if err := errors.Join(CheckNotMerging(v, begin.Drive), CheckNotMerging(v, begin.From.Drive)); err != nil {
+		return nil, err
+	}
+	source, err := LoadDrive(v, begin.From.Drive)
+	m := Merge{BeginMerge: begin, Source: layers.Point{Layer: source.Layer}, FirstGroup: unusedGroup}
+	if err == nil && begin.From.Snapshot != "" {
+		var snapshot Snapshot
+		_, snapshot, err = FindSnapshot(v, begin.From.Drive, begin.From.Snapshot)
+		m.Source = snapshot.At
+	}
+	if err != nil {
+		return nil, err
+	}
+	effects, err := NewMergeEffects(v, begin.Drive)
+	if err == nil {
+		_, err = m.StageIf(v, o, now, check, effects.Add)
+	}
+	return effects.Touched(), err
+}
+
+// unusedGroup numbers the new inodes of a prediction. No drive gets that far.
+const unusedGroup = 1 << (62 - meta.SlotBits)
+
+// Add takes the next page.
+func (e *MergeEffects) Add(page *StagePatch) error {
+	for _, r := range page.Records {
+		if e.tooLarge = len(e.patch.Entries)+len(e.patch.Inodes) > maxMergeEffects; e.tooLarge {
+			break
+		}
+		if err := e.patch.Add(r.Key, r.Value); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Touched returns what mounts must not cache when the patch is applied: Names, the attributes of Dirs, and all of Inos.
+// It returns nil for everything, which a directory that moves needs, because it may leave a session's subtree.
+func (e *MergeEffects) Touched() *Touched {
+	if e.tooLarge {
+		return nil
+	}
+	t, remains := &Touched{}, map[meta.Ino]bool{}
+	for _, n := range e.patch.Inodes {
+		switch {
+		case !n.Old.IsDir() || n.New.Nlink == 0:
+			t.Inos = append(t.Inos, n.Old.Ino)
+		case n.Moved:
+			return nil
+		default:
+			t.Dirs, remains[n.Old.Ino] = append(t.Dirs, n.Old.Ino), true
+		}
+	}
+	for _, x := range e.patch.Entries {
+		if remains[x.Dir] { // the record of a directory changes with its entries
+			t.Names = append(t.Names, NameKey{x.Dir, x.Name})
+		}
+		if x.Old != 0 && !remains[x.Old] {
+			t.Inos = append(t.Inos, x.Old)
+		}
+	}
+	slices.Sort(t.Dirs)
+	slices.Sort(t.Inos)
+	slices.SortFunc(t.Names, compareNameKeys)
+	t.Dirs, t.Inos = slices.Compact(t.Dirs), slices.Compact(t.Inos)
+	return t
+}
+
+func compareNameKeys(a, b NameKey) int {
+	return cmp.Or(cmp.Compare(a.Dir, b.Dir), cmp.Compare(a.Name, b.Name))
+}
+
+// IsWithin reports whether the result of Touched is part of an earlier one.
+func (e *MergeEffects) IsWithin(earlier *Touched) bool {
+	if earlier == nil {
+		return true
+	}
+	t := e.Touched()
+	return t != nil && isSubset(t.Names, earlier.Names, compareNameKeys) && isSubset(t.Dirs, earlier.Dirs, cmp.Compare) && isSubset(t.Inos, earlier.Inos, cmp.Compare)
+}
+
+func isSubset[T NameKey | meta.Ino](part, sorted []T, compare func(T, T) int) bool {
+	return !slices.ContainsFunc(part, func(x T) bool {
+		_, found := slices.BinarySearchFunc(sorted, x, compare)
+		return !found
+	})
+}
+
+// feedEvents is the value of a patch's record for the change feed. A page without that record interrupts the feed.
+type feedEvents []feedEvent
+
+// Wire codes the list.
+func (x *feedEvents) Wire(c *wire.Coder) {
+	wire.List(c, (*[]feedEvent)(x), func(c *wire.Coder, e *feedEvent) { e.Wire(c) })
+}
+
+// keyPatchEvents is never stored, because events are numbered from 1.
+func keyPatchEvents(d meta.DriveID) []byte { return keyFeed(d, 0) }
+
+// AddEvents gives a page that Add has taken its record for the change feed. The last page gets all events.
+func (e *MergeEffects) AddEvents(page *StagePatch) {
+	var events feedEvents
+	if page.Commit {
+		events = e.events()
+	}
+	if value := wire.Marshal(nil, recordVersion, &events); e.version >= meta.ClusterV4 && !e.tooLarge && len(value) <= maxMergeEventsBytes {
+		page.Records = append(page.Records, Pair{keyPatchEvents(e.drive), value})
+	}
+}
+
+// events returns an order in which a program could have made the changes. A rename is a removal and a creation.
+func (e *MergeEffects) events() feedEvents {
+	var removed, created, changed feedEvents
+	for _, x := range e.patch.Entries {
+		if x.Old != 0 && (x.New == 0 || x.WasDir) {
+			removed = append(removed, feedEvent{Kind: feedRemoved, Ino: x.Old, At: place{x.Dir, x.Name}})
+		}
+		if x.New != 0 {
+			created = append(created, feedEvent{Kind: feedCreated, Ino: x.New, At: place{x.Dir, x.Name}})
+		}
+	}
+	for _, n := range e.patch.Inodes {
+		switch a, b := &n.Old, &n.New; {
+		case b.Nlink == 0:
+		case a.IsRegular() && a.DataVersion != b.DataVersion:
+			changed = append(changed, feedEvent{Kind: feedWritten, Ino: a.Ino})
+		case a.Mode != b.Mode || a.UID != b.UID || a.GID != b.GID || *a == *b:
+			changed = append(changed, feedEvent{Kind: feedAttrsSet, Ino: a.Ino})
+		}
+	}
+	removed.sortParentsFirst()
+	slices.Reverse(removed)
+	created.sortParentsFirst()
+	return slices.Concat(removed, created, changed)
+}
+
+func (x feedEvents) sortParentsFirst() {
+	parents := map[meta.Ino]meta.Ino{}
+	for _, e := range x {
+		parents[e.Ino] = e.At.Dir
+	}
+	depth := func(e feedEvent) (n int) {
+		for dir := e.At.Dir; parents[dir] != 0; dir = parents[dir] {
+			n++
+		}
+		return n
+	}
+	slices.SortStableFunc(x, func(a, b feedEvent) int { return cmp.Compare(depth(a), depth(b)) })
+}
+
+// tellPatch removes a page's record for the change feed, and carries it out.
+func tellPatch(tx kv.Tx, d *DriveState, page *StagePatch) error {
+	last := len(page.Records) - 1
+	if !bytes.Equal(page.Records[last].Key, keyPatchEvents(d.ID)) {
+		return interruptFeed(tx, d)
+	}
+	var events feedEvents
+	err := decode(page.Records[last].Value, &events)
+	page.Records = page.Records[:last]
+	for i := 0; i < len(events) && err == nil && d.Feed; i++ {
+		err = appendEvent(tx, d, &events[i])
+	}
+	return err
+}
