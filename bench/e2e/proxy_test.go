@@ -45,6 +45,7 @@ func TestMountThroughProxy(t *testing.T) {
 		}
 	}
 	exchange(t, "first")
+	c.Do("fsck") // it reads the guest's blocks too
 
 	t.Run("reaches only servers", func(t *testing.T) {
 		connect := func(addr string) (*http.Response, net.Conn) {

@@ -22,7 +22,7 @@ and the path within the drive. A rename is RENAME with the old path, then CREATE
 control characters are quoted. Changes appear when they reach the servers, normally within 0.5 s.
 
 READY comes first; no later change is missed. OVERFLOW means that the command fell more than 16,384 changes
-behind and skipped some, or that a merge or rollback has changed the drive: scan the files again.`,
+behind and skipped some, or that a merge or rollback has changed thousands of files: scan the files again.`,
 		Args: []Arg{
 			{Name: "DRIVE", Help: "name of the drive"},
 			{Name: "PATH", Optional: true, Help: "directory in the drive (default: its root, or the token's subtree)"},
