@@ -25,7 +25,7 @@ func FuzzDecoders(f *testing.F) {
 		new(DriveState),
 		new(DropDrive),
 		new(Entry),
-		new(feedEvent),
+		new(feedEvent), new(feedEvents),
 		new(feedState),
 		new(Follow),
 		new(ForgetFreed),

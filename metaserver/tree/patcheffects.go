@@ -1,8 +1,6 @@
 package tree
 
 import (
-	"cmp"
-
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 )
@@ -41,8 +39,8 @@ func (e *PatchEffects) Add(k, val []byte) error {
 	case prefixEntry:
 		var before, after entry
 		_, err := get(e.view, k, &before)
-		if len(val) > 0 {
-			err = cmp.Or(err, decode(k, val, &after))
+		if err == nil && len(val) > 0 {
+			err = decode(k, val, &after)
 		}
 		e.Entries = append(e.Entries, ChangedEntry{meta.Ino(keyInt(k, 1)), entryName(k), before.Ino, after.Ino, before.Type == meta.ModeDir})
 		return err
