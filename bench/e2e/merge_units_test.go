@@ -146,5 +146,22 @@ conflict: /level (modified in stores, modified in stores-1): it is the data dire
 		c.Do("drive", "merge", "busy", "--theirs")
 		wantText(t, "after a conflict", parent.sh(state), "main busy\nreplaced/main joined\n?? more.txt\n?? one.txt\n?? two.txt\n")
 	})
+
+	// The pack is too large to be read whole, and a worktree names its repository by a relative path.
+	t.Run("nested repositories", func(t *testing.T) {
+		parent := newForkedDrive(t, c, "nested", `git init -q -b main lib; cd lib; seq 100 >f; git add f; git commit -qm base; cd ..
+			git clone -q --bare lib bare; git clone -q lib app; cd app; git -c protocol.file.allow=always submodule -q add ../lib sub
+			head -c 5000000 /dev/urandom >big; git add .; git commit -qm big; git worktree add -q ../tree
+			echo 'gitdir: ../app/.git/worktrees/tree' >../tree/.git; echo ../../../../tree/.git >.git/worktrees/tree/gitdir; git config gc.worktreePruneExpire never`)
+		fork := parent.fork("nested-1")
+		const work = `for d in app/sub app tree; do (cd $d; sed -i %[1]sd f; git commit -qam %[1]s); done; git -C app/sub push -q ../../bare main
+			sed -i %[1]sd app/f; git -C app stash -q; git -C app gc -q; git -C bare gc -q`
+		parent.sh(fmt.Sprintf(work, "1"))
+		fork.sh(fmt.Sprintf(work, "90"))
+		c.Do("drive", "merge", fork.name)
+		wantText(t, "the repositories", parent.sh(`for d in app/sub app bare; do git -C $d fsck --strict --no-dangling 2>&1
+			git -C $d for-each-ref --format='%(refname)' '**/from-*/**' | sed 's,.*from-nested-1/,,; s,/.*,,' | xargs; done
+			for d in app/sub app tree; do git -C $d status --short; wc -l <$d/f; done`), "main\nstash main tree\nmain\n M f\n98\n M f\n m sub\n98\n M f\n98\n")
+	})
 	c.Do("fsck")
 }
