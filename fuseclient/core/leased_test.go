@@ -545,6 +545,32 @@ func TestMapOfALargeFileIsCachedInParts(t *testing.T) {
 	}
 }
 
+func TestMapsExpire(t *testing.T) {
+	for name, expire := range map[string]func(*harness){
+		"a new stream": func(h *harness) {
+			h.streamDown()
+			h.streamUp()
+			h.welcome(h.c.ses.id)
+		},
+		"its lifetime": func(h *harness) {
+			h.c.reads.mapsExpiredAt -= Time(meta.MapLifetime)
+			h.frame(&meta.Renewed{})
+		},
+	} {
+		h, attr := withCredit(t), regular(10, 100, 3)
+		h.hold(meta.LeaseRead, attr)
+		h.readVia(10, &meta.MapResult{Attr: attr, Covered: meta.MaxSize}, readGrants(10)...)
+		h.frame(&meta.Renewed{})
+		if !h.c.reads.maps.Has(10) {
+			t.Fatal("the map is not cached")
+		}
+		expire(h)
+		if h.c.reads.maps.Has(10) {
+			t.Errorf("the map outlasts %s", name)
+		}
+	}
+}
+
 // A map may arrive with two overwrites in it before either is acknowledged. The
 // first acknowledgement must not bring back the older data.
 func TestMapNewerThanTheAcknowledgedWrite(t *testing.T) {

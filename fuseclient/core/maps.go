@@ -38,6 +38,14 @@ func (rp *readPlanner) dropMap(ino meta.Ino) {
 	rp.maps.Drop(ino)
 }
 
+// expireMaps empties the cache: see meta.MapLifetime.
+func (rp *readPlanner) expireMaps() {
+	for _, ino := range rp.maps.Files() {
+		rp.maps.Drop(ino)
+	}
+	rp.mapsExpiredAt = rp.c.now
+}
+
 // keepsMap reports whether a synchronous mutation updates the cached map when it is done,
 // instead of dropping it. That is so for a hole in a file that nobody else can change.
 func (rp *readPlanner) keepsMap(op meta.Op) bool {

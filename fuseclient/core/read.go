@@ -21,6 +21,8 @@ type readPlanner struct {
 	c        *Client
 	maps     *extentmap.Cache
 	lastMiss meta.Ino // the last file that missed the map cache
+
+	mapsExpiredAt Time
 }
 
 // pendingRead is a ReadFile that waits for an extent map.

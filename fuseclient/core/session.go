@@ -198,6 +198,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 	ses.c.leases.extendValidity(ses.helloAt)
 	ses.renewAt = ses.helloAt + ses.renewEvery()
 	ses.resetBackoff()
+	ses.c.reads.expireMaps()
 	ses.c.log.refused, ses.c.wb.buf.window = false, 0
 	ses.c.watch.streamUp() // before Reclaim, which unblocks other sessions' changes
 	switch {
@@ -230,6 +231,9 @@ func (ses *session) renewEvery() Time {
 func (ses *session) onRenewed(f *meta.Renewed) {
 	seq := f.Seq
 	ses.setWallClock(f.Now)
+	if ses.c.now-ses.c.reads.mapsExpiredAt > Time(meta.MapLifetime)-ses.ttl { // until the next renewal
+		ses.c.reads.expireMaps()
+	}
 	for len(ses.renewals) > 0 && ses.renewals[0].seq <= seq {
 		if ses.renewals[0].seq == seq {
 			ses.validUntil, ses.expiryWarned = ses.renewals[0].at+ses.ttl, false

@@ -78,6 +78,9 @@ func (c *blockChecker) check(ctx context.Context, id meta.SessionID, requests []
 		if log, _ := b.ID.InLog(); log == state.NewWriteLog(&session).ID {
 			err = errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("block %s is a record of a write log", b.ID), nil)
 		}
+		if c.env.Publications.WasDeleted(b.ID) {
+			err = errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("block %s has the id of a deleted one", b.ID), nil)
+		}
 		if !c.env.Publications.Begin(id, b.ID) {
 			err = errs.E(opCheckBlocks, errs.Invalid, "too many blocks wait to be published", nil)
 		}

@@ -302,6 +302,19 @@ func TestDelayedWriteCannotReviveABlock(t *testing.T) {
 	}
 }
 
+// A mount's map may name a block that compaction has freed.
+func TestIDOfADeletedBlockIsRefused(t *testing.T) {
+	w, d := upgradedWorld(t)
+	g, b := w.guest(d, nil), w.placed(chunk.BlockID{1}, 1, 2, 3)
+	g.store(b.ID, "one", 1, 2, 3)
+	g.write(g.ino, b)
+	g.free(g.ino, b)
+	w.deleteFreed(b.ID)
+	g.store(b.ID, "two", 1, 2, 3)
+	g.op(99, publishing(g.ino, b))
+	wantError(t, g.answer(), errs.Invalid, "deleted")
+}
+
 func TestLateCopiesAreCompared(t *testing.T) {
 	w, d := upgradedWorld(t)
 	g, b := w.guest(d, untrusted), w.placed(chunk.BlockID{1}, 1)

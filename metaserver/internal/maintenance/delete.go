@@ -99,7 +99,7 @@ func (m *Worker) deleteFreed(ctx context.Context, list []tree.FreedBlock) error 
 	for _, s := range m.Map.ChunkServers { // a modified client may have stored copies on any
 		servers[s.ID] = true
 	}
-	m.Publications.noteDeleted(blocks)
+	m.Publications.noteDeleted(blocks, m.Clock.Mono())
 	failed := map[chunk.ServerID]bool{}
 	var all []error
 	for id := range servers { // the order does not matter

@@ -18,6 +18,10 @@ const maxPending = 1 << 18
 type Publications struct {
 	mu        sync.Mutex // leaf
 	bySession map[meta.SessionID]map[chunk.BlockID]pendingBlock
+
+	// deleted has the blocks that were deleted since rotatedAt, and in at least meta.MapLifetime before it.
+	deleted   [2]map[chunk.BlockID]struct{}
+	rotatedAt int64
 }
 
 // pendingBlock stays until its session is swept if a Write is dropped with its stream.
@@ -92,9 +96,15 @@ func (p *Publications) Clear() {
 }
 
 // noteDeleted must come before the records of freed blocks are removed.
-func (p *Publications) noteDeleted(ids []chunk.BlockID) {
+func (p *Publications) noteDeleted(ids []chunk.BlockID, now int64) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if p.deleted[0] == nil || now-p.rotatedAt > int64(meta.MapLifetime) {
+		p.deleted[0], p.deleted[1], p.rotatedAt = map[chunk.BlockID]struct{}{}, p.deleted[0], now
+	}
+	for _, id := range ids {
+		p.deleted[0][id] = struct{}{}
+	}
 	for _, blocks := range p.bySession {
 		for _, id := range ids {
 			if b, ok := blocks[id]; ok {
@@ -102,6 +112,15 @@ func (p *Publications) noteDeleted(ids []chunk.BlockID) {
 			}
 		}
 	}
+}
+
+// WasDeleted reports whether a mount's extent map may still name a deleted block with this id.
+func (p *Publications) WasDeleted(id chunk.BlockID) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	_, recently := p.deleted[0][id]
+	_, earlier := p.deleted[1][id]
+	return recently || earlier
 }
 
 // beginDeletion is Begin for an unpublished block that is about to be deleted. It reports false
