@@ -452,9 +452,12 @@ func (o *oracle) replied(c *client, f *meta.Reply) {
 // read was sent, that gives the answer. Taking the first one for each read, in
 // the order of the answers, finds a linear history if there is one.
 func (o *oracle) readDone(c *client, x *sentOp, got meta.Outcome) {
-	enc := encodeOutcome(got)
+	enc, op := encodeOutcome(got), x.op
+	if absent, ok := got.Result.(*meta.NamesResult); ok && op.Kind() == meta.KindFindAbsent { // it may leave names out
+		op = &meta.FindAbsent{Dir: op.(*meta.FindAbsent).Dir, Names: absent.Names}
+	}
 	for i := max(x.floor, 1); i <= uint64(len(o.views)); i++ {
-		res, err := state.Read(o.views[i-1], theDrive, x.op)
+		res, err := state.Read(o.views[i-1], theDrive, op)
 		want := meta.Outcome{Result: res}
 		if err != nil {
 			want = meta.Failed(err)

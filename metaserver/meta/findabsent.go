@@ -7,7 +7,7 @@ const MaxAbsentNames = 256
 
 // FindAbsent asks which of some names a directory lacks. If the reply repeats the session's access lease
 // on the directory, that lease also covers their absence, until the session's next FindAbsent.
-// It needs ClusterV4. Result: *NamesResult.
+// Names that are being changed may be left out. It needs ClusterV4. Result: *NamesResult.
 type FindAbsent struct {
 	Dir   Ino
 	Names []string
