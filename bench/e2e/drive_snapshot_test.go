@@ -154,6 +154,8 @@ M /symlink
 	c.Do("drive", "merge", "two", "--theirs")
 	wantText(t, "merged files", must(t, parent, "cat", "src/main", "added", "own"), "two\ntwo\nparent")
 
+	checkMergedContents(t, c)
+
 	// The last fork has blocks of its deleted parent and of a deleted sibling, also after a restore.
 	c.Do("drive", "fork", "demo", "last")
 	want := describeFiles(t, parent)

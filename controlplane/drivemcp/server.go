@@ -90,7 +90,7 @@ func NewServer(c Config) *mcp.Server {
 		addTool(s, "fork", meta.AppendOnly, s.fork,
 			"Create a writable copy of the drive, which copies no data. To work in it, pass its name as the argument fork of the other tools.")
 		addTool(s, "diff", meta.ReadOnly, s.diff, "List what a fork has changed, or what has changed since a snapshot.")
-		addTool(s, "merge", meta.ReadWrite, s.merge, "Apply the changes of a fork to the drive, completely or not at all. Files are merged whole.")
+		addTool(s, "merge", meta.ReadWrite, s.merge, "Apply the changes of a fork to the drive, completely or not at all. Text is merged by lines.")
 	}
 	return s.mcp
 }

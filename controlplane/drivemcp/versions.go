@@ -96,6 +96,15 @@ type mergeArgs struct {
 	Fork   string `json:"fork"`
 	Prefer string `json:"prefer,omitempty" jsonschema:"Who wins conflicts: ours is the drive, theirs the fork. By default they stop the merge"`
 	DryRun bool   `json:"dryRun,omitempty" jsonschema:"Answer as a merge would, but change nothing"`
+
+	Ours       []string `json:"ours,omitempty" jsonschema:"Paths in which ours wins conflicts"`
+	Theirs     []string `json:"theirs,omitempty" jsonschema:"Paths in which theirs wins conflicts"`
+	Path       string   `json:"path,omitempty" jsonschema:"Merge only this file or directory"`
+	Exclude    []string `json:"exclude,omitempty" jsonschema:"Patterns to leave out, as in .gitignore"`
+	Gitignore  bool     `json:"gitignore,omitempty" jsonschema:"Leave out what .gitignore files match"`
+	WholeFiles bool     `json:"wholeFiles,omitempty" jsonschema:"Do not merge by lines"`
+	Update     bool     `json:"update,omitempty" jsonschema:"Merge the drive into the fork instead; ours is then the fork"`
+	Markers    bool     `json:"markers,omitempty" jsonschema:"With update: write conflict markers into the fork. Edit them away, then merge"`
 }
 
 type mergeResult struct {
@@ -105,6 +114,7 @@ type mergeResult struct {
 	Removed   uint64   `json:"removed"`
 	Conflicts []string `json:"conflicts,omitempty"`
 	KeptRefs  []string `json:"keptRefs,omitempty"`
+	LeftOut   uint64   `json:"leftOut,omitempty"`
 	Truncated string   `json:"truncated,omitempty"`
 }
 
@@ -120,8 +130,14 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 	if err != nil {
 		return out, err
 	}
-	r, err := s.Meta.MergeWith(ctx, fork.Info.Name, meta.MergeCall{Prefer: prefer, DryRun: in.DryRun})
-	out = mergeResult{Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed}
+	if in.Update && (fork.Path != "/" || fork.Mode != meta.ReadWrite) {
+		return out, denied("update needs write access to all of fork %s, but yours is %s at %s", fork.Name, fork.Mode, fork.Path)
+	}
+	r, err := s.Meta.MergeWith(ctx, fork.Info.Name, meta.MergeCall{Prefer: prefer, DryRun: in.DryRun, Options: &meta.MergeOptions{
+		Update: in.Update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
+		Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore,
+	}})
+	out = mergeResult{Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, LeftOut: r.LeftOut}
 	var room budget
 	for _, c := range r.Conflicts {
 		if len(out.Conflicts) < maxConflicts && room.take(len(c.Path)) {
@@ -136,9 +152,9 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 	if r.ConflictCount > uint64(len(out.Conflicts)) {
 		out.Truncated = fmt.Sprintf("there are %d conflicts; diff lists the fork's changes", r.ConflictCount)
 	}
-	if err == nil && r.ConflictCount > 0 && prefer == "" {
+	if err == nil && r.Stopped(prefer) {
 		err = invalid("nothing was merged, because both sides have changed %d paths, among them %q; "+
-			"set prefer to ours for the drive's versions, or to theirs for the fork's", r.ConflictCount, out.Conflicts)
+			"set prefer to ours or theirs, or set update and markers to resolve text in the fork", r.ConflictCount, out.Conflicts)
 	}
 	return out, err
 }

@@ -257,12 +257,6 @@ type MergeCall struct {
 	Options *MergeOptions `json:",omitempty"`
 }
 
-// MergeOptions says how a merge treats files.
-type MergeOptions struct {
-	// WholeFiles looks into no file and follows no rename: a path that both sides changed is a conflict.
-	WholeFiles bool `json:",omitempty"`
-}
-
 // MergeReply is the result of a merge or a rollback.
 type MergeReply struct {
 	Target  string // the drive that is changed
@@ -274,6 +268,9 @@ type MergeReply struct {
 	Conflicts     []Conflict `json:",omitempty"` // the first MaxListedConflicts
 	KeptRefs      []KeptRef  `json:",omitempty"` // likewise
 
+	Resolved uint64 `json:",omitempty"` // conflicts that have a Resolution
+	LeftOut  uint64 `json:",omitempty"` // changed files and directories that the options exclude
+
 	Unchecked []string `json:",omitempty"` // see CheckUnusedReply
 }
 
@@ -281,7 +278,8 @@ type MergeReply struct {
 type Conflict struct {
 	Path         []byte
 	Ours, Theirs DiffKind
-	Reason       string `json:",omitempty"` // why several files are one conflict
+	Resolution   MergeSide `json:",omitempty"` // the side that wins, or MergeMarkers
+	Reason       string    `json:",omitempty"` // why several files are one conflict
 }
 
 // KeptRef is a git ref that both sides have changed. The value that lost is in the new ref As.

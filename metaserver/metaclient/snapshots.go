@@ -86,8 +86,15 @@ func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, 
 	return c.MergeWith(ctx, fork, meta.MergeCall{Prefer: prefer, DryRun: dryRun})
 }
 
-// MergeWith is Merge with the Prefer, DryRun and Force of call.
+// MergeWith is Merge with the Prefer, DryRun, Force and Options of call.
 func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall) (r meta.MergeReply, err error) {
+	if call.Options != nil && call.Options.NeedsV4() { // an older leader would ignore them, and merge everything
+		if m, err := c.Map(ctx); err != nil {
+			return r, err
+		} else if m.ClusterVersion < meta.ClusterV4 {
+			return r, errs.E("", errs.Version, "this option of a merge needs cluster version 4", nil).WithHint("upgrade and start all metadata servers")
+		}
+	}
 	d, err := c.findLiveDrive(ctx, fork)
 	if err == nil {
 		call.Group, call.Drive, call.Request = d.Group, d.ID, rand.Uint64()

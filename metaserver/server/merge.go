@@ -50,27 +50,35 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if err != nil {
 		return nil, err
 	}
-	var parent state.DriveState
 	o := tree.MergeOptions{Prefer: q.Prefer, Contents: tree.NewMergeContents(&blockReader{ctx: ctx, host: h})}
 	if q.Options != nil {
 		o.MergeOptions = *q.Options
 	}
+	if err := o.Normalize(); err != nil {
+		return nil, err
+	}
+	if o.NeedsV4() && h.clusterVersion() < meta.ClusterV4 {
+		return nil, errOldCluster("this option of a merge needs", meta.ClusterV4)
+	}
+	var source, target state.DriveState
 	err = h.view(func(v kv.View) (err error) {
-		if _, parent, err = state.ForkMerge(v, q.Drive); err != nil {
-			return err
+		if _, target, err = state.ForkMerge(v, q.Drive); err == nil {
+			source, err = state.LoadDrive(v, q.Drive)
 		}
-		d, err := state.LoadDrive(v, q.Drive)
-		o.Fork = d.Name
 		return err
 	})
 	if err != nil {
 		return nil, err
 	}
-	fork := meta.Version{Drive: q.Drive}
-	if !q.DryRun {
-		return h.merger.run(ctx, state.BeginMerge{Drive: parent.ID, From: fork, Request: q.Request}, o, q.Force, "")
+	if o.Update {
+		source, target = target, source
 	}
-	reply, err := read(s.replicas.flushed(ctx, q.Group, fork, meta.Version{Drive: parent.ID}), func(v kv.View) (meta.MergeReply, error) {
+	o.Fork, o.Target = source.Name, target.Name
+	from := meta.Version{Drive: source.ID}
+	if !q.DryRun {
+		return h.merger.run(ctx, state.BeginMerge{Drive: target.ID, From: from, Request: q.Request}, o, q.Force, "")
+	}
+	reply, err := read(s.replicas.flushed(ctx, q.Group, from, meta.Version{Drive: target.ID}), func(v kv.View) (meta.MergeReply, error) {
 		return state.PreviewMergeWith(v, q.Drive, o)
 	})
 	return &reply, err

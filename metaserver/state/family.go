@@ -93,7 +93,7 @@ func ForkMerge(v kv.View, fork meta.DriveID) (m tree.Merge, parent DriveState, e
 	if err != nil {
 		return m, parent, err
 	}
-	since, err := parent.Space().MergeBase(v, l)
+	since, err := commonBase(v, parent.Space(), d.Space(), l)
 	return tree.Merge{Base: spaceAt(since), Ours: parent.Space(), Theirs: d.Space()}, parent, err
 }
 

@@ -102,7 +102,7 @@ func checkNoMergeInFamily(v kv.View, id meta.LayerID) error {
 type BeginMerge struct {
 	Drive   meta.DriveID
 	ID      uint64       // random
-	From    meta.Version // a fork of the drive or, for a rollback, a snapshot of it
+	From    meta.Version // a fork of the drive, its parent for an update or, for a rollback, a snapshot of it
 	Request uint64       // the same for each attempt of a call; see MergeReceipt
 }
 
@@ -212,28 +212,9 @@ func (x *AdvanceMerge) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, 
 	}
 	tx.Delete(keyMerge(m.Drive))
 	if m.Committed && !m.IsRollback() {
-		return nil, m.keepSource(tx)
+		return nil, m.keepSource(tx, st.Version)
 	}
 	return nil, layers.Release(tx, m.Source)
-}
-
-// keepSource makes the source the base of the fork's next merge. An earlier base stays
-// if a rollback of the parent can return to it.
-func (x *Merge) keepSource(tx kv.Tx) error {
-	fork, forkErr := layers.Get(tx, x.Source.Layer)
-	snapshots, err := Snapshots(tx, x.Drive)
-	if err := cmp.Or(forkErr, err); err != nil {
-		return err
-	}
-	needed := map[layers.Point]bool{}
-	for _, s := range snapshots {
-		base, err := s.Space().MergeBase(tx, fork)
-		if err != nil {
-			return err
-		}
-		needed[base] = true
-	}
-	return layers.AddMerged(tx, x.Source, needed)
 }
 
 func (x *Merge) applyPage(tx kv.Tx, st tree.Stamp) error {

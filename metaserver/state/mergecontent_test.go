@@ -1,11 +1,13 @@
 package state
 
 import (
+	"fmt"
 	"path"
 	"strings"
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -75,7 +77,12 @@ func (w *mergeWorld) mergeInto(target string, o tree.MergeOptions) meta.MergeRep
 	if o.Contents == nil {
 		o.Contents = tree.NewMergeContents(w)
 	}
-	w.do(&BeginMerge{Drive: d.id, ID: 1, From: meta.Version{Drive: 3 - d.id}})
+	return w.runPatch(d, meta.Version{Drive: 3 - d.id}, o)
+}
+
+func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOptions) meta.MergeReply {
+	w.t.Helper()
+	w.do(&BeginMerge{Drive: d.id, ID: 1, From: from})
 	m, _, err := MergeInto(w.view(), d.id)
 	w.must(err)
 	reply, err := m.StageIf(w.view(), o, w.now(), nil, func(page *StagePatch) error { w.do(page); return nil })
@@ -109,12 +116,22 @@ func (w *mergeWorld) play(steps string) (conflicts []string) {
 		switch {
 		case step == "fork":
 			w.fork()
+		case words[0] == "has":
+			if got, want := w.listing(words[1]), strings.Join(words[2:], " "); got != want {
+				w.t.Errorf("%s has %q, want %q", words[1], got, want)
+			}
 		case d == nil:
 			for _, c := range w.playMerge(words).Conflicts {
 				conflicts = append(conflicts, string(c.Path))
 			}
 		case words[1] == "put":
 			w.put(d, "/"+words[2], strings.Join(strings.Split(words[3], ""), "\n")+"\n")
+		case words[1] == "line":
+			w.put(d, "/"+words[2], words[3])
+		case words[1] == "snapshot":
+			w.do(&CreateSnapshot{Drive: d.id, Name: "s"})
+		case words[1] == "rollback":
+			w.runPatch(d, meta.Version{Drive: d.id, Snapshot: "s"}, tree.MergeOptions{})
 		case words[1] == "mv":
 			w.move(d, "/"+words[2], "/"+words[3])
 		case words[1] == "rm":
@@ -132,15 +149,44 @@ func (w *mergeWorld) play(steps string) (conflicts []string) {
 
 func (w *mergeWorld) playMerge(words []string) meta.MergeReply {
 	var o tree.MergeOptions
+	o.Update = words[0] == "update"
 	for _, word := range words[1:] {
-		switch word {
+		switch name, value, _ := strings.Cut(word, "="); name {
 		case "whole":
 			o.WholeFiles = true
+		case "markers":
+			o.Markers = true
+		case "gitignore":
+			o.Gitignore = true
+		case "exclude":
+			o.Exclude = append(o.Exclude, value)
+		case "path":
+			o.Path = meta.RawPath(value)
+		case "keep":
+			o.Ours = append(o.Ours, meta.RawPath(value))
+		case "take":
+			o.Theirs = append(o.Theirs, meta.RawPath(value))
 		default:
 			o.Prefer = meta.MergeSide(word)
 		}
 	}
+	w.must(o.Normalize())
+	if o.Update {
+		return w.mergeInto("F", o)
+	}
 	return w.mergeInto("P", o)
+}
+
+// deleteDrives checks that no pin and no block outlives them.
+func (w *mergeWorld) deleteDrives() {
+	for _, name := range []string{"P", "F"} {
+		w.deleteDrive(w.drives[name])
+		for w.do(&Reclaim{Budget: 500}).(*meta.BytesResult).Data[0] != 1 {
+		}
+		w.prune()
+		w.must(CheckFamilies(w.view(), w.problem))
+	}
+	w.must(layers.EachValue(w.view(), 'E', func(key, _ []byte) error { return fmt.Errorf("the extent %q is left", key) }))
 }
 
 type mergeCase struct{ steps, conflicts, want string }
@@ -154,6 +200,7 @@ func runMergeCases(t *testing.T, cases []mergeCase) {
 			if got := w.listing("P"); got != c.want || conflicts != c.conflicts {
 				t.Errorf("got %q with conflicts %q, want %q with %q", got, conflicts, c.want, c.conflicts)
 			}
+			w.deleteDrives()
 		})
 	}
 }

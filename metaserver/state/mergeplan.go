@@ -33,7 +33,11 @@ func (x *Merge) StageIf(
 	d, err := LoadDrive(v, x.Drive)
 	merge, quota := tree.Merge{Base: d.Space(), Ours: d.Space()}, tree.Unlimited
 	if err == nil && !x.IsRollback() {
-		merge, d, err = ForkMerge(v, x.From.Drive)
+		fork := x.From.Drive
+		if o.Update {
+			fork = x.Drive
+		}
+		merge, d, err = directedMerge(v, fork, o.Update)
 		quota = d.available(Reserved{})
 	}
 	if err != nil {
@@ -48,7 +52,7 @@ func (x *Merge) StageIf(
 		return meta.MergeReply{}, err
 	}
 	plan.Summary.Target = d.Name
-	if plan.Summary.ConflictCount > 0 && o.Prefer == "" {
+	if plan.Summary.Stopped(o.Prefer) {
 		return plan.Summary, nil
 	}
 	page, size := &StagePatch{Drive: x.Drive, ID: x.ID}, 0
@@ -77,8 +81,8 @@ func PreviewMerge(v kv.View, fork meta.DriveID, prefer meta.MergeSide) (meta.Mer
 
 // PreviewMergeWith is PreviewMerge with options.
 func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.MergeReply, error) {
-	merge, parent, err := ForkMerge(v, fork)
-	if err := cmp.Or(err, CheckNotMerging(v, fork), CheckNotMerging(v, parent.ID)); err != nil {
+	merge, target, err := directedMerge(v, fork, o.Update)
+	if err := cmp.Or(err, CheckNotMerging(v, merge.Ours.Drive), CheckNotMerging(v, merge.Theirs.Drive)); err != nil {
 		return meta.MergeReply{}, err
 	}
 	merge.Options = &o
@@ -86,9 +90,9 @@ func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.M
 	if err != nil {
 		return meta.MergeReply{}, err
 	}
-	plan.Summary.Target = parent.Name
-	if plan.Summary.ConflictCount == 0 || o.Prefer != "" { // it would go on to check the quota
-		err = plan.Patch(tree.PatchOptions{Quota: parent.available(Reserved{})}, nil)
+	plan.Summary.Target = target.Name
+	if !plan.Summary.Stopped(o.Prefer) { // it would go on to check the quota
+		err = plan.Patch(tree.PatchOptions{Quota: target.available(Reserved{})}, nil)
 	}
 	return plan.Summary, err
 }

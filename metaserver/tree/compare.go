@@ -17,9 +17,11 @@ type side struct {
 	Space
 	v   kv.View
 	raw kv.View // of the whole group
+
+	hidden hiddenNames
 }
 
-func (s Space) side(v kv.View) side { return side{s, s.view(v), v} }
+func (s Space) side(v kv.View) side { return side{Space: s, v: s.view(v), raw: v} }
 
 // comparedFile is an inode of any type on one side. nil is a path that does not exist.
 type comparedFile struct {
@@ -63,7 +65,7 @@ func (s side) largeXattrs(n *inode) (map[string]string, error) {
 
 // find returns the file of a name, or nil if there is none or dir is not a directory.
 func (s side) find(dir *comparedFile, name string) (*comparedFile, error) {
-	if !dir.isDir() {
+	if !dir.isDir() || s.hidden.has(dir.Ino, name) {
 		return nil, nil
 	}
 	e, ok, err := s.entry(s.v, dir.Ino, name)
@@ -76,7 +78,7 @@ func (s side) find(dir *comparedFile, name string) (*comparedFile, error) {
 func (s side) eachEntry(dir meta.Ino, fn func(name string, ino meta.Ino) error) error {
 	return scanPrefix(s.v, key(prefixEntry, uint64(s.Layer), uint64(dir)), func(k, val []byte) error {
 		var e entry
-		if err := decode(k, val, &e); err != nil {
+		if err := decode(k, val, &e); err != nil || s.hidden.has(dir, entryName(k)) {
 			return err
 		}
 		return fn(entryName(k), e.Ino)
@@ -175,7 +177,7 @@ func compareAt(old, new side, path []string) (*pathDiff, error) {
 	if a == nil && b == nil {
 		return nil, errs.E("", errs.NotExist, "the path exists in neither version", nil).WithHint("give it from the root of the drive")
 	}
-	if old.Layer == new.Layer && old.Pin == new.Pin {
+	if old.Layer == new.Layer && old.Pin == new.Pin && old.hidden.list == nil {
 		return nil, nil
 	}
 	c := &comparison{old: old, new: new, suspects: map[meta.Ino][]string{}}
@@ -212,6 +214,12 @@ func (c *comparison) findSuspects() error {
 			err = cmp.Or(err, climb(dir))
 		}
 		return cmp.Or(nameErr, err)
+	}
+	for _, e := range c.old.hidden.list {
+		c.suspects[e.dir] = append(c.suspects[e.dir], e.name)
+		if err := climb(e.dir); err != nil {
+			return err
+		}
 	}
 	var err error
 	for _, prefix := range []byte{prefixEntry, prefixInode, prefixXattr} {

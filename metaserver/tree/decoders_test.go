@@ -21,6 +21,7 @@ func FuzzDecoders(f *testing.F) {
 		new(extent),
 		new(freed),
 		new(inode),
+		new(mergeMark),
 		new(orphan),
 		new(Relocation),
 		new(repair),

@@ -21,12 +21,13 @@ type MergeOptions struct {
 	meta.MergeOptions
 	Prefer   meta.MergeSide // instead of Merge.Prefer
 	Fork     string         // the name of Theirs
+	Target   string         // the name of Ours
 	Contents *MergeContents // without it, no file can be read
 }
 
 // MergePlan is what a Merge will do to Ours. It is valid while its view is.
 type MergePlan struct {
-	// Summary has the counts and conflicts. Without Merge.Prefer the counts leave conflicts out.
+	// Summary has the counts and conflicts. The counts leave out the conflicts without a resolution.
 	Summary meta.MergeReply
 
 	base, ours, theirs side
@@ -37,6 +38,10 @@ type MergePlan struct {
 	writtenBytes       int
 	budget             pathBudget
 	unitRules          []fileunit.Rule // of the directories so far
+	splitConflict      error           // the options choose a side for a part of a conflict
+	// crossed says that the base is a state of our drive, which they got by an update or a
+	// merge. Their copies of its files then have other numbers and times.
+	crossed bool
 	linkPlan
 	renamePlan
 }
@@ -62,36 +67,47 @@ const maxAttempts = 4
 
 // Plan decides the merge, and changes nothing.
 func (m Merge) Plan(v kv.View) (*MergePlan, error) {
-	p := m.emptyPlan(v)
+	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v)}
+	p.options = *cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}})
+	p.options.Prefer = cmp.Or(p.options.Prefer, m.Prefer)
+	if err := p.checkOptions(); err != nil {
+		return nil, err
+	}
+	if err := p.readBaseMark(); err != nil {
+		return nil, err
+	}
 	changes, err := compareAt(p.base, p.theirs, nil)
+	if err == nil {
+		changes, err = p.filter(changes)
+	}
 	if changes == nil || err != nil {
 		return p, err
 	}
+	return p.planChanges(changes)
+}
+
+// planChanges returns a copy of p that has decided their changes.
+func (p *MergePlan) planChanges(changes *pathDiff) (*MergePlan, error) {
 	root, rootErr := p.ours.file(meta.RootIno)
 	renames, err := p.findRenames(changes)
 	if err := cmp.Or(rootErr, err); err != nil {
 		return nil, err
 	}
 	for attempt := 1; ; attempt++ {
-		p.startFollowing(renames)
-		if err := p.mergeDirectory("", changes, root); err != nil || p.isRollback() {
-			return p, err
+		plan := *p
+		plan.linkPlan = newLinkPlan()
+		plan.startFollowing(renames)
+		if err := plan.mergeDirectory("", changes, root); err != nil || plan.isRollback() {
+			return &plan, err
 		}
-		if !p.dropTangled() {
-			return p, p.matchFiles(changes)
+		if !plan.dropTangled() {
+			err := plan.matchFiles(changes)
+			return &plan, cmp.Or(err, plan.splitConflict)
 		}
 		if attempt == maxAttempts {
 			renames.byUs, renames.byThem = nil, nil
 		}
-		p = m.emptyPlan(v)
 	}
-}
-
-func (m Merge) emptyPlan(v kv.View) *MergePlan {
-	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v), linkPlan: newLinkPlan()}
-	p.options = *cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}})
-	p.options.Prefer = cmp.Or(p.options.Prefer, m.Prefer)
-	return p
 }
 
 func (p *MergePlan) isRollback() bool { return p.base.Space == p.ours.Space }
@@ -146,13 +162,16 @@ func (p *MergePlan) replace(path string, d *pathDiff, dir, ours *comparedFile) (
 	if d.old.isDir() && !p.isRollback() || !sameState(d.old, ours) {
 		d, err = (&comparison{old: p.ours, new: p.theirs}).compare(d.name, ours, d.new)
 	}
+	if err != nil {
+		return err
+	}
 	if d = p.arrive(d); d != nil {
 		taken.children = d.children
 	}
 	if !p.isRollback() {
 		taken.walk(path, p.take)
 	}
-	return cmp.Or(err, p.count(d))
+	return p.count(d)
 }
 
 // takesTheirs decides a path that is not a directory on both sides.
@@ -164,7 +183,8 @@ func (p *MergePlan) takesTheirs(path string, d *pathDiff, ours *comparedFile) (b
 		return true, nil
 	case !d.changesState() && !d.any((*pathDiff).addsOrModifies):
 		// They changed only times or links, or removed files of a directory that we removed.
-		return sameState(ours, d.old) && !relinked, nil
+		onlyCopied := p.crossed && !d.old.isLinked() && !d.new.isLinked()
+		return sameState(ours, d.old) && !relinked && !onlyCopied, nil
 	case sameState(ours, d.new):
 		return d.new.isLinked() && !sameFile(ours, d.new) && (!relinked || p.conflict(path, d, ours)), nil
 	case !sameState(ours, d.old), relinked:
@@ -173,22 +193,6 @@ func (p *MergePlan) takesTheirs(path string, d *pathDiff, ours *comparedFile) (b
 	// If they removed a directory, we may have added to it.
 	below, err := (&comparison{old: p.base, new: p.ours}).compare(d.name, d.old, ours)
 	return !below.any((*pathDiff).addsOrModifies) || p.conflict(path, d, ours), err
-}
-
-// conflict records one, and reports whether their side wins.
-func (p *MergePlan) conflict(path string, d *pathDiff, ours *comparedFile) bool {
-	if ours != nil {
-		p.conflicted[ours.Ino] = true
-	}
-	return p.addConflict(meta.Conflict{Path: []byte(cmp.Or(path, "/")), Ours: kindOf(d.old, ours), Theirs: kindOf(d.old, d.new)})
-}
-
-func (p *MergePlan) addConflict(c meta.Conflict) bool {
-	p.Summary.ConflictCount++
-	if len(p.Summary.Conflicts) < meta.MaxListedConflicts {
-		p.Summary.Conflicts = append(p.Summary.Conflicts, c)
-	}
-	return p.options.Prefer == meta.MergeTheirs
 }
 
 // count adds the difference between ours and theirs to the summary.

@@ -30,7 +30,7 @@ func (p *MergePlan) mergeBothChanged(path string, d *pathDiff, dir, ours *compar
 	if !p.mergesContents() || ours.isDir() || d.new.isDir() || !d.changesState() || sameState(ours, d.old) || sameState(ours, d.new) {
 		return false, nil
 	}
-	result, ok, err := p.combine(d.old, ours, d.new)
+	result, ok, err := p.combineOrMark(path, d.old, ours, d.new)
 	switch {
 	case !ok || err != nil:
 		return false, err
@@ -48,6 +48,15 @@ func (p *MergePlan) rewrite(path string, d *pathDiff, dir, ours, result *compare
 	p.counterparts[result.Ino], p.matched[ours.Ino] = counterpart{ours: ours}, true
 	p.Summary.Modified++
 	return p.budget.spend()
+}
+
+func (p *MergePlan) combineOrMark(path string, base, ours, theirs *comparedFile) (*comparedFile, bool, error) {
+	result, ok, err := p.combine(base, ours, theirs)
+	if ok || err != nil {
+		return result, ok, err
+	}
+	result, err = p.markConflict(path, base, ours, theirs)
+	return result, result != nil, err
 }
 
 // combine returns ours, theirs or a new state for our inode. ok is false for a conflict.

@@ -32,7 +32,7 @@ type counterpart struct {
 type linkPlan struct {
 	taken        []takenName
 	lostNames    map[meta.Ino]uint32      // by our number
-	conflicted   map[meta.Ino]bool        // by our number
+	conflicted   map[meta.Ino]bool        // by our number: whether they won
 	matched      map[meta.Ino]bool        // by our number
 	counterparts map[meta.Ino]counterpart // by their number
 }
@@ -55,7 +55,7 @@ func (l *linkPlan) take(path string, d *pathDiff) {
 func (p *MergePlan) matchFiles(changes *pathDiff) error {
 	basePaths := map[meta.Ino][]string{}
 	changes.walk("", func(path string, d *pathDiff) {
-		if d.old != nil && !d.old.IsDir() {
+		if d.old != nil && !d.old.IsDir() && !p.crossed { // else their numbers mean other files in the base
 			basePaths[d.old.Ino] = append(basePaths[d.old.Ino], path)
 		}
 	})
@@ -112,15 +112,20 @@ func (p *MergePlan) mergeFile(path string, ours, theirs *comparedFile) error {
 		return nil // a rename must not become a link
 	}
 	if keptNames > 0 && !sameState(ours, theirs) {
-		base, err := p.base.file(theirs.Ino)
+		inBase := theirs.Ino
+		if p.crossed {
+			inBase = ours.Ino
+		}
+		base, err := p.base.file(inBase)
+		theirsWon, conflicted := p.conflicted[ours.Ino]
 		switch {
 		case err != nil && !errs.Is(err, errs.Stale):
 			return err
 		case sameState(ours, base):
 		case sameState(theirs, base):
 			c.oursWins = true
-		case p.conflicted[ours.Ino]:
-			c.oursWins = p.options.Prefer != meta.MergeTheirs
+		case conflicted:
+			c.oursWins = !theirsWon
 		default:
 			c.oursWins = !p.conflict(path, &pathDiff{old: base, new: theirs}, ours)
 		}

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -149,7 +150,7 @@ func (p *MergePlan) startFollowing(r *renames) {
 		p.moves[r.byThem[ino].to.new.Ino] = new(movedFile)
 	}
 	for _, d := range r.disputes {
-		p.addConflict(meta.Conflict{Path: []byte(d.path), Ours: d.ours, Theirs: d.theirs})
+		p.addConflict(meta.Conflict{Path: []byte(d.path), Ours: d.ours, Theirs: d.theirs, Resolution: cmp.Or(p.sideNamedFor(d.path), p.options.Prefer)})
 	}
 }
 
@@ -199,7 +200,7 @@ func (p *MergePlan) mergeMoved(r *departure, ours *comparedFile) error {
 		}
 		return p.mergeDirectory(r.to.path, d, ours)
 	}
-	result, ok, err := p.combine(base, ours, theirs)
+	result, ok, err := p.combineOrMark(r.to.path, base, ours, theirs)
 	if !ok && err == nil && p.conflict(r.to.path, &pathDiff{old: base, new: theirs}, ours) {
 		result = theirs
 	}

@@ -46,13 +46,16 @@ func (p *MergePlan) writeFile(path string, data []byte, like *comparedFile) erro
 			WithHint("merge with --whole-files")
 	}
 	ours, err := newPathCache(p.ours).resolve(path)
+	if err != nil {
+		return err
+	}
 	if ours == nil {
 		p.Summary.Added++
 	} else {
 		p.Summary.Modified++
 	}
 	p.written = append(p.written, writtenFile{path, file})
-	return cmp.Or(err, p.budget.spend())
+	return p.budget.spend()
 }
 
 func (b *patchBuilder) addWritten(w writtenFile) error {

@@ -33,6 +33,9 @@ const copyVersion = 6
 // dirQuotaVersion is the version of counters with DirQuotas, which only meta.ClusterV3 writes.
 const dirQuotaVersion = 5
 
+// leftOutVersion is the version of a mergeMark with LeftOut, which only meta.ClusterV4 writes.
+const leftOutVersion = 5
+
 // encode makes the value of a record.
 func encode(m wire.Message) []byte {
 	if n, ok := m.(*inode); ok && n.Original != 0 {
@@ -50,6 +53,9 @@ func encode(m wire.Message) []byte {
 	if c, ok := m.(*counters); ok && c.DirQuotas != 0 {
 		return wire.Marshal(nil, dirQuotaVersion, m)
 	}
+	if x, ok := m.(*mergeMark); ok && len(x.LeftOut) > 0 {
+		return wire.Marshal(nil, leftOutVersion, m)
+	}
 	return wire.Marshal(nil, recordVersion, m)
 }
 
@@ -63,6 +69,8 @@ func decode(k, val []byte, m wire.Message) error {
 		newest = copyVersion
 	case *counters:
 		newest = dirQuotaVersion
+	case *mergeMark:
+		newest = leftOutVersion
 	}
 	if err := wire.Unmarshal(val, newest, m); err != nil {
 		return errs.E("tree.decode", errs.Other, fmt.Sprintf("record %q", k), err)

@@ -40,7 +40,7 @@ func (a *App) parse(args []string) (*Command, *Input, error) {
 	if len(args) == 0 && !a.json {
 		fmt.Fprint(a.Stderr, root.UsageString())
 	}
-	root.SetArgs(append([]string{}, args...)) // nil would mean os.Args
+	root.SetArgs(append([]string{}, joinSidePaths(args)...)) // nil would mean os.Args
 	if err := root.Execute(); err != nil {
 		if !errs.Is(err, errs.Usage) { // from one of cobra's own commands
 			err = usage("%v", err)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"strings"
 
 	"agentdrive/internal/errs"
@@ -11,27 +12,86 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-type mergeOptions struct{ ours, theirs, dryRun, force bool }
+type mergeOptions struct {
+	meta.MergeOptions
+	ours, theirs, dryRun, force bool
+	path                        string
+}
 
 func driveMergeCommand(in *Input) *Command {
 	o := new(mergeOptions)
 	return &Command{
 		Name: "drive merge", Run: withMetadata(o.runMerge), Summary: "apply the changes of a fork to its parent",
-		Help: `Applies what the fork has changed since it was made or last merged, completely or not at all. The
-fork itself does not change. Mounts of the parent wait during the merge, and then show the result.
+		Help: `Applies what the fork has changed since it was made, last merged or updated, completely or not at all.
 
-Files are merged whole. A path that both sides have changed is a conflict. Without --ours or --theirs, the
-command then lists the conflicts, changes nothing and exits with 1. Nor does it replace or remove
-files that programs have locked or open for writing.`,
+Text files are merged by lines, and renames are followed. If conflicts remain, the command lists them,
+changes nothing and exits with 1. --ours and --theirs choose a side for all of them. Followed by a path that
+starts with a slash, or as --ours=PATH, they choose for that file or directory, and can be repeated.
+
+The command does not replace or remove files that programs have locked or open for writing.`,
 		Args: []Arg{{Name: "FORK", Help: "name of the fork"}},
-		Flags: in.adminFlags(
-			Flag{Name: "ours", To: boolVar(&o.ours), NoEnv: true, Help: "in a conflict, keep the parent's version"},
-			Flag{Name: "theirs", To: boolVar(&o.theirs), NoEnv: true, Help: "in a conflict, take the fork's version"},
-			Flag{Name: "dry-run", To: boolVar(&o.dryRun), NoEnv: true, Help: "report the result without changing anything"},
-			forceInUseFlag(&o.force), in.longTimeoutFlag(),
-		),
-		Examples: []Example{{"agentdrive drive merge try-1 --dry-run", ""}, {"agentdrive drive merge try-1 --theirs", ""}},
+		Flags: in.adminFlags(append(o.flags(in, "parent", "fork"),
+			Flag{Name: "path", Value: "PATH", To: stringVar(&o.path), NoEnv: true, Help: "merge only this file or directory"},
+			Flag{Name: "markers", To: boolVar(&o.Markers), NoEnv: true, Help: "if there are conflicts, run drive update --markers, to resolve them in the fork"},
+		)...),
+		Examples: []Example{
+			{"agentdrive drive merge try-1 --dry-run", ""}, {"agentdrive drive merge try-1 --gitignore", ""},
+			{"agentdrive drive merge try-1 --theirs --ours /package-lock.json", ""},
+		},
 	}
+}
+
+func driveUpdateCommand(in *Input) *Command {
+	o := &mergeOptions{MergeOptions: meta.MergeOptions{Update: true}}
+	return &Command{
+		Name: "drive update", Run: withMetadata(o.runMerge), Summary: "bring the newer changes of its parent into a fork",
+		Help: `Merges the parent into the fork, by the rules of drive merge. The parent does not change, and the next
+merge starts from the parent's present state. As in git, "ours" is the side that is changed: here the fork.`,
+		Args: []Arg{{Name: "FORK", Help: "name of the fork"}},
+		Flags: in.adminFlags(append(o.flags(in, "fork", "parent"),
+			Flag{Name: "markers", To: boolVar(&o.Markers), NoEnv: true, Help: "write both versions of conflicting lines into the fork's files"},
+		)...),
+		Examples: []Example{{"agentdrive drive update try-1", ""}, {"agentdrive drive update try-1 --markers", ""}},
+	}
+}
+
+// flags returns those that both directions have. ours and theirs describe the drives.
+func (o *mergeOptions) flags(in *Input, ours, theirs string) []Flag {
+	return []Flag{
+		{Name: "ours", To: sideVar(&o.ours, &o.Ours), NoEnv: true, Help: "in a conflict, keep the " + ours + "'s version; with =PATH, only there"},
+		{Name: "theirs", To: sideVar(&o.theirs, &o.Theirs), NoEnv: true, Help: "in a conflict, take the " + theirs + "'s version; with =PATH, only there"},
+		{Name: "exclude", Value: "PATTERN", To: listVar(&o.Exclude), NoEnv: true, Help: "leave out what this line of a .gitignore would match"},
+		{Name: "gitignore", To: boolVar(&o.Gitignore), NoEnv: true, Help: "leave out what the " + theirs + "'s .gitignore files match"},
+		{Name: "whole-files", To: boolVar(&o.WholeFiles), NoEnv: true, Help: "look into no file: any path that both sides have changed is a conflict"},
+		{Name: "dry-run", To: boolVar(&o.dryRun), NoEnv: true, Help: "report the result without changing anything"},
+		forceInUseFlag(&o.force), in.longTimeoutFlag(),
+	}
+}
+
+// sideVar is a switch that also takes paths, any number of times.
+func sideVar(all *bool, paths *[]meta.RawPath) Value {
+	v := boolVar(all)
+	setBool := v.set
+	v.repeats, v.set = true, func(where, text string) error {
+		if setBool(where, text) != nil {
+			*paths = append(*paths, meta.RawPath(text))
+		}
+		return nil
+	}
+	return v
+}
+
+// joinSidePaths turns "--ours /PATH" into "--ours=/PATH". No drive's name starts with a slash.
+func joinSidePaths(args []string) (joined []string) {
+	isMerge := slices.Contains(args, "drive") && (slices.Contains(args, "merge") || slices.Contains(args, "update"))
+	for i, arg := range args {
+		if isMerge && i > 0 && (args[i-1] == "--ours" || args[i-1] == "--theirs") && strings.HasPrefix(arg, "/") && !slices.Contains(args[:i], "--") {
+			joined[len(joined)-1] += "=" + arg
+		} else {
+			joined = append(joined, arg)
+		}
+	}
+	return joined
 }
 
 // mergeResult is the JSON output of a merge or rollback.
@@ -44,6 +104,8 @@ type mergeResult struct {
 	ConflictCount uint64          `json:"conflict_count"`
 	Conflicts     []mergeConflict `json:"conflicts"`
 	KeptRefs      []keptRef       `json:"kept_refs,omitempty"`
+	LeftOut       uint64          `json:"left_out,omitempty"`
+	Update        *mergeResult    `json:"update,omitempty"` // what --markers did to the fork
 }
 
 type keptRef struct {
@@ -53,16 +115,17 @@ type keptRef struct {
 }
 
 type mergeConflict struct {
-	Path   string        `json:"path"`
-	Ours   meta.DiffKind `json:"ours"`
-	Theirs meta.DiffKind `json:"theirs"`
-	Reason string        `json:"reason,omitempty"`
+	Path       string         `json:"path"`
+	Ours       meta.DiffKind  `json:"ours"`
+	Theirs     meta.DiffKind  `json:"theirs"`
+	Reason     string         `json:"reason,omitempty"`
+	Resolution meta.MergeSide `json:"resolution,omitempty"`
 }
 
 func newMergeResult(reply meta.MergeReply) mergeResult {
-	r := mergeResult{reply.Target, reply.Applied, reply.Added, reply.Modified, reply.Removed, reply.ConflictCount, []mergeConflict{}, nil}
+	r := mergeResult{reply.Target, reply.Applied, reply.Added, reply.Modified, reply.Removed, reply.ConflictCount, []mergeConflict{}, nil, reply.LeftOut, nil}
 	for _, c := range reply.Conflicts {
-		r.Conflicts = append(r.Conflicts, mergeConflict{string(c.Path), c.Ours, c.Theirs, c.Reason})
+		r.Conflicts = append(r.Conflicts, mergeConflict{string(c.Path), c.Ours, c.Theirs, c.Reason, c.Resolution})
 	}
 	for _, k := range reply.KeptRefs {
 		r.KeptRefs = append(r.KeptRefs, keptRef{string(k.Repository), k.Ref, k.As})
@@ -82,29 +145,68 @@ func (r *mergeResult) counts() string {
 }
 
 func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
-	var prefer meta.MergeSide
-	label := "conflict"
+	fork, options := args[0], o.MergeOptions
+	options.Path, options.Markers = meta.RawPath(o.path), o.Markers && o.Update
+	call := meta.MergeCall{DryRun: o.dryRun, Force: o.force, Options: &options}
 	switch {
 	case o.ours && o.theirs:
 		return usage("give either --ours or --theirs, not both")
+	case o.Markers && !o.Update && (o.ours || o.theirs || o.path != "" || o.WholeFiles):
+		return usage("--markers does not go with --path, --whole-files, or a side for all conflicts")
 	case o.ours:
-		prefer, label = meta.MergeOurs, "conflict, the parent wins"
+		call.Prefer = meta.MergeOurs
 	case o.theirs:
-		prefer, label = meta.MergeTheirs, "conflict, the fork wins"
+		call.Prefer = meta.MergeTheirs
 	}
-	reply, err := mc.MergeWith(ctx, args[0], meta.MergeCall{Prefer: prefer, DryRun: o.dryRun, Force: o.force})
+	reply, err := callMerge(ctx, a, mc, fork, call)
+	if err != nil {
+		return err
+	}
+	r := newMergeResult(reply)
+	lines, err := describeMerge(reply, fork, call)
+	if err != nil && o.Markers && !o.Update {
+		options.Update, options.Markers, options.Ours, options.Theirs = true, true, o.Theirs, o.Ours
+		update, updateErr := callMerge(ctx, a, mc, fork, call)
+		if updateErr != nil {
+			return updateErr
+		}
+		r.Update = new(newMergeResult(update))
+		if lines, updateErr = describeMerge(update, fork, call); updateErr != nil {
+			err = errs.E("", errs.Other, "the merge has conflicts that markers cannot show; both drives are unchanged", nil).
+				WithHint("choose a side for each with --ours=PATH or --theirs=PATH")
+		} else if update.Applied {
+			err = errs.E("", errs.Other, fmt.Sprintf("the merge has conflicts; drive %s is unchanged", r.Drive), nil).
+				WithHint(fmt.Sprintf("resolve the markers in %s, and merge again", fork))
+		}
+	}
+	return cmp.Or(a.result(r, "%s", strings.Join(lines, "\n")), err)
+}
+
+func callMerge(ctx context.Context, a *App, mc *metaclient.Client, fork string, call meta.MergeCall) (meta.MergeReply, error) {
+	reply, err := mc.MergeWith(ctx, fork, call)
 	if err != nil {
 		outcome := "the merge is applied completely or not at all"
-		if o.dryRun {
+		if call.DryRun {
 			outcome = "nothing has changed"
 		}
-		return explainTimeout(ctx, mc, args[0], err, outcome)
+		return reply, explainTimeout(ctx, mc, fork, err, outcome)
 	}
 	a.warnUnchecked(reply.Unchecked...)
-	r := newMergeResult(reply)
-	var lines []string
+	return reply, nil
+}
+
+// describeMerge returns the output, and an error if conflicts have stopped the merge.
+func describeMerge(reply meta.MergeReply, fork string, call meta.MergeCall) (lines []string, _ error) {
+	r, source, ours, theirs := newMergeResult(reply), fork, "parent", "fork"
+	if call.Options.Update {
+		source, ours, theirs = "the parent", theirs, ours
+	}
+	labels := map[meta.MergeSide]string{
+		meta.MergeOurs: ", the " + ours + " wins", meta.MergeTheirs: ", the " + theirs + " wins", meta.MergeMarkers: ", marked in the fork",
+	}
 	for _, c := range r.Conflicts {
-		lines = append(lines, fmt.Sprintf("%s: %s (%s in %s, %s in %s)", label, quotePath(c.Path), c.Ours, r.Drive, c.Theirs, args[0]))
+		label := labels[cmp.Or(c.Resolution, call.Prefer)]
+		lines = append(lines, fmt.Sprintf("conflict%s: %s (%s in %s, %s in %s)", label, quotePath(c.Path), c.Ours, r.Drive, c.Theirs, source))
 		if c.Reason != "" {
 			lines[len(lines)-1] += ": " + c.Reason
 		}
@@ -112,17 +214,16 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	if more := r.ConflictCount - uint64(len(lines)); more > 0 {
 		lines = append(lines, fmt.Sprintf("and %d more", more))
 	}
-	switch {
-	case r.ConflictCount > 0 && prefer == "":
-		err = errs.E("", errs.Other, fmt.Sprintf("the merge has conflicts; drive %s is unchanged", r.Drive), nil).
-			WithHint(fmt.Sprintf("add --ours to keep the versions of %s, or --theirs to take those of %s", r.Drive, args[0]))
-	case o.dryRun:
-		lines = append(lines, fmt.Sprintf("would merge %s into %s: %s", args[0], r.Drive, r.counts()))
-	default:
-		lines = append(lines, fmt.Sprintf("merged %s into %s: %s", args[0], r.Drive, r.counts()))
+	if reply.Stopped(call.Prefer) {
+		return lines, errs.E("", errs.Other, fmt.Sprintf("the merge has conflicts; drive %s is unchanged", r.Drive), nil).
+			WithHint(fmt.Sprintf("add --ours to keep the versions of %s, --theirs to take those of %s, or --markers to resolve text in the fork", r.Drive, source))
 	}
-	if err == nil {
-		lines = append(lines, r.keptLines()...)
+	summary := fmt.Sprintf("merged %s into %s: %s", source, r.Drive, r.counts())
+	if call.DryRun {
+		summary = "would merge" + strings.TrimPrefix(summary, "merged")
 	}
-	return cmp.Or(a.result(r, "%s", strings.Join(lines, "\n")), err)
+	if r.LeftOut > 0 {
+		summary += fmt.Sprintf(", %d left out", r.LeftOut)
+	}
+	return append(append(lines, summary), r.keptLines()...), nil
 }

@@ -33,6 +33,7 @@ const (
 type Value struct {
 	Type    Type
 	Choices []string
+	repeats bool // it can be given again and again, whatever its type
 	// set parses text into the variable. where names the source of text in errors.
 	set func(where, text string) error
 	// text returns the value in a form that set accepts, or "" if it was never set.

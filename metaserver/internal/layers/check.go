@@ -38,6 +38,9 @@ func Check(v kv.View, held []Point, report func(problem string)) error {
 				refs[Point{l.ID, pin}]++
 			}
 		}
+		for _, pin := range l.Updated {
+			refs[Point{l.Base.Layer, pin}]++
+		}
 		if l.Depth > 0 {
 			refs[l.Base]++
 			err = cmp.Or(err, c.require(fmt.Sprintf("layer %d is not listed as a fork", l.ID), forkKey(l.Base, l.ID)))

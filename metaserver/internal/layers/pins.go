@@ -125,17 +125,26 @@ func AddMerged(tx kv.Tx, p Point, needed map[Point]bool) error {
 	if err != nil {
 		return err
 	}
+	return l.addKept(tx, &l.Merged, p, needed)
+}
+
+// AddUpdated is AddMerged for Layer.Updated of a fork, and a pin of its parent.
+func AddUpdated(tx kv.Tx, fork *Layer, p Point, needed map[Point]bool) error {
+	return fork.addKept(tx, &fork.Updated, p, needed)
+}
+
+func (x *Layer) addKept(tx kv.Tx, list *[]Pin, p Point, needed map[Point]bool) error {
 	var kept, unused []Pin
-	for _, pin := range l.Merged {
-		if pin != p.Pin && needed[Point{l.ID, pin}] {
+	for _, pin := range *list {
+		if pin != p.Pin && needed[Point{p.Layer, pin}] {
 			kept = append(kept, pin)
 		} else {
 			unused = append(unused, pin)
 		}
 	}
-	l.Merged = append(kept, p.Pin)
-	l.save(tx)
-	return releaseAll(tx, l.ID, unused)
+	*list = append(kept, p.Pin)
+	x.save(tx)
+	return releaseAll(tx, p.Layer, unused)
 }
 
 func releaseAll(tx kv.Tx, id meta.LayerID, pins []Pin) error {
@@ -154,7 +163,10 @@ func Retire(tx kv.Tx, id meta.LayerID) error {
 	if err != nil {
 		return err
 	}
-	l.Retired = true
+	if err := releaseAll(tx, l.Base.Layer, l.Updated); err != nil {
+		return err
+	}
+	l.Retired, l.Updated = true, nil
 	l.saveOrRemove(tx)
 	return releaseAll(tx, id, l.Merged)
 }

@@ -71,7 +71,9 @@ type Layer struct {
 	Released uint32 // pins whose undo records await Collect
 	// Merged has the pins of the merges that the parent or its snapshots contain. Such a layer
 	// leaves its record as a stub, because blocks of its drive live on.
-	Merged  []Pin
+	Merged []Pin
+	// Updated has the pins of its parent that the updates of this fork or its snapshots contain.
+	Updated []Pin
 	Retired bool // its drive was deleted, and only forks read it
 }
 
@@ -98,6 +100,9 @@ func (x *Layer) Wire(c *wire.Coder) {
 	c.U32(&x.Released)
 	wire.List(c, &x.Merged, wire.Uint[Pin])
 	c.Bool(&x.Retired)
+	if c.Version() >= updatedVersion {
+		wire.List(c, &x.Updated, wire.Uint[Pin])
+	}
 }
 
 type pinRecord struct{ Refs uint64 }
@@ -132,9 +137,10 @@ func undoVersion(val []byte) version {
 }
 
 const (
-	recordVersion = 1
-	layerEnd      = 1 + 8 // the length of a key up to and including its layer
-	undoSuffix    = 1 + 8
+	recordVersion  = 1
+	updatedVersion = 2     // of a Layer with Updated, which only meta.ClusterV4 writes
+	layerEnd       = 1 + 8 // the length of a key up to and including its layer
+	undoSuffix     = 1 + 8
 )
 
 func isVersioned(key []byte) bool {
@@ -195,7 +201,13 @@ func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 
 func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil, recordVersion, m)) }
 
-func (x *Layer) save(tx kv.Tx) { store(tx, layerKey(prefixLayer, x.ID), x) }
+func (x *Layer) save(tx kv.Tx) {
+	version := uint8(recordVersion)
+	if len(x.Updated) > 0 {
+		version = updatedVersion
+	}
+	tx.Set(layerKey(prefixLayer, x.ID), wire.Marshal(nil, version, x))
+}
 
 // Find reads the record of a layer. It returns nil for a plain drive.
 func Find(v kv.View, id meta.LayerID) (*Layer, error) {
@@ -204,7 +216,7 @@ func Find(v kv.View, id meta.LayerID) (*Layer, error) {
 		return nil, err
 	}
 	l := new(Layer)
-	return l, wire.Unmarshal(val, recordVersion, l)
+	return l, wire.Unmarshal(val, updatedVersion, l)
 }
 
 // Get is Find for a layer that must have a record.
@@ -220,7 +232,7 @@ func Get(v kv.View, id meta.LayerID) (*Layer, error) {
 func All(v kv.View) (list []Layer, err error) {
 	err = each(v, []byte{prefixLayer}, []byte{prefixLayer + 1}, func(_, val []byte) error {
 		list = append(list, Layer{})
-		return wire.Unmarshal(val, recordVersion, &list[len(list)-1])
+		return wire.Unmarshal(val, updatedVersion, &list[len(list)-1])
 	})
 	return list, err
 }

@@ -37,7 +37,8 @@ func TestAgreesWithGit(t *testing.T) {
 		both := edit(base, r.IntN(2))
 		var texts [3][]byte
 		for i, lines := range [][]string{edit(both, r.IntN(3)), base, edit(both, r.IntN(3))} {
-			if texts[i] = []byte(strings.Join(lines, "")); seed%7 == 0 {
+			texts[i] = []byte(strings.Join(lines, ""))
+			if seed%7 == 0 {
 				texts[i] = []byte(strings.TrimSuffix(string(texts[i]), "\n"))
 			}
 			if err := os.WriteFile(filepath.Join(dir, fmt.Sprint(i)), texts[i], 0o600); err != nil {
@@ -53,7 +54,8 @@ func TestAgreesWithGit(t *testing.T) {
 			t.Fatal(err)
 		}
 		if got, clean := Merge(texts[1], texts[0], texts[2], "a", "b"); clean {
-			if ours++; err != nil || string(got) != string(want) {
+			ours++
+			if err != nil || string(got) != string(want) {
 				t.Errorf("seed %d: %q gave %q; git: %q, %v", seed, texts, got, want, err)
 			}
 		}

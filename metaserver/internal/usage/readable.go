@@ -55,7 +55,7 @@ func livingDrives(v kv.View) ([]state.DriveState, error) {
 }
 
 // Base is a state that forks keep for their merges: the one from which they or their
-// ancestors were made, or their own at a merge.
+// ancestors were made, their own at a merge, or their parent's at an update.
 type Base struct {
 	tree.Space
 	Forks []string
@@ -78,6 +78,12 @@ func Bases(v kv.View) (bases []Base, err error) {
 		}
 		for _, pin := range l.Merged {
 			add(layers.Point{Layer: l.ID, Pin: pin}, drives[i].Name)
+		}
+		// The pins of a deleted parent are pruned, and no merge reads them.
+		if slices.ContainsFunc(drives, func(d state.DriveState) bool { return d.Layer == l.Base.Layer }) {
+			for _, pin := range l.Updated {
+				add(layers.Point{Layer: l.Base.Layer, Pin: pin}, drives[i].Name)
+			}
 		}
 		for err == nil && l.Depth > 0 {
 			add(l.Base, drives[i].Name)

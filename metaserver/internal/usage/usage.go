@@ -163,6 +163,9 @@ func readTimelines(v kv.View, family []layers.Layer) (map[meta.LayerID]*timeline
 		t.pins = slices.Sorted(maps.Keys(t.holders))
 		if base := timelines[l.Base.Layer]; base != nil {
 			base.add(l.Base.Pin, t.holderOf(layers.Span{Until: layers.Head}))
+			for _, pin := range l.Updated {
+				base.add(pin, holder{Drive: l.Drive})
+			}
 		}
 	}
 	return timelines, nil

@@ -21,11 +21,19 @@ type DriveFork struct {
 	SnapshotID string `json:"snapshotId,omitempty" doc:"Name of a snapshot; the default is the present state"`
 }
 
-// DriveMerge asks for a merge.
+// DriveMerge asks for a merge or an update. Ours is the drive that is changed.
 type DriveMerge struct {
-	Prefer string `json:"prefer,omitempty" enum:"ours,theirs" doc:"Who wins conflicts: ours is the parent, theirs the fork"`
+	Prefer string `json:"prefer,omitempty" enum:"ours,theirs" doc:"Who wins conflicts: ours is the drive that is changed, theirs the other"`
 	DryRun bool   `json:"dryRun,omitempty" doc:"Answer as a merge would, but change nothing"`
 	Force  bool   `json:"force,omitempty" doc:"Also replace and remove files that programs have locked or open for writing"`
+
+	Ours       []string `json:"ours,omitempty" doc:"Files and directories in which ours wins conflicts"`
+	Theirs     []string `json:"theirs,omitempty" doc:"Files and directories in which theirs wins conflicts"`
+	Path       string   `json:"path,omitempty" doc:"Merge only this file or directory; not for an update"`
+	Exclude    []string `json:"exclude,omitempty" doc:"Leave out what these lines of a .gitignore would match"`
+	Gitignore  bool     `json:"gitignore,omitempty" doc:"Leave out what their .gitignore files match"`
+	WholeFiles bool     `json:"wholeFiles,omitempty" doc:"Look into no file: any path that both sides have changed is a conflict"`
+	Markers    bool     `json:"markers,omitempty" doc:"For an update: write both versions of conflicting lines into the fork"`
 }
 
 // MergeResult is the result of a merge or a rollback.
@@ -38,15 +46,17 @@ type MergeResult struct {
 	ConflictCount   uint64          `json:"conflictCount"`
 	Conflicts       []MergeConflict `json:"conflicts,omitempty" doc:"The first 500"`
 	KeptRefs        []KeptRef       `json:"keptRefs,omitempty" doc:"The first 500"`
+	LeftOut         uint64          `json:"leftOut,omitempty" doc:"Changed files and directories that were excluded"`
 	UncheckedMounts int             `json:"uncheckedMounts,omitempty" doc:"How many mounts were too old to say whether they were writing the changed files"`
 }
 
 // MergeConflict is a path that both sides have changed.
 type MergeConflict struct {
-	Path   string `json:"path"`
-	Ours   string `json:"ours" doc:"The kind of the parent's change"`
-	Theirs string `json:"theirs" doc:"The kind of the fork's change"`
-	Reason string `json:"reason,omitempty" doc:"Why several files are one conflict"`
+	Path       string `json:"path"`
+	Ours       string `json:"ours" doc:"The kind of change in the drive that is changed"`
+	Theirs     string `json:"theirs" doc:"The kind of change in the other"`
+	Reason     string `json:"reason,omitempty" doc:"Why several files are one conflict"`
+	Resolution string `json:"resolution,omitempty" doc:"ours, theirs or markers, if it was resolved"`
 }
 
 // KeptRef is a git ref that both sides have changed.
@@ -83,7 +93,12 @@ func (s *Service) forkRoutes() []api.Route {
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/merge", ID: "MergeDrive", Access: api.Workload,
 			Doc:  "Apply the changes of a fork to its parent. Conflicts and files in use give status 409.",
-			Body: DriveMerge{}, Reply: MergeResult{}, Do: s.merge,
+			Body: DriveMerge{}, Reply: MergeResult{}, Do: mergeHandler(s, false),
+		},
+		{
+			Method: http.MethodPost, Path: "/drives/{driveName}/update", ID: "UpdateFork", Access: api.Workload,
+			Doc:  "Bring the newer changes of its parent into a fork. Conflicts and files in use give status 409.",
+			Body: DriveMerge{}, Reply: MergeResult{}, Do: mergeHandler(s, true),
 		},
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/history", ID: "GetDriveHistory", Access: api.Workload,
@@ -127,34 +142,49 @@ func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta
 	})
 }
 
-func (s *Service) merge(ctx context.Context, req *api.Request) (any, error) {
-	in := req.Body.(*DriveMerge)
-	fork, err := s.open(ctx, req, readFiles)
-	if err != nil {
-		return nil, err
+// mergeHandler answers a merge of a fork into its parent, or an update, which is the reverse.
+func mergeHandler(s *Service, update bool) func(context.Context, *api.Request) (any, error) {
+	forkAccess, parentAccess := readFiles, writeFiles
+	if update {
+		forkAccess, parentAccess = writeFiles, readFiles
 	}
-	parent, err := s.openParent(ctx, req, fork, writeFiles)
-	if err != nil {
-		return nil, err
-	}
-	reply, err := s.Meta.MergeWith(ctx, s.info(fork).Name, meta.MergeCall{Prefer: meta.MergeSide(in.Prefer), DryRun: in.DryRun, Force: in.Force})
-	result := renderMerge(parent.Name, reply)
-	if err != nil || reply.ConflictCount == 0 || in.Prefer != "" {
-		return result, err
-	}
-	return nil, &api.Problem{
-		Status: http.StatusConflict, Code: "MERGE_CONFLICT",
-		Message: fmt.Sprintf("nothing was merged, because %[1]s and %[2]s have changed the same paths; "+
-			`set prefer to "ours" for the version of %[1]s, or to "theirs" for that of %[2]s`, parent.Name, fork.Name),
-		Fields: map[string]any{"conflictCount": result.ConflictCount, "conflicts": result.Conflicts},
+	return func(ctx context.Context, req *api.Request) (any, error) {
+		in := req.Body.(*DriveMerge)
+		fork, err := s.open(ctx, req, forkAccess)
+		if err != nil {
+			return nil, err
+		}
+		parent, err := s.openParent(ctx, req, fork, parentAccess)
+		if err != nil {
+			return nil, err
+		}
+		ours, theirs := parent.Name, fork.Name
+		if update {
+			ours, theirs = theirs, ours
+		}
+		call := meta.MergeCall{Prefer: meta.MergeSide(in.Prefer), DryRun: in.DryRun, Force: in.Force, Options: &meta.MergeOptions{
+			Update: update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
+			Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore,
+		}}
+		reply, err := s.Meta.MergeWith(ctx, s.info(fork).Name, call)
+		result := renderMerge(ours, reply)
+		if err != nil || !reply.Stopped(call.Prefer) {
+			return result, err
+		}
+		return nil, &api.Problem{
+			Status: http.StatusConflict, Code: "MERGE_CONFLICT",
+			Message: fmt.Sprintf("nothing was merged, because %[1]s and %[2]s have changed the same paths; "+
+				`set prefer to "ours" for the version of %[1]s, or to "theirs" for that of %[2]s`, ours, theirs),
+			Fields: map[string]any{"conflictCount": result.ConflictCount, "conflicts": result.Conflicts},
+		}
 	}
 }
 
 func renderMerge(target string, r meta.MergeReply) MergeResult {
 	out := MergeResult{Target: target, Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.ConflictCount}
-	out.UncheckedMounts = len(r.Unchecked)
+	out.UncheckedMounts, out.LeftOut = len(r.Unchecked), r.LeftOut
 	for _, c := range r.Conflicts {
-		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs), c.Reason})
+		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs), c.Reason, string(c.Resolution)})
 	}
 	for _, k := range r.KeptRefs {
 		out.KeptRefs = append(out.KeptRefs, KeptRef{string(k.Repository), k.Ref, k.As})

@@ -1,0 +1,128 @@
+package state
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"strings"
+	"testing"
+
+	"agentdrive/internal/testing/testsize"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+func TestMergeSidesForPaths(t *testing.T) {
+	const both = "P put a p; F put a f; P put d/b p; F put d/b f; "
+	runMergeCases(t, []mergeCase{
+		{both + "merge keep=a take=d", "/a /d/b", "a=p d/b=f"},
+		{both + "merge take=a", "/a /d/b", "a=p d/b=p"},
+		{both + "merge theirs keep=/d/b", "/a /d/b", "a=f d/b=p"},
+		{both + "merge keep=/ take=d/", "/a /d/b", "a=p d/b=f"},
+	})
+}
+
+func TestMergeLeavesOut(t *testing.T) {
+	runMergeCases(t, []mergeCase{
+		{"F put a 1; F put d/b 2; merge path=d; has P a=12345 d/b=2; merge", "", "a=1 d/b=2"},
+		{"F put a 1; merge; F put a 2; F put n/m 3; F put n/o 4; merge path=n/m; has P a=1 d/b=678 n/m=3; merge", "", "a=2 d/b=678 n/m=3 n/o=4"},
+		{"P put a p; F put a f; F rm d/b; merge path=d/b", "", "a=p"},
+		{"F put n/x.o 1; F put n/y 2; merge exclude=*.o; has P a=12345 d/b=678 n/y=2; F put n/y 3; merge exclude=*.o; merge", "", "a=12345 d/b=678 n/x.o=1 n/y=3"},
+		{"F put a 1; merge exclude=a; has P a=12345 d/b=678; merge; merge theirs", "/a /a", "a=1 d/b=678"},
+		{"F line d/.gitignore o/; F put d/o/x 1; P put d/o/x 2; F put o/x 3; merge gitignore", "", "a=12345 d/.gitignore=o/ d/b=678 d/o/x=2 o/x=3"},
+		{"F put n/x.db 1; F put n/x.db-wal 2; merge exclude=*-wal", "", "a=12345 d/b=678 n/x.db=1 n/x.db-wal=2"},
+		{"F put n/CURRENT 1; F put n/MANIFEST-1 2; F put n/1.log 3; merge exclude=*.log", "", "a=12345 d/b=678 n/1.log=3 n/CURRENT=1 n/MANIFEST-1=2"},
+		{"F put x 1; merge exclude=x; update; has F a=12345 d/b=678 x=1; merge", "", "a=12345 d/b=678 x=1"},
+		{"P put x 1; update exclude=x; has F a=12345 d/b=678; merge", "", "a=12345 d/b=678 x=1"},
+	})
+}
+
+func TestUpdate(t *testing.T) {
+	runMergeCases(t, []mergeCase{
+		{"P put a x2345; F put a 1234y; update; has F a=x234y d/b=678; has P a=x2345 d/b=678; F put a z234y; merge", "", "a=z234y d/b=678"},
+		{"P put a 1; update; F put a 12345; merge", "", "a=12345 d/b=678"},
+		{"P put n 1; F put m 2; update; F mv n o; P put n 3; merge; F put m 4; P rm a; update; has F d/b=678 m=4 o=3; merge", "", "d/b=678 m=4 o=3"},
+		{"P put n 1; P ln n m; F put o 2; update; F put n 3; merge", "", "a=12345 d/b=678 m=3 n=3 o=2"},
+		{"P put a 1p345; F put a 1f34y; update markers; has F a=1<<<<<<< f=======p>>>>>>> 34y d/b=678; F put a 1r34y; merge", "/a", "a=1r34y d/b=678"},
+		{"P put a p; F rm a; update markers; has F d/b=678; update markers ours; merge", "/a /a", "d/b=678"},
+		{"P put a 1; update; F snapshot; P put a 2; update; F rollback; has F a=1 d/b=678; merge; update; has F a=2 d/b=678", "", "a=2 d/b=678"},
+		{"P put a 1; update; P snapshot; F put a 2; merge; P rollback; merge", "", "a=2 d/b=678"},
+	})
+}
+
+func TestMergeAfterUpdateTouchesNothing(t *testing.T) {
+	w := newMergeWorld(t)
+	w.play("fork; P put d/a 1; update")
+	_, before := w.read(w.space(w.drives["P"]))
+	w.play("merge")
+	if _, after := w.read(w.space(w.drives["P"])); after["/d/a"] != before["/d/a"] {
+		t.Errorf("times %v, before %v", after, before)
+	}
+}
+
+func TestMergeRefusesBadOptions(t *testing.T) {
+	w := newMergeWorld(t)
+	w.play("P put d/b 1; fork; P put d/b 2; F rm d/b; F rm d")
+	for want, o := range map[string]meta.MergeOptions{
+		"exists on neither side":          {Ours: []meta.RawPath{"typo"}},
+		`is part of the conflict at "/d"`: {Ours: []meta.RawPath{"d/b"}},
+		"for both sides":                  {Ours: []meta.RawPath{"d"}, Theirs: []meta.RawPath{"/d"}},
+		"cannot be merged alone":          {Path: "d/b"},
+		"is not a pattern":                {Exclude: []string{"[a"}},
+		"need an update":                  {Markers: true},
+		"cannot be limited":               {Update: true, Path: "d"},
+	} {
+		err := o.Normalize()
+		if err == nil {
+			_, err = PreviewMergeWith(w.view(), 2, tree.MergeOptions{MergeOptions: o})
+		}
+		if err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: %v, want %q", o, err, want)
+		}
+	}
+}
+
+// Both drives change at random, with hard links, attributes and directory quotas, and merge in both
+// directions. The records stay valid, and an update and a merge together make the drives equal.
+func TestMergesInBothDirections(t *testing.T) {
+	for seed := range uint64(testsize.Of(10, 500)) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w := newMergeWorld(t)
+			w.r = rand.New(rand.NewPCG(seed, 3))
+			read := func(name string) *modelDrive {
+				d := w.drives[name]
+				d.files, _ = w.read(w.space(d))
+				return d
+			}
+			change := func(name string, steps int) {
+				for d := read(name); steps > 0; steps-- {
+					w.changeFiles(d)
+				}
+			}
+			change("P", 60)
+			for _, p := range w.drives["P"].files.paths() {
+				if p != "/" && w.drives["P"].files[p].isDir() && seed%2 == 0 {
+					w.do(limitDir(1, p, 1<<30, 1000))
+				}
+			}
+			w.compareQuotasWithWalk(read("P"))
+			w.fork()
+			for range 8 {
+				change("P", w.r.IntN(10))
+				change("F", w.r.IntN(10))
+				side := pick(w.r, []string{"ours", "theirs"})
+				w.play(pick(w.r, []string{"merge ", "merge exclude=b ", "update markers ", "update exclude=a* "}) + side)
+				w.compareQuotasWithWalk(read("P"))
+				if w.r.IntN(2) == 0 {
+					conflicts := w.play("update " + side)
+					if again := w.play("merge"); again != nil {
+						t.Fatalf("conflicts %q after an update with %q", again, conflicts)
+					}
+					if diff := read("P").files.diff(read("F").files); len(diff) > 0 {
+						t.Fatalf("the drives differ: %v", diff)
+					}
+				}
+			}
+			w.deleteDrives()
+		})
+	}
+}
