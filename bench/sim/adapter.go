@@ -510,12 +510,12 @@ const hangsAfter = 10 * ms
 // when it hangs: the core does not know of every lock that an own request holds.
 func (ad *adapter) untilEpoch(epoch uint64, hung int64, over *bool, fn func()) {
 	switch k := ad.k; {
-	case *over:
+	case *over || !k.c.incEpoch:
 		return
 	case k.epoch != epoch:
 		fn()
 		return
-	case k.c.w.now >= hung && k.c.incEpoch:
+	case k.c.w.now >= hung:
 		ad.settleListings(func() { k.c.w.note("%s epoch for a name that hangs", k.c.name); k.incEpoch() })
 	}
 	ad.soon(1*ms, func() { ad.untilEpoch(epoch, hung, over, fn) })
