@@ -106,7 +106,7 @@ func TestDriveRollback(t *testing.T) {
 }
 
 func TestDriveForkAndMerge(t *testing.T) {
-	fit(t, "setfattr", "git")
+	fit(t, "setfattr", "git", "python3")
 	c := start(t, 1)
 	parent := c.Mount("demo", "parent")
 	must(t, parent, "sh", "-ec", makeWorkspace)
@@ -155,6 +155,7 @@ M /symlink
 	wantText(t, "merged files", must(t, parent, "cat", "src/main", "added", "own"), "two\ntwo\nparent")
 
 	checkMergedContents(t, c)
+	checkFilteredDiff(t, c)
 
 	// The last fork has blocks of its deleted parent and of a deleted sibling, also after a restore.
 	c.Do("drive", "fork", "demo", "last")

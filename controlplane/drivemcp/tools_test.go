@@ -252,6 +252,7 @@ func subtree(f *fixture) {
 	sub.refuses(`read {"path":"/secret/key"}`, "does not exist")
 	sub.want(`grep {"pattern":"secret"}`, `{"matches":[]}`)
 	sub.want(`diff {"snapshot":"s"}`, `{"changes":[{"kind":"removed","path":"/a","type":"file"},{"kind":"added","path":"/in","type":"file"}]}`)
+	sub.want(`diff {"snapshot":"s","exclude":["/a"],"gitignore":true}`, `{"changes":[{"kind":"added","path":"/in","type":"file"}]}`)
 	sub.want(`read {"path":"/a","fork":"subtree-try"}`, `"content":"a"`)
 	for _, request := range []string{`snapshot {"name":"t"}`, `fork {"name":"t"}`, `merge {"fork":"subtree-try","dryRun":true}`} {
 		sub.refuses(request, "needs write access to all")

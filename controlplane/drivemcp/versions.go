@@ -10,6 +10,7 @@ import (
 	"github.com/aymanbagabas/go-udiff"
 
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 const (
@@ -164,6 +165,9 @@ type diffArgs struct {
 	Snapshot string `json:"snapshot,omitempty" jsonschema:"The old side: a snapshot of the drive"`
 	Path     string `json:"path,omitempty" jsonschema:"Compare only this file or directory"`
 	Patch    bool   `json:"patch,omitempty" jsonschema:"Add the changed lines of text files"`
+
+	Exclude   []string `json:"exclude,omitempty" jsonschema:"Patterns to leave out, as in .gitignore"`
+	Gitignore bool     `json:"gitignore,omitempty" jsonschema:"Leave out what .gitignore files match"`
 }
 
 type change struct {
@@ -201,8 +205,9 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 	}
 	out.Changes = []change{}
 	var room budget
-	for cursor, done := "", false; !done; done = cursor == "" {
-		page, err := s.Meta.Diff(ctx, from, to, path.Join(d.Path, name), cursor) // it sees no rename across that path
+	call := meta.DiffCall{Path: meta.RawPath(path.Join(d.Path, name)), Root: meta.RawPath(d.Path), Exclude: meta.PatternsOf(in.Exclude), Gitignore: in.Gitignore}
+	for done := false; !done; done = call.Cursor == "" {
+		page, err := metaclient.DiffWith(ctx, s.Meta, from, to, call) // it sees no rename across that path
 		if err != nil {
 			return out, err
 		}
@@ -223,7 +228,7 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 			}
 			out.Changes = append(out.Changes, item)
 		}
-		cursor = page.Cursor
+		call.Cursor = page.Cursor
 	}
 	return out, nil
 }

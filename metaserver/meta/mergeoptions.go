@@ -49,7 +49,7 @@ func (o *MergeOptions) Normalize() error {
 	invalid := func(text, hint string) error { return errs.E("", errs.Invalid, text, nil).WithHint(hint) }
 	switch {
 	case len(o.Exclude)+len(o.Paths()) > maxMergePatterns:
-		return invalid(fmt.Sprintf("a merge takes at most %d paths and patterns", maxMergePatterns), "name their directories")
+		return invalid(fmt.Sprintf("a merge or diff takes at most %d paths and patterns", maxMergePatterns), "name their directories")
 	case slices.Contains(o.Paths(), ""):
 		return invalid("the path for a side is empty", "name a file or directory")
 	case o.Markers && (!o.Update || o.WholeFiles):

@@ -170,6 +170,33 @@ type DiffCall struct {
 	Path     RawPath `json:",omitempty"` // only this file or directory tree
 	// Cursor continues a diff. It is valid for a minute, at the same leader; then errs.Stale.
 	Cursor string `json:",omitempty"`
+
+	// The fields below need ClusterV4.
+
+	// Parent, without From, makes the fork's parent the new side.
+	Parent    bool     `json:",omitempty"`
+	Exclude   Patterns `json:",omitempty"` // as in a .gitignore at Root
+	Gitignore bool     `json:",omitempty"` // also leave out what the new side's .gitignore files name
+	Root      RawPath  `json:",omitempty"` // of the tree that those two see; Path or a directory above it
+}
+
+// Patterns is a list that can be compared. Each pattern ends in a NUL.
+type Patterns string
+
+// PatternsOf converts a list.
+func PatternsOf(list []string) Patterns {
+	if len(list) == 0 {
+		return ""
+	}
+	return Patterns(strings.Join(list, "\x00") + "\x00")
+}
+
+// List is the reverse of PatternsOf.
+func (p Patterns) List() []string {
+	if p == "" {
+		return nil
+	}
+	return strings.Split(strings.TrimSuffix(string(p), "\x00"), "\x00")
 }
 
 // RawPath is a path that JSON carries in base64, because names need not be UTF-8.

@@ -89,10 +89,8 @@ func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, 
 // MergeWith is Merge with the Prefer, DryRun, Force and Options of call.
 func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall) (r meta.MergeReply, err error) {
 	if call.Options != nil && call.Options.NeedsV4() { // an older leader would ignore them, and merge everything
-		if m, err := c.Map(ctx); err != nil {
+		if err := needV4(ctx, c, "this option of a merge"); err != nil {
 			return r, err
-		} else if m.ClusterVersion < meta.ClusterV4 {
-			return r, errs.E("", errs.Version, "this option of a merge needs cluster version 4", nil).WithHint("upgrade and start all metadata servers")
 		}
 	}
 	d, err := c.findLiveDrive(ctx, fork)
@@ -103,10 +101,27 @@ func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall
 	return r, err
 }
 
+func needV4(ctx context.Context, c *Client, what string) error {
+	m, err := c.Map(ctx)
+	if err == nil && m.ClusterVersion < meta.ClusterV4 {
+		return errs.E("", errs.Version, what+" needs cluster version 4", nil).WithHint("upgrade and start all metadata servers")
+	}
+	return err
+}
+
 // Diff returns a page of the differences below path between two names of the form DRIVE or
 // DRIVE@SNAPSHOT. from, path and cursor may be empty: see meta.DiffCall.
 func (c *Client) Diff(ctx context.Context, from, to, path, cursor string) (r meta.DiffReply, err error) {
-	call := meta.DiffCall{Path: meta.RawPath(path), Cursor: cursor}
+	return DiffWith(ctx, c, from, to, meta.DiffCall{Path: meta.RawPath(path), Cursor: cursor})
+}
+
+// DiffWith is Client.Diff with the Path, Cursor and options of call.
+func DiffWith(ctx context.Context, c *Client, from, to string, call meta.DiffCall) (r meta.DiffReply, err error) {
+	if call.Parent || call.Gitignore || call.Exclude != "" { // an older leader would ignore them
+		if err := needV4(ctx, c, "this option of a diff"); err != nil {
+			return r, err
+		}
+	}
 	if from != "" {
 		call.From, _, err = c.findVersion(ctx, from)
 	}

@@ -12,22 +12,38 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 func (s *snapshotService) diff(ctx context.Context, q *meta.DiffCall) (*meta.DiffReply, error) {
+	h, err := s.replicas.familyHost(q.Group)
+	if err != nil {
+		return nil, err
+	}
 	if q.Cursor != "" {
-		if _, err := s.replicas.familyHost(q.Group); err != nil {
-			return nil, err
-		}
 		return s.diffs.next(*q)
 	}
-	changes, err := readBy(s.replicas.flushed(ctx, q.Group, q.From, q.To), state.Diff, q)
+	changing := q.To
+	if q.Parent {
+		if changing.Drive, err = readBy(s.replicas.confirmed(ctx, q.Group), parentOf, q.To.Drive); err != nil {
+			return nil, err
+		}
+	}
+	changes, err := read(s.replicas.flushed(ctx, q.Group, q.From, changing), func(v kv.View) ([]meta.PathChange, error) {
+		return state.DiffWith(v, q, tree.NewMergeContents(&blockReader{ctx: ctx, host: h}))
+	})
 	if err != nil {
 		return nil, err
 	}
 	return s.diffs.first(*q, changes)
+}
+
+func parentOf(v kv.View, fork meta.DriveID) (meta.DriveID, error) {
+	_, parent, err := state.ForkMerge(v, fork)
+	return parent.ID, err
 }
 
 // diffLifetime is how long a diff is kept after each page.

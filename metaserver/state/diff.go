@@ -10,18 +10,30 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Diff answers meta.DiffCall with all pages. errs.Unavailable: a merge is changing one side.
-func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) {
+// Diff is DiffWith for a call without Gitignore.
+func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) { return DiffWith(v, q, nil) }
+
+// DiffWith answers meta.DiffCall with all pages. errs.Unavailable: a merge is changing one side.
+func DiffWith(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]meta.PathChange, error) {
+	if q.Parent && (q.From != meta.Version{} || q.To.Snapshot != "") {
+		return nil, errs.E("", errs.Invalid, "the parent's side is compared only with the base of a fork's next merge", nil).
+			WithHint("name the fork alone, without a snapshot or an old side")
+	}
 	to, err := spaceOf(v, q.To)
 	if err != nil {
 		return nil, err
 	}
 	if q.From == (meta.Version{}) {
-		m, _, err := ForkMerge(v, q.To.Drive)
+		m, parent, err := ForkMerge(v, q.To.Drive)
 		if err != nil {
 			return nil, errs.E("", errs.Other, "", err).WithHint("name both sides of the diff")
 		}
-		return tree.Diff(v, m.Base, to, string(q.Path))
+		if q.Parent {
+			if to, err = spaceOf(v, meta.Version{Drive: parent.ID}); err != nil {
+				return nil, err
+			}
+		}
+		return tree.DiffWith(v, m.Base, to, q, contents)
 	}
 	other, err := LoadDrive(v, q.From.Drive)
 	if err != nil && !errs.Is(err, errs.NotExist) { // it may be in another group
@@ -36,7 +48,7 @@ func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) {
 	if err != nil {
 		return nil, err
 	}
-	return tree.Diff(v, from, to, string(q.Path))
+	return tree.DiffWith(v, from, to, q, contents)
 }
 
 func spaceOf(v kv.View, version meta.Version) (tree.Space, error) {

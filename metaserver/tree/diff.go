@@ -7,13 +7,27 @@ import (
 	"strings"
 
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/ignore"
 	"agentdrive/metaserver/meta"
 )
 
 // Diff lists the differences at and below a path between two spaces of one family. Its cost
 // depends on the changes between them, not on their size.
 func Diff(v kv.View, from, to Space, below string) ([]meta.PathChange, error) {
-	below = path.Clean("/" + below)
+	return DiffWith(v, from, to, &meta.DiffCall{Path: meta.RawPath(below)}, nil)
+}
+
+// DiffWith is Diff with the Path and the filters of q. contents reads the .gitignore files.
+func DiffWith(v kv.View, from, to Space, q *meta.DiffCall, contents *MergeContents) ([]meta.PathChange, error) {
+	below, top := path.Clean("/"+string(q.Path)), path.Clean("/"+string(q.Root))
+	p := &MergePlan{theirs: to.side(v), options: MergeOptions{Contents: contents}}
+	p.options.Exclude, p.options.Gitignore = q.Exclude.List(), q.Gitignore
+	if err := p.options.Normalize(); err != nil {
+		return nil, err
+	}
+	if err := p.checkOptions(); err != nil {
+		return nil, err
+	}
 	names, err := walk(below)
 	if err != nil {
 		return nil, err
@@ -22,9 +36,50 @@ func Diff(v kv.View, from, to Space, below string) ([]meta.PathChange, error) {
 	if root == nil || err != nil {
 		return nil, err
 	}
+	if q.Exclude != "" || q.Gitignore {
+		if f := newChangeFilter(p, top); !f.pruneAt(names, root) || f.err != nil {
+			return nil, f.err
+		}
+	}
 	l := changeList{removed: map[fileID]listed{}}
 	l.add(strings.TrimSuffix(below, "/"), root)
 	return l.withRenames(), nil
+}
+
+// pruneAt is prune for the difference at a path. It reports false if all of that is left out.
+func (f *changeFilter) pruneAt(names []string, d *pathDiff) bool {
+	dir, err := f.theirs.file(meta.RootIno)
+	f.fail(err)
+	var at string
+	var gitignore ignore.Rules
+	for i, name := range names {
+		if within(at, f.root) {
+			if f.isWhole(dir) {
+				return true
+			}
+			gitignore = f.readGitignore(at, dir, gitignore)
+			if f.excludes(f.unitPath(at, dir, name), i < len(names)-1 || cmp.Or(d.new, d.old).IsDir(), gitignore) {
+				return false
+			}
+		}
+		at, dir = at+"/"+name, f.find(f.theirs, dir, name)
+	}
+	f.prune(at, d, gitignore)
+	return true
+}
+
+// prune removes the excluded changes below a directory.
+func (f *changeFilter) prune(path string, d *pathDiff, gitignore ignore.Rules) {
+	if len(d.children) == 0 || f.isWhole(d.new) {
+		return
+	}
+	gitignore = f.readGitignore(path, d.new, gitignore)
+	d.children = slices.DeleteFunc(d.children, func(child *pathDiff) bool {
+		return f.excludes(f.unitPath(path, d.new, child.name), cmp.Or(child.new, child.old).IsDir(), gitignore)
+	})
+	for _, child := range d.children {
+		f.prune(path+"/"+child.name, child, gitignore)
+	}
 }
 
 // fileID identifies a file in a family. Forks give out the same inode numbers independently.

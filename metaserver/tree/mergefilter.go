@@ -72,7 +72,7 @@ func (p *MergePlan) filter(changes *pathDiff) (*pathDiff, error) {
 	if o := &p.options; changes == nil || o.Path == "" && len(o.Exclude) == 0 && !o.Gitignore {
 		return changes, nil
 	}
-	f := &changeFilter{unitMerger{MergePlan: p}, ignore.Rules{}.With("", strings.Join(p.options.Exclude, "\n")), 0}
+	f := newChangeFilter(p, "/")
 	f.visit("", changes, nil)
 	if f.err != nil {
 		return nil, f.err
@@ -87,33 +87,60 @@ func (p *MergePlan) filter(changes *pathDiff) (*pathDiff, error) {
 // isPartial reports whether the merge is limited to a path. It then keeps the base for the next one.
 func (p *MergePlan) isPartial() bool { return p.options.Path != "" && p.options.Path != "/" }
 
+// changeFilter leaves out changes of a merge or a diff. It splits no repository or database.
 type changeFilter struct {
 	unitMerger
+	root      string // where the patterns start
 	exclude   ignore.Rules
 	nameBytes int
 }
 
-// visit filters the children of one of their directories. It splits no repository or database.
+func newChangeFilter(p *MergePlan, root string) *changeFilter {
+	exclude := ignore.Rules{}.With(strings.TrimSuffix(root, "/"), strings.Join(p.options.Exclude, "\n"))
+	return &changeFilter{unitMerger: unitMerger{MergePlan: p}, root: root, exclude: exclude}
+}
+
+// isWhole reports whether nothing in one of their directories may be left out.
+func (f *changeFilter) isWhole(dir *comparedFile) bool {
+	return gitmerge.IsRepository(f.has(f.theirs, dir)) || f.isStore(f.theirs, dir)
+}
+
+// readGitignore adds the rules of one of their directories to those from above it.
+func (f *changeFilter) readGitignore(path string, dir *comparedFile, above ignore.Rules) ignore.Rules {
+	if !f.options.Gitignore {
+		return above
+	}
+	text, _, err := f.options.Contents.bytes(f.theirs, f.find(f.theirs, dir, ".gitignore"))
+	f.fail(err)
+	return above.With(path, string(text))
+}
+
+// unitPath returns the path that decides for a name in dir. For a journal, that is its database.
+func (f *changeFilter) unitPath(path string, dir *comparedFile, name string) string {
+	if database := fileunit.Database(name, func(name string) bool { return f.find(f.theirs, dir, name).isRegular() }); database != nil {
+		name = database[0].Name
+	}
+	return path + "/" + name
+}
+
+func (f *changeFilter) excludes(path string, isDir bool, gitignore ignore.Rules) bool {
+	return f.exclude.Match(path, isDir) || gitignore.Match(path, isDir)
+}
+
+// visit filters the children of one of their directories for a merge.
 func (f *changeFilter) visit(path string, d *pathDiff, gitignore ignore.Rules) {
-	if gitmerge.IsRepository(f.has(f.theirs, d.new)) || f.isStore(f.theirs, d.new) {
+	if f.isWhole(d.new) {
 		return
 	}
-	if f.options.Gitignore {
-		text, _, err := f.options.Contents.bytes(f.theirs, f.find(f.theirs, d.new, ".gitignore"))
-		f.fail(err)
-		gitignore = gitignore.With(path, string(text))
-	}
+	gitignore = f.readGitignore(path, d.new, gitignore)
 	limit := cmp.Or(string(f.options.Path), "/")
 	for _, child := range d.children {
-		at, isDir := path+"/"+child.name, cmp.Or(child.new, child.old).IsDir()
-		if database := fileunit.Database(child.name, func(name string) bool { return f.find(f.theirs, d.new, name).isRegular() }); database != nil {
-			at = path + "/" + database[0].Name
-		}
+		at, isDir := f.unitPath(path, d.new, child.name), cmp.Or(child.new, child.old).IsDir()
 		switch {
 		case !within(at, limit) && !within(limit, at):
 			f.hide(d, child)
 		case !child.any((*pathDiff).changesState):
-		case f.exclude.Match(at, isDir), gitignore.Match(at, isDir):
+		case f.excludes(at, isDir, gitignore):
 			f.hide(d, child)
 		case child.new.isDir():
 			f.visit(at, child, gitignore)

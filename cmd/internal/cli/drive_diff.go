@@ -14,8 +14,9 @@ import (
 )
 
 type diffOptions struct {
-	path  string
-	patch bool
+	path             string
+	exclude          []string
+	patch, gitignore bool
 }
 
 func driveDiffCommand(in *Input) *Command {
@@ -30,12 +31,15 @@ with the same bytes, or if its mode, owner or extended attributes differ. Times 
 		Args: []Arg{{Name: "FROM", Help: "the old side"}, {Name: "TO", Optional: true, Help: "the new side"}},
 		Flags: in.adminFlags(
 			Flag{Name: "path", To: stringVar(&o.path), Value: "/SUB", NoEnv: true, Help: "compare only this file or directory"},
+			Flag{Name: "exclude", Value: "PATTERN", To: listVar(&o.exclude), NoEnv: true, Help: "leave out what this line of a .gitignore would match"},
+			Flag{Name: "gitignore", To: boolVar(&o.gitignore), NoEnv: true, Help: "leave out what the new side's .gitignore files match"},
 			Flag{Name: "patch", To: boolVar(&o.patch), NoEnv: true, Help: "show the changes of files up to 4 MiB, as git diff --binary does"},
 			in.longTimeoutFlag(),
 		),
 		Examples: []Example{
 			{"agentdrive drive diff try-1", "what the fork has changed"},
 			{"agentdrive drive diff work@before-refactor try-1 --path /src --patch", ""},
+			{"agentdrive drive diff try-1 --patch --gitignore --exclude .git", "a patch of the sources"},
 		},
 	}
 }
@@ -82,11 +86,13 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 		from, to = args[0], drive
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
-	page, err := mc.Diff(ctx, from, to, o.path, "")
+	call := meta.DiffCall{Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore}
+	page, err := metaclient.DiffWith(ctx, mc, from, to, call)
 	err = explainTimeout(ctx, mc, to, err, "the diff is not ready")
 	changes := page.Changes
 	for err == nil && page.Cursor != "" {
-		page, err = mc.Diff(ctx, from, to, o.path, page.Cursor)
+		call.Cursor = page.Cursor
+		page, err = metaclient.DiffWith(ctx, mc, from, to, call)
 		changes = append(changes, page.Changes...)
 	}
 	list := []pathChange{}

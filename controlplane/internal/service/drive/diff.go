@@ -16,6 +16,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // maxPatchFile is the size of the largest file whose lines are compared.
@@ -55,22 +56,35 @@ type FilePatch struct {
 
 func (s *Service) diffRoutes() []api.Route {
 	from := api.Param{Name: "from", Doc: "The old side: NAME or NAME@SNAPSHOT. The default for a fork is its state when it was made or last merged"}
+	side := api.Param{Name: "side", Doc: "For a fork, without from: parent shows what its parent has changed since their common base", Enum: []string{"fork", "parent"}}
 	return []api.Route{
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/diff", ID: "DiffDrive", Access: api.Workload,
 			Doc: "List the changes that lead to a drive, or to NAME@SNAPSHOT.", Reply: DriveDiff{}, Do: s.diff,
-			Query: []api.Param{from, {Name: "path", Doc: "Only this file or directory tree"}, {Name: "cursor", Doc: "nextCursor of the previous page"}},
+			Query: []api.Param{
+				from, side, {Name: "path", Doc: "Only this file or directory tree"},
+				{Name: "exclude", Doc: "Leave out what this line of a .gitignore would match; repeatable"},
+				{Name: "gitignore", Doc: "Leave out what the new side's .gitignore files match", Enum: []string{"true", "false"}},
+				{Name: "cursor", Doc: "nextCursor of the previous page"},
+			},
 		},
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/patch", ID: "DiffDriveFile", Access: api.Workload,
 			Doc: "Compare the lines of a changed text file of up to 256 KiB.", Reply: FilePatch{}, Do: s.patch,
-			Query: []api.Param{from, {Name: "path", Doc: "The file"}, {Name: "oldPath", Doc: "Its path on the old side, if it was renamed"}},
+			Query: []api.Param{from, side, {Name: "path", Doc: "The file"}, {Name: "oldPath", Doc: "Its path on the old side, if it was renamed"}},
 		},
 	}
 }
 
 // comparison has the cluster's names for the two sides of a diff. An empty from is a fork's merge base.
-type comparison struct{ from, to, path string }
+type comparison struct {
+	from, to, path string
+	parent         string // if that is the new side, instead of the fork
+}
+
+func (c comparison) call() meta.DiffCall {
+	return meta.DiffCall{Path: meta.RawPath(c.path), Parent: c.parent != ""}
+}
 
 // openComparison checks that the caller may read a path on both sides of a diff.
 func (s *Service) openComparison(ctx context.Context, req *api.Request, name string) (c comparison, err error) {
@@ -83,20 +97,31 @@ func (s *Service) openComparison(ctx context.Context, req *api.Request, name str
 	if r, c.to, err = s.openVersion(ctx, req, req.Path["driveName"], need); err != nil {
 		return c, err
 	}
-	if from := req.Query.Get("from"); from != "" {
+	from, ofParent := req.Query.Get("from"), req.Query.Get("side") == "parent"
+	if from != "" && ofParent {
+		return c, errs.E("", errs.Invalid, "side=parent starts from the base of the fork's next merge", nil).WithHint("leave out from")
+	}
+	if from != "" {
 		_, c.from, err = s.openVersion(ctx, req, from, need)
-	} else if _, err = s.openParent(ctx, req, r, need); errs.Is(err, errs.Invalid) || errs.Is(err, errs.NotExist) {
+	} else if r, err = s.openParent(ctx, req, r, need); errs.Is(err, errs.Invalid) || errs.Is(err, errs.NotExist) {
 		err = errs.E("", errs.Other, "", err).WithHint("name the old side with from=NAME@SNAPSHOT")
+	} else if err == nil && ofParent {
+		c.parent = s.info(r).Name
 	}
 	return c, err
 }
 
 func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	c, err := s.openComparison(ctx, req, req.Query.Get("path"))
+	call := c.call()
+	call.Cursor, call.Exclude, call.Gitignore = req.Query.Get("cursor"), meta.PatternsOf(req.Query["exclude"]), req.Query.Get("gitignore") == "true"
+	if err == nil && call.Gitignore { // which reads files above the path
+		_, err = s.openComparison(ctx, req, "/")
+	}
 	if err != nil {
 		return nil, err
 	}
-	page, err := s.Meta.Diff(ctx, c.from, c.to, c.path, req.Query.Get("cursor"))
+	page, err := metaclient.DiffWith(ctx, s.Meta, c.from, c.to, call)
 	out := DriveDiff{Changes: make([]DriveChange, len(page.Changes)), NextCursor: page.Cursor}
 	for i, change := range page.Changes {
 		name := string(change.Path)
@@ -148,14 +173,14 @@ func (s *Service) changedContent(ctx context.Context, req *api.Request, name str
 	if err != nil {
 		return nil, err
 	}
-	page, err := s.Meta.Diff(ctx, c.from, c.to, c.path, "")
+	page, err := metaclient.DiffWith(ctx, s.Meta, c.from, c.to, c.call())
 	if err != nil {
 		return nil, err
 	}
 	if len(page.Changes) == 0 || string(page.Changes[0].Path) != c.path {
 		return nil, errs.E("", errs.NotExist, fmt.Sprintf("%.300q is not among the changed paths", c.path), nil)
 	}
-	version, size := c.to, page.Changes[0].New.Size
+	version, size := cmp.Or(c.parent, c.to), page.Changes[0].New.Size
 	if old {
 		version, size = cmp.Or(c.from, c.to), page.Changes[0].Old.Size
 	}

@@ -167,6 +167,8 @@ func (f family) permissions() {
 		{"GET /ruled@s/diff?from=open", "writer reader", 200},
 		{"GET /open/diff?path=sub", "writer reader subtree", 404}, // the drive is empty
 		{"GET /open/diff?path=/sub/..", "writer reader", 200},
+		{"GET /open/diff?side=parent", "writer reader", 200},
+		{"GET /open/diff?path=sub&gitignore=true", "writer reader", 404},
 		{"GET /open/diff?path=/subway", "writer reader", 404},
 		{"GET /open/patch?path=/sub/f", "writer reader subtree", 404},
 		{"GET /open/patch?path=/sub/f&oldPath=/f", "writer reader", 404},
@@ -242,6 +244,9 @@ func (f family) requests() {
 		{"GET /d/diff", 400, "from="},
 		{"GET /e/diff?cursor=old", 409, "start the diff again"},
 		{"GET /e/diff?from=d@", 400, "cannot name"},
+		{"GET /e/diff?exclude=*.o&exclude=build/&gitignore=true", 200, `"changes":[]`},
+		{"GET /e/diff?exclude=*.o&exclude=[", 400, "not a pattern"},
+		{"GET /e/diff?side=parent&from=d", 400, "leave out from"},
 		{"GET /e/patch", 400, "path is missing"},
 		{"POST /e/merge", 200, `"target":"d"`},
 		{`POST /e/merge {"exclude":["*.o"],"gitignore":true,"wholeFiles":true}`, 200, `"applied":true`},
