@@ -228,6 +228,9 @@ const storage = [
     await click("Merge");
     await submit();
     await see(`/src/${markup} added in work, added in attempt`, "dialog");
+    await see(/Changed in work[^]*\+ours/, ".sides .card");
+    await see(`+${markup}\\u202e`, ".sides .card:last-child");
+    equal(await page.$("dialog img, dialog b"), null, "markup in the conflict");
     await shot("conflicts");
     await page.select("dialog select", "Keep the version of work");
     await finish("In work:");
@@ -257,6 +260,52 @@ const storage = [
     await create("Delete snapshot v1");
     await until("the snapshot is gone", async () => !(await rows()).includes("Snapshot v1"));
     await cli("drive", "delete", "attempt");
+  }],
+  ["merge-options", async () => {
+    const check = (name) => page.click(`dialog [name=${name}]`);
+    const done = async (...wanted) => {
+      await submit();
+      for (const text of wanted) await see(text, "dialog");
+      await click("Done");
+      await closed();
+    };
+    const fork = `${mount}-rival`, commit = "git -c user.name=t -c user.email=t@localhost commit -q --allow-empty -m";
+    await sh(`mkdir both; cd both; echo base | tee a b db >.gitignore; git init -qb main; ${commit} base`);
+    await cli("drive", "fork", "work", "rival");
+    await cli("mount", "rival", fork);
+    await sh(`cd both; echo parent | tee a b >db; ${commit} parent`);
+    await sh(`cd ${fork}/both; echo fork | tee a b db-wal base >run.log; ${commit} fork`);
+    await open("/drives/rival/history");
+    await click("Merge: rival");
+    await submit({ exclude: "*.log\n" });
+    await see("3 conflicts", "dialog");
+    await see(/\/both\/db .* in rival: .*database/, ".conflict");
+    await page.$$eval(".conflict > details", (all) => all.forEach((details) => (details.open = true)));
+    for (const text of [/Changed in work[^]*both\/a[^]*-base\n\+parent/, /Changed in rival[^]*both\/a[^]*-base\n\+fork/]) await see(text, ".sides .card");
+    await see("in a file that belongs to it", ".sides .card:last-child");
+    for (const [file, side] of [["a", "ours"], ["b", "theirs"]]) await page.select(`[aria-label="Side for /both/${file}"]`, side);
+    await submit({ path: "typo" });
+    await see("neither side", "dialog");
+    await submit({ path: "" });
+    await see("3 conflicts", "dialog");
+    equal(await page.$$eval(".conflict select", (all) => all.map((s) => s.value).sort()), ["", "ours", "theirs"], "the choices");
+    await page.select('[aria-label="Side for /both/db"]', "ours");
+    await check("gitignore");
+    await shot("conflict-sides");
+    await done("2 left out", "kept as refs/heads/from-rival/main");
+    equal((await sh("cd both; cat a b; ls")).stdout, "parent\nfork\na\nb\ndb\n", "the merged files");
+
+    await sh(`echo one >both/b; echo two >${fork}/both/b`);
+    for (const preview of [true, false]) {
+      await click("Update: rival");
+      await check("markers");
+      if (preview) await check("dryRun");
+      await done(preview ? "Nothing was changed" : "In rival:", "conflict markers in /both/b");
+      equal(fs.readFileSync(`${fork}/both/b`, "utf8"), preview ? "two\n" : "<<<<<<< rival\ntwo\n=======\none\n>>>>>>> work\n", "the fork's file");
+    }
+    await cli("umount", fork);
+    await cli("drive", "delete", "rival");
+    await sh("rm -r both");
   }],
   ["volume-life", async () => {
     await click("Volumes");
@@ -566,7 +615,7 @@ const sandboxes = [
 
 const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
 const plot = ["plot", () => page.waitForSelector(".plot canvas")];
-const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "history", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "history", "merge-options", "volume-life", "sandbox", "keys-and-roles"].map(named)];
 
 // Each case of compute is a part of its own, because builds are slow.
 const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];

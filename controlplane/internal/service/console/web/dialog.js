@@ -8,6 +8,7 @@ import { Alert, html } from "./ui.js";
 
 // Field takes the attributes of an input, or options for a select, or rows for a textarea.
 export function Field({ label, hint, options, value, ...input }) {
+  if (input.type === "checkbox") return html`<label class="row"><input ...${input} />${label}</label>`;
   let control = html`<input autocomplete="off" spellcheck=${false} defaultValue=${value} ...${input} />`;
   if (options) control = html`<select ...${input}>${options.map((option) => html`<option defaultSelected=${option === value}>${option}</option>`)}</select>`;
   if (input.rows) control = html`<textarea spellcheck=${false} defaultValue=${value} ...${input} />`;

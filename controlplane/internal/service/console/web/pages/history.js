@@ -2,13 +2,13 @@
 
 import { api, path, query } from "../api.js";
 import { DeleteButton, ask, nameField } from "../dialog.js";
-import { bytes, count, plural, visible } from "../format.js";
+import { bytes, plural } from "../format.js";
 import { useQuery } from "../hooks.js";
 import { link } from "../resource.js";
-import { Card, Empty, Icon, Loaded, LongTable, Stat, Stats, Time, code, html } from "../ui.js";
+import { Card, Empty, Icon, Loaded, LongTable, Stat, Stats, Time, html } from "../ui.js";
+import { merge, summary } from "./merge.js";
 
 const post = (route, body) => api(route, { method: "POST", body });
-const summary = (r) => html`<p>In ${r.target}: ${count(r.added)} added, ${count(r.modified)} modified, ${count(r.removed)} removed.</p>`;
 const interval = (every) => every.replace(/(?<=m)0s$/, "").replace(/(?<=h)0m$/, "");
 
 const takeSnapshot = (drive) => ask({
@@ -39,25 +39,13 @@ const setSchedule = (drive, schedule) => ask({
   }),
 });
 
-export function merge(drive, parent) {
-  const sides = { "Merge nothing": undefined, [`Keep the version of ${parent}`]: "ours", [`Take the version of ${drive}`]: "theirs" };
-  ask({
-    title: `Merge ${drive} into ${parent}?`, button: "Merge", show: summary,
-    fields: [{ name: "side", label: "If both have changed a path", options: Object.keys(sides) }],
-    submit: ({ side }) => post(path`/drives/${drive}/merge`, { prefer: sides[side] }).catch((error) => {
-      const { conflicts, conflictCount } = error.body ?? {};
-      if (!conflicts) throw error;
-      throw Object.assign(new Error(`Nothing was merged, because of ${plural(conflictCount, "conflict")}.`), {
-        details: html`<ul class="conflicts" tabindex="0">${conflicts.map((c) => html`
-          <li>${code(visible(c.path))} <span class="muted">${c.ours} in ${parent}, ${c.theirs} in ${drive}</span></li>`)}</ul>`,
-      });
-    }),
-  });
-}
-
 const action = (text, subject, onClick) => html`<button aria-label="${text}: ${subject}" onClick=${onClick}>${text}</button>`;
 const showChanges = (drive, from) => () => (location.hash = path`#/drives/${drive}/changes` + query({ from }));
-const forkActions = (drive, parent) => [action("Changes", drive, showChanges(drive)), action("Merge", drive, () => merge(drive, parent))];
+const forkActions = (drive, parent) => [
+  action("Changes", drive, showChanges(drive)),
+  action("Update", drive, () => merge(drive, parent, "update")),
+  action("Merge", drive, () => merge(drive, parent)),
+];
 const at = ({ snapshot }) => snapshot && `At snapshot ${snapshot}`;
 
 // timeline returns the rows of the table, newest first.

@@ -1,0 +1,60 @@
+// A list of changed paths, with their lines.
+
+import { useState } from "preact/hooks";
+import { api, path } from "../api.js";
+import { bytes, count, visible } from "../format.js";
+import { useQuery } from "../hooks.js";
+import { Badge, Empty, Icon, Loaded, html } from "../ui.js";
+
+const maxChanges = 20_000;
+const maxLines = 5000;
+
+// loadDiff reads the pages at once, because a cursor lasts only for a minute.
+export async function loadDiff(route, options) {
+  let changes = [], cursor = "";
+  do {
+    const page = await api(route + path`&cursor=${cursor}`, options);
+    [changes, cursor] = [changes.concat(page.changes), page.nextCursor];
+  } while (cursor && changes.length < maxChanges);
+  return { changes, cut: Boolean(cursor) };
+}
+
+const lineTones = { "+": "good", "-": "bad", "@": "muted", "\\": "muted" };
+const omissions = { binary: "This is not a UTF-8 text file.", large: "This file is larger than 256 KiB." };
+
+function Lines({ patch, omitted }) {
+  if (!patch) return html`<p class="padded muted">${omissions[omitted] ?? "No lines have changed."}</p>`;
+  const lines = patch.slice(0, -1).split("\n");
+  const text = (line) => line.replace(/\r$/, "␍").split("\t").map(visible).join("\t");
+  return html`
+    <pre class="patch" tabindex="0" aria-label="Changed lines">${lines.slice(0, maxLines).map((line) => html`<div class=${lineTones[line[0]]}>${text(line)}</div>`)}</pre>
+    ${lines.length > maxLines && html`<footer class="pager muted">The first ${count(maxLines)} of ${count(lines.length)} lines</footer>`}`;
+}
+
+// attributes names what differs besides the content.
+function attributes({ old, new: now }) {
+  const describe = (f) => [f.type, `mode ${f.mode}`, `owner ${f.uid}:${f.gid}`, bytes(f.size)];
+  if (!old || !now) return (old ?? now).type === "file" && bytes((old ?? now).size);
+  const before = describe(old);
+  return describe(now).flatMap((after, i) => (after === before[i] ? [] : `${before[i]} → ${after}`)).join(", ");
+}
+
+function Change({ change, patchRoute, expanded }) {
+  const [open, setOpen] = useState(expanded);
+  const file = change.new ?? change.old;
+  const hasContent = (change.old?.size || change.new?.size) && (change.written || !change.old || !change.new);
+  const patch = useQuery(open && hasContent && `${patchRoute}&path=${file.escapedPath}&oldPath=${change.old?.escapedPath ?? ""}`);
+  return html`
+    <details class="change" open=${open} onToggle=${(e) => setOpen(e.target.open)}>
+      <summary>
+        <${Badge} status=${change.kind} />
+        <span class="entry"><${Icon} name=${file.type} /><code>${change.kind === "renamed" && html`<bdi>${visible(change.old.path)}</bdi> → `}<bdi>${visible(change.path)}</bdi></code></span>
+        <span class="muted">${attributes(change)}</span>
+      </summary>
+      ${open && (hasContent ? html`<${Loaded} query=${patch}>${Lines}<//>` : html`<${Lines} />`)}
+    </details>`;
+}
+
+export const ChangeList = ({ rows, patchRoute, expanded = false }) => rows.length === 0
+  ? html`<${Empty} title="No changes" />`
+  : rows.map((change) => html`<${Change} key=${(change.new ?? change.old).escapedPath} change=${change} patchRoute=${patchRoute} expanded=${expanded} />`);
