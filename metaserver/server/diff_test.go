@@ -9,6 +9,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/fakeclock"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 func TestDiffPages(t *testing.T) {
@@ -38,4 +39,16 @@ func TestUnreadDiffExpires(t *testing.T) {
 	if _, err := diffs.next(meta.DiffCall{Cursor: page.Cursor}); !errs.Is(err, errs.Stale) || diffs.changes != 0 {
 		t.Errorf("%d changes are kept, %v", diffs.changes, err)
 	}
+}
+
+// A released leader would ignore the options, and list everything.
+func TestDiffOptionsNeedTheirClusterVersion(t *testing.T) {
+	w := newWorld(t)
+	w.srv.cfg.MaxClusterVersion = meta.ClusterV3
+	w.drive("demo")
+	for _, call := range []meta.DiffCall{{Parent: true}, {Gitignore: true}, {Exclude: meta.PatternsOf([]string{"*.o"})}} {
+		_, err := metaclient.DiffWith(w.ctx, w.mc, "demo", "demo", call)
+		wantError(t, err, errs.Version, "needs cluster version 4")
+	}
+	must(w.mc.Diff(w.ctx, "demo", "demo", "", ""))
 }
