@@ -12,12 +12,19 @@ import (
 // A fork and its parent merge in both directions, against the source of the last merge or update.
 
 // commonBase returns that state, or the fork's origin. An update is the later of the two if its
-// source contains the merge that the parent has now.
+// source contains the merge that the parent has now. A merge is no base once a rollback of the
+// fork has undone an update in it: the parent's own changes would seem reverted by the fork.
 func commonBase(v kv.View, parent, fork tree.Space, l *layers.Layer) (layers.Point, error) {
 	merged, mergedErr := parent.MergeBase(v, l)
 	updated, err := tree.UpdateBase(v, fork, l)
-	if err := cmp.Or(mergedErr, err); err != nil || updated == l.Base {
+	if err := cmp.Or(mergedErr, err); err != nil {
 		return merged, err
+	}
+	if inMerge, err := tree.UpdateBase(v, spaceAt(merged), l); err != nil || inMerge.Pin > updated.Pin {
+		return updated, err
+	}
+	if updated == l.Base {
+		return merged, nil
 	}
 	if before, err := spaceAt(updated).MergeBase(v, l); err != nil || before != merged {
 		return merged, err

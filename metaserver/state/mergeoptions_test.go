@@ -32,8 +32,31 @@ func TestMergeLeavesOut(t *testing.T) {
 		{"F put n/x.db 1; F put n/x.db-wal 2; merge exclude=*-wal", "", "a=12345 d/b=678 n/x.db=1 n/x.db-wal=2"},
 		{"F put n/CURRENT 1; F put n/MANIFEST-1 2; F put n/1.log 3; merge exclude=*.log", "", "a=12345 d/b=678 n/1.log=3 n/CURRENT=1 n/MANIFEST-1=2"},
 		{"F put x 1; merge exclude=x; update; has F a=12345 d/b=678 x=1; merge", "", "a=12345 d/b=678 x=1"},
+		{"F line .gitignore .*; F put .git/x 1; merge gitignore", "", ".git/x=1 a=12345 d/b=678"},
+		// Units.
+		{"F put x.db 1; F put x.db-wal 2; merge exclude=*.db", "", "a=12345 d/b=678"},
+		{"P put x.db p; F put x.db 1; F put x.db-wal 2; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=p"},
+		{"F put x.db 1; F put x.db-wal 2; merge; F put x.db 3; F rm x.db-wal; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=1 x.db-wal=2"},
+		{"F put x.db 1; F put x.db-wal 2; merge; F put x.db 3; F rm x.db-wal; merge path=x.db", "", "a=12345 d/b=678 x.db=3"},
+		// Removals.
+		{"P rm a; update exclude=a; merge; merge ours", "/a /a", "d/b=678"},
+		{"P rm a; update exclude=a; update exclude=a; P put n 1; update exclude=a; merge theirs", "/a", "a=12345 d/b=678 n=1"},
+		{"P rm a; update exclude=a; merge exclude=a", "", "d/b=678"},
+		{"F rm a; merge exclude=a; update; has F d/b=678", "/a", "a=12345 d/b=678"},
+		{"F put x.db 1; F put x.db-wal 2; merge; P rm x.db; P rm x.db-wal; update exclude=*.db; merge", "/x.db", "a=12345 d/b=678"},
 		{"P put x 1; update exclude=x; has F a=12345 d/b=678; merge", "", "a=12345 d/b=678 x=1"},
 	})
+}
+
+func TestMergeLeavesOutListedUnitsWhole(t *testing.T) {
+	w := newMergeWorld(t)
+	w.play("P put r.shp 1; P put r.dbf 1; P put d/x.o 1")
+	w.put(w.drives["P"], "/.merge-units", "*.shp *.dbf\nd/")
+	w.play("fork; F put r.shp 2; F put r.dbf 2; F put n.shp 2; F put n.dbf 2; F put d/x.o 2; F put d/y 2")
+	conflicts := w.play("merge exclude=*.dbf exclude=*.o theirs")
+	if got := w.listing("P"); conflicts != nil || !strings.HasSuffix(got, " d/x.o=2 d/y=2 r.dbf=1 r.shp=1") {
+		t.Errorf("conflicts %q, and the parent has %q", conflicts, got)
+	}
 }
 
 func TestUpdate(t *testing.T) {
@@ -45,6 +68,9 @@ func TestUpdate(t *testing.T) {
 		{"P put a 1p345; F put a 1f34y; update markers; has F a=1<<<<<<< f=======p>>>>>>> 34y d/b=678; F put a 1r34y; merge", "/a", "a=1r34y d/b=678"},
 		{"P put a p; F rm a; update markers; has F d/b=678; update markers ours; merge", "/a /a", "d/b=678"},
 		{"P put a 1; update; F snapshot; P put a 2; update; F rollback; has F a=1 d/b=678; merge; update; has F a=2 d/b=678", "", "a=2 d/b=678"},
+		{"F put w 1; F snapshot; P put p 2; P put a 3; update; merge; F rollback; merge; update; has F a=3 d/b=678 p=2 w=1", "", "a=3 d/b=678 p=2 w=1"},
+		{"P put a 1; update; F snapshot; P put p 2; update; merge; F rollback; F put w 3; merge", "", "a=1 d/b=678 p=2 w=3"},
+		{"F snapshot; P put p 2; update; merge; F rollback; update; has F a=12345 d/b=678 p=2; merge", "", "a=12345 d/b=678 p=2"},
 		{"P put a 1; update; P snapshot; F put a 2; merge; P rollback; merge", "", "a=2 d/b=678"},
 	})
 }

@@ -20,7 +20,7 @@ func Diff(v kv.View, from, to Space, below string) ([]meta.PathChange, error) {
 // DiffWith is Diff with the Path and the filters of q. contents reads the .gitignore files.
 func DiffWith(v kv.View, from, to Space, q *meta.DiffCall, contents *MergeContents) ([]meta.PathChange, error) {
 	below, top := path.Clean("/"+string(q.Path)), path.Clean("/"+string(q.Root))
-	p := &MergePlan{theirs: to.side(v), options: MergeOptions{Contents: contents}}
+	p := &MergePlan{base: from.side(v), theirs: to.side(v), options: MergeOptions{Contents: contents}}
 	p.options.Exclude, p.options.Gitignore = q.Exclude.List(), q.Gitignore
 	if err := p.options.Normalize(); err != nil {
 		return nil, err
@@ -54,11 +54,12 @@ func (f *changeFilter) pruneAt(names []string, d *pathDiff) bool {
 	var gitignore ignore.Rules
 	for i, name := range names {
 		if within(at, f.root) {
-			if f.isWhole(dir) {
+			if f.isWhole(versions{theirs: dir}) {
 				return true
 			}
 			gitignore = f.readGitignore(at, dir, gitignore)
-			if f.excludes(f.unitPath(at, dir, name), i < len(names)-1 || cmp.Or(d.new, d.old).IsDir(), gitignore) {
+			paths, _ := f.decidingPaths(at, versions{theirs: dir}, name)
+			if f.excludes(paths, i < len(names)-1 || cmp.Or(d.new, d.old).IsDir(), gitignore) {
 				return false
 			}
 		}
@@ -70,12 +71,14 @@ func (f *changeFilter) pruneAt(names []string, d *pathDiff) bool {
 
 // prune removes the excluded changes below a directory.
 func (f *changeFilter) prune(path string, d *pathDiff, gitignore ignore.Rules) {
-	if len(d.children) == 0 || f.isWhole(d.new) {
+	dir := versions{base: d.old, theirs: d.new}
+	if len(d.children) == 0 || f.isWhole(versions{theirs: d.new}) {
 		return
 	}
 	gitignore = f.readGitignore(path, d.new, gitignore)
 	d.children = slices.DeleteFunc(d.children, func(child *pathDiff) bool {
-		return f.excludes(f.unitPath(path, d.new, child.name), cmp.Or(child.new, child.old).IsDir(), gitignore)
+		paths, _ := f.decidingPaths(path, dir, child.name)
+		return f.excludes(paths, cmp.Or(child.new, child.old).IsDir(), gitignore)
 	})
 	for _, child := range d.children {
 		f.prune(path+"/"+child.name, child, gitignore)

@@ -145,6 +145,9 @@ func (p *MergePlan) mergePath(path string, d *pathDiff, dir, ours *comparedFile)
 	if ours.isDir() && d.new.isDir() {
 		return p.mergeDirectory(path, d, ours)
 	}
+	if p.isLeftOutRemoval(dir, d.name, ours) && !p.conflictWithRemoval(path, d) {
+		return nil
+	}
 	if done, err := p.mergeBothChanged(path, d, dir, ours); done || err != nil {
 		return err
 	}

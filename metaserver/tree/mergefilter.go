@@ -3,6 +3,7 @@ package tree
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"agentdrive/internal/errs"
@@ -69,11 +70,19 @@ func (p *MergePlan) checkOptions() error {
 
 // filter returns their changes without those that the options leave out.
 func (p *MergePlan) filter(changes *pathDiff) (*pathDiff, error) {
-	if o := &p.options; changes == nil || o.Path == "" && len(o.Exclude) == 0 && !o.Gitignore {
+	if o := &p.options; o.Path == "" && len(o.Exclude) == 0 && !o.Gitignore {
 		return changes, nil
 	}
 	f := newChangeFilter(p, "/")
-	f.visit("", changes, nil)
+	if !p.crossed {
+		f.keepRemovals()
+	}
+	root, err := p.ours.file(meta.RootIno)
+	f.fail(err)
+	if changes != nil {
+		f.visit("", changes, root, nil)
+	}
+	p.unitRules = nil // the merge reads them again
 	if f.err != nil {
 		return nil, f.err
 	}
@@ -100,9 +109,10 @@ func newChangeFilter(p *MergePlan, root string) *changeFilter {
 	return &changeFilter{unitMerger: unitMerger{MergePlan: p}, root: root, exclude: exclude}
 }
 
-// isWhole reports whether nothing in one of their directories may be left out.
-func (f *changeFilter) isWhole(dir *comparedFile) bool {
-	return gitmerge.IsRepository(f.has(f.theirs, dir)) || f.isStore(f.theirs, dir)
+// isWhole reports whether nothing in a directory may be left out.
+func (f *changeFilter) isWhole(dir versions) bool {
+	on := func(s side, dir *comparedFile) bool { return gitmerge.IsRepository(f.has(s, dir)) || f.isStore(s, dir) }
+	return on(f.theirs, dir.theirs) || on(f.ours, dir.ours) || on(f.base, dir.base)
 }
 
 // readGitignore adds the rules of one of their directories to those from above it.
@@ -115,39 +125,68 @@ func (f *changeFilter) readGitignore(path string, dir *comparedFile, above ignor
 	return above.With(path, string(text))
 }
 
-// unitPath returns the path that decides for a name in dir. For a journal, that is its database.
-func (f *changeFilter) unitPath(path string, dir *comparedFile, name string) string {
-	if database := fileunit.Database(name, func(name string) bool { return f.find(f.theirs, dir, name).isRegular() }); database != nil {
-		name = database[0].Name
+// decidingPaths returns the paths that decide for a name in dir: those of the data in its unit, or its own.
+func (f *changeFilter) decidingPaths(path string, dir versions, name string) (paths []string, inUnit bool) {
+	f.path, f.dir = path, dir
+	unit, _ := f.unitOf(name, func(name string) bool {
+		file := f.child(name)
+		return file.theirs.isRegular() || file.ours.isRegular() || file.base.isRegular()
+	})
+	for _, m := range unit {
+		if m.Role == fileunit.Data && f.child(m.Name) != (versions{}) {
+			paths = append(paths, path+"/"+m.Name)
+		}
 	}
-	return path + "/" + name
+	if paths == nil {
+		return []string{path + "/" + name}, false
+	}
+	return paths, true
 }
 
-func (f *changeFilter) excludes(path string, isDir bool, gitignore ignore.Rules) bool {
-	return f.exclude.Match(path, isDir) || gitignore.Match(path, isDir)
+// excludes reports whether a pattern matches one of the paths. As in git, no .gitignore applies to .git.
+func (f *changeFilter) excludes(paths []string, isDir bool, gitignore ignore.Rules) bool {
+	return slices.ContainsFunc(paths, func(path string) bool {
+		return f.exclude.Match(path, isDir) || !strings.HasSuffix(path, "/.git") && gitignore.Match(path, isDir)
+	})
 }
 
 // visit filters the children of one of their directories for a merge.
-func (f *changeFilter) visit(path string, d *pathDiff, gitignore ignore.Rules) {
-	if f.isWhole(d.new) {
+func (f *changeFilter) visit(path string, d *pathDiff, ours *comparedFile, gitignore ignore.Rules) {
+	dir := versions{d.old, ours, d.new}
+	if len(d.children) == 0 || f.isWhole(dir) {
 		return
 	}
 	gitignore = f.readGitignore(path, d.new, gitignore)
+	if f.path = path; f.mergesContents() {
+		f.readRules(f.ours, ours)
+		f.readRules(f.theirs, d.new)
+	}
 	limit := cmp.Or(string(f.options.Path), "/")
+	var leftOut []*pathDiff // hidden last, because a unit is recognized by all its names
 	for _, child := range d.children {
-		at, isDir := f.unitPath(path, d.new, child.name), cmp.Or(child.new, child.old).IsDir()
+		at := path + "/" + child.name
+		paths, inUnit := f.decidingPaths(path, dir, child.name)
+		selected := slices.ContainsFunc(paths, func(path string) bool { return within(path, limit) })
 		switch {
-		case !within(at, limit) && !within(limit, at):
-			f.hide(d, child)
+		case !selected && !within(limit, at):
+			leftOut = append(leftOut, child)
 		case !child.any((*pathDiff).changesState):
-		case f.excludes(at, isDir, gitignore):
-			f.hide(d, child)
+		case f.excludes(paths, cmp.Or(child.new, child.old).IsDir(), gitignore):
+			leftOut = append(leftOut, child)
+		case !selected && inUnit:
+			f.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be merged alone, because it belongs to %q", limit, paths[0]), nil).
+				WithHint(fmt.Sprintf("limit the merge to %q", paths[0])))
 		case child.new.isDir():
-			f.visit(at, child, gitignore)
-		case !within(at, limit):
+			if !inUnit {
+				f.visit(at, child, f.find(f.ours, ours, child.name), gitignore)
+			}
+		case !selected:
 			f.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be merged alone, because %q was removed or replaced", limit, at), nil).
 				WithHint(fmt.Sprintf("limit the merge to %q", at)))
 		}
+	}
+	for _, child := range leftOut {
+		f.hide(d, child)
 	}
 }
 
@@ -158,8 +197,28 @@ func (f *changeFilter) hide(dir, child *pathDiff) {
 	if child.old != nil {
 		f.base.hidden.add(dirEntry{dir.old.Ino, child.name})
 	}
-	if child.new != nil {
-		f.theirs.hidden.add(dirEntry{dir.new.Ino, child.name})
-		f.nameBytes += len(child.name) + 10
+	f.record(dirEntry{dir.new.Ino, child.name})
+}
+
+// record hides a name on their side, also one that they have removed. The merge mark lists these.
+func (f *changeFilter) record(e dirEntry) {
+	f.theirs.hidden.add(e)
+	f.nameBytes += len(e.name) + 10
+}
+
+// keepRemovals records again the removals that the last merge in this direction has left out.
+func (f *changeFilter) keepRemovals() {
+	for _, e := range f.base.hidden.list {
+		_, inBase, baseErr := f.base.entry(f.base.v, e.dir, e.name)
+		_, inTheirs, err := f.theirs.entry(f.theirs.v, e.dir, e.name)
+		if f.fail(cmp.Or(baseErr, err)); !inBase && !inTheirs {
+			f.record(e)
+		}
 	}
+}
+
+// isLeftOutRemoval reports whether we lack a name in our directory which the last merge from us
+// has left out. If they have it, that is no addition of theirs.
+func (p *MergePlan) isLeftOutRemoval(dir *comparedFile, name string, ours *comparedFile) bool {
+	return p.crossed && ours == nil && p.base.hidden.has(dir.Ino, name)
 }

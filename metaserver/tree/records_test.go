@@ -13,6 +13,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -49,6 +50,7 @@ var records = []struct {
 			&orphan{}, &orphan{true, []meta.SessionID{1, 500}, []meta.Ino{3, 1 << 40}, 7, 9, "name"},
 		},
 	},
+	{"mergeMark", func() wire.Message { return &mergeMark{} }, []wire.Message{&mergeMark{Point: layers.Point{Layer: 2, Pin: 3}}}},
 	{"gcTask", func() wire.Message { return &gcTask{} }, []wire.Message{&gcTask{77777}}},
 	{"BlockRec", func() wire.Message { return &BlockRec{} }, []wire.Message{
 		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}, 0, nil, 0}, &BlockRec{Len: 1, State: BlockFreed}}},

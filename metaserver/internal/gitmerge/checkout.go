@@ -40,7 +40,7 @@ func (g *merger) mergeCheckouts() {
 			} else if ours.head == "" {
 				result = theirs
 			}
-		case ours == base && theirs != base && !g.rejected(theirs):
+		case ours == base && theirs != base && !g.rejected(theirs) && !g.isDisputed(head):
 			result = theirs
 			if ours.head != theirs.head {
 				g.take(head)

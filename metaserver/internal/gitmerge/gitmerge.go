@@ -16,7 +16,8 @@ import (
 // Merge brings the changes from Base to Theirs into Ours.
 type Merge struct {
 	Base, Ours, Theirs Dir
-	Name               string // of Theirs
+	Name, OurName      string // of Theirs and Ours
+	Crossed            bool   // Base is a state of ours, which was merged into theirs
 	MaxWrite           int    // the most bytes that an Edit can have
 }
 
@@ -55,8 +56,7 @@ type merger struct {
 	edits      map[string]Edit
 	refs       map[string]string // the refs that change; "" deletes
 	kept       []KeptRef
-	taken      refSet              // see keep
-	labelled   map[string][]string // their branches by the name without its first part
+	taken      refSet // see keep
 	submodules []string
 }
 
@@ -80,7 +80,7 @@ func (m Merge) Combine() (r Result, conflict string) {
 	g := m.start()
 	switch {
 	case !g.differs(g.base, g.theirs, ""):
-	case !g.differs(g.base, g.ours, "") && !g.dropsOurCommits():
+	case !g.differs(g.base, g.ours, "") && !g.hasDispute():
 		g.mirror("", true)
 	default:
 		g.checkCompatible()
@@ -115,8 +115,10 @@ func (m Merge) Choose(theirs bool) Result {
 	}
 	g.uniteObjects()
 	g.unite("shallow")
-	for _, name := range append(g.changedRefs(loser), g.heads(loser)...) {
-		if !sameRef(loser, g.base, name) && !sameRef(loser, winner, name) {
+	names := slices.Concat(g.changedRefs(loser), g.changedRefs(winner), g.heads(loser))
+	slices.Sort(names)
+	for _, name := range slices.Compact(names) {
+		if (!sameRef(loser, g.base, name) || theirs && g.isDisputed(name)) && !sameRef(loser, winner, name) {
 			g.keep(name, loser, winner, label)
 		}
 	}

@@ -55,9 +55,9 @@ func sh(t testing.TB, dir, script string) string {
 }
 
 // mergeOnDisk merges a git directory below base, ours and theirs in root.
-func mergeOnDisk(t *testing.T, root, dir string, theirsWins bool) (kept []string, conflict string) {
+func mergeOnDisk(t *testing.T, root, dir string, theirsWins, crossed bool) (kept []string, conflict string) {
 	ours, theirs := root+"/ours/"+dir, root+"/theirs/"+dir
-	m := Merge{Base: diskDir(root + "/base/" + dir), Ours: diskDir(ours), Theirs: diskDir(theirs), Name: "f", MaxWrite: 1 << 20}
+	m := Merge{Base: diskDir(root + "/base/" + dir), Ours: diskDir(ours), Theirs: diskDir(theirs), Name: "f", OurName: "p", Crossed: crossed, MaxWrite: 1 << 20}
 	r, conflict := m.Combine()
 	if conflict != "" {
 		r = m.Choose(theirsWins)
@@ -77,7 +77,7 @@ func mergeOnDisk(t *testing.T, root, dir string, theirsWins bool) (kept []string
 		kept = append(kept, k.As)
 	}
 	for _, sub := range r.Submodules {
-		k, c := mergeOnDisk(t, root, dir+"/"+sub, theirsWins)
+		k, c := mergeOnDisk(t, root, dir+"/"+sub, theirsWins, crossed)
 		kept, conflict = append(kept, k...), cmp.Or(conflict, c)
 	}
 	return kept, conflict
@@ -91,7 +91,7 @@ func TestMerge(t *testing.T) {
 	)
 	for _, c := range []struct {
 		name, init, base, ours, theirs string
-		theirsWins                     bool
+		theirsWins, crossed            bool
 		conflict, kept, check, want    string
 	}{
 		{name: "only they commit", ours: "touch a; git status", theirs: "c b t", want: "main=t"},
@@ -109,9 +109,23 @@ func TestMerge(t *testing.T) {
 		{name: "a ref becomes a directory", base: "git branch x", ours: "git tag o", theirs: "git branch -qD x; git branch x/y", want: "main=base x/y=base o=base"},
 		{name: "the name is taken", ours: "c a o; git branch from-f/main", theirs: "c a t", kept: "refs/heads/from-f-2/main", want: "from-f-2/main=t from-f/main=o main=o"},
 		{name: "a second merge", base: "git branch from-f/main", ours: "c a o", theirs: "c a t", kept: "refs/heads/from-f/main", want: "from-f/main=t main=o"},
-		{name: "after a merge in the other direction", base: "c a o", theirs: "git branch from-p/main; git reset -q --hard @^; c b t", kept: "refs/heads/from-f/main",
+		{name: "after a merge in the other direction", crossed: true, base: "c a o", theirs: "git branch from-p/main; git reset -q --hard @^; c b t", kept: "refs/heads/from-f/main",
 			want: "from-f/main=t from-p/main=o main=o"},
-		{name: "and git merge", base: "c a o", theirs: "git branch from-p/main; c b t", want: "from-p/main=o main=t"},
+		{name: "and a third merge", crossed: true, base: "c a o; git branch from-p/main", theirs: "git reset -q --hard @^; c b t", kept: "refs/heads/from-f/main",
+			want: "from-f/main=t from-p/main=o main=o"},
+		{name: "and they prune our commit", crossed: true, base: "c a o", theirs: "git reset -q --hard @^; c b t; git reflog expire --expire=now --all; git gc -q --prune=now",
+			kept: "refs/heads/from-f/main", want: "from-f/main=t main=o"},
+		{name: "and they win a conflict", crossed: true, base: "c a o", ours: "git config s.k 1", theirs: "git reset -q --hard @^; c b t; git config s.k 2", theirsWins: true,
+			conflict: "config", kept: "refs/heads/replaced/main", want: "main=t replaced/main=o"},
+		{name: "and both had tagged", crossed: true, base: "c a o; git tag v1", theirs: "git tag -f v1 @^", kept: "refs/from-f/tags/v1", want: "from-f/tags/v1=base main=o v1=o"},
+		{name: "and both had stashed", crossed: true, base: "echo o >a; git stash -qm o", theirs: "git stash drop -q; echo t >a; git stash -qm t", kept: "refs/from-f/stash/*",
+			check: stashes, want: "On main: o On main: t On main: o"},
+		{name: "and they had deleted what we moved", crossed: true, base: "git branch x; git branch y", theirs: "git branch -m x from-p/x; git branch -qD y",
+			want: "from-p/x=base main=base x=base"},
+		{name: "and they are on another branch", crossed: true, base: "git checkout -qb x; c b o", theirs: "git checkout -q main; c c t",
+			check: tips + staged + "git branch --show-current", want: "main=t x=o x"},
+		{name: "and a detached HEAD advances", crossed: true, base: "git checkout -q --detach", theirs: "c b t", check: "git log -1 --format=%s", want: "t"},
+		{name: "and git merge", crossed: true, base: "c a o", theirs: "git branch from-p/main; c b t", want: "from-p/main=o main=t"},
 		{name: "their own branch", ours: "c a o", theirs: "git checkout -qb x; c b t", check: tips + staged + "git branch --show-current", want: "main=o x=t main"},
 		{name: "detached", ours: "c a o", theirs: "git checkout -q --detach; c b t", kept: "refs/from-f/HEAD", want: "from-f/HEAD=t main=o"},
 		{name: "stashes", ours: "echo o >a; git stash -qm o", theirs: "echo 1 >a; git stash -qm t1; echo 2 >a; git stash -qm t2", kept: "refs/from-f/stash/* refs/from-f/stash/*",
@@ -145,7 +159,7 @@ func TestMerge(t *testing.T) {
 			sh(t, root, "git init -q -b main "+c.init+" base; cd base; c a base; "+cmp.Or(c.base, ":")+"; cp -a . ../ours; cp -a . ../theirs")
 			sh(t, root+"/ours", c.ours)
 			sh(t, root+"/theirs", c.theirs)
-			kept, conflict := mergeOnDisk(t, root, ".git", c.theirsWins)
+			kept, conflict := mergeOnDisk(t, root, ".git", c.theirsWins, c.crossed)
 			if (conflict == "") != (c.conflict == "") || !strings.Contains(conflict, c.conflict) {
 				t.Errorf("conflict %q, want %q", conflict, c.conflict)
 			}
@@ -165,7 +179,7 @@ func TestTakenIndexHidesNoChange(t *testing.T) {
 	sh(t, root, `git init -q base; cd base; git config core.checkStat minimal; git config core.trustctime false
 		echo 1 >a; touch -d @1000 a; git add a; git commit -qm a; touch -d @1000 .git/index; cp -a . ../ours; cp -a . ../theirs
 		cd ../theirs; c b t; cp b ../ours; cd ../ours; echo 2 >a; touch -d @1000 a`)
-	mergeOnDisk(t, root, ".git", false)
+	mergeOnDisk(t, root, ".git", false, false)
 	if got := sh(t, root+"/ours", "git status --short"); got != "M a" {
 		t.Errorf("status %q", got)
 	}

@@ -143,7 +143,7 @@ func (g *merger) mergeRefs() {
 	for _, name := range g.changedRefs(g.theirs) {
 		switch {
 		case sameRef(g.ours, g.theirs, name):
-		case !sameRef(g.base, g.ours, name), g.dropsOurCommit(name):
+		case !sameRef(g.base, g.ours, name), g.isDisputed(name):
 			rejected = append(rejected, name)
 		case g.theirs.ref(name) == "":
 			g.move(name)
@@ -270,30 +270,24 @@ func (g *merger) keep(name string, loser, winner *version, label string) {
 	}
 }
 
-// dropsOurCommit reports whether their branch only seems to follow ours. After a merge in the
-// other direction has kept our commit under a new name, the base has it, but their branch need not.
-func (g *merger) dropsOurCommit(name string) bool {
-	branch, isBranch := strings.CutPrefix(name, branches)
-	if !isBranch {
+// isDisputed reports whether their value of a ref or HEAD only seems to follow ours. After a merge
+// in the other direction the base has our value, although they may never have accepted it.
+func (g *merger) isDisputed(name string) bool {
+	ours, theirs := g.ours.ref(name), g.theirs.ref(name)
+	switch {
+	case !g.Crossed, ours == "":
 		return false
+	case name == stash:
+		entries := g.theirs.values(name)
+		return slices.ContainsFunc(g.ours.values(name), func(entry string) bool { return !slices.Contains(entries, entry) })
+	case theirs == "":
+		return g.theirs.ref(keptName(name, theirLabel+g.OurName, 1)) == ours
 	}
-	if g.labelled == nil {
-		g.labelled = map[string][]string{}
-		for _, other := range g.theirs.refNames() {
-			if rest, ok := strings.CutPrefix(other, branches); ok && strings.HasPrefix(rest, theirLabel) {
-				_, rest, _ = strings.Cut(rest, "/")
-				g.labelled[rest] = append(g.labelled[rest], other)
-			}
-		}
-	}
-	isOurs := func(other string) bool {
-		return g.theirs.ref(other) == g.ours.ref(name) && g.ours.ref(other) != g.ours.ref(name)
-	}
-	return slices.ContainsFunc(g.labelled[branch], isOurs) && !g.theirs.descends(g.theirs.ref(name), g.ours.ref(name))
+	return !g.theirs.descends(theirs, ours)
 }
 
-func (g *merger) dropsOurCommits() bool {
-	return slices.ContainsFunc(g.changedRefs(g.theirs), g.dropsOurCommit)
+func (g *merger) hasDispute() bool {
+	return g.Crossed && slices.ContainsFunc(append(g.changedRefs(g.theirs), g.heads(g.theirs)...), g.isDisputed)
 }
 
 // writeRefs stores the changed refs among those of v. It takes their file where it can, and
