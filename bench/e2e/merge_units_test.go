@@ -147,6 +147,29 @@ conflict: /level (modified in stores, modified in stores-1): it is the data dire
 		wantText(t, "after a conflict", parent.sh(state), "main busy\nreplaced/main joined\n?? more.txt\n?? one.txt\n?? two.txt\n")
 	})
 
+	t.Run("git in both directions", func(t *testing.T) {
+		const commit = "echo %s >%[1]s; git add %[1]s; git commit -qm %[1]s"
+		const state = "git fsck --strict --no-dangling 2>&1; git branch --show-current; git log -1 --format=%s"
+		parent := newForkedDrive(t, c, "both", "git init -q -b main; "+fmt.Sprintf(commit, "base"))
+		onMain, onBranch := parent.fork("on-main"), parent.fork("on-branch")
+		parent.sh(fmt.Sprintf(commit, "p"))
+		onMain.sh(fmt.Sprintf(commit, "m"))
+		onBranch.sh("git checkout -qb feature; " + fmt.Sprintf(commit, "b"))
+		for range 2 {
+			for _, fork := range []string{"on-main", "on-branch"} {
+				c.Do("drive", "update", fork)
+				c.Do("drive", "merge", fork)
+			}
+			wantText(t, "the parent", parent.sh(state+"; ls"), "main\np\nb\nbase\nm\np\n")
+			wantText(t, "the fork on main", onMain.sh(state), "main\nm\n")
+			wantText(t, "the fork on its branch", onBranch.sh(state), "feature\nb\n")
+		}
+		c.Do("drive", "update", "on-main")
+		onMain.sh("git add -A; git commit -qm all; git merge -q -s ours -m joined from-both/main")
+		c.Do("drive", "merge", "on-main")
+		wantText(t, "after git merge in the fork", parent.sh(state+"; git status --short"), "main\njoined\n")
+	})
+
 	// The pack is too large to be read whole, and a worktree names its repository by a relative path.
 	t.Run("nested repositories", func(t *testing.T) {
 		parent := newForkedDrive(t, c, "nested", `git init -q -b main lib; cd lib; seq 100 >f; git add f; git commit -qm base; cd ..

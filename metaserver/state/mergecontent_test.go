@@ -3,6 +3,7 @@ package state
 import (
 	"fmt"
 	"path"
+	"slices"
 	"strings"
 	"testing"
 
@@ -267,5 +268,13 @@ func TestSecondPlanReadsNothing(t *testing.T) {
 	first := w.reads
 	if reply := w.mergeInto("P", o); !reply.Applied || first == 0 || w.reads != first {
 		t.Errorf("%+v after %d and %d reads", reply, first, w.reads)
+	}
+}
+
+func TestRemovalBelowTangledRenameConflicts(t *testing.T) {
+	w := newMergeWorld(t)
+	conflicts := w.play("P put d/b 1; P put t/h 2; P put t/i 3; fork; P mv t d/t; F rm t/i; F mv d e; merge")
+	if !slices.Equal(conflicts, []string{"/t"}) {
+		t.Errorf("conflicts %q, and the parent has %q", conflicts, w.listing("P"))
 	}
 }

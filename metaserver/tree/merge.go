@@ -184,6 +184,9 @@ func (p *MergePlan) takesTheirs(path string, d *pathDiff, ours *comparedFile) (b
 	switch {
 	case p.isRollback():
 		return true, nil
+	case ours == nil && d.old.isDir() && d.new.isDir() && p.renames.allByUs[d.old.Ino] != nil && d.any((*pathDiff).changesState):
+		// Their changes could not follow our rename, so even a removal would be lost.
+		return p.conflict(path, d, ours), nil
 	case !d.changesState() && !d.any((*pathDiff).addsOrModifies):
 		// They changed only times or links, or removed files of a directory that we removed.
 		onlyCopied := p.crossed && !d.old.isLinked() && !d.new.isLinked()

@@ -157,7 +157,8 @@ func (f *changeFilter) visit(path string, d *pathDiff, ours *comparedFile, gitig
 		return
 	}
 	gitignore = f.readGitignore(path, d.new, gitignore)
-	if f.path = path; f.mergesContents() {
+	f.path = path
+	if f.mergesContents() {
 		f.readRules(f.ours, ours)
 		f.readRules(f.theirs, d.new)
 	}
@@ -211,7 +212,8 @@ func (f *changeFilter) keepRemovals() {
 	for _, e := range f.base.hidden.list {
 		_, inBase, baseErr := f.base.entry(f.base.v, e.dir, e.name)
 		_, inTheirs, err := f.theirs.entry(f.theirs.v, e.dir, e.name)
-		if f.fail(cmp.Or(baseErr, err)); !inBase && !inTheirs {
+		f.fail(cmp.Or(baseErr, err))
+		if !inBase && !inTheirs {
 			f.record(e)
 		}
 	}

@@ -64,6 +64,7 @@ type renames struct {
 	byUs, byThem map[meta.Ino]*departure    // those to follow
 	byBoth       map[meta.Ino]*comparedFile // the base of a file with the same new path, by their number
 	disputes     []dispute
+	allByUs      map[meta.Ino]*departure // also those that are not followed
 }
 
 // dispute is a file that one side renamed, and the other removed or renamed differently.
@@ -114,6 +115,7 @@ func (p *MergePlan) findRenames(changes *pathDiff) (*renames, error) {
 			r.byUs[o.from.old.Ino] = o
 		}
 	}
+	r.allByUs = maps.Clone(r.byUs)
 	return r, nil
 }
 
