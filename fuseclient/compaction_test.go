@@ -3,14 +3,36 @@ package fuseclient_test
 import (
 	"bytes"
 	"math/rand/v2"
+	"sync"
 	"testing"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
+
+// pausedClock holds up a chunk server, which reads its clock for each request, and so compaction.
+type pausedClock struct{ mu sync.RWMutex }
+
+func (c *pausedClock) now() time.Time {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	return time.Now()
+}
+
+func (c *pausedClock) during(fn func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fn()
+}
+
+// cacheMap fetches a file's extent map. A client drops its maps when it reconnects.
+func cacheMap(t *testing.T, c *fuseclient.Client, ino meta.Ino) {
+	do[*core.FilePlan](t, c, core.ReadFile{Ino: ino, Len: 1, Fresh: true})
+}
 
 // Data written at cluster version 1 is compacted after the upgrade, under a subtree
 // mount that keeps its write lease and its extent maps.
@@ -24,7 +46,8 @@ func TestCompactionUnderAWriter(t *testing.T) {
 	}
 	c := newClusterAt(t, 1, 1, meta.ClusterV1)
 	c.createDrive("demo", 0)
-	store := c.addChunkServer(time.Now)
+	var clock pausedClock
+	store := c.addChunkServer(clock.now)
 	a, ctx := c.open("a", "demo", "/sub"), c.ctx()
 	source, want := rand.NewChaCha8([32]byte{}), make([]byte, size)
 	source.Read(want)
@@ -38,9 +61,13 @@ func TestCompactionUnderAWriter(t *testing.T) {
 	before := planOf(cold)
 	originals := []chunk.BlockID{before.Pieces[0].Block.ID, planOf(hot).Pieces[0].Block.ID}
 
-	c.stop(0)
-	c.maxVersion, c.compactEvery = meta.ClusterV2, 20*time.Millisecond
-	c.start(0)
+	clock.during(func() {
+		c.stop(0)
+		c.maxVersion, c.compactEvery = meta.ClusterV2, 20*time.Millisecond
+		c.start(0)
+		cacheMap(t, a, cold)
+		cacheMap(t, a, hot)
+	})
 	waitFor(t, "the deletion of the original blocks", func() bool {
 		for range 8 { // the first page is never overwritten
 			off := (1 + source.Uint64()%(size/page-1)) * page
@@ -78,7 +105,8 @@ func TestCompactionUnderAWriter(t *testing.T) {
 func TestCompactionUnderASnapshotReader(t *testing.T) {
 	c := newCluster(t, 1, 1)
 	c.createDrive("demo", 0)
-	store := c.addChunkServer(time.Now)
+	var clock pausedClock
+	store := c.addChunkServer(clock.now)
 	a, ctx, want := c.open("a", "demo", "/"), c.ctx(), bytes.Repeat([]byte("kept"), 8<<10)
 	ino := writeNew(t, a, "f", string(bytes.Repeat(want, 32)))
 	do[*meta.EmptyResult](t, a, core.Fsync{Ino: ino})
@@ -88,11 +116,13 @@ func TestCompactionUnderASnapshotReader(t *testing.T) {
 		t.Fatal(err)
 	}
 	snap := c.open("b", "demo@s", "/")
-	do[*core.FilePlan](t, snap, core.ReadFile{Ino: ino, Len: 1}) // caches the map
 
-	c.stop(0)
-	c.compactEvery = 20 * time.Millisecond
-	c.start(0)
+	clock.during(func() {
+		c.stop(0)
+		c.compactEvery = 20 * time.Millisecond
+		c.start(0)
+		cacheMap(t, snap, ino)
+	})
 	waitFor(t, "the deletion of the original block", func() bool {
 		has, err := store.Has(ctx, chunk.Grant{Cluster: clusterID, Rights: chunk.RightRead}, []chunk.BlockID{original})
 		return err == nil && !has[0]

@@ -185,10 +185,12 @@ func TestStats(t *testing.T) {
 	must(t, os.Remove(s.path("f")))
 	<-s.fs.invalidate(nil)
 	ops := map[string]OpStats{}
-	st := s.m.Stats()
-	for _, o := range st.Ops {
-		ops[o.Op] = o
-	}
+	until(t, "the count of both unlinks, which follows their replies", func() bool {
+		for _, o := range s.m.Stats().Ops {
+			ops[o.Op] = o
+		}
+		return ops["unlink"].Calls >= 2 && ops["lookup"].Calls >= 2
+	})
 	// The name of d, of f, and those of primePoll were looked up.
 	if o := ops["lookup"]; o.Calls < 2 || o.Waited != 1 || o.Seconds <= 0 {
 		t.Errorf("lookup %+v", o)
@@ -196,7 +198,7 @@ func TestStats(t *testing.T) {
 	if o := ops["unlink"]; o.Calls != 2 || o.Waited != 0 {
 		t.Errorf("unlink %+v", o)
 	}
-	if st.Invalidations != 1 {
+	if st := s.m.Stats(); st.Invalidations != 1 {
 		t.Errorf("%d invalidations", st.Invalidations)
 	}
 	s.end()
