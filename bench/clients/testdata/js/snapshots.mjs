@@ -18,19 +18,22 @@ const mount = (driveName, mountPath, drivePath) => box.drives.mount({ driveName,
 const sh = async (command, output = "") => equal(await shell(box, command), `0 ${output}`.trim(), command);
 const permit = (...permissions) => api("PUT", "/drives/tree", { metadata: {}, spec: { permissions } });
 
-// endsWatches checks that an action ends the watches on a drive, and that a new one works.
-async function endsWatches(action) {
-  const streams = await Promise.all(["all", "sub"].map((dir) => fetch(`${box.metadata.url}/watch/filesystem/${dir}`, { headers })));
-  equal(streams.map((s) => s.status), [200, 200], "the watches");
-  await action();
-  await Promise.all(streams.map((s) => s.text()));
-  let seen = false;
-  const watch = box.fs.watch("/sub", (event) => { seen ||= event.name === "probe"; });
-  await until("an event", async () => {
-    await sh("touch /all/sub/probe && sync /all/sub/probe && rm /all/sub/probe");
-    return seen;
+// isWatched checks that the watches on both mounts report an action's change of /sub/f, and go on.
+async function isWatched(action) {
+  const seen = new Set();
+  const dirs = ["/all/sub", "/sub"];
+  const watches = dirs.map((dir) => box.fs.watch(dir, (event) => seen.add(`${dir}/${event.name}`)));
+  const sawAll = (name) => dirs.every((dir) => seen.has(`${dir}/${name}`));
+  const probe = (name) => until(`the events of ${name}`, async () => {
+    await sh(`touch /all/sub/${name} && sync /all/sub/${name} && rm /all/sub/${name}`);
+    return sawAll(name);
   });
-  watch.close();
+  await probe("before");
+  seen.clear();
+  await action();
+  await until("the events of f", async () => sawAll("f"));
+  await probe("after");
+  for (const watch of watches) watch.close();
 }
 
 const done = await run([
@@ -49,7 +52,7 @@ const done = await run([
     await api("DELETE", "/drives/tree/snapshots/v1.0", undefined, 409);
   }],
   ["snapshot/rollback", async () => {
-    await endsWatches(() => api("POST", "/drives/tree/snapshots/v1.0/restore"));
+    await isWatched(() => api("POST", "/drives/tree/snapshots/v1.0/restore"));
     await sh("cat /sub/f /all/sub/f; ls /sub", "one\none\nf");
   }],
   ["fork/diff", async () => {
@@ -82,7 +85,7 @@ const done = await run([
     }
     equal((await api("POST", "/drives/branch/merge", { prefer: "theirs", dryRun: true })).applied, false, "a dry run is applied");
     await sh("cat /sub/*", "ours");
-    await endsWatches(() => api("POST", "/drives/branch/merge", { prefer: "theirs" }));
+    await isWatched(() => api("POST", "/drives/branch/merge", { prefer: "theirs" }));
     await sh("echo more >>/sub/f; cat /all/sub/f /sub/top", "theirs\nmore\nmoved\non");
   }],
   ["fork/diff-pages", async () => {
