@@ -449,7 +449,9 @@ func (r *runner) sendLoop(st *stream, s *metaclient.Stream) {
 // unreachable.
 func (r *runner) putBlock(ef core.PutBlock) {
 	grants := r.grants.current
-	if g, _ := grants(r.ctx); g.Rights&chunk.ContentIDsOnly != 0 { // without a grant, put fails
+	if g, _ := grants(r.ctx); g.Rights&chunk.Provisional != 0 { // without a grant, put fails
+		ef.ID = ef.ID.ForGroup(ef.Owner.Group)
+	} else if g.Rights&chunk.ContentIDsOnly != 0 {
 		salt := ef.ID
 		ef.ID = chunk.ContentID(ef.Owner, salt, ef.Data)
 		grants = func(ctx context.Context) (chunk.Grant, error) {

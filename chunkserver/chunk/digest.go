@@ -4,6 +4,9 @@ import (
 	"crypto/aes"
 	"crypto/cipher"
 	"crypto/rand"
+
+	"agentdrive/internal/trust"
+	"agentdrive/internal/wire"
 )
 
 // Provisional is a bit of Grant.Rights. What the grant stores is served to others only while its
@@ -14,14 +17,19 @@ const Provisional uint8 = 32
 // NoProvisional is a bit of Grant.Rights for reading shards, which only servers store. It hides even listed provisional copies.
 const NoProvisional uint8 = 128
 
-// DigestKey compares copies that were stored before it was chosen. No client may see it:
-// whoever knows the key can make data with any digest.
+// DigestKey compares copies. No client may see it, or a digest: whoever knows the key can make data with any digest.
 type DigestKey [16]byte
 
 // NewDigestKey returns a random key.
 func NewDigestKey() (k DigestKey) {
 	rand.Read(k[:])
 	return k
+}
+
+// DigestKey returns the key for a session's blocks. Every server can derive it, so a chunk server
+// computes a digest while it has the block in memory.
+func (o Owner) DigestKey(cluster *trust.Key) DigestKey {
+	return DigestKey(cluster.Code("block digest", wire.Marshal(nil, 1, &o)))
 }
 
 // Sum returns the GMAC of data. Two blocks that differ have the same with a probability below 2^-100.

@@ -35,6 +35,9 @@ func (c copies) digests(ctx context.Context, req *chunkrpc.DigestsRequest) (wire
 }
 
 func (c copies) digest(ctx context.Context, g *chunk.Grant, key chunk.DigestKey, info chunk.Info) (chunk.Digest, error) {
+	if known := c.s.provisional.digests.get(info.ID); known != (keyedDigest{}) && known.key == key {
+		return chunk.Digest{Info: info, Sum: known.sum}, nil
+	}
 	var memory requestMemory
 	defer memory.free()
 	data := memory.take(int(info.Len))
@@ -48,7 +51,7 @@ func (c copies) digest(ctx context.Context, g *chunk.Grant, key chunk.DigestKey,
 }
 
 // ofAnotherGroup reports whether a block here is not the one that the grant's group means by its id.
-// A session that has seen an id can publish other data under it in a group that does not know it.
+// A session that has seen an id can store other data under it for another group.
 func ofAnotherGroup(g *chunk.Grant, info *storedCopy) bool {
 	return info != nil && g.Owner.Group != 0 && info.Owner.Group != 0 && info.Owner.Group != g.Owner.Group
 }

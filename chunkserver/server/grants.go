@@ -58,7 +58,7 @@ func (s *Server) reaches(ctx context.Context, g *chunk.Grant, id chunk.BlockID, 
 func absent(id chunk.BlockID) error { return errs.E(opGet, errs.NotExist, "block "+id.String(), nil) }
 
 // reachesOwner reports whether a grant may read a block that o wrote. A proof does not
-// reach beyond the drive, since a client can publish any id that its group does not know.
+// reach beyond the drive, since a client of an older cluster can publish any id that its group does not know.
 func reachesOwner(g *chunk.Grant, o *chunk.Owner, proven bool) bool {
 	if g.Owner.Drive == 0 {
 		return true

@@ -12,11 +12,8 @@ import (
 	"agentdrive/internal/errs"
 )
 
-const (
-	// provisionalBit is set in the stored Owner.Epoch of a provisional copy. No reply shows it.
-	provisionalBit = 1 << 63
-	maxListed      = 1 << 16
-)
+// provisionalBit is set in the stored Owner.Epoch of a provisional copy. No reply shows it.
+const provisionalBit = 1 << 63
 
 // storedCopy describes a block in the store.
 type storedCopy struct {
@@ -35,8 +32,13 @@ type provisional struct {
 	s    *Server
 	puts [1 << 12]sync.Mutex // by id; nothing is stored between the removal of a copy and its replacement
 
-	mu     sync.Mutex // guards listed; leaf
-	listed map[chunk.BlockID]bool
+	listed  blockCache[bool]        // the leader's approvals
+	digests blockCache[keyedDigest] // of what put has stored
+}
+
+type keyedDigest struct {
+	key chunk.DigestKey
+	sum [16]byte
 }
 
 func (p *provisional) covers(g *chunk.Grant) bool {
@@ -72,11 +74,16 @@ func (p *provisional) put(ctx context.Context, g *chunk.Grant, b chunk.Block) er
 	defer lock.Unlock()
 	marked := b
 	marked.Owner.Epoch |= provisionalBit
+	p.digests.remove(b.ID)
 	if p.covers(g) {
-		p.mu.Lock()
-		delete(p.listed, b.ID)
-		p.mu.Unlock()
-		return p.s.store.Put(ctx, *g, marked)
+		p.listed.remove(b.ID)
+		key := b.Owner.DigestKey(p.s.cfg.Key)
+		digest := keyedDigest{key, key.Sum(b.Data)}
+		err := p.s.store.Put(ctx, *g, marked)
+		if err == nil {
+			p.digests.add(b.ID, digest)
+		}
+		return err
 	}
 	own := *g
 	own.Rights |= chunk.RightRead | chunk.RightDelete
@@ -118,21 +125,12 @@ func (p *provisional) allowRead(ctx context.Context, g *chunk.Grant, c *storedCo
 	return err
 }
 
-// isListed remembers the leader's approvals, and forgets them all at once.
 func (p *provisional) isListed(ctx context.Context, c *storedCopy) (listed bool, err error) {
-	p.mu.Lock()
-	listed = p.listed[c.ID]
-	p.mu.Unlock()
-	if listed {
+	if p.listed.get(c.ID) {
 		return true, nil
 	}
 	if listed, err = p.askLeader(ctx, c.Owner.Group, c.ID); listed {
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		if p.listed == nil || len(p.listed) == maxListed {
-			p.listed = map[chunk.BlockID]bool{}
-		}
-		p.listed[c.ID] = true
+		p.listed.add(c.ID, true)
 	}
 	return listed, err
 }

@@ -103,6 +103,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallSetLimits:        handle(settings.setLimits),
 		meta.CallSetTiers:         handle(tiers.setTiers),
 		meta.CallListed:           handle(s.replicas.listed),
+		callUsesIDs:               handle(s.replicas.usesIDs),
 		meta.CallLocate:           handle(tiers.locate),
 		meta.CallClaimBucket:      handle(tiers.claimBucket),
 		meta.CallCheckOwner:       handle(tiers.checkOwner),

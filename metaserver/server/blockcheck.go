@@ -29,6 +29,7 @@ const (
 // blockChecker compares what untrusted sessions say about their blocks with the chunk servers.
 type blockChecker struct {
 	env    *maintenance.Env
+	router *router
 	cached atomic.Pointer[mappedWorker]
 }
 
@@ -167,8 +168,7 @@ func (c *blockChecker) worker(ctx context.Context, epoch uint64) (*maintenance.W
 }
 
 // checkNew asks the servers that are said to have blocks. If none of them confirms a block, it
-// asks all its members: another may have stored it since. Any two majorities of an epoch's members
-// meet, so only for other blocks must it look further for one that has the id in another group.
+// asks all its members: another may have stored it since.
 func (c *blockChecker) checkNew(ctx context.Context, owner chunk.Owner, blocks []*meta.NewBlock) error {
 	var epoch uint64
 	for _, b := range blocks {
@@ -193,17 +193,11 @@ func (c *blockChecker) checkNew(ctx context.Context, owner chunk.Owner, blocks [
 	}
 	survey.ask(ctx, lastCopyPatience)
 	for _, b := range blocks {
-		if 2*len(survey.holders(b)) <= len(b.Acked)+len(b.Missing) || b.Epoch != w.Map.Epoch() {
-			survey.addRest(b.ID, b.Len)
-		}
-	}
-	survey.ask(ctx, copyPatience)
-	for _, b := range blocks {
 		if err := survey.confirm(b); err != nil {
 			return err
 		}
 	}
-	return nil
+	return c.checkIDs(ctx, uint32(w.Map.Groups), blocks)
 }
 
 // checkPlacement checks that a new block lists each member of its placement group once, and no

@@ -209,7 +209,6 @@ func TestUnconfirmedCopiesAreMissing(t *testing.T) {
 	w.wantMissing(publish(1, []chunk.ServerID{1, 2, 3}, 1, 2, 3))
 	w.wantMissing(publish(2, []chunk.ServerID{1, 2}, 1, 2, 3), 3)
 	w.wantMissing(publish(3, []chunk.ServerID{1, 2, 3}, 1, 2), 3)
-	w.wantMissing(publish(7, []chunk.ServerID{1, 2}, 2), 3)
 	w.wantMissing(publish(4, []chunk.ServerID{3}, 1, 2), 1, 2)
 	w.register(3, "elsewhere") // a new epoch
 	w.down(1, true)

@@ -45,6 +45,7 @@ type world struct {
 	stores     map[chunk.ServerID]*memstore.Store
 	maintainer *maintainer // of group 1
 	lastID     byte
+	groups     uint32
 
 	objects memObjects
 }
@@ -56,9 +57,11 @@ func (w testLog) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-func newWorld(t *testing.T) *world {
+func newWorld(t *testing.T) *world { return newWorldWithGroups(t, 1) }
+
+func newWorldWithGroups(t *testing.T, groups uint32) *world {
 	t.Helper()
-	w := &world{t: t, net: memnet.New(), clock: fakeclock.New(time.Now()), stores: map[chunk.ServerID]*memstore.Store{}}
+	w := &world{t: t, groups: groups, net: memnet.New(), clock: fakeclock.New(time.Now()), stores: map[chunk.ServerID]*memstore.Store{}}
 	var cancel context.CancelFunc
 	w.ctx, cancel = context.WithTimeout(context.Background(), 5*time.Minute) // only ends a test that hangs
 	t.Cleanup(cancel)
@@ -69,7 +72,7 @@ func newWorld(t *testing.T) *world {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { w.mc.Close() })
-	for g := range uint32(2) { // an entry that changes nothing waits for the leader
+	for g := range groups + 1 { // an entry that changes nothing waits for the leader
 		w.call(g, meta.CallEndSession, &meta.EndSessionCall{Group: g, Session: 1}, &meta.Empty{})
 	}
 	if err := w.srv.upgrader.raise(w.ctx, w.srv.replicas.root); err != nil {
@@ -100,7 +103,7 @@ func (w *world) serveMeta(id uint32, join JoinState) *Server {
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv, err := Open(Config{
 		ID: id, Cluster: testCluster, Key: testKey, Dir: w.t.TempDir(), Addr: addr, Join: join, Peers: []consensus.Peer{{ID: 1, Addr: metaAddr}},
-		Network: host, Mux: mux, Version: "test", Log: log, Clock: w.clock,
+		Network: host, Mux: mux, Version: "test", Log: log, Clock: w.clock, Groups: w.groups,
 		Tuning: consensus.Tuning{SegmentSize: 1 << 20, MemTable: 4 << 20}, // quick to open
 	}, gs)
 	if err != nil {

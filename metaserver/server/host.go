@@ -71,7 +71,7 @@ type proposal struct {
 }
 
 // newHost starts the core of a group. Its background tasks end with ctx.
-func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cluster maintenance.Cluster, chunks *members.Registry) *host {
+func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cluster maintenanceCluster, chunks *members.Registry) *host {
 	h := &host{
 		replica: &replica{id: id, group: g, log: cfg.Log, clock: cfg.Clock}, registry: cfg.Metrics,
 		core: core.New(core.Config{TTL: core.Time(cfg.TTL)}), metrics: newMetrics(cfg.Metrics, id),
@@ -84,7 +84,7 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	h.calls = coreCalls{mail: h.mail, stopped: h.ctx.Done()}
 	h.guard = &guard{id: id, group: h, key: cfg.Key, clusterID: cfg.Cluster, ctx: h.ctx, clock: cfg.Clock, log: cfg.Log}
 	h.streams = &streamSet{replica: h.replica, guard: h.guard, mail: h.mail, ctx: h.ctx, awaitRecovery: h.awaitRecovery, byID: map[core.StreamID]*clientStream{}}
-	h.streams.blocks.env = &h.env
+	h.streams.blocks.env, h.streams.blocks.router = &h.env, cluster.router
 	h.streams.positions = positions{group: h, applied: g.Applied, termAt: g.TermAt}
 	h.gate = newGate(h.replica, h.streams, h.mail, cfg.TTL)
 	h.gate.registerMetrics(cfg.Metrics)

@@ -190,18 +190,6 @@ func TestFormerCopiesAreServedIfTheyWereListed(t *testing.T) {
 	}
 }
 
-// Its copy would be listed there, and repair could not replace it.
-func TestIDOfAnotherGroupCannotBePublished(t *testing.T) {
-	w, d := upgradedWorld(t)
-	g, b := w.guest(d, nil), w.placed(chunk.BlockID{1}, 3)
-	if err := w.store(g.inGroup2(), b.ID, "one", 1, 2); err != nil {
-		t.Fatal(err)
-	}
-	g.store(b.ID, "one", 3)
-	g.op(9, publishing(g.ino, b))
-	wantError(t, g.answer(), errs.Invalid, "differ")
-}
-
 func TestColdBlocksCannotBeChanged(t *testing.T) {
 	w := newCold(t)
 	w.must(w.srv.upgrader.raise(w.ctx, w.srv.replicas.get(1)))

@@ -16,7 +16,7 @@ import (
 // surveyBytes ends a call, so that a slow disk answers in time.
 const surveyBytes = 16 << 20
 
-// survey collects the digests of one session's copies, under a key of its own.
+// survey collects the digests of one session's copies.
 type survey struct {
 	worker *maintenance.Worker
 	owner  chunk.Owner
@@ -30,7 +30,7 @@ type survey struct {
 
 func newSurvey(w *maintenance.Worker, owner chunk.Owner) *survey {
 	return &survey{
-		worker: w, owner: owner, key: chunk.NewDigestKey(), wanted: map[chunk.ServerID]map[chunk.BlockID]uint32{},
+		worker: w, owner: owner, key: owner.DigestKey(w.Key), wanted: map[chunk.ServerID]map[chunk.BlockID]uint32{},
 		found: map[meta.BlockCopy]chunk.Digest{}, failed: map[chunk.ServerID]error{},
 	}
 }
@@ -45,15 +45,6 @@ func (s *survey) add(id chunk.BlockID, length uint32, servers ...chunk.ServerID)
 			s.wanted[server] = map[chunk.BlockID]uint32{}
 		}
 		s.wanted[server][id] = length
-	}
-}
-
-// addRest adds the servers that have neither been asked about a block, nor failed.
-func (s *survey) addRest(id chunk.BlockID, length uint32) {
-	for _, server := range s.worker.Map.ChunkServers {
-		if _, asked := s.found[meta.BlockCopy{ID: id, Server: server.ID}]; !asked && s.failed[server.ID] == nil {
-			s.add(id, length, server.ID)
-		}
 	}
 }
 
@@ -125,10 +116,9 @@ func (s *survey) confirm(b *meta.NewBlock) error {
 			WithHint("unless the client was modified, the block was lost with a disk: see `agentdrive status`")
 	}
 	first := s.found[meta.BlockCopy{ID: b.ID, Server: holders[0]}]
-	for _, server := range s.worker.Map.ChunkServers {
-		d := s.found[meta.BlockCopy{ID: b.ID, Server: server.ID}]
-		if d != (chunk.Digest{}) && (d.Sum != first.Sum || d.Owner.Group != first.Owner.Group) {
-			return errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("the copies of block %s on chunk servers %d and %d differ", b.ID, holders[0], server.ID), nil)
+	for _, server := range listed {
+		if d := s.found[meta.BlockCopy{ID: b.ID, Server: server}]; d != (chunk.Digest{}) && d.Sum != first.Sum {
+			return errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("the copies of block %s on chunk servers %d and %d differ", b.ID, holders[0], server), nil)
 		}
 	}
 	b.Acked = holders

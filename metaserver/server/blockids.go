@@ -1,0 +1,80 @@
+package server
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+// callUsesIDs is usesIDsCall -> usesIDsReply, for the leader of the group, from cluster version 4.
+const callUsesIDs = "UsesIDs"
+
+type usesIDsCall struct {
+	Group uint32
+	IDs   []chunk.BlockID
+}
+
+type usesIDsReply struct{ Used bool }
+
+// checkIDs refuses the ids of other Raft groups, since a chunk server holds one block under each id.
+// Mounts up to release 5fe0fb56 choose ids that name no group, so for those it asks the other leaders.
+// The blocks are pending by then: of two leaders that check one id, at least one sees the other.
+func (c *blockChecker) checkIDs(ctx context.Context, groups uint32, blocks []*meta.NewBlock) error {
+	if c.env.Group.ClusterVersion() < meta.ClusterV4 {
+		return nil
+	}
+	refused := func(group uint64) error {
+		return errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("a block has an id of group %d", group), nil)
+	}
+	var unnamed []chunk.BlockID
+	for _, b := range blocks {
+		if group := b.ID.Group(); group > meta.MaxGroups {
+			unnamed = append(unnamed, b.ID)
+		} else if group != uint64(c.env.ID) {
+			return refused(group)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, lastCopyPatience)
+	defer cancel()
+	for ids := range slices.Chunk(unnamed, chunk.MaxPerCall) {
+		for group := uint32(1); group <= groups; group++ {
+			if group == c.env.ID {
+				continue
+			}
+			var reply usesIDsReply
+			if err := c.router.callGroup(ctx, group, callUsesIDs, &usesIDsCall{group, ids}, &reply); err != nil {
+				return errs.E(opCheckBlocks, errs.Unavailable, fmt.Sprintf("group %d cannot check the ids of an older mount", group), err)
+			}
+			if reply.Used {
+				return refused(uint64(group))
+			}
+		}
+	}
+	return nil
+}
+
+// usesIDs reports whether a group has, or is about to publish, a block or shard with one of the ids.
+func (r *replicaSet) usesIDs(ctx context.Context, q *usesIDsCall) (*usesIDsReply, error) {
+	h, err := r.led(q.Group)
+	if err != nil {
+		return nil, err
+	}
+	reply := &usesIDsReply{Used: h.env.Publications.AnyPending(q.IDs)}
+	// An entry without effect: the Writes that were proposed before it are applied afterwards.
+	if _, err := h.submit(ctx, &state.ForgetFreed{}); err != nil {
+		return nil, err
+	}
+	return reply, h.view(func(v kv.View) (err error) {
+		for i := 0; i < len(q.IDs) && !reply.Used && err == nil; i++ {
+			_, _, reply.Used, err = tree.BlockOfPiece(v, q.IDs[i])
+		}
+		return err
+	})
+}
