@@ -171,10 +171,15 @@ func TestVMKeepsMemoryThatItCannotLoad(t *testing.T) {
 	refusedWith(header, strings.Replace(stream, "pc-q35-7.2", "pc-q35-0.0", 1), "Machine type received is")
 	refusedWith(strings.Replace(header, "pc-q35-7.2", "pc-q35-0.0", 1), stream, "unsupported machine type")
 	refusedWith(strings.Replace(header, `"avx2":false`, `"avx2":true`, 1), stream, "needs a processor with avx2")
-	// QEMU loads any instruction pointer. It follows the section's header and 16 registers.
-	const cpuSection = "\x03cpu\x00\x00\x00\x00\x00\x00\x00\x0c"
-	ip := strings.LastIndex(stream, cpuSection) + len(cpuSection) + 16*8
-	refusedWith(header, stream[:ip]+strings.Repeat("\x00", 8)+stream[ip+8:], "the guest does not continue")
+	// QEMU loads any registers. Without an interrupt table, the guest's first interrupt or fault is a triple
+	// fault. A bad instruction pointer is not enough: Linux may kill only the task that was running.
+	const interruptTable = "\xff\xff\xfe\x00\x00\x00\x00\x00" + "\x00\x00\x0f\xff" // Linux's base and limit
+	cpu := strings.LastIndex(stream, "\x03cpu\x00\x00\x00\x00\x00\x00\x00\x0c")
+	registers := strings.Replace(stream[cpu:], interruptTable, strings.Repeat("\x00", len(interruptTable)), 1)
+	if registers == stream[cpu:] {
+		t.Fatal("the saved processor has no interrupt table")
+	}
+	refusedWith(header, stream[:cpu]+registers, "the guest does not continue")
 	// Earlier releases saved neither the machine type nor the processor.
 	replace([]byte(regexp.MustCompile(`"Machine":"[^"]*",|"Processor":.*?}},`).ReplaceAllString(header, "") + "\n" + stream))
 	wantOutput(t, c, "box", "cat /tmp/f /data/f", "kept kept")
