@@ -4,6 +4,7 @@ import (
 	"crypto/md5"
 	"encoding/hex"
 	"fmt"
+	"hash"
 	"sync"
 
 	"agentdrive/internal/errs"
@@ -18,15 +19,22 @@ const (
 	// maxHashed is the size of the largest file that is read for its ETag.
 	maxHashed = 64 << 20
 	// These bound hashes, to about 100 MiB.
-	maxSums, maxLengths = 1 << 20, 1 << 16
+	maxSums, maxLengths, maxUnfinished = 1 << 20, 1 << 16, 1 << 12
 )
 
 type md5Sum = [md5.Size]byte
 
 // hashes remembers what has been computed.
 type hashes struct {
-	sums    memo[md5Sum] // by version
-	lengths memo[int64]  // of the content that a file had under an ETag
+	sums       memo[md5Sum]     // by version
+	lengths    memo[int64]      // of the content that a file had under an ETag
+	unfinished memo[partialMD5] // by version
+}
+
+// partialMD5 has hashed the first bytes of a file.
+type partialMD5 struct {
+	state  hash.Cloner
+	length int64
 }
 
 // memo is a map that forgets arbitrary entries when it is full. Unlike an LRU cache, it still
@@ -90,7 +98,7 @@ func (b *bucket) withMD5(o object) (object, error) {
 		} else if err != nil {
 			return o, err
 		}
-		o.Digest.ETag, o.opaque = sum, false
+		o.Digest.ETag, o.opaque = hex.EncodeToString(sum[:]), false
 	}
 	if o.IsRegular() && o.hasMD5() && o.Size <= maxHashed {
 		b.g.hashes.lengths.put(b.memoKey(o.Ino, o.Digest.ETag), o.length())
@@ -99,23 +107,35 @@ func (b *bucket) withMD5(o object) (object, error) {
 }
 
 // md5Of hashes the first bytes of a file. It fails with errChanged if a mount overwrites them meanwhile.
-func (b *bucket) md5Of(o object, length int64) (string, error) {
+// It continues where an earlier request ended, so the retries of a client that times out make progress.
+func (b *bucket) md5Of(o object, length int64) (md5Sum, error) {
 	start := o.Attr
 	start.Size = uint64(length)
 	key := b.memoKey(o.Ino, versionOf(start))
 	sum, ok := b.g.hashes.sums.get(key)
-	if !ok {
-		hash := md5.New()
-		if length > 0 {
-			s := source{object: o, bucket: b, size: length}
-			if err := s.send(hash); err != nil {
-				return "", err
-			}
-		}
-		sum = md5Sum(hash.Sum(nil))
-		b.g.hashes.sums.put(key, sum)
+	if ok {
+		return sum, nil
 	}
-	return hex.EncodeToString(sum[:]), nil
+	done, ok := b.g.hashes.unfinished.get(key)
+	if !ok {
+		done.state = md5.New().(hash.Cloner)
+	}
+	for done.length < length {
+		state, err := done.state.Clone() // other requests may have the same one
+		if err != nil {
+			return sum, err
+		}
+		s := source{object: o, bucket: b, off: done.length, size: min(maxHashed, length-done.length)}
+		if err := s.send(state); err != nil {
+			return sum, err
+		}
+		if done = (partialMD5{state, s.off + s.size}); done.length < length {
+			b.g.hashes.unfinished.put(key, done)
+		}
+	}
+	sum = md5Sum(done.state.Sum(nil))
+	b.g.hashes.sums.put(key, sum)
+	return sum, nil
 }
 
 // beforeAppends returns o as it was under an earlier ETag, if it has only grown since.
@@ -126,5 +146,5 @@ func (b *bucket) beforeAppends(o object, etag string) (_ object, ok bool, _ erro
 	}
 	sum, err := b.md5Of(o, length)
 	o.Size, o.Digest, o.opaque = uint64(length), digest{ETag: etag}, false
-	return o, err == nil && sum == etag, err
+	return o, err == nil && hex.EncodeToString(sum[:]) == etag, err
 }

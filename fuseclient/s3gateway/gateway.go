@@ -94,7 +94,7 @@ func New(cfg Config) (*Gateway, error) {
 	return &Gateway{
 		cfg: cfg, library: newLibrary(), sessions: sessions, admin: admin,
 		buffers: semaphore.NewWeighted(writeMemory), preflights: semaphore.NewWeighted(maxPreflights),
-		hashes:   hashes{sums: memo[md5Sum]{limit: maxSums}, lengths: memo[int64]{limit: maxLengths}},
+		hashes:   hashes{sums: memo[md5Sum]{limit: maxSums}, lengths: memo[int64]{limit: maxLengths}, unfinished: memo[partialMD5]{limit: maxUnfinished}},
 		requests: cfg.Metrics.Counter("agentdrive_s3_endpoint_requests_total", "Requests to the S3 endpoint"),
 		failures: cfg.Metrics.Counter("agentdrive_s3_endpoint_failures_total", "Requests that failed through a fault of the cluster"),
 	}, nil

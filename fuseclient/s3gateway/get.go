@@ -59,6 +59,9 @@ func (r *request) GetObject(_ context.Context, in *s3.GetObjectInput) (*s3.GetOb
 		return nil, err
 	}
 	metadata, missing, err := r.bucket.metadata(file)
+	if err == nil {
+		err = r.addSyncMetadata(o, metadata)
+	}
 	if err != nil {
 		return nil, err
 	} else if missing > 0 {

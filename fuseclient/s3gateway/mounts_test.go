@@ -2,6 +2,7 @@ package s3gateway
 
 import (
 	"crypto/md5"
+	"encoding/base64"
 	"fmt"
 	"net/http"
 	"strings"
@@ -45,6 +46,33 @@ func sumsOfMounts(f *fixture) {
 	equal(f, after.Ctime, before.Ctime)
 	copied, _ := f.do("PUT", "copy", "", "X-Amz-Copy-Source", name+"/status", "X-Amz-Copy-Source-If-Match", etagOf("PASS"))
 	equal(f, strings.Contains(copied, strings.Trim(etagOf("PASS"), `"`)), true)
+}
+
+func syncMetadata(f *fixture) {
+	stored := func(key, agent, name string) string {
+		return f.want("", "HEAD", key, "", "User-Agent", agent).Get("X-Amz-Meta-" + name)
+	}
+	wantMD5 := func(key string, content []byte) {
+		f.Helper()
+		sum := md5.Sum(content)
+		equal(f, stored(key, "rclone/v1.60.1", "Md5chksum"), base64.StdEncoding.EncodeToString(sum[:]))
+		equal(f, stored(key, "", "S3cmd-Attrs"), fmt.Sprintf("md5:%x", sum))
+		equal(f, stored(key, "Boto3/1.43", "Md5chksum")+stored(key, "Boto3/1.43", "S3cmd-Attrs"), "")
+	}
+	file, content := f.write(0, "large", ""), make([]byte, maxHashed+1)
+	for _, off := range []uint64{maxHashed, 0} {
+		content[off] = 'x'
+		f.ok(file.Write(f.Context(), []byte("x"), off))
+		wantMD5("large", content)
+	}
+	id := f.begin("parts")
+	f.complete("", "parts", id, f.part("parts", id, 1, "text"))
+	wantMD5("parts", []byte("text"))
+
+	f.ok(f.mount.Do(f.Context(), &meta.SetAttr{Ino: f.write(0, "small", "").Ino(), Set: meta.SetMtime, Mtime: 7e9 + 5}))
+	equal(f, stored("small", "rclone/v1.60.1", "Mtime"), "7.000000005")
+	f.want("", "PUT", "small", "", "X-Amz-Meta-Mtime", "3.5")
+	equal(f, stored("small", "rclone/v1.60.1", "Mtime"), "3.5")
 }
 
 func growingFile(f *fixture) {

@@ -99,12 +99,14 @@ func (o *object) etag() string { return `"` + o.Digest.ETag + `"` }
 // hasMD5 is what clients conclude from an ETag without a suffix.
 func (o *object) hasMD5() bool { return !strings.Contains(o.Digest.ETag, "-") }
 
-// modified advances when a link gets another target, even an older one.
-func (o *object) modified() time.Time {
+func (o *object) modified() time.Time { return timeOf(o.modifiedNanos()) }
+
+// modifiedNanos advances when a link gets another target, even an older one.
+func (o *object) modifiedNanos() int64 {
 	if o.linked != 0 {
-		return timeOf(max(o.Mtime, o.linked))
+		return max(o.Mtime, o.linked)
 	}
-	return timeOf(o.Mtime)
+	return o.Mtime
 }
 
 func (o *object) length() int64 {
@@ -208,7 +210,7 @@ func (b *bucket) xattr(a meta.Attr, name string) ([]byte, error) {
 func (b *bucket) metadata(o object) (values map[string]string, missing int, err error) {
 	a, edited := o.Attr, o.IsRegular() && o.Version != versionOf(o.Attr)
 	if !a.Xattrs {
-		return nil, 0, nil
+		return map[string]string{}, 0, nil
 	}
 	list, err := direct.Call[*meta.NamesResult](b.ctx, b.Scope, &meta.ListXattr{Ino: a.Ino})
 	if err != nil {
