@@ -2,7 +2,6 @@ package drivemcp
 
 import (
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"path"
 	"slices"
@@ -127,10 +126,4 @@ func (f *files) wrongType(name string, a meta.Attr, want string) error {
 		return err
 	}
 	return invalid("%.300q is a symbolic link to %.300q; links are not followed, so name the target", name, target)
-}
-
-// versionOf differs after every write to a file, and after its replacement.
-func versionOf(a meta.Attr) string {
-	sum := sha256.Sum256(fmt.Append(nil, uint64(a.Ino), a.Btime, a.DataVersion, a.Size, a.Mtime))
-	return fmt.Sprintf("%x", sum[:8])
 }

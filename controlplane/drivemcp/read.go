@@ -86,7 +86,7 @@ func (f *files) readOnce(in readArgs) (out readResult, _ error) {
 		out.Truncated = fmt.Sprintf("an answer has at most 64 KiB; continue with offset %d", out.NextOffset)
 	}
 	after, err := f.Stat(f.ctx, a.Ino)
-	out.Version, out.Size, out.Changed = versionOf(a), a.Size, versionOf(after) != versionOf(a)
+	out.Version, out.Size, out.Changed = direct.Version(a), a.Size, direct.Version(after) != direct.Version(a)
 	return out, explainRead(err)
 }
 

@@ -137,7 +137,7 @@ func (f *files) fileAt(p place, version string) (meta.Attr, error) {
 	case err != nil:
 	case !a.IsRegular():
 		err = f.wrongType(p.path, a, "file")
-	case version != "" && version != versionOf(a):
+	case version != "" && version != direct.Version(a):
 		err = errs.E("", errs.Stale, fmt.Sprintf("%.300q has changed since version %.40q; read it again", p.path, version), nil)
 	}
 	return a, err
@@ -156,7 +156,7 @@ func (f *files) draft(dir, owner meta.Attr, mode uint32, data []byte) (*direct.D
 		return nil, written{}, err
 	}
 	a, err := f.Stat(f.ctx, d.Ino())
-	return d, written{Version: versionOf(a), Size: a.Size}, err
+	return d, written{Version: direct.Version(a), Size: a.Size}, err
 }
 
 func (f *files) create(p place, data []byte) (written, error) {

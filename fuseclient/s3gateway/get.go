@@ -60,7 +60,7 @@ func (r *request) GetObject(_ context.Context, in *s3.GetObjectInput) (*s3.GetOb
 	}
 	metadata, missing, err := r.bucket.metadata(file)
 	if err == nil {
-		err = r.addSyncMetadata(o, metadata)
+		err = addSyncMetadata(metadata, r, o)
 	}
 	if err != nil {
 		return nil, err

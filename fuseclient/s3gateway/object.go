@@ -1,7 +1,6 @@
 package s3gateway
 
 import (
-	"crypto/md5"
 	"encoding/json"
 	"fmt"
 	"net/http"
@@ -38,7 +37,7 @@ var contentMetadata = []string{"mtime", "md5chksum", "s3cmd-attrs", "mc-attrs"}
 
 // record is what S3 knows about a file or directory beyond its attributes.
 type record struct {
-	Version string            `json:"version,omitempty"` // the versionOf the file that Digest describes
+	Version string            `json:"version,omitempty"` // the direct.Version of the file that Digest describes
 	Digest  digest            `json:"digest,omitzero"`
 	Headers map[string]string `json:"headers,omitempty"`
 	// Marker is set on a directory that was put as an object, and Implied on one that was created
@@ -65,12 +64,6 @@ type object struct {
 	linked int64 // the Mtime of the symbolic link that led to it
 }
 
-// versionOf changes with the content of a file. It includes Mtime because two forks can reach
-// the same DataVersion.
-func versionOf(a meta.Attr) string {
-	return fmt.Sprintf("%x", md5.Sum(fmt.Append(nil, uint64(a.Ino), a.Btime, a.DataVersion, a.Size, a.Mtime)))
-}
-
 // objectOf ignores a record that is malformed, and a digest that is out of date.
 func objectOf(a meta.Attr, xattr []byte) object {
 	o := object{Attr: a}
@@ -81,7 +74,7 @@ func objectOf(a meta.Attr, xattr []byte) object {
 		o.Digest = digest{ETag: emptyMD5}
 		return o
 	}
-	version := versionOf(a)
+	version := direct.Version(a)
 	if o.Version != version {
 		o.Digest = digest{}
 	}
@@ -208,7 +201,7 @@ func (b *bucket) xattr(a meta.Attr, name string) ([]byte, error) {
 
 // metadata returns the user attributes that can be headers, and the number of the others.
 func (b *bucket) metadata(o object) (values map[string]string, missing int, err error) {
-	a, edited := o.Attr, o.IsRegular() && o.Version != versionOf(o.Attr)
+	a, edited := o.Attr, o.IsRegular() && o.Version != direct.Version(o.Attr)
 	if !a.Xattrs {
 		return map[string]string{}, 0, nil
 	}
@@ -251,7 +244,7 @@ func (b *bucket) describe(ino meta.Ino, rec record, metadata map[string]string) 
 		return object{}, err
 	}
 	if attr.IsRegular() {
-		rec.Version = versionOf(attr)
+		rec.Version = direct.Version(attr)
 	}
 	value, err := json.Marshal(rec)
 	if err == nil {

@@ -12,7 +12,7 @@ import (
 // file, which the HEAD of other clients must not wait for, so the User-Agent decides.
 
 // addSyncMetadata adds what the requesting tool would have stored with the file, unless it is there.
-func (r *request) addSyncMetadata(o object, metadata map[string]string) error {
+func addSyncMetadata(metadata map[string]string, r *request, o object) error {
 	if !o.IsRegular() {
 		return nil
 	}
