@@ -7,6 +7,7 @@ import (
 	"errors"
 	"path"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 	"strings"
 	"time"
@@ -170,8 +171,22 @@ func (f *files) grep(in grepArgs) (_ matches, err error) {
 	if g.pattern, err = regexp.Compile(in.Pattern); err != nil {
 		return g.out, invalid("%.300s; escape special characters with a backslash", err)
 	}
+	if tree, err := syntax.Parse(in.Pattern, syntax.Perl); err == nil && needsNewline(tree) {
+		return g.out, invalid("grep searches each line alone, so the pattern cannot match; leave out its line break")
+	}
 	g.out.Truncated, err = f.search(in.searchArgs, g.searchFile)
 	return g.out, err
+}
+
+// needsNewline reports whether every match has a literal line break.
+func needsNewline(re *syntax.Regexp) bool {
+	switch re.Op {
+	case syntax.OpLiteral:
+		return slices.Contains(re.Rune, '\n')
+	case syntax.OpConcat, syntax.OpCapture, syntax.OpPlus:
+		return slices.ContainsFunc(re.Sub, needsNewline)
+	}
+	return false
 }
 
 func (g *grepper) searchFile(ctx context.Context, name string, mode uint32, dir meta.Ino) error {

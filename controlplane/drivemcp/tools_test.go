@@ -184,6 +184,8 @@ func searches(f *fixture) {
 	f.want(`grep {"pattern":"needle"}`, `"matches":[]`)
 	f.want(`grep {"pattern":"needle","ignoreCase":true,"glob":"*.txt"}`, `[{"line":2,"path":"/src/c.txt","text":"Needle"}]`)
 	f.refuses(`grep {"pattern":"("}`, "missing closing )")
+	f.refuses(`grep {"pattern":"first\\s*\\nNeedle"}`, "line break")
+	f.want(`grep {"pattern":"first[^\\n]*\\n?"}`, `"line":1`)
 	f.refuses(`find {"glob":"["}`, "not a glob")
 	f.refuses(`find {"path":"/none"}`, "does not exist")
 }
