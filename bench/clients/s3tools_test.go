@@ -34,7 +34,20 @@ diff -r "$1" tree
 rclone delete :s3:demo/tree
 test ! -e tree`
 
-// TestS3Tools runs boto3 and rclone against `agentdrive s3`. Over HTTPS, boto3 sends its checksums as trailers.
+// syncScript edits a file that is too large for an MD5 as its ETag, twice within a second.
+// $1 is an empty directory, $2 has the settings of `s3-key --format rclone`, and $3 is s3cmd.
+const syncScript = `
+host=${AWS_ENDPOINT_URL#http://}
+echo "$2" >"$1/conf"; mkdir "$1/s3cmd"; truncate -s 65M large
+for n in 1 2; do
+  echo $n | dd of=large conv=notrunc; echo $n >small; touch -d @1800000000.$n large small
+  rclone --config "$1/conf" sync demo:demo "$1/times"
+  rclone --config "$1/conf" sync --checksum demo:demo "$1/sums"
+  "$3" --config /dev/null --no-ssl --host "$host" --host-bucket "$host" sync s3://demo/ "$1/s3cmd/"
+  for copy in times sums s3cmd; do diff -r . "$1/$copy"; done
+done`
+
+// TestS3Tools runs boto3, rclone and s3cmd against `agentdrive s3`. Over HTTPS, boto3 sends its checksums as trailers.
 func TestS3Tools(t *testing.T) {
 	if why := cluster.Unfit(); why != "" {
 		t.Skip(why)
@@ -71,6 +84,8 @@ func TestS3Tools(t *testing.T) {
 	run("boto3", plain, boto3...)
 	run("boto3-tls", "https://"+serve("127.0.0.1:7403", "--tls-cert", cert, "--tls-key", cert), boto3...)
 	run("rclone", plain, "sh", "-exc", rcloneScript, "rclone", t.TempDir())
+	settings := c.Do("drive", "s3-key", "demo", "--path", "/sync", "--endpoint", plain, "--format", "rclone")
+	run("sync", plain, "sh", "-exc", syncScript, "sync", t.TempDir(), settings, filepath.Join(filepath.Dir(boto3[0]), "s3cmd"))
 	c.Do("fsck")
 }
 
