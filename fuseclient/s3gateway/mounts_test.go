@@ -65,6 +65,12 @@ func syncMetadata(f *fixture) {
 		f.ok(file.Write(f.Context(), []byte("x"), off))
 		wantMD5("large", content)
 	}
+	// A request that has ended early leaves only the state after its last full step.
+	known := &f.server.Config.Handler.(*Gateway).hashes
+	equal(f, len(known.unfinished.m), 2)
+	clear(known.sums.m)
+	wantMD5("large", content)
+
 	id := f.begin("parts")
 	f.complete("", "parts", id, f.part("parts", id, 1, "text"))
 	wantMD5("parts", []byte("text"))
