@@ -32,7 +32,7 @@ func (u usage) isOverload(period time.Duration, wasOverloaded bool) bool {
 	if wasOverloaded {
 		return u.waited > u.ran && period < 2*overloadedSamplePeriod
 	}
-	return u.ran > 0 && u.waited > overloadRatio*u.ran && u.waited > period/10
+	return u.ran > 0 && u.waited > overloadRatio*u.ran
 }
 
 var (

@@ -14,7 +14,7 @@ func TestIsOverload(t *testing.T) {
 	}{
 		"a light mount among a hundred": {usage{9 * ms, 120 * ms}, samplePeriod, false, true},
 		"a busy mount beside servers":   {usage{300 * ms, 400 * ms}, samplePeriod, false, false},
-		"one late wake-up":              {usage{ms, 10 * ms}, samplePeriod, false, false},
+		"a mount that seldom runs":      {usage{10 * ms, 50 * ms}, time.Minute, false, true},
 		"a thread has ended":            {usage{-50 * ms, 100 * ms}, samplePeriod, false, false},
 		"no statistics":                 {usage{}, samplePeriod, false, false},
 		"one thread still waits":        {usage{80 * ms, 120 * ms}, overloadedSamplePeriod, true, true},
