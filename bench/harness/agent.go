@@ -27,8 +27,9 @@ type agent struct {
 	id      int
 	root    string // the fleet's directory, as the agent's mount shows it
 	random  *rand.Rand
-	steps   []span   // that it has finished
-	claimed []string // tasks
+	steps   []span        // that it has finished
+	claimed []string      // tasks
+	warm    chan struct{} // closed after warmUpSteps
 }
 
 // newFleet creates a fleet's directory, and an agent for each path to it.
@@ -42,7 +43,7 @@ func newFleet(roots []string) (agents []*agent, err error) {
 		return nil, err
 	}
 	for id, c := range newCallers(len(roots)) {
-		a := &agent{python: python{c}, id: id, root: roots[id], random: rand.New(rand.NewPCG(1, uint64(id)))}
+		a := &agent{python: python{c}, id: id, root: roots[id], warm: make(chan struct{}), random: rand.New(rand.NewPCG(1, uint64(id)))}
 		if err := os.Mkdir(a.ownDir(), 0o755); err != nil {
 			return nil, err
 		}
@@ -79,7 +80,9 @@ func (a *agent) work(ctx context.Context) error {
 		if next = next.Add(stepPeriod); next.Before(time.Now()) {
 			next = time.Now()
 		}
-		a.steps = append(a.steps, span{start, time.Now()})
+		if a.steps = append(a.steps, span{start, time.Now()}); len(a.steps) == warmUpSteps {
+			close(a.warm)
+		}
 	}
 	return nil
 }

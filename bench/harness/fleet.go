@@ -15,8 +15,8 @@ import (
 	"agentdrive/fuseclient/mountd"
 )
 
-// fleetWarmUp is how long the agents work before the measurement starts.
-const fleetWarmUp = 2 * time.Second
+// warmUpSteps is how many steps each agent makes before the measurement starts.
+const warmUpSteps = 3
 
 // fleetMounts returns the sizes of the fleets in ascending order.
 func (c *Config) fleetMounts() []int {
@@ -64,7 +64,12 @@ func (t *trial) measureFleet() error {
 	var before, after counters
 	g.Go(func() (err error) {
 		defer stop()
-		pause(ctx, fleetWarmUp)
+		for _, a := range agents {
+			select {
+			case <-a.warm:
+			case <-ctx.Done():
+			}
+		}
 		if before, err = t.readCounters(); err != nil {
 			return err
 		}
