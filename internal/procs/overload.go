@@ -26,23 +26,15 @@ const (
 // usage is the time that threads have run, and have waited for a processor.
 type usage struct{ ran, waited time.Duration }
 
-// isOverload judges the usage of one period. An overload lasts while the process waits longer than it
-// runs, since one thread waits less than many, and ends when the process has been idle.
-func (u usage) isOverload(period time.Duration, wasOverloaded bool) bool {
-	if wasOverloaded {
-		return u.waited > u.ran && period < 2*overloadedSamplePeriod
-	}
-	return u.ran > 0 && u.waited > overloadRatio*u.ran
-}
+func (u usage) isOverload() bool { return u.ran > 0 && u.waited > overloadRatio*u.ran }
 
 var (
 	started    = time.Now()
 	nextSample atomic.Int64 // since started; 0 before ShareProcessors
 	overloaded atomic.Bool
 
-	sampleMu  sync.Mutex // guards the variables below
+	sampleMu  sync.Mutex // guards lastUsage
 	lastUsage usage
-	sampledAt time.Duration
 )
 
 // ShareProcessors is for a process of which a host may run hundreds. It slows the monitor thread
@@ -71,13 +63,11 @@ func Overloaded() bool {
 func sample(now time.Duration) {
 	sampleMu.Lock()
 	defer sampleMu.Unlock()
-	was := overloaded.Load()
-	if !was && runnableThreads() <= overloadRatio*available { // much cheaper than totalUsage
-		return
+	was, is := overloaded.Load(), runnableThreads() > overloadRatio*available
+	if is && !was { // one thread waits less than many, so only the host's load ends an overload
+		total := totalUsage()
+		is, lastUsage = usage{total.ran - lastUsage.ran, total.waited - lastUsage.waited}.isOverload(), total
 	}
-	total := totalUsage()
-	is := usage{total.ran - lastUsage.ran, total.waited - lastUsage.waited}.isOverload(now-sampledAt, was)
-	lastUsage, sampledAt = total, now
 	overloaded.Store(is)
 	if is {
 		nextSample.Store(int64(now + overloadedSamplePeriod))

@@ -9,19 +9,14 @@ func TestIsOverload(t *testing.T) {
 	const ms = time.Millisecond
 	for name, tt := range map[string]struct {
 		usage
-		period    time.Duration
-		was, want bool
+		want bool
 	}{
-		"a light mount among a hundred": {usage{9 * ms, 120 * ms}, samplePeriod, false, true},
-		"a busy mount beside servers":   {usage{300 * ms, 400 * ms}, samplePeriod, false, false},
-		"a mount that seldom runs":      {usage{10 * ms, 50 * ms}, time.Minute, false, true},
-		"a thread has ended":            {usage{-50 * ms, 100 * ms}, samplePeriod, false, false},
-		"no statistics":                 {usage{}, samplePeriod, false, false},
-		"one thread still waits":        {usage{80 * ms, 120 * ms}, overloadedSamplePeriod, true, true},
-		"the host has recovered":        {usage{80 * ms, 20 * ms}, overloadedSamplePeriod, true, false},
-		"the mount has been idle":       {usage{80 * ms, 120 * ms}, time.Minute, true, false},
+		"a light mount among a hundred": {usage{4 * ms, 15 * ms}, true},
+		"a busy mount beside servers":   {usage{300 * ms, 400 * ms}, false},
+		"a thread has ended":            {usage{-50 * ms, 100 * ms}, false},
+		"no statistics":                 {usage{}, false},
 	} {
-		if got := tt.isOverload(tt.period, tt.was); got != tt.want {
+		if got := tt.isOverload(); got != tt.want {
 			t.Errorf("%s: got %v", name, got)
 		}
 	}
