@@ -33,7 +33,7 @@ func DiffWith(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]meta
 				return nil, err
 			}
 		}
-		return tree.DiffWith(v, m.Base, to, q, contents)
+		return m.Diff(v, to, q, contents)
 	}
 	other, err := LoadDrive(v, q.From.Drive)
 	if err != nil && !errs.Is(err, errs.NotExist) { // it may be in another group
@@ -63,13 +63,13 @@ func spaceOf(v kv.View, version meta.Version) (tree.Space, error) {
 // SmallFile returns the whole map of the file that a call names. A link's target is an inline extent.
 func SmallFile(v kv.View, q *meta.ReadFileCall) (*meta.MapResult, error) {
 	space, err := spaceOf(v, q.Version)
+	file := new(meta.MapResult)
 	if err == nil && q.MergeBase {
 		var m tree.Merge
-		m, _, err = ForkMerge(v, q.Version.Drive)
-		space = m.Base
-	}
-	file := new(meta.MapResult)
-	if err == nil {
+		if m, _, err = ForkMerge(v, q.Version.Drive); err == nil {
+			space, file.Attr, err = m.BaseFile(v, string(q.Path))
+		}
+	} else if err == nil {
 		file.Attr, err = space.ResolvePath(v, string(q.Path))
 	}
 	if file.Attr.Size > meta.MaxReadFile {

@@ -43,7 +43,7 @@ func directedMerge(v kv.View, fork meta.DriveID, update bool) (m tree.Merge, tar
 }
 
 // keepSource makes the source the base of the next merge or update. An earlier base stays
-// if a rollback of the drive can return to it.
+// if a rollback of the drive can return to it, or if it has files that a merge has left out.
 func (x *Merge) keepSource(tx kv.Tx, version meta.ClusterVersion) error {
 	d, driveErr := LoadDrive(tx, x.Drive)
 	own, ownErr := layers.Get(tx, d.Layer)
@@ -72,8 +72,31 @@ func (x *Merge) keepSource(tx kv.Tx, version meta.ClusterVersion) error {
 		}
 		needed[mark] = true
 	}
+	if version >= meta.ClusterV4 {
+		if err := addEarlierBases(tx, x.Drive, source.ID, needed); err != nil {
+			return err
+		}
+		if err := addEarlierBases(tx, x.From.Drive, own.ID, needed); err != nil {
+			return err
+		}
+	}
 	if update {
 		return layers.AddUpdated(tx, own, x.Source, needed)
 	}
 	return layers.AddMerged(tx, x.Source, needed)
+}
+
+// addEarlierBases is tree.AddEarlierBases for a drive and its snapshots.
+func addEarlierBases(v kv.View, drive meta.DriveID, other meta.LayerID, needed map[layers.Point]bool) error {
+	d, driveErr := LoadDrive(v, drive)
+	snapshots, err := Snapshots(v, drive)
+	if err := cmp.Or(driveErr, err); err != nil {
+		return err
+	}
+	for _, s := range snapshots {
+		if err := tree.AddEarlierBases(v, s.Space(), other, needed); err != nil {
+			return err
+		}
+	}
+	return tree.AddEarlierBases(v, d.Space(), other, needed)
 }

@@ -2,7 +2,9 @@ package state
 
 import (
 	"fmt"
+	"maps"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
@@ -27,7 +29,7 @@ func TestMergeLeavesOut(t *testing.T) {
 		{"F put a 1; merge; F put a 2; F put n/m 3; F put n/o 4; merge path=n/m; has P a=1 d/b=678 n/m=3; merge", "", "a=2 d/b=678 n/m=3 n/o=4"},
 		{"P put a p; F put a f; F rm d/b; merge path=d/b", "", "a=p"},
 		{"F put n/x.o 1; F put n/y 2; merge exclude=*.o; has P a=12345 d/b=678 n/y=2; F put n/y 3; merge exclude=*.o; merge", "", "a=12345 d/b=678 n/x.o=1 n/y=3"},
-		{"F put a 1; merge exclude=a; has P a=12345 d/b=678; merge; merge theirs", "/a /a", "a=1 d/b=678"},
+		{"F put a 1; merge exclude=a; has P a=12345 d/b=678; merge", "", "a=1 d/b=678"},
 		{"F line d/.gitignore o/; F put d/o/x 1; P put d/o/x 2; F put o/x 3; merge gitignore", "", "a=12345 d/.gitignore=o/ d/b=678 d/o/x=2 o/x=3"},
 		{"F put n/x.db 1; F put n/x.db-wal 2; merge exclude=*-wal", "", "a=12345 d/b=678 n/x.db=1 n/x.db-wal=2"},
 		{"F put n/CURRENT 1; F put n/MANIFEST-1 2; F put n/1.log 3; merge exclude=*.log", "", "a=12345 d/b=678 n/1.log=3 n/CURRENT=1 n/MANIFEST-1=2"},
@@ -38,14 +40,95 @@ func TestMergeLeavesOut(t *testing.T) {
 		{"P put x.db p; F put x.db 1; F put x.db-wal 2; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=p"},
 		{"F put x.db 1; F put x.db-wal 2; merge; F put x.db 3; F rm x.db-wal; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=1 x.db-wal=2"},
 		{"F put x.db 1; F put x.db-wal 2; merge; F put x.db 3; F rm x.db-wal; merge path=x.db", "", "a=12345 d/b=678 x.db=3"},
-		// Removals.
-		{"P rm a; update exclude=a; merge; merge ours", "/a /a", "d/b=678"},
-		{"P rm a; update exclude=a; update exclude=a; P put n 1; update exclude=a; merge theirs", "/a", "a=12345 d/b=678 n=1"},
-		{"P rm a; update exclude=a; merge exclude=a", "", "d/b=678"},
-		{"F rm a; merge exclude=a; update; has F d/b=678", "/a", "a=12345 d/b=678"},
-		{"F put x.db 1; F put x.db-wal 2; merge; P rm x.db; P rm x.db-wal; update exclude=*.db; merge", "/x.db", "a=12345 d/b=678"},
-		{"P put x 1; update exclude=x; has F a=12345 d/b=678; merge", "", "a=12345 d/b=678 x=1"},
 	})
+}
+
+func TestLeftOutChangesStayPending(t *testing.T) {
+	runMergeCases(t, []mergeCase{
+		// Removals.
+		{"P rm a; update exclude=a; merge; has F a=12345 d/b=678; update; has F d/b=678; merge", "", "d/b=678"},
+		{"P rm a; update exclude=a; update; has F d/b=678; merge", "", "d/b=678"},
+		{"P rm a; update exclude=a; update exclude=a; P put n 1; update exclude=a; merge", "", "d/b=678 n=1"},
+		{"P rm a; update exclude=a; merge exclude=a", "", "d/b=678"},
+		{"P rm a; update exclude=a; F put a 1; merge", "/a", "d/b=678"},
+		{"F rm a; merge exclude=a; update; has F d/b=678; has P a=12345 d/b=678; merge", "", "d/b=678"},
+		{"F rm a; merge exclude=a; merge; update; has F d/b=678", "", "d/b=678"},
+		{"F rm d/b; merge exclude=d; P put d/n 1; update; has F a=12345 d/n=1; merge", "", "a=12345 d/n=1"},
+		{"F put x.db 1; F put x.db-wal 2; merge; P rm x.db; P rm x.db-wal; update exclude=*.db; merge", "", "a=12345 d/b=678"},
+		// Additions and edits.
+		{"P put x 1; update exclude=x; has F a=12345 d/b=678; merge", "", "a=12345 d/b=678 x=1"},
+		{"P put a 1; update exclude=a; merge; update; has F a=1 d/b=678", "", "a=1 d/b=678"},
+		{"F put a 1234y; merge exclude=a; P put a x2345; update exclude=a; merge exclude=a; merge", "", "a=x234y d/b=678"},
+		{"F put a 1; merge exclude=a; P put a 2; merge", "/a", "a=2 d/b=678"},
+		{"F put a 1; merge exclude=a; P ln a c; merge", "", "a=1 c=1 d/b=678"},
+		// The earlier base is neither the origin nor the last one.
+		{"F put a 1; merge; F put a 2; merge exclude=a; F put d/b 3; merge exclude=a; F put n 4; merge exclude=a; merge", "", "a=2 d/b=3 n=4"},
+		{"P put a 1; update; F put a 2; merge exclude=a; P put a 3; update exclude=a; P put n 4; update exclude=a; P put a 1; merge", "", "a=2 d/b=678 n=4"},
+		{"F put a 1; merge; F put a 2; merge exclude=a; P snapshot; F put n 3; merge; F put n 4; merge; P rollback; merge", "", "a=2 d/b=678 n=4"},
+		// One exclusion within another.
+		{"F put d/s/c 1; merge; F put d/s/c 2; merge exclude=c; F put d/b 3; merge exclude=d; F put a 4; merge exclude=d; merge", "", "a=4 d/b=3 d/s/c=2"},
+		{"F put d/b 1; F put d/c 2; merge exclude=d; merge exclude=b; has P a=12345 d/b=678 d/c=2; merge", "", "a=12345 d/b=1 d/c=2"},
+		// Excluded files go with their directory.
+		{"F mv d e; merge exclude=b", "", "a=12345 e/b=678"},
+		{"F mv d e; F put e/b 1; merge exclude=b; has P a=12345 e/b=678; merge", "", "a=12345 e/b=1"},
+		{"F put d/b 1; merge exclude=b; P mv d e; merge", "", "a=12345 e/b=1"},
+		{"F put d/b 1; merge exclude=b; F mv d e; merge exclude=b; has P a=12345 e/b=678; merge", "", "a=12345 e/b=1"},
+	})
+}
+
+// Each file belongs to one side, so there is no conflict, whatever the merges leave out on the way.
+func TestExclusionsLoseNothing(t *testing.T) {
+	paths := []string{"a", "b", "d/a", "d/b", "d/e/a", "d/e/b", "e/a", "e/b"}
+	for seed := range uint64(testsize.Of(20, 500)) {
+		w, r := newMergeWorld(t), rand.New(rand.NewPCG(seed, 4))
+		want, owner := map[string]string{}, map[string]string{}
+		var steps []string
+		for _, p := range paths {
+			want[p], owner[p], steps = "0", pick(r, []string{"P", "F"}), append(steps, "P put "+p+" 0")
+		}
+		steps = append(steps, "fork")
+		for i := range 40 {
+			switch p := pick(r, paths); r.IntN(5) {
+			case 0, 1:
+				step := pick(r, []string{"merge", "update"})
+				for range r.IntN(4) {
+					step += " exclude=" + pick(r, []string{"a", "b", "d", "e", "/d/e"})
+				}
+				steps = append(steps, step)
+			case 2:
+				if want[p] != "" {
+					delete(want, p)
+					steps = append(steps, owner[p]+" rm "+p)
+				}
+			default:
+				want[p] = fmt.Sprint(i)
+				steps = append(steps, owner[p]+" put "+p+" "+want[p])
+			}
+		}
+		var files string
+		for _, p := range slices.Sorted(maps.Keys(want)) {
+			files += " " + p + "=" + want[p]
+		}
+		script := strings.Join(append(steps, "update", "merge", "has P"+files, "has F"+files), "; ")
+		if conflicts := w.play(script); conflicts != nil || t.Failed() {
+			t.Fatalf("seed %d: conflicts %q in %s", seed, conflicts, script)
+		}
+		w.deleteDrives()
+	}
+}
+
+func TestDiffShowsWhatWasLeftOut(t *testing.T) {
+	w := newMergeWorld(t)
+	w.play("P put a 1; P put b 1; fork; F put a 222; P put b 33; merge exclude=a; update exclude=a exclude=b")
+	changes, err := Diff(w.view(), &meta.DiffCall{To: meta.Version{Drive: 2}})
+	w.must(err)
+	if len(changes) != 1 || string(changes[0].Path) != "/a" {
+		t.Errorf("the fork's changes: %+v", changes)
+	}
+	file, err := SmallFile(w.view(), &meta.ReadFileCall{Version: meta.Version{Drive: 2}, MergeBase: true, Path: []byte("/b")})
+	if err != nil || file.Attr.Size != 2 || file.Extents[0].Len != 2 {
+		t.Errorf("the base of b: %+v, %v", file, err)
+	}
 }
 
 func TestMergeLeavesOutListedUnitsWhole(t *testing.T) {

@@ -18,10 +18,12 @@ type side struct {
 	v   kv.View
 	raw kv.View // of the whole group
 
-	hidden hiddenNames
+	overlay *overlay
 }
 
-func (s Space) side(v kv.View) side { return side{Space: s, v: s.view(v), raw: v} }
+func (s Space) side(v kv.View) side {
+	return side{Space: s, v: s.view(v), raw: v, overlay: new(overlay)}
+}
 
 // comparedFile is an inode of any type on one side. nil is a path that does not exist.
 type comparedFile struct {
@@ -33,6 +35,13 @@ type comparedFile struct {
 func (f *comparedFile) isDir() bool { return f != nil && f.IsDir() }
 
 func (s side) file(ino meta.Ino) (*comparedFile, error) {
+	if at, stored := s.locate(ino); stored != ino {
+		f, err := at.file(stored)
+		if err == nil {
+			f.Original, f.Ino = f.id().ino, ino
+		}
+		return f, err
+	}
 	n, err := s.inode(s.v, ino)
 	if err != nil {
 		return nil, err
@@ -65,24 +74,42 @@ func (s side) largeXattrs(n *inode) (map[string]string, error) {
 
 // find returns the file of a name, or nil if there is none or dir is not a directory.
 func (s side) find(dir *comparedFile, name string) (*comparedFile, error) {
-	if !dir.isDir() || s.hidden.has(dir.Ino, name) {
+	if !dir.isDir() {
 		return nil, nil
 	}
-	e, ok, err := s.entry(s.v, dir.Ino, name)
-	if !ok || err != nil {
-		return nil, err
+	ino, changed := s.overlay.names[dir.Ino][name]
+	if !changed {
+		at, stored := s.locate(dir.Ino)
+		e, ok, err := at.entry(at.v, stored, name)
+		if !ok || err != nil {
+			return nil, err
+		}
+		ino = s.overlay.numberBeside(dir.Ino, e.Ino)
 	}
-	return s.file(e.Ino)
+	if ino == 0 {
+		return nil, nil
+	}
+	return s.file(ino)
 }
 
 func (s side) eachEntry(dir meta.Ino, fn func(name string, ino meta.Ino) error) error {
-	return scanPrefix(s.v, key(prefixEntry, uint64(s.Layer), uint64(dir)), func(k, val []byte) error {
+	at, stored := s.locate(dir)
+	changed := s.overlay.names[dir]
+	err := scanPrefix(at.v, key(prefixEntry, uint64(at.Layer), uint64(stored)), func(k, val []byte) error {
 		var e entry
-		if err := decode(k, val, &e); err != nil || s.hidden.has(dir, entryName(k)) {
+		if _, ok := changed[entryName(k)]; ok {
+			return nil
+		} else if err := decode(k, val, &e); err != nil {
 			return err
 		}
-		return fn(entryName(k), e.Ino)
+		return fn(entryName(k), s.overlay.numberBeside(dir, e.Ino))
 	})
+	for _, name := range slices.Sorted(maps.Keys(changed)) {
+		if changed[name] != 0 && err == nil {
+			err = fn(name, changed[name])
+		}
+	}
+	return err
 }
 
 // list returns the names in dir, if it is a directory.
@@ -177,7 +204,7 @@ func compareAt(old, new side, path []string) (*pathDiff, error) {
 	if a == nil && b == nil {
 		return nil, errs.E("", errs.NotExist, "the path exists in neither version", nil).WithHint("give it from the root of the drive")
 	}
-	if old.Layer == new.Layer && old.Pin == new.Pin && old.hidden.list == nil {
+	if old.Layer == new.Layer && old.Pin == new.Pin && old.overlay.names == nil {
 		return nil, nil
 	}
 	c := &comparison{old: old, new: new, suspects: map[meta.Ino][]string{}}
@@ -215,9 +242,9 @@ func (c *comparison) findSuspects() error {
 		}
 		return cmp.Or(nameErr, err)
 	}
-	for _, e := range c.old.hidden.list {
-		c.suspects[e.dir] = append(c.suspects[e.dir], e.name)
-		if err := climb(e.dir); err != nil {
+	for dir, names := range c.old.overlay.names { // the order does not matter
+		c.suspects[dir] = slices.AppendSeq(c.suspects[dir], maps.Keys(names))
+		if err := climb(dir); err != nil {
 			return err
 		}
 	}

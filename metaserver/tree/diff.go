@@ -19,8 +19,21 @@ func Diff(v kv.View, from, to Space, below string) ([]meta.PathChange, error) {
 
 // DiffWith is Diff with the Path and the filters of q. contents reads the .gitignore files.
 func DiffWith(v kv.View, from, to Space, q *meta.DiffCall, contents *MergeContents) ([]meta.PathChange, error) {
+	return diffSides(from.side(v), to.side(v), q, contents)
+}
+
+// Diff is DiffWith from the base of the merge.
+func (m Merge) Diff(v kv.View, to Space, q *meta.DiffCall, contents *MergeContents) ([]meta.PathChange, error) {
+	base, err := m.base(v)
+	if err != nil {
+		return nil, err
+	}
+	return diffSides(base, to.side(v), q, contents)
+}
+
+func diffSides(from, to side, q *meta.DiffCall, contents *MergeContents) ([]meta.PathChange, error) {
 	below, top := path.Clean("/"+string(q.Path)), path.Clean("/"+string(q.Root))
-	p := &MergePlan{base: from.side(v), theirs: to.side(v), options: MergeOptions{Contents: contents}}
+	p := &MergePlan{base: from, theirs: to, options: MergeOptions{Contents: contents}}
 	p.options.Exclude, p.options.Gitignore = q.Exclude.List(), q.Gitignore
 	if err := p.options.Normalize(); err != nil {
 		return nil, err
@@ -32,7 +45,7 @@ func DiffWith(v kv.View, from, to Space, q *meta.DiffCall, contents *MergeConten
 	if err != nil {
 		return nil, err
 	}
-	root, err := compareAt(from.side(v), to.side(v), names)
+	root, err := compareAt(from, to, names)
 	if root == nil || err != nil {
 		return nil, err
 	}

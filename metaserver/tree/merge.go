@@ -5,6 +5,7 @@ import (
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/fileunit"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -39,9 +40,10 @@ type MergePlan struct {
 	budget             pathBudget
 	unitRules          []fileunit.Rule // of the directories so far
 	splitConflict      error           // the options choose a side for a part of a conflict
-	// crossed says that the base is a state of our drive, which they got by an update or a
-	// merge. Their copies of its files then have other numbers and times.
-	crossed bool
+	crossed            bool            // see isCrossed
+	origin             layers.Point    // of their drive
+	// lastLeftOut is from the mark of the base, and leftOut for the mark of this merge.
+	lastLeftOut, leftOut []leftOutName
 	linkPlan
 	renamePlan
 }
@@ -65,15 +67,19 @@ type directoryUpdate struct{ ours, theirs *comparedFile }
 // maxAttempts is how often a merge is planned with fewer renames, before it follows none.
 const maxAttempts = 4
 
+func (m Merge) start(v kv.View) *MergePlan {
+	return &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v)}
+}
+
 // Plan decides the merge, and changes nothing.
 func (m Merge) Plan(v kv.View) (*MergePlan, error) {
-	p := &MergePlan{base: m.Base.side(v), ours: m.Ours.side(v), theirs: m.Theirs.side(v)}
+	p := m.start(v)
 	p.options = *cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}})
 	p.options.Prefer = cmp.Or(p.options.Prefer, m.Prefer)
-	if err := p.checkOptions(); err != nil {
+	if err := p.readBaseMark(); err != nil {
 		return nil, err
 	}
-	if err := p.readBaseMark(); err != nil {
+	if err := p.checkOptions(); err != nil {
 		return nil, err
 	}
 	changes, err := compareAt(p.base, p.theirs, nil)
@@ -145,9 +151,6 @@ func (p *MergePlan) mergePath(path string, d *pathDiff, dir, ours *comparedFile)
 	if ours.isDir() && d.new.isDir() {
 		return p.mergeDirectory(path, d, ours)
 	}
-	if p.isLeftOutRemoval(dir, d.name, ours) && !p.conflictWithRemoval(path, d) {
-		return nil
-	}
 	if done, err := p.mergeBothChanged(path, d, dir, ours); done || err != nil {
 		return err
 	}
@@ -189,7 +192,7 @@ func (p *MergePlan) takesTheirs(path string, d *pathDiff, ours *comparedFile) (b
 		return p.conflict(path, d, ours), nil
 	case !d.changesState() && !d.any((*pathDiff).addsOrModifies):
 		// They changed only times or links, or removed files of a directory that we removed.
-		onlyCopied := p.crossed && !d.old.isLinked() && !d.new.isLinked()
+		onlyCopied := p.isCrossed(d.old) && !d.old.isLinked() && !d.new.isLinked()
 		return sameState(ours, d.old) && !relinked && !onlyCopied, nil
 	case sameState(ours, d.new):
 		return d.new.isLinked() && !sameFile(ours, d.new) && (!relinked || p.conflict(path, d, ours)), nil

@@ -20,17 +20,6 @@ func (p *MergePlan) conflict(path string, d *pathDiff, ours *comparedFile) bool 
 	return c.Resolution == meta.MergeTheirs
 }
 
-// conflictWithRemoval is conflict for a name that the base lacks only because we have removed it.
-func (p *MergePlan) conflictWithRemoval(path string, d *pathDiff) bool {
-	listed := len(p.Summary.Conflicts)
-	theirsWins := p.conflict(path, d, nil)
-	if len(p.Summary.Conflicts) > listed {
-		c := &p.Summary.Conflicts[listed]
-		c.Ours, c.Reason = kindOf(d.new, nil), "an earlier merge or update left out its removal"
-	}
-	return theirsWins
-}
-
 func newConflict(path string, d *pathDiff, ours *comparedFile) meta.Conflict {
 	return meta.Conflict{Path: []byte(cmp.Or(path, "/")), Ours: kindOf(d.old, ours), Theirs: kindOf(d.old, d.new)}
 }

@@ -15,29 +15,8 @@ import (
 
 // A merge leaves out a change by hiding its name in the base and on their side.
 
-// maxLeftOutBytes bounds the names in a mergeMark.
+// maxLeftOutBytes bounds a mergeMark.
 const maxLeftOutBytes = 256 << 10
-
-// dirEntry is a name in a directory.
-type dirEntry struct {
-	dir  meta.Ino
-	name string
-}
-
-// hiddenNames are those that a side pretends not to have.
-type hiddenNames struct {
-	list []dirEntry
-	set  map[dirEntry]bool
-}
-
-func (h *hiddenNames) has(dir meta.Ino, name string) bool { return h.set[dirEntry{dir, name}] }
-
-func (h *hiddenNames) add(e dirEntry) {
-	if h.set == nil {
-		h.set = map[dirEntry]bool{}
-	}
-	h.list, h.set[e] = append(h.list, e), true
-}
 
 // within reports whether path is dir or lies below it.
 func within(path, dir string) bool {
@@ -74,8 +53,8 @@ func (p *MergePlan) filter(changes *pathDiff) (*pathDiff, error) {
 		return changes, nil
 	}
 	f := newChangeFilter(p, "/")
-	if !p.crossed {
-		f.keepRemovals()
+	if !p.isPartial() {
+		f.findRenamed(changes)
 	}
 	root, err := p.ours.file(meta.RootIno)
 	f.fail(err)
@@ -86,7 +65,10 @@ func (p *MergePlan) filter(changes *pathDiff) (*pathDiff, error) {
 	if f.err != nil {
 		return nil, f.err
 	}
-	if f.nameBytes > maxLeftOutBytes && !p.isPartial() {
+	if err := p.keepNested(); err != nil {
+		return nil, err
+	}
+	if !p.isPartial() && len(encode(p.mark())) > maxLeftOutBytes {
 		return nil, errs.E("", errs.TooBig, fmt.Sprintf("the merge would leave out %d paths, which is too many to record", p.Summary.LeftOut), nil).
 			WithHint("exclude their directories instead")
 	}
@@ -99,9 +81,9 @@ func (p *MergePlan) isPartial() bool { return p.options.Path != "" && p.options.
 // changeFilter leaves out changes of a merge or a diff. It splits no repository or database.
 type changeFilter struct {
 	unitMerger
-	root      string // where the patterns start
-	exclude   ignore.Rules
-	nameBytes int
+	root    string // where the patterns start
+	exclude ignore.Rules
+	renamed map[meta.Ino]*diffAt // where the base has the directories that they renamed, by their number
 }
 
 func newChangeFilter(p *MergePlan, root string) *changeFilter {
@@ -179,7 +161,7 @@ func (f *changeFilter) visit(path string, d *pathDiff, ours *comparedFile, gitig
 				WithHint(fmt.Sprintf("limit the merge to %q", paths[0])))
 		case child.new.isDir():
 			if !inUnit {
-				f.visit(at, child, f.find(f.ours, ours, child.name), gitignore)
+				f.descend(at, child, ours, gitignore)
 			}
 		case !selected:
 			f.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be merged alone, because %q was removed or replaced", limit, at), nil).
@@ -191,36 +173,40 @@ func (f *changeFilter) visit(path string, d *pathDiff, ours *comparedFile, gitig
 	}
 }
 
-func (f *changeFilter) hide(dir, child *pathDiff) {
-	if child.any((*pathDiff).changesState) {
-		f.Summary.LeftOut++
-	}
-	if child.old != nil {
-		f.base.hidden.add(dirEntry{dir.old.Ino, child.name})
-	}
-	f.record(dirEntry{dir.new.Ino, child.name})
-}
-
-// record hides a name on their side, also one that they have removed. The merge mark lists these.
-func (f *changeFilter) record(e dirEntry) {
-	f.theirs.hidden.add(e)
-	f.nameBytes += len(e.name) + 10
-}
-
-// keepRemovals records again the removals that the last merge in this direction has left out.
-func (f *changeFilter) keepRemovals() {
-	for _, e := range f.base.hidden.list {
-		_, inBase, baseErr := f.base.entry(f.base.v, e.dir, e.name)
-		_, inTheirs, err := f.theirs.entry(f.theirs.v, e.dir, e.name)
-		f.fail(cmp.Or(baseErr, err))
-		if !inBase && !inTheirs {
-			f.record(e)
+func (f *changeFilter) findRenamed(changes *pathDiff) {
+	f.renamed = map[meta.Ino]*diffAt{}
+	_, list := departures(changes)
+	for _, d := range list {
+		if d.isRename() && d.from.old.IsDir() {
+			f.renamed[d.to.new.Ino] = d.from
 		}
 	}
 }
 
-// isLeftOutRemoval reports whether we lack a name in our directory which the last merge from us
-// has left out. If they have it, that is no addition of theirs.
-func (p *MergePlan) isLeftOutRemoval(dir *comparedFile, name string, ours *comparedFile) bool {
-	return p.crossed && ours == nil && p.base.hidden.has(dir.Ino, name)
+// descend visits a directory in ourDir. One that they renamed is compared with what it was,
+// so that our excluded files move with it.
+func (f *changeFilter) descend(path string, d *pathDiff, ourDir *comparedFile, gitignore ignore.Rules) {
+	ours := f.find(f.ours, ourDir, d.name)
+	if from := f.renamed[d.new.Ino]; from != nil {
+		var ourErr, err error
+		ours, ourErr = newPathCache(f.ours).resolve(from.path)
+		d, err = (&comparison{old: f.base, new: f.theirs}).compare(d.name, from.old, d.new)
+		f.fail(cmp.Or(ourErr, err))
+	}
+	if d != nil {
+		f.visit(path, d, ours, gitignore)
+	}
+}
+
+func (f *changeFilter) hide(dir, child *pathDiff) {
+	if child.any((*pathDiff).changesState) {
+		f.Summary.LeftOut++
+	}
+	n := leftOutName{dir: baseFile{ino: dir.new.Ino}, name: child.name}
+	if child.old != nil {
+		n.was = f.base.stored(child.old.Ino)
+		f.base.overlay.set(dir.old.Ino, child.name, 0)
+	}
+	f.theirs.overlay.set(dir.new.Ino, child.name, 0)
+	f.leftOut = append(f.leftOut, n)
 }

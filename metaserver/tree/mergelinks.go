@@ -53,10 +53,17 @@ func (l *linkPlan) take(path string, d *pathDiff) {
 
 // matchFiles finds the counterparts. changes leads from the base to theirs.
 func (p *MergePlan) matchFiles(changes *pathDiff) error {
-	basePaths := map[meta.Ino][]string{}
+	basePaths, earlier := map[meta.Ino][]string{}, map[fileID]*comparedFile{}
 	changes.walk("", func(path string, d *pathDiff) {
-		if d.old != nil && !d.old.IsDir() && !p.crossed { // else their numbers mean other files in the base
-			basePaths[d.old.Ino] = append(basePaths[d.old.Ino], path)
+		if d.old == nil || d.old.IsDir() {
+			return
+		}
+		if !p.isCrossed(d.old) { // else their numbers mean other files in the base
+			ino := p.base.stored(d.old.Ino).ino
+			basePaths[ino] = append(basePaths[ino], path)
+		}
+		if d.old.Ino >= firstEarlier {
+			earlier[d.old.id()] = d.old
 		}
 	})
 	ours, theirs, seen := newPathCache(p.ours), newPathCache(p.theirs), map[meta.Ino]bool{}
@@ -66,7 +73,7 @@ func (p *MergePlan) matchFiles(changes *pathDiff) error {
 			seen[ino] = true
 			file, err := p.findCounterpart(name, basePaths[ino], ours, theirs)
 			if err == nil && file != nil {
-				err = p.mergeFile(name.path, file, name.theirs)
+				err = p.mergeFile(name.path, earlier[file.id()], file, name.theirs)
 			}
 			if err != nil {
 				return err
@@ -105,8 +112,8 @@ func (p *MergePlan) findCounterpart(name takenName, paths []string, ours, theirs
 	return nil, nil
 }
 
-// mergeFile decides which version all names of a file get.
-func (p *MergePlan) mergeFile(path string, ours, theirs *comparedFile) error {
+// mergeFile decides which version all names of a file get. earlier is its base, if a merge has left it out.
+func (p *MergePlan) mergeFile(path string, earlier, ours, theirs *comparedFile) error {
 	c, keptNames := counterpart{ours: ours}, ours.Nlink-p.lostNames[ours.Ino]
 	if keptNames > 0 && !ours.isLinked() && !theirs.isLinked() {
 		return nil // a rename must not become a link
@@ -117,6 +124,7 @@ func (p *MergePlan) mergeFile(path string, ours, theirs *comparedFile) error {
 			inBase = ours.Ino
 		}
 		base, err := p.base.file(inBase)
+		base = cmp.Or(earlier, base)
 		theirsWon, conflicted := p.conflicted[ours.Ino]
 		switch {
 		case err != nil && !errs.Is(err, errs.Stale):

@@ -2,8 +2,11 @@ package tree
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
+	"strings"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/internal/layers"
@@ -21,18 +24,17 @@ func (s Space) mergeMarkKey(fork meta.LayerID) []byte {
 // mergeMark is the record of the last merge from another drive.
 type mergeMark struct {
 	layers.Point
-	// LeftOut has the names at that point which the merge excluded. The next merge takes them
-	// as missing from its base, and so offers them again.
-	LeftOut []dirEntry
+	LeftOut []leftOutName
 }
 
 // Wire codes the fields in order.
 func (x *mergeMark) Wire(c *wire.Coder) {
 	x.Point.Wire(c)
 	if c.Version() >= leftOutVersion {
-		wire.List(c, &x.LeftOut, func(c *wire.Coder, e *dirEntry) {
-			wire.Uint(c, &e.dir)
-			c.String(&e.name)
+		wire.List(c, &x.LeftOut, func(c *wire.Coder, n *leftOutName) {
+			n.dir.code(c)
+			c.String(&n.name)
+			n.was.code(c)
 		})
 	}
 }
@@ -65,21 +67,67 @@ func (p *MergePlan) readBaseMark() error {
 	}
 	var mark mergeMark
 	_, err := get(holder.v, holder.mergeMarkKey(p.base.Layer), &mark)
-	if mark.Point == (layers.Point{Layer: p.base.Layer, Pin: p.base.Pin}) {
-		p.crossed = p.base.Layer == p.ours.Layer
-		for _, e := range mark.LeftOut {
-			p.base.hidden.add(e)
-		}
+	if mark.Point != p.base.point() || err != nil {
+		return err
+	}
+	p.crossed, p.lastLeftOut = p.base.Layer == p.ours.Layer, mark.LeftOut
+	for _, n := range mark.LeftOut {
+		p.base.overlay.set(p.base.overlay.number(n.dir), n.name, p.base.overlay.number(n.was))
+	}
+	theirs, err := layers.Get(p.theirs.raw, p.theirs.Layer)
+	if err == nil {
+		p.origin = theirs.Base
 	}
 	return err
 }
 
+// base returns the base as a merge sees it.
+func (m Merge) base(v kv.View) (side, error) {
+	p := m.start(v)
+	return p.base, p.readBaseMark()
+}
+
+// BaseFile returns the version that stores a path of the base, and the file's attributes there.
+func (m Merge) BaseFile(v kv.View, path string) (Space, meta.Attr, error) {
+	base, baseErr := m.base(v)
+	names, err := walk(path)
+	if err := cmp.Or(baseErr, err); err != nil {
+		return m.Base, meta.Attr{}, err
+	}
+	f, err := newPathCache(base).resolve(strings.Join(append([]string{""}, names...), "/"))
+	if f == nil || err != nil {
+		return m.Base, meta.Attr{}, cmp.Or[error](err, errs.E("", errs.NotExist, "the base of the next merge has no such file", nil))
+	}
+	at, ino := base.locate(f.Ino)
+	f.Ino = ino
+	return at.Space, f.Attr, nil
+}
+
+// AddEarlierBases adds to needed the states in which a version of a drive has the files that its
+// last merge or update from the layer other has left out.
+func AddEarlierBases(v kv.View, s Space, other meta.LayerID, needed map[layers.Point]bool) error {
+	var mark mergeMark
+	_, err := get(s.view(v), s.mergeMarkKey(other), &mark)
+	for _, n := range mark.LeftOut {
+		needed[n.dir.Point], needed[n.was.Point] = true, true
+	}
+	return err
+}
+
+// mark returns nil for a merge that is limited to a path.
+func (p *MergePlan) mark() *mergeMark {
+	if p.isPartial() {
+		return nil
+	}
+	return &mergeMark{p.theirs.point(), p.leftOut}
+}
+
 func (w *patchWriter) writeMergeMarks() {
-	if w.partial {
+	if w.mark == nil {
 		return
 	}
 	if w.theirs.Layer != w.ours.Layer {
-		w.update(w.ours.mergeMarkKey(w.theirs.Layer), encode(&mergeMark{layers.Point{Layer: w.theirs.Layer, Pin: w.theirs.Pin}, w.theirs.hidden.list}))
+		w.update(w.ours.mergeMarkKey(w.theirs.Layer), encode(w.mark))
 		return
 	}
 	w.fail(layers.Changes(layered(w.theirs.v), layered(w.ours.v), prefixCounter, func(k []byte) error {

@@ -101,8 +101,9 @@ func (c *MergeContents) digest(s side, f *comparedFile) (sum [sha256.Size]byte, 
 // readAt fills dst, which is zeroed and lies within the file.
 func (c *MergeContents) readAt(s side, f *comparedFile, off uint64, dst []byte) error {
 	c.read += uint64(len(dst))
+	s, ino := s.locate(f.Ino)
 	for at, end := off, off+uint64(len(dst)); at < end; {
-		res, err := s.Read(s.raw, &meta.ReadMap{Ino: f.Ino, Off: at, Len: end - at})
+		res, err := s.Read(s.raw, &meta.ReadMap{Ino: ino, Off: at, Len: end - at})
 		if err != nil {
 			return err
 		}

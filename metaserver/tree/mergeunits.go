@@ -170,15 +170,12 @@ func (u *unitMerger) mergeUnit(unit fileunit.Unit, path string, at versions, rea
 			return m.Role != fileunit.Scratch && u.differs(c, a, u.member(a, aDir, m), b, u.member(b, bDir, m))
 		})
 	}
-	removed := slices.ContainsFunc(unit, func(m fileunit.Member) bool {
-		return m.Role == fileunit.Data && u.isLeftOutRemoval(u.dir.ours, m.Name, u.find(u.ours, u.dir.ours, m.Name))
-	})
 	take := false
 	for _, c := range []*MergeContents{nil, u.options.Contents} {
 		if !differ(c, u.base, u.dir.base, u.theirs, u.dir.theirs) || !differ(c, u.ours, u.dir.ours, u.theirs, u.dir.theirs) {
 			return
 		}
-		if take = !removed && !differ(c, u.base, u.dir.base, u.ours, u.dir.ours); take {
+		if take = !differ(c, u.base, u.dir.base, u.ours, u.dir.ours); take {
 			break
 		}
 	}

@@ -49,7 +49,7 @@ func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile)
 	if err == nil {
 		err = b.checkQuota(sums, o.Quota)
 	}
-	w := &patchWriter{ours: p.ours, theirs: p.theirs, partial: p.isPartial(), nextContent: sums.NextContent, emit: emit}
+	w := &patchWriter{ours: p.ours, theirs: p.theirs, mark: p.mark(), nextContent: sums.NextContent, emit: emit}
 	if err == nil && sums.DirQuotas > 0 {
 		w.quotas = newQuotaPatch(p.ours, b.inodes)
 		if !b.isRollback() {

@@ -13,7 +13,7 @@ import (
 // patchWriter turns the result of a patchBuilder into records.
 type patchWriter struct {
 	ours, theirs side
-	partial      bool // it leaves no mark
+	mark         *mergeMark // may be nil
 	nextContent  uint64
 	quotas       *quotaPatch // nil without directory quotas
 	emit         func(key, val []byte) error
