@@ -2,7 +2,6 @@ package tree
 
 import (
 	"cmp"
-	"slices"
 
 	"agentdrive/metaserver/internal/textmerge"
 	"agentdrive/metaserver/meta"
@@ -146,36 +145,4 @@ func (p *MergePlan) keepingOurTime(d *pathDiff, ours *comparedFile) *comparedFil
 	theirs := *d.new
 	theirs.Mtime = ours.Mtime
 	return &theirs
-}
-
-// setTimes gives the time of the merge to each file that brings other bytes to a path, so
-// that build tools see the change. Nanoseconds keep the order that the files had for them,
-// and so whether their own outputs were up to date. Files merged by lines come last.
-func (b *patchBuilder) setTimes() {
-	if !b.mergesContents() {
-		return
-	}
-	arrives := map[meta.Ino]bool{}
-	for _, t := range b.taken {
-		if t.ours == nil || !sameContent(&t.ours.inode, &t.theirs.inode) {
-			arrives[t.theirs.Ino] = true
-		}
-	}
-	var files []*patchedInode
-	var times []int64
-	for _, n := range b.inodes {
-		switch {
-		case !n.source.isRegular():
-		case n.source.Written == unwritten:
-			n.touched = b.now
-		case n.old == nil || arrives[n.source.Ino] || !sameContent(&n.old.inode, &n.source.inode):
-			files, times = append(files, n), append(times, n.source.Mtime)
-		}
-	}
-	slices.Sort(times)
-	times = slices.Compact(times)
-	for _, n := range files {
-		rank, _ := slices.BinarySearch(times, n.source.Mtime)
-		n.touched = b.now - int64(len(times)-rank)
-	}
 }

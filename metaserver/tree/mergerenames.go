@@ -65,6 +65,8 @@ type renames struct {
 	byBoth       map[meta.Ino]*comparedFile // the base of a file with the same new path, by their number
 	disputes     []dispute
 	allByUs      map[meta.Ino]*departure // also those that are not followed
+	ourChanges   *pathDiff
+	manyByUs     bool // too many for ourChanges
 }
 
 // dispute is a file that one side renamed, and the other removed or renamed differently.
@@ -80,10 +82,12 @@ func (p *MergePlan) findRenames(changes *pathDiff) (*renames, error) {
 	}
 	ourChanges, err := compareAt(p.base, p.ours, nil)
 	if errs.Is(err, errs.TooBig) {
+		r.manyByUs = true
 		return r, nil
 	} else if ourChanges == nil || err != nil {
 		return r, err
 	}
+	r.ourChanges = ourChanges
 	changed := map[meta.Ino]bool{}
 	markChanged(ourChanges, changed)
 	ours, ourList := departures(ourChanges)

@@ -167,8 +167,7 @@ func (b *patchBuilder) build() error {
 			return err
 		}
 	}
-	b.setTimes()
-	return nil
+	return b.setTimes()
 }
 
 func (b *patchBuilder) edit(ours *comparedFile) (n *patchedInode, err error) {

@@ -17,7 +17,7 @@ var allowed = []string{
 	"agentdrive/chunkserver/chunk", "agentdrive/internal/errs", "agentdrive/metaserver/internal/layers",
 	"agentdrive/internal/kv", "agentdrive/internal/wire", "agentdrive/metaserver/meta", "agentdrive/metaserver/rules",
 	"agentdrive/metaserver/internal/textmerge", "agentdrive/metaserver/internal/ignore", "github.com/tidwall/btree",
-	"agentdrive/metaserver/internal/fileunit", "agentdrive/metaserver/internal/gitmerge",
+	"agentdrive/metaserver/internal/buildoutput", "agentdrive/metaserver/internal/fileunit", "agentdrive/metaserver/internal/gitmerge",
 	"bytes", "cmp", "crypto/sha256", "encoding/binary", "fmt", "iter", "maps", "math", "path", "slices", "strings",
 }
 

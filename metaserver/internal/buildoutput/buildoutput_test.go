@@ -1,0 +1,32 @@
+package buildoutput
+
+import (
+	"strings"
+	"testing"
+)
+
+func TestKindOf(t *testing.T) {
+	files := map[string]string{
+		"/.gitignore":     "out/\n*.gen\n!kept.gen\n",
+		"/Makefile":       "CC := cc\n\tx\nbook ./index: a \\\n b\n\tcat\nmain.h: other.h\nsite/%.html: site/%.md; md\n%: %.in\n\tcp\nsite:\n\ttrue\n$(call f, name):\n\ttrue\n",
+		"/out/clone/.git": "",
+	}
+	for file, want := range map[string]Kind{
+		"/a": Source, "/b": Source, "/CC": Source, "/main.h": Source, "/kept.gen": Source, "/site/a.md": Source, "/site/book": Source,
+		"/book": Output, "/index": Output, "/site/a.html": Output, "/lib/x.o": Output, "/lib/x.gen": Output, "/out/deep/x": Output,
+		"/out/clone/x.gen": Source, "/.git/refs/x.gen": Neither,
+	} {
+		var d Dir
+		names := strings.Split(file, "/")
+		for i := 1; i < len(names); i++ {
+			dir := strings.Join(names[:i], "/")
+			d = d.Enter(dir, func(name string) (string, bool) {
+				text, exists := files[dir+"/"+name]
+				return text, exists
+			})
+		}
+		if got := d.KindOf(file); got != want {
+			t.Errorf("%s is of kind %d, want %d", file, got, want)
+		}
+	}
+}
