@@ -88,6 +88,7 @@ func FuzzDecoders(f *testing.F) {
 		new(BeginMerge),
 		new(StagePatch),
 		new(MergeReceipt),
+		new(mergeDetails),
 		new(mergeReceipts),
 		new(DropStubs),
 		new(AdvanceMerge),

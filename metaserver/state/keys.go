@@ -32,7 +32,7 @@ const (
 	spaceSnapshot     = 's'             // s drive name         -> Snapshot
 	spaceSchedule     = 'l'             // l drive              -> SetSchedule
 	spaceMerge        = 'm'             // m drive              -> Merge
-	spaceMergeReceipt = 'e'             // e drive              -> mergeReceipts
+	spaceMergeReceipt = 'e'             // e drive              -> mergeReceipts; with a request, mergeDetails
 	spacePatch        = 'q'             // q drive page         -> StagePatch
 	spaceOrigin       = 'a'             // a name               -> CreateFork (group 0)
 	spaceCounter      = 'k'             // k name               -> number

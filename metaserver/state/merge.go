@@ -170,7 +170,7 @@ func (x *StagePatch) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, err
 		return nil, errs.E("", errs.Unavailable, fmt.Sprintf("merge %x was abandoned after a change of leader", x.ID), nil)
 	}
 	if x.Commit {
-		if err := addReceipt(tx, m.From.Drive, x.Receipt); err != nil {
+		if x, err = m.storeReceipt(tx, *x); err != nil {
 			return nil, err
 		}
 	}

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"bytes"
+	"encoding/binary"
 	"slices"
 
 	"agentdrive/internal/kv"
@@ -40,9 +42,84 @@ func addReceipt(tx kv.Tx, source meta.DriveID, r MergeReceipt) error {
 	if _, err := load(tx, keyMergeReceipt(source), &rec); err != nil || r.Request == 0 {
 		return err
 	}
-	rec.list = append(rec.list[max(0, len(rec.list)+1-keptReceipts):], r)
+	dropped := max(0, len(rec.list)+1-keptReceipts)
+	if err := deleteDetails(tx, source, rec.list[:dropped]); err != nil {
+		return err
+	}
+	rec.list = append(rec.list[dropped:], r)
 	store(tx, keyMergeReceipt(source), &rec)
 	return nil
+}
+
+func deleteReceipts(tx kv.Tx, source meta.DriveID) error {
+	var rec mergeReceipts
+	if _, err := load(tx, keyMergeReceipt(source), &rec); err != nil {
+		return err
+	}
+	tx.Delete(keyMergeReceipt(source))
+	return deleteDetails(tx, source, rec.list)
+}
+
+func deleteDetails(tx kv.Tx, source meta.DriveID, receipts []MergeReceipt) error {
+	for _, r := range receipts {
+		key := keyMergeDetails(source, r.Request)
+		if _, ok, err := tx.Get(key); err != nil {
+			return err
+		} else if ok {
+			tx.Delete(key)
+		}
+	}
+	return nil
+}
+
+// mergeDetails is what a reply has besides its receipt. From meta.ClusterV4 on, the last page of a patch carries it as a record.
+type mergeDetails meta.MergeReply
+
+const maxDetailsBytes = 256 << 10
+
+// Wire codes the fields that a receipt lacks.
+func (x *mergeDetails) Wire(c *wire.Coder) {
+	c.U64(&x.Resolved)
+	c.U64(&x.LeftOut)
+	wire.List(c, &x.KeptRefs, func(c *wire.Coder, k *meta.KeptRef) {
+		c.Bytes(&k.Repository)
+		c.String(&k.Ref)
+		c.String(&k.As)
+	})
+	wire.List(c, &x.Conflicts, func(c *wire.Coder, k *meta.Conflict) {
+		c.Bytes(&k.Path)
+		c.String((*string)(&k.Ours))
+		c.String((*string)(&k.Theirs))
+		c.String((*string)(&k.Resolution))
+		c.String(&k.Reason)
+	})
+}
+
+func keyMergeDetails(source meta.DriveID, request uint64) []byte {
+	return binary.BigEndian.AppendUint64(keyMergeReceipt(source), request)
+}
+
+// addDetails shortens the lists if their names are very long.
+func (x *Merge) addDetails(v kv.View, page *StagePatch, r meta.MergeReply) error {
+	version, err := ClusterVersion(v)
+	for version >= meta.ClusterV4 && x.Request != 0 && (len(r.Conflicts)+len(r.KeptRefs) > 0 || r.LeftOut > 0) {
+		if value := wire.Marshal(nil, recordVersion, (*mergeDetails)(&r)); len(value) <= maxDetailsBytes {
+			page.Records = append(page.Records, Pair{keyMergeDetails(x.From.Drive, x.Request), value})
+			break
+		}
+		r.Conflicts, r.KeptRefs = r.Conflicts[:len(r.Conflicts)/2], r.KeptRefs[:len(r.KeptRefs)/2]
+	}
+	return err
+}
+
+// storeReceipt returns the last page of a patch without its details.
+func (x *Merge) storeReceipt(tx kv.Tx, page StagePatch) (*StagePatch, error) {
+	key := keyMergeDetails(x.From.Drive, x.Request)
+	if i := slices.IndexFunc(page.Records, func(p Pair) bool { return bytes.Equal(p.Key, key) }); i >= 0 {
+		tx.Set(key, page.Records[i].Value)
+		page.Records = slices.Concat(page.Records[:i], page.Records[i+1:])
+	}
+	return &page, addReceipt(tx, x.From.Drive, page.Receipt)
 }
 
 func keyMergeReceipt(source meta.DriveID) []byte { return key64(spaceMergeReceipt, uint64(source)) }
@@ -60,5 +137,7 @@ func (x *Merge) earlierReply(v kv.View, target string) (meta.MergeReply, error) 
 		return meta.MergeReply{}, err
 	}
 	r := rec.list[i]
-	return meta.MergeReply{Target: target, Applied: true, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.Conflicts}, nil
+	reply := meta.MergeReply{Target: target, Applied: true, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.Conflicts}
+	_, err = load(v, keyMergeDetails(x.From.Drive, x.Request), (*mergeDetails)(&reply))
+	return reply, err
 }

@@ -16,8 +16,9 @@ import (
 // mergeWorld is a parent P and its fork F, with helpers that work by path.
 type mergeWorld struct {
 	*history
-	drives map[string]*modelDrive
-	reads  int
+	drives  map[string]*modelDrive
+	reads   int
+	request uint64 // of the next merges
 }
 
 func newMergeWorld(t *testing.T) *mergeWorld {
@@ -83,7 +84,7 @@ func (w *mergeWorld) mergeInto(target string, o tree.MergeOptions) meta.MergeRep
 
 func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOptions) meta.MergeReply {
 	w.t.Helper()
-	w.do(&BeginMerge{Drive: d.id, ID: 1, From: from})
+	w.do(&BeginMerge{Drive: d.id, ID: 1, From: from, Request: w.request})
 	m, _, err := MergeInto(w.view(), d.id)
 	w.must(err)
 	reply, err := m.StageIf(w.view(), o, w.now(), nil, func(page *StagePatch) error { w.do(page); return nil })

@@ -67,6 +67,9 @@ func (x *Merge) StageIf(
 		return submit(full)
 	})
 	if err == nil {
+		err = x.addDetails(v, page, plan.Summary)
+	}
+	if err == nil {
 		page.Commit, page.Receipt = true, x.receipt(plan.Summary)
 		err = submit(page)
 	}

@@ -218,7 +218,9 @@ func (m *Machine) dropSnapshots(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 		}
 	}
 	tx.Delete(keySchedule(d.ID))
-	tx.Delete(keyMergeReceipt(d.ID))
+	if err := deleteReceipts(tx, d.ID); err != nil {
+		return err
+	}
 	return nil
 }
 
