@@ -52,7 +52,8 @@ func (g *merger) mergeCheckouts() {
 		default:
 			// Their commit is not checked out, so its changes become changes of the working files.
 			g.keep(head, g.theirs, g.ours, theirLabel+g.Name)
-			if g.theirs.hasStaged(indexPath, theirs.commit) {
+			// An index that never had our commit would stage its reversal.
+			if (!g.Crossed || g.theirs.descends(theirs.commit, base.commit)) && g.theirs.hasStaged(indexPath, theirs.commit) {
 				g.mergeIndex(indexPath)
 			}
 		}
