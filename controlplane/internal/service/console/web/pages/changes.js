@@ -6,13 +6,16 @@ import { count } from "../format.js";
 import { refresh, useDebounced, useQuery } from "../hooks.js";
 import { Alert, Card, Empty, Loaded, LongTable, Search, html } from "../ui.js";
 import { ChangeList, loadDiff } from "./diff.js";
-import { merge } from "./merge.js";
+import { merge, patternsOf } from "./merge.js";
 
 function Comparison({ drive, params, parent, snapshots, relatives }) {
   const [text, setText] = useState("");
+  const [patterns, setPatterns] = useState("");
+  const [gitignore, setGitignore] = useState(false);
   const below = useDebounced(text);
+  const excluded = patternsOf(useDebounced(patterns)).map((pattern) => path`&exclude=${pattern}`).join("");
   const sides = { from: params.get("from") ?? (parent ? "" : snapshots[0] ?? relatives[0]), to: params.get("to") ?? drive };
-  const route = path`/drives/${sides.to}/diff?from=${sides.from}&path=${below}`;
+  const route = path`/drives/${sides.to}/diff?from=${sides.from}&path=${below}&gitignore=${gitignore}` + excluded;
   const select = (label, side, versions) => html`
     <label class="row side">${label}
       <select name=${side} value=${sides[side]} onChange=${(e) => (location.hash = path`#/drives/${drive}/changes` + query({ ...sides, [side]: e.target.value }))}>
@@ -24,7 +27,13 @@ function Comparison({ drive, params, parent, snapshots, relatives }) {
       <div class="row side">${select("From", "from", [...(parent ? [""] : []), ...snapshots, ...relatives])}${select("To", "to", [drive, ...snapshots])}</div>
       <${Search} label="Only below this path" value=${text} onInput=${setText} />
       <button onClick=${refresh}>Refresh</button>
-      ${parent && !sides.from && sides.to === drive && !text && html`<button class="primary" onClick=${() => merge(drive, parent)}>Merge</button>`}`}>
+      ${parent && !sides.from && sides.to === drive && !text && html`<button class="primary" onClick=${() => merge(drive, parent, "merge", { exclude: patterns, gitignore })}>Merge</button>`}`}>
+      <div class="row padded">
+        <label class="row side">Leave out
+          <textarea name="exclude" rows="2" cols="28" placeholder="One pattern on each line" value=${patterns} onInput=${(e) => setPatterns(e.target.value)} />
+        </label>
+        <label class="row"><input type="checkbox" name="gitignore" checked=${gitignore} onChange=${(e) => setGitignore(e.target.checked)} /> and what .gitignore files match</label>
+      </div>
       <${Loaded} query=${useQuery(route, 0, loadDiff)}>${({ changes, cut }) => html`
         ${cut && html`<${Alert} tone="busy">These are the first ${count(changes.length)} changes. Enter a path to see others.<//>`}
         <${LongTable} body=${ChangeList} rows=${changes} patchRoute=${path`/drives/${sides.to}/patch?from=${sides.from}`} />`}

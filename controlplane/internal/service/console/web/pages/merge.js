@@ -56,8 +56,10 @@ function Conflict({ conflict: c, first, fork, ours, theirs, sides, choices }) {
 
 const Conflicts = ({ rows, ...props }) => rows.map((c, i) => html`<${Conflict} key=${c.path} conflict=${c} first=${i === 0} ...${props} />`);
 
-// merge asks for a "merge" or an "update". Ours is the drive that is changed.
-export function merge(fork, parent, verb = "merge") {
+export const patternsOf = (text) => text.split(/\r?\n/).filter((line) => line.trim());
+
+// merge asks for a "merge" or an "update". Ours is the drive that is changed. filter fills in the exclusions.
+export function merge(fork, parent, verb = "merge", filter = {}) {
   const update = verb === "update";
   const [ours, theirs] = update ? [fork, parent] : [parent, fork];
   const sides = { [`Keep the version of ${ours}`]: "ours", [`Take the version of ${theirs}`]: "theirs" };
@@ -70,8 +72,8 @@ export function merge(fork, parent, verb = "merge") {
     fields: [
       { name: "side", label: "If both have changed a path", options: ["Merge nothing", ...Object.keys(sides)] },
       update ? check("markers", "Write both versions of conflicting lines into the fork") : { name: "path", label: "Only this file or directory" },
-      { name: "exclude", label: "Leave out", rows: 2, hint: "One pattern on each line, as in .gitignore" },
-      check("gitignore", `Leave out what the .gitignore files of ${theirs} match`),
+      { name: "exclude", label: "Leave out", rows: 2, value: filter.exclude, hint: "One pattern on each line, as in .gitignore" },
+      { ...check("gitignore", `Leave out what the .gitignore files of ${theirs} match`), defaultChecked: filter.gitignore },
       check("wholeFiles", "Do not merge by lines"),
       check("force", "Also replace files that are in use"),
       check("dryRun", "Only preview the result"),
@@ -79,7 +81,7 @@ export function merge(fork, parent, verb = "merge") {
     submit: ({ side, path: only, exclude, ...checked }) => api(path`/drives/${fork}/${verb}`, {
       method: "POST",
       body: {
-        prefer: sides[side], ours: chosen("ours"), theirs: chosen("theirs"), path: only, exclude: exclude.split(/\r?\n/).filter((line) => line.trim()),
+        prefer: sides[side], ours: chosen("ours"), theirs: chosen("theirs"), path: only, exclude: patternsOf(exclude),
         ...Object.fromEntries(Object.keys(checked).map((option) => [option, true])),
       },
     }).catch((error) => {
