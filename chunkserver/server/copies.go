@@ -25,7 +25,7 @@ func (c copies) digests(ctx context.Context, req *chunkrpc.DigestsRequest) (wire
 	for i, id := range req.IDs {
 		info, err := find(ctx, c.s.store, &req.Grant, id)
 		if info != nil {
-			reply.Digests[i], err = c.digest(ctx, &req.Grant, req.Key, info.Info)
+			reply.Digests[i], err = c.digest(ctx, &req.Grant, req.Key, info)
 		}
 		if err != nil {
 			return nil, err
@@ -34,9 +34,10 @@ func (c copies) digests(ctx context.Context, req *chunkrpc.DigestsRequest) (wire
 	return reply, nil
 }
 
-func (c copies) digest(ctx context.Context, g *chunk.Grant, key chunk.DigestKey, info chunk.Info) (chunk.Digest, error) {
-	if known := c.s.provisional.digests.get(info.ID); known != (keyedDigest{}) && known.key == key {
-		return chunk.Digest{Info: info, Sum: known.sum}, nil
+// digest uses a remembered sum only for a provisional copy, since only provisional.put stores those.
+func (c copies) digest(ctx context.Context, g *chunk.Grant, key chunk.DigestKey, info *storedCopy) (chunk.Digest, error) {
+	if known := c.s.provisional.digests.get(info.ID); info.provisional && known != (keyedDigest{}) && known.key == key {
+		return chunk.Digest{Info: info.Info, Sum: known.sum}, nil
 	}
 	var memory requestMemory
 	defer memory.free()
@@ -47,7 +48,7 @@ func (c copies) digest(ctx context.Context, g *chunk.Grant, key chunk.DigestKey,
 	case err != nil:
 		return chunk.Digest{}, err
 	}
-	return chunk.Digest{Info: info, Sum: key.Sum(data)}, nil
+	return chunk.Digest{Info: info.Info, Sum: key.Sum(data)}, nil
 }
 
 // ofAnotherGroup reports whether a block here is not the one that the grant's group means by its id.

@@ -14,6 +14,7 @@ import (
 	"agentdrive/chunkserver/chunkrpc"
 	"agentdrive/chunkserver/chunktest"
 	"agentdrive/chunkserver/server"
+	"agentdrive/chunkserver/servertest"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/memnet"
@@ -72,6 +73,44 @@ func TestDigests(t *testing.T) {
 		}
 		_, err := c.Digests(t.Context(), session, key, ids)
 		chunktest.WantKind(t, err, errs.Refused)
+	}
+}
+
+func TestDigestIsOfThePresentCopy(t *testing.T) {
+	ctx, n, store := t.Context(), memnet.New(), memstore.New(chunktest.Cluster)
+	unlisted := func(context.Context, uint32, chunk.BlockID) (bool, error) { return false, nil }
+	addr := servertest.Serve(t, n.Host("c"), "c:0", store, server.Config{Cluster: chunktest.Cluster, Key: chunktest.Key, Listed: unlisted})
+	c, own := dial(t, n.Host("m1"), addr), chunktest.Grant()
+	first, second := chunktest.Block(1, 100), chunktest.Block(2, 100)
+	first.ID = chunk.LogID{1}.Block(chunk.LogPosition(0).NextLog())
+	second.ID, second.Owner = first.ID, first.Owner
+	session := chunktest.Signed(chunk.Grant{Cluster: chunktest.Cluster, Owner: first.Owner, Rights: chunk.RightWrite | chunk.Provisional})
+	key, ids := first.Owner.DigestKey(chunktest.Key), []chunk.BlockID{first.ID}
+	remove := func() error { return c.Delete(ctx, own, ids) }
+	rot := func() error { store.Rot(first.ID, 5); return nil }
+	for name, tt := range map[string]struct {
+		change func() error
+		want   []byte // nil: no digest
+	}{
+		"not read again":         {rot, first.Data},
+		"deleted":                {remove, nil},
+		"stored again":           {func() error { return errors.Join(remove(), c.Put(ctx, session, second)) }, second.Data},
+		"damaged and replaced":   {func() error { return errors.Join(rot(), c.Put(ctx, session, second)) }, second.Data},
+		"replaced by a server":   {func() error { return c.Put(ctx, own, second) }, second.Data},
+		"repaired by a server":   {func() error { return errors.Join(rot(), c.Put(ctx, own, second)) }, second.Data},
+		"replaced by a record":   {func() error { return errors.Join(remove(), c.Append(ctx, own, second)) }, second.Data},
+		"replacement is refused": {func() error { chunktest.WantKind(t, c.Put(ctx, session, second), errs.Exist); return nil }, first.Data},
+	} {
+		if err := errors.Join(remove(), c.Put(ctx, session, first), tt.change()); err != nil {
+			t.Fatal(name, err)
+		}
+		var want chunk.Digest
+		if tt.want != nil {
+			want = chunk.Digest{Info: chunk.Info{ID: first.ID, Owner: first.Owner, Len: 100}, Sum: key.Sum(tt.want)}
+		}
+		if got, err := c.Digests(ctx, own, key, ids); err != nil || got[0] != want {
+			t.Errorf("%s: %+v, %v", name, got, err)
+		}
 	}
 }
 

@@ -90,7 +90,7 @@ func (s *Server) present(ctx context.Context, g *chunk.Grant, peer *chunkclient.
 		return false, nil // the peer cannot tell what is right
 	}
 	if there[0].Info == info.Info {
-		here, err := copies{s}.digest(ctx, g, key, info.Info)
+		here, err := copies{s}.digest(ctx, g, key, info)
 		if err != nil || here == there[0] || here == (chunk.Digest{}) {
 			return here == there[0], err
 		}
