@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
@@ -37,6 +38,32 @@ func TestUntrustedToken(t *testing.T) {
 			}
 		}
 		do[*meta.AttrResult](t, a, &meta.SetAttr{Ino: f.Ino, Set: meta.SetSize})
+	}
+}
+
+// Otherwise the leader would have to ask all other groups about each block.
+func TestIDsOfATokensBlocksNameItsGroup(t *testing.T) {
+	c := newCluster(t, 1, 2)
+	drives := []meta.DriveInfo{c.createDrive("one", 1), c.createDrive("two", 2)}
+	store := c.addChunkServer(time.Now)
+	for _, d := range drives {
+		token, err := capability.Sign(testKey, capability.Claims{Drive: d.ID, Group: d.Group, Path: "/"})
+		if err != nil {
+			t.Fatal(err)
+		}
+		plain := c.openWith("plain", d.Name, func(cfg *fuseclient.Config) { cfg.Key, cfg.Token = nil, token })
+		for i, g := range []*fuseclient.Client{plain, c.openAsGuest("labeled", d, "/sub")} {
+			do[*meta.EmptyResult](t, g, core.Fsync{Ino: writeNew(t, g, fmt.Sprint(i), strings.Repeat("block", 50_000))})
+		}
+	}
+	blocks, err := store.List(c.ctx(), chunk.Grant{Cluster: clusterID, Rights: chunk.RightRead}, nil, chunk.BlockID{}, chunk.MaxPerCall)
+	if err != nil || len(blocks) < 2*len(drives) {
+		t.Fatalf("%d blocks, %v", len(blocks), err)
+	}
+	for _, b := range blocks {
+		if b.ID.Group() != uint64(b.Owner.Group) {
+			t.Errorf("block %s of group %d names group %d", b.ID, b.Owner.Group, b.ID.Group())
+		}
 	}
 }
 
