@@ -257,8 +257,8 @@ func (p *problems) addCopies(v *View, g *meta.GroupReply) {
 			p.add(fmt.Sprintf("chunkserver %d is being checked for missing blocks", id), remedy)
 		case g.Audit.Damaged[id] > 0 && len(s.Health.Damaged) > 0:
 			p.add(fmt.Sprintf("chunkserver %d has damaged copies of blocks", id), "check its disk; "+remedy)
-		case slices.Contains(g.RepairTargets, id):
-			p.add(fmt.Sprintf("chunkserver %d is being refilled: it missed writes or lost data", id), remedy)
+		case slices.Contains(g.RepairTargets, id): // a block is published before its last copy is confirmed
+			p.add(fmt.Sprintf("chunkserver %d has not confirmed some copies: they are still being written, or it missed or lost them", id), remedy)
 		}
 	}
 }

@@ -32,6 +32,7 @@ func TestEachFaultHasOneCauseAndARemedy(t *testing.T) {
 	replica := func(v *View, id int) *meta.ReplicaHealth { return v.Meta[id-1].Reply.Groups[0].Health }
 	for cause, inject := range map[string]func(*View){
 		"chunkserver 1 is being checked":        func(v *View) { v.Chunks[0].Health.Incarnation++ },
+		"they are still being written":          func(v *View) { v.Groups[0].Reply.RepairTargets = []chunk.ServerID{1} },
 		"chunkserver 1 is nearly full":          func(v *View) { v.Chunks[0].Status.Free = 5 },
 		"chunkserver 1 has a disk error":        func(v *View) { v.Chunks[0].Health.Failure = "EIO" },
 		"0 of 1 chunkservers":                   func(v *View) { v.Chunks = nil },
