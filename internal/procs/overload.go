@@ -1,6 +1,7 @@
 package procs
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"runtime"
@@ -63,7 +64,7 @@ func Overloaded() bool {
 func sample(now time.Duration) {
 	sampleMu.Lock()
 	defer sampleMu.Unlock()
-	was, is := overloaded.Load(), runnableThreads() > overloadRatio*available
+	was, is := overloaded.Load(), runnableThreads() > overloadRatio*hostProcessors()
 	if is && !was { // one thread waits less than many, so only the host's load ends an overload
 		total := totalUsage()
 		is, lastUsage = usage{total.ran - lastUsage.ran, total.waited - lastUsage.waited}.isOverload(), total
@@ -89,6 +90,12 @@ func runnableThreads() (n int) {
 	_, _ = fmt.Sscanf(string(text), "%s %s %s %d/", &average, &average, &average, &n)
 	return n
 }
+
+// hostProcessors includes those that this process may not use, as runnableThreads does.
+var hostProcessors = sync.OnceValue(func() int {
+	text, _ := os.ReadFile("/proc/stat")
+	return max(bytes.Count(text, []byte("\ncpu")), runtime.NumCPU())
+})
 
 // totalUsage is zero if the kernel keeps no such statistics.
 func totalUsage() (total usage) {

@@ -1,6 +1,7 @@
 package procs
 
 import (
+	"runtime"
 	"testing"
 	"time"
 )
@@ -26,5 +27,20 @@ func TestKernelStatisticsAreRead(t *testing.T) {
 	time.Sleep(time.Millisecond) // the kernel counts a thread's time when it stops
 	if n, u := runnableThreads(), totalUsage(); n < 1 || u.ran <= 0 {
 		t.Errorf("%d runnable threads; usage %+v", n, u)
+	}
+}
+
+// Otherwise a container's share of a large host would keep it overloaded for ever.
+func TestOverloadEndsByTheProcessorsOfTheHost(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
+	defer func(n int, count func() int) { available, hostProcessors = n, count }(available, hostProcessors)
+	available = 0
+	for _, processors := range []int{0, 1 << 20} {
+		hostProcessors = func() int { return processors }
+		overloaded.Store(true)
+		sample(0)
+		if got := overloaded.Load(); got != (processors == 0) {
+			t.Errorf("%d processors: overloaded is %v", processors, got)
+		}
 	}
 }
