@@ -333,6 +333,25 @@ func TestLabelNeedsVersion4AndProofsToWorkLocally(t *testing.T) {
 	}
 }
 
+func TestLocksAreBounded(t *testing.T) {
+	w := withLiar(t, "", trusted)
+	var files []meta.Ino
+	for i := range 256 {
+		files = append(files, made(t, w.ask(2, mk(fmt.Sprint(i)))))
+	}
+	se, held := w.s.sessions.byID[w.ids[2]], 0
+	for ; se.stream != nil && held < 2*maxLocks; held++ {
+		lock := posixLock(1, meta.LockExcl, uint64(2*held), uint64(2*held))
+		lock.Ino = files[held%len(files)]
+		w.lastOp++
+		w.op(2, w.lastOp, &meta.SetLock{Lock: lock})
+		clear(w.sent)
+	}
+	if held <= maxLocks || held > maxLocks+maxLocks/16 {
+		t.Errorf("the session has taken %d locks", held)
+	}
+}
+
 func TestLogInFlightIsBounded(t *testing.T) {
 	w := withLiar(t, "", trusted)
 	w.ask(2, wantWrite(1))
