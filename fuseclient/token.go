@@ -54,7 +54,7 @@ func (a *credentials) ensureToken(ctx context.Context, cfg *Config, mc *metaclie
 	if err := mc.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: cfg.Drive}, &d); err != nil {
 		return err
 	}
-	a.claims = capability.Claims{Drive: d.ID, Group: d.Group, Path: cfg.Path, Mode: cfg.Mode}
+	a.claims = capability.Claims{Drive: d.ID, Group: d.Group, Path: cfg.Path, Mode: cfg.Mode, Labels: map[string]string{meta.LabelAuthor: metaclient.Author(ctx)}}
 	a.token, err = capability.Sign(cfg.Key, a.claims)
 	return err
 }

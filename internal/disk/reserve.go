@@ -29,9 +29,9 @@ const (
 //
 // Safe for concurrent use. A nil Reserve always has space.
 type Reserve struct {
-	dir       string
-	floor     atomic.Int64
-	low, full atomic.Bool
+	dir                  string
+	floor                atomic.Int64
+	nearlyLow, low, full atomic.Bool
 
 	borrowing sync.Mutex // held from Borrow until the space is given back; before mu
 
@@ -144,6 +144,12 @@ func (r *Reserve) lend(bytes int64) error {
 // Low reports whether work that adds data should be refused.
 func (r *Reserve) Low() bool { return r != nil && r.low.Load() }
 
+// earlyMargin is how long before Low a reserve is NearlyLow.
+const earlyMargin = 256 << 20
+
+// NearlyLow reports whether data that may expire early should.
+func (r *Reserve) NearlyLow() bool { return r != nil && r.nearlyLow.Load() }
+
 // Full reports whether the ballast is used up and writers have to wait.
 func (r *Reserve) Full() bool { return r != nil && r.full.Load() }
 
@@ -169,6 +175,7 @@ func (r *Reserve) Refresh() error {
 		spare -= reserveMargin // keeps Low from flapping with temporary files
 	}
 	r.low.Store(!r.coversScratch(spare))
+	r.nearlyLow.Store(!r.coversScratch(spare - earlyMargin))
 	if r.borrowed {
 		return nil
 	}

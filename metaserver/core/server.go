@@ -385,7 +385,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		if o.Err == nil {
 			s.lifecycle.driveDropped(op.Reader)
 		}
-	case *state.InitFork:
+	case *state.InitFork, *state.ExpireHistory:
 		s.collector.deferExtents()
 	case *state.BeginMerge:
 		if o.Err != nil {

@@ -19,6 +19,8 @@ type Change struct {
 	// Path is relative to the subtree, without a slash at its ends; "" is the
 	// subtree itself.
 	Path string
+	// Author is as in TimelineEntry. It is empty before ClusterV4.
+	Author string `json:",omitempty"`
 }
 
 // FeedCall asks what has changed in a subtree of a drive since a cursor. The

@@ -75,6 +75,7 @@ type SnapshotCall struct {
 	Note    string `json:",omitempty"` // CreateSnapshot: kept for the caller
 	Request uint64 `json:",omitempty"` // CreateSnapshot, RollbackDrive: random, to recognize a repeated call
 	Force   bool   `json:",omitempty"` // DeleteSnapshot: end its mounts; RollbackDrive: as in MergeCall
+	Author  string `json:",omitempty"` // RollbackDrive: for the drive's history
 }
 
 // SnapshotInfo describes a snapshot.
@@ -106,6 +107,7 @@ type DriveHistory struct {
 	Space                 *SpaceUse         `json:",omitempty"` // nil from an older server
 	SnapshotFrees         map[string]uint64 `json:",omitempty"` // by name, the bytes that deleting it alone frees
 	FamilyS3              map[string]uint64 `json:",omitempty"` // by bucket, the bytes of the drive, its snapshots and its relatives
+	Timeline              *TimelineStatus   `json:",omitempty"` // nil if the drive keeps no history
 }
 
 // Ancestor is a drive from which the next generation was forked.
@@ -178,6 +180,10 @@ type DiffCall struct {
 	Exclude   Patterns `json:",omitempty"` // as in a .gitignore at Root
 	Gitignore bool     `json:",omitempty"` // also leave out what the new side's .gitignore files name
 	Root      RawPath  `json:",omitempty"` // of the tree that those two see; Path or a directory above it
+
+	// By, with a live drive as To and without From, selects changes from its history: see Selection.
+	By    string `json:",omitempty"`
+	Since int64  `json:",omitempty"`
 }
 
 // Patterns is a list that can be compared. Each pattern ends in a NUL.
@@ -239,6 +245,8 @@ type PathChange struct {
 	// that a link's target or the type differs.
 	Written  bool     `json:",omitempty"`
 	Old, New FileInfo `json:",omitzero"`
+
+	OldFile, NewFile *PastFile `json:",omitempty"` // with DiffCall.By
 }
 
 // FileInfo is one side of a PathChange. It is zero if the path does not exist there.
@@ -258,6 +266,7 @@ type ReadFileCall struct {
 	// MergeBase selects the state that a DiffCall without From compares the fork with.
 	MergeBase bool `json:",omitempty"`
 	Path      []byte
+	Past      *PastFile `json:",omitempty"` // instead of Path
 }
 
 // ReadFileReply has the content of a file, or the target of a symbolic link.
@@ -282,6 +291,7 @@ type MergeCall struct {
 	Request uint64    `json:",omitempty"` // random, to recognize a repeated call
 
 	Options *MergeOptions `json:",omitempty"`
+	Author  string        `json:",omitempty"` // for the target's history
 }
 
 // MergeReply is the result of a merge or a rollback.
@@ -299,6 +309,7 @@ type MergeReply struct {
 	LeftOut  uint64 `json:",omitempty"` // changed files and directories that the options exclude
 
 	Unchecked []string `json:",omitempty"` // see CheckUnusedReply
+	Moment    int64    `json:",omitempty"` // see RevertCall
 }
 
 // Conflict is a path that both sides have changed. For a directory that includes everything in it.

@@ -74,7 +74,7 @@ func (c *Client) Rollback(ctx context.Context, drive, snapshot string) (meta.Mer
 func (c *Client) RollbackWith(ctx context.Context, drive string, call meta.SnapshotCall) (r meta.MergeReply, err error) {
 	d, err := c.findLiveDrive(ctx, drive)
 	if err == nil {
-		call.Group, call.Drive, call.Request = d.Group, d.ID, rand.Uint64()
+		call.Group, call.Drive, call.Request, call.Author = d.Group, d.ID, rand.Uint64(), Author(ctx)
 		err = c.Leader(ctx, d.Group, meta.CallRollbackDrive, &call, &r)
 	}
 	return r, err
@@ -95,7 +95,7 @@ func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall
 	}
 	d, err := c.findLiveDrive(ctx, fork)
 	if err == nil {
-		call.Group, call.Drive, call.Request = d.Group, d.ID, rand.Uint64()
+		call.Group, call.Drive, call.Request, call.Author = d.Group, d.ID, rand.Uint64(), Author(ctx)
 		err = c.Leader(ctx, d.Group, meta.CallMerge, &call, &r)
 	}
 	return r, err
@@ -117,7 +117,7 @@ func (c *Client) Diff(ctx context.Context, from, to, path, cursor string) (r met
 
 // DiffWith is Client.Diff with the Path, Cursor and options of call.
 func DiffWith(ctx context.Context, c *Client, from, to string, call meta.DiffCall) (r meta.DiffReply, err error) {
-	if call.Parent || call.Gitignore || call.Exclude != "" { // an older leader would ignore them
+	if call.Parent || call.Gitignore || call.Exclude != "" || call.By != "" { // an older leader would ignore them
 		if err := needV4(ctx, c, "this option of a diff"); err != nil {
 			return r, err
 		}

@@ -15,7 +15,7 @@ func (c *Client) RollbackWithUndo(ctx context.Context, drive string, call meta.S
 	if err != nil {
 		return err
 	}
-	call.Group, call.Drive, call.Request = d.Group, d.ID, rand.Uint64()
+	call.Group, call.Drive, call.Request, call.Author = d.Group, d.ID, rand.Uint64(), Author(ctx)
 	for {
 		err := c.Leader(ctx, d.Group, meta.CallRollbackWithUndo, &meta.UndoCall{SnapshotCall: call, Undo: undo}, new(meta.MergeReply))
 		switch errs.KindOf(err) {

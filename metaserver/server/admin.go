@@ -33,6 +33,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	admin[meta.CallMap] = handle(s.replicas.clusterMap)
 	admin[meta.CallLeader] = handle(s.router.leader)
 	admin[meta.CallFeed] = handle(s.serveFeed)
+	admin[meta.CallTimeline] = handle((&timelineService{s.replicas}).read)
 	admin[meta.CallCheckTokenName] = handle(sessions.checkTokenName)
 	admin[meta.CallHeldVolume] = handle(volumes.heldVolume)
 	admin[meta.CallWriteLog] = handle(s.writeLogs.update)
@@ -85,7 +86,7 @@ func (s *Server) clusterCalls(records *recordService) map[string]rpc.UnaryHandle
 // driveCalls are about drives and their sessions.
 func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandler {
 	settings, tiers := &settingService{replicas: s.replicas}, &tierService{replicas: s.replicas}
-	merges := &mergeService{replicas: s.replicas, snapshots: s.snapshots}
+	merges, timelines := &mergeService{replicas: s.replicas, snapshots: s.snapshots}, &timelineService{s.replicas}
 	return map[string]rpc.UnaryHandler{
 		meta.CallDrives:           handle(s.drives.list),
 		meta.CallFindDrive:        handle(s.drives.find),
@@ -114,6 +115,8 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallDiff:             handle(s.snapshots.diff),
 		meta.CallReadFile:         handle(s.snapshots.readFile),
 		meta.CallMerge:            handle(merges.merge),
+		meta.CallSetHistory:       handle(timelines.setHistory),
+		meta.CallRevert:           handle(timelines.revert),
 		meta.CallRollbackDrive:    handle(merges.rollbackDrive),
 		meta.CallRollbackWithUndo: handle(merges.rollbackWithUndo),
 		meta.CallCheckRollback:    handle(merges.checkRollback),

@@ -82,6 +82,8 @@ func (s *Server) startTasks(h *host) error {
 		s.background.Go(func() { h.loops.Run(h.tasks) })
 		s.whileLeading(h, "finishing merges", h.merger.finishAbandoned)
 		s.whileLeading(h, "scheduling snapshots", scheduler.pass)
+		expirer := &historyExpirer{h: h, nearlyFull: func() bool { return m.nearlyFull.Load() || s.dir.reserve.NearlyLow() }}
+		s.whileLeading(h, "expiring history", expirer.pass)
 		s.whileLeading(h, "freeing deleted drives", pruner.pass)
 		s.whileLeading(h, "freeing merged forks", pruner.dropStubs)
 		s.whileLeading(h, "freeing deleted files", pruner.expireRetained)

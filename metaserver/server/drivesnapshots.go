@@ -113,6 +113,9 @@ func addUsage(v kv.View, id meta.DriveID, history *meta.DriveHistory) error {
 		return err
 	}
 	history.Space, history.FamilyS3, history.SnapshotFrees = new(family.Drives[id]), family.S3, map[string]uint64{}
+	if history.Timeline != nil {
+		history.Timeline.DataBytes = family.Snapshots[meta.Version{Drive: id, Snapshot: usage.History}]
+	}
 	for _, s := range history.Snapshots {
 		history.SnapshotFrees[s.Name] = family.Snapshots[meta.Version{Drive: id, Snapshot: s.Name}]
 	}

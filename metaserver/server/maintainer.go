@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
@@ -18,6 +19,8 @@ type maintainer struct {
 	repairer *maintenance.Repairer
 	deleter  *maintenance.Deleter
 	passes   uint64
+
+	nearlyFull atomic.Bool // a chunk server was at the last measurement
 }
 
 func newMaintainer(h *host) *maintainer {
@@ -86,6 +89,10 @@ func (m *maintainer) checkSlices(ctx context.Context) error {
 // chunk servers to the next.
 const spacePasses = 10
 
+// historyReserve is the free space of a chunk server below which history expires early. It lasts
+// for the minute that freeing takes, at 200 MiB/s.
+const historyReserve = 12 << 30
+
 // measure asks the chunk servers for their free space. One that does not
 // answer has none: nothing can be written there.
 func (m *maintainer) measure(ctx context.Context) error {
@@ -93,6 +100,8 @@ func (m *maintainer) measure(ctx context.Context) error {
 		return nil
 	}
 	var sum uint64
+	var nearlyFull bool
+	defer func() { m.nearlyFull.Store(nearlyFull) }()
 	for _, c := range m.Map.ChunkServers {
 		if m.Map.StateOf(meta.ChunkRef(c.ID)) != meta.ServerActive {
 			continue
@@ -102,6 +111,7 @@ func (m *maintainer) measure(ctx context.Context) error {
 			if err == nil && !st.ReadOnly {
 				sum += st.Free
 			}
+			nearlyFull = nearlyFull || err == nil && st.Free < min(historyReserve, (st.Used+st.Free)/10)
 			return err
 		})
 		if err != nil && !maintenance.Away(err) {

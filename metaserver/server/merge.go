@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,6 +30,9 @@ func (s *mergeService) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (
 	if err := meta.CheckSnapshotName(q.Undo); err != nil && q.Undo != "" {
 		return nil, err
 	}
+	if err := checkAuthor(q.Author); err != nil {
+		return nil, err
+	}
 	if _, _, err := s.snapshots.find(ctx, &q.SnapshotCall); err != nil {
 		return nil, err
 	}
@@ -39,12 +43,20 @@ func (s *mergeService) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (
 	if err := h.awaitRecovery(q.Drive); err != nil {
 		return nil, err
 	}
-	return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, tree.MergeOptions{}, q.Force, q.Undo)
+	o := tree.MergeOptions{Author: q.Author, Via: "rollback/" + q.Name}
+	return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, o, q.Force, q.Undo)
+}
+
+func checkSide(side meta.MergeSide) error {
+	if side != "" && side != meta.MergeOurs && side != meta.MergeTheirs {
+		return errs.E("", errs.Invalid, fmt.Sprintf("%.20q is not a side of a merge", side), nil).WithHint(`use "ours" or "theirs"`)
+	}
+	return nil
 }
 
 func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
-	if q.Prefer != "" && q.Prefer != meta.MergeOurs && q.Prefer != meta.MergeTheirs {
-		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.20q is not a side of a merge", q.Prefer), nil).WithHint(`use "ours" or "theirs"`)
+	if err := cmp.Or(checkSide(q.Prefer), checkAuthor(q.Author)); err != nil {
+		return nil, err
 	}
 	h, err := s.replicas.leadingHost(ctx, q.Group)
 	if err != nil {
@@ -70,8 +82,8 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if err != nil {
 		return nil, err
 	}
-	if o.Update {
-		source, target = target, source
+	if o.Author, o.Via = q.Author, "merge/"+source.Name; o.Update {
+		source, target, o.Via = target, source, "update/"+target.Name
 	}
 	o.Fork, o.Target = source.Name, target.Name
 	from := meta.Version{Drive: source.ID}

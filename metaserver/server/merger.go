@@ -105,6 +105,7 @@ func (m *merger) attempt(
 			if err != nil {
 				return err
 			}
+			effects.Author = o.Via
 			reply, err = merge.StageIf(v, o, m.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
 				if ctx.Err() != nil {
 					return contextError("drive.merge", ctx)

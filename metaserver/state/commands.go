@@ -121,6 +121,8 @@ var commands = map[uint8]command{
 	238: {new(Recovered), meta.ClusterV3, never, noBarrier}, // in a drive group from meta.ClusterV4
 	239: {new(RevokeAll), meta.ClusterV4, duringRestore, noBarrier},
 	240: {new(CarryTokens), meta.ClusterV4, duringRestore, noBarrier},
+	241: {new(SetHistory), meta.ClusterV4, duringRestore, untilProposed},
+	242: {new(ExpireHistory), meta.ClusterV4, duringRestore, noBarrier},
 	245: {new(RetireBearers), meta.ClusterV3, duringRestore, noBarrier},
 }
 

@@ -32,7 +32,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 		ReserveCredit RetireBearers RevokeSerials SetDirQuota SetFormation SetLayout SetLimits SetLostObjects
 		SetPacking SetRollback SetSchedule SkipDriveIDs StagePatch StartRun WriteLog
 	`),
-	meta.ClusterV4: {"CarryTokens", "RevokeAll"},
+	meta.ClusterV4: {"CarryTokens", "ExpireHistory", "RevokeAll", "SetHistory"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }
@@ -89,8 +89,8 @@ func TestCommandsThatAddData(t *testing.T) {
 func TestCommandsRefusedDuringARestore(t *testing.T) {
 	want := strings.Fields(`
 		AdvanceMerge BeginMerge CarryTokens CompleteDirQuota CreateDrive CreateFork CreateSnapshot DeleteSnapshot
-		DropStubs FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
-		RevokeSerials SetDirQuota SetLimits SetPacking SetSchedule StagePatch
+		DropStubs ExpireHistory FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
+		RevokeSerials SetDirQuota SetHistory SetLimits SetPacking SetSchedule StagePatch
 	`)
 	wantCommands(t, want, func(op Internal) bool {
 		w := newWorld(t, 1)
@@ -106,6 +106,7 @@ func TestBarriersOfEveryCommand(t *testing.T) {
 	live, snapshot := meta.Version{Drive: 2}, meta.Version{Drive: 2, Snapshot: "s"}
 	want := map[Internal]Description{
 		&CreateSnapshot{Drive: 1}:                  {Flush: 1},
+		&SetHistory{Drive: 1}:                      {Flush: 1},
 		&FlushDrive{Drive: 1}:                      {Flush: 1},
 		&SetDirQuota{SetQuota: SetQuota{Drive: 1}}: {Flush: 1, UntilApplied: true},
 		&CompleteDirQuota{Drive: 1}:                {Flush: 1, UntilApplied: true},

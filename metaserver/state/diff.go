@@ -15,6 +15,9 @@ func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) { return DiffW
 
 // DiffWith answers meta.DiffCall with all pages. errs.Unavailable: a merge is changing one side.
 func DiffWith(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]meta.PathChange, error) {
+	if q.By != "" {
+		return diffOfAuthor(v, q, contents)
+	}
 	if q.Parent && (q.From != meta.Version{} || q.To.Snapshot != "") {
 		return nil, errs.E("", errs.Invalid, "the parent's side is compared only with the base of a fork's next merge", nil).
 			WithHint("name the fork alone, without a snapshot or an old side")
@@ -69,6 +72,8 @@ func SmallFile(v kv.View, q *meta.ReadFileCall) (*meta.MapResult, error) {
 		if m, _, err = ForkMerge(v, q.Version.Drive); err == nil {
 			space, file.Attr, err = m.BaseFile(v, string(q.Path))
 		}
+	} else if err == nil && q.Past != nil {
+		space, file.Attr, err = pastFile(v, space, q.Past)
 	} else if err == nil {
 		file.Attr, err = space.ResolvePath(v, string(q.Path))
 	}

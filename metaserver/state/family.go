@@ -9,6 +9,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -29,7 +30,12 @@ func History(v kv.View, drive meta.DriveID, usage bool) (h meta.DriveHistory, er
 	h.Schedule, scheduleErr = ScheduleOf(v, drive)
 	h.Ancestors, ancestorsErr = ancestors(v, d.Layer)
 	h.Forks, forksErr = forkNames(v, d.Layer)
-	if err := cmp.Or(snapshotsErr, scheduleErr, ancestorsErr, forksErr); err != nil || !usage {
+	t, err := timeline.Find(v, drive)
+	if t.IsOn() {
+		h.Timeline = new(meta.TimelineStatus)
+		*h.Timeline, err = t.Status(v)
+	}
+	if err := cmp.Or(err, snapshotsErr, scheduleErr, ancestorsErr, forksErr); err != nil || !usage {
 		return h, err
 	}
 	total, _, statsErr := d.Space().Stats(v)
@@ -195,7 +201,12 @@ func CheckFamilies(v kv.View, report func(problem string)) error {
 		held = append(held, s.At)
 		return true
 	})
-	if err := cmp.Or(mergesErr, err); err != nil {
+	timelines, timelinesErr := timeline.All(v)
+	for _, t := range timelines {
+		pins, pinsErr := t.Pins(v)
+		held, err = append(held, pins...), cmp.Or(err, pinsErr)
+	}
+	if err := cmp.Or(mergesErr, timelinesErr, err); err != nil {
 		return err
 	}
 	return layers.Check(v, held, report)

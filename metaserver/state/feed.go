@@ -77,11 +77,24 @@ type feedEvent struct {
 	Kind   uint8
 	Ino    meta.Ino // what At names, before a rename
 	At, To place
+	Author string // from meta.ClusterV4
 }
+
+// feedHasAuthor is a bit of the stored kind.
+const feedHasAuthor = 0x80
 
 // Wire codes the fields that the kind has.
 func (x *feedEvent) Wire(c *wire.Coder) {
-	c.U8(&x.Kind)
+	kind := x.Kind
+	if x.Author != "" {
+		kind |= feedHasAuthor
+	}
+	c.U8(&kind)
+	if x.Kind = kind &^ feedHasAuthor; kind != x.Kind {
+		if c.String(&x.Author); x.Author == "" {
+			c.Fail("the author is empty")
+		}
+	}
 	wire.Uint(c, &x.Ino)
 	if x.Kind <= feedSwapped {
 		x.At.Wire(c)
@@ -120,10 +133,13 @@ func (x *Follow) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) 
 }
 
 // tell appends what a mutation changed to the feed of its drive.
-func tell(tx kv.Tx, d *DriveState, op meta.Op, res meta.Result) error {
+func (m *Machine) tell(tx kv.Tx, d *DriveState, s *Session, op meta.Op, res meta.Result) error {
 	e, ok := eventOf(op, res)
 	if !ok {
 		return nil
+	}
+	if m.version >= meta.ClusterV4 {
+		e.Author = s.Token.Author()
 	}
 	return appendEvent(tx, d, &e)
 }

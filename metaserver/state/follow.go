@@ -159,7 +159,7 @@ func (t *teller) tell(e *feedEvent) error {
 			op = meta.AttrsSet
 		}
 		if e.Ino == t.root {
-			t.out = append(t.out, told{meta.Change{Op: op}, t.now})
+			t.out = append(t.out, told{meta.Change{Op: op, Author: e.Author}, t.now})
 			return nil
 		}
 		at, err := t.find(e.Ino)
@@ -174,7 +174,7 @@ func (t *teller) tell(e *feedEvent) error {
 			return err
 		}
 		if in {
-			t.out = append(t.out, told{meta.Change{Op: c.op, Path: p}, t.now})
+			t.out = append(t.out, told{meta.Change{Op: c.op, Path: p, Author: e.Author}, t.now})
 		}
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -24,8 +25,10 @@ type Machine struct {
 	Group uint32
 
 	// These are set in the copy that applies one entry.
-	version meta.ClusterVersion
-	item    int // the position of the current command in the entry
+	version   meta.ClusterVersion
+	item      int                                 // the position of the current command in the entry
+	now       int64                               // the leader's time
+	recorders map[meta.DriveID]*timeline.Recorder // since the last command; nil for a drive without history
 }
 
 // space returns a drive's namespace under the rules of the entry being applied.
@@ -61,7 +64,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 	if err != nil {
 		return nil, cmp.Or(Unreadable(err), err)
 	}
-	m = &Machine{Group: m.Group, version: version}
+	m = &Machine{Group: m.Group, version: version, now: e.Now, recorders: map[meta.DriveID]*timeline.Recorder{}}
 	st := tree.Stamp{Index: index, Now: e.Now, Version: version}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {
@@ -70,6 +73,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 		case itemInternal:
 			m.item = i
 			out.List[i] = outcome(m.applyInternal(tx, st, it.Internal))
+			clear(m.recorders)
 		case itemLog, itemCheckedLog:
 			out.List[i] = outcome(m.applyLog(tx, st, it))
 		default:
@@ -229,6 +233,9 @@ func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 		return nil, err
 	}
 	if err := m.dropSnapshots(tx, st, &d); err != nil {
+		return nil, err
+	}
+	if err := m.dropHistory(tx, st, &d); err != nil {
 		return nil, err
 	}
 	for _, s := range open {

@@ -102,7 +102,7 @@ func checkNoMergeInFamily(v kv.View, id meta.LayerID) error {
 type BeginMerge struct {
 	Drive   meta.DriveID
 	ID      uint64       // random
-	From    meta.Version // a fork of the drive, its parent for an update or, for a rollback, a snapshot of it
+	From    meta.Version // a fork of the drive, its parent for an update, a snapshot of it for a rollback, or itself for an undo
 	Request uint64       // the same for each attempt of a call; see MergeReceipt
 }
 
@@ -116,7 +116,7 @@ func (x *BeginMerge) Wire(c *wire.Coder) {
 
 func (x *BeginMerge) barriers() (flush, recall meta.DriveID) { return unflushed(x.From), x.Drive }
 
-// IsRollback reports whether From is a snapshot of the drive itself.
+// IsRollback reports whether From is a version of the drive itself.
 func (x *BeginMerge) IsRollback() bool { return x.From.Drive == x.Drive }
 
 func (x *BeginMerge) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
@@ -224,7 +224,7 @@ func (x *Merge) applyPage(tx kv.Tx, st tree.Stamp) error {
 	if err := cmp.Or(driveErr, err); err != nil || len(page.Records) == 0 {
 		return err
 	}
-	if err := tellPatch(tx, &d, &page); err != nil {
+	if err := cmp.Or(tellPatch(tx, &d, &page), x.recordPatch(tx, st, &page)); err != nil {
 		return err
 	}
 	return d.Space().ApplyPatch(tx, st, page.all)

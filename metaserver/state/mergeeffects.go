@@ -17,11 +17,13 @@ import (
 // Beyond these limits it recalls all leases, and tells watchers that they have missed events.
 const (
 	maxMergeEffects     = 8192
-	maxMergeEventsBytes = 128 << 10
+	maxMergeEventsBytes = 192 << 10
 )
 
 // MergeEffects follows the pages of a patch.
 type MergeEffects struct {
+	Author string // of the events
+
 	drive    meta.DriveID
 	patch    *tree.PatchEffects
 	tooLarge bool
@@ -141,6 +143,9 @@ func (e *MergeEffects) AddEvents(page *StagePatch) {
 	var events feedEvents
 	if page.Commit {
 		events = e.events()
+	}
+	for i := range events {
+		events[i].Author = e.Author
 	}
 	if value := wire.Marshal(nil, recordVersion, &events); e.version >= meta.ClusterV4 && !e.tooLarge && len(value) <= maxMergeEventsBytes {
 		page.Records = append(page.Records, Pair{keyPatchEvents(e.drive), value})

@@ -47,16 +47,23 @@ func (x *Merge) StageIf(
 		return reply, err
 	}
 	merge.Theirs, merge.Options = spaceAt(x.Source), &o
+	var moment int64
+	if o.Revert != nil {
+		if merge.Revert, moment, err = revertOf(v, o.Revert); err != nil {
+			return meta.MergeReply{}, err
+		}
+		quota = d.available(Reserved{})
+	}
 	plan, err := merge.Plan(v)
 	if err != nil {
 		return meta.MergeReply{}, err
 	}
-	plan.Summary.Target = d.Name
+	plan.Summary.Target, plan.Summary.Moment = d.Name, moment
 	if plan.Summary.Stopped(o.Prefer) {
 		return plan.Summary, nil
 	}
 	page, size := &StagePatch{Drive: x.Drive, ID: x.ID}, 0
-	err = plan.CheckedPatch(tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota}, check, func(key, val []byte) error {
+	emit := func(key, val []byte) error {
 		page.Records = append(page.Records, Pair{key, val})
 		size += len(key) + len(val)
 		if size < patchPageBytes && len(page.Records) < patchPageRecords {
@@ -65,7 +72,11 @@ func (x *Merge) StageIf(
 		full := page
 		page, size = &StagePatch{Drive: x.Drive, ID: x.ID}, 0
 		return submit(full)
-	})
+	}
+	options := tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota}
+	if options.Changes, err = emitChanges(v, x.Drive, &o, emit); err == nil {
+		err = plan.CheckedPatch(options, check, emit)
+	}
 	if err == nil {
 		err = x.addDetails(v, page, plan.Summary)
 	}
@@ -98,4 +109,16 @@ func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.M
 		err = plan.Patch(tree.PatchOptions{Quota: target.available(Reserved{})}, nil)
 	}
 	return plan.Summary, err
+}
+
+// PreviewRevert returns what the undo or restore in o would do now.
+func PreviewRevert(v kv.View, o tree.MergeOptions) (meta.MergeReply, error) {
+	drive := o.Revert.Drive
+	if err := CheckNotMerging(v, drive); err != nil {
+		return meta.MergeReply{}, err
+	}
+	m := Merge{BeginMerge: BeginMerge{Drive: drive, From: meta.Version{Drive: drive}}, FirstGroup: unusedGroup}
+	reply, err := m.StageIf(v, o, 0, nil, func(*StagePatch) error { return nil })
+	reply.Applied = false
+	return reply, err
 }

@@ -461,9 +461,9 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 	if in.Writer, err = confinedWriter(tx, s, op); err != nil {
 		return nil, err
 	}
-	res, err := apply(&d, in)
+	res, err := m.recorded(tx, s, op, func() (meta.Result, error) { return apply(&d, in) })
 	if err == nil && d.Feed {
-		err = tell(tx, &d, op, res)
+		err = m.tell(tx, &d, s, op, res)
 	}
 	return res, err
 }

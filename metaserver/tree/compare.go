@@ -22,7 +22,7 @@ type side struct {
 }
 
 func (s Space) side(v kv.View) side {
-	return side{Space: s, v: s.view(v), raw: v, overlay: new(overlay)}
+	return side{Space: s, v: s.view(v), raw: v, overlay: newOverlay()}
 }
 
 // comparedFile is an inode of any type on one side. nil is a path that does not exist.
@@ -30,11 +30,16 @@ type comparedFile struct {
 	inode
 	xattrs string // all names and values, for comparison
 	data   []byte // if Written is unwritten
+
+	largeXattrs map[string]string // those that have records of their own
 }
 
 func (f *comparedFile) isDir() bool { return f != nil && f.IsDir() }
 
 func (s side) file(ino meta.Ino) (*comparedFile, error) {
+	if f := s.overlay.files[ino]; f != nil {
+		return f, nil
+	}
 	if at, stored := s.locate(ino); stored != ino {
 		f, err := at.file(stored)
 		if err == nil {
@@ -50,7 +55,8 @@ func (s side) file(ino meta.Ino) (*comparedFile, error) {
 	if n.XattrSize == 0 {
 		return f, nil
 	}
-	all, err := s.largeXattrs(n)
+	f.largeXattrs, err = s.largeXattrs(n)
+	all := maps.Clone(f.largeXattrs)
 	for _, a := range n.Small {
 		all[a.Name] = string(a.Value)
 	}
@@ -78,7 +84,7 @@ func (s side) find(dir *comparedFile, name string) (*comparedFile, error) {
 		return nil, nil
 	}
 	ino, changed := s.overlay.names[dir.Ino][name]
-	if !changed {
+	if !changed && !s.overlay.empty[dir.Ino] {
 		at, stored := s.locate(dir.Ino)
 		e, ok, err := at.entry(at.v, stored, name)
 		if !ok || err != nil {
@@ -97,7 +103,7 @@ func (s side) eachEntry(dir meta.Ino, fn func(name string, ino meta.Ino) error) 
 	changed := s.overlay.names[dir]
 	err := scanPrefix(at.v, key(prefixEntry, uint64(at.Layer), uint64(stored)), func(k, val []byte) error {
 		var e entry
-		if _, ok := changed[entryName(k)]; ok {
+		if _, ok := changed[entryName(k)]; ok || s.overlay.empty[dir] {
 			return nil
 		} else if err := decode(k, val, &e); err != nil {
 			return err
@@ -204,7 +210,7 @@ func compareAt(old, new side, path []string) (*pathDiff, error) {
 	if a == nil && b == nil {
 		return nil, errs.E("", errs.NotExist, "the path exists in neither version", nil).WithHint("give it from the root of the drive")
 	}
-	if old.Layer == new.Layer && old.Pin == new.Pin && old.overlay.names == nil {
+	if old.Layer == new.Layer && old.Pin == new.Pin && old.overlay.names == nil && new.overlay.names == nil && len(old.overlay.files) == 0 {
 		return nil, nil
 	}
 	c := &comparison{old: old, new: new, suspects: map[meta.Ino][]string{}}
@@ -242,10 +248,12 @@ func (c *comparison) findSuspects() error {
 		}
 		return cmp.Or(nameErr, err)
 	}
-	for dir, names := range c.old.overlay.names { // the order does not matter
-		c.suspects[dir] = slices.AppendSeq(c.suspects[dir], maps.Keys(names))
-		if err := climb(dir); err != nil {
-			return err
+	for _, o := range []*overlay{c.old.overlay, c.new.overlay} {
+		for dir, names := range o.names { // the order does not matter
+			c.suspects[dir] = slices.AppendSeq(c.suspects[dir], maps.Keys(names))
+			if err := climb(dir); err != nil {
+				return err
+			}
 		}
 	}
 	var err error

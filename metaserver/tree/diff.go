@@ -31,6 +31,39 @@ func (m Merge) Diff(v kv.View, to Space, q *meta.DiffCall, contents *MergeConten
 	return diffSides(base, to.side(v), q, contents)
 }
 
+// Diff lists the changes that an undo would take back. Where others have changed the same lines
+// in between, it has the selected changes since then.
+func (r *Revert) Diff(v kv.View, head Space, q *meta.DiffCall, contents *MergeContents) ([]meta.PathChange, error) {
+	p := &MergePlan{ours: head.side(v), options: MergeOptions{Prefer: meta.MergeOurs, Contents: contents}}
+	if err := p.startRevert(r).err; err != nil {
+		return nil, err
+	}
+	whole := *q
+	whole.Path = "" // a rename may lead out of it
+	changes, err := diffSides(p.theirs, p.base, &whole, contents)
+	before, after := newPathCache(p.theirs), newPathCache(p.base)
+	for i := 0; i < len(changes) && err == nil; i++ {
+		c := &changes[i]
+		var newErr error
+		c.OldFile, err = before.pastFile(cmp.Or(string(c.OldPath), string(c.Path)))
+		c.NewFile, newErr = after.pastFile(string(c.Path))
+		err = cmp.Or(err, newErr)
+	}
+	return changes, err
+}
+
+func (c *pathCache) pastFile(path string) (*meta.PastFile, error) {
+	f, err := c.resolve(strings.TrimSuffix(path, "/"))
+	if f == nil || f.IsDir() || err != nil {
+		return nil, err
+	}
+	if f.Written == unwritten {
+		return &meta.PastFile{Data: f.data}, nil
+	}
+	at, ino := c.locate(f.Ino)
+	return &meta.PastFile{Pin: uint64(at.Pin), Ino: ino}, nil
+}
+
 func diffSides(from, to side, q *meta.DiffCall, contents *MergeContents) ([]meta.PathChange, error) {
 	below, top := path.Clean("/"+string(q.Path)), path.Clean("/"+string(q.Root))
 	p := &MergePlan{base: from, theirs: to, options: MergeOptions{Contents: contents}}

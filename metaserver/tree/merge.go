@@ -15,6 +15,7 @@ type Merge struct {
 	Base, Ours, Theirs Space
 	Prefer             meta.MergeSide
 	Options            *MergeOptions // nil merges whole files
+	Revert             *Revert       // makes it an undo or a restore
 }
 
 // MergeOptions is what the caller of a merge chooses and provides.
@@ -24,6 +25,9 @@ type MergeOptions struct {
 	Fork     string         // the name of Theirs
 	Target   string         // the name of Ours
 	Contents *MergeContents // without it, no file can be read
+
+	Author, Via string           // for the history of Ours
+	Revert      *meta.RevertCall // from which package state makes Merge.Revert
 }
 
 // MergePlan is what a Merge will do to Ours. It is valid while its view is.
@@ -33,6 +37,7 @@ type MergePlan struct {
 
 	base, ours, theirs side
 	options            MergeOptions
+	revert             *Revert
 	replacements       []replacement
 	directories        []directoryUpdate
 	written            []writtenFile
@@ -62,7 +67,10 @@ func (r *replacement) isInPlace() bool {
 }
 
 // directoryUpdate gives our directory the attributes of theirs.
-type directoryUpdate struct{ ours, theirs *comparedFile }
+type directoryUpdate struct {
+	path         string
+	ours, theirs *comparedFile
+}
 
 // maxAttempts is how often a merge is planned with fewer renames, before it follows none.
 const maxAttempts = 4
@@ -76,7 +84,7 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 	p := m.start(v)
 	p.options = *cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}})
 	p.options.Prefer = cmp.Or(p.options.Prefer, m.Prefer)
-	if err := p.readBaseMark(); err != nil {
+	if err := p.prepareSides(m.Revert); err != nil {
 		return nil, err
 	}
 	if err := p.checkOptions(); err != nil {
@@ -90,6 +98,17 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 		return p, err
 	}
 	return p.planChanges(changes)
+}
+
+func (p *MergePlan) prepareSides(r *Revert) error {
+	if r == nil {
+		return p.readBaseMark()
+	}
+	u := p.startRevert(r)
+	if r.From == nil && u.err == nil {
+		u.keepDirectories()
+	}
+	return u.err
 }
 
 // planChanges returns a copy of p that has decided their changes.
@@ -116,7 +135,7 @@ func (p *MergePlan) planChanges(changes *pathDiff) (*MergePlan, error) {
 	}
 }
 
-func (p *MergePlan) isRollback() bool { return p.base.Space == p.ours.Space }
+func (p *MergePlan) isRollback() bool { return p.base.Space == p.ours.Space && p.revert == nil }
 
 // mergeDirectory merges a path that is a directory for us and for them. Ours keeps its inode,
 // so that mounts of it and processes in it go on.
@@ -126,7 +145,7 @@ func (p *MergePlan) mergeDirectory(path string, d *pathDiff, ours *comparedFile)
 		p.Summary.Modified++
 	}
 	if modified || p.isRollback() {
-		p.directories = append(p.directories, directoryUpdate{ours, d.new})
+		p.directories = append(p.directories, directoryUpdate{path, ours, d.new})
 	}
 	children, err := p.mergeUnits(path, d, ours)
 	for i := 0; i < len(children) && err == nil; i++ {

@@ -115,6 +115,9 @@ func (p *MergePlan) combineContents(base, ours, theirs, result *comparedFile) (*
 		return nil, err
 	}
 	merged, clean := textmerge.Merge(texts[0], texts[1], texts[2], "", "")
+	if !clean && p.revert != nil {
+		merged, clean = textmerge.Revert(texts[0], texts[2], texts[1])
+	}
 	if !clean {
 		return nil, nil
 	}

@@ -96,7 +96,7 @@ func (p *MergePlan) findCounterpart(name takenName, paths []string, ours, theirs
 	if fits(name.ours) && (len(paths) == 0 || slices.Contains(paths, name.path)) {
 		return name.ours, nil
 	}
-	if name.theirs.isLinked() {
+	if name.theirs.isLinked() && p.revert == nil {
 		links, err := theirs.pathsOf(name.theirs.Ino)
 		if err != nil {
 			return nil, err

@@ -114,9 +114,9 @@ func AddEarlierBases(v kv.View, s Space, other meta.LayerID, needed map[layers.P
 	return err
 }
 
-// mark returns nil for a merge that is limited to a path.
+// mark returns nil for a merge that is limited to a path, and for an undo.
 func (p *MergePlan) mark() *mergeMark {
-	if p.isPartial() {
+	if p.isPartial() || p.revert != nil {
 		return nil
 	}
 	return &mergeMark{p.theirs.point(), p.leftOut}

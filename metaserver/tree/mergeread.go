@@ -51,6 +51,9 @@ func (c *MergeContents) bytes(s side, f *comparedFile) (data []byte, ok bool, er
 	if c == nil || !f.isRegular() || f.Size > maxMergedFile {
 		return nil, false, nil
 	}
+	if f.Written == unwritten {
+		return f.data, true, nil
+	}
 	if data, ok := c.files[f.contentID()]; ok {
 		return data, true, nil
 	}
@@ -81,6 +84,9 @@ func (c *MergeContents) equal(sa side, a *comparedFile, sb side, b *comparedFile
 }
 
 func (c *MergeContents) digest(s side, f *comparedFile) (sum [sha256.Size]byte, ok bool, _ error) {
+	if f.Written == unwritten {
+		return sha256.Sum256(f.data), true, nil
+	}
 	if sum, ok := c.digests[f.contentID()]; ok || f.Size > maxComparedFile || c.read+f.Size > maxReadBytes {
 		return sum, ok, nil
 	}

@@ -101,7 +101,7 @@ type outputFinder struct {
 }
 
 func (p *MergePlan) newOutputFinder(s side) *outputFinder {
-	s.overlay = new(overlay) // an excluded Makefile counts too
+	s.overlay = &overlay{numbering: s.overlay.numbering} // an excluded Makefile counts too
 	return &outputFinder{files: newPathCache(s), contents: p.options.Contents, dirs: map[string]buildoutput.Dir{}}
 }
 

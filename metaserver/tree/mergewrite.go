@@ -79,10 +79,10 @@ func (b *patchBuilder) addWritten(w writtenFile) error {
 			n.relink(dir, names[i], -1)
 			fallthrough
 		case last:
-			_, err = b.create(dir, names[i], *w.file)
+			_, err = b.create(dir, w.path, *w.file)
 		case n == nil:
 			above := cmp.Or(dir.source, dir.old)
-			n, err = b.create(dir, names[i], comparedFile{inode: inode{Attr: meta.Attr{Mode: above.Mode, UID: above.UID, GID: above.GID}}})
+			n, err = b.create(dir, "/"+strings.Join(names[:i+1], "/"), comparedFile{inode: inode{Attr: meta.Attr{Mode: above.Mode, UID: above.UID, GID: above.GID}}})
 		}
 		dir = n
 	}
@@ -108,11 +108,11 @@ func (b *patchBuilder) lookup(dir *patchedInode, name string) (*patchedInode, er
 }
 
 // create adds a file or directory that neither side has.
-func (b *patchBuilder) create(dir *patchedInode, name string, f comparedFile) (*patchedInode, error) {
-	n := b.newInode()
+func (b *patchBuilder) create(dir *patchedInode, path string, f comparedFile) (*patchedInode, error) {
+	n, name := b.newInode(), path[strings.LastIndexByte(path, '/')+1:]
 	f.Ino, f.Atime, f.Mtime, f.Ctime, f.Btime = n.ino, b.now, b.now, b.now, b.now
 	n.source, dir.touched = &f, b.now
-	b.setEntry(dir, n, name, "", encode(&entry{Ino: n.ino, Type: f.Mode & meta.ModeType}))
+	b.setEntry(dir, n, name, path, encode(&entry{Ino: n.ino, Type: f.Mode & meta.ModeType}))
 	n.relink(dir, name, +1)
 	return n, rules.CheckName(name)
 }

@@ -22,6 +22,7 @@ type PatchOptions struct {
 	FirstGroup uint64 // of PatchGroups that AllocGroups has set aside
 	Now        int64
 	Quota      Room
+	Changes    func([]NameChange) error // if not nil, it is called before the first record
 }
 
 // Patch calls emit for each record to write. An empty value deletes. A nil emit only checks the quota.
@@ -59,6 +60,9 @@ func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile)
 	if err == nil && check != nil {
 		err = check(b.replacedFiles())
 	}
+	if err == nil && o.Changes != nil {
+		err = o.Changes(b.changes())
+	}
 	if err != nil || emit == nil {
 		return err
 	}
@@ -79,6 +83,7 @@ type patchBuilder struct {
 	// The numbers differ if an earlier merge or rollback made that copy.
 	inPlace map[meta.Ino]*patchedInode
 	touched []touchedName
+	named   []namedInode
 }
 
 // touchedName is a name that the patch takes from a regular file of ours, or gives to one.
@@ -111,7 +116,7 @@ func (b *patchBuilder) replacedFiles() (files []meta.ReplacedFile) {
 // setEntry gives the name at the end of path to n, or with a nil value takes it away.
 func (b *patchBuilder) setEntry(dir, n *patchedInode, name, path string, val []byte) {
 	key := string(b.ours.entryKey(dir.ino, name))
-	b.entries[key] = val
+	b.entries[key], b.named = val, append(b.named, namedInode{n, path, val != nil})
 	if n.old != nil && n.old.IsRegular() {
 		b.touched = append(b.touched, touchedName{n, key, path, val != nil})
 	}

@@ -71,7 +71,7 @@ func (w *patchWriter) writeInode(p *patchedInode) {
 	n := old
 	if p.source != nil {
 		if p.old == nil || p.old.xattrs != p.source.xattrs {
-			w.copyXattrs(&n, &p.source.inode)
+			w.copyXattrs(&n, p.source)
 		}
 		copyAttributes(&n, &p.source.inode)
 		if p.source.Written == unwritten {
@@ -117,10 +117,10 @@ func (w *patchWriter) writeLinks(n *inode, p *patchedInode) {
 	}
 }
 
-func (w *patchWriter) copyXattrs(n, source *inode) {
-	ours, oursErr := w.ours.largeXattrs(n)
-	theirs, theirsErr := w.theirs.largeXattrs(source)
-	w.fail(cmp.Or(oursErr, theirsErr))
+func (w *patchWriter) copyXattrs(n *inode, source *comparedFile) {
+	ours, err := w.ours.largeXattrs(n)
+	theirs := source.largeXattrs
+	w.fail(err)
 	for _, name := range slices.Sorted(maps.Keys(ours)) {
 		if _, kept := theirs[name]; !kept {
 			w.set(w.ours.xattrKey(n.Ino, name), nil)
@@ -145,6 +145,7 @@ func copyAttributes(n, source *inode) {
 // as after a write, so that mounts and compaction discard what they have read.
 func (w *patchWriter) copyContent(n, source *inode) {
 	old := *n
+	holder, _ := w.theirs.locate(source.Ino)
 	if n.Content == 0 {
 		n.Content = w.nextContent
 		w.nextContent++
@@ -152,7 +153,7 @@ func (w *patchWriter) copyContent(n, source *inode) {
 	n.DataVersion++
 	n.Written, n.Trim, n.Extents, n.Bytes = source.content(), trim{}, 0, 0
 	for from := uint64(0); from < meta.MaxSize && w.err == nil; {
-		theirs, more, theirsErr := w.theirs.collect(w.theirs.v, source, from, maxCut, func(*extent) bool { return true })
+		theirs, more, theirsErr := holder.collect(holder.v, source, from, maxCut, func(*extent) bool { return true })
 		to := uint64(meta.MaxSize)
 		if more {
 			to = theirs[len(theirs)-1].end()

@@ -40,6 +40,18 @@ type Family struct {
 
 	SnapshotEverySeconds uint64 `json:"snapshot_every_seconds,omitempty"`
 	SnapshotKeep         uint32 `json:"snapshot_keep,omitempty"`
+
+	History *History `json:"history,omitempty"`
+}
+
+// History is meta.TimelineStatus.
+type History struct {
+	KeepSeconds uint64    `json:"keep_seconds"`
+	Start       time.Time `json:"start"`
+	Shortened   time.Time `json:"shortened,omitzero"`
+	Entries     uint64    `json:"entries"`
+	LogBytes    uint64    `json:"log_bytes"`
+	DataBytes   uint64    `json:"data_bytes"`
 }
 
 // Ancestor is a drive from which the next generation was forked.
@@ -62,6 +74,12 @@ func (c *Client) Family(ctx context.Context, drive string) (*Family, error) {
 	f := &Family{
 		Ancestors: []Ancestor{}, Forks: []string{}, Snapshots: len(h.Snapshots), OwnBytes: h.OwnBytes, SharedBytes: h.SharedBytes,
 		SnapshotEverySeconds: uint64(h.Schedule.Every.Seconds()), SnapshotKeep: h.Schedule.Keep, S3Bytes: h.FamilyS3, Space: h.Space,
+	}
+	if t := h.Timeline; t != nil {
+		f.History = &History{KeepSeconds: uint64(t.Keep.Seconds()), Start: time.Unix(0, t.Start).UTC(), Entries: t.Entries, LogBytes: t.LogBytes, DataBytes: t.DataBytes}
+		if t.Shortened != 0 {
+			f.History.Shortened = time.Unix(0, t.Shortened).UTC()
+		}
 	}
 	for _, a := range h.Ancestors {
 		f.Ancestors = append(f.Ancestors, Ancestor{a.Drive, a.Snapshot, time.Unix(0, a.Forked).UTC(), a.Deleted})

@@ -18,7 +18,7 @@ type driveOptions struct {
 	limitOptions
 	ifNotExists, force bool
 	maxBytes, maxFiles *uint64
-	packAfter          *time.Duration
+	packAfter, history *time.Duration
 	quotaPath          string
 	quotaPathGiven     bool
 }
@@ -102,8 +102,8 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 	if err != nil {
 		return err
 	}
-	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && !o.setsLimits() {
-		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --pack-after, --erasure or --tier").
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && o.history == nil && !o.setsLimits() {
+		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --history, --pack-after, --erasure or --tier").
 			WithHint(seeHelp(find("drive set")))
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
@@ -133,7 +133,10 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if err == nil && q != (admin.Quota{}) {
 			d, err = c.SetQuota(ctx, in.Args[0], q)
 		}
-		if err == nil && scheduled {
+		if err == nil && o.history != nil {
+			err = c.Metadata().SetHistory(ctx, in.Args[0], *o.history)
+		}
+		if err == nil && (scheduled || o.history != nil) {
 			d, err = driveWithFamily(ctx, c, in.Args[0])
 		}
 		if err != nil {
@@ -145,8 +148,11 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if d.PackAfterSeconds != nil {
 			policy += "; " + describePacking(*d.PackAfterSeconds)
 		}
-		if d.Family != nil {
+		if d.Family != nil && scheduled {
 			policy += "; snapshots: " + describeSchedule(d.Family)
+		}
+		if d.Family != nil && o.history != nil {
+			policy += "; history: " + describeHistory(d.Family.History)
 		}
 		return a.result(d, "drive %s: %s in %s files%s", d.Name, outOf(d.Bytes, d.MaxBytes, size), outOf(d.Files, d.MaxFiles, count), policy)
 	})
@@ -181,7 +187,9 @@ func (a *App) printDrives(drives []admin.Drive) error {
 	printTiers(w, "DRIVE", drives)
 	for _, d := range drives {
 		printDirQuotas(w, d.DirQuotas)
-		printFamily(w, d.Family)
+		if printFamily(w, d.Family); d.Family != nil {
+			printHistory(w, d.Family.History)
+		}
 		if d.Family != nil && d.PackAfterSeconds != nil {
 			fmt.Fprintf(w, "\n%s\n", describePacking(*d.PackAfterSeconds))
 		}

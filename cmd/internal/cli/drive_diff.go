@@ -14,7 +14,8 @@ import (
 )
 
 type diffOptions struct {
-	path             string
+	path, by         string
+	since            int64
 	exclude          []string
 	patch, gitignore bool
 }
@@ -24,22 +25,24 @@ func driveDiffCommand(in *Input) *Command {
 	return &Command{
 		Name: "drive diff", Run: withMetadata(o.runDiff), Summary: "list the differences between snapshots and forks",
 		Help: `Each side is DRIVE or DRIVE@SNAPSHOT, and both must stem from the same drive. A snapshot alone is
-compared with its drive. A fork alone shows what it has changed since it was made or last merged.
+compared with its drive. A fork alone shows what it has changed since it was made or last merged. With --by, it shows
+what one author has changed in a drive that keeps a history.
 
 Paths are marked A (added), D (deleted), M (modified) or R (renamed). A file is modified if it was written, even
 with the same bytes, or if its mode, owner or extended attributes differ. Times are ignored.`,
 		Args: []Arg{{Name: "FROM", Help: "the old side"}, {Name: "TO", Optional: true, Help: "the new side"}},
-		Flags: in.adminFlags(
+		Flags: in.adminFlags(append(selectionFlags(&o.by, &o.since),
 			Flag{Name: "path", To: stringVar(&o.path), Value: "/SUB", NoEnv: true, Help: "compare only this file or directory"},
 			Flag{Name: "exclude", Value: "PATTERN", To: listVar(&o.exclude), NoEnv: true, Help: "leave out what this line of a .gitignore would match"},
 			Flag{Name: "gitignore", To: boolVar(&o.gitignore), NoEnv: true, Help: "leave out what the new side's .gitignore files match"},
 			Flag{Name: "patch", To: boolVar(&o.patch), NoEnv: true, Help: "show the changes of files up to 4 MiB, as git diff --binary does"},
 			in.longTimeoutFlag(),
-		),
+		)...),
 		Examples: []Example{
 			{"agentdrive drive diff try-1", "what the fork has changed"},
 			{"agentdrive drive diff work@before-refactor try-1 --path /src --patch", ""},
 			{"agentdrive drive diff try-1 --patch --gitignore --exclude .git", "a patch of the sources"},
+			{"agentdrive drive diff work --by sandbox/red --patch", ""},
 		},
 	}
 }
@@ -79,6 +82,9 @@ func newFileState(f meta.FileInfo) *fileState {
 }
 
 func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
+	if o.since != 0 && o.by == "" {
+		return usage("--since needs --by AUTHOR").WithHint("`agentdrive drive log --since` lists the changes of all authors")
+	}
 	from, to := "", args[len(args)-1]
 	if len(args) == 2 {
 		from = args[0]
@@ -86,7 +92,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 		from, to = args[0], drive
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
-	call := meta.DiffCall{Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore}
+	call := meta.DiffCall{Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore, By: o.by, Since: o.since}
 	page, err := metaclient.DiffWith(ctx, mc, from, to, call)
 	err = explainTimeout(ctx, mc, to, err, "the diff is not ready")
 	changes := page.Changes
@@ -118,7 +124,9 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 
 func patchOf(ctx context.Context, mc *metaclient.Client, from, to string, c meta.PathChange) (string, error) {
 	text, err := gitpatch.Format(c, func(path []byte, old bool) ([]byte, error) {
-		if old && from != "" {
+		if past := map[bool]*meta.PastFile{true: c.OldFile, false: c.NewFile}[old]; past != nil {
+			return mc.ReadPastFile(ctx, to, past)
+		} else if old && from != "" {
 			return mc.ReadFile(ctx, from, false, path)
 		}
 		return mc.ReadFile(ctx, to, old, path)

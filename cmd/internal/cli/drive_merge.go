@@ -81,9 +81,21 @@ func sideVar(all *bool, paths *[]meta.RawPath) Value {
 	return v
 }
 
+func preferredSide(ours, theirs bool) (meta.MergeSide, error) {
+	switch {
+	case ours && theirs:
+		return "", usage("give either --ours or --theirs, not both")
+	case ours:
+		return meta.MergeOurs, nil
+	case theirs:
+		return meta.MergeTheirs, nil
+	}
+	return "", nil
+}
+
 // joinSidePaths turns "--ours /PATH" into "--ours=/PATH". No drive's name starts with a slash.
 func joinSidePaths(args []string) (joined []string) {
-	isMerge := slices.Contains(args, "drive") && (slices.Contains(args, "merge") || slices.Contains(args, "update"))
+	isMerge := slices.Contains(args, "drive") && (slices.Contains(args, "merge") || slices.Contains(args, "update") || slices.Contains(args, "undo"))
 	for i, arg := range args {
 		if isMerge && i > 0 && (args[i-1] == "--ours" || args[i-1] == "--theirs") && strings.HasPrefix(arg, "/") && !slices.Contains(args[:i], "--") {
 			joined[len(joined)-1] += "=" + arg
@@ -140,6 +152,20 @@ func (r *mergeResult) keptLines() (lines []string) {
 	return lines
 }
 
+// conflictLines takes a label for each resolution, and a format for the changes of the two sides.
+func (r *mergeResult) conflictLines(labels map[meta.MergeSide]string, sides string) (lines []string) {
+	for _, c := range r.Conflicts {
+		lines = append(lines, fmt.Sprintf("conflict%s: %s (%s)", labels[c.Resolution], quotePath(c.Path), fmt.Sprintf(sides, c.Ours, c.Theirs)))
+		if c.Reason != "" {
+			lines[len(lines)-1] += ": " + c.Reason
+		}
+	}
+	if more := r.ConflictCount - uint64(len(lines)); more > 0 {
+		lines = append(lines, fmt.Sprintf("and %d more", more))
+	}
+	return lines
+}
+
 func (r *mergeResult) counts() string {
 	return fmt.Sprintf("%d added, %d modified, %d removed", r.Added, r.Modified, r.Removed)
 }
@@ -148,15 +174,12 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	fork, options := args[0], o.MergeOptions
 	options.Path, options.Markers = meta.RawPath(o.path), o.Markers && o.Update
 	call := meta.MergeCall{DryRun: o.dryRun, Force: o.force, Options: &options}
-	switch {
-	case o.ours && o.theirs:
-		return usage("give either --ours or --theirs, not both")
-	case o.Markers && !o.Update && (o.ours || o.theirs || o.path != "" || o.WholeFiles):
+	var err error
+	if call.Prefer, err = preferredSide(o.ours, o.theirs); err != nil {
+		return err
+	}
+	if o.Markers && !o.Update && (call.Prefer != "" || o.path != "" || o.WholeFiles) {
 		return usage("--markers does not go with --path, --whole-files, or a side for all conflicts")
-	case o.ours:
-		call.Prefer = meta.MergeOurs
-	case o.theirs:
-		call.Prefer = meta.MergeTheirs
 	}
 	reply, err := callMerge(ctx, a, mc, fork, call)
 	if err != nil {
@@ -204,16 +227,8 @@ func describeMerge(reply meta.MergeReply, fork string, call meta.MergeCall) (lin
 	labels := map[meta.MergeSide]string{
 		meta.MergeOurs: ", the " + ours + " wins", meta.MergeTheirs: ", the " + theirs + " wins", meta.MergeMarkers: ", marked in the fork",
 	}
-	for _, c := range r.Conflicts {
-		label := labels[cmp.Or(c.Resolution, call.Prefer)]
-		lines = append(lines, fmt.Sprintf("conflict%s: %s (%s in %s, %s in %s)", label, quotePath(c.Path), c.Ours, r.Drive, c.Theirs, source))
-		if c.Reason != "" {
-			lines[len(lines)-1] += ": " + c.Reason
-		}
-	}
-	if more := r.ConflictCount - uint64(len(lines)); more > 0 {
-		lines = append(lines, fmt.Sprintf("and %d more", more))
-	}
+	labels[""] = labels[call.Prefer]
+	lines = r.conflictLines(labels, "%s in "+r.Drive+", %s in "+source)
 	if reply.Stopped(call.Prefer) {
 		return lines, errs.E("", errs.Other, fmt.Sprintf("the merge has conflicts; drive %s is unchanged", r.Drive), nil).
 			WithHint(fmt.Sprintf("add --ours to keep the versions of %s, --theirs to take those of %s, or --markers to resolve text in the fork", r.Drive, source))

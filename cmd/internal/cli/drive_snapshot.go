@@ -40,7 +40,7 @@ func driveSnapshotCommands(in *Input) []*Command {
 	at := func(help string) Flag {
 		return Flag{Name: "at", To: stringVar(&o.at), Given: &o.atGiven, Value: "SNAPSHOT", NoEnv: true, Help: help}
 	}
-	return []*Command{
+	return append([]*Command{
 		{
 			Name: "drive snapshot", Run: withMetadata(runDriveSnapshot), Summary: "take a snapshot of a drive",
 			Help: `The snapshot has every write that has returned on any mount, and copies no data. Mounts keep
@@ -69,7 +69,7 @@ replace or remove files that programs have locked or open for writing: stop thos
 			Args: []Arg{drive}, Flags: in.adminFlags(at("the snapshot to return to"), forceInUseFlag(&o.force), in.longTimeoutFlag()),
 			Examples: []Example{{"agentdrive drive rollback work --at before-refactor", ""}},
 		},
-	}
+	}, driveHistoryCommands(in)...)
 }
 
 // withMetadata runs a command with a client of the metadata servers, within --timeout.

@@ -227,7 +227,7 @@ func driveCommands(in *Input) []*Command {
 		{Name: "drive list", Run: runDriveList, Summary: "list all drives", Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), timeout}},
 		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), timeout}},
 		{
-			Name: "drive set", Run: o.runDriveSet, Summary: "set a drive's quotas, rate limits, snapshot schedule and policy for cold blocks", Args: name,
+			Name: "drive set", Run: o.runDriveSet, Summary: "set a drive's quotas, rate limits, snapshot schedule, history and policy for cold blocks", Args: name,
 			Help: `Operations that would exceed a quota fail with EDQUOT ("disk quota exceeded"), and df reports
 the quota as the filesystem size. The file quota counts inodes of all types, including deleted files that are
 still open. Holes in sparse files do not count toward the byte quota.
@@ -246,6 +246,8 @@ reach S3 with their own AWS environment variables.`,
 				},
 				{Name: "max-files", To: countVar(&o.maxFiles), Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
 				o.quotaPathFlag(), o.packingFlag(),
+				{Name: "history", To: intervalVar(&o.history), Value: "TIME", NoEnv: true, Help: "record who changes what, and keep earlier versions for this long; none deletes the history"},
+
 				timeout,
 			}, slices.Concat(o.limitFlags(), o.scheduleFlags(), o.tierFlags())...),
 			Examples: []Example{

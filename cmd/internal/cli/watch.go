@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"path"
 
@@ -10,7 +11,7 @@ import (
 )
 
 type watchOptions struct {
-	noRecursive bool
+	noRecursive, authors bool
 }
 
 func watchCommand(in *Input) *Command {
@@ -30,6 +31,7 @@ behind and skipped some, or that a merge or rollback has changed thousands of fi
 		Flags: []Flag{
 			in.dataFlag(), in.serversFlag(), in.keyFlag(), in.tokenFileFlag(), in.proxyFlag(),
 			{Name: "no-recursive", To: boolVar(&o.noRecursive), NoEnv: true, Help: "leave out changes in subdirectories"},
+			{Name: "authors", To: boolVar(&o.authors), NoEnv: true, Help: "start each line with the author of the change; the JSON output always has it"},
 			in.timeoutFlag("the servers at the start"),
 		},
 		Examples: []Example{{"agentdrive watch demo /src", ""}, {`agentdrive watch demo --json | jq -r 'select(.op == "WRITE").path'`, ""}},
@@ -52,7 +54,14 @@ func (o *watchOptions) runWatch(ctx context.Context, a *App, in *Input) (err err
 	}
 	err = a.Watch(ctx, c, func(change meta.Change) error {
 		name := path.Join(c.Path, change.Path)
-		return a.result(map[string]string{"op": string(change.Op), "path": name}, "%s %s", change.Op, quotePath(name))
+		event, author := map[string]string{"op": string(change.Op), "path": name}, ""
+		if change.Author != "" {
+			event["author"] = change.Author
+		}
+		if o.authors {
+			author = quotePath(cmp.Or(change.Author, "-")) + " "
+		}
+		return a.result(event, "%s%s %s", author, change.Op, quotePath(name))
 	})
 	if ctx.Err() != nil {
 		return nil

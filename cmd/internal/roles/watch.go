@@ -42,25 +42,28 @@ func Watch(ctx context.Context, c WatchConfig, report func(meta.Change) error) e
 	return err
 }
 
-// openFeed connects to the servers until ctx ends.
-func openFeed(ctx context.Context, c mountd.Config, recursive bool) (kernel.Feed, error) {
+// DialMetadata connects to the servers for reading, until ctx ends. The claims are those of c.Token, if there is one.
+func DialMetadata(ctx context.Context, c mountd.Config) (mc *metaclient.Client, claims capability.Claims, _ error) {
 	network, servers, err := connectVia(ctx, c.Servers, c.Proxy)
-	if err != nil {
-		return nil, err
-	}
 	cfg := metaclient.Config{Servers: servers, Network: network, Key: c.Key}
-	var claims capability.Claims
-	if c.Token != "" {
-		if claims, cfg.Server, err = capability.Parse(c.Token); err != nil {
-			return nil, err
-		}
+	if err == nil && c.Token != "" {
+		claims, cfg.Server, err = capability.Parse(c.Token)
 	}
-	mc, err := metaclient.New(cfg)
+	if err == nil {
+		mc, err = metaclient.New(cfg)
+	}
+	if err == nil {
+		mc.WatchMap(nil)
+		context.AfterFunc(ctx, func() { _ = mc.Close() }) // it has only read
+	}
+	return mc, claims, err
+}
+
+func openFeed(ctx context.Context, c mountd.Config, recursive bool) (kernel.Feed, error) {
+	mc, claims, err := DialMetadata(ctx, c)
 	if err != nil {
 		return nil, err
 	}
-	mc.WatchMap(nil)
-	context.AfterFunc(ctx, func() { _ = mc.Close() }) // it has only read
 	return func(ctx context.Context) (func(context.Context) ([]meta.Change, error), error) {
 		if c.Token == "" {
 			return mc.Follow(ctx, c.Drive, c.Path, recursive)

@@ -50,6 +50,12 @@ func loadPin(v kv.View, p Point) (rec pinRecord, err error) {
 	return rec, err
 }
 
+// HasPin reports whether a pin lives.
+func HasPin(v kv.View, p Point) (bool, error) {
+	_, ok, err := v.Get(pinKey(p))
+	return ok, err
+}
+
 // Retain adds a reference to a pin.
 func Retain(tx kv.Tx, p Point) error {
 	rec, err := loadPin(tx, p)

@@ -94,3 +94,32 @@ func appendConflict(out, x, y []string, ourLabel, theirLabel string) []string {
 	out = append(out, "<<<<<<< "+ourLabel+"\n", section(x), "=======\n", section(y), ">>>>>>> "+theirLabel+"\n")
 	return append(out, x[len(x)-n:]...)
 }
+
+// Revert merges a version of base without some earlier changes, and one with later changes. Unlike
+// Merge it accepts changes that touch, and lines that both append: the later ones come last.
+func Revert(base, earlier, later []byte) (merged []byte, clean bool) {
+	old := splitLines(base)
+	a, b := newVersion(old, earlier), newVersion(old, later)
+	var out []string
+	done := 0
+	for len(a.hunks)+len(b.hunks) > 0 {
+		next := a
+		if b.nextStart() < a.nextStart() {
+			next = b
+		} else if b.nextStart() == a.nextStart() {
+			x, y := a.hunks[0], b.hunks[0]
+			if x.End == y.End && x.Start < len(old) {
+				return nil, false
+			} else if y.End < x.End {
+				next = b
+			}
+		}
+		h := next.hunks[0]
+		if h.Start < done {
+			return nil, false
+		}
+		out = append(append(out, old[done:h.Start]...), next.lines[h.ReplStart:h.ReplEnd]...)
+		next.hunks, done = next.hunks[1:], h.End
+	}
+	return []byte(strings.Join(append(out, old[done:]...), "")), true
+}

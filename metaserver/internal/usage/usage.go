@@ -3,16 +3,21 @@
 package usage
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
+	history "agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
+
+// History stands for a drive's history in Family.Snapshots. No snapshot can have this name.
+const History = "/history"
 
 // Family is the space of a drive and its relatives, in bytes per copy.
 type Family struct {
@@ -187,6 +192,14 @@ func (t *timeline) addOwn(v kv.View, l *layers.Layer) error {
 	snapshots, err := state.Snapshots(v, d.ID)
 	for _, s := range snapshots {
 		t.add(s.At.Pin, holder{d.ID, s.Name})
+	}
+	kept, findErr := history.Find(v, d.ID)
+	if kept == nil || err != nil {
+		return cmp.Or(err, findErr)
+	}
+	pins, err := kept.Pins(v)
+	for _, p := range pins {
+		t.add(p.Pin, holder{d.ID, History})
 	}
 	return err
 }

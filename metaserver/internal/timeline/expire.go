@@ -1,0 +1,120 @@
+package timeline
+
+import (
+	"cmp"
+	"time"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+)
+
+// SetKeep turns a drive's history on, changes its length, or with 0 expires all of it.
+func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep time.Duration, now int64) error {
+	t, err := Find(tx, drive.Drive)
+	if err != nil || t == nil && keep == 0 {
+		return err
+	}
+	t = cmp.Or(t, &Timeline{Drive: drive.Drive, Layer: layer, Freed: 1, First: 1})
+	if !t.IsOn() && keep > 0 {
+		at, err := layers.AddPin(tx, layer, drive)
+		if err != nil {
+			return err
+		}
+		r := NewRecorder(tx, t, now)
+		t.Changed, t.Expired, t.Shortened = r.now, 0, 0
+		r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now})
+	}
+	if t.Keep = keep; keep == 0 {
+		t.First = t.Last + 1
+	}
+	t.save(tx)
+	return nil
+}
+
+// firstKept returns the first interval that has a change from a time on, or Last+1 if the newest has only older ones.
+func (t *Timeline) firstKept(v kv.View, from int64) (uint64, error) {
+	if t.Records > 0 && t.Changed < from {
+		return t.Last + 1, nil
+	}
+	next, err := t.search(v, func(m moment) bool { return m.Changed >= from })
+	return t.startOf(v, max(next-1, t.First), err)
+}
+
+// startOf returns the first interval of the merge that n belongs to, or n. It passes err on.
+func (t *Timeline) startOf(v kv.View, n uint64, err error) (uint64, error) {
+	for ; err == nil && n > t.First; n-- {
+		var m moment
+		if m, err = t.moment(v, n); !m.Continues {
+			break
+		}
+	}
+	return n, err
+}
+
+// NeedsExpiry reports whether Expire has work to do.
+func (t *Timeline) NeedsExpiry(v kv.View, before int64) (bool, error) {
+	if !t.IsOn() || t.Freed < t.First {
+		return true, nil
+	}
+	first, err := t.firstKept(v, before)
+	return first > t.First, err
+}
+
+// Expire gives up the intervals that ended before a time, and deletes about budget records.
+// early says that a full disk is the reason.
+func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) error {
+	if t.IsOn() {
+		first, err := t.firstKept(tx, before)
+		if first > t.Last && err == nil {
+			err = NewRecorder(tx, t, now).beginInterval()
+		}
+		m, momentErr := t.moment(tx, first)
+		if err := cmp.Or(err, momentErr); err != nil {
+			return err
+		}
+		if first > t.First {
+			if t.First, t.Expired = first, m.Changed; early {
+				t.Shortened = now
+			}
+		}
+	}
+	for ; t.Freed < t.First && budget > 0; budget-- {
+		if err := t.free(tx, &budget); err != nil {
+			return err
+		}
+	}
+	if t.Freed > t.Last {
+		tx.Delete(key(kindHead, t.Drive))
+	} else {
+		t.save(tx)
+	}
+	return nil
+}
+
+// free deletes the interval Freed, which has at most a few more than maxRecords.
+func (t *Timeline) free(tx kv.Tx, budget *int) error {
+	var records []*record
+	m, momentErr := t.moment(tx, t.Freed)
+	err := scanRecords(tx, t.recordsKey(t.Freed, ""), t.recordsKey(t.Freed+1, ""), func(r *record, size int) bool {
+		records, t.Entries, t.Bytes = append(records, r), t.Entries-1, t.Bytes-uint64(size)
+		return true
+	})
+	if err := cmp.Or(momentErr, err); err != nil {
+		return err
+	}
+	deleted := map[[2]string]bool{}
+	for _, r := range records {
+		tx.Delete(t.recordKey(t.Freed, r.path(), r.position))
+		for _, author := range r.indexedAuthors() {
+			for path := r.path(); !deleted[[2]string{author, path}]; path = parent(cmp.Or(path, "/")) {
+				deleted[[2]string{author, path}] = true
+				tx.Delete(t.indexKey(author, path, t.Freed))
+			}
+		}
+	}
+	tx.Delete(t.momentKey(t.Freed))
+	t.Freed++
+	*budget -= len(records)
+	return layers.Release(tx, layers.Point{Layer: t.Layer, Pin: m.Pin})
+}

@@ -1,0 +1,175 @@
+package timeline
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// maxScanned ends a page that finds little, such as one of a file that was appended to for days.
+const maxScanned = 16 * maxRecords
+
+// query is a meta.Selection with clean paths, in which the root is "".
+type query struct {
+	*Timeline
+	v          kv.View
+	by         string
+	since      int64
+	path, root string
+}
+
+func clean(p meta.RawPath) string { return strings.TrimSuffix(path.Clean("/"+string(p)), "/") }
+
+func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
+
+func (t *Timeline) newQuery(v kv.View, s meta.Selection) (query, error) {
+	q := query{t, v, s.By, s.Since, clean(cmp.Or(s.Path, s.Root)), clean(s.Root)}
+	if !within(q.path, q.root) {
+		return q, errs.E("", errs.Access, fmt.Sprintf("%.200q is outside the subtree %q", q.path, q.root), nil).WithHint("give the path from the root of the drive")
+	}
+	return q, nil
+}
+
+// each calls fn with the selected records of each interval that has some, until it returns false.
+// It goes from the interval from to older ones.
+func (q *query) each(from uint64, fn func(interval uint64, records []*record) bool) error {
+	first, failed := q.firstKept(q.v, q.since)
+	if failed != nil || from < first {
+		return failed
+	}
+	err := q.v.Scan(q.indexKey(q.by, q.path, from), q.indexKey(q.by, q.path, first-1), func(key, _ []byte) bool {
+		var records []*record
+		interval := intervalOf(key)
+		collect := func(r *record, _ int) bool {
+			if r.Time >= q.since && (q.by == "" || r.Author == q.by || r.Via == q.by) {
+				records = append(records, r)
+			}
+			return true
+		}
+		at := func(suffix string) []byte { return q.recordsKey(interval, q.path+suffix) }
+		failed = cmp.Or(scanRecords(q.v, at("\x00"), at("\x01"), collect), scanRecords(q.v, at("/"), at("0"), collect))
+		return failed == nil && fn(interval, records)
+	})
+	return cmp.Or(err, failed)
+}
+
+// Read returns a page of a timeline that is on.
+func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply, error) {
+	q, queryErr := t.newQuery(v, call.Selection)
+	status, err := t.Status(v)
+	if err := cmp.Or(queryErr, err); err != nil {
+		return nil, err
+	}
+	from, skip := t.Last, 0
+	if _, err := fmt.Sscanf(call.Cursor, "%d.%d", &from, &skip); call.Cursor != "" && (err != nil || skip < 0) {
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.40q is not a cursor", call.Cursor), nil).WithHint("pass the one from the previous page")
+	}
+	reply := &meta.TimelineReply{Entries: []meta.TimelineEntry{}, Start: status.Start}
+	limit, scanned := min(cmp.Or(max(call.Limit, 0), meta.DefaultTimelinePage), meta.MaxTimelinePage), 0
+	return reply, q.each(from, func(interval uint64, records []*record) bool {
+		slices.SortFunc(records, func(a, b *record) int {
+			return cmp.Or(cmp.Compare(b.Time, a.Time), cmp.Compare(b.position, a.position))
+		})
+		for i, r := range records {
+			if len(reply.Entries) == limit || scanned >= maxScanned {
+				reply.Cursor = fmt.Sprint(interval, ".", i)
+				return false
+			}
+			if scanned++; (interval != from || i >= skip) && !r.Superseded && !(r.Departure && within(string(r.Path), q.path)) {
+				reply.Entries = append(reply.Entries, q.visible(r.TimelineEntry))
+			}
+		}
+		return true
+	})
+}
+
+// visible hides the end of a rename that is outside the root.
+func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
+	switch {
+	case !within(string(e.Path), q.root):
+		e.Op, e.Path, e.OldPath = meta.Removed, e.OldPath, ""
+	case e.Op == meta.Renamed && !within(string(e.OldPath), q.root):
+		e.Op, e.OldPath = meta.Created, ""
+	}
+	e.Path = cmp.Or(e.Path, "/")
+	return e
+}
+
+func formatTime(t int64) string { return time.Unix(0, t).UTC().Format(time.RFC3339) }
+
+// Steps returns the selected changes of an author, for an undo or a diff.
+func (t *Timeline) Steps(v kv.View, s meta.Selection) (*tree.Revert, error) {
+	q, err := t.newQuery(v, s)
+	if err != nil {
+		return nil, err
+	}
+	if s.Since != 0 && s.Since <= t.Expired {
+		return nil, errs.E("", errs.Range, "the history up to "+formatTime(t.Expired)+" has expired, with the versions from that time", nil).
+			WithHint("give a later time, or none")
+	}
+	revert, count := &tree.Revert{Path: q.path}, 0
+	var failed error
+	err = q.each(t.Last, func(interval uint64, records []*record) bool {
+		var step tree.RevertStep
+		if step, failed = q.step(interval, records); len(step.Paths) == 0 || failed != nil {
+			return failed == nil
+		}
+		if count += len(step.Paths); count > meta.MaxChangedPaths {
+			failed = errs.E("", errs.TooBig, fmt.Sprintf("more than %d changes are selected", meta.MaxChangedPaths), nil).WithHint("limit them by time or path")
+		} else if n := len(revert.Steps) - 1; n >= 0 && revert.Steps[n].Before == step.Before && revert.Steps[n].After == step.After {
+			revert.Steps[n].Paths = append(revert.Steps[n].Paths, step.Paths...)
+		} else {
+			revert.Steps = append(revert.Steps, step)
+		}
+		return failed == nil
+	})
+	slices.Reverse(revert.Steps)
+	return revert, cmp.Or(err, failed)
+}
+
+func (q *query) step(interval uint64, records []*record) (step tree.RevertStep, _ error) {
+	for _, r := range records {
+		paths := []string{string(r.Path), string(cmp.Or(r.OldPath, r.Path))}
+		switch {
+		case r.Truncated:
+			return step, errs.E("", errs.NameTooLong, fmt.Sprintf("a changed path below %.200q is longer than %d bytes", r.Path, meta.MaxPath), nil).WithHint("choose another path")
+		case !within(paths[0], q.root) || !within(paths[1], q.root):
+			return step, errs.E("", errs.Access, fmt.Sprintf("%.200q was moved into or out of the subtree", r.path()), nil).WithHint("use access to the whole drive")
+		}
+		step.Paths = append(step.Paths, slices.Compact(paths)...)
+	}
+	m, err := q.moment(q.v, interval)
+	step.Before, step.After = tree.Space{Layer: q.Layer, Pin: m.Pin}, tree.Space{Layer: q.Layer}
+	for next := interval + 1; next <= q.Last && err == nil; next++ {
+		if m, err = q.moment(q.v, next); !m.Continues {
+			step.After.Pin = m.Pin
+			break
+		}
+	}
+	return step, err
+}
+
+// StateAt returns the newest state that has no change after a time, and the latest time up to that at which the drive had it.
+func (t *Timeline) StateAt(v kv.View, s meta.Selection, at int64) (revert *tree.Revert, had int64, _ error) {
+	q, queryErr := t.newQuery(v, s)
+	next, err := t.search(v, func(m moment) bool { return m.Changed > at })
+	if err := cmp.Or(queryErr, err); err != nil {
+		return nil, 0, err
+	}
+	m, err := t.moment(v, max(next-1, t.First))
+	if next == t.First && err == nil {
+		err = errs.E("", errs.Range, "the history starts at "+formatTime(m.Changed), nil).WithHint("give a later time, or use a snapshot")
+	}
+	if at >= t.Changed {
+		m = moment{Taken: at}
+	}
+	return &tree.Revert{Path: q.path, From: &tree.Space{Layer: t.Layer, Pin: m.Pin}}, min(at, m.Taken), err
+}

@@ -1,0 +1,293 @@
+package timeline
+
+import (
+	"cmp"
+	"encoding/binary"
+	"strings"
+	"time"
+
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+const (
+	// maxRecords ends an interval, so that a query reads little besides its answer.
+	maxRecords = 1024
+	// timePrecision is how old the time of a record may be before a further write updates it.
+	timePrecision = int64(time.Second)
+)
+
+// Recorder records the operations of one Raft entry on one drive. Nothing else may change the drive meanwhile.
+type Recorder struct {
+	*Timeline
+	tx    kv.Tx
+	now   int64
+	paths *tree.PathFinder
+	// These are of the newest interval.
+	last    map[string]*record // by path; nil if there is none
+	indexed map[[2]string]bool // by author and directory
+}
+
+// NewRecorder takes a timeline that is on. now is the leader's time.
+func NewRecorder(tx kv.Tx, t *Timeline, now int64) *Recorder {
+	return &Recorder{
+		Timeline: t, tx: tx, now: max(now, t.Changed, t.Began), paths: tree.NewPathFinder(tx, tree.Space{Layer: t.Layer}),
+		last: map[string]*record{}, indexed: map[[2]string]bool{},
+	}
+}
+
+// beginInterval takes a moment.
+func (r *Recorder) beginInterval() error {
+	at, err := layers.AddPin(r.tx, r.Layer, layers.Origin{})
+	r.addMoment(moment{Pin: at.Pin, Changed: r.Changed, Taken: r.now})
+	return err
+}
+
+func (r *Recorder) addMoment(m moment) {
+	r.Last++
+	r.Began, r.Records, r.Author, r.Exclusive, r.Sealed = m.Taken, 0, "", false, false
+	clear(r.last)
+	clear(r.indexed)
+	store(r.tx, r.momentKey(r.Last), &m)
+	r.save(r.tx)
+}
+
+// Execute runs apply, which executes op, and records what it has changed. It first takes a moment
+// if op could not be told apart from the changes since the last one.
+func (r *Recorder) Execute(author string, op meta.Op, apply func() (meta.Result, error)) (meta.Result, error) {
+	change, err := r.paths.Before(op)
+	if err != nil {
+		return nil, err
+	} else if change == nil {
+		return apply()
+	}
+	// A hard link has other paths, and a directory's rename changes those of all that is in it.
+	exclusive, alone := change.Linked, change.Op == meta.Renamed && change.Dir
+	ends, err := r.endsInterval(author, change)
+	if r.Records > 0 && (ends || alone || exclusive && r.Author != author) && err == nil {
+		err = r.beginInterval()
+	}
+	if err != nil {
+		return nil, err
+	}
+	res, err := apply()
+	if err != nil || !r.paths.After(change, res) {
+		return res, err
+	}
+	if err := r.add(author, "", change); err != nil {
+		return nil, err
+	}
+	r.Exclusive, r.Sealed = r.Exclusive || exclusive, alone
+	r.save(r.tx)
+	return res, nil
+}
+
+func (r *Recorder) endsInterval(author string, c *tree.NameChange) (bool, error) {
+	if r.Sealed || r.Exclusive && r.Author != author || r.Records >= maxRecords || r.now-r.Began >= int64(meta.HistoryInterval) {
+		return true, nil
+	}
+	for _, path := range []string{c.Path, cmp.Or(c.OldPath, c.Path)} {
+		if last, err := r.lastRecord(truncate(path)); err != nil || last != nil && last.Author != author {
+			return true, err
+		}
+	}
+	return false, nil
+}
+
+// truncate keeps a path within the size of a key.
+func truncate(path string) string {
+	if len(path) <= meta.MaxPath {
+		return path
+	}
+	return path[:strings.LastIndexByte(path[:meta.MaxPath], '/')]
+}
+
+// lastRecord returns the last record of a path in the newest interval, or nil.
+func (r *Recorder) lastRecord(path string) (*record, error) {
+	last, known := r.last[path]
+	if known {
+		return last, nil
+	}
+	val, _, err := r.tx.Get(r.indexKey("", path, r.Last))
+	if err == nil {
+		last, err = r.indexedRecord(r.Last, path, val)
+	}
+	r.last[path] = last
+	return last, err
+}
+
+func (r *Recorder) indexedRecord(interval uint64, path string, indexValue []byte) (*record, error) {
+	if len(indexValue) == 0 {
+		return nil, nil
+	}
+	rec := new(record)
+	_, err := load(r.tx, r.recordKey(interval, path, binary.BigEndian.Uint32(indexValue)), rec)
+	return rec, err
+}
+
+func (r *Recorder) add(author, via string, c *tree.NameChange) error {
+	if r.Records == 0 {
+		r.Author, r.Began = author, r.now
+	} else if r.Author != author {
+		r.Author = ""
+	}
+	r.Changed = r.now
+	rec := record{Ino: c.Ino, Truncated: max(len(c.Path), len(c.OldPath)) > meta.MaxPath, TimelineEntry: meta.TimelineEntry{
+		Time: r.now, First: r.now, Author: author, Via: via, Op: c.Op, Dir: c.Dir,
+		Path: meta.RawPath(truncate(c.Path)), OldPath: meta.RawPath(truncate(c.OldPath)),
+	}}
+	if (c.Op == meta.Written || c.Op == meta.AttrsSet) && via == "" {
+		if joined, err := r.join(&rec); joined || err != nil {
+			return err
+		}
+	} else if c.Op == meta.Renamed {
+		departure := rec
+		departure.Departure = true
+		if err := r.append(&departure); err != nil {
+			return err
+		}
+	}
+	return r.append(&rec)
+}
+
+// join makes a write part of the file's last record, if that is in this interval. Otherwise it may supersede that.
+func (r *Recorder) join(rec *record) (joined bool, _ error) {
+	last, err := r.lastRecord(rec.path())
+	if last == nil || err != nil {
+		return false, cmp.Or(err, r.supersede(rec))
+	}
+	if last.Ino != rec.Ino || last.Op == meta.Renamed || last.Op == meta.Removed {
+		return false, nil
+	}
+	if upgrade := last.Op == meta.AttrsSet && rec.Op == meta.Written; upgrade || r.now-last.Time >= timePrecision {
+		r.Bytes -= r.put(r.Last, last)
+		if last.Time = r.now; upgrade {
+			last.Op = meta.Written
+		}
+		r.Bytes += r.put(r.Last, last)
+	}
+	return true, nil
+}
+
+func (r *Recorder) supersede(rec *record) error {
+	if rec.Op != meta.Written {
+		return nil
+	}
+	var interval uint64
+	var position []byte
+	err := r.tx.Scan(r.indexKey("", rec.path(), r.Last), r.indexKey("", rec.path(), r.First-1), func(key, val []byte) bool {
+		interval, position = intervalOf(key), append(position, val...)
+		return false
+	})
+	last, loadErr := r.indexedRecord(interval, rec.path(), position)
+	if err := cmp.Or(err, loadErr); err != nil || last == nil {
+		return err
+	}
+	if last.Op == meta.Written && last.Ino == rec.Ino && last.Author == rec.Author && last.Via == "" {
+		last.Superseded, rec.First = true, last.First
+		r.put(interval, last)
+	}
+	return nil
+}
+
+func intervalOf(indexKey []byte) uint64 { return ^binary.BigEndian.Uint64(indexKey[len(indexKey)-8:]) }
+
+// put returns the size of the pair.
+func (r *Recorder) put(interval uint64, rec *record) uint64 {
+	key, val := r.recordKey(interval, rec.path(), rec.position), wire.Marshal(nil, recordVersion, rec)
+	r.tx.Set(key, val)
+	return uint64(len(key) + len(val))
+}
+
+func (r *Recorder) append(rec *record) error {
+	r.Records++
+	r.Entries++
+	path := rec.path()
+	rec.position, r.last[path] = r.Records, rec
+	r.Bytes += r.put(r.Last, rec)
+	for _, author := range rec.indexedAuthors() {
+		var position []byte
+		if author == "" {
+			position = binary.BigEndian.AppendUint32(nil, rec.position)
+		}
+		r.tx.Set(r.indexKey(author, path, r.Last), position)
+		if err := r.indexAbove(author, path); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *record) indexedAuthors() []string {
+	if r.Via == "" {
+		return []string{"", r.Author}
+	}
+	return []string{"", r.Author, r.Via}
+}
+
+func parent(path string) string { return path[:strings.LastIndexByte(path, '/')] }
+
+// indexAbove adds the directories above a path to the index, up to the first that is there.
+func (r *Recorder) indexAbove(author, path string) error {
+	for path != "" {
+		if path = parent(path); r.indexed[[2]string{author, path}] {
+			break
+		}
+		r.indexed[[2]string{author, path}] = true
+		key := r.indexKey(author, path, r.Last)
+		if _, found, err := r.tx.Get(key); found || err != nil {
+			return err
+		}
+		r.tx.Set(key, []byte{})
+	}
+	return nil
+}
+
+// Patch is the changes in a page of a merge's patch, as the leader has planned them.
+type Patch struct {
+	Author, Via string
+	Changes     []tree.NameChange
+}
+
+// Wire codes the fields in order.
+func (p *Patch) Wire(c *wire.Coder) {
+	c.String(&p.Author)
+	c.String(&p.Via)
+	wire.List(c, &p.Changes, func(c *wire.Coder, x *tree.NameChange) {
+		c.String((*string)(&x.Op))
+		c.String(&x.Path)
+		c.String(&x.OldPath)
+		c.Bool(&x.Dir)
+	})
+}
+
+// BeginPatch must come before the first page of a patch is applied.
+func (r *Recorder) BeginPatch() error {
+	if r.Records == 0 {
+		return nil
+	}
+	return r.beginInterval()
+}
+
+// AddPatch records changes of the patch that has begun. No state within it is a moment.
+func (r *Recorder) AddPatch(p *Patch) error {
+	for i := range p.Changes {
+		if r.Records >= maxRecords {
+			m, err := r.moment(r.tx, r.Last)
+			if err := cmp.Or(err, layers.Retain(r.tx, layers.Point{Layer: r.Layer, Pin: m.Pin})); err != nil {
+				return err
+			}
+			m.Continues = true
+			r.addMoment(m)
+		}
+		if err := r.add(p.Author, p.Via, &p.Changes[i]); err != nil {
+			return err
+		}
+		r.Sealed = true
+	}
+	r.save(r.tx)
+	return nil
+}

@@ -1,0 +1,223 @@
+// Package timeline records who changed what in a drive, and keeps the states between the changes.
+// It is a pure function of the store. metaserver/SNAPSHOTS.md has the design.
+//
+// A moment is a pin of the drive's layer. An interval is the changes from one moment to the next,
+// and has the number of the first. In an interval, only one author changes each file.
+package timeline
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"sort"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+)
+
+// Prefix is the first byte of this package's keys. A kind and the drive follow.
+const Prefix = '#'
+
+const (
+	kindHead   = 'h' // -> Timeline
+	kindMoment = 'm' // number -> moment
+	kindRecord = 'r' // interval, path, 0, position -> record
+	kindIndex  = 'x' // hash of author and path, ^interval -> position of the path's last record, or 0
+)
+
+const recordVersion = 1
+
+// Timeline is the head record of a drive's history.
+type Timeline struct {
+	Drive meta.DriveID
+	Layer meta.LayerID
+	Keep  time.Duration // 0 while it is being deleted
+
+	// Intervals from First to Last can be read. Those from Freed to before First await deletion.
+	Freed, First, Last uint64
+	Expired            int64 // the time of the newest change that has expired
+	Shortened          int64
+	Entries, Bytes     uint64
+
+	// These describe the interval Last.
+	Began, Changed int64
+	Records        uint32
+	Author         string // of all its records, or ""
+	Exclusive      bool   // another author's change ends it
+	Sealed         bool   // any change ends it
+}
+
+// Wire codes the fields in order.
+func (t *Timeline) Wire(c *wire.Coder) {
+	wire.Uint(c, &t.Drive)
+	wire.Uint(c, &t.Layer)
+	for _, n := range []*int64{(*int64)(&t.Keep), &t.Expired, &t.Shortened, &t.Began, &t.Changed} {
+		c.I64(n)
+	}
+	for _, n := range []*uint64{&t.Freed, &t.First, &t.Last, &t.Entries, &t.Bytes} {
+		c.U64(n)
+	}
+	c.U32(&t.Records)
+	c.String(&t.Author)
+	c.Bool(&t.Exclusive)
+	c.Bool(&t.Sealed)
+}
+
+// moment is the state that the drive had from Changed until Taken.
+type moment struct {
+	Pin            layers.Pin
+	Changed, Taken int64
+	// Continues marks a further interval of one merge, which repeats the moment before that merge.
+	Continues bool
+}
+
+// Wire codes the fields in order.
+func (m *moment) Wire(c *wire.Coder) {
+	wire.Uint(c, &m.Pin)
+	c.I64(&m.Changed)
+	c.I64(&m.Taken)
+	c.Bool(&m.Continues)
+}
+
+// record is a change at one path. A rename has a record for each.
+type record struct {
+	meta.TimelineEntry
+	Ino        meta.Ino
+	Departure  bool // it is the record of a rename's OldPath
+	Superseded bool // a later interval continues these writes
+	Truncated  bool // the path is only a directory above the real one
+
+	position uint32 // in its interval, from 1
+}
+
+// Wire codes the fields in order.
+func (r *record) Wire(c *wire.Coder) {
+	c.I64(&r.Time)
+	c.I64(&r.First)
+	for _, s := range []*string{&r.Author, &r.Via, (*string)(&r.Op), (*string)(&r.Path), (*string)(&r.OldPath)} {
+		c.String(s)
+	}
+	wire.Uint(c, &r.Ino)
+	for _, b := range []*bool{&r.Dir, &r.Departure, &r.Superseded, &r.Truncated} {
+		c.Bool(b)
+	}
+	c.U32(&r.position)
+}
+
+// path is where the record is filed. That of the root is "".
+func (r *record) path() string {
+	if r.Departure {
+		return string(r.OldPath)
+	}
+	return string(r.Path)
+}
+
+func key(kind byte, drive meta.DriveID) []byte {
+	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 64), Prefix, kind), uint64(drive))
+}
+
+func (t *Timeline) momentKey(n uint64) []byte {
+	return binary.BigEndian.AppendUint64(key(kindMoment, t.Drive), n)
+}
+
+func (t *Timeline) recordsKey(interval uint64, path string) []byte {
+	return append(binary.BigEndian.AppendUint64(key(kindRecord, t.Drive), interval), path...)
+}
+
+func (t *Timeline) recordKey(interval uint64, path string, position uint32) []byte {
+	return binary.BigEndian.AppendUint32(t.recordsKey(interval, path+"\x00"), position)
+}
+
+// indexKey exists if an author, or with "" anybody, has changed something at or below a path in an interval.
+func (t *Timeline) indexKey(author, path string, interval uint64) []byte {
+	sum := sha256.Sum256([]byte(path + "\x00" + author))
+	return binary.BigEndian.AppendUint64(append(key(kindIndex, t.Drive), sum[:16]...), ^interval)
+}
+
+func load(v kv.View, key []byte, m wire.Message) (bool, error) {
+	val, ok, err := v.Get(key)
+	if err != nil || !ok {
+		return false, err
+	}
+	return true, wire.Unmarshal(slices.Clone(val), recordVersion, m)
+}
+
+func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil, recordVersion, m)) }
+
+func (t *Timeline) save(tx kv.Tx) { store(tx, key(kindHead, t.Drive), t) }
+
+// Find returns nil if nothing of the drive's history is stored.
+func Find(v kv.View, drive meta.DriveID) (*Timeline, error) {
+	t := new(Timeline)
+	if ok, err := load(v, key(kindHead, drive), t); !ok || err != nil {
+		return nil, err
+	}
+	return t, nil
+}
+
+// IsOn reports whether changes are recorded. t may be nil.
+func (t *Timeline) IsOn() bool { return t != nil && t.Keep > 0 }
+
+// All lists the timelines of a group, those that are being deleted included.
+func All(v kv.View) (list []*Timeline, _ error) {
+	var failed error
+	err := v.Scan([]byte{Prefix, kindHead}, []byte{Prefix, kindHead + 1}, func(_, val []byte) bool {
+		list = append(list, new(Timeline))
+		failed = wire.Unmarshal(slices.Clone(val), recordVersion, list[len(list)-1])
+		return failed == nil
+	})
+	return list, cmp.Or(err, failed)
+}
+
+func (t *Timeline) moment(v kv.View, n uint64) (m moment, _ error) {
+	ok, err := load(v, t.momentKey(n), &m)
+	if !ok && err == nil {
+		err = errs.E("history", errs.Corrupt, fmt.Sprintf("drive %d has no moment %d", t.Drive, n), nil)
+	}
+	return m, err
+}
+
+// search returns the first readable moment for which found holds, or Last+1.
+func (t *Timeline) search(v kv.View, found func(moment) bool) (n uint64, err error) {
+	i := sort.Search(int(t.Last+1-t.First), func(i int) bool {
+		m, readErr := t.moment(v, t.First+uint64(i))
+		err = cmp.Or(err, readErr)
+		return err != nil || found(m)
+	})
+	return t.First + uint64(i), err
+}
+
+// Pins returns a pin for each reference that the timeline holds.
+func (t *Timeline) Pins(v kv.View) (pins []layers.Point, _ error) {
+	var m moment
+	var failed error
+	err := v.Scan(t.momentKey(t.Freed), t.momentKey(t.Last+1), func(_, val []byte) bool {
+		failed = wire.Unmarshal(val, recordVersion, &m)
+		pins = append(pins, layers.Point{Layer: t.Layer, Pin: m.Pin})
+		return failed == nil
+	})
+	return pins, cmp.Or(err, failed)
+}
+
+// Status describes a timeline that is on.
+func (t *Timeline) Status(v kv.View) (meta.TimelineStatus, error) {
+	first, err := t.moment(v, t.First)
+	return meta.TimelineStatus{Keep: t.Keep, Start: first.Changed, Shortened: t.Shortened, Entries: t.Entries, LogBytes: t.Bytes}, err
+}
+
+// scanRecords calls fn for the records in a range of keys, until it returns false.
+func scanRecords(v kv.View, lo, hi []byte, fn func(r *record, size int) bool) error {
+	var failed error
+	err := v.Scan(lo, hi, func(key, val []byte) bool {
+		r := new(record)
+		failed = wire.Unmarshal(slices.Clone(val), recordVersion, r)
+		return failed == nil && fn(r, len(key)+len(val))
+	})
+	return cmp.Or(err, failed)
+}

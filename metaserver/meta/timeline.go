@@ -1,0 +1,114 @@
+package meta
+
+import (
+	"cmp"
+	"time"
+)
+
+// Calls for the history of a drive. They need ClusterV4, and go to the leader of the drive's group.
+const (
+	CallSetHistory = "SetHistory" // SetHistoryCall -> Empty
+	CallTimeline   = "Timeline"   // TimelineCall -> TimelineReply
+	CallRevert     = "Revert"     // RevertCall -> MergeReply
+)
+
+// HistoryInterval is the longest time between two states that a drive's history keeps.
+const HistoryInterval = 5 * time.Second
+
+// LabelAuthor is the token label that names the author of changes, as in "host/NAME".
+const LabelAuthor = "agentdrive/author"
+
+// Author returns the name under which the changes of the token's sessions are recorded.
+func (x *TokenFacts) Author() string {
+	if name := cmp.Or(x.Labels[LabelWorkload], x.Labels[LabelAuthor]); name != "" {
+		return name
+	}
+	return "token/" + x.ID.String()
+}
+
+// SetHistoryCall sets how long a drive keeps its history. 0 turns it off, and deletes it.
+type SetHistoryCall struct {
+	Group uint32
+	Drive DriveID
+	Keep  time.Duration
+}
+
+// TimelineStatus describes the history of a drive. Times are Unix nanoseconds.
+type TimelineStatus struct {
+	Keep      time.Duration
+	Start     int64  // of the oldest state
+	Shortened int64  `json:",omitempty"` // when a full disk last expired it early
+	Entries   uint64 // stored ones
+	LogBytes  uint64
+	DataBytes uint64 `json:",omitempty"` // with HistoryCall.Usage: file data that nothing else keeps
+}
+
+// Selection chooses changes from a drive's history. A zero field chooses all.
+type Selection struct {
+	By    string  `json:",omitempty"` // the Author or Via of an entry
+	Since int64   `json:",omitempty"` // Unix nanoseconds
+	Path  RawPath `json:",omitempty"` // a file or directory tree, from the root of the drive
+	// Root is the subtree that the caller may see, which must contain Path.
+	Root RawPath `json:",omitempty"`
+}
+
+// Limits of TimelineCall.Limit.
+const (
+	DefaultTimelinePage = 100
+	MaxTimelinePage     = 1000
+)
+
+// TimelineCall asks for a page of a drive's history. The first waits for mounts to flush, except with a Token.
+type TimelineCall struct {
+	Group uint32
+	Drive DriveID
+	Selection
+	Limit  int    `json:",omitempty"`
+	Cursor string `json:",omitempty"` // valid on every leader
+	// Token authorizes a caller without the cluster key, and decides Root.
+	Token string `json:",omitempty"`
+}
+
+// TimelineReply has entries, newest first. A page that is not the last may be short, or empty.
+type TimelineReply struct {
+	Entries []TimelineEntry
+	Cursor  string `json:",omitempty"` // empty on the last page
+	Start   int64  // of the history
+}
+
+// TimelineEntry is one change, or several writes of one author to one file.
+type TimelineEntry struct {
+	Time    int64 // of the last write; Unix nanoseconds
+	First   int64 // of the first
+	Author  string
+	Via     string   `json:",omitempty"` // "merge/FORK", "update/PARENT", "rollback/SNAPSHOT", "undo/AUTHOR" or "restore"
+	Op      ChangeOp // Renamed has both paths
+	Path    RawPath
+	OldPath RawPath `json:",omitempty"`
+	Dir     bool    `json:",omitempty"`
+}
+
+// RevertCall undoes the selected changes or, with At, returns Path to its state at that time.
+// MergeReply.Moment is then the time of that state, and otherwise the start of the history.
+type RevertCall struct {
+	Group uint32
+	Drive DriveID
+	Selection
+	At int64 `json:",omitempty"` // Unix nanoseconds
+
+	// In a conflict, ours is the present state, and theirs the one without the selected changes.
+	Prefer       MergeSide `json:",omitempty"`
+	Ours, Theirs []RawPath `json:",omitempty"`
+
+	DryRun  bool   `json:",omitempty"`
+	Force   bool   `json:",omitempty"` // also replace files that are in use
+	Request uint64 `json:",omitempty"` // random, to recognize a repeated call
+	Author  string `json:",omitempty"`
+}
+
+// PastFile is one side of a PathChange from a drive's history, for ReadFileCall.
+type PastFile struct {
+	Pin  uint64 `json:",omitempty"`
+	Ino  Ino    `json:",omitempty"`
+	Data []byte `json:",omitempty"` // without Ino: the content, which no version of the drive has had
+}

@@ -1,0 +1,172 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+// timelineService answers the calls for the history of drives.
+type timelineService struct{ replicas *replicaSet }
+
+func (s *timelineService) host(group uint32) (*host, error) {
+	h, err := s.replicas.led(group)
+	if err == nil && h.clusterVersion() < meta.ClusterV4 {
+		return nil, errOldCluster("a drive's history needs", meta.ClusterV4)
+	}
+	return h, err
+}
+
+func (s *timelineService) setHistory(ctx context.Context, q *meta.SetHistoryCall) (*meta.Empty, error) {
+	if _, err := s.host(q.Group); err != nil {
+		return nil, err
+	}
+	return s.replicas.inGroup(ctx, q.Group, &state.SetHistory{Drive: q.Drive, Keep: q.Keep})
+}
+
+func (s *timelineService) read(ctx context.Context, q *meta.TimelineCall) (*meta.TimelineReply, error) {
+	h, err := s.host(q.Group)
+	if err != nil {
+		return nil, err
+	}
+	view, withToken := s.replicas.confirmed(ctx, q.Group), q.Token != "" || !rpc.HoldsKey(ctx)
+	if !withToken && q.Cursor == "" { // a token must not make others flush at will
+		view = s.replicas.flushed(ctx, q.Group, meta.Version{Drive: q.Drive})
+	}
+	return read(view, func(v kv.View) (*meta.TimelineReply, error) {
+		if withToken {
+			if err := limitToToken(v, h.guard, q); err != nil {
+				return nil, err
+			}
+		}
+		t, err := state.TimelineOf(v, q.Drive)
+		if err != nil {
+			return nil, err
+		}
+		return t.Read(v, q)
+	})
+}
+
+func limitToToken(v kv.View, g *guard, q *meta.TimelineCall) error {
+	unchecked, _, err := capability.Parse(q.Token)
+	if err != nil {
+		return err
+	}
+	k, err := g.checkToken(&meta.Capability{Drive: q.Drive, Path: unchecked.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)})
+	if err != nil {
+		return err
+	}
+	q.Root = meta.RawPath(k.Path)
+	return state.CheckRevoked(v, q.Drive, new(factsOf(&k)))
+}
+
+func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta.MergeReply, error) {
+	h, err := s.host(q.Group)
+	if err != nil {
+		return nil, err
+	}
+	o := tree.MergeOptions{
+		MergeOptions: meta.MergeOptions{Ours: q.Ours, Theirs: q.Theirs}, Prefer: q.Prefer, Fork: "undo", Revert: q,
+		Author: q.Author, Via: "undo/" + q.By, Contents: tree.NewMergeContents(&blockReader{ctx: ctx, host: h}),
+	}
+	if q.At != 0 {
+		o.Via = "restore"
+	}
+	if err := cmp.Or(checkRevert(q, h.clock.Now()), checkSide(q.Prefer), checkAuthor(q.Author), checkAuthor(q.By), o.Normalize()); err != nil {
+		return nil, err
+	}
+	own := meta.Version{Drive: q.Drive}
+	if !q.DryRun {
+		return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: own, Request: q.Request}, o, q.Force, "")
+	}
+	reply, err := readBy(s.replicas.flushed(ctx, q.Group, own), state.PreviewRevert, o)
+	return &reply, err
+}
+
+// clockTolerance is how far the clock of a caller may be ahead.
+const clockTolerance = time.Minute
+
+func checkRevert(q *meta.RevertCall, now time.Time) error {
+	invalid := func(text, hint string) error { return errs.E("", errs.Invalid, text, nil).WithHint(hint) }
+	switch {
+	case (q.By == "") == (q.At == 0):
+		return invalid("an undo needs an author, and a restore needs a time", "give one of the two")
+	case q.At != 0 && q.Path == "":
+		return invalid("a restore needs a path", "give / for the whole drive")
+	case max(q.At, q.Since) > now.Add(clockTolerance).UnixNano():
+		return invalid("the time lies in the future", "it is "+now.UTC().Format(time.RFC3339)+" on the server; check the time zone")
+	}
+	return nil
+}
+
+func checkAuthor(name string) error {
+	if len(name) > 2*capability.MaxLabel {
+		return errs.E("", errs.TooBig, fmt.Sprintf("the author %.40q has more than %d bytes", name, 2*capability.MaxLabel), nil)
+	}
+	return nil
+}
+
+// earlyExpiryPause gives freed space time to show, before a full disk takes more of the history.
+const earlyExpiryPause = 10 * time.Second
+
+// historyExpirer frees the expired history of a group's drives.
+type historyExpirer struct {
+	h          *host
+	nearlyFull func() bool
+	lastEarly  time.Time
+}
+
+func (e *historyExpirer) pass() error {
+	list, err := read(e.h.view, timeline.All)
+	now := e.h.clock.Now()
+	early := len(list) > 0 && now.Sub(e.lastEarly) >= earlyExpiryPause && e.nearlyFull()
+	if early {
+		e.lastEarly = now
+	}
+	for _, t := range list {
+		err = errors.Join(err, e.expire(t, now, early && t.IsOn() && t.Entries > 0))
+	}
+	return err
+}
+
+// expire takes the older half of the history if it is early.
+func (e *historyExpirer) expire(t *timeline.Timeline, now time.Time, early bool) error {
+	op := state.ExpireHistory{Drive: t.Drive, Before: now.Add(-t.Keep).UnixNano(), Early: early}
+	if early {
+		status, err := read(e.h.view, t.Status)
+		if err != nil {
+			return nil // it has changed meanwhile, or the next pass reports it
+		}
+		op.Before = max(op.Before, status.Start+(now.UnixNano()-status.Start)/2)
+		e.h.log.Warn("a disk is nearly full; expiring history early", "drive", uint64(t.Drive), "before", time.Unix(0, op.Before))
+	}
+	for start := time.Now(); time.Since(start) < time.Second; { // then other drives get their turn
+		needed, err := read(e.h.view, func(v kv.View) (bool, error) {
+			t, err := timeline.Find(v, op.Drive)
+			if t == nil {
+				return false, err
+			}
+			return t.NeedsExpiry(v, op.Before)
+		})
+		if needed && err == nil {
+			_, err = e.h.submit(e.h.tasks, new(op))
+		}
+		if errs.Is(err, errs.Unavailable) { // a merge is in progress
+			return nil
+		} else if !needed || err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,201 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"fmt"
+	"slices"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// expiryBudget bounds the records of a history that one entry deletes.
+const expiryBudget = 1024
+
+// SetHistory is meta.SetHistoryCall. The leader first has all mounts flush.
+type SetHistory struct {
+	Drive meta.DriveID
+	Keep  time.Duration
+}
+
+// Wire codes the fields in order.
+func (x *SetHistory) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	c.I64((*int64)(&x.Keep))
+}
+
+func (x *SetHistory) barriers() (flush, recall meta.DriveID) { return x.Drive, 0 }
+
+func (x *SetHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	d, err := LiveDrive(tx, x.Drive)
+	if err := cmp.Or(err, CheckNotMerging(tx, x.Drive)); err != nil {
+		return nil, err
+	}
+	if x.Keep < 0 || meta.IsHiddenDrive(d.Name) {
+		return nil, errs.E("", errs.Invalid, "a history needs a drive that is no volume, and a time that is not negative", nil)
+	}
+	return nil, timeline.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID, Name: d.Name}, x.Keep, st.Now)
+}
+
+// ExpireHistory gives up the changes of a drive from before a time, and deletes some of what has expired.
+type ExpireHistory struct {
+	Drive  meta.DriveID
+	Before int64
+	Early  bool // because a disk is nearly full
+}
+
+// Wire codes the fields in order.
+func (x *ExpireHistory) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	c.I64(&x.Before)
+	c.Bool(&x.Early)
+}
+
+func (x *ExpireHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	t, err := timeline.Find(tx, x.Drive)
+	if err := cmp.Or(err, CheckNotMerging(tx, x.Drive)); err != nil || t == nil { // a patch may name its blocks
+		return nil, err
+	}
+	return nil, t.Expire(tx, x.Before, st.Now, x.Early, expiryBudget)
+}
+
+// dropHistory leaves to the leader what one entry cannot delete.
+func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
+	if m.version < meta.ClusterV4 {
+		return nil
+	}
+	if err := timeline.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID}, 0, st.Now); err != nil {
+		return err
+	}
+	_, err := (&ExpireHistory{Drive: d.ID}).apply(m, tx, st)
+	return err
+}
+
+// recorded runs apply, which executes op, and adds that to the drive's history if it has one.
+func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func() (meta.Result, error)) (meta.Result, error) {
+	if m.version < meta.ClusterV4 {
+		return apply()
+	}
+	r, known := m.recorders[s.Drive]
+	if !known {
+		t, err := timeline.Find(tx, s.Drive)
+		if err != nil {
+			return nil, err
+		} else if t.IsOn() {
+			r = timeline.NewRecorder(tx, t, m.now)
+		}
+		m.recorders[s.Drive] = r
+	}
+	if r == nil {
+		return apply()
+	}
+	return r.Execute(s.Token.Author(), op, apply)
+}
+
+// keyPatchHistory is the key of a patch's records for the history. It is never stored.
+func keyPatchHistory() []byte { return []byte{timeline.Prefix} }
+
+// patchChanges is how many changes one such record has.
+const patchChanges = 16
+
+// emitChanges returns tree.PatchOptions.Changes, or nil if the drive keeps no history.
+func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, emit func(key, val []byte) error) (func([]tree.NameChange) error, error) {
+	t, err := timeline.Find(v, drive)
+	if !t.IsOn() {
+		return nil, err
+	}
+	return func(all []tree.NameChange) error {
+		for changes := range slices.Chunk(all, patchChanges) {
+			p := timeline.Patch{Author: cmp.Or(o.Author, "unknown"), Via: cmp.Or(o.Via, "merge"), Changes: changes}
+			if err := emit(keyPatchHistory(), wire.Marshal(nil, recordVersion, &p)); err != nil {
+				return err
+			}
+		}
+		return nil
+	}, nil
+}
+
+// recordPatch removes a page's records for the history, and carries them out. They precede all that changes a file.
+func (x *Merge) recordPatch(tx kv.Tx, st tree.Stamp, page *StagePatch) error {
+	if st.Version < meta.ClusterV4 {
+		return nil
+	}
+	t, err := timeline.Find(tx, x.Drive)
+	if !t.IsOn() {
+		return err
+	}
+	r := timeline.NewRecorder(tx, t, st.Now)
+	if x.Advanced == 0 {
+		err = r.BeginPatch()
+	}
+	for ; err == nil && len(page.Records) > 0 && bytes.Equal(page.Records[0].Key, keyPatchHistory()); page.Records = page.Records[1:] {
+		var p timeline.Patch
+		if err = decode(page.Records[0].Value, &p); err == nil {
+			err = r.AddPatch(&p)
+		}
+	}
+	return err
+}
+
+// TimelineOf returns the history of a drive, or errs.Invalid if it keeps none.
+func TimelineOf(v kv.View, drive meta.DriveID) (*timeline.Timeline, error) {
+	d, driveErr := LiveDrive(v, drive)
+	t, err := timeline.Find(v, drive)
+	if err = cmp.Or(driveErr, err); err == nil && !t.IsOn() {
+		err = errs.E("", errs.Invalid, fmt.Sprintf("drive %q keeps no history", d.Name), nil).
+			WithHint(fmt.Sprintf("record later changes with: agentdrive drive set %s --history 7d", d.Name))
+	}
+	return t, err
+}
+
+// revertOf returns what a call reverts, and meta.MergeReply.Moment.
+func revertOf(v kv.View, q *meta.RevertCall) (*tree.Revert, int64, error) {
+	t, err := TimelineOf(v, q.Drive)
+	if err != nil {
+		return nil, 0, err
+	} else if q.At != 0 {
+		return t.StateAt(v, q.Selection, q.At)
+	}
+	status, statusErr := t.Status(v)
+	revert, err := t.Steps(v, q.Selection)
+	if err = cmp.Or(statusErr, err); err == nil && len(revert.Steps) == 0 {
+		err = errs.E("", errs.NotExist, fmt.Sprintf("the history has no such changes by %.100q", q.By), nil).WithHint("`agentdrive drive log` lists the changes and their authors")
+	}
+	return revert, status.Start, err
+}
+
+func diffOfAuthor(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]meta.PathChange, error) {
+	if q.From != (meta.Version{}) || q.To.Snapshot != "" || q.Parent {
+		return nil, errs.E("", errs.Invalid, "an author's changes are those of one drive", nil).WithHint("name the drive alone")
+	}
+	t, timelineErr := TimelineOf(v, q.To.Drive)
+	head, err := spaceOf(v, q.To)
+	if err := cmp.Or(timelineErr, err); err != nil {
+		return nil, err
+	}
+	revert, err := t.Steps(v, meta.Selection{By: q.By, Since: q.Since, Path: q.Path, Root: q.Root})
+	if err != nil {
+		return nil, err
+	}
+	return revert.Diff(v, head, q, contents)
+}
+
+// pastFile returns the version that has a file of a diff by author, and its attributes.
+func pastFile(v kv.View, head tree.Space, f *meta.PastFile) (tree.Space, meta.Attr, error) {
+	at := tree.Space{Layer: head.Layer, Pin: layers.Pin(f.Pin)}
+	if alive, err := layers.HasPin(v, layers.Point{Layer: at.Layer, Pin: at.Pin}); err != nil || !alive && at.Pin != 0 {
+		return at, meta.Attr{}, cmp.Or[error](err, errs.E("", errs.Range, "that version has expired", nil).WithHint("start the diff again"))
+	}
+	res, err := at.Read(v, &meta.GetAttr{Ino: f.Ino})
+	if err != nil {
+		return at, meta.Attr{}, err
+	}
+	return at, res.(*meta.AttrResult).Attr, nil
+}

@@ -1,0 +1,212 @@
+package tree
+
+import (
+	"cmp"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// NameChange is what an operation or a patch does at a path. The path of the root is "".
+type NameChange struct {
+	Op            meta.ChangeOp
+	Path, OldPath string
+	Dir           bool
+	Ino           meta.Ino
+	Linked        bool // it changes a file that has other names too
+
+	opens bool // it may find the name in use, and change nothing
+}
+
+// PathFinder describes operations by path. It must be told of each operation on its drive, before and after.
+type PathFinder struct {
+	side
+	dirs  map[meta.Ino]string
+	files map[meta.Ino]string // those that have been created, with one name
+}
+
+// NewPathFinder takes the head of a layered drive.
+func NewPathFinder(v kv.View, s Space) *PathFinder {
+	return &PathFinder{s.side(v), map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}}
+}
+
+// Before returns what op will change if it succeeds, or nil if that has no name.
+func (f *PathFinder) Before(op meta.Op) (*NameChange, error) {
+	c, err := f.describe(op)
+	if errs.Is(err, errs.Stale) || errs.Is(err, errs.NotExist) {
+		return nil, nil
+	}
+	return c, err
+}
+
+func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
+	desc := meta.Describe(op)
+	switch op := op.(type) {
+	case *meta.Make:
+		if op.Unnamed() {
+			return nil, nil
+		}
+		c, err := f.at(meta.Created, op.Parent, op.Name)
+		c.opens = true
+		return c, err
+	case *meta.Link:
+		clear(f.files)
+		return f.at(meta.Created, op.Parent, op.Name)
+	case *meta.Unlink, *meta.Rmdir:
+		clear(f.files)
+		c, err := f.at(meta.Removed, desc.Names[0].Dir, desc.Names[0].Name)
+		c.Dir = op.Kind() == meta.KindRmdir
+		return c, err
+	case *meta.Rename:
+		clear(f.files)
+		return f.describeRename(op)
+	}
+	c := &NameChange{Op: meta.Written}
+	if set, ok := op.(*meta.SetAttr); desc.Access == meta.ChangesAttributes && !(ok && set.Set&meta.SetSize != 0) {
+		c.Op = meta.AttrsSet
+	} else if desc.Access != meta.ChangesContent && !ok {
+		return nil, nil
+	}
+	c.Ino = desc.Inodes[0]
+	if path, known := f.files[c.Ino]; known {
+		c.Path = path
+		return c, nil
+	}
+	n, err := f.inode(f.v, c.Ino)
+	if err == nil {
+		c.Dir, c.Linked = n.IsDir(), !n.IsDir() && n.Nlink > 1
+		c.Path, err = f.pathOfInode(n)
+	}
+	return c, err
+}
+
+func (f *PathFinder) describeRename(op *meta.Rename) (*NameChange, error) {
+	from, fromErr := f.at(meta.Renamed, op.OldParent, op.OldName)
+	c, err := f.at(meta.Renamed, op.NewParent, op.NewName)
+	if err := cmp.Or(fromErr, err); err != nil || from.Path == c.Path {
+		return nil, err
+	}
+	moved, _, movedErr := f.entry(f.v, op.OldParent, op.OldName)
+	replaced, _, err := f.entry(f.v, op.NewParent, op.NewName)
+	c.OldPath, c.Dir = from.Path, moved.Type == meta.ModeDir || replaced.Type == meta.ModeDir
+	return c, cmp.Or(movedErr, err)
+}
+
+func (f *PathFinder) at(op meta.ChangeOp, dir meta.Ino, name string) (*NameChange, error) {
+	above, err := f.pathOfDir(dir)
+	return &NameChange{Op: op, Path: above + "/" + name}, err
+}
+
+// After completes c with the result of its operation, and reports whether that has changed anything.
+func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
+	if c.Op == meta.Renamed && c.Dir {
+		f.dirs = map[meta.Ino]string{meta.RootIno: ""}
+	}
+	made, ok := res.(*meta.EntryResult)
+	if !ok {
+		return true
+	}
+	c.Ino, c.Dir = made.Attr.Ino, made.Attr.IsDir()
+	if c.opens && made.Created && !c.Dir {
+		f.files[c.Ino] = c.Path
+	}
+	return made.Created || !c.opens
+}
+
+func (f *PathFinder) pathOfDir(dir meta.Ino) (string, error) {
+	if path, known := f.dirs[dir]; known {
+		return path, nil
+	}
+	n, err := f.inode(f.v, dir)
+	if err != nil {
+		return "", err
+	}
+	path, err := f.pathOfInode(n)
+	if err == nil && n.IsDir() {
+		f.dirs[dir] = path
+	}
+	return path, err
+}
+
+// pathOfInode returns one of the paths of n, or errs.NotExist. Only a hard link, or an inode from
+// before cluster version 3, may need a scan of its directory.
+func (f *PathFinder) pathOfInode(n *inode) (string, error) {
+	if n.Ino == meta.RootIno {
+		return "", nil
+	}
+	located := *n
+	var name string
+	var err error
+	if located.Parent, err = f.ParentOf(f.v, n.Ino); n.Nlink > 0 && err == nil {
+		name, err = f.nameIn(&located)
+	}
+	if name == "" || err != nil {
+		return "", cmp.Or[error](err, errs.E("tree.path", errs.NotExist, "the inode has no name", nil))
+	}
+	above, err := f.pathOfDir(located.Parent)
+	return above + "/" + name, err
+}
+
+// nameIn returns a name of n in n.Parent.
+func (s side) nameIn(n *inode) (string, error) {
+	name, err := s.hintedName(s.v, n)
+	if name == "" && err == nil {
+		err = s.Names(s.v, n.Parent, func(candidate string, ino meta.Ino) bool {
+			if ino == n.Ino {
+				name = candidate
+			}
+			return name == ""
+		})
+	}
+	return name, err
+}
+
+// namedInode is a name that a patch gives to an inode, or takes from it.
+type namedInode struct {
+	*patchedInode
+	path  string
+	given bool
+}
+
+// changes describes the patch by path, in an order in which a program could have made it.
+func (b *patchBuilder) changes() (list []NameChange) {
+	taken, given, departed := map[string]*patchedInode{}, map[string]*patchedInode{}, map[*patchedInode]string{}
+	for _, n := range b.named {
+		if n.given {
+			given[n.path] = n.patchedInode
+		} else {
+			taken[n.path] = n.patchedInode
+		}
+	}
+	for _, n := range b.named {
+		if !n.given && given[n.path] == nil && len(n.links) == 1 && n.old != nil && !n.old.isLinked() {
+			departed[n.patchedInode] = n.path
+		}
+	}
+	for _, n := range b.named {
+		c := NameChange{Op: meta.Written, Path: n.path, Dir: cmp.Or(n.source, n.old).IsDir()}
+		switch {
+		case !n.given && (given[n.path] != nil || departed[n.patchedInode] == n.path):
+			continue
+		case !n.given:
+			c.Op = meta.Removed
+		case departed[n.patchedInode] != "":
+			c.Op, c.OldPath = meta.Renamed, departed[n.patchedInode]
+		case taken[n.path] == nil:
+			c.Op = meta.Created
+		case taken[n.path] != n.patchedInode:
+		case n.source == nil || sameState(n.old, n.source):
+			continue
+		case sameContent(&n.old.inode, &n.source.inode):
+			c.Op = meta.AttrsSet
+		}
+		list = append(list, c)
+	}
+	for _, d := range b.directories {
+		if !sameAttributes(d.ours, d.theirs) {
+			list = append(list, NameChange{Op: meta.AttrsSet, Path: d.path, Dir: true})
+		}
+	}
+	return list
+}

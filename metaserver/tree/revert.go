@@ -1,0 +1,307 @@
+package tree
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/fileunit"
+	"agentdrive/metaserver/meta"
+)
+
+// An undo is a merge. Its base and theirs are overlays of the state before the first selected change.
+// The base gets all those changes. Where others have changed the same name in between, both sides
+// get their change too. The merge then brings in all else that others have done, as our changes.
+
+// Revert replaces the Base and Theirs of a Merge.
+type Revert struct {
+	Path  string       // that the changes were selected by; "" is the root
+	Steps []RevertStep // to undo, oldest first
+	From  *Space       // instead of Steps: the version from which Path is restored
+}
+
+// RevertStep is the changes at Paths from one version to another. Nobody else has changed those paths
+// between the two, and no directory above them was renamed except as a part of the step.
+type RevertStep struct {
+	Before, After Space
+	Paths         []string
+}
+
+// namePlace is a name in a directory.
+type namePlace struct {
+	dir  meta.Ino
+	name string
+}
+
+// replayer builds the sides of an undo. They give a directory the same number. It keeps its first error.
+type replayer struct {
+	unitMerger
+	numbers map[meta.Ino]meta.Ino // of the directories that are newer than the sides' version, by inode
+	inodes  map[meta.Ino]meta.Ino // the reverse
+	// displaced has the directories whose name others have given to something else.
+	displaced []meta.Ino
+	// earlierConflicts has, by path, whether the undo wins against a change between the selected ones.
+	earlierConflicts map[string]bool
+}
+
+func (p *MergePlan) startRevert(r *Revert) *replayer {
+	start := p.ours.Space
+	if len(r.Steps) > 0 {
+		start = r.Steps[0].Before
+	}
+	p.revert, p.base, p.theirs, p.linkPlan = r, start.side(p.ours.raw), start.side(p.ours.raw), newLinkPlan()
+	p.theirs.overlay.numbering = p.base.overlay.numbering
+	u := &replayer{unitMerger: unitMerger{MergePlan: p}, numbers: map[meta.Ino]meta.Ino{}, inodes: map[meta.Ino]meta.Ino{}, earlierConflicts: map[string]bool{}}
+	if r.From != nil {
+		u.restore(r.From.side(p.ours.raw), r.Path)
+	}
+	for i := 0; i < len(r.Steps) && u.err == nil; i++ {
+		u.replay(r.Steps[i])
+	}
+	for i := 0; i < len(u.displaced); i++ {
+		u.findDirectory(u.ours, u.directory(u.ours, cmp.Or(u.inodes[u.displaced[i]], u.displaced[i])))
+	}
+	return u
+}
+
+// directory returns nil unless the inode is a directory with a name.
+func (u *replayer) directory(s side, ino meta.Ino) *comparedFile {
+	f, err := s.file(ino)
+	if !errs.Is(err, errs.Stale) {
+		u.fail(err)
+	}
+	if !f.isDir() || f.Nlink == 0 {
+		return nil
+	}
+	return f
+}
+
+func (u *replayer) at(s side, p namePlace) *comparedFile {
+	return u.find(s, u.directory(s, p.dir), p.name)
+}
+
+// changedName is a name of a step. Its directory is an inode of the step's versions.
+type changedName struct {
+	namePlace
+	path          string
+	before, after *comparedFile
+	number        meta.Ino // of the directory, if it existed before
+}
+
+func (u *replayer) changedNames(before, after side, paths []string) (list []*changedName) {
+	seen := map[namePlace]bool{}
+	for _, files := range []*pathCache{newPathCache(before), newPathCache(after)} {
+		for _, path := range paths {
+			i := strings.LastIndexByte(path, '/')
+			dir, err := files.resolve(path[:max(i, 0)])
+			if u.fail(err); i < 0 || !dir.isDir() || seen[namePlace{dir.Ino, path[i+1:]}] {
+				continue
+			}
+			at := namePlace{dir.Ino, path[i+1:]}
+			seen[at], list = true, append(list, &changedName{namePlace: at, path: path, before: u.at(before, at), after: u.at(after, at)})
+		}
+	}
+	slices.SortStableFunc(list, func(a, b *changedName) int {
+		return cmp.Compare(strings.Count(a.path, "/"), strings.Count(b.path, "/"))
+	})
+	return list
+}
+
+func (u *replayer) replay(step RevertStep) {
+	before, after := step.Before.side(u.ours.raw), step.After.side(u.ours.raw)
+	if slices.Contains(step.Paths, "") {
+		u.takeOthersAttributes("", meta.RootIno, u.directory(before, meta.RootIno))
+		u.base.overlay.setAttributes(meta.RootIno, u.directory(u.base, meta.RootIno), u.directory(after, meta.RootIno))
+	}
+	names, found := u.changedNames(before, after, step.Paths), map[meta.Ino]meta.Ino{}
+	for _, n := range names {
+		if _, known := found[n.dir]; !known {
+			found[n.dir] = u.findDirectory(before, u.directory(before, n.dir))
+		}
+		if n.number = found[n.dir]; n.number != 0 {
+			if dir := u.takeOthers(n.path, namePlace{n.number, n.name}, before, n.before); dir != 0 {
+				u.takeOthersAttributes(n.path, dir, n.before)
+			}
+		}
+	}
+	for _, n := range slices.Backward(names) {
+		if n.before == nil || n.after != nil && n.after.Ino == n.before.Ino {
+			continue
+		}
+		at := namePlace{n.number, n.name}
+		if dir := u.at(u.base, at); dir.isDir() && u.directory(after, n.before.Ino) == nil {
+			u.removeOthers(n.path, dir, "") // it was empty
+		}
+		u.base.overlay.put(at, 0)
+	}
+	for _, n := range names {
+		if n.after != nil {
+			if n.number == 0 {
+				n.number = u.findDirectory(after, u.directory(after, n.dir))
+			}
+			u.addToBase(namePlace{n.number, n.name}, after, n.after)
+		}
+	}
+}
+
+// addToBase applies a selected change.
+func (u *replayer) addToBase(at namePlace, from side, f *comparedFile) {
+	if !f.isDir() {
+		u.base.overlay.put(at, u.base.overlay.number(baseFile{from.point(), f.Ino}))
+		return
+	}
+	number := u.numberOf(f)
+	if number == 0 {
+		number = u.madeAgain(at, f)
+	}
+	number = u.newDirectory(from, f, number)
+	u.base.overlay.put(at, number)
+	u.base.overlay.setAttributes(number, u.directory(u.base, number), f)
+}
+
+// madeAgain lets a new directory stand for the one that a selected change has removed there. It returns 0 if there is none.
+func (u *replayer) madeAgain(at namePlace, dir *comparedFile) meta.Ino {
+	if removed := u.at(u.theirs, at); removed.isDir() && u.placeOf(u.base, removed.Ino).dir == 0 {
+		return u.identify(dir, removed.Ino)
+	}
+	return 0
+}
+
+// numberOf returns 0 for a directory that the sides do not know.
+func (u *replayer) numberOf(dir *comparedFile) meta.Ino {
+	if u.numbers[dir.Ino] == 0 && u.directory(u.base, dir.Ino) != nil {
+		return dir.Ino
+	}
+	return u.numbers[dir.Ino]
+}
+
+func (u *replayer) identify(dir *comparedFile, number meta.Ino) meta.Ino {
+	u.numbers[dir.Ino], u.inodes[number] = number, dir.Ino
+	return number
+}
+
+// newDirectory returns the number of an empty copy of a directory, unless that has a number already.
+func (u *replayer) newDirectory(from side, dir *comparedFile, number meta.Ino) meta.Ino {
+	if number != 0 {
+		return number
+	}
+	return u.identify(dir, u.base.overlay.emptyCopy(baseFile{from.point(), dir.Ino}))
+}
+
+// placeOf returns where a side has a directory, or zero.
+func (u *replayer) placeOf(s side, number meta.Ino) namePlace {
+	at, moved := s.overlay.places[number]
+	if !moved && number < firstEarlier && number != meta.RootIno {
+		n, err := s.inode(s.v, number)
+		if u.fail(err); err == nil {
+			at.dir = n.Parent
+			at.name, err = s.nameIn(n)
+			u.fail(err)
+		}
+	}
+	if f := u.at(s, at); f == nil || f.Ino != number {
+		return namePlace{}
+	}
+	return at
+}
+
+// findDirectory returns the number of a version's directory, or 0 for nil. It first applies what
+// others have done to the path.
+func (u *replayer) findDirectory(from side, dir *comparedFile) meta.Ino {
+	if dir == nil {
+		return 0
+	}
+	path, err := from.directoryPath(from.v, dir.Ino)
+	u.fail(err)
+	number, f, above := meta.RootIno, u.directory(from, meta.RootIno), ""
+	for _, name := range strings.Split(path, "/")[1:] {
+		f, above = u.find(from, f, name), above+"/"+name
+		number = u.takeOthers(above, namePlace{number, name}, from, f)
+	}
+	return number
+}
+
+// keepDirectories adapts theirs to what others have done in the directories that the undo would remove or needs.
+func (u *replayer) keepDirectories() {
+	for _, number := range slices.Sorted(maps.Keys(u.inodes)) {
+		ours, base := u.directory(u.ours, u.inodes[number]), u.directory(u.base, number)
+		if ours == nil || u.placeOf(u.theirs, number).dir != 0 || u.placeOf(u.base, number).dir == 0 {
+			continue
+		}
+		for _, name := range u.names(u.ours, ours) {
+			if !sameState(u.find(u.base, base, name), u.find(u.ours, ours, name)) {
+				u.keep(u.outsideUnits(number))
+				break
+			}
+		}
+	}
+	// A directory above the selected path may have gone with it. Then only that path comes back.
+	dir, ours, path := u.directory(u.base, meta.RootIno), u.directory(u.ours, meta.RootIno), ""
+	names := strings.Split(u.revert.Path, "/")[1:]
+	var gone []namePlace
+	for i := 0; i < len(names)-1; i++ {
+		at := namePlace{dir.Ino, names[i]}
+		if dir, ours, path = u.at(u.base, at), u.find(u.ours, ours, names[i]), path+"/"+names[i]; !dir.isDir() {
+			break
+		}
+		if ours == nil && u.directory(u.ours, cmp.Or(u.inodes[dir.Ino], dir.Ino)) == nil {
+			u.removeOthers(path, dir, names[i+1])
+			gone = append(gone, at)
+		}
+	}
+	for _, at := range gone {
+		u.base.overlay.put(at, 0)
+	}
+}
+
+// outsideUnits returns a directory of the base or, if that is in a repository or database, the one that contains all of that.
+func (u *replayer) outsideUnits(number meta.Ino) meta.Ino {
+	filter := changeFilter{unitMerger: u.unitMerger}
+	for at := number; at != 0; {
+		dir := u.directory(u.base, at)
+		if at = u.placeOf(u.base, at).dir; at != 0 && filter.isWhole(versions{base: dir}) {
+			number = at
+		}
+	}
+	u.fail(filter.err)
+	return number
+}
+
+// restore gives theirs another version of a path, with the files that belong to it.
+func (u *replayer) restore(from side, path string) {
+	files := newPathCache(from)
+	if f, err := files.resolve(path); f == nil || err != nil {
+		u.fail(cmp.Or[error](err, errs.E("", errs.NotExist, fmt.Sprintf("%q did not exist at that time", path), nil).WithHint("give it from the root of the drive; `agentdrive drive log` shows its changes")))
+		return
+	} else if path == "" {
+		u.theirs = from
+		return
+	}
+	names := strings.Split(path, "/")[1:]
+	dir, old, last := u.directory(u.theirs, meta.RootIno), u.directory(from, meta.RootIno), names[len(names)-1]
+	for _, name := range names[:len(names)-1] {
+		at := namePlace{dir.Ino, name}
+		dir, old = u.at(u.theirs, at), u.find(from, old, name)
+		if dir == nil {
+			dir = u.directory(u.theirs, u.newDirectory(from, old, 0))
+		}
+		if !dir.isDir() {
+			u.fail(errs.E("", errs.NotDir, fmt.Sprintf("%q in %q is no longer a directory", name, path), nil).WithHint("restore that directory instead"))
+			return
+		}
+		u.theirs.overlay.put(at, dir.Ino)
+	}
+	unit := fileunit.Database(last, func(name string) bool {
+		return u.find(from, old, name).isRegular() || u.find(u.theirs, dir, name).isRegular()
+	})
+	for _, m := range append(unit, fileunit.Member{Name: last}) {
+		var number meta.Ino
+		if f := u.find(from, old, m.Name); f != nil {
+			number = u.theirs.overlay.number(baseFile{from.point(), f.Ino})
+		}
+		u.theirs.overlay.put(namePlace{dir.Ino, m.Name}, number)
+	}
+}
