@@ -38,6 +38,8 @@ type MergePlan struct {
 	base, ours, theirs side
 	options            MergeOptions
 	revert             *Revert
+	overruled          map[meta.Ino]bool // in an undo, their files that have lost a conflict
+	renamed            map[fileID]bool   // the files whose rename is undone
 	replacements       []replacement
 	directories        []directoryUpdate
 	written            []writtenFile
@@ -84,9 +86,17 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 	p := m.start(v)
 	p.options = *cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}})
 	p.options.Prefer = cmp.Or(p.options.Prefer, m.Prefer)
-	if err := p.prepareSides(m.Revert); err != nil {
+	if m.Revert != nil {
+		return p.planRevert(m.Revert)
+	}
+	if err := p.readBaseMark(); err != nil {
 		return nil, err
 	}
+	return p.planSides()
+}
+
+// planSides returns p, or a copy, with the decisions for its present sides.
+func (p *MergePlan) planSides() (*MergePlan, error) {
 	if err := p.checkOptions(); err != nil {
 		return nil, err
 	}
@@ -98,17 +108,6 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 		return p, err
 	}
 	return p.planChanges(changes)
-}
-
-func (p *MergePlan) prepareSides(r *Revert) error {
-	if r == nil {
-		return p.readBaseMark()
-	}
-	u := p.startRevert(r)
-	if r.From == nil && u.err == nil {
-		u.keepDirectories()
-	}
-	return u.err
 }
 
 // planChanges returns a copy of p that has decided their changes.

@@ -16,6 +16,9 @@ func (p *MergePlan) conflict(path string, d *pathDiff, ours *comparedFile) bool 
 	if ours != nil {
 		p.conflicted[ours.Ino] = c.Resolution == meta.MergeTheirs
 	}
+	if p.overruled != nil && d.new != nil && c.Resolution == meta.MergeOurs {
+		p.overruled[d.new.Ino] = true
+	}
 	p.addConflict(c)
 	return c.Resolution == meta.MergeTheirs
 }

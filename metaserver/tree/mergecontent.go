@@ -115,7 +115,7 @@ func (p *MergePlan) combineContents(base, ours, theirs, result *comparedFile) (*
 		return nil, err
 	}
 	merged, clean := textmerge.Merge(texts[0], texts[1], texts[2], "", "")
-	if !clean && p.revert != nil {
+	if !clean && p.revert != nil && (sameFile(base, theirs) || !p.renamed[base.id()]) { // else those lines were for another file
 		merged, clean = textmerge.Revert(texts[0], texts[2], texts[1])
 	}
 	if !clean {

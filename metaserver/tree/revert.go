@@ -2,13 +2,10 @@ package tree
 
 import (
 	"cmp"
-	"fmt"
-	"maps"
 	"slices"
 	"strings"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/internal/fileunit"
 	"agentdrive/metaserver/meta"
 )
 
@@ -41,10 +38,30 @@ type replayer struct {
 	unitMerger
 	numbers map[meta.Ino]meta.Ino // of the directories that are newer than the sides' version, by inode
 	inodes  map[meta.Ino]meta.Ino // the reverse
+	// origins has the name in theirs of each file and directory that selected changes have renamed, by its name in the base.
+	origins map[namePlace]namePlace
+	// changedAt has the name in the base of each file that has a selected change, by inode.
+	changedAt map[meta.Ino]namePlace
+	// replaced has the names of theirs that others have won in a conflict.
+	replaced map[namePlace]bool
 	// displaced has the directories whose name others have given to something else.
 	displaced []meta.Ino
 	// earlierConflicts has, by path, whether the undo wins against a change between the selected ones.
 	earlierConflicts map[string]bool
+}
+
+func (p *MergePlan) planRevert(r *Revert) (*MergePlan, error) {
+	u := p.startRevert(r)
+	if r.From == nil && u.err == nil {
+		u.keepDirectories()
+		u.restoreAncestors()
+	}
+	for u.err == nil {
+		if plan, err := p.planSides(); err != nil || plan.Summary.Stopped(p.options.Prefer) || !u.keepBlockedRenames() {
+			return plan, cmp.Or(err, u.err)
+		}
+	}
+	return nil, u.err
 }
 
 func (p *MergePlan) startRevert(r *Revert) *replayer {
@@ -53,8 +70,11 @@ func (p *MergePlan) startRevert(r *Revert) *replayer {
 		start = r.Steps[0].Before
 	}
 	p.revert, p.base, p.theirs, p.linkPlan = r, start.side(p.ours.raw), start.side(p.ours.raw), newLinkPlan()
-	p.theirs.overlay.numbering = p.base.overlay.numbering
-	u := &replayer{unitMerger: unitMerger{MergePlan: p}, numbers: map[meta.Ino]meta.Ino{}, inodes: map[meta.Ino]meta.Ino{}, earlierConflicts: map[string]bool{}}
+	p.theirs.overlay.numbering, p.overruled, p.renamed = p.base.overlay.numbering, map[meta.Ino]bool{}, map[fileID]bool{}
+	u := &replayer{
+		unitMerger: unitMerger{MergePlan: p}, numbers: map[meta.Ino]meta.Ino{}, inodes: map[meta.Ino]meta.Ino{},
+		origins: map[namePlace]namePlace{}, replaced: map[namePlace]bool{}, changedAt: map[meta.Ino]namePlace{}, earlierConflicts: map[string]bool{},
+	}
 	if r.From != nil {
 		u.restore(r.From.side(p.ours.raw), r.Path)
 	}
@@ -127,6 +147,7 @@ func (u *replayer) replay(step RevertStep) {
 			}
 		}
 	}
+	departed := map[meta.Ino]namePlace{}
 	for _, n := range slices.Backward(names) {
 		if n.before == nil || n.after != nil && n.after.Ino == n.before.Ino {
 			continue
@@ -136,13 +157,20 @@ func (u *replayer) replay(step RevertStep) {
 			u.removeOthers(n.path, dir, "") // it was empty
 		}
 		u.base.overlay.put(at, 0)
+		if departed[n.before.Ino] = cmp.Or(u.origins[at], at); n.after == nil {
+			delete(u.origins, at)
+		}
 	}
 	for _, n := range names {
 		if n.after != nil {
 			if n.number == 0 {
 				n.number = u.findDirectory(after, u.directory(after, n.dir))
 			}
-			u.addToBase(namePlace{n.number, n.name}, after, n.after)
+			at := namePlace{n.number, n.name}
+			u.addToBase(at, after, n.after)
+			if origin, renamed := departed[n.after.Ino]; renamed && origin != at && u.at(u.theirs, origin) != nil {
+				u.origins[at], u.renamed[n.after.id()] = origin, true
+			}
 		}
 	}
 }
@@ -150,6 +178,7 @@ func (u *replayer) replay(step RevertStep) {
 // addToBase applies a selected change.
 func (u *replayer) addToBase(at namePlace, from side, f *comparedFile) {
 	if !f.isDir() {
+		u.changedAt[f.Ino] = at
 		u.base.overlay.put(at, u.base.overlay.number(baseFile{from.point(), f.Ino}))
 		return
 	}
@@ -222,86 +251,4 @@ func (u *replayer) findDirectory(from side, dir *comparedFile) meta.Ino {
 		number = u.takeOthers(above, namePlace{number, name}, from, f)
 	}
 	return number
-}
-
-// keepDirectories adapts theirs to what others have done in the directories that the undo would remove or needs.
-func (u *replayer) keepDirectories() {
-	for _, number := range slices.Sorted(maps.Keys(u.inodes)) {
-		ours, base := u.directory(u.ours, u.inodes[number]), u.directory(u.base, number)
-		if ours == nil || u.placeOf(u.theirs, number).dir != 0 || u.placeOf(u.base, number).dir == 0 {
-			continue
-		}
-		for _, name := range u.names(u.ours, ours) {
-			if !sameState(u.find(u.base, base, name), u.find(u.ours, ours, name)) {
-				u.keep(u.outsideUnits(number))
-				break
-			}
-		}
-	}
-	// A directory above the selected path may have gone with it. Then only that path comes back.
-	dir, ours, path := u.directory(u.base, meta.RootIno), u.directory(u.ours, meta.RootIno), ""
-	names := strings.Split(u.revert.Path, "/")[1:]
-	var gone []namePlace
-	for i := 0; i < len(names)-1; i++ {
-		at := namePlace{dir.Ino, names[i]}
-		if dir, ours, path = u.at(u.base, at), u.find(u.ours, ours, names[i]), path+"/"+names[i]; !dir.isDir() {
-			break
-		}
-		if ours == nil && u.directory(u.ours, cmp.Or(u.inodes[dir.Ino], dir.Ino)) == nil {
-			u.removeOthers(path, dir, names[i+1])
-			gone = append(gone, at)
-		}
-	}
-	for _, at := range gone {
-		u.base.overlay.put(at, 0)
-	}
-}
-
-// outsideUnits returns a directory of the base or, if that is in a repository or database, the one that contains all of that.
-func (u *replayer) outsideUnits(number meta.Ino) meta.Ino {
-	filter := changeFilter{unitMerger: u.unitMerger}
-	for at := number; at != 0; {
-		dir := u.directory(u.base, at)
-		if at = u.placeOf(u.base, at).dir; at != 0 && filter.isWhole(versions{base: dir}) {
-			number = at
-		}
-	}
-	u.fail(filter.err)
-	return number
-}
-
-// restore gives theirs another version of a path, with the files that belong to it.
-func (u *replayer) restore(from side, path string) {
-	files := newPathCache(from)
-	if f, err := files.resolve(path); f == nil || err != nil {
-		u.fail(cmp.Or[error](err, errs.E("", errs.NotExist, fmt.Sprintf("%q did not exist at that time", path), nil).WithHint("give it from the root of the drive; `agentdrive drive log` shows its changes")))
-		return
-	} else if path == "" {
-		u.theirs = from
-		return
-	}
-	names := strings.Split(path, "/")[1:]
-	dir, old, last := u.directory(u.theirs, meta.RootIno), u.directory(from, meta.RootIno), names[len(names)-1]
-	for _, name := range names[:len(names)-1] {
-		at := namePlace{dir.Ino, name}
-		dir, old = u.at(u.theirs, at), u.find(from, old, name)
-		if dir == nil {
-			dir = u.directory(u.theirs, u.newDirectory(from, old, 0))
-		}
-		if !dir.isDir() {
-			u.fail(errs.E("", errs.NotDir, fmt.Sprintf("%q in %q is no longer a directory", name, path), nil).WithHint("restore that directory instead"))
-			return
-		}
-		u.theirs.overlay.put(at, dir.Ino)
-	}
-	unit := fileunit.Database(last, func(name string) bool {
-		return u.find(from, old, name).isRegular() || u.find(u.theirs, dir, name).isRegular()
-	})
-	for _, m := range append(unit, fileunit.Member{Name: last}) {
-		var number meta.Ino
-		if f := u.find(from, old, m.Name); f != nil {
-			number = u.theirs.overlay.number(baseFile{from.point(), f.Ino})
-		}
-		u.theirs.overlay.put(namePlace{dir.Ino, m.Name}, number)
-	}
 }

@@ -14,6 +14,9 @@ import (
 // takeOthers makes a name of the base stand for f, which is nil or a file of from, and merges that
 // change into theirs. It returns the number of a directory.
 func (u *replayer) takeOthers(path string, at namePlace, from side, f *comparedFile) (number meta.Ino) {
+	if f != nil && !f.isLinked() {
+		u.followOthers(u.changedAt[f.Ino], at, f)
+	}
 	old := u.at(u.base, at)
 	if f.isDir() {
 		if number = u.numberOf(f); number == 0 && sameFile(old, f) { // an undo or rollback has brought it back
@@ -39,9 +42,25 @@ func (u *replayer) takeOthers(path string, at namePlace, from side, f *comparedF
 	if f != nil {
 		f = u.fileOf(u.base.overlay.number(baseFile{from.point(), f.Ino}))
 	}
-	u.mergeOthers(path, at, old, f)
+	u.mergeOthers(path, at, from, old, f)
 	u.base.overlay.put(at, inoOf(f))
 	return 0
+}
+
+// followOthers moves a file with selected changes to the free name that others have given it.
+func (u *replayer) followOthers(from, to namePlace, f *comparedFile) {
+	if from.dir == 0 || from == to {
+		return
+	}
+	old, origin := u.at(u.base, from), cmp.Or(u.origins[from], from)
+	theirs := u.at(u.theirs, origin)
+	if sameFile(old, f) && sameFile(theirs, f) && u.at(u.base, to) == nil && u.at(u.theirs, to) == nil && u.keep(to.dir) {
+		u.base.overlay.put(from, 0)
+		u.theirs.overlay.put(origin, 0)
+		u.base.overlay.put(to, old.Ino)
+		u.theirs.overlay.put(to, theirs.Ino)
+		delete(u.origins, from)
+	}
 }
 
 func inoOf(f *comparedFile) meta.Ino {
@@ -63,20 +82,24 @@ func isUnchanged(base, theirs *comparedFile) bool {
 }
 
 // mergeOthers gives theirs the change from old to f.
-func (u *replayer) mergeOthers(path string, at namePlace, old, f *comparedFile) {
+func (u *replayer) mergeOthers(path string, at namePlace, from side, old, f *comparedFile) {
+	if origin, renamed := u.origins[at]; renamed && u.at(u.theirs, at) == nil && u.at(u.base, origin) == nil && sameFile(u.at(u.theirs, origin), old) && !old.isDir() {
+		at = origin
+	}
 	theirs := u.at(u.theirs, at)
 	result, ok := f, true
 	switch {
 	case strings.Contains(path, "/.git/"): // what others have built on stays
-	case u.splitsUnit(path, at.dir):
+	case u.splitsUnit(path, at.dir, from):
 		ok = false
 	case !isUnchanged(old, theirs):
 		result, ok = u.combineOthers(old, theirs, f)
 	}
 	if !ok {
-		if result = f; u.othersConflict(path, old, theirs, f) {
+		if u.othersConflict(path, old, theirs, f) {
 			return
 		}
+		result, u.replaced[at] = f, true
 	}
 	if result != nil && !u.keep(at.dir) && u.othersConflict(path, old, theirs, f) {
 		return
@@ -95,12 +118,12 @@ func (u *replayer) othersConflict(path string, old, theirs, others *comparedFile
 }
 
 // splitsUnit reports whether path belongs to a unit, and the sides differ in a unit of its directory.
-func (u *replayer) splitsUnit(path string, dir meta.Ino) bool {
+func (u *replayer) splitsUnit(path string, dir meta.Ino, from side) bool {
 	inUnit := func(path string) bool {
 		inBase, baseErr := u.isInUnit(u.base, path)
-		inOurs, err := u.isInUnit(u.ours, path)
+		inFrom, err := u.isInUnit(from, path)
 		u.fail(cmp.Or(baseErr, err))
-		return inBase || inOurs
+		return inBase || inFrom
 	}
 	if !inUnit(path) {
 		return false
@@ -116,7 +139,7 @@ func (u *replayer) combineOthers(old, theirs, others *comparedFile) (*comparedFi
 	if old.isDir() || theirs.isDir() {
 		return others, false
 	}
-	p := &MergePlan{base: u.base, ours: u.base, theirs: u.theirs, options: u.options, revert: u.revert}
+	p := &MergePlan{base: u.base, ours: u.base, theirs: u.theirs, options: u.options, revert: u.revert, renamed: u.renamed}
 	result, ok, err := p.combine(old, others, theirs)
 	if u.fail(err); !ok || result == others || result == theirs {
 		return result, ok
@@ -146,6 +169,7 @@ func (u *replayer) moveDirectory(path string, at namePlace, old *comparedFile, n
 	selected := theirFrom == at || from.dir != 0 && theirFrom.dir == 0
 	clean := !selected && from == theirFrom && isUnchanged(old, theirs) && u.keep(at.dir) && u.isReachable(at.dir, number)
 	if !selected && (clean || !u.othersConflict(path, old, theirs, u.fileOf(number)) && u.keep(at.dir) && u.isReachable(at.dir, number)) {
+		u.replaced[at] = u.replaced[at] || !clean
 		u.theirs.overlay.put(theirFrom, 0)
 		u.theirs.overlay.put(at, number)
 	}

@@ -85,3 +85,15 @@ func TestMarkers(t *testing.T) {
 		t.Errorf("%q, %v; want %q", got, clean, want)
 	}
 }
+
+func TestRevert(t *testing.T) {
+	lines := func(s string) []byte { return []byte(strings.Join(strings.Split(s+" ", ""), "\n"))[:2*len(s)] }
+	for _, tt := range [][4]string{ // base, earlier, later, and the result or "!"
+		{"x", "123", "xy", "123y"}, {"1a", "1", "1ab", "1b"}, {"", "12", "3", "123"}, {"1a3", "123", "0a3", "023"}, {"a", "1", "0a", "01"},
+		{"1a3", "123", "1b3", "!"}, {"13", "123", "1b3", "!"}, {"ab", "", "a1b", "!"},
+	} {
+		if got, clean := Revert(lines(tt[0]), lines(tt[1]), lines(tt[2])); clean != (tt[3] != "!") || clean && string(got) != string(lines(tt[3])) {
+			t.Errorf("%q: got %q, %v", tt, got, clean)
+		}
+	}
+}

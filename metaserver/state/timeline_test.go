@@ -1,0 +1,344 @@
+package state
+
+import (
+	"cmp"
+	"fmt"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// timelineWorld is a mergeWorld whose drive P keeps a history, and has sessions of the authors A, B and C.
+// Each entry takes a second.
+type timelineWorld struct{ *mergeWorld }
+
+func newTimelineWorld(t *testing.T, before string) timelineWorld {
+	w := timelineWorld{newMergeWorld(t)}
+	for _, author := range []string{"A", "B", "C"} {
+		facts := meta.TokenFacts{Labels: map[string]string{meta.LabelAuthor: author}}
+		open := meta.Open{Nonce: [16]byte{author[0]}, Capability: meta.Capability{Drive: 1, Path: "/", Facts: facts}}
+		w.drives[author] = &modelDrive{id: 1, session: w.do(&OpenSession{Open: open}).(*meta.SessionResult)}
+	}
+	if before != "" {
+		w.play(before)
+	}
+	w.do(&SetHistory{Drive: 1, Keep: time.Hour})
+	return w
+}
+
+func (w timelineWorld) options(q meta.RevertCall) tree.MergeOptions {
+	q.Drive = 1
+	return tree.MergeOptions{Prefer: q.Prefer, Revert: &q, Fork: "undo", Author: "admin", Via: "undo/" + q.By, Contents: tree.NewMergeContents(w)}
+}
+
+// revert returns the paths of the conflicts.
+func (w timelineWorld) revert(q meta.RevertCall) string {
+	w.t.Helper()
+	var conflicts []string
+	for _, c := range w.runPatch(w.drives["P"], meta.Version{Drive: 1}, w.options(q)).Conflicts {
+		conflicts = append(conflicts, string(c.Path))
+	}
+	return strings.Join(slices.Compact(conflicts), " ")
+}
+
+func by(author string) meta.RevertCall { return meta.RevertCall{Selection: meta.Selection{By: author}} }
+
+func (w timelineWorld) wantListing(want string) {
+	w.t.Helper()
+	if got := w.listing("P"); got != want {
+		w.t.Errorf("the drive has %q, want %q", got, want)
+	}
+}
+
+// log returns the entries, oldest first, from pages of two.
+func (w timelineWorld) log(s meta.Selection) string {
+	w.t.Helper()
+	t, err := TimelineOf(w.view(), 1)
+	w.must(err)
+	var lines []string
+	for call := (meta.TimelineCall{Selection: s, Limit: 2}); ; {
+		page, err := t.Read(w.view(), &call)
+		w.must(err)
+		for _, e := range page.Entries {
+			lines = append(lines, strings.Join(strings.Fields(fmt.Sprint(cmp.Or(e.Via, e.Author), " ", e.Op, " ", e.OldPath, " ", e.Path)), " "))
+		}
+		if call.Cursor = page.Cursor; call.Cursor == "" {
+			slices.Reverse(lines)
+			return strings.Join(lines, "; ")
+		}
+	}
+}
+
+func (w timelineWorld) append(author, p, line string) {
+	attr, err := w.space(w.drives[author]).ResolvePath(w.view(), p)
+	w.must(err)
+	w.call(w.drives[author], inline(attr.Ino, attr.Size, line+"\n"))
+}
+
+func TestUndo(t *testing.T) {
+	for name, tt := range map[string]struct{ steps, path, want, conflicts string }{
+		"edits and new files":             {steps: "A put d/f 9; A put n 1; B put m 2", want: "d/e/g=4 d/f=123 m=2"},
+		"rm -r":                           {steps: "B put d/b 7; B put d/f 1234; A rm d/b; A rm d/f; A rm d/e/g; A rm d/e; A rm d", want: "d/b=7 d/e/g=4 d/f=1234"},
+		"rm -r after others removed":      {steps: "A put x 1; B rm d/f; A rm d/e/g; A rm d/e; A rm d", want: "d/e/g=4"},
+		"others make the directory again": {steps: "A rm d/e/g; A rm d/e; B put d/e/h 5; A put d/e/i 6", want: "d/e/g=4 d/e/h=5 d/f=123"},
+		"one file of an rm -r":            {steps: "A rm d/f; A rm d/e/g; A rm d/e; A rm d", path: "/d/e/g", want: "d/e/g=4"},
+		"others append afterwards":        {steps: "A put d/f x; B put d/f xy", want: "d/e/g=4 d/f=123y"},
+		"others edit in between":          {steps: "A put d/f a123; B put d/f a123b; A put d/f a1c23b; C put d/f a1c23bd", want: "d/e/g=4 d/f=123bd"},
+		"others edit the same line":       {steps: "A put d/f 1a3; B put d/f 1b3", conflicts: "/d/f"},
+		"the same line in between":        {steps: "A put d/f 1a3; B put d/f 1b3; A put d/f 1c3", conflicts: "/d/f"},
+		"others edit a new file":          {steps: "A put n 1; B put n 12", conflicts: "/n"},
+		"others use a new directory":      {steps: "A put n/m/a 1; B put n/m/b 2", want: "d/e/g=4 d/f=123 n/m/b=2"},
+		"a renamed directory":             {steps: "A mv d x; B put x/f 1234; B put x/n 5; A put x/e/g 6", want: "d/e/g=4 d/f=1234 d/n=5"},
+		"others rename the directory":     {steps: "A put d/f 1; B mv d x; A put x/e/g 5; C mv x/e y", want: "x/f=123 y/g=4"},
+		"others rename the file":          {steps: "A put d/f 1; B mv d/f h", want: "d/e/g=4 h=123"},
+		"they rename it in between":       {steps: "A put d/f a123; B mv d/f h; A put h a123b", want: "d/e/g=4 h=123"},
+		"lines for a file that goes":      {steps: "A mv d/f d/e/g; B put d/e/g 1239", conflicts: "/d/e/g"},
+		"a rename over another file":      {steps: "A mv d/f d/e/g", want: "d/e/g=4 d/f=123"},
+		"a rename out of the path":        {steps: "A mv d/f h; A put n 1", path: "/h", want: "d/e/g=4 d/f=123 n=1"},
+		"mode and content":                {steps: "A chmod d/f; B put d/f 1234; A put d/f 01234", want: "d/e/g=4 d/f=1234"},
+		"hard links":                      {steps: "B ln d/f l; A put l a123; B put d/f a123b", conflicts: "/l"},
+		"a database and its journal":      {steps: "A put db 2; B put db-wal 3; A rm db-wal", conflicts: "/db-wal"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := newTimelineWorld(t, "P put d/f 123; P put d/e/g 4")
+			w.play(tt.steps)
+			before, call := w.listing("P"), by("A")
+			call.Path = meta.RawPath(tt.path)
+			if got := w.revert(call); got != tt.conflicts {
+				t.Errorf("conflicts %q, want %q", got, tt.conflicts)
+			}
+			w.wantListing(cmp.Or(tt.want, before))
+			if tt.conflicts == "" {
+				w.revert(by("undo/A"))
+				w.wantListing(before)
+			}
+		})
+	}
+}
+
+func TestUndoWithASide(t *testing.T) {
+	for side, want := range map[meta.MergeSide]string{meta.MergeOurs: "f=1b3", meta.MergeTheirs: "f=123"} {
+		w := newTimelineWorld(t, "P put f 123")
+		w.play("A put f 1a3; B put f 1b3; A put n 1")
+		call := by("A")
+		call.Prefer = side
+		w.revert(call)
+		w.wantListing(want)
+	}
+}
+
+func TestUndoKeepsAFileWhoseOldNameIsTaken(t *testing.T) {
+	w := newTimelineWorld(t, "P put f 1; P put d/g 2")
+	w.play("A mv f h; A mv d e; A put n 3; B put f 4; B put d 5")
+	call := by("A")
+	call.Prefer = meta.MergeOurs
+	w.revert(call)
+	w.wantListing("d=5 e/g=2 f=4 h=1")
+}
+
+func TestUndoSince(t *testing.T) {
+	w := newTimelineWorld(t, "")
+	w.play("A put f 1")
+	w.index += 10
+	call := by("A")
+	call.Since = w.now()
+	w.play("A put f 12; A put g 3")
+	w.revert(call)
+	w.wantListing("f=1")
+}
+
+func TestTimelineEntries(t *testing.T) {
+	w := newTimelineWorld(t, "P put d/f 1; P put log 0")
+	for i := range 20 {
+		w.append("A", "/log", fmt.Sprint(i))
+	}
+	w.play("B mv d/f g; B chmod d; A mv d x; C create x/n; C rm x/n; fork; F put x/m 1; F rm g")
+	w.mergeInto("P", tree.MergeOptions{Author: "admin", Via: "merge/F"})
+	for want, s := range map[string]meta.Selection{
+		"A WRITE /log; B RENAME /d/f /g; B CHMOD /d; A RENAME /d /x; C CREATE /x/n; C REMOVE /x/n; merge/F REMOVE /g; merge/F CREATE /x/m": {},
+		"A WRITE /log; A RENAME /d /x":           {By: "A"},
+		"merge/F CREATE /x/m":                    {By: "admin", Path: "x/"},
+		"merge/F REMOVE /g":                      {By: "merge/F", Path: "/g"},
+		"B REMOVE /d/f; B CHMOD /d; A REMOVE /d": {Root: "/d"},
+		"A CREATE /x":                            {Root: "/x", By: "A"},
+		"":                                       {Path: "/lo"},
+	} {
+		if got := w.log(s); got != want {
+			t.Errorf("%+v: got %q, want %q", s, got, want)
+		}
+	}
+	w.revert(by("merge/F"))
+	if got := w.listing("P"); !strings.HasPrefix(got, "g=1 log=") || strings.Contains(got, "x/m") {
+		t.Errorf("after the undo of a merge: %s", got)
+	}
+}
+
+func TestSubtreeCannotReachOutsideItsHistory(t *testing.T) {
+	w := newTimelineWorld(t, "P put in/f 1; P put out/g 2")
+	w.play("A mv out/g in/g")
+	for _, s := range []meta.Selection{{By: "A", Root: "/in"}, {By: "A", Root: "/in", Path: "/in/../out"}} {
+		if _, err := PreviewRevert(w.view(), w.options(meta.RevertCall{Selection: s})); !errs.Is(err, errs.Access) {
+			t.Errorf("%+v: %v", s, err)
+		}
+	}
+}
+
+func TestDiffByAuthor(t *testing.T) {
+	w := newTimelineWorld(t, "P put f 123; P put g 4; P put h 5")
+	w.play("A put f a123; B put f a123b; A put f a1c23b; A mv g i; B rm h")
+	changes, err := DiffWith(w.view(), &meta.DiffCall{To: meta.Version{Drive: 1}, By: "A"}, tree.NewMergeContents(w))
+	w.must(err)
+	if len(changes) != 2 || string(changes[0].OldFile.Data) != "1\n2\n3\nb\n" || changes[1].Kind != meta.DiffRenamed {
+		t.Fatalf("%+v", changes)
+	}
+	file, err := SmallFile(w.view(), &meta.ReadFileCall{Version: meta.Version{Drive: 1}, Past: changes[0].NewFile})
+	if err != nil || w.blocks[file.Blocks[0].ID] != "a\n1\nc\n2\n3\nb\n" {
+		t.Errorf("%+v, %v", file, err)
+	}
+}
+
+func TestRestoreFromHistory(t *testing.T) {
+	for p, want := range map[string]string{
+		"/d/e/g": "d/e/g=4 d/f=9 d/n=8 db=7 db-wal=6", "d": "d/e/g=4 d/f=123 db=7 db-wal=6", "/db": "d/f=9 d/n=8 db=5", "/": "d/e/g=4 d/f=123 db=5",
+	} {
+		w := newTimelineWorld(t, "P put d/f 12")
+		w.play("A put d/f 123; B put d/e/g 4; B put db 5")
+		w.index += 10
+		call := meta.RevertCall{Selection: meta.Selection{Path: meta.RawPath(p)}, At: w.now()}
+		w.play("A put d/f 9; B rm d/e/g; B rm d/e; C put d/n 8; C put db 7; C put db-wal 6")
+		if reply, err := PreviewRevert(w.view(), w.options(call)); err != nil || reply.Moment != call.At {
+			t.Errorf("%+v, %v", reply, err)
+		}
+		w.revert(call)
+		w.wantListing(want)
+	}
+}
+
+func TestRestoreIsAtMostOneIntervalEarly(t *testing.T) {
+	w := newTimelineWorld(t, "P put f 0")
+	written := map[int64]string{}
+	for i := range 30 {
+		w.append("A", "/f", fmt.Sprint(i%10))
+		written[w.now()] = w.listing("P")
+	}
+	call := meta.RevertCall{Selection: meta.Selection{Path: "/f"}, At: w.now() - 12e9 - 1}
+	reply := w.runPatch(w.drives["P"], meta.Version{Drive: 1}, w.options(call))
+	if reply.Moment > call.At || call.At-reply.Moment > int64(meta.HistoryInterval) {
+		t.Errorf("got the moment %d for %d", reply.Moment, call.At)
+	}
+	w.wantListing(written[(reply.Moment-1)/1e9*1e9])
+}
+
+func (w timelineWorld) expire(before int64) {
+	for {
+		t, err := timeline.Find(w.view(), 1)
+		if w.must(err); t == nil {
+			return
+		}
+		needed, err := t.NeedsExpiry(w.view(), before)
+		if w.must(err); !needed {
+			return
+		}
+		w.do(&ExpireHistory{Drive: 1, Before: before})
+	}
+}
+
+// liveBlocks collects the garbage first.
+func (w timelineWorld) liveBlocks() (n int) {
+	w.resolveOrphans(w.drives["P"], nil)
+	for w.do(&Reclaim{Budget: 1000}).(*meta.BytesResult).Data[0] != 1 {
+	}
+	w.must(CheckFamilies(w.view(), w.problem))
+	w.must(w.view().Scan(nil, nil, func(key, val []byte) bool {
+		if _, block, _, _ := tree.DecodeBlock(key, val); block.State == tree.BlockLive {
+			n++
+		}
+		return true
+	}))
+	return n
+}
+
+func (w timelineWorld) timelineKeys() (n int) {
+	w.must(w.view().Scan([]byte{timeline.Prefix}, []byte{timeline.Prefix + 1}, func(_, _ []byte) bool { n++; return true }))
+	return n
+}
+
+func TestHistoryExpires(t *testing.T) {
+	w := newTimelineWorld(t, "P put d/f 1")
+	start := w.now()
+	w.play("A put d/f 2; B put d/f 3")
+	w.index += 10
+	middle := w.now()
+	w.play("A put d/f 4")
+	w.expire(middle)
+	if got, n := w.log(meta.Selection{}), w.liveBlocks(); got != "A WRITE /d/f" || n != 2 {
+		t.Errorf("the log is %q, with %d blocks", got, n)
+	}
+	for _, call := range []meta.RevertCall{{Selection: meta.Selection{By: "A", Since: start}}, {Selection: meta.Selection{Path: "/d"}, At: start}} {
+		if _, err := PreviewRevert(w.view(), w.options(call)); !errs.Is(err, errs.Range) {
+			t.Errorf("%+v: %v", call, err)
+		}
+	}
+	w.revert(by("A"))
+	w.wantListing("d/f=3")
+	w.expire(w.now() + 1)
+	if keys, n := w.timelineKeys(), w.liveBlocks(); keys != 2 || n != 1 {
+		t.Errorf("an expired history has %d keys and %d blocks", keys, n)
+	}
+	w.play("A put d/f 5")
+	w.do(&SetHistory{Drive: 1})
+	w.play("B put d/f 6")
+	w.do(&SetHistory{Drive: 1, Keep: time.Hour})
+	if got := w.log(meta.Selection{}); got != "" {
+		t.Errorf("a new history has %q", got)
+	}
+	w.play("A put d/f 7")
+	w.do(&DropDrive{Drive: 1, Force: true})
+	w.expire(0)
+	if n := w.timelineKeys(); n != 0 {
+		t.Errorf("a deleted drive leaves %d keys", n)
+	}
+}
+
+// The undo is one step, although its records fill several intervals.
+func TestLargeUndoIsUndoneAndQueriedCheaply(t *testing.T) {
+	w := newTimelineWorld(t, "P put quiet 1")
+	w.play("B put quiet 2")
+	for i := range 1500 {
+		p := fmt.Sprint("/d", i%10, "/f", i)
+		w.call(w.drives["A"], &meta.Make{Parent: w.mkdirAll(w.drives["A"], path.Dir(p)), Name: path.Base(p), Mode: meta.ModeRegular})
+	}
+	before := w.listing("P")
+	w.revert(by("A"))
+	w.wantListing("quiet=2")
+	w.revert(by("undo/A"))
+	w.wantListing(before)
+	tx := &countingTx{Tx: w.db.Begin()}
+	for _, s := range []meta.Selection{{By: "B"}, {Path: "/quiet"}} {
+		tx.reads = 0
+		line, err := TimelineOf(tx, 1)
+		w.must(err)
+		if page, err := line.Read(tx, &meta.TimelineCall{Selection: s}); err != nil || len(page.Entries) != 1 || tx.reads > 40 {
+			t.Errorf("%+v: %+v, %v, after %d reads", s, page, err, tx.reads)
+		}
+	}
+}
+
+func TestHistoryIsInBackups(t *testing.T) {
+	w := newTimelineWorld(t, "P put f 1")
+	w.play("A put f 2")
+	pairs := w.backup()
+	w.world = newWorld(t, 1)
+	w.index = 1000
+	w.do(&RaiseVersion{Version: meta.ClusterV4})
+	w.do(&Import{Backup: "b", Pairs: pairs, Done: true})
+	w.revert(by("A"))
+	w.wantListing("f=1")
+}
