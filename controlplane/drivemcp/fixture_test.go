@@ -51,7 +51,7 @@ func TestTools(t *testing.T) {
 	for drive, test := range map[string]func(*fixture){
 		"ranges": ranges, "encodings": encodings, "huge": hugeFiles, "stale": staleVersions, "editors": concurrentEditors,
 		"attributes": attributes, "locked": lockedFile, "names": names, "searches": searches, "bounds": bounds,
-		"subtree": subtree, "modes": modes, "forks": forks,
+		"subtree": subtree, "modes": modes, "forks": forks, "history": history, "history-bounds": historyBounds, "history-moves": historyMoves,
 	} {
 		t.Run(drive, func(t *testing.T) {
 			t.Parallel()
@@ -70,7 +70,7 @@ var quiet = slog.New(slog.DiscardHandler)
 
 // with returns a copy of f whose client has other rights.
 func (f *fixture) with(subtree string, mode meta.MountMode) *fixture {
-	c := Config{Meta: f.admin}
+	c := Config{Meta: f.admin, Author: "agent" + subtree}
 	c.Find = func(ctx context.Context, name string) (Drive, error) {
 		d := Drive{Name: name, Path: subtree, Mode: mode}
 		err := f.admin.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &d.Info)
@@ -81,7 +81,7 @@ func (f *fixture) with(subtree string, mode meta.MountMode) *fixture {
 		return err
 	}
 	c.Session = func(ctx context.Context, d Drive, use func(*fuseclient.Client) error) error {
-		client, err := fuseclient.Open(ctx, fuseclient.Config{Link: f.link, Drive: d.Name, Path: d.Path, Mode: d.Mode, NoLeases: true, Log: quiet})
+		client, err := fuseclient.Open(metaclient.WithAuthor(ctx, c.Author), fuseclient.Config{Link: f.link, Drive: d.Name, Path: d.Path, Mode: d.Mode, NoLeases: true, Log: quiet})
 		if err != nil {
 			return err
 		}
@@ -134,7 +134,7 @@ func (f *fixture) refuses(request, text string) {
 	}
 }
 
-func result[T readResult | written | listing | found | matches | changes](f *fixture, format string, args ...any) (out T) {
+func result[T readResult | written | listing | found | matches | changes | logPage](f *fixture, format string, args ...any) (out T) {
 	f.Helper()
 	if got := f.call(fmt.Sprintf(format, args...)); json.Unmarshal([]byte(got), &out) != nil {
 		f.Fatalf("%.200s: %.400s", format, got)

@@ -3,7 +3,7 @@
 // Each call has its own session without leases, so it sees what mounts have written, and an idle
 // agent holds nothing. The session has only the caller's subtree and mode, which the servers enforce.
 // Paths start at that subtree; ".." is refused, and symbolic links are not followed. Snapshots, forks,
-// diffs and merges use the cluster key instead, so versions.go checks the caller's access itself.
+// diffs, merges and the history use the cluster key instead, so those tools check the caller's access themselves.
 //
 // A change of a file is a new file that is renamed over the old one, under a meta.Condition.
 package drivemcp
@@ -49,12 +49,14 @@ type Config struct {
 	// Session calls use with a session that has the subtree and mode of d, and takes no leases.
 	Session func(ctx context.Context, d Drive, use func(*fuseclient.Client) error) error
 
-	// Meta enables snapshot, fork, diff and merge, which also need Find and Fork. It may be nil.
+	// Meta enables snapshot, fork, diff, merge, log and undo, which also need Find and Fork. It may be nil.
 	Meta *metaclient.Client
 	// Find returns the caller's access to another drive.
 	Find func(ctx context.Context, name string) (Drive, error)
 	// Fork creates a fork of Drive at a snapshot, or for "" at its present state.
 	Fork func(ctx context.Context, snapshot, name string) error
+	// Author names the caller in merges and undos, as Session does in other changes. The default is this host.
+	Author string
 
 	Version string           // of the program
 	Schemas *mcp.SchemaCache // optional; for programs that create many servers
@@ -69,6 +71,7 @@ type server struct {
 // NewServer returns a server with the tools for c.Drive.
 func NewServer(c Config) *mcp.Server {
 	c.Log = cmp.Or(c.Log, slog.Default())
+	c.Author = cmp.Or(c.Author, metaclient.Author(context.Background()))
 	s := &server{Config: c, mcp: mcp.NewServer(&mcp.Implementation{Name: "agentdrive", Version: cmp.Or(c.Version, "dev")}, &mcp.ServerOptions{
 		Capabilities: &mcp.ServerCapabilities{Tools: &mcp.ToolCapabilities{}}, SchemaCache: c.Schemas,
 		Instructions: fmt.Sprintf("The files of drive %s (access: %s), which others may change at the same time. Paths start at /. "+
@@ -89,8 +92,10 @@ func NewServer(c Config) *mcp.Server {
 		addTool(s, "snapshot", meta.AppendOnly, s.snapshot, "Record the state of the whole drive under a name, for diff and fork. It copies no data.")
 		addTool(s, "fork", meta.AppendOnly, s.fork,
 			"Create a writable copy of the drive, which copies no data. To work in it, pass its name as the argument fork of the other tools.")
-		addTool(s, "diff", meta.ReadOnly, s.diff, "List what a fork has changed, or what has changed since a snapshot.")
+		addTool(s, "diff", meta.ReadOnly, s.diff, "List what a fork or an author has changed, or what has changed since a snapshot.")
 		addTool(s, "merge", meta.ReadWrite, s.merge, "Apply the changes of a fork to the drive, completely or not at all. Text is merged by lines.")
+		addTool(s, "log", meta.ReadOnly, s.log, "List who changed what, newest first, if the drive keeps a history.")
+		addTool(s, "undo", meta.ReadWrite, s.undo, "Take back the changes of one author, completely or not at all, and keep the work of all others.")
 	}
 	return s.mcp
 }
@@ -107,7 +112,7 @@ func addTool[In, Out any](s *server, name string, effect meta.MountMode, run fun
 				err = errors.New("internal error; see the server's log")
 			}
 		}()
-		ctx, cancel := context.WithTimeout(ctx, callTimeout)
+		ctx, cancel := context.WithTimeout(metaclient.WithAuthor(ctx, s.Author), callTimeout)
 		defer cancel()
 		switch out, err = run(ctx, in); {
 		case err == nil:

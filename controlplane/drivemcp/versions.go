@@ -138,7 +138,16 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 		Update: in.Update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
 		Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore,
 	}})
-	out = mergeResult{Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, LeftOut: r.LeftOut}
+	out = newMergeResult(r)
+	if err == nil && r.Stopped(prefer) {
+		err = invalid("nothing was merged, because both sides have changed %d paths, among them %q; "+
+			"set prefer to ours or theirs, or set update and markers to resolve text in the fork", r.ConflictCount, out.Conflicts)
+	}
+	return out, err
+}
+
+func newMergeResult(r meta.MergeReply) mergeResult {
+	out := mergeResult{Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, LeftOut: r.LeftOut}
 	var room budget
 	for _, c := range r.Conflicts {
 		if len(out.Conflicts) < maxConflicts && room.take(len(c.Path)) {
@@ -151,18 +160,16 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 		}
 	}
 	if r.ConflictCount > uint64(len(out.Conflicts)) {
-		out.Truncated = fmt.Sprintf("there are %d conflicts; diff lists the fork's changes", r.ConflictCount)
+		out.Truncated = fmt.Sprintf("there are %d conflicts; diff lists the changes", r.ConflictCount)
 	}
-	if err == nil && r.Stopped(prefer) {
-		err = invalid("nothing was merged, because both sides have changed %d paths, among them %q; "+
-			"set prefer to ours or theirs, or set update and markers to resolve text in the fork", r.ConflictCount, out.Conflicts)
-	}
-	return out, err
+	return out
 }
 
 type diffArgs struct {
 	Fork     string `json:"fork,omitempty" jsonschema:"The new side, instead of the drive. Alone, it is compared with its start or last merge"`
 	Snapshot string `json:"snapshot,omitempty" jsonschema:"The old side: a snapshot of the drive"`
+	By       string `json:"by,omitempty" jsonschema:"Instead of two sides: the changes of this author or via from log"`
+	Since    string `json:"since,omitempty" jsonschema:"With by: an RFC 3339 time, or an age such as 1h"`
 	Path     string `json:"path,omitempty" jsonschema:"Compare only this file or directory"`
 	Patch    bool   `json:"patch,omitempty" jsonschema:"Add the changed lines of text files"`
 
@@ -185,17 +192,10 @@ type changes struct {
 }
 
 func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
-	if in.Fork == "" && in.Snapshot == "" {
-		return out, invalid("give a fork, a snapshot or both")
+	if in.By == "" && (in.Since != "" || in.Fork == "" && in.Snapshot == "") {
+		return out, invalid("give a fork, a snapshot or both, or an author as by; since needs by")
 	}
-	name, err := cleanPath(in.Path)
-	if err != nil {
-		return out, err
-	}
-	if err := s.checkName(ctx); err != nil {
-		return out, err
-	}
-	d, err := s.driveOrFork(ctx, in.Fork)
+	d, sel, err := s.open(ctx, in.By, selection{in.Since, in.Path, inFork{in.Fork}})
 	if err != nil {
 		return out, err
 	}
@@ -205,7 +205,7 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 	}
 	out.Changes = []change{}
 	var room budget
-	call := meta.DiffCall{Path: meta.RawPath(path.Join(d.Path, name)), Root: meta.RawPath(d.Path), Exclude: meta.PatternsOf(in.Exclude), Gitignore: in.Gitignore}
+	call := meta.DiffCall{Path: sel.Path, Root: sel.Root, By: sel.By, Since: sel.Since, Exclude: meta.PatternsOf(in.Exclude), Gitignore: in.Gitignore}
 	for done := false; !done; done = call.Cursor == "" {
 		page, err := metaclient.DiffWith(ctx, s.Meta, from, to, call) // it sees no rename across that path
 		if err != nil {
@@ -213,9 +213,9 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 		}
 		for _, c := range page.Changes {
 			item := change{Kind: string(c.Kind), Type: typeOf(cmp.Or(c.New.Mode, c.Old.Mode))}
-			item.Path, _ = within(d.Path, string(c.Path))
-			if c.OldPath != nil {
-				item.OldPath, _ = within(d.Path, string(c.OldPath))
+			var inside bool
+			if item.Path, item.OldPath, inside = d.relative(string(c.Path), string(c.OldPath)); !inside {
+				continue // others have moved it between an author's changes
 			}
 			if in.Patch {
 				if item.Patch, item.Omitted, err = s.patch(ctx, from, to, c); err != nil {
@@ -241,11 +241,17 @@ func (s *server) patch(ctx context.Context, from, to string, c meta.PathChange) 
 		return "", "large", nil
 	}
 	var before, after []byte
+	read := func(past *meta.PastFile, version string, mergeBase bool, name string) ([]byte, error) {
+		if past != nil {
+			return s.Meta.ReadPastFile(ctx, to, past)
+		}
+		return s.Meta.ReadFile(ctx, version, mergeBase, []byte(name))
+	}
 	if c.Old.Size > 0 {
-		before, err = s.Meta.ReadFile(ctx, cmp.Or(from, to), from == "", []byte(cmp.Or(string(c.OldPath), string(c.Path))))
+		before, err = read(c.OldFile, cmp.Or(from, to), from == "", cmp.Or(string(c.OldPath), string(c.Path)))
 	}
 	if c.New.Size > 0 && err == nil {
-		after, err = s.Meta.ReadFile(ctx, to, false, c.Path)
+		after, err = read(c.NewFile, to, false, string(c.Path))
 	}
 	if err != nil || !isText(before) || !isText(after) {
 		return "", "binary", explainRead(err)

@@ -18,8 +18,8 @@ func (p *Platform) consoleService() api.Service {
 	return &console.Service{
 		Storage: p.Console, OperatorWorkspace: p.Workspace, Version: p.Version, FindDrive: p.drives.Find,
 		Access: p.consoleAccess,
-		Token: func(d meta.DriveInfo, mode meta.MountMode) (string, error) {
-			return p.Tokens.Issue(d, "/", mode, "console")
+		Token: func(who identity.Principal, d meta.DriveInfo, mode meta.MountMode) (string, error) {
+			return drive.IssueAs(p.Tokens, who, d, "/", mode, "console")
 		},
 		Workloads: func(ctx context.Context, workspace string) (map[string]console.Workload, error) {
 			running, err := workloads{p}.Running(ctx, workspace)

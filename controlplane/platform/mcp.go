@@ -63,7 +63,7 @@ func (p *Platform) mcpConfig(r *http.Request, name string) (c drivemcp.Config, _
 		}
 	}
 	user := mcpUser{p, who}
-	c = drivemcp.Config{Version: p.Version, Session: user.session, Meta: p.drives.Meta, Find: user.find, Log: p.Log}
+	c = drivemcp.Config{Version: p.Version, Session: user.session, Meta: p.drives.Meta, Find: user.find, Author: drive.Author(who), Log: p.Log}
 	c.Fork = func(ctx context.Context, snapshot, name string) error {
 		_, err := drive.ForkAs(ctx, p.drives, who, c.Drive.Info, drive.DriveFork{TargetName: name, SnapshotID: snapshot})
 		return err
@@ -85,7 +85,7 @@ func (u mcpUser) find(ctx context.Context, name string) (drivemcp.Drive, error) 
 
 // session uses a token with only the caller's subtree and mode, so the servers enforce both.
 func (u mcpUser) session(ctx context.Context, d drivemcp.Drive, use func(*fuseclient.Client) error) error {
-	token, err := u.p.Tokens.Issue(d.Info, d.Path, d.Mode, u.who.ID)
+	token, err := drive.IssueAs(u.p.Tokens, u.who, d.Info, d.Path, d.Mode, u.who.ID)
 	if err != nil {
 		return err
 	}

@@ -19,7 +19,11 @@ import (
 )
 
 func keys(f *fixture) {
+	f.ok(f.admin.SetHistory(f.Context(), f.drive.Name, time.Hour))
 	f.want("", "PUT", "k", "data")
+	log, err := f.admin.Timeline(f.Context(), f.drive.Name, meta.TimelineCall{Selection: meta.Selection{Path: "/k"}})
+	f.ok(err)
+	equal(f, log.Entries[0].Author, "s3-key/"+f.key.ID.String())
 	reader := f.with(capability.Claims{Mode: meta.ReadOnly})
 	reader.want("data", "GET", "k", "")
 	reader.want("AccessDenied", "PUT", "new", "x")

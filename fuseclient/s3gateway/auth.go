@@ -2,6 +2,7 @@ package s3gateway
 
 import (
 	"fmt"
+	"maps"
 	"path"
 	"strings"
 
@@ -13,6 +14,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/meta"
 )
 
 const (
@@ -105,11 +107,25 @@ func (r *request) recheck() error {
 func (r *request) claimsFor(name string) (capability.Claims, error) {
 	if r.key == nil {
 		b, err := r.principal.Bucket(r.ctx, name)
-		return capability.Claims{Drive: b.Drive.ID, Group: b.Drive.Group, Path: path.Clean("/" + b.Path), Mode: b.Mode}, err
+		claims := capability.Claims{Drive: b.Drive.ID, Group: b.Drive.Group, Path: path.Clean("/" + b.Path), Mode: b.Mode}
+		if p, ok := r.principal.(interface{ Author() string }); ok {
+			claims = withAuthor(claims, p.Author())
+		}
+		return claims, err
 	}
 	if name != r.key.bucket {
 		return capability.Claims{}, denied(fmt.Sprintf("This key is only for the bucket %q, addressed in path style. "+
 			"For another, use `agentdrive drive create` and `agentdrive drive s3-key`.", r.key.bucket))
 	}
-	return r.key.claims, nil
+	return withAuthor(r.key.claims, "s3-key/"+r.key.claims.ID.String()), nil
+}
+
+// withAuthor names the author, unless the issuer of the claims has done so or has left no room.
+func withAuthor(c capability.Claims, author string) capability.Claims {
+	if len(c.Labels) < capability.MaxLabels {
+		labels := map[string]string{meta.LabelAuthor: author}
+		maps.Copy(labels, c.Labels)
+		c.Labels = labels
+	}
+	return c
 }

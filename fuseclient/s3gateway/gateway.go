@@ -42,7 +42,7 @@ type Accounts interface {
 	Bearer(ctx context.Context, token string) (Principal, error)
 }
 
-// Principal is an authenticated caller.
+// Principal is an authenticated caller. If it has a method Author() string, that names it in the history of drives.
 type Principal interface {
 	// Buckets lists those that it may use.
 	Buckets(ctx context.Context) ([]Bucket, error)

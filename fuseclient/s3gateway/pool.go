@@ -42,6 +42,8 @@ type rights struct {
 	drive meta.DriveID
 	path  string
 	mode  meta.MountMode
+
+	author string // a session has one
 }
 
 type session struct {
@@ -94,7 +96,7 @@ func (p *pool) acquire(ctx context.Context, claims capability.Claims) (*session,
 func (p *pool) reserve(claims capability.Claims) (*session, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	key := rights{claims.ID, claims.Drive, claims.Path, claims.Mode}
+	key := rights{claims.ID, claims.Drive, claims.Path, claims.Mode, claims.Labels[meta.LabelAuthor]}
 	s := p.current[key]
 	if p.ctx.Err() != nil || s == nil && len(p.current) >= p.cfg.MaxSessions && !p.evictLocked() {
 		return nil, p.released

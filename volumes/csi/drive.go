@@ -3,9 +3,11 @@ package csi
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -41,6 +43,16 @@ func (d dataDir) logDir() string { return filepath.Join(string(d), "logs") }
 
 func (d *driver) dataOf(dir string) dataDir { return dataDir(filepath.Join(d.Dir, mountd.Key(dir))) }
 
+var podDir = regexp.MustCompile(`/pods/([^/]+)/volumes/`)
+
+// authorOf names the pod by the target path, which the kubelet chooses. A user can set volume attributes.
+func authorOf(dir, node string) string {
+	if match := podDir.FindStringSubmatch(dir); match != nil {
+		return "pod/" + match[1]
+	}
+	return fmt.Sprintf("host/%.250s", node)
+}
+
 func (d *driver) mountDrive(ctx context.Context, name, dir string, req *spec.NodePublishVolumeRequest) (err error) {
 	// A misspelled drivePath must not give the pod the whole drive.
 	if err := checkKeys("volume attribute", req.VolumeContext, "drivePath"); err != nil {
@@ -60,7 +72,7 @@ func (d *driver) mountDrive(ctx context.Context, name, dir string, req *spec.Nod
 		return err
 	}
 	token, err := capability.Sign(d.Key, capability.Claims{
-		Drive: info.ID, Group: info.Group, Path: c.Path, Mode: c.Mode, Labels: map[string]string{"csi-node": d.Node},
+		Drive: info.ID, Group: info.Group, Path: c.Path, Mode: c.Mode, Labels: map[string]string{"csi-node": d.Node, meta.LabelAuthor: authorOf(dir, d.Node)},
 	})
 	if err != nil {
 		return err

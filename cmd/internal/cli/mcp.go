@@ -25,7 +25,7 @@ func mcpCommand(in *Input) *Command {
 		Name: "mcp", Run: o.run, Summary: "serve a drive to an agent as MCP tools, on standard input and output",
 		Help: `The tools read, write, edit, list, move, delete, find and grep files. Their paths start at PATH, or else at the
 token's subtree, and cannot leave it. With the cluster key instead of a token or proxy, there are also snapshot, fork,
-diff and merge. --json affects only errors.`,
+diff, merge, log and undo. --json affects only errors.`,
 		Args:  []Arg{{Name: "DRIVE[:/PATH]", Help: "DRIVE may be DRIVE@SNAPSHOT, which is read-only"}},
 		Flags: append(in.drivePathFlags(), Flag{Name: "read-only", To: boolVar(&o.readOnly), Help: "refuse all changes"}),
 		Examples: []Example{

@@ -25,6 +25,15 @@ func (s signer) Issue(d meta.DriveInfo, path string, mode meta.MountMode, bearer
 
 // IssueNamed is Issue for a workload whose name the servers display.
 func (s signer) IssueNamed(d meta.DriveInfo, path string, mode meta.MountMode, bearer, name string) (string, error) {
+	return s.sign(d, path, mode, bearer, meta.LabelWorkload, name)
+}
+
+// IssueAs is Issue for a session whose changes are recorded as those of author.
+func (s signer) IssueAs(d meta.DriveInfo, path string, mode meta.MountMode, bearer, author string) (string, error) {
+	return s.sign(d, path, mode, bearer, meta.LabelAuthor, author)
+}
+
+func (s signer) sign(d meta.DriveInfo, path string, mode meta.MountMode, bearer, label, name string) (string, error) {
 	if s.key == nil {
 		return "", errs.E("token.issue", errs.Refused, "the control plane does not have the cluster's key", nil).
 			WithHint("start it with --key")
@@ -34,7 +43,7 @@ func (s signer) IssueNamed(d meta.DriveInfo, path string, mode meta.MountMode, b
 		Labels: map[string]string{meta.LabelBearer: bearer},
 	}
 	if name != "" {
-		k.Labels[meta.LabelWorkload] = name
+		k.Labels[label] = name
 	}
 	return capability.Sign(s.key, k)
 }

@@ -36,7 +36,7 @@ type Service struct {
 	// Access applies a drive's permissions to a caller. errs.NotExist, errs.Access.
 	Access func(ctx context.Context, who identity.Principal, drive string) (Access, error)
 	// Token returns a capability for a whole drive. Paths are checked by name, since no link is followed.
-	Token func(meta.DriveInfo, meta.MountMode) (string, error)
+	Token func(identity.Principal, meta.DriveInfo, meta.MountMode) (string, error)
 	// Workloads returns the running workloads of a workspace by instance ID.
 	Workloads func(ctx context.Context, workspace string) (map[string]Workload, error)
 

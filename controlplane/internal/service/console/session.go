@@ -41,7 +41,7 @@ func (s *Service) openDrive(ctx context.Context, req *api.Request, mode meta.Mou
 		return r, "", errs.E("", errs.Access, "permission denied: the drive's permissions do not give you write access", nil)
 	}
 	d := r.access.Drive
-	token, err := s.Token(d, mode)
+	token, err := s.Token(req.Principal, d, mode)
 	if err != nil {
 		return r, "", err
 	}

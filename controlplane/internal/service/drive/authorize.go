@@ -24,14 +24,20 @@ var (
 // authorize refuses a caller that could not mount the drive with the needed access. Members manage
 // drives, so permissions bind them only where files are shown or changed, and administrators nowhere.
 func (s *Service) authorize(ctx context.Context, req *api.Request, r *resource, need access) error {
+	_, err := allowed(ctx, s, req, r, need)
+	return err
+}
+
+// allowed is authorize, and also returns all that the caller may do.
+func allowed(ctx context.Context, s *Service, req *api.Request, r *resource, need access) (access, error) {
 	if role := req.Principal.Role; role == identity.RoleAdmin || role == identity.RoleMember && !need.files {
-		return nil
+		return writeAll, nil
 	}
 	w, err := asWorkload(ctx, s.Workloads, req.Principal, r)
-	if err == nil {
-		_, err = s.accessOf(w, r, need)
+	if err != nil {
+		return access{denied: true}, err
 	}
-	return err
+	return s.accessOf(w, r, need)
 }
 
 // asWorkload treats an account as a workload without labels of its own, in the drive's region.
@@ -51,7 +57,7 @@ func (s *Service) accessOf(w Workload, r *resource, need access) (access, error)
 	switch {
 	case !s.Regions.Same(r.Spec.Region, w.Region):
 		return denied("drive %s is in region %s, but %s %s is in %s", r.Name, r.Spec.Region, w.Type, w.Name, w.Region)
-	case a.denied || need != readSome && !a.covers(need.path):
+	case a.denied || need.path != "" && !a.covers(need.path):
 		return denied("%s %s may not use %s of drive %s, where %s", w.Type, w.Name, cmp.Or(need.path, "any part"), r.Name, describe(r.Spec.Permissions))
 	case a.mode > need.mode:
 		return denied("%s %s may not change drive %s, where %s", w.Type, w.Name, r.Name, describe(r.Spec.Permissions))

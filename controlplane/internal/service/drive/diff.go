@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"net/url"
 	"path"
+	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -62,7 +63,7 @@ func (s *Service) diffRoutes() []api.Route {
 			Method: http.MethodGet, Path: "/drives/{driveName}/diff", ID: "DiffDrive", Access: api.Workload,
 			Doc: "List the changes that lead to a drive, or to NAME@SNAPSHOT.", Reply: DriveDiff{}, Do: s.diff,
 			Query: []api.Param{
-				from, side, {Name: "path", Doc: "Only this file or directory tree"},
+				from, side, byParam, sinceParam, {Name: "path", Doc: "Only this file or directory tree"},
 				{Name: "exclude", Doc: "Leave out what this line of a .gitignore would match; repeatable"},
 				{Name: "gitignore", Doc: "Leave out what the new side's .gitignore files match", Enum: []string{"true", "false"}},
 				{Name: "cursor", Doc: "nextCursor of the previous page"},
@@ -71,7 +72,10 @@ func (s *Service) diffRoutes() []api.Route {
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/patch", ID: "DiffDriveFile", Access: api.Workload,
 			Doc: "Compare the lines of a changed text file of up to 256 KiB.", Reply: FilePatch{}, Do: s.patch,
-			Query: []api.Param{from, side, {Name: "path", Doc: "The file"}, {Name: "oldPath", Doc: "Its path on the old side, if it was renamed"}},
+			Query: []api.Param{
+				from, side, byParam, sinceParam, {Name: "path", Doc: "The file"}, {Name: "oldPath", Doc: "Its path on the old side, if it was renamed"},
+				{Name: "below", Doc: "With by: the path that the diff was limited to"},
+			},
 		},
 	}
 }
@@ -80,18 +84,53 @@ func (s *Service) diffRoutes() []api.Route {
 type comparison struct {
 	from, to, path string
 	parent         string // if that is the new side, instead of the fork
+	author         meta.Selection
 }
 
 func (c comparison) call() meta.DiffCall {
-	return meta.DiffCall{Path: meta.RawPath(c.path), Parent: c.parent != ""}
+	return meta.DiffCall{Path: meta.RawPath(c.path), Parent: c.parent != "", By: c.author.By, Since: c.author.Since, Root: c.author.Root}
+}
+
+// page leaves out of an author's changes those that others have moved out of the caller's subtree.
+func (c comparison) page(ctx context.Context, mc *metaclient.Client, call meta.DiffCall) (meta.DiffReply, error) {
+	page, err := metaclient.DiffWith(ctx, mc, c.from, c.to, call)
+	subtree := access{path: cmp.Or(string(c.author.Root), "/")}
+	page.Changes = slices.DeleteFunc(page.Changes, func(x meta.PathChange) bool {
+		return !subtree.covers(string(x.Path)) || x.OldPath != nil && !subtree.covers(string(x.OldPath))
+	})
+	return page, err
+}
+
+func cleanPath(name string) (string, error) {
+	if len(name) > meta.MaxPath || strings.Contains(name, "\x00") {
+		return "", errs.E("", errs.Invalid, "path must have at most 4096 bytes and no NUL", nil)
+	}
+	return path.Clean("/" + name), nil
+}
+
+// openAuthor is openComparison for the changes of one author.
+func (s timeline) openAuthor(ctx context.Context, req *api.Request, name string) (comparison, error) {
+	if q := req.Query; q.Get("by") == "" || q.Get("from") != "" || q.Get("side") == "parent" {
+		return comparison{}, errs.E("", errs.Invalid, "since needs by, and by cannot be combined with from or side", nil)
+	}
+	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, req.Query.Get("by"), req.Query.Get("since"), name)
+	if err != nil {
+		return comparison{}, err
+	}
+	return comparison{to: s.info(r).Name, path: string(sel.Path), author: sel}, nil
+}
+
+func byAuthor(req *api.Request) bool {
+	return req.Query.Get("by") != "" || req.Query.Get("since") != ""
 }
 
 // openComparison checks that the caller may read a path on both sides of a diff.
 func (s *Service) openComparison(ctx context.Context, req *api.Request, name string) (c comparison, err error) {
-	if len(name) > meta.MaxPath || strings.Contains(name, "\x00") {
-		return c, errs.E("", errs.Invalid, "path must have at most 4096 bytes and no NUL", nil)
+	if byAuthor(req) {
+		return timeline{s}.openAuthor(ctx, req, name)
+	} else if c.path, err = cleanPath(name); err != nil {
+		return c, err
 	}
-	c.path = path.Clean("/" + name)
 	need := access{path: c.path, mode: meta.ReadOnly, files: true}
 	var r *resource
 	if r, c.to, err = s.openVersion(ctx, req, req.Path["driveName"], need); err != nil {
@@ -121,7 +160,7 @@ func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	page, err := metaclient.DiffWith(ctx, s.Meta, c.from, c.to, call)
+	page, err := c.page(ctx, s.Meta, call)
 	out := DriveDiff{Changes: make([]DriveChange, len(page.Changes)), NextCursor: page.Cursor}
 	for i, change := range page.Changes {
 		name := string(change.Path)
@@ -150,9 +189,11 @@ func (s *Service) patch(ctx context.Context, req *api.Request) (any, error) {
 	if name == "" {
 		return nil, errs.E("", errs.Invalid, "path is missing", nil)
 	}
-	var after []byte
-	before, err := s.changedContent(ctx, req, cmp.Or(req.Query.Get("oldPath"), name), true)
-	if err == nil {
+	var before, after []byte
+	var err error
+	if byAuthor(req) {
+		before, after, err = timeline{s}.authorContents(ctx, req, path.Clean("/"+name))
+	} else if before, err = s.changedContent(ctx, req, cmp.Or(req.Query.Get("oldPath"), name), true); err == nil {
 		after, err = s.changedContent(ctx, req, name, false)
 	}
 	isText := func(b []byte) bool { return utf8.Valid(b) && bytes.IndexByte(b, 0) < 0 }
@@ -178,7 +219,7 @@ func (s *Service) changedContent(ctx context.Context, req *api.Request, name str
 		return nil, err
 	}
 	if len(page.Changes) == 0 || string(page.Changes[0].Path) != c.path {
-		return nil, errs.E("", errs.NotExist, fmt.Sprintf("%.300q is not among the changed paths", c.path), nil)
+		return nil, notChanged(c.path)
 	}
 	version, size := cmp.Or(c.parent, c.to), page.Changes[0].New.Size
 	if old {
@@ -191,4 +232,43 @@ func (s *Service) changedContent(ctx context.Context, req *api.Request, name str
 		return nil, errs.E("", errs.TooBig, c.path, nil)
 	}
 	return s.Meta.ReadFile(ctx, version, old && c.from == "", []byte(c.path))
+}
+
+func notChanged(name string) error {
+	return errs.E("", errs.NotExist, fmt.Sprintf("%.300q is not among the changed paths", name), nil)
+}
+
+// authorContents reads both sides of a path in an author's diff. It cannot limit that diff to the
+// path, under which the history has nothing if a directory above it was renamed.
+func (s timeline) authorContents(ctx context.Context, req *api.Request, name string) (before, after []byte, _ error) {
+	c, err := s.openAuthor(ctx, req, req.Query.Get("below"))
+	if err != nil {
+		return nil, nil, err
+	}
+	read := func(f *meta.PastFile, info meta.FileInfo) ([]byte, error) {
+		if info.Size > maxPatchFile {
+			return nil, errs.E("", errs.TooBig, name, nil)
+		} else if f == nil || info.Size == 0 {
+			return nil, nil
+		}
+		return s.Meta.ReadPastFile(ctx, c.to, f)
+	}
+	for call, more := c.call(), true; more; more = call.Cursor != "" {
+		page, err := c.page(ctx, s.Meta, call)
+		if errs.Is(err, errs.TooBig) { // not the file
+			err = errs.E("", errs.Invalid, "", err)
+		}
+		if err != nil {
+			return nil, nil, err
+		}
+		for _, change := range page.Changes {
+			if string(change.Path) == name {
+				before, oldErr := read(change.OldFile, change.Old)
+				after, err := read(change.NewFile, change.New)
+				return before, after, cmp.Or(oldErr, err)
+			}
+		}
+		call.Cursor = page.Cursor
+	}
+	return nil, nil, notChanged(name)
 }

@@ -166,17 +166,20 @@ func mergeHandler(s *Service, update bool) func(context.Context, *api.Request) (
 			Update: update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
 			Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore,
 		}}
-		reply, err := s.Meta.MergeWith(ctx, s.info(fork).Name, call)
+		reply, err := s.Meta.MergeWith(asCaller(ctx, req), s.info(fork).Name, call)
 		result := renderMerge(ours, reply)
 		if err != nil || !reply.Stopped(call.Prefer) {
 			return result, err
 		}
-		return nil, &api.Problem{
-			Status: http.StatusConflict, Code: "MERGE_CONFLICT",
-			Message: fmt.Sprintf("nothing was merged, because %[1]s and %[2]s have changed the same paths; "+
-				`set prefer to "ours" for the version of %[1]s, or to "theirs" for that of %[2]s`, ours, theirs),
-			Fields: map[string]any{"conflictCount": result.ConflictCount, "conflicts": result.Conflicts},
-		}
+		return nil, conflictProblem(result, fmt.Sprintf("nothing was merged, because %[1]s and %[2]s have changed the same paths; "+
+			`set prefer to "ours" for the version of %[1]s, or to "theirs" for that of %[2]s`, ours, theirs))
+	}
+}
+
+func conflictProblem(r MergeResult, message string) error {
+	return &api.Problem{
+		Status: http.StatusConflict, Code: "MERGE_CONFLICT", Message: message,
+		Fields: map[string]any{"conflictCount": r.ConflictCount, "conflicts": r.Conflicts},
 	}
 }
 

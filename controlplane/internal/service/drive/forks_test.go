@@ -143,6 +143,13 @@ func (f family) inheritance() {
 
 func (f family) permissions() {
 	f.createRuled("ruled")
+	f.ok("GET /ruled/retention", `{"keep":"0s"}`)
+	f.ask(apitest.Admin, "GET /ruled/log", 400, "keeps no history")
+	f.ask(apitest.Admin, `PUT /ruled/retention {"keep":"long"}`, 400, "such as 24h")
+	f.ok(`PUT /ruled/retention {"keep":"7d"}`, `"keep":"168h0m0s","start":"2`)
+	for _, bad := range []string{"log?limit=0", "log?since=then", "log?cursor=x", "diff?since=1h", "diff?by=a&from=ruled"} {
+		f.ask(apitest.Admin, "GET /ruled/"+bad, 400, "")
+	}
 	f.ok(`POST /ruled/snapshots {"name":"s"}`, "")
 	f.ok(`POST /ruled/fork {"targetName":"open"}`, "")
 	f.ok(`PUT /open {"metadata":{},"spec":{"permissions":[]}}`, "")
@@ -172,6 +179,17 @@ func (f family) permissions() {
 		{"GET /open/diff?path=/subway", "writer reader", 404},
 		{"GET /open/patch?path=/sub/f", "writer reader subtree", 404},
 		{"GET /open/patch?path=/sub/f&oldPath=/f", "writer reader", 404},
+		{"GET /ruled/retention", "writer reader subtree", 200},
+		{`PUT /ruled/retention {"keep":"0"}`, "", 0},
+		{"GET /ruled/log", "writer reader subtree", 200},
+		{"GET /ruled/log?path=/sub/..", "writer reader", 200},
+		{"GET /ruled/diff?by=a", "writer reader subtree", 200},
+		{"GET /ruled/diff?by=a&path=/subway", "writer reader", 200},
+		{"GET /ruled/patch?by=a&path=/f&below=/", "writer reader", 404},
+		{`POST /ruled/undo {"by":"a"}`, "writer", 404},
+		{`POST /ruled/undo {"by":"a","path":"/sub","dryRun":true}`, "writer", 404},
+		{`POST /ruled/restore {"path":"/sub/f","at":"1h"}`, "writer subtree", 400}, // before the history
+		{`POST /ruled/restore {"path":"/f","at":"1h"}`, "writer", 400},
 		{"DELETE /ruled/snapshots/s", "", 0},
 		{`PUT /ruled/snapshot-schedule {"every":"1h"}`, "", 0},
 	} {

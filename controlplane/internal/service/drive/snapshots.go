@@ -108,7 +108,7 @@ func (s *Service) rollback(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	call := meta.SnapshotCall{Name: req.Path["snapshotName"], Force: strings.EqualFold(req.Query.Get("force"), "true")}
-	reply, err := s.Meta.RollbackWith(ctx, s.info(r).Name, call)
+	reply, err := s.Meta.RollbackWith(asCaller(ctx, req), s.info(r).Name, call)
 	return renderMerge(r.Name, reply), err
 }
 

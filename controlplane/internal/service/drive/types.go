@@ -60,7 +60,7 @@ func (s *Service) Routes() []api.Route {
 	if s.Meta == nil {
 		return s.driveRoutes()
 	}
-	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes())
+	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes(), timeline{s}.routes())
 }
 
 func (s *Service) driveRoutes() []api.Route {

@@ -43,8 +43,9 @@ type driveWatch struct {
 
 	position    meta.FeedCall
 	paths       map[string]bool
-	pathBytes   int
-	rescan      bool // paths is incomplete
+	authors     map[string]bool
+	pathBytes   int  // of both
+	rescan      bool // they are incomplete
 	first, last time.Time
 	execution   string // the latest one
 }
@@ -59,7 +60,10 @@ func (s *Service) syncWatches(ctx context.Context, r *resource) error {
 	wanted := map[string]*driveWatch{}
 	for _, t := range r.Status.Active.Triggers {
 		if t.is(driveTrigger) && t.enabled(r) {
-			w := &driveWatch{svc: s, job: *r, drive: t.Configuration.Drive, path: path.Clean("/" + t.Configuration.DrivePath), paths: map[string]bool{}}
+			w := &driveWatch{
+				svc: s, job: *r, drive: t.Configuration.Drive, path: path.Clean("/" + t.Configuration.DrivePath),
+				paths: map[string]bool{}, authors: map[string]bool{},
+			}
 			wanted[w.key()] = w
 		}
 	}
@@ -201,13 +205,18 @@ func (w *driveWatch) add(c meta.Change) {
 		return
 	}
 	w.touch()
-	if w.paths[p] {
+	w.note(w.authors, c.Author)
+	w.note(w.paths, p)
+}
+
+func (w *driveWatch) note(set map[string]bool, text string) {
+	if text == "" || set[text] {
 		return
 	}
-	if w.pathBytes += len(p) + 1; w.pathBytes > maxPathBytes {
+	if w.pathBytes += len(text) + 1; w.pathBytes > maxPathBytes {
 		w.rescan = true
 	} else {
-		w.paths[p] = true
+		set[text] = true
 	}
 }
 
@@ -218,14 +227,14 @@ func (w *driveWatch) fire(ctx context.Context) error {
 	} else if err != nil && !errs.Is(err, errs.NotExist) {
 		return err
 	}
-	paths := slices.AppendSeq([]string{}, maps.Keys(w.paths))
-	slices.Sort(paths)
-	input := map[string]any{"drive": w.drive, "paths": paths, "rescan": w.rescan}
+	sorted := func(set map[string]bool) []string { return append([]string{}, slices.Sorted(maps.Keys(set))...) }
+	input := map[string]any{"drive": w.drive, "paths": sorted(w.paths), "authors": sorted(w.authors), "rescan": w.rescan}
 	e, err := w.svc.submit(ctx, w.job.Workspace, w.job.Name, ExecutionRequest{ID: "drive-" + kernel.NewUID(), Tasks: []any{input}})
 	if err != nil {
 		return err
 	}
 	clear(w.paths)
+	clear(w.authors)
 	w.execution, w.pathBytes, w.rescan, w.first = e.Name, 0, false, time.Time{}
 	return w.save(ctx)
 }

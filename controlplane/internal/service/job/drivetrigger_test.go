@@ -50,7 +50,7 @@ func (d *feed) write(paths ...string) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, p := range paths {
-		d.changes = append(d.changes, meta.Change{Op: meta.Written, Path: p})
+		d.changes = append(d.changes, meta.Change{Op: meta.Written, Path: p, Author: "by/" + p[len(p)-1:]})
 	}
 }
 
@@ -71,7 +71,7 @@ func (f *fixture) triggered() (inputs []string) {
 	f.must(nil, err)
 	for _, e := range page.Items {
 		in := e.Spec.Inputs[0].(map[string]any)
-		inputs = append(inputs, fmt.Sprint(in["paths"], in["rescan"]))
+		inputs = append(inputs, fmt.Sprint(in["paths"], in["authors"], in["rescan"]))
 	}
 	return inputs
 }
@@ -84,7 +84,7 @@ func TestDriveTriggerBatchesAndSurvivesRestarts(t *testing.T) {
 		time.AfterFunc(9*time.Second, func() { d.write("inbox/d") }) // the first execution still runs
 		f.runFor(time.Minute)
 		f.runFor(time.Minute)
-		if got, want := f.triggered(), []string{"[/inbox/a /inbox/b] false", "[/inbox/c /inbox/d] false"}; !slices.Equal(got, want) {
+		if got, want := f.triggered(), []string{"[/inbox/a /inbox/b] [by/a by/b] false", "[/inbox/c /inbox/d] [by/c by/d] false"}; !slices.Equal(got, want) {
 			f.t.Errorf("got %q, want %q", got, want)
 		}
 		f.must(f.jobs.MarkDeleted(f.t.Context(), "w", "j"))
@@ -104,7 +104,7 @@ func TestDriveTriggerAsksForRescan(t *testing.T) {
 			d.write(fmt.Sprint("inbox/<", i))
 		}
 		f.runFor(time.Minute)
-		if got := f.triggered(); len(got) != 2 || got[0] != "[] true" || !strings.HasSuffix(got[1], "] true") {
+		if got := f.triggered(); len(got) != 2 || got[0] != "[] [] true" || !strings.HasSuffix(got[1], "] true") {
 			f.t.Errorf("got %.100q", got)
 		}
 	})

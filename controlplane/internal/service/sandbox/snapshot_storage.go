@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/node/disks"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 	"agentdrive/volumes"
 )
 
@@ -162,7 +163,7 @@ func (s *Snapshots) prepareStorage(ctx context.Context, r *resource, snap *snaps
 		if isFork {
 			err = s.drives.Fork(ctx, r.Workspace, drive, snap.Spec.tag(), snap.Spec.forkName(drive, r.Name))
 		} else {
-			err = s.drives.Rollback(ctx, r.Workspace, drive, snap.Spec.tag(), undoOf(r), r.Spec.From.Force)
+			err = s.drives.Rollback(metaclient.WithAuthor(ctx, "sandbox/"+r.Name), r.Workspace, drive, snap.Spec.tag(), undoOf(r), r.Spec.From.Force)
 		}
 		if err != nil {
 			return nil, err

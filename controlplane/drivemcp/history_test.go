@@ -1,0 +1,88 @@
+package drivemcp
+
+import (
+	"fmt"
+	"strings"
+	"time"
+
+	"agentdrive/metaserver/meta"
+)
+
+func history(f *fixture) {
+	f.refuses(`log {}`, "keeps no history")
+	f.put("/sub/f", "one\n")
+	f.put("/secret", "hidden\n")
+	f.ok(f.admin.SetHistory(f.Context(), f.drive, time.Hour))
+	f.want(`edit {"path":"/sub/f","oldString":"one","newString":"two"}`, "")
+	f.want(`delete {"path":"/secret"}`, "")
+
+	sub := f.with("/sub", meta.ReadWrite)
+	sub.want(`log {"by":"agent/","since":"1h"}`, `"path":"/f"`)
+	sub.want(`diff {"by":"agent/","patch":true}`, `-one\n+two`)
+	for _, request := range []string{`log {}`, `diff {"by":"agent/","patch":true}`} {
+		if got := sub.call(request); strings.Contains(got, "secret") || strings.Contains(got, `"/sub`) {
+			f.Errorf("%s shows more than the subtree: %s", request, got)
+		}
+	}
+	sub.refuses(`log {"path":"../secret"}`, `".."`)
+	sub.refuses(`log {"since":"then"}`, "not a time")
+	sub.refuses(`undo {"by":"agent/"}`, "all of drive")
+	f.refuses(`undo {"by":"nobody"}`, "no such changes")
+	for _, mode := range []meta.MountMode{meta.ReadOnly, meta.AppendOnly} {
+		f.with("/", mode).refuses(`undo {"by":"agent/"}`, "permission denied")
+	}
+	f.want(`undo {"by":"agent/","dryRun":true}`, `"applied":false`)
+	f.has("/sub/f", "two\n")
+	f.want(`undo {"by":"agent/","path":"/sub"}`, `"applied":true`)
+	f.has("/sub/f", "one\n")
+	f.refuses(`read {"path":"/secret"}`, "does not exist")
+	f.want(`log {"by":"undo/agent/"}`, `"author":"agent/"`)
+
+	f.want(`edit {"path":"/sub/f","oldString":"one","newString":"three"}`, "")
+	f.refuses(`undo {"by":"undo/agent/"}`, `["/sub/f"]`)
+	f.want(`undo {"by":"undo/agent/","prefer":"theirs"}`, `"applied":true`)
+	f.has("/sub/f", "two\n")
+}
+
+// historyMoves has a file leave the subtree after it was changed there.
+func historyMoves(f *fixture) {
+	f.put("/sub/f", "one\n")
+	f.ok(f.admin.SetHistory(f.Context(), f.drive, time.Hour))
+	sub := f.with("/sub", meta.ReadWrite)
+	before := time.Now().UnixNano()
+	sub.want(`edit {"path":"/f","oldString":"one","newString":"two"}`, "")
+	f.want(`move {"from":"/sub/f","to":"/secret"}`, "")
+	for _, request := range []string{`log {}`, `diff {"by":"agent/"}`, `diff {"by":"agent/sub"}`, `undo {"by":"agent/"}`, `undo {"by":"agent/sub","prefer":"theirs"}`} {
+		if got := sub.call(request); strings.Contains(got, "secret") {
+			f.Errorf("%s shows more than the subtree: %s", request, got)
+		}
+	}
+	_, err := f.admin.Revert(f.Context(), f.drive, meta.RevertCall{Selection: meta.Selection{Path: "/sub/f", Root: "/sub"}, At: before, Prefer: meta.MergeTheirs})
+	f.ok(err) // as the REST API restores for a subtree
+	f.has("/sub/f", "one\n")
+	f.has("/secret", "two\n")
+}
+
+func historyBounds(f *fixture) {
+	dir := strings.Repeat("/"+strings.Repeat("d", 250), 8)
+	f.put(dir+"/first", "")
+	f.ok(f.admin.SetHistory(f.Context(), f.drive, time.Hour))
+	const files = 80
+	for i := range files {
+		f.put(fmt.Sprint(dir, "/", i), "")
+	}
+	seen := map[string]bool{}
+	for cursor, more := "", true; more; {
+		page := result[logPage](f, `log {"cursor":%q}`, cursor)
+		if len(page.Entries)*len(dir) > maxAnswer {
+			f.Fatalf("an answer has %d entries", len(page.Entries))
+		}
+		for _, e := range page.Entries {
+			seen[e.Path] = true
+		}
+		_, cursor, more = strings.Cut(page.Truncated, "cursor ")
+	}
+	if len(seen) != files {
+		f.Errorf("the pages have %d of %d files", len(seen), files)
+	}
+}
