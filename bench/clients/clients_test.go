@@ -56,6 +56,8 @@ func TestClients(t *testing.T) {
 		"sandbox-no-loss":  savedWithoutLoss,
 		"sandbox-grace":    savedAfterGrace,
 		"drive-buckets":    driveBuckets,
+		"drive-undo":       driveUndo,
+		"drive-authors":    driveAuthors,
 		"drive-tools":      driveTools,
 		"volume-refusals":  volumeRefusals,
 		"volume-race":      volumeRace,

@@ -320,6 +320,51 @@ const storage = [
     await cli("drive", "delete", "rival");
     await sh("rm -r both");
   }],
+  ["timeline", async () => {
+    const author = `agent/${markup}`, own = `${mount}-own`, other = `${mount}-other`;
+    await cli("drive", "create", "shared");
+    fs.writeFileSync(`${own}.token`, await cli("token", "create", "shared", "--labels", `agentdrive/author=${author}`), { mode: 0o600 });
+    await cli("mount", "shared", own, "--token-file", `${own}.token`);
+    await cli("mount", "shared", other);
+    await sh(`cd ${other}; echo base | tee both >'${markup}'`);
+    await open("/drives/shared/timeline");
+    await click("Turn on");
+    await submit();
+    await closed();
+    await see("Kept for 7d");
+    await sh(`cd ${own}; echo '${markup}' | tee both >'${markup}'; cd ${other}; echo other >both; seq 60 | xargs touch`);
+    await click("Show");
+    await click("Older");
+    await click(author, "table");
+    await see(`Changes of ${author}`, "h2");
+    await until("only that author", async () => [...new Set(await rows())].join() === author);
+    equal(await texts(".change code"), [`/${markup}`, "/both"], "the author's diff");
+    await page.click(".change summary");
+    await see(`+${markup}`, ".patch");
+    await shot("timeline");
+    await click("Undo");
+    for (const text of ["Nothing was changed", "1 modified", "1 conflict", "/both", author]) await see(text, "dialog");
+    equal(await page.$("dialog :is(img, b)"), null, "markup in the dialog");
+    await shot("undo");
+    await submit();
+    await see("Nothing was undone", "dialog");
+    const files = async () => (await sh(`cd ${other}; cat both '${markup}' 60`)).stdout;
+    equal(await files(), `other\n${markup}\n`, "the files before the undo");
+    await page.select("dialog [name=side]", "Keep the work of others");
+    await submit();
+    await click("Done");
+    await closed();
+    equal(await files(), "other\nbase\n", "the files after the undo");
+    await fill("[name=by]", `undo/${author}`);
+    await click("Show");
+    await see(`(undo/${author})`, "td");
+    await page.setViewport({ width: 380, height: 760 });
+    await shot("narrow-timeline");
+    equal(await page.evaluate("document.documentElement.scrollWidth"), 380, "the width");
+    await page.setViewport({ width: 1280, height: 860 });
+    for (const dir of [own, other]) await cli("umount", dir);
+    await cli("drive", "delete", "shared");
+  }],
   ["volume-life", async () => {
     await click("Volumes");
     await click("New volume");
@@ -628,7 +673,7 @@ const sandboxes = [
 
 const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
 const plot = ["plot", () => page.waitForSelector(".plot canvas")];
-const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "history", "merge-options", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "history", "merge-options", "timeline", "volume-life", "sandbox", "keys-and-roles"].map(named)];
 
 // Each case of compute is a part of its own, because builds are slow.
 const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];

@@ -31,7 +31,7 @@ export function useSubmit(action) {
   return { ...state, onSubmit };
 }
 
-function Dialog({ title, text, fields = [], button, danger, submit, show, onClose }) {
+function Dialog({ title, text, preview, fields = [], button, danger, submit, show, onClose }) {
   const dialog = useRef();
   useLayoutEffect(() => dialog.current.showModal(), []);
   const close = () => dialog.current?.close();
@@ -44,7 +44,7 @@ function Dialog({ title, text, fields = [], button, danger, submit, show, onClos
     <dialog ref=${dialog} onClose=${onClose} onCancel=${(e) => busy && e.preventDefault()} aria-label=${title}>
       <form class="stack" onSubmit=${onSubmit}>
         <h2>${title}</h2>
-        ${result ?? html`${text && html`<p>${text}</p>`}${fields.map((field) => html`<${Field} ...${field} />`)}`}
+        ${result ?? html`${text && html`<p>${text}</p>`}${preview}${fields.map((field) => html`<${Field} ...${field} />`)}`}
         ${error && html`<${Alert}>${error.message}<//>${error.details}`}
         <div class="row end">
           <button type="button" disabled=${busy} onClick=${close}>${result ? "Done" : "Close"}</button>

@@ -8,6 +8,7 @@ import { Alert, Card, Empty, Loaded, LongTable, Meter, Page, Stat, Stats, Table,
 import { Changes } from "./changes.js";
 import { Files } from "./files.js";
 import { History } from "./history.js";
+import { Timeline } from "./timeline.js";
 
 const quotaField = { name: "size", label: "Quota in GiB", type: "number", min: 1 };
 
@@ -106,6 +107,7 @@ export const Drives = ({ name, tab, params }) => name
       tabs=${(drive) => ({
         Activity: () => html`<${Activity} name=${name} />`,
         Files: () => html`<${Files} drive=${name} params=${params} />`,
+        Timeline: () => html`<${Timeline} drive=${name} params=${params} />`,
         History: () => html`<${History} drive=${name} />`,
         Changes: () => html`<${Changes} drive=${name} params=${params} />`,
         Settings: () => html`<${Settings} drive=${drive} />`,

@@ -86,7 +86,7 @@ export function History({ drive }) {
         <${Stat} label="Shared data" value=${size("sharedBytes")} note="With snapshots or other drives" />
         <${Stat} label="Schedule" value=${schedule.keep ? `Every ${interval(schedule.every)}` : "Off"} note=${schedule.keep > 0 && `Keeps ${plural(schedule.keep, "snapshot")}`} />
       <//>
-      <${Card} title="Timeline" actions=${html`
+      <${Card} title="Snapshots and forks" actions=${html`
         <button onClick=${() => setSchedule(drive, schedule)}>Set schedule</button>
         <button onClick=${() => fork(drive)}>New fork</button>
         <button class="primary" onClick=${() => takeSnapshot(drive)}>New snapshot</button>`}>

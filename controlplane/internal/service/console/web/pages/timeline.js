@@ -1,0 +1,98 @@
+// Who changed what in a drive, and the undo of one author.
+
+import { api, path, query } from "../api.js";
+import { ask, useSubmit } from "../dialog.js";
+import { count, plural, visible } from "../format.js";
+import { refresh, useCursors, useQuery } from "../hooks.js";
+import { Alert, Card, Empty, Loaded, LongTable, Table, Time, html } from "../ui.js";
+import { ChangeList, loadDiff } from "./diff.js";
+import { summary } from "./merge.js";
+
+const name = (text) => html`<code><bdi>${visible(text)}</bdi></code>`;
+const hrefOf = (drive, filter) => path`#/drives/${drive}/timeline` + query(filter);
+const length = (keep) => keep.replace(/^(\d+)h0m0s$/, (_, hours) => (hours % 24 ? `${hours}h` : `${hours / 24}d`));
+
+const setRetention = (drive, { keep, start }) => ask({
+  title: "History of changes", button: "Save",
+  fields: [{ name: "keep", label: "Keep for", required: true, value: start ? length(keep) : "7d", hint: "Such as 24h or 7d. Older entries are deleted; 0 deletes all" }],
+  submit: ({ keep }) => api(path`/drives/${drive}/retention`, { method: "PUT", body: { keep: keep.trim() } }),
+});
+
+const sides = { "Undo nothing": undefined, "Keep the work of others": "ours", "Undo regardless": "theirs" };
+
+const Conflicts = ({ conflicts, conflictCount }) => html`
+  <${Alert} tone="busy">${plural(conflictCount, "conflict")} with the work of others. The numbers leave them out.<//>
+  <${LongTable} rows=${conflicts} columns=${[
+    { title: "Path", type: "wrap", cell: (c) => name(c.path) }, { title: "By others", cell: (c) => c.ours }, { title: "By the undo", cell: (c) => c.theirs },
+  ]} />`;
+
+// Undo asks only when it has the result of a dry run.
+function Undo({ drive, filter }) {
+  const undo = (options) => api(path`/drives/${drive}/undo`, { method: "POST", body: { ...filter, ...options } });
+  const { busy, error, onSubmit } = useSubmit(async () => {
+    const preview = await undo({ dryRun: true, prefer: "ours" });
+    ask({
+      title: `Undo the changes of ${visible(filter.by)}?`, button: "Undo", danger: true, show: summary,
+      preview: html`${summary(preview)}${preview.conflictCount > 0 && html`<${Conflicts} ...${preview} />`}`,
+      fields: [
+        { name: "side", label: "If others have changed the same path", options: Object.keys(sides) },
+        { name: "force", label: "Also replace files that are in use", type: "checkbox" },
+      ],
+      submit: ({ side, force }) => undo({ prefer: sides[side], force: Boolean(force) }).catch((error) => {
+        if (error.body?.conflicts) error.message = `Nothing was undone, because of ${plural(error.body.conflictCount, "conflict")}. Choose a side.`;
+        throw error;
+      }),
+    });
+  });
+  return html`<form class="row" onSubmit=${onSubmit}>${error && html`<${Alert}>${error.message}<//>`}<button class="danger" aria-busy=${busy}>Undo</button></form>`;
+}
+
+const AuthorDiff = ({ drive, filter }) => html`
+  <${Card} title="Changes of ${visible(filter.by)}" actions=${html`<${Undo} drive=${drive} filter=${filter} />`}>
+    <${Loaded} query=${useQuery(path`/drives/${drive}/diff` + query(filter), 0, loadDiff)}>${({ changes, cut }) => html`
+      ${cut && html`<${Alert} tone="busy">These are the first ${count(changes.length)} changes.<//>`}
+      <${LongTable} body=${ChangeList} rows=${changes} patchRoute=${path`/drives/${drive}/patch` + query(filter)} />`}
+    <//>
+  <//>`;
+
+function Log({ drive, filter, retention }) {
+  const cursors = useCursors(query(filter));
+  const author = (by) => html`<a href=${hrefOf(drive, { ...filter, by })}><bdi>${visible(by)}</bdi></a>`;
+  const columns = [
+    { title: "Author", type: "wrap", cell: (e) => html`${author(e.author)}${e.via && html` (${author(e.via)})`}` },
+    { title: "Change", cell: (e) => e.op },
+    { title: "Path", type: "wrap", cell: (e) => html`${e.oldPath && html`${name(e.oldPath)} → `}${name(e.path)}` },
+    { title: "Time", type: "minor", cell: (e) => html`<${Time} value=${e.time} />` },
+  ];
+  const { onSubmit } = useSubmit(({ by, since }) => {
+    location.hash = hrefOf(drive, { by, since: since.trim() });
+    refresh();
+  });
+  return html`
+    <${Card} title="Kept for ${length(retention.keep)}" actions=${html`
+      <form class="row" key=${query(filter)} onSubmit=${onSubmit}>
+        <input name="by" aria-label="Author" placeholder="Author" defaultValue=${filter.by} />
+        <input name="since" aria-label="Since" placeholder="Since, such as 1h" defaultValue=${filter.since} />
+        <button>Show</button>
+      </form>
+      <button onClick=${() => setRetention(drive, retention)}>Set length</button>`}>
+      ${retention.shortenedAt && html`<${Alert} tone="busy"><span>The history was shortened <${Time} value=${retention.shortenedAt} />, because a disk was nearly full.</span><//>`}
+      <${Loaded} query=${useQuery(path`/drives/${drive}/log` + query({ ...filter, limit: 50, cursor: cursors.cursor }))}>${({ entries, nextCursor }) => html`
+        <${Table} columns=${columns} rows=${entries} empty=${html`<${Empty} title=${nextCursor ? "No changes on this page" : "No changes"} />`} />
+        ${(nextCursor || cursors.page > 0) && html`
+          <footer class="pager">
+            <button disabled=${cursors.page === 0} onClick=${cursors.back}>Newer</button>
+            <button disabled=${!nextCursor} onClick=${() => cursors.forward(nextCursor)}>Older</button>
+          </footer>`}`}
+      <//>
+    <//>`;
+}
+
+export function Timeline({ drive, params }) {
+  const filter = { by: params.get("by") ?? "", since: params.get("since") ?? "" };
+  return html`
+    <${Loaded} query=${useQuery(path`/drives/${drive}/retention`)}>${(retention) => retention.start
+      ? html`${filter.by && html`<${AuthorDiff} key=${query(filter)} drive=${drive} filter=${filter} />`}<${Log} ...${{ drive, filter, retention }} />`
+      : html`<${Card}><${Empty} title="This drive keeps no history"><button class="primary" onClick=${() => setRetention(drive, retention)}>Turn on</button><//><//>`}
+    <//>`;
+}
