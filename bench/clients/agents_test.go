@@ -73,6 +73,7 @@ func steadyCount(t *testing.T, url string, last int) (stop func()) {
 func agentsAndFunctions(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "volume", "create", "counter", "--size", "16M")
 	do(t, c, "drive", "create", "notes")
+	do(t, c, "drive", "set", "notes", "--history", "1h")
 	private := read[struct{ URL string }](t, c, "deploy", example(t, notesExample, nil)).URL
 	if res, err := http.Get(private); err != nil || res.Body.Close() != nil || res.StatusCode != http.StatusUnauthorized {
 		t.Errorf("anonymous request to a private function: %v, %v", res, err)
@@ -109,6 +110,7 @@ func agentsAndFunctions(t *testing.T, c *cluster.Cluster) {
 	if list := do(t, c, "function", "list"); !strings.Contains(list, "DEPLOYED") {
 		t.Errorf("functions: %s", list)
 	}
+	wantLastAuthor(t, c, "notes", "function/notes")
 	do(t, c, "function", "delete", "notes")
 	do(t, c, "sandbox", "create", "notes", "--memory", "256", "--drive", "notes=/notes")
 	wantOutput(t, c, "notes", "tail -n 1 /notes/notes.txt", "last")

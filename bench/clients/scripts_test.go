@@ -30,15 +30,18 @@ import json, os, urllib.request
 [task] = json.load(urllib.request.urlopen(os.environ["BL_EXECUTION_DATA_URL"]))["tasks"]
 for path in task["paths"]:
     if os.path.isfile("/in" + path):
-        print("got", path, open("/in" + path).read())`, `
+        open("/in/seen", "w").close()
+        print(task["authors"], "got", path, open("/in" + path).read())`, `
 drives = [{name = "uploads", mountPath = "/in"}]
 triggers = [{type = "drive", configuration = {drive = "uploads", drivePath = "/inbox"}}]`)
 	refuses(t, c, "create it first", "deploy", project)
 	do(t, c, "drive", "create", "uploads")
+	do(t, c, "drive", "set", "uploads", "--history", "1h")
 	do(t, c, "deploy", project)
 	do(t, c, "sandbox", "create", "uploader", "--memory", "256", "--drive", "uploads=/up")
 	do(t, c, "sandbox", "exec", "uploader", "mkdir /up/inbox; echo hello >/up/inbox/a; sync /up/inbox/a")
-	awaitJobLog(t, c, "intake", "got /inbox/a hello", 1)
+	awaitJobLog(t, c, "intake", "['sandbox/uploader'] got /inbox/a hello", 1)
+	wantLastAuthor(t, c, "uploads", "job/intake")
 	do(t, c, "job", "delete", "intake")
 	do(t, c, "sandbox", "delete", "uploader")
 }

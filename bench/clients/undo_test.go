@@ -152,3 +152,12 @@ func driveAuthors(t *testing.T, c *cluster.Cluster) {
 	}
 	request(key.APIKey, "GET", url+"/patch?by=service-account/second&path=/mcp", "404")
 }
+
+// wantLastAuthor checks the newest entry in a drive's history.
+func wantLastAuthor(t *testing.T, c *cluster.Cluster, drive, want string) {
+	t.Helper()
+	got := read[struct{ Changes []struct{ Author string } }](t, c, "drive", "log", drive, "--limit", "1").Changes
+	if len(got) != 1 || got[0].Author != want {
+		t.Errorf("the last change of %s: got %+v, want %s", drive, got, want)
+	}
+}

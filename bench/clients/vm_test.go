@@ -46,8 +46,10 @@ func startVMCluster(t *testing.T, flags []string) *cluster.Cluster {
 func TestVMBootsAndMounts(t *testing.T) {
 	c := newVMCluster(t, "--standby-after", "off")
 	do(t, c, "drive", "create", "shared")
+	do(t, c, "drive", "set", "shared", "--history", "1h")
 	do(t, c, "sandbox", "create", "guest", "--memory", "256", "--drive", "shared=/mnt/shared", "--timeout", "5m")
 	wantOutput(t, c, "guest", "cat /sys/class/dmi/id/sys_vendor; hostname >/mnt/shared/name", "QEMU")
+	wantLastAuthor(t, c, "shared", "sandbox/guest")
 	do(t, c, "sandbox", "delete", "guest")
 	if got, err := os.ReadFile(filepath.Join(c.Mount("shared", "host"), "name")); string(got) != "guest\n" {
 		t.Errorf("the host reads %q, %v", got, err)
