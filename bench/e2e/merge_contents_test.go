@@ -33,6 +33,7 @@ func checkMergedContents(t *testing.T, c *cluster.Cluster) {
 		"conflict, the parent wins: /note (modified in project, modified in right)\nwould merge right into project: 0 added, 0 modified, 0 removed, 4 left out\n")
 	wantFailure(t, c.Run("drive", "merge", "right", "--markers"), "resolve the markers in right")
 	wantText(t, "markers", must(t, right, "cat", "note", "output"), "<<<<<<< right\nright\n=======\nleft\n>>>>>>> project\nold\n")
+	wantFailure(t, c.Run("drive", "merge", "right", "--markers"), "resolve the markers in right") // an agent tries again
 	write(t, right+"/note", "both\n")
 	c.Do("drive", "merge", "right", "--gitignore")
 	wantText(t, "merged", must(t, parent, "sh", "-ec", `grep '[a-z]' lines; wc -l <lines; cat lib/a note; test ! -e run.log -a ! -e src`), "ten\nninety\n20000\n2\nboth\n")

@@ -20,9 +20,12 @@ import (
 // on the directory in its argument. It prints one line once it has mounted.
 const LimitCommand = "bench-limit"
 
+// historyTarget is drive3 with a history.
+const historyTarget = "history3"
+
 // TargetNames lists the targets that the harness can set up by itself.
 func TargetNames() []string {
-	return []string{"drive", "drive3", untrustedTarget, guestTarget, "volume", "volume3", "limit", "ext4"}
+	return []string{"drive", "drive3", untrustedTarget, guestTarget, historyTarget, "volume", "volume3", "limit", "ext4"}
 }
 
 // kindOf returns the name of a built-in target without that of its program.
@@ -32,7 +35,9 @@ func kindOf(name string) string {
 }
 
 // hasClusterKey reports whether a built-in target is a drive that is mounted with the cluster key.
-func hasClusterKey(name string) bool { return kindOf(name) == "drive" || kindOf(name) == "drive3" }
+func hasClusterKey(name string) bool {
+	return slices.Contains([]string{"drive", "drive3", historyTarget}, kindOf(name))
+}
 
 // hasToken reports whether a built-in target is a drive that is mounted with an untrusted token.
 func hasToken(name string) bool {
@@ -129,7 +134,7 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 		e.cfg.Progress("setting up " + name)
 		t := &target{name: name, dir: filepath.Join(e.dir, name), temporary: true}
 		switch kindOf(name) {
-		case "drive", "drive3", untrustedTarget, guestTarget:
+		case "drive", "drive3", untrustedTarget, guestTarget, historyTarget:
 			err = e.setUpDrive(t)
 		case "volume", "volume3":
 			err = e.setUpVolume(t)
@@ -295,6 +300,11 @@ func (e *environment) setUpDrive(t *target) error {
 	}
 	if err := c.run("drive", "create", "bench"); err != nil {
 		return err
+	}
+	if kindOf(t.name) == historyTarget {
+		if err := c.run("drive", "set", "bench", "--history", "1d"); err != nil {
+			return err
+		}
 	}
 	if hasToken(t.name) {
 		if err := c.useUntrustedToken(t.dir + ".token"); err != nil {

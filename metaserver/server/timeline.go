@@ -5,10 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math/rand/v2"
+	"slices"
 	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/internal/timeline"
@@ -86,7 +89,22 @@ func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta
 	if err := cmp.Or(checkRevert(q, h.clock.Now()), checkSide(q.Prefer), checkAuthor(q.Author), checkAuthor(q.By), o.Normalize()); err != nil {
 		return nil, err
 	}
-	own := meta.Version{Drive: q.Drive}
+	for start := time.Now(); ; {
+		reply, err := s.revertOnce(ctx, h, o)
+		hasReason := func(c meta.Conflict) bool { return c.Reason != "" && c.Resolution == "" }
+		busy := errs.Is(err, errs.Busy) || err == nil && reply.Stopped(q.Prefer) && slices.ContainsFunc(reply.Conflicts, hasReason)
+		if !busy || time.Since(start) > revertPatience || retry.Sleep(ctx, rand.N(revertPatience/20)) != nil {
+			return reply, err
+		}
+	}
+}
+
+// revertPatience is how long an undo is repeated while others, who keep working, have a file open or
+// are in the middle of changing a repository or database.
+const revertPatience = 5 * time.Second
+
+func (s *timelineService) revertOnce(ctx context.Context, h *host, o tree.MergeOptions) (*meta.MergeReply, error) {
+	q, own := o.Revert, meta.Version{Drive: o.Revert.Drive}
 	if !q.DryRun {
 		return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: own, Request: q.Request}, o, q.Force, "")
 	}

@@ -182,8 +182,8 @@ func TestTimelineEntries(t *testing.T) {
 
 func TestSubtreeCannotReachOutsideItsHistory(t *testing.T) {
 	w := newTimelineWorld(t, "P put in/f 1; P put out/g 2")
-	w.play("A mv out/g in/g")
-	for _, s := range []meta.Selection{{By: "A", Root: "/in"}, {By: "A", Root: "/in", Path: "/in/../out"}} {
+	w.play("A mv out/g in/g; B put in/f 3; C mv in/f out/f")
+	for _, s := range []meta.Selection{{By: "B", Root: "/in"}, {By: "A", Root: "/in"}, {By: "A", Root: "/in", Path: "/in/../out"}} {
 		if _, err := PreviewRevert(w.view(), w.options(meta.RevertCall{Selection: s})); !errs.Is(err, errs.Access) {
 			t.Errorf("%+v: %v", s, err)
 		}

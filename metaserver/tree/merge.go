@@ -169,6 +169,9 @@ func (p *MergePlan) mergePath(path string, d *pathDiff, dir, ours *comparedFile)
 	if ours.isDir() && d.new.isDir() {
 		return p.mergeDirectory(path, d, ours)
 	}
+	if stop, err := p.stopsAtMarkers(path, d, ours); stop || err != nil {
+		return err
+	}
 	if done, err := p.mergeBothChanged(path, d, dir, ours); done || err != nil {
 		return err
 	}

@@ -57,6 +57,19 @@ func (p *MergePlan) sideNamedFor(path string) (side meta.MergeSide) {
 	return side
 }
 
+// stopsAtMarkers makes a conflict of their file if it still has the markers of an update.
+func (p *MergePlan) stopsAtMarkers(path string, d *pathDiff, ours *comparedFile) (bool, error) {
+	if !p.crossed || p.options.Update || !p.mergesContents() || !d.old.isRegular() || !d.changesState() {
+		return false, nil
+	}
+	text, _, err := p.options.Contents.bytes(p.theirs, d.new)
+	if !textmerge.HasMarkers(text, p.options.Fork, p.options.Target) {
+		return false, err
+	}
+	u := unitMerger{MergePlan: p}
+	return !u.conflictBecause(path, versions{d.old, ours, d.new}, "the fork's file still has conflict markers"), nil
+}
+
 // markConflict records a conflict between two texts, and returns a state for our inode that
 // has both. It returns nil if the options do not ask for that, or the files are no such texts.
 func (p *MergePlan) markConflict(path string, base, ours, theirs *comparedFile) (*comparedFile, error) {

@@ -63,7 +63,10 @@ func (d gitDir) ReadAt(p string, offset, n uint64) []byte {
 // mergeRepository merges the directory, which is a git directory for us and for them.
 func (u *unitMerger) mergeRepository() {
 	base, ours, theirs := u.gitDir(u.base, u.dir.base), u.gitDir(u.ours, u.dir.ours), u.gitDir(u.theirs, u.dir.theirs)
-	m := gitmerge.Merge{Base: base, Ours: ours, Theirs: theirs, Name: u.options.Fork, OurName: u.options.Target, Crossed: u.isCrossed(u.dir.base), MaxWrite: maxMergedFile}
+	m := gitmerge.Merge{
+		Base: base, Ours: ours, Theirs: theirs, Name: u.options.Fork, OurName: u.options.Target,
+		Crossed: u.isCrossed(u.dir.base), Undo: u.revert != nil, MaxWrite: maxMergedFile,
+	}
 	result, conflict := m.Combine()
 	if conflict != "" {
 		result = m.Choose(u.conflictBecause(u.path, u.dir, "it is a git repository, and "+conflict))

@@ -48,7 +48,7 @@ func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile)
 		err = b.build()
 	}
 	if err == nil {
-		err = b.checkQuota(sums, o.Quota)
+		err = cmp.Or(b.checkRoot(), b.checkQuota(sums, o.Quota))
 	}
 	w := &patchWriter{ours: p.ours, theirs: p.theirs, mark: p.mark(), nextContent: sums.NextContent, emit: emit}
 	if err == nil && sums.DirQuotas > 0 {

@@ -16,6 +16,7 @@ import (
 // Revert replaces the Base and Theirs of a Merge.
 type Revert struct {
 	Path  string       // that the changes were selected by; "" is the root
+	Root  string       // nothing outside it may change
 	Steps []RevertStep // to undo, oldest first
 	From  *Space       // instead of Steps: the version from which Path is restored
 }
@@ -62,6 +63,14 @@ func (p *MergePlan) planRevert(r *Revert) (*MergePlan, error) {
 		}
 	}
 	return nil, u.err
+}
+
+// checkRoot refuses an undo that follows a file out of the caller's subtree.
+func (b *patchBuilder) checkRoot() error {
+	if b.revert != nil && slices.ContainsFunc(b.named, func(n namedInode) bool { return !within(n.path, b.revert.Root) }) {
+		return errs.E("", errs.Access, "others have moved a changed file out of the subtree", nil).WithHint("use access to the whole drive")
+	}
+	return nil
 }
 
 func (p *MergePlan) startRevert(r *Revert) *replayer {

@@ -18,6 +18,7 @@ type Merge struct {
 	Base, Ours, Theirs Dir
 	Name, OurName      string // of Theirs and Ours
 	Crossed            bool   // Base is a state of ours, which was merged into theirs
+	Undo               bool   // Theirs is made from a past state of ours, in which any operation has ended
 	MaxWrite           int    // the most bytes that an Edit can have
 }
 
@@ -247,7 +248,7 @@ func (g *merger) checkCompatible() {
 		g.fail("the depths of the shallow clones differ")
 	}
 	for _, v := range []*version{g.ours, g.theirs} {
-		if p := v.operation(); p != "" {
+		if p := v.operation(); p != "" && (v == g.ours || !g.Undo) {
 			g.fail("an operation is in progress: there is %s", p)
 		}
 	}

@@ -44,6 +44,12 @@ func Merge(base, ours, theirs []byte, ourLabel, theirLabel string) (merged []byt
 	return []byte(strings.Join(append(out, old[done:]...), "")), clean
 }
 
+// HasMarkers reports whether data has a conflict that Merge has marked with these labels.
+func HasMarkers(data []byte, ourLabel, theirLabel string) bool {
+	_, rest, _ := bytes.Cut(data, []byte("<<<<<<< "+ourLabel+"\n"))
+	return bytes.Contains(rest, []byte("\n>>>>>>> "+theirLabel+"\n"))
+}
+
 func splitLines(data []byte) []string { return slices.Collect(strings.Lines(string(data))) }
 
 // version is one side, with the changes that are not merged yet.

@@ -115,7 +115,7 @@ func (t *Timeline) Steps(v kv.View, s meta.Selection) (*tree.Revert, error) {
 		return nil, errs.E("", errs.Range, "the history up to "+formatTime(t.Expired)+" has expired, with the versions from that time", nil).
 			WithHint("give a later time, or none")
 	}
-	revert, count := &tree.Revert{Path: q.path}, 0
+	revert, count := &tree.Revert{Root: q.root, Path: q.path}, 0
 	var failed error
 	err = q.each(t.Last, func(interval uint64, records []*record) bool {
 		var step tree.RevertStep
@@ -171,5 +171,5 @@ func (t *Timeline) StateAt(v kv.View, s meta.Selection, at int64) (revert *tree.
 	if at >= t.Changed {
 		m = moment{Taken: at}
 	}
-	return &tree.Revert{Path: q.path, From: &tree.Space{Layer: t.Layer, Pin: m.Pin}}, min(at, m.Taken), err
+	return &tree.Revert{Root: q.root, Path: q.path, From: &tree.Space{Layer: t.Layer, Pin: m.Pin}}, min(at, m.Taken), err
 }
