@@ -94,7 +94,8 @@ func TestUndoOneAgent(t *testing.T) {
 	t.Log("a token sees only its subtree")
 	write(t, tokens["red"], c.Do("token", "create", "work", "--path", "/src", "--read-only"))
 	log := c.Do("drive", "log", "work", "--token-file", tokens["red"])
-	if wantContains(log, "(undo/red)", "(restore)", "host/"); strings.Count(log, " /src") != strings.Count(log, "\n") {
+	wantContains(log, "(undo/red)", "(restore)", "host/")
+	if strings.Count(log, " /src") != strings.Count(log, "\n") {
 		t.Error(log)
 	}
 	wantFailure(t, c.Run("drive", "log", "work", "/green", "--token-file", tokens["red"]), "outside the subtree")

@@ -6,13 +6,14 @@ import (
 	"time"
 
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 func history(f *fixture) {
 	f.refuses(`log {}`, "keeps no history")
 	f.put("/sub/f", "one\n")
 	f.put("/secret", "hidden\n")
-	f.ok(f.admin.SetHistory(f.Context(), f.drive, time.Hour))
+	f.ok(metaclient.TimelineOf(f.admin, f.drive).SetKeep(f.Context(), time.Hour))
 	f.want(`edit {"path":"/sub/f","oldString":"one","newString":"two"}`, "")
 	f.want(`delete {"path":"/secret"}`, "")
 
@@ -47,7 +48,7 @@ func history(f *fixture) {
 // historyMoves has a file leave the subtree after it was changed there.
 func historyMoves(f *fixture) {
 	f.put("/sub/f", "one\n")
-	f.ok(f.admin.SetHistory(f.Context(), f.drive, time.Hour))
+	f.ok(metaclient.TimelineOf(f.admin, f.drive).SetKeep(f.Context(), time.Hour))
 	sub := f.with("/sub", meta.ReadWrite)
 	before := time.Now().UnixNano()
 	sub.want(`edit {"path":"/f","oldString":"one","newString":"two"}`, "")
@@ -57,7 +58,7 @@ func historyMoves(f *fixture) {
 			f.Errorf("%s shows more than the subtree: %s", request, got)
 		}
 	}
-	_, err := f.admin.Revert(f.Context(), f.drive, meta.RevertCall{Selection: meta.Selection{Path: "/sub/f", Root: "/sub"}, At: before, Prefer: meta.MergeTheirs})
+	_, err := metaclient.TimelineOf(f.admin, f.drive).Revert(f.Context(), meta.RevertCall{Selection: meta.Selection{Path: "/sub/f", Root: "/sub"}, At: before, Prefer: meta.MergeTheirs})
 	f.ok(err) // as the REST API restores for a subtree
 	f.has("/sub/f", "one\n")
 	f.has("/secret", "two\n")
@@ -66,7 +67,7 @@ func historyMoves(f *fixture) {
 func historyBounds(f *fixture) {
 	dir := strings.Repeat("/"+strings.Repeat("d", 250), 8)
 	f.put(dir+"/first", "")
-	f.ok(f.admin.SetHistory(f.Context(), f.drive, time.Hour))
+	f.ok(metaclient.TimelineOf(f.admin, f.drive).SetKeep(f.Context(), time.Hour))
 	const files = 80
 	for i := range files {
 		f.put(fmt.Sprint(dir, "/", i), "")

@@ -243,7 +243,7 @@ func (s *server) patch(ctx context.Context, from, to string, c meta.PathChange) 
 	var before, after []byte
 	read := func(past *meta.PastFile, version string, mergeBase bool, name string) ([]byte, error) {
 		if past != nil {
-			return s.Meta.ReadPastFile(ctx, to, past)
+			return metaclient.TimelineOf(s.Meta, to).ReadFile(ctx, past)
 		}
 		return s.Meta.ReadFile(ctx, version, mergeBase, []byte(name))
 	}

@@ -16,12 +16,13 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 func keys(f *fixture) {
-	f.ok(f.admin.SetHistory(f.Context(), f.drive.Name, time.Hour))
+	f.ok(metaclient.TimelineOf(f.admin, f.drive.Name).SetKeep(f.Context(), time.Hour))
 	f.want("", "PUT", "k", "data")
-	log, err := f.admin.Timeline(f.Context(), f.drive.Name, meta.TimelineCall{Selection: meta.Selection{Path: "/k"}})
+	log, err := metaclient.TimelineOf(f.admin, f.drive.Name).Log(f.Context(), meta.TimelineCall{Selection: meta.Selection{Path: "/k"}})
 	f.ok(err)
 	equal(f, log.Entries[0].Author, "s3-key/"+f.key.ID.String())
 	reader := f.with(capability.Claims{Mode: meta.ReadOnly})

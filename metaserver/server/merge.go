@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -47,15 +46,15 @@ func (s *mergeService) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (
 	return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, o, q.Force, q.Undo)
 }
 
-func checkSide(side meta.MergeSide) error {
+func checkSideAndAuthor(side meta.MergeSide, author string) error {
 	if side != "" && side != meta.MergeOurs && side != meta.MergeTheirs {
 		return errs.E("", errs.Invalid, fmt.Sprintf("%.20q is not a side of a merge", side), nil).WithHint(`use "ours" or "theirs"`)
 	}
-	return nil
+	return checkAuthor(author)
 }
 
 func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
-	if err := cmp.Or(checkSide(q.Prefer), checkAuthor(q.Author)); err != nil {
+	if err := checkSideAndAuthor(q.Prefer, q.Author); err != nil {
 		return nil, err
 	}
 	h, err := s.replicas.leadingHost(ctx, q.Group)
@@ -82,7 +81,8 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if err != nil {
 		return nil, err
 	}
-	if o.Author, o.Via = q.Author, "merge/"+source.Name; o.Update {
+	o.Author, o.Via = q.Author, "merge/"+source.Name
+	if o.Update {
 		source, target, o.Via = target, source, "update/"+target.Name
 	}
 	o.Fork, o.Target = source.Name, target.Name

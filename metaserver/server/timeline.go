@@ -1,7 +1,6 @@
 package server
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -86,7 +85,10 @@ func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta
 	if q.At != 0 {
 		o.Via = "restore"
 	}
-	if err := cmp.Or(checkRevert(q, h.clock.Now()), checkSide(q.Prefer), checkAuthor(q.Author), checkAuthor(q.By), o.Normalize()); err != nil {
+	if err := checkRevert(q, h.clock.Now()); err != nil {
+		return nil, err
+	}
+	if err := o.Normalize(); err != nil {
 		return nil, err
 	}
 	for start := time.Now(); ; {
@@ -125,7 +127,10 @@ func checkRevert(q *meta.RevertCall, now time.Time) error {
 	case max(q.At, q.Since) > now.Add(clockTolerance).UnixNano():
 		return invalid("the time lies in the future", "it is "+now.UTC().Format(time.RFC3339)+" on the server; check the time zone")
 	}
-	return nil
+	if err := checkAuthor(q.By); err != nil {
+		return err
+	}
+	return checkSideAndAuthor(q.Prefer, q.Author)
 }
 
 func checkAuthor(name string) error {

@@ -91,7 +91,8 @@ func (x *feedEvent) Wire(c *wire.Coder) {
 	}
 	c.U8(&kind)
 	if x.Kind = kind &^ feedHasAuthor; kind != x.Kind {
-		if c.String(&x.Author); x.Author == "" {
+		c.String(&x.Author)
+		if x.Author == "" {
 			c.Fail("the author is empty")
 		}
 	}

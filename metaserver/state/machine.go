@@ -15,7 +15,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
-	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -26,9 +25,8 @@ type Machine struct {
 
 	// These are set in the copy that applies one entry.
 	version   meta.ClusterVersion
-	item      int                                 // the position of the current command in the entry
-	now       int64                               // the leader's time
-	recorders map[meta.DriveID]*timeline.Recorder // since the last command; nil for a drive without history
+	item      int // the position of the current command in the entry
+	recording *recording
 }
 
 // space returns a drive's namespace under the rules of the entry being applied.
@@ -64,7 +62,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 	if err != nil {
 		return nil, cmp.Or(Unreadable(err), err)
 	}
-	m = &Machine{Group: m.Group, version: version, now: e.Now, recorders: map[meta.DriveID]*timeline.Recorder{}}
+	m = &Machine{Group: m.Group, version: version, recording: newRecording(e.Now)}
 	st := tree.Stamp{Index: index, Now: e.Now, Version: version}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {
@@ -73,7 +71,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 		case itemInternal:
 			m.item = i
 			out.List[i] = outcome(m.applyInternal(tx, st, it.Internal))
-			clear(m.recorders)
+			clear(m.recording.byDrive)
 		case itemLog, itemCheckedLog:
 			out.List[i] = outcome(m.applyLog(tx, st, it))
 		default:

@@ -224,7 +224,10 @@ func (x *Merge) applyPage(tx kv.Tx, st tree.Stamp) error {
 	if err := cmp.Or(driveErr, err); err != nil || len(page.Records) == 0 {
 		return err
 	}
-	if err := cmp.Or(tellPatch(tx, &d, &page), x.recordPatch(tx, st, &page)); err != nil {
+	if err := tellPatch(tx, &d, &page); err != nil {
+		return err
+	}
+	if err := x.recordPatch(tx, st, &page); err != nil {
 		return err
 	}
 	return d.Space().ApplyPatch(tx, st, page.all)

@@ -73,9 +73,8 @@ func (x *Merge) StageIf(
 		page, size = &StagePatch{Drive: x.Drive, ID: x.ID}, 0
 		return submit(full)
 	}
-	options := tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota}
-	if options.Changes, err = emitChanges(v, x.Drive, &o, emit); err == nil {
-		err = plan.CheckedPatch(options, check, emit)
+	if plan.OnChanges, err = emitChanges(v, x.Drive, &o, emit); err == nil {
+		err = plan.CheckedPatch(tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota}, check, emit)
 	}
 	if err == nil {
 		err = x.addDetails(v, page, plan.Summary)

@@ -34,8 +34,11 @@ func (x *SetHistory) Wire(c *wire.Coder) {
 func (x *SetHistory) barriers() (flush, recall meta.DriveID) { return x.Drive, 0 }
 
 func (x *SetHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	if err := CheckNotMerging(tx, x.Drive); err != nil {
+		return nil, err
+	}
 	d, err := LiveDrive(tx, x.Drive)
-	if err := cmp.Or(err, CheckNotMerging(tx, x.Drive)); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	if x.Keep < 0 || meta.IsHiddenDrive(d.Name) {
@@ -59,8 +62,11 @@ func (x *ExpireHistory) Wire(c *wire.Coder) {
 }
 
 func (x *ExpireHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	if err := CheckNotMerging(tx, x.Drive); err != nil { // a patch may name its blocks
+		return nil, err
+	}
 	t, err := timeline.Find(tx, x.Drive)
-	if err := cmp.Or(err, CheckNotMerging(tx, x.Drive)); err != nil || t == nil { // a patch may name its blocks
+	if err != nil || t == nil {
 		return nil, err
 	}
 	return nil, t.Expire(tx, x.Before, st.Now, x.Early, expiryBudget)
@@ -78,20 +84,30 @@ func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 	return err
 }
 
+// recording is the state of the histories while one entry is applied.
+type recording struct {
+	now     int64                               // the leader's time
+	byDrive map[meta.DriveID]*timeline.Recorder // since the last command; nil for a drive without history
+}
+
+func newRecording(now int64) *recording {
+	return &recording{now, map[meta.DriveID]*timeline.Recorder{}}
+}
+
 // recorded runs apply, which executes op, and adds that to the drive's history if it has one.
 func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func() (meta.Result, error)) (meta.Result, error) {
 	if m.version < meta.ClusterV4 {
 		return apply()
 	}
-	r, known := m.recorders[s.Drive]
+	r, known := m.recording.byDrive[s.Drive]
 	if !known {
 		t, err := timeline.Find(tx, s.Drive)
 		if err != nil {
 			return nil, err
 		} else if t.IsOn() {
-			r = timeline.NewRecorder(tx, t, m.now)
+			r = timeline.NewRecorder(tx, t, m.recording.now)
 		}
-		m.recorders[s.Drive] = r
+		m.recording.byDrive[s.Drive] = r
 	}
 	if r == nil {
 		return apply()
@@ -105,7 +121,7 @@ func keyPatchHistory() []byte { return []byte{timeline.Prefix} }
 // patchChanges is how many changes one such record has.
 const patchChanges = 16
 
-// emitChanges returns tree.PatchOptions.Changes, or nil if the drive keeps no history.
+// emitChanges returns tree.MergePlan.OnChanges, or nil if the drive keeps no history.
 func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, emit func(key, val []byte) error) (func([]tree.NameChange) error, error) {
 	t, err := timeline.Find(v, drive)
 	if !t.IsOn() {

@@ -239,11 +239,13 @@ func TestRestoreIsAtMostOneIntervalEarly(t *testing.T) {
 func (w timelineWorld) expire(before int64) {
 	for {
 		t, err := timeline.Find(w.view(), 1)
-		if w.must(err); t == nil {
+		w.must(err)
+		if t == nil {
 			return
 		}
 		needed, err := t.NeedsExpiry(w.view(), before)
-		if w.must(err); !needed {
+		w.must(err)
+		if !needed {
 			return
 		}
 		w.do(&ExpireHistory{Drive: 1, Before: before})

@@ -63,7 +63,8 @@ func (m modelTree) apply(op modelOp) bool {
 		if taken || op.node.parent != 0 && !m[op.node.parent].dir || exists && strings.HasPrefix(m.path(op.node.parent)+"/", m.path(op.id)+"/") {
 			return false
 		}
-		if n.parent, n.name = op.node.parent, op.node.name; !exists {
+		n.parent, n.name = op.node.parent, op.node.name
+		if !exists {
 			n = op.node
 		}
 	case "remove":
@@ -100,8 +101,8 @@ func (u *undoModel) randomOps(author string) {
 	}}
 	if op.kind != "create" && len(all) > 0 {
 		op.id = pick(u.r, all)
-	} else if op.kind = "create"; u.r.IntN(3) == 0 {
-		op.node.dir, op.node.text = true, ""
+	} else if u.r.IntN(3) == 0 {
+		op.kind, op.node.dir, op.node.text = "create", true, ""
 	}
 	ownFile := func(x modelOp) bool {
 		return x.id == op.id && x.author == "A" && (x.kind == "create" || x.kind == "overwrite")

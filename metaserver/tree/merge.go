@@ -34,6 +34,8 @@ type MergeOptions struct {
 type MergePlan struct {
 	// Summary has the counts and conflicts. The counts leave out the conflicts without a resolution.
 	Summary meta.MergeReply
+	// OnChanges, if it is set, gets what Patch changes before the first record.
+	OnChanges func([]NameChange) error
 
 	base, ours, theirs side
 	options            MergeOptions

@@ -22,7 +22,6 @@ type PatchOptions struct {
 	FirstGroup uint64 // of PatchGroups that AllocGroups has set aside
 	Now        int64
 	Quota      Room
-	Changes    func([]NameChange) error // if not nil, it is called before the first record
 }
 
 // Patch calls emit for each record to write. An empty value deletes. A nil emit only checks the quota.
@@ -48,7 +47,10 @@ func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile)
 		err = b.build()
 	}
 	if err == nil {
-		err = cmp.Or(b.checkRoot(), b.checkQuota(sums, o.Quota))
+		err = b.checkRoot()
+	}
+	if err == nil {
+		err = b.checkQuota(sums, o.Quota)
 	}
 	w := &patchWriter{ours: p.ours, theirs: p.theirs, mark: p.mark(), nextContent: sums.NextContent, emit: emit}
 	if err == nil && sums.DirQuotas > 0 {
@@ -60,8 +62,8 @@ func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile)
 	if err == nil && check != nil {
 		err = check(b.replacedFiles())
 	}
-	if err == nil && o.Changes != nil {
-		err = o.Changes(b.changes())
+	if err == nil && p.OnChanges != nil {
+		err = p.OnChanges(b.changes())
 	}
 	if err != nil || emit == nil {
 		return err

@@ -126,7 +126,8 @@ func (u *replayer) changedNames(before, after side, paths []string) (list []*cha
 		for _, path := range paths {
 			i := strings.LastIndexByte(path, '/')
 			dir, err := files.resolve(path[:max(i, 0)])
-			if u.fail(err); i < 0 || !dir.isDir() || seen[namePlace{dir.Ino, path[i+1:]}] {
+			u.fail(err)
+			if i < 0 || !dir.isDir() || seen[namePlace{dir.Ino, path[i+1:]}] {
 				continue
 			}
 			at := namePlace{dir.Ino, path[i+1:]}
@@ -166,7 +167,8 @@ func (u *replayer) replay(step RevertStep) {
 			u.removeOthers(n.path, dir, "") // it was empty
 		}
 		u.base.overlay.put(at, 0)
-		if departed[n.before.Ino] = cmp.Or(u.origins[at], at); n.after == nil {
+		departed[n.before.Ino] = cmp.Or(u.origins[at], at)
+		if n.after == nil {
 			delete(u.origins, at)
 		}
 	}
@@ -234,7 +236,8 @@ func (u *replayer) placeOf(s side, number meta.Ino) namePlace {
 	at, moved := s.overlay.places[number]
 	if !moved && number < firstEarlier && number != meta.RootIno {
 		n, err := s.inode(s.v, number)
-		if u.fail(err); err == nil {
+		u.fail(err)
+		if err == nil {
 			at.dir = n.Parent
 			at.name, err = s.nameIn(n)
 			u.fail(err)

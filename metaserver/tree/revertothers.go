@@ -141,7 +141,8 @@ func (u *replayer) combineOthers(old, theirs, others *comparedFile) (*comparedFi
 	}
 	p := &MergePlan{base: u.base, ours: u.base, theirs: u.theirs, options: u.options, revert: u.revert, renamed: u.renamed}
 	result, ok, err := p.combine(old, others, theirs)
-	if u.fail(err); !ok || result == others || result == theirs {
+	u.fail(err)
+	if !ok || result == others || result == theirs {
 		return result, ok
 	}
 	holder := theirs // of the content

@@ -10,6 +10,7 @@ import (
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 type driveOptions struct {
@@ -134,7 +135,7 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 			d, err = c.SetQuota(ctx, in.Args[0], q)
 		}
 		if err == nil && o.history != nil {
-			err = c.Metadata().SetHistory(ctx, in.Args[0], *o.history)
+			err = metaclient.TimelineOf(c.Metadata(), in.Args[0]).SetKeep(ctx, *o.history)
 		}
 		if err == nil && (scheduled || o.history != nil) {
 			d, err = driveWithFamily(ctx, c, in.Args[0])
@@ -187,7 +188,8 @@ func (a *App) printDrives(drives []admin.Drive) error {
 	printTiers(w, "DRIVE", drives)
 	for _, d := range drives {
 		printDirQuotas(w, d.DirQuotas)
-		if printFamily(w, d.Family); d.Family != nil {
+		printFamily(w, d.Family)
+		if d.Family != nil {
 			printHistory(w, d.Family.History)
 		}
 		if d.Family != nil && d.PackAfterSeconds != nil {

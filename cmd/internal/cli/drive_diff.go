@@ -125,7 +125,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 func patchOf(ctx context.Context, mc *metaclient.Client, from, to string, c meta.PathChange) (string, error) {
 	text, err := gitpatch.Format(c, func(path []byte, old bool) ([]byte, error) {
 		if past := map[bool]*meta.PastFile{true: c.OldFile, false: c.NewFile}[old]; past != nil {
-			return mc.ReadPastFile(ctx, to, past)
+			return metaclient.TimelineOf(mc, to).ReadFile(ctx, past)
 		} else if old && from != "" {
 			return mc.ReadFile(ctx, from, false, path)
 		}

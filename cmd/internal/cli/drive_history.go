@@ -105,7 +105,8 @@ func (e *logEntry) String() string {
 	if e.Dir && path != "/" {
 		path += "/"
 	}
-	if path = quotePath(path); e.OldPath != "" {
+	path = quotePath(path)
+	if e.OldPath != "" {
 		path = quotePath(e.OldPath) + " -> " + path
 	}
 	return fmt.Sprintf("%s  %-20s  %-6s  %s\n", e.Time.Local().Format(time.DateTime), author, e.Op, path)
@@ -116,7 +117,10 @@ func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err err
 	if c.Servers, c.Proxy, err = route(in); err != nil {
 		return err
 	}
-	if err := cmp.Or(refuseHidden(c.Drive), mayMount(in, &c)); err != nil {
+	if err := refuseHidden(c.Drive); err != nil {
+		return err
+	}
+	if err := mayMount(in, &c); err != nil {
 		return err
 	} else if c.Token == "" && c.Key == nil {
 		return usage("--servers needs --key or --token-file")
@@ -135,7 +139,8 @@ func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err err
 		page, err = readLog(ctx, mc, c.Drive, call, in.timeout)
 		for _, e := range page.Entries {
 			entry := logEntry{time.Unix(0, e.Time).UTC(), time.Unix(0, e.First).UTC(), e.Author, e.Via, e.Op, string(e.Path), string(e.OldPath), e.Dir}
-			if shown++; a.json {
+			shown++
+			if a.json {
 				list = append(list, entry)
 			} else if err == nil {
 				err = a.print(entry.String())
@@ -157,7 +162,7 @@ func readLog(ctx context.Context, mc *metaclient.Client, drive string, call meta
 			return meta.TimelineReply{}, err
 		}
 	}
-	return mc.Timeline(ctx, drive, call)
+	return metaclient.TimelineOf(mc, drive).Log(ctx, call)
 }
 
 // revertResult is the JSON output of an undo or restore.
@@ -168,7 +173,7 @@ type revertResult struct {
 }
 
 func (o *historyOptions) revert(ctx context.Context, a *App, mc *metaclient.Client, drive string) (meta.MergeReply, error) {
-	reply, err := mc.Revert(ctx, drive, o.RevertCall)
+	reply, err := metaclient.TimelineOf(mc, drive).Revert(ctx, o.RevertCall)
 	a.warnUnchecked(reply.Unchecked...)
 	return reply, explainTimeout(ctx, mc, drive, err, "the change is applied completely or not at all")
 }

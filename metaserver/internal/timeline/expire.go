@@ -25,7 +25,8 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep time.Durati
 		t.Changed, t.Expired, t.Shortened = r.now, 0, 0
 		r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now})
 	}
-	if t.Keep = keep; keep == 0 {
+	t.Keep = keep
+	if keep == 0 {
 		t.First = t.Last + 1
 	}
 	t.save(tx)
@@ -74,7 +75,8 @@ func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) e
 			return err
 		}
 		if first > t.First {
-			if t.First, t.Expired = first, m.Changed; early {
+			t.First, t.Expired = first, m.Changed
+			if early {
 				t.Shortened = now
 			}
 		}

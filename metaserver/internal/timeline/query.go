@@ -55,7 +55,9 @@ func (q *query) each(from uint64, fn func(interval uint64, records []*record) bo
 			return true
 		}
 		at := func(suffix string) []byte { return q.recordsKey(interval, q.path+suffix) }
-		failed = cmp.Or(scanRecords(q.v, at("\x00"), at("\x01"), collect), scanRecords(q.v, at("/"), at("0"), collect))
+		if failed = scanRecords(q.v, at("\x00"), at("\x01"), collect); failed == nil {
+			failed = scanRecords(q.v, at("/"), at("0"), collect)
+		}
 		return failed == nil && fn(interval, records)
 	})
 	return cmp.Or(err, failed)
@@ -83,7 +85,8 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 				reply.Cursor = fmt.Sprint(interval, ".", i)
 				return false
 			}
-			if scanned++; (interval != from || i >= skip) && !r.Superseded && !(r.Departure && within(string(r.Path), q.path)) {
+			scanned++
+			if (interval != from || i >= skip) && !r.Superseded && !(r.Departure && within(string(r.Path), q.path)) {
 				reply.Entries = append(reply.Entries, q.visible(r.TimelineEntry))
 			}
 		}

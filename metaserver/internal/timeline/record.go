@@ -156,15 +156,18 @@ func (r *Recorder) add(author, via string, c *tree.NameChange) error {
 // join makes a write part of the file's last record, if that is in this interval. Otherwise it may supersede that.
 func (r *Recorder) join(rec *record) (joined bool, _ error) {
 	last, err := r.lastRecord(rec.path())
-	if last == nil || err != nil {
-		return false, cmp.Or(err, r.supersede(rec))
+	if err != nil {
+		return false, err
+	} else if last == nil {
+		return false, r.supersede(rec)
 	}
 	if last.Ino != rec.Ino || last.Op == meta.Renamed || last.Op == meta.Removed {
 		return false, nil
 	}
 	if upgrade := last.Op == meta.AttrsSet && rec.Op == meta.Written; upgrade || r.now-last.Time >= timePrecision {
 		r.Bytes -= r.put(r.Last, last)
-		if last.Time = r.now; upgrade {
+		last.Time = r.now
+		if upgrade {
 			last.Op = meta.Written
 		}
 		r.Bytes += r.put(r.Last, last)
@@ -277,7 +280,10 @@ func (r *Recorder) AddPatch(p *Patch) error {
 	for i := range p.Changes {
 		if r.Records >= maxRecords {
 			m, err := r.moment(r.tx, r.Last)
-			if err := cmp.Or(err, layers.Retain(r.tx, layers.Point{Layer: r.Layer, Pin: m.Pin})); err != nil {
+			if err == nil {
+				err = layers.Retain(r.tx, layers.Point{Layer: r.Layer, Pin: m.Pin})
+			}
+			if err != nil {
 				return err
 			}
 			m.Continues = true

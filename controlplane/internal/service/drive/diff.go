@@ -251,7 +251,7 @@ func (s timeline) authorContents(ctx context.Context, req *api.Request, name str
 		} else if f == nil || info.Size == 0 {
 			return nil, nil
 		}
-		return s.Meta.ReadPastFile(ctx, c.to, f)
+		return metaclient.TimelineOf(s.Meta, c.to).ReadFile(ctx, f)
 	}
 	for call, more := c.call(), true; more; more = call.Cursor != "" {
 		page, err := c.page(ctx, s.Meta, call)

@@ -12,6 +12,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // DriveRetention says how long a drive keeps the history of its changes.
@@ -161,7 +162,7 @@ func (s timeline) setRetention(ctx context.Context, req *api.Request) (any, erro
 	}
 	r, err := s.open(ctx, req, writeFiles)
 	if err == nil {
-		err = s.Meta.SetHistory(ctx, s.info(r).Name, keep)
+		err = metaclient.TimelineOf(s.Meta, s.info(r).Name).SetKeep(ctx, keep)
 	}
 	if err != nil {
 		return nil, err
@@ -179,7 +180,7 @@ func (s timeline) log(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	page, err := s.Meta.Timeline(ctx, s.info(r).Name, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: q.Get("cursor")})
+	page, err := metaclient.TimelineOf(s.Meta, s.info(r).Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: q.Get("cursor")})
 	out := DriveLog{Entries: make([]DriveLogEntry, len(page.Entries)), NextCursor: page.Cursor}
 	for i, e := range page.Entries {
 		out.Entries[i] = DriveLogEntry{timestamp(e.Time), timestamp(e.First), e.Author, e.Via, string(e.Op), string(e.Path), string(e.OldPath), e.Dir}
@@ -199,7 +200,7 @@ func (s timeline) undo(ctx context.Context, req *api.Request) (any, error) {
 	call := meta.RevertCall{
 		Selection: sel, Prefer: meta.MergeSide(in.Prefer), Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs), DryRun: in.DryRun, Force: in.Force,
 	}
-	reply, err := s.Meta.Revert(asCaller(ctx, req), s.info(r).Name, call)
+	reply, err := metaclient.TimelineOf(s.Meta, s.info(r).Name).Revert(asCaller(ctx, req), call)
 	result := RevertResult{MergeResult: renderMerge(r.Name, reply), HistoryStart: timestamp(reply.Moment)}
 	if err != nil || !reply.Stopped(call.Prefer) {
 		return result, err
@@ -221,6 +222,6 @@ func (s timeline) restore(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	call := meta.RevertCall{Selection: sel, At: at, Prefer: meta.MergeTheirs, DryRun: in.DryRun, Force: in.Force}
-	reply, err := s.Meta.Revert(asCaller(ctx, req), s.info(r).Name, call)
+	reply, err := metaclient.TimelineOf(s.Meta, s.info(r).Name).Revert(asCaller(ctx, req), call)
 	return RevertResult{MergeResult: renderMerge(r.Name, reply), RestoredFrom: timestamp(reply.Moment)}, err
 }
