@@ -9,6 +9,7 @@ import (
 // ParseMoment reads a time in the past: a duration before now, such as 90m, the last time that
 // the clock showed 10:42, or a date with an optional time. Without a zone it is in that of now.
 func ParseMoment(text string, now time.Time) (time.Time, error) {
+	given := text
 	text = strings.ToUpper(strings.TrimSpace(text))
 	for _, layout := range []string{"15:04", "15:04:05"} {
 		if clock, err := time.Parse(layout, text); err == nil {
@@ -27,5 +28,5 @@ func ParseMoment(text string, now time.Time) (time.Time, error) {
 	if d, err := ParseDuration(strings.ToLower(strings.TrimSuffix(text, " AGO"))); err == nil && d < now.Sub(time.Unix(0, 0)) {
 		return now.Add(-d), nil
 	}
-	return time.Time{}, fmt.Errorf("%.60q is not a time such as 90m (ago), 10:42, 2026-03-01 or 2026-03-01T10:42:00Z", text)
+	return time.Time{}, fmt.Errorf("%.60q is not a time such as 90m (ago), 10:42, 2026-03-01 or 2026-03-01T10:42:00Z", given)
 }
