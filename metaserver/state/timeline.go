@@ -184,6 +184,16 @@ func revertOf(v kv.View, q *meta.RevertCall) (*tree.Revert, int64, error) {
 	if err = cmp.Or(statusErr, err); err == nil && len(revert.Steps) == 0 {
 		err = errs.E("", errs.NotExist, fmt.Sprintf("the history has no such changes by %.100q", q.By), nil).WithHint("`agentdrive drive log` lists the changes and their authors")
 	}
+	if err != nil {
+		return nil, 0, err
+	}
+	undone, redone := q.Selection, q.Selection
+	undone.By, redone.By = "undo/"+q.By, "undo/undo/"+q.By
+	undos, undosErr := t.Steps(v, undone)
+	redos, err := t.Steps(v, redone)
+	if err = cmp.Or(undosErr, err); err == nil {
+		revert.AddUndos(undos.Steps, redos.Steps)
+	}
 	return revert, status.Start, err
 }
 

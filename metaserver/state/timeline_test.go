@@ -104,6 +104,8 @@ func TestUndo(t *testing.T) {
 		"a rename out of the path":        {steps: "A mv d/f h; A put n 1", path: "/h", want: "d/e/g=4 d/f=123 n=1"},
 		"mode and content":                {steps: "A chmod d/f; B put d/f 1234; A put d/f 01234", want: "d/e/g=4 d/f=1234"},
 		"hard links":                      {steps: "B ln d/f l; A put l a123; B put d/f a123b", conflicts: "/l"},
+		"a newer hard link":               {steps: "A put n 1; B put h 5; B ln h l; A rm l", want: "d/e/g=4 d/f=123 h=5 l=5"},
+		"nested renames":                  {steps: "A put d/e/n 1; A mv d x; A mv x/e x/y", want: "d/e/g=4 d/f=123"},
 		"a database and its journal":      {steps: "A put db 2; B put db-wal 3; A rm db-wal", conflicts: "/db-wal"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -120,6 +122,44 @@ func TestUndo(t *testing.T) {
 				w.wantListing(before)
 			}
 		})
+	}
+}
+
+func TestUndoKeepsTheObjectsOfANewerRepository(t *testing.T) {
+	const create = "X put r/.git/HEAD h; X put r/.git/objects/aa/1 1; X put r/.git/refs/tags/a 1"
+	for _, steps := range []string{
+		"A put n 1; " + strings.ReplaceAll(create, "X", "C") + "; A put r/.git/objects/bb/2 2; B put r/.git/refs/tags/b 2",
+		strings.ReplaceAll(create, "X", "A") + "; A put r/.git/objects/bb/2 2; B put r/.git/objects/cc/3 3; B put r/.git/index 1; A put r/.git/index 2",
+	} {
+		w := newTimelineWorld(t, "")
+		w.play(steps)
+		conflicts, got := w.revert(by("A")), w.listing("P")
+		if !strings.Contains(got, "HEAD=h") || !strings.Contains(got, "aa/1=1") || !strings.Contains(got, "bb/2=2") {
+			t.Errorf("%s: the drive has %q, after the conflicts %q", steps, got, conflicts)
+		}
+	}
+}
+
+func TestUndoTakesNothingBackTwice(t *testing.T) {
+	w := newTimelineWorld(t, "P put f 1; P put log 1; P put g 123")
+	w.play("A rm f; A put log 12; A put d/n 1; A put g a123")
+	w.index += 10
+	late := by("A")
+	late.Since = w.now()
+	w.play("A put g a123b")
+	w.revert(late)
+	w.wantListing("d/n=1 g=a123 log=12")
+	w.revert(by("A"))
+	w.wantListing("f=1 g=123 log=1")
+	w.revert(by("undo/A"))
+	w.wantListing("d/n=1 g=a123b log=12")
+	w.revert(by("A"))
+	w.play("B rm f; B put log 12; B put d/n 1")
+	for _, call := range []meta.RevertCall{late, by("A")} {
+		if conflicts := w.revert(call); conflicts != "" {
+			t.Errorf("conflicts %q", conflicts)
+		}
+		w.wantListing("d/n=1 g=123 log=12")
 	}
 }
 

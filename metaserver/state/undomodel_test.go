@@ -215,6 +215,10 @@ func (u *undoModel) undoAndCompare() string {
 	if maps.Equal(before, after) {
 		return "nothing"
 	}
+	u.revert(by("A"))
+	if !maps.Equal(u.files(), after) {
+		u.t.Errorf("a second undo differs: %s", differences(u.files(), after))
+	}
 	if conflicts := u.revert(by("undo/A")); conflicts != "" || !maps.Equal(u.files(), before) {
 		u.t.Errorf("the undo of the undo has the conflicts %q, and differs: %s", conflicts, differences(u.files(), before))
 	}

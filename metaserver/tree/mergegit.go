@@ -65,7 +65,7 @@ func (u *unitMerger) mergeRepository() {
 	base, ours, theirs := u.gitDir(u.base, u.dir.base), u.gitDir(u.ours, u.dir.ours), u.gitDir(u.theirs, u.dir.theirs)
 	m := gitmerge.Merge{
 		Base: base, Ours: ours, Theirs: theirs, Name: u.options.Fork, OurName: u.options.Target,
-		Crossed: u.isCrossed(u.dir.base), Undo: u.revert != nil, MaxWrite: maxMergedFile,
+		Crossed: u.revert == nil && u.isCrossed(u.dir.base), Undo: u.revert != nil, MaxWrite: maxMergedFile,
 	}
 	result, conflict := m.Combine()
 	if conflict != "" {

@@ -89,7 +89,7 @@ func (s side) point() layers.Point { return layers.Point{Layer: s.Layer, Pin: s.
 
 // locate returns the version that stores a file, and its number there.
 func (s side) locate(ino meta.Ino) (side, meta.Ino) {
-	if ino < firstEarlier {
+	if ino < firstEarlier || int(ino-firstEarlier) >= len(s.overlay.earlier) { // another side's number finds nothing
 		return s, ino
 	}
 	f := s.overlay.earlier[ino-firstEarlier]

@@ -245,8 +245,9 @@ func (b *patchBuilder) inodeFor(theirs *comparedFile) (*patchedInode, error) {
 	if b.isFree(same) && sameFile(same.old, theirs) && same.old.Target == theirs.Target {
 		return same, nil
 	}
-	if theirs.isLinked() && !b.matched[theirs.Ino] && (same == nil || same.source == nil) {
-		ours, err := b.ours.file(theirs.Ino)
+	stored := b.theirs.stored(theirs.Ino).ino
+	if n := b.byIno[stored]; theirs.isLinked() && !b.matched[stored] && (n == nil || n.old == nil || n.source == nil) {
+		ours, err := b.ours.file(stored)
 		if err != nil && !errs.Is(err, errs.Stale) {
 			return nil, err
 		}

@@ -2,6 +2,7 @@ package tree
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
 
@@ -26,6 +27,20 @@ type Revert struct {
 type RevertStep struct {
 	Before, After Space
 	Paths         []string
+
+	isUndo bool // it is an earlier undo, whose result stays
+}
+
+// AddUndos adds the steps of earlier undos of the same author, so that no change is undone twice.
+// Those that precede one of redos, which take undos back, do not count.
+func (r *Revert) AddUndos(undos, redos []RevertStep) {
+	for _, undo := range undos {
+		i, selected := slices.BinarySearchFunc(r.Steps, undo, func(a, b RevertStep) int { return cmp.Compare(a.Before.Pin, b.Before.Pin) })
+		if i > 0 && !selected && (len(redos) == 0 || redos[len(redos)-1].Before.Pin < undo.Before.Pin) {
+			undo.isUndo = true
+			r.Steps = slices.Insert(r.Steps, i, undo)
+		}
+	}
 }
 
 // namePlace is a name in a directory.
@@ -49,6 +64,8 @@ type replayer struct {
 	displaced []meta.Ino
 	// earlierConflicts has, by path, whether the undo wins against a change between the selected ones.
 	earlierConflicts map[string]bool
+	// inUndo is set while the changes of others are those of an earlier undo.
+	inUndo bool
 }
 
 func (p *MergePlan) planRevert(r *Revert) (*MergePlan, error) {
@@ -56,6 +73,7 @@ func (p *MergePlan) planRevert(r *Revert) (*MergePlan, error) {
 	if r.From == nil && u.err == nil {
 		u.keepDirectories()
 		u.restoreAncestors()
+		u.keepRepositories(meta.RootIno, u.directory(u.ours, meta.RootIno))
 	}
 	for u.err == nil {
 		if plan, err := p.planSides(); err != nil || plan.Summary.Stopped(p.options.Prefer) || !u.keepBlockedRenames() {
@@ -88,10 +106,17 @@ func (p *MergePlan) startRevert(r *Revert) *replayer {
 		u.restore(r.From.side(p.ours.raw), r.Path)
 	}
 	for i := 0; i < len(r.Steps) && u.err == nil; i++ {
-		u.replay(r.Steps[i])
+		if step := r.Steps[i]; step.isUndo {
+			u.takeUndo(step)
+		} else {
+			u.replay(step)
+		}
 	}
-	for i := 0; i < len(u.displaced); i++ {
-		u.findDirectory(u.ours, u.directory(u.ours, cmp.Or(u.inodes[u.displaced[i]], u.displaced[i])))
+	for i, seen := 0, map[meta.Ino]bool{}; i < len(u.displaced); i++ {
+		if number := u.displaced[i]; !seen[number] {
+			seen[number] = true
+			u.findDirectory(u.ours, u.directory(u.ours, cmp.Or(u.inodes[number], number)))
+		}
 	}
 	return u
 }
@@ -121,23 +146,43 @@ type changedName struct {
 }
 
 func (u *replayer) changedNames(before, after side, paths []string) (list []*changedName) {
-	seen := map[namePlace]bool{}
-	for _, files := range []*pathCache{newPathCache(before), newPathCache(after)} {
-		for _, path := range paths {
-			i := strings.LastIndexByte(path, '/')
-			dir, err := files.resolve(path[:max(i, 0)])
-			u.fail(err)
-			if i < 0 || !dir.isDir() || seen[namePlace{dir.Ino, path[i+1:]}] {
-				continue
+	seen, dirs := map[namePlace]bool{}, map[string][]meta.Ino{"": {meta.RootIno}}
+	// A patch that renames nested directories has paths with names from both versions.
+	var resolve func(path string) []meta.Ino
+	resolve = func(path string) []meta.Ino {
+		found, known := dirs[path]
+		if i := strings.LastIndexByte(path, '/'); !known && i >= 0 {
+			for _, above := range resolve(path[:i]) {
+				for _, s := range []side{before, after} {
+					if f := u.at(s, namePlace{above, path[i+1:]}); f.isDir() && !slices.Contains(found, f.Ino) {
+						found = append(found, f.Ino)
+					}
+				}
 			}
-			at := namePlace{dir.Ino, path[i+1:]}
-			seen[at], list = true, append(list, &changedName{namePlace: at, path: path, before: u.at(before, at), after: u.at(after, at)})
+			dirs[path] = found
+		}
+		return found
+	}
+	for _, path := range paths {
+		i := strings.LastIndexByte(path, '/')
+		for _, dir := range resolve(path[:max(i, 0)]) {
+			if at := (namePlace{dir, path[i+1:]}); i >= 0 && !seen[at] {
+				seen[at], list = true, append(list, &changedName{namePlace: at, path: path, before: u.at(before, at), after: u.at(after, at)})
+			}
 		}
 	}
 	slices.SortStableFunc(list, func(a, b *changedName) int {
 		return cmp.Compare(strings.Count(a.path, "/"), strings.Count(b.path, "/"))
 	})
 	return list
+}
+
+// takeUndo gives both sides what others had done before an earlier undo, and then its result.
+func (u *replayer) takeUndo(step RevertStep) {
+	u.replay(RevertStep{Before: step.Before, After: step.Before, Paths: step.Paths})
+	u.inUndo = true
+	u.replay(RevertStep{Before: step.After, After: step.After, Paths: step.Paths})
+	u.inUndo = false
 }
 
 func (u *replayer) replay(step RevertStep) {
@@ -198,7 +243,7 @@ func (u *replayer) addToBase(at namePlace, from side, f *comparedFile) {
 		number = u.madeAgain(at, f)
 	}
 	number = u.newDirectory(from, f, number)
-	u.base.overlay.put(at, number)
+	u.place(u.base, at, number)
 	u.base.overlay.setAttributes(number, u.directory(u.base, number), f)
 }
 
@@ -247,6 +292,18 @@ func (u *replayer) placeOf(s side, number meta.Ino) namePlace {
 		return namePlace{}
 	}
 	return at
+}
+
+// place moves a directory of a side. Each has one name and is not inside itself, so that all walks end.
+func (u *replayer) place(s side, at namePlace, number meta.Ino) {
+	for dir := at.dir; dir != 0; dir = u.placeOf(s, dir).dir {
+		if dir == number {
+			u.fail(errs.E("", errs.Invalid, fmt.Sprintf("the undo would move the directory %q into itself", at.name), nil).WithHint("limit it with --since or --path"))
+			return
+		}
+	}
+	s.overlay.put(u.placeOf(s, number), 0)
+	s.overlay.put(at, number)
 }
 
 // findDirectory returns the number of a version's directory, or 0 for nil. It first applies what

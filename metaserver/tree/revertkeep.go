@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/gitmerge"
 	"agentdrive/metaserver/meta"
 )
 
@@ -29,12 +30,44 @@ func (u *replayer) keepDirectories() {
 	}
 }
 
+// keepRepositories gives the sides what identifies a git directory that they have only in part, because it
+// is newer than their version. Its files would otherwise be undone one by one, with objects that others need.
+// It visits the changed directories of the base. atPath is what we have in the place of number.
+func (u *replayer) keepRepositories(number meta.Ino, atPath *comparedFile) {
+	ours := cmp.Or(u.directory(u.ours, cmp.Or(u.inodes[number], number)), atPath)
+	if gitmerge.IsRepository(u.has(u.ours, ours)) && u.placeOf(u.theirs, number).dir != 0 {
+		for _, name := range []string{"HEAD", "config", "objects", "refs", "shallow"} {
+			u.keepName(namePlace{number, name}, u.find(u.ours, ours, name))
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(u.base.overlay.names[number])) {
+		if child := u.base.overlay.names[number][name]; len(u.base.overlay.names[child]) > 0 && u.err == nil {
+			u.keepRepositories(child, u.find(u.ours, ours, name))
+		}
+	}
+}
+
+// keepName makes a name that we have, and theirs lacks, the same on both sides.
+func (u *replayer) keepName(at namePlace, ours *comparedFile) {
+	if ours == nil || u.at(u.theirs, at) != nil {
+		return
+	}
+	if u.at(u.base, at) == nil && (!ours.isDir() || u.numberOf(ours) == 0) {
+		u.addToBase(at, u.ours, ours)
+	}
+	if f := u.at(u.base, at); f.isDir() {
+		u.keep(f.Ino)
+	} else {
+		u.theirs.overlay.put(at, inoOf(f))
+	}
+}
+
 // restoreAncestors brings back only the selected path, if a directory above it has gone too.
 func (u *replayer) restoreAncestors() {
 	dir, ours, path := u.directory(u.base, meta.RootIno), u.directory(u.ours, meta.RootIno), ""
 	names := strings.Split(u.revert.Path, "/")[1:]
 	var gone []namePlace
-	for i := 0; i < len(names)-1; i++ {
+	for i := 0; i < len(names)-1 && u.err == nil; i++ {
 		at := namePlace{dir.Ino, names[i]}
 		if dir, ours, path = u.at(u.base, at), u.find(u.ours, ours, names[i]), path+"/"+names[i]; !dir.isDir() {
 			break
@@ -76,7 +109,11 @@ func (u *replayer) keepBlockedRenames() (found bool) {
 		if !u.keep(at.dir) {
 			u.fail(errs.E("", errs.Exist, fmt.Sprintf("%q can neither return to its old name, nor stay in its directory", at.name), nil).WithHint("undo other paths first, with --path"))
 		}
-		u.theirs.overlay.put(at, f.Ino)
+		if f.isDir() {
+			u.place(u.theirs, at, f.Ino)
+		} else {
+			u.theirs.overlay.put(at, f.Ino)
+		}
 		found, u.replaced[at] = true, true
 		delete(u.origins, at)
 	}

@@ -21,6 +21,8 @@ func (u *replayer) takeOthers(path string, at namePlace, from side, f *comparedF
 	if f.isDir() {
 		if number = u.numberOf(f); number == 0 && sameFile(old, f) { // an undo or rollback has brought it back
 			number = u.identify(f, old.Ino)
+		} else if theirs := u.at(u.theirs, at); number == 0 && u.inUndo && theirs.isDir() {
+			number = u.identify(f, theirs.Ino)
 		} else if number == 0 && old == nil {
 			number = u.madeAgain(at, f)
 		}
@@ -83,6 +85,11 @@ func isUnchanged(base, theirs *comparedFile) bool {
 
 // mergeOthers gives theirs the change from old to f.
 func (u *replayer) mergeOthers(path string, at namePlace, from side, old, f *comparedFile) {
+	if u.inUndo && sameState(u.at(u.theirs, at), f) {
+		delete(u.origins, at)
+		u.theirs.overlay.put(at, inoOf(f))
+		return
+	}
 	if origin, renamed := u.origins[at]; renamed && u.at(u.theirs, at) == nil && u.at(u.base, origin) == nil && sameFile(u.at(u.theirs, origin), old) && !old.isDir() {
 		at = origin
 	}
@@ -171,11 +178,9 @@ func (u *replayer) moveDirectory(path string, at namePlace, old *comparedFile, n
 	clean := !selected && from == theirFrom && isUnchanged(old, theirs) && u.keep(at.dir) && u.isReachable(at.dir, number)
 	if !selected && (clean || !u.othersConflict(path, old, theirs, u.fileOf(number)) && u.keep(at.dir) && u.isReachable(at.dir, number)) {
 		u.replaced[at] = u.replaced[at] || !clean
-		u.theirs.overlay.put(theirFrom, 0)
-		u.theirs.overlay.put(at, number)
+		u.place(u.theirs, at, number)
 	}
-	u.base.overlay.put(from, 0)
-	u.base.overlay.put(at, number)
+	u.place(u.base, at, number)
 }
 
 // isReachable reports whether theirs has a path to a directory that does not lead through another one.
@@ -186,15 +191,16 @@ func (u *replayer) isReachable(dir, avoid meta.Ino) bool {
 	return dir == meta.RootIno
 }
 
-// keep gives theirs a directory whose creation is undone, because others use it. It reports false if its name is taken.
-func (u *replayer) keep(dir meta.Ino) bool {
-	if dir == meta.RootIno {
-		return true
+// keep gives theirs a directory whose creation is undone, because others use it. It reports false if its name is taken,
+// or if its parent in the base is inside it in theirs. below has the directories that wait for it.
+func (u *replayer) keep(dir meta.Ino, below ...meta.Ino) bool {
+	if dir == meta.RootIno || slices.Contains(below, dir) {
+		return dir == meta.RootIno
 	} else if at := u.placeOf(u.theirs, dir); at.dir != 0 {
-		return u.keep(at.dir)
+		return u.keep(at.dir, append(below, dir)...)
 	}
 	at := u.placeOf(u.base, dir)
-	if at.dir == 0 || u.at(u.theirs, at) != nil || !u.keep(at.dir) || !u.isReachable(at.dir, dir) {
+	if at.dir == 0 || u.at(u.theirs, at) != nil || !u.keep(at.dir, append(below, dir)...) || !u.isReachable(at.dir, dir) {
 		return false
 	}
 	u.theirs.overlay.put(at, dir)

@@ -22,10 +22,15 @@ func (u *replayer) restore(from side, path string) {
 	}
 	names := strings.Split(path, "/")[1:]
 	dir, old, last := u.directory(u.theirs, meta.RootIno), u.directory(from, meta.RootIno), names[len(names)-1]
+	if u.err != nil {
+		return
+	}
 	for _, name := range names[:len(names)-1] {
 		at := namePlace{dir.Ino, name}
 		dir, old = u.at(u.theirs, at), u.find(from, old, name)
-		if dir == nil {
+		if u.err != nil {
+			return
+		} else if dir == nil {
 			dir = u.directory(u.theirs, u.newDirectory(from, old, 0))
 		}
 		if !dir.isDir() {

@@ -1,0 +1,88 @@
+package state
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"path"
+	"testing"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// Three names make renames, links, undos and restores collide. Each plan must end, and leave a valid drive.
+func TestUndoOfTangledHistories(t *testing.T) {
+	seeds := []uint64{26, 2112, 2213, 5084} // a hard link, and three cycles of directories
+	for seed := range uint64(*undoSeeds / 3) {
+		seeds = append(seeds, 10000+seed)
+	}
+	for _, seed := range seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w := newTimelineWorld(t, "P put a/b/c 1; P put b/a/c 2; P put c 3")
+			r, times := rand.New(rand.NewPCG(seed, 7)), []int64{w.now() + 1}
+			for range 6 + seed%30 {
+				w.tangle(r, times, seed%2 == 0)
+				times = append(times, w.now())
+			}
+			for _, author := range []string{"A", "B"} {
+				for _, side := range mergeSides {
+					w.canRevert(meta.RevertCall{Selection: meta.Selection{By: author}, Prefer: side})
+				}
+			}
+		})
+	}
+}
+
+var mergeSides = []meta.MergeSide{"", meta.MergeOurs, meta.MergeTheirs}
+
+func (w timelineWorld) canRevert(call meta.RevertCall) bool {
+	_, err := PreviewRevert(w.view(), w.options(call))
+	if errs.Is(err, errs.Stale) || errs.Is(err, errs.Corrupt) {
+		w.t.Errorf("%+v: %v", call, err)
+	}
+	return err == nil
+}
+
+// tangle tries one random operation.
+func (w timelineWorld) tangle(r *rand.Rand, times []int64, links bool) {
+	d := w.drives[pick(r, []string{"A", "A", "B"})]
+	files, _ := w.read(w.space(d))
+	dirs := []string{"/"}
+	for _, p := range files.paths() {
+		if files[p].isDir() {
+			dirs = append(dirs, p)
+		}
+	}
+	from, dir, name := pick(r, append(files.paths(), "/")), pick(r, dirs), pick(r, []string{"a", "b", "c"})
+	to, oldParent, parent := path.Join(dir, name), w.ino(d, path.Dir(from)), w.ino(d, dir)
+	switch kind := r.IntN(14); {
+	case kind < 5 && from != "/":
+		w.try(d, &meta.Rename{OldParent: oldParent, OldName: path.Base(from), NewParent: parent, NewName: name})
+	case kind < 7:
+		w.try(d, &meta.Make{Parent: parent, Name: name, Mode: meta.ModeDir | 0o755})
+	case kind < 9 && from != "/":
+		if !w.try(d, &meta.Unlink{Parent: oldParent, Name: path.Base(from)}) {
+			w.try(d, &meta.Rmdir{Parent: oldParent, Name: path.Base(from)})
+		}
+	case kind < 11:
+		if f, exists := files[to]; !exists || !f.isDir() {
+			w.put(d, to, fmt.Sprintln(len(times)-1))
+		}
+	case kind == 11 && links:
+		w.try(d, &meta.Link{Ino: w.ino(d, from), Parent: parent, Name: name})
+	case kind > 11:
+		call := by(pick(r, []string{"A", "A", "B", "undo/A"}))
+		call.Prefer = pick(r, mergeSides)
+		if r.IntN(3) == 0 {
+			call.Path = meta.RawPath(to)
+		}
+		if r.IntN(4) == 0 {
+			call.Since = pick(r, times)
+		} else if r.IntN(5) == 0 {
+			call.At, call.By = pick(r, times), ""
+		}
+		if w.canRevert(call) {
+			w.revert(call)
+		}
+	}
+}
