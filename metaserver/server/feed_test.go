@@ -23,6 +23,8 @@ func TestFollow(t *testing.T) {
 		t.Fatal(err)
 	}
 	se.file("outside")
+	facts := must(readBy(w.srv.replicas.get(1).view, state.FindSession, se.welcome.Session)).Token
+	author := "token/" + facts.ID.String()
 	type answer struct {
 		list []meta.Change
 		err  error
@@ -36,12 +38,12 @@ func TestFollow(t *testing.T) {
 	}
 	ask() // before, while or after it happens: all the same
 	ino := se.do(&meta.Make{Parent: sub, Name: "f", Mode: meta.ModeRegular | 0o644}).(*meta.EntryResult).Attr.Ino
-	if a := <-got; a.err != nil || len(a.list) != 1 || a.list[0] != (meta.Change{Op: meta.Created, Path: "f"}) {
+	if a := <-got; a.err != nil || len(a.list) != 1 || a.list[0] != (meta.Change{Op: meta.Created, Path: "f", Author: author}) {
 		t.Fatalf("%+v", a)
 	}
 	se.do(&meta.Write{Ino: ino, Extents: []meta.Extent{{Len: 1, Kind: meta.ExtentInline, Inline: []byte("x")}}})
 	ask()
-	if a := <-got; a.err != nil || len(a.list) != 1 || a.list[0] != (meta.Change{Op: meta.Written, Path: "f"}) {
+	if a := <-got; a.err != nil || len(a.list) != 1 || a.list[0] != (meta.Change{Op: meta.Written, Path: "f", Author: author}) {
 		t.Fatalf("%+v", a)
 	}
 	ctx, cancel := context.WithCancel(w.ctx)
@@ -68,7 +70,7 @@ func TestFeedWaitsForItsSubtree(t *testing.T) {
 		t.Fatalf("after a change elsewhere: %+v, then %+v", first, idle)
 	}
 	g.waiting = []func(){func() { g.make(sub, "f", meta.ModeRegular) }, func() { t.Error("it waited on") }}
-	if got := must(f.next(t.Context(), call)).Changes; !slices.Equal(got, []meta.Change{{Op: meta.Created, Path: "f"}}) {
+	if got := must(f.next(t.Context(), call)).Changes; !slices.Equal(got, []meta.Change{{Op: meta.Created, Path: "f", Author: new(meta.TokenFacts).Author()}}) {
 		t.Errorf("%+v", got)
 	}
 }
