@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"bufio"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -50,7 +51,9 @@ func TestWatch(t *testing.T) {
 	expect(shallow, `{"op":"READY","path":"/src"}`)
 	must(t, a, "sh", "-ec", "mkdir other/hidden src/deep/d; mv src/deep/d 'src/two\nlines'; rmdir src/two*")
 	expect(withToken, "CREATE /src/deep/d", "RENAME /src/deep/d", `CREATE "/src/two\nlines"`, `REMOVE "/src/two\nlines"`)
-	expect(shallow, `{"op":"CREATE","path":"/src/two\nlines"}`)
+	host, err := os.Hostname()
+	noError(t, err)
+	expect(shallow, `{"author":"host/`+host+`","op":"CREATE","path":"/src/two\nlines"}`)
 
 	wantFailure(t, c.Run(append([]string{"watch", "demo", "/other"}, remote...)...), "the token is for /src")
 	wantFailure(t, c.Run("watch", "demo", "/missing"), "missing")

@@ -34,7 +34,7 @@ func (s *timelineService) setHistory(ctx context.Context, q *meta.SetHistoryCall
 	if _, err := s.host(q.Group); err != nil {
 		return nil, err
 	}
-	return s.replicas.inGroup(ctx, q.Group, &state.SetHistory{Drive: q.Drive, Keep: q.Keep})
+	return s.replicas.inGroup(ctx, q.Group, &state.SetHistory{Drive: q.Drive, Keep: int64(q.Keep)})
 }
 
 func (s *timelineService) read(ctx context.Context, q *meta.TimelineCall) (*meta.TimelineReply, error) {

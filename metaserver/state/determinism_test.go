@@ -124,6 +124,13 @@ func writeAndApply(t *testing.T) string {
 		t.Errorf("the closed cluster versions give %s, not %s: gate the change on a new version", got, closedDigest)
 	}
 	w.apply(&RaiseVersion{Version: meta.ClusterV4})
+	for d := meta.DriveID(1); d <= 3; d++ {
+		w.apply(&SetHistory{Drive: d, Keep: 1})
+	}
+	for start := w.ops; w.ops < start+logOps/50; {
+		w.entry()
+	}
+	w.apply(&ExpireHistory{Drive: 1, Before: 1 << 62})
 	w.apply(&Recovered{})
 	w.apply(&CarryTokens{})
 	w.apply(&RevokeAll{})

@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -22,13 +21,13 @@ const expiryBudget = 1024
 // SetHistory is meta.SetHistoryCall. The leader first has all mounts flush.
 type SetHistory struct {
 	Drive meta.DriveID
-	Keep  time.Duration
+	Keep  int64 // nanoseconds
 }
 
 // Wire codes the fields in order.
 func (x *SetHistory) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
-	c.I64((*int64)(&x.Keep))
+	c.I64(&x.Keep)
 }
 
 func (x *SetHistory) barriers() (flush, recall meta.DriveID) { return x.Drive, 0 }

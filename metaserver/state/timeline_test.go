@@ -29,7 +29,7 @@ func newTimelineWorld(t *testing.T, before string) timelineWorld {
 	if before != "" {
 		w.play(before)
 	}
-	w.do(&SetHistory{Drive: 1, Keep: time.Hour})
+	w.do(&SetHistory{Drive: 1, Keep: int64(time.Hour)})
 	return w
 }
 
@@ -337,7 +337,7 @@ func TestHistoryExpires(t *testing.T) {
 	w.play("A put d/f 5")
 	w.do(&SetHistory{Drive: 1})
 	w.play("B put d/f 6")
-	w.do(&SetHistory{Drive: 1, Keep: time.Hour})
+	w.do(&SetHistory{Drive: 1, Keep: int64(time.Hour)})
 	if got := w.log(meta.Selection{}); got != "" {
 		t.Errorf("a new history has %q", got)
 	}

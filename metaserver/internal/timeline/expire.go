@@ -9,8 +9,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// SetKeep turns a drive's history on, changes its length, or with 0 expires all of it.
-func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep time.Duration, now int64) error {
+// SetKeep turns a drive's history on, changes its length, or with 0 expires all of it. Times are nanoseconds.
+func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64) error {
 	t, err := Find(tx, drive.Drive)
 	if err != nil || t == nil && keep == 0 {
 		return err
@@ -25,7 +25,7 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep time.Durati
 		t.Changed, t.Expired, t.Shortened = r.now, 0, 0
 		r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now})
 	}
-	t.Keep = keep
+	t.Keep = time.Duration(keep)
 	if keep == 0 {
 		t.First = t.Last + 1
 	}
