@@ -42,10 +42,28 @@ func (w timelineWorld) options(q meta.RevertCall) tree.MergeOptions {
 func (w timelineWorld) revert(q meta.RevertCall) string {
 	w.t.Helper()
 	var conflicts []string
-	for _, c := range w.runPatch(w.drives["P"], meta.Version{Drive: 1}, w.options(q)).Conflicts {
-		conflicts = append(conflicts, string(c.Path))
-	}
+	w.wantRealPathsLogged(func() {
+		for _, c := range w.runPatch(w.drives["P"], meta.Version{Drive: 1}, w.options(q)).Conflicts {
+			conflicts = append(conflicts, string(c.Path))
+		}
+	})
 	return strings.Join(slices.Compact(conflicts), " ")
+}
+
+// wantRealPathsLogged checks that a patch logs what it removes as it was named before, and all else as it is named after.
+func (w timelineWorld) wantRealPathsLogged(patch func()) {
+	w.t.Helper()
+	before, _ := w.read(w.space(w.drives["P"]))
+	start := w.now() + 1
+	patch()
+	after, _ := w.read(w.space(w.drives["P"]))
+	for _, e := range w.entries(meta.Selection{Since: start}, meta.MaxTimelinePage) {
+		_, left := before[string(cmp.Or(e.OldPath, e.Path))]
+		_, arrived := after[string(e.Path)]
+		if e.Via != "" && (!left && (e.Op == meta.Removed || e.Op == meta.Renamed) || !arrived && e.Op != meta.Removed) {
+			w.t.Errorf("the log has %s %s %s, with a path that did not exist", e.Op, e.OldPath, e.Path)
+		}
+	}
 }
 
 func by(author string) meta.RevertCall { return meta.RevertCall{Selection: meta.Selection{By: author}} }
@@ -57,23 +75,29 @@ func (w timelineWorld) wantListing(want string) {
 	}
 }
 
-// log returns the entries, oldest first, from pages of two.
-func (w timelineWorld) log(s meta.Selection) string {
+// entries returns the log, oldest first.
+func (w timelineWorld) entries(s meta.Selection, pageSize int) (list []meta.TimelineEntry) {
 	w.t.Helper()
 	t, err := TimelineOf(w.view(), 1)
 	w.must(err)
-	var lines []string
-	for call := (meta.TimelineCall{Selection: s, Limit: 2}); ; {
+	for call := (meta.TimelineCall{Selection: s, Limit: pageSize}); ; {
 		page, err := t.Read(w.view(), &call)
 		w.must(err)
-		for _, e := range page.Entries {
-			lines = append(lines, strings.Join(strings.Fields(fmt.Sprint(cmp.Or(e.Via, e.Author), " ", e.Op, " ", e.OldPath, " ", e.Path)), " "))
-		}
+		list = append(list, page.Entries...)
 		if call.Cursor = page.Cursor; call.Cursor == "" {
-			slices.Reverse(lines)
-			return strings.Join(lines, "; ")
+			slices.Reverse(list)
+			return list
 		}
 	}
+}
+
+func (w timelineWorld) log(s meta.Selection) string {
+	w.t.Helper()
+	var lines []string
+	for _, e := range w.entries(s, 2) {
+		lines = append(lines, strings.Join(strings.Fields(fmt.Sprint(cmp.Or(e.Via, e.Author), " ", e.Op, " ", e.OldPath, " ", e.Path)), " "))
+	}
+	return strings.Join(lines, "; ")
 }
 
 func (w timelineWorld) append(author, p, line string) {
@@ -217,6 +241,23 @@ func TestTimelineEntries(t *testing.T) {
 	w.revert(by("merge/F"))
 	if got := w.listing("P"); !strings.HasPrefix(got, "g=1 log=") || strings.Contains(got, "x/m") {
 		t.Errorf("after the undo of a merge: %s", got)
+	}
+}
+
+func TestLogOfAMergeThatFollowsRenames(t *testing.T) {
+	for steps, want := range map[string]string{
+		"F mv d x; F mv x/e x/y; P put d/e/g 5": "RENAME /d /x; RENAME /d/e /x/y",
+		"F mv d x; F rm x/f; P put d/e/g 5":     "REMOVE /d/f; RENAME /d /x",
+		"F mv d x; F put x/f 2":                 "RENAME /d /x; WRITE /x/f",
+		"P mv d x; F mv d/e d/y; F put d/y/g 5": "RENAME /x/e /x/y; WRITE /x/y/g",
+	} {
+		w := newTimelineWorld(t, "P put d/f 1; P put d/e/g 4")
+		w.play("fork; " + steps)
+		w.wantRealPathsLogged(func() { w.mergeInto("P", tree.MergeOptions{Author: "admin", Via: "m"}) })
+		got := strings.Split(strings.ReplaceAll(w.log(meta.Selection{By: "m"}), "m ", ""), "; ")
+		if slices.Sort(got); strings.Join(got, "; ") != want {
+			t.Errorf("%s: got %q, want %q", steps, got, want)
+		}
 	}
 }
 

@@ -71,10 +71,7 @@ func (r *replacement) isInPlace() bool {
 }
 
 // directoryUpdate gives our directory the attributes of theirs.
-type directoryUpdate struct {
-	path         string
-	ours, theirs *comparedFile
-}
+type directoryUpdate struct{ ours, theirs *comparedFile }
 
 // maxAttempts is how often a merge is planned with fewer renames, before it follows none.
 const maxAttempts = 4
@@ -146,7 +143,7 @@ func (p *MergePlan) mergeDirectory(path string, d *pathDiff, ours *comparedFile)
 		p.Summary.Modified++
 	}
 	if modified || p.isRollback() {
-		p.directories = append(p.directories, directoryUpdate{path, ours, d.new})
+		p.directories = append(p.directories, directoryUpdate{ours, d.new})
 	}
 	children, err := p.mergeUnits(path, d, ours)
 	for i := 0; i < len(children) && err == nil; i++ {

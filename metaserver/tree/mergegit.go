@@ -95,7 +95,7 @@ func (u *unitMerger) mergeRepository() {
 }
 
 // mergeDirectoryAttributes takes their modes and owners for the directories below d that both sides have.
-func (u *unitMerger) mergeDirectoryAttributes(path string, d *pathDiff, dir *comparedFile) {
+func (u *unitMerger) mergeDirectoryAttributes(d *pathDiff, dir *comparedFile) {
 	for _, child := range d.children {
 		if !child.new.isDir() {
 			continue
@@ -106,8 +106,8 @@ func (u *unitMerger) mergeDirectoryAttributes(path string, d *pathDiff, dir *com
 		}
 		if child.changesState() && sameState(ours, child.old) {
 			u.Summary.Modified++
-			u.directories = append(u.directories, directoryUpdate{path + "/" + child.name, ours, child.new})
+			u.directories = append(u.directories, directoryUpdate{ours, child.new})
 		}
-		u.mergeDirectoryAttributes(path+"/"+child.name, child, ours)
+		u.mergeDirectoryAttributes(child, ours)
 	}
 }

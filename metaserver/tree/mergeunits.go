@@ -35,7 +35,7 @@ func (p *MergePlan) mergeUnits(path string, d *pathDiff, ours *comparedFile) ([]
 	switch {
 	case gitmerge.IsRepository(u.has(p.ours, ours)) && gitmerge.IsRepository(u.has(p.theirs, d.new)):
 		u.mergeRepository()
-		u.mergeDirectoryAttributes(path, d, ours)
+		u.mergeDirectoryAttributes(d, ours)
 		return nil, u.err
 	case u.isStore(p.ours, ours) || u.isStore(p.theirs, d.new):
 		var unit fileunit.Unit
@@ -222,7 +222,7 @@ func (u *unitMerger) takeWhole(dirPath string, dir *comparedFile, name string, t
 	if ours.isDir() && theirs.isDir() {
 		if !sameState(ours, theirs) {
 			u.Summary.Modified++
-			u.directories = append(u.directories, directoryUpdate{path, ours, theirs})
+			u.directories = append(u.directories, directoryUpdate{ours, theirs})
 		}
 		names := append(u.names(u.ours, ours), u.names(u.theirs, theirs)...)
 		slices.Sort(names)

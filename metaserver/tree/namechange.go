@@ -21,7 +21,7 @@ type NameChange struct {
 
 // PathFinder describes operations by path. It must be told of each operation on its drive, before and after.
 type PathFinder struct {
-	side
+	head  side
 	dirs  map[meta.Ino]string
 	files map[meta.Ino]string // those that have been created, with one name
 }
@@ -73,7 +73,7 @@ func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
 		c.Path = path
 		return c, nil
 	}
-	n, err := f.inode(f.v, c.Ino)
+	n, err := f.head.inode(f.head.v, c.Ino)
 	if err == nil {
 		c.Dir, c.Linked = n.IsDir(), !n.IsDir() && n.Nlink > 1
 		c.Path, err = f.pathOfInode(n)
@@ -87,8 +87,8 @@ func (f *PathFinder) describeRename(op *meta.Rename) (*NameChange, error) {
 	if err := cmp.Or(fromErr, err); err != nil || from.Path == c.Path {
 		return nil, err
 	}
-	moved, _, movedErr := f.entry(f.v, op.OldParent, op.OldName)
-	replaced, _, err := f.entry(f.v, op.NewParent, op.NewName)
+	moved, _, movedErr := f.head.entry(f.head.v, op.OldParent, op.OldName)
+	replaced, _, err := f.head.entry(f.head.v, op.NewParent, op.NewName)
 	c.OldPath, c.Dir = from.Path, moved.Type == meta.ModeDir || replaced.Type == meta.ModeDir
 	return c, cmp.Or(movedErr, err)
 }
@@ -118,7 +118,7 @@ func (f *PathFinder) pathOfDir(dir meta.Ino) (string, error) {
 	if path, known := f.dirs[dir]; known {
 		return path, nil
 	}
-	n, err := f.inode(f.v, dir)
+	n, err := f.head.inode(f.head.v, dir)
 	if err != nil {
 		return "", err
 	}
@@ -138,8 +138,8 @@ func (f *PathFinder) pathOfInode(n *inode) (string, error) {
 	located := *n
 	var name string
 	var err error
-	if located.Parent, err = f.ParentOf(f.v, n.Ino); n.Nlink > 0 && err == nil {
-		name, err = f.nameIn(&located)
+	if located.Parent, err = f.head.ParentOf(f.head.v, n.Ino); n.Nlink > 0 && err == nil {
+		name, err = f.head.nameIn(&located)
 	}
 	if name == "" || err != nil {
 		return "", cmp.Or[error](err, errs.E("tree.path", errs.NotExist, "the inode has no name", nil))
@@ -160,53 +160,4 @@ func (s side) nameIn(n *inode) (string, error) {
 		})
 	}
 	return name, err
-}
-
-// namedInode is a name that a patch gives to an inode, or takes from it.
-type namedInode struct {
-	*patchedInode
-	path  string
-	given bool
-}
-
-// changes describes the patch by path, in an order in which a program could have made it.
-func (b *patchBuilder) changes() (list []NameChange) {
-	taken, given, departed := map[string]*patchedInode{}, map[string]*patchedInode{}, map[*patchedInode]string{}
-	for _, n := range b.named {
-		if n.given {
-			given[n.path] = n.patchedInode
-		} else {
-			taken[n.path] = n.patchedInode
-		}
-	}
-	for _, n := range b.named {
-		if !n.given && given[n.path] == nil && len(n.links) == 1 && n.old != nil && !n.old.isLinked() {
-			departed[n.patchedInode] = n.path
-		}
-	}
-	for _, n := range b.named {
-		c := NameChange{Op: meta.Written, Path: n.path, Dir: cmp.Or(n.source, n.old).IsDir()}
-		switch {
-		case !n.given && (given[n.path] != nil || departed[n.patchedInode] == n.path):
-			continue
-		case !n.given:
-			c.Op = meta.Removed
-		case departed[n.patchedInode] != "":
-			c.Op, c.OldPath = meta.Renamed, departed[n.patchedInode]
-		case taken[n.path] == nil:
-			c.Op = meta.Created
-		case taken[n.path] != n.patchedInode:
-		case n.source == nil || sameState(n.old, n.source):
-			continue
-		case sameContent(&n.old.inode, &n.source.inode):
-			c.Op = meta.AttrsSet
-		}
-		list = append(list, c)
-	}
-	for _, d := range b.directories {
-		if !sameAttributes(d.ours, d.theirs) {
-			list = append(list, NameChange{Op: meta.AttrsSet, Path: d.path, Dir: true})
-		}
-	}
-	return list
 }

@@ -63,7 +63,10 @@ func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile)
 		err = check(b.replacedFiles())
 	}
 	if err == nil && p.OnChanges != nil {
-		err = p.OnChanges(b.changes())
+		var changes []NameChange
+		if changes, err = b.changes(); err == nil {
+			err = p.OnChanges(changes)
+		}
 	}
 	if err != nil || emit == nil {
 		return err
@@ -118,7 +121,7 @@ func (b *patchBuilder) replacedFiles() (files []meta.ReplacedFile) {
 // setEntry gives the name at the end of path to n, or with a nil value takes it away.
 func (b *patchBuilder) setEntry(dir, n *patchedInode, name, path string, val []byte) {
 	key := string(b.ours.entryKey(dir.ino, name))
-	b.entries[key], b.named = val, append(b.named, namedInode{n, path, val != nil})
+	b.entries[key], b.named = val, append(b.named, namedInode{n, namePlace{dir.ino, name}, val != nil})
 	if n.old != nil && n.old.IsRegular() {
 		b.touched = append(b.touched, touchedName{n, key, path, val != nil})
 	}

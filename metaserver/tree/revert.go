@@ -85,10 +85,12 @@ func (p *MergePlan) planRevert(r *Revert) (*MergePlan, error) {
 
 // checkRoot refuses an undo that follows a file out of the caller's subtree.
 func (b *patchBuilder) checkRoot() error {
-	if b.revert != nil && slices.ContainsFunc(b.named, func(n namedInode) bool { return !within(n.path, b.revert.Root) }) {
-		return errs.E("", errs.Access, "others have moved a changed file out of the subtree", nil).WithHint("use access to the whole drive")
+	if b.revert == nil || b.revert.Root == "" {
+		return nil
+	} else if outside, err := b.leaves(b.revert.Root); !outside || err != nil {
+		return err
 	}
-	return nil
+	return errs.E("", errs.Access, "others have moved a changed file out of the subtree", nil).WithHint("use access to the whole drive")
 }
 
 func (p *MergePlan) startRevert(r *Revert) *replayer {
@@ -146,27 +148,13 @@ type changedName struct {
 }
 
 func (u *replayer) changedNames(before, after side, paths []string) (list []*changedName) {
-	seen, dirs := map[namePlace]bool{}, map[string][]meta.Ino{"": {meta.RootIno}}
-	// A patch that renames nested directories has paths with names from both versions.
-	var resolve func(path string) []meta.Ino
-	resolve = func(path string) []meta.Ino {
-		found, known := dirs[path]
-		if i := strings.LastIndexByte(path, '/'); !known && i >= 0 {
-			for _, above := range resolve(path[:i]) {
-				for _, s := range []side{before, after} {
-					if f := u.at(s, namePlace{above, path[i+1:]}); f.isDir() && !slices.Contains(found, f.Ino) {
-						found = append(found, f.Ino)
-					}
-				}
-			}
-			dirs[path] = found
-		}
-		return found
-	}
+	seen, versions := map[namePlace]bool{}, []*pathCache{newPathCache(before), newPathCache(after)}
 	for _, path := range paths {
 		i := strings.LastIndexByte(path, '/')
-		for _, dir := range resolve(path[:max(i, 0)]) {
-			if at := (namePlace{dir, path[i+1:]}); i >= 0 && !seen[at] {
+		for _, version := range versions {
+			dir, err := version.resolve(path[:max(i, 0)])
+			u.fail(err)
+			if at := (namePlace{inoOf(dir), path[i+1:]}); i >= 0 && dir.isDir() && !seen[at] {
 				seen[at], list = true, append(list, &changedName{namePlace: at, path: path, before: u.at(before, at), after: u.at(after, at)})
 			}
 		}
