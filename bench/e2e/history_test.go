@@ -68,8 +68,9 @@ func TestUndoOneAgent(t *testing.T) {
 	wantContains(c.Do("drive", "log", "work", "/src", "--by", "red", "--since", "1h"), "REMOVE  /src/\n", "REMOVE  /src/lib/f7\n")
 	wantContains(c.Do("drive", "diff", "work", "--by", "red", "--patch", "--exclude", ".git"), "-main\n-green\n", "+garbage\n", "+++ b/red\n")
 	wantContains(c.Do("drive", "undo", "work", "--by", "red", "--dry-run"), "would undo")
-	c.Do("drive", "undo", "work", "--by", "red")
+	wantContains(c.Do("drive", "undo", "work", "--by", "red"), "undid")
 	bothAppend()
+	wantContains(c.Do("drive", "undo", "work", "--by", "red"), "nothing to undo")
 	write(t, stop, "")
 	for range 2 {
 		var name string

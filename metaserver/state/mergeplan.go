@@ -73,7 +73,7 @@ func (x *Merge) StageIf(
 		page, size = &StagePatch{Drive: x.Drive, ID: x.ID}, 0
 		return submit(full)
 	}
-	if plan.OnChanges, err = emitChanges(v, x.Drive, &o, emit); err == nil {
+	if plan.OnChanges, err = emitChanges(v, x.Drive, &o, &plan.Summary, emit); err == nil {
 		err = plan.CheckedPatch(tree.PatchOptions{FirstGroup: x.FirstGroup, Now: now, Quota: quota}, check, emit)
 	}
 	if err == nil {

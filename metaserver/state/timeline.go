@@ -121,14 +121,14 @@ func keyPatchHistory() []byte { return []byte{timeline.Prefix} }
 const patchChanges = 16
 
 // emitChanges returns tree.MergePlan.OnChanges, or nil if the drive keeps no history.
-func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, emit func(key, val []byte) error) (func([]tree.NameChange) error, error) {
+func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *meta.MergeReply, emit func(key, val []byte) error) (func([]tree.NameChange) error, error) {
 	t, err := timeline.Find(v, drive)
 	if !t.IsOn() {
 		return nil, err
 	}
 	return func(all []tree.NameChange) error {
 		for changes := range slices.Chunk(all, patchChanges) {
-			p := timeline.Patch{Author: cmp.Or(o.Author, "unknown"), Via: cmp.Or(o.Via, "merge"), Changes: changes}
+			p := timeline.Patch{Author: cmp.Or(o.Author, "unknown"), Via: cmp.Or(o.Via, "merge"), Undone: timeline.UndoneBy(o.Revert, result), Changes: changes}
 			if err := emit(keyPatchHistory(), wire.Marshal(nil, recordVersion, &p)); err != nil {
 				return err
 			}

@@ -187,6 +187,32 @@ func TestUndoTakesNothingBackTwice(t *testing.T) {
 	}
 }
 
+func TestRepeatedUndo(t *testing.T) {
+	const save = "A put d/t 12; A mv d/t d/f; "
+	for name, tt := range map[string]struct{ before, firstPath, after, want string }{
+		"others have renamed the file":    {before: save + "B mv d/f d/g", want: "d/g=1"},
+		"the first had a path":            {before: save + "A put n 2; B mv d/f d/g", firstPath: "/d", want: "d/g=1"},
+		"others rename it in between":     {before: save + "B mv d/f d/g; A put d/g 13", want: "d/g=1"},
+		"others use a name again":         {before: save + "A put n 2; B rm n", after: "B put n 3", want: "d/f=1 n=3"},
+		"others remove their replacement": {before: "A put n 2; A rm d/f; B put d/f 1", after: "B rm d/f"},
+		"the author goes on":              {before: save + "B mv d/f d/g", after: "A put d/g 13; B put n 4", want: "d/g=1 n=4"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			w, first := newTimelineWorld(t, "P put d/f 1"), by("A")
+			w.play(tt.before)
+			first.Path = meta.RawPath(tt.firstPath)
+			conflicts := w.revert(first)
+			if tt.after != "" {
+				w.play(tt.after)
+			}
+			if conflicts += w.revert(by("A")); conflicts != "" {
+				t.Errorf("conflicts %q", conflicts)
+			}
+			w.wantListing(tt.want)
+		})
+	}
+}
+
 func TestUndoWithASide(t *testing.T) {
 	for side, want := range map[meta.MergeSide]string{meta.MergeOurs: "f=1b3", meta.MergeTheirs: "f=123"} {
 		w := newTimelineWorld(t, "P put f 123")

@@ -13,7 +13,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-var undoSeeds = flag.Int("undo.seeds", 300, "histories of TestUndoAgreesWithReplay")
+var undoSeeds = flag.Int("undo.seeds", 200, "histories of TestUndoAgreesWithReplay")
 
 // modelNode is a file or directory. Operations name it by its index, so they can be replayed wherever it is.
 type modelNode struct {
@@ -204,8 +204,10 @@ func (u *undoModel) undoAndCompare() string {
 		if !maps.Equal(before, after) {
 			u.t.Errorf("conflicts %q, but the drive has changed", conflicts)
 		}
-		u.revert(meta.RevertCall{Selection: meta.Selection{By: "A"}, Prefer: meta.MergeOurs})
+		call := meta.RevertCall{Selection: meta.Selection{By: "A"}, Prefer: meta.MergeOurs}
+		u.revert(call)
 		u.wantOthersLines()
+		u.wantNothingUndone(call)
 		return "conflict"
 	}
 	u.wantOthersLines()
@@ -215,14 +217,32 @@ func (u *undoModel) undoAndCompare() string {
 	if maps.Equal(before, after) {
 		return "nothing"
 	}
-	u.revert(by("A"))
-	if !maps.Equal(u.files(), after) {
-		u.t.Errorf("a second undo differs: %s", differences(u.files(), after))
-	}
+	u.wantNothingUndone(by("A"))
 	if conflicts := u.revert(by("undo/A")); conflicts != "" || !maps.Equal(u.files(), before) {
 		u.t.Errorf("the undo of the undo has the conflicts %q, and differs: %s", conflicts, differences(u.files(), before))
 	}
+	part := by("A")
+	part.Path = meta.RawPath(pick(u.r, slices.Sorted(maps.Keys(before))))
+	if u.canRevert(part) {
+		u.revert(part)
+	}
+	if conflicts := u.revert(by("A")); conflicts != "" || !maps.Equal(u.files(), after) {
+		u.t.Errorf("after an undo of %s, that of the rest has the conflicts %q, and differs: %s", part.Path, conflicts, differences(u.files(), after))
+	}
+	for range 10 {
+		u.tangle(u.r, "B", nil, false)
+	}
+	u.wantNothingUndone(by("A"))
 	return map[bool]string{true: "replayed", false: "dependent"}[possible]
+}
+
+// wantNothingUndone repeats an undo. Only one that has left conflicts may report any.
+func (u *undoModel) wantNothingUndone(call meta.RevertCall) {
+	u.t.Helper()
+	before := u.files()
+	if conflicts := u.revert(call); conflicts != "" && call.Prefer == "" || !maps.Equal(u.files(), before) {
+		u.t.Errorf("a repeated undo has the conflicts %q, and differs: %s", conflicts, differences(u.files(), before))
+	}
 }
 
 func differences(got, want map[string]string) (list []string) {

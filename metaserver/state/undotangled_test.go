@@ -21,7 +21,7 @@ func TestUndoOfTangledHistories(t *testing.T) {
 			w := newTimelineWorld(t, "P put a/b/c 1; P put b/a/c 2; P put c 3")
 			r, times := rand.New(rand.NewPCG(seed, 7)), []int64{w.now() + 1}
 			for range 6 + seed%30 {
-				w.tangle(r, times, seed%2 == 0)
+				w.tangle(r, pick(r, []string{"A", "A", "B"}), times, seed%2 == 0)
 				times = append(times, w.now())
 			}
 			for _, author := range []string{"A", "B"} {
@@ -43,9 +43,9 @@ func (w timelineWorld) canRevert(call meta.RevertCall) bool {
 	return err == nil
 }
 
-// tangle tries one random operation.
-func (w timelineWorld) tangle(r *rand.Rand, times []int64, links bool) {
-	d := w.drives[pick(r, []string{"A", "A", "B"})]
+// tangle tries one random operation. Without times, that is no undo or restore.
+func (w timelineWorld) tangle(r *rand.Rand, author string, times []int64, links bool) {
+	d := w.drives[author]
 	files, _ := w.read(w.space(d))
 	dirs := []string{"/"}
 	for _, p := range files.paths() {
@@ -70,7 +70,7 @@ func (w timelineWorld) tangle(r *rand.Rand, times []int64, links bool) {
 		}
 	case kind == 11 && links:
 		w.try(d, &meta.Link{Ino: w.ino(d, from), Parent: parent, Name: name})
-	case kind > 11:
+	case kind > 11 && times != nil:
 		call := by(pick(r, []string{"A", "A", "B", "undo/A"}))
 		call.Prefer = pick(r, mergeSides)
 		if r.IntN(3) == 0 {

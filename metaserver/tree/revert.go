@@ -27,17 +27,23 @@ type Revert struct {
 type RevertStep struct {
 	Before, After Space
 	Paths         []string
+	// If it is an undo: it has taken back all that is selected before it, or nothing else than that.
+	UndoesAll, UndoesPart bool
 
 	isUndo bool // it is an earlier undo, whose result stays
 }
 
-// AddUndos adds the steps of earlier undos of the same author, so that no change is undone twice.
+// AddUndos takes earlier undos of the same author into account, so that no change is undone twice.
 // Those that precede one of redos, which take undos back, do not count.
 func (r *Revert) AddUndos(undos, redos []RevertStep) {
 	for _, undo := range undos {
 		i, selected := slices.BinarySearchFunc(r.Steps, undo, func(a, b RevertStep) int { return cmp.Compare(a.Before.Pin, b.Before.Pin) })
-		if i > 0 && !selected && (len(redos) == 0 || redos[len(redos)-1].Before.Pin < undo.Before.Pin) {
-			undo.isUndo = true
+		switch {
+		case i == 0 || selected || len(redos) > 0 && redos[len(redos)-1].Before.Pin >= undo.Before.Pin:
+		case undo.UndoesAll:
+			r.Steps = r.Steps[i:]
+		default:
+			undo.isUndo = !undo.UndoesPart // otherwise it is undone together with what it has undone
 			r.Steps = slices.Insert(r.Steps, i, undo)
 		}
 	}

@@ -56,7 +56,7 @@ func (u *replayer) followOthers(from, to namePlace, f *comparedFile) {
 	}
 	old, origin := u.at(u.base, from), cmp.Or(u.origins[from], from)
 	theirs := u.at(u.theirs, origin)
-	if sameFile(old, f) && sameFile(theirs, f) && u.at(u.base, to) == nil && u.at(u.theirs, to) == nil && u.keep(to.dir) {
+	if sameFile(old, f) && theirs != nil && theirs.id().kind == f.id().kind && (!f.isDir() || sameFile(theirs, f)) && u.at(u.base, to) == nil && u.at(u.theirs, to) == nil && u.keep(to.dir) {
 		u.base.overlay.put(from, 0)
 		u.theirs.overlay.put(origin, 0)
 		u.base.overlay.put(to, old.Ino)

@@ -196,10 +196,20 @@ func (o *historyOptions) runUndo(ctx context.Context, a *App, mc *metaclient.Cli
 		err = errs.E("", errs.Other, fmt.Sprintf("the undo conflicts with the work of others; drive %s is unchanged", r.Drive), nil).
 			WithHint("add --ours to leave those paths as they are, or --theirs to undo them regardless")
 	} else {
-		verb := map[bool]string{false: "undid", true: "would undo"}[o.DryRun]
-		lines = append(append(lines, fmt.Sprintf("%s the changes of %s since %s: %s", verb, quotePath(o.By), localTime(max(o.Since, reply.Moment)), r.counts())), r.keptLines()...)
+		lines = append(append(lines, o.describeUndo(reply.Moment, &r.mergeResult)), r.keptLines()...)
 	}
 	return cmp.Or(a.result(r, "%s", strings.Join(lines, "\n")), err)
+}
+
+func (o *historyOptions) describeUndo(historyStart int64, r *mergeResult) string {
+	changes := fmt.Sprintf("the changes of %s since %s", quotePath(o.By), localTime(max(o.Since, historyStart)))
+	switch {
+	case r.Added+r.Modified+r.Removed == 0 && len(r.Conflicts) == 0:
+		return "nothing to undo: " + changes + " are undone already, or had no lasting effect"
+	case o.DryRun:
+		return "would undo " + changes + ": " + r.counts()
+	}
+	return "undid " + changes + ": " + r.counts()
 }
 
 func (o *historyOptions) runRestore(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {

@@ -151,6 +151,7 @@ func (q *query) step(interval uint64, records []*record) (step tree.RevertStep, 
 	}
 	m, err := q.moment(q.v, interval)
 	step.Before, step.After = tree.Space{Layer: q.Layer, Pin: m.Pin}, tree.Space{Layer: q.Layer}
+	step.UndoesAll, step.UndoesPart = m.Undone.covers(q), m.Undone.isPartOf(q)
 	for next := interval + 1; next <= q.Last && err == nil; next++ {
 		if m, err = q.moment(q.v, next); !m.Continues {
 			step.After.Pin = m.Pin

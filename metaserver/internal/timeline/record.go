@@ -252,6 +252,7 @@ func (r *Recorder) indexAbove(author, path string) error {
 // Patch is the changes in a page of a merge's patch, as the leader has planned them.
 type Patch struct {
 	Author, Via string
+	Undone      Undone
 	Changes     []tree.NameChange
 }
 
@@ -259,6 +260,7 @@ type Patch struct {
 func (p *Patch) Wire(c *wire.Coder) {
 	c.String(&p.Author)
 	c.String(&p.Via)
+	p.Undone.Wire(c)
 	wire.List(c, &p.Changes, func(c *wire.Coder, x *tree.NameChange) {
 		c.String((*string)(&x.Op))
 		c.String(&x.Path)
@@ -277,6 +279,9 @@ func (r *Recorder) BeginPatch() error {
 
 // AddPatch records changes of the patch that has begun. No state within it is a moment.
 func (r *Recorder) AddPatch(p *Patch) error {
+	if err := r.noteUndone(p.Undone); err != nil {
+		return err
+	}
 	for i := range p.Changes {
 		if r.Records >= maxRecords {
 			m, err := r.moment(r.tx, r.Last)

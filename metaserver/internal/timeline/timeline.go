@@ -75,6 +75,7 @@ type moment struct {
 	Changed, Taken int64
 	// Continues marks a further interval of one merge, which repeats the moment before that merge.
 	Continues bool
+	Undone    Undone // by the patch that follows
 }
 
 // Wire codes the fields in order.
@@ -83,6 +84,7 @@ func (m *moment) Wire(c *wire.Coder) {
 	c.I64(&m.Changed)
 	c.I64(&m.Taken)
 	c.Bool(&m.Continues)
+	m.Undone.Wire(c)
 }
 
 // record is a change at one path. A rename has a record for each.
