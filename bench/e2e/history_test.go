@@ -20,7 +20,7 @@ func TestUndoOneAgent(t *testing.T) {
 	c.Do("drive", "create", "work")
 	owner := c.Mount("work", "owner")
 	must(t, owner, "sh", "-ec", historyGit+`git init -q -b main; mkdir -p src/lib green blue; for i in $(seq 30); do seq $i 9000 >src/lib/f$i; done
-		echo main >src/main.go; echo start >shared; git add -A; git commit -qm start`)
+		echo main >src/main.go; echo start >shared; git add -A; git commit -qm start; touch lock`)
 	wantFailure(t, c.Run("drive", "log", "work"), "--history 7d")
 	c.Do("drive", "set", "work", "--history", "7d")
 	dirs, tokens := map[string]string{}, map[string]string{}
