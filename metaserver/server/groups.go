@@ -66,7 +66,7 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 		Reserve:   s.dir.reserve,
 		Stream:    stream,
 		Terms:     groupPeers{s.router.peers, id, cfg.Mux},
-		Applier:   &state.Machine{Group: id},
+		Applier:   state.NewMachine(id),
 		Tuning:    cfg.Tuning,
 		Log:       cfg.Log,
 		Metrics:   cfg.Metrics,

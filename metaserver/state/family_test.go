@@ -7,11 +7,13 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -28,6 +30,9 @@ func TestFamilyHistories(t *testing.T) {
 			h := newHistory(t, seed, counts)
 			for step := range 1500 {
 				h.step()
+				if seed%4 >= 2 && step >= 100 && step%10 == 0 {
+					h.changeTimeline(pick(h.r, h.drives))
+				}
 				if step%150 == 0 {
 					h.verify()
 				}
@@ -158,6 +163,16 @@ func (h *history) step() {
 		h.background(d)
 	default:
 		h.changeFiles(d)
+	}
+}
+
+// changeTimeline turns a drive's history on or off, or expires a part of it.
+func (h *history) changeTimeline(d *modelDrive) {
+	h.do(&RaiseVersion{Version: meta.ClusterV4})
+	if n := h.r.IntN(8); n < 4 {
+		h.do(&SetHistory{Drive: d.id, Keep: int64(n) * int64(time.Hour)})
+	} else {
+		h.do(&ExpireHistory{Drive: d.id, Before: h.now() - h.r.Int64N(int64(time.Minute))})
 	}
 }
 
@@ -353,7 +368,11 @@ func (h *history) verify() {
 
 func (h *history) collectAll() {
 	for range 10_000 {
-		if h.do(&Reclaim{Budget: 50}).(*meta.BytesResult).Data[0] == 1 {
+		all, err := timeline.All(h.view())
+		h.must(err)
+		if i := slices.IndexFunc(all, func(t *timeline.Timeline) bool { return !t.IsOn() }); i >= 0 {
+			h.do(&ExpireHistory{Drive: all[i].Drive})
+		} else if h.do(&Reclaim{Budget: 50}).(*meta.BytesResult).Data[0] == 1 {
 			h.prune()
 			h.verify()
 			return

@@ -1,8 +1,8 @@
 // Package state is the replicated state machine of a metadata group: what one
 // entry of the Raft log does to the ordered store.
 //
-// Apply is a pure function of store and entry. It has no clock, randomness or
-// memory of its own; the leader stamped time and pins into the entry. Group 0
+// Apply is a pure function of store and entry. It has no clock or
+// randomness; the leader stamped time and pins into the entry. Group 0
 // keeps the cluster's records (cluster.go), the other groups drives: sessions,
 // the two exactly-once channels (session.go), and the namespace, whose rules
 // are in metaserver/tree.
@@ -19,15 +19,19 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Machine applies entries of one group. It is stateless and safe to share.
+// Machine applies entries of one group. Unless it is from NewMachine, it is stateless and safe to share.
 type Machine struct {
 	Group uint32
+	names *tree.NameCache
 
 	// These are set in the copy that applies one entry.
 	version   meta.ClusterVersion
 	item      int // the position of the current command in the entry
 	recording *recording
 }
+
+// NewMachine returns a Machine for one replica. It has a cache, on which no result depends.
+func NewMachine(group uint32) *Machine { return &Machine{Group: group, names: new(tree.NameCache)} }
 
 // space returns a drive's namespace under the rules of the entry being applied.
 func (m *Machine) space(d *DriveState) tree.Space {
@@ -62,7 +66,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 	if err != nil {
 		return nil, cmp.Or(Unreadable(err), err)
 	}
-	m = &Machine{Group: m.Group, version: version, recording: newRecording(e.Now)}
+	m = &Machine{Group: m.Group, names: m.names, version: version, recording: newRecording(e.Now)}
 	st := tree.Stamp{Index: index, Now: e.Now, Version: version}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {
@@ -70,8 +74,9 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 		switch it.kind() {
 		case itemInternal:
 			m.item = i
+			m.recording.flush()
 			out.List[i] = outcome(m.applyInternal(tx, st, it.Internal))
-			clear(m.recording.byDrive)
+			m.recording.flush()
 		case itemLog, itemCheckedLog:
 			out.List[i] = outcome(m.applyLog(tx, st, it))
 		default:
@@ -82,6 +87,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 			return nil, err
 		}
 	}
+	m.recording.flush()
 	return EncodeOutcomes(nil, &out), nil
 }
 

@@ -17,7 +17,7 @@ type world struct {
 }
 
 func newWorld(t *testing.T, group uint32) *world {
-	return &world{t: t, m: Machine{Group: group}, db: kv.NewMem()}
+	return &world{t: t, m: *NewMachine(group), db: kv.NewMem()}
 }
 
 // apply runs one entry and returns the outcomes of its items.

@@ -93,6 +93,16 @@ func newRecording(now int64) *recording {
 	return &recording{now, map[meta.DriveID]*timeline.Recorder{}}
 }
 
+// flush lets others use the histories.
+func (r *recording) flush() {
+	for _, recorder := range r.byDrive { // the order does not matter
+		if recorder != nil {
+			recorder.Flush()
+		}
+	}
+	clear(r.byDrive)
+}
+
 // recorded runs apply, which executes op, and adds that to the drive's history if it has one.
 func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func() (meta.Result, error)) (meta.Result, error) {
 	if m.version < meta.ClusterV4 {
@@ -104,7 +114,7 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func() (meta.
 		if err != nil {
 			return nil, err
 		} else if t.IsOn() {
-			r = timeline.NewRecorder(tx, t, m.recording.now)
+			r = timeline.NewRecorder(tx, t, m.recording.now, m.names)
 		}
 		m.recording.byDrive[s.Drive] = r
 	}
@@ -146,7 +156,7 @@ func (x *Merge) recordPatch(tx kv.Tx, st tree.Stamp, page *StagePatch) error {
 	if !t.IsOn() {
 		return err
 	}
-	r := timeline.NewRecorder(tx, t, st.Now)
+	r := timeline.NewRecorder(tx, t, st.Now, nil)
 	if x.Advanced == 0 {
 		err = r.BeginPatch()
 	}

@@ -155,7 +155,7 @@ func (s Space) filesUpTo(v kv.View, from, last meta.Ino, limit int, maxBytes uin
 			next = ino
 			return false
 		}
-		if len(val) == 0 { // a tombstone
+		if val = layers.Value(k, val); len(val) == 0 { // a tombstone
 			return true
 		}
 		var n inode

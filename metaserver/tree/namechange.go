@@ -2,6 +2,7 @@ package tree
 
 import (
 	"cmp"
+	"strings"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -22,13 +23,14 @@ type NameChange struct {
 // PathFinder describes operations by path. It must be told of each operation on its drive, before and after.
 type PathFinder struct {
 	head  side
+	names *NameCache
 	dirs  map[meta.Ino]string
 	files map[meta.Ino]string // those that have been created, with one name
 }
 
 // NewPathFinder takes the head of a layered drive.
-func NewPathFinder(v kv.View, s Space) *PathFinder {
-	return &PathFinder{s.side(v), map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}}
+func NewPathFinder(v kv.View, s Space, names *NameCache) *PathFinder {
+	return &PathFinder{s.side(v), names, map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}}
 }
 
 // Before returns what op will change if it succeeds, or nil if that has no name.
@@ -108,8 +110,13 @@ func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
 		return true
 	}
 	c.Ino, c.Dir = made.Attr.Ino, made.Attr.IsDir()
-	if c.opens && made.Created && !c.Dir {
-		f.files[c.Ino] = c.Path
+	if c.opens && made.Created {
+		f.names.add(cachedInode{f.head.Layer, c.Ino}, c.Path[strings.LastIndexByte(c.Path, '/')+1:])
+		if c.Dir {
+			f.dirs[c.Ino] = c.Path
+		} else {
+			f.files[c.Ino] = c.Path
+		}
 	}
 	return made.Created || !c.opens
 }
@@ -138,8 +145,11 @@ func (f *PathFinder) pathOfInode(n *inode) (string, error) {
 	located := *n
 	var name string
 	var err error
-	if located.Parent, err = f.head.ParentOf(f.head.v, n.Ino); n.Nlink > 0 && err == nil {
-		name, err = f.head.nameIn(&located)
+	if n.Parent == 0 {
+		located.Parent, err = f.head.ParentOf(f.head.v, n.Ino)
+	}
+	if n.Nlink > 0 && err == nil {
+		name, err = f.names.nameIn(f.head, &located)
 	}
 	if name == "" || err != nil {
 		return "", cmp.Or[error](err, errs.E("tree.path", errs.NotExist, "the inode has no name", nil))

@@ -26,7 +26,7 @@ type patchNames struct {
 
 func (b *patchBuilder) newPatchNames() *patchNames {
 	p := &patchNames{
-		ours: NewPathFinder(b.ours.raw, b.ours.Space), taken: map[namePlace]*patchedInode{}, given: map[namePlace]*patchedInode{},
+		ours: NewPathFinder(b.ours.raw, b.ours.Space, nil), taken: map[namePlace]*patchedInode{}, given: map[namePlace]*patchedInode{},
 		arrivals: map[meta.Ino]namePlace{}, dirsAfter: map[meta.Ino]string{meta.RootIno: ""},
 	}
 	for _, n := range b.named {

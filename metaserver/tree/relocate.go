@@ -177,18 +177,23 @@ func (u *unit) move(to meta.NewBlock, m Move) error {
 		return err
 	}
 	n.dirty = len(ch.put) > 0
-	u.moveInPlace(n, pinned)
+	if err := u.moveInPlace(n, pinned); err != nil {
+		return err
+	}
 	u.execute(n, ch, fresh)
 	return nil
 }
 
 // moveInPlace replaces extent records one for one, also for the snapshots and forks that read
 // them. An ordinary write would keep the old copy of the data for those.
-func (u *unit) moveInPlace(n *node, ch change) {
+func (u *unit) moveInPlace(n *node, ch change) error {
 	for i := range ch.put {
 		val := encode(&ch.put[i])
-		u.store.Set(u.extentKey(n.Content, ch.put[i].end()-1), val)
+		if err := layers.Replace(u.store, u.extentKey(n.Content, ch.put[i].end()-1), val); err != nil {
+			return err
+		}
 		u.stored.add(prefixExtent, val, +1)
 		u.stored.add(prefixExtent, encode(&ch.drop[i]), -1)
 	}
+	return nil
 }

@@ -49,7 +49,7 @@ func (l level) eachOwn(store kv.View, prefix byte, fn func(name []byte) error) e
 // eachChanged lists the names that were changed between two pins.
 func (x *Layer) eachChanged(store kv.View, prefix byte, from, to Pin, fn func(name []byte) error) error {
 	for from < to {
-		next, err := firstPairs(store, indexKey(x.ID, from, []byte{prefix}), indexKey(x.ID, to, nil), 1)
+		next, err := firstPairs(store, indexKey(x.ID, from, nil), indexKey(x.ID, to, nil), 1)
 		if err != nil || len(next) == 0 {
 			return err
 		}
@@ -57,6 +57,9 @@ func (x *Layer) eachChanged(store kv.View, prefix byte, from, to Pin, fn func(na
 		err = each(store, indexKey(x.ID, pin, []byte{prefix}), indexKey(x.ID, pin, []byte{prefix + 1}), func(key, _ []byte) error {
 			return fn(indexedName(key))
 		})
+		if err == nil {
+			err = x.eachNew(store, prefix, pin, fn)
+		}
 		if err != nil {
 			return err
 		}

@@ -93,11 +93,15 @@ func (c checker) pins(refs map[Point]uint64) error {
 func (c checker) undoRecords() error {
 	unindexed := 0
 	var last Point
-	indexErr := each(c.store, []byte{prefixIndex}, []byte{prefixIndex + 1}, func(key, _ []byte) (err error) {
+	indexErr := each(c.store, []byte{prefixIndex}, []byte{prefixIndex + 1}, func(key, val []byte) (err error) {
 		p := pointOf(key)
 		if p != last {
 			problem := fmt.Sprintf("layer %d has undo records of the unknown pin %d", p.Layer, p.Pin)
 			last, err = p, c.require(problem, pinKey(p), pointKey(prefixWork, p.Layer, p.Pin))
+		}
+		if isPage(key) {
+			_, pageErr := namesIn(key, val)
+			return cmp.Or(err, pageErr)
 		}
 		unindexed--
 		return cmp.Or(err, c.require(fmt.Sprintf("the undo record of %q is missing", key), undoKey(p.Layer, indexedName(key), p.Pin)))

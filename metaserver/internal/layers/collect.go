@@ -34,7 +34,7 @@ func Collect(tx kv.Tx, budget int, book Ledger, forget Forget) (done bool, err e
 		if err != nil {
 			return false, err
 		}
-		put(tx, work[0].key, version{next != nil, next})
+		put(tx, work[0].key, version{present: next != nil, value: next})
 	}
 	return false, nil
 }
@@ -72,22 +72,21 @@ func (c *collector) removePin(l *Layer, pin Pin, from []byte) ([]byte, error) {
 	if err := cmp.Or(pinErr, err); err != nil {
 		return nil, err
 	}
+	c.budget += len(index) // a page may cost more than one
 	for _, entry := range index {
-		name := indexedName(entry.key)
-		val, _, err := c.tx.Get(undoKey(l.ID, name, pin))
-		saved, superseded := undoVersion(val), true
-		if err == nil && older != 0 { // lower pins are collected first, so none between has records
-			_, superseded, err = c.tx.Get(undoKey(l.ID, name, older))
+		if c.budget <= 0 {
+			return entry.key, nil
+		}
+		var names int
+		if isPage(entry.key) {
+			names, err = c.passOnPage(level{l, older}, entry)
+		} else {
+			err = c.passOnUndo(level{l, older}, indexedName(entry.key), pin)
 		}
 		if err != nil {
 			return nil, err
 		}
-		deleteUndo(c.tx, l.ID, name, pin)
-		if superseded {
-			c.book.add(name, saved, -1)
-		} else {
-			putUndo(c.tx, l.ID, name, older, saved)
-		}
+		c.budget -= max(1, names)
 	}
 	if next == nil {
 		l.Released--
@@ -96,13 +95,32 @@ func (c *collector) removePin(l *Layer, pin Pin, from []byte) ([]byte, error) {
 	return next, nil
 }
 
+func (c *collector) passOnUndo(older level, name []byte, pin Pin) error {
+	val, _, err := c.tx.Get(undoKey(older.ID, name, pin))
+	saved, superseded := undoVersion(name, val), true
+	if err == nil && older.pin != 0 { // lower pins are collected first, so none between has records
+		_, superseded, err = c.tx.Get(undoKey(older.ID, name, older.pin))
+	}
+	if err != nil {
+		return err
+	}
+	deleteUndo(c.tx, older.ID, name, pin)
+	if superseded || saved.after >= older.pin {
+		c.book.add(name, saved, -1)
+	}
+	if !superseded {
+		putUndo(c.tx, older.ID, name, older.pin, saved.at(older.pin))
+	}
+	return nil
+}
+
 // removeLayer deletes the head of a layer without pins, and the stubs of a root's family.
 func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 	for _, prefix := range append([]byte(Versioned), prefixFork) {
 		pairs, next, err := c.take(from, layerKey(prefix, l.ID), layerKey(prefix, l.ID+1))
 		for _, p := range pairs {
 			c.tx.Delete(p.key)
-			c.book.add(p.key, version{true, p.val}, -1)
+			c.book.add(p.key, headVersion(prefix, p.val), -1)
 			if prefix == prefixFork {
 				err = cmp.Or(err, DropStub(c.tx, meta.LayerID(lastInt(p.key)), c.forget))
 			}

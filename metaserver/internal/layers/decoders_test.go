@@ -7,5 +7,5 @@ import (
 )
 
 func FuzzDecoders(f *testing.F) {
-	wiretest.Fuzz(f, updatedVersion, new(Point), new(Layer), new(pinRecord))
+	wiretest.Fuzz(f, stampedVersion, new(Point), new(Layer), new(pinRecord))
 }

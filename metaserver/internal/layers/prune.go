@@ -2,6 +2,7 @@ package layers
 
 import (
 	"bytes"
+	"cmp"
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -81,10 +82,10 @@ type record struct {
 
 func storedRecord(p pair) record {
 	if p.key[0] != prefixUndo {
-		return record{Point{layerOf(p.key), Head}, namedVersion{nameOf(p.key), version{true, p.val}}}
+		return record{Point{layerOf(p.key), Head}, namedVersion{nameOf(p.key), headVersion(p.key[0], p.val)}}
 	}
 	name, pin := splitUndoKey(p.key)
-	return record{Point{layerOf(p.key), pin}, namedVersion{name, undoVersion(p.val)}}
+	return record{Point{layerOf(p.key), pin}, namedVersion{name, undoVersion(name, p.val)}}
 }
 
 type reachability struct {
@@ -109,7 +110,7 @@ func (r *reachability) isUnreachable(rec record) (_ bool, err error) {
 	}
 	reached, err := r.anyForkReads(l, rec.name, func(at level) (bool, error) {
 		_, pin, err := at.undo(r.store, rec.name)
-		return pin == rec.at.Pin || pin == 0 && rec.at.Pin == Head, err
+		return (pin == rec.at.Pin || pin == 0 && rec.at.Pin == Head) && rec.after < at.pin, err
 	})
 	return !reached, err
 }
@@ -142,13 +143,25 @@ func (r *reachability) readsBase(l *Layer, name []byte) (bool, error) {
 			return !own.present, err
 		})
 	}
-	own, err := head(r.store, l.ID, name)
-	lacked := !own.present
-	if err == nil && !lacked && l.Newest != 0 {
-		err = r.store.Scan(undoKey(l.ID, name, 0), undoKey(l.ID, name, Head), func(_, val []byte) bool {
-			lacked = len(val) == 0
-			return !lacked
-		})
+	own, err := readHead(r.store, headKey(l.ID, name))
+	if err != nil || !own.present || l.Newest == 0 {
+		return !own.present, err
 	}
-	return lacked, err
+	var lacked bool
+	var previous Pin // of the last undo record
+	visit := func(s version, until Pin) bool {
+		var denied Pin // the newest pin that is older than the stamp
+		if s.after > previous {
+			denied, err = pinBefore(r.store, Point{l.ID, s.after + 1})
+		}
+		lacked, previous = !s.present || denied > previous, until
+		return !lacked && err == nil
+	}
+	scanErr := r.store.Scan(undoKey(l.ID, name, 0), undoKey(l.ID, name, Head), func(key, val []byte) bool {
+		return visit(undoVersion(name, val), Pin(lastInt(key)))
+	})
+	if !lacked && err == nil {
+		visit(own, Head)
+	}
+	return lacked, cmp.Or(scanErr, err)
 }

@@ -2,7 +2,8 @@
 // about files, and is a pure function of the store. metaserver/SNAPSHOTS.md has the design.
 //
 // A drive's records are the head of its layer. A pin is a moment of a layer that can still be
-// read: the first change of a key after the pin saves the old state in an undo record. A fork
+// read: the first change of a key after the pin saves the old state in an undo record, unless the key is
+// new and gets a stamp. A fork
 // is a layer that reads what it lacks from a pin of its base.
 package layers
 
@@ -30,7 +31,7 @@ const (
 	prefixLayer = 'L' // layer -> Layer
 	prefixPin   = 'p' // layer, ^pin -> pinRecord; the newest first
 	prefixUndo  = 'h' // layer, name, 0, pin -> version
-	prefixIndex = 'i' // layer, pin, name -> empty, for each undo record
+	prefixIndex = 'i' // layer, pin, name -> empty, for each undo record; or a page of new names
 	prefixFork  = 'b' // base, pin, layer -> empty. Pin 0 of a root lists the family's stubs
 	prefixWork  = 'd' // layer, pin -> where Collect continues; pin Head removes the layer
 )
@@ -75,6 +76,7 @@ type Layer struct {
 	// Updated has the pins of its parent that the updates of this fork or its snapshots contain.
 	Updated []Pin
 	Retired bool // its drive was deleted, and only forks read it
+	Stamped bool // see StartStamping
 }
 
 // Origin describes the drive of a layer, also after its deletion.
@@ -103,6 +105,9 @@ func (x *Layer) Wire(c *wire.Coder) {
 	if c.Version() >= updatedVersion {
 		wire.List(c, &x.Updated, wire.Uint[Pin])
 	}
+	if c.Version() >= stampedVersion {
+		c.Bool(&x.Stamped)
+	}
 }
 
 type pinRecord struct{ Refs uint64 }
@@ -114,6 +119,7 @@ func (x *pinRecord) Wire(c *wire.Coder) { c.U64(&x.Refs) }
 type version struct {
 	present bool
 	value   []byte
+	after   Pin // its stamp, or 0
 }
 
 func (s version) equal(o version) bool {
@@ -125,20 +131,21 @@ func (s version) encode() []byte {
 	if !s.present {
 		return []byte{}
 	}
-	return append([]byte{recordVersion}, s.value...)
+	return append([]byte{recordVersion}, s.stored()...)
 }
 
 // undoVersion is the inverse of encode. It copies the value.
-func undoVersion(val []byte) version {
+func undoVersion(name, val []byte) version {
 	if len(val) == 0 {
 		return version{}
 	}
-	return version{true, bytes.Clone(val[1:])}
+	return headVersion(name[0], bytes.Clone(val[1:]))
 }
 
 const (
 	recordVersion  = 1
 	updatedVersion = 2     // of a Layer with Updated, which only meta.ClusterV4 writes
+	stampedVersion = 3     // of a Layer with Stamped, likewise
 	layerEnd       = 1 + 8 // the length of a key up to and including its layer
 	undoSuffix     = 1 + 8
 )
@@ -203,7 +210,9 @@ func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil,
 
 func (x *Layer) save(tx kv.Tx) {
 	version := uint8(recordVersion)
-	if len(x.Updated) > 0 {
+	if x.Stamped {
+		version = stampedVersion
+	} else if len(x.Updated) > 0 {
 		version = updatedVersion
 	}
 	tx.Set(layerKey(prefixLayer, x.ID), wire.Marshal(nil, version, x))
@@ -216,7 +225,7 @@ func Find(v kv.View, id meta.LayerID) (*Layer, error) {
 		return nil, err
 	}
 	l := new(Layer)
-	return l, wire.Unmarshal(val, updatedVersion, l)
+	return l, wire.Unmarshal(val, stampedVersion, l)
 }
 
 // Get is Find for a layer that must have a record.
@@ -232,7 +241,7 @@ func Get(v kv.View, id meta.LayerID) (*Layer, error) {
 func All(v kv.View) (list []Layer, err error) {
 	err = each(v, []byte{prefixLayer}, []byte{prefixLayer + 1}, func(_, val []byte) error {
 		list = append(list, Layer{})
-		return wire.Unmarshal(val, updatedVersion, &list[len(list)-1])
+		return wire.Unmarshal(val, stampedVersion, &list[len(list)-1])
 	})
 	return list, err
 }

@@ -42,13 +42,13 @@ func (c *cursor) fill(store kv.View) error {
 	return store.Scan(lo, c.hi, func(key, val []byte) bool {
 		var next namedVersion
 		if c.pin == Head {
-			next = namedVersion{nameOf(key), version{true, bytes.Clone(val)}}
+			next = namedVersion{nameOf(key), headVersion(key[0], bytes.Clone(val))}
 		} else {
 			name, pin := splitUndoKey(key)
 			if pin < c.pin || len(c.page) > 0 && bytes.Equal(name, c.page[len(c.page)-1].name) {
 				return true
 			}
-			next = namedVersion{bytes.Clone(name), undoVersion(val)}
+			next = namedVersion{bytes.Clone(name), undoVersion(name, val)}
 		}
 		if len(c.page) == c.size {
 			c.lo = bytes.Clone(key)
@@ -85,8 +85,10 @@ func (l level) cursors(lo, hi []byte) [2]cursor {
 // Scan implements kv.View. A versioned range ends with the layer's keys of lo's first byte
 // at the latest. Neither bound may be a key followed by a zero byte.
 func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
-	if !isVersioned(lo) || len(v.chain) == 1 && v.chain[0].pin == Head {
+	if !isVersioned(lo) {
 		return v.Store.Scan(lo, hi, fn)
+	} else if v.isFlat() {
+		return v.Store.Scan(lo, hi, func(key, val []byte) bool { return fn(key, Value(key, val)) })
 	}
 	levels := make([][2]cursor, len(v.chain))
 	for i, l := range v.chain {
@@ -106,7 +108,7 @@ func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 				own = saved
 			}
 			if !visible.present {
-				visible = own
+				visible = own.at(v.chain[i].pin)
 			}
 		}
 		key = append(key[:layerEnd], name[1:]...)

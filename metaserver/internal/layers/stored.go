@@ -14,7 +14,7 @@ func EachStored(v kv.View, id meta.LayerID, prefix byte, fn func(val []byte, spa
 	changed := map[string]Pin{} // the last undo record of each name
 	visit := func(key, val []byte) error {
 		rec := storedRecord(pair{key, val})
-		span := Span{changed[string(rec.name)], rec.at.Pin}
+		span := Span{max(changed[string(rec.name)], rec.after), rec.at.Pin}
 		if span.Until != Head {
 			changed[string(rec.name)] = span.Until
 		}

@@ -41,10 +41,17 @@ func Open(store kv.View, at Point) (*View, error) {
 // Layer returns the record of the view's layer.
 func (v *View) Layer() *Layer { return v.chain[0].Layer }
 
+// isFlat reports whether the head of the view's layer is all that it shows.
+func (v *View) isFlat() bool { return len(v.chain) == 1 && v.chain[0].pin == Head }
+
 // Get implements kv.View.
 func (v *View) Get(key []byte) ([]byte, bool, error) {
 	if !isVersioned(key) {
 		return v.Store.Get(key)
+	}
+	if v.isFlat() && layerOf(key) == v.Layer().ID {
+		s, err := readHead(v.Store, key)
+		return s.value, len(s.value) > 0, err
 	}
 	val, err := resolve(v.Store, v.chain, nameOf(key))
 	return val, len(val) > 0, err
@@ -60,17 +67,26 @@ func resolve(store kv.View, chain []level, name []byte) ([]byte, error) {
 	return nil, nil
 }
 
-// own returns the layer's own state of a name: the first undo record from the pin on, or the head.
+// own returns the layer's own state of a name.
 func (l level) own(store kv.View, name []byte) (version, error) {
+	s, err := l.first(store, name)
+	return s.at(l.pin), err
+}
+
+// first returns the first undo record of a name from the pin on, or else the head.
+func (l level) first(store kv.View, name []byte) (version, error) {
 	if s, pin, err := l.undo(store, name); err != nil || pin != 0 {
 		return s, err
 	}
-	return head(store, l.ID, name)
+	return readHead(store, headKey(l.ID, name))
 }
 
-func head(store kv.View, id meta.LayerID, name []byte) (version, error) {
-	val, ok, err := store.Get(headKey(id, name))
-	return version{ok, val}, err
+func readHead(store kv.View, key []byte) (version, error) {
+	val, ok, err := store.Get(key)
+	if !ok {
+		return version{}, err
+	}
+	return headVersion(key[0], val), err
 }
 
 // undo returns the first undo record of a name from the level's pin on. pin is 0 if there is none.
@@ -84,10 +100,10 @@ func (l level) undo(store kv.View, name []byte) (s version, pin Pin, err error) 
 		if !ok {
 			return s, 0, err
 		}
-		return undoVersion(val), l.pin, err
+		return undoVersion(name, val), l.pin, err
 	}
 	err = store.Scan(first, undoKey(l.ID, name, Head), func(key, val []byte) bool {
-		s, pin = undoVersion(val), Pin(lastInt(key))
+		s, pin = undoVersion(name, val), Pin(lastInt(key))
 		return false
 	})
 	return s, pin, err
@@ -108,10 +124,11 @@ func (v *View) SharingOf(key []byte) (Sharing, error) {
 	if v == nil {
 		return Private, nil
 	}
-	if _, own, err := v.Store.Get(key); err != nil || !own {
+	own, err := readHead(v.Store, key)
+	if err != nil || !own.present {
 		return Inherited, err
 	}
-	if l := v.Layer(); l.Newest != 0 {
+	if l := v.Layer(); own.after < l.Newest {
 		if _, pin, err := (level{l, l.Newest}).undo(v.Store, nameOf(key)); err != nil || pin == 0 {
 			return Pinned, err
 		}
@@ -131,39 +148,52 @@ func (book Ledger) add(name []byte, s version, count int) {
 
 // Write sets a key of the head, or deletes it if val is nil. tx is the view's Store.
 func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
-	next := version{val != nil, val}
+	next := version{present: val != nil, value: val}
 	if !isVersioned(key) {
 		put(tx, key, next)
 		return nil
 	}
-	l, name := v.Layer(), nameOf(key)
+	l := v.Layer()
 	if val == nil {
-		inherited, err := resolve(tx, v.chain[1:], name)
+		inherited, err := resolve(tx, v.chain[1:], nameOf(key))
 		if err != nil {
 			return err
 		}
 		next.present = len(inherited) > 0
 	}
-	old, err := head(tx, l.ID, name)
+	old, err := readHead(tx, key)
 	if err != nil || old.equal(next) {
 		return err
 	}
-	old.value = bytes.Clone(old.value)
-	put(tx, key, next)
-	book.add(name, next, +1)
-	if l.Newest == 0 {
-		book.add(name, old, -1)
-		return nil
+	stamped := l.Stamped && mayStamp(key[0])
+	if stamped {
+		next.after = l.Newest
 	}
-	saved, pin, err := level{l, l.Newest}.undo(tx, name)
+	book.add(key, next, +1)
+	switch {
+	case old.after >= l.Newest: // no pin reads it
+		book.add(key, old, -1)
+	case stamped && !old.present:
+		err = l.listNew(tx, key)
+	default:
+		old.value = bytes.Clone(old.value)
+		err = l.saveOld(tx, nameOf(key), old, next, book)
+	}
+	put(tx, key, next)
+	return err
+}
+
+// saveOld makes old the undo record of the newest pin, unless that has one.
+func (x *Layer) saveOld(tx kv.Tx, name []byte, old, next version, book Ledger) error {
+	saved, pin, err := level{x, x.Newest}.undo(tx, name)
 	switch {
 	case err != nil:
 		return err
 	case pin == 0:
-		putUndo(tx, l.ID, name, l.Newest, old)
+		putUndo(tx, x.ID, name, x.Newest, old)
 		return nil
-	case l.Released == 0 && saved.equal(next): // a temporary file leaves no trace
-		deleteUndo(tx, l.ID, name, pin)
+	case x.Released == 0 && next.after == 0 && saved.equal(next): // a temporary file leaves no trace
+		deleteUndo(tx, x.ID, name, pin)
 		book.add(name, saved, -1)
 	}
 	book.add(name, old, -1)
@@ -172,7 +202,7 @@ func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
 
 func put(tx kv.Tx, key []byte, s version) {
 	if s.present {
-		tx.Set(key, s.value)
+		tx.Set(key, s.stored())
 	} else {
 		tx.Delete(key)
 	}

@@ -8,5 +8,5 @@ import (
 
 // The behaviour of this package is tested through package state.
 func FuzzDecoders(f *testing.F) {
-	wiretest.Fuzz(f, recordVersion, new(Timeline), new(moment), new(record), new(Patch))
+	wiretest.Fuzz(f, recordVersion, new(Timeline), new(moment), new(batch), new(Patch))
 }

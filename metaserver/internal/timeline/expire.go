@@ -18,10 +18,13 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64)
 	t = cmp.Or(t, &Timeline{Drive: drive.Drive, Layer: layer, Freed: 1, First: 1})
 	if !t.IsOn() && keep > 0 {
 		at, err := layers.AddPin(tx, layer, drive)
+		if err == nil {
+			err = layers.StartStamping(tx, layer)
+		}
 		if err != nil {
 			return err
 		}
-		r := NewRecorder(tx, t, now)
+		r := NewRecorder(tx, t, now, nil)
 		t.Changed, t.Expired, t.Shortened = r.now, 0, 0
 		r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now})
 	}
@@ -68,7 +71,7 @@ func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) e
 	if t.IsOn() {
 		first, err := t.firstKept(tx, before)
 		if first > t.Last && err == nil {
-			err = NewRecorder(tx, t, now).beginInterval()
+			err = NewRecorder(tx, t, now, nil).beginInterval()
 		}
 		m, momentErr := t.moment(tx, first)
 		if err := cmp.Or(err, momentErr); err != nil {
@@ -96,27 +99,30 @@ func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) e
 
 // free deletes the interval Freed, which has at most a few more than maxRecords.
 func (t *Timeline) free(tx kv.Tx, budget *int) error {
-	var records []*record
+	var batches []*batch
 	m, momentErr := t.moment(tx, t.Freed)
-	err := scanRecords(tx, t.recordsKey(t.Freed, ""), t.recordsKey(t.Freed+1, ""), func(r *record, size int) bool {
-		records, t.Entries, t.Bytes = append(records, r), t.Entries-1, t.Bytes-uint64(size)
-		return true
-	})
+	err := scanBatches(tx, t.recordsKey(t.Freed, ""), t.recordsKey(t.Freed+1, ""), func(b *batch) { batches = append(batches, b) })
 	if err := cmp.Or(momentErr, err); err != nil {
 		return err
 	}
 	deleted := map[[2]string]bool{}
-	for _, r := range records {
-		tx.Delete(t.recordKey(t.Freed, r.path(), r.position))
-		for _, author := range r.indexedAuthors() {
-			for path := r.path(); !deleted[[2]string{author, path}]; path = parent(cmp.Or(path, "/")) {
-				deleted[[2]string{author, path}] = true
-				tx.Delete(t.indexKey(author, path, t.Freed))
+	for _, b := range batches {
+		tx.Delete(b.key)
+		t.Entries, t.Bytes, *budget = t.Entries-uint64(len(b.records)), t.Bytes-uint64(b.stored), *budget-len(b.records)
+		if dir, ok := b.directory(); ok {
+			tx.Delete(t.indexKey("", contents(dir), t.Freed))
+			continue
+		}
+		for _, r := range b.records {
+			for _, author := range r.indexedAuthors() {
+				for path := r.path(); !deleted[[2]string{author, path}]; path = parent(cmp.Or(path, "/")) {
+					deleted[[2]string{author, path}] = true
+					tx.Delete(t.indexKey(author, path, t.Freed))
+				}
 			}
 		}
 	}
 	tx.Delete(t.momentKey(t.Freed))
 	t.Freed++
-	*budget -= len(records)
 	return layers.Release(tx, layers.Point{Layer: t.Layer, Pin: m.Pin})
 }

@@ -41,26 +41,66 @@ func (t *Timeline) newQuery(v kv.View, s meta.Selection) (query, error) {
 // each calls fn with the selected records of each interval that has some, until it returns false.
 // It goes from the interval from to older ones.
 func (q *query) each(from uint64, fn func(interval uint64, records []*record) bool) error {
-	first, failed := q.firstKept(q.v, q.since)
-	if failed != nil || from < first {
-		return failed
+	first, err := q.firstKept(q.v, q.since)
+	if err != nil || from < first {
+		return err
 	}
-	err := q.v.Scan(q.indexKey(q.by, q.path, from), q.indexKey(q.by, q.path, first-1), func(key, _ []byte) bool {
+	// Each is the newest interval that is left in one range of the index.
+	var batched uint64
+	indexed, err := q.newestIndexed(q.v, q.by, q.path, from, first)
+	if q.path != "" && err == nil {
+		batched, err = q.newestIndexed(q.v, "", contents(parent(q.path)), from, first)
+	}
+	for interval := max(indexed, batched); interval != 0 && err == nil; interval = max(indexed, batched) {
 		var records []*record
-		interval := intervalOf(key)
-		collect := func(r *record, _ int) bool {
-			if r.Time >= q.since && (q.by == "" || r.Author == q.by || r.Via == q.by) {
+		if records, err = q.records(interval, batched == interval); err != nil || len(records) > 0 && !fn(interval, records) {
+			break
+		}
+		if indexed == interval {
+			indexed, err = q.newestIndexed(q.v, q.by, q.path, interval-1, first)
+		}
+		if batched == interval && err == nil {
+			batched, err = q.newestIndexed(q.v, "", contents(parent(q.path)), interval-1, first)
+		}
+	}
+	return err
+}
+
+// newestIndexed returns the highest interval between two that has an indexKey, or 0.
+func (t *Timeline) newestIndexed(v kv.View, author, path string, newest, oldest uint64) (interval uint64, err error) {
+	err = v.Scan(t.indexKey(author, path, newest), t.indexKey(author, path, oldest-1), func(key, _ []byte) bool {
+		interval = intervalOf(key)
+		return false
+	})
+	return interval, err
+}
+
+// records returns the selected records of an interval. batched says that the directory above the path has a batch.
+func (q *query) records(interval uint64, batched bool) (records []*record, err error) {
+	collect := func(b *batch) {
+		for _, r := range b.records {
+			if r.Time >= q.since && (q.by == "" || r.Author == q.by || r.Via == q.by) && within(r.path(), q.path) {
 				records = append(records, r)
 			}
-			return true
 		}
-		at := func(suffix string) []byte { return q.recordsKey(interval, q.path+suffix) }
-		if failed = scanRecords(q.v, at("\x00"), at("\x01"), collect); failed == nil {
-			failed = scanRecords(q.v, at("/"), at("0"), collect)
+	}
+	at := func(suffix string) []byte { return q.recordsKey(interval, q.path+suffix) }
+	if batched {
+		var b *batch
+		if b, err = loadBatch(q.v, q.batchKey(interval, parent(q.path))); b != nil {
+			collect(b)
 		}
-		return failed == nil && fn(interval, records)
+	}
+	if err == nil {
+		err = scanBatches(q.v, at("\x00"), at("\x01"), collect)
+	}
+	if err == nil {
+		err = scanBatches(q.v, at("/"), at("0"), collect)
+	}
+	slices.SortFunc(records, func(a, b *record) int {
+		return cmp.Or(strings.Compare(a.path(), b.path()), cmp.Compare(a.position, b.position))
 	})
-	return cmp.Or(err, failed)
+	return records, err
 }
 
 // Read returns a page of a timeline that is on.

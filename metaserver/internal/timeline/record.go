@@ -20,22 +20,27 @@ const (
 	timePrecision = int64(time.Second)
 )
 
-// Recorder records the operations of one Raft entry on one drive. Nothing else may change the drive meanwhile.
+// Recorder records the operations of one Raft entry on one drive. Nothing else may use the
+// drive's history, or change the drive, until Flush.
 type Recorder struct {
 	*Timeline
 	tx    kv.Tx
 	now   int64
 	paths *tree.PathFinder
+	// modified says that Flush has to write the head, and the unsaved batches.
+	modified bool
+	unsaved  []*batch
 	// These are of the newest interval.
 	last    map[string]*record // by path; nil if there is none
+	batches map[string]*batch  // by directory; likewise
 	indexed map[[2]string]bool // by author and directory
 }
 
-// NewRecorder takes a timeline that is on. now is the leader's time.
-func NewRecorder(tx kv.Tx, t *Timeline, now int64) *Recorder {
+// NewRecorder takes a timeline that is on. now is the leader's time, and names may be nil.
+func NewRecorder(tx kv.Tx, t *Timeline, now int64, names *tree.NameCache) *Recorder {
 	return &Recorder{
-		Timeline: t, tx: tx, now: max(now, t.Changed, t.Began), paths: tree.NewPathFinder(tx, tree.Space{Layer: t.Layer}),
-		last: map[string]*record{}, indexed: map[[2]string]bool{},
+		Timeline: t, tx: tx, now: max(now, t.Changed, t.Began), paths: tree.NewPathFinder(tx, tree.Space{Layer: t.Layer}, names),
+		last: map[string]*record{}, batches: map[string]*batch{}, indexed: map[[2]string]bool{},
 	}
 }
 
@@ -50,9 +55,33 @@ func (r *Recorder) addMoment(m moment) {
 	r.Last++
 	r.Began, r.Records, r.Author, r.Exclusive, r.Sealed = m.Taken, 0, "", false, false
 	clear(r.last)
+	clear(r.batches)
 	clear(r.indexed)
 	store(r.tx, r.momentKey(r.Last), &m)
+	r.modified = true
+	r.Flush()
+}
+
+// Flush writes what has been recorded.
+func (r *Recorder) Flush() {
+	if !r.modified {
+		return
+	}
+	for _, b := range r.unsaved {
+		val := wire.Marshal(nil, recordVersion, b)
+		r.tx.Set(b.key, val)
+		r.Bytes += uint64(len(b.key)+len(val)) - uint64(b.stored)
+		b.stored, b.dirty = len(b.key)+len(val), false
+		b.size = b.stored
+	}
+	r.unsaved, r.modified = nil, false
 	r.save(r.tx)
+}
+
+func (r *Recorder) saveLater(b *batch) {
+	if !b.dirty {
+		b.dirty, r.unsaved = true, append(r.unsaved, b)
+	}
 }
 
 // Execute runs apply, which executes op, and records what it has changed. It first takes a moment
@@ -81,7 +110,6 @@ func (r *Recorder) Execute(author string, op meta.Op, apply func() (meta.Result,
 		return nil, err
 	}
 	r.Exclusive, r.Sealed = r.Exclusive || exclusive, alone
-	r.save(r.tx)
 	return res, nil
 }
 
@@ -111,21 +139,43 @@ func (r *Recorder) lastRecord(path string) (*record, error) {
 	if known {
 		return last, nil
 	}
-	val, _, err := r.tx.Get(r.indexKey("", path, r.Last))
-	if err == nil {
-		last, err = r.indexedRecord(r.Last, path, val)
+	b, err := r.batchAbove(path)
+	if err == nil && (b == nil || !b.open) {
+		var position []byte
+		if position, _, err = r.tx.Get(r.indexKey("", path, r.Last)); err == nil {
+			last, err = r.indexedRecord(r.Last, path, position)
+		}
+	}
+	if last == nil {
+		last = b.last(path)
 	}
 	r.last[path] = last
 	return last, err
+}
+
+// batchAbove returns the batch of the directory above a path in the newest interval, or nil.
+func (r *Recorder) batchAbove(path string) (b *batch, err error) {
+	if path == "" {
+		return nil, nil
+	}
+	dir := parent(path)
+	b, known := r.batches[dir]
+	if !known {
+		b, err = loadBatch(r.tx, r.batchKey(r.Last, dir))
+		r.batches[dir] = b
+	}
+	return b, err
 }
 
 func (r *Recorder) indexedRecord(interval uint64, path string, indexValue []byte) (*record, error) {
 	if len(indexValue) == 0 {
 		return nil, nil
 	}
-	rec := new(record)
-	_, err := load(r.tx, r.recordKey(interval, path, binary.BigEndian.Uint32(indexValue)), rec)
-	return rec, err
+	b, err := loadBatch(r.tx, r.recordKey(interval, path, binary.BigEndian.Uint32(indexValue)))
+	if err != nil {
+		return nil, err
+	}
+	return b.last(path), nil
 }
 
 func (r *Recorder) add(author, via string, c *tree.NameChange) error {
@@ -134,7 +184,7 @@ func (r *Recorder) add(author, via string, c *tree.NameChange) error {
 	} else if r.Author != author {
 		r.Author = ""
 	}
-	r.Changed = r.now
+	r.Changed, r.modified = r.now, true
 	rec := record{Ino: c.Ino, Truncated: max(len(c.Path), len(c.OldPath)) > meta.MaxPath, TimelineEntry: meta.TimelineEntry{
 		Time: r.now, First: r.now, Author: author, Via: via, Op: c.Op, Dir: c.Dir,
 		Path: meta.RawPath(truncate(c.Path)), OldPath: meta.RawPath(truncate(c.OldPath)),
@@ -146,11 +196,11 @@ func (r *Recorder) add(author, via string, c *tree.NameChange) error {
 	} else if c.Op == meta.Renamed {
 		departure := rec
 		departure.Departure = true
-		if err := r.append(&departure); err != nil {
+		if err := r.append(departure); err != nil {
 			return err
 		}
 	}
-	return r.append(&rec)
+	return r.append(rec)
 }
 
 // join makes a write part of the file's last record, if that is in this interval. Otherwise it may supersede that.
@@ -165,12 +215,11 @@ func (r *Recorder) join(rec *record) (joined bool, _ error) {
 		return false, nil
 	}
 	if upgrade := last.Op == meta.AttrsSet && rec.Op == meta.Written; upgrade || r.now-last.Time >= timePrecision {
-		r.Bytes -= r.put(r.Last, last)
 		last.Time = r.now
 		if upgrade {
 			last.Op = meta.Written
 		}
-		r.Bytes += r.put(r.Last, last)
+		r.saveLater(last.batch)
 	}
 	return true, nil
 }
@@ -191,32 +240,63 @@ func (r *Recorder) supersede(rec *record) error {
 	}
 	if last.Op == meta.Written && last.Ino == rec.Ino && last.Author == rec.Author && last.Via == "" {
 		last.Superseded, rec.First = true, last.First
-		r.put(interval, last)
+		r.saveLater(last.batch)
 	}
 	return nil
 }
 
 func intervalOf(indexKey []byte) uint64 { return ^binary.BigEndian.Uint64(indexKey[len(indexKey)-8:]) }
 
-// put returns the size of the pair.
-func (r *Recorder) put(interval uint64, rec *record) uint64 {
-	key, val := r.recordKey(interval, rec.path(), rec.position), wire.Marshal(nil, recordVersion, rec)
-	r.tx.Set(key, val)
-	return uint64(len(key) + len(val))
-}
-
-func (r *Recorder) append(rec *record) error {
+func (r *Recorder) append(rec record) error {
+	path := rec.path()
+	above, err := r.batchAbove(path)
+	if err == nil && rec.Op == meta.Created && rec.Dir && !rec.Truncated {
+		err = r.openBatch(path, rec.Author)
+	}
+	if err != nil {
+		return err
+	}
 	r.Records++
 	r.Entries++
-	path := rec.path()
-	rec.position, r.last[path] = r.Records, rec
-	r.Bytes += r.put(r.Last, rec)
-	for _, author := range rec.indexedAuthors() {
-		var position []byte
-		if author == "" {
-			position = binary.BigEndian.AppendUint32(nil, rec.position)
+	previous := r.last[path]
+	rec.position, r.last[path] = r.Records, &rec
+	if above != nil && above.open {
+		r.saveLater(above)
+		// A later write must find the record of an earlier one in the index.
+		isWrite := rec.Op == meta.Written || rec.Op == meta.AttrsSet
+		if above.open = above.author == rec.Author && above.size < maxBatchBytes && !isWrite; above.open {
+			above.add(&rec)
+			return nil
 		}
-		r.tx.Set(r.indexKey(author, path, r.Last), position)
+	}
+	b := &batch{key: r.recordKey(r.Last, path, rec.position)}
+	b.add(&rec)
+	r.saveLater(b)
+	r.tx.Set(r.indexKey("", path, r.Last), binary.BigEndian.AppendUint32(nil, rec.position))
+	if previous != nil && previous.batch != above { // it has the same author, and all other keys
+		return nil
+	}
+	return r.index(&rec)
+}
+
+// openBatch gives a new directory a batch, unless its path has a record in this interval already.
+func (r *Recorder) openBatch(dir, author string) error {
+	last, err := r.lastRecord(dir)
+	if last == nil && err == nil {
+		r.batches[dir] = &batch{key: r.batchKey(r.Last, dir), author: author, open: true}
+		r.saveLater(r.batches[dir])
+		r.tx.Set(r.indexKey("", contents(dir), r.Last), []byte{})
+	}
+	return err
+}
+
+// index adds the keys of a record, except that with its position.
+func (r *Recorder) index(rec *record) error {
+	path := rec.path()
+	for _, author := range rec.indexedAuthors() {
+		if author != "" {
+			r.tx.Set(r.indexKey(author, path, r.Last), []byte{})
+		}
 		if err := r.indexAbove(author, path); err != nil {
 			return err
 		}
@@ -299,6 +379,6 @@ func (r *Recorder) AddPatch(p *Patch) error {
 		}
 		r.Sealed = true
 	}
-	r.save(r.tx)
+	r.Flush()
 	return nil
 }

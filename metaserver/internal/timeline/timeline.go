@@ -27,11 +27,15 @@ const Prefix = '#'
 const (
 	kindHead   = 'h' // -> Timeline
 	kindMoment = 'm' // number -> moment
-	kindRecord = 'r' // interval, path, 0, position -> record
+	kindRecord = 'r' // interval, path, 0, position -> batch
 	kindIndex  = 'x' // hash of author and path, ^interval -> position of the path's last record, or 0
 )
 
-const recordVersion = 1
+const (
+	recordVersion   = 1
+	recordPathStart = 2 + 8 + 8 // in the key of a batch
+	recordSuffix    = 1 + 4
+)
 
 // Timeline is the head record of a drive's history.
 type Timeline struct {
@@ -96,6 +100,7 @@ type record struct {
 	Truncated  bool // the path is only a directory above the real one
 
 	position uint32 // in its interval, from 1
+	batch    *batch
 }
 
 // Wire codes the fields in order.
@@ -136,7 +141,8 @@ func (t *Timeline) recordKey(interval uint64, path string, position uint32) []by
 	return binary.BigEndian.AppendUint32(t.recordsKey(interval, path+"\x00"), position)
 }
 
-// indexKey exists if an author, or with "" anybody, has changed something at or below a path in an interval.
+// indexKey exists if an author, or with "" anybody, has changed something at or below a path in an
+// interval, unless a directory's batch has the path's creation. It also exists for anybody and the contents of such a directory.
 func (t *Timeline) indexKey(author, path string, interval uint64) []byte {
 	sum := sha256.Sum256([]byte(path + "\x00" + author))
 	return binary.BigEndian.AppendUint64(append(key(kindIndex, t.Drive), sum[:16]...), ^interval)
@@ -211,15 +217,4 @@ func (t *Timeline) Pins(v kv.View) (pins []layers.Point, _ error) {
 func (t *Timeline) Status(v kv.View) (meta.TimelineStatus, error) {
 	first, err := t.moment(v, t.First)
 	return meta.TimelineStatus{Keep: t.Keep, Start: first.Changed, Shortened: t.Shortened, Entries: t.Entries, LogBytes: t.Bytes}, err
-}
-
-// scanRecords calls fn for the records in a range of keys, until it returns false.
-func scanRecords(v kv.View, lo, hi []byte, fn func(r *record, size int) bool) error {
-	var failed error
-	err := v.Scan(lo, hi, func(key, val []byte) bool {
-		r := new(record)
-		failed = wire.Unmarshal(slices.Clone(val), recordVersion, r)
-		return failed == nil && fn(r, len(key)+len(val))
-	})
-	return cmp.Or(err, failed)
 }

@@ -1,0 +1,148 @@
+package layers
+
+import (
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+)
+
+// A stamp in front of a value names the newest pin at the time of its write. That pin and all
+// earlier ones read the value as absent, so a new key needs no undo record. Its name goes into
+// a page of the index, which it shares with other new keys.
+
+// stampMark starts a stamp. No other value of a key that may have one starts with it.
+const stampMark = 0xff
+
+// mayStamp selects the keys that a new file adds: entry, extent and inode.
+func mayStamp(prefix byte) bool { return prefix == 'D' || prefix == 'E' || prefix == 'I' }
+
+// StartStamping has a layer stamp its values from now on. It needs meta.ClusterV4.
+func StartStamping(tx kv.Tx, id meta.LayerID) error {
+	l, err := Get(tx, id)
+	if err == nil {
+		l.Stamped = true
+		l.save(tx)
+	}
+	return err
+}
+
+// Value returns the value of a versioned pair that was read without a View.
+func Value(key, stored []byte) []byte { return headVersion(key[0], stored).value }
+
+// headVersion is the inverse of version.stored. It does not copy the value.
+func headVersion(prefix byte, stored []byte) version {
+	if len(stored) > 0 && stored[0] == stampMark && mayStamp(prefix) {
+		if after, n := binary.Uvarint(stored[1:]); n > 0 {
+			return version{true, stored[1+n:], Pin(after)}
+		}
+	}
+	return version{present: true, value: stored}
+}
+
+// stored returns the value with its stamp, if it has one.
+func (s version) stored() []byte {
+	if s.after == 0 {
+		return s.value
+	}
+	stamp := append(make([]byte, 0, 1+binary.MaxVarintLen64+len(s.value)), stampMark)
+	return append(binary.AppendUvarint(stamp, uint64(s.after)), s.value...)
+}
+
+// at returns what a pin reads, if s is the first version from that pin on.
+func (s version) at(pin Pin) version {
+	if s.after >= pin {
+		return version{}
+	}
+	return s
+}
+
+// A page has the number of the pin's full pages before it, and then names, each after its length.
+// The open one has the name pageName in the index, and a full one has its number appended to that.
+const (
+	pageName   = 0
+	pageHeader = 4
+	pageBytes  = 512
+)
+
+func pageKey(id meta.LayerID, pin Pin) []byte {
+	return append(pointKey(prefixIndex, id, pin), pageName)
+}
+
+func isPage(indexKey []byte) bool { return indexedName(indexKey)[0] == pageName }
+
+// listNew adds a key of the head to the open page of the newest pin.
+func (x *Layer) listNew(tx kv.Tx, key []byte) error {
+	open := pageKey(x.ID, x.Newest)
+	old, _, err := tx.Get(open)
+	if err != nil {
+		return err
+	}
+	page := append(make([]byte, 0, len(old)+pageHeader+len(key)), old...)
+	if len(page) < pageHeader {
+		page = append(page[:0], make([]byte, pageHeader)...)
+	} else if len(page) >= pageBytes {
+		tx.Set(slices.Concat(open, page[:pageHeader]), page)
+		page = binary.BigEndian.AppendUint32(page[:0], binary.BigEndian.Uint32(page)+1)
+	}
+	page = binary.AppendUvarint(page, uint64(1+len(key)-layerEnd))
+	tx.Set(open, append(append(page, key[0]), key[layerEnd:]...))
+	return nil
+}
+
+// namesIn returns the names of a page, which they alias.
+func namesIn(key, page []byte) (names [][]byte, _ error) {
+	for rest := page[min(pageHeader, len(page)):]; len(rest) > 0; {
+		size, n := binary.Uvarint(rest)
+		if n <= 0 || size == 0 || size > uint64(len(rest)-n) {
+			return nil, errs.E("layers", errs.Corrupt, fmt.Sprintf("the page %q of the index does not decode", key), nil)
+		}
+		names, rest = append(names, rest[n:n+int(size)]), rest[n+int(size):]
+	}
+	return names, nil
+}
+
+// eachNew lists the names of one first byte in the pages of a pin.
+func (x *Layer) eachNew(store kv.View, prefix byte, pin Pin, fn func(name []byte) error) error {
+	if !x.Stamped || !mayStamp(prefix) {
+		return nil
+	}
+	return each(store, pageKey(x.ID, pin), indexKey(x.ID, pin, []byte{pageName + 1}), func(key, page []byte) error {
+		names, err := namesIn(key, page)
+		for i := 0; i < len(names) && err == nil; i++ {
+			if names[i][0] == prefix {
+				err = fn(names[i])
+			}
+		}
+		return err
+	})
+}
+
+// Replace changes a value of the head for all that read it, and not only from now on.
+func Replace(tx kv.Tx, key, val []byte) error {
+	s, err := readHead(tx, key)
+	put(tx, key, version{true, val, s.after})
+	return err
+}
+
+// passOnPage deletes a page of a released pin. The pin before it, if there is one, gets an undo
+// record for each name that is still new to it. It returns how many names it has examined.
+func (c *collector) passOnPage(older level, page pair) (int, error) {
+	c.tx.Delete(page.key)
+	if older.pin == 0 {
+		return 0, nil
+	}
+	names, err := namesIn(page.key, page.val)
+	for _, name := range names {
+		s, readErr := older.first(c.tx, name)
+		err = cmp.Or(err, readErr)
+		if s.after >= older.pin {
+			putUndo(c.tx, older.ID, name, older.pin, version{})
+		}
+	}
+	return len(names), err
+}

@@ -1,0 +1,95 @@
+package state
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// Entries of several operations fill the batches of new directories, or close them. Each query
+// must find what a filter finds in the operations, and expiry must leave no key.
+func TestQueriesAgreeWithAFilter(t *testing.T) {
+	for seed := range uint64(*undoSeeds / 15) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w, r := newTimelineWorld(t, ""), rand.New(rand.NewPCG(seed, 3))
+			dirs, names := []string{"/"}, []string{"a", "b", "c", strings.Repeat("n", 250)}
+			var done [][3]string // author, operation and path
+			for range 25 {
+				var items []Item
+				var planned [][3]string
+				for range 1 + r.IntN(pick(r, []int{4, 80})) {
+					author, dir, name := pick(r, strings.Split("AAAAAAAAAB", "")), dirs[max(0, len(dirs)-1-r.IntN(3))], pick(r, names)
+					parent, err := w.space(w.drives[author]).ResolvePath(w.view(), dir)
+					if errs.Is(err, errs.NotExist) || errs.Is(err, errs.NotDir) {
+						parent.Ino, dir = meta.RootIno, "/"
+					}
+					var op meta.Op = &meta.Make{Parent: parent.Ino, Name: name, Mode: pick(r, []uint32{meta.ModeDir, meta.ModeRegular, meta.ModeRegular}), Excl: true}
+					change := meta.Created
+					if r.IntN(2) == 0 {
+						op, change = pick(r, []meta.Op{&meta.Unlink{Parent: parent.Ino, Name: name}, &meta.Rmdir{Parent: parent.Ino, Name: name}}), meta.Removed
+					}
+					w.serial++
+					items = append(items, Item{Session: w.drives[author].session.Session, Epoch: 1, ID: meta.OpID(w.serial), Op: op})
+					planned = append(planned, [3]string{author, string(change), path.Join(dir, name)})
+				}
+				for i, o := range w.apply(items...) {
+					if o.Err == nil {
+						done = append(done, planned[i])
+					}
+					if mk, ok := items[i].Op.(*meta.Make); ok && o.Err == nil && mk.Mode == meta.ModeDir && len(planned[i][2]) < 1000 {
+						dirs = append(dirs, planned[i][2])
+					}
+				}
+			}
+			for range 20 {
+				s := meta.Selection{By: pick(r, []string{"", "A", "B"}), Path: meta.RawPath(pick(r, []string{pick(r, dirs), pick(r, done)[2]}))}
+				var want []string
+				for _, d := range done {
+					if (s.By == "" || s.By == d[0]) && strings.HasPrefix(d[2]+"/", strings.TrimSuffix(string(s.Path), "/")+"/") {
+						want = append(want, strings.Join(d[:], " "))
+					}
+				}
+				if got := w.log(s); got != strings.Join(want, "; ") {
+					t.Fatalf("%+v: got %q, want %q", s, got, want)
+				}
+			}
+			w.expire(w.now() + 1)
+			line, err := TimelineOf(w.view(), 1)
+			w.must(err)
+			if keys := w.timelineKeys(); keys != 2 || line.Entries != 0 || line.Bytes != 0 {
+				t.Errorf("an expired history has %d keys, %d entries and %d bytes", keys, line.Entries, line.Bytes)
+			}
+		})
+	}
+}
+
+func TestLargeNewDirectory(t *testing.T) {
+	w := newTimelineWorld(t, "")
+	a := w.drives["A"]
+	dir := w.mkdirAll(a, "/d")
+	var items []Item
+	var want []string
+	for i := range 900 {
+		name := fmt.Sprint(strings.Repeat("n", 200), i)
+		items = append(items, Item{Session: a.session.Session, Epoch: 1, ID: meta.OpID(1000 + i), Op: &meta.Make{Parent: dir, Name: name, Mode: meta.ModeRegular}})
+		want = append(want, "A CREATE /d/"+name)
+	}
+	w.apply(items...)
+	for _, line := range slices.Concat(want[:2], want[898:]) {
+		if got := w.log(meta.Selection{By: "A", Path: meta.RawPath(strings.Fields(line)[2])}); got != line {
+			t.Errorf("got %q, want %q", got, line)
+		}
+	}
+	if files, _, err := w.space(a).TinyFiles(w.view(), 0, ^meta.Ino(0)>>1, tree.MaxPlanExtents); err != nil || len(files) != 0 {
+		t.Errorf("a search for files with data finds %v, %v", files, err)
+	}
+	w.revert(by("A"))
+	w.wantListing("")
+}
