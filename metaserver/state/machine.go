@@ -74,9 +74,10 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 		switch it.kind() {
 		case itemInternal:
 			m.item = i
-			m.recording.flush()
+			if err := m.recording.flush(); err != nil {
+				return nil, err
+			}
 			out.List[i] = outcome(m.applyInternal(tx, st, it.Internal))
-			m.recording.flush()
 		case itemLog, itemCheckedLog:
 			out.List[i] = outcome(m.applyLog(tx, st, it))
 		default:
@@ -87,7 +88,9 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 			return nil, err
 		}
 	}
-	m.recording.flush()
+	if err := m.recording.flush(); err != nil {
+		return nil, err
+	}
 	return EncodeOutcomes(nil, &out), nil
 }
 

@@ -9,6 +9,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -461,7 +462,10 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 	if in.Writer, err = confinedWriter(tx, s, op); err != nil {
 		return nil, err
 	}
-	res, err := m.recorded(tx, s, op, func() (meta.Result, error) { return apply(&d, in) })
+	res, err := m.recorded(tx, s, op, func(head *layers.View) (meta.Result, error) {
+		in.Head = head
+		return apply(&d, in)
+	})
 	if err == nil && d.Feed {
 		err = m.tell(tx, &d, s, op, res)
 	}

@@ -3,6 +3,7 @@ package state
 import (
 	"bytes"
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 
@@ -94,19 +95,20 @@ func newRecording(now int64) *recording {
 }
 
 // flush lets others use the histories.
-func (r *recording) flush() {
+func (r *recording) flush() (err error) {
 	for _, recorder := range r.byDrive { // the order does not matter
 		if recorder != nil {
-			recorder.Flush()
+			err = errors.Join(err, recorder.Flush())
 		}
 	}
 	clear(r.byDrive)
+	return err
 }
 
 // recorded runs apply, which executes op, and adds that to the drive's history if it has one.
-func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func() (meta.Result, error)) (meta.Result, error) {
+func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
 	if m.version < meta.ClusterV4 {
-		return apply()
+		return apply(nil)
 	}
 	r, known := m.recording.byDrive[s.Drive]
 	if !known {
@@ -119,7 +121,7 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func() (meta.
 		m.recording.byDrive[s.Drive] = r
 	}
 	if r == nil {
-		return apply()
+		return apply(nil)
 	}
 	return r.Execute(s.Token.Author(), op, apply)
 }

@@ -19,6 +19,9 @@ type Space struct {
 	// Pin, if not 0, selects a snapshot of the layer. Such a space can only be read.
 	Pin layers.Pin
 
+	// Head, if set, is the layer's view of the transaction to which operations are applied. They otherwise open their own.
+	Head *layers.View
+
 	// cut replaces maxCut: in tests, so that small files reach the queue, and
 	// for Unbounded. It must be the same on all replicas; usually it is 0.
 	cut int

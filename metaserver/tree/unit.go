@@ -51,7 +51,10 @@ type node struct {
 type edit struct{ key, val []byte }
 
 func (s Space) newUnit(tx kv.Tx, st Stamp) *unit {
-	v := s.view(tx)
+	var v kv.View = s.Head
+	if s.Head == nil {
+		v = s.view(tx)
+	}
 	return &unit{Space: s, store: tx, tx: v, layered: layered(v), st: st}
 }
 

@@ -1,6 +1,7 @@
 package layers
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"fmt"
@@ -75,22 +76,38 @@ func pageKey(id meta.LayerID, pin Pin) []byte {
 
 func isPage(indexKey []byte) bool { return indexedName(indexKey)[0] == pageName }
 
-// listNew adds a key of the head to the open page of the newest pin.
-func (x *Layer) listNew(tx kv.Tx, key []byte) error {
-	open := pageKey(x.ID, x.Newest)
-	old, _, err := tx.Get(open)
+// Defer has Write keep the names of new keys until Flush. That must come before any other use of the layer's pins or index.
+func (v *View) Defer() { v.deferred = true }
+
+// listNew adds a key of the head to the pages of the newest pin.
+func (v *View) listNew(tx kv.Tx, key []byte) error {
+	v.unlisted = binary.AppendUvarint(v.unlisted, uint64(1+len(key)-layerEnd))
+	v.unlisted = append(append(v.unlisted, key[0]), key[layerEnd:]...)
+	if v.deferred && len(v.unlisted) < pageBytes {
+		return nil
+	}
+	return v.Flush(tx)
+}
+
+// Flush adds the names that Write has kept to the open page.
+func (v *View) Flush(tx kv.Tx) error {
+	if len(v.unlisted) == 0 {
+		return nil
+	}
+	open := pageKey(v.Layer().ID, v.Layer().Newest)
+	page, _, err := tx.Get(open)
 	if err != nil {
 		return err
 	}
-	page := append(make([]byte, 0, len(old)+pageHeader+len(key)), old...)
 	if len(page) < pageHeader {
-		page = append(page[:0], make([]byte, pageHeader)...)
-	} else if len(page) >= pageBytes {
-		tx.Set(slices.Concat(open, page[:pageHeader]), page)
-		page = binary.BigEndian.AppendUint32(page[:0], binary.BigEndian.Uint32(page)+1)
+		page = make([]byte, pageHeader)
+	} else if len(page)+len(v.unlisted) > pageBytes {
+		full := bytes.Clone(page)
+		tx.Set(slices.Concat(open, full[:pageHeader]), full)
+		page = binary.BigEndian.AppendUint32(nil, binary.BigEndian.Uint32(full)+1)
 	}
-	page = binary.AppendUvarint(page, uint64(1+len(key)-layerEnd))
-	tx.Set(open, append(append(page, key[0]), key[layerEnd:]...))
+	tx.Set(open, slices.Concat(page, v.unlisted))
+	v.unlisted = v.unlisted[:0]
 	return nil
 }
 

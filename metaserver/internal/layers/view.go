@@ -12,6 +12,9 @@ import (
 type View struct {
 	Store kv.View
 	chain []level // the layer, then its bases
+
+	deferred bool
+	unlisted []byte // names for a page
 }
 
 // level is a layer as of a pin.
@@ -26,7 +29,7 @@ func Open(store kv.View, at Point) (*View, error) {
 	if l == nil || err != nil {
 		return nil, err
 	}
-	v := &View{store, []level{{l, at.Pin}}}
+	v := &View{Store: store, chain: []level{{l, at.Pin}}}
 	for range l.Depth {
 		base := l.Base
 		l, err = Get(store, base.Layer)
@@ -174,7 +177,7 @@ func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
 	case old.after >= l.Newest: // no pin reads it
 		book.add(key, old, -1)
 	case stamped && !old.present:
-		err = l.listNew(tx, key)
+		err = v.listNew(tx, key)
 	default:
 		old.value = bytes.Clone(old.value)
 		err = l.saveOld(tx, nameOf(key), old, next, book)

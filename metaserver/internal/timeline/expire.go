@@ -26,7 +26,9 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64)
 		}
 		r := NewRecorder(tx, t, now, nil)
 		t.Changed, t.Expired, t.Shortened = r.now, 0, 0
-		r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now})
+		if err := r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now}); err != nil {
+			return err
+		}
 	}
 	t.Keep = time.Duration(keep)
 	if keep == 0 {

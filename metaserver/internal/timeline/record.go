@@ -31,6 +31,7 @@ type Recorder struct {
 	modified bool
 	unsaved  []*batch
 	// These are of the newest interval.
+	head    *layers.View       // nil until an operation needs it
 	last    map[string]*record // by path; nil if there is none
 	batches map[string]*batch  // by directory; likewise
 	indexed map[[2]string]bool // by author and directory
@@ -46,12 +47,17 @@ func NewRecorder(tx kv.Tx, t *Timeline, now int64, names *tree.NameCache) *Recor
 
 // beginInterval takes a moment.
 func (r *Recorder) beginInterval() error {
+	if err := r.Flush(); err != nil {
+		return err
+	}
 	at, err := layers.AddPin(r.tx, r.Layer, layers.Origin{})
-	r.addMoment(moment{Pin: at.Pin, Changed: r.Changed, Taken: r.now})
-	return err
+	if err != nil {
+		return err
+	}
+	return r.addMoment(moment{Pin: at.Pin, Changed: r.Changed, Taken: r.now})
 }
 
-func (r *Recorder) addMoment(m moment) {
+func (r *Recorder) addMoment(m moment) error {
 	r.Last++
 	r.Began, r.Records, r.Author, r.Exclusive, r.Sealed = m.Taken, 0, "", false, false
 	clear(r.last)
@@ -59,13 +65,16 @@ func (r *Recorder) addMoment(m moment) {
 	clear(r.indexed)
 	store(r.tx, r.momentKey(r.Last), &m)
 	r.modified = true
-	r.Flush()
+	return r.Flush()
 }
 
 // Flush writes what has been recorded.
-func (r *Recorder) Flush() {
+func (r *Recorder) Flush() (err error) {
+	if r.head != nil {
+		err, r.head = r.head.Flush(r.tx), nil
+	}
 	if !r.modified {
-		return
+		return err
 	}
 	for _, b := range r.unsaved {
 		val := wire.Marshal(nil, recordVersion, b)
@@ -76,6 +85,7 @@ func (r *Recorder) Flush() {
 	}
 	r.unsaved, r.modified = nil, false
 	r.save(r.tx)
+	return err
 }
 
 func (r *Recorder) saveLater(b *batch) {
@@ -86,12 +96,12 @@ func (r *Recorder) saveLater(b *batch) {
 
 // Execute runs apply, which executes op, and records what it has changed. It first takes a moment
 // if op could not be told apart from the changes since the last one.
-func (r *Recorder) Execute(author string, op meta.Op, apply func() (meta.Result, error)) (meta.Result, error) {
+func (r *Recorder) Execute(author string, op meta.Op, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
 	change, err := r.paths.Before(op)
 	if err != nil {
 		return nil, err
 	} else if change == nil {
-		return apply()
+		return r.run(apply)
 	}
 	// A hard link has other paths, and a directory's rename changes those of all that is in it.
 	exclusive, alone := change.Linked, change.Op == meta.Renamed && change.Dir
@@ -102,7 +112,7 @@ func (r *Recorder) Execute(author string, op meta.Op, apply func() (meta.Result,
 	if err != nil {
 		return nil, err
 	}
-	res, err := apply()
+	res, err := r.run(apply)
 	if err != nil || !r.paths.After(change, res) {
 		return res, err
 	}
@@ -111,6 +121,18 @@ func (r *Recorder) Execute(author string, op meta.Op, apply func() (meta.Result,
 	}
 	r.Exclusive, r.Sealed = r.Exclusive || exclusive, alone
 	return res, nil
+}
+
+func (r *Recorder) run(apply func(head *layers.View) (meta.Result, error)) (_ meta.Result, err error) {
+	if r.head == nil {
+		if r.head, err = layers.Open(r.tx, layers.Point{Layer: r.Layer, Pin: layers.Head}); err != nil {
+			return nil, err
+		}
+		if r.head != nil {
+			r.head.Defer()
+		}
+	}
+	return apply(r.head)
 }
 
 func (r *Recorder) endsInterval(author string, c *tree.NameChange) (bool, error) {
@@ -372,13 +394,14 @@ func (r *Recorder) AddPatch(p *Patch) error {
 				return err
 			}
 			m.Continues = true
-			r.addMoment(m)
+			if err := r.addMoment(m); err != nil {
+				return err
+			}
 		}
 		if err := r.add(p.Author, p.Via, &p.Changes[i]); err != nil {
 			return err
 		}
 		r.Sealed = true
 	}
-	r.Flush()
-	return nil
+	return r.Flush()
 }
