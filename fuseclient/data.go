@@ -170,19 +170,24 @@ func (d *dataPath) onLate(x blockio.Late) {
 	}
 }
 
-// untilClosed returns a context that also ends when cancel, if not nil, is closed.
+// cancelDelay is how long a read ignores its cancellation. Watching for that takes a goroutine,
+// and most reads end sooner.
+const cancelDelay = 10 * time.Millisecond
+
+// untilClosed returns a context that also ends soon after cancel, if not nil, is closed.
 func untilClosed(ctx context.Context, cancel <-chan struct{}) (context.Context, context.CancelFunc) {
 	ctx, stop := context.WithCancel(ctx)
-	if cancel != nil {
-		go func() {
-			select {
-			case <-cancel:
-				stop()
-			case <-ctx.Done():
-			}
-		}()
+	watcher := time.AfterFunc(cancelDelay, func() {
+		select {
+		case <-cancel:
+			stop()
+		case <-ctx.Done():
+		}
+	})
+	return ctx, func() {
+		watcher.Stop()
+		stop()
 	}
-	return ctx, stop
 }
 
 // readPlan assembles the bytes of a read. It gives up when ctx ends or the call
@@ -211,7 +216,7 @@ func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *bloc
 			}
 			if fetching == nil {
 				var stop context.CancelFunc
-				call.Blocks()
+				call.BlocksBriefly()
 				fetching, stop = untilClosed(ctx, call.Cancel())
 				defer stop()
 			}

@@ -20,7 +20,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
-	"agentdrive/internal/spin"
 	"agentdrive/internal/wire"
 )
 
@@ -40,8 +39,7 @@ type Client struct {
 	small *grpc.ClientConn // for calls without block data
 	data  *lanes
 
-	appendGate spin.Gate
-	closeOnce  sync.Once
+	closeOnce sync.Once
 }
 
 var _ chunk.Store = (*Client)(nil)

@@ -1,21 +1,31 @@
 package chunkclient
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkrpc"
+	"agentdrive/chunkserver/internal/dataconn"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/procs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
+	"agentdrive/internal/spin"
 	"agentdrive/internal/wire"
 )
+
+// pollLimit covers a read or a sync on a fast disk.
+const pollLimit = time.Millisecond
+
+// callsInFlight counts those of the whole process. Only a call that is alone waits on its
+// thread, because several would use up the slots of Go's scheduler.
+var callsInFlight atomic.Int32
 
 // lanes are the data connections to one server. Each carries one call at a time.
 type lanes struct {
@@ -24,16 +34,16 @@ type lanes struct {
 	slots chan struct{}   // holds one for each call in flight
 	ctx   context.Context // ends with the client
 	stop  context.CancelFunc
+	gate  spin.Gate
 
-	mu      sync.Mutex // guards the fields below; leaf
-	idle    []*lane    // the one used last comes last, and is taken first
-	appends *lane      // idle too, and only for StartAppend
+	mu       sync.Mutex // guards the fields below; leaf
+	idle     []*lane    // the one used last comes last, and is taken first
+	detached *lane      // idle too, for short calls
 }
 
 // lane is one connection; it belongs to its call, or to nobody while idle.
 type lane struct {
-	conn net.Conn
-	in   *bufio.Reader
+	conn *dataconn.Conn
 	used bool // a call has gone well
 }
 
@@ -65,10 +75,10 @@ func (l *lanes) drop() {
 	for _, x := range l.idle {
 		x.conn.Close() // nothing is on its way; a broken one may say that it is
 	}
-	if l.appends != nil {
-		l.appends.conn.Close()
+	if l.detached != nil {
+		l.detached.conn.Close()
 	}
-	l.idle, l.appends = nil, nil
+	l.idle, l.detached = nil, nil
 }
 
 // takeIdle returns an idle connection, or nil.
@@ -81,16 +91,33 @@ func (l *lanes) takeIdle() (x *lane) {
 	return x
 }
 
+// takeDetached returns the detached connection, or an idle one that takes its place, or nil.
+func (l *lanes) takeDetached() (x *lane) {
+	l.mu.Lock()
+	x, l.detached = l.detached, nil
+	l.mu.Unlock()
+	if x == nil {
+		if x = l.takeIdle(); x != nil {
+			x.conn.Detach() // or it is used as it is
+		}
+	}
+	return x
+}
+
 // take returns an idle connection, or makes one.
-func (l *lanes) take(ctx context.Context) (*lane, error) {
-	if x := l.takeIdle(); x != nil {
+func (l *lanes) take(ctx context.Context, detached bool) (*lane, error) {
+	takeIdle := l.takeIdle
+	if detached {
+		takeIdle = l.takeDetached
+	}
+	if x := takeIdle(); x != nil {
 		return x, nil
 	}
 	conn, err := l.dial(ctx, l.addr)
 	if err != nil {
 		return nil, err
 	}
-	return &lane{conn: conn, in: bufio.NewReaderSize(conn, chunkrpc.ReadBuffer)}, nil
+	return &lane{conn: dataconn.New(conn, chunkrpc.ReadBuffer)}, nil
 }
 
 // give makes a connection idle.
@@ -98,11 +125,14 @@ func (l *lanes) give(x *lane) {
 	x.used = true
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.ctx.Err() != nil {
+	switch {
+	case l.ctx.Err() != nil, x.conn.Detached() && l.detached != nil:
 		x.conn.Close() // as drop does
-		return
+	case x.conn.Detached():
+		l.detached = x
+	default:
+		l.idle = append(l.idle, x)
 	}
-	l.idle = append(l.idle, x)
 }
 
 // do does one call.
@@ -120,8 +150,11 @@ func (l *lanes) do(ctx context.Context, c *call) error {
 	case <-inner.Done():
 		return l.judge(ctx, op, inner.Err())
 	}
+	alone := callsInFlight.Add(1) == 1
+	defer callsInFlight.Add(-1)
+	short := c.kind == chunkrpc.Get && len(c.dst) <= chunkrpc.ShortData
 	for {
-		x, err := l.take(inner)
+		x, err := l.take(inner, alone && short && !procs.Overloaded())
 		if err != nil {
 			return l.judge(ctx, op, err)
 		}
@@ -166,7 +199,8 @@ func (l *lanes) exchange(ctx context.Context, x *lane, c *call) (began bool, err
 	if err := x.send(c); err != nil {
 		return false, err
 	}
-	if _, err := x.in.Peek(1); err != nil {
+	x.conn.Poll(&l.gate, pollLimit)
+	if _, err := x.conn.In.Peek(1); err != nil {
 		return false, err
 	}
 	whole, err = l.receive(x, c)
@@ -183,7 +217,7 @@ func (x *lane) send(c *call) error {
 
 // receive takes a reply. Unless it has read the whole of it, the connection is of no more use.
 func (l *lanes) receive(x *lane, c *call) (whole bool, err error) {
-	said, header, n, err := chunkrpc.ReadFrame(x.in)
+	said, header, n, err := chunkrpc.ReadFrame(x.conn.In)
 	switch {
 	case err != nil:
 		return false, err
@@ -201,7 +235,7 @@ func (l *lanes) receive(x *lane, c *call) (whole bool, err error) {
 	if n != len(c.dst) {
 		return false, errs.E(c.op, errs.Corrupt, fmt.Sprintf("%s: %d of %d bytes arrived", l.addr, n, len(c.dst)), nil)
 	}
-	if _, err := io.ReadFull(x.in, c.dst); err != nil {
+	if _, err := io.ReadFull(x.conn.In, c.dst); err != nil {
 		return false, err
 	}
 	return true, nil

@@ -2,21 +2,10 @@ package chunkclient
 
 import (
 	"context"
-	"crypto/tls"
-	"net"
-	"syscall"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkrpc"
-	"agentdrive/chunkserver/internal/blocking"
-)
-
-const (
-	// smallRecord fits a socket's buffer, so sending it does not wait for the server.
-	smallRecord = 64 << 10
-	// pollLimit covers a sync on a fast disk.
-	pollLimit = time.Millisecond
 )
 
 func appendCall(g chunk.Grant, b chunk.Block) *call {
@@ -40,8 +29,8 @@ func (c *Client) StartAppend(timeout time.Duration, g chunk.Grant, b chunk.Block
 		return c.Append(ctx, g, b)
 	}
 	var x *lane
-	if len(b.Data) <= smallRecord {
-		x = c.data.takeForAppend()
+	if len(b.Data) <= chunkrpc.ShortData {
+		x = c.data.takeDetached()
 	}
 	if x == nil {
 		done := make(chan error, 1)
@@ -60,55 +49,14 @@ func (c *Client) StartAppend(timeout time.Duration, g chunk.Grant, b chunk.Block
 			err = x.conn.SetReadDeadline(deadline)
 		}
 		if err == nil {
-			c.pollForReply(x.conn)
+			x.conn.Poll(&c.data.gate, pollLimit)
 			whole, err = c.data.receive(x, request)
 		}
 		if whole && x.conn.SetDeadline(time.Time{}) == nil {
-			c.data.keepForAppends(x)
+			c.data.give(x)
 			return err
 		}
 		x.conn.Close() // the server may have closed it while it was idle
 		return ordinary()
-	}
-}
-
-// takeForAppend returns the connection that is kept for appends, or an idle one that takes
-// its place, or nil.
-func (l *lanes) takeForAppend() (x *lane) {
-	l.mu.Lock()
-	x, l.appends = l.appends, nil
-	l.mu.Unlock()
-	if x != nil {
-		return x
-	}
-	if x = l.takeIdle(); x != nil {
-		x.conn = blocking.Convert(x.conn)
-		x.in.Reset(x.conn)
-	}
-	return x
-}
-
-func (l *lanes) keepForAppends(x *lane) {
-	l.mu.Lock()
-	defer l.mu.Unlock()
-	if l.ctx.Err() != nil || l.appends != nil {
-		x.conn.Close() // as drop does
-		return
-	}
-	l.appends = x
-}
-
-// pollForReply may wait briefly without sleeping, because a wake-up adds to a volume's flush.
-func (c *Client) pollForReply(conn net.Conn) {
-	if secured, ok := conn.(*tls.Conn); ok {
-		conn = secured.NetConn()
-	}
-	socket, ok := conn.(syscall.Conn)
-	if !ok {
-		return
-	}
-	// The caller's read reports a closed connection.
-	if raw, err := socket.SyscallConn(); err == nil {
-		_ = raw.Control(func(fd uintptr) { c.appendGate.AwaitReadable(int(fd), pollLimit) })
 	}
 }

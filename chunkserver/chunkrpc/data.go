@@ -8,7 +8,7 @@ import (
 	"net"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/chunkserver/internal/blocking"
+	"agentdrive/chunkserver/internal/dataconn"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
 )
@@ -37,6 +37,10 @@ const frameStart = 9
 // ReadBuffer lets one system call read a frame with a few pages.
 const ReadBuffer = 16 << 10
 
+// ShortData is the most data of a short call, whose time is mostly that of waking threads. It fits a
+// socket's buffer, so sending it does not wait for the peer.
+const ShortData = 64 << 10
+
 // maxHeader bounds headers: the largest is that of Put, with 64 checksums.
 const maxHeader = 16 << 10
 
@@ -53,9 +57,8 @@ func WriteFrame(conn net.Conn, prefix string, kind Kind, header, payload []byte)
 		return err
 	}
 	out := net.Buffers{b, payload}
-	if vectored, ok := conn.(*blocking.Conn); ok {
-		_, err := vectored.WriteBuffers(out)
-		return err
+	if vectored, ok := conn.(*dataconn.Conn); ok {
+		return vectored.WriteBuffers(out)
 	}
 	_, err := out.WriteTo(conn)
 	return err

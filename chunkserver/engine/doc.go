@@ -9,6 +9,7 @@
 //	DAMAGE        optional: the records that failed to read
 //	TORN          optional, only in write-logs/: ids that were cut after crashes
 //	seg-00000001  segment files of Config.SegmentBytes, numbered from 1
+//	sums-00000001 optional: a cache of page checksums for that segment, see pageSums
 //	write-logs/   optional: a second store, see WithLogs
 //
 // # Segment

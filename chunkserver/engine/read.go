@@ -28,22 +28,37 @@ func (s *Store) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off u
 	if err := chunk.CheckRange(op, id, off, length, it.length); err != nil {
 		return err
 	}
-	lo := off / chunk.SumStride * chunk.SumStride
-	hi := min(uint32(alignUp(int64(off)+int64(length), chunk.SumStride)), it.length)
-	data := dst
-	if hi-lo > length { // checksums cover more than what is asked for
-		buf := strideBuffers.Get().(*[]byte)
-		defer strideBuffers.Put(buf)
-		*buf = slices.Grow((*buf)[:0], int(hi-lo))
-		data = (*buf)[:hi-lo]
+	sums, short := pageSums{&s.cfg, seg, it}, length < chunk.SumStride
+	if short && readAligned(dst, off, page, it.length+page, sums.read) {
+		return nil
 	}
-	if _, err := s.readRecord(seg, it, lo, data); err != nil {
+	readAligned(dst, off, chunk.SumStride, it.length, func(lo uint32, data []byte) bool {
+		if _, err = s.readRecord(seg, it, lo, data); err == nil && short {
+			sums.store(lo, data)
+		}
+		return err == nil
+	})
+	if err != nil {
 		return errs.E(op, errs.Other, "", err)
 	}
-	if hi-lo > length {
-		copy(dst, data[off-lo:])
-	}
 	return nil
+}
+
+// readAligned fills dst from off on, by a read of the whole units around it that ends at limit at most.
+func readAligned(dst []byte, off, unit, limit uint32, read func(lo uint32, data []byte) bool) bool {
+	lo, hi := off/unit*unit, min(uint32(alignUp(int64(off)+int64(len(dst)), int64(unit))), limit)
+	if int(hi-lo) == len(dst) {
+		return read(lo, dst)
+	}
+	buf := strideBuffers.Get().(*[]byte)
+	defer strideBuffers.Put(buf)
+	*buf = slices.Grow((*buf)[:0], int(hi-lo))
+	data := (*buf)[:hi-lo]
+	if !read(lo, data) {
+		return false
+	}
+	copy(dst, data[off-lo:])
+	return true
 }
 
 // pin finds a block and keeps its segment from being recycled until unpin.

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"bufio"
 	"context"
 	"errors"
 	"fmt"
@@ -13,7 +12,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkrpc"
-	"agentdrive/chunkserver/internal/blocking"
+	"agentdrive/chunkserver/internal/dataconn"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc/rpcerr"
 	"agentdrive/internal/wire"
@@ -43,56 +42,48 @@ func (s *Server) ServeData(lis net.Listener) error {
 			conn.Close() // nothing was exchanged
 			continue
 		}
-		s.conns[conn] = true
+		c := dataconn.New(conn, chunkrpc.ReadBuffer)
+		s.conns[c] = true
 		s.talks.Add(1)
 		s.mu.Unlock()
 		go func() {
 			defer s.talks.Done()
-			c := &dataConn{conn: conn, in: bufio.NewReaderSize(conn, chunkrpc.ReadBuffer), idleTime: idleTime}
 			s.talk(c)
 			s.mu.Lock()
-			delete(s.conns, c.conn)
-			if _, dedicated := c.conn.(*blocking.Conn); dedicated {
+			delete(s.conns, c)
+			if c.Detached() {
 				s.dedicated--
 			}
 			s.mu.Unlock()
-			c.conn.Close() // the peer has gone, or will call again
+			c.Close() // the peer has gone, or will call again
 		}()
 	}
 }
 
-// dataConn is the state of a data connection.
-type dataConn struct {
-	conn     net.Conn
-	in       *bufio.Reader
-	idleTime time.Duration
-	appends  int // the latest requests that were all appends
-}
-
 // talk answers the requests of a connection until it ends, or one is malformed.
-func (s *Server) talk(c *dataConn) {
-	for s.answer(c) == nil {
-		if c.appends == busyAppends {
-			c.appends = 0
+func (s *Server) talk(c *dataconn.Conn) {
+	for shortCalls := 0; !c.Detached() || s.releaseIdleThread(c) == nil; {
+		size, err := s.answer(c)
+		if err != nil {
+			return
+		}
+		if shortCalls++; size > chunkrpc.ShortData {
+			shortCalls = 0
+		} else if shortCalls%busyCalls == 0 {
 			s.dedicateThread(c)
 		}
 	}
 }
 
-// answer takes one request and writes its reply. An error is that of the
-// connection, which is of no more use.
-func (s *Server) answer(c *dataConn) error {
-	conn, in := c.conn, c.in
-	if err := conn.SetReadDeadline(time.Now().Add(c.idleTime)); err != nil {
-		return err
+// answer takes one request and writes its reply. It returns the size of their data. An error
+// is that of the connection, which is of no more use.
+func (s *Server) answer(conn *dataconn.Conn) (size int, _ error) {
+	if err := conn.SetReadDeadline(time.Now().Add(idleTime)); err != nil {
+		return 0, err
 	}
-	kind, head, n, err := chunkrpc.ReadFrame(in)
+	kind, head, n, err := chunkrpc.ReadFrame(conn.In)
 	if err != nil {
-		return err
-	}
-	c.appends++
-	if kind != chunkrpc.Append {
-		c.appends = 0
+		return 0, err
 	}
 	var memory requestMemory
 	defer memory.free()
@@ -101,8 +92,8 @@ func (s *Server) answer(c *dataConn) error {
 	switch kind {
 	case chunkrpc.Put, chunkrpc.PutReserve, chunkrpc.Append:
 		block := memory.take(n)
-		if _, err := io.ReadFull(in, block); err != nil {
-			return err
+		if _, err := io.ReadFull(conn.In, block); err != nil {
+			return 0, err
 		}
 		reply, err = s.put(s.ctx, head, block, kind)
 	case chunkrpc.Get:
@@ -110,16 +101,16 @@ func (s *Server) answer(c *dataConn) error {
 	case chunkrpc.Fetch:
 		reply, payload, err = s.fetch(s.ctx, head, &memory)
 	default:
-		return errs.E("chunk.frame", errs.Corrupt, fmt.Sprintf("request of kind %d", kind), nil)
+		return 0, errs.E("chunk.frame", errs.Corrupt, fmt.Sprintf("request of kind %d", kind), nil)
 	}
 	if derr := conn.SetWriteDeadline(time.Now().Add(writeTime)); derr != nil {
-		return derr
+		return 0, derr
 	}
 	if err != nil {
 		r := rpcerr.NewRecord(err)
-		return chunkrpc.WriteFrame(conn, "", chunkrpc.Failed, chunkrpc.Encode(&r), nil)
+		return n, chunkrpc.WriteFrame(conn, "", chunkrpc.Failed, chunkrpc.Encode(&r), nil)
 	}
-	return chunkrpc.WriteFrame(conn, "", chunkrpc.Done, chunkrpc.Encode(reply), payload)
+	return n + len(payload), chunkrpc.WriteFrame(conn, "", chunkrpc.Done, chunkrpc.Encode(reply), payload)
 }
 
 // rooms are buffers of block data, by size: allocating them for each request

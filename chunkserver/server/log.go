@@ -4,37 +4,10 @@ import (
 	"context"
 	"encoding/binary"
 	"sync"
-	"time"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/chunkserver/internal/blocking"
 	"agentdrive/internal/errs"
 )
-
-const (
-	// After busyAppends in a row, a connection gets a thread of its own until it is idle.
-	busyAppends       = 32
-	dedicatedIdleTime = 2 * time.Second
-	// maxDedicated is low because each may occupy a slot of the scheduler. With more busy logs,
-	// the network poller seldom sleeps and so costs little.
-	maxDedicated = 2
-)
-
-// dedicateThread takes a connection out of the network poller, if few others are.
-func (s *Server) dedicateThread(c *dataConn) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed || s.dedicated == maxDedicated || c.in.Buffered() > 0 {
-		return
-	}
-	if converted := blocking.Convert(c.conn); converted != c.conn {
-		delete(s.conns, c.conn)
-		s.conns[converted] = true
-		s.dedicated++
-		c.conn, c.idleTime = converted, dedicatedIdleTime
-		c.in.Reset(converted)
-	}
-}
 
 // logLocks order the appends to a write log with its seal. A lock is held across the
 // sync, and there are enough for logs to seldom share one.

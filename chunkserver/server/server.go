@@ -11,7 +11,6 @@ import (
 	"context"
 	"errors"
 	"log/slog"
-	"net"
 	"sync"
 	"time"
 
@@ -20,6 +19,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/chunkserver/chunkrpc"
+	"agentdrive/chunkserver/internal/dataconn"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
@@ -76,8 +76,8 @@ type Server struct {
 
 	mu        sync.Mutex // guards the fields below; leaf
 	peers     map[string]*chunkclient.Client
-	conns     map[net.Conn]bool // data connections
-	dedicated int               // those of conns that have a thread of their own
+	conns     map[*dataconn.Conn]bool // data connections
+	dedicated int                     // those of conns that have a thread of their own
 	closed    bool
 }
 
@@ -106,7 +106,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{store: store, cfg: cfg, witness: witness, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
-		peers: map[string]*chunkclient.Client{}, conns: map[net.Conn]bool{}}
+		peers: map[string]*chunkclient.Client{}, conns: map[*dataconn.Conn]bool{}}
 	s.uploads, s.provisional.s = newUploads(s), s
 	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())

@@ -81,6 +81,13 @@ func (c *Call) Blocks() {
 	}
 }
 
+// BlocksBriefly is Blocks for a wait that is usually as short as one read of a disk.
+func (c *Call) BlocksBriefly() {
+	if c != nil && c.conn != nil {
+		c.conn.dev.BlockingBriefly()
+	}
+}
+
 // Answered reports that the answer is decided. The Backend calls it at that
 // moment, under the lock that orders answers with Notifier.Invalidate. A later
 // invalidation is carried out only after the reply has been written; an earlier

@@ -62,15 +62,17 @@ func (d *device) await() {
 	if d.raw == nil {
 		return
 	}
-	ready := func(wait int) bool {
-		n, err := unix.Poll([]unix.PollFd{{Fd: int32(d.fd), Events: unix.POLLIN}}, wait)
-		return n > 0 || err != nil && !errors.Is(err, unix.EINTR)
-	}
-	if ready(linger) {
+	if d.readable(linger) {
 		return
 	}
 	// An error means that the device was closed: read says so, too.
-	_ = d.raw.Read(func(uintptr) bool { return ready(0) })
+	_ = d.raw.Read(func(uintptr) bool { return d.readable(0) })
+}
+
+// readable reports whether a read would return within some milliseconds.
+func (d *device) readable(wait int) bool {
+	n, err := unix.Poll([]unix.PollFd{{Fd: int32(d.fd), Events: unix.POLLIN}}, wait)
+	return n > 0 || err != nil && !errors.Is(err, unix.EINTR)
 }
 
 // newDevice takes fd over, also on error.

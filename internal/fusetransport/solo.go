@@ -19,6 +19,7 @@ type solo struct {
 
 	thread   uint32
 	streak   int
+	repeats  int // of thread, even with anyThread
 	requests uint64
 	watchdog *time.Timer
 	armed    bool
@@ -30,11 +31,14 @@ func (s *solo) active() bool { return s.streak >= soloAfter }
 // note counts a request. Thread 0 is the kernel itself.
 func (s *solo) note(thread uint32, quick bool) {
 	s.requests++
+	s.repeats++
+	other := thread != 0 && thread != s.thread
+	if other {
+		s.thread, s.repeats = thread, 0
+	}
 	switch {
-	case !quick:
+	case !quick, other && !s.anyThread:
 		s.streak = 0
-	case thread != 0 && thread != s.thread && !s.anyThread:
-		s.thread, s.streak = thread, 0
 	case thread != 0 && !s.active():
 		s.streak++
 	}
@@ -75,4 +79,11 @@ func (p *readers) blocking() {
 	defer p.mu.Unlock()
 	p.solo.streak = 0
 	p.ensureReaderLocked()
+}
+
+// hasOneCaller reports whether the latest requests all came from one thread.
+func (p *readers) hasOneCaller() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.solo.repeats >= soloAfter
 }

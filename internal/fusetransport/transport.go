@@ -87,6 +87,13 @@ func (c *Conn) Start(h Handler) { c.readers.start(h) }
 // behind it.
 func (c *Conn) Blocking() { c.readers.blocking() }
 
+// BlockingBriefly is Blocking, unless no other request is likely to arrive during a short wait.
+func (c *Conn) BlockingBriefly() {
+	if !c.readers.hasOneCaller() || c.dev.readable(0) {
+		c.readers.blocking()
+	}
+}
+
 // FD is the descriptor to which notifications are written.
 func (c *Conn) FD() int { return c.dev.fd }
 

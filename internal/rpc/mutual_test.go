@@ -34,7 +34,7 @@ func TestDialMutualSetsPeerTimeout(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer conn.Close()
-	raw, err := conn.(*tls.Conn).NetConn().(*net.TCPConn).SyscallConn()
+	raw, err := conn.(*tls.Conn).NetConn().(*Socket).Conn.(*net.TCPConn).SyscallConn()
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -343,10 +343,12 @@ func (m *Mux) meet(conn net.Conn) (*prefixConn, error) {
 		c.prefix = start
 		switch {
 		case m.tls != nil && start[0] == tlsStart && c.Conn == conn:
-			t := tls.Server(&prefixConn{Conn: conn, prefix: start}, m.tls)
+			socket := &Socket{&prefixConn{Conn: conn, prefix: start}}
+			t := tls.Server(socket, m.tls)
 			if err := t.Handshake(); err != nil {
 				return nil, errs.E("rpc.mux", errs.Other, "TLS", err)
 			}
+			socket.Conn = conn // the prefix has been read
 			certs := t.ConnectionState().PeerCertificates
 			c.Conn, c.holdsKey, open = t, len(certs) > 0 && signedBy(certs[0], m.cfg.Key.Identities()), true
 		case m.cfg.Key != nil && string(start) == keyMagic && open && !c.holdsKey:

@@ -98,7 +98,7 @@ func (s Secured) encrypt(ctx context.Context, conn net.Conn) (net.Conn, error) {
 	if s.Key != nil {
 		cfg.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) { return certificate(s.Key) }
 	}
-	t := tls.Client(conn, cfg)
+	t := tls.Client(&Socket{conn}, cfg)
 	if err := t.HandshakeContext(ctx); err != nil {
 		if errs.KindOf(err) != errs.Other {
 			return nil, err
@@ -187,3 +187,6 @@ func greeting(nonces []byte, at net.Addr) []byte {
 	}
 	return said
 }
+
+// Socket is the connection beneath TLS. Whoever owns the TLS connection may replace Conn between calls.
+type Socket struct{ net.Conn }

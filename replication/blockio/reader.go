@@ -124,12 +124,29 @@ func (r *Reader) read(ctx context.Context, members []chunk.ServerID, u *get) err
 		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s has no members", u.id), nil)
 	}
 	inner, cancel := context.WithCancel(ctx)
+	defer cancel()
 	u.r, u.ctx, u.waiting, u.answers = r, inner, r.order(members), make(chan answer, len(members))
+	// The first member is asked on the caller's goroutine, because waking another takes as long as a fast read.
+	first, _, patience := u.next()
+	hedged := make(chan error, 1)
+	hedge := time.AfterFunc(patience, func() { hedged <- u.await(ctx, cancel, u.ask()) })
+	a := u.call(first, u.dst)
+	hedging := !hedge.Stop()
+	if !hedging && a.err == nil {
+		return nil
+	}
+	if u.answers <- a; hedging {
+		return <-hedged
+	}
+	return u.await(ctx, cancel, never)
+}
+
+// await takes the answers, and asks further members when one fails or patience ends. cancel ends u.ctx.
+func (u *get) await(ctx context.Context, cancel func(), patience time.Duration) error {
 	defer func() {
 		cancel() // those still asked stop
 		u.settle()
 	}()
-	patience := u.ask()
 	for {
 		timer := time.NewTimer(patience)
 		select {
@@ -138,6 +155,9 @@ func (r *Reader) read(ctx context.Context, members []chunk.ServerID, u *get) err
 			inPlace := a.member == u.writer
 			if inPlace {
 				u.writer = 0
+			}
+			if a.err != nil && ctx.Err() != nil {
+				return chunk.Ended("block.get", ctx)
 			}
 			if done, err := u.take(a); done {
 				if err == nil && !inPlace {
@@ -158,7 +178,7 @@ func (r *Reader) read(ctx context.Context, members []chunk.ServerID, u *get) err
 			patience = u.ask()
 		case <-ctx.Done():
 			timer.Stop()
-			return chunk.Ended(op, ctx)
+			return chunk.Ended("block.get", ctx)
 		}
 	}
 }
@@ -207,29 +227,30 @@ func (u *get) ask() time.Duration {
 	if len(u.waiting) == 0 {
 		return never
 	}
-	id := u.waiting[0]
+	id, dst, patience := u.next()
+	go func() { u.answers <- u.call(id, dst) }()
+	return patience
+}
+
+// next counts the next member as asked. It returns the memory for its answer, and how long to wait for that.
+func (u *get) next() (id chunk.ServerID, dst []byte, patience time.Duration) {
+	id, dst = u.waiting[0], u.dst
 	u.waiting = u.waiting[1:]
 	u.asked = append(u.asked, id)
 	u.r.members.start(id)
-	dst := u.dst
 	if u.writer == 0 {
 		u.writer = id
 	} else {
 		dst = make([]byte, len(dst))
 	}
-	if len(u.waiting) == 0 && len(u.asked) == 1 { // nobody else will be heard
-		u.answers <- u.call(id, dst)
-		return never
-	}
-	go func() { u.answers <- u.call(id, dst) }()
-	if len(u.waiting) == 0 {
-		return never
-	}
 	patience, known := u.r.members.patience(id)
-	if !known {
-		return u.r.cfg.HedgeMax
+	switch {
+	case len(u.waiting) == 0:
+		return id, dst, never
+	case !known:
+		return id, dst, u.r.cfg.HedgeMax
 	}
-	return min(max(patience, u.r.cfg.HedgeMin), u.r.cfg.HedgeMax)
+	return id, dst, min(max(patience, u.r.cfg.HedgeMin), u.r.cfg.HedgeMax)
 }
 
 func (u *get) call(id chunk.ServerID, dst []byte) answer {

@@ -1,7 +1,4 @@
-// Package blocking takes a socket out of Go's network poller. For each exchange, the poller
-// wakes two or three threads that have nothing to do, which a volume's flush cannot afford.
-// The price is a thread for each goroutine that waits.
-package blocking
+package dataconn
 
 import (
 	"cmp"
@@ -14,8 +11,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Conn is a connection whose calls wait in the kernel. Only Close may be called concurrently.
-type Conn struct {
+// blockingConn is a connection whose calls wait in the kernel. Only Close may be called concurrently.
+type blockingConn struct {
 	net.Conn // closed; it provides the addresses
 	file     *os.File
 	raw      syscall.RawConn
@@ -23,9 +20,9 @@ type Conn struct {
 	readDeadline, writeDeadline time.Time
 }
 
-// Convert replaces a plain socket with a Conn, and closes the original. If that is not
-// possible, as with TLS, it returns the original.
-func Convert(conn net.Conn) net.Conn {
+// toBlocking replaces a plain socket with a blockingConn, and closes the original. If that is not
+// possible, it returns the original.
+func toBlocking(conn net.Conn) net.Conn {
 	switch conn.(type) {
 	case *net.UnixConn, *net.TCPConn:
 	default:
@@ -42,13 +39,22 @@ func Convert(conn net.Conn) net.Conn {
 	// These cannot fail on an open descriptor. NewFile gives only non-blocking ones to the poller.
 	_ = conn.Close()
 	_ = unix.SetNonblock(fd, false)
-	c := &Conn{Conn: conn, file: os.NewFile(uintptr(fd), "socket")}
+	c := &blockingConn{Conn: conn, file: os.NewFile(uintptr(fd), "socket")}
 	c.raw, _ = c.file.SyscallConn()
 	return c
 }
 
+// toPolled is the inverse of toBlocking.
+func (c *blockingConn) toPolled() (net.Conn, error) {
+	conn, err := net.FileConn(c.file)
+	if err == nil {
+		_ = c.file.Close() // conn has a copy of the descriptor
+	}
+	return conn, err
+}
+
 // retry repeats a call that does not block, and waits for event in between.
-func (c *Conn) retry(event int16, deadline time.Time, call func(fd int) error) (err error) {
+func (c *blockingConn) retry(event int16, deadline time.Time, call func(fd int) error) (err error) {
 	closed := c.raw.Control(func(fd uintptr) {
 		for err = call(int(fd)); err == unix.EAGAIN; err = call(int(fd)) {
 			var timeout *unix.Timespec
@@ -67,7 +73,7 @@ func (c *Conn) retry(event int16, deadline time.Time, call func(fd int) error) (
 }
 
 // Read implements net.Conn.
-func (c *Conn) Read(p []byte) (n int, err error) {
+func (c *blockingConn) Read(p []byte) (n int, err error) {
 	err = c.retry(unix.POLLIN, c.readDeadline, func(fd int) (err error) {
 		n, _, err = unix.Recvfrom(fd, p, unix.MSG_DONTWAIT)
 		return err
@@ -79,10 +85,10 @@ func (c *Conn) Read(p []byte) (n int, err error) {
 }
 
 // Write implements net.Conn.
-func (c *Conn) Write(p []byte) (int, error) { return c.WriteBuffers(net.Buffers{p}) }
+func (c *blockingConn) Write(p []byte) (int, error) { return c.writeBuffers(net.Buffers{p}) }
 
-// WriteBuffers writes all buffers, with one system call if they fit the socket. It changes the list.
-func (c *Conn) WriteBuffers(buffers net.Buffers) (n int, err error) {
+// writeBuffers writes all buffers, with one system call if they fit the socket. It changes the list.
+func (c *blockingConn) writeBuffers(buffers net.Buffers) (n int, err error) {
 	err = c.retry(unix.POLLOUT, c.writeDeadline, func(fd int) error {
 		sent, err := unix.SendmsgBuffers(fd, buffers, nil, nil, unix.MSG_DONTWAIT|unix.MSG_NOSIGNAL)
 		if err != nil {
@@ -101,29 +107,26 @@ func (c *Conn) WriteBuffers(buffers net.Buffers) (n int, err error) {
 }
 
 // Close also ends a call that is waiting.
-func (c *Conn) Close() error {
+func (c *blockingConn) Close() error {
 	// The peer may have gone already.
 	_ = c.raw.Control(func(fd uintptr) { _ = unix.Shutdown(int(fd), unix.SHUT_RDWR) })
 	return c.file.Close()
 }
 
-// SyscallConn implements syscall.Conn.
-func (c *Conn) SyscallConn() (syscall.RawConn, error) { return c.raw, nil }
-
 // SetDeadline applies to later calls.
-func (c *Conn) SetDeadline(t time.Time) error {
+func (c *blockingConn) SetDeadline(t time.Time) error {
 	c.readDeadline, c.writeDeadline = t, t
 	return nil
 }
 
 // SetReadDeadline applies to later calls.
-func (c *Conn) SetReadDeadline(t time.Time) error {
+func (c *blockingConn) SetReadDeadline(t time.Time) error {
 	c.readDeadline = t
 	return nil
 }
 
 // SetWriteDeadline applies to later calls.
-func (c *Conn) SetWriteDeadline(t time.Time) error {
+func (c *blockingConn) SetWriteDeadline(t time.Time) error {
 	c.writeDeadline = t
 	return nil
 }

@@ -1,4 +1,4 @@
-package blocking
+package dataconn
 
 import (
 	"bytes"
@@ -11,17 +11,17 @@ import (
 	"time"
 )
 
-func pair(t *testing.T) (a, b *Conn) {
+func pair(t *testing.T) (a, b *blockingConn) {
 	listener, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
 	}
 	defer listener.Close()
-	convert := func(conn net.Conn, err error) *Conn {
+	convert := func(conn net.Conn, err error) *blockingConn {
 		if err != nil {
 			t.Fatal(err)
 		}
-		converted := Convert(conn).(*Conn)
+		converted := toBlocking(conn).(*blockingConn)
 		t.Cleanup(func() { converted.Close() })
 		return converted
 	}
@@ -34,7 +34,7 @@ func TestWriteLargerThanSocket(t *testing.T) {
 	rand.Read(want)
 	go func() {
 		defer a.Close()
-		if n, err := a.WriteBuffers(net.Buffers{want[:9], nil, want[9 : 7<<20], want[7<<20:]}); n != len(want) || err != nil {
+		if n, err := a.writeBuffers(net.Buffers{want[:9], nil, want[9 : 7<<20], want[7<<20:]}); n != len(want) || err != nil {
 			t.Errorf("wrote %d bytes: %v", n, err)
 		}
 	}()

@@ -1,0 +1,64 @@
+package dataconn
+
+import (
+	"bytes"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"io"
+	"net"
+	"net/http/httptest"
+	"os"
+	"testing"
+	"time"
+
+	"agentdrive/internal/rpc"
+)
+
+// The bytes are the same whether or not a connection is detached, also after a read has timed out.
+func TestDetachAndAttach(t *testing.T) {
+	web := httptest.NewTLSServer(nil) // for its certificate
+	web.Close()
+	for _, secured := range []bool{false, true} {
+		a, b := pair(t)
+		var client, server net.Conn
+		var errClient, errServer error
+		client, errClient = a.toPolled()
+		server, errServer = b.toPolled()
+		if errClient != nil || errServer != nil {
+			t.Fatal(errClient, errServer)
+		}
+		if secured {
+			client, server = tls.Client(&rpc.Socket{Conn: client}, &tls.Config{InsecureSkipVerify: true}), tls.Server(&rpc.Socket{Conn: server}, web.TLS)
+		}
+		from, to := New(client, 4096), New(server, 4096)
+		transfer := func(size int) {
+			want, got := make([]byte, size), make([]byte, size)
+			rand.Read(want)
+			sent := make(chan error)
+			go func() { sent <- from.WriteBuffers(net.Buffers{want[:9], want[9:]}) }()
+			_, err := io.ReadFull(to.In, got)
+			if err = errors.Join(err, <-sent, to.SetDeadline(time.Now())); err != nil || !bytes.Equal(got, want) {
+				t.Fatalf("TLS %v: %d bytes differ: %v", secured, size, err)
+			}
+			if _, err := to.In.Peek(1); !errors.Is(err, os.ErrDeadlineExceeded) || to.SetDeadline(time.Time{}) != nil {
+				t.Fatalf("TLS %v: reading nothing: %v", secured, err)
+			}
+		}
+		for _, size := range []int{100, 3*gatherSize + 1} {
+			transfer(size)
+			if !from.Detach() || !to.Detach() {
+				t.Fatalf("TLS %v: cannot detach", secured)
+			}
+			transfer(size)
+			if err := errors.Join(from.Attach(), to.Attach()); err != nil || to.Detached() {
+				t.Fatalf("TLS %v: cannot attach: %v", secured, err)
+			}
+		}
+		from.Close()
+		if _, err := to.In.Peek(1); err != io.EOF {
+			t.Errorf("TLS %v: after Close: %v", secured, err)
+		}
+		to.Close()
+	}
+}
