@@ -21,15 +21,18 @@ func TestDetachAndAttach(t *testing.T) {
 	web.Close()
 	for _, secured := range []bool{false, true} {
 		a, b := pair(t)
-		var client, server net.Conn
-		var errClient, errServer error
-		client, errClient = a.toPolled()
-		server, errServer = b.toPolled()
+		client, errClient := a.toPolled()
+		server, errServer := b.toPolled()
 		if errClient != nil || errServer != nil {
 			t.Fatal(errClient, errServer)
 		}
 		if secured {
 			client, server = tls.Client(&rpc.Socket{Conn: client}, &tls.Config{InsecureSkipVerify: true}), tls.Server(&rpc.Socket{Conn: server}, web.TLS)
+			served := make(chan error)
+			go func() { served <- server.(*tls.Conn).Handshake() }()
+			if err := errors.Join(client.(*tls.Conn).Handshake(), <-served); err != nil {
+				t.Fatal(err)
+			}
 		}
 		from, to := New(client, 4096), New(server, 4096)
 		transfer := func(size int) {
