@@ -48,8 +48,9 @@ func BenchmarkCapacity(b *testing.B) {
 	defer stop()
 	cfg := &Config{Runs: 1, Duration: 10 * time.Second}
 	env := newBenchEnvironment(b, cfg)
-	servers, err := env.startSeparate("cluster", freeAddresses(b, 9), nil, nil)
+	servers, err := env.startSeparate("cluster", 3, freeAddresses(b, 9), nil, nil)
 	must(b, err)
+	servers.patience = 10 * time.Minute
 	key, err := trust.Load(servers.keyFile())
 	must(b, err)
 	r := &runner{cfg: cfg, report: newReport(cfg)}

@@ -17,19 +17,41 @@ var jobFiles embed.FS
 
 func fioJobs(t *trial) {
 	t.fio("seq-write", Metric{Name: "sequential write + fsync", Unit: "MiB/s", durable: true})
-	if t.remount() {
-		t.fio("seq-read", Metric{Name: "fresh mount: sequential read", Unit: "MiB/s"})
-		t.coldRandomReads()
+	if t.coldReads() {
 		t.remount() // direct I/O bypasses only the kernel's cache, not that of a daemon
 	}
 	t.fio("rand-read-direct", ops("4 KiB random read, direct, depth 16"))
 	if !t.target.volatile {
-		t.settle()
-		t.fio("rand-write-fsync", durableOps("4 KiB random write + fsync"))
+		t.syncedWrites()
 		t.fio("rand-write-direct", durableOps("4 KiB random write, direct, depth 16"))
 		t.settle()
 		write64K(t)
 	}
+}
+
+func coldRead(t *trial) {
+	t.runFio("seq-write", "")
+	t.coldReads()
+}
+
+func fsync4K(t *trial) {
+	t.runFio("seq-write", "")
+	t.syncedWrites()
+}
+
+// coldReads measures reads of fio's file on fresh mounts, and reports whether the target allows that.
+func (t *trial) coldReads() bool {
+	if !t.remount() {
+		return false
+	}
+	t.fio("seq-read", Metric{Name: "fresh mount: sequential read", Unit: "MiB/s"})
+	t.coldRandomReads()
+	return true
+}
+
+func (t *trial) syncedWrites() {
+	t.settle()
+	t.fio("rand-write-fsync", durableOps("4 KiB random write + fsync"))
 }
 
 func write64K(t *trial) {
@@ -73,7 +95,9 @@ func (t *trial) readRegions(regions int, offset int64) error {
 }
 
 // fio runs one job file and records the rate that fio reports.
-func (t *trial) fio(job string, m Metric) {
+func (t *trial) fio(job string, m Metric) { t.record(m, t.runFio(job, m.Unit)) }
+
+func (t *trial) runFio(job, unit string) Sample {
 	var result struct {
 		Jobs [1]struct {
 			Read, Write struct {
@@ -104,8 +128,8 @@ func (t *trial) fio(job string, m Metric) {
 	})
 	j := result.Jobs[0]
 	s.Value = j.Read.IOPS + j.Write.IOPS
-	if m.Unit == "MiB/s" {
+	if unit == "MiB/s" {
 		s.Value = (j.Read.Bytes + j.Write.Bytes) / (1 << 20)
 	}
-	t.record(m, s)
+	return s
 }

@@ -40,6 +40,8 @@ type Config struct {
 	// whose servers and mounts run Programs["old"].
 	Programs map[string]string
 
+	Delay time.Duration // added to each round trip of the remote targets
+
 	FleetMounts []int // numbers of mounts in the fleet workload; empty for 4, 16, 64 and 128
 
 	Files     int           // size of the metadata workloads and of the generated tree
@@ -110,6 +112,12 @@ func (c *Config) validate() error {
 }
 
 func (c *Config) validateTargets() error {
+	if c.Delay < 0 || c.Delay > 100*time.Millisecond {
+		return usage("use a --delay from 0 to 100ms", "a delay of %v is out of range", c.Delay)
+	}
+	if c.Delay > 0 && !slices.ContainsFunc(c.Targets, isRemote) {
+		return usage("add --targets remote or --targets remote3", "--delay applies only to the remote targets")
+	}
 	used := map[string]bool{}
 	for _, name := range c.Targets {
 		kind, program, other := strings.Cut(name, "@")

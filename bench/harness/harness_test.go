@@ -118,6 +118,8 @@ func TestBadSettings(t *testing.T) {
 		"16 mounts":        func(c *Config) { c.Dirs[0].Peer, c.Workloads = c.Dirs[0].Path, []string{"sharing16"} },
 		"128 mounts":       func(c *Config) { c.Workloads = []string{"fleet"} },
 		"applies only":     func(c *Config) { c.FleetMounts = []int{2} },
+		"remote targets":   func(c *Config) { c.Delay = time.Millisecond },
+		"out of range":     func(c *Config) { c.Delay = -1 },
 		"unknown program":  func(c *Config) { c.Targets = []string{"drive@old"} },
 		"no target uses":   func(c *Config) { c.Programs = map[string]string{"old": "/bin/sh"} },
 		"no such file": func(c *Config) {

@@ -85,7 +85,7 @@ func (r *Report) addTable(title string, columns []string) *Table {
 
 // chooseReferences compares a target with the same target under other programs, and every column
 // with ext4. Without either, the reference is the last column. All but volumes are also compared
-// with the limit.
+// with the limit and the round trip.
 func (t *Table) chooseReferences() {
 	for _, column := range t.Columns {
 		if kind := kindOf(column); kind != column && slices.Contains(t.Columns, kind) {
@@ -102,8 +102,10 @@ func (t *Table) chooseReferences() {
 		if column == reference || column == "limit" {
 			continue
 		}
-		if reference != "limit" && slices.Contains(t.Columns, "limit") && !strings.HasPrefix(column, "volume") {
-			t.Ratios = append(t.Ratios, Ratio{column, "limit"})
+		for _, other := range []string{"limit", roundTripTarget} {
+			if other != reference && other != column && slices.Contains(t.Columns, other) && !strings.Contains(column, "volume") {
+				t.Ratios = append(t.Ratios, Ratio{column, other})
+			}
 		}
 		t.Ratios = append(t.Ratios, Ratio{column, reference})
 	}

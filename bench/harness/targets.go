@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -11,7 +10,6 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"syscall"
 
 	"golang.org/x/sys/unix"
 )
@@ -25,8 +23,14 @@ const historyTarget = "history3"
 
 // TargetNames lists the targets that the harness can set up by itself.
 func TargetNames() []string {
-	return []string{"drive", "drive3", untrustedTarget, guestTarget, historyTarget, "volume", "volume3", "limit", "ext4"}
+	return []string{
+		"drive", "drive3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3",
+		"volume", "volume3", "remotevolume", "remotevolume3", roundTripTarget, "limit", "ext4",
+	}
 }
+
+// isRemote reports whether the client of a built-in target is in another network namespace than its servers.
+func isRemote(name string) bool { return strings.HasPrefix(name, "remote") }
 
 // kindOf returns the name of a built-in target without that of its program.
 func kindOf(name string) string {
@@ -36,7 +40,7 @@ func kindOf(name string) string {
 
 // hasClusterKey reports whether a built-in target is a drive that is mounted with the cluster key.
 func hasClusterKey(name string) bool {
-	return slices.Contains([]string{"drive", "drive3", historyTarget}, kindOf(name))
+	return slices.Contains([]string{"drive", "drive3", historyTarget, "remote", "remote3"}, kindOf(name))
 }
 
 // hasToken reports whether a built-in target is a drive that is mounted with an untrusted token.
@@ -61,7 +65,7 @@ type target struct {
 	peers       []string     // further mounts; those of a built-in drive are mounted on demand
 	cluster     *cluster     // of a built-in drive
 	remount     func() error // nil if the caches cannot be emptied
-	caveat      string       // how remount falls short of a fresh mount
+	caveat      string       // what a reader of the fresh-mount results should know
 	processMark string       // path that identifies the serving processes
 	volatile    bool         // fsync does nothing
 	temporary   bool         // removed as a whole at the end
@@ -134,10 +138,12 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 		e.cfg.Progress("setting up " + name)
 		t := &target{name: name, dir: filepath.Join(e.dir, name), temporary: true}
 		switch kindOf(name) {
-		case "drive", "drive3", untrustedTarget, guestTarget, historyTarget:
+		case "drive", "drive3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3":
 			err = e.setUpDrive(t)
-		case "volume", "volume3":
+		case "volume", "volume3", "remotevolume", "remotevolume3":
 			err = e.setUpVolume(t)
+		case roundTripTarget:
+			err = e.setUpRoundTrip(t)
 		case "limit":
 			err = e.setUpLimit(t)
 		case "ext4":
@@ -223,20 +229,9 @@ func (e *environment) setUpLimit(t *target) error {
 	if err := os.Mkdir(t.dir, 0o755); err != nil {
 		return err
 	}
-	var stderr bytes.Buffer
-	cmd := command(context.Background(), e.cfg.programOf(t.name), LimitCommand, t.dir)
-	cmd.Stderr, cmd.SysProcAttr.Pdeathsig = &stderr, syscall.SIGTERM
-	stdout, err := cmd.StdoutPipe()
-	if err != nil {
+	if err := e.startHelper(command(context.Background(), e.cfg.programOf(t.name), LimitCommand, t.dir)); err != nil {
 		return err
 	}
-	if err := cmd.Start(); err != nil {
-		return err
-	}
-	if _, err := bufio.NewReader(stdout).ReadString('\n'); err != nil {
-		return fmt.Errorf("%w: %s", cmp.Or(cmd.Wait(), err), &stderr)
-	}
-	e.undo = append(e.undo, func() error { return errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()) })
 	t.volatile, t.processMark = true, t.dir
 	// Remounting makes the kernel drop this filesystem's dentries, inodes and pages.
 	t.remount = func() error {
@@ -248,6 +243,7 @@ func (e *environment) setUpLimit(t *target) error {
 // cluster is a local cluster with one drive or volume, named "bench".
 type cluster struct {
 	program, data string
+	files         string   // holds data and the files of the servers
 	prefix        []string // a command that runs the program; may be empty
 	mountFlags    []string
 }
@@ -265,21 +261,35 @@ func (c *cluster) mountCommand(dir string) []string {
 func (c *cluster) mount(dir string) error   { return c.run(c.mountCommand(dir)...) }
 func (c *cluster) unmount(dir string) error { return c.run("umount", dir) }
 
+// mountDataDir mounts the filesystem of the clusters' data, unless that is done.
+func (e *environment) mountDataDir() error {
+	if e.dataDir != "" {
+		return nil
+	}
+	e.dataDir = filepath.Join(e.dir, "data")
+	_, err := e.mountExt4(e.dataDir)
+	return err
+}
+
 // startCluster starts a cluster for t alone: three nodes if its kind ends in 3.
-func (e *environment) startCluster(t *target) (*cluster, error) {
-	if e.dataDir == "" {
-		e.dataDir = filepath.Join(e.dir, "data")
-		if _, err := e.mountExt4(e.dataDir); err != nil {
-			return nil, err
-		}
+func (e *environment) startCluster(t *target) (c *cluster, err error) {
+	if err := e.mountDataDir(); err != nil {
+		return nil, err
 	}
-	c, nodes := &cluster{program: e.cfg.programOf(t.name), data: filepath.Join(e.dataDir, t.name)}, "1"
+	nodes := 1
 	if strings.HasSuffix(kindOf(t.name), "3") {
-		nodes = "3"
+		nodes = 3
 	}
-	t.processMark = c.data
+	t.processMark = filepath.Join(e.dataDir, t.name)
+	if isRemote(t.name) {
+		if c, err = e.startRemote(t, nodes); err == nil {
+			e.undo = append(e.undo, func() error { return c.run("down", "--force") })
+		}
+		return c, err
+	}
+	c = &cluster{program: e.cfg.programOf(t.name), data: t.processMark, files: t.processMark}
 	e.undo = append(e.undo, func() error { return c.run("down", "--force") })
-	return c, c.run("up", "--detach", "--no-controlplane", "--nodes", nodes)
+	return c, c.run("up", "--detach", "--no-controlplane", "--nodes", fmt.Sprint(nodes))
 }
 
 // reattach returns a function that detaches, evicts the servers' files from the
@@ -289,7 +299,7 @@ func (c *cluster) reattach(detach, attach []string) func() error {
 		if err := c.run(detach...); err != nil {
 			return err
 		}
-		return errors.Join(evictFiles(c.data), c.run(attach...))
+		return errors.Join(evictFiles(c.files), c.run(attach...))
 	}
 }
 

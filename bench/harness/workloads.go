@@ -37,6 +37,8 @@ const manyPeers = 15
 var workloads = []workload{
 	{name: "fio", run: fioJobs, programs: []string{"fio"}},
 	{name: "write64k", run: write64K, programs: []string{"fio"}, durable: true, ifNamed: true},
+	{name: "coldread", run: coldRead, programs: []string{"fio"}, ifNamed: true},
+	{name: "fsync4k", run: fsync4K, programs: []string{"fio"}, durable: true, ifNamed: true},
 	{name: "metadata", run: metadata},
 	{name: "tree", run: sourceTree, programs: []string{"tar", "grep", "find"}, prepare: (*sources).makeLargeArchive},
 	{name: "git", run: git, programs: []string{"tar", "git"}, prepare: (*sources).makeRepository},

@@ -24,7 +24,7 @@ type benchOptions struct {
 	growthFiles, fleetMounts, scratch, html string
 	runs, files                             int
 	size                                    *uint64
-	duration                                time.Duration
+	duration, delay                         time.Duration
 	quick, sandboxes                        bool
 
 	workloadsGiven, runsGiven, filesGiven, durationGiven bool
@@ -51,7 +51,7 @@ func benchCommands(in *Input) []*Command {
 		},
 		{
 			Name: "workloads", To: stringVar(&o.workloads), Given: &o.workloadsGiven, Value: "LIST",
-			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but write64k, fleet and fairness)",
+			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but write64k, coldread, fsync4k, fleet and fairness)",
 		},
 		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
 		{
@@ -60,6 +60,7 @@ func benchCommands(in *Input) []*Command {
 		},
 		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of fio's file (default: 256MiB)"},
 		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "1s", Help: "length of each time-based measurement"},
+		{Name: "delay", To: durationVar(&o.delay), Value: "TIME", Help: "add this to each network round trip of the remote targets"},
 		{Name: "tree", To: stringVar(&o.tree), Given: &o.treeGiven, Value: "DIR", Help: "use this source tree instead of a generated one"},
 		{Name: "quick", To: boolVar(&o.quick), Help: "change the defaults to --runs 1 --files 300 --size 32MiB --duration 300ms"},
 		{Name: "fleet-mounts", To: stringVar(&o.fleetMounts), Value: "LIST", Help: "numbers of mounts in the fleet workload (default: 4,16,64,128)"},
@@ -90,6 +91,12 @@ removes them afterwards. This requires root. Existing clusters are not touched, 
 		Args: []Arg{{Name: "DIR", Help: "the mount point"}},
 		Run: func(ctx context.Context, a *App, in *Input) error {
 			return memfs.Serve(ctx, in.Args[0], func() { _ = a.print("ready\n") })
+		},
+	}, {
+		Name: harness.HelperCommand, Hidden: true, Summary: "run a process that serves a target of bench",
+		Args: []Arg{{Name: "ARG", Help: "the role and its arguments", Many: true}},
+		Run: func(ctx context.Context, a *App, in *Input) error {
+			return harness.RunHelper(ctx, in.Args, func() { _ = a.print("ready\n") })
 		},
 	}}
 }
@@ -143,7 +150,7 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 	cfg = harness.Config{
 		Scratch: o.scratch, Tree: o.tree,
 		Targets: commaList(o.targets), Workloads: commaList(o.workloads),
-		Runs: o.runs, Files: o.files, FileSize: *cmp.Or(o.size, &size), Duration: o.duration, Sandboxes: o.sandboxes,
+		Runs: o.runs, Files: o.files, FileSize: *cmp.Or(o.size, &size), Duration: o.duration, Sandboxes: o.sandboxes, Delay: o.delay,
 	}
 	if !o.quick && !o.filesGiven {
 		cfg.TreeFiles = 11500 // as in the source of Go
