@@ -51,6 +51,13 @@ func TestChunkServerMissesWrites(t *testing.T) {
 
 	put("before", 6<<20+13)
 	put("overwritten", 5<<20)
+	for i := range 5 { // the third copy of a new block is often confirmed after it is published
+		put("before", 6<<20+13)
+		must(t, a, "sync", "before")
+		if st := c.Status(); !st.Healthy {
+			t.Fatalf("after write %d: %v", i, st.Degraded)
+		}
+	}
 	c.Do("sync", a)
 	reloadTooOld(t, c, a)
 	again := c.Kill(c.Server(cluster.Chunk, 2))

@@ -5,6 +5,7 @@ package health
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync"
 	"time"
 
@@ -111,9 +112,34 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 	var fresh meta.MapReply
 	ask(func(ctx context.Context) { _ = mc.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &fresh) })
 	wg.Wait()
+	v.awaitCopies(ctx, mc)
 	v.checkBuckets(ctx, cluster, key)
 	v.Outdated = fresh.Version > m.Version || fresh.Version > 0 && len(fresh.MetaServers) != len(m.MetaServers)
 	return v, nil
+}
+
+// awaitCopies clears a group's repair list if it only had copies on their way, since a block is
+// published before its last one is confirmed. All blocks from before Look then have all their copies.
+func (v *View) awaitCopies(ctx context.Context, mc *metaclient.Client) {
+	if slices.ContainsFunc(v.Chunks, func(s ChunkState) bool { return s.Status == nil }) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, askTimeout+meta.CopyPatience)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, g := range v.Groups {
+		if g.Reply == nil || g.Reply.Repair.Blocks == 0 {
+			continue
+		}
+		wg.Go(func() {
+			var later meta.GroupReply
+			call := meta.GroupCall{Group: g.Group, AwaitCopies: true, Paged: true}
+			if mc.Leader(ctx, g.Group, meta.CallGroup, &call, &later) == nil && later.Repair.Blocks == 0 {
+				g.Reply.Repair, g.Reply.RepairTargets = meta.RepairUse{}, nil
+			}
+		})
+	}
+	wg.Wait()
 }
 
 // grant lets status ask the chunk servers. Without the key, it is worth nothing.

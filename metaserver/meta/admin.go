@@ -161,11 +161,17 @@ type GroupCall struct {
 	Group uint32
 	// Audit asks for GroupReply.Audit, and starts a pending audit at once.
 	Audit bool `json:",omitempty"`
+	// AwaitCopies waits up to CopyPatience for the missing copies of new blocks. If all
+	// arrive, the reply leaves out those of the blocks that were published meanwhile.
+	AwaitCopies bool `json:",omitempty"`
 	// Paged lets the server shorten the lists, which begin after the given ids.
 	Paged        bool      `json:",omitempty"`
 	AfterDrive   DriveID   `json:",omitempty"`
 	AfterSession SessionID `json:",omitempty"`
 }
+
+// CopyPatience is how long the last copy of a block may follow its publication without being late.
+const CopyPatience = 3 * time.Second
 
 // EndSessionCall names a session.
 type EndSessionCall struct {

@@ -56,6 +56,16 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 	if q.Group == 0 {
 		r.Refused, r.UnlistedGroup = s.refusals.all(), s.balancer.unlistedGroup()
 	}
+	var copiesArrived bool
+	if q.AwaitCopies {
+		h, err := s.replicas.leadingHost(ctx, q.Group)
+		if err == nil {
+			copiesArrived, err = h.newEnv().AwaitCopies(ctx)
+		}
+		if err != nil {
+			return nil, err
+		}
+	}
 	err := s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
 		r.StaleMaps = h.streams.staleMaps.Load() > 0
 		if err := fillIncidents(r, v); err != nil {
@@ -71,6 +81,9 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 		r.Voters, r.Learners = h.members()
 		if err := fillGroup(r, v, q); err != nil || q.Group == 0 {
 			return err
+		}
+		if copiesArrived {
+			r.Repair, r.RepairTargets = meta.RepairUse{}, nil
 		}
 		if r.WriteLogs, err = h.loops.WriteLogs.Describe(v); err != nil {
 			return err

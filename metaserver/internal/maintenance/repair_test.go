@@ -1,10 +1,12 @@
 package maintenance
 
 import (
+	"context"
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -56,6 +58,46 @@ func TestFailedRepairStaysListed(t *testing.T) {
 	w.must(w.repair())
 	w.wantMissing(f.ID)
 	w.wantOn(f.ID, 1, 2, 3)
+}
+
+func TestAwaitCopies(t *testing.T) {
+	w := newWorld(t, 3)
+	f := w.write(3)
+	ended, cancel := context.WithCancel(w.ctx)
+	cancel()
+	if arrived, err := w.AwaitCopies(ended); arrived || err != nil {
+		t.Errorf("a copy that stays missing: %v, %v", arrived, err)
+	}
+	var next file
+	w.Group = &afterViews{Group: w.group, left: 2, do: func() {
+		next = w.write(2)
+		w.submit(&state.CopiesDone{Copies: []meta.BlockCopy{{ID: f.ID, Server: 3}}})
+	}}
+	if arrived, err := w.AwaitCopies(w.ctx); !arrived || err != nil {
+		t.Errorf("a copy that arrives, while the next block lacks one: %v, %v", arrived, err)
+	}
+	w.clock.Advance(2 * meta.CopyPatience)
+	w.Group = &afterViews{Group: w.group, left: 2, do: func() {
+		w.submit(&state.CopiesDone{Copies: []meta.BlockCopy{{ID: next.ID, Server: 2}}})
+	}}
+	if arrived, err := w.AwaitCopies(w.ctx); arrived || err != nil {
+		t.Errorf("it has waited for an old block: %v, %v", arrived, err)
+	}
+}
+
+// afterViews calls do after a number of views.
+type afterViews struct {
+	Group
+	left int
+	do   func()
+}
+
+func (g *afterViews) View(fn func(kv.View, uint64) error) error {
+	err := g.Group.View(fn)
+	if g.left--; g.left == 0 {
+		g.do()
+	}
+	return err
 }
 
 func TestFailingTargetHoldsUpNoOtherRepair(t *testing.T) {
