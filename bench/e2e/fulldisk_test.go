@@ -58,13 +58,14 @@ func fillDisk(t *testing.T, dir string, leave int64) (undo func()) {
 	return func() { must(t, "/", "rm", f.Name()) }
 }
 
-func TestFullDisk(t *testing.T) {
+// upOnSmallDisk starts a cluster with the drive "demo", and returns the directory of its filesystem.
+func upOnSmallDisk(t *testing.T, size string) (*cluster.Cluster, string) {
 	fit(t, "mkfs.ext4")
 	if os.Geteuid() != 0 {
 		t.Skip("mounting an image needs root")
 	}
 	small, image := t.TempDir(), filepath.Join(t.TempDir(), "image")
-	must(t, "/", "mkfs.ext4", "-q", "-m", "0", image, "1G")
+	must(t, "/", "mkfs.ext4", "-q", "-m", "0", image, size)
 	must(t, "/", "mount", "-o", "loop", image, small)
 	t.Cleanup(func() { must(t, "/", "umount", "-l", small) })
 	c := cluster.New(t, cluster.Options{Bin: binary})
@@ -74,6 +75,11 @@ func TestFullDisk(t *testing.T) {
 	c.Up()
 	c.WaitFor("healthy")
 	c.Do("drive", "create", "demo")
+	return c, small
+}
+
+func TestFullDisk(t *testing.T) {
+	c, small := upOnSmallDisk(t, "1G")
 	m := c.Mount("demo", "a")
 	kept, err := appendSynced(m+"/kept", 100_000, 3)
 	if err != nil {

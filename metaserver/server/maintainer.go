@@ -5,6 +5,7 @@ import (
 	"errors"
 	"sync/atomic"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/internal/maintenance"
@@ -19,13 +20,16 @@ type maintainer struct {
 	repairer *maintenance.Repairer
 	deleter  *maintenance.Deleter
 	passes   uint64
+	trends   map[chunk.ServerID]maintenance.SpaceTrend
 
 	nearlyFull atomic.Bool // a chunk server was at the last measurement
 }
 
 func newMaintainer(h *host) *maintainer {
 	w := h.newWorker()
-	return &maintainer{Worker: w, h: h, repairer: maintenance.NewRepairer(w), deleter: maintenance.NewDeleter(w)}
+	return &maintainer{
+		Worker: w, h: h, repairer: maintenance.NewRepairer(w), deleter: maintenance.NewDeleter(w), trends: map[chunk.ServerID]maintenance.SpaceTrend{},
+	}
 }
 
 func (m *maintainer) pass(ctx context.Context) error {
@@ -89,10 +93,6 @@ func (m *maintainer) checkSlices(ctx context.Context) error {
 // chunk servers to the next.
 const spacePasses = 10
 
-// historyReserve is the free space of a chunk server below which history expires early. It lasts
-// for the minute that freeing takes, at 200 MiB/s.
-const historyReserve = 12 << 30
-
 // measure asks the chunk servers for their free space. One that does not
 // answer has none: nothing can be written there.
 func (m *maintainer) measure(ctx context.Context) error {
@@ -111,7 +111,10 @@ func (m *maintainer) measure(ctx context.Context) error {
 			if err == nil && !st.ReadOnly {
 				sum += st.Free
 			}
-			nearlyFull = nearlyFull || err == nil && st.Free < min(historyReserve, (st.Used+st.Free)/10)
+			if trend := m.trends[c.ID]; err == nil {
+				nearlyFull = trend.Add(m.Clock.Mono(), st) || nearlyFull
+				m.trends[c.ID] = trend
+			}
 			return err
 		})
 		if err != nil && !maintenance.Away(err) {

@@ -167,11 +167,11 @@ func (e *historyExpirer) pass() error {
 func (e *historyExpirer) expire(t *timeline.Timeline, now time.Time, early bool) error {
 	op := state.ExpireHistory{Drive: t.Drive, Before: now.Add(-t.Keep).UnixNano(), Early: early}
 	if early {
-		status, err := read(e.h.view, t.Status)
+		middle, err := read(e.h.view, t.Middle)
 		if err != nil {
 			return nil // it has changed meanwhile, or the next pass reports it
 		}
-		op.Before = max(op.Before, status.Start+(now.UnixNano()-status.Start)/2)
+		op.Before = max(op.Before, middle)
 		e.h.log.Warn("a disk is nearly full; expiring history early", "drive", uint64(t.Drive), "before", time.Unix(0, op.Before))
 	}
 	for start := time.Now(); time.Since(start) < time.Second; { // then other drives get their turn

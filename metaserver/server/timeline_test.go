@@ -18,6 +18,7 @@ func (w *world) timeline(d meta.DriveInfo) (r meta.TimelineReply) {
 func TestFullDiskExpiresHistoryEarly(t *testing.T) {
 	w, d := upgradedWorld(t)
 	w.call(1, meta.CallSetHistory, &meta.SetHistoryCall{Group: 1, Drive: d.ID, Keep: time.Hour}, &meta.Empty{})
+	w.clock.Advance(time.Minute) // a quiet time is not the older half
 	se := w.open(d)
 	se.file("old")
 	w.clock.Advance(2 * meta.HistoryInterval)
