@@ -1,0 +1,133 @@
+package state
+
+import (
+	"flag"
+	"fmt"
+	"testing"
+	"time"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+var logEntries = flag.Int("log.entries", 100_000, "size of the log of BenchmarkLogQueries")
+
+// largeLog has a step in each second, in which one of 20 authors works in one of 50 projects.
+type largeLog struct {
+	*costWorld
+	steps int
+}
+
+func (l largeLog) time(step int) int64 { return l.now() + int64(step+1)*int64(time.Second) }
+
+// newLargeLog writes the records without making the files.
+func newLargeLog(tb testing.TB, steps, filesPerStep int) largeLog {
+	l := largeLog{newCostWorld(tb, true, 0, 1), steps}
+	const stepsPerCommit = 10
+	for first := 0; first < steps; first += stepsPerCommit {
+		tx, err := l.db.Begin()
+		l.must(err)
+		for step := first; step < first+stepsPerCommit; step++ {
+			t, err := TimelineOf(tx, 1)
+			l.must(err)
+			r := timeline.NewRecorder(tx, t, l.time(step), nil)
+			l.must(r.BeginPatch())
+			for _, p := range logStep(step, filesPerStep) {
+				l.must(r.AddPatch(&p))
+			}
+		}
+		l.must(tx.Commit(l.index+1+uint64(first/stepsPerCommit), 1))
+	}
+	return l
+}
+
+func logStep(step, files int) []timeline.Patch {
+	dir := fmt.Sprint("/p", step%50, "/d", step)
+	work := timeline.Patch{Author: fmt.Sprint("a", step%20), Changes: []tree.NameChange{
+		{Op: meta.Created, Path: dir, Dir: true}, {Op: meta.Written, Path: "/shared/notes"},
+		{Op: meta.Created, Path: "/build", Dir: true}, {Op: meta.Created, Path: "/build/out"},
+		{Op: meta.Removed, Path: "/build/out"}, {Op: meta.Removed, Path: "/build", Dir: true},
+	}}
+	for i := range files {
+		work.Changes = append(work.Changes, tree.NameChange{Op: meta.Created, Path: fmt.Sprint(dir, "/f", i)})
+	}
+	patches := []timeline.Patch{work, {Author: "logger", Changes: []tree.NameChange{{Op: meta.Written, Path: "/var/log"}}}}
+	if step == 0 {
+		patches = append(patches, timeline.Patch{Author: "rare", Changes: []tree.NameChange{{Op: meta.Written, Path: "/p1/rare"}}})
+	}
+	return patches
+}
+
+type logQuery struct {
+	meta.Selection
+	cursor  string
+	entries int // of the first page
+}
+
+func (l largeLog) queries() map[string]logQuery {
+	const page = meta.DefaultTimelinePage
+	recent := l.time(l.steps - 40)
+	return map[string]logQuery{
+		"all":                       {entries: page},
+		"an old page":               {cursor: fmt.Sprint(l.steps/2, ".0"), entries: page},
+		"author":                    {Selection: meta.Selection{By: "a7"}, entries: page},
+		"rare author":               {Selection: meta.Selection{By: "rare"}, entries: 1},
+		"unknown author":            {Selection: meta.Selection{By: "nobody"}},
+		"directory":                 {Selection: meta.Selection{Path: "/p3"}, entries: page},
+		"old file":                  {Selection: meta.Selection{Path: "/p3/d3/f1"}, entries: 1},
+		"shared file":               {Selection: meta.Selection{Path: "/shared/notes"}, entries: page},
+		"unknown path":              {Selection: meta.Selection{Path: "/p3/none"}},
+		"time":                      {Selection: meta.Selection{Since: l.time(l.steps)}},
+		"author and path":           {Selection: meta.Selection{By: "rare", Path: "/p1"}, entries: 1},
+		"author elsewhere":          {Selection: meta.Selection{By: "a4", Path: "/p3"}},
+		"author and time":           {Selection: meta.Selection{By: "rare", Since: recent}},
+		"path and time":             {Selection: meta.Selection{Path: "/shared", Since: recent}, entries: 40},
+		"author, path and time":     {Selection: meta.Selection{By: "a7", Path: "/shared", Since: recent}, entries: 2},
+		"in a directory made often": {Selection: meta.Selection{Path: "/build/none"}},
+		"author in that directory":  {Selection: meta.Selection{By: "rare", Path: "/build/out"}},
+		"file written all the time": {Selection: meta.Selection{Path: "/var/log"}, entries: 1},
+		"author who only does that": {Selection: meta.Selection{By: "logger"}, entries: 1},
+	}
+}
+
+func (l largeLog) ask(v kv.View, q logQuery) int {
+	t, err := TimelineOf(v, 1)
+	l.must(err)
+	page, err := t.Read(v, &meta.TimelineCall{Selection: q.Selection, Cursor: q.cursor})
+	l.must(err)
+	return len(page.Entries)
+}
+
+func TestLogQueriesCostAsTheirAnswers(t *testing.T) {
+	l := newLargeLog(t, 2000, 4)
+	tx, err := l.db.Begin()
+	l.must(err)
+	defer tx.Discard()
+	for name, q := range l.queries() {
+		counted := &countingTx{Tx: tx}
+		if got := l.ask(counted, q); got != q.entries || counted.reads > 40+10*got {
+			t.Errorf("%s: %d entries after %d reads, want %d", name, got, counted.reads, q.entries)
+		}
+	}
+}
+
+func BenchmarkLogQueries(b *testing.B) {
+	const entriesPerStep = 250
+	l := newLargeLog(b, *logEntries/entriesPerStep, entriesPerStep-7)
+	tx, err := l.db.Begin()
+	l.must(err)
+	defer tx.Discard()
+	for name, q := range l.queries() {
+		b.Run(name, func(b *testing.B) {
+			counted, entries := &countingTx{Tx: tx}, 0
+			for b.Loop() {
+				counted.reads = 0
+				entries = l.ask(counted, q)
+			}
+			b.ReportMetric(float64(counted.reads), "reads")
+			b.ReportMetric(float64(entries), "entries")
+		})
+	}
+}
