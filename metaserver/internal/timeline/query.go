@@ -24,6 +24,7 @@ type query struct {
 	by         string
 	since      int64
 	path, root string
+	onlyLast   bool // of repeated writes, the earlier records may be left out
 }
 
 func clean(p meta.RawPath) string { return strings.TrimSuffix(path.Clean("/"+string(p)), "/") }
@@ -31,14 +32,14 @@ func clean(p meta.RawPath) string { return strings.TrimSuffix(path.Clean("/"+str
 func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
 func (t *Timeline) newQuery(v kv.View, s meta.Selection) (query, error) {
-	q := query{t, v, s.By, s.Since, clean(cmp.Or(s.Path, s.Root)), clean(s.Root)}
+	q := query{t, v, s.By, s.Since, clean(cmp.Or(s.Path, s.Root)), clean(s.Root), false}
 	if !within(q.path, q.root) {
 		return q, errs.E("", errs.Access, fmt.Sprintf("%.200q is outside the subtree %q", q.path, q.root), nil).WithHint("give the path from the root of the drive")
 	}
 	return q, nil
 }
 
-// each calls fn with the selected records of each interval that has some, until it returns false.
+// each calls fn with the selected records of each interval that may have some, until it returns false.
 // It goes from the interval from to older ones.
 func (q *query) each(from uint64, fn func(interval uint64, records []*record) bool) error {
 	first, err := q.firstKept(q.v, q.since)
@@ -53,17 +54,29 @@ func (q *query) each(from uint64, fn func(interval uint64, records []*record) bo
 	}
 	for interval := max(indexed, batched); interval != 0 && err == nil; interval = max(indexed, batched) {
 		var records []*record
-		if records, err = q.records(interval, batched == interval); err != nil || len(records) > 0 && !fn(interval, records) {
+		if records, err = q.records(interval, batched == interval); err != nil || !fn(interval, records) {
 			break
 		}
 		if indexed == interval {
-			indexed, err = q.newestIndexed(q.v, q.by, q.path, interval-1, first)
+			if indexed, err = q.before(interval, records); err == nil {
+				indexed, err = q.newestIndexed(q.v, q.by, q.path, max(indexed, first-1), first)
+			}
 		}
 		if batched == interval && err == nil {
 			batched, err = q.newestIndexed(q.v, "", contents(parent(q.path)), interval-1, first)
 		}
 	}
 	return err
+}
+
+// before returns the next older interval to read. If the path is a file that one author
+// kept writing, that is where those writes began.
+func (q *query) before(interval uint64, records []*record) (uint64, error) {
+	if !q.onlyLast || len(records) != 1 || !records[0].Superseded || records[0].path() != q.path {
+		return interval - 1, nil
+	}
+	began, err := q.firstKept(q.v, records[0].First+1)
+	return min(began, interval-1), err
 }
 
 // newestIndexed returns the highest interval between two that has an indexKey, or 0.
@@ -116,7 +129,12 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 	}
 	reply := &meta.TimelineReply{Entries: []meta.TimelineEntry{}, Start: status.Start}
 	limit, scanned := min(cmp.Or(max(call.Limit, 0), meta.DefaultTimelinePage), meta.MaxTimelinePage), 0
+	q.onlyLast = true
 	return reply, q.each(from, func(interval uint64, records []*record) bool {
+		if scanned++; scanned > maxScanned {
+			reply.Cursor = fmt.Sprint(interval, ".0")
+			return false
+		}
 		slices.SortFunc(records, func(a, b *record) int {
 			return cmp.Or(cmp.Compare(b.Time, a.Time), cmp.Compare(b.position, a.position))
 		})
