@@ -111,7 +111,8 @@ func (m *maintainer) measure(ctx context.Context) error {
 			if err == nil && !st.ReadOnly {
 				sum += st.Free
 			}
-			if trend := m.trends[c.ID]; err == nil {
+			if err == nil {
+				trend := m.trends[c.ID]
 				nearlyFull = trend.Add(m.Clock.Mono(), st) || nearlyFull
 				m.trends[c.ID] = trend
 			}

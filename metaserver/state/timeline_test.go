@@ -281,7 +281,8 @@ func TestLogOfAMergeThatFollowsRenames(t *testing.T) {
 		w.play("fork; " + steps)
 		w.wantRealPathsLogged(func() { w.mergeInto("P", tree.MergeOptions{Author: "admin", Via: "m"}) })
 		got := strings.Split(strings.ReplaceAll(w.log(meta.Selection{By: "m"}), "m ", ""), "; ")
-		if slices.Sort(got); strings.Join(got, "; ") != want {
+		slices.Sort(got)
+		if strings.Join(got, "; ") != want {
 			t.Errorf("%s: got %q, want %q", steps, got, want)
 		}
 	}

@@ -26,7 +26,8 @@ func UndoneBy(call *meta.RevertCall, result *meta.MergeReply) Undone {
 
 // Wire codes the fields in order.
 func (u *Undone) Wire(c *wire.Coder) {
-	if c.Bool(&u.isUndo); u.isUndo {
+	c.Bool(&u.isUndo)
+	if u.isUndo {
 		c.Bool(&u.complete)
 		c.I64(&u.since)
 		c.String(&u.path)
@@ -49,7 +50,8 @@ func (r *Recorder) noteUndone(u Undone) error {
 		return nil
 	}
 	m, err := r.moment(r.tx, r.Last)
-	if m.Undone = u; err == nil {
+	if err == nil {
+		m.Undone = u
 		store(r.tx, r.momentKey(r.Last), &m)
 	}
 	return err
