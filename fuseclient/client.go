@@ -14,6 +14,8 @@ import (
 	"os"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
+
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
@@ -48,6 +50,7 @@ type Config struct {
 	Mode       meta.MountMode
 	Strict     bool   // changes are durable before they are answered
 	NoLeases   bool   // nothing is cached or buffered, so the session never holds up others
+	WriteLog   bool   // frequent syncs go to a write log on the chunk servers
 	Dir        string // mount point, shown by status; used by Mount
 	AllowOther bool
 	Cache      int64 // bytes of block data in memory; default 256 MiB, negative for none
@@ -160,7 +163,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	}
 	r.core = core.New(core.Config{
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
-		Journal: r.journal != nil, NoLeases: cfg.NoLeases,
+		Journal: r.journal != nil, NoLeases: cfg.NoLeases, WriteLog: cfg.WriteLog && cfg.Mode == meta.ReadWrite,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,
 			Client: meta.ClientInfo{Host: host, PID: uint32(os.Getpid()), Dir: cfg.Dir},
@@ -169,6 +172,9 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	cfg.Meter.add(r)
 	c := &Client{run: r, auth: a, path: cfg.Path, mode: cfg.Mode, scope: cfg.Holder}
 	r.onRoot = c.followRootLocked
+	if cfg.WriteLog && cfg.Mode == meta.ReadWrite {
+		r.writeLog.c, r.writeLog.updateLock = c, semaphore.NewWeighted(1)
+	}
 	if previous != nil {
 		c.root.Store(&previous.Root)
 		c.sess, c.generation = contents.Inherit.Session.Session, previous.Generation+1
@@ -304,6 +310,11 @@ func (c *Client) Drain(ctx context.Context) error {
 // Close publishes all buffered changes and ends the session. If ctx ends first,
 // unpublished changes are lost and the error says so.
 func (c *Client) Close(ctx context.Context) error {
+	if log := &c.run.writeLog; log.c != nil {
+		done := c.run.drain()
+		_, _ = log.update(ctx, false) // otherwise the leader closes it
+		done()
+	}
 	err := c.run.do(kernel.NewCall(ctx.Done(), 0), core.Shutdown{}).Err
 	c.run.close()
 	if c.link != nil {

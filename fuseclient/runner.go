@@ -30,6 +30,7 @@ type runner struct {
 	grants     *blockGrants
 	prefetcher blockPrefetcher
 	meter      *Meter
+	writeLog   mountLog
 	group      uint32
 	id         [16]byte // cluster
 	snapshot   bool
@@ -58,6 +59,9 @@ type runner struct {
 	changed chan struct{} // closed and replaced when state or welcome changes
 	ended   bool
 	drains  int // calls of drain in progress
+
+	// ownAppend, if not nil, takes the append of this step. Its caller saves a wake-up by carrying it out itself.
+	ownAppend *core.AppendWriteLog
 
 	coreVersion meta.ClusterVersion // last version passed to the core
 	refreshing  bool                // the cluster map is being fetched for its version
@@ -136,10 +140,16 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 		}
 	}
 	r.waiting[id] = w
+	var own core.AppendWriteLog
+	r.ownAppend = &own
 	r.stepLocked(core.Request{ID: id, Op: op})
-	_, waits := r.waiting[id]
+	r.ownAppend = nil
 	r.mu.Unlock()
-	if waits {
+	if own.Log != nil {
+		call.BlocksBriefly()
+		r.writeLog.append(own)
+	}
+	if len(ch) == 0 {
 		call.Waits()
 	}
 	return r.await(call, id, ch)
@@ -265,6 +275,12 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 		}
 	case core.PutBlock:
 		r.spawn(func() { r.putBlock(ef) })
+	case core.AppendWriteLog:
+		if r.writeLog.noteSyncLocked(); r.ownAppend != nil {
+			*r.ownAppend = ef
+		} else {
+			r.spawn(func() { r.writeLog.append(ef) })
+		}
 	case core.Prefetch:
 		r.prefetcher.add(r.ctx, ef.Pieces)
 	case core.Timer:

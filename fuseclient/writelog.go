@@ -47,7 +47,7 @@ func (c *Client) UpdateWriteLog(ctx context.Context, session meta.SessionID, cal
 		err := c.run.client.Leader(attempt, call.Group, meta.CallWriteLog, &call, &reply)
 		cancel()
 		// A flush can do without a new log, but not without the other updates.
-		final := err == nil || call.Open != 0
+		final := err == nil || call.Opens()
 		if final || retry.Sleep(ctx, mapRetry) != nil {
 			return reply, err
 		}

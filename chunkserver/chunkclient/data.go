@@ -36,6 +36,8 @@ type lanes struct {
 	stop  context.CancelFunc
 	gate  spin.Gate
 
+	detachedInUse atomic.Bool
+
 	mu       sync.Mutex // guards the fields below; leaf
 	idle     []*lane    // the one used last comes last, and is taken first
 	detached *lane      // idle too, for short calls
@@ -91,24 +93,37 @@ func (l *lanes) takeIdle() (x *lane) {
 	return x
 }
 
-// takeDetached returns the detached connection, or an idle one that takes its place, or nil.
-func (l *lanes) takeDetached() (x *lane) {
+// takeForShortCall is takeIdle, but prefers the one detached connection, which it makes if there is none.
+func (l *lanes) takeForShortCall() *lane {
+	if procs.Overloaded() || !l.detachedInUse.CompareAndSwap(false, true) {
+		return l.takeIdle()
+	}
 	l.mu.Lock()
-	x, l.detached = l.detached, nil
+	x := l.detached
+	l.detached = nil
 	l.mu.Unlock()
 	if x == nil {
-		if x = l.takeIdle(); x != nil {
-			x.conn.Detach() // or it is used as it is
-		}
+		x = l.takeIdle()
+	}
+	if x == nil || !x.conn.Detach() {
+		l.detachedInUse.Store(false)
 	}
 	return x
 }
 
+// discard closes a connection that was taken.
+func (l *lanes) discard(x *lane) {
+	x.conn.Close() // its call reports why
+	if x.conn.Detached() {
+		l.detachedInUse.Store(false)
+	}
+}
+
 // take returns an idle connection, or makes one.
-func (l *lanes) take(ctx context.Context, detached bool) (*lane, error) {
+func (l *lanes) take(ctx context.Context, short bool) (*lane, error) {
 	takeIdle := l.takeIdle
-	if detached {
-		takeIdle = l.takeDetached
+	if short {
+		takeIdle = l.takeForShortCall
 	}
 	if x := takeIdle(); x != nil {
 		return x, nil
@@ -126,10 +141,11 @@ func (l *lanes) give(x *lane) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch {
-	case l.ctx.Err() != nil, x.conn.Detached() && l.detached != nil:
-		x.conn.Close() // as drop does
+	case l.ctx.Err() != nil:
+		l.discard(x)
 	case x.conn.Detached():
 		l.detached = x
+		l.detachedInUse.Store(false)
 	default:
 		l.idle = append(l.idle, x)
 	}
@@ -154,7 +170,7 @@ func (l *lanes) do(ctx context.Context, c *call) error {
 	defer callsInFlight.Add(-1)
 	short := c.kind == chunkrpc.Get && len(c.dst) <= chunkrpc.ShortData
 	for {
-		x, err := l.take(inner, alone && short && !procs.Overloaded())
+		x, err := l.take(inner, alone && short)
 		if err != nil {
 			return l.judge(ctx, op, err)
 		}
@@ -191,7 +207,7 @@ func (l *lanes) exchange(ctx context.Context, x *lane, c *call) (began bool, err
 	whole := false
 	defer func() {
 		if !release() || !whole {
-			x.conn.Close() // the reason is err, or that nobody waits
+			l.discard(x)
 			return
 		}
 		l.give(x)

@@ -30,7 +30,7 @@ func (c *Client) StartAppend(timeout time.Duration, g chunk.Grant, b chunk.Block
 	}
 	var x *lane
 	if len(b.Data) <= chunkrpc.ShortData {
-		x = c.data.takeDetached()
+		x = c.data.takeForShortCall()
 	}
 	if x == nil {
 		done := make(chan error, 1)
@@ -56,7 +56,7 @@ func (c *Client) StartAppend(timeout time.Duration, g chunk.Grant, b chunk.Block
 			c.data.give(x)
 			return err
 		}
-		x.conn.Close() // the server may have closed it while it was idle
+		c.data.discard(x) // the server may have closed it while it was idle
 		return ordinary()
 	}
 }

@@ -9,6 +9,12 @@ import (
 	"agentdrive/internal/errs"
 )
 
+// These bound the space of an untrusted session's write log, which no quota counts.
+const (
+	meteredRecords    = 1 << 15
+	meteredRecordSize = 64 << 10
+)
+
 // logLocks order the appends to a write log with its seal. A lock is held across the
 // sync, and there are enough for logs to seldom share one.
 type logLocks [1 << 12]sync.Mutex
@@ -33,9 +39,12 @@ func (s *Server) appendRecord(ctx context.Context, g chunk.Grant, b chunk.Block)
 	lock := s.logLocks.of(log)
 	lock.Lock()
 	defer lock.Unlock()
-	has, err := logs.Has(ctx, g, []chunk.BlockID{log.Block(chunk.LogSeal), log.Block(position - 1)})
+	has, err := logs.Has(ctx, g, []chunk.BlockID{log.Block(chunk.LogSeal), log.Block(position - 1), log.Block(position - meteredRecords)})
 	if err != nil {
 		return err
+	}
+	if g.Rights&chunk.Metered != 0 && (has[2] || len(b.Data) > meteredRecordSize) {
+		return errs.E("chunk.append", errs.TooBig, "the record is too large, or the write log too long", nil)
 	}
 	if err := chunk.CheckAppend(position, has[0], has[1]); err != nil {
 		return err

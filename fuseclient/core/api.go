@@ -20,7 +20,7 @@ type Event interface{ event() }
 // each, even after a failure. Op is either an operation of package meta
 // (Lookup, GetAttr, SetAttr, Make and so on, but not Write or ReadMap), passed
 // as a pointer, or an operation of this package (ReadFile, WriteFile, SeekFile,
-// Flush, Fsync, SyncAll, LoneNames, Quiesce, Shutdown), passed as a value.
+// Flush, Fsync, SyncAll, SyncLog, LoneNames, Quiesce, Shutdown), passed as a value.
 type Request struct {
 	ID ReqID
 	Op any
@@ -360,6 +360,8 @@ type Config struct {
 	MaxNodes int  // limit on cached inodes, least recently used released first; default 1 Mi
 	// Journal enables the effects from which the adapter builds Inherit.
 	Journal bool
+	// WriteLog enables AppendWriteLog.
+	WriteLog bool
 	// Break names one rule to violate, so that tests can prove that they detect
 	// the violation: C2-attr-in-create, C3-long, C4-no-inval, C5-no-entry,
 	// C7-flush-first, C8-append-offset, C9-wait-for-log, D4-no-self-recall,

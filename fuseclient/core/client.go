@@ -45,6 +45,7 @@ type Client struct {
 	ses      session
 	ops      ops
 	log      opLog
+	writeLog writeLog
 	leases   leases
 	pins     pins
 	credit   credit
@@ -83,7 +84,7 @@ func New(cfg Config) *Client {
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
 	c.cache.c, c.cache.absent.c, c.prefetch.c, c.inval.c, c.watch.c, c.slicer.c = c, c, c, c, c, c
 	c.reads = readPlanner{c: c, maps: extentmap.New(mapCacheBytes, c.log.durable)}
-	c.wb = newWriteBack(c)
+	c.wb, c.writeLog.c = newWriteBack(c), c
 	c.locks = fileLocks{c: c, table: locks.New()}
 	c.ses.nonce = cfg.Open.Nonce
 	if c.ses.nonce == ([16]byte{}) {
@@ -140,6 +141,7 @@ func (c *Client) sendPending() {
 	c.inval.finishNestedMounts()
 	c.leases.sendAcquires()
 	c.log.sendReady()
+	c.writeLog.sendWanted()
 	c.ackFlushedRecalls()
 	c.leases.releaseQueued()
 	c.ops.sendReady()
@@ -175,6 +177,8 @@ func (c *Client) handleEvent(ev Event) {
 		c.wb.onBlockLate(ev)
 	case BlockFailed:
 		c.wb.onBlockFailed(ev)
+	case WriteLogAppended:
+		c.writeLog.onAppended(ev)
 	case Invalidated:
 		c.inval.onInvalidated(ev.Token)
 	case Inherit:
@@ -189,6 +193,7 @@ func (c *Client) handleEvent(ev Event) {
 		c.prefetch.enabled = ev.Version >= meta.ClusterV2
 		c.watch.enable(ev.Version >= meta.ClusterV3)
 		c.cache.looksUpFiles = ev.Version >= meta.ClusterV4
+		c.writeLog.enabled = c.cfg.WriteLog && ev.Version >= meta.ClusterV4
 		c.slicer.enabled = ev.Version >= meta.ClusterV3
 	case Tick:
 		if now := c.now; now >= c.timerAt {

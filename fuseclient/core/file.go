@@ -20,6 +20,9 @@ type file struct {
 	writeOnly bool // no readable handle since the first was opened
 	watched   bool // the servers report its size: see watcher
 
+	resizeSeq uint64 // the last record that changes its size
+	resizedAt Time   // when the last such record that is durable was appended
+
 	dirty      dirtySet // data whose publication has not started
 	seq        uint64   // number of the last write
 	cred       meta.Cred
@@ -253,7 +256,7 @@ func (wb *writeBack) flushFile(r *request, ino meta.Ino) {
 // syncFile serves Fsync.
 func (wb *writeBack) syncFile(r *request, ino meta.Ino) {
 	wb.afterDeferredWrites(ino, r, func() {
-		wb.afterPublish(ino, r, func(err error) {
+		wb.c.writeLog.afterStored(ino, r, func(err error) {
 			wb.c.watch.afterAnnounced(func() {
 				if !r.done { // a cancelled request must not consume the error
 					wb.c.answer(r, &meta.EmptyResult{}, wb.takeSyncError(ino, err))

@@ -58,6 +58,8 @@ type logWaiter struct {
 	seq uint64
 	req *request
 	fn  func(err error)
+
+	copySuffices bool // it may also be woken by the write log
 }
 
 // append assigns the next sequence number to a record and adds it to the log.
@@ -102,7 +104,7 @@ func (lg *opLog) afterDurable(seq uint64, r *request, fn func(err error)) {
 		return
 	}
 	lg.flushTo = max(lg.flushTo, seq)
-	lg.waiters = append(lg.waiters, logWaiter{seq, r, fn})
+	lg.waiters = append(lg.waiters, logWaiter{seq: seq, req: r, fn: fn})
 }
 
 // durable is the seq up to which the log is durable.
@@ -268,7 +270,7 @@ func (lg *opLog) wakeWaiters(err error) {
 	var ready []logWaiter
 	kept := lg.waiters[:0]
 	for _, w := range lg.waiters {
-		if err != nil || w.seq <= lg.acked {
+		if err != nil || w.seq <= lg.acked || w.copySuffices && w.seq <= lg.c.writeLog.stored {
 			ready = append(ready, w)
 		} else {
 			kept = append(kept, w)
@@ -328,6 +330,7 @@ func (lg *opLog) onSessionLost(err *errs.Error) (lost lostLog) {
 	recs, waiters := lg.recs, lg.waiters
 	stalled, resume := lg.stalled, lg.resume
 	*lg = opLog{c: lg.c, waiters: waiters}
+	lg.c.writeLog.onSessionLost()
 	lg.c.emit(LogGone{math.MaxUint64})
 	lost.records = len(recs)
 	for _, r := range recs {

@@ -70,6 +70,7 @@ func (wb *writeBack) logParts(f *file, n int) {
 		version = nd.attr.DataVersion
 		f.loggedVersion = version
 	}
+	size := f.logSize
 	for _, p := range parts {
 		p.rec, p.version, p.sizeBefore, p.sizeKnown = r, version, f.logSize, nd.attrValid
 		f.logSize = max(f.logSize, p.end())
@@ -96,6 +97,9 @@ func (wb *writeBack) logParts(f *file, n int) {
 	wb.c.log.append(r)
 	if !nd.attrValid {
 		f.unversionedSeq = r.seq
+	}
+	if !nd.attrValid || f.logSize != size {
+		f.noteResize(r, r.seq)
 	}
 	wb.c.journalPlaced(f)
 }
@@ -212,6 +216,7 @@ func (wb *writeBack) truncateLocal(r *record, ino meta.Ino, size uint64) {
 	x := &truncation{size: size, version: nd.attr.DataVersion}
 	f.truncations = append(f.truncations, x)
 	f.loggedVersion = x.version
+	f.noteResize(r, wb.c.log.last+1)
 	done := r.done
 	r.done = func(err error) {
 		f.truncations = slices.DeleteFunc(f.truncations, func(y *truncation) bool { return x == y })

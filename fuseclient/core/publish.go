@@ -413,7 +413,7 @@ func (wb *writeBack) wakeWaiters(f *file) {
 // reports whether there was any.
 func (wb *writeBack) dropData(f *file, err *errs.Error) bool {
 	wb.dirtyToEmptyPart(f)
-	f.loggedVersion, f.unversionedSeq, f.lastRecordTime = 0, 0, 0
+	f.loggedVersion, f.unversionedSeq, f.lastRecordTime, f.resizeSeq = 0, 0, 0, 0
 	n := len(f.parts)
 	if n > 0 {
 		for _, w := range f.waiters {

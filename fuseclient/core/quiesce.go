@@ -55,7 +55,7 @@ func (c *Client) holdBack(r *request) bool {
 	switch o := r.args.(type) {
 	case Shutdown:
 		r.held, q.waking = false, true
-	case Flush, Fsync, SyncAll:
+	case Flush, Fsync, SyncAll, SyncLog:
 		r.held = false // nothing is left to publish
 	case WriteFile:
 		r.held = r.held || !o.Writeback

@@ -54,6 +54,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 		n.recallLimit = min(n.recallLimit, it.remaining)
 		n.recalls++
 		n.private = false
+		c.watch.onRecall(it.Ino)
 		rc.items = append(rc.items, it)
 		items = c.recallInvals(items, rc, n, &it)
 	}

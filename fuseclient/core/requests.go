@@ -196,6 +196,8 @@ func (c *Client) handleRequest(ev Request) {
 		c.wb.syncFile(r, o.Ino)
 	case SyncAll:
 		c.wb.syncAll(r)
+	case SyncLog:
+		c.log.afterDurable(c.log.last, r, func(err error) { c.answer(r, &meta.EmptyResult{}, err) })
 	case LoneNames:
 		c.inval.setNestedMounts(r, o.On)
 	case Shutdown:

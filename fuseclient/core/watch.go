@@ -42,6 +42,7 @@ type watcher struct {
 
 	announcing []uint64 // this client's size changes that other kernels may lack, ascending
 	waits      []announceWaiter
+	sharedAt   Time // of the last sign that another mount may watch a file that is in use here
 }
 
 // announceWaiter waits for the announcements up to id.
@@ -82,7 +83,7 @@ func (w *watcher) streamUp() {
 
 // streamDown ends the waits: their announcements ended with the stream.
 func (w *watcher) streamDown() {
-	w.announcing = nil
+	w.announcing, w.sharedAt = nil, w.c.now
 	w.wake()
 }
 
@@ -109,7 +110,37 @@ func (w *watcher) update(f *file) {
 func (w *watcher) onLeaseEnd(ino meta.Ino) {
 	if f, ok := w.c.wb.files.Get(ino); ok {
 		w.update(f)
+		w.sharedAt = w.c.now
 	}
+}
+
+// onRecall is called for each recalled inode. Another mount cannot open a file without that.
+func (w *watcher) onRecall(ino meta.Ino) {
+	if _, ok := w.c.wb.files.Get(ino); ok {
+		w.sharedAt = w.c.now
+	}
+}
+
+// noteResize is called for a record that changes the file's size.
+func (f *file) noteResize(r *record, seq uint64) {
+	f.resizeSeq = seq
+	done := r.done
+	r.done = func(err error) {
+		if err == nil {
+			f.resizedAt = r.appendedAt
+		}
+		if done != nil {
+			done(err)
+		}
+	}
+}
+
+// mayAnnounce reports whether the servers may announce a size of the file that they do not have
+// yet. They will not if they did not for an earlier one, and no other mount has come since.
+func (w *watcher) mayAnnounce(f *file) bool {
+	n := w.c.leases.nodeOf(f.ino)
+	unwatched := n != nil && n.private || f.resizedAt > w.sharedAt+logDelay
+	return f.resizeSeq > w.c.log.acked && !unwatched
 }
 
 func (w *watcher) onSizeChanged(f *meta.SizeChanged) {
@@ -124,7 +155,7 @@ func (w *watcher) onResized(ev Resized) {
 
 func (w *watcher) onAnnouncing(f *meta.Announcing) {
 	if !f.Done {
-		w.announcing = append(w.announcing, f.ID)
+		w.announcing, w.sharedAt = append(w.announcing, f.ID), w.c.now
 		return
 	}
 	if i, ok := slices.BinarySearch(w.announcing, f.ID); ok {

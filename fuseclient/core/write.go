@@ -221,7 +221,7 @@ func (wb *writeBack) bufferWrite(r *request) {
 		wb.c.answer(r, &meta.AttrResult{Attr: wb.attrAfterWrite(f), Off: w.Off}, nil)
 		return
 	}
-	wb.afterPublish(w.Ino, r, func(err error) {
+	wb.c.writeLog.afterStored(w.Ino, r, func(err error) {
 		if !r.done {
 			wb.c.answer(r, &meta.AttrResult{Attr: wb.attrAfterWrite(f), Off: w.Off}, wb.takeSyncError(w.Ino, err))
 		}

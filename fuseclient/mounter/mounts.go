@@ -185,7 +185,7 @@ func (d *server) followChanges(m *mount) error {
 
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
-		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, Dir: m.label(), Meter: d.meter, MaxDirty: d.cfg.Guest.Buffer,
+		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, WriteLog: true, Dir: m.label(), Meter: d.meter, MaxDirty: d.cfg.Guest.Buffer,
 		Log: d.cfg.Log.With("sandbox", m.Sandbox), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.scope,
 	}
 }

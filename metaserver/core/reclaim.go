@@ -18,6 +18,7 @@ type reclaimBarrier struct {
 	*env
 	missing        int // sessions whose leases are unknown
 	missingWriters int // those of them that may hold write leases
+	replaying      int // those of them that will never reclaim: see logReplayer
 	waiting        []func()
 }
 
@@ -40,6 +41,9 @@ func (b *reclaimBarrier) arrive(se *session) {
 	}
 	se.leasesKnown = true
 	b.missing--
+	if se.replaying {
+		b.replaying--
+	}
 	if se.Mode == meta.ReadWrite {
 		b.missingWriters--
 	}
@@ -202,7 +206,7 @@ func (rc *reclaimer) takeCompleteChecks() (batch []*claimCheck) {
 			batch = []*claimCheck{c}
 		default:
 			waiting[d] = append(waiting[d], c)
-			if len(waiting[d]) == d.reclaims.missing {
+			if len(waiting[d]) == d.reclaims.missing-d.reclaims.replaying {
 				batch = waiting[d]
 			}
 		}

@@ -40,6 +40,7 @@ type components struct {
 	barriers    *barrierKeeper
 	inquiries   *inquirer
 	logs        *logReceiver
+	replays     *logReplayer
 	relocations *relocator
 	reclaims    *reclaimer
 	lifecycle   *sessionLifecycle
@@ -72,6 +73,10 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	c.inquiries = &inquirer{env: e, sessions: c.sessions, recalls: c.recalls}
 	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
 	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.barriers, flow, map[Token]*nameResolution{}}
+	c.replays = &logReplayer{
+		env: e, proposals: c.proposals, sessions: c.sessions, streams: c.streams, recalls: c.recalls, logs: c.logs,
+		recalling: map[*session][]*session{},
+	}
 	c.reclaims = &reclaimer{
 		env: e, sessions: c.sessions, streams: c.streams, orphans: c.orphans, replyAcks: c.replyAcks,
 		recalls: c.recalls, locks: c.locks,
@@ -110,6 +115,7 @@ func New(cfg Config) *Server {
 // counting, so that a late answer from an earlier term matches nothing.
 func (s *Server) reset() {
 	s.inquiries.fail(s.notLeader())
+	s.replays.fail(s.notLeader())
 	old := s.components
 	s.components = newComponents(s.env, old.streams.byID)
 	s.confirmer.round = old.confirmer.round
@@ -132,6 +138,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.credits.writeOffOverdue()
 		s.continueWaiting()
 		s.inquiries.advance()
+		s.replays.advance()
 		s.collector.startDeferred()
 		if s.clientsAreWaiting() {
 			s.orphans.yield()
@@ -200,6 +207,8 @@ func (s *Server) dispatch(ev Event) {
 		s.orphans.onFound(ev.Orphans)
 	case Submit:
 		s.onSubmit(ev)
+	case ReplayLog:
+		s.replays.onReplay(ev)
 	case FindUsers:
 		s.inquiries.start(ev)
 		if !s.leading {
@@ -376,7 +385,11 @@ func (s *Server) proposalApplied(p *proposal, o meta.Outcome) {
 func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 	switch op := p.item.Internal.(type) {
 	case *state.CloseSession:
-		s.lifecycle.endSession(op.Session, errs.E("session", errs.Expired, "the session was closed", nil))
+		if failedWith(&o, errs.Again) {
+			s.replays.closeRefused(op.Session)
+		} else {
+			s.lifecycle.endSession(op.Session, errs.E("session", errs.Expired, "the session was closed", nil))
+		}
 	case *state.DropDrive:
 		if o.Err == nil {
 			s.lifecycle.driveDropped(op.Drive)

@@ -23,6 +23,7 @@ type session struct {
 	keepsProofs bool // of its last stream
 
 	closing     bool      // a CloseSession has been queued
+	replaying   bool      // that has been refused, because of its write log
 	ended       bool      // that has been applied
 	lateStreams []*stream // tried to resume the session while it was closing
 

@@ -21,6 +21,7 @@ type sessionLog struct {
 	creates  []loggedCreate // inodes of records that have not been applied, ascending
 	names    []loggedName   // the same for the names that an untrusted session has changed
 	inFlight int            // records that have been proposed, and have no outcome yet
+	refused  bool           // a record
 	waiters  []logWaiter
 
 	// lastRemoval is the changeLog stamp of the last record that removed a name. Records do
@@ -188,7 +189,7 @@ func (lr *logReceiver) onLog(st *stream, f *meta.Log) {
 // nil for a trusted session.
 func (lr *logReceiver) propose(st *stream, f *meta.Log, names *nameResolution) {
 	se := st.session
-	if se.closing {
+	if se.closing && !st.replays {
 		return
 	}
 	check := &state.LogCheck{Credit: se.overdraft.granted, MaxOverdraft: se.overdraft.max}
@@ -203,6 +204,7 @@ func (lr *logReceiver) propose(st *stream, f *meta.Log, names *nameResolution) {
 			continue // sent again, and already applied
 		}
 		if ino, ok := se.admitRecord(record.Op, named); !ok {
+			se.log.refused = true
 			lr.sessions.evict(se, fmt.Sprintf("log record %d changes inode %d without the right to", seq, ino))
 			return
 		}
@@ -220,6 +222,9 @@ func (lr *logReceiver) propose(st *stream, f *meta.Log, names *nameResolution) {
 	}
 	lr.proposals.add(proposal{item: item})
 	se.log.inFlight += len(f.Records)
+	if st.replays {
+		return
+	}
 	if se.untrusted && se.log.inFlight >= maxRecordsInFlight {
 		st.held, st.awaitsLog = true, true
 	}
@@ -250,6 +255,7 @@ func (lr *logReceiver) logApplied(p *proposal, o meta.Outcome) {
 	ack := &meta.LogAck{}
 	if o.Err != nil {
 		ack.Refused, ack.Err = true, o.Err
+		se.log.refused = o.Err.Kind != errs.NotLeader
 		lr.sessions.closeBecause(se, "session evicted: its log was refused: "+o.Err.Error())
 	} else if res, ok := o.Result.(*meta.SessionResult); ok {
 		ack.Seq = res.LastLogSeq

@@ -29,7 +29,8 @@ type stream struct {
 	greeted       bool     // an Open or Resume has been received
 	session       *session // set from Welcome until the stream is closed
 	closed        bool
-	unanswered    int // reads and renewals
+	replays       bool // it has no client: see logReplayer
+	unanswered    int  // reads and renewals
 
 	// A client sends its Reclaim frames right after Resume, without waiting for Welcome.
 	// early buffers them, and earlyClaims counts their pins and leases.

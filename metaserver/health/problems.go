@@ -127,7 +127,9 @@ func (p *problems) addFailingJobs(g *meta.GroupReply) {
 // live holder is folded within a second, and its members are checked as chunk servers.
 func (p *problems) addWriteLogs(g *meta.GroupReply) {
 	for _, log := range g.WriteLogs {
-		if log.Failure != "" {
+		if log.Failure != "" && log.Mount {
+			p.add(log.Failure, meta.MountLogRemedy)
+		} else if log.Failure != "" {
 			p.add(log.Failure, meta.WriteLogRemedy)
 		} else if log.Ended {
 			p.add(fmt.Sprintf("group %d is recovering the write log of a volume", g.Group), waitForRaft)

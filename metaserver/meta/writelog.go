@@ -2,7 +2,7 @@ package meta
 
 import "agentdrive/chunkserver/chunk"
 
-// Calls about the write log of a volume. They go to the leader of its drive's group, and
+// Calls about the write log of a volume or mount. They go to the leader of its drive's group, and
 // need ClusterV3.
 const (
 	// CallWriteLog (WriteLogCall -> WriteLogReply) needs no key, and may be repeated.
@@ -22,14 +22,20 @@ type WriteLogCall struct {
 	Folded chunk.LogPosition `json:",omitempty"`
 	// Open is the file for which to open the log that starts at Folded.
 	Open Ino `json:",omitempty"`
+	// OpenForMount opens that log for the records of a mount instead. It needs ClusterV4.
+	OpenForMount bool `json:",omitempty"`
 	// Abandon ends the session instead, so that the leader recovers the log.
 	Abandon bool `json:",omitempty"`
 }
 
+// Opens reports whether the call asks for a new log.
+func (c *WriteLogCall) Opens() bool { return c.Open != 0 || c.OpenForMount }
+
 // WriteLogReply describes the session's log.
 type WriteLogReply struct {
 	ID      chunk.LogID
-	Members []chunk.ServerID `json:",omitempty"` // none if it is closed
+	Folded  chunk.LogPosition `json:",omitempty"`
+	Members []chunk.ServerID  `json:",omitempty"` // none if it is closed
 	// Close says why the log was not opened, or should be closed.
 	Close string `json:",omitempty"`
 }
@@ -38,6 +44,7 @@ type WriteLogReply struct {
 type WriteLogInfo struct {
 	Drive   string
 	Members []chunk.ServerID
+	Mount   bool   `json:",omitempty"` // it is that of a mount, not of a volume
 	Ended   bool   `json:",omitempty"` // its session has ended, so it has to be recovered
 	Failure string `json:",omitempty"` // of the last attempt to recover it
 }
@@ -45,3 +52,7 @@ type WriteLogInfo struct {
 // WriteLogRemedy is the advice for a log whose recovery fails.
 const WriteLogRemedy = "start those chunk servers on their original disks, with free space; if the log is lost or damaged, " +
 	"`agentdrive volume discard-log` gives up the volume's last flushed writes"
+
+// MountLogRemedy is WriteLogRemedy for the log of a mount.
+const MountLogRemedy = "start those chunk servers on their original disks; if these are lost, start them on empty ones, " +
+	"which gives up the mount's last synced changes"

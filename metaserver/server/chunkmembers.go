@@ -90,7 +90,7 @@ func (m *chunkMembers) remove(ctx context.Context, ref meta.ServerRef, force boo
 			return errs.E("", errs.Again, "waiting for mounts to learn of the change", nil)
 		}
 		if slices.ContainsFunc(g.WriteLogs, func(l meta.WriteLogInfo) bool { return slices.Contains(l.Members, id) }) {
-			return errs.E("", errs.Again, "waiting for the write log of a volume to leave the server", nil)
+			return errs.E("", errs.Again, "waiting for a write log to leave the server", nil)
 		}
 		left += r.Leaving[id]
 		if r.Leaving[id] > 0 && r.Blocked != "" {

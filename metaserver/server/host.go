@@ -93,7 +93,7 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	h.merger = merger{group: h, ctx: ctx, clock: cfg.Clock}
 	h.usage = usageMeter{group: h, clock: cfg.Clock}
 	h.env = maintenance.Env{
-		ID: id, Group: maintenanceGroup{h}, Cluster: cluster, Chunks: chunks, Execute: h.submit, Stop: g.Fail, Tenants: h.gate,
+		ID: id, Group: maintenanceGroup{h}, Cluster: cluster, Chunks: chunks, Execute: h.submit, ReplayLog: h.replayLog, Stop: g.Fail, Tenants: h.gate,
 		Publications: new(maintenance.Publications),
 		Epochs:       new(maintenance.EpochTracker), Failures: new(maintenance.Failures), SessionEnds: maintenance.NewSessionEnds(grantTTL),
 		ClusterID: cfg.Cluster, Key: cfg.Key, SessionTTL: cfg.TTL, FreeGrace: cfg.FreeGrace, Clock: cfg.Clock, Log: cfg.Log,
@@ -206,6 +206,8 @@ func (h *host) do(ef core.Effect) {
 		h.calls.answer(ef.Token, ef)
 	case core.UsersFound:
 		h.calls.answer(ef.Token, ef)
+	case core.RecoverLog:
+		h.loops.WriteLogs.RecoverMount(ef.Session, h.term)
 	case core.Timer:
 		h.setTimer(ef.At)
 	case core.HandedOver:

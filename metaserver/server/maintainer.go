@@ -51,8 +51,9 @@ func (m *maintainer) endOutlived(ctx context.Context) error {
 	list, err := readBy(m.Read, state.Outlived, m.Clock.Now().Unix())
 	for _, id := range list {
 		m.Log.Info("ending a session whose token has expired", "group", m.h.id, "session", uint64(id))
-		_, closed := m.h.submit(ctx, &state.CloseSession{Session: id})
-		err = errors.Join(err, closed)
+		if _, closed := m.h.submit(ctx, &state.CloseSession{Session: id}); !errs.Is(closed, errs.Again) { // it ends after its write log
+			err = errors.Join(err, closed)
+		}
 	}
 	return err
 }

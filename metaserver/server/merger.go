@@ -159,7 +159,9 @@ func (m *merger) finish(merge state.BeginMerge, committed bool) error {
 func (m *merger) reopenSubtrees(drive meta.DriveID) error {
 	ids, err := readBy(m.group.view, state.SessionsWithReplacedRoot, drive)
 	for i := 0; i < len(ids) && err == nil; i++ {
-		_, err = m.group.submit(m.ctx, &state.CloseSession{Session: ids[i]})
+		if _, err = m.group.submit(m.ctx, &state.CloseSession{Session: ids[i]}); errs.Is(err, errs.Again) {
+			err = nil // it ends after its write log
+		}
 	}
 	return err
 }

@@ -20,7 +20,11 @@ type sessionService struct {
 }
 
 func (s *sessionService) end(ctx context.Context, q *meta.EndSessionCall) (*meta.Empty, error) {
-	return s.replicas.inGroup(ctx, q.Group, &state.CloseSession{Session: q.Session})
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	return &meta.Empty{}, h.endSession(ctx, q.Session)
 }
 
 // maxLabels bounds the bytes of labels that a call may put into the log.
@@ -45,8 +49,8 @@ func (s *sessionService) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.
 	}
 	list, err := read(s.replicas.confirmed(ctx, q.Group), func(v kv.View) ([]meta.SessionID, error) { return state.Bearers(v, q.Drive, &q.Tokens) })
 	for _, id := range list {
-		if err == nil {
-			_, err = s.replicas.inGroup(ctx, q.Group, &state.CloseSession{Session: id})
+		if _, ended := s.end(ctx, &meta.EndSessionCall{Group: q.Group, Session: id}); err == nil {
+			err = ended
 		}
 	}
 	if err != nil {

@@ -10,6 +10,8 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/retry"
+	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -26,7 +28,7 @@ const (
 	logPoll   = 10 * time.Millisecond
 )
 
-// writeLogService opens and closes the write logs of volumes.
+// writeLogService opens and closes the write logs of volumes and mounts.
 type writeLogService struct {
 	replicas   *replicaSet
 	background *background
@@ -47,25 +49,25 @@ func (s *writeLogService) update(ctx context.Context, q *meta.WriteLogCall) (*me
 	}
 	reply := &meta.WriteLogReply{ID: log.ID}
 	if q.Abandon {
-		_, err := h.submit(ctx, &state.CloseSession{Session: log.Session})
-		return reply, err
+		return reply, h.endSession(ctx, log.Session)
 	}
 	w, err := h.workerWithMap(ctx, false)
 	if err != nil {
 		return nil, err
 	}
 	log.Folded, log.Ino = q.Folded, q.Open
-	open, err := readBy(h.view, state.OpenWriteLog, log.Drive)
+	stored := func(v kv.View) (state.WriteLog, error) { return state.WriteLogOf(v, log.Drive, log.Session) }
+	open, err := read(h.view, stored)
 	if err != nil {
 		return nil, err
 	}
 	// With a new start marker, a member that was emptied since would pass for one with an empty log.
-	repeated := open.Session == log.Session && open.Folded >= q.Folded
+	repeated := open.Folded >= q.Folded
 	if s.background.clock.Mono() < s.closedUntil.Load() {
 		reply.Close = "a backup or a check is starting"
 	} else if _, closing := s.closing.Load(log.Drive); closing {
 		reply.Close = "a snapshot is being taken"
-	} else if q.Open != 0 && !repeated {
+	} else if q.Opens() && !repeated {
 		if log.Members, err = w.StartLog(ctx, log); err != nil {
 			reply.Close = err.Error()
 		}
@@ -73,11 +75,9 @@ func (s *writeLogService) update(ctx context.Context, q *meta.WriteLogCall) (*me
 	if _, err := h.submit(ctx, &log); err != nil { // also a refusal, which a delayed call must not undo
 		return nil, err
 	}
-	open, err = readBy(h.view, state.OpenWriteLog, log.Drive)
-	if open.Session == log.Session {
-		reply.Members = open.Members
-	}
-	if len(reply.Members) > 0 && !maintenance.LogIsPlaced(&w.Map, &open.WriteLog) {
+	open, err = read(h.view, stored)
+	reply.Folded, reply.Members = open.Folded, open.Members
+	if len(reply.Members) > 0 && !maintenance.LogIsPlaced(&w.Map, &open) {
 		reply.Close = "the chunk servers have changed"
 	}
 	return reply, err
@@ -86,7 +86,7 @@ func (s *writeLogService) update(ctx context.Context, q *meta.WriteLogCall) (*me
 // writeLogOf checks that the caller's session may have a write log.
 func (s *writeLogService) writeLogOf(ctx context.Context, q *meta.WriteLogCall) (log state.WriteLog, _ error) {
 	const op = "writelog.update"
-	if q.Folded.NextLog() == 0 || q.Open != 0 && (q.Folded == 0 || q.Folded.Record() != 0) {
+	if q.Folded.NextLog() == 0 || q.Opens() && (q.Folded == 0 || q.Folded.Record() != 0) {
 		return log, errs.E(op, errs.Invalid, fmt.Sprintf("position %v", q.Folded), nil)
 	}
 	err := s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) error {
@@ -99,8 +99,13 @@ func (s *writeLogService) writeLogOf(ctx context.Context, q *meta.WriteLogCall) 
 			return err
 		}
 		d, err := state.LoadDrive(v, session.Drive)
-		if err == nil && (!meta.IsHiddenDrive(d.Name) || session.Mode != meta.ReadWrite || session.Subtree() != 0) {
-			return errs.E(op, errs.Refused, "only the holder of a volume has a write log", nil)
+		ofVolume := meta.IsHiddenDrive(d.Name) && session.Subtree() == 0 && !q.OpenForMount
+		ofMount := !meta.IsHiddenDrive(d.Name) && session.Leases && q.Open == 0 && h.clusterVersion() >= meta.ClusterV4
+		if err == nil && (session.Mode != meta.ReadWrite || !ofVolume && !ofMount) {
+			return errs.E(op, errs.Refused, "the session cannot have such a write log", nil)
+		}
+		if h.loops.WriteLogs.IsEnding(session.ID) {
+			return errs.E(op, errs.Expired, "the session is ending", nil)
 		}
 		log = state.NewWriteLog(&session)
 		return err
@@ -129,6 +134,36 @@ func (h *host) awaitRecovery(drive meta.DriveID) error {
 		}
 		time.Sleep(logPoll)
 	}
+}
+
+// endSession ends a session, and waits a moment if its write log has to be recovered first.
+func (h *host) endSession(ctx context.Context, id meta.SessionID) error {
+	_, err := h.submit(ctx, &state.CloseSession{Session: id})
+	if !errs.Is(err, errs.Again) {
+		return err
+	}
+	for waited := time.Duration(0); waited < recoveryWait && retry.Sleep(ctx, logPoll) == nil; waited += logPoll {
+		if _, err := readBy(h.view, state.FindSession, id); errs.Is(err, errs.Expired) {
+			return nil
+		}
+	}
+	return errs.E("session.end", errs.Unavailable, fmt.Sprintf("session %d ends when its write log is recovered", id), h.loops.WriteLogs.Failure(id))
+}
+
+// replayLog implements maintenance.Env.ReplayLog.
+func (h *host) replayLog(ctx context.Context, session meta.SessionID, log *meta.Log) error {
+	frames := []meta.Frame{log}
+	if err := checkOpVersions(frames, h.clusterVersion); err != nil || len(blockRequests(frames)) > 0 {
+		return errs.E("writelog.replay", errs.Invalid, "a record does not belong in a write log", err)
+	}
+	answer, err := h.calls.ask(ctx, "writelog.replay", func(token core.Token) core.Event {
+		return core.ReplayLog{Token: token, Session: session, Log: log}
+	})
+	if err == nil {
+		outcome := answer.(core.Submitted).Outcome
+		_, err = outcome.Unpack()
+	}
+	return err
 }
 
 // close has the holder of a volume close its log, and waits a moment for that.
@@ -182,7 +217,7 @@ func errLogsOpen(open []meta.WriteLogInfo) error {
 	if i := slices.IndexFunc(open, func(l meta.WriteLogInfo) bool { return l.Failure != "" }); i >= 0 {
 		return errs.E("", errs.Busy, open[i].Failure, nil).WithHint(hint)
 	}
-	return errs.E("", errs.Again, fmt.Sprintf("%d volumes have not closed their write logs", len(open)), nil).WithHint(hint)
+	return errs.E("", errs.Again, fmt.Sprintf("%d volumes or mounts have not closed their write logs", len(open)), nil).WithHint(hint)
 }
 
 // discard serves meta.CallDiscardWriteLog.

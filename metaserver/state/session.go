@@ -294,7 +294,7 @@ func expired(id meta.SessionID) error {
 }
 
 // CloseSession ends a session: its recorded replies and orphan pins go, and its unpublished blocks
-// are swept. Unknown sessions are no error.
+// are swept. Unknown sessions are no error. errs.Again: its write log has to be replayed and closed first.
 type CloseSession struct {
 	Session meta.SessionID
 }
@@ -303,6 +303,15 @@ type CloseSession struct {
 func (x *CloseSession) Wire(c *wire.Coder) { wire.Uint(c, &x.Session) }
 
 func (x *CloseSession) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	var s Session
+	if _, err := load(tx, keySession(x.Session), &s); err != nil {
+		return nil, err
+	}
+	if log, err := WriteLogOf(tx, s.Drive, s.ID); err != nil {
+		return nil, err
+	} else if log.IsOpenForMount() {
+		return nil, errs.E("session.close", errs.Again, "the session's write log is open", nil)
+	}
 	return nil, m.closeSession(tx, st, x.Session)
 }
 
@@ -332,6 +341,11 @@ func (m *Machine) closeSession(tx kv.Tx, st tree.Stamp, id meta.SessionID) error
 	}
 	if m.version >= meta.ClusterV4 {
 		tx.Delete(keyOverdraft(id))
+	}
+	if log, err := WriteLogOf(tx, s.Drive, id); err != nil {
+		return err
+	} else if log.IsOpenForMount() { // in a restored group
+		tx.Delete(keyWriteLog(s.Drive, id))
 	}
 	tx.Delete(keySession(id))
 	store(tx, keyClosed(id), &s)

@@ -15,7 +15,8 @@ import (
 )
 
 // WriteLog is the record of a session that has used a write log. It stays until the session
-// is swept. While the log is open, its drive has no other session.
+// is swept. While the log of a volume is open, its drive has no other session. While that of a
+// mount is open, its session cannot end.
 //
 // As an operation it advances that record.
 type WriteLog struct {
@@ -23,7 +24,7 @@ type WriteLog struct {
 	Session meta.SessionID
 	Epoch   uint64
 	ID      chunk.LogID
-	Ino     meta.Ino // the file that the records change
+	Ino     meta.Ino // the file of a volume; 0 in the log of a mount
 	writelog.Descriptor
 }
 
@@ -87,10 +88,19 @@ func (x *WriteLogState) NeedsRecovery() bool { return x.Ended && x.IsOpen() }
 // WriteLogs lists the group's logs, open or closed.
 func WriteLogs(v kv.View) ([]WriteLogState, error) { return writeLogsBelow(v, prefix(spaceWriteLog)) }
 
-// OpenWriteLog returns the open log of a drive, or a zero one.
+// WriteLogOf returns the log of a session, or a zero one.
+func WriteLogOf(v kv.View, d meta.DriveID, s meta.SessionID) (log WriteLog, err error) {
+	_, err = load(v, keyWriteLog(d, s), &log)
+	return log, err
+}
+
+// IsOpenForMount reports whether the log may have synced records that the state lacks.
+func (x *WriteLog) IsOpenForMount() bool { return x.IsOpen() && x.Ino == 0 }
+
+// OpenWriteLog returns the open log of a volume's drive, or a zero one.
 func OpenWriteLog(v kv.View, d meta.DriveID) (WriteLogState, error) {
 	logs, err := writeLogsBelow(v, keyWriteLogs(d))
-	if i := slices.IndexFunc(logs, WriteLogState.IsOpen); i >= 0 {
+	if i := slices.IndexFunc(logs, func(l WriteLogState) bool { return l.IsOpen() && l.Ino != 0 }); i >= 0 {
 		return logs[i], err
 	}
 	return WriteLogState{}, err
@@ -118,7 +128,7 @@ func (x *WriteLog) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error
 	if _, err := load(tx, key, &log); err != nil {
 		return nil, err
 	}
-	if x.IsOpen() && x.Folded > log.Folded {
+	if x.IsOpen() && x.Ino != 0 && x.Folded > log.Folded {
 		sessions, err := sessionsOf(tx, s.Drive)
 		if err != nil {
 			return nil, err

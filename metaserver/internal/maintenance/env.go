@@ -68,6 +68,8 @@ type Env struct {
 	Failures *Failures
 	// Execute is Group.Submit for an operation whose result matters.
 	Execute func(context.Context, state.Internal) (meta.Result, error)
+	// ReplayLog applies records from the write log of a mount. errs.Invalid: they are refused for good.
+	ReplayLog func(context.Context, meta.SessionID, *meta.Log) error
 	// Stop ends the replica, and with it the server.
 	Stop func(error)
 

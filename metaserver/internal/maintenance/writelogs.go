@@ -28,7 +28,8 @@ type WriteLogs struct {
 	trimmed map[logCopy]chunk.LogPosition // no record before it is left
 
 	mu       sync.Mutex
-	failures map[meta.SessionID]error // of the recoveries in the last pass
+	failures map[meta.SessionID]error  // of the recoveries in the last pass
+	ending   map[meta.SessionID]uint64 // by RecoverMount, with the term
 }
 
 type logCopy struct {
@@ -37,7 +38,9 @@ type logCopy struct {
 }
 
 // NewWriteLogs returns the task, which has not started.
-func NewWriteLogs(env *Env) *WriteLogs { return &WriteLogs{m: NewWorker(env), wake: newTrigger()} }
+func NewWriteLogs(env *Env) *WriteLogs {
+	return &WriteLogs{m: NewWorker(env), wake: newTrigger(), ending: map[meta.SessionID]uint64{}}
+}
 
 // Wake starts the next pass at once.
 func (w *WriteLogs) Wake() { w.wake.fire() }
@@ -70,7 +73,7 @@ func (w *WriteLogs) Describe(v kv.View) (open []meta.WriteLogInfo, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		info := meta.WriteLogInfo{Drive: d.Name, Members: log.Members, Ended: log.Ended}
+		info := meta.WriteLogInfo{Drive: d.Name, Members: log.Members, Mount: log.IsOpenForMount(), Ended: log.Ended}
 		if failure := w.Failure(log.Session); failure != nil {
 			info.Failure = failure.Error()
 		}
@@ -83,6 +86,7 @@ func (w *WriteLogs) Describe(v kv.View) (open []meta.WriteLogInfo, _ error) {
 func (w *WriteLogs) Pass(ctx context.Context) error {
 	var logs []state.WriteLogState
 	err := w.m.Read(func(v kv.View) (err error) {
+		w.forgetEnded(v)
 		logs, err = state.WriteLogs(v)
 		return err
 	})
@@ -99,15 +103,21 @@ func (w *WriteLogs) Pass(ctx context.Context) error {
 func (w *WriteLogs) recoverAll(ctx context.Context, logs []state.WriteLogState) {
 	failures := map[meta.SessionID]error{}
 	for _, log := range logs {
-		if !log.NeedsRecovery() {
-			continue
+		var err error
+		if log.NeedsRecovery() {
+			err = w.m.recoverLog(ctx, &log.WriteLog)
+		} else if !log.Ended && w.IsEnding(log.Session) {
+			err = w.m.recoverMount(ctx, log.WriteLog)
 		}
-		err := w.m.recoverLog(ctx, &log.WriteLog)
 		if err == nil || errs.Is(err, errs.Stale) || errs.Is(err, errs.NotLeader) || ctx.Err() != nil {
 			continue
 		}
-		what := fmt.Sprintf("cannot recover the write log of volume %.60q from chunk servers %v", w.volumeName(log.Session), log.Members)
-		failures[log.Session] = errs.E("", errs.KindOf(err), what, err).WithHint(meta.WriteLogRemedy)
+		owner, remedy := fmt.Sprintf("session %d, which keeps its leases,", log.Session), meta.MountLogRemedy
+		if log.Ino != 0 {
+			owner, remedy = fmt.Sprintf("volume %.60q", w.volumeName(log.Session)), meta.WriteLogRemedy
+		}
+		what := fmt.Sprintf("cannot recover the write log of %s from chunk servers %v", owner, log.Members)
+		failures[log.Session] = errs.E("", errs.KindOf(err), what, err).WithHint(remedy)
 		if w.Failure(log.Session) == nil {
 			w.m.Log.Warn(what+"; will retry", "group", w.m.ID, "drive", uint64(log.Drive), "err", err)
 		}
