@@ -12,7 +12,7 @@ import (
 // Meter exports the combined metrics of the sessions that share it. Safe for
 // concurrent use. A nil Meter does nothing.
 type Meter struct {
-	recallTime, batch *obs.Histogram
+	recallTime, batch, appendTime *obs.Histogram
 
 	mu       sync.Mutex // guards the fields below; taken before the runners' locks
 	sessions map[*runner]bool
@@ -31,6 +31,7 @@ func NewMeter(reg *obs.Registry) *Meter {
 	m := &Meter{
 		sessions:   map[*runner]bool{},
 		recallTime: reg.Histogram("agentdrive_client_hand_over_seconds", "Time from receiving a lease recall to acknowledging it", obs.LatencyBounds()),
+		appendTime: reg.Histogram("agentdrive_client_write_log_append_seconds", "Time of the appends that make a sync durable without the leader", obs.LatencyBounds()),
 		batch: reg.Histogram("agentdrive_client_log_batch_records",
 			"Delegated operations sent to the servers in one frame", []float64{1, 2, 4, 8, 16, 32, 64, 128, 256, 512}),
 	}
@@ -107,5 +108,11 @@ func (m *Meter) observeRecall(took core.Time) {
 func (m *Meter) observeLogFrame(f *meta.Log) {
 	if m != nil {
 		m.batch.Observe(float64(len(f.Records)))
+	}
+}
+
+func (m *Meter) observeAppend(began time.Time) {
+	if m != nil {
+		m.appendTime.ObserveDuration(time.Since(began))
 	}
 }

@@ -48,7 +48,8 @@ func (l *mountLog) noteSyncLocked() {
 	if !l.maintained && time.Since(l.countedAt) > foldInterval {
 		l.syncs, l.countedAt = 0, time.Now()
 	}
-	if l.syncs++; l.syncs >= busySyncs {
+	l.syncs++
+	if l.syncs >= busySyncs {
 		l.maintainLocked(false)
 	}
 }
@@ -69,8 +70,11 @@ func (l *mountLog) append(ef core.AppendWriteLog) {
 		frame := meta.EncodeFrame(nil, ef.Log)
 		l.writer.Add(writelog.Change{Len: uint64(len(frame)), Data: frame})
 		if record, ok := l.writer.BeginAppend(); ok {
+			began := time.Now()
 			err := l.c.StartAppend(l.session, l.id, record)()
-			if stored = err == nil; !stored {
+			l.c.run.meter.observeAppend(began)
+			stored = err == nil
+			if !stored {
 				l.c.run.log.Warn("cannot append to the write log; syncing through the metadata servers", "err", err)
 			}
 		}
@@ -172,7 +176,8 @@ func (l *mountLog) fold(ctx context.Context, session meta.SessionID) error {
 	reply, err := l.c.UpdateWriteLog(ctx, session, meta.WriteLogCall{Folded: fold.Position})
 	if err == nil {
 		l.with(func(w *writelog.Writer) {
-			if w.EndFold(fold); reply.Close != "" {
+			w.EndFold(fold)
+			if reply.Close != "" {
 				w.Close()
 			}
 		})

@@ -276,7 +276,8 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 	case core.PutBlock:
 		r.spawn(func() { r.putBlock(ef) })
 	case core.AppendWriteLog:
-		if r.writeLog.noteSyncLocked(); r.ownAppend != nil {
+		r.writeLog.noteSyncLocked()
+		if r.ownAppend != nil {
 			*r.ownAppend = ef
 		} else {
 			r.spawn(func() { r.writeLog.append(ef) })

@@ -164,7 +164,7 @@ func (s *Store) openSegment(num uint32) (g *segment, state uint8, err error) {
 	}
 	switch {
 	case len(hs) == 0 && zero: // power failed while it was created
-		return nil, stateNone, s.removeSegment(g)
+		return nil, stateNone, g.remove(&s.cfg)
 	case len(hs) == 0:
 		d := Damage{File: g.name, Lost: true,
 			Err: errs.E("segment.open", errs.Corrupt, fmt.Sprintf("%s: offset 0: both copies of the header are damaged", g.name), nil)}
@@ -178,7 +178,7 @@ func (s *Store) openSegment(num uint32) (g *segment, state uint8, err error) {
 	// segment holds nothing that anybody was told about.
 	if h.state == stateFree || len(hs) == 2 && hs[0] != hs[1] {
 		if g.size != s.cfg.SegmentBytes || size < g.size {
-			return nil, stateNone, s.removeSegment(g)
+			return nil, stateNone, g.remove(&s.cfg)
 		}
 		if len(hs) == 1 || hs[0] != hs[1] {
 			return g, stateFree, g.writeHeader(stateFree)
@@ -244,7 +244,7 @@ func (s *Store) recoverSegment(g *segment, last bool) error {
 	if len(l.entries) == 0 && !g.damaged {
 		delete(s.segs, g.num)
 		if g.size != s.cfg.SegmentBytes {
-			return errors.Join(g.file.Close(), s.removeSegment(g))
+			return errors.Join(g.file.Close(), g.remove(&s.cfg))
 		}
 		if err := g.writeHeader(stateFree); err != nil {
 			return err

@@ -86,10 +86,10 @@ func (p pageSums) read(off uint32, data []byte) bool {
 	return true
 }
 
-// removeSegment deletes the files of a segment that holds nothing.
-func (s *Store) removeSegment(g *segment) error {
-	if err := s.cfg.FS.Remove(g.sumsPath(s.cfg.Dir)); err != nil && !errs.Is(err, errs.NotExist) {
+// remove deletes the files of a segment that holds nothing.
+func (g *segment) remove(cfg *Config) error {
+	if err := cfg.FS.Remove(g.sumsPath(cfg.Dir)); err != nil && !errs.Is(err, errs.NotExist) {
 		return err
 	}
-	return s.cfg.FS.Remove(g.path(s.cfg.Dir))
+	return cfg.FS.Remove(g.path(cfg.Dir))
 }

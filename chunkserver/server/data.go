@@ -36,41 +36,22 @@ func (s *Server) ServeData(lis net.Listener) error {
 		if err != nil {
 			return errs.E("chunkserver.accept", errs.Other, lis.Addr().String(), err)
 		}
-		s.mu.Lock()
-		if s.closed {
-			s.mu.Unlock()
-			conn.Close() // nothing was exchanged
-			continue
-		}
-		c := dataconn.New(conn, chunkrpc.ReadBuffer)
-		s.conns[c] = true
-		s.talks.Add(1)
-		s.mu.Unlock()
-		go func() {
-			defer s.talks.Done()
-			s.talk(c)
-			s.mu.Lock()
-			delete(s.conns, c)
-			if c.Detached() {
-				s.dedicated--
-			}
-			s.mu.Unlock()
-			c.Close() // the peer has gone, or will call again
-		}()
+		s.conns.serve(dataconn.New(conn, chunkrpc.ReadBuffer), &s.talks, s.talk)
 	}
 }
 
 // talk answers the requests of a connection until it ends, or one is malformed.
 func (s *Server) talk(c *dataconn.Conn) {
-	for shortCalls := 0; !c.Detached() || s.releaseIdleThread(c) == nil; {
+	for shortCalls := 0; !c.Detached() || s.conns.releaseIdleThread(c) == nil; {
 		size, err := s.answer(c)
 		if err != nil {
 			return
 		}
-		if shortCalls++; size > chunkrpc.ShortData {
+		shortCalls++
+		if size > chunkrpc.ShortData {
 			shortCalls = 0
 		} else if shortCalls%busyCalls == 0 {
-			s.dedicateThread(c)
+			s.conns.dedicateThread(c)
 		}
 	}
 }

@@ -72,13 +72,12 @@ type Server struct {
 
 	ctx   context.Context // of calls on data connections; ends with the server
 	stop  context.CancelFunc
-	talks sync.WaitGroup // data connections and savePositions; Add under mu while not closed
+	talks sync.WaitGroup // data connections and savePositions
+	conns connSet
 
-	mu        sync.Mutex // guards the fields below; leaf
-	peers     map[string]*chunkclient.Client
-	conns     map[*dataconn.Conn]bool // data connections
-	dedicated int                     // those of conns that have a thread of their own
-	closed    bool
+	mu     sync.Mutex // guards the fields below; leaf
+	peers  map[string]*chunkclient.Client
+	closed bool
 }
 
 // New makes a server. The store stays the caller's.
@@ -106,7 +105,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := &Server{store: store, cfg: cfg, witness: witness, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
-		peers: map[string]*chunkclient.Client{}, conns: map[*dataconn.Conn]bool{}}
+		peers: map[string]*chunkclient.Client{}, conns: connSet{open: map[*dataconn.Conn]bool{}}}
 	s.uploads, s.provisional.s = newUploads(s), s
 	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())
@@ -140,10 +139,8 @@ func (s *Server) Close() error {
 		all = append(all, c.Close())
 		delete(s.peers, addr)
 	}
-	for c := range s.conns {
-		c.Close() // whoever reads or writes there sees it
-	}
 	s.mu.Unlock()
+	s.conns.close()
 	s.talks.Wait()
 	return errors.Join(all...)
 }

@@ -48,6 +48,7 @@ type opLog struct {
 	flushAt Time   // when to send the unsent records; 0 if there are none
 	flushTo uint64 // send up to here without delay
 	window  uint64 // see meta.LogWindow
+	copies  logCopies
 	waiters []logWaiter
 	stalled []*request // local operations waiting for the log to drain
 	resume  []func()   // continuations of the stalled operations
@@ -270,7 +271,7 @@ func (lg *opLog) wakeWaiters(err error) {
 	var ready []logWaiter
 	kept := lg.waiters[:0]
 	for _, w := range lg.waiters {
-		if err != nil || w.seq <= lg.acked || w.copySuffices && w.seq <= lg.c.writeLog.stored {
+		if err != nil || w.seq <= lg.acked || w.copySuffices && w.seq <= lg.copies.stored {
 			ready = append(ready, w)
 		} else {
 			kept = append(kept, w)
@@ -330,7 +331,6 @@ func (lg *opLog) onSessionLost(err *errs.Error) (lost lostLog) {
 	recs, waiters := lg.recs, lg.waiters
 	stalled, resume := lg.stalled, lg.resume
 	*lg = opLog{c: lg.c, waiters: waiters}
-	lg.c.writeLog.onSessionLost()
 	lg.c.emit(LogGone{math.MaxUint64})
 	lost.records = len(recs)
 	for _, r := range recs {

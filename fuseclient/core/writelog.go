@@ -33,13 +33,14 @@ func (WriteLogAppended) event() {}
 type writeLog struct {
 	c       *Client
 	enabled bool
+}
 
+// logCopies says which records of an opLog are in the write log.
+type logCopies struct {
 	stored  uint64 // the records up to here are in the write log, or committed
 	sending uint64 // the last record of the append in flight, or 0
 	wanted  uint64 // the last record that a request waits for
 }
-
-func (w *writeLog) onSessionLost() { w.stored, w.sending, w.wanted = 0, 0, 0 }
 
 // afterStored calls fn when the changes of an inode so far survive a crash, or are lost.
 func (w *writeLog) afterStored(ino meta.Ino, r *request, fn func(error)) {
@@ -53,9 +54,9 @@ func (w *writeLog) afterStored(ino meta.Ino, r *request, fn func(error)) {
 		wb.afterPublish(ino, r, fn)
 		return
 	}
-	w.wanted = max(w.wanted, seq)
+	lg.copies.wanted = max(lg.copies.wanted, seq)
 	lg.waiters = append(lg.waiters, logWaiter{seq: seq, req: r, fn: fn, copySuffices: true})
-	if seq <= w.stored {
+	if seq <= lg.copies.stored {
 		lg.wakeWaiters(nil)
 	}
 }
@@ -63,7 +64,7 @@ func (w *writeLog) afterStored(ino meta.Ino, r *request, fn func(error)) {
 // missing returns the records up to seq that are neither committed nor in the write log.
 func (w *writeLog) missing(seq uint64) []*record {
 	lg := &w.c.log
-	from := max(w.stored, lg.acked)
+	from := max(lg.copies.stored, lg.acked)
 	return lg.recs[from-lg.acked : max(seq, from)-lg.acked]
 }
 
@@ -82,28 +83,29 @@ func (w *writeLog) takes(seq uint64) bool {
 
 // sendWanted starts the append that the waiting requests share.
 func (w *writeLog) sendWanted() {
-	records := w.missing(w.wanted)
-	if w.sending != 0 || len(records) == 0 {
+	lg := &w.c.log
+	records := w.missing(lg.copies.wanted)
+	if lg.copies.sending != 0 || len(records) == 0 {
 		return
 	}
 	frame := &meta.Log{First: records[0].seq}
 	for _, r := range records {
 		frame.Records = append(frame.Records, meta.LogRecord{Now: r.timestamp, Op: r.op})
 	}
-	w.sending = w.wanted
+	lg.copies.sending = lg.copies.wanted
 	w.c.emit(AppendWriteLog{w.c.Session().Session, frame})
 }
 
 func (w *writeLog) onAppended(ev WriteLogAppended) {
 	lg := &w.c.log
 	switch {
-	case ev.Session != w.c.Session().Session || w.sending == 0:
+	case ev.Session != w.c.Session().Session || lg.copies.sending == 0:
 		return
 	case ev.Stored:
-		w.stored = w.sending
+		lg.copies.stored = lg.copies.sending
 	default:
-		lg.flushTo, w.wanted = max(lg.flushTo, w.wanted), 0
+		lg.flushTo, lg.copies.wanted = max(lg.flushTo, lg.copies.wanted), 0
 	}
-	w.sending = 0
+	lg.copies.sending = 0
 	lg.wakeWaiters(nil)
 }

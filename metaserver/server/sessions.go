@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"time"
 
@@ -49,9 +50,8 @@ func (s *sessionService) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.
 	}
 	list, err := read(s.replicas.confirmed(ctx, q.Group), func(v kv.View) ([]meta.SessionID, error) { return state.Bearers(v, q.Drive, &q.Tokens) })
 	for _, id := range list {
-		if _, ended := s.end(ctx, &meta.EndSessionCall{Group: q.Group, Session: id}); err == nil {
-			err = ended
-		}
+		_, ended := s.end(ctx, &meta.EndSessionCall{Group: q.Group, Session: id})
+		err = errors.Join(err, ended)
 	}
 	if err != nil {
 		return nil, err

@@ -135,7 +135,8 @@ func (r *Reader) read(ctx context.Context, members []chunk.ServerID, u *get) err
 	if !hedging && a.err == nil {
 		return nil
 	}
-	if u.answers <- a; hedging {
+	u.answers <- a
+	if hedging {
 		return <-hedged
 	}
 	return u.await(ctx, cancel, never)

@@ -1,4 +1,4 @@
-// Package writelog is the protocol core of a volume's write log, which makes a flush
+// Package writelog is the protocol core of the write log of a volume or mount, which makes a flush
 // durable with one append on the chunk servers instead of a Raft commit. It has no clock,
 // goroutine or I/O. volumes/DESIGN.md describes the protocol.
 package writelog

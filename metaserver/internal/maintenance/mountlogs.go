@@ -80,7 +80,8 @@ func (m *Worker) replayFrames(ctx context.Context, session meta.SessionID, chang
 				return err
 			}
 		}
-		if batch, size = next, len(c.Data); !ok {
+		batch, size = next, len(c.Data)
+		if !ok {
 			return errs.E("writelog.replay", errs.Invalid, fmt.Sprintf("%d bytes are no log frame", size), nil)
 		}
 	}
