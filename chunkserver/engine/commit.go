@@ -115,7 +115,7 @@ func (b *batch) addBlock(r *request) (full bool, err error) {
 	rec := record{kind: kindBlock, id: id, owner: r.block.Owner, length: uint32(len(r.block.Data)), sums: r.block.Sums}
 	e := entry{kind: kindBlock, id: id, off: uint32(b.end / sector), length: rec.length, owner: rec.owner}
 	b.write(rec, r.block.Data)
-	pageSums{&b.s.cfg, b.seg, item{at: location{off: e.off}, length: e.length}}.store(0, r.block.Data)
+	pageSums{&b.s.sums, b.seg, item{at: location{off: e.off}, length: e.length}}.store(0, r.block.Data)
 	b.entries = append(b.entries, e)
 	b.puts[id] = r
 	delete(b.dels, id)

@@ -13,6 +13,7 @@ import (
 	"github.com/tidwall/btree"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -42,6 +43,7 @@ func Open(cfg Config) (*Store, error) {
 
 		incarnation: rand.Uint64() | 1, unreadable: map[chunk.BlockID]bool{},
 	}
+	s.sums.cfg, s.sums.open = &s.cfg, map[uint32]disk.File{}
 	if err := s.recover(); err != nil {
 		return nil, errs.E(op, errs.Other, "", errors.Join(err, s.closeFiles()))
 	}
@@ -164,7 +166,7 @@ func (s *Store) openSegment(num uint32) (g *segment, state uint8, err error) {
 	}
 	switch {
 	case len(hs) == 0 && zero: // power failed while it was created
-		return nil, stateNone, g.remove(&s.cfg)
+		return nil, stateNone, s.sums.removeWith(g)
 	case len(hs) == 0:
 		d := Damage{File: g.name, Lost: true,
 			Err: errs.E("segment.open", errs.Corrupt, fmt.Sprintf("%s: offset 0: both copies of the header are damaged", g.name), nil)}
@@ -178,7 +180,7 @@ func (s *Store) openSegment(num uint32) (g *segment, state uint8, err error) {
 	// segment holds nothing that anybody was told about.
 	if h.state == stateFree || len(hs) == 2 && hs[0] != hs[1] {
 		if g.size != s.cfg.SegmentBytes || size < g.size {
-			return nil, stateNone, g.remove(&s.cfg)
+			return nil, stateNone, s.sums.removeWith(g)
 		}
 		if len(hs) == 1 || hs[0] != hs[1] {
 			return g, stateFree, g.writeHeader(stateFree)
@@ -244,7 +246,7 @@ func (s *Store) recoverSegment(g *segment, last bool) error {
 	if len(l.entries) == 0 && !g.damaged {
 		delete(s.segs, g.num)
 		if g.size != s.cfg.SegmentBytes {
-			return errors.Join(g.file.Close(), g.remove(&s.cfg))
+			return errors.Join(g.file.Close(), s.sums.removeWith(g))
 		}
 		if err := g.writeHeader(stateFree); err != nil {
 			return err
@@ -291,6 +293,7 @@ func (s *Store) close() error {
 }
 
 func (s *Store) closeFiles() error {
+	s.sums.closeAll()
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	var all []error

@@ -2,13 +2,14 @@ package engine
 
 import (
 	"encoding/binary"
-	"errors"
 	"fmt"
 	"hash/crc32"
 	"os"
 	"path"
+	"sync"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -20,16 +21,68 @@ import (
 // the page's position, so whatever is missing, old or damaged does not match, and the read
 // falls back to the record's checksums.
 
-const sumBytes = 4
+const (
+	sumBytes = 4
+	// maxSumFiles are kept open, because opening one takes a tenth of a read.
+	maxSumFiles = 256
+)
+
+// sumFiles opens the files of page checksums. Safe for concurrent use.
+type sumFiles struct {
+	cfg *Config
+
+	mu   sync.Mutex // guards open; leaf
+	open map[uint32]disk.File
+}
+
+func (s *sumFiles) path(g *segment) string {
+	return path.Join(s.cfg.Dir, fmt.Sprintf("sums-%08d", g.num))
+}
+
+// get returns the file of a segment. It may be closed at any time, which fails its calls.
+func (s *sumFiles) get(g *segment) (f disk.File, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if f = s.open[g.num]; f != nil {
+		return f, nil
+	}
+	if len(s.open) >= maxSumFiles {
+		s.closeAllLocked()
+	}
+	if f, err = s.cfg.FS.OpenFile(s.path(g), os.O_RDWR|os.O_CREATE, 0o644); err == nil {
+		s.open[g.num] = f
+	}
+	return f, err
+}
+
+func (s *sumFiles) closeAll() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.closeAllLocked()
+}
+
+func (s *sumFiles) closeAllLocked() {
+	for _, f := range s.open {
+		_ = f.Close() // it is only a cache
+	}
+	clear(s.open)
+}
+
+// removeWith deletes the files of a segment that holds nothing.
+func (s *sumFiles) removeWith(g *segment) error {
+	s.closeAll()
+	if err := s.cfg.FS.Remove(s.path(g)); err != nil && !errs.Is(err, errs.NotExist) {
+		return err
+	}
+	return s.cfg.FS.Remove(g.path(s.cfg.Dir))
+}
 
 // pageSums reads and writes the page checksums of one block.
 type pageSums struct {
-	cfg *Config
-	seg *segment
-	it  item
+	files *sumFiles
+	seg   *segment
+	it    item
 }
-
-func (g *segment) sumsPath(dir string) string { return path.Join(dir, fmt.Sprintf("sums-%08d", g.num)) }
 
 // start is the position of the block's data in its segment.
 func (p pageSums) start() int64 { return int64(p.it.at.off)*sector + sector }
@@ -43,7 +96,9 @@ func (p pageSums) sum(off uint32, data []byte) uint32 {
 }
 
 // worthKeeping reports whether the block is large enough to gain from page checksums.
-func (p pageSums) worthKeeping() bool { return p.it.length >= chunk.SumStride && !p.cfg.shortLived }
+func (p pageSums) worthKeeping() bool {
+	return p.it.length >= chunk.SumStride && !p.files.cfg.shortLived
+}
 
 // store notes the whole pages of verified data, which starts at the page boundary off. A failure only slows reads down.
 func (p pageSums) store(off uint32, data []byte) {
@@ -54,13 +109,12 @@ func (p pageSums) store(off uint32, data []byte) {
 	for at := 0; at+page <= len(data); at += page {
 		sums = binary.BigEndian.AppendUint32(sums, p.sum(off+uint32(at), data[at:]))
 	}
-	f, err := p.cfg.FS.OpenFile(p.seg.sumsPath(p.cfg.Dir), os.O_RDWR|os.O_CREATE, 0o644)
+	f, err := p.files.get(p.seg)
 	if err == nil {
 		_, err = f.WriteAt(sums, p.offsetOf(off))
-		err = errors.Join(err, f.Close())
 	}
 	if err != nil {
-		p.cfg.Log.Debug("cannot store page checksums", "segment", p.seg.name, "err", err)
+		p.files.cfg.Log.Debug("cannot store page checksums", "segment", p.seg.name, "err", err)
 	}
 }
 
@@ -69,11 +123,10 @@ func (p pageSums) read(off uint32, data []byte) bool {
 	if !p.worthKeeping() || off+uint32(len(data)) > p.it.length {
 		return false
 	}
-	f, err := p.cfg.FS.OpenFile(p.seg.sumsPath(p.cfg.Dir), os.O_RDONLY, 0)
+	f, err := p.files.get(p.seg)
 	if err != nil {
 		return false
 	}
-	defer f.Close()
 	sums := make([]byte, len(data)/page*sumBytes)
 	if readFull(f, sums, p.offsetOf(off)) != nil || readFull(p.seg.file, data, p.start()+int64(off)) != nil {
 		return false
@@ -84,12 +137,4 @@ func (p pageSums) read(off uint32, data []byte) bool {
 		}
 	}
 	return true
-}
-
-// remove deletes the files of a segment that holds nothing.
-func (g *segment) remove(cfg *Config) error {
-	if err := cfg.FS.Remove(g.sumsPath(cfg.Dir)); err != nil && !errs.Is(err, errs.NotExist) {
-		return err
-	}
-	return cfg.FS.Remove(g.path(cfg.Dir))
 }

@@ -51,6 +51,7 @@ func TestPageChecksums(t *testing.T) {
 	readRandomly(chunk.SumStride)
 
 	must(fs.Remove(sums)) // as in a store of an earlier release
+	s.sums.closeAll()
 	must(read(chunk.SumStride, 1))
 	damagePage(chunk.SumStride/page + 1)
 	must(read(chunk.SumStride+2*page, page)) // the first read has stored the checksums again

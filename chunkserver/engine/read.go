@@ -28,7 +28,7 @@ func (s *Store) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off u
 	if err := chunk.CheckRange(op, id, off, length, it.length); err != nil {
 		return err
 	}
-	sums, short := pageSums{&s.cfg, seg, it}, length < chunk.SumStride
+	sums, short := pageSums{&s.sums, seg, it}, length < chunk.SumStride
 	if short && readAligned(dst, off, page, it.length+page, sums.read) {
 		return nil
 	}

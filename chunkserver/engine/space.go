@@ -232,5 +232,5 @@ func (s *Store) shrink() error {
 	if g == nil {
 		return nil
 	}
-	return errors.Join(g.file.Close(), g.remove(&s.cfg), s.cfg.FS.SyncDir(s.cfg.Dir))
+	return errors.Join(g.file.Close(), s.sums.removeWith(g), s.cfg.FS.SyncDir(s.cfg.Dir))
 }

@@ -34,6 +34,8 @@ type Store struct {
 
 	torn []chunk.BlockID // see rememberTorn; constant after Open
 
+	sums sumFiles
+
 	queue queue // rank 3 inside
 
 	// commitMu makes its holder the committer, which owns the next three fields.
