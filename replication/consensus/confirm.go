@@ -3,7 +3,9 @@ package consensus
 import (
 	"context"
 	"fmt"
+	"slices"
 	"sync"
+	"time"
 
 	"agentdrive/internal/errs"
 )
@@ -19,6 +21,9 @@ type confirmer struct {
 	next    *round // waits for the running one to end; nil: nobody waits
 	closed  bool
 	rounds  sync.WaitGroup
+
+	fastest []uint32 // the voters that decided the last round that asked all
+	racedAt time.Time
 }
 
 type round struct {
@@ -126,19 +131,32 @@ type termAnswer struct {
 	err  error
 }
 
-// majorityHas asks all voters for their term and returns true once a
+// askOrder returns the other voters, and how many of them to ask at first. That is all of them,
+// unless a recent round has shown which are the fastest.
+func (c *confirmer) askOrder(others []Peer, recent time.Duration) (_ []Peer, first int) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fastest := slices.DeleteFunc(slices.Clone(others), func(p Peer) bool { return !slices.Contains(c.fastest, p.ID) })
+	if time.Since(c.racedAt) > recent || len(fastest) == 0 {
+		return others, len(others)
+	}
+	return append(fastest, slices.DeleteFunc(others, func(p Peer) bool { return slices.Contains(c.fastest, p.ID) })...), len(fastest)
+}
+
+func (c *confirmer) noteFastest(ids []uint32) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.fastest, c.racedAt = ids, time.Now()
+}
+
+// majorityHas asks the voters for their term and returns true once a
 // majority, this server included, answered term; false if one answered a
 // newer one.
 func (g *Group) majorityHas(term uint64) (bool, error) {
 	const op = "consensus.confirm"
 	voters := g.voters()
-	need, self := len(voters)/2+1, false
-	for _, p := range voters {
-		self = self || p.ID == g.cfg.ID
-	}
-	if self {
-		need--
-	}
+	others := slices.DeleteFunc(slices.Clone(voters), func(p Peer) bool { return p.ID == g.cfg.ID })
+	need := len(voters)/2 + 1 - (len(voters) - len(others))
 	if need <= 0 {
 		return true, nil
 	}
@@ -147,20 +165,23 @@ func (g *Group) majorityHas(term uint64) (bool, error) {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), g.cfg.Tuning.ConfirmTimeout)
 	defer cancel()
-	answers := make(chan termAnswer, len(voters))
-	asked := 0
-	for _, p := range voters {
-		if p.ID == g.cfg.ID {
-			continue
+	answers, asked := make(chan termAnswer, len(others)), 0
+	patience := g.cfg.Tuning.Heartbeat / 5
+	others, first := g.confirm.askOrder(others, patience)
+	askUpTo := func(n int) {
+		for ; asked < n; asked++ {
+			go func(p Peer) {
+				t, err := g.cfg.Terms.AskTerm(ctx, p)
+				answers <- termAnswer{p, t, err}
+			}(others[asked])
 		}
-		asked++
-		go func() {
-			t, err := g.cfg.Terms.AskTerm(ctx, p)
-			answers <- termAnswer{p, t, err}
-		}()
 	}
+	askUpTo(max(first, min(need, len(others))))
+	late := time.NewTimer(patience)
+	defer late.Stop()
+	var agreed []uint32
 	var why error
-	for left := asked; left >= need; left-- {
+	for failed := 0; len(others)-failed >= need; {
 		select {
 		case a := <-answers:
 			switch {
@@ -168,13 +189,22 @@ func (g *Group) majorityHas(term uint64) (bool, error) {
 				why = a.err
 			case a.term > term:
 				return false, nil
-			case a.term == term:
-				if need--; need == 0 {
-					return true, nil
-				}
-			default:
+			case a.term < term:
 				why = errs.E(op, errs.Unavailable, fmt.Sprintf("server %d is at term %d, this one leads %d", a.peer.ID, a.term, term), nil)
+			default:
+				agreed = append(agreed, a.peer.ID)
+				if len(agreed) < need {
+					continue
+				}
+				if asked == len(others) {
+					g.confirm.noteFastest(agreed)
+				}
+				return true, nil
 			}
+			failed++
+			askUpTo(len(others))
+		case <-late.C:
+			askUpTo(len(others))
 		case <-ctx.Done():
 			return false, errs.E(op, errs.Unavailable, "no majority answered in time", why)
 		case <-g.stop:

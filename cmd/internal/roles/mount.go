@@ -5,8 +5,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"runtime"
-	"runtime/debug"
 	"sync"
 	"time"
 
@@ -65,7 +63,8 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	}
 	procs.AddSpare()
 	procs.ShareProcessors()
-	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}, headroom: paceCollector()}
+	procs.PaceCollector()
+	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}}
 	var following context.Context
 	following, f.stopEvents = context.WithCancel(context.Background())
 	if c.Inotify {
@@ -149,7 +148,7 @@ func (r Runner) Mounter(ctx context.Context, c MounterConfig, ready func()) erro
 		return err
 	}
 	procs.AddSpare()
-	defer runtime.KeepAlive(paceCollector())
+	procs.PaceCollector()
 	reg := r.registry("mounter")
 	guests, stop := context.WithCancel(context.WithoutCancel(ctx))
 	defer stop()
@@ -172,31 +171,8 @@ type filesystem struct {
 	metrics     *obs.Registry
 	stopMetrics func()
 	stopEvents  func()
-	headroom    []byte // see the constant
 	once        sync.Once
 	err         error
-}
-
-// The heap of a process that serves mounts grows by gcPercent of what lives and of
-// headroom before it is collected.
-const (
-	// gcPercent is below Go's 100 because a large heap is all records of inodes, which
-	// would take twice their size.
-	gcPercent = 50
-	// headroom is memory that the collector counts and nobody touches, so that it takes
-	// no RAM. Most mounts live on little memory, but make tens of KiB of garbage for each
-	// small file: to collect that whenever a few live MiB had doubled took an eighth of
-	// their CPU. agentdrive_process_heap_bytes includes it.
-	headroom = 80 << 20
-)
-
-// paceCollector sets the collector up for mounts, and returns the headroom, to be kept.
-// GOGC in the environment goes before gcPercent.
-func paceCollector() []byte {
-	if os.Getenv("GOGC") == "" {
-		debug.SetGCPercent(gcPercent)
-	}
-	return make([]byte, headroom)
 }
 
 // Flush implements mountd.Filesystem. A session that the servers have ended for

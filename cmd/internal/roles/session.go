@@ -3,11 +3,11 @@ package roles
 import (
 	"cmp"
 	"context"
-	"runtime"
 	"time"
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
+	"agentdrive/internal/procs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -16,13 +16,13 @@ type SessionConfig struct {
 	mountd.Config
 	Timeout   time.Duration // for opening it
 	NeedsData bool          // fail if no chunk server is reachable
-	Brief     bool          // for one small request: take no leases, and reserve no memory
+	Brief     bool          // for one small request: take no leases
 }
 
 // WithSession opens a session for the duration of use, which must sync its own changes.
 func WithSession(ctx context.Context, c SessionConfig, use func(*fuseclient.Client) error) error {
 	if !c.Brief {
-		defer runtime.KeepAlive(paceCollector())
+		procs.PaceCollector()
 	}
 	opening, cancel := context.WithTimeout(ctx, c.Timeout)
 	defer cancel()
