@@ -247,6 +247,9 @@ func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *bloc
 // replica answers. A block from a cached map is not waited for if the replicas
 // that do answer have deleted it.
 func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.Piece, cached bool, dst []byte) error {
+	if d.readFromDisk(ctx, grants, p, dst) {
+		return nil
+	}
 	fetch := d.fetcher(grants, p.Block, cached, false)
 	for first := true; ; first = false {
 		err := d.readWithinLimit(ctx, p, dst, fetch)
@@ -318,7 +321,7 @@ func (d *dataPath) fetcher(grants *blockGrants, b *meta.BlockRef, maybeDeleted, 
 			return reader.Read(ctx, g, from, id, off, dst)
 		}
 		if d.disk != nil {
-			fetch = d.disk.Through(diskcache.Key{Cluster: d.cluster, Group: g.Owner.Group, Drive: g.ClaimedWriter(), Block: id}, b.Len, fetch)
+			fetch = d.disk.Through(d.diskKey(g, b), b.Len, fetch)
 		}
 		return fetch(ctx, id, off, dst)
 	}

@@ -13,7 +13,6 @@ import (
 	"agentdrive/fuseclient/internal/diskcache"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
@@ -32,31 +31,6 @@ type LinkConfig struct {
 	Cache   int64             // bytes of block data in memory; default 256 MiB
 	Disk    DiskCache
 	Log     *slog.Logger
-}
-
-// DiskCache configures the block cache on local disk. Processes that use the same
-// file share its contents, and should agree on its size.
-type DiskCache struct {
-	Path    string
-	Size    int64         // bytes; 0 disables the cache
-	Metrics *obs.Registry // optional
-}
-
-// open returns nil if there is no cache. Reads work without one, so only an invalid
-// size is an error.
-func (c DiskCache) open(log *slog.Logger) (*diskcache.Cache, error) {
-	if c.Size == 0 {
-		return nil, nil
-	}
-	if c.Metrics == nil {
-		c.Metrics = obs.NewRegistry()
-	}
-	disk, err := diskcache.Open(c.Path, c.Size, c.Metrics, log)
-	if errs.Is(err, errs.IO) {
-		log.Warn("cannot open the disk cache; reads use the chunk servers", "err", err)
-		return nil, nil
-	}
-	return disk, err
 }
 
 // Link holds the state that the sessions of a process can share: connections to
@@ -86,11 +60,12 @@ func NewLink(cfg LinkConfig) (*Link, error) {
 	if err != nil {
 		return nil, err
 	}
-	disk, err := cfg.Disk.open(cfg.Log)
-	if err != nil {
-		return nil, errors.Join(err, mc.Close())
+	l := &Link{cfg: cfg, client: mc, lock: make(chan struct{}, 1)}
+	if cfg.Disk.Size != AutomaticCacheSize { // that one waits for the cluster map
+		if l.disk, err = cfg.Disk.open(cfg.Log); err != nil {
+			return nil, errors.Join(err, mc.Close())
+		}
 	}
-	l := &Link{cfg: cfg, client: mc, disk: disk, lock: make(chan struct{}, 1)}
 	l.lock <- struct{}{}
 	return l, nil
 }
@@ -121,6 +96,11 @@ func (l *Link) getDataPath(ctx context.Context) (*dataPath, error) {
 	data, err := newDataPath(ctx, l.cfg, l.client)
 	if err != nil {
 		return nil, err
+	}
+	if l.cfg.Disk.Size == AutomaticCacheSize && !l.cfg.serversOnHost(ctx, data.currentMap()) {
+		if l.disk, err = l.cfg.Disk.open(l.cfg.Log); err != nil {
+			return nil, errors.Join(err, data.close())
+		}
 	}
 	data.disk = l.disk
 	l.data = data

@@ -7,6 +7,8 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"os"
+	"path/filepath"
+	"slices"
 	"strings"
 
 	"golang.org/x/sys/unix"
@@ -32,6 +34,25 @@ func fioJobs(t *trial) {
 func coldRead(t *trial) {
 	t.runFio("seq-write", "")
 	t.coldReads()
+	t.warmedReads()
+}
+
+// warmedReads repeats the random reads after "agentdrive warm". The cache's file is read from
+// the disk, so the reference is a cold read of ext4.
+func (t *trial) warmedReads() {
+	const name = "fresh mount: 4 KiB random read, warmed"
+	switch c := t.target.cluster; {
+	case c != nil && isRemote(t.target.name) && t.target.name == kindOf(t.target.name): // other programs may lack the command
+		t.remount()
+		t.rate(Metric{Name: "warm", Unit: "MiB/s"}, int(t.cfg.FileSize>>20), func() error {
+			return c.run("warm", "bench:/"+filepath.Base(t.dir))
+		})
+		c.keepCache = true
+		defer func() { c.keepCache = false }()
+		t.coldRandomReads(name)
+	case t.target.name == "ext4" && slices.ContainsFunc(t.cfg.Targets, isRemote):
+		t.coldRandomReads(name)
+	}
 }
 
 func fsync4K(t *trial) {
@@ -45,7 +66,7 @@ func (t *trial) coldReads() bool {
 		return false
 	}
 	t.fio("seq-read", Metric{Name: "fresh mount: sequential read", Unit: "MiB/s"})
-	t.coldRandomReads()
+	t.coldRandomReads("fresh mount: 4 KiB random read")
 	return true
 }
 
@@ -67,7 +88,7 @@ const (
 
 // coldRandomReads reads 4 KiB of each region of fio's file, in random order. Each pass has a
 // fresh mount and its own place in the regions. A fio job would soon read cached neighbors.
-func (t *trial) coldRandomReads() {
+func (t *trial) coldRandomReads(name string) {
 	regions := int(t.cfg.FileSize / coldRegion)
 	var total Sample
 	for pass := range int64(coldPasses) {
@@ -75,7 +96,7 @@ func (t *trial) coldRandomReads() {
 		s := t.observe(func() error { return t.readRegions(regions, pass*coldRegion/coldPasses) })
 		total = Sample{Value: total.Value + s.Value, CPU: total.CPU + s.CPU, Memory: s.Memory}
 	}
-	t.record(ops("fresh mount: 4 KiB random read"), perSecond(coldPasses*regions, total))
+	t.record(ops(name), perSecond(coldPasses*regions, total))
 }
 
 func (t *trial) readRegions(regions int, offset int64) error {

@@ -245,6 +245,7 @@ type cluster struct {
 	program, data string
 	files         string   // holds data and the files of the servers
 	prefix        []string // a command that runs the program; may be empty
+	keepCache     bool     // reattach keeps the disk cache
 	mountFlags    []string
 }
 
@@ -293,11 +294,16 @@ func (e *environment) startCluster(t *target) (c *cluster, err error) {
 }
 
 // reattach returns a function that detaches, evicts the servers' files from the
-// page cache and attaches again.
+// page cache, empties the disk cache and attaches again.
 func (c *cluster) reattach(detach, attach []string) func() error {
 	return func() error {
 		if err := c.run(detach...); err != nil {
 			return err
+		}
+		if !c.keepCache {
+			if err := os.RemoveAll(filepath.Join(c.data, "cache")); err != nil {
+				return err
+			}
 		}
 		return errors.Join(evictFiles(c.files), c.run(attach...))
 	}

@@ -25,6 +25,43 @@ func (s *scene) metric(dir, name string) (sum float64) {
 	return sum
 }
 
+// checkWarm warms files for a running mount, which must still see their later changes.
+func checkWarm(s *scene) {
+	text := strings.Repeat("warm", 1_500_000)
+	for _, name := range []string{"changed", "truncated", "sub/deleted"} {
+		s.check(write(s.a+"/work/data/"+name, text))
+	}
+	s.Do("sync", s.a)
+	dir := s.Mount("demo", "warmed", "--path", "/work", "--cache-size", "64M")
+	defer s.Do("umount", dir)
+	for want, args := range map[string][]string{
+		"on this host":       {"demo"},
+		"raise --cache-size": {"demo", "--cache-size", "2M"},
+		"does not exist":     {"demo:/missing", "--cache-size", "64M"},
+	} {
+		if r := s.Cluster.Run(append([]string{"warm"}, args...)...); r.Code == 0 || !strings.Contains(r.Stderr, want) {
+			s.Errorf("want %q: %v", want, r)
+		}
+	}
+	s.Do("warm", "demo:/work/data", "--path", "/work", "--cache-size", "64M")
+	s.check(shows(dir+"/data/changed", text))
+	if missed := s.metric(dir, "agentdrive_client_disk_cache_miss_bytes_total"); missed != 0 {
+		s.Errorf("%v bytes of a warmed file were fetched", missed)
+	}
+	s.check(write(s.a+"/work/data/changed", "cold"+text[4:]))
+	s.check(os.Truncate(s.a+"/work/data/truncated", 70_001))
+	s.check(os.Remove(s.a + "/work/data/sub/deleted"))
+	s.check(shows(dir+"/data/changed", "cold"+text[4:]))
+	s.check(shows(dir+"/data/truncated", text[:70_001]))
+	if _, err := os.ReadFile(dir + "/data/sub/deleted"); !os.IsNotExist(err) {
+		s.Errorf("reading a deleted file: %v", err)
+	}
+	s.Do("sync", s.a)
+	if r := s.Cluster.Run("warm", "demo:/work/data/truncated", "--cache-size", "64M"); r.Code != 0 || !strings.Contains(r.Stderr, "may fetch them again") {
+		s.Errorf("a file in part of a block: %v", r)
+	}
+}
+
 func TestDiskCacheServesTheNextMount(t *testing.T) {
 	s := play(t, 1)
 	readCached := func(want string) (hit, missed float64) {
@@ -44,6 +81,7 @@ func TestDiskCacheServesTheNextMount(t *testing.T) {
 			t.Errorf("second mount: %v bytes hit, %v missed", hit, missed)
 		}
 	}
+	checkWarm(s)
 	if r := s.Cluster.Run("mount", "demo", t.TempDir(), "--cache-size", "1K"); r.Code == 0 || !strings.Contains(r.Stderr, "at least 1M") {
 		t.Errorf("too small a cache: %v", r)
 	}

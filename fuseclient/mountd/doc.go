@@ -71,7 +71,7 @@ type Config struct {
 	Token      string   // that allows the mount; else Key
 	Key        *trust.Key
 	CacheFile  string // of the block cache on disk
-	CacheSize  int64  // bytes; 0 disables it
+	CacheSize  int64  // see fuseclient.DiskCache
 	Log        io.Writer
 	LogLevel   string       // debug, info, warn or error
 	LogFormat  string       // text or json

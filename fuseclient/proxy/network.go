@@ -29,6 +29,9 @@ func NewNetwork(addr string) (*Network, error) {
 	return &Network{addr, dial}, err
 }
 
+// ProxyAddress returns the address given to NewNetwork.
+func (n *Network) ProxyAddress() string { return n.addr }
+
 // Listen implements rpc.Network.
 func (n *Network) Listen(string) (net.Listener, error) {
 	return nil, errs.E("proxy", errs.Unsupported, "cannot listen through a proxy", nil)

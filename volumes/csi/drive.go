@@ -99,6 +99,7 @@ func (d *driver) mountDrive(ctx context.Context, name, dir string, req *spec.Nod
 			"mount", "--foreground", "--ready-fd", strconv.Itoa(background.ReadyFD), "--data", string(data),
 			"--servers", strings.Join(d.Servers, ","), "--token-file", tokenFile, "--path", c.Path, "--allow-other",
 			"--read-only=" + strconv.FormatBool(c.Mode == meta.ReadOnly), "--append-only=" + strconv.FormatBool(c.Mode == meta.AppendOnly),
+			"--cache-size", "0", // each mount has its own data directory, so the caches would add up
 			"--strict=" + strconv.FormatBool(c.Strict), "--acl=" + strconv.FormatBool(c.ACL), "--", name, dir,
 		},
 	})

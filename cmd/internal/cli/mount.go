@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/daemon/keeper"
@@ -38,10 +39,10 @@ func (o *mountOptions) mountConfig(in *Input, a *App) (cluster.Dir, mountd.Confi
 		ACL: o.acl, Inotify: o.inotify,
 		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: logFormat(a), Metrics: o.metrics,
 	}
-	if !strings.HasPrefix(c.Path, "/") || slices.Contains(strings.Split(c.Path, "/"), "..") {
-		return "", c, usage("--path is %q, but must begin with / and must not contain ..", c.Path)
+	var err error
+	if c.Path, err = cleanSubtree(c.Path); err != nil {
+		return "", c, err
 	}
-	c.Path = path.Clean(c.Path)
 	d, err := dataDir(in)
 	if err != nil {
 		return d, c, err
@@ -66,17 +67,31 @@ func (o *mountOptions) mountConfig(in *Input, a *App) (cluster.Dir, mountd.Confi
 	return d, c, d.Make()
 }
 
+// cleanSubtree reads the value of --path.
+func cleanSubtree(name string) (string, error) {
+	if !strings.HasPrefix(name, "/") || slices.Contains(strings.Split(name, "/"), "..") {
+		return "", usage("--path is %q, but must begin with / and must not contain ..", name)
+	}
+	return path.Clean(name), nil
+}
+
 // sessionDir holds the session files of a registry's mounts.
 func sessionDir(r mountd.Registry) string { return filepath.Join(string(r), "sessions") }
 
 func cacheSizeFlag(p **uint64) Flag {
 	return Flag{
-		Name: "cache-size", To: sizeVar(p), Value: "SIZE", Default: "0",
-		Help: "size of the block cache on disk, shared by all mounts with the same data directory; 0 disables it",
+		Name: "cache-size", To: sizeVar(p), Value: "SIZE",
+		Help: "size of the block cache on disk, shared by all mounts with the same data directory; 0 disables it " +
+			"(default: as it is, or else up to 10GiB; none if all servers are on this host)",
 	}
 }
 
-func cacheBytes(size *uint64) int64 { return int64(min(*size, math.MaxInt64)) }
+func cacheBytes(size *uint64) int64 {
+	if size == nil {
+		return fuseclient.AutomaticCacheSize
+	}
+	return int64(min(*size, math.MaxInt64))
+}
 
 // mayMount finds the token or the key that allows a mount. A token says by itself
 // what it is for.
@@ -176,10 +191,13 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	defer cancel()
 	args := []string{
 		"mount", "--foreground", "--ready-fd", strconv.Itoa(background.ReadyFD), "--json=false",
-		"--data", string(d), "--path", c.Path, "--log-level", c.LogLevel, "--cache-size", strconv.FormatInt(c.CacheSize, 10),
+		"--data", string(d), "--path", c.Path, "--log-level", c.LogLevel,
 		"--read-only=" + strconv.FormatBool(c.Mode == meta.ReadOnly), "--append-only=" + strconv.FormatBool(c.Mode == meta.AppendOnly),
 		"--allow-other=" + strconv.FormatBool(c.AllowOther), "--strict=" + strconv.FormatBool(c.Strict),
 		"--acl=" + strconv.FormatBool(c.ACL), "--inotify=" + strconv.FormatBool(c.Inotify),
+	}
+	if c.CacheSize != fuseclient.AutomaticCacheSize {
+		args = append(args, "--cache-size", strconv.FormatInt(c.CacheSize, 10))
 	}
 	if c.Metrics != "" {
 		args = append(args, "--metrics", c.Metrics)

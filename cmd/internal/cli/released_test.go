@@ -129,6 +129,9 @@ func checkReleasedFlag(t *testing.T, line []string, f Flag, variable string) {
 	if f.Name == "regions" && !strings.Contains(f.Default, "=") { // the default region may gain aliases
 		got, _, _ = strings.Cut(got, "=")
 	}
+	if f.Name == "cache-size" { // the cache was off, and is now automatic; it changes no result
+		f.Default = ""
+	}
 	if got != f.Default {
 		t.Errorf("%v: the default of --%s is %q, was %q", line, f.Name, got, f.Default)
 	}

@@ -77,7 +77,7 @@ func buildSections(in *Input) []section {
 				reloadCommand(in), detachAllCommand(in), watchCommand(in), statsCommand(in),
 			},
 		},
-		{"Files", []*Command{lsCommand(in), cpCommand(in), catCommand(in), mvCommand(in), rmCommand(in), mcpCommand(in)}},
+		{"Files", []*Command{lsCommand(in), cpCommand(in), catCommand(in), mvCommand(in), rmCommand(in), warmCommand(in), mcpCommand(in)}},
 		{"Sandboxes", slices.Concat(sandboxCommands(in), sandboxSnapshotCommands(in), imageCommands(in), []*Command{deployCommand(in), envCommand(in)})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(in), servedKind("function").commands(in))},
 		{"Jobs", jobCommands(in)},

@@ -44,7 +44,7 @@ type MounterConfig struct {
 	Servers   []string // metaservers
 	Key       *trust.Key
 	CacheFile string // of the block cache on disk
-	CacheSize int64  // bytes; 0 disables it
+	CacheSize int64  // see fuseclient.DiskCache
 	Log       io.Writer
 	LogLevel  string
 	Keeper    *keeper.Link

@@ -12,20 +12,23 @@ import (
 )
 
 const (
-	recordBytes = cache.PageSize + overhead
-	queuePages  = 128 // pages waiting to be written; more are dropped
-	retryAfter  = 5 * time.Second
+	queuePages = 128 // pages waiting to be written; more are dropped
+	retryAfter = 5 * time.Second
+	checkEvery = time.Second
 )
 
-var buffers = sync.Pool{New: func() any { return new([recordBytes]byte) }}
-
-// Cache is an open disk cache. Reads never wait for its writes. Safe for concurrent use.
+// Cache is an open disk cache. Reads never wait for its writes. If another process replaces
+// the file, the cache follows. Safe for concurrent use.
 type Cache struct {
-	file  *file
+	path  string
+	size  int64
 	log   *slog.Logger
 	queue chan write
 	stop  chan struct{}
 	done  chan struct{}
+
+	mu   sync.RWMutex // guards file, which only writeLoop changes; leaf
+	file *file        // nil while it cannot be opened
 
 	hits, misses, failures *obs.Counter
 }
@@ -37,17 +40,24 @@ type write struct {
 	len int
 }
 
-// Open opens or creates the cache file at path, which never grows beyond size bytes.
+// Open opens or creates the cache file at path, which never grows beyond size bytes. One of
+// another size is replaced, unless size is Automatic. Reads work without the file, so only an
+// invalid size is an error.
 func Open(path string, size int64, reg *obs.Registry, log *slog.Logger) (*Cache, error) {
-	f, err := openFile(path, size)
-	if err != nil {
+	if err := checkSize(size); err != nil {
 		return nil, err
 	}
 	c := &Cache{
-		file: f, log: log, queue: make(chan write, queuePages), stop: make(chan struct{}), done: make(chan struct{}),
+		path: path, size: size, log: log, queue: make(chan write, queuePages), stop: make(chan struct{}), done: make(chan struct{}),
 		hits:     reg.Counter("agentdrive_client_disk_cache_hit_bytes_total", "Bytes read from the disk cache"),
 		misses:   reg.Counter("agentdrive_client_disk_cache_miss_bytes_total", "Bytes fetched from chunk servers because the disk cache lacked them"),
 		failures: reg.Counter("agentdrive_client_disk_cache_write_errors_total", "Failed writes to the disk cache"),
+	}
+	var err error
+	if c.file, err = openFile(path, size, true); err != nil && size == Automatic {
+		log.Info("no disk cache; reads use the chunk servers", "file", path, "why", err)
+	} else if err != nil {
+		log.Warn("cannot open the disk cache; reads use the chunk servers", "file", path, "err", err)
 	}
 	go c.writeLoop()
 	return c, nil
@@ -57,7 +67,29 @@ func Open(path string, size int64, reg *obs.Registry, log *slog.Logger) (*Cache,
 func (c *Cache) Close() error {
 	close(c.stop)
 	<-c.done
-	return c.file.Close()
+	return c.use(nil)
+}
+
+// use replaces the file, and closes the old one.
+func (c *Cache) use(f *file) error {
+	c.mu.Lock()
+	old := c.file
+	c.file = f
+	c.mu.Unlock()
+	if old == nil {
+		return nil
+	}
+	return old.close()
+}
+
+// Read fills dst with the bytes at off of the block of k, which has blockLen bytes, and reports
+// whether the cache had them all. After a miss dst may hold anything.
+func (c *Cache) Read(k Key, blockLen, off uint32, dst []byte) bool {
+	if c.readPrefix(k, blockLen, off, dst) < len(dst) {
+		return false
+	}
+	c.hits.Add(uint64(len(dst)))
+	return true
 }
 
 // Through returns a function that reads the block of k, which has blockLen bytes, from
@@ -65,15 +97,9 @@ func (c *Cache) Close() error {
 // whole pages among that.
 func (c *Cache) Through(k Key, blockLen uint32, fetch cache.Fetch) cache.Fetch {
 	return func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
-		for len(dst) > 0 {
-			n := c.read(k, blockLen, off, dst)
-			if n == 0 {
-				break
-			}
-			c.hits.Add(uint64(n))
-			dst, off = dst[n:], off+uint32(n)
-		}
-		if len(dst) == 0 {
+		n := c.readPrefix(k, blockLen, off, dst)
+		c.hits.Add(uint64(n))
+		if dst, off = dst[n:], off+uint32(n); len(dst) == 0 {
 			return nil
 		}
 		if err := fetch(ctx, id, off, dst); err != nil {
@@ -85,28 +111,34 @@ func (c *Cache) Through(k Key, blockLen uint32, fetch cache.Fetch) cache.Fetch {
 	}
 }
 
-// read copies from the page that holds off. It returns 0 on a miss.
-func (c *Cache) read(k Key, blockLen, off uint32, dst []byte) int {
-	k.Page = off / cache.PageSize
-	length, skip := int(min(cache.PageSize, blockLen-k.Page*cache.PageSize)), off%cache.PageSize
-	scratch := buffers.Get().(*[recordBytes]byte)
-	defer buffers.Put(scratch)
-	if skip == 0 && len(dst) >= length {
-		if !c.file.get(k, dst[:length], scratch[:]) {
-			return 0
-		}
-		return length
-	}
-	page := buffers.Get().(*[recordBytes]byte)
-	defer buffers.Put(page)
-	if !c.file.get(k, page[:length], scratch[:]) {
+// readPrefix fills dst up to the first missing page, and returns how many bytes that is.
+func (c *Cache) readPrefix(k Key, blockLen, off uint32, dst []byte) int {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if c.file == nil || uint64(off)+uint64(len(dst)) > uint64(blockLen) {
 		return 0
 	}
-	return copy(dst, page[skip:length])
+	done := 0
+	for done < len(dst) {
+		at := int(off) + done
+		k.Page = uint32(at / cache.PageSize)
+		length, skip := k.length(blockLen), at%cache.PageSize
+		part := dst[done:min(len(dst), done+length-skip)]
+		if !c.file.get(k, length, skip, part) {
+			break
+		}
+		done += len(part)
+	}
+	return done
 }
 
 // store queues copies of the whole pages in data, which lies at off.
 func (c *Cache) store(k Key, blockLen, off uint32, data []byte) {
+	c.mu.RLock()
+	defer c.mu.RUnlock()
+	if c.file == nil {
+		return
+	}
 	for k.Page = (off + cache.PageSize - 1) / cache.PageSize; k.Page*cache.PageSize < blockLen; k.Page++ {
 		start := k.Page * cache.PageSize
 		end := min(start+cache.PageSize, blockLen)
@@ -124,21 +156,26 @@ func (c *Cache) store(k Key, blockLen, off uint32, data []byte) {
 
 func (c *Cache) writeLoop() {
 	defer close(c.done)
+	check := time.NewTicker(checkEvery)
+	defer check.Stop()
 	var failedAt time.Time // zero while writes succeed
 	for {
 		var w write
 		select {
 		case w = <-c.queue:
+		case <-check.C:
+			c.checkFile()
+			continue
 		case <-c.stop:
 			if len(c.queue) == 0 {
 				return
 			}
 			continue
 		}
-		if time.Since(failedAt) > retryAfter {
-			err := c.put(w)
+		if c.file != nil && time.Since(failedAt) > retryAfter {
+			err := c.file.put(w.key, w.buf[:w.len])
 			if err != nil && failedAt.IsZero() {
-				c.log.Warn("cannot write to the disk cache; reads use the chunk servers", "file", c.file.Name(), "err", err)
+				c.log.Warn("cannot write to the disk cache; reads use the chunk servers", "file", c.path, "err", err)
 			}
 			failedAt = (time.Time{})
 			if err != nil {
@@ -150,11 +187,18 @@ func (c *Cache) writeLoop() {
 	}
 }
 
-func (c *Cache) put(w write) error {
-	if err := c.file.checkSpace(); err != nil {
-		return err
+// checkFile gives up an automatic file on a disk that is filling, and follows a replaced one.
+func (c *Cache) checkFile() {
+	if c.file != nil && c.file.inTheWay() {
+		c.log.Warn("deleting the disk cache, because its disk is filling", "file", c.path)
+		if err := c.file.remove(); err != nil {
+			c.log.Warn("cannot delete the disk cache", "err", err)
+		}
 	}
-	scratch := buffers.Get().(*[recordBytes]byte)
-	defer buffers.Put(scratch)
-	return c.file.put(w.key, w.buf[:w.len], scratch[:])
+	if c.file != nil && c.file.current() {
+		return
+	}
+	_ = c.use(nil)                          // nothing in it is needed
+	f, _ := openFile(c.path, c.size, false) // the next check tries again
+	_ = c.use(f)
 }

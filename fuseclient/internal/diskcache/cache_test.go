@@ -87,6 +87,25 @@ func TestRangesSurviveReopening(t *testing.T) {
 	})
 }
 
+// A short read touches only its own pieces, and a piece is valid only in its own place.
+func TestPiecesAreAuthenticatedSeparately(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "blocks")
+	k, data := block(0, cache.PageSize)
+	use(t, path, testSize, func(c *Cache) { read(t, c, k, data, 0, len(data)) })
+	use(t, path, testSize, func(c *Cache) {
+		first := make([]byte, sealedBytes)
+		_, readErr := c.file.ReadAt(first, c.file.ringAt)
+		if _, err := c.file.WriteAt(first, c.file.ringAt+sealedBytes); err != nil || readErr != nil {
+			t.Fatal(readErr, err)
+		}
+		for piece, want := range []int{0, pieceBytes, 0} {
+			if n := read(t, c, k, data, piece*pieceBytes, pieceBytes); n != want {
+				t.Errorf("piece %d: fetched %d bytes, want %d", piece, n, want)
+			}
+		}
+	})
+}
+
 func TestOldestPagesAreOverwritten(t *testing.T) {
 	const size, batch = 100 << 10, 30 // a batch fills three quarters of the cache
 	path := filepath.Join(t.TempDir(), "blocks")
@@ -104,7 +123,7 @@ func TestOldestPagesAreOverwritten(t *testing.T) {
 			t.Errorf("file %+v, %v; want %d bytes", info, err, want)
 		}
 	}
-	if _, err := openFile(path, MinSize-1); !errs.Is(err, errs.Usage) || errs.HintOf(err) == "" {
+	if _, err := Open(path, MinSize-1, nil, nil); !errs.Is(err, errs.Usage) || errs.HintOf(err) == "" {
 		t.Errorf("too small a cache: %v", err)
 	}
 }
@@ -201,7 +220,8 @@ func TestWritersAreKilled(t *testing.T) {
 	})
 }
 
-func TestFullDisk(t *testing.T) {
+// smallDisk mounts a tmpfs of 1 MiB that only the calling goroutine sees.
+func smallDisk(t *testing.T) string {
 	dir := t.TempDir()
 	if os.Geteuid() != 0 {
 		t.Skip("mounting a small file system needs root")
@@ -216,7 +236,12 @@ func TestFullDisk(t *testing.T) {
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Fatal(err)
 	}
-	defer unix.Unmount(dir, unix.MNT_DETACH)
+	t.Cleanup(func() { _ = unix.Unmount(dir, unix.MNT_DETACH) })
+	return dir
+}
+
+func TestFullDisk(t *testing.T) {
+	dir := smallDisk(t)
 	// Large pages run into ENOSPC; small ones stop at the reserve.
 	for _, size := range []int{cache.PageSize, 20 << 10} {
 		path := filepath.Join(dir, "blocks")

@@ -1,0 +1,141 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"iter"
+	"path"
+	"strings"
+	"time"
+
+	"agentdrive/cmd/internal/transfer"
+	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+type warmOptions struct {
+	cacheSize *uint64
+	path      string
+}
+
+func warmCommand(in *Input) *Command {
+	o := new(warmOptions)
+	return &Command{
+		Name: "warm", Run: o.run, Summary: "load files into this host's disk cache",
+		Help: `Mounts with the same data directory, running or not, then read the files without the chunk servers. They
+still see every later change. Newer reads replace the oldest data in the cache.
+
+Fails if the files do not fit. Repeating the command fetches only what is missing.`,
+		Args: []Arg{{Name: "DRIVE[:PATH]", Help: "directory or file; DRIVE may be DRIVE@SNAPSHOT"}},
+		Flags: append(in.drivePathFlags(), cacheSizeFlag(&o.cacheSize),
+			Flag{Name: "path", To: stringVar(&o.path), Value: "/SUB", NoEnv: true, Help: "the subtree that the mounts show, if no token names it"}),
+		Examples: []Example{
+			{"agentdrive warm demo:/dataset", ""},
+			{"agentdrive warm models --cache-size 200G", "in a larger cache, which mounts without --cache-size then use"},
+		},
+	}
+}
+
+func (o *warmOptions) run(ctx context.Context, a *App, in *Input) error {
+	if arg := in.Args[0]; !isDrivePath(arg) && (arg == "" || strings.ContainsAny(arg, "/:")) {
+		return usage("%q is not of the form DRIVE[:PATH]", arg)
+	}
+	if cacheBytes(o.cacheSize) == 0 {
+		return usage("--cache-size 0 disables the disk cache").WithHint("give a size, or leave the flag and AGENTDRIVE_CACHE_SIZE unset")
+	}
+	c, name, err := a.drivePath(in, in.Args[0], meta.ReadOnly)
+	if err != nil {
+		return err
+	}
+	if o.path != "" {
+		if c.Path, err = cleanSubtree(o.path); err != nil {
+			return err
+		}
+		_, given, _ := strings.Cut(in.Args[0], ":")
+		if name, err = withinSubtree(c.Path, given); err != nil {
+			return usage("%q is outside --path %s", given, c.Path).WithHint("paths start at the drive's root, as in " + quotePath(path.Join(c.Path, given)))
+		}
+	}
+	dir, err := dataDir(in)
+	if err == nil {
+		err = dir.Make()
+	}
+	if err != nil {
+		return err
+	}
+	c.Dir, c.NeedsData, c.Brief = "(warm)", true, true
+	disk := fuseclient.DiskCache{Path: dir.BlockCache(), Size: cacheBytes(o.cacheSize)}
+	var r fuseclient.WarmResult
+	err = withDrive(ctx, a, in, c, func(d transfer.Drive) (err error) {
+		progress, erase := progressBar(a)
+		defer erase()
+		r, err = d.Client.Warm(ctx, disk, filesBelow(ctx, d, name), progress)
+		return err
+	})
+	if err != nil && ctx.Err() != nil {
+		return errs.E("", errs.Canceled, "interrupted", nil).WithHint("repeat the command to continue")
+	} else if err != nil {
+		return err
+	}
+	if r.PartialBlockBytes > 0 {
+		a.note("%s lie in blocks that hold other data too; a mount of a subtree or a fork may fetch them again", size(uint64(r.PartialBlockBytes)))
+	}
+	if r.ServersOnHost {
+		a.note("all servers are on this host, so only mounts with the same --cache-size use the cache")
+	}
+	return a.result(r, "%s holds %s of %d files; %s were fetched", disk.Path, size(uint64(r.Bytes)), r.Files, size(uint64(r.Fetched)))
+}
+
+// filesBelow iterates over the regular files at or below a path. An error ends the iteration.
+func filesBelow(ctx context.Context, d transfer.Drive, name string) iter.Seq2[meta.Ino, error] {
+	return func(yield func(meta.Ino, error) bool) {
+		s := direct.New(d.Client, meta.Cred{})
+		defer s.Release()
+		var visit func(meta.Attr) bool
+		visit = func(attr meta.Attr) bool {
+			if !attr.IsDir() {
+				return attr.Mode&meta.ModeType != meta.ModeRegular || yield(attr.Ino, nil)
+			}
+			for e, err := range s.Entries(ctx, attr.Ino) {
+				if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Stale) { // deleted since it was listed
+					break
+				} else if err != nil {
+					yield(0, err)
+					return false
+				}
+				if !visit(e.Attr) {
+					return false
+				}
+			}
+			return true
+		}
+		root, err := d.Resolve(ctx, s, name)
+		if err == nil && !root.IsDir() && root.Mode&meta.ModeType != meta.ModeRegular {
+			err = errs.E("", errs.Invalid, fmt.Sprintf("%q is not a file or directory", name), nil).WithHint("symbolic links are not followed; name the target")
+		}
+		if err != nil {
+			yield(0, err)
+			return
+		}
+		visit(root)
+	}
+}
+
+// progressBar returns a function that draws a bar on a terminal, and elsewhere prints a line now and then.
+func progressBar(a *App) (show func(done, total int64), erase func()) {
+	if !a.Terminal || a.json {
+		line := a.byteProgress("warmed")
+		return func(done, _ int64) { line(uint64(done)) }, func() {}
+	}
+	const width = 30
+	began, shown := time.Now(), time.Time{}
+	return func(done, total int64) {
+		if time.Since(shown) > 100*time.Millisecond || done == total {
+			shown = time.Now()
+			bar := strings.Repeat("=", int(width*done/total))
+			fmt.Fprintf(a.Stderr, "%s[%-*s] %s", eraseLine, width, bar, progressText(done, total, time.Since(began)))
+		}
+	}, func() { fmt.Fprint(a.Stderr, eraseLine) }
+}

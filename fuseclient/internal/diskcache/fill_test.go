@@ -1,0 +1,110 @@
+package diskcache
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/fuseclient/cache"
+	"agentdrive/internal/errs"
+)
+
+const runBlock = cache.PageSize + 1000
+
+// fill stores the blocks from to to, calls during for each, and returns how many it fetched.
+func fill(t *testing.T, path string, size int64, from, to int, during func()) (int64, error) {
+	var runs []Run
+	for n := from; n < to; n++ {
+		k, data := block(n, runBlock)
+		runs = append(runs, Run{Key: k, Len: len(data), Fetch: func(_ context.Context, dst []byte) error {
+			copy(dst, data)
+			return nil
+		}})
+	}
+	var count atomic.Int64
+	err := Fill(t.Context(), path, size, runs, func(_ Run, fetched bool) {
+		during()
+		if fetched {
+			count.Add(1)
+		}
+	})
+	return count.Load(), err
+}
+
+func TestFillKeepsEverything(t *testing.T) {
+	const size, fits = 64 << 20, 250 // nearly the whole ring, and far more pages than the queue holds
+	path := filepath.Join(t.TempDir(), "blocks")
+	// The later fills start with the blocks that the ring would overwrite next.
+	for _, step := range []struct{ from, to int }{{0, fits}, {0, fits}, {100, 100 + fits}, {50, 50 + fits}} {
+		if _, err := fill(t, path, size, step.from, step.to, func() {}); err != nil {
+			t.Fatal(step, err)
+		}
+		use(t, path, Automatic, func(c *Cache) {
+			if n := readBlocks(t, c, step.from, step.to, runBlock); n != 0 {
+				t.Errorf("%v: %d blocks are missing", step, n)
+			}
+		})
+	}
+	if _, err := fill(t, path, MinSize, 0, 5, func() {}); !errs.Is(err, errs.NoSpace) || !strings.Contains(errs.HintOf(err), "--cache-size") {
+		t.Errorf("too small a size: %v", err)
+	}
+	if _, err := fill(t, path, Automatic, 0, 2*fits, func() {}); !errs.Is(err, errs.NoSpace) {
+		t.Errorf("too small a file: %v", err)
+	}
+	if n, err := fill(t, path, Automatic, 280, 300, func() {}); n != 0 || err != nil {
+		t.Errorf("after the refusals, %d blocks were fetched again: %v", n, err)
+	}
+}
+
+func TestFillReportsLosses(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "blocks")
+	if _, err := fill(t, path, testSize, 0, 1, func() { _ = os.Remove(path) }); !errs.Is(err, errs.Again) {
+		t.Errorf("deleted file: %v", err)
+	}
+	displace := func() { use(t, path, testSize, func(c *Cache) { readBlocks(t, c, 1, 20, runBlock) }) }
+	if _, err := fill(t, path, testSize, 0, 1, displace); !errs.Is(err, errs.NoSpace) {
+		t.Errorf("overwritten pages: %v", err)
+	}
+	path = filepath.Join(smallDisk(t), "blocks")
+	if _, err := fill(t, path, Automatic, 0, 1, func() {}); err == nil || !strings.Contains(err.Error(), "not on a local disk") {
+		t.Errorf("automatic size on a tmpfs: %v", err)
+	}
+	if _, err := fill(t, path, testSize, 0, 10, func() {}); !errs.Is(err, errs.NoSpace) || !strings.Contains(errs.HintOf(err), "free space") {
+		t.Errorf("full disk: %v", err)
+	}
+}
+
+func TestCacheFollowsTheFile(t *testing.T) {
+	path := filepath.Join(t.TempDir(), "blocks")
+	f, err := openFile(path, MinSize, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := &Cache{path: path, size: MinSize, file: f} // without the loop, which calls checkFile
+	defer c.use(nil)
+	if _, err := fill(t, path, testSize, 0, 1, func() {}); err != nil {
+		t.Fatal(err)
+	}
+	c.checkFile()
+	if k, data := block(0, runBlock); c.readPrefix(k, runBlock, 0, data) != runBlock || c.file.size != testSize {
+		t.Errorf("the cache has %d bytes, or lacks the block", c.file.size)
+	}
+}
+
+func TestAutomaticSize(t *testing.T) {
+	const mib, gib = 1, 1 << 10
+	for _, c := range []struct{ total, free, want uint64 }{
+		{1000 * gib, 500 * gib, 10 * gib}, {1000 * gib, 30 * gib, 5 * gib}, {1000 * gib, 9 * gib, 0},
+		{20 * gib, 10 * gib, 2 * gib}, {gib, 1000 * mib, 0},
+	} {
+		got, err := automaticSize(&unix.Statfs_t{Type: unix.EXT4_SUPER_MAGIC, Bsize: 1 << 20, Blocks: c.total, Bavail: c.free})
+		if got != int64(c.want<<20) || (err != nil) != (c.want == 0) {
+			t.Errorf("%+v: %d MiB, %v", c, got>>20, err)
+		}
+	}
+}

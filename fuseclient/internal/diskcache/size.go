@@ -1,0 +1,159 @@
+package diskcache
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/errs"
+)
+
+const (
+	// MinSize is the size of the smallest cache in bytes.
+	MinSize = 1 << 20
+	// Automatic is the size of a cache that takes the file as it finds it. If there is none,
+	// it creates one that fits the disk, and that is deleted when the disk fills.
+	Automatic = -1
+
+	minAutomatic, maxAutomatic = 256 << 20, 10 << 30
+)
+
+var errDiskFull = errors.New("the disk is almost full")
+
+func checkSize(size int64) error {
+	if size != Automatic && size < MinSize {
+		return errs.E("diskcache.open", errs.Usage, fmt.Sprintf("a disk cache of %d bytes is too small", size), nil).
+			WithHint("use at least 1M, or 0 for no cache")
+	}
+	return nil
+}
+
+// spare returns the bytes that an automatic cache may use on a disk. It leaves a tenth of the
+// disk, or 10 GiB if that is less, to others.
+func spare(disk *unix.Statfs_t) int64 {
+	return int64(disk.Bavail)*int64(disk.Bsize) - min(int64(disk.Blocks/10)*int64(disk.Bsize), 10<<30)
+}
+
+// automaticSize returns the size of a new automatic cache.
+func automaticSize(disk *unix.Statfs_t) (int64, error) {
+	unfit := []uint32{unix.TMPFS_MAGIC, unix.RAMFS_MAGIC, unix.FUSE_SUPER_MAGIC, unix.NFS_SUPER_MAGIC, unix.V9FS_MAGIC}
+	if slices.Contains(unfit, uint32(disk.Type)) {
+		return 0, errors.New("the directory is not on a local disk")
+	}
+	size := min(spare(disk)/4, maxAutomatic) &^ (MinSize - 1)
+	if size < minAutomatic {
+		return 0, errors.New("the disk has too little free space")
+	}
+	return size, nil
+}
+
+// openFile opens the cache at path, or creates one of size bytes. With resize, it replaces one
+// of another size.
+func openFile(path string, size int64, resize bool) (*file, error) {
+	mkdir := os.Mkdir // a later attempt must not bring a deleted data directory back
+	if resize {
+		mkdir = os.MkdirAll
+	}
+	if err := mkdir(filepath.Dir(path), 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
+		return nil, err
+	}
+	automatic := size == Automatic
+	for {
+		opened, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE|unix.O_NOFOLLOW, 0o600)
+		if err != nil {
+			return nil, err
+		}
+		f := &file{File: opened}
+		if err := f.locked(func() error { return f.adopt(size) }); err != nil {
+			return nil, errors.Join(err, f.close())
+		}
+		if f.size < MinSize || resize && !automatic && f.size != size {
+			if err := errors.Join(f.remove(), f.close()); err != nil {
+				return nil, err
+			}
+			continue
+		}
+		if resize && !automatic && f.automatic() {
+			if _, err := f.WriteAt([]byte{0}, automaticAt); err != nil {
+				return nil, errors.Join(err, f.close())
+			}
+		}
+		f.pinIndex()
+		return f, nil
+	}
+}
+
+// adopt sets the layout from the file's size. An empty file is first given size.
+func (f *file) adopt(size int64) error {
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	f.layout = layoutOf(info.Size())
+	if f.size > 0 {
+		return nil
+	}
+	if size == Automatic {
+		var disk unix.Statfs_t
+		if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
+			return err
+		}
+		if size, err = automaticSize(&disk); err != nil {
+			return err
+		}
+		if _, err := f.WriteAt([]byte{1}, automaticAt); err != nil {
+			return err
+		}
+	}
+	f.layout = layoutOf(size)
+	return f.Truncate(size) // sparse: space is taken as the ring fills
+}
+
+func (f *file) automatic() bool {
+	var flag [1]byte
+	_, err := f.ReadAt(flag[:], automaticAt)
+	return err == nil && flag[0] == 1
+}
+
+// current reports whether the file is still the cache: not deleted, replaced or truncated.
+func (f *file) current() bool {
+	mine, err := f.Stat()
+	named, namedErr := os.Lstat(f.Name())
+	return err == nil && namedErr == nil && os.SameFile(mine, named) && mine.Size() == f.size
+}
+
+// remove deletes the file, unless another process has already replaced it.
+func (f *file) remove() error {
+	return f.locked(func() error {
+		if !f.current() {
+			return nil
+		}
+		return os.Remove(f.Name())
+	})
+}
+
+// inTheWay reports whether the file is automatic and others need its space.
+func (f *file) inTheWay() bool {
+	var disk unix.Statfs_t
+	return f.automatic() && unix.Fstatfs(int(f.Fd()), &disk) == nil && spare(&disk) < 0
+}
+
+// checkSpace fails when the cache is still growing and its disk has less than a
+// twentieth, or 1 GiB if that is less, available.
+func (f *file) checkSpace() error {
+	var disk unix.Statfs_t
+	var stat unix.Stat_t
+	if err := errors.Join(unix.Fstatfs(int(f.Fd()), &disk), unix.Fstat(int(f.Fd()), &stat)); err != nil {
+		return err
+	}
+	grown := stat.Blocks*512 >= stat.Size-stat.Size/indexShare-2*recordBytes
+	if !grown && disk.Bavail < min(disk.Blocks/20, 1<<30/uint64(disk.Bsize)) {
+		return errDiskFull
+	}
+	return nil
+}
