@@ -52,7 +52,7 @@ func Mount(ctx context.Context, source, dir string, server *exec.Cmd, ready func
 		AttrTimeout: &timeout, EntryTimeout: &timeout,
 		MountOptions: fuse.MountOptions{
 			Name: "roundtrip", DirectMountStrict: true, MaxWrite: maxRead, DisableXAttrs: true,
-			DisabledCapabilities: fuse.CAP_PASSTHROUGH,
+			DisabledCapabilities: fuse.CAP_PASSTHROUGH, DisableSplice: true,
 		},
 	})
 	if err != nil {
