@@ -91,7 +91,7 @@ func (f *PathFinder) describeRename(op *meta.Rename) (*NameChange, error) {
 	}
 	moved, _, movedErr := f.head.entry(f.head.v, op.OldParent, op.OldName)
 	replaced, _, err := f.head.entry(f.head.v, op.NewParent, op.NewName)
-	c.OldPath, c.Dir = from.Path, moved.Type == meta.ModeDir || replaced.Type == meta.ModeDir
+	c.OldPath, c.Ino, c.Dir = from.Path, moved.Ino, moved.Type == meta.ModeDir || replaced.Type == meta.ModeDir
 	return c, cmp.Or(movedErr, err)
 }
 

@@ -166,59 +166,6 @@ func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
 
 func formatTime(t int64) string { return time.Unix(0, t).UTC().Format(time.RFC3339) }
 
-// Steps returns the selected changes of an author, for an undo or a diff.
-func (t *Timeline) Steps(v kv.View, s meta.Selection) (*tree.Revert, error) {
-	q, err := t.newQuery(v, s)
-	if err != nil {
-		return nil, err
-	}
-	if s.Since != 0 && s.Since <= t.Expired {
-		return nil, errs.E("", errs.Range, "the history up to "+formatTime(t.Expired)+" has expired, with the versions from that time", nil).
-			WithHint("give a later time, or none")
-	}
-	revert, count := &tree.Revert{Root: q.root, Path: q.path}, 0
-	var failed error
-	err = q.each(t.Last, func(interval uint64, records []*record) bool {
-		var step tree.RevertStep
-		if step, failed = q.step(interval, records); len(step.Paths) == 0 || failed != nil {
-			return failed == nil
-		}
-		if count += len(step.Paths); count > meta.MaxChangedPaths {
-			failed = errs.E("", errs.TooBig, fmt.Sprintf("more than %d changes are selected", meta.MaxChangedPaths), nil).WithHint("limit them by time or path")
-		} else if n := len(revert.Steps) - 1; n >= 0 && revert.Steps[n].Before == step.Before && revert.Steps[n].After == step.After {
-			revert.Steps[n].Paths = append(revert.Steps[n].Paths, step.Paths...)
-		} else {
-			revert.Steps = append(revert.Steps, step)
-		}
-		return failed == nil
-	})
-	slices.Reverse(revert.Steps)
-	return revert, cmp.Or(err, failed)
-}
-
-func (q *query) step(interval uint64, records []*record) (step tree.RevertStep, _ error) {
-	for _, r := range records {
-		paths := []string{string(r.Path), string(cmp.Or(r.OldPath, r.Path))}
-		switch {
-		case r.Truncated:
-			return step, errs.E("", errs.NameTooLong, fmt.Sprintf("a changed path below %.200q is longer than %d bytes", r.Path, meta.MaxPath), nil).WithHint("choose another path")
-		case !within(paths[0], q.root) || !within(paths[1], q.root):
-			return step, errs.E("", errs.Access, fmt.Sprintf("%.200q was moved into or out of the subtree", r.path()), nil).WithHint("use access to the whole drive")
-		}
-		step.Paths = append(step.Paths, slices.Compact(paths)...)
-	}
-	m, err := q.moment(q.v, interval)
-	step.Before, step.After = tree.Space{Layer: q.Layer, Pin: m.Pin}, tree.Space{Layer: q.Layer}
-	step.UndoesAll, step.UndoesPart = m.Undone.covers(q), m.Undone.isPartOf(q)
-	for next := interval + 1; next <= q.Last && err == nil; next++ {
-		if m, err = q.moment(q.v, next); !m.Continues {
-			step.After.Pin = m.Pin
-			break
-		}
-	}
-	return step, err
-}
-
 // StateAt returns the newest state that has no change after a time, and the latest time up to that at which the drive had it.
 func (t *Timeline) StateAt(v kv.View, s meta.Selection, at int64) (revert *tree.Revert, had int64, _ error) {
 	q, queryErr := t.newQuery(v, s)
