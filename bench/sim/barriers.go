@@ -19,7 +19,7 @@ func (n *node) raiseBarrier(v kv.View) {
 	switch merges := n.merges(v); {
 	case len(merges) > 0:
 		n.submit(&state.AdvanceMerge{Drive: theDrive, ID: merges[0].ID})
-	case n.submits > 0 || len(steps) == 0 || n.w.now > steps[len(steps)-1].At:
+	case len(n.submits) > 0 || len(steps) == 0 || n.w.now > steps[len(steps)-1].At:
 	case len(snapshots) == 0 || n.rng.IntN(3) > 0:
 		n.submit(&state.CreateSnapshot{Drive: theDrive, Name: fmt.Sprint(id)})
 	default:

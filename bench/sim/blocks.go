@@ -19,7 +19,8 @@ type blockStore struct {
 	rng     *rand.Rand
 	content map[chunk.BlockID][]byte // look-up only
 	stored  []storedBlock            // whose they are, in the order of arrival
-	down    bool                     // no quorum: puts wait
+	logs    map[meta.SessionID]*storedLog
+	down    bool // no quorum: puts wait
 	waiting []func()
 	refuse  int // puts to refuse for good
 	full    int // reasons to refuse all of them
@@ -31,7 +32,7 @@ type storedBlock struct {
 }
 
 func newBlockStore(w *world) *blockStore {
-	return &blockStore{w: w, rng: w.rand("blocks"), content: map[chunk.BlockID][]byte{}}
+	return &blockStore{w: w, rng: w.rand("blocks"), content: map[chunk.BlockID][]byte{}, logs: map[meta.SessionID]*storedLog{}}
 }
 
 // put stores a block for a client and tells it the result.

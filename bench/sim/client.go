@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/metaserver/meta"
+	"agentdrive/replication/writelog"
 
 	client_core "agentdrive/fuseclient/core"
 )
@@ -38,10 +39,11 @@ type client struct {
 
 	core     *client_core.Client
 	kernel   *kernel
-	conn     *conn  // newest
-	want     uint64 // number of the newest stream asked for
-	incEpoch bool   // its kernel has FUSE_NOTIFY_INC_EPOCH
-	keyless  bool   // it lacks the cluster key, so its sessions are untrusted
+	log      *mountLog // of the newest session, if the plan has write logs
+	conn     *conn     // newest
+	want     uint64    // number of the newest stream asked for
+	incEpoch bool      // its kernel has FUSE_NOTIFY_INC_EPOCH
+	keyless  bool      // it lacks the cluster key, so its sessions are untrusted
 	paused   bool
 	woken    int64 // when it went on after a pause
 	inbox    []client_core.Event
@@ -89,7 +91,7 @@ func (c *client) boot() {
 		cfg.Open.Capability.Facts.Labels = map[string]string{meta.LabelUntrusted: "true"}
 	}
 	cfg.NewBlockID = c.newBlockID
-	cfg.NoLeases = !c.w.leases
+	cfg.NoLeases, cfg.WriteLog = !c.w.leases, c.w.plan.hasWriteLogs()
 	c.incEpoch = c.rng.IntN(4) > 0
 	cfg.IncEpoch = c.incEpoch
 	cfg.Break = c.w.rule.client()
@@ -102,7 +104,7 @@ func (c *client) boot() {
 	if c.w.plan.sliced() {
 		version = meta.ClusterV3
 	}
-	if c.w.plan.Untrusted && version == meta.ClusterV3 {
+	if c.w.plan.Untrusted && version == meta.ClusterV3 || cfg.WriteLog {
 		version = meta.ClusterV4
 	}
 	c.later(span(c.rng, 0, 50*ms), func() { c.post(client_core.ClusterVersion{Version: version}) })
@@ -261,6 +263,8 @@ func (c *client) do(ef client_core.Effect) {
 			w.fail("%s puts a block for session %d, not its own", c.name, ef.Owner.Session)
 		}
 		w.blocks.put(c, ef)
+	case client_core.AppendWriteLog:
+		c.appendToLog(ef)
 	case client_core.Answer:
 		c.kernel.answered(ef)
 		if ef.ReportRead {
@@ -356,6 +360,10 @@ func (c *client) received(f meta.Frame) {
 		c.w.history.clients[f.Session] = c
 		c.w.history.incarnations[f.Session] = incarnation{c.kernel, c.lost}
 		c.valid = c.helloAt + int64(serverTTL)
+		if c.w.plan.hasWriteLogs() && (c.log == nil || c.log.session != f.Session) {
+			c.log = &mountLog{c, f.Session, writelog.Writer{Limits: writelog.DefaultLimits}}
+			c.later(0, c.log.maintain)
+		}
 	case *meta.Renewed:
 		c.valid = max(c.valid, c.sentAt[f.Seq]+int64(serverTTL))
 	case *meta.Evicted:

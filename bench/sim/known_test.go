@@ -50,6 +50,8 @@ var knownSeeds = map[string]uint64{
 	"attr-beside-setattr":     4294967297,
 	"log-before-reply":        3622,
 	"notify-alone":            4294967299,
+	"S11-no-replay":           8589934603,
+	"S11-no-seal":             8589934593,
 	"S1-no-wait":              4294967296,
 	"S1-no-recheck":           4294967413,
 	"S2-queue":                12,

@@ -52,10 +52,17 @@ func (n *node) maintain() {
 }
 
 // submit asks the core for an operation of the server itself.
-func (n *node) submit(op state.Internal) {
+func (n *node) submit(op state.Internal) { n.submitThen(op, nil) }
+
+func (n *node) submitThen(op state.Internal, then func(error)) {
+	n.post(core.Submit{Token: n.expect(then), Op: op})
+}
+
+// expect returns the token of a core.Submitted for then, which may be nil.
+func (n *node) expect(then func(error)) core.Token {
 	n.w.submitted++
-	n.submits++
-	n.post(core.Submit{Token: core.Token(n.w.submitted), Op: op})
+	n.submits[core.Token(n.w.submitted)] = then
+	return core.Token(n.w.submitted)
 }
 
 // of lists the blocks that a session stored, in the order of their arrival.

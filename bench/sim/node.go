@@ -35,8 +35,8 @@ type node struct {
 	core        *core.Server
 	conns       map[core.StreamID]*conn // look-up only
 	lastConn    core.StreamID
-	timer       uint64 // generation
-	submits     int    // of administrators, without an answer
+	timer       uint64                     // generation
+	submits     map[core.Token]func(error) // of administrators, without an answer
 
 	machine    state.Machine
 	mem        *kv.Mem
@@ -70,10 +70,10 @@ func (n *node) boot() {
 		cfg.MaxLeases = 2 + rng.IntN(8)
 	}
 	n.core = core.New(cfg)
-	if n.w.plan.Untrusted {
+	if n.w.plan.Untrusted || n.w.plan.hasWriteLogs() {
 		n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: meta.ClusterV4})
 	}
-	n.conns = map[core.StreamID]*conn{}
+	n.conns, n.submits = map[core.StreamID]*conn{}, map[core.Token]func(error){}
 	n.wake()
 }
 
@@ -183,9 +183,15 @@ func (n *node) do(ef core.Effect) {
 			n.later(span(n.rng, 0, 10*ms), func() { n.post(core.OrphansFound{Orphans: list}) })
 		})
 	case core.Submitted:
-		if n.submits--; n.submits < 0 {
+		then, waits := n.submits[ef.Token]
+		delete(n.submits, ef.Token)
+		if !waits {
 			w.fail("%s answers an administrator twice", n.name)
+		} else if _, err := ef.Outcome.Unpack(); then != nil {
+			n.later(0, func() { then(err) })
 		}
+	case core.RecoverLog:
+		n.recoverLog(ef.Session, n.coreTerm)
 	case core.Timer:
 		n.timer++
 		gen := n.timer
@@ -421,7 +427,7 @@ func (n *node) crash() {
 	n.w.oracle.stats.Crashes++
 	n.up, n.applying, n.paused, n.deaf = false, false, false, false
 	n.incarnation++
-	n.submits = 0
+	clear(n.submits)
 	n.inbox, n.waiters, n.leaderTerm, n.coreTerm = nil, nil, nil, nil
 	for _, k := range append([]*conn(nil), n.w.net.conns...) {
 		if k.node == n {

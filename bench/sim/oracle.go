@@ -281,9 +281,16 @@ func (o *oracle) noteOrphans(op meta.Op, got meta.Outcome) {
 func (o *oracle) internal(index uint64, now int64, op state.Internal, got meta.Outcome) {
 	o.w.note("  %d: %T %+v -> %s", index, op, op, outcomeText(got))
 	if got.Err != nil {
-		_, open := op.(*state.OpenSession)
-		_, alloc := op.(*state.AllocGroups)
-		if !open && !alloc || got.Err.Kind != errs.Expired {
+		expected := false
+		switch op.(type) {
+		case *state.OpenSession, *state.AllocGroups, *state.WriteLog:
+			expected = got.Err.Kind == errs.Expired
+		case *state.CloseSession:
+			if got.Err.Kind == errs.Again && o.w.plan.hasWriteLogs() {
+				return
+			}
+		}
+		if !expected {
 			o.w.fail("entry %d: %T failed: %s", index, op, outcomeText(got))
 			return
 		}

@@ -147,6 +147,10 @@ func (p *Plan) sliced() bool { return p.Seed >= firstSliced && p.Seed < focused 
 func NewPlan(seed uint64) *Plan {
 	rng := rand.New(rand.NewPCG(seed, 0x73696d))
 	p := &Plan{Seed: seed, Clients: 2 + rng.IntN(3), Leases: seed%4 != 0, Slow: seed%3 == 0}
+	if p.hasWriteLogs() {
+		loggedPlan(p, rng)
+		return p
+	}
 	if seed >= focused {
 		focusPlan(p, rng)
 		return p

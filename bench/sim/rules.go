@@ -75,6 +75,10 @@ const (
 	LogBeforeReply
 	// NotifyAlone: no request is served while the kernel is told to forget (C7).
 	NotifyAlone
+	// EndWithoutReplay: the leader closes a write log without replaying it (S11).
+	EndWithoutReplay
+	// ReplayWithoutSeal: a write log takes records after the leader has read it (S11).
+	ReplayWithoutSeal
 	rules
 )
 
@@ -84,7 +88,7 @@ var ruleNames = [rules]string{
 	"ack-before-durable", "hide-loss", "reorder-streams",
 	"lie-lifetimes", "full-lifetimes", "no-barrier", "no-retry", "keep-pages", "early-attr",
 	"wait-for-own-write", "epoch-beside-listing", "attr-beside-change", "attr-beside-setattr", "ahead-of-change", "log-before-reply",
-	"notify-alone",
+	"notify-alone", "S11-no-replay", "S11-no-seal",
 }
 
 // clientBreaks are the words of fuseclient/core.Config.Break.

@@ -61,6 +61,7 @@ func (w *world) script() {
 	w.checkEnd()
 	if w.failure == nil {
 		w.history.judge()
+		w.checkWriteLogs()
 	}
 }
 
@@ -384,8 +385,8 @@ func (w *world) checkEnd() {
 		}
 	}
 	for _, n := range w.nodes {
-		if n.submits != 0 {
-			w.fail("%s leaves %d administrators without an answer", n.name, n.submits)
+		if len(n.submits) != 0 {
+			w.fail("%s leaves %d administrators without an answer", n.name, len(n.submits))
 		}
 	}
 	list, err := state.Sessions(w.oracle.mem.View())

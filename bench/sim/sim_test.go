@@ -158,6 +158,9 @@ func TestSeeds(t *testing.T) {
 		if i >= n {
 			return NewPlan(focused + uint64(i-n))
 		}
+		if i%10 == 9 {
+			return NewPlan(firstLogged + *firstFlag + uint64(i/10))
+		}
 		return NewPlan(*firstFlag + uint64(i))
 	}
 	for i, res := range runAll(n+more, rule, plan) {
@@ -178,7 +181,7 @@ func TestSeeds(t *testing.T) {
 	// A run in which nothing happens proves nothing.
 	if sum.Requests == 0 || sum.Elections == 0 || sum.Crashes == 0 || sum.Evictions == 0 ||
 		sum.Resumes == 0 || sum.Resent == 0 || sum.Orphans == 0 || sum.Blocks == 0 || sum.Crowded == 0 || checked == 0 ||
-		sum.Prefetches == 0 || sum.ListedMaps == 0 {
+		sum.Prefetches == 0 || sum.ListedMaps == 0 || sum.Replayed == 0 {
 		t.Errorf("the seeds leave something out: %+v", sum)
 	}
 }
@@ -308,8 +311,12 @@ func ruleSeeds(rule Rule) []uint64 {
 	if *countFlag > 0 {
 		n = *countFlag
 	}
+	special := focused
+	if strings.HasPrefix(rule.String(), "S11-") {
+		special = firstLogged
+	}
 	for i := range uint64(focusedUsual) {
-		list = append(list, focused+i)
+		list = append(list, special+i)
 	}
 	for i := range uint64(n) {
 		list = append(list, *firstFlag+i)

@@ -63,8 +63,8 @@ func notice(t *testing.T, rule Rule) (*Plan, *Failure) {
 		seeds = seeds[len(some):]
 		plan := func(i int) *Plan {
 			p := NewPlan(some[i])
-			p.Liar = strings.HasPrefix(rule.String(), "U-")
-			p.Untrusted = p.Liar || strings.HasPrefix(rule.String(), "A-")
+			p.Liar = p.Liar || strings.HasPrefix(rule.String(), "U-")
+			p.Untrusted = p.Untrusted || p.Liar || strings.HasPrefix(rule.String(), "A-")
 			return p
 		}
 		for i, r := range runAll(len(some), rule, plan) {
