@@ -185,6 +185,14 @@ func TestWriteLogClosesWhenIdleAndAfterATakeover(t *testing.T) {
 	f.wantFiles(f.a, map[string]string{"db": "new", "saved": "whole"})
 
 	f.awaitLog()
+	if err := f.a.Quiesce(f.ctx(), false); err != nil || !closed() {
+		t.Errorf("after Quiesce: %v, open logs %v", err, f.openLogs())
+	}
+	if err := f.a.Resume(f.ctx()); err != nil {
+		t.Fatal(err)
+	}
+
+	f.awaitLog()
 	if err := f.a.Close(f.ctx()); err != nil || !closed() {
 		t.Errorf("after Close: %v, open logs %v", err, f.openLogs())
 	}

@@ -42,6 +42,9 @@ func loggedPlan(p *Plan, rng *rand.Rand) {
 				add(at+span(rng, 500*ms, 1200*ms), pickKind(rng, loggedWork), c, rng.Uint32N(2), rng.Uint32(), 0)
 			}
 			add(at+span(rng, 600*ms, 900*ms), Partition, c, allNodes, 0, span(rng, 300*ms, 2500*ms))
+			if rng.IntN(3) == 0 {
+				add(at+span(rng, 500*ms, 800*ms), LoseEntry, c, 0, rng.Uint32(), 0)
+			}
 			for range rng.IntN(3) {
 				add(at+span(rng, 700*ms, 1500*ms), pickKind(rng, loggedFaults), c, rng.Uint32(), 0, span(rng, 100*ms, 2*s))
 			}

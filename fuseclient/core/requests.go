@@ -197,7 +197,7 @@ func (c *Client) handleRequest(ev Request) {
 	case SyncAll:
 		c.wb.syncAll(r)
 	case SyncLog:
-		c.log.afterDurable(c.log.last, r, func(err error) { c.answer(r, &meta.EmptyResult{}, err) })
+		c.log.afterDurable(max(c.log.copies.stored, c.log.copies.sending), r, func(err error) { c.answer(r, &meta.EmptyResult{}, err) })
 	case LoneNames:
 		c.inval.setNestedMounts(r, o.On)
 	case Shutdown:

@@ -23,7 +23,7 @@ type WriteLogAppended struct {
 	Stored  bool
 }
 
-// SyncLog is a request that is answered when the records so far are committed.
+// SyncLog is a request that is answered when the records that are in the write log so far are committed.
 type SyncLog struct{}
 
 func (AppendWriteLog) effect()  {}

@@ -17,6 +17,7 @@ type RecoverLog struct{ Session meta.SessionID }
 
 // ReplayLog gives the leader records from the write log of a session that RecoverLog has named.
 // Answer: Submitted. After errs.Invalid, neither these records nor later ones can ever be applied.
+// It does not wait for other sessions or for a merge, but fails with errs.Again.
 type ReplayLog struct {
 	Token   Token
 	Session meta.SessionID
@@ -36,11 +37,10 @@ type replay struct {
 // logReplayer applies the write logs of sessions that are ending.
 type logReplayer struct {
 	*env
-	proposals *proposer
-	sessions  *sessionTable
-	streams   *streamTable
-	recalls   *recaller
-	logs      *logReceiver
+	sessions *sessionTable
+	streams  *streamTable
+	recalls  *recaller
+	logs     *logReceiver
 
 	replays []*replay
 	// recalling has the holders that a session of an earlier term waits for: see hasRecalledOthers.
@@ -55,6 +55,7 @@ func (lp *logReplayer) closeRefused(id meta.SessionID) {
 	}
 	if !se.replaying && !se.leasesKnown {
 		se.drive.reclaims.replaying++
+		se.untrusted = true // its stream to the earlier leader may have lacked the cluster key
 	}
 	se.closing, se.replaying = true, true
 	if se.stream != nil {
@@ -95,34 +96,28 @@ func (lp *logReplayer) step(r *replay) bool {
 		return false
 	case r.Log.First+uint64(len(r.Log.Records)) <= se.LastLogSeq+1:
 		lp.emit(Submitted{r.Token, meta.Outcome{Result: &meta.EmptyResult{}}})
-	case se.log.refused || r.Log.First == 0 || r.Log.First > se.LastLogSeq+1 || itemSize(&state.Item{Records: r.Log.Records}) > maxItemSize:
+	case r.stream != nil && se.log.refused || r.Log.First == 0 || r.Log.First > se.LastLogSeq+1 || itemSize(&state.Item{Records: r.Log.Records}) > maxItemSize:
 		lp.answer(r.Token, errs.Invalid, "the records were refused")
 	case r.stream != nil:
 		lp.answer(r.Token, errs.Again, "the records were not committed")
 	case se.drive.barrier.isClosed() || !se.leasesKnown && !lp.hasRecalledOthers(se):
-		return false
+		lp.answer(r.Token, errs.Again, "a merge or the leases of other sessions are in the way")
 	default:
+		// Nothing is in flight, so these are left from batches that were lost or refused.
+		se.log.names, se.log.refused = nil, false
 		r.stream = &stream{session: se, replays: true}
-		lp.propose(r)
+		if se.untrusted {
+			lp.logs.resolveNames(r.stream, r.Log)
+		} else {
+			lp.logs.propose(r.stream, r.Log, nil)
+		}
 		return se.log.refused && lp.step(r)
 	}
 	return true
 }
 
-func (lp *logReplayer) propose(r *replay) {
-	switch se := r.se; {
-	case !se.leasesKnown:
-		se.log.inFlight += len(r.Log.Records)
-		lp.proposals.add(proposal{item: state.Item{Session: se.ID, Epoch: se.Epoch, First: r.Log.First, Records: r.Log.Records}})
-	case se.untrusted:
-		lp.logs.resolveNames(r.stream, r.Log)
-	default:
-		lp.logs.propose(r.stream, r.Log, nil)
-	}
-}
-
 // hasRecalledOthers reports whether records of a session whose leases this leader does not know can
-// be applied. They cannot be checked, so the others first give up their leases. They get no new ones
+// be applied. Their leases cannot be checked, so the others first give up their leases. They get no new ones
 // before the session has ended.
 func (lp *logReplayer) hasRecalledOthers(se *session) bool {
 	d := se.drive

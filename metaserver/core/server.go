@@ -74,7 +74,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
 	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.barriers, flow, map[Token]*nameResolution{}}
 	c.replays = &logReplayer{
-		env: e, proposals: c.proposals, sessions: c.sessions, streams: c.streams, recalls: c.recalls, logs: c.logs,
+		env: e, sessions: c.sessions, streams: c.streams, recalls: c.recalls, logs: c.logs,
 		recalling: map[*session][]*session{},
 	}
 	c.reclaims = &reclaimer{

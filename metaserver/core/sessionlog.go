@@ -95,9 +95,13 @@ func (se *session) admitRecord(op meta.Op, named []meta.Ino) (denied meta.Ino, o
 	if !desc.Delegable {
 		return meta.RootIno, false
 	}
+	if !se.leasesKnown { // a replay, for which the others have given up theirs
+		return 0, true
+	}
 	mayChange := func(ino meta.Ino) bool {
 		l := se.lease(ino)
-		return l != nil && l.logKind == meta.LeaseWrite
+		// A replay may have records from before an Ack, which takes effect only after them.
+		return l != nil && (l.logKind == meta.LeaseWrite || se.replaying && l.kind == meta.LeaseWrite)
 	}
 	for _, n := range desc.Names {
 		if !mayChange(n.Dir) {

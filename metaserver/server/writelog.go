@@ -79,6 +79,8 @@ func (s *writeLogService) update(ctx context.Context, q *meta.WriteLogCall) (*me
 	reply.Folded, reply.Members = open.Folded, open.Members
 	if len(reply.Members) > 0 && !maintenance.LogIsPlaced(&w.Map, &open) {
 		reply.Close = "the chunk servers have changed"
+	} else if reply.Close == "" && h.loops.WriteLogs.IsAskedToClose(&open) {
+		reply.Close = "the leader has asked for it"
 	}
 	return reply, err
 }
@@ -198,6 +200,9 @@ func (s *writeLogService) viewWithoutWriteLogs(ctx context.Context, h *host) (*s
 		open, err := h.loops.WriteLogs.Describe(v)
 		if err == nil && len(open) == 0 {
 			return v, nil
+		}
+		if err == nil {
+			err = h.loops.WriteLogs.AskMountsToClose(v)
 		}
 		v.Release()
 		if err == nil {

@@ -107,6 +107,9 @@ func (m *Worker) confirmEnd(ctx context.Context, log *state.WriteLog, keepers []
 			return nil
 		}
 	}
+	if err == nil {
+		return errs.E("", errs.Corrupt, fmt.Sprintf("another block has the id of record %v", end+1), nil)
+	}
 	return errs.E("", errs.Other, fmt.Sprintf("record %v may have been lost", end+1), err)
 }
 
@@ -144,7 +147,7 @@ func (m *Worker) readMember(ctx context.Context, server chunk.ServerID, log *sta
 			records.byPosition[p], err = chunk.Get(ctx, c, m.Grant(chunk.RightRead), b.ID, 0, b.Len)
 			return err
 		})
-		if err != nil && !errs.Is(err, errs.Corrupt) {
+		if err != nil && !errs.Is(err, errs.Corrupt) && !errs.Is(err, errs.NotExist) {
 			return err
 		}
 	}

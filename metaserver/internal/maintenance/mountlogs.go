@@ -2,8 +2,11 @@ package maintenance
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"maps"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -27,24 +30,91 @@ func (w *WriteLogs) IsEnding(session meta.SessionID) bool {
 	return leading && w.ending[session] == term
 }
 
-// forgetEnded keeps the ending sessions that still exist.
+// forgetEnded keeps what is known of the sessions that still exist.
 func (w *WriteLogs) forgetEnded(v kv.View) {
+	hasEnded := func(session meta.SessionID) bool {
+		_, err := state.FindSession(v, session)
+		return errs.Is(err, errs.Expired)
+	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	for session := range w.ending {
-		if _, err := state.FindSession(v, session); errs.Is(err, errs.Expired) {
-			delete(w.ending, session)
+	maps.DeleteFunc(w.ending, func(s meta.SessionID, _ uint64) bool { return hasEnded(s) })
+	maps.DeleteFunc(w.closeRequests, func(s meta.SessionID, _ closeRequest) bool { return hasEnded(s) })
+}
+
+// closeRequest asks a mount to close its log. One that does not is ended after two session
+// lifetimes, or a modified client could prevent backups and the removal of chunk servers.
+type closeRequest struct {
+	term uint64
+	end  chunk.LogPosition // of that log
+	due  int64             // monotonic
+}
+
+// AskMountsToClose asks for the end of the logs that mounts have open in v.
+func (w *WriteLogs) AskMountsToClose(v kv.View) error {
+	logs, err := state.WriteLogs(v)
+	for i := range logs {
+		w.askToClose(&logs[i].WriteLog)
+	}
+	return err
+}
+
+func (w *WriteLogs) askToClose(log *state.WriteLog) {
+	if !log.IsOpenForMount() || w.IsAskedToClose(log) {
+		return
+	}
+	term, _ := w.m.Group.IsLeading()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.closeRequests[log.Session] = closeRequest{term, log.Folded.NextLog(), w.m.Clock.Mono() + 2*int64(w.m.SessionTTL)}
+}
+
+// IsAskedToClose reports whether the mount must close this log.
+func (w *WriteLogs) IsAskedToClose(log *state.WriteLog) bool {
+	_, asked := w.closeDeadline(log)
+	return asked
+}
+
+func (w *WriteLogs) closeDeadline(log *state.WriteLog) (due int64, asked bool) {
+	term, _ := w.m.Group.IsLeading()
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	r := w.closeRequests[log.Session]
+	return r.due, log.IsOpen() && r.term == term && r.end == log.Folded.NextLog()
+}
+
+// endOverdue ends the sessions that have not closed their logs in time.
+func (w *WriteLogs) endOverdue(ctx context.Context, logs []state.WriteLogState) (failed error) {
+	for i := range logs {
+		log := &logs[i].WriteLog
+		if log.IsOpenForMount() && !LogIsPlaced(&w.m.Map, log) {
+			w.askToClose(log)
+		}
+		if due, asked := w.closeDeadline(log); !asked || w.m.Clock.Mono() < due || w.IsEnding(log.Session) {
+			continue
+		}
+		w.m.Log.Warn("ending a session that does not close its write log", "group", w.m.ID, "session", uint64(log.Session))
+		if err := w.m.Group.Submit(ctx, &state.CloseSession{Session: log.Session}); !errs.Is(err, errs.Again) {
+			failed = errors.Join(failed, err)
 		}
 	}
+	return failed
 }
 
 // recoverMount seals the log of a mount, replays it, closes it and ends the session. Every step can
 // be repeated. It waits for a member that may have the log, but gives up records that are lost for
 // good: the session's leases hold up the other mounts, and a modified client can damage its log.
 func (m *Worker) recoverMount(ctx context.Context, log state.WriteLog) error {
+	// The mount may have folded since the pass began.
+	if err := m.Read(func(v kv.View) (err error) {
+		log, err = state.WriteLogOf(v, log.Drive, log.Session)
+		return err
+	}); err != nil {
+		return err
+	}
 	if log.IsOpen() {
 		changes, lost := m.sealAndRead(ctx, &log)
-		if lost != nil && !errs.Is(lost, errs.Corrupt) && !errs.Is(lost, errs.NotExist) {
+		if lost != nil && !errs.Is(lost, errs.Corrupt) {
 			return lost
 		}
 		refused := m.replayFrames(ctx, log.Session, changes)

@@ -30,6 +30,8 @@ type WriteLogs struct {
 	mu       sync.Mutex
 	failures map[meta.SessionID]error  // of the recoveries in the last pass
 	ending   map[meta.SessionID]uint64 // by RecoverMount, with the term
+
+	closeRequests map[meta.SessionID]closeRequest // guarded by mu
 }
 
 type logCopy struct {
@@ -39,7 +41,7 @@ type logCopy struct {
 
 // NewWriteLogs returns the task, which has not started.
 func NewWriteLogs(env *Env) *WriteLogs {
-	return &WriteLogs{m: NewWorker(env), wake: newTrigger(), ending: map[meta.SessionID]uint64{}}
+	return &WriteLogs{m: NewWorker(env), wake: newTrigger(), ending: map[meta.SessionID]uint64{}, closeRequests: map[meta.SessionID]closeRequest{}}
 }
 
 // Wake starts the next pass at once.
@@ -96,8 +98,9 @@ func (w *WriteLogs) Pass(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	err = w.endOverdue(ctx, logs)
 	w.recoverAll(ctx, logs)
-	return w.trimAll(ctx, logs)
+	return errors.Join(err, w.trimAll(ctx, logs))
 }
 
 func (w *WriteLogs) recoverAll(ctx context.Context, logs []state.WriteLogState) {
@@ -107,7 +110,7 @@ func (w *WriteLogs) recoverAll(ctx context.Context, logs []state.WriteLogState) 
 		if log.NeedsRecovery() {
 			err = w.m.recoverLog(ctx, &log.WriteLog)
 		} else if !log.Ended && w.IsEnding(log.Session) {
-			err = w.m.recoverMount(ctx, log.WriteLog)
+			err = ignoring(w.m.recoverMount(ctx, log.WriteLog), func(err error) bool { return errs.Is(err, errs.Again) })
 		}
 		if err == nil || errs.Is(err, errs.Stale) || errs.Is(err, errs.NotLeader) || ctx.Err() != nil {
 			continue

@@ -1,0 +1,100 @@
+package core
+
+import (
+	"testing"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/replication/writelog"
+)
+
+// openWriteLog gives the session of stream 2 a write log.
+func (w *liarWorld) openWriteLog() {
+	open := writelog.Descriptor{Folded: chunk.LogPosition(0).NextLog(), Members: []chunk.ServerID{1}}
+	w.apply(&state.Entry{Items: []state.Item{{Internal: &state.WriteLog{Session: w.ids[2], Descriptor: open}}}})
+}
+
+// endAtNewLeader has a leader end that session that does not know its leases.
+func (w *liarWorld) endAtNewLeader(claimsOfOther ...meta.Grant) {
+	w.openWriteLog()
+	w.elect()
+	w.reclaim(1, w.proofs(1), meta.Reclaim{Leases: claimsOfOther})
+	w.step(Submit{Token: 1, Op: &state.CloseSession{Session: w.ids[2]}})
+	w.run()
+}
+
+// replay gives the leader the first record of that log, and returns its answer.
+func (w *liarWorld) replay(op meta.Op) (err error) {
+	w.t.Helper()
+	answered := false
+	w.hold = func(ef Effect) bool {
+		if s, ok := ef.(Submitted); ok {
+			_, err = s.Outcome.Unpack()
+			answered = true
+		}
+		return false
+	}
+	w.step(ReplayLog{Token: 2, Session: w.ids[2], Log: &meta.Log{First: 1, Records: []meta.LogRecord{record(op)}}})
+	if w.run(); !answered {
+		w.t.Fatal("the replay waits, and with it those of other drives")
+	}
+	return err
+}
+
+func TestReplayAtANewLeaderCannotMoveDirectories(t *testing.T) {
+	w := withLiar(t, "", trusted)
+	w.ask(2, mkdirIn(1, "d"))
+	to := made(t, w.ask(2, mkdirIn(1, "to")))
+	w.endAtNewLeader()
+	if err := w.replay(&meta.Rename{OldParent: 1, OldName: "d", NewParent: to, NewName: "d"}); !errs.Is(err, errs.Invalid) {
+		t.Fatalf("got %v, want a refusal", err)
+	}
+}
+
+func TestReplayDoesNotWaitForRecalls(t *testing.T) {
+	w := withLiar(t, "", trusted)
+	f := made(t, w.ask(1, mk("f")))
+	w.endAtNewLeader(claim(meta.LeaseWrite, f)...)
+	unlink := &meta.Unlink{Parent: 1, Name: "f"}
+	if err := w.replay(unlink); !errs.Is(err, errs.Again) {
+		t.Fatalf("while another session has a lease: %v", err)
+	}
+	w.frame(11, &meta.Ack{Recall: take[*meta.Recall](w.world, 11).ID})
+	if err := w.replay(unlink); err != nil {
+		t.Fatal(err)
+	}
+}
+
+// The leader has seen the synced record before, and has not committed it.
+func TestReplayOfARecordThatCameToNothing(t *testing.T) {
+	unlink := &meta.Unlink{Parent: 1, Name: "f"}
+	loseEntry := func(w *liarWorld, meanwhile ...meta.Frame) {
+		w.hold = holdPropose
+		w.log(2, unlink)
+		for _, f := range meanwhile {
+			w.frame(2, f)
+		}
+		lost := w.queue[0].(Propose)
+		w.queue, w.hold = nil, nil
+		w.step(Applied{Token: lost.Token, Err: errs.E("", errs.Unavailable, "", nil)})
+	}
+	for name, fault := range map[string]func(*liarWorld){
+		"lost entry":    func(w *liarWorld) { loseEntry(w) },
+		"lost release":  func(w *liarWorld) { loseEntry(w, &meta.Release{LogSeq: 1, Leases: claim(meta.LeaseNone, 1)}) },
+		"refused batch": func(w *liarWorld) { w.log(2, unlink, &meta.SetAttr{Ino: 999}) },
+	} {
+		t.Run(name, func(t *testing.T) {
+			w := withLiar(t, "", trusted)
+			w.ask(2, wantWrite(1, made(t, w.ask(2, mk("f")))))
+			w.openWriteLog()
+			fault(w)
+			w.step(Submit{Token: 1, Op: &state.CloseSession{Session: w.ids[2]}})
+			w.run()
+			if err := w.replay(unlink); err != nil {
+				t.Fatal(err)
+			}
+		})
+	}
+}
