@@ -100,3 +100,41 @@ func TestClientSleepsAnywhere(t *testing.T) {
 		t.Errorf("nothing was at risk: %+v", sum)
 	}
 }
+
+// The other clients wait, with locked pages, while a new leader replays the write log of a dead one.
+func TestReplayEvictsNoBystander(t *testing.T) {
+	plan := func(i int) *Plan {
+		seed := firstLogged + *firstFlag + uint64(i)
+		rng := rand.New(rand.NewPCG(seed, 0))
+		p := &Plan{Seed: seed, Clients: 3, Leases: true, Untrusted: i%2 == 0}
+		add := func(at int64, k Kind, c int, a, b uint32, d int64) {
+			p.Steps = append(p.Steps, Step{At: at, Kind: k, Client: c, A: a, B: b, C: rng.Uint32(), D: d})
+		}
+		for c := range p.Clients {
+			add(300*ms, Create, c, 0, uint32(c), 0)
+			add(800*ms, Open, c, 0, 0, 0)
+		}
+		for at := 900 * ms; at < 1600*ms; at += 50 * ms {
+			add(at, WriteSync, 0, 0, 0, 0)
+		}
+		add(1400*ms, Partition, 0, allNodes, 0, 4*s)
+		add(1600*ms, Kill, 0, 0, 0, 4*s)
+		add(1600*ms, Elect, 0, 1, 0, 0)
+		add(900*ms, Lock, 1, 0, 0, 0)
+		for range 20 {
+			add(span(rng, 900*ms, 3*s), pickKind(rng, strikeLooks), 1+rng.IntN(2), 0, rng.Uint32(), 0)
+		}
+		sortSteps(p.Steps)
+		return p
+	}
+	replayed := 0
+	for i, r := range runAll(seedsUsual()/20, NoRule, plan) {
+		replayed += r.Stats.Replayed
+		if r.Failure != nil || r.Stats.Evictions > 0 {
+			t.Errorf("seed %d: %d evictions, %v", plan(i).Seed, r.Stats.Evictions, r.Failure)
+		}
+	}
+	if replayed == 0 {
+		t.Error("nothing was replayed")
+	}
+}

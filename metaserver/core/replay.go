@@ -1,6 +1,7 @@
 package core
 
 import (
+	"maps"
 	"slices"
 
 	"agentdrive/internal/errs"
@@ -39,12 +40,9 @@ type logReplayer struct {
 	*env
 	sessions *sessionTable
 	streams  *streamTable
-	recalls  *recaller
 	logs     *logReceiver
 
 	replays []*replay
-	// recalling has the holders that a session of an earlier term waits for: see hasRecalledOthers.
-	recalling map[*session][]*session
 }
 
 // closeRefused is called when a session could not end because of its write log.
@@ -100,40 +98,46 @@ func (lp *logReplayer) step(r *replay) bool {
 		lp.answer(r.Token, errs.Invalid, "the records were refused")
 	case r.stream != nil:
 		lp.answer(r.Token, errs.Again, "the records were not committed")
-	case se.drive.barrier.isClosed() || !se.leasesKnown && !lp.hasRecalledOthers(se):
-		lp.answer(r.Token, errs.Again, "a merge or the leases of other sessions are in the way")
+	case se.drive.barrier.isClosed() || !se.leasesKnown && se.drive.reclaims.missing > se.drive.reclaims.replaying:
+		lp.answer(r.Token, errs.Again, "a merge is in progress, or other sessions have yet to reclaim their leases")
 	default:
 		// Nothing is in flight, so these are left from batches that were lost or refused.
 		se.log.names, se.log.refused = nil, false
 		r.stream = &stream{session: se, replays: true}
+		rest := &meta.Log{First: se.LastLogSeq + 1, Records: r.Log.Records[se.LastLogSeq+1-r.Log.First:]}
 		if se.untrusted {
-			lp.logs.resolveNames(r.stream, r.Log)
+			lp.logs.resolveNames(r.stream, rest)
 		} else {
-			lp.logs.propose(r.stream, r.Log, nil)
+			lp.logs.propose(r.stream, rest, nil)
 		}
-		return se.log.refused && lp.step(r)
+		return lp.step(r)
 	}
 	return true
 }
 
-// hasRecalledOthers reports whether records of a session whose leases this leader does not know can
-// be applied. Their leases cannot be checked, so the others first give up their leases. They get no new ones
-// before the session has ended.
-func (lp *logReplayer) hasRecalledOthers(se *session) bool {
-	d := se.drive
-	if d.reclaims.missing > d.reclaims.replaying {
-		return false
-	}
-	if _, started := lp.recalling[se]; !started {
-		lp.recalling[se] = nil
-		for targets := d.leasesOfKind(meta.LeaseRead); len(targets) > 0; {
-			own := ofFirstHolder(targets)
-			holder := own[0].holder
-			targets, lp.recalling[se] = targets[len(own):], append(lp.recalling[se], holder)
-			lp.recalls.recall(own, func() {
-				lp.recalling[se] = slices.DeleteFunc(lp.recalling[se], func(x *session) bool { return x == holder })
-			})
+// recallInTheWay checks a batch of a session whose leases this leader does not know. If the client is
+// correct, nobody else has claimed what the records change. Otherwise either side may lie, so such
+// leases are recalled, and it reports true. It must not recall others: their holders may be unable
+// to answer before their own requests, which wait for the end of this session, are served.
+func (lr *logReceiver) recallInTheWay(se *session, f *meta.Log, names *nameResolution) bool {
+	inos := slices.Collect(maps.Values(names.known))
+	for _, record := range f.Records {
+		desc := meta.Describe(record.Op)
+		inos = append(inos, desc.Inodes...)
+		for _, n := range desc.Names {
+			inos = append(inos, n.Dir)
+		}
+		if create, ok := record.Op.(*meta.Make); ok {
+			inos = append(inos, create.Ino)
 		}
 	}
-	return !slices.ContainsFunc(lp.recalling[se], func(holder *session) bool { return !holder.replaying })
+	slices.Sort(inos)
+	var targets []recallTarget
+	for _, ino := range slices.Compact(inos) {
+		for _, l := range se.drive.leases.on(ino) {
+			targets = append(targets, recallTarget{holder: l.holder, ino: ino, mode: meta.RecallRelease})
+		}
+	}
+	lr.recalls.recallWithoutWaiting(targets)
+	return len(targets) > 0
 }

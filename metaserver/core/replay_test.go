@@ -98,3 +98,14 @@ func TestReplayOfARecordThatCameToNothing(t *testing.T) {
 		})
 	}
 }
+
+// The holder of a lease may be unable to give it up while its requests wait for the dead session.
+func TestReplayAtANewLeaderLeavesOtherLeasesAlone(t *testing.T) {
+	w := withLiar(t, "", trusted)
+	w.ask(2, mk("f"))
+	other := made(t, w.ask(1, mk("other")))
+	w.endAtNewLeader(claim(meta.LeaseWrite, other)...)
+	if err := w.replay(&meta.Unlink{Parent: 1, Name: "f"}); err != nil || w.leaseOf(1, other) != meta.LeaseWrite {
+		t.Fatalf("got %v, and the other session has lease %v", err, w.leaseOf(1, other))
+	}
+}

@@ -72,11 +72,8 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
 	c.inquiries = &inquirer{env: e, sessions: c.sessions, recalls: c.recalls}
 	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
-	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.barriers, flow, map[Token]*nameResolution{}}
-	c.replays = &logReplayer{
-		env: e, sessions: c.sessions, streams: c.streams, recalls: c.recalls, logs: c.logs,
-		recalling: map[*session][]*session{},
-	}
+	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.recalls, c.barriers, flow, map[Token]*nameResolution{}}
+	c.replays = &logReplayer{env: e, sessions: c.sessions, streams: c.streams, logs: c.logs}
 	c.reclaims = &reclaimer{
 		env: e, sessions: c.sessions, streams: c.streams, orphans: c.orphans, replyAcks: c.replyAcks,
 		recalls: c.recalls, locks: c.locks,

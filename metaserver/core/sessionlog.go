@@ -95,7 +95,7 @@ func (se *session) admitRecord(op meta.Op, named []meta.Ino) (denied meta.Ino, o
 	if !desc.Delegable {
 		return meta.RootIno, false
 	}
-	if !se.leasesKnown { // a replay, for which the others have given up theirs
+	if !se.leasesKnown { // a replay: see recallInTheWay
 		return 0, true
 	}
 	mayChange := func(ino meta.Ino) bool {
@@ -165,6 +165,7 @@ type logReceiver struct {
 	watchers  *watchers
 	streams   *streamTable
 	collector *garbageCollector
+	recalls   *recaller
 	barriers  *barrierKeeper
 	flow      logFlow
 
@@ -193,7 +194,7 @@ func (lr *logReceiver) onLog(st *stream, f *meta.Log) {
 // nil for a trusted session.
 func (lr *logReceiver) propose(st *stream, f *meta.Log, names *nameResolution) {
 	se := st.session
-	if se.closing && !st.replays {
+	if se.closing && !st.replays || !se.leasesKnown && lr.recallInTheWay(se, f, names) {
 		return
 	}
 	check := &state.LogCheck{Credit: se.overdraft.granted, MaxOverdraft: se.overdraft.max}
