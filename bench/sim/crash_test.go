@@ -129,7 +129,7 @@ func TestReplayEvictsNoBystander(t *testing.T) {
 	}
 	replayed := 0
 	for i, r := range runAll(seedsUsual()/20, NoRule, plan) {
-		replayed += r.Stats.Replayed
+		replayed += r.Stats.replayed
 		if r.Failure != nil || r.Stats.Evictions > 0 {
 			t.Errorf("seed %d: %d evictions, %v", plan(i).Seed, r.Stats.Evictions, r.Failure)
 		}

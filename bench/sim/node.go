@@ -185,9 +185,10 @@ func (n *node) do(ef core.Effect) {
 	case core.Submitted:
 		then, waits := n.submits[ef.Token]
 		delete(n.submits, ef.Token)
+		_, err := ef.Outcome.Unpack()
 		if !waits {
 			w.fail("%s answers an administrator twice", n.name)
-		} else if _, err := ef.Outcome.Unpack(); then != nil {
+		} else if then != nil {
 			n.later(0, func() { then(err) })
 		}
 	case core.RecoverLog:

@@ -75,10 +75,10 @@ const (
 	LogBeforeReply
 	// NotifyAlone: no request is served while the kernel is told to forget (C7).
 	NotifyAlone
-	// EndWithoutReplay: the leader closes a write log without replaying it (S11).
-	EndWithoutReplay
-	// ReplayWithoutSeal: a write log takes records after the leader has read it (S11).
-	ReplayWithoutSeal
+	// endWithoutReplay: the leader closes a write log without replaying it (S11).
+	endWithoutReplay
+	// replayWithoutSeal: a write log takes records after the leader has read it (S11).
+	replayWithoutSeal
 	rules
 )
 

@@ -181,7 +181,7 @@ func TestSeeds(t *testing.T) {
 	// A run in which nothing happens proves nothing.
 	if sum.Requests == 0 || sum.Elections == 0 || sum.Crashes == 0 || sum.Evictions == 0 ||
 		sum.Resumes == 0 || sum.Resent == 0 || sum.Orphans == 0 || sum.Blocks == 0 || sum.Crowded == 0 || checked == 0 ||
-		sum.Prefetches == 0 || sum.ListedMaps == 0 || sum.Replayed == 0 {
+		sum.Prefetches == 0 || sum.ListedMaps == 0 || sum.replayed == 0 {
 		t.Errorf("the seeds leave something out: %+v", sum)
 	}
 }

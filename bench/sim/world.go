@@ -122,7 +122,7 @@ type Stats struct {
 	Late                       int // operations and logs of sessions that had ended, refused
 	Records                    int // of delegated logs
 	Recalls                    int // frames
-	Replayed                   int // frames of write logs
+	replayed                   int // frames of write logs
 	Crowded                    int // leases asked back from sessions that had too many
 	Postponed                  int // recalls that waited for the end of a time slice
 	Prefetches, ListedMaps     int // speculative listings; extent maps that came with listings
@@ -280,7 +280,7 @@ func (a *Stats) add(b Stats) {
 	a.Late += b.Late
 	a.Records += b.Records
 	a.Recalls += b.Recalls
-	a.Replayed += b.Replayed
+	a.replayed += b.replayed
 	a.Crowded += b.Crowded
 	a.Prefetches += b.Prefetches
 	a.ListedMaps += b.ListedMaps

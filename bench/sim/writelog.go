@@ -197,11 +197,11 @@ func (n *node) recoverLog(session meta.SessionID, term *leaderTerm) {
 		}
 		var replay func(frames []*meta.Log)
 		replay = func(frames []*meta.Log) {
-			if len(frames) == 0 || n.w.rule == EndWithoutReplay {
+			if len(frames) == 0 || n.w.rule == endWithoutReplay {
 				n.submitThen(&state.WriteLog{Session: session, Descriptor: writelog.Descriptor{Folded: log.Folded.NextLog()}}, orRetry(end))
 				return
 			}
-			n.w.oracle.stats.Replayed++
+			n.w.oracle.stats.replayed++
 			n.post(core.ReplayLog{Token: n.expect(orRetry(func() { replay(frames[1:]) })), Session: session, Log: frames[0]})
 		}
 		n.w.blocks.whenUp(func() {
@@ -213,7 +213,7 @@ func (n *node) recoverLog(session meta.SessionID, term *leaderTerm) {
 
 func (n *node) sealAndRead(log *state.WriteLog) (frames []*meta.Log) {
 	stored, member := n.w.blocks.logOf(log.Session), n.rng.IntN(len(logMembers))
-	if n.w.rule != ReplayWithoutSeal {
+	if n.w.rule != replayWithoutSeal {
 		stored.put(member, chunk.LogSeal, nil)
 	}
 	end, err := log.End(slices.Collect(maps.Keys(stored.records[member])))

@@ -37,7 +37,8 @@ func (w *liarWorld) replay(op meta.Op) (err error) {
 		return false
 	}
 	w.step(ReplayLog{Token: 2, Session: w.ids[2], Log: &meta.Log{First: 1, Records: []meta.LogRecord{record(op)}}})
-	if w.run(); !answered {
+	w.run()
+	if !answered {
 		w.t.Fatal("the replay waits, and with it those of other drives")
 	}
 	return err
