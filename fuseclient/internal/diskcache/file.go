@@ -29,6 +29,9 @@ const (
 	indexShare  = 1024 // the index takes this fraction of the file: a slot for each 16 KiB
 )
 
+// maxPinned bounds the memory that a cache locks, since its size may be terabytes.
+const maxPinned = headerBytes + 256<<20
+
 // layout is the geometry of a file of some size.
 type layout struct {
 	size     int64
@@ -55,8 +58,10 @@ type file struct {
 // The mapping is never accessed, so a damaged file cannot raise SIGBUS. A user who may not
 // lock that much memory still has the pages until memory is short.
 func (f *file) pinIndex() {
-	f.pinned, _ = unix.Mmap(int(f.Fd()), 0, int(f.ringAt), unix.PROT_READ, unix.MAP_SHARED|unix.MAP_POPULATE)
-	_ = unix.Mlock(f.pinned)
+	if f.ringAt <= maxPinned {
+		f.pinned, _ = unix.Mmap(int(f.Fd()), 0, int(f.ringAt), unix.PROT_READ, unix.MAP_SHARED|unix.MAP_POPULATE)
+		_ = unix.Mlock(f.pinned)
+	}
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // neighbors in the ring are unrelated
 }
 

@@ -1,10 +1,14 @@
 package diskcache
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"iter"
+	"math"
+	"slices"
+	"sync"
 
 	"github.com/dustin/go-humanize"
 	"golang.org/x/sync/errgroup"
@@ -58,7 +62,7 @@ func Fill(ctx context.Context, path string, size int64, runs []Run, done func(r 
 	if need > f.ringSize {
 		return tooSmall(f.size, need)
 	}
-	err = f.fill(ctx, runs, need, done)
+	err = f.fill(ctx, runs, done)
 	if errors.Is(err, errDiskFull) || errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
 		return errs.E("", errs.NoSpace, "no room for the disk cache "+path, err).WithHint("free space on its disk, or warm fewer files")
 	}
@@ -71,33 +75,105 @@ func tooSmall(size int64, need uint64) error {
 		WithHint(fmt.Sprintf("raise --cache-size to %dMiB or more, or warm fewer files", enough>>20))
 }
 
-func (f *file) fill(ctx context.Context, runs []Run, need uint64, done func(Run, bool)) error {
+// runBuffers hold the data of a Run.
+var runBuffers = sync.Pool{New: func() any { return new([RunPages * cache.PageSize]byte) }}
+
+// absent is the position of a run that the cache lacks in whole or in part.
+const absent = math.MaxUint64
+
+// placedRun is a run with the position of its oldest record.
+type placedRun struct {
+	Run
+	pos uint64
+}
+
+// eachRun calls fn concurrently, starting the calls in order, with a buffer for the run.
+func eachRun(ctx context.Context, runs []placedRun, fn func(ctx context.Context, r *placedRun, data []byte) error) error {
+	workers, working := errgroup.WithContext(ctx)
+	workers.SetLimit(fillWorkers)
+	for i := 0; i < len(runs) && working.Err() == nil; i++ {
+		workers.Go(func() error {
+			data := runBuffers.Get().(*[RunPages * cache.PageSize]byte)
+			defer runBuffers.Put(data)
+			return fn(working, &runs[i], data[:])
+		})
+	}
+	if err := workers.Wait(); err != nil {
+		return err
+	}
+	return ctx.Err()
+}
+
+func (f *file) fill(ctx context.Context, runs []Run, done func(Run, bool)) error {
+	placed, err := f.place(ctx, runs)
+	if err != nil {
+		return err
+	}
 	head, err := f.head()
 	if err != nil {
 		return err
 	}
-	safe := max(head+need, f.ringSize) - f.ringSize // this fill may overwrite the records before it
-	workers, working := errgroup.WithContext(ctx)
-	for first := range min(fillWorkers, len(runs)) {
-		workers.Go(func() error {
-			data := make([]byte, RunPages*cache.PageSize)
-			for i := first; i < len(runs) && working.Err() == nil; i += fillWorkers {
-				fetched, err := f.keep(working, runs[i], data, safe)
-				if err != nil {
-					return err
-				}
-				done(runs[i], fetched)
-			}
-			return working.Err()
-		})
-	}
-	if err := workers.Wait(); err != nil {
+	safe := f.safePosition(placed, head)
+	if err := eachRun(ctx, placed, func(ctx context.Context, r *placedRun, data []byte) (err error) {
+		fetched := false
+		if r.pos == absent || r.pos < safe {
+			fetched, err = f.keep(ctx, r.Run, data, safe)
+		}
+		if err == nil {
+			done(r.Run, fetched)
+		}
+		return err
+	}); err != nil {
 		return err
 	}
 	if err := f.Sync(); err != nil { // some filesystems report a full disk only now
 		return err
 	}
 	return f.checkHolds(runs)
+}
+
+// place verifies what the cache has of runs. It returns them in the order in which the ring
+// overwrites them, and the absent ones last.
+func (f *file) place(ctx context.Context, runs []Run) ([]placedRun, error) {
+	placed := make([]placedRun, len(runs))
+	for i, r := range runs {
+		placed[i] = placedRun{r, absent}
+	}
+	err := eachRun(ctx, placed, func(_ context.Context, r *placedRun, data []byte) error {
+		oldest := uint64(absent)
+		for k, page := range r.pages(data) {
+			pos, found := f.find(k)
+			if !found || !f.get(k, len(page), 0, page) {
+				return nil
+			}
+			oldest = min(oldest, pos)
+		}
+		r.pos = oldest
+		return nil
+	})
+	slices.SortStableFunc(placed, func(a, b placedRun) int { return cmp.Compare(a.pos, b.pos) })
+	return placed, err
+}
+
+// safePosition returns the first position that survives storing the absent runs, and storing
+// again those that this would overwrite.
+func (f *file) safePosition(placed []placedRun, head uint64) uint64 {
+	end := head
+	for _, r := range placed {
+		if r.pos == absent {
+			end += uint64(sealedLen(r.Len))
+		}
+	}
+	if end == head {
+		return 0
+	}
+	end += recordBytes // what the end of the ring may waste
+	for _, r := range placed {
+		if r.pos != absent && r.pos+f.ringSize < end {
+			end += uint64(sealedLen(r.Len))
+		}
+	}
+	return max(end, f.ringSize) - f.ringSize
 }
 
 // keep makes sure that the pages of r are intact, and at position safe or later.

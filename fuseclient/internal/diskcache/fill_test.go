@@ -61,6 +61,35 @@ func TestFillKeepsEverything(t *testing.T) {
 	}
 }
 
+func TestRepeatedFillStoresOnlyWhatIsMissing(t *testing.T) {
+	const size, blocks = 16 << 20, 50 // more than half of the ring
+	path := filepath.Join(t.TempDir(), "blocks")
+	f, err := openFile(path, size, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.close()
+	for _, step := range []struct{ to, missing int }{{blocks, blocks}, {blocks, 0}, {blocks + 5, 5}} {
+		before, _ := f.head()
+		fetched, err := fill(t, path, size, 0, step.to, func() {})
+		after, _ := f.head()
+		if err != nil || int(fetched) != step.missing || int(after-before) != step.missing*sealedLen(runBlock) {
+			t.Errorf("%+v: fetched %d blocks and wrote %d bytes: %v", step, fetched, after-before, err)
+		}
+	}
+}
+
+func TestHugeIndexIsNotPinned(t *testing.T) {
+	f, err := openFile(filepath.Join(t.TempDir(), "blocks"), 300<<30, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.close()
+	if f.pinned != nil {
+		t.Errorf("%d bytes are locked in memory", len(f.pinned))
+	}
+}
+
 func TestFillReportsLosses(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "blocks")
 	if _, err := fill(t, path, testSize, 0, 1, func() { _ = os.Remove(path) }); !errs.Is(err, errs.Again) {
