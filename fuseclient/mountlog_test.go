@@ -3,6 +3,7 @@ package fuseclient_test
 import (
 	"context"
 	"fmt"
+	"strings"
 	"testing"
 	"time"
 
@@ -120,7 +121,7 @@ func TestSyncedChangesOutliveTheirSession(t *testing.T) {
 			if f.endWriter() == nil {
 				f.t.Error("the session has ended without its write log")
 			}
-			if logs := f.openLogs(); len(logs) != 1 || logs[0].Failure == "" {
+			if logs := f.openLogs(); len(logs) != 1 || !strings.Contains(logs[0].Failure, `drive "d"`) {
 				f.t.Errorf("the report has %+v", logs)
 			}
 			if b := f.open("early", "d", "/work"); succeedsSoon(b, &meta.GetAttr{Ino: f.db}) {

@@ -160,3 +160,16 @@ func (m *Worker) replayFrames(ctx context.Context, session meta.SessionID, chang
 	}
 	return m.ReplayLog(ctx, session, batch)
 }
+
+// mountName describes the mount of a session. It is only for messages.
+func (w *WriteLogs) mountName(id meta.SessionID) string {
+	var session state.Session
+	var drive state.DriveState
+	_ = w.m.Read(func(v kv.View) (err error) {
+		if session, err = state.FindSession(v, id); err == nil {
+			drive, err = state.LoadDrive(v, session.Drive)
+		}
+		return err
+	})
+	return fmt.Sprintf("the mount of drive %q at %.80q (session %d), whose files wait,", drive.Name, session.Client.Host+":"+session.Client.Dir, id)
+}

@@ -115,7 +115,7 @@ func (w *WriteLogs) recoverAll(ctx context.Context, logs []state.WriteLogState) 
 		if err == nil || errs.Is(err, errs.Stale) || errs.Is(err, errs.NotLeader) || ctx.Err() != nil {
 			continue
 		}
-		owner, remedy := fmt.Sprintf("session %d, which keeps its leases,", log.Session), meta.MountLogRemedy
+		owner, remedy := w.mountName(log.Session), meta.MountLogRemedy
 		if log.Ino != 0 {
 			owner, remedy = fmt.Sprintf("volume %.60q", w.volumeName(log.Session)), meta.WriteLogRemedy
 		}
