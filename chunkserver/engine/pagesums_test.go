@@ -16,7 +16,9 @@ import (
 func TestPageChecksums(t *testing.T) {
 	const segment, sums = "/store/seg-00000001", "/store/sums-00000001"
 	fs, rng := fakedisk.NewMem(), rand.New(rand.NewPCG(1, 1))
-	s := mustOpen(t, testConfig(fs, "/store"))
+	cfg := testConfig(fs, "/store")
+	cfg.manual = true // or the block may go to a segment that maintenance has prepared
+	s := mustOpen(t, cfg)
 	b := chunktest.Block(1, 3*chunk.SumStride+5000)
 	chunktest.MustPut(t, s, b)
 	read := func(off, n int) error {
