@@ -31,7 +31,13 @@ func Serve(t testing.TB, network rpc.Network, addr string, store chunk.Store, cf
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv.Register(gs)
 	ended := make(chan error, 3)
-	go func() { ended <- gs.Serve(mux.GRPC()) }()
+	go func() {
+		err := gs.Serve(mux.GRPC())
+		if errors.Is(err, grpc.ErrServerStopped) { // the test ended before this goroutine ran
+			err = nil
+		}
+		ended <- err
+	}()
 	go func() { ended <- srv.ServeData(mux.Data()) }()
 	go func() { ended <- mux.Serve() }()
 	t.Cleanup(func() {
