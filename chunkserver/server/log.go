@@ -12,7 +12,7 @@ import (
 // These bound the space of an untrusted session's write log, which no quota counts.
 const (
 	meteredRecords    = 1 << 15
-	meteredRecordSize = 64 << 10
+	meteredRecordSize = 1 << 20 // that of a volume, whose holder has a token too
 )
 
 // logLocks order the appends to a write log with its seal. A lock is held across the
