@@ -93,3 +93,54 @@ func TestLargeNewDirectory(t *testing.T) {
 	w.revert(by("A"))
 	w.wantListing("")
 }
+
+// A directory is made again and again with some of its names, and files are written in long series.
+// The index has only the ends of those. Each query must find what a filter finds in the whole log.
+func TestQueriesFindWholeSeries(t *testing.T) {
+	for seed := range uint64(*undoSeeds / 15) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			w, r := newTimelineWorld(t, "P put logs/A 0; P put logs/B 0"), rand.New(rand.NewPCG(seed, 4))
+			before := w.listing("P")
+			for range 30 {
+				author := pick(r, strings.Split("AAAB", ""))
+				w.index += 10
+				dir := w.mkdirAll(w.drives[author], "/build")
+				var items []Item
+				for _, name := range []string{"a", "a", "b", "c"}[r.IntN(3):][:2] {
+					for _, op := range []meta.Op{&meta.Make{Parent: dir, Name: name, Mode: meta.ModeRegular}, &meta.Unlink{Parent: dir, Name: name}} {
+						w.serial++
+						items = append(items, Item{Session: w.drives[author].session.Session, Epoch: 1, ID: meta.OpID(w.serial), Op: op})
+					}
+				}
+				w.apply(items...)
+				w.play(author + " rm build")
+				w.append(author, "/logs/"+author, "1")
+			}
+			all := w.entries(meta.Selection{}, 7)
+			if len(all) != 30*6+2 {
+				t.Fatalf("the log has %d entries", len(all))
+			}
+			for _, author := range []string{"", "A", "B"} {
+				for _, p := range []meta.RawPath{"/build", "/build/a", "/build/b", "/build/c", "/logs", "/logs/A"} {
+					s := meta.Selection{By: author, Path: p, Since: pick(r, []int64{0, pick(r, all).Time})}
+					want := slices.DeleteFunc(slices.Clone(all), func(e meta.TimelineEntry) bool {
+						return author != "" && e.Author != author || !strings.HasPrefix(string(e.Path+"/"), string(p+"/")) || e.Time < s.Since
+					})
+					if got := w.entries(s, 3); !slices.Equal(got, want) {
+						t.Fatalf("%+v: got %v, want %v", s, got, want)
+					}
+				}
+			}
+			for _, author := range []string{"A", "B"} {
+				call := by(author)
+				call.Path = "/logs"
+				w.revert(call)
+			}
+			w.wantListing(before)
+			w.expire(w.now() + 1)
+			if keys := w.timelineKeys(); keys != 2 {
+				t.Errorf("an expired history has %d keys", keys)
+			}
+		})
+	}
+}

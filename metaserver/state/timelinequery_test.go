@@ -3,6 +3,7 @@ package state
 import (
 	"flag"
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -51,6 +52,9 @@ func logStep(step, files int) []timeline.Patch {
 		{Op: meta.Created, Path: "/build", Dir: true}, {Op: meta.Created, Path: "/build/out"},
 		{Op: meta.Removed, Path: "/build/out"}, {Op: meta.Removed, Path: "/build", Dir: true},
 	}}
+	if step == 5 {
+		work.Changes = slices.Insert(work.Changes, 3, tree.NameChange{Op: meta.Created, Path: "/build/once"})
+	}
 	for i := range files {
 		work.Changes = append(work.Changes, tree.NameChange{Op: meta.Created, Path: fmt.Sprint(dir, "/f", i)})
 	}
@@ -64,8 +68,7 @@ func logStep(step, files int) []timeline.Patch {
 type logQuery struct {
 	meta.Selection
 	cursor  string
-	entries int  // of the first page
-	scans   bool // it reads an interval for each step
+	entries int // of the first page
 }
 
 func (l largeLog) queries() map[string]logQuery {
@@ -87,10 +90,13 @@ func (l largeLog) queries() map[string]logQuery {
 		"author and time":           {Selection: meta.Selection{By: "rare", Since: recent}},
 		"path and time":             {Selection: meta.Selection{Path: "/shared", Since: recent}, entries: 40},
 		"author, path and time":     {Selection: meta.Selection{By: "a7", Path: "/shared", Since: recent}, entries: 2},
-		"in a directory made often": {Selection: meta.Selection{Path: "/build/none"}, scans: true},
-		"author in that directory":  {Selection: meta.Selection{By: "rare", Path: "/build/out"}, scans: true},
+		"in a directory made often": {Selection: meta.Selection{Path: "/build/none"}},
+		"author in that directory":  {Selection: meta.Selection{By: "rare", Path: "/build/out"}},
+		"old file there":            {Selection: meta.Selection{Path: "/build/once"}, entries: 1},
+		"frequent file there":       {Selection: meta.Selection{Path: "/build/out"}, entries: page},
+		"directory of that file":    {Selection: meta.Selection{Path: "/var"}, entries: 1},
 		"file written all the time": {Selection: meta.Selection{Path: "/var/log"}, entries: 1},
-		"author who only does that": {Selection: meta.Selection{By: "logger"}, entries: 1, scans: true},
+		"author who only does that": {Selection: meta.Selection{By: "logger"}, entries: 1},
 	}
 }
 
@@ -109,7 +115,7 @@ func TestLogQueriesCostAsTheirAnswers(t *testing.T) {
 	defer tx.Discard()
 	for name, q := range l.queries() {
 		counted := &countingTx{Tx: tx}
-		if got := l.ask(counted, q); got != q.entries || !q.scans && counted.reads > 80+10*got {
+		if got := l.ask(counted, q); got != q.entries || counted.reads > 80+10*got {
 			t.Errorf("%s: %d entries after %d reads, want %d", name, got, counted.reads, q.entries)
 		}
 	}

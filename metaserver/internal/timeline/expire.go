@@ -107,21 +107,12 @@ func (t *Timeline) free(tx kv.Tx, budget *int) error {
 	if err := cmp.Or(momentErr, err); err != nil {
 		return err
 	}
-	deleted := map[[2]string]bool{}
+	deleted := map[subject]bool{}
 	for _, b := range batches {
 		tx.Delete(b.key)
 		t.Entries, t.Bytes, *budget = t.Entries-uint64(len(b.records)), t.Bytes-uint64(b.stored), *budget-len(b.records)
-		if dir, ok := b.directory(); ok {
-			tx.Delete(t.indexKey("", contents(dir), t.Freed))
-			continue
-		}
-		for _, r := range b.records {
-			for _, author := range r.indexedAuthors() {
-				for path := r.path(); !deleted[[2]string{author, path}]; path = parent(cmp.Or(path, "/")) {
-					deleted[[2]string{author, path}] = true
-					tx.Delete(t.indexKey(author, path, t.Freed))
-				}
-			}
+		if err := t.deleteIndex(tx, t.Freed, b, deleted); err != nil {
+			return err
 		}
 	}
 	tx.Delete(t.momentKey(t.Freed))

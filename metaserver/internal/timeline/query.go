@@ -14,7 +14,7 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// maxScanned ends a page that finds little, such as one of a file that was appended to for days.
+// maxScanned ends a page that finds little, such as one with the first records of writes that earlier pages have listed.
 const maxScanned = 16 * maxRecords
 
 // query is a meta.Selection with clean paths, in which the root is "".
@@ -46,50 +46,77 @@ func (q *query) each(from uint64, fn func(interval uint64, records []*record) bo
 	if err != nil || from < first {
 		return err
 	}
-	// Each is the newest interval that is left in one range of the index.
-	var batched uint64
-	indexed, err := q.newestIndexed(q.v, q.by, q.path, from, first)
-	if q.path != "" && err == nil {
-		batched, err = q.newestIndexed(q.v, "", contents(parent(q.path)), from, first)
+	w := walk{query: q, first: first}
+	if err := cmp.Or(w.followIndex(from), w.followBatches(from, unindexedBatches)); err != nil {
+		return err
 	}
-	for interval := max(indexed, batched); interval != 0 && err == nil; interval = max(indexed, batched) {
-		var records []*record
-		if records, err = q.records(interval, batched == interval); err != nil || !fn(interval, records) {
-			break
+	for len(w.pending) > 0 {
+		interval := w.pending[len(w.pending)-1]
+		w.pending = w.pending[:len(w.pending)-1]
+		records, batched, err := q.records(interval)
+		if err != nil || !fn(interval, records) {
+			return err
 		}
-		if indexed == interval {
-			if indexed, err = q.before(interval, records); err == nil {
-				indexed, err = q.newestIndexed(q.v, q.by, q.path, max(indexed, first-1), first)
-			}
+		if err := w.follow(interval, records, batched); err != nil {
+			return err
 		}
-		if batched == interval && err == nil {
-			batched, err = q.newestIndexed(q.v, "", contents(parent(q.path)), interval-1, first)
+	}
+	return nil
+}
+
+// walk has the intervals that a query knows to read.
+type walk struct {
+	*query
+	first   uint64   // the oldest that matters
+	pending []uint64 // in ascending order
+	indexed uint64   // the last that the index has given
+}
+
+func (w *walk) add(intervals ...uint64) {
+	for _, interval := range intervals {
+		if i, found := slices.BinarySearch(w.pending, interval); !found && interval >= w.first {
+			w.pending = slices.Insert(w.pending, i, interval)
 		}
+	}
+}
+
+// follow adds what comes before an interval that has been read.
+func (w *walk) follow(interval uint64, records []*record, batched bool) (err error) {
+	for _, r := range records {
+		if !w.onlyLast {
+			w.add(r.Continues)
+		}
+	}
+	if interval == w.indexed {
+		err = w.followIndex(interval - 1)
+	}
+	if batched && err == nil {
+		err = w.followBatches(interval-1, 1)
 	}
 	return err
 }
 
-// before returns the next older interval to read. If the path is a file that one author
-// kept writing, that is where those writes began.
-func (q *query) before(interval uint64, records []*record) (uint64, error) {
-	if !q.onlyLast || len(records) != 1 || !records[0].Superseded || records[0].path() != q.path {
-		return interval - 1, nil
+func (w *walk) followIndex(from uint64) error {
+	intervals, err := w.newestIndexed(w.v, subject{w.by, w.path}, from, w.first, 1)
+	if len(intervals) > 0 {
+		w.indexed = intervals[0]
+		w.add(w.indexed)
 	}
-	began, err := q.firstKept(q.v, records[0].First+1)
-	return min(began, interval-1), err
+	return err
 }
 
-// newestIndexed returns the highest interval between two that has an indexKey, or 0.
-func (t *Timeline) newestIndexed(v kv.View, author, path string, newest, oldest uint64) (interval uint64, err error) {
-	err = v.Scan(t.indexKey(author, path, newest), t.indexKey(author, path, oldest-1), func(key, _ []byte) bool {
-		interval = intervalOf(key)
-		return false
-	})
-	return interval, err
+// followBatches adds batches of the directory above the path.
+func (w *walk) followBatches(from uint64, count int) error {
+	if w.path == "" {
+		return nil
+	}
+	intervals, err := w.newestIndexed(w.v, subject{"", contents(parent(w.path))}, from, w.first, count)
+	w.add(intervals...)
+	return err
 }
 
-// records returns the selected records of an interval. batched says that the directory above the path has a batch.
-func (q *query) records(interval uint64, batched bool) (records []*record, err error) {
+// records returns the selected records of an interval. batched says that the batch of the directory above the path has one.
+func (q *query) records(interval uint64) (records []*record, batched bool, err error) {
 	collect := func(b *batch) {
 		for _, r := range b.records {
 			if r.Time >= q.since && (q.by == "" || r.Author == q.by || r.Via == q.by) && within(r.path(), q.path) {
@@ -98,11 +125,12 @@ func (q *query) records(interval uint64, batched bool) (records []*record, err e
 		}
 	}
 	at := func(suffix string) []byte { return q.recordsKey(interval, q.path+suffix) }
-	if batched {
+	if q.path != "" {
 		var b *batch
 		if b, err = loadBatch(q.v, q.batchKey(interval, parent(q.path))); b != nil {
 			collect(b)
 		}
+		batched = len(records) > 0
 	}
 	if err == nil {
 		err = scanBatches(q.v, at("\x00"), at("\x01"), collect)
@@ -113,7 +141,7 @@ func (q *query) records(interval uint64, batched bool) (records []*record, err e
 	slices.SortFunc(records, func(a, b *record) int {
 		return cmp.Or(strings.Compare(a.path(), b.path()), cmp.Compare(a.position, b.position))
 	})
-	return records, err
+	return records, batched, err
 }
 
 // Read returns a page of a timeline that is on.

@@ -34,14 +34,14 @@ type Recorder struct {
 	head    *layers.View       // nil until an operation needs it
 	last    map[string]*record // by path; nil if there is none
 	batches map[string]*batch  // by directory; likewise
-	indexed map[[2]string]bool // by author and directory
+	indexed map[subject]bool   // directories
 }
 
 // NewRecorder takes a timeline that is on. now is the leader's time, and names may be nil.
 func NewRecorder(tx kv.Tx, t *Timeline, now int64, names *tree.NameCache) *Recorder {
 	return &Recorder{
 		Timeline: t, tx: tx, now: max(now, t.Changed, t.Began), paths: tree.NewPathFinder(tx, tree.Space{Layer: t.Layer}, names),
-		last: map[string]*record{}, batches: map[string]*batch{}, indexed: map[[2]string]bool{},
+		last: map[string]*record{}, batches: map[string]*batch{}, indexed: map[subject]bool{},
 	}
 }
 
@@ -247,7 +247,7 @@ func (r *Recorder) join(rec *record) (joined bool, _ error) {
 }
 
 func (r *Recorder) supersede(rec *record) error {
-	if rec.Op != meta.Written {
+	if rec.Op != meta.Written || rec.Truncated {
 		return nil
 	}
 	var interval uint64
@@ -261,13 +261,14 @@ func (r *Recorder) supersede(rec *record) error {
 		return err
 	}
 	if last.Op == meta.Written && last.Ino == rec.Ino && last.Author == rec.Author && last.Via == "" {
-		last.Superseded, rec.First = true, last.First
+		if last.Continues != 0 {
+			r.deleteContinuation(r.tx, interval, last)
+		}
+		last.Superseded, rec.First, rec.Continues = true, last.First, interval
 		r.saveLater(last.batch)
 	}
 	return nil
 }
-
-func intervalOf(indexKey []byte) uint64 { return ^binary.BigEndian.Uint64(indexKey[len(indexKey)-8:]) }
 
 func (r *Recorder) append(rec record) error {
 	path := rec.path()
@@ -295,7 +296,7 @@ func (r *Recorder) append(rec record) error {
 	b.add(&rec)
 	r.saveLater(b)
 	r.tx.Set(r.indexKey("", path, r.Last), binary.BigEndian.AppendUint32(nil, rec.position))
-	if previous != nil && previous.batch != above { // it has the same author, and all other keys
+	if previous != nil && previous.batch != above { // it has the same author, and keys that stay
 		return nil
 	}
 	return r.index(&rec)
@@ -304,51 +305,12 @@ func (r *Recorder) append(rec record) error {
 // openBatch gives a new directory a batch, unless its path has a record in this interval already.
 func (r *Recorder) openBatch(dir, author string) error {
 	last, err := r.lastRecord(dir)
-	if last == nil && err == nil {
-		r.batches[dir] = &batch{key: r.batchKey(r.Last, dir), author: author, open: true}
-		r.saveLater(r.batches[dir])
-		r.tx.Set(r.indexKey("", contents(dir), r.Last), []byte{})
+	if last != nil || err != nil {
+		return err
 	}
-	return err
-}
-
-// index adds the keys of a record, except that with its position.
-func (r *Recorder) index(rec *record) error {
-	path := rec.path()
-	for _, author := range rec.indexedAuthors() {
-		if author != "" {
-			r.tx.Set(r.indexKey(author, path, r.Last), []byte{})
-		}
-		if err := r.indexAbove(author, path); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-func (r *record) indexedAuthors() []string {
-	if r.Via == "" {
-		return []string{"", r.Author}
-	}
-	return []string{"", r.Author, r.Via}
-}
-
-func parent(path string) string { return path[:strings.LastIndexByte(path, '/')] }
-
-// indexAbove adds the directories above a path to the index, up to the first that is there.
-func (r *Recorder) indexAbove(author, path string) error {
-	for path != "" {
-		if path = parent(path); r.indexed[[2]string{author, path}] {
-			break
-		}
-		r.indexed[[2]string{author, path}] = true
-		key := r.indexKey(author, path, r.Last)
-		if _, found, err := r.tx.Get(key); found || err != nil {
-			return err
-		}
-		r.tx.Set(key, []byte{})
-	}
-	return nil
+	r.batches[dir] = &batch{key: r.batchKey(r.Last, dir), author: author, open: true}
+	r.saveLater(r.batches[dir])
+	return r.indexBatch(dir)
 }
 
 // Patch is the changes in a page of a merge's patch, as the leader has planned them.

@@ -7,7 +7,6 @@ package timeline
 
 import (
 	"cmp"
-	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -28,7 +27,7 @@ const (
 	kindHead   = 'h' // -> Timeline
 	kindMoment = 'm' // number -> moment
 	kindRecord = 'r' // interval, path, 0, position -> batch
-	kindIndex  = 'x' // hash of author and path, ^interval -> position of the path's last record, or 0
+	kindIndex  = 'x' // see index.go
 )
 
 const (
@@ -95,9 +94,10 @@ func (m *moment) Wire(c *wire.Coder) {
 type record struct {
 	meta.TimelineEntry
 	Ino        meta.Ino
-	Departure  bool // it is the record of a rename's OldPath
-	Superseded bool // a later interval continues these writes
-	Truncated  bool // the path is only a directory above the real one
+	Continues  uint64 // the interval of the writes that it has superseded, or 0
+	Departure  bool   // it is the record of a rename's OldPath
+	Superseded bool   // a later interval continues these writes
+	Truncated  bool   // the path is only a directory above the real one
 
 	position uint32 // in its interval, from 1
 	batch    *batch
@@ -111,6 +111,7 @@ func (r *record) Wire(c *wire.Coder) {
 		c.String(s)
 	}
 	wire.Uint(c, &r.Ino)
+	c.U64(&r.Continues)
 	for _, b := range []*bool{&r.Dir, &r.Departure, &r.Superseded, &r.Truncated} {
 		c.Bool(b)
 	}
@@ -139,13 +140,6 @@ func (t *Timeline) recordsKey(interval uint64, path string) []byte {
 
 func (t *Timeline) recordKey(interval uint64, path string, position uint32) []byte {
 	return binary.BigEndian.AppendUint32(t.recordsKey(interval, path+"\x00"), position)
-}
-
-// indexKey exists if an author, or with "" anybody, has changed something at or below a path in an
-// interval, unless a directory's batch has the path's creation. It also exists for anybody and the contents of such a directory.
-func (t *Timeline) indexKey(author, path string, interval uint64) []byte {
-	sum := sha256.Sum256([]byte(path + "\x00" + author))
-	return binary.BigEndian.AppendUint64(append(key(kindIndex, t.Drive), sum[:16]...), ^interval)
 }
 
 func load(v kv.View, key []byte, m wire.Message) (bool, error) {
