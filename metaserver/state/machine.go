@@ -15,6 +15,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -22,7 +23,7 @@ import (
 // Machine applies entries of one group. Unless it is from NewMachine, it is stateless and safe to share.
 type Machine struct {
 	Group uint32
-	names *tree.NameCache
+	cache *timeline.Cache
 
 	// These are set in the copy that applies one entry.
 	version   meta.ClusterVersion
@@ -31,7 +32,7 @@ type Machine struct {
 }
 
 // NewMachine returns a Machine for one replica. It has a cache, on which no result depends.
-func NewMachine(group uint32) *Machine { return &Machine{Group: group, names: new(tree.NameCache)} }
+func NewMachine(group uint32) *Machine { return &Machine{Group: group, cache: new(timeline.Cache)} }
 
 // space returns a drive's namespace under the rules of the entry being applied.
 func (m *Machine) space(d *DriveState) tree.Space {
@@ -66,7 +67,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 	if err != nil {
 		return nil, cmp.Or(Unreadable(err), err)
 	}
-	m = &Machine{Group: m.Group, names: m.names, version: version, recording: newRecording(e.Now)}
+	m = &Machine{Group: m.Group, version: version, recording: newRecording(e.Now, m.cache)}
 	st := tree.Stamp{Index: index, Now: e.Now, Version: version}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"bytes"
 	"testing"
 
 	"agentdrive/internal/errs"
@@ -14,6 +15,8 @@ type world struct {
 	m     Machine
 	db    *kv.Mem
 	index uint64
+	// compareUncached has each entry applied without the machine's cache too, which must write the same.
+	compareUncached bool
 }
 
 func newWorld(t *testing.T, group uint32) *world {
@@ -30,6 +33,13 @@ func (w *world) apply(items ...Item) []meta.Outcome {
 	if err != nil {
 		w.t.Fatal(err)
 	}
+	if w.compareUncached {
+		other := kv.NewOverlay(w.db.View())
+		_, err := (&Machine{Group: w.m.Group}).ApplyChecked(other, w.index, 1, cmd)
+		if err != nil || !bytes.Equal(writesOf(other), writesOf(tx.Overlay)) {
+			w.t.Fatalf("entry %d depends on the cache: %v", w.index, err)
+		}
+	}
 	tx.Commit()
 	out, err := DecodeOutcomes(res)
 	if err != nil {
@@ -39,6 +49,14 @@ func (w *world) apply(items ...Item) []meta.Outcome {
 		w.t.Fatalf("%d outcomes for %d items", len(out.List), len(items))
 	}
 	return out.List
+}
+
+func writesOf(o *kv.Overlay) (all []byte) {
+	o.Each(func(key, val []byte, _ bool) bool {
+		all = append(append(all, key...), val...)
+		return true
+	})
+	return all
 }
 
 func (w *world) internal(op Internal) meta.Outcome {

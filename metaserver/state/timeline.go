@@ -86,19 +86,20 @@ func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 
 // recording is the state of the histories while one entry is applied.
 type recording struct {
-	now     int64                               // the leader's time
+	now     int64 // the leader's time
+	cache   *timeline.Cache
 	byDrive map[meta.DriveID]*timeline.Recorder // since the last command; nil for a drive without history
 }
 
-func newRecording(now int64) *recording {
-	return &recording{now, map[meta.DriveID]*timeline.Recorder{}}
+func newRecording(now int64, cache *timeline.Cache) *recording {
+	return &recording{now, cache, map[meta.DriveID]*timeline.Recorder{}}
 }
 
 // flush lets others use the histories.
 func (r *recording) flush() (err error) {
 	for _, recorder := range r.byDrive { // the order does not matter
 		if recorder != nil {
-			err = errors.Join(err, recorder.Flush())
+			err = errors.Join(err, r.cache.Release(recorder))
 		}
 	}
 	clear(r.byDrive)
@@ -116,7 +117,7 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *la
 		if err != nil {
 			return nil, err
 		} else if t.IsOn() {
-			r = timeline.NewRecorder(tx, t, m.recording.now, m.names)
+			r = m.recording.cache.Recorder(tx, t, m.recording.now)
 		}
 		m.recording.byDrive[s.Drive] = r
 	}

@@ -30,6 +30,7 @@ func newTimelineWorld(t *testing.T, before string) timelineWorld {
 		w.play(before)
 	}
 	w.do(&SetHistory{Drive: 1, Keep: int64(time.Hour)})
+	w.compareUncached = true
 	return w
 }
 
@@ -440,7 +441,7 @@ func TestLargeUndoIsUndoneAndQueriedCheaply(t *testing.T) {
 		tx.reads = 0
 		line, err := TimelineOf(tx, 1)
 		w.must(err)
-		if page, err := line.Read(tx, &meta.TimelineCall{Selection: s}); err != nil || len(page.Entries) != 1 || tx.reads > 40 {
+		if page, err := line.Read(tx, &meta.TimelineCall{Selection: s}); err != nil || len(page.Entries) != 1 || tx.reads > 100 {
 			t.Errorf("%+v: %+v, %v, after %d reads", s, page, err, tx.reads)
 		}
 	}

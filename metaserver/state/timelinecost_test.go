@@ -180,10 +180,10 @@ var costWorkloads = []struct {
 	{"step of 64 authors", 64, 64, (*costWorld).fleet},
 }
 
-// A history adds a part of a key to the three of a new file, and a scan to a new directory. It needs none to find a path.
+// A history adds a part of a key to the three of a new file, and needs no scan to find a path.
 func TestHistoryCost(t *testing.T) {
 	const count = 128
-	limits := map[string]struct{ keys, scans float64 }{"file": {0.6, 0.15}, "step": {50, 0.1}, "step of 64 authors": {90, 2.1}}
+	limits := map[string]struct{ keys, scans float64 }{"file": {0.4, 0.01}, "step": {35, 0.1}, "step of 64 authors": {58, 1.1}}
 	for _, workload := range costWorkloads {
 		measure := func(history, cached bool) (cost, uint64) {
 			w := newCostWorld(t, history, workload.agents, workload.authors)
@@ -205,7 +205,7 @@ func TestHistoryCost(t *testing.T) {
 			t.Errorf("a history adds %.2f keys and %.2f scans to a %s, want at most %+v", keys, scans, workload.name, limit)
 		}
 		if _, uncached := measure(true, false); uncached != digest {
-			t.Errorf("the state after a %s depends on the cache of names", workload.name)
+			t.Errorf("the state after a %s depends on the cache", workload.name)
 		}
 	}
 }

@@ -109,13 +109,13 @@ func (l largeLog) ask(v kv.View, q logQuery) int {
 }
 
 func TestLogQueriesCostAsTheirAnswers(t *testing.T) {
-	l := newLargeLog(t, 2000, 2)
+	l := newLargeLog(t, 4000, 2)
 	tx, err := l.db.Begin()
 	l.must(err)
 	defer tx.Discard()
 	for name, q := range l.queries() {
 		counted := &countingTx{Tx: tx}
-		if got := l.ask(counted, q); got != q.entries || counted.reads > 80+10*got {
+		if got := l.ask(counted, q); got != q.entries || counted.reads > 150+4*got {
 			t.Errorf("%s: %d entries after %d reads, want %d", name, got, counted.reads, q.entries)
 		}
 	}

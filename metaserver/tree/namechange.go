@@ -26,11 +26,37 @@ type PathFinder struct {
 	names *NameCache
 	dirs  map[meta.Ino]string
 	files map[meta.Ino]string // those that have been created, with one name
+
+	dirBytes int // of the paths in dirs
 }
 
 // NewPathFinder takes the head of a layered drive.
 func NewPathFinder(v kv.View, s Space, names *NameCache) *PathFinder {
-	return &PathFinder{s.side(v), names, map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}}
+	return &PathFinder{s.side(v), names, map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}, 0}
+}
+
+// maxKeptPathBytes bounds what a suspended PathFinder knows.
+const maxKeptPathBytes = 64 << 10
+
+// Suspend lets go of the view.
+func (f *PathFinder) Suspend() {
+	f.head = side{Space: f.head.Space}
+	if len(f.files) > 0 {
+		f.files = map[meta.Ino]string{}
+	}
+	if f.dirBytes > maxKeptPathBytes {
+		f.forgetDirs()
+	}
+}
+
+// Resume continues with another view, in which no directory has changed since Suspend.
+func (f *PathFinder) Resume(v kv.View) { f.head = f.head.Space.side(v) }
+
+func (f *PathFinder) forgetDirs() { f.dirs, f.dirBytes = map[meta.Ino]string{meta.RootIno: ""}, 0 }
+
+func (f *PathFinder) addDir(dir meta.Ino, path string) {
+	f.dirs[dir] = path
+	f.dirBytes += len(path)
 }
 
 // Before returns what op will change if it succeeds, or nil if that has no name.
@@ -102,8 +128,8 @@ func (f *PathFinder) at(op meta.ChangeOp, dir meta.Ino, name string) (*NameChang
 
 // After completes c with the result of its operation, and reports whether that has changed anything.
 func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
-	if c.Op == meta.Renamed && c.Dir {
-		f.dirs = map[meta.Ino]string{meta.RootIno: ""}
+	if c.Dir && (c.Op == meta.Renamed || c.Op == meta.Removed) {
+		f.forgetDirs()
 	}
 	made, ok := res.(*meta.EntryResult)
 	if !ok {
@@ -113,7 +139,7 @@ func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
 	if c.opens && made.Created {
 		f.names.add(cachedInode{f.head.Layer, c.Ino}, c.Path[strings.LastIndexByte(c.Path, '/')+1:])
 		if c.Dir {
-			f.dirs[c.Ino] = c.Path
+			f.addDir(c.Ino, c.Path)
 		} else {
 			f.files[c.Ino] = c.Path
 		}
@@ -131,7 +157,7 @@ func (f *PathFinder) pathOfDir(dir meta.Ino) (string, error) {
 	}
 	path, err := f.pathOfInode(n)
 	if err == nil && n.IsDir() {
-		f.dirs[dir] = path
+		f.addDir(dir, path)
 	}
 	return path, err
 }

@@ -6,7 +6,7 @@ import (
 	"agentdrive/internal/wire/wiretest"
 )
 
-// The behaviour of this package is tested through package state.
+// All but the index is tested through package state.
 func FuzzDecoders(f *testing.F) {
-	wiretest.Fuzz(f, recordVersion, new(Timeline), new(moment), new(batch), new(Patch))
+	wiretest.Fuzz(f, recordVersion, new(Timeline), new(moment), new(page), new(Patch))
 }

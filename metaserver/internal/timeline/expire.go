@@ -15,7 +15,7 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64)
 	if err != nil || t == nil && keep == 0 {
 		return err
 	}
-	t = cmp.Or(t, &Timeline{Drive: drive.Drive, Layer: layer, Freed: 1, First: 1})
+	t = cmp.Or(t, &Timeline{Drive: drive.Drive, Layer: layer, Freed: 1, First: 1, Next: 1})
 	if !t.IsOn() && keep > 0 {
 		at, err := layers.AddPin(tx, layer, drive)
 		if err == nil {
@@ -26,9 +26,7 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64)
 		}
 		r := NewRecorder(tx, t, now, nil)
 		t.Changed, t.Expired, t.Shortened = r.now, 0, 0
-		if err := r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now}); err != nil {
-			return err
-		}
+		r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now})
 	}
 	t.Keep = time.Duration(keep)
 	if keep == 0 {
@@ -101,21 +99,38 @@ func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) e
 
 // free deletes the interval Freed, which has at most a few more than maxRecords.
 func (t *Timeline) free(tx kv.Tx, budget *int) error {
-	var batches []*batch
 	m, momentErr := t.moment(tx, t.Freed)
-	err := scanBatches(tx, t.recordsKey(t.Freed, ""), t.recordsKey(t.Freed+1, ""), func(b *batch) { batches = append(batches, b) })
-	if err := cmp.Or(momentErr, err); err != nil {
+	end, err := t.start(tx, t.Freed+1)
+	err = cmp.Or(momentErr, err)
+	for number := m.Start / pageRecords; number*pageRecords < end && err == nil; number++ {
+		err = t.freeRecords(tx, number, end)
+	}
+	for segment := m.Start / segmentRecords; segment < end/segmentRecords && err == nil; segment++ {
+		err = t.deleteIndex(tx, segment)
+	}
+	if err != nil {
 		return err
 	}
-	deleted := map[subject]bool{}
-	for _, b := range batches {
-		tx.Delete(b.key)
-		t.Entries, t.Bytes, *budget = t.Entries-uint64(len(b.records)), t.Bytes-uint64(b.stored), *budget-len(b.records)
-		if err := t.deleteIndex(tx, t.Freed, b, deleted); err != nil {
-			return err
-		}
-	}
+	*budget -= int(end - m.Start)
 	tx.Delete(t.momentKey(t.Freed))
 	t.Freed++
 	return layers.Release(tx, layers.Point{Layer: t.Layer, Pin: m.Pin})
+}
+
+// freeRecords deletes the records of a page that are before a position.
+func (t *Timeline) freeRecords(tx kv.Tx, number, end uint64) error {
+	p, err := t.loadPage(tx, number)
+	for ; err == nil && len(p.records) > 0 && p.records[0].position < end; p.records = p.records[1:] {
+		t.Entries--
+		if r := &p.records[0]; r.Op == meta.Written {
+			var last uint64
+			if last, err = t.lastWritePosition(tx, r.path()); last == r.position {
+				tx.Delete(t.writeKey(r.path()))
+			}
+		}
+	}
+	if err == nil {
+		t.savePage(tx, p)
+	}
+	return err
 }

@@ -1,196 +1,264 @@
 package timeline
 
 import (
-	"cmp"
-	"crypto/sha256"
 	"encoding/binary"
-	"iter"
-	"strings"
+	"slices"
+
+	"github.com/cespare/xxhash/v2"
 
 	"agentdrive/internal/kv"
 )
 
-// The index leads a query from an author and a path to the intervals that have its answer. Two kinds
-// of record come in long series, and only the end of a series is indexed. A query goes back from there.
-//   - Writes to a file by one author: each record names the interval of the one that it continues.
-//   - Changes of one name in the successive batches of a directory that is made again and again.
+// The index leads from the hash of an author and a path to the pages with their changes. It is a tree
+// of nodes that each have many hashes, so that a record costs a small part of a key.
+//
+// The end of a segment of the log adds 16 nodes to each level, one for each value of a hexadecimal
+// digit of the hash. Those of level 0 list the segment's pages. Those of level L list 16 nodes of the
+// level below, and so cover 16^L segments, but only for the hashes whose last L digits are those of
+// the segment's number. So every segment costs the same, and a search reads fewer than 16 nodes of a
+// level before it can go on with the level above.
+const (
+	segmentPages   = 64
+	segmentRecords = segmentPages * pageRecords
+	digitBits      = 4
+	fanout         = 1 << digitBits
+	levels         = 4
+	childBits      = 8
+	// maxDepth is how many directories above a change are indexed. A deeper path is searched for by its start.
+	maxDepth = 32
+	// maxPostings bounds a node, which only names that are chosen for their hashes can fill.
+	maxPostings = 1 << 14
+)
 
-// indexIntervalStart is where the interval begins in a key of the index.
-const indexIntervalStart = 2 + 8 + 16
+// span returns how many segments a node of a level covers.
+func span(level int) uint64 { return 1 << (digitBits * level) }
 
-// subject is what a query selects. The author "" is anybody.
-type subject struct{ author, path string }
+func digit(n uint64, level int) byte { return byte(n / span(level) % fanout) }
 
-// indexKey exists if an author has changed something at or below a path in an interval, except in
-// a series. That of anybody has the position of the path's last record. It also exists for anybody and the contents of a batch.
-func (t *Timeline) indexKey(author, path string, interval uint64) []byte {
-	sum := sha256.Sum256([]byte(path + "\x00" + author))
-	return binary.BigEndian.AppendUint64(append(key(kindIndex, t.Drive), sum[:16]...), ^interval)
+// hashOf takes the author "" for anybody.
+func hashOf(author, path string) uint64 {
+	return (xxhash.Sum64String(author) + xxhash.Sum64String(path)) >> childBits
 }
 
-// seriesKey marks the end of a series. It belongs to one record, or with the position 0 to one batch.
-func (t *Timeline) seriesKey(s subject, interval uint64, position uint32) []byte {
-	return binary.BigEndian.AppendUint32(t.indexKey(s.author, s.path, interval), position)
-}
-
-func intervalOf(indexKey []byte) uint64 {
-	return ^binary.BigEndian.Uint64(indexKey[indexIntervalStart:])
-}
-
-// newestIndexed returns the intervals of the first keys of a subject, from newest down to oldest.
-func (t *Timeline) newestIndexed(v kv.View, s subject, newest, oldest uint64, limit int) (intervals []uint64, err error) {
-	err = v.Scan(t.indexKey(s.author, s.path, newest), t.indexKey(s.author, s.path, oldest-1), func(key, _ []byte) bool {
-		intervals = append(intervals, intervalOf(key))
-		return len(intervals) < limit
-	})
-	return intervals, err
-}
-
-func (r *record) indexedAuthors() []string {
-	if r.Via == "" {
-		return []string{"", r.Author}
-	}
-	return []string{"", r.Author, r.Via}
-}
-
-func parent(path string) string { return path[:strings.LastIndexByte(path, '/')] }
-
-// subjects yields all that select the record.
-func (r *record) subjects() iter.Seq[subject] {
-	return func(yield func(subject) bool) {
-		for path := r.path(); ; path = parent(path) {
-			for _, author := range r.indexedAuthors() {
-				if !yield(subject{author, path}) {
-					return
-				}
-			}
-			if path == "" {
-				return
-			}
+// indexedPaths returns the directories above a path from the root on, and the path, as far as they are indexed.
+func indexedPaths(paths []string, path string) []string {
+	for i := 0; i <= len(path) && len(paths) <= maxDepth; i++ {
+		if i == len(path) || path[i] == '/' {
+			paths = append(paths, path[:i])
 		}
 	}
+	return paths
 }
 
-// continuationKeys returns the keys of a record that continues another.
-func (t *Timeline) continuationKeys(interval uint64, r *record) (keys [][]byte) {
-	for s := range r.subjects() {
-		if s != (subject{"", r.path()}) { // that one has the key with the position
-			keys = append(keys, t.seriesKey(s, interval, r.position))
-		}
-	}
-	return keys
-}
-
-func (t *Timeline) deleteContinuation(tx kv.Tx, interval uint64, r *record) {
-	tx.Delete(t.indexKey("", r.path(), interval))
-	for _, key := range t.continuationKeys(interval, r) {
-		tx.Delete(key)
-	}
-}
-
-// index adds the keys of a record, except that with its position.
-func (r *Recorder) index(rec *record) error {
-	if rec.Continues != 0 {
-		for _, key := range r.continuationKeys(r.Last, rec) {
-			r.tx.Set(key, []byte{})
-		}
-		return nil
-	}
-	path := rec.path()
-	for _, author := range rec.indexedAuthors() {
-		if author != "" {
-			r.tx.Set(r.indexKey(author, path, r.Last), []byte{})
-		}
-		if err := r.indexAbove(author, path); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// indexAbove adds the directories above a path to the index, up to the first that is there.
-func (r *Recorder) indexAbove(author, path string) error {
-	for path != "" {
-		if path = parent(path); r.indexed[subject{author, path}] {
-			break
-		}
-		r.indexed[subject{author, path}] = true
-		key := r.indexKey(author, path, r.Last)
-		if _, found, err := r.tx.Get(key); found || err != nil {
-			return err
-		}
-		r.tx.Set(key, []byte{})
-	}
-	return nil
-}
-
-// unindexedBatches is how many of a directory's batches may end a series without a key: the newest may
-// still grow, so what the one before it ends is not known.
-const unindexedBatches = 2
-
-// indexBatch adds a directory's new batch, and the series that end in the last batch but two.
-func (r *Recorder) indexBatch(dir string) error {
-	earlier, err := r.newestIndexed(r.tx, subject{"", contents(dir)}, r.Last, r.First, unindexedBatches)
-	r.tx.Set(r.indexKey("", contents(dir), r.Last), []byte{})
-	if len(earlier) < unindexedBatches || err != nil {
-		return err
-	}
-	newer, newerErr := loadBatch(r.tx, r.batchKey(earlier[0], dir))
-	older, err := loadBatch(r.tx, r.batchKey(earlier[1], dir))
-	if err := cmp.Or(newerErr, err); err != nil {
-		return err
-	}
-	continued := newer.names()
-	for s := range older.names() { // the order does not matter
-		if !continued[s] {
-			r.tx.Set(r.seriesKey(s, earlier[1], 0), []byte{})
-		}
-	}
-	return nil
-}
-
-// names returns the subjects that have the very path of a record. b may be nil.
-func (b *batch) names() map[subject]bool {
-	names := map[subject]bool{}
-	if b == nil {
-		return names
-	}
-	for _, r := range b.records {
-		for _, author := range r.indexedAuthors() {
-			names[subject{author, r.path()}] = true
-		}
-	}
-	return names
-}
-
-// deleteIndex deletes the keys of a batch. deleted has the subjects that are gone from its interval.
-func (t *Timeline) deleteIndex(tx kv.Tx, interval uint64, b *batch, deleted map[subject]bool) error {
-	if dir, ok := b.directory(); ok {
-		tx.Delete(t.indexKey("", contents(dir), interval))
-		for s := range b.names() {
-			key := t.seriesKey(s, interval, 0)
-			_, found, err := tx.Get(key) // few exist, and a deletion is a write
-			if err != nil {
-				return err
-			} else if found {
-				tx.Delete(key)
-			}
-		}
-		return nil
-	}
-	for _, r := range b.records {
-		if r.Continues != 0 {
-			if !r.Superseded {
-				t.deleteContinuation(tx, interval, r)
-			}
+// hashes returns those of all queries that list a record of the page, in order.
+func (p *page) hashes() (hashes []uint64) {
+	paths := make([]string, 0, maxDepth+1)
+	for i := range p.records {
+		r := &p.records[i]
+		if r.Superseded {
 			continue
 		}
-		for s := range r.subjects() {
-			if !deleted[s] {
-				deleted[s] = true
-				tx.Delete(t.indexKey(s.author, s.path, interval))
+		for _, path := range indexedPaths(paths, r.path()) {
+			hashes = append(hashes, hashOf("", path), hashOf(r.Author, path))
+			if r.Via != "" {
+				hashes = append(hashes, hashOf(r.Via, path))
 			}
 		}
 	}
+	slices.Sort(hashes)
+	return slices.Compact(hashes)
+}
+
+// posting is a hash, and in its low bits a child that has it. The child 0 is the newest.
+type posting uint64
+
+func newPosting(hash, child uint64) posting { return posting(hash<<childBits | child) }
+
+func (p posting) hash() uint64 { return uint64(p) >> childBits }
+
+func (p posting) child() uint64 { return uint64(p) % (1 << childBits) }
+
+// nodeID names a node. Its children are pages at level 0, and otherwise nodes.
+type nodeID struct {
+	segment uint64 // the newest that it covers
+	level   int
+	digit   byte
+}
+
+// nodeOver returns the node of a level that covers a hash in a segment.
+func nodeOver(hash, segment uint64, level int) nodeID {
+	return nodeID{segment + (hash-segment)%span(level), level, digit(hash, level)}
+}
+
+func (t *Timeline) nodeKey(id nodeID) []byte {
+	return append(t.numberedKey(kindIndex, id.segment), byte(id.level), id.digit)
+}
+
+// node is stored as its postings, or as an empty value if it is full.
+type node struct {
+	postings []posting // by child
+	full     bool      // any child may have any hash
+	stored   []byte
+}
+
+func (t *Timeline) loadNode(v kv.View, id nodeID) (node, error) {
+	val, ok, err := v.Get(t.nodeKey(id))
+	if !ok {
+		return node{}, err
+	}
+	n := node{postings: make([]posting, len(val)/8), full: len(val) == 0, stored: append([]byte{}, val...)}
+	for i := range n.postings {
+		n.postings[i] = posting(binary.BigEndian.Uint64(val[8*i:]))
+	}
+	return n, err
+}
+
+func (t *Timeline) saveNode(tx kv.Tx, id nodeID, n node) {
+	var val []byte
+	if n.full || len(n.postings) > maxPostings {
+		val = []byte{}
+	} else {
+		for _, p := range n.postings {
+			val = binary.BigEndian.AppendUint64(slices.Grow(val, 8*len(n.postings)-len(val)), uint64(p))
+		}
+	}
+	if val != nil || n.stored != nil {
+		t.replace(tx, t.nodeKey(id), n.stored, val)
+	}
+}
+
+// indexSegment takes the hashes of each of a segment's pages, from the newest on.
+func (t *Timeline) indexSegment(tx kv.Tx, segment uint64, children [][]uint64) error {
+	var full bool
+	for level := range levels {
+		if level > 0 {
+			var err error
+			if children, full, err = t.hashesOfChildren(tx, segment, level); err != nil {
+				return err
+			}
+		}
+		var nodes [fanout]node
+		for child, hashes := range children {
+			for _, hash := range hashes {
+				n := &nodes[digit(hash, level)]
+				n.postings = append(n.postings, newPosting(hash, uint64(child)))
+			}
+		}
+		for i, n := range nodes {
+			n.full = full
+			t.saveNode(tx, nodeID{segment, level, byte(i)}, n)
+		}
+	}
 	return nil
+}
+
+// hashesOfChildren reads what the nodes of a segment and a level above 0 cover.
+func (t *Timeline) hashesOfChildren(v kv.View, segment uint64, level int) (children [][]uint64, full bool, _ error) {
+	for age := uint64(0); age < span(level) && age <= segment; age += span(level - 1) {
+		n, err := t.loadNode(v, nodeID{segment - age, level - 1, digit(segment, level-1)})
+		if err != nil {
+			return nil, false, err
+		}
+		hashes := make([]uint64, len(n.postings))
+		for i, p := range n.postings {
+			hashes[i] = p.hash()
+		}
+		slices.Sort(hashes)
+		children, full = append(children, slices.Compact(hashes)), full || n.full
+	}
+	return children, full, nil
+}
+
+// unindex removes a page from the nodes that lead a hash to it.
+func (t *Timeline) unindex(tx kv.Tx, hash, page uint64) error {
+	segment, child := page/segmentPages, segmentPages-1-page%segmentPages
+	for level := range levels {
+		id := nodeOver(hash, segment, level)
+		if level > 0 {
+			child = (id.segment - segment) / span(level-1)
+		}
+		n, err := t.loadNode(tx, id)
+		i := slices.Index(n.postings, newPosting(hash, child))
+		if i < 0 { // the node is still to come, or full
+			return err
+		}
+		n.postings = slices.Delete(n.postings, i, i+1)
+		t.saveNode(tx, id, n)
+		if slices.ContainsFunc(n.postings, func(p posting) bool { return p.hash() == hash }) {
+			break
+		}
+	}
+	return nil
+}
+
+// deleteIndex deletes the nodes that a segment has added. They cover no later one.
+func (t *Timeline) deleteIndex(tx kv.Tx, segment uint64) error {
+	var keys, values [][]byte
+	err := tx.Scan(t.numberedKey(kindIndex, segment), t.numberedKey(kindIndex, segment+1), func(key, val []byte) bool {
+		keys, values = append(keys, slices.Clone(key)), append(values, append([]byte{}, val...))
+		return true
+	})
+	for i, key := range keys {
+		t.replace(tx, key, values[i], nil)
+	}
+	return err
+}
+
+// search finds the pages in a range that may have a hash.
+type search struct {
+	*Timeline
+	v              kv.View
+	hash           uint64
+	oldest, newest uint64
+	visit          func(page uint64) (more bool, _ error)
+}
+
+// run calls visit from the newest page on. It reports whether that has wanted more each time.
+func (s *search) run() (more bool, err error) {
+	for end := s.newest + 1; end > s.oldest; {
+		segment, level := (end-1)/segmentPages, 0
+		if segment == s.Next/segmentRecords { // not indexed yet
+			end--
+			more, err = s.visit(end)
+		} else {
+			for level+1 < levels && nodeOver(s.hash, segment, level+1).segment == segment {
+				level++
+			}
+			end = (segment + 1 - min(span(level), segment+1)) * segmentPages
+			more, err = s.descend(segment, level)
+		}
+		if !more || err != nil {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+func (s *search) descend(segment uint64, level int) (more bool, _ error) {
+	n, err := s.loadNode(s.v, nodeOver(s.hash, segment, level))
+	if err != nil {
+		return false, err
+	}
+	last, childPages := (segment+1)*segmentPages-1, uint64(1)
+	if level > 0 {
+		childPages = span(level-1) * segmentPages
+	}
+	for child := uint64(0); n.full && child*childPages < span(level)*segmentPages; child++ {
+		n.postings = append(n.postings, newPosting(s.hash, child))
+	}
+	for _, p := range n.postings {
+		age := p.child() * childPages
+		if p.hash() != s.hash || age+s.oldest > last {
+			continue
+		}
+		if level > 0 {
+			more, err = s.descend((last-age)/segmentPages, level-1)
+		} else if more = true; last-age <= s.newest {
+			more, err = s.visit(last - age)
+		}
+		if !more || err != nil {
+			return false, err
+		}
+	}
+	return true, nil
 }

@@ -26,15 +26,12 @@ const Prefix = '#'
 const (
 	kindHead   = 'h' // -> Timeline
 	kindMoment = 'm' // number -> moment
-	kindRecord = 'r' // interval, path, 0, position -> batch
-	kindIndex  = 'x' // see index.go
+	kindPage   = 'r' // number -> page
+	kindIndex  = 'x' // segment, level, digit -> node
+	kindWrite  = 'w' // hash of a path -> position of its last record, if that is of a write
 )
 
-const (
-	recordVersion   = 1
-	recordPathStart = 2 + 8 + 8 // in the key of a batch
-	recordSuffix    = 1 + 4
-)
+const recordVersion = 1
 
 // Timeline is the head record of a drive's history.
 type Timeline struct {
@@ -47,6 +44,7 @@ type Timeline struct {
 	Expired            int64 // the time of the newest change that has expired
 	Shortened          int64
 	Entries, Bytes     uint64
+	Next               uint64 // the position of the next record in the log
 
 	// These describe the interval Last.
 	Began, Changed int64
@@ -63,7 +61,7 @@ func (t *Timeline) Wire(c *wire.Coder) {
 	for _, n := range []*int64{(*int64)(&t.Keep), &t.Expired, &t.Shortened, &t.Began, &t.Changed} {
 		c.I64(n)
 	}
-	for _, n := range []*uint64{&t.Freed, &t.First, &t.Last, &t.Entries, &t.Bytes} {
+	for _, n := range []*uint64{&t.Freed, &t.First, &t.Last, &t.Entries, &t.Bytes, &t.Next} {
 		c.U64(n)
 	}
 	c.U32(&t.Records)
@@ -76,6 +74,7 @@ func (t *Timeline) Wire(c *wire.Coder) {
 type moment struct {
 	Pin            layers.Pin
 	Changed, Taken int64
+	Start          uint64 // the position of the first record after it
 	// Continues marks a further interval of one merge, which repeats the moment before that merge.
 	Continues bool
 	Undone    Undone // by the patch that follows
@@ -86,61 +85,20 @@ func (m *moment) Wire(c *wire.Coder) {
 	wire.Uint(c, &m.Pin)
 	c.I64(&m.Changed)
 	c.I64(&m.Taken)
+	c.U64(&m.Start)
 	c.Bool(&m.Continues)
 	m.Undone.Wire(c)
-}
-
-// record is a change at one path. A rename has a record for each.
-type record struct {
-	meta.TimelineEntry
-	Ino        meta.Ino
-	Continues  uint64 // the interval of the writes that it has superseded, or 0
-	Departure  bool   // it is the record of a rename's OldPath
-	Superseded bool   // a later interval continues these writes
-	Truncated  bool   // the path is only a directory above the real one
-
-	position uint32 // in its interval, from 1
-	batch    *batch
-}
-
-// Wire codes the fields in order.
-func (r *record) Wire(c *wire.Coder) {
-	c.I64(&r.Time)
-	c.I64(&r.First)
-	for _, s := range []*string{&r.Author, &r.Via, (*string)(&r.Op), (*string)(&r.Path), (*string)(&r.OldPath)} {
-		c.String(s)
-	}
-	wire.Uint(c, &r.Ino)
-	c.U64(&r.Continues)
-	for _, b := range []*bool{&r.Dir, &r.Departure, &r.Superseded, &r.Truncated} {
-		c.Bool(b)
-	}
-	c.U32(&r.position)
-}
-
-// path is where the record is filed. That of the root is "".
-func (r *record) path() string {
-	if r.Departure {
-		return string(r.OldPath)
-	}
-	return string(r.Path)
 }
 
 func key(kind byte, drive meta.DriveID) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 64), Prefix, kind), uint64(drive))
 }
 
-func (t *Timeline) momentKey(n uint64) []byte {
-	return binary.BigEndian.AppendUint64(key(kindMoment, t.Drive), n)
+func (t *Timeline) numberedKey(kind byte, n uint64) []byte {
+	return binary.BigEndian.AppendUint64(key(kind, t.Drive), n)
 }
 
-func (t *Timeline) recordsKey(interval uint64, path string) []byte {
-	return append(binary.BigEndian.AppendUint64(key(kindRecord, t.Drive), interval), path...)
-}
-
-func (t *Timeline) recordKey(interval uint64, path string, position uint32) []byte {
-	return binary.BigEndian.AppendUint32(t.recordsKey(interval, path+"\x00"), position)
-}
+func (t *Timeline) momentKey(n uint64) []byte { return t.numberedKey(kindMoment, n) }
 
 func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 	val, ok, err := v.Get(key)
@@ -151,6 +109,19 @@ func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 }
 
 func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil, recordVersion, m)) }
+
+// replace writes a pair that counts in Bytes, or deletes it if val is nil. old is its value so far, or nil.
+func (t *Timeline) replace(tx kv.Tx, key, old, val []byte) {
+	if old != nil {
+		t.Bytes -= uint64(len(key) + len(old))
+	}
+	if val == nil {
+		tx.Delete(key)
+		return
+	}
+	t.Bytes += uint64(len(key) + len(val))
+	tx.Set(key, val)
+}
 
 func (t *Timeline) save(tx kv.Tx) { store(tx, key(kindHead, t.Drive), t) }
 
@@ -183,6 +154,15 @@ func (t *Timeline) moment(v kv.View, n uint64) (m moment, _ error) {
 		err = errs.E("history", errs.Corrupt, fmt.Sprintf("drive %d has no moment %d", t.Drive, n), nil)
 	}
 	return m, err
+}
+
+// start returns the position of an interval's first record, or Next for one after the last.
+func (t *Timeline) start(v kv.View, interval uint64) (uint64, error) {
+	if interval > t.Last {
+		return t.Next, nil
+	}
+	m, err := t.moment(v, interval)
+	return m.Start, err
 }
 
 // search returns the first readable moment for which found holds, or Last+1.

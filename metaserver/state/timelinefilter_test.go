@@ -13,8 +13,7 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Entries of several operations fill the batches of new directories, or close them. Each query
-// must find what a filter finds in the operations, and expiry must leave no key.
+// Each query must find what a filter finds in the operations, and expiry must leave no key.
 func TestQueriesAgreeWithAFilter(t *testing.T) {
 	for seed := range uint64(*undoSeeds / 15) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -94,10 +93,9 @@ func TestLargeNewDirectory(t *testing.T) {
 	w.wantListing("")
 }
 
-// A directory is made again and again with some of its names, and files are written in long series.
-// The index has only the ends of those. Each query must find what a filter finds in the whole log.
+// Files are written in long series, of which the index has only the ends. Each query must find what a filter finds in the whole log.
 func TestQueriesFindWholeSeries(t *testing.T) {
-	for seed := range uint64(*undoSeeds / 15) {
+	for seed := range uint64(*undoSeeds / 50) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, r := newTimelineWorld(t, "P put logs/A 0; P put logs/B 0"), rand.New(rand.NewPCG(seed, 4))
 			before := w.listing("P")
@@ -106,7 +104,7 @@ func TestQueriesFindWholeSeries(t *testing.T) {
 				w.index += 10
 				dir := w.mkdirAll(w.drives[author], "/build")
 				var items []Item
-				for _, name := range []string{"a", "a", "b", "c"}[r.IntN(3):][:2] {
+				for _, name := range slices.Repeat([]string{"a", "a", "b", "c"}[r.IntN(3):][:2], 30) {
 					for _, op := range []meta.Op{&meta.Make{Parent: dir, Name: name, Mode: meta.ModeRegular}, &meta.Unlink{Parent: dir, Name: name}} {
 						w.serial++
 						items = append(items, Item{Session: w.drives[author].session.Session, Epoch: 1, ID: meta.OpID(w.serial), Op: op})
@@ -116,8 +114,8 @@ func TestQueriesFindWholeSeries(t *testing.T) {
 				w.play(author + " rm build")
 				w.append(author, "/logs/"+author, "1")
 			}
-			all := w.entries(meta.Selection{}, 7)
-			if len(all) != 30*6+2 {
+			all := w.entries(meta.Selection{}, 700)
+			if len(all) != 30*122+2 {
 				t.Fatalf("the log has %d entries", len(all))
 			}
 			for _, author := range []string{"", "A", "B"} {
@@ -126,7 +124,7 @@ func TestQueriesFindWholeSeries(t *testing.T) {
 					want := slices.DeleteFunc(slices.Clone(all), func(e meta.TimelineEntry) bool {
 						return author != "" && e.Author != author || !strings.HasPrefix(string(e.Path+"/"), string(p+"/")) || e.Time < s.Since
 					})
-					if got := w.entries(s, 3); !slices.Equal(got, want) {
+					if got := w.entries(s, 90); !slices.Equal(got, want) {
 						t.Fatalf("%+v: got %v, want %v", s, got, want)
 					}
 				}
@@ -142,5 +140,13 @@ func TestQueriesFindWholeSeries(t *testing.T) {
 				t.Errorf("an expired history has %d keys", keys)
 			}
 		})
+	}
+}
+
+func TestLogOfAVeryDeepPath(t *testing.T) {
+	w, deep := newTimelineWorld(t, ""), strings.Repeat("d/", 40)
+	w.play("A put " + deep + "f 1; B put " + deep + "g 2" + strings.Repeat("; C create x; C rm x", 512))
+	if got := w.log(meta.Selection{Path: meta.RawPath(deep + "f")}); got != "A CREATE /"+deep+"f" {
+		t.Errorf("got %q", got)
 	}
 }

@@ -1,0 +1,95 @@
+package timeline
+
+import (
+	"cmp"
+	"slices"
+	"strings"
+)
+
+// each calls fn with the selected records of each interval that may have some, until it returns false.
+// It goes from the interval from to older ones.
+func (q *query) each(from uint64, fn func(interval uint64, records []*record) bool) error {
+	first, err := q.firstKept(q.v, q.since)
+	if err != nil || from < first {
+		return err
+	}
+	start, startErr := q.start(q.v, first)
+	end, err := q.start(q.v, min(from, q.Last)+1)
+	if err := cmp.Or(startErr, err); err != nil || start == end {
+		return err
+	}
+	paths := indexedPaths(nil, q.path)
+	w := walk{query: q, fn: fn, start: start, end: end}
+	s := search{q.Timeline, q.v, hashOf(q.by, paths[len(paths)-1]), start / pageRecords, (end - 1) / pageRecords, w.visit}
+	more, err := s.run()
+	if more {
+		more, err = w.readDownTo(0)
+	}
+	if more {
+		w.endInterval()
+	}
+	return err
+}
+
+// walk gathers the records of a query by interval. Each of its steps reports whether fn wants more.
+type walk struct {
+	*query
+	fn         func(interval uint64, records []*record) bool
+	start, end uint64   // positions
+	pending    []uint64 // pages to read, in ascending order
+
+	interval uint64
+	records  []*record
+}
+
+func (w *walk) add(page uint64) {
+	if i, found := slices.BinarySearch(w.pending, page); !found {
+		w.pending = slices.Insert(w.pending, i, page)
+	}
+}
+
+func (w *walk) visit(page uint64) (bool, error) {
+	w.add(page)
+	return w.readDownTo(page)
+}
+
+func (w *walk) readDownTo(oldest uint64) (bool, error) {
+	for n := len(w.pending); n > 0 && w.pending[n-1] >= oldest; n = len(w.pending) {
+		p, err := w.loadPage(w.v, w.pending[n-1])
+		w.pending, w.pagesRead = w.pending[:n-1], w.pagesRead+1
+		if err != nil || !w.read(p) {
+			return false, err
+		}
+	}
+	return true, nil
+}
+
+func (w *walk) read(p *page) bool {
+	for i := range slices.Backward(p.records) {
+		r := &p.records[i]
+		if r.position < w.start || r.position >= w.end {
+			continue
+		}
+		if r.Interval != w.interval && !w.endInterval() {
+			return false
+		}
+		w.interval = r.Interval
+		if !w.selects(r) {
+			continue
+		}
+		w.records = append(w.records, r)
+		if !w.onlyLast && r.Continues >= w.start && r.Continues/pageRecords < p.number { // the index lacks it
+			w.add(r.Continues / pageRecords)
+		}
+	}
+	return true
+}
+
+func (w *walk) endInterval() bool {
+	records := w.records
+	w.records = nil
+	slices.SortFunc(records, func(a, b *record) int {
+		return cmp.Or(strings.Compare(a.path(), b.path()), cmp.Compare(a.position, b.position))
+	})
+	return w.interval == 0 || w.fn(w.interval, records)
+}
