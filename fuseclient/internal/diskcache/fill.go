@@ -53,8 +53,13 @@ func Fill(ctx context.Context, path string, size int64, runs []Run, done func(r 
 	if size != Automatic && need > layoutOf(size).ringSize { // before a cache of another size is replaced
 		return tooSmall(size, need)
 	}
+	if lacksRoom(path, size, need) {
+		return noRoom(path, errDiskFull)
+	}
 	f, err := openFile(path, size, true)
-	if err != nil {
+	if errors.Is(err, unix.EFBIG) {
+		return errs.E("", errs.TooBig, fmt.Sprintf("the disk cache %s cannot have %s", path, humanize.IBytes(uint64(size))), unix.EFBIG).WithHint("choose a smaller --cache-size")
+	} else if err != nil {
 		return errs.E("", errs.IO, "cannot use "+path+" as the disk cache", err).
 			WithHint("give --data a writable directory on a local disk with free space, or choose a --cache-size")
 	}
@@ -64,9 +69,13 @@ func Fill(ctx context.Context, path string, size int64, runs []Run, done func(r 
 	}
 	err = f.fill(ctx, runs, done)
 	if errors.Is(err, errDiskFull) || errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT) {
-		return errs.E("", errs.NoSpace, "no room for the disk cache "+path, err).WithHint("free space on its disk, or warm fewer files")
+		return noRoom(path, err)
 	}
 	return err
+}
+
+func noRoom(path string, err error) error {
+	return errs.E("", errs.NoSpace, "no room for the disk cache "+path, err).WithHint("free space on its disk, or warm fewer files")
 }
 
 func tooSmall(size int64, need uint64) error {

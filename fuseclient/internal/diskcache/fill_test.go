@@ -137,3 +137,29 @@ func TestAutomaticSize(t *testing.T) {
 		}
 	}
 }
+
+func TestImpossibleSizeKeepsTheCache(t *testing.T) {
+	path := filepath.Join(smallDisk(t), "blocks")
+	if _, err := fill(t, path, testSize, 0, 1, func() {}); err != nil {
+		t.Fatal(err)
+	}
+	wantKept := func(what string, err error) {
+		t.Helper()
+		if n, again := fill(t, path, testSize, 0, 1, func() {}); err == nil || n != 0 || again != nil {
+			t.Errorf("%s: %v; then %d blocks were fetched again: %v", what, err, n, again)
+		}
+	}
+	_, err := fill(t, path, 2*testSize, 0, 10, func() {})
+	wantKept("more data than the disk holds", err)
+
+	var limit unix.Rlimit // it stands for the largest file of a filesystem
+	if err := unix.Getrlimit(unix.RLIMIT_FSIZE, &limit); err != nil {
+		t.Fatal(err)
+	}
+	if err := unix.Setrlimit(unix.RLIMIT_FSIZE, &unix.Rlimit{Cur: 1 << 40, Max: limit.Max}); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _ = unix.Setrlimit(unix.RLIMIT_FSIZE, &limit) }()
+	_, err = fill(t, path, 1<<41, 0, 1, func() {})
+	wantKept("too large a file", err)
+}

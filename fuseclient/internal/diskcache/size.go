@@ -73,7 +73,10 @@ func openFile(path string, size int64, resize bool) (*file, error) {
 			return nil, errors.Join(err, f.close())
 		}
 		if f.size < MinSize || resize && !automatic && f.size != size {
-			if err := errors.Join(f.remove(), f.close()); err != nil {
+			if err = checkPossible(path, size); err == nil {
+				err = f.remove()
+			}
+			if err := errors.Join(err, f.close()); err != nil {
 				return nil, err
 			}
 			continue
@@ -86,6 +89,15 @@ func openFile(path string, size int64, resize bool) (*file, error) {
 		f.pinIndex()
 		return f, nil
 	}
+}
+
+// checkPossible fails if a file beside path cannot have a size.
+func checkPossible(path string, size int64) error {
+	trial, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path))
+	if err != nil {
+		return err
+	}
+	return errors.Join(os.Remove(trial.Name()), trial.Truncate(max(size, 0)), trial.Close())
 }
 
 // adopt sets the layout from the file's size. An empty file is first given size.
@@ -143,8 +155,7 @@ func (f *file) inTheWay() bool {
 	return f.automatic() && unix.Fstatfs(int(f.Fd()), &disk) == nil && spare(&disk) < 0
 }
 
-// checkSpace fails when the cache is still growing and its disk has less than a
-// twentieth, or 1 GiB if that is less, available.
+// checkSpace fails when the cache is still growing and has no room.
 func (f *file) checkSpace() error {
 	var disk unix.Statfs_t
 	var stat unix.Stat_t
@@ -152,8 +163,21 @@ func (f *file) checkSpace() error {
 		return err
 	}
 	grown := stat.Blocks*512 >= stat.Size-stat.Size/indexShare-2*recordBytes
-	if !grown && disk.Bavail < min(disk.Blocks/20, 1<<30/uint64(disk.Bsize)) {
+	if !grown && room(&disk) < 0 {
 		return errDiskFull
 	}
 	return nil
+}
+
+// room returns the bytes by which a cache may grow. It leaves a twentieth of the disk, or 1 GiB if that is less.
+func room(disk *unix.Statfs_t) int64 {
+	return int64(disk.Bavail)*int64(disk.Bsize) - min(int64(disk.Blocks/20)*int64(disk.Bsize), 1<<30)
+}
+
+// lacksRoom reports whether size would replace the cache at path with one that cannot grow to need bytes.
+func lacksRoom(path string, size int64, need uint64) bool {
+	var disk unix.Statfs_t
+	var old unix.Stat_t
+	replaces := size != Automatic && unix.Lstat(path, &old) == nil && old.Size != size
+	return replaces && unix.Statfs(path, &disk) == nil && int64(need) > room(&disk)+old.Blocks*512
 }
