@@ -10,6 +10,7 @@ import (
 )
 
 // NameChange is what an operation or a patch does at a path. The path of the root is "".
+// A path may lack names after its first meta.MaxPath bytes.
 type NameChange struct {
 	Op            meta.ChangeOp
 	Path, OldPath string
@@ -27,24 +28,25 @@ type PathFinder struct {
 	dirs  map[meta.Ino]string
 	files map[meta.Ino]string // those that have been created, with one name
 
-	dirBytes int // of the paths in dirs
+	dirBytes int  // of the paths in dirs
+	searched bool // a name in dirs has needed a search, which may fail the next time
 }
 
 // NewPathFinder takes the head of a layered drive.
 func NewPathFinder(v kv.View, s Space, names *NameCache) *PathFinder {
-	return &PathFinder{s.side(v), names, map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}, 0}
+	return &PathFinder{head: s.side(v), names: names, dirs: map[meta.Ino]string{meta.RootIno: ""}, files: map[meta.Ino]string{}}
 }
 
 // maxKeptPathBytes bounds what a suspended PathFinder knows.
 const maxKeptPathBytes = 64 << 10
 
-// Suspend lets go of the view.
+// Suspend lets go of the view, and keeps only what a new PathFinder is sure to find too.
 func (f *PathFinder) Suspend() {
 	f.head = side{Space: f.head.Space}
 	if len(f.files) > 0 {
 		f.files = map[meta.Ino]string{}
 	}
-	if f.dirBytes > maxKeptPathBytes {
+	if f.searched || f.dirBytes > maxKeptPathBytes {
 		f.forgetDirs()
 	}
 }
@@ -52,11 +54,18 @@ func (f *PathFinder) Suspend() {
 // Resume continues with another view, in which no directory has changed since Suspend.
 func (f *PathFinder) Resume(v kv.View) { f.head = f.head.Space.side(v) }
 
-func (f *PathFinder) forgetDirs() { f.dirs, f.dirBytes = map[meta.Ino]string{meta.RootIno: ""}, 0 }
+func (f *PathFinder) forgetDirs() {
+	f.dirs, f.dirBytes, f.searched = map[meta.Ino]string{meta.RootIno: ""}, 0, false
+}
 
-func (f *PathFinder) addDir(dir meta.Ino, path string) {
+// addDir returns the path that it keeps. That of a very deep directory is its parent's, which bounds their sum.
+func (f *PathFinder) addDir(dir meta.Ino, path string) string {
+	if end := strings.LastIndexByte(path, '/'); end > meta.MaxPath {
+		path = path[:end]
+	}
 	f.dirs[dir] = path
 	f.dirBytes += len(path)
+	return path
 }
 
 // Before returns what op will change if it succeeds, or nil if that has no name.
@@ -112,7 +121,7 @@ func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
 func (f *PathFinder) describeRename(op *meta.Rename) (*NameChange, error) {
 	from, fromErr := f.at(meta.Renamed, op.OldParent, op.OldName)
 	c, err := f.at(meta.Renamed, op.NewParent, op.NewName)
-	if err := cmp.Or(fromErr, err); err != nil || from.Path == c.Path {
+	if err := cmp.Or(fromErr, err); err != nil || op.OldParent == op.NewParent && op.OldName == op.NewName {
 		return nil, err
 	}
 	moved, _, movedErr := f.head.entry(f.head.v, op.OldParent, op.OldName)
@@ -137,7 +146,7 @@ func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
 	}
 	c.Ino, c.Dir = made.Attr.Ino, made.Attr.IsDir()
 	if c.opens && made.Created {
-		f.names.add(cachedInode{f.head.Layer, c.Ino}, c.Path[strings.LastIndexByte(c.Path, '/')+1:])
+		f.names.add(cachedInode{f.head.Layer, c.Ino}, lastName(c.Path))
 		if c.Dir {
 			f.addDir(c.Ino, c.Path)
 		} else {
@@ -146,6 +155,8 @@ func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
 	}
 	return made.Created || !c.opens
 }
+
+func lastName(path string) string { return path[strings.LastIndexByte(path, '/')+1:] }
 
 func (f *PathFinder) pathOfDir(dir meta.Ino) (string, error) {
 	if path, known := f.dirs[dir]; known {
@@ -157,7 +168,8 @@ func (f *PathFinder) pathOfDir(dir meta.Ino) (string, error) {
 	}
 	path, err := f.pathOfInode(n)
 	if err == nil && n.IsDir() {
-		f.addDir(dir, path)
+		f.searched = f.searched || nameHint(lastName(path)) != n.NameHint
+		path = f.addDir(dir, path)
 	}
 	return path, err
 }

@@ -13,7 +13,7 @@ import (
 )
 
 const (
-	// maxRecords ends an interval, which a query reads whole.
+	// maxRecords ends an interval, which a query sorts and an expiry deletes at once.
 	maxRecords = 1024
 	// timePrecision is how old the time of a record may be before a further write updates it.
 	timePrecision = int64(time.Second)
@@ -121,7 +121,7 @@ func (r *Recorder) endsInterval(author string, c *tree.NameChange) (bool, error)
 	return false, nil
 }
 
-// truncate keeps a path within the size of a key.
+// truncate bounds the size of a record.
 func truncate(path string) string {
 	if len(path) <= meta.MaxPath {
 		return path

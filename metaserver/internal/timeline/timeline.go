@@ -45,6 +45,7 @@ type Timeline struct {
 	Shortened          int64
 	Entries, Bytes     uint64
 	Next               uint64 // the position of the next record in the log
+	Revision           uint64 // counts the writes of this record, so that it changes whenever a page does
 
 	// These describe the interval Last.
 	Began, Changed int64
@@ -61,7 +62,7 @@ func (t *Timeline) Wire(c *wire.Coder) {
 	for _, n := range []*int64{(*int64)(&t.Keep), &t.Expired, &t.Shortened, &t.Began, &t.Changed} {
 		c.I64(n)
 	}
-	for _, n := range []*uint64{&t.Freed, &t.First, &t.Last, &t.Entries, &t.Bytes, &t.Next} {
+	for _, n := range []*uint64{&t.Freed, &t.First, &t.Last, &t.Entries, &t.Bytes, &t.Next, &t.Revision} {
 		c.U64(n)
 	}
 	c.U32(&t.Records)
@@ -123,7 +124,10 @@ func (t *Timeline) replace(tx kv.Tx, key, old, val []byte) {
 	tx.Set(key, val)
 }
 
-func (t *Timeline) save(tx kv.Tx) { store(tx, key(kindHead, t.Drive), t) }
+func (t *Timeline) save(tx kv.Tx) {
+	t.Revision++
+	store(tx, key(kindHead, t.Drive), t)
+}
 
 // Find returns nil if nothing of the drive's history is stored.
 func Find(v kv.View, drive meta.DriveID) (*Timeline, error) {
