@@ -76,7 +76,7 @@ func (l largeLog) queries() map[string]logQuery {
 	recent := l.time(l.steps - 40)
 	return map[string]logQuery{
 		"all":                       {entries: page},
-		"an old page":               {cursor: fmt.Sprint(l.steps/2, ".0"), entries: page},
+		"an old page":               {cursor: fmt.Sprint(l.steps/2, ".", l.time(l.steps), ".0"), entries: page},
 		"author":                    {Selection: meta.Selection{By: "a7"}, entries: page},
 		"rare author":               {Selection: meta.Selection{By: "rare"}, entries: 1},
 		"unknown author":            {Selection: meta.Selection{By: "nobody"}},
@@ -151,5 +151,22 @@ func BenchmarkLogQueries(b *testing.B) {
 			b.ReportMetric(float64(counted.reads), "reads")
 			b.ReportMetric(float64(entries), "entries")
 		})
+	}
+}
+
+func TestPagesOfALogThatGrows(t *testing.T) {
+	w := newTimelineWorld(t, "")
+	w.play("A create a; A create b; A create c")
+	var got []meta.RawPath
+	for call := (meta.TimelineCall{Limit: 1}); len(got) == 0 || call.Cursor != ""; {
+		line, err := TimelineOf(w.view(), 1)
+		w.must(err)
+		page, err := line.Read(w.view(), &call)
+		w.must(err)
+		got, call.Cursor = append(got, page.Entries[0].Path), page.Cursor
+		w.play(fmt.Sprint("A create n", len(got)))
+	}
+	if fmt.Sprint(got) != "[/c /b /a]" {
+		t.Errorf("got %v", got)
 	}
 }

@@ -3,6 +3,7 @@ package timeline
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"path"
 	"slices"
 	"strings"
@@ -44,6 +45,26 @@ func (q *query) selects(r *record) bool {
 	return r.Time >= q.since && (q.by == "" || r.Author == q.by || r.Via == q.by) && within(r.path(), q.path)
 }
 
+// cursor is a place in a listing. Records that come or go between its pages do not move it.
+type cursor struct {
+	interval uint64
+	time     int64
+	position uint64
+}
+
+const cursorFormat = "%d.%d.%d"
+
+func startOfInterval(n uint64) cursor { return cursor{interval: n, time: math.MaxInt64} }
+
+func cursorAt(r *record) cursor { return cursor{r.Interval, r.Time, r.position} }
+
+func (c cursor) String() string { return fmt.Sprintf(cursorFormat, c.interval, c.time, c.position) }
+
+// compare puts the newest first.
+func (c cursor) compare(d cursor) int {
+	return cmp.Or(cmp.Compare(d.interval, c.interval), cmp.Compare(d.time, c.time), cmp.Compare(d.position, c.position))
+}
+
 // Read returns a page of a timeline that is on.
 func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply, error) {
 	q, queryErr := t.newQuery(v, call.Selection)
@@ -51,29 +72,28 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 	if err := cmp.Or(queryErr, err); err != nil {
 		return nil, err
 	}
-	from, skip := t.Last, 0
-	if _, err := fmt.Sscanf(call.Cursor, "%d.%d", &from, &skip); call.Cursor != "" && (err != nil || skip < 0) {
+	from := startOfInterval(t.Last)
+	if _, err := fmt.Sscanf(call.Cursor, cursorFormat, &from.interval, &from.time, &from.position); call.Cursor != "" && err != nil {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.40q is not a cursor", call.Cursor), nil).WithHint("pass the one from the previous page")
 	}
 	reply := &meta.TimelineReply{Entries: []meta.TimelineEntry{}, Start: status.Start}
 	limit := min(cmp.Or(max(call.Limit, 0), meta.DefaultTimelinePage), meta.MaxTimelinePage)
 	q.onlyLast = true
-	return reply, q.each(from, func(interval uint64, records []*record) bool {
-		if q.pagesRead > maxPagesRead && interval < from {
-			reply.Cursor = fmt.Sprint(interval, ".0")
+	return reply, q.each(from.interval, func(interval uint64, records []*record) bool {
+		if q.pagesRead > maxPagesRead && interval < from.interval {
+			reply.Cursor = startOfInterval(interval).String()
 			return false
 		}
-		slices.SortFunc(records, func(a, b *record) int {
-			return cmp.Or(cmp.Compare(b.Time, a.Time), cmp.Compare(b.position, a.position))
-		})
-		for i, r := range records {
+		slices.SortFunc(records, func(a, b *record) int { return cursorAt(a).compare(cursorAt(b)) })
+		for _, r := range records {
+			if cursorAt(r).compare(from) < 0 || r.Superseded || r.Departure && within(string(r.Path), q.path) {
+				continue
+			}
 			if len(reply.Entries) == limit {
-				reply.Cursor = fmt.Sprint(interval, ".", i)
+				reply.Cursor = cursorAt(r).String()
 				return false
 			}
-			if (interval != from || i >= skip) && !r.Superseded && !(r.Departure && within(string(r.Path), q.path)) {
-				reply.Entries = append(reply.Entries, q.visible(r.TimelineEntry))
-			}
+			reply.Entries = append(reply.Entries, q.visible(r.TimelineEntry))
 		}
 		return true
 	})
