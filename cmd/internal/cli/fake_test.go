@@ -91,7 +91,7 @@ func fakeDeps() Deps {
 type listening []string
 
 func (l listening) Status(context.Context) (admin.Status, error) {
-	st := admin.Status{Version: "test", Healthy: true, Serving: true}
+	st := admin.Status{Version: "test", ClusterVersion: uint32(meta.MaxClusterVersion), Healthy: true, Serving: true}
 	for i, addr := range l {
 		s := admin.Server{Role: cluster.Metaserver, ID: uint32(i + 1), Address: addr, State: admin.StateUp}
 		if conn, err := net.Dial("tcp", addr); err == nil {

@@ -20,6 +20,7 @@ import (
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
 )
 
 // settle is how long `up` waits, once the cluster serves, for its last
@@ -248,8 +249,8 @@ func (a *App) progress(d cluster.Dir, what string) (done func()) {
 	return func() { close(stop); <-stopped }
 }
 
-// awaitServing returns when the cluster serves, and all its servers are up or
-// had time to come.
+// awaitServing returns when the cluster serves, and all its servers are up or had time to come.
+// If they are up, it waits for their cluster version, so that every feature works.
 func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config) error {
 	client, err := a.connectLocal(d, c)
 	if err != nil {
@@ -267,6 +268,8 @@ func (a *App) awaitServing(ctx context.Context, d cluster.Dir, c cluster.Config)
 		st, err := client.Status(lctx)
 		cancel()
 		switch {
+		case err == nil && st.Healthy && st.ClusterVersion < uint32(meta.MaxClusterVersion):
+			last = errs.E("", errs.Timeout, fmt.Sprintf("the cluster version is still %d", st.ClusterVersion), nil)
 		case err == nil && st.Healthy:
 			return nil
 		case err == nil && st.OutOfSpace: // only a running cluster can delete
