@@ -248,12 +248,12 @@ func (s *search) descend(segment uint64, level int) (more bool, _ error) {
 	}
 	for _, p := range n.postings {
 		age := p.child() * childPages
-		if p.hash() != s.hash || age+s.oldest > last {
+		if p.hash() != s.hash || age+s.oldest > last || level == 0 && last-age > s.newest {
 			continue
 		}
 		if level > 0 {
 			more, err = s.descend((last-age)/segmentPages, level-1)
-		} else if more = true; last-age <= s.newest {
+		} else {
 			more, err = s.visit(last - age)
 		}
 		if !more || err != nil {
