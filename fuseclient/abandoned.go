@@ -71,13 +71,13 @@ func (s SessionFiles) create(scope *keeper.Scope, record sessionRecord) (*sessio
 }
 
 // save records a session, unless a later one is recorded.
-func (f *sessionFile) save(session meta.Resume, servers []string) error {
+func (f *sessionFile) save(session meta.Resume, group uint32, servers []string) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if session.Session < f.record.Resume.Session {
+	if group == f.record.Group && session.Session < f.record.Resume.Session {
 		return nil
 	}
-	f.record.Resume, f.record.Servers = session, servers
+	f.record.Resume, f.record.Group, f.record.Servers = session, group, servers
 	b, err := json.Marshal(&f.record)
 	if err == nil {
 		_, err = f.file.WriteAt(b, 0) // a reader ignores what follows the record
@@ -103,7 +103,7 @@ func (r *runner) saveSessionLocked(w *meta.Welcome) {
 	}
 	session := meta.Resume{Session: w.Session, Epoch: w.Epoch, Nonce: r.core.Nonce()}
 	r.spawn(func() {
-		if err := r.sessionFile.save(session, r.client.Servers()); err != nil {
+		if err := r.sessionFile.save(session, r.group.Load(), r.client.Servers()); err != nil {
 			r.log.Warn("cannot record the session; after a crash, other mounts will wait for it to expire", "err", err)
 		}
 	})

@@ -143,9 +143,11 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	capa := meta.Capability{Drive: a.claims.Drive, Path: cfg.Path, Mode: cfg.Mode, Token: []byte(a.token)}
 	r := &runner{
 		log: cfg.Log.With("drive", cfg.Drive), clock: cfg.Clock, client: link.client, data: data, grants: newBlockGrants(cfg.Clock), meter: cfg.Meter,
-		group: a.claims.Group, id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(), noLeases: cfg.NoLeases,
+		id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(), noLeases: cfg.NoLeases,
 		waiting: map[core.ReqID]waiter{}, changed: make(chan struct{}),
 	}
+	r.group.Store(a.claims.Group)
+	r.drive.Store(uint64(a.claims.Drive))
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	r.prefetcher.spawn = r.spawn
 	r.prefetcher.load = func(ctx context.Context, p *core.Piece) error { return data.prefetch(ctx, r.grants, p) }
@@ -158,7 +160,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		r.stop()
 		return nil, err
 	}
-	if r.sessionFile, err = cfg.Sessions.create(cfg.Holder, sessionRecord{Identity: a.server, Cluster: r.id, Group: r.group}); err != nil {
+	if r.sessionFile, err = cfg.Sessions.create(cfg.Holder, sessionRecord{Identity: a.server, Cluster: r.id, Group: a.claims.Group}); err != nil {
 		r.log.Warn("cannot create the session's file; after a crash, other mounts will wait for it to expire", "err", err)
 	}
 	r.core = core.New(core.Config{

@@ -2,6 +2,7 @@ package fuseclient
 
 import (
 	"context"
+	"fmt"
 	"log/slog"
 	"sync"
 	"sync/atomic"
@@ -31,7 +32,8 @@ type runner struct {
 	prefetcher blockPrefetcher
 	meter      *Meter
 	writeLog   mountLog
-	group      uint32
+	group      atomic.Uint32 // that has the drive, as far as the servers have said
+	drive      atomic.Uint64
 	id         [16]byte // cluster
 	snapshot   bool
 	noLeases   bool
@@ -404,8 +406,8 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 			return ctx.Err()
 		}
 	}
-	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1", meta.HeaderAccessLeases, "1")
-	s, err := r.client.OpenStreamOf(metaclient.ReportingUse(ctx), &r.history, r.id, r.group, ef.Hint)
+	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1", meta.HeaderAccessLeases, "1", meta.HeaderDrive, fmt.Sprint(r.drive.Load()))
+	s, err := r.client.OpenStreamOf(metaclient.ReportingUse(ctx), &r.history, r.id, r.group.Load(), ef.Hint)
 	if err != nil {
 		return err
 	}
@@ -417,12 +419,28 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 		if err != nil {
 			return err
 		}
-		r.mu.Lock()
-		for _, f := range frames {
-			r.stepLocked(core.FrameIn{Stream: st.number, Frame: f})
+		if r.receive(st, frames) {
+			return errs.E("stream", errs.NotLeader, "the drive has moved to another group", nil).WithHint(s.Addr())
 		}
-		r.mu.Unlock()
 	}
+}
+
+// receive gives frames to the core, and reports whether the session must go on in another group.
+// To the core that is a change of leader.
+func (r *runner) receive(st *stream, frames []meta.Frame) (moved bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, f := range frames {
+		if e, ok := f.(*meta.Evicted); ok && e.Err != nil && meta.MovedTo(e.Err) != 0 {
+			if r.stream == st {
+				r.group.Store(meta.MovedTo(e.Err))
+				r.history.Inherit() // that group may remember a stream from an earlier stay
+			}
+			return true
+		}
+		r.stepLocked(core.FrameIn{Stream: st.number, Frame: f})
+	}
+	return false
 }
 
 func (r *runner) sendLoop(st *stream, s *metaclient.Stream) {

@@ -84,13 +84,15 @@ func (c *Client) setToken(token string, mayBeFork bool) error {
 	c.run.mu.Lock()
 	defer c.run.mu.Unlock()
 	old := c.auth
-	fork := mayBeFork && k.Group == old.claims.Group && c.run.core.Session().Session == 0
+	fork := mayBeFork && c.run.core.Session().Session == 0
 	if !sameCluster || k.Drive != old.claims.Drive && !fork || !k.Covers(c.path) || c.mode < k.Mode {
 		return errs.E("mount.token", errs.Refused, fmt.Sprintf("the token does not cover the mounted path %s", c.path), nil).
 			WithHint("ask for one with the drive, path and mode of the mount")
 	}
 	c.auth = &credentials{token, k, server}
 	if fork {
+		c.run.group.Store(k.Group) // the family may have moved
+		c.run.drive.Store(uint64(k.Drive))
 		c.run.stepLocked(core.SetDrive{Drive: k.Drive})
 	}
 	c.run.stepLocked(core.SetToken{Token: []byte(token)})

@@ -39,7 +39,7 @@ func (r *runner) session() meta.Resume {
 func (c *Client) UpdateWriteLog(ctx context.Context, session meta.SessionID, call meta.WriteLogCall) (meta.WriteLogReply, error) {
 	for timeout := minUpdateTimeout; ; timeout = min(2*timeout, maxUpdateTimeout) {
 		var reply meta.WriteLogReply
-		call.Group, call.Session = c.run.group, c.run.session()
+		call.Group, call.Session = c.run.group.Load(), c.run.session()
 		if call.Session.Session != session {
 			return reply, errSessionEnded
 		}

@@ -49,6 +49,9 @@ const (
 	Slices = "Slices" // succeeds if the server serves a chunk.Slice
 )
 
+// Adopts is a gRPC method, Empty -> Empty. It succeeds if the server gives a group the blocks of drives that have moved to it.
+const Adopts = "Adopts"
+
 // Empty has no fields.
 type Empty struct{}
 

@@ -51,27 +51,24 @@ func (c copies) digest(ctx context.Context, g *chunk.Grant, key chunk.DigestKey,
 	return chunk.Digest{Info: info.Info, Sum: key.Sum(data)}, nil
 }
 
-// ofAnotherGroup reports whether a block here is not the one that the grant's group means by its id.
-// A session that has seen an id can store other data under it for another group.
-func ofAnotherGroup(g *chunk.Grant, info *storedCopy) bool {
-	return info != nil && g.Owner.Group != 0 && info.Owner.Group != 0 && info.Owner.Group != g.Owner.Group
-}
-
-// foreign reports whether the block that is stored under id is of another group.
-func (c copies) foreign(ctx context.Context, g *chunk.Grant, id chunk.BlockID) (bool, error) {
+// find is the function find for a grant that need not have the right to read.
+func (c copies) find(ctx context.Context, g *chunk.Grant, id chunk.BlockID) (*storedCopy, error) {
 	lookup := *g
 	lookup.Rights |= chunk.RightRead
-	info, err := find(ctx, c.s.store, &lookup, id)
-	return ofAnotherGroup(g, info), err
+	return find(ctx, c.s.store, &lookup, id)
 }
 
 // hasOwn is Store.Has, except for the blocks of other groups.
 func (c copies) hasOwn(ctx context.Context, g *chunk.Grant, ids []chunk.BlockID) ([]bool, error) {
 	has, err := c.s.store.Has(ctx, *g, ids)
 	for i := 0; i < len(has) && err == nil; i++ {
-		if has[i] {
+		if !has[i] {
+			continue
+		}
+		var info *storedCopy
+		if info, err = c.find(ctx, g, ids[i]); err == nil {
 			var foreign bool
-			foreign, err = c.foreign(ctx, g, ids[i])
+			foreign, err = c.s.adoptions.isForeign(ctx, g, info)
 			has[i] = !foreign
 		}
 	}
@@ -80,11 +77,15 @@ func (c copies) hasOwn(ctx context.Context, g *chunk.Grant, ids []chunk.BlockID)
 
 // deleteOwn deletes blocks, except for those of other groups.
 func (c copies) deleteOwn(ctx context.Context, g *chunk.Grant, ids []chunk.BlockID) error {
-	own := make([]chunk.BlockID, 0, len(ids))
+	own, away := make([]chunk.BlockID, 0, len(ids)), map[uint64]bool{}
 	for _, id := range ids {
-		if foreign, err := c.foreign(ctx, g, id); err != nil {
+		info, err := c.find(ctx, g, id)
+		if err != nil {
 			return err
-		} else if !foreign {
+		}
+		if protected, err := c.s.adoptions.isProtected(ctx, g, info, away); err != nil {
+			return err
+		} else if !protected {
 			own = append(own, id)
 		}
 	}

@@ -78,7 +78,7 @@ func TestDigests(t *testing.T) {
 
 func TestDigestIsOfThePresentCopy(t *testing.T) {
 	ctx, n, store := t.Context(), memnet.New(), memstore.New(chunktest.Cluster)
-	unlisted := func(context.Context, uint32, chunk.BlockID) (bool, error) { return false, nil }
+	unlisted := func(context.Context, uint32, uint64, chunk.BlockID) (bool, error) { return false, nil }
 	addr := servertest.Serve(t, n.Host("c"), "c:0", store, server.Config{Cluster: chunktest.Cluster, Key: chunktest.Key, Listed: unlisted})
 	c, own := dial(t, n.Host("m1"), addr), chunktest.Grant()
 	first, second := chunktest.Block(1, 100), chunktest.Block(2, 100)

@@ -139,7 +139,7 @@ func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Ki
 	if err := s.allow(op, &req.Grant, chunk.RightWrite); err != nil {
 		return nil, err
 	}
-	if err := owns(op, &req.Grant, &req.Owner); err != nil {
+	if err := s.adoptions.checkOwner(ctx, op, &req.Grant, req.Owner); err != nil {
 		return nil, err
 	}
 	if req.ID.IsAlias() {

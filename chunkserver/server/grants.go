@@ -28,15 +28,6 @@ func (s *Server) allowServer(op string, g *chunk.Grant, rights uint8) error {
 	return s.checkFormation(op, g, rights)
 }
 
-// owns checks that a session stores blocks as its own only.
-func owns(op string, g *chunk.Grant, owner *chunk.Owner) error {
-	if g.Owner.Drive != 0 && g.Owner != *owner {
-		return errs.E(op, errs.Refused, fmt.Sprintf("session %d writes a block for session %d", g.Owner.Session, owner.Session), nil).
-			WithHint("a session that has ended cannot write any more; mount again")
-	}
-	return nil
-}
-
 // reaches returns the copy of a block, if a grant reaches it. One that is not here is
 // errs.NotExist for every session, which makes a mount fetch its extent map again.
 func (s *Server) reaches(ctx context.Context, g *chunk.Grant, id chunk.BlockID, proven bool) (*storedCopy, error) {
@@ -57,13 +48,13 @@ func (s *Server) reaches(ctx context.Context, g *chunk.Grant, id chunk.BlockID, 
 
 func absent(id chunk.BlockID) error { return errs.E(opGet, errs.NotExist, "block "+id.String(), nil) }
 
-// reachesOwner reports whether a grant may read a block that o wrote. A proof does not
+// reachesOwner reports whether a grant may read a block of its group that o wrote. A proof does not
 // reach beyond the drive, since a client of an older cluster can publish any id that its group does not know.
 func reachesOwner(g *chunk.Grant, o *chunk.Owner, proven bool) bool {
 	if g.Owner.Drive == 0 {
 		return true
 	}
-	return o.Group == g.Owner.Group && o.Drive == g.Owner.Drive && (g.Root == 0 || proven || o.Session == g.Owner.Session)
+	return o.Drive == g.Owner.Drive && (g.Root == 0 || proven || o.Session == g.Owner.Session)
 }
 
 func unreachable(id chunk.BlockID) error {

@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -45,10 +46,10 @@ func (p *provisional) covers(g *chunk.Grant) bool {
 	return g.Rights&chunk.Provisional != 0 && p.s.cfg.Listed != nil
 }
 
-func (p *provisional) askLeader(ctx context.Context, group uint32, id chunk.BlockID) (bool, error) {
+func (p *provisional) askLeader(ctx context.Context, group uint32, drive uint64, id chunk.BlockID) (bool, error) {
 	ctx, cancel := context.WithTimeout(ctx, locateTimeout)
 	defer cancel()
-	listed, err := p.s.cfg.Listed(ctx, group, id)
+	listed, err := p.s.cfg.Listed(ctx, group, drive, id)
 	if err != nil {
 		return false, errs.E("", errs.Unavailable, fmt.Sprintf("cannot look up block %s", id), err)
 	}
@@ -60,7 +61,7 @@ func (p *provisional) allowPut(ctx context.Context, op string, g *chunk.Grant, i
 	if !p.covers(g) {
 		return nil
 	}
-	listed, err := p.askLeader(ctx, g.Owner.Group, id)
+	listed, err := p.askLeader(ctx, g.Owner.Group, g.Owner.Drive, id)
 	if listed {
 		return errs.E(op, errs.Exist, fmt.Sprintf("block %s is published already", id), nil)
 	}
@@ -97,7 +98,7 @@ func (p *provisional) put(ctx context.Context, g *chunk.Grant, b chunk.Block) er
 				return err
 			}
 		}
-		listed, err := p.askLeader(ctx, old.Owner.Group, b.ID)
+		listed, err := p.askLeader(ctx, old.Owner.Group, old.Owner.Drive, b.ID)
 		if err == nil && !listed {
 			old, err = nil, p.s.store.Delete(ctx, own, []chunk.BlockID{b.ID})
 		}
@@ -105,18 +106,21 @@ func (p *provisional) put(ctx context.Context, g *chunk.Grant, b chunk.Block) er
 			return err
 		}
 	}
-	if ofAnotherGroup(g, old) {
+	if protected, err := p.s.adoptions.isProtected(ctx, g, old, map[uint64]bool{}); err != nil {
+		return err
+	} else if protected {
 		return errs.E("chunk.put", errs.Exist, fmt.Sprintf("group %d has a block with the id %s", old.Owner.Group, b.ID), nil)
 	}
 	return p.s.store.Put(ctx, *g, b)
 }
 
 // allowRead returns errs.NotExist if the grant's holder must not see a copy.
-func (p *provisional) allowRead(ctx context.Context, g *chunk.Grant, c *storedCopy) (err error) {
-	visible := !ofAnotherGroup(g, c)
+func (p *provisional) allowRead(ctx context.Context, g *chunk.Grant, c *storedCopy) error {
+	foreign, err := p.s.adoptions.isForeign(ctx, g, c)
+	visible := !foreign
 	if visible && c != nil && c.provisional && g.Owner != c.Owner {
 		if visible = g.Rights&chunk.NoProvisional == 0; visible {
-			visible, err = p.isListed(ctx, c)
+			visible, err = p.isListed(ctx, g, c)
 		}
 	}
 	if err == nil && !visible {
@@ -125,11 +129,11 @@ func (p *provisional) allowRead(ctx context.Context, g *chunk.Grant, c *storedCo
 	return err
 }
 
-func (p *provisional) isListed(ctx context.Context, c *storedCopy) (listed bool, err error) {
+func (p *provisional) isListed(ctx context.Context, g *chunk.Grant, c *storedCopy) (listed bool, err error) {
 	if p.listed.get(c.ID) {
 		return true, nil
 	}
-	if listed, err = p.askLeader(ctx, c.Owner.Group, c.ID); listed {
+	if listed, err = p.askLeader(ctx, cmp.Or(g.Owner.Group, c.Owner.Group), c.Owner.Drive, c.ID); listed {
 		p.listed.add(c.ID, true)
 	}
 	return listed, err

@@ -78,7 +78,10 @@ func (s *Server) pullOne(ctx context.Context, g *chunk.Grant, peer *chunkclient.
 // its checks. Other data goes. A provisional copy does not count, since the peer's may be as false.
 func (s *Server) present(ctx context.Context, g *chunk.Grant, peer *chunkclient.Client, id chunk.BlockID) (bool, error) {
 	info, err := find(ctx, s.store, g, id)
-	if info == nil || err != nil || info.provisional || ofAnotherGroup(g, info) {
+	if info == nil || err != nil || info.provisional {
+		return false, err
+	}
+	if protected, err := s.adoptions.isProtected(ctx, g, info, map[uint64]bool{}); protected || err != nil {
 		return false, err
 	}
 	key := chunk.NewDigestKey()

@@ -40,9 +40,12 @@ type Config struct {
 	Locate  Locator        // nil: cold blocks are not served
 	Objects ObjectStore    // default: S3, as the environment describes it
 
-	// Listed asks a group's leader whether it lists this server's copy of a block. Without it,
+	// Listed asks the group that has a drive whether it lists this server's copy of a block. Without it,
 	// chunk.Provisional is ignored.
-	Listed func(ctx context.Context, group uint32, id chunk.BlockID) (bool, error)
+	Listed func(ctx context.Context, group uint32, drive uint64, id chunk.BlockID) (bool, error)
+	// Residence asks a group's leader which groups had a drive before, and whether another has it now.
+	// Without it, drives cannot move.
+	Residence func(ctx context.Context, group uint32, drive uint64) (earlier []uint32, away bool, err error)
 
 	Dir     string       // keeps the server's formation; "": it is kept in memory
 	Version string       // of the program
@@ -65,6 +68,7 @@ type Server struct {
 	uploads *uploads
 
 	provisional provisional
+	adoptions   adoptions
 	logLocks    logLocks
 	layouts     layouts
 	suspects    suspects
@@ -106,7 +110,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	}
 	s := &Server{store: store, cfg: cfg, witness: witness, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
 		peers: map[string]*chunkclient.Client{}, conns: connSet{open: map[*dataconn.Conn]bool{}}}
-	s.uploads, s.provisional.s = newUploads(s), s
+	s.uploads, s.provisional.s, s.adoptions.cfg = newUploads(s), s, &s.cfg
 	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.talks.Go(s.savePositions)
@@ -119,8 +123,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 	rpc.RegisterUnary(r, rpc.ErrorCodec{ToWire: rpcerr.ToStatus}, chunkrpc.Service, map[string]rpc.UnaryHandler{
 		chunkrpc.Has: method(s.has), chunkrpc.Delete: method(s.delete), chunkrpc.List: method(s.list), chunkrpc.Traffic: method(s.traffic),
 		chunkrpc.SetRoster: method(s.setRoster), chunkrpc.Digests: method(copies{s}.digests),
-		chunkrpc.Uploads: method(s.uploads.exchange),
-		chunkrpc.Status:  method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
+		chunkrpc.Uploads: method(s.uploads.exchange), chunkrpc.Adopts: method(s.adoptions.supported),
+		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard), chunkrpc.Decrypts: method(s.decrypts),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects),

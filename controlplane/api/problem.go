@@ -34,7 +34,7 @@ var statuses = map[errs.Kind]int{
 	errs.NotExist: http.StatusNotFound,
 	errs.Exist:    http.StatusConflict, errs.Busy: http.StatusConflict, errs.NotEmpty: http.StatusConflict,
 	errs.Again: http.StatusConflict, errs.Stale: http.StatusConflict,
-	errs.Unavailable: http.StatusServiceUnavailable, errs.NotLeader: http.StatusServiceUnavailable,
+	errs.Unavailable: http.StatusServiceUnavailable, errs.NotLeader: http.StatusServiceUnavailable, errs.Moved: http.StatusServiceUnavailable,
 	errs.Locked: http.StatusServiceUnavailable, errs.Canceled: http.StatusServiceUnavailable,
 	errs.Timeout: http.StatusGatewayTimeout,
 	errs.NoSpace: http.StatusInsufficientStorage,

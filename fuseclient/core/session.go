@@ -1,6 +1,7 @@
 package core
 
 import (
+	"cmp"
 	"fmt"
 
 	"agentdrive/chunkserver/chunk"
@@ -192,6 +193,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 		return // nothing else is sent before Evicted arrives
 	}
 	ses.phase, ses.id, ses.epoch, ses.root = phaseReady, w.Session, w.Epoch, w.Root.Ino
+	ses.c.cfg.Group = cmp.Or(w.Grant.Owner.Group, ses.c.cfg.Group) // the drive may have moved
 	ses.ttl = Time(w.TTLMillis) * 1e6
 	ses.validUntil, ses.expiryWarned = ses.helloAt+ses.ttl, false
 	ses.setWallClock(w.Now)

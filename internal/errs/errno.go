@@ -16,7 +16,7 @@ var errnos = map[Kind]syscall.Errno{
 	IO: syscall.EIO, Corrupt: syscall.EIO, Unavailable: syscall.EIO,
 	NotLeader: syscall.EIO, Timeout: syscall.ETIMEDOUT, Expired: syscall.EIO,
 	Refused: syscall.EACCES, Mismatch: syscall.EIO, Locked: syscall.EBUSY,
-	Version: syscall.EIO, Canceled: syscall.EINTR, Usage: syscall.EINVAL,
+	Version: syscall.EIO, Canceled: syscall.EINTR, Usage: syscall.EINVAL, Moved: syscall.EIO,
 }
 
 // Errno maps err to the errno an application sees; nil is 0. A bare

@@ -59,6 +59,7 @@ const (
 	Version     Kind = 72 // written by a newer version than this program knows
 	Canceled    Kind = 73
 	Usage       Kind = 74 // wrong command line
+	Moved       Kind = 75 // another Raft group has the drive; the Hint names it
 )
 
 var kindNames = map[Kind]string{
@@ -74,7 +75,7 @@ var kindNames = map[Kind]string{
 	Corrupt: "corrupt", Unavailable: "unavailable", NotLeader: "not_leader",
 	Timeout: "timeout", Expired: "expired", Refused: "refused",
 	Mismatch: "mismatch", Locked: "locked", Version: "version",
-	Canceled: "canceled", Usage: "usage",
+	Canceled: "canceled", Usage: "usage", Moved: "moved",
 }
 
 // String gives the stable, lower-case name used in JSON output and logs.

@@ -45,6 +45,8 @@ type StreamOpened struct {
 	KeepsProofs   bool // see meta.HeaderKeepsProofs
 	AccessLeases  bool // see meta.HeaderAccessLeases
 	Keyless       bool // the client has not proved the cluster key, so its session is untrusted
+
+	Drive meta.DriveID // from meta.HeaderDrive, or 0
 }
 
 // StreamFrame delivers a frame from a client.
@@ -226,6 +228,7 @@ type ReadSession struct {
 	Session meta.SessionID
 	Epoch   uint64
 	Nonce   [16]byte
+	Drive   meta.DriveID // of the stream, or 0. If it has moved, so has the session
 }
 
 // Prove asks the applied state whether the inodes that a session claims are in its

@@ -32,6 +32,8 @@ type sessionLifecycle struct {
 	replyAcks   *replyAcks
 	locks       *lockServer
 	mutations   *mutator
+
+	leaving map[meta.DriveID]bool // their sessions are about to be parked: see handover
 }
 
 // greet accepts one Open or Resume on each stream.
@@ -124,7 +126,16 @@ func (l *sessionLifecycle) openRefused(p *proposal, open *meta.Open, err *errs.E
 	}
 	l.sessions.forgetDriveIfUnused(open.Capability.Drive)
 	if !p.opener.closed {
-		l.streams.evict(p.opener, err)
+		l.refuse(p.opener, err)
+	}
+}
+
+// refuse answers an Open or Resume. While a drive is between two groups, its client tries again.
+func (l *sessionLifecycle) refuse(st *stream, err error) {
+	if errs.Is(err, errs.Unavailable) {
+		l.streams.redirect(st)
+	} else {
+		l.streams.evict(st, err)
 	}
 }
 
@@ -176,7 +187,7 @@ func (l *sessionLifecycle) onSessionRead(ev SessionRead) deferredFrames {
 		return deferredFrames{}
 	}
 	if ev.Err != nil {
-		l.streams.evict(st, ev.Err)
+		l.refuse(st, ev.Err)
 		return deferredFrames{}
 	}
 	id := ev.Result.Session
@@ -220,6 +231,10 @@ func (se *session) prepareReclaim(ev SessionRead) {
 
 // welcome attaches a stream to a session, and returns the frames that arrived early.
 func (l *sessionLifecycle) welcome(st *stream, se *session, res *meta.SessionResult, resumed bool) deferredFrames {
+	if l.leaving[se.Drive] {
+		l.streams.redirect(st)
+		return deferredFrames{}
+	}
 	if old := se.stream; old != nil && old != st {
 		l.streams.close(old)
 	}

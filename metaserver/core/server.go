@@ -44,6 +44,7 @@ type components struct {
 	relocations *relocator
 	reclaims    *reclaimer
 	lifecycle   *sessionLifecycle
+	handover    *handover
 }
 
 // newComponents returns components without any state, except for the open streams.
@@ -83,6 +84,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 		streams: c.streams, orphans: c.orphans, collector: c.collector, replyAcks: c.replyAcks,
 		locks: c.locks, mutations: c.mutations,
 	}
+	c.handover = &handover{e, c.proposals, c.sessions, c.streams, c.orphans, c.collector, c.lifecycle, map[Token]func(bool){}}
 	return c
 }
 
@@ -204,6 +206,14 @@ func (s *Server) dispatch(ev Event) {
 		s.orphans.onFound(ev.Orphans)
 	case Submit:
 		s.onSubmit(ev)
+	case GiveUp:
+		if s.leadsIn(s.term, ev.Token) {
+			s.handover.giveUp(ev)
+		}
+	case TakeOver:
+		if s.leadsIn(ev.Term, ev.Token) {
+			s.handover.takeOver(ev)
+		}
 	case ReplayLog:
 		s.replays.onReplay(ev)
 	case FindUsers:
@@ -246,9 +256,17 @@ func (s *Server) notLeader() error {
 		WithHint(s.streams.leader.Address)
 }
 
+// leadsIn answers a submission, unless this server leads in the term.
+func (s *Server) leadsIn(term uint64, token Token) bool {
+	if !s.leading || term != s.term {
+		s.emit(Submitted{token, meta.Failed(s.notLeader())})
+		return false
+	}
+	return true
+}
+
 func (s *Server) onSubmit(ev Submit) {
-	if !s.leading {
-		s.emit(Submitted{ev.Token, meta.Failed(s.notLeader())})
+	if !s.leadsIn(s.term, ev.Token) {
 		return
 	}
 	if op, ok := ev.Op.(*state.Relocate); ok {
@@ -433,6 +451,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 	}
 	if p.submit != 0 {
 		s.barriers.proposalEnded(p.item.Internal)
+		s.handover.proposalEnded(p.submit, o.Err == nil)
 		s.emit(Submitted{p.submit, o})
 	}
 }
@@ -446,6 +465,7 @@ func (s *Server) proposalFailed(p *proposal, err error) {
 	case p.submit != 0:
 		s.emit(Submitted{p.submit, meta.Failed(err)})
 		s.barriers.proposalFailed(p.item.Internal)
+		s.handover.proposalEnded(p.submit, false)
 	case p.opener != nil:
 		if !p.opener.closed {
 			s.streams.redirect(p.opener)

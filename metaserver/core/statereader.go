@@ -38,7 +38,7 @@ func (r *stateReader) onReadDone(ev ReadDone) {
 func (r *stateReader) readSession(st *stream, f *meta.Resume) {
 	token := r.tokens.beginRead()
 	r.resumes[token] = st
-	r.emit(ReadSession{token, f.Session, f.Epoch, f.Nonce})
+	r.emit(ReadSession{token, f.Session, f.Epoch, f.Nonce, st.drive})
 }
 
 // finishSessionRead returns the stream of a readSession, or nil if it is from an earlier term.

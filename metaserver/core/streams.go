@@ -21,13 +21,14 @@ const (
 // stream is one connection of a client. A session outlives its streams.
 type stream struct {
 	id            StreamID
-	refreshesMaps bool     // see meta.HeaderRefreshesMaps
-	reportsUse    bool     // see meta.HeaderReportsUse
-	keepsProofs   bool     // see meta.HeaderKeepsProofs
-	accessLeases  bool     // see meta.HeaderAccessLeases
-	keyless       bool     // see StreamOpened
-	greeted       bool     // an Open or Resume has been received
-	session       *session // set from Welcome until the stream is closed
+	drive         meta.DriveID // see meta.HeaderDrive
+	refreshesMaps bool         // see meta.HeaderRefreshesMaps
+	reportsUse    bool         // see meta.HeaderReportsUse
+	keepsProofs   bool         // see meta.HeaderKeepsProofs
+	accessLeases  bool         // see meta.HeaderAccessLeases
+	keyless       bool         // see StreamOpened
+	greeted       bool         // an Open or Resume has been received
+	session       *session     // set from Welcome until the stream is closed
 	closed        bool
 	replays       bool // it has no client: see logReplayer
 	unanswered    int  // reads and renewals
@@ -80,7 +81,7 @@ type streamTable struct {
 func (t *streamTable) add(ev StreamOpened) {
 	t.byID[ev.Stream] = &stream{
 		id: ev.Stream, refreshesMaps: ev.RefreshesMaps, reportsUse: ev.ReportsUse, keepsProofs: ev.KeepsProofs, keyless: ev.Keyless,
-		accessLeases: ev.AccessLeases, answered: map[meta.OpID]bool{},
+		accessLeases: ev.AccessLeases, drive: ev.Drive, answered: map[meta.OpID]bool{},
 	}
 }
 

@@ -16,6 +16,7 @@ import (
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
 
@@ -242,7 +243,9 @@ func (g *groupChecker) findLeaks(ctx context.Context) error {
 			more = len(page) == chunk.MaxPerCall
 			for _, b := range page {
 				after = b.ID
-				if b.Owner.Group != g.id {
+				if own, err := state.AnswersFor(g.view, g.id, b.Owner); err != nil {
+					return err
+				} else if !own {
 					continue
 				}
 				g.stored.Add(b.Len)

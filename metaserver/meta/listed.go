@@ -6,6 +6,7 @@ const CallListed = "Listed"
 // ListedCall asks whether a copy or shard is one of a published block that the leader counts on.
 type ListedCall struct {
 	Group uint32
+	Drive DriveID // that stored it; errs.Moved names the group to ask instead
 	Copy  BlockCopy
 }
 

@@ -333,5 +333,6 @@ const CallCheckTokenName = "CheckTokenName"
 // TokenNameCall has a token, and the name of the drive that its user wants.
 type TokenNameCall struct {
 	Token, Name string
-	Exact       bool `json:",omitempty"` // also refuse the names of unrelated drives
+	Exact       bool   `json:",omitempty"` // also refuse the names of unrelated drives
+	Group       uint32 `json:",omitempty"` // instead of the token's, if the drive has moved
 }

@@ -10,6 +10,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -257,9 +258,10 @@ func (c *Client) alive(ctx context.Context, addr string) error {
 
 // Leader makes a call of the leader of a group. It follows hints, and asks
 // again while nobody leads or answers, until ctx ends; then the last error is
-// returned with kind errs.Unavailable.
+// returned with kind errs.Unavailable. A call about a drive that has moved goes on to its
+// new group, which is stored in the call's field Group.
 func (c *Client) Leader(ctx context.Context, group uint32, method string, call, reply any) error {
-	for {
+	for followed := false; ; {
 		addr := c.presumed(group)
 		err := c.alive(ctx, addr)
 		if err == nil {
@@ -271,6 +273,12 @@ func (c *Client) Leader(ctx context.Context, group uint32, method string, call, 
 			return nil
 		case errs.Is(err, errs.NotLeader):
 			c.learn(group, addr, errs.HintOf(err))
+		case group != 0 && meta.MovedTo(err) != 0 && setGroup(call, meta.MovedTo(err)):
+			group = meta.MovedTo(err)
+			if !followed { // two groups name each other during a handover
+				followed = true
+				continue
+			}
 		case errs.Is(err, errs.Unavailable):
 			if err := c.network.check(c.Servers()); err != nil {
 				return err
@@ -287,6 +295,19 @@ func (c *Client) Leader(ctx context.Context, group uint32, method string, call, 
 				WithHint("see what is wrong with: agentdrive status")
 		}
 	}
+}
+
+// setGroup changes the field Group of a call, and reports whether it has one.
+func setGroup(call any, group uint32) bool {
+	v := reflect.Indirect(reflect.ValueOf(call))
+	if v.Kind() != reflect.Struct {
+		return false
+	}
+	field := v.FieldByName("Group")
+	if field.CanSet() {
+		field.SetUint(uint64(group))
+	}
+	return field.CanSet()
 }
 
 // patience is how long one server may take before another is asked as well: a

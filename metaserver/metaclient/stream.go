@@ -22,7 +22,7 @@ type Stream struct {
 	client *Client
 	group  uint32
 	addr   string
-	moved  bool // NotLeader came; the receiver's own
+	moved  bool // NotLeader or errs.Moved came; the receiver's own
 
 	history *History // or nil
 	id      [16]byte // in history
@@ -62,7 +62,7 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 	if h != nil && ctx.Err() == nil {
 		var claim []byte
 		id, claim = h.Begin()
-		ctx = metadata.AppendToOutgoingContext(ctx, history.Header, string(claim), meta.HeaderPosition, h.Seen())
+		ctx = metadata.AppendToOutgoingContext(ctx, history.Header, string(claim), meta.HeaderPosition, h.Seen(group))
 	}
 	ctx, cancel := context.WithCancel(c.withFormation(ctx))
 	fs, err := rpc.OpenFrames(metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1"), cc, codecFor(addr))
@@ -114,7 +114,7 @@ func (s *Stream) Recv() ([]meta.Frame, error) {
 	}
 	if len(frames) > 0 && s.history != nil {
 		if p, ok := frames[0].(*meta.Position); ok {
-			s.history.Saw(*p)
+			s.history.Saw(s.group, *p)
 			frames = frames[1:]
 		}
 	}
@@ -123,6 +123,8 @@ func (s *Stream) Recv() ([]meta.Frame, error) {
 		case *meta.NotLeader:
 			s.moved = true
 			s.client.learn(s.group, s.addr, f.Address)
+		case *meta.Evicted:
+			s.moved = s.moved || f.Err != nil && f.Err.Kind == errs.Moved
 		case *meta.Welcome:
 			s.client.remember(s.group, s.addr)
 			s.welcomed()

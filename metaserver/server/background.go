@@ -81,6 +81,7 @@ func (s *Server) startTasks(h *host) error {
 		pruner := &pruner{group: h, background: s.background}
 		s.background.Go(func() { h.loops.Run(h.tasks) })
 		s.whileLeading(h, "finishing merges", h.merger.finishAbandoned)
+		s.whileLeading(h, "finishing moves", func() error { return s.moves.finishAbandoned(h) })
 		s.whileLeading(h, "scheduling snapshots", scheduler.pass)
 		expirer := &historyExpirer{h: h, nearlyFull: func() bool { return m.nearlyFull.Load() || s.dir.reserve.NearlyLow() }}
 		s.whileLeading(h, "expiring history", expirer.pass)

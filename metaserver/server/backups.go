@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -137,6 +138,10 @@ func (s *backupService) openSnapshot(ctx context.Context, q *snapshot.OpenCall) 
 	v, err := s.viewToExport(ctx, replica, q)
 	if err != nil {
 		return nil, err
+	}
+	if move, err := state.ReadMove(v); err != nil || move.Phase != state.NoMove && !q.Alone {
+		v.Release()
+		return nil, cmp.Or[error](err, errs.E("", errs.Again, "a drive is moving to another group", nil).WithHint("try again when that has ended"))
 	}
 	reply := &snapshot.OpenReply{Address: s.cfg.Addr, Index: v.Applied().Index}
 	if q.Group == 0 {

@@ -197,7 +197,7 @@ func (c *blockChecker) checkNew(ctx context.Context, owner chunk.Owner, blocks [
 			return err
 		}
 	}
-	return c.checkIDs(ctx, uint32(w.Map.Groups), blocks)
+	return c.checkIDs(ctx, uint32(w.Map.Groups), meta.DriveID(owner.Drive), blocks)
 }
 
 // checkPlacement checks that a new block lists each member of its placement group once, and no

@@ -25,19 +25,26 @@ type usesIDsReply struct{ Used bool }
 
 // checkIDs refuses the ids of other Raft groups, since a chunk server holds one block under each id.
 // Mounts up to release 5fe0fb56 choose ids that name no group, so for those it asks the other leaders.
+// So it does for ids of a group that the drive has left, which a mount chose before the move.
 // The blocks are pending by then: of two leaders that check one id, at least one sees the other.
-func (c *blockChecker) checkIDs(ctx context.Context, groups uint32, blocks []*meta.NewBlock) error {
+func (c *blockChecker) checkIDs(ctx context.Context, groups uint32, drive meta.DriveID, blocks []*meta.NewBlock) error {
 	if c.env.Group.ClusterVersion() < meta.ClusterV4 {
 		return nil
 	}
 	refused := func(group uint64) error {
 		return errs.E(opCheckBlocks, errs.Invalid, fmt.Sprintf("a block has an id of group %d", group), nil)
 	}
+	residence, err := readBy(c.env.Read, state.ResidenceOf, drive)
+	if err != nil {
+		return err
+	}
 	var unnamed []chunk.BlockID
 	for _, b := range blocks {
-		if group := b.ID.Group(); group > meta.MaxGroups {
+		switch group := b.ID.Group(); {
+		case group == uint64(c.env.ID):
+		case group > meta.MaxGroups || slices.Contains(residence.Earlier, uint32(group)):
 			unnamed = append(unnamed, b.ID)
-		} else if group != uint64(c.env.ID) {
+		default:
 			return refused(group)
 		}
 	}
@@ -66,12 +73,16 @@ func (r *replicaSet) usesIDs(ctx context.Context, q *usesIDsCall) (*usesIDsReply
 	if err != nil {
 		return nil, err
 	}
-	reply := &usesIDsReply{Used: h.env.Publications.AnyPending(q.IDs)}
+	reply, pending := new(usesIDsReply), h.env.Publications.Pending(q.IDs)
 	// An entry without effect: the Writes that were proposed before it are applied afterwards.
 	if _, err := h.submit(ctx, &state.ForgetFreed{}); err != nil {
 		return nil, err
 	}
 	return reply, h.view(func(v kv.View) (err error) {
+		reply.Used = slices.ContainsFunc(pending, func(id meta.SessionID) bool {
+			_, err := state.FindSession(v, id)
+			return !errs.Is(err, errs.Expired) // one that has moved on publishes nothing here
+		})
 		for i := 0; i < len(q.IDs) && !reply.Used && err == nil; i++ {
 			_, _, reply.Used, err = tree.BlockOfPiece(v, q.IDs[i])
 		}

@@ -55,7 +55,26 @@ func (s *driveService) findSnapshotDrive(ctx context.Context, drive, snapshot st
 	if err != nil {
 		return nil, err
 	}
-	return d, s.router.callGroup(ctx, d.Group, meta.CallFindSnapshot, &meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: snapshot}, d)
+	id := d.ID
+	return d, s.atDrive(ctx, id, d.Group, func(group uint32) error {
+		return s.router.callGroup(ctx, group, meta.CallFindSnapshot, &meta.SnapshotCall{Group: group, Drive: id, Name: snapshot}, d)
+	})
+}
+
+// atDrive makes a call in the group under which a drive is listed. If it has moved, or is a new
+// fork whose parent has, the list is corrected and the call repeated.
+func (s *driveService) atDrive(ctx context.Context, id meta.DriveID, group uint32, call func(group uint32) error) error {
+	for {
+		err := call(group)
+		to := meta.MovedTo(err)
+		if to == 0 {
+			return err
+		}
+		if _, err := s.replicas.root.submit(ctx, &state.ListMoved{From: group, To: to, Drives: []meta.DriveID{id}}); err != nil {
+			return err
+		}
+		group = to
+	}
 }
 
 // create records the name in group 0 and makes the root in the drive's group. A
@@ -125,12 +144,18 @@ func (s *driveService) delete(ctx context.Context, q *meta.DriveCall) (*meta.Emp
 }
 
 func (s *driveService) finishDelete(ctx context.Context, d state.Drive, force bool) error {
-	call := &meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name, Force: force}
-	if err := s.router.callGroup(ctx, d.Group, meta.CallDropDrive, call, &meta.Empty{}); err != nil {
+	if err := s.callDrive(ctx, meta.CallDropDrive, meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name, Force: force}); err != nil {
 		return err
 	}
 	_, err := s.replicas.root.submit(ctx, &state.RemoveDrive{Name: d.Name})
 	return err
+}
+
+func (s *driveService) callDrive(ctx context.Context, method string, call meta.GroupDriveCall) error {
+	return s.atDrive(ctx, call.Drive, call.Group, func(group uint32) error {
+		call.Group = group
+		return s.router.callGroup(ctx, group, method, &call, &meta.Empty{})
+	})
 }
 
 func (s *driveService) dropDrive(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {

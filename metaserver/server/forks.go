@@ -45,8 +45,11 @@ func (s *driveService) fork(ctx context.Context, q *meta.ForkCall) (*meta.DriveI
 	if err != nil {
 		return nil, err
 	}
-	info := driveInfo(d)
-	return &info, s.initDriveIn(ctx, info)
+	err = s.initDriveIn(ctx, driveInfo(d))
+	if now, _, findErr := s.driveRecord(q.Name); findErr == nil && now.ID == d.ID {
+		d = now // its parent may have moved first
+	}
+	return new(driveInfo(d)), err
 }
 
 // driveRecord reads a drive and its origin from this server's replica of group 0.
@@ -69,19 +72,22 @@ func (s *driveService) initDriveIn(ctx context.Context, d meta.DriveInfo) error 
 	} else if err != nil {
 		return err
 	}
-	call := &meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name}
+	call := meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name}
 	if origin.From.Drive == 0 {
-		return s.router.callGroup(ctx, d.Group, meta.CallInitDrive, call, &meta.Empty{})
+		return s.callDrive(ctx, meta.CallInitDrive, call)
 	}
 	fork := &initForkCall{Drive: d, From: origin.From}
 	if fork.MustExist, err = readBy(s.replicas.root.view, state.PredatesRecovery, d.ID); err != nil {
 		return err
 	}
-	err = s.router.callGroup(ctx, d.Group, callInitFork, fork, &meta.Empty{})
+	err = s.atDrive(ctx, d.ID, d.Group, func(group uint32) error {
+		fork.Drive.Group, call.Group = group, group
+		return s.router.callGroup(ctx, group, callInitFork, fork, &meta.Empty{})
+	})
 	now, _, findErr := s.driveRecord(d.Name)
 	if errs.Is(findErr, errs.NotExist) || findErr == nil && now.ID != d.ID {
 		// A deletion overtook the call. Without a name, the fork would hold its parent's data forever.
-		return errors.Join(err, s.router.callGroup(ctx, d.Group, meta.CallDropDrive, call, &meta.Empty{}))
+		return errors.Join(err, s.callDrive(ctx, meta.CallDropDrive, call))
 	}
 	switch errs.KindOf(err) {
 	case errs.NotExist, errs.TooBig, errs.Unsupported, errs.NoSpace: // it was not made

@@ -33,10 +33,14 @@ type guard struct {
 // every few seconds; the rest is a margin for clock skew. A chunk.Roster ends it sooner.
 const grantTTL = 60 * time.Second
 
+const rosterSkew = 2 * time.Second
+
 // sign makes a session's grant valid. now is Unix nanoseconds.
 func (g *guard) sign(grant *chunk.Grant, now int64, trusted bool) {
 	grant.Cluster, grant.Owner.Group = g.clusterID, g.id
-	grant.Expires = now/1e9 + int64(grantTTL/time.Second)
+	handover, _ := readBy(g.group.view, state.ReadHandover, now) // without it, reads wait for the next roster
+	// A roster from before a session has moved here lacks it, and voids the grants up to its own time.
+	grant.Expires = max(now, handover.Resumed+int64(rosterSkew))/1e9 + int64(grantTTL/time.Second)
 	if grant.Root != 0 && g.group.blocksConfined() {
 		grant.Rights |= chunk.SlicesOnly
 	}
@@ -101,8 +105,12 @@ func (g *guard) checkToken(c *meta.Capability) (capability.Claims, error) {
 	if err != nil {
 		return k, err
 	}
+	here, err := g.knowsDriveOf(&k)
+	if err != nil {
+		return k, err
+	}
 	switch dir := path.Clean(c.Path); {
-	case k.Drive != c.Drive || k.Group != g.id:
+	case k.Drive != c.Drive || !here:
 		err = errs.E("session.open", errs.Refused, "the token is for another drive", nil)
 	case !path.IsAbs(dir) || !k.Covers(dir):
 		err = errs.E("session.open", errs.Refused, fmt.Sprintf("the token is for %s, not for %s", k.Path, c.Path), nil)
@@ -114,6 +122,18 @@ func (g *guard) checkToken(c *meta.Capability) (capability.Claims, error) {
 		return k, nil
 	}
 	return k, err.(*errs.Error).WithHint("ask for a token that allows what you want to mount")
+}
+
+// knowsDriveOf reports whether a token is for this group, or for a drive that has moved to it or through it.
+func (g *guard) knowsDriveOf(k *capability.Claims) (bool, error) {
+	if k.Group == g.id {
+		return true, nil
+	}
+	r, err := readBy(g.group.view, state.ResidenceOf, k.Drive)
+	if err == nil && r.Drive == 0 && !g.group.isLeading() { // this replica may be behind
+		err = errs.E("session.open", errs.Unavailable, "this server does not lead the group", nil)
+	}
+	return r.Drive != 0, err
 }
 
 func factsOf(k *capability.Claims) meta.TokenFacts {

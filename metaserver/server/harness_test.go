@@ -144,13 +144,20 @@ func (w *world) serveChunk(id chunk.ServerID, port string) (addr string) {
 			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id, Decrypts: true}, &reply)
 			return reply.Cold, err
 		},
-		Listed: func(ctx context.Context, group uint32, block chunk.BlockID) (bool, error) {
-			if group != 1 { // tests only pretend that it exists
+		Listed: func(ctx context.Context, group uint32, drive uint64, block chunk.BlockID) (bool, error) {
+			if group > w.groups { // tests only pretend that it exists
 				return false, nil
 			}
 			var reply meta.ListedReply
-			err := w.mc.Leader(ctx, group, meta.CallListed, &meta.ListedCall{Group: group, Copy: meta.BlockCopy{ID: block, Server: id}}, &reply)
+			err := w.mc.Leader(ctx, group, meta.CallListed, &meta.ListedCall{Group: group, Drive: meta.DriveID(drive), Copy: meta.BlockCopy{ID: block, Server: id}}, &reply)
 			return reply.Listed, err
+		},
+		Residence: func(ctx context.Context, group uint32, drive uint64) (_ []uint32, _ bool, err error) {
+			var reply meta.ResidenceReply
+			if group <= w.groups {
+				err = w.mc.Leader(ctx, group, meta.CallResidence, &meta.GroupDriveCall{Group: group, Drive: meta.DriveID(drive)}, &reply)
+			}
+			return reply.Earlier, reply.Away, err
 		},
 	})
 }

@@ -33,6 +33,7 @@ type host struct {
 	reader  *coreReader
 	feed    feed
 	merger  merger
+	moves   moveLocks
 	usage   usageMeter
 
 	env       maintenance.Env    // see newEnv
@@ -88,7 +89,8 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	h.streams.positions = positions{group: h, applied: g.Applied, termAt: g.TermAt}
 	h.gate = newGate(h.replica, h.streams, h.mail, cfg.TTL)
 	h.gate.registerMetrics(cfg.Metrics)
-	h.reader = &coreReader{replica: h.replica, guard: h.guard, orphans: orphanFinder{group: h, oldest: map[meta.DriveID]uint64{}}}
+	h.reader = &coreReader{replica: h.replica, guard: h.guard, orphans: orphanFinder{group: h, oldest: map[meta.LayerID]uint64{}}}
+	h.moves.turn = make(chan struct{}, 1)
 	h.feed = feed{group: h}
 	h.merger = merger{group: h, ctx: ctx, clock: cfg.Clock}
 	h.usage = usageMeter{group: h, clock: cfg.Clock}
@@ -389,10 +391,15 @@ func (h *host) submit(ctx context.Context, op state.Internal) (meta.Result, erro
 
 // submitWith is submit with all fields but the token.
 func (h *host) submitWith(ctx context.Context, ev core.Submit) (meta.Result, error) {
-	answer, err := h.calls.ask(ctx, "group.submit", func(token core.Token) core.Event {
+	return h.submitEvent(ctx, func(token core.Token) core.Event {
 		ev.Token = token
 		return ev
 	})
+}
+
+// submitEvent is submit for any event that the core answers with core.Submitted.
+func (h *host) submitEvent(ctx context.Context, event func(core.Token) core.Event) (meta.Result, error) {
+	answer, err := h.calls.ask(ctx, "group.submit", event)
 	if err != nil {
 		return nil, err
 	}

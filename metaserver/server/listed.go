@@ -7,6 +7,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
 
@@ -21,6 +22,9 @@ func (r *replicaSet) listed(ctx context.Context, q *meta.ListedCall) (*meta.List
 	var known, movedAway bool
 	id := q.Copy.ID
 	err = h.view(func(v kv.View) (err error) {
+		if err := state.CheckResident(v, q.Drive); err != nil {
+			return err
+		}
 		if id, rec, known, err = tree.BlockOfPiece(v, q.Copy.ID); known && err == nil {
 			movedAway, err = tree.WasListed(v, q.Copy)
 		}

@@ -19,8 +19,9 @@ type orphanFinder struct {
 	group stateMachine
 
 	mu sync.Mutex // guards oldest; leaf
-	// oldest has the Raft index before which a drive has no unresolved orphan any more.
-	oldest map[meta.DriveID]uint64
+	// oldest has the Raft index before which a drive has no unresolved orphan any more. It goes by
+	// layer, because a drive that returns from another group brings the indexes of that one.
+	oldest map[meta.LayerID]uint64
 }
 
 func (f *orphanFinder) unresolved() (list []core.Orphan, err error) {
@@ -33,7 +34,7 @@ func (f *orphanFinder) unresolved() (list []core.Orphan, err error) {
 
 func (f *orphanFinder) unresolvedIn(v kv.View, next uint64, d *state.DriveState) (all []tree.Orphan, err error) {
 	f.mu.Lock()
-	oldest, begun := f.oldest[d.ID]
+	oldest, begun := f.oldest[d.Layer]
 	f.mu.Unlock()
 	if begun {
 		all, err = unresolvedSince(v, d.Space(), oldest)
@@ -48,7 +49,7 @@ func (f *orphanFinder) unresolvedIn(v kv.View, next uint64, d *state.DriveState)
 	}
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.oldest[d.ID] = max(f.oldest[d.ID], next)
+	f.oldest[d.Layer] = max(f.oldest[d.Layer], next)
 	return all, nil
 }
 
@@ -96,6 +97,10 @@ func listOrphans(v kv.View, list func(*state.DriveState) ([]tree.Orphan, error))
 	if err != nil {
 		return nil, err
 	}
+	return orphansIn(drives, list)
+}
+
+func orphansIn(drives []state.DriveState, list func(*state.DriveState) ([]tree.Orphan, error)) ([]core.Orphan, error) {
 	var out []core.Orphan
 	for i := range drives {
 		found, err := list(&drives[i])

@@ -10,7 +10,7 @@ import (
 
 func TestOrphansAreFoundUntilResolved(t *testing.T) {
 	g := newMemGroup(t)
-	finder := &orphanFinder{group: g, oldest: map[meta.DriveID]uint64{}}
+	finder := &orphanFinder{group: g, oldest: map[meta.LayerID]uint64{}}
 	var want []meta.Ino
 	check := func() {
 		t.Helper()

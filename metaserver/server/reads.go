@@ -64,6 +64,9 @@ func (r *coreReader) touched(ef core.ReadTouched) core.Event {
 func (r *coreReader) session(ef core.ReadSession) core.Event {
 	ev := core.SessionRead{Token: ef.Token}
 	ev.Err = r.view(func(v kv.View) (err error) {
+		if err := state.CheckResident(v, ef.Drive); err != nil {
+			return err
+		}
 		if _, ev.Result, err = state.ResumeInfo(v, ef.Session, ef.Epoch, ef.Nonce); err == nil {
 			ev.Replies, err = state.Replies(v, ef.Session)
 		}

@@ -131,6 +131,7 @@ type Server struct {
 	writeLogs    *writeLogService
 	snapshots    *snapshotService
 	drives       *driveService
+	moves        *moveService
 	status       *statusService
 
 	failed   chan struct{}
@@ -159,6 +160,7 @@ func newServer(cfg *Config) *Server {
 	s.writeLogs = &writeLogService{replicas: replicas, background: bg}
 	s.snapshots = &snapshotService{replicas: replicas, writeLogs: s.writeLogs, diffs: pagedDiffs{clock: cfg.Clock}}
 	s.drives = &driveService{replicas: replicas, router: router, upgrader: s.upgrader, balancer: s.balancer, snapshots: s.snapshots, writeLogs: s.writeLogs}
+	s.moves = &moveService{replicas: replicas, router: router, writeLogs: s.writeLogs}
 	s.status = &statusService{cfg: cfg, dir: dir, replicas: replicas, balancer: s.balancer, refusals: &s.chunkMembers.refusals}
 	return s
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,6 +53,9 @@ func (s *sessionService) revoke(ctx context.Context, q *meta.RevokeCall) (*meta.
 	for _, id := range list {
 		_, ended := s.end(ctx, &meta.EndSessionCall{Group: q.Group, Session: id})
 		err = errors.Join(err, ended)
+	}
+	if h := s.replicas.get(q.Group); h != nil && err == nil { // the sessions may have left with their drive
+		err = h.view(func(v kv.View) error { return state.CheckResident(v, q.Drive) })
 	}
 	if err != nil {
 		return nil, err
@@ -132,7 +136,7 @@ func (s *sessionService) checkTokenName(ctx context.Context, q *meta.TokenNameCa
 	if err != nil {
 		return nil, err
 	}
-	return &meta.Empty{}, s.replicas.leading(ctx, claims.Group, func(h *host, v kv.View) error {
+	return &meta.Empty{}, s.replicas.leading(ctx, cmp.Or(q.Group, claims.Group), func(h *host, v kv.View) error {
 		if _, err := h.guard.checkToken(&meta.Capability{Drive: claims.Drive, Path: claims.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)}); err != nil {
 			return err
 		}

@@ -172,6 +172,7 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 	s.mail.put(core.StreamOpened{
 		Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: hasHeader(meta.HeaderReportsUse),
 		AccessLeases: hasHeader(meta.HeaderAccessLeases), KeepsProofs: hasHeader(meta.HeaderKeepsProofs), Keyless: !rpc.HoldsKey(fs.Context()),
+		Drive: clientDrive(fs.Context()),
 	})
 	defer func() {
 		st.out.close()
@@ -191,6 +192,14 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 		return *err
 	}
 	return nil // the core closed the stream
+}
+
+// clientDrive reads meta.HeaderDrive, or returns 0.
+func clientDrive(ctx context.Context) (drive meta.DriveID) {
+	for _, value := range metadata.ValueFromIncomingContext(ctx, meta.HeaderDrive) {
+		_, _ = fmt.Sscan(value, &drive) // it stays 0
+	}
+	return drive
 }
 
 // receive feeds the core with a client's frames.

@@ -93,7 +93,9 @@ func (s *survey) call(ctx context.Context, patience time.Duration, server chunk.
 
 // has reports whether a copy was found, and is the session's.
 func (s *survey) has(x meta.BlockCopy, length uint32) bool {
-	return s.found[x].Info == chunk.Info{ID: x.ID, Owner: s.owner, Len: length}
+	found := s.found[x].Info
+	found.Owner.Group = s.owner.Group // it may have been stored before the drive moved
+	return found == chunk.Info{ID: x.ID, Owner: s.owner, Len: length}
 }
 
 // holders returns the listed servers on which a block was found.

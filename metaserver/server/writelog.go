@@ -66,7 +66,7 @@ func (s *writeLogService) update(ctx context.Context, q *meta.WriteLogCall) (*me
 	if s.background.clock.Mono() < s.closedUntil.Load() {
 		reply.Close = "a backup or a check is starting"
 	} else if _, closing := s.closing.Load(log.Drive); closing {
-		reply.Close = "a snapshot is being taken"
+		reply.Close = "a snapshot or a move is starting"
 	} else if q.Opens() && !repeated {
 		if log.Members, err = w.StartLog(ctx, log); err != nil {
 			reply.Close = err.Error()

@@ -93,6 +93,9 @@ func checkRetired(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
 }
 
 func (x *RetireBearers) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	if err := CheckResident(tx, x.Drive); err != nil {
+		return nil, err
+	}
 	var old bearerCutoffs
 	if _, err := load(tx, keyBearerCutoffs(x.Drive), &old); err != nil {
 		return nil, err

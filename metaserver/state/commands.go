@@ -124,6 +124,13 @@ var commands = map[uint8]command{
 	241: {new(SetHistory), meta.ClusterV4, duringRestore, untilProposed},
 	242: {new(ExpireHistory), meta.ClusterV4, duringRestore, noBarrier},
 	245: {new(RetireBearers), meta.ClusterV3, duringRestore, noBarrier},
+	246: {new(BeginMove), meta.ClusterV4, duringRestore, noBarrier},
+	247: {new(ReceiveMove), meta.ClusterV4, onFullDisk | duringRestore, noBarrier},
+	248: {new(FreezeMove), meta.ClusterV4, never, noBarrier},
+	249: {new(AdvanceMove), meta.ClusterV4, never, noBarrier},
+	250: {new(PurgeMove), meta.ClusterV4, never, noBarrier},
+	251: {new(ListMoved), meta.ClusterV4, never, noBarrier},
+	252: {new(NoteDepartures), meta.ClusterV4, never, noBarrier},
 }
 
 var commandKinds = func() map[reflect.Type]uint8 {

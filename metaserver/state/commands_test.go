@@ -32,7 +32,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 		ReserveCredit RetireBearers RevokeSerials SetDirQuota SetFormation SetLayout SetLimits SetLostObjects
 		SetPacking SetRollback SetSchedule SkipDriveIDs StagePatch StartRun WriteLog
 	`),
-	meta.ClusterV4: {"CarryTokens", "ExpireHistory", "RevokeAll", "SetHistory"},
+	meta.ClusterV4: {"AdvanceMove", "BeginMove", "CarryTokens", "ExpireHistory", "FreezeMove", "ListMoved", "NoteDepartures", "PurgeMove", "ReceiveMove", "RevokeAll", "SetHistory"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }
@@ -83,14 +83,14 @@ func TestEveryCommandHasItsVersion(t *testing.T) {
 }
 
 func TestCommandsThatAddData(t *testing.T) {
-	wantCommands(t, []string{"CreateDrive", "CreateFork", "CreateSnapshot", "StagePatch"}, func(op Internal) bool { return Describe(op).AddsData })
+	wantCommands(t, []string{"CreateDrive", "CreateFork", "CreateSnapshot", "ReceiveMove", "StagePatch"}, func(op Internal) bool { return Describe(op).AddsData })
 }
 
 func TestCommandsRefusedDuringARestore(t *testing.T) {
 	want := strings.Fields(`
 		AdvanceMerge BeginMerge CarryTokens CompleteDirQuota CreateDrive CreateFork CreateSnapshot DeleteSnapshot
 		DropStubs ExpireHistory FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
-		RevokeSerials SetDirQuota SetHistory SetLimits SetPacking SetSchedule StagePatch
+		RevokeSerials SetDirQuota SetHistory SetLimits SetPacking SetSchedule StagePatch BeginMove ReceiveMove
 	`)
 	wantCommands(t, want, func(op Internal) bool {
 		w := newWorld(t, 1)

@@ -1,6 +1,8 @@
 package state
 
 import (
+	"cmp"
+
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
@@ -42,9 +44,20 @@ func confinedWriter(v kv.View, s *Session, op meta.Op) (meta.SessionID, error) {
 	if s.Subtree() == 0 || op.Kind() != meta.KindWrite {
 		return 0, nil
 	}
-	index, err := loadCounter(v, keyConfined())
-	if err != nil || index == 0 || uint64(s.ID)>>sessionPosBits <= index {
+	confined, confinedErr := BlocksConfined(v)
+	exempt, err := predatesConfinement(v, s)
+	if err := cmp.Or(confinedErr, err); err != nil || !confined || exempt {
 		return 0, err
 	}
 	return s.ID, nil
+}
+
+// predatesConfinement goes by the session's id, unless its drive has moved, which no such session does.
+func predatesConfinement(v kv.View, s *Session) (bool, error) {
+	index, err := loadCounter(v, keyConfined())
+	if err != nil || uint64(s.ID)>>sessionPosBits > index {
+		return false, err
+	}
+	r, err := ResidenceOf(v, s.Drive)
+	return r.Move == 0, err
 }

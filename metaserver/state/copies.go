@@ -65,12 +65,23 @@ func (x *MoveBlocks) Wire(c *wire.Coder) {
 }
 
 func (x *MoveBlocks) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	isForeign, err := blockFilter(tx)
+	if err != nil {
+		return nil, err
+	}
+	var skipped error
 	for _, move := range x.Moves {
-		if err := tree.MoveBlock(tx, st, x.Epoch, move); err != nil {
+		foreign, err := isForeign(move.ID)
+		if foreign {
+			skipped = errMoving // the rebalancer must count again
+		} else if err == nil {
+			err = tree.MoveBlock(tx, st, x.Epoch, move)
+		}
+		if err != nil {
 			return nil, err
 		}
 	}
-	return nil, nil
+	return nil, skipped
 }
 
 // ForgetSurplus takes deleted copies off the surplus list.

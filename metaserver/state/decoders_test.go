@@ -93,5 +93,7 @@ func FuzzDecoders(f *testing.F) {
 		new(DropStubs),
 		new(AdvanceMerge),
 		new(UnpinOrphans),
+		new(DriveMove), new(BeginMove), new(ReceiveMove), new(FreezeMove), new(AdvanceMove), new(PurgeMove), new(ListMoved), new(Residence), new(Handover),
+		new(NoteDepartures),
 	)
 }

@@ -133,6 +133,13 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&ExpireHistory{Drive: 1, Before: 1 << 62})
 	w.apply(&Recovered{})
 	w.apply(&CarryTokens{})
+	w.apply(&BeginMove{ID: 1, Drive: 2, To: 2, Base: layerHeadroom})
+	w.apply(&FreezeMove{ID: 1, Members: []Member{{2, 1}, {2, 2}, {2, 3}}})
+	w.apply(&AdvanceMove{ID: 1, From: MoveFrozen, To: MoveLeft})
+	w.apply(&PurgeMove{ID: 1, Keys: [][]byte{parked(keyDrive(2))}})
+	w.apply(&ReceiveMove{ID: 2, From: 2})
+	w.apply(&ListMoved{From: 1, To: 2, Drives: []meta.DriveID{900}})
+	w.apply(&NoteDepartures{To: 2, Arrivals: []Residence{{Drive: 8, Move: 1}, {Drive: 9, Move: 1}}})
 	w.apply(&RevokeAll{})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {

@@ -408,7 +408,7 @@ func (h *history) deleteAll() {
 	h.must(h.view().Scan(nil, nil, func(key, val []byte) bool {
 		_, block, isBlock, err := tree.DecodeBlock(key, val)
 		h.must(err)
-		if block.State == tree.BlockLive || !isBlock && key[0] != spaceCounter && (Restorable(1, key) || key[0] == spacePatch || key[0] == spaceMergeReceipt) {
+		if block.State == tree.BlockLive || !isBlock && key[0] != spaceCounter && key[0] != spaceResidence && (Restorable(1, key) || key[0] == spacePatch || key[0] == spaceMergeReceipt) {
 			h.t.Errorf("%q is left", key)
 		}
 		return true

@@ -72,8 +72,8 @@ func (*RevokeAll) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error
 }
 
 // checkRevokedAll is for tokens that have a time of issue. NextSerial covers serial numbers.
-func checkRevokedAll(v kv.View, t *meta.TokenFacts) error {
-	until, err := loadCounter(v, keyRevokedAll())
+func checkRevokedAll(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
+	until, err := revokedAllUntil(v, d)
 	if err == nil && t.Issued > meta.MaxSerial && uint64(t.Issued) <= until {
 		return errRecovered
 	}

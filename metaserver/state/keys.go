@@ -35,6 +35,8 @@ const (
 	spaceMergeReceipt = 'e'             // e drive              -> mergeReceipts; with a request, mergeDetails
 	spacePatch        = 'q'             // q drive page         -> StagePatch
 	spaceOrigin       = 'a'             // a name               -> CreateFork (group 0)
+	spaceResidence    = '>'             // > drive              -> Residence
+	spaceParked       = '~'             // ~ key, without '|'   -> the value of that key, during a move
 	spaceCounter      = 'k'             // k name               -> number
 	spaceServer       = 'M'             // M server             -> Server (group 0)
 	spaceServerState  = 'x'             // x role server        -> SetServerState (group 0)

@@ -145,12 +145,12 @@ func (x *DriveState) Space() tree.Space {
 }
 
 // LoadDrive reads a drive of this group; errs.NotExist when it has none of
-// that id.
+// that id, or the error of CheckResident.
 func LoadDrive(v kv.View, id meta.DriveID) (DriveState, error) {
 	var d DriveState
 	ok, err := load(v, keyDrive(id), &d)
 	if err == nil && !ok {
-		err = errs.E("drive", errs.NotExist, fmt.Sprintf("no drive with id %d in this group", id), nil)
+		err = cmp.Or[error](CheckResident(v, id), errs.E("drive", errs.NotExist, fmt.Sprintf("no drive with id %d in this group", id), nil))
 	}
 	return d, err
 }

@@ -17,6 +17,9 @@ type world struct {
 	index uint64
 	// compareUncached has each entry applied without the machine's cache too, which must write the same.
 	compareUncached bool
+
+	skew    int64           // added to the time
+	written map[string]bool // collects the keys of commits, unless it is nil
 }
 
 func newWorld(t *testing.T, group uint32) *world {
@@ -27,7 +30,7 @@ func newWorld(t *testing.T, group uint32) *world {
 func (w *world) apply(items ...Item) []meta.Outcome {
 	w.t.Helper()
 	w.index++
-	cmd := EncodeEntry(nil, &Entry{Now: int64(w.index) * 1e9, Items: items})
+	cmd := EncodeEntry(nil, &Entry{Now: w.now(), Items: items})
 	tx := w.db.Begin()
 	res, err := w.m.ApplyChecked(tx, w.index, 1, cmd)
 	if err != nil {
@@ -39,6 +42,9 @@ func (w *world) apply(items ...Item) []meta.Outcome {
 		if err != nil || !bytes.Equal(writesOf(other), writesOf(tx.Overlay)) {
 			w.t.Fatalf("entry %d depends on the cache: %v", w.index, err)
 		}
+	}
+	if w.written != nil {
+		tx.EachKey(nil, func(key []byte) { w.written[string(key)] = true })
 	}
 	tx.Commit()
 	out, err := DecodeOutcomes(res)

@@ -112,7 +112,7 @@ func (x *Import) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) 
 func Restorable(group uint32, key []byte) bool {
 	prefixes := [][]byte{
 		prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer(),
-		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), prefix(spaceLimits), {timeline.Prefix},
+		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), prefix(spaceLimits), {timeline.Prefix}, prefix(spaceResidence),
 	}
 	if group == 0 {
 		prefixes = [][]byte{
@@ -171,13 +171,15 @@ func Quiesce(tx kv.Tx, st tree.Stamp, named map[meta.DriveID]bool) (done bool, e
 }
 
 // BlockPending reports whether a block that has no record may still get one, or
-// will be deleted by the sweep of its session. Once false, it stays false.
+// will be deleted by the sweep of its session, or may have one in another group. Once false, it
+// stays false while its drive is in this group.
 func BlockPending(v kv.View, b chunk.Info) (bool, error) {
 	session := meta.SessionID(b.Owner.Session)
 	_, open, openErr := v.Get(keySession(session))
 	_, closed, closedErr := v.Get(keyClosed(session))
 	reservation, reservationErr := tree.Reserved(v)
 	restore, restoreErr := ReadRestoreProgress(v)
+	away, awayErr := isAway(v, meta.DriveID(b.Owner.Drive))
 	reserved := slices.ContainsFunc(reservation.Blocks, func(r tree.ReservedBlock) bool { return r.ID == b.ID })
-	return open || closed || reserved || restore.Backup != "" && !restore.Done, cmp.Or(openErr, closedErr, reservationErr, restoreErr)
+	return open || closed || reserved || away || restore.Backup != "" && !restore.Done, cmp.Or(openErr, closedErr, reservationErr, restoreErr, awayErr)
 }

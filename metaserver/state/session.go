@@ -113,11 +113,6 @@ func (x *OpenSession) Wire(c *wire.Coder) {
 	}
 }
 
-// sessionPosBits are the low bits of a session's id, which hold its position in the entry.
-const sessionPosBits = 12
-
-// apply numbers sessions by entry index and position in the entry, so
-// that ids never repeat.
 func (x *OpenSession) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	capa := &x.Open.Capability
 	d, err := LoadDrive(tx, capa.Drive)
@@ -154,8 +149,12 @@ func (x *OpenSession) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, e
 	if err != nil {
 		return nil, errs.E("session.open", errs.Other, fmt.Sprintf("subtree %q of drive %q", capa.Path, d.Name), err)
 	}
+	id, err := m.newSessionID(tx, st.Index)
+	if err != nil {
+		return nil, err
+	}
 	s := Session{
-		ID: meta.SessionID(st.Index<<sessionPosBits | uint64(m.item)), Epoch: 1, Nonce: x.Open.Nonce,
+		ID: id, Epoch: 1, Nonce: x.Open.Nonce,
 		Drive: d.ID, Root: root.Ino, Path: capa.Path, Mode: capa.Mode, Leases: x.Open.Leases,
 		Client: x.Open.Client, Opened: st.Now, Token: capa.Facts,
 	}
@@ -306,6 +305,9 @@ func (x *CloseSession) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, 
 	var s Session
 	if _, err := load(tx, keySession(x.Session), &s); err != nil {
 		return nil, err
+	}
+	if moving, err := hasAny(tx, parked(keySession(x.Session))); err != nil || moving && s.ID == 0 {
+		return nil, cmp.Or[error](err, errMoving)
 	}
 	if log, err := WriteLogOf(tx, s.Drive, s.ID); err != nil {
 		return nil, err
@@ -555,9 +557,4 @@ func (m *Machine) applyLog(tx kv.Tx, st tree.Stamp, it *Item) (meta.Result, erro
 		return nil, refused
 	}
 	return &meta.SessionResult{Session: s.ID, Epoch: s.Epoch, LastLogSeq: s.LastLogSeq}, nil
-}
-
-// FirstSessionAfter returns a lower bound on the ids of the sessions that entries after index open.
-func FirstSessionAfter(index uint64) meta.SessionID {
-	return meta.SessionID((index + 1) << sessionPosBits)
 }

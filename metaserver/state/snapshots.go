@@ -19,7 +19,7 @@ type Snapshot struct {
 	At      layers.Point
 	Request uint64
 	// Reader is the read-only fork through which it is mounted. InitFork creates it at the first mount.
-	// Later snapshots have higher ids.
+	// Later snapshots have higher numbers in it.
 	Reader meta.DriveID
 }
 
@@ -47,13 +47,16 @@ func keySnapshot(d meta.DriveID, name string) []byte {
 func keyLastSnapshot() []byte           { return append(prefix(spaceCounter), "last-snapshot"...) }
 func keySchedule(d meta.DriveID) []byte { return key64(spaceSchedule, uint64(d)) }
 
+// snapshotNumbers separates the number in a meta.SnapshotDrive from the group that took the snapshot.
+const snapshotNumbers = 1 << 40
+
 // Snapshots lists the snapshots of a drive, oldest first.
 func Snapshots(v kv.View, d meta.DriveID) (list []Snapshot, err error) {
 	err = scanRecords(v, keySnapshot(d, ""), func(s *Snapshot) bool {
 		list = append(list, *s)
 		return true
 	})
-	slices.SortFunc(list, func(a, b Snapshot) int { return cmp.Compare(a.Reader, b.Reader) })
+	slices.SortFunc(list, func(a, b Snapshot) int { return cmp.Compare(a.Reader%snapshotNumbers, b.Reader%snapshotNumbers) })
 	return list, err
 }
 

@@ -38,7 +38,18 @@ func (x *ConvertBlocks) Wire(c *wire.Coder) {
 }
 
 func (x *ConvertBlocks) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
-	return nil, tree.Convert(tx, st, x.Done, x.Next)
+	isForeign, err := blockFilter(tx)
+	var done tree.Conversions
+	for i := 0; i < len(x.Done.List) && err == nil; i++ {
+		var foreign bool
+		if foreign, err = isForeign(x.Done.List[i].ID); !foreign {
+			done.List = append(done.List, x.Done.List[i])
+		}
+	}
+	if err != nil {
+		return nil, err
+	}
+	return nil, tree.Convert(tx, st, done, x.Next)
 }
 
 // ForgetObjects takes deleted objects off the list of discarded ones.

@@ -129,7 +129,7 @@ func checkRevoked(v kv.View, d meta.DriveID, t *meta.TokenFacts) error {
 			return cmp.Or[error](err, errRevoked)
 		}
 	}
-	if err := checkRevokedAll(v, t); err != nil {
+	if err := checkRevokedAll(v, d, t); err != nil {
 		return err
 	}
 	marks := [][16]byte{t.ID}
@@ -172,6 +172,9 @@ func (x *Retoken) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error)
 // Bearers lists the sessions of a drive that were opened with one of the tokens
 // named.
 func Bearers(v kv.View, d meta.DriveID, tokens *meta.Tokens) ([]meta.SessionID, error) {
+	if err := CheckResident(v, d); err != nil {
+		return nil, err
+	}
 	return sessionsThat(v, func(s *Session) bool { return s.Drive == d && tokens.Match(&s.Token) })
 }
 

@@ -19,7 +19,7 @@ func facts(id byte, issued int64, labels ...string) meta.TokenFacts {
 }
 
 // now is the time of the newest entry.
-func (w *world) now() int64 { return int64(w.index) * 1e9 }
+func (w *world) now() int64 { return w.skew + int64(w.index)*1e9 }
 
 // A revocation refuses the tokens that it names and that were issued before.
 func TestRevoke(t *testing.T) {

@@ -60,7 +60,7 @@ tier policy, but without its snapshots, schedule or tokens. The parent can be de
 			Flags:    in.adminFlags(at("fork this snapshot instead of the present state"), timeout),
 			Examples: []Example{{"agentdrive drive fork work try-1", ""}, {"agentdrive drive fork work old --at before-refactor", ""}},
 		},
-		driveDiffCommand(in), driveMergeCommand(in), driveUpdateCommand(in),
+		driveDiffCommand(in), driveMergeCommand(in), driveUpdateCommand(in), driveMoveCommand(in),
 		{
 			Name: "drive rollback", Run: withMetadata(o.runRollback), Summary: "return a drive to a snapshot",
 			Help: `Discards all changes since the snapshot; take another snapshot first to keep them. Later snapshots

@@ -42,7 +42,7 @@ var exitCodes = map[errs.Kind]int{
 
 	errs.Exist: ExitInUse, errs.NotEmpty: ExitInUse, errs.Busy: ExitInUse, errs.Locked: ExitInUse,
 
-	errs.Unavailable: ExitUnavailable, errs.NotLeader: ExitUnavailable, errs.Timeout: ExitUnavailable,
+	errs.Unavailable: ExitUnavailable, errs.NotLeader: ExitUnavailable, errs.Moved: ExitUnavailable, errs.Timeout: ExitUnavailable,
 	errs.Again: ExitUnavailable, errs.Expired: ExitUnavailable,
 
 	errs.Refused: ExitRefused, errs.Mismatch: ExitRefused, errs.Version: ExitRefused,

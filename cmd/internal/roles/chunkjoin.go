@@ -146,10 +146,22 @@ func locator(mc *metaclient.Client) chunkserver.Locator {
 }
 
 // lister lets a chunk server ask about its provisional copies.
-func lister(mc *metaclient.Client, server chunk.ServerID) func(context.Context, uint32, chunk.BlockID) (bool, error) {
-	return func(ctx context.Context, group uint32, id chunk.BlockID) (bool, error) {
+func lister(mc *metaclient.Client, server chunk.ServerID) func(context.Context, uint32, uint64, chunk.BlockID) (bool, error) {
+	return func(ctx context.Context, group uint32, drive uint64, id chunk.BlockID) (bool, error) {
 		var reply meta.ListedReply
-		err := mc.Leader(ctx, group, meta.CallListed, &meta.ListedCall{Group: group, Copy: meta.BlockCopy{ID: id, Server: server}}, &reply)
+		err := mc.Leader(ctx, group, meta.CallListed, &meta.ListedCall{Group: group, Drive: meta.DriveID(drive), Copy: meta.BlockCopy{ID: id, Server: server}}, &reply)
 		return reply.Listed, err
+	}
+}
+
+// residenceFinder lets a chunk server ask about the moves of a drive.
+func residenceFinder(mc *metaclient.Client) func(context.Context, uint32, uint64) ([]uint32, bool, error) {
+	return func(ctx context.Context, group uint32, drive uint64) ([]uint32, bool, error) {
+		var reply meta.ResidenceReply
+		err := mc.Leader(ctx, group, meta.CallResidence, &meta.GroupDriveCall{Group: group, Drive: meta.DriveID(drive)}, &reply)
+		if errs.Is(err, errs.Unsupported) { // no drive moves while a leader is that old
+			err = nil
+		}
+		return reply.Earlier, reply.Away, err
 	}
 }

@@ -215,7 +215,7 @@ func (c *Compactor) rangeOf(d *drive, w visit) (from, to uint64, err error) {
 	if w.window != tailWindow {
 		return w.window * tree.Window, min((w.window+1)*tree.Window, meta.MaxSize), nil
 	}
-	err = c.cfg.Group.View(func(v kv.View, _ uint64) error {
+	err = d.view(c.cfg.Group, func(v kv.View) error {
 		res, err := d.space.Read(v, &meta.GetAttr{Ino: w.ino})
 		if err == nil {
 			// One window more, for what was appended since the round began.
@@ -236,7 +236,7 @@ func (c *Compactor) judge(ctx context.Context, d *drive, b *batch, w visit, from
 		return from, err
 	}
 	var plan tree.Plan
-	err := c.cfg.Group.View(func(v kv.View, _ uint64) (err error) {
+	err := d.view(c.cfg.Group, func(v kv.View) (err error) {
 		plan, err = d.space.PlanCompaction(v, w.ino, from, to, func(window uint64) tree.Policy {
 			c.metrics.windows.Inc()
 			if c.cfg.Writes.hot(w.fileID, window) {

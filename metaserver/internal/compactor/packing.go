@@ -97,7 +97,7 @@ func (c *Compactor) mayPack(ctx context.Context, d *drive) (ok bool, err error) 
 // packPage judges the first files of a range, and returns where to continue, or 0 at its end.
 func (c *Compactor) packPage(ctx context.Context, d *drive, b *batch, r inodeRange) (next meta.Ino, err error) {
 	var files []meta.Ino
-	err = c.cfg.Group.View(func(v kv.View, _ uint64) (err error) {
+	err = d.view(c.cfg.Group, func(v kv.View) (err error) {
 		files, next, err = d.space.TinyFiles(v, r.first, r.last, scanPage)
 		return err
 	})

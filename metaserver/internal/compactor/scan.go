@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -67,13 +68,25 @@ func (d *drive) scanDue(now int64) bool {
 	return d.ino != 0
 }
 
+// view returns errs.Again once a move has taken the drive, whose remaining records are incomplete.
+func (d *drive) view(g Group, fn func(kv.View) error) error {
+	return g.View(func(v kv.View, _ uint64) error {
+		if err := state.CheckResident(v, d.space.Drive); errs.Is(err, errs.Moved) || errs.Is(err, errs.Unavailable) {
+			return errs.E("", errs.Again, "", err)
+		} else if err != nil {
+			return err
+		}
+		return fn(v)
+	})
+}
+
 // scan continues to judge all files of a drive, for about budget nanoseconds.
 func (c *Compactor) scan(ctx context.Context, d *drive, b *batch, budget int64) error {
 	deadline := c.cfg.Clock.Mono() + budget
 	for d.ino != 0 {
 		var files []meta.Ino
 		var next meta.Ino
-		err := c.cfg.Group.View(func(v kv.View, _ uint64) (err error) {
+		err := d.view(c.cfg.Group, func(v kv.View) (err error) {
 			files, next, err = d.space.FilesWithData(v, d.ino, scanPage)
 			return err
 		})

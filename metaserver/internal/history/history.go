@@ -97,23 +97,27 @@ type Sender struct {
 	mu        sync.Mutex
 	streams   []sent // the last is the current one
 	truncated bool
-	seen      meta.Position
+	seen      map[uint32]meta.Position // by group
 }
 
-// Saw records a position that a server has sent.
-func (h *Sender) Saw(p meta.Position) {
+// Saw records a position that a server of a group has sent.
+func (h *Sender) Saw(group uint32, p meta.Position) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if p.Index > h.seen.Index {
-		h.seen = p
+	if h.seen == nil {
+		h.seen = map[uint32]meta.Position{}
+	}
+	if p.Index > h.seen[group].Index {
+		h.seen[group] = p
 	}
 }
 
 // Seen returns the value of meta.HeaderPosition.
-func (h *Sender) Seen() string {
+func (h *Sender) Seen(group uint32) string {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return fmt.Sprint(h.seen.Index, h.seen.Run, h.seen.Term)
+	p := h.seen[group]
+	return fmt.Sprint(p.Index, p.Run, p.Term)
 }
 
 // Inherit says that another process, whose record is lost, has used the session.

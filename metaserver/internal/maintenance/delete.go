@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -180,6 +181,20 @@ func isPublished(v kv.View, id chunk.BlockID, length uint32) (bool, error) {
 
 // sweepAt deletes the chosen blocks of a session from one server, unless they are published.
 func (m *Worker) sweepAt(ctx context.Context, owner chunk.Owner, st chunk.Store, chosen func(chunk.BlockID) bool) error {
+	var residence state.Residence
+	err := m.Read(func(v kv.View) (err error) {
+		residence, err = state.ResidenceOf(v, meta.DriveID(owner.Drive))
+		return err
+	})
+	groups := append(slices.DeleteFunc(residence.Earlier, func(g uint32) bool { return g == owner.Group }), owner.Group)
+	for i := 0; i < len(groups) && err == nil; i++ {
+		owner.Group = groups[i]
+		err = m.sweepOwner(ctx, owner, st, chosen)
+	}
+	return err
+}
+
+func (m *Worker) sweepOwner(ctx context.Context, owner chunk.Owner, st chunk.Store, chosen func(chunk.BlockID) bool) error {
 	for after := (chunk.BlockID{}); ; {
 		page, err := st.List(ctx, m.Grant(chunk.RightRead), &owner, after, chunk.MaxPerCall)
 		if err != nil {
@@ -187,6 +202,9 @@ func (m *Worker) sweepAt(ctx context.Context, owner chunk.Owner, st chunk.Store,
 		}
 		var dead []chunk.BlockID
 		err = m.readToDelete(func(v kv.View) error {
+			if err := state.CheckResident(v, meta.DriveID(owner.Drive)); err != nil { // the records of its blocks go with it
+				return errs.E("sweep", errs.Unavailable, "", err)
+			}
 			for _, b := range page {
 				after = b.ID
 				if !chosen(b.ID) {

@@ -132,13 +132,31 @@ func (l *LeakCollector) eachPage(ctx context.Context, server chunk.ServerID, fn 
 			return err
 		}
 		after = page[len(page)-1].ID
-		if err := fn(slices.DeleteFunc(page, func(b chunk.Info) bool { return b.Owner.Group != l.m.ID })); err != nil || len(page) < chunk.MaxPerCall {
+		own, err := l.answeredFor(page)
+		if err != nil {
+			return err
+		}
+		if err := fn(own); err != nil || len(page) < chunk.MaxPerCall {
 			return err
 		}
 		if err := l.m.sleep(ctx, countShare*time.Duration(l.m.Clock.Mono()-began)); err != nil {
 			return err
 		}
 	}
+}
+
+func (l *LeakCollector) answeredFor(pieces []chunk.Info) (own []chunk.Info, err error) {
+	err = l.m.Read(func(v kv.View) error {
+		for _, b := range pieces {
+			if ok, err := state.AnswersFor(v, l.m.ID, b.Owner); err != nil {
+				return err
+			} else if ok {
+				own = append(own, b)
+			}
+		}
+		return nil
+	})
+	return own, err
 }
 
 // unaccounted returns the pieces for which the latest state has no record, session, reservation,

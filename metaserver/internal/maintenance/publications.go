@@ -65,16 +65,16 @@ func (p *Publications) End(session meta.SessionID, id chunk.BlockID) (deleted bo
 	return b.deleted
 }
 
-// AnyPending reports whether a Write waits to publish one of the blocks.
-func (p *Publications) AnyPending(ids []chunk.BlockID) bool {
+// Pending lists the sessions of which a Write waits to publish one of the blocks.
+func (p *Publications) Pending(ids []chunk.BlockID) (sessions []meta.SessionID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for _, blocks := range p.bySession {
+	for session, blocks := range p.bySession {
 		if len(blocks) > 0 && slices.ContainsFunc(ids, func(id chunk.BlockID) bool { return blocks[id].writes > 0 }) {
-			return true
+			sessions = append(sessions, session)
 		}
 	}
-	return false
+	return sessions
 }
 
 // Propose ends the publications in an entry. A Write that loses a block fails when it is applied.

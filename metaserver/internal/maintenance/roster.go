@@ -2,6 +2,7 @@ package maintenance
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"sync/atomic"
 	"time"
@@ -59,13 +60,17 @@ func (r *rosterSender) pass(ctx context.Context) error {
 	}
 	roster := chunk.Roster{Until: expiry.Unix()}
 	err := m.Group.View(func(v kv.View, index uint64) error {
-		sessions, err := state.Sessions(v)
+		sessions, sessionsErr := state.Sessions(v)
+		handover, err := state.ReadHandover(v, m.Clock.Now().UnixNano())
+		for _, id := range handover.Left {
+			roster.Live = append(roster.Live, uint64(id))
+		}
 		for _, s := range sessions {
 			roster.Live = append(roster.Live, uint64(s.ID))
 		}
 		slices.Sort(roster.Live)
 		roster.Next = uint64(state.FirstSessionAfter(index))
-		return err
+		return errors.Join(sessionsErr, err)
 	})
 	if err == nil {
 		err = m.RefreshMap(ctx, false)

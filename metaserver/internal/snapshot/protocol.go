@@ -44,6 +44,7 @@ type Ref struct {
 type OpenCall struct {
 	Ref
 	KeepLogs bool `json:",omitempty"` // do not wait for that
+	Alone    bool `json:",omitempty"` // it need not agree with other groups, so a drive may be moving
 }
 
 // OpenReply describes a snapshot that is ready to be read.

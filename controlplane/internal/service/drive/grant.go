@@ -7,6 +7,7 @@ import (
 	"reflect"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -159,5 +160,21 @@ func (s *Service) Find(ctx context.Context, workspace, name string) (meta.DriveI
 	if err != nil {
 		return meta.DriveInfo{}, err
 	}
-	return s.info(r), nil
+	return located(ctx, s, r)
+}
+
+// located is info with the drive's present group. Calls about one drive find that by themselves.
+func located(ctx context.Context, s *Service, r *resource) (meta.DriveInfo, error) {
+	d := s.info(r)
+	if s.Meta == nil {
+		return d, nil
+	}
+	var listed meta.DriveInfo
+	err := s.Meta.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: d.Name}, &listed)
+	if err == nil && listed.ID == d.ID {
+		d.Group = listed.Group
+	} else if errs.Is(err, errs.NotExist) {
+		err = nil
+	}
+	return d, err
 }

@@ -99,7 +99,11 @@ func (s *Service) hasUnseenFork(ctx context.Context, r *resource) (bool, error) 
 	if s.Meta == nil || hasDefaults {
 		return false, nil
 	}
-	group, err := s.Meta.Group(ctx, meta.GroupCall{Group: r.Status.Group})
+	info, err := located(ctx, s, r)
+	if err != nil {
+		return false, err
+	}
+	group, err := s.Meta.Group(ctx, meta.GroupCall{Group: info.Group})
 	if err != nil {
 		return false, err
 	}

@@ -1,0 +1,58 @@
+package layers
+
+import (
+	"bytes"
+	"encoding/binary"
+	"slices"
+
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/meta"
+)
+
+// Catalog has the first bytes of the keys by which a group finds its layers and their queued work.
+// Without them, nothing reads or collects the other records of a layer.
+const Catalog = string(prefixLayer) + string(prefixWork)
+
+// Renumbering gives the layers of a family the numbers that they have in another group.
+type Renumbering struct {
+	// Layer must keep the order of the family's layers, and return other numbers unchanged.
+	Layer func(meta.LayerID) meta.LayerID
+	// Record changes the layers that a versioned record refers to. Its name is its key without the layer.
+	Record func(name, val []byte) (newName, newVal []byte, err error)
+}
+
+// Pair translates a versioned pair, or one of this package. val is nil for a deleted key.
+func (r Renumbering) Pair(key, val []byte) (newKey, newVal []byte, err error) {
+	id, rest := r.Layer(layerOf(key)), key[layerEnd:]
+	var name []byte
+	switch key[0] {
+	case prefixLayer:
+		val, err = r.layerRecord(val)
+	case prefixWork:
+		val = []byte{} // a key at which to continue; starting over is only slower
+	case prefixFork:
+		rest = binary.BigEndian.AppendUint64(bytes.Clone(rest[:8]), uint64(r.Layer(meta.LayerID(lastInt(key)))))
+	case prefixIndex:
+		name, _, err = r.Record(indexedName(key), nil)
+		rest = slices.Concat(rest[:8], name)
+	case prefixUndo:
+		header := min(1, len(val))
+		old, pin := splitUndoKey(key)
+		name, newVal, err = r.Record(old, val[header:])
+		return undoKey(id, name, pin), slices.Concat(val[:header], newVal), err
+	case prefixPin:
+	default:
+		name, val, err = r.Record(nameOf(key), val)
+		return headKey(id, name), val, err
+	}
+	return append(layerKey(key[0], id), rest...), val, err
+}
+
+func (r Renumbering) layerRecord(val []byte) ([]byte, error) {
+	var l Layer
+	if err := wire.Unmarshal(val, stampedVersion, &l); err != nil {
+		return nil, err
+	}
+	l.ID, l.Root, l.Base.Layer = r.Layer(l.ID), r.Layer(l.Root), r.Layer(l.Base.Layer)
+	return wire.Marshal(nil, val[0], &l), nil
+}

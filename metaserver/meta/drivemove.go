@@ -1,0 +1,51 @@
+package meta
+
+import (
+	"fmt"
+	"time"
+
+	"agentdrive/internal/errs"
+)
+
+// Calls about drives that change their group, from cluster version 4.
+const (
+	CallMoveDrive = "MoveDrive" // MoveDriveCall -> MoveDriveReply; leader of the drive's group
+	CallResidence = "Residence" // GroupDriveCall -> ResidenceReply; leader of the group
+)
+
+// HeaderDrive is a gRPC header with the ID of a stream's drive. It says that the client follows
+// an Evicted frame of kind errs.Moved with its session.
+const HeaderDrive = "agentdrive-drive"
+
+// MoveDriveCall moves a drive, and all that shares data with it, to the group To.
+type MoveDriveCall struct {
+	Group, To uint32
+	Drive     DriveID
+}
+
+// MoveDriveReply is zero if the drive was in that group already.
+type MoveDriveReply struct {
+	Records uint64        // that were copied, some more than once
+	Closed  time.Duration // for how long neither group served the drive
+}
+
+// ResidenceReply says what a group knows about the moves of a drive.
+type ResidenceReply struct {
+	Earlier []uint32 // the groups that had the drive, under whose numbers blocks may be stored
+	Away    bool     // another group has it now
+}
+
+const movedHint = "it is in group %d now; use a new token, or upgrade this program"
+
+// MovedError says that a drive is in another group.
+func MovedError(to uint32) error {
+	return errs.E("", errs.Moved, "the drive has moved", nil).WithHint(fmt.Sprintf(movedHint, to))
+}
+
+// MovedTo returns the group that a MovedError names, or 0 for any other error.
+func MovedTo(err error) (group uint32) {
+	if errs.Is(err, errs.Moved) {
+		_, _ = fmt.Sscanf(errs.HintOf(err), movedHint, &group) // it stays 0
+	}
+	return group
+}

@@ -1,0 +1,80 @@
+package server
+
+import (
+	"context"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+const callArrivals = "Arrivals" // arrivalsCall -> state.NoteDepartures; leader of the group
+
+type arrivalsCall struct {
+	Group, From uint32
+	After       meta.DriveID
+}
+
+func (s *moveService) arrivals(ctx context.Context, q *arrivalsCall) (*state.NoteDepartures, error) {
+	list, err := read(s.replicas.confirmed(ctx, q.Group), func(v kv.View) ([]state.Residence, error) { return state.Arrivals(v, q.From, q.After) })
+	return &state.NoteDepartures{To: q.Group, Arrivals: list}, err
+}
+
+// learnDepartures lets a group that has gone back give up the drives that other groups have got from it
+// since. It asks them once for each time that it has gone back, and once after a restart.
+func (s *moveService) learnDepartures(h *host) error {
+	rollback, err := read(h.view, state.Rollback)
+	if err != nil || rollback.Pending() || rollback.Epoch == h.moves.learned || h.clusterVersion() < meta.ClusterV4 {
+		return err
+	}
+	m, err := s.router.freshMap(h.tasks)
+	if err != nil {
+		return err
+	}
+	for group := uint32(1); group <= uint32(m.Groups); group++ {
+		for call := (&arrivalsCall{Group: group, From: h.id}); group != h.id; {
+			page := new(state.NoteDepartures)
+			if err := s.call(h.tasks, group, callArrivals, call, page); err != nil {
+				return err
+			} else if len(page.Arrivals) == 0 {
+				break
+			}
+			if err := s.noteDepartures(h, page); err != nil {
+				return err
+			}
+			call.After = page.Arrivals[len(page.Arrivals)-1].Drive
+		}
+	}
+	h.moves.learned = rollback.Epoch
+	return nil
+}
+
+func (s *moveService) noteDepartures(h *host, page *state.NoteDepartures) error {
+	for {
+		begin, err := read(h.view, page.Outdated)
+		if err != nil {
+			return err
+		} else if begin == nil {
+			_, err = h.submit(h.tasks, page)
+			return err
+		}
+		if _, err := h.submit(h.tasks, begin); err != nil {
+			return err
+		}
+		move, err := read(h.view, state.ReadMove)
+		if err == nil {
+			err = giveUp(h, &move, &state.FreezeMove{ID: move.ID, Members: move.Members})
+		}
+		move.Phase = state.MoveFrozen
+		if err == nil {
+			err = advance(h, &move, state.MoveLeft)
+		}
+		if err == nil {
+			h.log.Warn("giving up an outdated copy of a drive that has moved", "group", h.id, "drive", uint64(begin.Drive), "to", page.To)
+			err = s.settle(h.tasks, h)
+		}
+		if err != nil {
+			return err
+		}
+	}
+}

@@ -1,0 +1,293 @@
+package server
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/retry"
+	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+// Calls between the leaders of a move. Each can be repeated.
+const (
+	callMoveState   = "MoveState"   // meta.GroupCall -> moveState
+	callReceiveMove = "ReceiveMove" // receiveCall -> Empty
+	callArrive      = "Arrive"      // handoverCall -> Empty
+	callEndMove     = "EndMove"     // handoverCall -> Empty
+	callListMoved   = "ListMoved"   // state.ListMoved -> Empty; group 0
+)
+
+type moveState struct {
+	ID   uint64       // of the group's move, or 0
+	Base meta.LayerID // see state.LayerBase
+}
+
+type receiveCall struct {
+	Group uint32
+	Batch *state.ReceiveMove
+}
+
+type handoverCall struct {
+	Group       uint32
+	ID, Batches uint64
+	Root        meta.DriveID // the first member
+}
+
+// moveLocks order one group's work on moves.
+type moveLocks struct {
+	turn   chan struct{} // full while a move runs, or is being settled
+	taking sync.Mutex    // held from reading the parked sessions until they are in use
+
+	learned uint64 // guarded by turn: the epoch of the rollback after which learnDepartures has succeeded
+}
+
+// moveService moves drives between groups: see MOVES.md. Its own entries are never abandoned
+// while the term lasts, so that each step starts from the outcome of the last.
+type moveService struct {
+	replicas  *replicaSet
+	router    *router
+	writeLogs *writeLogService
+}
+
+// move serves meta.CallMoveDrive.
+func (s *moveService) move(ctx context.Context, q *meta.MoveDriveCall) (*meta.MoveDriveReply, error) {
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	} else if h.clusterVersion() < meta.ClusterV4 {
+		return nil, errOldCluster("moving a drive needs", meta.ClusterV4)
+	}
+	select {
+	case h.moves.turn <- struct{}{}:
+		defer func() { <-h.moves.turn }()
+	case <-ctx.Done():
+		return nil, contextError("drive.move", ctx)
+	}
+	if err := untilNotAgain(ctx, func() error { return s.settle(ctx, h) }); err != nil {
+		return nil, err
+	}
+	if _, err := readBy(h.view, state.LiveDrive, q.Drive); err != nil || q.To == q.Group {
+		return &meta.MoveDriveReply{}, err
+	}
+	t := &transfer{moveService: s, h: h, request: q}
+	err = t.run(ctx)
+	if t.left {
+		h.log.Info("moved a drive", "group", h.id, "drive", uint64(q.Drive), "to", q.To, "records", t.reply.Records, "closed", t.reply.Closed)
+	}
+	settleErr := s.settle(ctx, h)
+	if err == nil {
+		err = settleErr
+	}
+	return &t.reply, err
+}
+
+// untilNotAgain repeats a step while it fails with errs.Again.
+func untilNotAgain(ctx context.Context, step func() error) error {
+	for {
+		if err := step(); !errs.Is(err, errs.Again) || retry.Sleep(ctx, retryPause) != nil {
+			return err
+		}
+	}
+}
+
+// finishAbandoned settles a move whose caller or leader has gone.
+func (s *moveService) finishAbandoned(h *host) error {
+	select {
+	case h.moves.turn <- struct{}{}:
+		defer func() { <-h.moves.turn }()
+	default:
+		return nil
+	}
+	err := s.settle(h.tasks, h)
+	if err == nil {
+		err = s.learnDepartures(h)
+	}
+	if errs.Is(err, errs.Again) {
+		return nil
+	}
+	return err
+}
+
+// settle ends the group's move, if it has one: it undoes one that the source has not decided, and
+// completes any other. errs.Again: the source is still at work on it.
+func (s *moveService) settle(ctx context.Context, h *host) error {
+	move, err := read(h.view, state.ReadMove)
+	if err != nil || move.Phase == state.NoMove {
+		return err
+	}
+	switch move.Phase {
+	case state.MoveFrozen:
+		// The outcomes of entries that missed the parked sessions must reach the core before it has them again.
+		if _, err := h.submit(h.tasks, &state.ForgetFreed{}); err != nil {
+			return err
+		}
+		return takeOver(h, &state.AdvanceMove{ID: move.ID, From: state.MoveFrozen, To: state.NoMove})
+	case state.MoveLeft:
+		err = s.completeInOthers(ctx, h, &move)
+	case state.MoveReceiving, state.MoveArrived:
+		var source moveState
+		if err := s.call(ctx, move.Peer, callMoveState, &meta.GroupCall{Group: move.Peer}, &source); err != nil || source.ID == move.ID {
+			return cmp.Or[error](err, errs.E("", errs.Again, fmt.Sprintf("group %d is receiving a drive", h.id), nil))
+		}
+		if move.Phase == state.MoveReceiving {
+			err = advance(h, &move, state.MoveDiscarding)
+		}
+	}
+	if err == nil && (move.Phase == state.MoveLeft || move.Phase == state.MoveDiscarding) {
+		err = purge(ctx, h, &move)
+	}
+	if err == nil {
+		err = advance(h, &move, state.NoMove)
+	}
+	if errs.Is(err, errs.Stale) { // the source has advanced it meanwhile
+		return errs.E("", errs.Again, "", err)
+	}
+	return err
+}
+
+func advance(h *host, move *state.DriveMove, to state.MovePhase) error {
+	_, err := h.submit(h.tasks, &state.AdvanceMove{ID: move.ID, From: move.Phase, To: to, Batches: move.Batches})
+	if err == nil {
+		move.Phase = to
+	}
+	return err
+}
+
+// call bounds a call of another group's leader. Its failure says nothing about this server.
+func (s *moveService) call(ctx context.Context, group uint32, method string, call, reply any) error {
+	ctx, cancel := context.WithTimeout(ctx, callTimeout)
+	defer cancel()
+	err := s.router.callGroup(ctx, group, method, call, reply)
+	if err != nil && ctx.Err() != nil {
+		return errs.E("", errs.Timeout, fmt.Sprintf("group %d does not answer", group), err).WithHint("follow `agentdrive status`, and run the command again")
+	}
+	return err
+}
+
+func handoverOf(move *state.DriveMove) *handoverCall {
+	return &handoverCall{Group: move.Peer, ID: move.ID, Batches: move.Batches, Root: move.Members[0].Drive}
+}
+
+// completeInOthers tells the target and group 0 that a family has left. The target keeps its
+// record until group 0 knows, so that no backup finds the family in a group that is not listed.
+func (s *moveService) completeInOthers(ctx context.Context, h *host, move *state.DriveMove) error {
+	if err := s.call(ctx, move.Peer, callArrive, handoverOf(move), &meta.Empty{}); err != nil {
+		return err
+	}
+	if err := s.call(ctx, 0, callListMoved, &state.ListMoved{From: h.id, To: move.Peer, Drives: move.Drives()}, &meta.Empty{}); err != nil {
+		return err
+	}
+	return s.call(ctx, move.Peer, callEndMove, handoverOf(move), &meta.Empty{})
+}
+
+func purge(ctx context.Context, h *host, move *state.DriveMove) (err error) {
+	for from := []byte{}; from != nil && err == nil; {
+		var op *state.PurgeMove
+		err = h.view(func(v kv.View) (err error) {
+			op, from, err = move.NextPurge(v, from)
+			return err
+		})
+		if err == nil && len(op.Keys) > 0 {
+			_, err = h.submit(h.tasks, op)
+		}
+		if err == nil && ctx.Err() != nil {
+			err = contextError("drive.move", ctx)
+		}
+	}
+	return err
+}
+
+// takeOver commits op, which puts the parked records to use, and gives the core their sessions.
+func takeOver(h *host, op *state.AdvanceMove) error {
+	h.moves.taking.Lock()
+	defer h.moves.taking.Unlock()
+	ev := core.TakeOver{Op: op}
+	ev.Term, _ = h.group.IsLeading()
+	err := h.view(func(v kv.View) error {
+		if move, err := state.ReadMove(v); err != nil || move.ID != op.ID || move.Phase != op.From {
+			return cmp.Or[error](err, errs.E("", errs.Stale, "the move is over", nil))
+		}
+		drives, sessions, in, err := state.Parked(v)
+		ev.Sessions = sessions
+		if err == nil {
+			ev.Orphans, err = orphansIn(drives, func(d *state.DriveState) ([]tree.Orphan, error) { return orphansOf(in, d.Space(), true) })
+		}
+		return err
+	})
+	if err == nil {
+		_, err = h.submitEvent(h.tasks, func(token core.Token) core.Event {
+			ev.Token = token
+			return ev
+		})
+	}
+	return err
+}
+
+func (s *moveService) state(ctx context.Context, q *meta.GroupCall) (*moveState, error) {
+	reply := new(moveState)
+	return reply, s.replicas.confirmed(ctx, q.Group)(func(v kv.View) error {
+		move, moveErr := state.ReadMove(v)
+		base, err := state.LayerBase(v)
+		reply.ID, reply.Base = move.ID, base
+		return errors.Join(moveErr, err)
+	})
+}
+
+func (s *moveService) receive(ctx context.Context, q *receiveCall) (*meta.Empty, error) {
+	h, err := s.replicas.led(q.Group)
+	if err != nil {
+		return nil, err
+	} else if q.Batch == nil {
+		return nil, errs.E("", errs.Invalid, "the call has no records", nil)
+	}
+	if err := requireSlices(ctx, h); err != nil {
+		return nil, err
+	}
+	return s.replicas.inGroup(ctx, q.Group, q.Batch)
+}
+
+// arrive succeeds only if the group has the family, or has had it since that move.
+func (s *moveService) arrive(ctx context.Context, q *handoverCall) (*meta.Empty, error) {
+	h, err := s.replicas.led(q.Group)
+	if err != nil {
+		return nil, err
+	}
+	err = takeOver(h, &state.AdvanceMove{ID: q.ID, From: state.MoveReceiving, To: state.MoveArrived, Batches: q.Batches})
+	if err == nil {
+		h.env.Epochs.Note(0) // the rebalancer has counted without its blocks
+	}
+	if !errs.Is(err, errs.Stale) {
+		return &meta.Empty{}, err
+	}
+	r, err := readBy(s.replicas.confirmed(ctx, q.Group), state.ResidenceOf, q.Root)
+	if err == nil && r.Move < q.ID {
+		err = errs.E("", errs.Corrupt, fmt.Sprintf("group %d has lost a drive that was moving to it", q.Group), nil).WithHint("restore the cluster from a backup")
+	}
+	return &meta.Empty{}, err
+}
+
+func (s *moveService) end(ctx context.Context, q *handoverCall) (*meta.Empty, error) {
+	_, err := s.replicas.inGroup(ctx, q.Group, &state.AdvanceMove{ID: q.ID, From: state.MoveArrived, To: state.NoMove})
+	if errs.Is(err, errs.Stale) { // it has ended already
+		err = nil
+	}
+	return &meta.Empty{}, err
+}
+
+func (s *moveService) listMoved(ctx context.Context, op *state.ListMoved) (*meta.Empty, error) {
+	return s.replicas.inGroup(ctx, 0, op)
+}
+
+// residence serves meta.CallResidence.
+func (s *moveService) residence(ctx context.Context, q *meta.GroupDriveCall) (*meta.ResidenceReply, error) {
+	r, err := readBy(s.replicas.confirmed(ctx, q.Group), state.ResidenceOf, q.Drive)
+	return &meta.ResidenceReply{Earlier: r.Earlier, Away: r.Group != 0}, err
+}

@@ -1,0 +1,354 @@
+package state
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/binary"
+	"fmt"
+	"slices"
+	"strings"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// The records of a family are of two sorts. The active ones are few: the catalog, by which a group
+// finds drives and work, and the sessions. A move parks them under spaceParked. All others are
+// passive, because nothing but the care of blocks reaches them without an active one.
+
+// Member is a layer of a family, and its drive. That may have been deleted.
+type Member struct {
+	Drive meta.DriveID
+	Layer meta.LayerID
+}
+
+// maxMembers keeps a DriveMove within one record.
+const maxMembers = 16 << 10
+
+func wireMembers(c *wire.Coder, list *[]Member) {
+	wire.List(c, list, func(c *wire.Coder, m *Member) {
+		wire.Uint(c, &m.Drive)
+		wire.Uint(c, &m.Layer)
+	})
+}
+
+func familyMembers(v kv.View, root meta.LayerID) (members []Member, err error) {
+	all, err := layers.All(v)
+	for _, l := range all {
+		if l.Root == root {
+			members = append(members, Member{l.Drive, l.ID})
+		}
+	}
+	if err != nil || len(members) > 0 {
+		return members, err
+	}
+	return members, scanRecords(v, prefix(spaceDrive), func(d *DriveState) bool {
+		if d.Layer == root {
+			members = []Member{{d.ID, root}}
+		}
+		return members == nil
+	})
+}
+
+// MovableFamily returns the family of a drive, or why it cannot move.
+func MovableFamily(v kv.View, drive meta.DriveID) ([]Member, error) {
+	d, driveErr := LiveDrive(v, drive)
+	root, rootErr := familyOf(v, d.Layer)
+	l, layerErr := layers.Find(v, root)
+	members, err := familyMembers(v, root)
+	if err := cmp.Or(driveErr, rootErr, layerErr, err); err != nil {
+		return nil, err
+	}
+	if l != nil {
+		d.Name = l.Name
+	}
+	if meta.IsHiddenDrive(d.Name) {
+		return nil, errs.E("", errs.Unsupported, "a volume cannot move", nil).WithHint("move the group's drives instead")
+	}
+	return members, checkMovable(v, members)
+}
+
+const thawHint = "run `agentdrive drive set %s --erasure none --tier none` and `agentdrive status --wait --for balanced`"
+
+var errTooManyMembers = errs.E("", errs.TooBig, fmt.Sprintf("a drive can move with at most %d forks and mounted snapshots", maxMembers-1), nil).
+	WithHint("delete some forks")
+
+func checkMovable(v kv.View, members []Member) error {
+	if len(members) > maxMembers {
+		return errTooManyMembers
+	}
+	set := newMemberSet(members)
+	policies, policiesErr := tierPolicies(v)
+	sessions, err := Sessions(v)
+	if err := cmp.Or(policiesErr, err); err != nil {
+		return err
+	}
+	for _, m := range members {
+		if p := policies[m.Drive]; p.Erasure.Data == 0 && p.Bucket == "" {
+			continue
+		}
+		if d, err := LiveDrive(v, m.Drive); err == nil {
+			return errs.E("", errs.Unsupported, fmt.Sprintf("drive %q has a policy for cold blocks, which cannot move", d.Name), nil).
+				WithHint(fmt.Sprintf(thawHint, d.Name))
+		} else if !errs.Is(err, errs.NotExist) {
+			return err
+		}
+	}
+	for _, s := range sessions {
+		if !set.drives[s.Drive] || s.Subtree() == 0 {
+			continue
+		}
+		if exempt, err := predatesConfinement(v, &s); err != nil {
+			return err
+		} else if exempt {
+			return OldMountError(&s)
+		}
+	}
+	return nil
+}
+
+// OldMountError says that a session cannot follow its drive to another group.
+func OldMountError(s *Session) error {
+	return errs.E("", errs.Version, fmt.Sprintf("the mount at %.200q is too old to follow the drive", s.Client.Host+":"+s.Client.Dir), nil).
+		WithHint("unmount it, or mount it again with this version")
+}
+
+// memberSet tells which records are a family's.
+type memberSet struct {
+	drives map[meta.DriveID]bool
+	layers map[meta.LayerID]int // the position of each
+}
+
+func newMemberSet(members []Member) memberSet {
+	s := memberSet{map[meta.DriveID]bool{}, map[meta.LayerID]int{}}
+	for _, m := range members {
+		s.add(m)
+	}
+	return s
+}
+
+func (s memberSet) add(m Member) { s.drives[m.Drive], s.layers[m.Layer] = true, len(s.layers) }
+
+func (s memberSet) hasLayer(id meta.LayerID) bool {
+	_, ok := s.layers[id]
+	return ok
+}
+
+// These are the key spaces that continue with a drive.
+const (
+	passiveSpaces = string(spaceSnapshot) + string(spaceTiers) + string(spaceLimits) + string(spaceFeed) + string(spaceFeedState) +
+		string(spaceRevoked) + string(spaceMergeReceipt)
+	activeSpaces = string(spaceDrive) + string(spaceSchedule) + string(spaceWriteLog)
+)
+
+// driveOffset returns where a passive key names its drive, or 0.
+func driveOffset(key []byte) int {
+	switch {
+	case strings.IndexByte(passiveSpaces, key[0]) >= 0, key[0] == timeline.Prefix && !bytes.HasPrefix(key, []byte(timeline.Heads)):
+		return 2
+	case key[0] == spaceRevokedEnd:
+		return 2 + 8 + 2
+	case key[0] == spaceCounter && bytes.HasPrefix(key, keyPackings()):
+		return len(keyPackings())
+	}
+	return 0
+}
+
+// has reports whether a key is parked, or is a passive one that names a member. The answer
+// holds for all keys with the same first n bytes, unless n is 0.
+func (s memberSet) has(key []byte) (ok bool, n int) {
+	if at := tree.LayerOffset(key); at > 0 && strings.IndexByte(layers.Catalog, key[0]) < 0 {
+		return s.hasLayer(meta.LayerID(binary.BigEndian.Uint64(key[at:]))), at + 8
+	}
+	if at := driveOffset(key); at > 0 && len(key) >= at+8 {
+		return s.drives[meta.DriveID(binary.BigEndian.Uint64(key[at:]))], at + 8
+	}
+	return key[0] == spaceParked, 0
+}
+
+// hasBlockOf reports whether a key is of a member's block in the block table, or of a live one on the surplus list.
+func (s memberSet) hasBlockOf(v kv.View, key, val []byte) (bool, error) {
+	id, inTable, isSurplus := tree.BlockOfKey(key)
+	switch {
+	case inTable:
+		_, rec, _, err := tree.DecodeBlock(key, val)
+		return s.hasLayer(rec.Layer), err
+	case isSurplus:
+		rec, _, err := tree.Block(v, id)
+		return rec.State == tree.BlockLive && s.hasLayer(rec.Layer), err
+	}
+	return false, nil
+}
+
+// A walk ends after walkBudget keys. Skipping those of another drive counts as seekCost.
+const (
+	walkBudget = 16 << 10
+	seekCost   = 16
+)
+
+// walk visits some of the family's pairs from a key on, until visit declines one. It returns where to continue, or nil at the end.
+func (s memberSet) walk(v kv.View, from []byte, visit func(key, val []byte) (bool, error)) (next []byte, err error) {
+	budget, seek := walkBudget, true
+	for next = append([]byte{}, from...); seek && err == nil; {
+		lo := next
+		next, seek = nil, false
+		var failed error
+		err = v.Scan(lo, nil, func(key, val []byte) bool {
+			budget--
+			ok, n := s.has(key)
+			if !ok && n > 0 && budget > 0 {
+				next, seek, budget = end(key[:n]), true, budget-seekCost
+				return false
+			} else if !ok {
+				ok, failed = s.hasBlockOf(v, key, val)
+			}
+			more := budget > 0 && failed == nil
+			if ok && more {
+				more, failed = visit(key, val)
+			}
+			if !more {
+				next = slices.Clone(key)
+			}
+			return more && failed == nil
+		})
+		err = cmp.Or(err, failed)
+	}
+	return next, err
+}
+
+// write stores a pair of the family, or with nil deletes it.
+func (s memberSet) write(tx kv.Tx, st tree.Stamp, key, val []byte) error {
+	id, inTable, _ := tree.BlockOfKey(key)
+	if !inTable {
+		if ok, _ := s.has(key); !ok && val != nil {
+			return errs.E("", errs.Invalid, fmt.Sprintf("record %q is not of the drive that moves", key), nil)
+		} else if ok && val != nil {
+			tx.Set(key, val)
+		} else if ok {
+			tx.Delete(key)
+		}
+		return nil
+	}
+	old, exists, err := tree.Block(tx, id)
+	own := exists && s.hasLayer(old.Layer)
+	if err != nil || val == nil && !own {
+		return err
+	} else if val == nil {
+		return tree.ReplaceBlock(tx, st, id, nil)
+	}
+	_, rec, _, err := tree.DecodeBlock(key, val)
+	if err != nil || exists && !own && rec.State == tree.BlockFreed { // an earlier move has left it
+		return err
+	} else if exists && !own {
+		return errs.E("", errs.Exist, fmt.Sprintf("the group has another block with the id %s", id), nil).WithHint("choose another group")
+	}
+	return tree.ReplaceBlock(tx, st, id, &rec)
+}
+
+// activeKeys lists the family's active records, and its open sessions.
+func (s memberSet) activeKeys(v kv.View) (keys [][]byte, open []meta.SessionID, err error) {
+	below := func(pre []byte, wanted func(rest, val []byte) bool) {
+		scanErr := v.Scan(pre, end(pre), func(key, val []byte) bool {
+			if wanted == nil || wanted(key[len(pre):], val) {
+				keys = append(keys, slices.Clone(key))
+			}
+			return true
+		})
+		err = cmp.Or(err, scanErr)
+	}
+	ofDrive := func(rest, _ []byte) bool { return s.drives[meta.DriveID(binary.BigEndian.Uint64(rest))] }
+	below([]byte(timeline.Heads), ofDrive)
+	for _, space := range []byte(activeSpaces) {
+		below(prefix(space), ofDrive)
+	}
+	for _, first := range []byte(layers.Catalog) {
+		below([]byte{first}, func(rest, _ []byte) bool { return s.hasLayer(meta.LayerID(binary.BigEndian.Uint64(rest))) })
+	}
+	var sessions []Session
+	ofSession := func(_, val []byte) bool {
+		var se Session
+		if err == nil {
+			err = decode(slices.Clone(val), &se)
+		}
+		if s.drives[se.Drive] && se.ID != 0 { // a carried token has no session
+			sessions = append(sessions, se)
+		}
+		return s.drives[se.Drive]
+	}
+	below(prefix(spaceSession), ofSession)
+	for _, se := range sessions {
+		open = append(open, se.ID)
+	}
+	below(prefix(spaceClosed), ofSession)
+	below(keyCarried(), ofSession)
+	for _, se := range sessions {
+		for _, pre := range [][]byte{keyNonce(se.Nonce), keyReplies(se.ID), keyGroups(se.ID), keyOverdraft(se.ID), key64(spaceSwept, uint64(se.ID))} {
+			below(pre, nil)
+		}
+	}
+	return keys, open, err
+}
+
+func parked(key []byte) []byte { return append([]byte{spaceParked}, key...) }
+
+func park(tx kv.Tx, keys [][]byte) error {
+	for _, key := range keys {
+		val, ok, err := tx.Get(key)
+		if err != nil {
+			return err
+		} else if ok {
+			tx.Set(parked(key), val)
+			tx.Delete(key)
+		}
+	}
+	return nil
+}
+
+func unpark(tx kv.Tx) error {
+	var pairs []Pair
+	err := tx.Scan(parked(nil), end(parked(nil)), func(key, val []byte) bool {
+		pairs = append(pairs, Pair{slices.Clone(key), slices.Clone(val)})
+		return true
+	})
+	for _, p := range pairs {
+		tx.Set(p.Key[1:], p.Value)
+		tx.Delete(p.Key)
+	}
+	return err
+}
+
+// renumber returns a family's pair as the target stores it. val is nil for a deleted key.
+func renumber(key, val []byte, to func(meta.LayerID) meta.LayerID) (newKey, newVal []byte, err error) {
+	recode := func(m wire.Message, layer *meta.LayerID) {
+		err = decode(val, m)
+		*layer = to(*layer)
+		val = wire.Marshal(nil, recordVersion, m)
+	}
+	switch _, isBlock, _ := tree.BlockOfKey(key); {
+	case key[0] == spaceParked:
+		key, val, err = renumber(key[1:], val, to)
+		return parked(key), val, err
+	case tree.LayerOffset(key) > 0:
+		return tree.Renumber(key, val, to)
+	case val == nil:
+	case isBlock:
+		var rec tree.BlockRec
+		_, rec, _, err = tree.DecodeBlock(key, val)
+		rec.Layer = to(rec.Layer)
+		val = tree.EncodeBlock(rec)
+	case key[0] == spaceDrive:
+		d := new(DriveState)
+		recode(d, &d.Layer)
+	case key[0] == spaceSnapshot:
+		s := new(Snapshot)
+		recode(s, &s.At.Layer)
+	case bytes.HasPrefix(key, []byte(timeline.Heads)):
+		val, err = timeline.Renumber(val, to)
+	}
+	return key, val, err
+}
