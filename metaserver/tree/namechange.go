@@ -26,10 +26,10 @@ type PathFinder struct {
 	head  side
 	names *NameCache
 	dirs  map[meta.Ino]string
-	files map[meta.Ino]string // those that have been created, with one name
+	files map[meta.Ino]string // those with one name
 
-	dirBytes int  // of the paths in dirs
-	searched bool // a name in dirs has needed a search, which may fail the next time
+	bytes    int  // of all paths that were added
+	searched bool // a name has needed a search, which may fail the next time
 }
 
 // NewPathFinder takes the head of a layered drive.
@@ -43,19 +43,16 @@ const maxKeptPathBytes = 64 << 10
 // Suspend lets go of the view, and keeps only what a new PathFinder is sure to find too.
 func (f *PathFinder) Suspend() {
 	f.head = side{Space: f.head.Space}
-	if len(f.files) > 0 {
-		f.files = map[meta.Ino]string{}
-	}
-	if f.searched || f.dirBytes > maxKeptPathBytes {
-		f.forgetDirs()
+	if f.searched || f.bytes > maxKeptPathBytes {
+		f.forgetPaths()
 	}
 }
 
-// Resume continues with another view, in which no directory has changed since Suspend.
+// Resume continues with another view, in which no name has changed since Suspend.
 func (f *PathFinder) Resume(v kv.View) { f.head = f.head.Space.side(v) }
 
-func (f *PathFinder) forgetDirs() {
-	f.dirs, f.dirBytes, f.searched = map[meta.Ino]string{meta.RootIno: ""}, 0, false
+func (f *PathFinder) forgetPaths() {
+	f.dirs, f.files, f.bytes, f.searched = map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}, 0, false
 }
 
 // addDir returns the path that it keeps. That of a very deep directory is its parent's, which bounds their sum.
@@ -64,7 +61,7 @@ func (f *PathFinder) addDir(dir meta.Ino, path string) string {
 		path = path[:end]
 	}
 	f.dirs[dir] = path
-	f.dirBytes += len(path)
+	f.bytes += len(path)
 	return path
 }
 
@@ -88,15 +85,14 @@ func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
 		c.opens = true
 		return c, err
 	case *meta.Link:
-		clear(f.files)
+		delete(f.files, op.Ino)
 		return f.at(meta.Created, op.Parent, op.Name)
 	case *meta.Unlink, *meta.Rmdir:
-		clear(f.files)
+		_, entryErr := f.release(desc.Names[0].Dir, desc.Names[0].Name)
 		c, err := f.at(meta.Removed, desc.Names[0].Dir, desc.Names[0].Name)
 		c.Dir = op.Kind() == meta.KindRmdir
-		return c, err
+		return c, cmp.Or(entryErr, err)
 	case *meta.Rename:
-		clear(f.files)
 		return f.describeRename(op)
 	}
 	c := &NameChange{Op: meta.Written}
@@ -115,19 +111,34 @@ func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
 		c.Dir, c.Linked = n.IsDir(), !n.IsDir() && n.Nlink > 1
 		c.Path, err = f.pathOfInode(n)
 	}
+	if err == nil && !c.Dir && !c.Linked && nameHint(lastName(c.Path)) == n.NameHint {
+		f.addFile(c.Ino, c.Path)
+	}
 	return c, err
 }
 
+func (f *PathFinder) addFile(file meta.Ino, path string) {
+	f.files[file] = path
+	f.bytes += len(path)
+}
+
+// release returns the entry of a name that may be about to change, and forgets the path of its file.
+func (f *PathFinder) release(dir meta.Ino, name string) (entry, error) {
+	e, _, err := f.head.entry(f.head.v, dir, name)
+	delete(f.files, e.Ino)
+	return e, err
+}
+
 func (f *PathFinder) describeRename(op *meta.Rename) (*NameChange, error) {
+	moved, movedErr := f.release(op.OldParent, op.OldName)
+	replaced, replacedErr := f.release(op.NewParent, op.NewName)
 	from, fromErr := f.at(meta.Renamed, op.OldParent, op.OldName)
 	c, err := f.at(meta.Renamed, op.NewParent, op.NewName)
-	if err := cmp.Or(fromErr, err); err != nil || op.OldParent == op.NewParent && op.OldName == op.NewName {
+	if err := cmp.Or(movedErr, replacedErr, fromErr, err); err != nil || op.OldParent == op.NewParent && op.OldName == op.NewName {
 		return nil, err
 	}
-	moved, _, movedErr := f.head.entry(f.head.v, op.OldParent, op.OldName)
-	replaced, _, err := f.head.entry(f.head.v, op.NewParent, op.NewName)
 	c.OldPath, c.Ino, c.Dir = from.Path, moved.Ino, moved.Type == meta.ModeDir || replaced.Type == meta.ModeDir
-	return c, cmp.Or(movedErr, err)
+	return c, nil
 }
 
 func (f *PathFinder) at(op meta.ChangeOp, dir meta.Ino, name string) (*NameChange, error) {
@@ -138,7 +149,7 @@ func (f *PathFinder) at(op meta.ChangeOp, dir meta.Ino, name string) (*NameChang
 // After completes c with the result of its operation, and reports whether that has changed anything.
 func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
 	if c.Dir && (c.Op == meta.Renamed || c.Op == meta.Removed) {
-		f.forgetDirs()
+		f.forgetPaths()
 	}
 	made, ok := res.(*meta.EntryResult)
 	if !ok {
@@ -150,7 +161,7 @@ func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
 		if c.Dir {
 			f.addDir(c.Ino, c.Path)
 		} else {
-			f.files[c.Ino] = c.Path
+			f.addFile(c.Ino, c.Path)
 		}
 	}
 	return made.Created || !c.opens

@@ -8,14 +8,18 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// keptPages is how many of the newest pages a log keeps after flush.
-const keptPages = 8
+// After flush, a log keeps the pages that the newest interval and segment can have, unless their paths are very long.
+const (
+	keptPages        = segmentPages + 1
+	maxKeptPageBytes = 4 << 10
+)
 
 // log appends records and finds recent ones. It writes the pages that it has changed in flush.
 type log struct {
 	*Timeline
 	tx        kv.Tx
 	pages     map[uint64]*page
+	used      []*page           // loaded or changed since flush
 	positions map[uint64]uint64 // of the newest interval's last record for each hash of a path; nil until it is needed
 	modified  bool
 }
@@ -26,7 +30,7 @@ func (l *log) page(number uint64) (*page, error) {
 	}
 	p, err := l.loadPage(l.tx, number)
 	if err == nil {
-		l.pages[number] = p
+		l.pages[number], l.used = p, append(l.used, p)
 	}
 	return p, err
 }
@@ -38,21 +42,26 @@ func (l *log) at(position uint64) (*record, error) {
 }
 
 // touch says that a record from at has changed.
-func (l *log) touch(r *record) { l.pages[r.position/pageRecords].dirty, l.modified = true, true }
+func (l *log) touch(r *record) {
+	if p := l.pages[r.position/pageRecords]; !p.dirty {
+		p.dirty, l.used, l.modified = true, append(l.used, p), true
+	}
+}
 
 func (l *log) flush() {
-	for _, p := range l.pages { // the order does not matter
+	for _, p := range l.used {
 		if p.dirty {
 			l.savePage(l.tx, p)
 		}
-		if p.number+keptPages <= l.Next/pageRecords {
+		if p.number+keptPages <= l.Next/pageRecords || len(p.stored) > maxKeptPageBytes {
 			delete(l.pages, p.number)
 		}
+		delete(l.pages, p.number-keptPages)
 	}
 	if l.modified {
 		l.save(l.tx)
 	}
-	l.modified = false
+	l.used, l.modified = nil, false
 }
 
 func (l *log) readPositions() error {
