@@ -18,6 +18,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"net"
 	"os"
 	"path/filepath"
@@ -63,8 +64,9 @@ func (f *Failure) Err() error {
 }
 
 type request struct {
-	Op   string          `json:"op"`
-	Args json.RawMessage `json:"args,omitempty"`
+	Op     string          `json:"op"`
+	Args   json.RawMessage `json:"args,omitempty"`
+	Stream bool            `json:"stream,omitempty"` // see ExchangeStream
 }
 
 type reply struct {
@@ -158,7 +160,8 @@ func (s *Server) serve(conn net.Conn) {
 	// Close does not wait for clients that have not asked yet.
 	stop := context.AfterFunc(s.ctx, func() { conn.Close() })
 
-	in := bufio.NewReader(io.LimitReader(conn, maxLine))
+	limited := &io.LimitedReader{R: conn, N: maxLine}
+	in := bufio.NewReader(limited)
 	var req request
 	rep := reply{}
 	_ = conn.SetReadDeadline(time.Now().Add(readTimeout))
@@ -169,6 +172,10 @@ func (s *Server) serve(conn net.Conn) {
 	}
 	if err := json.Unmarshal(line, &req); err != nil {
 		rep.Failure = Fail(errs.E("ctl", errs.Invalid, "request is not JSON", err))
+	} else if req.Stream {
+		limited.N = math.MaxInt64
+		rep = s.answerStream(ctx, req, in, conn)
+		defer awaitHangUp(conn)
 	} else {
 		gone := make(chan struct{})
 		go func() { // a client that hangs up cancels its request
@@ -223,19 +230,31 @@ func Exchange(ctx context.Context, conn net.Conn, path, op string, args, result 
 	stop := context.AfterFunc(ctx, func() { conn.Close() })
 	defer stop()
 
-	req := request{Op: op}
-	if args != nil {
-		if req.Args, err = json.Marshal(args); err != nil {
-			return errs.E("ctl.call", errs.Other, op, err)
-		}
-	}
-	b, err := json.Marshal(req)
+	b, err := request{Op: op}.line(args)
 	if err != nil {
-		return errs.E("ctl.call", errs.Other, op, err)
+		return err
 	}
-	if _, err = conn.Write(append(b, '\n')); err == nil {
+	if _, err = conn.Write(b); err == nil {
 		b, err = bufio.NewReader(io.LimitReader(conn, maxLine)).ReadBytes('\n')
 	}
+	return decodeReply(ctx, b, err, path, op, result)
+}
+
+func (r request) line(args any) (b []byte, err error) {
+	if args != nil {
+		r.Args, err = json.Marshal(args)
+	}
+	if err == nil {
+		b, err = json.Marshal(r)
+	}
+	if err != nil {
+		return nil, errs.E("ctl.call", errs.Other, r.Op, err)
+	}
+	return append(b, '\n'), nil
+}
+
+// decodeReply takes the result of reading a reply.
+func decodeReply(ctx context.Context, b []byte, err error, path, op string, result any) error {
 	if err != nil {
 		if ctx.Err() != nil {
 			return errs.E("ctl.call", errs.Timeout, fmt.Sprintf("no reply to %q from %s", op, path), ctx.Err())
