@@ -133,40 +133,51 @@ func TestEdge(t *testing.T) {
 }
 
 func (e edge) egress(t *testing.T) {
+	networkRules(t, e.Cluster, siteIP, func() {
+		pid := e.Status().ControlPlane.Pid
+		e.must(syscall.Kill(pid, syscall.SIGKILL))
+		e.Gone(pid)
+		http.DefaultClient.CloseIdleConnections()
+	})
+	e.Do("sandbox", "create", "plain", "--memory", "256")
+	wantOutput(t, e.Cluster, "plain", `basename $SSL_CERT_FILE`, "ca.pem") // of builds.json
+	e.Do("sandbox", "delete", "plain")
+}
+
+// networkRules needs serveSite at an address, as api.test and other.test. restart replaces the process of the proxy.
+func networkRules(t *testing.T, c *cluster.Cluster, address string, restart func()) {
+	api := bl{t: t, env: read[map[string]string](t, c, "env")}
 	// curl exits with 6 if a name does not resolve, and with 28 on a timeout.
 	reach := func(want string) {
 		t.Helper()
-		wantOutput(t, e.Cluster, "fenced", `for to in api.test other.test "`+siteIP+` -m 3"; do curl -s https://$to || printf $?; echo; done`, want)
+		wantOutput(t, c, "fenced", `for to in api.test other.test "`+address+` -m 3"; do curl -s https://$to || printf $?; echo; done`, want)
 	}
-	cases(t, e.Cluster, withScript(python(t), "network.py"))
+	cases(t, c, withScript(python(t), "network.py"))
 	reach("echo[secret] 6 28")
-	wantOutput(t, e.Cluster, "fenced", `python3 -c 'import urllib.request as u; print(u.urlopen("https://api.test").read().decode())'; env | grep -c =secret`+
+	wantOutput(t, c, "fenced", `python3 -c 'import urllib.request as u; print(u.urlopen("https://api.test").read().decode())'; env | grep -c =secret`+
 		`; node -e 'require("https").get("https://api.test", (r) => r.pipe(process.stdout))'`, "echo[secret] 0 echo[secret]")
-	pid := e.Status().ControlPlane.Pid
-	e.must(syscall.Kill(pid, syscall.SIGKILL))
-	e.Gone(pid)
-	http.DefaultClient.CloseIdleConnections()
+	restart()
 	reach("echo[secret] 6 28")
-	cases(t, e.Cluster, withScript(javascript(t), "network.mjs"))
+	cases(t, c, withScript(javascript(t), "network.mjs"))
 	reach("6 echo[] 28")
 	for _, step := range [][2]string{
 		{`{"proxy": {"routing": [{"destinations": ["other.test"], "headers": {"Key": "plain"}}]}}`, "echo[] echo[plain] echo[]"},
 		{`{}`, "echo[] echo[] echo[]"},
 	} {
-		e.api.ask("PUT", e.api.env["BL_API_URL"]+"/sandboxes/fenced", `{"spec": {"network": `+step[0]+`}}`, nil)
+		api.ask("PUT", api.env["BL_API_URL"]+"/sandboxes/fenced", `{"spec": {"network": `+step[0]+`}}`, nil)
 		reach(step[1])
 	}
-	e.Do("sandbox", "delete", "fenced")
+	do(t, c, "sandbox", "delete", "fenced")
 
 	// A sandbox that started without rules gets a route, and keeps its files and variables.
-	e.api.ask("POST", e.api.env["BL_API_URL"]+"/sandboxes",
+	api.ask("POST", api.env["BL_API_URL"]+"/sandboxes",
 		`{"metadata": {"name": "fenced"}, "spec": {"runtime": {"image": "blaxel/node", "memory": 512, "envs": [{"name": "PIP_CERT", "value": "mine"}]}}}`, nil)
-	wantOutput(t, e.Cluster, "fenced", `echo kept >/tmp/f; basename $SSL_CERT_FILE`, "ca.pem") // of builds.json
-	e.api.ask("PUT", e.api.env["BL_API_URL"]+"/sandboxes/fenced",
+	wantOutput(t, c, "fenced", `echo kept >/tmp/f`, "")
+	api.ask("PUT", api.env["BL_API_URL"]+"/sandboxes/fenced",
 		`{"spec": {"network": {"proxy": {"routing": [{"destinations": ["api.test"], "headers": {"Key": "late"}}]}}}}`, nil)
 	reach("echo[late] echo[] echo[]")
-	wantOutput(t, e.Cluster, "fenced", `cat /tmp/f; echo $PIP_CERT`, "kept mine")
-	e.Do("sandbox", "delete", "fenced")
+	wantOutput(t, c, "fenced", `cat /tmp/f; echo $PIP_CERT`, "kept mine")
+	do(t, c, "sandbox", "delete", "fenced")
 }
 
 func (e edge) tls(t *testing.T) {

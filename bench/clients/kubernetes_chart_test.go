@@ -56,28 +56,38 @@ func ownNode(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-// drain evicts a sandbox with a daemon that needs some seconds to save its state.
+// drain evicts a sandbox in standby, with a daemon that needs some seconds to save its state. Then it forks one from that node.
 func drain(t *testing.T, k *kube, c *cluster.Cluster) {
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	do(t, c, "volume", "create", "drained", "--size", "32M", "--region", "lab")
 	b.ask("POST", b.env["BL_API_URL"]+"/drives", `{"metadata": {"name": "drained"}, "spec": {"region": "lab"}}`, nil)
 	b.ask("POST", b.env["BL_API_URL"]+"/sandboxes", `{"metadata": {"name": "drained"}, "spec": {"region": "lab",
-		"volumes": [{"name": "drained", "mountPath": "/v"}], "runtime": {"image": "busybox", "memory": 256, "terminationGracePeriodSeconds": 120}}}`, nil)
+		"volumes": [{"name": "drained", "mountPath": "/v"}], "runtime": {"image": "busybox", "memory": 256, "storageMb": 32, "terminationGracePeriodSeconds": 120}}}`, nil)
 	defer do(t, c, "sandbox", "delete", "drained")
 	k.until(t, `"$1" sandbox exec drained true`, c.Bin())
 	b.ask("POST", b.env["BL_RUN_URL"]+"/default/sandboxes/drained/drives/mount", `{"driveName": "drained", "mountPath": "/d"}`, nil)
 	// The control plane looks at a sandbox every 10 s.
-	wantOutput(t, c, "drained", `setsid sh -c 'trap "sleep 12; echo saved | tee /d/f /v/f; exit" TERM; touch /ready; sleep 3600 & wait' >/dev/null 2>&1 &
-		until test -e /ready; do sleep 0.1; done`, "")
+	wantOutput(t, c, "drained", `setsid sh -c 'trap "sleep 12; echo saved | tee /d/f /v/f /f; exit" TERM; touch /dev/shm/ready; sleep 3600 & wait' >/dev/null 2>&1 &
+		until test -e /dev/shm/ready; do sleep 0.1; done`, "")
 	if got := k.podOf(t, "drained", "{.metadata.annotations}"); !strings.Contains(got, "karpenter.sh/do-not-disrupt") {
 		t.Errorf("the pod's annotations are %s", got)
 	}
 
+	do(t, c, "sandbox", "create", "source", "--image", "busybox", "--memory", "256", "--region", "lab")
+	wantOutput(t, c, "source", "echo forked >/f; chown 100000:100001 /f", "")
+	do(t, c, "sandbox", "snapshot", "source", "node2")
+	do(t, c, "sandbox", "delete", "source")
+	c.Eventually("standby", func() bool { return b.state("drained") == "STANDBY" })
+
 	defer k.sh(t, `kubectl uncordon node2; kubectl label node node1 region=local --overwrite`)
 	k.sh(t, `kubectl label node node1 region=lab --overwrite; kubectl drain node2 --ignore-daemonsets --delete-emptydir-data --force --timeout=4m`)
-	k.until(t, `"$1" sandbox exec drained 'test ! -e /ready'`, c.Bin())
-	wantOutput(t, c, "drained", "cat /d/f /v/f", "saved saved")
+	k.until(t, `"$1" sandbox exec drained 'test ! -e /dev/shm/ready'`, c.Bin())
+	wantOutput(t, c, "drained", "cat /d/f /v/f /f", "saved saved saved")
 	if got := k.podOf(t, "drained", "{.spec.nodeName}"); got != "node1" {
 		t.Errorf("the sandbox is on %s", got)
 	}
+	do(t, c, "sandbox", "fork", "source@node2", "elsewhere")
+	wantOutput(t, c, "elsewhere", "cat /f; stat -c %u:%g /f", "forked 100000:100001")
+	do(t, c, "sandbox", "delete", "elsewhere")
+	do(t, c, "sandbox", "delete", "source@node2")
 }

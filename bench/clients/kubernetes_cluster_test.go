@@ -87,8 +87,8 @@ func (k *kube) apply(t testing.TB, manifest string, args ...any) {
 }
 
 func (k *kube) start(t *testing.T) {
-	if _, err := os.Stat("/sys/fs/cgroup/memory"); err != nil {
-		t.Fatal("the nodes of this test need cgroup v1; boot with systemd.unified_cgroup_hierarchy=0")
+	if _, err := os.Stat("/sys/fs/cgroup/unified"); err != nil {
+		t.Fatal("the nodes of this test need cgroup v1 beside v2; boot with systemd.unified_cgroup_hierarchy=0")
 	}
 	k.sh(t, `ip link add cluster type bridge; ip addr add 10.99.0.1/24 dev cluster; ip link set cluster up
 		echo 1 >/proc/sys/net/ipv4/ip_forward
@@ -121,6 +121,7 @@ func (k *kube) start(t *testing.T) {
 	k.until(t, `kubectl wait --for=condition=Ready node/node1 node/node2 --timeout=10s && kubectl get serviceaccount default`)
 	api := k.connect(t, token)
 	api.serveDNS(t)
+	k.serveSite(t)
 	sidecars := newSidecars(t, api, k.dir)
 	go sidecars.repeat(sidecars.attach)
 	for program, standIn := range map[string]func(){"csi-provisioner": sidecars.provision, "csi-resizer": sidecars.resize} {
@@ -181,26 +182,34 @@ func push(t *testing.T, ref string, config *v1.ConfigFile, layers ...tarball.Ope
 	must(t, remote.Write(tag, img))
 }
 
-// pushProgram makes an image of a static program, which is also its shell if it is BusyBox.
-func pushProgram(t *testing.T, ref, file string, args ...string) {
+// layerOf returns a layer with a copy of a file, and symbolic links to it.
+func layerOf(t *testing.T, name, file string, links ...string) tarball.Opener {
 	content, err := os.ReadFile(file)
 	must(t, err)
 	var layer bytes.Buffer
-	w, program := tar.NewWriter(&layer), "/bin/"+filepath.Base(file)
-	must(t, w.WriteHeader(&tar.Header{Name: program[1:], Mode: 0o755, Size: int64(len(content))}))
+	w := tar.NewWriter(&layer)
+	must(t, w.WriteHeader(&tar.Header{Name: name, Mode: 0o755, Size: int64(len(content))}))
 	_, err = w.Write(content)
 	must(t, err)
-	must(t, w.WriteHeader(&tar.Header{Name: "bin/sh", Typeflag: tar.TypeSymlink, Linkname: program}))
+	for _, link := range links {
+		must(t, w.WriteHeader(&tar.Header{Name: link, Typeflag: tar.TypeSymlink, Linkname: "/" + name}))
+	}
 	must(t, w.Close())
+	return func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(layer.Bytes())), nil }
+}
+
+// pushProgram makes an image of a static program, which is also its shell if it is BusyBox.
+func pushProgram(t *testing.T, ref, file string, args ...string) {
+	program := "/bin/" + filepath.Base(file)
 	config := &v1.ConfigFile{
 		OS: "linux", Architecture: runtime.GOARCH, RootFS: v1.RootFS{Type: "layers"},
 		Config: v1.Config{Entrypoint: append([]string{program}, args...)},
 	}
-	push(t, ref, config, func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(layer.Bytes())), nil })
+	push(t, ref, config, layerOf(t, program[1:], file, "bin/sh"))
 }
 
-// pushArchive pushes the output of scripts/image.
-func pushArchive(t *testing.T, ref, archive string) {
+// pushArchive pushes the output of scripts/image, and makes it trust a certificate.
+func pushArchive(t *testing.T, ref, archive, certificate string) {
 	img, err := tarball.ImageFromPath(archive, nil)
 	must(t, err)
 	config, err := img.ConfigFile()
@@ -211,5 +220,5 @@ func pushArchive(t *testing.T, ref, archive string) {
 	for _, layer := range layers {
 		openers = append(openers, layer.Uncompressed)
 	}
-	push(t, ref, config, openers...)
+	push(t, ref, config, append(openers, layerOf(t, "etc/ssl/certs/test.pem", certificate))...)
 }

@@ -78,8 +78,11 @@ func (a kubeAPI) call(method, path, body string, result any) error {
 	return json.Unmarshal(reply, result)
 }
 
-// resolve knows services and the pods of StatefulSets. It returns "" for other names.
+// resolve knows services, the pods of StatefulSets and the test's site. It returns "" for other names.
 func (a kubeAPI) resolve(host string) string {
+	if host == "api.test." || host == "other.test." {
+		return kubeSiteIP
+	}
 	var o object
 	switch name, ok := strings.CutSuffix(host, ".storage.svc.cluster.local."); {
 	case ok && strings.Count(name, ".") == 0:

@@ -41,7 +41,7 @@ func TestKubernetes(t *testing.T) {
 	archive, image := filepath.Join(t.TempDir(), "image.tar"), "agentdrive:"+k.sh(t, `sha256sum "$1" | head -c 12`, bin)
 	if k.try(`curl -sf "$1"`, testRegistry+"/v2/"+strings.Replace(image, ":", "/manifests/", 1)).Code != 0 {
 		k.sh(t, `"$@"`, testnet.Installer("../../scripts/image", bin, archive)...) // its first run installs packages
-		pushArchive(t, image, archive)
+		pushArchive(t, image, archive, k.dir+"/site.crt")
 	}
 	image = testRegistry + "/" + image
 	k.sh(t, `helm lint --strict ../../scripts/chart --set image=x`)
@@ -59,8 +59,16 @@ func TestKubernetes(t *testing.T) {
 	t.Run("pods", func(t *testing.T) { sandboxPods(t, k, c) })
 	t.Run("own-node", func(t *testing.T) { ownNode(t, c) })
 	t.Run("drain", func(t *testing.T) { drain(t, k, c) })
-	t.Run("javascript", func(t *testing.T) { cases(t, c, javascript(t), "network/update") })
-	t.Run("python", func(t *testing.T) { cases(t, c, python(t), "network/update", "network/update-sync") })
+	t.Run("javascript", func(t *testing.T) { cases(t, c, javascript(t)) })
+	t.Run("python", func(t *testing.T) { cases(t, c, python(t)) })
+	t.Run("sandbox-sdks", func(t *testing.T) { savedBySDKs(t, c) })
+	t.Run("sandbox-files", func(t *testing.T) { savedFiles(t, c) })
+	t.Run("sandbox-storage", func(t *testing.T) { savedStorage(t, c) })
+	t.Run("sandbox-grace", func(t *testing.T) { savedAfterGrace(t, c) })
+	t.Run("standby", func(t *testing.T) { startIdlers(t, c)(t) })
+	t.Run("egress", func(t *testing.T) { podEgress(t, k, c) })
+	t.Run("pool", func(t *testing.T) { warmPool(t, k, c) })
+	t.Run("restarts", func(t *testing.T) { restarts(t, k, c) })
 	t.Run("inside", func(t *testing.T) { fromInside(t, c) })
 	t.Run("agents", func(t *testing.T) { agentsAndFunctions(t, c) })
 	t.Run("jobs", func(t *testing.T) { scriptJobs(t, c) })
@@ -180,7 +188,7 @@ spec:
 	k.want(t, "reader", "cat /data/f; touch /data/g", "hello\ntouch: /data/g: Read-only file system")
 
 	k.want(t, "a", "(while echo line; do sleep 0.1; done >>/data/lines; touch /failed) >/dev/null 2>&1 & echo started", "started")
-	k.sh(t, `kubectl -n storage delete pod -l app.kubernetes.io/component=node; kubectl -n storage rollout status daemonset/ad-node --timeout=3m`)
+	k.restartNodeAgents(t)
 	k.want(t, "b", "n=$(wc -l </data/lines); for i in $(seq 100); do sleep 0.2; [ $(wc -l </data/lines) -gt $n ] && echo grows && break; done", "grows")
 	k.want(t, "a", "test -e /failed || echo undisturbed", "undisturbed")
 	k.sh(t, `kubectl delete pod/reader pvc/subtree pv/subtree`)
@@ -244,7 +252,6 @@ func sandboxPods(t *testing.T, k *kube, c *cluster.Cluster) {
 	k.wantPrePulled(t, k.podOf(t, "near", "{.spec.containers[0].image}"))
 	wantOutput(t, c, "far", "hostname", "far")
 	wantOutput(t, c, "near", "echo $SECRET >/mnt/d/f; sync /mnt/d/f; cat /mnt/d/f", "not-in-the-pod")
-	refuses(t, c, "storageMb is not available", "sandbox", "create", "stored", "--image", "busybox", "--memory", "256", "--storage", "64")
 
 	const recovered = `"$1" sandbox exec near 'cat /mnt/d/f' | grep not-in-the-pod`
 	k.sh(t,
@@ -331,8 +338,8 @@ func lostNode(t *testing.T, k *kube, c *cluster.Cluster) {
 	do(t, c, "volume", "create", "moving", "--size", "32M", "--region", "lab")
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	b.ask("POST", b.env["BL_API_URL"]+"/drives", `{"metadata": {"name": "moving"}, "spec": {"region": "lab"}}`, nil)
-	do(t, c, "sandbox", "create", "moving", "--image", "busybox", "--memory", "256", "--region", "lab", "--volume", "moving=/v", "--drive", "moving=/d")
-	wantOutput(t, c, "moving", "echo volume >/v/f; echo drive >/d/f; sync /v/f /d/f", "")
+	do(t, c, "sandbox", "create", "moving", "--image", "busybox", "--memory", "256", "--region", "lab", "--volume", "moving=/v", "--drive", "moving=/d", "--storage", "32M")
+	wantOutput(t, c, "moving", "echo volume >/v/f; echo drive >/d/f; echo root >/f; sync /v/f /d/f /f /", "")
 
 	lost := time.Now()
 	k.sh(t, `ip link set node2 down; kubectl label node node1 region=lab --overwrite
@@ -340,7 +347,7 @@ func lostNode(t *testing.T, k *kube, c *cluster.Cluster) {
 		kubectl wait --for=delete pod/old --timeout=4m`)
 	k.pod(t, "new", "node1", "fenced")
 	k.want(t, "new", "echo new | dd of=/data/owner conv=fsync; echo done", "done")
-	k.until(t, `"$1" sandbox exec moving 'echo $(cat /v/f /d/f)' | grep 'volume drive'`, c.Bin())
+	k.until(t, `"$1" sandbox exec moving 'echo $(cat /v/f /d/f /f)' | grep 'volume drive root'`, c.Bin())
 	t.Logf("the sandbox answered from node1 %v after node2 was cut off", time.Since(lost))
 
 	k.sh(t, `ip link set node2 up; kubectl taint node node2 node.kubernetes.io/out-of-service-; kubectl label node node1 region=local --overwrite

@@ -79,7 +79,9 @@ workloads:
   userNamespaces: false
   allowNetAdmin: false
   requestPercent: 25
-  podAnnotations: {karpenter.sh/do-not-disrupt: "true"} # an evicted sandbox loses its files
+  standbyAfter: "" # such as 15s, or off; default: 15s in a new installation, and unchanged by an upgrade
+  pools: [] # pods that wait for sandboxes, such as {image: blaxel/base-image, memory: 4096, size: 5}; also region, and workspace for a built image
+  podAnnotations: {karpenter.sh/do-not-disrupt: "true"} # an evicted sandbox loses its processes, and without storageMb its files
   nameServers: [] # the nodes' name servers as CIDRs; empty opens port 53 of every address
   # Workloads reach all addresses but these. 168.63.129.16 is Azure's host endpoint.
   deniedNetworks: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, 169.254.0.0/16, 168.63.129.16/32]

@@ -250,7 +250,7 @@ func checkGeneratedFiles(t *testing.T, r release) {
 // The control plane, and nothing else, may manage and reach the pods of workloads.
 func checkWorkloadAccess(t *testing.T, r release, controlPlane corev1.PodTemplateSpec) {
 	rules := named[*rbacv1.Role](t, r, "controlplane").Rules
-	if len(rules) != 2 || strings.Join(append(rules[0].Resources, rules[0].Verbs...), " ") != "pods create delete get list watch" ||
+	if len(rules) != 2 || strings.Join(append(rules[0].Resources, rules[0].Verbs...), " ") != "pods create delete get list patch watch" ||
 		fmt.Sprint(rules[1].Resources, rules[1].ResourceNames, rules[1].Verbs) != "[daemonsets] [images] [patch]" {
 		t.Errorf("the control plane may %v", rules)
 	}

@@ -77,8 +77,8 @@ func (o *controlplaneOptions) kubernetesSettings(c plane.Config) (*kube.Settings
 		return nil, nil
 	case o.peerListen == "":
 		return nil, usage("--kubernetes needs --peer-listen")
-	case c.GVisor || c.VM != nil || c.StandbyAfter != 0 || len(c.EgressAddresses) > 0:
-		return nil, usage("--sandbox-runtime, --standby-after and --egress-addresses do not work with --kubernetes")
+	case c.GVisor || c.VM != nil || len(c.EgressAddresses) > 0:
+		return nil, usage("--sandbox-runtime and --egress-addresses do not work with --kubernetes")
 	}
 	settings, err := kube.LoadSettings(o.kubernetes)
 	return &settings, err

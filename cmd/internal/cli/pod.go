@@ -2,6 +2,7 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"runtime"
@@ -26,8 +27,15 @@ func runPodInit(ctx context.Context, a *App, _ *Input) error {
 	if err != nil {
 		return err
 	}
+	dir, err := os.Getwd()
+	if err != nil {
+		return err
+	}
 	boot, err := podinit.Await(ctx, control)
 	if err != nil {
+		return err
+	}
+	if err := errors.Join(os.MkdirAll(dir, 0o755), os.Chdir(dir)); err != nil { // the node may have replaced the root
 		return err
 	}
 	if err := boot.SetEnvironment(); err != nil {

@@ -148,7 +148,7 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 		}
 		h.follow(mc)
 		if h.pods != nil {
-			return h.Agent, nil // without SetEgress, so that network rules are refused
+			return h.Agent, nil
 		}
 		return h, nil
 	})

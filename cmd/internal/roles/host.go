@@ -102,9 +102,10 @@ func openHost(
 		}
 	}
 	if cfg.Network != nil {
-		if cfg.Egress, err = openEgress(c.Dir, inside, settings, cfg.Network); err != nil {
+		if cfg.Egress, err = openEgress(c.Dir, inside, settings); err != nil {
 			return nil, err
 		}
+		cfg.Egress.Resolvers, cfg.Egress.Dial, cfg.Egress.DialFrom = cfg.Network.Resolvers(), cfg.Network.Dial, cfg.Network.DialFrom
 	}
 	h := &host{network: cfg.Network, stopWatch: func() {}}
 	h.builds = build.Config{Dir: filepath.Join(string(c.Dir), "builds"), Concurrency: settings.Concurrency, Timeout: settings.Timeout}
@@ -149,17 +150,14 @@ func openHost(
 }
 
 // openEgress also publishes the proxy's certificate in the directory that sandboxes see.
-func openEgress(d plane.Dir, inside string, settings *builder.Settings, n *network.Network) (*egress.Proxy, error) {
+func openEgress(d plane.Dir, inside string, settings *builder.Settings) (*egress.Proxy, error) {
 	authority, err := egress.OpenAuthority(filepath.Join(string(d), "egress-authority.pem"))
 	if err != nil {
 		return nil, err
 	}
 	bundle := filepath.Join(inside, node.EgressCAFile)
 	err = errors.Join(atomicfile.Write(bundle, append([]byte(settings.CABundle()), authority.PEM()...)), os.Chmod(bundle, 0o644))
-	return &egress.Proxy{
-		Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs,
-		Resolvers: n.Resolvers(), Dial: n.Dial, DialFrom: n.DialFrom,
-	}, err
+	return &egress.Proxy{Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs}, err
 }
 
 // SetEgress implements node.EgressSetter.

@@ -13,6 +13,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/disks"
+	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/kube"
 	"agentdrive/controlplane/node/network"
@@ -31,7 +32,17 @@ type podAgent struct {
 	builds build.Config
 }
 
-var _ node.Locator = podAgent{} // for followers
+// For followers.
+var (
+	_ node.Locator = podAgent{}
+	_ node.Waker   = podAgent{}
+)
+
+// podAgentWithRules also takes network rules, which are refused otherwise.
+type podAgentWithRules struct {
+	podAgent
+	node.EgressSetter
+}
 
 // BuildConfig implements platform.BuildHost.
 func (a podAgent) BuildConfig() build.Config { return a.builds }
@@ -58,7 +69,11 @@ func openPods(ctx context.Context, c ControlPlane, settings *builder.Settings, c
 			return &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}, err
 		})
 	}
+	backend.UseStandby(c.Config.StandbyAfter, config.Log)
 	h.Agent = podAgent{backend, h.builds}
+	if setter := backend.EgressSetter(); setter != nil {
+		h.Agent = podAgentWithRules{podAgent{backend, h.builds}, setter}
+	}
 	return h, nil
 }
 
@@ -67,7 +82,8 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 	if err := c.Data.Make(); err != nil {
 		return err
 	}
-	if err := publishInside(c); err != nil {
+	proxy, err := publishInside(c)
+	if err != nil {
 		return err
 	}
 	catalog, err := volumes.NewCatalog(c.Cluster)
@@ -80,7 +96,7 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 		return err
 	}
 	a := &podhost.Agent{
-		Mounter: MounterWithKey(c.Data, c.Cluster.Servers, c.KeyFile), Log: c.Log,
+		Mounter: MounterWithKey(c.Data, c.Cluster.Servers, c.KeyFile), Log: c.Log, Authority: proxy.Authority, Roots: proxy.Roots,
 		Disks: &disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: c.Log},
 	}
 	attached.Daemon.Launcher, a.Mounter.Daemon.Launcher = c.Launcher, c.Launcher
@@ -95,20 +111,23 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 	return a.Serve(ctx, l)
 }
 
-// publishInside fills the directory that the pods of workloads mount.
-func publishInside(c NodeAgent) error {
+// publishInside fills the directory that the pods of workloads mount. It returns the proxy whose certificate is there.
+func publishInside(c NodeAgent) (*egress.Proxy, error) {
 	d := plane.In(c.Data)
 	inside, err := d.Inside()
 	if err != nil {
-		return err
+		return nil, err
 	}
 	program, err := ownProgram(d)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	settings, err := builder.LoadSettings(c.Settings)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return errors.Join(offerUpgrade(program, inside), settings.WriteFiles(inside))
+	if err := errors.Join(offerUpgrade(program, inside), settings.WriteFiles(inside)); err != nil {
+		return nil, err
+	}
+	return openEgress(d, inside, settings)
 }

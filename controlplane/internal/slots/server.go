@@ -110,7 +110,14 @@ func (s *Server) borrow(ctx context.Context, q takeCall) (*loan, error) {
 		held.Release()
 		return nil, errs.E("", errs.Unavailable, q.Target.Name+" is not running", nil)
 	}
-	return &loan{Held: held, end: func(call.Tokens) { held.Release() }}, nil
+	leave := func() {}
+	if waker, ok := s.Locator.(node.Waker); ok {
+		if leave, err = waker.Wake(held.ID); err != nil {
+			held.Release()
+			return nil, errs.E("", errs.Unavailable, q.Target.Name+" cannot leave standby", err)
+		}
+	}
+	return &loan{Held: held, end: func(call.Tokens) { leave(); held.Release() }}, nil
 }
 
 func (s *Server) end(slot string, used call.Tokens) {

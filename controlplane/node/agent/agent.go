@@ -92,7 +92,7 @@ func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 	if err := a.drives.Restore(ctx, s.ID); err != nil {
 		return st, err
 	}
-	if s.From != nil && s.From.Memory { // it has waited for its drives
+	if s.From != nil && s.From.Memory || a.InStandby(s.ID) { // it has waited for its drives, or its previous pod was frozen
 		leave, err := a.standby.wake(s.ID, true)
 		if err != nil {
 			return st, err

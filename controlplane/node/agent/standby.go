@@ -135,6 +135,9 @@ func (a *Agent) AllowStandby(id string) {
 	}
 }
 
+// Wake implements node.Waker.
+func (a *Agent) Wake(id string) (leave func(), err error) { return a.standby.wake(id, true) }
+
 // InStandby implements node.Standby.
 func (a *Agent) InStandby(id string) bool {
 	g := a.standby.gate(id)

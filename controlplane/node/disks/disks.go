@@ -79,6 +79,12 @@ func (m *Manager) lock(ctx context.Context, ref volumes.Ref) (unlock func(), err
 
 // Attach implements agent.Volumes.
 func (m *Manager) Attach(ctx context.Context, s node.Spec) ([]node.VolumeMount, error) {
+	return m.AttachAs(ctx, s, s.ID)
+}
+
+// AttachAs is Attach for a workload that the other methods know by another ID. Its ephemeral
+// volumes outlive the Release of that one, and the caller deletes them.
+func (m *Manager) AttachAs(ctx context.Context, s node.Spec, id string) ([]node.VolumeMount, error) {
 	// With a fixed order, one of several workloads that race for volumes wins.
 	mounts := slices.Clone(s.Volumes)
 	slices.SortFunc(mounts, func(a, b node.VolumeMount) int { return strings.Compare(a.Name, b.Name) })
@@ -87,7 +93,7 @@ func (m *Manager) Attach(ctx context.Context, s node.Spec) ([]node.VolumeMount, 
 		if v.EphemeralMiB != 0 {
 			r.Workspace = EphemeralWorkspace(s.ID)
 		}
-		r.Dir = m.mountPoint(s.ID, r.Ref)
+		r.Dir = m.mountPoint(id, r.Ref)
 		source, err := m.attach(ctx, r, uint64(v.EphemeralMiB)<<20)
 		if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Refused) {
 			return nil, errs.E("", errs.Invalid, "", err)
@@ -220,11 +226,13 @@ func (m *Manager) release(ctx context.Context, id string, ref volumes.Ref) error
 		if _, err := m.Host.Catalog.Delete(ctx, ref, true); err != nil && !errs.Is(err, errs.NotExist) {
 			return err
 		}
+	} else if err := m.Host.Catalog.EndReservation(ctx, ref, id); err != nil {
+		return err
+	}
+	if strings.HasPrefix(ref.Workspace, EphemeralWorkspace("")) {
 		if err := m.Host.Forget(ref); err != nil {
 			return err
 		}
-	} else if err := m.Host.Catalog.EndReservation(ctx, ref, id); err != nil {
-		return err
 	}
 	return os.Remove(m.mountPoint(id, ref))
 }

@@ -14,7 +14,6 @@ import (
 	"net/netip"
 	"os"
 	"reflect"
-	"runtime"
 	"slices"
 	"strings"
 	"sync"
@@ -25,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/internal/thread"
 )
 
 // maxConns limits each listener of a sandbox. Further connections wait.
@@ -99,7 +99,7 @@ func (p *Proxy) Set(id string, ns *os.File, rules *node.Egress) error {
 	}
 	p.remove(id)
 	if rules == nil {
-		return inNamespace(ns, func() error { return p.setAddresses(netlink.AddrDel) })
+		return thread.InNetwork(ns, func() error { return p.setAddresses(netlink.AddrDel) })
 	}
 	g := &gate{Proxy: p, rules: rules}
 	g.ctx, g.cancel = context.WithCancel(context.Background())
@@ -107,7 +107,7 @@ func (p *Proxy) Set(id string, ns *os.File, rules *node.Egress) error {
 		p.gates = map[string]*gate{}
 	}
 	p.gates[id] = g
-	err := inNamespace(ns, g.listen)
+	err := thread.InNetwork(ns, g.listen)
 	if err != nil {
 		p.remove(id)
 	}
@@ -194,21 +194,4 @@ func (g *gate) accept(l net.Listener, serve func(net.Conn)) {
 			serve(conn)
 		}()
 	}
-}
-
-// inNamespace runs f on a thread that is not used again.
-func inNamespace(ns *os.File, f func() error) error {
-	done := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread()
-		if unix.Gettid() == unix.Getpid() { // the main thread never ends
-			defer runtime.UnlockOSThread()
-			done <- inNamespace(ns, f)
-		} else if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
-			done <- err
-		} else {
-			done <- f()
-		}
-	}()
-	return <-done
 }

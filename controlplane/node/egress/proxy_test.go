@@ -19,6 +19,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/internal/thread"
 )
 
 // sandbox is a network namespace without a way out. Every destination of its
@@ -38,7 +39,7 @@ func newSandbox(t *testing.T) *sandbox {
 	own, err := os.Open("/proc/self/ns/net")
 	s.must(err)
 	defer own.Close()
-	s.must(inNamespace(own, func() (err error) {
+	s.must(thread.InNetwork(own, func() (err error) {
 		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 			return err
 		}
@@ -79,7 +80,7 @@ func (s *sandbox) must(err error) {
 }
 
 func (s *sandbox) dial(network, address string) (conn net.Conn, err error) {
-	err = inNamespace(s.ns, func() error {
+	err = thread.InNetwork(s.ns, func() error {
 		conn, err = net.Dial(network, address)
 		return err
 	})

@@ -58,7 +58,7 @@ func newAPIServer(t *testing.T) *apiServer {
 	mux := http.NewServeMux()
 	for pattern, answer := range map[string]func(*http.Request) (runtime.Object, *apierrors.StatusError){
 		"GET " + path: s.list, "POST " + path: s.create,
-		"GET " + path + "/{name}": s.get, "DELETE " + path + "/{name}": s.delete,
+		"GET " + path + "/{name}": s.get, "DELETE " + path + "/{name}": s.delete, "PATCH " + path + "/{name}": s.label,
 		"PATCH /apis/apps/v1/namespaces/" + testNamespace + "/daemonsets/images": s.applyImages,
 	} {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
@@ -151,6 +151,18 @@ func (s *apiServer) delete(r *http.Request) (runtime.Object, *apierrors.StatusEr
 		return nil, apierrors.NewConflict(podsResource, p.Name, io.EOF)
 	}
 	p.DeletionTimestamp = new(metav1.Now())
+	s.publish(watch.Modified, p)
+	return p, nil
+}
+
+func (s *apiServer) label(r *http.Request) (runtime.Object, *apierrors.StatusError) {
+	if _, err := s.get(r); err != nil {
+		return nil, err
+	}
+	p := s.pods[r.PathValue("name")].DeepCopy()
+	if err := json.NewDecoder(r.Body).Decode(p); err != nil || r.Header.Get("Content-Type") != string(types.MergePatchType) {
+		s.t.Errorf("%s is no merge patch: %v", r.URL, err)
+	}
 	s.publish(watch.Modified, p)
 	return p, nil
 }

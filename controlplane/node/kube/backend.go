@@ -3,7 +3,6 @@ package kube
 import (
 	"context"
 	"log/slog"
-	"maps"
 	"strings"
 	"sync"
 	"time"
@@ -53,8 +52,13 @@ type Backend struct {
 	version    string // of the first listing
 	catalog    *catalog
 	placements *kernel.Collection[placement, struct{}]
+	pools      pools
 	starting   sync.Map // IDs whose Start is in flight
 	mounted    sync.Map // ID -> the *pod in which drives were last mounted
+	// These are by pod UID.
+	frozen sync.Map // pods that may be frozen
+	saving sync.Map // true during a Save; false after it, until the pod is thawed
+	rules  sync.Map // -> *podRules
 
 	mu    sync.Mutex            // guards what follows; a leaf
 	nodes map[string]*nodeState // by IP address
@@ -100,6 +104,10 @@ func connect(ctx context.Context, c Config, config *rest.Config) (_ *Backend, er
 	if b.pods, err = newPods(config, c.Namespace); err != nil {
 		return nil, err
 	}
+	b.pools = pools{b, kernel.NewCollection[claim, struct{}](c.Records, "pod-claims")}
+	if err := b.pools.load(ctx); err != nil {
+		return nil, err
+	}
 	if b.version, err = b.pods.list(ctx); err != nil {
 		return nil, err
 	}
@@ -119,6 +127,7 @@ func (b *Backend) Run(ctx context.Context) {
 	defer work.Wait()
 	work.Go(func() { b.pods.follow(ctx, b.version, b.Log) })
 	work.Go(func() { b.catalog.share(ctx, b.Settings.Images, b.prePull, b.Log) })
+	work.Go(func() { b.pools.keep(ctx) })
 	var busy sync.Map
 	for ok := true; ok; ok = retry.Sleep(ctx, superviseEvery) == nil {
 		byNode, known := map[string][]*pod{}, map[string]bool{}
@@ -128,9 +137,7 @@ func (b *Backend) Run(ctx context.Context) {
 				byNode[p.hostIP] = append(byNode[p.hostIP], p)
 			}
 		}
-		b.mu.Lock()
-		maps.DeleteFunc(b.boots, func(uid string, boot bootState) bool { return !known[uid] && time.Since(boot.asked) > time.Minute })
-		b.mu.Unlock()
+		b.forgetOthers(known)
 		for ip, pods := range byNode {
 			if _, taken := busy.LoadOrStore(ip, true); !taken {
 				work.Go(func() {
@@ -138,6 +145,20 @@ func (b *Backend) Run(ctx context.Context) {
 					b.supervise(ctx, ip, pods)
 				})
 			}
+		}
+	}
+}
+
+// forgetOthers drops what is known about pods that are gone.
+func (b *Backend) forgetOthers(uids map[string]bool) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for uid, boot := range b.boots {
+		if !uids[uid] && time.Since(boot.asked) > time.Minute {
+			delete(b.boots, uid)
+			b.frozen.Delete(uid)
+			b.saving.Delete(uid)
+			b.rules.Delete(uid)
 		}
 	}
 }
@@ -163,6 +184,11 @@ func (b *Backend) supervise(ctx context.Context, ip string, pods []*pod) {
 	}
 	b.mu.Unlock()
 	_ = each(func(p *pod) error { return b.adopt(ctx, p) }) // a pod that does not answer is asked again
+	if err == nil {
+		if err := each(func(p *pod) error { return b.mend(ctx, p, status) }); err != nil {
+			b.Log.Warn("cannot thaw a pod, or restore its network rules; will retry", "node", pods[0].node, "err", err)
+		}
+	}
 	if err != nil || status.Daemon == 0 || status.Daemon == previous {
 		return
 	}
@@ -187,14 +213,33 @@ func (b *Backend) nodeStatus(ctx context.Context, ip string) (status podhost.Sta
 	return status, err
 }
 
-// adopt learns whether an earlier leader has booted a pod, and removes one that it
-// created too late.
+// mend thaws a pod that is evicted, so that it gets its SIGTERM, or that a failed Save has left paused.
+func (b *Backend) mend(ctx context.Context, p *pod, status podhost.Status) error {
+	ctx, cancel := context.WithTimeout(ctx, thawLimit)
+	defer cancel()
+	saving, wasSaved := b.saving.Load(p.uid)
+	if p.ended != "" && !wasSaved && b.mayBeFrozen(p) || saving == false {
+		if err := b.thaw(ctx, p); err != nil {
+			return err
+		}
+		b.saving.CompareAndDelete(p.uid, false)
+	}
+	return b.restoreEgress(ctx, p, status.Started)
+}
+
+// adopt learns whether an earlier leader has booted a pod, which it may have left frozen, and
+// removes one that it created too late.
 func (b *Backend) adopt(ctx context.Context, p *pod) error {
 	if strings.Contains(p.ended, podinit.Abandoned) {
 		return b.pods.delete(ctx, p)
 	}
 	if _, known := b.bootOf(p); known || p.container == "" || p.ended != "" {
 		return nil
+	}
+	if _, starting := b.starting.Load(p.id); !starting {
+		limited, cancel := context.WithTimeout(ctx, dialTimeout)
+		defer cancel()
+		_ = b.thaw(limited, p) // the pod's answer shows whether it runs
 	}
 	var booted bool
 	err := b.callPod(ctx, p, podinit.OpClaim, podinit.Request{}, &booted)

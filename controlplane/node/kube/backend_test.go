@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/http/httptest"
+	"net/netip"
 	"os"
 	"slices"
 	"strings"
@@ -99,11 +100,12 @@ func TestStartSaysWhyItFailed(t *testing.T) {
 	b, _ := c.elect()
 	c.api.refuse(apierrors.NewForbidden(podsResource, "", errors.New("exceeded quota")))
 	for want, change := range map[string]func(*node.Spec){
-		"exceeded quota":         func(*node.Spec) {},
-		"too little memory":      func(s *node.Spec) { s.MemoryMiB = 1 },
-		"no image other":         func(s *node.Spec) { s.Image = "other" },
-		"network rules are not":  func(s *node.Spec) { s.Egress = new(node.Egress) },
-		"network administration": func(s *node.Spec) { s.NetAdmin = true },
+		"exceeded quota":          func(*node.Spec) {},
+		"too little memory":       func(s *node.Spec) { s.MemoryMiB = 1 },
+		"no image other":          func(s *node.Spec) { s.Image = "other" },
+		"egress gateways are not": func(s *node.Spec) { s.Egress = &node.Egress{Source: netip.IPv6Loopback()} },
+		"storageMb is not":        func(s *node.Spec) { s.Volumes = []node.VolumeMount{{MountPath: "/"}} },
+		"network administration":  func(s *node.Spec) { s.NetAdmin = true },
 	} {
 		s := workload("refused")
 		change(&s)

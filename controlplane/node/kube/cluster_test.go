@@ -50,11 +50,13 @@ type cluster struct {
 	agent  *ctl.Server
 	conns  sync.Map // to the APIs of pods: net.Conn -> http.ConnState
 
-	mu      sync.Mutex
-	term    uint64
-	calls   []string // of the agent, other than for its status, and boots
-	status  podhost.Status
-	refusal error // of those calls
+	mu       sync.Mutex
+	term     uint64
+	calls    []string // of the agent, other than those that change nothing, and boots
+	status   podhost.Status
+	refusal  error           // of those calls
+	frozen   map[string]bool // by UID
+	restored []byte          // into the last root
 }
 
 func check(t *testing.T, err error) {
@@ -66,7 +68,7 @@ func check(t *testing.T, err error) {
 
 func newCluster(t *testing.T) *cluster {
 	t.Parallel()
-	c := &cluster{T: t, api: newAPIServer(t), status: podhost.Status{Daemon: 1}}
+	c := &cluster{T: t, api: newAPIServer(t), status: podhost.Status{Daemon: 1, Started: 1}, frozen: map[string]bool{}}
 	key := trust.New()
 	plain, err := net.Listen("tcp", nodeIP+":0")
 	check(t, err)
@@ -107,7 +109,7 @@ func pushImage(t *testing.T) string {
 	return ref.String()
 }
 
-func (c *cluster) answerAsAgent(_ context.Context, op string, args json.RawMessage) (any, error) {
+func (c *cluster) answerAsAgent(ctx context.Context, op string, args json.RawMessage) (any, error) {
 	var r podhost.Request
 	if err := json.Unmarshal(args, &r); err != nil {
 		return nil, err
@@ -117,7 +119,22 @@ func (c *cluster) answerAsAgent(_ context.Context, op string, args json.RawMessa
 	if op == podhost.OpStatus {
 		return c.status, nil
 	}
+	if op == podhost.OpThaw && !c.frozen[r.Pod] {
+		return nil, nil
+	}
 	c.calls = append(c.calls, op+" "+r.Pod)
+	stream, _ := ctl.StreamOf(ctx)
+	switch op {
+	case podhost.OpFreeze, podhost.OpPause, podhost.OpThaw:
+		c.frozen[r.Pod] = op != podhost.OpThaw
+		return true, nil
+	case podhost.OpEgress:
+		return c.status.Started, c.refusal
+	case podhost.OpSave:
+		fmt.Fprint(stream, "files of ", r.Pod)
+	case podhost.OpRoot:
+		c.restored, _ = io.ReadAll(stream)
+	}
 	return nil, c.refusal
 }
 

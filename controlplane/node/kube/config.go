@@ -3,7 +3,7 @@
 //
 //	control plane -> API server   create, watch and delete pods
 //	              -> pod          boot (package podinit), then the sandbox API
-//	              -> node agent   drives and volumes (package podhost)
+//	              -> node agent   drives, volumes, network rules, standby and saved files (package podhost)
 //
 // Only the leader uses it. A workload is one pod that is never restarted, and is
 // gone only when Kubernetes says so; nothing is force-deleted.
@@ -12,6 +12,7 @@ package kube
 import (
 	"errors"
 	"fmt"
+	"net/netip"
 	"os"
 	"path"
 
@@ -53,6 +54,11 @@ type Settings struct {
 	// BlockNode keeps workloads from the ports of their node, other than DNS and OpenNodePorts.
 	BlockNode     bool     `json:"blockNode"`
 	OpenNodePorts []uint16 `json:"openNodePorts"`
+	// NameServers are those that the NetworkPolicy lets workloads reach; empty is all.
+	NameServers []netip.Prefix `json:"nameServers"`
+	// KubeletDir is the kubelet's directory on the nodes; "" disables storageMb and snapshots of sandboxes.
+	KubeletDir string `json:"kubeletDir"`
+	Pools      []Pool `json:"pools"`
 }
 
 // LoadSettings reads and checks a settings file.
@@ -83,6 +89,13 @@ func (s *Settings) check() error {
 	if _, err := name.NewRepository(s.Registry + "/workspace"); s.Registry != "" && err != nil {
 		return fmt.Errorf("registry: %w", err)
 	}
+	for _, p := range s.Pools {
+		if p.Image == "" || p.MemoryMiB < minMemoryMiB || p.Size < 0 {
+			return fmt.Errorf("a pool needs an image, a memory of at least %d (MiB), and a size that is not negative", minMemoryMiB)
+		} else if !s.hasOwnRoots() {
+			return errors.New("pools need kubeletDir, and do not work with gvisor or userNamespaces")
+		}
+	}
 	images := map[string]string{}
 	for ref, source := range s.Images {
 		canonical, err := image.Canonical(ref)
@@ -97,3 +110,6 @@ func (s *Settings) check() error {
 	s.Images = images
 	return nil
 }
+
+// hasOwnRoots reports whether a node can give pods a podhost.Root.
+func (s *Settings) hasOwnRoots() bool { return s.KubeletDir != "" && !s.GVisor && !s.UserNamespaces }

@@ -12,6 +12,7 @@ import (
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 )
 
@@ -38,8 +39,41 @@ func (b *Backend) node(ip string) *nodeState {
 
 var errNodeLost = errors.New("the node is lost")
 
-// callNode wraps errNodeLost once the node has been unreachable for lostAfter.
 func (b *Backend) callNode(ctx context.Context, ip, op string, r podhost.Request, result any) error {
+	conn, err := b.dialNode(ctx, ip)
+	if err != nil {
+		return err
+	}
+	r.Term = b.Term
+	return ctl.Exchange(ctx, conn, "the agent of node "+ip, op, r, result)
+}
+
+func (b *Backend) streamNode(ctx context.Context, ip, op string, r podhost.Request, s ctl.Stream) error {
+	conn, err := b.dialNode(ctx, ip)
+	if err != nil {
+		return err
+	}
+	r.Term = b.Term
+	return ctl.ExchangeStream(ctx, conn, "the agent of node "+ip, op, r, s)
+}
+
+// whileAgentRestarts repeats a call that cannot reach its node, until ctx ends.
+func whileAgentRestarts(ctx context.Context, call func() error) error {
+	for {
+		err := call()
+		if !errs.Is(err, errs.Unavailable) || errors.Is(err, errNodeLost) || retry.Sleep(ctx, 250*time.Millisecond) != nil {
+			return err
+		}
+	}
+}
+
+// about starts a request about a pod.
+func (b *Backend) about(p *pod) podhost.Request {
+	return podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Root: podhost.Root{KubeletDir: b.KubeletDir}}
+}
+
+// dialNode wraps errNodeLost once the node has been unreachable for lostAfter.
+func (b *Backend) dialNode(ctx context.Context, ip string) (net.Conn, error) {
 	dial, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
 	conn, err := rpc.DialMutual(dial, net.JoinHostPort(ip, strconv.Itoa(b.AgentPort)), b.Key, b.Key.Public())
@@ -56,10 +90,9 @@ func (b *Backend) callNode(ctx context.Context, ip, op string, r podhost.Request
 	}
 	b.mu.Unlock()
 	if err != nil {
-		return errs.E("", errs.Unavailable, "the agent of node "+ip+" does not answer", err)
+		return nil, errs.E("", errs.Unavailable, "the agent of node "+ip+" does not answer", err)
 	}
-	r.Term = b.Term
-	return ctl.Exchange(ctx, conn, "the agent of node "+ip, op, r, result)
+	return conn, nil
 }
 
 // remoteMounter implements drives.Mounter with the agents of the pods' nodes.
@@ -125,3 +158,10 @@ func (m remoteMounter) Release(ctx context.Context, id string, _ int) error {
 func (remoteMounter) Start(context.Context) error         { return errors.ErrUnsupported }
 func (remoteMounter) Runs(context.Context) (bool, error)  { return false, errors.ErrUnsupported }
 func (remoteMounter) Watch(context.Context) (bool, error) { return false, errors.ErrUnsupported }
+
+// agentAnswers reports whether the last attempt has reached a node.
+func (b *Backend) agentAnswers(ip string) bool {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	return b.node(ip).lastMiss.IsZero()
+}

@@ -3,6 +3,7 @@ package kube
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -37,21 +38,30 @@ const (
 
 // pod is what we keep of a Pod.
 type pod struct {
-	id, uid, image string
-	node, hostIP   string
-	ip, container  string // container is "" unless it runs
-	started        time.Time
-	ended          string // why it will never run again
-	waiting        string // why it does not run yet
-	stuck          bool   // waiting is a failure
-	gvisor         bool
-	graceEnds      time.Time // an evicted pod counts as running until then
+	id            string // of its workload
+	key           string // in its name and credential; it differs from id if a pool has made the pod
+	pool          string // see poolLabel
+	uid, version  string
+	image         string
+	node, hostIP  string
+	ip, container string // container is "" unless it runs
+	started       time.Time
+	ended         string // why it will never run again
+	waiting       string // why it does not run yet
+	stuck         bool   // waiting is a failure
+	gvisor        bool
+	deleted       bool
+	graceEnds     time.Time // an evicted pod counts as running until then
 }
+
+// isFree reports whether the pod waits in a pool.
+func (p *pod) isFree() bool { return p.pool != "" && p.id == p.key }
 
 func summarize(p *corev1.Pod) *pod {
 	s := &pod{
-		id: p.Labels[idLabel], uid: string(p.UID), image: p.Spec.Containers[0].Image,
+		id: p.Labels[idLabel], key: p.Labels[idLabel], pool: p.Labels[poolLabel], uid: string(p.UID), image: p.Spec.Containers[0].Image,
 		node: p.Spec.NodeName, hostIP: p.Status.HostIP, ip: p.Status.PodIP, gvisor: p.Labels[gvisorLabel] == "true",
+		version: p.ResourceVersion, deleted: p.DeletionTimestamp != nil,
 	}
 	for _, c := range p.Status.Conditions {
 		if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse {
@@ -88,10 +98,13 @@ type pods struct {
 	client    *rest.RESTClient
 	namespace string
 
-	mu      sync.Mutex
-	byID    map[string]*pod
-	conns   map[*podConn]struct{}
-	changed chan struct{}
+	mu        sync.Mutex
+	byID      map[string]*pod
+	keys      map[string]string // of the pods that workloads have taken from a pool, by ID
+	owners    map[string]string // the inverse
+	withdrawn map[string]bool   // by UID: pods of a pool that are being deleted
+	conns     map[*podConn]struct{}
+	changed   chan struct{}
 }
 
 // newPods registers only the core types: the generated clients would link all API groups.
@@ -104,7 +117,10 @@ func newPods(config *rest.Config, namespace string) (*pods, error) {
 	config.NegotiatedSerializer = serializer.NewCodecFactory(scheme).WithoutConversion()
 	config.ContentType = runtime.ContentTypeProtobuf
 	client, err := rest.RESTClientFor(config)
-	return &pods{client: client, namespace: namespace, conns: map[*podConn]struct{}{}, changed: make(chan struct{})}, err
+	return &pods{
+		client: client, namespace: namespace, conns: map[*podConn]struct{}{}, changed: make(chan struct{}),
+		keys: map[string]string{}, owners: map[string]string{}, withdrawn: map[string]bool{},
+	}, err
 }
 
 func (p *pods) request(verb string) *rest.Request {
@@ -125,12 +141,40 @@ func apiError(err error) error {
 // get asks the API server. It returns nil if there is no such pod.
 func (p *pods) get(ctx context.Context, id string) (*pod, error) {
 	var found corev1.Pod
-	if err := p.request("GET").Name(podPrefix + id).Do(ctx).Into(&found); apierrors.IsNotFound(err) {
+	if err := p.request("GET").Name(podPrefix + p.keyOf(id)).Do(ctx).Into(&found); apierrors.IsNotFound(err) {
 		return nil, nil
 	} else if err != nil {
 		return nil, apiError(err)
 	}
-	return summarize(&found), nil
+	s := summarize(&found)
+	s.id = id
+	return s, nil
+}
+
+func (p *pods) keyOf(id string) string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return cmp.Or(p.keys[id], id)
+}
+
+// store needs p.mu.
+func (p *pods) store(s *pod) {
+	s.id = cmp.Or(p.owners[s.key], s.key)
+	p.byID[s.id] = s
+}
+
+// forget needs p.mu.
+func (p *pods) forget(uid string) {
+	delete(p.withdrawn, uid)
+	maps.DeleteFunc(p.byID, func(_ string, s *pod) bool { return s.uid == uid })
+}
+
+func (p *pods) label(ctx context.Context, to *pod, labels map[string]string) error {
+	patch, err := json.Marshal(metav1.PartialObjectMetadata{ObjectMeta: metav1.ObjectMeta{UID: types.UID(to.uid), Labels: labels}})
+	if err != nil {
+		return err
+	}
+	return apiError(p.client.Patch(types.MergePatchType).Namespace(p.namespace).Resource("pods").Name(podPrefix + to.key).Body(patch).Do(ctx).Error())
 }
 
 func (p *pods) create(ctx context.Context, spec *corev1.Pod) (*pod, error) {
@@ -144,7 +188,10 @@ func (p *pods) create(ctx context.Context, spec *corev1.Pod) (*pod, error) {
 // delete never hits a later pod of the same name. The workload has had its grace period.
 func (p *pods) delete(ctx context.Context, old *pod) error {
 	options := &metav1.DeleteOptions{GracePeriodSeconds: new(minGraceSeconds), Preconditions: &metav1.Preconditions{UID: new(types.UID(old.uid))}}
-	err := p.request("DELETE").Name(podPrefix + old.id).Body(options).Do(ctx).Error()
+	if old.isFree() { // a later leader labels it before a workload boots in it
+		options.Preconditions.ResourceVersion = &old.version
+	}
+	err := p.request("DELETE").Name(podPrefix + old.key).Body(options).Do(ctx).Error()
 	if apierrors.IsNotFound(err) || apierrors.IsConflict(err) {
 		return nil
 	}
@@ -157,10 +204,13 @@ func (p *pods) cached(id string) (*pod, <-chan struct{}) {
 	return p.byID[id], p.changed
 }
 
-func (p *pods) all() []*pod {
+// all returns the pods of workloads.
+func (p *pods) all() []*pod { return p.matching(func(s *pod) bool { return !s.isFree() }) }
+
+func (p *pods) matching(match func(*pod) bool) []*pod {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return slices.Collect(maps.Values(p.byID))
+	return slices.DeleteFunc(slices.Collect(maps.Values(p.byID)), func(s *pod) bool { return !match(s) })
 }
 
 func (p *pods) update(change func()) {
@@ -200,18 +250,22 @@ func (p *pods) await(ctx context.Context, last *pod, done func(*pod) bool) (*pod
 
 // list fills the cache and returns the version from which to watch.
 func (p *pods) list(ctx context.Context) (version string, err error) {
-	byID := map[string]*pod{}
+	var listed []*pod
 	for next := ""; ; {
 		var page corev1.PodList
 		if err := p.request("GET").Param("labelSelector", idLabel).Param("limit", "500").Param("continue", next).Do(ctx).Into(&page); err != nil {
 			return "", apiError(err)
 		}
 		for i := range page.Items {
-			s := summarize(&page.Items[i])
-			byID[s.id] = s
+			listed = append(listed, summarize(&page.Items[i]))
 		}
 		if next = page.Continue; next == "" {
-			p.update(func() { p.byID = byID })
+			p.update(func() {
+				p.byID = map[string]*pod{}
+				for _, s := range listed {
+					p.store(s)
+				}
+			})
 			return page.ResourceVersion, nil
 		}
 	}
@@ -249,10 +303,9 @@ func (p *pods) watch(ctx context.Context, version string) (string, error) {
 		}
 		switch version = changed.ResourceVersion; event.Type {
 		case watch.Added, watch.Modified:
-			s := summarize(changed)
-			p.update(func() { p.byID[s.id] = s })
+			p.update(func() { p.store(summarize(changed)) })
 		case watch.Deleted:
-			p.update(func() { delete(p.byID, changed.Labels[idLabel]) })
+			p.update(func() { p.forget(string(changed.UID)) })
 		}
 	}
 	_ = retry.Sleep(ctx, 100*time.Millisecond) // a refused connection also looks like an empty watch

@@ -11,6 +11,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/podhost"
 	"agentdrive/controlplane/node/podinit"
 )
 
@@ -79,6 +80,10 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 		spec.Volumes = append(spec.Volumes, corev1.Volume{Name: "tmp", VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
 		c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: "tmp", MountPath: "/tmp"})
 	}
+	if b.getsOwnRoot(s) {
+		spec.Volumes = append(spec.Volumes, corev1.Volume{Name: podhost.OwnVolume, VolumeSource: corev1.VolumeSource{EmptyDir: &corev1.EmptyDirVolumeSource{}}})
+		c.VolumeMounts = append(c.VolumeMounts, corev1.VolumeMount{Name: podhost.OwnVolume, MountPath: podhost.OwnDir})
+	}
 	if b.UserNamespaces {
 		spec.HostUsers = new(false)
 	}
@@ -86,9 +91,17 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 		spec.ImagePullSecrets = []corev1.LocalObjectReference{{Name: b.PullSecret}}
 	}
 	spec.Containers = []corev1.Container{c}
+	labels := labelsOf(s)
+	labels[idLabel], labels[gvisorLabel] = s.ID, strconv.FormatBool(b.GVisor)
+	return &corev1.Pod{Spec: spec, ObjectMeta: metav1.ObjectMeta{Name: podPrefix + s.ID, Annotations: b.PodAnnotations, Labels: labels}}
+}
+
+func kindOf(s node.Spec) string {
 	kind, _, _ := strings.Cut(s.Holder, ":")
-	return &corev1.Pod{Spec: spec, ObjectMeta: metav1.ObjectMeta{Name: podPrefix + s.ID, Annotations: b.PodAnnotations, Labels: map[string]string{
-		idLabel: s.ID, "agentdrive/workspace": s.Workspace, "agentdrive/kind": kind, "agentdrive/name": s.Name,
-		gvisorLabel: strconv.FormatBool(b.GVisor),
-	}}}
+	return kind
+}
+
+// labelsOf returns the labels that are for operators and their policies.
+func labelsOf(s node.Spec) map[string]string {
+	return map[string]string{"agentdrive/workspace": s.Workspace, "agentdrive/kind": kindOf(s), "agentdrive/name": s.Name}
 }

@@ -1,8 +1,10 @@
 package kube
 
 import (
+	"cmp"
 	"context"
 	"net"
+	"strings"
 	"time"
 
 	"agentdrive/controlplane/node"
@@ -15,19 +17,25 @@ var _ node.Locator = (*Backend)(nil)
 
 // Locate implements node.Locator.
 func (b *Backend) Locate(id string) string {
-	if p, _ := b.pods.cached(id); p != nil && p.container != "" {
-		return p.ip
+	p, _ := b.pods.cached(id)
+	if p == nil || p.container == "" {
+		return ""
+	} else if p.key != id {
+		return p.ip + "/" + p.key
 	}
-	return ""
+	return p.ip
 }
 
 // NewRemote reaches the pods of the Backend in another replica.
 func NewRemote(key *trust.Key) node.Remote {
-	return agent.NewRemote(func(ctx context.Context, id, ip string) (net.Conn, error) { return dialAPI(ctx, key, id, ip) })
+	return agent.NewRemote(func(ctx context.Context, id, address string) (net.Conn, error) {
+		ip, podKey, _ := strings.Cut(address, "/")
+		return dialAPI(ctx, key, cmp.Or(podKey, id), ip)
+	})
 }
 
-func dialAPI(ctx context.Context, key *trust.Key, id, ip string) (net.Conn, error) {
+func dialAPI(ctx context.Context, key *trust.Key, podKey, ip string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Second)
 	defer cancel()
-	return podinit.Dial(ctx, key, id, ip, podinit.APIPort)
+	return podinit.Dial(ctx, key, podKey, ip, podinit.APIPort)
 }

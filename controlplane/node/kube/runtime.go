@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -11,6 +12,8 @@ import (
 	"slices"
 	"syscall"
 	"time"
+
+	corev1 "k8s.io/api/core/v1"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/podinit"
@@ -25,7 +28,7 @@ const (
 	deleteLimit  = 25 * time.Second
 )
 
-// podRuntime implements node.Runtime, node.Finder and node.Signaler.
+// podRuntime implements node.Runtime, node.Finder, node.Signaler, node.Freezer and node.Saver.
 type podRuntime struct{ *Backend }
 
 func (r podRuntime) check(s node.Spec) error {
@@ -33,14 +36,14 @@ func (r podRuntime) check(s node.Spec) error {
 	switch {
 	case s.MemoryMiB < minMemoryMiB:
 		return errs.E("", errs.Invalid, "too little memory", nil).WithHint("request at least 64 MiB")
-	case s.Egress != nil:
-		return unsupported("network rules are not available on Kubernetes; remove spec.network")
 	case s.NetAdmin && (r.NoNetAdmin || r.GVisor):
 		return unsupported("network administration is disabled in this cluster; do not enable iptables or tun")
-	case slices.ContainsFunc(s.Volumes, func(m node.VolumeMount) bool { return m.MountPath == "/" }):
-		return unsupported("storageMb is not available on Kubernetes, nor is a volume at /; attach a volume at another path")
+	case needsOwnRoot(s) && !r.hasOwnRoots():
+		return unsupported("storageMb is not available in this cluster, nor is a volume at /; attach a volume at another path")
+	case s.From != nil:
+		return errors.Join(r.CheckSaved(s.From.Saved), r.checkEgress(s.Egress, s.NetAdmin))
 	}
-	return nil
+	return r.checkEgress(s.Egress, s.NetAdmin)
 }
 
 // Start implements node.Runtime. It continues an interrupted start, and leaves the
@@ -51,7 +54,7 @@ func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) 
 	}
 	r.starting.Store(s.ID, true)
 	defer r.starting.Delete(s.ID)
-	img, err := r.catalog.find(ctx, s.Workspace, s.Image)
+	img, err := r.imageOf(ctx, s)
 	if err != nil {
 		return node.State{}, err
 	}
@@ -60,9 +63,7 @@ func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) 
 		return r.state(p), nil
 	}
 	if err == nil && p == nil {
-		if err = r.CheckTerm(ctx); err == nil {
-			p, err = r.pods.create(ctx, r.podSpec(s, img))
-		}
+		p, err = r.newPod(ctx, s.ID, r.podSpec(s, img))
 	}
 	if err != nil {
 		return node.State{}, err
@@ -81,6 +82,42 @@ func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) 
 	state := r.state(p)
 	state.Weaker = weaker
 	return state, r.awaitAPI(ctx, p)
+}
+
+func (r podRuntime) newPod(ctx context.Context, id string, spec *corev1.Pod) (*pod, error) {
+	if err := r.pools.release(ctx, id); err != nil {
+		return nil, err
+	}
+	if err := r.CheckTerm(ctx); err != nil {
+		return nil, err
+	}
+	if p := r.pools.take(ctx, id, spec); p != nil {
+		return p, nil
+	}
+	return r.pods.create(ctx, spec)
+}
+
+// prepare does all that must be done to a pod before its workload runs.
+func (r podRuntime) prepare(ctx context.Context, p *pod, s node.Spec) (weaker []string, err error) {
+	if err := r.pools.confirm(ctx, p, s); err != nil {
+		return nil, err
+	}
+	if weaker, err = r.shield(ctx, p, s); err != nil {
+		return nil, err
+	}
+	if s.Egress != nil {
+		if err := r.applyEgress(ctx, p, s.Egress); err != nil {
+			return nil, err
+		}
+	}
+	if err := r.placeVolumes(ctx, p, s); err != nil {
+		return nil, err
+	}
+	unsaved, err := r.replaceRoot(ctx, p, s)
+	if err != nil {
+		return nil, err
+	}
+	return append(weaker, unsaved...), r.attachVolumes(ctx, p, s)
 }
 
 // boot confirms the term after the pod exists, so the next leader will find the pod.
@@ -110,10 +147,7 @@ func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (
 			boot.Gateway, err = resolve(ctx, r.Gateway)
 		}
 		if err == nil {
-			weaker, err = r.shield(ctx, p, s)
-		}
-		if err == nil {
-			err = r.attachVolumes(ctx, p, s)
+			weaker, err = r.prepare(ctx, p, s)
 		}
 		if err == nil {
 			err = r.CheckTerm(ctx)
@@ -144,7 +178,7 @@ func resolve(ctx context.Context, address string) (string, error) {
 func (r podRuntime) awaitAPI(ctx context.Context, p *pod) error {
 	client := http.Client{Transport: &http.Transport{
 		DisableKeepAlives: true, DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-			return podinit.Dial(ctx, r.Key, p.id, p.ip, podinit.APIPort) // it accepts once its command is ready
+			return podinit.Dial(ctx, r.Key, p.key, p.ip, podinit.APIPort) // it accepts once its command is ready
 		},
 	}}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://sandbox/health", nil)
@@ -168,12 +202,12 @@ func (r podRuntime) awaitAPI(ctx context.Context, p *pod) error {
 func (b *Backend) callPod(ctx context.Context, p *pod, op string, r podinit.Request, result any) error {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()
-	conn, err := podinit.Dial(ctx, b.Key, p.id, p.ip, podinit.ControlPort)
+	conn, err := podinit.Dial(ctx, b.Key, p.key, p.ip, podinit.ControlPort)
 	if err != nil {
 		return err
 	}
 	r.Term = b.Term
-	return ctl.Exchange(ctx, conn, "pod "+podPrefix+p.id, op, r, result)
+	return ctl.Exchange(ctx, conn, "pod "+podPrefix+p.key, op, r, result)
 }
 
 // Delete implements node.Runtime. It fails until the pod is gone, which on an
@@ -182,8 +216,10 @@ func (r podRuntime) Delete(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, deleteLimit)
 	defer cancel()
 	p, err := r.pods.get(ctx, id)
-	if err != nil || p == nil {
+	if err != nil {
 		return err
+	} else if p == nil {
+		return r.pools.release(ctx, id)
 	}
 	if err := r.CheckTerm(ctx); err != nil {
 		return err
@@ -192,9 +228,9 @@ func (r podRuntime) Delete(ctx context.Context, id string) error {
 		return err
 	}
 	if p, err = r.pods.await(ctx, p, func(*pod) bool { return false }); err != nil {
-		return errs.E("", errs.Timeout, fmt.Sprintf("pod %s%s is still terminating on node %s", podPrefix, id, p.node), err)
+		return errs.E("", errs.Timeout, fmt.Sprintf("pod %s%s is still terminating on node %s", podPrefix, p.key, p.node), err)
 	}
-	return nil
+	return r.pools.release(ctx, id)
 }
 
 func (b *Backend) state(p *pod) node.State {
@@ -251,7 +287,7 @@ func (r podRuntime) Dial(ctx context.Context, id string) (net.Conn, error) {
 	} else if p.container == "" {
 		return nil, errs.E("", errs.Unavailable, "the pod of workload "+id+" is not running", nil)
 	}
-	conn, err := dialAPI(ctx, r.Key, id, p.ip)
+	conn, err := dialAPI(ctx, r.Key, p.key, p.ip)
 	if err != nil {
 		return nil, err
 	}

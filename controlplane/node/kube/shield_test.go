@@ -14,11 +14,7 @@ func TestNodeIsBlockedBeforeTheBoot(t *testing.T) {
 	c := newCluster(t)
 	c.config.BlockNode = true
 	b, _ := c.elect()
-	refuse := func(kind errs.Kind) {
-		c.mu.Lock()
-		defer c.mu.Unlock()
-		c.refusal = errs.E("", kind, "no firewall", nil)
-	}
+	refuse := func(kind errs.Kind) { c.refuse(errs.E("", kind, "no firewall", nil)) }
 	if p, _ := c.start(b, workload("box")); fmt.Sprint(c.callsFor(p)) != "[shield boot]" {
 		t.Errorf("the node saw %v", c.callsFor(p))
 	}

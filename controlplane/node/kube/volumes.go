@@ -3,6 +3,7 @@ package kube
 import (
 	"context"
 	"errors"
+	"slices"
 
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
@@ -18,35 +19,55 @@ const scope = "all"
 // placement says where a workload's volumes are attached. It is stored first, so
 // that they can be released when the pod, its node and this leader are gone.
 type placement struct {
-	Pod    string `json:"pod"` // UID
+	Pod    string `json:"pod"` // UID; "" if the root volume waits for the next one
 	HostIP string `json:"hostIP"`
 	Host   string `json:"host"`
 	podhost.Volumes
+}
+
+func volumesOf(s node.Spec) podhost.Volumes {
+	return podhost.Volumes{Workspace: s.Workspace, Holder: s.Holder, Mounts: s.Volumes, Owner: s.ID}
+}
+
+// placeVolumes takes a workload's volumes from its previous pod, and notes the new one.
+func (b *Backend) placeVolumes(ctx context.Context, p *pod, s node.Spec) error {
+	if len(s.Volumes) == 0 {
+		return nil
+	}
+	if old, err := b.placements.Get(ctx, scope, s.ID); err == nil && old.Spec.Pod == p.uid {
+		return nil
+	}
+	if err := (remoteVolumes{b}).Suspend(ctx, s.ID); err != nil {
+		return err
+	}
+	status, err := b.nodeStatus(ctx, p.hostIP)
+	if err != nil {
+		return err
+	}
+	return b.savePlacement(ctx, s.ID, placement{p.uid, p.hostIP, status.Host, volumesOf(s)})
+}
+
+func (b *Backend) savePlacement(ctx context.Context, id string, p placement) error {
+	type record = kernel.Resource[placement, struct{}]
+	_, err := b.placements.Update(ctx, scope, id, func(r *record) error { r.Spec = p; return nil })
+	if errs.Is(err, errs.NotExist) {
+		err = b.placements.Create(ctx, &record{Workspace: scope, Name: id, Spec: p})
+	}
+	return err
 }
 
 func (b *Backend) attachVolumes(ctx context.Context, p *pod, s node.Spec) error {
 	if len(s.Volumes) == 0 {
 		return nil
 	}
-	wanted := podhost.Volumes{Workspace: s.Workspace, Holder: s.Holder, Mounts: s.Volumes}
-	if old, err := b.placements.Get(ctx, scope, s.ID); err != nil || old.Spec.Pod != p.uid {
-		if err := (remoteVolumes{b}).Release(ctx, s.ID); err != nil {
-			return err
-		}
-		status, err := b.nodeStatus(ctx, p.hostIP)
-		if err != nil {
-			return err
-		}
-		record := &kernel.Resource[placement, struct{}]{Workspace: scope, Name: s.ID, Spec: placement{p.uid, p.hostIP, status.Host, wanted}}
-		if err := b.placements.Create(ctx, record); err != nil {
-			return err
-		}
-	}
-	return b.callNode(ctx, p.hostIP, podhost.OpAttach, podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Volumes: wanted}, nil)
+	r := b.about(p)
+	r.Volumes = volumesOf(s)
+	return b.callNode(ctx, p.hostIP, podhost.OpAttach, r, nil)
 }
 
 // remoteVolumes implements agent.Volumes. Volumes belong to a pod: podRuntime
-// attaches them once its node is known, and they are released with it.
+// attaches them once its node is known, and they are released with it. Of the ephemeral
+// ones, only node.RootVolume goes on to the workload's next pod.
 type remoteVolumes struct{ *Backend }
 
 func (remoteVolumes) Attach(_ context.Context, s node.Spec) ([]node.VolumeMount, error) {
@@ -68,45 +89,64 @@ func (v remoteVolumes) Check(_ context.Context, id string) string {
 	return n.failure[p.uid]
 }
 
-func (v remoteVolumes) Suspend(ctx context.Context, id string) error { return v.Release(ctx, id) }
-func (v remoteVolumes) Reset(ctx context.Context, id string) error   { return v.Release(ctx, id) }
+func (v remoteVolumes) Suspend(ctx context.Context, id string) error { return v.detach(ctx, id, true) }
+func (v remoteVolumes) Reset(ctx context.Context, id string) error   { return v.detach(ctx, id, true) }
+func (v remoteVolumes) Release(ctx context.Context, id string) error { return v.detach(ctx, id, false) }
 
-func (v remoteVolumes) Release(ctx context.Context, id string) error {
+func (v remoteVolumes) detach(ctx context.Context, id string, keepRoot bool) error {
 	record, err := v.placements.Get(ctx, scope, id)
 	if errs.Is(err, errs.NotExist) {
 		return nil
 	} else if err != nil {
 		return err
 	}
-	err = v.callNode(ctx, record.Spec.HostIP, podhost.OpDetach, podhost.Request{Pod: record.Spec.Pod}, nil)
-	if err == nil || errors.Is(err, errNodeLost) { // a node that answers may have been reinstalled
-		err = v.fence(ctx, record.Spec)
+	p := record.Spec
+	if p.Pod != "" {
+		err := v.callNode(ctx, p.HostIP, podhost.OpDetach, podhost.Request{Pod: p.Pod}, nil)
+		if err != nil && !errors.Is(err, errNodeLost) {
+			return err
+		}
 	}
-	if err != nil {
-		return err
+	var kept []node.VolumeMount
+	for _, m := range p.Mounts { // a node that answers may have been reinstalled
+		switch {
+		case m.EphemeralMiB == 0:
+			err = v.fence(ctx, p, volumes.Ref{Workspace: p.Workspace, Name: m.Name})
+		case m.Name == node.RootVolume && keepRoot:
+			kept, err = append(kept, m), v.fence(ctx, p, volumes.Ref{Workspace: disks.EphemeralWorkspace(id), Name: m.Name})
+		default:
+			err = v.deleteEphemeral(ctx, m.Name, id, p.Pod)
+		}
+		if err != nil {
+			return err
+		}
 	}
-	return v.placements.Remove(ctx, record)
+	if len(kept) == 0 {
+		return v.placements.Remove(ctx, record)
+	}
+	return v.savePlacement(ctx, id, placement{Volumes: podhost.Volumes{Mounts: kept}})
 }
 
-// fence takes the volumes that a node has not released.
-func (v remoteVolumes) fence(ctx context.Context, p placement) error {
-	for _, m := range p.Mounts {
-		ref := volumes.Ref{Workspace: p.Workspace, Name: m.Name}
-		if m.EphemeralMiB != 0 {
-			ref.Workspace = disks.EphemeralWorkspace(p.Pod)
-		}
-		found, err := v.Catalog.Get(ctx, ref)
-		switch {
-		case err != nil:
-		case m.EphemeralMiB != 0:
-			_, err = v.Catalog.Delete(ctx, ref, true)
-		case found.Status.Holder != nil && found.Status.Holder.Name == p.Holder && found.Status.Holder.Host == p.Host:
-			v.Log.Warn("fencing a node that has not released its volume", "volume", m.Name, "node", p.Host)
-			err = v.Catalog.Release(ctx, ref, found.Status.Holder.Token)
-		}
+// deleteEphemeral tries each owner, because agents up to release 5fe0fb56 name the volumes after the pod.
+func (v remoteVolumes) deleteEphemeral(ctx context.Context, name string, owners ...string) error {
+	for _, owner := range slices.DeleteFunc(owners, func(o string) bool { return o == "" }) {
+		_, err := v.Catalog.Delete(ctx, volumes.Ref{Workspace: disks.EphemeralWorkspace(owner), Name: name}, true)
 		if err != nil && !errs.Is(err, errs.NotExist) {
 			return err
 		}
 	}
 	return nil
+}
+
+// fence takes a volume that a node has not released.
+func (v remoteVolumes) fence(ctx context.Context, p placement, ref volumes.Ref) error {
+	found, err := v.Catalog.Get(ctx, ref)
+	if err == nil && found.Status.Holder != nil && found.Status.Holder.Name == p.Holder && found.Status.Holder.Host == p.Host {
+		v.Log.Warn("fencing a node that has not released its volume", "volume", ref.Name, "node", p.Host)
+		err = v.Catalog.Release(ctx, ref, found.Status.Holder.Token)
+	}
+	if errs.Is(err, errs.NotExist) {
+		return nil
+	}
+	return err
 }

@@ -128,21 +128,25 @@ func nameServers() ([]netip.Addr, error) {
 		if err != nil {
 			return nil, errs.E("network.resolvers", errs.IO, "", err)
 		}
-		var found []netip.Addr
-		for line := range strings.Lines(string(text)) {
-			f := strings.Fields(line)
-			if len(f) < 2 || f[0] != "nameserver" {
-				continue
-			}
-			if a, err := netip.ParseAddr(f[1]); err == nil && a.Is4() && !a.IsLoopback() {
-				found = append(found, a)
-			}
-		}
-		if len(found) > 0 {
+		if found := NameServersIn(string(text)); len(found) > 0 {
 			return found, nil
 		}
 	}
 	return nil, nil
+}
+
+// NameServersIn returns the IPv4 addresses in a resolv.conf, other than those on loopback.
+func NameServersIn(text string) (found []netip.Addr) {
+	for line := range strings.Lines(text) {
+		f := strings.Fields(line)
+		if len(f) < 2 || f[0] != "nameserver" {
+			continue
+		}
+		if a, err := netip.ParseAddr(f[1]); err == nil && a.Is4() && !a.IsLoopback() {
+			found = append(found, a)
+		}
+	}
+	return found
 }
 
 func (n *Network) device(slot int) string { return fmt.Sprintf("%s%04x", n.prefix, slot) }

@@ -22,18 +22,8 @@ func BlockHost(pod *os.File, open []uint16) error {
 	if err != nil {
 		return err
 	}
-	c, err := nftables.New(nftables.WithNetNSFd(int(pod.Fd())))
-	if err != nil {
-		return err
-	}
-	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "agentdrive"})
-	c.FlushTable(table)
-	output := c.AddChain(&nftables.Chain{
-		Table: table, Name: "output", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityFilter,
-	})
-	add := func(kind expr.VerdictKind, match []expr.Any) {
-		c.AddRule(&nftables.Rule{Table: table, Chain: output, Exprs: slices.Concat(match, verdict(kind))})
-	}
+	var rules podRules
+	add := rules.add
 	add(expr.VerdictAccept, replies()) // a network plugin may give the control plane's requests a host address
 	add(expr.VerdictAccept, device(expr.MetaKeyOIFNAME, "lo\x00", true))
 	add(expr.VerdictAccept, transport(unix.IPPROTO_ICMPV6)) // neighbour discovery
@@ -43,6 +33,30 @@ func BlockHost(pod *os.File, open []uint16) error {
 	}
 	for _, p := range blocked {
 		add(expr.VerdictDrop, destination(p))
+	}
+	return rules.install(pod, "agentdrive")
+}
+
+// podRules filter what a pod sends.
+type podRules [][]expr.Any
+
+func (r *podRules) add(kind expr.VerdictKind, match []expr.Any) {
+	*r = append(*r, slices.Concat(match, verdict(kind)))
+}
+
+// install replaces the rules of a table in one transaction.
+func (r podRules) install(pod *os.File, name string) error {
+	c, err := nftables.New(nftables.WithNetNSFd(int(pod.Fd())))
+	if err != nil {
+		return err
+	}
+	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: name})
+	c.FlushTable(table)
+	output := c.AddChain(&nftables.Chain{
+		Table: table, Name: "output", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityFilter,
+	})
+	for _, rule := range r {
+		c.AddRule(&nftables.Rule{Table: table, Chain: output, Exprs: rule})
 	}
 	return c.Flush()
 }

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/internal/errs"
 )
 
@@ -101,7 +102,7 @@ func (l *launch) runsc(ctx context.Context, s *specs.Spec, spaces *namespaces) e
 
 // setSysctls applies the settings of a network namespace, which runsc ignores.
 func setSysctls(ns *os.File, values map[string]string) error {
-	return onThread(func() error {
+	return thread.Run(func() error {
 		err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET)
 		for name, value := range values {
 			if err == nil && name != pingGroups { // its ids would be the host's
@@ -154,7 +155,7 @@ func findGofer(id string) int {
 
 // dialGuest connects to guestAddress in a network namespace.
 func dialGuest(ns *os.File) (conn net.Conn, err error) {
-	err = onThread(func() error {
+	err = thread.Run(func() error {
 		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
 			return err
 		}

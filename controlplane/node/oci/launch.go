@@ -39,7 +39,7 @@ type launch struct {
 
 func (l *launch) firstID() int { return firstID + l.slot*idsEach }
 
-// run needs a thread of onThread.
+// run needs a thread of thread.Run.
 func (l *launch) run(ctx context.Context) error {
 	volumes, err := cloneVolumes(l.spec.Volumes)
 	if err != nil {
@@ -237,7 +237,7 @@ func (n *namespaces) path(kind string) string {
 	return fmt.Sprintf("/proc/%d/ns/%s", n.keeper.Process.Pid, kind)
 }
 
-// newNamespaces needs a thread of onThread: it traces the keeper. The network
+// newNamespaces needs a thread of thread.Run: it traces the keeper. The network
 // namespace belongs to the user namespace, so that the sandbox may see its own
 // /sys, and no other.
 func newNamespaces(first int, more ...syscall.SysProcIDMap) (*namespaces, error) {

@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strconv"
 	"strings"
@@ -13,28 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node/internal/layer"
+	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 )
-
-// onThread runs f on a thread of its own, which ends with it: f may move the
-// thread into other namespaces, and what it mounts there goes when the last
-// process that uses it has gone.
-func onThread(f func() error) error {
-	done := make(chan error, 1)
-	go func() {
-		runtime.LockOSThread()
-		if unix.Gettid() == unix.Getpid() {
-			// The main thread never ends, and /proc/self speaks of it: hold it
-			// while another one works.
-			defer runtime.UnlockOSThread()
-			done <- onThread(f)
-			return
-		}
-		done <- f() // still locked: the thread ends
-	}()
-	return <-done
-}
 
 // stage is where sandboxes are put together. Each does it in a mount namespace
 // of its own, so the host's table of mounts never shows them and a crash leaves
@@ -57,7 +39,7 @@ func newLowers(needs []string) (*lowers, error) {
 		return nil, errs.E("sandbox.mounts", errs.IO, "", err)
 	}
 	l := &lowers{users: map[string]string{}}
-	err := onThread(func() error {
+	err := thread.Run(func() error {
 		if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS); err != nil {
 			return fmt.Errorf("new mount namespace: %w", err)
 		}
@@ -112,7 +94,7 @@ func under(path, dir string) bool {
 	return path == dir || strings.HasPrefix(path, strings.TrimSuffix(dir, "/")+"/")
 }
 
-// enter moves the calling thread, which must be one of onThread, to the images.
+// enter moves the calling thread, which must be one of thread.Run, to the images.
 func (l *lowers) enter() error {
 	if err := unix.Unshare(unix.CLONE_FS); err != nil {
 		return err
@@ -131,7 +113,7 @@ func (l *lowers) use(sandbox, digest, file string) (path string, weaker []string
 	defer l.mu.Unlock()
 	path = lowerPath(digest)
 	if !l.used(digest) {
-		err := onThread(func() error {
+		err := thread.Run(func() error {
 			if err := l.enter(); err != nil {
 				return err
 			}
@@ -177,7 +159,7 @@ func (l *lowers) release(sandbox string) error {
 	if l.used(digest) {
 		return nil
 	}
-	err := onThread(func() error {
+	err := thread.Run(func() error {
 		if err := l.enter(); err != nil {
 			return err
 		}
@@ -287,12 +269,7 @@ func mountRoot(lower string, userns *os.File, firstID, memoryMiB int, volumes vo
 	if err := unix.MoveMount(tree, "", unix.AT_FDCWD, at("image"), unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 		return "", fmt.Errorf("attach the image: %w", err)
 	}
-	// Directories of the image can be renamed like any others: package managers do.
-	options := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=on,index=off", at("image"), upper, work)
-	if err := unix.Mount("sandbox", at("root"), "overlay", unix.MS_NODEV, options); err != nil {
-		return "", fmt.Errorf("mount the overlay: %w", err)
-	}
-	return at("root"), nil
+	return at("root"), layer.Mount(at("image"), upper, work, at("root"))
 }
 
 // inodesPerMiB of the sandbox's memory bound files that hold nothing: they take

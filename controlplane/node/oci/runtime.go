@@ -20,6 +20,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/egress"
+	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
@@ -305,7 +306,7 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 			l.log.Close()
 		}
 	}()
-	if err := onThread(func() error { return l.run(ctx) }); err != nil {
+	if err := thread.Run(func() error { return l.run(ctx) }); err != nil {
 		return err
 	}
 	rec.PID, rec.Born, rec.Started = l.pid, l.born, time.Now().UTC()

@@ -8,7 +8,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -16,8 +15,6 @@ import (
 	"agentdrive/controlplane/node/internal/layer"
 	"agentdrive/internal/errs"
 )
-
-const pauseTimeout = 15 * time.Second
 
 var _ node.Saver = (*Runtime)(nil)
 
@@ -128,17 +125,7 @@ func (r *Runtime) beginPause(ctx context.Context, id string) error {
 	if err := os.WriteFile(r.pauseMarker(id), nil, 0o600); err != nil {
 		return err
 	}
-	if err := setControl(unifiedGroup(id), "cgroup.freeze", "1"); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, pauseTimeout)
-	defer cancel()
-	for !awaitFrozen(unifiedGroup(id)) {
-		if ctx.Err() != nil {
-			return errs.E("sandbox.save", errs.Busy, "the sandbox cannot be paused while a process waits for a drive or a volume", nil).WithHint("try again")
-		}
-	}
-	return nil
+	return freezerOf(id).Pause(ctx)
 }
 
 func (r *Runtime) endPause(id string) error {

@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/internal/errs"
 )
 
@@ -31,7 +32,7 @@ func socket(ns *os.File, dir string, f func(fd int, addr unix.Sockaddr) error) (
 	defer at.Close()
 	addr := &unix.SockaddrUnix{Name: filepath.Join(fmt.Sprintf("/proc/self/fd/%d", at.Fd()), socketName)}
 	fd := -1
-	err = onThread(func() error {
+	err = thread.Run(func() error {
 		if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
 			return err
 		}

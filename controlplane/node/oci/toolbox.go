@@ -18,6 +18,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/internal/errs"
 )
 
@@ -76,7 +77,7 @@ func (r *Runtime) WithToolbox(ctx context.Context, cfg ToolboxConfig, use func(*
 	}
 	defer disk.Close()
 	t := &Toolbox{launch: &launch{r: r, slot: rec.Slot, spec: node.Spec{ID: rec.ID, Name: "build", MemoryMiB: cfg.MemoryMiB}}}
-	return onThread(func() error {
+	return thread.Run(func() error {
 		if err := r.lowers.enter(); err != nil {
 			return err
 		}

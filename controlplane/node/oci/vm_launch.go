@@ -21,6 +21,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/internal/qemu"
+	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/controlplane/node/internal/vminit"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/internal/daemon/ctl"
@@ -132,7 +133,7 @@ func (l *launch) startQEMU(ctx context.Context, rec *record, incoming bool) erro
 	if err != nil {
 		return err
 	}
-	return onThread(func() error {
+	return thread.Run(func() error {
 		if err := l.r.lowers.enter(); err != nil {
 			return err
 		}
@@ -148,7 +149,7 @@ func (l *launch) startQEMU(ctx context.Context, rec *record, incoming bool) erro
 		if err := l.connect(spaces); err != nil {
 			return err
 		}
-		if err := onThread(func() (err error) { sockets, err = openSockets(spaces.net, dir); return err }); err != nil {
+		if err := thread.Run(func() (err error) { sockets, err = openSockets(spaces.net, dir); return err }); err != nil {
 			return errs.E("sandbox.start", errs.IO, "connect the virtual machine", err)
 		}
 		config, err := l.jail(spaces, rec.VM.Hardware, incoming)
@@ -167,7 +168,7 @@ func (l *launch) startQEMU(ctx context.Context, rec *record, incoming bool) erro
 	})
 }
 
-// openSockets returns the first descriptors of runJail. It needs a thread of onThread.
+// openSockets returns the first descriptors of runJail. It needs a thread of thread.Run.
 func openSockets(ns *os.File, dir string) (files []*os.File, err error) {
 	if err := unix.Setns(int(ns.Fd()), unix.CLONE_NEWNET); err != nil {
 		return nil, err

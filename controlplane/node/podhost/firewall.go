@@ -21,7 +21,10 @@ func shield(pid int, open []uint16) error {
 		return err
 	}
 	defer pod.Close()
-	err = network.BlockHost(pod, open)
+	return explainFirewall(network.BlockHost(pod, open))
+}
+
+func explainFirewall(err error) error {
 	if errors.Is(err, unix.EPROTONOSUPPORT) || errors.Is(err, unix.EOPNOTSUPP) || errors.Is(err, unix.ENOENT) {
 		return errs.E("", errs.Unsupported, "the node's kernel lacks nftables with connection tracking", err)
 	}

@@ -1,9 +1,11 @@
-// Package podhost is the agent of a Kubernetes node. It mounts drives and volumes
-// into the running pods of workloads, as the control plane's leader asks.
+// Package podhost is the agent of a Kubernetes node. As the control plane's leader asks, it mounts
+// drives and volumes into the running pods of workloads, filters their traffic, freezes them and saves their files.
 package podhost
 
 import (
+	"cmp"
 	"context"
+	"crypto/x509"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -22,6 +24,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/disks"
+	"agentdrive/controlplane/node/egress"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/daemon/ctl"
@@ -38,6 +41,13 @@ const (
 	OpDetach  = "detach" // flushes and releases the volumes of a pod that has ended
 	OpShield  = "shield" // blocks the node's ports, other than OpenPorts, for the pod
 	OpStatus  = "status" // -> Status
+
+	OpRoot   = "root"   // gives a pod that has not booted the Root, whose saved files it reads from a stream
+	OpSave   = "save"   // writes the files of a paused pod to a stream
+	OpEgress = "egress" // applies Egress -> Status.Started
+	OpFreeze = "freeze" // -> whether it has, as node.Freezer
+	OpPause  = "pause"  // freezes the pod whatever it holds
+	OpThaw   = "thaw"
 )
 
 // Request is the argument of all operations.
@@ -49,12 +59,16 @@ type Request struct {
 	Drive     mounter.Request `json:",omitzero"`
 	Volumes   Volumes         `json:",omitzero"`
 	OpenPorts []uint16        `json:",omitempty"`
+	Root      Root            `json:",omitzero"`
+	Egress    Egress          `json:",omitzero"`
 }
 
 // Volumes are those of one workload.
 type Volumes struct {
 	Workspace, Holder string
 	Mounts            []node.VolumeMount
+	// Owner is the ID that names the ephemeral volumes. Without it they end with the pod.
+	Owner string `json:",omitempty"`
 }
 
 // Status describes a node.
@@ -62,6 +76,7 @@ type Status struct {
 	Host    string            // as in volumes.Holder
 	Daemon  int               // PID of the mount daemon; if it changes, all mounts have died
 	Failure map[string]string // by pod UID: why one of its volumes has failed
+	Started int64             `json:",omitempty"` // identifies the agent's process; if it changes, all network rules must be sent again
 }
 
 // Agent answers requests.
@@ -69,7 +84,12 @@ type Agent struct {
 	Mounter *mounter.Client
 	Disks   *disks.Manager // its workload IDs are pod UIDs
 	Log     *slog.Logger
+	// Authority and Roots are as in egress.Proxy. Without them network rules are refused.
+	Authority *egress.Authority
+	Roots     *x509.CertPool
 
+	started   int64
+	proxies   proxies
 	detaching singleflight.Group
 	mu        sync.Mutex
 	term      uint64
@@ -79,6 +99,7 @@ const sweepEvery = 30 * time.Second
 
 // Serve answers on l until ctx ends. Mounts outlive it.
 func (a *Agent) Serve(ctx context.Context, l net.Listener) error {
+	a.started = time.Now().UnixNano()
 	server := ctl.Serve(l, a.answer)
 	for {
 		select {
@@ -86,6 +107,7 @@ func (a *Agent) Serve(ctx context.Context, l net.Listener) error {
 			return server.Close()
 		case <-time.After(sweepEvery):
 			a.sweep(ctx)
+			a.proxies.sweep()
 		}
 	}
 }
@@ -166,6 +188,8 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 		return nil, a.Mounter.Release(ctx, d.Sandbox, d.PID)
 	case op == OpShield:
 		return nil, shield(d.PID, r.OpenPorts)
+	case op == OpThaw && (d.PID == 0 || r.GVisor):
+		return nil, nil
 	case d.PID == 0:
 		return nil, errs.E("", errs.Unsupported, "the node cannot see the workload's first process", nil).
 			WithHint("it has ended, or workloads.gvisor does not match its RuntimeClass; nothing can be mounted into a virtual machine")
@@ -177,8 +201,14 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 		return nil, a.Mounter.Block(ctx, d.Sandbox, d.PID, d.At)
 	case op == OpAttach:
 		return nil, a.attach(ctx, r, d.PID)
+	case r.GVisor:
+		return nil, errs.E("", errs.Unsupported, "this is not available under gVisor", nil)
+	case op == OpEgress:
+		return a.started, a.setEgress(r, d.PID)
+	case op == OpRoot:
+		return nil, a.replaceRoot(ctx, r, d.PID)
 	}
-	return nil, errs.E("node-agent", errs.Unsupported, "operation "+op, nil)
+	return container{r, d.PID}.answer(ctx, op)
 }
 
 func (a *Agent) status(ctx context.Context) (st Status, err error) {
@@ -190,7 +220,7 @@ func (a *Agent) status(ctx context.Context) (st Status, err error) {
 		return st, err
 	}
 	pods, err := a.podsWithVolumes()
-	st.Failure = map[string]string{}
+	st.Failure, st.Started = map[string]string{}, a.started
 	for _, pod := range pods {
 		if failure := a.Disks.Check(ctx, pod); failure != "" {
 			st.Failure[pod] = failure
@@ -199,8 +229,14 @@ func (a *Agent) status(ctx context.Context) (st Status, err error) {
 	return st, err
 }
 
+// attachToNode does nothing for the volumes that it has attached before.
+func (a *Agent) attachToNode(ctx context.Context, r Request) ([]node.VolumeMount, error) {
+	v := r.Volumes
+	return a.Disks.AttachAs(ctx, node.Spec{ID: cmp.Or(v.Owner, r.Pod), Workspace: v.Workspace, Holder: v.Holder, Volumes: v.Mounts}, r.Pod)
+}
+
 func (a *Agent) attach(ctx context.Context, r Request, pid int) error {
-	mounts, err := a.Disks.Attach(ctx, node.Spec{ID: r.Pod, Workspace: r.Volumes.Workspace, Holder: r.Volumes.Holder, Volumes: r.Volumes.Mounts})
+	mounts, err := a.attachToNode(ctx, r)
 	if err != nil {
 		return err
 	}
@@ -210,7 +246,7 @@ func (a *Agent) attach(ctx context.Context, r Request, pid int) error {
 	}
 	defer space.Close()
 	slices.SortFunc(mounts, func(a, b node.VolumeMount) int { return strings.Compare(a.MountPath, b.MountPath) })
-	for _, m := range mounts {
+	for _, m := range slices.DeleteFunc(mounts, isRoot) {
 		if err := inject(ctx, space, m); err != nil {
 			return errs.E("", errs.Other, "cannot mount volume "+m.Name, err)
 		}

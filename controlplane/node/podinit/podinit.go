@@ -47,6 +47,8 @@ var Command = []string{node.InsideDir + "/" + node.CurrentProgram, "pod-init"}
 const (
 	// KeyVariable holds the result of Credential.
 	KeyVariable = "_AGENTDRIVE_POD"
+	// WarmVariable, if it is set, has a pod wait for its Boot without a limit.
+	WarmVariable = "_AGENTDRIVE_WARM"
 	// Abandoned is the reason with which a pod ends that nobody has booted.
 	Abandoned = "no control plane started this pod"
 
@@ -119,12 +121,16 @@ type server struct {
 func Await(ctx context.Context, l net.Listener) (*Boot, error) {
 	s := &server{boot: make(chan *Boot, 1)}
 	ctl.Serve(l, s.answer)
+	var abandoned <-chan time.Time
+	if os.Getenv(WarmVariable) == "" {
+		abandoned = time.After(bootLimit)
+	}
 	select {
 	case b := <-s.boot:
 		return b, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
-	case <-time.After(bootLimit):
+	case <-abandoned:
 		return nil, errors.New(Abandoned)
 	}
 }

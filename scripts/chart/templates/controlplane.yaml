@@ -2,11 +2,15 @@
 {{- $self := list . "controlplane" }}
 {{- $host := print $name "." (include "domain" .) }}
 {{- $settings := pick .Values.workloads "images" "registry" "runtimeClass" "gvisor" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent"
-  "blockNode" "openNodePorts" }}
+  "blockNode" "openNodePorts" "nameServers" "pools" }}
 {{- $settings = merge $settings (dict "namespace" (include "workloads" .) "api" (print $host ":7400") "gateway" (print $host ":7401")
-  "agentPort" .Values.node.port "agentData" .Values.node.data "pullSecret" .Values.pullSecret "podAnnotations" dict) }}
+  "agentPort" .Values.node.port "agentData" .Values.node.data "kubeletDir" .Values.node.kubelet "pullSecret" .Values.pullSecret "podAnnotations" dict) }}
 {{- range $key, $value := .Values.workloads.podAnnotations }}{{ $_ := set $settings.podAnnotations $key (toString $value) }}{{ end }}
 {{- if .Values.workloads.images }}{{ $_ := set $settings "imageDaemonSet" "images" }}{{ end }}
+{{- /* The sandboxes of an installation from before standby may rely on running. */}}
+{{- $standby := "15s" }}
+{{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-settings") }}{{ $standby = .data.standbyAfter | default "off" }}{{ end }}
+{{- $standby = ternary "off" (.Values.workloads.standbyAfter | default $standby) (eq (toString .Values.workloads.standbyAfter) "false") }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
@@ -14,6 +18,7 @@ metadata:
 data:
   kubernetes.json: {{ toJson $settings | quote }}
   builds.json: {{ toJson .Values.workloads.builds | quote }}
+  standbyAfter: {{ quote $standby }}
 ---
 apiVersion: v1
 kind: ServiceAccount
@@ -63,6 +68,7 @@ spec:
             - --gateway=:7401
             - --peer-listen=[$(IP)]:7405
             - --kubernetes=/etc/agentdrive/settings/kubernetes.json
+            - --standby-after={{ $standby }}
             - --no-net-admin={{ not .Values.workloads.allowNetAdmin }}
             {{- with .Values.controlplane.regions }}
             - --regions={{ . }}

@@ -11,7 +11,7 @@ apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
 metadata: {name: controlplane, namespace: {{ $namespace }}}
 rules:
-  - {apiGroups: [""], resources: [pods], verbs: [create, delete, get, list, watch]}
+  - {apiGroups: [""], resources: [pods], verbs: [create, delete, get, list, patch, watch]}
   - {apiGroups: [apps], resources: [daemonsets], resourceNames: [images], verbs: [patch]}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -35,7 +35,7 @@ kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0 >sch
 enter_cgroups() {
   local controller path dir
   while IFS=: read -r _ controller path; do
-    [ -n "$controller" ] || continue
+    controller=${controller:-unified}
     dir=/sys/fs/cgroup/${controller#name=}${path%/}/$CGROUP-$1
     mkdir "$dir"
     echo "$dir" >>cgroups

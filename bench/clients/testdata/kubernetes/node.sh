@@ -16,9 +16,11 @@ echo 1 >/proc/sys/net/ipv4/ip_forward
 mount -t sysfs sysfs /sys
 mount -t tmpfs tmpfs /sys/fs/cgroup
 while IFS=: read -r _ controller _; do
-  [ -n "$controller" ] || continue
-  mkdir "/sys/fs/cgroup/${controller#name=}"
-  mount -t cgroup -o "${controller/#name=/none,name=}" cgroup "/sys/fs/cgroup/${controller#name=}"
+  if [ -n "$controller" ]; then
+    mount --mkdir -t cgroup -o "${controller/#name=/none,name=}" cgroup "/sys/fs/cgroup/${controller#name=}"
+  else
+    mount --mkdir -t cgroup2 cgroup2 /sys/fs/cgroup/unified
+  fi
 done </proc/self/cgroup
 mkdir -p lib/kubelet log cni
 mount --bind lib /var/lib

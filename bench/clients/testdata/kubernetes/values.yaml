@@ -21,3 +21,5 @@ workloads:
   regionLabel: region
   allowNetAdmin: true
   requestPercent: 1
+  pools: [{image: busybox, memory: 192, size: 3}]
+  builds: {ca_file: /etc/ssl/certs/test.pem}

@@ -58,3 +58,16 @@ func in(dir *os.File, name string) string { return fmt.Sprintf("/proc/self/fd/%d
 func openNoFollow(file string) (*os.File, error) {
 	return os.OpenFile(file, os.O_RDONLY|unix.O_NOFOLLOW|unix.O_NOATIME|unix.O_NONBLOCK, 0)
 }
+
+// Mount mounts an overlay of which Write can save the upper layer.
+func Mount(lower, upper, work, at string) error {
+	// Directories of the image can be renamed like any others: package managers do.
+	options := fmt.Sprintf("lowerdir=%s,upperdir=%s,workdir=%s,redirect_dir=on,index=off", lower, upper, work)
+	if err := unix.Mount(Source, at, "overlay", unix.MS_NODEV, options); err != nil {
+		return fmt.Errorf("mount the overlay: %w", err)
+	}
+	return nil
+}
+
+// Source is what the table of mounts shows for that overlay.
+const Source = "sandbox"

@@ -110,7 +110,7 @@ func (r *restorer) createFile(file string, size int64) error {
 // setAttributes sets the owner first, because that clears set-id bits and capabilities.
 func (r *restorer) setAttributes(file string, e entry) error {
 	e.mapIDs(func(id uint32) uint32 {
-		if id >= hostRoot {
+		if id >= hostRoot && r.firstID != 0 {
 			return 0
 		}
 		return r.firstID + id

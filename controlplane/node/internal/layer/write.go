@@ -27,6 +27,7 @@ type writer struct {
 }
 
 // Write saves a directory that nothing changes meanwhile. firstID is the host's id for the sandbox's root.
+// With 0 the sandbox has all of the host's ids.
 func Write(ctx context.Context, out io.Writer, dir string, firstID uint32) error {
 	w := writer{gob.NewEncoder(out), firstID, map[uint64]string{}, make([]byte, 256<<10)}
 	return w.add(ctx, dir+"/.", ".")
@@ -57,7 +58,9 @@ func (w *writer) add(ctx context.Context, file, name string) (err error) {
 	if err != nil {
 		return fmt.Errorf("/%s: %w", name, err)
 	}
-	e.mapIDs(func(id uint32) uint32 { return min(id-w.firstID, hostRoot) })
+	if w.firstID != 0 {
+		e.mapIDs(func(id uint32) uint32 { return min(id-w.firstID, hostRoot) })
+	}
 	if err := w.out.Encode(e); err != nil || kind != unix.S_IFDIR && kind != unix.S_IFREG {
 		return err
 	}

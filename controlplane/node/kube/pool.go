@@ -1,0 +1,219 @@
+package kube
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+
+	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/podinit"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
+)
+
+// poolLabel marks a pod that was made before its workload. Its value is the result of fingerprint.
+const poolLabel = "agentdrive/pool"
+
+// Pool keeps pods running that have not booted, so that sandboxes start without waiting for one.
+type Pool struct {
+	Image     string `json:"image"`
+	Workspace string `json:"workspace"` // of a built image
+	MemoryMiB int    `json:"memory"`
+	Region    string `json:"region"`
+	Size      int    `json:"size"`
+}
+
+// claim is the record of a workload that has taken a pod from a pool. It stays until that pod is gone.
+// A label would not do, because a deposed leader can still set one.
+type claim struct {
+	Key string `json:"key"`
+}
+
+// pools implements Settings.Pools.
+type pools struct {
+	*Backend
+	claims *kernel.Collection[claim, struct{}]
+}
+
+// fingerprint is equal for pods that can stand in for each other.
+func fingerprint(p *corev1.Pod) string {
+	spec := p.Spec.DeepCopy()
+	spec.Hostname, spec.Containers[0].Env = "", nil
+	text, _ := json.Marshal(corev1.PodTemplateSpec{ObjectMeta: metav1.ObjectMeta{Annotations: p.Annotations}, Spec: *spec}) // it has no type that fails
+	return fmt.Sprintf("%.16x", sha256.Sum256(text))
+}
+
+// load must come before the first listing of pods.
+func (w pools) load(ctx context.Context) error {
+	return w.claims.Each(ctx, scope, func(r *kernel.Resource[claim, struct{}]) error {
+		w.pods.keys[r.Name], w.pods.owners[r.Spec.Key] = r.Spec.Key, r.Name
+		return nil
+	})
+}
+
+// take gives a workload that has no pod one like spec, or returns nil.
+func (w pools) take(ctx context.Context, id string, spec *corev1.Pod) *pod {
+	p := w.reserve(id, fingerprint(spec))
+	if p == nil {
+		return nil
+	}
+	var booted bool
+	if err := w.callPod(ctx, p, podinit.OpClaim, podinit.Request{}, &booted); err != nil || booted {
+		w.Log.Warn("a pod of a pool cannot be used", "pod", podPrefix+p.key, "node", p.node, "err", err)
+		w.withdraw(p)
+		w.unreserve(id)
+		return nil
+	}
+	return p
+}
+
+// confirm must come before a pod from a pool boots.
+func (w pools) confirm(ctx context.Context, p *pod, s node.Spec) error {
+	if p.pool == "" {
+		return nil
+	}
+	err := w.claims.Create(ctx, &kernel.Resource[claim, struct{}]{Workspace: scope, Name: p.id, Spec: claim{p.key}})
+	if err != nil && !errs.Is(err, errs.Exist) {
+		return err
+	}
+	return w.pods.label(ctx, p, labelsOf(s))
+}
+
+func (w pools) reserve(id, pool string) (taken *pod) {
+	w.pods.update(func() {
+		for key, p := range w.pods.byID {
+			if p.isFree() && p.pool == pool && p.container != "" && p.ended == "" && !w.pods.withdrawn[p.uid] {
+				delete(w.pods.byID, key)
+				w.pods.keys[id], w.pods.owners[key], taken = key, id, new(*p)
+				w.pods.store(taken)
+				return
+			}
+		}
+	})
+	return taken
+}
+
+// unreserve takes a workload whose pod is gone or withdrawn.
+func (w pools) unreserve(id string) {
+	w.pods.update(func() {
+		p := w.pods.byID[id]
+		delete(w.pods.byID, id)
+		delete(w.pods.owners, w.pods.keys[id])
+		delete(w.pods.keys, id)
+		if p != nil && w.pods.withdrawn[p.uid] { // for fill to delete it, or the watch to forget it
+			w.pods.store(new(*p))
+		}
+	})
+}
+
+// release forgets the claim of a workload whose pod is gone, if it has one.
+func (w pools) release(ctx context.Context, id string) error {
+	if w.pods.keyOf(id) == id {
+		return nil
+	}
+	record, err := w.claims.Get(ctx, scope, id)
+	if err == nil {
+		err = w.claims.Remove(ctx, record)
+	}
+	if err != nil && !errs.Is(err, errs.NotExist) {
+		return err
+	}
+	w.unreserve(id)
+	return nil
+}
+
+// keep fills the pools until ctx ends.
+func (w pools) keep(ctx context.Context) {
+	for pause := superviseEvery; retry.Sleep(ctx, pause) == nil; {
+		pause = superviseEvery
+		if err := w.fill(ctx); err != nil && ctx.Err() == nil {
+			w.Log.Warn("cannot fill the pools of pods; will retry", "err", err)
+			pause = 10 * time.Second
+		}
+	}
+}
+
+// fill also deletes the free pods that no pool needs.
+func (w pools) fill(ctx context.Context) (err error) {
+	free := w.pods.matching((*pod).isFree)
+	for _, pool := range w.Pools {
+		img, findErr := w.catalog.find(ctx, pool.Workspace, pool.Image)
+		if errs.Is(findErr, errs.NotExist) {
+			err = errors.Join(err, findErr)
+			continue
+		} else if findErr != nil {
+			return findErr
+		}
+		wanted := fingerprint(w.freePod(pool, img))
+		for range pool.Size {
+			if i := slices.IndexFunc(free, func(p *pod) bool { return p.pool == wanted && p.ended == "" && !w.isWithdrawn(p) }); i >= 0 {
+				free = slices.Delete(free, i, i+1)
+			} else if createErr := w.add(ctx, w.freePod(pool, img)); createErr != nil {
+				err = errors.Join(err, createErr)
+				break
+			}
+		}
+	}
+	for _, p := range free {
+		err = errors.Join(err, w.remove(ctx, p))
+	}
+	return err
+}
+
+func (w pools) freePod(pool Pool, img stored) *corev1.Pod {
+	id := "pool-" + strings.ToLower(rand.Text())
+	p := w.podSpec(node.Spec{ID: id, Name: id, Holder: sandboxKind + ":", MemoryMiB: pool.MemoryMiB, Region: pool.Region}, img)
+	p.Labels = map[string]string{idLabel: id, poolLabel: fingerprint(p)}
+	p.Spec.Containers[0].Env = append(p.Spec.Containers[0].Env, corev1.EnvVar{Name: podinit.WarmVariable, Value: "1"})
+	return p
+}
+
+func (w pools) add(ctx context.Context, spec *corev1.Pod) error {
+	if err := w.CheckTerm(ctx); err != nil {
+		return err
+	}
+	p, err := w.pods.create(ctx, spec)
+	if err == nil { // the next fill must count it
+		_, err = w.pods.await(ctx, p, func(*pod) bool { return true })
+	}
+	return err
+}
+
+// remove deletes a pod, unless a workload has taken it meanwhile. It fails for one that has ended by itself, which may happen again.
+func (w pools) remove(ctx context.Context, p *pod) error {
+	if p.deleted || !w.withdraw(p) {
+		return nil
+	}
+	err := w.CheckTerm(ctx)
+	if err == nil {
+		err = w.pods.delete(ctx, p)
+	}
+	if err == nil && p.ended != "" {
+		err = fmt.Errorf("pod %s%s has ended: %s", podPrefix, p.key, p.ended)
+	}
+	return err
+}
+
+// withdraw keeps workloads from taking a pod, and reports whether none has.
+func (w pools) withdraw(p *pod) (isFree bool) {
+	w.pods.mu.Lock()
+	defer w.pods.mu.Unlock()
+	w.pods.withdrawn[p.uid] = true
+	return w.pods.owners[p.key] == ""
+}
+
+func (w pools) isWithdrawn(p *pod) bool {
+	w.pods.mu.Lock()
+	defer w.pods.mu.Unlock()
+	return w.pods.withdrawn[p.uid]
+}

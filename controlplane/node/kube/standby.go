@@ -1,0 +1,77 @@
+package kube
+
+import (
+	"context"
+	"time"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/podhost"
+	"agentdrive/internal/errs"
+)
+
+// thawLimit covers a restart of the node's agent.
+const thawLimit = 30 * time.Second
+
+var _ node.Freezer = podRuntime{}
+
+// Frozen implements node.Freezer. A leader thaws the pods that it adopts, so it knows all that are frozen.
+func (r podRuntime) Frozen(id string) (bool, error) {
+	p, err := r.find(id)
+	if err != nil {
+		return false, err
+	}
+	return r.mayBeFrozen(p), nil
+}
+
+func (b *Backend) mayBeFrozen(p *pod) bool {
+	_, found := b.frozen.Load(p.uid)
+	return found
+}
+
+// Freeze implements node.Freezer. A pod that its node cannot freeze keeps running.
+func (r podRuntime) Freeze(id string) (frozen bool, _ error) {
+	p, err := r.find(id)
+	if err != nil || p.gvisor || p.ended != "" || !r.isBooted(p) {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), thawLimit)
+	defer cancel()
+	if !r.agentAnswers(p.hostIP) { // or requests would wait for it
+		return false, nil
+	}
+	r.frozen.Store(p.uid, true)
+	err = r.callNode(ctx, p.hostIP, podhost.OpFreeze, r.about(p), &frozen)
+	if err != nil && !errs.Is(err, errs.Unsupported) {
+		return true, err // its reply may have been lost, so the next request thaws it
+	}
+	if !frozen {
+		r.frozen.Delete(p.uid)
+	}
+	return frozen, nil
+}
+
+func (b *Backend) isBooted(p *pod) bool {
+	booted, _ := b.bootOf(p)
+	return booted
+}
+
+// Thaw implements node.Freezer.
+func (r podRuntime) Thaw(id string) error {
+	ctx, cancel := context.WithTimeout(context.Background(), thawLimit)
+	defer cancel()
+	return whileAgentRestarts(ctx, func() error {
+		if p, _ := r.pods.cached(id); p != nil && r.mayBeFrozen(p) {
+			return r.thaw(ctx, p)
+		}
+		return nil
+	})
+}
+
+func (b *Backend) thaw(ctx context.Context, p *pod) error {
+	err := b.callNode(ctx, p.hostIP, podhost.OpThaw, b.about(p), nil)
+	if err != nil && !errs.Is(err, errs.Unsupported) { // an agent that has not been upgraded has frozen nothing
+		return err
+	}
+	b.frozen.Delete(p.uid)
+	return nil
+}

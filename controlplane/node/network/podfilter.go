@@ -1,0 +1,74 @@
+package network
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/google/nftables/binaryutil"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/node/internal/thread"
+)
+
+// proxyMark is on the sockets of DialInPod. A process needs NET_ADMIN or NET_RAW to set it.
+// It has none of the bits that kube-proxy, Calico and Cilium use.
+const proxyMark = 0x5b
+
+const podFilterTable = "agentdrive-egress"
+
+// ClosePod drops all that a pod sends, except through DialInPod, to the open TCP addresses, and from the
+// TCP ports on which it is served. The rules outlast this process.
+func ClosePod(pod *os.File, open []netip.AddrPort, served []uint16) error {
+	var rules podRules
+	rules.add(expr.VerdictAccept, device(expr.MetaKeyOIFNAME, "lo\x00", true))
+	rules.add(expr.VerdictAccept, []expr.Any{
+		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(proxyMark)},
+	})
+	const neighborSolicitation, neighborAdvertisement = 135, 136
+	for _, kind := range []byte{neighborSolicitation, neighborAdvertisement} {
+		rules.add(expr.VerdictAccept, startsWith(unix.IPPROTO_ICMPV6, []byte{kind}))
+	}
+	for _, n := range served {
+		rules.add(expr.VerdictAccept, startsWith(unix.IPPROTO_TCP, binary.BigEndian.AppendUint16(nil, n)))
+	}
+	for _, a := range open {
+		rules.add(expr.VerdictAccept, slices.Concat(destination(netip.PrefixFrom(a.Addr(), a.Addr().BitLen())), port(unix.IPPROTO_TCP, a.Port())))
+	}
+	rules.add(expr.VerdictDrop, nil)
+	return rules.install(pod, podFilterTable)
+}
+
+// OpenPod undoes ClosePod.
+func OpenPod(pod *os.File) error { return podRules(nil).install(pod, podFilterTable) }
+
+// startsWith matches the first bytes of a transport header.
+func startsWith(proto byte, data []byte) []expr.Any {
+	return append(transport(proto),
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Len: uint32(len(data))},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: data})
+}
+
+// DialInPod connects from a pod's network namespace, so that the cluster's policies for the pod apply.
+func DialInPod(ctx context.Context, pod *os.File, to netip.AddrPort) (conn net.Conn, err error) {
+	dialer := net.Dialer{Timeout: 30 * time.Second, Control: func(_, _ string, c syscall.RawConn) (err error) {
+		controlErr := c.Control(func(fd uintptr) { err = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_MARK, proxyMark) })
+		return errors.Join(controlErr, err)
+	}}
+	if slices.ContainsFunc(always(), func(p netip.Prefix) bool { return p.Contains(to.Addr()) }) {
+		return nil, errors.New(to.String() + " is a local address, which sandboxes cannot reach")
+	}
+	err = thread.InNetwork(pod, func() (err error) {
+		conn, err = dialer.DialContext(ctx, "tcp4", to.String()) // with one address, it makes the socket on this thread
+		return err
+	})
+	return conn, err
+}
