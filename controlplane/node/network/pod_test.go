@@ -1,8 +1,10 @@
 package network
 
 import (
+	"errors"
 	"fmt"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"testing"
@@ -11,13 +13,14 @@ import (
 	"github.com/vishvananda/netns"
 )
 
-func TestBlockHost(t *testing.T) {
+// newPod connects a namespace at 192.0.2.2 to a host of the test's own at 192.0.2.1. Both listen on ports 22, 53 and 8126.
+func newPod(t *testing.T) (pod *os.File, inPod func(func() error) error) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
 	ownHost(t)
-	pod := newNamespace(t)
-	inPod := func(f func() error) error { return within(t, netns.NsHandle(pod.Fd()), f) }
+	pod = newNamespace(t)
+	inPod = func(f func() error) error { return within(t, netns.NsHandle(pod.Fd()), f) }
 	setup := exec.Command("sh", "-ec", `
 		address() { $3 ip address add 192.0.2.$2/24 dev $1; $3 ip address add 2001:db8::$2/64 dev $1 nodad; $3 ip link set $1 up; }
 		pod="nsenter --net=/proc/self/fd/3"
@@ -40,18 +43,42 @@ func TestBlockHost(t *testing.T) {
 		}
 		return nil
 	}
-	for _, err := range []error{listen(), inPod(listen), BlockHost(pod, []uint16{22}), BlockHost(pod, []uint16{8126})} {
-		if err != nil {
-			t.Fatal(err)
+	if err := errors.Join(listen(), inPod(listen)); err != nil {
+		t.Fatal(err)
+	}
+	return pod, inPod
+}
+
+func dialFrom(port int, address string, limit time.Duration) error {
+	conn, err := (&net.Dialer{LocalAddr: &net.TCPAddr{Port: port}, Timeout: limit}).Dial("tcp", address)
+	if err == nil {
+		conn.Close()
+	}
+	return err
+}
+
+func TestClosePod(t *testing.T) {
+	pod, inPod := newPod(t)
+	const served, servedAndFree = 22, 7403
+	if err := ClosePod(pod, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:8126")}, []uint16{served, servedAndFree}); err != nil {
+		t.Fatal(err)
+	}
+	if err := errors.Join(dialFrom(0, "192.0.2.2:22", time.Minute), inPod(func() error { return dialFrom(0, "192.0.2.1:8126", time.Minute) })); err != nil {
+		t.Error(err)
+	}
+	for _, port := range []int{0, servedAndFree} {
+		if inPod(func() error { return dialFrom(port, "192.0.2.1:22", 200*time.Millisecond) }) == nil {
+			t.Error("the pod connects from port", port)
 		}
 	}
-	dial := func(address string, limit time.Duration) error {
-		conn, err := net.DialTimeout("tcp", address, limit)
-		if err == nil {
-			conn.Close()
-		}
-		return err
+}
+
+func TestBlockHost(t *testing.T) {
+	pod, inPod := newPod(t)
+	if err := errors.Join(BlockHost(pod, []uint16{22}), BlockHost(pod, []uint16{8126})); err != nil {
+		t.Fatal(err)
 	}
+	dial := func(address string, limit time.Duration) error { return dialFrom(0, address, limit) }
 	for _, open := range []string{"192.0.2.1:53", "192.0.2.1:8126", "[2001:db8::1]:8126", "192.0.2.3:22", "127.0.0.1:22"} {
 		if err := inPod(func() error { return dial(open, time.Minute) }); err != nil {
 			t.Error(err)

@@ -24,7 +24,7 @@ const proxyMark = 0x5b
 
 const podFilterTable = "agentdrive-egress"
 
-// ClosePod drops all that a pod sends, except through DialInPod, to the open TCP addresses, and from the
+// ClosePod drops all that a pod sends, except through DialInPod, to the open TCP addresses, and replies from the
 // TCP ports on which it is served. The rules outlast this process.
 func ClosePod(pod *os.File, open []netip.AddrPort, served []uint16) error {
 	var rules podRules
@@ -38,7 +38,9 @@ func ClosePod(pod *os.File, open []netip.AddrPort, served []uint16) error {
 		rules.add(expr.VerdictAccept, startsWith(unix.IPPROTO_ICMPV6, []byte{kind}))
 	}
 	for _, n := range served {
-		rules.add(expr.VerdictAccept, startsWith(unix.IPPROTO_TCP, binary.BigEndian.AppendUint16(nil, n)))
+		from := startsWith(unix.IPPROTO_TCP, binary.BigEndian.AppendUint16(nil, n))
+		rules.add(expr.VerdictDrop, slices.Concat(from, opensConnection())) // the workload can take a port from its server
+		rules.add(expr.VerdictAccept, from)
 	}
 	for _, a := range open {
 		rules.add(expr.VerdictAccept, slices.Concat(destination(netip.PrefixFrom(a.Addr(), a.Addr().BitLen())), port(unix.IPPROTO_TCP, a.Port())))
@@ -55,6 +57,16 @@ func startsWith(proto byte, data []byte) []expr.Any {
 	return append(transport(proto),
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Len: uint32(len(data))},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: data})
+}
+
+// opensConnection matches a TCP header with SYN and without ACK.
+func opensConnection() []expr.Any {
+	const flags, syn, ack = 13, 0x02, 0x10
+	return []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: flags, Len: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn | ack}, Xor: []byte{0}},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{syn}},
+	}
 }
 
 // DialInPod connects from a pod's network namespace, so that the cluster's policies for the pod apply.
