@@ -233,7 +233,7 @@ func (b *Backend) adopt(ctx context.Context, p *pod) error {
 	if strings.Contains(p.ended, podinit.Abandoned) {
 		return b.pods.delete(ctx, p)
 	}
-	if _, known := b.bootOf(p); known || p.container == "" || p.ended != "" {
+	if _, known := b.bootOf(p); known || p.container == "" { // an evicted one still needs its SIGTERM
 		return nil
 	}
 	if _, starting := b.starting.Load(p.id); !starting {

@@ -160,6 +160,9 @@ func (p *pods) keyOf(id string) string {
 // store needs p.mu.
 func (p *pods) store(s *pod) {
 	s.id = cmp.Or(p.owners[s.key], s.key)
+	if key, claimed := p.keys[s.id]; claimed && key != s.key { // its previous pod, or one that a deposed leader created
+		s.id = s.uid
+	}
 	p.byID[s.id] = s
 }
 

@@ -82,8 +82,12 @@ func (w pools) confirm(ctx context.Context, p *pod, s node.Spec) error {
 	if p.pool == "" {
 		return nil
 	}
-	err := w.claims.Create(ctx, &kernel.Resource[claim, struct{}]{Workspace: scope, Name: p.id, Spec: claim{p.key}})
-	if err != nil && !errs.Is(err, errs.Exist) {
+	type record = kernel.Resource[claim, struct{}]
+	err := w.claims.Create(ctx, &record{Workspace: scope, Name: p.id, Spec: claim{p.key}})
+	if errs.Is(err, errs.Exist) { // an attempt that timed out may have stored an earlier pod
+		_, err = w.claims.Update(ctx, scope, p.id, func(r *record) error { r.Spec.Key = p.key; return nil })
+	}
+	if err != nil {
 		return err
 	}
 	return w.pods.label(ctx, p, labelsOf(s))

@@ -77,11 +77,26 @@ func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) 
 	}
 	weaker, err := r.boot(ctx, p, s, img)
 	if err != nil {
-		return node.State{}, err
+		return node.State{}, r.explainBoot(ctx, p, err)
 	}
 	state := r.state(p)
 	state.Weaker = weaker
 	return state, r.awaitAPI(ctx, p)
+}
+
+// explainBoot keeps the end of a pod from looking like a lack of support, after which nobody tries again.
+func (r podRuntime) explainBoot(ctx context.Context, p *pod, cause error) error {
+	if !errs.Is(cause, errs.Unsupported) {
+		return cause
+	}
+	now, err := r.pods.get(ctx, p.id)
+	if err == nil && (now == nil || now.uid != p.uid || now.ended != "") {
+		err = errs.E("", errs.Unavailable, "its pod ended while it started", nil)
+	}
+	if err != nil {
+		return err
+	}
+	return cause
 }
 
 func (r podRuntime) newPod(ctx context.Context, id string, spec *corev1.Pod) (*pod, error) {

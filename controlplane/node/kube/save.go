@@ -46,10 +46,13 @@ func (b *Backend) replaceRoot(ctx context.Context, p *pod, s node.Spec) (weaker 
 		}
 		return send(nil)
 	})
-	if errs.Is(err, errs.Unsupported) && !needsOwnRoot(s) && p.pool == "" {
-		return []string{"cannot be snapshotted, forked or archived: " + err.Error()}, nil
+	if !errs.Is(err, errs.Unsupported) || needsOwnRoot(s) {
+		return nil, err
 	}
-	return nil, err
+	if p.pool != "" {
+		weaker = []string{"may have the host name of its pool's pod"}
+	}
+	return append(weaker, "cannot be snapshotted, forked or archived: "+err.Error()), nil
 }
 
 // imageOf returns the very image of a saved sandbox, whose name may stand for another one by now.

@@ -36,6 +36,8 @@ func (b *Backend) placeVolumes(ctx context.Context, p *pod, s node.Spec) error {
 	}
 	if old, err := b.placements.Get(ctx, scope, s.ID); err == nil && old.Spec.Pod == p.uid {
 		return nil
+	} else if err != nil && !errs.Is(err, errs.NotExist) { // Suspend could take them from this pod
+		return err
 	}
 	if err := (remoteVolumes{b}).Suspend(ctx, s.ID); err != nil {
 		return err
