@@ -271,11 +271,31 @@ func checkWorkloadAccess(t *testing.T, r release, controlPlane corev1.PodTemplat
 	}
 }
 
+const aPool = "workloads.pools[0].image=x,workloads.pools[0].memory=64,workloads.pools[0].size=1"
+
+func TestChartStandby(t *testing.T) {
+	for value, want := range map[string]string{"null": "15s", "0": "off", "false": "off", "1m30s": "1m30s"} {
+		r := renderChart(t, aPool+",workloads.standbyAfter="+value)
+		if args := r.pods(t)["ad-controlplane"].Spec.Containers[0].Args; !slices.Contains(args, "--standby-after="+want) {
+			t.Errorf("%s gives %v", value, args)
+		}
+		checkGeneratedFiles(t, r)
+	}
+}
+
 func TestChartRefusesBadValues(t *testing.T) {
 	for values, want := range map[string]string{
 		"image=":                      "set image",
 		"metaserver.replicas=2":       "must be 1, 3 or 5",
 		"workloads.namespace=storage": "must not be the namespace of the release",
+		"workloads.standbyAfter=30":   "a time such as 15s",
+		"workloads.standbyAfter=true": "a time such as 15s",
+		"workloads.pools.image=x":     "must be a list",
+
+		"workloads.pools[0].image=x,workloads.pools[0].memory=4Gi,workloads.pools[0].size=1": "each of workloads.pools",
+		"workloads.pools[0].image=x,workloads.pools[0].memory=64":                            "each of workloads.pools",
+		aPool + ",workloads.pools[0].regions=lab":                                            "each of workloads.pools",
+		aPool + ",workloads.userNamespaces=true":                                             "do not work with",
 	} {
 		if _, stderr, err := helm(t, values, "template", "ad"); err == nil || !strings.Contains(stderr, want) {
 			t.Errorf("%s: %v, %s", values, err, stderr)

@@ -10,7 +10,20 @@
 {{- /* The sandboxes of an installation from before standby may rely on running. */}}
 {{- $standby := "15s" }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-settings") }}{{ $standby = .data.standbyAfter | default "off" }}{{ end }}
-{{- $standby = ternary "off" (.Values.workloads.standbyAfter | default $standby) (eq (toString .Values.workloads.standbyAfter) "false") }}
+{{- $given := toString .Values.workloads.standbyAfter | lower }}
+{{- if has $given (list "off" "false" "0" "0s") }}{{ $standby = "off" }}
+{{- else if regexMatch "^([1-9][0-9]*(ms|s|m|h|d))+$" $given }}{{ $standby = $given }}
+{{- else if .Values.workloads.standbyAfter }}{{ fail "workloads.standbyAfter must be a time such as 15s or 1h30m, or off" }}{{ end }}
+{{- with .Values.workloads.pools }}
+{{- if not (kindIs "slice" .) }}{{ fail "workloads.pools must be a list" }}{{ end }}
+{{- if or $.Values.workloads.gvisor $.Values.workloads.userNamespaces }}{{ fail "workloads.pools do not work with gvisor or userNamespaces" }}{{ end }}
+{{- range . }}
+{{- if not (and (kindIs "map" .) .image (regexMatch "^[0-9]+ [0-9]+$" (print (toJson .memory) " " (toJson .size))) (ge (int .memory) 64)
+  (not (omit . "image" "memory" "size" "region" "workspace"))) }}
+{{- fail "each of workloads.pools needs an image, a memory of at least 64 (a number of MiB) and a size, and may have a region and a workspace" }}
+{{- end }}
+{{- end }}
+{{- end }}
 apiVersion: v1
 kind: ConfigMap
 metadata:
