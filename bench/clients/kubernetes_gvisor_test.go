@@ -18,7 +18,7 @@ func gvisorPods(t *testing.T, k *kube, c *cluster.Cluster, image string) {
 	do(t, c, "drive", "create", "both")
 	do(t, c, "volume", "create", "kept", "--size", "32M")
 	do(t, c, "sandbox", "create", "runc", "--image", "busybox", "--memory", "256", "--drive", "both=/d")
-	upgrade(` --set workloads.runtimeClass=sandboxed,workloads.gvisor=true`)
+	upgrade(` --set workloads.runtimeClass=sandboxed,workloads.gvisor=true,workloads.pools=null`)
 	defer upgrade("")
 
 	do(t, c, "sandbox", "create", "runsc", "--image", "busybox", "--memory", "256", "--drive", "both=/tmp/d", "--volume", "kept=/v")
