@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"fmt"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -27,7 +26,7 @@ finish the move.`,
 
 func (o *driveMoveOptions) runMove(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
 	if o.group < 1 || o.group > meta.MaxGroups {
-		return usage(fmt.Sprintf("`agentdrive drive move` needs --group, from 1 to %d", meta.MaxGroups)).WithHint("`agentdrive drive list` shows the group of each drive")
+		return usage("`agentdrive drive move` needs --group, from 1 to %d", meta.MaxGroups).WithHint("`agentdrive drive list` shows the group of each drive")
 	}
 	if drive, _, isSnapshot := meta.SplitSnapshot(args[0]); isSnapshot {
 		return usage("a snapshot moves with its drive").WithHint("name the drive " + drive)
