@@ -136,6 +136,11 @@ func TestOnlyTheRootVolumeOutlivesItsPod(t *testing.T) {
 	if list := left(); len(list) != 1 || list[0].Name != node.RootVolume || list[0].Status.Holder != nil {
 		t.Errorf("the next pod finds %+v", list)
 	}
+	c.refuse(errs.E("", errs.Unsupported, "no overlay", nil))
+	if _, err := b.replaceRoot(t.Context(), &pod{hostIP: nodeIP}, s); !errs.Is(err, errs.Unavailable) {
+		t.Errorf("on a node that cannot use the volume, a restart would not be repeated: %v", err)
+	}
+	c.refuse(nil)
 	c.api.remove("box")
 	check(t, b.Suspend(t.Context(), "box"))
 	if len(left()) != 1 {

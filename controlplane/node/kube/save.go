@@ -46,8 +46,10 @@ func (b *Backend) replaceRoot(ctx context.Context, p *pod, s node.Spec) (weaker 
 		}
 		return send(nil)
 	})
-	if !errs.Is(err, errs.Unsupported) || needsOwnRoot(s) {
+	if !errs.Is(err, errs.Unsupported) {
 		return nil, err
+	} else if needsOwnRoot(s) { // a sandbox whose files are on a volume must not fail for good
+		return nil, errs.E("", errs.Unavailable, "on node "+p.node+": "+err.Error(), nil).WithHint(errs.HintOf(err))
 	}
 	if p.pool != "" {
 		weaker = []string{"may have the host name of its pool's pod"}
