@@ -419,15 +419,12 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 		if err != nil {
 			return err
 		}
-		if r.receive(st, frames) {
-			return errs.E("stream", errs.NotLeader, "the drive has moved to another group", nil).WithHint(s.Addr())
-		}
+		r.receive(st, s.Addr(), frames)
 	}
 }
 
-// receive gives frames to the core, and reports whether the session must go on in another group.
-// To the core that is a change of leader.
-func (r *runner) receive(st *stream, frames []meta.Frame) (moved bool) {
+// receive gives the core the frames of a server. To the core, a move to another group is a change of leader.
+func (r *runner) receive(st *stream, server string, frames []meta.Frame) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, f := range frames {
@@ -436,11 +433,10 @@ func (r *runner) receive(st *stream, frames []meta.Frame) (moved bool) {
 				r.group.Store(meta.MovedTo(e.Err))
 				r.history.Inherit() // that group may remember a stream from an earlier stay
 			}
-			return true
+			f = &meta.NotLeader{Address: server}
 		}
 		r.stepLocked(core.FrameIn{Stream: st.number, Frame: f})
 	}
-	return false
 }
 
 func (r *runner) sendLoop(st *stream, s *metaclient.Stream) {
