@@ -70,12 +70,20 @@ func (a *adoptions) isForeign(ctx context.Context, g *chunk.Grant, c *storedCopy
 	return !own, err
 }
 
-// isProtected is isForeign for a call that deletes or replaces. A group accepts an id that names it
-// without asking the others, so it may also mean another block than that of a drive which has left
-// it. away has the answers so far of this call, by drive.
-func (a *adoptions) isProtected(ctx context.Context, g *chunk.Grant, c *storedCopy, away map[uint64]bool) (bool, error) {
+// isProtected is isForeign for a call that replaces. A group accepts an id that names it without
+// asking the others, so it may also mean another block than that of a drive which has left it.
+func (a *adoptions) isProtected(ctx context.Context, g *chunk.Grant, c *storedCopy) (bool, error) {
+	if c == nil || c.ID.Group() != uint64(g.Owner.Group) {
+		return a.isForeign(ctx, g, c)
+	}
+	return a.isElsewhere(ctx, g, c, map[uint64]bool{})
+}
+
+// isElsewhere is isForeign for a call that deletes. A group that has gone back may have freed blocks
+// in its outdated copy of a drive that has left it. away has the answers so far of this call, by drive.
+func (a *adoptions) isElsewhere(ctx context.Context, g *chunk.Grant, c *storedCopy, away map[uint64]bool) (bool, error) {
 	foreign, err := a.isForeign(ctx, g, c)
-	if foreign || err != nil || c == nil || c.ID.Group() != uint64(g.Owner.Group) {
+	if foreign || err != nil || c == nil || g.Owner.Group == 0 {
 		return foreign, err
 	}
 	if _, asked := away[c.Owner.Drive]; !asked {

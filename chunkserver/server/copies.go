@@ -83,7 +83,7 @@ func (c copies) deleteOwn(ctx context.Context, g *chunk.Grant, ids []chunk.Block
 		if err != nil {
 			return err
 		}
-		if protected, err := c.s.adoptions.isProtected(ctx, g, info, away); err != nil {
+		if protected, err := c.s.adoptions.isElsewhere(ctx, g, info, away); err != nil {
 			return err
 		} else if !protected {
 			own = append(own, id)

@@ -106,7 +106,7 @@ func (p *provisional) put(ctx context.Context, g *chunk.Grant, b chunk.Block) er
 			return err
 		}
 	}
-	if protected, err := p.s.adoptions.isProtected(ctx, g, old, map[uint64]bool{}); err != nil {
+	if protected, err := p.s.adoptions.isProtected(ctx, g, old); err != nil {
 		return err
 	} else if protected {
 		return errs.E("chunk.put", errs.Exist, fmt.Sprintf("group %d has a block with the id %s", old.Owner.Group, b.ID), nil)

@@ -81,7 +81,7 @@ func (s *Server) present(ctx context.Context, g *chunk.Grant, peer *chunkclient.
 	if info == nil || err != nil || info.provisional {
 		return false, err
 	}
-	if protected, err := s.adoptions.isProtected(ctx, g, info, map[uint64]bool{}); protected || err != nil {
+	if protected, err := s.adoptions.isProtected(ctx, g, info); protected || err != nil {
 		return false, err
 	}
 	key := chunk.NewDigestKey()

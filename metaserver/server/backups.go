@@ -184,7 +184,18 @@ func (s *backupService) readSnapshot(_ context.Context, q *snapshot.Ref) (*snaps
 
 func (s *backupService) inspectBlocks(ctx context.Context, q *snapshot.BlocksCall) (*snapshot.BlocksReply, error) {
 	reply := &snapshot.BlocksReply{Blocks: make([]snapshot.BlockStatus, len(q.Blocks))}
-	return reply, s.replicas.confirmed(ctx, q.Group)(func(v kv.View) error {
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	rollback, err := read(h.view, state.Rollback)
+	if err == nil {
+		err = h.env.CheckLearned(rollback) // fsck deletes what is not pending
+	}
+	if err != nil {
+		return nil, err
+	}
+	return reply, h.view(func(v kv.View) error {
 		for i, b := range q.Blocks {
 			record, exists, err := tree.Block(v, b.ID)
 			pending, pendingErr := state.BlockPending(v, b)

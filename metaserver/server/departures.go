@@ -24,7 +24,7 @@ func (s *moveService) arrivals(ctx context.Context, q *arrivalsCall) (*state.Not
 // since. It asks them once for each time that it has gone back, and once after a restart.
 func (s *moveService) learnDepartures(h *host) error {
 	rollback, err := read(h.view, state.Rollback)
-	if err != nil || rollback.Pending() || rollback.Epoch == h.moves.learned || h.clusterVersion() < meta.ClusterV4 {
+	if err != nil || rollback.Pending() || rollback.Epoch == h.env.Learned.Load() || h.clusterVersion() < meta.ClusterV4 {
 		return err
 	}
 	m, err := s.router.freshMap(h.tasks)
@@ -45,7 +45,7 @@ func (s *moveService) learnDepartures(h *host) error {
 			call.After = page.Arrivals[len(page.Arrivals)-1].Drive
 		}
 	}
-	h.moves.learned = rollback.Epoch
+	h.env.Learned.Store(rollback.Epoch)
 	return nil
 }
 

@@ -45,8 +45,6 @@ type handoverCall struct {
 type moveLocks struct {
 	turn   chan struct{} // full while a move runs, or is being settled
 	taking sync.Mutex    // held from reading the parked sessions until they are in use
-
-	learned uint64 // guarded by turn: the epoch of the rollback after which learnDepartures has succeeded
 }
 
 // moveService moves drives between groups: see MOVES.md. Its own entries are never abandoned

@@ -1,16 +1,21 @@
 package server
 
 import (
+	"errors"
 	"testing"
+	"time"
 
 	"google.golang.org/grpc/metadata"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 // movingWorld has the drive 1 in group 1, and a guest of it that can follow a move.
@@ -197,16 +202,76 @@ func TestServersSettleAnAbandonedMove(t *testing.T) {
 	must(readBy(w.srv.replicas.get(2).view, state.LoadDrive, fork.ID))
 }
 
+// The outdated copy has a policy that would refuse a move, frees a block that the drive still has, and
+// does not know a later one.
 func TestGroupThatWentBackGivesUpWhatHasMoved(t *testing.T) {
 	w := newMovingWorld(t)
+	freed, later := chunk.BlockID{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12}, chunk.BlockID{2}.ForGroup(1) // the first names no group
+	w.g.store(freed, "abc", 1, 2, 3)
+	w.g.store(later, "abc", 1, 2, 3)
+	w.publish(freed, 0)
 	h, move := w.srv.replicas.get(1), w.interrupt(state.MoveFrozen)
 	must(w.srv.moves.arrive(w.ctx, handoverOf(move)))
 	w.settle() // the source has lost its decision, so both have the drive
+	w.resume(2)
+	w.publish(later, 3)
 	w.resume(1)
-	must(h.submit(w.ctx, &state.SetRollback{Epoch: 1}))
+	w.g.do(&meta.Write{Ino: w.g.ino, Extents: []meta.Extent{{Len: 3, Kind: meta.ExtentInline, Inline: []byte("xyz")}}})
+	must(h.submit(w.ctx, &state.SetTiers{Drive: w.d.ID, Policy: meta.TierPolicy{Erasure: erasure.Scheme{Data: 2, Parity: 1}}}))
+	must(h.submit(w.ctx, &state.SetRollback{Epoch: 1})) // as `cluster recover` does
+	must(h.submit(w.ctx, &state.RevokeAll{}))
+	w.maintainer.FreeGrace = -time.Second
+	wantKept := func(when string) {
+		t.Helper()
+		_ = w.maintainer.pass(w.ctx) // it may refuse
+		if got := w.has(freed) + "," + w.has(later); got != "123,123" {
+			t.Errorf("%s it has learned of the move, the old group leaves the copies on %s", when, got)
+		}
+	}
+	wantKept("before")
+	unknown := &snapshot.BlocksCall{Group: 1, Blocks: []chunk.Info{{ID: later}}}
+	if _, err := (&backupService{replicas: w.srv.replicas}).inspectBlocks(w.ctx, unknown); !errs.Is(err, errs.Unavailable) {
+		t.Errorf("fsck may take the block for a leak: %v", err)
+	}
 	w.settle()
+	wantKept("after")
 	w.wantOwner(2)
 	if err := h.view(func(v kv.View) error { return state.CheckResident(v, w.d.ID) }); meta.MovedTo(err) != 2 {
 		t.Errorf("the old group answers %v", err)
+	}
+}
+
+func TestCarriedTokenFollowsItsDrive(t *testing.T) {
+	w := newMovingWorld(t)
+	from, to := w.srv.replicas.get(1), w.srv.replicas.get(2)
+	s := must(readBy(from.view, state.FindSession, w.g.welcome.Session))
+	must(from.submit(w.ctx, &state.CarryTokens{}))
+	c := &meta.Capability{Drive: s.Drive, Path: s.Path, Mode: s.Mode}
+	if err := errors.Join(w.move(2), to.guard.checkCarried(c, s.Token)); err != nil {
+		t.Fatal(err)
+	}
+	if err := from.guard.checkCarried(c, s.Token); meta.MovedTo(err) != 2 {
+		t.Errorf("the old group answers %v", err)
+	}
+}
+
+// A disk may have been lost just before the move, which the old group has not found out.
+func TestNewGroupAuditsWhatHasArrived(t *testing.T) {
+	w := newMovingWorld(t)
+	id, to := chunk.BlockID{1}.ForGroup(1), w.srv.replicas.get(2)
+	w.g.store(id, "abc", 1, 2, 3)
+	w.publish(id, 0)
+	a := maintenance.NewAuditor(to.newEnv())
+	before := a.Pass(w.ctx)
+	w.interrupt(state.MoveLeft)
+	lose := w.stores[2].Delete(w.ctx, w.worker().Grant(chunk.RightDelete), []chunk.BlockID{id})
+	w.settle()
+	w.resume(2)
+	w.g.store(chunk.BlockID{2}.ForGroup(2), "abc", 2) // so that the number of its blocks does not show the loss
+	if err := errors.Join(before, lose, a.Pass(w.ctx)); err != nil {
+		t.Fatal(err)
+	}
+	if targets := must(read(to.view, tree.RepairTargets)); len(targets) != 1 {
+		t.Errorf("the servers %v are to be repaired", targets)
 	}
 }

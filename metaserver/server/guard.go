@@ -189,11 +189,14 @@ func (g *guard) checkCarried(c *meta.Capability, token meta.TokenFacts) error {
 	})
 	if err != nil {
 		return errs.E("session.open", errs.Unavailable, "", err)
-	} else if !carried {
-		return errs.E("session.open", errs.Refused, "the token was signed with a key that has been rotated", nil).
-			WithHint("ask the token's issuer for a new one")
+	} else if carried {
+		return nil
 	}
-	return nil
+	if err := g.group.view(func(v kv.View) error { return state.CheckResident(v, c.Drive) }); err != nil { // the record goes with its drive
+		return err
+	}
+	return errs.E("session.open", errs.Refused, "the token was signed with a key that has been rotated", nil).
+		WithHint("ask the token's issuer for a new one")
 }
 
 // checkOpen refuses an untrusted token for now if older servers would ignore its label.

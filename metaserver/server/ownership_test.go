@@ -100,6 +100,7 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 			t.Errorf("accepted: %v, want %v", reply.Accepted, want)
 		}
 	}
+	w.must(w.srv.moves.finishAbandoned(w.srv.replicas.get(1)))
 	w.restartMaintainer()
 	w.settle()
 	if w.has(unknown) != "" || w.group().RolledBack {

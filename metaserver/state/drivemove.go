@@ -34,7 +34,7 @@ type DriveMove struct {
 	ID      uint64 // above that of the family's last move
 	Phase   MovePhase
 	Peer    uint32       // the other group
-	Base    meta.LayerID // the target numbers the members' layers from Base+1
+	Base    meta.LayerID // the target numbers the members' layers from Base+1; 0 if an outdated copy is given up
 	Members []Member     // by their layers in this group, ascending
 	Batches uint64       // that the target has received; in the source, from MoveLeft on
 }
@@ -117,7 +117,10 @@ func (x *BeginMove) Wire(c *wire.Coder) {
 }
 
 func (x *BeginMove) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
-	members, err := MovableFamily(tx, x.Drive)
+	members, err := familyOfDrive(tx, x.Drive)
+	if err == nil && x.Base != 0 {
+		err = checkMovable(tx, members)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -152,10 +155,10 @@ func (x *FreezeMove) Check(v kv.View) error {
 	members, familyErr := familyMembers(v, move.Members[0].Layer)
 	logs, logsErr := WriteLogs(v)
 	merges, err := Merges(v)
-	if err := cmp.Or(familyErr, logsErr, err); err != nil {
-		return err
+	if err = cmp.Or(familyErr, logsErr, err); err == nil && move.Base != 0 {
+		err = checkMovable(v, members)
 	}
-	if err := checkMovable(v, members); err != nil {
+	if err != nil {
 		return err
 	}
 	set := newMemberSet(x.Members)

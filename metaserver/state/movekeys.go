@@ -57,6 +57,14 @@ func familyMembers(v kv.View, root meta.LayerID) (members []Member, err error) {
 
 // MovableFamily returns the family of a drive, or why it cannot move.
 func MovableFamily(v kv.View, drive meta.DriveID) ([]Member, error) {
+	members, err := familyOfDrive(v, drive)
+	if err != nil {
+		return nil, err
+	}
+	return members, checkMovable(v, members)
+}
+
+func familyOfDrive(v kv.View, drive meta.DriveID) ([]Member, error) {
 	d, driveErr := LiveDrive(v, drive)
 	root, rootErr := familyOf(v, d.Layer)
 	l, layerErr := layers.Find(v, root)
@@ -70,7 +78,7 @@ func MovableFamily(v kv.View, drive meta.DriveID) ([]Member, error) {
 	if meta.IsHiddenDrive(d.Name) {
 		return nil, errs.E("", errs.Unsupported, "a volume cannot move", nil).WithHint("move the group's drives instead")
 	}
-	return members, checkMovable(v, members)
+	return members, nil
 }
 
 const thawHint = "run `agentdrive drive set %s --erasure none --tier none` and `agentdrive status --wait --for balanced`"

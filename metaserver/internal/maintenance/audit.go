@@ -47,10 +47,11 @@ type auditReport struct {
 }
 
 // auditScope changes when blocks may have been added that nobody has checked: by
-// another leader, or by a restore.
+// another leader, a restore or a move.
 type auditScope struct {
 	term     uint64
 	restored bool
+	arrived  int64
 }
 
 // NewAuditor returns an Auditor with an empty report.
@@ -63,9 +64,10 @@ func NewAuditor(env *Env) *Auditor {
 func (a *Auditor) scope() (scope auditScope, err error) {
 	scope.term, _ = a.m.Group.IsLeading()
 	err = a.m.Read(func(v kv.View) error {
-		restore, err := state.ReadRestoreProgress(v)
-		scope.restored = restore.Done
-		return err
+		restore, restoreErr := state.ReadRestoreProgress(v)
+		handover, err := state.ReadHandover(v, 0)
+		scope.restored, scope.arrived = restore.Done, handover.Resumed
+		return errors.Join(restoreErr, err)
 	})
 	return scope, err
 }

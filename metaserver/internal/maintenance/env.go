@@ -75,6 +75,8 @@ type Env struct {
 
 	SessionEnds  *SessionEnds
 	Publications *Publications
+	// Learned is the rollback epoch for which the group knows which drives have left it. It is nil if none can.
+	Learned *atomic.Uint64
 
 	ClusterID  [16]byte
 	Key        *trust.Key

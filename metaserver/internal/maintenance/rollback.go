@@ -200,8 +200,20 @@ func (m *Worker) mayDelete(ctx context.Context, id chunk.ServerID, c *chunkclien
 		}
 	}
 	l, _, err := m.lineage()
-	if err == nil && l.Rollback.Pending() {
+	if err != nil {
+		return err
+	} else if l.Rollback.Pending() {
 		return errRolledBack(m.ID)
 	}
-	return err
+	return m.CheckLearned(l.Rollback)
+}
+
+// CheckLearned returns errs.Unavailable while a group that has gone back may take the blocks of a
+// drive that has moved for its own. Accepting the rollback has not given those up.
+func (e *Env) CheckLearned(r state.SetRollback) error {
+	if e.Learned == nil || e.Learned.Load() == r.Epoch || r.Pending() || e.Group.ClusterVersion() < meta.ClusterV4 {
+		return nil
+	}
+	return errs.E("", errs.Unavailable, fmt.Sprintf("group %d deletes nothing until all groups have said which drives they got from it", e.ID), nil).
+		WithHint("see `agentdrive status`")
 }
