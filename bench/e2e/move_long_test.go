@@ -119,14 +119,16 @@ func TestMoveMountedDrive(t *testing.T) {
 	move("undisturbed", nil)
 	took := time.Since(began)
 	move("back", nil)
+	// The sleep waits for nothing: it chooses the step at which a move is interrupted, and any must do.
+	reachRandomStep := func() { time.Sleep(rand.N(took)) }
 	move("command killed", func(command int) {
-		time.Sleep(rand.N(took))
+		reachRandomStep()
 		_ = syscall.Kill(command, syscall.SIGKILL) // it may have ended
 	})
 	for _, victim := range []string{"source", "target", "group 0"} {
 		leader := c.LeaderOf(map[string]uint32{"source": group, "target": 3 - group}[victim])
 		move(victim+" killed", func(int) {
-			time.Sleep(rand.N(took))
+			reachRandomStep()
 			c.Kill(leader) // `up` starts it again
 		})
 		c.WaitFor("healthy")
@@ -205,7 +207,7 @@ func (l *moveLoad) repeat(t *testing.T, step func(i int) error) {
 				t.Error(err)
 				return
 			}
-			time.Sleep(20 * time.Millisecond)
+			time.Sleep(20 * time.Millisecond) // paces the load, which must not outrun the copy
 		}
 	})
 }
