@@ -20,11 +20,27 @@ func (s *moveService) arrivals(ctx context.Context, q *arrivalsCall) (*state.Not
 	return &state.NoteDepartures{To: q.Group, Arrivals: list}, err
 }
 
+// checkListed returns errs.Moved for a drive that group 0 lists elsewhere, while a group that has gone
+// back may still have an outdated copy. What a session wrote to that copy would be discarded.
+func checkListed(h, root *host, drive meta.DriveID) error {
+	rollback, err := read(h.view, state.Rollback)
+	if err != nil || h.env.HasLearned(rollback) {
+		return err
+	}
+	drives, err := read(root.view, state.Drives)
+	for _, d := range drives {
+		if d.ID == drive && d.Group != h.id {
+			return meta.MovedError(d.Group)
+		}
+	}
+	return err
+}
+
 // learnDepartures lets a group that has gone back give up the drives that other groups have got from it
 // since. It asks them once for each time that it has gone back, and once after a restart.
 func (s *moveService) learnDepartures(h *host) error {
 	rollback, err := read(h.view, state.Rollback)
-	if err != nil || rollback.Pending() || rollback.Epoch == h.env.Learned.Load() || h.clusterVersion() < meta.ClusterV4 {
+	if err != nil || h.env.HasLearned(rollback) {
 		return err
 	}
 	m, err := s.router.freshMap(h.tasks)
@@ -45,7 +61,7 @@ func (s *moveService) learnDepartures(h *host) error {
 			call.After = page.Arrivals[len(page.Arrivals)-1].Drive
 		}
 	}
-	h.env.Learned.Store(rollback.Epoch)
+	h.env.Learned.Store(&rollback)
 	return nil
 }
 

@@ -241,6 +241,44 @@ func TestGroupThatWentBackGivesUpWhatHasMoved(t *testing.T) {
 	}
 }
 
+// Nobody has accepted the rollback, and an old token still names the group.
+func TestOutdatedCopyOfAMovedDriveIsNotServed(t *testing.T) {
+	w := newMovingWorld(t)
+	h, move := w.srv.replicas.get(1), w.interrupt(state.MoveFrozen)
+	must(w.srv.moves.arrive(w.ctx, handoverOf(move)))
+	must(w.srv.moves.listMoved(w.ctx, &state.ListMoved{From: 1, To: 2, Drives: move.Drives()}))
+	w.settle() // the source has lost its decision, so both have the drive
+	w.resume(1)
+	must(h.submit(w.ctx, &state.SetRollback{Witnessed: chunk.Position{Index: 1 << 30}}))
+	wantRedirect := func(when string) {
+		t.Helper()
+		s := must(w.g.client.OpenStream(metadata.AppendToOutgoingContext(w.ctx, meta.HeaderDrive, "1"), testCluster, 1, ""))
+		defer s.Close()
+		w.g.s = s
+		w.g.send(&meta.Open{Nonce: [16]byte{99}, Capability: meta.Capability{Drive: w.d.ID, Path: "/", Token: w.signed(testKey, w.claims(w.d, nil))}})
+		answer := must(s.Recv())[0]
+		if evicted, ok := answer.(*meta.Evicted); !ok || meta.MovedTo(evicted.Err) != 2 {
+			t.Errorf("%s it has learned of the move, the old group answers %+v", when, answer)
+		}
+	}
+	wantRedirect("before")
+	w.settle()
+	wantRedirect("after")
+	if _, err := readBy(h.view, state.LoadDrive, w.d.ID); meta.MovedTo(err) != 2 {
+		t.Errorf("the old group keeps its copy: %v", err)
+	}
+}
+
+func TestTokensAreNotCarriedAmidAMove(t *testing.T) {
+	for _, phase := range []state.MovePhase{state.MoveFrozen, state.MoveLeft} {
+		w := newMovingWorld(t)
+		w.interrupt(phase)
+		if _, err := w.srv.replicas.get(1).submit(w.ctx, &state.CarryTokens{}); !errs.Is(err, errs.Busy) {
+			t.Errorf("in phase %d, the group misses the drive's sessions: %v", phase, err)
+		}
+	}
+}
+
 func TestCarriedTokenFollowsItsDrive(t *testing.T) {
 	w := newMovingWorld(t)
 	from, to := w.srv.replicas.get(1), w.srv.replicas.get(2)

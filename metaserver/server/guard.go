@@ -27,6 +27,8 @@ type guard struct {
 	ctx       context.Context // of the core
 	clock     clock.Clock
 	log       *slog.Logger
+
+	checkListed func(meta.DriveID) error // see the function of that name; may be nil
 }
 
 // grantTTL is how long a session's block grant is valid. It is renewed with the session
@@ -67,6 +69,11 @@ func (g *guard) admit(st *clientStream, frames []meta.Frame) error {
 			c.Token, c.Facts = nil, factsOf(&k)
 			if err := g.checkOpen(&c.Facts); err != nil {
 				return err
+			}
+			if g.checkListed != nil {
+				if err := g.checkListed(c.Drive); err != nil {
+					return err
+				}
 			}
 			g.bind(&f.Nonce)
 		case *meta.Resume:

@@ -101,7 +101,8 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 		ClusterID: cfg.Cluster, Key: cfg.Key, SessionTTL: cfg.TTL, FreeGrace: cfg.FreeGrace, Clock: cfg.Clock, Log: cfg.Log,
 	}
 	if id != 0 {
-		h.env.Learned = new(atomic.Uint64)
+		h.env.Learned = new(atomic.Pointer[state.SetRollback])
+		h.guard.checkListed = func(d meta.DriveID) error { return checkListed(h, cluster.replicas.root, d) }
 		h.loops = maintenance.NewLoops(h.newEnv())
 	}
 	h.wg.Go(h.run)

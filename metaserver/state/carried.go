@@ -2,9 +2,11 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"strings"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
@@ -23,9 +25,12 @@ func keyCarried() []byte { return append(prefix(spaceCounter), "carried-token"..
 func keyCarriedToken(id meta.TokenID) []byte { return append(keyCarried(), id[:]...) }
 
 func (*CarryTokens) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	move, moveErr := ReadMove(tx)
 	sessions, err := Sessions(tx)
-	if err != nil {
+	if err := cmp.Or(moveErr, err); err != nil {
 		return nil, err
+	} else if move.Phase == MoveFrozen || move.Phase == MoveLeft {
+		return nil, errs.E("", errs.Busy, "a drive is moving to another group", nil).WithHint("run the command again")
 	}
 	if err := wipe(tx, keyCarried()); err != nil {
 		return nil, err

@@ -83,15 +83,20 @@ func LayerBase(v kv.View) (meta.LayerID, error) {
 	return meta.LayerID(last + layerHeadroom), err
 }
 
+// checkCurrent refuses a group that has gone back, until an operator has accepted that.
+func checkCurrent(v kv.View, group uint32) error {
+	rollback, err := Rollback(v)
+	if err == nil && rollback.Pending() {
+		err = errs.E("", errs.Refused, fmt.Sprintf("the metadata of group %d is outdated", group), nil).WithHint("follow `agentdrive status`")
+	}
+	return err
+}
+
 // checkIdle returns errs.Again if the group's move will end by itself soon, or is of this peer.
 func checkIdle(v kv.View, group, peer uint32) error {
-	m, moveErr := ReadMove(v)
-	rollback, err := Rollback(v)
-	switch err = cmp.Or(moveErr, err); {
+	switch m, err := ReadMove(v); {
 	case err != nil:
 		return err
-	case rollback.Pending():
-		return errs.E("", errs.Refused, fmt.Sprintf("the metadata of group %d is outdated", group), nil).WithHint("follow `agentdrive status`")
 	case m.Phase == NoMove:
 		return nil
 	case m.Phase == MoveCopying || m.Phase == MoveReceiving && m.Peer != peer:
@@ -119,7 +124,7 @@ func (x *BeginMove) Wire(c *wire.Coder) {
 func (x *BeginMove) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	members, err := familyOfDrive(tx, x.Drive)
 	if err == nil && x.Base != 0 {
-		err = checkMovable(tx, members)
+		err = cmp.Or(checkMovable(tx, members), checkCurrent(tx, m.Group))
 	}
 	if err != nil {
 		return nil, err

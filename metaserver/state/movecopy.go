@@ -63,6 +63,9 @@ func (x *ReceiveMove) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, e
 func (x *ReceiveMove) begin(tx kv.Tx, group uint32) (DriveMove, error) {
 	last, err := loadCounter(tx, keyLastLayer())
 	if err == nil {
+		err = checkCurrent(tx, group)
+	}
+	if err == nil {
 		err = checkIdle(tx, group, x.From)
 	}
 	if err == nil && last > uint64(x.Base) {

@@ -113,9 +113,31 @@ func (r *rotation) carryMounts(ctx context.Context, m *meta.MapReply) error {
 	if err := retry.Sleep(ctx, grantsRenewed); err != nil {
 		return err
 	}
+	before, err := r.meta.Drives(ctx)
+	if err != nil {
+		return err
+	}
 	for _, group := range m.DriveGroups() {
 		if err := r.meta.Leader(ctx, group, meta.CallCarryTokens, &meta.GroupCall{Group: group}, &meta.Empty{}); err != nil {
 			return err
+		}
+	}
+	after, err := r.meta.Drives(ctx)
+	if err != nil {
+		return err
+	}
+	return checkUnmoved(before, after)
+}
+
+// checkUnmoved fails if a drive has changed its group, because neither group may have seen its mounts.
+func checkUnmoved(before, after []meta.DriveInfo) error {
+	groups := map[meta.DriveID]uint32{}
+	for _, d := range before {
+		groups[d.ID] = d.Group
+	}
+	for _, d := range after {
+		if group, ok := groups[d.ID]; ok && group != d.Group {
+			return errs.E("", errs.Busy, fmt.Sprintf("drive %q has just moved to another group", d.Name), nil).WithHint("run the command again")
 		}
 	}
 	return nil

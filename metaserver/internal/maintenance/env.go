@@ -75,8 +75,8 @@ type Env struct {
 
 	SessionEnds  *SessionEnds
 	Publications *Publications
-	// Learned is the rollback epoch for which the group knows which drives have left it. It is nil if none can.
-	Learned *atomic.Uint64
+	// Learned is the last rollback since which the group knows which drives have left it. It is nil if none can.
+	Learned *atomic.Pointer[state.SetRollback]
 
 	ClusterID  [16]byte
 	Key        *trust.Key

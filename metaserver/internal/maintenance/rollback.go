@@ -208,10 +208,19 @@ func (m *Worker) mayDelete(ctx context.Context, id chunk.ServerID, c *chunkclien
 	return m.CheckLearned(l.Rollback)
 }
 
+// HasLearned reports whether the group knows which drives have left it, although it went back as r says.
+func (e *Env) HasLearned(r state.SetRollback) bool {
+	if e.Learned == nil || r == (state.SetRollback{}) || e.Group.ClusterVersion() < meta.ClusterV4 {
+		return true
+	}
+	learned := e.Learned.Load()
+	return learned != nil && *learned == r
+}
+
 // CheckLearned returns errs.Unavailable while a group that has gone back may take the blocks of a
 // drive that has moved for its own. Accepting the rollback has not given those up.
 func (e *Env) CheckLearned(r state.SetRollback) error {
-	if e.Learned == nil || e.Learned.Load() == r.Epoch || r.Pending() || e.Group.ClusterVersion() < meta.ClusterV4 {
+	if r.Pending() || e.HasLearned(r) {
 		return nil
 	}
 	return errs.E("", errs.Unavailable, fmt.Sprintf("group %d deletes nothing until all groups have said which drives they got from it", e.ID), nil).
