@@ -33,5 +33,8 @@ type Snapshot interface {
 type Tx interface {
 	View
 	Set(key, val []byte)
+	// Insert is Set for a key that is certain not to exist, which saves the store a search.
+	// If it does exist, the store's digest will report damage.
+	Insert(key, val []byte)
 	Delete(key []byte)
 }

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"fmt"
 	"sync"
 
 	"github.com/tidwall/btree"
@@ -35,6 +36,14 @@ func (m *Mem) Begin() *MemTx {
 type MemTx struct {
 	*Overlay
 	m *Mem // nil once ended
+}
+
+// Insert panics if the key exists, so that tests find what would damage a real store.
+func (t *MemTx) Insert(key, val []byte) {
+	if _, exists, _ := t.Get(key); exists {
+		panic(fmt.Sprintf("kv: Insert of the existing key %q", key))
+	}
+	t.Set(key, val)
 }
 
 // Commit makes the writes visible to later views, all at once.

@@ -2,6 +2,7 @@ package kv
 
 import (
 	"bytes"
+	"slices"
 
 	"github.com/tidwall/btree"
 )
@@ -75,11 +76,18 @@ func (o *Overlay) GetBase(key []byte) ([]byte, bool, error) {
 }
 
 // Set implements Tx.
-func (o *Overlay) Set(key, val []byte) {
-	buf := make([]byte, len(key)+len(val))
-	n := copy(buf, key)
-	copy(buf[n:], val)
-	o.put(entry{key: buf[:n:n], val: buf[n:]})
+func (o *Overlay) Set(key, val []byte) { o.put(newEntry(key, val)) }
+
+// Insert implements Tx.
+func (o *Overlay) Insert(key, val []byte) {
+	if replaced := o.put(newEntry(key, val)); !replaced && o.known.admits(nil) {
+		o.known.add(key, read{})
+	}
+}
+
+func newEntry(key, val []byte) entry {
+	buf := slices.Concat(key, val)
+	return entry{key: buf[:len(key):len(key)], val: buf[len(key):len(buf):len(buf)]}
 }
 
 // Delete implements Tx. The tombstone stays even if base lacks the key: to
@@ -88,12 +96,13 @@ func (o *Overlay) Delete(key []byte) {
 	o.put(entry{key: bytes.Clone(key), deleted: true})
 }
 
-func (o *Overlay) put(e entry) {
+func (o *Overlay) put(e entry) (replaced bool) {
 	old, replaced := o.tree.Set(e)
 	if replaced {
 		o.bytes -= len(old.key) + len(old.val)
 	}
 	o.bytes += len(e.key) + len(e.val)
+	return replaced
 }
 
 // Each calls fn for every buffered write in ascending order of keys until fn

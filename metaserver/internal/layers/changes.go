@@ -58,7 +58,7 @@ func (x *Layer) eachChanged(store kv.View, prefix byte, from, to Pin, fn func(na
 			return fn(indexedName(key))
 		})
 		if err == nil {
-			err = x.eachNew(store, prefix, pin, fn)
+			err = x.eachListed(store, prefix, pin, fn)
 		}
 		if err != nil {
 			return err

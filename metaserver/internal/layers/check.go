@@ -99,12 +99,17 @@ func (c checker) undoRecords() error {
 			problem := fmt.Sprintf("layer %d has undo records of the unknown pin %d", p.Layer, p.Pin)
 			last, err = p, c.require(problem, pinKey(p), pointKey(prefixWork, p.Layer, p.Pin))
 		}
-		if isPage(key) {
-			_, pageErr := namesIn(key, val)
-			return cmp.Or(err, pageErr)
+		names := []listedName{{indexedName(key), true}}
+		if err == nil && isPage(key) {
+			names, err = namesIn(key, val)
 		}
-		unindexed--
-		return cmp.Or(err, c.require(fmt.Sprintf("the undo record of %q is missing", key), undoKey(p.Layer, indexedName(key), p.Pin)))
+		for _, n := range names {
+			if n.hasUndo && err == nil {
+				unindexed--
+				err = c.require(fmt.Sprintf("the undo record of %q is missing", indexKey(p.Layer, p.Pin, n.name)), undoKey(p.Layer, n.name, p.Pin))
+			}
+		}
+		return err
 	})
 	err := cmp.Or(indexErr, each(c.store, []byte{prefixUndo}, []byte{prefixUndo + 1}, func(_, _ []byte) error {
 		unindexed++

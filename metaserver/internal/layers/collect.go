@@ -78,6 +78,7 @@ func (c *collector) removePin(l *Layer, pin Pin, from []byte) ([]byte, error) {
 			return entry.key, nil
 		}
 		var names int
+		c.tx.Delete(entry.key)
 		if isPage(entry.key) {
 			names, err = c.passOnPage(level{l, older}, entry)
 		} else {
@@ -104,7 +105,7 @@ func (c *collector) passOnUndo(older level, name []byte, pin Pin) error {
 	if err != nil {
 		return err
 	}
-	deleteUndo(c.tx, older.ID, name, pin)
+	c.tx.Delete(undoKey(older.ID, name, pin))
 	if superseded || saved.after >= older.pin {
 		c.book.add(name, saved, -1)
 	}
@@ -158,7 +159,7 @@ func DropStub(tx kv.Tx, id meta.LayerID, forget Forget) error {
 }
 
 // Erase deletes a key from the head and all pins of its layer, as if it had never been written.
-// Its values must not be in a Ledger.
+// Its values must not be in a Ledger, nor have stamps.
 func Erase(tx kv.Tx, key []byte) error {
 	id, name := layerOf(key), nameOf(key)
 	var pins []Pin

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
 )
 
@@ -29,11 +30,16 @@ func AddPin(tx kv.Tx, id meta.LayerID, drive Origin) (Point, error) {
 			return newest, Retain(tx, newest)
 		}
 	}
-	l.Last++
-	l.Newest = l.Last
-	l.save(tx)
-	store(tx, pinKey(Point{id, l.Last}), &pinRecord{1})
-	return Point{id, l.Last}, nil
+	return l.AddPin(tx), nil
+}
+
+// AddPin adds a new pin, with one reference, whether or not the head has changed.
+func (x *Layer) AddPin(tx kv.Tx) Point {
+	x.Last++
+	x.Newest = x.Last
+	x.save(tx)
+	tx.Insert(pinKey(Point{x.ID, x.Last}), wire.Marshal(nil, recordVersion, &pinRecord{1}))
+	return Point{x.ID, x.Last}
 }
 
 // ChangedSince reports whether the head of a layer may differ from one of its pins.

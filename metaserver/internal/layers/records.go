@@ -31,7 +31,7 @@ const (
 	prefixLayer = 'L' // layer -> Layer
 	prefixPin   = 'p' // layer, ^pin -> pinRecord; the newest first
 	prefixUndo  = 'h' // layer, name, 0, pin -> version
-	prefixIndex = 'i' // layer, pin, name -> empty, for each undo record; or a page of new names
+	prefixIndex = 'i' // layer, pin, name -> empty, for an undo record; or a page of names
 	prefixFork  = 'b' // base, pin, layer -> empty. Pin 0 of a root lists the family's stubs
 	prefixWork  = 'd' // layer, pin -> where Collect continues; pin Head removes the layer
 )
@@ -131,7 +131,7 @@ func (s version) encode() []byte {
 	if !s.present {
 		return []byte{}
 	}
-	return append([]byte{recordVersion}, s.stored()...)
+	return s.appendTo([]byte{recordVersion})
 }
 
 // undoVersion is the inverse of encode. It copies the value.

@@ -2,7 +2,6 @@ package layers
 
 import (
 	"bytes"
-	"cmp"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -14,7 +13,8 @@ import (
 
 // A stamp in front of a value names the newest pin at the time of its write. That pin and all
 // earlier ones read the value as absent, so a new key needs no undo record. Its name goes into
-// a page of the index, which it shares with other new keys.
+// a page of the index, which it shares with others. So does the name of a stamped value that is
+// replaced.
 
 // stampMark starts a stamp. No other value of a key that may have one starts with it.
 const stampMark = 0xff
@@ -50,8 +50,16 @@ func (s version) stored() []byte {
 	if s.after == 0 {
 		return s.value
 	}
-	stamp := append(make([]byte, 0, 1+binary.MaxVarintLen64+len(s.value)), stampMark)
-	return append(binary.AppendUvarint(stamp, uint64(s.after)), s.value...)
+	return s.appendTo(nil)
+}
+
+// appendTo appends what stored returns.
+func (s version) appendTo(b []byte) []byte {
+	b = slices.Grow(b, 1+binary.MaxVarintLen64+len(s.value))
+	if s.after != 0 {
+		b = binary.AppendUvarint(append(b, stampMark), uint64(s.after))
+	}
+	return append(b, s.value...)
 }
 
 // at returns what a pin reads, if s is the first version from that pin on.
@@ -62,7 +70,8 @@ func (s version) at(pin Pin) version {
 	return s
 }
 
-// A page has the number of the pin's full pages before it, and then names, each after its length.
+// A page has the number of the pin's full pages before it, and then names. Each follows twice its length, plus
+// one if it has an undo record.
 // The open one has the name pageName in the index, and a full one has its number appended to that.
 const (
 	pageName   = 0
@@ -76,12 +85,16 @@ func pageKey(id meta.LayerID, pin Pin) []byte {
 
 func isPage(indexKey []byte) bool { return indexedName(indexKey)[0] == pageName }
 
-// Defer has Write keep the names of new keys until Flush. That must come before any other use of the layer's pins or index.
+// Defer has Write keep the names for pages until Flush. That must come before any other use of the layer's pins or index.
 func (v *View) Defer() { v.deferred = true }
 
-// listNew adds a key of the head to the pages of the newest pin.
-func (v *View) listNew(tx kv.Tx, key []byte) error {
-	v.unlisted = binary.AppendUvarint(v.unlisted, uint64(1+len(key)-layerEnd))
+// list adds a key of the head to the pages of the newest pin.
+func (v *View) list(tx kv.Tx, key []byte, hasUndo bool) error {
+	header := 2 * uint64(1+len(key)-layerEnd)
+	if hasUndo {
+		header++
+	}
+	v.unlisted = binary.AppendUvarint(v.unlisted, header)
 	v.unlisted = append(append(v.unlisted, key[0]), key[layerEnd:]...)
 	if v.deferred && len(v.unlisted) < pageBytes {
 		return nil
@@ -111,28 +124,35 @@ func (v *View) Flush(tx kv.Tx) error {
 	return nil
 }
 
+// listedName is an item of a page. Without an undo record, its key is new.
+type listedName struct {
+	name    []byte
+	hasUndo bool
+}
+
 // namesIn returns the names of a page, which they alias.
-func namesIn(key, page []byte) (names [][]byte, _ error) {
+func namesIn(key, page []byte) (names []listedName, _ error) {
 	for rest := page[min(pageHeader, len(page)):]; len(rest) > 0; {
-		size, n := binary.Uvarint(rest)
+		header, n := binary.Uvarint(rest)
+		size := header / 2
 		if n <= 0 || size == 0 || size > uint64(len(rest)-n) {
 			return nil, errs.E("layers", errs.Corrupt, fmt.Sprintf("the page %q of the index does not decode", key), nil)
 		}
-		names, rest = append(names, rest[n:n+int(size)]), rest[n+int(size):]
+		names, rest = append(names, listedName{rest[n : n+int(size)], header%2 == 1}), rest[n+int(size):]
 	}
 	return names, nil
 }
 
-// eachNew lists the names of one first byte in the pages of a pin.
-func (x *Layer) eachNew(store kv.View, prefix byte, pin Pin, fn func(name []byte) error) error {
+// eachListed lists the names of one first byte in the pages of a pin.
+func (x *Layer) eachListed(store kv.View, prefix byte, pin Pin, fn func(name []byte) error) error {
 	if !x.Stamped || !mayStamp(prefix) {
 		return nil
 	}
 	return each(store, pageKey(x.ID, pin), indexKey(x.ID, pin, []byte{pageName + 1}), func(key, page []byte) error {
 		names, err := namesIn(key, page)
 		for i := 0; i < len(names) && err == nil; i++ {
-			if names[i][0] == prefix {
-				err = fn(names[i])
+			if names[i].name[0] == prefix {
+				err = fn(names[i].name)
 			}
 		}
 		return err
@@ -146,20 +166,27 @@ func Replace(tx kv.Tx, key, val []byte) error {
 	return err
 }
 
-// passOnPage deletes a page of a released pin. The pin before it, if there is one, gets an undo
-// record for each name that is still new to it. It returns how many names it has examined.
-func (c *collector) passOnPage(older level, page pair) (int, error) {
-	c.tx.Delete(page.key)
-	if older.pin == 0 {
-		return 0, nil
-	}
+// passOnPage is passOnUndo for the names of a page. The pin before also gets an undo record for each
+// name that is still new to it. It returns how many names it has examined.
+func (c *collector) passOnPage(older level, page pair) (examined int, _ error) {
 	names, err := namesIn(page.key, page.val)
-	for _, name := range names {
-		s, readErr := older.first(c.tx, name)
-		err = cmp.Or(err, readErr)
-		if s.after >= older.pin {
-			putUndo(c.tx, older.ID, name, older.pin, version{})
+	for i := 0; i < len(names) && err == nil; i++ {
+		if name := names[i].name; names[i].hasUndo {
+			err = c.passOnUndo(older, name, pointOf(page.key).Pin)
+		} else if older.pin != 0 {
+			err = c.passOnNew(older, name)
+		} else {
+			continue
 		}
+		examined++
 	}
-	return len(names), err
+	return examined, err
+}
+
+func (c *collector) passOnNew(older level, name []byte) error {
+	s, err := older.first(c.tx, name)
+	if s.after >= older.pin {
+		putUndo(c.tx, older.ID, name, older.pin, version{})
+	}
+	return err
 }

@@ -15,6 +15,7 @@ type View struct {
 
 	deferred bool
 	unlisted []byte // names for a page
+	buffer   []byte // for a value with its stamp
 }
 
 // level is a layer as of a pin.
@@ -177,10 +178,17 @@ func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
 	case old.after >= l.Newest: // no pin reads it
 		book.add(key, old, -1)
 	case stamped && !old.present:
-		err = v.listNew(tx, key)
+		err = v.list(tx, key, false)
+	case old.after > 0: // any undo record of a later pin would have come with a later stamp
+		tx.Insert(undoKey(l.ID, nameOf(key), l.Newest), old.encode())
+		err = v.list(tx, key, true)
 	default:
 		old.value = bytes.Clone(old.value)
 		err = l.saveOld(tx, nameOf(key), old, next, book)
+	}
+	if next.after != 0 && next.present {
+		v.buffer = next.appendTo(v.buffer[:0])
+		next = version{present: true, value: v.buffer}
 	}
 	put(tx, key, next)
 	return err

@@ -41,9 +41,9 @@ func (r *Recorder) beginInterval() error {
 	if err := r.flushHead(); err != nil {
 		return err
 	}
-	at, err := layers.AddPin(r.tx, r.Layer, layers.Origin{})
+	l, err := layers.Get(r.tx, r.Layer)
 	if err == nil {
-		r.addMoment(moment{Pin: at.Pin, Changed: r.Changed, Taken: r.now})
+		r.addMoment(moment{Pin: l.AddPin(r.tx).Pin, Changed: r.Changed, Taken: r.now})
 	}
 	return err
 }
