@@ -183,7 +183,7 @@ var costWorkloads = []struct {
 // A history adds a part of a key to the three of a new file, and needs no scan to find a path.
 func TestHistoryCost(t *testing.T) {
 	const count = 128
-	limits := map[string]struct{ keys, scans float64 }{"file": {0.4, 0.01}, "step": {35, 0.1}, "step of 64 authors": {58, 1.1}}
+	limits := map[string]struct{ keys, scans float64 }{"file": {0.4, 0.01}, "step": {35, 0.1}, "step of 64 authors": {47, 0.1}}
 	for _, workload := range costWorkloads {
 		measure := func(history, cached bool) (cost, uint64) {
 			w := newCostWorld(t, history, workload.agents, workload.authors)

@@ -100,7 +100,11 @@ func TestAgainstModel(t *testing.T) {
 				delete(next, k)
 			} else {
 				v := fmt.Sprintf("%d", index)[:r.IntN(2)] // also empty values
-				tx.Set([]byte(k), []byte(v))
+				set := tx.Set
+				if _, exists := next[k]; !exists && index%2 == 0 {
+					set = tx.Insert
+				}
+				set([]byte(k), []byte(v))
 				next[k] = v
 			}
 		}
@@ -137,6 +141,9 @@ func TestAgainstModel(t *testing.T) {
 		}
 		if v.Applied() != (Applied{index, 7}) {
 			t.Fatalf("applied %v", v.Applied())
+		}
+		if sum, err := v.computeSum(unthrottled); err != nil || sum != v.sum {
+			t.Fatalf("index %d: the digest is %x, and that of the pairs %x: %v", index, v.sum, sum, err)
 		}
 		v.Release()
 	}
