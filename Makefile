@@ -35,7 +35,7 @@ package: ## a tarball and a .deb for amd64 and arm64, in dist/
 console:
 	@scripts/console-libraries
 
-image: console build ## the container image, as dist/agentdrive-image.tar
+image: console build ## the container image, as dist/agentdrive-image.tar; VM=1 adds QEMU and a guest kernel
 	@scripts/install mmdebstrap
 	@scripts/image bin/agentdrive dist/agentdrive-image.tar
 

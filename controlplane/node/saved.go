@@ -51,6 +51,8 @@ type Origin struct {
 	Read func(ctx context.Context, read func(io.Reader) error) error
 	// Drives are mounted in it.
 	Drives []DriveMount
+	// Own means that it is the memory of this very sandbox, which keeps its identity and variables.
+	Own bool
 }
 
 // StateStore keeps one stream of saved state for each owner in the cluster. An owner has

@@ -35,7 +35,7 @@ type Machines interface {
 
 // Hibernation describes a sandbox whose memory is in the cluster.
 type Hibernation struct {
-	Spec     Spec // as far as its volumes need it
+	Spec     Spec // as far as its volumes and its pod need it
 	WasAwake bool // it was not in standby
 }
 

@@ -56,6 +56,7 @@ func NewRouter(e *Election, key *trust.Key) *Router {
 			p.Out.URL.Scheme, p.Out.URL.Host = "http", fmt.Sprint("term-", e.Leader().Term)
 			p.Out.Host, p.Out.URL.RawQuery = p.In.Host, p.In.URL.RawQuery
 			p.Out.Header.Set(clientHeader, p.In.RemoteAddr)
+			PassCaller(p.Out, key)
 			for _, name := range []string{"Forwarded", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", listenerHeader} {
 				if values, ok := p.In.Header[name]; ok {
 					p.Out.Header[name] = values
@@ -130,6 +131,7 @@ func (r *Router) public(listener string) http.Handler {
 			r.health(w)
 			return
 		}
+		req = withCaller(req, r.key)
 		if r.elected(req.Context()) {
 			r.serveLocally(listener, w, req)
 			return
@@ -185,6 +187,7 @@ func (r *Router) Peer() http.Handler {
 			api.WriteError(w, errs.E("", errs.Invalid, "this address is for other control plane replicas", nil))
 			return
 		}
+		req = withCaller(req, r.key)
 		req.RemoteAddr = req.Header.Get(clientHeader)
 		req.Header.Del(clientHeader)
 		req.Header.Del(listenerHeader)

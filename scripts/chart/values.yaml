@@ -73,6 +73,11 @@ workloads:
   builds: {}    # the content of builds.json: mirrors and limits
   runtimeClass: ""
   gvisor: false # whether runtimeClass is gVisor
+  vm: # runs new workloads in virtual machines
+    enabled: false
+    image: "" # of the node agents, if `image` is not that of `make image VM=1`; upgrade both together
+    emulated: false # do without KVM, which is slow and only for tests
+    hibernateAfter: 10m # in standby; or off
   regionLabel: ""
   nodeSelector: {}
   tolerations: []
@@ -81,7 +86,7 @@ workloads:
   requestPercent: 25
   standbyAfter: "" # such as 15s, or off; default: 15s in a new installation, and unchanged by an upgrade
   pools: [] # pods that wait for sandboxes, such as {image: blaxel/base-image, memory: 4096, size: 5}; also region, and workspace for a built image
-  podAnnotations: {karpenter.sh/do-not-disrupt: "true"} # an evicted sandbox loses its processes, and without storageMb its files
+  podAnnotations: {karpenter.sh/do-not-disrupt: "true"} # an evicted container loses its processes, and without storageMb its files
   nameServers: [] # the nodes' name servers as CIDRs; empty opens port 53 of every address
   # Workloads reach all addresses but these. 168.63.129.16 is Azure's host endpoint.
   deniedNetworks: [10.0.0.0/8, 172.16.0.0/12, 192.168.0.0/16, 100.64.0.0/10, 169.254.0.0/16, 168.63.129.16/32]

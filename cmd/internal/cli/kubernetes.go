@@ -57,7 +57,7 @@ func kubernetesCommands(in *Input) []*Command {
 					Name: "listen", To: addressVar(&o.listen), Value: "HOST:PORT", Default: ":7404",
 					Help: "address for the control plane, which must prove the cluster key",
 				},
-				{Name: "settings", To: stringVar(&o.settings), Value: "DIR", NoEnv: true, Help: "directory of builds.json (default: --data)"},
+				{Name: "settings", To: stringVar(&o.settings), Value: "DIR", NoEnv: true, Help: "directory of builds.json and kubernetes.json (default: --data)"},
 				launcher, in.dataFlag(), in.serversFlag(), in.keyFlag(), in.logLevelFlag(),
 			},
 		},

@@ -5,10 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/signal"
 	"runtime"
+	"syscall"
 
 	"agentdrive/controlplane/guest"
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/node/podinit"
 )
 
@@ -34,6 +37,10 @@ func runPodInit(ctx context.Context, a *App, _ *Input) error {
 	boot, err := podinit.Await(ctx, control)
 	if err != nil {
 		return err
+	}
+	if boot.VM {
+		signal.Ignore(syscall.SIGTERM) // the node's agent ends this process once the machine has left
+		oci.RelayToGuest(api)
 	}
 	if err := errors.Join(os.MkdirAll(dir, 0o755), os.Chdir(dir)); err != nil { // the node may have replaced the root
 		return err

@@ -55,7 +55,7 @@ type NodeAgent struct {
 	Data                      cluster.Dir
 	Cluster                   volumes.Config
 	KeyFile, Listen, Launcher string
-	Settings                  string // directory of builds.json
+	Settings                  string // directory of builds.json and kubernetes.json
 	Log                       *slog.Logger
 }
 

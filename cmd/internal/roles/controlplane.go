@@ -124,7 +124,7 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 	p, err := platform.New(platform.Config{
 		Records: records, Directory: directory, Volumes: catalog, TemplateScratch: TemplateScratch(c.Data),
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
-		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, VirtualMachines: c.Config.VM != nil,
+		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, VirtualMachines: c.Config.VM != nil || c.Kubernetes != nil && c.Kubernetes.VM != nil,
 		MaxLifetime: longest, Version: r.Version, Log: log, Metrics: metrics, S3: s3.start,
 		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
 		Mounts: Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),

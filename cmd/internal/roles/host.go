@@ -155,8 +155,12 @@ func openEgress(d plane.Dir, inside string, settings *builder.Settings) (*egress
 	if err != nil {
 		return nil, err
 	}
+	return publishAuthority(authority, inside, settings)
+}
+
+func publishAuthority(authority *egress.Authority, inside string, settings *builder.Settings) (*egress.Proxy, error) {
 	bundle := filepath.Join(inside, node.EgressCAFile)
-	err = errors.Join(atomicfile.Write(bundle, append([]byte(settings.CABundle()), authority.PEM()...)), os.Chmod(bundle, 0o644))
+	err := errors.Join(atomicfile.Write(bundle, append([]byte(settings.CABundle()), authority.PEM()...)), os.Chmod(bundle, 0o644))
 	return &egress.Proxy{Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs}, err
 }
 

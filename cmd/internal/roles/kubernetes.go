@@ -13,12 +13,12 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/disks"
-	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/kube"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/node/podhost"
+	"agentdrive/controlplane/platform"
 	"agentdrive/internal/rpc"
 	"agentdrive/volumes"
 )
@@ -47,10 +47,14 @@ type podAgentWithRules struct {
 // BuildConfig implements platform.BuildHost.
 func (a podAgent) BuildConfig() build.Config { return a.builds }
 
+func registries(settings *builder.Settings) image.Registries {
+	return image.Registries{Transport: settings.Transport(), Keychain: authn.DefaultKeychain}
+}
+
 // openPods is openHost for Kubernetes. This process then runs only builds.
 func openPods(ctx context.Context, c ControlPlane, settings *builder.Settings, config kube.Config) (*host, error) {
 	config.Settings, config.Key, config.Env, config.NoNetAdmin = *c.Kubernetes, c.Key, settings.Env, c.Config.NoNetAdmin
-	config.Registries = image.Registries{Transport: settings.Transport(), Keychain: authn.DefaultKeychain}
+	config.Registries, config.Memories = registries(settings), platform.StateStore(config.Catalog)
 	backend, err := kube.Open(ctx, config)
 	if err != nil {
 		return nil, err
@@ -82,7 +86,15 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 	if err := c.Data.Make(); err != nil {
 		return err
 	}
-	proxy, err := publishInside(c)
+	settings, err := builder.LoadSettings(c.Settings)
+	if err != nil {
+		return err
+	}
+	inside, _, err := publishInside(plane.In(c.Data), settings)
+	if err != nil {
+		return err
+	}
+	proxy, err := openEgress(plane.In(c.Data), inside, settings)
 	if err != nil {
 		return err
 	}
@@ -100,6 +112,9 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 		Disks: &disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: c.Log},
 	}
 	attached.Daemon.Launcher, a.Mounter.Daemon.Launcher = c.Launcher, c.Launcher
+	if a.Machines, err = openMachines(ctx, c, settings, catalog, a.Mounter); err != nil {
+		return err
+	}
 	l, err := net.Listen("tcp", c.Listen)
 	if err == nil {
 		l, err = rpc.ListenMutual(l, c.Cluster.Key, c.Cluster.Key.Public())
@@ -111,23 +126,13 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 	return a.Serve(ctx, l)
 }
 
-// publishInside fills the directory that the pods of workloads mount. It returns the proxy whose certificate is there.
-func publishInside(c NodeAgent) (*egress.Proxy, error) {
-	d := plane.In(c.Data)
-	inside, err := d.Inside()
-	if err != nil {
-		return nil, err
+// publishInside fills the directory that workloads see.
+func publishInside(d plane.Dir, settings *builder.Settings) (inside, program string, err error) {
+	if inside, err = d.Inside(); err != nil {
+		return "", "", err
 	}
-	program, err := ownProgram(d)
-	if err != nil {
-		return nil, err
+	if program, err = ownProgram(d); err != nil {
+		return "", "", err
 	}
-	settings, err := builder.LoadSettings(c.Settings)
-	if err != nil {
-		return nil, err
-	}
-	if err := errors.Join(offerUpgrade(program, inside), settings.WriteFiles(inside)); err != nil {
-		return nil, err
-	}
-	return openEgress(d, inside, settings)
+	return inside, program, errors.Join(offerUpgrade(program, inside), settings.WriteFiles(inside))
 }

@@ -106,16 +106,17 @@ func (s *Server) borrow(ctx context.Context, q takeCall) (*loan, error) {
 	if err != nil {
 		return nil, err
 	}
-	if held.Address = s.Locator.Locate(held.ID); held.Address == "" {
-		held.Release()
-		return nil, errs.E("", errs.Unavailable, q.Target.Name+" is not running", nil)
-	}
 	leave := func() {}
 	if waker, ok := s.Locator.(node.Waker); ok {
 		if leave, err = waker.Wake(held.ID); err != nil {
 			held.Release()
 			return nil, errs.E("", errs.Unavailable, q.Target.Name+" cannot leave standby", err)
 		}
+	}
+	if held.Address = s.Locator.Locate(held.ID); held.Address == "" { // a hibernated sandbox had none
+		leave()
+		held.Release()
+		return nil, errs.E("", errs.Unavailable, q.Target.Name+" is not running", nil)
 	}
 	return &loan{Held: held, end: func(call.Tokens) { leave(); held.Release() }}, nil
 }

@@ -46,7 +46,7 @@ func (a *Agent) thaw(id string) error {
 // reattach loses nothing by replacing a failed attachment: hibernation has flushed it.
 func (a *Agent) reattach(ctx context.Context, s node.Spec) ([]node.VolumeMount, error) {
 	if a.CheckSaved(node.Saved{Memory: true}) != nil {
-		return nil, errs.E("", errs.Unsupported, "its saved memory is kept, but needs a host with --sandbox-runtime vm", nil)
+		return nil, errs.E("", errs.Unsupported, "its saved memory is kept, but needs a host with --sandbox-runtime vm, or workloads.vm on Kubernetes", nil)
 	}
 	if a.volumes.Check(ctx, s.ID) != "" {
 		if err := a.volumes.Suspend(ctx, s.ID); err != nil {
@@ -112,6 +112,26 @@ func (a *Agent) Shelve(ctx context.Context, id string) error {
 		return a.detachHibernated(ctx, id)
 	}
 	return a.Suspend(ctx, id)
+}
+
+// Move hibernates a virtual machine, and wakes it again unless it was in standby. Requests wait
+// meanwhile. It does nothing unless due, which it calls when no other move or wake is under way.
+// It reports a workload that cannot hibernate.
+func (a *Agent) Move(ctx context.Context, id string, due func() bool) (cannot bool, _ error) {
+	g := a.standby.gate(id)
+	if g == nil {
+		return false, nil
+	}
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if !due() {
+		return false, nil
+	}
+	saved, err := a.machines.Hibernate(ctx, id)
+	frozen, _ := a.standby.freezer.Frozen(id) // false if it is gone
+	g.frozen.Store(frozen)
+	a.unshelve(id, g)
+	return err == nil && !saved, err
 }
 
 // unshelve wakes a hibernated sandbox that was not in standby. For another, it completes a

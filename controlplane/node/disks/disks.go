@@ -79,12 +79,12 @@ func (m *Manager) lock(ctx context.Context, ref volumes.Ref) (unlock func(), err
 
 // Attach implements agent.Volumes.
 func (m *Manager) Attach(ctx context.Context, s node.Spec) ([]node.VolumeMount, error) {
-	return m.AttachAs(ctx, s, s.ID)
+	return m.AttachAs(ctx, s, s.ID, m.Raw)
 }
 
 // AttachAs is Attach for a workload that the other methods know by another ID. Its ephemeral
-// volumes outlive the Release of that one, and the caller deletes them.
-func (m *Manager) AttachAs(ctx context.Context, s node.Spec, id string) ([]node.VolumeMount, error) {
+// volumes outlive the Release of that one, and the caller deletes them. raw takes the place of m.Raw.
+func (m *Manager) AttachAs(ctx context.Context, s node.Spec, id string, raw bool) ([]node.VolumeMount, error) {
 	// With a fixed order, one of several workloads that race for volumes wins.
 	mounts := slices.Clone(s.Volumes)
 	slices.SortFunc(mounts, func(a, b node.VolumeMount) int { return strings.Compare(a.Name, b.Name) })
@@ -94,7 +94,7 @@ func (m *Manager) AttachAs(ctx context.Context, s node.Spec, id string) ([]node.
 			r.Workspace = EphemeralWorkspace(s.ID)
 		}
 		r.Dir = m.mountPoint(id, r.Ref)
-		source, err := m.attach(ctx, r, uint64(v.EphemeralMiB)<<20)
+		source, err := m.attach(ctx, r, uint64(v.EphemeralMiB)<<20, raw)
 		if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Refused) {
 			return nil, errs.E("", errs.Invalid, "", err)
 		} else if err != nil {
@@ -105,7 +105,7 @@ func (m *Manager) AttachAs(ctx context.Context, s node.Spec, id string) ([]node.
 	return mounts, nil
 }
 
-func (m *Manager) attach(ctx context.Context, r attach.Request, ephemeralSize uint64) (source string, err error) {
+func (m *Manager) attach(ctx context.Context, r attach.Request, ephemeralSize uint64, raw bool) (source string, err error) {
 	if r.Tenant == "" { // the volume would be mounted as if for the operator
 		return "", errs.E("", errs.Invalid, "a workload with volumes needs a holder name", nil)
 	}
@@ -131,7 +131,7 @@ func (m *Manager) attach(ctx context.Context, r attach.Request, ephemeralSize ui
 			return "", err
 		}
 	}
-	if m.Raw {
+	if raw {
 		return m.attachRaw(ctx, r)
 	}
 	_, err = m.Host.Attach(ctx, r)

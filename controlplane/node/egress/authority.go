@@ -15,6 +15,7 @@ import (
 
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/trust"
 )
 
 // Authority signs the certificates that sandboxes see for the domains of their routes.
@@ -24,7 +25,7 @@ type Authority struct{ root tls.Certificate }
 func OpenAuthority(file string) (*Authority, error) {
 	text, err := os.ReadFile(file)
 	if errors.Is(err, fs.ErrNotExist) {
-		if text, err = newRoot(); err == nil {
+		if text, err = newRoot(ecdsa.GenerateKey(elliptic.P256(), rand.Reader)); err == nil {
 			err = atomicfile.Write(file, text)
 		}
 	}
@@ -38,8 +39,17 @@ func OpenAuthority(file string) (*Authority, error) {
 	return &Authority{root}, nil
 }
 
-func newRoot() ([]byte, error) {
-	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+// ClusterAuthority returns an authority that stands in for that of any other host with the cluster key.
+func ClusterAuthority(key *trust.Key) (*Authority, error) {
+	text, err := newRoot(ecdsa.ParseRawPrivateKey(elliptic.P256(), append(key.LastingCode("egress-1", nil), key.LastingCode("egress-2", nil)...)))
+	if err != nil {
+		return nil, err
+	}
+	root, err := tls.X509KeyPair(text, text)
+	return &Authority{root}, err
+}
+
+func newRoot(key *ecdsa.PrivateKey, err error) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}

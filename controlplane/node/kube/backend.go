@@ -33,6 +33,7 @@ type Config struct {
 	CheckTerm  func(context.Context) error
 	Key        *trust.Key
 	Catalog    *volumes.Catalog
+	Memories   node.StateStore // to which the nodes hibernate sandboxes
 	Regions    region.Regions
 	Registries image.Registries
 	Env        []node.Env // of every workload; its image and Spec override it
@@ -48,15 +49,17 @@ type Backend struct {
 	Config
 	Drives *drives.Drives
 
-	pods       *pods
-	version    string // of the first listing
-	catalog    *catalog
-	placements *kernel.Collection[placement, struct{}]
-	pools      pools
-	starting   sync.Map // IDs whose Start is in flight
-	mounted    sync.Map // ID -> the *pod in which drives were last mounted
+	pods         *pods
+	version      string // of the first listing
+	catalog      *catalog
+	placements   *kernel.Collection[placement, struct{}]
+	pools        pools
+	hibernations *hibernations
+	starting     sync.Map // IDs whose Start is in flight
+	mounted      sync.Map // ID -> the *pod in which drives were last mounted
 	// These are by pod UID.
 	frozen sync.Map // pods that may be frozen
+	turns  sync.Map // -> *sync.Mutex; see lockFreezer
 	saving sync.Map // true during a Save; false after it, until the pod is thawed
 	rules  sync.Map // -> *podRules
 
@@ -99,13 +102,16 @@ func connect(ctx context.Context, c Config, config *rest.Config) (_ *Backend, er
 	b := &Backend{
 		Config: c, nodes: map[string]*nodeState{}, boots: map[string]bootState{},
 		placements: kernel.NewCollection[placement, struct{}](c.Records, "pod-volumes"),
-		catalog:    &catalog{records: kernel.NewCollection[stored, struct{}](c.Records, "image"), from: c.Registries, ready: make(chan struct{})},
+		catalog:    &catalog{records: imageRecords(c.Records), from: c.Registries, ready: make(chan struct{})},
 	}
 	if b.pods, err = newPods(config, c.Namespace); err != nil {
 		return nil, err
 	}
 	b.pools = pools{b, kernel.NewCollection[claim, struct{}](c.Records, "pod-claims")}
 	if err := b.pools.load(ctx); err != nil {
+		return nil, err
+	}
+	if b.hibernations, err = loadHibernations(ctx, c.Records, c.Memories); err != nil {
 		return nil, err
 	}
 	if b.version, err = b.pods.list(ctx); err != nil {
@@ -116,6 +122,9 @@ func connect(ctx context.Context, c Config, config *rest.Config) (_ *Backend, er
 	})
 	b.Agent = agent.New(podRuntime{b}, b.Drives, b.catalog)
 	b.UseVolumes(remoteVolumes{b})
+	if c.VM != nil {
+		b.UseHibernation(c.VM.delay)
+	}
 	return b, err
 }
 
@@ -129,6 +138,14 @@ func (b *Backend) Run(ctx context.Context) {
 	work.Go(func() { b.catalog.share(ctx, b.Settings.Images, b.prePull, b.Log) })
 	work.Go(func() { b.pools.keep(ctx) })
 	var busy sync.Map
+	unlessBusy := func(key string, f func()) {
+		if _, taken := busy.LoadOrStore(key, true); !taken {
+			work.Go(func() {
+				defer busy.Delete(key)
+				f()
+			})
+		}
+	}
 	for ok := true; ok; ok = retry.Sleep(ctx, superviseEvery) == nil {
 		byNode, known := map[string][]*pod{}, map[string]bool{}
 		for _, p := range b.pods.all() {
@@ -136,15 +153,13 @@ func (b *Backend) Run(ctx context.Context) {
 			if p.hostIP != "" {
 				byNode[p.hostIP] = append(byNode[p.hostIP], p)
 			}
+			if p.vm {
+				unlessBusy(p.uid, func() { podRuntime{b}.tend(ctx, p) })
+			}
 		}
 		b.forgetOthers(known)
 		for ip, pods := range byNode {
-			if _, taken := busy.LoadOrStore(ip, true); !taken {
-				work.Go(func() {
-					defer busy.Delete(ip)
-					b.supervise(ctx, ip, pods)
-				})
-			}
+			unlessBusy(ip, func() { b.supervise(ctx, ip, pods) })
 		}
 	}
 }
@@ -157,6 +172,7 @@ func (b *Backend) forgetOthers(uids map[string]bool) {
 		if !uids[uid] && time.Since(boot.asked) > time.Minute {
 			delete(b.boots, uid)
 			b.frozen.Delete(uid)
+			b.turns.Delete(uid)
 			b.saving.Delete(uid)
 			b.rules.Delete(uid)
 		}
@@ -180,7 +196,7 @@ func (b *Backend) supervise(ctx context.Context, ip string, pods []*pod) {
 	n := b.node(ip)
 	previous := n.daemon
 	if err == nil {
-		n.failure, n.checked = status.Failure, asked
+		n.failure, n.hibernated, n.checked = status.Failure, status.Hibernated, asked
 	}
 	b.mu.Unlock()
 	_ = each(func(p *pod) error { return b.adopt(ctx, p) }) // a pod that does not answer is asked again
@@ -213,12 +229,12 @@ func (b *Backend) nodeStatus(ctx context.Context, ip string) (status podhost.Sta
 	return status, err
 }
 
-// mend thaws a pod that is evicted, so that it gets its SIGTERM, or that a failed Save has left paused.
+// mend thaws a container that is evicted, so that it gets its SIGTERM, or that a failed Save has left paused.
 func (b *Backend) mend(ctx context.Context, p *pod, status podhost.Status) error {
 	ctx, cancel := context.WithTimeout(ctx, thawLimit)
 	defer cancel()
 	saving, wasSaved := b.saving.Load(p.uid)
-	if p.ended != "" && !wasSaved && b.mayBeFrozen(p) || saving == false {
+	if p.ended != "" && !p.vm && !wasSaved && b.mayBeFrozen(p) || saving == false {
 		if err := b.thaw(ctx, p); err != nil {
 			return err
 		}

@@ -3,7 +3,7 @@
 //
 //	control plane -> API server   create, watch and delete pods
 //	              -> pod          boot (package podinit), then the sandbox API
-//	              -> node agent   drives, volumes, network rules, standby and saved files (package podhost)
+//	              -> node agent   drives, volumes, network rules, standby, saved files and virtual machines (package podhost)
 //
 // Only the leader uses it. A workload is one pod that is never restarted, and is
 // gone only when Kubernetes says so; nothing is force-deleted.
@@ -15,6 +15,7 @@ import (
 	"net/netip"
 	"os"
 	"path"
+	"time"
 
 	"github.com/google/go-containerregistry/pkg/name"
 	corev1 "k8s.io/api/core/v1"
@@ -22,6 +23,7 @@ import (
 	"agentdrive/controlplane/node/image"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/strictjson"
+	"agentdrive/internal/units"
 )
 
 // Settings is the file that the Helm chart writes.
@@ -59,6 +61,16 @@ type Settings struct {
 	// KubeletDir is the kubelet's directory on the nodes; "" disables storageMb and snapshots of sandboxes.
 	KubeletDir string `json:"kubeletDir"`
 	Pools      []Pool `json:"pools"`
+	// VM, unless nil, runs new workloads in virtual machines.
+	VM *VMSettings `json:"vm"`
+}
+
+// VMSettings are as the flags of a single host.
+type VMSettings struct {
+	Emulated       bool   `json:"emulated"`
+	HibernateAfter string `json:"hibernateAfter"` // a time, or "off"
+
+	delay time.Duration
 }
 
 // LoadSettings reads and checks a settings file.
@@ -96,6 +108,9 @@ func (s *Settings) check() error {
 			return errors.New("pools need kubeletDir, and do not work with gvisor or userNamespaces")
 		}
 	}
+	if err := s.checkVM(); err != nil {
+		return err
+	}
 	images := map[string]string{}
 	for ref, source := range s.Images {
 		canonical, err := image.Canonical(ref)
@@ -108,6 +123,19 @@ func (s *Settings) check() error {
 		images[canonical] = source
 	}
 	s.Images = images
+	return nil
+}
+
+func (s *Settings) checkVM() (err error) {
+	switch {
+	case s.VM == nil:
+	case s.GVisor || s.UserNamespaces:
+		return errors.New("vm does not work with gvisor or userNamespaces")
+	case s.VM.HibernateAfter != "off":
+		if s.VM.delay, err = units.ParseDuration(s.VM.HibernateAfter); err != nil || s.VM.delay <= 0 {
+			return errors.New(`vm.hibernateAfter must be a time such as 10m, or "off"`)
+		}
+	}
 	return nil
 }
 

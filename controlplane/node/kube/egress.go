@@ -43,15 +43,21 @@ func (b *Backend) EgressSetter() node.EgressSetter {
 }
 
 func (e egressSetter) SetEgress(id string, rules *node.Egress) error {
-	p, err := e.find(id)
-	if err == nil {
-		err = e.checkEgress(rules, false) // the node knows the pod's capabilities
+	if err := e.checkEgress(rules, false); err != nil { // the node knows the pod's capabilities
+		return err
 	}
+	e.hibernations.rules.Store(id, rules)
+	h, unlock := e.hibernations.lock(id)
+	defer unlock()
+	ctx, cancel := context.WithTimeout(context.Background(), thawLimit)
+	defer cancel()
+	if h != nil {
+		return e.hibernations.noteRules(ctx, h, rules != nil)
+	}
+	p, err := e.find(id)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.Background(), thawLimit)
-	defer cancel()
 	return e.applyEgress(ctx, p, rules)
 }
 

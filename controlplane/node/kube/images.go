@@ -35,6 +35,21 @@ type catalog struct {
 	ready   chan struct{} // closed after the first attempt of share
 }
 
+func imageRecords(r kernel.Records) *kernel.Collection[stored, struct{}] {
+	return kernel.NewCollection[stored, struct{}](r, "image")
+}
+
+// SharedImages returns Settings.Images by the digests to which the leader has pinned them.
+func SharedImages(ctx context.Context, r kernel.Records) (sources []string, err error) {
+	all, err := (&catalog{records: imageRecords(r)}).all(ctx)
+	for _, img := range all {
+		if img.Shared != "" {
+			sources = append(sources, img.Source)
+		}
+	}
+	return sources, err
+}
+
 func recordName(ref string) string { return fmt.Sprintf("%x", sha256.Sum256([]byte(ref))) }
 
 func (c *catalog) get(ctx context.Context, ref string) (stored, error) {

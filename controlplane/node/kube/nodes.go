@@ -22,9 +22,10 @@ const lostAfter = time.Minute
 
 // nodeState is what the leader knows of a node.
 type nodeState struct {
-	daemon  int               // for which the drives have been mounted
-	failure map[string]string // of podhost.Status
-	checked time.Time         // when that was asked for
+	daemon     int               // for which the drives have been mounted
+	failure    map[string]string // of podhost.Status
+	hibernated []string          // likewise
+	checked    time.Time         // when those were asked for
 	// The agent has been unreachable at each attempt between these times.
 	firstMiss, lastMiss time.Time
 }
@@ -69,7 +70,11 @@ func whileAgentRestarts(ctx context.Context, call func() error) error {
 
 // about starts a request about a pod.
 func (b *Backend) about(p *pod) podhost.Request {
-	return podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Root: podhost.Root{KubeletDir: b.KubeletDir}}
+	r := podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Root: podhost.Root{KubeletDir: b.KubeletDir}}
+	if p.vm {
+		r.Machine.ID = p.id
+	}
+	return r
 }
 
 // dialNode wraps errNodeLost once the node has been unreachable for lostAfter.
@@ -105,8 +110,12 @@ func (m remoteMounter) call(ctx context.Context, op string, r mounter.Request, e
 	if err != nil {
 		return err
 	}
-	m.mounted.Store(p.id, p)
-	return m.callNode(ctx, p.hostIP, op, podhost.Request{Pod: p.uid, Container: p.container, GVisor: p.gvisor, Drive: r}, existed)
+	if !p.vm { // a guest leaves no mounts behind
+		m.mounted.Store(p.id, p)
+	}
+	request := m.about(p)
+	request.Drive = r
+	return m.callNode(ctx, p.hostIP, op, request, existed)
 }
 
 func at(id, path string) mounter.Request {
@@ -138,6 +147,8 @@ func (m remoteMounter) Release(ctx context.Context, id string, _ int) error {
 		p = last.(*pod)
 	} else if p == nil || p.hostIP == "" {
 		return nil
+	} else if p.vm {
+		r = m.about(p)
 	} else {
 		r.Container, r.GVisor = p.container, p.gvisor
 		m.mounted.Store(id, p)

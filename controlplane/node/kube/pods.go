@@ -30,6 +30,8 @@ const (
 	idLabel   = "agentdrive/instance"
 	// gvisorLabel keeps Settings.GVisor with the pod, which may outlive the setting.
 	gvisorLabel = "agentdrive/gvisor"
+	// vmLabel does the same for Settings.VM.
+	vmLabel = "agentdrive/vm"
 	// watchSeconds bounds how long a broken watch can go unnoticed.
 	watchSeconds = 120
 	// minGraceSeconds is the shortest grace period that waits for the kubelet.
@@ -49,7 +51,7 @@ type pod struct {
 	ended         string // why it will never run again
 	waiting       string // why it does not run yet
 	stuck         bool   // waiting is a failure
-	gvisor        bool
+	gvisor, vm    bool
 	deleted       bool
 	graceEnds     time.Time // an evicted pod counts as running until then
 }
@@ -57,11 +59,13 @@ type pod struct {
 // isFree reports whether the pod waits in a pool.
 func (p *pod) isFree() bool { return p.pool != "" && p.id == p.key }
 
+func (p *pod) isUnschedulable() bool { return p.hostIP == "" && p.waiting != "" }
+
 func summarize(p *corev1.Pod) *pod {
 	s := &pod{
 		id: p.Labels[idLabel], key: p.Labels[idLabel], pool: p.Labels[poolLabel], uid: string(p.UID), image: p.Spec.Containers[0].Image,
 		node: p.Spec.NodeName, hostIP: p.Status.HostIP, ip: p.Status.PodIP, gvisor: p.Labels[gvisorLabel] == "true",
-		version: p.ResourceVersion, deleted: p.DeletionTimestamp != nil,
+		version: p.ResourceVersion, deleted: p.DeletionTimestamp != nil, vm: p.Labels[vmLabel] == "true",
 	}
 	for _, c := range p.Status.Conditions {
 		if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse {

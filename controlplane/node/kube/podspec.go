@@ -11,6 +11,7 @@ import (
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/node/podhost"
 	"agentdrive/controlplane/node/podinit"
 )
@@ -18,6 +19,7 @@ import (
 const (
 	containerName = "workload"
 	mibPerCPU     = 2048
+	relayMiB      = 64 // for the container beside a virtual machine
 	tunPath       = "/dev/net/tun"
 )
 
@@ -39,10 +41,14 @@ func resources(memoryMiB, percent int64) corev1.ResourceRequirements {
 }
 
 func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
+	memoryMiB, grace := s.MemoryMiB, s.Grace
+	if b.VM != nil {
+		memoryMiB, grace = oci.MachineMiB(memoryMiB)+relayMiB, grace+evictionLimit
+	}
 	c := corev1.Container{
 		Name: containerName, Image: img.Source, ImagePullPolicy: corev1.PullIfNotPresent, Command: podinit.Command,
 		Env:       []corev1.EnvVar{{Name: podinit.KeyVariable, Value: podinit.Credential(b.Key, s.ID)}},
-		Resources: resources(int64(s.MemoryMiB), b.RequestPercent),
+		Resources: resources(int64(memoryMiB), b.RequestPercent),
 		SecurityContext: &corev1.SecurityContext{
 			RunAsUser: new(int64(0)), RunAsGroup: new(int64(0)), AllowPrivilegeEscalation: new(false),
 			Capabilities:   &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: capabilities},
@@ -53,7 +59,7 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 	spec := corev1.PodSpec{
 		Hostname: strings.ToLower(s.Name), RestartPolicy: corev1.RestartPolicyNever, DNSPolicy: corev1.DNSDefault,
 		AutomountServiceAccountToken: new(false), EnableServiceLinks: new(false),
-		TerminationGracePeriodSeconds: new(max(minGraceSeconds, int64(s.Grace.Seconds()))),
+		TerminationGracePeriodSeconds: new(max(minGraceSeconds, int64(grace.Seconds()))),
 		NodeSelector:                  map[string]string{}, Tolerations: b.Tolerations,
 	}
 	hostPath := func(name, from, to string, kind corev1.HostPathType) {
@@ -93,7 +99,26 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 	spec.Containers = []corev1.Container{c}
 	labels := labelsOf(s)
 	labels[idLabel], labels[gvisorLabel] = s.ID, strconv.FormatBool(b.GVisor)
+	if b.VM != nil {
+		labels[vmLabel] = "true"
+	}
 	return &corev1.Pod{Spec: spec, ObjectMeta: metav1.ObjectMeta{Name: podPrefix + s.ID, Annotations: b.PodAnnotations, Labels: labels}}
+}
+
+// avoiding keeps a pod off some nodes.
+func avoiding(p *corev1.Pod, nodes []string) *corev1.Pod {
+	if len(nodes) == 0 {
+		return p
+	}
+	var term corev1.NodeSelectorTerm
+	for _, name := range nodes {
+		term.MatchFields = append(term.MatchFields,
+			corev1.NodeSelectorRequirement{Key: metav1.ObjectNameField, Operator: corev1.NodeSelectorOpNotIn, Values: []string{name}})
+	}
+	p.Spec.Affinity = &corev1.Affinity{NodeAffinity: &corev1.NodeAffinity{
+		RequiredDuringSchedulingIgnoredDuringExecution: &corev1.NodeSelector{NodeSelectorTerms: []corev1.NodeSelectorTerm{term}},
+	}}
+	return p
 }
 
 func kindOf(s node.Spec) string {

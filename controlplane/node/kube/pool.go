@@ -138,13 +138,25 @@ func (w pools) release(ctx context.Context, id string) error {
 
 // keep fills the pools until ctx ends.
 func (w pools) keep(ctx context.Context) {
+	var reported map[string]bool
 	for pause := superviseEvery; retry.Sleep(ctx, pause) == nil; {
-		pause = superviseEvery
+		pause, reported = superviseEvery, w.reportBlocked(reported)
 		if err := w.fill(ctx); err != nil && ctx.Err() == nil {
 			w.Log.Warn("cannot fill the pools of pods; will retry", "err", err)
 			pause = 10 * time.Second
 		}
 	}
+}
+
+// reportBlocked logs the free pods that cannot start, unless the previous call has returned them.
+func (w pools) reportBlocked(reported map[string]bool) map[string]bool {
+	blocked := map[string]bool{}
+	for _, p := range w.pods.matching(func(p *pod) bool { return p.isFree() && (p.stuck || p.isUnschedulable()) }) {
+		if blocked[p.uid] = true; !reported[p.uid] {
+			w.Log.Warn("a pod of a pool cannot start", "pod", podPrefix+p.key, "why", p.waiting)
+		}
+	}
+	return blocked
 }
 
 // fill also deletes the free pods that no pool needs.
@@ -178,6 +190,9 @@ func (w pools) freePod(pool Pool, img stored) *corev1.Pod {
 	id := "pool-" + strings.ToLower(rand.Text())
 	p := w.podSpec(node.Spec{ID: id, Name: id, Holder: sandboxKind + ":", MemoryMiB: pool.MemoryMiB, Region: pool.Region}, img)
 	p.Labels = map[string]string{idLabel: id, poolLabel: fingerprint(p)}
+	if w.VM != nil {
+		p.Labels[vmLabel] = "true"
+	}
 	p.Spec.Containers[0].Env = append(p.Spec.Containers[0].Env, corev1.EnvVar{Name: podinit.WarmVariable, Value: "1"})
 	return p
 }

@@ -16,6 +16,7 @@ import (
 	corev1 "k8s.io/api/core/v1"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/podhost"
 	"agentdrive/controlplane/node/podinit"
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
@@ -28,7 +29,7 @@ const (
 	deleteLimit  = 25 * time.Second
 )
 
-// podRuntime implements node.Runtime, node.Finder, node.Signaler, node.Freezer and node.Saver.
+// podRuntime implements node.Runtime, node.Finder, node.Signaler, node.Freezer, node.Saver and node.Machines.
 type podRuntime struct{ *Backend }
 
 func (r podRuntime) check(s node.Spec) error {
@@ -38,6 +39,8 @@ func (r podRuntime) check(s node.Spec) error {
 		return errs.E("", errs.Invalid, "too little memory", nil).WithHint("request at least 64 MiB")
 	case s.NetAdmin && (r.NoNetAdmin || r.GVisor):
 		return unsupported("network administration is disabled in this cluster; do not enable iptables or tun")
+	case s.NetAdmin && r.VM != nil:
+		return unsupported("virtual machines lack the kernel modules for iptables and tun; do not enable those")
 	case needsOwnRoot(s) && !r.hasOwnRoots():
 		return unsupported("storageMb is not available in this cluster, nor is a volume at /; attach a volume at another path")
 	case s.From != nil:
@@ -52,8 +55,41 @@ func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) 
 	if err := r.check(s); err != nil {
 		return node.State{}, err
 	}
+	if r.hibernations.has(s.ID) {
+		return r.Find(s.ID)
+	}
+	r.hibernations.rules.Store(s.ID, s.Egress)
+	return r.place(ctx, s)
+}
+
+// unfitNode is the failure of a start that may succeed on another node.
+type unfitNode struct {
+	error
+	name string
+}
+
+// place tries one node after another.
+func (r podRuntime) place(ctx context.Context, s node.Spec) (node.State, error) {
 	r.starting.Store(s.ID, true)
 	defer r.starting.Delete(s.ID)
+	var avoided []string
+	var refusal string
+	for {
+		state, err := r.startPod(ctx, s, avoided)
+		if unfit, ok := errors.AsType[unfitNode](err); ok {
+			avoided, refusal = append(avoided, unfit.name), fmt.Sprintf("node %s cannot run it (%v), and no other did", unfit.name, unfit.error)
+			if err = r.removePod(ctx, s.ID); err == nil {
+				continue
+			}
+		}
+		if err != nil && refusal != "" {
+			err = errs.E("", errs.Other, refusal, err)
+		}
+		return state, err
+	}
+}
+
+func (r podRuntime) startPod(ctx context.Context, s node.Spec, avoided []string) (node.State, error) {
 	img, err := r.imageOf(ctx, s)
 	if err != nil {
 		return node.State{}, err
@@ -63,12 +99,12 @@ func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) 
 		return r.state(p), nil
 	}
 	if err == nil && p == nil {
-		p, err = r.newPod(ctx, s.ID, r.podSpec(s, img))
+		p, err = r.newPod(ctx, s.ID, avoiding(r.podSpec(s, img), avoided))
 	}
 	if err != nil {
 		return node.State{}, err
 	}
-	p, err = r.pods.await(ctx, p, func(p *pod) bool { return p.container != "" || p.ended != "" || p.stuck })
+	p, err = r.awaitContainer(ctx, p, s, len(avoided) > 0)
 	switch {
 	case p == nil:
 		return node.State{}, errs.E("", errs.Unavailable, "its pod was deleted", nil)
@@ -80,8 +116,22 @@ func (r podRuntime) Start(ctx context.Context, s node.Spec) (node.State, error) 
 		return node.State{}, r.explainBoot(ctx, p, err)
 	}
 	state := r.state(p)
-	state.Weaker = weaker
+	if state.Weaker = weaker; p.vm { // its node has waited for the API
+		return state, nil
+	}
 	return state, r.awaitAPI(ctx, p)
+}
+
+// awaitContainer does not wait for a new node after others have refused the workload.
+func (r podRuntime) awaitContainer(ctx context.Context, p *pod, s node.Spec, refused bool) (*pod, error) {
+	if s.From != nil && s.From.Own { // requests are waiting
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, time.Minute)
+		defer cancel()
+	}
+	return r.pods.await(ctx, p, func(p *pod) bool {
+		return p.container != "" || p.ended != "" || p.stuck || refused && p.isUnschedulable()
+	})
 }
 
 // explainBoot keeps the end of a pod from looking like a lack of support, after which nobody tries again.
@@ -120,6 +170,11 @@ func (r podRuntime) prepare(ctx context.Context, p *pod, s node.Spec) (weaker []
 	if weaker, err = r.shield(ctx, p, s); err != nil {
 		return nil, err
 	}
+	if p.vm {
+		if err := r.convertImage(ctx, p); err != nil {
+			return nil, err
+		}
+	}
 	if s.Egress != nil {
 		if err := r.applyEgress(ctx, p, s.Egress); err != nil {
 			return nil, err
@@ -127,6 +182,10 @@ func (r podRuntime) prepare(ctx context.Context, p *pod, s node.Spec) (weaker []
 	}
 	if err := r.placeVolumes(ctx, p, s); err != nil {
 		return nil, err
+	}
+	if p.vm {
+		notes, err := r.startMachine(ctx, p, s)
+		return append(weaker, notes...), err
 	}
 	unsaved, err := r.replaceRoot(ctx, p, s)
 	if err != nil {
@@ -158,7 +217,9 @@ func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (
 			Work:  node.Work{Command: img.Command, User: img.User, Mounts: s.Mounts, StdioMCP: s.StdioMCP, GVisor: p.gvisor},
 			Grace: s.Grace,
 		}
-		if boot.API, err = resolve(ctx, r.API); err == nil {
+		if p.vm {
+			boot = &podinit.Boot{VM: true}
+		} else if boot.API, err = resolve(ctx, r.API); err == nil {
 			boot.Gateway, err = resolve(ctx, r.Gateway)
 		}
 		if err == nil {
@@ -228,6 +289,15 @@ func (b *Backend) callPod(ctx context.Context, p *pod, op string, r podinit.Requ
 // Delete implements node.Runtime. It fails until the pod is gone, which on an
 // unreachable node takes an administrator.
 func (r podRuntime) Delete(ctx context.Context, id string) error {
+	_, unlock := r.hibernations.lock(id)
+	defer unlock()
+	if err := r.removePod(ctx, id); err != nil {
+		return err
+	}
+	return r.hibernations.discard(ctx, id, r.VM != nil)
+}
+
+func (r podRuntime) removePod(ctx context.Context, id string) error {
 	ctx, cancel := context.WithTimeout(ctx, deleteLimit)
 	defer cancel()
 	p, err := r.pods.get(ctx, id)
@@ -242,6 +312,7 @@ func (r podRuntime) Delete(ctx context.Context, id string) error {
 	if err := r.pods.delete(ctx, p); err != nil {
 		return err
 	}
+	r.endMachine(ctx, p)
 	if p, err = r.pods.await(ctx, p, func(*pod) bool { return false }); err != nil {
 		return errs.E("", errs.Timeout, fmt.Sprintf("pod %s%s is still terminating on node %s", podPrefix, p.key, p.node), err)
 	}
@@ -252,12 +323,15 @@ func (b *Backend) state(p *pod) node.State {
 	st := node.State{ID: p.id, Phase: node.Running, Started: p.started, Isolation: cmp.Or(node.Isolation(b.RuntimeClass), node.IsolationContainer)}
 	if p.gvisor {
 		st.Isolation = node.IsolationGVisor
+	} else if p.vm {
+		st.Isolation = node.IsolationVM
 	}
 	if p.container != "" {
 		st.PID = 1 // in its own namespace; the node agent finds the host's
 	}
 	_, starting := b.starting.Load(p.id)
 	switch booted, known := b.bootOf(p); {
+	case b.hibernations.has(p.id): // the pod is on its way out or in
 	case p.ended != "" && time.Now().After(p.graceEnds):
 		st.Phase, st.Reason = node.Failed, p.ended
 	case booted:
@@ -271,8 +345,14 @@ func (b *Backend) state(p *pod) node.State {
 
 // List implements node.Runtime.
 func (r podRuntime) List(context.Context) (states []node.State, err error) {
+	listed := map[string]bool{}
 	for _, p := range r.pods.all() {
-		states = append(states, r.state(p))
+		states, listed[p.id] = append(states, r.state(p)), true
+	}
+	for _, id := range r.hibernations.ids() {
+		if !listed[id] {
+			states = append(states, hibernatedState(id))
+		}
 	}
 	return states, nil
 }
@@ -288,7 +368,9 @@ func (b *Backend) find(id string) (*pod, error) {
 // Find implements node.Finder.
 func (r podRuntime) Find(id string) (node.State, error) {
 	p, err := r.find(id)
-	if err != nil {
+	if err != nil && r.hibernations.has(id) {
+		return hibernatedState(id), nil
+	} else if err != nil {
 		return node.State{}, err
 	}
 	return r.state(p), nil
@@ -311,7 +393,15 @@ func (r podRuntime) Dial(ctx context.Context, id string) (net.Conn, error) {
 
 // Signal implements node.Signaler.
 func (r podRuntime) Signal(id string, sig syscall.Signal) (n int, err error) {
-	if p, _ := r.pods.cached(id); p != nil && p.container != "" {
+	switch p, _ := r.pods.cached(id); {
+	case p == nil || p.container == "":
+	case p.vm:
+		ctx, cancel := context.WithTimeout(context.Background(), thawLimit)
+		defer cancel()
+		request := r.about(p)
+		request.Machine.Signal = sig
+		err = r.callNode(ctx, p.hostIP, podhost.OpSignal, request, &n)
+	default:
 		err = r.callPod(context.Background(), p, podinit.OpSignal, podinit.Request{Signal: sig}, &n)
 	}
 	return n, err

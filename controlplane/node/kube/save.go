@@ -67,10 +67,15 @@ func (b *Backend) imageOf(ctx context.Context, s node.Spec) (stored, error) {
 
 // CheckSaved implements node.Saver. Saved.Image is a reference by digest.
 func (r podRuntime) CheckSaved(s node.Saved) error {
-	if !r.hasOwnRoots() {
+	switch {
+	case !r.hasOwnRoots():
 		return errs.E("", errs.Unsupported, "sandboxes cannot be saved under gVisor or with userNamespaces", nil)
-	} else if s.Memory || s.Image != "" && !strings.Contains(s.Image, "@") {
+	case s.Image != "" && !strings.Contains(s.Image, "@"):
 		return errs.E("", errs.Unsupported, "the state was saved on a single host, and pods cannot start from it", nil)
+	case s.Memory && r.VM == nil:
+		return errs.E("", errs.Unsupported, "the saved state is that of a virtual machine", nil).WithHint("set workloads.vm.enabled")
+	case !s.Memory && r.VM != nil:
+		return errs.E("", errs.Unsupported, "the saved state is that of a container", nil).WithHint("unset workloads.vm.enabled")
 	}
 	return nil
 }
@@ -93,14 +98,15 @@ func (r podRuntime) Save(ctx context.Context, id string, w io.Writer, last bool,
 			err = errors.Join(err, r.Continue(id))
 		}
 	}()
-	r.frozen.Store(p.uid, true)
-	if err := r.callNode(ctx, p.hostIP, podhost.OpPause, r.about(p), nil); err != nil {
+	if err := r.callFreezing(ctx, p, podhost.OpPause, nil); err != nil {
 		return node.Saved{}, err
 	}
 	if err := paused(); err != nil {
 		return node.Saved{}, err
 	}
-	return node.Saved{Image: img.Source, Config: img.Image}, r.streamNode(ctx, p.hostIP, podhost.OpSave, r.about(p), ctl.Stream{Writer: w})
+	request := r.about(p)
+	request.Machine.Last = last
+	return node.Saved{Memory: p.vm, Image: img.Source, Config: img.Image}, r.streamNode(ctx, p.hostIP, podhost.OpSave, request, ctl.Stream{Writer: w})
 }
 
 // Continue implements node.Saver. If it fails, supervise goes on trying.

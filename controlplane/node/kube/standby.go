@@ -2,6 +2,7 @@ package kube
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"agentdrive/controlplane/node"
@@ -16,11 +17,28 @@ var _ node.Freezer = podRuntime{}
 
 // Frozen implements node.Freezer. A leader thaws the pods that it adopts, so it knows all that are frozen.
 func (r podRuntime) Frozen(id string) (bool, error) {
+	if r.hibernations.has(id) {
+		return true, nil
+	}
 	p, err := r.find(id)
 	if err != nil {
 		return false, err
 	}
 	return r.mayBeFrozen(p), nil
+}
+
+// lockFreezer keeps what the leader knows of a pod's freezer in step with its calls to the node.
+func (b *Backend) lockFreezer(p *pod) (unlock func()) {
+	turn, _ := b.turns.LoadOrStore(p.uid, new(sync.Mutex))
+	turn.(*sync.Mutex).Lock()
+	return turn.(*sync.Mutex).Unlock
+}
+
+// callFreezing is for an operation after which a pod may be frozen, even if it fails.
+func (b *Backend) callFreezing(ctx context.Context, p *pod, op string, result any) error {
+	defer b.lockFreezer(p)()
+	b.frozen.Store(p.uid, true)
+	return b.callNode(ctx, p.hostIP, op, b.about(p), result)
 }
 
 func (b *Backend) mayBeFrozen(p *pod) bool {
@@ -39,6 +57,7 @@ func (r podRuntime) Freeze(id string) (frozen bool, _ error) {
 	if !r.agentAnswers(p.hostIP) { // or requests would wait for it
 		return false, nil
 	}
+	defer r.lockFreezer(p)()
 	r.frozen.Store(p.uid, true)
 	err = r.callNode(ctx, p.hostIP, podhost.OpFreeze, r.about(p), &frozen)
 	if err != nil && !errs.Is(err, errs.Unsupported) {
@@ -67,7 +86,12 @@ func (r podRuntime) Thaw(id string) error {
 	})
 }
 
+// thaw never lets a guest run while its saved memory counts.
 func (b *Backend) thaw(ctx context.Context, p *pod) error {
+	if b.hibernations.has(p.id) {
+		return nil
+	}
+	defer b.lockFreezer(p)()
 	err := b.callNode(ctx, p.hostIP, podhost.OpThaw, b.about(p), nil)
 	if err != nil && !errs.Is(err, errs.Unsupported) { // an agent that has not been upgraded has frozen nothing
 		return err

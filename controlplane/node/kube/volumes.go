@@ -19,10 +19,17 @@ const scope = "all"
 // placement says where a workload's volumes are attached. It is stored first, so
 // that they can be released when the pod, its node and this leader are gone.
 type placement struct {
-	Pod    string `json:"pod"` // UID; "" if the root volume waits for the next one
+	Pod    string `json:"pod"` // UID; "" if they wait for the next one
 	HostIP string `json:"hostIP"`
 	Host   string `json:"host"`
 	podhost.Volumes
+}
+
+func (p placement) refOf(id string, m node.VolumeMount) volumes.Ref {
+	if m.EphemeralMiB != 0 {
+		return volumes.Ref{Workspace: disks.EphemeralWorkspace(id), Name: m.Name}
+	}
+	return volumes.Ref{Workspace: p.Workspace, Name: m.Name}
 }
 
 func volumesOf(s node.Spec) podhost.Volumes {
@@ -39,7 +46,11 @@ func (b *Backend) placeVolumes(ctx context.Context, p *pod, s node.Spec) error {
 	} else if err != nil && !errs.Is(err, errs.NotExist) { // Suspend could take them from this pod
 		return err
 	}
-	if err := (remoteVolumes{b}).Suspend(ctx, s.ID); err != nil {
+	keep := keepRoot
+	if s.From != nil && s.From.Memory {
+		keep = keepAll
+	}
+	if err := (remoteVolumes{b}).detach(ctx, s.ID, keep); err != nil {
 		return err
 	}
 	status, err := b.nodeStatus(ctx, p.hostIP)
@@ -69,7 +80,7 @@ func (b *Backend) attachVolumes(ctx context.Context, p *pod, s node.Spec) error 
 
 // remoteVolumes implements agent.Volumes. Volumes belong to a pod: podRuntime
 // attaches them once its node is known, and they are released with it. Of the ephemeral
-// ones, only node.RootVolume goes on to the workload's next pod.
+// ones, only node.RootVolume goes on to the workload's next pod, unless that continues its memory.
 type remoteVolumes struct{ *Backend }
 
 func (remoteVolumes) Attach(_ context.Context, s node.Spec) ([]node.VolumeMount, error) {
@@ -78,7 +89,7 @@ func (remoteVolumes) Attach(_ context.Context, s node.Spec) ([]node.VolumeMount,
 
 func (v remoteVolumes) Check(_ context.Context, id string) string {
 	p, _ := v.pods.cached(id)
-	if p == nil {
+	if p == nil || v.hibernations.has(id) {
 		return ""
 	}
 	v.mu.Lock()
@@ -91,11 +102,30 @@ func (v remoteVolumes) Check(_ context.Context, id string) string {
 	return n.failure[p.uid]
 }
 
-func (v remoteVolumes) Suspend(ctx context.Context, id string) error { return v.detach(ctx, id, true) }
-func (v remoteVolumes) Reset(ctx context.Context, id string) error   { return v.detach(ctx, id, true) }
-func (v remoteVolumes) Release(ctx context.Context, id string) error { return v.detach(ctx, id, false) }
+// keeping says which volumes wait for a workload's next pod.
+type keeping int
 
-func (v remoteVolumes) detach(ctx context.Context, id string, keepRoot bool) error {
+const (
+	keepNone keeping = iota
+	keepRoot
+	keepAll // unchanged, as saved memory needs them
+)
+
+func (v remoteVolumes) Suspend(ctx context.Context, id string) error {
+	if v.hibernations.has(id) {
+		return v.detach(ctx, id, keepAll)
+	}
+	return v.detach(ctx, id, keepRoot)
+}
+
+func (v remoteVolumes) Reset(ctx context.Context, id string) error {
+	return v.detach(ctx, id, keepRoot)
+}
+func (v remoteVolumes) Release(ctx context.Context, id string) error {
+	return v.detach(ctx, id, keepNone)
+}
+
+func (v remoteVolumes) detach(ctx context.Context, id string, keep keeping) error {
 	record, err := v.placements.Get(ctx, scope, id)
 	if errs.Is(err, errs.NotExist) {
 		return nil
@@ -103,6 +133,13 @@ func (v remoteVolumes) detach(ctx context.Context, id string, keepRoot bool) err
 		return err
 	}
 	p := record.Spec
+	if keep == keepAll {
+		if p.Pod == "" {
+			return nil
+		} else if err := v.reserve(ctx, id, p); err != nil {
+			return err
+		}
+	}
 	if p.Pod != "" {
 		err := v.callNode(ctx, p.HostIP, podhost.OpDetach, podhost.Request{Pod: p.Pod}, nil)
 		if err != nil && !errors.Is(err, errNodeLost) {
@@ -111,11 +148,11 @@ func (v remoteVolumes) detach(ctx context.Context, id string, keepRoot bool) err
 	}
 	var kept []node.VolumeMount
 	for _, m := range p.Mounts { // a node that answers may have been reinstalled
-		switch {
+		switch ref := p.refOf(id, m); {
+		case keep == keepAll || keep == keepRoot && m.EphemeralMiB != 0 && m.Name == node.RootVolume:
+			kept, err = append(kept, m), v.fence(ctx, p, ref)
 		case m.EphemeralMiB == 0:
-			err = v.fence(ctx, p, volumes.Ref{Workspace: p.Workspace, Name: m.Name})
-		case m.Name == node.RootVolume && keepRoot:
-			kept, err = append(kept, m), v.fence(ctx, p, volumes.Ref{Workspace: disks.EphemeralWorkspace(id), Name: m.Name})
+			err = errors.Join(v.fence(ctx, p, ref), v.Catalog.EndReservation(ctx, ref, id))
 		default:
 			err = v.deleteEphemeral(ctx, m.Name, id, p.Pod)
 		}
@@ -126,7 +163,22 @@ func (v remoteVolumes) detach(ctx context.Context, id string, keepRoot bool) err
 	if len(kept) == 0 {
 		return v.placements.Remove(ctx, record)
 	}
-	return v.savePlacement(ctx, id, placement{Volumes: podhost.Volumes{Mounts: kept}})
+	return v.savePlacement(ctx, id, placement{Volumes: podhost.Volumes{Workspace: p.Workspace, Mounts: kept}})
+}
+
+// reserve keeps others from the persistent volumes that a workload is about to release.
+func (v remoteVolumes) reserve(ctx context.Context, id string, p placement) error {
+	for _, m := range p.Mounts {
+		ref := p.refOf(id, m)
+		holder, err := v.holderOf(ctx, p, ref)
+		if holder != nil && m.EphemeralMiB == 0 {
+			err = v.Catalog.ReserveFor(ctx, ref, holder.Token, id)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // deleteEphemeral tries each owner, because agents up to release 5fe0fb56 name the volumes after the pod.
@@ -140,12 +192,26 @@ func (v remoteVolumes) deleteEphemeral(ctx context.Context, name string, owners 
 	return nil
 }
 
+// holderOf returns nil unless a volume is attached as p says.
+func (v remoteVolumes) holderOf(ctx context.Context, p placement, ref volumes.Ref) (*volumes.Holder, error) {
+	found, err := v.Catalog.Get(ctx, ref)
+	if errs.Is(err, errs.NotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	if h := found.Status.Holder; h != nil && h.Name == p.Holder && h.Host == p.Host {
+		return h, nil
+	}
+	return nil, nil
+}
+
 // fence takes a volume that a node has not released.
 func (v remoteVolumes) fence(ctx context.Context, p placement, ref volumes.Ref) error {
-	found, err := v.Catalog.Get(ctx, ref)
-	if err == nil && found.Status.Holder != nil && found.Status.Holder.Name == p.Holder && found.Status.Holder.Host == p.Host {
+	holder, err := v.holderOf(ctx, p, ref)
+	if holder != nil {
 		v.Log.Warn("fencing a node that has not released its volume", "volume", ref.Name, "node", p.Host)
-		err = v.Catalog.Release(ctx, ref, found.Status.Holder.Token)
+		err = v.Catalog.Release(ctx, ref, holder.Token)
 	}
 	if errs.Is(err, errs.NotExist) {
 		return nil

@@ -34,10 +34,12 @@ func BlockHost(pod *os.File, open []uint16) error {
 	for _, p := range blocked {
 		add(expr.VerdictDrop, destination(p))
 	}
-	return rules.install(pod, "agentdrive")
+	return podTable{output: rules, forward: rules}.install(pod, "agentdrive")
 }
 
-// podRules filter what a pod sends.
+// podTable filters what a pod sends and, if it has a virtual machine, what it routes.
+type podTable struct{ prerouting, forward, output podRules }
+
 type podRules [][]expr.Any
 
 func (r *podRules) add(kind expr.VerdictKind, match []expr.Any) {
@@ -45,19 +47,22 @@ func (r *podRules) add(kind expr.VerdictKind, match []expr.Any) {
 }
 
 // install replaces the rules of a table in one transaction.
-func (r podRules) install(pod *os.File, name string) error {
+func (t podTable) install(pod *os.File, name string) error {
 	c, err := nftables.New(nftables.WithNetNSFd(int(pod.Fd())))
 	if err != nil {
 		return err
 	}
 	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: name})
 	c.FlushTable(table)
-	output := c.AddChain(&nftables.Chain{
-		Table: table, Name: "output", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookOutput, Priority: nftables.ChainPriorityFilter,
-	})
-	for _, rule := range r {
-		c.AddRule(&nftables.Rule{Table: table, Chain: output, Exprs: rule})
+	addChain := func(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority, rules podRules) {
+		chain := c.AddChain(&nftables.Chain{Table: table, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: priority})
+		for _, rule := range rules {
+			c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: rule})
+		}
 	}
+	addChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityRaw, t.prerouting)
+	addChain("forward", nftables.ChainHookForward, nftables.ChainPriorityFilter, t.forward)
+	addChain("output", nftables.ChainHookOutput, nftables.ChainPriorityFilter, t.output)
 	return c.Flush()
 }
 

@@ -24,11 +24,12 @@ const proxyMark = 0x5b
 
 const podFilterTable = "agentdrive-egress"
 
-// ClosePod drops all that a pod sends, except through DialInPod, to the open TCP addresses, and replies from the
+// ClosePod drops all that a pod or its guest sends, except through DialInPod, to the open TCP addresses, and replies from the
 // TCP ports on which it is served. The rules outlast this process.
 func ClosePod(pod *os.File, open []netip.AddrPort, served []uint16) error {
 	var rules podRules
 	rules.add(expr.VerdictAccept, device(expr.MetaKeyOIFNAME, "lo\x00", true))
+	rules.add(expr.VerdictAccept, onTap(expr.MetaKeyOIFNAME))
 	rules.add(expr.VerdictAccept, []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyMARK, Register: 1},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binaryutil.NativeEndian.PutUint32(proxyMark)},
@@ -46,11 +47,11 @@ func ClosePod(pod *os.File, open []netip.AddrPort, served []uint16) error {
 		rules.add(expr.VerdictAccept, slices.Concat(destination(netip.PrefixFrom(a.Addr(), a.Addr().BitLen())), port(unix.IPPROTO_TCP, a.Port())))
 	}
 	rules.add(expr.VerdictDrop, nil)
-	return rules.install(pod, podFilterTable)
+	return podTable{output: rules, forward: podRules{verdict(expr.VerdictDrop)}}.install(pod, podFilterTable)
 }
 
 // OpenPod undoes ClosePod.
-func OpenPod(pod *os.File) error { return podRules(nil).install(pod, podFilterTable) }
+func OpenPod(pod *os.File) error { return podTable{}.install(pod, podFilterTable) }
 
 // startsWith matches the first bytes of a transport header.
 func startsWith(proto byte, data []byte) []expr.Any {

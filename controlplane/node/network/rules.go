@@ -131,12 +131,16 @@ func forged() []expr.Any {
 // is always filtered, which cuts connections opened while the rules were missing.
 func replies() []expr.Any {
 	const replyDirection = 1 // IP_CT_DIR_REPLY
-	return []expr.Any{
+	return append([]expr.Any{
 		&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{replyDirection}},
+	}, inState(expr.CtStateBitESTABLISHED|expr.CtStateBitRELATED)...)
+}
+
+func inState(bits uint32) []expr.Any {
+	return []expr.Any{
 		&expr.Ct{Register: 1, Key: expr.CtKeySTATE},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Xor: make([]byte, 4),
-			Mask: binaryutil.NativeEndian.PutUint32(expr.CtStateBitESTABLISHED | expr.CtStateBitRELATED)},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Xor: make([]byte, 4), Mask: binaryutil.NativeEndian.PutUint32(bits)},
 		&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
 	}
 }

@@ -73,8 +73,8 @@ func exists(path string) bool {
 }
 
 // emptyCgroups kills the processes in a sandbox's groups, and removes the groups.
-func emptyCgroups(ctx context.Context, id string) error {
-	for _, dir := range groups(filepath.Join(cgroupParent, id)) {
+func emptyCgroups(ctx context.Context, path string) error {
+	for _, dir := range groups(path) {
 		for {
 			err := os.Remove(dir)
 			if err == nil || errors.Is(err, fs.ErrNotExist) {

@@ -84,7 +84,7 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 				{Type: specs.UserNamespace, Path: spaces.path("user")}, {Type: specs.NetworkNamespace, Path: spaces.path("net")},
 				{Type: specs.MountNamespace}, {Type: specs.PIDNamespace}, {Type: specs.IPCNamespace}, {Type: specs.UTSNamespace}, {Type: specs.CgroupNamespace},
 			},
-			CgroupsPath: "/" + cgroupParent + "/" + l.spec.ID,
+			CgroupsPath: l.r.cfg.cgroupOf(l.spec.ID),
 			Resources:   l.limits(),
 			Sysctl: map[string]string{ // ping without raw sockets, low ports for everybody
 				pingGroups: "0 65535", "net.ipv4.ip_unprivileged_port_start": "0",

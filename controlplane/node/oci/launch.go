@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -97,6 +98,9 @@ func (l *launch) run(ctx context.Context) error {
 
 // connect gives the sandbox its network, with its rules in force.
 func (l *launch) connect(spaces *namespaces) error {
+	if p := l.r.cfg.podOf(l.spec.ID); p != nil {
+		return p.enter(spaces)
+	}
 	if l.r.cfg.Network != nil {
 		if err := l.r.cfg.Network.Attach(l.slot, spaces.net); err != nil {
 			return err
@@ -216,14 +220,20 @@ func (l *launch) hostFiles() map[string]string {
 		"etc/hostname": l.spec.Name + "\n",
 		"etc/hosts":    "127.0.0.1 localhost\n::1 localhost\n127.0.1.1 " + l.spec.Name + "\n",
 	}
-	if l.r.cfg.Network != nil {
-		var servers strings.Builder
-		for _, a := range l.r.cfg.Network.Resolvers() {
-			fmt.Fprintf(&servers, "nameserver %s\n", a)
-		}
-		files["etc/resolv.conf"] = servers.String()
+	if p := l.r.cfg.podOf(l.spec.ID); p != nil {
+		files["etc/resolv.conf"] = resolvConf(p.Resolvers)
+	} else if l.r.cfg.Network != nil {
+		files["etc/resolv.conf"] = resolvConf(l.r.cfg.Network.Resolvers())
 	}
 	return files
+}
+
+func resolvConf(servers []netip.Addr) string {
+	var text strings.Builder
+	for _, a := range servers {
+		fmt.Fprintf(&text, "nameserver %s\n", a)
+	}
+	return text.String()
 }
 
 // namespaces are a sandbox's own, kept by a process that never runs: the kernel

@@ -110,9 +110,11 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if err != nil {
 		return nil, err
 	}
-	if cfg.Network == nil {
+	switch {
+	case cfg.VM != nil && cfg.VM.Pod != nil: // each has its own network
+	case cfg.Network == nil:
 		weaker = append(weaker, "no network: "+cfg.NoNetwork)
-	} else if len(cfg.Network.Resolvers()) == 0 {
+	case len(cfg.Network.Resolvers()) == 0:
 		weaker = append(weaker, "no DNS: the host's resolver listens only on loopback")
 	}
 	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
@@ -361,7 +363,7 @@ func (r *Runtime) Delete(ctx context.Context, id string) error {
 // vacate ends a sandbox's processes and frees its network and slot.
 func (r *Runtime) vacate(ctx context.Context, id string, slot int) error {
 	// This is all that `runc delete` does here, without its process and its 100 ms polls.
-	if err := emptyCgroups(ctx, id); err != nil {
+	if err := emptyCgroups(ctx, r.cfg.cgroupOf(id)); err != nil {
 		return err
 	}
 	if err := os.RemoveAll(filepath.Join(r.runcRoot(), id)); err != nil {

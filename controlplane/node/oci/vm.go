@@ -26,6 +26,8 @@ type VMConfig struct {
 	Emulated bool   // do without KVM
 	Cluster  ed25519.PublicKey
 	ProxyDir string // has ProxySocket, and stays the same directory while guests run
+	// Pod, unless nil, returns the pod of a sandbox from before its Start until after its Delete.
+	Pod func(id string) *Pod
 }
 
 // ProxySocket is where guests reach the cluster's servers; see package proxy.

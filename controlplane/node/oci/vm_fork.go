@@ -9,6 +9,10 @@ import (
 	"agentdrive/internal/errs"
 )
 
+// ErrFilesInUse is why a guest that Freeze leaves running cannot be saved either.
+var ErrFilesInUse error = errs.E("", errs.Busy, "the sandbox cannot be saved while it has locked or deleted files open on a drive", nil).
+	WithHint("close them and try again")
+
 // saveVM is Save for a virtual machine, which the agent has thawed.
 func (r *Runtime) saveVM(ctx context.Context, rec *record, w io.Writer, paused func() error) error {
 	if rec.hibernated() {
@@ -16,7 +20,7 @@ func (r *Runtime) saveVM(ctx context.Context, rec *record, w io.Writer, paused f
 	}
 	rec.VM.WasAwake = true
 	if err := r.pause(ctx, rec, false); errs.Is(err, errs.Busy) {
-		return errs.E("", errs.Busy, "the sandbox cannot be saved while it has locked or deleted files open on a drive", nil).WithHint("close them and try again")
+		return ErrFilesInUse
 	} else if err != nil {
 		return err
 	}
@@ -36,5 +40,8 @@ func (l *launch) adopt(ctx context.Context, rec *record) error {
 		return err
 	}
 	rec.VM.Paused, rec.VM.Adopting = false, true
+	if l.spec.From.Own {
+		return l.r.tell(ctx, rec.ID, vminit.OpDisown, vminit.Request{Boot: vminit.Boot{Cluster: l.r.cfg.VM.Cluster}})
+	}
 	return l.r.tell(ctx, rec.ID, vminit.OpAdopt, l.bootRequest())
 }

@@ -22,6 +22,7 @@ const VMCommand = vminit.Command
 const (
 	jailStage     = "jail"
 	maxGuestConns = 1024 // from a guest to each socket of the host
+	maxHostConns  = 1 << 20
 )
 
 // RunVM is the first process of a virtual machine, or of the container around it.
@@ -46,7 +47,7 @@ func runJail(disks int, cmd *exec.Cmd) error {
 		if err := errors.Join(err, f.Close()); err != nil {
 			return err
 		}
-		go relay(l, "tcp", to, 1<<20)
+		go relay(l, "tcp", to, maxHostConns)
 	}
 	for from, to := range map[string]string{
 		node.VMAPI:     path.Join(node.InsideDir, node.APISocket),

@@ -39,13 +39,25 @@ const (
 	kvmMinor  = 232
 )
 
+func guestMiB(sandboxMiB int) int {
+	return sandboxMiB + guestOverheadMiB + 4*vminit.BufferMiB(sandboxMiB)
+}
+
+func jailMiB(guestMiB int) int { return guestMiB + guestMiB/64 + qemuOverheadMiB }
+
+// MachineMiB is the memory limit of the virtual machine of a sandbox, including QEMU.
+func MachineMiB(sandboxMiB int) int { return jailMiB(guestMiB(sandboxMiB)) }
+
 func (r *Runtime) newMachine(s node.Spec, imageFile string) *machine {
 	m := &machine{
-		Spec:      node.Spec{ID: s.ID, Workspace: s.Workspace, Name: s.Name, MemoryMiB: s.MemoryMiB, Holder: s.Holder, Volumes: outerFirst(s.Volumes)},
+		Spec: node.Spec{
+			ID: s.ID, Workspace: s.Workspace, Name: s.Name, Region: s.Region, MemoryMiB: s.MemoryMiB,
+			Holder: s.Holder, Volumes: outerFirst(s.Volumes), Grace: s.Grace,
+		},
 		ImageFile: imageFile, HasEgress: s.Egress != nil, Generations: []string{rand.Text()},
 		Hardware: qemu.Hardware{
 			Machine: r.machineType, Emulated: r.cfg.VM.Emulated, CPUs: 1, ReadOnly: []bool{true},
-			MemoryMiB: s.MemoryMiB + guestOverheadMiB + 4*vminit.BufferMiB(s.MemoryMiB),
+			MemoryMiB: guestMiB(s.MemoryMiB),
 		},
 	}
 	if !m.Hardware.Emulated {
@@ -196,7 +208,7 @@ func (l *launch) jail(spaces *namespaces, h qemu.Hardware, incoming bool) (*spec
 		return nil, err
 	}
 	program, findErr := qemu.Find()
-	plain := launch{r: l.r, slot: l.slot, spec: node.Spec{ID: l.spec.ID, Name: l.spec.Name, MemoryMiB: h.MemoryMiB + h.MemoryMiB/64 + qemuOverheadMiB}}
+	plain := launch{r: l.r, slot: l.slot, spec: node.Spec{ID: l.spec.ID, Name: l.spec.Name, MemoryMiB: jailMiB(h.MemoryMiB)}}
 	s, err := plain.config(jailRoot, spaces)
 	if err := cmp.Or(findErr, err); err != nil {
 		return nil, err
@@ -226,6 +238,11 @@ func (l *launch) jail(spaces *namespaces, h qemu.Hardware, incoming bool) (*spec
 		Args: append([]string{programPath, VMCommand, jailStage, strconv.Itoa(len(h.ReadOnly)), program},
 			h.Args("/boot/kernel", "/boot/initramfs", initArgs, incoming)...),
 		Cwd: "/", User: specs.User{UID: jailUser, GID: jailUser}, Capabilities: &specs.LinuxCapabilities{}, NoNewPrivileges: true,
+	}
+	if p := l.r.cfg.podOf(l.spec.ID); p != nil {
+		if err := p.adapt(s); err != nil {
+			return nil, err
+		}
 	}
 	l.log, err = os.OpenFile(stage+"/log", os.O_CREATE|os.O_RDWR|os.O_APPEND, 0o600)
 	return s, err

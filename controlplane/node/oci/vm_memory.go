@@ -61,6 +61,9 @@ func (r *Runtime) saveMemory(ctx context.Context, rec *record, w io.Writer) erro
 	})
 }
 
+// ErrOtherHost is wrapped by the refusal of saved memory that another host may be able to load.
+var ErrOtherHost = errors.New("use a host that has that, or delete the sandbox")
+
 func errUnloadable(why string, err error) error {
 	return errs.E("", errs.Invalid, "its saved memory is kept, but cannot be loaded: "+why, err)
 }
@@ -79,7 +82,7 @@ func (l *launch) loadMemory(ctx context.Context, rec *record, memory io.Reader) 
 	case saved.Hardware.Emulated != l.r.cfg.VM.Emulated:
 		return errUnloadable("it was saved with the other --vm-accelerator", nil)
 	case saved.Image != filepath.Base(rec.VM.ImageFile):
-		return errUnloadable("it needs the image with digest "+strings.TrimSuffix(saved.Image, ".erofs"), nil)
+		return errUnloadable("it needs the image with digest "+strings.TrimSuffix(saved.Image, ".erofs"), ErrOtherHost)
 	case !slices.Equal(saved.Hardware.ReadOnly, rec.VM.Hardware.ReadOnly):
 		return errUnloadable("it was saved with other volumes", nil)
 	}
@@ -102,7 +105,7 @@ func (l *launch) loadMemory(ctx context.Context, rec *record, memory io.Reader) 
 		return m.Load(in)
 	})
 	if err == nil && missing != nil {
-		return errUnloadable("it needs a processor with "+strings.Join(missing, ", ")+"; return to the previous one, or delete the sandbox", nil)
+		return errUnloadable("it needs a processor with "+strings.Join(missing, ", "), ErrOtherHost)
 	} else if err != nil && ctx.Err() == nil {
 		awaitExit(rec)
 		if _, unread := io.Copy(io.Discard, in); unread == nil { // otherwise the store is at fault

@@ -44,9 +44,9 @@ type podProxy struct {
 }
 
 // setEgress closes the pod first, so that it cannot evade its rules by making the rest fail.
-func (a *Agent) setEgress(r Request, pid int) error {
+func (a *Agent) setEgress(r Request, pid int, authority *egress.Authority) error {
 	rules := r.Egress.Rules
-	if a.Authority == nil || rules.Filters() && administersNetwork(pid) {
+	if authority == nil || rules.Filters() && administersNetwork(pid) {
 		return errs.E("", errs.Unsupported, "domains cannot be filtered for a pod that can change its own firewall", nil).
 			WithHint("do not enable iptables or tun")
 	}
@@ -65,7 +65,7 @@ func (a *Agent) setEgress(r Request, pid int) error {
 	if err != nil {
 		return explainFirewall(err)
 	}
-	p, err := a.proxyOf(r, pid)
+	p, err := a.proxyOf(r, pid, authority)
 	if err != nil {
 		return err
 	}
@@ -83,7 +83,7 @@ func administersNetwork(pid int) bool {
 }
 
 // proxyOf needs the lock of a.proxies.
-func (a *Agent) proxyOf(r Request, pid int) (*podProxy, error) {
+func (a *Agent) proxyOf(r Request, pid int, authority *egress.Authority) (*podProxy, error) {
 	if p := a.proxies.byPod[r.Pod]; p != nil {
 		return p, nil
 	}
@@ -91,7 +91,7 @@ func (a *Agent) proxyOf(r Request, pid int) (*podProxy, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &podProxy{Proxy: egress.Proxy{Authority: a.Authority, Roots: a.Roots, Resolvers: resolvers}}
+	p := &podProxy{Proxy: egress.Proxy{Authority: authority, Roots: a.Roots, Resolvers: resolvers}}
 	if p.ns, err = os.Open(fmt.Sprintf("/proc/%d/ns/net", pid)); err != nil {
 		return nil, err
 	}

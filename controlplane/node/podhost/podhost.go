@@ -1,5 +1,6 @@
 // Package podhost is the agent of a Kubernetes node. As the control plane's leader asks, it mounts
-// drives and volumes into the running pods of workloads, filters their traffic, freezes them and saves their files.
+// drives and volumes into the running pods of workloads, filters their traffic, freezes them, saves their files
+// and runs their virtual machines.
 package podhost
 
 import (
@@ -61,6 +62,7 @@ type Request struct {
 	OpenPorts []uint16        `json:",omitempty"`
 	Root      Root            `json:",omitzero"`
 	Egress    Egress          `json:",omitzero"`
+	Machine   Machine         `json:",omitzero"`
 }
 
 // Volumes are those of one workload.
@@ -75,8 +77,10 @@ type Volumes struct {
 type Status struct {
 	Host    string            // as in volumes.Holder
 	Daemon  int               // PID of the mount daemon; if it changes, all mounts have died
-	Failure map[string]string // by pod UID: why one of its volumes has failed
+	Failure map[string]string // by pod UID: why one of its volumes or its machine has failed
 	Started int64             `json:",omitempty"` // identifies the agent's process; if it changes, all network rules must be sent again
+	// Hibernated are the pods whose machines have saved their memory and ended.
+	Hibernated []string `json:",omitempty"`
 }
 
 // Agent answers requests.
@@ -87,6 +91,7 @@ type Agent struct {
 	// Authority and Roots are as in egress.Proxy. Without them network rules are refused.
 	Authority *egress.Authority
 	Roots     *x509.CertPool
+	Machines  *Machines // nil refuses them
 
 	started   int64
 	proxies   proxies
@@ -108,6 +113,7 @@ func (a *Agent) Serve(ctx context.Context, l net.Listener) error {
 		case <-time.After(sweepEvery):
 			a.sweep(ctx)
 			a.proxies.sweep()
+			a.Machines.sweep(ctx)
 		}
 	}
 }
@@ -134,7 +140,9 @@ func (a *Agent) podsWithVolumes() (pods []string, err error) {
 		return nil, nil
 	}
 	for _, e := range entries {
-		pods = append(pods, e.Name())
+		if e.IsDir() { // a link belongs to a raw attachment
+			pods = append(pods, e.Name())
+		}
 	}
 	return pods, err
 }
@@ -184,6 +192,8 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 		}
 	}
 	switch {
+	case r.Machine.ID != "":
+		return a.answerForMachine(ctx, op, container{r, d.PID})
 	case op == OpRelease:
 		return nil, a.Mounter.Release(ctx, d.Sandbox, d.PID)
 	case op == OpShield:
@@ -204,7 +214,7 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 	case r.GVisor:
 		return nil, errs.E("", errs.Unsupported, "this is not available under gVisor", nil)
 	case op == OpEgress:
-		return a.started, a.setEgress(r, d.PID)
+		return a.started, a.setEgress(r, d.PID, a.Authority)
 	case op == OpRoot:
 		return nil, a.replaceRoot(ctx, r, d.PID)
 	}
@@ -226,13 +236,13 @@ func (a *Agent) status(ctx context.Context) (st Status, err error) {
 			st.Failure[pod] = failure
 		}
 	}
-	return st, err
+	return st, errors.Join(err, a.Machines.report(ctx, &st))
 }
 
 // attachToNode does nothing for the volumes that it has attached before.
 func (a *Agent) attachToNode(ctx context.Context, r Request) ([]node.VolumeMount, error) {
 	v := r.Volumes
-	return a.Disks.AttachAs(ctx, node.Spec{ID: cmp.Or(v.Owner, r.Pod), Workspace: v.Workspace, Holder: v.Holder, Volumes: v.Mounts}, r.Pod)
+	return a.Disks.AttachAs(ctx, node.Spec{ID: cmp.Or(v.Owner, r.Pod), Workspace: v.Workspace, Holder: v.Holder, Volumes: v.Mounts}, r.Pod, r.Machine.ID != "")
 }
 
 func (a *Agent) attach(ctx context.Context, r Request, pid int) error {

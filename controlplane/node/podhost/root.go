@@ -89,9 +89,9 @@ func (c container) fillEmptyDir(ctx context.Context) error {
 	if err := makeLayer(c.emptyDir()); err != nil || !c.Root.Restore {
 		return err
 	}
-	stream, ok := ctl.StreamOf(ctx)
-	if !ok {
-		return errs.E("node-agent", errs.Invalid, "the request has no stream", nil)
+	stream, err := streamOf(ctx)
+	if err != nil {
+		return err
 	}
 	return layer.Restore(ctx, stream, upper, 0)
 }

@@ -70,6 +70,8 @@ type Boot struct {
 	API, Gateway string
 	// Grace is as in node.Spec.
 	Grace time.Duration `json:",omitempty"`
+	// VM means that the node's agent runs the workload in a virtual machine, so the rest is unused.
+	VM bool `json:",omitempty"`
 }
 
 func secret(cluster *trust.Key, id string) []byte {

@@ -25,6 +25,17 @@ env:
   - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
 {{- end }}
 
+{{/* The entry "vm" of kubernetes.json, or nothing. `helm upgrade --reuse-values` supplies no defaults. */}}
+{{- define "vm" -}}
+{{- with .Values.workloads.vm }}{{ if .enabled }}
+{{- if or $.Values.workloads.gvisor $.Values.workloads.userNamespaces }}{{ fail "workloads.vm does not work with gvisor or userNamespaces" }}{{ end }}
+{{- $after := ternary (toString .hibernateAfter | lower) "10m" (hasKey . "hibernateAfter") }}
+{{- if has $after (list "false" "0" "0s") }}{{ $after = "off" }}{{ end }}
+{{- if not (regexMatch "^(([1-9][0-9]*(ms|s|m|h|d))+|off)$" $after) }}{{ fail "workloads.vm.hibernateAfter must be a time such as 10m, or off" }}{{ end }}
+{{- dict "emulated" (eq (toString .emulated) "true") "hibernateAfter" $after | toJson }}
+{{- end }}{{ end }}
+{{- end }}
+
 {{- define "pod" -}}
 enableServiceLinks: false # agentdrive refuses unknown AGENTDRIVE_ variables
 {{- with .Values.pullSecret }}

@@ -7,6 +7,7 @@
   "agentPort" .Values.node.port "agentData" .Values.node.data "kubeletDir" .Values.node.kubelet "pullSecret" .Values.pullSecret "podAnnotations" dict) }}
 {{- range $key, $value := .Values.workloads.podAnnotations }}{{ $_ := set $settings.podAnnotations $key (toString $value) }}{{ end }}
 {{- if .Values.workloads.images }}{{ $_ := set $settings "imageDaemonSet" "images" }}{{ end }}
+{{- with include "vm" . }}{{ $_ := set $settings "vm" (fromJson .) }}{{ end }}
 {{- /* The sandboxes of an installation from before standby may rely on running. */}}
 {{- $standby := "15s" }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-settings") }}{{ $standby = .data.standbyAfter | default "off" }}{{ end }}

@@ -25,6 +25,11 @@ volumeMounts:
   - {name: dev, mountPath: /dev}
 {{- end }}
 
+{{- $vm := include "vm" . }}
+{{- $agent := . }}
+{{- if and $vm .Values.workloads.vm.image }}
+{{- $agent = dict "Release" .Release "Values" (merge (dict "image" .Values.workloads.vm.image) (omit .Values "image")) }}
+{{- end }}
 {{- $socket := print .Values.node.kubelet "/plugins/csi.agentdrive/csi.sock" }}
 # All mounts of a node end with this pod, so an upgrade does not replace it.
 apiVersion: apps/v1
@@ -57,18 +62,32 @@ spec:
   template:
     metadata:
       labels: {{- include "selector" (list . "node") | nindent 8 }}
-      annotations: {settings: {{ toJson .Values.workloads.builds | sha256sum | quote }}}
+      annotations: {settings: {{ print (toJson .Values.workloads.builds) $vm | sha256sum | quote }}}
     spec:
       {{- include "nodePod" . | nindent 6 }}
         - {name: settings, configMap: {name: {{ .Release.Name }}-settings}}
+        {{- if $vm }}
+        - {name: cgroups, hostPath: {path: /sys/fs/cgroup, type: Directory}}
+        - {name: run, hostPath: {path: /run/agentdrive, type: DirectoryOrCreate}}
+        {{- with .Values.pullSecret }}
+        - {name: registry, secret: {secretName: {{ . | quote }}, items: [{key: .dockerconfigjson, path: config.json}]}}
+        {{- end }}
+        {{- end }}
       containers:
         - name: csi
           {{- include "nodeContainer" . | nindent 10 }}
           args: [csi, --launcher, --node=$(NODE), "--endpoint=unix://{{ $socket }}", "--register={{ .Values.node.kubelet }}/plugins_registry"]
           resources: {requests: {cpu: 10m, memory: 32Mi}}
         - name: agent
-          {{- include "nodeContainer" . | nindent 10 }}
+          {{- include "nodeContainer" $agent | nindent 10 }}
             - {name: settings, mountPath: /etc/agentdrive/settings, readOnly: true}
+            {{- if $vm }}
+            - {name: cgroups, mountPath: /sys/fs/cgroup}
+            - {name: run, mountPath: /run/agentdrive}
+            {{- if .Values.pullSecret }}
+            - {name: registry, mountPath: /root/.docker, readOnly: true}
+            {{- end }}
+            {{- end }}
           args: [node-agent, --launcher, "--listen=:{{ .Values.node.port }}", --settings=/etc/agentdrive/settings]
           ports: [{name: agent, containerPort: {{ .Values.node.port }}}]
           readinessProbe: {tcpSocket: {port: agent}, periodSeconds: 5}

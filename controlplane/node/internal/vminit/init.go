@@ -165,7 +165,7 @@ func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (
 	var r Request
 	var reply Reply
 	err := json.Unmarshal(args, &r)
-	if err == nil && (op == OpBoot || op == OpAdopt || op == OpThaw) {
+	if err == nil && (op == OpBoot || op == OpAdopt || op == OpDisown || op == OpThaw) {
 		now := unix.NsecToTimeval(r.Now.UnixNano())
 		err = errors.Join(unix.Settimeofday(&now), reseed(r.Seed), m.followKey(ctx, r.Boot.Cluster))
 	}
@@ -194,6 +194,8 @@ func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (
 		}
 	case OpAdopt:
 		err = m.adopt(ctx, r.Boot)
+	case OpDisown:
+		err = m.drives.Disown(ctx)
 	case OpTokens:
 		err = m.drives.ReplaceTokens(ctx, r.Tokens)
 	case OpThaw:

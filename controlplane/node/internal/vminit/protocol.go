@@ -55,6 +55,7 @@ const (
 	OpRelease = "release"
 	OpFreeze  = "freeze" // stop the workload, quiesce its drives and flush its volumes
 	OpAdopt   = "adopt"  // a frozen copy becomes the sandbox in Boot; its drives need OpMount
+	OpDisown  = "disown" // OpAdopt for the same sandbox on another host; it leaves the volumes frozen
 	OpTokens  = "tokens" // replace the tokens of a frozen guest's drives
 	OpThaw    = "thaw"
 	OpHalt    = "halt" // end the workload and flush everything
@@ -62,7 +63,7 @@ const (
 
 // Request has the arguments of all operations.
 type Request struct {
-	// Now and Seed are for OpBoot, OpAdopt and OpThaw, and Now for OpClock.
+	// Now and Seed are for OpBoot, OpAdopt, OpDisown and OpThaw, and Now for OpClock.
 	Now    time.Time
 	Seed   []byte
 	Boot   Boot            `json:",omitzero"`
