@@ -75,6 +75,7 @@ func TestKubernetes(t *testing.T) {
 	t.Run("takeover", func(t *testing.T) { takeover(t, k, c) })
 	t.Run("logs", func(t *testing.T) { logsSurvive(t, k, c) })
 	t.Run("gvisor", func(t *testing.T) { gvisorPods(t, k, c, image) })
+	t.Run("vm", func(t *testing.T) { machinePods(t, k, c, bin, image) })
 	t.Run("add-groups", func(t *testing.T) {
 		k.sh(t, helmInstall+` --set metaserver.groups=2,metaserver.added=1`, image)
 		k.until(t, `"$1" server list | grep -E '^[12] +[0-9]+ +[123], [123], 4$'`, c.Bin())

@@ -135,6 +135,7 @@ func TestChart(t *testing.T) {
 			"metaserver.replicas=1,chunkserver.replicas=1,spreadServers=false,grafanaDashboard=false,workloads.images=null",
 			"--copies=1", "agent csi launcher",
 		},
+		"virtual machines": {"workloads.vm.enabled=true,workloads.vm.hibernateAfter=off,pullSecret=pull", "--copies=3", "agent csi launcher"},
 		"all options": {
 			"metaserver.replicas=5,metaserver.added=2,metaserver.storageClass=fast,pullSecret=pull,existingSecret=mine," +
 				"chunkserver.credentialsSecret=mine,workloads.podAnnotations.number=1,node.priorityClass=," +
@@ -234,6 +235,10 @@ func checkGeneratedFiles(t *testing.T, r release) {
 		t.Fatal(err)
 	}
 	named[*corev1.Namespace](t, r, settings.Namespace)
+	mounts := r.pods(t)["ad-node"].Spec.Containers[1].VolumeMounts
+	if slices.ContainsFunc(mounts, func(m corev1.VolumeMount) bool { return m.MountPath == "/sys/fs/cgroup" }) != (settings.VM != nil) {
+		t.Errorf("with the virtual machines %+v, the node agent has %v", settings.VM, mounts)
+	}
 	if len(settings.Images) > 0 || settings.ImageDaemonSet != "" {
 		named[*appsv1.DaemonSet](t, r, settings.ImageDaemonSet)
 	}
@@ -295,6 +300,8 @@ func TestChartRefusesBadValues(t *testing.T) {
 		"workloads.pools[0].image=x,workloads.pools[0].memory=4Gi,workloads.pools[0].size=1": "each of workloads.pools",
 		"workloads.pools[0].image=x,workloads.pools[0].memory=64":                            "each of workloads.pools",
 		aPool + ",workloads.pools[0].regions=lab":                                            "each of workloads.pools",
+		"workloads.vm.enabled=true,workloads.userNamespaces=true":                            "does not work with",
+		"workloads.vm.enabled=true,workloads.vm.hibernateAfter=10":                           "a time such as 10m",
 		aPool + ",workloads.userNamespaces=true":                                             "do not work with",
 	} {
 		if _, stderr, err := helm(t, values, "template", "ad"); err == nil || !strings.Contains(stderr, want) {

@@ -49,6 +49,9 @@ type cluster struct {
 	config Config
 	agent  *ctl.Server
 	conns  sync.Map // to the APIs of pods: net.Conn -> http.ConnState
+	delays sync.Map // operation -> a func() that holds up its next reply
+	// answerForMachine is called with mu.
+	answerForMachine func(ctx context.Context, op string, r podhost.Request) (any, error)
 
 	mu       sync.Mutex
 	term     uint64
@@ -110,6 +113,9 @@ func pushImage(t *testing.T) string {
 }
 
 func (c *cluster) answerAsAgent(ctx context.Context, op string, args json.RawMessage) (any, error) {
+	if wait, found := c.delays.LoadAndDelete(op); found {
+		defer wait.(func())()
+	}
 	var r podhost.Request
 	if err := json.Unmarshal(args, &r); err != nil {
 		return nil, err
@@ -123,6 +129,9 @@ func (c *cluster) answerAsAgent(ctx context.Context, op string, args json.RawMes
 		return nil, nil
 	}
 	c.calls = append(c.calls, op+" "+r.Pod)
+	if r.Machine.ID != "" {
+		return c.answerForMachine(ctx, op, r)
+	}
 	stream, _ := ctl.StreamOf(ctx)
 	switch op {
 	case podhost.OpFreeze, podhost.OpPause, podhost.OpThaw:

@@ -2,11 +2,16 @@ package kube
 
 import (
 	"fmt"
+	"log/slog"
 	"strings"
 	"testing"
+	"time"
+
+	corev1 "k8s.io/api/core/v1"
 
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/podhost"
 	"agentdrive/internal/errs"
 )
 
@@ -28,6 +33,47 @@ func TestNextLeaderThawsAnEvictedPod(t *testing.T) {
 	check(t, b.pods.delete(t.Context(), evicted))
 	c.elect()
 	c.awaitCalls(p, "boot freeze thaw")
+}
+
+func TestSlowThawDoesNotHideAFreeze(t *testing.T) {
+	c := newCluster(t)
+	b, _ := c.elect()
+	c.start(b, workload("box"))
+	p, _ := b.pods.cached("box")
+	done := make(chan struct{})
+	c.delays.Store(podhost.OpThaw, func() {
+		go func() {
+			defer close(done)
+			podRuntime{b}.Freeze("box")
+		}()
+		select {
+		case <-done:
+		case <-time.After(200 * time.Millisecond): // it waits for its turn
+		}
+	})
+	check(t, b.thaw(t.Context(), p))
+	<-done
+	if !b.mayBeFrozen(p) {
+		t.Error("the leader does not know that the pod is frozen")
+	}
+}
+
+func TestPoolReportsAPodWithoutANode(t *testing.T) {
+	c := newClusterWithPool(t)
+	b, stop := c.elect()
+	c.eventually("a pod for the pool", func() bool { return len(b.pods.matching((*pod).isFree)) > 0 })
+	key := b.pods.matching((*pod).isFree)[0].key
+	c.api.setStatus(key, corev1.PodStatus{Conditions: []corev1.PodCondition{
+		{Type: corev1.PodScheduled, Status: corev1.ConditionFalse, Message: "Insufficient memory"},
+	}})
+	c.eventually("its status", func() bool { p, _ := b.pods.cached(key); return p.waiting != "" })
+	stop()
+	var log strings.Builder
+	b.Log = slog.New(slog.NewTextHandler(&log, nil))
+	b.pools.reportBlocked(b.pools.reportBlocked(nil))
+	if strings.Count(log.String(), "Insufficient memory") != 1 {
+		t.Errorf("the log has %q", log.String())
+	}
 }
 
 func TestLatePodDoesNotHideThatOfAPool(t *testing.T) {

@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/vishvananda/netns"
+
+	"agentdrive/controlplane/node"
 )
 
 // newPod connects a namespace at 192.0.2.2 to a host of the test's own at 192.0.2.1. Both listen on ports 22, 53 and 8126.
@@ -71,6 +73,47 @@ func TestClosePod(t *testing.T) {
 			t.Error("the pod connects from port", port)
 		}
 	}
+}
+
+// A namespace behind a link with the name of the tap device stands for the guest.
+func TestGuestHasThePodsRules(t *testing.T) {
+	pod, inPod := newPod(t)
+	guest := newNamespace(t)
+	inGuest := func(f func() error) error { return within(t, netns.NsHandle(guest.Fd()), f) }
+	setup := exec.Command("sh", "-ec", `
+		pod="nsenter --net=/proc/self/fd/3" guest="nsenter --net=/proc/self/fd/4"
+		$pod ip link add tap0 type veth peer name eth0 netns /proc/self/fd/4
+		$pod ip address add $0/31 dev tap0; $pod ip link set tap0 up; $pod sh -c 'echo 1 >/proc/sys/net/ipv4/ip_forward'
+		$guest ip address add $1/31 dev eth0; $guest ip link set eth0 up; $guest ip route add default via $0
+		ip route add $0/31 via 192.0.2.2`, node.VMHost, node.VMGuest)
+	setup.ExtraFiles = []*os.File{pod, guest}
+	if out, err := setup.CombinedOutput(); err != nil {
+		t.Fatalf("%v: %s", err, out)
+	}
+	var l net.Listener
+	err := inGuest(func() (err error) { l, err = net.Listen("tcp", ":22"); return err })
+	if err := errors.Join(err, inPod(masquerade), GuardGuest(pod), BlockHost(pod, []uint16{8126})); err != nil {
+		t.Fatal(err)
+	}
+	defer l.Close()
+	inHost := func(f func() error) error { return f() }
+	want := func(from func(func() error) error, address string, open bool) {
+		t.Helper()
+		limit := map[bool]time.Duration{true: time.Minute, false: 200 * time.Millisecond}[open]
+		if err := from(func() error { return dialFrom(0, address, limit) }); (err == nil) != open {
+			t.Errorf("%s should be open: %v; got %v", address, open, err)
+		}
+	}
+	want(inGuest, "192.0.2.1:8126", true)
+	want(inGuest, "192.0.2.1:22", false)
+	want(inHost, node.VMGuest+":22", false)
+	want(inHost, node.VMHost+":22", false)
+	if err := ClosePod(pod, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	want(inGuest, "192.0.2.1:8126", false)
+	want(inGuest, node.VMHost+":22", true)
+	want(inPod, node.VMGuest+":22", true)
 }
 
 func TestBlockHost(t *testing.T) {

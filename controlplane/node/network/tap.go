@@ -49,13 +49,7 @@ func OpenTap(router netip.Addr) (*os.File, error) {
 	if err := netlink.LinkAdd(tap); err != nil {
 		return nil, err
 	}
-	var c nftables.Conn
-	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "guest"})
-	chain := c.AddChain(&nftables.Chain{
-		Table: table, Name: "nat", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource,
-	})
-	c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: append(device(expr.MetaKeyOIFNAME, "eth0", true), &expr.Masq{})})
-	err := c.Flush()
+	err := masquerade()
 	if err == nil {
 		err = netlink.LinkSetHardwareAddr(tap, tapMAC)
 	}
@@ -69,4 +63,14 @@ func OpenTap(router netip.Addr) (*os.File, error) {
 		return nil, errors.Join(err, tap.Fds[0].Close())
 	}
 	return tap.Fds[0], nil
+}
+
+func masquerade() error {
+	var c nftables.Conn
+	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: "guest"})
+	chain := c.AddChain(&nftables.Chain{
+		Table: table, Name: "nat", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: nftables.ChainPriorityNATSource,
+	})
+	c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: append(device(expr.MetaKeyOIFNAME, "eth0", true), &expr.Masq{})})
+	return c.Flush()
 }
