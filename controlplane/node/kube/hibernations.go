@@ -59,7 +59,8 @@ func (all *hibernations) ids() (ids []string) {
 // lock returns nil unless the sandbox is hibernated. Call unlock in either case.
 func (all *hibernations) lock(id string) (_ *hibernation, unlock func()) {
 	for h := all.get(id); h != nil; h = all.get(id) {
-		if h.mu.Lock(); all.get(id) == h {
+		h.mu.Lock()
+		if all.get(id) == h {
 			return h, h.mu.Unlock
 		}
 		h.mu.Unlock()

@@ -152,7 +152,8 @@ func (w pools) keep(ctx context.Context) {
 func (w pools) reportBlocked(reported map[string]bool) map[string]bool {
 	blocked := map[string]bool{}
 	for _, p := range w.pods.matching(func(p *pod) bool { return p.isFree() && (p.stuck || p.isUnschedulable()) }) {
-		if blocked[p.uid] = true; !reported[p.uid] {
+		blocked[p.uid] = true
+		if !reported[p.uid] {
 			w.Log.Warn("a pod of a pool cannot start", "pod", podPrefix+p.key, "why", p.waiting)
 		}
 	}

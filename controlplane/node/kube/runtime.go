@@ -116,7 +116,8 @@ func (r podRuntime) startPod(ctx context.Context, s node.Spec, avoided []string)
 		return node.State{}, r.explainBoot(ctx, p, err)
 	}
 	state := r.state(p)
-	if state.Weaker = weaker; p.vm { // its node has waited for the API
+	state.Weaker = weaker
+	if p.vm { // its node has waited for the API
 		return state, nil
 	}
 	return state, r.awaitAPI(ctx, p)
