@@ -16,14 +16,14 @@ export GOFLAGS ?= $(file < scripts/goflags)
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
-KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl minio
+KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl pgrep minio
 
-.PHONY: all build console package image up down check test test-race test-quick test-long test-vm test-kubernetes chaos fuzz bench generate clean help
+.PHONY: all build console package image up down check test test-race test-quick test-long test-vm test-kubernetes test-kubernetes-v2 chaos fuzz bench generate clean help
 
 all: build
 
 help: ## list the targets
-	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-15s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## one static binary, bin/agentdrive
 	@scripts/console-libraries || echo "warning: this binary will have no console" >&2
@@ -72,7 +72,11 @@ test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapsho
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 60m -run '^Test(CSISanity|Kubernetes)$$' ./bench/e2e ./bench/clients
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -parallel 2 -timeout 60m -run '^Test(CSISanity|Kubernetes)$$' ./bench/e2e ./bench/clients
+
+test-kubernetes-v2: ## sandboxes and builds on an emulated node that has only cgroup v2
+	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS) standard-kernel
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 40m -run '^TestPodsUnderCgroupV2$$' ./bench/clients
 
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them
 	@scripts/install fusermount3 git fio sqlite3 mkfs.ext4 minio

@@ -10,7 +10,6 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
-	"syscall"
 	"testing"
 	"time"
 
@@ -120,21 +119,18 @@ func agentsAndFunctions(t *testing.T, c *cluster.Cluster) {
 var asyncSuccess = regexp.MustCompile(`asynchronous request \w+, attempt 1: status 200`)
 
 // agentRecovery continues with the agent that agentsAndFunctions has deployed.
-func agentRecovery(t *testing.T, c *cluster.Cluster) {
+func (p installation) agentRecovery(t *testing.T, c *cluster.Cluster) {
 	starts := func() int {
 		return strings.Count(do(t, c, "agent", "logs", "counter", "-n", "100000"), "starting release")
 	}
 	instances := func() int { return strings.Count(do(t, c, "status", "--json"), `"agents/counter"`) }
 	before, started := count(t, c), starts()
-	pid, b := read[cluster.Status](t, c, "status").ControlPlane.Pid, bl{t: t, env: read[map[string]string](t, c, "env")}
+	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	const accepted = 20
 	for range accepted {
 		b.ask("POST", b.env["BL_RUN_URL"]+"/default/agents/counter?async=true", "{}", nil)
 	}
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
-	http.DefaultClient.CloseIdleConnections()
+	p.crash(t)
 	c.Eventually("every accepted request to succeed", func() bool {
 		finished := asyncSuccess.FindAllString(do(t, c, "agent", "logs", "counter", "-n", "100000"), -1)
 		slices.Sort(finished)

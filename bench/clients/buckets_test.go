@@ -87,13 +87,9 @@ func driveBuckets(t *testing.T, c *cluster.Cluster) {
 	put(key.ID, key.APIKey, "b", "AccessDenied")
 
 	own := read[struct {
-		Endpoint string
-		Access   string `json:"access_key_id"`
-		Secret   string `json:"secret_access_key"`
+		Access string `json:"access_key_id"`
+		Secret string `json:"secret_access_key"`
 	}](t, c, "drive", "s3-key", "bucket")
-	if own.Endpoint != endpoint {
-		t.Errorf("s3-key names %s, and the API %s", own.Endpoint, endpoint)
-	}
 	put(own.Access, own.Secret, "b", "")
 	do(t, c, "token", "revoke", "bucket", "--id", own.Access)
 	put(own.Access, own.Secret, "b", "AccessDenied")

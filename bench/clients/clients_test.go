@@ -4,8 +4,9 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
-	"slices"
+	"net/http"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -36,51 +37,103 @@ func TestClients(t *testing.T) {
 	images(t, bin, c.Data)
 	c.Up()
 	c.WaitFor("healthy")
-	together := map[string]func(*testing.T, *cluster.Cluster){
-		"javascript": func(t *testing.T, c *cluster.Cluster) { cases(t, c, javascript(t)) },
-		"python":     func(t *testing.T, c *cluster.Cluster) { cases(t, c, python(t)) },
-		"bl":         commandLine,
-		"commands":   commands,
-		"escape":     escape,
-		"drive":      escapeDrive,
-		"inside":     fromInside,
-		"agents":     agentsAndFunctions,
-		"jobs":       jobCommands,
-		"connect":    connect,
+	installation{
+		client: func(*testing.T) *cluster.Cluster { return c },
+		crash:  func(t *testing.T) { killControlPlane(t, c) },
+		tasks:  100,
+	}.commonCases(t)
+}
 
-		"drive-fields":     driveFields,
-		"drive-forks":      driveForks,
-		"sandbox-sdks":     savedBySDKs,
-		"sandbox-files":    savedFiles,
-		"sandbox-storage":  savedStorage,
-		"sandbox-no-loss":  savedWithoutLoss,
-		"sandbox-grace":    savedAfterGrace,
-		"drive-buckets":    driveBuckets,
-		"drive-undo":       driveUndo,
-		"drive-authors":    driveAuthors,
-		"drive-tools":      driveTools,
-		"volume-refusals":  volumeRefusals,
-		"volume-race":      volumeRace,
-		"volume-templates": volumeTemplates,
-		"volume-redeploy":  redeploy,
+// killControlPlane also checks, at the end of the test, that another process has taken its place.
+func killControlPlane(t *testing.T, c *cluster.Cluster) {
+	before := read[cluster.Status](t, c, "status").ControlPlane.Pid
+	if before == 0 {
+		t.Fatal("status shows no control plane")
 	}
-	checkStandby := startIdlers(t, c)
-	t.Run("clients", func(t *testing.T) { // ends when all have ended
-		for name, test := range together {
-			t.Run(name, func(t *testing.T) {
-				t.Parallel()
-				test(t, c)
-			})
+	if err := syscall.Kill(before, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	http.DefaultClient.CloseIdleConnections()
+	t.Cleanup(func() {
+		st := read[cluster.Status](t, c, "status")
+		if st.ControlPlane.State != "up" || st.ControlPlane.Pid == before || st.Node.State != "up" {
+			t.Errorf("control plane %+v, was %d; node %+v", st.ControlPlane, before, st.Node)
 		}
 	})
+}
+
+// installation is a single host or a Kubernetes cluster.
+type installation struct {
+	client     func(*testing.T) *cluster.Cluster
+	crash      func(*testing.T)  // ends the control plane with SIGKILL
+	tasks      int               // of a job that must outlast the start of a crash; at least 20
+	exceptions map[string]string // why it cannot run a case, by the name of that
+}
+
+type commonCase = func(*testing.T, *cluster.Cluster)
+
+func (p installation) start(t *testing.T, name string, test commonCase) {
+	t.Run(name, func(t *testing.T) {
+		if why := p.exceptions[name]; why != "" {
+			t.Skip(why)
+		}
+		test(t, p.client(t))
+	})
+}
+
+// together starts cases that run when the calling test has returned.
+func (p installation) together(t *testing.T, tests map[string]commonCase) {
+	for name, test := range tests {
+		p.start(t, name, func(t *testing.T, c *cluster.Cluster) {
+			t.Parallel()
+			test(t, c)
+		})
+	}
+}
+
+// commonCases run on both kinds of installation.
+func (p installation) commonCases(t *testing.T) {
+	checkStandby := startIdlers(t, p.client(t))
+	t.Run("clients", func(t *testing.T) {
+		p.together(t, map[string]commonCase{
+			"javascript": func(t *testing.T, c *cluster.Cluster) { cases(t, c, javascript(t)) },
+			"python":     func(t *testing.T, c *cluster.Cluster) { cases(t, c, python(t)) },
+			"bl":         commandLine,
+			"commands":   commands,
+			"escape":     escape,
+			"drive":      escapeDrive,
+			"inside":     fromInside,
+			"agents":     agentsAndFunctions,
+			"jobs":       jobCommands,
+			"connect":    connect,
+
+			"host-commands":    hostCommands,
+			"drive-fields":     driveFields,
+			"drive-forks":      driveForks,
+			"sandbox-sdks":     savedBySDKs,
+			"sandbox-files":    savedFiles,
+			"sandbox-storage":  savedStorage,
+			"sandbox-no-loss":  savedWithoutLoss,
+			"sandbox-grace":    savedAfterGrace,
+			"drive-buckets":    driveBuckets,
+			"drive-undo":       driveUndo,
+			"drive-authors":    driveAuthors,
+			"drive-tools":      driveTools,
+			"volume-refusals":  volumeRefusals,
+			"volume-race":      volumeRace,
+			"volume-templates": volumeTemplates,
+			"volume-redeploy":  redeploy,
+		})
+	})
 	t.Run("standby", checkStandby)
-	t.Run("connection-limit", func(t *testing.T) { connectionLimit(t, c) })
-	t.Run("agent-recovery", func(t *testing.T) { agentRecovery(t, c) })
-	t.Run("job-recovery", func(t *testing.T) { jobRecovery(t, c) })
-	t.Run("nested", func(t *testing.T) { nested(t, c) })
-	t.Run("kill", func(t *testing.T) { kill(t, c) }) // alone: requests of others would fail
-	t.Run("second-control-plane", func(t *testing.T) { secondControlPlane(t, c) })
-	t.Run("volume-recovery", func(t *testing.T) { volumeRecovery(t, c) })
+	// These run alone: requests of others would fail.
+	p.start(t, "connection-limit", connectionLimit)
+	p.start(t, "agent-recovery", p.agentRecovery)
+	p.start(t, "job-recovery", p.jobRecovery)
+	p.start(t, "nested", nested)
+	p.start(t, "kill", p.kill)
+	p.start(t, "second-control-plane", secondControlPlane)
+	p.start(t, "volume-recovery", volumeRecovery)
 }
 
 // do runs a command that must succeed, and returns what it printed.
@@ -105,16 +158,16 @@ func read[T any](t testing.TB, c *cluster.Cluster, args ...string) T {
 
 // told is a line of a program.
 type told struct {
-	Case  string
-	Error string // "": it passed
-	Ms    int
-	Done  bool // nothing follows
+	Case    string
+	Error   string // "": it passed
+	Ms      int
+	Skipped string // why it did not run
+	Done    bool   // nothing follows
 }
 
 // cases runs a program in an empty directory, with nothing but what `agentdrive
-// env` prints, and makes subtests of what it tells. The cases named in unsupported
-// must fail with status 501.
-func cases(t *testing.T, c *cluster.Cluster, program []string, unsupported ...string) {
+// env` prints, and makes subtests of what it tells. It returns how long each case took.
+func cases(t *testing.T, c *cluster.Cluster, program []string) map[string]time.Duration {
 	env := []string{
 		"AGENTDRIVE_DATA=" + c.Data,
 		"HOME=" + t.TempDir(),      // nobody's ~/.blaxel
@@ -122,7 +175,7 @@ func cases(t *testing.T, c *cluster.Cluster, program []string, unsupported ...st
 	}
 	args := append([]string{"sh", "-c", `eval "$("$0" env)" && exec "$@"`, c.Bin()}, program...)
 	r := cluster.Exec(context.Background(), t.TempDir(), casesLimit, env, args...)
-	done := false
+	done, took := false, map[string]time.Duration{}
 	for lines := bufio.NewScanner(strings.NewReader(r.Stdout)); lines.Scan(); {
 		var said told
 		if json.Unmarshal(lines.Bytes(), &said) != nil {
@@ -132,13 +185,13 @@ func cases(t *testing.T, c *cluster.Cluster, program []string, unsupported ...st
 			done = true
 			continue
 		}
+		took[said.Case] = time.Duration(said.Ms) * time.Millisecond
 		t.Run(said.Case, func(t *testing.T) {
+			if said.Skipped != "" {
+				t.Skip(said.Skipped)
+			}
 			t.Logf("%d ms", said.Ms)
-			if slices.Contains(unsupported, said.Case) {
-				if !strings.Contains(said.Error, `"code":501`) && !strings.Contains(said.Error, "status 501") {
-					t.Errorf("want status 501, got %q", said.Error)
-				}
-			} else if said.Error != "" {
+			if said.Error != "" {
 				t.Error(said.Error)
 			}
 		})
@@ -146,4 +199,5 @@ func cases(t *testing.T, c *cluster.Cluster, program []string, unsupported ...st
 	if !done || r.Code != 0 {
 		t.Errorf("the program did not come to its end: %v", r)
 	}
+	return took
 }

@@ -76,8 +76,8 @@ func serveSite(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-// serveDNS takes the address of the host's first name server, in the private namespace.
-func (e edge) serveDNS(t *testing.T) {
+// listenAsNameServer takes the address of the host's first name server, in the private namespace.
+func listenAsNameServer(t *testing.T) net.PacketConn {
 	conf, _ := os.ReadFile("/etc/resolv.conf") // without it, resolvers ask 127.0.0.1
 	server := netip.MustParseAddr("127.0.0.1")
 	for line := range strings.Lines(string(conf)) {
@@ -87,12 +87,17 @@ func (e edge) serveDNS(t *testing.T) {
 		}
 	}
 	if !server.IsLoopback() {
-		e.must(exec.Command("ip", "address", "add", server.String(), "dev", "lo").Run())
-		t.Cleanup(func() { e.must(exec.Command("ip", "address", "del", server.String(), "dev", "lo").Run()) })
+		must(t, exec.Command("ip", "address", "add", server.String(), "dev", "lo").Run())
+		t.Cleanup(func() { must(t, exec.Command("ip", "address", "del", server.String(), "dev", "lo").Run()) })
 	}
 	conn, err := net.ListenPacket("udp", netip.AddrPortFrom(server, 53).String())
-	e.must(err)
+	must(t, err)
 	t.Cleanup(func() { conn.Close() })
+	return conn
+}
+
+func (e edge) serveDNS(t *testing.T) {
+	conn := listenAsNameServer(t)
 	go func() {
 		for packet := make([]byte, 1500); ; {
 			n, from, err := conn.ReadFrom(packet)
@@ -123,14 +128,19 @@ func TestEdge(t *testing.T) {
 	for _, test := range []struct {
 		name string
 		run  func(edge, *testing.T)
-	}{{"egress", edge.egress}, {"tls", edge.tls}, {"standby", edge.standby}, {"openai", edge.openAI}, {"browser", edge.browser}} {
+	}{{"egress", edge.egress}, {"tls", edge.tls}, {"standby", edge.standby}} {
 		t.Run(test.name, func(t *testing.T) {
 			e.api.t = t
 			test.run(e, t)
 		})
 	}
 	e.api.t = t
+	for name, test := range edgeCases {
+		t.Run(name, func(t *testing.T) { test(t, e.Cluster) })
+	}
 }
+
+var edgeCases = map[string]commonCase{"openai": openAIAgents, "browser": hotReload}
 
 func (e edge) egress(t *testing.T) {
 	networkRules(t, e.Cluster, siteIP, func() {
@@ -242,27 +252,28 @@ func (e edge) standby(t *testing.T) {
 	e.api.listed("sandboxes", "graceful", false)
 }
 
-func (e edge) openAI(t *testing.T) {
+func openAIAgents(t *testing.T, c *cluster.Cluster) {
 	program := pythonWith(t, "testdata/openai")
 	for _, name := range []string{"cases.py", "loopback.py"} {
-		e.must(exec.Command("cp", filepath.Join("testdata/python", name), filepath.Dir(program[len(program)-1])).Run())
+		must(t, exec.Command("cp", filepath.Join("testdata/python", name), filepath.Dir(program[len(program)-1])).Run())
 	}
-	cases(t, e.Cluster, program)
+	cases(t, c, program)
 }
 
-func (e edge) browser(t *testing.T) {
+func hotReload(t *testing.T, c *cluster.Cluster) {
 	chromium, err := exec.LookPath("chromium")
 	if err != nil {
 		t.Fatalf("%v; `make test-long` installs it", err)
 	}
 	program := javascriptWith(t, "testdata/browser")
 	dir := filepath.Dir(program[1])
-	e.must(exec.Command("cp", "testdata/js/cases.mjs", dir).Run())
-	e.Do("sandbox", "create", "vite", "--image", "blaxel/node", "--memory", "1024")
+	must(t, exec.Command("cp", "testdata/js/cases.mjs", dir).Run())
+	do(t, c, "sandbox", "create", "vite", "--image", "blaxel/node", "--memory", "1024")
 	const install = `tar -chf - node_modules/vite node_modules/*esbuild node_modules/*rollup node_modules/postcss node_modules/nanoid node_modules/picocolors node_modules/source-map-js |
 		"$0" sandbox exec vite --data "$1" 'mkdir /app && tar -xoC /app'`
-	if r := cluster.Exec(t.Context(), dir, casesLimit, nil, "sh", "-c", install, e.Bin(), e.Data); r.Code != 0 {
+	if r := cluster.Exec(t.Context(), dir, casesLimit, nil, "sh", "-c", install, c.Bin(), c.Data); r.Code != 0 {
 		t.Fatal(r)
 	}
-	cases(t, e.Cluster, append(program, chromium))
+	cases(t, c, append(program, chromium))
+	do(t, c, "sandbox", "delete", "vite")
 }

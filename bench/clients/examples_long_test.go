@@ -3,12 +3,14 @@
 package clients
 
 import (
+	"encoding/json"
 	"fmt"
 	"net"
 	"net/http"
 	"os/exec"
 	"path/filepath"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -71,18 +73,30 @@ func (e edge) addTemplates(t *testing.T) {
 	e.must(exec.Command("cp", "-a", "--reflink=auto", kept+"/images/blobs", kept+"/images/refs", e.Data+"/images").Run())
 }
 
+// exampleCases need serveSite at siteIP, and a name server with the TXT records of a directory.
+func exampleCases(txt string, exceptions map[string]string) map[string]commonCase {
+	run := func(t *testing.T, c *cluster.Cluster, program []string) {
+		rules, err := filepath.Abs("testdata/rules.json")
+		must(t, err)
+		skipped, err := json.Marshal(exceptions)
+		must(t, err)
+		cases(t, c, slices.Concat([]string{"env", "EXCEPTIONS=" + string(skipped)}, program, []string{rules, txt}))
+	}
+	return map[string]commonCase{
+		"javascript": func(t *testing.T, c *cluster.Cluster) { run(t, c, withScript(javascript(t), "examples.mjs")) },
+		"python":     func(t *testing.T, c *cluster.Cluster) { run(t, c, withScript(python(t), "examples.py")) },
+	}
+}
+
 // TestExamples covers the examples of the public documentation that TestClients has no time for.
 func TestExamples(t *testing.T) {
 	e := newEdge(t, "--egress-addresses", "203.0.113.10/31", "--public-ips", "203.0.113.1")
 	e.serveRemote(t)
 	e.addTemplates(t)
 	e.offerNewProgram()
-	rules, err := filepath.Abs("testdata/rules.json")
-	e.must(err)
-	t.Run("javascript", func(t *testing.T) {
-		cases(t, e.Cluster, append(withScript(javascript(t), "examples.mjs"), rules, e.txt))
-	})
-	t.Run("python", func(t *testing.T) { cases(t, e.Cluster, append(withScript(python(t), "examples.py"), rules, e.txt)) })
+	for name, test := range exampleCases(e.txt, map[string]string{}) {
+		t.Run(name, func(t *testing.T) { test(t, e.Cluster) })
+	}
 	t.Run("withdrawn-address", func(t *testing.T) {
 		api := e.api.env["BL_API_URL"]
 		e.api.ask("POST", api+"/vpcs/default/egressgateways", `{"metadata": {"name": "g"}}`, nil)

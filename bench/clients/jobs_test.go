@@ -1,8 +1,8 @@
 package clients
 
 import (
+	"fmt"
 	"strings"
-	"syscall"
 	"testing"
 	"time"
 
@@ -20,18 +20,15 @@ func awaitJobLog(t *testing.T, c *cluster.Cluster, job, text string, times int) 
 	}
 }
 
-func jobRecovery(t *testing.T, c *cluster.Cluster) {
+func (p installation) jobRecovery(t *testing.T, c *cluster.Cluster) {
 	program := withScript(python(t), "job.py")
 	do(t, c, "drive", "create", "squares")
 	do(t, c, "deploy", example(t, "../../docs/examples/squares-job", nil))
-	cases(t, c, append(program, "start"))
-	pid := read[cluster.Status](t, c, "status").ControlPlane.Pid
-	awaitJobLog(t, c, "squares", "squared", 20)
-	if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
-		t.Fatal(err)
-	}
+	cases(t, c, append(program, "start", fmt.Sprint(p.tasks)))
+	awaitJobLog(t, c, "squares", "squared", p.tasks/5)
+	p.crash(t)
 	t.Log(do(t, c, "job", "executions", "squares"))
-	cases(t, c, append(program, "finish"))
+	cases(t, c, append(program, "finish", fmt.Sprint(p.tasks)))
 	for line := range strings.Lines(do(t, c, "job", "logs", "squares")) {
 		if t.Failed() || strings.Contains(line, "agentdrive:") {
 			t.Log(strings.TrimSpace(line))
@@ -42,18 +39,12 @@ func jobRecovery(t *testing.T, c *cluster.Cluster) {
 	}
 	// Tasks append, so one that ran twice leaves two lines.
 	do(t, c, "sandbox", "create", "squares", "--memory", "256", "--drive", "squares=/results")
-	wantOutput(t, c, "squares", "echo $(ls /results | wc -l) $(cat /results/* | wc -l) $(cat /results/99.txt)", "100 100 9801")
+	wantOutput(t, c, "squares", "echo $(ls /results | wc -l) $(cat /results/* | wc -l) $(cat /results/19.txt)", fmt.Sprint(p.tasks, p.tasks, 19*19))
 	do(t, c, "sandbox", "delete", "squares")
 	do(t, c, "job", "delete", "squares")
 }
 
 func jobCommands(t *testing.T, c *cluster.Cluster) {
-	scriptJobs(t, c)
-	t.Run("sample-settings", func(t *testing.T) { sampleSettings(t, c) })
-}
-
-// scriptJobs also runs on Kubernetes, which refuses the sample's volume at /.
-func scriptJobs(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "deploy", projectDir(t, map[string]string{
 		"Dockerfile": "FROM blaxel/py-app\nCMD eval \"$SCRIPT\"",
 		"blaxel.toml": `type = "job"
@@ -85,4 +76,5 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 	t.Run("stdio-function", func(t *testing.T) { stdioFunction(t, c) })
 	t.Run("streaming-agent", func(t *testing.T) { streamingAgent(t, c) })
 	do(t, c, "job", "delete", "script")
+	t.Run("sample-settings", func(t *testing.T) { sampleSettings(t, c) })
 }

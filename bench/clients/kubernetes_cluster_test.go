@@ -8,6 +8,7 @@ import (
 	"compress/gzip"
 	"context"
 	"crypto/rand"
+	"crypto/sha256"
 	"fmt"
 	"io"
 	"io/fs"
@@ -41,7 +42,10 @@ const (
 )
 
 // kube is a Kubernetes cluster in the test's namespaces.
-type kube struct{ dir, tools string }
+type kube struct {
+	dir, tools  string
+	guestKernel string // if set, node2 runs under emulation, with cgroup v2 alone
+}
 
 func must(t testing.TB, err error) {
 	t.Helper()
@@ -52,8 +56,11 @@ func must(t testing.TB, err error) {
 
 func (k *kube) env() []string {
 	path := []string{k.tools + "/kubernetes-env/bin", k.tools + "/containerd-debian/usr/bin", os.Getenv("PATH"), "/usr/sbin", k.tools}
-	return []string{"PATH=" + strings.Join(path, ":"), "KUBECONFIG=" + k.dir + "/kubeconfig", "HOME=" + k.dir}
+	return []string{"PATH=" + strings.Join(path, ":"), "KUBECONFIG=" + k.dir + "/kubeconfig", "HOME=" + k.dir, "CLUSTER=" + k.name()}
 }
+
+// name tells this cluster's cgroups and loop devices from those of others on the machine.
+func (k *kube) name() string { return fmt.Sprintf("ad-test-%.4x", sha256.Sum256([]byte(k.dir))) }
 
 // try runs a shell script with kubectl and helm on its PATH.
 func (k *kube) try(script string, args ...string) cluster.Result {
@@ -86,10 +93,14 @@ func (k *kube) apply(t testing.TB, manifest string, args ...any) {
 	k.sh(t, `kubectl apply -f - <<<"$1"`, fmt.Sprintf(manifest, args...))
 }
 
-func (k *kube) start(t *testing.T) {
-	if _, err := os.Stat("/sys/fs/cgroup/unified"); err != nil {
-		t.Fatal("the nodes of this test need cgroup v1 beside v2; boot with systemd.unified_cgroup_hierarchy=0")
+func (k *kube) start(t *testing.T, bin string) {
+	if k.try(`findmnt -t cgroup2`).Code != 0 {
+		t.Fatal("the nodes of this test need cgroup v2, alone or beside v1")
 	}
+	if _, err := os.Stat("/proc/sys/net/bridge"); err != nil {
+		t.Fatal("pods reach Services only if bridges are filtered; run `modprobe br_netfilter`, which affects all bridges of this machine")
+	}
+	t.Cleanup(func() { k.try(`ip link del cluster`) })
 	k.sh(t, `ip link add cluster type bridge; ip addr add 10.99.0.1/24 dev cluster; ip link set cluster up
 		echo 1 >/proc/sys/net/ipv4/ip_forward
 		ip route add 10.244.1.0/24 via 10.99.0.11; ip route add 10.244.2.0/24 via 10.99.0.12; ip route add 10.96.0.0/24 via 10.99.0.11`)
@@ -108,7 +119,8 @@ func (k *kube) start(t *testing.T) {
 	token := rand.Text()
 	cmd := exec.Command("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "bash", script)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = k.dir, out, out
-	cmd.Env = append(k.env(), "TOKEN="+token, "CGROUP=agentdrive-test-"+rand.Text()[:8], "CNI="+k.tools+"/containerd-debian/usr/lib/cni")
+	cmd.Env = append(k.env(), "TOKEN="+token, "CNI="+k.tools+"/containerd-debian/usr/lib/cni",
+		"GUEST_KERNEL="+k.guestKernel, "IMAGE="+testRegistry+"/"+k.imageOf(t, bin))
 	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	runtime.LockOSThread() // the signal comes when this thread ends
 	must(t, cmd.Start())
@@ -118,10 +130,11 @@ func (k *kube) start(t *testing.T) {
 	must(t, err)
 	pushPause := func(ref string) { pushProgram(t, ref, busybox, "sh", "-c", "trap exit TERM; sleep 2147483647 & wait") }
 	pushPause("pause:1")
+	k.serveSite(t)
+	k.pushImage(t, bin)
 	k.until(t, `kubectl wait --for=condition=Ready node/node1 node/node2 --timeout=10s && kubectl get serviceaccount default`)
 	api := k.connect(t, token)
-	api.serveDNS(t)
-	k.serveSite(t)
+	api.serveDNS(t, k.dir+"/txt")
 	sidecars := newSidecars(t, api, k.dir)
 	go sidecars.repeat(sidecars.attach)
 	for program, standIn := range map[string]func(){"csi-provisioner": sidecars.provision, "csi-resizer": sidecars.resize} {
@@ -136,6 +149,7 @@ func (k *kube) start(t *testing.T) {
 	for _, port := range []string{"7400", "7401"} {
 		api.forward(t, port)
 	}
+	k.prepare(t)
 }
 
 func (k *kube) stop(t *testing.T, cmd *exec.Cmd) {
@@ -144,7 +158,7 @@ func (k *kube) stop(t *testing.T, cmd *exec.Cmd) {
 			kubectl -n storage logs -l app.kubernetes.io/name=agentdrive --all-containers --prefix --tail 15 --max-log-requests 30`, k.dir))
 	}
 	// Loop devices belong to the machine. These go when their last user has.
-	k.try(`losetup -ln -O NAME,BACK-FILE | awk '$2 ~ "^/var/lib/kubernetes-test/" {print $1}' | xargs -r losetup -d`)
+	k.try(`losetup -ln -O NAME,BACK-FILE | awk -v own="^/var/lib/$CLUSTER/" '$2 ~ own {print $1}' | xargs -r losetup -d`)
 	cmd.Process.Kill()
 	cmd.Wait()
 	roots, _ := os.ReadFile(filepath.Join(k.dir, "cgroups"))

@@ -14,12 +14,17 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-const kubeSiteIP = "10.99.0.2"
+const (
+	kubeSiteIP = siteIP
+
+	startCounting = `setsid sh -c 'while sleep 0.1; do echo >>/count; done' >/dev/null 2>&1 & until test -e /count; do sleep 0.1; done`
+	awaitCounting = `n=$(wc -l </count); until [ $(wc -l </count) -gt $n ]; do sleep 0.1; done`
+)
 
 // serveSite also writes the certificate, which the image of the servers trusts.
 func (k *kube) serveSite(t *testing.T) {
-	k.sh(t, `ip addr add "$2/24" dev cluster; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=site \
-		-addext "subjectAltName=DNS:api.test,DNS:other.test,IP:$2" -keyout "$1/site.key" -out "$1/site.crt"`, k.dir, kubeSiteIP)
+	k.sh(t, `ip addr add "$2/32" dev cluster; openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=site \
+		-addext "subjectAltName=DNS:api.test,DNS:other.test,DNS:*.apps.test,IP:$2" -keyout "$1/site.key" -out "$1/site.crt"`, k.dir, kubeSiteIP)
 	l, err := net.Listen("tcp", kubeSiteIP+":443")
 	must(t, err)
 	t.Cleanup(func() { l.Close() })
@@ -28,6 +33,20 @@ func (k *kube) serveSite(t *testing.T) {
 
 func (k *kube) restartNodeAgents(t *testing.T) {
 	k.sh(t, `kubectl -n storage delete pod -l app.kubernetes.io/component=node; kubectl -n storage rollout status daemonset/ad-node --timeout=3m`)
+}
+
+// onNode runs a script in the pod of a node's agent, which sees the node's files in /proc/1/root.
+func (k *kube) onNode(t *testing.T, node, script string) string {
+	return k.sh(t, `pod=$(kubectl -n storage get pods -l app.kubernetes.io/component=node --field-selector "spec.nodeName=$1" -o name)
+		kubectl -n storage exec "$pod" -c agent -- sh -ec "$2"`, node, script)
+}
+
+// awaitFrozen waits for standby, and has the kernel confirm it.
+func (k *kube) awaitFrozen(t *testing.T, c *cluster.Cluster, sandbox string) {
+	b := bl{t: t, env: read[map[string]string](t, c, "env")}
+	c.Eventually("standby", func() bool { return b.state(sandbox) == "STANDBY" })
+	node, id, _ := strings.Cut(k.podOf(t, sandbox, "{.spec.nodeName} {.status.containerStatuses[0].containerID}"), " containerd://")
+	k.onNode(t, node, `grep -x 'frozen 1' "$(find /proc/1/root/sys/fs/cgroup -path '*/`+id+`/cgroup.events')"`)
 }
 
 func podEgress(t *testing.T, k *kube, c *cluster.Cluster) {
@@ -45,18 +64,15 @@ func podEgress(t *testing.T, k *kube, c *cluster.Cluster) {
 // warmPool uses the pool of values.yaml more often than it has pods.
 func warmPool(t *testing.T, k *kube, c *cluster.Cluster) {
 	const free = `kubectl -n ad-workloads get pods -l 'agentdrive/pool,!agentdrive/name' --field-selector status.phase=Running -o name | wc -l | grep -x 3`
-	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	do(t, c, "drive", "create", "warm")
 	do(t, c, "volume", "create", "warm", "--size", "32M")
 	var pods []string
-	var times []time.Duration
+	var create, both []time.Duration
 	for i := range 5 {
 		k.until(t, free)
-		name, start := fmt.Sprint("warm", i), time.Now()
-		b.ask("POST", b.env["BL_API_URL"]+"/sandboxes",
-			`{"metadata": {"name": "`+name+`"}, "spec": {"runtime": {"image": "busybox", "memory": 192}, "volumes": [{"name": "warm", "mountPath": "/v"}]}}`, nil)
-		b.ask("POST", b.env["BL_RUN_URL"]+"/default/sandboxes/"+name+"/drives/mount", `{"driveName": "warm", "mountPath": "/d"}`, nil)
-		times = append(times, time.Since(start))
+		name := fmt.Sprint("warm", i)
+		took := cases(t, c, append(withScript(javascript(t), "pool.mjs"), name))
+		create, both = append(create, took["create"]), append(both, took["create"]+took["mount"])
 		wantOutput(t, c, name, "hostname; grep -c "+name+" /etc/hosts; ls /used 2>/dev/null; touch /used; echo | tee -a /d/n >>/v/n; cat /d/n /v/n | wc -l",
 			fmt.Sprint(name, " 1 ", 2*i+2))
 		pod := k.podOf(t, name, "{.metadata.name}")
@@ -66,8 +82,8 @@ func warmPool(t *testing.T, k *kube, c *cluster.Cluster) {
 		pods = append(pods, pod)
 		do(t, c, "sandbox", "delete", name)
 	}
-	slices.Sort(times)
-	t.Logf("creating a sandbox with a volume and mounting a drive took %v", times)
+	t.Logf("SandboxInstance.create with a volume: median %.0f ms of %v; with drives.mount: median %.0f ms of %v",
+		medianMillis(create), create, medianMillis(both), both)
 }
 
 // restarts replaces the leader and the node agents, while a sandbox from the pool is in standby.
@@ -76,14 +92,10 @@ func restarts(t *testing.T, k *kube, c *cluster.Cluster) {
 	b.ask("POST", b.env["BL_API_URL"]+"/sandboxes", `{"metadata": {"name": "counter"},
 		"spec": {"runtime": {"image": "busybox", "memory": 192, "storageMb": 32}, "network": {"allowedDomains": ["api.test"]}}}`, nil)
 	defer do(t, c, "sandbox", "delete", "counter")
-	wantOutput(t, c, "counter", `setsid sh -c 'while sleep 0.1; do echo >>/count; done' >/dev/null 2>&1 & until test -e /count; do sleep 0.1; done`, "")
+	wantOutput(t, c, "counter", startCounting, "")
 	pod := k.podOf(t, "counter", "{.metadata.name}")
-	standby := func() {
-		c.Eventually("standby", func() bool { return b.state("counter") == "STANDBY" })
-		k.sh(t, `grep -x 'frozen 1' $(find $(grep unified "$1/cgroups") -path "*/$2/cgroup.events")`,
-			k.dir, strings.TrimPrefix(k.podOf(t, "counter", "{.status.containerStatuses[0].containerID}"), "containerd://"))
-	}
-	const continues = `n=$(wc -l </count); until [ $(wc -l </count) -gt $n ]; do sleep 0.1; done
+	standby := func() { k.awaitFrozen(t, c, "counter") }
+	const continues = awaitCounting + `
 		nc -w 1 ` + kubeSiteIP + ` 443 </dev/null 2>&1; nslookup api.test | grep -c 198.19`
 
 	standby()

@@ -80,7 +80,7 @@ func (a kubeAPI) call(method, path, body string, result any) error {
 
 // resolve knows services, the pods of StatefulSets and the test's site. It returns "" for other names.
 func (a kubeAPI) resolve(host string) string {
-	if host == "api.test." || host == "other.test." {
+	if strings.HasSuffix(host, ".test.") {
 		return kubeSiteIP
 	}
 	var o object
@@ -93,37 +93,44 @@ func (a kubeAPI) resolve(host string) string {
 	return o.Spec.ClusterIP + o.Status.PodIP
 }
 
-func (a kubeAPI) serveDNS(t *testing.T) {
-	conn, err := net.ListenPacket("udp", "10.99.0.1:53")
+// serveDNS answers the pods and the test's own programs. The directory txt has a file for each TXT record.
+func (a kubeAPI) serveDNS(t *testing.T, txt string) {
+	must(t, os.Mkdir(txt, 0o700))
+	pods, err := net.ListenPacket("udp", "10.99.0.1:53")
 	must(t, err)
-	t.Cleanup(func() { conn.Close() })
-	answer := func(query []byte, to net.Addr) {
+	t.Cleanup(func() { pods.Close() })
+	answer := func(conn net.PacketConn, query []byte, to net.Addr) {
 		var m dnsmessage.Message
 		if m.Unpack(query) != nil || len(m.Questions) != 1 {
 			return
 		}
 		q := m.Questions[0]
 		m.Response, m.Authoritative, m.Additionals = true, true, nil
-		if q.Type == dnsmessage.TypeA {
+		header := dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class}
+		if text, err := os.ReadFile(filepath.Join(txt, strings.TrimSuffix(q.Name.String(), "."))); err == nil && q.Type == dnsmessage.TypeTXT {
+			m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.TXTResource{TXT: []string{string(text)}}}}
+		} else if q.Type == dnsmessage.TypeA {
 			if ip, err := netip.ParseAddr(a.resolve(q.Name.String())); err != nil {
 				m.RCode = dnsmessage.RCodeNameError
 			} else {
-				m.Answers = []dnsmessage.Resource{{Header: dnsmessage.ResourceHeader{Name: q.Name, Class: q.Class}, Body: &dnsmessage.AResource{A: ip.As4()}}}
+				m.Answers = []dnsmessage.Resource{{Header: header, Body: &dnsmessage.AResource{A: ip.As4()}}}
 			}
 		}
 		reply, _ := m.Pack()
 		conn.WriteTo(reply, to)
 	}
-	go func() {
+	serve := func(conn net.PacketConn) {
 		for {
 			query := make([]byte, 1500)
 			n, from, err := conn.ReadFrom(query)
 			if err != nil {
 				return
 			}
-			go answer(query[:n], from)
+			go answer(conn, query[:n], from)
 		}
-	}()
+	}
+	go serve(pods)
+	go serve(listenAsNameServer(t))
 }
 
 // forward passes a loopback port to the control plane's Service.

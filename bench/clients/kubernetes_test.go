@@ -22,31 +22,19 @@ var (
 	kubeDir  = flag.String("kubernetes.dir", "", "use a cluster that is being held; run the test with nsenter in its network namespace")
 )
 
-const helmInstall = `helm upgrade --install ad ../../scripts/chart -n storage --create-namespace -f testdata/kubernetes/values.yaml --set image="$1"`
+const helmInstall = `helm upgrade --install ad ../../scripts/chart -n storage --create-namespace -f testdata/kubernetes/values.yaml` +
+	` --set image="$1",node.data="/var/lib/$CLUSTER" --set 'workloads.builds.allow={` + outsideAddress + `}'`
 
 // TestKubernetes installs the chart in a cluster of two nodes, and uses it.
 func TestKubernetes(t *testing.T) {
-	tools, err := filepath.Abs("../../bin/tools")
-	must(t, err)
-	need(t, tools+"/kubernetes-env/bin/kubelet", tools+"/containerd-debian/usr/bin/containerd")
-	bin, err := cluster.Build(t.TempDir(), "-ldflags=-s -w")
-	must(t, err)
-	k := &kube{dir: cmp.Or(*kubeDir, t.TempDir()), tools: tools}
+	k, bin := newKube(t)
 	if *kubeDir == "" {
-		k.start(t)
+		k.start(t, bin)
 		defer k.hold(t)
-		k.prepare(t, bin)
+		k.pushBaseImages(t, bin)
 		k.startS3(t)
 	}
-	archive, image := filepath.Join(t.TempDir(), "image.tar"), "agentdrive:"+k.sh(t, `sha256sum "$1" | head -c 12`, bin)
-	if k.try(`curl -sf "$1"`, testRegistry+"/v2/"+strings.Replace(image, ":", "/manifests/", 1)).Code != 0 {
-		k.sh(t, `"$@"`, testnet.Installer("../../scripts/image", bin, archive)...) // its first run installs packages
-		pushArchive(t, image, archive, k.dir+"/site.crt")
-	}
-	image = testRegistry + "/" + image
-	k.sh(t, `helm lint --strict ../../scripts/chart --set image=x`)
-	k.sh(t, helmInstall+` --wait --timeout 9m`, image)
-	k.sh(t, `kubectl -n storage exec deploy/ad-controlplane -- agentdrive status --wait --timeout 2m`)
+	image := k.install(t, bin, "")
 	c := k.client(t, bin)
 
 	t.Run("priority", func(t *testing.T) {
@@ -59,19 +47,10 @@ func TestKubernetes(t *testing.T) {
 	t.Run("pods", func(t *testing.T) { sandboxPods(t, k, c) })
 	t.Run("own-node", func(t *testing.T) { ownNode(t, c) })
 	t.Run("drain", func(t *testing.T) { drain(t, k, c) })
-	t.Run("javascript", func(t *testing.T) { cases(t, c, javascript(t)) })
-	t.Run("python", func(t *testing.T) { cases(t, c, python(t)) })
-	t.Run("sandbox-sdks", func(t *testing.T) { savedBySDKs(t, c) })
-	t.Run("sandbox-files", func(t *testing.T) { savedFiles(t, c) })
-	t.Run("sandbox-storage", func(t *testing.T) { savedStorage(t, c) })
-	t.Run("sandbox-grace", func(t *testing.T) { savedAfterGrace(t, c) })
-	t.Run("standby", func(t *testing.T) { startIdlers(t, c)(t) })
+	t.Run("common", func(t *testing.T) { singleHostCases(t, k, bin) })
 	t.Run("egress", func(t *testing.T) { podEgress(t, k, c) })
 	t.Run("pool", func(t *testing.T) { warmPool(t, k, c) })
 	t.Run("restarts", func(t *testing.T) { restarts(t, k, c) })
-	t.Run("inside", func(t *testing.T) { fromInside(t, c) })
-	t.Run("agents", func(t *testing.T) { agentsAndFunctions(t, c) })
-	t.Run("jobs", func(t *testing.T) { scriptJobs(t, c) })
 	t.Run("takeover", func(t *testing.T) { takeover(t, k, c) })
 	t.Run("logs", func(t *testing.T) { logsSurvive(t, k, c) })
 	t.Run("gvisor", func(t *testing.T) { gvisorPods(t, k, c, image) })
@@ -85,6 +64,40 @@ func TestKubernetes(t *testing.T) {
 	t.Run("lost-node", func(t *testing.T) { lostNode(t, k, c) })
 }
 
+// newKube also builds the program.
+func newKube(t *testing.T) (k *kube, bin string) {
+	tools, err := filepath.Abs("../../bin/tools")
+	must(t, err)
+	need(t, tools+"/kubernetes-env/bin/kubelet", tools+"/containerd-debian/usr/bin/containerd")
+	bin, err = cluster.Build(t.TempDir(), "-ldflags=-s -w")
+	must(t, err)
+	return &kube{dir: cmp.Or(*kubeDir, t.TempDir()), tools: tools}, bin
+}
+
+// imageOf names an image by its program.
+func (k *kube) imageOf(t *testing.T, bin string) string {
+	return "agentdrive:" + k.sh(t, `sha256sum "$1" | head -c 12`, bin)
+}
+
+func (k *kube) pushImage(t *testing.T, bin string) {
+	archive, image := filepath.Join(t.TempDir(), "image.tar"), k.imageOf(t, bin)
+	if k.try(`curl -sf "$1"`, testRegistry+"/v2/"+strings.Replace(image, ":", "/manifests/", 1)).Code != 0 {
+		k.sh(t, `"$@"`, testnet.Installer("../../scripts/image", bin, archive)...) // its first run installs packages
+		pushArchive(t, image, archive, k.dir+"/site.crt")
+		must(t, os.Remove(archive))
+	}
+}
+
+// install installs the chart with more flags of Helm, and returns its image.
+func (k *kube) install(t *testing.T, bin, flags string) string {
+	k.pushImage(t, bin) // a held cluster may lack it
+	image := testRegistry + "/" + k.imageOf(t, bin)
+	k.sh(t, `helm lint --strict ../../scripts/chart --set image=x`)
+	k.sh(t, helmInstall+flags+` --wait --timeout 9m`, image)
+	k.sh(t, `kubectl -n storage exec deploy/ad-controlplane -- agentdrive status --wait --timeout 2m`)
+	return image
+}
+
 func (k *kube) hold(t *testing.T) {
 	if file := filepath.Join(k.dir, "hold"); *kubeHold && os.WriteFile(file, fmt.Append(nil, os.Getpid()), 0o600) == nil {
 		fmt.Println("holding the cluster until", file, "is removed")
@@ -94,12 +107,16 @@ func (k *kube) hold(t *testing.T) {
 	}
 }
 
-// prepare does what an administrator has done before installing the chart.
-func (k *kube) prepare(t *testing.T, bin string) {
+func (k *kube) pushBaseImages(t *testing.T, bin string) {
 	data := t.TempDir()
 	images(t, bin, data)
-	k.sh(t, `"$1" image push --data "$2" blaxel/node "$3/base:node"; "$1" image push --data "$2" blaxel/py-app "$3/base:python"; rm -r "$2/images"
-		kubectl label node node1 region=local; kubectl label node node2 region=lab`, bin, data, testRegistry)
+	k.sh(t, `"$1" image push --data "$2" blaxel/node "$3/base:node"; "$1" image push --data "$2" blaxel/py-app "$3/base:python"; rm -r "$2/images"`,
+		bin, data, testRegistry)
+}
+
+// prepare does what an administrator has done before installing the chart.
+func (k *kube) prepare(t *testing.T) {
+	k.sh(t, `kubectl label node node1 region=local; kubectl label node node2 region=lab`)
 	k.apply(t, `{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: second}, handler: second}`)
 	k.apply(t, `{apiVersion: node.k8s.io/v1, kind: RuntimeClass, metadata: {name: sandboxed}, handler: runsc}`)
 	for i := range 7 {
@@ -119,9 +136,9 @@ func (k *kube) client(t *testing.T, bin string) *cluster.Cluster {
 		secret cluster >cluster.key; secret api >controlplane/key
 		echo '{"api": "127.0.0.1:7400", "gateway": "127.0.0.1:7401", "regions": "local,lab"}' >controlplane/plane.json`, c.Data)
 	must(t, os.WriteFile(wrapper, fmt.Appendf(nil, `#!/bin/sh
-export AGENTDRIVE_DATA=%s AGENTDRIVE_KEY=%[1]s/cluster.key AGENTDRIVE_SERVERS=$(echo %s | tr ' ' ,)
-exec unshare --mount sh -c 'mount --bind %s/node1/resolv.conf /etc/resolv.conf && exec %s "$@"' sh "$@"
-`, c.Data, k.sh(t, `echo ad-metaserver-{1,2,3}.ad-metaserver.storage.svc.cluster.local:7001`), k.dir, bin), 0o755))
+export AGENTDRIVE_DATA=%s AGENTDRIVE_KEY=%[1]s/cluster.key AGENTDRIVE_SERVERS=$(echo %[2]s | tr ' ' ,)
+exec %[3]s "$@"
+`, c.Data, k.sh(t, `echo ad-metaserver-{1,2,3}.ad-metaserver.storage.svc.cluster.local:7001`), bin), 0o755))
 	return c
 }
 

@@ -62,34 +62,49 @@ func (o *outside) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func TestModels(t *testing.T) {
-	s, o := newBuildSite(t, `"concurrency": 1`), &outside{}
-	l, err := net.Listen("tcp", siteIP+":0")
-	s.must(err)
+// outsideAddress is private, so builds.json must allow it.
+const outsideAddress = siteIP + ":8080"
+
+func serveOutside(t *testing.T) *outside {
+	l, err := net.Listen("tcp", outsideAddress)
+	must(t, err)
+	o := &outside{url: "http://" + outsideAddress}
 	server := &httptest.Server{Listener: l, Config: &http.Server{Handler: o}}
-	o.url = "http://" + l.Addr().String()
 	server.Start()
 	t.Cleanup(server.Close)
-	s.write(s.Data, map[string]string{"builds.json": fmt.Sprintf(`{"allow": [%q], "npm_registry": "%s/npm"}`, l.Addr(), o.url)})
+	return o
+}
+
+func (o *outside) connect(t *testing.T, c *cluster.Cluster) {
+	for _, name := range []string{"openai", "anthropic"} {
+		const create = `echo "$1" | "$0" connection create "$2" --integration "$2" --config endpoint="$3" --secret apiKey=- --data "$4"`
+		must(t, exec.Command("sh", "-c", create, c.Bin(), fakemodel.Key, name, o.url, c.Data).Run())
+	}
+	do(t, c, "model", "create", "chat", "--connection", "openai", "--model", "small")
+	do(t, c, "connection", "create", "collector", "--integration", "otlp", "--config", "endpoint="+o.url+"/otlp")
+}
+
+func TestModels(t *testing.T) {
+	s := newBuildSite(t, `"concurrency": 1`)
+	o := serveOutside(t)
+	s.write(s.Data, map[string]string{"builds.json": fmt.Sprintf(`{"allow": [%q], "npm_registry": "%s/npm"}`, outsideAddress, o.url)})
 	images(t, s.Bin(), s.Data)
 	s.Up()
 	s.WaitFor("healthy")
-	for _, name := range []string{"openai", "anthropic"} {
-		const create = `echo "$1" | "$0" connection create "$2" --integration "$2" --config endpoint="$3" --secret apiKey=- --data "$4"`
-		s.must(exec.Command("sh", "-c", create, s.Bin(), fakemodel.Key, name, o.url, s.Data).Run())
-	}
-	s.Do("model", "create", "chat", "--connection", "openai", "--model", "small")
-	s.Do("connection", "create", "collector", "--integration", "otlp", "--config", "endpoint="+o.url+"/otlp")
-
+	o.connect(t, s.Cluster)
 	t.Run("writer", func(t *testing.T) { writerExample(t, s.Cluster, o) })
-	t.Run("code-mode", func(t *testing.T) { codeMode(t, s.Cluster, o) })
 	t.Run("catalog", func(t *testing.T) { catalogFunction(t, s.Cluster) })
+	modelCases(t, s.Cluster, o)
+}
+
+func modelCases(t *testing.T, c *cluster.Cluster, o *outside) {
+	t.Run("code-mode", func(t *testing.T) { codeMode(t, c, o) })
 	t.Run("python", func(t *testing.T) {
 		program := pythonWith(t, "testdata/models")
-		s.must(exec.Command("cp", "testdata/python/cases.py", filepath.Dir(program[len(program)-1])).Run())
-		cases(t, s.Cluster, program)
+		must(t, exec.Command("cp", "testdata/python/cases.py", filepath.Dir(program[len(program)-1])).Run())
+		cases(t, c, program)
 	})
-	t.Run("javascript", func(t *testing.T) { cases(t, s.Cluster, withScript(javascript(t), "models.mjs")) })
+	t.Run("javascript", func(t *testing.T) { cases(t, c, withScript(javascript(t), "models.mjs")) })
 }
 
 func prints(t *testing.T, c *cluster.Cluster, want string, args ...string) {

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+	"time"
 
 	"agentdrive/bench/cluster"
 )
@@ -39,11 +40,13 @@ func (b bl) deploy(c *cluster.Cluster, kind, name, spec, manifest, program strin
 	}
 	reply := send("POST", b.env["BL_API_URL"]+"/"+kind+"s?upload=true", strings.NewReader(`{"metadata": {"name": "`+name+`"}, "spec": `+spec+`}`))
 	send("PUT", reply.Get("X-Blaxel-Upload-Url"), &source)
-	c.Eventually("the deployment of "+name, func() bool {
-		shown = do(b.t, c, kind, "get", name)
-		return strings.Contains(shown, "DEPLOYED") || strings.Contains(shown, "FAILED")
-	})
-	return shown
+	for start := time.Now(); time.Since(start) < casesLimit; time.Sleep(250 * time.Millisecond) {
+		if shown = do(b.t, c, kind, "get", name); strings.Contains(shown, "DEPLOYED") || strings.Contains(shown, "FAILED") {
+			return shown
+		}
+	}
+	b.t.Fatalf("the deployment does not end: %s", shown)
+	return ""
 }
 
 // sampleSettings deploys the settings of bl's sample blaxel.toml as bl sends them. The

@@ -2,6 +2,8 @@
 
 const defaultLimit = 60_000; // ms; bounds a failure, nothing is decided by it
 
+const exceptions = JSON.parse(process.env.EXCEPTIONS ?? "{}"); // why the platform cannot run a case, by its name
+
 export function assert(ok, why) {
   if (!ok) throw new Error(why);
 }
@@ -42,6 +44,10 @@ export async function until(what, attempt) {
 // nothing to go on with.
 export async function run(cases, limit = defaultLimit) {
   for (const [name, body] of cases) {
+    if (exceptions[name]) {
+      process.stdout.write(JSON.stringify({ case: name, skipped: exceptions[name] }) + "\n");
+      continue;
+    }
     const begin = Date.now();
     let timer;
     const late = new Promise((_, fail) => {

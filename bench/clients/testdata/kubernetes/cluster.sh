@@ -31,29 +31,10 @@ kube-controller-manager --kubeconfig kubeconfig --leader-elect=false --secure-po
   --service-account-private-key-file accounts.key --flex-volume-plugin-dir "$PWD/flex" >controller-manager.log 2>&1 &
 kube-scheduler --kubeconfig kubeconfig --leader-elect=false --secure-port 0 >scheduler.log 2>&1 &
 
-# A node's cgroups lie below those of the test, and are the root of its cgroup namespace.
-enter_cgroups() {
-  local controller path dir
-  while IFS=: read -r _ controller path; do
-    controller=${controller:-unified}
-    dir=/sys/fs/cgroup/${controller#name=}${path%/}/$CGROUP-$1
-    mkdir "$dir"
-    echo "$dir" >>cgroups
-    if [ "$controller" = cpuset ]; then
-      cat "$dir/../cpuset.cpus" >"$dir/cpuset.cpus"
-      cat "$dir/../cpuset.mems" >"$dir/cpuset.mems"
-    fi
-    echo $BASHPID >"$dir/cgroup.procs"
-  done <<<"$(cat /proc/self/cgroup)"
-}
-
-for n in 1 2; do
-  mkdir -p node$n
-  (
-    enter_cgroups $n
-    exec 3</proc/self/ns/net
-    cd node$n
-    exec unshare --cgroup --mount --net --uts --ipc --pid --fork --mount-proc bash "$here/node.sh" $n
-  ) >node$n.log 2>&1 &
-done
+bash "$here/start-node.sh" 1 >node1.log 2>&1 &
+if [ -n "$GUEST_KERNEL" ]; then
+  bash "$here/guest.sh" 2 >node2.log 2>&1 &
+else
+  bash "$here/start-node.sh" 2 >node2.log 2>&1 &
+fi
 wait

@@ -13,15 +13,20 @@ ip link set eth0 up
 ip route add default via 10.99.0.1
 echo 1 >/proc/sys/net/ipv4/ip_forward
 
+version=$(stat -fc %T /sys/fs/cgroup)
 mount -t sysfs sysfs /sys
-mount -t tmpfs tmpfs /sys/fs/cgroup
-while IFS=: read -r _ controller _; do
-  if [ -n "$controller" ]; then
-    mount --mkdir -t cgroup -o "${controller/#name=/none,name=}" cgroup "/sys/fs/cgroup/${controller#name=}"
-  else
-    mount --mkdir -t cgroup2 cgroup2 /sys/fs/cgroup/unified
-  fi
-done </proc/self/cgroup
+if [ "$version" = cgroup2fs ]; then
+  mount -t cgroup2 cgroup2 /sys/fs/cgroup
+else
+  mount -t tmpfs tmpfs /sys/fs/cgroup
+  while IFS=: read -r _ controller _; do
+    if [ -n "$controller" ]; then
+      mount --mkdir -t cgroup -o "${controller/#name=/none,name=}" cgroup "/sys/fs/cgroup/${controller#name=}"
+    else
+      mount --mkdir -t cgroup2 cgroup2 /sys/fs/cgroup/unified
+    fi
+  done </proc/self/cgroup
+fi
 mkdir -p lib/kubelet log cni
 mount --bind lib /var/lib
 mount --bind log /var/log
@@ -50,6 +55,8 @@ restrict_oom_score_adj = true
 disable_apparmor = true
 disable_hugetlb_controller = true
 cni = {bin_dir = "$CNI", conf_dir = "$PWD/cni"}
+[plugins."io.containerd.grpc.v1.cri".containerd]
+discard_unpacked_layers = true
 [plugins."io.containerd.grpc.v1.cri".containerd.runtimes]
 runc.runtime_type = "io.containerd.runc.v2"
 second.runtime_type = "io.containerd.runc.v2"

@@ -2,10 +2,12 @@
 
 import asyncio
 import json
+import os
 import time
 import traceback
 
 LIMIT = 60  # seconds; bounds a failure, nothing is decided by it
+EXCEPTIONS = json.loads(os.environ.get("EXCEPTIONS", "{}"))  # why the platform cannot run a case, by its name
 
 
 def equal(got, want, what):
@@ -35,6 +37,9 @@ async def until(what, attempt):
 async def run(cases, limit=LIMIT):
     """Without the first case there is nothing to go on with."""
     for name, body in cases:
+        if name in EXCEPTIONS:
+            print(json.dumps({"case": name, "skipped": EXCEPTIONS[name]}), flush=True)
+            continue
         begin, error = time.monotonic(), ""
         try:
             await asyncio.wait_for(body(), limit)
