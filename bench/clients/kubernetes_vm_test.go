@@ -28,9 +28,9 @@ func useMachines(t *testing.T, k *kube, bin, image string) {
 			upgrade("")
 		}
 	})
-	// The nodes would convert every shared image.
+	// The nodes would convert every shared image, and an emulated boot needs its share of the processors.
 	upgrade(` --set workloads.images.blaxel/base-image=null,workloads.images.blaxel/node=null,workloads.images.blaxel/py-app=null,workloads.pools=null` +
-		` --set workloads.vm.enabled=true,workloads.vm.emulated=true,workloads.vm.hibernateAfter=5s,workloads.vm.image=` + testRegistry + "/" + ref)
+		` --set workloads.requestPercent=25,workloads.vm.enabled=true,workloads.vm.emulated=true,workloads.vm.hibernateAfter=5s,workloads.vm.image=` + testRegistry + "/" + ref)
 }
 
 // The counter keeps its files open, and its number only in memory.

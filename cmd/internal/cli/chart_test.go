@@ -135,7 +135,7 @@ func TestChart(t *testing.T) {
 			"metaserver.replicas=1,chunkserver.replicas=1,spreadServers=false,grafanaDashboard=false,workloads.images=null",
 			"--copies=1", "agent csi launcher",
 		},
-		"virtual machines": {"workloads.vm.enabled=true,workloads.vm.hibernateAfter=off,pullSecret=pull", "--copies=3", "agent csi launcher"},
+		"virtual machines": {"workloads.vm.enabled=true,workloads.vm.hibernateAfter=off,pullSecret=pull,workloads.images.gone=null", "--copies=3", "agent csi launcher"},
 		"all options": {
 			"metaserver.replicas=5,metaserver.added=2,metaserver.storageClass=fast,pullSecret=pull,existingSecret=mine," +
 				"chunkserver.credentialsSecret=mine,workloads.podAnnotations.number=1,node.priorityClass=," +

@@ -32,10 +32,11 @@ import (
 // openMachines returns nil unless the cluster's workloads are virtual machines. What it starts ends with ctx.
 func openMachines(ctx context.Context, c NodeAgent, settings *builder.Settings, catalog *volumes.Catalog, mounts *mounter.Client) (*podhost.Machines, error) {
 	cluster, err := kube.LoadSettings(filepath.Join(c.Settings, "kubernetes.json"))
-	if errors.Is(err, fs.ErrNotExist) || err == nil && cluster.VM == nil {
+	if err != nil && !errors.Is(err, fs.ErrNotExist) { // containers do not need it
+		c.Log.Error("cannot read the settings of virtual machines", "err", err)
+	}
+	if err != nil || cluster.VM == nil {
 		return nil, nil
-	} else if err != nil {
-		return nil, err
 	}
 	dir, key := filepath.Join(string(c.Data), "machines"), c.Cluster.Key
 	inside, program, err := publishInside(plane.Dir(dir), settings) // containers must not see its sockets

@@ -53,7 +53,9 @@ func (r podRuntime) startMachine(ctx context.Context, p *pod, s node.Spec) (weak
 		request.Machine.Restore, request.Machine.Own = true, s.From.Own
 		err = s.From.Read(ctx, send)
 	}
-	if err != nil {
+	if errs.Is(err, errs.Timeout) {
+		return nil, errs.E("", errs.Timeout, "its virtual machine did not start in time on node "+p.node, err)
+	} else if err != nil {
 		return nil, blameNode(p, err)
 	}
 	err = json.Unmarshal(reply.Bytes(), &weaker)

@@ -25,6 +25,13 @@ env:
   - {name: NODE, valueFrom: {fieldRef: {fieldPath: spec.nodeName}}}
 {{- end }}
 
+{{/* workloads.images as JSON. `helm upgrade --reuse-values` keeps an entry that was removed with null. */}}
+{{- define "images" -}}
+{{- $images := dict }}
+{{- range $name, $source := .Values.workloads.images }}{{ if $source }}{{ $_ := set $images $name $source }}{{ end }}{{ end }}
+{{- toJson $images }}
+{{- end }}
+
 {{/* The entry "vm" of kubernetes.json, or nothing. `helm upgrade --reuse-values` supplies no defaults. */}}
 {{- define "vm" -}}
 {{- with .Values.workloads.vm }}{{ if .enabled }}

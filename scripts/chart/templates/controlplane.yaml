@@ -1,12 +1,12 @@
 {{- $name := print .Release.Name "-controlplane" }}
 {{- $self := list . "controlplane" }}
 {{- $host := print $name "." (include "domain" .) }}
-{{- $settings := pick .Values.workloads "images" "registry" "runtimeClass" "gvisor" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent"
+{{- $settings := pick .Values.workloads "registry" "runtimeClass" "gvisor" "regionLabel" "nodeSelector" "tolerations" "userNamespaces" "requestPercent"
   "blockNode" "openNodePorts" "nameServers" "pools" }}
 {{- $settings = merge $settings (dict "namespace" (include "workloads" .) "api" (print $host ":7400") "gateway" (print $host ":7401")
   "agentPort" .Values.node.port "agentData" .Values.node.data "kubeletDir" .Values.node.kubelet "pullSecret" .Values.pullSecret "podAnnotations" dict) }}
 {{- range $key, $value := .Values.workloads.podAnnotations }}{{ $_ := set $settings.podAnnotations $key (toString $value) }}{{ end }}
-{{- if .Values.workloads.images }}{{ $_ := set $settings "imageDaemonSet" "images" }}{{ end }}
+{{- with include "images" . | fromJson }}{{ $_ := set $settings "images" . }}{{ $_ := set $settings "imageDaemonSet" "images" }}{{ end }}
 {{- with include "vm" . }}{{ $_ := set $settings "vm" (fromJson .) }}{{ end }}
 {{- /* The sandboxes of an installation from before standby may rely on running. */}}
 {{- $standby := "15s" }}

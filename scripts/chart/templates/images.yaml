@@ -1,4 +1,4 @@
-{{- with .Values.workloads.images }}
+{{- with include "images" . | fromJson }}
 # Keeps the shared images on the nodes: a first pull can outlast the start of a sandbox.
 # The control plane adds a container for each digest that it has pinned.
 apiVersion: apps/v1
