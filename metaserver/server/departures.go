@@ -1,7 +1,9 @@
 package server
 
 import (
+	"cmp"
 	"context"
+	"slices"
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -20,20 +22,26 @@ func (s *moveService) arrivals(ctx context.Context, q *arrivalsCall) (*state.Not
 	return &state.NoteDepartures{To: q.Group, Arrivals: list}, err
 }
 
-// checkListed returns errs.Moved for a drive that group 0 lists elsewhere, while a group that has gone
-// back may still have an outdated copy. What a session wrote to that copy would be discarded.
+// checkListed returns errs.Moved for a drive that this group has and group 0 lists elsewhere. The group has then gone
+// back, whether or not it knows, and what a session wrote to its copy would be discarded. But the list
+// may still name a group from which the drive has come.
 func checkListed(h, root *host, drive meta.DriveID) error {
-	rollback, err := read(h.view, state.Rollback)
-	if err != nil || h.env.HasLearned(rollback) {
-		return err
-	}
-	drives, err := read(root.view, state.Drives)
-	for _, d := range drives {
-		if d.ID == drive && d.Group != h.id {
-			return meta.MovedError(d.Group)
+	return h.view(func(v kv.View) error {
+		own, err := state.LoadDrive(v, drive)
+		if err != nil { // the core says why
+			return nil
 		}
-	}
-	return err
+		listed, err := readBy(root.view, state.FindDrive, own.Name)
+		if err != nil || listed.ID != drive || listed.Group == h.id {
+			return nil
+		}
+		residence, residenceErr := state.ResidenceOf(v, drive)
+		rollback, err := state.Rollback(v)
+		if err = cmp.Or(residenceErr, err); err != nil || slices.Contains(residence.Earlier, listed.Group) && h.env.HasLearned(rollback) {
+			return err
+		}
+		return meta.MovedError(listed.Group)
+	})
 }
 
 // learnDepartures lets a group that has gone back give up the drives that other groups have got from it

@@ -249,7 +249,6 @@ func TestOutdatedCopyOfAMovedDriveIsNotServed(t *testing.T) {
 	must(w.srv.moves.listMoved(w.ctx, &state.ListMoved{From: 1, To: 2, Drives: move.Drives()}))
 	w.settle() // the source has lost its decision, so both have the drive
 	w.resume(1)
-	must(h.submit(w.ctx, &state.SetRollback{Witnessed: chunk.Position{Index: 1 << 30}}))
 	wantRedirect := func(when string) {
 		t.Helper()
 		s := must(w.g.client.OpenStream(metadata.AppendToOutgoingContext(w.ctx, meta.HeaderDrive, "1"), testCluster, 1, ""))
@@ -258,12 +257,14 @@ func TestOutdatedCopyOfAMovedDriveIsNotServed(t *testing.T) {
 		w.g.send(&meta.Open{Nonce: [16]byte{99}, Capability: meta.Capability{Drive: w.d.ID, Path: "/", Token: w.signed(testKey, w.claims(w.d, nil))}})
 		answer := must(s.Recv())[0]
 		if evicted, ok := answer.(*meta.Evicted); !ok || meta.MovedTo(evicted.Err) != 2 {
-			t.Errorf("%s it has learned of the move, the old group answers %+v", when, answer)
+			t.Errorf("%s, the old group answers %+v", when, answer)
 		}
 	}
-	wantRedirect("before")
+	wantRedirect("before it knows that it went back")
+	must(h.submit(w.ctx, &state.SetRollback{Witnessed: chunk.Position{Index: 1 << 30}}))
+	wantRedirect("before it has learned of the move")
 	w.settle()
-	wantRedirect("after")
+	wantRedirect("after that")
 	if _, err := readBy(h.view, state.LoadDrive, w.d.ID); meta.MovedTo(err) != 2 {
 		t.Errorf("the old group keeps its copy: %v", err)
 	}
