@@ -35,10 +35,10 @@ func openMachines(ctx context.Context, c NodeAgent, settings *builder.Settings, 
 	if err != nil && !errors.Is(err, fs.ErrNotExist) { // containers do not need it
 		c.Log.Error("cannot read the settings of virtual machines", "err", err)
 	}
-	if err != nil || cluster.VM == nil {
-		return nil, nil
-	}
 	dir, key := filepath.Join(string(c.Data), "machines"), c.Cluster.Key
+	if err != nil || cluster.VM == nil {
+		return nil, podhost.CheckNoMachines(dir)
+	}
 	inside, program, err := publishInside(plane.Dir(dir), settings) // containers must not see its sockets
 	if err != nil {
 		return nil, err
@@ -68,7 +68,7 @@ func openMachines(ctx context.Context, c NodeAgent, settings *builder.Settings, 
 		},
 		Mounter: mounts, Authority: authority, Registries: registries(settings),
 		SharedImages: func(ctx context.Context) ([]string, error) { return kube.SharedImages(ctx, kernel.NewCluster(mc)) },
-	}), nil
+	})
 }
 
 // relayGuests passes requests at a socket on to the control plane's Service, with the guest that sent each.

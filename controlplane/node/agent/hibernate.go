@@ -104,6 +104,7 @@ func (a *Agent) Shelve(ctx context.Context, id string) error {
 	frozen, _ := a.standby.freezer.Frozen(id) // false if it is gone
 	g.frozen.Store(frozen)
 	g.shelved = saved
+	g.allowing.Store(false)
 	g.mu.Unlock()
 	switch {
 	case err != nil:

@@ -34,6 +34,7 @@ type gate struct {
 	frozen   atomic.Bool // read without mu, which is held while memory is saved
 	frozenAt time.Time
 	shelved  bool
+	allowing atomic.Bool // an AllowStandby awaits mu, and nothing has overruled it
 	timer    *time.Timer // nil unless standby is allowed
 }
 
@@ -103,6 +104,7 @@ func (a *Agent) disallowStandby(id string) error {
 	}
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	g.allowing.Store(false)
 	if a.hibernation(id) == nil {
 		if err := a.standby.thawLocked(id, g); err != nil && !a.isVM(id) {
 			return err
@@ -121,14 +123,25 @@ func (s *standby) forget(id string) {
 	delete(s.gates, id)
 }
 
-// AllowStandby implements node.Standby.
+// AllowStandby implements node.Standby. It does not wait while memory is saved or loaded.
 func (a *Agent) AllowStandby(id string) {
-	g := a.standby.gate(id)
-	if g == nil {
-		return
+	switch g := a.standby.gate(id); {
+	case g == nil:
+	case g.mu.TryLock():
+		defer g.mu.Unlock()
+		a.allowLocked(id, g)
+	case !g.allowing.Swap(true):
+		go func() {
+			g.mu.Lock()
+			defer g.mu.Unlock()
+			if g.allowing.Swap(false) {
+				a.allowLocked(id, g)
+			}
+		}()
 	}
-	g.mu.Lock()
-	defer g.mu.Unlock()
+}
+
+func (a *Agent) allowLocked(id string, g *gate) {
 	a.unshelve(id, g)
 	if g.timer == nil && a.standby.delay > 0 {
 		g.timer = time.AfterFunc(a.standby.delay, func() { a.freezeIfIdle(id, g) })

@@ -16,8 +16,12 @@ import (
 	"agentdrive/internal/retry"
 )
 
-// evictionLimit is how long an evicted pod waits for its virtual machine to be hibernated.
-const evictionLimit = 10 * time.Minute
+const (
+	// evictionLimit is how long an evicted pod waits for its virtual machine to be hibernated.
+	evictionLimit = 10 * time.Minute
+	// signalGrace is how long an evicted workload that cannot hibernate has after its SIGTERM.
+	signalGrace = 10 * time.Second
+)
 
 var _ node.Machines = podRuntime{}
 
@@ -126,7 +130,7 @@ func (r podRuntime) Revive(ctx context.Context, id string, _ []node.VolumeMount)
 	} else if h.HasRules {
 		return errs.E("", errs.Unavailable, "its network rules are not in force yet; try again", nil)
 	}
-	if err := r.removePod(ctx, id); err != nil {
+	if err := r.leavePod(ctx, id); err != nil {
 		return err
 	}
 	if _, err := r.place(ctx, s); err != nil {
@@ -161,6 +165,18 @@ func (r podRuntime) vacate(ctx context.Context, id string) error {
 	if h == nil {
 		return nil
 	}
+	return r.leavePod(ctx, id)
+}
+
+// leavePod reserves a hibernated sandbox's volumes first, because a node releases those of a pod that has gone.
+func (r podRuntime) leavePod(ctx context.Context, id string) error {
+	record, err := r.placements.Get(ctx, scope, id)
+	if err == nil {
+		err = remoteVolumes(r).reserve(ctx, id, record.Spec)
+	}
+	if err != nil && !errs.Is(err, errs.NotExist) {
+		return err
+	}
 	if err := r.removePod(ctx, id); err != nil {
 		return err
 	}
@@ -185,8 +201,10 @@ func (r podRuntime) evacuate(ctx context.Context, p *pod) error {
 	if cannot, err := r.Move(ctx, p.id, func() bool { return r.mustLeave(p) }); !cannot {
 		return err
 	}
-	for sig := syscall.SIGTERM; time.Until(p.graceEnds) > evictionLimit; sig = 0 {
-		if left, err := r.Agent.Signal(p.id, sig); err != nil || left == 0 || retry.Sleep(ctx, 100*time.Millisecond) != nil {
+	deadline := time.Now().Add(min(signalGrace, time.Until(p.graceEnds)/2)) // the rest is for the flush
+	for sig := syscall.SIGTERM; ; sig = 0 {
+		left, err := r.Agent.Signal(p.id, sig)
+		if err != nil || left == 0 || time.Now().After(deadline) || retry.Sleep(ctx, 100*time.Millisecond) != nil {
 			break
 		}
 	}

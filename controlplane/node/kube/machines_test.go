@@ -233,6 +233,15 @@ func TestEvictedMachineContinuesInAnotherPod(t *testing.T) {
 	c.wantContinued(b, c.nthPod(2))
 }
 
+func TestReconciliationDoesNotWaitForAMove(t *testing.T) {
+	c := newMachineCluster(t)
+	b, _ := c.elect()
+	c.startWithDrive(b, workload("box"))
+	c.delays.Store(podhost.OpHibernate, func() { b.AllowStandby("box") }) // it would wait for this call
+	c.evict("box")
+	c.wantContinued(b, c.nthPod(1))
+}
+
 func TestHibernatedSandboxHasNoPod(t *testing.T) {
 	c := newMachineCluster(t)
 	b, stop := c.elect()
@@ -321,8 +330,9 @@ func TestEvictedTaskIsFlushed(t *testing.T) {
 	c := newMachineCluster(t)
 	b, _ := c.elect()
 	s := workload("box")
-	s.Holder, s.Grace = "job:box", time.Minute
+	s.Holder = "job:box"
 	p := c.startWithDrive(b, s)
+	c.changePod("box", func(p *corev1.Pod) { p.Spec.TerminationGracePeriodSeconds = new(int64(120)) }) // as `kubectl drain --grace-period` does
 	c.evict("box")
 	c.awaitNoPod()
 	if calls := strings.Join(c.callsFor(p), " "); !strings.Contains(calls, "signal release end") {
@@ -341,6 +351,11 @@ func TestHibernationKeepsAllVolumes(t *testing.T) {
 	check(t, err)
 	_, err = b.Catalog.Delegate(t.Context(), disk, volumes.OpenOptions{Holder: s.Holder, Token: volumes.NewToken()})
 	check(t, err)
+	c.delays.Store(podhost.OpEnd, func() {
+		if v, err := b.Catalog.Get(t.Context(), disk); err != nil || v.Status.Reserved.Workload != "box" {
+			t.Errorf("the pod ends before its volume is reserved: %v", err)
+		}
+	})
 	c.idle(b)
 	_, err = b.Catalog.Delete(t.Context(), disk, false)
 	c.wantError(err, "hibernated")

@@ -75,7 +75,7 @@ func (r podRuntime) CheckSaved(s node.Saved) error {
 	case s.Memory && r.VM == nil:
 		return errs.E("", errs.Unsupported, "the saved state is that of a virtual machine", nil).WithHint("set workloads.vm.enabled")
 	case !s.Memory && r.VM != nil:
-		return errs.E("", errs.Unsupported, "the saved state is that of a container", nil).WithHint("unset workloads.vm.enabled")
+		return errs.E("", errs.Unsupported, "the saved state is that of a container", nil).WithHint("start it in a cluster without workloads.vm")
 	}
 	return nil
 }

@@ -45,3 +45,9 @@ func (l *launch) adopt(ctx context.Context, rec *record) error {
 	}
 	return l.r.tell(ctx, rec.ID, vminit.OpAdopt, l.bootRequest())
 }
+
+// AwaitsDrives reports whether a guest has started from saved memory, and has not run since.
+func (m *Mounter) AwaitsDrives(id string) bool {
+	rec, err := m.Runtime.read(id)
+	return err == nil && rec.VM != nil && rec.VM.Adopting
+}

@@ -126,6 +126,8 @@ func (m *Machines) answer(ctx context.Context, op string, r Request, t tenancy) 
 	case OpThaw:
 		if m.runtime.Hibernation(id) != nil {
 			return nil, errs.E("", errs.Busy, "it is being hibernated; try again", nil)
+		} else if t.CopiedIn != 0 && t.CopiedIn != r.Term && m.drives.AwaitsDrives(id) { // this leader will start that memory anew
+			return nil, nil
 		}
 		return nil, m.runtime.Thaw(id)
 	case OpPause:

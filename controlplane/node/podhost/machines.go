@@ -50,20 +50,40 @@ type tenancy struct {
 	oci.Pod
 	UID, Container string
 	HasRules       bool
+	CopiedIn       uint64 `json:",omitempty"` // the leader's term, if the machine started from a snapshot or an archive
 }
+
+func (t tenancy) podRuns() bool { return strings.Contains(read(t.PID, "cgroup"), t.Container) }
 
 // keptMemories leaves deleting to the leader, because saved memory outlives a node's record of it.
 type keptMemories struct{ node.StateStore }
 
 func (keptMemories) Delete(context.Context, string) error { return nil }
 
-// OpenMachines also succeeds on a node that cannot run any. Requests then get the reason.
-func OpenMachines(ctx context.Context, c MachineConfig) *Machines {
+// OpenMachines also succeeds on a node that cannot run any, unless it has some. Requests then get the reason.
+func OpenMachines(ctx context.Context, c MachineConfig) (*Machines, error) {
 	m := &Machines{MachineConfig: c}
 	if m.unfit = m.open(ctx); m.unfit != nil {
 		c.Runtime.Log.Error("this node cannot run virtual machines", "err", m.unfit)
+		return m, CheckNoMachines(c.Runtime.Dir)
 	}
-	return m
+	return m, nil
+}
+
+// CheckNoMachines fails if machines run from a directory. An agent that ignored them would let their pods end without a flush.
+func CheckNoMachines(dir string) error {
+	m := &Machines{MachineConfig: MachineConfig{Runtime: oci.Config{Dir: dir}}}
+	entries, err := os.ReadDir(m.tenancyFile(""))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, e := range entries {
+		if t, _ := m.tenancyOf(e.Name()); t.UID != "" && t.podRuns() {
+			return errs.E("", errs.Refused, "this node has virtual machines, which the agent cannot manage", nil).
+				WithHint("restore workloads.vm and the agent's image, and delete those workloads before you change either")
+		}
+	}
+	return err
 }
 
 func (m *Machines) open(ctx context.Context) (err error) {
@@ -133,6 +153,9 @@ func (m *Machines) admit(ctx context.Context, c container, hasRules bool) error 
 		}
 	}
 	t := tenancy{Pod: oci.Pod{PID: c.pid}, UID: c.Pod, Container: c.Container, HasRules: hasRules}
+	if c.Machine.Restore && !c.Machine.Own {
+		t.CopiedIn = c.Term
+	}
 	for line := range strings.Lines(read(c.pid, "cgroup")) {
 		if _, group, _ := strings.Cut(line, ":/"); strings.Contains(group, c.Container) && !strings.Contains(group, "..") {
 			t.Cgroup = path.Dir("/" + group)
@@ -175,7 +198,7 @@ func (m *Machines) sweep(ctx context.Context) {
 	}
 	entries, err := os.ReadDir(m.tenancyFile(""))
 	for _, e := range entries {
-		if t, _ := m.tenancyOf(e.Name()); t.UID != "" && !strings.Contains(read(t.PID, "cgroup"), t.Container) {
+		if t, _ := m.tenancyOf(e.Name()); t.UID != "" && !t.podRuns() {
 			err = errors.Join(err, m.erase(ctx, e.Name(), t.UID))
 		}
 	}

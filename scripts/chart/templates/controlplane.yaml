@@ -7,7 +7,11 @@
   "agentPort" .Values.node.port "agentData" .Values.node.data "kubeletDir" .Values.node.kubelet "pullSecret" .Values.pullSecret "podAnnotations" dict) }}
 {{- range $key, $value := .Values.workloads.podAnnotations }}{{ $_ := set $settings.podAnnotations $key (toString $value) }}{{ end }}
 {{- with include "images" . | fromJson }}{{ $_ := set $settings "images" . }}{{ $_ := set $settings "imageDaemonSet" "images" }}{{ end }}
-{{- with include "vm" . }}{{ $_ := set $settings "vm" (fromJson .) }}{{ end }}
+{{- with include "vm" . }}{{ $_ := set $settings "vm" (fromJson .) }}{{ else }}
+{{- range (lookup "v1" "Pod" (include "workloads" .) "").items }}{{ $labels := .metadata.labels | default dict }}
+{{- if and (get $labels "agentdrive/vm") (get $labels "agentdrive/name") }}
+{{- fail (print "the pod " .metadata.name " has a virtual machine; delete such workloads before you turn workloads.vm off") }}
+{{- end }}{{ end }}{{ end }}
 {{- /* The sandboxes of an installation from before standby may rely on running. */}}
 {{- $standby := "15s" }}
 {{- with lookup "v1" "ConfigMap" .Release.Namespace (print .Release.Name "-settings") }}{{ $standby = .data.standbyAfter | default "off" }}{{ end }}
