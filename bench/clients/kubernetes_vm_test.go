@@ -94,6 +94,10 @@ func machinePods(t *testing.T, k *kube, c *cluster.Cluster, bin, image string) {
 
 	do(t, c, "sandbox", "fork", "vm", "copy", "--drives")
 	continues("copy", "in a fork")
+	// A node that was given up terminates its pods like this when it returns.
+	name, uid, _ := strings.Cut(k.podOf(t, "copy", "{.metadata.name} {.metadata.uid}"), " ")
+	k.sh(t, `kubectl -n ad-workloads exec "$1" -- sh -c 'kill 1'`, name)
+	c.Eventually("end of the unclaimed machine", func() bool { return !strings.Contains(k.qemuCgroups(t), uid) })
 	do(t, c, "sandbox", "delete", "copy")
 	continues("vm", "after a fork")
 	do(t, c, "sandbox", "delete", "vm")

@@ -39,8 +39,10 @@ func runPodInit(ctx context.Context, a *App, _ *Input) error {
 		return err
 	}
 	if boot.VM {
-		signal.Ignore(syscall.SIGTERM) // the node's agent ends this process once the machine has left
-		oci.RelayToGuest(api)
+		signal.Notify(make(chan os.Signal, 1), syscall.SIGTERM) // a kubelet that restarts sends a second one
+		go oci.RelayToGuest(api)
+		boot.Linger(ctx)
+		return errors.New("no control plane has moved the virtual machine out of this pod")
 	}
 	if err := errors.Join(os.MkdirAll(dir, 0o755), os.Chdir(dir)); err != nil { // the node may have replaced the root
 		return err

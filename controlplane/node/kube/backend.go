@@ -156,6 +156,9 @@ func (b *Backend) Run(ctx context.Context) {
 			if p.vm {
 				unlessBusy(p.uid, func() { podRuntime{b}.tend(ctx, p) })
 			}
+			if p.vm && time.Now().Before(p.graceEnds) { // see podinit.Boot.Linger; a failure is repeated
+				unlessBusy("claim "+p.uid, func() { _ = b.callPod(ctx, p, podinit.OpClaim, podinit.Request{}, nil) })
+			}
 		}
 		b.forgetOthers(known)
 		for ip, pods := range byNode {

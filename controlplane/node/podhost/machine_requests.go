@@ -51,11 +51,11 @@ func (a *Agent) answerForMachine(ctx context.Context, op string, c container) (a
 			_ = syscall.Kill(c.pid, syscall.SIGKILL) // it may have ended
 		}
 		return nil, err
-	case op == OpRelease && (unfit != nil || c.pid == 0), op == OpThaw && c.pid == 0:
+	case op == OpRelease && unfit != nil:
 		return nil, nil
 	case unfit != nil:
 		return nil, unfit
-	case c.pid == 0:
+	case c.pid == 0 && (op == OpImage || op == OpEgress || op == OpStart):
 		return nil, errs.E("", errs.Unsupported, "the node cannot see the first process of the virtual machine's pod", nil).
 			WithHint("it has ended, or its RuntimeClass does not use the node's kernel")
 	case op == OpImage:

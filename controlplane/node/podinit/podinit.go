@@ -52,7 +52,8 @@ const (
 	// Abandoned is the reason with which a pod ends that nobody has booted.
 	Abandoned = "no control plane started this pod"
 
-	bootLimit = 10 * time.Minute
+	bootLimit   = 10 * time.Minute
+	lingerLimit = 30 * time.Second // covers a change of leader
 )
 
 // Request is the argument of all operations.
@@ -72,6 +73,21 @@ type Boot struct {
 	Grace time.Duration `json:",omitempty"`
 	// VM means that the node's agent runs the workload in a virtual machine, so the rest is unused.
 	VM bool `json:",omitempty"`
+
+	claimed chan struct{}
+}
+
+// Linger returns once ctx has ended, and no leader has claimed the pod for a while. A leader goes on
+// claiming an evicted pod until its virtual machine has left. Nobody claims that of a node which was given up.
+func (b *Boot) Linger(ctx context.Context) {
+	<-ctx.Done()
+	for {
+		select {
+		case <-b.claimed:
+		case <-time.After(lingerLimit):
+			return
+		}
+	}
 }
 
 func secret(cluster *trust.Key, id string) []byte {
@@ -111,7 +127,8 @@ func Listen(credential, address string) (net.Listener, error) {
 }
 
 type server struct {
-	boot chan *Boot
+	boot    chan *Boot
+	claimed chan struct{}
 
 	mu     sync.Mutex
 	term   uint64
@@ -121,7 +138,7 @@ type server struct {
 // Await serves the control port on l for the life of the process, and returns the
 // first Boot.
 func Await(ctx context.Context, l net.Listener) (*Boot, error) {
-	s := &server{boot: make(chan *Boot, 1)}
+	s := &server{boot: make(chan *Boot, 1), claimed: make(chan struct{}, 1)}
 	ctl.Serve(l, s.answer)
 	var abandoned <-chan time.Time
 	if os.Getenv(WarmVariable) == "" {
@@ -129,6 +146,7 @@ func Await(ctx context.Context, l net.Listener) (*Boot, error) {
 	}
 	select {
 	case b := <-s.boot:
+		b.claimed = s.claimed
 		return b, nil
 	case <-ctx.Done():
 		return nil, ctx.Err()
@@ -149,6 +167,10 @@ func (s *server) answer(_ context.Context, op string, args json.RawMessage) (any
 	}
 	switch s.term = r.Term; {
 	case op == OpClaim:
+		select {
+		case s.claimed <- struct{}{}:
+		default:
+		}
 		return s.booted, nil
 	case op == OpBoot && r.Boot != nil:
 		if !s.booted {
