@@ -42,6 +42,7 @@ func singleHostCases(t *testing.T, k *kube, bin string) {
 		o := serveOutside(t)
 		o.connect(t, c)
 		modelCases(t, c, o)
+		do(t, c, "connection", "delete", "collector") // its server ends with this case
 	})
 }
 
