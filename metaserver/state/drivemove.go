@@ -124,7 +124,10 @@ func (x *BeginMove) Wire(c *wire.Coder) {
 func (x *BeginMove) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	members, err := familyOfDrive(tx, x.Drive)
 	if err == nil && x.Base != 0 {
-		err = cmp.Or(checkMovable(tx, members), checkCurrent(tx, m.Group))
+		err = checkMovable(tx, members)
+	}
+	if err == nil && x.Base != 0 { // an outdated copy can be given up at any time
+		err = checkCurrent(tx, m.Group)
 	}
 	if err != nil {
 		return nil, err

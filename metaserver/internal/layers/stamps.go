@@ -171,7 +171,8 @@ func Replace(tx kv.Tx, key, val []byte) error {
 func (c *collector) passOnPage(older level, page pair) (examined int, _ error) {
 	names, err := namesIn(page.key, page.val)
 	for i := 0; i < len(names) && err == nil; i++ {
-		if name := names[i].name; names[i].hasUndo {
+		name := names[i].name
+		if names[i].hasUndo {
 			err = c.passOnUndo(older, name, pointOf(page.key).Pin)
 		} else if older.pin != 0 {
 			err = c.passOnNew(older, name)
