@@ -16,7 +16,7 @@ export GOFLAGS ?= $(file < scripts/goflags)
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
-KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity iptables openssl pgrep minio
+KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity csi-snapshotter iptables openssl pgrep minio
 
 .PHONY: all build console package image up down check test test-race test-quick test-long test-vm test-kubernetes test-kubernetes-v2 chaos fuzz bench generate clean help
 
