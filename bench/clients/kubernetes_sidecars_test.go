@@ -144,8 +144,12 @@ func (s sidecars) provision() {
 func (s sidecars) create(claim corev1.PersistentVolumeClaim, class storagev1.StorageClass) {
 	var pv corev1.PersistentVolume
 	pv.Name, pv.Annotations = "pvc-"+string(claim.UID), map[string]string{provisionedBy: class.Provisioner}
+	var source *csi.VolumeContentSource
+	if claim.Spec.DataSource != nil {
+		source = s.snapshot(claim.Namespace, claim.Spec.DataSource.Name)
+	}
 	created, err := s.driver.CreateVolume(s.ctx, &csi.CreateVolumeRequest{
-		Name: pv.Name, Parameters: class.Parameters,
+		Name: pv.Name, Parameters: class.Parameters, VolumeContentSource: source,
 		CapacityRange:      &csi.CapacityRange{RequiredBytes: claim.Spec.Resources.Requests.Storage().Value()},
 		VolumeCapabilities: []*csi.VolumeCapability{capability(claim.Spec.AccessModes, claim.Spec.VolumeMode)},
 	})
@@ -164,6 +168,19 @@ func (s sidecars) create(claim corev1.PersistentVolumeClaim, class storagev1.Sto
 	}
 	body, _ := json.Marshal(pv) // API objects always encode
 	s.call(http.MethodPost, volumesPath, string(body), nil)
+}
+
+// snapshot returns an empty id, which the driver refuses, until the VolumeSnapshot has been taken.
+func (s sidecars) snapshot(namespace, name string) *csi.VolumeContentSource {
+	const api = "/apis/snapshot.storage.k8s.io/v1/"
+	var found struct {
+		Status struct{ BoundVolumeSnapshotContentName, SnapshotHandle string }
+	}
+	s.call(http.MethodGet, api+"namespaces/"+namespace+"/volumesnapshots/"+name, "", &found)
+	s.call(http.MethodGet, api+"volumesnapshotcontents/"+found.Status.BoundVolumeSnapshotContentName, "", &found)
+	return &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Snapshot{
+		Snapshot: &csi.VolumeContentSource_SnapshotSource{SnapshotId: found.Status.SnapshotHandle},
+	}}
 }
 
 func (s sidecars) resize() {

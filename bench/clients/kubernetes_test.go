@@ -33,6 +33,7 @@ func TestKubernetes(t *testing.T) {
 		defer k.hold(t)
 		k.pushBaseImages(t, bin)
 		k.startS3(t)
+		k.startSnapshots(t)
 	}
 	image := k.install(t, bin, "")
 	c := k.client(t, bin)
@@ -44,6 +45,8 @@ func TestKubernetes(t *testing.T) {
 	t.Run("csi-drive", func(t *testing.T) { csiDrive(t, k) })
 	t.Run("csi-volume", func(t *testing.T) { csiVolume(t, k) })
 	t.Run("csi-block", func(t *testing.T) { csiBlock(t, k) })
+	t.Run("csi-drive-snapshot", func(t *testing.T) { csiSnapshot(t, k, "agentdrive-drive") })
+	t.Run("csi-volume-snapshot", func(t *testing.T) { csiSnapshot(t, k, "agentdrive-volume") })
 	t.Run("pods", func(t *testing.T) { sandboxPods(t, k, c) })
 	t.Run("own-node", func(t *testing.T) { ownNode(t, c) })
 	t.Run("drain", func(t *testing.T) { drain(t, k, c) })
