@@ -180,10 +180,13 @@ var costWorkloads = []struct {
 	{"step of 64 authors", 64, 64, (*costWorld).fleet},
 }
 
-// A history adds a part of a key to the three of a new file, and needs no scan to find a path.
+// A history adds a part of a key to the three of a new file, and needs no scan to find a path. Its
+// bytes count too, because the store flushes and compacts every version of a page.
 func TestHistoryCost(t *testing.T) {
 	const count = 128
-	limits := map[string]struct{ keys, scans float64 }{"file": {0.4, 0.01}, "step": {35, 0.1}, "step of 64 authors": {47, 0.1}}
+	limits := map[string]struct{ keys, bytes, scans float64 }{
+		"file": {0.4, 160, 0.01}, "step": {35, 4500, 0.1}, "step of 64 authors": {48, 8000, 0.1},
+	}
 	for _, workload := range costWorkloads {
 		measure := func(history, cached bool) (cost, uint64) {
 			w := newCostWorld(t, history, workload.agents, workload.authors)
@@ -200,9 +203,9 @@ func TestHistoryCost(t *testing.T) {
 		}
 		without, _ := measure(false, true)
 		with, digest := measure(true, true)
-		keys, scans := float64(with.keys-without.keys)/count, float64(with.scans-without.scans)/count
-		if limit := limits[workload.name]; keys > limit.keys || scans > limit.scans {
-			t.Errorf("a history adds %.2f keys and %.2f scans to a %s, want at most %+v", keys, scans, workload.name, limit)
+		keys, bytes, scans := float64(with.keys-without.keys)/count, float64(with.bytes-without.bytes)/count, float64(with.scans-without.scans)/count
+		if limit := limits[workload.name]; keys > limit.keys || bytes > limit.bytes || scans > limit.scans {
+			t.Errorf("a history adds %.2f keys, %.0f bytes and %.2f scans to a %s, want at most %+v", keys, bytes, scans, workload.name, limit)
 		}
 		if _, uncached := measure(true, false); uncached != digest {
 			t.Errorf("the state after a %s depends on the cache", workload.name)

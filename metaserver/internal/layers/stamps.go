@@ -1,7 +1,6 @@
 package layers
 
 import (
-	"bytes"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -76,7 +75,8 @@ func (s version) at(pin Pin) version {
 const (
 	pageName   = 0
 	pageHeader = 4
-	pageBytes  = 512
+	pageBytes  = 512 // of names that Write keeps
+	openBytes  = 128 // a larger page is full, because each entry writes the open one again
 )
 
 func pageKey(id meta.LayerID, pin Pin) []byte {
@@ -114,13 +114,13 @@ func (v *View) Flush(tx kv.Tx) error {
 	}
 	if len(page) < pageHeader {
 		page = make([]byte, pageHeader)
-	} else if len(page)+len(v.unlisted) > pageBytes {
-		full := bytes.Clone(page)
-		tx.Set(slices.Concat(open, full[:pageHeader]), full)
-		page = binary.BigEndian.AppendUint32(nil, binary.BigEndian.Uint32(full)+1)
 	}
-	tx.Set(open, slices.Concat(page, v.unlisted))
-	v.unlisted = v.unlisted[:0]
+	page, v.unlisted = slices.Concat(page, v.unlisted), v.unlisted[:0]
+	if len(page) > openBytes {
+		tx.Insert(slices.Concat(open, page[:pageHeader]), page)
+		page = binary.BigEndian.AppendUint32(nil, binary.BigEndian.Uint32(page)+1)
+	}
+	tx.Set(open, page)
 	return nil
 }
 

@@ -53,7 +53,7 @@ func (l *log) flush() {
 		if p.dirty {
 			l.savePage(l.tx, p)
 		}
-		if p.number+keptPages <= l.Next/pageRecords || len(p.stored) > maxKeptPageBytes {
+		if p.number+keptPages <= l.Next/pageRecords || p.pathBytes() > maxKeptPageBytes {
 			delete(l.pages, p.number)
 		}
 		delete(l.pages, p.number-keptPages)

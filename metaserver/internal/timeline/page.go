@@ -24,20 +24,53 @@ type record struct {
 	position uint64 // in the log, from 1
 }
 
-// Wire codes the fields in order.
-func (r *record) Wire(c *wire.Coder) {
-	c.I64(&r.Time)
-	c.I64(&r.First)
-	for _, s := range []*string{&r.Author, &r.Via, (*string)(&r.Op), (*string)(&r.Path), (*string)(&r.OldPath)} {
-		c.String(s)
-	}
-	wire.Uint(c, &r.Ino)
-	c.U64(&r.Interval)
+// wireAfter codes what differs from the record before, because each operation writes its page again.
+func (r *record) wireAfter(c *wire.Coder, before *record) {
+	wireDifference(c, &r.Time, before.Time)
+	wireDifference(c, &r.First, r.Time)
+	wireSuffix(c, &r.Author, before.Author)
+	wireSuffix(c, &r.Via, before.Via)
+	wireSuffix(c, &r.Op, before.Op)
+	wireSuffix(c, &r.Path, before.Path)
+	wireSuffix(c, &r.OldPath, r.Path)
+	wireDifference(c, &r.Ino, before.Ino)
+	wireDifference(c, &r.Interval, before.Interval)
+	wireDifference(c, &r.position, before.position)
 	c.U64(&r.Continues)
 	for _, b := range []*bool{&r.Dir, &r.Departure, &r.Superseded, &r.Truncated} {
 		c.Bool(b)
 	}
-	c.U64(&r.position)
+}
+
+func wireDifference[T ~int64 | ~uint64](c *wire.Coder, p *T, base T) {
+	difference := int64(*p - base)
+	c.I64(&difference)
+	if c.Decoding() {
+		*p = base + T(difference)
+	}
+}
+
+// wireSuffix codes how many bytes a text shares with the start of base, and the rest.
+func wireSuffix[T ~string](c *wire.Coder, p *T, base T) {
+	shared := sharedBytes(*p, base)
+	rest := string((*p)[shared:])
+	c.U64(&shared)
+	c.String(&rest)
+	if !c.Decoding() {
+		return
+	}
+	*p = base[:min(shared, uint64(len(base)))] + T(rest)
+	if sharedBytes(*p, base) != shared {
+		c.Fail("a text does not share %d bytes with the one before", shared)
+	}
+}
+
+func sharedBytes[T ~string](a, b T) uint64 {
+	n := 0
+	for n < len(a) && n < len(b) && a[n] == b[n] {
+		n++
+	}
+	return uint64(n)
 }
 
 // path is where the record is filed. That of the root is "".
@@ -59,7 +92,18 @@ type page struct {
 
 // Wire codes the records.
 func (p *page) Wire(c *wire.Coder) {
-	wire.List(c, &p.records, func(c *wire.Coder, r *record) { r.Wire(c) })
+	before := new(record)
+	wire.List(c, &p.records, func(c *wire.Coder, r *record) {
+		r.wireAfter(c, before)
+		before = r
+	})
+}
+
+func (p *page) pathBytes() (n int) {
+	for i := range p.records {
+		n += len(p.records[i].Path) + len(p.records[i].OldPath)
+	}
+	return n
 }
 
 // at returns the record at a position, or nil.
