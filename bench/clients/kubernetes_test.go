@@ -255,7 +255,7 @@ func csiBlock(t *testing.T, k *kube) {
 
 func (k *kube) podOf(t *testing.T, sandbox, fields string) string {
 	t.Helper()
-	return k.sh(t, `kubectl -n ad-workloads get pods -l "agentdrive/name=$1" -o jsonpath="{range .items[*]}$2{end}"`, sandbox, fields)
+	return k.sh(t, `kubectl -n ad-workloads get pods -l "agentdrive/kind=sandbox,agentdrive/name=$1" -o jsonpath="{range .items[*]}$2{end}"`, sandbox, fields)
 }
 
 func sandboxPods(t *testing.T, k *kube, c *cluster.Cluster) {
