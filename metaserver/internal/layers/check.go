@@ -93,7 +93,7 @@ func (c checker) pins(refs map[Point]uint64) error {
 func (c checker) undoRecords() error {
 	unindexed := 0
 	var last Point
-	indexErr := each(c.store, []byte{prefixIndex}, []byte{prefixIndex + 1}, func(key, val []byte) (err error) {
+	err := each(c.store, []byte{prefixIndex}, []byte{prefixIndex + 1}, func(key, val []byte) (err error) {
 		p := pointOf(key)
 		if p != last {
 			problem := fmt.Sprintf("layer %d has undo records of the unknown pin %d", p.Layer, p.Pin)
@@ -111,10 +111,13 @@ func (c checker) undoRecords() error {
 		}
 		return err
 	})
-	err := cmp.Or(indexErr, each(c.store, []byte{prefixUndo}, []byte{prefixUndo + 1}, func(_, _ []byte) error {
+	if err != nil {
+		return err
+	}
+	err = each(c.store, []byte{prefixUndo}, []byte{prefixUndo + 1}, func(_, _ []byte) error {
 		unindexed++
 		return nil
-	}))
+	})
 	if err == nil && unindexed > 0 {
 		c.report(fmt.Sprintf("%d undo records are not in the index", unindexed))
 	}
