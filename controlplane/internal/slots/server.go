@@ -110,7 +110,7 @@ func (s *Server) borrow(ctx context.Context, q takeCall) (*loan, error) {
 	if waker, ok := s.Locator.(node.Waker); ok {
 		if leave, err = waker.Wake(held.ID); err != nil {
 			held.Release()
-			return nil, errs.E("", errs.Unavailable, q.Target.Name+" cannot leave standby", err)
+			return nil, errs.E("", errs.Unavailable, q.Target.Name+" cannot leave standby: "+err.Error(), nil) // as the leader's gateway says
 		}
 	}
 	if held.Address = s.Locator.Locate(held.ID); held.Address == "" { // a hibernated sandbox had none

@@ -34,6 +34,8 @@ type gate struct {
 	frozen   atomic.Bool // read without mu, which is held while memory is saved
 	frozenAt time.Time
 	shelved  bool
+	failure  error // of the last wake, which ended at failedAt
+	failedAt time.Time
 	allowing atomic.Bool // an AllowStandby awaits mu, and nothing has overruled it
 	timer    *time.Timer // nil unless standby is allowed
 }
@@ -63,8 +65,12 @@ func (s *standby) wake(id string, use bool) (leave func(), err error) {
 	if g == nil {
 		return func() {}, nil
 	}
+	arrived := time.Now()
 	g.mu.Lock()
 	defer g.mu.Unlock()
+	if g.frozen.Load() && g.failedAt.After(arrived) { // each further attempt could take as long
+		return nil, g.failure
+	}
 	if err := s.thawLocked(id, g); err != nil {
 		return nil, err
 	}
@@ -86,6 +92,7 @@ func (s *standby) thawLocked(id string, g *gate) error {
 		return nil
 	}
 	if err := s.thaw(id); err != nil {
+		g.failure, g.failedAt = err, time.Now()
 		return err
 	}
 	g.frozen.Store(false)

@@ -381,3 +381,26 @@ func TestMachineRefusals(t *testing.T) {
 	c.config.VM.HibernateAfter = "soon"
 	c.wantError(c.config.check(), "hibernateAfter")
 }
+
+func TestWaitingRequestsShareAFailedWake(t *testing.T) {
+	c := newMachineCluster(t)
+	b, _ := c.elect()
+	c.startWithDrive(b, workload("box"))
+	c.idle(b)
+	c.change(func() { c.unfit = "one" })
+	const count = 8
+	var requests sync.WaitGroup
+	for range count {
+		requests.Go(func() {
+			if answer := request(b); !strings.Contains(answer, "avx2") {
+				t.Errorf("it answers %q", answer)
+			}
+		})
+	}
+	requests.Wait()
+	c.change(func() {
+		if attempts := len(c.pods) - 1; attempts >= count {
+			t.Errorf("%d requests made %d attempts, one after another", count, attempts)
+		}
+	})
+}

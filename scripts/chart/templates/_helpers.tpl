@@ -38,7 +38,7 @@ env:
 {{- if or $.Values.workloads.gvisor $.Values.workloads.userNamespaces }}{{ fail "workloads.vm does not work with gvisor or userNamespaces" }}{{ end }}
 {{- $after := ternary (toString .hibernateAfter | lower) "10m" (hasKey . "hibernateAfter") }}
 {{- if has $after (list "false" "0" "0s") }}{{ $after = "off" }}{{ end }}
-{{- if not (regexMatch "^(([1-9][0-9]*(ms|s|m|h|d))+|off)$" $after) }}{{ fail "workloads.vm.hibernateAfter must be a time such as 10m, or off" }}{{ end }}
+{{- if not (regexMatch "^(([1-9][0-9]{0,4}(ms|s|m|h|d))+|off)$" $after) }}{{ fail "workloads.vm.hibernateAfter must be a time such as 10m, or off" }}{{ end }}
 {{- dict "emulated" (eq (toString .emulated) "true") "hibernateAfter" $after | toJson }}
 {{- end }}{{ end }}
 {{- end }}
