@@ -261,8 +261,8 @@ func TestBuilds(t *testing.T) {
 	s.deploy(dockerfile("FROM "+s.forbidden+"/tiny"), "ask the operator")
 	s.deploy(dockerfile(cached+"COPY ../.."+s.packages+"/file /"), "Using cache", "Build failed")
 	s.deploy(nil, "nothing to build")
+	s.expect("cat /state; echo $REVISION $PIP_INDEX_URL", "kept\n1 "+s.mirror+"/pip") // slow builds leave it in standby
 	s.await(s.api, "/sandboxes?status=FAILED", `"state":"RUNNING"`)
-	s.expect("cat /state; echo $REVISION $PIP_INDEX_URL", "kept\n1 "+s.mirror+"/pip")
 	if s.reached.Load() != 0 {
 		t.Error("a build reached an address that is not allowed")
 	}
