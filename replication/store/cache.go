@@ -4,8 +4,6 @@ import (
 	"bytes"
 	"slices"
 	"sync"
-
-	"agentdrive/internal/kv"
 )
 
 // Bounds of a cache.
@@ -18,7 +16,7 @@ const (
 	minSkipped = 16
 )
 
-// cache holds keys and ranges of the latest commit that are read again and again. Every request reads
+// cache holds keys and ranges of Badger's latest commit that are read again and again. Every request reads
 // the same few records, and Badger searches all its tables for each. And a scan of a range that keeps
 // changing, such as a busy directory, passes all its deleted keys until they are compacted.
 // The zero value is empty.
@@ -99,30 +97,29 @@ func (c *cache) addRange(r cachedRange) {
 }
 
 // commit applies the writes of a commit. It must be called before a view of that can be opened.
-func (c *cache) commit(index uint64, writes *kv.Overlay) {
+func (c *cache) commit(index uint64, writes []write) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.index = index
-	writes.Each(func(key, val []byte, deleted bool) bool {
-		fits := len(key)+len(val) <= maxCachedValue
-		delete(c.older, string(key))
-		if _, cached := c.recent[string(key)]; cached && fits {
-			c.recent[string(key)] = cachedValue{val, !deleted, index}
+	for _, w := range writes {
+		fits := len(w.key)+len(w.val) <= maxCachedValue
+		delete(c.older, string(w.key))
+		if _, cached := c.recent[string(w.key)]; cached && fits {
+			c.recent[string(w.key)] = cachedValue{w.val, !w.deleted, index}
 		} else if cached {
-			delete(c.recent, string(key))
+			delete(c.recent, string(w.key))
 		}
 		for i := len(c.ranges) - 1; i >= 0; i-- {
 			r := &c.ranges[i]
-			if bytes.Compare(r.lo, key) > 0 || bytes.Compare(key, r.hi) >= 0 {
+			if bytes.Compare(r.lo, w.key) > 0 || bytes.Compare(w.key, r.hi) >= 0 {
 				continue
 			}
-			r.write(index, pair{key, val}, deleted)
+			r.write(index, pair{w.key, w.val}, w.deleted)
 			if !fits || len(r.pairs) > maxRangeKeys {
 				c.ranges = slices.Delete(c.ranges, i, i+1)
 			}
 		}
-		return true
-	})
+	}
 }
 
 func (r *cachedRange) write(index uint64, p pair, deleted bool) {

@@ -9,7 +9,7 @@ import (
 	"testing"
 )
 
-// Views of several ages read few keys that keep changing, so that most reads come from the cache.
+// Views of several ages read few keys that keep changing, so that most reads come from the buffer or the cache.
 func TestCacheAgainstModel(t *testing.T) {
 	type snapshot struct {
 		view *View
@@ -45,6 +45,9 @@ func TestCacheAgainstModel(t *testing.T) {
 		if err := tx.Commit(index, 1); err != nil {
 			t.Fatal(err)
 		}
+		if random.IntN(4) == 0 {
+			emptyBuffer(t, s)
+		}
 		if views = append(views, snapshot{mustView(t, s), maps.Clone(state)}); len(views) > 3 {
 			views[0].view.Release()
 			views = views[1:]
@@ -55,17 +58,19 @@ func TestCacheAgainstModel(t *testing.T) {
 				t.Fatalf("commit %d, view %d: %s is %q, %v, %v; want %q", index, v.view.at.Index, k, val, ok, err, v.want[k])
 			}
 			var got, want []string
+			limit := 1 + random.IntN(20)
 			for _, k := range slices.Sorted(maps.Keys(v.want)) {
 				if lo <= k && k < hi {
 					want = append(want, k+"="+v.want[k])
 				}
 			}
-			if _, known := s.gen.cache.scan([]byte(lo), []byte(hi), v.view.at.Index); known && len(want) > 0 {
+			if _, known := s.gen.cache.scan([]byte(lo), []byte(hi), v.view.buffer.base); known && len(want) > 0 {
 				cachedScans++
 			}
+			want = want[:min(len(want), limit)]
 			err := v.view.Scan([]byte(lo), []byte(hi), func(key, val []byte) bool {
 				got = append(got, string(key)+"="+string(val))
-				return true
+				return len(got) < limit
 			})
 			if err != nil || !slices.Equal(got, want) {
 				t.Fatalf("commit %d, view %d: %s to %s holds %q, %v; want %q", index, v.view.at.Index, lo, hi, got, err, want)

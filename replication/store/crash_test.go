@@ -229,6 +229,7 @@ func TestHalfOfASplitCommitStaysInvisible(t *testing.T) {
 	for i := uint64(1); i <= 10; i++ {
 		apply(t, s, i)
 	}
+	emptyBuffer(t, s)
 	// Write parts of commit 17 as Commit does, without the end, until they
 	// force the memory tables out.
 	s.mu.Lock()

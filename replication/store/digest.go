@@ -43,30 +43,10 @@ func (s *Store) Digests() []Digest {
 	return slices.Clone(s.digests)
 }
 
-// nextSum returns the digest after the transaction, and the bytes that it
-// replaces. If damage hides an old value, its hash stays in the sum, so
-// overwriting a damaged pair does not hide the damage from the scrub.
-func (t *Tx) nextSum() (sum uint64, replaced int64, err error) {
-	sum = t.view.sum
-	t.Each(func(key, val []byte, deleted bool) bool {
-		var old []byte
-		var existed bool
-		if old, existed, err = t.GetBase(key); existed {
-			sum -= pairHash(key, old)
-			replaced += int64(len(key) + len(old))
-		}
-		if !deleted {
-			sum += pairHash(key, val)
-		}
-		return err == nil
-	})
-	return sum, replaced, err
-}
-
 // loadSum reads the digest of the commit at. It is computed if a version of
 // this program without digests made that commit.
 func (g *generation) loadSum(at Applied) (uint64, error) {
-	v := &View{g: g, txn: g.db.NewTransactionAt(at.Index, false)}
+	v := &View{g: g, txn: g.db.NewTransactionAt(at.Index, false), buffer: newBuffer(at.Index)}
 	defer v.txn.Discard()
 	raw, ok, err := v.get(digestKey)
 	if err != nil {
@@ -88,8 +68,12 @@ func (g *generation) loadSum(at Applied) (uint64, error) {
 func (v *View) computeSum(throttle func() error) (sum uint64, err error) {
 	var stopped error
 	n := 0
-	_, err = v.scanUnchecked([]byte{prefixUser}, []byte{prefixUser + 1}, func(key, val []byte) bool {
-		sum += pairHash(key[1:], val)
+	unchecked := func(_, _ []byte, fn func(key, val []byte) bool) error {
+		_, err := v.scanUnchecked([]byte{prefixUser}, []byte{prefixUser + 1}, func(key, val []byte) bool { return fn(key[1:], val) })
+		return err
+	}
+	err = v.buffer.scan(unchecked, v.at.Index, nil, nil, func(key, val []byte) bool {
+		sum += pairHash(key, val)
 		if n++; n%1024 == 0 {
 			stopped = throttle()
 		}

@@ -6,7 +6,8 @@
 // tells with Durable how far that prefix reaches at least. Whoever owns the
 // Raft log keeps it from Durable on and applies the rest again.
 //
-// Inside is Badger in managed mode: the commit timestamp is the Raft index,
+// Commits gather in memory, and go to Badger together (buffer.go).
+// Badger runs in managed mode: the commit timestamp is the Raft index,
 // values stay in the LSM tree, and Badger's own write-ahead log (*.mem) is
 // deleted on every Open, after a kill -9 as after a power cut, so that there
 // is one way to recover and not two. DESIGN.md has the argument.
@@ -21,7 +22,7 @@
 //
 // Keys of users carry the prefix 'u' inside, records of this package and of
 // its owner (see Tx.SetMeta) the prefix 'r'. "r" + "applied" is the index and
-// term of the last commit and is written with every commit, as is its Digest.
+// term of Badger's last commit and is written with each, as is its Digest.
 //
 // # Locks, in order
 //

@@ -56,6 +56,7 @@ type generation struct {
 	scrubbed  atomic.Pointer[[]uint64] // the tables at the last check of the digest
 
 	// Guarded by Store.mu.
+	buffer  *buffer // the writer, who alone replaces it, may read the field without
 	refs    int
 	retired bool
 	idle    chan struct{} // closed when retired and refs == 0
@@ -97,7 +98,7 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 	if err != nil {
 		return nil, Applied{}, errors.Join(err, g.close())
 	}
-	g.cache.index = at.Index
+	g.cache.index, g.buffer = at.Index, newBuffer(at.Index)
 	return g, at, nil
 }
 
@@ -193,6 +194,23 @@ func (g *generation) close() error {
 		return badgerError("store.close", g.dir, err)
 	}
 	return nil
+}
+
+// write makes one commit in Badger.
+func (g *generation) write(at Applied, sum uint64, writes []write, meta map[string][]byte) error {
+	c := newCommit(g, at.Index)
+	defer func() { c.discard() }()
+	for _, w := range writes {
+		if err := c.put(userKey(w.key), w.val, w.deleted); err != nil {
+			return err
+		}
+	}
+	for name, val := range meta {
+		if err := c.put(reservedKey("m"+name), val, false); err != nil {
+			return err
+		}
+	}
+	return c.end(at, sum)
 }
 
 // commit writes one Badger transaction per call of flush; set and del start

@@ -28,7 +28,10 @@ func (v *View) Export(w io.Writer) error {
 		return err
 	}
 	x := exporter{s: s}
-	err = v.scan([]byte{prefixReserved}, []byte{prefixUser + 1}, x.pair)
+	err = v.scan([]byte{prefixReserved}, []byte{prefixReserved + 1}, x.pair)
+	if err == nil && x.err == nil {
+		err = v.Scan(nil, nil, func(key, val []byte) bool { return x.pair(userKey(key), val) })
+	}
 	if err == nil {
 		err = x.err
 	}

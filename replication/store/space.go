@@ -173,6 +173,9 @@ func (s *Store) fillMemTable(g *generation) (index uint64, err error) {
 	if index = tx.view.at.Index; index == 0 || tx.view.g != g { // a restored state is durable
 		return 0, nil
 	}
+	if err := s.emptyBuffer(g); err != nil {
+		return 0, err
+	}
 	if err := s.opts.Reserve.Ensure(); err != nil {
 		return 0, err
 	}

@@ -1,6 +1,7 @@
 package store
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -27,7 +28,7 @@ const (
 	DefaultIndexCache = 16 << 20
 )
 
-// refreshEvery is the number of committed bytes after which the writer looks
+// refreshEvery is the number of written bytes after which the writer looks
 // again how far the store is durable, so that old versions can be dropped.
 const refreshEvery = 4 << 20
 
@@ -92,7 +93,7 @@ type Store struct {
 
 	durableMu sync.Mutex // rank 2: guards synced
 	synced    uint64     // highest version known to be in synced tables
-	since     int64      // bytes committed since the last refresh; owned by the writer
+	since     int64      // bytes given to Badger since the last refresh; owned by the writer
 
 	mu      sync.Mutex // rank 3: guards everything below
 	gen     *generation
@@ -101,7 +102,7 @@ type Store struct {
 	floor   uint64         // durable index when gen was opened
 	durable uint64         // last answer of Durable; discarding stops here
 	splits  []split        // ascending; those whose end may be missing on disk
-	views   map[uint64]int // open views of gen by index
+	views   map[uint64]int // open views of gen, by the commit at which they read Badger
 	watches []*Watch
 	closed  bool
 	failed  error // a commit failed half-way: the state in memory is unknown
@@ -322,15 +323,20 @@ func (s *Store) Close() error {
 		return nil
 	}
 	s.closed = true
-	g := s.gen
+	g, failed := s.gen, s.failed
 	s.retireLocked(g)
 	s.mu.Unlock()
 	<-g.idle
 	s.bg.Wait()
+	var unwritten error
+	if failed == nil { // otherwise the buffer may end with a commit that has failed
+		unwritten = s.emptyBuffer(g)
+	}
 	err := g.close()
 	if errs.Is(err, errs.NoSpace) {
 		return err // Badger is still open, so the lock stays until the process ends
 	}
+	err = cmp.Or(err, unwritten)
 	if cerr := unlockDir(s.lock); err == nil && cerr != nil {
 		err = errs.E("store.close", errs.IO, "LOCK", cerr)
 	}

@@ -49,6 +49,13 @@ func commit1(t *testing.T, s *Store, index uint64, pairs ...string) {
 	}
 }
 
+func emptyBuffer(t *testing.T, s *Store) {
+	t.Helper()
+	s.writer.Lock()
+	defer s.writer.Unlock()
+	check(t, s.emptyBuffer(s.gen))
+}
+
 func contents(t *testing.T, v kv.View) map[string]string {
 	t.Helper()
 	out := map[string]string{}
@@ -86,7 +93,7 @@ func TestAgainstModel(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer func() { _ = s.Close() }()
-	model := map[string]string{}
+	model, meta := map[string]string{}, ""
 	for index := uint64(1); index <= 400; index++ {
 		tx, err := s.Begin()
 		if err != nil {
@@ -115,7 +122,10 @@ func TestAgainstModel(t *testing.T) {
 			tx.Discard()
 			continue
 		}
-		tx.SetMeta("m", fmt.Appendf(nil, "%d", index))
+		if index%13 == 1 { // which also empties the buffer
+			meta = fmt.Sprint(index)
+			tx.SetMeta("m", []byte(meta))
+		}
 		if err := tx.Commit(index, 7); err != nil {
 			t.Fatal(err)
 		}
@@ -136,7 +146,7 @@ func TestAgainstModel(t *testing.T) {
 		if got := contents(t, v); !maps.Equal(got, model) {
 			t.Fatalf("index %d: view differs", index)
 		}
-		if m, ok, err := v.Meta("m"); err != nil || !ok || string(m) != fmt.Sprint(index) {
+		if m, ok, err := v.Meta("m"); err != nil || !ok || string(m) != meta {
 			t.Fatalf("meta %q %v %v", m, ok, err)
 		}
 		if v.Applied() != (Applied{index, 7}) {
@@ -341,16 +351,18 @@ func TestDamagedFilesAreRefused(t *testing.T) {
 	})
 }
 
-// A key that is set and deleted in one commit needs a tombstone only if half of
+// A key that is set and deleted while Badger gets no commit needs a tombstone only if half of
 // an earlier attempt at that commit may be on disk.
 func TestShortLivedKeyLeavesNoTombstone(t *testing.T) {
 	wantTombstones(t, nil, 1)
-	wantTombstones(t, []split{{index: 2, prev: 1}}, 2)
+	wantTombstones(t, []split{{index: 2, prev: 1}}, 3)
 }
 
 func wantTombstones(t *testing.T, torn []split, want int64) {
 	s := open(t, t.TempDir())
 	commit1(t, s, 1, "old", "x")
+	emptyBuffer(t, s)
+	commit1(t, s, 2, "buffered", "x")
 	s.mu.Lock()
 	s.splits = torn
 	s.mu.Unlock()
@@ -361,9 +373,11 @@ func wantTombstones(t *testing.T, torn []split, want int64) {
 	tx.Set([]byte("new"), []byte("y"))
 	tx.Delete([]byte("new"))
 	tx.Delete([]byte("old"))
-	if err := tx.Commit(2, 1); err != nil {
+	tx.Delete([]byte("buffered"))
+	if err := tx.Commit(3, 1); err != nil {
 		t.Fatal(err)
 	}
+	emptyBuffer(t, s)
 	if n := s.deleted.Load(); n != want {
 		t.Errorf("wrote %d tombstones, want %d", n, want)
 	}
@@ -372,7 +386,7 @@ func wantTombstones(t *testing.T, torn []split, want int64) {
 		t.Fatal(err)
 	}
 	defer v.Release()
-	for _, key := range []string{"old", "new"} {
+	for _, key := range []string{"old", "new", "buffered"} {
 		if _, ok, err := v.Get([]byte(key)); ok || err != nil {
 			t.Errorf("%s exists: %v, error: %v", key, ok, err)
 		}

@@ -3,11 +3,9 @@ package store
 import (
 	"bytes"
 	"errors"
-	"fmt"
 
 	badger "github.com/dgraph-io/badger/v4"
 
-	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 )
 
@@ -17,9 +15,11 @@ import (
 type View struct {
 	s   *Store
 	g   *generation
-	txn *badger.Txn
 	at  Applied
 	sum uint64 // the digest at that commit
+
+	txn    *badger.Txn // at the buffer's base
+	buffer *buffer
 
 	iterators *iteratorCache // only in a transaction, which has one goroutine
 }
@@ -39,8 +39,9 @@ func (s *Store) View() (*View, error) {
 
 func (s *Store) viewLocked() *View {
 	s.gen.refs++
-	s.views[s.applied.Index]++
-	return &View{s: s, g: s.gen, at: s.applied, sum: s.digests[len(s.digests)-1].Sum, txn: s.gen.db.NewTransactionAt(s.applied.Index, false)}
+	b := s.gen.buffer
+	s.views[b.base]++
+	return &View{s: s, g: s.gen, at: s.applied, sum: s.digests[len(s.digests)-1].Sum, txn: s.gen.db.NewTransactionAt(b.base, false), buffer: b}
 }
 
 // Applied is the last commit the view contains.
@@ -58,8 +59,8 @@ func (v *View) Release() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.gen == v.g { // else its counts went with the generation
-		if s.views[v.at.Index]--; s.views[v.at.Index] == 0 {
-			delete(s.views, v.at.Index)
+		if s.views[v.buffer.base]--; s.views[v.buffer.base] == 0 {
+			delete(s.views, v.buffer.base)
 		}
 	}
 	s.unrefLocked(v.g)
@@ -67,12 +68,15 @@ func (v *View) Release() {
 
 // Get implements kv.View.
 func (v *View) Get(key []byte) ([]byte, bool, error) {
-	if c, known := v.g.cache.get(key, v.at.Index); known {
+	if b := v.buffer.get(key, v.at.Index); b != nil {
+		return b.val, !b.deleted, v.checkRead()
+	}
+	if c, known := v.g.cache.get(key, v.buffer.base); known {
 		return c.val, c.ok, v.checkRead()
 	}
 	val, ok, err := v.get(userKey(key))
 	if err == nil {
-		v.g.cache.add(key, cachedValue{val, ok, v.at.Index})
+		v.g.cache.add(key, cachedValue{val, ok, v.buffer.base})
 	}
 	return val, ok, err
 }
@@ -100,10 +104,15 @@ func (v *View) get(raw []byte) ([]byte, bool, error) {
 
 // Scan implements kv.View.
 func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
+	return v.buffer.scan(v.scanBase, v.at.Index, lo, hi, fn)
+}
+
+// scanBase is Scan without the buffer.
+func (v *View) scanBase(lo, hi []byte, fn func(key, val []byte) bool) error {
 	if hi == nil {
 		return v.scan(userKey(lo), []byte{prefixUser + 1}, func(key, val []byte) bool { return fn(key[1:], val) })
 	}
-	if pairs, known := v.g.cache.scan(lo, hi, v.at.Index); known {
+	if pairs, known := v.g.cache.scan(lo, hi, v.buffer.base); known {
 		for _, p := range pairs {
 			if !fn(p.Key, p.Val) {
 				break
@@ -128,7 +137,7 @@ func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 }
 
 func (v *View) cacheRange(lo, hi []byte) error {
-	r := cachedRange{lo: bytes.Clone(lo), hi: bytes.Clone(hi), since: v.at.Index}
+	r := cachedRange{lo: bytes.Clone(lo), hi: bytes.Clone(hi), since: v.buffer.base}
 	err := v.scan(userKey(lo), userKey(hi), func(key, val []byte) bool {
 		r.pairs = append(r.pairs, pair{bytes.Clone(key[1:]), bytes.Clone(val)})
 		return true
@@ -201,165 +210,4 @@ func commonPrefix(a, b []byte) []byte {
 		n++
 	}
 	return a[:n]
-}
-
-// Tx is the transaction of the single writer. Reads see the last commit and
-// the transaction's own writes. End it with Commit or Discard.
-type Tx struct {
-	*kv.Overlay
-	meta map[string][]byte
-	view *View // nil once ended
-}
-
-var _ kv.Tx = (*Tx)(nil)
-
-// Begin starts the next transaction and waits for the one before to end.
-func (s *Store) Begin() (*Tx, error) {
-	s.writer.Lock()
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.closed || s.failed != nil {
-		s.writer.Unlock()
-		if s.closed {
-			return nil, errClosed("store.begin")
-		}
-		return nil, errs.E("store.begin", errs.Other, "the store has failed", s.failed)
-	}
-	v := s.viewLocked()
-	v.iterators = &iteratorCache{}
-	return &Tx{Overlay: kv.NewOverlay(v), view: v}, nil
-}
-
-// SetMeta writes a small record outside the users' keys, in the same commit.
-func (t *Tx) SetMeta(name string, val []byte) {
-	if t.meta == nil {
-		t.meta = map[string][]byte{}
-	}
-	t.meta[name] = bytes.Clone(val)
-}
-
-// Discard drops the writes. After Commit or Discard it does nothing.
-func (t *Tx) Discard() {
-	if t.view == nil {
-		return
-	}
-	s := t.view.s
-	t.view.Release()
-	t.view = nil
-	s.writer.Unlock()
-}
-
-// Commit makes the writes visible, all at once, as the effects of the Raft
-// entries up to index, whose term is term. It does not wait for the disk; see
-// Durable. index must be above the last commit's. When writing fails the
-// store refuses further work: what is on disk decides at the next Open.
-func (t *Tx) Commit(index, term uint64) error {
-	if t.view == nil {
-		return errs.E("store.commit", errs.Invalid, "transaction has ended", nil)
-	}
-	defer t.Discard()
-	t.view.iterators.clear() // it holds memory tables, whose space the write may need
-	s, prev := t.view.s, t.view.at.Index
-	if err := t.check(index); err != nil {
-		return err
-	}
-	sum, replaced, err := t.nextSum()
-	if err != nil {
-		return err
-	}
-	if err := t.view.g.awaitSpace(s.opts.Stop); err != nil {
-		return err
-	}
-	t.view.g.allocateMemLogs(s.opts.MemTable)
-	size := t.Bytes()
-	for name, val := range t.meta {
-		size += len(name) + len(val) + 2
-	}
-	if !t.view.g.fits(t.Len()+len(t.meta), size) {
-		// Known before the first part is written: the part may reach the disk
-		// at any time from then on, and Durable must not count it.
-		s.mu.Lock()
-		s.splits = append(s.splits, split{index: index, prev: prev})
-		s.mu.Unlock()
-	}
-	at := Applied{Index: index, Term: term}
-	if err := t.write(at, sum); err != nil {
-		err = badgerError("store.commit", t.view.g.dir, err)
-		s.mu.Lock()
-		s.failed = err
-		s.mu.Unlock()
-		return err
-	}
-	t.view.g.cache.commit(index, t.Overlay)
-	s.mu.Lock()
-	s.applied = at
-	for _, w := range s.watches {
-		w.recordLocked(t.Overlay)
-	}
-	s.digests = append(s.digests[max(0, len(s.digests)+1-keptDigests):], Digest{index, sum})
-	s.mu.Unlock()
-	s.garbage.Add(replaced)
-	s.replaced.Add(replaced)
-	if s.since += int64(size); s.since >= refreshEvery {
-		s.since = 0
-		if _, err := s.Durable(); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// check refuses what must not reach Badger.
-func (t *Tx) check(index uint64) error {
-	if at := t.view.at; index <= at.Index {
-		return errs.E("store.commit", errs.Invalid, fmt.Sprintf("index %d is not above the last commit %d", index, at.Index), nil)
-	}
-	if err := t.Err(); err != nil {
-		return errs.E("store.commit", errs.Other, "a read of the transaction failed", err)
-	}
-	var bad error
-	t.Each(func(key, val []byte, _ bool) bool {
-		if len(key) > MaxKey || len(val) > MaxValue {
-			bad = errs.E("store.commit", errs.Invalid, fmt.Sprintf("key of %d bytes with value of %d bytes", len(key), len(val)), nil)
-		}
-		return bad == nil
-	})
-	for name, val := range t.meta {
-		if len(name) > 255 || len(val) > MaxValue {
-			bad = errs.E("store.commit", errs.Invalid, fmt.Sprintf("record %q of %d bytes", name, len(val)), nil)
-		}
-	}
-	return bad
-}
-
-func (t *Tx) write(at Applied, sum uint64) error {
-	c := newCommit(t.view.g, at.Index)
-	defer func() { c.discard() }()
-	s := t.view.s
-	s.mu.Lock()
-	maybeTorn := len(s.splits) > 0 // half a commit may be on disk, with keys that the view lacks
-	s.mu.Unlock()
-	var err error
-	t.Each(func(key, val []byte, deleted bool) bool {
-		if deleted {
-			// A key that came and went within this commit needs no tombstone. Those of
-			// temporary files would slow down every scan of their directory.
-			var existed bool
-			if _, existed, err = t.GetBase(key); err != nil || !existed && !maybeTorn {
-				return err == nil
-			}
-			s.deleted.Add(1)
-		}
-		err = c.put(userKey(key), val, deleted)
-		return err == nil
-	})
-	if err != nil {
-		return err
-	}
-	for name, val := range t.meta {
-		if err := c.put(reservedKey("m"+name), val, false); err != nil {
-			return err
-		}
-	}
-	return c.end(at, sum)
 }
