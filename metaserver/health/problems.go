@@ -312,6 +312,10 @@ func (p *problems) addIncidents(v *View, g *meta.GroupReply) {
 	if g.UnlistedDrives > 0 {
 		p.add(fmt.Sprintf("group %d has %d drives that are not in the cluster's list of drives", g.Group, g.UnlistedDrives), "run `agentdrive fsck --repair`")
 	}
+	for _, name := range g.LostDrives {
+		p.add(fmt.Sprintf("drive %q is lost, because its group went back to before the drive moved there", name),
+			"restore it from a backup under another name, and run `agentdrive drive delete "+name+"`")
+	}
 	if g.UnlistedGroup > 0 {
 		p.add(fmt.Sprintf("group %d has drives, but is not in the cluster's list of groups", g.UnlistedGroup),
 			fmt.Sprintf("let all surviving metaservers rejoin; if this lasts, run `agentdrive cluster set --groups %d`", g.UnlistedGroup))

@@ -249,8 +249,9 @@ type GroupReply struct {
 	Restoring  string        `json:",omitempty"` // the backup whose restore is incomplete
 	RolledBack bool          `json:",omitempty"` // chunk servers have seen a later state
 
-	UnlistedDrives int    `json:",omitempty"` // with Audit: those that group 0 has forgotten
-	UnlistedGroup  uint32 `json:",omitempty"` // in group 0: a forgotten group that has drives
+	UnlistedDrives int      `json:",omitempty"` // with Audit: those that group 0 has forgotten
+	UnlistedGroup  uint32   `json:",omitempty"` // in group 0: a forgotten group that has drives
+	LostDrives     []string `json:",omitempty"` // in group 0: some that moved to a group which has forgotten them
 	// Refused has the chunk servers that this leader of group 0 has not let join.
 	Refused map[chunk.ServerID]Refusal `json:",omitempty"`
 

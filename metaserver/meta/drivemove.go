@@ -33,6 +33,7 @@ type MoveDriveReply struct {
 type ResidenceReply struct {
 	Earlier []uint32 // the groups that had the drive, under whose numbers blocks may be stored
 	Away    bool     // another group has it now
+	Absent  bool     // this group does not have it, and it is not frozen for a move
 }
 
 const movedHint = "it is in group %d now; use a new token, or upgrade this program"

@@ -104,6 +104,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		callArrive:                handle(s.moves.arrive),
 		callEndMove:               handle(s.moves.end),
 		callArrivals:              handle(s.moves.arrivals),
+		callRecheckDrives:         handle(s.drives.checker.recheck),
 		callListMoved:             handle(s.moves.listMoved),
 		meta.CallSetQuota:         handle(settings.setQuota),
 		meta.CallSetDirQuota:      handle(settings.setDirQuota),

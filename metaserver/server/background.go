@@ -9,7 +9,6 @@ import (
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/internal/maintenance"
-	"agentdrive/metaserver/meta"
 )
 
 // Pauses of background maintenance. They affect how soon work is done, never
@@ -121,7 +120,7 @@ func (s *Server) maintenanceCluster() maintenanceCluster {
 }
 
 func (s *Server) newClusterMaintainer() *clusterMaintainer {
-	return &clusterMaintainer{cfg: s.cfg, replicas: s.replicas, router: s.router, formation: s.formation, drives: s.drives, inited: map[meta.DriveID]bool{}}
+	return &clusterMaintainer{cfg: s.cfg, replicas: s.replicas, router: s.router, formation: s.formation, drives: s.drives}
 }
 
 // whileLeading starts a loop that calls pass after each maintenancePause, if this server leads

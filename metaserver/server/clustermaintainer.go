@@ -19,7 +19,6 @@ type clusterMaintainer struct {
 	formation *formationKeeper
 	drives    *driveService
 
-	inited map[meta.DriveID]bool // drives whose root is known to exist in their group
 	passes uint64
 }
 
@@ -51,6 +50,7 @@ func (m *clusterMaintainer) pass(ctx context.Context) error {
 	}
 	all := []error{m.addGroups(ctx, current.Cluster.Groups), m.pruneEpochs(ctx)}
 	silent := map[uint32]bool{} // groups; each of their drives would cost another timeout
+	present := m.drives.checker.beginPass()
 	for _, d := range drives {
 		if silent[d.Group] {
 			continue
@@ -61,11 +61,12 @@ func (m *clusterMaintainer) pass(ctx context.Context) error {
 			if !errs.Is(err, errs.Busy) { // whoever asked has taken the mark off, or will
 				all = append(all, err)
 			}
-		} else if !m.inited[d.ID] {
-			if err = m.drives.initDriveIn(ctx, driveInfo(d)); err == nil {
-				m.inited[d.ID] = true
+		} else if !present[d.ID] {
+			err := m.drives.complete(ctx, driveInfo(d))
+			present[d.ID] = err == nil
+			if err != error(errLostDrive) { // status reports that
+				all = append(all, err)
 			}
-			all = append(all, err)
 		}
 		silent[d.Group] = ctx.Err() != nil
 		cancel()

@@ -69,6 +69,9 @@ func (s *moveService) learnDepartures(h *host) error {
 			call.After = page.Arrivals[len(page.Arrivals)-1].Drive
 		}
 	}
+	if err := s.call(h.tasks, 0, callRecheckDrives, &meta.Empty{}, &meta.Empty{}); err != nil {
+		return err
+	}
 	h.env.Learned.Store(&rollback)
 	return nil
 }

@@ -286,6 +286,9 @@ func (s *moveService) listMoved(ctx context.Context, op *state.ListMoved) (*meta
 
 // residence serves meta.CallResidence.
 func (s *moveService) residence(ctx context.Context, q *meta.GroupDriveCall) (*meta.ResidenceReply, error) {
-	r, err := readBy(s.replicas.confirmed(ctx, q.Group), state.ResidenceOf, q.Drive)
-	return &meta.ResidenceReply{Earlier: r.Earlier, Away: r.Group != 0}, err
+	return read(s.replicas.confirmed(ctx, q.Group), func(v kv.View) (*meta.ResidenceReply, error) {
+		r, err := state.ResidenceOf(v, q.Drive)
+		_, loadErr := state.LoadDrive(v, q.Drive)
+		return &meta.ResidenceReply{Earlier: r.Earlier, Away: r.Group != 0, Absent: errs.Is(loadErr, errs.NotExist) || meta.MovedTo(loadErr) != 0}, err
+	})
 }

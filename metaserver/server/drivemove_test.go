@@ -2,6 +2,8 @@ package server
 
 import (
 	"errors"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -312,5 +314,40 @@ func TestNewGroupAuditsWhatHasArrived(t *testing.T) {
 	}
 	if targets := must(read(to.view, tree.RepairTargets)); len(targets) != 1 {
 		t.Errorf("the servers %v are to be repaired", targets)
+	}
+}
+
+// The target discards what it has received, as if it had gone back, and the source has forgotten the drive.
+func TestLostDriveDoesNotComeBackEmpty(t *testing.T) {
+	w := newMovingWorld(t)
+	maintainer := w.srv.newClusterMaintainer()
+	w.pass(maintainer)
+	source, target, move := w.srv.replicas.get(1), w.srv.replicas.get(2), w.interrupt(state.MoveLeft)
+	must(w.srv.moves.listMoved(w.ctx, &state.ListMoved{From: 1, To: 2, Drives: move.Drives()}))
+	if err := errors.Join(purge(w.ctx, source, move), advance(source, move, state.NoMove)); err != nil {
+		t.Fatal(err)
+	}
+	must(target.submit(w.ctx, &state.SetRollback{Epoch: 1}))
+	w.settle()
+	w.pass(maintainer)
+
+	if _, err := readBy(target.view, state.LoadDrive, w.d.ID); err == nil {
+		t.Error("the target has made the drive again")
+	}
+	for _, method := range []string{meta.CallFindDrive, meta.CallCreate} {
+		err := w.mc.Leader(w.ctx, 0, method, &meta.DriveCall{Name: w.d.Name, IfNotExists: true}, new(meta.DriveInfo))
+		if !errs.Is(err, errs.Corrupt) || !strings.Contains(errs.HintOf(err), "backup") {
+			t.Errorf("%s: %v", method, err)
+		}
+	}
+	lost := func() []string { return must(w.srv.status.groupState(w.ctx, &meta.GroupCall{})).LostDrives }
+	if got := lost(); !slices.Equal(got, []string{w.d.Name}) {
+		t.Errorf("status has the lost drives %q", got)
+	}
+	w.call(0, meta.CallDelete, &meta.DriveCall{Name: w.d.Name}, &meta.Empty{})
+	w.drive(w.d.Name)
+	w.pass(maintainer)
+	if got := lost(); len(got) > 0 {
+		t.Errorf("after the deletion, status has the lost drives %q", got)
 	}
 }

@@ -14,6 +14,7 @@ import (
 type driveService struct {
 	replicas  *replicaSet
 	router    *router
+	checker   *driveChecker
 	upgrader  *upgrader
 	balancer  *balancer
 	snapshots *snapshotService
@@ -45,6 +46,8 @@ func (s *driveService) find(ctx context.Context, q *meta.DriveCall) (*meta.Drive
 	d, err := readBy(s.replicas.confirmed(ctx, 0), state.FindDrive, q.Name)
 	if err == nil && d.Deleting {
 		err = errs.E("drive.find", errs.NotExist, fmt.Sprintf("drive %q is being deleted", q.Name), nil)
+	} else if err == nil && s.checker.isLost(d.ID) {
+		err = errLostDrive
 	}
 	return new(driveInfo(d)), err
 }
@@ -93,11 +96,19 @@ func (s *driveService) create(ctx context.Context, q *meta.DriveCall) (*meta.Dri
 		if err != nil {
 			return nil, err
 		}
-		return info, s.initDriveIn(ctx, *info)
+		return info, s.complete(ctx, *info)
 	}
 	s.upgrader.tryRaise(ctx, s.replicas.root) // mounts go by the lowest version of all groups
 	info := driveInfo(d)
 	return &info, s.initDriveIn(ctx, info)
+}
+
+// complete is initDriveIn for a drive that may be old.
+func (s *driveService) complete(ctx context.Context, d meta.DriveInfo) error {
+	if err := s.checker.check(ctx, d); err != nil {
+		return err
+	}
+	return s.initDriveIn(ctx, d)
 }
 
 // changeDrive commits a command whose result is a drive.
@@ -143,11 +154,16 @@ func (s *driveService) delete(ctx context.Context, q *meta.DriveCall) (*meta.Emp
 	return &meta.Empty{}, err
 }
 
-func (s *driveService) finishDelete(ctx context.Context, d state.Drive, force bool) error {
-	if err := s.callDrive(ctx, meta.CallDropDrive, meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name, Force: force}); err != nil {
-		return err
+func (s *driveService) finishDelete(ctx context.Context, d state.Drive, force bool) (err error) {
+	if !s.checker.isLost(d.ID) { // or two groups may name each other
+		err = s.callDrive(ctx, meta.CallDropDrive, meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name, Force: force})
 	}
-	_, err := s.replicas.root.submit(ctx, &state.RemoveDrive{Name: d.Name})
+	if err == nil {
+		_, err = s.replicas.root.submit(ctx, &state.RemoveDrive{Name: d.Name})
+	}
+	if err == nil {
+		s.checker.forget(d.ID)
+	}
 	return err
 }
 

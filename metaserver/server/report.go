@@ -24,6 +24,7 @@ type statusService struct {
 	dir      *dataDir
 	replicas *replicaSet
 	balancer *balancer
+	checker  *driveChecker
 	refusals *refusals
 }
 
@@ -54,7 +55,7 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 		h.loops.Report(r)
 	}
 	if q.Group == 0 {
-		r.Refused, r.UnlistedGroup = s.refusals.all(), s.balancer.unlistedGroup()
+		r.Refused, r.UnlistedGroup, r.LostDrives = s.refusals.all(), s.balancer.unlistedGroup(), s.checker.lostNames()
 	}
 	var copiesArrived bool
 	if q.AwaitCopies {

@@ -22,7 +22,7 @@ func TestFirstPageHasAtLeastOneItem(t *testing.T) {
 func testStatusService(t *testing.T, w *world) {
 	cfg := *w.srv.cfg
 	cfg.Zone, cfg.Rack, cfg.Host = "z", "r", "h"
-	status := &statusService{cfg: &cfg, dir: w.srv.dir, replicas: w.srv.replicas, balancer: w.srv.balancer, refusals: new(refusals)}
+	status := &statusService{cfg: &cfg, dir: w.srv.dir, replicas: w.srv.replicas, balancer: w.srv.balancer, checker: w.srv.drives.checker, refusals: new(refusals)}
 	if got := must(status.hello(w.ctx, nil)); got.Server != 1 || got.Formation.IsZero() || !slices.Equal(got.Groups, []uint32{0, 1}) {
 		t.Errorf("hello: %+v", got)
 	}

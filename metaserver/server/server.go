@@ -159,9 +159,10 @@ func newServer(cfg *Config) *Server {
 	s.floods = &floodExchange{replicas: replicas, router: router}
 	s.writeLogs = &writeLogService{replicas: replicas, background: bg}
 	s.snapshots = &snapshotService{replicas: replicas, writeLogs: s.writeLogs, diffs: pagedDiffs{clock: cfg.Clock}}
-	s.drives = &driveService{replicas: replicas, router: router, upgrader: s.upgrader, balancer: s.balancer, snapshots: s.snapshots, writeLogs: s.writeLogs}
+	checker := &driveChecker{replicas: replicas, router: router, lost: map[meta.DriveID]string{}}
+	s.drives = &driveService{replicas: replicas, router: router, checker: checker, upgrader: s.upgrader, balancer: s.balancer, snapshots: s.snapshots, writeLogs: s.writeLogs}
 	s.moves = &moveService{replicas: replicas, router: router, writeLogs: s.writeLogs}
-	s.status = &statusService{cfg: cfg, dir: dir, replicas: replicas, balancer: s.balancer, refusals: &s.chunkMembers.refusals}
+	s.status = &statusService{cfg: cfg, dir: dir, replicas: replicas, balancer: s.balancer, checker: checker, refusals: &s.chunkMembers.refusals}
 	return s
 }
 
