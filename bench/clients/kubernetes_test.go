@@ -98,6 +98,7 @@ func (k *kube) install(t *testing.T, bin, flags string) string {
 	k.sh(t, `helm lint --strict ../../scripts/chart --set image=x`)
 	k.sh(t, helmInstall+flags+` --wait --timeout 9m`, image)
 	k.sh(t, `kubectl -n storage exec deploy/ad-controlplane -- agentdrive status --wait --timeout 2m`)
+	k.until(t, `kubectl -n storage exec deploy/ad-controlplane -- agentdrive status | grep 'control plane: up'`)
 	return image
 }
 

@@ -40,6 +40,15 @@ func (c *Collection[S, T]) Replace(ctx context.Context, old, r *Resource[S, T]) 
 	return c.create(ctx, r)
 }
 
+// SetSpec updates a resource, or creates it. It is for those that have one writer.
+func (c *Collection[S, T]) SetSpec(ctx context.Context, workspace, name string, spec S) error {
+	_, err := c.Update(ctx, workspace, name, func(r *Resource[S, T]) error { r.Spec = spec; return nil })
+	if errs.Is(err, errs.NotExist) {
+		err = c.Create(ctx, &Resource[S, T]{Workspace: workspace, Name: name, Spec: spec})
+	}
+	return err
+}
+
 func (c *Collection[S, T]) create(ctx context.Context, r *Resource[S, T]) error {
 	if !segment(r.Workspace) || !segment(r.Name) {
 		return errs.E(c.kind+".create", errs.Invalid, "a name must have 1 to 128 characters and no slash", nil)

@@ -133,7 +133,7 @@ func (a *App) look(ctx context.Context, in *Input) (*admin.Status, error) {
 	} else if err != nil {
 		return nil, err
 	} else {
-		st.State = plane.Elsewhere()
+		st.State = planeBesideServers(lctx, d)
 	}
 	if err != nil {
 		st.Version, st.Healthy, st.Serving = a.Version, false, false
@@ -149,6 +149,16 @@ func (a *App) look(ctx context.Context, in *Input) (*admin.Status, error) {
 	st.Degraded, st.Servers, st.Drives, st.Mounts = list(st.Degraded), list(st.Servers), list(st.Drives), list(st.Mounts)
 	st.Problems = list(st.Problems)
 	return &st, err
+}
+
+// planeBesideServers is the control plane's state for --servers. One that runs in a data directory without a cluster uses such servers.
+func planeBesideServers(ctx context.Context, d cluster.Dir) plane.State {
+	if _, err := cluster.Load(d); errs.Is(err, errs.NotExist) {
+		if st := plane.In(d).Look(ctx); st.ControlPlane.State == plane.Up {
+			return st
+		}
+	}
+	return plane.Elsewhere()
 }
 
 // addServers adds pids, and the servers that the cluster does not know of

@@ -112,11 +112,11 @@ func (c *Client) send(ctx context.Context, method, url string, body io.Reader, c
 	}
 	res, err := httpClient.Do(req)
 	if err != nil {
-		kind := errs.Unavailable
 		if ctx.Err() != nil {
-			kind = errs.Timeout
+			return nil, errs.E("controlplane", errs.Timeout, "no response in time", err).
+				WithHint("it may still be working on this; repeat the command with a longer --timeout, or check `agentdrive logs controlplane`")
 		}
-		return nil, errs.E("controlplane", kind, "no response", err).
+		return nil, errs.E("controlplane", errs.Unavailable, "no response", err).
 			WithHint("start it with `agentdrive up`, or check `agentdrive logs controlplane`")
 	}
 	if res.StatusCode == http.StatusOK || res.StatusCode == http.StatusNoContent {

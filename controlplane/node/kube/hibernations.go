@@ -68,16 +68,8 @@ func (all *hibernations) lock(id string) (_ *hibernation, unlock func()) {
 	return nil, func() {}
 }
 
-func (all *hibernations) store(ctx context.Context, h hibernated) error {
-	_, err := all.records.Update(ctx, scope, h.Spec.ID, func(r *hibernatedRecord) error { r.Spec = h; return nil })
-	if errs.Is(err, errs.NotExist) {
-		err = all.records.Create(ctx, &hibernatedRecord{Workspace: scope, Name: h.Spec.ID, Spec: h})
-	}
-	return err
-}
-
 func (all *hibernations) add(ctx context.Context, h hibernated) error {
-	err := all.store(ctx, h)
+	err := all.records.SetSpec(ctx, scope, h.Spec.ID, h)
 	if err == nil {
 		all.byID.Store(h.Spec.ID, &hibernation{hibernated: h})
 	}
@@ -88,7 +80,7 @@ func (all *hibernations) add(ctx context.Context, h hibernated) error {
 func (all *hibernations) noteRules(ctx context.Context, h *hibernation, hasRules bool) (err error) {
 	if changed := h.hibernated; changed.HasRules != hasRules {
 		changed.HasRules = hasRules
-		if err = all.store(ctx, changed); err == nil {
+		if err = all.records.SetSpec(ctx, scope, changed.Spec.ID, changed); err == nil {
 			h.HasRules = hasRules
 		}
 	}

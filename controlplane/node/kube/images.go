@@ -74,12 +74,7 @@ func (c *catalog) find(ctx context.Context, workspace, ref string) (stored, erro
 }
 
 func (c *catalog) put(ctx context.Context, img stored) error {
-	type record = kernel.Resource[stored, struct{}]
-	_, err := c.records.Update(ctx, scope, recordName(img.Reference), func(r *record) error { r.Spec = img; return nil })
-	if errs.Is(err, errs.NotExist) {
-		err = c.records.Create(ctx, &record{Workspace: scope, Name: recordName(img.Reference), Spec: img})
-	}
-	return err
+	return c.records.SetSpec(ctx, scope, recordName(img.Reference), img)
 }
 
 func (c *catalog) remove(ctx context.Context, ref string) error {

@@ -82,12 +82,7 @@ func (w pools) confirm(ctx context.Context, p *pod, s node.Spec) error {
 	if p.pool == "" {
 		return nil
 	}
-	type record = kernel.Resource[claim, struct{}]
-	err := w.claims.Create(ctx, &record{Workspace: scope, Name: p.id, Spec: claim{p.key}})
-	if errs.Is(err, errs.Exist) { // an attempt that timed out may have stored an earlier pod
-		_, err = w.claims.Update(ctx, scope, p.id, func(r *record) error { r.Spec.Key = p.key; return nil })
-	}
-	if err != nil {
+	if err := w.claims.SetSpec(ctx, scope, p.id, claim{p.key}); err != nil { // an attempt that timed out may have stored an earlier pod
 		return err
 	}
 	return w.pods.label(ctx, p, labelsOf(s))

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"slices"
 
-	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/disks"
 	"agentdrive/controlplane/node/podhost"
@@ -57,16 +56,7 @@ func (b *Backend) placeVolumes(ctx context.Context, p *pod, s node.Spec) error {
 	if err != nil {
 		return err
 	}
-	return b.savePlacement(ctx, s.ID, placement{p.uid, p.hostIP, status.Host, volumesOf(s)})
-}
-
-func (b *Backend) savePlacement(ctx context.Context, id string, p placement) error {
-	type record = kernel.Resource[placement, struct{}]
-	_, err := b.placements.Update(ctx, scope, id, func(r *record) error { r.Spec = p; return nil })
-	if errs.Is(err, errs.NotExist) {
-		err = b.placements.Create(ctx, &record{Workspace: scope, Name: id, Spec: p})
-	}
-	return err
+	return b.placements.SetSpec(ctx, scope, s.ID, placement{p.uid, p.hostIP, status.Host, volumesOf(s)})
 }
 
 func (b *Backend) attachVolumes(ctx context.Context, p *pod, s node.Spec) error {
@@ -163,7 +153,7 @@ func (v remoteVolumes) detach(ctx context.Context, id string, keep keeping) erro
 	if len(kept) == 0 {
 		return v.placements.Remove(ctx, record)
 	}
-	return v.savePlacement(ctx, id, placement{Volumes: podhost.Volumes{Workspace: p.Workspace, Mounts: kept}})
+	return v.placements.SetSpec(ctx, scope, id, placement{Volumes: podhost.Volumes{Workspace: p.Workspace, Mounts: kept}})
 }
 
 // reserve keeps others from the persistent volumes that a workload is about to release.
