@@ -19,6 +19,7 @@ type write struct {
 	key, val []byte
 	deleted  bool
 	existed  bool // before the commit
+	oldBytes int  // of the key and its value then
 }
 
 // buffer holds the commits that Badger does not have yet. Badger then gets them as one, with only
@@ -70,8 +71,8 @@ func (b *buffer) sizeWith(writes []write) int {
 	return size
 }
 
-// add keeps the writes of the next commit, and their slices.
-func (b *buffer) add(index uint64, writes []write) {
+// add keeps the writes of the next commit, and their slices. It returns the bytes of Badger's pairs that they replace.
+func (b *buffer) add(index uint64, writes []write) (replaced int64) {
 	b.size = b.sizeWith(writes)
 	versions := make([]version, len(writes))
 	b.mu.Lock()
@@ -82,17 +83,19 @@ func (b *buffer) add(index uint64, writes []write) {
 			k = &bufferedKey{key: w.key, stored: w.existed}
 			b.byKey[string(w.key)] = k
 			b.sorted.Set(k)
+			replaced += int64(w.oldBytes)
 		}
 		versions[i] = version{index, w.val, w.deleted, k.newest}
 		k.newest = &versions[i]
 	}
+	return replaced
 }
 
 // merged returns the writes of one commit that does what all have done, by ascending key.
 func (b *buffer) merged() []write {
 	writes := make([]write, 0, b.sorted.Len())
 	b.sorted.Scan(func(k *bufferedKey) bool {
-		writes = append(writes, write{k.key, k.newest.val, k.newest.deleted, k.stored})
+		writes = append(writes, write{key: k.key, val: k.newest.val, deleted: k.newest.deleted, existed: k.stored})
 		return true
 	})
 	return writes

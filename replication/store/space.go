@@ -49,8 +49,15 @@ func (g *generation) fileBytes() (n int64) {
 
 // awaitSpace must precede every write to Badger, which writes through mappings
 // of sparse files: a full disk would be SIGBUS.
-// It also waits while level 0 lacks the space to be merged, because nothing ends Badger's own wait.
 func (g *generation) awaitSpace(stop <-chan struct{}) error {
+	if err := g.awaitLevel0(stop); err != nil {
+		return err
+	}
+	return g.reserve.Wait(stop)
+}
+
+// awaitLevel0 waits while that level lacks the space to be merged, because nothing ends Badger's own wait.
+func (g *generation) awaitLevel0(stop <-chan struct{}) error {
 	for g.compactor.suspended.Load() && g.level0() >= 2*g.db.Opts().NumLevelZeroTables {
 		select {
 		case <-stop:
@@ -58,7 +65,7 @@ func (g *generation) awaitSpace(stop <-chan struct{}) error {
 		case <-time.After(spacePoll):
 		}
 	}
-	return g.reserve.Wait(stop)
+	return nil
 }
 
 // level0 counts the tables of that level.
@@ -172,6 +179,9 @@ func (s *Store) fillMemTable(g *generation) (index uint64, err error) {
 	defer tx.Discard()
 	if index = tx.view.at.Index; index == 0 || tx.view.g != g { // a restored state is durable
 		return 0, nil
+	}
+	if err := g.awaitLevel0(s.opts.Stop); err != nil {
+		return 0, err
 	}
 	if err := s.emptyBuffer(g); err != nil {
 		return 0, err

@@ -253,7 +253,7 @@ type Stats struct {
 	Tables  int
 	Bytes   int64 // of tables on disk
 
-	// Replaced is the bytes deleted or overwritten since Open or the last Compact.
+	// Replaced is the bytes in Badger that were deleted or overwritten since Open or the last Compact.
 	Replaced int64
 	Deleted  int64 // keys, likewise
 }

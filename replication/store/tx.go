@@ -69,7 +69,7 @@ func (t *Tx) Commit(index, term uint64) error {
 	if err := t.check(index); err != nil {
 		return err
 	}
-	writes, sum, replaced, err := t.effects()
+	writes, sum, err := t.effects()
 	if err != nil {
 		return err
 	}
@@ -82,7 +82,7 @@ func (t *Tx) Commit(index, term uint64) error {
 		}
 	}
 	next := g.buffer
-	next.add(index, writes)
+	replaced := next.add(index, writes)
 	if due {
 		if next, err = s.writeBuffer(g, at, sum, t.meta); err != nil {
 			return err
@@ -127,24 +127,24 @@ func (t *Tx) check(index uint64) error {
 	return bad
 }
 
-// effects returns the writes, the digest after them, and the bytes that they replace. If damage hides an old
-// value, its hash stays in the sum, so overwriting a damaged pair does not hide the damage from the scrub.
-func (t *Tx) effects() (writes []write, sum uint64, replaced int64, err error) {
+// effects returns the writes, and the digest after them. If damage hides an old value, its hash
+// stays in the sum, so overwriting a damaged pair does not hide the damage from the scrub.
+func (t *Tx) effects() (writes []write, sum uint64, err error) {
 	writes, sum = make([]write, 0, t.Len()), t.view.sum
 	t.Each(func(key, val []byte, deleted bool) bool {
+		w := write{key: key, val: val, deleted: deleted}
 		var old []byte
-		var existed bool
-		if old, existed, err = t.GetBase(key); existed {
+		if old, w.existed, err = t.GetBase(key); w.existed {
 			sum -= pairHash(key, old)
-			replaced += int64(len(key) + len(old))
+			w.oldBytes = len(key) + len(old)
 		}
 		if !deleted {
 			sum += pairHash(key, val)
 		}
-		writes = append(writes, write{key, val, deleted, existed})
+		writes = append(writes, w)
 		return err == nil
 	})
-	return writes, sum, replaced, err
+	return writes, sum, err
 }
 
 // emptyBuffer gives Badger the commits that it lacks, unless the disk is full. Precondition: s.writer held.
