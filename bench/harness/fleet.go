@@ -54,16 +54,8 @@ func (t *trial) measureFleet() error {
 	if t.err != nil {
 		return t.err
 	}
-	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(runtime.NumCPU() + len(agents))) // as in concurrently
-	ctx, stop := context.WithCancel(t.ctx)
-	defer stop()
-	g, ctx := errgroup.WithContext(ctx)
-	for _, a := range agents {
-		g.Go(func() error { return a.work(ctx) })
-	}
 	var before, after counters
-	g.Go(func() (err error) {
-		defer stop()
+	err = runAgents(t.ctx, agents, func(ctx context.Context) (err error) {
 		for _, a := range agents {
 			select {
 			case <-a.warm:
@@ -77,13 +69,29 @@ func (t *trial) measureFleet() error {
 		after, err = t.readCounters()
 		return err
 	})
-	if err := errors.Join(g.Wait(), t.ctx.Err()); err != nil {
+	if err != nil {
 		return err
 	}
 	if err := errors.Join(checkFleetLog(agents), checkFleetTasks(agents)); err != nil {
 		return err
 	}
 	return t.recordFleet(agents, before, after)
+}
+
+// runAgents lets the agents work until measure returns.
+func runAgents(parent context.Context, agents []*agent, measure func(context.Context) error) error {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(runtime.NumCPU() + len(agents))) // as in concurrently
+	ctx, stop := context.WithCancel(parent)
+	defer stop()
+	g, ctx := errgroup.WithContext(ctx)
+	for _, a := range agents {
+		g.Go(func() error { return a.work(ctx) })
+	}
+	g.Go(func() error {
+		defer stop()
+		return measure(ctx)
+	})
+	return errors.Join(g.Wait(), parent.Err())
 }
 
 // counters are the totals of the machine and of a trial's mounts. Reading them from a hundred daemons

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"syscall"
 
 	"agentdrive/metaserver/meta"
@@ -19,8 +20,9 @@ const (
 )
 
 // useUntrustedToken makes the mounts of c use an untrusted token instead of the cluster key.
-func (c *cluster) useUntrustedToken(file string) error {
-	token, err := output(context.Background(), "", nil, c.commandLine("token", "create", "bench", "--labels", meta.LabelUntrusted+"=true")...)
+func (c *cluster) useUntrustedToken(file string, labels ...string) error {
+	labels = append(labels, meta.LabelUntrusted+"=true")
+	token, err := output(context.Background(), "", nil, c.commandLine("token", "create", "bench", "--labels", strings.Join(labels, ","))...)
 	if err != nil {
 		return err
 	}

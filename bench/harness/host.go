@@ -78,20 +78,24 @@ func awaitIdle(ctx context.Context, limit time.Duration) error {
 	return ctx.Err()
 }
 
-// residentMiB sums the memory of the other processes that have the path mark,
-// or a path below it, as an argument. It counts shared pages once.
-func residentMiB(mark string) float64 {
+// markedProcesses returns the other processes that have the path mark, or a path below it, as an argument.
+func markedProcesses(mark string) []procfs.Proc {
 	if mark == "" {
-		return 0
+		return nil
 	}
-	var total uint64
 	all, _ := procfs.AllProcs()
-	for _, p := range all {
+	return slices.DeleteFunc(all, func(p procfs.Proc) bool {
 		args, _ := p.CmdLine() // a process that has exited counts as nothing
-		if p.PID != os.Getpid() && slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg+"/", mark+"/") }) {
-			usage, _ := p.ProcSMapsRollup()
-			total += usage.Pss
-		}
+		return p.PID == os.Getpid() || !slices.ContainsFunc(args, func(arg string) bool { return strings.HasPrefix(arg+"/", mark+"/") })
+	})
+}
+
+// residentMiB sums the memory of the marked processes. It counts shared pages once.
+func residentMiB(mark string) float64 {
+	var total uint64
+	for _, p := range markedProcesses(mark) {
+		usage, _ := p.ProcSMapsRollup()
+		total += usage.Pss
 	}
 	return float64(total) / (1 << 20)
 }
