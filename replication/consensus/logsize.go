@@ -3,6 +3,8 @@ package consensus
 import (
 	"slices"
 	"sync"
+
+	"agentdrive/replication/store"
 )
 
 // logSizes remembers the sizes of the log's entries. Safe for concurrent use.
@@ -43,6 +45,21 @@ func (s *logSizes) newest(limit uint64) (entries, excess uint64) {
 		entries++
 	}
 	return entries, 0
+}
+
+// maxReplay is how many entries may be applied beyond the durable ones. A start after a crash applies them again.
+const maxReplay = 1 << 16
+
+// boundReplay flushes for entries that rewrite the same records, and so hardly fill a memory table.
+func (g *Group) boundReplay(stats store.Stats) error {
+	if stats.Applied.Index <= stats.Durable+maxReplay || g.cfg.Reserve.Check() != nil {
+		return nil
+	}
+	durable, err := g.state.Durable()
+	if err == nil && stats.Applied.Index > durable+maxReplay {
+		err = g.state.Flush()
+	}
+	return err
 }
 
 // boundLog cuts the log to Tuning.TrailingBytes once it is a quarter longer.

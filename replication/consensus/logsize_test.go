@@ -3,6 +3,8 @@ package consensus
 import (
 	"strings"
 	"testing"
+
+	"agentdrive/replication/store"
 )
 
 func TestLogIsBoundedInBytes(t *testing.T) {
@@ -49,6 +51,24 @@ func TestLogSizesFollowConflictsAndSnapshots(t *testing.T) {
 		s.note(step.index, 10)
 		if entries, excess := s.newest(25); entries != step.entries || excess != step.excess {
 			t.Errorf("%+v: got %d and %d", step, entries, excess)
+		}
+	}
+}
+
+func TestReplayIsBounded(t *testing.T) {
+	cfg, _ := singleConfig(t.TempDir())
+	g, err := Open(cfg)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer shutdown(t, g)
+	waitLeading(t, g)
+	index := mustPropose(t, g, "inc a")
+	for _, applied := range []uint64{maxReplay, maxReplay + index} { // as if that many had followed
+		err := g.boundReplay(store.Stats{Applied: store.Applied{Index: applied}})
+		durable, durableErr := g.state.Durable()
+		if err != nil || durableErr != nil || (durable >= index) != (applied > maxReplay) {
+			t.Errorf("after %d entries, %d are durable: %v, %v", applied, durable, err, durableErr)
 		}
 	}
 }

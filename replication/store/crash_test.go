@@ -293,3 +293,10 @@ func apply(t *testing.T, s *Store, index uint64) {
 		t.Fatal(err)
 	}
 }
+
+func TestReplayThatSplitsAgainIsNotDurable(t *testing.T) {
+	s := &Store{splits: []split{{index: 17, prev: 10}, {index: 17, prev: 14}}}
+	if got := s.complete(17); got != 10 {
+		t.Errorf("durable up to %d, although the tables have only the first attempt's half", got)
+	}
+}

@@ -47,7 +47,7 @@ func (g *generation) fileBytes() (n int64) {
 	return n
 }
 
-// awaitSpace must precede every write to Badger, which writes through mappings
+// awaitSpace, or its checks, must precede every write to Badger, which writes through mappings
 // of sparse files: a full disk would be SIGBUS.
 func (g *generation) awaitSpace(stop <-chan struct{}) error {
 	if err := g.awaitLevel0(stop); err != nil {
@@ -180,10 +180,7 @@ func (s *Store) fillMemTable(g *generation) (index uint64, err error) {
 	if index = tx.view.at.Index; index == 0 || tx.view.g != g { // a restored state is durable
 		return 0, nil
 	}
-	if err := g.awaitLevel0(s.opts.Stop); err != nil {
-		return 0, err
-	}
-	if err := s.emptyBuffer(g); err != nil {
+	if err := s.emptyBuffer(g, s.opts.Stop); err != nil {
 		return 0, err
 	}
 	if err := s.opts.Reserve.Ensure(); err != nil {

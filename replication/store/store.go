@@ -224,7 +224,7 @@ func (s *Store) complete(version uint64) uint64 {
 	whole, open := version, s.splits[:0]
 	for _, p := range s.splits {
 		if p.index == version {
-			whole = p.prev
+			whole = min(whole, p.prev) // a replay can split at the same index, after another commit
 		}
 		if p.index >= version {
 			open = append(open, p)
@@ -330,7 +330,7 @@ func (s *Store) Close() error {
 	s.bg.Wait()
 	var unwritten error
 	if failed == nil { // otherwise the buffer may end with a commit that has failed
-		unwritten = s.emptyBuffer(g)
+		unwritten = s.emptyBuffer(g, g.idle) // that is closed, so it does not wait
 	}
 	err := g.close()
 	if errs.Is(err, errs.NoSpace) {

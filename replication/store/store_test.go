@@ -53,7 +53,7 @@ func emptyBuffer(t *testing.T, s *Store) {
 	t.Helper()
 	s.writer.Lock()
 	defer s.writer.Unlock()
-	check(t, s.emptyBuffer(s.gen))
+	check(t, s.emptyBuffer(s.gen, nil))
 }
 
 func contents(t *testing.T, v kv.View) map[string]string {

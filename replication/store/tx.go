@@ -95,7 +95,9 @@ func (t *Tx) Commit(index, term uint64) error {
 	}
 	s.digests = append(s.digests[max(0, len(s.digests)+1-keptDigests):], Digest{index, sum})
 	s.mu.Unlock()
-	s.garbage.Add(replaced)
+	for _, w := range writes { // also what Badger never gets, so that Compact flushes and the log can be cut
+		s.garbage.Add(int64(w.oldBytes))
+	}
 	s.replaced.Add(replaced)
 	if s.since >= refreshEvery {
 		s.since = 0
@@ -147,13 +149,17 @@ func (t *Tx) effects() (writes []write, sum uint64, err error) {
 	return writes, sum, err
 }
 
-// emptyBuffer gives Badger the commits that it lacks, unless the disk is full. Precondition: s.writer held.
-func (s *Store) emptyBuffer(g *generation) error {
+// emptyBuffer gives Badger the commits that it lacks, unless the disk is full. stop ends a wait for a compaction.
+// Precondition: s.writer held.
+func (s *Store) emptyBuffer(g *generation, stop <-chan struct{}) error {
 	s.mu.Lock()
 	at, sum := s.applied, s.digests[len(s.digests)-1].Sum
 	s.mu.Unlock()
 	if at.Index == g.buffer.base {
 		return nil
+	}
+	if err := g.awaitLevel0(stop); err != nil {
+		return err
 	}
 	if err := s.opts.Reserve.Ensure(); err != nil {
 		return err
