@@ -33,7 +33,10 @@ type MoveDriveReply struct {
 type ResidenceReply struct {
 	Earlier []uint32 // the groups that had the drive, under whose numbers blocks may be stored
 	Away    bool     // another group has it now
-	Absent  bool     // this group does not have it, and it is not frozen for a move
+
+	Absent   bool // it has left this group, or was never here
+	Frozen   bool // for a move
+	WentBack bool // the group has at some time
 }
 
 const movedHint = "it is in group %d now; use a new token, or upgrade this program"

@@ -50,7 +50,7 @@ func (m *clusterMaintainer) pass(ctx context.Context) error {
 	}
 	all := []error{m.addGroups(ctx, current.Cluster.Groups), m.pruneEpochs(ctx)}
 	silent := map[uint32]bool{} // groups; each of their drives would cost another timeout
-	present := m.drives.checker.beginPass()
+	present := m.drives.checker.beginPass(drives)
 	for _, d := range drives {
 		if silent[d.Group] {
 			continue

@@ -287,8 +287,12 @@ func (s *moveService) listMoved(ctx context.Context, op *state.ListMoved) (*meta
 // residence serves meta.CallResidence.
 func (s *moveService) residence(ctx context.Context, q *meta.GroupDriveCall) (*meta.ResidenceReply, error) {
 	return read(s.replicas.confirmed(ctx, q.Group), func(v kv.View) (*meta.ResidenceReply, error) {
-		r, err := state.ResidenceOf(v, q.Drive)
+		r, residenceErr := state.ResidenceOf(v, q.Drive)
+		rollback, err := state.Rollback(v)
 		_, loadErr := state.LoadDrive(v, q.Drive)
-		return &meta.ResidenceReply{Earlier: r.Earlier, Away: r.Group != 0, Absent: errs.Is(loadErr, errs.NotExist) || meta.MovedTo(loadErr) != 0}, err
+		return &meta.ResidenceReply{
+			Earlier: r.Earlier, Away: r.Group != 0, Absent: r.Group != 0 || r.Drive == 0 && errs.Is(loadErr, errs.NotExist),
+			Frozen: errs.Is(loadErr, errs.Unavailable), WentBack: rollback != state.SetRollback{},
+		}, cmp.Or(residenceErr, err)
 	})
 }

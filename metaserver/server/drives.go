@@ -105,7 +105,7 @@ func (s *driveService) create(ctx context.Context, q *meta.DriveCall) (*meta.Dri
 
 // complete is initDriveIn for a drive that may be old.
 func (s *driveService) complete(ctx context.Context, d meta.DriveInfo) error {
-	if err := s.checker.check(ctx, d); err != nil {
+	if err := untilNotAgain(ctx, func() error { return s.checker.check(ctx, d) }); err != nil {
 		return err
 	}
 	return s.initDriveIn(ctx, d)
@@ -154,16 +154,13 @@ func (s *driveService) delete(ctx context.Context, q *meta.DriveCall) (*meta.Emp
 	return &meta.Empty{}, err
 }
 
-func (s *driveService) finishDelete(ctx context.Context, d state.Drive, force bool) (err error) {
-	if !s.checker.isLost(d.ID) { // or two groups may name each other
-		err = s.callDrive(ctx, meta.CallDropDrive, meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name, Force: force})
+func (s *driveService) finishDelete(ctx context.Context, d state.Drive, force bool) error {
+	if s.checker.check(ctx, driveInfo(d)) != error(errLostDrive) { // about a lost one, two groups may name each other
+		if err := s.callDrive(ctx, meta.CallDropDrive, meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name, Force: force}); err != nil {
+			return err
+		}
 	}
-	if err == nil {
-		_, err = s.replicas.root.submit(ctx, &state.RemoveDrive{Name: d.Name})
-	}
-	if err == nil {
-		s.checker.forget(d.ID)
-	}
+	_, err := s.replicas.root.submit(ctx, &state.RemoveDrive{Name: d.Name})
 	return err
 }
 

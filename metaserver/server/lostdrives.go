@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"slices"
@@ -8,6 +9,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // callRecheckDrives comes from a group that has gone back.
@@ -30,13 +32,13 @@ type driveChecker struct {
 }
 
 // beginPass returns the drives that are known to be in their groups, for the caller alone to extend.
-func (c *driveChecker) beginPass() (present map[meta.DriveID]bool) {
+func (c *driveChecker) beginPass(listed []state.Drive) (present map[meta.DriveID]bool) {
 	term, _ := c.replicas.root.group.IsLeading()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if term != c.term {
-		clear(c.lost)
-	}
+	maps.DeleteFunc(c.lost, func(id meta.DriveID, _ string) bool {
+		return !slices.ContainsFunc(listed, func(d state.Drive) bool { return d.ID == id })
+	})
 	if term != c.term || c.stale || c.present == nil {
 		c.term, c.stale, c.present = term, false, map[meta.DriveID]bool{}
 	}
@@ -52,44 +54,57 @@ func (c *driveChecker) recheck(context.Context, *meta.Empty) (*meta.Empty, error
 	return &meta.Empty{}, err
 }
 
-// check returns errLostDrive if a drive has left some group, and is in none.
+// check returns errLostDrive if a drive has left some group, and is in none. errs.Again: it is between two.
 func (c *driveChecker) check(ctx context.Context, d meta.DriveInfo) error {
-	if c.replicas.clusterVersion() < meta.ClusterV4 {
+	if c.replicas.root.clusterVersion() < meta.ClusterV4 {
 		return nil
 	}
-	m, err := c.replicas.clusterMap(ctx, &meta.MapCall{})
+	lost, err := c.search(ctx, d)
 	if err != nil {
 		return err
 	}
-	groups := []uint32{d.Group}
-	for group := uint32(1); group <= uint32(m.Groups); group++ {
-		groups = append(groups, group)
-	}
-	hasMoved := false
-	for _, group := range groups {
-		var r meta.ResidenceReply
-		if err := c.router.callGroup(ctx, group, meta.CallResidence, &meta.GroupDriveCall{Group: group, Drive: d.ID}, &r); err != nil {
-			return err
-		} else if !r.Absent {
-			hasMoved = false
-			break
-		}
-		hasMoved = hasMoved || r.Away
-	}
-	if !hasMoved {
-		c.forget(d.ID)
-		return nil
-	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if !lost {
+		delete(c.lost, d.ID)
+		return nil
+	}
 	c.lost[d.ID] = d.Name
 	return errLostDrive
 }
 
-func (c *driveChecker) forget(id meta.DriveID) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	delete(c.lost, id)
+// search does without a silent group, unless there is a sign that the drive may be lost.
+func (c *driveChecker) search(ctx context.Context, d meta.DriveInfo) (lost bool, _ error) {
+	own, err := c.residence(ctx, d.Group, d.ID)
+	if err != nil || !own.Absent {
+		return false, err
+	}
+	m, err := c.replicas.clusterMap(ctx, &meta.MapCall{})
+	if err != nil {
+		return false, err
+	}
+	var silent error
+	for group := uint32(1); group <= uint32(m.Groups); group++ {
+		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
+		r, err := c.residence(ctx, group, d.ID)
+		cancel()
+		if err == nil && !r.Absent {
+			return false, nil
+		}
+		lost, silent = lost || r.Away, cmp.Or(silent, err)
+	}
+	if lost || own.WentBack {
+		return lost, silent
+	}
+	return false, nil
+}
+
+func (c *driveChecker) residence(ctx context.Context, group uint32, id meta.DriveID) (r meta.ResidenceReply, err error) {
+	err = c.router.callGroup(ctx, group, meta.CallResidence, &meta.GroupDriveCall{Group: group, Drive: id}, &r)
+	if r.Frozen {
+		err = errs.E("", errs.Again, "the drive is moving to another group", nil)
+	}
+	return r, err
 }
 
 // isLost goes by the last check.

@@ -24,7 +24,8 @@ type servers struct {
 	mu     sync.Mutex // guards all
 	drives map[string]meta.DriveInfo
 	last   meta.DriveID
-	down   error // what every call answers, if set
+	down   error  // what every call answers, if set
+	lost   string // the name of a drive whose files are gone
 }
 
 func (s *servers) Find(_ context.Context, name string) (meta.DriveInfo, error) {
@@ -33,6 +34,8 @@ func (s *servers) Find(_ context.Context, name string) (meta.DriveInfo, error) {
 	d, ok := s.drives[name]
 	if !ok && s.down == nil {
 		return d, errs.E("", errs.NotExist, name, nil)
+	} else if name == s.lost {
+		return d, errs.E("", errs.Corrupt, "the drive is lost", nil)
 	}
 	return d, s.down
 }
@@ -452,5 +455,16 @@ func TestDoubleHyphenNamesBelongToOneWorkspace(t *testing.T) {
 	}
 	if err := f.checkFreeName(ctx, "my", "data"); !errs.Is(err, errs.Invalid) {
 		t.Errorf("creating another workspace's drive: %v", err)
+	}
+}
+
+func TestLostDriveCanBeDeleted(t *testing.T) {
+	f := setup(t)
+	f.cluster.drives["lost"], f.cluster.lost = meta.DriveInfo{ID: 9, Name: "lost", Group: 1}, "lost"
+	if err := f.sync(t.Context(), f.Workspace); err != nil {
+		t.Errorf("a listing fails: %v", err)
+	}
+	if _, err := f.call(f.delete, f.Workspace, "lost", nil); err != nil || len(f.cluster.drives) > 0 {
+		t.Errorf("the deletion leaves %v: %v", f.cluster.drives, err)
 	}
 }

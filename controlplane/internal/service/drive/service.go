@@ -191,12 +191,15 @@ func (s *Service) sync(ctx context.Context, workspace string) error {
 		}
 	}
 	for _, name := range odd {
-		if _, err := s.get(ctx, workspace, name); err != nil && !errs.Is(err, errs.NotExist) {
+		if _, err := s.get(ctx, workspace, name); err != nil && !errs.Is(err, errs.NotExist) && !isLost(err) {
 			return err
 		}
 	}
 	return nil
 }
+
+// isLost reports whether the cluster has a drive's name, but not its files.
+func isLost(err error) bool { return errs.Is(err, errs.Corrupt) }
 
 func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*Drive)
@@ -303,15 +306,17 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (time.Time, error)
 func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 	name := req.Path["driveName"]
 	r, err := s.get(ctx, req.Workspace, name)
-	if err != nil {
+	if err != nil && !isLost(err) {
 		return nil, err
 	}
 	err = s.Cluster.Delete(ctx, s.ClusterName(req.Workspace, name))
 	if err != nil && !errs.Is(err, errs.NotExist) {
 		return nil, err
 	}
-	if err := s.forget(ctx, r); err != nil {
-		return nil, err
+	if r != nil { // otherwise the next get or listing forgets it
+		if err := s.forget(ctx, r); err != nil {
+			return nil, err
+		}
 	}
 	return Deleted{Message: "Drive deleted successfully", Name: name}, nil
 }
