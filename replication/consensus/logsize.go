@@ -4,6 +4,7 @@ import (
 	"slices"
 	"sync"
 
+	"agentdrive/internal/disk"
 	"agentdrive/replication/store"
 )
 
@@ -51,13 +52,13 @@ func (s *logSizes) newest(limit uint64) (entries, excess uint64) {
 const maxReplay = 1 << 16
 
 // boundReplay flushes for entries that rewrite the same records, and so hardly fill a memory table.
-func (g *Group) boundReplay(stats store.Stats) error {
-	if stats.Applied.Index <= stats.Durable+maxReplay || g.cfg.Reserve.Check() != nil {
+func boundReplay(state *store.Store, stats store.Stats, reserve *disk.Reserve) error {
+	if stats.Applied.Index <= stats.Durable+maxReplay || reserve.Check() != nil {
 		return nil
 	}
-	durable, err := g.state.Durable()
+	durable, err := state.Durable()
 	if err == nil && stats.Applied.Index > durable+maxReplay {
-		err = g.state.Flush()
+		err = state.Flush()
 	}
 	return err
 }

@@ -65,7 +65,7 @@ func TestReplayIsBounded(t *testing.T) {
 	waitLeading(t, g)
 	index := mustPropose(t, g, "inc a")
 	for _, applied := range []uint64{maxReplay, maxReplay + index} { // as if that many had followed
-		err := g.boundReplay(store.Stats{Applied: store.Applied{Index: applied}})
+		err := boundReplay(g.state, store.Stats{Applied: store.Applied{Index: applied}}, g.cfg.Reserve)
 		durable, durableErr := g.state.Durable()
 		if err != nil || durableErr != nil || (durable >= index) != (applied > maxReplay) {
 			t.Errorf("after %d entries, %d are durable: %v, %v", applied, durable, err, durableErr)

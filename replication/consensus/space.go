@@ -82,7 +82,7 @@ func (g *Group) reclaimSpace() {
 				g.failed(err)
 			}
 		}
-		if err := errors.Join(g.boundReplay(stats), g.boundLog()); err != nil && g.ctx.Err() == nil {
+		if err := errors.Join(boundReplay(g.state, stats, g.cfg.Reserve), g.boundLog()); err != nil && g.ctx.Err() == nil {
 			g.cfg.Log.Warn("cannot bound the size of the log", "err", err)
 		}
 		rest = 4 * time.Since(begun)
