@@ -335,7 +335,8 @@ func TestEvictedTaskIsFlushed(t *testing.T) {
 	c.changePod("box", func(p *corev1.Pod) { p.Spec.TerminationGracePeriodSeconds = new(int64(120)) }) // as `kubectl drain --grace-period` does
 	c.evict("box")
 	c.awaitNoPod()
-	if calls := strings.Join(c.callsFor(p), " "); !strings.Contains(calls, "signal release end") {
+	calls := strings.Join(c.callsFor(p), " ") // until the release, drives may be mounted again at any time
+	if _, after, _ := strings.Cut(calls, "signal"); !strings.Contains(after, "release end") {
 		t.Errorf("its node was asked for %s", calls)
 	}
 }
