@@ -279,7 +279,7 @@ func (g *grantBuilder) grantAbsence(dir meta.Ino, absent *meta.NamesResult) {
 	absent.Names = slices.DeleteFunc(absent.Names, func(name string) bool {
 		return !g.nameIsCurrent(dir, name) && !g.se.drive.breaks.staleAbsence
 	})
-	g.se.leases.absentIn, g.se.leases.absent = dir, absent.Names
+	g.se.drive.leases.setAbsent(g.se, dir, absent.Names)
 }
 
 // grantListedEntries is grantEntries, unless the directory is contended. Its entries are

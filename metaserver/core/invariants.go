@@ -100,8 +100,11 @@ func (t *leaseTable) check() error {
 }
 
 func (d *drive) checkCounters() error {
-	holders, writers, missing := 0, 0, 0
+	holders, writers, missing, absent := 0, 0, 0, map[latchKey]int{}
 	for _, se := range d.sessions {
+		for _, name := range se.leases.absent {
+			absent[latchKey{se.leases.absentIn, name}]++
+		}
 		if len(se.leases.inodes) > 0 {
 			holders++
 		}
@@ -115,6 +118,9 @@ func (d *drive) checkCounters() error {
 	if holders != d.leases.holders || writers != d.leases.writers || missing != d.reclaims.missing {
 		return fmt.Errorf("%d sessions hold leases, %d write leases, and %d must reclaim; the counters say %d, %d and %d",
 			holders, writers, missing, d.leases.holders, d.leases.writers, d.reclaims.missing)
+	}
+	if !maps.Equal(absent, d.leases.absent) {
+		return fmt.Errorf("leases cover the absence of %v, and the table counts %v", absent, d.leases.absent)
 	}
 	if missing == 0 && len(d.reclaims.waiting) > 0 {
 		return fmt.Errorf("%d operations wait although all sessions have reclaimed", len(d.reclaims.waiting))

@@ -88,6 +88,24 @@ type leaseTable struct {
 	inodes  map[meta.Ino]*leasedInode
 	holders int // sessions with any lease
 	writers int // sessions with a write lease
+
+	// absent counts the sessions that have a name in sessionLeases.absent, so that the
+	// creation of any other name need not search the lists of all holders.
+	absent map[latchKey]int
+}
+
+// setAbsent replaces the names whose absence a session's access lease covers.
+func (t *leaseTable) setAbsent(se *session, dir meta.Ino, names []string) {
+	for _, name := range se.leases.absent {
+		key := latchKey{se.leases.absentIn, name}
+		if t.absent[key]--; t.absent[key] == 0 {
+			delete(t.absent, key)
+		}
+	}
+	se.leases.absentIn, se.leases.absent = dir, names
+	for _, name := range names {
+		t.absent[latchKey{dir, name}]++
+	}
 }
 
 // on returns the leases on an inode, by ascending session id.
@@ -194,6 +212,7 @@ func (t *leaseTable) dropSession(se *session) {
 	if se.leases.writes > 0 {
 		t.writers--
 	}
+	t.setAbsent(se, 0, nil)
 	se.leases = sessionLeases{}
 }
 

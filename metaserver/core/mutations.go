@@ -131,12 +131,6 @@ func (m *mutation) blockGrants() {
 	}
 }
 
-// conflictsWithAccess reports whether the change of a key needs a holder's access lease on its inode.
-func (m *mutation) conflictsWithAccess(holder *session, key latchKey) bool {
-	breaks := &m.se.drive.breaks
-	return slices.Contains(m.touched.Inos, key.ino) && !breaks.keepAccess || holder.leases.coversAbsenceOf(key) && !breaks.keepAbsence
-}
-
 // planRecalls returns the leases of other sessions that still conflict with the mutation.
 // Its own session needs no recall: the client drops its cache before it sends the operation.
 func (m *mutation) planRecalls() []recallTarget {
@@ -153,10 +147,14 @@ func (m *mutation) planRecalls() []recallTarget {
 		}
 	}
 	add := func(key latchKey, mode meta.RecallMode, names []string) {
+		endsAccess := slices.Contains(m.touched.Inos, key.ino) && !d.breaks.keepAccess
+		endsAbsence := d.leases.absent[key] > 0 && !d.breaks.keepAbsence
 		for _, l := range d.leases.on(key.ino) {
+			if l.accessOnly && !endsAccess && !(endsAbsence && l.holder.leases.coversAbsenceOf(key)) {
+				continue
+			}
 			done := l.kind != meta.LeaseWrite &&
 				(meta.OnlyReads(m.intent.Op, key.ino) || slices.Contains(m.recalled, recalledKey{l.holder, key}))
-			done = done || l.accessOnly && !m.conflictsWithAccess(l.holder, key)
 			if l.holder == m.se || done || slices.Contains(m.blocked, l.holder) {
 				continue
 			}

@@ -68,7 +68,8 @@ func (t *sessionTable) drive(id meta.DriveID) *drive {
 	d.changes = changeLog{tokens: &t.tokens, stamps: map[latchKey]changeStamps{}}
 	d.latches = latchTable{env: t.env, changes: &d.changes, byKey: map[latchKey]*latch{}}
 	d.leases = leaseTable{
-		env: t.env, changes: &d.changes, overLimit: &t.overLeaseLimit, inodes: map[meta.Ino]*leasedInode{},
+		env: t.env, changes: &d.changes, overLimit: &t.overLeaseLimit,
+		inodes: map[meta.Ino]*leasedInode{}, absent: map[latchKey]int{},
 	}
 	d.downgrades = downgradeTable{}
 	d.contention = contention{env: t.env, inodes: map[meta.Ino]*inodeActivity{}}
