@@ -17,6 +17,7 @@ const (
 	heldNameTimeout = Time(2e9)  // how long a heldName is used
 	idleTimeout     = Time(30e9) // release a lease unused for this long after its cache timeouts
 	idleWriteFactor = 10         // write leases stay idle this many times longer
+	idleBatchPeriod = Time(1e9)  // leases that become idle within it share a timer and a Release
 	releaseBatch    = 512        // leases in one Release
 	// evictInterval is the pause between scans for leases to release when the
 	// table exceeds MaxNodes.
@@ -373,7 +374,7 @@ func (lt *leases) timers(want func(Time)) {
 		}
 	}
 	if n := lt.lru.first; n != nil {
-		want(max(n.lruTime+idleTimeout, lt.c.now+1))
+		want(max(n.idleCheckAt(), lt.c.now+1))
 	}
 }
 

@@ -1,6 +1,7 @@
 package core
 
 import (
+	"fmt"
 	"slices"
 	"testing"
 
@@ -489,6 +490,29 @@ func TestIdleLeasesAreReleased(t *testing.T) {
 	}
 	if s := h.c.Stats(); s.ReadLeases != 0 || s.Nodes != 0 {
 		t.Fatalf("%+v", s)
+	}
+}
+
+func TestIdleLeasesShareARelease(t *testing.T) {
+	h := withLeases(t)
+	for ino := range meta.Ino(10) {
+		h.lookup(1, fmt.Sprint("f", ino), regular(10+ino, 5, 1), readGrants(10+ino))
+		h.advance(idleBatchPeriod / 10)
+	}
+	releases := 0
+	for range 10 * (idleTimeout + 2*maxCacheTimeout) / idleBatchPeriod {
+		h.advance(idleBatchPeriod / 10)
+		for _, send := range take[Send](h) {
+			switch f := send.Frame.(type) {
+			case *meta.Renew:
+				h.frame(&meta.Renewed{Seq: f.Seq, Now: 1e18})
+			case *meta.Release:
+				releases++
+			}
+		}
+	}
+	if held := h.c.Stats().ReadLeases; held > 0 || releases > 2 {
+		t.Errorf("%d frames have left %d leases", releases, held)
 	}
 }
 

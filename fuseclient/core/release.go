@@ -28,6 +28,11 @@ func (lt *leases) kernelCacheExpiry(n *node) Time {
 	return end
 }
 
+// idleCheckAt returns when releaseIdle looks at a node next.
+func (n *node) idleCheckAt() Time {
+	return (n.lruTime + idleTimeout + idleBatchPeriod - 1) / idleBatchPeriod * idleBatchPeriod
+}
+
 // releaseIdle releases leases that have long been unused. If the table exceeds
 // MaxNodes, it also releases the least recently used ones.
 func (lt *leases) releaseIdle() {
@@ -47,7 +52,7 @@ func (lt *leases) releaseIdle() {
 			next = nil // the nodes after it were moved there by this scan
 		}
 		overLimit := len(idle) < over
-		if !overLimit && n.lruTime+idleTimeout > lt.c.now {
+		if !overLimit && n.idleCheckAt() > lt.c.now {
 			break
 		}
 		if from := lt.releasableAt(n, overLimit); from > lt.c.now {
