@@ -351,3 +351,30 @@ func TestLostDriveDoesNotComeBackEmpty(t *testing.T) {
 		t.Errorf("after the deletion, status has the lost drives %q", got)
 	}
 }
+
+func TestMovingDriveIsNotLost(t *testing.T) {
+	for _, phase := range []state.MovePhase{state.MoveCopying, state.MoveFrozen, state.MoveLeft} {
+		w := newMovingWorld(t)
+		w.interrupt(phase)
+		if err := w.srv.drives.checker.check(w.ctx, w.d); err != nil && !errs.Is(err, errs.Again) {
+			t.Errorf("in phase %v: %v", phase, err)
+		}
+	}
+}
+
+// A deletion that was interrupted has dropped a drive that had moved, and has not yet removed its name.
+func TestDeletionOfAMovedDriveResumes(t *testing.T) {
+	w := newMovingWorld(t)
+	if err := w.move(2); err != nil {
+		t.Fatal(err)
+	}
+	must(w.srv.drives.changeDrive(w.ctx, &state.MarkDrive{Name: w.d.Name, Deleting: true}))
+	w.call(2, meta.CallDropDrive, &meta.GroupDriveCall{Group: 2, Drive: w.d.ID, Name: w.d.Name, Force: true}, &meta.Empty{})
+	maintainer := w.srv.newClusterMaintainer()
+	w.pass(maintainer)
+	w.pass(maintainer)
+	_, err := readBy(w.srv.replicas.root.view, state.FindDrive, w.d.Name)
+	if lost := w.srv.drives.checker.lostNames(); len(lost) > 0 || !errs.Is(err, errs.NotExist) {
+		t.Errorf("the drives %q are lost, and a search for the name gives %v", lost, err)
+	}
+}

@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"testing"
 
@@ -124,5 +125,18 @@ func TestFlushLeavesOtherTablesAlone(t *testing.T) {
 	check(t, err)
 	if ids := s.gen.tableIDs(); durable != 11 || len(ids) != 2 || ids[0] != old || s.gen.tableBytes() > 64<<10 {
 		t.Errorf("durable up to %d, in tables %v of %d bytes", durable, ids, s.gen.tableBytes())
+	}
+}
+
+// The Raft log is cut up to what is durable. On a low disk, Compact is all that advances that.
+func TestCompactFlushesWhatWasOnlyRewrittenInMemory(t *testing.T) {
+	s, val := open(t, t.TempDir()), strings.Repeat("v", 64<<10)
+	last := uint64(minGarbage/len(val) + 2)
+	for index := range last {
+		commit1(t, s, index+1, "k", fmt.Sprint(index, val))
+	}
+	check(t, s.Compact())
+	if durable, err := s.Durable(); durable != last || err != nil {
+		t.Errorf("%d of %d commits are durable: %v", durable, last, err)
 	}
 }

@@ -332,11 +332,15 @@ func TestEvictedTaskIsFlushed(t *testing.T) {
 	s := workload("box")
 	s.Holder = "job:box"
 	p := c.startWithDrive(b, s)
+	c.eventually("the first supervision of its node, which mounts all drives again", func() bool {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		return b.node(nodeIP).daemon != 0
+	})
 	c.changePod("box", func(p *corev1.Pod) { p.Spec.TerminationGracePeriodSeconds = new(int64(120)) }) // as `kubectl drain --grace-period` does
 	c.evict("box")
 	c.awaitNoPod()
-	calls := strings.Join(c.callsFor(p), " ") // until the release, drives may be mounted again at any time
-	if _, after, _ := strings.Cut(calls, "signal"); !strings.Contains(after, "release end") {
+	if calls := strings.Join(c.callsFor(p), " "); !strings.Contains(calls, "signal release end") {
 		t.Errorf("its node was asked for %s", calls)
 	}
 }
