@@ -59,7 +59,7 @@ func fairness(base *trial) {
 	flooded, sameDrive, otherDrive, otherGroup := t.target.peers[0], t.target.peers[1], t.target.peers[2], t.target.peers[3]
 	for dir, drive := range map[string]string{flooded: drives[0], sameDrive: drives[0], otherDrive: drives[1], otherGroup: elsewhere} {
 		t.do(func() error { return t.target.cluster.run("mount", drive, dir) })
-		defer func() { t.err = errors.Join(t.err, t.target.cluster.unmount(dir)) }()
+		defer func() { t.err = errors.Join(t.err, t.target.cluster.run("umount", dir)) }()
 	}
 	start := func(f flood, mount string) []step { return f.loops(t, t.subdirectory(mount)) }
 	for _, f := range floods {

@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,16 +27,21 @@ func (c *Config) fleetMounts() []int {
 	return slices.Compact(slices.Sorted(slices.Values(c.FleetMounts)))
 }
 
-// pacedAgents measures one agent on each of more and more mounts.
+// pacedAgents measures one agent on each of several numbers of mounts. Each fleet gets new mounts, and every
+// second run starts with the largest, because a later fleet also pays for the work that an earlier one has left.
 func pacedAgents(t *trial) {
-	for _, n := range t.cfg.fleetMounts() {
+	sizes := t.cfg.fleetMounts()
+	if t.round%2 == 1 {
+		slices.Reverse(sizes)
+	}
+	for _, n := range sizes {
 		t.useMounts(n)
 		t.do(func() error {
 			t.cfg.Progress(fmt.Sprint("fleet of ", n))
 			if err := t.measureFleet(); err != nil {
 				return fmt.Errorf("%d mounts: %w", n, err)
 			}
-			return nil
+			return t.dropMounts()
 		})
 	}
 }
@@ -118,22 +124,29 @@ func (t *trial) readCounters() (c counters, err error) {
 
 // readMountCounters asks the daemons directly, which costs less than running "agentdrive stats" for each.
 func (t *trial) readMountCounters() (totalWaits, totalRecalls float64, err error) {
-	registry := mountd.Registry(filepath.Join(t.target.cluster.data, "mounts"))
 	var waits, recalls atomic.Int64
 	totals := map[string]*atomic.Int64{"agentdrive_client_waits_total": &waits, "agentdrive_client_recalls_total": &recalls}
-	err = inParallel(t.mounts, func(dir string) error {
-		metrics, err := registry.Stats(t.ctx, filepath.Dir(dir))
-		if err != nil {
-			return err
-		}
+	add := func(metrics []mountd.Metric) error {
 		for name, total := range totals {
 			i := slices.IndexFunc(metrics, func(m mountd.Metric) bool { return m.Name == name })
 			if i < 0 {
-				return fmt.Errorf("the mount %s has no metric %s", filepath.Dir(dir), name)
+				return fmt.Errorf("a mount has no metric %s", name)
 			}
 			total.Add(int64(metrics[i].Value))
 		}
 		return nil
+	}
+	c, withOwnDaemon := t.target.cluster, t.mounts
+	if c.containers != nil && len(t.mounts) > 1 {
+		samples, err := c.containers.daemon.Metrics(t.ctx)
+		if err := cmp.Or(err, add(mountd.Metrics(samples))); err != nil {
+			return 0, 0, err
+		}
+		withOwnDaemon = t.mounts[:1]
+	}
+	err = inParallel(withOwnDaemon, func(dir string) error {
+		metrics, err := mountd.Registry(filepath.Join(c.data, "mounts")).Stats(t.ctx, filepath.Dir(dir))
+		return cmp.Or(err, add(metrics))
 	})
 	return float64(waits.Load()), float64(recalls.Load()), err
 }

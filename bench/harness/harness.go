@@ -223,7 +223,7 @@ func (r *runner) compare(ctx context.Context, selected []workload, targets []*ta
 					continue
 				}
 				r.cfg.Progress(fmt.Sprintf("[%d/%d] %s, run %d of %d, on %s", i+1, len(selected), w.name, run+1, r.cfg.Runs, target.name))
-				t := &trial{runner: r, ctx: ctx, target: target, table: table, column: target.name}
+				t := &trial{runner: r, ctx: ctx, target: target, table: table, column: target.name, round: run}
 				if err := t.run(w); err != nil {
 					failed[target] = true
 					failures = append(failures, fmt.Errorf("%s on %s: %w", w.name, target.name, err))

@@ -24,7 +24,7 @@ const historyTarget = "history3"
 // TargetNames lists the targets that the harness can set up by itself.
 func TargetNames() []string {
 	return []string{
-		"drive", "drive3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3",
+		"drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3",
 		"volume", "volume3", "remotevolume", "remotevolume3", roundTripTarget, "limit", "ext4",
 	}
 }
@@ -40,7 +40,7 @@ func kindOf(name string) string {
 
 // hasClusterKey reports whether a built-in target is a drive that is mounted with the cluster key.
 func hasClusterKey(name string) bool {
-	return slices.Contains([]string{"drive", "drive3", historyTarget, "remote", "remote3"}, kindOf(name))
+	return slices.Contains([]string{"drive", "drive3", "containers", "containers3", historyTarget, "remote", "remote3"}, kindOf(name))
 }
 
 // hasToken reports whether a built-in target is a drive that is mounted with an untrusted token.
@@ -138,7 +138,7 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 		e.cfg.Progress("setting up " + name)
 		t := &target{name: name, dir: filepath.Join(e.dir, name), temporary: true}
 		switch kindOf(name) {
-		case "drive", "drive3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3":
+		case "drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3":
 			err = e.setUpDrive(t)
 		case "volume", "volume3", "remotevolume", "remotevolume3":
 			err = e.setUpVolume(t)
@@ -247,6 +247,7 @@ type cluster struct {
 	prefix        []string // a command that runs the program; may be empty
 	keepCache     bool     // reattach keeps the disk cache
 	mountFlags    []string
+	containers    *containerMounts // nil if each further mount has its own daemon
 }
 
 func (c *cluster) commandLine(args ...string) []string {
@@ -259,8 +260,20 @@ func (c *cluster) mountCommand(dir string) []string {
 	return append([]string{"mount", "bench", dir}, c.mountFlags...)
 }
 
-func (c *cluster) mount(dir string) error   { return c.run(c.mountCommand(dir)...) }
-func (c *cluster) unmount(dir string) error { return c.run("umount", dir) }
+// mount adds a further mount.
+func (c *cluster) mount(dir string) error {
+	if c.containers != nil {
+		return c.containers.mount(dir)
+	}
+	return c.run(c.mountCommand(dir)...)
+}
+
+func (c *cluster) unmount(dir string) error {
+	if c.containers != nil {
+		return c.containers.unmount(dir)
+	}
+	return c.run("umount", dir)
+}
 
 // mountDataDir mounts the filesystem of the clusters' data, unless that is done.
 func (e *environment) mountDataDir() error {
@@ -329,6 +342,11 @@ func (e *environment) setUpDrive(t *target) error {
 	}
 	if kindOf(t.name) == guestTarget {
 		if err := e.useProxy(c, "unix:"+t.dir+".sock"); err != nil {
+			return err
+		}
+	}
+	if hasContainers(t.name) {
+		if err := e.useContainers(c); err != nil {
 			return err
 		}
 	}

@@ -21,6 +21,7 @@ type trial struct {
 	target *target
 	table  *Table
 	column string
+	round  int      // how many runs of the workload came before
 	dir    string   // empty at the start
 	mounts []string // dir through each mount that the workload uses
 	own    []string // mount points that the trial has mounted
@@ -33,9 +34,7 @@ func (t *trial) run(w workload) (err error) {
 		return err
 	}
 	defer func() {
-		if len(t.own) > 0 {
-			err = errors.Join(err, inParallel(t.own, t.target.cluster.unmount))
-		}
+		err = errors.Join(err, t.dropMounts())
 		if t.ctx.Err() == nil || !t.target.temporary {
 			err = errors.Join(err, os.RemoveAll(t.dir), t.target.flush())
 		}
@@ -51,7 +50,14 @@ func (t *trial) run(w workload) (err error) {
 	return t.err
 }
 
-// useMounts adds mounts until the trial has n. They stay until its end.
+// dropMounts undoes useMounts.
+func (t *trial) dropMounts() error {
+	own := t.own
+	t.mounts, t.own = []string{t.dir}, nil
+	return inParallel(own, func(dir string) error { return t.target.cluster.unmount(dir) })
+}
+
+// useMounts adds mounts until the trial has n.
 func (t *trial) useMounts(n int) {
 	added := t.target.peers[len(t.mounts)-1 : n-1]
 	for _, peer := range added {
