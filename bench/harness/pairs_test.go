@@ -29,16 +29,11 @@ func BenchmarkPairs(b *testing.B) {
 			comparePairs(b, stepsPerProcessorSecond(mountFleet(b, with, 64, authors > 1), mountFleet(b, without, 64, authors > 1)))
 		})
 	}
-	b.Run("mounts", func(b *testing.B) {
-		more, fewer := newPair(b, "drive3@same", "drive3")
-		comparePairs(b, inTurns(mountFleet(b, more, 128, false).stepRate, mountFleet(b, fewer, 64, false).stepRate))
-	})
 }
 
 func newPair(b *testing.B, first, second string) (_, _ *trial) {
 	cfg := &Config{Targets: []string{first, second}, Files: 4000, Duration: time.Second}
 	env := newBenchEnvironment(b, cfg)
-	cfg.Programs = map[string]string{"same": cfg.Program}
 	targets, err := env.setUp(b.Context())
 	must(b, err)
 	r := &runner{cfg: cfg, sources: &sources{dir: env.dir + "/sources", cfg: cfg, files: cfg.Files}}
@@ -117,14 +112,6 @@ func mountFleet(b *testing.B, t *trial, mounts int, ownTokens bool) mountedFleet
 	agents, err := newFleet(roots)
 	must(b, err)
 	return mountedFleet{t, agents}
-}
-
-func (f mountedFleet) stepRate() (float64, error) {
-	const warmUp, length = 3 * time.Second, 5 * time.Second
-	window := span{time.Now().Add(warmUp), time.Now().Add(warmUp + length)}
-	err := workUntil(f.ctx, f.agents, window.to)
-	_, steps := stepsWithin(f.agents, window)
-	return steps / length.Seconds(), err
 }
 
 func workUntil(ctx context.Context, agents []*agent, end time.Time) error {
