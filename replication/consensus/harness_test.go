@@ -19,6 +19,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"agentdrive/internal/disk"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/replication/store"
 )
@@ -171,12 +172,13 @@ type cluster struct {
 	t    *testing.T
 	dirs map[uint32]string
 
-	mu       sync.Mutex // guards the fields below
-	groups   map[uint32]*Group
-	trans    map[uint32]*raft.InmemTransport
-	appliers map[uint32]*counters
-	cutTerms map[uint32]bool // AskTerm from and to these fails
-	script   scripted        // answers AskTerm instead, if set
+	mu        sync.Mutex // guards the fields below
+	groups    map[uint32]*Group
+	trans     map[uint32]*raft.InmemTransport
+	appliers  map[uint32]*counters
+	cutTerms  map[uint32]bool            // AskTerm from and to these fails
+	reportErr atomic.Pointer[errs.Error] // of AskReport, if set
+	script    scripted                   // answers AskTerm instead, if set
 }
 
 var errCut = errors.New("link is cut")
@@ -356,6 +358,9 @@ func (t terms) AskLast(_ context.Context, p Peer) (uint64, error) {
 }
 
 func (t terms) AskReport(_ context.Context, p Peer) (Report, error) {
+	if err := t.c.reportErr.Load(); err != nil {
+		return Report{}, err
+	}
 	g, err := t.group(p)
 	if err != nil {
 		return Report{}, err

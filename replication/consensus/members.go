@@ -84,21 +84,22 @@ func (g *Group) Join(ctx context.Context, p Peer) (voter bool, err error) {
 		return false, errs.E(op, errs.Again, "the leader cannot reach "+p.Addr, err)
 	case !known:
 		return false, g.await(ctx, op, g.raft.AddNonvoter(serverID(p.ID), raft.ServerAddress(p.Addr), 0, 0))
-	case last == 0 || last+promoteLag < commit || g.isCatchingUp(ctx, p):
+	case last == 0 || last+promoteLag < commit || g.mayBeCatchingUp(ctx, p):
 		return false, nil
 	}
 	err = g.AddVoter(ctx, p)
 	return err == nil, err
 }
 
-// isCatchingUp reports whether a learner says that it would not vote yet.
-func (g *Group) isCatchingUp(ctx context.Context, p Peer) bool {
+// mayBeCatchingUp is false if a learner says that it would vote, or is too old to say. One that does not
+// answer may just have deleted an empty replica. As the second voter, it would stop the group for good.
+func (g *Group) mayBeCatchingUp(ctx context.Context, p Peer) bool {
 	source, ok := g.cfg.Terms.(ReportPeers)
 	if !ok {
 		return false
 	}
 	report, err := source.AskReport(ctx, p)
-	return err == nil && report.CatchingUp
+	return report.CatchingUp || err != nil && !errs.Is(err, errs.Unsupported)
 }
 
 // CheckRemove fails with errs.Refused if the group would lack a working majority

@@ -58,6 +58,31 @@ func TestRemovalWaitsForHeartbeats(t *testing.T) {
 	})
 }
 
+// A server may delete its replica between the leader's two questions.
+func TestLearnerThatDoesNotReportIsNotPromoted(t *testing.T) {
+	c := newCluster(t)
+	c.stop(3)
+	eventually(t, "the removal", func() bool { return c.leader(1, 2).RemoveServer(deadline(t), 3) == nil })
+	c.start(3)
+	learner := Peer{ID: 3, Addr: string(addr(3))}
+	c.reportErr.Store(errs.E("", errs.NotLeader, "the group is not on this server", nil))
+	for answered := 0; answered < 2; { // the first call adds the learner
+		voter, err := c.leader(1, 2).Join(deadline(t), learner)
+		if voter {
+			t.Fatal("it was promoted")
+		} else if err == nil {
+			answered++
+		} else if !errs.Is(err, errs.NotLeader) && !errs.Is(err, errs.Again) {
+			t.Fatal(err)
+		}
+	}
+	c.reportErr.Store(errs.E("", errs.Unsupported, "an older release", nil))
+	eventually(t, "the promotion of a server that lacks the call", func() bool {
+		voter, _ := c.leader(1, 2, 3).Join(deadline(t), learner)
+		return voter
+	})
+}
+
 // A server that gets a group back has forgotten its votes, also after a restart.
 func TestPreparedReplicaDoesNotVoteBeforeItHasCaughtUp(t *testing.T) {
 	c := newCluster(t)
