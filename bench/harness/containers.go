@@ -1,6 +1,7 @@
 package harness
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"sync"
 	"syscall"
 
+	"agentdrive/fuseclient/mountd"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/metaserver/meta"
 )
@@ -40,7 +42,23 @@ func (e *environment) useContainers(c *cluster) error {
 	return e.startHelper(command(context.Background(), c.commandLine("mounter", "--ready-fd", "1")...))
 }
 
+func (m *containerMounts) checkDaemon() error {
+	if m.daemon.PID() == 0 {
+		return errors.New("the daemon of the containers' mounts has ended")
+	}
+	return nil
+}
+
+// metrics returns the sums over all mounts.
+func (m *containerMounts) metrics(ctx context.Context) ([]mountd.Metric, error) {
+	samples, err := m.daemon.Metrics(ctx)
+	return mountd.Metrics(samples), cmp.Or(err, m.checkDaemon())
+}
+
 func (m *containerMounts) mount(link string) error {
+	if err := m.checkDaemon(); err != nil {
+		return err
+	}
 	holder := command(context.Background(), "sleep", "infinity")
 	holder.SysProcAttr.Unshareflags, holder.SysProcAttr.Pdeathsig = syscall.CLONE_NEWNS, syscall.SIGKILL
 	if err := holder.Start(); err != nil {

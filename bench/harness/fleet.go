@@ -138,8 +138,8 @@ func (t *trial) readMountCounters() (totalWaits, totalRecalls float64, err error
 	}
 	c, withOwnDaemon := t.target.cluster, t.mounts
 	if c.containers != nil && len(t.mounts) > 1 {
-		samples, err := c.containers.daemon.Metrics(t.ctx)
-		if err := cmp.Or(err, add(mountd.Metrics(samples))); err != nil {
+		metrics, err := c.containers.metrics(t.ctx)
+		if err := cmp.Or(err, add(metrics)); err != nil {
 			return 0, 0, err
 		}
 		withOwnDaemon = t.mounts[:1]

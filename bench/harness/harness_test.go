@@ -117,6 +117,7 @@ func TestBadSettings(t *testing.T) {
 		"no directories":   func(c *Config) { c.Sandboxes = true },
 		"16 mounts":        func(c *Config) { c.Dirs[0].Peer, c.Workloads = c.Dirs[0].Path, []string{"sharing16"} },
 		"128 mounts":       func(c *Config) { c.Workloads = []string{"fleet"} },
+		"of its own":       func(c *Config) { c.Targets, c.Workloads = []string{"containers"}, []string{"fairness"} },
 		"applies only":     func(c *Config) { c.FleetMounts = []int{2} },
 		"remote targets":   func(c *Config) { c.Delay = time.Millisecond },
 		"out of range":     func(c *Config) { c.Delay = -1 },

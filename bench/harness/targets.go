@@ -40,7 +40,7 @@ func kindOf(name string) string {
 
 // hasClusterKey reports whether a built-in target is a drive that is mounted with the cluster key.
 func hasClusterKey(name string) bool {
-	return slices.Contains([]string{"drive", "drive3", "containers", "containers3", historyTarget, "remote", "remote3"}, kindOf(name))
+	return slices.Contains([]string{"drive", "drive3", historyTarget, "remote", "remote3"}, kindOf(name))
 }
 
 // hasToken reports whether a built-in target is a drive that is mounted with an untrusted token.

@@ -73,7 +73,7 @@ func selectWorkloads(cfg *Config, report *Report) (selected []workload, err erro
 		peers = max(peers, len(cfg.peersOf(d)))
 	}
 	builtIn := slices.ContainsFunc(cfg.Targets, hasClusterKey)
-	if builtIn || slices.ContainsFunc(cfg.Targets, hasToken) {
+	if builtIn || slices.ContainsFunc(cfg.Targets, hasToken) || slices.ContainsFunc(cfg.Targets, hasContainers) {
 		peers = cfg.builtInPeers()
 	}
 	for _, w := range workloads {
