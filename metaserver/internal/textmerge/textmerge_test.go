@@ -13,7 +13,8 @@ import (
 	"agentdrive/internal/testing/testsize"
 )
 
-// A clean result is the one of git, and most of git's clean results are found.
+// A clean result is the one of git, and most of git's clean results are found. Among repeated lines, git may
+// not recognize an edit that both sides have made. Then it must agree once that edit is in the base.
 func TestAgreesWithGit(t *testing.T) {
 	dir := t.TempDir()
 	var ours, gits int
@@ -35,8 +36,8 @@ func TestAgreesWithGit(t *testing.T) {
 			base = append(base, line())
 		}
 		both := edit(base, r.IntN(2))
-		var texts [3][]byte
-		for i, lines := range [][]string{edit(both, r.IntN(3)), base, edit(both, r.IntN(3))} {
+		var texts [4][]byte
+		for i, lines := range [][]string{edit(both, r.IntN(3)), base, edit(both, r.IntN(3)), both} {
 			texts[i] = []byte(strings.Join(lines, ""))
 			if seed%7 == 0 {
 				texts[i] = []byte(strings.TrimSuffix(string(texts[i]), "\n"))
@@ -45,16 +46,15 @@ func TestAgreesWithGit(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		git := exec.Command("git", "merge-file", "-p", "0", "1", "2")
-		git.Dir = dir
-		want, err := git.Output()
+		want, err := gitMerge(t, dir, "1")
 		if err == nil {
 			gits++
-		} else if git.ProcessState == nil {
-			t.Fatal(err)
 		}
 		if got, clean := Merge(texts[1], texts[0], texts[2], "a", "b"); clean {
 			ours++
+			if err != nil {
+				want, err = gitMerge(t, dir, "3")
+			}
 			if err != nil || string(got) != string(want) {
 				t.Errorf("seed %d: %q gave %q; git: %q, %v", seed, texts, got, want, err)
 			}
@@ -63,6 +63,17 @@ func TestAgreesWithGit(t *testing.T) {
 	if ours < gits*9/10 {
 		t.Errorf("%d clean merges; git has %d", ours, gits)
 	}
+}
+
+// gitMerge merges the files 0 and 2. An error is a conflict.
+func gitMerge(t *testing.T, dir, base string) ([]byte, error) {
+	git := exec.Command("git", "merge-file", "-p", "0", base, "2")
+	git.Dir = dir
+	merged, err := git.Output()
+	if git.ProcessState == nil {
+		t.Fatal(err)
+	}
+	return merged, err
 }
 
 func TestManyChanges(t *testing.T) {
