@@ -91,9 +91,10 @@ func (w *world) completeInval() {
 	if len(w.pages) > 0 {
 		k := w.pages[0]
 		w.pages = w.pages[1:]
-		if n := w.c.leases.nodeOf(k.file.ino); n == nil || n.lease != meta.LeaseWrite {
+		hasCredit := w.c.credit.noQuota || w.c.credit.bytes >= 4096
+		if n := w.c.leases.nodeOf(k.file.ino); n == nil || n.lease != meta.LeaseWrite || !hasCredit {
 			delete(w.calls, k.id)
-			return // dirtied without a lease: visible only after msync
+			return // dirtied without a lease or credit: visible only after msync
 		}
 		w.step(Request{ID: k.id, Op: k.op})
 		if _, open := w.calls[k.id]; open && !k.file.unknown {
