@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -52,7 +51,10 @@ func (m *containerMounts) checkDaemon() error {
 // metrics returns the sums over all mounts.
 func (m *containerMounts) metrics(ctx context.Context) ([]mountd.Metric, error) {
 	samples, err := m.daemon.Metrics(ctx)
-	return mountd.Metrics(samples), cmp.Or(err, m.checkDaemon())
+	if err != nil {
+		return nil, err
+	}
+	return mountd.Metrics(samples), m.checkDaemon()
 }
 
 func (m *containerMounts) mount(link string) error {

@@ -1,7 +1,6 @@
 package harness
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -139,14 +138,20 @@ func (t *trial) readMountCounters() (totalWaits, totalRecalls float64, err error
 	c, withOwnDaemon := t.target.cluster, t.mounts
 	if c.containers != nil && len(t.mounts) > 1 {
 		metrics, err := c.containers.metrics(t.ctx)
-		if err := cmp.Or(err, add(metrics)); err != nil {
+		if err == nil {
+			err = add(metrics)
+		}
+		if err != nil {
 			return 0, 0, err
 		}
 		withOwnDaemon = t.mounts[:1]
 	}
 	err = inParallel(withOwnDaemon, func(dir string) error {
 		metrics, err := mountd.Registry(filepath.Join(c.data, "mounts")).Stats(t.ctx, filepath.Dir(dir))
-		return cmp.Or(err, add(metrics))
+		if err != nil {
+			return err
+		}
+		return add(metrics)
 	})
 	return float64(waits.Load()), float64(recalls.Load()), err
 }
