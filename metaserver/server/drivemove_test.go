@@ -27,8 +27,10 @@ type movingWorld struct {
 	g *guest
 }
 
-func newMovingWorld(t *testing.T) *movingWorld {
-	w := &movingWorld{world: newWorldWithGroups(t, 2)}
+func newMovingWorld(t *testing.T) *movingWorld { return newMovingWorldWithGroups(t, 2) }
+
+func newMovingWorldWithGroups(t *testing.T, groups uint32) *movingWorld {
+	w := &movingWorld{world: newWorldWithGroups(t, groups)}
 	w.d = w.drive("demo")
 	w.call(0, meta.CallCreate, &meta.DriveCall{Name: "other", Group: 2}, new(meta.DriveInfo))
 	plain := w.ctx
@@ -317,18 +319,23 @@ func TestNewGroupAuditsWhatHasArrived(t *testing.T) {
 	}
 }
 
-// The target discards what it has received, as if it had gone back, and the source has forgotten the drive.
+// loseDrive lets the target discard what it has received, as if it had gone back, after the source has forgotten the drive.
+func (w *movingWorld) loseDrive() (target *host) {
+	source, target, move := w.srv.replicas.get(1), w.srv.replicas.get(2), w.interrupt(state.MoveLeft)
+	must(w.srv.moves.listMoved(w.ctx, &state.ListMoved{From: 1, To: 2, Drives: move.Drives()}))
+	if err := errors.Join(purge(w.ctx, source, move), advance(source, move, state.NoMove)); err != nil {
+		w.t.Fatal(err)
+	}
+	must(target.submit(w.ctx, &state.SetRollback{Epoch: 1}))
+	w.settle()
+	return target
+}
+
 func TestLostDriveDoesNotComeBackEmpty(t *testing.T) {
 	w := newMovingWorld(t)
 	maintainer := w.srv.newClusterMaintainer()
 	w.pass(maintainer)
-	source, target, move := w.srv.replicas.get(1), w.srv.replicas.get(2), w.interrupt(state.MoveLeft)
-	must(w.srv.moves.listMoved(w.ctx, &state.ListMoved{From: 1, To: 2, Drives: move.Drives()}))
-	if err := errors.Join(purge(w.ctx, source, move), advance(source, move, state.NoMove)); err != nil {
-		t.Fatal(err)
-	}
-	must(target.submit(w.ctx, &state.SetRollback{Epoch: 1}))
-	w.settle()
+	target := w.loseDrive()
 	w.pass(maintainer)
 
 	if _, err := readBy(target.view, state.LoadDrive, w.d.ID); err == nil {
@@ -349,6 +356,27 @@ func TestLostDriveDoesNotComeBackEmpty(t *testing.T) {
 	w.pass(maintainer)
 	if got := lost(); len(got) > 0 {
 		t.Errorf("after the deletion, status has the lost drives %q", got)
+	}
+}
+
+// A silent group may have the drive that its own group lacks. It does not hold up a new drive.
+func TestLostDriveCheckWithASilentGroup(t *testing.T) {
+	w := newMovingWorldWithGroups(t, 3)
+	w.loseDrive()
+	checker, moved, silent := w.srv.drives.checker, w.d, w.srv.replicas.get(3)
+	moved.Group = 2
+
+	w.srv.replicas.remove(silent.id)
+	if err := checker.check(w.ctx, meta.DriveInfo{ID: 99, Name: "new", Group: 1}); err != nil {
+		t.Errorf("a new drive: %v", err)
+	}
+	if err := checker.check(w.ctx, moved); err == nil || checker.isLost(moved.ID) {
+		t.Errorf("the moved drive, while a group is silent: %v", err)
+	}
+
+	w.srv.replicas.add(silent)
+	if err := checker.check(w.ctx, moved); err != error(errLostDrive) {
+		t.Errorf("the moved drive, when all groups answer: %v", err)
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
@@ -103,6 +104,37 @@ func TestCompactionTakesOnlyTheSpaceThatIsFree(t *testing.T) {
 	for range d.gen.db.Opts().NumLevelZeroTablesStall + 1 { // hangs unless Badger compacts again
 		d.set("a", "more")
 		check(t, d.Flush())
+	}
+	check(t, d.Verify())
+}
+
+// Another table would bring level 0 nearer to the size at which Badger waits for ever. The Raft log has the last commit.
+func TestCloseWithAFullLevel0(t *testing.T) {
+	d := newSmallDisk(t)
+	giveBack, err := d.opts.Reserve.Borrow(0) // holds up the compactor's steps
+	check(t, err)
+	d.fill(filepath.Join(d.root, "other"), smallFloor+24<<20)
+	for !d.gen.compactor.suspended.Load() {
+		time.Sleep(flushPoll)
+	}
+	random, val := rand.NewChaCha8([32]byte{1}), make([]byte, 256<<10)
+	for d.gen.level0() < 2*d.gen.db.Opts().NumLevelZeroTables {
+		_, _ = random.Read(val)
+		d.set("a", string(val), "z", "last")
+		check(t, d.Flush())
+	}
+	flushed := d.Applied()
+	d.fill(filepath.Join(d.root, "more"), smallFloor+1<<20)
+	giveBack()
+
+	d.set("a", "buffered")
+	if err := d.Close(); !errs.Is(err, errs.NoSpace) {
+		t.Errorf("closing: %v", err)
+	}
+	check(t, os.Remove(filepath.Join(d.root, "other")))
+	d.open()
+	if at := d.Applied(); at != flushed {
+		t.Errorf("opened at %v, and was flushed at %v", at, flushed)
 	}
 	check(t, d.Verify())
 }
