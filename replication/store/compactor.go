@@ -136,9 +136,21 @@ func (c *compactor) endStep() {
 	}
 }
 
-// borrow gets the space for the output of the next step. It is at most the input,
+// borrow gets the space for the next step. It starts again if a flush has enlarged
+// that step during the scan, or during the wait for another borrower.
+func (c *compactor) borrow() error {
+	for {
+		tables := c.g.level0()
+		if err := c.borrowOnce(); err != nil || c.g.level0() == tables {
+			return err
+		}
+		c.endStep()
+	}
+}
+
+// borrowOnce gets the space for the output of the next step. It is at most the input,
 // and much less after deletions, but telling that takes a scan.
-func (c *compactor) borrow() (err error) {
+func (c *compactor) borrowOnce() (err error) {
 	discardTs := c.g.discardTs.Load() // first, so that the tables have all versions up to it
 	next := nextMerge(c.g.db)
 	c.giveBack, err = c.g.reserve.Borrow(next.upperBytes + next.lowerBytes)

@@ -108,24 +108,44 @@ func TestCompactionTakesOnlyTheSpaceThatIsFree(t *testing.T) {
 	check(t, d.Verify())
 }
 
-// Another table would bring level 0 nearer to the size at which Badger waits for ever. The Raft log has the last commit.
-func TestCloseWithAFullLevel0(t *testing.T) {
+// growLevel0 adds tables of about 270 KiB, and waits until Badger has deleted their logs.
+func (d *smallDisk) growLevel0(tables int) {
+	random, val := rand.NewChaCha8([32]byte{1}), make([]byte, 256<<10)
+	for d.gen.level0() < tables {
+		_, _ = random.Read(val)
+		d.set(fmt.Sprint("a", d.gen.level0()), string(val))
+		check(d.t, d.Flush())
+	}
+	for {
+		logs, err := filepath.Glob(filepath.Join(d.gen.dir, "*.mem"))
+		check(d.t, err)
+		if len(logs) == 1 {
+			return
+		}
+		time.Sleep(flushPoll)
+	}
+}
+
+// While the compactor waits for another borrower, level 0 grows too large for the free space.
+// Close then adds no table, because Badger could wait for ever. The Raft log has the last commit.
+func TestLevel0OutgrowsTheFreeSpace(t *testing.T) {
 	d := newSmallDisk(t)
-	giveBack, err := d.opts.Reserve.Borrow(0) // holds up the compactor's steps
+	giveBack, err := d.opts.Reserve.Borrow(0)
 	check(t, err)
 	d.fill(filepath.Join(d.root, "other"), smallFloor+24<<20)
 	for !d.gen.compactor.suspended.Load() {
 		time.Sleep(flushPoll)
 	}
-	random, val := rand.NewChaCha8([32]byte{1}), make([]byte, 256<<10)
-	for d.gen.level0() < 2*d.gen.db.Opts().NumLevelZeroTables {
-		_, _ = random.Read(val)
-		d.set("a", string(val), "z", "last")
-		check(t, d.Flush())
-	}
+	usual := d.gen.db.Opts().NumLevelZeroTables
+	d.growLevel0(usual + 1)
+	time.Sleep(2 * spacePoll) // lets the compactor ask for the space of these tables
+	d.growLevel0(2 * usual)
 	flushed := d.Applied()
-	d.fill(filepath.Join(d.root, "more"), smallFloor+1<<20)
+	d.fill(filepath.Join(d.root, "more"), smallFloor+d.gen.db.Levels()[0].Size-512<<10)
 	giveBack()
+	if err := d.gen.compactor.flatten(); !errs.Is(err, errs.NoSpace) || d.gen.level0() != 2*usual {
+		t.Errorf("a merge that lacks 512 KiB left %d tables: %v", d.gen.level0(), err)
+	}
 
 	d.set("a", "buffered")
 	if err := d.Close(); !errs.Is(err, errs.NoSpace) {
