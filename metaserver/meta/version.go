@@ -14,9 +14,10 @@ const (
 	ClusterV2 ClusterVersion = 2
 	ClusterV3 ClusterVersion = 3
 	ClusterV4 ClusterVersion = 4
+	ClusterV5 ClusterVersion = 5
 
 	// MaxClusterVersion is the newest version that this program supports.
-	MaxClusterVersion = ClusterV4
+	MaxClusterVersion = ClusterV5
 )
 
 // HeaderRefreshesMaps is a gRPC header of a client's stream. It says that the client
