@@ -28,6 +28,7 @@ type driveBarrier struct {
 	merge    uint64 // the merge that has closed the drive, or 0
 	openedAt Token  // reads up to this one may have seen a merge half applied
 	waiting  []func()
+	turns    []*turn // of the merges that wait for programs
 }
 
 func (b *driveBarrier) isClosed() bool { return b.merge != 0 }

@@ -11,6 +11,9 @@ type FindUsers struct {
 	Token Token
 	Drive meta.DriveID
 	Files []meta.Ino // ascending
+	// Pinning asks no mount, and counts each that pins a file as meta.UseLocked. It is for
+	// lock files, which git does not keep open.
+	Pinning bool
 }
 
 // UsersFound answers FindUsers.
@@ -25,6 +28,8 @@ type FileUser struct {
 	meta.FileUse
 	Client meta.ClientInfo
 	Token  meta.TokenFacts
+
+	Session meta.SessionID
 }
 
 func (FindUsers) event()   {}
@@ -88,6 +93,12 @@ func (in *inquirer) settle(q *inquiry, x *question) bool {
 		if x.files = se.pins.among(q.Files); len(x.files) == 0 {
 			return true
 		}
+		if q.Pinning {
+			for _, ino := range x.files {
+				q.users = append(q.users, FileUser{meta.FileUse{Ino: ino, Kind: meta.UseLocked}, se.Client, se.Token, se.ID})
+			}
+			return true
+		}
 		if se.stream != nil {
 			in.ask(q, x)
 		}
@@ -102,7 +113,7 @@ func (in *inquirer) settle(q *inquiry, x *question) bool {
 		x.uses = []meta.FileUse{{Kind: meta.UseSilent}}
 	}
 	for _, use := range x.uses {
-		q.users = append(q.users, FileUser{use, se.Client, se.Token})
+		q.users = append(q.users, FileUser{use, se.Client, se.Token, se.ID})
 	}
 	return true
 }

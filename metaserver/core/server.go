@@ -221,6 +221,12 @@ func (s *Server) dispatch(ev Event) {
 		if !s.leading {
 			s.inquiries.fail(s.notLeader())
 		}
+	case AwaitTurn:
+		if s.leading {
+			s.barriers.awaitTurn(ev)
+		}
+	case EndTurn:
+		s.barriers.endTurn(ev)
 	case Relocated:
 		s.relocations.onRelocated(ev)
 	case Tick:

@@ -92,7 +92,7 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	h.reader = &coreReader{replica: h.replica, guard: h.guard, orphans: orphanFinder{group: h, oldest: map[meta.LayerID]uint64{}}}
 	h.moves.turn = make(chan struct{}, 1)
 	h.feed = feed{group: h}
-	h.merger = merger{group: h, ctx: ctx, clock: cfg.Clock}
+	h.merger = merger{group: h, ctx: ctx, clock: cfg.Clock, tell: func(ev core.Event) { h.mail.put(ev) }}
 	h.usage = usageMeter{group: h, clock: cfg.Clock}
 	h.env = maintenance.Env{
 		ID: id, Group: maintenanceGroup{h}, Cluster: cluster, Chunks: chunks, Execute: h.submit, ReplayLog: h.replayLog, Stop: g.Fail, Tenants: h.gate,
@@ -413,8 +413,11 @@ func (h *host) submitEvent(ctx context.Context, event func(core.Token) core.Even
 	return res, err
 }
 
-func (h *host) findUsers(ctx context.Context, drive meta.DriveID, files []meta.Ino) ([]core.FileUser, error) {
-	answer, err := h.calls.ask(ctx, "drive.users", func(token core.Token) core.Event { return core.FindUsers{Token: token, Drive: drive, Files: files} })
+func (h *host) findUsers(ctx context.Context, ev core.FindUsers) ([]core.FileUser, error) {
+	answer, err := h.calls.ask(ctx, "drive.users", func(token core.Token) core.Event {
+		ev.Token = token
+		return ev
+	})
 	if err != nil {
 		return nil, err
 	} else if answer.(core.UsersFound).Err != nil {

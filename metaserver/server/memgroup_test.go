@@ -132,6 +132,6 @@ func (g *memGroup) submitWith(ctx context.Context, ev core.Submit) (meta.Result,
 	return g.submit(ctx, ev.Op)
 }
 
-func (g *memGroup) findUsers(context.Context, meta.DriveID, []meta.Ino) ([]core.FileUser, error) {
+func (g *memGroup) findUsers(context.Context, core.FindUsers) ([]core.FileUser, error) {
 	return g.users, nil
 }

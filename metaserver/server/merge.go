@@ -88,7 +88,7 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	o.Fork, o.Target = source.Name, target.Name
 	from := meta.Version{Drive: source.ID}
 	if !q.DryRun {
-		return h.merger.run(ctx, state.BeginMerge{Drive: target.ID, From: from, Request: q.Request}, o, q.Force, "")
+		return h.merger.runInTurn(ctx, state.BeginMerge{Drive: target.ID, From: from, Request: q.Request}, o, q.Force)
 	}
 	reply, err := read(s.replicas.flushed(ctx, q.Group, from, meta.Version{Drive: target.ID}), func(v kv.View) (meta.MergeReply, error) {
 		return state.PreviewMergeWith(v, q.Drive, o)
@@ -121,7 +121,7 @@ func (s *mergeService) checkRollback(ctx context.Context, q *meta.CheckRollbackC
 	if !errors.Is(err, planned) {
 		return &meta.Empty{}, err
 	}
-	users, err := h.findUsers(ctx, q.Drive, slices.Sorted(maps.Keys(replaced)))
+	users, err := h.findUsers(ctx, core.FindUsers{Drive: q.Drive, Files: slices.Sorted(maps.Keys(replaced))})
 	users = slices.DeleteFunc(users, func(u core.FileUser) bool { return q.Except.Match(&u.Token) })
 	if uses, _ := describeUses(users, replaced); len(uses) > 0 {
 		return nil, errInUse(uses)

@@ -27,12 +27,13 @@ type merger struct {
 	ctx     context.Context // of the server: a merge that has begun is finished without its caller
 	clock   clock.Clock
 	running sync.Map // the ids of the merges in run
+	tell    func(core.Event)
 }
 
 type mergeGroup interface {
 	stateMachine
 	submitWith(context.Context, core.Submit) (meta.Result, error)
-	findUsers(context.Context, meta.DriveID, []meta.Ino) ([]core.FileUser, error)
+	findUsers(context.Context, core.FindUsers) ([]core.FileUser, error)
 	leadingError() error
 }
 
@@ -219,7 +220,7 @@ func (m *merger) checkUnused(ctx context.Context, drive meta.DriveID, files []me
 	}
 	inos := slices.Sorted(maps.Keys(byIno))
 	for start := time.Now(); len(inos) > 0; {
-		users, err := m.group.findUsers(ctx, drive, inos)
+		users, err := m.group.findUsers(ctx, core.FindUsers{Drive: drive, Files: inos})
 		if err != nil {
 			return nil, err
 		}
@@ -228,7 +229,7 @@ func (m *merger) checkUnused(ctx context.Context, drive meta.DriveID, files []me
 			return unchecked, nil
 		}
 		if time.Since(start) >= releaseWait || retry.Sleep(ctx, releaseWait/5) != nil {
-			return nil, errInUse(uses)
+			return nil, newObstacle(errInUse(uses), users, byIno)
 		}
 	}
 	return nil, nil
@@ -242,7 +243,7 @@ func describeUses(users []core.FileUser, files map[meta.Ino]meta.ReplacedFile) (
 	}
 	described := map[fileInMount]bool{}
 	for _, u := range users {
-		mount := fmt.Sprintf("mount %.200q on host %.100q", u.Client.Dir, u.Client.Host)
+		mount := describeMount(u.Client)
 		switch key := (fileInMount{u.Ino, u.Client}); {
 		case u.Kind == meta.UseUnknown:
 			unchecked = append(unchecked, mount)
@@ -261,10 +262,18 @@ func describeUses(users []core.FileUser, files map[meta.Ino]meta.ReplacedFile) (
 	return uses, unchecked
 }
 
-func errInUse(uses []string) error {
+func describeMount(c meta.ClientInfo) string {
+	return fmt.Sprintf("mount %.200q on host %.100q", c.Dir, c.Host)
+}
+
+func listUses(uses []string) string {
 	if more := len(uses) - shownUses; more > 0 {
 		uses = append(uses[:shownUses], fmt.Sprintf("and %d more", more))
 	}
-	return errs.E("", errs.Busy, "files that would be replaced or removed are in use:\n  "+strings.Join(uses, "\n  "), nil).
+	return "\n  " + strings.Join(uses, "\n  ")
+}
+
+func errInUse(uses []string) *errs.Error {
+	return errs.E("", errs.Busy, "files that would be replaced or removed are in use:"+listUses(uses), nil).
 		WithHint("stop those programs first; --force (force=true in the API) goes on regardless, and can corrupt their files")
 }

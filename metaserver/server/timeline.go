@@ -94,21 +94,21 @@ func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta
 	for start := time.Now(); ; {
 		reply, err := s.revertOnce(ctx, h, o)
 		hasReason := func(c meta.Conflict) bool { return c.Reason != "" && c.Resolution == "" }
-		busy := errs.Is(err, errs.Busy) || err == nil && reply.Stopped(q.Prefer) && slices.ContainsFunc(reply.Conflicts, hasReason)
-		if !busy || time.Since(start) > revertPatience || retry.Sleep(ctx, rand.N(revertPatience/20)) != nil {
+		mayPass := err == nil && reply.Stopped(q.Prefer) && slices.ContainsFunc(reply.Conflicts, hasReason)
+		if !mayPass || time.Since(start) > revertPatience || retry.Sleep(ctx, rand.N(revertPatience/20)) != nil {
 			return reply, err
 		}
 	}
 }
 
-// revertPatience is how long an undo is repeated while others, who keep working, have a file open or
-// are in the middle of changing a repository or database.
+// revertPatience is how long an undo is repeated while others, who keep working, are
+// in the middle of a rebase or of a transaction in a database.
 const revertPatience = 5 * time.Second
 
 func (s *timelineService) revertOnce(ctx context.Context, h *host, o tree.MergeOptions) (*meta.MergeReply, error) {
 	q, own := o.Revert, meta.Version{Drive: o.Revert.Drive}
 	if !q.DryRun {
-		return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: own, Request: q.Request}, o, q.Force, "")
+		return h.merger.runInTurn(ctx, state.BeginMerge{Drive: q.Drive, From: own, Request: q.Request}, o, q.Force)
 	}
 	reply, err := readBy(s.replicas.flushed(ctx, q.Group, own), state.PreviewRevert, o)
 	return &reply, err

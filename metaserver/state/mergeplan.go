@@ -55,6 +55,9 @@ func (x *Merge) StageIf(
 		quota = d.available(Reserved{})
 	}
 	plan, err := merge.Plan(v)
+	if err == nil && len(plan.GitLocks) > 0 && o.CheckGitLocks != nil {
+		err = o.CheckGitLocks(plan.GitLocks)
+	}
 	if err != nil {
 		return meta.MergeReply{}, err
 	}

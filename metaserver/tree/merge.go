@@ -28,6 +28,9 @@ type MergeOptions struct {
 
 	Author, Via string           // for the history of Ours
 	Revert      *meta.RevertCall // from which package state makes Merge.Revert
+
+	// CheckGitLocks, if it is set, gets MergePlan.GitLocks before package state reports conflicts or stages a patch.
+	CheckGitLocks func([]meta.ReplacedFile) error
 }
 
 // MergePlan is what a Merge will do to Ours. It is valid while its view is.
@@ -36,6 +39,8 @@ type MergePlan struct {
 	Summary meta.MergeReply
 	// OnChanges, if it is set, gets what Patch changes before the first record.
 	OnChanges func([]NameChange) error
+	// GitLocks are the lock files in the repositories of Ours that the merge changes.
+	GitLocks []meta.ReplacedFile
 
 	base, ours, theirs side
 	options            MergeOptions

@@ -6,6 +6,7 @@ import (
 	"path"
 	"strings"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/internal/gitmerge"
 	"agentdrive/metaserver/meta"
 )
@@ -35,7 +36,7 @@ func (d gitDir) Stat(p string) gitmerge.File {
 	if f == nil {
 		return gitmerge.File{}
 	}
-	s := gitmerge.File{Type: gitmerge.Special, Access: fmt.Sprint(f.Mode, f.UID, f.GID, f.xattrs), Size: f.Size, Seconds: f.Mtime / 1e9}
+	s := gitmerge.File{Type: gitmerge.Special, Access: fmt.Sprint(f.Mode, f.UID, f.GID, f.xattrs), Size: f.Size, Seconds: f.Mtime / 1e9, ID: fmt.Sprint(f.id())}
 	switch s.Stamp = fmt.Sprint(s.Access, f.Target, f.Rdev); {
 	case f.IsDir():
 		s.Type = gitmerge.Directory
@@ -65,11 +66,18 @@ func (u *unitMerger) mergeRepository() {
 	base, ours, theirs := u.gitDir(u.base, u.dir.base), u.gitDir(u.ours, u.dir.ours), u.gitDir(u.theirs, u.dir.theirs)
 	m := gitmerge.Merge{
 		Base: base, Ours: ours, Theirs: theirs, Name: u.options.Fork, OurName: u.options.Target,
-		Crossed: u.revert == nil && u.isCrossed(u.dir.base), Undo: u.revert != nil, MaxWrite: maxMergedFile,
+		Crossed: u.revert == nil && u.isCrossed(u.dir.base), Undo: u.revert != nil, Restore: u.revert != nil && u.revert.From != nil, MaxWrite: maxMergedFile,
 	}
 	result, conflict := m.Combine()
+	for _, p := range result.Locks {
+		u.GitLocks = append(u.GitLocks, meta.ReplacedFile{Ino: inoOf(ours.file(p)), Path: meta.RawPath(u.path + "/" + p)})
+	}
 	if conflict != "" {
 		result = m.Choose(u.conflictBecause(u.path, u.dir, "it is a git repository, and "+conflict))
+	}
+	if result.Refusal != "" {
+		u.fail(errs.E("", errs.Invalid, fmt.Sprintf("replacing the git repository %q would lose its commits, because %s", cmp.Or(u.path, "/"), result.Refusal), nil).
+			WithHint("choose paths beside the repository, or rename the repository first"))
 	}
 	for _, e := range result.Edits {
 		dir, name := path.Split(e.Path)

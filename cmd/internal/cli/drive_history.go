@@ -223,7 +223,11 @@ func (o *historyOptions) runRestore(ctx context.Context, a *App, mc *metaclient.
 	}
 	r := revertResult{mergeResult: newMergeResult(reply), RestoredFrom: time.Unix(0, reply.Moment).UTC()}
 	verb := map[bool]string{false: "restored", true: "would restore"}[o.DryRun]
-	return a.result(r, "%s %s as it was at %s: %s", verb, quotePath(args[1]), localTime(reply.Moment), r.counts())
+	lines := []string{fmt.Sprintf("%s %s as it was at %s: %s", verb, quotePath(args[1]), localTime(reply.Moment), r.counts())}
+	for _, k := range r.KeptRefs {
+		lines = append(lines, fmt.Sprintf("the later commits of %s in %s are kept as %s", quotePath(k.Ref), quotePath(k.Repository), quotePath(k.As)))
+	}
+	return a.result(r, "%s", strings.Join(lines, "\n"))
 }
 
 func localTime(unixNanos int64) string { return time.Unix(0, unixNanos).Format(time.DateTime) }

@@ -19,6 +19,7 @@ type Merge struct {
 	Name, OurName      string // of Theirs and Ours
 	Crossed            bool   // Base is a state of ours, which was merged into theirs
 	Undo               bool   // Theirs is made from a past state of ours, in which any operation has ended
+	Restore            bool   // Base is Ours, and Theirs is a past state
 	MaxWrite           int    // the most bytes that an Edit can have
 }
 
@@ -31,6 +32,10 @@ type Result struct {
 	Kept  []KeptRef
 	// Submodules are git directories of both sides that the edits leave alone. Each needs its own Merge.
 	Submodules []string
+	// Locks are our lock files. While a git command holds any of them, the result must not be applied.
+	Locks []string
+	// Refusal says why the result would lose commits for good, and must never be applied.
+	Refusal string
 }
 
 // Edit gives a path new bytes. Without Data, the path becomes what it is for them, or is removed.
@@ -81,8 +86,16 @@ func (m Merge) Combine() (r Result, conflict string) {
 	g := m.start()
 	switch {
 	case !g.differs(g.base, g.theirs, ""):
-	case !g.differs(g.base, g.ours, "") && !g.hasDispute():
-		g.mirror("", true)
+	case g.Restore:
+		m.Base = m.Theirs // so each ref that has moved since then is kept
+		r, g.conflict = m.Choose(true), ""
+		if g.checkFormats(); g.conflict != "" {
+			r.Refusal = g.conflict
+		}
+		return r, ""
+	case !g.differs(g.base, g.ours, "") && !g.hasDispute() && g.sameHash():
+		g.mirror("")
+		g.uniteObjects()
 	default:
 		g.checkCompatible()
 		if g.conflict == "" {
@@ -98,24 +111,26 @@ func (m Merge) Combine() (r Result, conflict string) {
 }
 
 // Choose resolves a conflict for one side. The result also has the objects of the other side,
-// and under new names the refs that this has moved.
+// and under new names the refs that this has moved, if their format can be read.
 func (m Merge) Choose(theirs bool) Result {
 	g := m.start()
 	winner, loser, label := g.ours, g.theirs, theirLabel+m.Name
 	if theirs {
 		winner, loser, label = loser, winner, ourLabel
-		g.mirror("", false)
+		g.mirror("")
 	}
-	g.conflict = ""
-	g.checkFormats()
-	if g.conflict != "" {
+	if !g.sameHash() { // no repository can have both kinds of objects
 		if theirs {
-			g.mirror("", true)
+			return Result{Refusal: hashesDiffer}
 		}
 		return g.result()
 	}
 	g.uniteObjects()
 	g.unite("shallow")
+	g.conflict = ""
+	if g.checkFormats(); g.conflict != "" {
+		return g.result()
+	}
 	names := slices.Concat(g.changedRefs(loser), g.changedRefs(winner), g.heads(loser))
 	slices.Sort(names)
 	for _, name := range slices.Compact(names) {
@@ -129,8 +144,22 @@ func (m Merge) Choose(theirs bool) Result {
 
 func (g *merger) result() Result {
 	r := Result{Kept: g.kept, Submodules: g.submodules}
+	var held []string
+	for _, p := range g.ours.locks() {
+		// They have removed this very file, for example from a fork that was made during a commit.
+		if base := g.base.Stat(p); !g.Restore && base.Type != Missing && base.ID == g.ours.Stat(p).ID && !g.theirs.has(p) {
+			if _, dirGoes := g.edits[g.theirs.firstMissing(p)]; !dirGoes {
+				g.edits[p] = Edit{Path: p, Remove: true}
+			}
+		} else {
+			held = append(held, p)
+		}
+	}
 	for _, p := range slices.Sorted(maps.Keys(g.edits)) {
 		r.Edits = append(r.Edits, g.edits[p])
+	}
+	if g.conflict != "" || slices.ContainsFunc(r.Edits, func(e Edit) bool { return roleOf(e.Path) != objects }) {
+		r.Locks = held
 	}
 	return r
 }
@@ -168,11 +197,11 @@ func (g *merger) findSubmodules(dir string) {
 	}
 }
 
-// differs reports whether two versions of a path differ in more than caches and logs.
+// differs reports whether two versions of a path differ in more than caches, locks and logs.
 func (g *merger) differs(a, b *version, p string) bool {
 	x, y := a.Stat(p), b.Stat(p)
 	switch role := roleOf(p); {
-	case role == cache, slices.Contains(g.submodules, p):
+	case role == cache, role == lock, slices.Contains(g.submodules, p):
 		return false
 	case role == reflog:
 		return !sameRef(a, b, stash)
@@ -190,13 +219,13 @@ func (g *merger) differs(a, b *version, p string) bool {
 	return !sameFile(a, b, p)
 }
 
-// mirror makes a path what it is for them.
-func (g *merger) mirror(p string, withObjects bool) {
+// mirror makes a path what it is for them, except for objects and locks.
+func (g *merger) mirror(p string) {
 	switch role := roleOf(p); {
-	case slices.Contains(g.submodules, p), role == objects && !withObjects:
+	case slices.Contains(g.submodules, p), role == objects, role == lock:
 	case g.bothDirectories(p):
 		for _, child := range children(p, g.ours, g.theirs) {
-			g.mirror(child, withObjects)
+			g.mirror(child)
 		}
 	case g.ours.Stat(p).Stamp == g.theirs.Stat(p).Stamp:
 	case role == index:
@@ -234,13 +263,17 @@ func (g *merger) mergeFiles(p string) {
 
 // checkFormats fails unless both sides can use each other's objects and refs.
 func (g *merger) checkFormats() {
-	if g.ours.has("reftable") || g.theirs.has("reftable") {
-		g.fail("its refs are in the reftable format")
+	if format := cmp.Or(g.ours.unknownFormat(), g.theirs.unknownFormat()); format != "" {
+		g.fail("its format %s cannot be read", format)
 	}
-	if g.ours.hash().Size() != g.theirs.hash().Size() {
-		g.fail("the object formats differ")
+	if !g.sameHash() {
+		g.fail(hashesDiffer)
 	}
 }
+
+const hashesDiffer = "the object formats differ"
+
+func (g *merger) sameHash() bool { return g.ours.hash().Size() == g.theirs.hash().Size() }
 
 func (g *merger) checkCompatible() {
 	g.checkFormats()

@@ -55,12 +55,20 @@ func sh(t testing.TB, dir, script string) string {
 }
 
 // mergeOnDisk merges a git directory below base, ours and theirs in root.
-func mergeOnDisk(t *testing.T, root, dir string, theirsWins, crossed bool) (kept []string, conflict string) {
+func mergeOnDisk(t *testing.T, root, dir string, theirsWins, crossed, restore bool) (kept []string, conflict string) {
 	ours, theirs := root+"/ours/"+dir, root+"/theirs/"+dir
 	m := Merge{Base: diskDir(root + "/base/" + dir), Ours: diskDir(ours), Theirs: diskDir(theirs), Name: "f", OurName: "p", Crossed: crossed, MaxWrite: 1 << 20}
+	if restore {
+		m.Base, m.Restore = m.Ours, true
+	}
 	r, conflict := m.Combine()
-	if conflict != "" {
+	if len(r.Locks) > 0 {
+		return nil, "locked: " + strings.Join(r.Locks, " ")
+	} else if conflict != "" {
 		r = m.Choose(theirsWins)
+	}
+	if r.Refusal != "" {
+		return nil, "refused: " + r.Refusal
 	}
 	for _, e := range r.Edits {
 		err := os.RemoveAll(ours + "/" + e.Path)
@@ -77,7 +85,7 @@ func mergeOnDisk(t *testing.T, root, dir string, theirsWins, crossed bool) (kept
 		kept = append(kept, k.As)
 	}
 	for _, sub := range r.Submodules {
-		k, c := mergeOnDisk(t, root, dir+"/"+sub, theirsWins, crossed)
+		k, c := mergeOnDisk(t, root, dir+"/"+sub, theirsWins, crossed, restore)
 		kept, conflict = append(kept, k...), cmp.Or(conflict, c)
 	}
 	return kept, conflict
@@ -91,7 +99,7 @@ func TestMerge(t *testing.T) {
 	)
 	for _, c := range []struct {
 		name, init, base, ours, theirs string
-		theirsWins, crossed            bool
+		theirsWins, crossed, restore   bool
 		conflict, kept, check, want    string
 	}{
 		{name: "only they commit", ours: "touch a; git status", theirs: "c b t", want: "main=t"},
@@ -138,7 +146,21 @@ func TestMerge(t *testing.T) {
 		{name: "a file and a directory", ours: "echo o >d; git add d", theirs: "c d/b t", conflict: "as a directory", kept: "refs/heads/from-f/main", want: "from-f/main=t main=base A d"},
 		{name: "they are merging", ours: "c b o", theirs: "git checkout -qb x; c a x; git checkout -q main; c a t; git merge x || :", theirsWins: true,
 			conflict: "MERGE_HEAD", kept: "refs/heads/replaced/main", want: "main=t replaced/main=o x=x U a"},
-		{name: "we hold a lock", ours: "touch .git/index.lock", theirs: "c a t", conflict: "index.lock", kept: "refs/heads/from-f/main", want: "from-f/main=t main=base"},
+		{name: "we hold a lock", ours: "touch .git/HEAD.lock", theirs: "c a t", conflict: "locked: HEAD.lock", want: "main=base"},
+		{name: "our lock is in nobody's way", ours: "touch .git/HEAD.lock", theirs: "echo t | git hash-object -w --stdin", want: "main=base"},
+		{name: "they hold a lock", theirs: "c a t; touch .git/index.lock .git/refs/heads/main.lock", check: tips + "find .git -name '*.lock'", want: "main=t"},
+		{name: "they hold a lock, and we commit", ours: "c a o", theirs: "git tag t; touch .git/index.lock", check: tips + "find .git -name '*.lock'", want: "main=o t=base"},
+		{name: "they removed a lock", base: "touch .git/index.lock", theirs: "rm .git/index.lock", check: "find .git -name '*.lock'"},
+		{name: "only they prune", base: "c a old; git rev-parse @ >id", theirs: "git reset -q --hard @^; git reflog expire --expire=now --all; git gc -q --prune=now",
+			check: tips + "git cat-file -t $(cat id)", want: "main=base commit"},
+		// The git of the tests need not have reftable, so the directory stands for that format.
+		{name: "reftable after an update", crossed: true, base: "mkdir .git/reftable; c a o; git rev-parse @ >id", theirsWins: true, conflict: "reftable",
+			theirs: "git reset -q --hard @^; c b t; git reflog expire --expire=now --all; git gc -q --prune=now", check: "git cat-file -t $(cat id)", want: "commit"},
+		{name: "an unknown format", ours: "c a o", theirs: "git config core.repositoryformatversion 2", conflict: "repositoryformatversion=2", want: "main=o"},
+		{name: "another object format", theirs: "rm -rf .git; git init -q --object-format=sha256", theirsWins: true, conflict: "refused: the object formats", want: "main=base"},
+		{name: "restore", restore: true, ours: "c a o; git branch x", kept: "refs/heads/replaced/main refs/heads/replaced/x", want: "main=base replaced/main=o replaced/x=o"},
+		{name: "restore under a lock", restore: true, ours: "c a o; touch .git/index.lock", conflict: "locked: index.lock", want: "main=o"},
+		{name: "restore with reftable", restore: true, base: "mkdir .git/reftable", ours: "c a o", conflict: "refused: its format", want: "main=o"},
 		{name: "they move our new checkout", base: "git branch x", ours: "git checkout -q x", theirs: "c a t; git branch -f x", conflict: "checked out",
 			kept: "refs/heads/from-f/main refs/heads/from-f/x", want: "from-f/main=t from-f/x=t main=base x=base"},
 		{name: "config", ours: "git config o.k 1; git config s.k 3", theirs: "git config s.k 3; git config t.k 2", check: "git config --get-regexp '^.[.]k'", want: "o.k 1 s.k 3 t.k 2"},
@@ -159,7 +181,7 @@ func TestMerge(t *testing.T) {
 			sh(t, root, "git init -q -b main "+c.init+" base; cd base; c a base; "+cmp.Or(c.base, ":")+"; cp -a . ../ours; cp -a . ../theirs")
 			sh(t, root+"/ours", c.ours)
 			sh(t, root+"/theirs", c.theirs)
-			kept, conflict := mergeOnDisk(t, root, ".git", c.theirsWins, c.crossed)
+			kept, conflict := mergeOnDisk(t, root, ".git", c.theirsWins, c.crossed, c.restore)
 			if (conflict == "") != (c.conflict == "") || !strings.Contains(conflict, c.conflict) {
 				t.Errorf("conflict %q, want %q", conflict, c.conflict)
 			}
@@ -179,7 +201,7 @@ func TestTakenIndexHidesNoChange(t *testing.T) {
 	sh(t, root, `git init -q base; cd base; git config core.checkStat minimal; git config core.trustctime false
 		echo 1 >a; touch -d @1000 a; git add a; git commit -qm a; touch -d @1000 .git/index; cp -a . ../ours; cp -a . ../theirs
 		cd ../theirs; c b t; cp b ../ours; cd ../ours; echo 2 >a; touch -d @1000 a`)
-	mergeOnDisk(t, root, ".git", false, false)
+	mergeOnDisk(t, root, ".git", false, false, false)
 	if got := sh(t, root+"/ours", "git status --short"); got != "M a" {
 		t.Errorf("status %q", got)
 	}

@@ -126,7 +126,7 @@ func (g *merger) changedRefs(v *version) []string {
 	names := append(v.refNames(), g.base.refNames()...)
 	slices.Sort(names)
 	return slices.DeleteFunc(slices.Compact(names), func(name string) bool {
-		return strings.HasSuffix(name, ".lock") || sameRef(g.base, v, name)
+		return roleOf(name) == lock || sameRef(g.base, v, name)
 	})
 }
 
@@ -286,8 +286,13 @@ func (g *merger) isDisputed(name string) bool {
 	return !g.theirs.descends(theirs, ours)
 }
 
+// hasDispute counts refs that cannot be read as disputed.
 func (g *merger) hasDispute() bool {
-	return g.Crossed && slices.ContainsFunc(append(g.changedRefs(g.theirs), g.heads(g.theirs)...), g.isDisputed)
+	if !g.Crossed {
+		return false
+	}
+	g.checkFormats()
+	return slices.ContainsFunc(append(g.changedRefs(g.theirs), g.heads(g.theirs)...), g.isDisputed) || g.conflict != ""
 }
 
 // writeRefs stores the changed refs among those of v. It takes their file where it can, and
@@ -324,6 +329,6 @@ func (g *merger) writeRefs(v *version) {
 // agreesBelow reports whether their loose refs in a directory are those of the result.
 func (g *merger) agreesBelow(dir string) bool {
 	return !slices.ContainsFunc(g.theirs.looseRefs(), func(name string) bool {
-		return strings.HasPrefix(name, dir+"/") && g.theirs.ref(name) != g.merged(name)
+		return strings.HasPrefix(name, dir+"/") && roleOf(name) != lock && g.theirs.ref(name) != g.merged(name)
 	})
 }

@@ -28,6 +28,7 @@ type File struct {
 	Size    uint64
 	Seconds int64  // the modification time
 	Stamp   string // files with equal stamps are equal
+	ID      string // differs for a file that was removed and made again
 }
 
 // FileType is the type of a File.
@@ -107,18 +108,37 @@ func (v *version) hash() hash.Hash {
 	return sha1.New()
 }
 
+var formatSetting = regexp.MustCompile(`(?im)^\s*(repositoryformatversion|refstorage|objectformat)\s*=\s*"?([^\s"]+)`)
+
+// unknownFormat returns a setting under which this package would misread refs or objects, if there is one.
+func (v *version) unknownFormat() string {
+	for _, m := range formatSetting.FindAllSubmatch(v.read("config"), -1) {
+		if !slices.Contains([]string{"0", "1", "files", "sha1", "sha256"}, string(m[2])) {
+			return string(m[1]) + "=" + string(m[2])
+		}
+	}
+	if v.has("reftable") {
+		return "reftable"
+	}
+	return ""
+}
+
+// locks returns the lock files of running or killed commands.
+func (v *version) locks() []string {
+	paths := slices.Clone(v.looseRefs())
+	for _, dir := range append(children("worktrees", v), "") {
+		paths = slices.Concat(paths, children(dir, v), children(path.Join(dir, "reftable"), v))
+	}
+	return slices.DeleteFunc(paths, func(p string) bool { return roleOf(p) != lock })
+}
+
 // operation returns a file that shows an unfinished command, if there is one.
 func (v *version) operation() string {
 	for _, dir := range append(children("worktrees", v), "") {
 		for _, p := range children(dir, v) {
-			if slices.Contains(operationFiles, path.Base(p)) || strings.HasSuffix(p, ".lock") && roleOf(p) != cache {
+			if slices.Contains(operationFiles, path.Base(p)) {
 				return p
 			}
-		}
-	}
-	for _, p := range v.looseRefs() {
-		if strings.HasSuffix(p, ".lock") {
-			return p
 		}
 	}
 	return ""
@@ -157,6 +177,7 @@ const (
 	ref
 	reflog
 	index
+	lock // git's next value of a file; without it, the repository is as before the command
 )
 
 const alternates = "objects/info/alternates"
@@ -176,6 +197,8 @@ func roleOf(p string) role {
 	switch top, _, _ := strings.Cut(p, "/"); {
 	case cacheFiles.MatchString(p):
 		return cache
+	case strings.HasSuffix(p, ".lock") && (top == p || top == "refs" || top == "reftable"):
+		return lock
 	case p == alternates:
 		return ref // mergeFiles leaves it alone, and unlike an object it can change
 	case top == "objects", top == "lfs":

@@ -1,0 +1,119 @@
+package server
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/retry"
+	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+// A merge waits for its turn for turnPatience, and on a slow machine until it has looked turnRounds
+// times. That is enough for a git command, which needs two rounds for each lock that it takes.
+const (
+	turnPatience = 10 * time.Second
+	turnRounds   = 16
+	turnPause    = 50 * time.Millisecond
+)
+
+// obstacle is an error of the kind errs.Busy, with what the merge waits for.
+type obstacle struct {
+	cause   *errs.Error
+	holders []meta.SessionID
+	paths   []meta.RawPath
+}
+
+func newObstacle(cause *errs.Error, users []core.FileUser, files map[meta.Ino]meta.ReplacedFile) *obstacle {
+	o := &obstacle{cause: cause}
+	for _, u := range users {
+		o.holders = append(o.holders, u.Session)
+		if f, ok := files[u.Ino]; ok {
+			o.paths = append(o.paths, f.Path)
+		}
+	}
+	return o
+}
+
+func (o *obstacle) Error() string { return o.cause.Error() }
+func (o *obstacle) Unwrap() error { return o.cause }
+
+// runInTurn is run for a drive whose users keep working. It waits for the git commands and the open
+// files that are in its way, while the leader lets no new ones start; see core.AwaitTurn.
+func (m *merger) runInTurn(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (*meta.MergeReply, error) {
+	if !force {
+		o.CheckGitLocks = func(locks []meta.ReplacedFile) error { return m.findLockHolders(ctx, begin.Drive, locks) }
+	}
+	turn, start := rand.Uint64(), m.clock.Mono()
+	defer m.tell(core.EndTurn{Drive: begin.Drive, Turn: turn})
+	for round := 1; ; round++ {
+		reply, err := m.run(ctx, begin, o, force, "")
+		inWay, ok := errors.AsType[*obstacle](err)
+		if !ok {
+			return reply, err
+		}
+		m.tell(core.AwaitTurn{Drive: begin.Drive, Turn: turn, Names: m.namesOf(begin.Drive, inWay.paths), Holders: inWay.holders})
+		deadline, limited := ctx.Deadline()
+		if round >= turnRounds && m.clock.Mono()-start >= int64(turnPatience) ||
+			limited && time.Until(deadline) < 4*releaseWait || retry.Sleep(ctx, turnPause) != nil {
+			return nil, errs.E("", errs.Busy, "the drive is busy, and is unchanged; "+inWay.cause.Msg, nil).
+				WithHint("repeat this when those programs have finished; if a git command was killed, remove its lock file")
+		}
+	}
+}
+
+// findLockHolders returns the obstacle that git's lock files are.
+func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, locks []meta.ReplacedFile) error {
+	holders := map[meta.Ino][]string{}
+	for _, f := range locks {
+		holders[f.Ino] = nil
+	}
+	users, err := m.group.findUsers(ctx, core.FindUsers{Drive: drive, Files: slices.Sorted(maps.Keys(holders)), Pinning: true})
+	if err != nil {
+		return err
+	}
+	for _, u := range users {
+		holders[u.Ino] = append(holders[u.Ino], fmt.Sprintf("%.100q in %s", u.Token.Author(), describeMount(u.Client)))
+	}
+	var uses []string
+	for _, f := range locks {
+		holder := "was left by a mount that has ended"
+		if len(holders[f.Ino]) > 0 {
+			holder = "is held by " + strings.Join(slices.Sorted(slices.Values(holders[f.Ino])), " or ")
+		}
+		uses = append(uses, fmt.Sprintf("%.300q %s", f.Path, holder))
+	}
+	return newObstacle(errs.E("", errs.Busy, "git has locked a repository that would change:"+listUses(uses), nil), users, nil)
+}
+
+// namesOf leaves out the paths whose directory has gone meanwhile.
+func (m *merger) namesOf(drive meta.DriveID, paths []meta.RawPath) (names []state.NameKey) {
+	for _, p := range paths {
+		name, err := read(m.group.view, func(v kv.View) (state.NameKey, error) {
+			parts := strings.Split(strings.TrimPrefix(string(p), "/"), "/")
+			name := state.NameKey{Dir: meta.RootIno, Name: parts[0]}
+			for _, part := range parts[1:] {
+				dirs, err := state.ResolveNames(v, drive, []state.NameKey{name})
+				if err != nil {
+					return name, err
+				}
+				name = state.NameKey{Dir: dirs[0], Name: part}
+			}
+			return name, nil
+		})
+		if err == nil && name.Dir != 0 {
+			names = append(names, name)
+		}
+	}
+	return names
+}
