@@ -50,6 +50,12 @@ func TestRestoreOneDrive(t *testing.T) {
 	c.Do(restore("demo")...)
 	wantText(t, "after a deletion", describeRestored(t, a), want)
 
+	c.Do(restore("demo", "--path", "/d/e/small", "--to", "demo:/private")...)
+	must(t, a, "sh", "-ec", "echo newer >private; setfacl --set u::rw,u:7:rw,g::-,m::rw,o::- private")
+	c.Do(restore("demo", "--path", "/d/e/small", "--to", "demo:/private", "--existing", "overwrite")...)
+	wantText(t, "an ACL that is newer than the backup", must(t, a, "sh", "-ec", "cat private; getfacl -cn private; rm private"),
+		"top secret\nuser::rw-\nuser:7:rw-\ngroup::---\nmask::rw-\nother::---\n\n")
+
 	must(t, a, "sh", "-ec", "echo newer >d/e/small; rm fifo; setfattr -n user.extra d; chmod 777 d")
 	changed := describeRestored(t, a)
 	wantFailure(t, c.Run(restore("demo")...), `"/d/e/small"`)

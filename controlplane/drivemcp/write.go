@@ -172,7 +172,10 @@ func (f *files) create(p place, data []byte) (written, error) {
 func (f *files) replace(p place, old meta.Attr, data []byte) (written, error) {
 	d, out, err := f.draft(p.dir, old, old.Mode&0o777, data)
 	if err == nil {
-		err = f.copyAttributes(old, d.Ino())
+		err = d.KeepAccess(f.ctx, p.dir.Ino, p.name(), direct.KeepOwnerAndMode)
+	}
+	if err == nil && old.Xattrs {
+		err = f.copyUserAttributes(old, d.Ino())
 	}
 	if err == nil {
 		err = d.Stage(f.ctx, p.dir.Ino, func(temp string) error {
@@ -182,21 +185,13 @@ func (f *files) replace(p place, old meta.Attr, data []byte) (written, error) {
 	return out, overtaken(err)
 }
 
-// copyAttributes also undoes what a new file has inherited from its directory: the group and the ACL.
-func (f *files) copyAttributes(old meta.Attr, to meta.Ino) error {
-	if err := f.Do(f.ctx, &meta.RemoveXattr{Ino: to, Name: meta.XattrAccessACL}); err != nil && !errs.Is(err, errs.NoAttr) {
-		return err
-	}
-	err := f.Do(f.ctx, &meta.SetAttr{Ino: to, Set: meta.SetGID | meta.SetMode, GID: old.GID, Mode: old.Mode & 0o777})
-	if err != nil || !old.Xattrs {
-		return err
-	}
+func (f *files) copyUserAttributes(old meta.Attr, to meta.Ino) error {
 	list, err := direct.Call[*meta.NamesResult](f.ctx, f.Scope, &meta.ListXattr{Ino: old.Ino})
 	if err != nil {
 		return err
 	}
 	for _, name := range list.Names {
-		if name != meta.XattrAccessACL && !strings.HasPrefix(name, "user.") {
+		if !strings.HasPrefix(name, "user.") {
 			continue
 		}
 		value, err := direct.Call[*meta.BytesResult](f.ctx, f.Scope, &meta.GetXattr{Ino: old.Ino, Name: name})

@@ -14,10 +14,36 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/testacl"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 )
+
+func acls(f *fixture) {
+	f.want("", "PUT", "source", "copied")
+	ino := f.make(meta.Make{Name: "k", Mode: meta.ModeRegular | 0o666})
+	f.ok(f.mount.Do(f.Context(), &meta.SetXattr{Ino: ino, Name: meta.XattrAccessACL, Value: []byte(testacl.OneUser)}))
+	wantACL := func() {
+		f.Helper()
+		file, err := f.mount.Resolve(f.Context(), "/k")
+		f.ok(err)
+		acl, err := f.mount.ACL(f.Context(), file)
+		f.ok(err)
+		equal(f, string(acl), testacl.OneUser)
+		equal(f, file.UID, 1000)
+	}
+	etag := f.want("", "PUT", "k", "put").Get("ETag")
+	wantACL()
+	f.want("", "PUT", "k", "matched", "If-Match", etag)
+	wantACL()
+	_, err := f.client.CopyObject(f.Context(), name, "source", name, "k", nil, minio.CopySrcOptions{}, minio.PutObjectOptions{})
+	f.ok(err)
+	wantACL()
+	id := f.begin("k")
+	f.complete("", "k", id, f.part("k", id, 1, "parts"))
+	wantACL()
+}
 
 func keys(f *fixture) {
 	f.ok(metaclient.TimelineOf(f.admin, f.drive.Name).SetKeep(f.Context(), time.Hour))

@@ -64,7 +64,7 @@ func TestEndpoint(t *testing.T) {
 	}
 	for drive, test := range map[string]func(*fixture){
 		"objects": objects, "files": files, "bodies": bodies, "refusals": refusals, "races": races, "listings": listings,
-		"directories": directories, "uploads": uploads, "quota": quota, "keys": keys, "subtrees": subtrees, "accounts": accounts,
+		"directories": directories, "uploads": uploads, "quota": quota, "keys": keys, "acls": acls, "subtrees": subtrees, "accounts": accounts,
 		"edits": editsDuringGet, "roots": roots, "sums": sumsOfMounts, "growth": growingFile, "parts": partNumbers, "conditions": conditions,
 		"counter": counter, "locked": lockedFile, "prefixes": deletedPrefixes, "links": links, "cors": cors, "db": shortName,
 		"sync": syncMetadata,

@@ -91,6 +91,11 @@ func (d *destination) commit(draft *direct.Draft, rec record, metadata map[strin
 				return err
 			}
 		}
+		if d.existing == direct.Replace && d.client.Mode() == meta.ReadWrite {
+			if err := draft.KeepAccess(d.ctx, dir, name, direct.KeepOwnerAndMode); err != nil {
+				return err
+			}
+		}
 		_, err := draft.Commit(d.ctx, dir, name, d.existing)
 		return err
 	})
@@ -104,6 +109,9 @@ func (d *destination) replaceMatching(draft *direct.Draft) error {
 		return err
 	} else if d.existing == direct.Exclusive {
 		return errs.E("", errs.Exist, "", nil)
+	}
+	if err := draft.KeepAccess(d.ctx, first.dir, first.name, direct.KeepOwnerAndMode); err != nil {
+		return err
 	}
 	if err := draft.Sync(d.ctx); err != nil {
 		return err

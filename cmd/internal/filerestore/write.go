@@ -125,7 +125,10 @@ func (j *Job) create(ctx context.Context, s *direct.Scope, it item, old *meta.At
 	rename := &meta.Rename{OldParent: it.dir, OldName: temp, NewParent: it.dir, NewName: it.name(), Flags: meta.RenameNoReplace}
 	if err == nil && old != nil { // the old file must outlive a loss of the buffered data
 		rename.Flags = 0
-		if err = s.Sync(ctx); err == nil {
+		if err = keepACL(ctx, s, it, *old, ino); err == nil {
+			err = s.Sync(ctx)
+		}
+		if err == nil {
 			err = s.Lost()
 		}
 		if err == nil {
@@ -144,6 +147,15 @@ func (j *Job) create(ctx context.Context, s *direct.Scope, it item, old *meta.At
 		_ = s.Do(ctx, remove) // err is the one to report
 	}
 	return ino, err
+}
+
+// keepACL leaves in force an ACL that may be newer than the backup.
+func keepACL(ctx context.Context, s *direct.Scope, it item, old meta.Attr, restored meta.Ino) error {
+	acl, err := s.ACL(ctx, old)
+	if acl == nil || !it.IsRegular() {
+		return err
+	}
+	return s.CopyAccess(ctx, old, acl, restored)
 }
 
 func (j *Job) build(ctx context.Context, s *direct.Scope, it item, name string) (meta.Ino, error) {

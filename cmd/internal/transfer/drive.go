@@ -197,6 +197,16 @@ func (d *driveDir) finish(ctx context.Context, e *entry) error {
 	return d.held.Do(ctx, attrsOf(d.attr.Ino, *e))
 }
 
+func (d *driveDir) acl(ctx context.Context, name string) ([]byte, error) {
+	s := d.held.Sub()
+	defer s.Release()
+	attr, err := s.Lookup(ctx, d.attr.Ino, name)
+	if err != nil {
+		return nil, err
+	}
+	return s.ACL(ctx, attr)
+}
+
 func (d *driveDir) setAttrs(ctx context.Context, e entry) error {
 	attr, err := d.held.Lookup(ctx, d.attr.Ino, e.name)
 	if err != nil {
@@ -237,6 +247,9 @@ func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) error 
 	draft, err := s.NewDraft(ctx, d.attr.Ino, c.perm())
 	if err == nil {
 		err = fillDriveFile(ctx, s, draft.File, c)
+	}
+	if err == nil {
+		err = draft.KeepAccess(ctx, d.attr.Ino, c.name, direct.KeepOnlyACL)
 	}
 	if err == nil {
 		_, err = draft.Commit(ctx, d.attr.Ino, c.name, direct.Replace)

@@ -44,6 +44,8 @@ func (d dryDir) stat(ctx context.Context, name string) (entry, error) {
 	return d.real.stat(ctx, name)
 }
 
+func (d dryDir) acl(ctx context.Context, name string) ([]byte, error) { return d.real.acl(ctx, name) }
+
 func (d dryDir) enter(ctx context.Context, name string) (directory, error) {
 	if e, err := statIfExists(ctx, d, name); e == nil || !e.isDir() {
 		return dryDir{}, err

@@ -40,6 +40,13 @@ type fileCopy struct {
 
 func (j *Job) copyFile(ctx context.Context, p *pair, f fileCopy) (changed bool, err error) {
 	same := j.hasContent(ctx, p, f)
+	if same && f.old.perm() != f.perm() {
+		if acl, err := p.dst.acl(ctx, f.name); err != nil {
+			return false, err
+		} else if acl != nil { // another mode would change whom the ACL admits
+			f.mode = f.old.mode
+		}
+	}
 	switch {
 	case same && f.old.perm() == f.perm() && f.old.mtime == f.mtime:
 		j.Done.Add(int64(f.size))

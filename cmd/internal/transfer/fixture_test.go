@@ -48,7 +48,7 @@ func TestDrive(t *testing.T) {
 	}
 	for name, test := range map[string]func(*fixture){
 		"times": equalTimes, "checksum": checksum, "growth": growth, "sources": severalSources, "mirror": mirror,
-		"limits": deleteLimits, "owners": owners, "streams": streams, "removal": removal, "moves": moves,
+		"limits": deleteLimits, "owners": owners, "streams": streams, "removal": removal, "moves": moves, "acls": acls,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())

@@ -192,6 +192,44 @@ func (d *localDir) finish(ctx context.Context, e *entry) error {
 	return localError(errors.Join(err, d.file.Sync()))
 }
 
+// pathOf names an entry for the calls that take no directory.
+func (d *localDir) pathOf(name string) string {
+	return fmt.Sprintf("/proc/self/fd/%d/%s", d.fd(), name)
+}
+
+func (d *localDir) acl(_ context.Context, name string) ([]byte, error) {
+	size, err := unix.Lgetxattr(d.pathOf(name), meta.XattrAccessACL, nil)
+	if err == unix.ENODATA || err == unix.EOPNOTSUPP || err == unix.ENOENT {
+		return nil, nil
+	} else if err != nil {
+		return nil, localError(err)
+	}
+	acl := make([]byte, size)
+	size, err = unix.Lgetxattr(d.pathOf(name), meta.XattrAccessACL, acl)
+	return acl[:max(size, 0)], localError(err)
+}
+
+// keepACL is direct.Draft.KeepAccess with direct.KeepOnlyACL, for a local file.
+func (d *localDir) keepACL(ctx context.Context, name string, f *os.File) error {
+	var old unix.Stat_t
+	if unix.Fstatat(d.fd(), name, &old, unix.AT_SYMLINK_NOFOLLOW) != nil || old.Mode&unix.S_IFMT != unix.S_IFREG {
+		return nil
+	}
+	acl, err := d.acl(ctx, name)
+	if err != nil {
+		return err
+	} else if acl == nil {
+		if err = unix.Fremovexattr(int(f.Fd()), meta.XattrAccessACL); err == unix.ENODATA || err == unix.EOPNOTSUPP {
+			return nil
+		}
+		return err
+	}
+	if err := f.Chown(int(old.Uid), int(old.Gid)); err != nil {
+		return errs.E("", errs.Permission, "its ACL needs its present owner and group", err).WithHint("copy as its owner, or remove the file first")
+	}
+	return unix.Fsetxattr(int(f.Fd()), meta.XattrAccessACL, acl, 0)
+}
+
 func (d *localDir) setAttrs(_ context.Context, e entry) error {
 	if err := d.root.Chmod(e.name, fileMode(e.perm()|0o400)); err != nil { // to sync it, we must open it
 		return localError(err)
@@ -224,7 +262,7 @@ func (d *localDir) putFile(ctx context.Context, c *content, _ bool) error {
 	}
 	f := os.NewFile(uintptr(fd), fmt.Sprint("/proc/self/fd/", fd))
 	defer f.Close()
-	if err = fillLocalFile(ctx, f, c); err == nil {
+	if err = d.fill(ctx, f, c); err == nil {
 		err = os.Chtimes(f.Name(), time.Time{}, time.Unix(0, c.mtime))
 		if err == nil {
 			err = f.Sync()
@@ -245,7 +283,7 @@ func (d *localDir) putNamed(ctx context.Context, c *content) error {
 		if err != nil {
 			return err
 		}
-		if err = fillLocalFile(ctx, f, c); err == nil {
+		if err = d.fill(ctx, f, c); err == nil {
 			err = d.setTime(temp, c.mtime)
 			if err == nil {
 				err = f.Sync()
@@ -255,7 +293,7 @@ func (d *localDir) putNamed(ctx context.Context, c *content) error {
 	})
 }
 
-func fillLocalFile(ctx context.Context, f *os.File, c *content) error {
+func (d *localDir) fill(ctx context.Context, f *os.File, c *content) error {
 	buf := make([]byte, min(c.size+1, 256<<10))
 	err := c.copyTo(ctx, func(off uint64, r io.Reader) error {
 		_, err := io.CopyBuffer(io.NewOffsetWriter(f, int64(off)), r, buf)
@@ -264,10 +302,13 @@ func fillLocalFile(ctx context.Context, f *os.File, c *content) error {
 	if err == nil && c.sparse {
 		err = f.Truncate(int64(c.size))
 	}
+	if err == nil {
+		err = f.Chmod(fileMode(c.perm()))
+	}
 	if err != nil {
 		return err
 	}
-	return f.Chmod(fileMode(c.perm()))
+	return d.keepACL(ctx, c.name, f)
 }
 
 func (d *localDir) putSymlink(_ context.Context, e entry) error {

@@ -88,6 +88,9 @@ func (d Drive) Put(ctx context.Context, name string, r io.Reader) (uint64, error
 	defer input.Close()
 	size, err := direct.WriteFrom(ctx, draft.File, 0, input)
 	if err == nil {
+		err = draft.KeepAccess(ctx, dir.Ino, path.Base(name), direct.KeepOnlyACL)
+	}
+	if err == nil {
 		_, err = draft.Commit(ctx, dir.Ino, path.Base(name), direct.Replace)
 	}
 	if err != nil {

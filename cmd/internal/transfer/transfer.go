@@ -43,6 +43,8 @@ type dirWriter interface {
 	// link makes to a hard link of from, unless it is one. Both are paths below the directory.
 	link(ctx context.Context, from, to string) (changed bool, err error)
 	setAttrs(ctx context.Context, e entry) error
+	// acl returns the access ACL of a file, or nil.
+	acl(ctx context.Context, name string) ([]byte, error)
 	// remove deletes a file, a symbolic link or an empty directory.
 	remove(ctx context.Context, e entry) error
 }

@@ -130,17 +130,15 @@ func (s *Service) uploadFile(ctx context.Context, req *api.Request) (any, error)
 	return reply, err
 }
 
-// store gives a new file the owner of its directory, and a replacement the owner and mode of the old file.
+// store gives a new file the owner of its directory, and a replacement the access rules of the old file.
 func (r driveSession) store(ctx context.Context, p place, body io.Reader, existing direct.Existing) error {
 	attrs := meta.SetAttr{Set: meta.SetUID | meta.SetGID, UID: p.dir.UID, GID: p.dir.GID}
-	switch old, err := r.Lookup(ctx, p.dir.Ino, p.name); {
+	switch _, err := r.Lookup(ctx, p.dir.Ino, p.name); {
 	case errs.Is(err, errs.NotExist):
 	case err != nil:
 		return err
 	case existing == direct.Exclusive:
 		return errs.E("", errs.Exist, "", nil)
-	case old.IsRegular():
-		attrs = meta.SetAttr{Set: attrs.Set | meta.SetMode, UID: old.UID, GID: old.GID, Mode: old.Mode & 0o777}
 	}
 	draft, err := r.NewDraft(ctx, p.dir.Ino, 0o644)
 	if err != nil {
@@ -152,7 +150,10 @@ func (r driveSession) store(ctx context.Context, p place, body io.Reader, existi
 		return err
 	}
 	attrs.Ino = draft.Ino()
-	if err = r.Do(ctx, &attrs); err == nil {
+	if err = r.Do(ctx, &attrs); err == nil && existing == direct.Replace {
+		err = draft.KeepAccess(ctx, p.dir.Ino, p.name, direct.KeepOwnerAndMode)
+	}
+	if err == nil {
 		_, err = draft.Commit(ctx, p.dir.Ino, p.name, existing)
 	}
 	return err
