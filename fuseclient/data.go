@@ -60,6 +60,9 @@ func (d *dataPath) currentMap() *meta.MapReply {
 // refresh fetches the cluster map.
 func (d *dataPath) refresh(ctx context.Context) error {
 	m, err := d.client.Map(ctx)
+	if err == nil {
+		err = m.CheckConfirmed()
+	}
 	if err != nil {
 		return err
 	}

@@ -60,8 +60,6 @@ type chaos struct {
 	scale   time.Duration // of the faults' durations
 	// newDisk prepares the parent of a server's directory.
 	newDisk func(dir string)
-	// commands is held during a round of "forks". A new process believes any cluster that answers.
-	commands sync.Mutex
 }
 
 func newChaos(t *testing.T, seed uint64, scale time.Duration, newDisk func(dir string)) *chaos {
@@ -199,19 +197,13 @@ func (c *chaos) work() (stop func()) {
 	var stopped atomic.Bool
 	var wg sync.WaitGroup
 	for name, script := range chaosWorkloads {
-		running := new(sync.Mutex)
-		if name == "forks" {
-			running = &c.commands
-		}
 		wg.Go(func() {
 			round := 1
 			for ; !stopped.Load(); round++ {
 				env := append(slices.Clone(quiet), "OTHER="+c.mount("b"), "PROGRAM="+binary, "AGENTDRIVE_DATA="+c.c.Data,
 					"ADMIN="+strings.Join(c.admin(), " "))
-				running.Lock()
-				r := cluster.Exec(c.t.Context(), c.mount("a"), 10*time.Minute, env, "sh", "-ec", chaosFunctions+script, name, fmt.Sprint(round))
-				running.Unlock()
-				if r.Code != 0 && c.t.Context().Err() == nil {
+				if r := cluster.Exec(c.t.Context(), c.mount("a"), 10*time.Minute, env, "sh", "-ec",
+					chaosFunctions+script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
 					c.t.Errorf("%s: %v", name, r)
 					return
 				} else if r.Code != 0 {

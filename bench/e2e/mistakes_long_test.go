@@ -34,8 +34,6 @@ func (c *chaos) refusedOn(role string, id int, dir, want string, more ...string)
 // emptyMetadata starts all metadata servers without their disks. When those are back,
 // one server is started once more on what it has written meanwhile.
 func (c *chaos) emptyMetadata() {
-	c.commands.Lock()
-	defer c.commands.Unlock()
 	id, metas := c.clusterID(), c.members[cluster.Meta]
 	var peers []string
 	for _, m := range metas {
@@ -47,12 +45,12 @@ func (c *chaos) emptyMetadata() {
 	for _, m := range metas {
 		c.launch(cluster.Meta, m, append(founder, "--data", fmt.Sprint(wrong, "/", m))...)
 	}
-	c.do("drive", "create", "demo")
 	for _, chunk := range c.members[cluster.Chunk] {
 		c.c.Gone(c.pid(cluster.Chunk, chunk))
 	}
 	c.statusSays("probably started on empty directories")
-	c.slowly("fsck", "--repair", "--allow-mass-delete")
+	c.refusedAsEmpty("drive", "create", "demo")
+	c.refusedAsEmpty("fsck", "--repair", "--allow-mass-delete")
 	for _, m := range metas {
 		c.signal(cluster.Meta, m, syscall.SIGKILL)
 	}

@@ -29,6 +29,19 @@ func (g *growing) statusSays(text string) {
 	})
 }
 
+// refusedAsEmpty runs a command until it gives up on a cluster that no chunk server has joined. A slow
+// run can time out before the first answer.
+func (g *growing) refusedAsEmpty(args ...string) {
+	g.t.Helper()
+	g.c.Eventually("a refusal that names the disks", func() bool {
+		r := g.c.Run(g.admin(append(args, "--timeout", "1s")...)...)
+		if r.Code != 5 {
+			g.t.Fatalf("want the cluster to be unavailable: %v", r)
+		}
+		return strings.Contains(r.Stderr, "started without their disks")
+	})
+}
+
 func writeNumbered(t *testing.T, dir string, n int) {
 	t.Helper()
 	name := filepath.Join(dir, fmt.Sprint(n))
@@ -37,7 +50,7 @@ func writeNumbered(t *testing.T, dir string, n int) {
 }
 
 // The metadata server starts once without its disk. The chunk server does not join what
-// it forms, and a mount waits for the real cluster.
+// it forms, and both a running mount and new processes wait for the real cluster.
 func TestMetadataOnAnEmptyDirectory(t *testing.T) {
 	fit(t)
 	g := newGrowing(t)
@@ -48,13 +61,17 @@ func TestMetadataOnAnEmptyDirectory(t *testing.T) {
 	g.stopServer(cluster.Meta, 1)
 	must(t, c.Root, "mv", "metaserver1", "real")
 	g.start(cluster.Meta, 1, "--copies", "1")
-	g.do("drive", "create", "demo")
+	g.refusedAsEmpty("drive", "create", "demo")
+	late := make(chan cluster.Result, 2)
+	go func() { late <- c.Run(g.admin("drive", "get", "demo", "--timeout", "5m")...) }()
+	go func() { late <- c.Run(g.admin("cp", "demo:/0", "fetched", "--timeout", "5m")...) }()
 	written := make(chan error, 1)
 	go func() { written <- try(dir, "sh", "-c", "cp 0 copy && sync copy") }()
 	c.Gone(g.pids["chunkserver-1"])
 	g.refused("probably started on empty directories", g.serverArgs(cluster.Chunk, 1)...)
 	g.statusSays("probably started on empty directories")
-	g.do("fsck", "--repair")
+	g.refusedAsEmpty("fsck", "--repair")
+	g.refusedAsEmpty("backup", t.TempDir())
 
 	g.stopServer(cluster.Meta, 1)
 	must(t, c.Root, "sh", "-c", "rm -r metaserver1 && mv real metaserver1")
@@ -64,6 +81,12 @@ func TestMetadataOnAnEmptyDirectory(t *testing.T) {
 	if err := <-written; err != nil {
 		t.Fatal(err)
 	}
+	for range cap(late) {
+		if r := <-late; r.Code != 0 {
+			t.Error(r)
+		}
+	}
+	must(t, c.Root, "cmp", "fetched", dir+"/0")
 	fresh := c.Mount("demo", "b", g.admin()...)
 	if err := checkNumbered(fresh, 0); err != nil {
 		t.Error(err)
@@ -104,13 +127,18 @@ func TestLeftoverMetadataDirectories(t *testing.T) {
 	create := func(name string) {
 		c.Eventually("a drive", func() bool { return c.Run(g.admin("drive", "create", name, "--if-not-exists")...).Code == 0 })
 	}
+	found := func(name string, chunkServer int) {
+		g.start(cluster.Chunk, chunkServer)
+		create(name)
+		g.stopServer(cluster.Chunk, chunkServer)
+	}
 	restartAfter("true")
-	create("real")
+	found("real", 1)
 	c.Eventually("the formation", func() bool { _, err := os.Stat(c.Root + "/metaserver1/FORMATION"); return err == nil })
 	restartAfter("mkdir real; mv metaserver2 metaserver3 real")
 	g.statusSays("waiting does not help")
 	restartAfter("rm -r metaserver2 metaserver3; mv metaserver1 real")
-	create("fake")
+	found("fake", 2)
 	restartAfter("rm -rf metaserver1 metaserver?/FORMATION; mv real/metaserver1 .")
 	c.Eventually("a refusal", func() bool {
 		out, _ := exec.Command("sh", "-c", `cat "$0"/metaserver-?.log`, c.Root).Output()

@@ -107,7 +107,9 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 			v.Groups[g] = GroupView{Group: uint32(g), Reply: r, Err: err}
 		})
 	}
-	ask(func(ctx context.Context) { v.Drives, v.DrivesErr = mc.Drives(ctx) })
+	if !m.Unconfirmed { // otherwise it has none, and the call would wait
+		ask(func(ctx context.Context) { v.Drives, v.DrivesErr = mc.Drives(ctx) })
+	}
 	// The first map may come from a follower that has not applied the last change.
 	var fresh meta.MapReply
 	ask(func(ctx context.Context) { _ = mc.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &fresh) })

@@ -97,6 +97,9 @@ type MapReply struct {
 	ClusterVersion ClusterVersion `json:",omitempty"`
 	// Formation is zero before ClusterV3.
 	Formation formation.ID `json:",omitzero"`
+	// Unconfirmed: the cluster is new, and too few chunk servers have joined to show that it is not an
+	// old cluster whose metadata servers have started without their disks. It serves no drives or records.
+	Unconfirmed bool `json:",omitempty"`
 	// Layout is nil if every metadata server holds every group.
 	Layout *GroupLayout `json:",omitempty"`
 	// Inactive lists the servers of either role that are not active.

@@ -1,6 +1,8 @@
 package meta
 
 import (
+	"fmt"
+
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/formation"
@@ -16,6 +18,10 @@ const (
 // HeaderFormation is a gRPC header with the formation that a client has been using.
 // Servers of another answer errs.Unavailable, so that a mount waits for its own cluster.
 const HeaderFormation = "agentdrive-formation"
+
+// HintUnconfirmed is the hint of the error of MapReply.CheckConfirmed.
+const HintUnconfirmed = "if the cluster is meant to be new, start its chunk servers on empty directories; otherwise " +
+	"the metadata servers have started without their disks: stop them, mount the disks or correct --data, and start all servers again"
 
 // AcceptRollbackReply answers CallAcceptRollback.
 type AcceptRollbackReply struct {
@@ -66,6 +72,15 @@ func (m *MapReply) CheckJoin(id chunk.ServerID, own formation.ID, blocks uint64)
 	}
 	return errs.E("", errs.Mismatch, name+" stores blocks, but the metadata servers have never seen it", nil).
 		WithHint(formation.HintEmptyMetadata)
+}
+
+// CheckConfirmed returns errs.Unavailable if Unconfirmed is set.
+func (m *MapReply) CheckConfirmed() error {
+	if !m.Unconfirmed {
+		return nil
+	}
+	text := fmt.Sprintf("%s is empty, and serves nothing until chunk servers have joined (%d of %d)", m.Formation.Describe(), len(m.ChunkServers), m.MinCopies)
+	return errs.E("", errs.Unavailable, text, nil).WithHint(HintUnconfirmed)
 }
 
 // HasChunkServer reports whether a chunk server has joined and has not been removed.

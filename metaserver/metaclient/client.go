@@ -198,7 +198,7 @@ func codecFor(addr string) rpc.ErrorCodec {
 func (c *Client) withFormation(ctx context.Context) context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.last == nil || c.last.Formation.IsZero() {
+	if c.last == nil || c.last.Formation.IsZero() || c.last.Unconfirmed {
 		return ctx
 	}
 	return metadata.AppendToOutgoingContext(ctx, meta.HeaderFormation, c.last.Formation.String())
@@ -261,16 +261,24 @@ func (c *Client) alive(ctx context.Context, addr string) error {
 // returned with kind errs.Unavailable. A call about a drive that has moved goes on to its
 // new group, which is stored in the call's field Group.
 func (c *Client) Leader(ctx context.Context, group uint32, method string, call, reply any) error {
+	var unconfirmed error // the last answer, if it says more than that no leader answers
 	for followed := false; ; {
 		addr := c.presumed(group)
 		err := c.alive(ctx, addr)
 		if err == nil {
 			err = c.At(ctx, addr, method, call, reply)
 		}
+		if errs.HintOf(err) == meta.HintUnconfirmed {
+			unconfirmed = err
+		} else if errs.Is(err, errs.NotLeader) {
+			unconfirmed = nil
+		}
 		switch {
 		case err == nil:
 			c.remember(group, addr)
 			return nil
+		case unconfirmed != nil && ctx.Err() != nil:
+			return unconfirmed
 		case errs.Is(err, errs.NotLeader):
 			c.learn(group, addr, errs.HintOf(err))
 		case group != 0 && meta.MovedTo(err) != 0 && setGroup(call, meta.MovedTo(err)):
@@ -290,7 +298,9 @@ func (c *Client) Leader(ctx context.Context, group uint32, method string, call, 
 		default:
 			return err
 		}
-		if waitErr := retry.Sleep(ctx, retryPause); waitErr != nil {
+		if waitErr := retry.Sleep(ctx, retryPause); waitErr != nil && unconfirmed != nil {
+			return unconfirmed
+		} else if waitErr != nil {
 			return errs.E("metaclient.call", errs.Unavailable, fmt.Sprintf("no leader of group %d answers", group), err).
 				WithHint("see what is wrong with: agentdrive status")
 		}
@@ -380,7 +390,7 @@ func (c *Client) Map(ctx context.Context) (*meta.MapReply, error) {
 	c.mu.Lock()
 	known := c.last
 	c.mu.Unlock()
-	if known != nil {
+	if known != nil && !known.Unconfirmed {
 		call.Known = known.Version
 	}
 	r := new(meta.MapReply)
@@ -394,6 +404,9 @@ func (c *Client) Map(ctx context.Context) (*meta.MapReply, error) {
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
+	if c.last != nil && c.last.Unconfirmed && r.Formation != c.last.Formation {
+		c.last = nil // the real disks are back
+	}
 	if c.last != nil && !c.last.Formation.IsZero() && r.Formation != c.last.Formation {
 		return c.last, nil // the server lags, or is of another formation
 	}

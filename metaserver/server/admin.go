@@ -26,17 +26,22 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	records := &recordService{replicas: s.replicas}
 	sessions := &sessionService{replicas: s.replicas, snapshots: s.snapshots, clock: s.cfg.Clock}
 	volumes := &volumeService{replicas: s.replicas, router: s.router, records: records, clock: s.cfg.Clock}
-	admin := requireClusterKey(s.clusterCalls(records))
-	maps.Copy(admin, requireClusterKey(s.driveCalls(sessions)))
+	admin := requireClusterKey(s.driveCalls(sessions))
+	maps.Copy(admin, requireClusterKey(s.contentCalls(records)))
 	// Mounts need these, and have tokens only.
-	admin[meta.CallHello] = handle(s.status.hello)
-	admin[meta.CallMap] = handle(s.replicas.clusterMap)
-	admin[meta.CallLeader] = handle(s.router.leader)
 	admin[meta.CallFeed] = handle(s.serveFeed)
 	admin[meta.CallTimeline] = handle((&timelineService{s.replicas}).read)
 	admin[meta.CallCheckTokenName] = handle(sessions.checkTokenName)
 	admin[meta.CallHeldVolume] = handle(volumes.heldVolume)
 	admin[meta.CallWriteLog] = handle(s.writeLogs.update)
+	for name, call := range admin {
+		admin[name] = checked(s.formation.checkConfirmed, call)
+	}
+	// A cluster that is not confirmed answers the rest too.
+	maps.Copy(admin, requireClusterKey(s.clusterCalls()))
+	admin[meta.CallHello] = handle(s.status.hello)
+	admin[meta.CallMap] = handle(s.replicas.clusterMap)
+	admin[meta.CallLeader] = handle(s.router.leader)
 	for name, call := range admin {
 		switch name {
 		case meta.CallHello, meta.CallMap, meta.CallServer, meta.CallRegister: // they find out who is who
@@ -47,9 +52,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	rpc.RegisterUnary(gs, ec, meta.AdminService, admin)
 }
 
-// clusterCalls are about servers, groups and the records of the control plane.
-func (s *Server) clusterCalls(records *recordService) map[string]rpc.UnaryHandler {
-	backups := &backupService{cfg: s.cfg, replicas: s.replicas, upgrader: s.upgrader, balancer: s.balancer, writeLogs: s.writeLogs, holds: s.holds}
+// clusterCalls are about servers and groups.
+func (s *Server) clusterCalls() map[string]rpc.UnaryHandler {
 	recoveries := &recoveryService{cfg: s.cfg, dir: s.dir, replicas: s.replicas, router: s.router, started: s.cfg.Clock.Now()}
 	return map[string]rpc.UnaryHandler{
 		meta.CallServer:         handle(s.status.serverState),
@@ -71,15 +75,22 @@ func (s *Server) clusterCalls(records *recordService) map[string]rpc.UnaryHandle
 		meta.CallAcceptRollback: handle(recoveries.acceptRollback),
 		callSkipDriveIDs:        handle(recoveries.skipDriveIDs),
 		snapshot.CallRelist:     handle(recoveries.relistDrive),
-		snapshot.CallHold:       handle(backups.holdBlocks),
-		snapshot.CallOpen:       handle(backups.openSnapshot),
-		snapshot.CallRead:       handle(backups.readSnapshot),
-		snapshot.CallBlocks:     handle(backups.inspectBlocks),
-		snapshot.CallImport:     handle(backups.importBackup),
-		meta.CallRecords:        handle(records.list),
-		meta.CallPutRecord:      handle(records.put),
-		meta.CallDeleteRecord:   handle(records.delete),
-		meta.CallWatchRecords:   handle(records.watch),
+	}
+}
+
+// contentCalls are about backups, checks and the records of the control plane.
+func (s *Server) contentCalls(records *recordService) map[string]rpc.UnaryHandler {
+	backups := &backupService{cfg: s.cfg, replicas: s.replicas, upgrader: s.upgrader, balancer: s.balancer, writeLogs: s.writeLogs, holds: s.holds}
+	return map[string]rpc.UnaryHandler{
+		snapshot.CallHold:     handle(backups.holdBlocks),
+		snapshot.CallOpen:     handle(backups.openSnapshot),
+		snapshot.CallRead:     handle(backups.readSnapshot),
+		snapshot.CallBlocks:   handle(backups.inspectBlocks),
+		snapshot.CallImport:   handle(backups.importBackup),
+		meta.CallRecords:      handle(records.list),
+		meta.CallPutRecord:    handle(records.put),
+		meta.CallDeleteRecord: handle(records.delete),
+		meta.CallWatchRecords: handle(records.watch),
 	}
 }
 
@@ -155,6 +166,9 @@ func (s *Server) serveStream(fs rpc.FrameStream) error {
 			WithHint("check --servers or --data")
 	}
 	if err := s.formation.checkClient(fs.Context()); err != nil {
+		return err
+	}
+	if err := s.formation.checkConfirmed(fs.Context()); err != nil {
 		return err
 	}
 	h, err := s.replicas.host(g.Group)

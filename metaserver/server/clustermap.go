@@ -70,7 +70,10 @@ func (r *replicaSet) mapFrom(v kv.View) (*meta.MapReply, error) {
 		reply.Placements = append(reply.Placements, make([]meta.PlacementInfo, p.Epoch-1-reply.Epoch())...) // pruned
 		reply.Placements = append(reply.Placements, info)
 	}
-	return reply, nil
+	// Each chunk server that joins begins an epoch. A cluster of an earlier release can have drives without any.
+	lastDrive, err := state.LastDrive(v)
+	reply.Unconfirmed = r.cfg.AwaitChunkServers && reply.Epoch() < uint64(reply.MinCopies) && lastDrive == 0
+	return reply, err
 }
 
 // membershipView returns a fresh cluster map for a call that changes the servers of the

@@ -20,6 +20,7 @@ type formationKeeper struct {
 	replicas   *replicaSet
 	router     *router
 	stored     atomic.Bool // in the directory
+	confirmed  atomic.Bool // checkConfirmed has succeeded
 }
 
 // load reads what store has written.
@@ -122,10 +123,29 @@ func (f *formationKeeper) checkClient(ctx context.Context) error {
 		WithHint("check that the metadata servers have their disks; if they do, restart the client")
 }
 
+// checkConfirmed refuses all clients until chunk servers have joined. Metadata servers that start on
+// empty directories cannot tell that a cluster existed, and neither can a client that has just
+// started. Its chunk servers can, and do not join.
+func (f *formationKeeper) checkConfirmed(ctx context.Context) error {
+	if !f.cfg.AwaitChunkServers || f.confirmed.Load() {
+		return nil
+	}
+	m, err := f.replicas.clusterMap(ctx, &meta.MapCall{})
+	if err == nil {
+		err = m.CheckConfirmed()
+	}
+	f.confirmed.Store(err == nil)
+	return err
+}
+
 // ownClients adds checkClient to a call.
 func (f *formationKeeper) ownClients(call rpc.UnaryHandler) rpc.UnaryHandler {
+	return checked(f.checkClient, call)
+}
+
+func checked(check func(context.Context) error, call rpc.UnaryHandler) rpc.UnaryHandler {
 	return func(ctx context.Context, req []byte) ([]byte, error) {
-		if err := f.checkClient(ctx); err != nil {
+		if err := check(ctx); err != nil {
 			return nil, err
 		}
 		return call(ctx, req)

@@ -74,6 +74,10 @@ type Config struct {
 	// meta.MaxClusterVersion.
 	MaxClusterVersion meta.ClusterVersion
 
+	// AwaitChunkServers makes a new cluster serve drives and records only once Policy.MinCopies chunk
+	// servers have joined: see meta.MapReply.Unconfirmed.
+	AwaitChunkServers bool
+
 	// Recoveries gets the calls of `cluster recover`, which are refused if it is nil or full. The
 	// receiver closes the server, calls ApplyRecovery, and opens the server again.
 	Recoveries chan<- *meta.RecoverCall

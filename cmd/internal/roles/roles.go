@@ -116,7 +116,7 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	srv, err := metaserver.Open(metaserver.Config{
 		ID: c.ID, Cluster: c.Cluster, Key: key, Dir: c.Data, Addr: addr, Peers: peers, Join: joinState, Groups: uint32(max(c.Groups, 1)),
 		Policy: policy(c.Copies), Network: network, Mux: mux, Version: r.Version, Log: log, Metrics: reg,
-		Zone: c.Zone, Rack: c.Rack, Host: host, Recoveries: recoveries,
+		Zone: c.Zone, Rack: c.Rack, Host: host, Recoveries: recoveries, AwaitChunkServers: true,
 	}, gs)
 	if err != nil {
 		return errors.Join(err, mux.Close())

@@ -53,6 +53,9 @@ func Connect(ctx context.Context, cfg Config) (*Cluster, error) {
 	if err == nil {
 		err = c.RefreshMap(ctx)
 	}
+	if err == nil {
+		err = c.Map().CheckConfirmed()
+	}
 	if err != nil {
 		return nil, errors.Join(err, c.Close())
 	}
