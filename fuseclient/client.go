@@ -7,6 +7,7 @@
 package fuseclient
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -26,6 +27,7 @@ import (
 	"agentdrive/internal/trust"
 	"agentdrive/internal/unique"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // Config of a mount.
@@ -52,6 +54,7 @@ type Config struct {
 	NoLeases   bool   // nothing is cached or buffered, so the session never holds up others
 	WriteLog   bool   // frequent syncs go to a write log on the chunk servers
 	Dir        string // mount point, shown by status; used by Mount
+	Actor      string // names the session below the token's author; unlike metaclient.WithActor, it needs meta.ClusterV5
 	AllowOther bool
 	Cache      int64 // bytes of block data in memory; default 256 MiB, negative for none
 	Disk       DiskCache
@@ -128,6 +131,11 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	if err := a.ensureToken(ctx, &cfg, link.client); err != nil {
 		return nil, err
 	}
+	if cfg.Actor != "" && previous == nil {
+		if err := checkActor(ctx, link.client, cfg.Actor); err != nil {
+			return nil, err
+		}
+	}
 	if a.claims.Drive.IsSnapshot() {
 		cfg.Mode, cfg.CreatePath = meta.ReadOnly, false
 	}
@@ -143,7 +151,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	capa := meta.Capability{Drive: a.claims.Drive, Path: cfg.Path, Mode: cfg.Mode, Token: []byte(a.token)}
 	r := &runner{
 		log: cfg.Log.With("drive", cfg.Drive), clock: cfg.Clock, client: link.client, data: data, grants: newBlockGrants(cfg.Clock), meter: cfg.Meter,
-		id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(), noLeases: cfg.NoLeases,
+		id: data.cluster, snapshot: a.claims.Drive.IsSnapshot(), noLeases: cfg.NoLeases, actor: cmp.Or(cfg.Actor, metaclient.Actor(ctx)),
 		waiting: map[core.ReqID]waiter{}, changed: make(chan struct{}),
 	}
 	r.group.Store(a.claims.Group)

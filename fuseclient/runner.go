@@ -32,6 +32,7 @@ type runner struct {
 	prefetcher blockPrefetcher
 	meter      *Meter
 	writeLog   mountLog
+	actor      string        // see meta.HeaderActor
 	group      atomic.Uint32 // that has the drive, as far as the servers have said
 	drive      atomic.Uint64
 	id         [16]byte // cluster
@@ -407,6 +408,9 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 		}
 	}
 	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1", meta.HeaderAccessLeases, "1", meta.HeaderDrive, fmt.Sprint(r.drive.Load()))
+	if r.actor != "" {
+		ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderActor, r.actor)
+	}
 	s, err := r.client.OpenStreamOf(metaclient.ReportingUse(ctx), &r.history, r.id, r.group.Load(), ef.Hint)
 	if err != nil {
 		return err

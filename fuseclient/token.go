@@ -59,6 +59,18 @@ func (a *credentials) ensureToken(ctx context.Context, cfg *Config, mc *metaclie
 	return err
 }
 
+// checkActor refuses a name that the history would not have.
+func checkActor(ctx context.Context, mc *metaclient.Client, name string) error {
+	if err := meta.CheckActor(name); err != nil {
+		return err
+	}
+	m, err := mc.Map(ctx)
+	if err == nil && m.ClusterVersion < meta.ClusterV5 {
+		return errs.E("", errs.Version, "naming an actor needs cluster version 5", nil).WithHint("upgrade and start all metadata servers")
+	}
+	return err
+}
+
 // Over reports whether the servers refuse the session because its token has
 // expired or was revoked. Nothing can be published then, and no call waits.
 func (c *Client) Over() bool {

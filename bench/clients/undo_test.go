@@ -122,6 +122,12 @@ func driveAuthors(t *testing.T, c *cluster.Cluster) {
 	tools := connectTools(t, &mcp.StreamableClientTransport{Endpoint: url + "/mcp", HTTPClient: &http.Client{Transport: withBearer(key.APIKey)}})
 	tools.want("write", `{"path":"/mcp","content":"x"}`, "version")
 	wantAuthor("/mcp", "service-account/second")
+	named := connectTools(t, &mcp.StreamableClientTransport{Endpoint: url + "/mcp?as=helper", HTTPClient: &http.Client{Transport: withBearer(key.APIKey)}})
+	named.want("write", `{"path":"/helper","content":"x"}`, "version")
+	named.want("log", `{}`, `"you":"service-account/second:helper"`)
+	named.want("undo", `{"by":"service-account/second:helper"}`, `"removed":1`)
+	do(t, c, "sandbox", "exec", "author", "touch /work/sub/f")
+	request(key.APIKey, "GET", url+"/log?limit=1", `"actor":"sandbox/author:work-`)
 	tools.want("undo", `{"by":"service-account/first"}`, `"applied":true`)
 	wantAuthor("/s3-first", "service-account/second undo/service-account/first")
 

@@ -51,7 +51,7 @@ func TestTools(t *testing.T) {
 	for drive, test := range map[string]func(*fixture){
 		"ranges": ranges, "encodings": encodings, "huge": hugeFiles, "stale": staleVersions, "editors": concurrentEditors,
 		"attributes": attributes, "locked": lockedFile, "names": names, "searches": searches, "bounds": bounds,
-		"subtree": subtree, "modes": modes, "forks": forks, "history": history, "history-bounds": historyBounds, "history-moves": historyMoves,
+		"subtree": subtree, "modes": modes, "forks": forks, "history": history, "actors": actors, "history-bounds": historyBounds, "history-moves": historyMoves,
 	} {
 		t.Run(drive, func(t *testing.T) {
 			t.Parallel()

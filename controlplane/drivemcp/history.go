@@ -48,7 +48,7 @@ func (d Drive) relative(name, old string) (_, _ string, ok bool) {
 }
 
 type logArgs struct {
-	By     string `json:"by,omitempty" jsonschema:"Only entries with this author or via"`
+	By     string `json:"by,omitempty" jsonschema:"Only entries with this author, actor or via"`
 	Cursor string `json:"cursor,omitempty" jsonschema:"Continue an answer that was cut"`
 	selection
 }
@@ -60,10 +60,12 @@ type logEntry struct {
 	Op      string `json:"op"`
 	Path    string `json:"path"`
 	OldPath string `json:"oldPath,omitempty"`
+	Actor   string `json:"actor,omitempty" jsonschema:"The mount, connection or task, among all that share the author"`
 }
 
 type logPage struct {
-	You       string     `json:"you" jsonschema:"The author of your own changes"`
+	You       string     `json:"you" jsonschema:"The actor of your own changes, and of no others"`
+	Note      string     `json:"note,omitempty"`
 	Entries   []logEntry `json:"entries"`
 	Truncated string     `json:"truncated,omitempty"`
 }
@@ -76,13 +78,16 @@ func (s *server) log(ctx context.Context, in logArgs) (logPage, error) {
 	// A cursor is valid only at the end of a page, so a page that is too large is read again.
 	for limit := meta.DefaultTimelinePage; ; limit /= 2 {
 		page, err := metaclient.TimelineOf(s.Meta, d.Info.Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: in.Cursor})
-		out := logPage{You: s.Author, Entries: []logEntry{}}
+		out := logPage{You: s.Author + ":" + s.Actor, Entries: []logEntry{}}
+		if s.Anonymous {
+			out.You, out.Note = "", "your client keeps no MCP session, so each call is another actor; add ?as=NAME to the server's URL"
+		}
 		var room budget
 		fits := true
 		for _, e := range page.Entries {
 			name, old, _ := d.relative(string(e.Path), string(e.OldPath)) // the servers apply Root
-			item := logEntry{formatTime(e.Time), e.Author, e.Via, string(e.Op), name, old}
-			fits = room.take(len(item.Time) + len(item.Author) + len(item.Via) + len(item.Path) + len(item.OldPath))
+			item := logEntry{formatTime(e.Time), e.Author, e.Via, string(e.Op), name, old, e.Actor}
+			fits = room.take(len(item.Time) + len(item.Author) + len(item.Actor) + len(item.Via) + len(item.Path) + len(item.OldPath))
 			out.Entries = append(out.Entries, item)
 		}
 		if page.Cursor != "" {
@@ -99,7 +104,7 @@ func formatTime(unixNanos int64) string {
 }
 
 type undoArgs struct {
-	By     string `json:"by" jsonschema:"An author or via from log. undo/AUTHOR takes back an undo"`
+	By     string `json:"by" jsonschema:"An actor, author or via from log. For your own changes give its field you, because others can share your author. undo/AUTHOR takes back an undo"`
 	Prefer string `json:"prefer,omitempty" jsonschema:"Who wins conflicts: ours keeps the work of others, theirs undoes regardless. By default they stop the undo"`
 	DryRun bool   `json:"dryRun,omitempty" jsonschema:"Answer as an undo would, but change nothing"`
 	selection

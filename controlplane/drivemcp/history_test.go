@@ -1,10 +1,16 @@
 package drivemcp
 
 import (
+	"errors"
 	"fmt"
+	"path"
+	"slices"
 	"strings"
 	"time"
 
+	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 )
@@ -43,6 +49,46 @@ func history(f *fixture) {
 	f.refuses(`undo {"by":"undo/agent/"}`, `["/sub/f"]`)
 	f.want(`undo {"by":"undo/agent/","prefer":"theirs"}`, `"applied":true`)
 	f.has("/sub/f", "two\n")
+}
+
+// actors has two connections and three mounts, which all have one author.
+func actors(f *fixture) {
+	f.ok(metaclient.TimelineOf(f.admin, f.drive).SetKeep(f.Context(), time.Hour))
+	mount := func(author, dir, actor string) error {
+		c, err := fuseclient.Open(metaclient.WithAuthor(f.Context(), author), fuseclient.Config{Link: f.link, Drive: f.drive, Dir: dir, Actor: actor, Log: quiet})
+		if err != nil {
+			return err
+		}
+		_, err = direct.New(c, meta.Cred{}).Make(f.Context(), meta.Make{Parent: meta.RootIno, Name: path.Base(dir), Mode: meta.ModeRegular})
+		return errors.Join(err, c.Close(f.Context()))
+	}
+	f.ok(errors.Join(mount("agent/", "/mnt/a", ""), mount("agent/", "/mnt/b", ""), mount("agent/", "/mnt/c", "red"), mount("agent/:blue", "/mnt/d", "")))
+	if err := mount("agent/", "/mnt/e", "user/other"); !errs.Is(err, errs.Invalid) {
+		f.Errorf("a name outside the author: %v", err)
+	}
+	other := f.with("/", meta.ReadWrite)
+	f.want(`write {"path":"/mine","content":"x"}`, "")
+	other.want(`write {"path":"/other","content":"x"}`, "")
+	undo := func(by, left string) {
+		f.Helper()
+		f.want(fmt.Sprintf(`undo {"by":%q}`, by), `"applied":true`)
+		var names []string
+		for e, err := range f.mount.Names(f.Context(), meta.RootIno) {
+			f.ok(err)
+			names = append(names, e.Name)
+		}
+		if slices.Sort(names); strings.Join(names, " ") != left {
+			f.Errorf("the undo of %s leaves %q, want %q", by, names, left)
+		}
+	}
+	undo(result[logPage](f, `log {}`).You, "a b c d other")
+	first := result[logPage](f, `log {"path":"/a"}`).Entries[0]
+	if first.Author != "agent/" || !strings.HasPrefix(first.Actor, "agent/:a-") {
+		f.Errorf("a mount's entry is %+v", first)
+	}
+	undo(first.Actor, "b c d other")
+	undo("agent/:red", "b d other")
+	undo("agent/", "d")
 }
 
 // historyMoves has a file leave the subtree after it was changed there.

@@ -11,10 +11,12 @@ package drivemcp
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
 	"log/slog"
 	"runtime/debug"
+	"strings"
 	"time"
 
 	"github.com/modelcontextprotocol/go-sdk/mcp"
@@ -57,6 +59,10 @@ type Config struct {
 	Fork func(ctx context.Context, snapshot, name string) error
 	// Author names the caller in merges and undos, as Session does in other changes. The default is this host.
 	Author string
+	// Actor names the connection below Author. The default is random. Session gets it through metaclient.WithActor.
+	Actor string
+	// Anonymous says that Actor lasts only for this request, because the transport cannot recognize the caller's next one.
+	Anonymous bool
 
 	Version string           // of the program
 	Schemas *mcp.SchemaCache // optional; for programs that create many servers
@@ -72,6 +78,7 @@ type server struct {
 func NewServer(c Config) *mcp.Server {
 	c.Log = cmp.Or(c.Log, slog.Default())
 	c.Author = cmp.Or(c.Author, metaclient.Author(context.Background()))
+	c.Actor = cmp.Or(c.Actor, "mcp-"+strings.ToLower(rand.Text()[:8]))
 	s := &server{Config: c, mcp: mcp.NewServer(&mcp.Implementation{Name: "agentdrive", Version: cmp.Or(c.Version, "dev")}, &mcp.ServerOptions{
 		Capabilities: &mcp.ServerCapabilities{Tools: &mcp.ToolCapabilities{}}, SchemaCache: c.Schemas,
 		Instructions: fmt.Sprintf("The files of drive %s (access: %s), which others may change at the same time. Paths start at /. "+
@@ -95,7 +102,7 @@ func NewServer(c Config) *mcp.Server {
 		addTool(s, "diff", meta.ReadOnly, s.diff, "List what a fork or an author has changed, or what has changed since a snapshot.")
 		addTool(s, "merge", meta.ReadWrite, s.merge, "Apply the changes of a fork to the drive, completely or not at all. Text is merged by lines.")
 		addTool(s, "log", meta.ReadOnly, s.log, "List who changed what, newest first, if the drive keeps a history.")
-		addTool(s, "undo", meta.ReadWrite, s.undo, "Take back the changes of one author, completely or not at all, and keep the work of all others.")
+		addTool(s, "undo", meta.ReadWrite, s.undo, "Take back the changes of one author or actor, completely or not at all, and keep the work of all others.")
 	}
 	return s.mcp
 }
@@ -112,7 +119,7 @@ func addTool[In, Out any](s *server, name string, effect meta.MountMode, run fun
 				err = errors.New("internal error; see the server's log")
 			}
 		}()
-		ctx, cancel := context.WithTimeout(metaclient.WithAuthor(ctx, s.Author), callTimeout)
+		ctx, cancel := context.WithTimeout(metaclient.WithActor(metaclient.WithAuthor(ctx, s.Author), s.Actor), callTimeout)
 		defer cancel()
 		switch out, err = run(ctx, in); {
 		case err == nil:

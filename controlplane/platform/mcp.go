@@ -3,6 +3,8 @@ package platform
 import (
 	"cmp"
 	"context"
+	"crypto/rand"
+	"crypto/sha256"
 	"fmt"
 	"log/slog"
 	"net/http"
@@ -21,6 +23,9 @@ import (
 )
 
 var mcpPath = regexp.MustCompile(`^/v0/drives/([^/]+)/mcp/?$`)
+
+// mcpSessionHeader is repeated by clients, and only tells their changes apart.
+const mcpSessionHeader = "Mcp-Session-Id"
 
 // withMCP serves each drive as an MCP server. It keeps no MCP sessions, so credentials
 // and permissions are checked at each request.
@@ -44,6 +49,9 @@ func (p *Platform) withMCP(next http.Handler) http.Handler {
 			api.WriteError(w, err)
 			return
 		}
+		if r.Header.Get(mcpSessionHeader) == "" {
+			w.Header().Set(mcpSessionHeader, rand.Text())
+		}
 		config.Schemas = schemas
 		server := drivemcp.NewServer(config)
 		mcp.NewStreamableHTTPHandler(func(*http.Request) *mcp.Server { return server }, options).ServeHTTP(w, r)
@@ -58,12 +66,25 @@ func (p *Platform) mcpConfig(r *http.Request, name string) (c drivemcp.Config, _
 		return c, err
 	}
 	for key := range query {
-		if key != "workspace" && key != "token" {
+		if key != "workspace" && key != "token" && key != "as" {
 			return c, errs.E("", errs.Invalid, fmt.Sprintf("unknown query parameter %.40q; the drive's permissions set the path and mode", key), nil)
 		}
 	}
-	user := mcpUser{p, who}
+	named, session := query.Get("as"), r.Header.Get(mcpSessionHeader)
+	digest := sha256.Sum256([]byte(cmp.Or(session, rand.Text())))
+	actor := cmp.Or(named, fmt.Sprintf("mcp-%x", digest[:5]))
+	if task := drive.Actor(who); task != "" {
+		actor = task + ":" + actor
+	}
+	if err := meta.CheckActor(actor); err != nil {
+		return c, err
+	}
+	user := mcpUser{p: p, who: who}
+	if named != "" {
+		user.named = actor
+	}
 	c = drivemcp.Config{Version: p.Version, Session: user.session, Meta: p.drives.Meta, Find: user.find, Author: drive.Author(who), Log: p.Log}
+	c.Actor, c.Anonymous = actor, named == "" && session == ""
 	c.Fork = func(ctx context.Context, snapshot, name string) error {
 		_, err := drive.ForkAs(ctx, p.drives, who, c.Drive.Info, drive.DriveFork{TargetName: name, SnapshotID: snapshot})
 		return err
@@ -74,8 +95,9 @@ func (p *Platform) mcpConfig(r *http.Request, name string) (c drivemcp.Config, _
 
 // mcpUser has the access to drives that it has through S3.
 type mcpUser struct {
-	p   *Platform
-	who identity.Principal
+	p     *Platform
+	who   identity.Principal
+	named string // the actor, if the caller has chosen it
 }
 
 func (u mcpUser) find(ctx context.Context, name string) (drivemcp.Drive, error) {
@@ -91,7 +113,7 @@ func (u mcpUser) session(ctx context.Context, d drivemcp.Drive, use func(*fusecl
 	}
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Link: u.p.Console.Link, Token: token, Drive: d.Name, Mode: d.Mode, CreatePath: d.Mode != meta.ReadOnly,
-		NoLeases: true, Dir: "(mcp)", Log: slog.New(slog.DiscardHandler),
+		NoLeases: true, Dir: "(mcp)", Actor: u.named, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
 		return err

@@ -93,6 +93,9 @@ type s3Principal struct {
 // Author names the principal in the history of a drive.
 func (p s3Principal) Author() string { return drive.Author(p.who.Principal) }
 
+// Actor names a job's task below Author.
+func (p s3Principal) Actor() string { return drive.Actor(p.who.Principal) }
+
 func (p s3Principal) Bucket(ctx context.Context, name string) (s3gateway.Bucket, error) {
 	b, err := p.drives.OpenBucket(ctx, p.who, name)
 	return s3gateway.Bucket(b), err

@@ -61,8 +61,9 @@ type Config struct {
 	Path       string // subtree, absolute and clean; "/" is the drive's root
 	Dir        string // mount point, absolute, free of symlinks
 	Mode       meta.MountMode
-	AllowOther bool // other users may enter
-	Strict     bool // changes are durable before they are answered
+	AllowOther bool   // other users may enter
+	Strict     bool   // changes are durable before they are answered
+	Actor      string // see fuseclient.Config
 	ACL        bool
 	Inotify    bool     // raise events for changes by other mounts
 	SessionDir string   // see fuseclient.SessionFiles
@@ -137,6 +138,7 @@ type Record struct {
 	Mode       meta.MountMode `json:"mode"`
 	AllowOther bool           `json:"allow_other"`
 	Strict     bool           `json:"strict,omitempty"`
+	Actor      string         `json:"actor,omitempty"`
 	ACL        bool           `json:"acl,omitempty"`
 	Inotify    bool           `json:"inotify,omitempty"`
 	Pid        int            `json:"pid"`

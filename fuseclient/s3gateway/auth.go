@@ -110,6 +110,9 @@ func (r *request) claimsFor(name string) (capability.Claims, error) {
 		claims := capability.Claims{Drive: b.Drive.ID, Group: b.Drive.Group, Path: path.Clean("/" + b.Path), Mode: b.Mode}
 		if p, ok := r.principal.(interface{ Author() string }); ok {
 			claims = withAuthor(claims, p.Author())
+			if p, ok := p.(interface{ Actor() string }); ok && p.Actor() != "" {
+				claims.Labels[meta.LabelActor] = p.Actor()
+			}
 		}
 		return claims, err
 	}

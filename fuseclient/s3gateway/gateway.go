@@ -42,7 +42,8 @@ type Accounts interface {
 	Bearer(ctx context.Context, token string) (Principal, error)
 }
 
-// Principal is an authenticated caller. If it has a method Author() string, that names it in the history of drives.
+// Principal is an authenticated caller. If it has a method Author() string, that names it in the history of drives,
+// and a further method Actor() string names it below that author.
 type Principal interface {
 	// Buckets lists those that it may use.
 	Buckets(ctx context.Context) ([]Bucket, error)

@@ -43,7 +43,7 @@ type rights struct {
 	path  string
 	mode  meta.MountMode
 
-	author string // a session has one
+	author, actor string // a session has one
 }
 
 type session struct {
@@ -96,7 +96,7 @@ func (p *pool) acquire(ctx context.Context, claims capability.Claims) (*session,
 func (p *pool) reserve(claims capability.Claims) (*session, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	key := rights{claims.ID, claims.Drive, claims.Path, claims.Mode, claims.Labels[meta.LabelAuthor]}
+	key := rights{claims.ID, claims.Drive, claims.Path, claims.Mode, claims.Labels[meta.LabelAuthor], claims.Labels[meta.LabelActor]}
 	s := p.current[key]
 	if p.ctx.Err() != nil || s == nil && len(p.current) >= p.cfg.MaxSessions && !p.evictLocked() {
 		return nil, p.released

@@ -76,6 +76,7 @@ type SnapshotCall struct {
 	Request uint64 `json:",omitempty"` // CreateSnapshot, RollbackDrive: random, to recognize a repeated call
 	Force   bool   `json:",omitempty"` // DeleteSnapshot: end its mounts; RollbackDrive: as in MergeCall
 	Author  string `json:",omitempty"` // RollbackDrive: for the drive's history
+	Actor   string `json:",omitempty"` // its name below Author
 }
 
 // SnapshotInfo describes a snapshot.
@@ -292,6 +293,7 @@ type MergeCall struct {
 
 	Options *MergeOptions `json:",omitempty"`
 	Author  string        `json:",omitempty"` // for the target's history
+	Actor   string        `json:",omitempty"` // its name below Author
 }
 
 // MergeReply is the result of a merge or a rollback.

@@ -45,7 +45,7 @@ type TimelineStatus struct {
 
 // Selection chooses changes from a drive's history. A zero field chooses all.
 type Selection struct {
-	By    string  `json:",omitempty"` // the Author or Via of an entry
+	By    string  `json:",omitempty"` // the Author, Actor or Via of an entry
 	Since int64   `json:",omitempty"` // Unix nanoseconds
 	Path  RawPath `json:",omitempty"` // a file or directory tree, from the root of the drive
 	// Root is the subtree that the caller may see, which must contain Path.
@@ -86,6 +86,7 @@ type TimelineEntry struct {
 	Path    RawPath
 	OldPath RawPath `json:",omitempty"`
 	Dir     bool    `json:",omitempty"`
+	Actor   string  `json:",omitempty"` // Author, a colon and the actor's name; see HeaderActor
 }
 
 // RevertCall undoes the selected changes or, with At, returns Path to its state at that time.
@@ -104,6 +105,7 @@ type RevertCall struct {
 	Force   bool   `json:",omitempty"` // also replace files that are in use
 	Request uint64 `json:",omitempty"` // random, to recognize a repeated call
 	Author  string `json:",omitempty"`
+	Actor   string `json:",omitempty"` // its name below Author
 }
 
 // PastFile is one side of a PathChange from a drive's history, for ReadFileCall.

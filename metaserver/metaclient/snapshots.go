@@ -74,7 +74,7 @@ func (c *Client) Rollback(ctx context.Context, drive, snapshot string) (meta.Mer
 func (c *Client) RollbackWith(ctx context.Context, drive string, call meta.SnapshotCall) (r meta.MergeReply, err error) {
 	d, err := c.findLiveDrive(ctx, drive)
 	if err == nil {
-		call.Group, call.Drive, call.Request, call.Author = d.Group, d.ID, rand.Uint64(), Author(ctx)
+		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, rand.Uint64(), Author(ctx), Actor(ctx)
 		err = c.Leader(ctx, d.Group, meta.CallRollbackDrive, &call, &r)
 	}
 	return r, err
@@ -95,7 +95,7 @@ func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall
 	}
 	d, err := c.findLiveDrive(ctx, fork)
 	if err == nil {
-		call.Group, call.Drive, call.Request, call.Author = d.Group, d.ID, rand.Uint64(), Author(ctx)
+		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, rand.Uint64(), Author(ctx), Actor(ctx)
 		err = c.Leader(ctx, d.Group, meta.CallMerge, &call, &r)
 	}
 	return r, err

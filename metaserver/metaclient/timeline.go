@@ -25,6 +25,20 @@ func Author(ctx context.Context) string {
 	return "host/" + host
 }
 
+type actorKey struct{}
+
+// WithActor names an actor below the author, for the merges, rollbacks and undos of the context
+// and for the sessions that are opened with it. Before meta.ClusterV5 only the author is recorded.
+func WithActor(ctx context.Context, name string) context.Context {
+	return context.WithValue(ctx, actorKey{}, name)
+}
+
+// Actor returns the name from WithActor, or "".
+func Actor(ctx context.Context) string {
+	name, _ := ctx.Value(actorKey{}).(string)
+	return name
+}
+
 // Timeline makes the calls for the history of one drive.
 type Timeline struct {
 	c     *Client
@@ -67,7 +81,7 @@ func (h Timeline) Log(ctx context.Context, call meta.TimelineCall) (r meta.Timel
 func (h Timeline) Revert(ctx context.Context, call meta.RevertCall) (r meta.MergeReply, err error) {
 	d, err := h.findDrive(ctx)
 	if err == nil {
-		call.Group, call.Drive, call.Request, call.Author = d.Group, d.ID, rand.Uint64(), Author(ctx)
+		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, rand.Uint64(), Author(ctx), Actor(ctx)
 		err = h.c.Leader(ctx, d.Group, meta.CallRevert, &call, &r)
 	}
 	return r, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"maps"
 	"path"
 	"time"
 
@@ -66,7 +67,10 @@ func (g *guard) admit(st *clientStream, frames []meta.Frame) error {
 			if err != nil {
 				return err
 			}
-			c.Token, c.Facts = nil, factsOf(&k)
+			if err := meta.CheckActor(st.actor); err != nil {
+				return err
+			}
+			c.Token, c.Facts = nil, withActor(factsOf(&k), st.actor)
 			if err := g.checkOpen(&c.Facts); err != nil {
 				return err
 			}
@@ -147,6 +151,15 @@ func factsOf(k *capability.Claims) meta.TokenFacts {
 	return meta.TokenFacts{ID: k.ID, Issued: k.Issued, Expires: k.Expires, Labels: k.Labels}
 }
 
+func withActor(facts meta.TokenFacts, actor string) meta.TokenFacts {
+	if actor != "" {
+		labels := map[string]string{}
+		maps.Copy(labels, facts.Labels)
+		labels[meta.LabelActor], facts.Labels = actor, labels
+	}
+	return facts
+}
+
 // retoken gives an open session a fresh token.
 func (g *guard) retoken(id meta.SessionID, token string) error {
 	if id == 0 {
@@ -161,7 +174,7 @@ func (g *guard) retoken(id meta.SessionID, token string) error {
 	if err != nil {
 		return err
 	}
-	facts := factsOf(&k)
+	facts := withActor(factsOf(&k), s.Token.Labels[meta.LabelActor])
 	if facts.Untrusted() != s.Token.Untrusted() {
 		return errs.E("session.token", errs.Refused, "only one of the two tokens has the label "+meta.LabelUntrusted, nil).
 			WithHint("mount again with the new token")

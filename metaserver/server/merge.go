@@ -29,7 +29,7 @@ func (s *mergeService) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (
 	if err := meta.CheckSnapshotName(q.Undo); err != nil && q.Undo != "" {
 		return nil, err
 	}
-	if err := checkAuthor(q.Author); err != nil {
+	if err := errors.Join(checkAuthor(q.Author), meta.CheckActor(q.Actor)); err != nil {
 		return nil, err
 	}
 	if _, _, err := s.snapshots.find(ctx, &q.SnapshotCall); err != nil {
@@ -42,19 +42,19 @@ func (s *mergeService) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (
 	if err := h.awaitRecovery(q.Drive); err != nil {
 		return nil, err
 	}
-	o := tree.MergeOptions{Author: q.Author, Via: "rollback/" + q.Name}
+	o := tree.MergeOptions{Author: h.authorWith(q.Author, q.Actor), Via: "rollback/" + q.Name}
 	return h.merger.run(ctx, state.BeginMerge{Drive: q.Drive, From: meta.Version{Drive: q.Drive, Snapshot: q.Name}, Request: q.Request}, o, q.Force, q.Undo)
 }
 
-func checkSideAndAuthor(side meta.MergeSide, author string) error {
+func checkSideAndAuthor(side meta.MergeSide, author, actor string) error {
 	if side != "" && side != meta.MergeOurs && side != meta.MergeTheirs {
 		return errs.E("", errs.Invalid, fmt.Sprintf("%.20q is not a side of a merge", side), nil).WithHint(`use "ours" or "theirs"`)
 	}
-	return checkAuthor(author)
+	return errors.Join(checkAuthor(author), meta.CheckActor(actor))
 }
 
 func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
-	if err := checkSideAndAuthor(q.Prefer, q.Author); err != nil {
+	if err := checkSideAndAuthor(q.Prefer, q.Author, q.Actor); err != nil {
 		return nil, err
 	}
 	h, err := s.replicas.leadingHost(ctx, q.Group)
@@ -81,7 +81,7 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if err != nil {
 		return nil, err
 	}
-	o.Author, o.Via = q.Author, "merge/"+source.Name
+	o.Author, o.Via = h.authorWith(q.Author, q.Actor), "merge/"+source.Name
 	if o.Update {
 		source, target, o.Via = target, source, "update/"+target.Name
 	}

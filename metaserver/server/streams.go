@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -25,9 +26,10 @@ const maxQueued = 64 << 20
 
 // clientStream is the server's end of a client's stream.
 type clientStream struct {
-	id   core.StreamID
-	peer string
-	out  *mailbox[[]byte] // encoded frames; closed = end the stream after them
+	id    core.StreamID
+	peer  string
+	actor string           // from meta.HeaderActor
+	out   *mailbox[[]byte] // encoded frames; closed = end the stream after them
 
 	queued  atomic.Int64  // bytes in out and being sent
 	session atomic.Uint64 // its id, once it was welcomed
@@ -160,6 +162,7 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 	}
 	st := &clientStream{id: core.StreamID(s.last.Add(1)), peer: fs.Peer(), out: newMailbox[[]byte](), slots: make(chan struct{}, maxUnstepped)}
 	st.trusted.Store(rpc.HoldsKey(fs.Context()))
+	st.actor = strings.Join(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderActor), ":")
 	s.mu.Lock()
 	s.byID[st.id] = st
 	s.mu.Unlock()

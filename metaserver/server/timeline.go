@@ -80,7 +80,7 @@ func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta
 	}
 	o := tree.MergeOptions{
 		MergeOptions: meta.MergeOptions{Ours: q.Ours, Theirs: q.Theirs}, Prefer: q.Prefer, Fork: "undo", Revert: q,
-		Author: q.Author, Via: "undo/" + q.By, Contents: tree.NewMergeContents(&blockReader{ctx: ctx, host: h}),
+		Author: h.authorWith(q.Author, q.Actor), Via: "undo/" + q.By, Contents: tree.NewMergeContents(&blockReader{ctx: ctx, host: h}),
 	}
 	if q.At != 0 {
 		o.Via = "restore"
@@ -130,7 +130,15 @@ func checkRevert(q *meta.RevertCall, now time.Time) error {
 	if err := checkAuthor(q.By); err != nil {
 		return err
 	}
-	return checkSideAndAuthor(q.Prefer, q.Author)
+	return checkSideAndAuthor(q.Prefer, q.Author, q.Actor)
+}
+
+// authorWith leaves out the actor while older replicas would index its records differently.
+func (h *host) authorWith(author, actor string) string {
+	if h.clusterVersion() < meta.ClusterV5 {
+		return author
+	}
+	return timeline.AuthorWith(author, actor)
 }
 
 func checkAuthor(name string) error {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
+	"maps"
 	"strings"
 
 	"agentdrive/internal/errs"
@@ -45,10 +46,15 @@ func (*CarryTokens) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, erro
 // IsCarried reports whether a session with that token had at least the rights of c at the last
 // CarryTokens. Nothing else that the token says counts, since a retired key can sign anything.
 func IsCarried(v kv.View, c *meta.Capability, token *meta.TokenFacts) (carried bool, err error) {
-	facts := wire.Marshal(nil, recordVersion, token)
+	signed := func(t meta.TokenFacts) []byte {
+		t.Labels = maps.Clone(t.Labels)
+		delete(t.Labels, meta.LabelActor)
+		return wire.Marshal(nil, recordVersion, &t)
+	}
+	facts := signed(*token)
 	err = scanRecords(v, keyCarriedToken(token.ID), func(s *Session) bool {
 		within := s.Path == "/" || c.Path == s.Path || strings.HasPrefix(c.Path, s.Path+"/")
-		carried = s.Drive == c.Drive && within && c.Mode >= s.Mode && bytes.Equal(facts, wire.Marshal(nil, recordVersion, &s.Token))
+		carried = s.Drive == c.Drive && within && c.Mode >= s.Mode && bytes.Equal(facts, signed(s.Token))
 		return !carried
 	})
 	return carried, err

@@ -124,7 +124,10 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *la
 	if r == nil {
 		return apply(nil)
 	}
-	return r.Execute(s.Token.Author(), op, apply)
+	if m.version < meta.ClusterV5 {
+		return r.Execute(s.Token.Author(), op, apply)
+	}
+	return r.Execute(timeline.AuthorOf(&s.Token, s.Client), op, apply)
 }
 
 // keyPatchHistory is the key of a patch's records for the history. It is never stored.

@@ -35,9 +35,19 @@ func momentVar(p *int64) Value {
 	})
 }
 
+func actorFlag(name *string) Flag {
+	check := func(where, text string) (string, error) {
+		if err := meta.CheckActor(text); err != nil {
+			return "", usage("%s: %v", where, err).WithHint(errs.HintOf(err))
+		}
+		return text, nil
+	}
+	return Flag{Name: "as", Value: "NAME", To: newStringValue(Text, name, check), NoEnv: true, Help: "record changes in the drive's history as AUTHOR:NAME, instead of a generated name"}
+}
+
 func selectionFlags(by *string, since *int64) []Flag {
 	return []Flag{
-		{Name: "by", Value: "AUTHOR", To: stringVar(by), NoEnv: true, Help: "only the changes of this author, merge or undo, as drive log names them"},
+		{Name: "by", Value: "AUTHOR", To: stringVar(by), NoEnv: true, Help: "only the changes of this author, actor, merge or undo, as drive log names them"},
 		{Name: "since", Value: "TIME", To: momentVar(since), NoEnv: true, Help: "only changes from this time on: 1h (ago), 10:42 or a date"},
 	}
 }
@@ -95,10 +105,11 @@ type logEntry struct {
 	Path    string        `json:"path"`
 	OldPath string        `json:"old_path,omitempty"`
 	Dir     bool          `json:"directory"`
+	Actor   string        `json:"actor,omitempty"`
 }
 
 func (e *logEntry) String() string {
-	author, path := quotePath(e.Author), e.Path
+	author, path := quotePath(cmp.Or(e.Actor, e.Author)), e.Path
 	if e.Via != "" {
 		author += " (" + quotePath(e.Via) + ")"
 	}
@@ -138,7 +149,7 @@ func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err err
 		call.Limit = cmp.Or(max(o.limit-shown, 0), meta.MaxTimelinePage)
 		page, err = readLog(ctx, mc, c.Drive, call, in.timeout)
 		for _, e := range page.Entries {
-			entry := logEntry{time.Unix(0, e.Time).UTC(), time.Unix(0, e.First).UTC(), e.Author, e.Via, e.Op, string(e.Path), string(e.OldPath), e.Dir}
+			entry := logEntry{time.Unix(0, e.Time).UTC(), time.Unix(0, e.First).UTC(), e.Author, e.Via, e.Op, string(e.Path), string(e.OldPath), e.Dir, e.Actor}
 			shown++
 			if a.json {
 				list = append(list, entry)

@@ -17,7 +17,10 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-type mcpOptions struct{ readOnly bool }
+type mcpOptions struct {
+	readOnly bool
+	actor    string
+}
 
 func mcpCommand(in *Input) *Command {
 	o := new(mcpOptions)
@@ -27,7 +30,7 @@ func mcpCommand(in *Input) *Command {
 token's subtree, and cannot leave it. With the cluster key instead of a token or proxy, there are also snapshot, fork,
 diff, merge, log and undo. --json affects only errors.`,
 		Args:  []Arg{{Name: "DRIVE[:/PATH]", Help: "DRIVE may be DRIVE@SNAPSHOT, which is read-only"}},
-		Flags: append(in.drivePathFlags(), Flag{Name: "read-only", To: boolVar(&o.readOnly), Help: "refuse all changes"}),
+		Flags: append(in.drivePathFlags(), Flag{Name: "read-only", To: boolVar(&o.readOnly), Help: "refuse all changes"}, actorFlag(&o.actor)),
 		Examples: []Example{
 			{"agentdrive mcp demo", ""},
 			{"agentdrive mcp demo:/src --servers 10.0.0.1:7001 --token-file agent.token", ""},
@@ -50,13 +53,13 @@ func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
 	if err := mayMount(in, &c.Config); err != nil { // limits the mode to the token's
 		return err
 	}
-	c.Dir, c.Brief = "(mcp)", true
+	c.Dir, c.Brief, c.Actor = "(mcp)", true, o.actor
 	config := drivemcp.Config{
-		Drive: drivemcp.Drive{Name: c.Drive, Path: c.Path, Mode: c.Mode}, Version: a.Version, Log: slog.New(slog.NewTextHandler(c.Log, nil)),
+		Drive: drivemcp.Drive{Name: c.Drive, Path: c.Path, Mode: c.Mode}, Actor: o.actor, Version: a.Version, Log: slog.New(slog.NewTextHandler(c.Log, nil)),
 		Session: func(ctx context.Context, d drivemcp.Drive, use func(*fuseclient.Client) error) (err error) {
 			c := c
-			c.Drive, c.Log = d.Name, io.Discard
-			if c.Token, err = readToken(in); err != nil { // the file may have a newer one
+			c.Drive, c.Log, c.Actor = d.Name, io.Discard, "" // ctx has the actor
+			if c.Token, err = readToken(in); err != nil {    // the file may have a newer one
 				return err
 			}
 			return a.WithSession(ctx, c, use)

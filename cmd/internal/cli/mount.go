@@ -27,7 +27,7 @@ type umountOptions struct {
 
 type mountOptions struct {
 	cacheSize                                *uint64
-	path, metrics                            string
+	path, metrics, actor                     string
 	readOnly, appendOnly, strict, allowOther bool
 	acl, inotify, foreground                 bool
 }
@@ -36,7 +36,7 @@ type mountOptions struct {
 func (o *mountOptions) mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
 	c := mountd.Config{
 		Drive: in.Args[0], Path: o.path, Mode: modeOf(o.readOnly, o.appendOnly), AllowOther: o.allowOther, Strict: o.strict,
-		ACL: o.acl, Inotify: o.inotify,
+		ACL: o.acl, Inotify: o.inotify, Actor: o.actor,
 		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: logFormat(a), Metrics: o.metrics,
 	}
 	var err error
@@ -198,6 +198,9 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	}
 	if c.CacheSize != fuseclient.AutomaticCacheSize {
 		args = append(args, "--cache-size", strconv.FormatInt(c.CacheSize, 10))
+	}
+	if c.Actor != "" {
+		args = append(args, "--as", c.Actor)
 	}
 	if c.Metrics != "" {
 		args = append(args, "--metrics", c.Metrics)

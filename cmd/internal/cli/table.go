@@ -299,6 +299,7 @@ chunk server answers within 10 s.`,
 				Help: "make every change durable before acknowledging it; " +
 					"otherwise a crash of this host can lose recent writes that were not fsynced",
 			},
+			actorFlag(&o.actor),
 			{Name: "allow-other", To: boolVar(&o.allowOther), Help: "allow access by other users, subject to file permissions"},
 			{Name: "acl", To: boolVar(&o.acl), Help: "store and enforce POSIX ACLs; access by users other than a file's owner becomes slower"},
 			{Name: "inotify", To: boolVar(&o.inotify), Help: "raise inotify events for changes by other mounts"},

@@ -37,7 +37,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	client, err := fuseclient.Open(ctx, fuseclient.Config{
 		Meter: fuseclient.NewMeter(reg), Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
 		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, CheckName: true, Path: c.Path,
-		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, WriteLog: true, Dir: c.Dir, AllowOther: c.AllowOther, Log: log,
+		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, WriteLog: true, Dir: c.Dir, Actor: c.Actor, AllowOther: c.AllowOther, Log: log,
 		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg}, Holder: c.Keeper.Scope(mountd.HeldMount),
 	})
 	done()

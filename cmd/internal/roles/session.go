@@ -36,7 +36,7 @@ func WithSession(ctx context.Context, c SessionConfig, use func(*fuseclient.Clie
 	}
 	client, err := fuseclient.Open(opening, fuseclient.Config{
 		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, CheckName: true, ExactName: true,
-		Path: c.Path, CreatePath: c.Mode == meta.ReadWrite, Mode: c.Mode, Dir: c.Dir, Log: log, NoLeases: c.Brief,
+		Path: c.Path, CreatePath: c.Mode == meta.ReadWrite, Mode: c.Mode, Dir: c.Dir, Actor: c.Actor, Log: log, NoLeases: c.Brief,
 		Cache: 64 << 20, MaxDirty: 128 << 20, Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
 	})
 	if err != nil {

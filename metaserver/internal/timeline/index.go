@@ -53,15 +53,18 @@ func indexedPaths(paths []string, path string) []string {
 // hashes returns those of all queries that list a record of the page, in order.
 func (p *page) hashes() (hashes []uint64) {
 	paths := make([]string, 0, maxDepth+1)
+	var names []string
 	for i := range p.records {
 		r := &p.records[i]
 		if r.Superseded {
 			continue
 		}
+		if names = namesOf(append(names[:0], ""), r.Author); r.Via != "" {
+			names = append(names, r.Via)
+		}
 		for _, path := range indexedPaths(paths, r.path()) {
-			hashes = append(hashes, hashOf("", path), hashOf(r.Author, path))
-			if r.Via != "" {
-				hashes = append(hashes, hashOf(r.Via, path))
+			for _, name := range names {
+				hashes = append(hashes, hashOf(name, path))
 			}
 		}
 	}

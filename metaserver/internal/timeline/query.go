@@ -42,7 +42,7 @@ func (t *Timeline) newQuery(v kv.View, s meta.Selection) (query, error) {
 }
 
 func (q *query) selects(r *record) bool {
-	return r.Time >= q.since && (q.by == "" || r.Author == q.by || r.Via == q.by) && within(r.path(), q.path)
+	return r.Time >= q.since && within(r.path(), q.path) && (q.by == "" || r.Via == q.by || slices.Contains(namesOf(nil, r.Author), q.by))
 }
 
 // cursor is a place in a listing. Records that come or go between its pages do not move it.
@@ -99,13 +99,16 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 	})
 }
 
-// visible hides the end of a rename that is outside the root.
+// visible hides the end of a rename that is outside the root, and separates the actor from the author.
 func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
 	switch {
 	case !within(string(e.Path), q.root):
 		e.Op, e.Path, e.OldPath = meta.Removed, e.OldPath, ""
 	case e.Op == meta.Renamed && !within(string(e.OldPath), q.root):
 		e.Op, e.OldPath = meta.Created, ""
+	}
+	if author, _, found := strings.Cut(e.Author, below); found {
+		e.Author, e.Actor = author, fullName(e.Author)
 	}
 	e.Path = cmp.Or(e.Path, "/")
 	return e

@@ -23,8 +23,16 @@ func Author(who identity.Principal) string {
 	return strings.ToValidUTF8(name[:min(len(name), capability.MaxLabel)], "")
 }
 
+// Actor names a job's task below its author, as in its mounts. It is empty for other principals.
+func Actor(who identity.Principal) string {
+	if strings.HasPrefix(who.Place, "jobs/") {
+		return who.ID
+	}
+	return ""
+}
+
 func asCaller(ctx context.Context, req *api.Request) context.Context {
-	return metaclient.WithAuthor(ctx, Author(req.Principal))
+	return metaclient.WithActor(metaclient.WithAuthor(ctx, Author(req.Principal)), Actor(req.Principal))
 }
 
 // authorTokens are Tokens that can also carry meta.LabelAuthor.

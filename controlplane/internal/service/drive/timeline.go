@@ -38,11 +38,12 @@ type DriveLogEntry struct {
 	Path      string `json:"path" doc:"Bytes that are not UTF-8 are replaced"`
 	OldPath   string `json:"oldPath,omitempty"`
 	Directory bool   `json:"directory,omitempty"`
+	Actor     string `json:"actor,omitempty" doc:"AUTHOR:NAME of the mount, MCP connection or task"`
 }
 
 // DriveUndo asks to take back the changes of one author.
 type DriveUndo struct {
-	By     string   `json:"by" required:"true" doc:"The author or via of entries in the log"`
+	By     string   `json:"by" required:"true" doc:"The author, actor or via of entries in the log"`
 	Since  string   `json:"since,omitempty" doc:"An RFC 3339 time, or an age such as 1h"`
 	Path   string   `json:"path,omitempty" doc:"Only this file or directory"`
 	Prefer string   `json:"prefer,omitempty" enum:"ours,theirs" doc:"Who wins conflicts: ours keeps the work of others, theirs undoes regardless"`
@@ -68,7 +69,7 @@ type RevertResult struct {
 }
 
 var (
-	byParam    = api.Param{Name: "by", Doc: "Only the changes of this author or via, as the log names them"}
+	byParam    = api.Param{Name: "by", Doc: "Only the changes of this author, actor or via, as the log names them"}
 	sinceParam = api.Param{Name: "since", Doc: "Only changes from this RFC 3339 time on, or of at most an age such as 1h"}
 )
 
@@ -183,7 +184,7 @@ func (s timeline) log(ctx context.Context, req *api.Request) (any, error) {
 	page, err := metaclient.TimelineOf(s.Meta, s.info(r).Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: q.Get("cursor")})
 	out := DriveLog{Entries: make([]DriveLogEntry, len(page.Entries)), NextCursor: page.Cursor}
 	for i, e := range page.Entries {
-		out.Entries[i] = DriveLogEntry{timestamp(e.Time), timestamp(e.First), e.Author, e.Via, string(e.Op), string(e.Path), string(e.OldPath), e.Dir}
+		out.Entries[i] = DriveLogEntry{timestamp(e.Time), timestamp(e.First), e.Author, e.Via, string(e.Op), string(e.Path), string(e.OldPath), e.Dir, e.Actor}
 	}
 	return out, err
 }

@@ -142,6 +142,7 @@ func (t *supervisor) start(ctx context.Context) error {
 	}
 	spec.Env = append(spec.Env, []node.Env{
 		{Name: "BL_EXECUTION_ID", Value: e.Name}, {Name: "BL_TASK_KEY", Value: "TASK_INDEX"}, {Name: "TASK_INDEX", Value: strconv.Itoa(t.index)},
+		{Name: "AGENTDRIVE_ACTOR", Value: kind + "/" + b.Job.Name + ":" + t.Instance},
 		{
 			Name: "BL_EXECUTION_DATA_URL", Value: fmt.Sprintf("http://%s/v0/job-inputs/%s/%s?key=%s&task=%d",
 				node.InsideAPI, e.Workspace, e.Name, b.InputKey, t.index),

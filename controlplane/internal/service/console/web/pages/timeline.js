@@ -57,9 +57,10 @@ const AuthorDiff = ({ drive, filter }) => html`
 
 function Log({ drive, filter, retention }) {
   const cursors = useCursors(query(filter));
-  const author = (by) => html`<a href=${hrefOf(drive, { ...filter, by })}><bdi>${visible(by)}</bdi></a>`;
+  const author = (by, label = by) => html`<a href=${hrefOf(drive, { ...filter, by })}><bdi>${visible(label)}</bdi></a>`;
   const columns = [
     { title: "Author", type: "wrap", cell: (e) => html`${author(e.author)}${e.via && html` (${author(e.via)})`}` },
+    { title: "Actor", type: "minor", cell: (e) => e.actor && author(e.actor, e.actor.slice(e.author.length + 1)) },
     { title: "Change", cell: (e) => e.op },
     { title: "Path", type: "wrap", cell: (e) => html`${e.oldPath && html`${name(e.oldPath)} → `}${name(e.path)}` },
     { title: "Time", type: "minor", cell: (e) => html`<${Time} value=${e.time} />` },
