@@ -82,7 +82,12 @@ func driveAuthors(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "sandbox", "create", "author", "--memory", "256", "--drive", "authors=/work")
 	defer do(t, c, "sandbox", "delete", "author")
 	do(t, c, "sandbox", "exec", "author", "mkdir /work/sub; echo one >/work/sub/f")
-	b.ask("PUT", url+"/retention", `{"keep":"1d"}`, nil)
+	var retention struct{ MaxBytes uint64 }
+	b.ask("PUT", url+"/retention", `{"keep":"2d","maxBytes":1000000}`, nil)
+	b.ask("PUT", url+"/retention", `{"keep":"1d"}`, &retention)
+	if retention.MaxBytes != 1000000 {
+		t.Errorf("the limit is %d", retention.MaxBytes)
+	}
 	request := func(key, method, url, want string) {
 		t.Helper()
 		if got := fetchObject(t, method, url, key); !strings.Contains(got, want) {

@@ -113,6 +113,7 @@ type undoArgs struct {
 type undoResult struct {
 	mergeResult
 	HistoryStart string `json:"historyStart" jsonschema:"Earlier changes are unknown, and stay"`
+	Warning      string `json:"warning,omitempty"`
 }
 
 func (s *server) undo(ctx context.Context, in undoArgs) (out undoResult, _ error) {
@@ -127,7 +128,7 @@ func (s *server) undo(ctx context.Context, in undoArgs) (out undoResult, _ error
 		return out, denied("undo needs write access to all of drive %s, but yours is %s at %s", d.Name, d.Mode, d.Path)
 	}
 	r, err := metaclient.TimelineOf(s.Meta, d.Info.Name).Revert(ctx, meta.RevertCall{Selection: sel, Prefer: prefer, DryRun: in.DryRun})
-	out = undoResult{newMergeResult(r), formatTime(r.Moment)}
+	out = undoResult{newMergeResult(r), formatTime(r.Moment), r.Warning}
 	if err == nil && r.Stopped(prefer) {
 		err = invalid("nothing was undone, because others have also changed %d paths, among them %q; "+
 			"set prefer to ours to leave those as they are, or to theirs to undo them regardless", r.ConflictCount, out.Conflicts)

@@ -77,7 +77,8 @@ func actors(f *fixture) {
 			f.ok(err)
 			names = append(names, e.Name)
 		}
-		if slices.Sort(names); strings.Join(names, " ") != left {
+		slices.Sort(names)
+		if strings.Join(names, " ") != left {
 			f.Errorf("the undo of %s leaves %q, want %q", by, names, left)
 		}
 	}

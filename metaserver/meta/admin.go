@@ -262,6 +262,8 @@ type GroupReply struct {
 
 	Operations []Operation  `json:",omitempty"` // with Audit
 	Failing    []FailingJob `json:",omitempty"` // with Audit
+	// CutHistories has, with Audit, a warning for each drive whose history has lost changes early, by the drive's name.
+	CutHistories map[string]string `json:",omitempty"`
 
 	// StaleMaps: a client without HeaderRefreshesMaps is connected.
 	StaleMaps bool `json:",omitempty"`

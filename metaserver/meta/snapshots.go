@@ -312,6 +312,7 @@ type MergeReply struct {
 
 	Unchecked []string `json:",omitempty"` // see CheckUnusedReply
 	Moment    int64    `json:",omitempty"` // see RevertCall
+	Warning   string   `json:",omitempty"` // of an undo: its history was cut
 }
 
 // Conflict is a path that both sides have changed. For a directory that includes everything in it.

@@ -10,6 +10,8 @@ const (
 	CallSetHistory = "SetHistory" // SetHistoryCall -> Empty
 	CallTimeline   = "Timeline"   // TimelineCall -> TimelineReply
 	CallRevert     = "Revert"     // RevertCall -> MergeReply
+
+	CallLimitHistory = "LimitHistory" // LimitHistoryCall -> Empty; needs ClusterV5
 )
 
 // HistoryInterval is the longest time between two states that a drive's history keeps.
@@ -33,14 +35,22 @@ type SetHistoryCall struct {
 	Keep  time.Duration
 }
 
+// LimitHistoryCall limits the sum of TimelineStatus.LogBytes and DataBytes. 0 removes the limit.
+type LimitHistoryCall struct {
+	Group    uint32
+	Drive    DriveID
+	MaxBytes uint64
+}
+
 // TimelineStatus describes the history of a drive. Times are Unix nanoseconds.
 type TimelineStatus struct {
 	Keep      time.Duration
 	Start     int64  // of the oldest state
-	Shortened int64  `json:",omitempty"` // when a full disk last expired it early
+	Shortened int64  `json:",omitempty"` // when a full disk or MaxBytes last expired it early
 	Entries   uint64 // stored ones
 	LogBytes  uint64
 	DataBytes uint64 `json:",omitempty"` // with HistoryCall.Usage: file data that nothing else keeps
+	MaxBytes  uint64 `json:",omitempty"`
 }
 
 // Selection chooses changes from a drive's history. A zero field chooses all.

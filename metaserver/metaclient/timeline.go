@@ -6,6 +6,7 @@ import (
 	"os"
 	"time"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -62,6 +63,18 @@ func (h Timeline) SetKeep(ctx context.Context, keep time.Duration) error {
 		return err
 	}
 	return h.c.Leader(ctx, d.Group, meta.CallSetHistory, &meta.SetHistoryCall{Group: d.Group, Drive: d.ID, Keep: keep}, &meta.Empty{})
+}
+
+// SetMaxBytes limits the size of a history that is on. 0 removes the limit.
+func (h Timeline) SetMaxBytes(ctx context.Context, limit uint64) error {
+	d, err := h.findDrive(ctx)
+	if err == nil {
+		err = h.c.Leader(ctx, d.Group, meta.CallLimitHistory, &meta.LimitHistoryCall{Group: d.Group, Drive: d.ID, MaxBytes: limit}, &meta.Empty{})
+	}
+	if errs.Is(err, errs.Unsupported) {
+		return errs.E("", errs.Version, "a limit of a history needs cluster version 5", nil).WithHint("upgrade and start all metadata servers")
+	}
+	return err
 }
 
 // Log returns a page of a drive's history. A call with a Token must have its Group and Drive.

@@ -135,6 +135,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallDiff:             handle(s.snapshots.diff),
 		meta.CallReadFile:         handle(s.snapshots.readFile),
 		meta.CallMerge:            handle(merges.merge),
+		meta.CallLimitHistory:     handle(timelines.limitHistory),
 		meta.CallSetHistory:       handle(timelines.setHistory),
 		meta.CallRevert:           handle(timelines.revert),
 		meta.CallRollbackDrive:    handle(merges.rollbackDrive),

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"sync"
@@ -82,7 +83,11 @@ func (s *Server) startTasks(h *host) error {
 		s.whileLeading(h, "finishing merges", h.merger.finishAbandoned)
 		s.whileLeading(h, "finishing moves", func() error { return s.moves.finishAbandoned(h) })
 		s.whileLeading(h, "scheduling snapshots", scheduler.pass)
-		expirer := &historyExpirer{h: h, nearlyFull: func() bool { return m.nearlyFull.Load() || s.dir.reserve.NearlyLow() }}
+		expirer := &historyExpirer{h: h, fullDisks: func() fullDisks {
+			full := *cmp.Or(m.nearlyFull.Load(), &fullDisks{})
+			full.metadata = s.dir.reserve.NearlyLow()
+			return full
+		}}
 		s.whileLeading(h, "expiring history", expirer.pass)
 		s.whileLeading(h, "freeing deleted drives", pruner.pass)
 		s.whileLeading(h, "freeing merged forks", pruner.dropStubs)

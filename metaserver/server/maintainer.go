@@ -22,7 +22,7 @@ type maintainer struct {
 	passes   uint64
 	trends   map[chunk.ServerID]maintenance.SpaceTrend
 
-	nearlyFull atomic.Bool // a chunk server was at the last measurement
+	nearlyFull atomic.Pointer[fullDisks] // the chunk servers at the last measurement
 }
 
 func newMaintainer(h *host) *maintainer {
@@ -101,7 +101,7 @@ func (m *maintainer) measure(ctx context.Context) error {
 		return nil
 	}
 	var sum uint64
-	var nearlyFull bool
+	nearlyFull := &fullDisks{chunks: map[chunk.ServerID]uint64{}, cluster: m.Map}
 	defer func() { m.nearlyFull.Store(nearlyFull) }()
 	for _, c := range m.Map.ChunkServers {
 		if m.Map.StateOf(meta.ChunkRef(c.ID)) != meta.ServerActive {
@@ -114,7 +114,9 @@ func (m *maintainer) measure(ctx context.Context) error {
 			}
 			if err == nil {
 				trend := m.trends[c.ID]
-				nearlyFull = trend.Add(m.Clock.Mono(), st) || nearlyFull
+				if trend.Add(m.Clock.Mono(), st) {
+					nearlyFull.chunks[c.ID] = st.Used
+				}
 				m.trends[c.ID] = trend
 			}
 			return err

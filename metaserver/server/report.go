@@ -78,6 +78,9 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 			if r.Operations, err = operations(v); err != nil {
 				return err
 			}
+			if r.CutHistories, err = cutHistories(v, h.clock.Now().UnixNano()); err != nil {
+				return err
+			}
 		}
 		r.Voters, r.Learners = h.members()
 		if err := fillGroup(r, v, q); err != nil || q.Group == 0 {

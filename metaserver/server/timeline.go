@@ -2,7 +2,6 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -35,6 +34,29 @@ func (s *timelineService) setHistory(ctx context.Context, q *meta.SetHistoryCall
 		return nil, err
 	}
 	return s.replicas.inGroup(ctx, q.Group, &state.SetHistory{Drive: q.Drive, Keep: int64(q.Keep)})
+}
+
+func (s *timelineService) limitHistory(ctx context.Context, q *meta.LimitHistoryCall) (*meta.Empty, error) {
+	if h, err := s.host(q.Group); err != nil {
+		return nil, err
+	} else if h.clusterVersion() < meta.ClusterV5 {
+		return nil, errOldCluster("a limit of a history needs", meta.ClusterV5)
+	}
+	return s.replicas.inGroup(ctx, q.Group, &state.LimitHistory{Drive: q.Drive, MaxBytes: q.MaxBytes})
+}
+
+// cutHistories is meta.GroupReply.CutHistories.
+func cutHistories(v kv.View, now int64) (map[string]string, error) {
+	list, err := timeline.All(v)
+	warnings := map[string]string{}
+	for i := 0; i < len(list) && len(warnings) < maxOperations && err == nil; i++ {
+		if text := list[i].Warning(now); text != "" {
+			var d state.DriveState
+			d, err = state.LoadDrive(v, list[i].Drive)
+			warnings[d.Name] = text
+		}
+	}
+	return warnings, err
 }
 
 func (s *timelineService) read(ctx context.Context, q *meta.TimelineCall) (*meta.TimelineReply, error) {
@@ -96,9 +118,22 @@ func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta
 		hasReason := func(c meta.Conflict) bool { return c.Reason != "" && c.Resolution == "" }
 		mayPass := err == nil && reply.Stopped(q.Prefer) && slices.ContainsFunc(reply.Conflicts, hasReason)
 		if !mayPass || time.Since(start) > revertPatience || retry.Sleep(ctx, rand.N(revertPatience/20)) != nil {
-			return reply, err
+			return warnOfCut(h, q, reply, err)
 		}
 	}
+}
+
+// warnOfCut tells the caller of an undo that selected changes may be missing from the history.
+func warnOfCut(h *host, q *meta.RevertCall, reply *meta.MergeReply, err error) (*meta.MergeReply, error) {
+	t, _ := readBy(h.view, timeline.Find, q.Drive) // the undo has read the same record
+	switch warning := t.Warning(h.clock.Now().UnixNano()); {
+	case warning == "" || q.By == "" || q.Since != 0: // a time before the cut is refused
+	case err == nil:
+		reply.Warning = warning
+	case errs.Is(err, errs.NotExist):
+		err = errs.E("", errs.NotExist, fmt.Sprintf("%v: %s", err, warning), nil).WithHint("restore those files from a snapshot or a backup")
+	}
+	return reply, err
 }
 
 // revertPatience is how long an undo is repeated while others, who keep working, are
@@ -144,60 +179,6 @@ func (h *host) authorWith(author, actor string) string {
 func checkAuthor(name string) error {
 	if len(name) > 2*capability.MaxLabel {
 		return errs.E("", errs.TooBig, fmt.Sprintf("the author %.40q has more than %d bytes", name, 2*capability.MaxLabel), nil)
-	}
-	return nil
-}
-
-// earlyExpiryPause gives freed space time to show, before a full disk takes more of the history.
-const earlyExpiryPause = 10 * time.Second
-
-// historyExpirer frees the expired history of a group's drives.
-type historyExpirer struct {
-	h          *host
-	nearlyFull func() bool
-	lastEarly  time.Time
-}
-
-func (e *historyExpirer) pass() error {
-	list, err := read(e.h.view, timeline.All)
-	now := e.h.clock.Now()
-	early := len(list) > 0 && now.Sub(e.lastEarly) >= earlyExpiryPause && e.nearlyFull()
-	if early {
-		e.lastEarly = now
-	}
-	for _, t := range list {
-		err = errors.Join(err, e.expire(t, now, early && t.IsOn() && t.Entries > 0))
-	}
-	return err
-}
-
-// expire takes the older half of the history if it is early.
-func (e *historyExpirer) expire(t *timeline.Timeline, now time.Time, early bool) error {
-	op := state.ExpireHistory{Drive: t.Drive, Before: now.Add(-t.Keep).UnixNano(), Early: early}
-	if early {
-		middle, err := read(e.h.view, t.Middle)
-		if err != nil {
-			return nil // it has changed meanwhile, or the next pass reports it
-		}
-		op.Before = max(op.Before, middle)
-		e.h.log.Warn("a disk is nearly full; expiring history early", "drive", uint64(t.Drive), "before", time.Unix(0, op.Before))
-	}
-	for start := time.Now(); time.Since(start) < time.Second; { // then other drives get their turn
-		needed, err := read(e.h.view, func(v kv.View) (bool, error) {
-			t, err := timeline.Find(v, op.Drive)
-			if t == nil {
-				return false, err
-			}
-			return t.NeedsExpiry(v, op.Before)
-		})
-		if needed && err == nil {
-			_, err = e.h.submit(e.h.tasks, new(op))
-		}
-		if errs.Is(err, errs.Unavailable) { // a merge is in progress
-			return nil
-		} else if !needed || err != nil {
-			return err
-		}
 	}
 	return nil
 }

@@ -1,9 +1,14 @@
 package server
 
 import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
 	"testing"
 	"time"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -15,27 +20,86 @@ func (w *world) timeline(d meta.DriveInfo) (r meta.TimelineReply) {
 	return r
 }
 
-func TestFullDiskExpiresHistoryEarly(t *testing.T) {
-	w, d := upgradedWorld(t)
+// historyWith returns a drive whose history alone keeps some blocks, followed by the creation of "new".
+func (w *world) historyWith(name string, blocks byte) meta.DriveInfo {
+	d := w.drive(name)
 	w.call(1, meta.CallSetHistory, &meta.SetHistoryCall{Group: 1, Drive: d.ID, Keep: time.Hour}, &meta.Empty{})
 	w.clock.Advance(time.Minute) // a quiet time is not the older half
 	se := w.open(d)
 	se.file("old")
+	files := map[meta.Ino]meta.NewBlock{}
+	for i := range blocks {
+		ino := se.file(fmt.Sprint(i))
+		files[ino] = se.publish(ino, chunk.BlockID{byte(d.ID), i + 1}, 1, 2, 3)
+	}
 	w.clock.Advance(2 * meta.HistoryInterval)
+	for ino, block := range files {
+		se.free(ino, block)
+	}
 	se.file("new")
+	w.call(1, meta.CallEndSession, &meta.EndSessionCall{Group: 1, Session: se.welcome.Session}, &meta.Empty{})
+	return d
+}
+
+func TestCutsOnlyHistoriesThatFreeSpace(t *testing.T) {
+	w, _ := upgradedWorld(t)
+	quiet, _, _ := w.historyWith("quiet", 0), w.historyWith("small", 1), w.historyWith("large", 8)
+	h, full := w.srv.replicas.get(1), fullDisks{cluster: *must(w.mc.Map(w.ctx))}
+	expirer := &historyExpirer{h: h, fullDisks: func() fullDisks { return full }}
+	wantCut := func(rounds int, want string) {
+		t.Helper()
+		for range rounds {
+			expirer.lastRound, expirer.nextLimits = time.Time{}, time.Time{}
+			if err := expirer.pass(); err != nil {
+				t.Fatal(err)
+			}
+		}
+		var r meta.GroupReply
+		w.call(1, meta.CallGroup, &meta.GroupCall{Group: 1, Audit: true}, &r)
+		if got := strings.Join(slices.Sorted(maps.Keys(r.CutHistories)), " "); got != want {
+			t.Fatalf("status has the cuts %q, want %q", r.CutHistories, want)
+		}
+	}
+	wantCut(1, "")
+	full.chunks = map[chunk.ServerID]uint64{9: 1000} // it has none of the blocks
+	wantCut(1, "")
+	full.chunks = map[chunk.ServerID]uint64{1: 2000}
+	wantCut(1, "large")
+	wantCut(30, "large small")
+
+	undo := func(d meta.DriveInfo) (*meta.MergeReply, error) {
+		author := w.timeline(quiet).Entries[0].Author
+		return (&timelineService{w.srv.replicas}).revert(w.ctx, &meta.RevertCall{Group: 1, Drive: d.ID, Selection: meta.Selection{By: author}, DryRun: true})
+	}
+	if reply := must(undo(quiet)); reply.Removed != 2 || reply.Warning != "" {
+		t.Errorf("the undo in the quiet drive: %+v", reply)
+	}
+	full.chunks = nil
 	for _, tt := range []struct {
-		full    bool
-		entries int
-	}{{false, 2}, {true, 1}} {
-		expirer := &historyExpirer{h: w.srv.replicas.get(1), nearlyFull: func() bool { return tt.full }}
-		var h meta.DriveHistory
-		if err := expirer.pass(); err != nil {
-			t.Fatal(err)
-		}
-		w.call(1, meta.CallDriveHistory, &meta.HistoryCall{Group: 1, Drive: d.ID}, &h)
-		if got := w.timeline(d).Entries; len(got) != tt.entries || got[0].Path != "/new" || (h.Timeline.Shortened != 0) != tt.full {
-			t.Errorf("full %v: %+v, %+v", tt.full, got, h.Timeline)
-		}
+		limit uint64
+		cut   string
+	}{{1 << 20, "large small"}, {1, "large quiet small"}} {
+		w.call(1, meta.CallLimitHistory, &meta.LimitHistoryCall{Group: 1, Drive: quiet.ID, MaxBytes: tt.limit}, &meta.Empty{})
+		wantCut(1, tt.cut)
+	}
+	if reply := must(undo(quiet)); reply.Removed != 1 || !strings.Contains(reply.Warning, "its limit of 1 bytes") {
+		t.Errorf("the undo after a cut: %+v", reply)
+	}
+	_, err := (&timelineService{w.srv.replicas}).revert(w.ctx, &meta.RevertCall{Group: 1, Drive: quiet.ID, Selection: meta.Selection{By: "red"}})
+	wantError(t, err, errs.NotExist, "the history was cut")
+}
+
+func TestFullMetadataDiskCutsHistory(t *testing.T) {
+	w, _ := upgradedWorld(t)
+	d := w.historyWith("quiet", 0)
+	expirer := &historyExpirer{h: w.srv.replicas.get(1), fullDisks: func() fullDisks { return fullDisks{metadata: true} }, rounds: 30}
+	if err := expirer.pass(); err != nil {
+		t.Fatal(err)
+	}
+	var h meta.DriveHistory
+	w.call(1, meta.CallDriveHistory, &meta.HistoryCall{Group: 1, Drive: d.ID}, &h)
+	if got := w.timeline(d).Entries; len(got) != 1 || got[0].Path != "/new" || h.Timeline.Shortened == 0 {
+		t.Errorf("%+v, %+v", got, h.Timeline)
 	}
 }
 

@@ -33,6 +33,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 		SetPacking SetRollback SetSchedule SkipDriveIDs StagePatch StartRun WriteLog
 	`),
 	meta.ClusterV4: {"AdvanceMove", "BeginMove", "CarryTokens", "ExpireHistory", "FreezeMove", "ListMoved", "NoteDepartures", "PurgeMove", "ReceiveMove", "RevokeAll", "SetHistory"},
+	meta.ClusterV5: {"LimitHistory"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }
@@ -90,7 +91,7 @@ func TestCommandsRefusedDuringARestore(t *testing.T) {
 	want := strings.Fields(`
 		AdvanceMerge BeginMerge CarryTokens CompleteDirQuota CreateDrive CreateFork CreateSnapshot DeleteSnapshot
 		DropStubs ExpireHistory FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
-		RevokeSerials SetDirQuota SetHistory SetLimits SetPacking SetSchedule StagePatch BeginMove ReceiveMove
+		RevokeSerials SetDirQuota SetHistory LimitHistory SetLimits SetPacking SetSchedule StagePatch BeginMove ReceiveMove
 	`)
 	wantCommands(t, want, func(op Internal) bool {
 		w := newWorld(t, 1)

@@ -141,6 +141,8 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&ListMoved{From: 1, To: 2, Drives: []meta.DriveID{900}})
 	w.apply(&NoteDepartures{To: 2, Arrivals: []Residence{{Drive: 8, Move: 1}, {Drive: 9, Move: 1}}})
 	w.apply(&RevokeAll{})
+	w.apply(&RaiseVersion{Version: meta.ClusterV5})
+	w.apply(&LimitHistory{Drive: 1, MaxBytes: 1 << 20})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

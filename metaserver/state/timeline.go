@@ -47,11 +47,31 @@ func (x *SetHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	return nil, timeline.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID, Name: d.Name}, x.Keep, st.Now)
 }
 
+// LimitHistory is meta.LimitHistoryCall.
+type LimitHistory struct {
+	Drive    meta.DriveID
+	MaxBytes uint64
+}
+
+// Wire codes the fields in order.
+func (x *LimitHistory) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	c.U64(&x.MaxBytes)
+}
+
+func (x *LimitHistory) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	t, err := TimelineOf(tx, x.Drive)
+	if err == nil {
+		t.SetMaxBytes(tx, x.MaxBytes)
+	}
+	return nil, err
+}
+
 // ExpireHistory gives up the changes of a drive from before a time, and deletes some of what has expired.
 type ExpireHistory struct {
 	Drive  meta.DriveID
 	Before int64
-	Early  bool // because a disk is nearly full
+	Early  bool // because a disk is nearly full, or the history exceeds its limit
 }
 
 // Wire codes the fields in order.

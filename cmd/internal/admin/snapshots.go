@@ -52,6 +52,7 @@ type History struct {
 	Entries     uint64    `json:"entries"`
 	LogBytes    uint64    `json:"log_bytes"`
 	DataBytes   uint64    `json:"data_bytes"`
+	MaxBytes    uint64    `json:"max_bytes,omitempty"`
 }
 
 // Ancestor is a drive from which the next generation was forked.
@@ -76,7 +77,7 @@ func (c *Client) Family(ctx context.Context, drive string) (*Family, error) {
 		SnapshotEverySeconds: uint64(h.Schedule.Every.Seconds()), SnapshotKeep: h.Schedule.Keep, S3Bytes: h.FamilyS3, Space: h.Space,
 	}
 	if t := h.Timeline; t != nil {
-		f.History = &History{KeepSeconds: uint64(t.Keep.Seconds()), Start: time.Unix(0, t.Start).UTC(), Entries: t.Entries, LogBytes: t.LogBytes, DataBytes: t.DataBytes}
+		f.History = &History{KeepSeconds: uint64(t.Keep.Seconds()), Start: time.Unix(0, t.Start).UTC(), Entries: t.Entries, LogBytes: t.LogBytes, DataBytes: t.DataBytes, MaxBytes: t.MaxBytes}
 		if t.Shortened != 0 {
 			f.History.Shortened = time.Unix(0, t.Shortened).UTC()
 		}

@@ -32,7 +32,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if l := v.Map.Layout; l != nil {
 		st.DriveGroups.Replicas, st.DriveGroups.Size = min(int(l.Replicas), len(v.Meta)), l.GroupSize
 	}
-	st.Operations = driveOperations(v)
+	st.Operations, st.CutHistories = driveOperations(v), cutHistories(v)
 	all, reports, err := inventory(ctx, c.mc, v)
 	st.HoldingsErr = err
 	if err == nil {

@@ -36,6 +36,9 @@ type Status struct {
 	Rebalance        Rebalance   `json:"rebalance"`
 	DriveGroups      DriveGroups `json:"drive_groups,omitzero"`
 
+	// CutHistories has a warning for each drive whose history has lost changes early. No remedy brings those back, so the cluster can be healthy.
+	CutHistories map[string]string `json:"cut_histories,omitempty"`
+
 	Operations    []Operation    `json:"operations,omitempty"`
 	StoredVolumes []StoredVolume `json:"stored_volumes,omitempty"`
 

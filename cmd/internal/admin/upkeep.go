@@ -2,6 +2,7 @@ package admin
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 	"time"
 
@@ -37,6 +38,16 @@ type Operation struct {
 	Kind   string `json:"kind"` // creation, deletion, merge or rollback
 	Drive  string `json:"drive,omitempty"`
 	Volume string `json:"volume,omitempty"` // WORKSPACE/NAME
+}
+
+func cutHistories(v *health.View) map[string]string {
+	all := map[string]string{}
+	for _, g := range v.Groups {
+		if g.Reply != nil {
+			maps.Copy(all, g.Reply.CutHistories)
+		}
+	}
+	return all
 }
 
 // driveOperations are finished by the servers, which report it if they cannot.

@@ -20,6 +20,7 @@ type driveOptions struct {
 	ifNotExists, force bool
 	maxBytes, maxFiles *uint64
 	packAfter, history *time.Duration
+	historyBytes       *uint64
 	quotaPath          string
 	quotaPathGiven     bool
 }
@@ -103,7 +104,11 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 	if err != nil {
 		return err
 	}
-	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && o.history == nil && !o.setsLimits() {
+	setsHistory := o.history != nil || o.historyBytes != nil
+	if o.history != nil && *o.history == 0 && o.historyBytes != nil {
+		return usage("--history none deletes the history with its limit").WithHint("leave out --history-max-bytes")
+	}
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && !setsHistory && !o.setsLimits() {
 		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --history, --pack-after, --erasure or --tier").
 			WithHint(seeHelp(find("drive set")))
 	}
@@ -137,7 +142,10 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if err == nil && o.history != nil {
 			err = metaclient.TimelineOf(c.Metadata(), in.Args[0]).SetKeep(ctx, *o.history)
 		}
-		if err == nil && (scheduled || o.history != nil) {
+		if err == nil && o.historyBytes != nil {
+			err = metaclient.TimelineOf(c.Metadata(), in.Args[0]).SetMaxBytes(ctx, *o.historyBytes)
+		}
+		if err == nil && (scheduled || setsHistory) {
 			d, err = driveWithFamily(ctx, c, in.Args[0])
 		}
 		if err != nil {
@@ -152,7 +160,7 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if d.Family != nil && scheduled {
 			policy += "; snapshots: " + describeSchedule(d.Family)
 		}
-		if d.Family != nil && o.history != nil {
+		if d.Family != nil && setsHistory {
 			policy += "; history: " + describeHistory(d.Family.History)
 		}
 		return a.result(d, "drive %s: %s in %s files%s", d.Name, outOf(d.Bytes, d.MaxBytes, size), outOf(d.Files, d.MaxFiles, count), policy)

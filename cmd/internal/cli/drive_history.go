@@ -181,6 +181,7 @@ type revertResult struct {
 	mergeResult
 	HistoryStart time.Time `json:"history_start,omitzero"`
 	RestoredFrom time.Time `json:"restored_from,omitzero"`
+	Warning      string    `json:"warning,omitempty"`
 }
 
 func (o *historyOptions) revert(ctx context.Context, a *App, mc *metaclient.Client, drive string) (meta.MergeReply, error) {
@@ -201,7 +202,10 @@ func (o *historyOptions) runUndo(ctx context.Context, a *App, mc *metaclient.Cli
 	if err != nil {
 		return err
 	}
-	r := revertResult{mergeResult: newMergeResult(reply), HistoryStart: time.Unix(0, reply.Moment).UTC()}
+	r := revertResult{mergeResult: newMergeResult(reply), HistoryStart: time.Unix(0, reply.Moment).UTC(), Warning: reply.Warning}
+	if r.Warning != "" {
+		a.note("agentdrive: warning: %s", r.Warning)
+	}
 	lines := r.conflictLines(map[meta.MergeSide]string{meta.MergeOurs: ", kept as it is", meta.MergeTheirs: ", undone regardless"}, "%s by others, %s by the undo")
 	if reply.Stopped(o.Prefer) {
 		err = errs.E("", errs.Other, fmt.Sprintf("the undo conflicts with the work of others; drive %s is unchanged", r.Drive), nil).
@@ -247,6 +251,9 @@ func describeHistory(h *admin.History) string {
 	if h == nil {
 		return "off"
 	}
+	if h.MaxBytes > 0 {
+		return "kept for " + age(h.KeepSeconds) + ", within " + size(h.MaxBytes)
+	}
 	return "kept for " + age(h.KeepSeconds)
 }
 
@@ -257,6 +264,10 @@ func printHistory(w io.Writer, h *admin.History) {
 	fmt.Fprintf(w, "\nhistory:\t%s, from %s; %d entries take %s, and earlier file data %s\n",
 		describeHistory(h), h.Start.Local().Format(time.DateTime), h.Entries, size(h.LogBytes), size(h.DataBytes))
 	if !h.Shortened.IsZero() {
-		fmt.Fprintf(w, "warning:\tit was shortened at %s, because a disk was nearly full\n", h.Shortened.Local().Format(time.DateTime))
+		why := "a disk was nearly full"
+		if h.MaxBytes > 0 {
+			why = "it exceeded its limit or " + why
+		}
+		fmt.Fprintf(w, "warning:\tit was shortened at %s, because %s\n", h.Shortened.Local().Format(time.DateTime), why)
 	}
 }

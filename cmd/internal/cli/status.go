@@ -245,6 +245,9 @@ func (a *App) printStatus(st *admin.Status) error {
 	if st.Rebalance.Pending() {
 		fmt.Fprintf(&b, "  rebalancing: %s\n", rebalanceText(st.Rebalance))
 	}
+	for _, drive := range slices.Sorted(maps.Keys(st.CutHistories)) {
+		fmt.Fprintf(&b, "  warning: drive %s: %s\n", drive, st.CutHistories[drive])
+	}
 	printOperations(&b, st.Operations)
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
 	fmt.Fprint(w, "\nSERVER\tSTATE\tPID\tADDRESS\tVERSION\tLEADS\n")

@@ -247,6 +247,7 @@ reach S3 with their own AWS environment variables.`,
 				{Name: "max-files", To: countVar(&o.maxFiles), Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
 				o.quotaPathFlag(), o.packingFlag(),
 				{Name: "history", To: intervalVar(&o.history), Value: "TIME", NoEnv: true, Help: "record who changes what, and keep earlier versions for this long; none deletes the history"},
+				{Name: "history-max-bytes", To: sizeVar(&o.historyBytes), Value: "SIZE", NoEnv: true, Help: "cut the history's oldest changes while it takes more space than this; 0 or none for no limit"},
 
 				timeout,
 			}, slices.Concat(o.limitFlags(), o.scheduleFlags(), o.tierFlags())...),

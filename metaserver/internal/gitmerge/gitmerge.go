@@ -89,7 +89,8 @@ func (m Merge) Combine() (r Result, conflict string) {
 	case g.Restore:
 		m.Base = m.Theirs // so each ref that has moved since then is kept
 		r, g.conflict = m.Choose(true), ""
-		if g.checkFormats(); g.conflict != "" {
+		g.checkFormats()
+		if g.conflict != "" {
 			r.Refusal = g.conflict
 		}
 		return r, ""
@@ -128,7 +129,8 @@ func (m Merge) Choose(theirs bool) Result {
 	g.uniteObjects()
 	g.unite("shallow")
 	g.conflict = ""
-	if g.checkFormats(); g.conflict != "" {
+	g.checkFormats()
+	if g.conflict != "" {
 		return g.result()
 	}
 	names := slices.Concat(g.changedRefs(loser), g.changedRefs(winner), g.heads(loser))

@@ -2,6 +2,7 @@ package timeline
 
 import (
 	"cmp"
+	"fmt"
 	"time"
 
 	"agentdrive/internal/kv"
@@ -30,10 +31,28 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64)
 	}
 	t.Keep = time.Duration(keep)
 	if keep == 0 {
-		t.First = t.Last + 1
+		t.First, t.MaxBytes = t.Last+1, 0
 	}
 	t.save(tx)
 	return nil
+}
+
+// SetMaxBytes sets the limit of a timeline that is on. The leader enforces it with Expire.
+func (t *Timeline) SetMaxBytes(tx kv.Tx, limit uint64) {
+	t.MaxBytes = limit
+	t.save(tx)
+}
+
+// Warning says that changes are missing which the timeline would otherwise still have, or is empty.
+func (t *Timeline) Warning(now int64) string {
+	if !t.IsOn() || t.Shortened == 0 || now-t.Shortened > int64(t.Keep) {
+		return ""
+	}
+	why := "a disk was nearly full"
+	if t.MaxBytes > 0 {
+		why = fmt.Sprintf("it exceeded its limit of %d bytes or %s", t.MaxBytes, why)
+	}
+	return fmt.Sprintf("the history was cut at %s, because %s; changes up to %s cannot be undone", formatTime(t.Shortened), why, formatTime(t.Expired))
 }
 
 // firstKept returns the first interval that has a change from a time on, or Last+1 if the newest has only older ones.
@@ -66,7 +85,7 @@ func (t *Timeline) NeedsExpiry(v kv.View, before int64) (bool, error) {
 }
 
 // Expire gives up the intervals that ended before a time, and deletes about budget records.
-// early says that a full disk is the reason.
+// early says that a full disk or MaxBytes is the reason.
 func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) error {
 	if t.IsOn() {
 		first, err := t.firstKept(tx, before)

@@ -59,7 +59,8 @@ func (p *page) hashes() (hashes []uint64) {
 		if r.Superseded {
 			continue
 		}
-		if names = namesOf(append(names[:0], ""), r.Author); r.Via != "" {
+		names = namesOf(append(names[:0], ""), r.Author)
+		if r.Via != "" {
 			names = append(names, r.Via)
 		}
 		for _, path := range indexedPaths(paths, r.path()) {

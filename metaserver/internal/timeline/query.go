@@ -125,7 +125,7 @@ func (t *Timeline) StateAt(v kv.View, s meta.Selection, at int64) (revert *tree.
 	}
 	m, err := t.moment(v, max(next-1, t.First))
 	if next == t.First && err == nil {
-		err = errs.E("", errs.Range, "the history starts at "+formatTime(m.Changed), nil).WithHint("give a later time, or use a snapshot")
+		err = errs.E("", errs.Range, strings.TrimSuffix("the history starts at "+formatTime(m.Changed)+"; "+t.Warning(at), "; "), nil).WithHint("give a later time, or use a snapshot")
 	}
 	if at >= t.Changed {
 		m = moment{Taken: at}

@@ -11,7 +11,7 @@ const Heads = string(Prefix) + string(kindHead)
 // Renumber changes the layer in a head record. No other record names one.
 func Renumber(head []byte, to func(meta.LayerID) meta.LayerID) ([]byte, error) {
 	var t Timeline
-	err := wire.Unmarshal(head, recordVersion, &t)
+	err := wire.Unmarshal(head, limitedVersion, &t)
 	t.Layer = to(t.Layer)
-	return wire.Marshal(nil, recordVersion, &t), err
+	return t.encode(), err
 }

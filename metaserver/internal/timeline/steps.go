@@ -19,8 +19,8 @@ func (t *Timeline) Steps(v kv.View, s meta.Selection) (*tree.Revert, error) {
 		return nil, err
 	}
 	if s.Since != 0 && s.Since <= t.Expired {
-		return nil, errs.E("", errs.Range, "the history up to "+formatTime(t.Expired)+" has expired, with the versions from that time", nil).
-			WithHint("give a later time, or none")
+		why := cmp.Or(t.Warning(s.Since), "the history up to "+formatTime(t.Expired)+" has expired, with the versions from that time")
+		return nil, errs.E("", errs.Range, why, nil).WithHint("give a later time, or none")
 	}
 	selected := selection{query: q, paths: map[uint64][]string{}}
 	var failed error

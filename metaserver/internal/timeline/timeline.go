@@ -31,13 +31,18 @@ const (
 	kindWrite  = 'w' // hash of a path -> position of its last record, if that is of a write
 )
 
-const recordVersion = 1
+const (
+	recordVersion = 1
+	// limitedVersion is that of a head record with MaxBytes, from meta.ClusterV5.
+	limitedVersion = 2
+)
 
 // Timeline is the head record of a drive's history.
 type Timeline struct {
-	Drive meta.DriveID
-	Layer meta.LayerID
-	Keep  time.Duration // 0 while it is being deleted
+	Drive    meta.DriveID
+	Layer    meta.LayerID
+	Keep     time.Duration // 0 while it is being deleted
+	MaxBytes uint64        // 0 for no limit
 
 	// Intervals from First to Last can be read. Those from Freed to before First await deletion.
 	Freed, First, Last uint64
@@ -69,6 +74,16 @@ func (t *Timeline) Wire(c *wire.Coder) {
 	c.String(&t.Author)
 	c.Bool(&t.Exclusive)
 	c.Bool(&t.Sealed)
+	if c.Version() >= limitedVersion {
+		c.U64(&t.MaxBytes)
+	}
+}
+
+func (t *Timeline) encode() []byte {
+	if t.MaxBytes > 0 {
+		return wire.Marshal(nil, limitedVersion, t)
+	}
+	return wire.Marshal(nil, recordVersion, t)
 }
 
 // moment is the state that the drive had from Changed until Taken.
@@ -106,7 +121,7 @@ func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 	if err != nil || !ok {
 		return false, err
 	}
-	return true, wire.Unmarshal(slices.Clone(val), recordVersion, m)
+	return true, wire.Unmarshal(slices.Clone(val), limitedVersion, m)
 }
 
 func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil, recordVersion, m)) }
@@ -126,7 +141,7 @@ func (t *Timeline) replace(tx kv.Tx, key, old, val []byte) {
 
 func (t *Timeline) save(tx kv.Tx) {
 	t.Revision++
-	store(tx, key(kindHead, t.Drive), t)
+	tx.Set(key(kindHead, t.Drive), t.encode())
 }
 
 // Find returns nil if nothing of the drive's history is stored.
@@ -146,7 +161,7 @@ func All(v kv.View) (list []*Timeline, _ error) {
 	var failed error
 	err := v.Scan([]byte{Prefix, kindHead}, []byte{Prefix, kindHead + 1}, func(_, val []byte) bool {
 		list = append(list, new(Timeline))
-		failed = wire.Unmarshal(slices.Clone(val), recordVersion, list[len(list)-1])
+		failed = wire.Unmarshal(slices.Clone(val), limitedVersion, list[len(list)-1])
 		return failed == nil
 	})
 	return list, cmp.Or(err, failed)
@@ -194,5 +209,5 @@ func (t *Timeline) Pins(v kv.View) (pins []layers.Point, _ error) {
 // Status describes a timeline that is on.
 func (t *Timeline) Status(v kv.View) (meta.TimelineStatus, error) {
 	first, err := t.moment(v, t.First)
-	return meta.TimelineStatus{Keep: t.Keep, Start: first.Changed, Shortened: t.Shortened, Entries: t.Entries, LogBytes: t.Bytes}, err
+	return meta.TimelineStatus{Keep: t.Keep, MaxBytes: t.MaxBytes, Start: first.Changed, Shortened: t.Shortened, Entries: t.Entries, LogBytes: t.Bytes}, err
 }

@@ -24,6 +24,8 @@ type Family struct {
 	Drives    map[meta.DriveID]meta.SpaceUse
 	Snapshots map[meta.Version]uint64 // what deleting each frees
 	S3        map[string]uint64       // by bucket
+
+	histories map[meta.DriveID]*HistorySpace
 }
 
 // Of measures the family of a layer, by reading all its extents. It returns nil for a plain drive.
@@ -90,7 +92,7 @@ func measure(v kv.View, family []layers.Layer) (*Family, error) {
 	if err != nil {
 		return nil, err
 	}
-	f := &Family{Drives: map[meta.DriveID]meta.SpaceUse{}, Snapshots: map[meta.Version]uint64{}, S3: map[string]uint64{}}
+	f := &Family{Drives: map[meta.DriveID]meta.SpaceUse{}, Snapshots: map[meta.Version]uint64{}, S3: map[string]uint64{}, histories: map[meta.DriveID]*HistorySpace{}}
 	var oldest meta.DriveID
 	for _, l := range slices.Backward(family) {
 		if timelines[l.ID].living {
@@ -108,6 +110,7 @@ func measure(v kv.View, family []layers.Layer) (*Family, error) {
 			p = piece{p.holder.and(t.holderOf(span)), p.current || t.living && span.Until == layers.Head, keptBy}
 			if id == (chunk.BlockID{}) {
 				f.add(p, bytes)
+				f.addToHistory(p.holder, bytes, nil)
 			} else {
 				blocks[id] = p
 			}
@@ -122,6 +125,7 @@ func measure(v kv.View, family []layers.Layer) (*Family, error) {
 			return nil, err
 		}
 		f.add(p, uint64(rec.Len))
+		f.addToHistory(p.holder, uint64(rec.Len), &rec)
 		if rec.Cold != nil && rec.Cold.InS3() {
 			f.S3[rec.Cold.Bucket] += uint64(rec.Len)
 		}

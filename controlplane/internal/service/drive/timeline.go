@@ -17,9 +17,10 @@ import (
 
 // DriveRetention says how long a drive keeps the history of its changes.
 type DriveRetention struct {
-	Keep        string `json:"keep" required:"true" doc:"A time such as 24h or 7d; 0 turns the history off and deletes it"`
-	Start       string `json:"start,omitempty" readOnly:"true" doc:"Of the oldest state; absent if the history is off"`
-	ShortenedAt string `json:"shortenedAt,omitempty" readOnly:"true" doc:"When a nearly full disk last expired it early"`
+	Keep        string  `json:"keep" required:"true" doc:"A time such as 24h or 7d; 0 turns the history off and deletes it"`
+	Start       string  `json:"start,omitempty" readOnly:"true" doc:"Of the oldest state; absent if the history is off"`
+	ShortenedAt string  `json:"shortenedAt,omitempty" readOnly:"true" doc:"When a nearly full disk or maxBytes last expired it early"`
+	MaxBytes    *uint64 `json:"maxBytes,omitempty" doc:"The oldest changes are cut while it takes more space; 0 removes the limit, and without the field it stays"`
 }
 
 // DriveLog is a page of changes, newest first.
@@ -66,6 +67,7 @@ type RevertResult struct {
 	MergeResult
 	HistoryStart string `json:"historyStart,omitempty" doc:"For an undo: earlier changes are unknown, and stay"`
 	RestoredFrom string `json:"restoredFrom,omitempty" doc:"For a restore: the time of the state that it used"`
+	Warning      string `json:"warning,omitempty" doc:"For an undo: the history was cut, so changes are missing"`
 }
 
 var (
@@ -149,6 +151,9 @@ func (s timeline) retention(ctx context.Context, req *api.Request) (any, error) 
 		return DriveRetention{Keep: "0s"}, err
 	}
 	out := DriveRetention{Keep: h.Timeline.Keep.String(), Start: timestamp(h.Timeline.Start)}
+	if h.Timeline.MaxBytes != 0 {
+		out.MaxBytes = &h.Timeline.MaxBytes
+	}
 	if h.Timeline.Shortened != 0 {
 		out.ShortenedAt = timestamp(h.Timeline.Shortened)
 	}
@@ -156,14 +161,19 @@ func (s timeline) retention(ctx context.Context, req *api.Request) (any, error) 
 }
 
 func (s timeline) setRetention(ctx context.Context, req *api.Request) (any, error) {
-	text := req.Body.(*DriveRetention).Keep
-	keep, err := units.ParseInterval(text)
+	in := req.Body.(*DriveRetention)
+	keep, err := units.ParseInterval(in.Keep)
 	if err != nil {
-		return nil, errs.E("", errs.Invalid, fmt.Sprintf("keep is %.40q, but must be a time such as 24h or 7d, or 0", text), nil)
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("keep is %.40q, but must be a time such as 24h or 7d, or 0", in.Keep), nil)
+	} else if keep == 0 && in.MaxBytes != nil && *in.MaxBytes > 0 {
+		return nil, errs.E("", errs.Invalid, "a keep of 0 deletes the history with its limit; leave out maxBytes", nil)
 	}
 	r, err := s.open(ctx, req, writeFiles)
 	if err == nil {
 		err = metaclient.TimelineOf(s.Meta, s.info(r).Name).SetKeep(ctx, keep)
+	}
+	if err == nil && keep > 0 && in.MaxBytes != nil {
+		err = metaclient.TimelineOf(s.Meta, s.info(r).Name).SetMaxBytes(ctx, *in.MaxBytes)
 	}
 	if err != nil {
 		return nil, err
@@ -202,7 +212,7 @@ func (s timeline) undo(ctx context.Context, req *api.Request) (any, error) {
 		Selection: sel, Prefer: meta.MergeSide(in.Prefer), Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs), DryRun: in.DryRun, Force: in.Force,
 	}
 	reply, err := metaclient.TimelineOf(s.Meta, s.info(r).Name).Revert(asCaller(ctx, req), call)
-	result := RevertResult{MergeResult: renderMerge(r.Name, reply), HistoryStart: timestamp(reply.Moment)}
+	result := RevertResult{MergeResult: renderMerge(r.Name, reply), HistoryStart: timestamp(reply.Moment), Warning: reply.Warning}
 	if err != nil || !reply.Stopped(call.Prefer) {
 		return result, err
 	}

@@ -12,10 +12,13 @@ const name = (text) => html`<code><bdi>${visible(text)}</bdi></code>`;
 const hrefOf = (drive, filter) => path`#/drives/${drive}/timeline` + query(filter);
 const length = (keep) => keep.replace(/^(\d+)h0m0s$/, (_, hours) => (hours % 24 ? `${hours}h` : `${hours / 24}d`));
 
-const setRetention = (drive, { keep, start }) => ask({
+const setRetention = (drive, { keep, start, maxBytes }) => ask({
   title: "History of changes", button: "Save",
-  fields: [{ name: "keep", label: "Keep for", required: true, value: start ? length(keep) : "7d", hint: "Such as 24h or 7d. Older entries are deleted; 0 deletes all" }],
-  submit: ({ keep }) => api(path`/drives/${drive}/retention`, { method: "PUT", body: { keep: keep.trim() } }),
+  fields: [
+    { name: "keep", label: "Keep for", required: true, value: start ? length(keep) : "7d", hint: "Such as 24h or 7d. Older entries are deleted; 0 deletes all" },
+    { name: "limit", label: "Limit in MiB", type: "number", min: 0, hint: `The oldest entries are cut beyond it; 0 for none${maxBytes ? `. Now ${count(Math.ceil(maxBytes / 2 ** 20))}` : ""}` },
+  ],
+  submit: ({ keep, limit }) => api(path`/drives/${drive}/retention`, { method: "PUT", body: { keep: keep.trim(), maxBytes: limit ? Math.round(limit * 2 ** 20) : undefined } }),
 });
 
 const sides = { "Undo nothing": undefined, "Keep the work of others": "ours", "Undo regardless": "theirs" };
@@ -33,7 +36,7 @@ function Undo({ drive, filter }) {
     const preview = await undo({ dryRun: true, prefer: "ours" });
     ask({
       title: `Undo the changes of ${visible(filter.by)}?`, button: "Undo", danger: true, show: summary,
-      preview: html`${summary(preview)}${preview.conflictCount > 0 && html`<${Conflicts} ...${preview} />`}`,
+      preview: html`${summary(preview)}${preview.warning && html`<${Alert} tone="busy">${preview.warning}<//>`}${preview.conflictCount > 0 && html`<${Conflicts} ...${preview} />`}`,
       fields: [
         { name: "side", label: "If others have changed the same path", options: Object.keys(sides) },
         { name: "force", label: "Also replace files that are in use", type: "checkbox" },
@@ -77,7 +80,7 @@ function Log({ drive, filter, retention }) {
         <button>Show</button>
       </form>
       <button onClick=${() => setRetention(drive, retention)}>Set length</button>`}>
-      ${retention.shortenedAt && html`<${Alert} tone="busy"><span>The history was shortened <${Time} value=${retention.shortenedAt} />, because a disk was nearly full.</span><//>`}
+      ${retention.shortenedAt && html`<${Alert} tone="busy"><span>The history was shortened <${Time} value=${retention.shortenedAt} />, because ${retention.maxBytes && "it exceeded its limit or "}a disk was nearly full.</span><//>`}
       <${Loaded} query=${useQuery(path`/drives/${drive}/log` + query({ ...filter, limit: 50, cursor: cursors.cursor }))}>${({ entries, nextCursor }) => html`
         <${Table} columns=${columns} rows=${entries} empty=${html`<${Empty} title=${nextCursor ? "No changes on this page" : "No changes"} />`} />
         ${(nextCursor || cursors.page > 0) && html`

@@ -1,0 +1,128 @@
+package server
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/internal/usage"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+)
+
+const (
+	// cutPause gives freed space time to show, before more of a history is cut.
+	cutPause = 10 * time.Second
+	// largeInMetadata is the size from which a history is cut first for the metadata disk.
+	largeInMetadata = 32 << 20
+)
+
+// fullDisks are those that are nearly full.
+type fullDisks struct {
+	metadata bool
+	chunks   map[chunk.ServerID]uint64 // with their used bytes
+	cluster  meta.MapReply             // with chunks
+}
+
+// historyExpirer frees the expired history of a group's drives, and cuts histories that take too much space.
+//
+// For a full disk it cuts the largest first: at the start those that have an eighth of a chunk server's data,
+// and in each further round those of half the size. Groups thus keep the same order without knowing each other's histories.
+type historyExpirer struct {
+	h         *host
+	fullDisks func() fullDisks
+
+	rounds     int // of full disks, less those since then
+	lastRound  time.Time
+	nextLimits time.Time // when histories with a limit are measured again
+}
+
+func (e *historyExpirer) pass() error {
+	list, err := read(e.h.view, timeline.All)
+	if err != nil {
+		return err
+	}
+	now := e.h.clock.Now()
+	reasons, err := e.chooseCuts(list, now)
+	for _, t := range list {
+		err = errors.Join(err, e.expire(t, now, reasons[t.Drive]))
+	}
+	return err
+}
+
+// chooseCuts returns the reason for each history that is to be cut now.
+func (e *historyExpirer) chooseCuts(list []*timeline.Timeline, now time.Time) (map[meta.DriveID]string, error) {
+	if now.Sub(e.lastRound) < cutPause {
+		return nil, nil
+	}
+	full, rounds := e.fullDisks(), e.rounds
+	anyFull := full.metadata || len(full.chunks) > 0
+	if anyFull {
+		e.lastRound, e.rounds = now, min(rounds+1, 48)
+	} else if rounds > 0 {
+		e.lastRound, e.rounds = now, rounds-1
+	}
+	list = slices.DeleteFunc(slices.Clone(list), func(t *timeline.Timeline) bool {
+		return !t.IsOn() || t.Entries == 0 || !anyFull && (t.MaxBytes == 0 || now.Before(e.nextLimits))
+	})
+	if len(list) == 0 {
+		return nil, nil
+	}
+	spaces, err := readBy(e.h.view, func(v kv.View, list []*timeline.Timeline) ([]*usage.HistorySpace, error) {
+		return usage.OfHistories(cancelableView{v, e.h.tasks}, list)
+	}, list)
+	e.nextLimits = now.Add(max(cutPause, 10*e.h.clock.Now().Sub(now))) // measuring takes at most a tenth of the time
+	reasons := map[meta.DriveID]string{}
+	for i, space := range spaces {
+		t := list[i]
+		if t.MaxBytes > 0 && space.Total > t.MaxBytes {
+			reasons[t.Drive] = "it exceeds its limit"
+		}
+		if full.metadata && space.Metadata > largeInMetadata>>rounds {
+			reasons[t.Drive] = "the metadata disk is nearly full"
+		}
+		for server, used := range full.chunks {
+			if space.On(server, &full.cluster) > used/8>>rounds {
+				reasons[t.Drive] = fmt.Sprintf("chunk server %d is nearly full", server)
+			}
+		}
+	}
+	return reasons, err
+}
+
+// expire also takes the older half of the history, if there is a reason to cut it.
+func (e *historyExpirer) expire(t *timeline.Timeline, now time.Time, reason string) error {
+	early := reason != ""
+	op := state.ExpireHistory{Drive: t.Drive, Before: now.Add(-t.Keep).UnixNano(), Early: early}
+	if early {
+		middle, err := read(e.h.view, t.Middle)
+		if err != nil {
+			return nil // it has changed meanwhile, or the next pass reports it
+		}
+		op.Before = max(op.Before, middle)
+		e.h.log.Warn("expiring history early", "reason", reason, "drive", uint64(t.Drive), "before", time.Unix(0, op.Before))
+	}
+	for start := time.Now(); time.Since(start) < time.Second; { // then other drives get their turn
+		needed, err := read(e.h.view, func(v kv.View) (bool, error) {
+			t, err := timeline.Find(v, op.Drive)
+			if t == nil {
+				return false, err
+			}
+			return t.NeedsExpiry(v, op.Before)
+		})
+		if needed && err == nil {
+			_, err = e.h.submit(e.h.tasks, new(op))
+		}
+		if errs.Is(err, errs.Unavailable) { // a merge is in progress
+			return nil
+		} else if !needed || err != nil {
+			return err
+		}
+	}
+	return nil
+}
