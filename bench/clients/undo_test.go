@@ -10,8 +10,11 @@ import (
 
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/sys/unix"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/testacl"
+	"agentdrive/metaserver/meta"
 )
 
 // keepWriting adds a numbered file and a line in each round, until /tmp/stop exists.
@@ -124,6 +127,16 @@ func driveAuthors(t *testing.T, c *cluster.Cluster) {
 	}
 	request(key.APIKey, "PUT", url+"/content?path=/rest", "204")
 	wantAuthor("/rest", "service-account/second")
+	mount := c.Mount("authors", "authors", "--acl", "--as", "owner")
+	if err := unix.Setxattr(mount+"/rest", meta.XattrAccessACL, []byte(testacl.OneUser), 0); err != nil {
+		t.Fatal(err)
+	}
+	request(key.APIKey, "GET", url+"/log?limit=1", `:owner"`)
+	request(key.APIKey, "PUT", url+"/content?path=/rest&replace=true", "204")
+	if _, err := unix.Getxattr(mount+"/rest", meta.XattrAccessACL, nil); err != nil {
+		t.Errorf("the ACL of a replaced file: %v", err)
+	}
+	do(t, c, "umount", mount)
 	tools := connectTools(t, &mcp.StreamableClientTransport{Endpoint: url + "/mcp", HTTPClient: &http.Client{Transport: withBearer(key.APIKey)}})
 	tools.want("write", `{"path":"/mcp","content":"x"}`, "version")
 	wantAuthor("/mcp", "service-account/second")
