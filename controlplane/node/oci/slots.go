@@ -29,22 +29,31 @@ const (
 
 func slotPath(n int) string { return filepath.Join(slotDir, strconv.Itoa(n)) }
 
-// claimSlot takes the lowest free slot for the sandbox in dir.
-func claimSlot(dir string) (int, error) {
+// lockSlots must be held for every change of a slot. All agents of a host share the lock.
+func lockSlots() (unlock func(), err error) {
 	if err := os.MkdirAll(slotDir, 0o755); err != nil {
-		return -1, errs.E("sandbox.slot", errs.IO, "", err)
+		return nil, errs.E("sandbox.slot", errs.IO, "", err)
 	}
-	lock, err := os.Open(slotDir) // agents share the slots
+	lock, err := os.Open(slotDir)
 	if err != nil {
-		return -1, errs.E("sandbox.slot", errs.IO, "", err)
+		return nil, errs.E("sandbox.slot", errs.IO, "", err)
 	}
-	defer lock.Close()
 	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
 		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX)
 	}
 	if err != nil {
-		return -1, errs.E("sandbox.slot", errs.IO, "", err)
+		return nil, errs.E("sandbox.slot", errs.IO, "", errors.Join(err, lock.Close()))
 	}
+	return func() { lock.Close() }, nil
+}
+
+// claimSlot takes the lowest free slot for the sandbox in dir.
+func claimSlot(dir string) (int, error) {
+	unlock, err := lockSlots()
+	if err != nil {
+		return -1, err
+	}
+	defer unlock()
 	for n := range maxSlots {
 		err := os.Symlink(dir, slotPath(n))
 		if errors.Is(err, fs.ErrExist) {
@@ -102,6 +111,11 @@ func freeSlot(n int, dir string) error {
 	if n < 0 {
 		return nil
 	}
+	unlock, err := lockSlots()
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	owner, err := os.Readlink(slotPath(n))
 	if errors.Is(err, fs.ErrNotExist) || err == nil && owner != dir {
 		return nil
