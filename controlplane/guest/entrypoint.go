@@ -16,14 +16,25 @@ import (
 
 // entrypointState is what the host needs to supervise the image's command.
 type entrypointState struct {
-	attempted atomic.Bool
+	attempted atomic.Pointer[string]             // set after the attempt to start the command: why it failed, or ""
 	dismiss   atomic.Pointer[context.CancelFunc] // ends the latest request for output
 	reading   sync.Mutex                         // held while output is sent; guards sent
 	sent      process.Cursor
 }
 
+func (e *entrypointState) noteAttempt(err error) {
+	var failure string
+	if err != nil {
+		failure = err.Error()
+	}
+	e.attempted.Store(&failure)
+}
+
 func (h *Handler) entrypointStatus(c *call) error {
-	status := node.CommandStatus{Absent: h.entry.attempted.Load()}
+	var status node.CommandStatus
+	if failure := h.entry.attempted.Load(); failure != nil {
+		status.Absent, status.Failure = true, *failure
+	}
 	if port, unset := strconv.Atoi(os.Getenv("PORT")); unset == nil { // only servers need this
 		open, err := h.listening(c.r.Context(), port)
 		if err != nil {

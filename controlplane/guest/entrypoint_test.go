@@ -2,10 +2,15 @@ package guest
 
 import (
 	"bufio"
+	"encoding/json"
+	"errors"
 	"io"
+	"net/http/httptest"
 	"os"
 	"strings"
 	"testing"
+
+	"agentdrive/controlplane/node"
 )
 
 // A leader whose host is lost leaves its request open, and reads no more.
@@ -28,5 +33,27 @@ func TestNextLeaderTakesOverTheOutput(t *testing.T) {
 				t.Errorf("the next leader reads %.100q: %v", text, err)
 			}
 		})
+	}
+}
+
+// A command that waits for its drives starts after the sandbox has, so only its status can tell a failure.
+func TestStatusSaysWhyTheCommandDidNotStart(t *testing.T) {
+	dir := t.TempDir()
+	h, err := NewHandler(Config{Dir: dir, Work: node.Work{Command: []string{"true"}, Mounts: []string{"/proc"}}})
+	if err == nil {
+		err = errors.Join(os.Remove(dir), h.startWork(t.Context()))
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer h.Close(t.Context())
+	var status node.CommandStatus
+	until(t, "the attempt has ended", func() bool {
+		reply := httptest.NewRecorder()
+		h.ServeHTTP(reply, httptest.NewRequest("GET", "/entrypoint", nil))
+		return json.Unmarshal(reply.Body.Bytes(), &status) == nil && status.Absent
+	})
+	if why := status.WhyAbsent(); !strings.Contains(why, "working directory "+dir) {
+		t.Error(why)
 	}
 }

@@ -105,6 +105,7 @@ func (h *Handler) startWork(ctx context.Context) error {
 			err = h.startCommand()
 		}
 		if err != nil && ctx.Err() == nil {
+			h.entry.noteAttempt(err)
 			h.cfg.Log.Error("failed to start the image's command", "err", err)
 		}
 	}()
@@ -113,8 +114,8 @@ func (h *Handler) startWork(ctx context.Context) error {
 
 // startCommand starts the image's command, if it has one that works without a
 // terminal.
-func (h *Handler) startCommand() error {
-	defer h.entry.attempted.Store(true)
+func (h *Handler) startCommand() (err error) {
+	defer func() { h.entry.noteAttempt(err) }()
 	c := h.cfg.Work.Command
 	onlyOptions := !slices.ContainsFunc(c[min(1, len(c)):], func(arg string) bool { return arg != "-l" && arg != "-i" && arg != "--login" })
 	if len(c) == 0 || slices.Contains(idle, path.Base(c[0])) && onlyOptions {

@@ -68,7 +68,7 @@ func (h *Handler) upgrade(c *call) error {
 		h.upToDate.Store(true)
 		return c.reply(map[string]string{"message": "The sandbox API is up to date"})
 	}
-	if !h.entry.attempted.Load() || !h.upgrading.TryLock() {
+	if h.entry.attempted.Load() == nil || !h.upgrading.TryLock() {
 		return errs.E("upgrade", errs.Busy, "the sandbox is still starting or upgrading; try again", nil)
 	}
 	defer h.upgrading.Unlock()

@@ -56,6 +56,25 @@ type executionInfo struct {
 	Stats  map[string]int `json:"stats"`
 }
 
+type executionWithTasks struct {
+	executionInfo
+	Tasks []struct {
+		Metadata   struct{ Name string }
+		Status     string
+		Conditions []struct{ Message string }
+	}
+}
+
+// firstFailure names the reason of a failed task, which the log of a large job may no longer have.
+func (e executionWithTasks) firstFailure() string {
+	for _, t := range e.Tasks {
+		if t.Status == "failed" && len(t.Conditions) > 0 {
+			return fmt.Sprintf(" (%s: %s)", t.Metadata.Name, t.Conditions[0].Message)
+		}
+	}
+	return ""
+}
+
 func (e executionInfo) String() string {
 	return fmt.Sprintf("execution %s %s: %d of %d tasks succeeded, %d failed",
 		e.Metadata.ID, e.Status, e.Stats["success"], e.Stats["total"], e.Stats["failure"])
@@ -101,12 +120,12 @@ func (o *jobOptions) runJob(ctx context.Context, a *App, in *Input) error {
 		}
 		a.note("started execution %s", created.ID)
 		for ; ; time.Sleep(500 * time.Millisecond) {
-			var e executionInfo
+			var e executionWithTasks
 			switch err := c.Call(ctx, http.MethodGet, jobKind.path(in)+"/executions/"+created.ID, nil, &e); {
 			case e.Status == "succeeded":
-				return a.result(e, "%s", e)
+				return a.result(e.executionInfo, "%s", e)
 			case e.Status == "failed" || e.Status == "cancelled":
-				return fmt.Errorf("%s; see `agentdrive job logs %s`", e, in.Args[0])
+				return fmt.Errorf("%s%s; see `agentdrive job logs %s`", e, e.firstFailure(), in.Args[0])
 			case ctx.Err() != nil:
 				return errs.E("", errs.Timeout, "stopped waiting; execution "+created.ID+" continues", nil).
 					WithHint("check `agentdrive job executions " + in.Args[0] + "`")

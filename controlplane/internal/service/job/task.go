@@ -191,13 +191,13 @@ func (t *supervisor) watch(ctx context.Context, adopted bool) (outcome, message 
 		case lost:
 			return failed, fmt.Sprintf("%.600v", err)
 		case status.Absent:
-			return failed, "the image has no command to run; set prod under [entrypoint], or CMD in the Dockerfile"
+			return failed, status.WhyAbsent()
 		case t.run.wanted.Err() != nil:
 			return cancelled, ""
 		case starting && time.Since(begun) > startTimeout:
-			return failed, fmt.Sprintf("the command did not start within %v", startTimeout)
+			return failed, fmt.Sprintf("the command did not start within %v", startTimeout) + silence(err)
 		case !starting && time.Since(t.Launched) > timeout:
-			return failed, fmt.Sprintf("timed out after %v", timeout)
+			return failed, fmt.Sprintf("timed out after %v", timeout) + silence(err)
 		case t.taskState != before:
 			t.save(ctx)
 		}
@@ -212,6 +212,14 @@ func (t *supervisor) watch(ctx context.Context, adopted bool) (outcome, message 
 		case <-time.After(pause):
 		}
 	}
+}
+
+// silence adds the last failure of Status to the message of a timeout, of which it may be the cause.
+func silence(err error) string {
+	if err == nil {
+		return ""
+	}
+	return fmt.Sprintf("; the instance does not answer: %.600v", err)
 }
 
 // collectLogs returns a context that ends with the command's output.

@@ -142,7 +142,7 @@ func (p *pool) watch(in *instance, exited <-chan struct{}) error {
 		case errs.Is(err, errs.NotExist):
 			return err
 		case status.Absent:
-			return errors.New("the image has no command to run; set prod under [entrypoint], or CMD in the Dockerfile")
+			return errors.New(status.WhyAbsent())
 		case status.Exited:
 			return fmt.Errorf("the command exited with code %d", status.ExitCode)
 		case slices.Contains(status.Ports, in.rev.Port):
