@@ -58,10 +58,11 @@ type Backend struct {
 	starting     sync.Map // IDs whose Start is in flight
 	mounted      sync.Map // ID -> the *pod in which drives were last mounted
 	// These are by pod UID.
-	frozen sync.Map // pods that may be frozen
-	turns  sync.Map // -> *sync.Mutex; see lockFreezer
-	saving sync.Map // true during a Save; false after it, until the pod is thawed
-	rules  sync.Map // -> *podRules
+	frozen  sync.Map // pods that may be frozen
+	turns   sync.Map // -> *sync.Mutex; see lockFreezer
+	saving  sync.Map // true during a Save; false after it, until the pod is thawed
+	rules   sync.Map // -> *podRules
+	flushed sync.Map // evicted machines whose last flush has begun
 
 	mu    sync.Mutex            // guards what follows; a leaf
 	nodes map[string]*nodeState // by IP address
@@ -118,7 +119,7 @@ func connect(ctx context.Context, c Config, config *rest.Config) (_ *Backend, er
 		return nil, err
 	}
 	b.Drives, err = drives.New(drives.Config{
-		Records: c.Records, Mounter: remoteMounter{b}, Sandboxes: podRuntime{b}, Granter: c.Granter, Log: c.Log, Event: c.Event,
+		Records: c.Records, Mounter: remoteMounter{b}, Sandboxes: mountTargets{podRuntime{b}}, Granter: c.Granter, Log: c.Log, Event: c.Event,
 	})
 	b.Agent = agent.New(podRuntime{b}, b.Drives, b.catalog)
 	b.UseVolumes(remoteVolumes{b})
@@ -178,6 +179,7 @@ func (b *Backend) forgetOthers(uids map[string]bool) {
 			b.turns.Delete(uid)
 			b.saving.Delete(uid)
 			b.rules.Delete(uid)
+			b.flushed.Delete(uid)
 		}
 	}
 }

@@ -208,7 +208,8 @@ func (r podRuntime) evacuate(ctx context.Context, p *pod) error {
 			break
 		}
 	}
-	if err := remoteMounter(r).Release(ctx, p.id, 0); err != nil {
+	r.flushed.Store(p.uid, true)
+	if err := r.Drives.Suspend(ctx, p.id); err != nil { // it waits for a mount in flight
 		return err
 	}
 	return r.callNode(ctx, p.hostIP, podhost.OpEnd, r.about(p), nil)

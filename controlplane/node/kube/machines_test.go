@@ -345,6 +345,30 @@ func TestEvictedTaskIsFlushed(t *testing.T) {
 	}
 }
 
+// A drive that was mounted after the flush would take writes that end with the machine.
+func TestEvictedTaskGetsNoMountAfterItsFlush(t *testing.T) {
+	c := newMachineCluster(t)
+	b, _ := c.elect()
+	s := workload("box")
+	s.Holder = "job:box"
+	p := c.startWithDrive(b, s)
+	remounted := make(chan error, 1)
+	c.delays.Store(podhost.OpRelease, func() {
+		go func() { remounted <- b.Drives.Remount(t.Context(), "box") }() // as for a new mount daemon or leader
+		time.Sleep(100 * time.Millisecond)
+	})
+	c.changePod("box", func(p *corev1.Pod) { p.Spec.TerminationGracePeriodSeconds = new(int64(120)) })
+	c.evict("box")
+	c.awaitNoPod()
+	check(t, <-remounted)
+	if calls := strings.Join(c.callsFor(p), " "); !strings.HasSuffix(calls, "release end") {
+		t.Errorf("its node was asked for %s", calls)
+	}
+	if mounts, err := b.Drives.Mounts(t.Context(), "box"); len(mounts) != 1 {
+		t.Errorf("its replacement would get the drives %v: %v", mounts, err)
+	}
+}
+
 func TestHibernationKeepsAllVolumes(t *testing.T) {
 	c := newMachineCluster(t)
 	s, disk := c.withVolume("box")

@@ -7,6 +7,7 @@ import (
 	"strconv"
 	"time"
 
+	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/drives"
 	"agentdrive/controlplane/node/podhost"
 	"agentdrive/fuseclient/mounter"
@@ -98,6 +99,20 @@ func (b *Backend) dialNode(ctx context.Context, ip string) (net.Conn, error) {
 		return nil, errs.E("", errs.Unavailable, "the agent of node "+ip+" does not answer", err)
 	}
 	return conn, nil
+}
+
+// mountTargets shows drives.Drives no process in a machine after its last flush. A drive that was mounted again
+// then, as for a new mount daemon, would take writes that end with the machine.
+type mountTargets struct{ podRuntime }
+
+func (t mountTargets) Find(id string) (node.State, error) {
+	state, err := t.podRuntime.Find(id)
+	if p, _ := t.pods.cached(id); p != nil {
+		if _, flushed := t.flushed.Load(p.uid); flushed {
+			state.PID = 0
+		}
+	}
+	return state, err
 }
 
 // remoteMounter implements drives.Mounter with the agents of the pods' nodes.
