@@ -131,6 +131,10 @@ func (s *backupService) openSnapshot(ctx context.Context, q *snapshot.OpenCall) 
 	if err != nil {
 		return nil, err
 	}
+	if version := replica.clusterVersion(); version > max(q.Reads, meta.ClusterV4) { // fsck would take new records for damage
+		return nil, errs.E("", errs.Version, fmt.Sprintf("this program is too old to read the metadata of cluster version %d", version), nil).
+			WithHint("install the servers' release of agentdrive on this host, and run the command again")
+	}
 	if group := s.balancer.unlistedGroup(); group != 0 && q.Group == 0 && !q.KeepLogs {
 		return nil, errs.E("", errs.Refused, fmt.Sprintf("group %d has drives, but is not in the cluster's list of groups", group), nil).
 			WithHint("follow `agentdrive status`, then try again")

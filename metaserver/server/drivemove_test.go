@@ -189,7 +189,7 @@ func TestServersSettleAnAbandonedMove(t *testing.T) {
 		if answer, ok := w.resume(1).(*meta.NotLeader); ok != (phase == state.MoveFrozen) {
 			t.Fatalf("in phase %d, the session was answered with %+v", phase, answer)
 		}
-		backup := &snapshot.OpenCall{Ref: snapshot.Ref{Hold: "backup", Group: 2}}
+		backup := &snapshot.OpenCall{Ref: snapshot.Ref{Hold: "backup", Group: 2}, Reads: meta.MaxClusterVersion}
 		if err := w.mc.Leader(w.ctx, 2, snapshot.CallOpen, backup, new(snapshot.OpenReply)); !errs.Is(err, errs.Again) {
 			t.Fatalf("a backup during the move: %v", err)
 		}

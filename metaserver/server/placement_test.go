@@ -16,7 +16,7 @@ import (
 
 func TestExportDoesNotHoldUpTheDeletionOfAReplica(t *testing.T) {
 	w := newWorld(t)
-	w.call(1, snapshot.CallOpen, &snapshot.OpenCall{Ref: snapshot.Ref{Hold: "backup", Group: 1}}, new(snapshot.OpenReply))
+	w.call(1, snapshot.CallOpen, &snapshot.OpenCall{Ref: snapshot.Ref{Hold: "backup", Group: 1}, Reads: meta.MaxClusterVersion}, new(snapshot.OpenReply))
 	if err := w.srv.placer.deleteReplica(w.srv.replicas.get(1)); err != nil {
 		t.Fatal(err)
 	}

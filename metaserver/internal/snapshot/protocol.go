@@ -45,6 +45,8 @@ type OpenCall struct {
 	Ref
 	KeepLogs bool `json:",omitempty"` // do not wait for that
 	Alone    bool `json:",omitempty"` // it need not agree with other groups, so a drive may be moving
+	// Reads is the newest cluster version whose metadata the caller can read. Programs up to ClusterV4 send none.
+	Reads meta.ClusterVersion `json:",omitempty"`
 }
 
 // OpenReply describes a snapshot that is ready to be read.

@@ -77,7 +77,7 @@ func Export(ctx context.Context, c *Cluster, group uint32, w io.Writer) error {
 	s.startHold(ctx)
 	defer s.releaseHold()
 	var opened OpenReply
-	if err := c.Call(ctx, group, CallOpen, &OpenCall{Ref: Ref{s.hold, group}, KeepLogs: true, Alone: true}, &opened); err != nil {
+	if err := c.Call(ctx, group, CallOpen, &OpenCall{Ref: Ref{s.hold, group}, KeepLogs: true, Alone: true, Reads: meta.MaxClusterVersion}, &opened); err != nil {
 		return err
 	}
 	return s.read(ctx, Ref{s.hold, group}, opened.Address, func(piece []byte) error {
@@ -131,7 +131,7 @@ func (s *Snapshot) fetch(ctx context.Context, exact bool) error {
 	opened := make([]OpenReply, s.Groups+1)
 	for i := range opened {
 		ref := Ref{s.hold, uint32(i) % s.Groups}
-		if err := s.cluster.Call(ctx, ref.Group, CallOpen, &OpenCall{Ref: ref, KeepLogs: s.keepLogs}, &opened[i]); err != nil {
+		if err := s.cluster.Call(ctx, ref.Group, CallOpen, &OpenCall{Ref: ref, KeepLogs: s.keepLogs, Reads: meta.MaxClusterVersion}, &opened[i]); err != nil {
 			return err
 		}
 	}
