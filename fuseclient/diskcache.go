@@ -26,6 +26,9 @@ type DiskCache struct {
 	Path    string
 	Size    int64         // bytes, or AutomaticCacheSize; 0 disables the cache
 	Metrics *obs.Registry // optional
+	// KeepFree is the percentage of the disk below which a cache of AutomaticCacheSize is deleted. It leaves
+	// 10 % or 10 GiB in any case.
+	KeepFree int
 }
 
 // open returns nil if there is no cache.
@@ -36,7 +39,7 @@ func (c DiskCache) open(log *slog.Logger) (*diskcache.Cache, error) {
 	if c.Metrics == nil {
 		c.Metrics = obs.NewRegistry()
 	}
-	return diskcache.Open(c.Path, c.Size, c.Metrics, log)
+	return diskcache.Open(c.Path, c.Size, c.KeepFree, c.Metrics, log)
 }
 
 // serversOnHost reports whether all servers are on this host, so that a disk cache would only

@@ -39,3 +39,7 @@ type EgressSetter interface {
 	// until they are set again.
 	SetEgress(id string, rules *Egress) error
 }
+
+// ProxyAddress is where the egress proxy listens in a sandbox with network rules. It is in the range of
+// sandbox addresses, above all that are in use.
+const ProxyAddress = "198.19.255.254"

@@ -50,6 +50,8 @@ node:
   priorityClass: system-node-critical
   priorityQuota: true # a ResourceQuota for that class, which GKE requires
   tolerations: [{operator: Exists}]
+  # The disk cache is deleted when less of node.data's disk is free. Keep it above the kubelet's eviction thresholds; 100 means no cache.
+  cacheKeepFreePercent: 20
   # Of the pod that serves all mounts of a node. It has no limit on purpose.
   mounterResources: {requests: {cpu: 100m, memory: 256Mi}}
 
@@ -77,6 +79,7 @@ workloads:
     enabled: false
     image: "" # of the node agents, if `image` is not that of `make image VM=1`; upgrade both together
     emulated: false # do without KVM, which is slow and only for tests
+    cpu: "" # QEMU's processor model for new machines, or host; default: Haswell-v4, whose saved memory loads on later processors
     hibernateAfter: 10m # in standby; or off
   regionLabel: ""
   nodeSelector: {}

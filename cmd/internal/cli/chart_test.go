@@ -302,6 +302,8 @@ func TestChartRefusesBadValues(t *testing.T) {
 		aPool + ",workloads.pools[0].regions=lab":                                            "each of workloads.pools",
 		"workloads.vm.enabled=true,workloads.userNamespaces=true":                            "does not work with",
 		"workloads.vm.enabled=true,workloads.vm.hibernateAfter=10":                           "a time such as 10m",
+		"workloads.vm.enabled=true,workloads.vm.emulated=true,workloads.vm.cpu=EPYC":         "does not work with emulated",
+		"node.cacheKeepFreePercent=20%":                                                      "from 0 to 100",
 		aPool + ",workloads.userNamespaces=true":                                             "do not work with",
 	} {
 		if _, stderr, err := helm(t, values, "template", "ad"); err == nil || !strings.Contains(stderr, want) {
@@ -328,6 +330,29 @@ func TestChartOnManagedClusters(t *testing.T) {
 	for _, rule := range named[*networkingv1.NetworkPolicy](t, r, "workloads").Spec.Egress {
 		if len(rule.To) == 0 {
 			t.Errorf("workloads reach %v at every address", rule.Ports)
+		}
+	}
+}
+
+// The mount daemon inherits the launcher's variables. A null is what `helm upgrade --reuse-values` gives a new value.
+func TestChartCacheYieldsBeforeTheKubeletEvicts(t *testing.T) {
+	for values, want := range map[string]string{"": "20", "node.cacheKeepFreePercent=null": "20", "node.cacheKeepFreePercent=35": "35"} {
+		env := renderChart(t, values).pods(t)["ad-mounter"].Spec.Containers[0].Env
+		if !slices.Contains(env, corev1.EnvVar{Name: "AGENTDRIVE_CACHE_KEEP_FREE", Value: want}) {
+			t.Errorf("%q gives %v", values, env)
+		}
+	}
+}
+
+func TestChartProcessorModel(t *testing.T) {
+	for values, want := range map[string]string{"": "Haswell-v4", "workloads.vm.cpu=host": "host", "workloads.vm.emulated=true": ""} {
+		file := filepath.Join(t.TempDir(), "kubernetes.json")
+		text := named[*corev1.ConfigMap](t, renderChart(t, "workloads.vm.enabled=true,"+values), "ad-settings").Data["kubernetes.json"]
+		if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if settings, err := kube.LoadSettings(file); err != nil || settings.VM.CPU != want {
+			t.Errorf("%q gives %+v, %v", values, settings.VM, err)
 		}
 	}
 }

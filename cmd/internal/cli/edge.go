@@ -85,7 +85,7 @@ func (o *platformOptions) readRuntime(c *plane.Config) error {
 	case "runc":
 	case "vm":
 		c.VM = vm
-		vm.Kernel, err = oci.VMConfig{Kernel: vm.Kernel, Emulated: vm.Emulated}.Check(context.Background())
+		vm.Kernel, err = oci.VMConfig{Kernel: vm.Kernel, CPU: vm.CPU, Emulated: vm.Emulated}.Check(context.Background())
 		return err
 	case "runsc", "gvisor":
 		c.GVisor = true

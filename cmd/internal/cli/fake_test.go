@@ -21,6 +21,7 @@ import (
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/testnet"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -34,6 +35,7 @@ func TestMain(m *testing.M) {
 		app := App{Deps: fakeDeps(), Stdout: os.Stdout, Stderr: os.Stderr, Env: os.Environ()}
 		os.Exit(app.Run(ctx, os.Args[1:]))
 	}
+	testnet.Isolate() // doctor creates links
 	// Tests run beside each other, and beside a real cluster.
 	for _, kv := range anyPort {
 		name, value, _ := strings.Cut(kv, "=")

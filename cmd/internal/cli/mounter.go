@@ -14,14 +14,22 @@ import (
 
 type mounterOptions struct {
 	cacheSize *uint64
+	keepFree  int
 }
 
 func mounterCommand(in *Input) *Command {
 	o := new(mounterOptions)
 	return &Command{
 		Name: "mounter", Run: o.runMounter, Daemon: true, Summary: "serve the drives that are mounted in this host's sandboxes",
-		Help:  `Started automatically when a sandbox mounts a drive, and stopped by "agentdrive down".`,
-		Flags: []Flag{in.dataFlag(), in.serversFlag(), in.keyFlag(), cacheSizeFlag(&o.cacheSize), in.logLevelFlag(), in.readyFlag()},
+		Help: `Started automatically when a sandbox mounts a drive, and stopped by "agentdrive down".`,
+		Flags: []Flag{
+			in.dataFlag(), in.serversFlag(), in.keyFlag(), cacheSizeFlag(&o.cacheSize),
+			{
+				Name: "cache-keep-free", To: percentVar(&o.keepFree), Value: "PERCENT",
+				Help: "delete a cache that has no --cache-size when less than this share of its disk is free (at least: 10% or 10GiB, whichever is less)",
+			},
+			in.logLevelFlag(), in.readyFlag(),
+		},
 	}
 }
 
@@ -31,7 +39,7 @@ func (o *mounterOptions) runMounter(ctx context.Context, a *App, in *Input) erro
 	if err == nil {
 		err = d.Make()
 	}
-	c := roles.MounterConfig{Dir: d.Mounter(), CacheFile: d.BlockCache(), CacheSize: cacheBytes(o.cacheSize), Log: a.Stderr, LogLevel: in.logLevel}
+	c := roles.MounterConfig{Dir: d.Mounter(), CacheFile: d.BlockCache(), CacheSize: cacheBytes(o.cacheSize), KeepFree: o.keepFree, Log: a.Stderr, LogLevel: in.logLevel}
 	if err == nil {
 		c.Servers, err = servers(in)
 	}

@@ -67,6 +67,10 @@ func (o *platformOptions) edgeFlags() []Flag {
 			Help: `what runs virtual machines: "kvm", or "software" for emulation, which is slow and only for tests`,
 		},
 		{
+			Name: "vm-cpu", To: stringVar(&o.vm.cpu), Value: "MODEL",
+			Help: "QEMU's processor model for new virtual machines, such as Haswell-v4, so that their saved memory also loads on other hardware (default: host)",
+		},
+		{
 			Name: "hibernate-after", To: stringVar(&o.vm.hibernateAfter), Value: "TIME", Default: "10m",
 			Help: `move the memory of a sandbox's virtual machine to the cluster after this time in standby, or "off"`,
 		},

@@ -154,6 +154,9 @@ func (a *App) warnIfDegraded(d cluster.Dir) {
 	}
 	defer client.Close()
 	st, _ := client.Status(ctx) // without an answer, there is nothing to tell
+	if p := plane.In(d).Look(ctx).NoNetwork; p != nil {
+		st.Problems = append(st.Problems, *p)
+	}
 	for _, p := range st.Problems {
 		a.note("warning: %s; %s", p.Cause, p.Remedy)
 	}

@@ -90,6 +90,16 @@ func intVar(p *int) Value {
 	})
 }
 
+func percentVar(p *int) Value {
+	return newValue(Number, p, func(where, text string) (int, string, error) {
+		n, err := strconv.Atoi(text)
+		if err != nil || n < 0 || n > 100 {
+			return 0, "", mustBe(where, text, "a number from 0 to 100")
+		}
+		return n, text, nil
+	})
+}
+
 func durationVar(p *time.Duration) Value {
 	return newValue(Duration, p, func(where, text string) (time.Duration, string, error) {
 		d, err := units.ParseDuration(text)

@@ -16,7 +16,7 @@ import (
 )
 
 // vmOptions apply to --sandbox-runtime vm.
-type vmOptions struct{ kernel, accelerator, hibernateAfter string }
+type vmOptions struct{ kernel, accelerator, hibernateAfter, cpu string }
 
 func (o *vmOptions) kernelFlag() Flag {
 	return Flag{
@@ -26,9 +26,12 @@ func (o *vmOptions) kernelFlag() Flag {
 }
 
 func (o *vmOptions) read() (c *plane.VM, err error) {
-	c = &plane.VM{Kernel: o.kernel, Emulated: strings.EqualFold(o.accelerator, "software")}
+	c = &plane.VM{Kernel: o.kernel, CPU: o.cpu, Emulated: strings.EqualFold(o.accelerator, "software")}
 	if !c.Emulated && !strings.EqualFold(o.accelerator, "kvm") {
 		return nil, usage(`--vm-accelerator: %.40q is unknown; use "kvm" or "software"`, o.accelerator)
+	}
+	if c.Emulated && o.cpu != "" {
+		return nil, usage("--vm-cpu needs --vm-accelerator kvm; emulation has one processor model")
 	}
 	if o.kernel != "" && !filepath.IsAbs(o.kernel) {
 		return nil, usage("--vm-kernel %s: use an absolute path", o.kernel)
@@ -44,7 +47,7 @@ func (o *vmOptions) read() (c *plane.VM, err error) {
 // warnAboutRuntime points out flags without effect, and a change of runtime that cannot be undone.
 func (a *App) warnAboutRuntime(in *Input, d cluster.Dir, c plane.Config) {
 	for _, f := range in.flags {
-		if c.VM == nil && len(f.given) > 0 && f.String() != f.Default && slices.Contains([]string{"vm-kernel", "vm-accelerator", "hibernate-after"}, f.Name) {
+		if c.VM == nil && len(f.given) > 0 && f.String() != f.Default && slices.Contains([]string{"vm-kernel", "vm-accelerator", "vm-cpu", "hibernate-after"}, f.Name) {
 			a.note("warning: --%s has no effect without --sandbox-runtime vm; sandboxes run in containers", f.Name)
 		}
 	}
@@ -68,7 +71,7 @@ func checkNoUnsavedMachines(d cluster.Dir) error {
 func (o *vmOptions) examine(ctx context.Context, d cluster.Dir) doctor.Finding {
 	f, vm := doctor.Finding{Name: "virtual machines", State: doctor.Note}, oci.VMConfig{Kernel: o.kernel}
 	if c, err := plane.In(d).Load(); err == nil && c.VM != nil {
-		vm.Emulated = c.VM.Emulated
+		vm.CPU, vm.Emulated = c.VM.CPU, c.VM.Emulated
 		if o.kernel == "" {
 			f.State, vm.Kernel = doctor.Warn, c.VM.Kernel
 		}

@@ -13,6 +13,9 @@ import (
 	"strings"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/node/network"
+	"agentdrive/controlplane/node/oci"
 )
 
 // States of a Finding.
@@ -66,8 +69,8 @@ type Host struct {
 	Find     func(name string) (path string, _ bool) // looks for a program
 	Free     func() (free, total uint64, _ error)    // bytes where the data is
 	UserConf string                                  // content of /etc/fuse.conf
-	// DroppingChains names the firewall chains that drop the forwarded packets of sandboxes.
-	DroppingChains func() ([]string, error)
+	Connect  func() error                            // opens a connection through this host, as a sandbox does
+	Execute  func() error                            // runs a program from where the data is, as a sandbox does
 }
 
 // ThisHost describes the machine we run on; data is the data directory, which
@@ -95,23 +98,25 @@ func ThisHost(data string) Host {
 			p, err := exec.LookPath(name)
 			return p, err == nil
 		},
-		Free:           func() (uint64, uint64, error) { return freeAt(data) },
-		DroppingChains: droppingChains,
+		Free:    func() (uint64, uint64, error) { return freeAt(nearestExisting(data)) },
+		Connect: network.CheckHost,
+		Execute: func() error { return oci.CheckExec(nearestExisting(data)) },
 	}
 }
 
-// freeAt measures the filesystem of dir, or of its nearest existing parent.
-func freeAt(dir string) (free, total uint64, err error) {
-	for {
-		var st unix.Statfs_t
-		if err = unix.Statfs(dir, &st); err == nil {
-			return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize), nil
-		}
-		if err != unix.ENOENT || dir == filepath.Dir(dir) {
-			return 0, 0, err
-		}
+// nearestExisting returns dir, or its nearest parent that exists.
+func nearestExisting(dir string) string {
+	for unix.Access(dir, unix.F_OK) == unix.ENOENT && dir != filepath.Dir(dir) {
 		dir = filepath.Dir(dir)
 	}
+	return dir
+}
+
+// freeAt measures the filesystem of dir.
+func freeAt(dir string) (free, total uint64, err error) {
+	var st unix.Statfs_t
+	err = unix.Statfs(dir, &st)
+	return st.Bavail * uint64(st.Bsize), st.Blocks * uint64(st.Bsize), err
 }
 
 const (

@@ -15,10 +15,11 @@ func healthy() Host {
 			"proc/sys/fs/fuse/max_pages_limit": {Data: []byte("256\n")},
 			"sys/fs/cgroup/cgroup.controllers": {Data: []byte("cpu memory pids\n")},
 		},
-		DroppingChains: func() ([]string, error) { return nil, nil },
-		OpenFUSE:       func() error { return nil },
-		Find:           func(string) (string, bool) { return "/usr/bin/fusermount3", true },
-		Free:           func() (uint64, uint64, error) { return 100 << 30, 200 << 30, nil },
+		Connect:  func() error { return nil },
+		Execute:  func() error { return nil },
+		OpenFUSE: func() error { return nil },
+		Find:     func(string) (string, bool) { return "/usr/bin/fusermount3", true },
+		Free:     func() (uint64, uint64, error) { return 100 << 30, 200 << 30, nil },
 	}
 }
 

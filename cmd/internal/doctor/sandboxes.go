@@ -1,13 +1,12 @@
 package doctor
 
 import (
-	"bytes"
+	"cmp"
 	"io/fs"
 	"slices"
 	"strings"
 
-	"github.com/google/nftables"
-	"github.com/google/nftables/expr"
+	"agentdrive/internal/errs"
 )
 
 // sandboxes reports nothing as Missing, because drives work without them.
@@ -22,14 +21,15 @@ func (h Host) sandboxes(add adder) {
 		add("runc", Warn, "not found; sandboxes cannot run", "apt-get install runc")
 	}
 	h.cgroups(add)
-	switch chains, err := h.DroppingChains(); {
-	case err != nil:
-		add("forwarding", Warn, "cannot read nftables, so sandboxes may have no network: "+err.Error(), "use a kernel with nf_tables")
-	case len(chains) > 0:
-		add("forwarding", Warn, "sandboxes reach nothing: "+strings.Join(chains, ", ")+" drops forwarded packets, as Docker and ufw set it",
-			"iptables -I FORWARD -i adsb+ -j ACCEPT; iptables -I FORWARD -o adsb+ -j ACCEPT")
-	default:
-		add("forwarding", OK, "no nftables chain drops the packets of sandboxes", "")
+	if err := h.Execute(); err != nil {
+		add("programs", Warn, "sandboxes cannot start from the data directory: "+err.Error(), cmp.Or(errs.HintOf(err), "choose another directory with --data"))
+	} else {
+		add("programs", OK, "a program ran from the data directory", "")
+	}
+	if err := h.Connect(); err != nil {
+		add("forwarding", Warn, "sandboxes have no network: "+err.Error(), errs.HintOf(err))
+	} else {
+		add("forwarding", OK, "a connection passed through this host, as that of a sandbox does", "")
 	}
 }
 
@@ -52,38 +52,4 @@ func (h Host) cgroups(add adder) {
 	default:
 		add("cgroups", OK, "cpu, memory, pids and freezer", "")
 	}
-}
-
-// droppingChains finds forward chains with the policy drop, in tables where no
-// rule names the devices of sandboxes. It does not see iptables-legacy.
-func droppingChains() (names []string, err error) {
-	conn, err := nftables.New()
-	if err != nil {
-		return nil, err
-	}
-	chains, err := conn.ListChains()
-	for _, c := range chains {
-		if c.Hooknum == nil || *c.Hooknum != *nftables.ChainHookForward || c.Policy == nil || *c.Policy != nftables.ChainPolicyDrop ||
-			c.Table.Family != nftables.TableFamilyIPv4 && c.Table.Family != nftables.TableFamilyINet {
-			continue
-		}
-		if !slices.ContainsFunc(chains, func(other *nftables.Chain) bool {
-			return other.Table.Name == c.Table.Name && other.Table.Family == c.Table.Family && namesSandboxes(conn, other)
-		}) {
-			names = append(names, "chain "+c.Name+" of table "+c.Table.Name)
-		}
-	}
-	return names, err
-}
-
-func namesSandboxes(conn *nftables.Conn, c *nftables.Chain) bool {
-	rules, _ := conn.GetRules(c.Table, c) // a chain that cannot be read counts as no exception
-	for _, r := range rules {
-		for _, e := range r.Exprs {
-			if compare, ok := e.(*expr.Cmp); ok && bytes.HasPrefix(compare.Data, []byte("adsb")) {
-				return true
-			}
-		}
-	}
-	return false
 }

@@ -3,6 +3,7 @@ package doctor
 import (
 	"os"
 	"runtime"
+	"slices"
 	"testing"
 
 	"github.com/google/nftables"
@@ -10,7 +11,15 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func TestFindsDockersForwardPolicy(t *testing.T) {
+func wantFinding(t *testing.T, h Host, name, state, when string) {
+	t.Helper()
+	findings := Examine(h).Findings
+	if f := findings[slices.IndexFunc(findings, func(f Finding) bool { return f.Name == name })]; f.State != state || state != OK && f.Todo == "" {
+		t.Errorf("%s: got %+v, want %s", when, f, state)
+	}
+}
+
+func TestForwardingIsProbed(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
@@ -18,27 +27,54 @@ func TestFindsDockersForwardPolicy(t *testing.T) {
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Fatal(err)
 	}
+	if err := os.WriteFile("/proc/sys/net/ipv4/ip_forward", []byte("0"), 0); err != nil { // as before the first `up`
+		t.Fatal(err)
+	}
 	h, conn := healthy(), &nftables.Conn{}
-	h.DroppingChains = droppingChains
-	expect := func(state string) {
+	h.Connect = ThisHost("").Connect
+	expect := func(state, when string) {
 		t.Helper()
 		if err := conn.Flush(); err != nil {
 			t.Fatal(err)
 		}
-		findings := Examine(h).Findings
-		if f := findings[len(findings)-1]; f.Name != "forwarding" || f.State != state {
-			t.Errorf("got %+v, want %s", f, state)
-		}
+		wantFinding(t, h, "forwarding", state, when)
 	}
-	expect(OK)
+	expect(OK, "without a firewall")
 	table := conn.AddTable(&nftables.Table{Family: nftables.TableFamilyIPv4, Name: "filter"})
 	chain := conn.AddChain(&nftables.Chain{
 		Table: table, Name: "FORWARD", Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookForward,
 		Priority: nftables.ChainPriorityFilter, Policy: new(nftables.ChainPolicyDrop),
 	})
-	expect(Warn)
-	conn.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: []expr.Any{
-		&expr.Meta{Key: expr.MetaKeyIIFNAME, Register: 1}, &expr.Cmp{Register: 1, Data: []byte("adsb")}, &expr.Verdict{Kind: expr.VerdictAccept},
-	}})
-	expect(OK)
+	accept := func(direction expr.MetaKey) {
+		conn.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: []expr.Any{
+			&expr.Meta{Key: direction, Register: 1}, &expr.Cmp{Register: 1, Data: []byte("adsb")}, &expr.Verdict{Kind: expr.VerdictAccept},
+		}})
+	}
+	accept(expr.MetaKeyIIFNAME)
+	expect(Warn, "when replies are dropped")
+	accept(expr.MetaKeyOIFNAME)
+	expect(OK, "with the advised rules")
+	conn.FlushChain(chain)
+	conn.AddChain(&nftables.Chain{Table: table, Name: "DOCKER-USER"})
+	expect(OK, "with Docker's policy")
+	if rules, err := conn.GetRules(table, chain); len(rules) > 0 || err != nil {
+		t.Errorf("%d rules were left behind: %v", len(rules), err)
+	}
+}
+
+func TestProgramsAreProbed(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	h, disk := healthy(), t.TempDir()
+	if err := unix.Mount("data", disk, "tmpfs", unix.MS_NOEXEC, ""); err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Unmount(disk, unix.MNT_DETACH)
+	h.Execute = ThisHost(disk + "/not/yet").Execute
+	wantFinding(t, h, "programs", OK, "with noexec")
+	if err := unix.Mount("", disk, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
+		t.Fatal(err)
+	}
+	wantFinding(t, h, "programs", Warn, "on a read-only disk")
 }

@@ -70,6 +70,7 @@ type Config struct {
 // VM has the settings of virtual machines.
 type VM struct {
 	Kernel   string `json:"kernel"`
+	CPU      string `json:"cpu,omitempty"` // as in oci.VMConfig
 	Emulated bool   `json:"emulated,omitempty"`
 	// HibernateAfter is the time in standby before memory moves to the cluster; 0 is never.
 	HibernateAfter time.Duration `json:"hibernate_after,omitempty"`

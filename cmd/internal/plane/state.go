@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/health"
 )
 
 // State is what runs beside the servers, as `status` shows it.
@@ -13,6 +14,8 @@ type State struct {
 	ControlPlane Part      `json:"controlplane"`
 	Node         Part      `json:"node"`
 	Sandboxes    []Sandbox `json:"sandboxes"`
+	// NoNetwork is set if this host runs sandboxes, but cannot connect them.
+	NoNetwork *health.Problem `json:"no_network,omitempty"`
 }
 
 // States of a Part.

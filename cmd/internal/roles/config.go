@@ -45,6 +45,7 @@ type MounterConfig struct {
 	Key       *trust.Key
 	CacheFile string // of the block cache on disk
 	CacheSize int64  // see fuseclient.DiskCache
+	KeepFree  int    // likewise
 	Log       io.Writer
 	LogLevel  string
 	Keeper    *keeper.Link

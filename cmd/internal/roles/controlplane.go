@@ -196,6 +196,7 @@ func (c control) state(ctx context.Context) (plane.State, error) {
 		st.Node = plane.Part{State: plane.Off, Why: c.h.off}
 		return st, nil
 	}
+	st.NoNetwork = c.h.networkProblem()
 	running, err := c.p.Running(ctx)
 	if err != nil {
 		return st, err

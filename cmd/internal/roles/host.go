@@ -28,6 +28,7 @@ import (
 	"agentdrive/controlplane/platform"
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/health"
 	"agentdrive/volumes"
 )
 
@@ -48,6 +49,7 @@ type host struct {
 	unsaved sync.Map // sandboxes whose last Shelve failed
 
 	stopWatch func() // stops watching the firewall
+	noNetwork error  // why network is nil
 }
 
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
@@ -92,11 +94,12 @@ func openHost(
 	if catalog != nil {
 		cfg.Memories = platform.StateStore(catalog)
 	}
+	var noNetwork error
 	if os.Geteuid() == 0 { // otherwise the runtime says what is missing
 		if cfg.Network, err = network.Open(network.Config{
 			Owner: string(c.Data), Allow: settings.FirewallExceptions(), Sources: c.Config.EgressAddresses,
 		}); err != nil {
-			cfg.NoNetwork = err.Error()
+			cfg.NoNetwork, noNetwork = err.Error(), err
 		} else if cfg.Network.Forwards() {
 			log.Info("enabled IPv4 forwarding on this host for sandboxes; it will stay enabled")
 		}
@@ -107,7 +110,7 @@ func openHost(
 		}
 		cfg.Egress.Resolvers, cfg.Egress.Dial, cfg.Egress.DialFrom = cfg.Network.Resolvers(), cfg.Network.Dial, cfg.Network.DialFrom
 	}
-	h := &host{network: cfg.Network, stopWatch: func() {}}
+	h := &host{network: cfg.Network, noNetwork: noNetwork, stopWatch: func() {}}
 	h.builds = build.Config{Dir: filepath.Join(string(c.Dir), "builds"), Concurrency: settings.Concurrency, Timeout: settings.Timeout}
 	h.runtime, err = oci.New(ctx, cfg)
 	if errs.Is(err, errs.Unsupported) {
@@ -162,6 +165,18 @@ func publishAuthority(authority *egress.Authority, inside string, settings *buil
 	bundle := filepath.Join(inside, node.EgressCAFile)
 	err := errors.Join(atomicfile.Write(bundle, append([]byte(settings.CABundle()), authority.PEM()...)), os.Chmod(bundle, 0o644))
 	return &egress.Proxy{Authority: authority, Roots: settings.Transport().TLSClientConfig.RootCAs}, err
+}
+
+// networkProblem returns nil if the sandboxes of this host reach the outside, or are pods.
+func (h *host) networkProblem() *health.Problem {
+	err := h.noNetwork
+	if h.pods == nil && h.network != nil {
+		err = h.network.Check()
+	}
+	if err == nil {
+		return nil
+	}
+	return &health.Problem{Cause: "sandboxes have no network: " + err.Error(), Remedy: cmp.Or(errs.HintOf(err), "run `agentdrive doctor`")}
 }
 
 // SetEgress implements node.EgressSetter.

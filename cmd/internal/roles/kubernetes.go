@@ -13,6 +13,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/disks"
+	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/kube"
 	"agentdrive/controlplane/node/network"
@@ -90,11 +91,17 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 	if err != nil {
 		return err
 	}
-	inside, _, err := publishInside(plane.In(c.Data), settings)
-	if err != nil {
+	var proxy *egress.Proxy
+	err = podhost.CreateForPods(func() error {
+		inside, _, err := publishInside(plane.In(c.Data), settings)
+		if err == nil {
+			proxy, err = openEgress(plane.In(c.Data), inside, settings)
+		}
 		return err
+	})
+	if err == nil {
+		err = oci.AllowExec(string(plane.In(c.Data))) // the mount propagates to the node, where pods bind it
 	}
-	proxy, err := openEgress(plane.In(c.Data), inside, settings)
 	if err != nil {
 		return err
 	}

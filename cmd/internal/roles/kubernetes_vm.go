@@ -63,7 +63,7 @@ func openMachines(ctx context.Context, c NodeAgent, settings *builder.Settings, 
 	return podhost.OpenMachines(ctx, podhost.MachineConfig{
 		Runtime: oci.Config{
 			Dir: dir, Program: program, Args: []string{"guest"}, Inside: inside, Env: settings.Env,
-			VM:       &oci.VMConfig{Emulated: cluster.VM.Emulated, Cluster: key.Origin(), ProxyDir: guestProxyDir(c.Data.Mounter())},
+			VM:       &oci.VMConfig{CPU: cluster.VM.CPU, Emulated: cluster.VM.Emulated, Cluster: key.Origin(), ProxyDir: guestProxyDir(c.Data.Mounter())},
 			Memories: platform.StateStore(catalog), Key: key, Servers: c.Cluster.Servers, Log: c.Log,
 		},
 		Mounter: mounts, Authority: authority, Registries: registries(settings),

@@ -154,7 +154,7 @@ func (r Runner) Mounter(ctx context.Context, c MounterConfig, ready func()) erro
 	defer stop()
 	return mounter.Serve(ctx, mounter.Config{
 		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: reg,
-		Disk:   fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg},
+		Disk:   fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, KeepFree: c.KeepFree, Metrics: reg},
 		Helper: []string{MountHelper}, Holder: c.Keeper,
 	}, func() {
 		if err := serveGuests(guests, c, log); err != nil {

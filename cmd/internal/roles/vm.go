@@ -23,7 +23,7 @@ func vmConfig(c ControlPlane) *oci.VMConfig {
 	if c.Config.VM == nil {
 		return nil
 	}
-	return &oci.VMConfig{Kernel: c.Config.VM.Kernel, Emulated: c.Config.VM.Emulated, Cluster: c.Key.Origin(), ProxyDir: guestProxyDir(c.Data.Mounter())}
+	return &oci.VMConfig{Kernel: c.Config.VM.Kernel, CPU: c.Config.VM.CPU, Emulated: c.Config.VM.Emulated, Cluster: c.Key.Origin(), ProxyDir: guestProxyDir(c.Data.Mounter())}
 }
 
 // serveGuests runs the proxy of virtual machines in the mount daemon, so that their

@@ -30,8 +30,7 @@ import (
 // maxConns limits each listener of a sandbox. Further connections wait.
 const maxConns = 256
 
-// proxyAddr is in the range of sandbox addresses, above all that are in use.
-var proxyAddr = netip.MustParseAddr("198.19.255.254")
+var proxyAddr = netip.MustParseAddr(node.ProxyAddress)
 
 // Proxy serves the sandboxes of a host. Safe for concurrent use.
 type Proxy struct {
@@ -43,6 +42,8 @@ type Proxy struct {
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// DialFrom replaces Dial for rules with a source address.
 	DialFrom func(ctx context.Context, from netip.Addr, address string) (net.Conn, error)
+	// Relays has further ports of the proxy, whose connections are passed on whatever the rules say.
+	Relays map[uint16]func(context.Context) (net.Conn, error)
 
 	mu    sync.Mutex
 	gates map[string]*gate
@@ -172,6 +173,11 @@ func (g *gate) listen() error {
 		g.listeners = append(g.listeners, conn)
 		go g.serveUDP(conn, addr)
 		if err := serveTCP(addr, 53, func(l net.Listener) { g.accept(l, func(c net.Conn) { g.serveTCPQueries(c, addr) }) }); err != nil {
+			return err
+		}
+	}
+	for port, dial := range g.Relays {
+		if err := serveTCP(proxyAddr, port, func(l net.Listener) { g.accept(l, func(c net.Conn) { g.tunnel(c, dial) }) }); err != nil {
 			return err
 		}
 	}

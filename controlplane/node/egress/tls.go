@@ -24,7 +24,7 @@ func (g *gate) serveTLS(l net.Listener) {
 		switch {
 		case !g.permits(host):
 		case g.route(host) == nil:
-			g.tunnel(client, host)
+			g.tunnel(client, func(ctx context.Context) (net.Conn, error) { return g.dial(ctx, "tcp4", net.JoinHostPort(host, "443")) })
 		default:
 			config := &tls.Config{GetCertificate: func(*tls.ClientHelloInfo) (*tls.Certificate, error) { return g.Authority.issue(host) }}
 			select {
@@ -50,8 +50,8 @@ func readServerName(conn net.Conn) (host string, hello []byte) {
 	return host, read.Bytes()
 }
 
-func (g *gate) tunnel(client net.Conn, host string) {
-	server, err := g.dial(g.ctx, "tcp4", net.JoinHostPort(host, "443"))
+func (g *gate) tunnel(client net.Conn, dial func(context.Context) (net.Conn, error)) {
+	server, err := dial(g.ctx)
 	if err != nil {
 		return
 	}

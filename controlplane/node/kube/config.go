@@ -10,6 +10,7 @@
 package kube
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -68,10 +69,15 @@ type Settings struct {
 // VMSettings are as the flags of a single host.
 type VMSettings struct {
 	Emulated       bool   `json:"emulated"`
+	CPU            string `json:"cpu"`            // "" is baselineCPU, unless Emulated
 	HibernateAfter string `json:"hibernateAfter"` // a time, or "off"
 
 	delay time.Duration
 }
+
+// baselineCPU is x86-64-v3 with AES. It has none of the features that later processors have dropped, such as
+// TSX and MPX, so saved memory loads after the nodes are replaced.
+const baselineCPU = "Haswell-v4"
 
 // LoadSettings reads and checks a settings file.
 func LoadSettings(file string) (s Settings, err error) {
@@ -127,8 +133,13 @@ func (s *Settings) check() error {
 }
 
 func (s *Settings) checkVM() (err error) {
+	if s.VM != nil && !s.VM.Emulated {
+		s.VM.CPU = cmp.Or(s.VM.CPU, baselineCPU)
+	}
 	switch {
 	case s.VM == nil:
+	case s.VM.Emulated && s.VM.CPU != "":
+		return errors.New("vm.cpu does not work with vm.emulated")
 	case s.GVisor || s.UserNamespaces:
 		return errors.New("vm does not work with gvisor or userNamespaces")
 	case s.VM.HibernateAfter != "off":

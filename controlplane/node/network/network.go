@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
@@ -72,6 +73,10 @@ type Network struct {
 
 	mu         sync.Mutex     // guards ruleCounts and serializes changes to the table
 	ruleCounts map[string]int // installed rules by chain; nil after Close
+
+	probing  sync.Mutex  // held during a probe; guards probeErr
+	probed   atomic.Bool // probeErr is recent
+	probeErr error
 }
 
 // Open installs the rules of cfg, in place of those that an earlier process of
@@ -92,9 +97,9 @@ func Open(cfg Config) (*Network, error) {
 	}
 	n := &Network{prefix: fmt.Sprintf("%s%04x", devices, crc32.ChecksumIEEE([]byte(cfg.Owner))&0xffff), resolvers: resolvers, cfg: cfg}
 	if err := n.install(cfg); err != nil {
-		return nil, errs.E("network.open", errs.Unsupported, "cannot install nftables rules", err).
-			WithHint("sandboxes need root and a kernel with nf_tables and nft_fib_inet")
+		return nil, errNoFirewall(err)
 	}
+	_ = n.setDockerException(true) // Check shows whether the host needs it
 	const forwarding = "/proc/sys/net/ipv4/ip_forward"
 	before, err := os.ReadFile(forwarding)
 	if n.forwards = strings.TrimSpace(string(before)) != "1"; err == nil && n.forwards {
@@ -104,6 +109,11 @@ func Open(cfg Config) (*Network, error) {
 		return nil, errs.E("network.open", errs.Unsupported, "cannot enable IP forwarding", errors.Join(err, n.Close()))
 	}
 	return n, nil
+}
+
+func errNoFirewall(cause error) error {
+	return errs.E("network.open", errs.Unsupported, "cannot install nftables rules", cause).
+		WithHint("sandboxes need root and a kernel with nf_tables and nft_fib_inet")
 }
 
 // Forwards tells that Open turned on the host's IPv4 forwarding. It stays on:
@@ -177,11 +187,15 @@ func (n *Network) attach(slot int, ns *os.File) error {
 	if _, err := n.ensureRules(); err != nil {
 		return fmt.Errorf("reinstall firewall: %w", err)
 	}
-	name := n.device(slot)
-	host, sandbox := Addresses(slot)
 	if err := n.Detach(slot); err != nil { // of a sandbox that has just ended
 		return err
 	}
+	return connect(n.device(slot), slot, ns)
+}
+
+// connect gives a namespace a link to the host, with the addresses of a slot.
+func connect(name string, slot int, ns *os.File) error {
+	host, sandbox := Addresses(slot)
 	inside, err := netlink.NewHandleAt(netns.NsHandle(ns.Fd()), unix.NETLINK_ROUTE)
 	if err != nil {
 		return err

@@ -54,23 +54,9 @@ func within(t *testing.T, ns netns.NsHandle, f func() error) error {
 // newNamespace makes an empty network namespace.
 func newNamespace(t *testing.T) *os.File {
 	t.Helper()
-	made := make(chan *os.File, 1)
-	go func() {
-		runtime.LockOSThread()
-		if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
-			t.Error(err)
-			made <- nil
-			return
-		}
-		f, err := os.Open("/proc/thread-self/ns/net")
-		if err != nil {
-			t.Error(err)
-		}
-		made <- f
-	}()
-	f := <-made
-	if f == nil {
-		t.FailNow()
+	f, err := emptyNamespace()
+	if err != nil {
+		t.Fatal(err)
 	}
 	t.Cleanup(func() { f.Close() })
 	return f

@@ -1,12 +1,14 @@
 package network
 
 import (
+	"errors"
 	"net/netip"
 	"os"
 	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+	socket "github.com/mdlayher/netlink"
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 )
@@ -38,7 +40,7 @@ func BlockHost(pod *os.File, open []uint16) error {
 }
 
 // podTable filters what a pod sends and, if it has a virtual machine, what it routes.
-type podTable struct{ prerouting, forward, output podRules }
+type podTable struct{ prerouting, forward, redirect, output podRules }
 
 type podRules [][]expr.Any
 
@@ -46,29 +48,40 @@ func (r *podRules) add(kind expr.VerdictKind, match []expr.Any) {
 	*r = append(*r, slices.Concat(match, verdict(kind)))
 }
 
+// transactionBytes holds the rules, and their echoes, for a node with thousands of addresses. The default fails at 250.
+const transactionBytes = 16 << 20
+
 // install replaces the rules of a table in one transaction.
 func (t podTable) install(pod *os.File, name string) error {
-	c, err := nftables.New(nftables.WithNetNSFd(int(pod.Fd())))
+	c, err := nftables.New(nftables.WithNetNSFd(int(pod.Fd())), nftables.WithSockOptions(func(c *socket.Conn) error {
+		return errors.Join(c.SetReadBuffer(transactionBytes), c.SetWriteBuffer(transactionBytes))
+	}))
 	if err != nil {
 		return err
 	}
 	table := c.AddTable(&nftables.Table{Family: nftables.TableFamilyINet, Name: name})
 	c.FlushTable(table)
-	addChain := func(name string, hook *nftables.ChainHook, priority *nftables.ChainPriority, rules podRules) {
-		chain := c.AddChain(&nftables.Chain{Table: table, Name: name, Type: nftables.ChainTypeFilter, Hooknum: hook, Priority: priority})
+	addChain := func(name string, kind nftables.ChainType, hook *nftables.ChainHook, priority *nftables.ChainPriority, rules podRules) {
+		chain := c.AddChain(&nftables.Chain{Table: table, Name: name, Type: kind, Hooknum: hook, Priority: priority})
 		for _, rule := range rules {
 			c.AddRule(&nftables.Rule{Table: table, Chain: chain, Exprs: rule})
 		}
 	}
-	addChain("prerouting", nftables.ChainHookPrerouting, nftables.ChainPriorityRaw, t.prerouting)
-	addChain("forward", nftables.ChainHookForward, nftables.ChainPriorityFilter, t.forward)
-	addChain("output", nftables.ChainHookOutput, nftables.ChainPriorityFilter, t.output)
+	addChain("prerouting", nftables.ChainTypeFilter, nftables.ChainHookPrerouting, nftables.ChainPriorityRaw, t.prerouting)
+	addChain("forward", nftables.ChainTypeFilter, nftables.ChainHookForward, nftables.ChainPriorityFilter, t.forward)
+	addChain("output", nftables.ChainTypeFilter, nftables.ChainHookOutput, nftables.ChainPriorityFilter, t.output)
+	if len(t.redirect) > 0 { // other tables do not need NAT in the node's kernel
+		addChain("redirect", nftables.ChainTypeNAT, nftables.ChainHookOutput, nftables.ChainPriorityNATDest, t.redirect)
+	}
 	return c.Flush()
 }
 
 // hostNetworks returns the destinations by which a pod can reach this host.
 func hostNetworks() ([]netip.Prefix, error) {
 	addresses, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
+	for errors.Is(err, netlink.ErrDumpInterrupted) { // by another pod that starts or ends
+		addresses, err = netlink.AddrList(nil, netlink.FAMILY_ALL)
+	}
 	if err != nil {
 		return nil, err
 	}

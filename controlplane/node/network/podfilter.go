@@ -15,6 +15,7 @@ import (
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/internal/thread"
 )
 
@@ -26,6 +27,9 @@ const podFilterTable = "agentdrive-egress"
 
 // ClosePod drops all that a pod or its guest sends, except through DialInPod, to the open TCP addresses, and replies from the
 // TCP ports on which it is served. The rules outlast this process.
+//
+// Cilium replaces the address of a Service by that of a backend before these rules see it. So a connection to
+// another IPv4 address with the port of an open one goes to that port of node.ProxyAddress, which can relay it.
 func ClosePod(pod *os.File, open []netip.AddrPort, served []uint16) error {
 	var rules podRules
 	rules.add(expr.VerdictAccept, device(expr.MetaKeyOIFNAME, "lo\x00", true))
@@ -40,14 +44,23 @@ func ClosePod(pod *os.File, open []netip.AddrPort, served []uint16) error {
 	}
 	for _, n := range served {
 		from := startsWith(unix.IPPROTO_TCP, binary.BigEndian.AppendUint16(nil, n))
-		rules.add(expr.VerdictDrop, slices.Concat(from, opensConnection())) // the workload can take a port from its server
+		rules.add(expr.VerdictDrop, slices.Concat(from, tcpFlags(tcpSYN|tcpACK, tcpSYN))) // the workload can take a port from its server
 		rules.add(expr.VerdictAccept, from)
 	}
 	for _, a := range open {
 		rules.add(expr.VerdictAccept, slices.Concat(destination(netip.PrefixFrom(a.Addr(), a.Addr().BitLen())), port(unix.IPPROTO_TCP, a.Port())))
 	}
+	proxy := netip.MustParseAddr(node.ProxyAddress)
+	rules.add(expr.VerdictAccept, destination(netip.PrefixFrom(proxy, 32))) // a redirected packet keeps its first device
+	redirect := slices.Clone(rules)
+	for _, a := range open {
+		redirect = append(redirect, slices.Concat(protocol(unix.NFPROTO_IPV4), port(unix.IPPROTO_TCP, a.Port()), []expr.Any{
+			&expr.Immediate{Register: 1, Data: proxy.AsSlice()},
+			&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
+		}))
+	}
 	rules.add(expr.VerdictDrop, nil)
-	return podTable{output: rules, forward: podRules{verdict(expr.VerdictDrop)}}.install(pod, podFilterTable)
+	return podTable{redirect: redirect, output: rules, forward: podRules{verdict(expr.VerdictDrop)}}.install(pod, podFilterTable)
 }
 
 // OpenPod undoes ClosePod.
@@ -58,16 +71,6 @@ func startsWith(proto byte, data []byte) []expr.Any {
 	return append(transport(proto),
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Len: uint32(len(data))},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: data})
-}
-
-// opensConnection matches a TCP header with SYN and without ACK.
-func opensConnection() []expr.Any {
-	const flags, syn, ack = 13, 0x02, 0x10
-	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: flags, Len: 1},
-		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{syn | ack}, Xor: []byte{0}},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{syn}},
-	}
 }
 
 // DialInPod connects from a pod's network namespace, so that the cluster's policies for the pod apply.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/binaryutil"
@@ -59,6 +60,9 @@ func (n *Network) install(cfg Config) error {
 	input := chain("input", nftables.ChainHookInput, nftables.ChainTypeFilter, nftables.ChainPriorityFilter)
 	// Through the host: see doc.go.
 	forward := chain("forward", nftables.ChainHookForward, nftables.ChainTypeFilter, nftables.ChainPriorityFilter)
+	add(forward, from, clampSegments())
+	add(forward, to, clampSegments())
+	add(forward, device(expr.MetaKeyIIFNAME, n.probeDevices(), true), device(expr.MetaKeyOIFNAME, outsideDevices, true), verdict(expr.VerdictAccept))
 	for _, ch := range []*nftables.Chain{input, forward} {
 		add(ch, from, replies(), verdict(expr.VerdictAccept))
 		add(ch, from, protocol(unix.NFPROTO_IPV6), verdict(expr.VerdictDrop))
@@ -107,7 +111,30 @@ func (n *Network) Close() error {
 	if err := c.Flush(); err != nil && !errors.Is(err, unix.ENOENT) {
 		return err
 	}
+	_ = n.setDockerException(false) // what stays matches no device
 	return nil
+}
+
+// clampSegments lowers the segment size that a TCP handshake announces to what both routes can carry.
+// Behind an uplink with an MTU of 1450, a download from a server that gets no ICMP errors would hang otherwise.
+func clampSegments() []expr.Any {
+	const maxSegmentOption = 2
+	return slices.Concat(transport(unix.IPPROTO_TCP), tcpFlags(tcpSYN|tcpRST, tcpSYN), []expr.Any{
+		&expr.Rt{Register: 1, Key: expr.RtTCPMSS},
+		&expr.Byteorder{SourceRegister: 1, DestRegister: 1, Op: expr.ByteorderHton, Len: 2, Size: 2},
+		&expr.Exthdr{SourceRegister: 1, Op: expr.ExthdrOpTcpopt, Type: maxSegmentOption, Offset: 2, Len: 2},
+	})
+}
+
+const tcpSYN, tcpRST, tcpACK = 0x02, 0x04, 0x10
+
+// tcpFlags matches a TCP header in which, of the flags in mask, exactly those in want are set.
+func tcpFlags(mask, want byte) []expr.Any {
+	return []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 13, Len: 1},
+		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 1, Mask: []byte{mask}, Xor: []byte{0}},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{want}},
+	}
 }
 
 // device matches devices whose names begin with prefix, or all others.

@@ -28,6 +28,7 @@ func GuardGuest(pod *os.File) error {
 	t.prerouting.add(expr.VerdictDrop, fromGuest)
 	t.prerouting.add(expr.VerdictAccept, device(expr.MetaKeyIIFNAME, "lo\x00", true))
 	t.prerouting.add(expr.VerdictDrop, destination(netip.MustParsePrefix(node.VMHost+"/30")))
+	t.forward = append(t.forward, clampSegments())
 	t.forward.add(expr.VerdictDrop, inState(expr.CtStateBitINVALID)) // it would not be translated
 	t.forward.add(expr.VerdictAccept, fromGuest)
 	t.forward.add(expr.VerdictAccept, replies())

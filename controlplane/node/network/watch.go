@@ -45,6 +45,8 @@ func (n *Network) watch(ctx context.Context, log *slog.Logger) error {
 		if reinstalled {
 			log.Warn("another program removed or changed the sandbox firewall; reinstalled it", "table", n.table().Name)
 		}
+		_ = n.setDockerException(true) // Docker may have started since; Check shows whether the host needs it
+		n.probed.Store(false)
 		if err := changes.SetReadDeadline(time.Now().Add(recheckInterval)); err != nil {
 			return err
 		}

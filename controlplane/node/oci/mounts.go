@@ -33,21 +33,24 @@ type lowers struct {
 	loop  bool              // images need loop devices; guarded by mu
 }
 
-// newLowers makes the namespace. needs are paths that must be visible in it.
-func newLowers(needs []string) (*lowers, error) {
+// newLowers makes the namespace. needs are paths that must be visible in it, and programs are the
+// directories from which sandboxes run something.
+func newLowers(needs, programs []string) (*lowers, error) {
 	if err := os.MkdirAll(stage, 0o755); err != nil {
 		return nil, errs.E("sandbox.mounts", errs.IO, "", err)
 	}
 	l := &lowers{users: map[string]string{}}
 	err := thread.Run(func() error {
-		if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS); err != nil {
-			return fmt.Errorf("new mount namespace: %w", err)
-		}
-		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-			return fmt.Errorf("private mounts: %w", err)
+		if err := unshareMounts(); err != nil {
+			return err
 		}
 		if err := forget(needs); err != nil {
 			return err
+		}
+		for _, dir := range programs {
+			if err := AllowExec(dir); err != nil {
+				return err
+			}
 		}
 		if err := unix.Mount("stage", stage, "tmpfs", unix.MS_NODEV|unix.MS_NOSUID, "mode=0755"); err != nil {
 			return fmt.Errorf("mount the stage: %w", err)
@@ -60,6 +63,17 @@ func newLowers(needs []string) (*lowers, error) {
 		return nil, errs.E("sandbox.mounts", errs.Unsupported, "", err)
 	}
 	return l, nil
+}
+
+// unshareMounts gives a thread of thread.Run a mount namespace whose changes the host does not see.
+func unshareMounts() error {
+	if err := unix.Unshare(unix.CLONE_FS | unix.CLONE_NEWNS); err != nil {
+		return fmt.Errorf("new mount namespace: %w", err)
+	}
+	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
+		return fmt.Errorf("private mounts: %w", err)
+	}
+	return nil
 }
 
 // system are the places that the OCI runtime needs.

@@ -136,7 +136,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if err := unix.Flock(int(r.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return nil, errs.E("sandbox.open", errs.Locked, cfg.Dir+" is in use by another agent", errors.Join(err, r.lock.Close()))
 	}
-	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, runc, r.runsc, cfg.Inside})
+	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, runc, r.runsc, cfg.Inside}, []string{filepath.Dir(cfg.Program), cfg.Inside})
 	if err == nil && cfg.VM != nil {
 		err = r.writeBootFiles(ctx)
 	}

@@ -1,6 +1,7 @@
 package oci
 
 import (
+	"errors"
 	"fmt"
 	"net/http"
 	"os"
@@ -10,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
@@ -262,5 +265,27 @@ func TestHostSettingsDoNotLeakIn(t *testing.T) {
 	if got := h.exec("one", "cd /sys/fs/cgroup; cat memory.swap.max memory/memory.memsw.limit_in_bytes 2>/dev/null; true"); got != "" &&
 		got != "0" && got != "1099511627776" {
 		t.Errorf("the swap limit is %s", got)
+	}
+}
+
+func TestDataDirectoryWithNoexec(t *testing.T) {
+	h, disk := newHost(t), t.TempDir()
+	if err := syscall.Mount("data", disk, "tmpfs", syscall.MS_NOEXEC|syscall.MS_NOSUID|syscall.MS_NODEV, ""); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { _ = syscall.Unmount(disk, syscall.MNT_DETACH) })
+	program, err := os.ReadFile(h.cfg.Program)
+	h.cfg.Program, h.cfg.Inside = filepath.Join(disk, "program"), filepath.Join(disk, "inside")
+	if err := errors.Join(err, h.Close(), os.WriteFile(h.cfg.Program, program, 0o755), os.Mkdir(h.cfg.Inside, 0o755),
+		os.WriteFile(filepath.Join(h.cfg.Inside, "script"), []byte("#!/bin/sh\necho ran\n"), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	h.open()
+	h.start("noexec")
+	if got := h.exec("noexec", node.InsideDir+"/script"); got != "ran" {
+		t.Errorf("a program in %s: %s", node.InsideDir, got)
+	}
+	if syscall.Access(h.cfg.Program, unix.X_OK) == nil {
+		t.Error("the host's mount has lost its noexec")
 	}
 }

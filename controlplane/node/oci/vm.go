@@ -24,6 +24,7 @@ import (
 type VMConfig struct {
 	Kernel   string // boot/vmlinuz-VERSION of a kernel package; "" is the newest in /boot
 	Emulated bool   // do without KVM
+	CPU      string // QEMU's processor model under KVM; "" is that of the host
 	Cluster  ed25519.PublicKey
 	ProxyDir string // has ProxySocket, and stays the same directory while guests run
 	// Pod, unless nil, returns the pod of a sandbox from before its Start until after its Delete.

@@ -42,6 +42,9 @@ func (c VMConfig) readBootFiles(ctx context.Context) (b bootFiles, err error) {
 	if b.program, err = qemu.Find(); err != nil {
 		return b, err
 	}
+	if err := qemu.CheckModel(ctx, b.program, c.CPU); err != nil {
+		return b, err
+	}
 	kernel, err := qemu.FindKernel(c.Kernel)
 	if err != nil {
 		return b, err
@@ -134,7 +137,7 @@ func (c VMConfig) Probe(ctx context.Context) (string, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	out, err := b.boot(ctx, qemu.Hardware{Machine: b.machine, Emulated: c.Emulated, CPUs: 1, MemoryMiB: 384})
+	out, err := b.boot(ctx, qemu.Hardware{Machine: b.machine, CPU: c.CPU, Emulated: c.Emulated, CPUs: 1, MemoryMiB: 384})
 	if err != nil || bytes.Contains(out, []byte(vminit.ProbePassed)) {
 		return b.kernelFile, err
 	}
@@ -143,7 +146,7 @@ func (c VMConfig) Probe(ctx context.Context) (string, error) {
 		why, hint = fmt.Sprintf("no guest boots under this host's KVM within %v", limit), noKVM
 	}
 	for line := range bytes.Lines(out) {
-		if line = bytes.TrimSpace(line); len(line) > 0 && !bytes.Contains(line, []byte("warning: hub")) {
+		if line = bytes.TrimSpace(line); len(line) > 0 && !bytes.Contains(line, []byte(": warning: ")) {
 			why += fmt.Sprintf(": %.200s", line)
 			break
 		}

@@ -56,7 +56,7 @@ func (r *Runtime) newMachine(s node.Spec, imageFile string) *machine {
 		},
 		ImageFile: imageFile, HasEgress: s.Egress != nil, Generations: []string{rand.Text()},
 		Hardware: qemu.Hardware{
-			Machine: r.machineType, Emulated: r.cfg.VM.Emulated, CPUs: 1, ReadOnly: []bool{true},
+			Machine: r.machineType, CPU: r.cfg.VM.CPU, Emulated: r.cfg.VM.Emulated, CPUs: 1, ReadOnly: []bool{true},
 			MemoryMiB: guestMiB(s.MemoryMiB),
 		},
 	}
@@ -221,8 +221,12 @@ func (l *launch) jail(spaces *namespaces, h qemu.Hardware, incoming bool) (*spec
 	}
 	s.Mounts = slices.DeleteFunc(s.Mounts, func(m specs.Mount) bool { return m.Type == "cgroup" || m.Type == "sysfs" || m.Type == "mqueue" })
 	for at, source := range map[string]string{"/usr": "/usr", "/lib": "/lib", "/lib64": "/lib64", "/boot": l.r.bootDir(), jailProxy: l.r.cfg.VM.ProxyDir} {
+		options := []string{"rbind", "ro", "nosuid", "nodev"}
+		if at != source { // in the data directory, whose noexec a user namespace cannot drop
+			options = append(options, "noexec")
+		}
 		if exists(source) {
-			s.Mounts = append(s.Mounts, specs.Mount{Destination: at, Type: "bind", Source: source, Options: []string{"rbind", "ro", "nosuid", "nodev"}})
+			s.Mounts = append(s.Mounts, specs.Mount{Destination: at, Type: "bind", Source: source, Options: options})
 		}
 	}
 	if !h.Emulated {

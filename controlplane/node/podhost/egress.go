@@ -95,7 +95,10 @@ func (a *Agent) proxyOf(r Request, pid int, authority *egress.Authority) (*podPr
 	if p.ns, err = os.Open(fmt.Sprintf("/proc/%d/ns/net", pid)); err != nil {
 		return nil, err
 	}
-	p.Dial = p.dial
+	p.Dial, p.Relays = p.dial, map[uint16]func(context.Context) (net.Conn, error){}
+	for _, service := range r.Egress.Platform { // see network.ClosePod
+		p.Relays[service.Port()] = func(ctx context.Context) (net.Conn, error) { return network.DialInPod(ctx, p.ns, service) }
+	}
 	if a.proxies.byPod == nil {
 		a.proxies.byPod = map[string]*podProxy{}
 	}

@@ -20,12 +20,13 @@ const (
 // Cache is an open disk cache. Reads never wait for its writes. If another process replaces
 // the file, the cache follows. Safe for concurrent use.
 type Cache struct {
-	path  string
-	size  int64
-	log   *slog.Logger
-	queue chan write
-	stop  chan struct{}
-	done  chan struct{}
+	path     string
+	size     int64
+	keepFree int
+	log      *slog.Logger
+	queue    chan write
+	stop     chan struct{}
+	done     chan struct{}
 
 	mu   sync.RWMutex // guards file, which only writeLoop changes; leaf
 	file *file        // nil while it cannot be opened
@@ -42,19 +43,19 @@ type write struct {
 
 // Open opens or creates the cache file at path, which never grows beyond size bytes. One of
 // another size is replaced, unless size is Automatic. Reads work without the file, so only an
-// invalid size is an error.
-func Open(path string, size int64, reg *obs.Registry, log *slog.Logger) (*Cache, error) {
+// invalid size is an error. An automatic file is deleted when less than keepFree percent of its disk is free.
+func Open(path string, size int64, keepFree int, reg *obs.Registry, log *slog.Logger) (*Cache, error) {
 	if err := checkSize(size); err != nil {
 		return nil, err
 	}
 	c := &Cache{
-		path: path, size: size, log: log, queue: make(chan write, queuePages), stop: make(chan struct{}), done: make(chan struct{}),
+		path: path, size: size, keepFree: keepFree, log: log, queue: make(chan write, queuePages), stop: make(chan struct{}), done: make(chan struct{}),
 		hits:     reg.Counter("agentdrive_client_disk_cache_hit_bytes_total", "Bytes read from the disk cache"),
 		misses:   reg.Counter("agentdrive_client_disk_cache_miss_bytes_total", "Bytes fetched from chunk servers because the disk cache lacked them"),
 		failures: reg.Counter("agentdrive_client_disk_cache_write_errors_total", "Failed writes to the disk cache"),
 	}
 	var err error
-	if c.file, err = openFile(path, size, true); err != nil && size == Automatic {
+	if c.file, err = openFile(path, size, keepFree, true); err != nil && size == Automatic {
 		log.Info("no disk cache; reads use the chunk servers", "file", path, "why", err)
 	} else if err != nil {
 		log.Warn("cannot open the disk cache; reads use the chunk servers", "file", path, "err", err)
@@ -198,7 +199,7 @@ func (c *Cache) checkFile() {
 	if c.file != nil && c.file.current() {
 		return
 	}
-	_ = c.use(nil)                          // nothing in it is needed
-	f, _ := openFile(c.path, c.size, false) // the next check tries again
+	_ = c.use(nil)                                      // nothing in it is needed
+	f, _ := openFile(c.path, c.size, c.keepFree, false) // the next check tries again
 	_ = c.use(f)
 }

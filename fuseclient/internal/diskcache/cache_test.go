@@ -33,7 +33,7 @@ func block(n, size int) (Key, []byte) {
 // use opens a cache for the duration of fn, so that its writes are done afterwards.
 func use(t testing.TB, path string, size int64, fn func(*Cache)) *Cache {
 	t.Helper()
-	c, err := Open(path, size, obs.NewRegistry(), slog.New(slog.DiscardHandler))
+	c, err := Open(path, size, 0, obs.NewRegistry(), slog.New(slog.DiscardHandler))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -123,7 +123,7 @@ func TestOldestPagesAreOverwritten(t *testing.T) {
 			t.Errorf("file %+v, %v; want %d bytes", info, err, want)
 		}
 	}
-	if _, err := Open(path, MinSize-1, nil, nil); !errs.Is(err, errs.Usage) || errs.HintOf(err) == "" {
+	if _, err := Open(path, MinSize-1, 0, nil, nil); !errs.Is(err, errs.Usage) || errs.HintOf(err) == "" {
 		t.Errorf("too small a cache: %v", err)
 	}
 }

@@ -50,8 +50,9 @@ func layoutOf(size int64) layout {
 type file struct {
 	*os.File
 	layout
-	pinned []byte     // see pinIndex; may be nil
-	mu     sync.Mutex // held with the file's lock, which does not exclude goroutines
+	keepFree int        // see spare
+	pinned   []byte     // see pinIndex; may be nil
+	mu       sync.Mutex // held with the file's lock, which does not exclude goroutines
 }
 
 // pinIndex keeps the header and the index in the page cache, so that a miss reads no disk.

@@ -56,7 +56,7 @@ func Fill(ctx context.Context, path string, size int64, runs []Run, done func(r 
 	if lacksRoom(path, size, need) {
 		return noRoom(path, errDiskFull)
 	}
-	f, err := openFile(path, size, true)
+	f, err := openFile(path, size, 0, true)
 	if errors.Is(err, unix.EFBIG) {
 		return errs.E("", errs.TooBig, fmt.Sprintf("the disk cache %s cannot have %s", path, humanize.IBytes(uint64(size))), unix.EFBIG).WithHint("choose a smaller --cache-size")
 	} else if err != nil {

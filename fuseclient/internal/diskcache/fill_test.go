@@ -64,7 +64,7 @@ func TestFillKeepsEverything(t *testing.T) {
 func TestRepeatedFillStoresOnlyWhatIsMissing(t *testing.T) {
 	const size, blocks = 16 << 20, 50 // more than half of the ring
 	path := filepath.Join(t.TempDir(), "blocks")
-	f, err := openFile(path, size, true)
+	f, err := openFile(path, size, 0, true)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,7 +80,7 @@ func TestRepeatedFillStoresOnlyWhatIsMissing(t *testing.T) {
 }
 
 func TestHugeIndexIsNotPinned(t *testing.T) {
-	f, err := openFile(filepath.Join(t.TempDir(), "blocks"), 300<<30, true)
+	f, err := openFile(filepath.Join(t.TempDir(), "blocks"), 300<<30, 0, true)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -110,7 +110,7 @@ func TestFillReportsLosses(t *testing.T) {
 
 func TestCacheFollowsTheFile(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "blocks")
-	f, err := openFile(path, MinSize, true)
+	f, err := openFile(path, MinSize, 0, true)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -131,10 +131,28 @@ func TestAutomaticSize(t *testing.T) {
 		{1000 * gib, 500 * gib, 10 * gib}, {1000 * gib, 30 * gib, 5 * gib}, {1000 * gib, 9 * gib, 0},
 		{20 * gib, 10 * gib, 2 * gib}, {gib, 1000 * mib, 0},
 	} {
-		got, err := automaticSize(&unix.Statfs_t{Type: unix.EXT4_SUPER_MAGIC, Bsize: 1 << 20, Blocks: c.total, Bavail: c.free})
+		got, err := automaticSize(&unix.Statfs_t{Type: unix.EXT4_SUPER_MAGIC, Bsize: 1 << 20, Blocks: c.total, Bavail: c.free}, 0)
 		if got != int64(c.want<<20) || (err != nil) != (c.want == 0) {
 			t.Errorf("%+v: %d MiB, %v", c, got>>20, err)
 		}
+	}
+}
+
+// The kubelet evicts pods when 15 % of a disk is left.
+func TestAutomaticCacheKeepsAShareFree(t *testing.T) {
+	for free, wantRoom := range map[uint64]bool{250: true, 190: false} {
+		if got := spare(&unix.Statfs_t{Bsize: 1 << 30, Blocks: 1000, Bavail: free}, 20); (got > 0) != wantRoom {
+			t.Errorf("with %d of 1000 GiB free, %d GiB are spare", free, got>>30)
+		}
+	}
+	path := filepath.Join(t.TempDir(), "blocks")
+	f, err := openFile(path, MinSize, 100, true)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer f.close()
+	if _, err := f.WriteAt([]byte{1}, automaticAt); err != nil || !f.inTheWay() {
+		t.Errorf("the cache stays on a disk that must be all free: %v", err)
 	}
 }
 

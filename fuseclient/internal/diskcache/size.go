@@ -34,18 +34,19 @@ func checkSize(size int64) error {
 }
 
 // spare returns the bytes that an automatic cache may use on a disk. It leaves a tenth of the
-// disk, or 10 GiB if that is less, to others.
-func spare(disk *unix.Statfs_t) int64 {
-	return int64(disk.Bavail)*int64(disk.Bsize) - min(int64(disk.Blocks/10)*int64(disk.Bsize), 10<<30)
+// disk, or 10 GiB if that is less, to others, and at least keepFree percent.
+func spare(disk *unix.Statfs_t, keepFree int) int64 {
+	total := int64(disk.Blocks) * int64(disk.Bsize)
+	return int64(disk.Bavail)*int64(disk.Bsize) - max(min(total/10, 10<<30), total/100*int64(keepFree))
 }
 
 // automaticSize returns the size of a new automatic cache.
-func automaticSize(disk *unix.Statfs_t) (int64, error) {
+func automaticSize(disk *unix.Statfs_t, keepFree int) (int64, error) {
 	unfit := []uint32{unix.TMPFS_MAGIC, unix.RAMFS_MAGIC, unix.FUSE_SUPER_MAGIC, unix.NFS_SUPER_MAGIC, unix.V9FS_MAGIC}
 	if slices.Contains(unfit, uint32(disk.Type)) {
 		return 0, errors.New("the directory is not on a local disk")
 	}
-	size := min(spare(disk)/4, maxAutomatic) &^ (MinSize - 1)
+	size := min(spare(disk, keepFree)/4, maxAutomatic) &^ (MinSize - 1)
 	if size < minAutomatic {
 		return 0, errors.New("the disk has too little free space")
 	}
@@ -54,7 +55,7 @@ func automaticSize(disk *unix.Statfs_t) (int64, error) {
 
 // openFile opens the cache at path, or creates one of size bytes. With resize, it replaces one
 // of another size.
-func openFile(path string, size int64, resize bool) (*file, error) {
+func openFile(path string, size int64, keepFree int, resize bool) (*file, error) {
 	mkdir := os.Mkdir // a later attempt must not bring a deleted data directory back
 	if resize {
 		mkdir = os.MkdirAll
@@ -68,7 +69,7 @@ func openFile(path string, size int64, resize bool) (*file, error) {
 		if err != nil {
 			return nil, err
 		}
-		f := &file{File: opened}
+		f := &file{File: opened, keepFree: keepFree}
 		if err := f.locked(func() error { return f.adopt(size) }); err != nil {
 			return nil, errors.Join(err, f.close())
 		}
@@ -115,7 +116,7 @@ func (f *file) adopt(size int64) error {
 		if err := unix.Fstatfs(int(f.Fd()), &disk); err != nil {
 			return err
 		}
-		if size, err = automaticSize(&disk); err != nil {
+		if size, err = automaticSize(&disk, f.keepFree); err != nil {
 			return err
 		}
 		if _, err := f.WriteAt([]byte{1}, automaticAt); err != nil {
@@ -152,7 +153,7 @@ func (f *file) remove() error {
 // inTheWay reports whether the file is automatic and others need its space.
 func (f *file) inTheWay() bool {
 	var disk unix.Statfs_t
-	return f.automatic() && unix.Fstatfs(int(f.Fd()), &disk) == nil && spare(&disk) < 0
+	return f.automatic() && unix.Fstatfs(int(f.Fd()), &disk) == nil && spare(&disk, f.keepFree) < 0
 }
 
 // checkSpace fails when the cache is still growing and has no room.

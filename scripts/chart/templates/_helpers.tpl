@@ -39,7 +39,14 @@ env:
 {{- $after := ternary (toString .hibernateAfter | lower) "10m" (hasKey . "hibernateAfter") }}
 {{- if has $after (list "false" "0" "0s") }}{{ $after = "off" }}{{ end }}
 {{- if not (regexMatch "^(([1-9][0-9]{0,4}(ms|s|m|h|d))+|off)$" $after) }}{{ fail "workloads.vm.hibernateAfter must be a time such as 10m, or off" }}{{ end }}
-{{- dict "emulated" (eq (toString .emulated) "true") "hibernateAfter" $after | toJson }}
+{{- $vm := dict "emulated" (eq (toString .emulated) "true") "hibernateAfter" $after }}
+{{- with .cpu }}
+{{- if or $vm.emulated (not (regexMatch "^[A-Za-z][A-Za-z0-9_.-]*$" (toString .))) }}
+{{- fail "workloads.vm.cpu must be host or one of QEMU's processor models, such as Haswell-v4, and does not work with emulated" }}
+{{- end }}
+{{- $_ := set $vm "cpu" (toString .) }}
+{{- end }}
+{{- toJson $vm }}
 {{- end }}{{ end }}
 {{- end }}
 

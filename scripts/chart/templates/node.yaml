@@ -17,6 +17,9 @@ volumes:
 {{- define "nodeContainer" -}}
 {{ include "container" . }}
   - {name: AGENTDRIVE_DATA, value: {{ .Values.node.data }}}
+  {{- with .keepFree }}
+  - {name: AGENTDRIVE_CACHE_KEEP_FREE, value: {{ quote . }}}
+  {{- end }}
 securityContext: {privileged: true}
 volumeMounts:
   {{- include "keyMount" . | nindent 2 }}
@@ -30,6 +33,9 @@ volumeMounts:
 {{- if and $vm .Values.workloads.vm.image }}
 {{- $agent = dict "Release" .Release "Values" (merge (dict "image" .Values.workloads.vm.image) (omit .Values "image")) }}
 {{- end }}
+{{- /* `helm upgrade --reuse-values` supplies no default. */}}
+{{- $keepFree := ternary (toString .Values.node.cacheKeepFreePercent) "20" (hasKey .Values.node "cacheKeepFreePercent") }}
+{{- if not (regexMatch "^([1-9]?[0-9]|100)$" $keepFree) }}{{ fail "node.cacheKeepFreePercent must be a number from 0 to 100" }}{{ end }}
 {{- $socket := print .Values.node.kubelet "/plugins/csi.agentdrive/csi.sock" }}
 # All mounts of a node end with this pod, so an upgrade does not replace it.
 apiVersion: apps/v1
@@ -48,7 +54,7 @@ spec:
       terminationGracePeriodSeconds: 120 # to flush
       containers:
         - name: launcher
-          {{- include "nodeContainer" . | nindent 10 }}
+          {{- include "nodeContainer" (dict "Release" .Release "Values" .Values "keepFree" $keepFree) | nindent 10 }}
           args: [launcher]
           resources: {{ toJson .Values.node.mounterResources }}
 ---

@@ -1,6 +1,6 @@
 // Package layer copies the upper layer of an overlay through a stream, from one range of
 // user ids to another. It keeps whiteouts, links, holes, special files, times and all
-// extended attributes, and follows no symbolic link. It needs root.
+// extended attributes but SELinux labels, and follows no symbolic link. It needs root.
 //
 // The stream is gob: the root's entry and what follows it. A directory's entry is followed
 // by its children and an empty entry, that of a regular file by its pieces and an empty piece.

@@ -3,6 +3,7 @@ package layer
 import (
 	"bytes"
 	"encoding/binary"
+	"encoding/gob"
 	"errors"
 	"os"
 	"strings"
@@ -66,5 +67,24 @@ func TestLayerMovesToOtherIDs(t *testing.T) {
 		if n, err := unix.Getxattr(to+"/f", name, got); err != nil || !bytes.Equal(got[:n], want) {
 			t.Errorf("%s: got %x, %v; want %x", name, got, err, want)
 		}
+	}
+}
+
+// A label names the pod that wrote the file. Another pod could not read it, and Bottlerocket refuses to set it.
+func TestSELinuxLabelsStayBehind(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("needs root")
+	}
+	const name, label = "security.selinux", "system_u:object_r:data_t:s0:c1,c2"
+	var stream bytes.Buffer // as earlier releases have saved it
+	out, to := gob.NewEncoder(&stream), t.TempDir()
+	top := entry{Name: ".", Mode: unix.S_IFDIR | 0o755, Xattrs: map[string][]byte{name: []byte(label)}}
+	if err := errors.Join(out.Encode(top), out.Encode(entry{}), Restore(t.Context(), &stream, to, 0)); err != nil {
+		t.Fatal(err)
+	}
+	got := make([]byte, 100)
+	_, _ = unix.Getxattr(to, name, got) // without SELinux there is none
+	if bytes.HasPrefix(got, []byte(label)) {
+		t.Error("the label was restored")
 	}
 }

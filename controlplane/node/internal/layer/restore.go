@@ -120,7 +120,7 @@ func (r *restorer) setAttributes(file string, e entry) error {
 		err = unix.Chmod(file, e.Mode&^unix.S_IFMT)
 	}
 	for name, value := range e.Xattrs {
-		if err == nil {
+		if err == nil && name != "security.selinux" { // the label of the pod that wrote it, which no other may read
 			err = unix.Lsetxattr(file, name, value, 0)
 		}
 	}

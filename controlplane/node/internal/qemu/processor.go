@@ -1,16 +1,37 @@
 package qemu
 
 import (
+	"cmp"
+	"context"
 	"encoding/json"
 	"fmt"
+	"os/exec"
+	"regexp"
 	"slices"
+
+	"agentdrive/internal/errs"
 )
 
-// Processor is what a guest's programs may have come to rely on. Under KVM it follows the
+// Processor is what a guest's programs may have come to rely on. Under KVM it depends on the
 // host, and QEMU loads saved state without comparing it.
 type Processor struct {
 	Vendor   string
 	Features map[string]bool // with false for those that it lacks
+}
+
+const hostModel = "host"
+
+// CheckModel fails unless QEMU has a processor model for Hardware.CPU.
+func CheckModel(ctx context.Context, qemu, model string) error {
+	if model == "" || model == hostModel { // only a QEMU with KVM lists it
+		return nil
+	}
+	list, err := exec.CommandContext(ctx, qemu, "-cpu", "help").Output()
+	if err != nil || !regexp.MustCompile(`(?m)^(x86)? +`+regexp.QuoteMeta(model)+`( {2}| *$)`).Match(list) {
+		return errs.E("", errs.Usage, fmt.Sprintf("QEMU has no processor model %.40q", model), err).
+			WithHint("choose host, or a name from `" + program + " -cpu help` such as Haswell-v4")
+	}
+	return nil
 }
 
 // processor returns QEMU's model, and the features that guests do not get.
@@ -18,12 +39,24 @@ func (h Hardware) processor() (model string, without []string) {
 	if h.Emulated { // QEMU 7.2 emulates cmpxchg16b wrongly
 		return "Westmere", []string{"cx16"}
 	}
-	return "host", []string{"vmx", "svm"}
+	return cmp.Or(h.CPU, hostModel), []string{"vmx", "svm"}
 }
 
 // Processor describes that of a machine with this hardware, on this host.
 func (m *Monitor) Processor(h Hardware) (Processor, error) {
 	model, without := h.processor()
+	p, err := m.expand(model, without)
+	if err != nil || h.Emulated || model == hostModel {
+		return p, err
+	}
+	host, err := m.expand(hostModel, without)
+	for name := range host.Features { // QEMU leaves out those of a named model that the host lacks
+		host.Features[name] = host.Features[name] && p.Features[name]
+	}
+	return host, err
+}
+
+func (m *Monitor) expand(model string, without []string) (Processor, error) {
 	props := map[string]bool{}
 	for _, feature := range without {
 		props[feature] = false

@@ -36,6 +36,7 @@ const (
 // Hardware must be the same when a guest's saved state is loaded.
 type Hardware struct {
 	Machine   string `json:",omitempty"` // a versioned type, so that later versions of QEMU load its state
+	CPU       string `json:",omitempty"` // the processor model under KVM; "" is that of the host
 	Emulated  bool
 	CPUs      int
 	MemoryMiB int
