@@ -67,7 +67,10 @@ func (c *testCluster) addChunkServer(now func() time.Time) *faultyStore {
 	check(err)
 	mux, err := rpc.NewMux(rpc.MuxConfig{Network: host, Key: testKey, Cluster: clusterID, Log: c.log}, ln)
 	check(err)
-	srv, err := chunkserver.New(store, chunkserver.Config{Cluster: clusterID, Key: testKey, Now: now})
+	srv, err := chunkserver.New(store, chunkserver.Config{
+		Cluster: clusterID, Key: testKey, Now: now,
+		Residence: func(context.Context, uint32, uint64) ([]uint32, bool, error) { return []uint32{1}, false, nil }, // drives move only from there
+	})
 	check(err)
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv.Register(gs)

@@ -30,6 +30,26 @@ func TestSnapshotSessionIsReadOnly(t *testing.T) {
 	}
 }
 
+func TestDiskCacheOutlastsAMove(t *testing.T) {
+	c := newCluster(t, 1, 2)
+	d := c.createDrive("d", 1)
+	store, text := c.addChunkServer(time.Now), strings.Repeat("x", 100<<10)
+	ino := writeNew(t, c.open("a", "d", "/"), "f", text)
+	disk := fuseclient.DiskCache{Path: t.TempDir() + "/cache", Size: 64 << 20}
+	readFile := func(t *testing.T) {
+		scoped := &testCluster{t: t, net: c.net, peers: c.peers} // closes the client, which flushes the cache
+		if read(t, scoped.openWith("b", "d", func(cfg *fuseclient.Config) { cfg.Disk = disk }), ino, 0, 1<<20) != text {
+			t.Error("wrong content")
+		}
+	}
+	t.Run("before", readFile)
+	if err := c.admin().Leader(c.ctx(), 1, meta.CallMoveDrive, &meta.MoveDriveCall{Group: 1, To: 2, Drive: d.ID}, new(meta.MoveDriveReply)); err != nil {
+		t.Fatal(err)
+	}
+	store.fault.Store(errs.E("test", errs.Refused, "the read missed the cache", nil))
+	t.Run("after", readFile)
+}
+
 func TestForksShareTheDiskCache(t *testing.T) {
 	c := newCluster(t, 1, 1)
 	c.createDrive("template", 0)
