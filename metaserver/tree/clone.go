@@ -75,7 +75,11 @@ func (u *unit) loadForClone(ino meta.Ino) (*node, error) {
 // cloneStep shortens a range to what one Clone handles, which is never nothing, and
 // returns the extents that overlap it.
 func (u *unit) cloneStep(n *node, off, length uint64) ([]extent, uint64, error) {
-	end, count, inline := off+length, 0, 0
+	end, _, err := u.reach(n.Content, off, off+length, meta.MaxExtents)
+	if err != nil {
+		return nil, 0, err
+	}
+	count, inline := 0, 0
 	found, _, err := u.collectUpTo(u.tx, &n.inode, off, end, math.MaxInt, func(e *extent) bool {
 		count, inline = count+1, inline+len(e.Inline)
 		if count > min(u.maxCut(), meta.MaxExtents) || inline > meta.MaxCloneInline {

@@ -133,11 +133,18 @@ func (r *reclaim) wipe(prefix []byte) (done bool, err error) {
 }
 
 func (r *reclaim) wipeContent() error {
-	done, err := r.wipeExtents(r.extentKey(r.id, r.task.Next), key(prefixExtent, uint64(r.Layer), r.id+1))
-	if !done && err == nil && r.layered != nil { // the next step must not pass these tombstones
-		r.set(r.key, encode(&gcTask{Next: keyInt(r.edits[len(r.edits)-1].key, 2)}))
+	end, tombstones, err := r.reach(r.id, r.task.Next, meta.MaxSize, r.budget)
+	if err != nil {
+		return err
 	}
-	return r.finish(done, err)
+	done, err := r.wipeExtents(r.extentKey(r.id, r.task.Next), r.extentKey(r.id, end))
+	r.budget -= tombstones
+	if err == nil && !done && r.layered != nil { // the next step must not pass these tombstones
+		r.set(r.key, encode(&gcTask{Next: keyInt(r.edits[len(r.edits)-1].key, 2)}))
+	} else if err == nil && end < meta.MaxSize {
+		r.set(r.key, encode(&gcTask{Next: end}))
+	}
+	return r.finish(done && end == meta.MaxSize, err)
 }
 
 // wipeExtents deletes extents in a range of keys and lets go of their blocks.
@@ -200,14 +207,18 @@ func (r *reclaim) trim() error {
 	if err != nil {
 		return err
 	}
-	next, over := r.task.Next, false
-	found, more, err := r.collect(r.tx, &n.inode, next, max(1, r.budget/3), func(e *extent) bool {
-		over = !n.Trim.covers(e) && e.Off >= n.Trim.To
-		return !over
+	next, limit := r.task.Next, max(1, r.budget/3)
+	end, tombstones, err := r.reach(n.Content, next, n.Trim.To, limit)
+	if err != nil {
+		return err
+	}
+	found, more, err := r.collectUpTo(r.tx, &n.inode, next, r.upTo(end), limit, func(e *extent) bool {
+		return n.Trim.covers(e) || e.Off < n.Trim.To
 	})
 	if err != nil {
 		return err
 	}
+	r.budget -= tombstones
 	var ch change
 	for i := range found {
 		next = found[i].end()
@@ -218,6 +229,9 @@ func (r *reclaim) trim() error {
 	}
 	r.execute(n, ch, nil)
 	n.dirty = true
+	if !more && end < n.Trim.To {
+		next, more = max(next, end), true
+	}
 	if more {
 		r.set(r.key, encode(&gcTask{Next: next}))
 		return nil

@@ -90,6 +90,28 @@ func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 	} else if v.isFlat() {
 		return v.Store.Scan(lo, hi, func(key, val []byte) bool { return fn(key, Value(key, val)) })
 	}
+	return v.merge(lo, hi, func(key, val []byte) bool { return len(val) == 0 || fn(key, val) })
+}
+
+// CountHidden counts the keys of a versioned range that Scan would pass without showing them, such as
+// tombstones. It ends after shown+1 others, or at the limit, where it returns the last key that it has counted.
+func (v *View) CountHidden(lo, hi []byte, shown, limit int) (hidden int, last []byte, err error) {
+	if v == nil || v.isFlat() {
+		return 0, nil, nil
+	}
+	err = v.merge(lo, hi, func(key, val []byte) bool {
+		if len(val) > 0 {
+			shown--
+		} else if hidden++; hidden >= limit {
+			last = bytes.Clone(key)
+		}
+		return shown >= 0 && last == nil
+	})
+	return hidden, last, err
+}
+
+// merge visits each name that any level has in a range. val is empty if the view does not show it.
+func (v *View) merge(lo, hi []byte, fn func(key, val []byte) bool) error {
 	levels := make([][2]cursor, len(v.chain))
 	for i, l := range v.chain {
 		levels[i] = l.cursors(lo, hi)
@@ -112,7 +134,7 @@ func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 			}
 		}
 		key = append(key[:layerEnd], name[1:]...)
-		if len(visible.value) > 0 && !fn(key, visible.value) {
+		if !fn(key, visible.value) {
 			return nil
 		}
 	}
