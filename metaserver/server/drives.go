@@ -19,6 +19,9 @@ type driveService struct {
 	balancer  *balancer
 	snapshots *snapshotService
 	writeLogs *writeLogService
+
+	deletions nameLocks // on the leader of group 0: held from the mark until its removal, or that of the name
+	contents  nameLocks // on the leader of a drive group: held while it makes or drops a drive
 }
 
 func driveInfo(d state.Drive) meta.DriveInfo {
@@ -128,39 +131,92 @@ func (s *driveService) initDrive(ctx context.Context, q *meta.GroupDriveCall) (*
 	if err := state.CheckDriveName(q.Name); err != nil {
 		return nil, err
 	}
-	if h, err := s.replicas.host(q.Group); err == nil {
-		s.upgrader.tryRaise(ctx, h)
+	h, err := s.replicas.led(q.Group)
+	if err != nil {
+		return nil, err
 	}
-	return s.replicas.inGroup(ctx, q.Group, &state.InitDrive{Drive: q.Drive, Name: q.Name})
+	s.upgrader.tryRaise(ctx, h)
+	return &meta.Empty{}, s.initIfListed(ctx, h, q.Drive, q.Name, &state.InitDrive{Drive: q.Drive, Name: q.Name})
 }
 
-// delete marks the drive in group 0, drops it in its group, and forgets it. If it
-// is interrupted, another deletion or background maintenance completes it. If the group
-// refuses, the mark is removed.
+// initIfListed commits op, which makes a drive in its group, unless the drive's deletion has begun. A deletion
+// marks the name before it drops the drive, so either the mark is seen here, or the drop waits for op.
+func (s *driveService) initIfListed(ctx context.Context, h *host, id meta.DriveID, name string, op state.Internal) error {
+	unlock, err := s.contents.lock(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	term, _ := h.group.IsLeading()
+	var listed meta.DriveInfo
+	if err := s.router.callGroup(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &listed); err != nil && !errs.Is(err, errs.NotExist) {
+		return err
+	} else if listed.ID != id {
+		return nil
+	}
+	return submitInTerm(h, term, op)
+}
+
+// submitInTerm commits an entry under a lock. It waits for the outcome even if the caller has gone, and
+// fails after an election, since another leader did not have the lock.
+func submitInTerm(h *host, term uint64, op state.Internal) error {
+	if now, _ := h.group.IsLeading(); now != term {
+		return h.leadingError()
+	}
+	_, err := h.submit(h.tasks, op)
+	return err
+}
+
 func (s *driveService) delete(ctx context.Context, q *meta.DriveCall) (*meta.Empty, error) {
 	if len(q.Name) > state.MaxDriveName {
 		return nil, errs.E("drive.delete", errs.NotExist, fmt.Sprintf("no drive has a name of %d bytes", len(q.Name)), nil)
 	}
-	d, err := s.changeDrive(ctx, &state.MarkDrive{Name: q.Name, Deleting: true})
-	if err != nil {
-		return nil, err
-	}
-	err = s.finishDelete(ctx, d, q.Force)
-	if errs.Is(err, errs.Busy) {
-		if _, undo := s.replicas.root.submit(ctx, &state.MarkDrive{Name: q.Name}); undo != nil {
-			return nil, undo
-		}
-	}
-	return &meta.Empty{}, err
+	return &meta.Empty{}, s.runDeletion(ctx, q.Name, deletion{force: q.Force})
 }
 
+// finishDelete completes an interrupted deletion, if d is still the record of its name.
 func (s *driveService) finishDelete(ctx context.Context, d state.Drive, force bool) error {
-	if s.checker.check(ctx, driveInfo(d)) != error(errLostDrive) { // about a lost one, two groups may name each other
-		if err := s.callDrive(ctx, meta.CallDropDrive, meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: d.Name, Force: force}); err != nil {
-			return err
-		}
+	err := s.runDeletion(ctx, d.Name, deletion{only: d.ID, force: force, resumes: true})
+	if errs.Is(err, errs.NotExist) {
+		return nil
 	}
-	_, err := s.replicas.root.submit(ctx, &state.RemoveDrive{Name: d.Name})
+	return err
+}
+
+// deletion has the options of runDeletion.
+type deletion struct {
+	only    meta.DriveID // if not 0, a later drive of the name is left alone
+	force   bool
+	resumes bool // the drive must have the mark, and keeps it if its group refuses
+}
+
+// runDeletion marks a drive in group 0, drops it in its group, and forgets it. If it
+// is interrupted, another deletion or background maintenance completes it. If the group
+// refuses, the mark is removed.
+func (s *driveService) runDeletion(ctx context.Context, name string, o deletion) error {
+	unlock, err := s.deletions.lock(ctx, name)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	root := s.replicas.root
+	term, _ := root.group.IsLeading()
+	d, err := readBy(s.replicas.confirmed(ctx, 0), state.FindDrive, name)
+	if err != nil || o.only != 0 && d.ID != o.only || o.resumes && !d.Deleting {
+		return err
+	}
+	if !d.Deleting {
+		err = submitInTerm(root, term, &state.MarkDrive{Name: name, Deleting: true})
+	}
+	if err == nil && s.checker.check(ctx, driveInfo(d)) != error(errLostDrive) { // about a lost one, two groups may name each other
+		err = s.callDrive(ctx, meta.CallDropDrive, meta.GroupDriveCall{Group: d.Group, Drive: d.ID, Name: name, Force: o.force})
+	}
+	switch {
+	case err == nil:
+		return submitInTerm(root, term, &state.RemoveDrive{Name: name})
+	case errs.Is(err, errs.Busy) && !o.resumes:
+		return cmp.Or(submitInTerm(root, term, &state.MarkDrive{Name: name}), err)
+	}
 	return err
 }
 
@@ -172,8 +228,12 @@ func (s *driveService) callDrive(ctx context.Context, method string, call meta.G
 }
 
 func (s *driveService) dropDrive(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
+	unlock, err := s.contents.lock(ctx, q.Name)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
 	var drives []meta.DriveID
-	var err error
 	if q.Force { // each in an entry of its own, from which the leader learns whose sessions end
 		drives, err = s.snapshots.readers(ctx, q.Group, q.Drive)
 	}

@@ -86,12 +86,12 @@ func (s *driveService) initDriveIn(ctx context.Context, d meta.DriveInfo) error 
 	})
 	now, _, findErr := s.driveRecord(d.Name)
 	if errs.Is(findErr, errs.NotExist) || findErr == nil && now.ID != d.ID {
-		// A deletion overtook the call. Without a name, the fork would hold its parent's data forever.
+		// A deletion overtook the call, which a leader of an earlier release allows. Without a name, the fork would hold its parent's data forever.
 		return errors.Join(err, s.callDrive(ctx, meta.CallDropDrive, call))
 	}
 	switch errs.KindOf(err) {
 	case errs.NotExist, errs.TooBig, errs.Unsupported, errs.NoSpace: // it was not made
-		_, _ = s.delete(ctx, &meta.DriveCall{Name: d.Name}) // if this fails, maintenance comes here again
+		_ = s.runDeletion(ctx, d.Name, deletion{only: d.ID}) // if this fails, maintenance comes here again
 	}
 	return err
 }
@@ -118,7 +118,11 @@ func (s *driveService) initFork(ctx context.Context, q *initForkCall) (*meta.Emp
 			return nil, err
 		}
 	}
-	return s.replicas.inGroup(ctx, h.id, &state.InitFork{Drive: q.Drive.ID, Name: q.Drive.Name, From: q.From})
+	op := &state.InitFork{Drive: q.Drive.ID, Name: q.Drive.Name, From: q.From}
+	if op.Drive.IsSnapshot() { // it has no name in group 0
+		return s.replicas.inGroup(ctx, h.id, op)
+	}
+	return &meta.Empty{}, s.initIfListed(ctx, h, op.Drive, op.Name, op)
 }
 
 // requireSlices checks that the chunk servers accept the proofs with which a fork reads its parent's blocks.
