@@ -234,7 +234,7 @@ func (s *Service) visibleAncestors(ctx context.Context, workspace string, all []
 }
 
 func (s *Service) visibleForks(ctx context.Context, parent *resource) ([]DriveRelative, error) {
-	if err := s.sync(ctx, parent.Workspace); err != nil {
+	if err := s.sync(ctx, parent.Workspace, parent.Status.Drive); err != nil {
 		return nil, err
 	}
 	list := []DriveRelative{}

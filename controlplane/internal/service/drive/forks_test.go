@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"strings"
 	"testing"
+	"time"
 
 	"agentdrive/controlplane/api/apitest"
 	"agentdrive/controlplane/identity"
@@ -55,6 +56,7 @@ func TestForks(t *testing.T) {
 		Cluster: Servers{client}, Meta: client, Regions: regions, Workspace: "w", Tokens: &tokens{}, Workloads: workloads,
 		FindWorkspace: func(context.Context, string) error { return nil },
 	}
+	t.Run("silent group", func(t *testing.T) { newFamily(t, s).silentGroup() })
 	t.Run("name race", func(t *testing.T) { newFamily(t, s).nameRace() })
 	reconcile(t, s)
 	t.Run("inheritance", func(t *testing.T) { newFamily(t, s).inheritance() })
@@ -103,6 +105,37 @@ func (f family) nameRace() {
 	f.must(f.Drives.Create(f.Context(), &resource{Workspace: "w", Name: "taken"}))
 	f.forkInCluster("race", "taken")
 	f.ok("GET /taken", ruledSpec)
+}
+
+// silentGroup lists drives of the command line while their group does not answer.
+func (f family) silentGroup() {
+	f.createRuled("silent")
+	f.forkInCluster("silent", "silent-fork")
+	for _, name := range []string{"silent-plain", "silent-gone"} {
+		_, err := f.Cluster.Ensure(f.Context(), name)
+		f.must(err)
+	}
+	// Only questions about ancestors use Meta.
+	nobody, err := metaclient.New(metaclient.Config{Servers: []string{"nobody:1"}, Network: memnet.New().Host("plane")})
+	f.must(err)
+	defer nobody.Close()
+	answering := f.Meta
+	f.Meta, listPatience = nobody, time.Millisecond
+	defer func() { listPatience = metaclient.GroupPatience }()
+	for range 2 {
+		list := string(f.ask(apitest.Admin, "GET /", 200, "silent-fork"))
+		if strings.Count(list, `"status":"DEPLOYING"`) != 3 || strings.Count(list, `"status":"DEPLOYED"`) != 1 {
+			f.Errorf("the list: %s", list)
+		}
+	}
+	f.Meta, listPatience = answering, time.Minute
+	f.must(f.Cluster.Delete(f.Context(), "silent-gone"))
+	f.ok("GET /silent-fork", ruledSpec)
+	f.ok("GET /silent-plain", `"status":"DEPLOYED"`)
+	f.ask(apitest.Admin, "GET /silent-gone", 404, "")
+	for _, name := range []string{"silent-fork", "silent-plain", "silent"} {
+		f.ok("DELETE /"+name, "")
+	}
 }
 
 func (f family) inheritance() {

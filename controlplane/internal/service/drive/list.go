@@ -1,15 +1,22 @@
 package drive
 
 import (
+	"cmp"
 	"context"
+	"strings"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
+// listPatience is how long a listing waits for a drive group.
+var listPatience = metaclient.GroupPatience
+
 func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
-	if err := s.sync(ctx, req.Workspace); err != nil {
+	if err := s.sync(ctx, req.Workspace, 0); err != nil {
 		return nil, err
 	}
 	page, err := s.Drives.List(ctx, req.Workspace, req.List, nil)
@@ -34,4 +41,75 @@ func (s *Service) external(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	return s.render(req, r), nil
+}
+
+// sync brings resources and the drives of the cluster together, for a list. It does without
+// a group that does not answer, unless that has the drive needed and so its forks.
+func (s *Service) sync(ctx context.Context, workspace string, needed meta.DriveID) error {
+	drives, err := s.Cluster.List(ctx)
+	if err != nil {
+		return err
+	}
+	there := make(map[string]meta.DriveInfo, len(drives))
+	var neededGroup uint32
+	for _, d := range drives {
+		there[d.Name] = d
+		if d.ID == needed {
+			neededGroup = d.Group
+		}
+	}
+	known := map[string]bool{}
+	var odd []string // names whose resource does not fit the cluster
+	err = s.Drives.Each(ctx, workspace, func(r *resource) error {
+		name := s.ClusterName(workspace, r.Name)
+		known[name] = true
+		if r.Status.Drive == 0 || there[name].ID != r.Status.Drive {
+			odd = append(odd, r.Name)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, d := range drives {
+		name := d.Name
+		if workspace != s.Workspace {
+			name = strings.TrimPrefix(name, workspace+between)
+		}
+		if !known[d.Name] && s.ClusterName(workspace, name) == d.Name {
+			odd = append(odd, name)
+		}
+	}
+	silent := map[uint32]bool{} // groups; each of their drives would cost another wait
+	for _, name := range odd {
+		d := there[s.ClusterName(workspace, name)]
+		if needed != 0 && d.Group == neededGroup {
+			_, err = s.get(ctx, workspace, name)
+		} else if !silent[d.Group] {
+			asking, cancel := context.WithTimeout(ctx, listPatience)
+			_, err = s.get(asking, workspace, name)
+			silent[d.Group] = err != nil && asking.Err() != nil
+			cancel()
+		}
+		if silent[d.Group] {
+			err = s.await(ctx, workspace, name, d)
+		}
+		if err != nil && !errs.Is(err, errs.NotExist) && !isLost(err) {
+			return err
+		}
+	}
+	return nil
+}
+
+// await gives a drive of the cluster a resource that lists show, and that build completes.
+func (s *Service) await(ctx context.Context, workspace, name string, d meta.DriveInfo) error {
+	if ours, err := s.owns(ctx, workspace, name); !ours || d.ID == 0 || !clusterNameForm.MatchString(name) {
+		return cmp.Or(err, ctx.Err())
+	}
+	r := &resource{Workspace: workspace, Name: name, Phase: deploying, Status: State{Awaited: d.ID}}
+	r.Spec.Region = s.Regions.Default()
+	if err := s.Drives.Create(ctx, r); !errs.Is(err, errs.Exist) {
+		return err
+	}
+	return nil
 }

@@ -63,10 +63,13 @@ func (s *Service) OpenBucket(ctx context.Context, who S3Caller, name string) (Bu
 
 // Buckets lists the drives that a caller may use.
 func (s *Service) Buckets(ctx context.Context, who S3Caller) (list []BucketAccess, _ error) {
-	if err := s.sync(ctx, who.Workspace); err != nil {
+	if err := s.sync(ctx, who.Workspace, 0); err != nil {
 		return nil, err
 	}
 	err := s.Drives.Each(ctx, who.Workspace, func(r *resource) error {
+		if r.Status.Drive == 0 { // its permissions are not known yet
+			return nil
+		}
 		b, err := s.bucketAccess(ctx, who, r)
 		if errs.Is(err, errs.Access) {
 			return nil

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"net/http"
-	"strings"
 	"time"
 
 	"agentdrive/controlplane/api"
@@ -68,12 +67,17 @@ type State struct {
 	// tokens that the present ones do not allow are revoked when they get here.
 	Permissions []Permission `json:"permissions,omitempty"`
 	Origin      origin       `json:"origin,omitzero"`
+	// Awaited is the id of a drive of the command line whose group has not yet said what it inherits. Drive is 0 until then.
+	Awaited meta.DriveID `json:"awaited,omitempty"`
 }
 
 type resource = kernel.Resource[Stored, State]
 
-// deployed is the status of every drive that can be seen.
-const deployed = "DEPLOYED"
+// The statuses of a drive. Only a listing shows one that is deploying, whose settings are not known yet.
+const (
+	deployed  = "DEPLOYED"
+	deploying = "DEPLOYING"
+)
 
 // get returns a drive as the cluster has it: one that was made there gets a
 // resource, one that was deleted there loses it. errs.NotExist.
@@ -139,8 +143,14 @@ func (s *Service) adopt(ctx context.Context, workspace, name string, d meta.Driv
 // build makes the drive that a resource stands for. If a fork has taken the name meanwhile,
 // it returns a new resource, so that the fork does not get the permissions of r.
 func (s *Service) build(ctx context.Context, r *resource) (*resource, error) {
-	d, err := s.Cluster.Ensure(ctx, s.ClusterName(r.Workspace, r.Name))
-	if err != nil {
+	find := s.Cluster.Ensure
+	if r.Status.Awaited != 0 { // it must not come back after a deletion
+		find = s.Cluster.Find
+	}
+	d, err := find(ctx, s.ClusterName(r.Workspace, r.Name))
+	if errs.Is(err, errs.NotExist) && r.Status.Awaited != 0 {
+		return nil, cmp.Or(s.Drives.Remove(ctx, r), missing(r.Name))
+	} else if err != nil {
 		return nil, err
 	}
 	if ancestors, err := s.ancestors(ctx, d.Name); err != nil {
@@ -156,46 +166,6 @@ func (s *Service) build(ctx context.Context, r *resource) (*resource, error) {
 		return nil, err
 	}
 	return r, s.Drives.Save(ctx, r)
-}
-
-// sync brings resources and the drives of the cluster together, for a list.
-func (s *Service) sync(ctx context.Context, workspace string) error {
-	drives, err := s.Cluster.List(ctx)
-	if err != nil {
-		return err
-	}
-	there := make(map[string]meta.DriveInfo, len(drives))
-	for _, d := range drives {
-		there[d.Name] = d
-	}
-	known := map[string]bool{}
-	var odd []string // names whose resource does not fit the cluster
-	err = s.Drives.Each(ctx, workspace, func(r *resource) error {
-		name := s.ClusterName(workspace, r.Name)
-		known[name] = true
-		if r.Status.Drive == 0 || there[name].ID != r.Status.Drive {
-			odd = append(odd, r.Name)
-		}
-		return nil
-	})
-	if err != nil {
-		return err
-	}
-	for _, d := range drives {
-		name := d.Name
-		if workspace != s.Workspace {
-			name = strings.TrimPrefix(name, workspace+between)
-		}
-		if !known[d.Name] && s.ClusterName(workspace, name) == d.Name {
-			odd = append(odd, name)
-		}
-	}
-	for _, name := range odd {
-		if _, err := s.get(ctx, workspace, name); err != nil && !errs.Is(err, errs.NotExist) && !isLost(err) {
-			return err
-		}
-	}
-	return nil
 }
 
 // isLost reports whether the cluster has a drive's name, but not its files.
@@ -263,10 +233,11 @@ func (s *Service) apply(in *Drive, r *resource, req *api.Request) (err error) {
 
 func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	name := req.Path["driveName"]
-	if _, err := s.get(ctx, req.Workspace, name); err != nil {
+	before, err := s.get(ctx, req.Workspace, name)
+	if err != nil {
 		return nil, err
 	}
-	if err := s.sync(ctx, req.Workspace); err != nil { // earlier forks inherit the earlier settings
+	if err := s.sync(ctx, req.Workspace, before.Status.Drive); err != nil { // earlier forks inherit the earlier settings
 		return nil, err
 	}
 	changed, err := s.Drives.Update(ctx, req.Workspace, name, func(r *resource) error {

@@ -46,11 +46,15 @@ type Keys struct {
 }
 
 func (s *Service) render(req *api.Request, r *resource) Drive {
+	status := deployed
+	if r.Status.Drive == 0 {
+		status = deploying
+	}
 	return Drive{
 		State:    s.S3.stateOf(req, r),
 		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta),
 		Spec:     Spec{Region: r.Spec.Region, Size: r.Spec.Size, Permissions: r.Spec.Permissions},
-		Status:   deployed,
+		Status:   status,
 		Events:   object.Events(r.Events),
 	}
 }
