@@ -12,6 +12,7 @@ import (
 	"sync"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/internal/snapshot"
@@ -186,6 +187,9 @@ func (g *groupChecker) run(ctx context.Context) error {
 			return fmt.Errorf("drive %s: %w", d.Name, err)
 		}
 	}
+	if err := g.reportGivenUp(); err != nil {
+		return err
+	}
 	inconsistent := func(problem string) {
 		g.inconsistent = true
 		g.report(Finding{Kind: Metadata, Detail: fmt.Sprintf("group %d: %s", g.id, problem)})
@@ -213,6 +217,21 @@ func (g *groupChecker) run(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// reportGivenUp names the drives that were lost with all replicas of the group, and are still listed.
+func (g *groupChecker) reportGivenUp() error {
+	for _, id := range slices.Sorted(maps.Keys(g.names)) {
+		old, err := state.PredatesGiveUp(g.view, id)
+		if err != nil {
+			return err
+		} else if d := g.names[id]; old && d.Group == g.id && !d.Deleting {
+			if _, err := state.LoadDrive(g.view, id); errs.Is(err, errs.NotExist) {
+				g.report(Finding{Kind: Metadata, Drive: d.Name, Detail: "the drive was lost with its group; restore it from a backup, and delete it"})
+			}
+		}
+	}
+	return nil
 }
 
 func (g *groupChecker) checkDrive(d state.DriveState) error {

@@ -313,7 +313,7 @@ func (p *problems) addIncidents(v *View, g *meta.GroupReply) {
 		p.add(fmt.Sprintf("group %d has %d drives that are not in the cluster's list of drives", g.Group, g.UnlistedDrives), "run `agentdrive fsck --repair`")
 	}
 	for _, name := range g.LostDrives {
-		p.add(fmt.Sprintf("drive %q is lost, because its group went back to before the drive moved there", name),
+		p.add(fmt.Sprintf("drive %q is lost, because its group was given up, or went back to before the drive moved there", name),
 			"restore it from a backup under another name, and run `agentdrive drive delete "+name+"`")
 	}
 	if g.UnlistedGroup > 0 {

@@ -37,6 +37,7 @@ type ResidenceReply struct {
 	Absent   bool // it has left this group, or was never here
 	Frozen   bool // for a move
 	WentBack bool // the group has at some time
+	GivenUp  bool `json:",omitempty"` // the group has lost all its replicas since the drive was created
 }
 
 const movedHint = "it is in group %d now; use a new token, or upgrade this program"

@@ -9,9 +9,15 @@ import (
 
 // The calls of `agentdrive cluster recover`. Any server answers them, without a leader.
 const (
-	CallSurvivor = "Survivor" // Empty -> SurvivorReply
+	CallSurvivor = "Survivor" // SurvivorCall -> SurvivorReply
 	CallRecover  = "Recover"  // RecoverCall -> Empty; the server then stops, does its part, and starts again
 )
+
+// SurvivorCall asks a metadata server what it has.
+type SurvivorCall struct {
+	// AllDrivesOf has the groups for which SurvivorReply.Drives must be complete, with the hidden drives.
+	AllDrivesOf []uint32 `json:",omitempty"`
+}
 
 // SurvivorReply describes what a metadata server has, by the whole logs of its replicas.
 type SurvivorReply struct {
@@ -22,6 +28,8 @@ type SurvivorReply struct {
 
 	Map    *MapReply           // nil if its group 0 is empty
 	Drives map[uint32][]string // the first names of each group's drives
+
+	LastDrive DriveID `json:",omitempty"` // the highest id that its group 0 has given out
 }
 
 // Replica is a server's copy of a Raft group.
@@ -45,6 +53,12 @@ type RecoverCall struct {
 	// furthest position that a chunk server has seen. What it lacks of that is given up.
 	Continue   map[uint32]chunk.Position
 	KeepTokens bool
+
+	// GiveUp has the drive groups without a replica, which begin again on this server. They are also in
+	// Continue. LastDrive and Version are those of group 0, and the server's address is the first of Via.
+	GiveUp    []uint32       `json:",omitempty"`
+	LastDrive DriveID        `json:",omitempty"`
+	Version   ClusterVersion `json:",omitempty"`
 
 	// SetAside lists the replicas that it gives up. It then joins the cluster's Groups drive
 	// groups through the servers at Via.

@@ -289,10 +289,11 @@ func (s *moveService) residence(ctx context.Context, q *meta.GroupDriveCall) (*m
 	return read(s.replicas.confirmed(ctx, q.Group), func(v kv.View) (*meta.ResidenceReply, error) {
 		r, residenceErr := state.ResidenceOf(v, q.Drive)
 		rollback, err := state.Rollback(v)
+		givenUp, givenUpErr := state.PredatesGiveUp(v, q.Drive)
 		_, loadErr := state.LoadDrive(v, q.Drive)
 		return &meta.ResidenceReply{
 			Earlier: r.Earlier, Away: r.Group != 0, Absent: r.Group != 0 || r.Drive == 0 && errs.Is(loadErr, errs.NotExist),
-			Frozen: errs.Is(loadErr, errs.Unavailable), WentBack: rollback != state.SetRollback{},
-		}, cmp.Or(residenceErr, err)
+			Frozen: errs.Is(loadErr, errs.Unavailable), WentBack: rollback != state.SetRollback{}, GivenUp: givenUp,
+		}, cmp.Or(residenceErr, givenUpErr, err)
 	})
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"context"
 	"errors"
 	"slices"
 	"strings"
@@ -10,9 +11,11 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/clock"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/compactor"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
@@ -404,5 +407,71 @@ func TestDeletionOfAMovedDriveResumes(t *testing.T) {
 	_, err := readBy(w.srv.replicas.root.view, state.FindDrive, w.d.Name)
 	if lost := w.srv.drives.checker.lostNames(); len(lost) > 0 || !errs.Is(err, errs.NotExist) {
 		t.Errorf("the drives %q are lost, and a search for the name gives %v", lost, err)
+	}
+}
+
+// hookedCompaction passes the compactor's entries through a function.
+type hookedCompaction struct {
+	compactionGroup
+	around func(op state.Internal, submit func() error) error
+}
+
+func (g hookedCompaction) Submit(ctx context.Context, op state.Internal) error {
+	return g.around(op, func() error { return g.compactionGroup.Submit(ctx, op) })
+}
+
+// The blocks that a compaction has stored in vain are deleted, whenever the drive leaves.
+func TestMoveDuringCompactionLeaksNothing(t *testing.T) {
+	for _, when := range []string{"before the reservation", "before the relocation", "after a needless relocation"} {
+		t.Run(when, func(t *testing.T) {
+			w := newMovingWorld(t)
+			w.call(1, meta.CallSetPacking, &meta.PackingCall{Group: 1, Drive: w.d.ID, After: time.Nanosecond}, &meta.Empty{})
+			w.passUntil("slices", w.srv.replicas.get(1).blocksConfined)
+			plain := w.ctx
+			w.ctx = metadata.AppendToOutgoingContext(plain, meta.HeaderDrive, "1")
+			writer := w.open(w.d) // without leases, whose holder a relocation would ask
+			w.ctx = plain
+			ino := writer.file("f")
+			writer.do(&meta.Write{Ino: ino, Extents: []meta.Extent{{Len: 100, Kind: meta.ExtentInline, Inline: make([]byte, 100)}}})
+			move := func() {
+				if err := w.move(2); err != nil {
+					t.Error(err)
+				}
+			}
+			ctx, stop := context.WithCancel(w.ctx)
+			defer stop()
+			h, first := w.srv.replicas.get(1), true
+			group := hookedCompaction{compactionGroup{maintenanceGroup{h}, h.newWorker()}, func(op state.Internal, submit func() error) error {
+				_, relocates := op.(*state.Relocate)
+				if first && when == "before the reservation" || relocates && when == "before the relocation" {
+					move()
+				} else if relocates && when == "after a needless relocation" {
+					writer.do(&meta.SetAttr{Ino: ino, Set: meta.SetSize})
+					defer move()
+				}
+				first = false
+				err := submit()
+				if err != nil || relocates {
+					stop()
+				}
+				return err
+			}}
+			must(compactor.New(compactor.Config{
+				ID: 1, Group: group, Writes: &h.writes, Stores: w.srv.chunks, Interval: 10 * time.Millisecond, Clock: clock.Real{}, Log: w.srv.cfg.Log,
+			})).Run(ctx)
+			must(h.submit(w.ctx, &state.ReserveBlocks{})) // as the compactor's next round does
+			for _, id := range []uint32{1, 2} {
+				worker := must(w.srv.replicas.get(id).workerWithMap(w.ctx, true))
+				worker.FreeGrace = -time.Hour
+				deleter := maintenance.NewDeleter(worker)
+				if err := deleter.Delete(w.ctx, must(deleter.Next())); err != nil {
+					t.Fatal(err)
+				}
+			}
+			w.wantOwner(2)
+			if status := must(w.stores[1].Status(w.ctx)); status.Blocks != 0 {
+				t.Errorf("%d blocks are left", status.Blocks)
+			}
+		})
 	}
 }

@@ -15,7 +15,7 @@ import (
 // callRecheckDrives comes from a group that has gone back.
 const callRecheckDrives = "RecheckDrives" // Empty -> Empty; leader of group 0
 
-var errLostDrive = errs.E("", errs.Corrupt, "the drive is lost, because its group went back to before the drive moved there", nil).
+var errLostDrive = errs.E("", errs.Corrupt, "the drive is lost, because its group was given up, or went back to before the drive moved there", nil).
 	WithHint("restore it from a backup under another name, and remove this one with `agentdrive drive delete`")
 
 // driveChecker remembers, on the leader of group 0, which listed drives their groups have. A drive that
@@ -54,7 +54,7 @@ func (c *driveChecker) recheck(context.Context, *meta.Empty) (*meta.Empty, error
 	return &meta.Empty{}, err
 }
 
-// check returns errLostDrive if a drive has left some group, and is in none. errs.Again: it is between two.
+// check returns errLostDrive if a drive is in no group, and has left one or was given up. errs.Again: it is between two.
 func (c *driveChecker) check(ctx context.Context, d meta.DriveInfo) error {
 	if c.replicas.root.clusterVersion() < meta.ClusterV4 {
 		return nil
@@ -84,6 +84,7 @@ func (c *driveChecker) search(ctx context.Context, d meta.DriveInfo) (lost bool,
 		return false, err
 	}
 	var silent error
+	lost = own.GivenUp
 	for group := uint32(1); group <= uint32(m.Groups); group++ {
 		ctx, cancel := context.WithTimeout(ctx, statusTimeout)
 		r, err := c.residence(ctx, group, d.ID)

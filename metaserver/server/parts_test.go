@@ -214,7 +214,7 @@ func testWriteLogService(t *testing.T, s *Server, d meta.DriveInfo) {
 
 func testRecoveryService(t *testing.T, s *Server, d meta.DriveInfo) {
 	recoveries := &recoveryService{cfg: s.cfg, replicas: s.replicas, router: s.router}
-	got := must(recoveries.describe(t.Context(), nil))
+	got := must(recoveries.describe(t.Context(), &meta.SurvivorCall{}))
 	if r := got.Replicas[1]; len(got.Replicas) != 2 || !r.Leading || r.Empty || !slices.Contains(got.Drives[1], d.Name) {
 		t.Errorf("%+v", got)
 	}

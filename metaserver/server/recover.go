@@ -142,9 +142,27 @@ func newRecovery(cfg Config) (recovery, error) {
 }
 
 func (r recovery) with(id uint32, use func(*consensus.Survivor) error) error {
-	return consensus.WithSurvivor(consensus.Config{
+	return consensus.WithSurvivor(r.replica(id), use)
+}
+
+func (r recovery) replica(id uint32) consensus.Config {
+	return consensus.Config{
 		Group: id, ID: r.cfg.ID, Dir: filepath.Join(r.cfg.Dir, groupDir(id)), Log: r.cfg.Log, Reserve: r.reserve, Applier: &state.Machine{Group: id},
-	}, use)
+	}
+}
+
+// beginAgain makes an empty replica of a group that has lost all its replicas. Its terms go by the
+// time, because chunk servers refuse the calls of a term below one that they have seen.
+func (r recovery) beginAgain(group uint32, q *meta.RecoverCall) error {
+	if hasGroup(r.cfg.Dir, group) { // a replica that has never caught up
+		if _, err := setAside(r.cfg.Dir, group); err != nil {
+			return err
+		}
+	}
+	cfg, now := r.replica(group), r.cfg.Clock.Now()
+	cfg.Addr = q.Via[0]
+	return consensus.Found(cfg, uint64(now.UnixMilli()),
+		encodeInternal(now, &state.RaiseVersion{Version: q.Version}), encodeInternal(now, &state.GiveUp{LastDrive: q.LastDrive}))
 }
 
 // ApplyRecovery does a stopped server's part of a recovery. Only Dir, ID and Log of cfg are used.
@@ -152,6 +170,11 @@ func ApplyRecovery(cfg Config, q *meta.RecoverCall) error {
 	r, err := newRecovery(cfg)
 	if err != nil {
 		return err
+	}
+	for _, group := range q.GiveUp {
+		if err := r.beginAgain(group, q); err != nil {
+			return err
+		}
 	}
 	for _, group := range slices.Backward(slices.Sorted(maps.Keys(q.Continue))) { // group 0 last
 		if err := r.with(group, func(s *consensus.Survivor) error { return r.continueAlone(s, q) }); err != nil {

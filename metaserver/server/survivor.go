@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
@@ -26,7 +27,7 @@ type recoveryService struct {
 // namedDrives bounds the names of each group in meta.SurvivorReply.
 const namedDrives = 8
 
-func (s *recoveryService) describe(ctx context.Context, _ *meta.Empty) (*meta.SurvivorReply, error) {
+func (s *recoveryService) describe(ctx context.Context, q *meta.SurvivorCall) (*meta.SurvivorReply, error) {
 	r := &meta.SurvivorReply{
 		Server: meta.ServerInfo{ID: chunk.ServerID(s.cfg.ID), Address: s.cfg.Addr}, Started: s.started.UnixNano(),
 		Formation: s.cfg.Mux.Formation(), Replicas: map[uint32]meta.Replica{}, Drives: map[uint32][]string{},
@@ -50,24 +51,27 @@ func (s *recoveryService) describe(ctx context.Context, _ *meta.Empty) (*meta.Su
 	if r.Replicas[0].Empty {
 		return r, nil
 	}
-	return r, s.replicas.root.group.Preview(func(v kv.View) (err error) { return s.describeCluster(r, v) })
+	return r, s.replicas.root.group.Preview(func(v kv.View) (err error) { return s.describeCluster(r, v, q.AllDrivesOf) })
 }
 
-func (s *recoveryService) describeCluster(r *meta.SurvivorReply, root kv.View) (err error) {
+func (s *recoveryService) describeCluster(r *meta.SurvivorReply, root kv.View, allDrivesOf []uint32) (err error) {
 	if r.Map, err = s.replicas.mapFrom(root); err != nil {
 		return err
 	}
 	if r.Map.ClusterVersion, err = state.ClusterVersion(root); err != nil {
 		return err
 	}
+	if r.LastDrive, err = state.LastDrive(root); err != nil {
+		return err
+	}
 	drives, err := state.Drives(root)
 	for _, d := range drives {
-		if !meta.IsHiddenDrive(d.Name) && len(r.Drives[d.Group]) <= namedDrives {
+		if slices.Contains(allDrivesOf, d.Group) || !meta.IsHiddenDrive(d.Name) && len(r.Drives[d.Group]) <= namedDrives {
 			r.Drives[d.Group] = append(r.Drives[d.Group], d.Name)
 		}
 	}
-	for _, names := range r.Drives {
-		if len(names) > namedDrives {
+	for group, names := range r.Drives {
+		if len(names) > namedDrives && !slices.Contains(allDrivesOf, group) {
 			names[namedDrives] = "..."
 		}
 	}

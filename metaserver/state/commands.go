@@ -75,6 +75,7 @@ var commands = map[uint8]command{
 	148: {new(Relocate), meta.ClusterV2, never, noBarrier}, // apply refuses it during a restore, from meta.ClusterV3
 	149: {new(MoveBlocks), meta.ClusterV2, never, noBarrier},
 	150: {new(ForgetSurplus), meta.ClusterV2, never, noBarrier},
+	151: {new(ReserveForDrive), meta.ClusterV5, never, noBarrier},
 	157: {new(ConfineBlocks), meta.ClusterV3, never, noBarrier},
 	159: {new(Import), meta.ClusterV2, never, noBarrier},
 	160: {new(InitCluster), meta.ClusterV1, never, noBarrier},
@@ -89,6 +90,7 @@ var commands = map[uint8]command{
 	170: {new(SetTiers), meta.ClusterV2, never, noBarrier},
 	171: {new(ConvertBlocks), meta.ClusterV2, never, noBarrier},
 	172: {new(ForgetObjects), meta.ClusterV2, never, noBarrier},
+	173: {new(GiveUp), meta.ClusterV5, never, noBarrier},
 	180: {new(SetFormation), meta.ClusterV3, never, noBarrier},
 	181: {new(SetRollback), meta.ClusterV3, never, noBarrier},
 	182: {new(ClaimBucket), meta.ClusterV3, never, noBarrier},

@@ -33,7 +33,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 		SetPacking SetRollback SetSchedule SkipDriveIDs StagePatch StartRun WriteLog
 	`),
 	meta.ClusterV4: {"AdvanceMove", "BeginMove", "CarryTokens", "ExpireHistory", "FreezeMove", "ListMoved", "NoteDepartures", "PurgeMove", "ReceiveMove", "RevokeAll", "SetHistory"},
-	meta.ClusterV5: {"LimitHistory"},
+	meta.ClusterV5: {"GiveUp", "LimitHistory", "ReserveForDrive"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }

@@ -45,6 +45,8 @@ func FuzzDecoders(f *testing.F) {
 		new(record),
 		new(Relocate),
 		new(ReserveBlocks),
+		new(ReserveForDrive),
+		new(GiveUp),
 		new(RemoveRecord),
 		new(RemoveDrive),
 		new(AckReplies),

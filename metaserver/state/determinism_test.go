@@ -143,6 +143,8 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&RevokeAll{})
 	w.apply(&RaiseVersion{Version: meta.ClusterV5})
 	w.apply(&LimitHistory{Drive: 1, MaxBytes: 1 << 20})
+	w.apply(&ReserveForDrive{Drive: 1, Reservation: tree.Reservation{Blocks: []tree.ReservedBlock{{Len: 1}}}})
+	w.apply(&GiveUp{LastDrive: 1})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

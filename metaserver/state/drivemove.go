@@ -187,9 +187,16 @@ func (x *FreezeMove) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	}
 	move, moveErr := ReadMove(tx)
 	handover, handoverErr := ReadHandover(tx, st.Now)
-	keys, sessions, err := newMemberSet(x.Members).activeKeys(tx)
-	if err := cmp.Or(moveErr, handoverErr, err); err != nil {
+	compacted, reservedErr := tree.ReservedFor(tx)
+	set := newMemberSet(x.Members)
+	keys, sessions, err := set.activeKeys(tx)
+	if err := cmp.Or(moveErr, handoverErr, reservedErr, err); err != nil {
 		return nil, err
+	}
+	if set.hasLayer(compacted) { // the batch can no longer be published, and the target must delete its blocks
+		if err := tree.Reserve(tx, st, tree.Reservation{}); err != nil {
+			return nil, err
+		}
 	}
 	move.Phase, move.Members = MoveFrozen, x.Members
 	handover.Left, handover.Frozen = append(handover.Left, sessions...), st.Now

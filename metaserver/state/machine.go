@@ -181,6 +181,9 @@ func (x *InitDrive) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 	if _, err := LoadDrive(tx, x.Drive); !errs.Is(err, errs.NotExist) {
 		return nil, err // there already, or unreadable
 	}
+	if err := checkNotGivenUp(tx, x.Drive); err != nil {
+		return nil, err
+	}
 	last, err := loadCounter(tx, keyLastLayer())
 	if err != nil {
 		return nil, err

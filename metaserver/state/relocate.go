@@ -20,6 +20,27 @@ func (x *ReserveBlocks) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result,
 	return nil, tree.Reserve(tx, st, x.Reservation)
 }
 
+// ReserveForDrive is ReserveBlocks for the blocks of a drive, which must be in this group. Only the
+// group that has the drive can delete them.
+type ReserveForDrive struct {
+	Drive       meta.DriveID
+	Reservation tree.Reservation
+}
+
+// Wire codes the fields in order.
+func (x *ReserveForDrive) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Drive)
+	x.Reservation.Wire(c)
+}
+
+func (x *ReserveForDrive) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	d, err := LoadDrive(tx, x.Drive)
+	if err != nil {
+		return nil, err
+	}
+	return nil, d.Space().Reserve(tx, st, x.Reservation)
+}
+
 // Relocate publishes reserved blocks: see tree.Space.Relocate.
 type Relocate struct {
 	Drive  meta.DriveID

@@ -113,6 +113,7 @@ func Restorable(group uint32, key []byte) bool {
 	prefixes := [][]byte{
 		prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer(),
 		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), prefix(spaceLimits), {timeline.Prefix}, prefix(spaceResidence),
+		keyGivenUp(),
 	}
 	if group == 0 {
 		prefixes = [][]byte{

@@ -26,7 +26,7 @@ const (
 	prefixSurplus    = 'Y' // server, block -> surplus
 	prefixFreed      = 'F' // Raft index, block -> freed
 	prefixTotals     = 'T' // -> totals of the repair list
-	prefixReserved   = 'G' // -> Reservation; layer, 0, session -> Credit; layer, 1, dir -> sum of credit
+	prefixReserved   = 'G' // -> Reservation; 0 -> reservedLayer; layer, 0, session -> Credit; layer, 1, dir -> sum of credit
 	prefixConverting = 'U' // -> Conversions
 	prefixObject     = 'H' // piece -> DiscardedObject
 

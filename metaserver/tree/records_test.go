@@ -57,6 +57,7 @@ var records = []struct {
 	{"repair", func() wire.Message { return &repair{} }, []wire.Message{&repair{1, 2, 3}}},
 	{"freed", func() wire.Message { return &freed{} }, []wire.Message{&freed{-1, 2, 3, 4}}},
 	{"Reservation", func() wire.Message { return &Reservation{} }, []wire.Message{&Reservation{[]ReservedBlock{{chunk.BlockID{1}, 2, 3, 4}}}}},
+	{"reservedLayer", func() wire.Message { return &reservedLayer{} }, []wire.Message{&reservedLayer{7}}},
 	{"Relocation", func() wire.Message { return &Relocation{} }, []wire.Message{
 		&Relocation{meta.NewBlock{Len: 9, Acked: []chunk.ServerID{1}}, []Move{{1, 2, 3, 4, 5}}}}},
 	{

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
@@ -72,11 +73,39 @@ func Reserved(v kv.View) (r Reservation, err error) {
 	return r, err
 }
 
+// reservedLayer is the layer that the reservation is for, from meta.ClusterV5.
+type reservedLayer struct{ Layer meta.LayerID }
+
+func (x *reservedLayer) Wire(c *wire.Coder) { wire.Uint(c, &x.Layer) }
+
+func reservedLayerKey() []byte { return []byte{prefixReserved, 0} }
+
+// ReservedFor returns the layer of the group's reservation, or 0.
+func ReservedFor(v kv.View) (meta.LayerID, error) {
+	var r reservedLayer
+	_, err := get(v, reservedLayerKey(), &r)
+	return r.Layer, err
+}
+
+// Reserve is the function Reserve for blocks of this space. If they are freed, their records name
+// its layer, and so go with the drive to another group.
+func (s Space) Reserve(tx kv.Tx, st Stamp, next Reservation) error {
+	err := Reserve(tx, st, next)
+	if err == nil && len(next.Blocks) > 0 {
+		tx.Set(reservedLayerKey(), encode(&reservedLayer{s.Layer}))
+	}
+	return err
+}
+
 // Reserve replaces the reservation, and frees the unpublished blocks of the old one.
 func Reserve(tx kv.Tx, st Stamp, next Reservation) error {
-	old, err := Reserved(tx)
-	if err != nil {
+	old, oldErr := Reserved(tx)
+	layer, err := ReservedFor(tx)
+	if err := cmp.Or(oldErr, err); err != nil {
 		return err
+	}
+	if layer != 0 {
+		tx.Delete(reservedLayerKey())
 	}
 	for _, b := range old.Blocks {
 		published, err := BlockExists(tx, b.ID)
@@ -84,7 +113,7 @@ func Reserve(tx kv.Tx, st Stamp, next Reservation) error {
 			return err
 		}
 		if !published {
-			tx.Set(blockKey(b.ID), encode(&BlockRec{PG: b.PG, Epoch: b.Epoch, Len: b.Len, State: BlockFreed}))
+			tx.Set(blockKey(b.ID), encode(&BlockRec{PG: b.PG, Epoch: b.Epoch, Len: b.Len, Layer: layer, State: BlockFreed}))
 			tx.Set(freedKey(st.Index, b.ID), encode(&freed{st.Now, b.PG, b.Epoch, b.Len}))
 		}
 	}
@@ -138,7 +167,7 @@ func (u *unit) move(to meta.NewBlock, m Move) error {
 	}
 	found, err := u.counterparts(n, []extent{{Extent: meta.Extent{Off: m.Off, Len: m.Len}}})
 	if err == nil && found == nil {
-		found, _, err = u.collect(u.tx, &n.inode, m.Off, 2*MaxPlanExtents, func(e *extent) bool { return e.end() <= end })
+		found, _, err = u.collectUpTo(u.tx, &n.inode, m.Off, end, 2*MaxPlanExtents, func(e *extent) bool { return e.end() <= end })
 	}
 	if err != nil {
 		return err

@@ -1,6 +1,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"strconv"
@@ -15,8 +16,8 @@ import (
 const afterRecovery = "follow `agentdrive status`, run `agentdrive fsck`, and repeat recent revocations of tokens and keys"
 
 type recoverOptions struct {
-	force, keepTokens, rejoin, groupsGiven bool
-	groups                                 string
+	force, keepTokens, rejoin, groupsGiven, giveUpGiven bool
+	groups, giveUp                                      string
 }
 
 func recoverCommand(in *Input) *Command {
@@ -31,6 +32,9 @@ themselves and continue from there. If it is interrupted, run it again.
 The lost servers can no longer serve. The mounts and tokens of the recovered groups end, because revocations may be
 among the lost changes.
 
+A drive group of which no replica is left must be named with --give-up. It begins again empty, and its drives and volumes
+are lost until they are restored from a backup.
+
 With DIR, it asks no server, and makes the stopped server in that directory the only member. Tokens then stay valid,
 and lost changes need "cluster accept-rollback". For a server that holds only some groups, run it with --group on the
 newest replica of each, and with --rejoin on the survivors other than that of group 0; then start those with --join.`,
@@ -38,6 +42,7 @@ newest replica of each, and with --rejoin on the survivors other than that of gr
 		Flags: []Flag{
 			{Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "give up the other metadata servers, and the changes that only they had"},
 			{Name: "keep-tokens", To: boolVar(&o.keepTokens), NoEnv: true, Help: "keep tokens valid, and the mounts that have seen no lost change"},
+			{Name: "give-up", To: stringVar(&o.giveUp), Given: &o.giveUpGiven, Value: "LIST", NoEnv: true, Help: "give up these drive groups, which have lost all their replicas, such as 2,5"},
 			{Name: "group", To: stringVar(&o.groups), Given: &o.groupsGiven, Value: "LIST", NoEnv: true, Help: "with DIR: recover only these Raft groups, such as 0,3"},
 			{Name: "rejoin", To: boolVar(&o.rejoin), NoEnv: true, Help: "with DIR: keep the drive groups, and join the server on which group 0 was recovered"},
 			in.dataFlag(), in.serversFlag(), in.keyFlag(), in.timeoutFlag("the servers"),
@@ -51,7 +56,12 @@ newest replica of each, and with --rejoin on the survivors other than that of gr
 }
 
 func (o *recoverOptions) run(ctx context.Context, a *App, in *Input) error {
-	if len(in.Args) > 0 {
+	giveUp, err := groupList("give-up", o.giveUp, o.giveUpGiven)
+	if err != nil {
+		return err
+	} else if len(in.Args) > 0 && o.giveUpGiven {
+		return usage("--give-up cannot be combined with a directory").WithHint("start the surviving servers, and name them with --servers")
+	} else if len(in.Args) > 0 {
 		return o.recoverDirectory(ctx, a, in)
 	}
 	if o.rejoin || o.groupsGiven {
@@ -65,7 +75,9 @@ func (o *recoverOptions) run(ctx context.Context, a *App, in *Input) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
-	return a.withCluster(in, func(c Cluster) error { return o.recoverCluster(ctx, a, recovery.Cluster{Meta: c.Metadata(), Key: key}) })
+	return a.withCluster(in, func(c Cluster) error {
+		return o.recoverCluster(ctx, a, recovery.Cluster{Meta: c.Metadata(), Key: key, GiveUp: giveUp})
+	})
 }
 
 func (o *recoverOptions) recoverCluster(ctx context.Context, a *App, c recovery.Cluster) error {
@@ -104,6 +116,11 @@ func describePlan(p *recovery.Plan) string {
 		} else if len(g.Drives) > 0 {
 			holds += ": " + strings.Join(g.Drives, ", ")
 		}
+		if g.GivenUp {
+			lines = append(lines, fmt.Sprintf("group %d has no replica, and begins again on metaserver-%d\n  lost until they are restored from a backup: %s",
+				g.Group, g.Survivor, cmp.Or(strings.Join(g.Drives, ", "), "no drives")))
+			continue
+		}
 		after := "that it lacks"
 		if !g.LastChange.IsZero() {
 			after = "after " + g.LastChange.Local().Format(time.DateTime+" MST")
@@ -139,15 +156,9 @@ func (o *recoverOptions) recoverDirectory(ctx context.Context, a *App, in *Input
 		}
 		return a.result(r, "start metaserver-%d with --join, and with the recovered server in --peers", r.Survivor)
 	}
-	var groups []uint32
-	words := commaList(o.groups)
-	for _, word := range words {
-		if id, err := strconv.ParseUint(strings.TrimPrefix(word, "group-"), 10, 32); err == nil {
-			groups = append(groups, uint32(id))
-		}
-	}
-	if o.groupsGiven && len(groups) < max(len(words), 1) {
-		return usage("--group is %q, but must list numbers", o.groups).WithHint("for example --group 0,3")
+	groups, err := groupList("group", o.groups, o.groupsGiven)
+	if err != nil {
+		return err
 	}
 	r, err := roles.Recover(ctx, in.Args[0], groups, o.force)
 	if err != nil {
@@ -158,4 +169,18 @@ func (o *recoverOptions) recoverDirectory(ctx context.Context, a *App, in *Input
 	}
 	return a.result(r, "metaserver-%d is the only metadata server; start it, start the others on empty directories, "+
 		"then "+afterRecovery, r.Survivor)
+}
+
+// groupList parses the value of a flag that lists Raft groups.
+func groupList(flag, value string, given bool) (groups []uint32, _ error) {
+	words := commaList(value)
+	for _, word := range words {
+		if id, err := strconv.ParseUint(strings.TrimPrefix(word, "group-"), 10, 32); err == nil {
+			groups = append(groups, uint32(id))
+		}
+	}
+	if given && len(groups) < max(len(words), 1) {
+		return nil, usage("--%s is %q, but must list numbers", flag, value).WithHint("for example --" + flag + " 1,3")
+	}
+	return groups, nil
 }

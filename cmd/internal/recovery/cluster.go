@@ -27,11 +27,13 @@ const (
 type Cluster struct {
 	Meta *metaclient.Client
 	Key  *trust.Key
+	// GiveUp has the drive groups that the operator has declared lost with all their replicas.
+	GiveUp []uint32
 }
 
 // Survey asks the given metadata servers, all that they know of, and the chunk servers.
 func (c Cluster) Survey(ctx context.Context) (*Survey, error) {
-	s := &Survey{Servers: map[uint32]*meta.SurvivorReply{}, Witnessed: map[uint32]chunk.Position{}}
+	s := &Survey{Servers: map[uint32]*meta.SurvivorReply{}, Witnessed: map[uint32]chunk.Position{}, GiveUp: c.GiveUp}
 	asked := map[string]bool{}
 	for next := c.Meta.Servers(); len(next) > 0; {
 		replies, failures := make([]*meta.SurvivorReply, len(next)), make([]error, len(next))
@@ -95,7 +97,7 @@ func (c Cluster) ask(ctx context.Context, address string) (*meta.SurvivorReply, 
 		return nil, ctx.Err()
 	}
 	r := new(meta.SurvivorReply)
-	switch err := c.Meta.At(ctx, address, meta.CallSurvivor, &meta.Empty{}, r); {
+	switch err := c.Meta.At(ctx, address, meta.CallSurvivor, &meta.SurvivorCall{AllDrivesOf: c.GiveUp}, r); {
 	case errs.Is(err, errs.Unsupported):
 		return nil, errs.E("", errs.Version, "the metadata server at "+address+" is too old for this command", nil).WithHint("restart it with this program")
 	case err != nil:

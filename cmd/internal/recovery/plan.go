@@ -22,6 +22,8 @@ type Survey struct {
 	Witnessed map[uint32]chunk.Position
 	// SilentChunkServers did not answer, and may have seen more.
 	SilentChunkServers []uint32
+	// GiveUp is Cluster.GiveUp.
+	GiveUp []uint32
 }
 
 // Plan says how the cluster continues. It is the JSON output of the command.
@@ -47,6 +49,8 @@ type Group struct {
 	LastChange time.Time `json:"last_change,omitzero"`
 	// LostChanges counts the later log entries that chunk servers know of. There may be more.
 	LostChanges uint64 `json:"lost_changes"`
+	// GivenUp: no replica is left, and the group begins again. Drives is then complete, and all of them are lost.
+	GivenUp bool `json:"given_up,omitempty"`
 }
 
 // Empty reports whether there is nothing to do.
@@ -96,18 +100,47 @@ func (s *Survey) missingVoters(group uint32, r meta.Replica) (missing []uint32, 
 func (s *Survey) survivors() (map[uint32]uint32, error) {
 	root := s.newest(0, 0)
 	chosen := map[uint32]uint32{}
+	for _, group := range s.GiveUp {
+		if err := s.checkGiveUp(group, root); err != nil {
+			return nil, err
+		}
+	}
 	for group := range uint32(meta.MaxGroups + 1) {
 		if id := s.newest(group, root); id != 0 && (state.SetRollback{Epoch: s.Servers[id].Replicas[group].Epoch}).SupersededBy(s.Witnessed[group]) {
 			return nil, errs.E("", errs.Refused, fmt.Sprintf("metaserver-%d has group %d as it was before an earlier recovery, and lacks everything since", id, group), nil).
 				WithHint("start the servers that have run since; if all of them are lost too, stop this one and run `agentdrive cluster recover DIR` on its directory")
 		} else if id != 0 {
 			chosen[group] = id
+		} else if slices.Contains(s.GiveUp, group) {
+			chosen[group] = root
 		} else if group == 0 || int(group) <= s.Servers[root].Map.Groups || s.Witnessed[group] != (chunk.Position{}) {
+			otherwise := "restore a backup into a new cluster"
+			if group != 0 && int(group) <= s.Servers[root].Map.Groups {
+				otherwise = fmt.Sprintf("add %d to --give-up to see which drives are lost", group)
+			}
 			return nil, errs.E("", errs.Refused, fmt.Sprintf("no metadata server that answers has the data of group %d", group), nil).
-				WithHint("start every server that still has its directory, and list it in --servers; if there is none, restore a backup into a new cluster")
+				WithHint("start every server that still has its directory, and list it in --servers; if there is none, " + otherwise)
 		}
 	}
 	return chosen, nil
+}
+
+// checkGiveUp allows only a drive group of which no server has data.
+func (s *Survey) checkGiveUp(group, root uint32) error {
+	if root == 0 {
+		return nil // the loss of group 0 is reported
+	}
+	switch m, holder := s.Servers[root].Map, s.newest(group, root); {
+	case group == 0 || int(group) > m.Groups:
+		return errs.E("", errs.Invalid, fmt.Sprintf("%d is not a drive group", group), nil).WithHint(fmt.Sprintf("the drive groups are 1 to %d", m.Groups))
+	case holder != 0:
+		return errs.E("", errs.Refused, fmt.Sprintf("group %d cannot be given up, because metaserver-%d has a replica of it", group, holder), nil).
+			WithHint("leave it out of --give-up, also if an earlier run has given it up")
+	case m.ClusterVersion < meta.ClusterV5:
+		return errs.E("", errs.Version, fmt.Sprintf("giving up a group needs cluster version %d", meta.ClusterV5), nil).
+			WithHint("upgrade all metadata servers, and start the lost ones on empty directories; or restore a backup into a new cluster")
+	}
+	return nil
 }
 
 // NewPlan plans a recovery. After an interrupted one, it plans the rest.
@@ -120,7 +153,9 @@ func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
 	root := s.Servers[p.root]
 	broken := map[uint32]bool{}
 	for group, id := range survivors {
-		if missing, intact := s.missingVoters(group, s.Servers[id].Replicas[group]); !intact {
+		if slices.Contains(s.GiveUp, group) {
+			broken[group], p.Lost = true, append(p.Lost, root.Map.Layout.Of(group).Servers...)
+		} else if missing, intact := s.missingVoters(group, s.Servers[id].Replicas[group]); !intact {
 			broken[group], p.Lost = true, append(p.Lost, missing...)
 		}
 	}
@@ -140,9 +175,14 @@ func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
 		recovered := broken[group] || len(broken) > 0 && root.Map.Layout == nil
 		if recovered {
 			members = []uint32{survivor}
-			part(survivor).Continue[group] = witnessed
+			own, givenUp := part(survivor), slices.Contains(s.GiveUp, group)
+			own.Continue[group] = witnessed
+			if givenUp {
+				own.GiveUp, own.LastDrive, own.Version = append(own.GiveUp, group), root.LastDrive, root.Map.ClusterVersion
+			}
 			p.Groups = append(p.Groups, Group{
 				Group: group, Survivor: survivor, Drives: root.Drives[group], LastChange: replica.Appended, LostChanges: lostChanges(replica, witnessed),
+				GivenUp: givenUp,
 			})
 			p.EndsTokens = p.EndsTokens || group != 0 && !keepTokens && root.Map.ClusterVersion >= meta.ClusterV4
 		}

@@ -29,12 +29,22 @@ func TestPlan(t *testing.T) {
 		servers   map[uint32]replicas
 		placed    bool
 		witnessed map[uint32]chunk.Position
+		giveUp    []uint32
+		old       bool
 		want      string
 	}{
 		"a majority":             {servers: map[uint32]replicas{1: {0: of3, 1: of3}, 2: {0: of3, 1: of3}}},
 		"a leader, seen alone":   {servers: map[uint32]replicas{1: {0: leader, 1: leader}}},
 		"only empty servers":     {servers: map[uint32]replicas{1: {0: empty, 1: empty}}, want: "the data of group 0"},
 		"a group without a copy": {servers: map[uint32]replicas{1: {0: of3}}, want: "the data of group 1"},
+		"a group that is given up": {
+			servers: map[uint32]replicas{4: {0: of5}, 5: {0: of5}, 1: {0: of5, 1: empty}, 2: {0: of5, 1: empty}}, placed: true, giveUp: []uint32{1},
+			want: "1 gives up [1]; 1 continues [1] and sets aside []; 2 continues [] and sets aside [1]; lost []",
+		},
+		"giving up a group with a replica": {servers: map[uint32]replicas{1: {0: of3}, 2: {0: of3, 1: of3}}, giveUp: []uint32{1}, want: "metaserver-2 has a replica"},
+		"giving up group 0":                {servers: map[uint32]replicas{1: {0: of3}}, giveUp: []uint32{0}, want: "not a drive group"},
+		"giving up an unknown group":       {servers: map[uint32]replicas{1: {0: of3}}, giveUp: []uint32{2}, want: "not a drive group"},
+		"giving up during an upgrade":      {servers: map[uint32]replicas{1: {0: of3}}, giveUp: []uint32{1}, old: true, want: "needs cluster version 5"},
 		"a group that only chunk servers know": {
 			servers: map[uint32]replicas{1: {0: of3, 1: of3}}, witnessed: map[uint32]chunk.Position{2: {Index: 1}}, want: "the data of group 2",
 		},
@@ -62,9 +72,12 @@ func TestPlan(t *testing.T) {
 			want: "2 continues [1] and sets aside [0]; lost [3 4] and 0 changes",
 		},
 	} {
-		s := &Survey{Servers: map[uint32]*meta.SurvivorReply{}, Witnessed: c.witnessed}
+		s := &Survey{Servers: map[uint32]*meta.SurvivorReply{}, Witnessed: c.witnessed, GiveUp: c.giveUp}
 		for id, held := range c.servers {
 			s.Servers[id] = &meta.SurvivorReply{Replicas: held, Map: &meta.MapReply{Groups: 1}}
+			if !c.old {
+				s.Servers[id].Map.ClusterVersion = meta.MaxClusterVersion
+			}
 			if c.placed {
 				s.Servers[id].Map.Layout = new(meta.GroupLayout)
 			}
@@ -82,6 +95,9 @@ func summary(p *Plan, err error) (text string) {
 		return ""
 	}
 	for _, id := range slices.Sorted(maps.Keys(p.parts)) {
+		if groups := p.parts[id].GiveUp; groups != nil {
+			text += fmt.Sprintf("%d gives up %v; ", id, groups)
+		}
 		text += fmt.Sprintf("%d continues %v and sets aside %v; ", id, slices.Sorted(maps.Keys(p.parts[id].Continue)), p.parts[id].SetAside)
 	}
 	var changes uint64

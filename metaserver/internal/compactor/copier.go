@@ -59,6 +59,20 @@ func (c *copier) submit(ctx context.Context, op state.Internal) error {
 	return c.cfg.Group.Submit(ctx, op)
 }
 
+func (c *copier) reserve(ctx context.Context, drive meta.DriveID, r tree.Reservation) error {
+	var version meta.ClusterVersion
+	err := c.cfg.Group.View(func(v kv.View, _ uint64) (err error) {
+		version, err = state.ClusterVersion(v)
+		return err
+	})
+	if err != nil {
+		return err
+	} else if version < meta.ClusterV5 {
+		return c.submit(ctx, &state.ReserveBlocks{Reservation: r})
+	}
+	return c.submit(ctx, &state.ReserveForDrive{Drive: drive, Reservation: r})
+}
+
 // freeAbandoned frees the blocks that a failed batch or an earlier leader left.
 func (c *copier) freeAbandoned(ctx context.Context) error {
 	var left tree.Reservation
@@ -94,7 +108,7 @@ func (c *copier) rewrite(ctx context.Context, drive meta.DriveID, b *batch) (unr
 			return nil, err
 		}
 	}
-	if err := c.submit(ctx, &state.ReserveBlocks{Reservation: tree.Reservation{Blocks: reserved}}); err != nil {
+	if err := c.reserve(ctx, drive, tree.Reservation{Blocks: reserved}); err != nil {
 		return nil, err
 	}
 	acks, err := c.write(ctx, drive, reserved, blocks)
