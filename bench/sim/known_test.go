@@ -11,6 +11,8 @@ var unitTests = map[string]unitTest{
 	"C2-attr-in-create":    {"fuseclient/core", "TestCreateGivesNoAttributes", "lifetimes that an invalidation overtook are taken away as well"},
 	"S4-grant-contended":   {"metaserver/core", "TestS4Contention", "it costs time, not truth"},
 	"S5-grant":             {"metaserver/core", "TestS5NoGrantBeforeDeclarations", "reads and Acquires wait for declarations anyway (`S5-no-wait`)"},
+	"S5-any-subtree":       {"metaserver/core", "TestLeasesAreGrantedOutsideMissingSubtrees", "the simulated mounts have the whole drive"},
+	"S5-any-term":          {"metaserver/core", "TestOnlyThePreviousLeaderCanAnswer", "it takes a mount that gets a lease in one term and misses the next"},
 	"epoch-beside-listing": {"bench/sim", "TestEpochBesideListing", "it takes a new epoch within microseconds of a listing"},
 	"full-lifetimes":       {"bench/sim", "TestFullLifetimes", "it takes a look at the end of a lifetime whose reply came late"},
 	"ahead-of-change":      {"bench/sim", "TestAheadOfChange", "it takes a look within microseconds of an own change"},

@@ -33,6 +33,7 @@ type node struct {
 	deaf        bool         // does not hear that it is deposed
 	inbox       []core.Event // while paused
 	core        *core.Server
+	ended       *core.EndedTerm         // the last that it has led
 	conns       map[core.StreamID]*conn // look-up only
 	lastConn    core.StreamID
 	timer       uint64                     // generation
@@ -69,7 +70,7 @@ func (n *node) boot() {
 	if rng := n.w.rand("crowded"); rng.IntN(4) == 0 {
 		cfg.MaxLeases = 2 + rng.IntN(8)
 	}
-	n.core = core.New(cfg)
+	n.core, n.ended = core.New(cfg), nil
 	if n.w.plan.Untrusted || n.w.plan.hasWriteLogs() {
 		n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: meta.ClusterV4})
 	}
@@ -94,6 +95,9 @@ func (n *node) post(ev core.Event) {
 	}
 	for _, ef := range n.core.Step(core.Time(n.w.now), ev) {
 		n.do(ef)
+	}
+	if ended := n.core.TakeEndedTerm(); ended != nil {
+		n.ended = ended
 	}
 	if err := n.core.CheckInvariants(); err != nil {
 		n.w.fail("%s: %v", n.name, err)
@@ -169,6 +173,12 @@ func (n *node) do(ef core.Effect) {
 		n.later(n.work(), func() {
 			ev := core.Proven{Token: ef.Token}
 			ev.Places, ev.Err = state.Locate(n.mem.View(), ef.Drive, ef.Subtree, ef.Inos)
+			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
+		})
+	case core.FindEnclosing:
+		n.later(n.work(), func() {
+			ev := core.EnclosingFound{Token: ef.Token, Drive: ef.Drive}
+			ev.Roots, ev.Err = state.Enclosing(n.mem.View(), ef.Drive, ef.Roots, ef.Inos)
 			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
 		})
 	case core.ResolveNames:
@@ -372,6 +382,23 @@ func (n *node) becomeLeader(g *leaderTerm) {
 	}
 	n.w.note("%s leads term %d with %d sessions", n.name, g.term, len(sessions))
 	n.post(core.BecameLeader{Term: g.term, Sessions: sessions, Orphans: n.orphans(true), Merges: n.merges(v)})
+	if rng := n.w.rand(fmt.Sprint("succession ", g.term)); rng.IntN(2) == 0 {
+		n.later(span(rng, 0, 500*ms), n.askFormerLeaders)
+	}
+}
+
+// askFormerLeaders offers the core what any node knows of the absent sessions, however old that is.
+func (n *node) askFormerLeaders() {
+	for _, id := range n.core.AbsentSessions(false) {
+		for _, former := range n.w.nodes {
+			if former.ended == nil {
+				continue
+			}
+			if held, known := former.ended.LeasesOf(id); known {
+				n.post(held)
+			}
+		}
+	}
 }
 
 // learnDeposed ends the core's term. Pending proposals get an unknown outcome, before

@@ -51,8 +51,7 @@ func (ac *acquirer) startAcquire(a *acquireRequest) {
 	case a.stream.closed:
 	case !d.usesLeases:
 		ac.reads.execute(a.request)
-	case d.reclaims.awaitsAny():
-		d.reclaims.wait(func() { ac.startAcquire(a) })
+	case d.reclaims.awaitsAny() && a.awaitsMissing(func() { ac.startAcquire(a) }):
 	case a.awaitsOwnLog():
 		se.afterLogApplied(a.afterSeq, func() { ac.startAcquire(a) })
 	default:
@@ -65,6 +64,17 @@ func (ac *acquirer) startAcquire(a *acquireRequest) {
 		}
 		ac.latchAndExecute(a, a.wants)
 	}
+}
+
+// awaitsMissing is reclaimBarrier.delays for the wanted leases.
+func (a *acquireRequest) awaitsMissing(retry func()) bool {
+	byKind := map[meta.LeaseKind][]meta.Ino{}
+	for _, w := range a.wants {
+		byKind[w.Kind] = append(byKind[w.Kind], w.Ino)
+	}
+	b := &a.se.drive.reclaims
+	return b.delays(a.se, byKind[meta.LeaseWrite], meta.LeaseWrite, retry) ||
+		b.delays(a.se, append(byKind[meta.LeaseRead], byKind[meta.LeaseNone]...), meta.LeaseRead, retry)
 }
 
 // finishSubtreeCheck continues with the inodes that are in the session's subtree. The state

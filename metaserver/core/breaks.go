@@ -10,6 +10,8 @@ type breaks struct {
 	grantContended      bool // S4-grant-contended: contention is ignored
 	noReclaimWait       bool // S5-no-wait: a new leader does not wait for reclaims
 	grantBeforeReclaims bool // S5-grant: it grants leases before all sessions have reclaimed
+	anySubtree          bool // S5-any-subtree: it does not wait for sessions of subtrees
+	anyEndedTerm        bool // S5-any-term: it adopts leases that the leader of any earlier term reports
 	logNoPin            bool // S6-log-no-pin: inodes created in a log are not pinned
 	grantDespiteOther   bool // S7-grant-despite-holder: a write lease is granted beside read leases
 	staleGrant          bool // G-stale-grant: stale results are granted
@@ -33,6 +35,7 @@ var Breaks = []string{
 	"S6-log-no-pin", "S7-grant-despite-holder", "G-stale-grant", "R-no-query",
 	"U-any-proof", "U-earlier-wins", "U-writer-wins", "U-no-wait", "U-unverified", "U-no-names", "U-early-ack",
 	"A-stale-grant", "A-no-recall", "A-stale-absence", "A-keep-absence",
+	"S5-any-subtree", "S5-any-term",
 }
 
 func parseBreak(name string) breaks {
@@ -44,6 +47,8 @@ func parseBreak(name string) breaks {
 		grantContended:      name == "S4-grant-contended",
 		noReclaimWait:       name == "S5-no-wait",
 		grantBeforeReclaims: name == "S5-grant",
+		anySubtree:          name == "S5-any-subtree",
+		anyEndedTerm:        name == "S5-any-term",
 		logNoPin:            name == "S6-log-no-pin",
 		grantDespiteOther:   name == "S7-grant-despite-holder",
 		staleGrant:          name == "G-stale-grant",

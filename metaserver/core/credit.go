@@ -173,7 +173,7 @@ func (c *creditor) measured(r *creditRequest, o meta.Outcome) {
 	}
 	d := r.se.drive
 	free, ok := o.Result.(*meta.StatFSResult)
-	allCreditKnown := d.reclaims.missing == 0 && d.credit.unknown == 0
+	allCreditKnown := len(d.reclaims.missing) == 0 && d.credit.unknown == 0
 	if ok && allCreditKnown && d.credit.pausedUntil <= c.now {
 		if n := min(r.want.Bytes, free.Bytes/2); n >= minCreditBytes {
 			r.reply.Bytes = n

@@ -16,15 +16,15 @@ import (
 // mayGetLeases reports whether the session may be granted any lease now.
 func (se *session) mayGetLeases() bool {
 	d := se.drive
-	return se.Leases && se.reclaimed && !se.closing && se.grantBlocks == 0 && !d.barrier.withholds(meta.LeaseRead) &&
-		(d.reclaims.missing == 0 || d.breaks.grantBeforeReclaims)
+	return se.Leases && se.reclaimed && !se.closing && se.grantBlocks == 0 && !d.barrier.withholds(meta.LeaseRead)
 }
 
 // mayGetWriteLease reports whether the session's mode and client, the inode's contention and the
 // drive's barriers allow a write lease.
 func (se *session) mayGetWriteLease(ino meta.Ino) bool {
 	d := se.drive
-	return se.mayWriteLocally() && !d.contention.isContended(ino) && !d.barrier.withholds(meta.LeaseWrite) && !se.couldLoseClaims()
+	return se.mayWriteLocally() && !d.contention.isContended(ino) && !d.barrier.withholds(meta.LeaseWrite) && !se.couldLoseClaims() &&
+		d.reclaims.allowsGrant(se, ino, meta.LeaseWrite)
 }
 
 // isOnlyUser reports whether no other session has a lease on an inode (rule S7).
@@ -212,6 +212,10 @@ func (g *grantBuilder) grant(ino meta.Ino, kind meta.LeaseKind) {
 	se, d := g.se, g.se.drive
 	if se.recalls.isRevoking(ino) {
 		g.countRefusal() // the grant could cross the Ack (rule M1)
+		return
+	}
+	if !d.reclaims.allowsGrant(se, ino, meta.LeaseRead) {
+		g.countRefusal() // a missing session may hold the write lease (rule S5)
 		return
 	}
 	if l := se.lease(ino); l != nil {

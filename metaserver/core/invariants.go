@@ -115,9 +115,9 @@ func (d *drive) checkCounters() error {
 			missing++
 		}
 	}
-	if holders != d.leases.holders || writers != d.leases.writers || missing != d.reclaims.missing {
+	if holders != d.leases.holders || writers != d.leases.writers || missing != len(d.reclaims.missing) {
 		return fmt.Errorf("%d sessions hold leases, %d write leases, and %d must reclaim; the counters say %d, %d and %d",
-			holders, writers, missing, d.leases.holders, d.leases.writers, d.reclaims.missing)
+			holders, writers, missing, d.leases.holders, d.leases.writers, len(d.reclaims.missing))
 	}
 	if !maps.Equal(absent, d.leases.absent) {
 		return fmt.Errorf("leases cover the absence of %v, and the table counts %v", absent, d.leases.absent)

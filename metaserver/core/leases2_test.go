@@ -370,7 +370,7 @@ func TestS5NewLeaderWaits(t *testing.T) {
 		w.resume(1, 11, meta.Grant{Ino: d, Kind: meta.LeaseWrite})
 		w.op(11, 50, mkdirIn(d, "own")) // on what it holds
 		r := take[*meta.Reply](w, 11)
-		wantGrants(t, r, map[string]string{"": "", "S5-no-wait": grants(r)}[brk])
+		wantGrants(t, r, show64(d)+"w") // not the new directory, on which the other session might claim a lease
 		w.op(11, 51, &meta.GetAttr{Ino: f})
 		w.op(11, 52, mk("z"))
 		w.op(11, 53, wantWrite(f))
@@ -394,7 +394,7 @@ func TestS5NewLeaderWaits(t *testing.T) {
 	}
 }
 
-// S5: nothing is granted before all sessions have reclaimed, because one might claim it.
+// S5: no lease is granted that a missing session might contradict.
 func TestS5NoGrantBeforeDeclarations(t *testing.T) {
 	for _, brk := range []string{"", "S5-grant"} {
 		w, d, _ := two(t, brk)
@@ -404,9 +404,10 @@ func TestS5NoGrantBeforeDeclarations(t *testing.T) {
 		w.lead()
 		w.resume(1, 11)
 		w.resume(2, 12)
-		r := w.call(11, 60, &meta.GetAttr{Ino: d}) // only a reader is missing
-		if granted := len(r.Grants) > 0; granted != (brk != "") {
-			t.Fatalf("break %q: grants %s", brk, grants(r))
+		r := w.call(11, 60, &meta.ListDir{Dir: d, Limit: 9, Write: true}) // only a reader is missing
+		wantGrants(t, r, show64(d)+map[string]string{"": "r", "S5-grant": "w"}[brk])
+		if brk != "" {
+			continue
 		}
 		w.op(11, 61, mkdirIn(d, "x"))
 		w.nothing(11)

@@ -162,6 +162,7 @@ func (l *sessionLifecycle) onResume(st *stream, f *meta.Resume) {
 	if !l.greet(st) {
 		return
 	}
+	st.resumes = f.Session
 	l.confirmer.after(func() {
 		if !st.closed {
 			l.stateReader.readSession(st, f)
@@ -184,6 +185,12 @@ func (l *sessionLifecycle) onEarlyFrame(st *stream, f meta.Frame) {
 func (l *sessionLifecycle) onSessionRead(ev SessionRead) deferredFrames {
 	st := l.stateReader.finishSessionRead(ev.Token)
 	if st == nil || st.closed {
+		return deferredFrames{}
+	}
+	if se := l.sessions.byID[st.resumes]; se != nil && errs.Is(ev.Err, errs.Stale) {
+		// The client opens a session for the new directory when it hears of the end.
+		l.sessions.closeBecause(se, "session ended: its directory was removed and created again")
+		se.lateStreams = append(se.lateStreams, st)
 		return deferredFrames{}
 	}
 	if ev.Err != nil {

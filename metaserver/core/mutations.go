@@ -101,20 +101,10 @@ func (m *mutation) touchSetIsStale() bool {
 		m.se.confined() && slices.ContainsFunc(m.touched.Inos, mayHaveMoved)
 }
 
-// mustAwaitReclaims reports whether the mutation must wait until all sessions have
-// reclaimed their leases (rule S5). It need not if its own session has write leases on
-// everything that it touches, because then no other session can hold them.
-func (m *mutation) mustAwaitReclaims(set *TouchSet) bool {
-	if !m.se.drive.reclaims.awaitsAny() {
-		return false
-	}
-	if len(set.Left) > 0 {
-		return true // all leases of the subtree sessions must be known, to recall them
-	}
-	inos := slices.Concat(set.Dirs, set.Inos)
-	return len(inos) == 0 || slices.ContainsFunc(inos, func(ino meta.Ino) bool {
-		return m.se.leaseKind(ino) != meta.LeaseWrite
-	})
+// awaitsMissing is reclaimBarrier.delays for everything that the mutation touches (rule S5).
+func (m *mutation) awaitsMissing(set *TouchSet, retry func()) bool {
+	b := &m.se.drive.reclaims
+	return b.delaysDeparture(set.Left, retry) || b.delays(m.se, slices.Concat(set.Dirs, set.Inos), meta.LeaseWrite, retry)
 }
 
 // blockGrants stops grants to the sessions from whose subtree a rename removes a directory.
@@ -304,9 +294,8 @@ func (mu *mutator) onTouched(ev Touched) {
 	if ev.Err != nil || m.subtreeCheckOnly {
 		set = state.DeclaredBy(m.intent.Op)
 	}
-	if m.mustAwaitReclaims(&set) {
+	if m.se.drive.reclaims.awaitsAny() && m.awaitsMissing(&set, func() { mu.start(m) }) {
 		m.release(false)
-		m.se.drive.reclaims.wait(func() { mu.start(m) })
 		return
 	}
 	m.touched = set

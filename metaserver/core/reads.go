@@ -148,13 +148,13 @@ func (r *request) missedFlush(o *meta.Outcome) (missed bool) {
 	return missed && !d.breaks.noQuery
 }
 
-// ownsResult reports whether the session has write leases on everything in a result, so
-// that no other session can have changed it.
-func (r *request) ownsResult(o *meta.Outcome) bool {
-	ino, _ := readSubject(r.op)
-	owns := ino != 0 && r.se.leaseKind(ino) == meta.LeaseWrite
-	forEachEntry(o, func(a *meta.Attr) { owns = owns && r.se.leaseKind(a.Ino) == meta.LeaseWrite })
-	return owns
+// inodesOf returns the subject of a read, and the entries of its result.
+func (r *request) inodesOf(o *meta.Outcome) (inos []meta.Ino) {
+	if ino, _ := readSubject(r.op); ino != 0 {
+		inos = append(inos, ino)
+	}
+	forEachEntry(o, func(a *meta.Attr) { inos = append(inos, a.Ino) })
+	return inos
 }
 
 // reader answers reads, and executes the state reads of the other requests.
@@ -183,8 +183,7 @@ func (rd *reader) startRead(r *request) {
 		rd.execute(r)
 	case r.awaitsOwnLog():
 		r.se.afterLogApplied(r.afterSeq, func() { rd.startRead(r) })
-	case d.reclaims.awaitsWriters() && (ino == 0 || r.se.leaseKind(ino) != meta.LeaseWrite):
-		d.reclaims.wait(func() { rd.startRead(r) })
+	case rd.awaitsMissing(r, &meta.Outcome{}):
 	case rd.breaks.queueReads && d.latches.isLatched(latchKey{ino: ino}):
 		rd.queueBehindLatch(r, ino)
 	case r.needsSubtreeCheck():
@@ -194,6 +193,13 @@ func (rd *reader) startRead(r *request) {
 			rd.execute(r)
 		}
 	}
+}
+
+// awaitsMissing reports whether a missing session may have changed the subject of a read or the
+// entries of its result. The read then starts again later (rule S5).
+func (rd *reader) awaitsMissing(r *request, o *meta.Outcome) bool {
+	b := &r.se.drive.reclaims
+	return b.awaitsAny() && b.delays(r.se, r.inodesOf(o), meta.LeaseRead, func() { rd.startRead(r) })
 }
 
 // execute reads the state and passes the outcome to r.onResult.
@@ -268,8 +274,7 @@ func (rd *reader) onResult(r *request, o meta.Outcome) {
 		rd.answer(r, o, nil)
 		return
 	}
-	if d.reclaims.awaitsWriters() && !r.ownsResult(&o) {
-		d.reclaims.wait(func() { rd.startRead(r) })
+	if rd.awaitsMissing(r, &o) {
 		return
 	}
 	if r.needsSubtreeCheck() && !rd.finishSubtreeCheck(r, o) {

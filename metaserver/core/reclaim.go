@@ -2,6 +2,7 @@ package core
 
 import (
 	"fmt"
+	"maps"
 	"slices"
 
 	"agentdrive/metaserver/meta"
@@ -10,57 +11,7 @@ import (
 
 // Leases, locks, pins and credit exist only in the leader's memory. After every Resume, the
 // client therefore claims all that it holds in Reclaim frames. A new leader rebuilds its
-// tables from these claims, and must wait for them before it serves the drive (rule S5).
-
-// reclaimBarrier delays the work on a drive until the sessions from earlier terms have
-// reclaimed their leases or ended.
-type reclaimBarrier struct {
-	*env
-	missing        int // sessions whose leases are unknown
-	missingWriters int // those of them that may hold write leases
-	replaying      int // those of them that will never reclaim: see logReplayer
-	waiting        []func()
-}
-
-// expect registers a session that a new leader has found in the state.
-func (b *reclaimBarrier) expect(se *session) {
-	if !se.Leases {
-		return
-	}
-	se.leasesKnown = false
-	b.missing++
-	if se.Mode == meta.ReadWrite {
-		b.missingWriters++
-	}
-}
-
-// arrive notes that a session has reclaimed its leases or ended, and retries all waiting work.
-func (b *reclaimBarrier) arrive(se *session) {
-	if se.leasesKnown {
-		return
-	}
-	se.leasesKnown = true
-	b.missing--
-	if se.replaying {
-		b.replaying--
-	}
-	if se.Mode == meta.ReadWrite {
-		b.missingWriters--
-	}
-	for _, retry := range b.waiting {
-		b.ready.push(retry)
-	}
-	b.waiting = nil
-}
-
-// awaitsAny reports whether leases may exist that this leader does not know.
-func (b *reclaimBarrier) awaitsAny() bool { return b.missing > 0 && !b.breaks.noReclaimWait }
-
-// awaitsWriters reports whether clients may buffer changes that this leader does not know.
-func (b *reclaimBarrier) awaitsWriters() bool { return b.missingWriters > 0 && !b.breaks.noReclaimWait }
-
-// wait runs retry after the next session has arrived.
-func (b *reclaimBarrier) wait(retry func()) { b.waiting = append(b.waiting, retry) }
+// tables from these claims, and until then waits for the sessions that could hold a lease (rule S5).
 
 // sessionClaims collects the claims of a session until they are installed.
 type sessionClaims struct {
@@ -96,13 +47,50 @@ func (c *sessionClaims) reject(isFalse func(meta.Grant) bool) {
 // claimCheck holds the stream of a confined or untrusted session until its claims can be
 // judged. For those that this leader did not grant, the state must confirm that the inodes exist
 // and are in its subtree. An untrusted session also waits for its log, and at a new leader for
-// the claims of all others.
+// the claims of all sessions that could contradict its own.
 type claimCheck struct {
 	stream *stream
 	last   *meta.Reclaim
 	token  Token
 	inos   []meta.Ino    // ascending
 	places []state.Place // of inos, once the state has answered
+
+	// bySubtree has the strongest lease that the session claims in the subtree of each session that
+	// was missing. It is nil until the state has answered.
+	bySubtree map[meta.Ino]meta.LeaseKind
+	strongest meta.LeaseKind
+	byInode   map[meta.Ino]meta.LeaseKind // see claimOn
+}
+
+// claimOn returns the lease that the session claims on an inode. A lock counts as a read lease.
+func (c *claimCheck) claimOn(ino meta.Ino) meta.LeaseKind {
+	if c.byInode == nil {
+		claims := &c.stream.session.claims
+		c.byInode = make(map[meta.Ino]meta.LeaseKind, len(claims.leases))
+		for _, l := range claims.locks {
+			c.byInode[l.Ino] = meta.LeaseRead
+		}
+		for _, g := range claims.leases {
+			c.byInode[g.Ino] = max(c.byInode[g.Ino], g.Kind)
+		}
+	}
+	return c.byInode[ino]
+}
+
+// couldConflict reports whether the claims could conflict with those of other sessions.
+func (c *claimCheck) couldConflict(others possibleLeases) bool {
+	if conflicts(c.strongest, others[0]) {
+		return true
+	}
+	if c.bySubtree == nil {
+		return slices.ContainsFunc(slices.Collect(maps.Values(others)), func(kind meta.LeaseKind) bool { return conflicts(c.strongest, kind) })
+	}
+	for root, kind := range c.bySubtree { // the order does not matter
+		if conflicts(kind, others[root]) {
+			return true
+		}
+	}
+	return false
 }
 
 // isComplete reports whether the check waits for nothing but other sessions.
@@ -111,7 +99,7 @@ func (c *claimCheck) isComplete() bool {
 	return len(c.places) == len(c.inos) && !se.closing && (!se.untrusted || se.log.inFlight == 0)
 }
 
-// awaitsOthers reports whether the claims must be compared with those of all other sessions.
+// awaitsOthers reports whether the claims must be compared with those of other sessions.
 func (c *claimCheck) awaitsOthers() bool {
 	se := c.stream.session
 	return se.untrusted && !se.leasesKnown && len(se.claims.leases) > 0 && !se.drive.breaks.settleAtOnce
@@ -149,6 +137,33 @@ func (rc *reclaimer) onReclaim(st *stream, f *meta.Reclaim) {
 	if len(check.inos) > 0 {
 		rc.emit(Prove{check.token, se.Drive, se.Root, check.inos})
 	}
+	if check.awaitsOthers() {
+		check.findSubtrees()
+	}
+}
+
+// findSubtrees sets strongest, and bySubtree if another missing session has only a subtree.
+func (c *claimCheck) findSubtrees() {
+	se := c.stream.session
+	for _, g := range se.claims.leases {
+		c.strongest = max(c.strongest, g.Kind)
+	}
+	if !slices.ContainsFunc(se.drive.reclaims.missing, func(other *session) bool { return other != se && other.confined() }) {
+		return
+	}
+	se.drive.reclaims.findEnclosing(c.inos, func(enclosing [][]meta.Ino) {
+		if c.stream.claimCheck != c || c.stream.closed {
+			return
+		}
+		c.bySubtree = map[meta.Ino]meta.LeaseKind{}
+		for _, g := range se.claims.leases {
+			if i, found := slices.BinarySearch(c.inos, g.Ino); found {
+				for _, root := range enclosing[i] {
+					c.bySubtree[root] = max(c.bySubtree[root], g.Kind)
+				}
+			}
+		}
+	})
 }
 
 func (rc *reclaimer) onProven(ev Proven) {
@@ -162,18 +177,20 @@ func (rc *reclaimer) onProven(ev Proven) {
 		text := fmt.Sprintf("cannot verify a session's reclaimed leases; it must reconnect: %v", ev.Err)
 		rc.emit(Notice{Text: text, Session: st.session.ID})
 		rc.streams.close(st)
+	} else if !st.closed {
+		st.session.drive.reclaims.retryWaiting() // its claims now show what the session does not hold
 	}
 }
 
 // advance installs the claims whose checks are over.
 func (rc *reclaimer) advance() {
 	for len(rc.checks) > 0 {
-		batch := rc.takeCompleteChecks()
+		batch, rivals := rc.takeCompleteChecks()
 		if len(batch) == 0 {
 			return
 		}
 		var contenders []*session
-		for _, c := range batch {
+		for _, c := range slices.Concat(batch, rivals) {
 			se := c.stream.session
 			se.dropUnverifiedClaims(c)
 			if se.untrusted && !se.leasesKnown {
@@ -190,29 +207,27 @@ func (rc *reclaimer) advance() {
 	}
 }
 
-// takeCompleteChecks removes one check that is over, or all those of a drive that waited for each other.
-func (rc *reclaimer) takeCompleteChecks() (batch []*claimCheck) {
+// takeCompleteChecks removes one check that is over, or those of a drive that no absent session could
+// contradict. rivals are checks that go on waiting, but whose claims must be compared with the batch.
+func (rc *reclaimer) takeCompleteChecks() (batch, rivals []*claimCheck) {
 	rc.checks = slices.DeleteFunc(rc.checks, func(c *claimCheck) bool {
 		if c.stream.closed { // the client reclaims again on its next stream
 			rc.tokens.endRead(c.token)
 		}
 		return c.stream.closed
 	})
-	waiting := map[*drive][]*claimCheck{}
+	if i := slices.IndexFunc(rc.checks, func(c *claimCheck) bool { return c.isComplete() && !c.awaitsOthers() }); i >= 0 {
+		batch = append(batch, rc.checks[i])
+	}
+	seen := map[*drive]bool{}
 	for i := 0; i < len(rc.checks) && batch == nil; i++ {
-		switch c, d := rc.checks[i], rc.checks[i].stream.session.drive; {
-		case !c.isComplete():
-		case !c.awaitsOthers():
-			batch = []*claimCheck{c}
-		default:
-			waiting[d] = append(waiting[d], c)
-			if len(waiting[d]) == d.reclaims.missing-d.reclaims.replaying {
-				batch = waiting[d]
-			}
+		if d := rc.checks[i].stream.session.drive; !seen[d] {
+			seen[d] = true
+			batch, rivals = d.reclaims.decidableChecks()
 		}
 	}
 	rc.checks = slices.DeleteFunc(rc.checks, func(c *claimCheck) bool { return slices.Contains(batch, c) })
-	return batch
+	return batch, rivals
 }
 
 // finishReclaim installs all claims of a session, or evicts it if they conflict with those
@@ -275,7 +290,7 @@ func (se *session) installLeases(claims []meta.Grant) (conflict meta.Ino, ok boo
 	for i := range claims {
 		g := &claims[i]
 		others := table.kindOfOthers(g.Ino, se)
-		if min(others, g.Kind) > meta.LeaseNone && max(others, g.Kind) == meta.LeaseWrite {
+		if conflicts(others, g.Kind) {
 			if !se.leasesKnown {
 				return g.Ino, false
 			}

@@ -28,7 +28,7 @@ type relocator struct {
 // records of the other files would be refused. A Query for one of the files is acknowledged
 // after all those records, and lets the writer keep its lease.
 func (r *relocator) submit(token Token, op *state.Relocate) {
-	if d := r.sessions.drives[op.Drive]; d != nil && d.reclaims.missing > 0 {
+	if d := r.sessions.drives[op.Drive]; d != nil && len(d.reclaims.missing) > 0 {
 		err := errs.E("group.relocate", errs.Again, "sessions have not declared their leases to this leader", nil)
 		r.emit(Submitted{token, meta.Failed(err)})
 		return

@@ -98,7 +98,7 @@ func (lp *logReplayer) step(r *replay) bool {
 		lp.answer(r.Token, errs.Invalid, "the records were refused")
 	case r.stream != nil:
 		lp.answer(r.Token, errs.Again, "the records were not committed")
-	case se.drive.barrier.isClosed() || !se.leasesKnown && se.drive.reclaims.missing > se.drive.reclaims.replaying:
+	case se.drive.barrier.isClosed() || !se.leasesKnown && len(se.drive.reclaims.missing) > se.drive.reclaims.replaying:
 		lp.answer(r.Token, errs.Again, "a merge is in progress, or other sessions have yet to reclaim their leases")
 	default:
 		// Nothing is in flight, so these are left from batches that were lost or refused.

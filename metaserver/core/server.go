@@ -15,6 +15,7 @@ type Server struct {
 	timer   timer
 	leading bool
 	term    uint64
+	ended   *EndedTerm // see TakeEndedTerm
 	components
 }
 
@@ -196,6 +197,12 @@ func (s *Server) dispatch(ev Event) {
 		s.mutations.onTouched(ev)
 	case Proven:
 		s.reclaims.onProven(ev)
+	case EnclosingFound:
+		if d := s.sessions.drives[ev.Drive]; d != nil {
+			d.reclaims.onEnclosingFound(ev)
+		}
+	case HeldLeases:
+		s.reclaims.adopt(ev)
 	case NamesResolved:
 		s.logs.onNamesResolved(ev)
 	case VersionCommitted:
@@ -238,6 +245,9 @@ func (s *Server) becomeLeader(ev BecameLeader) {
 	s.reset()
 	s.leading, s.term, s.prover = true, ev.Term, newProver(ev.ProofKey, ev.Term)
 	s.sessions.inherit(ev.Sessions)
+	for _, se := range s.sessions.all {
+		se.inheritedIn = ev.Term
+	}
 	s.orphans.inherit(ev.Orphans)
 	for _, m := range ev.Merges {
 		s.barriers.close(&m.BeginMerge)
@@ -246,6 +256,9 @@ func (s *Server) becomeLeader(ev BecameLeader) {
 }
 
 func (s *Server) loseLeadership(ev LostLeadership) {
+	if s.leading {
+		s.ended = &EndedTerm{s.term, s.sessions.byID}
+	}
 	s.leading = false
 	s.streams.leader = ev
 	for _, p := range s.proposals.unfinished() {

@@ -28,8 +28,10 @@ type session struct {
 	lateStreams []*stream // tried to resume the session while it was closing
 
 	// leasesKnown is false for a session from an earlier term until it has reclaimed its
-	// leases from this leader. It stays true across reconnections.
+	// leases from this leader, or the previous leader has reported them. It stays true across reconnections.
 	leasesKnown bool
+	// inheritedIn is the term at whose start the leader found the session in the state, or 0.
+	inheritedIn uint64
 	// reclaimed is false from the start of a term, and from each Resume, until the client
 	// has sent its last Reclaim frame. Until then its pins are incomplete, and it is sent
 	// no grants and no recalls.

@@ -73,7 +73,7 @@ func (t *sessionTable) drive(id meta.DriveID) *drive {
 	}
 	d.downgrades = downgradeTable{}
 	d.contention = contention{env: t.env, inodes: map[meta.Ino]*inodeActivity{}}
-	d.reclaims = reclaimBarrier{env: t.env}
+	d.reclaims = reclaimBarrier{env: t.env, drive: id, lookups: map[Token]func(EnclosingFound){}}
 	d.locks = newFileLocks()
 	t.drives[id] = d
 	return d
@@ -81,7 +81,7 @@ func (t *sessionTable) drive(id meta.DriveID) *drive {
 
 // forgetDriveIfUnused discards the state of a drive that has no sessions.
 func (t *sessionTable) forgetDriveIfUnused(id meta.DriveID) {
-	if d := t.drives[id]; d != nil && len(d.sessions) == 0 && !d.barrier.isActive() {
+	if d := t.drives[id]; d != nil && len(d.sessions) == 0 && !d.barrier.isActive() && len(d.reclaims.lookups) == 0 {
 		delete(t.drives, id)
 	}
 }

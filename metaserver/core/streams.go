@@ -21,14 +21,15 @@ const (
 // stream is one connection of a client. A session outlives its streams.
 type stream struct {
 	id            StreamID
-	drive         meta.DriveID // see meta.HeaderDrive
-	refreshesMaps bool         // see meta.HeaderRefreshesMaps
-	reportsUse    bool         // see meta.HeaderReportsUse
-	keepsProofs   bool         // see meta.HeaderKeepsProofs
-	accessLeases  bool         // see meta.HeaderAccessLeases
-	keyless       bool         // see StreamOpened
-	greeted       bool         // an Open or Resume has been received
-	session       *session     // set from Welcome until the stream is closed
+	drive         meta.DriveID   // see meta.HeaderDrive
+	refreshesMaps bool           // see meta.HeaderRefreshesMaps
+	reportsUse    bool           // see meta.HeaderReportsUse
+	keepsProofs   bool           // see meta.HeaderKeepsProofs
+	accessLeases  bool           // see meta.HeaderAccessLeases
+	keyless       bool           // see StreamOpened
+	resumes       meta.SessionID // of its Resume
+	greeted       bool           // an Open or Resume has been received
+	session       *session       // set from Welcome until the stream is closed
 	closed        bool
 	replays       bool // it has no client: see logReplayer
 	unanswered    int  // reads and renewals

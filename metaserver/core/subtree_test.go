@@ -312,7 +312,7 @@ func TestFramesBehindClaims(t *testing.T) {
 	take[*meta.Renewed](p.world, 12)
 	p.nothing(12)
 	p.resume(1, 11)
-	p.op(11, 1, &meta.GetAttr{Ino: p.beta})
+	p.op(11, 1, &meta.GetAttr{Ino: p.own})
 	p.nothing(11) // session 2's leases are still unknown
 	p.release()
 	if a := take[*meta.LogAck](p.world, 12); a.Refused || a.Seq != 1 {
@@ -469,7 +469,7 @@ func TestSilenceIsNoDeclaration(t *testing.T) {
 	p.step(StreamOpened{Stream: 12})
 	p.frame(12, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})
 	take[*meta.Welcome](p.world, 12)
-	p.op(11, 1, &meta.GetAttr{Ino: p.beta})
+	p.op(11, 1, &meta.GetAttr{Ino: p.own})
 	for range 3 {
 		p.nothing(11)
 		p.renew(12)

@@ -142,6 +142,10 @@ func (w *world) do(ef Effect) {
 		ev := Proven{Token: ef.Token}
 		ev.Places, ev.Err = state.Locate(w.db.View(), ef.Drive, ef.Subtree, ef.Inos)
 		w.step(ev)
+	case FindEnclosing:
+		ev := EnclosingFound{Token: ef.Token, Drive: ef.Drive}
+		ev.Roots, ev.Err = state.Enclosing(w.db.View(), ef.Drive, ef.Roots, ef.Inos)
+		w.step(ev)
 	case ResolveNames:
 		ev := NamesResolved{Token: ef.Token}
 		ev.Inos, ev.Err = state.ResolveNames(w.db.View(), ef.Drive, ef.Names)

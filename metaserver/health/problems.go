@@ -110,6 +110,10 @@ func (p *problems) addGroup(v *View, g GroupView) {
 		p.addObjects(v, g.Reply)
 		p.addWriteLogs(g.Reply)
 	}
+	for _, mount := range g.Reply.Awaited {
+		p.add(fmt.Sprintf("%s has not reconnected since group %d changed its leader; the files that it may have cached wait", mount, g.Group),
+			"resume that mount or restore its network; otherwise its session expires within 17 s")
+	}
 }
 
 func (p *problems) addFailingJobs(g *meta.GroupReply) {

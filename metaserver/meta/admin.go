@@ -259,6 +259,8 @@ type GroupReply struct {
 	Refused map[chunk.ServerID]Refusal `json:",omitempty"`
 
 	WriteLogs []WriteLogInfo `json:",omitempty"`
+	// Awaited names some mounts that have not reconnected to this leader, while work on their drives waits. With Audit.
+	Awaited []string `json:",omitempty"`
 
 	Operations []Operation  `json:",omitempty"` // with Audit
 	Failing    []FailingJob `json:",omitempty"` // with Audit

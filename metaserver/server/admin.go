@@ -69,6 +69,7 @@ func (s *Server) clusterCalls() map[string]rpc.UnaryHandler {
 		callAcceptRecovery:      handle(s.balancer.acceptRecovery),
 		callMembers:             handle(s.placer.committedMembers),
 		callReplicas:            handle(s.placer.reportReplicas),
+		callHeldLeases:          handle(s.replicas.heldLeases),
 		callFlood:               handle(s.floods.note),
 		meta.CallSurvivor:       handle(recoveries.describe),
 		meta.CallRecover:        handle(recoveries.recover),

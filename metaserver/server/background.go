@@ -71,7 +71,9 @@ func (s *Server) startMaintenance() error {
 func (s *Server) startTasks(h *host) error {
 	early := h.newEnv()
 	early.Group, early.Cluster = newLeader{maintenanceGroup{h}}, previewedCluster{s.maintenanceCluster()}
-	h.wg.Go(func() { h.watchLeadership(func() bool { return maintenance.MayServe(h.tasks, early) }) })
+	h.wg.Go(func() {
+		h.watchLeadership(func() bool { return maintenance.MayServe(h.tasks, early) }, s.router.askPredecessor)
+	})
 	m := newMaintainer(h)
 	pass := m.pass
 	if h.id == 0 {

@@ -36,6 +36,8 @@ type host struct {
 	moves   moveLocks
 	usage   usageMeter
 
+	succession succession
+
 	env       maintenance.Env    // see newEnv
 	loops     *maintenance.Loops // nil in group 0
 	writes    compactor.Tracker
@@ -151,11 +153,15 @@ func (h *host) run() {
 			case batchEnd:
 				ev = e.StreamFrame
 				<-e.slots
+			case inspection:
+				e.read(h.core)
+				continue
 			}
 			if h.gate.admits(ev) {
 				h.step(ev)
 			}
 		}
+		h.keepEndedTerm()
 		h.gate.advance(h.step)
 		h.recallCredit()
 		h.metrics.publish(h.core, h.clock.Mono())
@@ -202,6 +208,8 @@ func (h *host) do(ef core.Effect) {
 		h.queueRead(h.reads, func() core.Event { return h.reader.session(ef) })
 	case core.Prove:
 		h.queueRead(h.reads, func() core.Event { return h.reader.prove(ef) })
+	case core.FindEnclosing:
+		h.queueRead(h.reads, func() core.Event { return h.reader.findEnclosing(ef) })
 	case core.ResolveNames:
 		h.queueRead(h.reads, func() core.Event { return h.reader.resolveNames(ef) })
 	case core.FindOrphans:
@@ -363,7 +371,7 @@ func (h *host) startRead(ef core.Read) {
 
 // watchLeadership turns Raft's changes into events, with the state that a new
 // leader's core starts from. The core hears nothing of a term that mayServe refuses.
-func (h *host) watchLeadership(mayServe func() bool) {
+func (h *host) watchLeadership(mayServe func() bool, askPredecessor func(h *host, term uint64)) {
 	for ch := range h.group.Leadership() {
 		if !ch.Leading {
 			id, addr := h.group.Leader()
@@ -383,6 +391,7 @@ func (h *host) watchLeadership(mayServe func() bool) {
 		}
 		h.log.Info("leading", "group", h.id, "term", ch.Term, "sessions", len(ev.Sessions))
 		h.mail.put(ev)
+		h.wg.Go(func() { askPredecessor(h, ch.Term) })
 	}
 }
 

@@ -78,8 +78,10 @@ func (m *metaMembers) transfer(ctx context.Context, q *meta.TransferCall) (*meta
 	} else if q.From != 0 {
 		to = m.cfg.ID
 	}
-	if err := h.group.TransferTo(ctx, to); err != nil || to == m.cfg.ID {
-		return &meta.Empty{}, err
+	if err := h.group.TransferTo(ctx, to); err != nil {
+		return nil, err
+	} else if to == m.cfg.ID {
+		return &meta.Empty{}, h.checkSucceeded()
 	}
 	// The caller asks again, and gets its answer from the new leader.
 	return nil, errs.E("", errs.Again, "the leadership is being transferred", nil)

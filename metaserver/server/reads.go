@@ -87,6 +87,15 @@ func (r *coreReader) prove(ef core.Prove) core.Event {
 	return ev
 }
 
+func (r *coreReader) findEnclosing(ef core.FindEnclosing) core.Event {
+	ev := core.EnclosingFound{Token: ef.Token, Drive: ef.Drive}
+	ev.Err = r.view(func(v kv.View) (err error) {
+		ev.Roots, err = state.Enclosing(v, ef.Drive, ef.Roots, ef.Inos)
+		return err
+	})
+	return ev
+}
+
 func (r *coreReader) resolveNames(ef core.ResolveNames) core.Event {
 	ev := core.NamesResolved{Token: ef.Token}
 	ev.Err = r.view(func(v kv.View) (err error) {

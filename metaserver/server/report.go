@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/internal/tenants"
@@ -57,6 +58,10 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 	if q.Group == 0 {
 		r.Refused, r.UnlistedGroup, r.LostDrives = s.refusals.all(), s.balancer.unlistedGroup(), s.checker.lostNames()
 	}
+	var awaited []meta.SessionID
+	if h := s.replicas.get(q.Group); h != nil && q.Audit {
+		awaited = h.absentSessions(ctx, true)
+	}
 	var copiesArrived bool
 	if q.AwaitCopies {
 		h, err := s.replicas.leadingHost(ctx, q.Group)
@@ -92,6 +97,9 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 		if r.WriteLogs, err = h.loops.WriteLogs.Describe(v); err != nil {
 			return err
 		}
+		if r.Awaited, err = describeSessions(v, awaited); err != nil {
+			return err
+		}
 		h.usage.describe(r.Drives)
 		return h.loops.Tierer.Describe(v, r.Drives)
 	})
@@ -110,6 +118,19 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 	r.Sessions, moreSessions, err = firstPage(r.Sessions)
 	r.More = moreDrives || moreSessions
 	return r, err
+}
+
+// describeSessions names the mounts of the first sessions that still exist.
+func describeSessions(v kv.View, ids []meta.SessionID) (names []string, _ error) {
+	for _, id := range ids[:min(len(ids), maxOperations)] {
+		name, err := state.DescribeMount(v, id)
+		if err == nil {
+			names = append(names, name)
+		} else if !errs.Is(err, errs.Expired) {
+			return nil, err
+		}
+	}
+	return names, nil
 }
 
 // fillIncidents adds an incomplete restore, a rollback and lost objects to a reply.

@@ -62,6 +62,16 @@ func Sessions(v kv.View) ([]Session, error) {
 	return list, err
 }
 
+// DescribeMount names the mount of an open session, for messages. errs.Expired: the session has ended.
+func DescribeMount(v kv.View, id meta.SessionID) (string, error) {
+	s, err := FindSession(v, id)
+	if err != nil {
+		return "", err
+	}
+	d, err := LoadDrive(v, s.Drive)
+	return fmt.Sprintf("the mount of drive %q at %.80q (session %d)", d.Name, s.Client.Host+":"+s.Client.Dir, id), err
+}
+
 // Closed lists up to limit closed sessions above after, by id, whose
 // unpublished blocks may still be on chunk servers.
 func Closed(v kv.View, after meta.SessionID, limit int) ([]Session, error) {
@@ -201,7 +211,8 @@ func (m *Machine) sessionResult(v kv.View, d DriveState, id meta.SessionID) (met
 	return &meta.SessionResult{Session: s.ID, Epoch: s.Epoch, Root: res.(*meta.AttrResult).Attr, LastLogSeq: s.LastLogSeq}, nil
 }
 
-// ResumeInfo reads what Resume needs to know of a session.
+// ResumeInfo reads what Resume needs to know of a session. errs.Stale: the caller owns the
+// session, but another directory has replaced its root.
 func ResumeInfo(v kv.View, id meta.SessionID, epoch uint64, nonce [16]byte) (Session, *meta.SessionResult, error) {
 	var s Session
 	ok, err := load(v, keySession(id), &s)
@@ -217,7 +228,7 @@ func ResumeInfo(v kv.View, id meta.SessionID, epoch uint64, nonce [16]byte) (Ses
 	}
 	res, err := new(Machine).sessionResult(v, d, id)
 	if errs.Is(err, errs.Stale) {
-		// Its root was removed. If the path is a directory again, the session has to expire so
+		// Its root was removed. If the path is a directory again, the leader ends the session so
 		// that the mount finds that. Otherwise it goes on: a new one would create the path.
 		if now, pathErr := d.Space().ResolvePath(v, s.Path); pathErr != nil || !now.IsDir() {
 			root := meta.Attr{Ino: s.Root, Mode: meta.ModeDir}

@@ -77,6 +77,19 @@ func Locate(v kv.View, drive meta.DriveID, subtree meta.Ino, inos []meta.Ino) ([
 	return d.Space().Locate(v, subtree, inos)
 }
 
+// Enclosing returns, for each inode, those of the roots whose subtrees contain the inode. inos ascend.
+// It fails during a merge, when the tree is half changed.
+func Enclosing(v kv.View, drive meta.DriveID, roots, inos []meta.Ino) ([][]meta.Ino, error) {
+	d, err := LoadDrive(v, drive)
+	if err != nil {
+		return nil, err
+	}
+	if err := CheckNotMerging(v, drive); err != nil {
+		return nil, err
+	}
+	return d.Space().Enclosing(v, roots, inos)
+}
+
 // wantedIn answers an Acquire: what lies outside is as if it were gone.
 func (x *DriveState) wantedIn(v kv.View, subtree meta.Ino, op *meta.Acquire) (meta.Result, error) {
 	r, err := Read(v, x.ID, op)

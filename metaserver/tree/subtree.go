@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"errors"
 	"slices"
 
 	"agentdrive/internal/errs"
@@ -96,12 +97,7 @@ func (s Space) below(v kv.View, root meta.Ino, n *inode, known map[meta.Ino]bool
 	if n.Nlink <= 1 || n.IsDir() {
 		return s.within(v, root, n.Parent, known)
 	}
-	var parents []meta.Ino
-	lo := key(prefixParent, uint64(s.Layer), uint64(n.Ino))
-	err := v.Scan(lo, keysEnd(lo), func(k, _ []byte) bool {
-		parents = append(parents, meta.Ino(keyInt(k, 2)))
-		return len(parents) < maxParents
-	})
+	parents, err := s.linkParents(v, n)
 	if err != nil {
 		return false, err
 	}
@@ -111,6 +107,16 @@ func (s Space) below(v kv.View, root meta.Ino, n *inode, known map[meta.Ino]bool
 		}
 	}
 	return false, nil
+}
+
+// linkParents returns the first maxParents directories that hold a file with several links.
+func (s Space) linkParents(v kv.View, n *inode) (parents []meta.Ino, err error) {
+	lo := key(prefixParent, uint64(s.Layer), uint64(n.Ino))
+	err = v.Scan(lo, keysEnd(lo), func(k, _ []byte) bool {
+		parents = append(parents, meta.Ino(keyInt(k, 2)))
+		return len(parents) < maxParents
+	})
+	return parents, err
 }
 
 // Place is where an inode lies, seen from a subtree.
@@ -124,24 +130,63 @@ const (
 )
 
 // Locate tells of many inodes at once what InSubtree tells of one. inos ascend.
-// Inodes with numbers close to each other, as those born in one directory have,
-// are read by scans, which takes a tenth of the time.
 func (s Space) Locate(v kv.View, root meta.Ino, inos []meta.Ino) ([]Place, error) {
 	v = s.view(v)
-	p := placing{Space: s, v: v, root: root, known: map[meta.Ino]bool{}}
-	for len(inos) > 0 && p.err == nil {
-		n := 1
-		for n < len(inos) && inos[n]-inos[n-1] <= closeBy {
-			n++
+	places, known := make([]Place, len(inos)), map[meta.Ino]bool{}
+	err := s.visitInodes(v, inos, func(i int, n *inode) (err error) {
+		in := n.Ino == root
+		if !in {
+			in, err = s.below(v, root, n, known)
 		}
-		if n >= worthScan {
-			p.scan(inos[:n])
-		} else {
-			p.read(inos[:n])
+		places[i] = Outside
+		if in {
+			places[i] = Inside
 		}
-		inos = inos[n:]
+		return err
+	})
+	return places, err
+}
+
+// Enclosing returns, for each inode, those of the roots for which InSubtree is true. inos ascend.
+// The lists share memory, and must not be changed.
+func (s Space) Enclosing(v kv.View, roots, inos []meta.Ino) ([][]meta.Ino, error) {
+	v = s.view(v)
+	onlyRoots := func(dirs []meta.Ino) []meta.Ino {
+		return slices.DeleteFunc(dirs, func(dir meta.Ino) bool { return !slices.Contains(roots, dir) })
 	}
-	return p.places, p.err
+	enclosing, ofDir := make([][]meta.Ino, len(inos)), map[meta.Ino][]meta.Ino{}
+	err := s.visitInodes(v, inos, func(i int, n *inode) (err error) {
+		dirs := []meta.Ino{n.Parent}
+		switch {
+		case n.Parent == 0 && (n.Nlink == 0 || n.IsDir()):
+			var o orphan
+			_, err = get(v, s.orphanKey(n.Ino), &o)
+			enclosing[i] = onlyRoots(append(o.Above, n.Ino))
+			return err
+		case n.IsDir():
+			dirs[0] = n.Ino
+		case n.Nlink > 1:
+			if dirs, err = s.linkParents(v, n); err != nil {
+				return err
+			}
+		}
+		for _, dir := range dirs {
+			found, known := ofDir[dir]
+			if !known {
+				if found, err = s.Above(v, dir); err != nil {
+					return err
+				}
+				found = onlyRoots(found)
+				ofDir[dir] = found
+			}
+			if len(enclosing[i]) > 0 {
+				found = slices.Concat(enclosing[i], found)
+			}
+			enclosing[i] = found
+		}
+		return nil
+	})
+	return enclosing, err
 }
 
 // A scan costs as much as a few reads, and a record that it passes a tenth of one.
@@ -150,68 +195,54 @@ const (
 	worthScan = 8
 )
 
-// placing is the work of Locate.
-type placing struct {
-	Space
-	v      kv.View
-	root   meta.Ino
-	known  map[meta.Ino]bool
-	places []Place
-	err    error
-}
-
-func (p *placing) read(inos []meta.Ino) {
-	for _, ino := range inos {
-		n, err := p.inode(p.v, ino)
-		if errs.Is(err, errs.Stale) {
-			p.places = append(p.places, Nowhere)
-		} else if err != nil {
-			p.err = err
-			return
-		} else {
-			p.place(n)
+// visitInodes calls visit for each of the inodes that exists, with its position in inos, which ascend.
+// Inodes with numbers close to each other, as those born in one directory have, are read by
+// scans, which takes a tenth of the time.
+func (s Space) visitInodes(v kv.View, inos []meta.Ino, visit func(i int, n *inode) error) error {
+	for first, end := 0, 0; first < len(inos); first = end {
+		end = first + 1
+		for end < len(inos) && inos[end]-inos[end-1] <= closeBy {
+			end++
+		}
+		read := s.readInodes
+		if end-first >= worthScan {
+			read = s.scanInodes
+		}
+		if err := read(v, inos[first:end], func(i int, n *inode) error { return visit(first+i, n) }); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
-func (p *placing) scan(inos []meta.Ino) {
-	end := p.inodeKey(inos[len(inos)-1] + 1)
-	err := p.v.Scan(p.inodeKey(inos[0]), end, func(k, val []byte) bool {
-		at := meta.Ino(keyInt(k, 1))
-		for inos[0] < at {
-			p.places = append(p.places, Nowhere)
-			inos = inos[1:]
+func (s Space) readInodes(v kv.View, inos []meta.Ino, visit func(i int, n *inode) error) error {
+	for i, ino := range inos {
+		n, err := s.inode(v, ino)
+		if errs.Is(err, errs.Stale) {
+			continue
 		}
-		if inos[0] > at {
+		if err == nil {
+			err = visit(i, n)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s Space) scanInodes(v kv.View, inos []meta.Ino, visit func(i int, n *inode) error) (failed error) {
+	err := v.Scan(s.inodeKey(inos[0]), s.inodeKey(inos[len(inos)-1]+1), func(k, val []byte) bool {
+		i, wanted := slices.BinarySearch(inos, meta.Ino(keyInt(k, 1)))
+		if !wanted {
 			return true
 		}
-		inos = inos[1:]
 		n := &inode{}
-		if p.err = decode(k, val, n); p.err == nil {
-			n.Ino = at
-			p.place(n)
+		if failed = decode(k, val, n); failed == nil {
+			n.Ino = inos[i]
+			failed = visit(i, n)
 		}
-		return p.err == nil && len(inos) > 0
+		return failed == nil
 	})
-	for range inos { // the last ones are gone
-		p.places = append(p.places, Nowhere)
-	}
-	if p.err == nil {
-		p.err = err
-	}
-}
-
-func (p *placing) place(n *inode) {
-	in, err := n.Ino == p.root, error(nil)
-	if !in {
-		in, err = p.below(p.v, p.root, n, p.known)
-	}
-	if err != nil {
-		p.err = err
-	}
-	place := Outside
-	if in {
-		place = Inside
-	}
-	p.places = append(p.places, place)
+	return errors.Join(failed, err)
 }

@@ -144,6 +144,7 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 	select {
 	case recovery = <-recoveries:
 	case <-ctx.Done():
+		srv.Resign(context.WithoutCancel(ctx))
 	case <-srv.Failed():
 		err = srv.Err()
 	case err = <-served:
