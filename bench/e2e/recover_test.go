@@ -2,9 +2,11 @@ package e2e
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -182,4 +184,41 @@ func TestRecoverStartsANewIncarnation(t *testing.T) {
 	}
 	g.do("status", "--wait")
 	g.do("fsck", "--repair", "--allow-mass-delete")
+}
+
+// A mount that syncs often has its last writes only in its write log, which the chunk servers still have.
+func TestRecoverReplaysWriteLogs(t *testing.T) {
+	fit(t)
+	g := newSpread(t, 3, 1)
+	c := g.c
+	g.createDrive("demo")
+	g.do("server", "lead", "metaserver-3")
+	dir, _ := g.guest("a")
+	const record = 2000
+	var synced atomic.Int64
+	stopped := make(chan error, 1)
+	go func() {
+		f, err := os.Create(dir + "/log")
+		for err == nil {
+			if _, err = f.Write(make([]byte, record)); err == nil {
+				err = f.Sync()
+			}
+			if err == nil {
+				synced.Add(1)
+			}
+		}
+		stopped <- errors.Join(err, f.Close())
+	}()
+	c.Eventually("synced writes", func() bool { return synced.Load() > 200 })
+	for _, id := range []int{1, 2} {
+		noError(t, syscall.Kill(g.pids[fmt.Sprint("metaserver-", id)], syscall.SIGKILL))
+	}
+	c.Eventually("the loss of the majority", func() bool { return c.Run(g.admin("cluster", "recover")...).Code != 0 })
+	if out := g.do("cluster", "recover", "--force"); strings.Contains(out, "write log") {
+		t.Errorf("the recovery reports a loss: %s", out)
+	}
+	t.Log("the writer ended with: ", <-stopped)
+	if have := int64(len(g.do("cat", "demo:/log")) / record); have < synced.Load() {
+		t.Errorf("%d of %d synced records are left", have, synced.Load())
+	}
 }

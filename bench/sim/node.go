@@ -175,12 +175,6 @@ func (n *node) do(ef core.Effect) {
 			ev.Places, ev.Err = state.Locate(n.mem.View(), ef.Drive, ef.Subtree, ef.Inos)
 			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
 		})
-	case core.FindEnclosing:
-		n.later(n.work(), func() {
-			ev := core.EnclosingFound{Token: ef.Token, Drive: ef.Drive}
-			ev.Roots, ev.Err = state.Enclosing(n.mem.View(), ef.Drive, ef.Roots, ef.Inos)
-			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
-		})
 	case core.ResolveNames:
 		n.later(n.work(), func() {
 			ev := core.NamesResolved{Token: ef.Token}

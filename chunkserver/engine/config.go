@@ -28,6 +28,8 @@ type Config struct {
 	manual bool
 	// shortLived says that most blocks will soon be deleted, so that moving them is a waste.
 	shortLived bool
+	// Watchdog, if set, makes Status fail and Health report a failure while the disk hangs.
+	Watchdog *disk.Watchdog
 }
 
 const (

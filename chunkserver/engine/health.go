@@ -8,15 +8,21 @@ import (
 
 var _ chunk.HealthReporter = (*Store)(nil)
 
+const diskHangs = "the disk does not complete writes"
+
 // Health implements chunk.HealthReporter. If more blocks are damaged than fit in
 // a reply, each call returns an arbitrary subset.
 func (s *Store) Health(ctx context.Context, g chunk.Grant) (chunk.Health, error) {
 	if err := s.admit(ctx, "chunk.health", g, chunk.RightRead); err != nil {
 		return chunk.Health{}, err
 	}
+	h := chunk.Health{Incarnation: s.incarnation, Server: s.cfg.Server}
+	if s.cfg.Watchdog.Hung() { // a writer may hold the lock
+		h.Failure = diskHangs
+		return h, nil
+	}
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	h := chunk.Health{Incarnation: s.incarnation, Server: s.cfg.Server}
 	if s.failed != nil {
 		h.Failure = s.failed.Error()
 	}

@@ -279,6 +279,9 @@ func (s *Store) Status(ctx context.Context) (chunk.Status, error) {
 	if err := chunk.Ended(op, ctx); err != nil {
 		return chunk.Status{}, err
 	}
+	if s.cfg.Watchdog.Hung() {
+		return chunk.Status{}, errs.E(op, errs.Unavailable, diskHangs, nil)
+	}
 	u, err := s.cfg.FS.Usage(s.cfg.Dir)
 	if err != nil {
 		return chunk.Status{}, errs.E(op, errs.Other, s.cfg.Dir, err)

@@ -75,3 +75,13 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} refuses new data. Delete data or enlarge the disk."
+      - alert: AgentDriveDiskHung
+        expr: agentdrive_meta_disk_hung == 1 or agentdrive_store_disk_hung == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} does not complete writes. Check it and the kernel's log."
+      - alert: AgentDriveWriteLogLost
+        expr: agentdrive_write_logs_lost > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "A mount that ended has lost its last synced writes. The log of {{ $labels.instance }} names the mount."

@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"strings"
 
 	"agentdrive/internal/errs"
@@ -28,22 +29,28 @@ const (
 // NewLogger writes records at level and above to w. level is debug, info,
 // warn or error, in any case; format is FormatText or FormatJSON. An unknown
 // one is errs.Usage. A logged error also shows its kind and hint, so that
-// machines need not parse its text. Safe for concurrent use: a record is one
-// Write.
+// machines need not parse its text. Safe for concurrent use: a record is never
+// split. A file that hangs does not stop the callers: see logWriter.
 func NewLogger(w io.Writer, format, level string) (*slog.Logger, error) {
 	l, err := ParseLevel(level)
 	if err != nil {
 		return nil, err
 	}
 	opts := &slog.HandlerOptions{Level: l, ReplaceAttr: expandError}
+	var log *slog.Logger
+	if _, mayHang := w.(*os.File); mayHang {
+		w = &logWriter{out: w, dropped: func(n int) { log.Warn("log records were dropped while the log could not be written", "records", n) }}
+	}
 	switch format {
 	case FormatText:
-		return slog.New(slog.NewTextHandler(w, opts)), nil
+		log = slog.New(slog.NewTextHandler(w, opts))
 	case FormatJSON:
-		return slog.New(slog.NewJSONHandler(w, opts)), nil
+		log = slog.New(slog.NewJSONHandler(w, opts))
+	default:
+		return nil, errs.E("obs.log", errs.Usage, fmt.Sprintf("unknown log format %q", format), nil).
+			WithHint("formats are text and json")
 	}
-	return nil, errs.E("obs.log", errs.Usage, fmt.Sprintf("unknown log format %q", format), nil).
-		WithHint("formats are text and json")
+	return log, nil
 }
 
 // ParseLevel reads the name of a level.

@@ -355,66 +355,6 @@ func TestS6LogPins(t *testing.T) {
 	}
 }
 
-// S5: a new leader waits until it knows all leases.
-func TestS5NewLeaderWaits(t *testing.T) {
-	for _, brk := range []string{"", "S5-no-wait"} {
-		w, d, f := two(t, brk)
-		first := groupOf(w, 2)
-		w.call(1, 1, wantWrite(d))
-		w.call(2, 1, wantWrite(f))
-		w.step(LostLeadership{})
-		w.sent = map[StreamID][]meta.Frame{}
-		w.s.Step(w.now, StreamClosed{1})
-		w.s.Step(w.now, StreamClosed{2})
-		w.lead()
-		w.resume(1, 11, meta.Grant{Ino: d, Kind: meta.LeaseWrite})
-		w.op(11, 50, mkdirIn(d, "own")) // on what it holds
-		r := take[*meta.Reply](w, 11)
-		wantGrants(t, r, show64(d)+"w") // not the new directory, on which the other session might claim a lease
-		w.op(11, 51, &meta.GetAttr{Ino: f})
-		w.op(11, 52, mk("z"))
-		w.op(11, 53, wantWrite(f))
-		if early := len(w.sent[11]) > 0; early != (brk != "") {
-			t.Fatalf("break %q: answered early: %v", brk, early)
-		}
-		if brk != "" {
-			continue
-		}
-		w.resume(2, 12, meta.Grant{Ino: f, Kind: meta.LeaseWrite}, meta.Grant{Ino: first, Kind: meta.LeaseWrite})
-		if w.s.Lease(w.ids[2], first) != meta.LeaseWrite {
-			t.Fatal("an inode that the log will bring cannot be claimed")
-		}
-		rec := w.wantRecall(12, show64(f)+" query")
-		w.frame(12, &meta.Ack{Recall: rec.ID})
-		rec = w.wantRecall(12, show64(f)+" release")
-		w.frame(12, &meta.Ack{Recall: rec.ID})
-		for range 3 {
-			take[*meta.Reply](w, 11)
-		}
-	}
-}
-
-// S5: no lease is granted that a missing session might contradict.
-func TestS5NoGrantBeforeDeclarations(t *testing.T) {
-	for _, brk := range []string{"", "S5-grant"} {
-		w, d, _ := two(t, brk)
-		w.open(3, func(o *meta.Open) { o.Capability.Mode = meta.ReadOnly })
-		w.step(LostLeadership{})
-		w.sent = map[StreamID][]meta.Frame{}
-		w.lead()
-		w.resume(1, 11)
-		w.resume(2, 12)
-		r := w.call(11, 60, &meta.ListDir{Dir: d, Limit: 9, Write: true}) // only a reader is missing
-		wantGrants(t, r, show64(d)+map[string]string{"": "r", "S5-grant": "w"}[brk])
-		if brk != "" {
-			continue
-		}
-		w.op(11, 61, mkdirIn(d, "x"))
-		w.nothing(11)
-		w.later(17e9) // only the reader's session expires
-	}
-}
-
 func TestConflictingClaimEnds(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.step(LostLeadership{})

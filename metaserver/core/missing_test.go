@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 func exclusiveLock(ino meta.Ino) *meta.SetLock {
@@ -69,7 +70,8 @@ func TestLeasesAreGrantedOutsideMissingSubtrees(t *testing.T) {
 		p.elect()
 		p.resume(1, 11)
 		wantGrants(t, p.call(11, 1, wantWrite(p.secret)), show64(p.secret)+"w")
-		if p.op(11, 2, wantWrite(p.own)); len(p.sent[11]) != want {
+		p.op(11, 2, wantWrite(p.own))
+		if len(p.sent[11]) != want {
 			t.Errorf("break %q: %s", brk, showFrames(p.sent[11]))
 		}
 	}
@@ -158,6 +160,9 @@ func TestSessionWithAReplacedRootEndsWhenItResumes(t *testing.T) {
 	p.call(9, 5, &meta.Unlink{Parent: p.alpha, Name: "own"})
 	p.call(9, 6, &meta.Rmdir{Parent: 1, Name: "alpha"})
 	p.call(9, 7, mkdirIn(1, "alpha"))
+	p.apply(&state.Entry{Items: []state.Item{
+		{Internal: &state.ResolveOrphans{Drive: 1, Orphans: []state.OrphanPins{{Ino: p.alpha}}}}, {Internal: &state.Reclaim{Budget: 100}},
+	}})
 	p.elect()
 	se := p.s.sessions.byID[p.ids[2]]
 	for i, nonce := range [][16]byte{{0xff}, se.Nonce} {
@@ -167,5 +172,65 @@ func TestSessionWithAReplacedRootEndsWhenItResumes(t *testing.T) {
 		if ev := take[*meta.Evicted](p.world, st); ev.Err.Kind != errs.Expired || se.ended != (nonce == se.Nonce) {
 			t.Errorf("nonce %x: %v; ended: %v", nonce, ev.Err, se.ended)
 		}
+	}
+}
+
+// S5: a new leader waits until it knows all leases.
+func TestS5NewLeaderWaits(t *testing.T) {
+	for _, brk := range []string{"", "S5-no-wait"} {
+		w, d, f := two(t, brk)
+		first := groupOf(w, 2)
+		w.call(1, 1, wantWrite(d))
+		w.call(2, 1, wantWrite(f))
+		w.step(LostLeadership{})
+		w.sent = map[StreamID][]meta.Frame{}
+		w.s.Step(w.now, StreamClosed{1})
+		w.s.Step(w.now, StreamClosed{2})
+		w.lead()
+		w.resume(1, 11, meta.Grant{Ino: d, Kind: meta.LeaseWrite})
+		w.op(11, 50, mkdirIn(d, "own")) // on what it holds
+		r := take[*meta.Reply](w, 11)
+		wantGrants(t, r, show64(d)+"w") // not the new directory, on which the other session might claim a lease
+		w.op(11, 51, &meta.GetAttr{Ino: f})
+		w.op(11, 52, mk("z"))
+		w.op(11, 53, wantWrite(f))
+		if early := len(w.sent[11]) > 0; early != (brk != "") {
+			t.Fatalf("break %q: answered early: %v", brk, early)
+		}
+		if brk != "" {
+			continue
+		}
+		w.resume(2, 12, meta.Grant{Ino: f, Kind: meta.LeaseWrite}, meta.Grant{Ino: first, Kind: meta.LeaseWrite})
+		if w.s.Lease(w.ids[2], first) != meta.LeaseWrite {
+			t.Fatal("an inode that the log will bring cannot be claimed")
+		}
+		rec := w.wantRecall(12, show64(f)+" query")
+		w.frame(12, &meta.Ack{Recall: rec.ID})
+		rec = w.wantRecall(12, show64(f)+" release")
+		w.frame(12, &meta.Ack{Recall: rec.ID})
+		for range 3 {
+			take[*meta.Reply](w, 11)
+		}
+	}
+}
+
+// S5: no lease is granted that a missing session might contradict.
+func TestS5NoGrantBeforeDeclarations(t *testing.T) {
+	for _, brk := range []string{"", "S5-grant"} {
+		w, d, _ := two(t, brk)
+		w.open(3, func(o *meta.Open) { o.Capability.Mode = meta.ReadOnly })
+		w.step(LostLeadership{})
+		w.sent = map[StreamID][]meta.Frame{}
+		w.lead()
+		w.resume(1, 11)
+		w.resume(2, 12)
+		r := w.call(11, 60, &meta.ListDir{Dir: d, Limit: 9, Write: true}) // only a reader is missing
+		wantGrants(t, r, show64(d)+map[string]string{"": "r", "S5-grant": "w"}[brk])
+		if brk != "" {
+			continue
+		}
+		w.op(11, 61, mkdirIn(d, "x"))
+		w.nothing(11)
+		w.later(17e9) // only the reader's session expires
 	}
 }

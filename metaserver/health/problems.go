@@ -17,6 +17,7 @@ const (
 	startServer   = "start it, or check its log and the network"
 	waitForRepair = "repair runs by itself; run `agentdrive status --wait` before you stop another server"
 	waitForRaft   = "run `agentdrive status --wait` before you stop another server"
+	checkDisk     = "check the disk and the kernel's log; the server resumes when the disk does"
 	freeSpace     = "delete data or enlarge the disk"
 
 	originalDirectory = "start it on its original directory; if that is lost, run `agentdrive cluster recover`"
@@ -166,6 +167,8 @@ func (p *problems) addReplica(v *View, server uint32, g meta.GroupState) {
 		p.add(fmt.Sprintf("metaserver %d has stopped group %d: %s", server, g.Group, h.Stopped), "follow the hint in its log")
 	case h.DiskFull:
 		p.add(fmt.Sprintf("metaserver %d is paused: its disk is full", server), "free space on that disk; the server then resumes")
+	case h.DiskHung:
+		p.add(fmt.Sprintf("metaserver %d is paused: its disk does not complete writes", server), checkDisk)
 	case h.LowSpace:
 		p.add(fmt.Sprintf("metaserver %d is nearly out of disk space", server), freeSpace+"; writes fail with ENOSPC unless most metaservers have space")
 	case h.CatchingUp && v.mostStartedEmpty(g.Group):
@@ -185,6 +188,7 @@ func (p *problems) addFollowers(v *View, g meta.GroupState) {
 	for _, f := range g.Health.Followers {
 		switch {
 		case slices.ContainsFunc(v.Meta, func(s MetaState) bool { return s.ID == f.Server && s.Reply == nil }):
+		case v.diskHangs(f.Server, g.Group):
 		case v.Map.Layout != nil && !v.Outdated && !slices.Contains(v.Map.MetaServerIDs(), f.Server):
 			p.add(fmt.Sprintf("metaserver %d holds group %d, but has not joined since group 0 was recovered", f.Server, g.Group),
 				fmt.Sprintf("let it rejoin, add another server, or run `agentdrive server remove metaserver-%d`", f.Server))
@@ -198,6 +202,11 @@ func (p *problems) addFollowers(v *View, g meta.GroupState) {
 			p.add(fmt.Sprintf("metaserver %d is behind the leader of group %d", f.Server, g.Group), waitForRaft)
 		}
 	}
+}
+
+func (v *View) diskHangs(server, group uint32) bool {
+	g := v.replicaOf(server, group)
+	return g != nil && g.Health != nil && g.Health.DiskHung
 }
 
 // followersKnown reports whether a leader of the group described its followers.
@@ -219,6 +228,8 @@ func (p *problems) addChunkServer(s ChunkState, state meta.ServerState) {
 		p.add(fmt.Sprintf("chunkserver %d refuses this cluster: %v", s.ID, s.Err), cmp.Or(errs.HintOf(s.Err), "see its log"))
 	case s.Health.Server != 0 && uint32(s.Health.Server) != s.ID:
 		p.add(fmt.Sprintf("chunkserver %d answers at the address of chunkserver %d", s.Health.Server, s.ID), startServer)
+	case s.Status == nil && s.Health.Failure != "":
+		p.add(fmt.Sprintf("chunkserver %d is paused: %s", s.ID, s.Health.Failure), checkDisk)
 	case s.Status == nil && state != meta.ServerActive:
 		p.add(fmt.Sprintf("chunkserver %d does not answer", s.ID), fmt.Sprintf("start it, or run `agentdrive server remove chunkserver-%d`", s.ID))
 	case s.Status == nil:

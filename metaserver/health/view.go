@@ -177,12 +177,12 @@ func (s *ChunkState) load(ctx context.Context, grant chunk.Grant, key *trust.Key
 	}
 	defer func() { err = errors.Join(err, c.Close()) }()
 	if key != nil {
+		if s.Health, err = c.Health(ctx, grant); err != nil && !errs.Is(err, errs.Unsupported) { // first, since it needs no disk
+			return err
+		}
 		if report, err := c.Report(ctx, grant, chunk.Position{}, nil); err == nil {
 			s.Report = &report
 		} else if !errs.Is(err, errs.Unsupported) {
-			return err
-		}
-		if s.Health, err = c.Health(ctx, grant); err != nil && !errs.Is(err, errs.Unsupported) {
 			return err
 		}
 	}

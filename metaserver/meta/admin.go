@@ -259,6 +259,8 @@ type GroupReply struct {
 	Refused map[chunk.ServerID]Refusal `json:",omitempty"`
 
 	WriteLogs []WriteLogInfo `json:",omitempty"`
+	// LostWriteLogs names the mounts whose last synced changes this leader has given up in the last hour.
+	LostWriteLogs []string `json:",omitempty"`
 	// Awaited names some mounts that have not reconnected to this leader, while work on their drives waits. With Audit.
 	Awaited []string `json:",omitempty"`
 

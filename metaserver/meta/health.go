@@ -6,6 +6,7 @@ type ReplicaHealth struct {
 	CatchingUp bool             `json:",omitempty"` // it started empty and does not vote yet
 	LowSpace   bool             `json:",omitempty"` // its disk is below the reserve
 	DiskFull   bool             `json:",omitempty"` // it waits for disk space
+	DiskHung   bool             `json:",omitempty"` // its disk does not complete writes
 	Differs    []uint32         `json:",omitempty"` // servers with another state digest
 	Stopped    string           `json:",omitempty"` // why it stopped itself
 }

@@ -45,6 +45,9 @@ type Replica struct {
 	// The epoch of its chunk.Position there, and the runs of its history.
 	Epoch uint64
 	Runs  []uint64
+
+	Version   ClusterVersion       `json:",omitempty"`
+	WriteLogs map[SessionID]string `json:",omitempty"` // the mounts whose write logs are open
 }
 
 // RecoverCall is one server's part of a recovery.

@@ -43,6 +43,7 @@ type WriteLogReply struct {
 // WriteLogInfo describes an open log.
 type WriteLogInfo struct {
 	Drive   string
+	Session SessionID `json:",omitempty"`
 	Members []chunk.ServerID
 	Mount   bool   `json:",omitempty"` // it is that of a mount, not of a volume
 	Ended   bool   `json:",omitempty"` // its session has ended, so it has to be recovered

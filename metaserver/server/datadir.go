@@ -26,6 +26,7 @@ import (
 type dataDir struct {
 	path     string
 	reserve  *disk.Reserve
+	watchdog disk.Watchdog
 	identity meta.Directory
 	placed   atomic.Bool // it has placedName
 

@@ -64,6 +64,7 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 		Bootstrap: bootstrap,
 		Addresses: cfg.Peers,
 		Reserve:   s.dir.reserve,
+		Watchdog:  &s.dir.watchdog,
 		Stream:    stream,
 		Terms:     groupPeers{s.router.peers, id, cfg.Mux},
 		Applier:   state.NewMachine(id),

@@ -17,7 +17,7 @@ import (
 )
 
 func replicaHealth(h consensus.Health) *meta.ReplicaHealth {
-	r := &meta.ReplicaHealth{CatchingUp: h.CatchingUp, LowSpace: h.LowSpace, DiskFull: h.DiskFull, Differs: h.Differs}
+	r := &meta.ReplicaHealth{CatchingUp: h.CatchingUp, LowSpace: h.LowSpace, DiskFull: h.DiskFull, DiskHung: h.DiskHung, Differs: h.Differs}
 	if h.Stopped != nil {
 		r.Stopped = h.Stopped.Error()
 	}
@@ -66,6 +66,8 @@ func (s *statusService) registerHealthMetrics(reg *obs.Registry) {
 	})
 	reg.GaugeFunc("agentdrive_meta_disk_low", "1 if free space is below the reserve and new data is refused",
 		func() float64 { return oneIf(s.replicas.root.group.Health().LowSpace) })
+	reg.GaugeFunc("agentdrive_meta_disk_hung", "1 if a write to the data directory has not returned for 4 s",
+		func() float64 { return oneIf(s.dir.watchdog.Hung()) })
 	reg.GaugeFunc("agentdrive_cluster_version", "Lowest cluster version committed in this server's Raft groups",
 		func() float64 { return float64(s.replicas.clusterVersion()) })
 }
@@ -85,6 +87,8 @@ func (h *host) registerHealthMetrics(self uint32) {
 		registerTierMetrics(reg, loops.Tierer, group)
 		reg.GaugeFunc("agentdrive_write_logs_unrecovered", "Write logs of volumes whose recovery has failed; 0 except on the leader",
 			func() float64 { return float64(loops.WriteLogs.Failures()) }, group)
+		reg.GaugeFunc("agentdrive_write_logs_lost", "Mounts whose synced writes this server could not replay in the last hour",
+			func() float64 { return float64(len(loops.WriteLogs.Losses())) }, group)
 	}
 }
 

@@ -97,6 +97,7 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 		if r.WriteLogs, err = h.loops.WriteLogs.Describe(v); err != nil {
 			return err
 		}
+		r.LostWriteLogs = h.loops.WriteLogs.Losses()
 		if r.Awaited, err = describeSessions(v, awaited); err != nil {
 			return err
 		}
@@ -188,11 +189,18 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 }
 
 func (s *statusService) serverState(context.Context, *meta.Empty) (*meta.ServerReply, error) {
+	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version, Domain: path.Join(s.cfg.Zone, s.cfg.Rack, s.cfg.Host)}
+	if s.dir.watchdog.Hung() { // only what is in memory
+		for _, h := range s.replicas.all() {
+			r.Groups = append(r.Groups, meta.GroupState{Group: h.id, State: "follower", Term: h.group.CurrentTerm(), Health: replicaHealth(h.group.Health())})
+		}
+		return r, nil
+	}
 	use, err := diskUse(s.cfg.Dir)
 	if err != nil {
 		return nil, err
 	}
-	r := &meta.ServerReply{Server: s.cfg.ID, PID: os.Getpid(), Version: s.cfg.Version, Disk: use, Domain: path.Join(s.cfg.Zone, s.cfg.Rack, s.cfg.Host)}
+	r.Disk = use
 	for _, h := range s.replicas.all() {
 		st, err := h.group.Stats()
 		if s.replicas.get(h.id) != h {

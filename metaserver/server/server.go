@@ -207,6 +207,7 @@ func (s *Server) start(gs grpc.ServiceRegistrar) (err error) {
 	}
 	s.register(gs)
 	s.background.Go(func() { s.dir.watchSpace(s.background.ctx, s.cfg.Log) })
+	s.background.Go(func() { s.dir.watchdog.Run(s.background.ctx, s.cfg.Dir, s.cfg.Log) })
 	return s.startMaintenance()
 }
 

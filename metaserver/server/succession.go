@@ -103,7 +103,8 @@ func (r *router) fetchLeases(ctx context.Context, addr string, call heldLeasesCa
 		err := r.callAt(ctx, addr, callHeldLeases, &call, &reply)
 		cancel()
 		reply.Reads, reply.Writes = append(held.Reads, reply.Reads...), append(held.Writes, reply.Writes...)
-		if held = reply.HeldLeases; err != nil || !reply.More {
+		held = reply.HeldLeases
+		if err != nil || !reply.More {
 			return held, err
 		}
 	}

@@ -107,6 +107,19 @@ func readHistory(r *meta.Replica, v kv.View) error {
 	for _, run := range l.Runs {
 		r.Runs = append(r.Runs, run.ID)
 	}
+	if err != nil {
+		return err
+	}
+	if r.Version, err = state.ClusterVersion(v); err != nil {
+		return err
+	}
+	logs, err := state.WriteLogs(v)
+	r.WriteLogs = map[meta.SessionID]string{}
+	for _, log := range logs {
+		if err == nil && log.IsOpenForMount() && !log.Ended {
+			r.WriteLogs[log.Session], err = state.DescribeMount(v, log.Session)
+		}
+	}
 	return err
 }
 

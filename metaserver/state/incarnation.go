@@ -45,7 +45,13 @@ func (x SetRollback) Accepting(witnessed chunk.Position) SetRollback {
 
 // RevokeAll ends all sessions of a drive group and refuses all earlier tokens, because the group
 // may have missed revocations. It is applied before a leader has loaded the sessions.
+//
+// From meta.ClusterV5, a session with an open write log stays until a leader has replayed that log.
 type RevokeAll struct{}
+
+// revokedExpiry replaces the expiry of such a session's token. The leader then finds the session
+// among the Outlived ones, and its client cannot resume it.
+const revokedExpiry = 1
 
 // Wire codes nothing.
 func (*RevokeAll) Wire(*wire.Coder) {}
@@ -60,7 +66,14 @@ func (*RevokeAll) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error
 		return nil, err
 	}
 	for _, s := range sessions {
-		if err := m.closeSession(tx, st, s.ID); err != nil {
+		log, err := WriteLogOf(tx, s.Drive, s.ID)
+		if err != nil {
+			return nil, err
+		}
+		if log.IsOpenForMount() && m.version >= meta.ClusterV5 {
+			s.Token.Expires = revokedExpiry
+			store(tx, keySession(s.ID), &s)
+		} else if err := m.closeSession(tx, st, s.ID); err != nil {
 			return nil, err
 		}
 	}

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"slices"
 	"testing"
 	"time"
 
@@ -55,5 +56,28 @@ func TestLaterHoldersAndRecoveriesRevokeTokens(t *testing.T) {
 	defer v.Release()
 	if _, err := FindSession(v, holder.Session); !errs.Is(err, errs.Expired) {
 		t.Errorf("the session: %v", err)
+	}
+}
+
+func TestRecoveryKeepsASessionForItsWriteLog(t *testing.T) {
+	for version, stays := range map[meta.ClusterVersion]bool{meta.ClusterV4: false, meta.ClusterV5: true} {
+		w := newWorld(t, 1)
+		w.apply(Item{Internal: &RaiseVersion{Version: version}})
+		id := w.session(1, meta.Capability{Path: "/"}).Session
+		log := &WriteLog{Drive: 1, Session: id}
+		log.Folded, log.Members = log.Folded.NextLog(), []chunk.ServerID{1, 2}
+		w.apply(Item{Internal: log})
+		w.apply(Item{Internal: &RevokeAll{}})
+		v := w.view()
+		s, _ := FindSession(v, id)
+		stored, _ := WriteLogOf(v, 1, id)
+		outlived, _ := Outlived(v, 2)
+		if stored.IsOpen() != stays || slices.Contains(outlived, id) != stays {
+			t.Errorf("version %d: the log is open: %v; the leader ends the sessions %v", version, stored.IsOpen(), outlived)
+		}
+		if _, _, err := ResumeInfo(v, id, s.Epoch, s.Nonce); !errs.Is(err, errs.Expired) {
+			t.Errorf("version %d: resuming the session: %v", version, err)
+		}
+		v.Release()
 	}
 }

@@ -219,7 +219,7 @@ func ResumeInfo(v kv.View, id meta.SessionID, epoch uint64, nonce [16]byte) (Ses
 	if err != nil {
 		return s, nil, err
 	}
-	if !ok || s.Epoch != epoch || s.Nonce != nonce {
+	if !ok || s.Epoch != epoch || s.Nonce != nonce || s.Token.Expires == revokedExpiry {
 		return s, nil, expired(id)
 	}
 	d, err := LoadDrive(v, s.Drive)

@@ -9,6 +9,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
@@ -28,6 +29,8 @@ type fsm struct {
 	applied *appliedWait
 	log     *slog.Logger
 	fail    func(error) // stops the group, once
+
+	watchdog *disk.Watchdog
 
 	err error // the failure; nothing is applied after it
 }
@@ -79,7 +82,10 @@ func (f *fsm) apply(logs []*raft.Log, out []any) error {
 			n++
 		}
 		last := logs[i+n-1]
-		if err := tx.Commit(last.Index, last.Term); err != nil {
+		end := f.watchdog.Begin()
+		err = tx.Commit(last.Index, last.Term)
+		end()
+		if err != nil {
 			return err
 		}
 		f.applied.advance(last.Index)

@@ -80,7 +80,7 @@ func (g *Group) run() {
 	g.bg.Go(g.scrub)
 	g.bg.Go(g.watchPeers)
 	g.bg.Go(g.reclaimSpace)
-	g.bg.Go(g.resignWhileFull)
+	g.bg.Go(g.resignWithoutDisk)
 	if g.soleVoter() {
 		g.bg.Go(g.campaign) // nobody else can lead
 	}

@@ -16,6 +16,7 @@ type Health struct {
 	CatchingUp bool     // started empty; does not vote yet
 	LowSpace   bool     // the disk is below the reserve
 	DiskFull   bool     // the reserve is used up; the replica waits for space
+	DiskHung   bool     // a write has not returned for disk.HangTime
 	Differs    []uint32 // servers whose state had another digest at the same index
 	Stopped    error    // why the replica stopped itself, or nil
 }
@@ -37,7 +38,7 @@ const staleHeartbeats = 4
 func (g *Group) Health() Health {
 	h := Health{
 		CatchingUp: g.catchUp.active.Load(), Stopped: g.Err(), Differs: slices.Clone(g.peers.Load().differs),
-		LowSpace: g.cfg.Reserve.Low(), DiskFull: g.cfg.Reserve.Full(),
+		LowSpace: g.cfg.Reserve.Low(), DiskFull: g.cfg.Reserve.Full(), DiskHung: g.cfg.Watchdog.Hung(),
 	}
 	term, leading := g.IsLeading()
 	h.Leading = leading

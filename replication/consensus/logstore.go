@@ -47,6 +47,8 @@ type logStore struct {
 	metrics *metrics
 	reserve *disk.Reserve   // appends wait until it has space
 	stop    <-chan struct{} // ends that wait
+
+	watchdog *disk.Watchdog
 }
 
 var (
@@ -85,7 +87,7 @@ func openLog(dir string, seams logSeams, state durableStore, fail func(error), c
 	if err != nil {
 		return nil, errors.Join(logError("open", dir, tv, err), seams.meta.Close(), files.Close())
 	}
-	return &logStore{WAL: w, meta: seams.meta, vfs: tv, files: files, state: state, fail: fail, metrics: newMetrics(cfg.Metrics, cfg.Group)}, nil
+	return &logStore{WAL: w, meta: seams.meta, vfs: tv, files: files, state: state, fail: fail, metrics: newMetrics(cfg.Metrics, cfg.Group), watchdog: cfg.Watchdog}, nil
 }
 
 // Close closes the log and, which raft-wal leaves to us, its metadata.
@@ -169,8 +171,9 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 		out[i] = &copies[i]
 		l.sizes.note(e.Index, len(e.Data))
 	}
-	begun := time.Now()
+	begun, end := time.Now(), l.watchdog.Begin()
 	err := l.WAL.StoreLogs(out)
+	end()
 	l.metrics.stored(len(logs), time.Since(begun))
 	if err != nil && !errors.Is(err, wal.ErrClosed) {
 		l.fail(errs.E("consensus.log", errs.IO, "append", err))

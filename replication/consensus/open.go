@@ -110,7 +110,7 @@ func (g *Group) openFiles(seams logSeams) error {
 	g.snaps.reserve, g.snaps.fail, g.snaps.pins = g.cfg.Reserve, g.failed, &g.log.pins
 	g.fsm = &fsm{
 		state: g.state, applier: g.cfg.Applier, snaps: g.snaps, applied: g.applied,
-		log: g.cfg.Log, fail: g.failed,
+		log: g.cfg.Log, fail: g.failed, watchdog: g.cfg.Watchdog,
 	}
 	if err := g.recover(); err != nil {
 		return err

@@ -19,7 +19,7 @@ func (t *transport) AppendEntriesPipeline(id raft.ServerID, addr raft.ServerAddr
 	return p, nil
 }
 
-// pipeline falls silent on a full disk, as transport.AppendEntries does.
+// pipeline falls silent on a full or hung disk, as transport.AppendEntries does.
 type pipeline struct {
 	raft.AppendPipeline
 	g         *Group
@@ -35,8 +35,8 @@ type pipeline struct {
 // CommitTimeout, which is most of an idle cluster's work. Most repetitions are dropped; the rest
 // reveal a broken connection. The library takes its futures from Consumer only.
 func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) (raft.AppendFuture, error) {
-	if p.g.cfg.Reserve.Full() {
-		return nil, errDiskFull
+	if err := p.g.cfg.checkDisk(); err != nil {
+		return nil, err
 	}
 	if len(req.Entries) == 0 && req.LeaderCommitIndex == p.commitIndex && time.Since(p.sentAt) < p.g.cfg.Tuning.Heartbeat {
 		return nil, nil

@@ -23,18 +23,29 @@ func (g *Group) OutOfSpace() bool {
 	return g.cfg.Reserve.Low() && !peers.othersSuffice || peers.lowSpace
 }
 
-// resignWhileFull reports leadership as lost while the disk is full. The library
-// cannot: its main loop may be waiting for space. To the owner the pause is then
+// checkDisk fails while the replica cannot write, because its disk is full or hangs.
+func (c *Config) checkDisk() error {
+	switch {
+	case c.Reserve.Full():
+		return errDiskFull
+	case c.Watchdog.Hung():
+		return errDiskHung
+	}
+	return nil
+}
+
+// resignWithoutDisk reports leadership as lost while the disk is full or hangs. The library
+// cannot: its main loop may be waiting for the disk. To the owner the pause is then
 // an outage, in which no session expires. Leadership resumes in a new term.
-func (g *Group) resignWhileFull() {
+func (g *Group) resignWithoutDisk() {
 	for resigned := false; g.sleep(100 * time.Millisecond); {
-		full := g.cfg.Reserve.Full()
-		if full {
+		unusable := g.cfg.checkDisk() != nil
+		if unusable {
 			g.lead.lost()
 		} else if resigned && g.raft.State() == raft.Leader {
 			g.campaign()
 		}
-		resigned = full
+		resigned = unusable
 	}
 }
 

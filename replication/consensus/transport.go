@@ -13,6 +13,7 @@ var (
 	errNoVote   = errors.New("this server started empty and does not vote until it has caught up")
 	errNoTerm   = errors.New("this server started empty and has not confirmed the leader's term with the other servers")
 	errDiskFull = errors.New("this server's disk is full")
+	errDiskHung = errors.New("this server's disk does not complete writes")
 )
 
 // transport sits between the Raft library and the network. It resolves
@@ -103,30 +104,27 @@ func refuse(rpc raft.RPC, err error) {
 }
 
 func (t *transport) mayFollow(leaderTerm, index, term uint64) error {
-	switch {
-	case t.g.cfg.Reserve.Full():
-		return errDiskFull
-	case leaderTerm < t.g.catchUp.minTerm.Load():
+	if err := t.g.cfg.checkDisk(); err != nil {
+		return err
+	}
+	if leaderTerm < t.g.catchUp.minTerm.Load() {
 		return errNoTerm
 	}
 	return t.g.checkHistory(leaderTerm, index, term)
 }
 
 func (t *transport) mayVote() error {
-	switch {
-	case t.g.cfg.Reserve.Full():
-		return errDiskFull
-	case t.g.catchUp.active.Load():
+	if t.g.catchUp.active.Load() {
 		return errNoVote
 	}
-	return nil
+	return t.g.cfg.checkDisk()
 }
 
 // AppendEntries implements raft.Transport.
 func (t *transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	<-t.g.started
-	err := errDiskFull // without heartbeats the others elect a leader that can write
-	if !t.g.cfg.Reserve.Full() {
+	err := t.g.cfg.checkDisk() // without heartbeats the others elect a leader that can write
+	if err == nil {
 		err = t.Transport.AppendEntries(id, t.g.cfg.resolve(id, addr), req, resp)
 	}
 	if err == nil && len(resp.ID) > 0 && raft.ServerID(resp.ID) != id {

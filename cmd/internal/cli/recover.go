@@ -101,7 +101,16 @@ func (o *recoverOptions) recoverCluster(ctx context.Context, a *App, c recovery.
 	if err := c.Apply(ctx, survey, plan); err != nil {
 		return err
 	}
-	return a.result(plan, "recovered; start the lost servers on empty directories, unmount and mount the drives, follow `agentdrive status`, and run `agentdrive fsck --repair`")
+	lines := []string{"recovered; start the lost servers on empty directories, unmount and mount the drives, follow `agentdrive status`, and run `agentdrive fsck --repair`"}
+	for _, g := range plan.Groups {
+		for _, mount := range g.LostWrites {
+			lines = append(lines, "the last synced writes of "+mount+" may be lost: its write log could not be replayed")
+		}
+		for _, failure := range g.WaitingLogs {
+			lines = append(lines, failure+"; start those servers")
+		}
+	}
+	return a.result(plan, "%s", strings.Join(lines, "\n"))
 }
 
 func describePlan(p *recovery.Plan) string {
@@ -130,6 +139,12 @@ func describePlan(p *recovery.Plan) string {
 			known = "there are at least " + strconv.FormatUint(g.LostChanges, 10)
 		}
 		lines = append(lines, fmt.Sprintf("group %d (%s) continues from metaserver-%d\n  changes %s are lost; %s", g.Group, holds, g.Survivor, after, known))
+		for _, mount := range g.LostWrites {
+			lines = append(lines, "  the last synced writes of "+mount+" are lost, unless you add --keep-tokens")
+		}
+		if n := len(g.WriteLogs) - len(g.LostWrites); n > 0 {
+			lines = append(lines, fmt.Sprintf("  write logs of mounts that are replayed from the chunk servers: %d", n))
+		}
 	}
 	if len(p.SilentChunkServers) > 0 {
 		lines = append(lines, fmt.Sprintf("chunk servers %v do not answer, and may know of more changes", p.SilentChunkServers))

@@ -173,6 +173,34 @@ func (c Cluster) Apply(ctx context.Context, s *Survey, p *Plan) error {
 		}
 	}
 	p.Applied = true
+	for i := range p.Groups {
+		if err := c.awaitReplays(ctx, &p.Groups[i]); err != nil {
+			return errs.E("", errs.Unavailable, "the cluster is recovered, but the mounts' write logs have not been replayed yet", err).
+				WithHint("follow `agentdrive status`")
+		}
+	}
+	return nil
+}
+
+// awaitReplays waits until the group's leader has tried each write log, and records those that failed.
+func (c Cluster) awaitReplays(ctx context.Context, g *Group) error {
+	for pending := len(g.replayed) > 0; pending; {
+		var reply meta.GroupReply
+		if err := retry.Sleep(ctx, pollPause); err != nil {
+			return err
+		}
+		if err := c.Meta.Leader(ctx, g.Group, meta.CallGroup, &meta.GroupCall{Group: g.Group, Paged: true}, &reply); err != nil {
+			return err
+		}
+		pending, g.LostWrites, g.WaitingLogs = false, reply.LostWriteLogs, nil
+		for _, log := range reply.WriteLogs {
+			if _, ending := g.replayed[log.Session]; ending && log.Failure != "" {
+				g.WaitingLogs = append(g.WaitingLogs, log.Failure)
+			} else if ending {
+				pending = true
+			}
+		}
+	}
 	return nil
 }
 

@@ -51,6 +51,14 @@ type Group struct {
 	LostChanges uint64 `json:"lost_changes"`
 	// GivenUp: no replica is left, and the group begins again. Drives is then complete, and all of them are lost.
 	GivenUp bool `json:"given_up,omitempty"`
+	// WriteLogs names the mounts that end while their last synced writes are only in their write logs.
+	WriteLogs []string `json:"write_logs,omitempty"`
+	// LostWrites names those of them whose write logs cannot be replayed, as far as is known yet.
+	LostWrites []string `json:"lost_writes,omitempty"`
+	// WaitingLogs says why some write logs have not been replayed yet. The leader keeps trying.
+	WaitingLogs []string `json:"waiting_logs,omitempty"`
+
+	replayed map[meta.SessionID]string // the sessions of WriteLogs, if the group replays their logs
 }
 
 // Empty reports whether there is nothing to do.
@@ -180,10 +188,14 @@ func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
 			if givenUp {
 				own.GiveUp, own.LastDrive, own.Version = append(own.GiveUp, group), root.LastDrive, root.Map.ClusterVersion
 			}
-			p.Groups = append(p.Groups, Group{
+			g := Group{
 				Group: group, Survivor: survivor, Drives: root.Drives[group], LastChange: replica.Appended, LostChanges: lostChanges(replica, witnessed),
 				GivenUp: givenUp,
-			})
+			}
+			if !keepTokens {
+				g.noteWriteLogs(replica)
+			}
+			p.Groups = append(p.Groups, g)
 			p.EndsTokens = p.EndsTokens || group != 0 && !keepTokens && root.Map.ClusterVersion >= meta.ClusterV4
 		}
 		for id, server := range s.Servers {
@@ -195,6 +207,16 @@ func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
 		}
 	}
 	return p, nil
+}
+
+// noteWriteLogs records what ending the replica's sessions does to their write logs: see state.RevokeAll.
+func (g *Group) noteWriteLogs(r meta.Replica) {
+	g.WriteLogs = slices.Sorted(maps.Values(r.WriteLogs))
+	if r.Version >= meta.ClusterV5 {
+		g.replayed = r.WriteLogs
+	} else {
+		g.LostWrites = g.WriteLogs
+	}
 }
 
 // lostChanges returns how many entries a replica lacks at least. Its log can be the longer one, if

@@ -65,7 +65,7 @@ func diskObserver(reg *obs.Registry) func(disk.Call, int, time.Duration) {
 }
 
 // registerStore shows what a chunk server holds.
-func registerStore(reg *obs.Registry, store *engine.Store) {
+func registerStore(reg *obs.Registry, store *engine.Store, watchdog *disk.Watchdog) {
 	gauge := func(name, help string, read func(chunk.Status) float64) {
 		reg.GaugeFunc(name, help, func() float64 {
 			ctx, cancel := context.WithTimeout(context.Background(), time.Second)
@@ -83,6 +83,12 @@ func registerStore(reg *obs.Registry, store *engine.Store) {
 	gauge("agentdrive_store_free_bytes", "Space available for new blocks", func(s chunk.Status) float64 { return float64(s.Free) })
 	gauge("agentdrive_store_full", "1 if the store is full and rejects new blocks", func(s chunk.Status) float64 {
 		if s.ReadOnly {
+			return 1
+		}
+		return 0
+	})
+	reg.GaugeFunc("agentdrive_store_disk_hung", "1 if a write to the data directory has not returned for 4 s", func() float64 {
+		if watchdog.Hung() {
 			return 1
 		}
 		return 0

@@ -198,8 +198,10 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	}
 	reg := r.registry(c.Role)
 	procs.AddSpare()
-	fs := disk.Observed(disk.OS{}, diskObserver(reg))
-	store, err := engine.Open(engine.Config{FS: fs, Reserve: chunkReserve(c.Data), Dir: c.Data, Cluster: c.Cluster, Server: chunk.ServerID(c.ID), Log: log})
+	fs, watchdog := disk.Observed(disk.OS{}, diskObserver(reg)), new(disk.Watchdog)
+	store, err := engine.Open(engine.Config{
+		FS: fs, Watchdog: watchdog, Reserve: chunkReserve(c.Data), Dir: c.Data, Cluster: c.Cluster, Server: chunk.ServerID(c.ID), Log: log,
+	})
 	if err != nil {
 		return errors.Join(err, ln.Close())
 	}
@@ -211,7 +213,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	defer func() { err = errors.Join(err, withLogs.CloseLogs()) }()
 	initial, err := store.Status(ctx) // before anybody can write
 	startedEmpty := err == nil && initial.Blocks == 0
-	registerStore(reg, store)
+	registerStore(reg, store, watchdog)
 	listeners := []net.Listener{ln}
 	if local, err := network.ListenLocal(ln.Addr().String()); err != nil {
 		log.Warn("cannot listen on a Unix socket; local mounts will use TCP", "err", err)
@@ -251,6 +253,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	jctx, cancel := context.WithCancel(ctx)
 	var background sync.WaitGroup
 	background.Go(func() { joined <- member.run(jctx) })
+	background.Go(func() { watchdog.Run(jctx, c.Data, log) })
 	background.Go(func() { scrub(jctx, store, reg, log) })
 	select {
 	case <-ctx.Done():

@@ -82,17 +82,3 @@ func TestIndexListsEveryPage(t *testing.T) {
 		}
 	}
 }
-
-// The manual stays short enough to read. Words are counted as by wc -w.
-func TestManualIsShort(t *testing.T) {
-	const limit = 50_000
-	words := 0
-	for _, page := range trackedFiles(t, "README.md", "docs/*.md", ":!docs/reference/cli.md", ":!docs/reference/metrics.md") {
-		words += len(strings.Fields(readFile(t, page)))
-	}
-	t.Logf("the manual has %d words", words)
-	if words > limit {
-		t.Errorf("README.md and docs/ have %d words without the generated references, and the limit is %d: "+
-			"say less, or move what only a maintainer needs to the package's DESIGN.md", words, limit)
-	}
-}

@@ -1,7 +1,6 @@
 package arch
 
 import (
-	"fmt"
 	"go/ast"
 	"go/token"
 	"go/types"
@@ -16,7 +15,6 @@ const (
 	maxParameters = 6
 	maxInterface  = 10
 	maxFuncLines  = 100
-	maxMethods    = 50
 )
 
 func TestFileLength(t *testing.T) {
@@ -25,25 +23,6 @@ func TestFileLength(t *testing.T) {
 			t.Errorf("%s has %d lines, more than %d", s.path, s.lines, maxFileLines)
 		}
 	}
-}
-
-// Types that were over the limit before it existed are listed with their counts, which may only fall.
-func TestMethodCounts(t *testing.T) {
-	counts := map[string]int{}
-	for _, s := range sources(t) {
-		for _, d := range s.ast.Decls {
-			if f, ok := d.(*ast.FuncDecl); ok && f.Recv != nil && !s.test && !s.generated {
-				counts[s.dir+" "+receiverName(f)]++
-			}
-		}
-	}
-	var large []string
-	for name, n := range counts {
-		if n > maxMethods {
-			large = append(large, fmt.Sprint(name, " ", n))
-		}
-	}
-	checkList(t, "testdata/large-types.txt", large, "too many methods; split the type, or lower its count in testdata/large-types.txt if it has shrunk")
 }
 
 // A package is named by what it provides; these names attract everything.

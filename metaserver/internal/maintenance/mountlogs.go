@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
@@ -104,7 +106,7 @@ func (w *WriteLogs) endOverdue(ctx context.Context, logs []state.WriteLogState) 
 // recoverMount seals the log of a mount, replays it, closes it and ends the session. Every step can
 // be repeated. It waits for a member that may have the log, but gives up records that are lost for
 // good: the session's leases hold up the other mounts, and a modified client can damage its log.
-func (m *Worker) recoverMount(ctx context.Context, log state.WriteLog) error {
+func (w *WriteLogs) recoverMount(ctx context.Context, m *Worker, log state.WriteLog) error {
 	// The mount may have folded since the pass began.
 	if err := m.Read(func(v kv.View) (err error) {
 		log, err = state.WriteLogOf(v, log.Drive, log.Session)
@@ -122,8 +124,10 @@ func (m *Worker) recoverMount(ctx context.Context, log state.WriteLog) error {
 			return refused
 		}
 		if lost != nil || refused != nil {
+			mount := w.mountName(log.Session)
+			w.noteLoss(mount)
 			m.Log.Error("the end of a mount's write log is lost; its last synced changes may be missing",
-				"group", m.ID, "drive", uint64(log.Drive), "session", uint64(log.Session), "read", lost, "replay", refused)
+				"group", m.ID, "mount", mount, "drive", uint64(log.Drive), "session", uint64(log.Session), "read", lost, "replay", refused)
 		}
 		log.Descriptor = writelog.Descriptor{Folded: log.Folded.NextLog()}
 		if err := m.Group.Submit(ctx, &log); err != nil {
@@ -162,14 +166,40 @@ func (m *Worker) replayFrames(ctx context.Context, session meta.SessionID, chang
 }
 
 // mountName describes the mount of a session. It is only for messages.
-func (w *WriteLogs) mountName(id meta.SessionID) string {
-	var session state.Session
-	var drive state.DriveState
+func (w *WriteLogs) mountName(id meta.SessionID) (name string) {
 	_ = w.m.Read(func(v kv.View) (err error) {
-		if session, err = state.FindSession(v, id); err == nil {
-			drive, err = state.LoadDrive(v, session.Drive)
-		}
+		name, err = state.DescribeMount(v, id)
 		return err
 	})
-	return fmt.Sprintf("the mount of drive %q at %.80q (session %d), whose files wait,", drive.Name, session.Client.Host+":"+session.Client.Dir, id)
+	return name
+}
+
+// loss is a write log that could not be replayed to its end.
+type loss struct {
+	mount string
+	at    int64 // monotonic
+}
+
+const (
+	lossMemory = time.Hour
+	maxLosses  = 1024
+)
+
+func (w *WriteLogs) noteLoss(mount string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.losses = slices.DeleteFunc(w.losses, func(l loss) bool { return l.mount == mount }) // a recovery can be repeated
+	w.losses = append(w.losses[max(0, len(w.losses)+1-maxLosses):], loss{mount, w.m.Clock.Mono()})
+}
+
+// Losses names the mounts whose last synced changes this server has had to give up in the last hour.
+func (w *WriteLogs) Losses() (mounts []string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, l := range w.losses {
+		if w.m.Clock.Mono()-l.at < int64(lossMemory) {
+			mounts = append(mounts, l.mount)
+		}
+	}
+	return mounts
 }

@@ -2,7 +2,10 @@ package maintenance
 
 import (
 	"context"
+	"fmt"
 	"slices"
+	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -63,18 +66,15 @@ func (w *mountLogs) wantEnded(log *state.WriteLog, want bool) {
 // A pass can outlast a term, in which the next leader deletes what a mount has folded.
 func TestMountLogIsRecoveredFromItsLatestFold(t *testing.T) {
 	w := newMountLogs(t)
-	slow, log := w.openLog(), w.openLog()
-	w.logs.RecoverMount(slow.Session, 1)
-	w.group.before = func(state.Internal) error {
-		w.group.before = nil
-		w.lose(log.ID.Block(log.Folded), 1, 2)
-		log.Folded++
-		w.appendAt(log, log.Folded, 1, 2)
-		w.appendAt(log, log.Folded+1, 1, 2)
-		w.submit(log)
-		w.logs.RecoverMount(log.Session, 1)
-		return nil
-	}
+	log := w.openLog()
+	listed := state.WriteLogState{WriteLog: *log}
+	w.must(w.logs.Pass(w.ctx))
+	w.lose(log.ID.Block(log.Folded), 1, 2)
+	log.Folded++
+	w.appendAt(log, log.Folded, 1, 2)
+	w.appendAt(log, log.Folded+1, 1, 2)
+	w.submit(log)
+	w.must(w.logs.recoverOne(w.ctx, listed))
 	w.wantEnded(log, true)
 	if !slices.Equal(w.replayed, []uint64{2}) {
 		t.Fatalf("replayed %v, want record 2", w.replayed)
@@ -106,6 +106,32 @@ func TestForeignBlockDoesNotKeepASession(t *testing.T) {
 	w.store(ownerOf(w.session), log.ID.Block(log.Folded+1), []byte("x"), 1)
 	w.logs.RecoverMount(log.Session, 1)
 	w.wantEnded(log, true)
+	if losses := w.logs.Losses(); len(losses) != 1 || !strings.Contains(losses[0], fmt.Sprintf("(session %d)", log.Session)) {
+		t.Errorf("the loss is not named: %q", losses)
+	}
+}
+
+// Each replay here ends only when all have begun.
+func TestLogsAreRecoveredSideBySide(t *testing.T) {
+	w := newMountLogs(t)
+	logs := []*state.WriteLog{w.openLog(), w.openLog(), w.openLog()}
+	var begun sync.WaitGroup
+	begun.Add(len(logs))
+	w.ReplayLog = func(context.Context, meta.SessionID, *meta.Log) error {
+		begun.Done()
+		begun.Wait()
+		return nil
+	}
+	for _, log := range logs {
+		w.appendAt(log, log.Folded+1, 1, 2)
+		w.logs.RecoverMount(log.Session, 1)
+	}
+	for _, log := range logs {
+		w.wantEnded(log, true)
+	}
+	if losses := w.logs.Losses(); len(losses) > 0 {
+		t.Errorf("lost: %q", losses)
+	}
 }
 
 // Otherwise a modified client could keep a chunk server from being removed.

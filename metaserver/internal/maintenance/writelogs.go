@@ -9,6 +9,8 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/errgroup"
+
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
@@ -21,6 +23,9 @@ import (
 // startTimeout is how long a chunk server may take to become a member of a write log.
 const startTimeout = time.Second
 
+// concurrentRecoveries bounds the logs that a leader has in memory.
+const concurrentRecoveries = 16
+
 // WriteLogs recovers the write logs of ended sessions, and deletes folded records.
 type WriteLogs struct {
 	m       *Worker
@@ -32,6 +37,7 @@ type WriteLogs struct {
 	ending   map[meta.SessionID]uint64 // by RecoverMount, with the term
 
 	closeRequests map[meta.SessionID]closeRequest // guarded by mu
+	losses        []loss                          // guarded by mu; oldest first
 }
 
 type logCopy struct {
@@ -75,7 +81,7 @@ func (w *WriteLogs) Describe(v kv.View) (open []meta.WriteLogInfo, _ error) {
 		if err != nil {
 			return nil, err
 		}
-		info := meta.WriteLogInfo{Drive: d.Name, Members: log.Members, Mount: log.IsOpenForMount(), Ended: log.Ended}
+		info := meta.WriteLogInfo{Drive: d.Name, Members: log.Members, Session: log.Session, Mount: log.IsOpenForMount(), Ended: log.Ended}
 		if failure := w.Failure(log.Session); failure != nil {
 			info.Failure = failure.Error()
 		}
@@ -103,31 +109,51 @@ func (w *WriteLogs) Pass(ctx context.Context) error {
 	return errors.Join(err, w.trimAll(ctx, logs))
 }
 
+// recoverAll recovers several logs at once, since a host that crashes leaves many, and their drives wait.
 func (w *WriteLogs) recoverAll(ctx context.Context, logs []state.WriteLogState) {
-	failures := map[meta.SessionID]error{}
-	for _, log := range logs {
-		var err error
-		if log.NeedsRecovery() {
-			err = w.m.recoverLog(ctx, &log.WriteLog)
-		} else if !log.Ended && w.IsEnding(log.Session) {
-			err = ignoring(w.m.recoverMount(ctx, log.WriteLog), func(err error) bool { return errs.Is(err, errs.Again) })
-		}
-		if err == nil || errs.Is(err, errs.Stale) || errs.Is(err, errs.NotLeader) || ctx.Err() != nil {
-			continue
-		}
-		owner, remedy := w.mountName(log.Session), meta.MountLogRemedy
-		if log.Ino != 0 {
-			owner, remedy = fmt.Sprintf("volume %.60q", w.volumeName(log.Session)), meta.WriteLogRemedy
-		}
-		what := fmt.Sprintf("cannot recover the write log of %s from chunk servers %v", owner, log.Members)
-		failures[log.Session] = errs.E("", errs.KindOf(err), what, err).WithHint(remedy)
-		if w.Failure(log.Session) == nil {
-			w.m.Log.Warn(what+"; will retry", "group", w.m.ID, "drive", uint64(log.Drive), "err", err)
+	results := make([]error, len(logs))
+	var recoveries errgroup.Group
+	recoveries.SetLimit(concurrentRecoveries)
+	for i, log := range logs {
+		if log.NeedsRecovery() || !log.Ended && w.IsEnding(log.Session) {
+			recoveries.Go(func() error {
+				results[i] = w.recoverOne(ctx, log)
+				return nil
+			})
 		}
 	}
+	_ = recoveries.Wait() // the errors are in results
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.failures = failures
+	w.failures = map[meta.SessionID]error{}
+	for i, err := range results {
+		if err != nil {
+			w.failures[logs[i].Session] = err
+		}
+	}
+}
+
+// recoverOne returns an error only if the operator should hear of it.
+func (w *WriteLogs) recoverOne(ctx context.Context, log state.WriteLogState) (err error) {
+	m := NewWorker(w.m.Env)
+	m.Map = w.m.Map
+	if log.NeedsRecovery() {
+		err = m.recoverLog(ctx, &log.WriteLog)
+	} else {
+		err = ignoring(w.recoverMount(ctx, m, log.WriteLog), func(err error) bool { return errs.Is(err, errs.Again) })
+	}
+	if err == nil || errs.Is(err, errs.Stale) || errs.Is(err, errs.NotLeader) || ctx.Err() != nil {
+		return nil
+	}
+	owner, remedy := w.mountName(log.Session)+", whose files wait,", meta.MountLogRemedy
+	if log.Ino != 0 {
+		owner, remedy = fmt.Sprintf("volume %.60q", w.volumeName(log.Session)), meta.WriteLogRemedy
+	}
+	what := fmt.Sprintf("cannot recover the write log of %s from chunk servers %v", owner, log.Members)
+	if w.Failure(log.Session) == nil {
+		m.Log.Warn(what+"; will retry", "group", m.ID, "drive", uint64(log.Drive), "err", err)
+	}
+	return errs.E("", errs.KindOf(err), what, err).WithHint(remedy)
 }
 
 // volumeName returns what an ended session called its volume. It is only for messages.
