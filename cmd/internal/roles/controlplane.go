@@ -53,7 +53,7 @@ func (r Runner) ControlPlane(ctx context.Context, c ControlPlane) (err error) {
 	}
 	defer func() { err = errors.Join(err, mc.Close()) }()
 	done := obs.Waiting(log.With("servers", c.Servers), "the metadata servers")
-	_, err = awaitMap(ctx, mc)
+	err = awaitConfirmed(ctx, mc, log)
 	done()
 	if err != nil {
 		return err

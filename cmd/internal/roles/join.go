@@ -239,4 +239,19 @@ func awaitMap(ctx context.Context, mc *metaclient.Client) (*meta.MapReply, error
 	}
 }
 
+// awaitConfirmed waits until the cluster serves drives and records.
+func awaitConfirmed(ctx context.Context, mc *metaclient.Client, log *slog.Logger) error {
+	for first := true; ; first = false {
+		m, err := awaitMap(ctx, mc)
+		if err != nil || !m.Unconfirmed {
+			return err
+		} else if first {
+			log.Warn("waiting for chunk servers", "err", m.CheckConfirmed(), "hint", meta.HintUnconfirmed)
+		}
+		if retry.Sleep(ctx, pollPause) != nil {
+			return m.CheckConfirmed()
+		}
+	}
+}
+
 func hexID(id [16]byte) string { return hex.EncodeToString(id[:]) }
