@@ -38,7 +38,7 @@ func (x *ReserveForDrive) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Resul
 	if err != nil {
 		return nil, err
 	}
-	return nil, d.Space().Reserve(tx, st, x.Reservation)
+	return nil, tree.ReserveFor(tx, st, d.Layer, x.Reservation)
 }
 
 // Relocate publishes reserved blocks: see tree.Space.Relocate.

@@ -87,12 +87,12 @@ func ReservedFor(v kv.View) (meta.LayerID, error) {
 	return r.Layer, err
 }
 
-// Reserve is the function Reserve for blocks of this space. If they are freed, their records name
-// its layer, and so go with the drive to another group.
-func (s Space) Reserve(tx kv.Tx, st Stamp, next Reservation) error {
+// ReserveFor is Reserve for the blocks of a layer. If they are freed, their records name
+// the layer, and so go with its drive to another group.
+func ReserveFor(tx kv.Tx, st Stamp, layer meta.LayerID, next Reservation) error {
 	err := Reserve(tx, st, next)
 	if err == nil && len(next.Blocks) > 0 {
-		tx.Set(reservedLayerKey(), encode(&reservedLayer{s.Layer}))
+		tx.Set(reservedLayerKey(), encode(&reservedLayer{layer}))
 	}
 	return err
 }

@@ -149,7 +149,10 @@ func (s *Service) build(ctx context.Context, r *resource) (*resource, error) {
 	}
 	d, err := find(ctx, s.ClusterName(r.Workspace, r.Name))
 	if errs.Is(err, errs.NotExist) && r.Status.Awaited != 0 {
-		return nil, cmp.Or(s.Drives.Remove(ctx, r), missing(r.Name))
+		if err := s.Drives.Remove(ctx, r); err != nil {
+			return nil, err
+		}
+		return nil, missing(r.Name)
 	} else if err != nil {
 		return nil, err
 	}
