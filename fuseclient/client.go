@@ -14,6 +14,7 @@ import (
 	"log/slog"
 	"os"
 	"sync/atomic"
+	"time"
 
 	"golang.org/x/sync/semaphore"
 
@@ -116,7 +117,9 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 			return nil, err
 		}
 	}
+	explaining := time.AfterFunc(time.Second, func() { link.warnIfUnconfirmed(ctx) })
 	c, err := open(ctx, cfg, link, a, previous)
+	explaining.Stop()
 	switch {
 	case cfg.Link != nil:
 		return c, err

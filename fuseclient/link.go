@@ -81,6 +81,13 @@ func (l *Link) Feed(token, path string) kernel.Feed {
 	}
 }
 
+// warnIfUnconfirmed explains a wait in the log, whose end `mount` shows when it gives up.
+func (l *Link) warnIfUnconfirmed(ctx context.Context) {
+	if m, err := l.client.Map(ctx); err == nil && m.Unconfirmed {
+		l.cfg.Log.Warn("waiting for chunk servers", "err", m.CheckConfirmed(), "hint", meta.HintUnconfirmed)
+	}
+}
+
 // getDataPath returns the link's dataPath. The first call waits for the cluster
 // map.
 func (l *Link) getDataPath(ctx context.Context) (*dataPath, error) {
