@@ -78,10 +78,10 @@ test-kubernetes-v2: ## sandboxes and builds on an emulated node that has only cg
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS) standard-kernel
 	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 40m -run '^TestPodsUnderCgroupV2$$' ./bench/clients
 
-chaos: ## seeded faults under load for DURATION (20m); SEED chooses them
+chaos: ## seeded faults under load for DURATION (20m); SEED chooses them, FAULTS (a regular expression) limits them
 	@scripts/install fusermount3 git fio sqlite3 mkfs.ext4 minio
 	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 0 -run '^TestChaos$$' ./bench/e2e \
-		-chaos.duration $(DURATION) -chaos.seed $(SEED)
+		-chaos.duration $(DURATION) -chaos.seed $(SEED) -chaos.faults '$(FAULTS)'
 
 fuzz: ## every fuzz function for FUZZTIME each
 	@FUZZTIME="$(FUZZTIME)" scripts/fuzz

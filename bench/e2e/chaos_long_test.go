@@ -20,6 +20,7 @@ import (
 var (
 	chaosDuration = flag.Duration("chaos.duration", 0, "least time for which TestChaos injects faults; it injects each kind once")
 	chaosSeed     = flag.Uint64("chaos.seed", 1, "seed of the faults of TestChaos")
+	chaosFaults   = flag.String("chaos.faults", "", "regular expression for the names of the faults that TestChaos injects; default all")
 )
 
 func (c *chaos) outage() {
@@ -118,12 +119,96 @@ func (c *chaos) replace() {
 	must(c.t, "/", "umount", c.disk(role, old))
 }
 
+// syncedWrite must succeed during a fault.
+func (c *chaos) syncedWrite() {
+	must(c.t, c.mount("b"), "dd", "if=/dev/urandom", "of=synced", "bs=1M", "count=1", "conv=fsync")
+}
+
+// frozenServer freezes a server's filesystem. A metadata server leads, which is the harder case.
+func (c *chaos) frozenServer(role string) {
+	id := c.pickOf(role)
+	c.t.Logf("\t%s-%d", role, id)
+	if role == cluster.Meta {
+		c.do("server", "lead", fmt.Sprint(id))
+	}
+	whileHung(c.t, freeze(c.t, c.disk(role, id)), func() {
+		c.syncedWrite()
+		c.statusSays(fmt.Sprintf("%s %d is paused", role, id))
+		c.endure(5)
+		c.syncedWrite()
+	})
+}
+
+// frozenClients freezes the busy mounts' disk for longer than a session lasts. They reconnect meanwhile.
+func (c *chaos) frozenClients() {
+	whileHung(c.t, freeze(c.t, c.clientDisk()), func() {
+		c.do("server", "resign", fmt.Sprint("metaserver-", c.lead()))
+		for end := time.Now().Add(pastSession); time.Now().Before(end); time.Sleep(time.Second) {
+			c.syncedWrite()
+			must(c.t, "/", "cmp", c.mount("a")+"/synced", c.mount("b")+"/synced")
+		}
+	})
+}
+
+// pastSession is longer than a session lasts without a renewal.
+const pastSession = 25 * time.Second
+
+// lead makes a metadata server the leader, and returns its id.
+func (c *chaos) lead() int {
+	id := c.pickOf(cluster.Meta)
+	c.do("server", "lead", fmt.Sprint(id))
+	return id
+}
+
+// pausedBusyMount stops a mount's daemon for a time that its session survives.
+func (c *chaos) pausedBusyMount() {
+	defer suspend(c.t, c.daemons[[]string{"a", "b"}[c.random.IntN(2)]])()
+	time.Sleep(2*time.Second + time.Duration(c.random.Int64N(int64(6*time.Second))))
+}
+
+// pausedIdleMount stops a mount that has cached a file, across a change of leader, and perhaps until its
+// session has expired. The mount must then show what was written meanwhile.
+func (c *chaos) pausedIdleMount(killLeader, expire bool) {
+	leader, own := c.lead(), c.mount("a")+"/paused"
+	must(c.t, "/", "sh", "-ec", `mkdir -p "$0"; echo old >"$0/file"`, own)
+	dir, pid := c.guest("paused", "--path", "/paused")
+	must(c.t, dir, "grep", "-qx", "old", "file")
+	resume := suspend(c.t, pid)
+	defer resume()
+	if killLeader {
+		c.signal(cluster.Meta, leader, syscall.SIGKILL)
+	} else {
+		c.do("server", "resign", fmt.Sprint("metaserver-", leader))
+	}
+	c.syncedWrite()
+	replaced := time.Now()
+	if !expire {
+		resume()
+	}
+	must(c.t, own, "sh", "-ec", "echo new >file; sync file") // waits for the paused mount's lease
+	if killLeader {
+		c.restart(cluster.Meta, leader)
+	}
+	if expire {
+		time.Sleep(time.Until(replaced.Add(pastSession)))
+	}
+	resume()
+	must(c.t, dir, "grep", "-qx", "new", "file")
+	c.c.Do("umount", dir)
+}
+
 // TestChaos is TestChaosShort with longer and more faults, a disk for each server,
 // an S3 tier, and an operator's mistakes.
 func TestChaos(t *testing.T) {
-	fit(t, "mkfs.ext4")
+	fit(t, "mkfs.ext4", "fsfreeze")
 	const tier = "s3://backups/chaos"
-	released, s3 := buildRelease(t, "da1075a"), startMinIO(t)
+	chosen, err := regexp.Compile(*chaosFaults)
+	noError(t, err)
+	var released string
+	if chosen.MatchString("half-finished upgrade") {
+		released = buildRelease(t, "da1075a")
+	}
+	s3 := startMinIO(t)
 	c := newChaos(t, *chaosSeed, 5*time.Second, func(dir string) {
 		must(t, "/", "sh", "-ec", `mkfs.ext4 -q -m 0 "$0.image" 6G; mount -o loop "$0.image" "$0"; rm "$0.image"`, dir)
 	})
@@ -133,15 +218,23 @@ func TestChaos(t *testing.T) {
 		c.endure(6)
 		s3.start()
 	}
-	c.run([]chaosFault{
+	faults := slices.DeleteFunc([]chaosFault{
 		{"kill", c.kill}, {"kill", c.kill}, {"pause", c.pause}, {"partition", c.partition}, {"partition", c.partition},
 		{"outage", c.outage}, {"empty disk", c.emptyDisk}, {"full disk", c.fullDisk}, {"flipped bit", c.flipBit},
 		{"replace", c.replace}, {"S3 outage", s3Outage}, {"crashed volume", c.crashVolume}, {"stolen volume", c.stealVolume},
 		{"empty metadata", c.emptyMetadata}, {"swapped directories", c.swappedDirectories}, {"outdated directory", c.outdatedDirectory},
 		{"nearly full metadata disk", c.nearlyFullMetadata}, {"tiered merge", func() { c.tieredMerge(tier) }},
 		{"second cluster", func() { c.secondCluster(tier) }}, {"half-finished upgrade", func() { c.halfUpgraded(released) }},
-	}, *chaosDuration)
-	if tiers := c.tiers(); tiers.S3 == 0 {
+		{"frozen metadata disk", func() { c.frozenServer(cluster.Meta) }}, {"frozen chunk disk", func() { c.frozenServer(cluster.Chunk) }},
+		{"frozen client disk", c.frozenClients}, {"paused busy mount", c.pausedBusyMount},
+		{"paused mount, resignation", func() { c.pausedIdleMount(false, false) }}, {"paused mount, killed leader", func() { c.pausedIdleMount(true, false) }},
+		{"expired mount, resignation", func() { c.pausedIdleMount(false, true) }}, {"expired mount, killed leader", func() { c.pausedIdleMount(true, true) }},
+	}, func(f chaosFault) bool { return !chosen.MatchString(f.name) })
+	if len(faults) == 0 {
+		t.Fatalf("no fault matches %q", chosen)
+	}
+	c.run(faults, *chaosDuration)
+	if tiers := c.tiers(); tiers.S3 == 0 && *chaosFaults == "" { // a few faults may end before the first block is cold
 		t.Errorf("the S3 tier was not used: %+v", tiers)
 	}
 }

@@ -55,6 +55,7 @@ type chaos struct {
 	random  *rand.Rand
 	members map[string][]int // ids by role
 	volumes chaosVolumes
+	daemons map[string]int // process ids of the busy mounts
 	lastID  int
 	flipped int           // files with a damaged piece
 	scale   time.Duration // of the faults' durations
@@ -192,6 +193,9 @@ func (c *chaos) flipBit() {
 
 func (c *chaos) mount(name string) string { return filepath.Join(c.c.Root, "m", name) }
 
+// clientDisk is the data directory of the busy mounts.
+func (c *chaos) clientDisk() string { return filepath.Join(c.c.Root, "clients") }
+
 // work runs chaosWorkloads until the function that it returns is called.
 func (c *chaos) work() (stop func()) {
 	var stopped atomic.Bool
@@ -251,9 +255,10 @@ func (g *growing) slowly(args ...string) string {
 // over. Applications must see no error and no wrong byte, and fsck only what it can repair.
 func (c *chaos) run(faults []chaosFault, duration time.Duration) {
 	t := c.t
-	for _, name := range []string{"idle", "a", "b"} {
-		c.c.Mount("demo", name, c.admin()...)
-	}
+	c.c.Mount("demo", "idle", c.admin()...)
+	noError(t, os.Mkdir(c.clientDisk(), 0o755))
+	c.newDisk(c.clientDisk())
+	c.daemons = c.mountPair(c.clientDisk())
 	stopVolumes := c.workOnVolumes()
 	stopFiles, stopPrograms := keepBusy(t, c.mount("a"), c.mount("b")), c.work()
 	c.c.Eventually("erasure-coded blocks", func() bool { return c.tiers().Erasure > 0 })
@@ -275,8 +280,11 @@ func (c *chaos) run(faults []chaosFault, duration time.Duration) {
 			t.Fatal(err)
 		}
 	}
-	for _, name := range []string{"idle", "a", "b", "fresh"} {
+	for _, name := range []string{"idle", "fresh"} {
 		c.c.Do("umount", c.mount(name))
+	}
+	for name := range c.daemons {
+		c.c.Do("umount", c.mount(name), "--data", c.clientDisk())
 	}
 	report := c.slowly("fsck", "--repair")
 	t.Log(report)
