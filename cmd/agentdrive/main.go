@@ -5,6 +5,7 @@ package main
 
 import (
 	"context"
+	"log"
 	"os"
 	"os/signal"
 	"path/filepath"
@@ -15,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/cmd/internal/cli"
+	"agentdrive/internal/obs"
 )
 
 // version is set by the build: -ldflags "-X main.version=...".
@@ -24,6 +26,7 @@ func main() { os.Exit(run()) }
 
 func run() int {
 	markFlusher()
+	log.SetOutput(obs.LogWriter(os.Stderr)) // also that of slog.Default
 	if info, ok := debug.ReadBuildInfo(); ok && version == "dev" && strings.HasPrefix(info.Main.Version, "v") {
 		version = info.Main.Version // stamped by `go install` in a clone
 	}

@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 )
 
 // Limits of the daemon.
@@ -79,7 +80,7 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 		return err
 	}
 	d := &server{
-		reg: r, cfg: c, fs: fs, log: log.New(c.Log, "mount: ", log.LstdFlags|log.Lmsgprefix),
+		reg: r, cfg: c, fs: fs, log: log.New(obs.LogWriter(c.Log), "mount: ", log.LstdFlags|log.Lmsgprefix),
 		disconnected: make(chan struct{}), ended: make(chan struct{}), detached: make(chan struct{}, 1),
 		rec: Record{
 			Version: recordVersion, Drive: c.Drive, Path: c.Path, Dir: c.Dir, Mode: c.Mode,

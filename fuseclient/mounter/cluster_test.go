@@ -22,6 +22,8 @@ import (
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -30,10 +32,16 @@ import (
 	"agentdrive/replication/consensus"
 )
 
-// The test binary doubles as the daemon: `daemon DIR SERVER idmap|inside`.
+// The test binary doubles as the daemon: `daemon DIR SERVER idmap|inside|kept`.
 func TestMain(m *testing.M) {
 	if len(os.Args) > 1 && os.Args[1] == "daemon" {
 		os.Exit(daemonMain(os.Args[2:]))
+	}
+	if len(os.Args) > 1 && os.Args[1] == keeper.Command {
+		if keeper.Run(os.Args[2:], slog.New(slog.DiscardHandler)) != nil {
+			os.Exit(1)
+		}
+		os.Exit(0)
 	}
 	if len(os.Args) > 1 && os.Args[1] == "helper" {
 		if err := nsmount.Help(os.Stdin, os.Stdout); err != nil {
@@ -48,10 +56,22 @@ func TestMain(m *testing.M) {
 func daemonMain(a []string) int {
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
 	defer stop()
-	n := background.NewNotifier(background.ReadyFD)
-	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
+	n := new(background.Notifier)
+	if !keeper.Inherited() {
+		n = background.NewNotifier(background.ReadyFD)
+	}
+	log := slog.New(slog.NewTextHandler(obs.LogWriter(os.Stderr), nil))
+	var holder *keeper.Link
+	if a[2] == "kept" {
+		var err error
+		if holder, err = keeper.Attach(ctx, os.Args[1:], log); err != nil {
+			n.Fail(err)
+			return 1
+		}
+		defer holder.Close()
+	}
 	err := mounter.Serve(ctx, mounter.Config{Dir: a[0], Servers: []string{a[1]}, Network: rpc.TCP{}, Key: chunktest.Key, Log: log,
-		Helper: []string{"helper"}, Inside: a[2] == "inside"}, n.Ready)
+		Helper: []string{"helper"}, Inside: a[2] == "inside", Holder: holder}, n.Ready)
 	if err != nil {
 		n.Fail(err)
 		log.Error("ended", "err", err)

@@ -79,9 +79,6 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 		return err
 	}
 	defer process.Unlock()
-	if err := os.RemoveAll(file(cfg.Dir, discardedFile)); err != nil {
-		return err
-	}
 	link, err := fuseclient.NewLink(fuseclient.LinkConfig{
 		Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Disk: cfg.Disk, Log: cfg.Log, Server: cfg.Guest.Cluster, Cache: int64(cfg.Guest.Buffer),
 	})
@@ -98,6 +95,9 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	d.flushCtx, d.discardWrites = context.WithCancel(context.Background())
 	defer d.discardWrites()
 	if err := d.takeOver(ctx); err != nil {
+		return errors.Join(err, link.Close())
+	}
+	if err := os.RemoveAll(file(cfg.Dir, discardedFile)); err != nil { // after the takeover, which must not wait for this disk
 		return errors.Join(err, link.Close())
 	}
 	warm := make(chan struct{})

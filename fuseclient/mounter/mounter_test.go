@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -322,6 +324,39 @@ func TestDaemonDies(t *testing.T) {
 	}
 	if got := box.Must("ls /mnt/data"); got != "" {
 		t.Errorf("unmounted: %q", got)
+	}
+}
+
+func TestTakeOverOnAFrozenDisk(t *testing.T) {
+	box := nstest.Start(t)
+	c := newCluster(t)
+	run := func(script string) {
+		if out, err := exec.Command("sh", "-ec", script, filepath.Join(c.dir, "mounter-kept")).CombinedOutput(); err != nil {
+			t.Errorf("%s: %v: %s", script, err, out)
+		}
+	}
+	run(`mkdir "$0"; mkfs.ext4 -q "$0.image" 16M; mount -o loop "$0.image" "$0"`)
+	if t.Failed() {
+		return
+	}
+	t.Cleanup(func() { run(`umount --lazy "$0"`) })
+	d := c.daemon("kept")
+	mustMount(t, d, c.request(box, "s", "demo", "/", "/mnt/data"))
+	box.Must("echo before >/mnt/data/f && sync /mnt/data/f")
+	run(`fsfreeze --freeze "$0"`)
+	thaw := sync.OnceFunc(func() { run(`fsfreeze --unfreeze "$0"`) })
+	defer thaw()
+	failure := time.AfterFunc(time.Minute, thaw)
+	kill(t, d)
+	got := box.Must("echo after >>/mnt/data/f && sync /mnt/data/f && cat /mnt/data/f")
+	if !failure.Stop() || got != "before\nafter" {
+		t.Errorf("the next daemon has waited for the disk, or the file has changed: %q", got)
+	}
+	thaw()
+	for ctx := within(t); d.Mount(ctx, c.request(box, "s", "demo", "/", "/mnt/data")) != nil; time.Sleep(50 * time.Millisecond) {
+		if ctx.Err() != nil {
+			t.Fatal("the next daemon does not answer after the thaw")
+		}
 	}
 }
 

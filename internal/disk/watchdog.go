@@ -5,7 +5,7 @@ import (
 	"errors"
 	"log/slog"
 	"os"
-	"sync"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -13,24 +13,49 @@ import (
 )
 
 const (
-	// HangTime is how long a write may take before its disk counts as hung.
+	// HangTime is how long a read or write may take before its disk counts as hung.
 	HangTime = 4 * time.Second
 
 	watchInterval = 100 * time.Millisecond
 	probeInterval = time.Second
 )
 
-// Watchdog notices a disk that neither completes nor fails writes. It counts its own checks instead
+// Watchdog notices a disk that neither completes nor fails I/O. It counts its own checks instead
 // of reading a clock, so a process that was paused does not blame its disk.
 //
 // Safe for concurrent use. A nil Watchdog watches nothing.
 type Watchdog struct {
-	hung atomic.Bool
+	hung   atomic.Bool
+	active atomic.Bool            // a write has ended since the last probe
+	newest atomic.Pointer[Cohort] // nil if nothing has begun since the last check
 
-	mu       sync.Mutex    // guards the fields below; never held during I/O
-	checks   int64         // so far
-	inFlight map[int64]int // writes, by the value of checks at their start
-	active   bool          // a write has ended since the last probe
+	checks  int64     // so far; owned by Run
+	cohorts []*Cohort // oldest first; owned by Run
+}
+
+// Cohort counts the reads and writes in flight that began between the same two checks.
+type Cohort struct {
+	inFlight atomic.Int64
+	overdue  int64 // the number of the check from which they count as hung
+}
+
+// BeginRead reports the start of a read. The caller calls End when the read returns. It takes no lock.
+func (w *Watchdog) BeginRead() *Cohort {
+	for w != nil {
+		if c := w.newest.Load(); c != nil {
+			c.inFlight.Add(1)
+			return c
+		}
+		w.newest.CompareAndSwap(nil, new(Cohort))
+	}
+	return nil
+}
+
+// End reports the end of a read.
+func (c *Cohort) End() {
+	if c != nil {
+		c.inFlight.Add(-1)
+	}
 }
 
 // Begin reports the start of a write. The caller calls end when the write returns.
@@ -38,24 +63,14 @@ func (w *Watchdog) Begin() (end func()) {
 	if w == nil {
 		return func() {}
 	}
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	if w.inFlight == nil {
-		w.inFlight = map[int64]int{}
-	}
-	began := w.checks
-	w.inFlight[began]++
+	c := w.BeginRead()
 	return func() {
-		w.mu.Lock()
-		defer w.mu.Unlock()
-		if w.inFlight[began]--; w.inFlight[began] == 0 {
-			delete(w.inFlight, began)
-		}
-		w.active = true
+		c.End()
+		w.active.Store(true)
 	}
 }
 
-// Hung reports whether a write has been in flight for HangTime.
+// Hung reports whether a read or write has been in flight for HangTime.
 func (w *Watchdog) Hung() bool { return w != nil && w.hung.Load() }
 
 // Run keeps Hung up to date until ctx ends, and logs its changes. While nothing else
@@ -81,21 +96,13 @@ func (w *Watchdog) Run(ctx context.Context, dir string, log *slog.Logger) {
 }
 
 func (w *Watchdog) check() (hung bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	w.checks++
-	for began := range w.inFlight {
-		hung = hung || w.checks-began >= int64(HangTime/watchInterval)
+	if c := w.newest.Swap(nil); c != nil {
+		c.overdue = w.checks + int64(HangTime/watchInterval)
+		w.cohorts = append(w.cohorts, c)
 	}
-	return hung
-}
-
-// takeActivity reports whether a write has ended since the last call.
-func (w *Watchdog) takeActivity() (active bool) {
-	w.mu.Lock()
-	defer w.mu.Unlock()
-	active, w.active = w.active, false
-	return active
+	w.checks++
+	w.cohorts = slices.DeleteFunc(w.cohorts, func(c *Cohort) bool { return c.overdue <= w.checks && c.inFlight.Load() == 0 })
+	return len(w.cohorts) > 0 && w.cohorts[0].overdue <= w.checks
 }
 
 // probe ignores errors: a disk that fails does not hang, and its real writes report that.
@@ -108,7 +115,7 @@ func (w *Watchdog) probe(ctx context.Context, dir string) {
 			_ = f.Close()
 			return
 		}
-		if w.takeActivity() {
+		if w.active.Swap(false) {
 			continue
 		}
 		end := w.Begin()
@@ -119,7 +126,7 @@ func (w *Watchdog) probe(ctx context.Context, dir string) {
 			_ = unix.Fdatasync(int(f.Fd()))
 		}
 		end()
-		w.takeActivity()
+		w.active.Store(false)
 	}
 }
 

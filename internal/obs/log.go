@@ -14,7 +14,6 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
-	"os"
 	"strings"
 
 	"agentdrive/internal/errs"
@@ -38,9 +37,7 @@ func NewLogger(w io.Writer, format, level string) (*slog.Logger, error) {
 	}
 	opts := &slog.HandlerOptions{Level: l, ReplaceAttr: expandError}
 	var log *slog.Logger
-	if _, mayHang := w.(*os.File); mayHang {
-		w = &logWriter{out: w, dropped: func(n int) { log.Warn("log records were dropped while the log could not be written", "records", n) }}
-	}
+	w = guardLog(w, func(n int) { log.Warn(droppedText, "records", n) })
 	switch format {
 	case FormatText:
 		log = slog.New(slog.NewTextHandler(w, opts))

@@ -1,7 +1,9 @@
 package obs
 
 import (
+	"fmt"
 	"io"
+	"os"
 	"sync"
 	"time"
 )
@@ -24,6 +26,21 @@ type logWriter struct {
 	queue   []byte
 	writing bool
 	lost    int
+}
+
+const droppedText = "log records were dropped while the log could not be written"
+
+// LogWriter is for loggers that NewLogger does not make. A file that hangs does not stop their callers either.
+func LogWriter(out io.Writer) (w io.Writer) {
+	w = guardLog(out, func(n int) { fmt.Fprintf(w, "%d %s\n", n, droppedText) })
+	return w
+}
+
+func guardLog(out io.Writer, dropped func(records int)) io.Writer {
+	if _, mayHang := out.(*os.File); !mayHang {
+		return out
+	}
+	return &logWriter{out: out, dropped: dropped}
 }
 
 func (w *logWriter) Write(record []byte) (int, error) {

@@ -23,7 +23,7 @@ var start = time.Now()
 func sinceStart() int64 { return int64(time.Since(start)) }
 
 // current returns the ring, after a look at the file if that is due. It ignores a file that
-// cannot be read or has an unrelated key: the file may be half copied, and a running process
+// hangs, cannot be read or has an unrelated key: the file may be half copied, and a running process
 // cannot change to a key that its peers and tokens do not lead to.
 func (k *Key) current() *ring {
 	r := k.ring.Load()
@@ -33,12 +33,13 @@ func (k *Key) current() *ring {
 	if due, now := k.due.Load(), sinceStart(); now < due || !k.due.CompareAndSwap(due, now+int64(rereadAfter)) {
 		return r
 	}
-	read, err := readRing(k.file)
-	if err != nil || read.text() == r.text() || !read.holds(r.active.public()) && !read.follows(r.active.public()) {
-		return r
-	}
-	k.ring.Store(read)
-	return read
+	k.reread.Do(func() {
+		read, err := readRing(k.file)
+		if err == nil && read.text() != r.text() && (read.holds(r.active.public()) || read.follows(r.active.public())) {
+			k.ring.CompareAndSwap(r, read)
+		}
+	})
+	return k.ring.Load()
 }
 
 // Load reads a key file: the secret in hex, and what rotations have added. One that other

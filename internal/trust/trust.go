@@ -23,6 +23,7 @@ import (
 	"fmt"
 	"sync/atomic"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -36,6 +37,8 @@ type Key struct {
 	ring atomic.Pointer[ring]
 	file string       // "": nothing to follow
 	due  atomic.Int64 // when to read the file again; see sinceStart
+
+	reread disk.Optional
 }
 
 // secret is one secret with what is derived from it.

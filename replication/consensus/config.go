@@ -111,7 +111,7 @@ type Config struct {
 	Addresses []Peer
 	// Reserve guards the free space of Dir's filesystem; nil: nothing does.
 	Reserve *disk.Reserve
-	// Watchdog sees the writes of the log and the state. While it reports a hung disk, the replica
+	// Watchdog sees the log's writes and the state's I/O. While it reports a hung disk, the replica
 	// neither leads nor follows. nil: a leader with a hung disk keeps leading.
 	Watchdog *disk.Watchdog
 

@@ -16,7 +16,7 @@ type Health struct {
 	CatchingUp bool     // started empty; does not vote yet
 	LowSpace   bool     // the disk is below the reserve
 	DiskFull   bool     // the reserve is used up; the replica waits for space
-	DiskHung   bool     // a write has not returned for disk.HangTime
+	DiskHung   bool     // a read or write has not returned for disk.HangTime
 	Differs    []uint32 // servers whose state had another digest at the same index
 	Stopped    error    // why the replica stopped itself, or nil
 }

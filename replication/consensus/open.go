@@ -50,7 +50,7 @@ func openWith(cfg Config, seams logSeams) (*Group, error) {
 	var err error
 	g.state, err = store.Open(store.Options{ // its lock guards the whole directory
 		Dir: filepath.Join(cfg.Dir, stateName), Log: cfg.Log, MemTable: cfg.Tuning.MemTable,
-		Reserve: cfg.Reserve, Stop: g.ctx.Done(),
+		Reserve: cfg.Reserve, Stop: g.ctx.Done(), Watchdog: cfg.Watchdog,
 	})
 	if err != nil {
 		return nil, cfg.withRemedy(err)

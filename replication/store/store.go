@@ -42,6 +42,8 @@ type Options struct {
 
 	Reserve *disk.Reserve   // writes wait until it has space; may be nil
 	Stop    <-chan struct{} // ends that wait with errs.NoSpace
+
+	Watchdog *disk.Watchdog // sees the reads that memory does not answer; may be nil
 }
 
 func (o Options) withDefaults() Options {

@@ -6,6 +6,7 @@ import (
 
 	badger "github.com/dgraph-io/badger/v4"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/kv"
 )
 
@@ -20,6 +21,8 @@ type View struct {
 
 	txn    *badger.Txn // at the buffer's base
 	buffer *buffer
+
+	watchdog *disk.Watchdog // may be nil
 
 	iterators *iteratorCache // only in a transaction, which has one goroutine
 }
@@ -41,7 +44,7 @@ func (s *Store) viewLocked() *View {
 	s.gen.refs++
 	b := s.gen.buffer
 	s.views[b.base]++
-	return &View{s: s, g: s.gen, at: s.applied, sum: s.digests[len(s.digests)-1].Sum, txn: s.gen.db.NewTransactionAt(b.base, false), buffer: b}
+	return &View{s: s, g: s.gen, at: s.applied, sum: s.digests[len(s.digests)-1].Sum, txn: s.gen.db.NewTransactionAt(b.base, false), buffer: b, watchdog: s.opts.Watchdog}
 }
 
 // Applied is the last commit the view contains.
@@ -85,7 +88,9 @@ func (v *View) Get(key []byte) ([]byte, bool, error) {
 func (v *View) Meta(name string) ([]byte, bool, error) { return v.get(reservedKey("m" + name)) }
 
 func (v *View) get(raw []byte) ([]byte, bool, error) {
+	reading := v.watchdog.BeginRead()
 	item, err := v.txn.Get(raw)
+	reading.End()
 	if err := v.checkRead(); err != nil {
 		return nil, false, err
 	}
@@ -162,12 +167,16 @@ func (v *View) scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 
 // scanUnchecked returns how many deleted keys and old versions it has passed.
 func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) (skipped int, err error) {
+	reading := v.watchdog.BeginRead()
+	defer func() { reading.End() }()
 	prefix := commonPrefix(lo, hi)
 	it := v.iterators.open(v.txn, prefix)
 	defer v.iterators.keep(it, prefix)
 	var last []byte
 	stale := 0
 	for it.Seek(lo); it.Valid(); {
+		reading.End() // each step counts by itself
+		reading = v.watchdog.BeginRead()
 		item := it.Item()
 		key := item.Key()
 		if last != nil && bytes.Equal(key, last) {
@@ -188,7 +197,10 @@ func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) (skip
 		} else {
 			more := true
 			err := item.Value(func(val []byte) error {
+				reading.End() // the caller may take its time
+				reading = nil
 				more = fn(key, val)
+				reading = v.watchdog.BeginRead()
 				return nil
 			})
 			if err != nil {

@@ -13,6 +13,7 @@ import (
 	"agentdrive/controlplane/drive"
 	"agentdrive/controlplane/drivemcp"
 	"agentdrive/fuseclient"
+	"agentdrive/internal/obs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 )
@@ -55,7 +56,7 @@ func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
 	}
 	c.Dir, c.Brief, c.Actor = "(mcp)", true, o.actor
 	config := drivemcp.Config{
-		Drive: drivemcp.Drive{Name: c.Drive, Path: c.Path, Mode: c.Mode}, Actor: o.actor, Version: a.Version, Log: slog.New(slog.NewTextHandler(c.Log, nil)),
+		Drive: drivemcp.Drive{Name: c.Drive, Path: c.Path, Mode: c.Mode}, Actor: o.actor, Version: a.Version, Log: slog.New(slog.NewTextHandler(obs.LogWriter(c.Log), nil)),
 		Session: func(ctx context.Context, d drivemcp.Drive, use func(*fuseclient.Client) error) (err error) {
 			c := c
 			c.Drive, c.Log, c.Actor = d.Name, io.Discard, "" // ctx has the actor

@@ -10,10 +10,11 @@ import (
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 )
 
 func (a *App) keeperLog() *slog.Logger {
-	return slog.New(slog.NewTextHandler(a.Stderr, nil)).With("component", keeper.Command)
+	return slog.New(slog.NewTextHandler(obs.LogWriter(a.Stderr), nil)).With("component", keeper.Command)
 }
 
 // attachKeeper makes this daemon's work survive it.

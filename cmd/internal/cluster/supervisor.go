@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 )
 
 // Delays of the supervisor.
@@ -163,7 +164,7 @@ func Open(ctx context.Context, opt Options) (*Supervisor, error) {
 	}
 	s := &Supervisor{
 		opt: opt, dir: d, config: config, exe: exe, lock: lock,
-		log:   log.New(opt.Log, "up: ", log.LstdFlags|log.Lmsgprefix),
+		log:   log.New(obs.LogWriter(opt.Log), "up: ", log.LstdFlags|log.Lmsgprefix),
 		ready: make(chan struct{}),
 	}
 	for _, e := range config.Servers {

@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/cache"
+	"agentdrive/internal/disk"
 	"agentdrive/internal/obs"
 )
 
@@ -17,8 +18,8 @@ const (
 	checkEvery = time.Second
 )
 
-// Cache is an open disk cache. Reads never wait for its writes. If another process replaces
-// the file, the cache follows. Safe for concurrent use.
+// Cache is an open disk cache. Reads never wait for its writes, and miss while its disk hangs.
+// If another process replaces the file, the cache follows. Safe for concurrent use.
 type Cache struct {
 	path     string
 	size     int64
@@ -27,6 +28,7 @@ type Cache struct {
 	queue    chan write
 	stop     chan struct{}
 	done     chan struct{}
+	optional disk.Optional
 
 	mu   sync.RWMutex // guards file, which only writeLoop changes; leaf
 	file *file        // nil while it cannot be opened
@@ -54,13 +56,23 @@ func Open(path string, size int64, keepFree int, reg *obs.Registry, log *slog.Lo
 		misses:   reg.Counter("agentdrive_client_disk_cache_miss_bytes_total", "Bytes fetched from chunk servers because the disk cache lacked them"),
 		failures: reg.Counter("agentdrive_client_disk_cache_write_errors_total", "Failed writes to the disk cache"),
 	}
-	var err error
-	if c.file, err = openFile(path, size, keepFree, true); err != nil && size == Automatic {
-		log.Info("no disk cache; reads use the chunk servers", "file", path, "why", err)
-	} else if err != nil {
-		log.Warn("cannot open the disk cache; reads use the chunk servers", "file", path, "err", err)
+	opened := make(chan struct{})
+	go func() {
+		f, err := openFile(path, size, keepFree, true)
+		if err != nil && size == Automatic {
+			log.Info("no disk cache; reads use the chunk servers", "file", path, "why", err)
+		} else if err != nil {
+			log.Warn("cannot open the disk cache; reads use the chunk servers", "file", path, "err", err)
+		}
+		_ = c.use(f) // there is no old file
+		close(opened)
+		c.writeLoop()
+	}()
+	select {
+	case <-opened:
+	case <-time.After(disk.HangTime):
+		log.Warn("the disk cache does not open; reads use the chunk servers until it does", "file", path)
 	}
-	go c.writeLoop()
 	return c, nil
 }
 
@@ -73,6 +85,9 @@ func (c *Cache) Close() error {
 
 // use replaces the file, and closes the old one.
 func (c *Cache) use(f *file) error {
+	if f != nil {
+		f.optional = &c.optional
+	}
 	c.mu.Lock()
 	old := c.file
 	c.file = f

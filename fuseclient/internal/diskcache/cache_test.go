@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"testing"
 
 	"golang.org/x/sys/unix"
@@ -220,18 +219,11 @@ func TestWritersAreKilled(t *testing.T) {
 	})
 }
 
-// smallDisk mounts a tmpfs of 1 MiB that only the calling goroutine sees.
+// smallDisk mounts a tmpfs of 1 MiB.
 func smallDisk(t *testing.T) string {
 	dir := t.TempDir()
 	if os.Geteuid() != 0 {
 		t.Skip("mounting a small file system needs root")
-	}
-	runtime.LockOSThread() // never unlocked: the thread ends with its mount namespace
-	if err := unix.Unshare(unix.CLONE_NEWNS); err != nil {
-		t.Fatal(err)
-	}
-	if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_PRIVATE, ""); err != nil {
-		t.Fatal(err)
 	}
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Fatal(err)

@@ -19,6 +19,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/disk"
 )
 
 const (
@@ -53,6 +55,33 @@ type file struct {
 	keepFree int        // see spare
 	pinned   []byte     // see pinIndex; may be nil
 	mu       sync.Mutex // held with the file's lock, which does not exclude goroutines
+
+	optional *disk.Optional // if set, reads fail instead of waiting for a disk that hangs
+}
+
+var errHung = errors.New("the disk does not complete reads")
+
+// read fills p from off on.
+func (f *file) read(p []byte, off int64) error {
+	if f.optional == nil {
+		_, err := f.ReadAt(p, off)
+		return err
+	}
+	if f.optional.Hung() {
+		return errHung
+	}
+	if n, _ := unix.Preadv2(int(f.Fd()), [][]byte{p}, off, unix.RWF_NOWAIT); n == len(p) { // from the page cache
+		return nil
+	}
+	var err error
+	own := buffers.Get().(*[recordBytes]byte)
+	n := len(p)
+	if !f.optional.Do(func() { _, err = f.ReadAt(own[:n], off) }) {
+		return errHung
+	}
+	copy(p, own[:])
+	buffers.Put(own)
+	return err
 }
 
 // pinIndex keeps the header and the index in the page cache, so that a miss reads no disk.
@@ -92,7 +121,7 @@ func (f *file) locked(fn func() error) error {
 // head returns the write position.
 func (f *file) head() (uint64, error) {
 	var b [8]byte
-	_, err := f.ReadAt(b[:], 0)
+	err := f.read(b[:], 0)
 	return le.Uint64(b[:]), err
 }
 
@@ -107,7 +136,7 @@ type slot struct {
 func (f *file) slotFor(tag uint64) (oldest slot, err error) {
 	var bucket [bucketBytes]byte
 	at := headerBytes + int64(tag%f.buckets)*bucketBytes
-	if _, err := f.ReadAt(bucket[:], at); err != nil {
+	if err := f.read(bucket[:], at); err != nil {
 		return slot{}, err
 	}
 	head, err := f.head()
@@ -146,7 +175,7 @@ func (f *file) get(k Key, pageLen, off int, dst []byte) bool {
 	from := off / pieceBytes * sealedBytes
 	to := min((off+len(dst)+pieceBytes-1)/pieceBytes*sealedBytes, sealedLen(pageLen))
 	pieces := scratch[:to-from]
-	_, err := f.ReadAt(pieces, f.ringAt+int64(pos%f.ringSize)+int64(from))
+	err := f.read(pieces, f.ringAt+int64(pos%f.ringSize)+int64(from))
 	return err == nil && k.unseal(dst, pieces, off)
 }
 

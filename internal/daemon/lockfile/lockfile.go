@@ -21,6 +21,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -55,10 +56,15 @@ func Try(path string) (*Lock, error) {
 	return l, nil
 }
 
-// Adopt takes over a locked file that another process has handed down.
+// Adopt takes over a locked file that another process has handed down. If the
+// disk hangs, Adopt returns, and the pid is written later.
 func Adopt(f *os.File) (*Lock, error) {
 	l := &Lock{f: f}
-	return l, l.writePid()
+	var err error
+	if !new(disk.Optional).Do(func() { err = l.writePid() }) {
+		return l, nil
+	}
+	return l, err
 }
 
 // Wait is Try that waits until the lock is free or ctx ends (errs.Timeout).

@@ -9,6 +9,7 @@ import (
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/proxy"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/obs"
 )
 
 // sandboxID names the only sandbox to the guest's mount daemon. A fork keeps it.
@@ -68,7 +69,7 @@ func (m *machine) serveDrives(ctx context.Context) error {
 		started <- mounter.Serve(context.Background(), mounter.Config{
 			Dir: m.drives.Dir, Servers: servers, Network: network, Helper: []string{Command, helperStage},
 			Guest: mounter.Guest{Cluster: m.boot.Cluster, Buffer: BufferMiB(m.boot.MemoryMiB) << 20},
-			Log:   slog.New(slog.NewTextHandler(os.Stderr, &slog.HandlerOptions{Level: slog.LevelWarn})),
+			Log:   slog.New(slog.NewTextHandler(obs.LogWriter(os.Stderr), &slog.HandlerOptions{Level: slog.LevelWarn})),
 		}, func() { started <- nil })
 	}()
 	return <-started
