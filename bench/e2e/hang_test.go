@@ -75,9 +75,16 @@ func (g *growing) guest(name string, tokenFlags ...string) (dir string, pid int)
 	g.t.Helper()
 	token, dir := filepath.Join(g.c.Root, name+".token"), filepath.Join(g.c.Root, "m", name)
 	noError(g.t, os.WriteFile(token, []byte(g.do(append([]string{"token", "create", "demo"}, tokenFlags...)...)), 0o600))
+	return dir, mountedPid(g.t, g.c.Do("mount", "demo", dir, "--servers", g.peerList(), "--token-file", token, "--json"))
+}
+
+// mountedPid returns the daemon's process from the output of `mount --json`.
+func mountedPid(t testing.TB, output string) int {
 	var mounted struct{ Pid int }
-	noError(g.t, json.Unmarshal([]byte(g.c.Do("mount", "demo", dir, "--servers", g.peerList(), "--token-file", token, "--json")), &mounted))
-	return dir, mounted.Pid
+	if err := json.Unmarshal([]byte(output), &mounted); err != nil || mounted.Pid == 0 {
+		t.Fatalf("no process in %s: %v", output, err)
+	}
+	return mounted.Pid
 }
 
 // Whatever waited for a paused mount would go on only after that mount's session had expired.
