@@ -249,6 +249,19 @@ func TestVMReservesItsVolumeWhileHibernated(t *testing.T) {
 	c.Do("volume", "delete", "disk")
 }
 
+// The writer keeps its file open, so replacing the mount would not help it.
+func TestVMWakesAfterAKeyRotation(t *testing.T) {
+	c := newVMCluster(t, "--standby-after", "2s", "--hibernate-after", "1s")
+	c.Do("drive", "create", "work")
+	c.Do("volume", "create", "disk", "--size", "64MiB")
+	c.Do("sandbox", "create", "box", "--memory", "128", "--drive", "work=/work", "--volume", "disk=/data")
+	c.Do("sandbox", "exec", "box", "mkfifo /dev/shm/in; setsid sh -c 'cat /dev/shm/in; sync /proc/self/fd/1; echo >/dev/shm/done' </dev/null >/work/f 2>/dev/null &")
+	c.Eventually("hibernation", func() bool { return strings.Contains(c.Do("volume", "list"), "reserved for sandbox:box") })
+	c.Do("cluster", "rotate-key")
+	c.Do("cluster", "rotate-key", "--finish")
+	wantOutput(t, c, "box", "echo kept >/dev/shm/in; until [ -e /dev/shm/done ]; do sleep 1; done; cat /work/f", "kept")
+}
+
 func TestVMHibernatesWithoutItsRootVolume(t *testing.T) {
 	c := newVMCluster(t, "--standby-after", "2s", "--hibernate-after", "1s")
 	c.Do("sandbox", "create", "box", "--memory", "128", "--storage", "64MiB")

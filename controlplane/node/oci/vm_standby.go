@@ -50,8 +50,11 @@ func (r *Runtime) unpause(rec *record) error {
 	if err == nil {
 		err = r.monitor(ctx, rec.ID, (*qemu.Monitor).Continue)
 	}
+	var thaw vminit.Request
 	if err == nil {
-		var thaw vminit.Request
+		thaw.Tokens, err = r.tokens.signedAgain(rec)
+	}
+	if err == nil {
 		if r.cfg.VM != nil {
 			thaw.Boot.Cluster = r.cfg.VM.Cluster
 		}

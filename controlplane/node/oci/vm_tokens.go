@@ -184,19 +184,40 @@ func (t *guestTokens) replace(ctx context.Context, rec *record) error {
 	return t.r.write(*rec)
 }
 
-func (t *guestTokens) handOver(ctx context.Context, id string, list []capability.Claims) error {
-	var request vminit.Request
+// signedAgain returns a guest's present tokens under the present key, or none if the key was never
+// rotated. A frozen guest has no session, so the end of a rotation does not keep its tokens valid.
+func (t *guestTokens) signedAgain(rec *record) ([]string, error) {
+	if t.r.cfg.Key == nil || !t.r.cfg.Key.Staged() {
+		return nil, nil
+	}
+	list, err := t.load(rec.ID)
+	if err != nil {
+		return nil, err
+	}
+	generations := rec.VM.generations()
+	return t.sign(slices.DeleteFunc(list, func(c capability.Claims) bool { return generationOf(c) != generations[len(generations)-1] }))
+}
+
+func (t *guestTokens) sign(list []capability.Claims) (tokens []string, _ error) {
 	for _, claims := range list {
 		token, err := capability.Sign(t.r.cfg.Key, claims)
 		if err != nil {
-			return err
+			return nil, err
 		}
-		request.Tokens = append(request.Tokens, token)
+		tokens = append(tokens, token)
+	}
+	return tokens, nil
+}
+
+func (t *guestTokens) handOver(ctx context.Context, id string, list []capability.Claims) error {
+	tokens, err := t.sign(list)
+	if err != nil {
+		return err
 	}
 	if err := t.r.monitor(ctx, id, (*qemu.Monitor).Continue); err != nil {
 		return err
 	}
-	return t.r.tell(ctx, id, vminit.OpTokens, request)
+	return t.r.tell(ctx, id, vminit.OpTokens, vminit.Request{Tokens: tokens})
 }
 
 // watch revokes a guest's tokens as soon as its machine has ended, so that other

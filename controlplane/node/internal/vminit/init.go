@@ -199,6 +199,9 @@ func (m *machine) answer(ctx context.Context, op string, args json.RawMessage) (
 	case OpTokens:
 		err = m.drives.ReplaceTokens(ctx, r.Tokens)
 	case OpThaw:
+		if len(r.Tokens) > 0 {
+			_ = m.drives.ReplaceTokens(ctx, r.Tokens) // a mount whose old token is refused is replaced later
+		}
 		err = m.thaw(ctx)
 	case OpHalt:
 		_ = m.server.Kill() // it may have ended

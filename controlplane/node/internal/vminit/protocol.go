@@ -71,7 +71,7 @@ type Request struct {
 	Signal syscall.Signal  `json:",omitempty"`
 	Force  bool            `json:",omitempty"` // OpFreeze gives up file locks
 	Sizes  []int64         `json:",omitempty"` // OpGrow: the least size of each of Boot.Volumes
-	Tokens []string        `json:",omitempty"` // OpTokens
+	Tokens []string        `json:",omitempty"` // OpTokens; OpThaw after a rotation of the cluster key
 }
 
 // Reply has the results of all operations.
