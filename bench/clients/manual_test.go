@@ -52,7 +52,7 @@ func TestManual(t *testing.T) {
 		{"docs/guide/volumes.md", []string{"2.0 GiB"}},
 		{"docs/guide/getting-started.md", []string{"\nshared\n", "the sandbox reads: written on", "written in a sandbox\n", "still writable\n"}},
 	} {
-		r := cluster.Exec(t.Context(), c.Root, casesLimit, env, "bash", "-exc", examples(t, page.name, "## Three hosts"))
+		r := cluster.Exec(t.Context(), c.Root, installLimit+casesLimit, env, "bash", "-exc", examples(t, page.name, "## Three hosts"))
 		for _, want := range page.want {
 			if r.Code != 0 || !strings.Contains(r.Stdout, want) {
 				t.Fatalf("%s: want %q: %v", page.name, want, r)

@@ -15,7 +15,7 @@ import (
 )
 
 // commandLimit bounds every command; the commands' own --timeout is shorter.
-const commandLimit = 90 * time.Second
+const commandLimit = 150 * time.Second
 
 // buildLimit bounds a deployment, which unpacks and repacks a whole image.
 const buildLimit = 10 * time.Minute

@@ -15,9 +15,9 @@ import (
 )
 
 const (
-	lookEvery   = 10 * time.Second // how often each sandbox is looked at
-	startLimit  = time.Minute      // for a sandbox to answer
-	rememberUse = 30 * time.Second // how old the stored time of the last use may be
+	lookEvery   = 10 * time.Second            // how often each sandbox is looked at
+	startLimit  = createLimit - 5*time.Second // for a sandbox to answer; its creator still hears why it did not
+	rememberUse = 30 * time.Second            // how old the stored time of the last use may be
 )
 
 // Reconcile implements kernel.Reconciler.
