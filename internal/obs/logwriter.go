@@ -24,7 +24,8 @@ type logWriter struct {
 
 	mu      sync.Mutex // guards the fields below; never held during I/O
 	queue   []byte
-	writing bool
+	drained chan struct{} // closed when the queue is empty again; nil if it is
+	hung    bool          // a caller has given up waiting for drained
 	lost    int
 }
 
@@ -44,37 +45,42 @@ func guardLog(out io.Writer, dropped func(records int)) io.Writer {
 }
 
 func (w *logWriter) Write(record []byte) (int, error) {
-	w.mu.Lock()
-	busy := w.writing
-	if len(w.queue) < maxQueuedLog {
-		w.queue, w.writing = append(w.queue, record...), true
-	} else {
-		w.lost++
-	}
-	w.mu.Unlock()
-	if busy {
-		return len(record), nil
-	}
-	done, patience := make(chan struct{}), time.NewTimer(logPatience)
-	defer patience.Stop()
-	go func() {
-		lost := w.drain()
-		close(done)
-		if lost > 0 {
-			w.dropped(lost)
+	if drained := w.enqueue(record); drained != nil {
+		patience := time.NewTimer(logPatience)
+		defer patience.Stop()
+		select {
+		case <-drained:
+		case <-patience.C:
+			w.mu.Lock()
+			w.hung = w.drained == drained
+			w.mu.Unlock()
 		}
-	}()
-	select {
-	case <-done:
-	case <-patience.C:
 	}
 	return len(record), nil
 }
 
-// drain writes until the queue is empty, and returns how many records were dropped meanwhile.
-func (w *logWriter) drain() (lost int) {
+// enqueue returns what the caller waits for, or nil while the destination hangs.
+func (w *logWriter) enqueue(record []byte) (drained chan struct{}) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
+	if w.drained == nil {
+		w.drained = make(chan struct{})
+		go w.drain()
+	}
+	if len(w.queue) < maxQueuedLog {
+		w.queue = append(w.queue, record...)
+	} else {
+		w.lost++
+	}
+	if w.hung {
+		return nil
+	}
+	return w.drained
+}
+
+// drain writes until the queue is empty.
+func (w *logWriter) drain() {
+	w.mu.Lock()
 	for len(w.queue) > 0 {
 		batch := w.queue
 		w.queue = nil
@@ -82,6 +88,11 @@ func (w *logWriter) drain() (lost int) {
 		_, _ = w.out.Write(batch) // there is no other place to report a failure
 		w.mu.Lock()
 	}
-	lost, w.lost, w.writing = w.lost, 0, false
-	return lost
+	close(w.drained)
+	lost := w.lost
+	w.drained, w.hung, w.lost = nil, false, 0
+	w.mu.Unlock()
+	if lost > 0 {
+		w.dropped(lost)
+	}
 }

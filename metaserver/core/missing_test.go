@@ -234,3 +234,14 @@ func TestS5NoGrantBeforeDeclarations(t *testing.T) {
 		w.later(17e9) // only the reader's session expires
 	}
 }
+
+func TestFalseClaimsDelayNothingOutsideTheirSubtree(t *testing.T) {
+	p, w := guests(t)
+	p.open(6, untrusted, func(o *meta.Open) { o.Capability.Path = "/beta" }) // it stays away
+	p.elect()
+	w.reclaim(3, &meta.LeaseProofs{}, meta.Reclaim{})
+	w.reclaim(5, &meta.LeaseProofs{}, meta.Reclaim{})
+	w.reclaim(4, &meta.LeaseProofs{}, meta.Reclaim{Leases: claim(meta.LeaseWrite, p.alpha, p.secret)})
+	p.holds(14, p.secret, meta.LeaseNone)
+	made(t, p.call(13, 50, fileIn(p.alpha, "new")))
+}

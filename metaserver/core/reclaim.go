@@ -74,6 +74,9 @@ func (c *claimCheck) claimOn(ino meta.Ino) meta.LeaseKind {
 			c.byInode[g.Ino] = max(c.byInode[g.Ino], g.Kind)
 		}
 	}
+	if place, _ := c.locate(ino); place == state.Outside {
+		return meta.LeaseNone // such a claim will be dropped
+	}
 	return c.byInode[ino]
 }
 

@@ -85,7 +85,7 @@ func (s *Server) startTasks(h *host) error {
 		s.whileLeading(h, "finishing merges", h.merger.finishAbandoned)
 		s.whileLeading(h, "finishing moves", func() error { return s.moves.finishAbandoned(h) })
 		s.whileLeading(h, "scheduling snapshots", scheduler.pass)
-		expirer := &historyExpirer{h: h, fullDisks: func() fullDisks {
+		expirer := &historyExpirer{h: h, spared: worthCutting, fullDisks: func() fullDisks {
 			full := *cmp.Or(m.nearlyFull.Load(), &fullDisks{})
 			full.metadata = s.dir.reserve.NearlyLow()
 			return full

@@ -20,6 +20,8 @@ const (
 	cutPause = 10 * time.Second
 	// largeInMetadata is the size from which a history is cut first for the metadata disk.
 	largeInMetadata = 32 << 20
+	// worthCutting is the least space on a full disk for which a history is cut.
+	worthCutting = 1 << 20
 )
 
 // fullDisks are those that are nearly full.
@@ -36,6 +38,7 @@ type fullDisks struct {
 type historyExpirer struct {
 	h         *host
 	fullDisks func() fullDisks
+	spared    uint64 // a history with up to this much on a full disk is not cut for that disk
 
 	rounds     int // of full disks, less those since then
 	lastRound  time.Time
@@ -83,11 +86,11 @@ func (e *historyExpirer) chooseCuts(list []*timeline.Timeline, now time.Time) (m
 		if t.MaxBytes > 0 && space.Total > t.MaxBytes {
 			reasons[t.Drive] = "it exceeds its limit"
 		}
-		if full.metadata && space.Metadata > largeInMetadata>>rounds {
+		if full.metadata && space.Metadata > max(largeInMetadata>>rounds, e.spared) {
 			reasons[t.Drive] = "the metadata disk is nearly full"
 		}
 		for server, used := range full.chunks {
-			if space.On(server, &full.cluster) > used/8>>rounds {
+			if space.On(server, &full.cluster) > max(used/8>>rounds, e.spared) {
 				reasons[t.Drive] = fmt.Sprintf("chunk server %d is nearly full", server)
 			}
 		}

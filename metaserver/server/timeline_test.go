@@ -64,6 +64,9 @@ func TestCutsOnlyHistoriesThatFreeSpace(t *testing.T) {
 	full.chunks = map[chunk.ServerID]uint64{9: 1000} // it has none of the blocks
 	wantCut(1, "")
 	full.chunks = map[chunk.ServerID]uint64{1: 2000}
+	expirer.spared, full.metadata = worthCutting, true
+	wantCut(40, "") // however long another program fills the disks
+	expirer.spared, expirer.rounds, full.metadata = 0, 1, false
 	wantCut(1, "large")
 	wantCut(30, "large small")
 

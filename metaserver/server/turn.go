@@ -14,6 +14,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -52,7 +53,9 @@ func (o *obstacle) Unwrap() error { return o.cause }
 // files that are in its way, while the leader lets no new ones start; see core.AwaitTurn.
 func (m *merger) runInTurn(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (*meta.MergeReply, error) {
 	if !force {
-		o.CheckGitLocks = func(locks []meta.ReplacedFile) error { return m.findLockHolders(ctx, begin.Drive, locks) }
+		o.CheckGitLocks = func(kept, removed []meta.ReplacedFile) error {
+			return m.findLockHolders(ctx, begin.Drive, kept, removed)
+		}
 	}
 	turn, start := rand.Uint64(), m.clock.Mono()
 	defer m.tell(core.EndTurn{Drive: begin.Drive, Turn: turn})
@@ -72,18 +75,19 @@ func (m *merger) runInTurn(ctx context.Context, begin state.BeginMerge, o tree.M
 	}
 }
 
-// findLockHolders returns the obstacle that git's lock files are.
-func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, locks []meta.ReplacedFile) error {
-	holders := map[meta.Ino][]string{}
+// findLockHolders returns the obstacle that git's lock files are. A lock file that the merge removes is in the way
+// only while a mount uses it: a fork made during a commit has the lock too, and its user has to remove that copy.
+func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, kept, removed []meta.ReplacedFile) error {
+	locks, holders := slices.Concat(kept, removed), map[meta.Ino][]string{}
 	for _, f := range locks {
 		holders[f.Ino] = nil
 	}
 	users, err := m.group.findUsers(ctx, core.FindUsers{Drive: drive, Files: slices.Sorted(maps.Keys(holders)), Pinning: true})
-	if err != nil {
+	if err != nil || len(kept) == 0 && len(users) == 0 {
 		return err
 	}
 	for _, u := range users {
-		holders[u.Ino] = append(holders[u.Ino], fmt.Sprintf("%.100q in %s", u.Token.Author(), describeMount(u.Client)))
+		holders[u.Ino] = append(holders[u.Ino], fmt.Sprintf("%.100q in %s", timeline.FullName(timeline.AuthorOf(&u.Token, u.Client)), describeMount(u.Client)))
 	}
 	var uses []string
 	for _, f := range locks {

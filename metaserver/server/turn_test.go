@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // agent is a session that takes leases, and so waits for a merge's turn like a mount. It caches nothing.
@@ -77,7 +78,8 @@ func (a *agent) create(name string) meta.Op {
 func (a *agent) remove(name string) meta.Op { return &meta.Unlink{Parent: a.git, Name: name} }
 
 // lockedRepository returns an agent that holds index.lock, and a merge of a fork that has changed the repository.
-func lockedRepository(t *testing.T) (*world, *agent, func(context.Context, meta.MergeSide) (*meta.MergeReply, error)) {
+// With inherited, the fork was made under that lock, and has removed its copy.
+func lockedRepository(t *testing.T, inherited bool) (*world, *agent, func(context.Context, meta.MergeSide) (*meta.MergeReply, error)) {
 	w, d := upgradedWorld(t)
 	a := w.agent(d, "/mnt/green")
 	a.git = a.do(&meta.Make{Parent: meta.RootIno, Name: ".git", Mode: meta.ModeDir | 0o755})
@@ -86,9 +88,17 @@ func lockedRepository(t *testing.T) (*world, *agent, func(context.Context, meta.
 	for _, name := range []string{"objects", "refs"} {
 		a.do(&meta.Make{Parent: a.git, Name: name, Mode: meta.ModeDir | 0o755})
 	}
+	if inherited {
+		a.do(a.create("index.lock"))
+	}
 	fork := must(w.srv.drives.fork(w.ctx, &meta.ForkCall{From: d.Name, Name: "fork"}))
-	w.open(*fork).do(a.create("description"))
-	a.do(a.create("index.lock"))
+	inFork := w.open(*fork)
+	inFork.do(a.create("description"))
+	if inherited {
+		inFork.do(a.remove("index.lock"))
+	} else {
+		a.do(a.create("index.lock"))
+	}
 	merges := &mergeService{replicas: w.srv.replicas, snapshots: w.srv.snapshots}
 	return w, a, func(ctx context.Context, prefer meta.MergeSide) (*meta.MergeReply, error) {
 		return merges.merge(ctx, &meta.MergeCall{Group: 1, Drive: fork.ID, Prefer: prefer})
@@ -96,7 +106,7 @@ func lockedRepository(t *testing.T) (*world, *agent, func(context.Context, meta.
 }
 
 func TestMergeGetsItsTurnBesideEndlessCommits(t *testing.T) {
-	w, a, merge := lockedRepository(t)
+	w, a, merge := lockedRepository(t, false)
 	merged, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(stopped)
@@ -119,8 +129,23 @@ func TestMergeGetsItsTurnBesideEndlessCommits(t *testing.T) {
 	}
 }
 
+func TestMergeRemovesOnlyALockThatNobodyHolds(t *testing.T) {
+	w, _, merge := lockedRepository(t, true)
+	_, err := merge(nearDeadline{w.ctx}, "")
+	wantError(t, err, errs.Busy, `"/.git/index.lock" is held by`)
+	h := w.srv.replicas.get(1)
+	for _, s := range must(read(h.view, state.Sessions)) {
+		if err := h.endSession(w.ctx, s.ID); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if reply, err := merge(w.ctx, ""); err != nil || !reply.Applied || reply.Removed != 1 {
+		t.Errorf("%+v, %v", reply, err)
+	}
+}
+
 func TestBusyMergeNamesTheHolder(t *testing.T) {
-	w, a, merge := lockedRepository(t)
+	w, a, merge := lockedRepository(t, false)
 	for _, prefer := range []meta.MergeSide{"", meta.MergeTheirs} {
 		_, err := merge(nearDeadline{w.ctx}, prefer)
 		wantError(t, err, errs.Busy, "the drive is busy")

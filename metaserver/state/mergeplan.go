@@ -55,8 +55,8 @@ func (x *Merge) StageIf(
 		quota = d.available(Reserved{})
 	}
 	plan, err := merge.Plan(v)
-	if err == nil && len(plan.GitLocks) > 0 && o.CheckGitLocks != nil {
-		err = o.CheckGitLocks(plan.GitLocks)
+	if err == nil && len(plan.GitLocks)+len(plan.RemovedGitLocks) > 0 && o.CheckGitLocks != nil {
+		err = o.CheckGitLocks(plan.GitLocks, plan.RemovedGitLocks)
 	}
 	if err != nil {
 		return meta.MergeReply{}, err

@@ -29,8 +29,8 @@ type MergeOptions struct {
 	Author, Via string           // for the history of Ours
 	Revert      *meta.RevertCall // from which package state makes Merge.Revert
 
-	// CheckGitLocks, if it is set, gets MergePlan.GitLocks before package state reports conflicts or stages a patch.
-	CheckGitLocks func([]meta.ReplacedFile) error
+	// CheckGitLocks, if it is set, gets MergePlan.GitLocks and RemovedGitLocks before package state reports conflicts or stages a patch.
+	CheckGitLocks func(kept, removed []meta.ReplacedFile) error
 }
 
 // MergePlan is what a Merge will do to Ours. It is valid while its view is.
@@ -41,6 +41,8 @@ type MergePlan struct {
 	OnChanges func([]NameChange) error
 	// GitLocks are the lock files in the repositories of Ours that the merge changes.
 	GitLocks []meta.ReplacedFile
+	// RemovedGitLocks are those that Theirs has removed, and the merge removes too. They are not in GitLocks.
+	RemovedGitLocks []meta.ReplacedFile
 
 	base, ours, theirs side
 	options            MergeOptions

@@ -69,8 +69,14 @@ func (u *unitMerger) mergeRepository() {
 		Crossed: u.revert == nil && u.isCrossed(u.dir.base), Undo: u.revert != nil, Restore: u.revert != nil && u.revert.From != nil, MaxWrite: maxMergedFile,
 	}
 	result, conflict := m.Combine()
+	lockFile := func(p string) meta.ReplacedFile {
+		return meta.ReplacedFile{Ino: inoOf(ours.file(p)), Path: meta.RawPath(u.path + "/" + p)}
+	}
 	for _, p := range result.Locks {
-		u.GitLocks = append(u.GitLocks, meta.ReplacedFile{Ino: inoOf(ours.file(p)), Path: meta.RawPath(u.path + "/" + p)})
+		u.GitLocks = append(u.GitLocks, lockFile(p))
+	}
+	for _, p := range result.RemovedLocks {
+		u.RemovedGitLocks = append(u.RemovedGitLocks, lockFile(p))
 	}
 	if conflict != "" {
 		result = m.Choose(u.conflictBecause(u.path, u.dir, "it is a git repository, and "+conflict))

@@ -34,6 +34,8 @@ type Result struct {
 	Submodules []string
 	// Locks are our lock files. While a git command holds any of them, the result must not be applied.
 	Locks []string
+	// RemovedLocks are our lock files that the edits remove. That is right only if their git command has ended.
+	RemovedLocks []string
 	// Refusal says why the result would lose commits for good, and must never be applied.
 	Refusal string
 }
@@ -150,6 +152,7 @@ func (g *merger) result() Result {
 	for _, p := range g.ours.locks() {
 		// They have removed this very file, for example from a fork that was made during a commit.
 		if base := g.base.Stat(p); !g.Restore && base.Type != Missing && base.ID == g.ours.Stat(p).ID && !g.theirs.has(p) {
+			r.RemovedLocks = append(r.RemovedLocks, p)
 			if _, dirGoes := g.edits[g.theirs.firstMissing(p)]; !dirGoes {
 				g.edits[p] = Edit{Path: p, Remove: true}
 			}

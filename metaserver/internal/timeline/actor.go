@@ -39,11 +39,11 @@ func AuthorOf(token *meta.TokenFacts, client meta.ClientInfo) string {
 	return AuthorWith(author, actor)
 }
 
-func fullName(author string) string { return strings.ReplaceAll(author, below, ":") }
+func FullName(author string) string { return strings.ReplaceAll(author, below, ":") }
 
 // namesOf appends the names that select a record's author: the credential's, and that of each actor.
 func namesOf(names []string, author string) []string {
-	full := fullName(author)
+	full := FullName(author)
 	for i := range len(author) {
 		if author[i] == below[0] {
 			names = append(names, full[:i])

@@ -108,7 +108,7 @@ func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
 		e.Op, e.OldPath = meta.Created, ""
 	}
 	if author, _, found := strings.Cut(e.Author, below); found {
-		e.Author, e.Actor = author, fullName(e.Author)
+		e.Author, e.Actor = author, FullName(e.Author)
 	}
 	e.Path = cmp.Or(e.Path, "/")
 	return e
