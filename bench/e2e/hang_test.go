@@ -97,7 +97,9 @@ func TestPausedMountAtAChangeOfLeader(t *testing.T) {
 		g.do("cp", g.key, "demo:/"+name+"/file")
 	}
 	a, _ := g.guest("a", "--path", "/a")
-	hasSession := func(name string) bool { return strings.Contains(c.Run(g.admin("status", "--json")...).Stdout, "/m/"+name+`"`) }
+	hasSession := func(name string) bool { // another --data, or status would list this host's mounts too
+		return strings.Contains(c.Run(g.admin("status", "--json", "--data", t.TempDir())...).Stdout, "/m/"+name+`"`)
+	}
 	var killed int
 	for n, change := range []struct {
 		name, path string // of the paused mount

@@ -39,6 +39,7 @@ func AuthorOf(token *meta.TokenFacts, client meta.ClientInfo) string {
 	return AuthorWith(author, actor)
 }
 
+// FullName returns a record's author as users write it.
 func FullName(author string) string { return strings.ReplaceAll(author, below, ":") }
 
 // namesOf appends the names that select a record's author: the credential's, and that of each actor.
