@@ -49,10 +49,11 @@ func checkWarm(s *scene) {
 		s.Errorf("%v bytes of a warmed file were fetched", missed)
 	}
 	s.check(write(s.a+"/work/data/changed", "cold"+text[4:]))
-	s.check(os.Truncate(s.a+"/work/data/truncated", 70_001))
+	kept := len(text) - 70_001 // so much of its last block that no compaction rewrites that block
+	s.check(os.Truncate(s.a+"/work/data/truncated", int64(kept)))
 	s.check(os.Remove(s.a + "/work/data/sub/deleted"))
 	s.check(shows(dir+"/data/changed", "cold"+text[4:]))
-	s.check(shows(dir+"/data/truncated", text[:70_001]))
+	s.check(shows(dir+"/data/truncated", text[:kept]))
 	if _, err := os.ReadFile(dir + "/data/sub/deleted"); !os.IsNotExist(err) {
 		s.Errorf("reading a deleted file: %v", err)
 	}
