@@ -40,7 +40,7 @@ func buildRelease(t *testing.T, commit string) string {
 	}
 	must(t, dir, "tar", "-xf", "source.tar")
 	build := testnet.Installer("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "./cmd/agentdrive")
-	const limit = 12 * time.Minute // the build cache may be empty
+	const limit = 20 * time.Minute // the build cache may be empty
 	if r := cluster.Exec(t.Context(), dir, limit, []string{"CGO_ENABLED=0"}, build...); r.Code != 0 {
 		t.Fatal(r)
 	}

@@ -56,13 +56,18 @@ type Election struct {
 	// TTL is how long a leader may fail to renew its record. Zero is for a site
 	// with only one replica: nothing is renewed, and nobody takes over.
 	TTL time.Duration
-	Log *slog.Logger
+	// Stalled, if set, reports that this replica cannot work, for example because its disk hangs. It then
+	// neither renews its term nor takes a vacant one, so that another replica of the site leads.
+	Stalled func() bool
+	Log     *slog.Logger
 
 	mu      sync.Mutex
 	leader  Leader
 	current context.Context // ends when leader is replaced without having resigned
 	depose  context.CancelFunc
 }
+
+func (e *Election) isStalled() bool { return e.Stalled != nil && e.Stalled() }
 
 func (e *Election) read(ctx context.Context) (l Leader, err error) {
 	rec, err := e.Records.Get(ctx, recordKey)
@@ -129,7 +134,7 @@ func (e *Election) Campaign(ctx context.Context) (*Term, error) {
 		if err != nil || l.revision != revision || time.Since(asked) > e.TTL/2 {
 			revision, renewed = l.revision, time.Now()
 		}
-		vacant := e.TTL != 0 && l.Site == e.Self.Site && (l.Resigned || time.Since(renewed) >= e.TTL)
+		vacant := e.TTL != 0 && l.Site == e.Self.Site && (l.Resigned || time.Since(renewed) >= e.TTL) && !e.isStalled()
 		switch {
 		case err != nil:
 			e.Log.Warn("cannot read the control plane's leader; will retry", "err", err)

@@ -63,6 +63,25 @@ func TestTakeoverFencesTheOldLeader(t *testing.T) {
 	})
 }
 
+func TestStalledReplicasDoNotLead(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		records := kernel.NewMemory()
+		a, b := election(records, "a", "k", DefaultTTL), election(records, "b", "k", DefaultTTL)
+		a.Stalled, b.Stalled = func() bool { return true }, func() bool { return true }
+		first, ended := campaign(t, a, time.Second), make(chan error)
+		go func() { ended <- first.Hold(t.Context()) }()
+		if campaign(t, b, time.Minute) != nil {
+			t.Error("a stalled replica was elected")
+		}
+		if campaign(t, election(records, "c", "k", DefaultTTL), 4*time.Second) == nil {
+			t.Fatal("the stalled leader was not replaced")
+		}
+		if err := <-ended; !errs.Is(err, errs.NotLeader) {
+			t.Errorf("the stalled leader got %v", err)
+		}
+	})
+}
+
 func TestAnotherSiteLeadsOnlyOnRequest(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		records := kernel.NewMemory()

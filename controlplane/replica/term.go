@@ -51,7 +51,7 @@ func (t *Term) Hold(ctx context.Context) error {
 		switch {
 		case err == nil && e.TTL == 0:
 			err = t.awaitChange(ctx)
-		case err == nil:
+		case err == nil && !e.isStalled():
 			err = e.write(ctx, l)
 		}
 		select {

@@ -20,9 +20,11 @@ import (
 	"agentdrive/controlplane/sandbox"
 	"agentdrive/fuseclient/s3gateway"
 	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/health"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/volumes"
@@ -71,6 +73,11 @@ func (r Runner) ControlPlane(ctx context.Context, c ControlPlane) (err error) {
 	if err != nil {
 		return err
 	}
+	watching, stopWatching := context.WithCancel(ctx)
+	defer stopWatching()
+	watchdog := new(disk.Watchdog)
+	go watchdog.Run(watching, string(c.Dir), log)
+	election.Stalled = watchdog.Hung
 	s3 := planeS3{config: s3gateway.Config{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log}}
 	defer func() { err = errors.Join(err, s3.close()) }()
 	asFollower := platform.Config{Directory: directory, Drives: drive.Servers{Client: mc}, Workspace: plane.Workspace, S3: s3.start}
@@ -162,7 +169,7 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 		return err
 	}
 	h.keep(hctx)
-	control, err := ctl.Listen(c.Dir.Socket(), control{p, h}.answer)
+	control, err := ctl.Listen(c.Dir.Socket(), control{p, h, l.stalled}.answer)
 	if err != nil {
 		return err
 	}
@@ -175,6 +182,8 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 type control struct {
 	p *platform.Platform
 	h *host
+
+	diskHangs func() bool
 }
 
 func (c control) answer(ctx context.Context, op string, _ json.RawMessage) (any, error) {
@@ -192,6 +201,10 @@ func (c control) answer(ctx context.Context, op string, _ json.RawMessage) (any,
 
 func (c control) state(ctx context.Context) (plane.State, error) {
 	st := plane.State{ControlPlane: plane.Part{State: plane.Up, Pid: os.Getpid()}, Node: plane.Part{State: plane.Up, Pid: os.Getpid()}}
+	if c.diskHangs() { // listing the sandboxes needs that disk
+		st.HungDisk = &health.Problem{Cause: "the control plane's disk does not complete writes", Remedy: "check the disk and the kernel's log"}
+		return st, nil
+	}
 	if c.h.off != "" {
 		st.Node = plane.Part{State: plane.Off, Why: c.h.off}
 		return st, nil

@@ -111,7 +111,7 @@ func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, asFoll
 	}
 	if err == nil {
 		g.Go(func() error { return term.Hold(ctx) })
-		err = lead(ctx, leadership{term, router, g, log})
+		err = lead(ctx, leadership{term, router, g, log, e.Stalled})
 	} else if ctx.Err() != nil {
 		err = nil
 	}
@@ -125,6 +125,7 @@ type leadership struct {
 	router  *replica.Router
 	servers *errgroup.Group
 	log     *slog.Logger
+	stalled func() bool // see replica.Election
 }
 
 // run returns when ctx has ended and the last request has been answered.
