@@ -29,6 +29,8 @@ func (s *Server) openReplicas() error {
 		}
 		s.replicas.add(h)
 		s.replicas.root = s.replicas.get(0)
+		// If the formation's file is lost, another formation could vote for this server until the file is back.
+		_ = s.formation.store() // watch tries again, and reports a failure
 	}
 	return nil
 }
