@@ -106,7 +106,7 @@ func TestFeaturesByKernel(t *testing.T) {
 }
 
 func TestFreeOfMissingDirectory(t *testing.T) {
-	free, total, err := freeAt(t.TempDir() + "/not/there/yet")
+	free, total, err := ThisHost(t.TempDir() + "/not/there/yet").Free()
 	if err != nil || total == 0 || free > total {
 		t.Fatal(free, total, err)
 	}

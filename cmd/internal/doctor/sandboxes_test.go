@@ -66,15 +66,15 @@ func TestProgramsAreProbed(t *testing.T) {
 	if os.Geteuid() != 0 {
 		t.Skip("needs root")
 	}
-	h, disk := healthy(), t.TempDir()
-	if err := unix.Mount("data", disk, "tmpfs", unix.MS_NOEXEC, ""); err != nil {
-		t.Fatal(err)
+	probe := func(flags uintptr) Host {
+		h, disk := healthy(), t.TempDir()
+		if err := unix.Mount("data", disk, "tmpfs", flags, ""); err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { unix.Unmount(disk, unix.MNT_DETACH) })
+		h.Execute = ThisHost(disk + "/not/yet").Execute
+		return h
 	}
-	defer unix.Unmount(disk, unix.MNT_DETACH)
-	h.Execute = ThisHost(disk + "/not/yet").Execute
-	wantFinding(t, h, "programs", OK, "with noexec")
-	if err := unix.Mount("", disk, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""); err != nil {
-		t.Fatal(err)
-	}
-	wantFinding(t, h, "programs", Warn, "on a read-only disk")
+	wantFinding(t, probe(unix.MS_NOEXEC), "programs", OK, "with noexec")
+	wantFinding(t, probe(unix.MS_RDONLY), "programs", Warn, "on a read-only disk")
 }
