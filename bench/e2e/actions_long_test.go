@@ -113,7 +113,7 @@ func newActionScene(t *testing.T, program string) *actionScene {
 	}
 	for _, state := range []string{quiesced, hibernated} {
 		noError(t, s.mounts[state].stop())
-		s.succeed(s.on(state, "quiesce"))
+		s.succeed(s.c.RunApart(state, "quiesce", s.mounts[state].dir))
 	}
 	s.mounts[cutOff].restore = s.c.Cut(s.mounts[cutOff].pid)
 	sleeper := s.mounts[hibernated]
@@ -218,7 +218,7 @@ func TestOperatorActionsMeetMountStates(t *testing.T) {
 			for _, state := range mountStates {
 				m, ends := s.mounts[state], slices.Contains(action.ends, state)
 				m.restore()
-				if r := s.on(state, "resume"); (state == quiesced || state == hibernated) && (r.Code != 0) != ends {
+				if r := s.c.RunApart(state, "resume", m.dir); (state == quiesced || state == hibernated) && (r.Code != 0) != ends {
 					t.Errorf("%s: %v", state, r)
 				}
 				// A mount that is cut off for longer than its session reports the loss of unsynced writes.

@@ -92,15 +92,18 @@ func TestFilesInUseAreNotReplaced(t *testing.T) {
 	}
 }
 
-// rollBackUnderReleasedMount checks what the leader can tell of a mount that it cannot ask.
-func rollBackUnderReleasedMount(t *testing.T, c *cluster.Cluster, dir string) {
+// rollBackUnderReleasedMount checks what the leader can tell of a released mount. Only mounts since 7a75a471 list
+// their open files.
+func rollBackUnderReleasedMount(t *testing.T, c *cluster.Cluster, dir string, listsOpenFiles bool) {
 	f, err := os.OpenFile(dir+"/locked", os.O_WRONLY|os.O_CREATE, 0o644)
 	noError(t, err)
 	defer f.Close()
 	noError(t, unix.Flock(int(f.Fd()), unix.LOCK_EX))
 	wantFailure(t, c.Run("drive", "rollback", "demo@s"), `"/locked" is locked`)
 	noError(t, unix.Flock(int(f.Fd()), unix.LOCK_UN))
-	if r := c.Run("drive", "rollback", "demo@s"); r.Code != 0 || !strings.Contains(r.Stderr, "too old to say") {
+	if r := c.Run("drive", "rollback", "demo@s"); listsOpenFiles {
+		wantFailure(t, r, `"/locked" is open for writing by process`)
+	} else if r.Code != 0 || !strings.Contains(r.Stderr, "too old to say") {
 		t.Errorf("want a warning: %v", r)
 	}
 }

@@ -116,6 +116,7 @@ func upgradeFrom(t *testing.T, commit string) {
 	time.Sleep(6 * time.Second) // sessions renew their grants every 5 s
 	subtree.step()
 	snapshotReleasedMount(t, c, mounts[0])
+	rollBackUnderReleasedMount(t, c, mounts[0], slices.Index(releases, commit) >= slices.Index(releases, "7a75a471"))
 	files.verify(t, c)
 	if commit == releases[0] {
 		wantFailure(t, c.Run("reload"), "cannot reload "+mounts[0]+": its daemon is too old to be reloaded")
@@ -236,5 +237,4 @@ func snapshotReleasedMount(t *testing.T, c *cluster.Cluster, dir string) {
 	}
 	c.Do("drive", "rollback", "demo@s")
 	wantText(t, "the released mount after a rollback", read(t, dir+"/unsynced"), "old")
-	rollBackUnderReleasedMount(t, c, dir)
 }
