@@ -68,19 +68,19 @@ test-long: console ## the tests that are too slow for `make test`
 
 test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
 	@scripts/install $(TEST_PROGRAMS) standard-kernel
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/clients ./bench/e2e ./controlplane/node/oci
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/tests/clients ./bench/tests/e2e ./controlplane/node/oci
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -parallel 2 -timeout 60m -run '^Test(CSISanity|Kubernetes)$$' ./bench/e2e ./bench/clients
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -parallel 2 -timeout 60m -run '^Test(CSISanity|Kubernetes)$$' ./bench/tests/e2e ./bench/tests/clients
 
 test-kubernetes-v2: ## sandboxes and builds on an emulated node that has only cgroup v2
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS) standard-kernel
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 40m -run '^TestPodsUnderCgroupV2$$' ./bench/clients
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 40m -run '^TestPodsUnderCgroupV2$$' ./bench/tests/clients
 
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them, FAULTS (a regular expression) limits them
 	@scripts/install fusermount3 git fio sqlite3 mkfs.ext4 minio
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 0 -run '^TestChaos$$' ./bench/e2e \
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 0 -run '^TestChaos$$' ./bench/tests/e2e \
 		-chaos.duration $(DURATION) -chaos.seed $(SEED) -chaos.faults '$(FAULTS)'
 
 fuzz: ## every fuzz function for FUZZTIME each

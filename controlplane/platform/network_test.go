@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// bench/clients makes the update calls of the TypeScript and Python SDKs themselves.
+// bench/tests/clients makes the update calls of the TypeScript and Python SDKs themselves.
 func TestOnlyClearingOpensTheNetwork(t *testing.T) {
 	const (
 		url   = "/sandboxes/a"

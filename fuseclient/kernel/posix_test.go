@@ -12,7 +12,7 @@ func TestPosix(t *testing.T) {
 	unserved := map[string]string{
 		"FcntlFlockLocksFile": "wants two descriptors of one process to conflict, " +
 			"which fcntl locks do not",
-		"Tmpfile": "the fake backend has no unnamed files; bench/posix runs it on a drive",
+		"Tmpfile": "the fake backend has no unnamed files; bench/tests/posix runs it on a drive",
 	}
 	if raceDetector {
 		unserved["OpenSymlinkRace"] = "takes long under the race detector"

@@ -6,7 +6,7 @@ import (
 	"testing"
 )
 
-// TestS3Tools of bench/clients uses the formats env and rclone with their clients.
+// TestS3Tools of bench/tests/clients uses the formats env and rclone with their clients.
 func TestS3FormatsFollowTheEndpoint(t *testing.T) {
 	for scheme, tls := range map[string]bool{"http": false, "https": true} {
 		k := s3Key{Endpoint: scheme + "://127.0.0.1:7402", Region: "auto", Bucket: "demo", Access: "the-id", Secret: "the-secret"}

@@ -25,7 +25,7 @@ import (
 )
 
 // fixture is an empty drive and an empty working directory. The tests with the commands
-// and a mount are in bench/e2e/cp_test.go.
+// and a mount are in bench/tests/e2e/cp_test.go.
 type fixture struct {
 	*testing.T
 	drive, other Drive // two sessions

@@ -13,7 +13,7 @@ import (
 // tested and replaced without what stands on it.
 var layers = [][]string{
 	{"cmd"},
-	{"bench", "e2e"},
+	{"bench"},
 	{"controlplane"},
 	{"volumes"},
 	{"fuseclient"},
@@ -69,7 +69,7 @@ func TestImportDirection(t *testing.T) {
 // it.
 func TestDataPlaneNeedsNoControlPlane(t *testing.T) {
 	for _, s := range sources(t) {
-		if within(s.dir, "controlplane") || within(s.dir, "cmd") || within(s.dir, "bench") || within(s.dir, "e2e") {
+		if within(s.dir, "controlplane") || within(s.dir, "cmd") || within(s.dir, "bench") {
 			continue
 		}
 		for _, imp := range s.imports() {

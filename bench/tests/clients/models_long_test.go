@@ -126,7 +126,7 @@ func deployRemotely(t *testing.T, c *cluster.Cluster, project string) {
 
 // writerExample follows the example in docs/guide/policies.md, with a window that cannot end during the test.
 func writerExample(t *testing.T, c *cluster.Cluster, o *outside) {
-	source := example(t, "../../docs/examples/writer-agent", nil)
+	source := example(t, "../../../docs/examples/writer-agent", nil)
 	do(t, c, "drive", "create", "stories")
 	refuses(t, c, `policy "writer-budget" not found`, "deploy", source)
 	do(t, c, "policy", "create", "writer-budget", "--total", "50", "--per", "month", "--step", "1200")

@@ -19,7 +19,7 @@ func vmFlags(t *testing.T) []string {
 
 // guestKernel finds a kernel that scripts/install has unpacked.
 func guestKernel(t *testing.T, name string) string {
-	pattern, err := filepath.Abs("../../bin/tools/" + name + "/boot/vmlinuz-*")
+	pattern, err := filepath.Abs("../../../bin/tools/" + name + "/boot/vmlinuz-*")
 	kernels, _ := filepath.Glob(pattern)
 	if len(kernels) == 0 {
 		t.Fatal("run scripts/install", name, pattern, err)

@@ -39,7 +39,7 @@ func startConsole(t *testing.T, c *cluster.Cluster) (mount string, browse func(*
 	if err != nil {
 		t.Fatal(err)
 	}
-	examples, err := filepath.Abs("../../docs/examples")
+	examples, err := filepath.Abs("../../../docs/examples")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -35,7 +35,7 @@ func buildRelease(t *testing.T, commit string) string {
 	dir, err := os.MkdirTemp(cache, "build")
 	noError(t, err)
 	defer os.RemoveAll(dir)
-	if err := try("../..", "git", "archive", "-o", dir+"/source.tar", commit); err != nil {
+	if err := try("../../..", "git", "archive", "-o", dir+"/source.tar", commit); err != nil {
 		t.Fatalf("this needs the history; in a shallow clone, run `git fetch --unshallow`: %v", err)
 	}
 	must(t, dir, "tar", "-xf", "source.tar")

@@ -27,7 +27,7 @@ type minioServer struct {
 
 // startMinIO serves the bucket "backups", and points the environment at it.
 func startMinIO(t *testing.T) *minioServer {
-	t.Setenv("PATH", os.Getenv("PATH")+":"+strings.TrimSpace(must(t, ".", "realpath", "-m", "../../bin/tools")))
+	t.Setenv("PATH", os.Getenv("PATH")+":"+strings.TrimSpace(must(t, ".", "realpath", "-m", "../../../bin/tools")))
 	s := &minioServer{t: t, dir: t.TempDir()}
 	s.start()
 	t.Cleanup(s.stop)

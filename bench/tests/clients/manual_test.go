@@ -14,7 +14,7 @@ import (
 
 // examples returns the sh blocks of a page as one script, up to the text end.
 func examples(t *testing.T, page, end string) string {
-	text, err := os.ReadFile("../../" + page)
+	text, err := os.ReadFile("../../../" + page)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -27,7 +27,7 @@ func examples(t *testing.T, page, end string) string {
 }
 
 // The manual's examples run as written in a copy of the project. Those for three
-// hosts run in bench/e2e.
+// hosts run in bench/tests/e2e.
 func TestManual(t *testing.T) {
 	if why := cluster.Unfit(); why != "" {
 		t.Skip(why)
@@ -38,7 +38,7 @@ func TestManual(t *testing.T) {
 	}
 	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{}})
 	const copyProject = `git ls-files -coz --exclude-standard | tar --null --ignore-failed-read -cT - | tar -xC "$0"`
-	if r := cluster.Exec(t.Context(), "../..", installLimit, nil, "sh", "-c", copyProject, c.Root); r.Code != 0 {
+	if r := cluster.Exec(t.Context(), "../../..", installLimit, nil, "sh", "-c", copyProject, c.Root); r.Code != 0 {
 		t.Fatal(r)
 	}
 	images(t, bin, c.Data)

@@ -61,7 +61,7 @@ var (
 
 // commandsOf returns the commands of a page that one host can run.
 func commandsOf(t *testing.T, release, file string) (script string) {
-	text, _, _ := strings.Cut(must(t, "../..", "git", "show", release+":"+file+".md"), "\n## Three hosts")
+	text, _, _ := strings.Cut(must(t, "../../..", "git", "show", release+":"+file+".md"), "\n## Three hosts")
 	for _, m := range manualBlock.FindAllStringSubmatch(text, -1) {
 		if !skippedBlock.MatchString(m[0]) {
 			commands := m[1] + strings.Join(indentedCommand.FindAllString(m[2], -1), "")

@@ -17,8 +17,8 @@ import (
 )
 
 const (
-	counterExample = "../../docs/examples/counter-agent"
-	notesExample   = "../../docs/examples/mcp-function"
+	counterExample = "../../../docs/examples/counter-agent"
+	notesExample   = "../../../docs/examples/mcp-function"
 	agentSecret    = "s3cr3t-of-the-counter"
 )
 

@@ -22,7 +22,7 @@ var (
 	kubeDir  = flag.String("kubernetes.dir", "", "use a cluster that is being held; run the test with nsenter in its network namespace")
 )
 
-const helmInstall = `helm upgrade --install ad ../../scripts/chart -n storage --create-namespace -f testdata/kubernetes/values.yaml` +
+const helmInstall = `helm upgrade --install ad ../../../scripts/chart -n storage --create-namespace -f testdata/kubernetes/values.yaml` +
 	` --set image="$1",node.data="/var/lib/$CLUSTER" --set 'workloads.builds.allow={` + outsideAddress + `}'`
 
 // TestKubernetes installs the chart in a cluster of two nodes, and uses it.
@@ -69,7 +69,7 @@ func TestKubernetes(t *testing.T) {
 
 // newKube also builds the program.
 func newKube(t *testing.T) (k *kube, bin string) {
-	tools, err := filepath.Abs("../../bin/tools")
+	tools, err := filepath.Abs("../../../bin/tools")
 	must(t, err)
 	need(t, tools+"/kubernetes-env/bin/kubelet", tools+"/containerd-debian/usr/bin/containerd")
 	bin, err = cluster.Build(t.TempDir(), "-ldflags=-s -w")
@@ -85,7 +85,7 @@ func (k *kube) imageOf(t *testing.T, bin string) string {
 func (k *kube) pushImage(t *testing.T, bin string) {
 	archive, image := filepath.Join(t.TempDir(), "image.tar"), k.imageOf(t, bin)
 	if k.try(`curl -sf "$1"`, testRegistry+"/v2/"+strings.Replace(image, ":", "/manifests/", 1)).Code != 0 {
-		k.sh(t, `"$@"`, testnet.Installer("../../scripts/image", bin, archive)...) // its first run installs packages
+		k.sh(t, `"$@"`, testnet.Installer("../../../scripts/image", bin, archive)...) // its first run installs packages
 		pushArchive(t, image, archive, k.dir+"/site.crt")
 		must(t, os.Remove(archive))
 	}
@@ -95,7 +95,7 @@ func (k *kube) pushImage(t *testing.T, bin string) {
 func (k *kube) install(t *testing.T, bin, flags string) string {
 	k.pushImage(t, bin) // a held cluster may lack it
 	image := testRegistry + "/" + k.imageOf(t, bin)
-	k.sh(t, `helm lint --strict ../../scripts/chart --set image=x`)
+	k.sh(t, `helm lint --strict ../../../scripts/chart --set image=x`)
 	k.sh(t, helmInstall+flags+` --wait --timeout 9m`, image)
 	k.sh(t, `kubectl -n storage exec deploy/ad-controlplane -- agentdrive status --wait --timeout 2m`)
 	k.until(t, `kubectl -n storage exec deploy/ad-controlplane -- agentdrive status | grep 'control plane: up'`)

@@ -13,7 +13,7 @@ import (
 // TestCSISanity runs the conformance suite of the Kubernetes CSI project.
 func TestCSISanity(t *testing.T) {
 	fit(t)
-	sanity, err := filepath.Abs("../../bin/tools/csi-sanity")
+	sanity, err := filepath.Abs("../../../bin/tools/csi-sanity")
 	noError(t, err)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	n := newCSINode(t, c, "a")

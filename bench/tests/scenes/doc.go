@@ -5,9 +5,9 @@
 // test waits for that. Each test logs the longest wait of each kind of step. A step of
 // a few calls fails if it takes half the session TTL, unless a session has to expire.
 //
-//	go test ./bench/scenes -v                                # every scene
-//	go test ./bench/scenes -v -run LeaderFails -failures 10  # time without service
-//	go test ./bench/scenes -run RemoveMany -many 100000
+//	go test ./bench/tests/scenes -v                                # every scene
+//	go test ./bench/tests/scenes -v -run LeaderFails -failures 10  # time without service
+//	go test ./bench/tests/scenes -run RemoveMany -many 100000
 //
 // The tests need root and /dev/fuse, and are skipped, saying so, where either
 // lacks. Those that hold files while a mount's daemon stands still do it in a

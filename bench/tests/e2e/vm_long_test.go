@@ -171,7 +171,7 @@ func TestVirtualMachine(t *testing.T) {
 	}
 	c := start(t, 3)
 	host := c.Mount("demo", "host") + "/vm"
-	kernel, err := filepath.Abs("../../bin/tools/guest-kernel")
+	kernel, err := filepath.Abs("../../../bin/tools/guest-kernel")
 	noError(t, err)
 	must(t, c.Root, "sh", "-ec", buildInitramfs, "sh", binary, kernel, tokenFile(t, c, "/vm"), guestInit)
 	listen, nbd := freePorts(t, 1)[0], filepath.Join(c.Root, "nbd.sock")

@@ -18,7 +18,7 @@ import (
 	"agentdrive/volumes"
 )
 
-const unitDir = "../../scripts/packaging/systemd/"
+const unitDir = "../../../scripts/packaging/systemd/"
 
 // unitSetting returns all values of a setting in a unit file.
 func unitSetting(t *testing.T, unit, name string) (values []string) {

@@ -23,7 +23,7 @@ func awaitJobLog(t *testing.T, c *cluster.Cluster, job, text string, times int) 
 func (p installation) jobRecovery(t *testing.T, c *cluster.Cluster) {
 	program := withScript(python(t), "job.py")
 	do(t, c, "drive", "create", "squares")
-	do(t, c, "deploy", example(t, "../../docs/examples/squares-job", nil))
+	do(t, c, "deploy", example(t, "../../../docs/examples/squares-job", nil))
 	cases(t, c, append(program, "start", fmt.Sprint(p.tasks)))
 	awaitJobLog(t, c, "squares", "squared", p.tasks/5)
 	p.crash(t)

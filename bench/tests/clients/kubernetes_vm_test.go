@@ -16,7 +16,7 @@ import (
 func useMachines(t *testing.T, k *kube, bin, image string) {
 	ref := strings.TrimPrefix(image, testRegistry+"/") + "-vm"
 	archive := filepath.Join(t.TempDir(), "image.tar")
-	k.sh(t, `VM=1 "$@"`, testnet.Installer("../../scripts/image", bin, archive)...)
+	k.sh(t, `VM=1 "$@"`, testnet.Installer("../../../scripts/image", bin, archive)...)
 	pushArchive(t, ref, archive, k.dir+"/site.crt")
 	upgrade := func(flags string) {
 		k.sh(t, helmInstall+flags+`; for o in deployment/ad-controlplane daemonset/ad-node; do kubectl -n storage rollout status $o --timeout=8m; done`, image)

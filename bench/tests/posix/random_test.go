@@ -42,7 +42,7 @@ func compare(t *testing.T, cfg metatest.Config, fresh pair) {
 			continue
 		}
 		small := metatest.Shrink(ops, func(ops []metatest.Op) bool { return once(ops) != "" })
-		t.Fatalf("seed %d: %s\nshrunk:\n%s%s\nreplay: POSIX_SEED=%d go test ./bench/posix -run '^%s$'",
+		t.Fatalf("seed %d: %s\nshrunk:\n%s%s\nreplay: POSIX_SEED=%d go test ./bench/tests/posix -run '^%s$'",
 			seed, d, metatest.Format(small), once(small), seed, t.Name())
 	}
 }

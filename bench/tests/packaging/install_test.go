@@ -42,8 +42,8 @@ func TestInstall(t *testing.T) {
 		}
 	}
 	dist := t.TempDir()
-	run("../..", nil, testnet.Installer("make", "package", "VERSION=v1.2.3", "DIST="+dist)...)
-	run("../..", []string{"GOBIN=" + dist + "/go/bin"}, "go", "install", "./cmd/agentdrive")
+	run("../../..", nil, testnet.Installer("make", "package", "VERSION=v1.2.3", "DIST="+dist)...)
+	run("../../..", []string{"GOBIN=" + dist + "/go/bin"}, "go", "install", "./cmd/agentdrive")
 	run(dist, nil, "sha256sum", "--check", "SHA256SUMS")
 
 	prefixes := []string{"go"}

@@ -19,14 +19,14 @@ import (
 // buildWithoutResend builds a binary that takes every kernel for one before Linux 6.9.
 func buildWithoutResend(t *testing.T) string {
 	const source, flag = "internal/fusetransport/takeover.go", "CapResend = 1 << 39"
-	dir, text := t.TempDir(), read(t, "../../"+source)
+	dir, text := t.TempDir(), read(t, "../../../"+source)
 	if !strings.Contains(text, flag) {
 		t.Fatalf("%s lacks %q", source, flag)
 	}
 	write(t, dir+"/takeover.go", strings.Replace(text, flag, "CapResend = 0", 1))
 	write(t, dir+"/overlay.json", fmt.Sprintf(`{"Replace": {%q: %q}}`, source, dir+"/takeover.go"))
 	build := exec.Command("go", "build", "-overlay", dir+"/overlay.json", "-o", dir+"/agentdrive", "./cmd/agentdrive")
-	build.Dir, build.Stderr = "../..", t.Output()
+	build.Dir, build.Stderr = "../../..", t.Output()
 	noError(t, build.Run())
 	return dir + "/agentdrive"
 }
