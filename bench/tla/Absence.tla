@@ -1,6 +1,6 @@
 ------------------------------- MODULE Absence -------------------------------
 (* The absence of names under the access lease of a contended directory: FindAbsent in
-   metaserver/PROTOCOL.md. Contended.tla has the access lease itself. Here the client always
+   docs/design/protocol.md. Contended.tla has the access lease itself. Here the client always
    has one, and its recalls only make it forget the names. *)
 EXTENDS Naturals, Sequences
 

@@ -1,6 +1,6 @@
 ------------------------------- MODULE Claims -------------------------------
 (* The leases on one inode across elections, with a client that lies.
-   "Untrusted sessions" in metaserver/PROTOCOL.md has the rules.
+   "Untrusted sessions" in docs/design/protocol.md has the rules.
 
    The liar can claim any lease at any time, with any proof that it was ever
    given or with a forged one. It can log a change of the inode whenever it

@@ -1,7 +1,7 @@
 ------------------------------ MODULE Contended ------------------------------
 (* One contended inode: the access lease of a directory, and the latch that
    changes of its entries, or Writes of a file, share. "Contention" in
-   metaserver/PROTOCOL.md has the rules.
+   docs/design/protocol.md has the rules.
 
    One client caches the inode. The other sessions only change it, because the
    leases of two readers do not depend on each other. Whether the inode counts

@@ -1,5 +1,5 @@
 ----------------------------- MODULE LeaseState -----------------------------
-(* The lease protocol of metaserver/PROTOCOL.md: server core, client cores, and the
+(* The lease protocol of docs/design/protocol.md: server core, client cores, and the
    kernel caches behind them. Read README.md of this folder first.
 
    Content is a version number: every change of the one name in directory "D"

@@ -25,7 +25,7 @@
 // it is unlinked. A new epoch invalidates all directory entries in the kernel
 // at once (FUSE_NOTIFY_INC_EPOCH).
 //
-// Labels such as C4 and P2 name the rules in metaserver/PROTOCOL.md and
+// Labels such as C4 and P2 name the rules in docs/design/protocol.md and
 // docs/reference/consistency.md.
 //
 // # Lease recall

@@ -13,7 +13,7 @@
 //
 // "The state" is the replicated state machine of package state. A session's "log" is the
 // sequence of operations that its client executed locally; the Raft log is always called
-// so. The rules (S and M) are listed in metaserver/PROTOCOL.md.
+// so. The rules (S and M) are listed in docs/design/protocol.md.
 // DESIGN.md describes the components. To follow a lease recall, read mutations.go and then
 // recalls.go.
 package core

@@ -82,3 +82,12 @@ func TestIndexListsEveryPage(t *testing.T) {
 		}
 	}
 }
+
+func TestIndexListsEveryDecision(t *testing.T) {
+	index := readFile(t, "docs/design/decisions/README.md")
+	for _, page := range trackedFiles(t, "docs/design/decisions/0*.md") {
+		if !strings.Contains(index, "("+filepath.Base(page)+")") {
+			t.Errorf("%s must be listed in docs/design/decisions/README.md", page)
+		}
+	}
+}
