@@ -8,7 +8,6 @@ import (
 
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/metaclient"
 )
 
 // selection chooses changes from a history.
@@ -77,7 +76,7 @@ func (s *server) log(ctx context.Context, in logArgs) (logPage, error) {
 	}
 	// A cursor is valid only at the end of a page, so a page that is too large is read again.
 	for limit := meta.DefaultTimelinePage; ; limit /= 2 {
-		page, err := metaclient.TimelineOf(s.Meta, d.Info.Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: in.Cursor})
+		page, err := s.Meta.Timeline(d.Info.Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: in.Cursor})
 		out := logPage{You: s.Author + ":" + s.Actor, Entries: []logEntry{}}
 		if s.Anonymous {
 			out.You, out.Note = "", "your client keeps no MCP session, so each call is another actor; add ?as=NAME to the server's URL"
@@ -127,7 +126,7 @@ func (s *server) undo(ctx context.Context, in undoArgs) (out undoResult, _ error
 	} else if d.Path != "/" || d.Mode != meta.ReadWrite { // it follows files that others have moved, also out of a subtree
 		return out, denied("undo needs write access to all of drive %s, but yours is %s at %s", d.Name, d.Mode, d.Path)
 	}
-	r, err := metaclient.TimelineOf(s.Meta, d.Info.Name).Revert(ctx, meta.RevertCall{Selection: sel, Prefer: prefer, DryRun: in.DryRun})
+	r, err := s.Meta.Timeline(d.Info.Name).Revert(ctx, meta.RevertCall{Selection: sel, Prefer: prefer, DryRun: in.DryRun})
 	out = undoResult{newMergeResult(r), formatTime(r.Moment), r.Warning}
 	if err == nil && r.Stopped(prefer) {
 		err = invalid("nothing was undone, because others have also changed %d paths, among them %q; "+

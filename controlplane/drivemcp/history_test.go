@@ -19,7 +19,7 @@ func history(f *fixture) {
 	f.refuses(`log {}`, "keeps no history")
 	f.put("/sub/f", "one\n")
 	f.put("/secret", "hidden\n")
-	f.ok(metaclient.TimelineOf(f.admin, f.drive).SetKeep(f.Context(), time.Hour))
+	f.ok(f.admin.Timeline(f.drive).SetKeep(f.Context(), time.Hour))
 	f.want(`edit {"path":"/sub/f","oldString":"one","newString":"two"}`, "")
 	f.want(`delete {"path":"/secret"}`, "")
 
@@ -53,7 +53,7 @@ func history(f *fixture) {
 
 // actors has two connections and three mounts, which all have one author.
 func actors(f *fixture) {
-	f.ok(metaclient.TimelineOf(f.admin, f.drive).SetKeep(f.Context(), time.Hour))
+	f.ok(f.admin.Timeline(f.drive).SetKeep(f.Context(), time.Hour))
 	mount := func(author, dir, actor string) error {
 		c, err := fuseclient.Open(metaclient.WithAuthor(f.Context(), author), fuseclient.Config{Link: f.link, Drive: f.drive, Dir: dir, Actor: actor, Log: quiet})
 		if err != nil {
@@ -95,7 +95,7 @@ func actors(f *fixture) {
 // historyMoves has a file leave the subtree after it was changed there.
 func historyMoves(f *fixture) {
 	f.put("/sub/f", "one\n")
-	f.ok(metaclient.TimelineOf(f.admin, f.drive).SetKeep(f.Context(), time.Hour))
+	f.ok(f.admin.Timeline(f.drive).SetKeep(f.Context(), time.Hour))
 	sub := f.with("/sub", meta.ReadWrite)
 	before := time.Now().UnixNano()
 	sub.want(`edit {"path":"/f","oldString":"one","newString":"two"}`, "")
@@ -105,7 +105,7 @@ func historyMoves(f *fixture) {
 			f.Errorf("%s shows more than the subtree: %s", request, got)
 		}
 	}
-	_, err := metaclient.TimelineOf(f.admin, f.drive).Revert(f.Context(), meta.RevertCall{Selection: meta.Selection{Path: "/sub/f", Root: "/sub"}, At: before, Prefer: meta.MergeTheirs})
+	_, err := f.admin.Timeline(f.drive).Revert(f.Context(), meta.RevertCall{Selection: meta.Selection{Path: "/sub/f", Root: "/sub"}, At: before, Prefer: meta.MergeTheirs})
 	f.ok(err) // as the REST API restores for a subtree
 	f.has("/sub/f", "one\n")
 	f.has("/secret", "two\n")
@@ -114,7 +114,7 @@ func historyMoves(f *fixture) {
 func historyBounds(f *fixture) {
 	dir := strings.Repeat("/"+strings.Repeat("d", 250), 8)
 	f.put(dir+"/first", "")
-	f.ok(metaclient.TimelineOf(f.admin, f.drive).SetKeep(f.Context(), time.Hour))
+	f.ok(f.admin.Timeline(f.drive).SetKeep(f.Context(), time.Hour))
 	const files = 80
 	for i := range files {
 		f.put(fmt.Sprint(dir, "/", i), "")

@@ -10,7 +10,6 @@ import (
 	"github.com/aymanbagabas/go-udiff"
 
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/metaclient"
 )
 
 const (
@@ -207,7 +206,7 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 	var room budget
 	call := meta.DiffCall{Path: sel.Path, Root: sel.Root, By: sel.By, Since: sel.Since, Exclude: meta.PatternsOf(in.Exclude), Gitignore: in.Gitignore}
 	for done := false; !done; done = call.Cursor == "" {
-		page, err := metaclient.DiffWith(ctx, s.Meta, from, to, call) // it sees no rename across that path
+		page, err := s.Meta.DiffWith(ctx, from, to, call) // it sees no rename across that path
 		if err != nil {
 			return out, err
 		}
@@ -243,7 +242,7 @@ func (s *server) patch(ctx context.Context, from, to string, c meta.PathChange) 
 	var before, after []byte
 	read := func(past *meta.PastFile, version string, mergeBase bool, name string) ([]byte, error) {
 		if past != nil {
-			return metaclient.TimelineOf(s.Meta, to).ReadFile(ctx, past)
+			return s.Meta.Timeline(to).ReadFile(ctx, past)
 		}
 		return s.Meta.ReadFile(ctx, version, mergeBase, []byte(name))
 	}

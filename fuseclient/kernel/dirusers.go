@@ -37,7 +37,7 @@ func (t *nodeTable) isDir(id uint64) bool {
 }
 
 // usedDirs returns a use for each directory among files that is open or a working directory.
-func usedDirs(c *conn, files []meta.Ino) (uses []meta.FileUse) {
+func (c *conn) usedDirs(files []meta.Ino) (uses []meta.FileUse) {
 	working := sync.OnceValue(func() []*workDir { return workDirs(c.self.dev) })
 	for _, ino := range files {
 		isIt := func(w *workDir) bool { return w.ino == ino }

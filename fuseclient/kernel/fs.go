@@ -168,7 +168,7 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 		return fuse.OK
 	}
 	start, call := time.Now(), f.conn.call(h.Unique)
-	if skipsLookup(f, call, h, name) {
+	if f.skipsLookup(call, h, name) {
 		return fuse.ENOENT
 	}
 	r, t, err := f.doEntry(h, &meta.Lookup{Parent: f.ino(h.NodeId), Name: name}, answerEntry, out)

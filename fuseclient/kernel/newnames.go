@@ -127,7 +127,7 @@ func (n *newNames) hasCaution(dentry uint64, thread uint32) bool {
 // skipsLookup reports whether a LOOKUP is for a name that its system call is about to create.
 // Only for an entry that it has found does the kernel check the sticky bit, and an entry that
 // it has already would be dropped, with the mounts on it.
-func skipsLookup(f *fileSystem, c *Call, h *fuse.InHeader, name string) bool {
+func (f *fileSystem) skipsLookup(c *Call, h *fuse.InHeader, name string) bool {
 	n, w, dentry := &f.conn.newNames, c.walk, dentryID(h.NodeId, name)
 	if w == nil || w.skipped || w.dir.Ino != f.ino(h.NodeId) || w.timesCached != n.timesCached[dirSlot(w.dir.Ino)].Load() {
 		return false
@@ -139,7 +139,7 @@ func skipsLookup(f *fileSystem, c *Call, h *fuse.InHeader, name string) bool {
 		w.skipped = dentry != w.source && w.call.isRename() && !w.call.isExchange()
 	} else if path, ok := w.call.createdPath(); ok && w.checks > 1 {
 		// A caller that may not create the file may still open it.
-		w.skipped = mayWriteIn(f, w.dir, h) && !n.hasCaution(dentry, c.thread) && isOnlyLastComponent(name, caller(h.Pid).readPath(path))
+		w.skipped = f.mayWriteIn(w.dir, h) && !n.hasCaution(dentry, c.thread) && isOnlyLastComponent(name, caller(h.Pid).readPath(path))
 	}
 	if w.skipped {
 		n.putWalk(c.thread, w)
@@ -148,7 +148,7 @@ func skipsLookup(f *fileSystem, c *Call, h *fuse.InHeader, name string) bool {
 }
 
 // mayWriteIn reports whether the mode bits alone let the caller write in a directory.
-func mayWriteIn(f *fileSystem, dir meta.Attr, h *fuse.InHeader) bool {
+func (f *fileSystem) mayWriteIn(dir meta.Attr, h *fuse.InHeader) bool {
 	dir.UID, dir.GID = f.conn.ids.toMount(&dir)
 	switch {
 	case f.acl && dir.Xattrs:

@@ -38,7 +38,7 @@ func (w *writeHandles) remove(fh uint64) {
 
 // Writers implements WriterLister.
 func (c *conn) Writers(files []meta.Ino) []meta.FileUse {
-	uses := usedDirs(c, files)
+	uses := c.usedDirs(files)
 	c.writers.mu.Lock()
 	defer c.writers.mu.Unlock()
 	listed := map[meta.Ino]bool{}

@@ -17,7 +17,6 @@ import (
 	"agentdrive/internal/testing/testacl"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/metaclient"
 )
 
 func acls(f *fixture) {
@@ -46,9 +45,9 @@ func acls(f *fixture) {
 }
 
 func keys(f *fixture) {
-	f.ok(metaclient.TimelineOf(f.admin, f.drive.Name).SetKeep(f.Context(), time.Hour))
+	f.ok(f.admin.Timeline(f.drive.Name).SetKeep(f.Context(), time.Hour))
 	f.want("", "PUT", "k", "data")
-	log, err := metaclient.TimelineOf(f.admin, f.drive.Name).Log(f.Context(), meta.TimelineCall{Selection: meta.Selection{Path: "/k"}})
+	log, err := f.admin.Timeline(f.drive.Name).Log(f.Context(), meta.TimelineCall{Selection: meta.Selection{Path: "/k"}})
 	f.ok(err)
 	equal(f, log.Entries[0].Author, "s3-key/"+f.key.ID.String())
 	reader := f.with(capability.Claims{Mode: meta.ReadOnly})

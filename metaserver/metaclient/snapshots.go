@@ -89,7 +89,7 @@ func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, 
 // MergeWith is Merge with the Prefer, DryRun, Force and Options of call.
 func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall) (r meta.MergeReply, err error) {
 	if call.Options != nil && call.Options.NeedsV4() { // an older leader would ignore them, and merge everything
-		if err := needV4(ctx, c, "this option of a merge"); err != nil {
+		if err := c.needV4(ctx, "this option of a merge"); err != nil {
 			return r, err
 		}
 	}
@@ -101,7 +101,7 @@ func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall
 	return r, err
 }
 
-func needV4(ctx context.Context, c *Client, what string) error {
+func (c *Client) needV4(ctx context.Context, what string) error {
 	m, err := c.Map(ctx)
 	if err == nil && m.ClusterVersion < meta.ClusterV4 {
 		return errs.E("", errs.Version, what+" needs cluster version 4", nil).WithHint("upgrade and start all metadata servers")
@@ -112,13 +112,18 @@ func needV4(ctx context.Context, c *Client, what string) error {
 // Diff returns a page of the differences below path between two names of the form DRIVE or
 // DRIVE@SNAPSHOT. from, path and cursor may be empty: see meta.DiffCall.
 func (c *Client) Diff(ctx context.Context, from, to, path, cursor string) (r meta.DiffReply, err error) {
-	return DiffWith(ctx, c, from, to, meta.DiffCall{Path: meta.RawPath(path), Cursor: cursor})
+	return c.DiffWith(ctx, from, to, meta.DiffCall{Path: meta.RawPath(path), Cursor: cursor})
 }
 
-// DiffWith is Client.Diff with the Path, Cursor and options of call.
-func DiffWith(ctx context.Context, c *Client, from, to string, call meta.DiffCall) (r meta.DiffReply, err error) {
+// DiffWith is c.DiffWith(ctx, from, to, call).
+func DiffWith(ctx context.Context, c *Client, from, to string, call meta.DiffCall) (meta.DiffReply, error) {
+	return c.DiffWith(ctx, from, to, call)
+}
+
+// DiffWith is Diff with the Path, Cursor and options of call.
+func (c *Client) DiffWith(ctx context.Context, from, to string, call meta.DiffCall) (r meta.DiffReply, err error) {
 	if call.Parent || call.Gitignore || call.Exclude != "" || call.By != "" { // an older leader would ignore them
-		if err := needV4(ctx, c, "this option of a diff"); err != nil {
+		if err := c.needV4(ctx, "this option of a diff"); err != nil {
 			return r, err
 		}
 	}

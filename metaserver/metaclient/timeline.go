@@ -46,11 +46,14 @@ type Timeline struct {
 	drive string
 }
 
-// TimelineOf does not check that the drive has one.
-func TimelineOf(c *Client, drive string) Timeline { return Timeline{c, drive} }
+// Timeline returns the calls for the history of a drive. It does not check that the drive keeps a history.
+func (c *Client) Timeline(drive string) Timeline { return Timeline{c, drive} }
+
+// TimelineOf is c.Timeline(drive).
+func TimelineOf(c *Client, drive string) Timeline { return c.Timeline(drive) }
 
 func (h Timeline) findDrive(ctx context.Context) (meta.DriveInfo, error) {
-	if err := needV4(ctx, h.c, "a drive's history"); err != nil {
+	if err := h.c.needV4(ctx, "a drive's history"); err != nil {
 		return meta.DriveInfo{}, err
 	}
 	return h.c.findLiveDrive(ctx, h.drive)

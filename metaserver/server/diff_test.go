@@ -9,7 +9,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/fakeclock"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/metaclient"
 )
 
 func TestDiffPages(t *testing.T) {
@@ -47,7 +46,7 @@ func TestDiffOptionsNeedTheirClusterVersion(t *testing.T) {
 	w.srv.cfg.MaxClusterVersion = meta.ClusterV3
 	w.drive("demo")
 	for _, call := range []meta.DiffCall{{Parent: true}, {Gitignore: true}, {Exclude: meta.PatternsOf([]string{"*.o"})}} {
-		_, err := metaclient.DiffWith(w.ctx, w.mc, "demo", "demo", call)
+		_, err := w.mc.DiffWith(w.ctx, "demo", "demo", call)
 		wantError(t, err, errs.Version, "needs cluster version 4")
 	}
 	must(w.mc.Diff(w.ctx, "demo", "demo", "", ""))

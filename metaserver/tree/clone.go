@@ -75,7 +75,7 @@ func (u *unit) loadForClone(ino meta.Ino) (*node, error) {
 // cloneStep shortens a range to what one Clone handles, which is never nothing, and
 // returns the extents that overlap it.
 func (u *unit) cloneStep(n *node, off, length uint64) ([]extent, uint64, error) {
-	end, _, err := reach(u, n.Content, off, off+length, meta.MaxExtents)
+	end, _, err := u.reach(n.Content, off, off+length, meta.MaxExtents)
 	if err != nil {
 		return nil, 0, err
 	}

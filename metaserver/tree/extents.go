@@ -54,7 +54,7 @@ func (s Space) collectUpTo(v kv.View, n *inode, from, to uint64, limit int, want
 // reach shortens the range [from, to) of a content so that reading its first limit extents passes at
 // most maxCut tombstones, and returns its end and their number. For example, a fork that has truncated an
 // inherited file of a million extents has a million tombstones behind the file's end.
-func reach(u *unit, content, from, to uint64, limit int) (end uint64, tombstones int, err error) {
+func (u *unit) reach(content, from, to uint64, limit int) (end uint64, tombstones int, err error) {
 	if u.layered == nil || u.st.Version < meta.ClusterV5 || limit == math.MaxInt || from >= to {
 		return to, 0, nil
 	}
@@ -66,7 +66,7 @@ func reach(u *unit, content, from, to uint64, limit int) (end uint64, tombstones
 }
 
 // upTo is the bound of collectUpTo in a scan that had none before meta.ClusterV5.
-func upTo(u *unit, to uint64) uint64 {
+func (u *unit) upTo(to uint64) uint64 {
 	if u.st.Version < meta.ClusterV5 {
 		return meta.MaxSize
 	}
@@ -135,7 +135,7 @@ const dropDirectly = 16
 // dropContent ends the content of n: at once if it is small, else by handing
 // it to the queue under its content id.
 func (u *unit) dropContent(n *node) error {
-	end, _, err := reach(u, n.Content, 0, meta.MaxSize, dropDirectly)
+	end, _, err := u.reach(n.Content, 0, meta.MaxSize, dropDirectly)
 	if err != nil {
 		return err
 	}
@@ -169,12 +169,12 @@ func (u *unit) truncate(n *node, size uint64) error {
 
 // cutTail removes content from size on, and marks it dead if it is much.
 func (u *unit) cutTail(n *node, size, version uint64) error {
-	end, _, err := reach(u, n.Content, size, n.Size, min(u.maxCut(), maxCut))
+	end, _, err := u.reach(n.Content, size, n.Size, min(u.maxCut(), maxCut))
 	// An unbounded operation must not fail for a pending trim, so it then passes the tombstones.
 	more := end < n.Size && (u.maxCut() < math.MaxInt || n.Trim.To == 0 || size <= n.Trim.From)
 	var tail []extent
 	if err == nil && !more { // dead extents beyond the file's end are left to their trim
-		tail, more, err = u.collectUpTo(u.tx, &n.inode, size, upTo(u, n.Size), u.maxCut(), func(*extent) bool { return true })
+		tail, more, err = u.collectUpTo(u.tx, &n.inode, size, u.upTo(n.Size), u.maxCut(), func(*extent) bool { return true })
 	}
 	if err != nil {
 		return err
@@ -220,7 +220,7 @@ func (u *unit) mark(n *node, t trim) error {
 // there is one. Dead ones in front of it are passed over, at most maxCut. Call
 // it before the range behind or around at is marked.
 func (u *unit) straddler(n *node, at uint64) ([]extent, error) {
-	found, more, err := u.collectUpTo(u.tx, &n.inode, at, upTo(u, at), u.maxCut(), func(e *extent) bool {
+	found, more, err := u.collectUpTo(u.tx, &n.inode, at, u.upTo(at), u.maxCut(), func(e *extent) bool {
 		return n.Trim.covers(e) || e.Off < at
 	})
 	if err != nil {

@@ -46,7 +46,7 @@ func (u *unit) fallocate(x *meta.Fallocate) (meta.Result, error) {
 // which the range is now a hole. It leaves no trim behind: a file can have only
 // one, and writes into a large trim are expensive.
 func (u *unit) punchHole(n *node, lo, hi uint64) (reached uint64, err error) {
-	if hi, _, err = reach(u, n.Content, lo, hi, u.maxCut()); err != nil {
+	if hi, _, err = u.reach(n.Content, lo, hi, u.maxCut()); err != nil {
 		return 0, err
 	}
 	// An extent that ends at lo is included: if it is dead, it has the key that

@@ -49,7 +49,7 @@ func (s Space) listDir(v kv.View, x *meta.ListDir) (meta.Result, error) {
 // lookupMapFile is the largest file whose map a LookupFile returns. Its client may not read it.
 const lookupMapFile = 16 << 10
 
-func lookupFile(s Space, v kv.View, x *meta.LookupFile) (meta.Result, error) {
+func (s Space) lookupFile(v kv.View, x *meta.LookupFile) (meta.Result, error) {
 	found, err := s.lookup(v, &x.Lookup)
 	if err != nil {
 		return nil, err

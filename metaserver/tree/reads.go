@@ -23,7 +23,7 @@ func (s Space) lookup(v kv.View, x *meta.Lookup) (meta.Result, error) {
 	return &meta.EntryResult{Attr: n.Attr}, nil
 }
 
-func findAbsent(s Space, v kv.View, x *meta.FindAbsent) (meta.Result, error) {
+func (s Space) findAbsent(v kv.View, x *meta.FindAbsent) (meta.Result, error) {
 	if len(x.Names) > meta.MaxAbsentNames {
 		return nil, fail("tree.absent", errs.Invalid, "%d names, the limit is %d", len(x.Names), meta.MaxAbsentNames)
 	}

@@ -133,7 +133,7 @@ func (r *reclaim) wipe(prefix []byte) (done bool, err error) {
 }
 
 func (r *reclaim) wipeContent() error {
-	end, tombstones, err := reach(r.unit, r.id, r.task.Next, meta.MaxSize, r.budget)
+	end, tombstones, err := r.reach(r.id, r.task.Next, meta.MaxSize, r.budget)
 	if err != nil {
 		return err
 	}
@@ -208,11 +208,11 @@ func (r *reclaim) trim() error {
 		return err
 	}
 	next, limit := r.task.Next, max(1, r.budget/3)
-	end, tombstones, err := reach(r.unit, n.Content, next, n.Trim.To, limit)
+	end, tombstones, err := r.reach(n.Content, next, n.Trim.To, limit)
 	if err != nil {
 		return err
 	}
-	found, more, err := r.collectUpTo(r.tx, &n.inode, next, upTo(r.unit, end), limit, func(e *extent) bool {
+	found, more, err := r.collectUpTo(r.tx, &n.inode, next, r.upTo(end), limit, func(e *extent) bool {
 		return n.Trim.covers(e) || e.Off < n.Trim.To
 	})
 	if err != nil {

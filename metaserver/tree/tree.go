@@ -190,11 +190,11 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 	case *meta.ListDir:
 		return s.listDir(v, x)
 	case *meta.LookupFile:
-		return lookupFile(s, v, x)
+		return s.lookupFile(v, x)
 	case *meta.ListSorted:
 		return s.listSorted(v, x)
 	case *meta.FindAbsent:
-		return findAbsent(s, v, x)
+		return s.findAbsent(v, x)
 	case *meta.FindInode:
 		return s.findInode(v, x)
 	case *meta.PathOf:

@@ -105,7 +105,7 @@ func (o *cpOptions) run(ctx context.Context, a *App, in *Input) error {
 	case o.recursive || o.checksum || o.delete || o.dryRun || o.exclude != nil:
 		return usage("- cannot be used with -r, --checksum, --exclude, --delete or --dry-run").WithHint("write a file of that name as ./-")
 	case dst == "-":
-		return catFiles(ctx, a, in, sources)
+		return a.catFiles(ctx, in, sources)
 	case len(sources) > 1:
 		return usage("- must be the only source").WithHint("write a file of that name as ./-")
 	default:
@@ -128,13 +128,13 @@ func (o *cpOptions) copyInput(ctx context.Context, a *App, in *Input, dst string
 	if a.Stdin == nil {
 		return usage("standard input is not a pipe or file").WithHint("use it as in `COMMAND | agentdrive cp - DRIVE:/PATH`")
 	}
-	c, names, err := drivePaths(a, in, []string{dst}, meta.ReadWrite)
+	c, names, err := a.drivePaths(in, []string{dst}, meta.ReadWrite)
 	if err != nil {
 		return err
 	}
 	c.Dir, c.NeedsData = "(cp)", true
 	var written uint64
-	err = withDrive(ctx, a, in, c, func(d transfer.Drive) (err error) {
+	err = a.withDrive(ctx, in, c, func(d transfer.Drive) (err error) {
 		written, err = o.withOwner(d).Put(ctx, names[0], a.Stdin)
 		return err
 	})
@@ -158,7 +158,7 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 	if upload {
 		args, mode = []string{dst}, meta.ReadWrite
 	}
-	c, names, err := drivePaths(a, in, args, mode)
+	c, names, err := a.drivePaths(in, args, mode)
 	if err != nil {
 		return err
 	}
@@ -168,7 +168,7 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 		c.Mode = meta.ReadOnly
 		r.record(&job.Reporter)
 	}
-	err = withDrive(ctx, a, in, c, func(d transfer.Drive) error {
+	err = a.withDrive(ctx, in, c, func(d transfer.Drive) error {
 		if upload {
 			job.To, job.Dst = o.withOwner(d), names[0]
 		} else {

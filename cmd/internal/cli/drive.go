@@ -10,7 +10,6 @@ import (
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/metaclient"
 )
 
 type driveOptions struct {
@@ -140,10 +139,10 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 			d, err = c.SetQuota(ctx, in.Args[0], q)
 		}
 		if err == nil && o.history != nil {
-			err = metaclient.TimelineOf(c.Metadata(), in.Args[0]).SetKeep(ctx, *o.history)
+			err = c.Metadata().Timeline(in.Args[0]).SetKeep(ctx, *o.history)
 		}
 		if err == nil && o.historyBytes != nil {
-			err = metaclient.TimelineOf(c.Metadata(), in.Args[0]).SetMaxBytes(ctx, *o.historyBytes)
+			err = c.Metadata().Timeline(in.Args[0]).SetMaxBytes(ctx, *o.historyBytes)
 		}
 		if err == nil && (scheduled || setsHistory) {
 			d, err = driveWithFamily(ctx, c, in.Args[0])

@@ -93,12 +93,12 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
 	call := meta.DiffCall{Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore, By: o.by, Since: o.since}
-	page, err := metaclient.DiffWith(ctx, mc, from, to, call)
+	page, err := mc.DiffWith(ctx, from, to, call)
 	err = explainTimeout(ctx, mc, to, err, "the diff is not ready")
 	changes := page.Changes
 	for err == nil && page.Cursor != "" {
 		call.Cursor = page.Cursor
-		page, err = metaclient.DiffWith(ctx, mc, from, to, call)
+		page, err = mc.DiffWith(ctx, from, to, call)
 		changes = append(changes, page.Changes...)
 	}
 	list := []pathChange{}
@@ -125,7 +125,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 func patchOf(ctx context.Context, mc *metaclient.Client, from, to string, c meta.PathChange) (string, error) {
 	text, err := gitpatch.Format(c, func(path []byte, old bool) ([]byte, error) {
 		if past := map[bool]*meta.PastFile{true: c.OldFile, false: c.NewFile}[old]; past != nil {
-			return metaclient.TimelineOf(mc, to).ReadFile(ctx, past)
+			return mc.Timeline(to).ReadFile(ctx, past)
 		} else if old && from != "" {
 			return mc.ReadFile(ctx, from, false, path)
 		}

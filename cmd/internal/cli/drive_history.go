@@ -173,7 +173,7 @@ func readLog(ctx context.Context, mc *metaclient.Client, drive string, call meta
 			return meta.TimelineReply{}, err
 		}
 	}
-	return metaclient.TimelineOf(mc, drive).Log(ctx, call)
+	return mc.Timeline(drive).Log(ctx, call)
 }
 
 // revertResult is the JSON output of an undo or restore.
@@ -185,7 +185,7 @@ type revertResult struct {
 }
 
 func (o *historyOptions) revert(ctx context.Context, a *App, mc *metaclient.Client, drive string) (meta.MergeReply, error) {
-	reply, err := metaclient.TimelineOf(mc, drive).Revert(ctx, o.RevertCall)
+	reply, err := mc.Timeline(drive).Revert(ctx, o.RevertCall)
 	a.warnUnchecked(reply.Unchecked...)
 	return reply, explainTimeout(ctx, mc, drive, err, "the change is applied completely or not at all")
 }

@@ -181,7 +181,7 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	if o.Markers && !o.Update && (call.Prefer != "" || o.path != "" || o.WholeFiles) {
 		return usage("--markers does not go with --path, --whole-files, or a side for all conflicts")
 	}
-	reply, err := callMerge(ctx, a, mc, fork, call)
+	reply, err := a.callMerge(ctx, mc, fork, call)
 	if err != nil {
 		return err
 	}
@@ -189,7 +189,7 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	lines, err := describeMerge(reply, fork, call)
 	if err != nil && o.Markers && !o.Update {
 		options.Update, options.Markers, options.Ours, options.Theirs = true, true, o.Theirs, o.Ours
-		update, updateErr := callMerge(ctx, a, mc, fork, call)
+		update, updateErr := a.callMerge(ctx, mc, fork, call)
 		if updateErr != nil {
 			return updateErr
 		}
@@ -205,7 +205,7 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	return cmp.Or(a.result(r, "%s", strings.Join(lines, "\n")), err)
 }
 
-func callMerge(ctx context.Context, a *App, mc *metaclient.Client, fork string, call meta.MergeCall) (meta.MergeReply, error) {
+func (a *App) callMerge(ctx context.Context, mc *metaclient.Client, fork string, call meta.MergeCall) (meta.MergeReply, error) {
 	reply, err := mc.MergeWith(ctx, fork, call)
 	if err != nil {
 		outcome := "the merge is applied completely or not at all"

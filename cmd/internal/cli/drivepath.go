@@ -70,7 +70,7 @@ func checkNoParent(arg string) error {
 }
 
 // drivePaths is drivePath for several paths of one drive. The root gets a final slash.
-func drivePaths(a *App, in *Input, args []string, mode meta.MountMode) (c roles.SessionConfig, names []string, err error) {
+func (a *App) drivePaths(in *Input, args []string, mode meta.MountMode) (c roles.SessionConfig, names []string, err error) {
 	first, _, _ := strings.Cut(args[0], ":")
 	for _, arg := range args {
 		if !isDrivePath(arg) {
@@ -100,7 +100,7 @@ func drivePaths(a *App, in *Input, args []string, mode meta.MountMode) (c roles.
 
 // withDrive calls use with a session. A closed standard output does not kill the program
 // meanwhile, which would leave other clients waiting for the session to expire.
-func withDrive(ctx context.Context, a *App, in *Input, c roles.SessionConfig, use func(transfer.Drive) error) error {
+func (a *App) withDrive(ctx context.Context, in *Input, c roles.SessionConfig, use func(transfer.Drive) error) error {
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, unix.SIGPIPE)
 	defer signal.Stop(pipe)

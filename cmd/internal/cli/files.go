@@ -15,7 +15,7 @@ import (
 func catCommand(in *Input) *Command {
 	return &Command{
 		Name: "cat", Summary: "print files of a drive, without a mount",
-		Run:      func(ctx context.Context, a *App, in *Input) error { return catFiles(ctx, a, in, in.Args) },
+		Run:      func(ctx context.Context, a *App, in *Input) error { return a.catFiles(ctx, in, in.Args) },
 		Help:     "Prints each file up to the size that it has when it is opened. Symbolic links are not followed. --json affects only errors.",
 		Args:     []Arg{{Name: "DRIVE:/PATH", Many: true, Help: "files of one drive; DRIVE may be DRIVE@SNAPSHOT"}},
 		Flags:    in.drivePathFlags(),
@@ -23,13 +23,13 @@ func catCommand(in *Input) *Command {
 	}
 }
 
-func catFiles(ctx context.Context, a *App, in *Input, args []string) error {
-	c, names, err := drivePaths(a, in, args, meta.ReadOnly)
+func (a *App) catFiles(ctx context.Context, in *Input, args []string) error {
+	c, names, err := a.drivePaths(in, args, meta.ReadOnly)
 	if err != nil {
 		return err
 	}
 	c.Dir, c.NeedsData = "(cat)", true
-	err = withDrive(ctx, a, in, c, func(d transfer.Drive) error {
+	err = a.withDrive(ctx, in, c, func(d transfer.Drive) error {
 		for _, name := range names {
 			if err := d.Cat(ctx, name, a.Stdout); err != nil {
 				return err
@@ -64,12 +64,12 @@ func runMove(ctx context.Context, a *App, in *Input) error {
 	if err := checkNoDot(in.Args[:last]); err != nil {
 		return err
 	}
-	c, names, err := drivePaths(a, in, in.Args, meta.ReadWrite)
+	c, names, err := a.drivePaths(in, in.Args, meta.ReadWrite)
 	if err != nil {
 		return err
 	}
 	c.Dir = "(mv)"
-	if err := withDrive(ctx, a, in, c, func(d transfer.Drive) error { return d.Move(ctx, names[:last], names[last]) }); err != nil {
+	if err := a.withDrive(ctx, in, c, func(d transfer.Drive) error { return d.Move(ctx, names[:last], names[last]) }); err != nil {
 		return err
 	}
 	return a.result(moveResult{last}, "%d moved", last)
@@ -113,7 +113,7 @@ func (o *rmOptions) run(ctx context.Context, a *App, in *Input) error {
 	if err := checkNoDot(in.Args); err != nil {
 		return err
 	}
-	c, names, err := drivePaths(a, in, in.Args, meta.ReadWrite)
+	c, names, err := a.drivePaths(in, in.Args, meta.ReadWrite)
 	if err != nil {
 		return err
 	}
@@ -125,7 +125,7 @@ func (o *rmOptions) run(ctx context.Context, a *App, in *Input) error {
 		c.Mode = meta.ReadOnly
 		r.record(&job.Reporter)
 	}
-	err = withDrive(ctx, a, in, c, func(d transfer.Drive) error { return job.Run(ctx, d) })
+	err = a.withDrive(ctx, in, c, func(d transfer.Drive) error { return job.Run(ctx, d) })
 	if err != nil && !errors.Is(err, transfer.ErrIncomplete) {
 		return err
 	}

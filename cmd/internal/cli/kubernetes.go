@@ -93,7 +93,7 @@ func (o *nodeOptions) runNodeAgent(ctx context.Context, a *App, in *Input) error
 	if c.KeyFile, err = filepath.Abs(cmp.Or(in.key, d.KeyFile())); err != nil {
 		return err
 	}
-	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.logLevel); err != nil {
+	if c.Log, err = obs.NewLogger(a.Stderr, a.logFormat(), in.logLevel); err != nil {
 		return err
 	}
 	if c.Cluster, err = catalogConfig(in); err != nil {
@@ -139,7 +139,7 @@ func (o *nodeOptions) runCSI(ctx context.Context, a *App, in *Input) (err error)
 	host, _ := os.Hostname()
 	c := csi.Config{Node: cmp.Or(o.node, host), Dir: filepath.Join(string(d), "csi"), Launcher: o.launcherOf(d.Run()), Version: a.Version}
 	c.Kubernetes = o.kubernetes
-	if c.Log, err = obs.NewLogger(a.Stderr, logFormat(a), in.logLevel); err != nil {
+	if c.Log, err = obs.NewLogger(a.Stderr, a.logFormat(), in.logLevel); err != nil {
 		return err
 	}
 	cfg, err := catalogConfig(in)

@@ -66,7 +66,7 @@ func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
 			return a.WithSession(ctx, c, use)
 		},
 	}
-	if err := checkSession(ctx, a, c); err != nil {
+	if err := a.checkSession(ctx, c); err != nil {
 		return a.explain(in, err)
 	}
 	if c.Token != "" || c.Proxy != "" || snapshot {
@@ -81,7 +81,7 @@ func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
 }
 
 // checkSession reports a wrong drive, token or address at the start, and not in every call.
-func checkSession(ctx context.Context, a *App, c roles.SessionConfig) error {
+func (a *App) checkSession(ctx context.Context, c roles.SessionConfig) error {
 	return a.WithSession(ctx, c, func(*fuseclient.Client) error { return nil })
 }
 

@@ -37,7 +37,7 @@ func (o *mountOptions) mountConfig(in *Input, a *App) (cluster.Dir, mountd.Confi
 	c := mountd.Config{
 		Drive: in.Args[0], Path: o.path, Mode: modeOf(o.readOnly, o.appendOnly), AllowOther: o.allowOther, Strict: o.strict,
 		ACL: o.acl, Inotify: o.inotify, Actor: o.actor,
-		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: logFormat(a), Metrics: o.metrics,
+		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: a.logFormat(), Metrics: o.metrics,
 	}
 	var err error
 	if c.Path, err = cleanSubtree(c.Path); err != nil {
@@ -128,7 +128,7 @@ func modeOf(readOnly, appendOnly bool) meta.MountMode {
 	return meta.ReadWrite
 }
 
-func logFormat(a *App) string {
+func (a *App) logFormat() string {
 	if a.json {
 		return "json"
 	}

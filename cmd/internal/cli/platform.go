@@ -175,7 +175,7 @@ func (o *controlplaneOptions) runControlplane(ctx context.Context, a *App, in *I
 	if err != nil {
 		return err
 	}
-	c := roles.ControlPlane{Data: d, Dir: plane.In(d), Servers: list, LogLevel: in.logLevel, LogFormat: logFormat(a), Log: a.Stderr}
+	c := roles.ControlPlane{Data: d, Dir: plane.In(d), Servers: list, LogLevel: in.logLevel, LogFormat: a.logFormat(), Log: a.Stderr}
 	c.KeyFile = cmp.Or(in.key, d.KeyFile())
 	if c.Key, err = clusterKey(in); err != nil {
 		return err

@@ -41,7 +41,7 @@ mounts reconnect after a restart. Access to a Unix socket is limited to the prox
 func (o *proxyOptions) runProxy(ctx context.Context, a *App, in *Input) (err error) {
 	c := roles.ProxyConfig{
 		Listen: o.listen, MaxConnections: o.maxConnections, Metrics: o.metrics,
-		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: logFormat(a),
+		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: a.logFormat(),
 	}
 	if c.Listen == "" {
 		return usage("a proxy needs --listen").WithHint("for example --listen vsock:7000, unix:/run/agentdrive.sock or 10.0.0.1:7000")

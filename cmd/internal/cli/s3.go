@@ -52,7 +52,7 @@ func (o *s3Options) runS3(ctx context.Context, a *App, in *Input) (err error) {
 	if o.Key, err = clusterKey(in); err != nil {
 		return err
 	}
-	o.Log, o.LogLevel, o.LogFormat = a.Stderr, in.logLevel, logFormat(a)
+	o.Log, o.LogLevel, o.LogFormat = a.Stderr, in.logLevel, a.logFormat()
 	return a.S3(ctx, o.S3Config)
 }
 

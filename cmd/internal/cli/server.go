@@ -86,7 +86,7 @@ func (a *App) serve(ctx context.Context, in *Input, c cluster.ServerConfig) erro
 func (o *serverOptions) serverConfig(a *App, in *Input, role string) (cluster.ServerConfig, error) {
 	c := cluster.ServerConfig{
 		Role: role, Listen: o.listen, Advertise: o.advertise, KeyFile: in.key, Copies: 3, Log: a.Stderr,
-		LogLevel: in.logLevel, LogFormat: logFormat(a), Rack: o.rack, Zone: o.zone,
+		LogLevel: in.logLevel, LogFormat: a.logFormat(), Rack: o.rack, Zone: o.zone,
 	}
 	id := o.id
 	switch {

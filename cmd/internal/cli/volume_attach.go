@@ -202,7 +202,7 @@ const volumeHeadroom = 32 << 20
 
 func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held *keeper.Link, keyless bool,
 	ready func(attach.Attachment)) error {
-	log, err := obs.NewLogger(a.Stderr, logFormat(a), in.logLevel)
+	log, err := obs.NewLogger(a.Stderr, a.logFormat(), in.logLevel)
 	if err != nil {
 		return err
 	}

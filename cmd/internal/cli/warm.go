@@ -68,8 +68,8 @@ func (o *warmOptions) run(ctx context.Context, a *App, in *Input) error {
 	c.Dir, c.NeedsData, c.Brief = "(warm)", true, true
 	disk := fuseclient.DiskCache{Path: dir.BlockCache(), Size: cacheBytes(o.cacheSize)}
 	var r fuseclient.WarmResult
-	err = withDrive(ctx, a, in, c, func(d transfer.Drive) (err error) {
-		progress, erase := progressBar(a)
+	err = a.withDrive(ctx, in, c, func(d transfer.Drive) (err error) {
+		progress, erase := a.progressBar()
 		defer erase()
 		r, err = d.Client.Warm(ctx, disk, filesBelow(ctx, d, name), progress)
 		return err
@@ -124,7 +124,7 @@ func filesBelow(ctx context.Context, d transfer.Drive, name string) iter.Seq2[me
 }
 
 // progressBar returns a function that draws a bar on a terminal, and elsewhere prints a line now and then.
-func progressBar(a *App) (show func(done, total int64), erase func()) {
+func (a *App) progressBar() (show func(done, total int64), erase func()) {
 	if !a.Terminal || a.json {
 		line := a.byteProgress("warmed")
 		return func(done, _ int64) { line(uint64(done)) }, func() {}

@@ -24,12 +24,12 @@ var (
 // authorize refuses a caller that could not mount the drive with the needed access. Members manage
 // drives, so permissions bind them only where files are shown or changed, and administrators nowhere.
 func (s *Service) authorize(ctx context.Context, req *api.Request, r *resource, need access) error {
-	_, err := allowed(ctx, s, req, r, need)
+	_, err := s.allowed(ctx, req, r, need)
 	return err
 }
 
 // allowed is authorize, and also returns all that the caller may do.
-func allowed(ctx context.Context, s *Service, req *api.Request, r *resource, need access) (access, error) {
+func (s *Service) allowed(ctx context.Context, req *api.Request, r *resource, need access) (access, error) {
 	if role := req.Principal.Role; role == identity.RoleAdmin || role == identity.RoleMember && !need.files {
 		return writeAll, nil
 	}

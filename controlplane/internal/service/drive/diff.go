@@ -93,7 +93,7 @@ func (c comparison) call() meta.DiffCall {
 
 // page leaves out of an author's changes those that others have moved out of the caller's subtree.
 func (c comparison) page(ctx context.Context, mc *metaclient.Client, call meta.DiffCall) (meta.DiffReply, error) {
-	page, err := metaclient.DiffWith(ctx, mc, c.from, c.to, call)
+	page, err := mc.DiffWith(ctx, c.from, c.to, call)
 	subtree := access{path: cmp.Or(string(c.author.Root), "/")}
 	page.Changes = slices.DeleteFunc(page.Changes, func(x meta.PathChange) bool {
 		return !subtree.covers(string(x.Path)) || x.OldPath != nil && !subtree.covers(string(x.OldPath))
@@ -214,7 +214,7 @@ func (s *Service) changedContent(ctx context.Context, req *api.Request, name str
 	if err != nil {
 		return nil, err
 	}
-	page, err := metaclient.DiffWith(ctx, s.Meta, c.from, c.to, c.call())
+	page, err := s.Meta.DiffWith(ctx, c.from, c.to, c.call())
 	if err != nil {
 		return nil, err
 	}
@@ -251,7 +251,7 @@ func (s timeline) authorContents(ctx context.Context, req *api.Request, name str
 		} else if f == nil || info.Size == 0 {
 			return nil, nil
 		}
-		return metaclient.TimelineOf(s.Meta, c.to).ReadFile(ctx, f)
+		return s.Meta.Timeline(c.to).ReadFile(ctx, f)
 	}
 	for call, more := c.call(), true; more; more = call.Cursor != "" {
 		page, err := c.page(ctx, s.Meta, call)

@@ -93,12 +93,12 @@ func (s *Service) forkRoutes() []api.Route {
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/merge", ID: "MergeDrive", Access: api.Workload,
 			Doc:  "Apply the changes of a fork to its parent. Conflicts and files in use give status 409.",
-			Body: DriveMerge{}, Reply: MergeResult{}, Do: mergeHandler(s, false),
+			Body: DriveMerge{}, Reply: MergeResult{}, Do: s.mergeHandler(false),
 		},
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/update", ID: "UpdateFork", Access: api.Workload,
 			Doc:  "Bring the newer changes of its parent into a fork. Conflicts and files in use give status 409.",
-			Body: DriveMerge{}, Reply: MergeResult{}, Do: mergeHandler(s, true),
+			Body: DriveMerge{}, Reply: MergeResult{}, Do: s.mergeHandler(true),
 		},
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/history", ID: "GetDriveHistory", Access: api.Workload,
@@ -143,7 +143,7 @@ func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta
 }
 
 // mergeHandler answers a merge of a fork into its parent, or an update, which is the reverse.
-func mergeHandler(s *Service, update bool) func(context.Context, *api.Request) (any, error) {
+func (s *Service) mergeHandler(update bool) func(context.Context, *api.Request) (any, error) {
 	forkAccess, parentAccess := readFiles, writeFiles
 	if update {
 		forkAccess, parentAccess = writeFiles, readFiles

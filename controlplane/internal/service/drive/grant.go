@@ -160,11 +160,11 @@ func (s *Service) Find(ctx context.Context, workspace, name string) (meta.DriveI
 	if err != nil {
 		return meta.DriveInfo{}, err
 	}
-	return located(ctx, s, r)
+	return s.located(ctx, r)
 }
 
 // located is info with the drive's present group. Calls about one drive find that by themselves.
-func located(ctx context.Context, s *Service, r *resource) (meta.DriveInfo, error) {
+func (s *Service) located(ctx context.Context, r *resource) (meta.DriveInfo, error) {
 	d := s.info(r)
 	if s.Meta == nil {
 		return d, nil

@@ -99,7 +99,7 @@ func (s *Service) hasUnseenFork(ctx context.Context, r *resource) (bool, error) 
 	if s.Meta == nil || hasDefaults {
 		return false, nil
 	}
-	info, err := located(ctx, s, r)
+	info, err := s.located(ctx, r)
 	if err != nil {
 		return false, err
 	}

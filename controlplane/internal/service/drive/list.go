@@ -92,7 +92,7 @@ func (s *Service) sync(ctx context.Context, workspace string, needed meta.DriveI
 			cancel()
 		}
 		if silent[d.Group] {
-			err = await(ctx, s, workspace, name, d)
+			err = s.await(ctx, workspace, name, d)
 		}
 		if err != nil && !errs.Is(err, errs.NotExist) && !isLost(err) {
 			return err
@@ -102,7 +102,7 @@ func (s *Service) sync(ctx context.Context, workspace string, needed meta.DriveI
 }
 
 // await gives a drive of the cluster a resource that lists show, and that build completes.
-func await(ctx context.Context, s *Service, workspace, name string, d meta.DriveInfo) error {
+func (s *Service) await(ctx context.Context, workspace, name string, d meta.DriveInfo) error {
 	if ours, err := s.owns(ctx, workspace, name); !ours || d.ID == 0 || !clusterNameForm.MatchString(name) {
 		return cmp.Or(err, ctx.Err())
 	}

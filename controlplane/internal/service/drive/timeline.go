@@ -12,7 +12,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/metaclient"
 )
 
 // DriveRetention says how long a drive keeps the history of its changes.
@@ -128,7 +127,7 @@ func (s timeline) openSelection(ctx context.Context, req *api.Request, mode meta
 	if err != nil {
 		return nil, sel, err
 	}
-	all, err := allowed(ctx, s.Service, req, r, access{mode: meta.ReadOnly, files: true})
+	all, err := s.allowed(ctx, req, r, access{mode: meta.ReadOnly, files: true})
 	if err != nil {
 		return nil, sel, err
 	}
@@ -170,10 +169,10 @@ func (s timeline) setRetention(ctx context.Context, req *api.Request) (any, erro
 	}
 	r, err := s.open(ctx, req, writeFiles)
 	if err == nil {
-		err = metaclient.TimelineOf(s.Meta, s.info(r).Name).SetKeep(ctx, keep)
+		err = s.Meta.Timeline(s.info(r).Name).SetKeep(ctx, keep)
 	}
 	if err == nil && keep > 0 && in.MaxBytes != nil {
-		err = metaclient.TimelineOf(s.Meta, s.info(r).Name).SetMaxBytes(ctx, *in.MaxBytes)
+		err = s.Meta.Timeline(s.info(r).Name).SetMaxBytes(ctx, *in.MaxBytes)
 	}
 	if err != nil {
 		return nil, err
@@ -191,7 +190,7 @@ func (s timeline) log(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	page, err := metaclient.TimelineOf(s.Meta, s.info(r).Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: q.Get("cursor")})
+	page, err := s.Meta.Timeline(s.info(r).Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: q.Get("cursor")})
 	out := DriveLog{Entries: make([]DriveLogEntry, len(page.Entries)), NextCursor: page.Cursor}
 	for i, e := range page.Entries {
 		out.Entries[i] = DriveLogEntry{timestamp(e.Time), timestamp(e.First), e.Author, e.Via, string(e.Op), string(e.Path), string(e.OldPath), e.Dir, e.Actor}
@@ -211,7 +210,7 @@ func (s timeline) undo(ctx context.Context, req *api.Request) (any, error) {
 	call := meta.RevertCall{
 		Selection: sel, Prefer: meta.MergeSide(in.Prefer), Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs), DryRun: in.DryRun, Force: in.Force,
 	}
-	reply, err := metaclient.TimelineOf(s.Meta, s.info(r).Name).Revert(asCaller(ctx, req), call)
+	reply, err := s.Meta.Timeline(s.info(r).Name).Revert(asCaller(ctx, req), call)
 	result := RevertResult{MergeResult: renderMerge(r.Name, reply), HistoryStart: timestamp(reply.Moment), Warning: reply.Warning}
 	if err != nil || !reply.Stopped(call.Prefer) {
 		return result, err
@@ -233,6 +232,6 @@ func (s timeline) restore(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	call := meta.RevertCall{Selection: sel, At: at, Prefer: meta.MergeTheirs, DryRun: in.DryRun, Force: in.Force}
-	reply, err := metaclient.TimelineOf(s.Meta, s.info(r).Name).Revert(asCaller(ctx, req), call)
+	reply, err := s.Meta.Timeline(s.info(r).Name).Revert(asCaller(ctx, req), call)
 	return RevertResult{MergeResult: renderMerge(r.Name, reply), RestoredFrom: timestamp(reply.Moment)}, err
 }
