@@ -43,10 +43,10 @@ type runner struct {
 	stop       context.CancelFunc
 	wg         sync.WaitGroup
 
-	history     metaclient.History
-	sessionFile *sessionFile
-	journal     *journal.Journal         // nil without a keeper; used under mu
-	takeover    atomic.Pointer[takeover] // nil unless one is in progress
+	sentMessages metaclient.History
+	sessionFile  *sessionFile
+	journal      *journal.Journal         // nil without a keeper; used under mu
+	takeover     atomic.Pointer[takeover] // nil unless one is in progress
 
 	version atomic.Uint32 // a cluster version known to be committed; a later map may lag
 
@@ -411,7 +411,7 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 	if r.actor != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderActor, r.actor)
 	}
-	s, err := r.client.OpenStreamOf(metaclient.ReportingUse(ctx), &r.history, r.id, r.group.Load(), ef.Hint)
+	s, err := r.client.OpenStreamOf(metaclient.ReportingUse(ctx), &r.sentMessages, r.id, r.group.Load(), ef.Hint)
 	if err != nil {
 		return err
 	}
@@ -435,7 +435,7 @@ func (r *runner) receive(st *stream, server string, frames []meta.Frame) {
 		if e, ok := f.(*meta.Evicted); ok && e.Err != nil && meta.MovedTo(e.Err) != 0 {
 			if r.stream == st {
 				r.group.Store(meta.MovedTo(e.Err))
-				r.history.Inherit() // that group may remember a stream from an earlier stay
+				r.sentMessages.Inherit() // that group may remember a stream from an earlier stay
 			}
 			f = &meta.NotLeader{Address: server}
 		}

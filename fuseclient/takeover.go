@@ -118,7 +118,7 @@ func (c *Client) TakeOver(inodes []core.KernelInode) {
 	t.mu.Unlock()
 	t.contents = nil
 	r.log.Info("taking over the previous daemon's session", "operations", len(in.Log)+len(in.Ops), "writes", len(in.Writes), "locks", len(in.Locks))
-	r.history.Inherit()
+	r.sentMessages.Inherit()
 	r.stepLocked(in)
 	r.mu.Unlock()
 	r.spawn(func() { r.finishTakeover(t) })

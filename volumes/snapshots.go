@@ -106,20 +106,20 @@ func (c *Catalog) Snapshots(ctx context.Context, ref Ref) ([]Snapshot, error) {
 }
 
 func (c *Catalog) snapshotsOf(ctx context.Context, v *Volume) ([]Snapshot, error) {
-	history, err := c.meta.History(ctx, v.driveName(), false)
+	family, err := c.meta.History(ctx, v.driveName(), false)
 	if err != nil {
 		return nil, v.explain(err)
 	}
-	return decodeSnapshots(history)
+	return decodeSnapshots(family)
 }
 
-func decodeSnapshots(history meta.DriveHistory) (list []Snapshot, err error) {
-	list = make([]Snapshot, len(history.Snapshots))
-	for i, info := range history.Snapshots {
+func decodeSnapshots(family meta.DriveHistory) (list []Snapshot, err error) {
+	list = make([]Snapshot, len(family.Snapshots))
+	for i, info := range family.Snapshots {
 		if list[i], err = decodeSnapshot(info); err != nil {
 			return nil, err
 		}
-		if frees, ok := history.SnapshotFrees[info.Name]; ok {
+		if frees, ok := family.SnapshotFrees[info.Name]; ok {
 			list[i].Frees = &frees
 		}
 	}

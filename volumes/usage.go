@@ -30,12 +30,12 @@ type Space struct {
 
 // Space measures a volume, which reads the extents of all its relatives.
 func (c *Catalog) Space(ctx context.Context, v *Volume) (Space, error) {
-	history, err := c.meta.History(ctx, v.driveName(), true)
+	family, err := c.meta.History(ctx, v.driveName(), true)
 	if err != nil {
 		return Space{}, v.explain(err)
 	}
-	snapshots, err := decodeSnapshots(history)
-	return Space{history.Space, history.FamilyS3, snapshots}, err
+	snapshots, err := decodeSnapshots(family)
+	return Space{family.Space, family.FamilyS3, snapshots}, err
 }
 
 // Report is what the leader of its drive group knows about a volume.

@@ -10,7 +10,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
-	"agentdrive/metaserver/internal/history"
+	"agentdrive/metaserver/internal/clones"
 	"agentdrive/metaserver/meta"
 )
 
@@ -24,8 +24,8 @@ type Stream struct {
 	addr   string
 	moved  bool // NotLeader or errs.Moved came; the receiver's own
 
-	history *History // or nil
-	id      [16]byte // in history
+	sent *History // or nil
+	id   [16]byte // in sent
 
 	welcomed func()       // begins to watch for another leader, once
 	next     atomic.Value // string: the leader of a later term, which ended the stream
@@ -42,9 +42,9 @@ func (c *Client) OpenStream(ctx context.Context, cluster [16]byte, group uint32,
 
 // History records what a client has sent on its streams. With it, the leader refuses
 // a copy of the client that was restored from a snapshot. The zero value is ready.
-type History = history.Sender
+type History = clones.Sender
 
-// OpenStreamOf is OpenStream for the client with the history h, which may be nil.
+// OpenStreamOf is OpenStream for the client whose messages h records. h may be nil.
 // The client's earlier streams can send no more.
 func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte, group uint32, hint string) (*Stream, error) {
 	addr := c.elected(ctx, group)
@@ -62,7 +62,7 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 	if h != nil && ctx.Err() == nil {
 		var claim []byte
 		id, claim = h.Begin()
-		ctx = metadata.AppendToOutgoingContext(ctx, history.Header, string(claim), meta.HeaderPosition, h.Seen(group))
+		ctx = metadata.AppendToOutgoingContext(ctx, clones.Header, string(claim), meta.HeaderPosition, h.Seen(group))
 	}
 	ctx, cancel := context.WithCancel(c.withFormation(ctx))
 	fs, err := rpc.OpenFrames(metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1"), cc, codecFor(addr))
@@ -74,7 +74,7 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 		c.unanswered(group, addr)
 		return nil, err
 	}
-	s := &Stream{fs: fs, cancel: cancel, client: c, group: group, addr: addr, history: h, id: id}
+	s := &Stream{fs: fs, cancel: cancel, client: c, group: group, addr: addr, sent: h, id: id}
 	s.welcomed = sync.OnceFunc(func() { go s.watch(ctx) })
 	return s, nil
 }
@@ -89,7 +89,7 @@ func (s *Stream) Send(frames [][]byte) error {
 		size += len(f) + binary.MaxVarintLen32
 	}
 	message := meta.EncodeBatch(make([]byte, 0, size), frames)
-	if s.history != nil && !s.history.Sending(s.id, message) {
+	if s.sent != nil && !s.sent.Sending(s.id, message) {
 		return errs.E("metaclient.send", errs.Canceled, "a newer stream has been opened", nil)
 	}
 	return s.fs.Send(message)
@@ -112,9 +112,9 @@ func (s *Stream) Recv() ([]meta.Frame, error) {
 	if err != nil {
 		return nil, errs.E("metaclient.recv", errs.Other, "from "+s.addr, err)
 	}
-	if len(frames) > 0 && s.history != nil {
+	if len(frames) > 0 && s.sent != nil {
 		if p, ok := frames[0].(*meta.Position); ok {
-			s.history.Saw(s.group, *p)
+			s.sent.Saw(s.group, *p)
 			frames = frames[1:]
 		}
 	}
@@ -128,8 +128,8 @@ func (s *Stream) Recv() ([]meta.Frame, error) {
 		case *meta.Welcome:
 			s.client.remember(s.group, s.addr)
 			s.welcomed()
-			if s.history != nil {
-				s.history.Welcomed(s.id)
+			if s.sent != nil {
+				s.sent.Welcomed(s.id)
 			}
 		}
 	}

@@ -131,7 +131,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallCheckOwner:       handle(tiers.checkOwner),
 		meta.CallCreateSnapshot:   handle(s.snapshots.create),
 		meta.CallDeleteSnapshot:   handle(s.snapshots.delete),
-		meta.CallDriveHistory:     handle(s.snapshots.history),
+		meta.CallDriveHistory:     handle(s.snapshots.family),
 		meta.CallSetSchedule:      handle(s.snapshots.setSchedule),
 		meta.CallDiff:             handle(s.snapshots.diff),
 		meta.CallReadFile:         handle(s.snapshots.readFile),

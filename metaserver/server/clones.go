@@ -8,34 +8,34 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/internal/history"
+	"agentdrive/metaserver/internal/clones"
 	"agentdrive/metaserver/meta"
 )
 
-// historyKept is how long a stream's position outlives it: far longer than a session.
-const historyKept = 2 * time.Minute
+// positionKept is how long a stream's position outlives it: far longer than a session.
+const positionKept = 2 * time.Minute
 
-// histories has the newest stream of each session, by the session's nonce. See
-// package history.
-type histories struct {
+// cloneDetector has the newest stream of each session, by the session's nonce. See
+// package clones.
+type cloneDetector struct {
 	mu     sync.Mutex // guards newest, and the positions in it; leaf
-	newest map[[16]byte]*streamHistory
+	newest map[[16]byte]*followedStream
 }
 
-// streamHistory follows one stream.
-type streamHistory struct {
-	all      *histories
-	claim    *history.Claim // until the first message; nil if the client sent none
+// followedStream follows one stream.
+type followedStream struct {
+	all      *cloneDetector
+	claim    *clones.Claim // until the first message; nil if the client sent none
 	nonce    [16]byte
 	term     uint64
-	position history.Position
+	position clones.Position
 	replaced bool // it took the place of another stream
 }
 
-func (all *histories) follow(ctx context.Context) *streamHistory {
-	s := &streamHistory{all: all}
-	if values := metadata.ValueFromIncomingContext(ctx, history.Header); len(values) > 0 {
-		if claim, err := history.DecodeClaim([]byte(values[0])); err == nil {
+func (all *cloneDetector) follow(ctx context.Context) *followedStream {
+	s := &followedStream{all: all}
+	if values := metadata.ValueFromIncomingContext(ctx, clones.Header); len(values) > 0 {
+		if claim, err := clones.DecodeClaim([]byte(values[0])); err == nil {
 			s.claim, s.position.Stream = claim, claim.Stream
 		}
 	}
@@ -45,7 +45,7 @@ func (all *histories) follow(ctx context.Context) *streamHistory {
 // received records a message that begins with the frame first. It fails if the
 // stream comes from a copy of the session's client. Positions count only within
 // a leader term: in between, another server may have received more.
-func (s *streamHistory) received(message []byte, first meta.Frame, leading func() (uint64, bool)) error {
+func (s *followedStream) received(message []byte, first meta.Frame, leading func() (uint64, bool)) error {
 	var nonce *[16]byte
 	switch f := first.(type) {
 	case *meta.Open:
@@ -75,7 +75,7 @@ func (s *streamHistory) received(message []byte, first meta.Frame, leading func(
 		return errs.E("session.resume", errs.Expired, "another copy of this mount has used the session; was its virtual machine restored from a snapshot?", nil)
 	}
 	if s.all.newest == nil {
-		s.all.newest = map[[16]byte]*streamHistory{}
+		s.all.newest = map[[16]byte]*followedStream{}
 	}
 	s.nonce, s.term, s.replaced = *nonce, term, last != nil
 	s.all.newest[*nonce] = s
@@ -83,7 +83,7 @@ func (s *streamHistory) received(message []byte, first meta.Frame, leading func(
 }
 
 // end is called when the stream receives nothing more.
-func (s *streamHistory) end(welcomed bool) {
+func (s *followedStream) end(welcomed bool) {
 	forget := func() {
 		s.all.mu.Lock()
 		defer s.all.mu.Unlock()
@@ -92,7 +92,7 @@ func (s *streamHistory) end(welcomed bool) {
 		}
 	}
 	if welcomed || s.replaced {
-		time.AfterFunc(historyKept, forget)
+		time.AfterFunc(positionKept, forget)
 	} else {
 		forget()
 	}

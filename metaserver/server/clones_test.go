@@ -6,19 +6,19 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/internal/history"
+	"agentdrive/metaserver/internal/clones"
 	"agentdrive/metaserver/meta"
 )
 
 func TestCopyOfAClientCannotResume(t *testing.T) {
-	var all histories
-	resume := func(client *history.Sender, term uint64) error {
+	var all cloneDetector
+	resume := func(client *clones.Sender, term uint64) error {
 		stream, claim := client.Begin()
-		s := all.follow(metadata.NewIncomingContext(t.Context(), metadata.Pairs(history.Header, string(claim))))
+		s := all.follow(metadata.NewIncomingContext(t.Context(), metadata.Pairs(clones.Header, string(claim))))
 		client.Sending(stream, []byte("resume"))
 		return s.received([]byte("resume"), &meta.Resume{Nonce: [16]byte{1}}, func() (uint64, bool) { return term, true })
 	}
-	var client, clone history.Sender
+	var client, clone clones.Sender
 	for range 2 {
 		if err := resume(&client, 1); err != nil {
 			t.Fatalf("the client: %v", err)
@@ -28,7 +28,7 @@ func TestCopyOfAClientCannotResume(t *testing.T) {
 		}
 	}
 	// In term 2 the client used another server, and forgot its earlier streams.
-	if err := resume(new(history.Sender), 3); err != nil {
+	if err := resume(new(clones.Sender), 3); err != nil {
 		t.Fatalf("in a later term: %v", err)
 	}
 }

@@ -73,16 +73,16 @@ func (s *snapshotService) readers(ctx context.Context, group uint32, drive meta.
 	return readers, err
 }
 
-func (s *snapshotService) history(ctx context.Context, q *meta.HistoryCall) (*meta.DriveHistory, error) {
-	var history meta.DriveHistory
+func (s *snapshotService) family(ctx context.Context, q *meta.HistoryCall) (*meta.DriveHistory, error) {
+	var reply meta.DriveHistory
 	err := s.replicas.confirmed(ctx, q.Group)(func(v kv.View) (err error) {
-		history, err = state.History(v, q.Drive, q.Usage)
+		reply, err = state.History(v, q.Drive, q.Usage)
 		if err == nil && q.Usage {
-			err = addUsage(cancelableView{v, ctx}, q.Drive, &history)
+			err = addUsage(cancelableView{v, ctx}, q.Drive, &reply)
 		}
 		return err
 	})
-	return &history, err
+	return &reply, err
 }
 
 func (s *snapshotService) setSchedule(ctx context.Context, q *meta.ScheduleCall) (*meta.Empty, error) {
@@ -101,23 +101,23 @@ func (s *snapshotService) setSchedule(ctx context.Context, q *meta.ScheduleCall)
 	return s.replicas.inGroup(ctx, q.Group, op)
 }
 
-// addUsage adds a new measurement to the history of a drive.
-func addUsage(v kv.View, id meta.DriveID, history *meta.DriveHistory) error {
+// addUsage adds a new measurement to the reply about a drive's family.
+func addUsage(v kv.View, id meta.DriveID, reply *meta.DriveHistory) error {
 	d, err := state.LoadDrive(v, id)
 	if err != nil {
 		return err
 	}
 	family, err := usage.Of(v, d.Layer)
 	if family == nil {
-		history.Space = &meta.SpaceUse{Frees: history.OwnBytes}
+		reply.Space = &meta.SpaceUse{Frees: reply.OwnBytes}
 		return err
 	}
-	history.Space, history.FamilyS3, history.SnapshotFrees = new(family.Drives[id]), family.S3, map[string]uint64{}
-	if history.Timeline != nil {
-		history.Timeline.DataBytes = family.Snapshots[meta.Version{Drive: id, Snapshot: usage.History}]
+	reply.Space, reply.FamilyS3, reply.SnapshotFrees = new(family.Drives[id]), family.S3, map[string]uint64{}
+	if reply.Timeline != nil {
+		reply.Timeline.DataBytes = family.Snapshots[meta.Version{Drive: id, Snapshot: usage.History}]
 	}
-	for _, s := range history.Snapshots {
-		history.SnapshotFrees[s.Name] = family.Snapshots[meta.Version{Drive: id, Snapshot: s.Name}]
+	for _, s := range reply.Snapshots {
+		reply.SnapshotFrees[s.Name] = family.Snapshots[meta.Version{Drive: id, Snapshot: s.Name}]
 	}
 	return nil
 }

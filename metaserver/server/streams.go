@@ -94,7 +94,7 @@ type streamSet struct {
 	awaitRecovery func(meta.DriveID) error
 
 	blocks    blockChecker
-	histories histories
+	clones    cloneDetector
 	positions positions
 	staleMaps atomic.Int64  // streams without meta.HeaderRefreshesMaps
 	last      atomic.Uint64 // newest stream id
@@ -208,8 +208,8 @@ func clientDrive(ctx context.Context) (drive meta.DriveID) {
 // receive feeds the core with a client's frames.
 func (s *streamSet) receive(fs rpc.FrameStream, st *clientStream) error {
 	queue := &checkQueue{ctx: fs.Context(), streams: s, stream: st}
-	history := s.histories.follow(fs.Context())
-	defer func() { history.end(st.session.Load() != 0) }()
+	followed := s.clones.follow(fs.Context())
+	defer func() { followed.end(st.session.Load() != 0) }()
 	for {
 		b, err := fs.Recv()
 		if err == io.EOF {
@@ -235,7 +235,7 @@ func (s *streamSet) receive(fs rpc.FrameStream, st *clientStream) error {
 			return err
 		}
 		if err == nil {
-			err = history.received(b, frames[0], s.replica.group.IsLeading)
+			err = followed.received(b, frames[0], s.replica.group.IsLeading)
 		}
 		if open, ok := frames[0].(*meta.Open); ok && err == nil {
 			if err = s.awaitRecovery(open.Capability.Drive); err != nil && !errs.Is(err, errs.Corrupt) {

@@ -39,7 +39,7 @@ func (s *recoveryService) describe(ctx context.Context, q *meta.SurvivorCall) (*
 		} else if awaitsAcceptance(s.cfg.Dir, group) { // without voters, so that it is recovered again
 			err = recovery{*s.cfg, s.dir.reserve}.with(group, func(closed *consensus.Survivor) error {
 				replica := meta.Replica{Term: closed.Term, Index: closed.Index}
-				err := closed.Preview(func(v kv.View) error { return readHistory(&replica, v) })
+				err := closed.Preview(func(v kv.View) error { return describeState(&replica, v) })
 				r.Replicas[group] = replica
 				return err
 			})
@@ -97,11 +97,11 @@ func (s *recoveryService) replica(ctx context.Context, h *host) (r meta.Replica,
 	if r.Term, r.Index, r.Appended, err = h.group.LogEnd(); err != nil {
 		return r, err
 	}
-	err = h.group.Preview(func(v kv.View) error { return readHistory(&r, v) })
+	err = h.group.Preview(func(v kv.View) error { return describeState(&r, v) })
 	return r, err
 }
 
-func readHistory(r *meta.Replica, v kv.View) error {
+func describeState(r *meta.Replica, v kv.View) error {
 	l, err := state.ReadLineage(v)
 	r.Epoch = l.Rollback.Epoch
 	for _, run := range l.Runs {

@@ -12,8 +12,8 @@ import (
 // unchecked.
 const keptRuns = 256
 
-// Lineage tells a drive group's history from the others that began with a copy of it.
-// Raft's terms do not, because each history counts them on from the copy.
+// Lineage tells a drive group's log from other logs that began with a copy of it.
+// Raft's terms do not, because each log counts them on from the copy.
 type Lineage struct {
 	Rollback SetRollback
 	Runs     []Run // oldest first
@@ -44,7 +44,7 @@ func (x *StartRun) Wire(c *wire.Coder) {
 	c.U64(&x.Term)
 }
 
-// SetRollback records whether the group has lost part of its history.
+// SetRollback records whether the group has lost part of its log.
 type SetRollback struct {
 	Epoch uint64 // of the group's chunk.Position; see acceptedBits
 	// Witnessed is a position that a chunk server has seen and the group has not.
@@ -90,7 +90,7 @@ func (x *Lineage) Position(index uint64) chunk.Position {
 	return chunk.Position{Epoch: x.Rollback.Epoch, Index: index, Run: x.RunAt(index).ID}
 }
 
-// Includes reports whether p is in the history up to an index, or in one whose loss
+// Includes reports whether p is in the lineage up to an index, or in a lineage whose loss
 // has been accepted.
 func (x *Lineage) Includes(p chunk.Position, index uint64) bool {
 	if own := accepted(x.Rollback.Epoch); accepted(p.Epoch) != own {
@@ -99,7 +99,7 @@ func (x *Lineage) Includes(p chunk.Position, index uint64) bool {
 	return x.Contains(p, index)
 }
 
-// Contains reports whether p is in the history up to an index, whatever its epoch.
+// Contains reports whether p is in the lineage up to an index, whatever its epoch.
 func (x *Lineage) Contains(p chunk.Position, index uint64) bool {
 	run := x.RunAt(p.Index)
 	return p.Index <= index && (run == Run{} || run.ID == p.Run)

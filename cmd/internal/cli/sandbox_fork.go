@@ -56,9 +56,9 @@ func (f driveFork) create(ctx context.Context, c *plane.Client, reuse bool) (cre
 			Name, Snapshot string
 			Deleted        bool
 		}
-		var history struct{ Ancestors []ancestor }
-		err := c.Call(ctx, http.MethodGet, "/drives/"+f.Name+"/history", nil, &history)
-		if err != nil || slices.Index(history.Ancestors, ancestor{Name: drive, Snapshot: snapshot}) == 0 {
+		var family struct{ Ancestors []ancestor }
+		err := c.Call(ctx, http.MethodGet, "/drives/"+f.Name+"/history", nil, &family) // older control planes lack /family
+		if err != nil || slices.Index(family.Ancestors, ancestor{Name: drive, Snapshot: snapshot}) == 0 {
 			return false, err
 		}
 	}

@@ -109,7 +109,7 @@ func cleanPath(name string) (string, error) {
 }
 
 // openAuthor is openComparison for the changes of one author.
-func (s timeline) openAuthor(ctx context.Context, req *api.Request, name string) (comparison, error) {
+func (s *Service) openAuthor(ctx context.Context, req *api.Request, name string) (comparison, error) {
 	if q := req.Query; q.Get("by") == "" || q.Get("from") != "" || q.Get("side") == "parent" {
 		return comparison{}, errs.E("", errs.Invalid, "since needs by, and by cannot be combined with from or side", nil)
 	}
@@ -127,7 +127,7 @@ func byAuthor(req *api.Request) bool {
 // openComparison checks that the caller may read a path on both sides of a diff.
 func (s *Service) openComparison(ctx context.Context, req *api.Request, name string) (c comparison, err error) {
 	if byAuthor(req) {
-		return timeline{s}.openAuthor(ctx, req, name)
+		return s.openAuthor(ctx, req, name)
 	} else if c.path, err = cleanPath(name); err != nil {
 		return c, err
 	}
@@ -192,7 +192,7 @@ func (s *Service) patch(ctx context.Context, req *api.Request) (any, error) {
 	var before, after []byte
 	var err error
 	if byAuthor(req) {
-		before, after, err = timeline{s}.authorContents(ctx, req, path.Clean("/"+name))
+		before, after, err = s.authorContents(ctx, req, path.Clean("/"+name))
 	} else if before, err = s.changedContent(ctx, req, cmp.Or(req.Query.Get("oldPath"), name), true); err == nil {
 		after, err = s.changedContent(ctx, req, name, false)
 	}
@@ -240,7 +240,7 @@ func notChanged(name string) error {
 
 // authorContents reads both sides of a path in an author's diff. It cannot limit that diff to the
 // path, under which the history has nothing if a directory above it was renamed.
-func (s timeline) authorContents(ctx context.Context, req *api.Request, name string) (before, after []byte, _ error) {
+func (s *Service) authorContents(ctx context.Context, req *api.Request, name string) (before, after []byte, _ error) {
 	c, err := s.openAuthor(ctx, req, req.Query.Get("below"))
 	if err != nil {
 		return nil, nil, err

@@ -66,8 +66,8 @@ type KeptRef struct {
 	As         string `json:"as" doc:"The new ref with the value that lost"`
 }
 
-// DriveHistory has the snapshots and relatives of a drive.
-type DriveHistory struct {
+// DriveFamily has the snapshots and relatives of a drive.
+type DriveFamily struct {
 	Snapshots   []DriveSnapshot  `json:"snapshots" doc:"Oldest first"`
 	Ancestors   []DriveRelative  `json:"ancestors" doc:"The parent first. The list ends before one of another workspace"`
 	Forks       []DriveRelative  `json:"forks" doc:"Those in this workspace, oldest first"`
@@ -85,6 +85,13 @@ type DriveRelative struct {
 }
 
 func (s *Service) forkRoutes() []api.Route {
+	family := api.Route{
+		Method: http.MethodGet, Path: "/drives/{driveName}/family", ID: "GetDriveFamily", Access: api.Workload,
+		Doc: "Get the snapshots, schedule, ancestors and forks of a drive.", Reply: DriveFamily{}, Do: s.family,
+		Query: []api.Param{{Name: "usage", Doc: "Add ownBytes and sharedBytes, which takes longer", Enum: []string{"true", "false"}}},
+	}
+	older := family
+	older.Path, older.ID, older.Doc = "/drives/{driveName}/history", "GetDriveHistory", "The older name of GetDriveFamily. The history of changes is at /log."
 	return []api.Route{
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/fork", ID: "ForkDrive", Access: api.Workload,
@@ -100,11 +107,8 @@ func (s *Service) forkRoutes() []api.Route {
 			Doc:  "Bring the newer changes of its parent into a fork. Conflicts and files in use give status 409.",
 			Body: DriveMerge{}, Reply: MergeResult{}, Do: s.mergeHandler(true),
 		},
-		{
-			Method: http.MethodGet, Path: "/drives/{driveName}/history", ID: "GetDriveHistory", Access: api.Workload,
-			Doc: "Get the snapshots, schedule, ancestors and forks of a drive.", Reply: DriveHistory{}, Do: s.history,
-			Query: []api.Param{{Name: "usage", Doc: "Add ownBytes and sharedBytes, which takes longer", Enum: []string{"true", "false"}}},
-		},
+		family,
+		older,
 	}
 }
 
@@ -195,7 +199,7 @@ func renderMerge(target string, r meta.MergeReply) MergeResult {
 	return out
 }
 
-func (s *Service) history(ctx context.Context, req *api.Request) (any, error) {
+func (s *Service) family(ctx context.Context, req *api.Request) (any, error) {
 	r, err := s.open(ctx, req, readSome)
 	if err != nil {
 		return nil, err
@@ -205,7 +209,7 @@ func (s *Service) history(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	out := DriveHistory{Snapshots: renderSnapshots(h.Snapshots...), Forks: []DriveRelative{}, Schedule: renderSchedule(h.Schedule)}
+	out := DriveFamily{Snapshots: renderSnapshots(h.Snapshots...), Forks: []DriveRelative{}, Schedule: renderSchedule(h.Schedule)}
 	if usage {
 		out.OwnBytes, out.SharedBytes = &h.OwnBytes, &h.SharedBytes
 	}

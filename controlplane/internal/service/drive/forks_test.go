@@ -156,7 +156,7 @@ func (f family) inheritance() {
 		f.must(f.Cluster.Delete(f.Context(), name+"-child"))
 		beforeFirstLook()
 		f.ok("GET /"+name+"-grandchild", ruledSpec)
-		f.ok("GET /"+name+"-grandchild/history", `"deleted":true},{"name":"`+name+`"`)
+		f.ok("GET /"+name+"-grandchild/family", `"deleted":true},{"name":"`+name+`"`)
 	}
 	f.ask(apitest.Admin, "POST /reused-api/merge {}", 404, "was deleted")
 	f.ok("DELETE /kept", "")
@@ -193,6 +193,7 @@ func (f family) permissions() {
 		status           int
 	}{
 		{"GET /ruled/snapshots", "writer reader subtree", 200},
+		{"GET /ruled/family", "writer reader subtree", 200},
 		{"GET /ruled/history", "writer reader subtree", 200},
 		{`POST /ruled/snapshots {"name":"t"}`, "writer", 200},
 		{`POST /ruled/fork {"targetName":"mine"}`, "writer", 200},
@@ -261,13 +262,13 @@ func (f family) workspaces() {
 	f.ask(apitest.Admin, "GET /"+interrupted, 404, "")
 	f.ask(team, "GET /"+long+"y", 200, ruledSpec)
 	f.forkInCluster("team--leaf", "exported")
-	var h DriveHistory
-	f.must(json.Unmarshal(f.ask(team, "GET /leaf/history", 200, `"forks":[]`), &h))
+	var h DriveFamily
+	f.must(json.Unmarshal(f.ask(team, "GET /leaf/family", 200, `"forks":[]`), &h))
 	if len(h.Ancestors) != 2 || h.Ancestors[0].Name != long || h.Ancestors[1].Name != "data" {
 		f.Errorf("ancestors: %+v", h.Ancestors)
 	}
 	f.ok("GET /exported", `"permissions":[{"labels":{"blaxel-workspace":"team"}`)
-	f.ok("GET /exported/history", `"ancestors":[]`)
+	f.ok("GET /exported/family", `"ancestors":[]`)
 	for _, request := range []string{"POST /exported/merge {}", "GET /exported/diff", "GET /exported/diff?from=team--leaf", "GET /data/snapshots"} {
 		f.ask(apitest.Admin, request, 404, "")
 	}
@@ -290,8 +291,9 @@ func (f family) requests() {
 		{`POST /d/fork {"targetName":"e","snapshotId":"none"}`, 404, `"message":"drive \"d\" has no snapshot`},
 		{`POST /d/fork {"targetName":"e","snapshotId":"v1.0"}`, 200, `"createdBy":"ann@`},
 		{`POST /d/fork {"targetName":"e"}`, 409, "exists"},
+		{"GET /d/family", 200, `"forks":[{"name":"e","snapshot":"v1.0"`},
 		{"GET /d/history", 200, `"forks":[{"name":"e","snapshot":"v1.0"`},
-		{"GET /e/history?usage=true", 200, `"ownBytes":0,"sharedBytes":0`},
+		{"GET /e/family?usage=true", 200, `"ownBytes":0,"sharedBytes":0`},
 		{"GET /d/diff", 400, "from="},
 		{"GET /e/diff?cursor=old", 409, "start the diff again"},
 		{"GET /e/diff?from=d@", 400, "cannot name"},

@@ -64,7 +64,7 @@ func (s *Service) Routes() []api.Route {
 	if s.Meta == nil {
 		return s.driveRoutes()
 	}
-	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes(), timeline{s}.routes())
+	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes(), s.historyRoutes())
 }
 
 func (s *Service) driveRoutes() []api.Route {

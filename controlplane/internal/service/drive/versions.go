@@ -47,12 +47,12 @@ func (v Versions) Prune(ctx context.Context, workspace, drive string, choose fun
 	if err != nil {
 		return err
 	}
-	history, err := v.s.Meta.History(ctx, d.Name, false)
+	family, err := v.s.Meta.History(ctx, d.Name, false)
 	if err != nil {
 		return err
 	}
 	var names []string
-	for _, s := range history.Snapshots {
+	for _, s := range family.Snapshots {
 		names = append(names, s.Name)
 	}
 	for _, name := range choose(names) {

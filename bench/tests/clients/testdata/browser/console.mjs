@@ -191,7 +191,7 @@ const storage = [
     await submit({ name: "scratch" });
     await see("1–1 of 1");
   }],
-  ["history", async () => {
+  ["snapshots", async () => {
     const finish = async (text) => {
       await submit();
       await see(text, "dialog");
@@ -206,12 +206,12 @@ const storage = [
     await sh("mkdir src; seq 9 >src/list; echo old >src/old; echo gone >src/gone");
     await open("/drives/work/changes");
     await see("Nothing to compare with");
-    await click("History");
+    await click("Snapshots");
     await create("New snapshot", { name: "v1" });
     await create("Fork: v1", { name: "attempt" });
     await create("Set schedule", { every: "8760h", keep: "3" });
     await see(/Every 8760h\s+Keeps 3/);
-    await shot("history");
+    await shot("snapshots");
     await create("Set schedule", { every: "" });
     await see(/Schedule\s+Off/);
 
@@ -237,13 +237,13 @@ const storage = [
     await see("No changes");
     equal((await sh(`cat src/new 'src/${markup}'`)).stdout, "old\nours\n", "the merged files");
 
-    await click("History");
+    await click("Snapshots");
     await click("work", "table");
     await see("work", "h1");
-    await click("History");
+    await click("Snapshots");
     await page.setViewport({ width: 380, height: 760 });
     await see("Snapshot v1");
-    await shot("narrow-history");
+    await shot("narrow-snapshots");
     await click("Changes since: v1");
     await see("/src/gone");
     await shot("narrow-changes");
@@ -253,7 +253,7 @@ const storage = [
     await until("one change", async () => (await texts(".change code")).join() === "/src/list");
     await page.select("[name=from]", "attempt");
     await see("No changes");
-    await click("History");
+    await click("Snapshots");
     await click("Roll back: v1");
     await finish("In work:");
     equal(fs.readdirSync(`${mount}/src`).sort(), ["gone", "list", "old"], "the files after the rollback");
@@ -288,7 +288,7 @@ const storage = [
     equal(await page.$eval("dialog form", (f) => [f.exclude.value, f.gitignore.checked]), ["*.log\n/both/a", true], "the merge's exclusions");
     await click("Close", "dialog");
     await closed();
-    await open("/drives/rival/history");
+    await open("/drives/rival/history"); // a link of an earlier release to the Snapshots tab
     await click("Merge: rival");
     await submit({ exclude: "*.log\n" });
     await see("3 conflicts", "dialog");
@@ -320,14 +320,15 @@ const storage = [
     await cli("drive", "delete", "rival");
     await sh("rm -r both");
   }],
-  ["timeline", async () => {
+  ["history", async () => {
     const author = `agent/${markup}`, own = `${mount}-own`, other = `${mount}-other`;
     await cli("drive", "create", "shared");
     fs.writeFileSync(`${own}.token`, await cli("token", "create", "shared", "--labels", `agentdrive/author=${author}`), { mode: 0o600 });
     await cli("mount", "shared", own, "--token-file", `${own}.token`);
     await cli("mount", "shared", other);
     await sh(`cd ${other}; echo base | tee both >'${markup}'`);
-    await open("/drives/shared/timeline");
+    await open("/drives/shared/timeline"); // a link of an earlier release to the History tab
+    await see("History", ".tabs [aria-current]");
     await click("Turn on");
     await submit();
     await closed();
@@ -341,7 +342,7 @@ const storage = [
     equal(await texts(".change code"), [`/${markup}`, "/both"], "the author's diff");
     await page.click(".change summary");
     await see(`+${markup}`, ".patch");
-    await shot("timeline");
+    await shot("history");
     await click("Undo");
     for (const text of ["Nothing was changed", "1 modified", "1 conflict", "/both", author]) await see(text, "dialog");
     equal(await page.$("dialog :is(img, b)"), null, "markup in the dialog");
@@ -359,7 +360,7 @@ const storage = [
     await click("Show");
     await see(`(undo/${author})`, "td");
     await page.setViewport({ width: 380, height: 760 });
-    await shot("narrow-timeline");
+    await shot("narrow-history");
     equal(await page.evaluate("document.documentElement.scrollWidth"), 380, "the width");
     await page.setViewport({ width: 1280, height: 860 });
     for (const dir of [own, other]) await cli("umount", dir);
@@ -673,7 +674,7 @@ const sandboxes = [
 
 const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
 const plot = ["plot", () => page.waitForSelector(".plot canvas")];
-const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "history", "merge-options", "timeline", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "snapshots", "merge-options", "history", "volume-life", "sandbox", "keys-and-roles"].map(named)];
 
 // Each case of compute is a part of its own, because builds are slow.
 const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];

@@ -51,15 +51,16 @@ export const Card = ({ title, actions, children }) => html`
     ${children}
   </section>`;
 
-// Tabs shows the content of the current tab. tabs maps each title to a function.
+// Tabs shows the content of the current tab. tabs maps each title to a function, or to {id, view}
+// if the tab has another name in links than its title in lower case.
 export function Tabs({ base, current, tabs }) {
-  const titles = Object.keys(tabs);
-  const selected = titles.find((title) => title.toLowerCase() === current) ?? titles[0];
+  const all = Object.entries(tabs).map(([title, tab]) => ({ title, id: tab.id ?? title.toLowerCase(), view: tab.view ?? tab }));
+  const selected = all.find((tab) => tab.id === current) ?? all[0];
   return html`
-    <nav class="tabs" aria-label="Views" hidden=${titles.length === 1}>
-      ${titles.map((title) => html`<a href="${base}/${title.toLowerCase()}" aria-current=${title === selected ? "page" : undefined}>${title}</a>`)}
+    <nav class="tabs" aria-label="Views" hidden=${all.length === 1}>
+      ${all.map((tab) => html`<a href="${base}/${tab.id}" aria-current=${tab === selected ? "page" : undefined}>${tab.title}</a>`)}
     </nav>
-    <div class="stack" key=${selected}>${tabs[selected]()}</div>`;
+    <div class="stack" key=${selected.id}>${selected.view()}</div>`;
 }
 
 export const Alert = ({ tone = "bad", children }) => html`<div class="alert ${tone}" role="alert">${children}</div>`;

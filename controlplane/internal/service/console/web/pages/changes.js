@@ -42,11 +42,11 @@ function Comparison({ drive, params, parent, snapshots, relatives }) {
 }
 
 export const Changes = ({ drive, params }) => html`
-  <${Loaded} query=${useQuery(path`/drives/${drive}/history`)}>${(history) => {
-    const snapshots = history.snapshots.map((s) => `${drive}@${s.name}`).reverse();
-    const relatives = [...history.ancestors, ...history.forks].filter((r) => !r.deleted).map((r) => r.name);
-    const parent = !history.ancestors[0]?.deleted && history.ancestors[0]?.name;
+  <${Loaded} query=${useQuery(path`/drives/${drive}/family`)}>${(family) => {
+    const snapshots = family.snapshots.map((s) => `${drive}@${s.name}`).reverse();
+    const relatives = [...family.ancestors, ...family.forks].filter((r) => !r.deleted).map((r) => r.name);
+    const parent = !family.ancestors[0]?.deleted && family.ancestors[0]?.name;
     return snapshots.length + relatives.length > 0
       ? html`<${Comparison} ...${{ drive, params, parent, snapshots, relatives }} />`
-      : html`<${Card}><${Empty} title="Nothing to compare with">Take a snapshot or make a fork under History.<//><//>`;
+      : html`<${Card}><${Empty} title="Nothing to compare with">Take a snapshot or make a fork under Snapshots.<//><//>`;
   }}<//>`;

@@ -8,7 +8,7 @@ import { Alert, Card, Empty, Loaded, LongTable, Meter, Page, Stat, Stats, Table,
 import { Changes } from "./changes.js";
 import { Files } from "./files.js";
 import { History } from "./history.js";
-import { Timeline } from "./timeline.js";
+import { Snapshots } from "./snapshots.js";
 
 const quotaField = { name: "size", label: "Quota in GiB", type: "number", min: 1 };
 
@@ -99,16 +99,20 @@ const Settings = ({ drive }) => html`
     ]} />
   <//>`;
 
+// Links from earlier releases keep working. There, "history" was the tab of snapshots and forks, so
+// the History tab is at "log", like its REST route and its command.
+const renamedTabs = new Map([["history", "snapshots"], ["timeline", "log"]]);
+
 export const Drives = ({ name, tab, params }) => name
   ? html`
-    <${Detail} kind="drive" kinds="drives" name=${name} tab=${tab}
+    <${Detail} kind="drive" kinds="drives" name=${name} tab=${renamedTabs.get(tab) ?? tab}
       deletion=${{ typed: true, text: "All its files and snapshots are deleted, and its mounts stop working. Its forks stay. This cannot be undone." }}
       actions=${(drive) => html`<button onClick=${() => setQuota(drive)}>Set quota</button>`}
       tabs=${(drive) => ({
         Activity: () => html`<${Activity} name=${name} />`,
         Files: () => html`<${Files} drive=${name} params=${params} />`,
-        Timeline: () => html`<${Timeline} drive=${name} params=${params} />`,
-        History: () => html`<${History} drive=${name} />`,
+        History: { id: "log", view: () => html`<${History} drive=${name} params=${params} />` },
+        Snapshots: () => html`<${Snapshots} drive=${name} />`,
         Changes: () => html`<${Changes} drive=${name} params=${params} />`,
         Settings: () => html`<${Settings} drive=${drive} />`,
       })} />`

@@ -1,96 +1,102 @@
-// The timeline of a drive's snapshots and forks.
+// The history of a drive: who changed what, and the undo of one author.
 
 import { api, path, query } from "../api.js";
-import { DeleteButton, ask, nameField } from "../dialog.js";
-import { bytes, plural } from "../format.js";
-import { useQuery } from "../hooks.js";
-import { link } from "../resource.js";
-import { Card, Empty, Icon, Loaded, LongTable, Stat, Stats, Time, html } from "../ui.js";
-import { merge, summary } from "./merge.js";
+import { ask, useSubmit } from "../dialog.js";
+import { count, plural, visible } from "../format.js";
+import { refresh, useCursors, useQuery } from "../hooks.js";
+import { Alert, Card, Empty, Loaded, LongTable, Table, Time, html } from "../ui.js";
+import { ChangeList, loadDiff } from "./diff.js";
+import { summary } from "./merge.js";
 
-const post = (route, body) => api(route, { method: "POST", body });
-const interval = (every) => every.replace(/(?<=m)0s$/, "").replace(/(?<=h)0m$/, "");
+const name = (text) => html`<code><bdi>${visible(text)}</bdi></code>`;
+const hrefOf = (drive, filter) => path`#/drives/${drive}/log` + query(filter);
+const length = (keep) => keep.replace(/^(\d+)h0m0s$/, (_, hours) => (hours % 24 ? `${hours}h` : `${hours / 24}d`));
 
-const takeSnapshot = (drive) => ask({
-  title: "New snapshot", button: "Create", fields: [{ ...nameField, hint: "Letters, digits, hyphens, underscores and dots" }],
-  submit: ({ name }) => post(path`/drives/${drive}/snapshots`, { name: name.trim() }),
-});
-
-const fork = (drive, snapshotId) => ask({
-  title: `Fork ${drive}${snapshotId ? `@${snapshotId}` : ""}`, button: "Fork", fields: [nameField],
-  text: "The new drive has the same files, quota and permissions.",
-  submit: ({ name }) => post(path`/drives/${drive}/fork`, { targetName: name.trim(), snapshotId }),
-});
-
-const rollBack = (drive, snapshot) => ask({
-  title: `Roll ${drive} back to ${snapshot}?`, button: "Roll back", danger: true, show: summary,
-  text: "Later changes are lost, unless another snapshot has them. All snapshots and forks stay.",
-  submit: () => post(path`/drives/${drive}/snapshots/${snapshot}/restore`),
-});
-
-const setSchedule = (drive, schedule) => ask({
-  title: "Scheduled snapshots", button: "Save",
+const setRetention = (drive, { keep, start, maxBytes }) => ask({
+  title: "History of changes", button: "Save",
   fields: [
-    { name: "every", label: "Interval", value: schedule.keep ? interval(schedule.every) : "", hint: "Such as 10m or 24h. Leave empty for none" },
-    { name: "keep", label: "Snapshots to keep", type: "number", min: 1, required: true, value: schedule.keep || 24 },
+    { name: "keep", label: "Keep for", required: true, value: start ? length(keep) : "7d", hint: "Such as 24h or 7d. Older entries are deleted; 0 deletes all" },
+    { name: "limit", label: "Limit in MiB", type: "number", min: 0, hint: `The oldest entries are cut beyond it; 0 for none${maxBytes ? `. Now ${count(Math.ceil(maxBytes / 2 ** 20))}` : ""}` },
   ],
-  submit: ({ every, keep }) => api(path`/drives/${drive}/snapshot-schedule`, {
-    method: "PUT", body: /^0?$/.test(every.trim()) ? { every: "0" } : { every: every.trim(), keep: Number(keep) },
-  }),
+  submit: ({ keep, limit }) => api(path`/drives/${drive}/retention`, { method: "PUT", body: { keep: keep.trim(), maxBytes: limit ? Math.round(limit * 2 ** 20) : undefined } }),
 });
 
-const action = (text, subject, onClick) => html`<button aria-label="${text}: ${subject}" onClick=${onClick}>${text}</button>`;
-const showChanges = (drive, from) => () => (location.hash = path`#/drives/${drive}/changes` + query({ from }));
-const forkActions = (drive, parent) => [
-  action("Changes", drive, showChanges(drive)),
-  action("Update", drive, () => merge(drive, parent, "update")),
-  action("Merge", drive, () => merge(drive, parent)),
-];
-const at = ({ snapshot }) => snapshot && `At snapshot ${snapshot}`;
+const sides = { "Undo nothing": undefined, "Keep the work of others": "ours", "Undo regardless": "theirs" };
 
-// timeline returns the rows of the table, newest first.
-const timeline = (drive, { snapshots, forks, ancestors }) => [
-  ...ancestors.map((a, i) => ({
-    time: a.forkedAt, icon: "drives", note: at(a),
-    title: html`${i ? `${ancestors[i - 1].name} was forked` : "Forked"} from ${a.deleted ? `${a.name} (deleted)` : link("drives", a.name)}`,
-    actions: i === 0 && !a.deleted && forkActions(drive, a.name),
-  })),
-  ...forks.map((f) => ({ time: f.forkedAt, icon: "fork", title: html`Fork ${link("drives", f.name)}`, note: at(f), actions: forkActions(f.name, drive) })),
-  ...snapshots.map((s) => ({
-    time: s.createdAt, icon: "snapshot", title: html`Snapshot <span class="name">${s.name}</span>`,
-    note: `${bytes(s.bytes)} in ${plural(s.files, "file")}${s.scheduled ? ", scheduled" : ""}`,
-    actions: [
-      action("Changes since", s.name, showChanges(drive, `${drive}@${s.name}`)),
-      action("Fork", s.name, () => fork(drive, s.name)),
-      action("Roll back", s.name, () => rollBack(drive, s.name)),
-      html`<${DeleteButton} kind="snapshot" name=${s.name} route=${path`/drives/${drive}/snapshots/${s.name}`} text="Its forks stay. This cannot be undone." />`,
-    ],
-  })),
-].sort((a, b) => b.time.localeCompare(a.time));
+const Conflicts = ({ conflicts, conflictCount }) => html`
+  <${Alert} tone="busy">${plural(conflictCount, "conflict")} with the work of others. The numbers leave them out.<//>
+  <${LongTable} rows=${conflicts} columns=${[
+    { title: "Path", type: "wrap", cell: (c) => name(c.path) }, { title: "By others", cell: (c) => c.ours }, { title: "By the undo", cell: (c) => c.theirs },
+  ]} />`;
 
-const columns = [
-  { title: "Event", type: "wrap", cell: (e) => html`<span class="entry"><${Icon} name=${e.icon} /><span>${e.title}</span></span>` },
-  { title: "Details", type: "wrap minor muted", cell: (e) => e.note },
-  { title: "Time", type: "minor", cell: (e) => html`<${Time} value=${e.time} />` },
-  { title: "", type: "action several", cell: (e) => e.actions },
-];
+// Undo asks only when it has the result of a dry run.
+function Undo({ drive, filter }) {
+  const undo = (options) => api(path`/drives/${drive}/undo`, { method: "POST", body: { ...filter, ...options } });
+  const { busy, error, onSubmit } = useSubmit(async () => {
+    const preview = await undo({ dryRun: true, prefer: "ours" });
+    ask({
+      title: `Undo the changes of ${visible(filter.by)}?`, button: "Undo", danger: true, show: summary,
+      preview: html`${summary(preview)}${preview.warning && html`<${Alert} tone="busy">${preview.warning}<//>`}${preview.conflictCount > 0 && html`<${Conflicts} ...${preview} />`}`,
+      fields: [
+        { name: "side", label: "If others have changed the same path", options: Object.keys(sides) },
+        { name: "force", label: "Also replace files that are in use", type: "checkbox" },
+      ],
+      submit: ({ side, force }) => undo({ prefer: sides[side], force: Boolean(force) }).catch((error) => {
+        if (error.body?.conflicts) error.message = `Nothing was undone, because of ${plural(error.body.conflictCount, "conflict")}. Choose a side.`;
+        throw error;
+      }),
+    });
+  });
+  return html`<form class="row" onSubmit=${onSubmit}>${error && html`<${Alert}>${error.message}<//>`}<button class="danger" aria-busy=${busy}>Undo</button></form>`;
+}
 
-export function History({ drive }) {
-  const route = path`/drives/${drive}/history`;
-  const usage = useQuery(`${route}?usage=true`); // too slow to poll on a large drive
-  const size = (field) => (usage.data ? bytes(usage.data[field]) : usage.error ? "Unknown" : "…");
+const AuthorDiff = ({ drive, filter }) => html`
+  <${Card} title="Changes of ${visible(filter.by)}" actions=${html`<${Undo} drive=${drive} filter=${filter} />`}>
+    <${Loaded} query=${useQuery(path`/drives/${drive}/diff` + query(filter), 0, loadDiff)}>${({ changes, cut }) => html`
+      ${cut && html`<${Alert} tone="busy">These are the first ${count(changes.length)} changes.<//>`}
+      <${LongTable} body=${ChangeList} rows=${changes} patchRoute=${path`/drives/${drive}/patch` + query(filter)} />`}
+    <//>
+  <//>`;
+
+function Log({ drive, filter, retention }) {
+  const cursors = useCursors(query(filter));
+  const author = (by, label = by) => html`<a href=${hrefOf(drive, { ...filter, by })}><bdi>${visible(label)}</bdi></a>`;
+  const columns = [
+    { title: "Author", type: "wrap", cell: (e) => html`${author(e.author)}${e.via && html` (${author(e.via)})`}` },
+    { title: "Actor", type: "minor", cell: (e) => e.actor && author(e.actor, e.actor.slice(e.author.length + 1)) },
+    { title: "Change", cell: (e) => e.op },
+    { title: "Path", type: "wrap", cell: (e) => html`${e.oldPath && html`${name(e.oldPath)} → `}${name(e.path)}` },
+    { title: "Time", type: "minor", cell: (e) => html`<${Time} value=${e.time} />` },
+  ];
+  const { onSubmit } = useSubmit(({ by, since }) => {
+    location.hash = hrefOf(drive, { by, since: since.trim() });
+    refresh();
+  });
   return html`
-    <${Loaded} query=${useQuery(route, 4)}>${({ schedule, ...history }) => html`
-      <${Stats}>
-        <${Stat} label="Own data" value=${size("ownBytes")} note="Used only by this drive" />
-        <${Stat} label="Shared data" value=${size("sharedBytes")} note="With snapshots or other drives" />
-        <${Stat} label="Schedule" value=${schedule.keep ? `Every ${interval(schedule.every)}` : "Off"} note=${schedule.keep > 0 && `Keeps ${plural(schedule.keep, "snapshot")}`} />
+    <${Card} title="Kept for ${length(retention.keep)}" actions=${html`
+      <form class="row" key=${query(filter)} onSubmit=${onSubmit}>
+        <input name="by" aria-label="Author" placeholder="Author" defaultValue=${filter.by} />
+        <input name="since" aria-label="Since" placeholder="Since, such as 1h" defaultValue=${filter.since} />
+        <button>Show</button>
+      </form>
+      <button onClick=${() => setRetention(drive, retention)}>Set length</button>`}>
+      ${retention.shortenedAt && html`<${Alert} tone="busy"><span>The history was shortened <${Time} value=${retention.shortenedAt} />, because ${retention.maxBytes && "it exceeded its limit or "}a disk was nearly full.</span><//>`}
+      <${Loaded} query=${useQuery(path`/drives/${drive}/log` + query({ ...filter, limit: 50, cursor: cursors.cursor }))}>${({ entries, nextCursor }) => html`
+        <${Table} columns=${columns} rows=${entries} empty=${html`<${Empty} title=${nextCursor ? "No changes on this page" : "No changes"} />`} />
+        ${(nextCursor || cursors.page > 0) && html`
+          <footer class="pager">
+            <button disabled=${cursors.page === 0} onClick=${cursors.back}>Newer</button>
+            <button disabled=${!nextCursor} onClick=${() => cursors.forward(nextCursor)}>Older</button>
+          </footer>`}`}
       <//>
-      <${Card} title="Snapshots and forks" actions=${html`
-        <button onClick=${() => setSchedule(drive, schedule)}>Set schedule</button>
-        <button onClick=${() => fork(drive)}>New fork</button>
-        <button class="primary" onClick=${() => takeSnapshot(drive)}>New snapshot</button>`}>
-        <${LongTable} columns=${columns} rows=${timeline(drive, history)} empty=${html`<${Empty} title="No snapshots or forks yet" />`} />
-      <//>`}
+    <//>`;
+}
+
+export function History({ drive, params }) {
+  const filter = { by: params.get("by") ?? "", since: params.get("since") ?? "" };
+  return html`
+    <${Loaded} query=${useQuery(path`/drives/${drive}/retention`)}>${(retention) => retention.start
+      ? html`${filter.by && html`<${AuthorDiff} key=${query(filter)} drive=${drive} filter=${filter} />`}<${Log} ...${{ drive, filter, retention }} />`
+      : html`<${Card}><${Empty} title="This drive keeps no history"><button class="primary" onClick=${() => setRetention(drive, retention)}>Turn on</button><//><//>`}
     <//>`;
 }

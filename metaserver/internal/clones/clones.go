@@ -1,4 +1,4 @@
-// Package history lets a leader tell a session's client from a copy of it, such as
+// Package clones lets a leader tell a session's client from a copy of it, such as
 // a virtual machine that was restored twice or rolled back to a snapshot.
 //
 // Copies share the session's secret, log sequence numbers and operation IDs, so the
@@ -9,7 +9,7 @@
 //
 // Where the evidence is incomplete the claim is accepted: refusing the true client
 // would lose its buffered writes.
-package history
+package clones
 
 import (
 	"fmt"
@@ -22,7 +22,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Header is the gRPC header that carries a Claim.
+// Header is the gRPC header that carries a Claim. Released clients and servers use this name.
 const Header = "agentdrive-history-bin"
 
 const (

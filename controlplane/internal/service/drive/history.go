@@ -74,10 +74,7 @@ var (
 	sinceParam = api.Param{Name: "since", Doc: "Only changes from this RFC 3339 time on, or of at most an age such as 1h"}
 )
 
-// timeline serves the history of drives.
-type timeline struct{ *Service }
-
-func (s timeline) routes() []api.Route {
+func (s *Service) historyRoutes() []api.Route {
 	return []api.Route{
 		{
 			Method: http.MethodPut, Path: "/drives/{driveName}/retention", ID: "SetDriveRetention",
@@ -121,7 +118,7 @@ func parseMoment(field, text string) (int64, error) {
 }
 
 // openSelection returns the request's drive, and a selection that is confined to the caller's subtree.
-func (s timeline) openSelection(ctx context.Context, req *api.Request, mode meta.MountMode, by, since, name string) (*resource, meta.Selection, error) {
+func (s *Service) openSelection(ctx context.Context, req *api.Request, mode meta.MountMode, by, since, name string) (*resource, meta.Selection, error) {
 	sel := meta.Selection{By: by}
 	r, err := s.open(ctx, req, readSome)
 	if err != nil {
@@ -140,7 +137,7 @@ func (s timeline) openSelection(ctx context.Context, req *api.Request, mode meta
 	return r, sel, s.authorize(ctx, req, r, access{path: name, mode: mode, files: true})
 }
 
-func (s timeline) retention(ctx context.Context, req *api.Request) (any, error) {
+func (s *Service) retention(ctx context.Context, req *api.Request) (any, error) {
 	r, err := s.open(ctx, req, readSome)
 	if err != nil {
 		return nil, err
@@ -159,7 +156,7 @@ func (s timeline) retention(ctx context.Context, req *api.Request) (any, error) 
 	return out, nil
 }
 
-func (s timeline) setRetention(ctx context.Context, req *api.Request) (any, error) {
+func (s *Service) setRetention(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*DriveRetention)
 	keep, err := units.ParseInterval(in.Keep)
 	if err != nil {
@@ -180,7 +177,7 @@ func (s timeline) setRetention(ctx context.Context, req *api.Request) (any, erro
 	return s.retention(ctx, req)
 }
 
-func (s timeline) log(ctx context.Context, req *api.Request) (any, error) {
+func (s *Service) log(ctx context.Context, req *api.Request) (any, error) {
 	q := req.Query
 	limit, err := strconv.Atoi(cmp.Or(q.Get("limit"), strconv.Itoa(meta.DefaultTimelinePage)))
 	if err != nil || limit < 1 || limit > meta.MaxTimelinePage {
@@ -198,7 +195,7 @@ func (s timeline) log(ctx context.Context, req *api.Request) (any, error) {
 	return out, err
 }
 
-func (s timeline) undo(ctx context.Context, req *api.Request) (any, error) {
+func (s *Service) undo(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*DriveUndo)
 	r, sel, err := s.openSelection(ctx, req, meta.ReadWrite, in.By, in.Since, in.Path)
 	if err == nil { // an undo follows files that others have moved, also out of a subtree
@@ -219,7 +216,7 @@ func (s timeline) undo(ctx context.Context, req *api.Request) (any, error) {
 		`nothing was undone, because others have changed the same paths; set prefer to "ours" to leave those as they are, or to "theirs" to undo them regardless`)
 }
 
-func (s timeline) restore(ctx context.Context, req *api.Request) (any, error) {
+func (s *Service) restore(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*DriveRestore)
 	at, err := parseMoment("at", in.At)
 	if err != nil {
