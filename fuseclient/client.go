@@ -33,8 +33,8 @@ import (
 
 // Config of a mount.
 type Config struct {
-	Servers []string // metadata servers
-	Network rpc.Network
+	Servers []string    // metadata servers
+	Network rpc.Network // default: TCP
 	// Link is shared with other sessions of this process, and then replaces
 	// Servers, Network, Key, Cache and Disk. If it is nil, the session gets its
 	// own.

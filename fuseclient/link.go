@@ -24,8 +24,8 @@ import (
 
 // LinkConfig configures a Link.
 type LinkConfig struct {
-	Servers []string // metadata servers
-	Network rpc.Network
+	Servers []string          // metadata servers
+	Network rpc.Network       // default: TCP
 	Key     *trust.Key        // the cluster's key; nil if the sessions have tokens
 	Server  ed25519.PublicKey // identity of the cluster; default: the Key's
 	Cache   int64             // bytes of block data in memory; default 256 MiB
@@ -49,6 +49,9 @@ type Link struct {
 func NewLink(cfg LinkConfig) (*Link, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
+	}
+	if cfg.Network == nil {
+		cfg.Network = rpc.TCP{}
 	}
 	if cfg.Cache == 0 {
 		cfg.Cache = 256 << 20

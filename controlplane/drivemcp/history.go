@@ -6,6 +6,7 @@ import (
 	"path"
 	"time"
 
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
 )
@@ -19,7 +20,7 @@ type selection struct {
 
 // open returns the drive of a selection, and confines it to the subtree.
 func (s *server) open(ctx context.Context, by string, in selection) (d Drive, sel meta.Selection, _ error) {
-	name, err := cleanPath(in.Path)
+	name, err := pathfs.Clean(in.Path)
 	if err != nil {
 		return d, sel, err
 	}

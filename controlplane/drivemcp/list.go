@@ -2,10 +2,8 @@ package drivemcp
 
 import (
 	"fmt"
-	"iter"
-	"slices"
-	"strings"
 
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -30,12 +28,13 @@ type listing struct {
 
 func (f *files) list(in listArgs) (listing, error) {
 	name, dir, err := f.lookup(in.Path)
+	if err == nil {
+		err = f.CheckType(f.ctx, name, dir, meta.ModeDir)
+	}
 	if err != nil {
 		return listing{}, err
-	} else if !dir.IsDir() {
-		return listing{}, f.wrongType(name, dir, "directory")
 	}
-	page, err := sortedPage(f.Entries(f.ctx, dir.Ino), in.After, maxEntries+1)
+	page, err := pathfs.SortedPage(f.Entries(f.ctx, dir.Ino), byName, in.After, maxEntries+1)
 	out := listing{Entries: []entry{}}
 	var room budget
 	for i, e := range page {
@@ -43,29 +42,9 @@ func (f *files) list(in listArgs) (listing, error) {
 			out.Truncated = fmt.Sprintf("there are more entries; continue with after %q", page[i-1].Name)
 			break
 		}
-		out.Entries = append(out.Entries, entry{e.Name, typeOf(e.Attr.Mode), e.Attr.Size})
+		out.Entries = append(out.Entries, entry{e.Name, pathfs.TypeName(e.Attr.Mode), e.Attr.Size})
 	}
 	return out, err
 }
 
-// sortedPage returns the first n entries after a name. The servers list in hash order, and its
-// memory does not grow with the directory.
-func sortedPage(all iter.Seq2[meta.DirEntry, error], after string, n int) (page []meta.DirEntry, _ error) {
-	trim := func() {
-		slices.SortFunc(page, func(a, b meta.DirEntry) int { return strings.Compare(a.Name, b.Name) })
-		page = page[:min(len(page), n)]
-	}
-	for e, err := range all {
-		if err != nil {
-			return nil, err
-		}
-		if e.Name > after {
-			page = append(page, e)
-		}
-		if len(page) == 2*n {
-			trim()
-		}
-	}
-	trim()
-	return page, nil
-}
+func byName(e meta.DirEntry) string { return e.Name }

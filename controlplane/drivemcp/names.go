@@ -1,10 +1,11 @@
 package drivemcp
 
 import (
+	"cmp"
 	"strings"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/meta"
+	"agentdrive/internal/fuseclient/pathfs"
 )
 
 type moveArgs struct {
@@ -25,73 +26,46 @@ type changed struct {
 	Path string `json:"path"`
 }
 
-func (f *files) move(in moveArgs) (out changed, _ error) {
-	from, err := f.placeOf(in.From, false)
-	if err != nil {
-		return out, err
-	}
-	source, err := f.at(from)
-	if err != nil {
-		return out, err
-	}
-	if out.Path, err = cleanPath(in.To); err != nil {
-		return out, err
-	} else if strings.HasPrefix(out.Path+"/", from.path+"/") {
-		return out, invalid("%.300q cannot be moved onto or into itself", from.path)
+func (f *files) move(in moveArgs) (changed, error) {
+	from, source, fromErr := f.lookup(in.From)
+	to, err := pathfs.Clean(in.To)
+	if err := cmp.Or(fromErr, err); err != nil {
+		return changed{}, err
 	} else if strings.HasSuffix(in.To, "/") && !source.IsDir() {
-		return out, invalid("to must be the whole new path, with the file's name")
+		return changed{}, invalid("to must be the whole new path, with the file's name")
 	}
-	to, err := f.placeOf(out.Path, true)
-	if err != nil {
-		return out, err
+	switch err = f.Rename(f.ctx, from, to, pathfs.Existing(in.Overwrite)); errs.KindOf(err) {
+	case errs.Exist, errs.IsDir, errs.NotEmpty:
+		err = invalid("%.300q already exists; give the whole new path, or set overwrite to replace a file with a file", to)
 	}
-	op := &meta.Rename{OldParent: from.dir.Ino, OldName: from.name(), NewParent: to.dir.Ino, NewName: to.name(), Flags: meta.RenameNoReplace}
-	if in.Overwrite {
-		op.Flags = 0
-		if old, err := f.at(to); err == nil && old.Ino == source.Ino { // a rename would succeed and do nothing
-			return out, invalid("both paths are hard links to one file; delete one instead")
-		}
-	}
-	switch err = f.Do(f.ctx, op); errs.KindOf(err) {
-	case errs.Exist, errs.IsDir, errs.NotDir, errs.NotEmpty:
-		err = invalid("%.300q already exists; give the whole new path, or set overwrite to replace a file with a file", to.path)
-	}
-	return out, err
+	return changed{to}, err
 }
 
 func (f *files) delete(in deleteArgs) (changed, error) {
-	p, err := f.placeOf(in.Path, false)
+	name, err := pathfs.Clean(in.Path)
 	if err != nil {
 		return changed{}, err
 	}
 	if in.Version != "" {
-		return changed{p.path}, f.untilUnchanged(func() error { return f.deleteVersion(p.path, in.Version) })
+		return changed{name}, f.untilUnchanged(func() error {
+			m, err := f.fileAt(name, in.Version)
+			if err != nil {
+				return err
+			}
+			return f.RemoveIf(f.ctx, m, nil)
+		})
 	}
-	switch a, lookupErr := f.at(p); {
-	case lookupErr != nil:
-		err = lookupErr
-	case !a.IsDir():
-		err = f.Do(f.ctx, &meta.Unlink{Parent: p.dir.Ino, Name: p.name()})
+	p, a, err := f.Find(f.ctx, name)
+	switch {
+	case err != nil:
 	case in.Recursive:
-		if err = f.RemoveTree(f.ctx, a.Ino, p.dir.Ino, p.name()); errs.Is(err, errs.NotEmpty) {
-			err = invalid("%.300q is only partly deleted, because others are adding files to it; stop them and try again", p.path)
+		if err = f.RemoveAll(f.ctx, p, a); errs.Is(err, errs.NotEmpty) {
+			err = invalid("%.300q is only partly deleted, because others are adding files to it; stop them and try again", name)
 		}
 	default:
-		if err = f.Do(f.ctx, &meta.Rmdir{Parent: p.dir.Ino, Name: p.name()}); errs.Is(err, errs.NotEmpty) {
-			err = invalid("the directory %.300q is not empty; set recursive to delete its contents too", p.path)
+		if err = f.Remove(f.ctx, p, a.Mode); errs.Is(err, errs.NotEmpty) {
+			err = invalid("the directory %.300q is not empty; set recursive to delete its contents too", name)
 		}
 	}
-	return changed{p.path}, err
-}
-
-func (f *files) deleteVersion(name, version string) error {
-	p, err := f.placeOf(name, false)
-	if err != nil {
-		return err
-	}
-	a, err := f.fileAt(p, version)
-	if err != nil {
-		return err
-	}
-	return overtaken(f.whileLocked(a, &meta.Unlink{Parent: p.dir.Ino, Name: p.name(), If: meta.IfUnchanged(a)}))
+	return changed{name}, err
 }

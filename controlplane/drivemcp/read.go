@@ -10,8 +10,7 @@ import (
 	"io"
 	"unicode/utf8"
 
-	"agentdrive/fuseclient/direct"
-	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -47,10 +46,11 @@ func (f *files) readOnce(in readArgs) (out readResult, _ error) {
 		return out, invalid("give either startLine or offset, not both")
 	}
 	name, a, err := f.lookup(in.Path)
+	if err == nil {
+		err = f.CheckType(f.ctx, name, a, meta.ModeRegular)
+	}
 	if err != nil {
 		return out, err
-	} else if !a.IsRegular() {
-		return out, f.wrongType(name, a, "file")
 	} else if in.Offset > a.Size {
 		return out, invalid("offset is beyond the end of %.300q, which has %d bytes", name, a.Size)
 	}
@@ -86,13 +86,13 @@ func (f *files) readOnce(in readArgs) (out readResult, _ error) {
 		out.Truncated = fmt.Sprintf("an answer has at most 64 KiB; continue with offset %d", out.NextOffset)
 	}
 	after, err := f.Stat(f.ctx, a.Ino)
-	out.Version, out.Size, out.Changed = direct.Version(a), a.Size, direct.Version(after) != direct.Version(a)
+	out.Version, out.Size, out.Changed = pathfs.Version(a), a.Size, pathfs.Version(after) != pathfs.Version(a)
 	return out, explainRead(err)
 }
 
 // findLine returns the offset of a line.
 func (f *files) findLine(a meta.Attr, line uint32) (offset uint64, _ error) {
-	file := direct.NewReader(f.ctx, f.Open(a.Ino), 0, a.Size)
+	file := pathfs.NewReader(f.ctx, f.Open(a.Ino), 0, a.Size)
 	defer file.Close()
 	r := bufio.NewReaderSize(file, maxAnswer)
 	for n := uint32(1); n < line; {
@@ -110,23 +110,19 @@ func (f *files) findLine(a meta.Attr, line uint32) (offset uint64, _ error) {
 }
 
 func (f *files) readRange(a meta.Attr, offset, length uint64) ([]byte, error) {
-	r := direct.NewReader(f.ctx, f.Open(a.Ino), offset, length)
+	r := pathfs.NewReader(f.ctx, f.Open(a.Ino), offset, length)
 	defer r.Close()
 	data := make([]byte, length)
 	_, err := io.ReadFull(r, data)
 	return data, explainRead(err)
 }
 
-var errChanged = errs.E("", errs.Again, "the file was changed or removed during the call; try again", nil)
-
 func explainRead(err error) error {
-	if errors.Is(err, io.ErrUnexpectedEOF) || isGone(err) {
-		return errChanged
+	if errors.Is(err, io.ErrUnexpectedEOF) || pathfs.IsGone(err) {
+		return pathfs.ErrChanged
 	}
 	return err
 }
-
-func isGone(err error) bool { return errs.Is(err, errs.NotExist) || errs.Is(err, errs.Stale) }
 
 // firstLines cuts data after n lines, and reports whether it had that many. 0 means no limit.
 func firstLines(data []byte, n uint32) (_ []byte, complete bool) {

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/guest/search"
-	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -43,7 +43,7 @@ func (f *files) find(in searchArgs) (out found, err error) {
 	var room budget
 	out.Paths = []string{}
 	out.Truncated, err = f.search(in, func(_ context.Context, name string, mode uint32, _ meta.Ino) error {
-		if typeOf(mode) == "directory" {
+		if pathfs.TypeName(mode) == "directory" {
 			name += "/"
 		}
 		if !room.take(len(name)) {
@@ -80,11 +80,11 @@ func (f *files) search(in searchArgs, visit visitor) (truncated string, _ error)
 	case a.IsDir():
 		err = w.walk(ctx, a.Ino, "")
 	case !a.IsRegular():
-		err = f.wrongType(name, a, "file or directory")
+		err = f.CheckType(ctx, name, a, meta.ModeRegular)
 	case w.scope.Wants(path.Base(name)):
-		var p place
-		if p, err = f.placeOf(name, false); err == nil {
-			err = visit(ctx, name, a.Mode, p.dir.Ino)
+		var p pathfs.Place
+		if p, err = f.Place(ctx, name); err == nil {
+			err = visit(ctx, name, a.Mode, p.Dir.Ino)
 		}
 	}
 	switch {
@@ -97,7 +97,7 @@ func (f *files) search(in searchArgs, visit visitor) (truncated string, _ error)
 }
 
 type walker struct {
-	*direct.Scope
+	*pathfs.Scope
 	scope search.Scope
 	visit visitor
 }
@@ -108,8 +108,8 @@ func (w walker) walk(ctx context.Context, dir meta.Ino, below string) error {
 		return invalid("%.300q has paths longer than 4096 bytes; skip it with excludeDirs", below)
 	}
 	for after := ""; ; {
-		page, err := sortedPage(w.Names(ctx, dir), after, walkPage)
-		if err != nil && !isGone(err) {
+		page, err := pathfs.SortedPage(w.Names(ctx, dir), byName, after, walkPage)
+		if err != nil && !pathfs.IsGone(err) {
 			return err
 		}
 		for _, e := range page {
@@ -118,7 +118,7 @@ func (w walker) walk(ctx context.Context, dir meta.Ino, below string) error {
 				continue
 			}
 			if w.scope.Wants(rel) {
-				if err := w.visit(ctx, path.Join(w.scope.Dir, rel), e.Attr.Mode, dir); err != nil && !isGone(err) {
+				if err := w.visit(ctx, path.Join(w.scope.Dir, rel), e.Attr.Mode, dir); err != nil && !pathfs.IsGone(err) {
 					return err
 				}
 			}
@@ -157,14 +157,14 @@ type matches struct {
 
 // grepper collects the matches of one call.
 type grepper struct {
-	scope   *direct.Scope
+	scope   *pathfs.Scope
 	pattern *regexp.Regexp
 	room    budget
 	out     matches
 }
 
 func (f *files) grep(in grepArgs) (_ matches, err error) {
-	g := &grepper{scope: f.Sub(), out: matches{Matches: []match{}}}
+	g := &grepper{scope: f.Scope.Sub(), out: matches{Matches: []match{}}}
 	if in.IgnoreCase {
 		in.Pattern = "(?i)" + in.Pattern
 	}
@@ -190,7 +190,7 @@ func needsNewline(re *syntax.Regexp) bool {
 }
 
 func (g *grepper) searchFile(ctx context.Context, name string, mode uint32, dir meta.Ino) error {
-	if typeOf(mode) != "file" {
+	if pathfs.TypeName(mode) != "file" {
 		return nil
 	}
 	defer g.scope.Release()
@@ -198,7 +198,7 @@ func (g *grepper) searchFile(ctx context.Context, name string, mode uint32, dir 
 	if err != nil || !a.IsRegular() {
 		return err
 	}
-	file := direct.NewReader(ctx, g.scope.Open(a.Ino), 0, a.Size)
+	file := pathfs.NewReader(ctx, g.scope.Open(a.Ino), 0, a.Size)
 	defer file.Close()
 	lines := bufio.NewScanner(file)
 	lines.Buffer(nil, maxLine)
@@ -218,7 +218,7 @@ func (g *grepper) searchFile(ctx context.Context, name string, mode uint32, dir 
 			g.out.Matches = append(g.out.Matches, match{name, n, text, len(text) < len(line)})
 		}
 	}
-	if err = explainRead(lines.Err()); err == bufio.ErrTooLong || err == errChanged {
+	if err = explainRead(lines.Err()); err == bufio.ErrTooLong || err == pathfs.ErrChanged {
 		return g.skip(name)
 	}
 	return err

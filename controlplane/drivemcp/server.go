@@ -150,7 +150,7 @@ func addFileTool[In interface{ fork() string }, Out any](s *server, name string,
 		}
 		err = s.Session(ctx, d, func(client *fuseclient.Client) (err error) {
 			f := newFiles(ctx, client)
-			defer f.release()
+			defer f.Release()
 			if out, err = run(f, in); err == nil && need != meta.ReadOnly {
 				err = f.Sync(ctx)
 			}

@@ -9,6 +9,7 @@ import (
 
 	"github.com/aymanbagabas/go-udiff"
 
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -211,7 +212,7 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 			return out, err
 		}
 		for _, c := range page.Changes {
-			item := change{Kind: string(c.Kind), Type: typeOf(cmp.Or(c.New.Mode, c.Old.Mode))}
+			item := change{Kind: string(c.Kind), Type: pathfs.TypeName(cmp.Or(c.New.Mode, c.Old.Mode))}
 			var inside bool
 			if item.Path, item.OldPath, inside = d.relative(string(c.Path), string(c.OldPath)); !inside {
 				continue // others have moved it between an author's changes

@@ -1,13 +1,12 @@
 package drivemcp
 
 import (
+	"bytes"
 	"encoding/base64"
-	"errors"
-	"fmt"
 	"strings"
 
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -51,21 +50,17 @@ func (f *files) write(in writeArgs) (out written, err error) {
 		return out, invalid("the path must end in a file name; its directories are created with the file")
 	}
 	err = f.untilUnchanged(func() error {
-		p, err := f.placeOf(in.Path, in.Version == "")
-		if err != nil {
-			return err
-		}
-		old, err := f.fileAt(p, in.Version)
+		old, err := f.fileAt(in.Path, in.Version)
 		switch {
 		case errs.Is(err, errs.NotExist) && in.Version == "":
-			out, err = f.create(p, data)
+			out, err = f.create(in.Path, data)
 		case err != nil:
 		case in.Version == "" && !in.Overwrite:
-			err = invalid("%.300q already exists; to replace it, give the version that you read, or set overwrite", p.path)
-		case f.client.Mode() != meta.ReadWrite:
+			err = invalid("%.300q already exists; to replace it, give the version that you read, or set overwrite", old.Path)
+		case f.mode != meta.ReadWrite:
 			err = denied("append-only access cannot replace a file")
 		default:
-			out, err = f.replace(p, old, data)
+			out, err = f.replace(old, data)
 		}
 		return err
 	})
@@ -74,25 +69,21 @@ func (f *files) write(in writeArgs) (out written, err error) {
 
 func (f *files) edit(in editArgs) (out written, _ error) {
 	err := f.untilUnchanged(func() error {
-		p, err := f.placeOf(in.Path, false)
+		old, err := f.fileAt(in.Path, in.Version)
 		if err != nil {
 			return err
+		} else if old.File.Size > maxFile {
+			return invalid("%.300q is larger than 8 MiB; edit it on a mount", old.Path)
 		}
-		old, err := f.fileAt(p, in.Version)
-		if err != nil {
-			return err
-		} else if old.Size > maxFile {
-			return invalid("%.300q is larger than 8 MiB; edit it on a mount", p.path)
-		}
-		data, err := f.readRange(old, 0, old.Size)
+		data, err := f.readRange(old.File, 0, old.File.Size)
 		if err != nil {
 			return err
 		} else if !isText(data) {
-			return invalid("%.300q is not UTF-8 text; use read and write with base64", p.path)
+			return invalid("%.300q is not UTF-8 text; use read and write with base64", old.Path)
 		}
 		text, n, err := in.apply(string(data))
 		if err == nil {
-			out, err = f.replace(p, old, []byte(text))
+			out, err = f.replace(old, []byte(text))
 		}
 		out.Replacements = n
 		return err
@@ -120,105 +111,32 @@ func (e editArgs) apply(text string) (string, int, error) {
 	return strings.ReplaceAll(text, e.OldString, e.NewString), n, nil
 }
 
-// untilUnchanged repeats an attempt that another writer has overtaken.
-func (f *files) untilUnchanged(attempt func() error) error {
-	for {
-		if err := attempt(); !errors.Is(err, errChanged) {
-			return err
-		}
-		f.release()
-	}
-}
-
-// fileAt returns the regular file at a place, if it has the version. "" matches any.
-func (f *files) fileAt(p place, version string) (meta.Attr, error) {
-	a, err := f.at(p)
-	switch {
-	case err != nil:
-	case !a.IsRegular():
-		err = f.wrongType(p.path, a, "file")
-	case version != "" && version != direct.Version(a):
-		err = errs.E("", errs.Stale, fmt.Sprintf("%.300q has changed since version %.40q; read it again", p.path, version), nil)
-	}
-	return a, err
-}
-
-// draft writes a durable file without a name.
-func (f *files) draft(dir, owner meta.Attr, mode uint32, data []byte) (*direct.Draft, written, error) {
-	d, err := f.as(owner).NewDraft(f.ctx, dir.Ino, mode)
+// create fails with pathfs.ErrChanged if the name is no longer free.
+func (f *files) create(name string, data []byte) (written, error) {
+	p, err := f.NewPlace(f.ctx, name)
 	if err != nil {
-		return nil, written{}, err
+		return written{}, err
 	}
-	if err := d.Write(f.ctx, data, 0); err != nil {
-		return nil, written{}, err
-	}
-	if err := d.Sync(f.ctx); err != nil {
-		return nil, written{}, err
-	}
-	a, err := f.Stat(f.ctx, d.Ino())
-	return d, written{Version: direct.Version(a), Size: a.Size}, err
+	return outcome(f.WriteFile(f.ctx, p, bytes.NewReader(data), pathfs.Exclusive))
 }
 
-func (f *files) create(p place, data []byte) (written, error) {
-	d, out, err := f.draft(p.dir, p.dir, fileMode, data)
+// replace fails with pathfs.ErrChanged unless the old file is still there, as it was.
+func (f *files) replace(old pathfs.Match, data []byte) (written, error) {
+	d, err := f.NewDraft(f.ctx, old.Dir, old.File)
 	if err == nil {
-		_, err = d.Commit(f.ctx, p.dir.Ino, p.name(), direct.Exclusive)
+		err = d.Write(f.ctx, data, 0)
 	}
-	return out, overtaken(err)
-}
-
-// replace gives the name to a file with the owner and permissions of old. It fails with errChanged
-// unless old is still there, as it was.
-func (f *files) replace(p place, old meta.Attr, data []byte) (written, error) {
-	d, out, err := f.draft(p.dir, old, old.Mode&0o777, data)
-	if err == nil {
-		err = d.KeepAccess(f.ctx, p.dir.Ino, p.name(), direct.KeepOwnerAndMode)
-	}
-	if err == nil && old.Xattrs {
-		err = f.copyUserAttributes(old, d.Ino())
-	}
-	if err == nil {
-		err = d.Stage(f.ctx, p.dir.Ino, func(temp string) error {
-			return f.whileLocked(old, &meta.Rename{OldParent: p.dir.Ino, OldName: temp, NewParent: p.dir.Ino, NewName: p.name(), If: meta.IfUnchanged(old)})
-		})
-	}
-	return out, overtaken(err)
-}
-
-func (f *files) copyUserAttributes(old meta.Attr, to meta.Ino) error {
-	list, err := direct.Call[*meta.NamesResult](f.ctx, f.Scope, &meta.ListXattr{Ino: old.Ino})
 	if err != nil {
-		return err
+		return outcome(meta.Attr{}, err)
 	}
-	for _, name := range list.Names {
-		if !strings.HasPrefix(name, "user.") {
-			continue
-		}
-		value, err := direct.Call[*meta.BytesResult](f.ctx, f.Scope, &meta.GetXattr{Ino: old.Ino, Name: name})
-		if err == nil {
-			err = f.Do(f.ctx, &meta.SetXattr{Ino: to, Name: name, Value: value.Data})
-		}
-		if err != nil && !errs.Is(err, errs.NoAttr) {
-			return err
-		}
-	}
-	return nil
+	return outcome(f.CommitIf(f.ctx, d, old, nil))
 }
 
-// whileLocked executes op when no program on a mount has an exclusive lock on the file.
-func (f *files) whileLocked(file meta.Attr, op meta.Op) error {
-	unlock, err := f.LockShared(f.ctx, file.Ino)
-	if err == nil {
-		err = f.Do(f.ctx, op)
+// outcome describes the file that a write has made. A write also counts as overtaken if another
+// writer has taken its name or removed its directory.
+func outcome(a meta.Attr, err error) (written, error) {
+	if errs.Is(err, errs.Exist) || pathfs.IsGone(err) {
+		err = pathfs.ErrChanged
 	}
-	_ = unlock() // the locks also end with the call's session
-	return err
-}
-
-// overtaken turns a failed condition into errChanged.
-func overtaken(err error) error {
-	if errs.Is(err, errs.Exist) || isGone(err) {
-		return errChanged
-	}
-	return err
+	return written{Version: pathfs.Version(a), Size: a.Size}, err
 }

@@ -8,6 +8,7 @@ import (
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/service/console"
 	"agentdrive/controlplane/internal/service/drive"
+	"agentdrive/controlplane/internal/service/drivefiles"
 	"agentdrive/metaserver/meta"
 )
 
@@ -17,10 +18,6 @@ type ConsoleStorage = console.Storage
 func (p *Platform) consoleService() api.Service {
 	return &console.Service{
 		Storage: p.Console, OperatorWorkspace: p.Workspace, Version: p.Version, FindDrive: p.drives.Find,
-		Access: p.consoleAccess,
-		Token: func(who identity.Principal, d meta.DriveInfo, mode meta.MountMode) (string, error) {
-			return drive.IssueAs(p.Tokens, who, d, "/", mode, "console")
-		},
 		Workloads: func(ctx context.Context, workspace string) (map[string]console.Workload, error) {
 			running, err := workloads{p}.Running(ctx, workspace)
 			byID := map[string]console.Workload{}
@@ -32,14 +29,28 @@ func (p *Platform) consoleService() api.Service {
 	}
 }
 
-// consoleAccess lets administrators browse every drive of their workspace.
-func (p *Platform) consoleAccess(ctx context.Context, who identity.Principal, name string) (console.Access, error) {
+// filesService has no routes without access to the storage cluster.
+func (p *Platform) filesService() api.Service {
+	s := &drivefiles.Service{
+		SessionName: console.FilesSession, Access: p.filesAccess,
+		Token: func(who identity.Principal, d meta.DriveInfo, mode meta.MountMode) (string, error) {
+			return drive.IssueAs(p.Tokens, who, d, "/", mode, "console")
+		},
+	}
+	if p.Console != nil {
+		s.Link = p.Console.Link
+	}
+	return s
+}
+
+// filesAccess lets administrators browse every drive of their workspace.
+func (p *Platform) filesAccess(ctx context.Context, who identity.Principal, name string) (drivefiles.Access, error) {
 	if who.Role == identity.RoleAdmin {
 		d, err := p.drives.Find(ctx, who.Workspace, name)
-		return console.Access{Drive: d, Path: "/", Mode: meta.ReadWrite}, err
+		return drivefiles.Access{Drive: d, Path: "/", Mode: meta.ReadWrite}, err
 	}
 	a, err := p.drives.OpenBucket(ctx, drive.S3Caller{Principal: who}, name)
-	return console.Access{Drive: a.Drive, Path: a.Path, Mode: a.Mode}, err
+	return drivefiles.Access{Drive: a.Drive, Path: a.Path, Mode: a.Mode}, err
 }
 
 func (p *Platform) withConsole(next http.Handler) http.Handler {

@@ -166,6 +166,7 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		p.sandboxes,
 		p.egressService(),
 		p.consoleService(),
+		p.filesService(),
 	}
 	services = append(services, p.imageServices()...)
 	services = append(services, p.volumeServices()...)

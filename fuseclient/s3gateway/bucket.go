@@ -12,21 +12,30 @@ import (
 	"github.com/versity/versitygw/s3response"
 
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
 
 // bucket is a subtree of a drive, for the duration of a request.
 type bucket struct {
-	*direct.Scope
+	*pathfs.Tree
 	g      *Gateway
 	ctx    context.Context
 	client *fuseclient.Client
 	root   meta.Attr
 	name   string
 	claims capability.Claims
+}
+
+// Every user of a mount may change what S3 creates. Tokens limit access to a drive, and S3 has no user ids.
+const fileMode, dirMode = 0o666, 0o777
+
+func (g *Gateway) newBucket(ctx context.Context, client *fuseclient.Client, subtree string) *bucket {
+	b := &bucket{g: g, ctx: ctx, client: client}
+	b.Tree = pathfs.New(client, pathfs.Options{Subtree: subtree, FileMode: fileMode, MakeParent: b.makeImplied, Log: g.cfg.Log})
+	return b
 }
 
 // absent reports whether the directory is missing. The bucket is then empty, and has no session.
@@ -65,11 +74,11 @@ func (r *request) attach(claims capability.Claims, write bool) (*bucket, error) 
 	}
 	s, err := r.g.sessions.acquire(r.ctx, claims)
 	if absent && isMissing(err) {
-		return &bucket{g: r.g, ctx: r.ctx}, nil
+		return r.g.newBucket(r.ctx, nil, claims.Path), nil
 	} else if err != nil {
 		return nil, err
 	}
-	b := &bucket{Scope: direct.New(s.client, meta.Cred{}), g: r.g, ctx: r.ctx, client: s.client}
+	b := r.g.newBucket(r.ctx, s.client, claims.Path)
 	if b.root, err = b.Stat(r.ctx, s.client.RootIno()); err != nil || b.root.Ino != want {
 		r.g.sessions.release(s, r.ctx.Err() != nil)
 		return nil, cmp.Or[error](r.ctx.Err(), errs.E("", errs.Stale, "", err))
@@ -99,7 +108,7 @@ func (g *Gateway) inDrive(ctx context.Context, claims capability.Claims, read fu
 	if err != nil {
 		return err
 	}
-	b := &bucket{Scope: direct.New(s.client, meta.Cred{}), g: g, ctx: ctx, client: s.client}
+	b := g.newBucket(ctx, s.client, "/")
 	err = read(b)
 	b.Release()
 	over := s.client.Over()

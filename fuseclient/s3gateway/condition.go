@@ -2,32 +2,22 @@ package s3gateway
 
 import (
 	"net/http"
+	"path"
 	"strings"
 
 	"github.com/versity/versitygw/s3err"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/meta"
+	"agentdrive/internal/fuseclient/pathfs"
 )
 
-func conflict(text string) error {
-	return apiError(http.StatusConflict, "ConditionalRequestConflict", text)
-}
-
-// match is a file that has passed If-Match.
-type match struct {
-	dir  meta.Ino
-	name string
-	file meta.Attr
-}
-
 // matching evaluates If-Match for a write.
-func (b *bucket) matching(key, etag string) (m match, _ error) {
+func (b *bucket) matching(key, etag string) (m pathfs.Match, _ error) {
 	o, chain, err := b.locate(key)
 	if err != nil {
 		return m, err
 	}
-	if !chain[len(chain)-1].IsRegular() {
+	if named := chain.Last(); !named.IsRegular() {
 		return m, unsupported("If-Match on a write to a directory or symbolic link")
 	}
 	if etag != "*" {
@@ -37,37 +27,25 @@ func (b *bucket) matching(key, etag string) (m match, _ error) {
 			return m, s3err.GetPreconditionFailedErr(s3err.ConditionIfMatch)
 		}
 	}
-	return match{chain[len(chain)-2].Ino, key[strings.LastIndex(key, "/")+1:], o.Attr}, nil
+	return pathfs.Match{Place: pathfs.Place{Dir: chain[len(chain)-2], Name: path.Base(key), Path: b.name + "/" + key}, File: o.Attr}, nil
 }
 
-// ifMatch executes an operation that takes the name from a file, provided that it has an ETag. The
-// servers check that the file is still the one that matched. If not, its successor may match too.
-func (b *bucket) ifMatch(key, etag string, op func(match) meta.Op) error {
-	for range commitAttempts {
-		m, err := b.matching(key, etag)
-		if err != nil {
-			return err
-		}
-		err = b.whileLocked(m.file.Ino, func() error { return b.Do(b.ctx, op(m)) })
-		if !errs.Is(err, errs.Exist) && !isMissing(err) {
-			return err
-		}
+// ifMatch calls change with the file that has an ETag. If another file has the key by the time of
+// the change, that file may have the ETag too, so change also gets a function that checks again.
+func (b *bucket) ifMatch(key, etag string, change func(pathfs.Match, pathfs.Rematch) error) error {
+	matching := func() (pathfs.Match, error) { return b.matching(key, etag) }
+	m, err := matching()
+	if err == nil {
+		err = change(m, matching)
 	}
-	return conflict("The object keeps changing. Try again.")
-}
-
-// whileLocked runs change under direct.Scope.LockShared.
-func (b *bucket) whileLocked(ino meta.Ino, change func() error) error {
-	unlock, err := b.LockShared(b.ctx, ino)
-	defer func() {
-		if err := unlock(); err != nil {
-			b.g.cfg.Log.Warn("cannot unlock a file; the lock ends with the session", "bucket", b.name, "inode", uint64(ino), "err", err)
-		}
-	}()
-	if errs.Is(err, errs.WouldBlock) {
+	if err == pathfs.ErrChanged {
+		return conflict("The object keeps changing. Try again.")
+	} else if errs.Is(err, errs.WouldBlock) {
 		return conflict("A program on a mount has locked the file. Try again.")
-	} else if err != nil {
-		return err
 	}
-	return change()
+	return err
+}
+
+func conflict(text string) error {
+	return apiError(http.StatusConflict, "ConditionalRequestConflict", text)
 }

@@ -14,7 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/meta"
+	"agentdrive/internal/fuseclient/pathfs"
 )
 
 const (
@@ -81,9 +81,9 @@ func (b *bucket) remove(key, etag string) error {
 	}
 	chain, err := b.descend(names)
 	last := len(names) - 1
-	switch found := chain[len(chain)-1]; {
+	switch found := chain.Last(); {
 	case etag != "":
-		unlink := func(m match) meta.Op { return &meta.Unlink{Parent: m.dir, Name: m.name, If: meta.IfUnchanged(m.file)} }
+		unlink := func(m pathfs.Match, again pathfs.Rematch) error { return b.RemoveIf(b.ctx, m, again) }
 		if err := b.ifMatch(key, etag, unlink); err != nil {
 			return err
 		}
@@ -95,8 +95,8 @@ func (b *bucket) remove(key, etag string) error {
 		if _, err = b.describe(found.Ino, record{Implied: true}, nil); err == nil {
 			err = b.prune(chain, names)
 		}
-	case (found.IsRegular() || isLink(found)) && !isDirKey(key):
-		if err = b.Do(b.ctx, &meta.Unlink{Parent: chain[last].Ino, Name: names[last]}); err == nil {
+	case (found.IsRegular() || pathfs.IsLink(found)) && !isDirKey(key):
+		if err = b.Unlink(b.ctx, pathfs.Place{Dir: chain[last], Name: names[last]}); err == nil {
 			err = b.prune(chain, names[:last])
 		}
 	}

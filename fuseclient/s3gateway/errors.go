@@ -7,6 +7,7 @@ import (
 	"github.com/versity/versitygw/s3err"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 )
 
 var errNoSuchKey error = s3err.GetAPIError(s3err.ErrNoSuchKey)
@@ -24,7 +25,7 @@ func unsupported(what string) error {
 
 // isMissing reports whether a path or an inode leads nowhere.
 func isMissing(err error) bool {
-	return errs.Is(err, errs.NotExist) || errs.Is(err, errs.NotDir) || errs.Is(err, errs.Stale)
+	return pathfs.IsGone(err) || errs.Is(err, errs.NotDir)
 }
 
 // s3Error translates an error of the filesystem.

@@ -7,8 +7,8 @@ import (
 	"hash"
 	"sync"
 
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -78,7 +78,7 @@ func (b *bucket) knownMD5(o *object) bool {
 	if !o.opaque || o.Size > maxHashed {
 		return true
 	}
-	sum, ok := b.g.hashes.sums.get(b.memoKey(o.Ino, direct.Version(o.Attr)))
+	sum, ok := b.g.hashes.sums.get(b.memoKey(o.Ino, pathfs.Version(o.Attr)))
 	if ok {
 		o.Digest.ETag, o.opaque = hex.EncodeToString(sum[:]), false
 	}
@@ -112,7 +112,7 @@ func (b *bucket) withMD5(o object) (object, error) {
 func (b *bucket) md5Of(o object, length int64) (md5Sum, error) {
 	start := o.Attr
 	start.Size = uint64(length)
-	key := b.memoKey(o.Ino, direct.Version(start))
+	key := b.memoKey(o.Ino, pathfs.Version(start))
 	sum, ok := b.g.hashes.sums.get(key)
 	if ok {
 		return sum, nil

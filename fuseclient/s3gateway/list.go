@@ -16,7 +16,7 @@ import (
 	"github.com/versity/versitygw/s3response"
 	"golang.org/x/sync/errgroup"
 
-	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -145,7 +145,7 @@ func (l *listing) visit(key string, o object) (err error) {
 	if l.covered(key) {
 		return nil
 	}
-	if isLink(o.Attr) && key >= l.from() {
+	if pathfs.IsLink(o.Attr) && key >= l.from() {
 		if o, _, err = l.locate(key); err != nil {
 			return unlessGone(err)
 		}
@@ -184,7 +184,7 @@ func (l *listing) walk(base string, dir meta.Ino) error {
 		if commonPrefix(base, l.prefix, l.delimiter) != "" {
 			op.Limit = probePage
 		}
-		page, err := direct.Call[*meta.SortedResult](l.ctx, l.Scope, op)
+		page, err := pathfs.Call[*meta.SortedResult](l.ctx, l.Scope, op)
 		if isMissing(err) && !l.client.Over() { // removed meanwhile
 			return nil
 		} else if err != nil {
@@ -196,7 +196,7 @@ func (l *listing) walk(base string, dir meta.Ino) error {
 			if l.truncated || !strings.HasPrefix(base+name, l.prefix) {
 				return nil
 			}
-			if strings.HasPrefix(name, direct.TempPrefix) {
+			if strings.HasPrefix(name, pathfs.TempPrefix) {
 				continue
 			}
 			if err := l.visit(base+name, objectOf(e.Attr, e.Xattr)); err != nil {

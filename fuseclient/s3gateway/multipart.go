@@ -34,7 +34,7 @@ func (r *request) CreateMultipartUpload(_ context.Context, in s3response.CreateM
 	if err := r.bucket.keepRoot(); err != nil {
 		return out, err
 	}
-	draft, err := r.bucket.NewDraft(r.ctx, r.bucket.root.Ino, 0)
+	draft, err := r.bucket.Scope.NewDraft(r.ctx, r.bucket.root.Ino, 0)
 	if err != nil {
 		return out, err
 	}

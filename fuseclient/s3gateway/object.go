@@ -11,8 +11,8 @@ import (
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
 	"golang.org/x/net/http/httpguts"
 
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
 )
@@ -37,7 +37,7 @@ var contentMetadata = []string{"mtime", "md5chksum", "s3cmd-attrs", "mc-attrs"}
 
 // record is what S3 knows about a file or directory beyond its attributes.
 type record struct {
-	Version string            `json:"version,omitempty"` // the direct.Version of the file that Digest describes
+	Version string            `json:"version,omitempty"` // the pathfs.Version of the file that Digest describes
 	Digest  digest            `json:"digest,omitzero"`
 	Headers map[string]string `json:"headers,omitempty"`
 	// Marker is set on a directory that was put as an object, and Implied on one that was created
@@ -74,7 +74,7 @@ func objectOf(a meta.Attr, xattr []byte) object {
 		o.Digest = digest{ETag: emptyMD5}
 		return o
 	}
-	version := direct.Version(a)
+	version := pathfs.Version(a)
 	if o.Version != version {
 		o.Digest = digest{}
 	}
@@ -121,7 +121,7 @@ func splitKey(key string) ([]string, error) {
 		if len(name) > meta.MaxName {
 			return nil, apiError(http.StatusBadRequest, "KeyTooLongError", "A key is a file path: use at most 255 bytes between slashes.")
 		}
-		if rules.CheckName(name) != nil || strings.HasPrefix(name, direct.TempPrefix) {
+		if rules.CheckName(name) != nil || strings.HasPrefix(name, pathfs.TempPrefix) {
 			return nil, invalid(fmt.Sprintf(`A key is a file path, and %q cannot be a file name. Avoid ".", "..", NUL, and leading or double slashes.`, name))
 		}
 	}
@@ -129,22 +129,11 @@ func splitKey(key string) ([]string, error) {
 }
 
 // descend returns the root and the inodes along a path, as far as they exist.
-func (b *bucket) descend(names []string) ([]meta.Attr, error) {
-	chain := []meta.Attr{b.root}
+func (b *bucket) descend(names []string) (pathfs.Chain, error) {
 	if b.absent() {
-		return chain, errs.E("", errs.NotExist, "", nil)
+		return pathfs.Chain{b.root}, errs.E("", errs.NotExist, "", nil)
 	}
-	for i, name := range names {
-		attr, err := b.Lookup(b.ctx, chain[i].Ino, name)
-		if errs.Is(err, errs.Stale) { // the directory has just been removed
-			err = errs.E("", errs.NotExist, "", nil)
-		}
-		if err != nil {
-			return chain, err
-		}
-		chain = append(chain, attr)
-	}
-	return chain, nil
+	return b.Walk(b.ctx, b.root, names)
 }
 
 // find returns an object with its final ETag.
@@ -157,24 +146,24 @@ func (b *bucket) find(key string) (object, error) {
 }
 
 // locate returns an object and the result of descend, which may end in a symbolic link. It reads no content.
-func (b *bucket) locate(key string) (o object, chain []meta.Attr, err error) {
+func (b *bucket) locate(key string) (o object, chain pathfs.Chain, err error) {
 	names, err := splitKey(key)
 	if err != nil {
 		return o, nil, err
 	}
 	chain, err = b.descend(names)
-	named := chain[len(chain)-1]
-	target := named
-	if err == nil && isLink(named) {
-		target, err = b.follow(chain)
+	named := chain.Last()
+	target := chain
+	if err == nil && pathfs.IsLink(named) {
+		target, err = b.Follow(b.ctx, chain)
 	}
 	if err == nil {
-		o, err = b.load(target)
+		o, err = b.load(target.Last())
 	}
 	if isMissing(err) || err == nil && (!o.isObject() || o.IsDir() != isDirKey(key) || o.IsDir() != named.IsDir()) {
 		err = errNoSuchKey
 	}
-	if isLink(named) {
+	if pathfs.IsLink(named) {
 		o.linked = named.Mtime
 	}
 	return o, chain, err
@@ -187,25 +176,16 @@ func (b *bucket) load(a meta.Attr) (object, error) {
 
 // xattr returns nil for an attribute that is absent.
 func (b *bucket) xattr(a meta.Attr, name string) ([]byte, error) {
-	if !a.Xattrs {
-		return nil, nil
-	}
-	res, err := direct.Call[*meta.BytesResult](b.ctx, b.Scope, &meta.GetXattr{Ino: a.Ino, Name: name})
-	if errs.Is(err, errs.NoAttr) {
-		return nil, nil
-	} else if err != nil {
-		return nil, err
-	}
-	return res.Data, nil
+	return pathfs.Xattr(b.ctx, b.Scope, a, name)
 }
 
 // metadata returns the user attributes that can be headers, and the number of the others.
 func (b *bucket) metadata(o object) (values map[string]string, missing int, err error) {
-	a, edited := o.Attr, o.IsRegular() && o.Version != direct.Version(o.Attr)
+	a, edited := o.Attr, o.IsRegular() && o.Version != pathfs.Version(o.Attr)
 	if !a.Xattrs {
 		return map[string]string{}, 0, nil
 	}
-	list, err := direct.Call[*meta.NamesResult](b.ctx, b.Scope, &meta.ListXattr{Ino: a.Ino})
+	list, err := pathfs.Call[*meta.NamesResult](b.ctx, b.Scope, &meta.ListXattr{Ino: a.Ino})
 	if err != nil {
 		return nil, 0, err
 	}
@@ -244,7 +224,7 @@ func (b *bucket) describe(ino meta.Ino, rec record, metadata map[string]string) 
 		return object{}, err
 	}
 	if attr.IsRegular() {
-		rec.Version = direct.Version(attr)
+		rec.Version = pathfs.Version(attr)
 	}
 	value, err := json.Marshal(rec)
 	if err == nil {

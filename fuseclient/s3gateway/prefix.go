@@ -6,8 +6,8 @@ import (
 	"slices"
 	"time"
 
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -78,7 +78,7 @@ func (b *bucket) emptyTree(parent meta.Ino, name string, top meta.Attr) ([]subdi
 	tree := []subdir{{meta.DirName{Dir: parent, Name: name}, top.Ino}}
 	for i := 0; i < len(tree); i++ {
 		for from, done := "", false; !done; {
-			page, err := direct.Call[*meta.SortedResult](b.ctx, b.Scope, &meta.ListSorted{Dir: tree[i].ino, From: from, Xattr: xattrRecord})
+			page, err := pathfs.Call[*meta.SortedResult](b.ctx, b.Scope, &meta.ListSorted{Dir: tree[i].ino, From: from, Xattr: xattrRecord})
 			if isMissing(err) && !b.client.Over() {
 				break
 			} else if err != nil {

@@ -8,13 +8,10 @@ import (
 	"github.com/versity/versitygw/s3response"
 
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
-
-// Every user of a mount may change what S3 creates. Tokens limit access to a drive, and S3 has no user ids.
-const fileMode, dirMode = 0o666, 0o777
 
 // commitAttempts bounds how often a put creates directories that concurrent deletes remove.
 const commitAttempts = 16
@@ -23,10 +20,9 @@ const commitAttempts = 16
 type destination struct {
 	*bucket
 	names    []string
-	chain    []meta.Attr // as returned by descend
-	existing direct.Existing
-	etag     string        // of If-Match
-	creator  *direct.Scope // has the owner of the last inode in chain
+	chain    pathfs.Chain // as returned by descend
+	existing pathfs.Existing
+	etag     string // of If-Match
 }
 
 // destination refuses a write that would fail, before its body is read.
@@ -44,7 +40,7 @@ func (r *request) destination(key string) (d *destination, err error) {
 		}
 	}
 	d.chain, err = d.descend(d.names)
-	last := d.chain[len(d.chain)-1]
+	last := d.chain.Last()
 	switch {
 	case errs.Is(err, errs.NotExist):
 	case err != nil:
@@ -53,31 +49,25 @@ func (r *request) destination(key string) (d *destination, err error) {
 		if _, err := d.emptyTree(d.chain[len(d.names)-1].Ino, d.names[len(d.names)-1], last); err != nil {
 			return nil, err
 		}
-	case d.existing == direct.Exclusive:
+	case d.existing == pathfs.Exclusive:
 		return nil, errs.E("", errs.Exist, "", nil)
 	case d.client.Mode() == meta.AppendOnly && !last.IsDir():
 		return nil, denied("Append-only credentials cannot replace an object.")
 	}
-	d.creator = direct.New(d.client, meta.Cred{UID: last.UID, GID: last.GID})
-	r.cleanup = append(r.cleanup, d.creator.Release)
 	return d, nil
 }
 
 // newDraft creates an unnamed file, with the permissions of the one that it will replace.
-func (d *destination) newDraft() (*direct.Draft, error) {
-	mode := uint32(fileMode)
-	if last := d.chain[len(d.chain)-1]; last.IsRegular() {
-		mode = last.Mode & 0o777
-	}
-	draft, err := d.creator.NewDraft(d.ctx, d.chain[min(len(d.chain), len(d.names))-1].Ino, mode)
-	if isMissing(err) {
-		return d.creator.NewDraft(d.ctx, d.root.Ino, mode)
+func (d *destination) newDraft() (*pathfs.Draft, error) {
+	draft, err := d.NewDraft(d.ctx, d.chain[min(len(d.chain), len(d.names))-1], d.chain.Last())
+	if isMissing(err) { // a delete has removed the directory
+		return d.NewDraft(d.ctx, d.root, d.chain.Last())
 	}
 	return draft, err
 }
 
 // commit gives a complete draft its description, and then its name.
-func (d *destination) commit(draft *direct.Draft, rec record, metadata map[string]string) (object, error) {
+func (d *destination) commit(draft *pathfs.Draft, rec record, metadata map[string]string) (object, error) {
 	o, err := d.describe(draft.Ino(), rec, metadata)
 	if err != nil {
 		return o, err
@@ -85,83 +75,58 @@ func (d *destination) commit(draft *direct.Draft, rec record, metadata map[strin
 	if d.etag != "" {
 		return o, d.replaceMatching(draft)
 	}
-	return o, d.inParent(func(dir meta.Ino, name string) error {
+	return o, d.inParent(func(p pathfs.Place) error {
 		if len(d.chain) > len(d.names) && d.chain[len(d.names)].IsDir() {
-			if err := d.freeName(dir, name); err != nil {
+			if err := d.freeName(p.Dir.Ino, p.Name); err != nil {
 				return err
 			}
 		}
-		if d.existing == direct.Replace && d.client.Mode() == meta.ReadWrite {
-			if err := draft.KeepAccess(d.ctx, dir, name, direct.KeepOwnerAndMode); err != nil {
-				return err
-			}
-		}
-		_, err := draft.Commit(d.ctx, dir, name, d.existing)
+		_, err := d.Commit(d.ctx, draft, p, d.existing)
 		return err
 	})
 }
 
-// replaceMatching commits under If-Match. The first check spares mounts the events of a temporary name.
-func (d *destination) replaceMatching(draft *direct.Draft) error {
-	key := strings.Join(d.names, "/")
-	first, err := d.matching(key, d.etag)
-	if err != nil {
+// replaceMatching commits under If-Match.
+func (d *destination) replaceMatching(draft *pathfs.Draft) error {
+	return d.ifMatch(strings.Join(d.names, "/"), d.etag, func(m pathfs.Match, again pathfs.Rematch) error {
+		if d.existing == pathfs.Exclusive {
+			return errs.E("", errs.Exist, "", nil)
+		}
+		_, err := d.CommitIf(d.ctx, draft, m, again)
 		return err
-	} else if d.existing == direct.Exclusive {
-		return errs.E("", errs.Exist, "", nil)
-	}
-	if err := draft.KeepAccess(d.ctx, first.dir, first.name, direct.KeepOwnerAndMode); err != nil {
-		return err
-	}
-	if err := draft.Sync(d.ctx); err != nil {
-		return err
-	}
-	return draft.Stage(d.ctx, first.dir, func(temp string) error {
-		return d.ifMatch(key, d.etag, func(m match) meta.Op {
-			return &meta.Rename{OldParent: first.dir, OldName: temp, NewParent: m.dir, NewName: m.name, If: meta.IfUnchanged(m.file)}
-		})
 	})
 }
 
-// inParent creates the directories above the key, and calls add with the last.
-func (d *destination) inParent(add func(dir meta.Ino, name string) error) error {
+// inParent creates the directories above the key, and calls add with the key's place in the last.
+func (d *destination) inParent(add func(pathfs.Place) error) error {
 	last := len(d.names) - 1
 	for range commitAttempts {
-		dir, err := d.root, error(nil)
-		for i := 0; i < last && err == nil; i++ {
-			dir, err = d.impliedDir(dir.Ino, d.names[i])
-		}
+		dir, err := d.MakeDirs(d.ctx, d.root, d.names[:last])
 		if err == nil {
-			err = add(dir.Ino, d.names[last])
+			err = add(pathfs.Place{Dir: dir, Name: d.names[last]})
 		}
-		if !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.Stale) {
+		if !pathfs.IsGone(err) {
 			return err
 		}
 	}
 	return s3err.GetAPIError(s3err.ErrSlowDown)
 }
 
-func (d *destination) impliedDir(parent meta.Ino, name string) (meta.Attr, error) {
-	dir, err := d.Lookup(d.ctx, parent, name)
-	if !errs.Is(err, errs.NotExist) {
-		return dir, err
-	}
-	dir, err = d.creator.Make(d.ctx, meta.Make{Parent: parent, Name: name, Mode: meta.ModeDir | dirMode})
-	if errs.Is(err, errs.Exist) {
-		return d.Lookup(d.ctx, parent, name)
-	}
-	if err == nil && d.client.Mode() == meta.ReadWrite {
-		_, err = d.describe(dir.Ino, record{Implied: true}, nil)
+// makeImplied creates a parent directory of a key, and marks it to be removed with its last object.
+func (b *bucket) makeImplied(ctx context.Context, p pathfs.Place) (meta.Attr, error) {
+	dir, err := b.Mkdir(ctx, p, dirMode)
+	if err == nil && b.client.Mode() == meta.ReadWrite {
+		_, err = b.describe(dir.Ino, record{Implied: true}, nil)
 	}
 	return dir, err
 }
 
 // putDir creates the directory of a key that ends with a slash, or replaces its description.
 func (d *destination) putDir(headers, metadata map[string]string) (o object, _ error) {
-	err := d.inParent(func(parent meta.Ino, name string) error {
-		dir, err := d.creator.Make(d.ctx, meta.Make{Parent: parent, Name: name, Mode: meta.ModeDir | dirMode})
-		if errs.Is(err, errs.Exist) && d.existing == direct.Replace {
-			dir, err = d.creator.EnsureDir(d.ctx, parent, name, dirMode)
+	err := d.inParent(func(p pathfs.Place) error {
+		dir, err := d.Mkdir(d.ctx, p, dirMode)
+		if errs.Is(err, errs.Exist) && d.existing == pathfs.Replace {
+			dir, err = d.EnsureDir(d.ctx, p, dirMode)
 		}
 		o = objectOf(dir, nil)
 		if err != nil || d.client.Mode() == meta.AppendOnly && len(metadata) == 0 {

@@ -7,7 +7,7 @@ import (
 
 	"github.com/cespare/xxhash/v2"
 
-	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -24,15 +24,15 @@ type source struct {
 	off, size int64
 }
 
-func (r *request) read(b *bucket, ino meta.Ino, off, length int64) *direct.Reader {
-	reader := direct.NewReader(r.ctx, b.Open(ino), uint64(off), uint64(length))
+func (r *request) read(b *bucket, ino meta.Ino, off, length int64) *pathfs.Reader {
+	reader := pathfs.NewReader(r.ctx, b.Open(ino), uint64(off), uint64(length))
 	r.cleanup = append(r.cleanup, func() { reader.Close() })
 	return reader
 }
 
 // copyRange reads a range of a file into w.
 func (b *bucket) copyRange(w io.Writer, ino meta.Ino, off, length int64) error {
-	reader := direct.NewReader(b.ctx, b.Open(ino), uint64(off), uint64(length))
+	reader := pathfs.NewReader(b.ctx, b.Open(ino), uint64(off), uint64(length))
 	defer reader.Close()
 	_, err := reader.WriteTo(w)
 	return err

@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -55,7 +55,7 @@ func (b *bucket) retain(ino meta.Ino, name string) error {
 // removes, until visit returns false.
 func (b *bucket) eachRetained(prefix, from string, visit func(name string, o object) bool) error {
 	for from = prefix + from; !b.absent(); {
-		page, err := direct.Call[*meta.SortedResult](b.ctx, b.Scope, &meta.ListSorted{Dir: b.root.Ino, Retained: true, From: from, Xattr: xattrRecord})
+		page, err := pathfs.Call[*meta.SortedResult](b.ctx, b.Scope, &meta.ListSorted{Dir: b.root.Ino, Retained: true, From: from, Xattr: xattrRecord})
 		if err != nil {
 			return err
 		}
@@ -97,7 +97,7 @@ func (b *bucket) addPart(key, id string, number int32, fill func(*fuseclient.Fil
 	if err != nil {
 		return o, err
 	}
-	draft, err := b.NewDraft(b.ctx, b.root.Ino, 0)
+	draft, err := b.Scope.NewDraft(b.ctx, b.root.Ino, 0)
 	if err != nil {
 		return o, err
 	}

@@ -9,7 +9,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -32,12 +32,12 @@ func (b *bucket) lanes(f *fuseclient.File, size, n int64) (chan *fuseclient.File
 	if n == 1 || b.client.Mode() != meta.ReadWrite {
 		return lanes, nil
 	}
-	use, err := direct.Call[*meta.StatFSResult](b.ctx, b.Scope, &meta.StatFS{})
+	use, err := pathfs.Call[*meta.StatFSResult](b.ctx, b.Scope, &meta.StatFS{})
 	if err != nil || use.MaxBytes != 0 && use.Bytes+uint64(size)+writeMemory > use.MaxBytes {
 		return lanes, err
 	}
 	for range n - 1 {
-		scratch, err := b.NewDraft(b.ctx, b.root.Ino, 0)
+		scratch, err := b.Scope.NewDraft(b.ctx, b.root.Ino, 0)
 		if err != nil { // the writes will report a fault that matters
 			break
 		}
@@ -105,7 +105,7 @@ func readPiece(src io.Reader, size int64) (_ []byte, err error) {
 // clone executes all of op, and advances it.
 func (b *bucket) clone(op *meta.Clone) error {
 	for op.Len > 0 {
-		res, err := direct.Call[*meta.AttrResult](b.ctx, b.Scope, new(*op))
+		res, err := pathfs.Call[*meta.AttrResult](b.ctx, b.Scope, new(*op))
 		if err != nil {
 			return err
 		}

@@ -13,7 +13,7 @@ import (
 
 	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -43,8 +43,6 @@ type listedFile struct {
 	Modified time.Time `json:"modified"`
 	Target   string    `json:"target,omitempty"`
 }
-
-var listedTypes = map[uint32]string{meta.ModeDir: "directory", meta.ModeRegular: "file", meta.ModeSymlink: "symlink"}
 
 func (o *lsOptions) run(ctx context.Context, a *App, in *Input) error {
 	if arg := in.Args[0]; !isDrivePath(arg) && (arg == "" || strings.ContainsAny(arg, "/:")) {
@@ -84,7 +82,7 @@ func (o *lsOptions) run(ctx context.Context, a *App, in *Input) error {
 }
 
 func listPath(ctx context.Context, d transfer.Drive, name string) ([]listedFile, error) {
-	s := direct.New(d.Client, meta.Cred{})
+	s := d.Tree()
 	attr, err := d.Resolve(ctx, s, name)
 	if err != nil {
 		return nil, err
@@ -108,13 +106,11 @@ func listPath(ctx context.Context, d transfer.Drive, name string) ([]listedFile,
 	return files, nil
 }
 
-func describeFile(ctx context.Context, s *direct.Scope, name string, a meta.Attr) (f listedFile, err error) {
+func describeFile(ctx context.Context, s *pathfs.Tree, name string, a meta.Attr) (f listedFile, err error) {
 	f = listedFile{
-		Name: name, Type: cmp.Or(listedTypes[a.Mode&meta.ModeType], "special"), Size: a.Size,
+		Name: name, Type: pathfs.TypeName(a.Mode), Size: a.Size,
 		Mode: fmt.Sprintf("%04o", a.Mode&meta.ModePerm), UID: a.UID, GID: a.GID, Modified: time.Unix(0, a.Mtime).UTC(),
 	}
-	if a.Mode&meta.ModeType == meta.ModeSymlink {
-		f.Target, err = s.Readlink(ctx, a.Ino)
-	}
+	f.Target, err = s.Target(ctx, a)
 	return f, err
 }

@@ -10,8 +10,8 @@ import (
 
 	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -91,7 +91,7 @@ func (o *warmOptions) run(ctx context.Context, a *App, in *Input) error {
 // filesBelow iterates over the regular files at or below a path. An error ends the iteration.
 func filesBelow(ctx context.Context, d transfer.Drive, name string) iter.Seq2[meta.Ino, error] {
 	return func(yield func(meta.Ino, error) bool) {
-		s := direct.New(d.Client, meta.Cred{})
+		s := d.Tree()
 		defer s.Release()
 		var visit func(meta.Attr) bool
 		visit = func(attr meta.Attr) bool {
@@ -99,7 +99,7 @@ func filesBelow(ctx context.Context, d transfer.Drive, name string) iter.Seq2[me
 				return attr.Mode&meta.ModeType != meta.ModeRegular || yield(attr.Ino, nil)
 			}
 			for e, err := range s.Entries(ctx, attr.Ino) {
-				if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Stale) { // deleted since it was listed
+				if pathfs.IsGone(err) { // deleted since it was listed
 					break
 				} else if err != nil {
 					yield(0, err)

@@ -12,8 +12,8 @@ import (
 	"sync"
 
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/meta"
 )
@@ -54,7 +54,7 @@ type Job struct {
 	// CheckUnused, if set, returns errs.Busy if a program is using one of the files. It is called concurrently.
 	CheckUnused func(context.Context, []meta.ReplacedFile) error
 
-	held      *direct.Scope
+	held      *pathfs.Tree
 	linked    map[meta.Ino]meta.Ino // copies of the files that have several names; held
 	conflicts []string
 	doomed    []meta.ReplacedFile // those that the survey found
@@ -67,24 +67,25 @@ type Job struct {
 // item is a file of the backup and its place on the drive.
 type item struct {
 	meta.Attr
-	dir  meta.Ino
+	dir  meta.Attr
 	path string
 }
 
-func (it item) name() string { return path.Base(it.path) }
-func (it item) kind() uint32 { return it.Mode & meta.ModeType }
+func (it item) name() string        { return path.Base(it.path) }
+func (it item) place() pathfs.Place { return pathfs.Place{Dir: it.dir, Name: it.name()} }
+func (it item) kind() uint32        { return it.Mode & meta.ModeType }
 
 func (it item) sameAs(old *meta.Attr) bool {
 	return it.kind() == old.Mode&meta.ModeType && it.Size == old.Size && it.Mtime == old.Mtime && it.Rdev == old.Rdev
 }
 
 // occupant returns what the drive has in the item's place, or nil.
-func (it item) occupant(ctx context.Context, s *direct.Scope) (old *meta.Attr, err error) {
+func (it item) occupant(ctx context.Context, s *pathfs.Tree) (old *meta.Attr, err error) {
 	old = new(meta.Attr)
 	if it.path == "/" {
 		*old, err = s.Resolve(ctx, "/")
 	} else {
-		*old, err = s.Lookup(ctx, it.dir, it.name())
+		*old, err = s.At(ctx, it.place())
 	}
 	if errs.Is(err, errs.NotExist) {
 		return nil, nil
@@ -107,9 +108,10 @@ func (j *Job) Check() error {
 
 // Run returns once the files are durable. If it refuses existing files, it has changed nothing.
 func (j *Job) Run(ctx context.Context, client *fuseclient.Client) (Result, error) {
-	j.held, j.linked = direct.New(client, meta.Cred{}), map[meta.Ino]meta.Ino{}
+	j.held = pathfs.New(client, pathfs.Options{MakeParent: j.makeParent, Inherit: pathfs.InheritACLIfAny, Resumable: true})
+	j.linked = map[meta.Ino]meta.Ino{}
 	defer j.held.Release()
-	top, err := j.place(ctx, j.Src, j.Dst)
+	top, err := j.top(ctx)
 	if err == nil {
 		err = j.survey(ctx, top)
 	}
@@ -123,10 +125,7 @@ func (j *Job) Run(ctx context.Context, client *fuseclient.Client) (Result, error
 		err = j.restore(ctx, top)
 	}
 	if err == nil {
-		err = j.held.Sync(ctx)
-		if err == nil {
-			err = j.held.Lost()
-		}
+		err = j.held.Flush(ctx)
 	}
 	if err == nil {
 		err = j.checkReplaced(ctx)
@@ -134,33 +133,33 @@ func (j *Job) Run(ctx context.Context, client *fuseclient.Client) (Result, error
 	return j.result, err
 }
 
-// place creates the missing directories above dst like those above src, so that
-// they protect their files as before.
-func (j *Job) place(ctx context.Context, src, dst string) (it item, err error) {
-	it.path = dst
-	if it.Attr, err = j.From.Resolve(src); err != nil || dst == "/" {
+// top returns the item for Src, and creates the missing directories above Dst.
+func (j *Job) top(ctx context.Context) (it item, err error) {
+	it.path = j.Dst
+	if it.Attr, err = j.From.Resolve(j.Src); err != nil || j.Dst == "/" {
 		return it, err
 	}
-	parent, err := j.place(ctx, path.Dir(src), path.Dir(dst))
+	p, err := j.held.NewPlace(ctx, j.Dst)
+	if errs.Is(err, errs.NotDir) {
+		err = errs.E("", errs.NotDir, fmt.Sprintf("%q is not a directory on the drive", path.Dir(j.Dst)), err).WithHint("restore elsewhere with --to")
+	}
+	it.dir = p.Dir
+	return it, err
+}
+
+// makeParent creates a directory above Dst like the one that is as far above Src, so that it protects
+// its files as before. For Src /home/ann/notes and Dst /old/copy, /old becomes like /home/ann.
+func (j *Job) makeParent(ctx context.Context, p pathfs.Place) (meta.Attr, error) {
+	levels := strings.Count(strings.TrimPrefix(j.Dst, p.Path), "/")
+	like, err := j.From.Resolve(path.Join(j.Src, strings.Repeat("../", levels)))
 	if err != nil {
-		return it, err
+		return like, err
 	}
-	switch old, err := parent.occupant(ctx, j.held); {
-	case err != nil:
-		return it, err
-	case old == nil:
-		it.dir, err = j.create(ctx, j.held, parent, nil)
-		return it, err
-	case !old.IsDir():
-		return it, errs.E("", errs.NotDir, fmt.Sprintf("%q is not a directory on the drive", parent.path), nil).WithHint("restore elsewhere with --to")
-	default:
-		it.dir = old.Ino
-		return it, nil
-	}
+	return j.create(ctx, j.held, item{like, p.Dir, p.Path}, nil)
 }
 
 // children lists a directory of the backup whose copy is dir.
-func (j *Job) children(it item, dir meta.Ino) (list []item, err error) {
+func (j *Job) children(it item, dir meta.Attr) (list []item, err error) {
 	for cookie, done := uint64(0), false; !done; {
 		page, err := backup.Read[*meta.DirResult](j.From, &meta.ReadDir{Dir: it.Ino, Cookie: cookie, Limit: 1024, Plus: true})
 		if err != nil {
@@ -229,7 +228,7 @@ func (j *Job) survey(ctx context.Context, it item) error {
 		}
 	case merge:
 		var list []item
-		list, err = j.children(it, old.Ino)
+		list, err = j.children(it, *old)
 		for i := 0; i < len(list) && err == nil; i++ {
 			err = j.survey(ctx, list[i])
 		}

@@ -6,8 +6,8 @@ import (
 	"path"
 	"strings"
 
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -38,12 +38,12 @@ func (j *Job) checkReplaced(ctx context.Context) error {
 
 // checkJournals refuses to restore a SQLite database beside a journal of another version of it,
 // which the next program to open it would apply.
-func (j *Job) checkJournals(ctx context.Context, s *direct.Scope, it item) error {
+func (j *Job) checkJournals(ctx context.Context, s *pathfs.Tree, it item) error {
 	if it.kind() != meta.ModeRegular {
 		return nil
 	}
 	for _, suffix := range []string{"-wal", "-journal"} {
-		journal, err := s.Lookup(ctx, it.dir, it.name()+suffix)
+		journal, err := s.Lookup(ctx, it.dir.Ino, it.name()+suffix)
 		if errs.Is(err, errs.NotExist) || errs.Is(err, errs.NameTooLong) || err == nil && (!journal.IsRegular() || journal.Size == 0) {
 			continue
 		} else if err != nil {

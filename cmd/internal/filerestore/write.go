@@ -3,15 +3,13 @@ package filerestore
 import (
 	"cmp"
 	"context"
-	"crypto/sha256"
 	"fmt"
 	"slices"
-	"time"
 
 	"golang.org/x/sync/errgroup"
 
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/meta"
 )
@@ -38,12 +36,12 @@ func (j *Job) restore(ctx context.Context, it item) error {
 	return nil
 }
 
-func (j *Job) restoreDir(ctx context.Context, s *direct.Scope, it item, old *meta.Attr) (err error) {
-	var dir meta.Ino
+func (j *Job) restoreDir(ctx context.Context, s *pathfs.Tree, it item, old *meta.Attr) (err error) {
+	var dir meta.Attr
 	if old == nil {
 		dir, err = j.create(ctx, s, it, nil)
 	} else {
-		dir = old.Ino
+		dir = *old
 		if j.Existing == Overwrite || it.path == "/" && old.Size == 0 {
 			err = j.setAttrs(ctx, s, it, *old)
 		}
@@ -73,17 +71,17 @@ func (j *Job) restoreDir(ctx context.Context, s *direct.Scope, it item, old *met
 	if err != nil {
 		return err
 	}
-	now, err := s.Stat(ctx, dir)
+	now, err := s.Stat(ctx, dir.Ino)
 	if err != nil || now.Size != it.Size || now.Mtime == it.Mtime { // with other entries, it keeps its own time
 		return err
 	}
-	return s.Do(ctx, &meta.SetAttr{Ino: dir, Set: meta.SetAtime | meta.SetMtime, Atime: it.Atime, Mtime: it.Mtime})
+	return s.Do(ctx, &meta.SetAttr{Ino: dir.Ino, Set: meta.SetAtime | meta.SetMtime, Atime: it.Atime, Mtime: it.Mtime})
 }
 
-func (j *Job) restoreFile(ctx context.Context, s *direct.Scope, it item, old *meta.Attr) error {
-	ino, err := j.create(ctx, s, it, old)
+func (j *Job) restoreFile(ctx context.Context, s *pathfs.Tree, it item, old *meta.Attr) error {
+	made, err := j.create(ctx, s, it, old)
 	if err == nil && it.Nlink > 1 {
-		j.linked[it.Ino] = ino
+		j.linked[it.Ino] = made.Ino
 		_, err = it.occupant(ctx, j.held)
 	}
 	switch damaged := errs.Is(err, errs.Corrupt); {
@@ -108,62 +106,32 @@ func (j *Job) restoreFile(ctx context.Context, s *direct.Scope, it item, old *me
 	return nil
 }
 
-// create builds a file or an empty directory under a temporary name, and renames it. That
-// name is the same in each run, so the next removes what a killed one has left.
-func (j *Job) create(ctx context.Context, s *direct.Scope, it item, old *meta.Attr) (meta.Ino, error) {
-	temp := fmt.Sprintf("%s%.12x", direct.TempPrefix, sha256.Sum256([]byte(it.name())))
-	var remove meta.Op = &meta.Unlink{Parent: it.dir, Name: temp}
-	if it.IsDir() {
-		remove = &meta.Rmdir{Parent: it.dir, Name: temp}
-	}
-	ino, err := j.build(ctx, s, it, temp)
-	if errs.Is(err, errs.Exist) {
-		if err = s.Do(ctx, remove); err == nil {
-			ino, err = j.build(ctx, s, it, temp)
+// create makes a file or an empty directory, which gets its name only when it is complete.
+func (j *Job) create(ctx context.Context, s *pathfs.Tree, it item, old *meta.Attr) (meta.Attr, error) {
+	return s.Install(ctx, it.place(), old != nil, func(temp pathfs.Place) (meta.Ino, error) {
+		ino, err := j.build(ctx, s, it, temp.Name)
+		if err != nil || old == nil {
+			return ino, err
 		}
-	}
-	rename := &meta.Rename{OldParent: it.dir, OldName: temp, NewParent: it.dir, NewName: it.name(), Flags: meta.RenameNoReplace}
-	if err == nil && old != nil { // the old file must outlive a loss of the buffered data
-		rename.Flags = 0
-		if err = keepACL(ctx, s, it, *old, ino); err == nil {
-			err = s.Sync(ctx)
+		if it.IsRegular() { // an ACL on the drive may be newer than the backup
+			err = s.InheritAccess(ctx, it.place(), ino)
 		}
-		if err == nil {
-			err = s.Lost()
+		if err == nil { // the old file must outlive a loss of the buffered data
+			err = s.Flush(ctx)
 		}
 		if err == nil {
 			err = j.checkUnused(ctx, it.replacing(old))
 		}
-	}
-	if err == nil {
-		if now, lookupErr := s.Lookup(ctx, it.dir, temp); errs.Is(lookupErr, errs.NotExist) || lookupErr == nil && now.Ino != ino {
-			return 0, errs.E("", errs.Busy, "another restore is writing the same file", nil).WithHint("run one at a time")
-		}
-		err = s.Do(ctx, rename)
-	}
-	if err != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
-		defer cancel()
-		_ = s.Do(ctx, remove) // err is the one to report
-	}
-	return ino, err
+		return ino, err
+	})
 }
 
-// keepACL leaves in force an ACL that may be newer than the backup.
-func keepACL(ctx context.Context, s *direct.Scope, it item, old meta.Attr, restored meta.Ino) error {
-	acl, err := s.ACL(ctx, old)
-	if acl == nil || !it.IsRegular() {
-		return err
-	}
-	return s.CopyAccess(ctx, old, acl, restored)
-}
-
-func (j *Job) build(ctx context.Context, s *direct.Scope, it item, name string) (meta.Ino, error) {
+func (j *Job) build(ctx context.Context, s *pathfs.Tree, it item, name string) (meta.Ino, error) {
 	if it.Nlink > 1 && j.linked[it.Ino] != 0 {
-		return j.linked[it.Ino], s.Do(ctx, &meta.Link{Ino: j.linked[it.Ino], Parent: it.dir, Name: name})
+		return j.linked[it.Ino], s.Do(ctx, &meta.Link{Ino: j.linked[it.Ino], Parent: it.dir.Ino, Name: name})
 	}
-	// Unlike Scope.Make, this inherits no ACL.
-	op := &meta.Make{Parent: it.dir, Name: name, Mode: it.kind() | 0o600, Rdev: it.Rdev, Excl: true}
+	// Unlike Tree.Add, this inherits no ACL.
+	op := &meta.Make{Parent: it.dir.Ino, Name: name, Mode: it.kind() | 0o600, Rdev: it.Rdev, Excl: true}
 	if it.kind() == meta.ModeSymlink {
 		target, err := backup.Read[*meta.BytesResult](j.From, &meta.Readlink{Ino: it.Ino})
 		if err != nil {
@@ -171,7 +139,7 @@ func (j *Job) build(ctx context.Context, s *direct.Scope, it item, name string) 
 		}
 		op.Mode, op.Target = it.Mode, string(target.Data)
 	}
-	made, err := direct.Call[*meta.EntryResult](ctx, s, op)
+	made, err := pathfs.Call[*meta.EntryResult](ctx, s.Scope, op)
 	if err == nil && it.IsRegular() {
 		err = j.fill(ctx, s, it, made.Attr.Ino)
 	}
@@ -181,7 +149,7 @@ func (j *Job) build(ctx context.Context, s *direct.Scope, it item, name string) 
 	return made.Attr.Ino, j.setAttrs(ctx, s, it, made.Attr)
 }
 
-func (j *Job) fill(ctx context.Context, s *direct.Scope, it item, ino meta.Ino) error {
+func (j *Job) fill(ctx context.Context, s *pathfs.Tree, it item, ino meta.Ino) error {
 	f, end := s.Open(ino), uint64(0)
 	err := j.From.Content(it.Attr, func(data []byte, off uint64) error {
 		end = off + uint64(len(data))
@@ -195,7 +163,7 @@ func (j *Job) fill(ctx context.Context, s *direct.Scope, it item, ino meta.Ino) 
 }
 
 // setAttrs sets the owner first, since that clears setuid bits and capabilities.
-func (j *Job) setAttrs(ctx context.Context, s *direct.Scope, it item, now meta.Attr) error {
+func (j *Job) setAttrs(ctx context.Context, s *pathfs.Tree, it item, now meta.Attr) error {
 	if it.UID != now.UID || it.GID != now.GID {
 		if err := s.Do(ctx, &meta.SetAttr{Ino: now.Ino, Set: meta.SetUID | meta.SetGID, UID: it.UID, GID: it.GID}); err != nil {
 			return err
@@ -213,9 +181,9 @@ func (j *Job) setAttrs(ctx context.Context, s *direct.Scope, it item, now meta.A
 	return s.Do(ctx, op)
 }
 
-func (j *Job) setXattrs(ctx context.Context, s *direct.Scope, it item, ino meta.Ino) error {
+func (j *Job) setXattrs(ctx context.Context, s *pathfs.Tree, it item, ino meta.Ino) error {
 	want, wantErr := backup.Read[*meta.NamesResult](j.From, &meta.ListXattr{Ino: it.Ino})
-	have, err := direct.Call[*meta.NamesResult](ctx, s, &meta.ListXattr{Ino: ino})
+	have, err := pathfs.Call[*meta.NamesResult](ctx, s.Scope, &meta.ListXattr{Ino: ino})
 	if err := cmp.Or(wantErr, err); err != nil {
 		return err
 	}

@@ -14,17 +14,17 @@ import (
 func acls(f *fixture) {
 	f.fill("f=old")
 	onDrive := func(use func(file meta.Attr) error) {
-		s := f.drive.scope()
+		s := f.drive.Tree()
 		defer s.Release()
 		file, err := s.Lookup(f.Context(), meta.RootIno, "f")
 		f.ok(err)
 		f.ok(use(file))
 	}
 	onDrive(func(file meta.Attr) error {
-		return f.drive.scope().Do(f.Context(), &meta.SetXattr{Ino: file.Ino, Name: meta.XattrAccessACL, Value: []byte(testacl.OneUser)})
+		return f.drive.Tree().Do(f.Context(), &meta.SetXattr{Ino: file.Ino, Name: meta.XattrAccessACL, Value: []byte(testacl.OneUser)})
 	})
 	wantACL := func(file meta.Attr) error {
-		acl, err := f.drive.scope().ACL(f.Context(), file)
+		acl, err := f.drive.Tree().ACL(f.Context(), file)
 		f.equal(string(acl), testacl.OneUser)
 		return err
 	}

@@ -3,17 +3,15 @@ package transfer
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"fmt"
 	"io"
 	"path"
 	"slices"
 	"strings"
-	"time"
 
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
 )
@@ -31,19 +29,21 @@ type Drive struct {
 	User meta.Cred
 }
 
-func (d Drive) scope() *direct.Scope { return direct.New(d.Client, meta.Cred{}) }
-
-// creator returns a scope whose new files belong to User, or else to the owner of a.
-func (d Drive) creator(a meta.Attr) *direct.Scope {
+// Tree returns the drive's files with the options of `cp`. The caller releases it.
+func (d Drive) Tree() *pathfs.Tree {
+	o := pathfs.Options{Inherit: pathfs.InheritACL}
 	if d.User.UID != 0 {
-		return direct.New(d.Client, d.User)
+		o.Owner = &d.User
 	}
-	return direct.New(d.Client, meta.Cred{UID: a.UID, GID: a.GID})
+	return pathfs.New(d.Client, o)
 }
 
+// inSession returns a path of the drive as the session names it.
+func (d Drive) inSession(name string) string { return strings.TrimPrefix(name, d.Subtree) }
+
 // Resolve finds a path, and has s hold it. A final slash requires a directory.
-func (d Drive) Resolve(ctx context.Context, s *direct.Scope, name string) (meta.Attr, error) {
-	attr, err := s.Resolve(ctx, strings.TrimPrefix(name, d.Subtree))
+func (d Drive) Resolve(ctx context.Context, s *pathfs.Tree, name string) (meta.Attr, error) {
+	attr, err := s.Resolve(ctx, d.inSession(name))
 	switch {
 	case errs.Is(err, errs.NotExist):
 		err = errs.E("", errs.NotExist, fmt.Sprintf("%q does not exist on the drive", name), nil)
@@ -54,7 +54,7 @@ func (d Drive) Resolve(ctx context.Context, s *direct.Scope, name string) (meta.
 }
 
 func (d Drive) locate(ctx context.Context, name string) (string, entry, error) {
-	s := d.scope()
+	s := d.Tree()
 	defer s.Release()
 	attr, err := d.Resolve(ctx, s, name)
 	if err != nil {
@@ -65,7 +65,7 @@ func (d Drive) locate(ctx context.Context, name string) (string, entry, error) {
 }
 
 func (d Drive) openDir(ctx context.Context, name string) (directory, error) {
-	s := d.scope()
+	s := d.Tree()
 	attr, err := d.Resolve(ctx, s, name)
 	if err != nil {
 		s.Release()
@@ -75,21 +75,17 @@ func (d Drive) openDir(ctx context.Context, name string) (directory, error) {
 }
 
 func (d Drive) mkdirAll(ctx context.Context, name string, perm uint32) error {
-	s := d.scope()
+	s := d.Tree()
 	defer s.Release()
 	name = path.Clean(name)
 	if _, err := d.Resolve(ctx, s, name+"/"); !errs.Is(err, errs.NotExist) || name == path.Clean("/"+d.Subtree) {
 		return err
 	}
-	if err := d.mkdirAll(ctx, path.Dir(name), 0o755); err != nil {
-		return err
+	p, err := s.NewPlace(ctx, d.inSession(name))
+	if err == nil {
+		_, err = s.EnsureDir(ctx, p, perm)
 	}
-	parent, err := d.openDir(ctx, path.Dir(name))
-	if err != nil {
-		return err
-	}
-	defer parent.close()
-	return parent.prepareDir(ctx, entry{name: path.Base(name), mode: meta.ModeDir | perm}, nil)
+	return err
 }
 
 func (d Drive) broken() error {
@@ -101,31 +97,31 @@ func (d Drive) broken() error {
 }
 
 func (d Drive) sync(ctx context.Context) error {
-	if err := d.scope().Sync(ctx); err != nil {
+	if err := d.Tree().Sync(ctx); err != nil {
 		return err
 	}
 	return d.broken()
 }
 
-func driveEntry(ctx context.Context, s *direct.Scope, name string, a meta.Attr) (e entry, err error) {
+func driveEntry(ctx context.Context, s *pathfs.Tree, name string, a meta.Attr) (e entry, err error) {
 	e = entry{
 		name: name, id: fileID{inode: uint64(a.Ino)}, mode: a.Mode, size: a.Size, links: uint64(a.Nlink),
 		mtime: a.Mtime, ctime: a.Ctime, sparse: a.Bytes < a.Size,
 	}
-	if e.kind() == meta.ModeSymlink {
-		e.target, err = s.Readlink(ctx, a.Ino)
-	}
+	e.target, err = s.Target(ctx, a)
 	return e, err
 }
 
 type driveDir struct {
 	drive Drive
-	held  *direct.Scope
+	held  *pathfs.Tree
 	attr  meta.Attr
 	path  string
 }
 
 func (d *driveDir) close() { d.held.Release() }
+
+func (d *driveDir) place(name string) pathfs.Place { return pathfs.Place{Dir: d.attr, Name: name} }
 
 func (d *driveDir) list(ctx context.Context) (entries []entry, err error) {
 	for found, err := range d.held.Entries(ctx, d.attr.Ino) {
@@ -174,9 +170,9 @@ func (d *driveDir) open(ctx context.Context, name string) (source, error) {
 
 func (d *driveDir) prepareDir(ctx context.Context, e entry, old *entry) (err error) {
 	if old == nil {
-		s := d.drive.creator(d.attr)
+		s := d.held.Sub()
 		defer s.Release()
-		_, err = s.EnsureDir(ctx, d.attr.Ino, e.name, e.perm())
+		_, err = s.EnsureDir(ctx, d.place(e.name), e.perm())
 	}
 	return err
 }
@@ -216,50 +212,35 @@ func (d *driveDir) setAttrs(ctx context.Context, e entry) error {
 }
 
 func (d *driveDir) remove(ctx context.Context, e entry) error {
-	if e.isDir() {
-		return d.held.Do(ctx, &meta.Rmdir{Parent: d.attr.Ino, Name: e.name})
-	}
-	return d.held.Do(ctx, &meta.Unlink{Parent: d.attr.Ino, Name: e.name})
+	return d.held.Remove(ctx, d.place(e.name), e.mode)
 }
 
 func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) error {
-	owner := d.attr
-	if replace {
-		probe := d.held.Sub()
-		old, err := probe.Lookup(ctx, d.attr.Ino, c.name)
-		probe.Release() // a held file would keep its space
-		if err == nil {
-			owner = old
-		} else if !errs.Is(err, errs.NotExist) {
-			return err
-		}
-	}
-	s := d.drive.creator(owner)
+	s, p := d.held.Sub(), d.place(c.name)
 	defer s.Release()
 	if !replace && !c.sparse && c.size <= maxInPlace {
-		attr, err := s.Make(ctx, meta.Make{Parent: d.attr.Ino, Name: c.name, Mode: meta.ModeRegular | c.perm()})
-		if err == nil {
-			return unlinkOnError(ctx, s, d.attr.Ino, c.name, fillDriveFile(ctx, s, s.Open(attr.Ino), c))
+		if attr, err := s.Add(ctx, p, meta.ModeRegular|c.perm(), ""); err == nil {
+			if err = fillDriveFile(ctx, s, s.Open(attr.Ino), c); err != nil {
+				s.Discard(ctx, p)
+			}
+			return err
 		} else if !errs.Is(err, errs.Exist) {
 			return err
 		}
 	}
-	draft, err := s.NewDraft(ctx, d.attr.Ino, c.perm())
+	draft, err := s.Create(ctx, p, pathfs.Replace)
 	if err == nil {
 		err = fillDriveFile(ctx, s, draft.File, c)
 	}
 	if err == nil {
-		err = draft.KeepAccess(ctx, d.attr.Ino, c.name, direct.KeepOnlyACL)
-	}
-	if err == nil {
-		_, err = draft.Commit(ctx, d.attr.Ino, c.name, direct.Replace)
+		_, err = s.Commit(ctx, draft, p, pathfs.Replace)
 	}
 	return err
 }
 
-func fillDriveFile(ctx context.Context, s *direct.Scope, f *fuseclient.File, c *content) error {
+func fillDriveFile(ctx context.Context, s *pathfs.Tree, f *fuseclient.File, c *content) error {
 	err := c.copyTo(ctx, func(off uint64, r io.Reader) error {
-		_, err := direct.WriteFrom(ctx, f, off, r)
+		_, err := pathfs.WriteFrom(ctx, f, off, r)
 		return err
 	})
 	if err != nil {
@@ -273,14 +254,14 @@ func fillDriveFile(ctx context.Context, s *direct.Scope, f *fuseclient.File, c *
 }
 
 func (d *driveDir) putSymlink(ctx context.Context, e entry) error {
-	s := d.drive.creator(d.attr)
+	s := d.held.Sub()
 	defer s.Release()
-	return placeOnDrive(ctx, s, d.attr.Ino, e.name, func(name string) error {
-		attr, err := s.Make(ctx, meta.Make{Parent: d.attr.Ino, Name: name, Mode: meta.ModeSymlink | 0o777, Target: e.target})
+	return s.AddOrReplace(ctx, d.place(e.name), func(p pathfs.Place) (meta.Ino, error) {
+		attr, err := s.Add(ctx, p, meta.ModeSymlink|0o777, e.target)
 		if err != nil {
-			return err
+			return 0, err
 		}
-		return s.Do(ctx, attrsOf(attr.Ino, e))
+		return attr.Ino, s.Do(ctx, attrsOf(attr.Ino, e))
 	})
 }
 
@@ -288,52 +269,25 @@ func (d *driveDir) link(ctx context.Context, from, to string) (bool, error) {
 	s := d.held.Sub()
 	defer s.Release()
 	file, fileErr := d.drive.Resolve(ctx, s, path.Join(d.path, from))
-	dir, err := d.drive.Resolve(ctx, s, path.Join(d.path, path.Dir(to)))
+	target, err := s.Place(ctx, d.drive.inSession(path.Join(d.path, to)))
 	if err := cmp.Or(fileErr, err); err != nil {
 		return false, err
 	}
-	if old, err := s.Lookup(ctx, dir.Ino, path.Base(to)); err == nil && old.Ino == file.Ino {
+	if old, err := s.At(ctx, target); err == nil && old.Ino == file.Ino {
 		return false, nil
 	}
-	return true, placeOnDrive(ctx, s, dir.Ino, path.Base(to), func(name string) error {
-		if name != path.Base(to) { // the old file must outlive a loss of the buffered data
-			if err := s.Sync(ctx); err != nil {
-				return err
-			}
-			if err := s.Lost(); err != nil {
-				return err
+	return true, s.AddOrReplace(ctx, target, func(p pathfs.Place) (meta.Ino, error) {
+		if p.Name != target.Name { // the old file must outlive a loss of the buffered data
+			if err := s.Flush(ctx); err != nil {
+				return 0, err
 			}
 		}
-		return s.Do(ctx, &meta.Link{Ino: file.Ino, Parent: dir.Ino, Name: name})
+		return file.Ino, s.Do(ctx, &meta.Link{Ino: file.Ino, Parent: p.Dir.Ino, Name: p.Name})
 	})
 }
 
-// placeOnDrive creates name. If that is taken, it creates a temporary name and renames it.
-func placeOnDrive(ctx context.Context, s *direct.Scope, dir meta.Ino, name string, create func(name string) error) error {
-	err := create(name)
-	if !errs.Is(err, errs.Exist) {
-		return err
-	}
-	temp := tempName()
-	if err = create(temp); err == nil {
-		err = s.Do(ctx, &meta.Rename{OldParent: dir, OldName: temp, NewParent: dir, NewName: name})
-	}
-	return unlinkOnError(ctx, s, dir, temp, err)
-}
-
-func tempName() string { return direct.TempPrefix + rand.Text() }
-
-func unlinkOnError(ctx context.Context, s *direct.Scope, dir meta.Ino, name string, err error) error {
-	if err != nil {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
-		defer cancel()
-		_ = s.Do(ctx, &meta.Unlink{Parent: dir, Name: name}) // err is the one to report
-	}
-	return err
-}
-
 type driveFile struct {
-	held *direct.Scope
+	held *pathfs.Tree
 	file *fuseclient.File
 }
 
@@ -352,5 +306,5 @@ func (f driveFile) find(ctx context.Context, off, end uint64, hole bool) (uint64
 }
 
 func (f driveFile) section(ctx context.Context, off, length uint64) io.ReadCloser {
-	return direct.NewReader(ctx, f.file, off, length)
+	return pathfs.NewReader(ctx, f.file, off, length)
 }

@@ -75,7 +75,7 @@ type writerFunc func([]byte) (int, error)
 func (w writerFunc) Write(p []byte) (int, error) { return w(p) }
 
 func growth(f *fixture) {
-	s := f.other.scope()
+	s := f.other.Tree()
 	defer s.Release()
 	for off, want := range map[uint64]error{3: nil, 2: errChanged} {
 		f.fill("log=one")
@@ -181,7 +181,7 @@ func owners(f *fixture) {
 	f.ok(err)
 	f.drive.User = meta.Cred{}
 	f.cp(&Job{}, "src/old /d/by-root")
-	s := f.other.scope()
+	s := f.other.Tree()
 	defer s.Release()
 	for _, name := range strings.Fields("old piped d d/f link d/by-root") {
 		attr, err := s.Resolve(f.Context(), name)

@@ -6,6 +6,7 @@ import (
 	"path"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -36,11 +37,6 @@ type origin struct {
 func meansInside(name string) bool {
 	_, last := path.Split(name)
 	return last == "" || last == "." || last == ".."
-}
-
-func errLink(name, target string) error {
-	return errs.E("", errs.NotDir, fmt.Sprintf("%q is a symbolic link to %q", name, target), nil).
-		WithHint("links on a drive are not followed; give the path of the target")
 }
 
 // Run returns nil once everything is copied and durable. The contents of a single directory go
@@ -139,7 +135,7 @@ func (j *Job) copyAll(ctx context.Context, origins []origin) error {
 	case err != nil:
 		return err
 	case found.kind() == meta.ModeSymlink:
-		return errLink(j.Dst, found.target)
+		return pathfs.LinkError(j.Dst, found.target)
 	default:
 		old = &found
 	}

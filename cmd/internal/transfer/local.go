@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -209,7 +210,7 @@ func (d *localDir) acl(_ context.Context, name string) ([]byte, error) {
 	return acl[:max(size, 0)], localError(err)
 }
 
-// keepACL is direct.Draft.KeepAccess with direct.KeepOnlyACL, for a local file.
+// keepACL is pathfs.Draft.KeepAccess with pathfs.KeepOnlyACL, for a local file.
 func (d *localDir) keepACL(ctx context.Context, name string, f *os.File) error {
 	var old unix.Stat_t
 	if unix.Fstatat(d.fd(), name, &old, unix.AT_SYMLINK_NOFOLLOW) != nil || old.Mode&unix.S_IFMT != unix.S_IFREG {
@@ -340,7 +341,7 @@ func (d *localDir) place(name string, create func(name string) error) error {
 }
 
 func (d *localDir) replace(name string, create func(temp string) error) error {
-	temp := filepath.Join(filepath.Dir(name), tempName())
+	temp := filepath.Join(filepath.Dir(name), pathfs.TempName())
 	err := create(temp)
 	if err == nil {
 		err = d.root.Rename(temp, name)

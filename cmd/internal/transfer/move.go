@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -20,7 +21,7 @@ func (d Drive) Move(ctx context.Context, sources []string, dst string) error {
 	case err != nil && (needsDir || !errs.Is(err, errs.NotExist)):
 		return err
 	case old.kind() == meta.ModeSymlink:
-		return errLink(dst, old.target)
+		return pathfs.LinkError(dst, old.target)
 	case needsDir && !old.isDir():
 		return errs.E("", errs.NotDir, fmt.Sprintf("%q is not a directory, which several sources need", dst), nil)
 	}
@@ -42,31 +43,13 @@ func (d Drive) Move(ctx context.Context, sources []string, dst string) error {
 		}
 		taken[to], moves = true, append(moves, [2]string{from, to})
 	}
+	t := d.Tree()
+	t.NoParents = true
+	defer t.Release()
 	for _, m := range moves {
-		if err := d.rename(ctx, m[0], m[1]); err != nil {
+		if err := t.Rename(ctx, d.inSession(m[0]), d.inSession(m[1]), pathfs.Replace); err != nil {
 			return errors.Join(errs.E("", errs.Other, fmt.Sprintf("%q to %q", m[0], m[1]), err), d.sync(ctx))
 		}
 	}
 	return d.sync(ctx)
-}
-
-func (d Drive) rename(ctx context.Context, from, to string) error {
-	s := d.scope()
-	defer s.Release()
-	oldDir, err := d.Resolve(ctx, s, path.Dir(from))
-	if err != nil {
-		return err
-	}
-	newDir, err := d.Resolve(ctx, s, path.Dir(to))
-	if err != nil {
-		return err
-	}
-	file, err := s.Lookup(ctx, oldDir.Ino, path.Base(from))
-	if err != nil {
-		return err
-	}
-	if old, err := s.Lookup(ctx, newDir.Ino, path.Base(to)); err == nil && old.Ino == file.Ino {
-		return errs.E("", errs.Invalid, "they are the same file", nil) // a rename would succeed and do nothing
-	}
-	return s.Do(ctx, &meta.Rename{OldParent: oldDir.Ino, OldName: path.Base(from), NewParent: newDir.Ino, NewName: path.Base(to)})
 }

@@ -6,28 +6,20 @@ import (
 	"io"
 	"path"
 
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
 // regularFile finds a file, and has s hold it.
-func (d Drive) regularFile(ctx context.Context, s *direct.Scope, name string) (meta.Attr, entry, error) {
+func (d Drive) regularFile(ctx context.Context, s *pathfs.Tree, name string) (meta.Attr, error) {
 	attr, err := d.Resolve(ctx, s, name)
 	if err != nil {
-		return attr, entry{}, err
+		return attr, err
+	} else if attr.IsDir() {
+		return attr, errDirectory(name)
 	}
-	e, err := driveEntry(ctx, s, path.Base(name), attr)
-	switch {
-	case err != nil:
-	case e.isDir():
-		err = errDirectory(name)
-	case e.kind() == meta.ModeSymlink:
-		err = errLink(name, e.target)
-	case e.isSpecial():
-		err = errs.E("", errs.Unsupported, fmt.Sprintf("%q is a device, socket or named pipe", name), nil)
-	}
-	return attr, e, err
+	return attr, s.CheckType(ctx, name, attr, meta.ModeRegular)
 }
 
 func errDirectory(name string) error {
@@ -36,13 +28,14 @@ func errDirectory(name string) error {
 
 // Cat writes a file to w, up to the size that it has now.
 func (d Drive) Cat(ctx context.Context, name string, w io.Writer) error {
-	s := d.scope()
+	s := d.Tree()
 	defer s.Release()
-	attr, e, err := d.regularFile(ctx, s, name)
+	attr, err := d.regularFile(ctx, s, name)
 	if err != nil {
 		return err
 	}
-	e.sparse = false // a stream has zeros for holes
+	e, _ := driveEntry(ctx, s, path.Base(name), attr) // only a link can make it fail
+	e.sparse = false                                  // a stream has zeros for holes
 	c := content{entry: e, from: driveFile{s, s.Open(attr.Ino)}, progress: new(Progress)}
 	err = c.copyTo(ctx, func(_ uint64, r io.Reader) error {
 		_, err := io.Copy(w, r)
@@ -60,43 +53,23 @@ func (d Drive) Put(ctx context.Context, name string, r io.Reader) (uint64, error
 	if meansInside(name) {
 		return 0, errDirectory(name)
 	}
-	held := d.scope()
-	defer held.Release()
-	owner, old, err := d.regularFile(ctx, held, name)
-	held.Release() // a held file would keep its space
-	isNew := errs.Is(err, errs.NotExist)
-	if isNew {
-		err = d.mkdirAll(ctx, path.Dir(name), 0o755)
-	}
-	if err != nil {
-		return 0, err
-	}
-	dir, err := d.Resolve(ctx, held, path.Dir(name))
-	if err != nil {
-		return 0, err
-	}
-	if isNew {
-		owner, old.mode = dir, 0o644
-	}
-	s := d.creator(owner)
+	s := d.Tree()
 	defer s.Release()
-	draft, err := s.NewDraft(ctx, dir.Ino, old.perm())
+	if _, err := d.regularFile(ctx, s, name); err != nil && !errs.Is(err, errs.NotExist) {
+		return 0, err
+	}
+	s.Release() // a held file would keep its space
+	p, err := s.NewPlace(ctx, d.inSession(name))
 	if err != nil {
 		return 0, err
 	}
 	input := interruptible(ctx, r)
 	defer input.Close()
-	size, err := direct.WriteFrom(ctx, draft.File, 0, input)
-	if err == nil {
-		err = draft.KeepAccess(ctx, dir.Ino, path.Base(name), direct.KeepOnlyACL)
-	}
-	if err == nil {
-		_, err = draft.Commit(ctx, dir.Ino, path.Base(name), direct.Replace)
-	}
+	file, err := s.WriteFile(ctx, p, input, pathfs.Replace)
 	if err != nil {
 		return 0, err
 	}
-	return size, d.sync(ctx)
+	return file.Size, d.sync(ctx)
 }
 
 // interruptible returns a reader that fails when ctx ends, even while r blocks.

@@ -2,6 +2,7 @@ package arch
 
 import (
 	"go/ast"
+	"go/types"
 	"path"
 	"slices"
 	"strings"
@@ -32,8 +33,13 @@ var faces = map[string][]string{
 	"chunkserver": {"chunkserver/chunk", "chunkserver/chunkclient", "chunkserver/chunktest"},
 }
 
+// component returns the component of a package. Go hides fuseclient/internal from the components above,
+// so what fuseclient shares with them, but not with other modules, is in internal/fuseclient.
 func component(dir string) (name string, layer int) {
 	name, _, _ = strings.Cut(dir, "/")
+	if within(dir, "internal/fuseclient") {
+		name = "fuseclient"
+	}
 	layer = slices.IndexFunc(layers, func(l []string) bool { return slices.Contains(l, name) })
 	return name, layer
 }
@@ -138,6 +144,23 @@ func TestProductDoesNotImportTestAids(t *testing.T) {
 		for _, imp := range s.imports() {
 			if within(imp, module+"/internal/testing") {
 				t.Errorf("%s imports %s", s.path, imp)
+			}
+		}
+	}
+}
+
+// What writing or renaming a path means is decided once, in package pathfs. Apart from that package,
+// only a mount sends renames, and only the layers that execute or simulate them know the operation.
+func TestFrontEndsBuildNoRename(t *testing.T) {
+	frontEnds := []string{"cmd", "controlplane", "fuseclient/drivefs", "fuseclient/s3gateway"}
+	for _, s := range sources(t) {
+		if s.test || !slices.ContainsFunc(frontEnds, func(dir string) bool { return within(s.dir, dir) }) {
+			continue
+		}
+		imports := s.imports()
+		for node := range ast.Preorder(s.ast) {
+			if name, ok := node.(*ast.SelectorExpr); ok && name.Sel.Name == "Rename" && imports[types.ExprString(name.X)] == module+"/metaserver/meta" {
+				t.Errorf("%s uses meta.Rename; call Rename, Commit or Install of a pathfs.Tree", s.line(name))
 			}
 		}
 	}

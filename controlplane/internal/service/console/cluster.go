@@ -118,7 +118,7 @@ func loadStatus(ctx context.Context, storage *Storage) (Cluster, error) {
 		}
 	}
 	for _, m := range status.Mounts {
-		if m.Drive != "" && m.Dir != browserSession { // the drives of volumes have no name here
+		if m.Drive != "" && m.Dir != FilesSession { // the drives of volumes have no name here
 			totals.Mounts++
 		}
 	}

@@ -1,16 +1,12 @@
 package console
 
 import (
-	"context"
-	"encoding/base64"
 	"fmt"
 	"io/fs"
-	"math/rand/v2"
 	"net/http"
 	"net/http/httptest"
 	"path"
 	"regexp"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -19,38 +15,6 @@ import (
 	"agentdrive/controlplane/identity"
 	"agentdrive/internal/errs"
 )
-
-func TestPagesCoverTheDirectoryInOrder(t *testing.T) {
-	var want []string
-	for i := range 40 {
-		want = append(want, fmt.Sprintf("z-dir-%02d", i))
-	}
-	for i := range 260 {
-		want = append(want, fmt.Sprintf("File-%03d\xff", i))
-	}
-	listed := slices.Clone(want)
-	rand.New(rand.NewPCG(1, 2)).Shuffle(len(listed), func(i, j int) { listed[i], listed[j] = listed[j], listed[i] })
-	for filter, want := range map[string][]string{"": want, "file-1": want[140:240], "none": nil} {
-		for _, limit := range []int{1, 7, 100, 300} {
-			var got []string
-			for after, more := "", true; more; {
-				p := pageSelector{filter: filter, after: after, limit: limit}
-				for _, name := range listed {
-					p.add(name, name[0] == 'z')
-				}
-				names, next := p.page()
-				if p.total != len(want) || len(names) == 0 && after != "" {
-					t.Fatalf("filter %q, limit %d: %d names of %d", filter, limit, len(names), p.total)
-				}
-				key, _ := base64.RawURLEncoding.DecodeString(next)
-				got, after, more = append(got, names...), string(key), next != ""
-			}
-			if !slices.Equal(got, want) {
-				t.Errorf("filter %q, limit %d: %q", filter, limit, got)
-			}
-		}
-	}
-}
 
 func TestRatesSurviveRestartsAndPauses(t *testing.T) {
 	var traffic traffic
@@ -82,9 +46,7 @@ func TestRatesSurviveRestartsAndPauses(t *testing.T) {
 }
 
 func TestAccessAndValidation(t *testing.T) {
-	s := &Service{Storage: &Storage{}, OperatorWorkspace: "default", Access: func(context.Context, identity.Principal, string) (Access, error) {
-		return Access{}, errs.E("", errs.NotExist, "no such drive", nil)
-	}}
+	s := &Service{Storage: &Storage{}, OperatorWorkspace: "default"}
 	for _, c := range []struct {
 		role      identity.Role
 		workspace string
@@ -96,28 +58,12 @@ func TestAccessAndValidation(t *testing.T) {
 		{identity.RoleAdmin, "other", "/whoami", 200, `"operator":false`},
 		{identity.RoleAdmin, "other", "/cluster", 403, "workspace default"},
 		{identity.RoleMember, "default", "/cluster", 403, "administrators"},
-		{identity.RoleWorkload, "default", "/drives/d/files", 403, "API key"},
-		{identity.RoleWorkload, "default", "/drives/d/content?path=/a", 403, "API key"},
 		{identity.RoleWorkload, "default", "/drives/d/usage", 403, "API key"},
-		{identity.RoleMember, "default", "/drives/d/files", 404, "no such drive"},
-		{identity.RoleMember, "default", "/drives/d/files?limit=1001", 400, "1 to 1000"},
-		{identity.RoleMember, "default", "/drives/d/files?cursor=!", 400, "nextCursor"},
-		{identity.RoleMember, "default", "/drives/d/files?path=%00", 400, "NUL"},
-		{identity.RoleMember, "default", "/drives/d/content?offset=-1", 400, "offset"},
 		{identity.RoleMember, "default", "/drive-usage", 400, "1 to 200 names"},
 	} {
 		client := apitest.New(t, apitest.As{Kind: identity.User, Workspace: c.workspace, Role: c.role}, s)
 		if got := client.Do("GET", "/v0"+c.path, nil); got.Status != c.status || !strings.Contains(string(got.Body), c.body) {
 			t.Errorf("%s of %s, %s: %d %s", c.role, c.workspace, c.path, got.Status, got.Body)
-		}
-	}
-}
-
-func TestWorkloadsCannotChangeFiles(t *testing.T) {
-	client := apitest.New(t, apitest.As{Kind: identity.User, Workspace: "w", Role: identity.RoleWorkload}, &Service{Storage: &Storage{}})
-	for route, method := range map[string]string{"content": "PUT", "rename": "POST", "files": "DELETE", "folders": "DELETE"} {
-		if got := client.Do(method, "/v0/drives/d/"+route+"?path=/a", nil); got.Status != http.StatusForbidden {
-			t.Errorf("%s %s: %d %s", method, route, got.Status, got.Body)
 		}
 	}
 }

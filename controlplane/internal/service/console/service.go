@@ -1,5 +1,5 @@
 // Package console is the web console: its static files, and the API routes about
-// storage that the public protocol lacks. The files in web are served as they are.
+// the cluster and the usage of drives. The files in web are served as they are.
 package console
 
 import (
@@ -17,10 +17,14 @@ import (
 // requestTimeout bounds the calls to the storage servers that one request makes.
 const requestTimeout = 30 * time.Second
 
+// FilesSession is the mount point that the sessions of the REST routes about files report. The file
+// browser opens one for each request, so they are not counted as mounts.
+const FilesSession = "(console)"
+
 // Storage is the console's access to the storage cluster.
 type Storage struct {
 	Meta *metaclient.Client
-	Link *fuseclient.Link
+	Link *fuseclient.Link // for the routes about files and the MCP tools, which are other services
 	// Status returns the output of `agentdrive status --json`.
 	Status func(context.Context) ([]byte, error)
 }
@@ -33,10 +37,6 @@ type Service struct {
 	OperatorWorkspace string
 	Version           string
 	FindDrive         func(ctx context.Context, workspace, name string) (meta.DriveInfo, error)
-	// Access applies a drive's permissions to a caller. errs.NotExist, errs.Access.
-	Access func(ctx context.Context, who identity.Principal, drive string) (Access, error)
-	// Token returns a capability for a whole drive. Paths are checked by name, since no link is followed.
-	Token func(identity.Principal, meta.DriveInfo, meta.MountMode) (string, error)
 	// Workloads returns the running workloads of a workspace by instance ID.
 	Workloads func(ctx context.Context, workspace string) (map[string]Workload, error)
 
@@ -61,7 +61,6 @@ func (s *Service) Routes() []api.Route {
 	if s.Storage == nil {
 		return routes
 	}
-	path := api.Param{Name: "path", Doc: "Path in the drive; symbolic links are not followed"}
 	for _, r := range []api.Route{
 		{Path: "/cluster", ID: "GetCluster",
 			Doc:    "Get the health, capacity and throughput of the storage cluster. For administrators of the default workspace.",
@@ -72,11 +71,6 @@ func (s *Service) Routes() []api.Route {
 			Path: "/drives/{driveName}/usage", ID: "GetDriveUsage",
 			Doc: "Get the size, mounts and recent throughput of a drive.", Reply: DriveUsage{}, Do: s.getUsage,
 		},
-		{Path: "/drives/{driveName}/files", ID: "ListDriveFiles", Doc: "List a directory by name, directories first.", Reply: Listing{}, Do: s.listFiles,
-			Query: []api.Param{path, {Name: "q", Doc: "Only names that contain this text, in any letter case"},
-				{Name: "cursor", Doc: "nextCursor of the previous page"}, {Name: "limit", Doc: "Entries per page: 100 by default, at most 1000"}}},
-		{Path: "/drives/{driveName}/content", ID: "ReadDriveFile", Doc: "Read part of a regular file.", Reply: Content{}, Do: s.readFile,
-			Query: []api.Param{path, {Name: "offset", Doc: "First byte; the default is 0"}, {Name: "length", Doc: "Bytes: 4 MiB by default and at most"}}},
 	} {
 		do := r.Do
 		r.Method, r.Do = http.MethodGet, func(ctx context.Context, req *api.Request) (any, error) {
@@ -86,11 +80,7 @@ func (s *Service) Routes() []api.Route {
 		}
 		routes = append(routes, r)
 	}
-	routes = append(routes, s.changeRoutes(path)...)
-	return append(routes, api.Route{
-		Method: http.MethodDelete, Path: "/drives/{driveName}/folders", ID: "DeleteDriveFolder",
-		Doc: "Delete a directory and its contents. It is not atomic, and safe to repeat.", Reply: api.NoContent{}, Do: s.deleteFolder, Query: []api.Param{path},
-	})
+	return routes
 }
 
 func (s *Service) isOperator(p identity.Principal) bool {

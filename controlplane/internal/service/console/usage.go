@@ -77,7 +77,7 @@ func (s *Service) groupUsage(ctx context.Context, group uint32) (*groupUsage, er
 
 func sessionsOf(d meta.DriveInfo, g *groupUsage) (sessions []meta.SessionInfo) {
 	for _, s := range g.Sessions {
-		if s.Drive == d.ID && s.Client.Dir != browserSession {
+		if s.Drive == d.ID && s.Client.Dir != FilesSession {
 			sessions = append(sessions, s)
 		}
 	}

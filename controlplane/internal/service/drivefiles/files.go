@@ -1,10 +1,11 @@
-package console
+package drivefiles
 
 import (
 	"cmp"
 	"context"
 	"encoding/base64"
 	"fmt"
+	"iter"
 	"math"
 	"net/url"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -60,49 +62,31 @@ func number(q url.Values, name string, fallback, least, most uint64) (uint64, er
 	return n, nil
 }
 
-// pageSelector picks one sorted page from a directory, which the servers list in
-// hash order. Its memory does not grow with the directory.
-type pageSelector struct {
-	filter string // in lower case
-	after  string
-	limit  int
-
-	keys         []string // "d" or "f", and the name
-	total, later int
+// sortKey puts directories first. A cursor is the key of the last entry of a page.
+func sortKey(e meta.DirEntry) string {
+	if e.Attr.IsDir() {
+		return "d" + e.Name
+	}
+	return "f" + e.Name
 }
 
-func (p *pageSelector) add(name string, isDir bool) {
-	if p.filter != "" && !strings.Contains(strings.ToLower(name), p.filter) {
-		return
+// selectPage returns one page of the wanted entries, and a Listing that lacks only their descriptions.
+func selectPage(all iter.Seq2[meta.DirEntry, error], wanted func(meta.DirEntry) bool, after string, limit int) (page []meta.DirEntry, l Listing, err error) {
+	page, err = pathfs.SortedPage(func(yield func(meta.DirEntry, error) bool) {
+		for e, err := range all {
+			if err == nil && !wanted(e) {
+				continue
+			}
+			l.Total++
+			if !yield(e, err) {
+				return
+			}
+		}
+	}, sortKey, after, limit+1)
+	if len(page) > limit {
+		page, l.NextCursor = page[:limit], base64.RawURLEncoding.EncodeToString([]byte(sortKey(page[limit-1])))
 	}
-	p.total++
-	key := "f" + name
-	if isDir {
-		key = "d" + name
-	}
-	if key <= p.after {
-		return
-	}
-	p.later++
-	if p.keys = append(p.keys, key); len(p.keys) > 4*p.limit {
-		p.trim()
-	}
-}
-
-func (p *pageSelector) trim() {
-	slices.Sort(p.keys)
-	p.keys = p.keys[:min(len(p.keys), p.limit)]
-}
-
-func (p *pageSelector) page() (names []string, next string) {
-	p.trim()
-	for _, key := range p.keys {
-		names = append(names, key[1:])
-	}
-	if p.later > p.limit {
-		next = base64.RawURLEncoding.EncodeToString([]byte(p.keys[p.limit-1]))
-	}
-	return names, next
+	return page, l, err
 }
 
 func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) {
@@ -114,6 +98,8 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 	if err != nil {
 		return nil, errs.E("", errs.Invalid, "cursor must be the nextCursor of an earlier page", nil)
 	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
 	r, name, err := s.openDrive(ctx, req, meta.ReadOnly)
 	if err != nil {
 		return nil, err
@@ -123,35 +109,28 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 	if step != "" { // show the way to the caller's subtree, and nothing else
 		r.access.Path = name
 	}
-	dir, err := r.resolve(ctx, name)
+	dir, err := r.resolve(ctx, name, meta.ModeDir)
 	if err != nil {
 		return nil, err
 	}
-	if !dir.IsDir() {
-		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.300q is not a directory", req.Query.Get("path")), nil)
+	filter := strings.ToLower(req.Query.Get("q"))
+	page, listing, err := selectPage(r.Names(ctx, dir.Ino), func(e meta.DirEntry) bool {
+		return strings.Contains(strings.ToLower(e.Name), filter) && (step == "" || e.Name == step && e.Attr.IsDir())
+	}, string(after), int(limit))
+	if err == nil {
+		listing.Entries, err = r.describeAll(ctx, dir.Ino, page)
 	}
-	selector := pageSelector{filter: strings.ToLower(req.Query.Get("q")), after: string(after), limit: int(limit)}
-	for e, err := range r.Names(ctx, dir.Ino) {
-		if err != nil {
-			return nil, err
-		}
-		if step == "" || e.Name == step && e.Attr.IsDir() {
-			selector.add(e.Name, e.Attr.IsDir())
-		}
-	}
-	names, next := selector.page()
-	entries, err := r.describeAll(ctx, dir.Ino, names)
-	return Listing{Entries: entries, Total: selector.total, NextCursor: next}, err
+	return listing, err
 }
 
 // describeAll omits the names that were removed since they were listed.
-func (r driveSession) describeAll(ctx context.Context, dir meta.Ino, names []string) ([]Entry, error) {
-	entries := make([]Entry, len(names))
+func (r driveSession) describeAll(ctx context.Context, dir meta.Ino, page []meta.DirEntry) ([]Entry, error) {
+	entries := make([]Entry, len(page))
 	var lookups errgroup.Group
 	lookups.SetLimit(16)
-	for i, name := range names {
+	for i, e := range page {
 		lookups.Go(func() (err error) {
-			if entries[i], err = r.describe(ctx, dir, name); errs.Is(err, errs.NotExist) {
+			if entries[i], err = r.describe(ctx, dir, e.Name); errs.Is(err, errs.NotExist) {
 				return nil
 			}
 			return err
@@ -167,20 +146,11 @@ func (r driveSession) describe(ctx context.Context, dir meta.Ino, name string) (
 		return Entry{}, err
 	}
 	e := Entry{
-		Name: name, EscapedName: strings.ReplaceAll(url.QueryEscape(name), "+", "%20"), Type: "special", Size: a.Size,
+		Name: name, EscapedName: strings.ReplaceAll(url.QueryEscape(name), "+", "%20"), Type: pathfs.TypeName(a.Mode), Size: a.Size,
 		Mode: fmt.Sprintf("%04o", a.Mode&meta.ModePerm), UID: a.UID, GID: a.GID, Modified: time.Unix(0, a.Mtime).UTC(),
 	}
-	switch a.Mode & meta.ModeType {
-	case meta.ModeDir:
-		e.Type = "directory"
-	case meta.ModeRegular:
-		e.Type = "file"
-	case meta.ModeSymlink:
-		target, err := r.Readlink(ctx, a.Ino)
-		if err != nil {
-			return Entry{}, err
-		}
-		e.Type, e.Target = "symlink", target
+	if e.Target, err = r.Target(ctx, a); err != nil {
+		return Entry{}, err
 	}
 	return e, nil
 }
@@ -191,17 +161,16 @@ func (s *Service) readFile(ctx context.Context, req *api.Request) (any, error) {
 	if err := cmp.Or(offsetErr, err); err != nil {
 		return nil, err
 	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
 	r, name, err := s.openDrive(ctx, req, meta.ReadOnly)
 	if err != nil {
 		return nil, err
 	}
 	defer r.close()
-	before, err := r.resolve(ctx, name)
+	before, err := r.resolve(ctx, name, meta.ModeRegular)
 	if err != nil {
 		return nil, err
-	}
-	if !before.IsRegular() {
-		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%.300q is not a regular file", req.Query.Get("path")), nil)
 	}
 	data := make([]byte, min(length, before.Size-min(offset, before.Size)))
 	n, err := r.Open(before.Ino).Read(ctx, data, offset)

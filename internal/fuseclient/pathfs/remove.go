@@ -1,4 +1,4 @@
-package direct
+package pathfs
 
 import (
 	"context"
@@ -12,6 +12,36 @@ import (
 
 // maxDepth bounds the memory of a deletion. No path can name anything deeper.
 const maxDepth = meta.MaxPath / 2
+
+// Unlink removes the name of anything but a directory.
+func (t *Tree) Unlink(ctx context.Context, p Place) error {
+	return p.explain(t.Do(ctx, &meta.Unlink{Parent: p.Dir.Ino, Name: p.Name}))
+}
+
+// Remove removes a file or an empty directory. mode is that of the inode at p.
+func (t *Tree) Remove(ctx context.Context, p Place, mode uint32) error {
+	if mode&meta.ModeType != meta.ModeDir {
+		return t.Unlink(ctx, p)
+	}
+	return p.explain(t.Do(ctx, &meta.Rmdir{Parent: p.Dir.Ino, Name: p.Name}))
+}
+
+// RemoveAll removes the file a, or the directory a with its contents, from p. It is not atomic.
+func (t *Tree) RemoveAll(ctx context.Context, p Place, a meta.Attr) error {
+	if !a.IsDir() {
+		return t.Unlink(ctx, p)
+	}
+	return t.RemoveTree(ctx, a.Ino, p.Dir.Ino, p.Name)
+}
+
+// removeAny is Remove for an inode of unknown type.
+func (t *Tree) removeAny(ctx context.Context, p Place) error {
+	err := t.Unlink(ctx, p)
+	if errs.Is(err, errs.IsDir) {
+		return t.Remove(ctx, p, meta.ModeDir)
+	}
+	return err
+}
 
 // RemoveTree empties the directory dir, and then removes its name from parent. It is not atomic.
 func (s *Scope) RemoveTree(ctx context.Context, dir, parent meta.Ino, name string) error {
@@ -52,7 +82,7 @@ func (s *Scope) removeTree(ctx context.Context, dir meta.Ino, rmdir *meta.Rmdir,
 
 // ignoreMissing accepts that another client has removed a name or directory first.
 func ignoreMissing(err error) error {
-	if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Stale) {
+	if IsGone(err) {
 		return nil
 	}
 	return err

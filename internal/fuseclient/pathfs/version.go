@@ -1,4 +1,4 @@
-package direct
+package pathfs
 
 import (
 	"crypto/md5"

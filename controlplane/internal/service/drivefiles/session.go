@@ -1,4 +1,4 @@
-package console
+package drivefiles
 
 import (
 	"context"
@@ -9,20 +9,17 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
-
-// browserSession is the mount point that the file browser's sessions report.
-const browserSession = "(console)"
 
 // uploadBuffer bounds the memory of one upload.
 const uploadBuffer = 32 << 20
 
 // driveSession lasts for one request, so that an open browser tab holds no leases.
 type driveSession struct {
-	*direct.Scope
+	*pathfs.Tree
 	client *fuseclient.Client
 	access Access
 }
@@ -46,9 +43,9 @@ func (s *Service) openDrive(ctx context.Context, req *api.Request, mode meta.Mou
 		return r, "", err
 	}
 	r.client, err = fuseclient.Open(ctx, fuseclient.Config{
-		Link: s.Storage.Link, Token: token, Drive: d.Name, Mode: mode, Dir: browserSession, MaxDirty: uploadBuffer, Log: slog.New(slog.DiscardHandler),
+		Link: s.Link, Token: token, Drive: d.Name, Mode: mode, Dir: s.SessionName, MaxDirty: uploadBuffer, Log: slog.New(slog.DiscardHandler),
 	})
-	r.Scope = direct.New(r.client, meta.Cred{})
+	r.Tree = pathfs.New(r.client, pathfs.Options{NoParents: true})
 	return r, path.Clean("/" + name), err
 }
 
@@ -59,14 +56,22 @@ func (r driveSession) close() {
 	_ = r.client.Close(ctx) // writers sync first, and the session expires otherwise
 }
 
-// resolve is Resolve within the caller's subtree, with the kinds of errors that have an HTTP status.
-func (r driveSession) resolve(ctx context.Context, name string) (meta.Attr, error) {
+// resolve finds a file of the type want, such as meta.ModeDir, within the caller's subtree.
+func (r driveSession) resolve(ctx context.Context, name string, want uint32) (meta.Attr, error) {
 	if err := r.access.check(name); err != nil {
 		return meta.Attr{}, err
 	}
 	attr, err := r.Resolve(ctx, name)
-	if errs.Is(err, errs.NotDir) {
-		err = errs.E("", errs.Invalid, "", err)
+	if err == nil {
+		err = r.CheckType(ctx, name, attr, want)
 	}
-	return attr, err
+	return attr, asInvalid(err)
+}
+
+// asInvalid gives the errors about a file's type, which have no HTTP status, the status 400.
+func asInvalid(err error) error {
+	if errs.Is(err, errs.NotDir) || errs.Is(err, errs.IsDir) {
+		return errs.E("", errs.Invalid, "", err)
+	}
+	return err
 }

@@ -1,0 +1,133 @@
+package drivefiles
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"path"
+	"slices"
+	"time"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/metaserver/meta"
+)
+
+// deleteTimeout replaces requestTimeout for the deletion of a tree.
+const deleteTimeout = 5 * time.Minute
+
+// checkChange refuses a path that the caller may not add or remove. That changes the directory
+// which has the name, so the caller's subtree cannot itself be renamed or deleted.
+func (r driveSession) checkChange(name string) error {
+	if _, err := pathfs.Clean(name); err != nil {
+		return err
+	}
+	dir, base := path.Split(name)
+	if base == "" || base == "." {
+		return errs.E("", errs.Invalid, fmt.Sprintf("the path %.300q must end in a file name", name), nil)
+	}
+	return r.access.check(dir)
+}
+
+// change calls apply for the request's path, and makes the outcome durable.
+func (s *Service) change(ctx context.Context, req *api.Request, apply func(driveSession, pathfs.Place) error) error {
+	opening, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	r, _, err := s.openDrive(opening, req, meta.ReadWrite)
+	if err != nil {
+		return err
+	}
+	defer r.close()
+	name := req.Query.Get("path")
+	if err := r.checkChange(name); err != nil {
+		return err
+	}
+	p, err := r.NewPlace(opening, name)
+	if err != nil {
+		return asInvalid(err)
+	}
+	if err := apply(r, p); errs.Is(err, errs.IsDir) {
+		return errs.E("", errs.Exist, "", err)
+	} else if err != nil {
+		return asInvalid(err)
+	}
+	return r.Flush(ctx)
+}
+
+func (s *Service) deleteFile(ctx context.Context, req *api.Request) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return api.NoContent{}, s.change(ctx, req, func(r driveSession, p pathfs.Place) error {
+		return r.Unlink(ctx, p)
+	})
+}
+
+func (s *Service) deleteFolder(ctx context.Context, req *api.Request) (any, error) {
+	name, err := pathfs.Clean(req.Query.Get("path"))
+	if err != nil || name == "/" {
+		return nil, errs.E("", errs.Invalid, `path must name a directory below the drive's root, without ".."`, err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, deleteTimeout)
+	defer cancel()
+	r, _, err := s.openDrive(ctx, req, meta.ReadWrite)
+	if err != nil {
+		return nil, err
+	}
+	defer r.close()
+	if err = r.removeFolder(ctx, name); err == nil || pathfs.IsGone(err) {
+		err = r.Sync(ctx)
+	}
+	switch {
+	case err != nil && ctx.Err() != nil:
+		err = &api.Problem{Status: http.StatusGatewayTimeout, Message: "the deletion has not finished; repeat the request"}
+	case errs.Is(err, errs.NotEmpty), errs.Is(err, errs.IsDir), errs.Is(err, errs.NotDir):
+		err = &api.Problem{Status: http.StatusConflict, Message: "the directory changed during its deletion; stop its writers and repeat the request"}
+	}
+	return api.NoContent{}, err
+}
+
+func (r driveSession) removeFolder(ctx context.Context, name string) error {
+	if err := r.checkChange(name); err != nil {
+		return err
+	}
+	p, dir, err := r.Find(ctx, name)
+	if err == nil {
+		err = r.CheckType(ctx, name, dir, meta.ModeDir)
+	}
+	if err != nil {
+		return asInvalid(err)
+	}
+	return r.RemoveAll(ctx, p, dir)
+}
+
+func (s *Service) renameFile(ctx context.Context, req *api.Request) (any, error) {
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	return api.NoContent{}, s.change(ctx, req, func(r driveSession, from pathfs.Place) error {
+		to := req.Query.Get("to")
+		if err := r.checkChange(to); err != nil {
+			return err
+		}
+		return r.Rename(ctx, from.Path, to, pathfs.Exclusive)
+	})
+}
+
+func (s *Service) uploadFile(ctx context.Context, req *api.Request) (any, error) {
+	replace := req.Query.Get("replace")
+	if !slices.Contains([]string{"", "true", "false"}, replace) {
+		return nil, errs.E("", errs.Invalid, "replace must be true or false", nil)
+	}
+	err := s.change(ctx, req, func(r driveSession, p pathfs.Place) error {
+		_, err := r.WriteFile(ctx, p, req.HTTP.Body, replace == "true")
+		if errs.Is(err, errs.Other) { // the drive's errors have a kind, so this one is the body's
+			return errs.E("", errs.Invalid, "the upload was cut off", err)
+		}
+		return err
+	})
+	if err != nil && req.HTTP.Header.Get("Expect") == "" {
+		_, _ = io.Copy(io.Discard, req.HTTP.Body) // a browser reads no response while it is sending
+	}
+	return api.NoContent{}, err
+}
