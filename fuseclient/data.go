@@ -137,11 +137,7 @@ func (d *dataPath) awaitPlacement(ctx context.Context, id chunk.BlockID) (blocki
 		if first {
 			d.log.Warn("writes wait for chunk servers", "err", err)
 		}
-		t := time.NewTimer(mapRetry)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if retry.Sleep(ctx, mapRetry) != nil {
 			return blockio.Placement{}, nil, err
 		}
 		if err := d.refresh(ctx); err != nil && ctx.Err() == nil {
@@ -266,11 +262,7 @@ func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.P
 			fetch = d.fetcher(grants, p.Block, cached, true)
 			d.log.Warn("a read waits for chunk servers", "block", p.Block.ID.String(), "err", err)
 		}
-		t := time.NewTimer(mapRetry)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if retry.Sleep(ctx, mapRetry) != nil {
 			return errs.E("mount.read", errs.Interrupted, "", err)
 		}
 		if err := d.refresh(ctx); err != nil && ctx.Err() == nil {

@@ -6,13 +6,13 @@ import (
 	"errors"
 	"log/slog"
 	"sync/atomic"
-	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/cache"
 	"agentdrive/fuseclient/internal/diskcache"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
@@ -181,11 +181,7 @@ func newDataPath(ctx context.Context, cfg LinkConfig, mc *metaclient.Client) (*d
 		if !errs.Is(err, errs.Unavailable) || ctx.Err() != nil {
 			return nil, err
 		}
-		t := time.NewTimer(mapRetry)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if retry.Sleep(ctx, mapRetry) != nil {
 			return nil, err
 		}
 	}

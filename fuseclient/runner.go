@@ -361,11 +361,7 @@ func (r *runner) broadcastChangeLocked() {
 }
 
 func (r *runner) spawn(fn func()) {
-	r.wg.Add(1)
-	go func() {
-		defer r.wg.Done()
-		fn()
-	}()
+	r.wg.Go(fn)
 }
 
 func (r *runner) closeStreamLocked() {

@@ -13,6 +13,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/retry"
 )
 
 // stepPeriod is the time between the starts of an agent's steps, unless they take longer.
@@ -61,13 +63,7 @@ func (a *agent) logLine(n int) string {
 func (a *agent) task(n int) string { return fmt.Sprint(a.id, "-", n) }
 
 // pause reports whether d has passed before the end of ctx.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-ctx.Done():
-	case <-time.After(d):
-	}
-	return ctx.Err() == nil
-}
+func pause(ctx context.Context, d time.Duration) bool { return retry.Sleep(ctx, d) == nil }
 
 // work makes steps until ctx ends. It finishes the step that it has begun.
 func (a *agent) work(ctx context.Context) error {

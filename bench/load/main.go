@@ -88,9 +88,7 @@ func fill(c *fuseclient.Client, files int, sh shape) error {
 	var wg sync.WaitGroup
 	var failed atomic.Pointer[error]
 	for range sh.workers {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for j := range jobs {
 				ino, err := create(c, j.dir, j.name, meta.ModeRegular|0o644)
 				if err != nil {
@@ -101,7 +99,7 @@ func fill(c *fuseclient.Client, files int, sh shape) error {
 					c.Forget(ino, 1)
 				}
 			}
-		}()
+		})
 	}
 	var dir meta.Ino
 	for i := 0; i < files && failed.Load() == nil; i++ {

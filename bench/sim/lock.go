@@ -1,5 +1,7 @@
 package sim
 
+import "slices"
+
 // rwlock is the lock of an inode (i_rwsem): whoever waits is served in order.
 type rwlock struct {
 	readers int
@@ -102,7 +104,7 @@ func (a *app) end() {
 func (a *app) lockExcl(fn func(), refs ...*ref) {
 	m := &multiLock{}
 	for _, r := range refs {
-		if r != nil && !a.holds(r) && !contains(m.refs, r) {
+		if r != nil && !a.holds(r) && !slices.Contains(m.refs, r) {
 			m.refs = append(m.refs, r)
 		}
 	}
@@ -149,7 +151,7 @@ func (k *kernel) retryMulti() {
 	}
 }
 
-func (a *app) holds(r *ref) bool { return contains(a.excl, r) || contains(a.share, r) }
+func (a *app) holds(r *ref) bool { return slices.Contains(a.excl, r) || slices.Contains(a.share, r) }
 
 // lockShared takes a directory's lock shared.
 func (a *app) lockShared(r *ref, fn func()) {
@@ -169,13 +171,4 @@ func (a *app) unlockShared(r *ref) {
 			return
 		}
 	}
-}
-
-func contains(list []*ref, r *ref) bool {
-	for _, x := range list {
-		if x == r {
-			return true
-		}
-	}
-	return false
 }

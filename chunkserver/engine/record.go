@@ -21,9 +21,8 @@ const (
 
 	// Offsets in a record header. The checksum stands where every version
 	// keeps it, so that a newer record is told from a damaged one.
-	recSums  = 80
-	recSumsN = chunk.MaxBlock / chunk.SumStride
-	recCRC   = sector - 4
+	recSums = 80
+	recCRC  = sector - 4
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)

@@ -2,6 +2,7 @@ package api
 
 import (
 	"errors"
+	"maps"
 	"net/http"
 	"regexp"
 	"strings"
@@ -87,9 +88,7 @@ func (p *Problem) write(w http.ResponseWriter) {
 	if p.Code != "" {
 		body["code"], body["status_code"] = p.Code, p.Status
 	}
-	for k, v := range p.Fields {
-		body[k] = v
-	}
+	maps.Copy(body, p.Fields)
 	text, err := encode(body)
 	if err != nil { // Fields that are no JSON
 		text = []byte(`{"error":"internal error","message":"internal error","code":500}`)

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"maps"
 	"regexp"
 	"strings"
@@ -65,11 +64,7 @@ func CheckName(kind, name string) error {
 	if len(name) <= limit && nameForm.MatchString(name) {
 		return nil
 	}
-	return invalid("%.70q is not a valid %s name: use lower-case letters, digits and single hyphens between them, at most %d characters", name, kind, limit)
-}
-
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
+	return errs.Invalidf("%.70q is not a valid %s name: use lower-case letters, digits and single hyphens between them, at most %d characters", name, kind, limit)
 }
 
 // NewName makes a name for an object of a kind that was given none.
@@ -80,11 +75,11 @@ func NewName(kind string) string { return kind + "-" + strings.ToLower(rand.Text
 func (m *Metadata) Check() error {
 	switch {
 	case len(m.DisplayName) > maxDisplay:
-		return invalid("metadata.displayName has %d characters; the limit is %d", len(m.DisplayName), maxDisplay)
+		return errs.Invalidf("metadata.displayName has %d characters; the limit is %d", len(m.DisplayName), maxDisplay)
 	case len(m.ExternalID) > maxExternalID || !externalForm.MatchString(m.ExternalID):
-		return invalid("metadata.externalId must be at most %d letters, digits and hyphens", maxExternalID)
+		return errs.Invalidf("metadata.externalId must be at most %d letters, digits and hyphens", maxExternalID)
 	case len(m.Labels) > maxLabels:
-		return invalid("metadata.labels has %d labels; the limit is %d", len(m.Labels), maxLabels)
+		return errs.Invalidf("metadata.labels has %d labels; the limit is %d", len(m.Labels), maxLabels)
 	}
 	return errors.Join(CheckLabels("metadata.labels", m.Labels), reach.Check(m.Labels))
 }
@@ -93,7 +88,7 @@ func (m *Metadata) Check() error {
 func CheckLabels(field string, labels map[string]string) error {
 	for k, v := range labels {
 		if k == "" || len(k) > maxLabel || len(v) > maxLabel {
-			return invalid("%s: label %.40q has an empty name or exceeds %d bytes", field, k, maxLabel)
+			return errs.Invalidf("%s: label %.40q has an empty name or exceeds %d bytes", field, k, maxLabel)
 		}
 	}
 	return nil

@@ -116,11 +116,7 @@ func (c *Cache) Read(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 			read() // the last one needs no goroutine of its own
 			break
 		}
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
-			read()
-		}()
+		wg.Go(read)
 	}
 	wg.Wait()
 	return failed

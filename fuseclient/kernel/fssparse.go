@@ -80,7 +80,7 @@ func (c *conn) writeBack(call *Call, ino meta.Ino) bool {
 	done := make(chan struct{})
 	if !c.goNotify(func() {
 		defer close(done)
-		c.invalInode(ino, &span{0, endOfFile})
+		c.invalInode(ino, &allPages)
 	}) {
 		return false
 	}

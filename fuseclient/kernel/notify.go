@@ -59,11 +59,7 @@ func (c *conn) goNotify(f func()) bool {
 	if c.dead {
 		return false
 	}
-	c.notifiers.Add(1)
-	go func() {
-		defer c.notifiers.Done()
-		f()
-	}()
+	c.notifiers.Go(f)
 	return true
 }
 

@@ -11,64 +11,39 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/procs"
+	"agentdrive/internal/rangeset"
 	"agentdrive/metaserver/meta"
 )
 
 // pageSize is the unit in which the kernel locks and drops cached data.
 var pageSize = os.Getpagesize()
 
-// span is a page-aligned byte range of a file; end is exclusive.
-type span struct{ off, end uint64 }
+// span is a page-aligned byte range of a file.
+type span = rangeset.Range
 
 const endOfFile = ^uint64(0)
+
+var allPages = span{End: endOfFile}
 
 // pageSpan rounds a range outwards to whole pages.
 func pageSpan(off, n uint64) span { return alignSpan(off, n, uint64(pageSize)) }
 
 // alignSpan rounds a range outwards to multiples of unit, a power of two.
 func alignSpan(off, n, unit uint64) span {
-	s := span{off: off &^ (unit - 1), end: endOfFile}
+	s := span{Off: off &^ (unit - 1), End: endOfFile}
 	if end := off + n; end >= off && end <= endOfFile-unit {
-		s.end = (end + unit - 1) &^ (unit - 1)
+		s.End = (end + unit - 1) &^ (unit - 1)
 	}
 	return s
 }
 
-func (s span) overlaps(t span) bool { return s.off < t.end && t.off < s.end }
-
-// subtractSpan removes t from each of spans.
-func subtractSpan(spans []span, t span) (out []span) {
+// unionOf returns the bytes that are in any of spans.
+func unionOf(spans []span) *rangeset.Set {
+	set := new(rangeset.Set)
 	for _, s := range spans {
-		if !s.overlaps(t) {
-			out = append(out, s)
-			continue
-		}
-		if s.off < t.off {
-			out = append(out, span{s.off, t.off})
-		}
-		if t.end < s.end {
-			out = append(out, span{t.end, s.end})
-		}
+		set.Add(s)
 	}
-	return out
-}
-
-// mergeSpans sorts and merges spans.
-func mergeSpans(spans []span) (out []span) {
-	slices.SortFunc(spans, func(a, b span) int {
-		if a.off < b.off {
-			return -1
-		}
-		return 1
-	})
-	for _, s := range spans {
-		if n := len(out); n > 0 && s.off <= out[n-1].end {
-			out[n-1].end = max(out[n-1].end, s.end)
-			continue
-		}
-		out = append(out, s)
-	}
-	return out
+	return set
 }
 
 // pageDrop is a pending invalidation of pages: those of a READ or WRITE without
@@ -84,10 +59,9 @@ type pageDrop struct {
 // pageLocker is a WRITE or truncation during which the kernel may keep pages
 // locked. It lasts from the request's arrival until its reply is written.
 type pageLocker struct {
-	ino       meta.Ino
-	span      span // the whole file for a truncation
-	wholeFile bool
-	drops     []*pageDrop // become due when the request ends
+	ino   meta.Ino
+	span  span        // the whole file for a truncation
+	drops []*pageDrop // become due when the request ends
 }
 
 // pageState is the sequencer's state for an inode's pages.
@@ -153,13 +127,14 @@ func (l *sequencer) deferLockedSpans(ino meta.Ino, spans []span, all bool, d *pa
 	if f == nil || len(f.lockers) == 0 {
 		return spans, false
 	}
-	free = spans
+	rest := unionOf(spans)
 	for _, ch := range f.lockers {
-		rest := subtractSpan(free, ch.span)
-		if all || ch.wholeFile {
-			rest = nil
+		pages := ch.span
+		if all {
+			pages = allPages
 		}
-		if slices.Equal(rest, free) {
+		locked := rest.Within(pages)
+		if !rest.Remove(pages) {
 			continue
 		}
 		if d == nil {
@@ -168,17 +143,12 @@ func (l *sequencer) deferLockedSpans(ino meta.Ino, spans []span, all bool, d *pa
 		if !deferred {
 			d.spans, deferred = nil, true
 		}
-		locked := free
-		for _, s := range rest {
-			locked = subtractSpan(locked, s)
-		}
 		d.spans = append(d.spans, locked...)
 		if !slices.Contains(ch.drops, d) {
 			ch.drops = append(ch.drops, d)
 		}
-		free = rest
 	}
-	return free, deferred
+	return rest.Within(allPages), deferred
 }
 
 // hasLockers reports whether the inode has an open pageLocker.
@@ -335,7 +305,7 @@ func (c *conn) dropLoop(ino meta.Ino) {
 		}
 		var done []*pageDrop
 		for _, d := range due {
-			if !c.dropPages(ino, mergeSpans(d.spans), d) {
+			if !c.dropPages(ino, unionOf(d.spans).Within(allPages), d) {
 				done = append(done, d)
 			}
 		}

@@ -6,7 +6,7 @@ import "testing"
 // it is being carried out for the first.
 func TestDropDueTwice(t *testing.T) {
 	l := newSequencer()
-	a, b := &pageLocker{ino: 5, wholeFile: true}, &pageLocker{ino: 5, wholeFile: true}
+	a, b := &pageLocker{ino: 5, span: allPages}, &pageLocker{ino: 5, span: allPages}
 	l.addLocker(a)
 	l.addLocker(b)
 	d := l.addDrop(5, pageSpan(0, 1))

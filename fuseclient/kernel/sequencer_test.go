@@ -155,7 +155,7 @@ func TestTrimTimeoutsAfterTwoAnswers(t *testing.T) {
 // could then reach the stale pages.
 func TestTrimTimeoutsWithPendingDrop(t *testing.T) {
 	l := newSequencer()
-	d := l.addDrop(7, span{0, 4096})
+	d := l.addDrop(7, span{Off: 0, End: 4096})
 	call := answeredCall(l, nil)
 	h, r := header{op: opLookup, node: 3}, reply(0, entryWithTimeouts(7))
 	l.trimTimeouts(call, h, named(40, "x"), r, sameIno)
@@ -185,25 +185,38 @@ func TestLateReply(t *testing.T) {
 }
 
 func TestSpans(t *testing.T) {
-	for unit, want := range map[uint64]span{4 << 10: {68 << 10, 72 << 10}, 16 << 10: {64 << 10, 80 << 10}, 64 << 10: {64 << 10, 128 << 10}} {
+	for unit, want := range map[uint64]span{4 << 10: {Off: 68 << 10, End: 72 << 10}, 16 << 10: {Off: 64 << 10, End: 80 << 10}, 64 << 10: {Off: 64 << 10, End: 128 << 10}} {
 		if got := alignSpan(70000, 1, unit); got != want {
 			t.Errorf("pages of %d bytes: %v", unit, got)
 		}
 	}
-	if got := pageSpan(1, 1); got != (span{0, uint64(unix.Getpagesize())}) {
+	if got := pageSpan(1, 1); got != (span{Off: 0, End: uint64(unix.Getpagesize())}) {
 		t.Errorf("the first page is %v", got)
 	}
-	if got := pageSpan(0, ^uint64(0)); got.end != endOfFile {
+	if got := pageSpan(0, ^uint64(0)); got.End != endOfFile {
 		t.Errorf("%v", got)
 	}
-	got := mergeSpans([]span{{40, 50}, {0, 10}, {10, 20}, {5, 8}})
-	if !reflect.DeepEqual(got, []span{{0, 20}, {40, 50}}) {
-		t.Errorf("union %v", got)
+}
+
+// Only the pages that a request may have locked wait for its end.
+func TestDeferLockedSpans(t *testing.T) {
+	l := newSequencer()
+	first, second, apart := &pageLocker{ino: 7, span: span{Off: 10, End: 20}}, &pageLocker{ino: 7, span: span{Off: 15, End: 30}}, &pageLocker{ino: 7, span: span{Off: 90, End: 99}}
+	for _, locker := range []*pageLocker{first, second, apart} {
+		l.addLocker(locker)
 	}
-	got = subtractSpan([]span{{0, endOfFile}}, span{10, 20})
-	got = subtractSpan(got, span{15, 30})
-	if !reflect.DeepEqual(got, []span{{0, 10}, {30, endOfFile}}) {
-		t.Errorf("minus %v", got)
+	free, deferred := l.deferLockedSpans(7, []span{{Off: 40, End: 50}, {Off: 0, End: 12}, {Off: 12, End: 35}, {Off: 5, End: 8}}, false, nil)
+	if !deferred || !reflect.DeepEqual(free, []span{{Off: 0, End: 10}, {Off: 30, End: 35}, {Off: 40, End: 50}}) {
+		t.Fatalf("free: %v, deferred: %v", free, deferred)
+	}
+	if len(first.drops) != 1 || !reflect.DeepEqual(first.drops, second.drops) || len(apart.drops) != 0 {
+		t.Fatalf("the requests have the drops %v, %v and %v", first.drops, second.drops, apart.drops)
+	}
+	if got := first.drops[0].spans; !reflect.DeepEqual(got, []span{{Off: 10, End: 20}, {Off: 20, End: 30}}) {
+		t.Errorf("deferred: %v", got)
+	}
+	if free, deferred := l.deferLockedSpans(7, []span{{Off: 40, End: 50}}, true, nil); !deferred || len(free) != 0 {
+		t.Errorf("with all set, free: %v, deferred: %v", free, deferred)
 	}
 }
 
@@ -218,7 +231,7 @@ func TestNotificationMessages(t *testing.T) {
 	for _, c := range []struct {
 		pages  *span
 		off, n int64
-	}{{nil, -1, 0}, {&span{0, endOfFile}, 0, 0}, {&span{4096, 12288}, 4096, 8192}} {
+	}{{nil, -1, 0}, {&span{Off: 0, End: endOfFile}, 0, 0}, {&span{Off: 4096, End: 12288}, 4096, 8192}} {
 		m := invalInodeMessage(9, c.pages)
 		if len(m) != 40 || e.Uint32(m[4:]) != 2 || e.Uint64(m[16:]) != 9 || int64(e.Uint64(m[24:])) != c.off || int64(e.Uint64(m[32:])) != c.n {
 			t.Errorf("%v: % x", c, m)

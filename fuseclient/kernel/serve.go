@@ -228,7 +228,7 @@ func (c *conn) pageLockerOf(req *request) *pageLocker {
 			ino: c.ino(req.node), span: pageSpan(e.Uint64(in[writeOffAt:]), uint64(e.Uint32(in[writeSizeAt:]))),
 		}
 	case req.op == opSetAttr && uint32At(in, setAttrValidAt)&setAttrSize != 0:
-		return &pageLocker{ino: c.ino(req.node), span: span{0, endOfFile}, wholeFile: true}
+		return &pageLocker{ino: c.ino(req.node), span: allPages}
 	}
 	return nil
 }

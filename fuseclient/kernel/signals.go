@@ -70,9 +70,7 @@ func (c *conn) watchSignals(req *request) {
 	}
 	done := make(chan struct{})
 	req.watchDone = done
-	c.watchers.Add(1)
-	go func() {
-		defer c.watchers.Done()
+	c.watchers.Go(func() {
 		t := time.NewTicker(signalPoll)
 		defer t.Stop()
 		for {
@@ -88,7 +86,7 @@ func (c *conn) watchSignals(req *request) {
 				}
 			}
 		}
-	}()
+	})
 }
 
 // cancelIfKilled cancels a slow request if its process was killed by a signal

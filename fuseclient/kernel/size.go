@@ -79,7 +79,7 @@ func (c *conn) observeWrite(call *Call, op core.WriteFile, a *core.Answer) {
 	// may have cached the old content again.
 	if _, s, ok := pagesToDrop(op, a); ok && call.direct && n.paged {
 		if call.exposesPadding {
-			s.end = endOfFile
+			s.End = endOfFile
 		}
 		c.sequencer.dropAfterReply(call, op.Ino, s)
 	}

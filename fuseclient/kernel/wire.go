@@ -38,7 +38,6 @@ const (
 	opSetXattr    = 21
 	opGetXattr    = 22
 	opListXattr   = 23
-	opFlush       = 25
 	opInit        = 26
 	opReadDir     = 28
 	opSetLockWait = 33
@@ -319,9 +318,9 @@ func notification(code uint32, body ...[]byte) []byte {
 func invalInodeMessage(node uint64, pages *span) []byte {
 	off, n := uint64(math.MaxUint64), uint64(0) // -1 means attributes only
 	if pages != nil {
-		off = pages.off
-		if pages.end != endOfFile {
-			n = pages.end - pages.off
+		off = pages.Off
+		if pages.End != endOfFile {
+			n = pages.End - pages.Off
 		}
 	}
 	b := make([]byte, 24)

@@ -13,6 +13,7 @@ import (
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/retry"
 )
 
 // Client speaks to the daemon of a directory. Safe for concurrent use.
@@ -202,11 +203,7 @@ func (c *Client) Runs(ctx context.Context) (bool, error) {
 		if !errs.Is(err, errs.Unavailable) {
 			return err == nil, err
 		}
-		t := time.NewTimer(pollInterval)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
+		if retry.Sleep(ctx, pollInterval) != nil {
 			return false, errs.E("mounter", errs.Timeout, "the mount daemon does not answer", err)
 		}
 	}

@@ -263,11 +263,7 @@ func forEachMount(all []*mount, fn func(*mount) error) error {
 	failed := make([]error, len(all))
 	var wg sync.WaitGroup
 	for i, m := range all {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
-			failed[i] = fn(m)
-		}()
+		wg.Go(func() { failed[i] = fn(m) })
 	}
 	wg.Wait()
 	return errors.Join(failed...)

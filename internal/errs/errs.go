@@ -9,6 +9,7 @@ package errs
 
 import (
 	"errors"
+	"fmt"
 	"strings"
 )
 
@@ -107,6 +108,11 @@ func E(op string, kind Kind, msg string, err error) *Error {
 		kind = KindOf(err)
 	}
 	return &Error{Op: op, Kind: kind, Msg: msg, Err: err}
+}
+
+// Invalidf returns an error of kind Invalid with a formatted message, for input that a caller must correct.
+func Invalidf(format string, args ...any) error {
+	return E("", Invalid, fmt.Sprintf(format, args...), nil)
 }
 
 // WithHint returns a copy of e that names the way out.

@@ -44,7 +44,6 @@ type Config struct {
 
 // Conn is a FUSE connection.
 type Conn struct {
-	cfg     Config
 	dev     *device
 	readers readers
 	workers sync.WaitGroup
@@ -62,7 +61,7 @@ func New(fd int, cfg Config) (*Conn, error) {
 		return nil, err
 	}
 	dev.yield = cfg.Yield
-	c := &Conn{cfg: cfg, dev: dev}
+	c := &Conn{dev: dev}
 	c.readers = readers{dev: dev, buffers: buffersFor(cfg.MaxWrite), log: cfg.Log, maxIdle: cfg.IdleReaders, workers: &c.workers, overloaded: procs.Overloaded}
 	c.readers.solo.anyThread = procs.Available() == 2
 	return c, nil

@@ -194,14 +194,6 @@ func (c *Coder) U32(p *uint32) {
 	}
 }
 
-// U16 codes an unsigned integer as a varint.
-func (c *Coder) U16(p *uint16) {
-	u := uint64(*p)
-	if c.ranged(&u, math.MaxUint16) {
-		*p = uint16(u)
-	}
-}
-
 // U8 codes one byte.
 func (c *Coder) U8(p *uint8) {
 	if !c.decoding {

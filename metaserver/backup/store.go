@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -71,14 +72,6 @@ type dirStore string
 
 func (d dirStore) path(name string) string { return filepath.Join(string(d), name) }
 
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
-}
-
 // makeDir is a durable os.MkdirAll.
 func makeDir(dir string) error {
 	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
@@ -90,7 +83,7 @@ func makeDir(dir string) error {
 	if err := os.Mkdir(dir, 0o700); err != nil && !errors.Is(err, fs.ErrExist) {
 		return err
 	}
-	return syncDir(filepath.Dir(dir))
+	return disk.OS{}.SyncDir(filepath.Dir(dir))
 }
 
 func (d dirStore) put(_ context.Context, name string, r io.Reader, size int64) (objectInfo, error) {
@@ -114,7 +107,7 @@ func (d dirStore) write(name string, r io.Reader) error {
 	if err := os.Rename(f.Name(), d.path(name)); err != nil {
 		return err
 	}
-	return syncDir(dir)
+	return disk.OS{}.SyncDir(dir)
 }
 
 func (d dirStore) get(_ context.Context, name string) (io.ReadCloser, error) {
@@ -163,7 +156,7 @@ func (d dirStore) remove(_ context.Context, name string) error {
 	dir := filepath.Dir(d.path(name))
 	err := os.Remove(d.path(name))
 	if err == nil {
-		err = syncDir(dir)
+		err = disk.OS{}.SyncDir(dir)
 	}
 	if filepath.Dir(dir) == d.path(backupsDir) {
 		_ = os.Remove(dir) // fails unless it is empty

@@ -77,13 +77,11 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 	}
 	var wg sync.WaitGroup
 	ask := func(fn func(ctx context.Context)) {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			ctx, cancel := context.WithTimeout(ctx, askTimeout)
 			defer cancel()
 			fn(ctx)
-		}()
+		})
 	}
 	for i, s := range m.MetaServers {
 		ask(func(ctx context.Context) {

@@ -15,7 +15,6 @@ import (
 	"sync"
 	"time"
 
-	"google.golang.org/grpc"
 	"google.golang.org/grpc/metadata"
 
 	"agentdrive/internal/errs"
@@ -41,6 +40,7 @@ type Config struct {
 // Client speaks to a cluster's metadata servers. Safe for concurrent use.
 type Client struct {
 	network *keyWatcher
+	conns   *rpc.Clients
 
 	ctx      context.Context // ends at Close
 	stop     context.CancelFunc
@@ -48,7 +48,6 @@ type Client struct {
 
 	mu      sync.Mutex // guards the fields below; leaf
 	servers []string
-	conns   map[string]*grpc.ClientConn
 	leaders map[uint32]string     // presumed, by group
 	terms   map[uint32]leaderTerm // newest known, by group
 	turn    int                   // whom to ask next when nobody is presumed
@@ -57,7 +56,6 @@ type Client struct {
 	answered map[string]time.Time // when an address last said hello
 	last     *meta.MapReply
 	fastest  string // answered the last call of Any
-	closed   bool
 }
 
 // New makes a client; nothing is sent before the first call.
@@ -71,8 +69,9 @@ func New(cfg Config) (*Client, error) {
 	return &Client{
 		ctx: ctx, stop: stop,
 		network: network, servers: append([]string(nil), cfg.Servers...),
-		conns: map[string]*grpc.ClientConn{}, leaders: map[uint32]string{},
-		terms: map[uint32]leaderTerm{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
+		conns:   rpc.NewClients(network, errs.E("metaclient.call", errs.Canceled, "the client is closed", nil)),
+		leaders: map[uint32]string{},
+		terms:   map[uint32]leaderTerm{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
 	}, nil
 }
 
@@ -80,15 +79,7 @@ func New(cfg Config) (*Client, error) {
 func (c *Client) Close() error {
 	c.stop()
 	c.watchers.Wait()
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.closed = true
-	var all []error
-	for a, cc := range c.conns {
-		all = append(all, cc.Close())
-		delete(c.conns, a)
-	}
-	return errors.Join(all...)
+	return c.conns.Close()
 }
 
 // Servers returns the addresses in use: those given, then those of the map.
@@ -96,23 +87,6 @@ func (c *Client) Servers() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return append([]string(nil), c.servers...)
-}
-
-func (c *Client) conn(addr string) (*grpc.ClientConn, error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.closed {
-		return nil, errs.E("metaclient.call", errs.Canceled, "the client is closed", nil)
-	}
-	if cc := c.conns[addr]; cc != nil {
-		return cc, nil
-	}
-	cc, err := rpc.NewClient(c.network, addr)
-	if err != nil {
-		return nil, err
-	}
-	c.conns[addr] = cc
-	return cc, nil
 }
 
 // presumed returns whom to ask about a group.
@@ -210,7 +184,7 @@ func (c *Client) At(ctx context.Context, addr, method string, call, reply any) e
 	if err != nil {
 		return errs.E("metaclient.call", errs.Invalid, method, err)
 	}
-	cc, err := c.conn(addr)
+	cc, err := c.conns.Get(addr)
 	if err != nil {
 		return err
 	}

@@ -54,7 +54,7 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 	if addr == "" {
 		addr = c.presumed(group)
 	}
-	cc, err := c.conn(addr)
+	cc, err := c.conns.Get(addr)
 	if err != nil {
 		return nil, err
 	}

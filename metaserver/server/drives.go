@@ -6,6 +6,7 @@ import (
 	"fmt"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/keylock"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -20,8 +21,8 @@ type driveService struct {
 	snapshots *snapshotService
 	writeLogs *writeLogService
 
-	deletions nameLocks // on the leader of group 0: held from the mark until its removal, or that of the name
-	contents  nameLocks // on the leader of a drive group: held while it makes or drops a drive
+	deletions keylock.Locks[string] // on the leader of group 0: held from the mark until its removal, or that of the name
+	contents  keylock.Locks[string] // on the leader of a drive group: held while it makes or drops a drive
 }
 
 func driveInfo(d state.Drive) meta.DriveInfo {
@@ -142,9 +143,9 @@ func (s *driveService) initDrive(ctx context.Context, q *meta.GroupDriveCall) (*
 // initIfListed commits op, which makes a drive in its group, unless the drive's deletion has begun. A deletion
 // marks the name before it drops the drive, so either the mark is seen here, or the drop waits for op.
 func (s *driveService) initIfListed(ctx context.Context, h *host, id meta.DriveID, name string, op state.Internal) error {
-	unlock, err := s.contents.lock(ctx, name)
+	unlock, err := s.contents.Lock(ctx, name)
 	if err != nil {
-		return err
+		return contextError("drive.lock", ctx)
 	}
 	defer unlock()
 	term, _ := h.group.IsLeading()
@@ -194,9 +195,9 @@ type deletion struct {
 // is interrupted, another deletion or background maintenance completes it. If the group
 // refuses, the mark is removed.
 func (s *driveService) runDeletion(ctx context.Context, name string, o deletion) error {
-	unlock, err := s.deletions.lock(ctx, name)
+	unlock, err := s.deletions.Lock(ctx, name)
 	if err != nil {
-		return err
+		return contextError("drive.lock", ctx)
 	}
 	defer unlock()
 	root := s.replicas.root
@@ -228,9 +229,9 @@ func (s *driveService) callDrive(ctx context.Context, method string, call meta.G
 }
 
 func (s *driveService) dropDrive(ctx context.Context, q *meta.GroupDriveCall) (*meta.Empty, error) {
-	unlock, err := s.contents.lock(ctx, q.Name)
+	unlock, err := s.contents.Lock(ctx, q.Name)
 	if err != nil {
-		return nil, err
+		return nil, contextError("drive.lock", ctx)
 	}
 	defer unlock()
 	var drives []meta.DriveID

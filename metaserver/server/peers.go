@@ -2,11 +2,7 @@ package server
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"sync"
-
-	"google.golang.org/grpc"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
@@ -55,53 +51,21 @@ func errorCodec(peer string) rpc.ErrorCodec {
 }
 
 // peers keeps connections to the other metadata servers.
-type peers struct {
-	network rpc.Network
-
-	mu     sync.Mutex // guards the fields below; leaf
-	conns  map[string]*grpc.ClientConn
-	closed bool
-}
+type peers struct{ conns *rpc.Clients }
 
 func newPeers(n rpc.Network) *peers {
-	return &peers{network: n, conns: map[string]*grpc.ClientConn{}}
-}
-
-func (p *peers) conn(addr string) (*grpc.ClientConn, error) {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.closed { // a call that is still in flight must not leave a connection behind
-		return nil, errs.E("peer.dial", errs.Unavailable, "the server is shutting down", nil)
-	}
-	if cc := p.conns[addr]; cc != nil {
-		return cc, nil
-	}
-	cc, err := rpc.NewClient(p.network, addr)
-	if err != nil {
-		return nil, err
-	}
-	p.conns[addr] = cc
-	return cc, nil
+	return &peers{rpc.NewClients(n, errs.E("peer.dial", errs.Unavailable, "the server is shutting down", nil))}
 }
 
 func (p *peers) call(ctx context.Context, addr string, method rpc.Method, req []byte) ([]byte, error) {
-	cc, err := p.conn(addr)
+	cc, err := p.conns.Get(addr)
 	if err != nil {
 		return nil, err
 	}
 	return rpc.CallUnary(ctx, cc, errorCodec(addr), method, req)
 }
 
-func (p *peers) close() error {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.closed = true
-	var all []error
-	for _, cc := range p.conns {
-		all = append(all, cc.Close())
-	}
-	return errors.Join(all...)
-}
+func (p *peers) close() error { return p.conns.Close() }
 
 // groupPeers asks about one group.
 type groupPeers struct {

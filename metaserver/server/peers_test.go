@@ -13,6 +13,7 @@ func testPeers(t *testing.T, w *world) {
 	defer p.close()
 	server := consensus.Peer{ID: 1, Addr: metaAddr}
 	own, other := groupPeers{p, 1, w.srv.cfg.Mux}, groupPeers{p, 2, w.srv.cfg.Mux}
+	first := must(p.conns.Get(metaAddr))
 	group := w.srv.replicas.get(1).group
 	last := group.LastIndex()
 	if got := must(own.ask(w.ctx, server)); got.Term != group.CurrentTerm() || got.Last < last {
@@ -23,8 +24,8 @@ func testPeers(t *testing.T, w *world) {
 	}
 	_, err := other.AskTerm(w.ctx, server)
 	wantError(t, err, errs.Invalid, "no group 2")
-	if len(p.conns) != 1 {
-		t.Errorf("%d connections to one server", len(p.conns))
+	if must(p.conns.Get(metaAddr)) != first {
+		t.Error("two connections to one server")
 	}
 	if err := p.close(); err != nil {
 		t.Fatal(err)

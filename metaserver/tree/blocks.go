@@ -288,23 +288,15 @@ type RepairItem struct {
 // above after, ascending.
 func RepairList(v kv.View, server chunk.ServerID, after chunk.BlockID, limit int) ([]RepairItem, error) {
 	var list []RepairItem
-	var failed error
 	hi := repairKey(server, chunk.BlockID{})[:5] // the server alone
 	lo := append(repairKey(server, after), 0)
-	err := v.Scan(lo, keysEnd(hi), func(k, val []byte) bool {
+	err := scanRecords(v, lo, keysEnd(hi), func(k []byte, r *repair) bool {
 		if len(list) >= limit {
-			return false
-		}
-		var r repair
-		if failed = decode(k, val, &r); failed != nil {
 			return false
 		}
 		list = append(list, RepairItem{blockOf(k), r.PG, r.Epoch, r.Len})
 		return true
 	})
-	if err == nil {
-		err = failed
-	}
 	return list, err
 }
 
@@ -341,22 +333,14 @@ type FreedBlock struct {
 // given time, oldest entry first; the zero key is before all.
 func FreedBlocks(v kv.View, after FreedKey, before int64, limit int) ([]FreedBlock, error) {
 	var list []FreedBlock
-	var failed error
 	lo := append(freedKey(after.Index, after.Block), 0)
-	err := v.Scan(lo, []byte{prefixFreed + 1}, func(k, val []byte) bool {
-		var f freed
-		if failed = decode(k, val, &f); failed != nil {
-			return false
-		}
+	err := scanRecords(v, lo, []byte{prefixFreed + 1}, func(k []byte, f *freed) bool {
 		if len(list) >= limit || f.At >= before {
 			return false
 		}
 		list = append(list, FreedBlock{FreedKey{keyInt(k, 0), blockOf(k)}, f.PG, f.Epoch, f.Len, f.At})
 		return true
 	})
-	if err == nil {
-		err = failed
-	}
 	return list, err
 }
 
@@ -365,10 +349,9 @@ func FreedBlocks(v kv.View, after FreedKey, before int64, limit int) ([]FreedBlo
 func ForgetFreed(tx kv.Tx, items []FreedKey) error {
 	for _, x := range items {
 		k := freedKey(x.Index, x.Block)
-		if _, ok, err := tx.Get(k); err != nil || !ok {
-			if err != nil {
-				return err
-			}
+		if _, ok, err := tx.Get(k); err != nil {
+			return err
+		} else if !ok {
 			continue
 		}
 		rec, _, err := block(tx, x.Block)

@@ -248,10 +248,3 @@ func (c blockChecker) blocks(refs *cursor) error {
 	}
 	return err
 }
-
-func firstError(a, b error) error {
-	if a != nil {
-		return a
-	}
-	return b
-}

@@ -46,15 +46,13 @@ func BlockOfPiece(v kv.View, piece chunk.BlockID) (id chunk.BlockID, rec BlockRe
 	if rec, current, err = block(v, piece); current || err != nil {
 		return piece, rec, current, err
 	}
-	var failed error
 	prefix := blockKey(piece)[:1+chunk.PiecePrefix]
-	err = v.Scan(prefix, keysEnd(prefix), func(k, val []byte) bool {
-		id, rec = blockOf(k), BlockRec{}
-		failed = decode(k, val, &rec)
+	err = scanRecords(v, prefix, keysEnd(prefix), func(k []byte, found *BlockRec) bool {
+		id, rec = blockOf(k), *found
 		current = ownsPiece(rec.Cold, id, piece)
-		return failed == nil && !current
+		return !current
 	})
-	return id, rec, current, firstError(err, failed)
+	return id, rec, current, err
 }
 
 // Conversion gives a block a new layout.
@@ -167,14 +165,12 @@ func objectKey(id chunk.BlockID) []byte { return append([]byte{prefixObject}, id
 
 // DiscardedObjects lists up to limit objects with ids above after, ascending.
 func DiscardedObjects(v kv.View, after chunk.BlockID, limit int) (list []DiscardedObject, err error) {
-	var failed error
-	err = v.Scan(append(objectKey(after), 0), []byte{prefixObject + 1}, func(k, val []byte) bool {
-		o := DiscardedObject{ID: blockOf(k)}
-		failed = decode(k, val, &o)
-		list = append(list, o)
-		return failed == nil && len(list) < limit
+	err = scanRecords(v, append(objectKey(after), 0), []byte{prefixObject + 1}, func(k []byte, o *DiscardedObject) bool {
+		o.ID = blockOf(k)
+		list = append(list, *o)
+		return len(list) < limit
 	})
-	return list, firstError(err, failed)
+	return list, err
 }
 
 // ForgetObjects takes deleted objects off the list.

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"math"
 
 	"agentdrive/chunkserver/chunk"
@@ -165,5 +166,5 @@ func (s Space) filesUpTo(v kv.View, from, last meta.Ino, limit int, maxBytes uin
 		}
 		return failed == nil
 	})
-	return files, next, firstError(err, failed)
+	return files, next, cmp.Or(err, failed)
 }

@@ -37,16 +37,9 @@ func MarkMissing(tx kv.Tx, copies []meta.BlockCopy) error {
 // ScanBlocks calls fn for the blocks with ids above after, in ascending order,
 // until it returns false.
 func ScanBlocks(v kv.View, after chunk.BlockID, fn func(chunk.BlockID, BlockRec) bool) error {
-	var failed error
-	err := v.Scan(append(blockKey(after), 0), []byte{prefixBlock + 1}, func(k, val []byte) bool {
-		var rec BlockRec
-		failed = decode(k, val, &rec)
-		return failed == nil && fn(blockOf(k), rec)
+	return scanRecords(v, append(blockKey(after), 0), []byte{prefixBlock + 1}, func(k []byte, rec *BlockRec) bool {
+		return fn(blockOf(k), *rec)
 	})
-	if err != nil {
-		return err
-	}
-	return failed
 }
 
 // RepairTargets lists the servers that have copies on the repair list.

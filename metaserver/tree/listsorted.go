@@ -41,15 +41,12 @@ func (s Space) SortDir(v kv.View, dir meta.Ino) (*SortedDir, error) {
 		ino meta.Ino
 	}
 	var keys []item
-	var failed error
 	prefix := s.EntryPrefix(dir)
-	err := v.Scan(prefix, keysEnd(prefix), func(k, val []byte) bool {
-		var e entry
-		failed = decode(k, val, &e)
+	err := scanRecords(v, prefix, keysEnd(prefix), func(k []byte, e *entry) bool {
 		keys = append(keys, item{meta.SortKey(entryName(k), e.Type), e.Ino})
-		return failed == nil
+		return true
 	})
-	if err := cmp.Or(err, failed); err != nil {
+	if err != nil {
 		return nil, err
 	}
 	slices.SortFunc(keys, func(a, b item) int { return strings.Compare(a.key, b.key) })

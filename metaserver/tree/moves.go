@@ -127,14 +127,11 @@ type SurplusCopy struct {
 // SurplusList returns up to limit surplus copies on a server, of blocks with ids
 // above after, ascending.
 func SurplusList(v kv.View, server chunk.ServerID, after chunk.BlockID, limit int) (list []SurplusCopy, err error) {
-	var failed error
-	err = v.Scan(append(surplusKey(server, after), 0), keysEnd(surplusPrefix(server)), func(k, val []byte) bool {
-		var s surplus
-		failed = decode(k, val, &s)
+	err = scanRecords(v, append(surplusKey(server, after), 0), keysEnd(surplusPrefix(server)), func(k []byte, s *surplus) bool {
 		list = append(list, SurplusCopy{blockOf(k), s.Since})
-		return failed == nil && len(list) < limit
+		return len(list) < limit
 	})
-	return list, firstError(err, failed)
+	return list, err
 }
 
 // IsSurplus reports whether a copy is on the surplus list.

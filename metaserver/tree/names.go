@@ -1,6 +1,8 @@
 package tree
 
 import (
+	"cmp"
+
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -42,19 +44,10 @@ func (s Space) Names(v kv.View, dir meta.Ino, fn func(name string, ino meta.Ino)
 	v = s.view(v)
 	lo := key(prefixEntry, uint64(s.Layer), uint64(dir))
 	seen := 0
-	var failed error
-	err := v.Scan(lo, keysEnd(lo), func(k, val []byte) bool {
-		var e entry
-		if failed = decode(k, val, &e); failed != nil {
-			return false
-		}
+	return scanRecords(v, lo, keysEnd(lo), func(k []byte, e *entry) bool {
 		seen++
 		return fn(string(k[len(lo)+8:]), e.Ino) && seen < maxSiblings
 	})
-	if err == nil {
-		err = failed
-	}
-	return err
 }
 
 // nameHintShift leaves 21 bits of a cookie, which take three bytes of an inode's record.
@@ -76,7 +69,7 @@ func (s Space) hintedName(v kv.View, n *inode) (name string, err error) {
 		}
 		return name == "" && err == nil
 	})
-	return name, firstError(scanErr, err)
+	return name, cmp.Or(scanErr, err)
 }
 
 // parents counts the names of n by directory.

@@ -28,15 +28,10 @@ func (s Space) readDir(v kv.View, x *meta.ReadDir) (meta.Result, error) {
 	}
 	lo := key(prefixEntry, uint64(s.Layer), uint64(x.Dir), max(x.Cookie+1, meta.FirstCookie))
 	hi := key(prefixEntry, uint64(s.Layer), uint64(x.Dir)+1)
-	var failed error
-	err = v.Scan(lo, hi, func(k, val []byte) bool {
+	err = scanRecords(v, lo, hi, func(k []byte, e *entry) bool {
 		cookie := keyInt(k, 2)
 		if n := len(res.Entries); n >= limit && res.Entries[n-1].Cookie != cookie {
 			res.EOF = false
-			return false
-		}
-		var e entry
-		if failed = decode(k, val, &e); failed != nil {
 			return false
 		}
 		res.Entries = append(res.Entries, meta.DirEntry{
@@ -44,9 +39,6 @@ func (s Space) readDir(v kv.View, x *meta.ReadDir) (meta.Result, error) {
 		})
 		return true
 	})
-	if err == nil {
-		err = failed
-	}
 	if err == nil && x.Plus {
 		err = s.fillAttrs(v, dir, res)
 	}
@@ -101,19 +93,11 @@ func (s Space) siblings(v kv.View, dir *inode, res *meta.DirResult) (map[meta.In
 	}
 	found := make(map[meta.Ino]meta.Attr, wanted)
 	budget := 2*wanted + 16
-	var failed error
-	err := v.Scan(s.inodeKey(lo), s.inodeKey(hi+1), func(k, val []byte) bool {
-		var n inode
-		if failed = decode(k, val, &n); failed != nil {
-			return false
-		}
+	err := scanRecords(v, s.inodeKey(lo), s.inodeKey(hi+1), func(k []byte, n *inode) bool {
 		n.Ino = meta.Ino(keyInt(k, 1))
 		found[n.Ino] = n.Attr
 		budget--
 		return budget > 0
 	})
-	if err == nil {
-		err = failed
-	}
 	return found, err
 }

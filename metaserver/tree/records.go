@@ -2,6 +2,7 @@ package tree
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 
 	"agentdrive/chunkserver/chunk"
@@ -350,3 +351,17 @@ type gcTask struct {
 
 // Wire codes the cursor.
 func (x *gcTask) Wire(c *wire.Coder) { c.U64(&x.Next) }
+
+// scanRecords decodes the records with keys from lo to below hi, and calls fn for each until it returns false.
+func scanRecords[T any, P interface {
+	*T
+	wire.Message
+}](v kv.View, lo, hi []byte, fn func(k []byte, rec P) bool) error {
+	var failed error
+	err := v.Scan(lo, hi, func(k, val []byte) bool {
+		rec := P(new(T))
+		failed = decode(k, val, rec)
+		return failed == nil && fn(k, rec)
+	})
+	return cmp.Or(err, failed)
+}

@@ -93,13 +93,8 @@ func (u *unit) unlinked(n, dir *node, name string) error {
 // went, back into a stored one.
 func (u *unit) lastParent(n *node, gone meta.Ino) error {
 	lo := key(prefixParent, uint64(u.Layer), uint64(n.Ino))
-	var failed error
 	n.Parent = 0
-	err := u.tx.Scan(lo, keysEnd(lo), func(k, val []byte) bool {
-		var c count
-		if failed = decode(k, val, &c); failed != nil {
-			return false
-		}
+	err := scanRecords(u.tx, lo, keysEnd(lo), func(k []byte, c *count) bool {
 		parent := meta.Ino(keyInt(k, 2))
 		if parent != gone || c.N > 1 {
 			n.Parent = parent
@@ -107,9 +102,6 @@ func (u *unit) lastParent(n *node, gone meta.Ino) error {
 		u.del(append([]byte(nil), k...))
 		return true
 	})
-	if err == nil {
-		err = failed
-	}
 	if err == nil && n.Parent == 0 {
 		err = fail("tree.parents", errs.Corrupt, "inode %d has a link in no directory", n.Ino)
 	}
@@ -219,7 +211,7 @@ func (s Space) ResolveOrphan(tx kv.Tx, st Stamp, ino meta.Ino, pins []meta.Sessi
 	o.Resolved = true
 	u.del(s.unresolvedKey(o.Since, ino))
 	for _, session := range pins {
-		if !contains(o.Pins, session) {
+		if !slices.Contains(o.Pins, session) {
 			o.Pins = append(o.Pins, session)
 			u.set(s.pinKey(session, ino), []byte{recordVersion})
 		}
@@ -322,13 +314,4 @@ func (s Space) unpin(tx kv.Tx, st Stamp, session meta.SessionID, ino meta.Ino) e
 		return err
 	}
 	return u.commit()
-}
-
-func contains(list []meta.SessionID, x meta.SessionID) bool {
-	for _, v := range list {
-		if v == x {
-			return true
-		}
-	}
-	return false
 }

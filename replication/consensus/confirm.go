@@ -84,9 +84,7 @@ func (c *confirmer) startLocked() {
 	r := c.next
 	c.next = nil
 	c.running = true
-	c.rounds.Add(1)
-	go func() {
-		defer c.rounds.Done()
+	c.rounds.Go(func() {
 		r.index, r.term, r.err = c.g.round()
 		close(r.done)
 		c.mu.Lock()
@@ -95,7 +93,7 @@ func (c *confirmer) startLocked() {
 		if c.next != nil {
 			c.startLocked()
 		}
-	}()
+	})
 }
 
 // close refuses new rounds and waits for those in flight, which the end of the group

@@ -5,6 +5,7 @@ package members
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"sync"
 
 	"agentdrive/chunkserver/chunk"
@@ -41,9 +42,7 @@ func (r *Registry) Set(addrs map[chunk.ServerID]string) error {
 		}
 	}
 	r.addrs = make(map[chunk.ServerID]string, len(addrs))
-	for id, a := range addrs {
-		r.addrs[id] = a
-	}
+	maps.Copy(r.addrs, addrs)
 	return errors.Join(all...)
 }
 

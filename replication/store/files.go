@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -173,15 +174,8 @@ func removeOthers(o Options, current uint64) error {
 
 // syncDir makes the names in dir durable.
 func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
+	if err := (disk.OS{}).SyncDir(dir); err != nil {
 		return errs.E("store.sync", errs.IO, "", err)
-	}
-	if err := f.Sync(); err != nil {
-		return closing(errs.E("store.sync", errs.IO, dir, err), f)
-	}
-	if err := f.Close(); err != nil {
-		return errs.E("store.sync", errs.IO, dir, err)
 	}
 	return nil
 }

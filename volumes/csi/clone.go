@@ -72,7 +72,7 @@ func (d *driver) planClone(ctx context.Context, t target, size uint64, req *spec
 		return source, 0, err
 	}
 	if (source.drive == "") != (t.drive == "") {
-		return source, 0, invalid("drives and volumes cannot be made from each other; use the storage class of the source")
+		return source, 0, errs.Invalidf("drives and volumes cannot be made from each other; use the storage class of the source")
 	}
 	least, err := d.capacity(ctx, source.target)
 	if size = max(size, least); err == nil && !within(size, req.CapacityRange) {

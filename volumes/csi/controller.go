@@ -43,7 +43,7 @@ func (d *driver) ControllerGetCapabilities(context.Context, *spec.ControllerGetC
 func checkKeys(what string, values map[string]string, known ...string) error {
 	for _, key := range slices.Sorted(maps.Keys(values)) {
 		if !slices.Contains(known, key) && !strings.Contains(key, "/") {
-			return invalid("unknown %s %.40q; use %s", what, key, strings.Join(known, ", "))
+			return errs.Invalidf("unknown %s %.40q; use %s", what, key, strings.Join(known, ", "))
 		}
 	}
 	return nil
@@ -65,7 +65,7 @@ func newTarget(req *spec.CreateVolumeRequest) (target, error) {
 		}
 		return target{volume: ref}, ref.Check()
 	default:
-		return target{}, invalid("the parameter type is %.40q, but must be drive or volume", kind)
+		return target{}, errs.Invalidf("the parameter type is %.40q, but must be drive or volume", kind)
 	}
 }
 
@@ -76,7 +76,7 @@ func within(size uint64, r *spec.CapacityRange) bool {
 // size chooses a capacity in a range. For a drive, 0 means no quota.
 func (t target) size(r *spec.CapacityRange) (uint64, error) {
 	if r.GetRequiredBytes() < 0 || r.GetLimitBytes() < 0 {
-		return 0, invalid("a capacity cannot be negative")
+		return 0, errs.Invalidf("a capacity cannot be negative")
 	}
 	size, limit := uint64(r.GetRequiredBytes()), uint64(r.GetLimitBytes())
 	if t.drive != "" {
@@ -102,7 +102,7 @@ func (d *driver) CreateVolume(ctx context.Context, req *spec.CreateVolumeRequest
 	case req.VolumeContentSource != nil && sourceID(req) == "":
 		return nil, missing("the ID in volume_content_source")
 	case len(req.MutableParameters) > 0:
-		return nil, invalid("mutable parameters are not supported")
+		return nil, errs.Invalidf("mutable parameters are not supported")
 	}
 	t, err := newTarget(req)
 	if err == nil {
@@ -157,7 +157,7 @@ func (d *driver) createDrive(ctx context.Context, name string, size uint64, req 
 	parameters := req.Parameters
 	files, err := strconv.ParseUint(cmp.Or(parameters["maxFiles"], "0"), 10, 64)
 	if err != nil {
-		return 0, invalid("the parameter maxFiles is %.40q, but must be a number", parameters["maxFiles"])
+		return 0, errs.Invalidf("the parameter maxFiles is %.40q, but must be a number", parameters["maxFiles"])
 	}
 	path, err := drivePath(parameters)
 	if err != nil {
@@ -228,7 +228,7 @@ func (d *driver) DeleteVolume(ctx context.Context, req *spec.DeleteVolumeRequest
 // becomes a volume's holder when it stages it.
 func (d *driver) ControllerPublishVolume(ctx context.Context, req *spec.ControllerPublishVolumeRequest) (*spec.ControllerPublishVolumeResponse, error) {
 	if req.NodeId == "" || req.VolumeCapability == nil {
-		return nil, invalid("node_id and volume_capability are required")
+		return nil, errs.Invalidf("node_id and volume_capability are required")
 	}
 	t, err := d.find(ctx, req.VolumeId)
 	if err != nil {

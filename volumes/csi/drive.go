@@ -26,7 +26,7 @@ import (
 func drivePath(attributes map[string]string) (string, error) {
 	p := attributes["drivePath"]
 	if slices.Contains(strings.Split(p, "/"), "..") || strings.ContainsRune(p, 0) || len(p) >= meta.MaxPath {
-		return "", invalid("drivePath %.80q must be a path in the drive without ..", p)
+		return "", errs.Invalidf("drivePath %.80q must be a path in the drive without ..", p)
 	}
 	return path.Clean("/" + p), nil
 }

@@ -144,10 +144,6 @@ func toStatus(err error) error {
 
 func missing(field string) error { return status.Error(codes.InvalidArgument, field+" is required") }
 
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
-}
-
 func ignoreNotExist(err error) error {
 	if errs.Is(err, errs.NotExist) {
 		return nil
@@ -220,17 +216,17 @@ func (t target) check(capabilities ...*spec.VolumeCapability) error {
 	for _, c := range capabilities {
 		switch fs := c.GetMount().GetFsType(); {
 		case c.GetAccessMode().GetMode() == spec.VolumeCapability_AccessMode_UNKNOWN || c.GetAccessType() == nil:
-			return invalid("a volume capability needs an access mode and an access type")
+			return errs.Invalidf("a volume capability needs an access mode and an access type")
 		case t.drive != "" && c.GetBlock() != nil:
-			return invalid("a drive is not a block device; use a volume")
+			return errs.Invalidf("a drive is not a block device; use a volume")
 		case t.drive == "" && multiNode(c):
-			return invalid("a volume has one holder at a time; use ReadWriteOnce, or a drive")
+			return errs.Invalidf("a volume has one holder at a time; use ReadWriteOnce, or a drive")
 		case fs != "" && !strings.EqualFold(fs, filesystem):
-			return invalid("the filesystem type of a %s is %s, not %.40q", kind, filesystem, fs)
+			return errs.Invalidf("the filesystem type of a %s is %s, not %.40q", kind, filesystem, fs)
 		}
 		for _, flag := range c.GetMount().GetMountFlags() {
 			if !slices.Contains(flags, flag) {
-				return invalid("unknown mount option %.40q; a %s takes %s", flag, kind, strings.Join(flags, ", "))
+				return errs.Invalidf("unknown mount option %.40q; a %s takes %s", flag, kind, strings.Join(flags, ", "))
 			}
 		}
 	}

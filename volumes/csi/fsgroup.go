@@ -31,7 +31,7 @@ func fsGroup(req *spec.NodePublishVolumeRequest) (int, error) {
 	}
 	gid, err := strconv.ParseUint(text, 10, 31)
 	if err != nil {
-		return noGroup, invalid("volume_mount_group is %.40q, but must be a numeric group ID", text)
+		return noGroup, errs.Invalidf("volume_mount_group is %.40q, but must be a numeric group ID", text)
 	}
 	return int(gid), nil
 }

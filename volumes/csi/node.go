@@ -39,7 +39,7 @@ func (d *driver) NodeGetCapabilities(context.Context, *spec.NodeGetCapabilitiesR
 // canonical checks a path of a request, and resolves it without touching its mount.
 func canonical(field, path string) (string, error) {
 	if !filepath.IsAbs(path) {
-		return "", invalid("%s must be an absolute path", field)
+		return "", errs.Invalidf("%s must be an absolute path", field)
 	}
 	return mountd.Canonical(path)
 }

@@ -85,11 +85,11 @@ func (d *driver) saveSnapshot(ctx context.Context, s *snapshot) error {
 // CreateSnapshot implements spec.ControllerServer.
 func (d *driver) CreateSnapshot(ctx context.Context, req *spec.CreateSnapshotRequest) (*spec.CreateSnapshotResponse, error) {
 	if req.Name == "" || req.SourceVolumeId == "" {
-		return nil, invalid("name and source_volume_id are required")
+		return nil, errs.Invalidf("name and source_volume_id are required")
 	}
 	for key := range req.Parameters {
 		if !strings.Contains(key, "/") {
-			return nil, invalid("unknown parameter %.40q; a snapshot takes none", key)
+			return nil, errs.Invalidf("unknown parameter %.40q; a snapshot takes none", key)
 		}
 	}
 	s, err := d.findSnapshot(ctx, snapshotID(req.Name))
@@ -186,7 +186,7 @@ func (d *driver) removeSnapshot(ctx context.Context, s *snapshot) error {
 // ListSnapshots implements spec.ControllerServer. A token is the first id of a page.
 func (d *driver) ListSnapshots(ctx context.Context, req *spec.ListSnapshotsRequest) (*spec.ListSnapshotsResponse, error) {
 	if req.MaxEntries < 0 {
-		return nil, invalid("max_entries cannot be negative")
+		return nil, errs.Invalidf("max_entries cannot be negative")
 	} else if req.StartingToken != "" && !snapshotIDForm.MatchString(req.StartingToken) {
 		return nil, errs.E("", errs.Again, "invalid starting_token", nil).WithHint("start the list again")
 	}

@@ -75,5 +75,5 @@ func narrower(source string, parameters map[string]string) (string, error) {
 	case inside(source, class):
 		return source, nil
 	}
-	return "", invalid("the drivePath %.80q is outside the source's, %.80q; use the storage class of the source", class, source)
+	return "", errs.Invalidf("the drivePath %.80q is outside the source's, %.80q; use the storage class of the source", class, source)
 }

@@ -109,7 +109,7 @@ func (d *driver) publishVolume(ctx context.Context, ref volumes.Ref, target stri
 	case !d.Volumes.Present(a): // the pod would write to the node's disk
 		return errs.E("", errs.Busy, "volume "+ref.Name+" was unmounted on the node; it must be staged again", nil)
 	case block && ro && !a.ReadOnly: // a read-only bind mount does not protect a device
-		return invalid("a block volume cannot be published read-only while it is staged for writing")
+		return errs.Invalidf("a block volume cannot be published read-only while it is staged for writing")
 	}
 	if _, mounted, err := procfs.MountAt(target); err != nil {
 		return err

@@ -27,9 +27,7 @@ func (s *Supervisor) runInside(ctx context.Context, fail func(error)) {
 		c := s.serverConfig(v.Entry)
 		c.Log = logf
 		s.setPid(v, os.Getpid(), "")
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			defer logf.Close()
 			err := s.opt.Run(ctx, c)
 			s.setPid(v, 0, "stopped")
@@ -39,7 +37,7 @@ func (s *Supervisor) runInside(ctx context.Context, fail func(error)) {
 			if err != nil {
 				fail(errs.E("cluster.run", errs.Other, v.Name(), err))
 			}
-		}()
+		})
 	}
 	<-ctx.Done()
 	wg.Wait()
@@ -54,9 +52,7 @@ func (s *Supervisor) runChildren(ctx context.Context, fail func(error)) {
 	}
 	var wg sync.WaitGroup
 	for _, v := range s.servers {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			p := process{
 				name: v.Name(), args: s.opt.Args(s.serverConfig(v.Entry)), pause: s.opt.RespawnDelay,
 				runs: func(pid int, last string) { s.setPid(v, pid, last) },
@@ -64,7 +60,7 @@ func (s *Supervisor) runChildren(ctx context.Context, fail func(error)) {
 			if err := s.keep(ctx, sp, p); err != nil {
 				fail(err)
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	<-ctx.Done() // with NoRespawn all servers may be dead: the cluster still exists

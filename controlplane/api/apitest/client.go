@@ -5,6 +5,7 @@ package apitest
 import (
 	"bytes"
 	"encoding/json"
+	"maps"
 	"net/http"
 	"net/http/httptest"
 	"strings"
@@ -119,9 +120,7 @@ func (c *Client) Do(method, path string, body any, headers ...string) Answer {
 
 func (c *Client) send(method, path string, body []byte, h http.Header) *httptest.ResponseRecorder {
 	r := httptest.NewRequestWithContext(c.t.Context(), method, path, bytes.NewReader(body))
-	for k, v := range h {
-		r.Header[k] = v
-	}
+	maps.Copy(r.Header, h)
 	w := httptest.NewRecorder()
 	c.server.ServeHTTP(w, r)
 	return w

@@ -3,7 +3,6 @@ package workload
 import (
 	"bytes"
 	"encoding/json"
-	"fmt"
 	"path"
 	"regexp"
 	"strings"
@@ -34,15 +33,15 @@ func ParseVolumes(list []any) (mounts []node.VolumeMount, err error) {
 		decoder := json.NewDecoder(bytes.NewReader(text))
 		decoder.DisallowUnknownFields()
 		if err := decoder.Decode(&a); err != nil {
-			return nil, invalid("spec.volumes[%d]: %.200v; expected {name, mountPath, readOnly, type, sizeMb}", i, err)
+			return nil, errs.Invalidf("spec.volumes[%d]: %.200v; expected {name, mountPath, readOnly, type, sizeMb}", i, err)
 		}
 		switch kind := strings.ToLower(a.Type); {
 		case a.Name == "" || a.MountPath == "":
-			return nil, invalid("spec.volumes[%d] needs a name and a mountPath", i)
+			return nil, errs.Invalidf("spec.volumes[%d] needs a name and a mountPath", i)
 		case kind != "" && kind != "persistent" && kind != ephemeral:
-			return nil, invalid("spec.volumes[%d].type is %.40q, but must be persistent or ephemeral", i, a.Type)
+			return nil, errs.Invalidf("spec.volumes[%d].type is %.40q, but must be persistent or ephemeral", i, a.Type)
 		case (kind == ephemeral) != (a.SizeMB != 0):
-			return nil, invalid("spec.volumes[%d]: set both type \"ephemeral\" and sizeMb, or neither", i)
+			return nil, errs.Invalidf("spec.volumes[%d]: set both type \"ephemeral\" and sizeMb, or neither", i)
 		}
 		mounts = append(mounts, node.VolumeMount{Name: a.Name, MountPath: path.Clean(a.MountPath), ReadOnly: a.ReadOnly, EphemeralMiB: a.SizeMB})
 	}
@@ -66,14 +65,10 @@ var envForm = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_.-]*$`)
 // CheckEnv validates element i of the API's spec.runtime.envs.
 func CheckEnv(i int, name, value string) error {
 	if !envForm.MatchString(name) {
-		return invalid("spec.runtime.envs[%d]: invalid variable name %.40q", i, name)
+		return errs.Invalidf("spec.runtime.envs[%d]: invalid variable name %.40q", i, name)
 	}
 	if strings.ContainsRune(value, 0) {
-		return invalid("spec.runtime.envs[%d]: the value of %s has a zero byte", i, name)
+		return errs.Invalidf("spec.runtime.envs[%d]: the value of %s has a zero byte", i, name)
 	}
 	return nil
-}
-
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
 }

@@ -18,11 +18,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
 	"time"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/keylock"
 	"agentdrive/volumes"
 	"agentdrive/volumes/attach"
 )
@@ -39,7 +39,7 @@ type Manager struct {
 	Log  *slog.Logger
 	Raw  bool // attach block devices, for virtual machines
 
-	busy sync.Map // volumes.Ref to a channel that is closed on unlock
+	busy keylock.Locks[volumes.Ref]
 }
 
 // EphemeralWorkspace holds the ephemeral volumes of a workload.
@@ -64,17 +64,10 @@ func (m *Manager) each(id string, f func(volumes.Ref) error) error {
 
 // lock keeps other workloads from attaching or detaching a volume.
 func (m *Manager) lock(ctx context.Context, ref volumes.Ref) (unlock func(), err error) {
-	for mine := make(chan struct{}); ; {
-		other, taken := m.busy.LoadOrStore(ref, mine)
-		if !taken {
-			return func() { m.busy.Delete(ref); close(mine) }, nil
-		}
-		select {
-		case <-other.(chan struct{}):
-		case <-ctx.Done():
-			return nil, errs.E("", errs.Busy, "volume "+ref.Name+" is being attached or detached", ctx.Err())
-		}
+	if unlock, err = m.busy.Lock(ctx, ref); err != nil {
+		return nil, errs.E("", errs.Busy, "volume "+ref.Name+" is being attached or detached", err)
 	}
+	return unlock, nil
 }
 
 // Attach implements agent.Volumes.

@@ -2,10 +2,10 @@ package disks
 
 import (
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
 
+	"agentdrive/internal/disk"
 	"agentdrive/volumes"
 	"agentdrive/volumes/attach"
 )
@@ -49,21 +49,13 @@ func (m *Manager) attachRaw(ctx context.Context, r attach.Request) (string, erro
 		if err := os.Symlink(r.Dir, link); err != nil {
 			return "", err
 		}
-		if err := syncDir(m.Dir); err != nil {
+		if err := (disk.OS{}).SyncDir(m.Dir); err != nil {
 			return "", err
 		}
 	}
 	r.Dir = ""
 	a, err := m.Host.Attach(ctx, r)
 	return a.Device, err
-}
-
-func syncDir(name string) error {
-	dir, err := os.Open(name)
-	if err != nil {
-		return err
-	}
-	return errors.Join(dir.Sync(), dir.Close())
 }
 
 // disown removes the link to a mount point once the attachment is gone.

@@ -21,6 +21,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -274,7 +275,7 @@ func (s *Store) publish(img node.Image, tmp string) (node.Image, error) {
 	if err := os.Rename(tmp, s.blobPath(digest)); err != nil {
 		return img, errs.E("image.publish", errs.IO, "", err)
 	}
-	if err := syncDir(filepath.Dir(s.blobPath(digest))); err != nil {
+	if err := (disk.OS{}).SyncDir(filepath.Dir(s.blobPath(digest))); err != nil {
 		return img, errs.E("image.publish", errs.IO, "", err)
 	}
 	return img, s.setReference(img)
@@ -320,14 +321,6 @@ func (s *Store) Add(ref string, config *v1.ConfigFile, file string) (node.Image,
 		return node.Image{}, err
 	}
 	return s.publish(describe(ref, config), file)
-}
-
-func syncDir(dir string) error {
-	f, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(f.Sync(), f.Close())
 }
 
 // drop removes the file of an image without references and users.

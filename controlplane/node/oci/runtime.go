@@ -23,6 +23,7 @@ import (
 	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/keylock"
 	"agentdrive/internal/trust"
 )
 
@@ -87,8 +88,7 @@ type Runtime struct {
 	clocks      sync.Map // virtual machine to the time of its last SyncClock
 	machineType string   // of new virtual machines
 
-	mu   sync.Mutex
-	busy map[string]chan struct{} // sandboxes being started or deleted; closed at the end; guarded by mu
+	busy keylock.Locks[string] // sandboxes that are being started or deleted
 }
 
 var _ node.Runtime = (*Runtime)(nil)
@@ -120,7 +120,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
 	}
-	r := &Runtime{cfg: cfg, runc: runc, controllers: controllers, weaker: weaker, busy: map[string]chan struct{}{}}
+	r := &Runtime{cfg: cfg, runc: runc, controllers: controllers, weaker: weaker}
 	r.cfg.Log, r.tokens = cmp.Or(cfg.Log, slog.Default()), newGuestTokens(r)
 	if cfg.GVisor {
 		if r.runsc, r.runscFlags, err = findRunsc(ctx); err != nil {
@@ -204,27 +204,10 @@ func (r *Runtime) Close() error {
 // begin waits until nobody else starts or deletes the sandbox, and keeps others
 // away until end.
 func (r *Runtime) begin(ctx context.Context, id string) (end func(), err error) {
-	for {
-		r.mu.Lock()
-		other, taken := r.busy[id]
-		if !taken {
-			mine := make(chan struct{})
-			r.busy[id] = mine
-			r.mu.Unlock()
-			return func() {
-				r.mu.Lock()
-				defer r.mu.Unlock()
-				delete(r.busy, id)
-				close(mine)
-			}, nil
-		}
-		r.mu.Unlock()
-		select {
-		case <-other:
-		case <-ctx.Done():
-			return nil, errs.E("sandbox", errs.Canceled, id, ctx.Err())
-		}
+	if end, err = r.busy.Lock(ctx, id); err != nil {
+		return nil, errs.E("sandbox", errs.Canceled, id, err)
 	}
+	return end, nil
 }
 
 var (

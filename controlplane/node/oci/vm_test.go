@@ -42,7 +42,7 @@ const fakeID = "fake"
 
 func newFakeVM(t *testing.T, m *machine) *fakeVM {
 	f := &fakeVM{t: t, process: exec.Command("sleep", "infinity")}
-	f.r = &Runtime{cfg: Config{Dir: t.TempDir(), VM: new(VMConfig), Memories: f}, busy: map[string]chan struct{}{}}
+	f.r = &Runtime{cfg: Config{Dir: t.TempDir(), VM: new(VMConfig), Memories: f}}
 	f.r.cfg.Log, f.r.tokens = slog.New(slog.NewTextHandler(t.Output(), nil)), newGuestTokens(f.r)
 	t.Cleanup(func() { f.r.tokens.close() })
 	f.refused.Store("")

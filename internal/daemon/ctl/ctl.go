@@ -145,12 +145,10 @@ func (s *Server) accept() {
 			time.Sleep(100 * time.Millisecond)
 			continue
 		}
-		s.wg.Add(1)
-		go func() {
-			defer s.wg.Done()
+		s.wg.Go(func() {
 			defer conn.Close()
 			s.serve(conn)
-		}()
+		})
 	}
 }
 

@@ -26,7 +26,6 @@ const (
 // process is the state of the keeper process.
 type process struct {
 	args    []string
-	log     *slog.Logger
 	program string
 	items   map[string]item
 }
@@ -48,7 +47,7 @@ func Run(args []string, log *slog.Logger) error {
 	if kind, err := unix.GetsockoptInt(socketFD, unix.SOL_SOCKET, unix.SO_TYPE); err != nil || kind != unix.SOCK_SEQPACKET {
 		return errs.E(Command, errs.Usage, "this command is started by daemons only", err)
 	}
-	h := &process{args: args, log: log, items: map[string]item{}}
+	h := &process{args: args, items: map[string]item{}}
 	h.program, _ = os.Executable() // after an error the first start fails, and selfExe is used
 	d := &daemon{socket: os.NewFile(socketFD, "daemon")}
 	if err := h.serve(d); err != nil || d.disarmed || !d.ready {

@@ -48,7 +48,6 @@ var native = binary.NativeEndian
 type File struct {
 	conn   *fusetransport.Conn
 	server *fuse.ProtocolServer
-	log    *slog.Logger
 }
 
 func transportConfig(log *slog.Logger) fusetransport.Config {
@@ -103,7 +102,7 @@ func TakeOver(ctx context.Context, device volumes.Device, held *keeper.Scope, lo
 
 func newFile(ctx context.Context, conn *fusetransport.Conn, device volumes.Device, log *slog.Logger) *File {
 	fs := &fileSystem{RawFileSystem: fuse.NewDefaultRawFileSystem(), ctx: ctx, device: device, log: log}
-	return &File{conn: conn, log: log, server: fuse.NewProtocolServer(fs, &fuse.MountOptions{
+	return &File{conn: conn, server: fuse.NewProtocolServer(fs, &fuse.MountOptions{
 		DisableXAttrs: true, MaxWrite: maxWrite, MaxBackground: 64, ExtraCapabilities: fuse.CAP_ASYNC_DIO, ExplicitDataCacheControl: true,
 		DisabledCapabilities: fuse.CAP_PASSTHROUGH, Logger: slog.NewLogLogger(log.Handler(), slog.LevelDebug),
 	})}

@@ -62,11 +62,11 @@ func (s *Service) Assign(ctx context.Context, workspace, name, region string) (b
 	g, err := s.gateways.Get(ctx, workspace, name)
 	switch {
 	case errs.Is(err, errs.NotExist):
-		return best, invalid("egress gateway %.60q does not exist; create it first", name)
+		return best, errs.Invalidf("egress gateway %.60q does not exist; create it first", name)
 	case err != nil:
 		return best, err
 	case !s.Regions.Same(g.Spec.Region, region):
-		return best, invalid("egress gateway %s is in region %s; create the sandbox there", name, g.Spec.Region)
+		return best, errs.Invalidf("egress gateway %s is in region %s; create the sandbox there", name, g.Spec.Region)
 	}
 	users, err := s.Users(ctx, workspace)
 	load := map[netip.Addr]int{}
@@ -79,7 +79,7 @@ func (s *Service) Assign(ctx context.Context, workspace, name, region string) (b
 		}
 	}
 	if !best.IsValid() {
-		return best, invalid("egress gateway %s has no usable address; create one in it first", name)
+		return best, errs.Invalidf("egress gateway %s has no usable address; create one in it first", name)
 	}
 	return best, err
 }
@@ -91,7 +91,7 @@ func (s *Service) Confirm(ctx context.Context, workspace, name string, address n
 	defer s.mu.Unlock()
 	g, err := s.gateways.Get(ctx, workspace, name)
 	if errs.Is(err, errs.NotExist) || err == nil && !slices.ContainsFunc(g.Spec.Addresses, func(r reservation) bool { return r.Address == address }) {
-		return invalid("egress gateway %s no longer has the address %s; create the sandbox again", name, address)
+		return errs.Invalidf("egress gateway %s no longer has the address %s; create the sandbox again", name, address)
 	}
 	return err
 }
@@ -124,8 +124,4 @@ func (s *Service) checkUnused(ctx context.Context, workspace string, addresses .
 		}
 	}
 	return err
-}
-
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
 }

@@ -103,10 +103,6 @@ func (s *Service) Routes() []api.Route {
 	}
 }
 
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
-}
-
 func (s *Service) known(name string) (outbound.Integration, bool) {
 	i := slices.IndexFunc(s.Known, func(k outbound.Integration) bool { return strings.EqualFold(k.Name, name) })
 	if i < 0 {
@@ -184,7 +180,7 @@ func scope(r *resource) string { return r.Workspace + "/connections/" + r.Name }
 func (s *Service) Open(ctx context.Context, workspace, name string) (outbound.Connection, error) {
 	r, err := s.connections.Get(ctx, workspace, name)
 	if errs.Is(err, errs.NotExist) {
-		return outbound.Connection{}, invalid("integration connection %.64q not found; an administrator must create it first", name)
+		return outbound.Connection{}, errs.Invalidf("integration connection %.64q not found; an administrator must create it first", name)
 	} else if err != nil {
 		return outbound.Connection{}, err
 	}
@@ -211,7 +207,7 @@ func (s *Service) open(r *resource) (c outbound.Connection, err error) {
 	}
 	for _, v := range r.Spec.Secret {
 		if c.Secret[v.Name], err = s.Secrets.Open(scope(r), v); err != nil {
-			return c, invalid("cannot decrypt connection %s with this cluster key; set its secrets again", r.Name)
+			return c, errs.Invalidf("cannot decrypt connection %s with this cluster key; set its secrets again", r.Name)
 		}
 	}
 	return c, nil

@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/outbound"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
 )
 
@@ -24,11 +25,11 @@ func (s *Service) apply(req *api.Request, r *resource) error {
 	name := cmp.Or(strings.ToLower(strings.TrimSpace(in.Spec.Integration)), old.Integration)
 	switch {
 	case cmp.Or(in.Metadata.Name, r.Name) != r.Name:
-		return invalid("cannot rename connection %s", r.Name)
+		return errs.Invalidf("cannot rename connection %s", r.Name)
 	case name == "":
-		return invalid("set spec.integration, such as openai")
+		return errs.Invalidf("set spec.integration, such as openai")
 	case old.Integration != "" && name != old.Integration:
-		return invalid("cannot change the integration from %s; create another connection", old.Integration)
+		return errs.Invalidf("cannot change the integration from %s; create another connection", old.Integration)
 	}
 	config, secret := in.Spec.Config, in.Spec.Secret
 	if config == nil {
@@ -59,7 +60,7 @@ func (s *Service) apply(req *api.Request, r *resource) error {
 	for _, key := range slices.Sorted(maps.Keys(secret)) {
 		// Otherwise a secret could be read by pointing the connection at one's own server.
 		if secret[key] == mask && !maps.Equal(config, old.Config) {
-			return invalid("send the value of spec.secret.%s together with a change of spec.config", key)
+			return errs.Invalidf("send the value of spec.secret.%s together with a change of spec.config", key)
 		}
 		v, err := s.Secrets.Seal(scope(r), manifest.Variable{Name: key, Value: secret[key]}, old.Secret)
 		if err != nil {
@@ -74,7 +75,7 @@ func (s *Service) apply(req *api.Request, r *resource) error {
 func require(part string, values map[string]string, fields []outbound.Field) error {
 	for _, f := range fields {
 		if f.Required && values[f.Name] == "" {
-			return invalid("set spec.%s.%s", part, f.Name)
+			return errs.Invalidf("set spec.%s.%s", part, f.Name)
 		}
 	}
 	return nil
@@ -87,7 +88,7 @@ func normalize(part string, in map[string]string, fields []outbound.Field, known
 	for _, key := range slices.Sorted(maps.Keys(in)) {
 		value := in[key]
 		if size += len(key) + len(value); size > maxBytes {
-			return nil, invalid("spec.%s exceeds %d KiB", part, maxBytes>>10)
+			return nil, errs.Invalidf("spec.%s exceeds %d KiB", part, maxBytes>>10)
 		}
 		if known {
 			f, err := match(part, key, fields)
@@ -97,17 +98,17 @@ func normalize(part string, in map[string]string, fields []outbound.Field, known
 			key, value = f.Name, strings.TrimSpace(value)
 			if f.Values != nil {
 				if value = strings.ToLower(value); !slices.Contains(f.Values, value) {
-					return nil, invalid("spec.%s.%s must be %s", part, key, strings.Join(f.Values, " or "))
+					return nil, errs.Invalidf("spec.%s.%s must be %s", part, key, strings.Join(f.Values, " or "))
 				}
 			}
 		}
 		switch _, twice := out[key]; {
 		case !keyForm.MatchString(key):
-			return nil, invalid("spec.%s: %.40q is not a variable name; use letters, digits and underscores", part, key)
+			return nil, errs.Invalidf("spec.%s: %.40q is not a variable name; use letters, digits and underscores", part, key)
 		case twice:
-			return nil, invalid("spec.%s sets %s twice", part, key)
+			return nil, errs.Invalidf("spec.%s sets %s twice", part, key)
 		case strings.ContainsRune(value, 0), known && strings.ContainsFunc(value, unicode.IsControl):
-			return nil, invalid("spec.%s.%s contains a control character", part, key)
+			return nil, errs.Invalidf("spec.%s.%s contains a control character", part, key)
 		}
 		out[key] = value
 	}
@@ -129,7 +130,7 @@ func match(part, key string, fields []outbound.Field) (outbound.Field, error) {
 		}
 	}
 	if len(found) != 1 {
-		return outbound.Field{}, invalid("spec.%s: unknown key %.40q; this integration takes: %s", part, key, cmp.Or(strings.Join(names, ", "), "none"))
+		return outbound.Field{}, errs.Invalidf("spec.%s: unknown key %.40q; this integration takes: %s", part, key, cmp.Or(strings.Join(names, ", "), "none"))
 	}
 	return found[0], nil
 }

@@ -264,7 +264,7 @@ func (s *Service) checkWatchedDrives(ctx context.Context, workspace string, trig
 			continue
 		}
 		if _, err := s.Drives.Find(ctx, workspace, t.Configuration.Drive); errs.Is(err, errs.NotExist) {
-			return invalid("a trigger watches drive %.80q, which does not exist; create it first", t.Configuration.Drive)
+			return errs.Invalidf("a trigger watches drive %.80q, which does not exist; create it first", t.Configuration.Drive)
 		} else if err != nil {
 			return err
 		}

@@ -66,11 +66,11 @@ func (s *Service) executionRoutes() []api.Route {
 
 func checkInputs(inputs []any) error {
 	if len(inputs) > maxTasks {
-		return invalid("%d tasks exceed the limit of %d; split them into several executions", len(inputs), maxTasks)
+		return errs.Invalidf("%d tasks exceed the limit of %d; split them into several executions", len(inputs), maxTasks)
 	}
 	for i, input := range inputs {
 		if _, ok := input.(map[string]any); !ok {
-			return invalid("tasks[%d] must be an object", i)
+			return errs.Invalidf("tasks[%d] must be an object", i)
 		}
 		if err := api.CheckExactNumbers(fmt.Sprintf("tasks[%d]", i), input); err != nil {
 			return err
@@ -85,13 +85,13 @@ func (s *Service) newExecution(r *resource, in ExecutionRequest) (e *execution, 
 	case r.Deleted != nil || r.Spec.Disabled || t.Image == "":
 		return nil, errs.E("", errs.Busy, "job "+r.Name+" has status "+status(r)+"; it must be deployed and enabled", nil)
 	case !executionID.MatchString(id):
-		return nil, invalid("executionId must have up to 128 letters, digits, dots, hyphens and underscores")
+		return nil, errs.Invalidf("executionId must have up to 128 letters, digits, dots, hyphens and underscores")
 	case in.Memory > t.Memory:
-		return nil, invalid("memory must not exceed the job's %d MiB", t.Memory)
+		return nil, errs.Invalidf("memory must not exceed the job's %d MiB", t.Memory)
 	case in.Tasks == nil:
 		in.Tasks = []any{map[string]any{}}
 	case len(in.Tasks) == 0:
-		return nil, invalid("tasks is empty; send [{}] for one task without arguments")
+		return nil, errs.Invalidf("tasks is empty; send [{}] for one task without arguments")
 	}
 	t.Triggers, t.Concurrency = nil, min(cmp.Or(t.Concurrency, defaultConcurrency), maxRunningTasks)
 	b := batch{

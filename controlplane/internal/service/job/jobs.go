@@ -109,7 +109,7 @@ func (s *Service) prepare(ctx context.Context, req *api.Request, r *resource) (d
 	case upload.Requested(req):
 		d.BuildID, err = s.Builds.Begin(ctx, req, target(r))
 	case image == "":
-		err = invalid("set spec.runtime.image, or upload source code with ?upload=true")
+		err = errs.Invalidf("set spec.runtime.image, or upload source code with ?upload=true")
 	default:
 		d.Template.Image, err = s.PinImage(ctx, r.Workspace, image)
 	}
@@ -150,11 +150,11 @@ func checkVolumes(workspace string, mounts []node.VolumeMount) error {
 func (t template) check() error {
 	switch {
 	case slices.ContainsFunc(t.Volumes, func(m node.VolumeMount) bool { return m.EphemeralMiB == 0 }):
-		return invalid(`a job's volumes need type "ephemeral" and sizeMb; use a drive to keep files`)
+		return errs.Invalidf(`a job's volumes need type "ephemeral" and sizeMb; use a drive to keep files`)
 	case len(t.Drives) > maxDrives || slices.ContainsFunc(t.Drives, func(d manifest.Drive) bool { return !d.Valid() }):
-		return invalid("a job can have %d drives, each with a name and an absolute mountPath", maxDrives)
+		return errs.Invalidf("a job can have %d drives, each with a name and an absolute mountPath", maxDrives)
 	case t.Concurrency < 0:
-		return invalid("maxConcurrentTasks must not be negative")
+		return errs.Invalidf("maxConcurrentTasks must not be negative")
 	}
 	if err := checkSize("variables, mounts and triggers", t, maxTemplateBytes); err != nil {
 		return err
@@ -165,7 +165,7 @@ func (t template) check() error {
 func checkSize(what string, value any, limit int) error {
 	text, err := json.Marshal(value)
 	if len(text) > limit {
-		return invalid("%s take %d bytes when stored; the limit is %d, so put large data on a drive", what, len(text), limit)
+		return errs.Invalidf("%s take %d bytes when stored; the limit is %d, so put large data on a drive", what, len(text), limit)
 	}
 	return err
 }
@@ -208,7 +208,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	}
 	in := req.Body.(*Job)
 	if cmp.Or(in.Metadata.Name, r.Name) != r.Name {
-		return nil, invalid("cannot rename job %s", r.Name)
+		return nil, errs.Invalidf("cannot rename job %s", r.Name)
 	}
 	spec, err := s.prepare(ctx, req, r)
 	if err != nil {

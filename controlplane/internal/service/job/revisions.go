@@ -84,9 +84,9 @@ func (s *Service) selectRevision(ctx context.Context, req *api.Request, r *resou
 	case id == "", id == current.id() && !omitted:
 		return sent, nil
 	case !slices.Contains(r.Status.Revisions, id):
-		return sent, invalid("job %s has no revision %.40q; list them at /jobs/%s/revisions", r.Name, id, r.Name)
+		return sent, errs.Invalidf("job %s has no revision %.40q; list them at /jobs/%s/revisions", r.Name, id, r.Name)
 	case upload.Requested(req), !omitted && sent.id() != current.id():
-		return sent, invalid("this request both creates a revision and selects another in spec.revision; remove its ID, or do one at a time")
+		return sent, errs.Invalidf("this request both creates a revision and selects another in spec.revision; remove its ID, or do one at a time")
 	}
 	rev, err := s.revisions.Get(ctx, r.UID, id)
 	if err != nil {

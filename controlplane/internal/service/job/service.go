@@ -5,7 +5,6 @@ package job
 
 import (
 	"context"
-	"fmt"
 	"log/slog"
 	"path/filepath"
 	"sync"
@@ -14,7 +13,6 @@ import (
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/region"
-	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
 	"agentdrive/metaserver/meta"
 )
@@ -142,8 +140,4 @@ func (s *Service) Images(ctx context.Context, workspace string) (images []string
 
 func target(r *resource) deploy.Target {
 	return deploy.Target{Workspace: r.Workspace, Kind: kind, Name: r.Name}
-}
-
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
 }

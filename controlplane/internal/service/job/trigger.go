@@ -46,12 +46,12 @@ func checkTriggers(triggers []JobTrigger, built bool) error {
 	for _, t := range triggers {
 		switch c := t.Configuration; {
 		case t.is(driveTrigger) && (c.Drive == "" || c.Schedule != "" || len(c.Tasks) > 0):
-			return invalid("a drive trigger needs configuration.drive, and takes neither schedule nor tasks")
+			return errs.Invalidf("a drive trigger needs configuration.drive, and takes neither schedule nor tasks")
 		case t.is(driveTrigger):
 		case !t.is(cronTrigger):
 			return api.NotImplemented(fmt.Sprintf("job triggers of type %.40q", t.Type), "use cron or drive")
 		case c.Drive != "" || c.DrivePath != "":
-			return invalid(`drive and drivePath need a trigger of type "drive"`)
+			return errs.Invalidf(`drive and drivePath need a trigger of type "drive"`)
 		case c.Schedule == "" && !built:
 		default:
 			_, err := crontab.Parse(c.Schedule)

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"agentdrive/controlplane/internal/outbound"
+	"agentdrive/internal/errs"
 )
 
 // Keys of a provider's connection.
@@ -116,7 +117,7 @@ func (u upstream) locate(op operation, query url.Values) (*url.URL, http.Header,
 		root = strings.TrimSuffix(root, "/"+u.version)
 		if path == chatCompletions || path == "embeddings" {
 			if u.compatible == "" {
-				return nil, nil, invalid("%s has no /%s; use /v1/models/MODEL:generateContent", u.name, path)
+				return nil, nil, errs.Invalidf("%s has no /%s; use /v1/models/MODEL:generateContent", u.name, path)
 			}
 			path, keyHeader = u.compatible+"/"+path, ""
 		} else if path == "models" && u.name == "cohere" {

@@ -158,7 +158,7 @@ func (s *Service) upstreamOf(ctx context.Context, workspace, connection, model s
 	var known bool
 	if u.provider, known = providerOf(u.connection.Integration); !known {
 		return u,
-			invalid("connection %s is to %s, which is not a model provider; for an OpenAI-compatible server use openai with config.%s",
+			errs.Invalidf("connection %s is to %s, which is not a model provider; for an OpenAI-compatible server use openai with config.%s",
 				connection, u.connection.Integration, outbound.Endpoint)
 	}
 	u.model = model

@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"agentdrive/controlplane/internal/call"
+	"agentdrive/internal/errs"
 )
 
 const (
@@ -44,7 +45,7 @@ var (
 func parseOperation(path string) (operation, error) {
 	m := pathForm.FindStringSubmatch(path)
 	if m == nil {
-		return operation{}, invalid("%.100q is not a provider path such as /v1/chat/completions", path)
+		return operation{}, errs.Invalidf("%.100q is not a provider path such as /v1/chat/completions", path)
 	}
 	return operation{version: m[1], path: cmp.Or(strings.TrimPrefix(m[2], "/"), chatCompletions)}, nil
 }
@@ -81,7 +82,7 @@ func readRequest(w http.ResponseWriter, in *http.Request) (r *request, err error
 			Message: "the request body exceeds 32 MiB", Action: "send less",
 		}
 	} else if err != nil {
-		return nil, invalid("the request body is incomplete")
+		return nil, errs.Invalidf("the request body is incomplete")
 	}
 	// curl labels JSON as a form, so only multipart is taken at its word.
 	if kind, params, _ := mime.ParseMediaType(in.Header.Get("Content-Type")); kind == "multipart/form-data" && params["boundary"] != "" {
@@ -91,7 +92,7 @@ func readRequest(w http.ResponseWriter, in *http.Request) (r *request, err error
 	if json.Unmarshal(bytes.TrimPrefix(r.body, []byte("\ufeff")), &r.fields) != nil || r.fields == nil {
 		r.fields = nil
 		if r.inference() {
-			return nil, invalid("the request body must be a JSON object")
+			return nil, errs.Invalidf("the request body must be a JSON object")
 		}
 	}
 	// The platform's documentation sends {"inputs": "text"} to any model.
@@ -231,7 +232,7 @@ func (r *request) encodeForm(model string) ([]byte, error) {
 		}
 	}
 	if err != io.EOF || form.Close() != nil {
-		return nil, invalid("the request body is not a valid multipart form")
+		return nil, errs.Invalidf("the request body is not a valid multipart form")
 	}
 	return out.Bytes(), nil
 }

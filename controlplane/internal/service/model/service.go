@@ -123,15 +123,11 @@ func (s *Service) Routes() []api.Route {
 	}
 }
 
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
-}
-
 // apply validates a request and writes it to r.
 func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) error {
 	in, spec := req.Body.(*Model), &r.Spec
 	if cmp.Or(in.Metadata.Name, r.Name) != r.Name {
-		return invalid("cannot rename model %s", r.Name)
+		return errs.Invalidf("cannot rename model %s", r.Name)
 	}
 	if len(in.Spec.Connections) > 0 && in.Spec.Connections[0] != spec.Connection {
 		spec.Connection, spec.Type = in.Spec.Connections[0], ""
@@ -147,10 +143,10 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	}
 	spec.Model, spec.Timeout = cmp.Or(strings.TrimSpace(in.Spec.Runtime.Model), spec.Model), cmp.Or(in.Spec.Timeout, spec.Timeout)
 	if spec.Connection == "" || spec.Model == "" {
-		return invalid("set spec.integrationConnections to one connection, and spec.runtime.model to the provider's name for the model")
+		return errs.Invalidf("set spec.integrationConnections to one connection, and spec.runtime.model to the provider's name for the model")
 	}
 	if strings.Contains(spec.Model, "..") {
-		return invalid(`spec.runtime.model must not contain ".."`) // some providers take it in the path
+		return errs.Invalidf(`spec.runtime.model must not contain ".."`) // some providers take it in the path
 	}
 	u, err := s.upstreamOf(ctx, r.Workspace, spec.Connection, spec.Model)
 	if err := cmp.Or(in.Metadata.Check(), err); err != nil {
@@ -158,16 +154,16 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	}
 	spec.Type = cmp.Or(strings.ToLower(in.Spec.Runtime.Type), spec.Type, u.name)
 	if p, _ := providerOf(spec.Type); p.name != u.name {
-		return invalid("spec.runtime.type is %.40q, but connection %s is to %s; omit the type", spec.Type, spec.Connection, u.name)
+		return errs.Invalidf("spec.runtime.type is %.40q, but connection %s is to %s; omit the type", spec.Type, spec.Connection, u.name)
 	}
 	if owner := in.Spec.Runtime.Organization; owner != "" && u.name != "huggingface" {
-		return invalid("spec.runtime.organization applies only to Hugging Face; remove it")
+		return errs.Invalidf("spec.runtime.organization applies only to Hugging Face; remove it")
 	} else if owner != "" && !strings.Contains(spec.Model, "/") {
 		spec.Model = owner + "/" + spec.Model
 	}
 	for _, name := range spec.Fallbacks {
 		if _, err := s.models.Get(ctx, r.Workspace, name); name == r.Name || errs.Is(err, errs.NotExist) {
-			return invalid("spec.fallbacks: %.64q is not another model of this workspace", name)
+			return errs.Invalidf("spec.fallbacks: %.64q is not another model of this workspace", name)
 		} else if err != nil {
 			return err
 		}

@@ -63,7 +63,7 @@ func (s *Service) load(ctx context.Context, workspace string, names []string) (l
 	for _, name := range names {
 		r, err := s.policies.Get(ctx, workspace, name)
 		if errs.Is(err, errs.NotExist) {
-			return nil, invalid("policy %.64q not found; an administrator must create it first", name)
+			return nil, errs.Invalidf("policy %.64q not found; an administrator must create it first", name)
 		} else if err != nil {
 			return nil, err
 		}
@@ -85,7 +85,7 @@ func (s *Service) place(a deploy.Attachment, policies []*resource) (string, erro
 	var specs []Spec
 	for _, p := range policies {
 		if kinds := p.Spec.ResourceTypes; len(kinds) > 0 && !slices.Contains(kinds, a.Kind) {
-			return "", invalid("policy %s applies only to: %s; add %s to its resourceTypes", p.Name, strings.Join(kinds, ", "), a.Kind)
+			return "", errs.Invalidf("policy %s applies only to: %s; add %s to its resourceTypes", p.Name, strings.Join(kinds, ", "), a.Kind)
 		}
 		specs = append(specs, p.Spec)
 	}
@@ -102,5 +102,5 @@ func (s *Service) place(a deploy.Attachment, policies []*resource) (string, erro
 	if failed == typeLocation {
 		advice = "the operator sets the continent and country of a region with --region-locations"
 	}
-	return "", invalid("the %s policies of %s %s exclude region %s; %s", failed, a.Kind, a.Name, strings.Join(candidates, ", "), advice)
+	return "", errs.Invalidf("the %s policies of %s %s exclude region %s; %s", failed, a.Kind, a.Name, strings.Join(candidates, ", "), advice)
 }

@@ -96,10 +96,6 @@ func (s *Service) Routes() []api.Route {
 	}
 }
 
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
-}
-
 // users returns the resources that have a policy.
 func users(all []deploy.Attachment, policy string) []deploy.Attachment {
 	return slices.DeleteFunc(slices.Clone(all), func(a deploy.Attachment) bool { return !slices.Contains(a.Policies, policy) })
@@ -149,7 +145,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	if cmp.Or(in.Metadata.Name, r.Name) != r.Name {
-		return nil, invalid("cannot rename policy %s", r.Name)
+		return nil, errs.Invalidf("cannot rename policy %s", r.Name)
 	}
 	r.Spec = in.Spec
 	for _, a := range attached {

@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/controlplane/region"
+	"agentdrive/internal/errs"
 )
 
 const (
@@ -88,11 +89,11 @@ func (p *Spec) normalize(regions region.Regions) error {
 		p.Type = typeTokens
 	}
 	if fields[p.Type] == "" {
-		return invalid("spec.type must be location, flavor or maxToken")
+		return errs.Invalidf("spec.type must be location, flavor or maxToken")
 	}
 	for kind := range fields {
 		if given[kind] != (kind == p.Type) {
-			return invalid("a %s policy needs spec.%s, and takes no rules of other types", p.Type, fields[p.Type])
+			return errs.Invalidf("a %s policy needs spec.%s, and takes no rules of other types", p.Type, fields[p.Type])
 		}
 	}
 	for i, l := range p.Locations {
@@ -101,7 +102,7 @@ func (p *Spec) normalize(regions region.Regions) error {
 		case l.Type == "continent" && slices.Contains(region.Continents, l.Name), l.Type == "country" && countryCode.MatchString(l.Name):
 		case l.Type == "location" && slices.Contains(regions.Names(), l.Name):
 		default:
-			return invalid("spec.locations[%d] must be a continent (%s), a country with a two-letter code, or a location (%s)",
+			return errs.Invalidf("spec.locations[%d] must be a continent (%s), a country with a two-letter code, or a location (%s)",
 				i, strings.Join(region.Continents, ", "), strings.Join(regions.Names(), ", "))
 		}
 	}
@@ -109,21 +110,21 @@ func (p *Spec) normalize(regions region.Regions) error {
 		f = Flavor{canonical(f.Type), canonical(f.Name)}
 		p.Flavors[i] = f
 		if f.Type != "cpu" && f.Type != "gpu" || f.Name == "" {
-			return invalid("spec.flavors[%d] needs the type cpu or gpu, and a name such as x86 or t4", i)
+			return errs.Invalidf("spec.flavors[%d] needs the type cpu or gpu, and a name such as x86 or t4", i)
 		}
 	}
 	for i, kind := range p.ResourceTypes {
 		if p.ResourceTypes[i] = canonical(kind); !slices.Contains([]string{"model", "agent", "function", "job"}, p.ResourceTypes[i]) {
-			return invalid("spec.resourceTypes: policies apply to model, agent, function and job, not to %.40q", kind)
+			return errs.Invalidf("spec.resourceTypes: policies apply to model, agent, function and job, not to %.40q", kind)
 		}
 	}
 	m := &p.MaxTokens
 	if p.Type == typeTokens {
 		m.Granularity, m.Step = strings.TrimSuffix(canonical(m.Granularity), "s"), max(m.Step, 1)
 		if _, known := units[m.Granularity]; !known {
-			return invalid("spec.maxTokens.granularity must be minute, hour, day or month")
+			return errs.Invalidf("spec.maxTokens.granularity must be minute, hour, day or month")
 		} else if max(m.Input, m.Output, m.Total) == 0 {
-			return invalid("set input, output or total in spec.maxTokens")
+			return errs.Invalidf("set input, output or total in spec.maxTokens")
 		}
 	}
 	return nil

@@ -132,7 +132,7 @@ func (s *Service) editDomain(req *api.Request, d *domain) error {
 	case in.Spec.DomainType == "applications":
 		return api.NotImplemented("applications", "use the domainType previews")
 	case domainName(cmp.Or(in.Metadata.Name, d.Name)) != d.Name, d.Spec.Region != "" && !s.Regions.Same(region, d.Spec.Region):
-		return invalid("the name and region of a custom domain are fixed; register it again")
+		return errs.Invalidf("the name and region of a custom domain are fixed; register it again")
 	}
 	d.Spec.Region = cmp.Or(d.Spec.Region, region)
 	in.Metadata.Apply(&d.Meta, req.Principal)
@@ -145,9 +145,9 @@ func (s *Service) createDomain(ctx context.Context, req *api.Request) (any, erro
 	switch {
 	case len(d.Name) > maxDomain || len(labels) < 2 || strings.Trim(labels[len(labels)-1], "0123456789") == "" ||
 		slices.ContainsFunc(labels, func(l string) bool { return !labelForm.MatchString(l) }):
-		return nil, invalid("metadata.name must be a domain such as apps.example.com, of at most %d characters", maxDomain)
+		return nil, errs.Invalidf("metadata.name must be a domain such as apps.example.com, of at most %d characters", maxDomain)
 	case parentOf(s.gatewayHost(req)) == d.Name || slices.ContainsFunc(s.Domains, func(own string) bool { return overlaps(own, d.Name) }):
-		return nil, invalid("%s overlaps a domain of the platform; choose another", d.Name)
+		return nil, errs.Invalidf("%s overlaps a domain of the platform; choose another", d.Name)
 	}
 	if err := s.editDomain(req, d); err != nil {
 		return nil, err
@@ -274,7 +274,7 @@ func (s *Service) usableDomains(ctx context.Context, r *resource) ([]string, err
 			return nil, err
 		}
 		if !s.Regions.Same(region, d.Spec.Region) {
-			return nil, invalid("custom domain %s is in region %s, but the sandbox is in %s", name, d.Spec.Region, region)
+			return nil, errs.Invalidf("custom domain %s is in region %s, but the sandbox is in %s", name, d.Spec.Region, region)
 		}
 		usable = append(usable, name)
 	}

@@ -65,7 +65,7 @@ func (s *Service) serve(rt *route, w http.ResponseWriter, r *http.Request) error
 		defer time.AfterFunc(time.Until(ends), cancel).Stop()
 	}
 	if !strings.HasPrefix(r.URL.Path, "/") {
-		return invalid("the path must start with a slash")
+		return errs.Invalidf("the path must start with a slash")
 	}
 	out := r.Clone(ctx)
 	s.removeCredentials(out)

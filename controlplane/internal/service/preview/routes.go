@@ -146,7 +146,7 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 			if err != nil {
 				return err
 			}
-			return invalid("a sandbox can have %d previews and sessions; delete one first", maxPreviews)
+			return errs.Invalidf("a sandbox can have %d previews and sessions; delete one first", maxPreviews)
 		}
 		if err = s.previews.Create(ctx, r); err == nil {
 			s.publish(r)
@@ -179,7 +179,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*Preview)
 	r, err := s.change(ctx, req, func(r *resource) error {
 		if cmp.Or(in.Metadata.Name, r.Name) != r.Name {
-			return invalid("cannot rename preview %s", r.Name)
+			return errs.Invalidf("cannot rename preview %s", r.Name)
 		}
 		r.Meta.DisplayName = cmp.Or(in.Metadata.DisplayName, r.Meta.DisplayName)
 		if err := s.apply(ctx, r, in.Spec); err != nil {
@@ -241,7 +241,7 @@ func (s *Service) createToken(ctx context.Context, req *api.Request) (_ any, err
 	r, err := s.change(ctx, req, func(r *resource) error {
 		r.Spec.Tokens = slices.DeleteFunc(r.Spec.Tokens, func(old token) bool { return time.Now().After(old.Expires) })
 		if r.Spec.Tokens = append(r.Spec.Tokens, t); len(r.Spec.Tokens) > maxTokens {
-			return invalid("a preview can have %d unexpired tokens; reuse or delete one", maxTokens)
+			return errs.Invalidf("a preview can have %d unexpired tokens; reuse or delete one", maxTokens)
 		}
 		return nil
 	})

@@ -7,7 +7,6 @@ import (
 	"crypto/hmac"
 	"crypto/sha256"
 	"encoding/hex"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"strings"
@@ -16,7 +15,6 @@ import (
 
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/region"
-	"agentdrive/internal/errs"
 )
 
 // Sandboxes finds and reaches sandboxes.
@@ -130,7 +128,3 @@ func (s *Service) derive(bytes int, parts ...string) string {
 }
 
 func (s *Service) tokenValue(r *resource, t token) string { return s.derive(20, "token", r.UID, t.ID) }
-
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
-}

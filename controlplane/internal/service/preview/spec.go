@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/net/http/httpguts"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
 )
 
@@ -37,9 +38,9 @@ func (p PreviewSpec) isSandboxAPI() bool { return p.Port == 443 || p.Port == 808
 func (s *Service) apply(ctx context.Context, r *resource, in PreviewSpec) (err error) {
 	switch {
 	case in.Port == 0 || in.Port == 80:
-		return invalid("set spec.port to the port of a server in the sandbox; 80 is reserved")
+		return errs.Invalidf("set spec.port to the port of a server in the sandbox; 80 is reserved")
 	case in.Public && in.isSandboxAPI():
-		return invalid("port %d is the sandbox API, which would let anyone run commands; make the preview private, or use another port", in.Port)
+		return errs.Invalidf("port %d is the sandbox API, which would let anyone run commands; make the preview private, or use another port", in.Port)
 	}
 	if r.Spec.Ends, err = in.end(cmp.Or(r.Meta.CreatedAt, time.Now())); err != nil {
 		return err
@@ -62,7 +63,7 @@ func (p PreviewSpec) end(created time.Time) (end time.Time, err error) {
 	if p.TTL != "" {
 		ttl, err := units.ParseDuration(p.TTL)
 		if err != nil {
-			return end, invalid("spec.ttl: %v", err)
+			return end, errs.Invalidf("spec.ttl: %v", err)
 		}
 		if end.IsZero() || created.Add(ttl).Before(end) {
 			end = created.Add(ttl).UTC()
@@ -78,7 +79,7 @@ func parseFuture(field, text string) (time.Time, error) {
 			return t.UTC(), nil
 		}
 	}
-	return time.Time{}, invalid("%s is %.40q, but must be a future time such as 2040-01-31T12:00:00Z", field, text)
+	return time.Time{}, errs.Invalidf("%s is %.40q, but must be a future time such as 2040-01-31T12:00:00Z", field, text)
 }
 
 var reservedHeaders = []string{"Connection", "Content-Length", "Host", "Transfer-Encoding", "Upgrade"}
@@ -87,12 +88,12 @@ func checkHeaders(field string, headers map[string]string) error {
 	size := 0
 	for name, value := range headers {
 		if !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) || slices.Contains(reservedHeaders, http.CanonicalHeaderKey(name)) {
-			return invalid("spec.%s: header %.60q is reserved, or it or its value has an invalid character", field, name)
+			return errs.Invalidf("spec.%s: header %.60q is reserved, or it or its value has an invalid character", field, name)
 		}
 		size += len(name) + len(value)
 	}
 	if size > maxHeaderBytes {
-		return invalid("spec.%s exceeds %d KiB", field, maxHeaderBytes>>10)
+		return errs.Invalidf("spec.%s exceeds %d KiB", field, maxHeaderBytes>>10)
 	}
 	return nil
 }
@@ -113,10 +114,10 @@ func (s *Service) hostOf(ctx context.Context, r *resource) (string, error) {
 		label, parent, _ := strings.Cut(domain, ".")
 		switch {
 		case !slices.Contains(usable, parent) || !labelForm.MatchString(label) || generatedLabel.MatchString(label):
-			return "", invalid("spec.customDomain must be %s or a verified custom domain of this workspace, or a host directly below one",
+			return "", errs.Invalidf("spec.customDomain must be %s or a verified custom domain of this workspace, or a host directly below one",
 				strings.Join(s.Domains, ", "))
 		case prefix != "":
-			return "", invalid("spec.customDomain already names a host; remove spec.prefixUrl")
+			return "", errs.Invalidf("spec.customDomain already names a host; remove spec.prefixUrl")
 		}
 		return domain, nil
 	}
@@ -125,7 +126,7 @@ func (s *Service) hostOf(ctx context.Context, r *resource) (string, error) {
 		label = prefix + "-" + r.Spec.Workspace + "-" + label
 	}
 	if !labelForm.MatchString(label) {
-		return "", invalid("spec.prefixUrl must have only letters, digits and hyphens, and together with the workspace name at most 41")
+		return "", errs.Invalidf("spec.prefixUrl must have only letters, digits and hyphens, and together with the workspace name at most 41")
 	}
 	return label + "." + domain, nil
 }

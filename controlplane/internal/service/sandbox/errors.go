@@ -3,6 +3,7 @@ package sandbox
 import (
 	"errors"
 	"fmt"
+	"maps"
 	"net/http"
 	"strings"
 
@@ -65,8 +66,6 @@ func sandboxError(r *resource, err error) error {
 		out.Code = "NOT_IMPLEMENTED"
 	}
 	out.Fields = map[string]any{"status_code": p.Status, "sandbox_name": r.Name, "workspace": r.Workspace}
-	for k, v := range p.Fields {
-		out.Fields[k] = v
-	}
+	maps.Copy(out.Fields, p.Fields)
 	return &out
 }

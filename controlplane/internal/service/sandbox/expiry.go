@@ -25,10 +25,10 @@ const longestSpan = 100 * 365 * 24 * time.Hour
 func span(field, text string) (time.Duration, error) {
 	d, err := units.ParseDuration(text)
 	if err != nil {
-		return 0, invalid("%s: %v", field, err)
+		return 0, errs.Invalidf("%s: %v", field, err)
 	}
 	if d > longestSpan {
-		return 0, invalid("%s is %s, but the limit is 100 years", field, text)
+		return 0, errs.Invalidf("%s is %s, but the limit is 100 years", field, text)
 	}
 	return d, nil
 }
@@ -40,7 +40,7 @@ func instant(field, text string) (time.Time, error) {
 			return t.UTC(), nil
 		}
 	}
-	return time.Time{}, invalid("%s is %.40q, but must be a time such as 2030-01-31T12:00:00Z", field, text)
+	return time.Time{}, errs.Invalidf("%s is %.40q, but must be a time such as 2030-01-31T12:00:00Z", field, text)
 }
 
 // Lifetime reads how long sandboxes may live, such as 7d; "" is 0, for ever.
@@ -49,10 +49,6 @@ func Lifetime(text string) (time.Duration, error) {
 		return 0, nil
 	}
 	return span("maximum sandbox lifetime", text)
-}
-
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
 }
 
 // end is when a sandbox ends, and why.
@@ -106,13 +102,13 @@ func (s *Stored) ending(created, lastUsed time.Time) (end, error) {
 		case date:
 			err = on(field+".value", p.Value)
 		default:
-			err = invalid("%s.type is %.40q, but must be %s, %s or %s", field, p.Type, idle, maxAge, date)
+			err = errs.Invalidf("%s.type is %.40q, but must be %s, %s or %s", field, p.Type, idle, maxAge, date)
 		}
 		if err != nil {
 			return end{}, err
 		}
 		if p.Action != "" && p.Action != "delete" {
-			return end{}, invalid("%s.action is %.40q, but must be delete", field, p.Action)
+			return end{}, errs.Invalidf("%s.action is %.40q, but must be delete", field, p.Action)
 		}
 	}
 	return first, nil

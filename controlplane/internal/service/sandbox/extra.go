@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"strings"
+
+	"agentdrive/internal/errs"
 )
 
 // ExtraArgs switches features of a sandbox's kernel on: each is "enabled" or
@@ -23,15 +25,15 @@ func (x ExtraArgs) enabled(name string) bool { return x[name] == "enabled" }
 
 func (x ExtraArgs) check() error {
 	if len(x) > maxExtraArgs {
-		return invalid("spec.runtime.extraArgs has %d entries; the limit is %d", len(x), maxExtraArgs)
+		return errs.Invalidf("spec.runtime.extraArgs has %d entries; the limit is %d", len(x), maxExtraArgs)
 	}
 	for _, name := range slices.Sorted(maps.Keys(x)) {
 		switch {
 		case x[name] == "disabled":
 		case !x.enabled(name):
-			return invalid("spec.runtime.extraArgs: %.40s is %.40q, but must be enabled or disabled", name, x[name])
+			return errs.Invalidf("spec.runtime.extraArgs: %.40s is %.40q, but must be enabled or disabled", name, x[name])
 		case name != extraIptables && name != extraTun:
-			return invalid("spec.runtime.extraArgs: %.40s cannot be enabled here, only %s and %s; for shared files mount a drive",
+			return errs.Invalidf("spec.runtime.extraArgs: %.40s cannot be enabled here, only %s and %s; for shared files mount a drive",
 				name, extraIptables, extraTun)
 		}
 	}
@@ -52,7 +54,7 @@ func (s *Stored) applyExtra(x ExtraArgs) error {
 	}
 	for name := range x {
 		if x.enabled(name) != s.Extra.enabled(name) {
-			return invalid("spec.runtime.extraArgs: %s cannot be changed; create another sandbox", name)
+			return errs.Invalidf("spec.runtime.extraArgs: %s cannot be changed; create another sandbox", name)
 		}
 	}
 	return nil

@@ -38,7 +38,7 @@ func (in *SandboxFork) check() error {
 		return api.NotImplemented("applications", "set targetType to sandbox")
 	}
 	if in.Port != 0 || in.Traffic != 0 || in.Prefix != "" || in.CustomDomain != "" {
-		return invalid("port, prefix, customDomain and traffic apply only to applications; remove them, and create a preview of the fork")
+		return errs.Invalidf("port, prefix, customDomain and traffic apply only to applications; remove them, and create a preview of the fork")
 	}
 	return object.CheckName("sandbox", in.TargetName)
 }
@@ -74,14 +74,14 @@ func (s *Snapshots) forkSnapshot(ctx context.Context, req *api.Request) (any, er
 		return nil, err
 	}
 	if id := req.Body.(*SandboxFork).SnapshotID; id != "" && id != snap.Spec.ID && id != snap.Meta.DisplayName {
-		return nil, invalid("snapshotId names another snapshot than the path; remove it")
+		return nil, errs.Invalidf("snapshotId names another snapshot than the path; remove it")
 	}
 	return s.forkStored(ctx, req, snap)
 }
 
 func (s *Snapshots) forkStored(ctx context.Context, req *api.Request, snap *snapshot) (*SandboxForked, error) {
 	if req.Body.(*SandboxFork).IncludeDrives && !snap.Spec.WithDrives {
-		return nil, invalid("snapshot %s was taken without drives, so they cannot be forked; take one that includes them", snap.Meta.DisplayName)
+		return nil, errs.Invalidf("snapshot %s was taken without drives, so they cannot be forked; take one that includes them", snap.Meta.DisplayName)
 	}
 	defer s.hold(snap)()
 	if err := s.checkUsable(ctx, snap); err != nil {

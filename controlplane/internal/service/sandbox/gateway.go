@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/internal/errs"
 )
 
 // Gateways hands out the addresses of egress gateways.
@@ -35,11 +36,11 @@ func (n *networkState) takeGateway(in *network, creating bool) error {
 		return api.NotImplemented("egress policies", "remove spec.network.egress.policies")
 	case e.Gateway == "" && (mode == "" || mode == "shared" && n.Gateway == ""):
 	case e.Gateway == "" || mode != "" && mode != dedicated:
-		return invalid("spec.network.egress needs a gateway, and the mode %s", dedicated)
+		return errs.Invalidf("spec.network.egress needs a gateway, and the mode %s", dedicated)
 	case creating:
 		n.Gateway = e.Gateway
 	case e.Gateway != n.Gateway:
-		return invalid("the egress gateway is fixed at creation; create another sandbox")
+		return errs.Invalidf("the egress gateway is fixed at creation; create another sandbox")
 	}
 	return nil
 }

@@ -19,6 +19,7 @@ import (
 	"agentdrive/controlplane/internal/proxytrust"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
 )
 
@@ -101,7 +102,7 @@ func (s *Service) applyNetwork(r *resource, in any, creating bool) error {
 	}
 	for i, route := range next.proxy().Routing {
 		if err := s.sealRoute(r, &next.Proxy.Routing[i], state.secretsOf(i, route.Destinations)); err != nil {
-			return invalid("spec.network.proxy.routing[%d]: %s", i, api.PublicText(err))
+			return errs.Invalidf("spec.network.proxy.routing[%d]: %s", i, api.PublicText(err))
 		}
 	}
 	if !sameRules(state.Rules, next) {
@@ -122,7 +123,7 @@ func parseNetwork(in any) (*network, error) {
 	}
 	text, err := json.Marshal(in)
 	if len(text) > maxNetworkBytes {
-		return nil, invalid("spec.network exceeds %d KiB", maxNetworkBytes>>10)
+		return nil, errs.Invalidf("spec.network exceeds %d KiB", maxNetworkBytes>>10)
 	}
 	decoder := json.NewDecoder(bytes.NewReader(text))
 	decoder.DisallowUnknownFields() // a misspelled list must not leave the network open
@@ -130,7 +131,7 @@ func parseNetwork(in any) (*network, error) {
 		err = decoder.Decode(&parsed)
 	}
 	if err != nil {
-		return nil, invalid("spec.network: %.300v; expected allowedDomains, forbiddenDomains, proxy {routing, bypass} and egress {gateway}", err)
+		return nil, errs.Invalidf("spec.network: %.300v; expected allowedDomains, forbiddenDomains, proxy {routing, bypass} and egress {gateway}", err)
 	}
 	switch {
 	case !api.IsZero(parsed.Firewall):
@@ -173,7 +174,7 @@ func domainPattern(text string) (string, error) {
 	domain := strings.TrimPrefix(pattern, "*.")
 	ascii, err := idna.Punycode.ToASCII(domain)
 	if pattern != "*" && (err != nil || !domainForm.MatchString(ascii)) {
-		return "", invalid("spec.network: %.80q is not a domain; use example.com, *.example.com or *, without a scheme, port or path", text)
+		return "", errs.Invalidf("spec.network: %.80q is not a domain; use example.com, *.example.com or *, without a scheme, port or path", text)
 	}
 	return strings.TrimSuffix(pattern, domain) + ascii, nil
 }
@@ -201,11 +202,11 @@ func (n networkState) secretsOf(position int, destinations []string) (secrets ma
 // back, so a route that has none keeps those stored for the same destinations.
 func (s *Service) sealRoute(r *resource, route *proxyRoute, stored map[string]string) error {
 	if len(route.Destinations) == 0 {
-		return invalid("destinations is empty")
+		return errs.Invalidf("destinations is empty")
 	}
 	for name, value := range route.Secrets {
 		if !secretName.MatchString(name) || !httpguts.ValidHeaderFieldValue(value) {
-			return invalid("secret %.40q needs a name of letters, digits, dots, hyphens and underscores, and a value without line breaks", name)
+			return errs.Invalidf("secret %.40q needs a name of letters, digits, dots, hyphens and underscores, and a value without line breaks", name)
 		}
 		sealed, err := s.Secrets.Seal(r.Workspace, manifest.Variable{Name: name, Value: value}, nil)
 		if err != nil {
@@ -219,12 +220,12 @@ func (s *Service) sealRoute(r *resource, route *proxyRoute, stored map[string]st
 	}
 	for name, value := range route.Headers {
 		if !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(value) {
-			return invalid("header %.60q or its value has an invalid character", name)
+			return errs.Invalidf("header %.60q or its value has an invalid character", name)
 		}
 	}
 	for _, match := range used {
 		if route.Secrets[match[1]] == "" {
-			return invalid("secret %.40q is not among this route's secrets", match[1])
+			return errs.Invalidf("secret %.40q is not among this route's secrets", match[1])
 		}
 	}
 	return nil

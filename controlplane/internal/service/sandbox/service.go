@@ -147,7 +147,7 @@ func creationLimit(req *api.Request) (time.Duration, error) {
 	text := req.HTTP.Header.Get(limitHeader)
 	n, err := strconv.Atoi(text)
 	if err != nil || n < 1 || n > int(createLimit.Seconds()) {
-		return 0, invalid("%s is %.20q, but must be a number of seconds from 1 to %v", limitHeader, text, createLimit.Seconds())
+		return 0, errs.Invalidf("%s is %.20q, but must be a number of seconds from 1 to %v", limitHeader, text, createLimit.Seconds())
 	}
 	return time.Duration(n) * time.Second, nil
 }
@@ -196,7 +196,7 @@ func (s *Stored) checkUnexpired() error {
 	now := time.Now()
 	e, err := s.ending(now, now)
 	if err == nil && !e.at.IsZero() && !now.Before(e.at) {
-		return invalid("the sandbox would expire immediately: %s", e.why)
+		return errs.Invalidf("the sandbox would expire immediately: %s", e.why)
 	}
 	return err
 }

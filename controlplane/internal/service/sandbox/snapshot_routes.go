@@ -165,7 +165,7 @@ func (s *Snapshots) find(ctx context.Context, workspace, sourceUID, key string) 
 	case 1:
 		return list[0], nil
 	}
-	return nil, invalid("%d sandboxes have a snapshot %s; use its ID", len(list), key)
+	return nil, errs.Invalidf("%d sandboxes have a snapshot %s; use its ID", len(list), key)
 }
 
 func (s *Snapshots) findOfSandbox(ctx context.Context, req *api.Request, key string) (*resource, *snapshot, error) {
@@ -197,11 +197,11 @@ func (s *Snapshots) create(ctx context.Context, req *api.Request) (any, error) {
 	in, source := req.Body.(*SandboxSnapshotRequest), req.Path["sandboxName"]
 	switch {
 	case source == "" && in.Source == nil:
-		return nil, invalid("source.name is required: the sandbox to snapshot")
+		return nil, errs.Invalidf("source.name is required: the sandbox to snapshot")
 	case source == "":
 		source = in.Source.Name
 	case in.Source != nil && in.Source.Name != source:
-		return nil, invalid("source names another sandbox than the path; remove it")
+		return nil, errs.Invalidf("source names another sandbox than the path; remove it")
 	}
 	if err := meta.CheckSnapshotName(in.Name); in.Name != "" && err != nil {
 		return nil, err

@@ -10,6 +10,7 @@ import (
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/object"
 	"agentdrive/controlplane/region"
+	"agentdrive/internal/errs"
 )
 
 // Defaults and limits.
@@ -37,7 +38,7 @@ func (s *Stored) apply(in *Spec, regions region.Regions) error {
 			return err
 		}
 		if s.Region != "" && !regions.Same(s.Region, chosen) {
-			return invalid("cannot change the sandbox's region from %s", s.Region)
+			return errs.Invalidf("cannot change the sandbox's region from %s", s.Region)
 		}
 		s.Region = cmp.Or(s.Region, chosen)
 	}
@@ -107,19 +108,19 @@ func unmask(envs, stored []Env) []Env {
 
 func (s *Stored) check() error {
 	if s.Memory < minMemory || s.Memory > maxMemory {
-		return invalid("spec.runtime.memory is %d MiB, but must be from %d to %d", s.Memory, minMemory, maxMemory)
+		return errs.Invalidf("spec.runtime.memory is %d MiB, but must be from %d to %d", s.Memory, minMemory, maxMemory)
 	}
 	if err := checkStorage(s.StorageMiB); err != nil {
 		return err
 	}
 	if len(s.Ports) > maxPorts {
-		return invalid("spec.runtime.ports has %d ports; the limit is %d", len(s.Ports), maxPorts)
+		return errs.Invalidf("spec.runtime.ports has %d ports; the limit is %d", len(s.Ports), maxPorts)
 	}
 	// Clients also name ports that the platform uses in every sandbox. They stay the
 	// platform's: what is listed here is said of a sandbox, and opens nothing.
 	for i, p := range s.Ports {
 		if p.Target < 1 || p.Target > 65535 {
-			return invalid("spec.runtime.ports[%d].target is %d, but ports are from 1 to 65535", i, p.Target)
+			return errs.Invalidf("spec.runtime.ports[%d].target is %d, but ports are from 1 to 65535", i, p.Target)
 		}
 	}
 	size := 0
@@ -130,7 +131,7 @@ func (s *Stored) check() error {
 		size += len(e.Name) + len(e.Value)
 	}
 	if size > maxEnvBytes {
-		return invalid("spec.runtime.envs has %d bytes; the limit is %d", size, maxEnvBytes)
+		return errs.Invalidf("spec.runtime.envs has %d bytes; the limit is %d", size, maxEnvBytes)
 	}
 	if _, err := s.retention(); err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 )
 
@@ -46,7 +47,7 @@ func (s *Service) VolumeUser(ctx context.Context, workspace, volume string) (hol
 
 func checkStorage(mib int) error {
 	if mib != 0 && (mib < volumes.MinSize>>20 || mib > volumes.MaxSize>>20) {
-		return invalid("spec.runtime.storageMb is %d, but must be 0 or from %d to %d", mib, volumes.MinSize>>20, volumes.MaxSize>>20)
+		return errs.Invalidf("spec.runtime.storageMb is %d, but must be 0 or from %d to %d", mib, volumes.MinSize>>20, volumes.MaxSize>>20)
 	}
 	return nil
 }

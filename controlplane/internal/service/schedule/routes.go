@@ -111,20 +111,20 @@ func resolveTiming(kind, value string) (string, string, error) {
 	case sleep:
 		d, err := units.ParseDuration(value)
 		if err != nil {
-			return "", "", invalid("value: %v", err)
+			return "", "", errs.Invalidf("value: %v", err)
 		}
 		return at, object.Time(time.Now().Add(d)), nil
 	case at:
 		t, err := time.Parse(time.RFC3339, value)
 		if err != nil {
-			return "", "", invalid("value %.40q must be a time with a zone, such as 2030-01-31T12:00:00Z", value)
+			return "", "", errs.Invalidf("value %.40q must be a time with a zone, such as 2030-01-31T12:00:00Z", value)
 		}
 		if time.Since(t) > time.Minute {
-			return "", "", invalid("value %s is in the past", value)
+			return "", "", errs.Invalidf("value %s is in the past", value)
 		}
 		return at, value, nil
 	}
-	return "", "", invalid("type is %.40q, but must be cron, at or sleep", kind)
+	return "", "", errs.Invalidf("type is %.40q, but must be cron, at or sleep", kind)
 }
 
 // apply validates a request and replaces the spec of r with it.
@@ -134,13 +134,13 @@ func (s *Service) apply(req *api.Request, r *resource) (err error) {
 		return err
 	}
 	if strings.TrimSpace(e.Input.Command) == "" {
-		return invalid("input.command is required")
+		return errs.Invalidf("input.command is required")
 	}
 	var envs []manifest.Variable
 	for i, name := range slices.Sorted(maps.Keys(e.Input.Env)) {
 		sealed, err := s.Secrets.Seal(req.Workspace, manifest.Variable{Name: name, Value: e.Input.Env[name]}, r.Spec.Envs)
 		if workload.CheckEnv(i, name, e.Input.Env[name]) != nil {
-			return invalid("input.env: variable %.40q has an invalid name or a zero byte", name)
+			return errs.Invalidf("input.env: variable %.40q has an invalid name or a zero byte", name)
 		} else if err != nil {
 			return err
 		}
@@ -151,7 +151,7 @@ func (s *Service) apply(req *api.Request, r *resource) (err error) {
 	r.Spec = desired{req.Workspace, e, envs}
 	stored, err := json.Marshal(r.Spec)
 	if len(stored) > maxStoredBytes {
-		return invalid("the command and its variables exceed %d KiB; put them in a script", maxStoredBytes>>10)
+		return errs.Invalidf("the command and its variables exceed %d KiB; put them in a script", maxStoredBytes>>10)
 	}
 	return err
 }
@@ -161,7 +161,7 @@ var idForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$`)
 func (s *Service) create(ctx context.Context, req *api.Request, uid string) (any, error) {
 	r := &resource{Workspace: uid, Name: cmp.Or(req.Body.(*SandboxScheduleEntry).ID, object.NewName("schedule"))}
 	if !idForm.MatchString(r.Name) {
-		return nil, invalid("id must have up to 64 letters, digits, dots, hyphens and underscores")
+		return nil, errs.Invalidf("id must have up to 64 letters, digits, dots, hyphens and underscores")
 	}
 	if err := s.apply(req, r); err != nil {
 		return nil, err
@@ -171,7 +171,7 @@ func (s *Service) create(ctx context.Context, req *api.Request, uid string) (any
 		return nil, err
 	}
 	if existing.Total >= maxSchedules {
-		return nil, invalid("a sandbox can have %d schedules; delete one first", maxSchedules)
+		return nil, errs.Invalidf("a sandbox can have %d schedules; delete one first", maxSchedules)
 	}
 	err = s.schedules.Create(ctx, r)
 	return render(r), err
@@ -180,7 +180,7 @@ func (s *Service) create(ctx context.Context, req *api.Request, uid string) (any
 func (s *Service) update(ctx context.Context, req *api.Request, uid string) (any, error) {
 	id := req.Path["scheduleId"]
 	if cmp.Or(req.Body.(*SandboxScheduleEntry).ID, id) != id {
-		return nil, invalid("cannot change the id of schedule %.80s", id)
+		return nil, errs.Invalidf("cannot change the id of schedule %.80s", id)
 	}
 	r, err := s.schedules.Update(ctx, uid, id, func(r *resource) error { return s.apply(req, r) })
 	if err != nil {

@@ -5,13 +5,11 @@ package schedule
 import (
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"time"
 
 	"agentdrive/controlplane/kernel"
-	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
 )
 
@@ -81,8 +79,4 @@ func (s *Service) RemoveAll(ctx context.Context, sandboxUID string) error {
 		s.schedules.Each(ctx, sandboxUID, func(r *resource) error { return s.schedules.Remove(ctx, r) }),
 		s.executions.Each(ctx, sandboxUID, func(e *execution) error { return s.executions.Remove(ctx, e) }),
 	)
-}
-
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
 }

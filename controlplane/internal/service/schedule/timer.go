@@ -11,14 +11,15 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/crontab"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 )
 
 const (
-	startTimeout = time.Minute
-	maxHistory   = 1000 // executions of a sandbox
+	startTimeout      = time.Minute
+	maxExecutionsKept = 1000 // executions of a sandbox
 )
 
 type timer struct{ *Service }
@@ -82,19 +83,19 @@ func (s timer) start(ctx context.Context, r *resource, id string) SandboxSchedul
 		ID: id, Sandbox: r.Spec.Entry.Sandbox, ScheduleID: r.Name, ProcessName: input.Name,
 		Status: "failed", Timeout: *input.Timeout, CreatedAt: now, ExecutedAt: now,
 	}
-	reply := &response{header: http.Header{}, status: http.StatusOK}
+	reply := workload.NewRecorder(8 << 10)
 	var failure struct{ Error string }
 	if err := s.post(ctx, r, input, reply); err != nil {
 		e.Error = api.PublicText(err)
-	} else if e.StatusCode = reply.status; e.StatusCode == http.StatusOK {
+	} else if e.StatusCode = reply.Status; e.StatusCode == http.StatusOK {
 		e.Status = "succeeded"
-	} else if json.Unmarshal(reply.body, &failure) == nil {
+	} else if json.Unmarshal(reply.Body, &failure) == nil {
 		e.Error = fmt.Sprintf("%.600s", failure.Error)
 	}
 	return e
 }
 
-func (s timer) post(ctx context.Context, r *resource, input SandboxScheduleInput, reply *response) (err error) {
+func (s timer) post(ctx context.Context, r *resource, input SandboxScheduleInput, reply http.ResponseWriter) (err error) {
 	input.Env = map[string]string{}
 	for _, v := range r.Spec.Envs {
 		if input.Env[v.Name], err = s.Secrets.Open(r.Spec.Workspace, v); err != nil {
@@ -116,30 +117,15 @@ func (s timer) post(ctx context.Context, r *resource, input SandboxScheduleInput
 
 // prune removes the oldest executions beyond the limits of r and of its sandbox.
 func (s timer) prune(ctx context.Context, r *resource) error {
-	page, err := s.executions.List(ctx, r.Workspace, kernel.Query{Limit: 2 * maxHistory}, nil)
+	page, err := s.executions.List(ctx, r.Workspace, kernel.Query{Limit: 2 * maxExecutionsKept}, nil)
 	own := 0
 	for i, e := range page.Items {
 		if e.Spec.ScheduleID == r.Name {
 			own++
 		}
-		if err == nil && (i >= maxHistory || e.Spec.ScheduleID == r.Name && own > r.Spec.Entry.MaxExecutions) {
+		if err == nil && (i >= maxExecutionsKept || e.Spec.ScheduleID == r.Name && own > r.Spec.Entry.MaxExecutions) {
 			err = s.executions.Remove(ctx, e)
 		}
 	}
 	return err
-}
-
-// response is an http.ResponseWriter that keeps the start of the body.
-type response struct {
-	header http.Header
-	status int
-	body   []byte
-}
-
-func (r *response) Header() http.Header    { return r.header }
-func (r *response) WriteHeader(status int) { r.status = status }
-
-func (r *response) Write(p []byte) (int, error) {
-	r.body = append(r.body, p[:min(len(p), 8<<10-len(r.body))]...)
-	return len(p), nil
 }

@@ -77,12 +77,12 @@ func (s *Service) checkAlias(ctx context.Context, r *resource, alias string) err
 	if owned, err := s.ownsPath(ctx, r.Workspace, alias); err != nil {
 		return err
 	} else if owned || !s.mayAlias(alias) {
-		return invalid("the trigger path %.80q belongs to other workloads; choose another, such as %s/hook", alias, place)
+		return errs.Invalidf("the trigger path %.80q belongs to other workloads; choose another, such as %s/hook", alias, place)
 	}
 	for _, kind := range []string{"agent", "function"} {
 		err := kernel.NewCollection[desired, observed](s.Records, kind).Each(ctx, r.Workspace, func(other *resource) error {
 			if other.UID != r.UID && slices.ContainsFunc(other.Spec.Aliases, func(a string) bool { return within(a, alias) || within(alias, a) }) {
-				return invalid("the trigger path %.80q overlaps one of %s %s; choose another, such as %s/hook", alias, kind, other.Name, place)
+				return errs.Invalidf("the trigger path %.80q overlaps one of %s %s; choose another, such as %s/hook", alias, kind, other.Name, place)
 			}
 			return nil
 		})

@@ -59,7 +59,7 @@ func (s *Service) bind(ctx context.Context, req *api.Request, base revision) (b 
 		b.Connections = base.Connections
 	}
 	if s.Kind != "function" && len(b.Connections) > 0 {
-		return b, invalid("only functions have integrationConnections; an agent calls models and functions instead")
+		return b, errs.Invalidf("only functions have integrationConnections; an agent calls models and functions instead")
 	}
 	var integrations, variables []string
 	for _, name := range b.Connections {

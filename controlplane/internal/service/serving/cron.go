@@ -25,11 +25,11 @@ func (c TriggerConfig) checkCron(place string) error {
 	case !within(place, "agents"):
 		return api.NotImplemented("cron triggers of functions", "call the function from an agent or job that has one")
 	case c.Path != "" || c.CallbackURL != "" || c.AuthenticationType == "public":
-		return invalid("a cron trigger takes only schedule, tasks, retry and timeout")
+		return errs.Invalidf("a cron trigger takes only schedule, tasks, retry and timeout")
 	case c.Schedule == "":
-		return invalid(`a cron trigger needs configuration.schedule, such as "0 * * * *"`)
+		return errs.Invalidf(`a cron trigger needs configuration.schedule, such as "0 * * * *"`)
 	case len(c.Tasks) > maxCronTasks || len(tasks) > maxCronBytes:
-		return invalid("a cron trigger can have %d tasks of %d bytes in total; use a job for more", maxCronTasks, maxCronBytes)
+		return errs.Invalidf("a cron trigger can have %d tasks of %d bytes in total; use a job for more", maxCronTasks, maxCronBytes)
 	}
 	for i, task := range c.Tasks {
 		if err := api.CheckExactNumbers(fmt.Sprintf("tasks[%d]", i), task); err != nil {

@@ -14,6 +14,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/call"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
@@ -46,7 +47,7 @@ type payload struct {
 type asyncProgress struct {
 	Failures int // of the request or, once it has a Response, of its callback
 	Due      time.Time
-	Response *asyncResponse
+	Response *workload.Recorder
 }
 
 // queued is stored under the UID of its resource instead of a workspace.
@@ -101,7 +102,7 @@ func (q *queue) accept(workspace, name, trigger string, w http.ResponseWriter, r
 	}
 	body, err := io.ReadAll(io.LimitReader(req.Body, maxAsyncBody+1))
 	if err != nil {
-		return invalid("the request body is incomplete")
+		return errs.Invalidf("the request body is incomplete")
 	}
 	id := kernel.NewUID()
 	req.Header.Del("Accept-Encoding") // the callback carries the response as text
@@ -119,7 +120,7 @@ func (q *queue) add(ctx context.Context, owner *resource, id string, c TriggerCo
 	in.Header.Set(requestIDHeader, id)
 	encoded, err := json.Marshal(in)
 	if err != nil || len(in.Body) > maxAsyncBody || len(encoded) > maxAsyncEncoded {
-		return invalid("an asynchronous request is limited to a 64 KiB body and 12 KiB of headers; put larger input on a drive")
+		return errs.Invalidf("an asynchronous request is limited to a 64 KiB body and 12 KiB of headers; put larger input on a drive")
 	}
 	r := &queued{Workspace: owner.UID, Name: id, Spec: asyncRequest{owner.Workspace, owner.Name, c, q.vault.Encrypt(owner.Workspace, id, string(encoded))}}
 	if q.pending.add(r) > maxQueued {
@@ -182,15 +183,15 @@ func (q *queue) step(ctx context.Context, p *pool, r *queued) (done bool) {
 	return false
 }
 
-func (q *queue) attempt(ctx context.Context, r *queued) *asyncResponse {
+func (q *queue) attempt(ctx context.Context, r *queued) *workload.Recorder {
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(cmp.Or(r.Spec.Config.Timeout, asyncSeconds))*time.Second)
 	defer cancel()
-	res := &asyncResponse{Status: http.StatusOK, header: http.Header{}}
+	res := workload.NewRecorder(maxAsyncBody)
 	switch err := q.replay(ctx, r, res); {
 	case ctx.Err() != nil:
-		res = &asyncResponse{Status: http.StatusGatewayTimeout}
+		res = &workload.Recorder{Status: http.StatusGatewayTimeout}
 	case err != nil:
-		res = &asyncResponse{Status: http.StatusBadGateway}
+		res = &workload.Recorder{Status: http.StatusBadGateway}
 		if refusal, ok := errors.AsType[*call.Refusal](err); ok {
 			res.Status = refusal.Status
 		}
@@ -223,20 +224,4 @@ func (q *queue) replay(ctx context.Context, r *queued, w http.ResponseWriter) (e
 	}
 	req.Header = in.Header
 	return q.proxy(r.Spec.Workspace, r.Spec.Name, in.Trigger, w, req)
-}
-
-// asyncResponse is an http.ResponseWriter that keeps the start of the body.
-type asyncResponse struct {
-	Status, Length int
-	Body           []byte
-	header         http.Header
-}
-
-func (r *asyncResponse) Header() http.Header    { return r.header }
-func (r *asyncResponse) WriteHeader(status int) { r.Status = status }
-
-func (r *asyncResponse) Write(p []byte) (int, error) {
-	r.Body = append(r.Body, p[:min(len(p), maxAsyncBody-len(r.Body))]...)
-	r.Length += len(p)
-	return len(p), nil
 }

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"time"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 )
 
@@ -23,7 +24,7 @@ func withRetries(retries int, w http.ResponseWriter, r *http.Request, send func(
 	}
 	body, err := io.ReadAll(r.Body)
 	if err != nil {
-		return invalid("the request body is incomplete")
+		return errs.Invalidf("the request body is incomplete")
 	}
 	for ; ; retries-- {
 		attempt := r.Clone(r.Context())

@@ -95,7 +95,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	if name := req.Body.(*Deployment).Metadata.Name; name != "" && name != r.Name {
-		return nil, invalid("cannot rename %s %s", s.Kind, r.Name)
+		return nil, errs.Invalidf("cannot rename %s %s", s.Kind, r.Name)
 	}
 	buildID, err := s.prepare(ctx, req, r)
 	if err != nil {

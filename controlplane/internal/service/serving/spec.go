@@ -6,7 +6,6 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 	"strconv"
 	"time"
@@ -31,10 +30,6 @@ const (
 	stdio            = "stdio"
 )
 
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
-}
-
 // apply validates a request and makes it the next rollout of r.
 func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) error {
 	in, fromSource := req.Body.(*Deployment), upload.Requested(req)
@@ -50,11 +45,11 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	case rollingOut(r) && r.Spec.BuildID != "" && !fromSource:
 		return errs.E("", errs.Busy, s.Kind+" "+r.Name+" is being built; wait for the build, or deploy again", nil)
 	case r.Spec.Region != "" && !s.Regions.Same(region, r.Spec.Region):
-		return invalid("cannot change the region from %s", r.Spec.Region)
+		return errs.Invalidf("cannot change the region from %s", r.Spec.Region)
 	case in.Spec.Runtime.Transport == "websocket":
 		return api.NotImplemented("the websocket transport", "use http-stream")
 	case in.Spec.Runtime.Transport == stdio && s.Kind != "function":
-		return invalid("only functions have the stdio transport")
+		return errs.Invalidf("only functions have the stdio transport")
 	}
 	route, spec := current(r), in.Spec
 	base := r.Spec.revision(route.Active)
@@ -89,7 +84,7 @@ func (s *Service) apply(ctx context.Context, req *api.Request, r *resource) erro
 	} else if fromCatalog {
 		rev.Image, rev.Stdio = "", true
 	} else if rev.Image == "" {
-		return invalid("set spec.runtime.image, or upload source code with ?upload=true")
+		return errs.Invalidf("set spec.runtime.image, or upload source code with ?upload=true")
 	}
 	if changed || rev.Image == "" {
 		if err := s.checkExposure(ctx, req, rev); err != nil {
@@ -157,11 +152,11 @@ func (s *Service) nextRevision(r *resource, base revision, in *DeploymentSpec, b
 	after, _ := json.Marshal(rev)
 	switch {
 	case len(after) > maxRevisionBytes:
-		err = invalid("variables, labels and mounts take %d bytes when stored; the limit is %d", len(after), maxRevisionBytes)
+		err = errs.Invalidf("variables, labels and mounts take %d bytes when stored; the limit is %d", len(after), maxRevisionBytes)
 	case rev.excludes(rev) && max(rev.MinScale, rev.MaxScale) > 1:
-		err = invalid("a volume attaches to one instance; set minScale and maxScale to at most 1, or use a drive")
+		err = errs.Invalidf("a volume attaches to one instance; set minScale and maxScale to at most 1, or use a drive")
 	case rev.MinScale > rev.maxInstances():
-		err = invalid("minScale %d exceeds maxScale %d", rev.MinScale, rev.maxInstances())
+		err = errs.Invalidf("minScale %d exceeds maxScale %d", rev.MinScale, rev.maxInstances())
 	}
 	if err != nil {
 		return rev, !bytes.Equal(before, after), err
@@ -172,11 +167,11 @@ func (s *Service) nextRevision(r *resource, base revision, in *DeploymentSpec, b
 // checkDrives leaves the details to the mount.
 func checkDrives(drives []manifest.Drive) error {
 	if len(drives) > maxDrives {
-		return invalid("%d drives exceed the limit of %d", len(drives), maxDrives)
+		return errs.Invalidf("%d drives exceed the limit of %d", len(drives), maxDrives)
 	}
 	for i, d := range drives {
 		if !d.Valid() {
-			return invalid("drives[%d] needs a name and an absolute mountPath", i)
+			return errs.Invalidf("drives[%d] needs a name and an absolute mountPath", i)
 		}
 	}
 	return nil
@@ -200,7 +195,7 @@ func (s *Service) setEnvs(workspace string, rev *revision, envs []manifest.Varia
 		}
 		// These ports would expose the instance's sandbox API, or are in use by it.
 		if rev.Port, err = strconv.Atoi(text); err != nil || rev.Port < 1 || rev.Port > 65535 || slices.Contains([]int{80, 443, 8080, 7400, 7401}, rev.Port) {
-			return invalid("variable PORT must be a port other than 80, 443, 7400, 7401 and 8080; remove it to use %d", defaultPort)
+			return errs.Invalidf("variable PORT must be a port other than 80, 443, 7400, 7401 and 8080; remove it to use %d", defaultPort)
 		}
 	}
 	return nil
@@ -223,9 +218,9 @@ func nextRouting(route routing, in RevisionConfig, created string) (routing, err
 	partial := in.Traffic != nil && *in.Traffic < 100 && (*in.Traffic > 0 || possible)
 	switch {
 	case partial && !possible:
-		return route, invalid("spec.revision.traffic needs a new revision and an active one; otherwise use canary and canaryPercent")
+		return route, errs.Invalidf("spec.revision.traffic needs a new revision and an active one; otherwise use canary and canaryPercent")
 	case possible && (in.Active != "" && in.Active != route.Active || in.Canary != "" && in.Canary != route.Canary):
-		return route, invalid("this request both creates a revision and selects another in spec.revision; remove its ID, or do one at a time")
+		return route, errs.Invalidf("this request both creates a revision and selects another in spec.revision; remove its ID, or do one at a time")
 	case partial:
 		route.Canary, route.Percent = created, *in.Traffic
 	case created != "":
@@ -239,7 +234,7 @@ func nextRouting(route routing, in RevisionConfig, created string) (routing, err
 		route.Canary, route.Percent = "", 0
 	}
 	if route.Canary == "" && route.Percent != 0 {
-		return route, invalid("spec.revision.canaryPercent needs a canary")
+		return route, errs.Invalidf("spec.revision.canaryPercent needs a canary")
 	}
 	return route, nil
 }
@@ -247,12 +242,12 @@ func nextRouting(route routing, in RevisionConfig, created string) (routing, err
 func (s *Service) checkRouting(ctx context.Context, r *resource) error {
 	route := r.Spec.Routing
 	if r.Spec.revision(route.Active).excludes(r.Spec.revision(route.Canary)) {
-		return invalid("a canary cannot share a volume with the active revision; switch all traffic, or use a drive")
+		return errs.Invalidf("a canary cannot share a volume with the active revision; switch all traffic, or use a drive")
 	}
 	for _, id := range []string{route.Active, route.Canary} {
 		rev := r.Spec.revision(id)
 		if rev.ID != id {
-			return invalid("%s %s has no revision %.40q", s.Kind, r.Name, id)
+			return errs.Invalidf("%s %s has no revision %.40q", s.Kind, r.Name, id)
 		}
 		for _, m := range rev.Volumes {
 			if s.CheckVolume == nil {

@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/secrets"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
 )
 
@@ -93,7 +94,7 @@ func admitsAnonymous(r *resource, triggerPath string) bool {
 // newly generated secret to in, for the response.
 func (s *Service) applyTriggers(ctx context.Context, r *resource, in []Trigger) error {
 	if len(in) > maxTriggers {
-		return invalid("%d triggers exceed the limit of %d", len(in), maxTriggers)
+		return errs.Invalidf("%d triggers exceed the limit of %d", len(in), maxTriggers)
 	}
 	stored := r.Spec.Trigger.Configuration.CallbackSecret
 	r.Spec.Trigger, r.Spec.Endpoints, r.Spec.Aliases = Trigger{}, nil, nil
@@ -110,7 +111,7 @@ func (s *Service) applyTriggers(ctx context.Context, r *resource, in []Trigger) 
 			r.Spec.Aliases, c.Path = append(r.Spec.Aliases, c.Path), place+"/"+c.Path
 		}
 		if slices.ContainsFunc(r.Spec.triggers(), func(other Trigger) bool { return other.Configuration.Path == c.Path && c.Path != "" }) {
-			return invalid("two triggers have the path %s", c.Path)
+			return errs.Invalidf("two triggers have the path %s", c.Path)
 		}
 		if t.Type != asyncTrigger {
 			t.ID = cmp.Or(t.ID, fmt.Sprint(t.Type, "-", i))
@@ -150,15 +151,15 @@ func (t *Trigger) normalize(place string) error {
 	case t.Type != syncTrigger && t.Type != asyncTrigger:
 		return api.NotImplemented(fmt.Sprintf("triggers of type %.40q", t.Type), "use http, http-async or cron")
 	case c.Schedule != "" || len(c.Tasks) > 0:
-		return invalid("schedule and tasks apply only to a trigger of type %s", cronTrigger)
+		return errs.Invalidf("schedule and tasks apply only to a trigger of type %s", cronTrigger)
 	case (&url.URL{Path: c.Path}).EscapedPath() != c.Path:
-		return invalid("the trigger path %.80q has characters that need escaping; use one such as %s/hook", c.Path, place)
+		return errs.Invalidf("the trigger path %.80q has characters that need escaping; use one such as %s/hook", c.Path, place)
 	case !slices.Contains([]string{"", "private", "blaxel", "public"}, c.AuthenticationType):
-		return invalid("a trigger's authenticationType must be public or private")
+		return errs.Invalidf("a trigger's authenticationType must be public or private")
 	case c.AuthenticationType == "public" && c.Path == "":
-		return invalid("a public trigger of type %s needs a path, such as %s/async", asyncTrigger, place)
+		return errs.Invalidf("a public trigger of type %s needs a path, such as %s/async", asyncTrigger, place)
 	case t.Type == syncTrigger && (c.Timeout != 0 || c.CallbackURL != ""):
-		return invalid("timeout and callbackUrl apply only to a trigger of type %s", asyncTrigger)
+		return errs.Invalidf("timeout and callbackUrl apply only to a trigger of type %s", asyncTrigger)
 	}
 	return nil
 }

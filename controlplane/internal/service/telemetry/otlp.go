@@ -111,7 +111,7 @@ func readBody(w http.ResponseWriter, r *http.Request) (data []byte, err error) {
 		data, err = io.ReadAll(io.LimitReader(body, maxBody+1))
 	}
 	if err != nil {
-		return nil, invalid("cannot read the body: %v", err)
+		return nil, errs.Invalidf("cannot read the body: %v", err)
 	} else if len(data) > maxBody {
 		return nil, errTooLarge
 	}
@@ -135,7 +135,7 @@ func (b *batch) decode(body []byte, into proto.Message) error {
 		unmarshal = protojson.UnmarshalOptions{DiscardUnknown: true, RecursionLimit: 64}.Unmarshal
 	}
 	if err := unmarshal(body, into); err != nil {
-		return invalid("invalid OTLP message: %.200v", err)
+		return errs.Invalidf("invalid OTLP message: %.200v", err)
 	}
 	return nil
 }

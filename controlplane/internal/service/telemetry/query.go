@@ -97,20 +97,20 @@ func parseFilter(q url.Values) (f filter, err error) {
 		trace: strings.ToLower(q.Get("traceId")), search: strings.ToLower(q.Get("search")),
 	}
 	if f.limit, err = strconv.Atoi(cmp.Or(q.Get("limit"), "100")); err != nil || f.limit < 1 || f.limit > maxResults {
-		return f, invalid("limit must be from 1 to %d", maxResults)
+		return f, errs.Invalidf("limit must be from 1 to %d", maxResults)
 	}
 	for name, to := range map[string]*time.Time{"start": &f.start, "end": &f.end} {
 		if *to, err = time.Parse(time.RFC3339, q.Get(name)); err != nil {
 			*to, err = time.Parse(time.RFC3339, q.Get(name)+"Z")
 		}
 		if q.Get(name) != "" && (err != nil || to.Year() < 2000 || to.Year() > 2200) {
-			return f, invalid("%s must be a time such as 2026-01-02T15:04:05Z", name)
+			return f, errs.Invalidf("%s must be a time such as 2026-01-02T15:04:05Z", name)
 		}
 	}
 	if f.start.After(cmp.Or(f.end, time.Now())) {
-		return f, invalid("start is after the end")
+		return f, errs.Invalidf("start is after the end")
 	} else if !traceForm.MatchString(f.trace) {
-		return f, invalid("a trace ID has 32 hexadecimal digits")
+		return f, errs.Invalidf("a trace ID has 32 hexadecimal digits")
 	}
 	return f, nil
 }

@@ -7,7 +7,6 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"fmt"
 	"log/slog"
 	"net/http"
 	"slices"
@@ -17,8 +16,8 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/outbound"
-	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -63,10 +62,6 @@ func New(c Config) (*Service, error) {
 		dropped:        c.Metrics.Counter("agentdrive_telemetry_dropped_total", "Spans, log records and minutes of metrics that could not be stored"),
 		exportFailures: c.Metrics.Counter("agentdrive_telemetry_export_failures_total", "Failed requests to OpenTelemetry collectors"),
 	}, err
-}
-
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
 }
 
 // Routes implements api.Service.
@@ -142,13 +137,8 @@ func (s *Service) write(key streamKey, lines []byte) error {
 func (s *Service) Run(ctx context.Context) {
 	var work sync.WaitGroup
 	every := func(interval time.Duration, do func()) {
-		for {
-			select {
-			case <-ctx.Done():
-				return
-			case <-time.After(interval):
-				do()
-			}
+		for retry.Sleep(ctx, interval) == nil {
+			do()
 		}
 	}
 	work.Go(func() { every(exportInterval, func() { s.export(ctx, &work) }) })

@@ -5,7 +5,6 @@ package volume
 import (
 	"context"
 	"errors"
-	"fmt"
 	"regexp"
 	"strings"
 	"time"
@@ -36,10 +35,6 @@ type Service struct {
 	User func(ctx context.Context, workspace, volume string) (string, error)
 }
 
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
-}
-
 func volumeRef(req *api.Request) volumes.Ref {
 	return volumes.Ref{Workspace: req.Workspace, Name: req.Path["volumeName"]}
 }
@@ -54,7 +49,7 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	if in.Spec.Size < volumes.MinSize>>20 && in.Spec.Template == "" {
-		return nil, invalid("spec.size is in MiB and must be at least %d", volumes.MinSize>>20)
+		return nil, errs.Invalidf("spec.size is in MiB and must be at least %d", volumes.MinSize>>20)
 	}
 	var m kernel.Meta
 	in.Metadata.Apply(&m, req.Principal)
@@ -103,9 +98,9 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	case err != nil:
 		return nil, err
 	case in.Spec.Region != "" && !s.Regions.Same(in.Spec.Region, s.regionOf(v)):
-		return nil, invalid("cannot change the volume's region from %s", s.regionOf(v))
+		return nil, errs.Invalidf("cannot change the volume's region from %s", s.regionOf(v))
 	case in.Spec.Template != "" && !strings.HasPrefix(v.Spec.Template+":", strings.TrimSuffix(in.Spec.Template, ":"+volumes.LatestVersion)+":"):
-		return nil, invalid("a template applies only at creation; create another volume")
+		return nil, errs.Invalidf("a template applies only at creation; create another volume")
 	}
 	v, err = s.Catalog.Update(ctx, v.Ref, in.Spec.Size<<20, func(m *volumes.Meta) { in.Metadata.Apply((*kernel.Meta)(m), req.Principal) })
 	if err != nil {
@@ -144,15 +139,15 @@ func (s *Service) CheckAttach(ctx context.Context, workspace, name, region, hold
 	v, err := s.Catalog.Get(ctx, volumes.Ref{Workspace: workspace, Name: name})
 	switch {
 	case errs.Is(err, errs.NotExist):
-		return invalid("volume %s not found; create it first", name)
+		return errs.Invalidf("volume %s not found; create it first", name)
 	case err != nil:
 		return err
 	case v.Phase != volumes.PhaseReady:
 		return errs.E("", errs.Busy, "volume "+name+" is not ready: its status is "+v.Phase, nil)
 	case !s.Regions.Same(region, s.regionOf(v)):
-		return invalid("volume %s is in region %s, but %s is in region %s; use the volume's region", name, s.regionOf(v), holder, region)
+		return errs.Invalidf("volume %s is in region %s, but %s is in region %s; use the volume's region", name, s.regionOf(v), holder, region)
 	case v.Status.RawWritten && !s.GuestsMount:
-		return invalid("volume %s was used as a raw block device and cannot be mounted in a sandbox; copy its files to a new volume", name)
+		return errs.Invalidf("volume %s was used as a raw block device and cannot be mounted in a sandbox; copy its files to a new volume", name)
 	}
 	return s.checkFree(ctx, v, holder)
 }

@@ -11,6 +11,7 @@ import (
 	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/object"
+	"agentdrive/internal/errs"
 	"agentdrive/volumes"
 	"agentdrive/volumes/template"
 )
@@ -107,7 +108,7 @@ func templateRef(req *api.Request) volumes.Ref {
 func (s *TemplateService) write(ctx context.Context, req *api.Request) (any, error) {
 	in, version := req.Body.(*Template), req.Query.Get("version")
 	if version != "" && !upload.Requested(req) {
-		return nil, invalid("query parameter version needs upload=true")
+		return nil, errs.Invalidf("query parameter version needs upload=true")
 	}
 	if err := errors.Join(in.Metadata.Check(), new(volumes.Template).CheckNewVersion(version)); err != nil {
 		return nil, err
