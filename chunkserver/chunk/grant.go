@@ -17,21 +17,28 @@ const (
 	RightDelete uint8 = 4 // metadata servers only
 )
 
-// Grant is the capability that every call carries. Metadata servers make it,
-// for a session or for themselves, and renew it while the session lives; chunk
-// servers check it.
+// Grant is the credential that every call to a chunk server carries. It lets a chunk server decide
+// about a call without asking a metadata server. The metadata servers issue grants to sessions and
+// to themselves, and renew a session's grant for as long as the session lives.
 //
-// One without a drive is the servers' own and reaches every block. One for a
-// session reaches the blocks of its drive; if the session is bound to a subtree,
-// only those that it wrote, and those for which the call carries a Proof.
+// A grant reaches these blocks:
+//
+//   - A server's grant, which has no drive, reaches the blocks of all drives.
+//   - The grant of a session of a whole drive reaches the blocks that this drive wrote.
+//   - The grant of a session that is bound to a subtree reaches the blocks that this session wrote.
+//
+// For any other block, the call must also carry a Proof, which the leader puts into the file's extent
+// map. For example, a mount of /a reads /a/new, which it has just written, with its grant alone. For
+// /a/old it adds the proof from that file's map. It cannot read /b/secret even if it knows the id
+// of the block, because the leader gives it no map of that file.
 type Grant struct {
 	Cluster   [16]byte // cluster id
 	Owner     Owner    // the session; Drive 0: a server
 	Root      uint64   // inode of the session's subtree; 0 = the whole drive
 	Rights    uint8
 	Expires   int64  // Unix seconds, 0 = no expiry
-	Signature []byte // code of the fields above
-	Proof     []byte // that the block asked for lies in the subtree: see ProveSlice; in a Put, see ContentIDsOnly
+	Signature []byte // authenticates the fields above, under the cluster key
+	Proof     []byte // shows that the session may read the requested block: see ProveSlice. In a Put, see ContentIDsOnly
 }
 
 // Wire codes the fields in order.
@@ -52,7 +59,7 @@ const (
 	purposeProof = "block proof"
 )
 
-// signed is what Signature covers.
+// signed returns the bytes that Signature covers. They leave out Proof, which changes with each call.
 func (g *Grant) signed() []byte {
 	facts := Grant{Cluster: g.Cluster, Owner: g.Owner, Root: g.Root, Rights: g.Rights, Expires: g.Expires}
 	return wire.Marshal(nil, 2, &facts)
@@ -71,12 +78,13 @@ func (g *Grant) CheckSigned(op string, key *trust.Key) error {
 		WithHint("grants come from the metadata servers, with the session")
 }
 
-// Prove proves that a session bound to the grant's subtree may read a whole block. The
-// proof is good for all sessions with that root whose grants lack SlicesOnly. It is
-// made only while a chunk server is too old for ProveSlice.
+// Prove returns a proof that a session bound to the grant's subtree may read a whole block. The
+// proof is good for all sessions with that root whose grants lack SlicesOnly. A block can also hold
+// bytes of files outside the subtree, so leaders make such proofs only while a chunk server is too
+// old for ProveSlice.
 func (g *Grant) Prove(key *trust.Key, id BlockID) []byte { return key.Code(purposeProof, g.proven(id)) }
 
-// Proves reports whether Proof is that of the block.
+// Proves reports whether g.Proof is what Prove returns for the block.
 func (g *Grant) Proves(key *trust.Key, id BlockID) bool {
 	return len(g.Proof) > 0 && key.Checks(purposeProof, g.proven(id), g.Proof)
 }
@@ -88,9 +96,8 @@ func (g *Grant) proven(id BlockID) []byte {
 	return append(b, id[:]...)
 }
 
-// Check tells whether the grant is of this cluster, not expired at now, and
-// carries one of the rights (their bits or-ed); kind errs.Refused, with a
-// hint.
+// Check checks that the grant is for this cluster, has not expired at now, and carries at least one
+// of the bits in rights. It does not check the signature. Its error has kind errs.Refused, and a hint.
 func (g *Grant) Check(op string, cluster [16]byte, rights uint8, now time.Time) error {
 	switch {
 	case g.Cluster != cluster:

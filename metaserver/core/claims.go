@@ -7,6 +7,16 @@ import (
 	"agentdrive/metaserver/state"
 )
 
+// A client that reconnects declares the leases and locks that it holds. These are its claims. A
+// leader that did not grant them cannot simply believe a confined or untrusted session, because a
+// modified client could claim any inode and so block the other sessions. The leader therefore looks
+// up the claimed inodes in the state (see claimCheck), and drops the claims that cannot be true.
+//
+// For example, a mount of /a reconnects to a new leader and claims write leases on /a/x, on /b/y,
+// and on an inode that does not exist. /a/x is inside its subtree, so that claim passes. /b/y is
+// outside, so that claim is dropped. The third claim passes if the inode's number is from a range
+// that was allocated to the session, because the log that the mount is about to send may create it.
+
 // unverifiedClaims returns, ascending, the inodes on which a session claims a lease
 // or lock, and has neither according to this leader.
 func (se *session) unverifiedClaims() []meta.Ino {
@@ -25,14 +35,16 @@ func (se *session) unverifiedClaims() []meta.Ino {
 	return slices.Compact(inos)
 }
 
-// locate returns where the check found an inode, and whether the session is known to own it.
+// locate returns where the check found an inode, relative to the session's subtree. owned reports
+// that the session's right to the inode is certain: this leader has granted it a lease, or the inode
+// does not exist yet and has a number that only this session may use.
 func (c *claimCheck) locate(ino meta.Ino) (place state.Place, owned bool) {
 	se := c.stream.session
 	i, found := slices.BinarySearch(c.inos, ino)
 	switch {
-	case !found: // this leader granted it, but an earlier release may have taken effect since
+	case !found: // the session had a lease when the check began, but may have given it up since
 		return state.Inside, se.hasLease(ino)
-	case c.places[i] == state.Nowhere: // its log may create it
+	case c.places[i] == state.Nowhere: // the session's log may create the inode
 		return state.Nowhere, se.ownsNumber(ino)
 	case !se.confined():
 		return state.Inside, false
@@ -40,8 +52,9 @@ func (c *claimCheck) locate(ino meta.Ino) (place state.Place, owned bool) {
 	return c.places[i], false
 }
 
-// dropUnverifiedClaims removes the claims that the check did not confirm. A correct client can
-// make one: on a file whose last name in the subtree it removed itself.
+// dropUnverifiedClaims removes the claims that the check did not confirm. Such a claim does not end the
+// session, because a correct client can make it: the client may hold a lease on a file whose last name
+// in the subtree it has removed itself.
 func (se *session) dropUnverifiedClaims(c *claimCheck) {
 	d := se.drive
 	if d.breaks.unverifiedClaims {
@@ -51,10 +64,11 @@ func (se *session) dropUnverifiedClaims(c *claimCheck) {
 		place, owned := c.locate(g.Ino)
 		// A proof shows that the inode has existed, so no other session's log will create it.
 		deleted := place == state.Nowhere && se.orderOf(g).compare(byCreation) > 0
-		// Only a leader that does not know the session's leases yet accepts others. While it
-		// waits for them, an inode can change only under another session's write lease.
+		// A lease from an earlier leader is believed only until this leader knows the session's
+		// leases. Until then an inode can change only under another session's write lease, so
+		// a change since the check began disproves the claim.
 		inherited := (place == state.Inside || deleted) && !se.leasesKnown && !d.changes.stampedSince(g.Ino, c.token)
-		// A log can create an inode only below one that the session holds for writing.
+		// A log can create an inode only below a directory on which the session has a write lease.
 		unreachable := place == state.Nowhere && se.untrusted && se.leasesKnown && se.leases.writes == 0
 		return unreachable || !owned && !inherited
 	})
@@ -71,7 +85,8 @@ func (se *session) dropUnverifiedClaims(c *claimCheck) {
 	se.claims.locks = slices.DeleteFunc(se.claims.locks, func(l meta.FileLock) bool {
 		place, owned := c.locate(l.Ino)
 		if lease := se.lease(l.Ino); checksTable && (lease != nil || !owned) {
-			// This leader knows all locks but those that the client has granted itself.
+			// This leader knows all locks, except those that the client has decided locally
+			// under a lease that lets it manage the inode's locks.
 			return (lease == nil || !lease.managesLocks) && len(d.locks.table.OwnedOn(l.Ino, se.ID)) == 0
 		}
 		return !owned && place != state.Inside

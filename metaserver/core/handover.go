@@ -10,19 +10,21 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// To its sessions, the move of a drive to another group is a change of leader. This leader closes
-// their streams and forgets them, and the one that has the drive next inherits them (rule S5).
+// To a mount, the move of its drive to another group looks like a change of leader, so moves need no
+// protocol of their own. The source's leader closes the streams of the drive's sessions and forgets the
+// sessions. The target's leader inherits them, as a new leader inherits those of an earlier term (rule
+// S5), and the mounts reconnect and reclaim their leases.
 
-// GiveUp proposes Op, which parks the sessions of Drives. Without Op it only checks that they all
-// can follow. errs.Again: that is not known yet. Answer: Submitted.
+// GiveUp proposes Op, which parks the sessions of Drives. If Op is nil, it only checks that all those sessions
+// can follow a move. The answer is Submitted, with errs.Again if a session is not connected or is just opening.
 type GiveUp struct {
 	Token  Token
 	Drives []meta.DriveID
 	Op     state.Internal
 }
 
-// TakeOver proposes Op, which puts parked sessions to use. They and their resolved orphans were
-// read in Term. Answer: Submitted.
+// TakeOver proposes Op, which puts parked sessions to use. Sessions and Orphans, which are the resolved orphans
+// of their drives, were read from the state in Term. The answer is Submitted.
 type TakeOver struct {
 	Token    Token
 	Term     uint64
@@ -60,7 +62,8 @@ func (h *handover) giveUp(ev GiveUp) {
 		h.emit(Submitted{ev.Token, outcome})
 		return
 	}
-	// No client may hear what a read of the parked state has found.
+	// The streams are closed before Op is proposed. A read that runs after Op finds no drive, and its
+	// client must not get that as an answer.
 	h.lifecycle.leaving = drives
 	h.disconnect(drives)
 	h.proposals.delay(ev.Token, ev.Op)()
@@ -73,6 +76,8 @@ func (h *handover) giveUp(ev GiveUp) {
 	}
 }
 
+// checkFollow checks that the client of each session on the drives can follow a move. A client shows that
+// only when it opens a stream, so the answer is errs.Again for a session that has no stream.
 func (h *handover) checkFollow(drives map[meta.DriveID]bool) (later error) {
 	for _, se := range h.sessions.all {
 		switch {
@@ -92,7 +97,8 @@ func (h *handover) checkFollow(drives map[meta.DriveID]bool) (later error) {
 	return later
 }
 
-// disconnect also ends the streams that have no session yet, of whichever drive. Their clients come back.
+// disconnect closes the streams of the drives' sessions. It also closes all streams that are still waiting for
+// a session, whose drive is not known yet. Their clients reconnect.
 func (h *handover) disconnect(drives map[meta.DriveID]bool) {
 	for _, id := range slices.Sorted(maps.Keys(h.streams.byID)) {
 		if st := h.streams.byID[id]; st.session == nil && st.greeted || st.session != nil && drives[st.session.Drive] {
@@ -104,12 +110,13 @@ func (h *handover) disconnect(drives map[meta.DriveID]bool) {
 func (h *handover) forget(drives map[meta.DriveID]bool) {
 	for _, se := range slices.Clone(h.sessions.all) {
 		if drives[se.Drive] {
-			h.lifecycle.endSession(se.ID, nil) // it has no stream to tell
+			h.lifecycle.endSession(se.ID, nil) // the session has no stream, so its client is not told
 		}
 	}
 }
 
-// takeOver inherits the sessions first, so that nothing after Op in the log is decided without them.
+// takeOver inherits the sessions before it proposes Op. Otherwise the leader could decide a request that follows
+// Op in the log without regard to the leases that those sessions still hold.
 func (h *handover) takeOver(ev TakeOver) {
 	drives := map[meta.DriveID]bool{}
 	for _, s := range ev.Sessions {
@@ -128,8 +135,8 @@ func (h *handover) takeOver(ev TakeOver) {
 	}
 }
 
-// proposalEnded is called for each submitted operation. One whose outcome is unknown was not
-// appended, or the term is over.
+// proposalEnded is called for each submitted operation. An unknown outcome counts as not applied: either the
+// entry was never appended, or the term is over, and the next leader reads the sessions from the state.
 func (h *handover) proposalEnded(token Token, applied bool) {
 	if then := h.pending[token]; then != nil {
 		delete(h.pending, token)

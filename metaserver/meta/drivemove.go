@@ -13,8 +13,8 @@ const (
 	CallResidence = "Residence" // GroupDriveCall -> ResidenceReply; leader of the group
 )
 
-// HeaderDrive is a gRPC header with the ID of a stream's drive. It says that the client follows
-// an Evicted frame of kind errs.Moved with its session.
+// HeaderDrive is a gRPC header with the ID of a stream's drive. By sending it, a client says that it can follow
+// a move: after an Evicted frame of kind errs.Moved, it resumes its session in the new group.
 const HeaderDrive = "agentdrive-drive"
 
 // MoveDriveCall moves a drive, and all that shares data with it, to the group To.
@@ -25,18 +25,18 @@ type MoveDriveCall struct {
 
 // MoveDriveReply is zero if the drive was in that group already.
 type MoveDriveReply struct {
-	Records uint64        // that were copied, some more than once
+	Records uint64        // how many records were copied; a record that changed meanwhile counts again
 	Closed  time.Duration // for how long neither group served the drive
 }
 
 // ResidenceReply says what a group knows about the moves of a drive.
 type ResidenceReply struct {
-	Earlier []uint32 // the groups that had the drive, under whose numbers blocks may be stored
-	Away    bool     // another group has it now
+	Earlier []uint32 // the groups that the drive has left; the owners of its older blocks name them
+	Away    bool     // the drive has left this group
 
-	Absent   bool // it has left this group, or was never here
-	Frozen   bool // for a move
-	WentBack bool // the group has at some time
+	Absent   bool // the drive has left this group, or was never here
+	Frozen   bool // the drive is between two groups
+	WentBack bool // the group has at some time gone back to an older state
 	GivenUp  bool `json:",omitempty"` // the group has lost all its replicas since the drive was created
 }
 

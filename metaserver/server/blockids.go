@@ -23,10 +23,17 @@ type usesIDsCall struct {
 
 type usesIDsReply struct{ Used bool }
 
-// checkIDs refuses the ids of other Raft groups, since a chunk server holds one block under each id.
-// Mounts up to release 5fe0fb56 choose ids that name no group, so for those it asks the other leaders.
-// So it does for ids of a group that the drive has left, which a mount chose before the move.
-// The blocks are pending by then: of two leaders that check one id, at least one sees the other.
+// checkIDs refuses an untrusted session's new blocks if another Raft group may use their ids. A chunk
+// server holds one block under each id, so two groups must never publish the same id.
+//
+//   - An id that names this group is accepted at once: see chunk.BlockID.ForGroup.
+//   - An id that names another group is refused, unless the drive was in that group earlier. The mount
+//     may then have chosen the id before the move.
+//   - For such an id, and for an id that names no group, the leaders of all other groups are asked.
+//     Mounts up to release 5fe0fb56 choose ids that name no group.
+//
+// The caller has already registered the blocks as about to be published. So if two leaders check the
+// same id at the same time, at least one of them hears from the other that the id is used.
 func (c *blockChecker) checkIDs(ctx context.Context, groups uint32, drive meta.DriveID, blocks []*meta.NewBlock) error {
 	if c.env.Group.ClusterVersion() < meta.ClusterV4 {
 		return nil
@@ -74,14 +81,14 @@ func (r *replicaSet) usesIDs(ctx context.Context, q *usesIDsCall) (*usesIDsReply
 		return nil, err
 	}
 	reply, pending := new(usesIDsReply), h.env.Publications.Pending(q.IDs)
-	// An entry without effect: the Writes that were proposed before it are applied afterwards.
-	if _, err := h.submit(ctx, &state.ForgetFreed{}); err != nil {
+	// A Write that is no longer pending may still be on its way through the log.
+	if err := h.awaitProposals(ctx); err != nil {
 		return nil, err
 	}
 	return reply, h.view(func(v kv.View) (err error) {
 		reply.Used = slices.ContainsFunc(pending, func(id meta.SessionID) bool {
 			_, err := state.FindSession(v, id)
-			return !errs.Is(err, errs.Expired) // one that has moved on publishes nothing here
+			return !errs.Is(err, errs.Expired) // a session that has ended or moved away publishes nothing here
 		})
 		for i := 0; i < len(q.IDs) && !reply.Used && err == nil; i++ {
 			_, _, reply.Used, err = tree.BlockOfPiece(v, q.IDs[i])

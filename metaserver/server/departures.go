@@ -17,18 +17,23 @@ type arrivalsCall struct {
 	After       meta.DriveID
 }
 
+// arrivals serves callArrivals: it returns a page of the drives that this group has, and that were in the
+// group q.From earlier.
 func (s *moveService) arrivals(ctx context.Context, q *arrivalsCall) (*state.NoteDepartures, error) {
 	list, err := read(s.replicas.confirmed(ctx, q.Group), func(v kv.View) ([]state.Residence, error) { return state.Arrivals(v, q.From, q.After) })
 	return &state.NoteDepartures{To: q.Group, Arrivals: list}, err
 }
 
-// checkListed returns errs.Moved for a drive that this group has and group 0 lists elsewhere. The group has then gone
-// back, whether or not it knows, and what a session wrote to its copy would be discarded. But the list
-// may still name a group from which the drive has come.
+// checkListed returns errs.Moved for a drive that the group h has, but that group 0 (root) lists under another
+// group. h has then gone back to a state from before the drive left, perhaps without knowing that yet. Whatever a
+// session wrote to this outdated copy would be discarded later.
+//
+// The exception is a drive that has just arrived, which group 0 still lists under a group that it came from. That
+// is believed unless h has gone back and has not yet learned which drives have left it.
 func checkListed(h, root *host, drive meta.DriveID) error {
 	return h.view(func(v kv.View) error {
 		own, err := state.LoadDrive(v, drive)
-		if err != nil { // the core says why
+		if err != nil { // the core will report this error
 			return nil
 		}
 		listed, err := readBy(root.view, state.FindDrive, own.Name)
@@ -44,8 +49,9 @@ func checkListed(h, root *host, drive meta.DriveID) error {
 	})
 }
 
-// learnDepartures lets a group that has gone back give up the drives that other groups have got from it
-// since. It asks them once for each time that it has gone back, and once after a restart.
+// learnDepartures lets a group that has gone back give up the drives that it has passed to other groups in the time
+// that it has lost: see state.NoteDepartures. That it has asked all groups is kept in memory only, so it asks once
+// for each time that it has gone back, and again after a restart.
 func (s *moveService) learnDepartures(h *host) error {
 	rollback, err := read(h.view, state.Rollback)
 	if err != nil || h.env.HasLearned(rollback) {
@@ -76,6 +82,8 @@ func (s *moveService) learnDepartures(h *host) error {
 	return nil
 }
 
+// noteDepartures gives up each outdated family on the page by a move that copies nothing, and then records
+// where the other drives on the page are.
 func (s *moveService) noteDepartures(h *host, page *state.NoteDepartures) error {
 	for {
 		begin, err := read(h.view, page.Outdated)

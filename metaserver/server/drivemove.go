@@ -16,7 +16,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Calls between the leaders of a move. Each can be repeated.
+// These calls pass between the leaders that take part in a move. Each call can be repeated, because a
+// caller that gets no reply cannot tell whether the call took effect.
 const (
 	callMoveState   = "MoveState"   // meta.GroupCall -> moveState
 	callReceiveMove = "ReceiveMove" // receiveCall -> Empty
@@ -25,6 +26,7 @@ const (
 	callListMoved   = "ListMoved"   // state.ListMoved -> Empty; group 0
 )
 
+// moveState is what one group of a move needs to know about the other.
 type moveState struct {
 	ID   uint64       // of the group's move, or 0
 	Base meta.LayerID // see state.LayerBase
@@ -35,27 +37,34 @@ type receiveCall struct {
 	Batch *state.ReceiveMove
 }
 
+// handoverCall names a decided move to its target, which is Group.
 type handoverCall struct {
 	Group       uint32
 	ID, Batches uint64
-	Root        meta.DriveID // the first member
+	Root        meta.DriveID // the family's first member
 }
 
 // moveLocks order one group's work on moves.
 type moveLocks struct {
-	turn   chan struct{} // full while a move runs, or is being settled
-	taking sync.Mutex    // held from reading the parked sessions until they are in use
+	turn   chan struct{} // holds a value while a move runs or is being settled
+	taking sync.Mutex    // held by takeOver, so that two calls do not both give the core the same sessions
 }
 
-// moveService moves drives between groups: see MOVES.md. Its own entries are never abandoned
-// while the term lasts, so that each step starts from the outcome of the last.
+// moveService moves drives between groups. metaserver/MOVES.md has the design and an example.
+//
+// A move has two parts. A transfer copies the family and decides the move, and may fail at any step. Then
+// settle finishes whatever the group's state shows: it undoes an undecided move, and completes a decided
+// move. Every leader also runs settle in the background, so a crash needs no code of its own.
+//
+// The source submits its entries with h.tasks, not with the caller's context. If a canceled caller
+// stopped waiting for an entry, the entry could still be committed after settle had read the phase.
 type moveService struct {
 	replicas  *replicaSet
 	router    *router
 	writeLogs *writeLogService
 }
 
-// move serves meta.CallMoveDrive.
+// move serves meta.CallMoveDrive on the leader of the source.
 func (s *moveService) move(ctx context.Context, q *meta.MoveDriveCall) (*meta.MoveDriveReply, error) {
 	h, err := s.replicas.leadingHost(ctx, q.Group)
 	if err != nil {
@@ -96,7 +105,8 @@ func untilNotAgain(ctx context.Context, step func() error) error {
 	}
 }
 
-// finishAbandoned settles a move whose caller or leader has gone.
+// finishAbandoned is a leader's background task. It settles a move whose caller or leader has gone, and lets a
+// group that has gone back learn which drives have left it. It does nothing while a move is running here.
 func (s *moveService) finishAbandoned(h *host) error {
 	select {
 	case h.moves.turn <- struct{}{}:
@@ -114,8 +124,13 @@ func (s *moveService) finishAbandoned(h *host) error {
 	return err
 }
 
-// settle ends the group's move, if it has one: it undoes one that the source has not decided, and
-// completes any other. errs.Again: the source is still at work on it.
+// settle ends the group's move, if it has one. What that takes depends on the phase:
+//
+//   - A source in MoveCopying or MoveFrozen has not decided the move, and keeps the family.
+//   - A source in MoveLeft tells the target and group 0, and purges its records of the family.
+//   - A target cannot know the decision, so it asks the source. While the source still has the move,
+//     settle returns errs.Again. The source ends a decided move only after the family has arrived, so a
+//     target that is still in MoveReceiving by then discards its copy.
 func (s *moveService) settle(ctx context.Context, h *host) error {
 	move, err := read(h.view, state.ReadMove)
 	if err != nil || move.Phase == state.NoMove {
@@ -123,8 +138,9 @@ func (s *moveService) settle(ctx context.Context, h *host) error {
 	}
 	switch move.Phase {
 	case state.MoveFrozen:
-		// The outcomes of entries that missed the parked sessions must reach the core before it has them again.
-		if _, err := h.submit(h.tasks, &state.ForgetFreed{}); err != nil {
+		// Entries that were applied while the sessions were parked have failed, as if the sessions had
+		// ended. The core must get those outcomes before it has the sessions again, or it would act on them.
+		if err := h.awaitProposals(h.tasks); err != nil {
 			return err
 		}
 		return takeOver(h, &state.AdvanceMove{ID: move.ID, From: state.MoveFrozen, To: state.NoMove})
@@ -145,12 +161,20 @@ func (s *moveService) settle(ctx context.Context, h *host) error {
 	if err == nil {
 		err = advance(h, &move, state.NoMove)
 	}
-	if errs.Is(err, errs.Stale) { // the source has advanced it meanwhile
+	if errs.Is(err, errs.Stale) { // a call from the source has changed the phase meanwhile
 		return errs.E("", errs.Again, "", err)
 	}
 	return err
 }
 
+// awaitProposals returns once all entries that this leader has proposed so far are applied. It commits an
+// entry behind them that has no effect: a ForgetFreed without any block.
+func (h *host) awaitProposals(ctx context.Context) error {
+	_, err := h.submit(ctx, &state.ForgetFreed{})
+	return err
+}
+
+// advance commits the next phase of a move, and updates move.
 func advance(h *host, move *state.DriveMove, to state.MovePhase) error {
 	_, err := h.submit(h.tasks, &state.AdvanceMove{ID: move.ID, From: move.Phase, To: to, Batches: move.Batches})
 	if err == nil {
@@ -159,7 +183,8 @@ func advance(h *host, move *state.DriveMove, to state.MovePhase) error {
 	return err
 }
 
-// call bounds a call of another group's leader. Its failure says nothing about this server.
+// call calls the leader of another group, with a time limit. It reports a timeout as that group's failure,
+// so that the client does not take this server for the one that failed.
 func (s *moveService) call(ctx context.Context, group uint32, method string, call, reply any) error {
 	ctx, cancel := context.WithTimeout(ctx, callTimeout)
 	defer cancel()
@@ -174,8 +199,9 @@ func handoverOf(move *state.DriveMove) *handoverCall {
 	return &handoverCall{Group: move.Peer, ID: move.ID, Batches: move.Batches, Root: move.Members[0].Drive}
 }
 
-// completeInOthers tells the target and group 0 that a family has left. The target keeps its
-// record until group 0 knows, so that no backup finds the family in a group that is not listed.
+// completeInOthers tells the target and group 0 that a family has left the source. The target's move ends last.
+// Backups refuse a group that has a move, so no backup finds the family in the target while group 0 still lists
+// it under the source.
 func (s *moveService) completeInOthers(ctx context.Context, h *host, move *state.DriveMove) error {
 	if err := s.call(ctx, move.Peer, callArrive, handoverOf(move), &meta.Empty{}); err != nil {
 		return err
@@ -186,6 +212,7 @@ func (s *moveService) completeInOthers(ctx context.Context, h *host, move *state
 	return s.call(ctx, move.Peer, callEndMove, handoverOf(move), &meta.Empty{})
 }
 
+// purge deletes the group's records of the family, one batch in each entry.
 func purge(ctx context.Context, h *host, move *state.DriveMove) (err error) {
 	for from := []byte{}; from != nil && err == nil; {
 		var op *state.PurgeMove
@@ -203,7 +230,8 @@ func purge(ctx context.Context, h *host, move *state.DriveMove) (err error) {
 	return err
 }
 
-// takeOver commits op, which puts the parked records to use, and gives the core their sessions.
+// takeOver commits op, which puts the parked records to use, and gives the core the sessions among them. The
+// target calls it when the family arrives, and the source when it undoes a freeze.
 func takeOver(h *host, op *state.AdvanceMove) error {
 	h.moves.taking.Lock()
 	defer h.moves.taking.Unlock()
@@ -229,6 +257,7 @@ func takeOver(h *host, op *state.AdvanceMove) error {
 	return err
 }
 
+// state serves callMoveState. It reads as a confirmed leader, because a target discards its copy on this answer.
 func (s *moveService) state(ctx context.Context, q *meta.GroupCall) (*moveState, error) {
 	reply := new(moveState)
 	return reply, s.replicas.confirmed(ctx, q.Group)(func(v kv.View) error {
@@ -239,6 +268,7 @@ func (s *moveService) state(ctx context.Context, q *meta.GroupCall) (*moveState,
 	})
 }
 
+// receive serves callReceiveMove in the target.
 func (s *moveService) receive(ctx context.Context, q *receiveCall) (*meta.Empty, error) {
 	h, err := s.replicas.led(q.Group)
 	if err != nil {
@@ -252,7 +282,8 @@ func (s *moveService) receive(ctx context.Context, q *receiveCall) (*meta.Empty,
 	return s.replicas.inGroup(ctx, q.Group, q.Batch)
 }
 
-// arrive succeeds only if the group has the family, or has had it since that move.
+// arrive serves callArrive in the target. The source purges its records after this call, so the call succeeds
+// only if the family is safe: it arrives now, or its Residence shows that it has arrived with this move.
 func (s *moveService) arrive(ctx context.Context, q *handoverCall) (*meta.Empty, error) {
 	h, err := s.replicas.led(q.Group)
 	if err != nil {
@@ -260,7 +291,7 @@ func (s *moveService) arrive(ctx context.Context, q *handoverCall) (*meta.Empty,
 	}
 	err = takeOver(h, &state.AdvanceMove{ID: q.ID, From: state.MoveReceiving, To: state.MoveArrived, Batches: q.Batches})
 	if err == nil {
-		h.env.Epochs.Note(0) // the rebalancer has counted without its blocks
+		h.env.Epochs.Note(0) // the rebalancer must count again, with the family's blocks
 	}
 	if !errs.Is(err, errs.Stale) {
 		return &meta.Empty{}, err
@@ -272,9 +303,10 @@ func (s *moveService) arrive(ctx context.Context, q *handoverCall) (*meta.Empty,
 	return &meta.Empty{}, err
 }
 
+// end serves callEndMove in the target.
 func (s *moveService) end(ctx context.Context, q *handoverCall) (*meta.Empty, error) {
 	_, err := s.replicas.inGroup(ctx, q.Group, &state.AdvanceMove{ID: q.ID, From: state.MoveArrived, To: state.NoMove})
-	if errs.Is(err, errs.Stale) { // it has ended already
+	if errs.Is(err, errs.Stale) { // the move has ended already
 		err = nil
 	}
 	return &meta.Empty{}, err

@@ -18,8 +18,10 @@ const callRecheckDrives = "RecheckDrives" // Empty -> Empty; leader of group 0
 var errLostDrive = errs.E("", errs.Corrupt, "the drive is lost, because its group was given up, or went back to before the drive moved there", nil).
 	WithHint("restore it from a backup under another name, and remove this one with `agentdrive drive delete`")
 
-// driveChecker remembers, on the leader of group 0, which listed drives their groups have. A drive that
-// its group lacks is new and must be made, or it has moved there and is lost, and must not come back empty.
+// driveChecker runs on the leader of group 0, and tells new drives from lost drives. Both are listed in group 0 but
+// missing from their group. A new drive's creation was interrupted, and must be completed. A lost drive must not be
+// created again, because it would come back empty and hide the loss. A drive is lost if, for example, it has moved
+// to a group that has then gone back to a state from before the move.
 type driveChecker struct {
 	replicas *replicaSet
 	router   *router
@@ -31,7 +33,8 @@ type driveChecker struct {
 	lost    map[meta.DriveID]string // their names
 }
 
-// beginPass returns the drives that are known to be in their groups, for the caller alone to extend.
+// beginPass returns the set of drives that are known to be in their groups. Only the caller may add to the set.
+// It starts empty in each term, and after a group has gone back.
 func (c *driveChecker) beginPass(listed []state.Drive) (present map[meta.DriveID]bool) {
 	term, _ := c.replicas.root.group.IsLeading()
 	c.mu.Lock()
@@ -54,7 +57,8 @@ func (c *driveChecker) recheck(context.Context, *meta.Empty) (*meta.Empty, error
 	return &meta.Empty{}, err
 }
 
-// check returns errLostDrive if a drive is in no group, and has left one or was given up. errs.Again: it is between two.
+// check returns errLostDrive if no group has a drive, although the drive has left some group or its group was
+// given up. It returns errs.Again while the drive is between two groups.
 func (c *driveChecker) check(ctx context.Context, d meta.DriveInfo) error {
 	if c.replicas.root.clusterVersion() < meta.ClusterV4 {
 		return nil
@@ -73,7 +77,8 @@ func (c *driveChecker) check(ctx context.Context, d meta.DriveInfo) error {
 	return errLostDrive
 }
 
-// search does without a silent group, unless there is a sign that the drive may be lost.
+// search asks the groups for a drive that its own group lacks. A group that does not answer must not hold up the
+// creation of drives, so its silence is an error only if there is a sign that the drive may be lost.
 func (c *driveChecker) search(ctx context.Context, d meta.DriveInfo) (lost bool, _ error) {
 	own, err := c.residence(ctx, d.Group, d.ID)
 	if err != nil || !own.Absent {
@@ -108,14 +113,14 @@ func (c *driveChecker) residence(ctx context.Context, group uint32, id meta.Driv
 	return r, err
 }
 
-// isLost goes by the last check.
+// isLost reports whether the last check found a drive to be lost.
 func (c *driveChecker) isLost(id meta.DriveID) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.lost[id] != ""
 }
 
-// lostNames returns the first few.
+// lostNames returns the names of the first few lost drives, sorted.
 func (c *driveChecker) lostNames() []string {
 	c.mu.Lock()
 	defer c.mu.Unlock()

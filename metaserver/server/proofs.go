@@ -13,8 +13,10 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// proveBlocks lets a session read the extents in a result that its grant does not reach: all if
-// it is bound to a subtree, and otherwise those in blocks that a related drive wrote.
+// proveBlocks adds proofs to the extent maps in a result, for the blocks that the session's grant does
+// not reach by itself (see chunk.Grant). A session that is bound to a subtree needs a proof for every
+// extent. Any other session needs proofs only for blocks that another drive of the family wrote, such
+// as the parent of a fork.
 func (g *guard) proveBlocks(v kv.View, ef core.Read, res meta.Result) error {
 	maps := mapsOf(res)
 	writers, err := state.ForeignBlocks(v, ef.Drive, maps)
@@ -83,8 +85,11 @@ func slicesOf(maps []*meta.MapResult) []chunk.Slice {
 	return joined
 }
 
-// sliceMap replaces the blocks of m by the slices in all that hold its extents. A slice
-// that is a whole block keeps its id, and so shares caches with mounts of the whole drive.
+// sliceMap replaces the blocks of m by the slices in all that hold its extents. For example, a small
+// file has the bytes 100 to 300 of block B, which it shares with files outside the subtree. The session
+// gets a block of 200 bytes under an alias, with a proof for that range of B, and an extent at offset 0.
+//
+// A slice that is a whole block keeps the block's id, and so shares caches with mounts of the whole drive.
 func (g *guard) sliceMap(subtree *chunk.Grant, m *meta.MapResult, all []chunk.Slice, writers map[chunk.BlockID]meta.DriveID) {
 	blocks := make(map[chunk.BlockID]meta.BlockRef, len(m.Blocks))
 	for _, b := range m.Blocks {

@@ -15,27 +15,32 @@ import (
 )
 
 const (
-	// maxUnread bounds the keys that a group may write during one step of a copy.
+	// maxUnread bounds the keys that the group may write between two batches. Beyond it the watch loses
+	// keys, and the move is given up.
 	maxUnread = 2 << 20
-	// freezePatience is how long a move waits for a moment to freeze. It outlasts the session of a dead mount.
+	// freezePatience is how long a move waits for the obstacles to a freeze to pass. A dead mount is such
+	// an obstacle until its session expires, so this is longer than a session's lifetime.
 	freezePatience = 30 * time.Second
-	// frozenPatience is how long mounts wait for the target to take one batch, before the move is undone.
+	// frozenPatience is how long the target may take for one batch while the family is frozen. Mounts
+	// are waiting then, so a slower target makes the source undo the move.
 	frozenPatience = 750 * time.Millisecond
 )
 
-// transfer is one attempt of a source's leader to hand a family over. Whatever it leaves is for moveService.settle.
+// transfer is one attempt of the source's leader to hand a family to the target. It does not clean up after
+// itself: whether it succeeds or fails, moveService.settle ends the move.
 type transfer struct {
 	*moveService
 	h       *host
 	request *meta.MoveDriveCall
 
-	term   uint64
+	term   uint64 // in which the attempt began
 	copier *state.MoveCopier
-	watch  *store.Watch
-	left   bool
+	watch  *store.Watch // reports the keys that the group writes during the copy
+	left   bool         // the move is decided
 	reply  meta.MoveDriveReply
 }
 
+// run copies the family while it is in use, freezes it, copies the last changes, and decides the move.
 func (t *transfer) run(ctx context.Context) error {
 	h := t.h
 	t.term, _ = h.group.IsLeading()
@@ -64,12 +69,13 @@ func (t *transfer) run(ctx context.Context) error {
 		return err
 	}
 	t.left = true
-	_ = t.call(h.tasks, move.Peer, callArrive, handoverOf(move), &meta.Empty{}) // settle repeats it
+	_ = t.call(h.tasks, move.Peer, callArrive, handoverOf(move), &meta.Empty{}) // if this fails, settle repeats the call
 	t.reply.Closed = time.Since(began)
 	return nil
 }
 
-// begin refuses what it can before anything is recorded.
+// begin commits BeginMove. It first checks all that can be known in advance, so that a move which cannot
+// succeed fails before anything is copied.
 func (t *transfer) begin(ctx context.Context) error {
 	h, q := t.h, t.request
 	members, err := readBy(h.view, state.MovableFamily, q.Drive)
@@ -99,13 +105,14 @@ func (t *transfer) begin(ctx context.Context) error {
 	}
 	move, err := read(h.view, state.ReadMove)
 	if err == nil && move.Phase != state.MoveCopying {
-		err = h.leadingError() // another leader has undone it
+		err = h.leadingError() // another leader has undone the move
 	}
 	t.copier = state.NewMoveCopier(h.id, move)
 	return err
 }
 
-// checkCluster checks the target's number, and that all chunk servers can serve a drive that has moved.
+// checkCluster checks that the target exists, that all chunk servers can serve a drive that has moved, and
+// that the source is not rebalancing.
 func (t *transfer) checkCluster(ctx context.Context) error {
 	w, err := t.h.workerWithMap(ctx, true)
 	if err != nil {
@@ -123,7 +130,9 @@ func (t *transfer) checkCluster(ctx context.Context) error {
 	return untilNotAgain(ctx, func() error { return t.checkBalanced(ctx) })
 }
 
-// checkBalanced keeps blocks from changing their group while a chunk server waits for each group to leave it.
+// checkBalanced refuses a move while the source has blocks to rebalance. A chunk server that is being removed
+// waits until each group has reported that it keeps no blocks there. Blocks that went from a group that has not
+// reported yet to a group that has would be missed.
 func (t *transfer) checkBalanced(ctx context.Context) error {
 	m, err := t.h.env.Cluster.Map(ctx, false)
 	switch progress := t.h.loops.Rebalancer.Progress(); {
@@ -132,7 +141,7 @@ func (t *transfer) checkBalanced(ctx context.Context) error {
 	case !t.h.isLeading():
 		return t.h.leadingError()
 	case progress.Epoch != m.Epoch():
-		t.h.loops.Report(new(meta.GroupReply)) // which starts a count
+		t.h.loops.Report(new(meta.GroupReply)) // asking for a report makes the rebalancer count
 		return errs.E("", errs.Again, "the group is counting its blocks", nil).WithHint("try again")
 	case progress.Blocks > 0:
 		return errs.E("", errs.Busy, "the group's blocks are being rebalanced", nil).WithHint("run `agentdrive status --wait --for balanced`, and try again")
@@ -140,7 +149,7 @@ func (t *transfer) checkBalanced(ctx context.Context) error {
 	return nil
 }
 
-// step sends the next batch, if there is one.
+// step sends the next batch to the target, if there is anything to send. patience bounds the call.
 func (t *transfer) step(ctx context.Context, patience time.Duration) error {
 	if term, _ := t.h.group.IsLeading(); term != t.term || ctx.Err() != nil {
 		return errs.E("drive.move", errs.NotLeader, "the move was interrupted", ctx.Err())
@@ -165,7 +174,9 @@ func (t *transfer) step(ctx context.Context, patience time.Duration) error {
 	})
 }
 
-// freeze copies changes until few are left and nothing is in the way. It returns when the mounts began to wait.
+// freeze commits FreezeMove, and returns the time at which the mounts began to wait. Until the freeze succeeds it
+// keeps copying changes, so that little is left to copy while the mounts wait. An open write log prevents a
+// freeze, so freeze also asks the family's mounts to close their logs.
 func (t *transfer) freeze(ctx context.Context) (began time.Time, _ error) {
 	move := t.copier.Move()
 	defer func() {
@@ -195,7 +206,8 @@ func (t *transfer) freeze(ctx context.Context) (began time.Time, _ error) {
 	}
 }
 
-// catchUp gives up if the backlog outlasts as many batches again as the move has had, and freezePatience.
+// catchUp sends batches until the backlog is empty. It concludes that the drive changes too fast once the move
+// has sent twice as many batches as before the call, and freezePatience has passed too.
 func (t *transfer) catchUp(ctx context.Context) error {
 	move := t.copier.Move()
 	for limit, deadline := 2*move.Batches, time.Now().Add(freezePatience); ; {
@@ -207,7 +219,8 @@ func (t *transfer) catchUp(ctx context.Context) error {
 	}
 }
 
-// giveUp has the core commit op, which parks the sessions of a move. With nil it only checks them.
+// giveUp has the core disconnect the sessions of a move and commit op, which parks them. If op is nil, the core
+// only checks that all those sessions can follow the move.
 func giveUp(h *host, move *state.DriveMove, op state.Internal) error {
 	_, err := h.submitEvent(h.tasks, func(token core.Token) core.Event { return core.GiveUp{Token: token, Drives: move.Drives(), Op: op} })
 	return err

@@ -11,10 +11,17 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// A group that has gone back to an older state may have forgotten that drives left it. It would
-// delete their blocks, so it learns of those moves from the groups that have the drives.
+// A group that has gone back to an older state may have forgotten that drives have left it. It would
+// serve outdated copies of those drives, and delete blocks that their new groups use. So it asks the
+// other groups which drives they have got from it.
+//
+// For example, drive 7 moves from group 1 to group 2 on Tuesday, and group 1 is later started from
+// Monday's data. Group 2 lists drive 7 among its Arrivals from group 1. Group 1 finds that it still has
+// the drive (Outdated), and gives it up by a move that copies nothing. If the drive was created after
+// Monday, group 1 has no copy, and only records where the drive is (NoteDepartures).
 
-// Arrivals lists some of the drives above after that are in this group, and have once left the group from.
+// Arrivals returns a page of the drives that are in this group now, and were in the group from at some time.
+// The page starts with the first id above after.
 func Arrivals(v kv.View, from uint32, after meta.DriveID) (list []Residence, err error) {
 	err = scanRange(v, keyResidence(after+1), end(prefix(spaceResidence)), func(r *Residence) bool {
 		if r.Group == 0 && slices.Contains(r.Earlier, from) {
@@ -25,8 +32,9 @@ func Arrivals(v kv.View, from uint32, after meta.DriveID) (list []Residence, err
 	return list, err
 }
 
-// NoteDepartures records the Arrivals of the group To, as far as they are news. A family that is
-// still here must have been given up first: see Outdated.
+// NoteDepartures records that the drives in Arrivals are in the group To, unless this group knows that
+// already or knows of a later move. If this group still has such a drive, it must give up that copy first:
+// see Outdated.
 type NoteDepartures struct {
 	To       uint32
 	Arrivals []Residence
@@ -51,7 +59,8 @@ func (x *NoteDepartures) news(v kv.View) (map[meta.DriveID]Residence, error) {
 	return news, nil
 }
 
-// Outdated returns the start of a move, without a copy, for a family of which To has a later state; or nil.
+// Outdated looks for a family that this group still has, although the group To has a later state of it. It
+// returns the entry that begins to give up this copy, or nil if there is no such family.
 func (x *NoteDepartures) Outdated(v kv.View) (*BeginMove, error) {
 	news, newsErr := x.news(v)
 	drives, err := GroupDrives(v)

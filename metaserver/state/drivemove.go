@@ -12,31 +12,45 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// A family moves from a source group to a target group. MOVES.md has the design. The source alone
-// decides, by entering MoveLeft.
+// A move hands a family, which is a drive with its snapshots and forks, from a source group to a target
+// group. The two groups have separate Raft logs, so no entry can change both. As in a two-phase commit,
+// a single entry therefore decides the move: the source's change from MoveFrozen to MoveLeft. A move
+// that is interrupted before that entry is undone, and a move that is interrupted after it is completed.
+//
+// The phases of a move that succeeds are:
+//
+//	source       target         the family is served by
+//	MoveCopying  MoveReceiving  the source
+//	MoveFrozen   MoveReceiving  nobody
+//	MoveLeft     MoveReceiving  nobody
+//	MoveLeft     MoveArrived    the target
+//	NoMove       NoMove         the target
+//
+// This file has the entries that change the phase. movekeys.go says which records belong to a family,
+// and movecopy.go copies them. metaserver/MOVES.md has the design and an example.
 
 // MovePhase says how far a group's part in a move has come.
 type MovePhase uint8
 
 // The phases of the source, and then those of the target.
 const (
-	NoMove      MovePhase = iota
-	MoveCopying           // it serves the family
-	MoveFrozen            // nobody does
-	MoveLeft              // it is the target's, and its records here are being purged
-	MoveReceiving
-	MoveArrived
-	MoveDiscarding
+	NoMove         MovePhase = iota
+	MoveCopying              // the source serves the family while its records are copied
+	MoveFrozen               // the source has stopped serving, and copies the last changes
+	MoveLeft                 // the family is the target's; the source purges its own records
+	MoveReceiving            // the target stores the records, and does not use them yet
+	MoveArrived              // the target serves the family, and waits until group 0 lists it there
+	MoveDiscarding           // the move was undone; the target purges what it has received
 )
 
-// DriveMove is a group's record of the one move that it takes part in.
+// DriveMove is a group's record of its current move. A group takes part in one move at a time.
 type DriveMove struct {
-	ID      uint64 // above that of the family's last move
+	ID      uint64 // higher than the ID of the family's previous move
 	Phase   MovePhase
 	Peer    uint32       // the other group
-	Base    meta.LayerID // the target numbers the members' layers from Base+1; 0 if an outdated copy is given up
-	Members []Member     // by their layers in this group, ascending
-	Batches uint64       // that the target has received; in the source, from MoveLeft on
+	Base    meta.LayerID // the target numbers the members' layers from Base+1; 0 if the source only gives up an outdated copy
+	Members []Member     // with the numbers that their layers have in this group, ascending
+	Batches uint64       // how many batches the target has received; the source records that with MoveLeft
 }
 
 // Wire codes the fields in order.
@@ -65,7 +79,8 @@ func ReadMove(v kv.View) (m DriveMove, err error) {
 	return m, err
 }
 
-// moveIn returns errs.Stale unless the group is in that move, and in one of the phases.
+// moveIn returns the group's move if that has the given ID and is in one of the phases, and otherwise
+// errs.Stale. This check makes the late or repeated entries of an earlier attempt harmless.
 func moveIn(v kv.View, id uint64, phases ...MovePhase) (DriveMove, error) {
 	m, err := ReadMove(v)
 	if err == nil && (m.ID != id || !slices.Contains(phases, m.Phase)) {
@@ -74,7 +89,9 @@ func moveIn(v kv.View, id uint64, phases ...MovePhase) (DriveMove, error) {
 	return m, err
 }
 
-// layerHeadroom is how many layers either group may create while a move begins or runs.
+// layerHeadroom is how many layers either group may create while a move begins or runs. The family's
+// new layer numbers start that far above the last layer of both groups, so that no new drive or fork
+// gets one of them meanwhile.
 const layerHeadroom = 1 << 20
 
 // LayerBase returns the least DriveMove.Base that suits this group.
@@ -83,7 +100,8 @@ func LayerBase(v kv.View) (meta.LayerID, error) {
 	return meta.LayerID(last + layerHeadroom), err
 }
 
-// checkCurrent refuses a group that has gone back, until an operator has accepted that.
+// checkCurrent refuses a move in a group that has gone back to an older state, until an operator has
+// accepted the loss. Such a group may have forgotten earlier moves.
 func checkCurrent(v kv.View, group uint32) error {
 	rollback, err := Rollback(v)
 	if err == nil && rollback.Pending() {
@@ -92,7 +110,9 @@ func checkCurrent(v kv.View, group uint32) error {
 	return err
 }
 
-// checkIdle returns errs.Again if the group's move will end by itself soon, or is of this peer.
+// checkIdle returns nil if the group has no move. It returns errs.Busy for a move that may go on copying
+// for a long time, and errs.Again for a move that is only being finished. A target that is still
+// receiving from peer counts as finishing: peer has begun a new move, so it has given up the old move.
 func checkIdle(v kv.View, group, peer uint32) error {
 	switch m, err := ReadMove(v); {
 	case err != nil:
@@ -105,7 +125,8 @@ func checkIdle(v kv.View, group, peer uint32) error {
 	return errs.E("", errs.Again, fmt.Sprintf("group %d is finishing another move", group), nil)
 }
 
-// BeginMove starts to move the family of a drive; source.
+// BeginMove is the source's entry that starts to move the family of Drive to the group To. With a Base
+// of 0 nothing is copied, and the source only gives up an outdated copy: see NoteDepartures.Outdated.
 type BeginMove struct {
 	ID    uint64
 	Drive meta.DriveID
@@ -142,10 +163,11 @@ func (x *BeginMove) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, erro
 	return nil, err
 }
 
-// FreezeMove parks the catalog and the sessions of the members, which ends all changes to them; source.
+// FreezeMove is the source's entry that ends all changes to the family. It parks the family's active
+// records, so that no later entry finds the drives or their sessions.
 type FreezeMove struct {
 	ID      uint64
-	Members []Member // those that the family has had since BeginMove
+	Members []Member // every member that the family has had since BeginMove, even if it is deleted by now
 }
 
 // Wire codes the fields in order.
@@ -154,7 +176,8 @@ func (x *FreezeMove) Wire(c *wire.Coder) {
 	wireMembers(c, &x.Members)
 }
 
-// Check returns what applying x would. errs.Again: the obstacle should pass.
+// Check returns the error that applying x would return. The leader calls it first, so as not to disconnect
+// the mounts for a freeze that will fail. errs.Again means that the obstacle should pass by itself.
 func (x *FreezeMove) Check(v kv.View) error {
 	move, err := moveIn(v, x.ID, MoveCopying)
 	if err != nil {
@@ -193,7 +216,9 @@ func (x *FreezeMove) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	if err := cmp.Or(moveErr, handoverErr, reservedErr, err); err != nil {
 		return nil, err
 	}
-	if set.hasLayer(compacted) { // the batch can no longer be published, and the target must delete its blocks
+	if set.hasLayer(compacted) {
+		// A compaction of the family is running. Its new blocks can no longer be published here, so they
+		// are freed, and the freed records travel to the target, which deletes the blocks.
 		if err := tree.Reserve(tx, st, tree.Reservation{}); err != nil {
 			return nil, err
 		}
@@ -207,7 +232,8 @@ func (x *FreezeMove) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	return nil, park(tx, keys)
 }
 
-// AdvanceMove changes the phase of a move, if it is still From.
+// AdvanceMove changes the phase of the group's move from From to To. It fails with errs.Stale if the move
+// has another ID or phase.
 type AdvanceMove struct {
 	ID       uint64
 	From, To MovePhase
@@ -248,6 +274,7 @@ func (x *AdvanceMove) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, e
 	return nil, err
 }
 
+// leave records in the source that each member is now in the target, so that clients are sent there.
 func (x *DriveMove) leave(tx kv.Tx, group uint32) error {
 	for _, m := range x.Members {
 		r, err := residenceAfter(tx, m.Drive, group)
@@ -260,6 +287,8 @@ func (x *DriveMove) leave(tx kv.Tx, group uint32) error {
 	return nil
 }
 
+// arrive makes the target serve the family. batches is how many batches the source has sent. The target
+// has fewer only if it has lost committed entries.
 func (x *DriveMove) arrive(tx kv.Tx, st tree.Stamp, batches uint64) error {
 	if x.Batches != batches {
 		return errs.E("", errs.Corrupt, fmt.Sprintf("the group has %d of the %d parts of a moved drive", x.Batches, batches), nil)
@@ -276,7 +305,8 @@ func (x *DriveMove) arrive(tx kv.Tx, st tree.Stamp, batches uint64) error {
 	return resume(tx, st)
 }
 
-// resume puts the parked records to use.
+// resume puts the parked records to use: in the target when the family arrives, and in the source when
+// it undoes a freeze.
 func resume(tx kv.Tx, st tree.Stamp) error {
 	handover, err := ReadHandover(tx, st.Now)
 	if err != nil {
@@ -287,8 +317,9 @@ func resume(tx kv.Tx, st tree.Stamp) error {
 	return unpark(tx)
 }
 
-// Parked returns the drives and sessions that would appear if the group put its parked records to
-// use, and the state in which to read them.
+// Parked returns the parked drives and sessions, and a view of the state as it will be once they are in
+// use. The leader needs them before it proposes the entry that unparks them, because its core must know
+// the sessions by the time that entry is applied.
 func Parked(v kv.View) (drives []DriveState, sessions []Session, in kv.View, err error) {
 	drivesErr := scanRecords(v, parked(prefix(spaceDrive)), func(d *DriveState) bool {
 		drives = append(drives, *d)
@@ -305,7 +336,8 @@ func Parked(v kv.View) (drives []DriveState, sessions []Session, in kv.View, err
 	return drives, sessions, overlay, unpark(overlay)
 }
 
-// PurgeMove deletes records of a family that has left, or that will not arrive.
+// PurgeMove deletes some records of a family: in the source after the family has left, and in the target
+// after the move was undone. Keys that are not the family's are ignored.
 type PurgeMove struct {
 	ID   uint64
 	Keys [][]byte
@@ -317,7 +349,8 @@ func (x *PurgeMove) Wire(c *wire.Coder) {
 	wire.List(c, &x.Keys, (*wire.Coder).Bytes)
 }
 
-// NextPurge finds some records from a key on. It returns where to continue, or nil at the end.
+// NextPurge returns an entry that deletes the family's next records, starting at the key from. next is
+// where to continue, or nil at the end. The entry can be empty although next is not nil.
 func (x *DriveMove) NextPurge(v kv.View, from []byte) (op *PurgeMove, next []byte, err error) {
 	op = &PurgeMove{ID: x.ID}
 	size := 0

@@ -13,21 +13,23 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Bounds of one entry, which delays the other drives of its group. A larger pair goes alone.
+// A batch is one Raft entry, during which the other drives of the group wait, so batches are small.
+// A pair that is larger than batchBytes gets a batch of its own.
 const (
 	batchBytes   = 192 << 10
 	batchRecords = 1024
 )
 
-// ReceiveMove is the next batch of a family's records; target. The first begins the move there,
-// and one that is repeated does nothing.
+// ReceiveMove is the target's entry that stores the next batch of a family's records. Batch 0 begins the
+// move in the target. A batch that the target already has does nothing, so the source can repeat a call.
+// A batch that cannot be stored puts the target into MoveDiscarding.
 type ReceiveMove struct {
 	ID           uint64
 	From         uint32
 	Base         meta.LayerID
-	Batch        uint64 // from 0
-	LastSnapshot uint64 // of the source
-	Joined       []Residence
+	Batch        uint64      // from 0
+	LastSnapshot uint64      // the source's counter of snapshot numbers
+	Joined       []Residence // of the members that the target does not know yet, in the order of their layers
 	Set          []Pair
 	Delete       [][]byte
 }
@@ -60,6 +62,7 @@ func (x *ReceiveMove) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, e
 	return nil, err
 }
 
+// begin returns the target's record of a new move, and reserves the layer numbers above Base for the family.
 func (x *ReceiveMove) begin(tx kv.Tx, group uint32) (DriveMove, error) {
 	last, err := loadCounter(tx, keyLastLayer())
 	if err == nil {
@@ -106,7 +109,8 @@ func (x *ReceiveMove) store(tx kv.Tx, st tree.Stamp, move *DriveMove) error {
 	return err
 }
 
-// checkSessionIsNew refuses the record of a session whose id the group uses too.
+// checkSessionIsNew refuses the record of a session whose id the target uses too. A session keeps its id
+// when it moves, because its blocks and its grant name that id.
 func checkSessionIsNew(v kv.View, key []byte) error {
 	if len(key) != 1+2+8 || key[0] != spaceParked || key[1] != spaceSession && key[1] != spaceClosed {
 		return nil
@@ -126,7 +130,8 @@ func hasAny(v kv.View, keys ...[]byte) (found bool, err error) {
 	return found, err
 }
 
-// Changed keys are sent first from urgentBacklog on, and the move is given up at maxBacklog.
+// The backlog normally waits until the first pass has ended. From urgentBacklog keys on it is sent
+// first, to bound its memory, and beyond maxBacklog keys the move is given up.
 const (
 	urgentBacklog = 64 << 10
 	maxBacklog    = 2 << 20
@@ -136,17 +141,24 @@ const (
 var ErrTooBusy = errs.E("", errs.Busy, "the drive changes faster than it can be copied", nil).
 	WithHint("slow it down with `agentdrive drive set DRIVE --max-ops N`, and try again")
 
-// MoveCopier makes the batches of a move. It reads the family once, each part in a later state, and
-// again every key that has been written since.
+// MoveCopier makes the batches of a move, while the family goes on changing. It works like the live
+// migration of a virtual machine. A first pass reads all of the family's records in the order of their
+// keys, each batch from the newest state. A key that is written behind the cursor of that pass joins a
+// backlog, and is sent again with its newest value. A key ahead of the cursor needs nothing, because
+// the pass will still read it.
+//
+// For example, a family has the keys a to z, and the first batch has a to m. A mount then writes c and
+// x, and deletes d. The second batch has n to z, with the new value of x. The third sets c and deletes
+// d. The target's copy is inconsistent in between, but nothing reads it before the family arrives.
 type MoveCopier struct {
 	move   DriveMove
 	group  uint32
 	set    memberSet
-	joined int    // members that the target knows
-	cursor []byte // nil after the first pass
+	joined int    // how many members have been announced to the target
+	cursor []byte // where the first pass continues; nil once it has ended
 
-	backlog []string // written keys before the cursor
-	queued  map[string]bool
+	backlog []string        // keys that were written after the first pass had read past them
+	queued  map[string]bool // the keys in backlog
 
 	batch *ReceiveMove
 	size  int
@@ -163,13 +175,14 @@ func (c *MoveCopier) Move() *DriveMove { return &c.move }
 // Scanning reports whether the first pass is incomplete.
 func (c *MoveCopier) Scanning() bool { return c.cursor != nil }
 
-// CaughtUp reports whether the batches so far give the state of the last call of Next.
+// CaughtUp reports whether the batches so far add up to the family's state in the view that the last call
+// of Next was given.
 func (c *MoveCopier) CaughtUp() bool {
 	return !c.Scanning() && len(c.backlog) == 0 && c.joined == len(c.move.Members)
 }
 
-// Next returns the next batch, or nil if this call has found nothing to send. written has all keys
-// that were written between the previous call's state and v.
+// Next returns the next batch, or nil if this call has found nothing to send. written must list all keys
+// that the group has written between the view of the previous call and v.
 func (c *MoveCopier) Next(v kv.View, written []string) (*ReceiveMove, error) {
 	b := &ReceiveMove{ID: c.move.ID, From: c.group, Base: c.move.Base, Batch: c.move.Batches}
 	c.batch, c.size = b, 0
@@ -190,6 +203,7 @@ func (c *MoveCopier) Next(v kv.View, written []string) (*ReceiveMove, error) {
 	return b, err
 }
 
+// findMembers adds the forks that were created since the last call.
 func (c *MoveCopier) findMembers(v kv.View) error {
 	members, err := familyMembers(v, c.move.Members[0].Layer)
 	for _, m := range members {
@@ -204,7 +218,8 @@ func (c *MoveCopier) findMembers(v kv.View) error {
 	return err
 }
 
-// note adds the family's keys to the backlog. Whose block record was deleted, only the target can tell.
+// note adds the family's written keys to the backlog. A deleted block record no longer says which drive
+// it belonged to, so every such deletion is sent, and the target ignores those that are not the family's.
 func (c *MoveCopier) note(v kv.View, written []string) error {
 	for _, k := range written {
 		if c.queued[k] || c.Scanning() && k >= string(c.cursor) {
@@ -232,6 +247,7 @@ func (c *MoveCopier) note(v kv.View, written []string) error {
 	return nil
 }
 
+// fill fills the batch: first with new members, then from the first pass or from the backlog.
 func (c *MoveCopier) fill(v kv.View) (err error) {
 	for ; c.joined < len(c.move.Members); c.joined++ {
 		if len(c.batch.Joined) == batchRecords {
@@ -265,7 +281,8 @@ func (c *MoveCopier) fill(v kv.View) (err error) {
 	return nil
 }
 
-// add puts a pair into the batch, unless that is full. val is nil for a deleted key.
+// add puts a pair into the batch, unless the batch is full. val is nil for a deleted key. Surplus copies and
+// cold blocks are tracked by records of the whole group, which cannot move, so add fails for them.
 func (c *MoveCopier) add(key, val []byte) (added bool, err error) {
 	b := c.batch
 	if n := len(b.Set) + len(b.Delete); n == batchRecords || n > 0 && c.size+len(key)+len(val) > batchBytes {
@@ -283,7 +300,7 @@ func (c *MoveCopier) add(key, val []byte) (added bool, err error) {
 			return false, cmp.Or[error](err, errs.E("", errs.Unsupported, "the drive or a fork has cold blocks, which cannot move", nil).
 				WithHint(fmt.Sprintf(thawHint, "DRIVE")))
 		} else if rec.Cold != nil {
-			val = nil // only this group can delete its pieces
+			val = nil // a freed cold block stays behind, because only this group can delete its pieces
 		}
 	}
 	newKey, newVal, err := renumber(slices.Clone(key), val, c.layerInTarget)

@@ -17,11 +17,22 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// The records of a family are of two sorts. The active ones are few: the catalog, by which a group
-// finds drives and work, and the sessions. A move parks them under spaceParked. All others are
-// passive, because nothing but the care of blocks reaches them without an active one.
+// A family can have millions of records, but its mounts should wait only briefly when it moves. So
+// its records are divided into two sorts.
+//
+// The active records are those by which a group finds drives and work: the records of drives, layers,
+// schedules and write logs, the heads of histories, and the sessions. They are few.
+//
+// All other records, such as inodes and extents, are passive. Nothing reads them without first finding
+// an active record, except for block maintenance, which scans the block table (see blockFilter). So
+// passive records can be copied ahead of time and deleted afterwards, unnoticed by either group.
+//
+// To switch a family off, a move parks its active records: it puts the byte spaceParked before their
+// keys. For example, the record of drive 7 goes from "V|7" to "~V|7", after which the source finds no
+// drive 7. The target receives the record as "~V|7", and one entry there unparks all such records.
 
-// Member is a layer of a family, and its drive. That may have been deleted.
+// Member is one layer of a family, with its drive. The drive may have been deleted, because a layer stays
+// for as long as forks read from it.
 type Member struct {
 	Drive meta.DriveID
 	Layer meta.LayerID
@@ -37,6 +48,8 @@ func wireMembers(c *wire.Coder, list *[]Member) {
 	})
 }
 
+// familyMembers lists the family whose first layer is root. A drive that never had a snapshot or a fork
+// may have no layer record, and is then the only member.
 func familyMembers(v kv.View, root meta.LayerID) (members []Member, err error) {
 	all, err := layers.All(v)
 	for _, l := range all {
@@ -86,6 +99,8 @@ const thawHint = "run `agentdrive drive set %s --erasure none --tier none` and `
 var errTooManyMembers = errs.E("", errs.TooBig, fmt.Sprintf("a drive can move with at most %d forks and mounted snapshots", maxMembers-1), nil).
 	WithHint("delete some forks")
 
+// checkMovable refuses a family that is too large, has a policy for cold blocks, or has a subtree mount
+// that was opened before sessions were confined to their own blocks.
 func checkMovable(v kv.View, members []Member) error {
 	if len(members) > maxMembers {
 		return errTooManyMembers
@@ -126,10 +141,10 @@ func OldMountError(s *Session) error {
 		WithHint("unmount it, or mount it again with this version")
 }
 
-// memberSet tells which records are a family's.
+// memberSet tells which records belong to a family.
 type memberSet struct {
 	drives map[meta.DriveID]bool
-	layers map[meta.LayerID]int // the position of each
+	layers map[meta.LayerID]int // the position of each layer among the members
 }
 
 func newMemberSet(members []Member) memberSet {
@@ -147,14 +162,14 @@ func (s memberSet) hasLayer(id meta.LayerID) bool {
 	return ok
 }
 
-// These are the key spaces that continue with a drive.
+// In these key spaces, a drive's id follows the prefix.
 const (
 	passiveSpaces = string(spaceSnapshot) + string(spaceTiers) + string(spaceLimits) + string(spaceFeed) + string(spaceFeedState) +
 		string(spaceRevoked) + string(spaceMergeReceipt)
 	activeSpaces = string(spaceDrive) + string(spaceSchedule) + string(spaceWriteLog)
 )
 
-// driveOffset returns where a passive key names its drive, or 0.
+// driveOffset returns the position of the drive's id in a passive key, or 0 if the key has none.
 func driveOffset(key []byte) int {
 	switch {
 	case strings.IndexByte(passiveSpaces, key[0]) >= 0, key[0] == timeline.Prefix && !bytes.HasPrefix(key, []byte(timeline.Heads)):
@@ -167,8 +182,9 @@ func driveOffset(key []byte) int {
 	return 0
 }
 
-// has reports whether a key is parked, or is a passive one that names a member. The answer
-// holds for all keys with the same first n bytes, unless n is 0.
+// has reports whether a key is parked, or is a passive key of a member. A group has one move at a time, so
+// all parked keys belong to that move. If n is not 0, the answer is the same for all keys that share their
+// first n bytes with key, which lets walk skip the whole range of another drive.
 func (s memberSet) has(key []byte) (ok bool, n int) {
 	if at := tree.LayerOffset(key); at > 0 && strings.IndexByte(layers.Catalog, key[0]) < 0 {
 		return s.hasLayer(meta.LayerID(binary.BigEndian.Uint64(key[at:]))), at + 8
@@ -179,7 +195,8 @@ func (s memberSet) has(key []byte) (ok bool, n int) {
 	return key[0] == spaceParked, 0
 }
 
-// hasBlockOf reports whether a key is of a member's block in the block table, or of a live one on the surplus list.
+// hasBlockOf reports whether a pair is the record of a member's block, or of a surplus copy of a member's
+// live block. The keys of blocks name no drive, so only the block's record can tell.
 func (s memberSet) hasBlockOf(v kv.View, key, val []byte) (bool, error) {
 	id, inTable, isSurplus := tree.BlockOfKey(key)
 	switch {
@@ -193,13 +210,15 @@ func (s memberSet) hasBlockOf(v kv.View, key, val []byte) (bool, error) {
 	return false, nil
 }
 
-// A walk ends after walkBudget keys. Skipping those of another drive counts as seekCost.
+// One call of walk looks at walkBudget keys at most, so that it holds its view only briefly. Skipping
+// a range of another drive's keys costs as much as seekCost keys.
 const (
 	walkBudget = 16 << 10
 	seekCost   = 16
 )
 
-// walk visits some of the family's pairs from a key on, until visit declines one. It returns where to continue, or nil at the end.
+// walk visits the family's pairs in the order of their keys, starting at from, until visit returns false or
+// the budget is used up. next is the first key that was not accepted, or nil at the end of the store.
 func (s memberSet) walk(v kv.View, from []byte, visit func(key, val []byte) (bool, error)) (next []byte, err error) {
 	budget, seek := walkBudget, true
 	for next = append([]byte{}, from...); seek && err == nil; {
@@ -229,7 +248,9 @@ func (s memberSet) walk(v kv.View, from []byte, visit func(key, val []byte) (boo
 	return next, err
 }
 
-// write stores a pair of the family, or with nil deletes it.
+// write stores a pair of the family, or deletes it if val is nil. It never changes a record of another
+// drive. Block records go through tree.ReplaceBlock, which also updates the repair list and the queue of
+// freed blocks.
 func (s memberSet) write(tx kv.Tx, st tree.Stamp, key, val []byte) error {
 	id, inTable, _ := tree.BlockOfKey(key)
 	if !inTable {
@@ -250,7 +271,7 @@ func (s memberSet) write(tx kv.Tx, st tree.Stamp, key, val []byte) error {
 		return tree.ReplaceBlock(tx, st, id, nil)
 	}
 	_, rec, _, err := tree.DecodeBlock(key, val)
-	if err != nil || exists && !own && rec.State == tree.BlockFreed { // an earlier move has left it
+	if err != nil || exists && !own && rec.State == tree.BlockFreed { // a freed block whose record an earlier move has left here
 		return err
 	} else if exists && !own {
 		return errs.E("", errs.Exist, fmt.Sprintf("the group has another block with the id %s", id), nil).WithHint("choose another group")
@@ -258,7 +279,7 @@ func (s memberSet) write(tx kv.Tx, st tree.Stamp, key, val []byte) error {
 	return tree.ReplaceBlock(tx, st, id, &rec)
 }
 
-// activeKeys lists the family's active records, and its open sessions.
+// activeKeys lists the keys of the family's active records, and the ids of its open sessions.
 func (s memberSet) activeKeys(v kv.View) (keys [][]byte, open []meta.SessionID, err error) {
 	below := func(pre []byte, wanted func(rest, val []byte) bool) {
 		scanErr := v.Scan(pre, end(pre), func(key, val []byte) bool {
@@ -330,7 +351,9 @@ func unpark(tx kv.Tx) error {
 	return err
 }
 
-// renumber returns a family's pair as the target stores it. val is nil for a deleted key.
+// renumber returns a family's pair as the target stores it, with each layer number in the key and the value
+// replaced by to. Each group numbers its layers by itself, so the source's numbers may be taken in the
+// target. val is nil for a deleted key.
 func renumber(key, val []byte, to func(meta.LayerID) meta.LayerID) (newKey, newVal []byte, err error) {
 	recode := func(m wire.Message, layer *meta.LayerID) {
 		err = decode(val, m)

@@ -12,15 +12,22 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Residence is what a group keeps for good about a drive that has moved to it or away. Tokens
-// and blocks name the group that had the drive when they were made.
+// Residence is a group's record of a drive that has moved into the group or out of it. The record is never
+// deleted, because tokens and stored blocks go on naming the group that had the drive when they were made.
+//
+// For example, a drive moves from group 1 to group 2, and then to group 3. Group 1 has {Group: 2}, group 2
+// has {Group: 3}, and group 3 has {Group: 0, Earlier: [1 2]}. A client whose token names group 1 is sent
+// to group 2, and from there to group 3. Earlier tells a chunk server that the blocks which the drive
+// wrote in groups 1 and 2 now belong to group 3.
 type Residence struct {
 	Drive   meta.DriveID // 0 if there is no record
-	Group   uint32       // that has the drive, or knows where it went next; 0 for this group
-	Move    uint64       // the ID of its last move that this group knows of
-	Earlier []uint32     // the groups that it has left
+	Group   uint32       // the group to which the drive went; 0 if the drive is in this group
+	Move    uint64       // the ID of the drive's last move that this group knows of
+	Earlier []uint32     // the groups that the drive has left
 
-	// The drive keeps the RevokeAll of earlier groups, and is exempt from one before it came.
+	// A RevokeAll voids the tokens of the drives that are in a group at that time. Revoked is the time
+	// of the last RevokeAll that hit the drive in an earlier group, which still applies. Exempt is the
+	// time of this group's last RevokeAll before the drive arrived, which does not apply.
 	Revoked, Exempt uint64
 }
 
@@ -36,7 +43,7 @@ func (x *Residence) Wire(c *wire.Coder) {
 
 func keyResidence(d meta.DriveID) []byte { return key64(spaceResidence, uint64(d)) }
 
-// ResidenceOf reads the record of a drive, which is zero if no move of it has involved this group.
+// ResidenceOf reads the record of a drive. The record is zero if the drive has never moved to or from this group.
 func ResidenceOf(v kv.View, d meta.DriveID) (r Residence, err error) {
 	_, err = load(v, keyResidence(d), &r)
 	return r, err
@@ -65,8 +72,8 @@ func revokedAllUntil(v kv.View, d meta.DriveID) (uint64, error) {
 
 var errMoving = errs.E("", errs.Unavailable, "the drive is moving to another group", nil)
 
-// CheckResident returns errs.Moved for a drive that another group has, and errs.Unavailable
-// while it is between two. It does not check that the drive exists.
+// CheckResident returns errs.Moved for a drive that another group has, and errs.Unavailable for a drive that
+// is between two groups. It does not check that the drive exists.
 func CheckResident(v kv.View, d meta.DriveID) error {
 	_, isParked, parkedErr := v.Get(parked(keyDrive(d)))
 	r, err := ResidenceOf(v, d)
@@ -93,7 +100,9 @@ func isAway(v kv.View, d meta.DriveID) (bool, error) {
 	return false, err
 }
 
-// AnswersFor reports whether it is for a group to account for what chunk servers store under an owner.
+// AnswersFor reports whether a group is responsible for the blocks that chunk servers store under the owner o.
+// Only the responsible group may conclude from a missing record that such a block has leaked. That is the
+// group which the owner names, unless the drive has moved: then it is the group that has the drive now.
 func AnswersFor(v kv.View, group uint32, o chunk.Owner) (bool, error) {
 	r, err := ResidenceOf(v, meta.DriveID(o.Drive))
 	if r.Drive == 0 {
@@ -102,8 +111,10 @@ func AnswersFor(v kv.View, group uint32, o chunk.Owner) (bool, error) {
 	return r.Group == 0, err
 }
 
-// blockFilter returns a test for blocks that this group may have given to another, or not yet
-// received. It must not list their copies as surplus.
+// blockFilter returns a function that reports whether a block may be another group's: the block is in a
+// family that is frozen, has left or has not arrived yet, or it has no record in a group that has taken part
+// in a move. The entries of the rebalancer and of conversions skip such blocks. They would otherwise list copies
+// as surplus, and so have them deleted, although the other group's record counts on those copies.
 func blockFilter(v kv.View) (isForeign func(chunk.BlockID) (bool, error), _ error) {
 	anyMoved := false
 	scanErr := v.Scan(prefix(spaceResidence), end(prefix(spaceResidence)), func(_, _ []byte) bool {
@@ -124,7 +135,8 @@ func blockFilter(v kv.View) (isForeign func(chunk.BlockID) (bool, error), _ erro
 	}, cmp.Or(scanErr, err)
 }
 
-// ListMoved changes the group of those drives that are listed under From; group 0.
+// ListMoved is the entry of group 0 that lists Drives under the group To. It changes only the drives that are
+// still listed under From, so it can be repeated.
 type ListMoved struct {
 	From, To uint32
 	Drives   []meta.DriveID
@@ -149,11 +161,16 @@ func (x *ListMoved) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, erro
 	return nil, err
 }
 
-// Handover is what a group's chunk.Roster must allow for after a move. Times are in Unix nanoseconds.
+// Handover keeps the block grants of moved sessions valid. A chunk.Roster voids the grant of every session that
+// it does not list, and a move removes sessions from the source although they have not ended. So the source's
+// rosters go on listing Left until those grants have expired. The target's older rosters lack the sessions too,
+// so the grants that it issues just after Resumed expire late enough to be exempt from those rosters.
+//
+// Times are in Unix nanoseconds.
 type Handover struct {
-	Left    []meta.SessionID // these still use the grants that they had at Frozen
-	Frozen  int64
-	Resumed int64 // when sessions last appeared that earlier rosters lack
+	Left    []meta.SessionID // sessions that have left, and may still use the grants that they had at Frozen
+	Frozen  int64            // when this group last froze a family
+	Resumed int64            // when this group last unparked sessions
 }
 
 // Wire codes the fields in order.
@@ -168,7 +185,7 @@ const handoverLife = 120e9
 
 func keyHandover() []byte { return append(prefix(spaceCounter), "handover"...) }
 
-// ReadHandover leaves out the sessions whose grants have expired by now.
+// ReadHandover reads the group's Handover, without the sessions whose grants have expired by now.
 func ReadHandover(v kv.View, now int64) (h Handover, err error) {
 	_, err = load(v, keyHandover(), &h)
 	if now > h.Frozen+handoverLife {

@@ -11,29 +11,47 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
+// The block table says which blocks a Raft group owns. A mount first stores a block on the chunk
+// servers, and then publishes it with a Write. Until that Write is applied, the block has no record
+// here and belongs to the mount's session, with whose end it is swept. Afterwards only the record
+// decides how long the block lives.
+//
+// A record counts the bytes that extents refer to, not the extents, so that compaction can tell how
+// much of a block is still in use. For example:
+//
+//  1. A Write publishes a block of 4 MiB that two of three servers have stored. Live is 4 MiB, and
+//     the third server's copy goes on the repair list.
+//  2. An overwrite replaces 1 MiB of the file. Live falls to 3 MiB.
+//  3. The file is deleted, and Live falls to 0. The block becomes BlockFreed, leaves the repair
+//     list, and joins the queue of freed blocks.
+//  4. The leader has the chunk servers delete the copies, and ForgetFreed removes the record.
+//
+// A freed block never becomes live again. So it is safe for any leader, even a deposed leader, to
+// delete the copies of a block that it has seen freed.
+
 // BlockState is the stage of a block's lifecycle.
 type BlockState uint8
 
 // States of a block.
 const (
-	BlockLive  BlockState = 1 // extents name it
-	BlockFreed BlockState = 2 // none does; it waits for deletion under F|
+	BlockLive  BlockState = 1 // extents refer to the block
+	BlockFreed BlockState = 2 // no extent does, and the block waits in the queue of freed blocks
 )
 
 // BlockRec is the record of a published block.
 type BlockRec struct {
-	PG      uint32
-	Epoch   uint64 // of the placement group when written or last moved
-	Len     uint32 // bytes
-	Live    uint64 // bytes that extents refer to
-	Layer   meta.LayerID
+	PG      uint32       // placement group
+	Epoch   uint64       // placement epoch when the block was written or last moved
+	Len     uint32       // bytes
+	Live    uint64       // bytes that extents refer to
+	Layer   meta.LayerID // of the drive that published the block; forks of that drive may refer to it too
 	State   BlockState
-	Missing []chunk.ServerID // members without a copy, or servers without their shard; ascending
+	Missing []chunk.ServerID // servers that lack their copy or their shard; ascending
 
 	Born int64         // when it was published, in Unix seconds; 0 before meta.ClusterV2
-	Cold *chunk.Layout // nil while it has plain copies
+	Cold *chunk.Layout // where the shards or the S3 object are; nil while the block has plain copies
 
-	Writer meta.SessionID // the Space.Writer that published it, or 0
+	Writer meta.SessionID // the Space.Writer that published the block, or 0; a subtree session may refer only to its own blocks
 }
 
 // Wire codes the fields in order.
@@ -119,7 +137,8 @@ func BlockExists(v kv.View, id chunk.BlockID) (bool, error) {
 	return ok, err
 }
 
-// publish checks the blocks that a Write brings and notes the new ones.
+// publish checks the blocks that a Write brings, and returns records for those that the table lacks.
+// It stores nothing: bookBlocks does that, once it knows how many bytes of each block are in use.
 func (u *unit) publish(list []meta.NewBlock) ([]newBlock, error) {
 	var fresh []newBlock
 	for i := range list {
@@ -137,7 +156,8 @@ func (u *unit) publish(list []meta.NewBlock) ([]newBlock, error) {
 			return nil, err
 		}
 		if ok {
-			// A writer may name a shared block again after it has been moved.
+			// Small files share blocks, so several Writes can bring the same block. The rebalancer may
+			// have moved it to a later epoch in between, which the writer does not know.
 			moved := u.Version >= meta.ClusterV2 && rec.Epoch > b.Epoch
 			if rec.State != BlockLive || rec.PG != b.PG || rec.Epoch != b.Epoch && !moved || rec.Len != b.Len || rec.Layer != u.Layer {
 				return nil, fail("tree.publish", errs.Exist, "block %v was published with other facts", b.ID)
@@ -166,7 +186,7 @@ type delta struct {
 	live int64
 }
 
-// net sums deltas by block, in order of ids, and leaves out those that cancel.
+// net sums the deltas of each block, and leaves out the sums that are zero. The result is sorted by id.
 func net(list []delta) []delta {
 	slices.SortFunc(list, func(a, b delta) int { return bytes.Compare(a.id[:], b.id[:]) })
 	out := list[:0]
@@ -182,12 +202,12 @@ func net(list []delta) []delta {
 	return out
 }
 
-// bookBlocks applies deltas to the block table, where fresh blocks are new,
-// and frees blocks that nothing refers to any more. All blocks exist: the
-// caller has checked.
+// bookBlocks applies an operation's deltas to the block table, and frees the blocks that no extent refers
+// to any more. fresh has the blocks that the operation publishes. The caller has checked that every other
+// block has a record, so a missing record is reported as corruption.
 func (u *unit) bookBlocks(fresh []newBlock, deltas []delta) error {
-	var more totals // of the repair list; less is subtracted
-	var less totals
+	var more totals // what the repair list gains
+	var less totals // what it loses
 	for _, d := range net(deltas) {
 		var rec BlockRec
 		ok := false
@@ -217,7 +237,7 @@ func (u *unit) bookBlocks(fresh []newBlock, deltas []delta) error {
 			}
 			less.add(len(rec.Missing), rec.Len)
 			rec.State = BlockFreed
-			if u.Version < meta.ClusterV4 { // later, Missing still says which copies not to serve
+			if u.Version < meta.ClusterV4 { // from version 4, Missing goes on saying which copies must not be served
 				rec.Missing = nil
 			}
 			u.set(freedKey(u.st.Index, d.id), encode(&freed{u.st.Now, rec.PG, rec.Epoch, rec.Len}))
@@ -236,7 +256,8 @@ func (t *totals) add(copies int, length uint32) {
 	t.Bytes += uint64(copies) * uint64(length)
 }
 
-// changeTotals gives the record to write, or a nil key when nothing changes.
+// changeTotals returns the key and value of the totals after adding more and subtracting less. The key
+// is nil if the totals do not change.
 func changeTotals(v kv.View, more, less totals) (k, val []byte, err error) {
 	if more == less {
 		return nil, nil, nil
@@ -250,8 +271,9 @@ func changeTotals(v kv.View, more, less totals) (k, val []byte, err error) {
 	return totalsKey(), encode(&t), nil
 }
 
-// LateAck takes copies that became durable off the repair list. Unknown ones
-// are ignored.
+// LateAck takes copies off the repair list. A Write is sent as soon as a quorum has stored its block, so
+// the slowest server's copy often counts as missing until the mount reports it here. Copies that are
+// not on the list are ignored.
 func LateAck(tx kv.Tx, copies []meta.BlockCopy) error {
 	for _, x := range copies {
 		rec, ok, err := block(tx, x.ID)
@@ -329,8 +351,8 @@ type FreedBlock struct {
 	At    int64  // when it was freed, ns
 }
 
-// FreedBlocks lists up to limit blocks behind after that were freed before the
-// given time, oldest entry first; the zero key is before all.
+// FreedBlocks lists up to limit blocks that were freed before the given time, in the order in which
+// they were freed. The list starts after the key after; the zero key starts at the beginning.
 func FreedBlocks(v kv.View, after FreedKey, before int64, limit int) ([]FreedBlock, error) {
 	var list []FreedBlock
 	lo := append(freedKey(after.Index, after.Block), 0)
@@ -344,8 +366,8 @@ func FreedBlocks(v kv.View, after FreedKey, before int64, limit int) ([]FreedBlo
 	return list, err
 }
 
-// ForgetFreed removes the records of blocks whose copies are deleted. Unknown
-// ones are ignored.
+// ForgetFreed removes the records of freed blocks, once the chunk servers have deleted their copies.
+// Items that are not in the queue are ignored, so a repeated entry does nothing.
 func ForgetFreed(tx kv.Tx, items []FreedKey) error {
 	for _, x := range items {
 		k := freedKey(x.Index, x.Block)

@@ -430,8 +430,9 @@ func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 	return out, nil
 }
 
-// Running lists the sandboxes of a workspace that run, or may: one that is made
-// anew is two, since the next instance has its drives before it is known.
+// Running lists the instances of a workspace's sandboxes that run or may be running. A sandbox that is being
+// deployed again appears twice, with its current instance and with the next. The node mounts the next instance's
+// drives before the sandbox's record names that instance, so the list has to include it in advance.
 func (s *Service) Running(ctx context.Context, workspace string) ([]Running, error) {
 	var list []Running
 	err := s.Resources.Each(ctx, workspace, func(r *resource) error {
