@@ -1,7 +1,7 @@
 package tree
 
 import (
-	"errors"
+	"cmp"
 	"slices"
 
 	"agentdrive/internal/errs"
@@ -244,5 +244,5 @@ func (s Space) scanInodes(v kv.View, inos []meta.Ino, visit func(i int, n *inode
 		}
 		return failed == nil
 	})
-	return errors.Join(failed, err)
+	return cmp.Or(err, failed)
 }
