@@ -11,6 +11,7 @@ import (
 	"unicode/utf8"
 
 	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/internal/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 )
 
@@ -74,7 +75,7 @@ func (f *files) readOnce(in readArgs) (out readResult, _ error) {
 		} else if in.Offset+uint64(len(data)) < a.Size {
 			data = wholeRunes(data)
 		}
-		if !isText(data) || len(data) == 0 && wanted > 0 {
+		if !drivediff.IsText(data) || len(data) == 0 && wanted > 0 {
 			return out, invalid("%.300q is not UTF-8 text, or the range splits a character; set base64 to read its bytes", name)
 		}
 		out.Content = string(data)
@@ -147,5 +148,3 @@ func wholeRunes(data []byte) []byte {
 	}
 	return data
 }
-
-func isText(data []byte) bool { return utf8.Valid(data) && bytes.IndexByte(data, 0) < 0 }

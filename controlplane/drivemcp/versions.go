@@ -7,16 +7,12 @@ import (
 	"path"
 	"strings"
 
-	"github.com/aymanbagabas/go-udiff"
-
 	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/internal/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 )
 
-const (
-	maxPatchFile = 256 << 10 // the largest file whose lines are compared
-	maxConflicts = 50        // that an answer names
-)
+const maxConflicts = 50 // that an answer names
 
 // driveOrFork returns the drive for "", and otherwise a fork of it, at the same subtree.
 func (s *server) driveOrFork(ctx context.Context, name string) (Drive, error) {
@@ -199,66 +195,36 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 	if err != nil {
 		return out, err
 	}
-	from, to := "", d.Info.Name
+	// A rename across the boundary of sel.Path shows as an addition or a removal.
+	diff := drivediff.Diff{Meta: s.Meta, To: d.Info.Name, Call: meta.DiffCall{
+		Path: sel.Path, Root: sel.Root, By: sel.By, Since: sel.Since, Exclude: meta.PatternsOf(in.Exclude), Gitignore: in.Gitignore,
+	}}
 	if in.Snapshot != "" {
-		from = s.Drive.Info.Name + "@" + in.Snapshot
+		diff.From = s.Drive.Info.Name + "@" + in.Snapshot
 	}
 	out.Changes = []change{}
 	var room budget
-	call := meta.DiffCall{Path: sel.Path, Root: sel.Root, By: sel.By, Since: sel.Since, Exclude: meta.PatternsOf(in.Exclude), Gitignore: in.Gitignore}
-	for done := false; !done; done = call.Cursor == "" {
-		page, err := s.Meta.DiffWith(ctx, from, to, call) // it sees no rename across that path
+	for c, err := range diff.Changes(ctx) {
 		if err != nil {
 			return out, err
 		}
-		for _, c := range page.Changes {
-			item := change{Kind: string(c.Kind), Type: pathfs.TypeName(cmp.Or(c.New.Mode, c.Old.Mode))}
-			var inside bool
-			if item.Path, item.OldPath, inside = d.relative(string(c.Path), string(c.OldPath)); !inside {
-				continue // others have moved it between an author's changes
-			}
-			if in.Patch {
-				if item.Patch, item.Omitted, err = s.patch(ctx, from, to, c); err != nil {
-					return out, err
-				}
-			}
-			if !room.take(len(item.Path) + len(item.OldPath) + len(item.Patch)) {
-				out.Truncated = "there are more changes; narrow path, or leave out patch"
-				return out, nil
-			}
-			out.Changes = append(out.Changes, item)
+		item := change{Kind: string(c.Kind), Type: pathfs.TypeName(cmp.Or(c.New.Mode, c.Old.Mode))}
+		var inside bool
+		if item.Path, item.OldPath, inside = d.relative(string(c.Path), string(c.OldPath)); !inside {
+			continue // others have moved it between an author's changes
 		}
-		call.Cursor = page.Cursor
+		if in.Patch && (c.Written || c.Old.Mode == 0 || c.New.Mode == 0) {
+			if item.Patch, item.Omitted, err = diff.Hunks(ctx, c); err != nil {
+				return out, explainRead(err)
+			} else if len(item.Patch) > maxAnswer/2 {
+				item.Patch, item.Omitted = "", "large"
+			}
+		}
+		if !room.take(len(item.Path) + len(item.OldPath) + len(item.Patch)) {
+			out.Truncated = "there are more changes; narrow path, or leave out patch"
+			break
+		}
+		out.Changes = append(out.Changes, item)
 	}
 	return out, nil
-}
-
-// patch returns the hunks of a change, or why it has none. An empty from is the fork's merge base.
-func (s *server) patch(ctx context.Context, from, to string, c meta.PathChange) (hunks, omitted string, err error) {
-	if !c.Written && c.Old.Mode != 0 && c.New.Mode != 0 {
-		return "", "", nil
-	} else if max(c.Old.Size, c.New.Size) > maxPatchFile {
-		return "", "large", nil
-	}
-	var before, after []byte
-	read := func(past *meta.PastFile, version string, mergeBase bool, name string) ([]byte, error) {
-		if past != nil {
-			return s.Meta.Timeline(to).ReadFile(ctx, past)
-		}
-		return s.Meta.ReadFile(ctx, version, mergeBase, []byte(name))
-	}
-	if c.Old.Size > 0 {
-		before, err = read(c.OldFile, cmp.Or(from, to), from == "", cmp.Or(string(c.OldPath), string(c.Path)))
-	}
-	if c.New.Size > 0 && err == nil {
-		after, err = read(c.NewFile, to, false, string(c.Path))
-	}
-	if err != nil || !isText(before) || !isText(after) {
-		return "", "binary", explainRead(err)
-	}
-	hunks = strings.TrimPrefix(udiff.Unified("a", "b", string(before), string(after)), "--- a\n+++ b\n")
-	if len(hunks) > maxAnswer/2 {
-		return "", "large", nil
-	}
-	return hunks, "", nil
 }

@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/internal/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 )
 
@@ -78,7 +79,7 @@ func (f *files) edit(in editArgs) (out written, _ error) {
 		data, err := f.readRange(old.File, 0, old.File.Size)
 		if err != nil {
 			return err
-		} else if !isText(data) {
+		} else if !drivediff.IsText(data) {
 			return invalid("%.300q is not UTF-8 text; use read and write with base64", old.Path)
 		}
 		text, n, err := in.apply(string(data))

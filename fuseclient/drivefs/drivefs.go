@@ -19,6 +19,7 @@ import (
 	"log/slog"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/fuseclient"
@@ -45,6 +46,7 @@ type FS struct {
 	ctx    context.Context
 	client *fuseclient.Client
 	tree   *pathfs.Tree
+	closed *atomic.Bool // shared by all views
 }
 
 // Dial opens a drive. It waits for the servers until ctx ends; ctx does not affect later calls.
@@ -61,15 +63,19 @@ func Dial(ctx context.Context, c Config) (*FS, error) {
 	if err != nil {
 		return nil, portable(err)
 	}
-	return &FS{context.Background(), client, pathfs.New(client, pathfs.Options{FollowLinks: true, Subtree: claims.Path})}, nil
+	tree := pathfs.New(client, pathfs.Options{FollowLinks: true, Subtree: claims.Path})
+	return &FS{context.Background(), client, tree, new(atomic.Bool)}, nil
 }
 
 // WithContext returns a view of the same drive whose calls, and the files that it opens, fail when
 // ctx ends. Without a context, a call waits for as long as the cluster is down.
-func (f *FS) WithContext(ctx context.Context) *FS { return &FS{ctx, f.client, f.tree} }
+func (f *FS) WithContext(ctx context.Context) *FS { return &FS{ctx, f.client, f.tree, f.closed} }
 
 // Close closes the drive, for all of its views and open files.
 func (f *FS) Close() error {
+	if f.closed.Swap(true) {
+		return fs.ErrClosed
+	}
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
 	return portable(f.client.Close(ctx))

@@ -16,9 +16,11 @@ func (f *FS) pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: f.explain(err)}
 }
 
-// explain blames the token if it has expired or was revoked, which makes every inode look deleted.
+// explain names the cause if the session has ended. An expired or revoked token makes every inode look deleted.
 func (f *FS) explain(err error) error {
-	if f.client.Over() {
+	if f.closed.Load() {
+		return fs.ErrClosed
+	} else if f.client.Over() {
 		_, why := f.client.State()
 		err = errs.E("", errs.Refused, why, nil)
 	}

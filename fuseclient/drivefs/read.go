@@ -133,8 +133,10 @@ func (r *regular) ReadAt(p []byte, off int64) (n int, err error) {
 		if off < 0 {
 			return fs.ErrInvalid
 		}
-		size := min(int64(len(p)), max(0, r.position.Size()-off))
-		if n, err = r.data.Read(r.drive.ctx, p[:size], uint64(off)); err == nil && n < len(p) {
+		part := p[:min(int64(len(p)), max(0, r.position.Size()-off))]
+		reader := pathfs.NewReader(r.drive.ctx, r.data, uint64(off), uint64(len(part)))
+		defer reader.Close()
+		if n, err = io.ReadFull(reader, part); err == nil && n < len(p) {
 			return io.EOF
 		}
 		return err

@@ -50,6 +50,8 @@ func goClient(t *testing.T, c *cluster.Cluster, mount string) {
 
 	shellIn(t, mount+"/tree", "ln -s ../secret out; ln -s .. up; ln -s loop loop; mkfifo pipe")
 	reader := dialDrive(t, c, "--path", "/tree", "--read-only")
+	closed := dialDrive(t, c)
+	closeErr := closed.Close()
 	ended, end := context.WithCancel(t.Context())
 	end()
 	reading := func(drive fs.FS, name string) error {
@@ -59,6 +61,8 @@ func goClient(t *testing.T, c *cluster.Cluster, mount string) {
 	for name, c := range map[string]struct{ got, want error }{
 		"a source that fails":    {cutOff, io.ErrUnexpectedEOF},
 		"a closed file":          {open.Close(), fs.ErrClosed},
+		"closing a drive":        {closeErr, nil},
+		"a closed drive":         {reading(closed, "secret"), fs.ErrClosed},
 		"a missing file":         {reading(drive, "none"), fs.ErrNotExist},
 		"a link to outside":      {reading(drive, "out"), fs.ErrNotExist},
 		"a link to the parent":   {reading(drive, "up"), fs.ErrNotExist},

@@ -9,6 +9,8 @@ import (
 
 	"agentdrive/cmd/internal/gitpatch"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/internal/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 )
@@ -67,47 +69,40 @@ type fileState struct {
 }
 
 func newFileState(f meta.FileInfo) *fileState {
-	s := &fileState{"special", fmt.Sprintf("%04o", f.Mode&meta.ModePerm), f.UID, f.GID, f.Size}
-	switch f.Mode & meta.ModeType {
-	case 0:
+	if f.Mode == 0 {
 		return nil
-	case meta.ModeRegular:
-		s.Type = "file"
-	case meta.ModeDir:
-		s.Type = "directory"
-	case meta.ModeSymlink:
-		s.Type = "symlink"
 	}
-	return s
+	return &fileState{pathfs.TypeName(f.Mode), fmt.Sprintf("%04o", f.Mode&meta.ModePerm), f.UID, f.GID, f.Size}
 }
 
 func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
 	if o.since != 0 && o.by == "" {
 		return usage("--since needs --by AUTHOR").WithHint("`agentdrive drive log --since` lists the changes of all authors")
 	}
-	from, to := "", args[len(args)-1]
+	diff := drivediff.Diff{Meta: mc, To: args[len(args)-1], Call: meta.DiffCall{
+		Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore, By: o.by, Since: o.since,
+	}}
 	if len(args) == 2 {
-		from = args[0]
+		diff.From = args[0]
 	} else if drive, _, ok := meta.SplitSnapshot(args[0]); ok {
-		from, to = args[0], drive
+		diff.From, diff.To = args[0], drive
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
-	call := meta.DiffCall{Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore, By: o.by, Since: o.since}
-	page, err := mc.DiffWith(ctx, from, to, call)
-	err = explainTimeout(ctx, mc, to, err, "the diff is not ready")
-	changes := page.Changes
-	for err == nil && page.Cursor != "" {
-		call.Cursor = page.Cursor
-		page, err = mc.DiffWith(ctx, from, to, call)
-		changes = append(changes, page.Changes...)
+	var changes []meta.PathChange
+	for c, err := range diff.Changes(ctx) {
+		if err != nil {
+			return explainTimeout(ctx, mc, diff.To, err, "the diff is not ready")
+		}
+		changes = append(changes, c)
 	}
+	var err error
 	list := []pathChange{}
 	for i := 0; i < len(changes) && err == nil; i++ {
 		c := changes[i]
 		out := pathChange{c.Kind, string(c.Path), string(c.OldPath), c.Written, newFileState(c.Old), newFileState(c.New), ""}
 		text := changeLine(c)
 		if o.patch {
-			out.Patch, err = patchOf(ctx, mc, from, to, c)
+			out.Patch, err = patchOf(ctx, diff, c)
 			text = out.Patch
 		}
 		if a.json {
@@ -122,15 +117,8 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 	return a.result(map[string][]pathChange{"changes": list}, "")
 }
 
-func patchOf(ctx context.Context, mc *metaclient.Client, from, to string, c meta.PathChange) (string, error) {
-	text, err := gitpatch.Format(c, func(path []byte, old bool) ([]byte, error) {
-		if past := map[bool]*meta.PastFile{true: c.OldFile, false: c.NewFile}[old]; past != nil {
-			return mc.Timeline(to).ReadFile(ctx, past)
-		} else if old && from != "" {
-			return mc.ReadFile(ctx, from, false, path)
-		}
-		return mc.ReadFile(ctx, to, old, path)
-	})
+func patchOf(ctx context.Context, diff drivediff.Diff, c meta.PathChange) (string, error) {
+	text, err := gitpatch.Format(c, func(old bool) ([]byte, error) { return diff.Read(ctx, c, old) })
 	if errs.Is(err, errs.NotExist) {
 		err = errs.E("", errs.Other, quotePath(string(c.Path))+" was removed during the diff", err).WithHint("take a snapshot, and compare that")
 	}

@@ -29,7 +29,7 @@ func TestGitAppliesBinaryPatches(t *testing.T) {
 			_, _ = random.Read(after[min(1, size):]) // the first byte makes it binary
 		}
 		change := meta.PathChange{Path: []byte("/a b.pyc"), Old: info(before), New: info(after), Written: true}
-		patch, err := Format(change, func(_ []byte, old bool) ([]byte, error) { return map[bool][]byte{true: before, false: after}[old], nil })
+		patch, err := Format(change, func(old bool) ([]byte, error) { return map[bool][]byte{true: before, false: after}[old], nil })
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -13,7 +13,7 @@ import (
 )
 
 // Reader returns the content of a file, or the target of a link, on the old or the new side.
-type Reader func(path []byte, old bool) ([]byte, error)
+type Reader func(old bool) ([]byte, error)
 
 // Format returns the patch of one change. It is empty for what git does not record, such as
 // directories and owners. Large files are only named.
@@ -76,7 +76,7 @@ func (f file) content(read Reader, old bool) ([]byte, error) {
 	if f.size == 0 {
 		return nil, nil
 	}
-	return read(f.path, old)
+	return read(old)
 }
 
 func format(old, new file, written bool, read Reader) (_ string, err error) {

@@ -215,9 +215,10 @@ func (d *driveDir) remove(ctx context.Context, e entry) error {
 	return d.held.Remove(ctx, d.place(e.name), e.mode)
 }
 
-func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) error {
+func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) (err error) {
 	s, p := d.held.Sub(), d.place(c.name)
 	defer s.Release()
+	s.FileMode = c.perm()
 	if !replace && !c.sparse && c.size <= maxInPlace {
 		if attr, err := s.Add(ctx, p, meta.ModeRegular|c.perm(), ""); err == nil {
 			if err = fillDriveFile(ctx, s, s.Open(attr.Ino), c); err != nil {
@@ -228,7 +229,12 @@ func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) error 
 			return err
 		}
 	}
-	draft, err := s.Create(ctx, p, pathfs.Replace)
+	var draft *pathfs.Draft
+	if replace {
+		draft, err = s.Create(ctx, p, pathfs.Replace)
+	} else { // the listing has shown that the name is free
+		draft, err = s.NewDraft(ctx, d.attr, meta.Attr{})
+	}
 	if err == nil {
 		err = fillDriveFile(ctx, s, draft.File, c)
 	}

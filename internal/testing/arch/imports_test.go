@@ -29,16 +29,17 @@ var layers = [][]string{
 // alike. What else it is made of is its own
 // business. Programs construct services, and tests may run one.
 var faces = map[string][]string{
-	"metaserver":  {"metaserver/meta", "metaserver/metaclient", "metaserver/capability", "metaserver/rules", "metaserver/locks"},
+	"metaserver":  {"metaserver/meta", "metaserver/metaclient", "metaserver/capability", "metaserver/rules", "metaserver/locks", "internal/metaserver/drivediff"},
 	"chunkserver": {"chunkserver/chunk", "chunkserver/chunkclient", "chunkserver/chunktest"},
 }
 
 // component returns the component of a package. Go hides fuseclient/internal from the components above,
 // so what fuseclient shares with them, but not with other modules, is in internal/fuseclient.
+// The same goes for metaserver.
 func component(dir string) (name string, layer int) {
 	name, _, _ = strings.Cut(dir, "/")
-	if within(dir, "internal/fuseclient") {
-		name = "fuseclient"
+	if within(dir, "internal/fuseclient") || within(dir, "internal/metaserver") {
+		name = strings.Split(dir, "/")[1]
 	}
 	layer = slices.IndexFunc(layers, func(l []string) bool { return slices.Contains(l, name) })
 	return name, layer

@@ -1,7 +1,6 @@
 package drive
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"fmt"
@@ -10,18 +9,13 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"unicode/utf8"
-
-	"github.com/aymanbagabas/go-udiff"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/internal/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/metaclient"
 )
-
-// maxPatchFile is the size of the largest file whose lines are compared.
-const maxPatchFile = 256 << 10
 
 // DriveDiff is a page of differences.
 type DriveDiff struct {
@@ -80,25 +74,10 @@ func (s *Service) diffRoutes() []api.Route {
 	}
 }
 
-// comparison has the cluster's names for the two sides of a diff. An empty from is a fork's merge base.
-type comparison struct {
-	from, to, path string
-	parent         string // if that is the new side, instead of the fork
-	author         meta.Selection
-}
-
-func (c comparison) call() meta.DiffCall {
-	return meta.DiffCall{Path: meta.RawPath(c.path), Parent: c.parent != "", By: c.author.By, Since: c.author.Since, Root: c.author.Root}
-}
-
-// page leaves out of an author's changes those that others have moved out of the caller's subtree.
-func (c comparison) page(ctx context.Context, mc *metaclient.Client, call meta.DiffCall) (meta.DiffReply, error) {
-	page, err := mc.DiffWith(ctx, c.from, c.to, call)
-	subtree := access{path: cmp.Or(string(c.author.Root), "/")}
-	page.Changes = slices.DeleteFunc(page.Changes, func(x meta.PathChange) bool {
-		return !subtree.covers(string(x.Path)) || x.OldPath != nil && !subtree.covers(string(x.OldPath))
-	})
-	return page, err
+// movedOut reports whether others have moved one of an author's changes out of the caller's subtree.
+func movedOut(d drivediff.Diff, c meta.PathChange) bool {
+	subtree := access{path: cmp.Or(string(d.Call.Root), "/")}
+	return !subtree.covers(string(c.Path)) || c.OldPath != nil && !subtree.covers(string(c.OldPath))
 }
 
 func cleanPath(name string) (string, error) {
@@ -109,15 +88,15 @@ func cleanPath(name string) (string, error) {
 }
 
 // openAuthor is openComparison for the changes of one author.
-func (s *Service) openAuthor(ctx context.Context, req *api.Request, name string) (comparison, error) {
+func (s *Service) openAuthor(ctx context.Context, req *api.Request, name string) (d drivediff.Diff, _ error) {
 	if q := req.Query; q.Get("by") == "" || q.Get("from") != "" || q.Get("side") == "parent" {
-		return comparison{}, errs.E("", errs.Invalid, "since needs by, and by cannot be combined with from or side", nil)
+		return d, errs.E("", errs.Invalid, "since needs by, and by cannot be combined with from or side", nil)
 	}
 	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, req.Query.Get("by"), req.Query.Get("since"), name)
 	if err != nil {
-		return comparison{}, err
+		return d, err
 	}
-	return comparison{to: s.info(r).Name, path: string(sel.Path), author: sel}, nil
+	return drivediff.Diff{Meta: s.Meta, To: s.info(r).Name, Call: meta.DiffCall{Path: sel.Path, By: sel.By, Since: sel.Since, Root: sel.Root}}, nil
 }
 
 func byAuthor(req *api.Request) bool {
@@ -125,15 +104,16 @@ func byAuthor(req *api.Request) bool {
 }
 
 // openComparison checks that the caller may read a path on both sides of a diff.
-func (s *Service) openComparison(ctx context.Context, req *api.Request, name string) (c comparison, err error) {
+func (s *Service) openComparison(ctx context.Context, req *api.Request, name string) (c drivediff.Diff, err error) {
 	if byAuthor(req) {
 		return s.openAuthor(ctx, req, name)
-	} else if c.path, err = cleanPath(name); err != nil {
+	} else if name, err = cleanPath(name); err != nil {
 		return c, err
 	}
-	need := access{path: c.path, mode: meta.ReadOnly, files: true}
+	c.Meta, c.Call.Path = s.Meta, meta.RawPath(name)
+	need := access{path: name, mode: meta.ReadOnly, files: true}
 	var r *resource
-	if r, c.to, err = s.openVersion(ctx, req, req.Path["driveName"], need); err != nil {
+	if r, c.To, err = s.openVersion(ctx, req, req.Path["driveName"], need); err != nil {
 		return c, err
 	}
 	from, ofParent := req.Query.Get("from"), req.Query.Get("side") == "parent"
@@ -141,18 +121,18 @@ func (s *Service) openComparison(ctx context.Context, req *api.Request, name str
 		return c, errs.E("", errs.Invalid, "side=parent starts from the base of the fork's next merge", nil).WithHint("leave out from")
 	}
 	if from != "" {
-		_, c.from, err = s.openVersion(ctx, req, from, need)
+		_, c.From, err = s.openVersion(ctx, req, from, need)
 	} else if r, err = s.openParent(ctx, req, r, need); errs.Is(err, errs.Invalid) || errs.Is(err, errs.NotExist) {
 		err = errs.E("", errs.Other, "", err).WithHint("name the old side with from=NAME@SNAPSHOT")
 	} else if err == nil && ofParent {
-		c.parent = s.info(r).Name
+		c.Parent = s.info(r).Name
 	}
 	return c, err
 }
 
 func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	c, err := s.openComparison(ctx, req, req.Query.Get("path"))
-	call := c.call()
+	call := &c.Call
 	call.Cursor, call.Exclude, call.Gitignore = req.Query.Get("cursor"), meta.PatternsOf(req.Query["exclude"]), req.Query.Get("gitignore") == "true"
 	if err == nil && call.Gitignore { // which reads files above the path
 		_, err = s.openComparison(ctx, req, "/")
@@ -160,7 +140,8 @@ func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	page, err := c.page(ctx, s.Meta, call)
+	page, err := c.Page(ctx)
+	page.Changes = slices.DeleteFunc(page.Changes, func(change meta.PathChange) bool { return movedOut(c, change) })
 	out := DriveDiff{Changes: make([]DriveChange, len(page.Changes)), NextCursor: page.Cursor}
 	for i, change := range page.Changes {
 		name := string(change.Path)
@@ -172,14 +153,12 @@ func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	return out, err
 }
 
-var fileTypes = map[uint32]string{meta.ModeDir: "directory", meta.ModeRegular: "file", meta.ModeSymlink: "symlink"}
-
 func renderFile(name string, f meta.FileInfo) *ChangedFile {
 	if f.Mode == 0 {
 		return nil
 	}
 	return &ChangedFile{
-		Path: name, EscapedPath: url.QueryEscape(name), Type: cmp.Or(fileTypes[f.Mode&meta.ModeType], "special"),
+		Path: name, EscapedPath: url.QueryEscape(name), Type: pathfs.TypeName(f.Mode),
 		Size: f.Size, Mode: fmt.Sprintf("%04o", f.Mode&meta.ModePerm), UID: f.UID, GID: f.GID,
 	}
 }
@@ -189,86 +168,58 @@ func (s *Service) patch(ctx context.Context, req *api.Request) (any, error) {
 	if name == "" {
 		return nil, errs.E("", errs.Invalid, "path is missing", nil)
 	}
-	var before, after []byte
-	var err error
+	find := s.findChange
 	if byAuthor(req) {
-		before, after, err = s.authorContents(ctx, req, path.Clean("/"+name))
-	} else if before, err = s.changedContent(ctx, req, cmp.Or(req.Query.Get("oldPath"), name), true); err == nil {
-		after, err = s.changedContent(ctx, req, name, false)
+		find = s.findAuthorsChange
 	}
-	isText := func(b []byte) bool { return utf8.Valid(b) && bytes.IndexByte(b, 0) < 0 }
-	switch {
-	case errs.Is(err, errs.TooBig):
-		return FilePatch{Omitted: "large"}, nil
-	case err != nil || bytes.Equal(before, after):
-		return FilePatch{}, err
-	case !isText(before) || !isText(after):
-		return FilePatch{Omitted: "binary"}, nil
+	d, change, err := find(ctx, req, name)
+	var out FilePatch
+	if err == nil {
+		out.Patch, out.Omitted, err = d.Hunks(ctx, change)
 	}
-	return FilePatch{Patch: strings.TrimPrefix(udiff.Unified("a", "b", string(before), string(after)), "--- a\n+++ b\n")}, nil
+	return out, err
 }
 
-// changedContent reads one side of a changed path. It is empty where that is no file or link.
-func (s *Service) changedContent(ctx context.Context, req *api.Request, name string, old bool) ([]byte, error) {
-	c, err := s.openComparison(ctx, req, name)
+// findChange returns the change of a path. A diff that is limited to one path cannot see a rename,
+// so the old side comes from a diff of the old path, which also checks that the caller may read it.
+func (s *Service) findChange(ctx context.Context, req *api.Request, name string) (drivediff.Diff, meta.PathChange, error) {
+	d, old, err := s.changeAt(ctx, req, cmp.Or(req.Query.Get("oldPath"), name))
 	if err != nil {
-		return nil, err
+		return d, old, err
 	}
-	page, err := s.Meta.DiffWith(ctx, c.from, c.to, c.call())
+	d, change, err := s.changeAt(ctx, req, name)
+	change.OldPath, change.Old = old.Path, old.Old
+	return d, change, err
+}
+
+func (s *Service) changeAt(ctx context.Context, req *api.Request, name string) (d drivediff.Diff, c meta.PathChange, err error) {
+	if d, err = s.openComparison(ctx, req, name); err != nil {
+		return d, c, err
+	}
+	page, err := d.Page(ctx)
 	if err != nil {
-		return nil, err
+		return d, c, err
+	} else if len(page.Changes) == 0 || string(page.Changes[0].Path) != string(d.Call.Path) {
+		return d, c, notChanged(string(d.Call.Path))
 	}
-	if len(page.Changes) == 0 || string(page.Changes[0].Path) != c.path {
-		return nil, notChanged(c.path)
+	return d, page.Changes[0], nil
+}
+
+// findAuthorsChange is findChange for an author's diff. It cannot limit that diff to the
+// path, under which the history has nothing if a directory above it was renamed.
+func (s *Service) findAuthorsChange(ctx context.Context, req *api.Request, name string) (d drivediff.Diff, c meta.PathChange, err error) {
+	if d, err = s.openAuthor(ctx, req, req.Query.Get("below")); err != nil {
+		return d, c, err
 	}
-	version, size := cmp.Or(c.parent, c.to), page.Changes[0].New.Size
-	if old {
-		version, size = cmp.Or(c.from, c.to), page.Changes[0].Old.Size
+	name = path.Clean("/" + name)
+	for c, err := range d.Changes(ctx) {
+		if err != nil || string(c.Path) == name && !movedOut(d, c) {
+			return d, c, err
+		}
 	}
-	switch {
-	case size == 0:
-		return nil, nil
-	case size > maxPatchFile:
-		return nil, errs.E("", errs.TooBig, c.path, nil)
-	}
-	return s.Meta.ReadFile(ctx, version, old && c.from == "", []byte(c.path))
+	return d, c, notChanged(name)
 }
 
 func notChanged(name string) error {
 	return errs.E("", errs.NotExist, fmt.Sprintf("%.300q is not among the changed paths", name), nil)
-}
-
-// authorContents reads both sides of a path in an author's diff. It cannot limit that diff to the
-// path, under which the history has nothing if a directory above it was renamed.
-func (s *Service) authorContents(ctx context.Context, req *api.Request, name string) (before, after []byte, _ error) {
-	c, err := s.openAuthor(ctx, req, req.Query.Get("below"))
-	if err != nil {
-		return nil, nil, err
-	}
-	read := func(f *meta.PastFile, info meta.FileInfo) ([]byte, error) {
-		if info.Size > maxPatchFile {
-			return nil, errs.E("", errs.TooBig, name, nil)
-		} else if f == nil || info.Size == 0 {
-			return nil, nil
-		}
-		return s.Meta.Timeline(c.to).ReadFile(ctx, f)
-	}
-	for call, more := c.call(), true; more; more = call.Cursor != "" {
-		page, err := c.page(ctx, s.Meta, call)
-		if errs.Is(err, errs.TooBig) { // not the file
-			err = errs.E("", errs.Invalid, "", err)
-		}
-		if err != nil {
-			return nil, nil, err
-		}
-		for _, change := range page.Changes {
-			if string(change.Path) == name {
-				before, oldErr := read(change.OldFile, change.Old)
-				after, err := read(change.NewFile, change.New)
-				return before, after, cmp.Or(oldErr, err)
-			}
-		}
-		call.Cursor = page.Cursor
-	}
-	return nil, nil, notChanged(name)
 }
