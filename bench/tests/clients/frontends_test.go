@@ -97,6 +97,7 @@ func TestFrontEnds(t *testing.T) {
 			}
 		})
 	}
+	t.Run("rest-statuses", func(t *testing.T) { restStatuses(t, c, mount) })
 	t.Run("io-fs", func(t *testing.T) { goClient(t, c, mount) })
 	t.Run("another-module", func(t *testing.T) { anotherModule(t, c, mount) })
 }
@@ -124,6 +125,25 @@ func (b behaviour) run(t *testing.T, name string, front frontEnd, mount, dir str
 	}
 	if strings.Join(got, " ") != want {
 		t.Errorf("%s: got %q, want %q; the call returned %v", b.name, got, want, err)
+	}
+}
+
+// restStatuses checks the status that REST gives each kind of error of the shared implementation.
+func restStatuses(t *testing.T, c *cluster.Cluster, mount string) {
+	shellIn(t, mount, "mkdir -p r/d/e; cd r; touch f d/e/f; ln -s d link; mkfifo pipe")
+	env := read[map[string]string](t, c, "env")
+	for _, row := range []string{
+		"400 GET content?path=/r/d", "400 GET content?path=/r/link", "400 GET content?path=/r/pipe", "404 GET content?path=/r/none",
+		"400 GET files?path=/r/f", "400 PUT content?path=/r/d/", "400 PUT content?path=/r/f/g", "404 PUT content?path=/r/none/f",
+		"409 PUT content?path=/r/f", "409 PUT content?path=/r/d&replace=true", "409 DELETE files?path=/r/d", "404 DELETE files?path=/r/none",
+		"404 POST rename?path=/r/none&to=/r/g", "409 POST rename?path=/r/f&to=/r/f", "400 POST rename?path=/r/d&to=/r/d/e/d",
+		"400 DELETE folders?path=/r/link", "400 DELETE folders?path=/", "204 DELETE folders?path=/r/d/", "204 DELETE folders?path=/r/d/e",
+		"404 GET files?path=/r/d",
+	} {
+		words := strings.Fields(row)
+		if got := fetchObject(t, words[1], env["BL_API_URL"]+"/drives/demo/"+words[2], env["BL_API_KEY"]); !strings.HasPrefix(got, words[0]) {
+			t.Errorf("%s: %s", row, got)
+		}
 	}
 }
 
