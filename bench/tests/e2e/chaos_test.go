@@ -58,6 +58,7 @@ type chaos struct {
 	daemons map[string]int // process ids of the busy mounts
 	lastID  int
 	flipped int           // files with a damaged piece
+	bad     int           // bad copies that fsck has found
 	scale   time.Duration // of the faults' durations
 	// newDisk prepares the parent of a server's directory.
 	newDisk func(dir string)
@@ -286,10 +287,16 @@ func (c *chaos) run(faults []chaosFault, duration time.Duration) {
 	for name := range c.daemons {
 		c.c.Do("umount", c.mount(name), "--data", c.clientDisk())
 	}
-	report := c.slowly("fsck", "--repair")
-	t.Log(report)
-	if strings.Count(report, "bad-copy") > c.flipped {
-		t.Errorf("more bad copies than the %d flipped bits", c.flipped)
+	c.repair()
+}
+
+// repair runs `fsck --repair` on the healthy cluster. Only a flipped bit explains a bad copy.
+func (c *chaos) repair(flags ...string) {
+	c.slowly("status", "--wait", "--timeout", "3m")
+	report := c.slowly(append([]string{"fsck", "--repair"}, flags...)...)
+	c.t.Log(report)
+	if c.bad += strings.Count(report, "bad-copy"); c.bad > c.flipped {
+		c.t.Errorf("more bad copies than the %d flipped bits", c.flipped)
 	}
 	c.slowly("status", "--wait", "--timeout", "3m")
 }

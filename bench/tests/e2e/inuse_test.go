@@ -101,7 +101,8 @@ func rollBackUnderReleasedMount(t *testing.T, c *cluster.Cluster, dir string, li
 	noError(t, unix.Flock(int(f.Fd()), unix.LOCK_EX))
 	wantFailure(t, c.Run("drive", "rollback", "demo@s"), `"/locked" is locked`)
 	noError(t, unix.Flock(int(f.Fd()), unix.LOCK_UN))
-	if r := c.Run("drive", "rollback", "demo@s"); listsOpenFiles {
+	r := c.Run("drive", "rollback", "demo@s")
+	if listsOpenFiles {
 		wantFailure(t, r, `"/locked" is open for writing by process`)
 	} else if r.Code != 0 || !strings.Contains(r.Stderr, "too old to say") {
 		t.Errorf("want a warning: %v", r)

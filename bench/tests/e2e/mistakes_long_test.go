@@ -77,8 +77,15 @@ func (c *chaos) swappedDirectories() {
 }
 
 // outdatedDirectory puts one server back to a copy, as reverting a virtual machine does.
+// A chunk server then holds blocks that the cluster has deleted since the copy was made. The
+// workloads rewrite so much that these can exceed the limit of fsck, so the test deletes them
+// as the manual says. Leaks from earlier faults are repaired first, within the limit.
 func (c *chaos) outdatedDirectory() {
 	role, id := c.pick()
+	if role == cluster.Chunk {
+		c.repair("--quick")
+		defer c.repair("--quick", "--allow-mass-delete")
+	}
 	old := c.t.TempDir() + "/data"
 	for _, script := range []string{`cp -a "$0" "$1"`, `rm -r "$0"; mv "$1" "$0"`} {
 		c.slowly("status", "--wait", "--timeout", "3m")
