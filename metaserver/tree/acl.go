@@ -46,7 +46,7 @@ func (u *unit) setACL(cred meta.Cred, n *node, name string, value []byte) (meta.
 	}
 	if exists {
 		u.takeXattr(n, name)
-		n.XattrSize -= (&xattr{name, old}).size()
+		n.XattrSize -= (&xattr{Name: name, Value: old}).Size()
 	}
 	u.addACL(n, name, acl)
 	if n.XattrSize > meta.MaxXattrsV2 {
@@ -60,9 +60,9 @@ func (u *unit) setACL(cred meta.Cred, n *node, name string, value []byte) (meta.
 // addACL stores an ACL that n does not have, unless it is nil.
 func (u *unit) addACL(n *node, name string, acl rules.ACL) {
 	if acl != nil {
-		a := xattr{name, bytes.Clone(acl)}
+		a := xattr{Name: name, Value: bytes.Clone(acl)}
 		u.putXattr(n, a)
-		n.XattrSize += a.size()
+		n.XattrSize += a.Size()
 		n.Xattrs = true
 	}
 }

@@ -176,7 +176,7 @@ func (c *checker) inodes(refs *cursor) error {
 		want.Files++
 		want.Bytes += n.Bytes
 		if have.DirQuotas > 0 {
-			quotaUse.add(quotas.of(n.position(), nil), n.position().use)
+			quotaUse.add(quotas.of(positionOf(&n.inode), nil), positionOf(&n.inode).use)
 		}
 		if err := refs.advance(key(0, uint64(n.Ino)), c.dangling, func(ref []byte) error { return c.reference(&n, ref) }); err != nil {
 			return err

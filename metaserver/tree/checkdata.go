@@ -38,7 +38,7 @@ func (c *checker) owners(add func([]byte)) error {
 
 func ownerOf(ref []byte) *owner {
 	at := func(i int) uint64 { return keyInt(ref, i) }
-	return &owner{ino: meta.Ino(at(1)), size: at(2), version: at(3), extents: at(4), bytes: at(5), trim: trim{at(6), at(7), at(8)}}
+	return &owner{ino: meta.Ino(at(1)), size: at(2), version: at(3), extents: at(4), bytes: at(5), trim: trim{From: at(6), To: at(7), Version: at(8)}}
 }
 
 // extents compares the extents of each content with its owner.
@@ -101,7 +101,7 @@ func (c *checker) extent(o *owner, e *extent) error {
 	}
 	o.foundExtents++
 	o.foundBytes += uint64(e.Len)
-	if o.trim.covers(e) {
+	if e.isTrimmed(o.trim) {
 		return nil
 	}
 	if e.Off < o.end || e.end() > o.size || e.Version > o.version {

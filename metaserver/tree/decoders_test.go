@@ -4,6 +4,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/wire/wiretest"
+	"agentdrive/metaserver/internal/record"
 )
 
 // Every layout of this package; internal/testing/arch checks that none is missing.
@@ -20,8 +21,8 @@ func FuzzDecoders(f *testing.F) {
 		new(entry),
 		new(extent),
 		new(freed),
-		new(inode),
-		new(mergeMark),
+		new(record.Inode),
+		new(record.MergeMark),
 		new(orphan),
 		new(Relocation),
 		new(repair),

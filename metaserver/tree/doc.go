@@ -27,5 +27,11 @@
 // the sessions that still pin it (ResolveOrphan); with the last pin it dies:
 // its record goes at once, its content through the queue.
 //
+// # Merges, undos and diffs
+//
+// Package planner decides them. This package has their entry points (merge.go, revert.go,
+// diff.go), lets the planner read a drive (version.go), and turns the planner's result into
+// records that every replica applies (patch.go).
+//
 // Keys and records are described in keys.go, records.go and DESIGN.md.
 package tree

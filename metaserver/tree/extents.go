@@ -183,7 +183,7 @@ func (u *unit) cutTail(n *node, size, version uint64) error {
 	if !more {
 		for i := range tail {
 			ch.drop = append(ch.drop, tail[i])
-			if !n.Trim.covers(&tail[i]) {
+			if !tail[i].isTrimmed(n.Trim) {
 				ch.put = append(ch.put, tail[i].without(size, meta.MaxSize)...)
 			}
 		}
@@ -221,7 +221,7 @@ func (u *unit) mark(n *node, t trim) error {
 // it before the range behind or around at is marked.
 func (u *unit) straddler(n *node, at uint64) ([]extent, error) {
 	found, more, err := u.collectUpTo(u.tx, &n.inode, at, u.upTo(at), u.maxCut(), func(e *extent) bool {
-		return n.Trim.covers(e) || e.Off < at
+		return e.isTrimmed(n.Trim) || e.Off < at
 	})
 	if err != nil {
 		return nil, err
@@ -229,5 +229,5 @@ func (u *unit) straddler(n *node, at uint64) ([]extent, error) {
 	if more {
 		return nil, fail("tree.trim", errs.Again, "inode %d has a trim pending", n.Ino)
 	}
-	return slices.DeleteFunc(found, func(e extent) bool { return n.Trim.covers(&e) }), nil
+	return slices.DeleteFunc(found, func(e extent) bool { return e.isTrimmed(n.Trim) }), nil
 }

@@ -52,7 +52,7 @@ func (u *unit) punchHole(n *node, lo, hi uint64) (reached uint64, err error) {
 	// An extent that ends at lo is included: if it is dead, it has the key that
 	// the remainder of a cut extent needs.
 	found, more, err := u.collectUpTo(u.tx, &n.inode, max(lo, 1)-1, hi, max(u.maxCut(), 2), func(e *extent) bool {
-		return e.Off < hi || n.Trim.covers(e)
+		return e.Off < hi || e.isTrimmed(n.Trim)
 	})
 	if err != nil {
 		return 0, err
@@ -61,7 +61,7 @@ func (u *unit) punchHole(n *node, lo, hi uint64) (reached uint64, err error) {
 	reached = lo
 	for i := range found {
 		switch e := &found[i]; {
-		case n.Trim.covers(e):
+		case e.isTrimmed(n.Trim):
 			ch.drop = append(ch.drop, *e)
 		case e.end() > lo:
 			ch.drop = append(ch.drop, *e)

@@ -6,6 +6,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
 
@@ -75,20 +76,9 @@ func (u *unit) writeVersioned() error {
 	return u.stored.err
 }
 
-// contentStamp identifies one state of a file's bytes within a family. DataVersion cannot,
-// because forks count it independently, and extents cannot, because compaction changes them.
-type contentStamp struct {
-	Layer  meta.LayerID
-	Serial uint64
-}
-
-// content returns the stamp of a file. One that has none was last written before the
-// family's first snapshot, when content ids were unique.
-func (n *inode) content() contentStamp { return cmp.Or(n.Written, contentStamp{Serial: n.Content + 1}) }
-
 func (u *unit) stampContent(n *node) {
 	if u.layered != nil && n.IsRegular() && n.DataVersion != n.loadedVersion {
-		n.Written = contentStamp{u.Layer, u.count.NextContent}
+		n.Written = record.ContentStamp{Layer: u.Layer, Serial: u.count.NextContent}
 		u.count.NextContent++
 		u.dirty = true
 	}

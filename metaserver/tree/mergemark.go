@@ -1,146 +1,81 @@
 package tree
 
 import (
-	"bytes"
-	"cmp"
 	"encoding/binary"
-	"strings"
 
-	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
-	"agentdrive/internal/wire"
 	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/planner"
+	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
 
-// A drive records which pin of each fork it has merged. These marks are versioned with its
-// files, so that a rollback also undoes them, and the fork can be merged again. A fork
-// likewise records the pin of its parent that an update has brought.
+// A mark (record.MergeMark) says which pin of a fork a drive has merged last, which is the base of
+// the next merge. A fork likewise has a mark for the pin of its parent that its last update brought.
+//
+// Marks are versioned like the drive's files. So a rollback to a snapshot from before a merge also
+// takes back the mark, and merging the fork again brings the same changes again.
 
-func (s Space) mergeMarkKey(fork meta.LayerID) []byte {
-	return binary.BigEndian.AppendUint64(append(s.counterKey(), 'm'), uint64(fork))
+func (s Space) mergeMarkKey(source meta.LayerID) []byte {
+	return binary.BigEndian.AppendUint64(append(s.counterKey(), 'm'), uint64(source))
 }
 
-// mergeMark is the record of the last merge from another drive.
-type mergeMark struct {
-	layers.Point
-	LeftOut []leftOutName
+// mergeMark reads the mark of the last merge or update from the layer source. It is zero if there was none.
+func (s Space) mergeMark(v kv.View, source meta.LayerID) (mark record.MergeMark, found bool, err error) {
+	found, err = get(s.view(v), s.mergeMarkKey(source), &mark)
+	return mark, found, err
 }
 
-// Wire codes the fields in order.
-func (x *mergeMark) Wire(c *wire.Coder) {
-	x.Point.Wire(c)
-	if c.Version() >= leftOutVersion {
-		wire.List(c, &x.LeftOut, func(c *wire.Coder, n *leftOutName) {
-			n.dir.code(c)
-			c.String(&n.name)
-			n.was.code(c)
-		})
-	}
-}
-
-// MergeBase returns the last merge of one of the drive's forks that this version of the drive
-// contains or, without one, the fork's origin.
+// MergeBase returns the state of a fork that this version of its parent has merged last.
+// Without such a merge, it returns the fork's origin.
 func (s Space) MergeBase(v kv.View, fork *layers.Layer) (layers.Point, error) {
-	var mark mergeMark
-	ok, err := get(s.view(v), s.mergeMarkKey(fork.ID), &mark)
-	if ok {
+	mark, found, err := s.mergeMark(v, fork.ID)
+	if found {
 		return mark.Point, err
 	}
 	return fork.Base, err
 }
 
-// UpdateBase returns the state of its parent that a version of a fork got by its last update
-// or, without one, its origin.
+// UpdateBase returns the state of its parent that a version of a fork got by its last update.
+// Without an update, it returns the fork's origin.
 func UpdateBase(v kv.View, version Space, fork *layers.Layer) (layers.Point, error) {
 	return version.MergeBase(v, &layers.Layer{ID: fork.Base.Layer, Base: fork.Base})
 }
 
-// readBaseMark prepares a base that an earlier merge or update, in either direction, has left.
-func (p *MergePlan) readBaseMark() error {
-	if p.isRollback() {
-		return nil
+// base completes m.Base with the mark that has made it the base, if there is such a mark.
+// A mark is held by the drive that received the state: by Theirs if Base is a state of Ours, and otherwise by Ours.
+func (m Merge) base(v kv.View) (planner.Base, error) {
+	base := planner.Base{Point: m.Base.point()}
+	if m.Base == m.Ours || m.Revert != nil {
+		return base, nil
 	}
-	holder := p.ours
-	if p.base.Layer == p.ours.Layer {
-		holder = p.theirs
+	holder, crossed := m.Ours, m.Base.Layer == m.Ours.Layer
+	if crossed {
+		holder = m.Theirs
 	}
-	var mark mergeMark
-	_, err := get(holder.v, holder.mergeMarkKey(p.base.Layer), &mark)
-	if mark.Point != p.base.point() || err != nil {
-		return err
+	mark, _, err := holder.mergeMark(v, m.Base.Layer)
+	if mark.Point != base.Point || err != nil {
+		return base, err
 	}
-	p.crossed, p.lastLeftOut = p.base.Layer == p.ours.Layer, mark.LeftOut
-	for _, n := range mark.LeftOut {
-		p.base.overlay.set(p.base.overlay.number(n.dir), n.name, p.base.overlay.number(n.was))
-	}
-	theirs, err := layers.Get(p.theirs.raw, p.theirs.Layer)
+	theirs, err := layers.Get(v, m.Theirs.Layer)
 	if err == nil {
-		p.origin = theirs.Base
+		base.LeftOut, base.Crossed, base.Origin = mark.LeftOut, crossed, theirs.Base
 	}
-	return err
+	return base, err
 }
 
-// base returns the base as a merge sees it.
-func (m Merge) base(v kv.View) (side, error) {
-	p := m.start(v)
-	return p.base, p.readBaseMark()
-}
-
-// BaseFile returns the version that stores a path of the base, and the file's attributes there.
-func (m Merge) BaseFile(v kv.View, path string) (Space, meta.Attr, error) {
-	base, baseErr := m.base(v)
-	names, err := walk(path)
-	if err := cmp.Or(baseErr, err); err != nil {
-		return m.Base, meta.Attr{}, err
-	}
-	f, err := newPathCache(base).resolve(strings.Join(append([]string{""}, names...), "/"))
-	if f == nil || err != nil {
-		return m.Base, meta.Attr{}, cmp.Or[error](err, errs.E("", errs.NotExist, "the base of the next merge has no such file", nil))
-	}
-	at, ino := base.locate(f.Ino)
-	f.Ino = ino
-	return at.Space, f.Attr, nil
-}
-
-// AddEarlierBases adds to needed the states in which a version of a drive has the files that its
-// last merge or update from the layer other has left out.
+// AddEarlierBases adds to needed the pins that a mark of s refers to besides its own, so that they are
+// not released. These pins hold the files that the last merge or update from the layer other has left out.
 func AddEarlierBases(v kv.View, s Space, other meta.LayerID, needed map[layers.Point]bool) error {
-	var mark mergeMark
-	_, err := get(s.view(v), s.mergeMarkKey(other), &mark)
+	mark, _, err := s.mergeMark(v, other)
 	for _, n := range mark.LeftOut {
-		needed[n.dir.Point], needed[n.was.Point] = true, true
+		needed[n.Dir.Point], needed[n.Was.Point] = true, true
 	}
 	return err
 }
 
-// mark returns nil for a merge that is limited to a path, and for an undo.
-func (p *MergePlan) mark() *mergeMark {
-	if p.isPartial() || p.revert != nil {
-		return nil
-	}
-	return &mergeMark{p.theirs.point(), p.leftOut}
-}
-
-func (w *patchWriter) writeMergeMarks() {
-	if w.mark == nil {
-		return
-	}
-	if w.theirs.Layer != w.ours.Layer {
-		w.update(w.ours.mergeMarkKey(w.theirs.Layer), encode(w.mark))
-		return
-	}
-	w.fail(layers.Changes(layered(w.theirs.v), layered(w.ours.v), prefixCounter, func(k []byte) error {
-		if len(k) == len(w.ours.counterKey()) || bytes.HasPrefix(k, w.ours.quotaKeys()) {
-			return nil
-		}
-		val, _, err := w.theirs.v.Get(k)
-		w.update(k, val)
-		return err
-	}))
-}
-
-// retire is layers.Retire, and erases the drive's mark from its parent and the parent's snapshots.
+// retire is layers.Retire for a deleted drive. It also erases the drive's mark from its parent and
+// from the parent's snapshots, which would otherwise keep a mark for each fork that they ever merged.
 func (s Space) retire(tx kv.Tx) error {
 	l, err := layers.Get(tx, s.Layer)
 	if err == nil && len(l.Merged) > 0 {
@@ -152,8 +87,8 @@ func (s Space) retire(tx kv.Tx) error {
 	return layers.Retire(tx, s.Layer)
 }
 
-// isErasedMark reports whether k is the mark of a retired fork. A rollback that was planned
-// earlier must not write it again.
+// isErasedMark reports whether k is the mark of a deleted fork. The patch of a rollback that was
+// planned before the deletion may contain that mark, and must not write it again.
 func (s Space) isErasedMark(v kv.View, k []byte) (bool, error) {
 	if k[0] != prefixCounter || len(k) != len(s.mergeMarkKey(0)) {
 		return false, nil

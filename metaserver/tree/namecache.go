@@ -24,10 +24,10 @@ func (c *NameCache) add(n cachedInode, name string) {
 	c.recent[n] = name
 }
 
-// nameIn is s.nameIn.
-func (c *NameCache) nameIn(s side, n *inode) (string, error) {
+// nameIn is s.Name, but tries the cached name first.
+func (c *NameCache) nameIn(s *version, n *inode) (string, error) {
 	if c == nil || !n.IsDir() && n.Nlink > 1 {
-		return s.nameIn(n)
+		return s.Name(n)
 	}
 	id := cachedInode{s.Layer, n.Ino}
 	name, known := c.recent[id]
@@ -41,7 +41,7 @@ func (c *NameCache) nameIn(s side, n *inode) (string, error) {
 			return name, err
 		}
 	}
-	name, err := s.nameIn(n)
+	name, err := s.Name(n)
 	c.add(id, name)
 	return name, err
 }

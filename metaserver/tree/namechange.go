@@ -23,7 +23,7 @@ type NameChange struct {
 
 // PathFinder describes operations by path. It must be told of each operation on its drive, before and after.
 type PathFinder struct {
-	head  side
+	head  *version
 	names *NameCache
 	dirs  map[meta.Ino]string
 	files map[meta.Ino]string // those with one name
@@ -34,7 +34,7 @@ type PathFinder struct {
 
 // NewPathFinder takes the head of a layered drive.
 func NewPathFinder(v kv.View, s Space, names *NameCache) *PathFinder {
-	return &PathFinder{head: s.side(v), names: names, dirs: map[meta.Ino]string{meta.RootIno: ""}, files: map[meta.Ino]string{}}
+	return &PathFinder{head: s.open(v), names: names, dirs: map[meta.Ino]string{meta.RootIno: ""}, files: map[meta.Ino]string{}}
 }
 
 // maxKeptPathBytes bounds what a suspended PathFinder knows.
@@ -42,14 +42,14 @@ const maxKeptPathBytes = 64 << 10
 
 // Suspend lets go of the view, and keeps only what a new PathFinder is sure to find too.
 func (f *PathFinder) Suspend() {
-	f.head = side{Space: f.head.Space}
+	f.head.v = nil
 	if f.searched || f.bytes > maxKeptPathBytes {
 		f.forgetPaths()
 	}
 }
 
 // Resume continues with another view, in which no name has changed since Suspend.
-func (f *PathFinder) Resume(v kv.View) { f.head = f.head.Space.side(v) }
+func (f *PathFinder) Resume(v kv.View) { f.head.v = f.head.view(v) }
 
 func (f *PathFinder) forgetPaths() {
 	f.dirs, f.files, f.bytes, f.searched = map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}, 0, false
@@ -205,18 +205,4 @@ func (f *PathFinder) pathOfInode(n *inode) (string, error) {
 	}
 	above, err := f.pathOfDir(located.Parent)
 	return above + "/" + name, err
-}
-
-// nameIn returns a name of n in n.Parent.
-func (s side) nameIn(n *inode) (string, error) {
-	name, err := s.hintedName(s.v, n)
-	if name == "" && err == nil {
-		err = s.Names(s.v, n.Parent, func(candidate string, ino meta.Ino) bool {
-			if ino == n.Ino {
-				name = candidate
-			}
-			return name == ""
-		})
-	}
-	return name, err
 }

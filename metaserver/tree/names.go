@@ -19,8 +19,11 @@ func (s Space) ParentOf(v kv.View, ino meta.Ino) (meta.Ino, error) {
 	if errs.Is(err, errs.Stale) {
 		return 0, nil
 	}
-	if err != nil || n.Parent != 0 || n.Nlink == 0 {
-		return n.parent(), err
+	if err != nil {
+		return 0, err
+	}
+	if n.Parent != 0 || n.Nlink == 0 {
+		return n.Parent, nil
 	}
 	var dir meta.Ino
 	lo := key(prefixParent, uint64(s.Layer), uint64(ino))
@@ -29,13 +32,6 @@ func (s Space) ParentOf(v kv.View, ino meta.Ino) (meta.Ino, error) {
 		return false
 	})
 	return dir, err
-}
-
-func (n *inode) parent() meta.Ino {
-	if n == nil {
-		return 0
-	}
-	return n.Parent
 }
 
 // Names shows the names in dir with their inodes to fn, in no useful order, until

@@ -4,48 +4,46 @@ import (
 	"cmp"
 	"slices"
 
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/planner"
 	"agentdrive/metaserver/meta"
 )
 
-// namedInode is a name that a patch gives to an inode, or takes from it.
-type namedInode struct {
-	*patchedInode
-	at    namePlace
-	given bool
-}
-
-// patchNames finds the paths that names have before and after a patch. The paths of a plan
-// will not do: below a renamed directory they have names from both. It keeps its first error.
+// patchNames finds the paths that names have before and after a patch. It keeps its first error.
+//
+// The paths in the planner's decisions will not do. If theirs renames /d to /x and removes /x/f, the
+// planner removes "/x/f", a path that exists at no time. The history must show that /d/f was removed.
 type patchNames struct {
-	ours         *PathFinder
-	taken, given map[namePlace]*patchedInode
-	arrivals     map[meta.Ino]namePlace
+	patch        *planner.Patch
+	ours         *PathFinder                      // knows the paths before the patch
+	taken, given map[planner.Place]*planner.Inode // the inodes that lose and gain each name
+	arrivals     map[meta.Ino]planner.Place       // the last name that each inode gains
 	dirsAfter    map[meta.Ino]string
 	err          error
 }
 
-func (b *patchBuilder) newPatchNames() *patchNames {
+func newPatchNames(ours *version, patch *planner.Patch) *patchNames {
 	p := &patchNames{
-		ours: NewPathFinder(b.ours.raw, b.ours.Space, nil), taken: map[namePlace]*patchedInode{}, given: map[namePlace]*patchedInode{},
-		arrivals: map[meta.Ino]namePlace{}, dirsAfter: map[meta.Ino]string{meta.RootIno: ""},
+		patch: patch, ours: NewPathFinder(ours.v, ours.Space, nil), taken: map[planner.Place]*planner.Inode{}, given: map[planner.Place]*planner.Inode{},
+		arrivals: map[meta.Ino]planner.Place{}, dirsAfter: map[meta.Ino]string{meta.RootIno: ""},
 	}
-	for _, n := range b.named {
-		if n.given {
-			p.given[n.at], p.arrivals[n.ino] = n.patchedInode, n.at
-		} else if p.given[n.at] == nil {
-			p.taken[n.at] = n.patchedInode
+	for _, e := range patch.Names {
+		if e.Given {
+			p.given[e.At], p.arrivals[e.Inode.Ino] = e.Inode, e.At
+		} else if p.given[e.At] == nil {
+			p.taken[e.At] = e.Inode
 		}
 	}
 	return p
 }
 
-func (p *patchNames) before(at namePlace) string {
-	dir, err := p.ours.pathOfDir(at.dir)
+func (p *patchNames) before(at planner.Place) string {
+	dir, err := p.ours.pathOfDir(at.Dir)
 	p.err = cmp.Or(p.err, err)
-	return dir + "/" + at.name
+	return dir + "/" + at.Name
 }
 
-func (p *patchNames) after(at namePlace) string { return p.dirAfter(at.dir) + "/" + at.name }
+func (p *patchNames) after(at planner.Place) string { return p.dirAfter(at.Dir) + "/" + at.Name }
 
 func (p *patchNames) dirAfter(dir meta.Ino) string {
 	if path, known := p.dirsAfter[dir]; known || p.err != nil {
@@ -54,64 +52,68 @@ func (p *patchNames) dirAfter(dir meta.Ino) string {
 	at, arrived := p.arrivals[dir]
 	if !arrived {
 		var n *inode
-		if n, p.err = p.ours.head.inode(p.ours.head.v, dir); p.err != nil {
+		if n, p.err = p.ours.head.Inode(dir); p.err != nil {
 			return ""
 		}
-		at.dir = n.Parent
-		at.name, p.err = p.ours.head.nameIn(n)
+		at.Dir = n.Parent
+		at.Name, p.err = p.ours.head.Name(n)
 	}
-	p.dirsAfter[dir] = "" // ends a cycle
+	p.dirsAfter[dir] = "" // ends the recursion if the parents form a cycle
 	path := p.after(at)
 	p.dirsAfter[dir] = path
 	return path
 }
 
-// leaves reports whether the patch changes a name outside a directory.
-func (b *patchBuilder) leaves(root string) (bool, error) {
-	p := b.newPatchNames()
-	outside := slices.ContainsFunc(b.named, func(n namedInode) bool {
-		if n.given {
-			return !within(p.after(n.at), root)
+// checkWithin refuses an undo that changes a name outside the caller's subtree root. The selected
+// changes are all inside it, but the undo follows a file that others have moved out since.
+func (p *patchNames) checkWithin(root string) error {
+	outside := slices.ContainsFunc(p.patch.Names, func(e planner.NameEdit) bool {
+		if e.Given {
+			return !planner.Within(p.after(e.At), root)
 		}
-		return p.taken[n.at] != nil && !within(p.before(n.at), root)
+		return p.taken[e.At] != nil && !planner.Within(p.before(e.At), root)
 	})
-	return outside, p.err
+	if !outside || p.err != nil {
+		return p.err
+	}
+	return errs.E("", errs.Access, "others have moved a changed file out of the subtree", nil).WithHint("use access to the whole drive")
 }
 
-// changes describes the patch, removals first. A removal, and the origin of a rename, have
-// their path from before the patch. All other paths are from after it.
-func (b *patchBuilder) changes() (list []NameChange, _ error) {
-	p, departed := b.newPatchNames(), map[*patchedInode]namePlace{}
-	for _, n := range b.named {
-		if p.given[n.at] == nil && len(n.links) == 1 && n.old != nil && !n.old.isLinked() {
-			departed[n.patchedInode] = n.at
+// changes describes the patch for the history, removals first. A removal, and the origin of a
+// rename, have their path from before the patch. All other paths are from after it.
+func (p *patchNames) changes() (list []NameChange, _ error) {
+	departed := map[*planner.Inode]planner.Place{} // the old name of each renamed inode
+	for _, e := range p.patch.Names {
+		if n := e.Inode; p.given[e.At] == nil && len(n.Links) == 1 && n.Old != nil && !n.Old.IsLinked() {
+			departed[n] = e.At
 		}
 	}
-	for _, n := range b.named {
-		c := NameChange{Op: meta.Written, Dir: cmp.Or(n.source, n.old).IsDir()}
-		origin, renamed := departed[n.patchedInode]
+	for _, e := range p.patch.Names {
+		n := e.Inode
+		c := NameChange{Op: meta.Written, Dir: n.Result().IsDir()}
+		origin, renamed := departed[n]
 		switch {
-		case p.given[n.at] == nil && !renamed:
-			list = append(list, NameChange{Op: meta.Removed, Path: p.before(n.at), Dir: c.Dir})
+		case p.given[e.At] == nil && !renamed:
+			list = append(list, NameChange{Op: meta.Removed, Path: p.before(e.At), Dir: c.Dir})
 			continue
-		case !n.given || p.given[n.at] != n.patchedInode:
+		case !e.Given || p.given[e.At] != n: // the edit that gives the name its final inode describes it
 			continue
 		case renamed:
 			c.Op, c.OldPath = meta.Renamed, p.before(origin)
-		case p.taken[n.at] == nil:
+		case p.taken[e.At] == nil:
 			c.Op = meta.Created
-		case p.taken[n.at] != n.patchedInode:
-		case n.source == nil || sameState(n.old, n.source):
+		case p.taken[e.At] != n: // another inode replaces the file, which counts as a write
+		case n.Source == nil || planner.SameState(n.Old, n.Source):
 			continue
-		case sameContent(&n.old.inode, &n.source.inode):
+		case planner.SameContent(n.Old, n.Source):
 			c.Op = meta.AttrsSet
 		}
-		c.Path = p.after(n.at)
+		c.Path = p.after(e.At)
 		list = append(list, c)
 	}
-	for _, d := range b.directories {
-		if !sameAttributes(d.ours, d.theirs) {
-			list = append(list, NameChange{Op: meta.AttrsSet, Path: p.dirAfter(d.ours.Ino), Dir: true})
+	for _, d := range p.patch.Directories {
+		if !planner.SameAttributes(d.Ours, d.Theirs) {
+			list = append(list, NameChange{Op: meta.AttrsSet, Path: p.dirAfter(d.Ours.Ino), Dir: true})
 		}
 	}
 	return list, p.err

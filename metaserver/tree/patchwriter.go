@@ -7,17 +7,20 @@ import (
 	"math"
 	"slices"
 
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/planner"
+	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
 
-// patchWriter turns the result of a patchBuilder into records.
+// patchWriter turns a planner.Patch into records.
 type patchWriter struct {
-	ours, theirs side
-	mark         *mergeMark // may be nil
-	nextContent  uint64
-	quotas       *quotaPatch // nil without directory quotas
-	emit         func(key, val []byte) error
-	err          error // the first; nothing is emitted after it
+	family      *family
+	ours        *version
+	nextContent uint64
+	quotas      *quotaPatch // nil without directory quotas
+	emit        func(key, val []byte) error
+	err         error // the first; nothing is emitted after it
 }
 
 func (w *patchWriter) fail(err error) { w.err = cmp.Or(w.err, err) }
@@ -28,7 +31,7 @@ func (w *patchWriter) set(k, val []byte) {
 	}
 }
 
-// update is set, unless ours has that value.
+// update is set, but emits nothing if ours already has that value.
 func (w *patchWriter) update(k, val []byte) {
 	old, _, err := w.ours.v.Get(k)
 	w.fail(err)
@@ -37,11 +40,37 @@ func (w *patchWriter) update(k, val []byte) {
 	}
 }
 
-// write emits the orphans last, because they may be deleted as soon as they are applied.
-func (w *patchWriter) write(inodes []*patchedInode, entries map[string][]byte) error {
-	w.writeMergeMarks()
-	for i := 0; i < len(inodes) && w.err == nil; i++ {
-		w.writeInode(inodes[i])
+// writeMergeMarks writes the mark of a merge or an update. A rollback, whose source is a pin of the
+// drive itself, instead gives the drive all the marks that it had at that pin.
+func (w *patchWriter) writeMergeMarks(mark *record.MergeMark) {
+	if mark.Layer != w.ours.Layer {
+		w.update(w.ours.mergeMarkKey(mark.Layer), encode(mark))
+		return
+	}
+	snapshot := w.family.version(mark.Point).v
+	w.fail(layers.Changes(layered(snapshot), layered(w.ours.v), prefixCounter, func(k []byte) error {
+		if len(k) == len(w.ours.counterKey()) || bytes.HasPrefix(k, w.ours.quotaKeys()) { // not a mark
+			return nil
+		}
+		val, _, err := snapshot.Get(k)
+		w.update(k, val)
+		return err
+	}))
+}
+
+// write emits the inodes with their extents, the entries, the quotas, and then the orphans.
+// The orphans come last, because they may be deleted as soon as their page is applied.
+func (w *patchWriter) write(patch *planner.Patch) error {
+	for i := 0; i < len(patch.Inodes) && w.err == nil; i++ {
+		w.writeInode(patch.Inodes[i])
+	}
+	entries := make(map[string][]byte, len(patch.Entries))
+	for at, n := range patch.Entries { // the keys are sorted below
+		var val []byte
+		if n != nil {
+			val = encode(&entry{Ino: n.Ino, Type: n.Result().Mode & meta.ModeType})
+		}
+		entries[string(w.ours.entryKey(at.Dir, at.Name))] = val
 	}
 	for _, k := range slices.Sorted(maps.Keys(entries)) {
 		w.update([]byte(k), entries[k])
@@ -50,43 +79,44 @@ func (w *patchWriter) write(inodes []*patchedInode, entries map[string][]byte) e
 		w.quotas.write(w)
 	}
 	var o orphan
-	for _, n := range inodes {
-		if len(n.links) > 0 {
+	for _, n := range patch.Inodes {
+		if len(n.Links) > 0 {
 			continue
 		}
-		if (w.ours.Bound || w.quotas != nil) && o.Dir != n.lastDir && w.err == nil {
-			o.Above, w.err = w.ours.Above(w.ours.v, n.lastDir)
+		if (w.ours.Bound || w.quotas != nil) && o.Dir != n.Last.Dir && w.err == nil {
+			o.Above, w.err = w.ours.Above(w.ours.v, n.Last.Dir)
 		}
-		o.Dir, o.Name = n.lastDir, n.lastName
-		w.set(w.ours.orphanKey(n.ino), encode(&o))
+		o.Dir, o.Name = n.Last.Dir, n.Last.Name
+		w.set(w.ours.orphanKey(n.Ino), encode(&o))
 	}
 	return w.err
 }
 
-func (w *patchWriter) writeInode(p *patchedInode) {
-	old := inode{Attr: meta.Attr{Ino: p.ino, Nlink: 2}}
-	if p.old != nil {
-		old = p.old.inode
+// writeInode starts from our record, so the inode keeps what belongs to this drive, such as its content id.
+func (w *patchWriter) writeInode(p *planner.Inode) {
+	old := inode{Attr: meta.Attr{Ino: p.Ino, Nlink: 2}}
+	if p.Old != nil {
+		old = p.Old.Inode
 	}
 	n := old
-	if p.source != nil {
-		if p.old == nil || p.old.xattrs != p.source.xattrs {
-			w.copyXattrs(&n, p.source)
+	if p.Source != nil {
+		if p.Old == nil || p.Old.AllXattrs != p.Source.AllXattrs {
+			w.copyXattrs(&n, p.Source)
 		}
-		copyAttributes(&n, &p.source.inode)
-		if p.source.Written == unwritten {
-			w.writeData(&n, p.source.data)
-		} else if n.IsRegular() && !sameContent(&old, &p.source.inode) {
-			w.copyContent(&n, &p.source.inode)
+		copyAttributes(&n, &p.Source.Inode)
+		if p.Source.IsUnwritten() {
+			w.writeData(&n, p.Source.Data)
+		} else if n.IsRegular() && (p.Old == nil || !planner.SameContent(p.Old, p.Source)) {
+			w.copyContent(&n, &p.Source.Inode, w.family.version(p.SourceAt))
 		}
 	}
 	w.writeLinks(&n, p)
-	n.Mtime, n.Ctime = cmp.Or(p.touched, n.Mtime), cmp.Or(p.touched, n.Ctime)
+	n.Mtime, n.Ctime = cmp.Or(p.Touched, n.Mtime), cmp.Or(p.Touched, n.Ctime)
 	if n.IsDir() {
-		n.Size = old.Size + uint64(p.entries)
+		n.Size = old.Size + uint64(p.Entries)
 		n.DataVersion++
 		if n.Nlink > 0 {
-			n.Nlink = old.Nlink + uint32(p.subdirs)
+			n.Nlink = old.Nlink + uint32(p.Subdirs)
 		}
 	}
 	if w.quotas != nil {
@@ -95,31 +125,32 @@ func (w *patchWriter) writeInode(p *patchedInode) {
 	w.update(w.ours.inodeKey(n.Ino), encode(&n))
 }
 
-func (w *patchWriter) writeLinks(n *inode, p *patchedInode) {
-	if p.old != nil && p.old.Parent == 0 {
-		before, err := w.ours.parents(w.ours.v, &p.old.inode)
+// writeLinks sets Nlink and Parent. An inode with several names has a record for each parent instead.
+func (w *patchWriter) writeLinks(n *inode, p *planner.Inode) {
+	if p.Old != nil && p.Old.Parent == 0 {
+		before, err := w.ours.Parents(&p.Old.Inode)
 		w.fail(err)
 		for _, dir := range slices.Sorted(maps.Keys(before)) {
 			w.set(w.ours.parentKey(n.Ino, dir), nil)
 		}
 	}
 	n.Nlink, n.Parent = 0, 0
-	for _, dir := range slices.Sorted(maps.Keys(p.links)) {
-		n.Nlink += p.links[dir]
-		if len(p.links) == 1 && n.Nlink == 1 {
+	for _, dir := range slices.Sorted(maps.Keys(p.Links)) {
+		n.Nlink += p.Links[dir]
+		if len(p.Links) == 1 && n.Nlink == 1 {
 			n.Parent = dir
 		} else {
-			w.set(w.ours.parentKey(n.Ino, dir), encode(&count{p.links[dir]}))
+			w.set(w.ours.parentKey(n.Ino, dir), encode(&count{p.Links[dir]}))
 		}
 	}
-	if p.lastName != "" {
-		n.NameHint = nameHint(p.lastName)
+	if p.Last.Name != "" {
+		n.NameHint = nameHint(p.Last.Name)
 	}
 }
 
-func (w *patchWriter) copyXattrs(n *inode, source *comparedFile) {
-	ours, err := w.ours.largeXattrs(n)
-	theirs := source.largeXattrs
+func (w *patchWriter) copyXattrs(n *inode, source *planner.File) {
+	ours, err := w.ours.LargeXattrs(n)
+	theirs := source.LargeXattrs
 	w.fail(err)
 	for _, name := range slices.Sorted(maps.Keys(ours)) {
 		if _, kept := theirs[name]; !kept {
@@ -132,26 +163,27 @@ func (w *patchWriter) copyXattrs(n *inode, source *comparedFile) {
 	n.Small, n.XattrSize, n.XattrKeys = source.Small, source.XattrSize, source.XattrKeys
 }
 
+// copyAttributes also notes the first number of the source, so that later merges recognize the copy as the same file.
 func copyAttributes(n, source *inode) {
 	attr := source.Attr
 	attr.Ino, attr.Bytes, attr.DataVersion = n.Ino, n.Bytes, n.DataVersion
 	n.Attr, n.Target = attr, source.Target
-	if n.Original = source.id().ino; n.Original == n.Ino {
+	if n.Original = cmp.Or(source.Original, source.Ino); n.Original == n.Ino {
 		n.Original = 0
 	}
 }
 
-// copyContent gives n the extents of source, a page at a time. New extents get a new version,
-// as after a write, so that mounts and compaction discard what they have read.
-func (w *patchWriter) copyContent(n, source *inode) {
+// copyContent gives n the extents of source, which the version holder stores. It copies no data: both
+// files then name the same blocks. It reads a page of extents at a time, to bound the memory. New extents
+// get a new version, as after a write, so that mounts and compaction discard what they have read.
+func (w *patchWriter) copyContent(n, source *inode, holder *version) {
 	old := *n
-	holder, _ := w.theirs.locate(source.Ino)
 	if n.Content == 0 {
 		n.Content = w.nextContent
 		w.nextContent++
 	}
 	n.DataVersion++
-	n.Written, n.Trim, n.Extents, n.Bytes = source.content(), trim{}, 0, 0
+	n.Written, n.Trim, n.Extents, n.Bytes = source.Stamp(), trim{}, 0, 0
 	for from := uint64(0); from < meta.MaxSize && w.err == nil; {
 		theirs, more, theirsErr := holder.collect(holder.v, source, from, maxCut, func(*extent) bool { return true })
 		to := uint64(meta.MaxSize)
@@ -160,12 +192,14 @@ func (w *patchWriter) copyContent(n, source *inode) {
 		}
 		ours, _, oursErr := w.ours.collect(w.ours.v, &old, from, math.MaxInt, func(e *extent) bool { return e.end() <= to })
 		w.fail(cmp.Or(oursErr, theirsErr))
-		w.replaceExtents(n, old.Trim, ours, slices.DeleteFunc(theirs, func(e extent) bool { return source.Trim.covers(&e) }))
+		w.replaceExtents(n, old.Trim, ours, slices.DeleteFunc(theirs, func(e extent) bool { return e.isTrimmed(source.Trim) }))
 		from = to
 	}
 }
 
-// replaceExtents emits the difference between two lists in key order.
+// replaceExtents emits the records that turn the list ours into the list theirs, and counts theirs in n.
+// Both are in key order. An extent that both have is kept, unless the trim dead covers it. For example,
+// if theirs has only appended to a large file, the patch has only the new extents.
 func (w *patchWriter) replaceExtents(n *inode, dead trim, ours, theirs []extent) {
 	for _, e := range theirs {
 		kept := false
@@ -175,7 +209,7 @@ func (w *patchWriter) replaceExtents(n *inode, dead trim, ours, theirs []extent)
 				continue
 			}
 			e.Version = ours[0].Version
-			kept = !dead.covers(&ours[0]) && bytes.Equal(encode(&ours[0]), encode(&e))
+			kept = !ours[0].isTrimmed(dead) && bytes.Equal(encode(&ours[0]), encode(&e))
 		}
 		if !kept {
 			e.Version = n.DataVersion
@@ -186,5 +220,22 @@ func (w *patchWriter) replaceExtents(n *inode, dead trim, ours, theirs []extent)
 	}
 	for i := range ours {
 		w.set(w.ours.extentKey(n.Content, ours[i].end()-1), nil)
+	}
+}
+
+// writeData replaces the content of n with bytes that the planner has made, as inline extents. The new
+// content id is also the content's stamp. Ids and stamps come from one counter, and ApplyPatch
+// advances that counter only past content ids, so a separate stamp could be given out again.
+func (w *patchWriter) writeData(n *inode, data []byte) {
+	old, _, err := w.ours.collect(w.ours.v, n, 0, math.MaxInt, func(*extent) bool { return true })
+	w.fail(err)
+	w.replaceExtents(n, n.Trim, old, nil)
+	n.Content, n.Written = w.nextContent, record.ContentStamp{Layer: w.ours.Layer, Serial: w.nextContent}
+	w.nextContent++
+	n.DataVersion++
+	n.Trim, n.Extents, n.Bytes = trim{}, 0, 0
+	for piece := range slices.Chunk(data, meta.MaxInline) {
+		e := meta.Extent{Off: n.Bytes, Len: uint32(len(piece)), Kind: meta.ExtentInline, Inline: piece}
+		w.replaceExtents(n, trim{}, nil, []extent{{Extent: e}})
 	}
 }

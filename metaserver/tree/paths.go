@@ -48,7 +48,7 @@ func (s Space) EachUse(v kv.View, blocks map[chunk.BlockID]bool, found func(ino 
 		ino := meta.Ino(keyInt(k, 1))
 		return scanPrefix(v, key(prefixExtent, uint64(s.Layer), n.Content), func(k, val []byte) error {
 			e, err := decodeExtent(k, val)
-			if err == nil && e.Kind == meta.ExtentBlock && blocks[e.Block] && !n.Trim.covers(&e) {
+			if err == nil && e.Kind == meta.ExtentBlock && blocks[e.Block] && !e.isTrimmed(n.Trim) {
 				err = found(ino, e.Block, uint64(e.Len))
 			}
 			return err

@@ -14,7 +14,7 @@ import (
 func (u *unit) chargeDirQuotas() error {
 	f, changes := u.quotaFinder(u.tx), quotaSums{}
 	for _, n := range u.nodes {
-		now := n.position()
+		now := positionOf(&n.inode)
 		if n.dead {
 			now = position{}
 		}
@@ -90,7 +90,7 @@ func (f *quotaFinder) awaitsDeletes(dir meta.Ino) (found bool) {
 		exists, err := get(f.v, f.inodeKey(n.Ino), &n)
 		f.fail(err)
 		seen++
-		found = found || seen > maxPendingDeletes || exists && slices.Contains(f.of(n.position(), nil), dir)
+		found = found || seen > maxPendingDeletes || exists && slices.Contains(f.of(positionOf(&n), nil), dir)
 		return !found
 	}
 	f.fail(f.v.Scan(f.unresolvedKey(0, 0), key(prefixUnresolved, uint64(f.Layer)+1), visit))

@@ -37,7 +37,7 @@ func (s Space) UncountedQuotas(v kv.View) (dirs []meta.Ino, err error) {
 // CountDirQuota walks the tree of a new quota, in a view without a merge in progress. It calls
 // step for each name, and stops if that fails.
 func (s Space) CountDirQuota(v kv.View, dir meta.Ino, step func() error) (QuotaCount, error) {
-	tree := s.side(v)
+	tree := s.open(v)
 	f := s.quotaFinder(tree.v)
 	q := f.record(dir)
 	if q.Uncounted == 0 {
@@ -52,19 +52,19 @@ func (s Space) CountDirQuota(v kv.View, dir meta.Ino, step func() error) (QuotaC
 		}
 		if n.Parent == 0 { // several names, or none
 			seen[ino] = true
-			if !slices.Contains(f.of(n.position(), nil), dir) {
+			if !slices.Contains(f.of(positionOf(n), nil), dir) {
 				return nil
 			}
 		} else if n.IsDir() {
 			pending = append(pending, ino)
 		}
-		total = plus(total, n.position().use)
+		total = plus(total, positionOf(n).use)
 		return nil
 	}
 	for len(pending) > 0 && f.err == nil {
 		next := pending[len(pending)-1]
 		pending = pending[:len(pending)-1]
-		f.fail(tree.eachEntry(next, visit))
+		f.fail(tree.EachEntry(next, visit))
 	}
 	f.fail(scanPrefix(tree.v, key(prefixOrphan, uint64(s.Layer)), func(k, _ []byte) error { return visit("", meta.Ino(keyInt(k, 1))) }))
 	return QuotaCount{dir, q.Uncounted, minus(total, q.Used)}, f.err

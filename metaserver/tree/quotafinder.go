@@ -115,7 +115,7 @@ type position struct {
 	use         meta.Room
 }
 
-func (n *inode) position() position {
+func positionOf(n *inode) position {
 	return position{n.Ino, n.Parent, n.Nlink > 0, meta.Room{Bytes: n.Bytes, Files: 1}}
 }
 

@@ -7,41 +7,44 @@ import (
 	"slices"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/planner"
 	"agentdrive/metaserver/meta"
 )
 
-// quotaPatch works out what a merge or rollback does to directory quotas. A patch lists all
-// inodes below a directory that it moves, so their changes are complete. Limits are settings of
-// the drive, and stay as they are.
+// quotaPatch works out what a merge or rollback does to directory quotas. It takes each inode
+// of the patch out of the quotas above its old names, and adds it to the quotas above its new names.
+// That is complete, because a patch lists all inodes below a directory that it moves. The limits
+// themselves are settings of the drive, and a merge does not change them.
 type quotaPatch struct {
-	before, after *quotaFinder
+	before, after *quotaFinder // after sees the directories in their new parents
 	changes       quotaSums
-	nested, ended map[meta.Ino]bool
+	nested, ended map[meta.Ino]bool // the quotas that now contain another quota, and those whose directory is removed
 }
 
-func newQuotaPatch(ours side, inodes []*patchedInode) *quotaPatch {
+func newQuotaPatch(ours *version, inodes []*planner.Inode) *quotaPatch {
 	q := &quotaPatch{ours.quotaFinder(ours.v), ours.quotaFinder(ours.v), quotaSums{}, map[meta.Ino]bool{}, map[meta.Ino]bool{}}
 	q.after.moved = map[meta.Ino]meta.Ino{}
 	for _, p := range inodes {
-		if len(p.links) > 0 && cmp.Or(p.source, p.old).IsDir() {
-			q.after.moved[p.ino] = p.dirs()[0]
+		if len(p.Links) > 0 && p.Result().IsDir() {
+			q.after.moved[p.Ino] = dirsOf(p)[0]
 		}
 	}
 	return q
 }
 
-func (n *patchedInode) dirs() []meta.Ino { return slices.Sorted(maps.Keys(n.links)) }
+// dirsOf returns the directories in which an inode has a name after the patch.
+func dirsOf(p *planner.Inode) []meta.Ino { return slices.Sorted(maps.Keys(p.Links)) }
 
 func (q *quotaPatch) err() error { return cmp.Or(q.before.err, q.after.err) }
 
-// check refuses a result that grows beyond a quota. As for the drive's, removed files do not count.
-func (q *quotaPatch) check(inodes []*patchedInode, drive string) error {
+// check refuses a result that grows beyond a quota. As for the drive's quota, removed files count as freed at once.
+func (q *quotaPatch) check(inodes []*planner.Inode, drive string) error {
 	growth := quotaSums{}
 	for _, p := range inodes {
-		if p.old != nil {
-			growth.subtract(q.before.of(p.old.position(), nil), p.old.position().use)
+		if p.Old != nil {
+			growth.subtract(q.before.of(positionOf(&p.Old.Inode), nil), positionOf(&p.Old.Inode).use)
 		}
-		growth.add(q.after.ofParents(p.dirs()), cmp.Or(p.source, p.old).position().use)
+		growth.add(q.after.ofParents(dirsOf(p)), positionOf(&p.Result().Inode).use)
 	}
 	for _, dir := range growth.dirs() {
 		if !q.before.record(dir).fits(growth[dir], meta.Room{}) {
@@ -53,19 +56,19 @@ func (q *quotaPatch) check(inodes []*patchedInode, drive string) error {
 	return q.err()
 }
 
-// book notes that p becomes n.
-func (q *quotaPatch) book(p *patchedInode, n *inode) {
-	if p.old != nil {
-		q.changes.subtract(q.before.of(p.old.position(), nil), p.old.position().use)
+// book notes that the inode p gets the record n. An orphan counts for the quotas above its last name.
+func (q *quotaPatch) book(p *planner.Inode, n *inode) {
+	if p.Old != nil {
+		q.changes.subtract(q.before.of(positionOf(&p.Old.Inode), nil), positionOf(&p.Old.Inode).use)
 	}
-	quotas := q.after.ofParents(p.dirs())
-	if len(p.links) == 0 {
-		quotas = q.before.at(p.lastDir)
+	quotas := q.after.ofParents(dirsOf(p))
+	if len(p.Links) == 0 {
+		quotas = q.before.at(p.Last.Dir)
 	}
-	q.changes.add(quotas, n.position().use)
-	if n.IsDir() && q.before.has(p.ino) {
-		q.changes.add([]meta.Ino{p.ino}, meta.Room{})
-		q.ended[p.ino] = len(p.links) == 0
+	q.changes.add(quotas, positionOf(n).use)
+	if n.IsDir() && q.before.has(p.Ino) {
+		q.changes.add([]meta.Ino{p.Ino}, meta.Room{})
+		q.ended[p.Ino] = len(p.Links) == 0
 		for _, outer := range quotas {
 			q.nested[outer] = true
 		}

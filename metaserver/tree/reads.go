@@ -151,7 +151,7 @@ func (s Space) readMap(v kv.View, x *meta.ReadMap) (meta.Result, error) {
 	}
 	living, dead, inline, full := 0, 0, 0, false
 	found, _, err := s.collectUpTo(v, n, x.Off, min(hi, max(x.Off, n.Size)), math.MaxInt, func(e *extent) bool {
-		if n.Trim.covers(e) {
+		if e.isTrimmed(n.Trim) {
 			dead++
 			full = dead > max(maxDead, s.cut)
 		} else {
@@ -168,7 +168,7 @@ func (s Space) readMap(v kv.View, x *meta.ReadMap) (meta.Result, error) {
 		return nil, err
 	}
 	for i := range found {
-		if !n.Trim.covers(&found[i]) {
+		if !found[i].isTrimmed(n.Trim) {
 			res.Extents = append(res.Extents, found[i].Extent)
 		}
 	}

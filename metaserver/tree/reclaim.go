@@ -213,7 +213,7 @@ func (r *reclaim) trim() error {
 		return err
 	}
 	found, more, err := r.collectUpTo(r.tx, &n.inode, next, r.upTo(end), limit, func(e *extent) bool {
-		return n.Trim.covers(e) || e.Off < n.Trim.To
+		return e.isTrimmed(n.Trim) || e.Off < n.Trim.To
 	})
 	if err != nil {
 		return err
@@ -223,7 +223,7 @@ func (r *reclaim) trim() error {
 	for i := range found {
 		next = found[i].end()
 		r.budget -= 3
-		if n.Trim.covers(&found[i]) {
+		if found[i].isTrimmed(n.Trim) {
 			ch.drop = append(ch.drop, found[i])
 		}
 	}

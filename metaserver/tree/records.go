@@ -9,6 +9,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
 
@@ -24,26 +25,16 @@ const tieredVersion = 5
 // meta.ClusterV3 writes.
 const writerVersion = 6
 
-// snapshotVersion is the version of an inode with NameHint or Written, which only
-// meta.ClusterV3 writes.
-const snapshotVersion = 5
-
-// copyVersion is the version of an inode with Original, which only meta.ClusterV3 writes.
-const copyVersion = 6
-
 // dirQuotaVersion is the version of counters with DirQuotas, which only meta.ClusterV3 writes.
 const dirQuotaVersion = 5
-
-// leftOutVersion is the version of a mergeMark with LeftOut, which only meta.ClusterV4 writes.
-const leftOutVersion = 5
 
 // encode makes the value of a record.
 func encode(m wire.Message) []byte {
 	if n, ok := m.(*inode); ok && n.Original != 0 {
-		return wire.Marshal(nil, copyVersion, m)
+		return wire.Marshal(nil, record.CopyVersion, m)
 	}
 	if n, ok := m.(*inode); ok && (n.NameHint != 0 || n.Written.Serial != 0) {
-		return wire.Marshal(nil, snapshotVersion, m)
+		return wire.Marshal(nil, record.SnapshotVersion, m)
 	}
 	if b, ok := m.(*BlockRec); ok && b.Writer != 0 {
 		return wire.Marshal(nil, writerVersion, m)
@@ -54,8 +45,8 @@ func encode(m wire.Message) []byte {
 	if c, ok := m.(*counters); ok && c.DirQuotas != 0 {
 		return wire.Marshal(nil, dirQuotaVersion, m)
 	}
-	if x, ok := m.(*mergeMark); ok && len(x.LeftOut) > 0 {
-		return wire.Marshal(nil, leftOutVersion, m)
+	if x, ok := m.(*record.MergeMark); ok && len(x.LeftOut) > 0 {
+		return wire.Marshal(nil, record.LeftOutVersion, m)
 	}
 	return wire.Marshal(nil, recordVersion, m)
 }
@@ -67,11 +58,11 @@ func decode(k, val []byte, m wire.Message) error {
 	case *BlockRec:
 		newest = writerVersion
 	case *inode:
-		newest = copyVersion
+		newest = record.CopyVersion
 	case *counters:
 		newest = dirQuotaVersion
-	case *mergeMark:
-		newest = leftOutVersion
+	case *record.MergeMark:
+		newest = record.LeftOutVersion
 	}
 	if err := wire.Unmarshal(val, newest, m); err != nil {
 		return errs.E("tree.decode", errs.Other, fmt.Sprintf("record %q", k), err)
@@ -88,136 +79,12 @@ func get(v kv.View, k []byte, m wire.Message) (bool, error) {
 	return true, decode(k, val, m)
 }
 
-// inode is the record of an inode. Attr.Ino is in the key only.
-type inode struct {
-	meta.Attr
-	// Parent is the directory that holds the name of a directory or of a file
-	// with one link. 0: several links (see K|) or none. The root is its own.
-	Parent meta.Ino
-	// NameHint is the nameHint of its latest name, or 0. That name may be gone.
-	NameHint uint32
-	// Original is the first number of a file that a merge or rollback gave another, or 0.
-	Original meta.Ino
-
-	// Directories: the locality group in which children are born, 0 before the
-	// first, and the next slot in it.
-	Group    uint64
-	NextSlot uint32
-
-	// Regular files.
-	Content uint64 // key of the extents, 0 = no content yet
-	Extents uint64 // records under Content, dead ones included
-	Trim    trim
-	Written contentStamp // see inode.content
-
-	Target string // symbolic links
-
-	Small     []xattr // extended attributes kept here, ascending by name
-	XattrSize uint32  // bytes of names and values of all
-	XattrKeys uint32  // records under A|
-}
-
-// trim marks extents in [From, To) older than Version as dead: they read as
-// absent and wait for the queue. To 0: nothing is marked.
-type trim struct {
-	From, To uint64
-	Version  uint64 // of DataVersion
-}
-
-// covers reports whether the mark makes e dead.
-func (t trim) covers(e *extent) bool {
-	return e.Version < t.Version && e.Off >= t.From && e.end() <= t.To
-}
-
-// xattr is an extended attribute kept in the inode.
-type xattr struct {
-	Name  string
-	Value []byte
-}
-
-func (x *xattr) size() uint32 { return uint32(len(x.Name) + len(x.Value)) }
-
-// Wire codes the fields that the type of the inode has.
-func (x *inode) Wire(c *wire.Coder) {
-	c.U32(&x.Mode)
-	c.U32(&x.Nlink)
-	c.U32(&x.UID)
-	c.U32(&x.GID)
-	c.U64(&x.Size)
-	c.I64(&x.Atime)
-	c.I64(&x.Mtime)
-	c.I64(&x.Ctime)
-	c.I64(&x.Btime)
-	c.U64(&x.DataVersion)
-	wire.Uint(c, &x.Parent)
-	switch x.Mode & meta.ModeType {
-	case meta.ModeDir:
-		c.U64(&x.Group)
-		c.U32(&x.NextSlot)
-	case meta.ModeRegular:
-		x.wireContent(c)
-	case meta.ModeSymlink:
-		c.String(&x.Target)
-	case meta.ModeChar, meta.ModeBlock:
-		c.U32(&x.Rdev)
-	case meta.ModeFIFO, meta.ModeSocket:
-	default:
-		c.Fail("inode of mode %o", x.Mode)
-	}
-	x.wireXattrs(c)
-	if c.Version() >= snapshotVersion {
-		c.U32(&x.NameHint)
-		wire.Uint(c, &x.Written.Layer)
-		c.U64(&x.Written.Serial)
-	}
-	if c.Version() >= copyVersion {
-		wire.Uint(c, &x.Original)
-	}
-}
-
-func (x *inode) wireContent(c *wire.Coder) {
-	c.U64(&x.Bytes)
-	c.U64(&x.Content)
-	if x.Content == 0 {
-		if x.Bytes != 0 {
-			c.Fail("%d bytes without content", x.Bytes)
-		}
-		return
-	}
-	c.U64(&x.Extents)
-	c.U64(&x.Trim.To)
-	if x.Trim.To == 0 {
-		return
-	}
-	c.U64(&x.Trim.From)
-	c.U64(&x.Trim.Version)
-	if c.Decoding() && c.Err() == nil && x.Trim.From >= x.Trim.To {
-		c.Fail("trim from %d to %d", x.Trim.From, x.Trim.To)
-	}
-}
-
-func (x *inode) wireXattrs(c *wire.Coder) {
-	c.U32(&x.XattrSize)
-	if c.Decoding() {
-		x.Xattrs = x.XattrSize > 0 // every name has at least a byte
-	}
-	if x.XattrSize == 0 {
-		return
-	}
-	c.U32(&x.XattrKeys)
-	wire.List(c, &x.Small, func(c *wire.Coder, a *xattr) {
-		c.String(&a.Name)
-		c.Bytes(&a.Value)
-	})
-	if c.Decoding() && c.Err() == nil {
-		for i := range x.Small {
-			x.Small[i].Value = bytes.Clone(x.Small[i].Value)
-			if i > 0 && x.Small[i-1].Name >= x.Small[i].Name {
-				c.Fail("attributes out of order")
-			}
-		}
-	}
-}
+// The records that package planner reads too.
+type (
+	inode = record.Inode // the record of an inode
+	trim  = record.Trim  // a range of dead extents
+	xattr = record.Xattr // an extended attribute in the inode
+)
 
 // entry is the record of a name.
 type entry struct {
@@ -263,6 +130,11 @@ type extent struct {
 }
 
 func (x *extent) end() uint64 { return x.Off + uint64(x.Len) }
+
+// isTrimmed reports whether the mark t makes the extent dead.
+func (x *extent) isTrimmed(t trim) bool {
+	return x.Version < t.Version && x.Off >= t.From && x.end() <= t.To
+}
 
 // Wire codes everything but Off.
 func (x *extent) Wire(c *wire.Coder) {

@@ -14,6 +14,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
 
@@ -29,8 +30,8 @@ var records = []struct {
 				Mode: dir, Nlink: 3, UID: 1, GID: 2, Size: 7, Atime: -5, Mtime: birth, Ctime: birth, Btime: 1, DataVersion: 9,
 			}, Parent: 1, Group: 5, NextSlot: 6,
 		},
-		&inode{Attr: meta.Attr{Mode: file, Nlink: 1, Size: 10, Bytes: 5}, Parent: 8, Content: 4, Extents: 2, Trim: trim{1, 9, 3}},
-		&inode{Attr: meta.Attr{Mode: file, Xattrs: true}, XattrSize: 11, XattrKeys: 1, Small: []xattr{{"user.a", []byte("x")}, {"user.b", nil}}},
+		&inode{Attr: meta.Attr{Mode: file, Nlink: 1, Size: 10, Bytes: 5}, Parent: 8, Content: 4, Extents: 2, Trim: trim{From: 1, To: 9, Version: 3}},
+		&inode{Attr: meta.Attr{Mode: file, Xattrs: true}, XattrSize: 11, XattrKeys: 1, Small: []xattr{{Name: "user.a", Value: []byte("x")}, {Name: "user.b"}}},
 		&inode{Attr: meta.Attr{Mode: meta.ModeSymlink | 0o777, Size: 2}, Target: "ab"},
 		&inode{Attr: meta.Attr{Mode: meta.ModeChar, Rdev: 0x501}},
 		&inode{Attr: meta.Attr{Mode: meta.ModeFIFO}},
@@ -50,7 +51,7 @@ var records = []struct {
 			&orphan{}, &orphan{true, []meta.SessionID{1, 500}, []meta.Ino{3, 1 << 40}, 7, 9, "name"},
 		},
 	},
-	{"mergeMark", func() wire.Message { return &mergeMark{} }, []wire.Message{&mergeMark{Point: layers.Point{Layer: 2, Pin: 3}}}},
+	{"mergeMark", func() wire.Message { return &record.MergeMark{} }, []wire.Message{&record.MergeMark{Point: layers.Point{Layer: 2, Pin: 3}}}},
 	{"gcTask", func() wire.Message { return &gcTask{} }, []wire.Message{&gcTask{77777}}},
 	{"BlockRec", func() wire.Message { return &BlockRec{} }, []wire.Message{
 		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}, 0, nil, 0}, &BlockRec{Len: 1, State: BlockFreed}}},

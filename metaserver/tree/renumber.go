@@ -8,6 +8,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
 
@@ -46,18 +47,18 @@ func renumberAt(k []byte, at int, to func(meta.LayerID) meta.LayerID) []byte {
 	return k
 }
 
-// renumberMark changes a mergeMark, which is the only versioned record that refers to a layer.
+// renumberMark changes a record.MergeMark, which is the only versioned record that refers to a layer.
 func renumberMark(name, val []byte, to func(meta.LayerID) meta.LayerID) (newName, newVal []byte, err error) {
 	if len(name) != 2+8 || name[0] != prefixCounter || name[1] != 'm' {
 		return name, val, nil
 	}
 	if len(val) > 0 {
-		var mark mergeMark
+		var mark record.MergeMark
 		err = decode(name, val, &mark)
 		mark.Layer = to(mark.Layer)
 		for i := range mark.LeftOut {
 			n := &mark.LeftOut[i]
-			n.dir.Layer, n.was.Layer = to(n.dir.Layer), to(n.was.Layer)
+			n.Dir.Layer, n.Was.Layer = to(n.Dir.Layer), to(n.Was.Layer)
 		}
 		val = encode(&mark)
 	}

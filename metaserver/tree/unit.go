@@ -82,7 +82,7 @@ func (u *unit) load(ino meta.Ino) (*node, error) {
 	if err != nil {
 		return nil, err
 	}
-	n := &node{inode: *in, loadedVersion: in.DataVersion, loaded: in.position()}
+	n := &node{inode: *in, loadedVersion: in.DataVersion, loaded: positionOf(in)}
 	u.nodes = append(u.nodes, n)
 	return n, nil
 }

@@ -218,7 +218,7 @@ func firstRun(exts []extent) []extent {
 func (u *unit) around(n *node, run []extent, budget int) ([]extent, bool, error) {
 	lo, hi := run[0].Off, run[len(run)-1].end()
 	return u.collectUpTo(u.tx, &n.inode, max(lo, 1)-1, hi, budget, func(e *extent) bool {
-		return e.Off <= hi || n.Trim.covers(e)
+		return e.Off <= hi || e.isTrimmed(n.Trim)
 	})
 }
 
@@ -265,7 +265,7 @@ func merge(dead trim, old, exts []extent, drop *[]extent) []extent {
 	var list []extent
 	for i := range old {
 		o := &old[i]
-		if dead.covers(o) {
+		if o.isTrimmed(dead) {
 			*drop = append(*drop, *o)
 			continue
 		}

@@ -15,15 +15,15 @@ import (
 const inlineXattrs = 1 << 10
 
 // xattrAt finds a name among the inline attributes.
-func (n *inode) xattrAt(name string) (int, bool) {
-	return slices.BinarySearchFunc(n.Small, name, func(a xattr, name string) int {
+func xattrAt(small []xattr, name string) (int, bool) {
+	return slices.BinarySearchFunc(small, name, func(a xattr, name string) int {
 		return strings.Compare(a.Name, name)
 	})
 }
 
 // xattr reads a value; the caller owns it.
 func (s Space) xattr(v kv.View, n *inode, name string) (val []byte, ok bool, err error) {
-	if i, ok := n.xattrAt(name); ok {
+	if i, ok := xattrAt(n.Small, name); ok {
 		return n.Small[i].Value, true, nil
 	}
 	if n.XattrKeys == 0 {
@@ -56,11 +56,11 @@ func (u *unit) setXattr(x *meta.SetXattr) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	fresh := xattr{x.Name, bytes.Clone(x.Value)}
-	total := n.XattrSize + fresh.size()
+	fresh := xattr{Name: x.Name, Value: bytes.Clone(x.Value)}
+	total := n.XattrSize + fresh.Size()
 	if exists {
-		was := xattr{x.Name, old}
-		total -= was.size()
+		was := xattr{Name: x.Name, Value: old}
+		total -= was.Size()
 	}
 	limit := meta.MaxXattrs
 	if u.Version >= meta.ClusterV2 {
@@ -86,7 +86,7 @@ func (u *unit) setXattr(x *meta.SetXattr) (meta.Result, error) {
 
 // takeXattr removes an attribute that exists from where it is.
 func (u *unit) takeXattr(n *node, name string) {
-	if i, ok := n.xattrAt(name); ok {
+	if i, ok := xattrAt(n.Small, name); ok {
 		n.Small = slices.Delete(n.Small, i, i+1)
 		return
 	}
@@ -97,16 +97,16 @@ func (u *unit) takeXattr(n *node, name string) {
 // putXattr stores an attribute that does not exist: in the inode while it
 // fits, else under its own key.
 func (u *unit) putXattr(n *node, a xattr) {
-	inline := a.size()
+	inline := a.Size()
 	for i := range n.Small {
-		inline += n.Small[i].size()
+		inline += n.Small[i].Size()
 	}
 	if inline > inlineXattrs {
 		u.set(u.xattrKey(n.Ino, a.Name), encode(&xattrRec{a.Value}))
 		n.XattrKeys++
 		return
 	}
-	i, _ := n.xattrAt(a.Name)
+	i, _ := xattrAt(n.Small, a.Name)
 	n.Small = slices.Insert(n.Small, i, a)
 }
 
@@ -130,8 +130,8 @@ func (u *unit) removeXattr(x *meta.RemoveXattr) (meta.Result, error) {
 		return nil, fail("tree.removexattr", errs.NoAttr, "no attribute %q", x.Name)
 	}
 	u.takeXattr(n, x.Name)
-	was := xattr{x.Name, old}
-	n.XattrSize -= was.size()
+	was := xattr{Name: x.Name, Value: old}
+	n.XattrSize -= was.Size()
 	u.stamp().Xattred(&n.Attr, n.XattrSize > 0)
 	changed(n)
 	return &meta.EmptyResult{}, u.updateRetention(n, x.Name, false)

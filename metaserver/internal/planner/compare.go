@@ -1,0 +1,204 @@
+package planner
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// Stage 1 compares each side with the base, by path.
+//
+// The cost depends on the changes, not on the size of the drive. The store knows which inodes and
+// entries may differ between two versions. The comparison climbs from each of them to the root,
+// and notes the names on the way as suspects. It then walks down from the root, along the
+// suspects only. For example, if only /src/lib/a.go was written, it reads the entries "src",
+// "lib" and "a.go" on both sides, and lists no directory. It lists a directory only if the two
+// sides have different inodes at that path, as after a rename.
+
+// changes is the result of stage 1.
+type changes struct {
+	theirs  *pathDiff // from the base to theirs, without the names that are left out; nil if nothing differs
+	leftOut leftOut
+	// ours leads from the base to ours. Only renames and the times of build outputs need it, so it is
+	// nil in a merge of whole files. It is also nil if ours has too many changes, which sets oursTooLarge.
+	ours         *pathDiff
+	oursTooLarge bool
+}
+
+// compareSides is stage 1.
+func compareSides(in *input) (c changes) {
+	var err error
+	c.theirs, err = compareAt(in.base, in.theirs, nil)
+	in.store.fail(err)
+	if o := &in.options; o.Path != "" || len(o.Exclude) > 0 || o.Gitignore {
+		c.leftOut = leaveOut(in, c.theirs)
+		c.theirs, err = compareAt(in.base, in.theirs, nil)
+		in.store.fail(err)
+	}
+	if c.theirs != nil && in.mergesContents() {
+		// A small fork must still merge into a parent that has changed a great deal.
+		c.ours, err = compareAt(in.base, in.ours, nil)
+		c.oursTooLarge = err != nil
+	}
+	return c
+}
+
+// pathDiff is a path at or below which two sides are not identical. An added or removed
+// directory has all its files as children.
+type pathDiff struct {
+	name     string
+	old, new *File
+	children []*pathDiff // sorted by name
+}
+
+// any reports whether match holds for d or for a difference below d. d may be nil.
+func (d *pathDiff) any(match func(*pathDiff) bool) bool {
+	return d != nil && (match(d) || slices.ContainsFunc(d.children, func(c *pathDiff) bool { return c.any(match) }))
+}
+
+// walk visits d, which is at path, and then all differences below d.
+func (d *pathDiff) walk(path string, visit func(string, *pathDiff)) {
+	visit(path, d)
+	for _, child := range d.children {
+		child.walk(path+"/"+child.name, visit)
+	}
+}
+
+// changesState is false if only times, hard links or children differ.
+func (d *pathDiff) changesState() bool { return !SameState(d.old, d.new) }
+
+func (d *pathDiff) addsOrModifies() bool { return d.new != nil && d.changesState() }
+
+// pathBudget counts the paths of a comparison or a plan, because the leader holds them all in memory.
+type pathBudget int
+
+// spend counts a path, and returns errs.TooBig if there are too many.
+func (b *pathBudget) spend() error {
+	if *b >= meta.MaxChangedPaths {
+		return errs.E("", errs.TooBig, fmt.Sprintf("more than %d paths differ", meta.MaxChangedPaths), nil).
+			WithHint("fork or mount the version that you need instead")
+	}
+	*b++
+	return nil
+}
+
+// comparison is one walk down two sides.
+type comparison struct {
+	old, new side
+	// suspects has the names that may differ, for the directories that have the same number on
+	// both sides. If the map is nil, all names may differ.
+	suspects map[meta.Ino][]string
+	budget   pathBudget
+	tooLarge error
+}
+
+// compareAt compares two sides at and below a path. It returns nil if they are identical.
+// Its own error is errs.NotExist for the path, or errs.TooBig; errors of reading go to the store.
+func compareAt(old, new side, path []string) (*pathDiff, error) {
+	a, b := old.root(), new.root()
+	for _, name := range path {
+		a, b = old.find(a, name), new.find(b, name)
+	}
+	if a == nil && b == nil {
+		return nil, errs.E("", errs.NotExist, "the path exists in neither version", nil).WithHint("give it from the root of the drive")
+	}
+	if old.store.failed() || old.Point == new.Point && len(old.overlay.names)+len(new.overlay.names)+len(old.overlay.files) == 0 {
+		return nil, nil
+	}
+	c := &comparison{old: old, new: new, suspects: findSuspects(old, new)}
+	d := c.compare("", a, b)
+	return d, c.tooLarge
+}
+
+// compareFiles compares a of the side old with b of the side new. The two may be at different
+// paths, so it lists all directories below them. It returns nil if they are identical.
+func compareFiles(old, new side, name string, a, b *File) *pathDiff {
+	c := &comparison{old: old, new: new}
+	d := c.compare(name, a, b)
+	old.store.fail(c.tooLarge)
+	return d
+}
+
+// findSuspects returns the changed entries, and the names from the root to each changed inode.
+func findSuspects(old, new side) map[meta.Ino][]string {
+	suspects := map[meta.Ino][]string{}
+	seen := map[meta.Ino]bool{meta.RootIno: true}
+	search := map[meta.Ino]bool{} // directories in which a changed inode has a name that its hint does not give
+	var climb func(meta.Ino)
+	climb = func(ino meta.Ino) {
+		if seen[ino] {
+			return
+		}
+		seen[ino] = true
+		n, err := new.version.Inode(ino)
+		if errs.Is(err, errs.Stale) { // it was removed, so its entry is among the changes
+			return
+		} else if err != nil {
+			new.store.fail(err)
+			return
+		}
+		name, err := new.version.HintedName(n)
+		new.store.fail(err)
+		parents, err := new.version.Parents(n)
+		new.store.fail(err)
+		for dir := range parents { // the order does not matter, because compare sorts the names
+			if name == "" {
+				search[dir] = true
+			} else {
+				suspects[dir] = append(suspects[dir], name)
+			}
+			climb(dir)
+		}
+	}
+	for _, o := range []*overlay{old.overlay, new.overlay} {
+		for dir, names := range o.names {
+			suspects[dir] = slices.AppendSeq(suspects[dir], maps.Keys(names))
+			climb(dir)
+		}
+	}
+	new.store.fail(new.store.family.EachChange(old.Point, new.Point, func(ino meta.Ino, name string) error {
+		if name != "" {
+			suspects[ino] = append(suspects[ino], name)
+		}
+		climb(ino)
+		return new.store.err
+	}))
+	for _, dir := range slices.Sorted(maps.Keys(search)) {
+		new.eachEntry(dir, func(name string, ino meta.Ino) {
+			if seen[ino] {
+				suspects[dir] = append(suspects[dir], name)
+			}
+		})
+	}
+	return suspects
+}
+
+func (c *comparison) compare(name string, a, b *File) *pathDiff {
+	d := &pathDiff{name: name, old: a, new: b}
+	for _, name := range c.namesToCompare(a, b) {
+		child := c.compare(name, c.old.find(a, name), c.new.find(b, name))
+		if c.tooLarge != nil || c.old.store.failed() {
+			return nil
+		}
+		if child != nil {
+			d.children = append(d.children, child)
+		}
+	}
+	if len(d.children) == 0 && identical(a, b) {
+		return nil
+	}
+	if c.tooLarge = c.budget.spend(); c.tooLarge != nil {
+		return nil
+	}
+	return d
+}
+
+func (c *comparison) namesToCompare(a, b *File) []string {
+	if c.suspects != nil && a.isDir() && b.isDir() && a.Ino == b.Ino {
+		return sortedNames(c.suspects[a.Ino])
+	}
+	return sortedNames(append(c.old.list(a), c.new.list(b)...))
+}

@@ -1,0 +1,146 @@
+package planner
+
+import (
+	"crypto/sha256"
+
+	"agentdrive/metaserver/internal/record"
+	"agentdrive/metaserver/meta"
+)
+
+// Limits on the contents that one merge handles. If both sides have changed a file that is
+// beyond a limit, the file is a conflict.
+const (
+	maxMergedFile   = meta.MaxReadFile // a file that is held in memory
+	maxKeptBytes    = 128 << 20        // all files that a Contents remembers; further files are read again
+	maxWrittenBytes = 64 << 20         // all new contents of a plan
+	maxComparedFile = 1 << 30          // a file that is only compared
+	maxReadBytes    = 16 << 30         // all reads
+)
+
+// BlockReader reads the data that is on chunk servers or in the cold tier.
+type BlockReader interface {
+	ReadBlock(b meta.BlockRef, off uint32, dst []byte) error
+}
+
+// Contents reads the bytes of files, and remembers bytes and digests by content stamp.
+//
+// The leader plans a merge twice: first while the target is open, and again after it has closed
+// the target. Both plans share a Contents, so the second reads only what was written in between,
+// and the target is closed briefly. Stamps are unique only in a family, so a Contents serves one
+// family, and one plan at a time. A nil *Contents can read nothing.
+type Contents struct {
+	blocks     BlockReader
+	files      map[contentID][]byte
+	digests    map[contentID][sha256.Size]byte
+	kept, read uint64 // bytes
+}
+
+// NewContents returns a Contents that has read nothing yet.
+func NewContents(blocks BlockReader) *Contents {
+	return &Contents{blocks: blocks, files: map[contentID][]byte{}, digests: map[contentID][sha256.Size]byte{}}
+}
+
+type contentID struct {
+	stamp record.ContentStamp
+	size  uint64
+}
+
+func (f *File) contentID() contentID { return contentID{f.Stamp(), f.Size} }
+
+// bytes returns the content of a file of s, which the caller must not change. ok is false
+// if the file is nil, is not regular, is beyond the limits, or cannot be read.
+func (c *Contents) bytes(s side, f *File) (data []byte, ok bool) {
+	if c == nil || !f.isRegular() || f.Size > maxMergedFile {
+		return nil, false
+	}
+	if f.IsUnwritten() {
+		return f.Data, true
+	}
+	if data, ok := c.files[f.contentID()]; ok || c.read+f.Size > maxReadBytes {
+		return data, ok
+	}
+	data = make([]byte, f.Size)
+	if !c.readAt(s, f, 0, data) {
+		return nil, false
+	}
+	if c.kept+f.Size <= maxKeptBytes {
+		c.files[f.contentID()], c.kept = data, c.kept+f.Size
+	}
+	return data, true
+}
+
+// equal is SameContent for a of the side sa and b of the side sb, but it compares the bytes
+// if the stamps differ. Files that it cannot read count as different. Either file may be nil.
+func (c *Contents) equal(sa side, a *File, sb side, b *File) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	if same := SameContent(a, b); same || c == nil || !a.IsRegular() || !b.IsRegular() || a.Size != b.Size {
+		return same
+	}
+	x, knownA := c.digest(sa, a)
+	y, knownB := c.digest(sb, b)
+	return knownA && knownB && x == y
+}
+
+// equalState is SameState, but compares contents as equal does.
+func (c *Contents) equalState(sa side, a *File, sb side, b *File) bool {
+	return (a == nil || b == nil || SameAttributes(a, b)) && c.equal(sa, a, sb, b)
+}
+
+func (c *Contents) digest(s side, f *File) (sum [sha256.Size]byte, ok bool) {
+	if f.IsUnwritten() {
+		return sha256.Sum256(f.Data), true
+	}
+	if sum, ok := c.digests[f.contentID()]; ok || f.Size > maxComparedFile || c.read+f.Size > maxReadBytes {
+		return sum, ok
+	}
+	h, buf := sha256.New(), make([]byte, min(f.Size, maxMergedFile))
+	for off := uint64(0); off < f.Size; off += maxMergedFile {
+		piece := buf[:min(f.Size-off, maxMergedFile)]
+		clear(piece)
+		if !c.readAt(s, f, off, piece) {
+			return sum, false
+		}
+		h.Write(piece)
+	}
+	h.Sum(sum[:0])
+	c.digests[f.contentID()] = sum
+	return sum, true
+}
+
+// readAt fills dst with a range that lies within the file, and reports whether that succeeded.
+// dst must be zeroed, because holes are skipped.
+func (c *Contents) readAt(s side, f *File, off uint64, dst []byte) bool {
+	c.read += uint64(len(dst))
+	_, version, ino := s.locate(f.Ino)
+	for at, end := off, off+uint64(len(dst)); at < end && !s.store.failed(); {
+		m, err := version.ReadMap(&meta.ReadMap{Ino: ino, Off: at, Len: end - at})
+		if err != nil {
+			s.store.fail(err)
+			return false
+		}
+		for _, e := range m.Extents {
+			if lo, hi := max(e.Off, at), min(e.Off+uint64(e.Len), end); lo < hi && !s.store.failed() {
+				s.store.fail(c.readExtent(m, e, uint32(lo-e.Off), dst[lo-off:hi-off]))
+			}
+		}
+		at = m.Covered
+	}
+	return !s.store.failed()
+}
+
+// readExtent fills dst with the bytes of e, after the first skip bytes.
+func (c *Contents) readExtent(m *meta.MapResult, e meta.Extent, skip uint32, dst []byte) error {
+	if e.Kind == meta.ExtentInline {
+		copy(dst, e.Inline[skip:])
+		return nil
+	}
+	var block meta.BlockRef
+	for _, b := range m.Blocks {
+		if b.ID == e.Block {
+			block = b
+		}
+	}
+	return c.blocks.ReadBlock(block, e.BlockOff+skip, dst)
+}

@@ -1,0 +1,219 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/fileunit"
+	"agentdrive/metaserver/internal/ignore"
+	"agentdrive/metaserver/internal/record"
+	"agentdrive/metaserver/meta"
+)
+
+// The options Path, Exclude and Gitignore leave changes out of a merge. The filter hides such a
+// name both in the base and in theirs, so the later stages see no change there.
+//
+// A change that is left out must stay pending. But the source of a merge becomes the base of the
+// next merge, which would then see no change either. So the merge's mark lists each hidden name
+// with the file that the old base had there, and Base.side puts that file back. For example:
+//
+//	the fork edits /a and /b     base: a0 b0   fork: a1 b1   parent: a0 b0
+//	merge --exclude a            base: a0 b1   fork: a1 b1   parent: a0 b1
+//	merge                        base: a1 b1   fork: a1 b1   parent: a1 b1
+//
+// In the second row the base is the fork's pin, with a0 from the origin. A merge that is limited
+// to a path needs no list: it writes no mark, so the whole base stays.
+//
+// The filter never splits a git repository, a database or another unit (see units.go).
+
+// maxLeftOutBytes bounds the record of a mark.
+const maxLeftOutBytes = 256 << 10
+
+// leftOut is what the filter has hidden.
+type leftOut struct {
+	names []record.LeftOutName // for the mark; a directory precedes the names inside it
+	count uint64               // of the hidden names with a change that a diff would show
+}
+
+// checkOptions refuses a mistyped path or pattern, which would silently select nothing.
+func checkOptions(in *input) {
+	for _, pattern := range in.options.Exclude {
+		if !ignore.Valid(pattern) {
+			in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%.100q is not a pattern", pattern), nil).
+				WithHint("write it like one line of .gitignore, such as node_modules/ or *.o"))
+		}
+	}
+	for _, path := range in.options.Paths() {
+		hasPath := func(s side) bool { return newPathCache(s).resolve(strings.TrimSuffix(string(path), "/")) != nil }
+		if !slices.ContainsFunc([]side{in.base, in.ours, in.theirs}, hasPath) {
+			in.store.fail(errs.E("", errs.NotExist, fmt.Sprintf("%q exists on neither side of the merge", path), nil).WithHint("give it from the root of the drive"))
+		}
+	}
+}
+
+// excluder applies the patterns of Exclude and of their .gitignore files, for a merge or a diff.
+type excluder struct {
+	in      *input
+	exclude ignore.Rules
+	units   unitRules
+}
+
+// newExcluder takes the directory from which anchored patterns start.
+func newExcluder(in *input, root string) *excluder {
+	return &excluder{in: in, exclude: ignore.Rules{}.With(strings.TrimSuffix(root, "/"), strings.Join(in.options.Exclude, "\n"))}
+}
+
+// readGitignore adds the rules in one of their directories to the rules from above that directory.
+func (x *excluder) readGitignore(path string, dir *File, above ignore.Rules) ignore.Rules {
+	if !x.in.options.Gitignore {
+		return above
+	}
+	text, _ := x.in.options.Contents.bytes(x.in.theirs, x.in.theirs.find(dir, ".gitignore"))
+	return above.With(path, string(text))
+}
+
+// decidingPaths returns the paths that decide whether a name in dir is left out. That is the name's
+// own path or, in a unit, the paths of the unit's data files. For example, the pattern "*.db" also
+// excludes x.db-wal, and "*-wal" excludes nothing of that database.
+func (x *excluder) decidingPaths(dirPath string, dir versions, name string) (paths []string, inUnit bool) {
+	unit, _ := x.units.unitOf(dirPath, name, func(name string) bool {
+		file := x.in.child(dir, name)
+		return file.theirs.isRegular() || file.ours.isRegular() || file.base.isRegular()
+	})
+	for _, m := range unit {
+		if m.Role == fileunit.Data && x.in.child(dir, m.Name) != (versions{}) {
+			paths = append(paths, dirPath+"/"+m.Name)
+		}
+	}
+	if paths == nil {
+		return []string{dirPath + "/" + name}, false
+	}
+	return paths, true
+}
+
+// excludes reports whether a pattern matches one of the paths. As in git, no .gitignore applies to .git.
+func (x *excluder) excludes(paths []string, isDir bool, gitignore ignore.Rules) bool {
+	return slices.ContainsFunc(paths, func(path string) bool {
+		return x.exclude.Match(path, isDir) || !strings.HasSuffix(path, "/.git") && gitignore.Match(path, isDir)
+	})
+}
+
+// mergeFilter walks down their changes, and hides the names that a merge leaves out.
+type mergeFilter struct {
+	in       *input
+	excluder *excluder
+	renamed  map[meta.Ino]*diffAt // the base's path of each directory that theirs has renamed, by their number
+	result   leftOut
+}
+
+// leaveOut hides the changes that the options leave out. The caller must compare the sides again.
+func leaveOut(in *input, theirs *pathDiff) leftOut {
+	f := &mergeFilter{in: in, excluder: newExcluder(in, "/"), renamed: map[meta.Ino]*diffAt{}}
+	if !in.isPartial() {
+		_, list := departures(theirs)
+		for _, d := range list {
+			if d.isRename() && d.from.old.IsDir() {
+				f.renamed[d.to.new.Ino] = d.from
+			}
+		}
+	}
+	f.visit("", theirs, in.ours.root(), nil)
+	f.keepNested()
+	mark := &record.MergeMark{Point: in.theirs.Point, LeftOut: f.result.names}
+	if !in.isPartial() && len(wire.Marshal(nil, record.LeftOutVersion, mark)) > maxLeftOutBytes {
+		in.store.fail(errs.E("", errs.TooBig, fmt.Sprintf("the merge would leave out %d paths, which is too many to record", f.result.count), nil).
+			WithHint("exclude their directories instead"))
+	}
+	return f.result
+}
+
+// visit filters the children of d, which is one of their directories or nil. ours is our file at that path.
+func (f *mergeFilter) visit(path string, d *pathDiff, ours *File, gitignore ignore.Rules) {
+	in := f.in
+	if d == nil || len(d.children) == 0 || in.theirs.isWhole(d.new) || in.ours.isWhole(ours) || in.base.isWhole(d.old) {
+		return
+	}
+	gitignore = f.excluder.readGitignore(path, d.new, gitignore)
+	if in.mergesContents() {
+		f.excluder.units.read(in, in.ours, path, ours)
+		f.excluder.units.read(in, in.theirs, path, d.new)
+	}
+	limit := cmp.Or(string(in.options.Path), "/")
+	var hidden []*pathDiff // hidden after the loop, because a unit is recognized by all its names
+	for _, child := range d.children {
+		at := path + "/" + child.name
+		paths, inUnit := f.excluder.decidingPaths(path, versions{d.old, ours, d.new}, child.name)
+		selected := slices.ContainsFunc(paths, func(path string) bool { return Within(path, limit) })
+		switch {
+		case !selected && !Within(limit, at): // neither inside the limit, nor on the way to it
+			hidden = append(hidden, child)
+		case !child.any((*pathDiff).changesState):
+		case f.excluder.excludes(paths, cmp.Or(child.new, child.old).IsDir(), gitignore):
+			hidden = append(hidden, child)
+		case !selected && inUnit:
+			in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be merged alone, because it belongs to %q", limit, paths[0]), nil).
+				WithHint(fmt.Sprintf("limit the merge to %q", paths[0])))
+		case child.new.isDir():
+			if !inUnit {
+				f.descend(at, child, ours, gitignore)
+			}
+		case !selected:
+			in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be merged alone, because %q was removed or replaced", limit, at), nil).
+				WithHint(fmt.Sprintf("limit the merge to %q", at)))
+		}
+	}
+	for _, child := range hidden {
+		f.hide(d, child)
+	}
+}
+
+// descend visits the directory d in ourDir. If theirs has renamed the directory, descend compares it
+// with the base's directory at the old path. Otherwise all its files would look new, the excluded
+// ones would be hidden, and the rename would delete our copies of them.
+func (f *mergeFilter) descend(path string, d *pathDiff, ourDir *File, gitignore ignore.Rules) {
+	ours := f.in.ours.find(ourDir, d.name)
+	if from := f.renamed[d.new.Ino]; from != nil {
+		ours = newPathCache(f.in.ours).resolve(from.path)
+		d = compareFiles(f.in.base, f.in.theirs, d.name, from.old, d.new)
+	}
+	f.visit(path, d, ours, gitignore)
+}
+
+func (f *mergeFilter) hide(dir, child *pathDiff) {
+	if child.any((*pathDiff).changesState) {
+		f.result.count++
+	}
+	n := record.LeftOutName{Dir: record.FileRef{Ino: dir.new.Ino}, Name: child.name}
+	if child.old != nil {
+		n.Was = f.in.base.ref(child.old.Ino)
+		f.in.base.overlay.set(dir.old.Ino, child.name, 0)
+	}
+	f.in.theirs.overlay.set(dir.new.Ino, child.name, 0)
+	f.result.names = append(f.result.names, n)
+}
+
+// keepNested copies a name from the last mark into the new mark if the name lies inside a directory
+// that is now left out. For example, one merge excludes /d/f and the next excludes /d. The new
+// mark takes /d from the first merge's source, where /d/f already has the pending change. So the
+// mark must also repeat the older file for /d/f.
+func (f *mergeFilter) keepNested() {
+	base, kept := f.in.base, map[record.FileRef]bool{}
+	for _, n := range f.result.names {
+		kept[n.Was] = true
+	}
+	for _, n := range f.in.ancestry.LeftOut {
+		dir := base.overlay.number(n.Dir)
+		above := dir
+		for !kept[base.ref(above)] && base.ref(above).Ino != meta.RootIno && !base.store.failed() {
+			above = base.overlay.numberBeside(above, base.file(above).Parent)
+		}
+		if kept[base.ref(above)] {
+			f.result.names = append(f.result.names, record.LeftOutName{Dir: base.ref(dir), Name: n.Name, Was: n.Was})
+			kept[n.Was] = true
+		}
+	}
+}

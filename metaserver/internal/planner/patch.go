@@ -1,0 +1,310 @@
+package planner
+
+import (
+	"cmp"
+	"fmt"
+	"strings"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/rules"
+)
+
+// Stage 4 turns decisions about paths into changes of inodes and entries.
+//
+// Mounts stay alive during a merge, so the patch must look like the work of another mount:
+//
+//   - A file keeps its inode if ours still has it, also under a new name or with new content.
+//   - Any other file gets a new number, even if it once was ours, because mounts rely on an
+//     unlinked inode never coming back.
+//   - A file that loses its last name becomes an orphan, as after an unlink.
+//
+// For example, theirs has renamed /a to /b, and has added /c. The decisions are to remove /a, and
+// to take their /b and /c. The builder first removes /a, which leaves our inode without a name.
+// It then finds that this free inode is the same file as their /b, and gives it that name.
+// Only /c gets a new inode.
+
+// Patch is the result of stage 4: all that changes in ours.
+type Patch struct {
+	Inodes      []*Inode
+	Entries     map[Place]*Inode // the final state of each changed entry; nil removes the name
+	Names       []NameEdit       // all removals and additions of names, in order
+	Directories []DirectoryUpdate
+
+	touched []touchedName
+}
+
+// Inode is an inode of ours that a patch changes or creates.
+type Inode struct {
+	Ino    meta.Ino
+	Old    *File // nil if the inode is new
+	Source *File // the file whose attributes and content the inode takes; nil if it keeps its own
+	// SourceAt is the version that stores the extents of Source.
+	SourceAt layers.Point
+
+	Links map[meta.Ino]uint32 // the number of its names after the patch, by directory; empty for an orphan
+	Last  Place               // the name that it gained or lost last
+
+	Entries, Subdirs int   // how many a directory gains; negative for a loss
+	Touched          int64 // if not 0, the new mtime and ctime
+}
+
+// Result returns the file whose state the inode has after the patch.
+func (n *Inode) Result() *File { return cmp.Or(n.Source, n.Old) }
+
+// NameEdit gives a name to an inode, or takes it away.
+type NameEdit struct {
+	Inode *Inode
+	At    Place
+	Given bool
+}
+
+// touchedName is a NameEdit of a regular file that ours already has. If At is zero, the file keeps
+// its name, but a directory above it moves.
+type touchedName struct {
+	NameEdit
+	path string
+}
+
+// ReplacedFiles returns our regular files that lose a path or get other content.
+// The leader refuses the merge if a program is using one of them.
+func (p *Patch) ReplacedFiles() (files []meta.ReplacedFile) {
+	listed, given := map[meta.Ino]bool{}, map[string]*Inode{}
+	for _, t := range p.touched {
+		if t.Given {
+			given[t.path] = t.Inode
+		}
+	}
+	for _, t := range p.touched {
+		n := t.Inode
+		inPlace := n.Source != nil && !SameContent(n.Old, n.Source)
+		// The entry alone does not tell, because the path also changes if a directory above is renamed.
+		keepsName := given[t.path] == n && p.Entries[t.At] == n
+		if (inPlace || !keepsName) && !listed[n.Ino] {
+			files, listed[n.Ino] = append(files, meta.ReplacedFile{Ino: n.Ino, Path: meta.RawPath(t.path), InPlace: inPlace}), true
+		}
+	}
+	return files
+}
+
+// Patch builds the patch. New inodes get consecutive numbers from firstIno. now is the time of the merge.
+func (p *Plan) Patch(firstIno meta.Ino, now int64) (*Patch, error) {
+	patch := buildPatch(p.in, p.changes, p.decisions, firstIno, now)
+	if p.in.store.failed() {
+		return nil, p.in.store.err
+	}
+	return patch, nil
+}
+
+// patchBuilder assigns the inodes.
+type patchBuilder struct {
+	in      *input
+	decided *decisions
+	now     int64
+	nextIno meta.Ino
+	budget  pathBudget
+	patch   *Patch
+
+	byIno    map[meta.Ino]*Inode // by our number
+	bySource map[meta.Ino]*Inode // by their number
+	// inPlace has, by their number, our inode of each file that theirs has changed in place.
+	// The two numbers differ if an earlier merge or rollback made our inode as a copy.
+	inPlace map[meta.Ino]*Inode
+}
+
+// buildPatch is stage 4. It removes all names before it adds any, so that a renamed file finds its inode free.
+func buildPatch(in *input, c changes, d *decisions, firstIno meta.Ino, now int64) *Patch {
+	b := &patchBuilder{
+		in: in, decided: d, now: now, nextIno: firstIno, budget: d.budget,
+		patch: &Patch{Entries: map[Place]*Inode{}, Directories: d.directories},
+		byIno: map[meta.Ino]*Inode{}, bySource: map[meta.Ino]*Inode{}, inPlace: map[meta.Ino]*Inode{},
+	}
+	for _, u := range d.directories {
+		b.edit(u.Ours).Source = u.Theirs
+	}
+	for _, r := range d.replacements {
+		dir := b.edit(r.dir)
+		if r.ours != nil {
+			b.remove(dir, r.name, r.path, r.ours)
+		}
+		if !in.rollback {
+			dir.Touched = now
+		}
+		if r.isInPlace() {
+			b.inPlace[r.theirs.Ino] = b.byIno[r.ours.Ino]
+		}
+	}
+	for _, r := range d.replacements {
+		if r.theirs != nil {
+			b.add(b.byIno[r.dir.Ino], r.name, r.path, r.theirs)
+		}
+	}
+	for _, w := range d.written {
+		b.addWritten(w)
+	}
+	if in.mergesContents() {
+		setTimes(b.patch.Inodes, d.taken, now)
+		outdateOutputs(in, c, d, b.bySource, now)
+	}
+	for _, n := range b.patch.Inodes {
+		n.SourceAt = in.theirs.ref(n.Source.number()).Point
+	}
+	return b.patch
+}
+
+// edit returns the patch's Inode for one of our files, and adds it at the first call.
+func (b *patchBuilder) edit(ours *File) *Inode {
+	if n := b.byIno[ours.Ino]; n != nil {
+		return n
+	}
+	links, err := b.in.ours.version.Parents(&ours.Inode)
+	b.in.store.fail(err)
+	n := &Inode{Ino: ours.Ino, Old: ours, Links: links}
+	b.patch.Inodes, b.byIno[n.Ino] = append(b.patch.Inodes, n), n
+	return n
+}
+
+func (b *patchBuilder) newInode() *Inode {
+	n := &Inode{Ino: b.nextIno, Links: map[meta.Ino]uint32{}}
+	b.nextIno++
+	b.patch.Inodes, b.byIno[n.Ino] = append(b.patch.Inodes, n), n
+	return n
+}
+
+// relink gives a name in dir to n if delta is +1, and takes the name from n if delta is -1.
+func (b *patchBuilder) relink(dir, n *Inode, name, path string, delta int) {
+	p, e := b.patch, NameEdit{n, Place{dir.Ino, name}, delta > 0}
+	p.Entries[e.At], p.Names = nil, append(p.Names, e)
+	if e.Given {
+		p.Entries[e.At] = n
+	}
+	if n.Old.isRegular() {
+		p.touched = append(p.touched, touchedName{e, path})
+	}
+	n.Last = e.At
+	if n.Links[dir.Ino] += uint32(delta); n.Links[dir.Ino] == 0 {
+		delete(n.Links, dir.Ino)
+	}
+	dir.Entries += delta
+	if n.Result().IsDir() {
+		dir.Subdirs += delta
+	}
+}
+
+// remove takes a name from our file. It also removes all names below a directory, unless the directory moves.
+func (b *patchBuilder) remove(dir *Inode, name, path string, ours *File) {
+	n := b.edit(ours)
+	b.relink(dir, n, name, path, -1)
+	if b.decided.moved[ours.Ino] {
+		b.carry(path, ours)
+		return
+	}
+	b.in.ours.eachChild(ours, func(name string, child *File) { b.remove(n, name, path+"/"+name, child) })
+}
+
+// carry adds all inodes below a moving directory to the patch, although they do not change.
+// They may enter or leave a directory quota, and ReplacedFiles must report their paths.
+func (b *patchBuilder) carry(path string, dir *File) {
+	b.in.ours.eachChild(dir, func(name string, child *File) {
+		n := b.edit(child)
+		b.in.store.fail(b.budget.spend())
+		if child.IsRegular() {
+			b.patch.touched = append(b.patch.touched, touchedName{NameEdit{Inode: n}, path + "/" + name})
+		}
+		b.carry(path+"/"+name, child)
+	})
+}
+
+// add gives a name to their file, and adds all that is below that file. At the end of a move, our file gets the name instead.
+func (b *patchBuilder) add(dir *Inode, name, path string, theirs *File) {
+	if m := b.decided.moves[theirs.Ino]; m != nil {
+		n := b.edit(m.ours)
+		n.Source = cmp.Or(m.result, n.Source)
+		b.relink(dir, n, name, path, +1)
+		return
+	}
+	n := b.inodeFor(theirs)
+	b.bySource[theirs.Ino] = n
+	if !b.decided.counterparts[theirs.Ino].oursWins {
+		n.Source = theirs
+	}
+	b.relink(dir, n, name, path, +1)
+	b.in.theirs.eachChild(theirs, func(name string, child *File) { b.add(n, name, path+"/"+name, child) })
+}
+
+// inodeFor chooses the inode that stands for their file.
+func (b *patchBuilder) inodeFor(theirs *File) *Inode {
+	if n := b.bySource[theirs.Ino]; n != nil {
+		return n // an earlier name of the same file has chosen it
+	}
+	if c, ok := b.decided.counterparts[theirs.Ino]; ok {
+		return b.edit(c.ours)
+	}
+	// Ours has the file under the same number, and the patch has removed its names.
+	if n := b.byIno[theirs.Ino]; b.isFree(n) && sameFile(n.Old, theirs) && n.Old.Target == theirs.Target {
+		return n
+	}
+	// Ours has the file unchanged under other names, so the new name is another hard link to it.
+	stored := b.in.theirs.ref(theirs.Ino).Ino
+	if n := b.byIno[stored]; theirs.IsLinked() && !b.decided.matched[stored] && (n == nil || n.Old == nil || n.Source == nil) {
+		if ours := b.in.ours.fileIfExists(stored); SameState(ours, theirs) && sameFile(ours, theirs) && ours.Nlink > 0 {
+			return b.edit(ours)
+		}
+	}
+	if n := b.inPlace[theirs.Ino]; b.isFree(n) {
+		return n
+	}
+	return b.newInode()
+}
+
+// isFree reports whether n has lost all its names, and is reserved neither as a counterpart nor for a move.
+func (b *patchBuilder) isFree(n *Inode) bool {
+	return n != nil && len(n.Links) == 0 && !b.decided.matched[n.Ino] && !b.decided.moved[n.Ino]
+}
+
+// addWritten adds a file that neither side has. Missing directories get the mode and owner of their parent.
+func (b *patchBuilder) addWritten(w writtenFile) {
+	dir, path := b.edit(b.in.ours.root()), ""
+	for name := range strings.SplitSeq(w.path[1:], "/") {
+		n := b.lookup(dir, name)
+		path += "/" + name
+		switch last := path == w.path; {
+		case n != nil && n.Result().IsDir() == last:
+			b.in.store.fail(errs.E("", errs.Exist, fmt.Sprintf("the merge cannot write %q, because %q is in the way", w.path, name), nil).
+				WithHint("rename or remove it"))
+			return
+		case last:
+			if n != nil {
+				b.relink(dir, n, name, path, -1)
+			}
+			b.create(dir, name, path, *w.file)
+		case n == nil:
+			var made File
+			made.Mode, made.UID, made.GID = dir.Result().Mode, dir.Result().UID, dir.Result().GID
+			n = b.create(dir, name, path, made)
+		}
+		dir = n
+	}
+}
+
+// lookup returns the inode that a name has in the result so far, or nil.
+func (b *patchBuilder) lookup(dir *Inode, name string) *Inode {
+	if n, changed := b.patch.Entries[Place{dir.Ino, name}]; changed {
+		return n
+	}
+	if f := b.in.ours.find(dir.Old, name); f != nil {
+		return b.edit(f)
+	}
+	return nil
+}
+
+// create adds a new inode with the state f.
+func (b *patchBuilder) create(dir *Inode, name, path string, f File) *Inode {
+	b.in.store.fail(rules.CheckName(name))
+	n := b.newInode()
+	f.Ino, f.Atime, f.Mtime, f.Ctime, f.Btime = n.Ino, b.now, b.now, b.now, b.now
+	n.Source, dir.Touched = &f, b.now
+	b.relink(dir, n, name, path, +1)
+	return n
+}

@@ -1,0 +1,143 @@
+package planner
+
+import (
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/record"
+	"agentdrive/metaserver/meta"
+)
+
+// Merge is a request to bring the changes between Base and Theirs into Ours.
+// A Point without a pin is the live drive. Ours is always such a Point.
+type Merge struct {
+	Base         Base
+	Ours, Theirs layers.Point
+	Rollback     bool  // Base is Ours, so the result is exactly Theirs
+	Undo         *Undo // if set, the planner builds its own base and theirs
+	Options      Options
+}
+
+// Base is the common ancestor of a merge.
+type Base struct {
+	layers.Point
+	// LeftOut has the names that the last merge or update excluded. For these names the
+	// base is still an earlier version (see filter.go).
+	LeftOut []record.LeftOutName
+	// Crossed is set if the base is a state of the target, which the source received when the
+	// two last merged in the opposite direction. See input.isCrossed.
+	Crossed bool
+	// Origin is the version from which the source was forked. Only LeftOut and Crossed need it.
+	Origin layers.Point
+}
+
+// Options is what the caller of a merge chooses and provides.
+type Options struct {
+	meta.MergeOptions
+	Prefer       meta.MergeSide // wins the conflicts for which no path names a side
+	Fork, Target string         // the names of theirs and ours, for messages and conflict markers
+	Contents     *Contents      // without it, no file's bytes can be read
+}
+
+// Plan is a decided merge. It is valid as long as the view behind its Family is.
+type Plan struct {
+	// Summary has the counts and the conflicts. The counts omit unresolved conflicts.
+	Summary meta.MergeReply
+	// GitLocks are our lock files in the git repositories that the merge changes. RemovedGitLocks
+	// are the lock files that theirs has removed, and which the merge removes too.
+	GitLocks, RemovedGitLocks []meta.ReplacedFile
+	// Mark makes theirs the base of the next merge. It is nil if the base must stay:
+	// after an undo, and after a merge that is limited to a path.
+	Mark *record.MergeMark
+
+	in        *input
+	changes   changes
+	decisions *decisions
+}
+
+// input is what every stage reads. The stages do not change it, except that
+// leaveOut hides names in the overlays of base and theirs.
+type input struct {
+	store              *store
+	base, ours, theirs side
+	options            Options
+	ancestry           Base
+	rollback           bool
+	undo               *Undo // also for a restore
+	// undoneRenames has the files that an undo renames back. The replay fills it.
+	undoneRenames map[fileID]bool
+}
+
+// mergesContents reports whether the merge looks inside files and follows renames.
+// Otherwise each path gets the whole file of one side.
+func (in *input) mergesContents() bool { return !in.options.WholeFiles && !in.rollback }
+
+// isPartial reports whether the merge is limited to a path.
+func (in *input) isPartial() bool { return in.options.Path != "" && in.options.Path != "/" }
+
+// isCrossed reports whether a file of the base comes from the target's layer, so that theirs
+// holds only a copy of it. For example, the parent creates /f, an update copies /f into the fork,
+// and the fork is then merged. The fork's /f has another number and other times than the base's,
+// although nobody has changed it.
+func (in *input) isCrossed(base *File) bool {
+	if base == nil || base.Ino < firstEarlier {
+		return in.ancestry.Crossed
+	}
+	at := in.base.ref(base.Ino).Point
+	return at.Layer == in.ours.Layer && at != in.ancestry.Origin
+}
+
+// Plan decides the merge, and changes nothing. Conflicts are no error: the summary lists them.
+func (m Merge) Plan(family Family) (*Plan, error) {
+	st := &store{family: family}
+	if m.Undo != nil {
+		return planUndo(m.Undo, st.side(m.Ours), m.Options)
+	}
+	in := &input{
+		store: st, base: m.Base.side(st), ours: st.side(m.Ours), theirs: st.side(m.Theirs),
+		options: m.Options, ancestry: m.Base, rollback: m.Rollback,
+	}
+	return planSides(in, newConflictLog(&in.options))
+}
+
+// planSides runs the stages up to the decisions. earlier has the conflicts that the replay of an
+// undo has found; the plan's own conflicts follow them.
+func planSides(in *input, earlier *conflictLog) (*Plan, error) {
+	checkOptions(in)
+	changes := compareSides(in)
+	renames := pairRenames(in, changes)
+	decisions, conflicts := decide(in, changes.theirs, renames, earlier)
+	if in.store.failed() {
+		return nil, in.store.err
+	}
+	p := &Plan{
+		Summary: decisions.summary, GitLocks: decisions.gitLocks, RemovedGitLocks: decisions.removedGitLocks,
+		in: in, changes: changes, decisions: decisions,
+	}
+	p.Summary.Conflicts, p.Summary.ConflictCount, p.Summary.Resolved = conflicts.listed, conflicts.count, conflicts.resolved
+	p.Summary.LeftOut = changes.leftOut.count
+	if !in.isPartial() && in.undo == nil {
+		p.Mark = &record.MergeMark{Point: in.theirs.Point, LeftOut: changes.leftOut.names}
+	}
+	return p, nil
+}
+
+// side returns the base as a merge sees it, with the earlier files at the names that were left out.
+func (b Base) side(st *store) side {
+	s := st.side(b.Point)
+	for _, n := range b.LeftOut {
+		s.overlay.set(s.overlay.number(n.Dir), n.Name, s.overlay.number(n.Was))
+	}
+	return s
+}
+
+// Find returns the version that stores a path of the base, and the file's attributes in that version.
+// The path is "" for the root, and otherwise like "/a/b". The attributes are nil if there is no such file.
+func (b Base) Find(family Family, path string) (layers.Point, *meta.Attr, error) {
+	base := b.side(&store{family: family})
+	f := newPathCache(base).resolve(path)
+	if f == nil || base.store.failed() {
+		return b.Point, nil, base.store.err
+	}
+	ref := base.ref(f.Ino)
+	f.Ino = ref.Ino
+	return ref.Point, &f.Attr, nil
+}

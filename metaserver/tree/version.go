@@ -1,0 +1,106 @@
+package tree
+
+import (
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/planner"
+	"agentdrive/metaserver/internal/record"
+	"agentdrive/metaserver/meta"
+)
+
+// family implements planner.Family. It opens each version once.
+type family struct {
+	store  kv.View // of the whole group
+	opened map[layers.Point]*version
+}
+
+func newFamily(v kv.View) *family { return &family{v, map[layers.Point]*version{}} }
+
+func (f *family) version(at layers.Point) *version {
+	if f.opened[at] == nil {
+		f.opened[at] = Space{Layer: at.Layer, Pin: at.Pin}.open(f.store)
+	}
+	return f.opened[at]
+}
+
+func (f *family) Open(at layers.Point) planner.Version { return f.version(at) }
+
+func (f *family) EachChange(old, new layers.Point, fn func(ino meta.Ino, name string) error) error {
+	for _, prefix := range []byte{prefixEntry, prefixInode, prefixXattr} {
+		err := layers.Changes(layered(f.version(old).v), layered(f.version(new).v), prefix, func(k []byte) error {
+			if prefix == prefixEntry {
+				return fn(meta.Ino(keyInt(k, 1)), entryName(k))
+			}
+			return fn(meta.Ino(keyInt(k, 1)), "")
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// version is a Space together with its view of the store. It implements planner.Version, which describes its methods.
+type version struct {
+	Space
+	v kv.View
+}
+
+func (s Space) open(v kv.View) *version { return &version{s, s.view(v)} }
+
+func (s Space) point() layers.Point { return layers.Point{Layer: s.Layer, Pin: s.Pin} }
+
+func (s *version) Inode(ino meta.Ino) (*record.Inode, error) { return s.inode(s.v, ino) }
+
+func (s *version) LargeXattrs(n *record.Inode) (map[string]string, error) {
+	values, prefix := map[string]string{}, s.xattrKey(n.Ino, "")
+	if n.XattrKeys == 0 {
+		return values, nil
+	}
+	return values, scanPrefix(s.v, prefix, func(k, val []byte) error {
+		var rec xattrRec
+		err := decode(k, val, &rec)
+		values[string(k[len(prefix):])] = string(rec.Value)
+		return err
+	})
+}
+
+func (s *version) Lookup(dir meta.Ino, name string) (meta.Ino, error) {
+	e, _, err := s.entry(s.v, dir, name)
+	return e.Ino, err
+}
+
+func (s *version) EachEntry(dir meta.Ino, fn func(name string, ino meta.Ino) error) error {
+	return scanPrefix(s.v, key(prefixEntry, uint64(s.Layer), uint64(dir)), func(k, val []byte) error {
+		var e entry
+		if err := decode(k, val, &e); err != nil {
+			return err
+		}
+		return fn(entryName(k), e.Ino)
+	})
+}
+
+func (s *version) Parents(n *record.Inode) (map[meta.Ino]uint32, error) { return s.parents(s.v, n) }
+
+func (s *version) HintedName(n *record.Inode) (string, error) { return s.hintedName(s.v, n) }
+
+func (s *version) Name(n *record.Inode) (string, error) {
+	name, err := s.hintedName(s.v, n)
+	if name == "" && err == nil {
+		err = s.Names(s.v, n.Parent, func(candidate string, ino meta.Ino) bool {
+			if ino == n.Ino {
+				name = candidate
+			}
+			return name == ""
+		})
+	}
+	return name, err
+}
+
+func (s *version) DirPath(dir meta.Ino) (string, error) { return s.directoryPath(s.v, dir) }
+
+func (s *version) ReadMap(op *meta.ReadMap) (*meta.MapResult, error) {
+	res, err := s.readMap(s.v, op)
+	m, _ := res.(*meta.MapResult)
+	return m, err
+}
