@@ -68,16 +68,13 @@ func (s Space) hintedName(v kv.View, n *inode) (name string, err error) {
 	return name, cmp.Or(scanErr, err)
 }
 
-// parents counts the names of n by directory.
-func (s Space) parents(v kv.View, n *inode) (map[meta.Ino]uint32, error) {
-	if n.Parent != 0 {
-		return map[meta.Ino]uint32{n.Parent: 1}, nil
-	}
-	links := map[meta.Ino]uint32{}
-	return links, scanPrefix(v, key(prefixParent, uint64(s.Layer), uint64(n.Ino)), func(k, val []byte) error {
-		var c count
-		err := decode(k, val, &c)
-		links[meta.Ino(keyInt(k, 2))] = c.N
-		return err
+// searchName scans dir for a name of ino. It returns "" if it finds none.
+func (s Space) searchName(v kv.View, dir, ino meta.Ino) (name string, err error) {
+	err = s.Names(v, dir, func(candidate string, found meta.Ino) bool {
+		if found == ino {
+			name = candidate
+		}
+		return name == ""
 	})
+	return name, err
 }

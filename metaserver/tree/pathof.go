@@ -22,13 +22,7 @@ func (s Space) pathOf(v kv.View, x *meta.PathOf) (meta.Result, error) {
 	}
 	res := &meta.NamesResult{}
 	for i := top; i > 0; i-- {
-		var found string
-		err := s.Names(v, way[i], func(name string, ino meta.Ino) bool {
-			if ino == way[i-1] {
-				found = name
-			}
-			return found == ""
-		})
+		found, err := s.searchName(v, way[i], way[i-1])
 		if err != nil {
 			return nil, err
 		}

@@ -103,12 +103,7 @@ func (s Space) directoryPath(v kv.View, dir meta.Ino) (path string, err error) {
 			name, err = s.hintedName(v, n)
 		}
 		if err == nil && !seen[dir] && name == "" {
-			err = s.Names(v, parent, func(candidate string, ino meta.Ino) bool {
-				if ino == dir {
-					name = candidate
-				}
-				return name == ""
-			})
+			name, err = s.searchName(v, parent, dir)
 		}
 		if name == "" {
 			return unnamed(dir) + path, err

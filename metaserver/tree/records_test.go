@@ -2,10 +2,11 @@ package tree
 
 import (
 	"bytes"
+	"cmp"
 	"go/ast"
 	"go/parser"
 	"go/token"
-	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -24,7 +25,7 @@ var records = []struct {
 	empty    func() wire.Message
 	examples []wire.Message
 }{
-	{"inode", func() wire.Message { return &inode{} }, []wire.Message{
+	{"Inode", func() wire.Message { return &inode{} }, []wire.Message{
 		&inode{
 			Attr: meta.Attr{
 				Mode: dir, Nlink: 3, UID: 1, GID: 2, Size: 7, Atime: -5, Mtime: birth, Ctime: birth, Btime: 1, DataVersion: 9,
@@ -51,7 +52,7 @@ var records = []struct {
 			&orphan{}, &orphan{true, []meta.SessionID{1, 500}, []meta.Ino{3, 1 << 40}, 7, 9, "name"},
 		},
 	},
-	{"mergeMark", func() wire.Message { return &record.MergeMark{} }, []wire.Message{&record.MergeMark{Point: layers.Point{Layer: 2, Pin: 3}}}},
+	{"MergeMark", func() wire.Message { return &record.MergeMark{} }, []wire.Message{&record.MergeMark{Point: layers.Point{Layer: 2, Pin: 3}}}},
 	{"gcTask", func() wire.Message { return &gcTask{} }, []wire.Message{&gcTask{77777}}},
 	{"BlockRec", func() wire.Message { return &BlockRec{} }, []wire.Message{
 		&BlockRec{1, 2, 3, 4, 5, BlockLive, []chunk.ServerID{1, 2}, 0, nil, 0}, &BlockRec{Len: 1, State: BlockFreed}}},
@@ -84,17 +85,18 @@ func TestRecordsListed(t *testing.T) {
 	}
 }
 
-// wireTypes names the types of this package that have a method Wire.
+// wireTypes names the types of this package and of package record that have a method Wire.
 func wireTypes(t *testing.T) (names []string) {
-	files, err := os.ReadDir(".")
-	if err != nil {
+	own, ownErr := filepath.Glob("*.go")
+	shared, err := filepath.Glob("../internal/record/*.go")
+	if err := cmp.Or(ownErr, err); err != nil {
 		t.Fatal(err)
 	}
-	for _, f := range files {
-		if !strings.HasSuffix(f.Name(), ".go") || strings.HasSuffix(f.Name(), "_test.go") {
+	for _, file := range append(own, shared...) {
+		if strings.HasSuffix(file, "_test.go") {
 			continue
 		}
-		parsed, err := parser.ParseFile(token.NewFileSet(), f.Name(), nil, 0)
+		parsed, err := parser.ParseFile(token.NewFileSet(), file, nil, 0)
 		if err != nil {
 			t.Fatal(err)
 		}

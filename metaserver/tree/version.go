@@ -57,11 +57,9 @@ func (s *version) LargeXattrs(n *record.Inode) (map[string]string, error) {
 	if n.XattrKeys == 0 {
 		return values, nil
 	}
-	return values, scanPrefix(s.v, prefix, func(k, val []byte) error {
-		var rec xattrRec
-		err := decode(k, val, &rec)
+	return values, scanRecords(s.v, prefix, keysEnd(prefix), func(k []byte, rec *xattrRec) bool {
 		values[string(k[len(prefix):])] = string(rec.Value)
-		return err
+		return true
 	})
 }
 
@@ -80,21 +78,24 @@ func (s *version) EachEntry(dir meta.Ino, fn func(name string, ino meta.Ino) err
 	})
 }
 
-func (s *version) Parents(n *record.Inode) (map[meta.Ino]uint32, error) { return s.parents(s.v, n) }
+func (s *version) Parents(n *record.Inode) (map[meta.Ino]uint32, error) {
+	if n.Parent != 0 {
+		return map[meta.Ino]uint32{n.Parent: 1}, nil
+	}
+	links, prefix := map[meta.Ino]uint32{}, key(prefixParent, uint64(s.Layer), uint64(n.Ino))
+	return links, scanRecords(s.v, prefix, keysEnd(prefix), func(k []byte, c *count) bool {
+		links[meta.Ino(keyInt(k, 2))] = c.N
+		return true
+	})
+}
 
 func (s *version) HintedName(n *record.Inode) (string, error) { return s.hintedName(s.v, n) }
 
 func (s *version) Name(n *record.Inode) (string, error) {
-	name, err := s.hintedName(s.v, n)
-	if name == "" && err == nil {
-		err = s.Names(s.v, n.Parent, func(candidate string, ino meta.Ino) bool {
-			if ino == n.Ino {
-				name = candidate
-			}
-			return name == ""
-		})
+	if name, err := s.hintedName(s.v, n); name != "" || err != nil {
+		return name, err
 	}
-	return name, err
+	return s.searchName(s.v, n.Parent, n.Ino)
 }
 
 func (s *version) DirPath(dir meta.Ino) (string, error) { return s.directoryPath(s.v, dir) }
