@@ -18,7 +18,7 @@ TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 ma
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity csi-snapshotter iptables openssl pgrep minio
 
-.PHONY: all build console package image up down check test test-race test-quick test-long test-vm test-kubernetes test-kubernetes-v2 chaos fuzz bench generate clean help
+.PHONY: all build console package image up down check test test-race test-race-storage test-quick test-long test-vm test-kubernetes test-kubernetes-v2 chaos fuzz bench generate clean help
 
 all: build
 
@@ -55,16 +55,21 @@ test: console build ## install what the tests need and run them
 	@scripts/install $(TEST_PROGRAMS)
 	@scripts/test
 
-test-race: ## make test, with the race detector also for the packages that are slow to compile
+test-race: ## make test, with the race detector wherever there are goroutines
 	@RACE=all $(MAKE) --no-print-directory test
+
+test-race-storage: ## the unit tests of the storage core, with the race detector
+	@scripts/install $(TEST_PROGRAMS)
+	@RACE=storage scripts/test
 
 test-quick: console ## unit tests in short mode, without the race detector or whole clusters
 	@scripts/install fusermount3 runc busybox rg mkfs.ext4 mkfs.erofs node
 	CGO_ENABLED=0 $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
-test-long: console ## the tests that are too slow for `make test`
+test-long: console ## the tests that are too slow for `make test`, and then make test-race
 	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint standard-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
+	@$(MAKE) --no-print-directory test-race
 
 test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
 	@scripts/install $(TEST_PROGRAMS) standard-kernel
