@@ -1,6 +1,7 @@
 package state
 
 import (
+	"flag"
 	"fmt"
 	"math/rand/v2"
 	"path"
@@ -13,9 +14,11 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
+var logSeeds = flag.Int("log.seeds", 13, "histories of TestQueriesAgreeWithAFilter")
+
 // Each query must find what a filter finds in the operations, and expiry must leave no key.
 func TestQueriesAgreeWithAFilter(t *testing.T) {
-	for seed := range uint64(*undoSeeds / 15) {
+	for seed := range uint64(*logSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, r := newTimelineWorld(t, ""), rand.New(rand.NewPCG(seed, 3))
 			dirs, names := []string{"/"}, []string{"a", "b", "c", strings.Repeat("n", 250)}
@@ -95,7 +98,7 @@ func TestLargeNewDirectory(t *testing.T) {
 
 // Files are written in long series, of which the index has only the ends. Each query must find what a filter finds in the whole log.
 func TestQueriesFindWholeSeries(t *testing.T) {
-	for seed := range uint64(*undoSeeds / 50) {
+	for seed := range uint64(*logSeeds / 3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w, r := newTimelineWorld(t, "P put logs/A 0; P put logs/B 0"), rand.New(rand.NewPCG(seed, 4))
 			before := w.listing("P")

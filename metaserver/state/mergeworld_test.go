@@ -2,22 +2,23 @@ package state
 
 import (
 	"fmt"
+	"math/rand/v2"
 	"path"
-	"slices"
 	"strings"
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
 
 // mergeWorld is a parent P and its fork F, with helpers that work by path.
+// The rules of merges and undos are tested in package planner, with the same steps.
 type mergeWorld struct {
 	*history
 	drives  map[string]*modelDrive
-	reads   int
 	request uint64 // of the next merges
 }
 
@@ -34,7 +35,6 @@ func (w *mergeWorld) fork() {
 }
 
 func (w *mergeWorld) ReadBlock(b meta.BlockRef, off uint32, dst []byte) error {
-	w.reads++
 	copy(dst, w.blocks[b.ID][off:])
 	return nil
 }
@@ -76,9 +76,7 @@ func (w *mergeWorld) remove(d *modelDrive, p string) {
 func (w *mergeWorld) mergeInto(target string, o tree.MergeOptions) meta.MergeReply {
 	w.t.Helper()
 	d := w.drives[target]
-	if o.Contents == nil {
-		o.Contents = tree.NewMergeContents(w)
-	}
+	o.Contents = tree.NewMergeContents(w)
 	return w.runPatch(d, meta.Version{Drive: 3 - d.id}, o)
 }
 
@@ -118,10 +116,6 @@ func (w *mergeWorld) play(steps string) (conflicts []string) {
 		switch {
 		case step == "fork":
 			w.fork()
-		case words[0] == "has":
-			if got, want := w.listing(words[1]), strings.Join(words[2:], " "); got != want {
-				w.t.Errorf("%s has %q, want %q", words[1], got, want)
-			}
 		case d == nil:
 			for _, c := range w.playMerge(words).Conflicts {
 				conflicts = append(conflicts, string(c.Path))
@@ -140,10 +134,12 @@ func (w *mergeWorld) play(steps string) (conflicts []string) {
 			w.remove(d, "/"+words[2])
 		case words[1] == "chmod":
 			w.call(d, &meta.SetAttr{Ino: w.ino(d, "/"+words[2]), Set: meta.SetMode, Mode: 0o755})
-		case words[1] == "xattr":
-			w.call(d, &meta.SetXattr{Ino: w.ino(d, "/"+words[2]), Name: modelXattr, Value: []byte(w.text(2000))})
+		case words[1] == "mkdir":
+			w.mkdirAll(d, "/"+words[2])
+		case words[1] == "create":
+			w.call(d, &meta.Make{Parent: w.ino(d, path.Dir("/"+words[2])), Name: path.Base(words[2]), Mode: meta.ModeRegular})
 		default:
-			w.run(d, words[1:])
+			w.t.Fatalf("unknown step %q", step)
 		}
 	}
 	return conflicts
@@ -154,20 +150,10 @@ func (w *mergeWorld) playMerge(words []string) meta.MergeReply {
 	o.Update = words[0] == "update"
 	for _, word := range words[1:] {
 		switch name, value, _ := strings.Cut(word, "="); name {
-		case "whole":
-			o.WholeFiles = true
 		case "markers":
 			o.Markers = true
-		case "gitignore":
-			o.Gitignore = true
 		case "exclude":
 			o.Exclude = append(o.Exclude, value)
-		case "path":
-			o.Path = meta.RawPath(value)
-		case "keep":
-			o.Ours = append(o.Ours, meta.RawPath(value))
-		case "take":
-			o.Theirs = append(o.Theirs, meta.RawPath(value))
 		default:
 			o.Prefer = meta.MergeSide(word)
 		}
@@ -191,91 +177,48 @@ func (w *mergeWorld) deleteDrives() {
 	w.must(layers.EachValue(w.view(), 'E', func(key, _ []byte) error { return fmt.Errorf("the extent %q is left", key) }))
 }
 
-type mergeCase struct{ steps, conflicts, want string }
-
-// runMergeCases starts each with the files a and d/b.
-func runMergeCases(t *testing.T, cases []mergeCase) {
-	for _, c := range cases {
-		t.Run(c.steps, func(t *testing.T) {
+// Both drives change at random, with hard links, attributes and directory quotas, and merge in both
+// directions. The records stay valid, and an update and a merge together make the drives equal.
+func TestMergesInBothDirections(t *testing.T) {
+	for seed := range uint64(testsize.Of(10, 500)) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := newMergeWorld(t)
-			conflicts := strings.Join(w.play("P put a 12345; P put d/b 678; fork; "+c.steps), " ")
-			if got := w.listing("P"); got != c.want || conflicts != c.conflicts {
-				t.Errorf("got %q with conflicts %q, want %q with %q", got, conflicts, c.want, c.conflicts)
+			w.r = rand.New(rand.NewPCG(seed, 3))
+			read := func(name string) *modelDrive {
+				d := w.drives[name]
+				d.files, _ = w.read(w.space(d))
+				return d
+			}
+			change := func(name string, steps int) {
+				for d := read(name); steps > 0; steps-- {
+					w.changeFiles(d)
+				}
+			}
+			change("P", 60)
+			for _, p := range w.drives["P"].files.paths() {
+				if p != "/" && w.drives["P"].files[p].isDir() && seed%2 == 0 {
+					w.do(limitDir(1, p, 1<<30, 1000))
+				}
+			}
+			w.compareQuotasWithWalk(read("P"))
+			w.fork()
+			for range 8 {
+				change("P", w.r.IntN(10))
+				change("F", w.r.IntN(10))
+				side := pick(w.r, []string{"ours", "theirs"})
+				w.play(pick(w.r, []string{"merge ", "merge exclude=b ", "update markers ", "update exclude=a* "}) + side)
+				w.compareQuotasWithWalk(read("P"))
+				if w.r.IntN(2) == 0 {
+					conflicts := w.play("update " + side)
+					if again := w.play("merge"); again != nil {
+						t.Fatalf("conflicts %q after an update with %q", again, conflicts)
+					}
+					if diff := read("P").files.diff(read("F").files); len(diff) > 0 {
+						t.Fatalf("the drives differ: %v", diff)
+					}
+				}
 			}
 			w.deleteDrives()
 		})
-	}
-}
-
-func TestMergeContents(t *testing.T) {
-	runMergeCases(t, []mergeCase{
-		{"P put a x2345; F put a 1234y; merge", "", "a=x234y d/b=678"},
-		{"P put a x2345; F put a 1234y; merge whole", "/a", "a=x2345 d/b=678"},
-		{"P put a x2345; F put a 1234y; merge; F put a 1234z; merge", "", "a=x234z d/b=678"},
-		{"P put a x2345; F put a 1y345; merge", "/a", "a=x2345 d/b=678"},
-		{"P put a x2345; F put a 1234\x00; merge", "/a", "a=x2345 d/b=678"},
-		{"P put a 12345; F put a 1234\x00; merge", "", "a=1234\x00 d/b=678"},
-		{"P put n/m 1; F put n/m 1; merge", "", "a=12345 d/b=678 n/m=1"},
-		{"P put n 1; F put n 2; merge", "/n", "a=12345 d/b=678 n=1"},
-		{"P put n 1; F put n 1; F chmod n; merge", "/n", "a=12345 d/b=678 n=1"},
-		{"P chmod a; F put a 1; merge", "", "a*=1 d/b=678"},
-		{"F chmod a; P put a 1; merge", "", "a*=1 d/b=678"},
-		{"P xattr a; P put a x2345; F put a 1234y; merge", "", "a=x234y d/b=678"},
-		{"F xattr a; P put a x2345; F put a 1234y; merge", "", "a=x234y d/b=678"},
-		{"P put a 12345; F rm a; merge", "", "d/b=678"},
-		{"P put a 1; F rm a; merge", "/a", "a=1 d/b=678"},
-		{"P ln a c; P put a x2345; F put a 1234y; merge", "/a", "a=x2345 c=x2345 d/b=678"},
-	})
-}
-
-func TestMergeFollowsRenames(t *testing.T) {
-	runMergeCases(t, []mergeCase{
-		{"P mv a c; F put a 1; merge; F put a 2; merge", "", "c=2 d/b=678"},
-		{"F mv a n/c; P put a 1; merge", "", "d/b=678 n/c=1"},
-		{"F mv a c; F put c x2345; P put a 1234y; merge", "", "c=x234y d/b=678"},
-		{"F mv a c; F put c 2; P put a 1; merge theirs", "/c", "c=2 d/b=678"},
-		{"P mv a c; F mv a c; P put c x2345; F put c 1234y; merge", "", "c=x234y d/b=678"},
-		{"P mv d e; F put d/b 1; F put d/n 2; merge", "", "a=12345 e/b=1 e/n=2"},
-		{"F mv d n/e; F put n/e/m 3; P put d/b 1; P put d/n 2; merge", "", "a=12345 n/e/b=1 n/e/m=3 n/e/n=2"},
-		{"F mv d e; F mv a e/a; P put a 1; P put d/b 2; merge", "", "e/a=1 e/b=2"},
-		{"F mv a a~; F put a 1234y; P put a x2345; merge", "", "a=x234y a~=12345 d/b=678"},
-		{"P mv a p; F mv a f; merge ours", "/a", "d/b=678 f=12345 p=12345"},
-		{"P mv a p; F rm a; merge", "/a", "d/b=678 p=12345"},
-		{"P rm a; F mv a f; merge", "/a", "d/b=678"},
-		{"F mv a c; P put a 1; P put c 2; merge", "/a /c", "a=1 c=2 d/b=678"},
-		{"P mv a d/a; F put a 1; F rm d/b; F rm d; merge theirs", "/a /d", "a=1"},
-	})
-}
-
-func TestMergedFilesGetThePresentTime(t *testing.T) {
-	w := newMergeWorld(t)
-	w.play("P put lines 123; P put source 1; fork; F put lines 12y; F put source 2; F put object 2; P put lines x23; P put program 1; merge")
-	_, times := w.read(w.space(w.drives["P"]))
-	if !(times["/program"] < times["/source"] && times["/source"] < times["/object"] && times["/object"] < times["/lines"]) {
-		t.Errorf("wrong order: %v", times)
-	}
-	w.play("F chmod source; F chmod lines; merge")
-	if _, later := w.read(w.space(w.drives["P"])); later["/source"] != times["/source"] || later["/lines"] != times["/lines"] {
-		t.Errorf("the next merge changed the times from %v to %v", times, later)
-	}
-}
-
-func TestSecondPlanReadsNothing(t *testing.T) {
-	w := newMergeWorld(t)
-	w.play("P put a 123; fork; P put a x23; F put a 12y; P put n 1; F put n 1")
-	o := tree.MergeOptions{Contents: tree.NewMergeContents(w)}
-	_, err := PreviewMergeWith(w.view(), 2, o)
-	w.must(err)
-	first := w.reads
-	if reply := w.mergeInto("P", o); !reply.Applied || first == 0 || w.reads != first {
-		t.Errorf("%+v after %d and %d reads", reply, first, w.reads)
-	}
-}
-
-func TestRemovalBelowTangledRenameConflicts(t *testing.T) {
-	w := newMergeWorld(t)
-	conflicts := w.play("P put d/b 1; P put t/h 2; P put t/i 3; fork; P mv t d/t; F rm t/i; F mv d e; merge")
-	if !slices.Equal(conflicts, []string{"/t"}) {
-		t.Errorf("conflicts %q, and the parent has %q", conflicts, w.listing("P"))
 	}
 }

@@ -1,4 +1,4 @@
-package state
+package planner_test
 
 import (
 	"bytes"
@@ -59,9 +59,9 @@ func TestMergeAgreesWithGit(t *testing.T) {
 		}
 		movedDirs := append(ours.movedDirs, theirs.movedDirs...)
 		got := &editedTree{files: map[string]string{}}
-		files, _ := w.read(w.space(w.drives["P"]))
+		files := w.read(w.drives["P"])
 		for p, f := range files {
-			if !f.isDir() {
+			if !f.IsDir() {
 				got.files[p] = f.data
 			}
 		}

@@ -1,4 +1,4 @@
-package state
+package planner_test
 
 import (
 	"flag"
@@ -152,10 +152,10 @@ func (u *undoModel) execute(op modelOp) {
 }
 
 func (u *undoModel) files() map[string]string {
-	stored, _ := u.read(u.space(u.drives["P"]))
+	stored := u.read(u.drives["P"])
 	files := map[string]string{}
 	for p, f := range stored {
-		files[p] = fmt.Sprint(f.isDir(), !f.isDir() && f.mode&1 != 0, f.data)
+		files[p] = fmt.Sprint(f.IsDir(), !f.IsDir() && f.Mode&1 != 0, f.data)
 	}
 	delete(files, "/")
 	return files

@@ -1,4 +1,4 @@
-package state
+package planner_test
 
 import (
 	"fmt"
@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // Three names make renames, links, undos and restores collide. Each plan must end, and leave a valid drive.
@@ -36,7 +37,7 @@ func TestUndoOfTangledHistories(t *testing.T) {
 var mergeSides = []meta.MergeSide{"", meta.MergeOurs, meta.MergeTheirs}
 
 func (w timelineWorld) canRevert(call meta.RevertCall) bool {
-	_, err := PreviewRevert(w.view(), w.options(call))
+	_, err := state.PreviewRevert(w.view(), w.options(call))
 	if errs.Is(err, errs.Stale) || errs.Is(err, errs.Corrupt) {
 		w.t.Errorf("%+v: %v", call, err)
 	}
@@ -46,14 +47,14 @@ func (w timelineWorld) canRevert(call meta.RevertCall) bool {
 // tangle tries one random operation. Without times, that is no undo or restore.
 func (w timelineWorld) tangle(r *rand.Rand, author string, times []int64, links bool) {
 	d := w.drives[author]
-	files, _ := w.read(w.space(d))
+	files := w.read(d)
 	dirs := []string{"/"}
-	for _, p := range files.paths() {
-		if files[p].isDir() {
+	for _, p := range pathsOf(files) {
+		if files[p].IsDir() {
 			dirs = append(dirs, p)
 		}
 	}
-	from, dir, name := pick(r, append(files.paths(), "/")), pick(r, dirs), pick(r, []string{"a", "b", "c"})
+	from, dir, name := pick(r, append(pathsOf(files), "/")), pick(r, dirs), pick(r, []string{"a", "b", "c"})
 	to, oldParent, parent := path.Join(dir, name), w.ino(d, path.Dir(from)), w.ino(d, dir)
 	switch kind := r.IntN(14); {
 	case kind < 5 && from != "/":
@@ -65,7 +66,7 @@ func (w timelineWorld) tangle(r *rand.Rand, author string, times []int64, links 
 			w.try(d, &meta.Rmdir{Parent: oldParent, Name: path.Base(from)})
 		}
 	case kind < 11:
-		if f, exists := files[to]; !exists || !f.isDir() {
+		if f, exists := files[to]; !exists || !f.IsDir() {
 			w.put(d, to, fmt.Sprintln(len(times)-1))
 		}
 	case kind == 11 && links:

@@ -1,4 +1,4 @@
-package state
+package planner_test
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
 
@@ -120,12 +121,12 @@ func TestExclusionsLoseNothing(t *testing.T) {
 func TestDiffShowsWhatWasLeftOut(t *testing.T) {
 	w := newMergeWorld(t)
 	w.play("P put a 1; P put b 1; fork; F put a 222; P put b 33; merge exclude=a; update exclude=a exclude=b")
-	changes, err := Diff(w.view(), &meta.DiffCall{To: meta.Version{Drive: 2}})
+	changes, err := state.Diff(w.view(), &meta.DiffCall{To: meta.Version{Drive: 2}})
 	w.must(err)
 	if len(changes) != 1 || string(changes[0].Path) != "/a" {
 		t.Errorf("the fork's changes: %+v", changes)
 	}
-	file, err := SmallFile(w.view(), &meta.ReadFileCall{Version: meta.Version{Drive: 2}, MergeBase: true, Path: []byte("/b")})
+	file, err := state.SmallFile(w.view(), &meta.ReadFileCall{Version: meta.Version{Drive: 2}, MergeBase: true, Path: []byte("/b")})
 	if err != nil || file.Attr.Size != 2 || file.Extents[0].Len != 2 {
 		t.Errorf("the base of b: %+v, %v", file, err)
 	}
@@ -161,10 +162,10 @@ func TestUpdate(t *testing.T) {
 func TestMergeAfterUpdateTouchesNothing(t *testing.T) {
 	w := newMergeWorld(t)
 	w.play("fork; P put d/a 1; update")
-	_, before := w.read(w.space(w.drives["P"]))
+	before := w.read(w.drives["P"])["/d/a"].Mtime
 	w.play("merge")
-	if _, after := w.read(w.space(w.drives["P"])); after["/d/a"] != before["/d/a"] {
-		t.Errorf("times %v, before %v", after, before)
+	if after := w.read(w.drives["P"])["/d/a"].Mtime; after != before {
+		t.Errorf("time %v, before %v", after, before)
 	}
 }
 
@@ -182,56 +183,10 @@ func TestMergeRefusesBadOptions(t *testing.T) {
 	} {
 		err := o.Normalize()
 		if err == nil {
-			_, err = PreviewMergeWith(w.view(), 2, tree.MergeOptions{MergeOptions: o})
+			_, err = state.PreviewMergeWith(w.view(), 2, tree.MergeOptions{MergeOptions: o})
 		}
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v, want %q", o, err, want)
 		}
-	}
-}
-
-// Both drives change at random, with hard links, attributes and directory quotas, and merge in both
-// directions. The records stay valid, and an update and a merge together make the drives equal.
-func TestMergesInBothDirections(t *testing.T) {
-	for seed := range uint64(testsize.Of(10, 500)) {
-		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w := newMergeWorld(t)
-			w.r = rand.New(rand.NewPCG(seed, 3))
-			read := func(name string) *modelDrive {
-				d := w.drives[name]
-				d.files, _ = w.read(w.space(d))
-				return d
-			}
-			change := func(name string, steps int) {
-				for d := read(name); steps > 0; steps-- {
-					w.changeFiles(d)
-				}
-			}
-			change("P", 60)
-			for _, p := range w.drives["P"].files.paths() {
-				if p != "/" && w.drives["P"].files[p].isDir() && seed%2 == 0 {
-					w.do(limitDir(1, p, 1<<30, 1000))
-				}
-			}
-			w.compareQuotasWithWalk(read("P"))
-			w.fork()
-			for range 8 {
-				change("P", w.r.IntN(10))
-				change("F", w.r.IntN(10))
-				side := pick(w.r, []string{"ours", "theirs"})
-				w.play(pick(w.r, []string{"merge ", "merge exclude=b ", "update markers ", "update exclude=a* "}) + side)
-				w.compareQuotasWithWalk(read("P"))
-				if w.r.IntN(2) == 0 {
-					conflicts := w.play("update " + side)
-					if again := w.play("merge"); again != nil {
-						t.Fatalf("conflicts %q after an update with %q", again, conflicts)
-					}
-					if diff := read("P").files.diff(read("F").files); len(diff) > 0 {
-						t.Fatalf("the drives differ: %v", diff)
-					}
-				}
-			}
-			w.deleteDrives()
-		})
 	}
 }

@@ -1,0 +1,155 @@
+package planner_test
+
+import (
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
+)
+
+type mergeCase struct{ steps, conflicts, want string }
+
+// runMergeCases starts each with the files a and d/b.
+func runMergeCases(t *testing.T, cases []mergeCase) {
+	for _, c := range cases {
+		t.Run(c.steps, func(t *testing.T) {
+			w := newMergeWorld(t)
+			conflicts := strings.Join(w.play("P put a 12345; P put d/b 678; fork; "+c.steps), " ")
+			if got := w.listing("P"); got != c.want || conflicts != c.conflicts {
+				t.Errorf("got %q with conflicts %q, want %q with %q", got, conflicts, c.want, c.conflicts)
+			}
+			w.deleteDrives()
+		})
+	}
+}
+
+func TestMergeContents(t *testing.T) {
+	runMergeCases(t, []mergeCase{
+		{"P put a x2345; F put a 1234y; merge", "", "a=x234y d/b=678"},
+		{"P put a x2345; F put a 1234y; merge whole", "/a", "a=x2345 d/b=678"},
+		{"P put a x2345; F put a 1234y; merge; F put a 1234z; merge", "", "a=x234z d/b=678"},
+		{"P put a x2345; F put a 1y345; merge", "/a", "a=x2345 d/b=678"},
+		{"P put a x2345; F put a 1234\x00; merge", "/a", "a=x2345 d/b=678"},
+		{"P put a 12345; F put a 1234\x00; merge", "", "a=1234\x00 d/b=678"},
+		{"P put n/m 1; F put n/m 1; merge", "", "a=12345 d/b=678 n/m=1"},
+		{"P put n 1; F put n 2; merge", "/n", "a=12345 d/b=678 n=1"},
+		{"P put n 1; F put n 1; F chmod n; merge", "/n", "a=12345 d/b=678 n=1"},
+		{"P chmod a; F put a 1; merge", "", "a*=1 d/b=678"},
+		{"F chmod a; P put a 1; merge", "", "a*=1 d/b=678"},
+		{"P xattr a; P put a x2345; F put a 1234y; merge", "", "a=x234y d/b=678"},
+		{"F xattr a; P put a x2345; F put a 1234y; merge", "", "a=x234y d/b=678"},
+		{"P put a 12345; F rm a; merge", "", "d/b=678"},
+		{"P put a 1; F rm a; merge", "/a", "a=1 d/b=678"},
+		{"P ln a c; P put a x2345; F put a 1234y; merge", "/a", "a=x2345 c=x2345 d/b=678"},
+	})
+}
+
+func TestMergeFollowsRenames(t *testing.T) {
+	runMergeCases(t, []mergeCase{
+		{"P mv a c; F put a 1; merge; F put a 2; merge", "", "c=2 d/b=678"},
+		{"F mv a n/c; P put a 1; merge", "", "d/b=678 n/c=1"},
+		{"F mv a c; F put c x2345; P put a 1234y; merge", "", "c=x234y d/b=678"},
+		{"F mv a c; F put c 2; P put a 1; merge theirs", "/c", "c=2 d/b=678"},
+		{"P mv a c; F mv a c; P put c x2345; F put c 1234y; merge", "", "c=x234y d/b=678"},
+		{"P mv d e; F put d/b 1; F put d/n 2; merge", "", "a=12345 e/b=1 e/n=2"},
+		{"F mv d n/e; F put n/e/m 3; P put d/b 1; P put d/n 2; merge", "", "a=12345 n/e/b=1 n/e/m=3 n/e/n=2"},
+		{"F mv d e; F mv a e/a; P put a 1; P put d/b 2; merge", "", "e/a=1 e/b=2"},
+		{"F mv a a~; F put a 1234y; P put a x2345; merge", "", "a=x234y a~=12345 d/b=678"},
+		{"P mv a p; F mv a f; merge ours", "/a", "d/b=678 f=12345 p=12345"},
+		{"P mv a p; F rm a; merge", "/a", "d/b=678 p=12345"},
+		{"P rm a; F mv a f; merge", "/a", "d/b=678"},
+		{"F mv a c; P put a 1; P put c 2; merge", "/a /c", "a=1 c=2 d/b=678"},
+		{"P mv a d/a; F put a 1; F rm d/b; F rm d; merge theirs", "/a /d", "a=1"},
+	})
+}
+
+func TestMergedFilesGetThePresentTime(t *testing.T) {
+	w := newMergeWorld(t)
+	w.play("P put lines 123; P put source 1; fork; F put lines 12y; F put source 2; F put object 2; P put lines x23; P put program 1; merge")
+	files := w.read(w.drives["P"])
+	time := func(p string) int64 { return files[p].Mtime }
+	if !(time("/program") < time("/source") && time("/source") < time("/object") && time("/object") < time("/lines")) {
+		t.Errorf("wrong order: %d %d %d %d", time("/program"), time("/source"), time("/object"), time("/lines"))
+	}
+	w.play("F chmod source; F chmod lines; merge")
+	for _, p := range []string{"/source", "/lines"} {
+		if later := w.read(w.drives["P"])[p].Mtime; later != time(p) {
+			t.Errorf("the next merge changed the time of %s from %d to %d", p, time(p), later)
+		}
+	}
+}
+
+func TestSecondPlanReadsNothing(t *testing.T) {
+	w := newMergeWorld(t)
+	w.play("P put a 123; fork; P put a x23; F put a 12y; P put n 1; F put n 1")
+	o := tree.MergeOptions{Contents: tree.NewMergeContents(w)}
+	_, err := state.PreviewMergeWith(w.view(), 2, o)
+	w.must(err)
+	first := w.reads
+	if reply := w.mergeInto("P", o); !reply.Applied || first == 0 || w.reads != first {
+		t.Errorf("%+v after %d and %d reads", reply, first, w.reads)
+	}
+}
+
+func TestRemovalBelowTangledRenameConflicts(t *testing.T) {
+	w := newMergeWorld(t)
+	conflicts := w.play("P put d/b 1; P put t/h 2; P put t/i 3; fork; P mv t d/t; F rm t/i; F mv d e; merge")
+	if !slices.Equal(conflicts, []string{"/t"}) {
+		t.Errorf("conflicts %q, and the parent has %q", conflicts, w.listing("P"))
+	}
+}
+
+// failingView fails all reads after the first few.
+type failingView struct {
+	kv.View
+	left int
+}
+
+var errRead = errors.New("the disk has failed")
+
+func (v *failingView) Get(key []byte) ([]byte, bool, error) {
+	if v.left--; v.left < 0 {
+		return nil, false, errRead
+	}
+	return v.View.Get(key)
+}
+
+func (v *failingView) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
+	if v.left--; v.left < 0 {
+		return errRead
+	}
+	return v.View.Scan(lo, hi, fn)
+}
+
+// After an error the stages run on through empty directories. Wherever the error strikes, they must end and report it.
+func TestFailedReadFailsThePlan(t *testing.T) {
+	w := newTimelineWorld(t, "P put d/a 123; P put d/e/b 4; P put x.db 5; P put x.db-wal 6; P put l 7; P line .git/HEAD "+strings.Repeat("0", 40)+"; P put .git/objects/x 1; P put .git/packed-refs #; fork")
+	w.play("F mv d n; F put n/a 12y; F put x.db 8; F ln l m; F put o.o 1; F line .git/refs/tags/f " + strings.Repeat("1", 40))
+	w.play("A put d/a x23; B mv d/e e; A put e/b 9; A put new/f 1; B put new/g 2; B line .git/refs/tags/p " + strings.Repeat("2", 40))
+	merge := tree.MergeOptions{MergeOptions: meta.MergeOptions{Exclude: []string{"*.o"}}, Prefer: meta.MergeTheirs}
+	for name, plan := range map[string]func(kv.View) (meta.MergeReply, error){
+		"merge": func(v kv.View) (meta.MergeReply, error) {
+			merge.Contents = tree.NewMergeContents(w)
+			return state.PreviewMergeWith(v, 2, merge)
+		},
+		"undo": func(v kv.View) (meta.MergeReply, error) { return state.PreviewRevert(v, w.options(by("A"))) },
+	} {
+		for reads := 0; ; reads++ {
+			v := &failingView{w.view(), reads}
+			reply, err := plan(v)
+			if v.left >= 0 {
+				if err != nil || reply.Modified == 0 {
+					t.Errorf("%s without a failure: %+v, %v", name, reply, err)
+				}
+				break
+			} else if !errors.Is(err, errRead) {
+				t.Fatalf("%s with a failure after %d reads: %+v, %v", name, reads, reply, err)
+			}
+		}
+	}
+}
