@@ -18,6 +18,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
+// diff returns one page of a diff. The first call has the mounts flush and computes the whole diff.
+// A call with a cursor gets the next page of that result.
 func (s *snapshotService) diff(ctx context.Context, q *meta.DiffCall) (*meta.DiffReply, error) {
 	h, err := s.replicas.familyHost(q.Group)
 	if err != nil {
@@ -49,14 +51,15 @@ func parentOf(v kv.View, fork meta.DriveID) (meta.DriveID, error) {
 // diffLifetime is how long a diff is kept after each page.
 const diffLifetime = time.Minute
 
-// pagedDiffs keeps the diffs that have several pages, so that all pages show one moment.
+// pagedDiffs keeps the diffs that have several pages in memory, so that all pages show the drives at the same instant.
 type pagedDiffs struct {
 	clock clock.Clock
 
 	mu sync.Mutex // guards the fields below, and the timers of the diffs; leaf
-	// byCall has the id of each diff as its Cursor. A cursor thus continues only its own call.
+	// byCall has the diffs by their call, in which Cursor is replaced by a random id. A cursor, which
+	// is that id and a position, therefore continues only the call that produced it.
 	byCall  map[meta.DiffCall]*pagedDiff
-	changes int // in all of them
+	changes int // the sum over all kept diffs
 }
 
 type pagedDiff struct {
@@ -64,6 +67,7 @@ type pagedDiff struct {
 	expiry  clock.Timer
 }
 
+// first returns the first page, and keeps the diff if it has more pages.
 func (p *pagedDiffs) first(q meta.DiffCall, changes []meta.PathChange) (*meta.DiffReply, error) {
 	if _, more, err := firstPage(changes); err != nil || !more {
 		return &meta.DiffReply{Changes: changes}, err
@@ -95,6 +99,7 @@ func (p *pagedDiffs) next(q meta.DiffCall) (*meta.DiffReply, error) {
 	return p.pageLocked(q, start)
 }
 
+// pageLocked returns the page that begins at start. It drops the diff after the last page, and otherwise renews its lifetime.
 func (p *pagedDiffs) pageLocked(q meta.DiffCall, start int) (*meta.DiffReply, error) {
 	d := p.byCall[q]
 	page, more, err := firstPage(d.changes[start:])
@@ -117,7 +122,8 @@ func (p *pagedDiffs) removeLocked(q meta.DiffCall) {
 	}
 }
 
-// readFile serves the content for a line diff. A session could not read a fork's merge base.
+// readFile returns the content of a small file, for a diff by lines. The leader reads it, because
+// no session can be opened on a merge base or on a moment of the history.
 func (s *snapshotService) readFile(ctx context.Context, q *meta.ReadFileCall) (*meta.ReadFileReply, error) {
 	h, err := s.replicas.leadingHost(ctx, q.Group)
 	if err != nil {

@@ -16,31 +16,35 @@ import (
 )
 
 const (
-	// cutPause gives freed space time to show, before more of a history is cut.
+	// cutPause is the time between two rounds of cuts. It lets the freed space show, before more is cut.
 	cutPause = 10 * time.Second
-	// largeInMetadata is the size from which a history is cut first for the metadata disk.
+	// largeInMetadata is the size above which a history is cut in the first round for a full metadata disk.
 	largeInMetadata = 32 << 20
 	// worthCutting is the least space on a full disk for which a history is cut.
 	worthCutting = 1 << 20
 )
 
-// fullDisks are those that are nearly full.
+// fullDisks says which disks are nearly full.
 type fullDisks struct {
 	metadata bool
-	chunks   map[chunk.ServerID]uint64 // with their used bytes
-	cluster  meta.MapReply             // with chunks
+	chunks   map[chunk.ServerID]uint64 // the used bytes of each full chunk server
+	cluster  meta.MapReply             // tells which chunk servers hold each block
 }
 
-// historyExpirer frees the expired history of a group's drives, and cuts histories that take too much space.
+// historyExpirer frees the expired history of a group's drives. It also cuts histories that take too
+// much space, which means that it expires their older half early.
 //
-// For a full disk it cuts the largest first: at the start those that have an eighth of a chunk server's data,
-// and in each further round those of half the size. Groups thus keep the same order without knowing each other's histories.
+// For a full disk it cuts the largest histories first. A group does not know the histories of other
+// groups, so all use the same falling threshold: an eighth of a chunk server's data in the first round,
+// and half as much in each further round. For example, a full chunk server holds 800 GB. The first round
+// cuts the histories that keep more than 100 GB there. If the disk is still full ten seconds later,
+// the second round cuts those with more than 50 GB.
 type historyExpirer struct {
 	h         *host
 	fullDisks func() fullDisks
 	spared    uint64 // a history with up to this much on a full disk is not cut for that disk
 
-	rounds     int // of full disks, less those since then
+	rounds     int // the rounds with a full disk, less the rounds without one since
 	lastRound  time.Time
 	nextLimits time.Time // when histories with a limit are measured again
 }
@@ -98,14 +102,14 @@ func (e *historyExpirer) chooseCuts(list []*timeline.Timeline, now time.Time) (m
 	return reasons, err
 }
 
-// expire also takes the older half of the history, if there is a reason to cut it.
+// expire deletes what is due in one history, for about a second. If there is a reason to cut the history, the older half is due too.
 func (e *historyExpirer) expire(t *timeline.Timeline, now time.Time, reason string) error {
 	early := reason != ""
 	op := state.ExpireHistory{Drive: t.Drive, Before: now.Add(-t.Keep).UnixNano(), Early: early}
 	if early {
 		middle, err := read(e.h.view, t.Middle)
 		if err != nil {
-			return nil // it has changed meanwhile, or the next pass reports it
+			return nil // the history has changed meanwhile; a lasting error shows in the next pass
 		}
 		op.Before = max(op.Before, middle)
 		e.h.log.Warn("expiring history early", "reason", reason, "drive", uint64(t.Drive), "before", time.Unix(0, op.Before))

@@ -15,7 +15,7 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// mergeService answers the calls for merges and rollbacks. The merger of a group runs them.
+// mergeService answers the calls for merges, updates and rollbacks. It checks a call, and hands it to the merger of the drive's group.
 type mergeService struct {
 	replicas  *replicaSet
 	snapshots *snapshotService
@@ -25,6 +25,8 @@ func (s *mergeService) rollbackDrive(ctx context.Context, q *meta.SnapshotCall) 
 	return s.rollbackWithUndo(ctx, &meta.UndoCall{SnapshotCall: *q})
 }
 
+// rollbackWithUndo rolls a drive back to a snapshot. If q.Undo is set, it first takes a snapshot of that name,
+// with no change in between, so that the rollback can be taken back.
 func (s *mergeService) rollbackWithUndo(ctx context.Context, q *meta.UndoCall) (*meta.MergeReply, error) {
 	if err := meta.CheckSnapshotName(q.Undo); err != nil && q.Undo != "" {
 		return nil, err
@@ -53,6 +55,7 @@ func checkSideAndAuthor(side meta.MergeSide, author, actor string) error {
 	return errors.Join(checkAuthor(author), meta.CheckActor(actor))
 }
 
+// merge merges the fork q.Drive into its parent, or with the option Update the parent into the fork.
 func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.MergeReply, error) {
 	if err := checkSideAndAuthor(q.Prefer, q.Author, q.Actor); err != nil {
 		return nil, err
@@ -96,7 +99,8 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	return &reply, err
 }
 
-// checkRollback plans a rollback without closing the drive.
+// checkRollback returns errs.Busy if a rollback would replace files that are in use, except by the tokens in q.Except.
+// It plans the rollback without closing the drive, and stops the plan as soon as the replaced files are known.
 func (s *mergeService) checkRollback(ctx context.Context, q *meta.CheckRollbackCall) (*meta.Empty, error) {
 	h, err := s.replicas.host(q.Group)
 	if err != nil {

@@ -21,15 +21,16 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// merger runs the merges and rollbacks of one group.
+// merger runs the merges of one group on its leader. Updates, rollbacks, undos and restores are merges too.
 type merger struct {
 	group   mergeGroup
-	ctx     context.Context // of the server: a merge that has begun is finished without its caller
+	ctx     context.Context // the server's, because a merge that has begun must be finished even without its caller
 	clock   clock.Clock
-	running sync.Map // the ids of the merges in run
+	running sync.Map // the ids of the merges that attempt is running
 	tell    func(core.Event)
 }
 
+// mergeGroup is what a merger needs of its Raft group.
 type mergeGroup interface {
 	stateMachine
 	submitWith(context.Context, core.Submit) (meta.Result, error)
@@ -37,21 +38,28 @@ type mergeGroup interface {
 	leadingError() error
 }
 
-// maxPredictions is how often a merge is tried before it recalls all leases.
+// maxPredictions is how often a merge is tried with a predicted set of leases, before it recalls all leases.
 const maxPredictions = 3
 
 var errMispredicted = errors.New("the merge changes more than was recalled")
 
-// run merges with the least disturbance. It first plans while the drive is open, which reads the contents
-// and shows which leases to recall. If the drives change so that those are not enough, it starts over.
-// An undo snapshot can be taken only once, so its rollback recalls all leases.
+// run merges with as little disturbance as it can. It first plans while the drive is open. That prediction
+// reads the contents of files, which is the slow part, and shows which leases to recall. The attempt then
+// closes the drive and plans again. If the drives have changed in between so that the patch needs
+// other leases, the attempt is discarded, and run starts over.
+//
+// For example, the prediction replaces only /a. Before the drive closes, the fork writes /b. The attempt's
+// patch also replaces /b, which a mount may still cache. So it is discarded, and the next prediction has both.
+//
+// undo names a snapshot to take first. It can be taken only once, so such a rollback makes a single
+// attempt, which recalls all leases. force skips the check for files in use.
 func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string) (*meta.MergeReply, error) {
 	for try := 0; try < maxPredictions && undo == ""; try++ {
 		only, err := m.predict(ctx, begin, o, force)
 		if errs.Is(err, errs.Busy) {
 			return nil, err
 		} else if err != nil {
-			only = &state.Touched{} // the attempt reports the error, if it lasts
+			only = &state.Touched{} // if the error persists, the attempt reports it
 		}
 		if reply, err := m.attempt(ctx, begin, o, force, "", only); !errors.Is(err, errMispredicted) {
 			return reply, err
@@ -60,6 +68,8 @@ func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOp
 	return m.attempt(ctx, begin, o, force, undo, nil)
 }
 
+// predict has the mounts of both drives flush, and returns what the merge would touch now.
+// It returns errs.Busy if files are in use, so that the drive is not closed in vain.
 func (m *merger) predict(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (*state.Touched, error) {
 	for _, drive := range slices.Compact([]meta.DriveID{begin.From.Drive, begin.Drive}) {
 		if _, err := m.group.submit(ctx, &state.FlushDrive{Drive: drive}); err != nil {
@@ -76,9 +86,11 @@ func (m *merger) predict(ctx context.Context, begin state.BeginMerge, o tree.Mer
 	})
 }
 
-// attempt takes a merge through the steps that package state describes. If the caller goes
-// away before the commit, the drive stays as it was. The files' users are looked for while the drive
-// is closed, so a program that comes later reads nothing from before the merge. only is as in core.Submit.
+// attempt takes a merge through the three steps that state/merge.go describes. It recalls the leases in
+// only, or all leases if only is nil. If the caller goes away before the commit, the drive stays as it was.
+//
+// attempt looks for the users of files while the drive is closed. A program that opens a file after that
+// check must wait until the drive opens, so it reads nothing from before the merge.
 func (m *merger) attempt(
 	ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string, only *state.Touched,
 ) (*meta.MergeReply, error) {
@@ -122,7 +134,7 @@ func (m *merger) attempt(
 	reply.Unchecked = unchecked
 	finishErr := m.finish(begin, reply.Applied)
 	if reply.Applied && (errs.Is(finishErr, errs.NotLeader) || errs.Is(finishErr, errs.Unavailable)) {
-		return &reply, nil // it is committed, and will be finished before anything reads the drive
+		return &reply, nil // the merge is committed, and will be finished before anything reads the drive
 	}
 	if err != nil {
 		return nil, err
@@ -130,6 +142,7 @@ func (m *merger) attempt(
 	return &reply, finishErr
 }
 
+// stage submits a page, unless it changes something whose leases were not recalled.
 func (m *merger) stage(page *state.StagePatch, effects *state.MergeEffects, recalled *state.Touched) error {
 	if err := effects.Add(page); err != nil {
 		return err
@@ -155,19 +168,19 @@ func (m *merger) finish(merge state.BeginMerge, committed bool) error {
 	}
 }
 
-// reopenSubtrees ends the sessions whose directory has come back with a new inode. Their mounts
-// then open new ones at the same path.
+// reopenSubtrees ends the sessions of subtrees whose root directory has come back with a new inode, as after
+// the undo of its removal. Their mounts then open new sessions at the same path.
 func (m *merger) reopenSubtrees(drive meta.DriveID) error {
 	ids, err := readBy(m.group.view, state.SessionsWithReplacedRoot, drive)
 	for i := 0; i < len(ids) && err == nil; i++ {
 		if _, err = m.group.submit(m.ctx, &state.CloseSession{Session: ids[i]}); errs.Is(err, errs.Again) {
-			err = nil // it ends after its write log
+			err = nil // the session ends when its write log has been applied
 		}
 	}
 	return err
 }
 
-// finishAbandoned finishes those that an earlier leader began, or that run has left.
+// finishAbandoned finishes the merges that no attempt is running: an earlier leader began them, or an attempt could not finish them.
 func (m *merger) finishAbandoned() error {
 	merges, err := read(m.group.view, state.Merges)
 	for _, merge := range merges {
@@ -186,7 +199,7 @@ func undoSnapshot(begin state.BeginMerge, name string) state.Internal {
 	return &state.CreateSnapshot{Drive: begin.Drive, Name: name, Request: begin.ID}
 }
 
-// checkUndo refuses a merge whose undoSnapshot has failed.
+// checkUndo refuses a rollback whose undoSnapshot has failed. The leader does not see that outcome, and BeginMerge is applied even then.
 func checkUndo(v kv.View, begin state.BeginMerge, name string) error {
 	if name == "" {
 		return nil
@@ -211,8 +224,8 @@ var useWords = map[meta.UseKind]string{
 	meta.UseLocked: "locked", meta.UseWriting: "open for writing", meta.UseRunning: "being run", meta.UseOpen: "open",
 }
 
-// checkUnused returns errs.Busy if a program would be harmed by the replacement of files.
-// unchecked is as in meta.CheckUnusedReply.
+// checkUnused returns errs.Busy if replacing the files would harm a program that uses one of them.
+// unchecked lists the mounts that cannot tell; see meta.CheckUnusedReply.
 func (m *merger) checkUnused(ctx context.Context, drive meta.DriveID, files []meta.ReplacedFile) (unchecked []string, _ error) {
 	byIno := make(map[meta.Ino]meta.ReplacedFile, len(files))
 	for _, f := range files {
@@ -235,7 +248,8 @@ func (m *merger) checkUnused(ctx context.Context, drive meta.DriveID, files []me
 	return nil, nil
 }
 
-// describeUses returns a sorted line for each file and mount that stands in the way.
+// describeUses returns a line for each file and mount that stands in the way, sorted. A running program
+// does not stand in the way if its file is replaced, because it keeps the old inode. It does if the file is changed in place.
 func describeUses(users []core.FileUser, files map[meta.Ino]meta.ReplacedFile) (uses, unchecked []string) {
 	type fileInMount struct {
 		ino    meta.Ino

@@ -18,7 +18,7 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// timelineService answers the calls for the history of drives.
+// timelineService answers the calls for the history of drives: its settings, its log, undo and restore.
 type timelineService struct{ replicas *replicaSet }
 
 func (s *timelineService) host(group uint32) (*host, error) {
@@ -45,7 +45,7 @@ func (s *timelineService) limitHistory(ctx context.Context, q *meta.LimitHistory
 	return s.replicas.inGroup(ctx, q.Group, &state.LimitHistory{Drive: q.Drive, MaxBytes: q.MaxBytes})
 }
 
-// cutHistories is meta.GroupReply.CutHistories.
+// cutHistories returns a warning for each history that was recently cut early, by the drive's name. See meta.GroupReply.CutHistories.
 func cutHistories(v kv.View, now int64) (map[string]string, error) {
 	list, err := timeline.All(v)
 	warnings := map[string]string{}
@@ -59,6 +59,7 @@ func cutHistories(v kv.View, now int64) (map[string]string, error) {
 	return warnings, err
 }
 
+// read returns a page of a drive's log. For an administrator's first page, the mounts flush, so that the log has their buffered changes.
 func (s *timelineService) read(ctx context.Context, q *meta.TimelineCall) (*meta.TimelineReply, error) {
 	h, err := s.host(q.Group)
 	if err != nil {
@@ -82,6 +83,7 @@ func (s *timelineService) read(ctx context.Context, q *meta.TimelineCall) (*meta
 	})
 }
 
+// limitToToken checks the call's token, and limits the query to the token's subtree.
 func limitToToken(v kv.View, g *guard, q *meta.TimelineCall) error {
 	unchecked, _, err := capability.Parse(q.Token)
 	if err != nil {
@@ -95,6 +97,8 @@ func limitToToken(v kv.View, g *guard, q *meta.TimelineCall) error {
 	return state.CheckRevoked(v, q.Drive, new(factsOf(&k)))
 }
 
+// revert runs an undo or a restore. A conflict with a reason concerns a git repository or a database,
+// and may only mean that another agent is in the middle of a command. So revert tries again for a while.
 func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta.MergeReply, error) {
 	h, err := s.host(q.Group)
 	if err != nil {
@@ -125,9 +129,9 @@ func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta
 
 // warnOfCut tells the caller of an undo that selected changes may be missing from the history.
 func warnOfCut(h *host, q *meta.RevertCall, reply *meta.MergeReply, err error) (*meta.MergeReply, error) {
-	t, _ := readBy(h.view, timeline.Find, q.Drive) // the undo has read the same record
+	t, _ := readBy(h.view, timeline.Find, q.Drive) // the undo has just read this record; without it there is no warning
 	switch warning := t.Warning(h.clock.Now().UnixNano()); {
-	case warning == "" || q.By == "" || q.Since != 0: // a time before the cut is refused
+	case warning == "" || q.By == "" || q.Since != 0: // an undo with a Since before the cut has failed already
 	case err == nil:
 		reply.Warning = warning
 	case errs.Is(err, errs.NotExist):
@@ -136,8 +140,7 @@ func warnOfCut(h *host, q *meta.RevertCall, reply *meta.MergeReply, err error) (
 	return reply, err
 }
 
-// revertPatience is how long an undo is repeated while others, who keep working, are
-// in the middle of a rebase or of a transaction in a database.
+// revertPatience is how long an undo is repeated while others may be in the middle of a rebase or of a database transaction.
 const revertPatience = 5 * time.Second
 
 func (s *timelineService) revertOnce(ctx context.Context, h *host, o tree.MergeOptions) (*meta.MergeReply, error) {
@@ -149,7 +152,7 @@ func (s *timelineService) revertOnce(ctx context.Context, h *host, o tree.MergeO
 	return &reply, err
 }
 
-// clockTolerance is how far the clock of a caller may be ahead.
+// clockTolerance is how far the clock of a caller may be ahead of the server's.
 const clockTolerance = time.Minute
 
 func checkRevert(q *meta.RevertCall, now time.Time) error {
@@ -168,7 +171,8 @@ func checkRevert(q *meta.RevertCall, now time.Time) error {
 	return checkSideAndAuthor(q.Prefer, q.Author, q.Actor)
 }
 
-// authorWith leaves out the actor while older replicas would index its records differently.
+// authorWith returns the author to record for an actor. Before meta.ClusterV5 it omits the actor,
+// because replicas of older releases would index such a record differently.
 func (h *host) authorWith(author, actor string) string {
 	if h.clusterVersion() < meta.ClusterV5 {
 		return author

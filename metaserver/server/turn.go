@@ -20,15 +20,23 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// A merge waits for its turn for turnPatience, and on a slow machine until it has looked turnRounds
-// times. That is enough for a git command, which needs two rounds for each lock that it takes.
+// On a busy drive, some git command or open file may be in a merge's way at almost any time, so the merge
+// cannot just wait for a gap. It takes a turn instead: the leader holds back each request that would
+// start a new use, and lets the present uses end.
+//
+// For example, an agent runs "git commit" in a loop. The merge finds .git/index.lock, and asks for its
+// turn. The running commit finishes and removes the lock. The next commit tries to create the lock, and
+// is held back. The merge now finds no lock and runs, and the commit continues afterwards.
+
+// A merge waits for its turn until turnPatience has passed and it has also tried turnRounds times, which
+// matters on a slow machine. That is enough for a git command, which needs two rounds for each lock that it takes.
 const (
 	turnPatience = 10 * time.Second
 	turnRounds   = 16
 	turnPause    = 50 * time.Millisecond
 )
 
-// obstacle is an error of the kind errs.Busy, with what the merge waits for.
+// obstacle is an error of the kind errs.Busy that also says what the merge waits for: the sessions in its way, and the paths that they use.
 type obstacle struct {
 	cause   *errs.Error
 	holders []meta.SessionID
@@ -49,8 +57,8 @@ func newObstacle(cause *errs.Error, users []core.FileUser, files map[meta.Ino]me
 func (o *obstacle) Error() string { return o.cause.Error() }
 func (o *obstacle) Unwrap() error { return o.cause }
 
-// runInTurn is run for a drive whose users keep working. It waits for the git commands and the open
-// files that are in its way, while the leader lets no new ones start; see core.AwaitTurn.
+// runInTurn is run for a drive whose users keep working. It repeats run until the git commands and
+// open files in its way have ended, while the leader lets no new ones start; see core.AwaitTurn.
 func (m *merger) runInTurn(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (*meta.MergeReply, error) {
 	if !force {
 		o.CheckGitLocks = func(kept, removed []meta.ReplacedFile) error {
@@ -75,8 +83,9 @@ func (m *merger) runInTurn(ctx context.Context, begin state.BeginMerge, o tree.M
 	}
 }
 
-// findLockHolders returns the obstacle that git's lock files are. A lock file that the merge removes is in the way
-// only while a mount uses it: a fork made during a commit has the lock too, and its user has to remove that copy.
+// findLockHolders returns an obstacle if git's lock files are in the way. A lock file that the merge
+// keeps always is. A lock file that the merge removes is in the way only while a mount uses it:
+// a fork that was made during a commit has a copy of the lock, which the fork's user has to remove.
 func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, kept, removed []meta.ReplacedFile) error {
 	locks, holders := slices.Concat(kept, removed), map[meta.Ino][]string{}
 	for _, f := range locks {
@@ -100,7 +109,7 @@ func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, kept, 
 	return newObstacle(errs.E("", errs.Busy, "git has locked a repository that would change:"+listUses(uses), nil), users, nil)
 }
 
-// namesOf leaves out the paths whose directory has gone meanwhile.
+// namesOf resolves paths to names in directories. It omits the paths whose directory has gone meanwhile.
 func (m *merger) namesOf(drive meta.DriveID, paths []meta.RawPath) (names []state.NameKey) {
 	for _, p := range paths {
 		name, err := read(m.group.view, func(v kv.View) (state.NameKey, error) {

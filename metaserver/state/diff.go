@@ -13,7 +13,13 @@ import (
 // Diff is DiffWith for a call without Gitignore.
 func Diff(v kv.View, q *meta.DiffCall) ([]meta.PathChange, error) { return DiffWith(v, q, nil) }
 
-// DiffWith answers meta.DiffCall with all pages. errs.Unavailable: a merge is changing one side.
+// DiffWith returns all changes for a meta.DiffCall, which the server then splits into pages. There are three kinds of call:
+//
+//   - With By, it lists the changes of an author, from the history.
+//   - Without From, it compares a fork, or with Parent the fork's parent, with the base of their next merge.
+//   - Otherwise it compares two versions of one family.
+//
+// It returns errs.Unavailable while a merge is changing one of the sides.
 func DiffWith(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]meta.PathChange, error) {
 	if q.By != "" {
 		return diffOfAuthor(v, q, contents)
@@ -54,6 +60,7 @@ func DiffWith(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]meta
 	return tree.DiffWith(v, from, to, q, contents)
 }
 
+// spaceOf returns a snapshot, or a live drive that no merge has closed.
 func spaceOf(v kv.View, version meta.Version) (tree.Space, error) {
 	if version.Snapshot != "" {
 		_, s, err := FindSnapshot(v, version.Drive, version.Snapshot)
@@ -63,7 +70,8 @@ func spaceOf(v kv.View, version meta.Version) (tree.Space, error) {
 	return d.Space(), cmp.Or(err, CheckNotMerging(v, d.ID))
 }
 
-// SmallFile returns the whole map of the file that a call names. A link's target is an inline extent.
+// SmallFile returns the attributes and all extents of the file that a call names, for a diff by lines.
+// For a symbolic link, it returns the target as an inline extent.
 func SmallFile(v kv.View, q *meta.ReadFileCall) (*meta.MapResult, error) {
 	space, err := spaceOf(v, q.Version)
 	file := new(meta.MapResult)

@@ -13,22 +13,26 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// A merge or rollback may be too large for one entry, so it is a transaction of several:
+// A merge may be too large for one Raft entry, so it is a transaction of several. Updates, rollbacks,
+// undos and restores are merges too, and take the same steps:
 //
-//  1. BeginMerge closes the drive. Nothing else reads or changes its files from then on.
-//  2. The leader plans a patch and stores it with StagePatch. The last page commits it.
-//  3. Each AdvanceMerge applies a page, or discards one if the patch was not committed.
-//     The last opens the drive.
+//  1. BeginMerge closes the target drive. From then on, nothing else reads or changes its files.
+//  2. The leader plans a patch, outside the log (mergeplan.go), and stores it page by page with
+//     StagePatch. The last page commits the merge.
+//  3. Each AdvanceMerge applies one page, or discards one page if the merge was not committed.
+//     The last AdvanceMerge opens the drive.
 //
-// A new leader continues with step 3, so the drive changes completely or not at all.
+// A new leader always continues with step 3, so the drive changes completely or not at all.
+// For example, a patch has three pages. If the leader fails after staging two, its successor discards
+// them, and the drive is unchanged. If it fails after staging the third, its successor applies all three.
 
 // Merge is the record of a merge or rollback in progress.
 type Merge struct {
 	BeginMerge
-	Source     layers.Point // From, with a reference
-	FirstGroup uint64       // for tree.PatchOptions
+	Source     layers.Point // the pin of From, on which the merge holds a reference
+	FirstGroup uint64       // the inode numbers that are set aside for new files; see tree.PatchOptions
 
-	Staged, Advanced uint64 // pages
+	Staged, Advanced uint64 // how many pages were stored, and how many of them were applied or discarded
 	Committed        bool
 }
 
@@ -57,7 +61,7 @@ func Merges(v kv.View) (list []Merge, err error) {
 	return list, err
 }
 
-// MergeInto reads the merge or rollback that has closed a drive.
+// MergeInto returns the merge or rollback that has closed the drive d. ok is false if the drive is open.
 func MergeInto(v kv.View, d meta.DriveID) (m Merge, ok bool, err error) {
 	ok, err = load(v, keyMerge(d), &m)
 	return m, ok, err
@@ -74,7 +78,7 @@ func CheckNotMerging(v kv.View, d meta.DriveID) error {
 	return err
 }
 
-// checkNotInMerge is CheckNotMerging for the target and the source.
+// checkNotInMerge is CheckNotMerging, but also fails while d is the source of a merge.
 func checkNotInMerge(v kv.View, d meta.DriveID) error {
 	merges, err := Merges(v)
 	for _, m := range merges {
@@ -85,7 +89,8 @@ func checkNotInMerge(v kv.View, d meta.DriveID) error {
 	return err
 }
 
-// checkNoMergeInFamily returns errs.Again while a patch may name the blocks of a layer.
+// checkNoMergeInFamily returns errs.Again while a merge is in progress in the family of a layer.
+// A staged patch names blocks without holding a reference, so their data must not move until it is applied.
 func checkNoMergeInFamily(v kv.View, id meta.LayerID) error {
 	merges, err := Merges(v)
 	for _, m := range merges {
@@ -98,11 +103,11 @@ func checkNoMergeInFamily(v kv.View, id meta.LayerID) error {
 	return err
 }
 
-// BeginMerge closes a drive. The leader first recalls the leases on all that may change.
+// BeginMerge closes a drive, and pins the source. Before proposing it, the leader recalls the leases on all that the merge may change.
 type BeginMerge struct {
 	Drive   meta.DriveID
-	ID      uint64       // random
-	From    meta.Version // a fork of the drive, its parent for an update, a snapshot of it for a rollback, or itself for an undo
+	ID      uint64       // random; tells the entries of this attempt from those of an abandoned one
+	From    meta.Version // the source: a fork of Drive, its parent for an update, its snapshot for a rollback, or Drive for an undo
 	Request uint64       // the same for each attempt of a call; see MergeReceipt
 }
 
@@ -116,7 +121,7 @@ func (x *BeginMerge) Wire(c *wire.Coder) {
 
 func (x *BeginMerge) barriers() (flush, recall meta.DriveID) { return unflushed(x.From), x.Drive }
 
-// IsRollback reports whether From is a version of the drive itself.
+// IsRollback reports whether From is a version of the target itself. That is also true for an undo and a restore.
 func (x *BeginMerge) IsRollback() bool { return x.From.Drive == x.Drive }
 
 func (x *BeginMerge) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
@@ -135,13 +140,13 @@ func (x *BeginMerge) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, err
 	return nil, err
 }
 
-// StagePatch stores the next page of a merge's patch. It is also the stored record.
+// StagePatch stores the next page of a merge's patch. The same type is the stored record of that page.
 type StagePatch struct {
 	Drive   meta.DriveID
 	ID      uint64
 	Records []Pair
-	Commit  bool         // it is the last page
-	Receipt MergeReceipt // with Commit
+	Commit  bool         // this is the last page
+	Receipt MergeReceipt // set only with Commit
 }
 
 // Wire codes the fields in order.
@@ -181,8 +186,8 @@ func (x *StagePatch) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, err
 	return nil, nil
 }
 
-// AdvanceMerge applies or discards the next page. errs.Again: it did, and more are left.
-// After a success the merge is over.
+// AdvanceMerge applies or discards the next page of a patch. The error errs.Again means that it
+// has done so, and that more pages are left. After a success the merge is over, and the drive is open.
 type AdvanceMerge struct {
 	Drive meta.DriveID
 	ID    uint64
@@ -217,6 +222,7 @@ func (x *AdvanceMerge) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, 
 	return nil, layers.Release(tx, m.Source)
 }
 
+// applyPage first takes out the page's records for the change feed and for the history. The remaining records are the drive's own.
 func (x *Merge) applyPage(tx kv.Tx, st tree.Stamp) error {
 	var page StagePatch
 	d, driveErr := LoadDrive(tx, x.Drive)

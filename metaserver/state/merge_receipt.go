@@ -10,8 +10,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// MergeReceipt is the result of a committed merge or rollback. It answers a
-// call that is repeated because its reply was lost: a second rollback would discard newer writes.
+// MergeReceipt is the result of a committed merge or rollback. It answers a call that the client repeats
+// because the reply was lost. Running the call again would be wrong: for example, a second rollback
+// would discard what was written after the first.
 type MergeReceipt struct {
 	Request                             uint64
 	Added, Modified, Removed, Conflicts uint64
@@ -26,7 +27,7 @@ func (x *MergeReceipt) Wire(c *wire.Coder) {
 	c.U64(&x.Conflicts)
 }
 
-// keptReceipts is how many merges and rollbacks from one drive can be repeated safely.
+// keptReceipts is how many receipts each source drive keeps. A call that is repeated after more merges than that runs again.
 const keptReceipts = 1024
 
 // mergeReceipts is the record of a source drive's last receipts, oldest first.
@@ -37,6 +38,7 @@ func (x *mergeReceipts) Wire(c *wire.Coder) {
 	wire.List(c, &x.list, func(c *wire.Coder, r *MergeReceipt) { r.Wire(c) })
 }
 
+// addReceipt appends a receipt, and drops the oldest if there are too many. A call without a Request gets none.
 func addReceipt(tx kv.Tx, source meta.DriveID, r MergeReceipt) error {
 	var rec mergeReceipts
 	if _, err := load(tx, keyMergeReceipt(source), &rec); err != nil || r.Request == 0 {
@@ -72,7 +74,8 @@ func deleteDetails(tx kv.Tx, source meta.DriveID, receipts []MergeReceipt) error
 	return nil
 }
 
-// mergeDetails is what a reply has besides its receipt. From meta.ClusterV4 on, the last page of a patch carries it as a record.
+// mergeDetails is the part of a reply that a receipt lacks, such as the list of conflicts. It has a key of its own,
+// because the list of receipts is written again at each merge. From meta.ClusterV4 on, the last page of a patch carries it.
 type mergeDetails meta.MergeReply
 
 const maxDetailsBytes = 256 << 10
@@ -99,7 +102,7 @@ func keyMergeDetails(source meta.DriveID, request uint64) []byte {
 	return binary.BigEndian.AppendUint64(keyMergeReceipt(source), request)
 }
 
-// addDetails shortens the lists if their names are very long.
+// addDetails appends the details of a reply to the last page, if there are any. It halves their lists until they fit.
 func (x *Merge) addDetails(v kv.View, page *StagePatch, r meta.MergeReply) error {
 	version, err := ClusterVersion(v)
 	for version >= meta.ClusterV4 && x.Request != 0 && (len(r.Conflicts)+len(r.KeptRefs) > 0 || r.LeftOut > 0) {
@@ -112,7 +115,7 @@ func (x *Merge) addDetails(v kv.View, page *StagePatch, r meta.MergeReply) error
 	return err
 }
 
-// storeReceipt returns the last page of a patch without its details.
+// storeReceipt stores the receipt and the details from the last page of a patch. It returns the page without the details.
 func (x *Merge) storeReceipt(tx kv.Tx, page StagePatch) (*StagePatch, error) {
 	key := keyMergeDetails(x.From.Drive, x.Request)
 	if i := slices.IndexFunc(page.Records, func(p Pair) bool { return bytes.Equal(p.Key, key) }); i >= 0 {
@@ -128,7 +131,7 @@ func (x *Merge) receipt(r meta.MergeReply) MergeReceipt {
 	return MergeReceipt{Request: x.Request, Added: r.Added, Modified: r.Modified, Removed: r.Removed, Conflicts: r.ConflictCount}
 }
 
-// earlierReply returns a reply that is Applied if the same request has been committed before.
+// earlierReply returns the reply of the same request, with Applied set, if that request was committed before. Otherwise the reply is zero.
 func (x *Merge) earlierReply(v kv.View, target string) (meta.MergeReply, error) {
 	var rec mergeReceipts
 	_, err := load(v, keyMergeReceipt(x.From.Drive), &rec)

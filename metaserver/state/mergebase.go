@@ -9,11 +9,25 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// A fork and its parent merge in both directions, against the source of the last merge or update.
+// A fork and its parent merge in both directions: a merge brings the fork's changes into the parent,
+// and an update brings the parent's changes into the fork. Each leaves a mark in its target, with the
+// pin of its source (tree/mergemark.go). The source of the later one is the base of the next merge or
+// update, because both drives contain that state. For example:
+//
+//	event                                      base afterwards
+//	the fork is made from the parent's pin P1  P1, the origin
+//	a merge takes the fork's pin F1            F1
+//	an update takes the parent's pin P2        P2
+//	a rollback of the fork undoes the update   F1, because it also takes back the fork's mark
 
-// commonBase returns that state, or the fork's origin. An update is the later of the two if its
-// source contains the merge that the parent has now. A merge is no base once a rollback of the
-// fork has undone an update in it: the parent's own changes would seem reverted by the fork.
+// commonBase returns the base of the next merge or update between a fork, whose layer is l, and its parent.
+//
+// Pins of two layers cannot be compared, so the marks themselves tell which is later: the update is,
+// if the parent's state that it brought already had the parent's present merge mark.
+//
+// There is one exception. If a rollback of the fork has taken back an update that the merged state
+// contained, that state is no base. It has changes of the parent that the fork now lacks, so the next
+// merge would remove them from the parent. The fork's present update mark is used instead.
 func commonBase(v kv.View, parent, fork tree.Space, l *layers.Layer) (layers.Point, error) {
 	merged, mergedErr := parent.MergeBase(v, l)
 	updated, err := tree.UpdateBase(v, fork, l)
@@ -32,7 +46,7 @@ func commonBase(v kv.View, parent, fork tree.Space, l *layers.Layer) (layers.Poi
 	return updated, nil
 }
 
-// directedMerge returns the merge of a fork into its parent or, for an update, the reverse.
+// directedMerge returns the merge of a fork into its parent or, for an update, of the parent into the fork.
 func directedMerge(v kv.View, fork meta.DriveID, update bool) (m tree.Merge, target DriveState, err error) {
 	if m, target, err = ForkMerge(v, fork); err != nil || !update {
 		return m, target, err
@@ -42,8 +56,9 @@ func directedMerge(v kv.View, fork meta.DriveID, update bool) (m tree.Merge, tar
 	return m, target, err
 }
 
-// keepSource makes the source the base of the next merge or update. An earlier base stays
-// if a rollback of the drive can return to it, or if it has files that a merge has left out.
+// keepSource runs when a merge or an update has been applied. It keeps the pin of the source, which is now
+// the base, and releases the pins of earlier bases. An earlier base stays if a snapshot's mark names it,
+// since a rollback can return to that mark, or if it holds files that a merge has left out.
 func (x *Merge) keepSource(tx kv.Tx, version meta.ClusterVersion) error {
 	d, driveErr := LoadDrive(tx, x.Drive)
 	own, ownErr := layers.Get(tx, d.Layer)
@@ -61,7 +76,7 @@ func (x *Merge) keepSource(tx kv.Tx, version meta.ClusterVersion) error {
 	}
 	if mark, err := markOf(d.Space()); err != nil {
 		return err
-	} else if version >= meta.ClusterV4 && mark != x.Source { // it was limited to a path
+	} else if version >= meta.ClusterV4 && mark != x.Source { // the merge was limited to a path, and wrote no mark
 		return layers.Release(tx, x.Source)
 	}
 	needed := map[layers.Point]bool{}

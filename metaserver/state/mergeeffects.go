@@ -13,14 +13,17 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// A merge disturbs only what it changes: the leader recalls the leases on that, and watchers hear of each change.
-// Beyond these limits it recalls all leases, and tells watchers that they have missed events.
+// A merge should disturb only the users of what it changes. So the leader works out from the patch which
+// leases to recall, and which events to give to the change feed. For example, a merge that replaces /src/a.go
+// recalls the leases on that file and name, and on the attributes of /src. Mounts keep the rest of their caches.
+
+// Beyond these limits the leader recalls all leases, and tells watchers that they have missed events.
 const (
 	maxMergeEffects     = 8192
 	maxMergeEventsBytes = 192 << 10
 )
 
-// MergeEffects follows the pages of a patch.
+// MergeEffects collects what the pages of a patch change, for the recall of leases and for the change feed.
 type MergeEffects struct {
 	Author string // of the events
 
@@ -37,7 +40,8 @@ func NewMergeEffects(v kv.View, drive meta.DriveID) (*MergeEffects, error) {
 	return &MergeEffects{drive: drive, patch: tree.NewPatchEffects(d.Space(), v), version: version}, errors.Join(driveErr, err)
 }
 
-// PredictMerge returns the Touched of a merge that has not begun, if it were planned now.
+// PredictMerge plans a merge that has not begun, and returns what it would touch, as MergeEffects.Touched does.
+// The drives may still change, so the real patch is checked against the prediction with IsWithin.
 func PredictMerge(v kv.View, begin BeginMerge, o tree.MergeOptions, now int64, check func([]meta.ReplacedFile) error) (*Touched, error) {
 	if err := errors.Join(CheckNotMerging(v, begin.Drive), CheckNotMerging(v, begin.From.Drive)); err != nil {
 		return nil, err
@@ -59,10 +63,10 @@ func PredictMerge(v kv.View, begin BeginMerge, o tree.MergeOptions, now int64, c
 	return effects.Touched(), err
 }
 
-// unusedGroup numbers the new inodes of a prediction. No drive gets that far.
+// unusedGroup numbers the new inodes of a plan that is never applied. No drive reaches that group, so they collide with no real inode.
 const unusedGroup = 1 << (62 - meta.SlotBits)
 
-// Add takes the next page.
+// Add takes the next page of the patch.
 func (e *MergeEffects) Add(page *StagePatch) error {
 	for _, r := range page.Records {
 		if e.tooLarge = len(e.patch.Entries)+len(e.patch.Inodes) > maxMergeEffects; e.tooLarge {
@@ -75,8 +79,9 @@ func (e *MergeEffects) Add(page *StagePatch) error {
 	return nil
 }
 
-// Touched returns what mounts must not cache when the patch is applied: Names, the attributes of Dirs, and all of Inos.
-// It returns nil for everything, which a directory that moves needs, because it may leave a session's subtree.
+// Touched returns what mounts must not have cached when the patch is applied: the Names, the attributes
+// of Dirs, and everything about Inos. It returns nil, which means the whole drive, for a very large
+// patch, and if a directory gets another parent, because the directory may then leave a session's subtree.
 func (e *MergeEffects) Touched() *Touched {
 	if e.tooLarge {
 		return nil
@@ -111,7 +116,7 @@ func compareNameKeys(a, b NameKey) int {
 	return cmp.Or(cmp.Compare(a.Dir, b.Dir), cmp.Compare(a.Name, b.Name))
 }
 
-// IsWithin reports whether the result of Touched is part of an earlier one.
+// IsWithin reports whether all that the patch touches so far is part of earlier, a prediction from Touched.
 func (e *MergeEffects) IsWithin(earlier *Touched) bool {
 	if earlier == nil {
 		return true
@@ -127,7 +132,8 @@ func isSubset[T NameKey | meta.Ino](part, sorted []T, compare func(T, T) int) bo
 	})
 }
 
-// feedEvents is the value of a patch's record for the change feed. A page without that record interrupts the feed.
+// feedEvents is the value of the record for the change feed that each page of a patch carries.
+// A page without that record interrupts the feed, so that watchers learn that they have missed events.
 type feedEvents []feedEvent
 
 // Wire codes the list.
@@ -135,10 +141,11 @@ func (x *feedEvents) Wire(c *wire.Coder) {
 	wire.List(c, (*[]feedEvent)(x), func(c *wire.Coder, e *feedEvent) { e.Wire(c) })
 }
 
-// keyPatchEvents is never stored, because events are numbered from 1.
+// keyPatchEvents is the key of that record. It is never stored, and no real event has it, because events are numbered from 1.
 func keyPatchEvents(d meta.DriveID) []byte { return keyFeed(d, 0) }
 
-// AddEvents gives a page that Add has taken its record for the change feed. The last page gets all events.
+// AddEvents appends the record for the change feed to a page, after Add has taken the page. All events
+// go into the last page, so a watcher that reacts to an event finds the whole merge applied.
 func (e *MergeEffects) AddEvents(page *StagePatch) {
 	var events feedEvents
 	if page.Commit {
@@ -152,7 +159,8 @@ func (e *MergeEffects) AddEvents(page *StagePatch) {
 	}
 }
 
-// events returns an order in which a program could have made the changes. A rename is a removal and a creation.
+// events returns the changes in an order in which a program could have made them: removals with children
+// first, creations with parents first, and then changes of files. A rename is a removal and a creation.
 func (e *MergeEffects) events() feedEvents {
 	var removed, created, changed feedEvents
 	for _, x := range e.patch.Entries {
@@ -192,7 +200,7 @@ func (x feedEvents) sortParentsFirst() {
 	slices.SortStableFunc(x, func(a, b feedEvent) int { return cmp.Compare(depth(a), depth(b)) })
 }
 
-// tellPatch removes a page's record for the change feed, and carries it out.
+// tellPatch removes the record for the change feed from a page, and appends its events to the feed.
 func tellPatch(tx kv.Tx, d *DriveState, page *StagePatch) error {
 	last := len(page.Records) - 1
 	if !bytes.Equal(page.Records[last].Key, keyPatchEvents(d.ID)) {

@@ -8,7 +8,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// The leader plans merges and rollbacks here, outside the Raft log.
+// The leader plans merges in this file, outside the Raft log. Planning may take long and read blocks,
+// which applying an entry must not do. The replicas see only the resulting pages.
 
 func wholeFiles(prefer meta.MergeSide) tree.MergeOptions {
 	return tree.MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}, Prefer: prefer}
@@ -20,13 +21,16 @@ const (
 	patchPageRecords = 1024
 )
 
-// Stage plans the merge from a view in which it has begun, and passes the pages of its patch to
-// submit. Conflicts without a preferred side stage nothing. It merges whole files.
+// Stage is StageIf for a merge of whole files, without a check.
 func (x *Merge) Stage(v kv.View, prefer meta.MergeSide, now int64, submit func(*StagePatch) error) (meta.MergeReply, error) {
 	return x.StageIf(v, wholeFiles(prefer), now, nil, submit)
 }
 
-// StageIf is Stage with options, and the check of tree.MergePlan.CheckedPatch.
+// StageIf plans the merge from a view in which it has begun, and passes the pages of its patch to
+// submit. The last page has Commit set. check is as in tree.MergePlan.CheckedPatch.
+//
+// StageIf submits nothing if unresolved conflicts stop the merge, or if the same request was committed
+// before; the reply tells which. A rollback ignores quotas, so that going back is always possible.
 func (x *Merge) StageIf(
 	v kv.View, o tree.MergeOptions, now int64, check func([]meta.ReplacedFile) error, submit func(*StagePatch) error,
 ) (meta.MergeReply, error) {
@@ -90,7 +94,7 @@ func (x *Merge) StageIf(
 	return plan.Summary, err
 }
 
-// PreviewMerge returns what a merge of a fork would do now, with whole files.
+// PreviewMerge returns what a merge of a fork into its parent would do now, with whole files. It changes nothing.
 func PreviewMerge(v kv.View, fork meta.DriveID, prefer meta.MergeSide) (meta.MergeReply, error) {
 	return PreviewMergeWith(v, fork, wholeFiles(prefer))
 }
@@ -107,13 +111,13 @@ func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.M
 		return meta.MergeReply{}, err
 	}
 	plan.Summary.Target = target.Name
-	if !plan.Summary.Stopped(o.Prefer) { // it would go on to check the quota
+	if !plan.Summary.Stopped(o.Prefer) { // the real merge would go on, and could still exceed a quota
 		err = plan.Patch(tree.PatchOptions{Quota: target.available(Reserved{})}, nil)
 	}
 	return plan.Summary, err
 }
 
-// PreviewRevert returns what the undo or restore in o would do now.
+// PreviewRevert returns what the undo or restore in o would do now. It changes nothing.
 func PreviewRevert(v kv.View, o tree.MergeOptions) (meta.MergeReply, error) {
 	drive := o.Revert.Drive
 	if err := CheckNotMerging(v, drive); err != nil {

@@ -16,10 +16,13 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
+// This file connects the state machine with package timeline, which keeps the history of a drive.
+
 // expiryBudget bounds the records of a history that one entry deletes.
 const expiryBudget = 1024
 
-// SetHistory is meta.SetHistoryCall. The leader first has all mounts flush.
+// SetHistory turns a drive's history on or off, or changes how long it keeps changes; see meta.SetHistoryCall.
+// The leader first has all mounts flush, so that buffered writes count as made before this command.
 type SetHistory struct {
 	Drive meta.DriveID
 	Keep  int64 // nanoseconds
@@ -47,7 +50,7 @@ func (x *SetHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	return nil, timeline.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID, Name: d.Name}, x.Keep, st.Now)
 }
 
-// LimitHistory is meta.LimitHistoryCall.
+// LimitHistory sets the most space that a drive's history may keep; see meta.LimitHistoryCall.
 type LimitHistory struct {
 	Drive    meta.DriveID
 	MaxBytes uint64
@@ -67,11 +70,12 @@ func (x *LimitHistory) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, e
 	return nil, err
 }
 
-// ExpireHistory gives up the changes of a drive from before a time, and deletes some of what has expired.
+// ExpireHistory gives up the changes of a drive from before a time, and deletes a bounded part of what
+// has expired. The leader repeats it until nothing is left to delete.
 type ExpireHistory struct {
 	Drive  meta.DriveID
 	Before int64
-	Early  bool // because a disk is nearly full, or the history exceeds its limit
+	Early  bool // the changes are not due yet, but a disk is nearly full, or the history exceeds its limit
 }
 
 // Wire codes the fields in order.
@@ -82,7 +86,7 @@ func (x *ExpireHistory) Wire(c *wire.Coder) {
 }
 
 func (x *ExpireHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
-	if err := CheckNotMerging(tx, x.Drive); err != nil { // a patch may name its blocks
+	if err := CheckNotMerging(tx, x.Drive); err != nil { // the patch of an undo may name blocks that only the history keeps
 		return nil, err
 	}
 	t, err := timeline.Find(tx, x.Drive)
@@ -92,7 +96,7 @@ func (x *ExpireHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result,
 	return nil, t.Expire(tx, x.Before, st.Now, x.Early, expiryBudget)
 }
 
-// dropHistory leaves to the leader what one entry cannot delete.
+// dropHistory turns off the history of a drive that is deleted, and starts to delete it. The leader's expiry does the rest.
 func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 	if m.version < meta.ClusterV4 {
 		return nil
@@ -104,18 +108,19 @@ func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 	return err
 }
 
-// recording is the state of the histories while one entry is applied.
+// recording has the Recorders that the operations of one Raft entry use. An entry may hold many
+// operations, and they share one write of the history's last page.
 type recording struct {
 	now     int64 // the leader's time
 	cache   *timeline.Cache
-	byDrive map[meta.DriveID]*timeline.Recorder // since the last command; nil for a drive without history
+	byDrive map[meta.DriveID]*timeline.Recorder // those in use since the last flush; nil for a drive without history
 }
 
 func newRecording(now int64, cache *timeline.Cache) *recording {
 	return &recording{now, cache, map[meta.DriveID]*timeline.Recorder{}}
 }
 
-// flush lets others use the histories.
+// flush stores what the Recorders have buffered. It must run before anything else uses a history, and at the end of the entry.
 func (r *recording) flush() (err error) {
 	for _, recorder := range r.byDrive { // the order does not matter
 		if recorder != nil {
@@ -126,7 +131,8 @@ func (r *recording) flush() (err error) {
 	return err
 }
 
-// recorded runs apply, which executes op, and adds that to the drive's history if it has one.
+// recorded calls apply, which executes op for the session s, and records the change if the drive keeps a history.
+// apply gets the Recorder's view of the drive, or nil.
 func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
 	if m.version < meta.ClusterV4 {
 		return apply(nil)
@@ -150,13 +156,14 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *la
 	return r.Execute(timeline.AuthorOf(&s.Token, s.Client), op, apply)
 }
 
-// keyPatchHistory is the key of a patch's records for the history. It is never stored.
+// keyPatchHistory is the key of the records in a patch that carry its changes for the history. The key is never stored.
 func keyPatchHistory() []byte { return []byte{timeline.Prefix} }
 
-// patchChanges is how many changes one such record has.
+// patchChanges is how many changes one of those records has.
 const patchChanges = 16
 
-// emitChanges returns tree.MergePlan.OnChanges, or nil if the drive keeps no history.
+// emitChanges returns a function for tree.MergePlan.OnChanges, which emits the records for the history.
+// It returns nil if the drive keeps no history. result must have the merge's conflicts.
 func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *meta.MergeReply, emit func(key, val []byte) error) (func([]tree.NameChange) error, error) {
 	t, err := timeline.Find(v, drive)
 	if !t.IsOn() {
@@ -173,7 +180,9 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 	}, nil
 }
 
-// recordPatch removes a page's records for the history, and carries them out. They precede all that changes a file.
+// recordPatch removes the records for the history from a page, and adds their changes to the history.
+// At the first page it also takes the moment before the merge. These records precede all others in
+// a patch, so the history is complete before any file changes.
 func (x *Merge) recordPatch(tx kv.Tx, st tree.Stamp, page *StagePatch) error {
 	if st.Version < meta.ClusterV4 {
 		return nil
@@ -206,7 +215,10 @@ func TimelineOf(v kv.View, drive meta.DriveID) (*timeline.Timeline, error) {
 	return t, err
 }
 
-// revertOf returns what a call reverts, and meta.MergeReply.Moment.
+// revertOf returns what an undo or a restore must do, and the time for meta.MergeReply.Moment.
+//
+// The history records an undo of A's changes as made via "undo/A", and an undo of that undo via
+// "undo/undo/A". revertOf looks for both, so that no change is taken back twice.
 func revertOf(v kv.View, q *meta.RevertCall) (*tree.Revert, int64, error) {
 	t, err := TimelineOf(v, q.Drive)
 	if err != nil {
@@ -232,6 +244,7 @@ func revertOf(v kv.View, q *meta.RevertCall) (*tree.Revert, int64, error) {
 	return revert, status.Start, err
 }
 
+// diffOfAuthor lists the changes that an undo with the same selection would take back.
 func diffOfAuthor(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]meta.PathChange, error) {
 	if q.From != (meta.Version{}) || q.To.Snapshot != "" || q.Parent {
 		return nil, errs.E("", errs.Invalid, "an author's changes are those of one drive", nil).WithHint("name the drive alone")
@@ -248,7 +261,8 @@ func diffOfAuthor(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]
 	return revert.Diff(v, head, q, contents)
 }
 
-// pastFile returns the version that has a file of a diff by author, and its attributes.
+// pastFile returns the version that stores a file which diffOfAuthor has listed, and the file's attributes.
+// It returns errs.Range if that version has expired since.
 func pastFile(v kv.View, head tree.Space, f *meta.PastFile) (tree.Space, meta.Attr, error) {
 	at := tree.Space{Layer: head.Layer, Pin: layers.Pin(f.Pin)}
 	if alive, err := layers.HasPin(v, layers.Point{Layer: at.Layer, Pin: at.Pin}); err != nil || !alive && at.Pin != 0 {

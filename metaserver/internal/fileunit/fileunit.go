@@ -1,5 +1,10 @@
-// Package fileunit knows, by their names, which files belong together, such as a database and its
-// journal. A merge must take all files of such a unit from one side.
+// Package fileunit recognizes files that are valid only together, such as a database and its journal.
+// A merge must take all files of such a unit from one side: a database with the journal of its
+// other version is corrupt. The package looks only at names, and knows three kinds of units:
+//
+//   - a database of a few files, such as app.db with app.db-wal and app.db-shm (Database),
+//   - the data directory of a database, such as that of PostgreSQL (IsStore),
+//   - units that users list in a file (rules.go).
 package fileunit
 
 import (
@@ -8,7 +13,7 @@ import (
 	"strings"
 )
 
-// Unit is a group of names in one directory. Not all need to exist.
+// Unit is a group of names in one directory. Not all of the names need to exist.
 type Unit []Member
 
 // Member is a file of a unit, or a directory with all that is in it.
@@ -22,12 +27,13 @@ type Role int
 
 // The roles of members.
 const (
-	Data    Role = iota
-	Journal      // holds none if it is empty
-	Scratch      // holds none: opening the database writes it
+	Data    Role = iota // always holds data
+	Journal             // holds data unless it is empty
+	Scratch             // never holds data: merely opening the database writes it, so a change does not count
 )
 
-// databases are the units of single files. The first is the database, and * is the same text in all.
+// databases has the patterns of databases that are not a whole directory. The first member is the
+// main file, and * stands for the same text in all members. More specific patterns come later.
 var databases = []Unit{
 	{ // SQLite, DuckDB, and LMDB without a directory
 		{"*", Data}, {"*-wal", Journal}, {"*-journal", Journal}, {"*-shm", Scratch}, {"*.wal", Journal}, {"*-lock", Scratch},
@@ -38,7 +44,8 @@ var databases = []Unit{
 	{{"*.realm", Data}, {"*.realm.lock", Scratch}, {"*.realm.note", Scratch}, {"*.realm.management", Scratch}},
 }
 
-// with returns the unit in which a name matches member i of the patterns.
+// with returns the unit in which name matches the pattern number i, or nil if name does not match.
+// For example, "app.db-wal" matches "*-wal", which gives app.db, app.db-wal, app.db-journal and so on.
 func (patterns Unit) with(name string, i int) Unit {
 	prefix, suffix, hasStem := strings.Cut(patterns[i].Name, "*")
 	stem, starts := strings.CutPrefix(name, prefix)
@@ -53,8 +60,9 @@ func (patterns Unit) with(name string, i int) Unit {
 	return unit
 }
 
-// Database returns the database to which a file belongs, if that has more than one file.
-// isFile looks for a regular file in the same directory, on any side.
+// Database returns the database to which a name belongs, or nil. A database counts only if its main
+// file and at least one other member exist, because any name matches the pattern "*". isFile
+// reports whether a name is a regular file in the same directory, on any side of the merge.
 func Database(name string, isFile func(name string) bool) Unit {
 	for _, patterns := range slices.Backward(databases) {
 		for i := range slices.Backward(patterns) {
@@ -67,7 +75,8 @@ func Database(name string, isFile func(name string) bool) Unit {
 	return nil
 }
 
-// stores has the marker files of data directories: a name, and a pattern for another.
+// stores has the two files by which each kind of data directory is recognized: an exact name, and a
+// pattern. The exact name is looked up first, so that ordinary directories need not be listed.
 var stores = [][2]string{
 	{"CURRENT", "MANIFEST-*"},            // LevelDB, RocksDB
 	{"LOCK", "marker.manifest.*"},        // Pebble
@@ -83,7 +92,7 @@ var stores = [][2]string{
 	{"chroma.sqlite3", "*-*-*-*-*"},      // Chroma
 }
 
-// IsStore reports whether a directory is the data directory of a store.
+// IsStore reports whether a directory is the data directory of a database. has looks up one of its names, and list returns all.
 func IsStore(has func(name string) bool, list func() []string) bool {
 	return slices.ContainsFunc(stores, func(markers [2]string) bool {
 		return has(markers[0]) && slices.ContainsFunc(list(), func(name string) bool {

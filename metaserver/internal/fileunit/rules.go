@@ -9,6 +9,12 @@ import (
 	"strings"
 )
 
+// Users list their own units in a RulesFile, one unit on each line. For example:
+//
+//	*.shp *.dbf *.shx          # roads.shp, roads.dbf and roads.shx, here and in any directory below
+//	data/index data/vectors    # these two names, only in the directory data
+//	model/                     # each directory of that name, with all that is in it
+
 const (
 	// RulesFile is the name of the files in which users list their own units.
 	RulesFile = ".merge-units"
@@ -18,14 +24,14 @@ const (
 
 // Rule is a line of a RulesFile.
 type Rule struct {
-	dir      string // "" or an absolute path
-	below    bool   // it also applies to the directories below dir
+	dir      string // the directory of the unit: "" for the root, or like "/a/b"
+	below    bool   // the rule also applies in the directories below dir
 	patterns Unit
 }
 
 var word = regexp.MustCompile(`"[^"]*"|\S+`)
 
-// ParseRules reads the RulesFile of a directory, which is "" for the root.
+// ParseRules parses the RulesFile of the directory dir, which is "" for the root. Its errors tell the user what to correct.
 func ParseRules(dir string, data []byte) (rules []Rule, err error) {
 	if slices.Contains(data, 0) {
 		return nil, errors.New("it is not UTF-8 text; save it as that")
@@ -68,13 +74,13 @@ func parseRule(dir string, words []string) (r Rule, err error) {
 	return r, nil
 }
 
-// Find returns the unit of the first rule that matches a name in a directory, or nil.
+// Find returns the unit of the first rule that matches a name in the directory dir, or nil.
 func Find(rules []Rule, dir, name string) Unit {
 	for _, r := range rules {
 		if dir != r.dir && !(r.below && strings.HasPrefix(dir, r.dir+"/")) {
 			continue
 		}
-		// Of *.db and *.idx.db, the longer pattern gives the right stem.
+		// The longest pattern decides. With *.db and *.idx.db, the name a.idx.db belongs to a.db, and not to a.idx.idx.db.
 		var best Unit
 		longest := 0
 		for i, m := range r.patterns {

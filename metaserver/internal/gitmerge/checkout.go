@@ -7,7 +7,9 @@ import (
 	"strings"
 )
 
-// A checkout is a HEAD with its index: that of the repository, or of one of its worktrees.
+// A checkout is a HEAD with its index: the repository's own, or that of one of its worktrees.
+// The index must fit the commit at HEAD. Otherwise git shows changes as staged that nobody has
+// staged, and the next commit silently reverts other commits.
 
 // heads returns the paths of a side's HEAD files.
 func (g *merger) heads(v *version) []string {
@@ -22,11 +24,20 @@ func (g *merger) isCheckedOut(branch string) bool {
 	return slices.ContainsFunc(g.heads(g.ours), func(head string) bool { return g.ours.ref(head) == symbolic+branch })
 }
 
-// position is the value of a HEAD, and the commit to which that leads.
+// position is where a checkout stands: the value of its HEAD, such as "ref: refs/heads/main", and the commit to which that leads.
 type position struct{ head, commit string }
 
 func (v *version) position(head string) position { return position{v.ref(head), resolve(head, v.ref)} }
 
+// mergeCheckouts decides each HEAD and its index. It runs after mergeRefs.
+//
+//   - If only theirs has moved, the checkout follows, unless their branch has lost against ours.
+//   - If theirs is still at the base's commit, or at ours, HEAD stays, and the staged changes are merged.
+//   - Otherwise HEAD stays. Their commit stays reachable, by its branch or under a new name, and the
+//     merged working files show its changes as uncommitted.
+//
+// In the end each HEAD must lead to the commit that it had on the side from which it comes. For example,
+// if ours has switched to the branch dev, and theirs has committed to dev, that is a conflict.
 func (g *merger) mergeCheckouts() {
 	heads := append(g.heads(g.ours), g.heads(g.theirs)...)
 	slices.Sort(heads)
@@ -50,9 +61,10 @@ func (g *merger) mergeCheckouts() {
 		case theirs.commit == base.commit || theirs.commit == ours.commit:
 			g.mergeIndex(indexPath)
 		default:
-			// Their commit is not checked out, so its changes become changes of the working files.
+			// This keeps a detached HEAD. mergeRefs has kept a branch already.
 			g.keep(head, g.theirs, g.ours, theirLabel+g.Name)
-			// An index that never had our commit would stage its reversal.
+			// Their index is merged only if it has staged changes. And it must have seen the base's commit,
+			// because otherwise the merged index would stage the reversal of that commit.
 			if (!g.Crossed || g.theirs.descends(theirs.commit, base.commit)) && g.theirs.hasStaged(indexPath, theirs.commit) {
 				g.mergeIndex(indexPath)
 			}
@@ -69,12 +81,12 @@ func (g *merger) mergeCheckouts() {
 	}
 }
 
-// rejected reports whether the branch at a position of theirs has another value in the result.
+// rejected reports whether their HEAD is on a branch that has another commit in the result.
 func (g *merger) rejected(at position) bool {
 	return !isObjectName(at.head) && resolve(at.head[len(symbolic):], g.merged) != at.commit
 }
 
-// hasStaged reports whether an index may differ from a commit.
+// hasStaged reports whether the index at p may differ from a commit. It hashes the entries as a commit would, and compares the trees.
 func (v *version) hasStaged(p, commit string) bool {
 	x := v.index(p)
 	if !v.has(p) {
@@ -84,7 +96,12 @@ func (v *version) hasStaged(p, commit string) bool {
 	return !ok || !x.isPlain() || c.tree != treeName(x.entries, "", v.hash())
 }
 
-// mergeIndex merges an index by entries.
+// mergeIndex merges the index at p three-way, entry by entry. For example, if ours has staged a.go and
+// theirs has staged b.go, the result has both staged.
+//
+// Git trusts that a file is unchanged if its size and time match the entry, unless that time is not
+// before the time of the index itself ("racy git"). Writing the index makes it newer, so entries
+// that git distrusted are marked as unverified. So are their entries, which describe their files.
 func (g *merger) mergeIndex(p string) {
 	if !g.differs(g.base, g.theirs, p) || !g.differs(g.ours, g.theirs, p) {
 		return
@@ -127,8 +144,9 @@ func (g *merger) mergeIndex(p string) {
 	g.write(p, formatIndex(entries, g.ours.hash()))
 }
 
-// takeIndex takes their index. Git trusts an entry that is older than the index and has the size and
-// second of its file, so we may have changed such a file unnoticed in the second of the fork.
+// takeIndex takes their index, when ours has not changed its own. If ours has changed a file in the same
+// second in which git recorded it, without changing its size, only the time of the index made git
+// look at the content. Their index may be newer, so such entries are marked as unverified.
 func (g *merger) takeIndex(p string) {
 	theirs := g.theirs.index(p)
 	was, written := g.base.index(p).byName(), g.base.Stat(p).Seconds

@@ -10,7 +10,11 @@ import (
 	"strings"
 )
 
-// Limits on reading commits. A commit beyond them counts as unknown, which is always safe.
+// The merge reads commits for two questions: whether one commit descends from another, and which tree a
+// commit has. This file has just enough of gitformat-pack(5) for that, and reads only small ranges of a pack.
+
+// Limits on reading commits. A commit beyond them counts as unknown. That is safe, because it only makes the
+// merge more cautious: it keeps a ref under a new name, or assumes that an index has staged changes.
 const (
 	maxCommit    = 64 << 10 // bytes
 	maxDeltas    = 64
@@ -22,6 +26,7 @@ type commit struct {
 	parents []string
 }
 
+// commit parses the header of a commit. ok is false if the commit cannot be read.
 func (v *version) commit(name string) (c commit, ok bool) {
 	for line := range strings.Lines(string(v.commitText(name, 0))) {
 		switch key, value, _ := strings.Cut(strings.TrimSpace(line), " "); key {
@@ -36,7 +41,7 @@ func (v *version) commit(name string) (c commit, ok bool) {
 	return c, false
 }
 
-// descends reports whether a commit is known to have another in its history.
+// descends reports whether the commit name is known to be ancestor, or to have ancestor in its history.
 func (v *version) descends(name, ancestor string) bool {
 	seen := map[string]bool{}
 	for todo := []string{name}; len(todo) > 0 && len(seen) < maxAncestors; todo = todo[1:] {
@@ -51,7 +56,7 @@ func (v *version) descends(name, ancestor string) bool {
 	return false
 }
 
-// commitText returns a loose or packed commit, or nil.
+// commitText returns the text of a loose or packed commit, or nil. depth counts the deltas that led here.
 func (v *version) commitText(name string, depth int) []byte {
 	if !isObjectName(name) {
 		return nil
@@ -81,7 +86,9 @@ func (v *version) readUpTo(p string, offset, n uint64) []byte {
 	return nil
 }
 
-// findInPack returns the offset of an object from a pack's index of version 2, or 0.
+// findInPack returns the offset of an object in a pack, or 0, from the pack's index of version 2. That file has a
+// header, 256 cumulative counts by the first byte of the name, the sorted names, their checksums,
+// their 4-byte offsets, and then the 8-byte offsets for packs over 2 GiB.
 func (v *version) findInPack(idx string, id []byte) uint64 {
 	const names = 8 + 256*4
 	number := func(offset, size uint64) (n uint64) {
@@ -110,7 +117,7 @@ func (v *version) findInPack(idx string, id []byte) uint64 {
 	return offset
 }
 
-// unpack returns the commit at an offset of a pack, or nil.
+// unpack returns the text of the commit at an offset of a pack, or nil. The commit may be stored as a delta to another.
 func (v *version) unpack(pack string, offset uint64, hashSize, depth int) []byte {
 	const plainCommit, offsetDelta, nameDelta = 1, 6, 7
 	data := v.readUpTo(pack, offset, maxCommit)
@@ -141,7 +148,7 @@ func inflate(data []byte) []byte {
 	return data
 }
 
-// offsetNumber decodes git's "offset encoding", and returns its length or 0.
+// offsetNumber decodes a number in git's "offset encoding". n is its length in bytes, or 0 if it is damaged.
 func offsetNumber(data []byte) (value uint64, n int) {
 	for i, b := range data[:min(len(data), 9)] {
 		value |= uint64(b & 0x7f)
@@ -153,6 +160,8 @@ func offsetNumber(data []byte) (value uint64, n int) {
 	return 0, 0
 }
 
+// applyDelta returns the object that a delta makes from base, or nil if the delta is damaged.
+// A delta has the two sizes, and then instructions that either insert bytes or copy a range of base.
 func applyDelta(base, delta []byte) (result []byte) {
 	r := bytes.NewBuffer(delta)
 	baseSize, _ := binary.ReadUvarint(r)

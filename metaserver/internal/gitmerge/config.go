@@ -5,7 +5,8 @@ import "strings"
 // section is all the text of a config file under one header, such as [branch "main"].
 type section struct{ header, text string }
 
-// parseConfig returns the sections in order. Those with the same header are listed each time.
+// parseConfig returns the sections in order, starting with the text before the first header.
+// A header may occur several times: sections has each occurrence, and byHeader has their joined text.
 func parseConfig(config string) (sections []section, byHeader map[string]string) {
 	sections, byHeader = []section{{}}, map[string]string{}
 	start, end, continued := 0, 0, false
@@ -30,7 +31,9 @@ func parseConfig(config string) (sections []section, byHeader map[string]string)
 // maxConfig is the size of the largest config file that is merged.
 const maxConfig = 256 << 10
 
-// mergeConfig merges by sections, because git adds each at the end, where lines would conflict.
+// mergeConfig merges three-way by sections, and reports false if both sides have changed a section
+// differently. For example, ours has added [remote "a"] and theirs [branch "b"]. Git appends both
+// at the end of the file, so a merge by lines would conflict. The result has both sections.
 func mergeConfig(base, ours, theirs string) (string, bool) {
 	if max(len(base), len(ours), len(theirs)) > maxConfig {
 		return "", false

@@ -1,6 +1,22 @@
-// Package gitmerge merges three versions of a git directory: .git, a bare repository, or that of
-// a submodule. It reads git's files itself, and returns the edits that turn ours into the result.
-// The working files are not its concern.
+// Package gitmerge merges three versions of a git directory: a .git, a bare repository, or the
+// repository of a submodule. It reads git's files itself, and returns the edits that turn ours into
+// the result. It does not merge the working files, and makes no commit.
+//
+// A merge file by file would conflict in nearly every repository that both sides have used, since
+// both have written the index and the logs. So each file is merged according to its role:
+//
+//	objects  the result has those of both sides (uniteObjects)
+//	refs     merged ref by ref, whether loose or packed (refs.go)
+//	HEAD     follows theirs only if ours has not moved (checkout.go)
+//	index    merged entry by entry (checkout.go, index.go)
+//	config   merged section by section (config.go)
+//	caches   such as FETCH_HEAD: never a conflict
+//	locks    not merged, but reported, because they show a running command
+//	others   such as hooks: taken from the side that has changed them
+//
+// No commit is ever lost. For example, the parent and its fork "agent" have both committed to main.
+// The result has the objects of both. Its main stays at the parent's commit, and a new branch
+// from-agent/main has the fork's commit, which the user can merge with git.
 package gitmerge
 
 import (
@@ -16,55 +32,57 @@ import (
 // Merge brings the changes from Base to Theirs into Ours.
 type Merge struct {
 	Base, Ours, Theirs Dir
-	Name, OurName      string // of Theirs and Ours
-	Crossed            bool   // Base is a state of ours, which was merged into theirs
-	Undo               bool   // Theirs is made from a past state of ours, in which any operation has ended
+	Name, OurName      string // the names of the drives Theirs and Ours, for the names of kept refs
+	Crossed            bool   // Base is a state of Ours that was merged into Theirs; see isDisputed
+	Undo               bool   // Theirs is made from a past state of Ours, so a rebase or merge that it shows is not running any more
 	Restore            bool   // Base is Ours, and Theirs is a past state
-	MaxWrite           int    // the most bytes that an Edit can have
+	MaxWrite           int    // the limit for the Data of an Edit
 }
 
-// Labels start the names under which the refs of a side are kept. Theirs continues with Merge.Name.
+// The labels start the names under which the refs of the losing side are kept, as in replaced/main
+// and from-agent/main. theirLabel is followed by Merge.Name.
 const ourLabel, theirLabel = "replaced", "from-"
 
 // Result says how to change ours.
 type Result struct {
-	Edits []Edit // by path; none is below another, and ours has the directory of each
+	Edits []Edit // sorted by path; none is below another, and ours has the directory of each
 	Kept  []KeptRef
-	// Submodules are git directories of both sides that the edits leave alone. Each needs its own Merge.
+	// Submodules are the git directories inside this one that both sides have. The edits leave them alone, and each needs its own Merge.
 	Submodules []string
 	// Locks are our lock files. While a git command holds any of them, the result must not be applied.
 	Locks []string
-	// RemovedLocks are our lock files that the edits remove. That is right only if their git command has ended.
+	// RemovedLocks are our lock files that the edits remove. That is safe only if their git command has ended.
 	RemovedLocks []string
-	// Refusal says why the result would lose commits for good, and must never be applied.
+	// Refusal, if it is not "", says why the result would lose commits for good. Such a result must not be applied.
 	Refusal string
 }
 
-// Edit gives a path new bytes. Without Data, the path becomes what it is for them, or is removed.
+// Edit changes one path of ours. With Data, the path gets those bytes. With Remove, it is removed.
+// With neither, it gets their file or directory.
 type Edit struct {
 	Path   string
 	Data   []byte
 	Remove bool
 }
 
-// KeptRef is a ref whose value on one side would be lost, and the new ref that has this value.
+// KeptRef says that the value of Ref on one side would have been lost, and that the new ref As has it.
 type KeptRef struct{ Ref, As string }
 
-// IsRepository reports whether a directory is a git directory. has looks for one of its entries.
+// IsRepository reports whether a directory is a git directory. has reports whether the directory has a name.
 func IsRepository(has func(name string) bool) bool {
 	return has("HEAD") && has("objects") && (has("refs") || has("packed-refs"))
 }
 
-// merger is one attempt at a Merge.
+// merger holds the result of one call of Combine or Choose while it is built.
 type merger struct {
 	Merge
 	base, ours, theirs *version
-	conflict           string // the first reason
+	conflict           string // the first reason why the sides cannot be combined
 
 	edits      map[string]Edit
-	refs       map[string]string // the refs that change; "" deletes
+	refs       map[string]string // the new value of each ref that changes; "" deletes the ref
 	kept       []KeptRef
-	taken      refSet // see keep
+	taken      refSet // the names of the result's refs; keep fills it when it first needs it
 	submodules []string
 }
 
@@ -75,7 +93,7 @@ func (m Merge) start() *merger {
 	return g
 }
 
-// fail records a conflict. A name, if there is one, replaces the %s.
+// fail records a conflict, unless there is one already. If a name is given, it replaces the %s, in quotes.
 func (g *merger) fail(format string, names ...string) {
 	if len(names) > 0 {
 		format = strings.Replace(format, "%s", strconv.Quote(names[0]), 1)
@@ -83,13 +101,17 @@ func (g *merger) fail(format string, names ...string) {
 	g.conflict = cmp.Or(g.conflict, format)
 }
 
-// Combine returns the result, or else the reason why the sides cannot be combined.
+// Combine merges the two sides. If it returns a conflict, the caller must report that, or resolve it
+// with Choose. Only the lock files of the result are then valid.
+//
+// If only theirs has changed the repository, ours becomes a copy of theirs, which needs no knowledge
+// of git's formats, and also brings an unfinished rebase along.
 func (m Merge) Combine() (r Result, conflict string) {
 	g := m.start()
 	switch {
 	case !g.differs(g.base, g.theirs, ""):
 	case g.Restore:
-		m.Base = m.Theirs // so each ref that has moved since then is kept
+		m.Base = m.Theirs // so that each ref which has moved since that time is kept under a new name
 		r, g.conflict = m.Choose(true), ""
 		g.checkFormats()
 		if g.conflict != "" {
@@ -113,8 +135,9 @@ func (m Merge) Combine() (r Result, conflict string) {
 	return g.result(), ""
 }
 
-// Choose resolves a conflict for one side. The result also has the objects of the other side,
-// and under new names the refs that this has moved, if their format can be read.
+// Choose resolves a conflict for theirs or for ours. The result is the winner's repository, with the
+// loser's objects added. The refs that the loser has moved are kept under new names, if the format
+// of the refs can be read.
 func (m Merge) Choose(theirs bool) Result {
 	g := m.start()
 	winner, loser, label := g.ours, g.theirs, theirLabel+m.Name
@@ -146,11 +169,13 @@ func (m Merge) Choose(theirs bool) Result {
 	return g.result()
 }
 
+// result collects the edits, and sorts out our lock files. Locks matter only if more than objects changes:
+// a running git command does not mind new objects.
 func (g *merger) result() Result {
 	r := Result{Kept: g.kept, Submodules: g.submodules}
 	var held []string
 	for _, p := range g.ours.locks() {
-		// They have removed this very file, for example from a fork that was made during a commit.
+		// Theirs has removed this very file. For example, the fork was made during a commit, and its user removed the stale lock.
 		if base := g.base.Stat(p); !g.Restore && base.Type != Missing && base.ID == g.ours.Stat(p).ID && !g.theirs.has(p) {
 			r.RemovedLocks = append(r.RemovedLocks, p)
 			if _, dirGoes := g.edits[g.theirs.firstMissing(p)]; !dirGoes {
@@ -169,7 +194,8 @@ func (g *merger) result() Result {
 	return r
 }
 
-// take makes a path what it is for them. If we lack its directory, it takes that.
+// take gives ours their version of a path, or removes the path if theirs lacks it.
+// If ours lacks a directory above the path, take takes that whole directory.
 func (g *merger) take(p string) {
 	p = g.ours.firstMissing(p)
 	g.edits[p] = Edit{Path: p, Remove: g.theirs.Stat(p).Type == Missing}
@@ -186,6 +212,7 @@ func (g *merger) bothDirectories(p string) bool {
 	return g.ours.Stat(p).Type == Directory && g.theirs.Stat(p).Type == Directory
 }
 
+// findSubmodules collects the repositories that both sides have below the "modules" directories of all checkouts.
 func (g *merger) findSubmodules(dir string) {
 	if dir == "" {
 		for _, checkout := range append(children("worktrees", g.ours), "") {
@@ -202,7 +229,9 @@ func (g *merger) findSubmodules(dir string) {
 	}
 }
 
-// differs reports whether two versions of a path differ in more than caches, locks and logs.
+// differs reports whether two versions of a path differ in a way that matters. Caches, locks and submodules
+// do not count, nor do logs, except that of the stash. Objects are compared by name. An index is
+// compared by what is staged, because even "git status" rewrites the file.
 func (g *merger) differs(a, b *version, p string) bool {
 	x, y := a.Stat(p), b.Stat(p)
 	switch role := roleOf(p); {
@@ -224,7 +253,7 @@ func (g *merger) differs(a, b *version, p string) bool {
 	return !sameFile(a, b, p)
 }
 
-// mirror makes a path what it is for them, except for objects and locks.
+// mirror makes a path in ours the same as in theirs. It leaves objects, locks and submodules alone.
 func (g *merger) mirror(p string) {
 	switch role := roleOf(p); {
 	case slices.Contains(g.submodules, p), role == objects, role == lock:
@@ -240,7 +269,7 @@ func (g *merger) mirror(p string) {
 	}
 }
 
-// mergeFiles merges what is neither an object nor a ref, nor belongs to a checkout.
+// mergeFiles merges the plain files and the caches at and below a path. If both sides have changed a cache, ours stays.
 func (g *merger) mergeFiles(p string) {
 	switch role := roleOf(p); {
 	case slices.Contains(g.submodules, p), role != plain && role != cache:
@@ -266,7 +295,7 @@ func (g *merger) mergeFiles(p string) {
 	}
 }
 
-// checkFormats fails unless both sides can use each other's objects and refs.
+// checkFormats records a conflict unless this package can read the refs of both sides, and both use the same hash function.
 func (g *merger) checkFormats() {
 	if format := cmp.Or(g.ours.unknownFormat(), g.theirs.unknownFormat()); format != "" {
 		g.fail("its format %s cannot be read", format)
@@ -280,6 +309,7 @@ const hashesDiffer = "the object formats differ"
 
 func (g *merger) sameHash() bool { return g.ours.hash().Size() == g.theirs.hash().Size() }
 
+// checkCompatible records a conflict if two repositories that have both changed cannot be combined at all.
 func (g *merger) checkCompatible() {
 	g.checkFormats()
 	if !bytes.Equal(g.ours.read("shallow"), g.theirs.read("shallow")) {
@@ -292,7 +322,7 @@ func (g *merger) checkCompatible() {
 	}
 }
 
-// unite gives a file the lines of both sides.
+// unite gives a file that is a set of lines, such as the list of alternates, the lines of both sides.
 func (g *merger) unite(p string) {
 	if ours, theirs := g.ours.read(p), g.theirs.read(p); !bytes.Equal(ours, theirs) {
 		g.write(p, appendNewLines(ours, theirs, nil))
@@ -314,8 +344,9 @@ func appendNewLines(ours, theirs, base []byte) []byte {
 	return result
 }
 
-// uniteObjects takes all objects that we lack, also those that we have pruned or packed:
-// their new commits may need them. Our indexes over several packs stay valid, as no pack goes.
+// uniteObjects takes all object files and packs that ours lacks. That includes objects that ours has
+// pruned or packed since the base, because their new commits may need them. No pack of ours is removed,
+// so our commit graphs and multi-pack index stay valid.
 func (g *merger) uniteObjects() {
 	var add func(dir string)
 	add = func(dir string) {

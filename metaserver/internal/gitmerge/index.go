@@ -10,7 +10,7 @@ import (
 	"strings"
 )
 
-// indexFile is a file in the format of gitformat-index(5).
+// indexFile is a file in the format of gitformat-index(5), versions 2 to 4.
 type indexFile struct {
 	entries []indexEntry
 	// complete is false if the file is damaged, or needs an extension, as split and sparse indexes do.
@@ -22,7 +22,7 @@ type indexEntry struct {
 	stat [40]byte // of the working file, when git last compared it
 }
 
-// staged is the part of an entry that is not a cache.
+// staged is the part of an entry that says what the next commit will have. The rest is a cache.
 type staged struct {
 	name, object    string
 	mode            uint32
@@ -35,15 +35,17 @@ const (
 	flagsLength  = 0x0fff
 )
 
+// seconds returns the modification time that git has recorded for the working file.
 func (e indexEntry) seconds() int64 { return int64(binary.BigEndian.Uint32(e.stat[8:])) }
 
-// unverified makes git compare the content of the file, by the size 0.
+// unverified returns the entry with the recorded size 0. That makes git compare the content of the
+// working file, and is how git itself marks an entry that it cannot trust.
 func (e indexEntry) unverified() indexEntry {
 	clear(e.stat[36:])
 	return e
 }
 
-// index returns an empty one for a missing file.
+// index returns the parsed index at p. A missing file is an empty index.
 func (v *version) index(p string) *indexFile {
 	if v.indexes[p] == nil {
 		v.indexes[p] = &indexFile{complete: true}
@@ -54,7 +56,7 @@ func (v *version) index(p string) *indexFile {
 	return v.indexes[p]
 }
 
-// isPlain reports whether the entries are all there is, and each has a name of its own.
+// isPlain reports whether the index can be merged by entries: it is complete, and has no unmerged paths, which would have several entries.
 func (x *indexFile) isPlain() bool {
 	return x.complete && !slices.ContainsFunc(x.entries, func(e indexEntry) bool { return e.flags&flagsStage != 0 })
 }
@@ -71,6 +73,7 @@ func sameEntries(a, b *indexFile) bool {
 	return a.complete && b.complete && slices.EqualFunc(a.entries, b.entries, func(a, b indexEntry) bool { return a.staged == b.staged })
 }
 
+// parseIndex returns an index that is not complete if it cannot parse data.
 func parseIndex(data []byte, hashSize int) *indexFile {
 	if len(data) < 12+hashSize || string(data[:7]) != "DIRC\x00\x00\x00" || data[7] < 2 || data[7] > 4 {
 		return &indexFile{}
@@ -94,7 +97,8 @@ func parseIndex(data []byte, hashSize int) *indexFile {
 	return x
 }
 
-// parseEntry also returns the length of the entry, or 0. Compressed names continue the previous one.
+// parseEntry returns the entry at the start of data and its length, which is 0 if the entry is damaged.
+// In version 4, names are compressed: each is the start of the previous name, and a suffix.
 func parseEntry(data []byte, hashSize int, compressed bool, previous string) (e indexEntry, n int) {
 	if n = len(e.stat) + hashSize + 2; len(data) < n+2 {
 		return e, 0
@@ -126,7 +130,7 @@ func parseEntry(data []byte, hashSize int, compressed bool, previous string) (e 
 	return e, n
 }
 
-// formatIndex writes no extensions. Git rebuilds those that it wants.
+// formatIndex writes version 2, or 3 if an entry has extended flags. It writes no extensions: they are caches, which git rebuilds.
 func formatIndex(entries []indexEntry, h hash.Hash) []byte {
 	data := binary.BigEndian.AppendUint32([]byte("DIRC\x00\x00\x00\x02"), uint32(len(entries)))
 	for _, e := range entries {
@@ -145,7 +149,8 @@ func formatIndex(entries []indexEntry, h hash.Hash) []byte {
 	return h.Sum(data)
 }
 
-// treeName returns the name of the tree that a commit of the entries in dir would have.
+// treeName returns the name of the tree object that committing the entries would make for the directory dir.
+// dir is "" or ends in a slash. The entries must be sorted, and all lie below dir.
 func treeName(entries []indexEntry, dir string, h hash.Hash) string {
 	var tree []byte
 	for len(entries) > 0 {

@@ -11,7 +11,14 @@ import (
 	"strings"
 )
 
-// The value of a ref is the name of an object, symbolic plus the name of a ref, or "" if there is none.
+// Refs are merged three-way by value, wherever they are stored. For example:
+//
+//	ref      base  ours  theirs  result
+//	feature  c1    c1    c2      c2
+//	old      c1    c1    none    deleted
+//	main     c1    c3    c4      c3, and from-FORK/main gets c4
+
+// The value of a ref is the name of an object, or symbolic followed by the name of another ref. It is "" if the ref does not exist.
 const (
 	symbolic = "ref: "
 	stash    = "refs/stash"
@@ -23,7 +30,7 @@ func isObjectName(s string) bool {
 	return err == nil && (len(s) == 40 || len(s) == 64)
 }
 
-// parsePackedRefs leaves out the peeled values of tags, which git can work out.
+// parsePackedRefs drops the peeled values of tags, which git can work out again. ok is false if the file is damaged.
 func parsePackedRefs(data []byte) (refs map[string]string, ok bool) {
 	refs = map[string]string{}
 	for line := range strings.Lines(string(data)) {
@@ -57,6 +64,7 @@ func (v *version) packedRefs() map[string]string {
 	return v.packed
 }
 
+// looseRefs returns the paths of all files below refs/, which includes lock files.
 func (v *version) looseRefs() []string {
 	if v.loose == nil {
 		v.loose = []string{}
@@ -75,6 +83,7 @@ func (v *version) refNames() []string {
 	return slices.AppendSeq(slices.Clone(v.looseRefs()), maps.Keys(v.packedRefs()))
 }
 
+// ref returns the value of a ref or a HEAD. As in git, a loose file overrides packed-refs.
 func (v *version) ref(name string) string {
 	if t := v.Stat(name).Type; t == Missing || t == Directory {
 		return v.packedRefs()[name]
@@ -87,7 +96,7 @@ func (v *version) ref(name string) string {
 	return value
 }
 
-// resolve follows symbolic refs. It returns "" for a branch without commits.
+// resolve follows symbolic refs to an object, with ref reading each value. It returns "" for a branch without commits.
 func resolve(name string, ref func(string) string) string {
 	for range 5 {
 		target, ok := strings.CutPrefix(ref(name), symbolic)
@@ -99,7 +108,7 @@ func resolve(name string, ref func(string) string) string {
 	return ""
 }
 
-// values returns the objects that a ref names. The older entries of the stash are in its log.
+// values returns what a ref keeps alive: its value and, for the stash, the older entries, which are only in its log.
 func (v *version) values(name string) (values []string) {
 	if name == stash {
 		for line := range bytes.Lines(v.read("logs/" + stash)) {
@@ -130,7 +139,7 @@ func (g *merger) changedRefs(v *version) []string {
 	})
 }
 
-// merged returns a ref of the result.
+// merged returns the value of a ref in the result so far.
 func (g *merger) merged(name string) string {
 	if value, ok := g.refs[name]; ok {
 		return value
@@ -138,6 +147,9 @@ func (g *merger) merged(name string) string {
 	return g.ours.ref(name)
 }
 
+// mergeRefs takes each ref that only theirs has changed. If both sides have changed a ref differently, ours
+// stays, and their value is kept under a new name. Deletions come first, because deleting the ref a
+// makes room for the ref a/b.
 func (g *merger) mergeRefs() {
 	var moved, rejected []string
 	for _, name := range g.changedRefs(g.theirs) {
@@ -164,12 +176,13 @@ func (g *merger) mergeRefs() {
 	}
 }
 
+// move gives a ref their value.
 func (g *merger) move(name string) {
 	g.refs[name] = g.theirs.ref(name)
 	g.mergeLog(name)
 }
 
-// mergeLog brings their entries into the log of a ref that follows theirs.
+// mergeLog brings their entries into the reflog of a ref that takes their value.
 func (g *merger) mergeLog(name string) {
 	p := "logs/" + name
 	if path.Base(name) == "HEAD" && !strings.HasPrefix(name, "refs/") {
@@ -189,7 +202,7 @@ func (g *merger) mergeLog(name string) {
 	}
 }
 
-// refSet has refs, and with a final slash their directories.
+// refSet has the names of refs, and the directories above them with a final slash.
 type refSet map[string]bool
 
 func (s refSet) add(name string) {
@@ -199,7 +212,7 @@ func (s refSet) add(name string) {
 	}
 }
 
-// blocks reports whether another ref rules out a name: there cannot be both a and a/b.
+// blocks reports whether a ref in the set rules out a name. Git cannot have both the refs a and a/b.
 func (s refSet) blocks(name string) bool {
 	for dir := path.Dir(name); dir != "." && dir != "/"; dir = path.Dir(dir) {
 		if s[dir] {
@@ -209,7 +222,7 @@ func (s refSet) blocks(name string) bool {
 	return s[name+"/"]
 }
 
-// takenNames returns the refs of the result so far, which starts from those of v.
+// takenNames returns the names of the refs in the result so far, if the result starts from the refs of v.
 func (g *merger) takenNames(v *version) refSet {
 	taken := refSet{}
 	for _, name := range slices.AppendSeq(v.refNames(), maps.Keys(g.refs)) {
@@ -220,11 +233,14 @@ func (g *merger) takenNames(v *version) refSet {
 	return taken
 }
 
+// maxAttempts bounds the search for a free name in keep.
 const maxAttempts = 1000
 
 var unsafeInLabel = regexp.MustCompile(`[^A-Za-z0-9_-]`)
 
-// keptName puts a label into the name of a ref. A branch stays a branch.
+// keptName puts a label into the name of a ref. A branch stays a branch, so "git branch" shows it. With the
+// label "from-f", refs/heads/main becomes refs/heads/from-f/main, and refs/tags/v1 becomes
+// refs/from-f/tags/v1. The second attempt has the label "from-f-2".
 func keptName(name, label string, attempt int) string {
 	label = unsafeInLabel.ReplaceAllString(label, "-")
 	if attempt > 1 {
@@ -236,8 +252,9 @@ func keptName(name, label string, attempt int) string {
 	return "refs/" + label + "/" + strings.TrimPrefix(name, "refs/")
 }
 
-// keep gives new names to the loser's values of a ref. It reuses the name from an earlier merge
-// only if no commit becomes unreachable by that.
+// keep gives a new name to each of the loser's values of a ref. If an earlier merge has used that name,
+// keep advances it only if the new commit descends from the old one, so that no commit becomes
+// unreachable, and only if no checkout is on it. Otherwise it tries the next name.
 func (g *merger) keep(name string, loser, winner *version, label string) {
 	known := append(g.base.values(name), winner.values(name)...)
 	for _, value := range loser.values(name) {
@@ -270,8 +287,12 @@ func (g *merger) keep(name string, loser, winner *version, label string) {
 	}
 }
 
-// isDisputed reports whether their value of a ref or HEAD only seems to follow ours. After a merge
-// in the other direction the base has our value, although they may never have accepted it.
+// isDisputed reports whether their value of a ref or HEAD only seems to be a change from ours.
+//
+// For example, the parent and the fork have both committed to main. An update leaves the fork's main
+// alone, and makes the parent's state the base. In the next merge, the base and ours agree on main, so
+// it seems that only the fork has moved it. But taking the fork's value would drop the parent's commit.
+// So in a crossed merge, their value counts only if it descends from ours.
 func (g *merger) isDisputed(name string) bool {
 	ours, theirs := g.ours.ref(name), g.theirs.ref(name)
 	switch {
@@ -286,7 +307,7 @@ func (g *merger) isDisputed(name string) bool {
 	return !g.theirs.descends(theirs, ours)
 }
 
-// hasDispute counts refs that cannot be read as disputed.
+// hasDispute reports whether any ref or HEAD is disputed. Refs that cannot be read count as disputed.
 func (g *merger) hasDispute() bool {
 	if !g.Crossed {
 		return false
@@ -295,8 +316,9 @@ func (g *merger) hasDispute() bool {
 	return slices.ContainsFunc(append(g.changedRefs(g.theirs), g.heads(g.theirs)...), g.isDisputed) || g.conflict != ""
 }
 
-// writeRefs stores the changed refs among those of v. It takes their file where it can, and
-// otherwise packs a ref, which needs no directory.
+// writeRefs adds the edits that store g.refs on top of the refs of v, the winning side. It takes their
+// loose file if that has the right value and ours has its directory. Any other ref goes into
+// packed-refs, which needs no new directory. A symbolic ref cannot be packed, so it must be their file.
 func (g *merger) writeRefs(v *version) {
 	packed := maps.Clone(v.packedRefs())
 	for _, name := range slices.Sorted(maps.Keys(g.refs)) {
@@ -326,7 +348,7 @@ func (g *merger) writeRefs(v *version) {
 	}
 }
 
-// agreesBelow reports whether their loose refs in a directory are those of the result.
+// agreesBelow reports whether all their loose refs below dir have the values of the result, so that the whole directory can be taken.
 func (g *merger) agreesBelow(dir string) bool {
 	return !slices.ContainsFunc(g.theirs.looseRefs(), func(name string) bool {
 		return strings.HasPrefix(name, dir+"/") && roleOf(name) != lock && g.theirs.ref(name) != g.merged(name)

@@ -12,7 +12,7 @@ import (
 )
 
 // Dir is one version of a git directory. Paths are relative, and "" is the directory itself.
-// An implementation keeps its errors, and its user then discards the result.
+// The methods return no errors. An implementation remembers its first error, and the caller of Merge then discards the result.
 type Dir interface {
 	Stat(path string) File
 	// List returns the names in a directory, and none for any other path.
@@ -21,7 +21,7 @@ type Dir interface {
 	ReadAt(path string, offset, n uint64) []byte
 }
 
-// File describes a path. It is zero if there is none.
+// File describes the file at a path. It is zero if the path does not exist.
 type File struct {
 	Type    FileType
 	Access  string // the mode, the owner and extended attributes
@@ -45,7 +45,7 @@ const (
 // maxFile is the size of the largest index, reflog or list of refs that is read.
 const maxFile = 64 << 20
 
-// version is a Dir, with what has been read from it.
+// version is a Dir, with a cache of what has been read and parsed. fail records a conflict.
 type version struct {
 	Dir
 	fail    func(format string, names ...string)
@@ -65,7 +65,7 @@ func (v *version) isRepository(dir string) bool {
 	return IsRepository(func(name string) bool { return v.has(path.Join(dir, name)) })
 }
 
-// read returns a file, or nothing for a directory or a missing path.
+// read returns the content of a file, or nil for a directory or a missing path. A file that cannot be read is a conflict.
 func (v *version) read(p string) []byte {
 	data, ok := v.files[p]
 	if ok {
@@ -83,7 +83,8 @@ func (v *version) read(p string) []byte {
 	return data
 }
 
-// firstMissing returns the first part of a path that is not a directory, or else the path.
+// firstMissing returns the outermost directory above a path that the version lacks, or the path itself if it has them all.
+// For example, for "refs/heads/a/b" it returns "refs/heads/a" if that is missing or a file.
 func (v *version) firstMissing(p string) string {
 	for i, c := range p {
 		if c == '/' && v.Stat(p[:i]).Type != Directory {
@@ -93,7 +94,7 @@ func (v *version) firstMissing(p string) string {
 	return p
 }
 
-// canHold reports whether a file can be put at a path without replacing a directory or another file.
+// canHold reports whether a file can be put at a path: nothing is in the way, except perhaps a regular file at the path itself.
 func (v *version) canHold(p string) bool {
 	first := v.firstMissing(p)
 	return !v.has(first) || first == p && v.Stat(p).Type == Regular
@@ -101,6 +102,7 @@ func (v *version) canHold(p string) bool {
 
 var sha256Setting = regexp.MustCompile(`(?im)^\s*objectformat\s*=\s*sha256`)
 
+// hash returns the hash function of the repository's object names.
 func (v *version) hash() hash.Hash {
 	if sha256Setting.Match(v.read("config")) {
 		return sha256.New()
@@ -132,7 +134,7 @@ func (v *version) locks() []string {
 	return slices.DeleteFunc(paths, func(p string) bool { return roleOf(p) != lock })
 }
 
-// operation returns a file that shows an unfinished command, if there is one.
+// operation returns the path of a file that shows an unfinished merge, rebase or similar command, or "".
 func (v *version) operation() string {
 	for _, dir := range append(children("worktrees", v), "") {
 		for _, p := range children(dir, v) {
@@ -155,6 +157,7 @@ func children(dir string, versions ...*version) (paths []string) {
 	return slices.Compact(paths)
 }
 
+// sameFile compares the attributes and bytes of a path in two versions. It reads the files only if their stamps differ.
 func sameFile(a, b *version, p string) bool {
 	x, y := a.Stat(p), b.Stat(p)
 	if x.Stamp == y.Stamp {
@@ -171,13 +174,13 @@ func sameFile(a, b *version, p string) bool {
 type role int
 
 const (
-	plain role = iota
-	cache
-	objects
-	ref
+	plain   role = iota // any other file, such as config or a hook
+	cache               // git can do without it, or rebuilds it
+	objects             // never changes once it is written
+	ref                 // also HEAD and packed-refs
 	reflog
 	index
-	lock // git's next value of a file; without it, the repository is as before the command
+	lock // the next value of a file, which git is writing; without it, the repository is as before the command
 )
 
 const alternates = "objects/info/alternates"
@@ -188,6 +191,7 @@ var (
 		`info/refs|lfs/(tmp|cache|logs|incomplete)|objects/(info/(packs|commit-graph.*)|maintenance\.lock|(.*/)?\.?tmp[-_].*|pack/(multi-pack-index.*|.*\.bitmap)))$`)
 )
 
+// roleOf classifies a path. The files of a worktree have the same roles as those of the repository, except for its private refs.
 func roleOf(p string) role {
 	if parts := strings.SplitN(p, "/", 3); len(parts) == 3 && parts[0] == "worktrees" {
 		if p = parts[2]; strings.HasPrefix(p+"/", "refs/") {
@@ -200,7 +204,7 @@ func roleOf(p string) role {
 	case strings.HasSuffix(p, ".lock") && (top == p || top == "refs" || top == "reftable"):
 		return lock
 	case p == alternates:
-		return ref // mergeFiles leaves it alone, and unlike an object it can change
+		return ref // not really a ref; with this role, mergeFiles skips it, but differs compares its content
 	case top == "objects", top == "lfs":
 		return objects
 	case top == "refs", p == "packed-refs", p == "HEAD":

@@ -2,11 +2,11 @@ package textmerge
 
 import "github.com/aymanbagabas/go-udiff/lcs"
 
-// hunk replaces lines of the old text by lines of the new one.
+// hunk replaces the lines from Start to End of the old text by the lines from ReplStart to ReplEnd of the new text.
 type hunk = lcs.Diff
 
-// diff returns the hunks from a to b. It compares only the lines that both have, which keeps
-// most differences within the depth to which the library searches.
+// diff returns the hunks from a to b. The library searches only to a limited number of edits, so diff
+// first removes the lines that only one text has. They cannot match anyway, and are most of the edits.
 func diff(a, b []string) (hunks []hunk) {
 	sharedA, indexA := shared(a, b)
 	sharedB, indexB := shared(b, a)
@@ -23,7 +23,7 @@ func diff(a, b []string) (hunks []hunk) {
 	return hunks
 }
 
-// shared returns the lines of a that b has too, and their positions.
+// shared returns the lines of a that b has too, and their positions in a.
 func shared(a, b []string) (lines []string, index []int) {
 	inB := make(map[string]bool, len(b))
 	for _, line := range b {
@@ -37,11 +37,12 @@ func shared(a, b []string) (lines []string, index []int) {
 	return lines, index
 }
 
-// maxDepth bounds the time of match.
+// maxDepth bounds the recursion of match, and so its time. Beyond it, the remaining lines count as replaced.
 const maxDepth = 100
 
-// match calls keep for the lines that stay, in order. The library gives up after a hundred
-// edits and returns the middle as one hunk, so that is searched again.
+// match calls keep with the positions in a and b of each line that stays, in order. After a hundred
+// edits the library gives up, and returns the middle of the texts as one hunk. match therefore
+// searches inside each hunk again.
 func match(a, b []string, depth int, keep func(i, j int)) {
 	if len(a) == 0 || len(b) == 0 || depth > maxDepth {
 		return
@@ -58,8 +59,9 @@ func match(a, b []string, depth int, keep func(i, j int)) {
 	}
 }
 
-// widen extends each hunk over the repeated lines along which it could slide. Where its
-// position is a guess, a change of the other side nearby is then a conflict.
+// widen extends each hunk over the repeated lines along which it could slide. For example, from
+// "a x x b" to "a x b", either x may be the removed one. The widened hunk replaces "x x" by "x".
+// A change of the other side next to either x is then a conflict, and does not depend on a guess.
 func widen(hunks []hunk, a, b []string) {
 	for i := range hunks {
 		h, floor, ceiling := hunks[i], 0, len(a)

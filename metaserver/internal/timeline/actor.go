@@ -9,11 +9,13 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// below separates the parts of a record's author: the credential's name, and the actors. Users write a colon
-// instead. That is not stored, because a credential's name may have one: "team" must not select "team:red".
+// Several agents may share one credential, so a record's author is the name of the credential,
+// followed by the names of actors. below separates these parts in the store. Users write a colon
+// instead, as in "team:alice". The colon is not stored, because the name of a credential may
+// contain one: selecting "team" must find its actor alice, but not the credential "team:red".
 const below = "\x00"
 
-// AuthorWith returns the author of an actor's records. actor may be empty.
+// AuthorWith returns the stored author for an actor who uses the credential author. actor may be empty.
 func AuthorWith(author, actor string) string {
 	if actor == "" {
 		return author
@@ -21,7 +23,8 @@ func AuthorWith(author, actor string) string {
 	return author + below + strings.ReplaceAll(actor, ":", below)
 }
 
-// AuthorOf is AuthorWith for a session. A mount without a name gets one from its host and directory, which outlasts its sessions.
+// AuthorOf is AuthorWith for a session. A mount without an actor's name gets a name made from its
+// host and directory, such as "work-1a2b3c4d", which stays the same when the mount opens a new session.
 func AuthorOf(token *meta.TokenFacts, client meta.ClientInfo) string {
 	author, actor := token.Author(), token.Labels[meta.LabelActor]
 	if strings.HasPrefix(token.Labels[meta.LabelWorkload], "job/") {
@@ -42,7 +45,8 @@ func AuthorOf(token *meta.TokenFacts, client meta.ClientInfo) string {
 // FullName returns a record's author as users write it.
 func FullName(author string) string { return strings.ReplaceAll(author, below, ":") }
 
-// namesOf appends the names that select a record's author: the credential's, and that of each actor.
+// namesOf appends the names that select a record's author. For "team:alice:test", these are "team",
+// "team:alice" and "team:alice:test".
 func namesOf(names []string, author string) []string {
 	full := FullName(author)
 	for i := range len(author) {

@@ -9,20 +9,23 @@ import (
 // maxCachedDrives bounds a Cache to some tens of MiB.
 const maxCachedDrives = 128
 
-// Cache keeps the Recorders of one replica between entries, which saves reading again what they
-// have written. No result depends on it. The zero value is empty, and a nil Cache holds nothing.
+// Cache keeps the Recorders of one replica between Raft entries, so that they need not read their
+// recent pages and paths again. Replicas have different caches, so no result may depend on the cache.
+// The zero value is empty, and a nil Cache holds nothing.
 type Cache struct {
 	names tree.NameCache
 	idle  map[meta.DriveID]idleRecorder
 }
 
-// idleRecorder knows the store as long as the drive's head record is the one that it has written.
+// idleRecorder is a Recorder between entries. Its memory matches the store as long as the stored head
+// record equals written. Anything else that changes the history, such as a merge or an installed
+// Raft snapshot, raises the head record's Revision, and the Recorder is then discarded.
 type idleRecorder struct {
 	*Recorder
 	written Timeline
 }
 
-// Recorder is NewRecorder, for one that Release will get.
+// Recorder is NewRecorder, but reuses the drive's idle Recorder if that is still valid. Pass the result to Release.
 func (c *Cache) Recorder(tx kv.Tx, t *Timeline, now int64) *Recorder {
 	if c == nil {
 		return NewRecorder(tx, t, now, nil)
@@ -38,7 +41,7 @@ func (c *Cache) Recorder(tx kv.Tx, t *Timeline, now int64) *Recorder {
 	return r
 }
 
-// Release flushes a Recorder, and keeps it.
+// Release flushes a Recorder, and keeps it for the next entry.
 func (c *Cache) Release(r *Recorder) error {
 	if err := r.Flush(); err != nil || c == nil {
 		return err

@@ -10,7 +10,12 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// SetKeep turns a drive's history on, changes its length, or with 0 expires all of it. Times are nanoseconds.
+// Expiry has two phases, so that no entry does unbounded work. Expire first advances First, which
+// hides the old intervals from all queries at once. It then deletes them from Freed on, a budget of
+// records in each entry. Deleting an interval releases its moment, which frees the old file data.
+
+// SetKeep turns a drive's history on, or changes how long it keeps changes. A keep of 0 turns the
+// history off, and expires all of it. Times are in nanoseconds.
 func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64) error {
 	t, err := Find(tx, drive.Drive)
 	if err != nil || t == nil && keep == 0 {
@@ -43,7 +48,8 @@ func (t *Timeline) SetMaxBytes(tx kv.Tx, limit uint64) {
 	t.save(tx)
 }
 
-// Warning says that changes are missing which the timeline would otherwise still have, or is empty.
+// Warning tells the user that the history was cut early, so that it lacks changes which are younger than Keep.
+// It returns "" if there was no cut, or if the lost changes would have expired by now anyway.
 func (t *Timeline) Warning(now int64) string {
 	if !t.IsOn() || t.Shortened == 0 || now-t.Shortened > int64(t.Keep) {
 		return ""
@@ -55,7 +61,8 @@ func (t *Timeline) Warning(now int64) string {
 	return fmt.Sprintf("the history was cut at %s, because %s; changes up to %s cannot be undone", formatTime(t.Shortened), why, formatTime(t.Expired))
 }
 
-// firstKept returns the first interval that has a change from a time on, or Last+1 if the newest has only older ones.
+// firstKept returns the oldest interval that may have a change at or after the time from.
+// It returns Last+1 if even the newest interval has only older changes.
 func (t *Timeline) firstKept(v kv.View, from int64) (uint64, error) {
 	if t.Records > 0 && t.Changed < from {
 		return t.Last + 1, nil
@@ -64,7 +71,8 @@ func (t *Timeline) firstKept(v kv.View, from int64) (uint64, error) {
 	return t.startOf(v, max(next-1, t.First), err)
 }
 
-// startOf returns the first interval of the merge that n belongs to, or n. It passes err on.
+// startOf returns the first interval of the merge to which the interval n belongs, or n itself.
+// A merge expires and is selected only as a whole. If err is not nil, startOf returns it.
 func (t *Timeline) startOf(v kv.View, n uint64, err error) (uint64, error) {
 	for ; err == nil && n > t.First; n-- {
 		var m moment
@@ -84,8 +92,9 @@ func (t *Timeline) NeedsExpiry(v kv.View, before int64) (bool, error) {
 	return first > t.First, err
 }
 
-// Expire gives up the intervals that ended before a time, and deletes about budget records.
-// early says that a full disk or MaxBytes is the reason.
+// Expire gives up the intervals that have no change at or after the time before, and deletes about budget
+// records. early says that the reason is a full disk or MaxBytes, and not Keep. When the last
+// interval of a history that is off has gone, Expire deletes the head record too.
 func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) error {
 	if t.IsOn() {
 		first, err := t.firstKept(tx, before)
@@ -116,7 +125,8 @@ func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) e
 	return nil
 }
 
-// free deletes the interval Freed, which has at most a few more than maxRecords.
+// free deletes the interval Freed with its moment, and subtracts its records from budget.
+// An interval has at most a few more than maxRecords.
 func (t *Timeline) free(tx kv.Tx, budget *int) error {
 	m, momentErr := t.moment(tx, t.Freed)
 	end, err := t.start(tx, t.Freed+1)
@@ -136,7 +146,7 @@ func (t *Timeline) free(tx kv.Tx, budget *int) error {
 	return layers.Release(tx, layers.Point{Layer: t.Layer, Pin: m.Pin})
 }
 
-// freeRecords deletes the records of a page that are before a position.
+// freeRecords deletes the records of a page whose position is below end.
 func (t *Timeline) freeRecords(tx kv.Tx, number, end uint64) error {
 	p, err := t.loadPage(tx, number)
 	for ; err == nil && len(p.records) > 0 && p.records[0].position < end; p.records = p.records[1:] {
@@ -152,4 +162,15 @@ func (t *Timeline) freeRecords(tx kv.Tx, number, end uint64) error {
 		t.savePage(tx, p)
 	}
 	return err
+}
+
+// Middle returns a time for Expire that gives up the older half of the intervals, and at least one.
+// The middle of the history's time span would not do, because its older half may have no change.
+func (t *Timeline) Middle(v kv.View) (int64, error) {
+	for n := (t.First+t.Last)/2 + 1; n <= t.Last; n++ {
+		if m, err := t.moment(v, n); err != nil || !m.Continues {
+			return m.Changed + 1, err
+		}
+	}
+	return t.Changed + 1, nil
 }

@@ -9,14 +9,29 @@ import (
 	"agentdrive/internal/kv"
 )
 
-// The index leads from the hash of an author and a path to the pages with their changes. It is a tree
-// of nodes that each have many hashes, so that a record costs a small part of a key.
+// The index leads from the hash of an author and a path to the pages with matching records. A record
+// is indexed under its path and each directory above it, for each name of its author and for "anybody".
+// One key for each of those would cost far more than the change itself. So the index is written once
+// for each complete segment, as a tree of nodes that each hold many hashes.
 //
-// The end of a segment of the log adds 16 nodes to each level, one for each value of a hexadecimal
-// digit of the hash. Those of level 0 list the segment's pages. Those of level L list 16 nodes of the
-// level below, and so cover 16^L segments, but only for the hashes whose last L digits are those of
-// the segment's number. So every segment costs the same, and a search reads fewer than 16 nodes of a
-// level before it can go on with the level above.
+// Each segment adds 16 nodes to each of four levels, one for each value of a hexadecimal digit of the hash.
+//
+//   - A node of level 0 lists the segment's pages that have a hash. The hash's last digit selects the node.
+//   - A node of level L lists 16 nodes of the level below, so it covers the last 16^L segments. But it
+//     covers only the hashes whose last L digits equal the last L digits of the segment's number.
+//
+// The second rule spreads the work. If the nodes of level 1 were all built after each 16th segment,
+// that entry would be 16 times as slow. Instead, each segment builds the upper nodes for its share of
+// the hashes, and all segments cost the same.
+//
+// For example, a search is for a hash that ends in 0x025, and the newest complete segment is 0x138:
+//
+//	level 0  segments 0x138, 0x137 and 0x136, one node each
+//	level 1  the node of segment 0x135, which covers 0x126 to 0x135
+//	level 2  the node of segment 0x125, which covers 0x026 to 0x125
+//
+// and so on. It reads fewer than 16 nodes of a level before it can go on with the level above, and it
+// descends only into children that have the hash.
 const (
 	segmentPages   = 64
 	segmentRecords = segmentPages * pageRecords
@@ -24,9 +39,11 @@ const (
 	fanout         = 1 << digitBits
 	levels         = 4
 	childBits      = 8
-	// maxDepth is how many directories above a change are indexed. A deeper path is searched for by its start.
+	// maxDepth is how many directories above a change are indexed. A query for a deeper path
+	// searches for its first maxDepth names, and filters the records.
 	maxDepth = 32
-	// maxPostings bounds a node, which only names that are chosen for their hashes can fill.
+	// maxPostings bounds a node. Only names that were chosen for their hashes can fill one.
+	// A full node gives up its list, so searches through it are slower, but still complete.
 	maxPostings = 1 << 14
 )
 
@@ -35,12 +52,13 @@ func span(level int) uint64 { return 1 << (digitBits * level) }
 
 func digit(n uint64, level int) byte { return byte(n / span(level) % fanout) }
 
-// hashOf takes the author "" for anybody.
+// hashOf returns the hash of an author and a path. The author "" stands for anybody.
 func hashOf(author, path string) uint64 {
 	return (xxhash.Sum64String(author) + xxhash.Sum64String(path)) >> childBits
 }
 
-// indexedPaths returns the directories above a path from the root on, and the path, as far as they are indexed.
+// indexedPaths appends the root, the directories above a path, and the path, as far as they are
+// indexed. For "/a/b", these are "", "/a" and "/a/b".
 func indexedPaths(paths []string, path string) []string {
 	for i := 0; i <= len(path) && len(paths) <= maxDepth; i++ {
 		if i == len(path) || path[i] == '/' {
@@ -50,7 +68,7 @@ func indexedPaths(paths []string, path string) []string {
 	return paths
 }
 
-// hashes returns those of all queries that list a record of the page, in order.
+// hashes returns the sorted hashes of all queries that list a record of the page.
 func (p *page) hashes() (hashes []uint64) {
 	paths := make([]string, 0, maxDepth+1)
 	var names []string
@@ -73,7 +91,7 @@ func (p *page) hashes() (hashes []uint64) {
 	return slices.Compact(hashes)
 }
 
-// posting is a hash, and in its low bits a child that has it. The child 0 is the newest.
+// posting says that a child of a node has a hash. The low bits are the child, where 0 is the newest.
 type posting uint64
 
 func newPosting(hash, child uint64) posting { return posting(hash<<childBits | child) }
@@ -84,12 +102,13 @@ func (p posting) child() uint64 { return uint64(p) % (1 << childBits) }
 
 // nodeID names a node. Its children are pages at level 0, and otherwise nodes.
 type nodeID struct {
-	segment uint64 // the newest that it covers
+	segment uint64 // the newest segment that the node covers
 	level   int
 	digit   byte
 }
 
-// nodeOver returns the node of a level that covers a hash in a segment.
+// nodeOver returns the node of a level that covers a hash in a segment. That node belongs to the
+// segment itself or to a later one, so it may not exist yet.
 func nodeOver(hash, segment uint64, level int) nodeID {
 	return nodeID{segment + (hash-segment)%span(level), level, digit(hash, level)}
 }
@@ -131,7 +150,7 @@ func (t *Timeline) saveNode(tx kv.Tx, id nodeID, n node) {
 	}
 }
 
-// indexSegment takes the hashes of each of a segment's pages, from the newest on.
+// indexSegment writes the nodes of a complete segment. children has the hashes of each of its pages, newest first.
 func (t *Timeline) indexSegment(tx kv.Tx, segment uint64, children [][]uint64) error {
 	var full bool
 	for level := range levels {
@@ -156,7 +175,8 @@ func (t *Timeline) indexSegment(tx kv.Tx, segment uint64, children [][]uint64) e
 	return nil
 }
 
-// hashesOfChildren reads what the nodes of a segment and a level above 0 cover.
+// hashesOfChildren returns the hashes in each of the lower nodes that a segment's nodes of a level
+// above 0 cover, newest first. full is set if one of the lower nodes is full.
 func (t *Timeline) hashesOfChildren(v kv.View, segment uint64, level int) (children [][]uint64, full bool, _ error) {
 	for age := uint64(0); age < span(level) && age <= segment; age += span(level - 1) {
 		n, err := t.loadNode(v, nodeID{segment - age, level - 1, digit(segment, level-1)})
@@ -173,7 +193,8 @@ func (t *Timeline) hashesOfChildren(v kv.View, segment uint64, level int) (child
 	return children, full, nil
 }
 
-// unindex removes a page from the nodes that lead a hash to it.
+// unindex removes a page from the node of level 0 that leads a hash to it. If that node then lacks
+// the hash altogether, unindex removes the node from the level above, and so on.
 func (t *Timeline) unindex(tx kv.Tx, hash, page uint64) error {
 	segment, child := page/segmentPages, segmentPages-1-page%segmentPages
 	for level := range levels {
@@ -183,7 +204,7 @@ func (t *Timeline) unindex(tx kv.Tx, hash, page uint64) error {
 		}
 		n, err := t.loadNode(tx, id)
 		i := slices.Index(n.postings, newPosting(hash, child))
-		if i < 0 { // the node is still to come, or full
+		if i < 0 { // the node has not been written yet, or is full
 			return err
 		}
 		n.postings = slices.Delete(n.postings, i, i+1)
@@ -195,7 +216,7 @@ func (t *Timeline) unindex(tx kv.Tx, hash, page uint64) error {
 	return nil
 }
 
-// deleteIndex deletes the nodes that a segment has added. They cover no later one.
+// deleteIndex deletes the nodes that an expired segment has added. They cover only that segment and older ones.
 func (t *Timeline) deleteIndex(tx kv.Tx, segment uint64) error {
 	var keys, values [][]byte
 	err := tx.Scan(t.numberedKey(kindIndex, segment), t.numberedKey(kindIndex, segment+1), func(key, val []byte) bool {
@@ -208,7 +229,7 @@ func (t *Timeline) deleteIndex(tx kv.Tx, segment uint64) error {
 	return err
 }
 
-// search finds the pages in a range that may have a hash.
+// search finds the pages from oldest to newest that may have a hash.
 type search struct {
 	*Timeline
 	v              kv.View
@@ -217,7 +238,7 @@ type search struct {
 	visit          func(page uint64) (more bool, _ error)
 }
 
-// run calls visit from the newest page on. It reports whether that has wanted more each time.
+// run calls visit for each such page, newest first, until visit wants no more. It reports whether it reached the oldest page.
 func (s *search) run() (more bool, err error) {
 	for end := s.newest + 1; end > s.oldest; {
 		segment, level := (end-1)/segmentPages, 0
@@ -238,6 +259,7 @@ func (s *search) run() (more bool, err error) {
 	return true, nil
 }
 
+// descend visits the pages below the node of a segment and a level.
 func (s *search) descend(segment uint64, level int) (more bool, _ error) {
 	n, err := s.loadNode(s.v, nodeOver(s.hash, segment, level))
 	if err != nil {

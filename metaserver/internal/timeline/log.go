@@ -8,20 +8,21 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// After flush, a log keeps the pages that the newest interval and segment can have, unless their paths are very long.
+// After flush, a log keeps the newest keptPages pages in memory, because the newest interval and the
+// incomplete segment are read again and again. It drops a page whose paths exceed maxKeptPageBytes.
 const (
 	keptPages        = segmentPages + 1
 	maxKeptPageBytes = 4 << 10
 )
 
-// log appends records and finds recent ones. It writes the pages that it has changed in flush.
+// log appends records, and finds recent records by path. It changes pages in memory, and flush stores them.
 type log struct {
 	*Timeline
 	tx        kv.Tx
 	pages     map[uint64]*page
 	used      []*page           // loaded or changed since flush
-	positions map[uint64]uint64 // of the newest interval's last record for each hash of a path; nil until it is needed
-	modified  bool
+	positions map[uint64]uint64 // the last record of each path in the newest interval, by the path's hash; nil until needed
+	modified  bool              // the head record must be saved
 }
 
 func (l *log) page(number uint64) (*page, error) {
@@ -35,19 +36,20 @@ func (l *log) page(number uint64) (*page, error) {
 	return p, err
 }
 
-// at returns the record at a position, or nil if it has been freed. It is valid until the next append.
+// at returns the record at a position, or nil if it has been freed. The pointer is valid until the next append.
 func (l *log) at(position uint64) (*record, error) {
 	p, err := l.page(position / pageRecords)
 	return p.at(position), err
 }
 
-// touch says that a record from at has changed.
+// touch marks the page of a changed record for flush. The page must be in memory, as it is after at.
 func (l *log) touch(r *record) {
 	if p := l.pages[r.position/pageRecords]; !p.dirty {
 		p.dirty, l.used, l.modified = true, append(l.used, p), true
 	}
 }
 
+// flush stores the changed pages and the head record, and drops old pages from memory.
 func (l *log) flush() {
 	for _, p := range l.used {
 		if p.dirty {
@@ -64,6 +66,7 @@ func (l *log) flush() {
 	l.used, l.modified = nil, false
 }
 
+// readPositions fills positions from the records of the newest interval, unless that is done already.
 func (l *log) readPositions() error {
 	if l.positions != nil {
 		return nil
@@ -80,7 +83,8 @@ func (l *log) readPositions() error {
 	return nil
 }
 
-// lastInInterval returns the last record in the newest interval of a path, or of another with its hash. It may be nil.
+// lastInInterval returns the last record of a path in the newest interval, or nil.
+// It may return the record of another path with the same hash, which at worst starts an interval early.
 func (l *log) lastInInterval(path string) (*record, error) {
 	err := l.readPositions()
 	position, found := l.positions[hashOf("", path)]
@@ -92,7 +96,7 @@ func (l *log) lastInInterval(path string) (*record, error) {
 
 func (t *Timeline) writeKey(path string) []byte { return t.numberedKey(kindWrite, hashOf("", path)) }
 
-// lastWritePosition returns 0 unless the last record of a path is of a write.
+// lastWritePosition returns the position of a path's last record if that record is a write, and otherwise 0.
 func (t *Timeline) lastWritePosition(v kv.View, path string) (uint64, error) {
 	val, _, err := v.Get(t.writeKey(path))
 	position, _ := binary.Uvarint(val)
@@ -107,11 +111,11 @@ func (l *log) lastWrite(path string) (*record, error) {
 	return l.at(position)
 }
 
-// noteWrite updates what lastWrite returns, with the newest record of a path.
+// noteWrite updates what lastWrite returns, given the newest record of a path.
 func (l *log) noteWrite(r *record) {
 	if r.Op == meta.Written && r.Via == "" {
 		l.tx.Set(l.writeKey(r.path()), binary.AppendUvarint(nil, r.position))
-	} else if r.Op != meta.Created { // what is created has not been written
+	} else if r.Op != meta.Created { // a creation follows a removal, which has deleted the key already
 		l.tx.Delete(l.writeKey(r.path()))
 	}
 }
@@ -136,6 +140,7 @@ func (l *log) append(r record) error {
 	return nil
 }
 
+// endSegment adds the segment that the last record has completed to the index.
 func (l *log) endSegment() error {
 	children := make([][]uint64, segmentPages)
 	for age := range children {
@@ -148,7 +153,8 @@ func (l *log) endSegment() error {
 	return l.indexSegment(l.tx, l.Next/segmentRecords-1, children)
 }
 
-// hide marks a record from at as superseded, so that only the one that continues it leads to it.
+// hide marks a record as superseded. If its segment is indexed, hide also removes the hashes that
+// no other record of the page needs. The record is then reached only through the record that continues it.
 func (l *log) hide(r *record) error {
 	p := l.pages[r.position/pageRecords]
 	var before []uint64

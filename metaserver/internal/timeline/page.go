@@ -11,20 +11,21 @@ import (
 // pageRecords is how many records share a key.
 const pageRecords = 16
 
-// record is a change at one path. A rename has a record for each.
+// record is a change at one path. A rename has two records: the departure from its old path, and then the arrival.
 type record struct {
 	meta.TimelineEntry
 	Ino        meta.Ino
 	Interval   uint64
-	Continues  uint64 // the position of the writes that it has superseded, or 0
-	Departure  bool   // it is the record of a rename's OldPath
-	Superseded bool   // a later interval continues these writes
-	Truncated  bool   // the path is only a directory above the real one
+	Continues  uint64 // the position of the earlier write that this record supersedes, or 0
+	Departure  bool   // this is the record of a rename at its OldPath
+	Superseded bool   // a record in a later interval continues this write
+	Truncated  bool   // the real path was too long, and this is a directory above it
 
 	position uint64 // in the log, from 1
 }
 
-// wireAfter codes what differs from the record before, because each operation writes its page again.
+// wireAfter codes a record as its differences from the record before. Each operation stores its page
+// again, so the size of a page matters, and neighbouring records mostly share author, time and directory.
 func (r *record) wireAfter(c *wire.Coder, before *record) {
 	wireDifference(c, &r.Time, before.Time)
 	wireDifference(c, &r.First, r.Time)
@@ -50,7 +51,8 @@ func wireDifference[T ~int64 | ~uint64](c *wire.Coder, p *T, base T) {
 	}
 }
 
-// wireSuffix codes how many bytes a text shares with the start of base, and the rest.
+// wireSuffix codes how many bytes a text shares with the start of base, and then the rest.
+// For example, "/src/b.go" after "/src/a.go" is 5 and "b.go".
 func wireSuffix[T ~string](c *wire.Coder, p *T, base T) {
 	shared := sharedBytes(*p, base)
 	rest := string((*p)[shared:])
@@ -73,7 +75,7 @@ func sharedBytes[T ~string](a, b T) uint64 {
 	return uint64(n)
 }
 
-// path is where the record is filed. That of the root is "".
+// path returns the path under which queries find the record. The path of the root is "".
 func (r *record) path() string {
 	if r.Departure {
 		return string(r.OldPath)
@@ -81,12 +83,12 @@ func (r *record) path() string {
 	return string(r.Path)
 }
 
-// page has the records whose position, divided by pageRecords, is its number. It lacks those that have been freed.
+// page has the records whose position, divided by pageRecords, is its number. It lacks the records that have been freed.
 type page struct {
 	records []record
 
 	number uint64
-	stored []byte // nil if it is not in the store
+	stored []byte // the value in the store, or nil
 	dirty  bool
 }
 
@@ -115,7 +117,7 @@ func (p *page) at(position uint64) *record {
 	return &p.records[i]
 }
 
-// loadPage returns an empty page if there is none.
+// loadPage returns an empty page if the store has none with that number.
 func (t *Timeline) loadPage(v kv.View, number uint64) (*page, error) {
 	p := &page{number: number}
 	val, ok, err := v.Get(t.numberedKey(kindPage, number))
@@ -126,6 +128,7 @@ func (t *Timeline) loadPage(v kv.View, number uint64) (*page, error) {
 	return p, wire.Unmarshal(val, recordVersion, p)
 }
 
+// savePage stores a page, or deletes it if it has no records.
 func (t *Timeline) savePage(tx kv.Tx, p *page) {
 	var val []byte
 	if len(p.records) > 0 {

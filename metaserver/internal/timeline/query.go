@@ -15,7 +15,8 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// maxPagesRead ends a reply that finds little, which needs a full node or a very deep path.
+// maxPagesRead ends a reply early, with a cursor, if it has read many pages and found little.
+// That happens only if the index cannot narrow the search: at a full node, or for a very deep path.
 const maxPagesRead = 1 << 12
 
 // query is a meta.Selection with clean paths, in which the root is "".
@@ -25,7 +26,7 @@ type query struct {
 	by         string
 	since      int64
 	path, root string
-	onlyLast   bool // of repeated writes, the earlier records may be left out
+	onlyLast   bool // superseded writes are not needed, as in a listing
 	pagesRead  int
 }
 
@@ -45,7 +46,8 @@ func (q *query) selects(r *record) bool {
 	return r.Time >= q.since && within(r.path(), q.path) && (q.by == "" || r.Via == q.by || slices.Contains(namesOf(nil, r.Author), q.by))
 }
 
-// cursor is a place in a listing. Records that come or go between its pages do not move it.
+// cursor is a place in a listing. It is the sort key of the next record, and not a count, so
+// records that are added or expire between two pages of the listing do not shift it.
 type cursor struct {
 	interval uint64
 	time     int64
@@ -65,7 +67,8 @@ func (c cursor) compare(d cursor) int {
 	return cmp.Or(cmp.Compare(d.interval, c.interval), cmp.Compare(d.time, c.time), cmp.Compare(d.position, c.position))
 }
 
-// Read returns a page of a timeline that is on.
+// Read returns one page of the listing of a history that is on, newest change first. It shows a
+// rename once, and a series of writes to a file as one entry.
 func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply, error) {
 	q, queryErr := t.newQuery(v, call.Selection)
 	status, err := t.Status(v)
@@ -99,7 +102,9 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 	})
 }
 
-// visible hides the end of a rename that is outside the root, and separates the actor from the author.
+// visible returns an entry as the caller may see it. A caller in a subtree must not learn paths outside it,
+// so a rename out of the subtree becomes a removal, and a rename into it a creation. visible also
+// separates the actor from the author.
 func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
 	switch {
 	case !within(string(e.Path), q.root):
@@ -116,7 +121,10 @@ func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
 
 func formatTime(t int64) string { return time.Unix(0, t).UTC().Format(time.RFC3339) }
 
-// StateAt returns the newest state that has no change after a time, and the latest time up to that at which the drive had it.
+// StateAt returns the restore of a path to the time at. It uses the newest moment that has no change
+// after at, or the live drive if nothing has changed since. had is the latest time up to at when the
+// drive is known to have had that state. For example, if a moment was taken at 10:00:00, and the
+// next contains changes up to 10:00:04, a restore to 10:00:03 gets the first, and had is 10:00:00.
 func (t *Timeline) StateAt(v kv.View, s meta.Selection, at int64) (revert *tree.Revert, had int64, _ error) {
 	q, queryErr := t.newQuery(v, s)
 	next, err := t.search(v, func(m moment) bool { return m.Changed > at })

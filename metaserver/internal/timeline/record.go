@@ -13,22 +13,25 @@ import (
 )
 
 const (
-	// maxRecords ends an interval, which a query sorts and an expiry deletes at once.
+	// maxRecords ends an interval. It bounds the work of a query, which sorts an interval's records,
+	// and of an expiry, which deletes them in one entry.
 	maxRecords = 1024
-	// timePrecision is how old the time of a record may be before a further write updates it.
+	// timePrecision is how old the time in a record may be before a further write to the file updates it.
+	// Without it, each write would store the record's page again.
 	timePrecision = int64(time.Second)
 )
 
-// Recorder records the operations on one drive. Nothing else may use the
-// drive's history, or change the drive, until Flush.
+// Recorder records the operations on one drive. It buffers its writes, so until Flush nothing
+// else may use the drive's history, or change the drive.
 type Recorder struct {
 	log
 	now   int64
 	paths *tree.PathFinder
-	head  *layers.View // of the newest interval; nil until an operation needs it
+	head  *layers.View // the live drive, opened after the newest moment; nil until an operation needs it
 }
 
-// NewRecorder takes a timeline that is on. now is the leader's time, and names may be nil.
+// NewRecorder takes a history that is on. now is the leader's time; if a new leader's clock is behind,
+// the Recorder uses the history's latest time instead, so that times never go back. names may be nil.
 func NewRecorder(tx kv.Tx, t *Timeline, now int64, names *tree.NameCache) *Recorder {
 	return &Recorder{
 		log: log{Timeline: t, tx: tx, pages: map[uint64]*page{}},
@@ -36,7 +39,7 @@ func NewRecorder(tx kv.Tx, t *Timeline, now int64, names *tree.NameCache) *Recor
 	}
 }
 
-// beginInterval takes a moment.
+// beginInterval takes a moment: it pins the drive as it is now.
 func (r *Recorder) beginInterval() error {
 	if err := r.flushHead(); err != nil {
 		return err
@@ -55,6 +58,7 @@ func (r *Recorder) addMoment(m moment) {
 	store(r.tx, r.momentKey(r.Last), &m)
 }
 
+// flushHead writes what the view of the drive has deferred. That must precede a new pin.
 func (r *Recorder) flushHead() (err error) {
 	if r.head != nil {
 		err, r.head = r.head.Flush(r.tx), nil
@@ -68,8 +72,8 @@ func (r *Recorder) Flush() error {
 	return r.flushHead()
 }
 
-// Execute runs apply, which executes op, and records what it has changed. It first takes a moment
-// if op could not be told apart from the changes since the last one.
+// Execute calls apply, which executes op, and records what op has changed. It first takes a
+// moment if op could not be told apart from the other changes in the newest interval.
 func (r *Recorder) Execute(author string, op meta.Op, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
 	change, err := r.paths.Before(op)
 	if err != nil {
@@ -77,7 +81,9 @@ func (r *Recorder) Execute(author string, op meta.Op, apply func(head *layers.Vi
 	} else if change == nil {
 		return r.run(apply)
 	}
-	// A hard link has other paths, and a directory's rename changes those of all that is in it.
+	// Two kinds of change affect paths that their record does not name. A write to a file with hard links
+	// shows under its other names, so the interval admits no other author. The rename of a directory
+	// changes the path of all that is inside it, so the interval admits no other change.
 	exclusive, alone := change.Linked, change.Op == meta.Renamed && change.Dir
 	ends, err := r.endsInterval(author, change)
 	if r.Records > 0 && (ends || alone || exclusive && r.Author != author) && err == nil {
@@ -97,6 +103,7 @@ func (r *Recorder) Execute(author string, op meta.Op, apply func(head *layers.Vi
 	return res, nil
 }
 
+// run calls apply with the view of the live drive, which it opens once for each interval.
 func (r *Recorder) run(apply func(head *layers.View) (meta.Result, error)) (_ meta.Result, err error) {
 	if r.head == nil {
 		if r.head, err = layers.Open(r.tx, layers.Point{Layer: r.Layer, Pin: layers.Head}); err != nil {
@@ -109,6 +116,8 @@ func (r *Recorder) run(apply func(head *layers.View) (meta.Result, error)) (_ me
 	return apply(r.head)
 }
 
+// endsInterval reports whether a change needs a new interval: because the newest interval is closed to
+// this author, is full or old, or has another author's change of the same path.
 func (r *Recorder) endsInterval(author string, c *tree.NameChange) (bool, error) {
 	if r.Sealed || r.Exclusive && r.Author != author || r.Records >= maxRecords || r.now-r.Began >= int64(meta.HistoryInterval) {
 		return true, nil
@@ -121,7 +130,7 @@ func (r *Recorder) endsInterval(author string, c *tree.NameChange) (bool, error)
 	return false, nil
 }
 
-// truncate bounds the size of a record.
+// truncate bounds the size of a record. It shortens a path that is too long to a directory above it.
 func truncate(path string) string {
 	if len(path) <= meta.MaxPath {
 		return path
@@ -129,6 +138,8 @@ func truncate(path string) string {
 	return path[:strings.LastIndexByte(path[:meta.MaxPath], '/')]
 }
 
+// add records a change that has happened. via names the merge or undo that made it, if any.
+// A rename gets a record at each of its paths, so that a query for either path finds it.
 func (r *Recorder) add(author, via string, c *tree.NameChange) error {
 	if r.Records == 0 {
 		r.Author, r.Began = author, r.now
@@ -154,7 +165,9 @@ func (r *Recorder) add(author, via string, c *tree.NameChange) error {
 	return r.append(rec)
 }
 
-// join makes a write part of the file's last record, if that is in this interval. Otherwise it may supersede that.
+// join makes a write or a change of attributes part of the file's last record, if that record is
+// in the newest interval, and reports whether it did. For example, creating a file and writing to it
+// ten times leaves one record. If the last record is in an older interval, rec may supersede it.
 func (r *Recorder) join(rec *record) (joined bool, _ error) {
 	last, err := r.lastInInterval(rec.path())
 	if err != nil {
@@ -176,6 +189,9 @@ func (r *Recorder) join(rec *record) (joined bool, _ error) {
 	return true, nil
 }
 
+// supersede links a write to the same author's previous write of the file, and hides that older record.
+// A log file that grows for an hour has a record in each of 720 intervals. A listing then shows only
+// the last, with the time of the first, while an undo follows the links to all of them.
 func (r *Recorder) supersede(rec *record) error {
 	if rec.Op != meta.Written {
 		return nil
@@ -188,7 +204,8 @@ func (r *Recorder) supersede(rec *record) error {
 	return r.hide(last)
 }
 
-// Patch is the changes in a page of a merge's patch, as the leader has planned them.
+// Patch is some of the changes of a merge, a rollback or an undo. The leader plans them, and they
+// travel among the records of the merge's patch, because a replica sees only keys and values.
 type Patch struct {
 	Author, Via string
 	Undone      Undone
@@ -208,7 +225,8 @@ func (p *Patch) Wire(c *wire.Coder) {
 	})
 }
 
-// BeginPatch must come before the first page of a patch is applied.
+// BeginPatch takes the moment before a merge, unless the newest interval is still empty.
+// It must be called before the first page of the patch is applied.
 func (r *Recorder) BeginPatch() error {
 	if r.Records == 0 {
 		return nil
@@ -219,7 +237,8 @@ func (r *Recorder) BeginPatch() error {
 	return r.Flush()
 }
 
-// AddPatch records changes of the patch that has begun. No state within it is a moment.
+// AddPatch records changes of the merge that has begun. If they fill an interval, the next interval
+// repeats the same moment, because no state in the middle of a merge may be restored.
 func (r *Recorder) AddPatch(p *Patch) error {
 	if err := r.noteUndone(p.Undone); err != nil {
 		return err

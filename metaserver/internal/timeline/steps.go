@@ -12,7 +12,11 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Steps returns the selected changes of an author, for an undo or a diff.
+// Steps returns the selected changes of an author, for an undo or a diff. Each interval with such
+// changes becomes a step: the changed paths, and the moments before and after them.
+//
+// For example, A has written /a in interval 1, and /a and /b in interval 4, which is the newest. The
+// steps are /a from moment 1 to moment 2, and /a and /b from moment 4 to the live drive.
 func (t *Timeline) Steps(v kv.View, s meta.Selection) (*tree.Revert, error) {
 	q, err := t.newQuery(v, s)
 	if err != nil {
@@ -43,6 +47,7 @@ type selection struct {
 	count int
 }
 
+// add selects the paths of a record. A rename selects both of its paths, also if one is outside the query's path.
 func (s *selection) add(interval uint64, r *record) error {
 	from, to := string(cmp.Or(r.OldPath, r.Path)), string(r.Path)
 	switch {
@@ -66,8 +71,9 @@ func (s *selection) addPaths(interval uint64, paths ...string) error {
 	return nil
 }
 
-// addCreation selects the earlier changes of a file that was renamed into the path, if the same author has
-// made it and nobody else has changed it. Undoing the rename alone would bring an editor's temporary file back.
+// addCreation selects the earlier changes of a file that was renamed into the query's path, if the
+// same author has created the file and nobody else has changed it. For example, an editor saves /f by
+// writing /f.tmp and renaming it. An undo of /f that took back only the rename would leave /f.tmp behind.
 func (s *selection) addCreation(renamed uint64, rename *record) error {
 	old := s.query
 	old.by, old.path = "", string(rename.OldPath)
@@ -92,6 +98,7 @@ func (s *selection) addCreation(renamed uint64, rename *record) error {
 	return err
 }
 
+// revert orders the steps by time. The intervals of one large merge have the same moments, and become one step.
 func (s *selection) revert() (*tree.Revert, error) {
 	revert := &tree.Revert{Root: s.root, Path: s.path}
 	for _, interval := range slices.Sorted(maps.Keys(s.paths)) {
@@ -108,6 +115,7 @@ func (s *selection) revert() (*tree.Revert, error) {
 	return revert, nil
 }
 
+// step returns the step of one interval. It ends at the next moment that is not a repetition, or at the live drive.
 func (s *selection) step(interval uint64) (tree.RevertStep, error) {
 	m, err := s.moment(s.v, interval)
 	step := tree.RevertStep{

@@ -1,8 +1,36 @@
-// Package timeline records who changed what in a drive, and keeps the states between the changes.
-// It is a pure function of the store. metaserver/SNAPSHOTS.md has the design.
+// Package timeline is a drive's history: it records who changed which path, and keeps the states
+// between the changes, so that they can be listed, undone and restored. Every replica runs it while
+// it applies an entry, so it is a pure function of the store. metaserver/SNAPSHOTS.md has the design.
 //
-// A moment is a pin of the drive's layer. An interval is the changes from one moment to the next,
-// and has the number of the first. In an interval, only one author changes each file.
+// # Moments and intervals
+//
+// The history stores no file contents. It pins the drive from time to time, as a snapshot does;
+// such a pin is a moment. An interval is the changes from one moment to the next, and has the
+// number of the moment at its start. The central invariant is that in an interval, only one author
+// changes each path. The moments on both sides of an interval then hold exactly the state before
+// and after each author's change, which is what an undo needs.
+//
+// For example, A and B work within the same second:
+//
+//	moment 1
+//	  interval 1: A writes /a, B writes /b, A writes /a again
+//	moment 2      (taken because B is about to write /a)
+//	  interval 2: B writes /a
+//
+// A's change of /a is the difference between moments 1 and 2 at that path. B's change of /a is the
+// difference between moment 2 and the live drive.
+//
+// # The log
+//
+// Each change is a record in the log, at a position that counts from 1. A page is the 16 records
+// that share a key. A segment is 64 pages, and is added to the index when it is complete.
+//
+//	record.go            decides when to take a moment, and makes the records
+//	log.go, page.go      append records, and store them
+//	index.go             finds the pages with the records of an author and a path
+//	walk.go, query.go    read the selected records, for a listing
+//	steps.go, undone.go  turn the selected records into the steps of an undo
+//	expire.go            turns a history on and off, and deletes old intervals
 package timeline
 
 import (
@@ -28,12 +56,12 @@ const (
 	kindMoment = 'm' // number -> moment
 	kindPage   = 'r' // number -> page
 	kindIndex  = 'x' // segment, level, digit -> node
-	kindWrite  = 'w' // hash of a path -> position of its last record, if that is of a write
+	kindWrite  = 'w' // hash of a path -> position of the path's last record, if that record is a write
 )
 
 const (
 	recordVersion = 1
-	// limitedVersion is that of a head record with MaxBytes, from meta.ClusterV5.
+	// limitedVersion is the version of a head record with MaxBytes, from meta.ClusterV5.
 	limitedVersion = 2
 )
 
@@ -41,23 +69,23 @@ const (
 type Timeline struct {
 	Drive    meta.DriveID
 	Layer    meta.LayerID
-	Keep     time.Duration // 0 while it is being deleted
+	Keep     time.Duration // how long changes are kept; 0 while the history is being deleted
 	MaxBytes uint64        // 0 for no limit
 
-	// Intervals from First to Last can be read. Those from Freed to before First await deletion.
+	// The intervals from First to Last can be read. The intervals from Freed to First-1 have expired, and await deletion.
 	Freed, First, Last uint64
-	Expired            int64 // the time of the newest change that has expired
-	Shortened          int64
-	Entries, Bytes     uint64
+	Expired            int64  // the time of the newest change that has expired
+	Shortened          int64  // when the history was last cut early, for lack of space; or 0
+	Entries, Bytes     uint64 // the stored records, and the size of their pages and index
 	Next               uint64 // the position of the next record in the log
-	Revision           uint64 // counts the writes of this record, so that it changes whenever a page does
+	Revision           uint64 // counts the writes of this record, so that it changes whenever a page does; see Cache
 
-	// These describe the interval Last.
-	Began, Changed int64
-	Records        uint32
-	Author         string // of all its records, or ""
-	Exclusive      bool   // another author's change ends it
-	Sealed         bool   // any change ends it
+	// The remaining fields describe the newest interval, Last.
+	Began, Changed int64  // when the interval began, and the time of the drive's last change
+	Records        uint32 // how many the interval has
+	Author         string // the author of all its records, or "" if there are several
+	Exclusive      bool   // a change by another author must start a new interval
+	Sealed         bool   // any change must start a new interval
 }
 
 // Wire codes the fields in order.
@@ -86,14 +114,15 @@ func (t *Timeline) encode() []byte {
 	return wire.Marshal(nil, recordVersion, t)
 }
 
-// moment is the state that the drive had from Changed until Taken.
+// moment is a pinned state of the drive. The drive had that state from the time Changed until at least Taken.
 type moment struct {
 	Pin            layers.Pin
 	Changed, Taken int64
-	Start          uint64 // the position of the first record after it
-	// Continues marks a further interval of one merge, which repeats the moment before that merge.
+	Start          uint64 // the position of the first record after the moment
+	// Continues is set if a merge has more changes than fit one interval. No state in the middle of a
+	// merge may be restored, so each further interval repeats the moment from before the merge.
 	Continues bool
-	Undone    Undone // by the patch that follows
+	Undone    Undone // set if the interval after the moment is an undo
 }
 
 // Wire codes the fields in order.
@@ -126,7 +155,7 @@ func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 
 func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil, recordVersion, m)) }
 
-// replace writes a pair that counts in Bytes, or deletes it if val is nil. old is its value so far, or nil.
+// replace writes a pair and adjusts Bytes. old is the value so far, or nil. A nil val deletes the pair.
 func (t *Timeline) replace(tx kv.Tx, key, old, val []byte) {
 	if old != nil {
 		t.Bytes -= uint64(len(key) + len(old))
@@ -144,7 +173,7 @@ func (t *Timeline) save(tx kv.Tx) {
 	tx.Set(key(kindHead, t.Drive), t.encode())
 }
 
-// Find returns nil if nothing of the drive's history is stored.
+// Find returns the head record of a drive's history, or nil if nothing of the history is stored.
 func Find(v kv.View, drive meta.DriveID) (*Timeline, error) {
 	t := new(Timeline)
 	if ok, err := load(v, key(kindHead, drive), t); !ok || err != nil {
@@ -156,7 +185,7 @@ func Find(v kv.View, drive meta.DriveID) (*Timeline, error) {
 // IsOn reports whether changes are recorded. t may be nil.
 func (t *Timeline) IsOn() bool { return t != nil && t.Keep > 0 }
 
-// All lists the timelines of a group, those that are being deleted included.
+// All lists the histories of a group, including the histories that are being deleted.
 func All(v kv.View) (list []*Timeline, _ error) {
 	var failed error
 	err := v.Scan([]byte{Prefix, kindHead}, []byte{Prefix, kindHead + 1}, func(_, val []byte) bool {
@@ -175,7 +204,7 @@ func (t *Timeline) moment(v kv.View, n uint64) (m moment, _ error) {
 	return m, err
 }
 
-// start returns the position of an interval's first record, or Next for one after the last.
+// start returns the position of an interval's first record. For the interval after the last, it returns Next.
 func (t *Timeline) start(v kv.View, interval uint64) (uint64, error) {
 	if interval > t.Last {
 		return t.Next, nil
@@ -184,7 +213,8 @@ func (t *Timeline) start(v kv.View, interval uint64) (uint64, error) {
 	return m.Start, err
 }
 
-// search returns the first readable moment for which found holds, or Last+1.
+// search returns the number of the first readable moment for which found holds, or Last+1.
+// It is a binary search, so found must also hold for all later moments.
 func (t *Timeline) search(v kv.View, found func(moment) bool) (n uint64, err error) {
 	i := sort.Search(int(t.Last+1-t.First), func(i int) bool {
 		m, readErr := t.moment(v, t.First+uint64(i))
@@ -194,7 +224,7 @@ func (t *Timeline) search(v kv.View, found func(moment) bool) (n uint64, err err
 	return t.First + uint64(i), err
 }
 
-// Pins returns a pin for each reference that the timeline holds.
+// Pins returns the pin of each stored moment. A pin is listed once for each reference that the history holds.
 func (t *Timeline) Pins(v kv.View) (pins []layers.Point, _ error) {
 	var m moment
 	var failed error
@@ -210,4 +240,16 @@ func (t *Timeline) Pins(v kv.View) (pins []layers.Point, _ error) {
 func (t *Timeline) Status(v kv.View) (meta.TimelineStatus, error) {
 	first, err := t.moment(v, t.First)
 	return meta.TimelineStatus{Keep: t.Keep, MaxBytes: t.MaxBytes, Start: first.Changed, Shortened: t.Shortened, Entries: t.Entries, LogBytes: t.Bytes}, err
+}
+
+// Heads is the prefix of the keys of head records, by which a group finds its histories. A drive's id follows.
+const Heads = string(Prefix) + string(kindHead)
+
+// Renumber changes the layer in a head record, for a drive that moves to another group.
+// No other record of a history names a layer.
+func Renumber(head []byte, to func(meta.LayerID) meta.LayerID) ([]byte, error) {
+	var t Timeline
+	err := wire.Unmarshal(head, limitedVersion, &t)
+	t.Layer = to(t.Layer)
+	return t.encode(), err
 }

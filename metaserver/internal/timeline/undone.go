@@ -7,15 +7,17 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Undone is the selection of an undo. It is zero for any other patch.
+// Undone is the selection that an undo has taken back. It is stored with the moment before that undo,
+// so that a later undo of the same author takes nothing back twice (see tree.Revert.AddUndos).
+// It is zero for a merge, a rollback or a restore.
 type Undone struct {
 	isUndo   bool
-	complete bool // it has left no path as it was because of a conflict
+	complete bool // no conflict has kept it from taking back a selected change
 	since    int64
 	path     string
 }
 
-// UndoneBy describes a call, which may be nil, with its result.
+// UndoneBy returns the Undone for a call and its result. call is nil for a merge or a rollback.
 func UndoneBy(call *meta.RevertCall, result *meta.MergeReply) Undone {
 	if call == nil || call.By == "" {
 		return Undone{}
@@ -34,17 +36,19 @@ func (u *Undone) Wire(c *wire.Coder) {
 	}
 }
 
-// covers reports whether the undo has taken back all that q selects before it.
+// covers reports whether the undo has taken back all earlier changes that q selects.
+// For example, an undo of /src covers a later query for /src/lib.
 func (u Undone) covers(q *query) bool {
 	return u.complete && u.since <= q.since && within(q.path, u.path)
 }
 
-// isPartOf reports whether the undo has taken back only what q selects.
+// isPartOf reports whether the undo has taken back only changes that q selects.
+// For example, an undo of /src/lib is part of a later query for /src.
 func (u Undone) isPartOf(q *query) bool {
 	return u.isUndo && q.since <= u.since && within(u.path, q.path)
 }
 
-// noteUndone stores u with the moment before the patch that has begun.
+// noteUndone stores u with the moment before the merge that has begun. It acts only before the merge's first record.
 func (r *Recorder) noteUndone(u Undone) error {
 	if !u.isUndo || r.Records > 0 {
 		return nil

@@ -6,8 +6,9 @@ import (
 	"strings"
 )
 
-// each calls fn with the selected records of each interval that may have some, until it returns false.
-// It goes from the interval from to older ones.
+// each calls fn with the selected records of each interval, from the interval from to older ones, until
+// fn returns false. The records are sorted by path, and then by position. each skips most intervals
+// without selected records, but fn may get an empty list.
 func (q *query) each(from uint64, fn func(interval uint64, records []*record) bool) error {
 	first, err := q.firstKept(q.v, q.since)
 	if err != nil || from < first {
@@ -31,11 +32,13 @@ func (q *query) each(from uint64, fn func(interval uint64, records []*record) bo
 	return err
 }
 
-// walk gathers the records of a query by interval. Each of its steps reports whether fn wants more.
+// walk reads pages from newer to older, and gathers the selected records by interval. The pages come from
+// two sources: the index, and the links to superseded writes, which the index lacks. pending merges
+// the two into one order. The methods that return a bool report whether fn wants more.
 type walk struct {
 	*query
 	fn         func(interval uint64, records []*record) bool
-	start, end uint64   // positions
+	start, end uint64   // the range of positions to read
 	pending    []uint64 // pages to read, in ascending order
 
 	interval uint64
@@ -48,11 +51,13 @@ func (w *walk) add(page uint64) {
 	}
 }
 
+// visit reads a page that the index has found, after the newer pages that are pending.
 func (w *walk) visit(page uint64) (bool, error) {
 	w.add(page)
 	return w.readDownTo(page)
 }
 
+// readDownTo reads the pending pages whose number is at least oldest.
 func (w *walk) readDownTo(oldest uint64) (bool, error) {
 	for n := len(w.pending); n > 0 && w.pending[n-1] >= oldest; n = len(w.pending) {
 		p, err := w.loadPage(w.v, w.pending[n-1])
@@ -78,13 +83,14 @@ func (w *walk) read(p *page) bool {
 			continue
 		}
 		w.records = append(w.records, r)
-		if !w.onlyLast && r.Continues >= w.start && r.Continues/pageRecords < p.number { // the index lacks it
+		if !w.onlyLast && r.Continues >= w.start && r.Continues/pageRecords < p.number { // the index lacks that page
 			w.add(r.Continues / pageRecords)
 		}
 	}
 	return true
 }
 
+// endInterval passes the gathered records to fn.
 func (w *walk) endInterval() bool {
 	records := w.records
 	w.records = nil
