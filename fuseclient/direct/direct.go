@@ -26,15 +26,10 @@ type (
 	Reader = pathfs.Reader
 	// Existing says what Draft.Commit does if the name is taken.
 	Existing = pathfs.Existing
-	// Keep says what Draft.KeepAccess takes from a file without an ACL.
-	Keep = pathfs.Keep
 )
 
-// The choices of Existing and Keep.
-const (
-	Exclusive, Replace            = pathfs.Exclusive, pathfs.Replace
-	KeepOwnerAndMode, KeepOnlyACL = pathfs.KeepOwnerAndMode, pathfs.KeepOnlyACL
-)
+// The choices of Existing.
+const Exclusive, Replace = pathfs.Exclusive, pathfs.Replace
 
 // TempPrefix starts the name that a file has just before it replaces another.
 const TempPrefix = pathfs.TempPrefix

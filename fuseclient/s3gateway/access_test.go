@@ -12,6 +12,7 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
+	"agentdrive/fuseclient/direct"
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/testacl"
@@ -27,9 +28,9 @@ func acls(f *fixture) {
 		f.Helper()
 		file, err := f.mount.Resolve(f.Context(), "/k")
 		f.ok(err)
-		acl, err := f.mount.ACL(f.Context(), file)
+		acl, err := direct.Call[*meta.BytesResult](f.Context(), f.mount, &meta.GetXattr{Ino: file.Ino, Name: meta.XattrAccessACL})
 		f.ok(err)
-		equal(f, string(acl), testacl.OneUser)
+		equal(f, string(acl.Data), testacl.OneUser)
 		equal(f, file.UID, 1000)
 	}
 	etag := f.want("", "PUT", "k", "put").Get("ETag")

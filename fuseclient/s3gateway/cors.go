@@ -34,7 +34,7 @@ func (r *request) DeleteBucketCors(context.Context, string) error {
 	if err := r.bucket.checkWholeDrive(); err != nil {
 		return err
 	}
-	return r.bucket.removeXattr(meta.RootIno, xattrCORS)
+	return r.bucket.RemoveXattr(r.ctx, meta.RootIno, xattrCORS)
 }
 
 func (b *bucket) checkWholeDrive() error {
@@ -55,7 +55,7 @@ func (r *request) GetBucketCors(context.Context, string) ([]byte, error) {
 // corsRules returns nil for a drive without any.
 func (g *Gateway) corsRules(ctx context.Context, claims capability.Claims) (rules []byte, err error) {
 	read := func(b *bucket) (err error) {
-		rules, err = b.xattr(meta.Attr{Ino: meta.RootIno, Xattrs: true}, xattrCORS)
+		rules, err = b.Xattr(b.ctx, meta.Attr{Ino: meta.RootIno, Xattrs: true}, xattrCORS)
 		return err
 	}
 	if err = g.inDrive(ctx, claims, read); errs.Is(err, errs.Stale) {

@@ -20,8 +20,6 @@ import (
 const (
 	// xattrRecord holds a record as JSON.
 	xattrRecord = "trusted.agentdrive.s3"
-	// userXattrs starts the extended attributes that are user metadata.
-	userXattrs = "user."
 	// These bound the metadata in a response. Python's HTTP client accepts 100 headers.
 	maxMetadataBytes, maxMetadataNames = 8 << 10, 80
 	maxKey                             = 1024
@@ -170,43 +168,25 @@ func (b *bucket) locate(key string) (o object, chain pathfs.Chain, err error) {
 }
 
 func (b *bucket) load(a meta.Attr) (object, error) {
-	value, err := b.xattr(a, xattrRecord)
+	value, err := b.Xattr(b.ctx, a, xattrRecord)
 	return objectOf(a, value), err
-}
-
-// xattr returns nil for an attribute that is absent.
-func (b *bucket) xattr(a meta.Attr, name string) ([]byte, error) {
-	return pathfs.Xattr(b.ctx, b.Scope, a, name)
 }
 
 // metadata returns the user attributes that can be headers, and the number of the others.
 func (b *bucket) metadata(o object) (values map[string]string, missing int, err error) {
-	a, edited := o.Attr, o.IsRegular() && o.Version != pathfs.Version(o.Attr)
-	if !a.Xattrs {
-		return map[string]string{}, 0, nil
-	}
-	list, err := pathfs.Call[*meta.NamesResult](b.ctx, b.Scope, &meta.ListXattr{Ino: a.Ino})
-	if err != nil {
-		return nil, 0, err
-	}
+	edited := o.IsRegular() && o.Version != pathfs.Version(o.Attr)
 	values, room := map[string]string{}, maxMetadataBytes
-	for _, full := range list.Names {
-		name, ok := strings.CutPrefix(full, userXattrs)
-		if !ok || edited && slices.Contains(contentMetadata, name) {
-			continue
-		}
-		value, err := b.xattr(a, full)
-		if err != nil {
-			return nil, 0, err
-		}
-		size := len(name) + len(value)
-		if size > room || len(values) == maxMetadataNames || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(string(value)) {
+	err = b.EachUserXattr(b.ctx, o.Attr, func(name string, value []byte) error {
+		switch size := len(name) + len(value); {
+		case edited && slices.Contains(contentMetadata, name):
+		case size > room || len(values) == maxMetadataNames || !httpguts.ValidHeaderFieldName(name) || !httpguts.ValidHeaderFieldValue(string(value)):
 			missing++
-		} else {
+		default:
 			values[name], room = string(value), room-size
 		}
-	}
-	return values, missing, nil
+		return nil
+	})
+	return values, missing, err
 }
 
 // describe stores the record and user metadata of an inode whose content is complete.
@@ -215,7 +195,7 @@ func (b *bucket) describe(ino meta.Ino, rec record, metadata map[string]string) 
 		return object{}, apiError(http.StatusBadRequest, "MetadataTooLarge", fmt.Sprintf("Use at most %d metadata headers.", maxMetadataNames))
 	}
 	for name, value := range metadata {
-		if err := b.Do(b.ctx, &meta.SetXattr{Ino: ino, Name: userXattrs + name, Value: []byte(value)}); err != nil {
+		if err := b.Do(b.ctx, &meta.SetXattr{Ino: ino, Name: pathfs.UserXattrPrefix + name, Value: []byte(value)}); err != nil {
 			return object{}, err
 		}
 	}

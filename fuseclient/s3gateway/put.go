@@ -135,7 +135,7 @@ func (d *destination) putDir(headers, metadata map[string]string) (o object, _ e
 		old, _, err := d.metadata(o)
 		for name := range old {
 			if err == nil {
-				err = d.removeXattr(dir.Ino, userXattrs+name)
+				err = d.RemoveXattr(d.ctx, dir.Ino, pathfs.UserXattrPrefix+name)
 			}
 		}
 		if err == nil {
@@ -144,15 +144,6 @@ func (d *destination) putDir(headers, metadata map[string]string) (o object, _ e
 		return err
 	})
 	return o, err
-}
-
-// removeXattr succeeds if the attribute or the inode is already gone.
-func (b *bucket) removeXattr(ino meta.Ino, name string) error {
-	err := b.Do(b.ctx, &meta.RemoveXattr{Ino: ino, Name: name})
-	if isMissing(err) || errs.Is(err, errs.NoAttr) {
-		return nil
-	}
-	return err
 }
 
 var errDirContent = invalid("A key that ends with a slash is a directory, and cannot have content.")

@@ -44,7 +44,7 @@ func (b *bucket) keepRoot() error {
 	if err != nil || !root.Implied || b.client.Mode() != meta.ReadWrite {
 		return err
 	}
-	return b.removeXattr(root.Ino, xattrRecord)
+	return b.RemoveXattr(b.ctx, root.Ino, xattrRecord)
 }
 
 func (b *bucket) retain(ino meta.Ino, name string) error {
@@ -80,7 +80,7 @@ func (b *bucket) findUpload(key, id string) (object, error) {
 	var name []byte
 	attr, err := b.Stat(b.ctx, meta.Ino(ino))
 	if err == nil {
-		name, err = b.xattr(attr, meta.XattrRetain)
+		name, err = b.Xattr(b.ctx, attr, meta.XattrRetain)
 	}
 	if isMissing(err) || errs.Is(err, errs.Access) || err == nil && string(name) != uploadName(key, id) {
 		err = s3err.GetNoSuchUploadErr(id)
@@ -112,7 +112,7 @@ func (b *bucket) addPart(key, id string, number int32, fill func(*fuseclient.Fil
 		return o, err
 	}
 	if _, err := b.findUpload(key, id); err != nil { // it has ended meanwhile
-		return o, errors.Join(err, b.removeXattr(o.Ino, meta.XattrRetain))
+		return o, errors.Join(err, b.RemoveXattr(b.ctx, o.Ino, meta.XattrRetain))
 	}
 	return o, nil
 }
@@ -133,7 +133,7 @@ func (b *bucket) discard(parts []part) error {
 	var group errgroup.Group
 	group.SetLimit(parallelDeletes)
 	for _, p := range parts {
-		group.Go(func() error { return b.removeXattr(p.Ino, meta.XattrRetain) })
+		group.Go(func() error { return b.RemoveXattr(b.ctx, p.Ino, meta.XattrRetain) })
 	}
 	return group.Wait()
 }
@@ -144,7 +144,7 @@ func (b *bucket) endUpload(upload object, id string) error {
 	defer cancel()
 	b = new(*b)
 	b.ctx = ctx
-	if err := b.removeXattr(upload.Ino, meta.XattrRetain); err != nil {
+	if err := b.RemoveXattr(b.ctx, upload.Ino, meta.XattrRetain); err != nil {
 		return err
 	}
 	parts, err := b.parts(id)

@@ -24,7 +24,7 @@ func acls(f *fixture) {
 		return f.drive.Tree().Do(f.Context(), &meta.SetXattr{Ino: file.Ino, Name: meta.XattrAccessACL, Value: []byte(testacl.OneUser)})
 	})
 	wantACL := func(file meta.Attr) error {
-		acl, err := f.drive.Tree().ACL(f.Context(), file)
+		acl, err := f.drive.Tree().Xattr(f.Context(), file, meta.XattrAccessACL)
 		f.equal(string(acl), testacl.OneUser)
 		return err
 	}

@@ -200,7 +200,7 @@ func (d *driveDir) acl(ctx context.Context, name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.ACL(ctx, attr)
+	return s.Xattr(ctx, attr, meta.XattrAccessACL)
 }
 
 func (d *driveDir) setAttrs(ctx context.Context, e entry) error {

@@ -210,7 +210,7 @@ func (d *localDir) acl(_ context.Context, name string) ([]byte, error) {
 	return acl[:max(size, 0)], localError(err)
 }
 
-// keepACL is pathfs.Draft.KeepAccess with pathfs.KeepOnlyACL, for a local file.
+// keepACL is pathfs.Tree.InheritAccess with pathfs.InheritACL, for a local file.
 func (d *localDir) keepACL(ctx context.Context, name string, f *os.File) error {
 	var old unix.Stat_t
 	if unix.Fstatat(d.fd(), name, &old, unix.AT_SYMLINK_NOFOLLOW) != nil || old.Mode&unix.S_IFMT != unix.S_IFREG {
