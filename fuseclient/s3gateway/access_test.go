@@ -12,8 +12,8 @@ import (
 
 	"github.com/minio/minio-go/v7"
 
-	"agentdrive/fuseclient/direct"
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/testacl"
 	"agentdrive/metaserver/capability"

@@ -67,7 +67,7 @@ func TestEndpoint(t *testing.T) {
 		"directories": directories, "uploads": uploads, "quota": quota, "keys": keys, "acls": acls, "subtrees": subtrees, "accounts": accounts,
 		"edits": editsDuringGet, "roots": roots, "sums": sumsOfMounts, "growth": growingFile, "parts": partNumbers, "conditions": conditions,
 		"counter": counter, "locked": lockedFile, "prefixes": deletedPrefixes, "links": links, "cors": cors, "db": shortName,
-		"sync": syncMetadata,
+		"sync": syncMetadata, "expect": emptyPutWithExpect, "vanished": vanishedDirectory,
 	} {
 		t.Run(drive, func(t *testing.T) {
 			t.Parallel()

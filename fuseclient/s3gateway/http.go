@@ -70,6 +70,11 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, in *http.Request) {
 	w.Header().Set("Content-Security-Policy", "sandbox")
 	w.Header().Set("X-Content-Type-Options", "nosniff")
 	w.Header().Set("Vary", "Origin")
+	if in.ContentLength == 0 && in.Header.Get("Expect") != "" {
+		// net/http sends no "100 Continue" for an empty body. boto3 then applies the status of this response to
+		// the next put on the connection, and waits for that put until its timeout.
+		w.Header().Set("Connection", "close")
+	}
 	r := &request{g: g, ctx: in.Context(), in: in, out: w, body: &rawBody{source: in.Body, conn: http.NewResponseController(w)}}
 	defer func() {
 		for _, f := range slices.Backward(r.cleanup) {

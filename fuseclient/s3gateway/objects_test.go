@@ -18,7 +18,9 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/signer"
 
+	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/direct"
+	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -289,4 +291,33 @@ func (f *fixture) pages(prefix, delimiter, after string, limit int) (all []strin
 		equal(f, len(page), limit)
 		marker, token = v1.NextMarker, v2.NextContinuationToken
 	}
+}
+
+// boto3 misreads the next response on a connection unless it gets "100 Continue" or the connection ends.
+func emptyPutWithExpect(f *fixture) {
+	req := signer.SignV4(*f.request("PUT", "empty", "", "Expect", "100-continue"), f.key.Access, f.key.Secret, "", "any")
+	res, err := f.server.Client().Do(req)
+	f.ok(err)
+	f.ok(res.Body.Close())
+	equal(f, res.StatusCode, http.StatusOK)
+	equal(f, res.Close, true)
+}
+
+// A put keeps the owner that it has chosen if a delete removes its directory before the draft exists.
+func vanishedDirectory(f *fixture) {
+	client, err := fuseclient.Open(f.Context(), fuseclient.Config{Servers: f.cfg.Servers, Network: f.cfg.Network, Key: f.cfg.Key, Drive: f.drive.Name, Log: f.cfg.Log})
+	f.ok(err)
+	defer client.Close(f.Context())
+	b := new(Gateway).newBucket(f.Context(), client, "/")
+	defer b.Release()
+	b.root = client.Root()
+	f.make(meta.Make{Name: "d", Mode: meta.ModeDir | 0o755})
+	chain, err := b.descend([]string{"d"})
+	f.ok(err)
+	f.ok(b.Remove(f.Context(), pathfs.Place{Dir: b.root, Name: "d"}, meta.ModeDir))
+	draft, err := (&destination{bucket: b, names: []string{"d", "k"}, chain: chain}).newDraft()
+	f.ok(err)
+	file, err := b.Stat(f.Context(), draft.Ino())
+	f.ok(err)
+	equal(f, file.UID, 1000)
 }

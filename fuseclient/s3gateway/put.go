@@ -59,9 +59,11 @@ func (r *request) destination(key string) (d *destination, err error) {
 
 // newDraft creates an unnamed file, with the permissions of the one that it will replace.
 func (d *destination) newDraft() (*pathfs.Draft, error) {
-	draft, err := d.NewDraft(d.ctx, d.chain[min(len(d.chain), len(d.names))-1], d.chain.Last())
-	if isMissing(err) { // a delete has removed the directory
-		return d.NewDraft(d.ctx, d.root, d.chain.Last())
+	dir := d.chain[min(len(d.chain), len(d.names))-1]
+	draft, err := d.NewDraft(d.ctx, dir, d.chain.Last())
+	if isMissing(err) { // a delete has removed the directory, whose owner the file still gets
+		dir.Ino = d.root.Ino
+		return d.NewDraft(d.ctx, dir, d.chain.Last())
 	}
 	return draft, err
 }
