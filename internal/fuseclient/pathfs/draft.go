@@ -39,7 +39,6 @@ func WriteFrom(ctx context.Context, f *fuseclient.File, off uint64, r io.Reader)
 type Draft struct {
 	*fuseclient.File
 	scope *Scope
-	owner meta.Cred
 }
 
 // NewDraft creates a draft that inherits the group and default ACL of dir.
@@ -52,7 +51,7 @@ func (s *Scope) draftAs(ctx context.Context, owner meta.Cred, dir meta.Ino, perm
 	if err != nil {
 		return nil, err
 	}
-	return &Draft{File: s.Open(attr.Ino), scope: s, owner: owner}, nil
+	return &Draft{File: s.Open(attr.Ino), scope: s}, nil
 }
 
 // Commit gives the draft a name in any directory, and returns when the content and the name
@@ -66,7 +65,7 @@ func (d *Draft) Commit(ctx context.Context, dir meta.Ino, name string, existing 
 	if existing == Replace && errs.Is(err, errs.Exist) {
 		err = d.Stage(ctx, dir, func(temp string) (err error) {
 			op := renaming(dir, temp, placeIn(dir, name), Replace)
-			op.Cred = d.owner
+			op.Cred = d.scope.cred
 			attr, err = d.scope.attrs(ctx, op)
 			return err
 		})
@@ -78,7 +77,7 @@ func (d *Draft) Commit(ctx context.Context, dir meta.Ino, name string, existing 
 }
 
 func (d *Draft) link(ctx context.Context, dir meta.Ino, name string) (meta.Attr, error) {
-	return d.scope.entry(ctx, &meta.Link{Cred: d.owner, Ino: d.Ino(), Parent: dir, Name: name})
+	return d.scope.entry(ctx, &meta.Link{Cred: d.scope.cred, Ino: d.Ino(), Parent: dir, Name: name})
 }
 
 // Stage gives a draft a temporary name in dir, for rename to move. If that fails, the draft is deleted.

@@ -44,6 +44,7 @@ type Options struct {
 	// FileMode and DirMode replace the permissions 0644 and 0755 of new files and directories (S3, MCP).
 	FileMode, DirMode uint32
 	// Owner, if set, owns all new files, including replacements (`cp` by a user other than root).
+	// The servers also apply a directory's sticky bit to that user when Commit replaces a file.
 	Owner *meta.Cred
 
 	// Inherit says which access rules a replacement takes from the old file.
@@ -68,7 +69,7 @@ type Tree struct {
 // New returns a tree that holds nothing yet.
 func New(c *fuseclient.Client, o Options) *Tree {
 	o.FileMode, o.DirMode = cmp.Or(o.FileMode, 0o644), cmp.Or(o.DirMode, 0o755)
-	return &Tree{NewScope(c, meta.Cred{}), o}
+	return &Tree{NewScope(c, *cmp.Or(o.Owner, new(meta.Cred))), o}
 }
 
 // Sub returns an empty tree with the same session and options, to be released separately.
