@@ -10,7 +10,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"log/slog"
 	"os"
 	"sync/atomic"
@@ -203,7 +202,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	c.root.Store(&w.Root)
 	c.sess = w.Session
 	if !w.Root.IsDir() { // the mount would succeed, and every call on it would fail
-		err := errs.E("mount.open", errs.NotDir, fmt.Sprintf("%s of drive %s is not a directory", cfg.Path, cfg.Drive), nil).
+		err := errs.E("mount.open", errs.NotDir, cfg.Path+" is not a directory on the drive", nil).
 			WithHint("name a directory; symbolic links are not followed there")
 		return nil, errors.Join(err, c.Close(ctx))
 	}

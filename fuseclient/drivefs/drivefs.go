@@ -52,6 +52,9 @@ type FS struct {
 // Dial opens a drive. It waits for the servers until ctx ends; ctx does not affect later calls.
 func Dial(ctx context.Context, c Config) (*FS, error) {
 	token := strings.TrimSpace(c.Token)
+	if len(c.Servers) == 0 || token == "" {
+		return nil, portable(errs.E("drivefs", errs.Invalid, "set Config.Servers and Config.Token; `agentdrive token create` prints a token", nil))
+	}
 	claims, _, err := capability.Parse(token)
 	if err != nil {
 		return nil, portable(err)
@@ -61,7 +64,7 @@ func Dial(ctx context.Context, c Config) (*FS, error) {
 		NoLeases: true, Dir: "(drivefs)", Cache: 64 << 20, Log: slog.New(slog.DiscardHandler),
 	})
 	if err != nil {
-		return nil, portable(err)
+		return nil, interrupted(ctx, err)
 	}
 	tree := pathfs.New(client, pathfs.Options{FollowLinks: true, Subtree: claims.Path})
 	return &FS{context.Background(), client, tree, new(atomic.Bool)}, nil
@@ -78,11 +81,12 @@ func (f *FS) Close() error {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), closeTimeout)
 	defer cancel()
-	return portable(f.client.Close(ctx))
+	return interrupted(ctx, f.client.Close(ctx))
 }
 
 // WriteFile stores all of content as a file, and creates its missing parent directories. The file
-// appears only when it is complete. A new file has its directory's owner and mode 0644.
+// appears only when it is complete, but the directories stay after a failure. A new file has its
+// directory's owner and mode 0644.
 //
 // An old file is replaced as by a rename, and passes on its owner, mode and ACL. Programs that have
 // it open, and its other hard links, keep the old content. A symbolic link is itself replaced.

@@ -1,6 +1,8 @@
 package drivefs
 
 import (
+	"context"
+	"fmt"
 	"io"
 	"io/fs"
 	"syscall"
@@ -23,6 +25,14 @@ func (f *FS) explain(err error) error {
 	} else if f.client.Over() {
 		_, why := f.client.State()
 		err = errs.E("", errs.Refused, why, nil)
+	}
+	return portable(err)
+}
+
+// interrupted is portable for the errors of opening and closing a session, which do not say that ctx has ended.
+func interrupted(ctx context.Context, err error) error {
+	if err != nil && ctx.Err() != nil {
+		return fmt.Errorf("%w: %w", ctx.Err(), portable(err))
 	}
 	return portable(err)
 }

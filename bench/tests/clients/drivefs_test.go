@@ -14,6 +14,7 @@ import (
 	"testing"
 	"testing/fstest"
 	"testing/iotest"
+	"time"
 
 	"agentdrive/bench/cluster"
 	"agentdrive/fuseclient/drivefs"
@@ -29,6 +30,10 @@ func dialDrive(t *testing.T, c *cluster.Cluster, flags ...string) *drivefs.FS {
 	t.Cleanup(func() { drive.Close() })
 	return drive.WithContext(t.Context())
 }
+
+type readFunc func([]byte) (int, error)
+
+func (f readFunc) Read(p []byte) (int, error) { return f(p) }
 
 // goClient checks what only package drivefs has: io/fs, and its errors.
 func goClient(t *testing.T, c *cluster.Cluster, mount string) {
@@ -58,8 +63,24 @@ func goClient(t *testing.T, c *cluster.Cluster, mount string) {
 		_, err := fs.ReadFile(drive, name)
 		return err
 	}
+	// The servers apply the sticky bit to the user who renames, so that must not be the file's former owner.
+	shellIn(t, mount, "mkdir -m 1777 sticky; install -o 7 /dev/null sticky/f")
+	chown := readFunc(func([]byte) (int, error) {
+		shellIn(t, mount, "chown 8 sticky/f")
+		return 0, io.EOF
+	})
+	dial := func(ctx context.Context, servers []string, token string) error {
+		_, err := drivefs.Dial(ctx, drivefs.Config{Servers: servers, Token: token})
+		return err
+	}
+	late, stop := context.WithTimeout(t.Context(), time.Second)
+	defer stop()
+	token, nobody := do(t, c, "token", "create", "demo"), []string{"unix:" + c.Root + "/no-server"}
 	for name, c := range map[string]struct{ got, want error }{
 		"a source that fails":    {cutOff, io.ErrUnexpectedEOF},
+		"a new owner meanwhile":  {dialDrive(t, c).WriteFile("sticky/f", chown), nil},
+		"no server answers":      {dial(late, nobody, token), context.DeadlineExceeded},
+		"no token":               {dial(t.Context(), nobody, ""), fs.ErrInvalid},
 		"a closed file":          {open.Close(), fs.ErrClosed},
 		"closing a drive":        {closeErr, nil},
 		"a closed drive":         {reading(closed, "secret"), fs.ErrClosed},
