@@ -40,6 +40,17 @@ var manuals = map[string][]manualPage{
 		{file: "docs/operations/fsck"},
 		{file: "docs/operations/backup", before: saveKey, want: "restored backup"},
 	},
+	"7a75a471": {
+		{file: "docs/guide/getting-started", before: startDemo, want: "\nshared\n"},
+		{file: "docs/guide/snapshots", want: "\nsecond draft\n"},
+		{file: "docs/guide/volumes", want: "2.0 GiB"},
+		{file: "docs/guide/copying", before: fillDemo + moreFiles, want: "report"},
+		{file: "docs/guide/quotas", before: "mkdir -p mnt/work/team/a", want: "/team/a"},
+		{file: "docs/operations/tenants"},
+		{file: "docs/operations/compaction"},
+		{file: "docs/operations/fsck"},
+		{file: "docs/operations/backup", before: saveKey + snapshotVolume, want: "restored backup"},
+	},
 }
 
 const (
@@ -47,6 +58,8 @@ const (
 	saveKey   = "install -D data/cluster.key saved/cluster.key"
 	fillDemo  = `mkdir dataset mnt/a/out mnt/a/src; echo a | tee dataset/report mnt/a/out/report.pdf mnt/a/src/main.go
 		agentdrive drive snapshot demo monday`
+	moreFiles      = "; mkdir app src; echo a | tee app/main.go src/main.go mnt/a/out/data.csv mnt/a/run.log"
+	snapshotVolume = "; agentdrive volume snapshot db monday"
 )
 
 var (

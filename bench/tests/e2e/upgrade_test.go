@@ -55,8 +55,11 @@ func (f *fixture) path(name string) string { return filepath.Join(f.dir, name) }
 // and most kinds of records.
 func (f *fixture) hasBackup() bool { return f.has("backup") }
 
-// hasForks is true from the third release on, which also has write logs and an encrypted backup.
+// hasForks is true from the third release on, which also has a volume's write log.
 func (f *fixture) hasForks() bool { return f.has("forked.txt") }
+
+// hasHistory is true from the fourth release on, which also has an updated fork and a mount's write log.
+func (f *fixture) hasHistory() bool { return f.has("history.json") }
 
 func (f *fixture) has(name string) bool {
 	_, err := os.Stat(f.path(name))
@@ -73,13 +76,17 @@ func TestReleasedDataOpens(t *testing.T) {
 		if f.hasBackup() {
 			f.verifyRestore(c)
 		}
-		for range 2 { // the second start reads what the first one upgraded
+		for _, author := range []string{"red", "blue"} { // the second start reads what the first one upgraded
 			c.Do("up", "--detach", "--no-controlplane=false")
 			if f.hasForks() {
 				f.verifyWriteLog(c)
 			}
 			c.WaitFor("healthy")
 			f.verify(c)
+			if f.hasHistory() {
+				must(t, f.dir, "cmp", "synced.txt", c.Mount("synced", "synced")+"/lines")
+				f.verifyHistory(c, author)
+			}
 			write(t, c.Mount("by-api", "new")+"/file", strings.Repeat("new data", 10_000))
 			c.Eventually("new directory format", func() bool { return read(t, c.Data+"/metaserver-1/FORMAT") != format })
 			f.verifyFork(c)
@@ -97,7 +104,7 @@ func (f *fixture) verifyBackupContinues(c *cluster.Cluster) {
 		return len(blocks)
 	}
 	format, before := 1, stored()
-	if f.hasForks() {
+	if f.hasForks() && !f.hasHistory() { // only the third release encrypted a backup without being given a key
 		format = 2
 	}
 	var backup struct {
@@ -144,7 +151,29 @@ func (f *fixture) verifyRestore(original *cluster.Cluster) {
 	c.Do("down")
 	c.Do("up", "--detach", "--no-controlplane=false", "--egress-addresses", "203.0.113.10")
 	f.verify(c)
+	if f.hasHistory() {
+		f.verifyHistory(c, "red")
+	}
 	c.Do("down")
+}
+
+// verifyHistory checks that the log has all entries that the release listed, and undoes one author's
+// changes. The release has undone green, and red must be undone before blue.
+func (f *fixture) verifyHistory(c *cluster.Cluster, author string) {
+	t := f.t
+	var want, got struct{ Changes []any }
+	f.decode(read(t, f.path("history.json")), &want)
+	f.decode(c.Do("drive", "log", "authored", "--json"), &got)
+	oldest := got.Changes[max(0, len(got.Changes)-len(want.Changes)):]
+	for _, difference := range lostValues("log", want.Changes, oldest) {
+		t.Error(difference)
+	}
+	c.Do("drive", "undo", "authored", "--by", author)
+	must(t, f.dir, "diff", "-r", "expected/without-"+author, c.Mount("authored", "authored"))
+	// What the fork has got from its parent by an update is not a change of its own.
+	if diff := strings.TrimSpace(c.Do("drive", "diff", "updated")); !strings.HasSuffix(diff, "/own") || strings.Contains(diff, "\n") {
+		t.Errorf("the changes of a fork since its update:\n%s", diff)
+	}
 }
 
 // releasedKinds are the kinds of API records outside Kubernetes.

@@ -66,6 +66,9 @@ func describeCommandLine(release string) string {
 		fmt.Fprintf(&out, "command|%s|%d|%d\n", c.Name, least, most)
 		for _, f := range append(slices.Clone(c.Flags), new(Input).jsonFlag()) {
 			values := cmp.Or(samples[f.To.Type], strings.Join(f.To.Choices, " "))
+			if f.To.Type == Text && f.Value == "TIME" { // a point in time
+				values = "90m 2026-03-01 2026-03-01T10:42:00Z"
+			}
 			fmt.Fprintf(&out, "flag|%s|%s|%s|%s|%s|%s\n", c.Name, f.Name, f.Short, f.Env(), f.Default, values)
 		}
 	}
@@ -146,8 +149,8 @@ func checkReleasedFlag(t *testing.T, line []string, f Flag, variable string) {
 			if len(f.To.Choices) > 0 {
 				flag = append(flag, sample)
 			}
-			// Before the command, -l has always been --label.
-			alsoBefore := name != "-l" || f.Name == "label"
+			// Before the command, -l has always been --label, and -n has always been --lines.
+			alsoBefore := (name != "-l" || f.Name == "label") && (name != "-n" || f.Name == "lines")
 			if name != "-" && (want == "" || value(slices.Concat(line, flag)) != want || alsoBefore && value(slices.Concat(flag, line)) != want) {
 				t.Errorf("%v: %v does not give %q", line, flag, want)
 			}
