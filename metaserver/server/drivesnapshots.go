@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -78,7 +79,7 @@ func (s *snapshotService) family(ctx context.Context, q *meta.HistoryCall) (*met
 	err := s.replicas.confirmed(ctx, q.Group)(func(v kv.View) (err error) {
 		reply, err = state.History(v, q.Drive, q.Usage)
 		if err == nil && q.Usage {
-			err = addUsage(cancelableView{v, ctx}, q.Drive, &reply)
+			err = addUsage(snapshot.Cancelable(ctx, v), q.Drive, &reply)
 		}
 		return err
 	})

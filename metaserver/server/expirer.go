@@ -9,6 +9,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
@@ -81,7 +82,7 @@ func (e *historyExpirer) chooseCuts(list []*timeline.Timeline, now time.Time) (m
 		return nil, nil
 	}
 	spaces, err := readBy(e.h.view, func(v kv.View, list []*timeline.Timeline) ([]*usage.HistorySpace, error) {
-		return usage.OfHistories(cancelableView{v, e.h.tasks}, list)
+		return usage.OfHistories(snapshot.Cancelable(e.h.tasks, v), list)
 	}, list)
 	e.nextLimits = now.Add(max(cutPause, 10*e.h.clock.Now().Sub(now))) // measuring takes at most a tenth of the time
 	reasons := map[meta.DriveID]string{}

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/clock"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
 )
@@ -33,7 +34,7 @@ func (m *usageMeter) pass(ctx context.Context) error {
 		if applied == m.measured || began < m.notBefore {
 			return nil
 		}
-		drives, err := usage.OfAll(cancelableView{v, ctx})
+		drives, err := usage.OfAll(snapshot.Cancelable(ctx, v))
 		if err != nil {
 			return err
 		}
@@ -41,26 +42,6 @@ func (m *usageMeter) pass(ctx context.Context) error {
 		m.measured, m.notBefore = applied, began+usageRest*(m.clock.Mono()-began)
 		return nil
 	})
-}
-
-// cancelableView ends a long read with its context, since closing the store waits for it.
-type cancelableView struct {
-	view kv.View
-	ctx  context.Context
-}
-
-func (v cancelableView) Get(key []byte) ([]byte, bool, error) {
-	if err := v.ctx.Err(); err != nil {
-		return nil, false, err
-	}
-	return v.view.Get(key)
-}
-
-func (v cancelableView) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
-	if err := v.view.Scan(lo, hi, func(key, val []byte) bool { return v.ctx.Err() == nil && fn(key, val) }); err != nil {
-		return err
-	}
-	return v.ctx.Err()
 }
 
 // describe adds the last measurement to a list of drives.

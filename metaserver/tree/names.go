@@ -1,8 +1,6 @@
 package tree
 
 import (
-	"cmp"
-
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -57,15 +55,13 @@ func (s Space) hintedName(v kv.View, n *inode) (name string, err error) {
 	at := func(hint uint32) []byte {
 		return key(prefixEntry, uint64(s.Layer), uint64(n.Parent), uint64(hint)<<nameHintShift)
 	}
-	scanErr := v.Scan(at(n.NameHint), at(n.NameHint+1), func(k, val []byte) bool {
-		var e entry
-		err = decode(k, val, &e)
+	err = scanRecords(v, at(n.NameHint), at(n.NameHint+1), func(k []byte, e *entry) bool {
 		if e.Ino == n.Ino {
 			name = entryName(k)
 		}
-		return name == "" && err == nil
+		return name == ""
 	})
-	return name, cmp.Or(scanErr, err)
+	return name, err
 }
 
 // searchName scans dir for a name of ino. It returns "" if it finds none.

@@ -6,17 +6,13 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
 // scanPrefix calls fn for the pairs under a key prefix until it fails.
 func scanPrefix(v kv.View, prefix []byte, fn func(k, val []byte) error) error {
-	var failed error
-	err := v.Scan(prefix, keysEnd(prefix), func(k, val []byte) bool {
-		failed = fn(k, val)
-		return failed == nil
-	})
-	return cmp.Or(err, failed)
+	return layers.Each(v, prefix, keysEnd(prefix), fn)
 }
 
 // FilesUsing calls found for each file that has data in one of the blocks, with

@@ -42,7 +42,7 @@ func (v *View) EachPrivate(prefix byte, fn func(key []byte) error) error {
 
 // eachOwn lists at least the names that are present in the level itself.
 func (l level) eachOwn(store kv.View, prefix byte, fn func(name []byte) error) error {
-	err := each(store, layerKey(prefix, l.ID), layerKey(prefix, l.ID+1), func(key, _ []byte) error { return fn(nameOf(key)) })
+	err := Each(store, layerKey(prefix, l.ID), layerKey(prefix, l.ID+1), func(key, _ []byte) error { return fn(nameOf(key)) })
 	return cmp.Or(err, l.eachChanged(store, prefix, l.pin, Head, fn))
 }
 
@@ -54,7 +54,7 @@ func (x *Layer) eachChanged(store kv.View, prefix byte, from, to Pin, fn func(na
 			return err
 		}
 		pin := pointOf(next[0].key).Pin
-		err = each(store, indexKey(x.ID, pin, []byte{prefix}), indexKey(x.ID, pin, []byte{prefix + 1}), func(key, _ []byte) error {
+		err = Each(store, indexKey(x.ID, pin, []byte{prefix}), indexKey(x.ID, pin, []byte{prefix + 1}), func(key, _ []byte) error {
 			return fn(indexedName(key))
 		})
 		if err == nil {

@@ -18,7 +18,7 @@ func EachValue(v kv.View, prefix byte, fn func(key, val []byte) error) error {
 		}
 		return nil
 	}
-	return cmp.Or(each(v, []byte{prefix}, []byte{prefix + 1}, visit), each(v, []byte{prefixUndo}, []byte{prefixUndo + 1}, visit))
+	return cmp.Or(Each(v, []byte{prefix}, []byte{prefix + 1}, visit), Each(v, []byte{prefixUndo}, []byte{prefixUndo + 1}, visit))
 }
 
 // Check verifies the pins and undo tables of a group. held has a pin for each reference of the caller.
@@ -71,7 +71,7 @@ func (c checker) require(problem string, keys ...[]byte) error {
 }
 
 func (c checker) pins(refs map[Point]uint64) error {
-	err := each(c.store, []byte{prefixPin}, []byte{prefixPin + 1}, func(key, _ []byte) error {
+	err := Each(c.store, []byte{prefixPin}, []byte{prefixPin + 1}, func(key, _ []byte) error {
 		p := Point{layerOf(key), ^pointOf(key).Pin}
 		rec, err := loadPin(c.store, p)
 		if err == nil && rec.Refs != refs[p] {
@@ -93,7 +93,7 @@ func (c checker) pins(refs map[Point]uint64) error {
 func (c checker) undoRecords() error {
 	unindexed := 0
 	var last Point
-	err := each(c.store, []byte{prefixIndex}, []byte{prefixIndex + 1}, func(key, val []byte) (err error) {
+	err := Each(c.store, []byte{prefixIndex}, []byte{prefixIndex + 1}, func(key, val []byte) (err error) {
 		p := pointOf(key)
 		if p != last {
 			problem := fmt.Sprintf("layer %d has undo records of the unknown pin %d", p.Layer, p.Pin)
@@ -114,7 +114,7 @@ func (c checker) undoRecords() error {
 	if err != nil {
 		return err
 	}
-	err = each(c.store, []byte{prefixUndo}, []byte{prefixUndo + 1}, func(_, _ []byte) error {
+	err = Each(c.store, []byte{prefixUndo}, []byte{prefixUndo + 1}, func(_, _ []byte) error {
 		unindexed++
 		return nil
 	})

@@ -163,7 +163,7 @@ func DropStub(tx kv.Tx, id meta.LayerID, forget Forget) error {
 func Erase(tx kv.Tx, key []byte) error {
 	id, name := layerOf(key), nameOf(key)
 	var pins []Pin
-	err := each(tx, undoKey(id, name, 0), undoKey(id, name, Head), func(key, _ []byte) error {
+	err := Each(tx, undoKey(id, name, 0), undoKey(id, name, Head), func(key, _ []byte) error {
 		pins = append(pins, Pin(lastInt(key)))
 		return nil
 	})

@@ -122,7 +122,7 @@ func Fork(tx kv.Tx, base Point, id meta.LayerID, drive Origin) error {
 
 // Forks lists the layers whose base is id.
 func Forks(v kv.View, id meta.LayerID) (list []*Layer, err error) {
-	err = each(v, pointKey(prefixFork, id, 1), layerKey(prefixFork, id+1), func(key, _ []byte) error {
+	err = Each(v, pointKey(prefixFork, id, 1), layerKey(prefixFork, id+1), func(key, _ []byte) error {
 		l, err := Get(v, meta.LayerID(lastInt(key)))
 		list = append(list, l)
 		return err

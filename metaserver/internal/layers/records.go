@@ -239,15 +239,15 @@ func Get(v kv.View, id meta.LayerID) (*Layer, error) {
 
 // All lists the records of a group's layers, oldest first.
 func All(v kv.View) (list []Layer, err error) {
-	err = each(v, []byte{prefixLayer}, []byte{prefixLayer + 1}, func(_, val []byte) error {
+	err = Each(v, []byte{prefixLayer}, []byte{prefixLayer + 1}, func(_, val []byte) error {
 		list = append(list, Layer{})
 		return wire.Unmarshal(val, stampedVersion, &list[len(list)-1])
 	})
 	return list, err
 }
 
-// each calls fn for the pairs in a range until it fails.
-func each(v kv.View, lo, hi []byte, fn func(key, val []byte) error) error {
+// Each calls fn for the pairs of v with keys from lo to below hi, until fn fails.
+func Each(v kv.View, lo, hi []byte, fn func(key, val []byte) error) error {
 	var failed error
 	err := v.Scan(lo, hi, func(key, val []byte) bool {
 		failed = fn(key, val)

@@ -148,7 +148,7 @@ func (x *Layer) eachListed(store kv.View, prefix byte, pin Pin, fn func(name []b
 	if !x.Stamped || !mayStamp(prefix) {
 		return nil
 	}
-	return each(store, pageKey(x.ID, pin), indexKey(x.ID, pin, []byte{pageName + 1}), func(key, page []byte) error {
+	return Each(store, pageKey(x.ID, pin), indexKey(x.ID, pin, []byte{pageName + 1}), func(key, page []byte) error {
 		names, err := namesIn(key, page)
 		for i := 0; i < len(names) && err == nil; i++ {
 			if names[i].name[0] == prefix {

@@ -23,8 +23,8 @@ func EachStored(v kv.View, id meta.LayerID, prefix byte, fn func(val []byte, spa
 		}
 		return fn(rec.value, span)
 	}
-	if err := each(v, undoPrefix(id, []byte{prefix}), undoPrefix(id, []byte{prefix + 1}), visit); err != nil {
+	if err := Each(v, undoPrefix(id, []byte{prefix}), undoPrefix(id, []byte{prefix + 1}), visit); err != nil {
 		return err
 	}
-	return each(v, layerKey(prefix, id), layerKey(prefix, id+1), visit)
+	return Each(v, layerKey(prefix, id), layerKey(prefix, id+1), visit)
 }

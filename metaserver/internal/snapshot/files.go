@@ -123,16 +123,29 @@ func (f Files) View(ctx context.Context, group uint32, use func(kv.View) error) 
 			return err
 		}
 		defer v.Release()
-		return use(cancelableView{v, ctx})
+		return use(Cancelable(ctx, v))
 	})
 }
 
+// Cancelable returns a view whose reads fail once ctx has ended. Closing a store waits for its
+// readers, so a long read must not outlast its caller.
+func Cancelable(ctx context.Context, v kv.View) kv.View { return cancelableView{v, ctx} }
+
 type cancelableView struct {
-	kv.View
-	ctx context.Context
+	view kv.View
+	ctx  context.Context
+}
+
+func (v cancelableView) Get(key []byte) ([]byte, bool, error) {
+	if err := v.ctx.Err(); err != nil {
+		return nil, false, err
+	}
+	return v.view.Get(key)
 }
 
 func (v cancelableView) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
-	err := v.View.Scan(lo, hi, func(key, val []byte) bool { return v.ctx.Err() == nil && fn(key, val) })
-	return errors.Join(err, v.ctx.Err())
+	if err := v.view.Scan(lo, hi, func(key, val []byte) bool { return v.ctx.Err() == nil && fn(key, val) }); err != nil {
+		return err
+	}
+	return v.ctx.Err()
 }

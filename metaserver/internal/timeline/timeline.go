@@ -186,14 +186,12 @@ func Find(v kv.View, drive meta.DriveID) (*Timeline, error) {
 func (t *Timeline) IsOn() bool { return t != nil && t.Keep > 0 }
 
 // All lists the histories of a group, including the histories that are being deleted.
-func All(v kv.View) (list []*Timeline, _ error) {
-	var failed error
-	err := v.Scan([]byte{Prefix, kindHead}, []byte{Prefix, kindHead + 1}, func(_, val []byte) bool {
+func All(v kv.View) (list []*Timeline, err error) {
+	err = layers.Each(v, []byte{Prefix, kindHead}, []byte{Prefix, kindHead + 1}, func(_, val []byte) error {
 		list = append(list, new(Timeline))
-		failed = wire.Unmarshal(slices.Clone(val), limitedVersion, list[len(list)-1])
-		return failed == nil
+		return wire.Unmarshal(slices.Clone(val), limitedVersion, list[len(list)-1])
 	})
-	return list, cmp.Or(err, failed)
+	return list, err
 }
 
 func (t *Timeline) moment(v kv.View, n uint64) (m moment, _ error) {
@@ -225,15 +223,14 @@ func (t *Timeline) search(v kv.View, found func(moment) bool) (n uint64, err err
 }
 
 // Pins returns the pin of each stored moment. A pin is listed once for each reference that the history holds.
-func (t *Timeline) Pins(v kv.View) (pins []layers.Point, _ error) {
-	var m moment
-	var failed error
-	err := v.Scan(t.momentKey(t.Freed), t.momentKey(t.Last+1), func(_, val []byte) bool {
-		failed = wire.Unmarshal(val, recordVersion, &m)
+func (t *Timeline) Pins(v kv.View) (pins []layers.Point, err error) {
+	err = layers.Each(v, t.momentKey(t.Freed), t.momentKey(t.Last+1), func(_, val []byte) error {
+		var m moment
+		err := wire.Unmarshal(val, recordVersion, &m)
 		pins = append(pins, layers.Point{Layer: t.Layer, Pin: m.Pin})
-		return failed == nil
+		return err
 	})
-	return pins, cmp.Or(err, failed)
+	return pins, err
 }
 
 // Status describes a timeline that is on.
