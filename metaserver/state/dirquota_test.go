@@ -216,7 +216,11 @@ func TestMergeRespectsTheParentsDirQuota(t *testing.T) {
 	w.limit("/team/a", 100, 0)
 	w.do(&InitFork{Drive: 2, Name: "fork", From: meta.Version{Drive: 1}})
 	fork := tenants{w.history, w.add(&modelDrive{id: 2})}
-	fork.file("/team/a/theirs", 60)
+	// The preview must not give new directories the numbers of existing inodes, such as the root.
+	for _, dir := range []string{"/team/a/x", "/team/a/x/y", "/team/a/x/y/z"} {
+		fork.create(dir, meta.ModeDir)
+	}
+	fork.file("/team/a/x/y/z/theirs", 60)
 	fork.wantStatFS("/team/a", 60, 100)
 	w.file("/team/a/ours", 41)
 	if _, err := PreviewMerge(w.view(), 2, ""); !errs.Is(err, errs.Quota) || !strings.Contains(err.Error(), "/team/a") {

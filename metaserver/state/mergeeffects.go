@@ -47,7 +47,7 @@ func PredictMerge(v kv.View, begin BeginMerge, o tree.MergeOptions, now int64, c
 		return nil, err
 	}
 	source, err := LoadDrive(v, begin.From.Drive)
-	m := Merge{BeginMerge: begin, Source: layers.Point{Layer: source.Layer}, FirstGroup: unusedGroup}
+	m := Merge{BeginMerge: begin, Source: layers.Point{Layer: source.Layer}}
 	if err == nil && begin.From.Snapshot != "" {
 		var snapshot Snapshot
 		_, snapshot, err = FindSnapshot(v, begin.From.Drive, begin.From.Snapshot)
@@ -62,9 +62,6 @@ func PredictMerge(v kv.View, begin BeginMerge, o tree.MergeOptions, now int64, c
 	}
 	return effects.Touched(), err
 }
-
-// unusedGroup numbers the new inodes of a plan that is never applied. No drive reaches that group, so they collide with no real inode.
-const unusedGroup = 1 << (62 - meta.SlotBits)
 
 // Add takes the next page of the patch.
 func (e *MergeEffects) Add(page *StagePatch) error {

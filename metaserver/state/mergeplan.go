@@ -123,7 +123,7 @@ func PreviewRevert(v kv.View, o tree.MergeOptions) (meta.MergeReply, error) {
 	if err := CheckNotMerging(v, drive); err != nil {
 		return meta.MergeReply{}, err
 	}
-	m := Merge{BeginMerge: BeginMerge{Drive: drive, From: meta.Version{Drive: drive}}, FirstGroup: unusedGroup}
+	m := Merge{BeginMerge: BeginMerge{Drive: drive, From: meta.Version{Drive: drive}}}
 	reply, err := m.StageIf(v, o, 0, nil, func(*StagePatch) error { return nil })
 	reply.Applied = false
 	return reply, err

@@ -19,9 +19,12 @@ import (
 // PatchGroups is the number of locality groups that a patch may need for new inodes.
 const PatchGroups = meta.MaxChangedPaths>>meta.SlotBits + 1
 
+// unusedGroup numbers the new inodes of a plan that is never applied. No drive reaches that group, so they collide with no real inode.
+const unusedGroup = 1 << (62 - meta.SlotBits)
+
 // PatchOptions configures MergePlan.Patch.
 type PatchOptions struct {
-	FirstGroup uint64 // the first of PatchGroups groups that AllocGroups has set aside
+	FirstGroup uint64 // the first of PatchGroups groups that AllocGroups has set aside; 0 for a patch that is never applied
 	Now        int64  // the time of the merge
 	Quota      Room   // of the whole drive
 }
@@ -43,7 +46,7 @@ func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile)
 	if _, err := get(ours.v, ours.counterKey(), &sums); err != nil {
 		return err
 	}
-	patch, err := p.plan.Patch(meta.Ino(o.FirstGroup<<meta.SlotBits), o.Now)
+	patch, err := p.plan.Patch(meta.Ino(cmp.Or(o.FirstGroup, unusedGroup)<<meta.SlotBits), o.Now)
 	if r := p.merge.Revert; err == nil && r != nil && r.Root != "" {
 		err = newPatchNames(ours, patch).checkWithin(r.Root)
 	}
