@@ -5,7 +5,6 @@ import (
 	"crypto/ed25519"
 	"crypto/rand"
 	"encoding/json"
-	"errors"
 	"os"
 	"path/filepath"
 	"sync"
@@ -14,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
@@ -60,12 +60,9 @@ func (s SessionFiles) create(scope *keeper.Scope, record sessionRecord) (*sessio
 	if err := os.MkdirAll(s.Dir, 0o700); err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(filepath.Join(s.Dir, rand.Text()), os.O_CREATE|os.O_EXCL|os.O_WRONLY, 0o600)
+	f, err := lockfile.Block(filepath.Join(s.Dir, rand.Text()), os.O_CREATE|os.O_EXCL|os.O_WRONLY)
 	if err != nil {
 		return nil, err
-	}
-	if err := unix.Flock(int(f.Fd()), unix.LOCK_EX); err != nil {
-		return nil, errors.Join(err, f.Close())
 	}
 	return &sessionFile{file: f, record: record}, scope.KeepFD(keptSession, int(f.Fd()))
 }

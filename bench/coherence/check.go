@@ -3,6 +3,7 @@ package coherence
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"math"
 	"path/filepath"
 	"slices"
@@ -44,12 +45,7 @@ func Check(calls []Call, dir string, local bool) (out []Violation) {
 			parts[f.Part] = append(parts[f.Part], &item{Fact: f, call: c})
 		}
 	}
-	var all []string
-	for p := range parts {
-		all = append(all, p)
-	}
-	slices.Sort(all)
-	for _, p := range all {
+	for _, p := range slices.Sorted(maps.Keys(parts)) {
 		items := parts[p]
 		slices.SortStableFunc(items, func(a, b *item) int { return cmp.Compare(a.call.End, b.call.End) })
 		if strings.HasPrefix(p, "time/") {

@@ -3,6 +3,7 @@ package sim
 import (
 	"bytes"
 	"fmt"
+	"maps"
 	"slices"
 
 	"agentdrive/internal/errs"
@@ -360,12 +361,7 @@ func (o *oracle) opened(index uint64, x *state.OpenSession, got meta.Outcome) {
 }
 
 func (o *oracle) orphanList() []meta.Ino {
-	list := make([]meta.Ino, 0, len(o.orphans))
-	for ino := range o.orphans {
-		list = append(list, ino)
-	}
-	slices.Sort(list)
-	return list
+	return slices.Sorted(maps.Keys(o.orphans))
 }
 
 // settle ends an orphan that nobody pins, and checks rule S6: no kernel whose

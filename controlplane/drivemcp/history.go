@@ -6,6 +6,7 @@ import (
 	"path"
 	"time"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
@@ -27,7 +28,7 @@ func (s *server) open(ctx context.Context, by string, in selection) (d Drive, se
 	if in.Since != "" {
 		t, err := units.ParseMoment(in.Since, time.Now().UTC())
 		if err != nil {
-			return d, sel, invalid("since: %v", err)
+			return d, sel, errs.Invalidf("since: %v", err)
 		}
 		sel.Since = t.UnixNano()
 	}
@@ -119,7 +120,7 @@ type undoResult struct {
 func (s *server) undo(ctx context.Context, in undoArgs) (out undoResult, _ error) {
 	prefer := meta.MergeSide(in.Prefer)
 	if side := cmp.Or(prefer, meta.MergeOurs); in.By == "" || side != meta.MergeOurs && side != meta.MergeTheirs {
-		return out, invalid("by must name an author, and prefer must be ours or theirs if it is given")
+		return out, errs.Invalidf("by must name an author, and prefer must be ours or theirs if it is given")
 	}
 	d, sel, err := s.open(ctx, in.By, in.selection)
 	if err != nil {
@@ -130,7 +131,7 @@ func (s *server) undo(ctx context.Context, in undoArgs) (out undoResult, _ error
 	r, err := s.Meta.Timeline(d.Info.Name).Revert(ctx, meta.RevertCall{Selection: sel, Prefer: prefer, DryRun: in.DryRun})
 	out = undoResult{newMergeResult(r), formatTime(r.Moment), r.Warning}
 	if err == nil && r.Stopped(prefer) {
-		err = invalid("nothing was undone, because others have also changed %d paths, among them %q; "+
+		err = errs.Invalidf("nothing was undone, because others have also changed %d paths, among them %q; "+
 			"set prefer to ours to leave those as they are, or to theirs to undo them regardless", r.ConflictCount, out.Conflicts)
 	}
 	return out, err

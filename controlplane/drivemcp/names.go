@@ -32,11 +32,11 @@ func (f *files) move(in moveArgs) (changed, error) {
 	if err := cmp.Or(fromErr, err); err != nil {
 		return changed{}, err
 	} else if strings.HasSuffix(in.To, "/") && !source.IsDir() {
-		return changed{}, invalid("to must be the whole new path, with the file's name")
+		return changed{}, errs.Invalidf("to must be the whole new path, with the file's name")
 	}
 	switch err = f.Rename(f.ctx, from, to, pathfs.Existing(in.Overwrite)); errs.KindOf(err) {
 	case errs.Exist, errs.IsDir, errs.NotEmpty:
-		err = invalid("%.300q already exists; give the whole new path, or set overwrite to replace a file with a file", to)
+		err = errs.Invalidf("%.300q already exists; give the whole new path, or set overwrite to replace a file with a file", to)
 	}
 	return changed{to}, err
 }
@@ -60,11 +60,11 @@ func (f *files) delete(in deleteArgs) (changed, error) {
 	case err != nil:
 	case in.Recursive:
 		if err = f.RemoveAll(f.ctx, p, a); errs.Is(err, errs.NotEmpty) {
-			err = invalid("%.300q is only partly deleted, because others are adding files to it; stop them and try again", name)
+			err = errs.Invalidf("%.300q is only partly deleted, because others are adding files to it; stop them and try again", name)
 		}
 	default:
 		if err = f.Remove(f.ctx, p, a.Mode); errs.Is(err, errs.NotEmpty) {
-			err = invalid("the directory %.300q is not empty; set recursive to delete its contents too", name)
+			err = errs.Invalidf("the directory %.300q is not empty; set recursive to delete its contents too", name)
 		}
 	}
 	return changed{name}, err

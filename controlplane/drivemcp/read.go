@@ -10,6 +10,7 @@ import (
 	"io"
 	"unicode/utf8"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/internal/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
@@ -44,7 +45,7 @@ func (f *files) read(in readArgs) (out readResult, _ error) {
 
 func (f *files) readOnce(in readArgs) (out readResult, _ error) {
 	if in.Offset > 0 && in.StartLine > 0 {
-		return out, invalid("give either startLine or offset, not both")
+		return out, errs.Invalidf("give either startLine or offset, not both")
 	}
 	name, a, err := f.lookup(in.Path)
 	if err == nil {
@@ -53,7 +54,7 @@ func (f *files) readOnce(in readArgs) (out readResult, _ error) {
 	if err != nil {
 		return out, err
 	} else if in.Offset > a.Size {
-		return out, invalid("offset is beyond the end of %.300q, which has %d bytes", name, a.Size)
+		return out, errs.Invalidf("offset is beyond the end of %.300q, which has %d bytes", name, a.Size)
 	}
 	if in.StartLine > 1 {
 		if in.Offset, err = f.findLine(a, in.StartLine); err != nil {
@@ -76,7 +77,7 @@ func (f *files) readOnce(in readArgs) (out readResult, _ error) {
 			data = wholeRunes(data)
 		}
 		if !drivediff.IsText(data) || len(data) == 0 && wanted > 0 {
-			return out, invalid("%.300q is not UTF-8 text, or the range splits a character; set base64 to read its bytes", name)
+			return out, errs.Invalidf("%.300q is not UTF-8 text, or the range splits a character; set base64 to read its bytes", name)
 		}
 		out.Content = string(data)
 	}
@@ -100,7 +101,7 @@ func (f *files) findLine(a meta.Attr, line uint32) (offset uint64, _ error) {
 		piece, err := r.ReadSlice('\n')
 		switch offset += uint64(len(piece)); {
 		case offset == a.Size:
-			return 0, invalid("startLine is beyond the end of the file, which has %d lines", min(uint64(n), a.Size))
+			return 0, errs.Invalidf("startLine is beyond the end of the file, which has %d lines", min(uint64(n), a.Size))
 		case err == nil:
 			n++
 		case err != bufio.ErrBufferFull:

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/guest/search"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
@@ -105,7 +106,7 @@ type walker struct {
 // walk passes over what others remove meanwhile.
 func (w walker) walk(ctx context.Context, dir meta.Ino, below string) error {
 	if len(below) > meta.MaxPath {
-		return invalid("%.300q has paths longer than 4096 bytes; skip it with excludeDirs", below)
+		return errs.Invalidf("%.300q has paths longer than 4096 bytes; skip it with excludeDirs", below)
 	}
 	for after := ""; ; {
 		page, err := pathfs.SortedPage(w.Names(ctx, dir), byName, after, walkPage)
@@ -169,10 +170,10 @@ func (f *files) grep(in grepArgs) (_ matches, err error) {
 		in.Pattern = "(?i)" + in.Pattern
 	}
 	if g.pattern, err = regexp.Compile(in.Pattern); err != nil {
-		return g.out, invalid("%.300s; escape special characters with a backslash", err)
+		return g.out, errs.Invalidf("%.300s; escape special characters with a backslash", err)
 	}
 	if tree, err := syntax.Parse(in.Pattern, syntax.Perl); err == nil && needsNewline(tree) {
-		return g.out, invalid("grep searches each line alone, so the pattern cannot match; leave out its line break")
+		return g.out, errs.Invalidf("grep searches each line alone, so the pattern cannot match; leave out its line break")
 	}
 	g.out.Truncated, err = f.search(in.searchArgs, g.searchFile)
 	return g.out, err

@@ -164,10 +164,6 @@ func denied(format string, args ...any) error {
 	return errs.E("", errs.Access, "permission denied: "+fmt.Sprintf(format, args...), nil)
 }
 
-func invalid(format string, args ...any) error {
-	return errs.E("", errs.Invalid, fmt.Sprintf(format, args...), nil)
-}
-
 // budget counts the bytes of an answer.
 type budget struct{ used int }
 

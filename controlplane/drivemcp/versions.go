@@ -7,6 +7,7 @@ import (
 	"path"
 	"strings"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/internal/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
@@ -22,7 +23,7 @@ func (s *server) driveOrFork(ctx context.Context, name string) (Drive, error) {
 	case s.Meta == nil:
 		return Drive{}, denied("this server has only drive %s; leave out fork", s.Drive.Name)
 	case strings.Contains(name, "@"):
-		return Drive{}, invalid("fork must name a fork, not a snapshot")
+		return Drive{}, errs.Invalidf("fork must name a fork, not a snapshot")
 	}
 	d, err := s.Find(ctx, name)
 	if err != nil {
@@ -33,7 +34,7 @@ func (s *server) driveOrFork(ctx context.Context, name string) (Drive, error) {
 		return d, err
 	}
 	if len(h.Ancestors) == 0 || h.Ancestors[0].ID != s.Drive.Info.ID {
-		return d, invalid("drive %s is not a fork of %s", name, s.Drive.Name)
+		return d, errs.Invalidf("drive %s is not a fork of %s", name, s.Drive.Name)
 	}
 	if _, ok := within(d.Path, s.Drive.Path); !ok {
 		return d, denied("you may use only %s of fork %s", d.Path, name)
@@ -60,7 +61,7 @@ func (s *server) needWholeDrive(ctx context.Context, tool string) error {
 func (s *server) checkName(ctx context.Context) error {
 	now, err := s.Find(ctx, s.Drive.Name)
 	if err == nil && now.Info.ID != s.Drive.Info.ID {
-		err = invalid("drive %s was deleted and created again; restart this server", s.Drive.Name)
+		err = errs.Invalidf("drive %s was deleted and created again; restart this server", s.Drive.Name)
 	}
 	return err
 }
@@ -118,7 +119,7 @@ type mergeResult struct {
 func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ error) {
 	prefer := meta.MergeSide(in.Prefer)
 	if in.Fork == "" || prefer != "" && prefer != meta.MergeOurs && prefer != meta.MergeTheirs {
-		return out, invalid("fork must name a fork, and prefer must be ours or theirs if it is given")
+		return out, errs.Invalidf("fork must name a fork, and prefer must be ours or theirs if it is given")
 	}
 	if err := s.needWholeDrive(ctx, "merge"); err != nil {
 		return out, err
@@ -136,7 +137,7 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 	}})
 	out = newMergeResult(r)
 	if err == nil && r.Stopped(prefer) {
-		err = invalid("nothing was merged, because both sides have changed %d paths, among them %q; "+
+		err = errs.Invalidf("nothing was merged, because both sides have changed %d paths, among them %q; "+
 			"set prefer to ours or theirs, or set update and markers to resolve text in the fork", r.ConflictCount, out.Conflicts)
 	}
 	return out, err
@@ -189,7 +190,7 @@ type changes struct {
 
 func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 	if in.By == "" && (in.Since != "" || in.Fork == "" && in.Snapshot == "") {
-		return out, invalid("give a fork, a snapshot or both, or an author as by; since needs by")
+		return out, errs.Invalidf("give a fork, a snapshot or both, or an author as by; since needs by")
 	}
 	d, sel, err := s.open(ctx, in.By, selection{in.Since, in.Path, inFork{in.Fork}})
 	if err != nil {

@@ -39,16 +39,16 @@ func (f *files) write(in writeArgs) (out written, err error) {
 	data := []byte(in.Content)
 	if in.Base64 {
 		if data, err = base64.StdEncoding.DecodeString(in.Content); err != nil {
-			return out, invalid("content is not base64: %v", err)
+			return out, errs.Invalidf("content is not base64: %v", err)
 		}
 	}
 	switch {
 	case len(data) > maxFile:
-		return out, invalid("content is larger than 8 MiB; use `agentdrive cp`, S3 or a mount")
+		return out, errs.Invalidf("content is larger than 8 MiB; use `agentdrive cp`, S3 or a mount")
 	case in.Overwrite && in.Version != "":
-		return out, invalid("give either version or overwrite, not both")
+		return out, errs.Invalidf("give either version or overwrite, not both")
 	case strings.HasSuffix(in.Path, "/"):
-		return out, invalid("the path must end in a file name; its directories are created with the file")
+		return out, errs.Invalidf("the path must end in a file name; its directories are created with the file")
 	}
 	err = f.untilUnchanged(func() error {
 		old, err := f.fileAt(in.Path, in.Version)
@@ -57,7 +57,7 @@ func (f *files) write(in writeArgs) (out written, err error) {
 			out, err = f.create(in.Path, data)
 		case err != nil:
 		case in.Version == "" && !in.Overwrite:
-			err = invalid("%.300q already exists; to replace it, give the version that you read, or set overwrite", old.Path)
+			err = errs.Invalidf("%.300q already exists; to replace it, give the version that you read, or set overwrite", old.Path)
 		case f.mode != meta.ReadWrite:
 			err = denied("append-only access cannot replace a file")
 		default:
@@ -74,13 +74,13 @@ func (f *files) edit(in editArgs) (out written, _ error) {
 		if err != nil {
 			return err
 		} else if old.File.Size > maxFile {
-			return invalid("%.300q is larger than 8 MiB; edit it on a mount", old.Path)
+			return errs.Invalidf("%.300q is larger than 8 MiB; edit it on a mount", old.Path)
 		}
 		data, err := f.readRange(old.File, 0, old.File.Size)
 		if err != nil {
 			return err
 		} else if !drivediff.IsText(data) {
-			return invalid("%.300q is not UTF-8 text; use read and write with base64", old.Path)
+			return errs.Invalidf("%.300q is not UTF-8 text; use read and write with base64", old.Path)
 		}
 		text, n, err := in.apply(string(data))
 		if err == nil {
@@ -101,13 +101,13 @@ func (e editArgs) apply(text string) (string, int, error) {
 	n := strings.Count(text, e.OldString)
 	switch {
 	case e.OldString == "":
-		return "", 0, invalid("oldString is empty; to replace the whole file, use write")
+		return "", 0, errs.Invalidf("oldString is empty; to replace the whole file, use write")
 	case n == 0:
-		return "", 0, invalid("oldString does not occur in the file; read it again, and copy the text exactly")
+		return "", 0, errs.Invalidf("oldString does not occur in the file; read it again, and copy the text exactly")
 	case !e.ReplaceAll && strings.Index(text, e.OldString) != strings.LastIndex(text, e.OldString):
-		return "", 0, invalid("oldString occurs %d times; add surrounding text, or set replaceAll", max(n, 2))
+		return "", 0, errs.Invalidf("oldString occurs %d times; add surrounding text, or set replaceAll", max(n, 2))
 	case len(text)+n*(len(e.NewString)-len(e.OldString)) > maxFile:
-		return "", 0, invalid("the result would be larger than 8 MiB; edit the file on a mount")
+		return "", 0, errs.Invalidf("the result would be larger than 8 MiB; edit the file on a mount")
 	}
 	return strings.ReplaceAll(text, e.OldString, e.NewString), n, nil
 }

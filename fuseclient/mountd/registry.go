@@ -4,7 +4,6 @@ import (
 	"context"
 	"crypto/sha256"
 	"encoding/hex"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
@@ -85,15 +84,8 @@ func (r Registry) load(key string) (Record, error) {
 		ReadOnly bool `json:"read_only"`
 	}
 	path := r.file(key, ".json")
-	b, err := os.ReadFile(path)
-	if errors.Is(err, os.ErrNotExist) {
-		return rec.Record, errs.E("mount.registry", errs.NotExist, path, nil)
-	}
-	if err != nil {
-		return rec.Record, errs.E("mount.registry", errs.IO, "", err)
-	}
-	if err := json.Unmarshal(b, &rec); err != nil {
-		return rec.Record, errs.E("mount.registry", errs.Corrupt, path, err)
+	if err := atomicfile.ReadJSON("mount.registry", path, &rec, ""); err != nil {
+		return rec.Record, err
 	}
 	if rec.Version > recordVersion {
 		return rec.Record, errs.E("mount.registry", errs.Version,
@@ -109,11 +101,7 @@ func (r Registry) load(key string) (Record, error) {
 }
 
 func (r Registry) store(key string, rec Record) error {
-	b, err := json.MarshalIndent(rec, "", "  ")
-	if err != nil {
-		return errs.E("mount.registry", errs.Other, "", err)
-	}
-	return atomicfile.Write(r.file(key, ".json"), append(b, '\n'))
+	return atomicfile.WriteJSON(r.file(key, ".json"), rec)
 }
 
 func (r Registry) remove(key string) error {

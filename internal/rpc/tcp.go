@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 )
 
@@ -105,7 +106,7 @@ func (t TCP) Dial(ctx context.Context, addr string) (net.Conn, error) {
 // socket that the first has just bound. The lock file stays; removing it
 // would bring the race back.
 func (t TCP) listenUnix(addr, path string) (net.Listener, error) {
-	lock, err := lockFile(path + ".lock")
+	lock, err := lockfile.Block(path+".lock", os.O_CREATE|os.O_RDWR)
 	if err != nil {
 		return nil, listenError(addr, err)
 	}
@@ -125,23 +126,6 @@ func (t TCP) listenUnix(addr, path string) (net.Listener, error) {
 		return nil, errors.Join(listenError(addr, err), lis.Close())
 	}
 	return unixListener{UnixListener: lis, addr: Addr(addr)}, nil
-}
-
-func lockFile(name string) (*os.File, error) {
-	f, err := os.OpenFile(name, os.O_CREATE|os.O_RDWR, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	for {
-		err = unix.Flock(int(f.Fd()), unix.LOCK_EX)
-		if err != unix.EINTR {
-			break
-		}
-	}
-	if err != nil {
-		return nil, errors.Join(err, f.Close())
-	}
-	return f, nil
 }
 
 // removeStale removes the socket file at path when a connection to it is

@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
@@ -26,32 +27,14 @@ const (
 
 // lockDir takes the flock on dir/LOCK and writes our pid into it.
 func lockDir(dir string) (*os.File, error) {
-	name := filepath.Join(dir, lockName)
-	f, err := os.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o644)
-	if err != nil {
-		return nil, errs.E(opOpen, errs.IO, "lock", err)
+	lock, err := lockfile.Try(filepath.Join(dir, lockName))
+	if errs.Is(err, errs.Locked) {
+		return nil, errs.E(opOpen, errs.Locked, dir+" is in use", err).
+			WithHint("stop the other process, or give this server a data directory of its own")
+	} else if err != nil {
+		return nil, err
 	}
-	err = syscall.Flock(int(f.Fd()), syscall.LOCK_EX|syscall.LOCK_NB)
-	if errors.Is(err, syscall.EWOULDBLOCK) {
-		holder := make([]byte, 20)
-		n, rerr := f.ReadAt(holder, 0)
-		msg := dir + " is in use"
-		if pid := strings.TrimSpace(string(holder[:n])); pid != "" && (rerr == nil || n > 0) {
-			msg += " by process " + pid
-		}
-		return nil, closing(errs.E(opOpen, errs.Locked, msg, nil).
-			WithHint("stop the other process, or give this server a data directory of its own"), f)
-	}
-	if err != nil {
-		return nil, closing(errs.E(opOpen, errs.IO, "lock "+name, err), f)
-	}
-	if err := f.Truncate(0); err != nil {
-		return nil, closing(errs.E(opOpen, errs.IO, "lock "+name, err), f)
-	}
-	if _, err := f.WriteAt([]byte(strconv.Itoa(os.Getpid())+"\n"), 0); err != nil {
-		return nil, closing(errs.E(opOpen, errs.IO, "lock "+name, err), f)
-	}
-	return f, nil
+	return lock.File(), nil
 }
 
 // unlockDir gives the lock back. A child process that is just being started

@@ -97,15 +97,12 @@ func (h *Host) Get(ref volumes.Ref) (Attachment, error) {
 	if err := ref.Check(); err != nil {
 		return a, err
 	}
-	b, err := os.ReadFile(h.file(ref, ".json"))
-	if errors.Is(err, fs.ErrNotExist) {
+	err := atomicfile.ReadJSON("volume", h.file(ref, ".json"), &a, "")
+	if errs.Is(err, errs.NotExist) {
 		return a, errs.E("", errs.NotExist, fmt.Sprintf("volume %s is not attached through %s", ref.Name, h.Dir), nil).
 			WithHint("`agentdrive volume get` names its holder; detach it on that host, with the same --data")
 	} else if err != nil {
 		return a, err
-	}
-	if err := json.Unmarshal(b, &a); err != nil {
-		return a, errs.E("volume", errs.Corrupt, h.file(ref, ".json"), err)
 	}
 	pid, held, err := lockfile.Held(h.file(ref, ".lock"))
 	if group, groupErr := syscall.Getpgid(pid); held && pid != 0 && groupErr == nil && group == a.Group {

@@ -2,8 +2,8 @@ package cli
 
 import (
 	"fmt"
+	"maps"
 	"slices"
-	"sort"
 	"strings"
 	"text/tabwriter"
 )
@@ -88,11 +88,7 @@ func environment() string {
 			}
 		}
 	}
-	var names []string
-	for name := range flags {
-		names = append(names, name)
-	}
-	sort.Strings(names)
+	names := slices.Sorted(maps.Keys(flags))
 	var b strings.Builder
 	b.WriteString("Each variable sets a flag. The command line takes precedence.\n\n")
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)

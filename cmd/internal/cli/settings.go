@@ -1,10 +1,7 @@
 package cli
 
 import (
-	"encoding/json"
-	"errors"
 	"fmt"
-	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -42,27 +39,17 @@ func settingsOf(in *Input) settings {
 }
 
 func (s settings) save(d cluster.Dir) error {
-	data, err := json.MarshalIndent(s, "", "  ")
-	if err != nil {
-		return err
-	}
-	return atomicfile.Write(settingsFile(d), append(data, '\n'))
+	return atomicfile.WriteJSON(settingsFile(d), s)
 }
 
 // loadSettings returns nil for a new directory, or one last used by a version
 // that saved no settings.
 func loadSettings(d cluster.Dir) (s settings, err error) {
-	data, err := os.ReadFile(settingsFile(d))
-	if errors.Is(err, os.ErrNotExist) {
+	err = atomicfile.ReadJSON("up", settingsFile(d), &s, "delete the file to return to the default settings")
+	if errs.Is(err, errs.NotExist) {
 		return nil, nil
 	}
-	if err != nil {
-		return nil, errs.E("up", errs.IO, "", err)
-	}
-	if err := json.Unmarshal(data, &s); err != nil {
-		return nil, errs.E("up", errs.Corrupt, "cannot parse "+settingsFile(d), err).WithHint("delete the file to return to the default settings")
-	}
-	return s, nil
+	return s, err
 }
 
 // restoreSettings fills in saved values for the flags that the user did not set.

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"sort"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -182,12 +181,8 @@ func addServers(st *admin.Status, d cluster.Dir, config cluster.Config) {
 			st.Servers[i].Pid = d.Pid(e)
 		}
 	}
-	sort.SliceStable(st.Servers, func(i, j int) bool {
-		x, y := st.Servers[i], st.Servers[j]
-		if x.Role != y.Role {
-			return x.Role > y.Role // metaservers first
-		}
-		return x.ID < y.ID
+	slices.SortStableFunc(st.Servers, func(x, y admin.Server) int {
+		return cmp.Or(cmp.Compare(y.Role, x.Role), cmp.Compare(x.ID, y.ID)) // metaservers first
 	})
 	for i := range st.Servers {
 		st.Servers[i].Groups = list(st.Servers[i].Groups)

@@ -3,8 +3,6 @@ package cluster
 import (
 	"crypto/rand"
 	"encoding/hex"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"math/big"
 	"net"
@@ -165,16 +163,14 @@ func (d Dir) Make() error {
 // Load reads cluster.json. errs.NotExist: no cluster was ever started there.
 func Load(d Dir) (Config, error) {
 	var c Config
-	b, err := os.ReadFile(d.ConfigFile())
-	if errors.Is(err, os.ErrNotExist) {
+	const remedy = "restore the file from a backup; it lists the servers and contains no drive data"
+	err := atomicfile.ReadJSON("cluster", d.ConfigFile(), &c, remedy)
+	if errs.Is(err, errs.NotExist) {
 		return c, errs.E("cluster", errs.NotExist, "no cluster in "+string(d), nil).
 			WithHint("start one with `agentdrive up`, or select a directory with --data or a remote cluster with --servers")
 	}
 	if err != nil {
-		return c, errs.E("cluster", errs.IO, "", err)
-	}
-	if err := json.Unmarshal(b, &c); err != nil {
-		return c, errs.E("cluster", errs.Corrupt, d.ConfigFile(), err)
+		return c, err
 	}
 	if c.Version > configVersion {
 		return c, errs.E("cluster", errs.Version,
@@ -182,8 +178,7 @@ func Load(d Dir) (Config, error) {
 			WithHint("use the newer agentdrive that wrote it")
 	}
 	if why := c.flaw(); why != "" {
-		return c, errs.E("cluster", errs.Corrupt, d.ConfigFile()+": "+why, nil).
-			WithHint("restore the file from a backup; it lists the servers and contains no drive data")
+		return c, errs.E("cluster", errs.Corrupt, d.ConfigFile()+": "+why, nil).WithHint(remedy)
 	}
 	return c, nil
 }
@@ -297,9 +292,5 @@ func freePorts(n int) ([]int, error) {
 }
 
 func (c Config) store(d Dir) error {
-	b, err := json.MarshalIndent(c, "", "  ")
-	if err != nil {
-		return errs.E("cluster", errs.Other, "", err)
-	}
-	return atomicfile.Write(d.ConfigFile(), append(b, '\n'))
+	return atomicfile.WriteJSON(d.ConfigFile(), c)
 }

@@ -11,7 +11,6 @@ package plane
 import (
 	"crypto/rand"
 	_ "embed"
-	"encoding/json"
 	"errors"
 	"net/netip"
 	"os"
@@ -89,14 +88,10 @@ func (d Dir) Socket() string { return d.join("control.sock") }
 
 // Store writes the configuration.
 func (d Dir) Store(c Config) error {
-	b, err := json.MarshalIndent(c, "", "  ")
-	if err != nil {
-		return errs.E("controlplane.config", errs.Other, "", err)
-	}
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return errs.E("controlplane.config", errs.IO, "", err)
 	}
-	return atomicfile.Write(d.join("plane.json"), append(b, '\n'))
+	return atomicfile.WriteJSON(d.join("plane.json"), c)
 }
 
 // Forget removes the configuration: there is no control plane.
@@ -110,18 +105,12 @@ func (d Dir) Forget() error {
 // Load reads the configuration. errs.NotExist: none was ever started there.
 func (d Dir) Load() (Config, error) {
 	var c Config
-	b, err := os.ReadFile(d.join("plane.json"))
-	if errors.Is(err, os.ErrNotExist) {
+	err := atomicfile.ReadJSON("controlplane", d.join("plane.json"), &c, "`agentdrive up` recreates it")
+	if errs.Is(err, errs.NotExist) {
 		return c, errs.E("controlplane", errs.NotExist, "no control plane was started in "+filepath.Dir(string(d)), nil).
 			WithHint("start one with `agentdrive up`, or select another directory with --data")
 	}
-	if err != nil {
-		return c, errs.E("controlplane", errs.IO, "", err)
-	}
-	if err := json.Unmarshal(b, &c); err != nil {
-		return c, errs.E("controlplane", errs.Corrupt, d.join("plane.json"), err).WithHint("`agentdrive up` recreates it")
-	}
-	return c, nil
+	return c, err
 }
 
 // Key returns the development key, made the first time.

@@ -43,11 +43,7 @@ func claim(c *cluster.ServerConfig, found func() ([16]byte, error)) error {
 				return err
 			}
 		}
-		id := identity{identityVersion, hex.EncodeToString(c.Cluster[:]), c.Role, c.ID}
-		if b, err = json.MarshalIndent(id, "", "  "); err != nil {
-			return errs.E("server.claim", errs.Other, name, err)
-		}
-		return atomicfile.Write(name, append(b, '\n'))
+		return atomicfile.WriteJSON(name, identity{identityVersion, hex.EncodeToString(c.Cluster[:]), c.Role, c.ID})
 	}
 	if err != nil {
 		return errs.E("server.claim", errs.IO, name, err)

@@ -66,7 +66,12 @@ func (l *Log) Lines() (lines []LogLine, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	previous, current := l.files()
-	for _, name := range []string{previous, current} {
+	return ReadLogs(previous, current)
+}
+
+// ReadLogs returns the lines of log files, in the order of the files. A missing file has no lines.
+func ReadLogs(names ...string) (lines []LogLine, _ error) {
+	for _, name := range names {
 		text, err := os.ReadFile(name)
 		if err != nil && !errors.Is(err, os.ErrNotExist) {
 			return nil, err

@@ -17,10 +17,10 @@ import (
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
-	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
@@ -69,18 +69,8 @@ func (s *Store) blobPath(digest string) string {
 
 // lock keeps other processes and goroutines from changing references and users.
 func (s *Store) lock() (unlock func(), err error) {
-	f, err := os.OpenFile(filepath.Join(s.dir, "lock"), os.O_CREATE|os.O_RDWR, 0o600)
+	f, err := lockfile.Block(filepath.Join(s.dir, "lock"), os.O_CREATE|os.O_RDWR)
 	if err != nil {
-		return nil, errs.E("image.lock", errs.IO, "", err)
-	}
-	for {
-		err = unix.Flock(int(f.Fd()), unix.LOCK_EX)
-		if !errors.Is(err, unix.EINTR) {
-			break
-		}
-	}
-	if err != nil {
-		f.Close()
 		return nil, errs.E("image.lock", errs.IO, "", err)
 	}
 	return func() { f.Close() }, nil

@@ -7,10 +7,9 @@ import (
 	"path/filepath"
 	"strconv"
 
-	"golang.org/x/sys/unix"
-
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/network"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 )
 
@@ -34,15 +33,9 @@ func lockSlots() (unlock func(), err error) {
 	if err := os.MkdirAll(slotDir, 0o755); err != nil {
 		return nil, errs.E("sandbox.slot", errs.IO, "", err)
 	}
-	lock, err := os.Open(slotDir)
+	lock, err := lockfile.Block(slotDir, os.O_RDONLY)
 	if err != nil {
 		return nil, errs.E("sandbox.slot", errs.IO, "", err)
-	}
-	for err = unix.EINTR; errors.Is(err, unix.EINTR); {
-		err = unix.Flock(int(lock.Fd()), unix.LOCK_EX)
-	}
-	if err != nil {
-		return nil, errs.E("sandbox.slot", errs.IO, "", errors.Join(err, lock.Close()))
 	}
 	return func() { lock.Close() }, nil
 }

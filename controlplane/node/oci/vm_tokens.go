@@ -106,16 +106,11 @@ func (t *guestTokens) dir() string           { return filepath.Join(t.r.cfg.Dir,
 func (t *guestTokens) file(id string) string { return filepath.Join(t.dir(), id+".json") }
 
 func (t *guestTokens) load(id string) (list []capability.Claims, err error) {
-	text, err := os.ReadFile(t.file(id))
-	if errors.Is(err, fs.ErrNotExist) {
+	err = atomicfile.ReadJSON("sandbox.tokens", t.file(id), &list, "")
+	if errs.Is(err, errs.NotExist) {
 		return nil, nil
-	} else if err != nil {
-		return nil, err
 	}
-	if err := json.Unmarshal(text, &list); err != nil {
-		return nil, errs.E("sandbox.tokens", errs.Corrupt, t.file(id), err)
-	}
-	return list, nil
+	return list, err
 }
 
 func (t *guestTokens) store(id string, list []capability.Claims) error {

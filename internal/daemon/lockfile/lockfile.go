@@ -84,6 +84,22 @@ func Wait(ctx context.Context, path string) (*Lock, error) {
 	}
 }
 
+// Block opens a file or directory with the flags of os.OpenFile, and waits for its lock without a limit.
+// It is for locks that are held only briefly, and writes no pid. Closing the file ends the lock.
+func Block(path string, flags int) (*os.File, error) {
+	f, err := os.OpenFile(path, flags, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	for err = unix.EINTR; err == unix.EINTR; {
+		err = unix.Flock(int(f.Fd()), unix.LOCK_EX)
+	}
+	if err != nil {
+		return nil, errors.Join(err, f.Close())
+	}
+	return f, nil
+}
+
 // Held reports whether some process holds the lock on path, and the pid it
 // wrote (0 if unknown). A missing file is a free lock.
 func Held(path string) (pid int, held bool, err error) {

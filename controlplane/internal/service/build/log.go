@@ -3,11 +3,12 @@ package build
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"sync"
 	"time"
+
+	"agentdrive/controlplane/internal/workload"
 )
 
 const (
@@ -20,11 +21,7 @@ const (
 )
 
 // LogLine is one line of a build log.
-type LogLine struct {
-	Timestamp time.Time `json:"timestamp"`
-	Message   string    `json:"message"`
-	Severity  int       `json:"severity"`
-}
+type LogLine = workload.LogLine
 
 // logWriter stores output as JSON lines. At maxLogBytes it drops the older half,
 // because the end explains a failure. A log that cannot be written fails no build.
@@ -68,7 +65,7 @@ func (l *logWriter) add(severity int, message string) {
 	} else {
 		l.last = l.last.Add(time.Nanosecond)
 	}
-	line, _ := json.Marshal(LogLine{l.last, message, severity}) // cannot fail for these types
+	line, _ := json.Marshal(LogLine{Timestamp: l.last, Message: message, Severity: severity}) // cannot fail for these types
 	line = append(line, '\n')
 	if l.stored = append(l.stored, line...); len(l.stored) > maxLogBytes {
 		_, l.stored, _ = bytes.Cut(l.stored[maxLogBytes/2:], []byte("\n"))
@@ -85,20 +82,4 @@ func (l *logWriter) finish(severity int, message string) {
 	l.flush()
 	l.add(severity, fmt.Sprintf("%.*s", maxLineBytes, message))
 	l.file.Close()
-}
-
-// readLog returns the complete lines of a log, oldest first.
-func readLog(name string) ([]LogLine, error) {
-	text, err := os.ReadFile(name)
-	if err != nil && !errors.Is(err, os.ErrNotExist) {
-		return nil, err
-	}
-	var lines []LogLine
-	for encoded := range bytes.Lines(text) {
-		var line LogLine
-		if json.Unmarshal(encoded, &line) == nil {
-			lines = append(lines, line)
-		}
-	}
-	return lines, nil
 }

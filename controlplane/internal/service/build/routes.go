@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/deploy"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 )
@@ -81,7 +82,7 @@ func (s *Service) linesOf(ctx context.Context, t deploy.Target, buildOnly bool) 
 	r, err := s.builds.Get(ctx, t.Workspace, recordName(t))
 	switch {
 	case err == nil:
-		if lines, err = readLog(s.logPath(r)); err != nil || buildOnly {
+		if lines, err = workload.ReadLogs(s.logPath(r)); err != nil || buildOnly {
 			return lines, err
 		}
 	case !errs.Is(err, errs.NotExist):

@@ -17,6 +17,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/upload"
+	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 )
@@ -129,7 +130,7 @@ func TestLogKeepsItsEnd(t *testing.T) {
 	}
 	fmt.Fprint(log, strings.Repeat("x", maxLogBytes+1<<20), "\r\nthe cause")
 	log.finish(severityError, "failed")
-	lines, err := readLog(name)
+	lines, err := workload.ReadLogs(name)
 	if err != nil || len(lines)*maxLineBytes > maxLogBytes {
 		t.Fatal(len(lines), err)
 	}
