@@ -191,8 +191,7 @@ func (w *worker) call(text string, do func() error, tells func(err error) ([]Fac
 }
 
 func name(err error) string {
-	var e unix.Errno
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[unix.Errno](err); ok {
 		return unix.ErrnoName(e)
 	}
 	return err.Error()

@@ -4,12 +4,12 @@ import (
 	"encoding/binary"
 	"fmt"
 	"math/rand/v2"
+	"slices"
 
 	"agentdrive/chunkserver/chunk"
+	client_core "agentdrive/fuseclient/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/replication/writelog"
-
-	client_core "agentdrive/fuseclient/core"
 )
 
 // unit is the grain at which content is verified, in bytes.
@@ -307,12 +307,7 @@ func (c *client) ended(id meta.SessionID) {
 
 // mayBeStale reports whether a moment is in one of the client's stale windows.
 func (c *client) mayBeStale(at int64) bool {
-	for _, d := range c.staleWindows {
-		if at >= d.from && at <= d.to {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(c.staleWindows, func(w staleWindow) bool { return at >= w.from && at <= w.to })
 }
 
 // learned ends the stale windows. Without INC_EPOCH, the kernel keeps the entries of a

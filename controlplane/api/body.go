@@ -130,8 +130,7 @@ func (c bodyChecks) check(value any) error {
 	huma.Validate(c.registry, c.schema, path, huma.ModeWriteToServer, value, &result)
 	var faults []string
 	for _, err := range result.Errors {
-		var detail *huma.ErrorDetail
-		if errors.As(err, &detail) {
+		if detail, ok := errors.AsType[*huma.ErrorDetail](err); ok {
 			where := detail.Location
 			if where == "" {
 				where = "body"

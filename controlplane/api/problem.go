@@ -43,8 +43,7 @@ var statuses = map[errs.Kind]int{
 
 // problemOf is the public form of an error.
 func problemOf(err error) *Problem {
-	var p *Problem
-	if errors.As(err, &p) {
+	if p, ok := errors.AsType[*Problem](err); ok {
 		return p
 	}
 	status, ok := statuses[errs.KindOf(err)]

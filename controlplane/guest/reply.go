@@ -78,8 +78,7 @@ func fail(w http.ResponseWriter, err error) {
 	if hint := errs.HintOf(err); hint != "" {
 		answer.Error += " (" + hint + ")"
 	}
-	var f *failure
-	if errors.As(err, &f) {
+	if f, ok := errors.AsType[*failure](err); ok {
 		answer.Code = f.code
 		if f.status != 0 {
 			status = f.status

@@ -42,7 +42,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	op := *o
 	op.Ino = ino
 	c.pins.table.Set(ino, pin{kernel: 1, replies: 1})
-	rec := &record{timestamp: now, op: &op, created: ino}
+	rec := &record{timestamp: now, op: &op}
 	c.logLocalOp(rec, dir, n)
 	n.createSeq = rec.seq
 	if n.attr.IsRegular() {

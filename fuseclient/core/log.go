@@ -29,7 +29,6 @@ type record struct {
 
 	appendedAt Time
 	bytes      int
-	created    meta.Ino // the inode of a Make; the server pins it when the record arrives
 	dirs       []meta.Ino
 	movedBytes uint64 // credit spent on a file that it names in another directory
 }

@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/broadcast"
 )
 
 // Bounds of the wait for listings that are being applied.
@@ -29,7 +31,7 @@ func (c *conn) newEpoch() {
 	c.scanNestedMounts()
 	if !c.holds.beginEpoch() {
 		c.waitOutTimeouts()
-		c.epochs.advance()
+		c.epochs.started.Notify()
 		return
 	}
 	defer c.holds.epochMu.RUnlock()
@@ -40,7 +42,7 @@ func (c *conn) newEpoch() {
 		}
 		c.notify(notification(notifyIncEpoch))
 	}
-	c.epochs.advance()
+	c.epochs.started.Notify()
 }
 
 // waitOutTimeouts waits until all entry timeouts have expired. It replaces an
@@ -104,8 +106,9 @@ func (c *conn) requestHoldsDirLock(dir uint64) bool {
 // epochs signals the start of the next epoch, and tracks the listings that
 // could escape it.
 type epochs struct {
-	mu     sync.Mutex // guards the fields below; leaf
-	ch     chan struct{}
+	started broadcast.Signal // notified when an epoch has started
+
+	mu     sync.Mutex            // guards the fields below; leaf
 	listed map[listing]time.Time // READDIRPLUS replies, by when they were written
 }
 
@@ -150,25 +153,6 @@ func (e *epochs) takeListings() map[uint64][]uint32 {
 	}
 	clear(e.listed)
 	return dirs
-}
-
-// next returns a channel that is closed when the next epoch has started.
-func (e *epochs) next() <-chan struct{} {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.ch == nil {
-		e.ch = make(chan struct{})
-	}
-	return e.ch
-}
-
-func (e *epochs) advance() {
-	e.mu.Lock()
-	defer e.mu.Unlock()
-	if e.ch != nil {
-		close(e.ch)
-		e.ch = nil
-	}
 }
 
 // detectEpochSupport finds out whether the kernel has FUSE_NOTIFY_INC_EPOCH by

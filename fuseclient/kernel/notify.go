@@ -66,7 +66,7 @@ func (c *conn) goNotify(f func()) bool {
 // Invalidate implements Notifier.
 func (c *conn) Invalidate(items []core.Inval, done func()) {
 	o := c.sequencer.addInval(items)
-	nextEpoch := c.epochs.next()
+	nextEpoch := c.epochs.started.Next()
 	c.stats.invalidations.Inc()
 	if !c.goNotify(func() {
 		c.runInval(o, nextEpoch)

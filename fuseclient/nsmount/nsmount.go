@@ -18,6 +18,7 @@ import (
 	"fmt"
 	"os"
 	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -339,12 +340,7 @@ func parseMap(text string) idMap {
 
 // knows tells whether an id of the host has a number in the namespace.
 func (m idMap) knows(id uint32) bool {
-	for _, r := range m {
-		if id >= r.outside && id-r.outside < r.n {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(m, func(r idRange) bool { return id >= r.outside && id-r.outside < r.n })
 }
 
 // root is the host's id of the namespace's 0, or its first.

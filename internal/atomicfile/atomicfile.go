@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"syscall"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -48,13 +49,8 @@ func replace(path string, data []byte) error {
 		os.Remove(f.Name())
 		return errs.E("write", errs.IO, path, err)
 	}
-	df, err := os.Open(dir)
-	if err != nil {
+	if err := (disk.OS{}).SyncDir(dir); err != nil {
 		return errs.E("write", errs.IO, "", err)
-	}
-	defer df.Close()
-	if err := df.Sync(); err != nil {
-		return errs.E("write", errs.IO, dir, err)
 	}
 	return nil
 }

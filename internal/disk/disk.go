@@ -40,7 +40,6 @@ type FS interface {
 type File interface {
 	ReadAt(p []byte, off int64) (int, error) // io.EOF as in io.ReaderAt
 	WriteAt(p []byte, off int64) (int, error)
-	Truncate(size int64) error
 	Size() (int64, error)
 	// Sync makes the content and the size durable (fdatasync).
 	Sync() error

@@ -124,11 +124,6 @@ func testIO(t *testing.T, fs disk.FS, dir string) {
 	if n, err = f.ReadAt(b, 100); n != 0 || err != io.EOF {
 		t.Errorf("read past the end: %d, %v", n, err)
 	}
-	ok(t, f.Truncate(4))
-	ok(t, f.Truncate(6))
-	if n, _ = f.ReadAt(b, 0); string(b[:n]) != "\x00\x00\x00w\x00\x00" {
-		t.Errorf("after cut and growth: %q", b[:n])
-	}
 	ok(t, f.Sync())
 	ok(t, f.Close())
 }

@@ -167,7 +167,6 @@ func TestCapacity(t *testing.T) {
 	ok(t, err)
 	_, err = f.WriteAt(make([]byte, 900), 101)
 	wantKind(t, err, errs.NoSpace)
-	wantKind(t, f.Truncate(2000), errs.NoSpace)
 	u, err := m.Usage("/")
 	if err != nil || u.Total != 1000 || u.Free != 100 {
 		t.Errorf("disk.Usage %+v, %v", u, err)

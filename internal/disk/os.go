@@ -205,10 +205,6 @@ func (o *osFile) WriteAt(p []byte, off int64) (int, error) {
 	return n, wrap("write", o.f.Name(), err)
 }
 
-func (o *osFile) Truncate(size int64) error {
-	return wrap("truncate", o.f.Name(), o.f.Truncate(size))
-}
-
 func (o *osFile) Size() (int64, error) {
 	st, err := o.f.Stat()
 	if err != nil {

@@ -38,3 +38,15 @@ type Tx interface {
 	Insert(key, val []byte)
 	Delete(key []byte)
 }
+
+// PrefixEnd returns the least key above all keys that begin with prefix, which is the bound hi of a
+// Scan over them. It returns nil if there is no such key.
+func PrefixEnd(prefix []byte) []byte {
+	end := append([]byte(nil), prefix...)
+	for i := len(end) - 1; i >= 0; i-- {
+		if end[i]++; end[i] != 0 {
+			return end[:i+1]
+		}
+	}
+	return nil
+}

@@ -127,7 +127,7 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 	if o.err != nil {
 		return o.err
 	}
-	m := merge{it: o.tree.Iter(), hi: hi, fn: fn}
+	m := merge{it: o.tree.Iter(), fn: fn}
 	defer m.it.Release()
 	m.valid = m.it.Seek(entry{key: lo})
 	if err := o.known.scan(o.base, lo, hi, m.base); err != nil {
@@ -144,7 +144,6 @@ func (o *Overlay) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 type merge struct {
 	it      btree.IterG[entry]
 	valid   bool // it stands on an entry
-	hi      []byte
 	fn      func(key, val []byte) bool
 	stopped bool // fn returned false
 }

@@ -349,8 +349,7 @@ func refuse(fs rpc.FrameStream, answer meta.Frame) error {
 }
 
 func asError(err error) *errs.Error {
-	var e *errs.Error
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[*errs.Error](err); ok {
 		return e
 	}
 	return errs.E("session", errs.Other, "", err)

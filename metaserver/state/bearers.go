@@ -122,7 +122,7 @@ func (x *RetireBearers) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result,
 // coveredRevocations returns the keys of revocations that x makes unnecessary, and the time of the newest.
 func (x *bearerCutoffs) coveredRevocations(v kv.View, d meta.DriveID) (keys [][]byte, newest int64, _ error) {
 	var bad error
-	err := v.Scan(keyRevoked(d, [16]byte{}), end(key64(spaceRevoked, uint64(d))), func(k, value []byte) bool {
+	err := v.Scan(keyRevoked(d, [16]byte{}), kv.PrefixEnd(key64(spaceRevoked, uint64(d))), func(k, value []byte) bool {
 		var r revocation
 		bad = decode(bytes.Clone(value), &r)
 		if bad == nil && r.Until == UntilRetired && r.At <= x.of(HashBearer(r.Tokens.Labels[meta.LabelBearer])) {

@@ -23,7 +23,7 @@ import (
 // Arrivals returns a page of the drives that are in this group now, and were in the group from at some time.
 // The page starts with the first id above after.
 func Arrivals(v kv.View, from uint32, after meta.DriveID) (list []Residence, err error) {
-	err = scanRange(v, keyResidence(after+1), end(prefix(spaceResidence)), func(r *Residence) bool {
+	err = scanRange(v, keyResidence(after+1), kv.PrefixEnd(prefix(spaceResidence)), func(r *Residence) bool {
 		if r.Group == 0 && slices.Contains(r.Earlier, from) {
 			list = append(list, *r)
 		}

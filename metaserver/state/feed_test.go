@@ -228,7 +228,7 @@ func TestFeedIsBounded(t *testing.T) {
 func (f *feeder) events() (n int) {
 	v := f.view()
 	defer v.Release()
-	if err := v.Scan(prefix(spaceFeed), end(prefix(spaceFeed)), func(_, _ []byte) bool { n++; return true }); err != nil {
+	if err := v.Scan(prefix(spaceFeed), kv.PrefixEnd(prefix(spaceFeed)), func(_, _ []byte) bool { n++; return true }); err != nil {
 		f.t.Fatal(err)
 	}
 	return n

@@ -85,7 +85,7 @@ type told struct {
 func (t *teller) read(cursor uint64) error {
 	var events []feedEvent
 	lo := keyFeed(t.drive, cursor+1)
-	err := scanRange(t.v, lo, end(key64(spaceFeed, uint64(t.drive))), func(e *feedEvent) bool {
+	err := scanRange(t.v, lo, kv.PrefixEnd(key64(spaceFeed, uint64(t.drive))), func(e *feedEvent) bool {
 		events = append(events, *e)
 		return true
 	})

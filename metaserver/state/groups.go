@@ -36,7 +36,7 @@ func Groups(v kv.View, id meta.SessionID) ([]GroupRun, error) {
 	var list []GroupRun
 	var bad error
 	pre := keyGroups(id)
-	err := v.Scan(pre, end(pre), func(k, b []byte) bool {
+	err := v.Scan(pre, kv.PrefixEnd(pre), func(k, b []byte) bool {
 		var first counter
 		if bad = decode(b, &first); bad == nil {
 			list = append(list, GroupRun{first.n, binary.BigEndian.Uint64(k[len(pre):])})
@@ -96,7 +96,7 @@ func checkOwnGroup(v kv.View, s *Session, ino meta.Ino) error {
 		return nil
 	}
 	own := false
-	err := scanRange(v, keyGroupsTo(s.ID, group), end(keyGroups(s.ID)), func(first *counter) bool {
+	err := scanRange(v, keyGroupsTo(s.ID, group), kv.PrefixEnd(keyGroups(s.ID)), func(first *counter) bool {
 		own = first.n <= group
 		return false
 	})

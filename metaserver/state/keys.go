@@ -1,6 +1,7 @@
 package state
 
 import (
+	"cmp"
 	"encoding/binary"
 
 	"agentdrive/chunkserver/chunk"
@@ -83,17 +84,6 @@ func keySwept(s meta.SessionID, server chunk.ServerID) []byte {
 	return binary.BigEndian.AppendUint32(key64(spaceSwept, uint64(s)), uint32(server))
 }
 
-// end is the first key behind all that start with p.
-func end(p []byte) []byte {
-	e := append([]byte(nil), p...)
-	for i := len(e) - 1; i >= 0; i-- {
-		if e[i]++; e[i] != 0 {
-			return e[:i+1]
-		}
-	}
-	return nil
-}
-
 func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 	b, ok, err := v.Get(key)
 	if err != nil || !ok {
@@ -129,7 +119,7 @@ func scanRecords[T any, P interface {
 	*T
 	wire.Message
 }](v kv.View, pre []byte, fn func(P) bool) error {
-	return scanRange(v, pre, end(pre), fn)
+	return scanRange(v, pre, kv.PrefixEnd(pre), fn)
 }
 
 // scanRange is scanRecords over the keys from lo to below hi.
@@ -146,8 +136,5 @@ func scanRange[T any, P interface {
 		}
 		return fn(rec)
 	})
-	if err == nil {
-		err = bad
-	}
-	return err
+	return cmp.Or(err, bad)
 }

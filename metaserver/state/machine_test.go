@@ -153,7 +153,7 @@ func TestSessionsEnd(t *testing.T) {
 
 func countPrefix(t *testing.T, v kv.View, space byte) (n int) {
 	t.Helper()
-	if err := v.Scan(prefix(space), end(prefix(space)), func(_, _ []byte) bool { n++; return true }); err != nil {
+	if err := v.Scan(prefix(space), kv.PrefixEnd(prefix(space)), func(_, _ []byte) bool { n++; return true }); err != nil {
 		t.Fatal(err)
 	}
 	return n

@@ -229,7 +229,7 @@ func (s memberSet) walk(v kv.View, from []byte, visit func(key, val []byte) (boo
 			budget--
 			ok, n := s.has(key)
 			if !ok && n > 0 && budget > 0 {
-				next, seek, budget = end(key[:n]), true, budget-seekCost
+				next, seek, budget = kv.PrefixEnd(key[:n]), true, budget-seekCost
 				return false
 			} else if !ok {
 				ok, failed = s.hasBlockOf(v, key, val)
@@ -282,7 +282,7 @@ func (s memberSet) write(tx kv.Tx, st tree.Stamp, key, val []byte) error {
 // activeKeys lists the keys of the family's active records, and the ids of its open sessions.
 func (s memberSet) activeKeys(v kv.View) (keys [][]byte, open []meta.SessionID, err error) {
 	below := func(pre []byte, wanted func(rest, val []byte) bool) {
-		scanErr := v.Scan(pre, end(pre), func(key, val []byte) bool {
+		scanErr := v.Scan(pre, kv.PrefixEnd(pre), func(key, val []byte) bool {
 			if wanted == nil || wanted(key[len(pre):], val) {
 				keys = append(keys, slices.Clone(key))
 			}
@@ -340,7 +340,7 @@ func park(tx kv.Tx, keys [][]byte) error {
 
 func unpark(tx kv.Tx) error {
 	var pairs []Pair
-	err := tx.Scan(parked(nil), end(parked(nil)), func(key, val []byte) bool {
+	err := tx.Scan(parked(nil), kv.PrefixEnd(parked(nil)), func(key, val []byte) bool {
 		pairs = append(pairs, Pair{slices.Clone(key), slices.Clone(val)})
 		return true
 	})

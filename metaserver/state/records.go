@@ -2,6 +2,7 @@ package state
 
 import (
 	"bytes"
+	"cmp"
 	"encoding/binary"
 	"fmt"
 
@@ -210,7 +211,7 @@ func (g *gather) add(r meta.Record) bool {
 // ListRecords returns records whose keys begin with pre, behind the key after,
 // by key: up to limit, or fewer large ones.
 func ListRecords(v kv.View, pre, after string, limit int) ([]meta.Record, error) {
-	lo, hi, g := keyRecord(max(pre, after)), end(keyRecord(pre)), newGather(limit)
+	lo, hi, g := keyRecord(max(pre, after)), kv.PrefixEnd(keyRecord(pre)), newGather(limit)
 	var bad error
 	err := v.Scan(lo, hi, func(k, b []byte) bool {
 		key := string(k[len(prefix(spaceRecord)):])
@@ -223,10 +224,7 @@ func ListRecords(v kv.View, pre, after string, limit int) ([]meta.Record, error)
 		}
 		return g.add(meta.Record{Key: key, Value: r.Value, Revision: r.Revision})
 	})
-	if err == nil {
-		err = bad
-	}
-	return g.list, err
+	return g.list, cmp.Or(err, bad)
 }
 
 // LastRecordRevision returns the revision of the last change of all records.
@@ -249,7 +247,7 @@ func RecordChanges(v kv.View, pre string, since uint64) ([]meta.Record, uint64, 
 	}
 	g := newGather(0)
 	var bad error
-	err = v.Scan(keyRecordChange(since+1), end(prefix(spaceRecordChange)), func(k, b []byte) bool {
+	err = v.Scan(keyRecordChange(since+1), kv.PrefixEnd(prefix(spaceRecordChange)), func(k, b []byte) bool {
 		if !bytes.HasPrefix(b, []byte(pre)) {
 			return true
 		}
@@ -268,8 +266,5 @@ func RecordChanges(v kv.View, pre string, since uint64) ([]meta.Record, uint64, 
 		}
 		return true
 	})
-	if err == nil {
-		err = bad
-	}
-	return g.list, now, err
+	return g.list, now, cmp.Or(err, bad)
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 )
 
 // Put and remove are tested by the conformance suite of kernel.Records, through
@@ -67,7 +68,7 @@ func TestRecordChangesAreBounded(t *testing.T) {
 		t.Errorf("%d changes, %v", len(list), err)
 	}
 	keys := 0
-	if err := v.Scan(prefix(spaceRecordChange), end(prefix(spaceRecordChange)), func(_, _ []byte) bool { keys++; return true }); err != nil || keys != 8 {
+	if err := v.Scan(prefix(spaceRecordChange), kv.PrefixEnd(prefix(spaceRecordChange)), func(_, _ []byte) bool { keys++; return true }); err != nil || keys != 8 {
 		t.Errorf("the index has %d keys for 8 records, %v", keys, err)
 	}
 }

@@ -117,7 +117,7 @@ func AnswersFor(v kv.View, group uint32, o chunk.Owner) (bool, error) {
 // as surplus, and so have them deleted, although the other group's record counts on those copies.
 func blockFilter(v kv.View) (isForeign func(chunk.BlockID) (bool, error), _ error) {
 	anyMoved := false
-	scanErr := v.Scan(prefix(spaceResidence), end(prefix(spaceResidence)), func(_, _ []byte) bool {
+	scanErr := v.Scan(prefix(spaceResidence), kv.PrefixEnd(prefix(spaceResidence)), func(_, _ []byte) bool {
 		anyMoved = true
 		return false
 	})

@@ -76,7 +76,7 @@ func DescribeMount(v kv.View, id meta.SessionID) (string, error) {
 // unpublished blocks may still be on chunk servers.
 func Closed(v kv.View, after meta.SessionID, limit int) ([]Session, error) {
 	var list []Session
-	err := scanRange(v, keyClosed(after+1), end(prefix(spaceClosed)), func(s *Session) bool {
+	err := scanRange(v, keyClosed(after+1), kv.PrefixEnd(prefix(spaceClosed)), func(s *Session) bool {
 		list = append(list, *s)
 		return len(list) < limit
 	})
@@ -254,7 +254,7 @@ func Replies(v kv.View, id meta.SessionID) ([]Recorded, error) {
 	var list []Recorded
 	var bad error
 	pre := keyReplies(id)
-	err := v.Scan(pre, end(pre), func(k, b []byte) bool {
+	err := v.Scan(pre, kv.PrefixEnd(pre), func(k, b []byte) bool {
 		var o meta.Outcome
 		if bad = decode(append([]byte(nil), b...), &o); bad != nil {
 			bad = errs.E("state.scan", errs.Other, "recorded reply", bad)
@@ -267,10 +267,7 @@ func Replies(v kv.View, id meta.SessionID) ([]Recorded, error) {
 		list = append(list, r)
 		return true
 	})
-	if err == nil {
-		err = bad
-	}
-	return list, err
+	return list, cmp.Or(err, bad)
 }
 
 // HasReply reports whether the reply to an operation is recorded.
@@ -368,7 +365,7 @@ func (m *Machine) closeSession(tx kv.Tx, st tree.Stamp, id meta.SessionID) error
 // wipe deletes all keys below a prefix.
 func wipe(tx kv.Tx, pre []byte) error {
 	var keys [][]byte
-	err := tx.Scan(pre, end(pre), func(k, _ []byte) bool {
+	err := tx.Scan(pre, kv.PrefixEnd(pre), func(k, _ []byte) bool {
 		keys = append(keys, append([]byte(nil), k...))
 		return true
 	})

@@ -221,10 +221,7 @@ func (m *Machine) dropSnapshots(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 		}
 	}
 	tx.Delete(keySchedule(d.ID))
-	if err := deleteReceipts(tx, d.ID); err != nil {
-		return err
-	}
-	return nil
+	return deleteReceipts(tx, d.ID)
 }
 
 // SetSchedule replaces a drive's schedule. It is also the stored record.

@@ -312,7 +312,7 @@ func RepairList(v kv.View, server chunk.ServerID, after chunk.BlockID, limit int
 	var list []RepairItem
 	hi := repairKey(server, chunk.BlockID{})[:5] // the server alone
 	lo := append(repairKey(server, after), 0)
-	err := scanRecords(v, lo, keysEnd(hi), func(k []byte, r *repair) bool {
+	err := scanRecords(v, lo, kv.PrefixEnd(hi), func(k []byte, r *repair) bool {
 		if len(list) >= limit {
 			return false
 		}

@@ -47,7 +47,7 @@ func BlockOfPiece(v kv.View, piece chunk.BlockID) (id chunk.BlockID, rec BlockRe
 		return piece, rec, current, err
 	}
 	prefix := blockKey(piece)[:1+chunk.PiecePrefix]
-	err = scanRecords(v, prefix, keysEnd(prefix), func(k []byte, found *BlockRec) bool {
+	err = scanRecords(v, prefix, kv.PrefixEnd(prefix), func(k []byte, found *BlockRec) bool {
 		id, rec = blockOf(k), *found
 		current = ownsPiece(rec.Cold, id, piece)
 		return !current

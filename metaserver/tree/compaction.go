@@ -150,7 +150,7 @@ func InodeOfKey(k []byte) (ino meta.Ino, ok bool) {
 
 func (s Space) filesUpTo(v kv.View, from, last meta.Ino, limit int, maxBytes uint64) (files []meta.Ino, next meta.Ino, err error) {
 	var failed error
-	err = v.Scan(s.inodeKey(from), keysEnd(s.inodeKey(last)), func(k, val []byte) bool {
+	err = v.Scan(s.inodeKey(from), kv.PrefixEnd(s.inodeKey(last)), func(k, val []byte) bool {
 		ino := meta.Ino(keyInt(k, 1))
 		if limit--; limit < 0 {
 			next = ino

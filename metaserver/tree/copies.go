@@ -49,7 +49,7 @@ func RepairTargets(v kv.View) (servers []chunk.ServerID, err error) {
 		var next []byte
 		err = v.Scan(from, []byte{prefixRepair + 1}, func(k, _ []byte) bool {
 			servers = append(servers, chunk.ServerID(binary.BigEndian.Uint32(k[1:serverEnd])))
-			next = keysEnd(k[:serverEnd])
+			next = kv.PrefixEnd(k[:serverEnd])
 			return false
 		})
 		from = next

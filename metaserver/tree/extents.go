@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"math"
 	"slices"
 
@@ -45,10 +46,7 @@ func (s Space) collectUpTo(v kv.View, n *inode, from, to uint64, limit int, want
 		list = append(list, e)
 		return true
 	})
-	if err == nil {
-		err = failed
-	}
-	return list, more, err
+	return list, more, cmp.Or(err, failed)
 }
 
 // reach shortens the range [from, to) of a content so that reading its first limit extents passes at

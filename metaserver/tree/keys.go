@@ -51,17 +51,6 @@ func key(prefix byte, ints ...uint64) []byte {
 	return k
 }
 
-// keysEnd returns the smallest key above all keys that start with k, or nil.
-func keysEnd(k []byte) []byte {
-	end := append([]byte(nil), k...)
-	for i := len(end) - 1; i >= 0; i-- {
-		if end[i]++; end[i] != 0 {
-			return end[:i+1]
-		}
-	}
-	return nil
-}
-
 // keyInt reads the i-th integer of a key.
 func keyInt(k []byte, i int) uint64 {
 	at := 1 + 8*i

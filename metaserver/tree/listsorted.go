@@ -42,7 +42,7 @@ func (s Space) SortDir(v kv.View, dir meta.Ino) (*SortedDir, error) {
 	}
 	var keys []item
 	prefix := s.EntryPrefix(dir)
-	err := scanRecords(v, prefix, keysEnd(prefix), func(k []byte, e *entry) bool {
+	err := scanRecords(v, prefix, kv.PrefixEnd(prefix), func(k []byte, e *entry) bool {
 		keys = append(keys, item{meta.SortKey(entryName(k), e.Type), e.Ino})
 		return true
 	})

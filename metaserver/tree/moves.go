@@ -127,7 +127,7 @@ type SurplusCopy struct {
 // SurplusList returns up to limit surplus copies on a server, of blocks with ids
 // above after, ascending.
 func SurplusList(v kv.View, server chunk.ServerID, after chunk.BlockID, limit int) (list []SurplusCopy, err error) {
-	err = scanRecords(v, append(surplusKey(server, after), 0), keysEnd(surplusPrefix(server)), func(k []byte, s *surplus) bool {
+	err = scanRecords(v, append(surplusKey(server, after), 0), kv.PrefixEnd(surplusPrefix(server)), func(k []byte, s *surplus) bool {
 		list = append(list, SurplusCopy{blockOf(k), s.Since})
 		return len(list) < limit
 	})

@@ -25,7 +25,7 @@ func (s Space) ParentOf(v kv.View, ino meta.Ino) (meta.Ino, error) {
 	}
 	var dir meta.Ino
 	lo := key(prefixParent, uint64(s.Layer), uint64(ino))
-	err = v.Scan(lo, keysEnd(lo), func(k, _ []byte) bool {
+	err = v.Scan(lo, kv.PrefixEnd(lo), func(k, _ []byte) bool {
 		dir = meta.Ino(keyInt(k, 2))
 		return false
 	})
@@ -38,7 +38,7 @@ func (s Space) Names(v kv.View, dir meta.Ino, fn func(name string, ino meta.Ino)
 	v = s.view(v)
 	lo := key(prefixEntry, uint64(s.Layer), uint64(dir))
 	seen := 0
-	return scanRecords(v, lo, keysEnd(lo), func(k []byte, e *entry) bool {
+	return scanRecords(v, lo, kv.PrefixEnd(lo), func(k []byte, e *entry) bool {
 		seen++
 		return fn(string(k[len(lo)+8:]), e.Ino) && seen < maxSiblings
 	})

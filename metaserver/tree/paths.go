@@ -12,7 +12,7 @@ import (
 
 // scanPrefix calls fn for the pairs under a key prefix until it fails.
 func scanPrefix(v kv.View, prefix []byte, fn func(k, val []byte) error) error {
-	return layers.Each(v, prefix, keysEnd(prefix), fn)
+	return layers.Each(v, prefix, kv.PrefixEnd(prefix), fn)
 }
 
 // FilesUsing calls found for each file that has data in one of the blocks, with

@@ -144,7 +144,7 @@ func (f *quotaFinder) of(p position, pending []edit) []meta.Ino {
 // firstParents returns at least the first maxParents directories of a file with several names.
 func (f *quotaFinder) firstParents(ino meta.Ino, pending []edit) (dirs []meta.Ino) {
 	prefix := key(prefixParent, uint64(f.Layer), uint64(ino))
-	f.fail(f.v.Scan(prefix, keysEnd(prefix), func(k, _ []byte) bool {
+	f.fail(f.v.Scan(prefix, kv.PrefixEnd(prefix), func(k, _ []byte) bool {
 		dirs = append(dirs, meta.Ino(keyInt(k, 2)))
 		return len(dirs) < maxParents+len(pending)
 	}))

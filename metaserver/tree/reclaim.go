@@ -47,7 +47,7 @@ func (s Space) ReclaimWithin(tx kv.Tx, st Stamp, budget *int) (done bool, err er
 		var failed error
 		lo := key(prefixQueue, uint64(s.Layer))
 		u := s.newUnit(tx, st)
-		err := u.tx.Scan(lo, keysEnd(lo), func(key, val []byte) bool {
+		err := u.tx.Scan(lo, kv.PrefixEnd(lo), func(key, val []byte) bool {
 			k = append(k, key...)
 			failed = decode(key, val, &d)
 			return false
@@ -121,7 +121,7 @@ func (r *reclaim) finish(done bool, err error) error {
 // wipe deletes keys that begin with prefix, as many as the budget allows.
 func (r *reclaim) wipe(prefix []byte) (done bool, err error) {
 	done = true
-	err = r.tx.Scan(prefix, keysEnd(prefix), func(k, _ []byte) bool {
+	err = r.tx.Scan(prefix, kv.PrefixEnd(prefix), func(k, _ []byte) bool {
 		if done = r.budget > 0; !done {
 			return false
 		}
@@ -247,7 +247,7 @@ func (r *reclaim) dropLayer() error {
 		return r.retireLayer()
 	}
 	lo := key(prefixExtent, uint64(r.Layer))
-	if done, err := r.wipeExtents(lo, keysEnd(lo)); err != nil || !done {
+	if done, err := r.wipeExtents(lo, kv.PrefixEnd(lo)); err != nil || !done {
 		return err
 	}
 	if done, err := r.dropOrphans(); err != nil || !done {

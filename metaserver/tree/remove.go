@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"cmp"
 	"slices"
 
 	"agentdrive/internal/errs"
@@ -94,7 +95,7 @@ func (u *unit) unlinked(n, dir *node, name string) error {
 func (u *unit) lastParent(n *node, gone meta.Ino) error {
 	lo := key(prefixParent, uint64(u.Layer), uint64(n.Ino))
 	n.Parent = 0
-	err := scanRecords(u.tx, lo, keysEnd(lo), func(k []byte, c *count) bool {
+	err := scanRecords(u.tx, lo, kv.PrefixEnd(lo), func(k []byte, c *count) bool {
 		parent := meta.Ino(keyInt(k, 2))
 		if parent != gone || c.N > 1 {
 			n.Parent = parent
@@ -167,10 +168,7 @@ func (s Space) Orphans(v kv.View, after meta.Ino, limit int) ([]Orphan, error) {
 		list = append(list, o.of(meta.Ino(keyInt(k, 1))))
 		return true
 	})
-	if err == nil {
-		err = failed
-	}
-	return list, err
+	return list, cmp.Or(err, failed)
 }
 
 // Unresolved lists up to limit orphans whose pins are not known yet, oldest
@@ -274,7 +272,7 @@ func (s Space) UnpinOrphans(tx kv.Tx, st Stamp, session meta.SessionID, inos []m
 // pinned lists orphans pinned by session, and tells whether there are more.
 func (s Space) pinned(v kv.View, session meta.SessionID, limit int) (inos []meta.Ino, more bool, err error) {
 	lo := key(prefixPin, uint64(session), uint64(s.Layer))
-	err = v.Scan(lo, keysEnd(lo), func(k, _ []byte) bool {
+	err = v.Scan(lo, kv.PrefixEnd(lo), func(k, _ []byte) bool {
 		if more = len(inos) >= limit; more {
 			return false
 		}

@@ -112,7 +112,7 @@ func (s Space) below(v kv.View, root meta.Ino, n *inode, known map[meta.Ino]bool
 // linkParents returns the first maxParents directories that hold a file with several links.
 func (s Space) linkParents(v kv.View, n *inode) (parents []meta.Ino, err error) {
 	lo := key(prefixParent, uint64(s.Layer), uint64(n.Ino))
-	err = v.Scan(lo, keysEnd(lo), func(k, _ []byte) bool {
+	err = v.Scan(lo, kv.PrefixEnd(lo), func(k, _ []byte) bool {
 		parents = append(parents, meta.Ino(keyInt(k, 2)))
 		return len(parents) < maxParents
 	})

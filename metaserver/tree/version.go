@@ -57,7 +57,7 @@ func (s *version) LargeXattrs(n *record.Inode) (map[string]string, error) {
 	if n.XattrKeys == 0 {
 		return values, nil
 	}
-	return values, scanRecords(s.v, prefix, keysEnd(prefix), func(k []byte, rec *xattrRec) bool {
+	return values, scanRecords(s.v, prefix, kv.PrefixEnd(prefix), func(k []byte, rec *xattrRec) bool {
 		values[string(k[len(prefix):])] = string(rec.Value)
 		return true
 	})
@@ -83,7 +83,7 @@ func (s *version) Parents(n *record.Inode) (map[meta.Ino]uint32, error) {
 		return map[meta.Ino]uint32{n.Parent: 1}, nil
 	}
 	links, prefix := map[meta.Ino]uint32{}, key(prefixParent, uint64(s.Layer), uint64(n.Ino))
-	return links, scanRecords(s.v, prefix, keysEnd(prefix), func(k []byte, c *count) bool {
+	return links, scanRecords(s.v, prefix, kv.PrefixEnd(prefix), func(k []byte, c *count) bool {
 		links[meta.Ino(keyInt(k, 2))] = c.N
 		return true
 	})

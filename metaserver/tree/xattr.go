@@ -171,7 +171,7 @@ func (s Space) listXattr(v kv.View, x *meta.ListXattr) (meta.Result, error) {
 	}
 	if n.XattrKeys > 0 {
 		lo := s.xattrKey(x.Ino, "")
-		err = v.Scan(lo, keysEnd(lo), func(k, _ []byte) bool {
+		err = v.Scan(lo, kv.PrefixEnd(lo), func(k, _ []byte) bool {
 			names = append(names, string(k[len(lo):]))
 			return true
 		})

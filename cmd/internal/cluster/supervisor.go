@@ -250,8 +250,7 @@ func (s *Supervisor) Run(ctx context.Context, ready func()) (err error) {
 		s.runChildren(ctx, fail)
 	}
 	wg.Wait()
-	var f failed
-	if errors.As(context.Cause(ctx), &f) {
+	if f, ok := errors.AsType[failed](context.Cause(ctx)); ok {
 		return f.error
 	}
 	return nil // somebody asked us to stop

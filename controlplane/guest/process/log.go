@@ -4,6 +4,8 @@ import (
 	"fmt"
 	"sort"
 	"sync"
+
+	"agentdrive/internal/broadcast"
 )
 
 // Stream tells the two outputs of a process apart.
@@ -39,7 +41,7 @@ type Log struct {
 	seq     uint64     // number of the newest chunk
 	newest  Stream     // the stream it belongs to
 	streams [2]lane
-	changed chan struct{} // closed at the next change; nil while nobody waits
+	changed broadcast.Signal
 }
 
 // lane is what is kept of one stream.
@@ -97,10 +99,7 @@ func (l *Log) write(s Stream, data []byte) {
 		lane.chunks[0].data = nil
 		lane.chunks = lane.chunks[1:]
 	}
-	if l.changed != nil {
-		close(l.changed)
-		l.changed = nil
-	}
+	l.changed.Notify()
 }
 
 // Since returns what was written after c and is still kept, the position after
@@ -108,9 +107,6 @@ func (l *Log) write(s Stream, data []byte) {
 func (l *Log) Since(c Cursor) ([]Piece, Cursor, <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.changed == nil {
-		l.changed = make(chan struct{})
-	}
 	var out []Piece
 	l.eachLocked(c.seq, func(s Stream, k chunk) {
 		data := k.data
@@ -129,7 +125,7 @@ func (l *Log) Since(c Cursor) ([]Piece, Cursor, <-chan struct{}) {
 		}
 		c.seq, c.off, c.read[s] = k.seq, len(k.data), k.start+int64(len(k.data))
 	})
-	return out, c, l.changed
+	return out, c, l.changed.Next()
 }
 
 // eachLocked visits the kept chunks from number from on, both streams in the

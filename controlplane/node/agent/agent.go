@@ -9,6 +9,7 @@ import (
 	"net"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/broadcast"
 )
 
 // Drives are the drives in sandboxes; package drives has them.
@@ -37,8 +38,8 @@ type Agent struct {
 	volumes Volumes
 	images  Images
 	proxy   *proxy
-	feeds   Feeds  // nil: watches hear of this sandbox's own writes only
-	mounted signal // told when drives were mounted or unmounted
+	feeds   Feeds            // nil: watches hear of this sandbox's own writes only
+	mounted broadcast.Signal // notified when drives were mounted or unmounted
 	standby *standby
 
 	machines node.Machines // nil if the runtime has none

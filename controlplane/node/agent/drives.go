@@ -111,7 +111,7 @@ func (a *Agent) postMount(id string, w http.ResponseWriter, r *http.Request) {
 		failMount(w, q.MountPath, err)
 		return
 	}
-	a.mounted.tell()
+	a.mounted.Notify()
 	reply(w, http.StatusOK, mountReply{true, "Drive mounted successfully", q})
 }
 
@@ -290,6 +290,6 @@ func (a *Agent) deleteMount(id, rest string, w http.ResponseWriter, r *http.Requ
 		fail(w, code, "Failed to unmount drive: "+explain(err))
 		return
 	}
-	a.mounted.tell()
+	a.mounted.Notify()
 	reply(w, http.StatusOK, unmountReply{true, "Drive unmounted successfully", at})
 }

@@ -11,7 +11,6 @@ import (
 	"path"
 	"slices"
 	"strings"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,7 +41,7 @@ const (
 func (a *Agent) serveWatch(id string, w http.ResponseWriter, r *http.Request) {
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
-	changed := a.mounted.next()
+	changed := a.mounted.Next()
 	mounts, err := a.drives.Mounts(ctx, id)
 	if err != nil {
 		a.proxy.serve(id, w, r) // it knows what to say of a sandbox that is not there
@@ -72,7 +71,7 @@ func (a *Agent) serveWatch(id string, w http.ResponseWriter, r *http.Request) {
 	}
 	go j.read(ctx, answer.Body)
 	for j.write(ctx, w, changed) {
-		changed = a.mounted.next()
+		changed = a.mounted.Next()
 		if mounts, err = a.drives.Mounts(ctx, id); err != nil {
 			return
 		}
@@ -92,31 +91,6 @@ func (a *Agent) askWatch(r *http.Request, id string, mounts []node.DriveMount) (
 		out.URL.RawQuery += "&" + node.ElsewhereParam + "=" + url.QueryEscape(m.MountPath)
 	}
 	return a.proxy.reverse.Transport.RoundTrip(out)
-}
-
-// signal wakes all who wait for something to change.
-type signal struct {
-	mu sync.Mutex // leaf; guards ch
-	ch chan struct{}
-}
-
-// next returns a channel that is closed at the next change.
-func (s *signal) next() <-chan struct{} {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.ch == nil {
-		s.ch = make(chan struct{})
-	}
-	return s.ch
-}
-
-func (s *signal) tell() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.ch != nil {
-		close(s.ch)
-		s.ch = nil
-	}
 }
 
 // covering returns the mount in which dir lies and, if deep, those below it.

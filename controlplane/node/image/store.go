@@ -104,15 +104,9 @@ func (s *Store) Images(ctx context.Context) ([]node.Image, error) {
 }
 
 func readImage(path string) (node.Image, error) {
-	text, err := os.ReadFile(path)
-	if err != nil {
-		return node.Image{}, errs.E("image.read", errs.IO, "", err)
-	}
 	var img node.Image
-	if err := json.Unmarshal(text, &img); err != nil {
-		return node.Image{}, errs.E("image.read", errs.Corrupt, path, err).WithHint("import the image again")
-	}
-	return img, nil
+	err := atomicfile.ReadJSON("image.read", path, &img, "import the image again")
+	return img, err
 }
 
 // Find returns an image and its EROFS file. errs.NotExist.

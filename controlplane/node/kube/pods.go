@@ -21,6 +21,7 @@ import (
 	"k8s.io/apimachinery/pkg/watch"
 	"k8s.io/client-go/rest"
 
+	"agentdrive/internal/broadcast"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 )
@@ -108,7 +109,7 @@ type pods struct {
 	owners    map[string]string // the inverse
 	withdrawn map[string]bool   // by UID: pods of a pool that are being deleted
 	conns     map[*podConn]struct{}
-	changed   chan struct{}
+	changed   broadcast.Signal
 }
 
 // newPods registers only the core types: the generated clients would link all API groups.
@@ -122,7 +123,7 @@ func newPods(config *rest.Config, namespace string) (*pods, error) {
 	config.ContentType = runtime.ContentTypeProtobuf
 	client, err := rest.RESTClientFor(config)
 	return &pods{
-		client: client, namespace: namespace, conns: map[*podConn]struct{}{}, changed: make(chan struct{}),
+		client: client, namespace: namespace, conns: map[*podConn]struct{}{},
 		keys: map[string]string{}, owners: map[string]string{}, withdrawn: map[string]bool{},
 	}, err
 }
@@ -208,7 +209,7 @@ func (p *pods) delete(ctx context.Context, old *pod) error {
 func (p *pods) cached(id string) (*pod, <-chan struct{}) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.byID[id], p.changed
+	return p.byID[id], p.changed.Next()
 }
 
 // all returns the pods of workloads.
@@ -227,8 +228,7 @@ func (p *pods) update(change func()) {
 	for c := range p.conns {
 		c.closeIfOrphaned()
 	}
-	close(p.changed)
-	p.changed = make(chan struct{})
+	p.changed.Notify()
 }
 
 // await returns a pod once it satisfies done, or nil once it is gone. With an

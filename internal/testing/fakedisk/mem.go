@@ -27,7 +27,6 @@ const (
 	OpCreate
 	OpRead
 	OpWrite
-	OpTruncate
 	OpSize
 	OpSync
 	OpClose
@@ -42,7 +41,7 @@ const (
 )
 
 var opNames = [...]string{OpOpen: "open", OpCreate: "create", OpRead: "read",
-	OpWrite: "write", OpTruncate: "truncate", OpSize: "size", OpSync: "sync",
+	OpWrite: "write", OpSize: "size", OpSync: "sync",
 	OpClose: "close", OpRemove: "remove", OpRename: "rename", OpMkdir: "mkdir",
 	OpReadDir: "readdir", OpStat: "stat", OpSyncDir: "syncdir", OpLock: "lock",
 	OpUsage: "usage"}
@@ -58,7 +57,7 @@ func (o Op) String() string {
 // Changes reports whether the operation can change what survives a crash.
 func (o Op) Changes() bool {
 	switch o {
-	case OpCreate, OpWrite, OpTruncate, OpSync, OpRemove, OpRename, OpMkdir, OpSyncDir:
+	case OpCreate, OpWrite, OpSync, OpRemove, OpRename, OpMkdir, OpSyncDir:
 		return true
 	}
 	return false
@@ -503,19 +502,6 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 		return 0, err
 	}
 	return len(p), nil
-}
-
-func (f *memFile) Truncate(size int64) error {
-	return f.enter(OpTruncate, func() error {
-		if size < 0 || !f.writable {
-			return errs.E("", errs.Invalid, "negative size or file not open for writing", nil)
-		}
-		if grow := size - int64(len(f.n.data)); f.m.capacity > 0 && grow > 0 && f.m.used+grow > f.m.capacity {
-			return errs.E("", errs.NoSpace, "", nil)
-		}
-		f.m.truncate(f.n, size)
-		return nil
-	})
 }
 
 func (f *memFile) Size() (size int64, err error) {

@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
+	"agentdrive/internal/broadcast"
 	"agentdrive/internal/errs"
 )
 
@@ -33,7 +34,7 @@ type pool struct {
 	candidates []revision // being started for a rollout; they get no traffic yet
 	instances  []*instance
 	failures   map[string]startFailure // by revision
-	changed    chan struct{}
+	changed    broadcast.Signal
 }
 
 type startFailure struct {
@@ -47,7 +48,7 @@ func newPool(ctx context.Context, s *Service, r *resource) (*pool, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &pool{svc: s, uid: r.UID, ctx: ctx, log: s.logOf(r), r: *r, failures: map[string]startFailure{}, changed: make(chan struct{})}
+	p := &pool{svc: s, uid: r.UID, ctx: ctx, log: s.logOf(r), r: *r, failures: map[string]startFailure{}}
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	for _, spec := range recorded {
@@ -68,10 +69,7 @@ func (p *pool) close() {
 	p.notify()
 }
 
-func (p *pool) notify() {
-	close(p.changed)
-	p.changed = make(chan struct{})
-}
+func (p *pool) notify() { p.changed.Notify() }
 
 func (p *pool) add(in *instance) {
 	in.retired, in.retire = context.WithCancel(p.ctx)
@@ -194,7 +192,7 @@ func (p *pool) acquire(ctx context.Context, t ticket) (*instance, error) {
 		if in != nil {
 			in.load++
 		}
-		changed := p.changed
+		changed := p.changed.Next()
 		p.mu.Unlock()
 		if in != nil || err != nil {
 			return in, err
