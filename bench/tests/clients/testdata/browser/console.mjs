@@ -75,7 +75,7 @@ const storage = [
     }
     await click("utf16");
     await see(/^hi$/, "pre");
-    for (const [query, text] of [["file=odd/empty", "file is empty"], ["file=odd/link", "not a regular file"], ["path=odd/link/x", "symbolic link"], ["path=../../odd", "utf16"]]) {
+    for (const [query, text] of [["file=odd/empty", "file is empty"], ["file=odd/link", "is a symbolic link to"], ["path=odd/link/x", "symbolic link"], ["path=../../odd", "utf16"]]) {
       await open(`/drives/work/files?${query}`);
       await see(text);
     }
@@ -89,7 +89,7 @@ const storage = [
     await click("Upload");
     await (await page.waitForSelector("dialog [type=file]")).uploadFile(name, "large");
     await submit();
-    await see('"large" already exists');
+    await see('"/inbox/large" already exists');
     await shot("upload");
     equal(fs.readFileSync(`${dir}/large`, "utf8"), "old\n");
     await page.select("dialog select", "Replace");
