@@ -30,7 +30,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	maps.Copy(admin, requireClusterKey(s.contentCalls(records)))
 	// Mounts need these, and have tokens only.
 	admin[meta.CallFeed] = handle(s.serveFeed)
-	admin[meta.CallTimeline] = handle((&timelineService{s.replicas}).read)
+	admin[meta.CallTimeline] = handle((&historyService{s.replicas}).read)
 	admin[meta.CallCheckTokenName] = handle(sessions.checkTokenName)
 	admin[meta.CallHeldVolume] = handle(volumes.heldVolume)
 	admin[meta.CallWriteLog] = handle(s.writeLogs.update)
@@ -98,7 +98,7 @@ func (s *Server) contentCalls(records *recordService) map[string]rpc.UnaryHandle
 // driveCalls are about drives and their sessions.
 func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandler {
 	settings, tiers := &settingService{replicas: s.replicas}, &tierService{replicas: s.replicas}
-	merges, timelines := &mergeService{replicas: s.replicas, snapshots: s.snapshots}, &timelineService{s.replicas}
+	merges, histories := &mergeService{replicas: s.replicas, snapshots: s.snapshots}, &historyService{s.replicas}
 	return map[string]rpc.UnaryHandler{
 		meta.CallDrives:           handle(s.drives.list),
 		meta.CallFindDrive:        handle(s.drives.find),
@@ -136,9 +136,9 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallDiff:             handle(s.snapshots.diff),
 		meta.CallReadFile:         handle(s.snapshots.readFile),
 		meta.CallMerge:            handle(merges.merge),
-		meta.CallLimitHistory:     handle(timelines.limitHistory),
-		meta.CallSetHistory:       handle(timelines.setHistory),
-		meta.CallRevert:           handle(timelines.revert),
+		meta.CallLimitHistory:     handle(histories.limitHistory),
+		meta.CallSetHistory:       handle(histories.setHistory),
+		meta.CallRevert:           handle(histories.revert),
 		meta.CallRollbackDrive:    handle(merges.rollbackDrive),
 		meta.CallRollbackWithUndo: handle(merges.rollbackWithUndo),
 		meta.CallCheckRollback:    handle(merges.checkRollback),

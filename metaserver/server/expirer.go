@@ -9,8 +9,8 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/snapshot"
-	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -51,7 +51,7 @@ type historyExpirer struct {
 }
 
 func (e *historyExpirer) pass() error {
-	list, err := read(e.h.view, timeline.All)
+	list, err := read(e.h.view, history.All)
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func (e *historyExpirer) pass() error {
 }
 
 // chooseCuts returns the reason for each history that is to be cut now.
-func (e *historyExpirer) chooseCuts(list []*timeline.Timeline, now time.Time) (map[meta.DriveID]string, error) {
+func (e *historyExpirer) chooseCuts(list []*history.History, now time.Time) (map[meta.DriveID]string, error) {
 	if now.Sub(e.lastRound) < cutPause {
 		return nil, nil
 	}
@@ -75,13 +75,13 @@ func (e *historyExpirer) chooseCuts(list []*timeline.Timeline, now time.Time) (m
 	} else if rounds > 0 {
 		e.lastRound, e.rounds = now, rounds-1
 	}
-	list = slices.DeleteFunc(slices.Clone(list), func(t *timeline.Timeline) bool {
+	list = slices.DeleteFunc(slices.Clone(list), func(t *history.History) bool {
 		return !t.IsOn() || t.Entries == 0 || !anyFull && (t.MaxBytes == 0 || now.Before(e.nextLimits))
 	})
 	if len(list) == 0 {
 		return nil, nil
 	}
-	spaces, err := readBy(e.h.view, func(v kv.View, list []*timeline.Timeline) ([]*usage.HistorySpace, error) {
+	spaces, err := readBy(e.h.view, func(v kv.View, list []*history.History) ([]*usage.HistorySpace, error) {
 		return usage.OfHistories(snapshot.Cancelable(e.h.tasks, v), list)
 	}, list)
 	e.nextLimits = now.Add(max(cutPause, 10*e.h.clock.Now().Sub(now))) // measuring takes at most a tenth of the time
@@ -104,7 +104,7 @@ func (e *historyExpirer) chooseCuts(list []*timeline.Timeline, now time.Time) (m
 }
 
 // expire deletes what is due in one history, for about a second. If there is a reason to cut the history, the older half is due too.
-func (e *historyExpirer) expire(t *timeline.Timeline, now time.Time, reason string) error {
+func (e *historyExpirer) expire(t *history.History, now time.Time, reason string) error {
 	early := reason != ""
 	op := state.ExpireHistory{Drive: t.Drive, Before: now.Add(-t.Keep).UnixNano(), Early: early}
 	if early {
@@ -117,7 +117,7 @@ func (e *historyExpirer) expire(t *timeline.Timeline, now time.Time, reason stri
 	}
 	for start := time.Now(); time.Since(start) < time.Second; { // then other drives get their turn
 		needed, err := read(e.h.view, func(v kv.View) (bool, error) {
-			t, err := timeline.Find(v, op.Drive)
+			t, err := history.Find(v, op.Drive)
 			if t == nil {
 				return false, err
 			}

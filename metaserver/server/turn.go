@@ -14,7 +14,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/core"
-	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -96,7 +96,7 @@ func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, kept, 
 		return err
 	}
 	for _, u := range users {
-		holders[u.Ino] = append(holders[u.Ino], fmt.Sprintf("%.100q in %s", timeline.FullName(timeline.AuthorOf(&u.Token, u.Client)), describeMount(u.Client)))
+		holders[u.Ino] = append(holders[u.Ino], fmt.Sprintf("%.100q in %s", history.FullName(history.AuthorOf(&u.Token, u.Client)), describeMount(u.Client)))
 	}
 	var uses []string
 	for _, f := range locks {

@@ -19,7 +19,7 @@ func TestDirQuotaHistories(t *testing.T) {
 	counts := map[string]int{}
 	for seed := range uint64(*familySeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			h := newHistory(t, seed, counts)
+			h := newScenario(t, seed, counts)
 			for step := range 1500 {
 				switch d := pick(h.r, h.drives); {
 				case step%150 == 0:
@@ -48,7 +48,7 @@ func limitDir(drive meta.DriveID, dir string, bytes, files uint64) *SetDirQuota 
 	return &SetDirQuota{SetQuota{Drive: drive, SetBytes: true, MaxBytes: bytes, SetFiles: true, MaxFiles: files}, dir}
 }
 
-func (h *history) changeQuota(d *modelDrive) {
+func (h *scenario) changeQuota(d *modelDrive) {
 	dirs := slices.DeleteFunc(d.files.paths(), func(p string) bool { return !d.files[p].isDir() })
 	if p := pick(h.r, dirs); p != "/" {
 		h.do(limitDir(d.id, p, pick(h.r, []uint64{0, 0, 9000, 1 << 20}), pick(h.r, []uint64{0, 0, 12, 1000})))
@@ -61,7 +61,7 @@ func (h *history) changeQuota(d *modelDrive) {
 	}
 }
 
-func (h *history) countQuotas(d *modelDrive) (list []*CompleteDirQuota) {
+func (h *scenario) countQuotas(d *modelDrive) (list []*CompleteDirQuota) {
 	dirs, err := h.space(d).UncountedQuotas(h.view())
 	h.must(err)
 	for _, dir := range dirs {
@@ -72,7 +72,7 @@ func (h *history) countQuotas(d *modelDrive) (list []*CompleteDirQuota) {
 	return list
 }
 
-func (h *history) quotas(d *modelDrive) map[meta.Ino]meta.DirQuota {
+func (h *scenario) quotas(d *modelDrive) map[meta.Ino]meta.DirQuota {
 	list, err := h.space(d).DirQuotas(h.view())
 	h.must(err)
 	quotas := map[meta.Ino]meta.DirQuota{}
@@ -82,7 +82,7 @@ func (h *history) quotas(d *modelDrive) map[meta.Ino]meta.DirQuota {
 	return quotas
 }
 
-func (h *history) changeWithinQuotas(d *modelDrive) {
+func (h *scenario) changeWithinQuotas(d *modelDrive) {
 	before := h.quotas(d)
 	h.changeFiles(d)
 	for dir, q := range h.quotas(d) {
@@ -92,7 +92,7 @@ func (h *history) changeWithinQuotas(d *modelDrive) {
 	}
 }
 
-func (h *history) compareQuotasWithWalk(d *modelDrive) {
+func (h *scenario) compareQuotasWithWalk(d *modelDrive) {
 	for _, count := range h.countQuotas(d) {
 		h.do(count)
 	}
@@ -129,12 +129,12 @@ func (h *history) compareQuotasWithWalk(d *modelDrive) {
 
 // tenants is a drive with the directories /team/a, /team/a/sub and /team/b.
 type tenants struct {
-	*history
+	*scenario
 	d *modelDrive
 }
 
 func newTenants(t *testing.T) tenants {
-	h := &history{world: newWorld(t, 1), r: rand.New(rand.NewPCG(1, 1)), counts: map[string]int{}}
+	h := &scenario{world: newWorld(t, 1), r: rand.New(rand.NewPCG(1, 1)), counts: map[string]int{}}
 	h.do(&RaiseVersion{Version: meta.ClusterV3})
 	h.do(&InitDrive{Drive: 1, Name: "d1"})
 	w := tenants{h, h.add(&modelDrive{id: 1})}
@@ -215,7 +215,7 @@ func TestMergeRespectsTheParentsDirQuota(t *testing.T) {
 	w := newTenants(t)
 	w.limit("/team/a", 100, 0)
 	w.do(&InitFork{Drive: 2, Name: "fork", From: meta.Version{Drive: 1}})
-	fork := tenants{w.history, w.add(&modelDrive{id: 2})}
+	fork := tenants{w.scenario, w.add(&modelDrive{id: 2})}
 	// The preview must not give new directories the numbers of existing inodes, such as the root.
 	for _, dir := range []string{"/team/a/x", "/team/a/x/y", "/team/a/x/y/z"} {
 		fork.create(dir, meta.ModeDir)

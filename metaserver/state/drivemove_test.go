@@ -52,16 +52,16 @@ const (
 	cutOffs
 )
 
-type movingHistory struct {
-	*history
+type movingScenario struct {
+	*scenario
 	groups []*world
 	others []map[string]string // the records of each group's other drive
 }
 
 func bystander(group uint32) meta.DriveID { return 1<<30 + meta.DriveID(group) }
 
-func newMovingHistory(t *testing.T, seed uint64, counts map[string]int) *movingHistory {
-	m := &movingHistory{history: newHistory(t, seed, counts)}
+func newMovingHistory(t *testing.T, seed uint64, counts map[string]int) *movingScenario {
+	m := &movingScenario{scenario: newScenario(t, seed, counts)}
 	m.groups = []*world{m.world, newWorld(t, 2), newWorld(t, 3)}
 	for _, w := range m.groups {
 		w.commit(&RaiseVersion{Version: meta.ClusterV4})
@@ -107,7 +107,7 @@ func (w *world) records() map[string]string {
 }
 
 // work also writes the records that the model does not follow.
-func (m *movingHistory) work(steps int) {
+func (m *movingScenario) work(steps int) {
 	for range steps {
 		m.step()
 		d := pick(m.r, m.drives)
@@ -230,7 +230,7 @@ func (r *handoverRun) complete() {
 }
 
 // wantOwner checks which group, if any, serves the drives and their sessions.
-func (m *movingHistory) wantOwner(owner *world) {
+func (m *movingScenario) wantOwner(owner *world) {
 	m.t.Helper()
 	for _, w := range m.groups {
 		for _, d := range m.drives {
@@ -243,7 +243,7 @@ func (m *movingHistory) wantOwner(owner *world) {
 	}
 }
 
-func (m *movingHistory) move(cut cutOff) {
+func (m *movingScenario) move(cut cutOff) {
 	from := m.world
 	to := m.groups[(int(from.m.Group)+m.r.IntN(2))%3]
 	r := beginHandover(from, to, pick(m.r, m.drives).id)
@@ -303,7 +303,7 @@ func sweepFormerForks(w *world, members []meta.DriveID) {
 }
 
 // freeze has a merge in its way first, and changes after the last batch.
-func (m *movingHistory) freeze(r *handoverRun) {
+func (m *movingScenario) freeze(r *handoverRun) {
 	d := pick(m.r, m.drives)
 	m.do(&BeginMerge{Drive: d.id, ID: 1, From: meta.Version{Drive: d.id}})
 	wantKind(m.t, r.freeze(), errs.Again)
@@ -320,7 +320,7 @@ func (m *movingHistory) freeze(r *handoverRun) {
 	m.do(&Reclaim{Budget: 1000})
 }
 
-func (m *movingHistory) finish(r *handoverRun, cut cutOff) {
+func (m *movingScenario) finish(r *handoverRun, cut cutOff) {
 	r.advance(r.from, MoveFrozen, MoveLeft)
 	if cut == afterDecision {
 		wantKind(m.t, r.from.internal(&AdvanceMove{ID: r.id, From: MoveFrozen, To: NoMove}), errs.Stale)

@@ -8,8 +8,8 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/layers"
-	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -30,7 +30,7 @@ func History(v kv.View, drive meta.DriveID, usage bool) (h meta.DriveHistory, er
 	h.Schedule, scheduleErr = ScheduleOf(v, drive)
 	h.Ancestors, ancestorsErr = ancestors(v, d.Layer)
 	h.Forks, forksErr = forkNames(v, d.Layer)
-	t, err := timeline.Find(v, drive)
+	t, err := history.Find(v, drive)
 	if t.IsOn() {
 		h.Timeline = new(meta.TimelineStatus)
 		*h.Timeline, err = t.Status(v)
@@ -201,12 +201,12 @@ func CheckFamilies(v kv.View, report func(problem string)) error {
 		held = append(held, s.At)
 		return true
 	})
-	timelines, timelinesErr := timeline.All(v)
-	for _, t := range timelines {
+	histories, historiesErr := history.All(v)
+	for _, t := range histories {
 		pins, pinsErr := t.Pins(v)
 		held, err = append(held, pins...), cmp.Or(err, pinsErr)
 	}
-	if err := cmp.Or(mergesErr, timelinesErr, err); err != nil {
+	if err := cmp.Or(mergesErr, historiesErr, err); err != nil {
 		return err
 	}
 	return layers.Check(v, held, report)

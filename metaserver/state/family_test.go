@@ -12,8 +12,8 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/layers"
-	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -27,7 +27,7 @@ func TestFamilyHistories(t *testing.T) {
 	counts := map[string]int{}
 	for seed := range uint64(*familySeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			h := newHistory(t, seed, counts)
+			h := newScenario(t, seed, counts)
 			for step := range 1500 {
 				h.step()
 				if seed%4 >= 2 && step >= 100 && step%10 == 0 {
@@ -47,7 +47,7 @@ func TestFamilyHistories(t *testing.T) {
 	}
 }
 
-type history struct {
+type scenario struct {
 	*world
 	r          *rand.Rand
 	serial     int
@@ -73,8 +73,8 @@ type modelDrive struct {
 func pick[T any](r *rand.Rand, list []T) T { return list[r.IntN(len(list))] }
 
 // newHistory starts with a drive that an earlier release has written.
-func newHistory(t *testing.T, seed uint64, counts map[string]int) *history {
-	h := &history{world: newWorld(t, 1), r: rand.New(rand.NewPCG(seed, 1)), blocks: map[chunk.BlockID]string{}, counts: counts}
+func newScenario(t *testing.T, seed uint64, counts map[string]int) *scenario {
+	h := &scenario{world: newWorld(t, 1), r: rand.New(rand.NewPCG(seed, 1)), blocks: map[chunk.BlockID]string{}, counts: counts}
 	h.do(&RaiseVersion{Version: meta.ClusterV1 + meta.ClusterVersion(seed%2)})
 	h.do(&InitDrive{Drive: 1, Name: "d1"})
 	d := h.add(&modelDrive{id: 1, files: directoryCopy{"/": {mode: meta.ModeDir | 0o755}}})
@@ -85,16 +85,16 @@ func newHistory(t *testing.T, seed uint64, counts map[string]int) *history {
 	return h
 }
 
-func (h *history) must(err error) {
+func (h *scenario) must(err error) {
 	h.t.Helper()
 	if err != nil {
 		h.t.Fatal(err)
 	}
 }
 
-func (h *history) problem(text string) { h.t.Fatal(text) }
+func (h *scenario) problem(text string) { h.t.Fatal(text) }
 
-func (h *history) do(op Internal) meta.Result {
+func (h *scenario) do(op Internal) meta.Result {
 	h.t.Helper()
 	o := h.internal(op)
 	res, err := o.Unpack()
@@ -102,21 +102,21 @@ func (h *history) do(op Internal) meta.Result {
 	return res
 }
 
-func (h *history) add(d *modelDrive) *modelDrive {
+func (h *scenario) add(d *modelDrive) *modelDrive {
 	d.snapshots, h.drives = map[string]directoryCopy{}, append(h.drives, d)
 	d.merged = map[string]directoryCopy{}
 	h.mount(d)
 	return d
 }
 
-func (h *history) mount(d *modelDrive) {
+func (h *scenario) mount(d *modelDrive) {
 	open := meta.Open{Capability: meta.Capability{Drive: d.id, Path: "/"}}
 	copy(open.Nonce[:], h.text(16))
 	d.session = h.do(&OpenSession{Open: open}).(*meta.SessionResult)
 }
 
 // version picks a snapshot of a drive, or the drive itself.
-func (h *history) version(d *modelDrive) (meta.Version, directoryCopy) {
+func (h *scenario) version(d *modelDrive) (meta.Version, directoryCopy) {
 	name := pick(h.r, append(slices.Sorted(maps.Keys(d.snapshots)), ""))
 	if name == "" {
 		return meta.Version{Drive: d.id}, d.files
@@ -124,13 +124,13 @@ func (h *history) version(d *modelDrive) (meta.Version, directoryCopy) {
 	return meta.Version{Drive: d.id, Snapshot: name}, d.snapshots[name]
 }
 
-func (h *history) snapshot(v meta.Version) *Snapshot {
+func (h *scenario) snapshot(v meta.Version) *Snapshot {
 	_, s, err := FindSnapshot(h.view(), v.Drive, v.Snapshot)
 	h.must(err)
 	return &s
 }
 
-func (h *history) step() {
+func (h *scenario) step() {
 	d := pick(h.r, h.drives)
 	version, files := h.version(d)
 	h.serial++
@@ -167,7 +167,7 @@ func (h *history) step() {
 }
 
 // changeTimeline turns a drive's history on or off, or expires a part of it.
-func (h *history) changeTimeline(d *modelDrive) {
+func (h *scenario) changeTimeline(d *modelDrive) {
 	h.do(&RaiseVersion{Version: meta.ClusterV4})
 	if n := h.r.IntN(8); n < 4 {
 		h.do(&SetHistory{Drive: d.id, Keep: int64(n) * int64(time.Hour)})
@@ -176,18 +176,18 @@ func (h *history) changeTimeline(d *modelDrive) {
 	}
 }
 
-func (h *history) deleteSnapshot(d *modelDrive, name string) {
+func (h *scenario) deleteSnapshot(d *modelDrive, name string) {
 	h.do(&DeleteSnapshot{Drive: d.id, Name: name, Reader: h.snapshot(meta.Version{Drive: d.id, Snapshot: name}).Reader})
 	delete(d.snapshots, name)
 }
 
-func (h *history) deleteDrive(d *modelDrive) {
+func (h *scenario) deleteDrive(d *modelDrive) {
 	h.do(&DropDrive{Drive: d.id, Force: true})
 	h.drives = slices.DeleteFunc(h.drives, func(x *modelDrive) bool { return x == d })
 }
 
 // background does work that may also fall between the entries of a merge.
-func (h *history) background(d *modelDrive) {
+func (h *scenario) background(d *modelDrive) {
 	switch n := h.r.IntN(20); {
 	case n == 0:
 		h.prune()
@@ -203,7 +203,7 @@ func (h *history) background(d *modelDrive) {
 	}
 }
 
-func (h *history) resolveOrphans(d *modelDrive, pins []meta.SessionID) {
+func (h *scenario) resolveOrphans(d *modelDrive, pins []meta.SessionID) {
 	orphans, err := h.space(d).Unresolved(h.view(), tree.Orphan{}, 1000)
 	h.must(err)
 	for _, o := range orphans {
@@ -211,7 +211,7 @@ func (h *history) resolveOrphans(d *modelDrive, pins []meta.SessionID) {
 	}
 }
 
-func (h *history) prune() {
+func (h *scenario) prune() {
 	stubs, err := UnusedStubs(func(fn func(kv.View) error) error { return fn(h.view()) })
 	if !errs.Is(err, errs.Busy) { // a restore
 		h.must(err)
@@ -232,7 +232,7 @@ func (h *history) prune() {
 }
 
 // runMerge returns nil if the leader was lost before the commit.
-func (h *history) runMerge(target *modelDrive, from meta.Version, prefer meta.MergeSide) *meta.MergeReply {
+func (h *scenario) runMerge(target *modelDrive, from meta.Version, prefer meta.MergeSide) *meta.MergeReply {
 	h.do(&BeginMerge{Drive: target.id, ID: 1, From: from})
 	m, _, err := MergeInto(h.view(), target.id)
 	h.must(err)
@@ -270,7 +270,7 @@ func (h *history) runMerge(target *modelDrive, from meta.Version, prefer meta.Me
 	return &reply
 }
 
-func (h *history) wantCounts(reply *meta.MergeReply, before, after directoryCopy) {
+func (h *scenario) wantCounts(reply *meta.MergeReply, before, after directoryCopy) {
 	h.t.Helper()
 	n := map[meta.DiffKind]uint64{}
 	for _, kind := range before.diff(after) {
@@ -281,7 +281,7 @@ func (h *history) wantCounts(reply *meta.MergeReply, before, after directoryCopy
 	}
 }
 
-func (h *history) rollback(d *modelDrive, to meta.Version) {
+func (h *scenario) rollback(d *modelDrive, to meta.Version) {
 	reply := h.runMerge(d, to, "")
 	if reply == nil {
 		return
@@ -299,7 +299,7 @@ func (h *history) rollback(d *modelDrive, to meta.Version) {
 	}
 }
 
-func (h *history) copyMerges(parent *modelDrive, from, to string) {
+func (h *scenario) copyMerges(parent *modelDrive, from, to string) {
 	for _, d := range h.drives {
 		if d.parent == parent {
 			d.merged[to] = d.merged[from]
@@ -307,7 +307,7 @@ func (h *history) copyMerges(parent *modelDrive, from, to string) {
 	}
 }
 
-func (h *history) merge(fork *modelDrive, prefer meta.MergeSide) {
+func (h *scenario) merge(fork *modelDrive, prefer meta.MergeSide) {
 	base := fork.origin
 	if merged := fork.merged[""]; merged != nil {
 		base = merged
@@ -338,7 +338,7 @@ func (h *history) merge(fork *modelDrive, prefer meta.MergeSide) {
 	}
 }
 
-func (h *history) diff(from meta.Version, old directoryCopy) {
+func (h *scenario) diff(from meta.Version, old directoryCopy) {
 	to, files := h.version(pick(h.r, h.drives))
 	changes, err := Diff(h.view(), &meta.DiffCall{From: from, To: to})
 	h.must(err)
@@ -355,7 +355,7 @@ func (h *history) diff(from meta.Version, old directoryCopy) {
 	}
 }
 
-func (h *history) verify() {
+func (h *scenario) verify() {
 	for _, d := range h.drives {
 		h.wantFiles(h.space(d), d.files)
 		for name, files := range d.snapshots {
@@ -366,11 +366,11 @@ func (h *history) verify() {
 	h.must(CheckFamilies(h.view(), h.problem))
 }
 
-func (h *history) collectAll() {
+func (h *scenario) collectAll() {
 	for range 10_000 {
-		all, err := timeline.All(h.view())
+		all, err := history.All(h.view())
 		h.must(err)
-		if i := slices.IndexFunc(all, func(t *timeline.Timeline) bool { return !t.IsOn() }); i >= 0 {
+		if i := slices.IndexFunc(all, func(t *history.History) bool { return !t.IsOn() }); i >= 0 {
 			h.do(&ExpireHistory{Drive: all[i].Drive})
 		} else if h.do(&Reclaim{Budget: 50}).(*meta.BytesResult).Data[0] == 1 {
 			h.prune()
@@ -382,7 +382,7 @@ func (h *history) collectAll() {
 }
 
 // deleteAll first leaves one fork, which must keep no more than it shows, and then nothing.
-func (h *history) deleteAll() {
+func (h *scenario) deleteAll() {
 	h.serial++
 	last := &modelDrive{id: meta.DriveID(h.serial), files: h.drives[0].files.clone()}
 	h.do(&InitFork{Drive: last.id, From: meta.Version{Drive: h.drives[0].id}})

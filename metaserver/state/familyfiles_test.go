@@ -19,20 +19,20 @@ import (
 
 const modelXattr = "user.a"
 
-func (h *history) space(d *modelDrive) tree.Space {
+func (h *scenario) space(d *modelDrive) tree.Space {
 	rec, err := LoadDrive(h.view(), d.id)
 	h.must(err)
 	return rec.Space()
 }
 
-func (h *history) ino(d *modelDrive, p string) meta.Ino {
+func (h *scenario) ino(d *modelDrive, p string) meta.Ino {
 	attr, err := h.space(d).ResolvePath(h.view(), p)
 	h.must(err)
 	return attr.Ino
 }
 
 // try reports whether an operation succeeded. Other tests cover which ones must.
-func (h *history) try(d *modelDrive, op meta.Op) bool {
+func (h *scenario) try(d *modelDrive, op meta.Op) bool {
 	err := h.outcome(d, op).Err
 	if err != nil {
 		h.counts[err.Kind.String()]++
@@ -40,7 +40,7 @@ func (h *history) try(d *modelDrive, op meta.Op) bool {
 	return err == nil
 }
 
-func (h *history) outcome(d *modelDrive, op meta.Op) meta.Outcome {
+func (h *scenario) outcome(d *modelDrive, op meta.Op) meta.Outcome {
 	h.serial++
 	o := h.op(d.session, meta.OpID(h.serial), op, meta.OpID(h.serial-1))
 	if o.Err != nil && (o.Err.Kind == errs.Corrupt || o.Err.Kind == errs.Stale) {
@@ -49,19 +49,19 @@ func (h *history) outcome(d *modelDrive, op meta.Op) meta.Outcome {
 	return o
 }
 
-func (h *history) text(n int) string {
+func (h *scenario) text(n int) string {
 	h.serial++
 	return strings.Repeat(fmt.Sprint(h.serial, " "), n)[:n]
 }
 
-func (h *history) newBlock(data string) meta.NewBlock {
+func (h *scenario) newBlock(data string) meta.NewBlock {
 	b := meta.NewBlock{Epoch: 1, Len: uint32(len(data)), Acked: []chunk.ServerID{1}}
 	binary.BigEndian.PutUint64(b.ID[:], uint64(len(h.blocks)+1))
 	h.blocks[b.ID] = data
 	return b
 }
 
-func (h *history) changeFiles(d *modelDrive) {
+func (h *scenario) changeFiles(d *modelDrive) {
 	p, dir := pick(h.r, d.files.paths()), pick(h.r, d.files.paths())
 	if !d.files[dir].isDir() {
 		dir = path.Dir(dir)
@@ -101,7 +101,7 @@ func (h *history) changeFiles(d *modelDrive) {
 	}
 }
 
-func (h *history) changeContent(d *modelDrive, f *copiedFile, ino meta.Ino) {
+func (h *scenario) changeContent(d *modelDrive, f *copiedFile, ino meta.Ino) {
 	off, data := h.r.IntN(6000), h.text(1+h.r.IntN(3000))
 	switch n := h.r.IntN(120); {
 	case n == 0: // enough extents for a trim, and for a patch of several pages
@@ -128,7 +128,7 @@ func (h *history) changeContent(d *modelDrive, f *copiedFile, ino meta.Ino) {
 }
 
 // cloneInto copies a range of a file with content, which may be f itself.
-func (h *history) cloneInto(d *modelDrive, f *copiedFile, ino meta.Ino) {
+func (h *scenario) cloneInto(d *modelDrive, f *copiedFile, ino meta.Ino) {
 	sources := slices.DeleteFunc(d.files.paths(), func(p string) bool { return d.files[p].data == "" })
 	if len(sources) == 0 {
 		return
@@ -143,7 +143,7 @@ func (h *history) cloneInto(d *modelDrive, f *copiedFile, ino meta.Ino) {
 }
 
 // scatter writes every second byte of a range.
-func (h *history) scatter(d *modelDrive, f *copiedFile, ino meta.Ino, off, n int) {
+func (h *scenario) scatter(d *modelDrive, f *copiedFile, ino meta.Ino, off, n int) {
 	data := h.text(n)
 	op := &meta.Write{Ino: ino, Blocks: []meta.NewBlock{h.newBlock(data)}}
 	for i := range n {
@@ -157,7 +157,7 @@ func (h *history) scatter(d *modelDrive, f *copiedFile, ino meta.Ino, off, n int
 }
 
 // compact publishes the copy that the last call made, however old, and copies another file.
-func (h *history) compact(d *modelDrive) {
+func (h *scenario) compact(d *modelDrive) {
 	if h.relocation != nil && h.internal(h.relocation).Err == nil {
 		h.counts["relocation"]++
 	}
@@ -176,7 +176,7 @@ func (h *history) compact(d *modelDrive) {
 }
 
 // read returns all files of a space, and their modification times.
-func (h *history) read(s tree.Space) (files directoryCopy, times map[string]int64) {
+func (h *scenario) read(s tree.Space) (files directoryCopy, times map[string]int64) {
 	v := h.view()
 	ask := func(op meta.Op) meta.Result {
 		res, err := s.Read(v, op)
@@ -212,7 +212,7 @@ func (h *history) read(s tree.Space) (files directoryCopy, times map[string]int6
 }
 
 // wantFiles compares a space with its model. It returns the model with the hard links of the space.
-func (h *history) wantFiles(s tree.Space, want directoryCopy) directoryCopy {
+func (h *scenario) wantFiles(s tree.Space, want directoryCopy) directoryCopy {
 	h.t.Helper()
 	got, _ := h.read(s)
 	for p, f := range got {

@@ -12,7 +12,7 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-func (h *history) forkOf(parent *modelDrive) *modelDrive {
+func (h *scenario) forkOf(parent *modelDrive) *modelDrive {
 	h.serial++
 	d := &modelDrive{id: meta.DriveID(h.serial), files: parent.files.clone()}
 	h.do(&InitFork{Drive: d.id, From: meta.Version{Drive: parent.id}})
@@ -20,7 +20,7 @@ func (h *history) forkOf(parent *modelDrive) *modelDrive {
 }
 
 // backup returns the pairs that a restore imports.
-func (h *history) backup() (pairs []Pair) {
+func (h *scenario) backup() (pairs []Pair) {
 	named := map[meta.DriveID]bool{}
 	for _, d := range h.drives {
 		named[d.id] = true
@@ -43,7 +43,7 @@ func (h *history) backup() (pairs []Pair) {
 // A restore imports the records of a deleted drive before the list of its forks, and a
 // schedule before the pins. The leader's background work must not act on such a part.
 func TestBackgroundWorkWaitsForARestore(t *testing.T) {
-	h := newHistory(t, 1, map[string]int{})
+	h := newScenario(t, 1, map[string]int{})
 	fork := h.forkOf(h.drives[0])
 	h.deleteDrive(h.drives[0])
 	h.do(&CreateSnapshot{Drive: fork.id, Name: "kept"})
@@ -87,7 +87,7 @@ func (c *countingTx) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 }
 
 // doWithin applies an operation, which must not read more than limit times.
-func (h *history) doWithin(limit int, op Internal) meta.Result {
+func (h *scenario) doWithin(limit int, op Internal) meta.Result {
 	h.t.Helper()
 	h.index++
 	tx := h.db.Begin()
@@ -102,7 +102,7 @@ func (h *history) doWithin(limit int, op Internal) meta.Result {
 }
 
 func TestPruneEntriesStaySmallWithManyForks(t *testing.T) {
-	h := newHistory(t, 1, map[string]int{})
+	h := newScenario(t, 1, map[string]int{})
 	parent, layer := h.drives[0], h.space(h.drives[0]).Layer
 	for i := range 300 {
 		if i < 100 {
@@ -129,7 +129,7 @@ func TestPruneEntriesStaySmallWithManyForks(t *testing.T) {
 
 // Each fork inherits the queued deletions of its parent.
 func TestForksShareTheBudgetOfReclaim(t *testing.T) {
-	h := newHistory(t, 1, map[string]int{})
+	h := newScenario(t, 1, map[string]int{})
 	parent := h.drives[0]
 	h.resolveOrphans(parent, nil)
 	h.collectAll()
@@ -148,7 +148,7 @@ func TestForksShareTheBudgetOfReclaim(t *testing.T) {
 
 // Blocks without a policy are left out of audits and counts, so cold ones must always have one.
 func TestInheritedBlocksKeepAPolicyAfterTheirKeeper(t *testing.T) {
-	h := newHistory(t, 1, map[string]int{})
+	h := newScenario(t, 1, map[string]int{})
 	parent, layer := h.drives[0], h.space(h.drives[0]).Layer
 	first, second := h.forkOf(parent), h.forkOf(parent)
 	policy := meta.TierPolicy{Bucket: "s3://cold"}

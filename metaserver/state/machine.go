@@ -15,7 +15,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
-	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -23,7 +23,7 @@ import (
 // Machine applies entries of one group. Unless it is from NewMachine, it is stateless and safe to share.
 type Machine struct {
 	Group uint32
-	cache *timeline.Cache
+	cache *history.Cache
 
 	// These are set in the copy that applies one entry.
 	version   meta.ClusterVersion
@@ -32,7 +32,7 @@ type Machine struct {
 }
 
 // NewMachine returns a Machine for one replica. It has a cache, on which no result depends.
-func NewMachine(group uint32) *Machine { return &Machine{Group: group, cache: new(timeline.Cache)} }
+func NewMachine(group uint32) *Machine { return &Machine{Group: group, cache: new(history.Cache)} }
 
 // space returns a drive's namespace under the rules of the entry being applied.
 func (m *Machine) space(d *DriveState) tree.Space {

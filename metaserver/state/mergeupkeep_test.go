@@ -11,7 +11,7 @@ import (
 )
 
 // stage commits a merge or rollback of one page. finish applies it.
-func (h *history) stage(target *modelDrive, from meta.Version, request uint64) meta.MergeReply {
+func (h *scenario) stage(target *modelDrive, from meta.Version, request uint64) meta.MergeReply {
 	h.do(&BeginMerge{Drive: target.id, ID: 1, From: from, Request: request})
 	m, _, err := MergeInto(h.view(), target.id)
 	h.must(err)
@@ -23,16 +23,16 @@ func (h *history) stage(target *modelDrive, from meta.Version, request uint64) m
 	return reply
 }
 
-func (h *history) finish(target *modelDrive) { h.do(&AdvanceMerge{target.id, 1}) }
+func (h *scenario) finish(target *modelDrive) { h.do(&AdvanceMerge{target.id, 1}) }
 
-func (h *history) addFile(d *modelDrive, name string) {
+func (h *scenario) addFile(d *modelDrive, name string) {
 	file := &copiedFile{mode: meta.ModeRegular | 0o644}
 	d.files["/"+name] = file
 	h.try(d, &meta.Make{Parent: meta.RootIno, Name: name, Mode: file.mode})
 	h.scatter(d, file, h.ino(d, "/"+name), 0, 1)
 }
 
-func (h *history) mergedFork(parent *modelDrive) *modelDrive {
+func (h *scenario) mergedFork(parent *modelDrive) *modelDrive {
 	fork := h.forkOf(parent)
 	h.addFile(fork, fmt.Sprint("from", fork.id))
 	h.stage(parent, meta.Version{Drive: fork.id}, 0)
@@ -42,7 +42,7 @@ func (h *history) mergedFork(parent *modelDrive) *modelDrive {
 }
 
 func TestRepeatedRollbackAfterAnotherChangesNothing(t *testing.T) {
-	h := newHistory(t, 1, map[string]int{})
+	h := newScenario(t, 1, map[string]int{})
 	d := h.drives[0]
 	h.do(&CreateSnapshot{Drive: d.id, Name: "s"})
 	rollback := func(request uint64) meta.MergeReply {
@@ -92,7 +92,7 @@ func TestOnlyTheNewestReceiptsAreKept(t *testing.T) {
 }
 
 // wantRemains checks what the deleted forks of the only drive, which has a policy, have left.
-func (h *history) wantRemains(stubs int) {
+func (h *scenario) wantRemains(stubs int) {
 	h.t.Helper()
 	h.collectAll()
 	all, err := layers.All(h.view())
@@ -111,7 +111,7 @@ func (h *history) wantRemains(stubs int) {
 }
 
 func TestMergedForkLeavesNothingAfterItsBlocks(t *testing.T) {
-	h := newHistory(t, 1, map[string]int{})
+	h := newScenario(t, 1, map[string]int{})
 	parent := h.drives[0]
 	h.do(&SetTiers{parent.id, meta.TierPolicy{Bucket: "s3://cold"}})
 	snapshot := func(name string) {
@@ -141,7 +141,7 @@ func TestMergedForkLeavesNothingAfterItsBlocks(t *testing.T) {
 }
 
 func TestDeletingADriveDoesNotReadTheStubs(t *testing.T) {
-	h := newHistory(t, 1, map[string]int{})
+	h := newScenario(t, 1, map[string]int{})
 	parent := h.drives[0]
 	h.do(&SetTiers{parent.id, meta.TierPolicy{Bucket: "s3://cold"}})
 	for range 60 {
@@ -159,7 +159,7 @@ func TestDeletingADriveDoesNotReadTheStubs(t *testing.T) {
 
 // After an election, snapshots and rollbacks wait for each session that has not resumed.
 func TestSessionResumesWithoutItsRoot(t *testing.T) {
-	h := newHistory(t, 1, map[string]int{})
+	h := newScenario(t, 1, map[string]int{})
 	d := h.drives[0]
 	h.try(d, mkdir("sub"))
 	op := &OpenSession{}

@@ -17,16 +17,16 @@ import (
 // mergeWorld is a parent P and its fork F, with helpers that work by path.
 // The rules of merges and undos are tested in package planner, with the same steps.
 type mergeWorld struct {
-	*history
+	*scenario
 	drives  map[string]*modelDrive
 	request uint64 // of the next merges
 }
 
 func newMergeWorld(t *testing.T) *mergeWorld {
-	h := &history{world: newWorld(t, 1), blocks: map[chunk.BlockID]string{}, counts: map[string]int{}}
+	h := &scenario{world: newWorld(t, 1), blocks: map[chunk.BlockID]string{}, counts: map[string]int{}}
 	h.do(&RaiseVersion{Version: meta.ClusterV4})
 	h.do(&InitDrive{Drive: 1, Name: "P"})
-	return &mergeWorld{history: h, drives: map[string]*modelDrive{"P": h.add(&modelDrive{id: 1})}}
+	return &mergeWorld{scenario: h, drives: map[string]*modelDrive{"P": h.add(&modelDrive{id: 1})}}
 }
 
 func (w *mergeWorld) fork() {

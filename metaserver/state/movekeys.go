@@ -11,8 +11,8 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/layers"
-	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -172,7 +172,7 @@ const (
 // driveOffset returns the position of the drive's id in a passive key, or 0 if the key has none.
 func driveOffset(key []byte) int {
 	switch {
-	case strings.IndexByte(passiveSpaces, key[0]) >= 0, key[0] == timeline.Prefix && !bytes.HasPrefix(key, []byte(timeline.Heads)):
+	case strings.IndexByte(passiveSpaces, key[0]) >= 0, key[0] == history.Prefix && !bytes.HasPrefix(key, []byte(history.Heads)):
 		return 2
 	case key[0] == spaceRevokedEnd:
 		return 2 + 8 + 2
@@ -291,7 +291,7 @@ func (s memberSet) activeKeys(v kv.View) (keys [][]byte, open []meta.SessionID, 
 		err = cmp.Or(err, scanErr)
 	}
 	ofDrive := func(rest, _ []byte) bool { return s.drives[meta.DriveID(binary.BigEndian.Uint64(rest))] }
-	below([]byte(timeline.Heads), ofDrive)
+	below([]byte(history.Heads), ofDrive)
 	for _, space := range []byte(activeSpaces) {
 		below(prefix(space), ofDrive)
 	}
@@ -378,8 +378,8 @@ func renumber(key, val []byte, to func(meta.LayerID) meta.LayerID) (newKey, newV
 	case key[0] == spaceSnapshot:
 		s := new(Snapshot)
 		recode(s, &s.At.Layer)
-	case bytes.HasPrefix(key, []byte(timeline.Heads)):
-		val, err = timeline.Renumber(val, to)
+	case bytes.HasPrefix(key, []byte(history.Heads)):
+		val, err = history.Renumber(val, to)
 	}
 	return key, val, err
 }

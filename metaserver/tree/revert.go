@@ -7,7 +7,7 @@ import (
 	"agentdrive/metaserver/internal/planner"
 )
 
-// Revert makes a Merge an undo of selected changes, or a restore of one path. Package timeline
+// Revert makes a Merge an undo of selected changes, or a restore of one path. Package history
 // makes it from a drive's history, and package planner explains how it is carried out.
 type Revert struct {
 	Path  string       // the path by which the changes were selected, or that is restored; "" is the root

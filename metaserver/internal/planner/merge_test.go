@@ -128,7 +128,7 @@ func (v *failingView) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 
 // After an error the stages run on through empty directories. Wherever the error strikes, they must end and report it.
 func TestFailedReadFailsThePlan(t *testing.T) {
-	w := newTimelineWorld(t, "P put d/a 123; P put d/e/b 4; P put x.db 5; P put x.db-wal 6; P put l 7; P line .git/HEAD "+strings.Repeat("0", 40)+"; P put .git/objects/x 1; P put .git/packed-refs #; fork")
+	w := newHistoryWorld(t, "P put d/a 123; P put d/e/b 4; P put x.db 5; P put x.db-wal 6; P put l 7; P line .git/HEAD "+strings.Repeat("0", 40)+"; P put .git/objects/x 1; P put .git/packed-refs #; fork")
 	w.play("F mv d n; F put n/a 12y; F put x.db 8; F ln l m; F put o.o 1; F line .git/refs/tags/f " + strings.Repeat("1", 40))
 	w.play("A put d/a x23; B mv d/e e; A put e/b 9; A put new/f 1; B put new/g 2; B line .git/refs/tags/p " + strings.Repeat("2", 40))
 	merge := tree.MergeOptions{MergeOptions: meta.MergeOptions{Exclude: []string{"*.o"}}, Prefer: meta.MergeTheirs}

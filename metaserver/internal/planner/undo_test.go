@@ -13,12 +13,12 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// timelineWorld is a mergeWorld whose drive P keeps a history, and has sessions of the authors A, B and C.
+// historyWorld is a mergeWorld whose drive P keeps a history, and has sessions of the authors A, B and C.
 // Each entry takes a second.
-type timelineWorld struct{ *mergeWorld }
+type historyWorld struct{ *mergeWorld }
 
-func newTimelineWorld(t *testing.T, before string) timelineWorld {
-	w := timelineWorld{newMergeWorld(t)}
+func newHistoryWorld(t *testing.T, before string) historyWorld {
+	w := historyWorld{newMergeWorld(t)}
 	for _, author := range []string{"A", "B", "C"} {
 		w.mount(author, 1, map[string]string{meta.LabelAuthor: author})
 	}
@@ -29,13 +29,13 @@ func newTimelineWorld(t *testing.T, before string) timelineWorld {
 	return w
 }
 
-func (w timelineWorld) options(q meta.RevertCall) tree.MergeOptions {
+func (w historyWorld) options(q meta.RevertCall) tree.MergeOptions {
 	q.Drive = 1
 	return tree.MergeOptions{Prefer: q.Prefer, Revert: &q, Fork: "undo", Author: "admin", Via: "undo/" + q.By, Contents: tree.NewMergeContents(w)}
 }
 
 // revert returns the paths of the conflicts.
-func (w timelineWorld) revert(q meta.RevertCall) string {
+func (w historyWorld) revert(q meta.RevertCall) string {
 	w.t.Helper()
 	var conflicts []string
 	w.wantRealPathsLogged(func() {
@@ -47,7 +47,7 @@ func (w timelineWorld) revert(q meta.RevertCall) string {
 }
 
 // wantRealPathsLogged checks that a patch logs what it removes as it was named before, and all else as it is named after.
-func (w timelineWorld) wantRealPathsLogged(patch func()) {
+func (w historyWorld) wantRealPathsLogged(patch func()) {
 	w.t.Helper()
 	before := w.read(w.drives["P"])
 	start := w.now() + 1
@@ -68,14 +68,14 @@ func (w timelineWorld) wantRealPathsLogged(patch func()) {
 
 func by(author string) meta.RevertCall { return meta.RevertCall{Selection: meta.Selection{By: author}} }
 
-func (w timelineWorld) wantListing(want string) {
+func (w historyWorld) wantListing(want string) {
 	w.t.Helper()
 	if got := w.listing("P"); got != want {
 		w.t.Errorf("the drive has %q, want %q", got, want)
 	}
 }
 
-func (w timelineWorld) append(author, p, line string) {
+func (w historyWorld) append(author, p, line string) {
 	attr, err := w.space(w.drives[author]).ResolvePath(w.view(), p)
 	w.must(err)
 	w.call(w.drives[author], &meta.Write{Ino: attr.Ino, Extents: []meta.Extent{{Kind: meta.ExtentInline, Off: attr.Size, Len: uint32(len(line) + 1), Inline: []byte(line + "\n")}}})
@@ -113,7 +113,7 @@ func TestUndo(t *testing.T) {
 		"a database and its journal":      {steps: "A put db 2; B put db-wal 3; A rm db-wal", conflicts: "/db-wal"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w := newTimelineWorld(t, "P put d/f 123; P put d/e/g 4")
+			w := newHistoryWorld(t, "P put d/f 123; P put d/e/g 4")
 			w.play(tt.steps)
 			before, call := w.listing("P"), by("A")
 			call.Path = meta.RawPath(tt.path)
@@ -135,7 +135,7 @@ func TestUndoKeepsTheObjectsOfANewerRepository(t *testing.T) {
 		"A put n 1; " + strings.ReplaceAll(create, "X", "C") + "; A put r/.git/objects/bb/2 2; B put r/.git/refs/tags/b 2",
 		strings.ReplaceAll(create, "X", "A") + "; A put r/.git/objects/bb/2 2; B put r/.git/objects/cc/3 3; B put r/.git/index 1; A put r/.git/index 2",
 	} {
-		w := newTimelineWorld(t, "")
+		w := newHistoryWorld(t, "")
 		w.play(steps)
 		conflicts, got := w.revert(by("A")), w.listing("P")
 		if !strings.Contains(got, "HEAD=h") || !strings.Contains(got, "aa/1=1") || !strings.Contains(got, "bb/2=2") {
@@ -145,7 +145,7 @@ func TestUndoKeepsTheObjectsOfANewerRepository(t *testing.T) {
 }
 
 func TestUndoTakesNothingBackTwice(t *testing.T) {
-	w := newTimelineWorld(t, "P put f 1; P put log 1; P put g 123")
+	w := newHistoryWorld(t, "P put f 1; P put log 1; P put g 123")
 	w.play("A rm f; A put log 12; A put d/n 1; A put g a123")
 	w.index += 10
 	late := by("A")
@@ -178,7 +178,7 @@ func TestRepeatedUndo(t *testing.T) {
 		"the author goes on":              {before: save + "B mv d/f d/g", after: "A put d/g 13; B put n 4", want: "d/g=1 n=4"},
 	} {
 		t.Run(name, func(t *testing.T) {
-			w, first := newTimelineWorld(t, "P put d/f 1"), by("A")
+			w, first := newHistoryWorld(t, "P put d/f 1"), by("A")
 			w.play(tt.before)
 			first.Path = meta.RawPath(tt.firstPath)
 			conflicts := w.revert(first)
@@ -195,7 +195,7 @@ func TestRepeatedUndo(t *testing.T) {
 
 func TestUndoWithASide(t *testing.T) {
 	for side, want := range map[meta.MergeSide]string{meta.MergeOurs: "f=1b3", meta.MergeTheirs: "f=123"} {
-		w := newTimelineWorld(t, "P put f 123")
+		w := newHistoryWorld(t, "P put f 123")
 		w.play("A put f 1a3; B put f 1b3; A put n 1")
 		call := by("A")
 		call.Prefer = side
@@ -205,7 +205,7 @@ func TestUndoWithASide(t *testing.T) {
 }
 
 func TestUndoKeepsAFileWhoseOldNameIsTaken(t *testing.T) {
-	w := newTimelineWorld(t, "P put f 1; P put d/g 2")
+	w := newHistoryWorld(t, "P put f 1; P put d/g 2")
 	w.play("A mv f h; A mv d e; A put n 3; B put f 4; B put d 5")
 	call := by("A")
 	call.Prefer = meta.MergeOurs
@@ -214,7 +214,7 @@ func TestUndoKeepsAFileWhoseOldNameIsTaken(t *testing.T) {
 }
 
 func TestUndoSince(t *testing.T) {
-	w := newTimelineWorld(t, "")
+	w := newHistoryWorld(t, "")
 	w.play("A put f 1")
 	w.index += 10
 	call := by("A")
@@ -225,7 +225,7 @@ func TestUndoSince(t *testing.T) {
 }
 
 func TestSubtreeCannotReachOutsideItsHistory(t *testing.T) {
-	w := newTimelineWorld(t, "P put in/f 1; P put out/g 2")
+	w := newHistoryWorld(t, "P put in/f 1; P put out/g 2")
 	w.play("A mv out/g in/g; B put in/f 3; C mv in/f out/f")
 	for _, s := range []meta.Selection{{By: "B", Root: "/in"}, {By: "A", Root: "/in"}, {By: "A", Root: "/in", Path: "/in/../out"}} {
 		if _, err := state.PreviewRevert(w.view(), w.options(meta.RevertCall{Selection: s})); !errs.Is(err, errs.Access) {
@@ -235,7 +235,7 @@ func TestSubtreeCannotReachOutsideItsHistory(t *testing.T) {
 }
 
 func TestDiffByAuthor(t *testing.T) {
-	w := newTimelineWorld(t, "P put f 123; P put g 4; P put h 5")
+	w := newHistoryWorld(t, "P put f 123; P put g 4; P put h 5")
 	w.play("A put f a123; B put f a123b; A put f a1c23b; A mv g i; B rm h")
 	changes, err := state.DiffWith(w.view(), &meta.DiffCall{To: meta.Version{Drive: 1}, By: "A"}, tree.NewMergeContents(w))
 	w.must(err)
@@ -252,7 +252,7 @@ func TestRestoreFromHistory(t *testing.T) {
 	for p, want := range map[string]string{
 		"/d/e/g": "d/e/g=4 d/f=9 d/n=8 db=7 db-wal=6", "d": "d/e/g=4 d/f=123 db=7 db-wal=6", "/db": "d/f=9 d/n=8 db=5", "/": "d/e/g=4 d/f=123 db=5",
 	} {
-		w := newTimelineWorld(t, "P put d/f 12")
+		w := newHistoryWorld(t, "P put d/f 12")
 		w.play("A put d/f 123; B put d/e/g 4; B put db 5")
 		w.index += 10
 		call := meta.RevertCall{Selection: meta.Selection{Path: meta.RawPath(p)}, At: w.now()}

@@ -87,7 +87,7 @@ func (m modelTree) apply(op modelOp) bool {
 }
 
 type undoModel struct {
-	timelineWorld
+	historyWorld
 	tree modelTree
 	ops  []modelOp
 }
@@ -167,7 +167,7 @@ func TestUndoAgreesWithReplay(t *testing.T) {
 	counts := map[string]int{}
 	for seed := range uint64(*undoSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			u := &undoModel{timelineWorld: newTimelineWorld(t, ""), tree: modelTree{}}
+			u := &undoModel{historyWorld: newHistoryWorld(t, ""), tree: modelTree{}}
 			u.r = rand.New(rand.NewPCG(seed, 2))
 			for range 40 {
 				u.randomOps("P")

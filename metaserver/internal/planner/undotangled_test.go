@@ -19,7 +19,7 @@ func TestUndoOfTangledHistories(t *testing.T) {
 	}
 	for _, seed := range seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w := newTimelineWorld(t, "P put a/b/c 1; P put b/a/c 2; P put c 3")
+			w := newHistoryWorld(t, "P put a/b/c 1; P put b/a/c 2; P put c 3")
 			r, times := rand.New(rand.NewPCG(seed, 7)), []int64{w.now() + 1}
 			for range 6 + seed%30 {
 				w.tangle(r, pick(r, []string{"A", "A", "B"}), times, seed%2 == 0)
@@ -36,7 +36,7 @@ func TestUndoOfTangledHistories(t *testing.T) {
 
 var mergeSides = []meta.MergeSide{"", meta.MergeOurs, meta.MergeTheirs}
 
-func (w timelineWorld) canRevert(call meta.RevertCall) bool {
+func (w historyWorld) canRevert(call meta.RevertCall) bool {
 	_, err := state.PreviewRevert(w.view(), w.options(call))
 	if errs.Is(err, errs.Stale) || errs.Is(err, errs.Corrupt) {
 		w.t.Errorf("%+v: %v", call, err)
@@ -45,7 +45,7 @@ func (w timelineWorld) canRevert(call meta.RevertCall) bool {
 }
 
 // tangle tries one random operation. Without times, that is no undo or restore.
-func (w timelineWorld) tangle(r *rand.Rand, author string, times []int64, links bool) {
+func (w historyWorld) tangle(r *rand.Rand, author string, times []int64, links bool) {
 	d := w.drives[author]
 	files := w.read(d)
 	dirs := []string{"/"}

@@ -9,8 +9,8 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/layers"
-	history "agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -88,20 +88,20 @@ type piece struct {
 
 // measure takes the layers of one family, oldest first.
 func measure(v kv.View, family []layers.Layer) (*Family, error) {
-	timelines, err := readTimelines(v, family)
+	byLayer, err := readHolders(v, family)
 	if err != nil {
 		return nil, err
 	}
 	f := &Family{Drives: map[meta.DriveID]meta.SpaceUse{}, Snapshots: map[meta.Version]uint64{}, S3: map[string]uint64{}, histories: map[meta.DriveID]*HistorySpace{}}
 	var oldest meta.DriveID
 	for _, l := range slices.Backward(family) {
-		if timelines[l.ID].living {
+		if byLayer[l.ID].living {
 			f.Drives[l.Drive], oldest = meta.SpaceUse{}, l.Drive
 		}
 	}
 	blocks := map[chunk.BlockID]piece{}
 	for _, l := range family {
-		t, keptBy := timelines[l.ID], oldest
+		t, keptBy := byLayer[l.ID], oldest
 		if t.living {
 			keptBy = l.Drive
 		}
@@ -147,41 +147,41 @@ func (f *Family) add(p piece, bytes uint64) {
 	}
 }
 
-// timeline has the holders of a layer's pins and head.
-type timeline struct {
+// layerHolders has the holders of a layer's pins and head.
+type layerHolders struct {
 	living  bool
 	holders map[layers.Pin]holder
 	pins    []layers.Pin // the keys of holders, ascending
 	spans   map[layers.Span]holder
 }
 
-// readTimelines goes from the forks to their bases, because whoever holds a layer holds its base pin.
-func readTimelines(v kv.View, family []layers.Layer) (map[meta.LayerID]*timeline, error) {
-	timelines := map[meta.LayerID]*timeline{}
+// readHolders goes from the forks to their bases, because whoever holds a layer holds its base pin.
+func readHolders(v kv.View, family []layers.Layer) (map[meta.LayerID]*layerHolders, error) {
+	byLayer := map[meta.LayerID]*layerHolders{}
 	for _, l := range family {
-		timelines[l.ID] = &timeline{holders: map[layers.Pin]holder{}, spans: map[layers.Span]holder{}}
+		byLayer[l.ID] = &layerHolders{holders: map[layers.Pin]holder{}, spans: map[layers.Span]holder{}}
 	}
 	for _, l := range slices.Backward(family) {
 		if l.Drive.IsSnapshot() { // it goes with its snapshot
 			continue
 		}
-		t := timelines[l.ID]
+		t := byLayer[l.ID]
 		if err := t.addOwn(v, &l); err != nil {
 			return nil, err
 		}
 		t.pins = slices.Sorted(maps.Keys(t.holders))
-		if base := timelines[l.Base.Layer]; base != nil {
+		if base := byLayer[l.Base.Layer]; base != nil {
 			base.add(l.Base.Pin, t.holderOf(layers.Span{Until: layers.Head}))
 			for _, pin := range l.Updated {
 				base.add(pin, holder{Drive: l.Drive})
 			}
 		}
 	}
-	return timelines, nil
+	return byLayer, nil
 }
 
 // addOwn adds the layer's drive and its snapshots, unless it was deleted.
-func (t *timeline) addOwn(v kv.View, l *layers.Layer) error {
+func (t *layerHolders) addOwn(v kv.View, l *layers.Layer) error {
 	if l.Retired {
 		return nil
 	}
@@ -208,9 +208,9 @@ func (t *timeline) addOwn(v kv.View, l *layers.Layer) error {
 	return err
 }
 
-func (t *timeline) add(pin layers.Pin, h holder) { t.holders[pin] = t.holders[pin].and(h) }
+func (t *layerHolders) add(pin layers.Pin, h holder) { t.holders[pin] = t.holders[pin].and(h) }
 
-func (t *timeline) holderOf(span layers.Span) holder {
+func (t *layerHolders) holderOf(span layers.Span) holder {
 	h, known := t.spans[span]
 	if !known {
 		first, _ := slices.BinarySearch(t.pins, span.After+1)

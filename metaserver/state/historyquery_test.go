@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"agentdrive/internal/kv"
-	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -34,7 +34,7 @@ func newLargeLog(tb testing.TB, steps, filesPerStep int) largeLog {
 		for step := first; step < first+stepsPerCommit; step++ {
 			t, err := TimelineOf(tx, 1)
 			l.must(err)
-			r := timeline.NewRecorder(tx, t, l.time(step), nil)
+			r := history.NewRecorder(tx, t, l.time(step), nil)
 			l.must(r.BeginPatch())
 			for _, p := range logStep(step, filesPerStep) {
 				l.must(r.AddPatch(&p))
@@ -45,9 +45,9 @@ func newLargeLog(tb testing.TB, steps, filesPerStep int) largeLog {
 	return l
 }
 
-func logStep(step, files int) []timeline.Patch {
+func logStep(step, files int) []history.Patch {
 	dir := fmt.Sprint("/p", step%50, "/d", step)
-	work := timeline.Patch{Author: fmt.Sprint("a", step%20), Changes: []tree.NameChange{
+	work := history.Patch{Author: fmt.Sprint("a", step%20), Changes: []tree.NameChange{
 		{Op: meta.Created, Path: dir, Dir: true}, {Op: meta.Written, Path: "/shared/notes"},
 		{Op: meta.Created, Path: "/build", Dir: true}, {Op: meta.Created, Path: "/build/out"},
 		{Op: meta.Removed, Path: "/build/out"}, {Op: meta.Removed, Path: "/build", Dir: true},
@@ -58,9 +58,9 @@ func logStep(step, files int) []timeline.Patch {
 	for i := range files {
 		work.Changes = append(work.Changes, tree.NameChange{Op: meta.Created, Path: fmt.Sprint(dir, "/f", i)})
 	}
-	patches := []timeline.Patch{work, {Author: "logger", Changes: []tree.NameChange{{Op: meta.Written, Path: "/var/log"}}}}
+	patches := []history.Patch{work, {Author: "logger", Changes: []tree.NameChange{{Op: meta.Written, Path: "/var/log"}}}}
 	if step == 0 {
-		patches = append(patches, timeline.Patch{Author: "rare", Changes: []tree.NameChange{{Op: meta.Written, Path: "/p1/rare"}}})
+		patches = append(patches, history.Patch{Author: "rare", Changes: []tree.NameChange{{Op: meta.Written, Path: "/p1/rare"}}})
 	}
 	return patches
 }
@@ -122,7 +122,7 @@ func TestLogQueriesCostAsTheirAnswers(t *testing.T) {
 }
 
 func TestLogOfAFileHasWhatPrecedesRepeatedWrites(t *testing.T) {
-	w := newTimelineWorld(t, "P put log 0")
+	w := newHistoryWorld(t, "P put log 0")
 	for _, author := range []string{"A", "B", "A"} {
 		w.play(author + " mv log old; " + author + " mv old log")
 		for range 30 {
@@ -155,7 +155,7 @@ func BenchmarkLogQueries(b *testing.B) {
 }
 
 func TestPagesOfALogThatGrows(t *testing.T) {
-	w := newTimelineWorld(t, "")
+	w := newHistoryWorld(t, "")
 	w.play("A create a; A create b; A create c")
 	var got []meta.RawPath
 	for call := (meta.TimelineCall{Limit: 1}); len(got) == 0 || call.Cursor != ""; {

@@ -1,4 +1,4 @@
-package timeline
+package history
 
 import (
 	"math/rand/v2"
@@ -9,7 +9,7 @@ import (
 )
 
 type indexWorld struct {
-	Timeline
+	History
 	t     *testing.T
 	tx    kv.Tx
 	reads int
@@ -39,7 +39,7 @@ func (w *indexWorld) addSegment(children [][]uint64) {
 }
 
 func (w *indexWorld) find(hash, oldest, newest uint64) (pages []uint64) {
-	s := search{&w.Timeline, w, hash, oldest, newest, func(page uint64) (bool, error) {
+	s := search{&w.History, w, hash, oldest, newest, func(page uint64) (bool, error) {
 		pages = append(pages, page)
 		return true, nil
 	}}

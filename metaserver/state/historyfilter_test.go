@@ -20,7 +20,7 @@ var logSeeds = flag.Int("log.seeds", 13, "histories of TestQueriesAgreeWithAFilt
 func TestQueriesAgreeWithAFilter(t *testing.T) {
 	for seed := range uint64(*logSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w, r := newTimelineWorld(t, ""), rand.New(rand.NewPCG(seed, 3))
+			w, r := newHistoryWorld(t, ""), rand.New(rand.NewPCG(seed, 3))
 			dirs, names := []string{"/"}, []string{"a", "b", "c", strings.Repeat("n", 250)}
 			var done [][3]string // author, operation and path
 			for range 25 {
@@ -65,7 +65,7 @@ func TestQueriesAgreeWithAFilter(t *testing.T) {
 			w.expire(w.now() + 1)
 			line, err := TimelineOf(w.view(), 1)
 			w.must(err)
-			if keys := w.timelineKeys(); keys != 2 || line.Entries != 0 || line.Bytes != 0 {
+			if keys := w.historyKeys(); keys != 2 || line.Entries != 0 || line.Bytes != 0 {
 				t.Errorf("an expired history has %d keys, %d entries and %d bytes", keys, line.Entries, line.Bytes)
 			}
 		})
@@ -73,7 +73,7 @@ func TestQueriesAgreeWithAFilter(t *testing.T) {
 }
 
 func TestLargeNewDirectory(t *testing.T) {
-	w := newTimelineWorld(t, "")
+	w := newHistoryWorld(t, "")
 	a := w.drives["A"]
 	dir := w.mkdirAll(a, "/d")
 	var items []Item
@@ -100,7 +100,7 @@ func TestLargeNewDirectory(t *testing.T) {
 func TestQueriesFindWholeSeries(t *testing.T) {
 	for seed := range uint64(*logSeeds / 3) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w, r := newTimelineWorld(t, "P put logs/A 0; P put logs/B 0"), rand.New(rand.NewPCG(seed, 4))
+			w, r := newHistoryWorld(t, "P put logs/A 0; P put logs/B 0"), rand.New(rand.NewPCG(seed, 4))
 			before := w.listing("P")
 			for range 30 {
 				author := pick(r, strings.Split("AAAB", ""))
@@ -139,7 +139,7 @@ func TestQueriesFindWholeSeries(t *testing.T) {
 			}
 			w.wantListing(before)
 			w.expire(w.now() + 1)
-			if keys := w.timelineKeys(); keys != 2 {
+			if keys := w.historyKeys(); keys != 2 {
 				t.Errorf("an expired history has %d keys", keys)
 			}
 		})
@@ -147,7 +147,7 @@ func TestQueriesFindWholeSeries(t *testing.T) {
 }
 
 func TestLogOfAVeryDeepPath(t *testing.T) {
-	w, deep := newTimelineWorld(t, ""), strings.Repeat("d/", 40)
+	w, deep := newHistoryWorld(t, ""), strings.Repeat("d/", 40)
 	w.play("A put " + deep + "f 1; B put " + deep + "g 2" + strings.Repeat("; C create x; C rm x", 512))
 	if got := w.log(meta.Selection{Path: meta.RawPath(deep + "f")}); got != "A CREATE /"+deep+"f" {
 		t.Errorf("got %q", got)

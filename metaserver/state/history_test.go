@@ -10,17 +10,17 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
 
-// timelineWorld is a mergeWorld whose drive P keeps a history, and has sessions of the authors A, B and C.
+// historyWorld is a mergeWorld whose drive P keeps a history, and has sessions of the authors A, B and C.
 // Each entry takes a second.
-type timelineWorld struct{ *mergeWorld }
+type historyWorld struct{ *mergeWorld }
 
-func newTimelineWorld(t *testing.T, before string) timelineWorld {
-	w := timelineWorld{newMergeWorld(t)}
+func newHistoryWorld(t *testing.T, before string) historyWorld {
+	w := historyWorld{newMergeWorld(t)}
 	for _, author := range []string{"A", "B", "C"} {
 		facts := meta.TokenFacts{Labels: map[string]string{meta.LabelAuthor: author}}
 		open := meta.Open{Nonce: [16]byte{author[0]}, Capability: meta.Capability{Drive: 1, Path: "/", Facts: facts}}
@@ -34,13 +34,13 @@ func newTimelineWorld(t *testing.T, before string) timelineWorld {
 	return w
 }
 
-func (w timelineWorld) options(q meta.RevertCall) tree.MergeOptions {
+func (w historyWorld) options(q meta.RevertCall) tree.MergeOptions {
 	q.Drive = 1
 	return tree.MergeOptions{Prefer: q.Prefer, Revert: &q, Fork: "undo", Author: "admin", Via: "undo/" + q.By, Contents: tree.NewMergeContents(w)}
 }
 
 // revert returns the paths of the conflicts.
-func (w timelineWorld) revert(q meta.RevertCall) string {
+func (w historyWorld) revert(q meta.RevertCall) string {
 	w.t.Helper()
 	var conflicts []string
 	w.wantRealPathsLogged(func() {
@@ -52,7 +52,7 @@ func (w timelineWorld) revert(q meta.RevertCall) string {
 }
 
 // wantRealPathsLogged checks that a patch logs what it removes as it was named before, and all else as it is named after.
-func (w timelineWorld) wantRealPathsLogged(patch func()) {
+func (w historyWorld) wantRealPathsLogged(patch func()) {
 	w.t.Helper()
 	before, _ := w.read(w.space(w.drives["P"]))
 	start := w.now() + 1
@@ -69,7 +69,7 @@ func (w timelineWorld) wantRealPathsLogged(patch func()) {
 
 func by(author string) meta.RevertCall { return meta.RevertCall{Selection: meta.Selection{By: author}} }
 
-func (w timelineWorld) wantListing(want string) {
+func (w historyWorld) wantListing(want string) {
 	w.t.Helper()
 	if got := w.listing("P"); got != want {
 		w.t.Errorf("the drive has %q, want %q", got, want)
@@ -77,7 +77,7 @@ func (w timelineWorld) wantListing(want string) {
 }
 
 // entries returns the log, oldest first.
-func (w timelineWorld) entries(s meta.Selection, pageSize int) (list []meta.TimelineEntry) {
+func (w historyWorld) entries(s meta.Selection, pageSize int) (list []meta.TimelineEntry) {
 	w.t.Helper()
 	t, err := TimelineOf(w.view(), 1)
 	w.must(err)
@@ -92,7 +92,7 @@ func (w timelineWorld) entries(s meta.Selection, pageSize int) (list []meta.Time
 	}
 }
 
-func (w timelineWorld) log(s meta.Selection) string {
+func (w historyWorld) log(s meta.Selection) string {
 	w.t.Helper()
 	var lines []string
 	for _, e := range w.entries(s, 2) {
@@ -101,14 +101,14 @@ func (w timelineWorld) log(s meta.Selection) string {
 	return strings.Join(lines, "; ")
 }
 
-func (w timelineWorld) append(author, p, line string) {
+func (w historyWorld) append(author, p, line string) {
 	attr, err := w.space(w.drives[author]).ResolvePath(w.view(), p)
 	w.must(err)
 	w.call(w.drives[author], inline(attr.Ino, attr.Size, line+"\n"))
 }
 
 func TestTimelineEntries(t *testing.T) {
-	w := newTimelineWorld(t, "P put d/f 1; P put log 0")
+	w := newHistoryWorld(t, "P put d/f 1; P put log 0")
 	for i := range 20 {
 		w.append("A", "/log", fmt.Sprint(i))
 	}
@@ -140,7 +140,7 @@ func TestLogOfAMergeThatFollowsRenames(t *testing.T) {
 		"F mv d x; F put x/f 2":                 "RENAME /d /x; WRITE /x/f",
 		"P mv d x; F mv d/e d/y; F put d/y/g 5": "RENAME /x/e /x/y; WRITE /x/y/g",
 	} {
-		w := newTimelineWorld(t, "P put d/f 1; P put d/e/g 4")
+		w := newHistoryWorld(t, "P put d/f 1; P put d/e/g 4")
 		w.play("fork; " + steps)
 		w.wantRealPathsLogged(func() { w.mergeInto("P", tree.MergeOptions{Author: "admin", Via: "m"}) })
 		got := strings.Split(strings.ReplaceAll(w.log(meta.Selection{By: "m"}), "m ", ""), "; ")
@@ -152,7 +152,7 @@ func TestLogOfAMergeThatFollowsRenames(t *testing.T) {
 }
 
 func TestRestoreIsAtMostOneIntervalEarly(t *testing.T) {
-	w := newTimelineWorld(t, "P put f 0")
+	w := newHistoryWorld(t, "P put f 0")
 	written := map[int64]string{}
 	for i := range 30 {
 		w.append("A", "/f", fmt.Sprint(i%10))
@@ -166,9 +166,9 @@ func TestRestoreIsAtMostOneIntervalEarly(t *testing.T) {
 	w.wantListing(written[(reply.Moment-1)/1e9*1e9])
 }
 
-func (w timelineWorld) expire(before int64) {
+func (w historyWorld) expire(before int64) {
 	for {
-		t, err := timeline.Find(w.view(), 1)
+		t, err := history.Find(w.view(), 1)
 		w.must(err)
 		if t == nil {
 			return
@@ -183,7 +183,7 @@ func (w timelineWorld) expire(before int64) {
 }
 
 // liveBlocks collects the garbage first.
-func (w timelineWorld) liveBlocks() (n int) {
+func (w historyWorld) liveBlocks() (n int) {
 	w.resolveOrphans(w.drives["P"], nil)
 	for w.do(&Reclaim{Budget: 1000}).(*meta.BytesResult).Data[0] != 1 {
 	}
@@ -197,13 +197,13 @@ func (w timelineWorld) liveBlocks() (n int) {
 	return n
 }
 
-func (w timelineWorld) timelineKeys() (n int) {
-	w.must(w.view().Scan([]byte{timeline.Prefix}, []byte{timeline.Prefix + 1}, func(_, _ []byte) bool { n++; return true }))
+func (w historyWorld) historyKeys() (n int) {
+	w.must(w.view().Scan([]byte{history.Prefix}, []byte{history.Prefix + 1}, func(_, _ []byte) bool { n++; return true }))
 	return n
 }
 
 func TestHistoryExpires(t *testing.T) {
-	w := newTimelineWorld(t, "P put d/f 1")
+	w := newHistoryWorld(t, "P put d/f 1")
 	start := w.now()
 	w.play("A put d/f 2; B put d/f 3")
 	w.index += 10
@@ -221,7 +221,7 @@ func TestHistoryExpires(t *testing.T) {
 	w.revert(by("A"))
 	w.wantListing("d/f=3")
 	w.expire(w.now() + 1)
-	if keys, n := w.timelineKeys(), w.liveBlocks(); keys != 2 || n != 1 {
+	if keys, n := w.historyKeys(), w.liveBlocks(); keys != 2 || n != 1 {
 		t.Errorf("an expired history has %d keys and %d blocks", keys, n)
 	}
 	w.play("A put d/f 5")
@@ -234,14 +234,14 @@ func TestHistoryExpires(t *testing.T) {
 	w.play("A put d/f 7")
 	w.do(&DropDrive{Drive: 1, Force: true})
 	w.expire(0)
-	if n := w.timelineKeys(); n != 0 {
+	if n := w.historyKeys(); n != 0 {
 		t.Errorf("a deleted drive leaves %d keys", n)
 	}
 }
 
 // The undo is one step, although its records fill several intervals.
 func TestLargeUndoIsUndoneAndQueriedCheaply(t *testing.T) {
-	w := newTimelineWorld(t, "P put quiet 1")
+	w := newHistoryWorld(t, "P put quiet 1")
 	w.play("B put quiet 2")
 	for i := range 1500 {
 		p := fmt.Sprint("/d", i%10, "/f", i)
@@ -264,7 +264,7 @@ func TestLargeUndoIsUndoneAndQueriedCheaply(t *testing.T) {
 }
 
 func TestHistoryIsInBackups(t *testing.T) {
-	w := newTimelineWorld(t, "P put f 1")
+	w := newHistoryWorld(t, "P put f 1")
 	w.play("A put f 2")
 	pairs := w.backup()
 	w.world = newWorld(t, 1)

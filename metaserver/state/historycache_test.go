@@ -11,7 +11,7 @@ import (
 
 // A replica gets an entry in a Raft snapshot, while the leader's clock is behind the history.
 func TestCacheDoesNotOutliveASkippedEntry(t *testing.T) {
-	w := newTimelineWorld(t, "")
+	w := newHistoryWorld(t, "")
 	w.play("A create f; A create g")
 	w.index -= 2
 	lagging := w.m
@@ -23,7 +23,7 @@ func TestCacheDoesNotOutliveASkippedEntry(t *testing.T) {
 
 // The failed operation leaves the paths in the cache, and an interval without a change.
 func TestCacheDoesNotOutliveARollback(t *testing.T) {
-	w := newTimelineWorld(t, "P mkdir a; P mkdir b; P snapshot")
+	w := newHistoryWorld(t, "P mkdir a; P mkdir b; P snapshot")
 	w.play("A mv a c; A mv b a; A mv c b")
 	a := w.drives["A"]
 	w.apply(Item{Session: a.session.Session, Epoch: 1, ID: 1 << 20, Op: &meta.Unlink{Parent: w.ino(a, "/a"), Name: "none"}})
@@ -35,7 +35,7 @@ func TestCacheDoesNotOutliveARollback(t *testing.T) {
 
 func TestPathsCostAsTheirDepth(t *testing.T) {
 	const depth = 600
-	w, name := newTimelineWorld(t, ""), strings.Repeat("n", 250)
+	w, name := newHistoryWorld(t, ""), strings.Repeat("n", 250)
 	var above, dir meta.Ino = 0, meta.RootIno
 	w.do(&SetHistory{Drive: 1})
 	for range depth {

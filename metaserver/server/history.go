@@ -12,16 +12,16 @@ import (
 	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/capability"
-	"agentdrive/metaserver/internal/timeline"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
 
-// timelineService answers the calls for the history of drives: its settings, its log, undo and restore.
-type timelineService struct{ replicas *replicaSet }
+// historyService answers the calls for the history of drives: its settings, its log, undo and restore.
+type historyService struct{ replicas *replicaSet }
 
-func (s *timelineService) host(group uint32) (*host, error) {
+func (s *historyService) host(group uint32) (*host, error) {
 	h, err := s.replicas.led(group)
 	if err == nil && h.clusterVersion() < meta.ClusterV4 {
 		return nil, errOldCluster("a drive's history needs", meta.ClusterV4)
@@ -29,14 +29,14 @@ func (s *timelineService) host(group uint32) (*host, error) {
 	return h, err
 }
 
-func (s *timelineService) setHistory(ctx context.Context, q *meta.SetHistoryCall) (*meta.Empty, error) {
+func (s *historyService) setHistory(ctx context.Context, q *meta.SetHistoryCall) (*meta.Empty, error) {
 	if _, err := s.host(q.Group); err != nil {
 		return nil, err
 	}
 	return s.replicas.inGroup(ctx, q.Group, &state.SetHistory{Drive: q.Drive, Keep: int64(q.Keep)})
 }
 
-func (s *timelineService) limitHistory(ctx context.Context, q *meta.LimitHistoryCall) (*meta.Empty, error) {
+func (s *historyService) limitHistory(ctx context.Context, q *meta.LimitHistoryCall) (*meta.Empty, error) {
 	if h, err := s.host(q.Group); err != nil {
 		return nil, err
 	} else if h.clusterVersion() < meta.ClusterV5 {
@@ -47,7 +47,7 @@ func (s *timelineService) limitHistory(ctx context.Context, q *meta.LimitHistory
 
 // cutHistories returns a warning for each history that was recently cut early, by the drive's name. See meta.GroupReply.CutHistories.
 func cutHistories(v kv.View, now int64) (map[string]string, error) {
-	list, err := timeline.All(v)
+	list, err := history.All(v)
 	warnings := map[string]string{}
 	for i := 0; i < len(list) && len(warnings) < maxOperations && err == nil; i++ {
 		if text := list[i].Warning(now); text != "" {
@@ -60,7 +60,7 @@ func cutHistories(v kv.View, now int64) (map[string]string, error) {
 }
 
 // read returns a page of a drive's log. For an administrator's first page, the mounts flush, so that the log has their buffered changes.
-func (s *timelineService) read(ctx context.Context, q *meta.TimelineCall) (*meta.TimelineReply, error) {
+func (s *historyService) read(ctx context.Context, q *meta.TimelineCall) (*meta.TimelineReply, error) {
 	h, err := s.host(q.Group)
 	if err != nil {
 		return nil, err
@@ -99,7 +99,7 @@ func limitToToken(v kv.View, g *guard, q *meta.TimelineCall) error {
 
 // revert runs an undo or a restore. A conflict with a reason concerns a git repository or a database,
 // and may only mean that another agent is in the middle of a command. So revert tries again for a while.
-func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta.MergeReply, error) {
+func (s *historyService) revert(ctx context.Context, q *meta.RevertCall) (*meta.MergeReply, error) {
 	h, err := s.host(q.Group)
 	if err != nil {
 		return nil, err
@@ -129,7 +129,7 @@ func (s *timelineService) revert(ctx context.Context, q *meta.RevertCall) (*meta
 
 // warnOfCut tells the caller of an undo that selected changes may be missing from the history.
 func warnOfCut(h *host, q *meta.RevertCall, reply *meta.MergeReply, err error) (*meta.MergeReply, error) {
-	t, _ := readBy(h.view, timeline.Find, q.Drive) // the undo has just read this record; without it there is no warning
+	t, _ := readBy(h.view, history.Find, q.Drive) // the undo has just read this record; without it there is no warning
 	switch warning := t.Warning(h.clock.Now().UnixNano()); {
 	case warning == "" || q.By == "" || q.Since != 0: // an undo with a Since before the cut has failed already
 	case err == nil:
@@ -143,7 +143,7 @@ func warnOfCut(h *host, q *meta.RevertCall, reply *meta.MergeReply, err error) (
 // revertPatience is how long an undo is repeated while others may be in the middle of a rebase or of a database transaction.
 const revertPatience = 5 * time.Second
 
-func (s *timelineService) revertOnce(ctx context.Context, h *host, o tree.MergeOptions) (*meta.MergeReply, error) {
+func (s *historyService) revertOnce(ctx context.Context, h *host, o tree.MergeOptions) (*meta.MergeReply, error) {
 	q, own := o.Revert, meta.Version{Drive: o.Revert.Drive}
 	if !q.DryRun {
 		return h.merger.runInTurn(ctx, state.BeginMerge{Drive: q.Drive, From: own, Request: q.Request}, o, q.Force)
@@ -177,7 +177,7 @@ func (h *host) authorWith(author, actor string) string {
 	if h.clusterVersion() < meta.ClusterV5 {
 		return author
 	}
-	return timeline.AuthorWith(author, actor)
+	return history.AuthorWith(author, actor)
 }
 
 func checkAuthor(name string) error {

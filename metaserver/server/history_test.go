@@ -14,8 +14,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// timeline reads with a token, so it waits for no session.
-func (w *world) timeline(d meta.DriveInfo) (r meta.TimelineReply) {
+// history reads with a token, so it waits for no session.
+func (w *world) history(d meta.DriveInfo) (r meta.TimelineReply) {
 	w.call(1, meta.CallTimeline, &meta.TimelineCall{Group: 1, Drive: d.ID, Token: string(w.token(d))}, &r)
 	return r
 }
@@ -71,8 +71,8 @@ func TestCutsOnlyHistoriesThatFreeSpace(t *testing.T) {
 	wantCut(30, "large small")
 
 	undo := func(d meta.DriveInfo) (*meta.MergeReply, error) {
-		author := w.timeline(quiet).Entries[0].Author
-		return (&timelineService{w.srv.replicas}).revert(w.ctx, &meta.RevertCall{Group: 1, Drive: d.ID, Selection: meta.Selection{By: author}, DryRun: true})
+		author := w.history(quiet).Entries[0].Author
+		return (&historyService{w.srv.replicas}).revert(w.ctx, &meta.RevertCall{Group: 1, Drive: d.ID, Selection: meta.Selection{By: author}, DryRun: true})
 	}
 	if reply := must(undo(quiet)); reply.Removed != 2 || reply.Warning != "" {
 		t.Errorf("the undo in the quiet drive: %+v", reply)
@@ -88,7 +88,7 @@ func TestCutsOnlyHistoriesThatFreeSpace(t *testing.T) {
 	if reply := must(undo(quiet)); reply.Removed != 1 || !strings.Contains(reply.Warning, "its limit of 1 bytes") {
 		t.Errorf("the undo after a cut: %+v", reply)
 	}
-	_, err := (&timelineService{w.srv.replicas}).revert(w.ctx, &meta.RevertCall{Group: 1, Drive: quiet.ID, Selection: meta.Selection{By: "red"}})
+	_, err := (&historyService{w.srv.replicas}).revert(w.ctx, &meta.RevertCall{Group: 1, Drive: quiet.ID, Selection: meta.Selection{By: "red"}})
 	wantError(t, err, errs.NotExist, "the history was cut")
 }
 
@@ -101,7 +101,7 @@ func TestFullMetadataDiskCutsHistory(t *testing.T) {
 	}
 	var h meta.DriveHistory
 	w.call(1, meta.CallDriveHistory, &meta.HistoryCall{Group: 1, Drive: d.ID}, &h)
-	if got := w.timeline(d).Entries; len(got) != 1 || got[0].Path != "/new" || h.Timeline.Shortened == 0 {
+	if got := w.history(d).Entries; len(got) != 1 || got[0].Path != "/new" || h.Timeline.Shortened == 0 {
 		t.Errorf("%+v, %+v", got, h.Timeline)
 	}
 }
@@ -110,7 +110,7 @@ func TestTokensOnlyReadTheHistory(t *testing.T) {
 	w, d := upgradedWorld(t)
 	w.call(1, meta.CallSetHistory, &meta.SetHistoryCall{Group: 1, Drive: d.ID, Keep: time.Hour}, &meta.Empty{})
 	g := w.guest(d, func(k *capability.Claims) { k.Labels = map[string]string{meta.LabelWorkload: "sandbox/red"} })
-	if got := w.timeline(d).Entries; len(got) != 1 || got[0].Author != "sandbox/red" {
+	if got := w.history(d).Entries; len(got) != 1 || got[0].Author != "sandbox/red" {
 		t.Fatalf("%+v", got)
 	}
 	var reply meta.TimelineReply

@@ -10,13 +10,13 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/layers"
-	"agentdrive/metaserver/internal/timeline"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
 
-// This file connects the state machine with package timeline, which keeps the history of a drive.
+// This file connects the state machine with package history, which keeps the history of a drive.
 
 // expiryBudget bounds the records of a history that one entry deletes.
 const expiryBudget = 1024
@@ -47,7 +47,7 @@ func (x *SetHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	if x.Keep < 0 || meta.IsHiddenDrive(d.Name) {
 		return nil, errs.E("", errs.Invalid, "a history needs a drive that is no volume, and a time that is not negative", nil)
 	}
-	return nil, timeline.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID, Name: d.Name}, x.Keep, st.Now)
+	return nil, history.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID, Name: d.Name}, x.Keep, st.Now)
 }
 
 // LimitHistory sets the most space that a drive's history may keep; see meta.LimitHistoryCall.
@@ -89,7 +89,7 @@ func (x *ExpireHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result,
 	if err := CheckNotMerging(tx, x.Drive); err != nil { // the patch of an undo may name blocks that only the history keeps
 		return nil, err
 	}
-	t, err := timeline.Find(tx, x.Drive)
+	t, err := history.Find(tx, x.Drive)
 	if err != nil || t == nil {
 		return nil, err
 	}
@@ -101,7 +101,7 @@ func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 	if m.version < meta.ClusterV4 {
 		return nil
 	}
-	if err := timeline.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID}, 0, st.Now); err != nil {
+	if err := history.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID}, 0, st.Now); err != nil {
 		return err
 	}
 	_, err := (&ExpireHistory{Drive: d.ID}).apply(m, tx, st)
@@ -112,12 +112,12 @@ func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 // operations, and they share one write of the history's last page.
 type recording struct {
 	now     int64 // the leader's time
-	cache   *timeline.Cache
-	byDrive map[meta.DriveID]*timeline.Recorder // those in use since the last flush; nil for a drive without history
+	cache   *history.Cache
+	byDrive map[meta.DriveID]*history.Recorder // those in use since the last flush; nil for a drive without history
 }
 
-func newRecording(now int64, cache *timeline.Cache) *recording {
-	return &recording{now, cache, map[meta.DriveID]*timeline.Recorder{}}
+func newRecording(now int64, cache *history.Cache) *recording {
+	return &recording{now, cache, map[meta.DriveID]*history.Recorder{}}
 }
 
 // flush stores what the Recorders have buffered. It must run before anything else uses a history, and at the end of the entry.
@@ -139,7 +139,7 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *la
 	}
 	r, known := m.recording.byDrive[s.Drive]
 	if !known {
-		t, err := timeline.Find(tx, s.Drive)
+		t, err := history.Find(tx, s.Drive)
 		if err != nil {
 			return nil, err
 		} else if t.IsOn() {
@@ -153,11 +153,11 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *la
 	if m.version < meta.ClusterV5 {
 		return r.Execute(s.Token.Author(), op, apply)
 	}
-	return r.Execute(timeline.AuthorOf(&s.Token, s.Client), op, apply)
+	return r.Execute(history.AuthorOf(&s.Token, s.Client), op, apply)
 }
 
 // keyPatchHistory is the key of the records in a patch that carry its changes for the history. The key is never stored.
-func keyPatchHistory() []byte { return []byte{timeline.Prefix} }
+func keyPatchHistory() []byte { return []byte{history.Prefix} }
 
 // patchChanges is how many changes one of those records has.
 const patchChanges = 16
@@ -165,13 +165,13 @@ const patchChanges = 16
 // emitChanges returns a function for tree.MergePlan.OnChanges, which emits the records for the history.
 // It returns nil if the drive keeps no history. result must have the merge's conflicts.
 func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *meta.MergeReply, emit func(key, val []byte) error) (func([]tree.NameChange) error, error) {
-	t, err := timeline.Find(v, drive)
+	t, err := history.Find(v, drive)
 	if !t.IsOn() {
 		return nil, err
 	}
 	return func(all []tree.NameChange) error {
 		for changes := range slices.Chunk(all, patchChanges) {
-			p := timeline.Patch{Author: cmp.Or(o.Author, "unknown"), Via: cmp.Or(o.Via, "merge"), Undone: timeline.UndoneBy(o.Revert, result), Changes: changes}
+			p := history.Patch{Author: cmp.Or(o.Author, "unknown"), Via: cmp.Or(o.Via, "merge"), Undone: history.UndoneBy(o.Revert, result), Changes: changes}
 			if err := emit(keyPatchHistory(), wire.Marshal(nil, recordVersion, &p)); err != nil {
 				return err
 			}
@@ -187,16 +187,16 @@ func (x *Merge) recordPatch(tx kv.Tx, st tree.Stamp, page *StagePatch) error {
 	if st.Version < meta.ClusterV4 {
 		return nil
 	}
-	t, err := timeline.Find(tx, x.Drive)
+	t, err := history.Find(tx, x.Drive)
 	if !t.IsOn() {
 		return err
 	}
-	r := timeline.NewRecorder(tx, t, st.Now, nil)
+	r := history.NewRecorder(tx, t, st.Now, nil)
 	if x.Advanced == 0 {
 		err = r.BeginPatch()
 	}
 	for ; err == nil && len(page.Records) > 0 && bytes.Equal(page.Records[0].Key, keyPatchHistory()); page.Records = page.Records[1:] {
-		var p timeline.Patch
+		var p history.Patch
 		if err = decode(page.Records[0].Value, &p); err == nil {
 			err = r.AddPatch(&p)
 		}
@@ -205,9 +205,9 @@ func (x *Merge) recordPatch(tx kv.Tx, st tree.Stamp, page *StagePatch) error {
 }
 
 // TimelineOf returns the history of a drive, or errs.Invalid if it keeps none.
-func TimelineOf(v kv.View, drive meta.DriveID) (*timeline.Timeline, error) {
+func TimelineOf(v kv.View, drive meta.DriveID) (*history.History, error) {
 	d, driveErr := LiveDrive(v, drive)
-	t, err := timeline.Find(v, drive)
+	t, err := history.Find(v, drive)
 	if err = cmp.Or(driveErr, err); err == nil && !t.IsOn() {
 		err = errs.E("", errs.Invalid, fmt.Sprintf("drive %q keeps no history", d.Name), nil).
 			WithHint(fmt.Sprintf("record later changes with: agentdrive drive set %s --history 7d", d.Name))
@@ -249,9 +249,9 @@ func diffOfAuthor(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]
 	if q.From != (meta.Version{}) || q.To.Snapshot != "" || q.Parent {
 		return nil, errs.E("", errs.Invalid, "an author's changes are those of one drive", nil).WithHint("name the drive alone")
 	}
-	t, timelineErr := TimelineOf(v, q.To.Drive)
+	t, historyErr := TimelineOf(v, q.To.Drive)
 	head, err := spaceOf(v, q.To)
-	if err := cmp.Or(timelineErr, err); err != nil {
+	if err := cmp.Or(historyErr, err); err != nil {
 		return nil, err
 	}
 	revert, err := t.Steps(v, meta.Selection{By: q.By, Since: q.Since, Path: q.Path, Root: q.Root})
