@@ -17,11 +17,11 @@ func (g *Grant) FormationTag() uint64 {
 	return g.Root
 }
 
-// Position is a point in the history of a metadata group.
+// Position is a point in the log of a metadata group.
 type Position struct {
 	Epoch uint64 // rises whenever an operator accepts a rollback
 	Index uint64 // in the Raft log
-	Run   uint64 // random for each leader term; tells histories of the same length apart
+	Run   uint64 // random for each leader term; tells logs of the same length apart
 }
 
 // Before reports whether p is earlier than other.

@@ -39,7 +39,7 @@ func TestManyBlocked(t *testing.T) {
 			// In a directory of their own: lookups hold its lock.
 			dir := filepath.Join(m.Dir(), "d")
 			must(t, os.Mkdir(dir, 0o755))
-			must(t, os.WriteFile(filepath.Join(m.Dir(), "f"), nil, 0o644)) // see TestRingsGrowForABurst
+			must(t, os.WriteFile(filepath.Join(m.Dir(), "f"), nil, 0o644))
 			hangNames(fs)
 			var wg sync.WaitGroup
 			results := make(chan error, blocked)

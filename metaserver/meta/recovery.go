@@ -42,7 +42,7 @@ type Replica struct {
 	// Its last entry, and the time of that.
 	Term, Index uint64
 	Appended    time.Time
-	// The epoch of its chunk.Position there, and the runs of its history.
+	// The epoch of its chunk.Position there, and the runs of its lineage.
 	Epoch uint64
 	Runs  []uint64
 

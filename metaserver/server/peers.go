@@ -15,7 +15,7 @@ import (
 // The service Peer: what metadata servers ask each other besides Raft.
 const (
 	peerService = "agentdrive.meta.v1.Peer"
-	callTerm    = "Term"   // termCall -> termReply
+	callTerm    = "Term"   // TermCall -> TermReply
 	callReport  = "Report" // TermCall -> reportReply
 )
 

@@ -37,7 +37,7 @@ func (x SetRollback) Reincarnated(witnessed chunk.Position, now int64) SetRollba
 	return x
 }
 
-// Accepting gives up the histories that chunk servers have seen so far.
+// Accepting gives up the lineages that chunk servers have seen so far.
 func (x SetRollback) Accepting(witnessed chunk.Position) SetRollback {
 	count := max(accepted(x.Epoch), accepted(x.Witnessed.Epoch), accepted(witnessed.Epoch)) + 1
 	return SetRollback{Epoch: incarnation(x.Epoch)<<acceptedBits | count}

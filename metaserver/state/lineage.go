@@ -114,7 +114,7 @@ func (x *StartRun) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, erro
 	return nil, err
 }
 
-// setRollback ignores a finding that was made before the last rollback was accepted.
+// apply ignores a finding that was made before the last rollback was accepted.
 func (x *SetRollback) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
 	l, err := ReadLineage(tx)
 	if err == nil && x.Epoch >= l.Rollback.Epoch {

@@ -13,8 +13,8 @@ import (
 
 // The block table says which blocks a Raft group owns. A mount first stores a block on the chunk
 // servers, and then publishes it with a Write. Until that Write is applied, the block has no record
-// here and belongs to the mount's session, with whose end it is swept. Afterwards only the record
-// decides how long the block lives.
+// here and belongs to the mount's session. If the session ends first, the sweep deletes the block.
+// After the Write, only the record decides how long the block lives.
 //
 // A record counts the bytes that extents refer to, not the extents, so that compaction can tell how
 // much of a block is still in use. For example:

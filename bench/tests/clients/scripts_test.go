@@ -10,7 +10,7 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-// scriptProject reuses the image that scriptJobs has built, which runs $SCRIPT.
+// scriptProject reuses the image that jobCommands has built, which runs $SCRIPT.
 func scriptProject(t *testing.T, kind, name, script, settings string) string {
 	return projectDir(t, map[string]string{"blaxel.toml": fmt.Sprintf(
 		"type = %q\nname = %q\nimage = 'job/script'\nenv.SCRIPT = 'python3 -u -c \"$PROGRAM\"'\nenv.PROGRAM = %q\nruntime.memory = 256\n%s",

@@ -12,7 +12,7 @@ import (
 // It is zero for a merge, a rollback or a restore.
 type Undone struct {
 	isUndo   bool
-	complete bool // no conflict has kept it from taking back a selected change
+	complete bool // no conflict has kept the undo from taking back a selected change
 	since    int64
 	path     string
 }

@@ -142,7 +142,7 @@ func (a *ObjectAuditor) recheck(ctx context.Context, r *objectRound) error {
 	return nil
 }
 
-// objectRound is one pass of an objectAuditor.
+// objectRound is one pass of an ObjectAuditor.
 type objectRound struct {
 	via  *relays
 	lost state.SetLostObjects

@@ -17,14 +17,14 @@ import (
 
 // Metadata that was put back from an older copy does not know the blocks written since,
 // and would delete them. So each leader announces its position to the chunk servers,
-// which remember the furthest. A leader whose history lacks it commits that fact, and the
+// which remember the furthest. A leader whose lineage lacks that position commits the fact, and the
 // group deletes nothing until an operator accepts the loss. A leader that finds the position
 // of a later incarnation stops, because the group has been recovered without it.
 
 // witnessTimeout bounds how long chunk servers that hang delay a new leader.
 const witnessTimeout = 300 * time.Millisecond
 
-// MayServe compares a new leader's history with that of most chunk servers, before it serves a
+// MayServe compares a new leader's lineage with that of most chunk servers, before it serves a
 // client. What it misses, because they do not answer, is found by the next announcement.
 // A drive group then starts its run, so that what clients see cannot pass for part of an earlier one.
 func MayServe(ctx context.Context, env *Env) bool {

@@ -11,8 +11,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Package gitmerge merges a git directory by the meaning of its files. This file shows it the
-// three versions, and turns its edits into decisions.
+// Package gitmerge merges a git directory by the meaning of its files. This file gives gitmerge the
+// three versions of such a directory, and turns the edits that gitmerge returns into decisions.
 
 // mergeRepository merges a directory that is a git directory both in ours and in theirs, and then its submodules.
 func (u *unitMerger) mergeRepository(dirPath string, dir versions) {

@@ -18,9 +18,9 @@ import (
 // on the version before the first selected change:
 //
 //   - A selected change goes into the base only.
-//   - Before that, the replay checks whether the name still has the state that the base has for it.
-//     If not, others have changed the name in between. Their change goes into the base, and is
-//     merged into theirs (undoothers.go).
+//   - Before it applies a selected change, the replay checks whether the name still has the state
+//     that it has in the base. If not, others have changed the name in between. Their change goes
+//     into the base, and is merged into theirs (undoothers.go).
 //
 // Whatever else others have done is a difference between the base and ours, which the merge keeps.
 //
@@ -62,7 +62,7 @@ func planUndo(u *Undo, ours side, options Options) (*Plan, error) {
 		r.keepRepositories(meta.RootIno, ours.root())
 	}
 	for {
-		// Only a plan shows which renames a conflict blocks. Each round cancels at least one, so the loop ends.
+		// Only a plan shows which renames a conflict blocks. Each round cancels at least one rename, so the loop ends.
 		plan, err := planSides(r.in, r.conflicts)
 		if err != nil || plan.Summary.Stopped(options.Prefer) || !r.keepBlockedRenames() {
 			return plan, ours.store.err

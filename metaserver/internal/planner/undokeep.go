@@ -12,11 +12,12 @@ import (
 )
 
 // After the replay, theirs lacks all that the selected changes have created, so the merge would
-// remove it. This file adjusts the sides where that would remove too much, or bring back too much.
+// remove those files. This file adjusts the sides where the merge would remove or bring back too much.
 
 // keepDirectory gives theirs a directory whose creation is undone, with the directories above it,
 // because others use it. It reports false if that is impossible: the name is taken, or theirs
-// has the directory's parent inside the directory. below has the directories that wait for this one.
+// has the directory's parent inside the directory. below has the directories that the recursion has
+// passed on its way up to dir, and so detects such a cycle.
 func (r *replayer) keepDirectory(dir meta.Ino, below ...meta.Ino) bool {
 	if dir == meta.RootIno || slices.Contains(below, dir) {
 		return dir == meta.RootIno
@@ -50,8 +51,8 @@ func (r *replayer) keepUsedDirectories() {
 	}
 }
 
-// outsideUnits returns the directory number or, if that is part of a repository or of a database's
-// data directory, the directory that contains the outermost of those. Keeping only a part would break them.
+// outsideUnits returns number, unless that directory is part of a repository or of a database's data
+// directory. Keeping only a part would break such a unit, so it then returns the parent of the outermost unit.
 func outsideUnits(s side, number meta.Ino) meta.Ino {
 	for at := number; at != 0; {
 		dir := s.directory(at)

@@ -58,7 +58,7 @@ type State struct {
 	Build    int `json:"build"` // Stored.Build of that instance
 	// Restored is the last origin.Build whose instance has started.
 	Restored int `json:"restored,omitempty"`
-	// Undo is the result of saveUndo for that start.
+	// Undo is the result of undoOf for that start.
 	Undo string `json:"undo,omitempty"`
 	// Started is when that instance answered.
 	Started   time.Time      `json:"started,omitzero"`

@@ -73,7 +73,7 @@ func (s *Service) Run(ctx context.Context) {
 	loop.Run(ctx)
 }
 
-// RemoveAll removes the schedules and the history of a sandbox.
+// RemoveAll removes the schedules of a sandbox and the records of their executions.
 func (s *Service) RemoveAll(ctx context.Context, sandboxUID string) error {
 	return errors.Join(
 		s.schedules.Each(ctx, sandboxUID, func(r *resource) error { return s.schedules.Remove(ctx, r) }),
