@@ -11,7 +11,8 @@ DATA     ?= ./data
 MNT      ?= ./mnt
 
 # All builds use the same flags, and so share Go's cache, also between clones. Apart from -trimpath
-# they only save compile time: no debug data, one thread for each package, fewer collections.
+# they only save compile time: no debug data, one thread for each package, and no garbage
+# collection in a compiler that uses less than 1.5 GiB.
 export GOFLAGS ?= $(file < scripts/goflags)
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
