@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"path"
 	"reflect"
@@ -27,6 +28,16 @@ func newSchemas() *schemas {
 	return &schemas{huma.NewMapRegistry(schemaPrefix, schemaName), map[string]bool{}}
 }
 
+// releasedNames has the schema names of earlier releases, for types that were moved or renamed since.
+// A client that is generated from the document names its own types after the schemas.
+var releasedNames = map[string]string{
+	"DrivefilesContent": "ConsoleContent",
+	"DrivefilesEntry":   "ConsoleEntry",
+	"DrivefilesListing": "ConsoleListing",
+	"DriveFamily":       "DriveHistory",
+	"WorkloadLogLine":   "BuildLogLine",
+}
+
 // schemaName names a type in the document: Spec of package drive is DriveSpec.
 func schemaName(t reflect.Type, hint string) string {
 	for t.Kind() == reflect.Pointer {
@@ -34,10 +45,10 @@ func schemaName(t reflect.Type, hint string) string {
 	}
 	name := huma.DefaultSchemaNamer(t, hint)
 	pkg := path.Base(t.PkgPath())
-	if t.Name() == "" || t.PkgPath() == "" || pkg == commonPackage || pkg == "api" || strings.HasPrefix(strings.ToLower(name), pkg) {
-		return name
+	if t.Name() != "" && t.PkgPath() != "" && pkg != commonPackage && pkg != "api" && !strings.HasPrefix(strings.ToLower(name), pkg) {
+		name = strings.ToUpper(pkg[:1]) + pkg[1:] + name
 	}
-	return strings.ToUpper(pkg[:1]) + pkg[1:] + name
+	return cmp.Or(releasedNames[name], name)
 }
 
 // describe makes the schemas of an endpoint and its checks. Mistakes in tags

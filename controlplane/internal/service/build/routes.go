@@ -94,9 +94,7 @@ func (s *Service) linesOf(ctx context.Context, t deploy.Target, buildOnly bool) 
 	if errs.Is(err, errs.NotExist) && r != nil { // an image was pushed but not deployed
 		return lines, nil
 	}
-	for _, line := range output {
-		lines = append(lines, LogLine(line))
-	}
+	lines = append(lines, output...)
 	slices.SortStableFunc(lines, func(a, b LogLine) int { return a.Timestamp.Compare(b.Timestamp) })
 	return lines, err
 }

@@ -133,6 +133,6 @@ func (s *Service) cluster(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.Throughput = s.traffic.history(ctx, s.Storage.Meta).of(allDrives)
+	c.Throughput = s.traffic.recent(ctx, s.Storage.Meta).of(allDrives)
 	return c, nil
 }

@@ -17,7 +17,7 @@ import (
 const (
 	sampleInterval = time.Second      // at least
 	maxSampleGap   = 15 * time.Second // after a longer pause, a sample is only a baseline
-	historyLength  = 5 * time.Minute
+	keepSamples    = 5 * time.Minute
 	trafficMetric  = "agentdrive_drive_bytes_total"
 
 	allDrives meta.DriveID = 0
@@ -62,8 +62,8 @@ type clusterMap interface {
 	Map(context.Context) (*meta.MapReply, error)
 }
 
-// history takes a sample if one is due. Without the cluster map it leaves a gap.
-func (t *traffic) history(ctx context.Context, cluster clusterMap) samples {
+// recent returns the kept samples, and first takes a new sample if that is due. Without the cluster map it leaves a gap.
+func (t *traffic) recent(ctx context.Context, cluster clusterMap) samples {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if time.Since(t.at) >= sampleInterval {
@@ -80,7 +80,7 @@ func (t *traffic) history(ctx context.Context, cluster clusterMap) samples {
 func (t *traffic) add(now time.Time, counters map[string]byDrive, copies int) {
 	previous, elapsed := t.counters, now.Sub(t.at)
 	t.at, t.counters = now, counters
-	t.samples = slices.DeleteFunc(t.samples, func(s sample) bool { return now.Sub(s.at) > historyLength })
+	t.samples = slices.DeleteFunc(t.samples, func(s sample) bool { return now.Sub(s.at) > keepSamples })
 	if elapsed > maxSampleGap || len(counters) == 0 {
 		return
 	}

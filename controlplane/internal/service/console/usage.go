@@ -84,8 +84,8 @@ func sessionsOf(d meta.DriveInfo, g *groupUsage) (sessions []meta.SessionInfo) {
 	return sessions
 }
 
-func usageOf(name string, d meta.DriveInfo, g *groupUsage, history samples) DriveUsage {
-	u := DriveUsage{Name: name, MountCount: len(sessionsOf(d, g)), Throughput: history.of(d.ID), Activity: g.drives[d.ID]}
+func usageOf(name string, d meta.DriveInfo, g *groupUsage, recent samples) DriveUsage {
+	u := DriveUsage{Name: name, MountCount: len(sessionsOf(d, g)), Throughput: recent.of(d.ID), Activity: g.drives[d.ID]}
 	if i := slices.IndexFunc(g.Drives, func(use meta.DriveUse) bool { return use.ID == d.ID }); i >= 0 {
 		use := g.Drives[i]
 		u.Bytes, u.Files, u.MaxBytes, u.MaxFiles = use.Bytes, use.Files, use.MaxBytes, use.MaxFiles
@@ -108,7 +108,7 @@ func (s *Service) getUsage(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	u := usageOf(name, d, g, s.traffic.history(ctx, s.Storage.Meta))
+	u := usageOf(name, d, g, s.traffic.recent(ctx, s.Storage.Meta))
 	for _, session := range sessionsOf(d, g) {
 		m := Mount{DrivePath: session.Path, Mode: session.Mode.String(), Since: time.Unix(0, session.Opened).UTC(), Activity: g.mounts[session.ID]}
 		if s.isOperator(req.Principal) {
@@ -128,8 +128,8 @@ func (s *Service) listUsage(ctx context.Context, req *api.Request) (any, error) 
 	if names[0] == "" || len(names) > maxUsageNames {
 		return nil, errs.E("", errs.Invalid, "set drives to 1 to 200 names, separated by commas", nil)
 	}
-	history := s.traffic.history(ctx, s.Storage.Meta)
-	history = history[max(0, len(history)-1):]
+	recent := s.traffic.recent(ctx, s.Storage.Meta)
+	recent = recent[max(0, len(recent)-1):]
 	var drives []meta.DriveInfo
 	var ids []uint32
 	for _, name := range names {
@@ -149,7 +149,7 @@ func (s *Service) listUsage(ctx context.Context, req *api.Request) (any, error) 
 	list := []DriveUsage{}
 	for _, d := range drives {
 		if g := groups[d.Group]; g != nil {
-			list = append(list, usageOf(d.Name, d, g, history))
+			list = append(list, usageOf(d.Name, d, g, recent))
 		} else {
 			list = append(list, DriveUsage{Name: d.Name, Throughput: []Rate{}, Unknown: true})
 		}

@@ -22,11 +22,11 @@ import (
 )
 
 const (
-	maxSchedules   = 100 // of a sandbox
-	maxStoredBytes = 64 << 10
-	defaultHistory = 100
-	defaultTimeout = 600
-	mask           = "********"
+	maxSchedules         = 100 // of a sandbox
+	maxStoredBytes       = 64 << 10
+	defaultMaxExecutions = 100
+	defaultTimeout       = 600
+	mask                 = "********"
 )
 
 // Types of schedules.
@@ -146,7 +146,7 @@ func (s *Service) apply(req *api.Request, r *resource) (err error) {
 		}
 		envs = append(envs, sealed)
 	}
-	e.ID, e.Sandbox, e.MaxExecutions = r.Name, req.Path["sandboxName"], cmp.Or(e.MaxExecutions, defaultHistory)
+	e.ID, e.Sandbox, e.MaxExecutions = r.Name, req.Path["sandboxName"], cmp.Or(e.MaxExecutions, defaultMaxExecutions)
 	e.Input.Env, e.Input.KeepAlive, e.Input.Timeout = nil, cmp.Or(e.Input.KeepAlive, new(true)), cmp.Or(e.Input.Timeout, new(defaultTimeout))
 	r.Spec = desired{req.Workspace, e, envs}
 	stored, err := json.Marshal(r.Spec)
