@@ -39,9 +39,7 @@ func buildRelease(t *testing.T, commit string) string {
 		t.Fatalf("this needs the history; in a shallow clone, run `git fetch --unshallow`: %v", err)
 	}
 	must(t, dir, "tar", "-xf", "source.tar")
-	// The release's own packages are compiled without optimization, which is quicker. Its libraries come from the build cache.
-	const unoptimized = "-gcflags=agentdrive/...=-N -l -dwarf=false -c=1"
-	build := testnet.Installer("go", "build", "-trimpath", "-buildvcs=false", unoptimized, "-ldflags=-s -w", "./cmd/agentdrive")
+	build := testnet.Installer("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "./cmd/agentdrive")
 	const limit = 20 * time.Minute // the build cache may be empty
 	if r := cluster.Exec(t.Context(), dir, limit, []string{"CGO_ENABLED=0"}, build...); r.Code != 0 {
 		t.Fatal(r)
