@@ -64,7 +64,7 @@ func (e *historyExpirer) pass() error {
 }
 
 // chooseCuts returns the reason for each history that is to be cut now.
-func (e *historyExpirer) chooseCuts(list []*history.History, now time.Time) (map[meta.DriveID]string, error) {
+func (e *historyExpirer) chooseCuts(list []*history.Timeline, now time.Time) (map[meta.DriveID]string, error) {
 	if now.Sub(e.lastRound) < cutPause {
 		return nil, nil
 	}
@@ -75,13 +75,13 @@ func (e *historyExpirer) chooseCuts(list []*history.History, now time.Time) (map
 	} else if rounds > 0 {
 		e.lastRound, e.rounds = now, rounds-1
 	}
-	list = slices.DeleteFunc(slices.Clone(list), func(t *history.History) bool {
+	list = slices.DeleteFunc(slices.Clone(list), func(t *history.Timeline) bool {
 		return !t.IsOn() || t.Entries == 0 || !anyFull && (t.MaxBytes == 0 || now.Before(e.nextLimits))
 	})
 	if len(list) == 0 {
 		return nil, nil
 	}
-	spaces, err := readBy(e.h.view, func(v kv.View, list []*history.History) ([]*usage.HistorySpace, error) {
+	spaces, err := readBy(e.h.view, func(v kv.View, list []*history.Timeline) ([]*usage.HistorySpace, error) {
 		return usage.OfHistories(snapshot.Cancelable(e.h.tasks, v), list)
 	}, list)
 	e.nextLimits = now.Add(max(cutPause, 10*e.h.clock.Now().Sub(now))) // measuring takes at most a tenth of the time
@@ -104,7 +104,7 @@ func (e *historyExpirer) chooseCuts(list []*history.History, now time.Time) (map
 }
 
 // expire deletes what is due in one history, for about a second. If there is a reason to cut the history, the older half is due too.
-func (e *historyExpirer) expire(t *history.History, now time.Time, reason string) error {
+func (e *historyExpirer) expire(t *history.Timeline, now time.Time, reason string) error {
 	early := reason != ""
 	op := state.ExpireHistory{Drive: t.Drive, Before: now.Add(-t.Keep).UnixNano(), Early: early}
 	if early {

@@ -205,7 +205,7 @@ func (x *Merge) recordPatch(tx kv.Tx, st tree.Stamp, page *StagePatch) error {
 }
 
 // TimelineOf returns the history of a drive, or errs.Invalid if it keeps none.
-func TimelineOf(v kv.View, drive meta.DriveID) (*history.History, error) {
+func TimelineOf(v kv.View, drive meta.DriveID) (*history.Timeline, error) {
 	d, driveErr := LiveDrive(v, drive)
 	t, err := history.Find(v, drive)
 	if err = cmp.Or(driveErr, err); err == nil && !t.IsOn() {

@@ -22,11 +22,11 @@ type Cache struct {
 // Raft snapshot, raises the head record's Revision, and the Recorder is then discarded.
 type idleRecorder struct {
 	*Recorder
-	written History
+	written Timeline
 }
 
 // Recorder is NewRecorder, but reuses the drive's idle Recorder if that is still valid. Pass the result to Release.
-func (c *Cache) Recorder(tx kv.Tx, t *History, now int64) *Recorder {
+func (c *Cache) Recorder(tx kv.Tx, t *Timeline, now int64) *Recorder {
 	if c == nil {
 		return NewRecorder(tx, t, now, nil)
 	}
@@ -51,6 +51,6 @@ func (c *Cache) Release(r *Recorder) error {
 	}
 	r.tx = nil
 	r.paths.Suspend()
-	c.idle[r.Drive] = idleRecorder{r, *r.History}
+	c.idle[r.Drive] = idleRecorder{r, *r.Timeline}
 	return nil
 }

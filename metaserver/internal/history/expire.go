@@ -21,7 +21,7 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64)
 	if err != nil || t == nil && keep == 0 {
 		return err
 	}
-	t = cmp.Or(t, &History{Drive: drive.Drive, Layer: layer, Freed: 1, First: 1, Next: 1})
+	t = cmp.Or(t, &Timeline{Drive: drive.Drive, Layer: layer, Freed: 1, First: 1, Next: 1})
 	if !t.IsOn() && keep > 0 {
 		at, err := layers.AddPin(tx, layer, drive)
 		if err == nil {
@@ -43,14 +43,14 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64)
 }
 
 // SetMaxBytes sets the limit of a history that is on. The leader enforces it with Expire.
-func (t *History) SetMaxBytes(tx kv.Tx, limit uint64) {
+func (t *Timeline) SetMaxBytes(tx kv.Tx, limit uint64) {
 	t.MaxBytes = limit
 	t.save(tx)
 }
 
 // Warning tells the user that the history was cut early, so that it lacks changes which are younger than Keep.
 // It returns "" if there was no cut, or if the lost changes would have expired by now anyway.
-func (t *History) Warning(now int64) string {
+func (t *Timeline) Warning(now int64) string {
 	if !t.IsOn() || t.Shortened == 0 || now-t.Shortened > int64(t.Keep) {
 		return ""
 	}
@@ -63,7 +63,7 @@ func (t *History) Warning(now int64) string {
 
 // firstKept returns the oldest interval that may have a change at or after the time from.
 // It returns Last+1 if even the newest interval has only older changes.
-func (t *History) firstKept(v kv.View, from int64) (uint64, error) {
+func (t *Timeline) firstKept(v kv.View, from int64) (uint64, error) {
 	if t.Records > 0 && t.Changed < from {
 		return t.Last + 1, nil
 	}
@@ -73,7 +73,7 @@ func (t *History) firstKept(v kv.View, from int64) (uint64, error) {
 
 // startOf returns the first interval of the merge to which the interval n belongs, or n itself.
 // A merge expires and is selected only as a whole. If err is not nil, startOf returns it.
-func (t *History) startOf(v kv.View, n uint64, err error) (uint64, error) {
+func (t *Timeline) startOf(v kv.View, n uint64, err error) (uint64, error) {
 	for ; err == nil && n > t.First; n-- {
 		var m moment
 		if m, err = t.moment(v, n); !m.Continues {
@@ -84,7 +84,7 @@ func (t *History) startOf(v kv.View, n uint64, err error) (uint64, error) {
 }
 
 // NeedsExpiry reports whether Expire has work to do.
-func (t *History) NeedsExpiry(v kv.View, before int64) (bool, error) {
+func (t *Timeline) NeedsExpiry(v kv.View, before int64) (bool, error) {
 	if !t.IsOn() || t.Freed < t.First {
 		return true, nil
 	}
@@ -95,7 +95,7 @@ func (t *History) NeedsExpiry(v kv.View, before int64) (bool, error) {
 // Expire gives up the intervals that have no change at or after the time before, and deletes about budget
 // records. early says that the reason is a full disk or MaxBytes, and not Keep. When the last
 // interval of a history that is off has gone, Expire deletes the head record too.
-func (t *History) Expire(tx kv.Tx, before, now int64, early bool, budget int) error {
+func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) error {
 	if t.IsOn() {
 		first, err := t.firstKept(tx, before)
 		if first > t.Last && err == nil {
@@ -127,7 +127,7 @@ func (t *History) Expire(tx kv.Tx, before, now int64, early bool, budget int) er
 
 // free deletes the interval Freed with its moment, and subtracts its records from budget.
 // An interval has at most a few more than maxRecords.
-func (t *History) free(tx kv.Tx, budget *int) error {
+func (t *Timeline) free(tx kv.Tx, budget *int) error {
 	m, momentErr := t.moment(tx, t.Freed)
 	end, err := t.start(tx, t.Freed+1)
 	err = cmp.Or(momentErr, err)
@@ -147,7 +147,7 @@ func (t *History) free(tx kv.Tx, budget *int) error {
 }
 
 // freeRecords deletes the records of a page whose position is below end.
-func (t *History) freeRecords(tx kv.Tx, number, end uint64) error {
+func (t *Timeline) freeRecords(tx kv.Tx, number, end uint64) error {
 	p, err := t.loadPage(tx, number)
 	for ; err == nil && len(p.records) > 0 && p.records[0].position < end; p.records = p.records[1:] {
 		t.Entries--
@@ -166,7 +166,7 @@ func (t *History) freeRecords(tx kv.Tx, number, end uint64) error {
 
 // Middle returns a time for Expire that gives up the older half of the intervals, and at least one.
 // The middle of the history's time span would not do, because its older half may have no change.
-func (t *History) Middle(v kv.View) (int64, error) {
+func (t *Timeline) Middle(v kv.View) (int64, error) {
 	for n := (t.First+t.Last)/2 + 1; n <= t.Last; n++ {
 		if m, err := t.moment(v, n); err != nil || !m.Continues {
 			return m.Changed + 1, err

@@ -52,7 +52,7 @@ import (
 const Prefix = '#'
 
 const (
-	kindHead   = 'h' // -> History
+	kindHead   = 'h' // -> Timeline
 	kindMoment = 'm' // number -> moment
 	kindPage   = 'r' // number -> page
 	kindIndex  = 'x' // segment, level, digit -> node
@@ -65,8 +65,8 @@ const (
 	limitedVersion = 2
 )
 
-// History is the head record of a drive's history.
-type History struct {
+// Timeline is the head record of a drive's history. The released state.TimelineOf returns it, so it keeps that name.
+type Timeline struct {
 	Drive    meta.DriveID
 	Layer    meta.LayerID
 	Keep     time.Duration // how long changes are kept; 0 while the history is being deleted
@@ -89,7 +89,7 @@ type History struct {
 }
 
 // Wire codes the fields in order.
-func (t *History) Wire(c *wire.Coder) {
+func (t *Timeline) Wire(c *wire.Coder) {
 	wire.Uint(c, &t.Drive)
 	wire.Uint(c, &t.Layer)
 	for _, n := range []*int64{(*int64)(&t.Keep), &t.Expired, &t.Shortened, &t.Began, &t.Changed} {
@@ -107,7 +107,7 @@ func (t *History) Wire(c *wire.Coder) {
 	}
 }
 
-func (t *History) encode() []byte {
+func (t *Timeline) encode() []byte {
 	if t.MaxBytes > 0 {
 		return wire.Marshal(nil, limitedVersion, t)
 	}
@@ -139,11 +139,11 @@ func key(kind byte, drive meta.DriveID) []byte {
 	return binary.BigEndian.AppendUint64(append(make([]byte, 0, 64), Prefix, kind), uint64(drive))
 }
 
-func (t *History) numberedKey(kind byte, n uint64) []byte {
+func (t *Timeline) numberedKey(kind byte, n uint64) []byte {
 	return binary.BigEndian.AppendUint64(key(kind, t.Drive), n)
 }
 
-func (t *History) momentKey(n uint64) []byte { return t.numberedKey(kindMoment, n) }
+func (t *Timeline) momentKey(n uint64) []byte { return t.numberedKey(kindMoment, n) }
 
 func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 	val, ok, err := v.Get(key)
@@ -156,7 +156,7 @@ func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil, recordVersion, m)) }
 
 // replace writes a pair and adjusts Bytes. old is the value so far, or nil. A nil val deletes the pair.
-func (t *History) replace(tx kv.Tx, key, old, val []byte) {
+func (t *Timeline) replace(tx kv.Tx, key, old, val []byte) {
 	if old != nil {
 		t.Bytes -= uint64(len(key) + len(old))
 	}
@@ -168,14 +168,14 @@ func (t *History) replace(tx kv.Tx, key, old, val []byte) {
 	tx.Set(key, val)
 }
 
-func (t *History) save(tx kv.Tx) {
+func (t *Timeline) save(tx kv.Tx) {
 	t.Revision++
 	tx.Set(key(kindHead, t.Drive), t.encode())
 }
 
 // Find returns the head record of a drive's history, or nil if nothing of the history is stored.
-func Find(v kv.View, drive meta.DriveID) (*History, error) {
-	t := new(History)
+func Find(v kv.View, drive meta.DriveID) (*Timeline, error) {
+	t := new(Timeline)
 	if ok, err := load(v, key(kindHead, drive), t); !ok || err != nil {
 		return nil, err
 	}
@@ -183,18 +183,18 @@ func Find(v kv.View, drive meta.DriveID) (*History, error) {
 }
 
 // IsOn reports whether changes are recorded. t may be nil.
-func (t *History) IsOn() bool { return t != nil && t.Keep > 0 }
+func (t *Timeline) IsOn() bool { return t != nil && t.Keep > 0 }
 
 // All lists the histories of a group, including the histories that are being deleted.
-func All(v kv.View) (list []*History, err error) {
+func All(v kv.View) (list []*Timeline, err error) {
 	err = layers.Each(v, []byte{Prefix, kindHead}, []byte{Prefix, kindHead + 1}, func(_, val []byte) error {
-		list = append(list, new(History))
+		list = append(list, new(Timeline))
 		return wire.Unmarshal(slices.Clone(val), limitedVersion, list[len(list)-1])
 	})
 	return list, err
 }
 
-func (t *History) moment(v kv.View, n uint64) (m moment, _ error) {
+func (t *Timeline) moment(v kv.View, n uint64) (m moment, _ error) {
 	ok, err := load(v, t.momentKey(n), &m)
 	if !ok && err == nil {
 		err = errs.E("history", errs.Corrupt, fmt.Sprintf("drive %d has no moment %d", t.Drive, n), nil)
@@ -203,7 +203,7 @@ func (t *History) moment(v kv.View, n uint64) (m moment, _ error) {
 }
 
 // start returns the position of an interval's first record. For the interval after the last, it returns Next.
-func (t *History) start(v kv.View, interval uint64) (uint64, error) {
+func (t *Timeline) start(v kv.View, interval uint64) (uint64, error) {
 	if interval > t.Last {
 		return t.Next, nil
 	}
@@ -213,7 +213,7 @@ func (t *History) start(v kv.View, interval uint64) (uint64, error) {
 
 // search returns the number of the first readable moment for which found holds, or Last+1.
 // It is a binary search, so found must also hold for all later moments.
-func (t *History) search(v kv.View, found func(moment) bool) (n uint64, err error) {
+func (t *Timeline) search(v kv.View, found func(moment) bool) (n uint64, err error) {
 	i := sort.Search(int(t.Last+1-t.First), func(i int) bool {
 		m, readErr := t.moment(v, t.First+uint64(i))
 		err = cmp.Or(err, readErr)
@@ -223,7 +223,7 @@ func (t *History) search(v kv.View, found func(moment) bool) (n uint64, err erro
 }
 
 // Pins returns the pin of each stored moment. A pin is listed once for each reference that the history holds.
-func (t *History) Pins(v kv.View) (pins []layers.Point, err error) {
+func (t *Timeline) Pins(v kv.View) (pins []layers.Point, err error) {
 	err = layers.Each(v, t.momentKey(t.Freed), t.momentKey(t.Last+1), func(_, val []byte) error {
 		var m moment
 		err := wire.Unmarshal(val, recordVersion, &m)
@@ -234,7 +234,7 @@ func (t *History) Pins(v kv.View) (pins []layers.Point, err error) {
 }
 
 // Status describes a history that is on.
-func (t *History) Status(v kv.View) (meta.TimelineStatus, error) {
+func (t *Timeline) Status(v kv.View) (meta.TimelineStatus, error) {
 	first, err := t.moment(v, t.First)
 	return meta.TimelineStatus{Keep: t.Keep, MaxBytes: t.MaxBytes, Start: first.Changed, Shortened: t.Shortened, Entries: t.Entries, LogBytes: t.Bytes}, err
 }
@@ -245,7 +245,7 @@ const Heads = string(Prefix) + string(kindHead)
 // Renumber changes the layer in a head record, for a drive that moves to another group.
 // No other record of a history names a layer.
 func Renumber(head []byte, to func(meta.LayerID) meta.LayerID) ([]byte, error) {
-	var t History
+	var t Timeline
 	err := wire.Unmarshal(head, limitedVersion, &t)
 	t.Layer = to(t.Layer)
 	return t.encode(), err

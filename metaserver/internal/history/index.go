@@ -113,7 +113,7 @@ func nodeOver(hash, segment uint64, level int) nodeID {
 	return nodeID{segment + (hash-segment)%span(level), level, digit(hash, level)}
 }
 
-func (t *History) nodeKey(id nodeID) []byte {
+func (t *Timeline) nodeKey(id nodeID) []byte {
 	return append(t.numberedKey(kindIndex, id.segment), byte(id.level), id.digit)
 }
 
@@ -124,7 +124,7 @@ type node struct {
 	stored   []byte
 }
 
-func (t *History) loadNode(v kv.View, id nodeID) (node, error) {
+func (t *Timeline) loadNode(v kv.View, id nodeID) (node, error) {
 	val, ok, err := v.Get(t.nodeKey(id))
 	if !ok {
 		return node{}, err
@@ -136,7 +136,7 @@ func (t *History) loadNode(v kv.View, id nodeID) (node, error) {
 	return n, err
 }
 
-func (t *History) saveNode(tx kv.Tx, id nodeID, n node) {
+func (t *Timeline) saveNode(tx kv.Tx, id nodeID, n node) {
 	var val []byte
 	if n.full || len(n.postings) > maxPostings {
 		val = []byte{}
@@ -151,7 +151,7 @@ func (t *History) saveNode(tx kv.Tx, id nodeID, n node) {
 }
 
 // indexSegment writes the nodes of a complete segment. children has the hashes of each of its pages, newest first.
-func (t *History) indexSegment(tx kv.Tx, segment uint64, children [][]uint64) error {
+func (t *Timeline) indexSegment(tx kv.Tx, segment uint64, children [][]uint64) error {
 	var full bool
 	for level := range levels {
 		if level > 0 {
@@ -177,7 +177,7 @@ func (t *History) indexSegment(tx kv.Tx, segment uint64, children [][]uint64) er
 
 // hashesOfChildren returns the hashes in each of the lower nodes that a segment's nodes of a level
 // above 0 cover, newest first. full is set if one of the lower nodes is full.
-func (t *History) hashesOfChildren(v kv.View, segment uint64, level int) (children [][]uint64, full bool, _ error) {
+func (t *Timeline) hashesOfChildren(v kv.View, segment uint64, level int) (children [][]uint64, full bool, _ error) {
 	for age := uint64(0); age < span(level) && age <= segment; age += span(level - 1) {
 		n, err := t.loadNode(v, nodeID{segment - age, level - 1, digit(segment, level-1)})
 		if err != nil {
@@ -195,7 +195,7 @@ func (t *History) hashesOfChildren(v kv.View, segment uint64, level int) (childr
 
 // unindex removes a page from the node of level 0 that leads a hash to it. If that node then lacks
 // the hash altogether, unindex removes the node from the level above, and so on.
-func (t *History) unindex(tx kv.Tx, hash, page uint64) error {
+func (t *Timeline) unindex(tx kv.Tx, hash, page uint64) error {
 	segment, child := page/segmentPages, segmentPages-1-page%segmentPages
 	for level := range levels {
 		id := nodeOver(hash, segment, level)
@@ -217,7 +217,7 @@ func (t *History) unindex(tx kv.Tx, hash, page uint64) error {
 }
 
 // deleteIndex deletes the nodes that an expired segment has added. They cover only that segment and older ones.
-func (t *History) deleteIndex(tx kv.Tx, segment uint64) error {
+func (t *Timeline) deleteIndex(tx kv.Tx, segment uint64) error {
 	var keys, values [][]byte
 	err := tx.Scan(t.numberedKey(kindIndex, segment), t.numberedKey(kindIndex, segment+1), func(key, val []byte) bool {
 		keys, values = append(keys, slices.Clone(key)), append(values, append([]byte{}, val...))
@@ -231,7 +231,7 @@ func (t *History) deleteIndex(tx kv.Tx, segment uint64) error {
 
 // search finds the pages from oldest to newest that may have a hash.
 type search struct {
-	*History
+	*Timeline
 	v              kv.View
 	hash           uint64
 	oldest, newest uint64

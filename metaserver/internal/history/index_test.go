@@ -9,7 +9,7 @@ import (
 )
 
 type indexWorld struct {
-	History
+	Timeline
 	t     *testing.T
 	tx    kv.Tx
 	reads int
@@ -39,7 +39,7 @@ func (w *indexWorld) addSegment(children [][]uint64) {
 }
 
 func (w *indexWorld) find(hash, oldest, newest uint64) (pages []uint64) {
-	s := search{&w.History, w, hash, oldest, newest, func(page uint64) (bool, error) {
+	s := search{&w.Timeline, w, hash, oldest, newest, func(page uint64) (bool, error) {
 		pages = append(pages, page)
 		return true, nil
 	}}

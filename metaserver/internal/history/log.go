@@ -17,7 +17,7 @@ const (
 
 // log appends records, and finds recent records by path. It changes pages in memory, and flush stores them.
 type log struct {
-	*History
+	*Timeline
 	tx        kv.Tx
 	pages     map[uint64]*page
 	used      []*page           // loaded or changed since flush
@@ -94,10 +94,10 @@ func (l *log) lastInInterval(path string) (*record, error) {
 	return l.at(position)
 }
 
-func (t *History) writeKey(path string) []byte { return t.numberedKey(kindWrite, hashOf("", path)) }
+func (t *Timeline) writeKey(path string) []byte { return t.numberedKey(kindWrite, hashOf("", path)) }
 
 // lastWritePosition returns the position of a path's last record if that record is a write, and otherwise 0.
-func (t *History) lastWritePosition(v kv.View, path string) (uint64, error) {
+func (t *Timeline) lastWritePosition(v kv.View, path string) (uint64, error) {
 	val, _, err := v.Get(t.writeKey(path))
 	position, _ := binary.Uvarint(val)
 	return position, err

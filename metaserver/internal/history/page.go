@@ -118,7 +118,7 @@ func (p *page) at(position uint64) *record {
 }
 
 // loadPage returns an empty page if the store has none with that number.
-func (t *History) loadPage(v kv.View, number uint64) (*page, error) {
+func (t *Timeline) loadPage(v kv.View, number uint64) (*page, error) {
 	p := &page{number: number}
 	val, ok, err := v.Get(t.numberedKey(kindPage, number))
 	if !ok || err != nil {
@@ -129,7 +129,7 @@ func (t *History) loadPage(v kv.View, number uint64) (*page, error) {
 }
 
 // savePage stores a page, or deletes it if it has no records.
-func (t *History) savePage(tx kv.Tx, p *page) {
+func (t *Timeline) savePage(tx kv.Tx, p *page) {
 	var val []byte
 	if len(p.records) > 0 {
 		val = wire.Marshal(nil, recordVersion, p)

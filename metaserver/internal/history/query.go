@@ -21,7 +21,7 @@ const maxPagesRead = 1 << 12
 
 // query is a meta.Selection with clean paths, in which the root is "".
 type query struct {
-	*History
+	*Timeline
 	v          kv.View
 	by         string
 	since      int64
@@ -34,8 +34,8 @@ func clean(p meta.RawPath) string { return strings.TrimSuffix(path.Clean("/"+str
 
 func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
-func (t *History) newQuery(v kv.View, s meta.Selection) (query, error) {
-	q := query{History: t, v: v, by: s.By, since: s.Since, path: clean(cmp.Or(s.Path, s.Root)), root: clean(s.Root)}
+func (t *Timeline) newQuery(v kv.View, s meta.Selection) (query, error) {
+	q := query{Timeline: t, v: v, by: s.By, since: s.Since, path: clean(cmp.Or(s.Path, s.Root)), root: clean(s.Root)}
 	if !within(q.path, q.root) {
 		return q, errs.E("", errs.Access, fmt.Sprintf("%.200q is outside the subtree %q", q.path, q.root), nil).WithHint("give the path from the root of the drive")
 	}
@@ -69,7 +69,7 @@ func (c cursor) compare(d cursor) int {
 
 // Read returns one page of the listing of a history that is on, newest change first. It shows a
 // rename once, and a series of writes to a file as one entry.
-func (t *History) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply, error) {
+func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply, error) {
 	q, queryErr := t.newQuery(v, call.Selection)
 	status, err := t.Status(v)
 	if err := cmp.Or(queryErr, err); err != nil {
@@ -125,7 +125,7 @@ func formatTime(t int64) string { return time.Unix(0, t).UTC().Format(time.RFC33
 // after at, or the live drive if nothing has changed since. had is the latest time up to at when the
 // drive is known to have had that state. For example, if a moment was taken at 10:00:00, and the
 // next contains changes up to 10:00:04, a restore to 10:00:03 gets the first, and had is 10:00:00.
-func (t *History) StateAt(v kv.View, s meta.Selection, at int64) (revert *tree.Revert, had int64, _ error) {
+func (t *Timeline) StateAt(v kv.View, s meta.Selection, at int64) (revert *tree.Revert, had int64, _ error) {
 	q, queryErr := t.newQuery(v, s)
 	next, err := t.search(v, func(m moment) bool { return m.Changed > at })
 	if err := cmp.Or(queryErr, err); err != nil {

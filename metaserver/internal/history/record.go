@@ -32,9 +32,9 @@ type Recorder struct {
 
 // NewRecorder takes a history that is on. now is the leader's time; if a new leader's clock is behind,
 // the Recorder uses the history's latest time instead, so that times never go back. names may be nil.
-func NewRecorder(tx kv.Tx, t *History, now int64, names *tree.NameCache) *Recorder {
+func NewRecorder(tx kv.Tx, t *Timeline, now int64, names *tree.NameCache) *Recorder {
 	return &Recorder{
-		log: log{History: t, tx: tx, pages: map[uint64]*page{}},
+		log: log{Timeline: t, tx: tx, pages: map[uint64]*page{}},
 		now: max(now, t.Changed, t.Began), paths: tree.NewPathFinder(tx, tree.Space{Layer: t.Layer}, names),
 	}
 }

@@ -17,7 +17,7 @@ import (
 //
 // For example, A has written /a in interval 1, and /a and /b in interval 4, which is the newest. The
 // steps are /a from moment 1 to moment 2, and /a and /b from moment 4 to the live drive.
-func (t *History) Steps(v kv.View, s meta.Selection) (*tree.Revert, error) {
+func (t *Timeline) Steps(v kv.View, s meta.Selection) (*tree.Revert, error) {
 	q, err := t.newQuery(v, s)
 	if err != nil {
 		return nil, err

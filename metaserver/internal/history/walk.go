@@ -21,7 +21,7 @@ func (q *query) each(from uint64, fn func(interval uint64, records []*record) bo
 	}
 	paths := indexedPaths(nil, q.path)
 	w := walk{query: q, fn: fn, start: start, end: end}
-	s := search{q.History, q.v, hashOf(q.by, paths[len(paths)-1]), start / pageRecords, (end - 1) / pageRecords, w.visit}
+	s := search{q.Timeline, q.v, hashOf(q.by, paths[len(paths)-1]), start / pageRecords, (end - 1) / pageRecords, w.visit}
 	more, err := s.run()
 	if more {
 		more, err = w.readDownTo(0)

@@ -62,7 +62,7 @@ func (f *Family) addToHistory(only holder, bytes uint64, block *tree.BlockRec) {
 }
 
 // OfHistories measures histories, by reading all extents of their families.
-func OfHistories(v kv.View, list []*history.History) ([]*HistorySpace, error) {
+func OfHistories(v kv.View, list []*history.Timeline) ([]*HistorySpace, error) {
 	all, err := layers.All(v)
 	if err != nil {
 		return nil, err
