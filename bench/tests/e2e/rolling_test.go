@@ -39,7 +39,13 @@ func buildRelease(t *testing.T, commit string) string {
 		t.Fatalf("this needs the history; in a shallow clone, run `git fetch --unshallow`: %v", err)
 	}
 	must(t, dir, "tar", "-xf", "source.tar")
-	build := testnet.Installer("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "./cmd/agentdrive")
+	// Optimizing takes a third of the compiler's time. Two packages need it, because their code that runs
+	// after a fork must fit on a stack that cannot grow.
+	const fast = "-dwarf=false -c=1"
+	build := testnet.Installer("go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w",
+		"-gcflags=agentdrive/...=-N -l "+fast,
+		"-gcflags=agentdrive/fuseclient/internal/fusemount="+fast, "-gcflags=agentdrive/fuseclient/kernel="+fast,
+		"./cmd/agentdrive")
 	const limit = 20 * time.Minute // the build cache may be empty
 	if r := cluster.Exec(t.Context(), dir, limit, []string{"CGO_ENABLED=0"}, build...); r.Code != 0 {
 		t.Fatal(r)
