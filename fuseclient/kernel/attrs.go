@@ -140,6 +140,9 @@ func (c *conn) observe(call *Call, a *core.Answer) {
 			if timeout > 0 {
 				n.attrReaders = n.attrReaders.with(call.thread)
 			}
+			if attr.IsDir() {
+				n.noteDirAttr(attr, timeout > 0)
+			}
 			n.noteShownTo(call.thread)
 			n.view.noteThreadReturned(call.thread)
 			call.outOfOrder = n.view.noteAnswer(attr, call)

@@ -128,6 +128,9 @@ func (f *fileSystem) fillAttr(out *fuse.Attr, a *meta.Attr) {
 
 // fillEntry writes an entry reply for a.
 func (f *fileSystem) fillEntry(out *fuse.EntryOut, a *meta.Attr, t core.Cache) {
+	if f.conn.exposesStaleListing(a) {
+		t.Attr = 0
+	}
 	out.NodeId, out.Generation = uint64(a.Ino), generation
 	out.SetEntryTimeout(time.Duration(t.Entry))
 	out.SetAttrTimeout(time.Duration(t.Attr))
@@ -182,6 +185,7 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 		f.aliasIfRenameRaced(h, name, &r.Attr, out)
 		if t.Entry > 0 {
 			f.conn.noteRevalidation(caller(h.Pid), dentryID(h.NodeId, name), &r.Attr)
+			f.conn.nodes.updateListing(h.NodeId, func(d *dirCache) { d.noteEntries(1, time.Duration(t.Entry)) })
 		}
 	}
 	if errs.Is(err, errs.NotExist) {
@@ -208,7 +212,9 @@ func (f *fileSystem) doAttr(h *fuse.InHeader, op any, kind answerKind, out *fuse
 	if err != nil {
 		return status(err)
 	}
-	out.SetTimeout(time.Duration(f.cacheTimeouts(kind, a.Cache).Attr))
+	if !f.conn.exposesStaleListing(&r.Attr) {
+		out.SetTimeout(time.Duration(f.cacheTimeouts(kind, a.Cache).Attr))
+	}
 	f.fillAttr(&out.Attr, &r.Attr)
 	return fuse.OK
 }
@@ -236,6 +242,12 @@ func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.D
 	f.contended.note(ino, a.Contended)
 	if isCheck && a.Contended && a.Cache.Attr <= 0 {
 		f.conn.newNames.noteCheck(call, check, &r.Attr)
+	}
+	if f.conn.exposesStaleListing(&r.Attr) {
+		if !f.conn.dropListing(call, h.NodeId) {
+			return nil, 0, errs.E("kernel.getattr", errs.Interrupted, "", nil)
+		}
+		a.Cache.Attr = 0
 	}
 	switch late, ok := f.conn.syncKernelInode(call, &r.Attr, flags&fuse.FUSE_GETATTR_FH != 0); {
 	case !ok:

@@ -1,6 +1,8 @@
 package kernel
 
 import (
+	"time"
+
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/fuseclient/core"
@@ -31,17 +33,20 @@ func entryBytes(name string, plus bool) int {
 	return n
 }
 
-// OpenDir implements fuse.RawFileSystem. A directory handle needs no state,
+// OpenDir implements fuse.RawFileSystem. A directory handle needs no position,
 // because cookies stay valid when the directory changes.
 func (f *fileSystem) OpenDir(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	if !f.conn.openListing(in, out) {
+		return fuse.EINTR
+	}
 	f.conn.openDirs.add(f.ino(in.NodeId), 1)
-	out.Fh = in.Unique
 	return fuse.OK
 }
 
 // ReleaseDir implements fuse.RawFileSystem.
 func (f *fileSystem) ReleaseDir(in *fuse.ReleaseIn) {
 	f.conn.openDirs.add(f.ino(in.NodeId), -1)
+	f.conn.closeListing(in.NodeId, in.Fh)
 	f.contended.takeRest(in.Fh, offStart)
 }
 
@@ -70,6 +75,8 @@ type dirWriter struct {
 	free      int    // bytes left
 	plus      bool
 	namesOnly bool // the entries have no attributes and pins, even if plus is set
+
+	entryTimeout time.Duration // the longest that was written
 }
 
 // writeDots writes "." and ".." unless the stream has passed them. ".." shows
@@ -117,6 +124,7 @@ func (w *dirWriter) writeGroup(g []meta.DirEntry, timeouts []core.Cache) bool {
 			if timeouts != nil {
 				t = w.f.cacheTimeouts(answerEntry, timeouts[i])
 			}
+			w.entryTimeout = max(w.entryTimeout, time.Duration(t.Entry))
 			w.f.fillEntry(w.out.AddDirLookupEntry(d), &e.Attr, t)
 		default:
 			w.out.AddDirEntry(d)
@@ -129,6 +137,9 @@ func (f *fileSystem) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool)
 	const op = "kernel.readdir"
 	ino := f.ino(in.NodeId)
 	w := &dirWriter{f: f, out: out, dir: in.NodeId, free: int(in.Size), plus: plus}
+	if in.Fh&handleCachesDir != 0 {
+		f.conn.beginFill(in)
+	}
 	cookie := in.Offset
 	if cookie <= offDotDot {
 		w.writeDots(cookie, ino)
@@ -177,11 +188,15 @@ func (f *fileSystem) readDir(in *fuse.ReadIn, out *fuse.DirEntryList, plus bool)
 	if w.namesOnly {
 		f.contended.keepRest(in.Fh, r, given)
 	}
+	if given > 0 {
+		f.conn.nodes.updateListing(in.NodeId, func(d *dirCache) { d.noteEntries(uint64(given), w.entryTimeout) })
+	}
 	return nil
 }
 
 // fetch returns the entries after cookie. Those of a contended directory come without attributes,
-// which could not be cached, and in one round trip for the whole listing.
+// which could not be cached, and in one round trip for the whole listing. A handle that caches
+// keeps no such rest, which could be older than the pages that it would be added to.
 func (w *dirWriter) fetch(in *fuse.ReadIn, cookie uint64) (*meta.DirResult, core.Answer, error) {
 	if rest := w.f.contended.takeRest(in.Fh, cookie); rest != nil {
 		w.namesOnly = true
@@ -192,7 +207,7 @@ func (w *dirWriter) fetch(in *fuse.ReadIn, cookie uint64) (*meta.DirResult, core
 		typical += entryOutBytes
 	}
 	op := &meta.ReadDir{Dir: w.f.ino(w.dir), Cookie: cookie, Limit: uint32(max(1, w.free/typical)), Plus: w.plus}
-	w.namesOnly = w.f.contended.has(op.Dir)
+	w.namesOnly = w.f.contended.has(op.Dir) && in.Fh&handleCachesDir == 0
 	if w.namesOnly {
 		op.Limit, op.Plus = contendedPage, false
 	}

@@ -133,6 +133,7 @@ func (m *Mount) protocolOptions() *fuse.MountOptions {
 		// which cannot be kept coherent, and ATOMIC_O_TRUNC, so that truncation
 		// arrives as SETATTR.
 		EnableLocks:          m.cfg.Locks,
+		EnableSymlinkCaching: true, // the target of an inode never changes
 		IDMappedMount:        m.idmap,
 		ExtraCapabilities:    extra,
 		DisabledCapabilities: fuse.CAP_PASSTHROUGH,
@@ -184,7 +185,6 @@ func (m *Mount) negotiate(fs *fileSystem, buf []byte) ([]byte, error) {
 	var served fuse.RawFileSystem = fs
 	if isSnapshot(fs.backend) {
 		served = snapshotFS{fs, m.proto.Flags&fuse.CAP_NO_OPENDIR_SUPPORT != 0}
-		options.EnableSymlinkCaching = true
 	}
 	m.conn.ps = fuse.NewProtocolServer(served, options)
 	out := make([]byte, maxReplySize(h.op, buf))

@@ -23,6 +23,7 @@ type node struct {
 	db          dbKind
 	attrReaders attrReaders
 	view        attrView
+	listing     *dirCache // nil unless it is a directory
 
 	saved       shmstore.Ref
 	lastReplyAt coarseTime // time of the last entry reply
@@ -204,15 +205,20 @@ func (t *nodeTable) lookups(id uint64) uint64 { return t.get(id).lookups }
 func (t *nodeTable) update(id uint64, f func(*node)) node {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	n := t.m[id]
-	if id == rootNode {
-		n = &t.root
-	}
+	n := t.findLocked(id)
 	if n == nil {
 		return node{}
 	}
 	t.apply(id, n, f)
 	return *n
+}
+
+// findLocked returns a node, which may be the root, or nil.
+func (t *nodeTable) findLocked(id uint64) *node {
+	if id == rootNode {
+		return &t.root
+	}
+	return t.m[id]
 }
 
 // drain empties the table and returns what it held.

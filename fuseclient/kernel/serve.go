@@ -333,7 +333,12 @@ func (c *conn) run(req *request) {
 	c.markDatabases(&req.call)
 	if len(refs.nodes) > 0 {
 		for a := range replyAttrs(req.call.op, &core.Answer{Result: req.call.result}) {
-			c.nodes.update(uint64(a.Ino), func(n *node) { n.view.noteEntry(a) })
+			c.nodes.update(uint64(a.Ino), func(n *node) {
+				n.view.noteEntry(a)
+				if a.IsDir() && n.listing == nil { // the node did not exist when the answer was observed
+					n.noteDirAttr(a, true)
+				}
+			})
 		}
 	}
 	c.attrInvals.flush(c.invalAttrs)

@@ -117,6 +117,7 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 // restore loads the saved state into a connection that is not served yet.
 func (m *Mount) restore() error {
 	c := m.conn
+	c.nodes.root.listing = inheritedDirCache()
 	var holds []savedHold
 	node := func(id uint64) *node {
 		if c.nodes.m[id] == nil {
@@ -133,6 +134,9 @@ func (m *Mount) restore() error {
 			n.saved, n.lookups, n.db = ref, w[1], dbKind(w[2]>>savedDBShift)
 			n.dir, n.paged, n.mappable = w[2]&savedDir != 0, w[2]&savedPaged != 0, w[2]&savedMappable != 0
 			n.view.padded = n.paged
+			if n.dir {
+				n.listing = inheritedDirCache()
+			}
 			return nil
 		case savedHandle:
 			n := node(w[3])

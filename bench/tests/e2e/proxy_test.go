@@ -131,6 +131,11 @@ func TestQuiesce(t *testing.T) {
 		t.Errorf("after resume: %q, %q", log, shared)
 	}
 
+	t.Run("a cached listing ends with the session", func(t *testing.T) {
+		checkListing := cacheListing(t, a, b)
+		c.Do("quiesce", a)
+		checkListing(func() { c.Do("resume", a) })
+	})
 	t.Run("under load", func(t *testing.T) {
 		done := make(chan error, 1)
 		go func() {

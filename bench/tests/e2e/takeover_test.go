@@ -6,6 +6,7 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"io"
 	"os"
 	"os/exec"
 	"slices"
@@ -267,9 +268,11 @@ func TestTakeover(t *testing.T) {
 	t.Run("the kernel's caches stay coherent", func(t *testing.T) {
 		must(t, b, "sh", "-c", "mkdir dir && echo old >dir/file && touch dir/removed")
 		must(t, a, "sh", "-c", "cat dir/file dir/removed && ! stat dir/added")
+		checkListing := cacheListing(t, a, b)
 		kill()
 		must(t, b, "sh", "-c", "echo new >dir/file && rm dir/removed && touch dir/added")
 		must(t, a, "sh", "-c", "grep new dir/file && ! stat dir/removed && stat dir/added")
+		checkListing(func() {})
 	})
 	t.Run("the keeper is replaced", func(t *testing.T) {
 		old := keeperOf(c, pid)
@@ -324,6 +327,35 @@ func TestTakeover(t *testing.T) {
 			t.Error("it is still mounted")
 		}
 	})
+}
+
+// cacheListing makes the kernel cache a listing and a symlink of the mount reader, and keeps the
+// directory open. The function that it returns changes both through the mount writer without
+// changing the directory's mtime, calls between, and checks that reader shows the changes.
+func cacheListing(t *testing.T, reader, writer string) (check func(between func())) {
+	t.Helper()
+	must(t, writer, "sh", "-ec", "mkdir listed; touch listed/old; ln -s old listed/link; touch -d @1 listed")
+	path := reader + "/listed"
+	must(t, reader, "sh", "-ec", "stat listed; stat listed") // the second read of a writer's directory gets a lease
+	dir, err := os.Open(path)
+	noError(t, err)
+	wantListing := func(file string) {
+		t.Helper()
+		_, seekErr := dir.Seek(0, io.SeekStart)
+		names, listErr := dir.Readdirnames(0)
+		target, linkErr := os.Readlink(path + "/link")
+		noError(t, errors.Join(seekErr, listErr, linkErr))
+		slices.Sort(names)
+		wantText(t, "the names and the link's target", strings.Join(append(names, target), " "), "link "+file+" "+file)
+	}
+	wantListing("old")
+	return func(between func()) {
+		t.Helper()
+		defer dir.Close()
+		must(t, writer, "sh", "-ec", "mv listed/old listed/new; ln -sfn new listed/link; touch -d @1 listed")
+		between()
+		wantListing("new")
+	}
 }
 
 // keepsConnections reports whether a mount's FUSE connection can outlive its daemon here.
