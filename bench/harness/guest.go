@@ -21,12 +21,17 @@ const (
 
 // useUntrustedToken makes the mounts of c use an untrusted token instead of the cluster key.
 func (c *cluster) useUntrustedToken(file string, labels ...string) error {
+	c.mountFlags = append(c.mountFlags, "--token-file", file)
+	return c.createUntrustedToken("bench", file, labels...)
+}
+
+// createUntrustedToken writes an untrusted token for a drive to file.
+func (c *cluster) createUntrustedToken(drive, file string, labels ...string) error {
 	labels = append(labels, meta.LabelUntrusted+"=true")
-	token, err := output(context.Background(), "", nil, c.commandLine("token", "create", "bench", "--labels", strings.Join(labels, ","))...)
+	token, err := output(context.Background(), "", nil, c.commandLine("token", "create", drive, "--labels", strings.Join(labels, ","))...)
 	if err != nil {
 		return err
 	}
-	c.mountFlags = append(c.mountFlags, "--token-file", file)
 	return os.WriteFile(file, token, 0o600)
 }
 
@@ -45,6 +50,6 @@ func (e *environment) useProxy(c *cluster, address string) error {
 		}
 		return unmounted
 	})
-	c.mountFlags = append(c.mountFlags, "--proxy", address) // a mount waits for the proxy to listen
+	c.proxyFlags = []string{"--proxy", address} // a mount waits for the proxy to listen
 	return nil
 }

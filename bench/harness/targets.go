@@ -247,6 +247,7 @@ type cluster struct {
 	prefix        []string // a command that runs the program; may be empty
 	keepCache     bool     // reattach keeps the disk cache
 	mountFlags    []string
+	proxyFlags    []string         // further flags of a mount, which suit every drive
 	containers    *containerMounts // nil if each further mount has its own daemon
 }
 
@@ -257,7 +258,7 @@ func (c *cluster) commandLine(args ...string) []string {
 func (c *cluster) run(args ...string) error { return run(c.commandLine(args...)...) }
 
 func (c *cluster) mountCommand(dir string) []string {
-	return append([]string{"mount", "bench", dir}, c.mountFlags...)
+	return slices.Concat([]string{"mount", "bench", dir}, c.mountFlags, c.proxyFlags)
 }
 
 // mount adds a further mount.

@@ -46,6 +46,10 @@ var workloads = []workload{
 	{name: "pgbench", run: pgbench, optional: findPostgres, durable: true},
 	{name: "npm", run: npm, programs: []string{"tar", "npm"}, prepare: (*sources).makeNPMPackage},
 	{name: "pip", run: pip, programs: []string{"tar", "pip3"}, prepare: (*sources).makeWheel},
+	{
+		name: "workday", run: workday, prepare: (*sources).makeWorkspace, ifNamed: true,
+		programs: []string{"tar", "git", "rg", "find", "python3", "node", "npm"},
+	},
 	{name: "handover", run: handOver, peers: 1},
 	{name: "sharing", run: sharing, peers: 1},
 	{name: "sharing16", run: sharing, peers: manyPeers},

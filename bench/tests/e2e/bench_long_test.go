@@ -24,6 +24,15 @@ func TestBenchGuest(t *testing.T) {
 	}
 }
 
+func TestBenchWorkday(t *testing.T) {
+	fit(t, "mkfs.ext4", "git", "rg", "python3", "node", "npm")
+	rows := runBench(t, "--targets", "remote,limit,ext4", "--delay", "1ms", "--workloads", "workday", "--files", "30", "--duration", "10ms", "--runs", "2")
+	for _, step := range []string{"git status, first", "find, again", "rg, after the pause", "these 16 steps together", "npm ci", "link from another mount's store"} {
+		checkMeasured(t, rows, "workday: "+step, "remote", "limit", "ext4")
+	}
+	checkMeasured(t, rows, "workday, waits for a server: these 16 steps together", "remote")
+}
+
 func TestBenchFleet(t *testing.T) {
 	fit(t, "mkfs.ext4", "fio")
 	rows := runBench(t, "--targets", "untrusted3,containers,drive@same", "--program", "same="+binary,
