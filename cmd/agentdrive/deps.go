@@ -4,6 +4,7 @@ import (
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/roles"
+	"agentdrive/cmd/internal/session"
 	"agentdrive/internal/trust"
 )
 
@@ -24,8 +25,8 @@ func deps(version string) cli.Deps {
 		NodeAgent:    runner.NodeAgent,
 		Proxy:        runner.Proxy,
 		S3:           runner.S3,
-		Watch:        roles.Watch,
-		WithSession:  roles.WithSession,
-		EndAbandoned: roles.EndAbandoned,
+		Watch:        session.Watch,
+		WithSession:  session.With,
+		EndAbandoned: session.EndAbandoned,
 	}
 }

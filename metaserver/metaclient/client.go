@@ -41,6 +41,7 @@ type Config struct {
 type Client struct {
 	network *keyWatcher
 	conns   *rpc.Clients
+	relay   func(ctx context.Context, method string, call []byte) ([]byte, error) // see NewRelayed
 
 	ctx      context.Context // ends at Close
 	stop     context.CancelFunc
@@ -64,6 +65,10 @@ func New(cfg Config) (*Client, error) {
 		return nil, errs.E("metaclient", errs.Usage, "no metadata servers are known", nil).
 			WithHint("name them with --servers HOST:PORT,... or point --data at a local cluster")
 	}
+	return newClient(cfg), nil
+}
+
+func newClient(cfg Config) *Client {
 	network := &keyWatcher{Network: rpc.Secured{Network: cfg.Network, Key: cfg.Key, Server: cfg.Server}, foreign: map[string]bool{}}
 	ctx, stop := context.WithCancel(context.Background())
 	return &Client{
@@ -72,7 +77,7 @@ func New(cfg Config) (*Client, error) {
 		conns:   rpc.NewClients(network, errs.E("metaclient.call", errs.Canceled, "the client is closed", nil)),
 		leaders: map[uint32]string{},
 		terms:   map[uint32]leaderTerm{}, failed: map[string]time.Time{}, answered: map[string]time.Time{},
-	}, nil
+	}
 }
 
 // Close closes all connections; streams on them break.
@@ -235,6 +240,9 @@ func (c *Client) alive(ctx context.Context, addr string) error {
 // returned with kind errs.Unavailable. A call about a drive that has moved goes on to its
 // new group, which is stored in the call's field Group.
 func (c *Client) Leader(ctx context.Context, group uint32, method string, call, reply any) error {
+	if c.relay != nil {
+		return c.callRelay(ctx, method, call, reply)
+	}
 	var unconfirmed error // the last answer, if it says more than that no leader answers
 	for followed := false; ; {
 		addr := c.presumed(group)
@@ -301,6 +309,9 @@ const patience = 250 * time.Millisecond
 // Any makes a call of whichever server answers first, each tried once. The
 // next is asked when one failed or is slow.
 func (c *Client) Any(ctx context.Context, method string, call, reply any) error {
+	if c.relay != nil {
+		return c.callRelay(ctx, method, call, reply)
+	}
 	type answer struct {
 		addr string
 		body json.RawMessage

@@ -42,6 +42,7 @@ func TestClients(t *testing.T) {
 		crash:  func(t *testing.T) { killControlPlane(t, c) },
 		tasks:  100,
 	}.commonCases(t)
+	t.Run("laptop", func(t *testing.T) { fromLaptop(t, c) })
 }
 
 // killControlPlane also checks, at the end of the test, that another process has taken its place.

@@ -40,7 +40,7 @@ test "$(ad ls --json demo:/t/tree/empty)" = '[]'`},
 mkdir -m 700 dir; echo x >dir/f; chmod 4755 dir/f; mkfifo pipe
 fails 2 'with -r' cp dir demo:/args
 fails 2 DRIVE:/PATH cp dir other
-fails 2 DRIVE:/PATH cp demo:/a demo:/b
+fails 2 DRIVE:/PATH cp demo:/a dir demo:/b
 fails 2 .. ls demo:/a/../b
 fails 3 missing cp missing demo:/
 fails 3 missing cp demo:/missing .
@@ -110,10 +110,19 @@ says '{"deleted":3,"failed":0}' rm -rf --json demo:/pipes demo:/missing; test ! 
 
 	{"obstacles", `
 mkdir -p src/{sub,dir} out/g outside; echo new | tee src/{sub/f,f,g,ok}; mkfifo src/pipe
-fails 1 'pipe: *4 copied*1 failed' cp -r src demo:/obstacles
+says 'pipe is a socket*4 copied*0 failed' cp -r src demo:/obstacles
 echo old | tee outside/f out/dir; ln -s ../outside out/sub; ln -s ../outside/f out/f
 fails 1 '2 copied*3 failed' cp -r demo:/obstacles out
 test "$(cat outside/* out/{dir,f,ok} | xargs)" = 'old old new new'`},
+
+	{"between drives", `
+mkdir -p src/sub; echo one >src/f; ln src/f src/sub/hard; ln -s f src/link
+ad drive create left; ad cp -r src left:/src; ad drive snapshot left first; ad drive fork left right
+ad cp -r left:/src left:/again; ad cp -r left:/again demo:/between; same src $M/between
+fails 2 'into itself' cp -r left:/src left:/src/sub/x
+echo two | ad cp - right:/src/f; ad rm right:/src/link
+says '1 deleted' cp -r --delete right:/ left:/ --exclude again; test $(ad cat left:/src/f) = two
+ad cp left@first:/src/f left:/src/; test $(ad cat left:/src/f) = one`},
 
 	{"no space", `
 mkdir src small; echo old >src/f; mount -t tmpfs -o size=1M none small
@@ -158,11 +167,11 @@ ad() { setpriv --reuid 65534 --regid 65534 --clear-groups ./ad "$@"; }
 fails 1 'secret: permission denied*1 copied' cp -r src demo:/user/tree
 ad cp -r demo:/user/tree out
 chmod 400 src/secret; echo two >src/locked/f
-says '2 copied' cp -r src demo:/user/tree
+says 'belong to user 65534*--inherit-owner*2 copied' cp -r src demo:/user/tree
 says '2 copied' cp -r demo:/user/tree out --token-file ro
 same src out; same src $M/user/tree; test $(stat -c %a out) = 555
 test $(ad ls demo:/) = tree/
-ad cp --inherit-owner src/secret demo:/user
+says '"deleted":0}' cp --json --inherit-owner src/secret demo:/user
 test "$(stat -c %u $M/user/{tree,tree/secret,secret} | xargs)" = '65534 65534 0'
 fails 6 root rm -r demo:/user
 fails 6 subtree mv demo:/user/tree demo:/tree

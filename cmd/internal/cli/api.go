@@ -6,6 +6,7 @@ import (
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/roles"
+	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/trust"
@@ -20,8 +21,9 @@ type Deps struct {
 	// servers. It need not reach any of them. key is the cluster's, nil if it is
 	// not known: then the servers refuse most calls.
 	Connect func(servers []string, key *trust.Key) (Cluster, error)
-	Run     cluster.RunFunc  // runs a server
-	Serve   mountd.ServeFunc // mounts and serves a drive
+	Run     cluster.RunFunc // runs a server
+	// Serve mounts and serves a drive, as a mountd.ServeFunc does.
+	Serve func(ctx context.Context, t session.Target) (mountd.Filesystem, error)
 	// ControlPlane runs the control plane and the agent of this host until ctx
 	// ends.
 	ControlPlane func(ctx context.Context, c roles.ControlPlane) error
@@ -38,9 +40,9 @@ type Deps struct {
 	// Proxy runs a proxy until ctx ends.
 	Proxy func(ctx context.Context, c roles.ProxyConfig) error
 	// Watch reports the changes in a drive until ctx ends or report fails.
-	Watch func(ctx context.Context, c roles.WatchConfig, report func(meta.Change) error) error
+	Watch func(ctx context.Context, c session.WatchConfig, report func(meta.Change) error) error
 	// WithSession calls use with a session that has no mount.
-	WithSession func(ctx context.Context, c roles.SessionConfig, use func(*fuseclient.Client) error) error
+	WithSession func(ctx context.Context, c session.Config, use func(*fuseclient.Client) error) error
 	// EndAbandoned ends the sessions that dead mount daemons have recorded in dir.
 	EndAbandoned func(ctx context.Context, dir string)
 }

@@ -143,7 +143,7 @@ func servers(in *Input) ([]string, error) {
 	if list := in.servers; list != nil {
 		return list, nil
 	}
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return nil, err
 	}
@@ -163,7 +163,7 @@ func clusterKey(in *Input) (*trust.Key, error) {
 	if in.servers != nil {
 		return nil, nil
 	}
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return nil, err
 	}
@@ -210,7 +210,9 @@ func (a *App) explain(in *Input, err error) error {
 		return err
 	}
 	hint := "see `agentdrive status`"
-	if in.proxy != "" {
+	if account, _ := in.account(); account != nil {
+		hint = "try again, or tell the operator of " + account.API
+	} else if in.proxy != "" {
 		hint = "check the log of `agentdrive proxy` on the host"
 	} else if in.servers == nil {
 		hint = "start the cluster with `agentdrive up`, or check `agentdrive logs`"

@@ -63,7 +63,7 @@ func (o *restoreOptions) restoreDrive(ctx context.Context, a *App, in *Input, re
 	if meta.CheckDriveName(drive) != nil || meta.IsHiddenDrive(drive) {
 		return usage("cannot restore to a drive named %.70q", drive).WithHint("write --to DRIVE or --to DRIVE:/PATH")
 	}
-	session, dst, err := a.drivePath(in, drive+":"+cmp.Or(dst, o.path), meta.ReadWrite)
+	session, dst, err := a.drivePath(ctx, in, drive+":"+cmp.Or(dst, o.path), meta.ReadWrite)
 	if err != nil {
 		return err
 	}

@@ -13,7 +13,6 @@ import (
 
 	"golang.org/x/term"
 
-	"agentdrive/cmd/internal/plane"
 	"agentdrive/internal/errs"
 )
 
@@ -22,11 +21,7 @@ func (o *sandboxOptions) runSandboxConnect(ctx context.Context, a *App, in *Inpu
 	if a.json || !term.IsTerminal(fd) {
 		return usage("sandbox connect needs a terminal and has no JSON output; use `agentdrive sandbox exec` in scripts")
 	}
-	d, err := dataDir(in)
-	if err != nil {
-		return err
-	}
-	c, err := plane.In(d).Client()
+	c, err := planeClient(ctx, in)
 	if err != nil {
 		return err
 	}

@@ -24,13 +24,15 @@ type cpOptions struct {
 func cpCommand(in *Input) *Command {
 	o := new(cpOptions)
 	return &Command{
-		Name: "cp", Run: o.run, Summary: "copy files to or from a drive, without a mount",
-		Help: `Copies local paths to DRIVE:/PATH, or the reverse. With -r, the contents of a single SRC go into DST, whether or
+		Name: "cp", Run: o.run, Summary: "copy files to, from and between drives, without a mount",
+		Help: `Copies local paths to DRIVE:/PATH, the reverse, or from one DRIVE:/PATH to another.
+With -r, the contents of a single SRC go into DST, whether or
 not that exists. Of several sources, DIR becomes DST/DIR and DIR/ stands for its contents, as in rsync. A file goes
 into DST if that is a directory or ends in a slash.
 
 Keeps modes, modification times, links and holes. A file that you name is copied, and unchanged files in a directory
-are skipped. Repeat the command to continue an interrupted copy. When it succeeds, the copy is durable.`,
+are skipped. Repeat the command to continue an interrupted copy. When it succeeds, the copy is durable.
+Sockets, named pipes and devices in a directory are left out with a warning.`,
 		Args: []Arg{
 			{Name: "SRC", Many: true, Help: "local path, DRIVE:/PATH, DRIVE@SNAPSHOT:/PATH, or - for standard input"},
 			{Name: "DST", Help: "DRIVE:/PATH, local path, or - for standard output; missing directories are created"},
@@ -41,9 +43,10 @@ are skipped. Repeat the command to continue an interrupted copy. When it succeed
 			Flag{Name: "exclude", To: listVar(&o.exclude), Value: "PATTERN", NoEnv: true, Help: "neither copy nor delete what matches an rsync pattern (repeatable)"},
 			Flag{Name: "delete", To: boolVar(&o.delete), NoEnv: true, Help: "delete from the copied directories what the source lacks"},
 			dryRunFlag(&o.dryRun),
-			Flag{Name: "inherit-owner", To: boolVar(&o.inheritOwner), NoEnv: true, Help: "give uploads the owner of their directory or of the old file, as root does"}),
+			Flag{Name: "inherit-owner", To: boolVar(&o.inheritOwner), NoEnv: true, Help: "give uploads the owner of their directory or of the old file, as root and API keys do"}),
 		Examples: []Example{
 			{"agentdrive cp -r ./dataset demo:/dataset", ""}, {"agentdrive cp demo@monday:/out/report.pdf .", ""},
+			{"agentdrive cp -r try-1:/dist demo:/dist", ""},
 			{"agentdrive cp -r --delete --exclude .git ./app/ demo:/app", ""}, {"tar c src | agentdrive cp - demo:/src.tar", ""},
 		},
 	}
@@ -55,12 +58,30 @@ func dryRunFlag(p *bool) Flag {
 
 // copyResult is the answer of `cp`.
 type copyResult struct {
-	Copied  int64 `json:"copied"`
-	Skipped int64 `json:"skipped"`
-	Failed  int64 `json:"failed"`
-	Bytes   int64 `json:"bytes"`
-	Deleted int64 `json:"deleted"`
+	Copied   int64    `json:"copied"`
+	Skipped  int64    `json:"skipped"`
+	Failed   int64    `json:"failed"`
+	Bytes    int64    `json:"bytes"`
+	Deleted  int64    `json:"deleted"`
+	Warnings []string `json:"warnings,omitempty"`
 	dryRunResult
+}
+
+func (r *copyResult) warn(a *App, text string) {
+	r.Warnings = append(r.Warnings, text)
+	if a.Terminal && !a.json {
+		fmt.Fprint(a.Stderr, eraseLine)
+	}
+	a.note("agentdrive: warning: %s", text)
+}
+
+// checkOwner warns if the copies belong to another user than the drive does. Sandboxes act as the owner of
+// the drive, and git refuses a repository of someone else even for root.
+func (r *copyResult) checkOwner(a *App, d transfer.Drive) {
+	if owner := d.Client.Root().UID; r.Copied > 0 && d.User.UID != 0 && d.User.UID != owner {
+		r.warn(a, fmt.Sprintf("the copies belong to user %d, but the drive to user %d, so git and other programs in a sandbox may refuse them; "+
+			"to avoid that, remove them and copy with --inherit-owner", d.User.UID, owner))
+	}
 }
 
 func (r copyResult) print(a *App) error {
@@ -95,8 +116,9 @@ func (r dryRunResult) describe(summary string) string {
 
 func (o *cpOptions) run(ctx context.Context, a *App, in *Input) error {
 	sources, dst := in.Args[:len(in.Args)-1], in.Args[len(in.Args)-1]
-	if dst == "" || slices.ContainsFunc(sources, func(src string) bool { return src == "" || isDrivePath(src) == isDrivePath(dst) }) {
-		return usage("one of SRC and DST must be DRIVE:/PATH, and the other a local path").WithHint("write a local name that has a colon as ./NAME")
+	fromDrive := isDrivePath(sources[0])
+	if slices.Contains(in.Args, "") || !fromDrive && !isDrivePath(dst) || slices.ContainsFunc(sources, func(src string) bool { return isDrivePath(src) != fromDrive }) {
+		return usage("SRC or DST must be DRIVE:/PATH, and the sources must be all local or all on one drive").WithHint("write a local name that has a colon as ./NAME")
 	}
 	var err error
 	switch {
@@ -128,20 +150,24 @@ func (o *cpOptions) copyInput(ctx context.Context, a *App, in *Input, dst string
 	if a.Stdin == nil {
 		return usage("standard input is not a pipe or file").WithHint("use it as in `COMMAND | agentdrive cp - DRIVE:/PATH`")
 	}
-	c, names, err := a.drivePaths(in, []string{dst}, meta.ReadWrite)
+	c, names, err := a.drivePaths(ctx, in, []string{dst}, meta.ReadWrite)
 	if err != nil {
 		return err
 	}
 	c.Dir, c.NeedsData = "(cp)", true
-	var written uint64
-	err = a.withDrive(ctx, in, c, func(d transfer.Drive) (err error) {
-		written, err = o.withOwner(d).Put(ctx, names[0], a.Stdin)
+	var r copyResult
+	err = a.withDrive(ctx, in, c, func(d transfer.Drive) error {
+		written, err := o.withOwner(d).Put(ctx, names[0], a.Stdin)
+		if err == nil {
+			r.Copied, r.Bytes = 1, int64(written)
+			r.checkOwner(a, o.withOwner(d))
+		}
 		return err
 	})
 	if err != nil {
 		return err
 	}
-	return copyResult{Copied: 1, Bytes: int64(written)}.print(a)
+	return r.print(a)
 }
 
 func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []string, dst string) error {
@@ -154,36 +180,68 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 		Recursive: o.recursive, Checksum: o.checksum, Delete: o.delete, DryRun: o.dryRun, Exclude: exclude,
 	}
 	job.OnError = a.reportFile
-	upload, args, mode := isDrivePath(dst), sources, meta.ReadOnly
-	if upload {
-		args, mode = []string{dst}, meta.ReadWrite
-	}
-	c, names, err := a.drivePaths(in, args, mode)
-	if err != nil {
-		return err
-	}
-	c.Dir, c.NeedsData = "(cp)", true
 	var r copyResult
+	job.OnSpecial = func(name string) { r.warn(a, quotePath(name)+" is a socket, named pipe or device, and was not copied") }
 	if o.dryRun {
-		c.Mode = meta.ReadOnly
 		r.record(&job.Reporter)
 	}
-	err = a.withDrive(ctx, in, c, func(d transfer.Drive) error {
-		if upload {
-			job.To, job.Dst = o.withOwner(d), names[0]
-		} else {
-			job.From, job.Sources = d, names
-		}
+	err = o.withSides(ctx, a, in, job, func() error {
 		if a.Terminal && !a.json {
 			defer a.showCopy(ctx, job)()
 		}
-		return job.Run(ctx)
+		to, toDrive := job.To.(transfer.Drive)
+		err := job.Run(ctx)
+		r.Copied, r.Skipped, r.Failed, r.Bytes, r.Deleted = job.Copied.Load(), job.Skipped.Load(), job.Failed.Load(), job.Bytes.Load(), job.Deleted.Load()
+		if toDrive {
+			r.checkOwner(a, to)
+		}
+		return err
 	})
 	if err != nil && !errors.Is(err, transfer.ErrIncomplete) {
 		return err
 	}
-	r.Copied, r.Skipped, r.Failed, r.Bytes, r.Deleted = job.Copied.Load(), job.Skipped.Load(), job.Failed.Load(), job.Bytes.Load(), job.Deleted.Load()
 	return errors.Join(err, r.print(a))
+}
+
+// withSides calls run once the sides of the job that are on drives have their sessions.
+func (o *cpOptions) withSides(ctx context.Context, a *App, in *Input, job *transfer.Job, run func() error) error {
+	open := func(args []string, mode meta.MountMode, use func(d transfer.Drive, names []string) error) error {
+		c, names, err := a.drivePaths(ctx, in, args, mode)
+		if err != nil {
+			return err
+		}
+		c.Dir, c.NeedsData = "(cp)", true
+		if o.dryRun {
+			c.Mode = meta.ReadOnly
+		}
+		return a.withDrive(ctx, in, c, func(d transfer.Drive) error { return use(d, names) })
+	}
+	readThenRun := func() error {
+		if !isDrivePath(job.Sources[0]) {
+			return run()
+		}
+		return open(job.Sources, meta.ReadOnly, func(d transfer.Drive, names []string) error {
+			job.From, job.Sources = d, names
+			return run()
+		})
+	}
+	if !isDrivePath(job.Dst) {
+		return readThenRun()
+	}
+	if drive, _, _ := strings.Cut(job.Dst, ":"); strings.HasPrefix(job.Sources[0], drive+":") { // two sessions would recall each other's leases
+		return open(append([]string{job.Dst}, job.Sources...), meta.ReadWrite, func(d transfer.Drive, names []string) error {
+			job.From, job.Sources, job.Sides = d, names[1:], transfer.OneDrive
+			job.To, job.Dst = o.withOwner(d), names[0]
+			return run()
+		})
+	}
+	return open([]string{job.Dst}, meta.ReadWrite, func(d transfer.Drive, names []string) error {
+		job.To, job.Dst = o.withOwner(d), names[0]
+		if isDrivePath(job.Sources[0]) {
+			job.Sides = transfer.TwoDrives
+		}
+		return readThenRun()
+	})
 }
 
 const eraseLine = "\r\x1b[K"

@@ -33,7 +33,7 @@ func (o *driveOptions) runDriveCreate(ctx context.Context, a *App, in *Input) er
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
-	return a.withCluster(in, func(c Cluster) error {
+	return a.withDrives(in, func(c Cluster) error {
 		d, err := c.CreateDrive(ctx, in.Args[0])
 		created := err == nil
 		if errs.Is(err, errs.Exist) && o.ifNotExists {
@@ -56,7 +56,7 @@ func (o *driveOptions) runDriveCreate(ctx context.Context, a *App, in *Input) er
 func runDriveList(ctx context.Context, a *App, in *Input) error {
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
-	return a.withCluster(in, func(c Cluster) error {
+	return a.withDrives(in, func(c Cluster) error {
 		drives, err := c.Drives(ctx)
 		if err != nil && len(drives) == 0 {
 			return err
@@ -71,7 +71,7 @@ func runDriveList(ctx context.Context, a *App, in *Input) error {
 func runDriveGet(ctx context.Context, a *App, in *Input) error {
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
-	return a.withCluster(in, func(c Cluster) error {
+	return a.withDrives(in, func(c Cluster) error {
 		d, err := driveWithFamily(ctx, c, in.Args[0])
 		if err != nil {
 			return err
@@ -111,9 +111,13 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --history, --pack-after, --erasure or --tier").
 			WithHint(seeHelp(find("drive set")))
 	}
+	connect := a.withDrives
+	if q != (admin.Quota{}) || tiers != (meta.TiersCall{}) || o.packAfter != nil || o.setsLimits() { // the operator's settings
+		connect = a.withCluster
+	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
-	return a.withCluster(in, func(c Cluster) (err error) {
+	return connect(in, func(c Cluster) (err error) {
 		var d admin.Drive
 		var policy string
 		scheduled := o.scheduleOptions != scheduleOptions{}
@@ -169,7 +173,7 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 func (o *driveOptions) runDriveDelete(ctx context.Context, a *App, in *Input) error {
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
-	return a.withCluster(in, func(c Cluster) error {
+	return a.withDrives(in, func(c Cluster) error {
 		if err := c.DeleteDrive(ctx, in.Args[0], o.force); err != nil {
 			return err
 		}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"agentdrive/cmd/internal/admin"
-	"agentdrive/cmd/internal/roles"
+	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
@@ -124,21 +124,16 @@ func (e *logEntry) String() string {
 }
 
 func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err error) {
-	c := mountd.Config{Drive: in.Args[0], Path: "/"}
-	if c.Servers, c.Proxy, err = route(in); err != nil {
-		return err
-	}
+	c := session.Target{Config: mountd.Config{Drive: in.Args[0], Path: "/"}}
 	if err := refuseHidden(c.Drive); err != nil {
 		return err
 	}
-	if err := mayMount(in, &c); err != nil {
+	if err := reach(ctx, in, &c); err != nil {
 		return err
-	} else if c.Token == "" && c.Key == nil {
-		return usage("--servers needs --key or --token-file")
 	}
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	mc, claims, err := roles.DialMetadata(ctx, c)
+	mc, claims, err := session.DialMetadata(ctx, c)
 	call := meta.TimelineCall{Group: claims.Group, Drive: claims.Drive, Selection: o.Selection, Token: c.Token}
 	if len(in.Args) == 2 {
 		call.Path = meta.RawPath(in.Args[1])

@@ -82,7 +82,7 @@ func withMetadata(run func(ctx context.Context, a *App, mc *metaclient.Client, a
 		}
 		ctx, cancel := context.WithTimeout(ctx, in.timeout)
 		defer cancel()
-		return a.withCluster(in, func(c Cluster) error { return explainOldServers(run(ctx, a, c.Metadata(), in.Args)) })
+		return a.withDrives(in, func(c Cluster) error { return explainOldServers(run(ctx, a, c.Metadata(), in.Args)) })
 	}
 }
 

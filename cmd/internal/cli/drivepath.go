@@ -12,7 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/cmd/internal/roles"
+	"agentdrive/cmd/internal/session"
 	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
@@ -31,7 +31,7 @@ func (in *Input) drivePathFlags() []Flag {
 }
 
 // drivePath returns the session for DRIVE:/PATH, and the clean path.
-func (a *App) drivePath(in *Input, arg string, mode meta.MountMode) (c roles.SessionConfig, name string, err error) {
+func (a *App) drivePath(ctx context.Context, in *Input, arg string, mode meta.MountMode) (c session.Config, name string, err error) {
 	drive, name, _ := strings.Cut(arg, ":")
 	if err := checkNoParent(arg); err != nil {
 		return c, "", err
@@ -39,21 +39,19 @@ func (a *App) drivePath(in *Input, arg string, mode meta.MountMode) (c roles.Ses
 	if _, _, snapshot := meta.SplitSnapshot(drive); snapshot && mode != meta.ReadOnly {
 		return c, "", errs.E("", errs.ReadOnly, "a snapshot is read-only", nil).WithHint("make a writable copy with `agentdrive drive fork`")
 	}
-	c = roles.SessionConfig{Config: mountd.Config{Drive: drive, Path: "/", Mode: mode, Log: a.Stderr}, Timeout: in.timeout}
+	c.Config, c.Timeout = mountd.Config{Drive: drive, Path: "/", Mode: mode, Log: a.Stderr}, in.timeout
 	if a.json {
 		c.Log = io.Discard
 	}
 	if d, err := dataDir(in); err == nil && unix.Access(d.Mounts(), unix.W_OK) == nil {
 		c.SessionDir = sessionDir(mountd.Registry(d.Mounts()))
 	}
-	if c.Servers, c.Proxy, err = route(in); err == nil {
-		err = mayMount(in, &c.Config)
-	}
-	switch {
+	switch err := reach(ctx, in, &c.Target); {
 	case err != nil:
 		return c, "", err
-	case c.Token == "" && c.Key == nil:
-		return c, "", usage("--servers needs --key or --token-file")
+	case c.Mode != mode && c.Account != nil:
+		return c, "", errs.E("", errs.Refused, fmt.Sprintf("the permissions of drive %s do not let your account change it", drive), nil).
+			WithHint("ask an administrator of the workspace for write access")
 	case c.Mode != mode:
 		return c, "", errs.E("", errs.Refused, fmt.Sprintf("the token has the mode %s, but changing a drive needs rw", c.Mode), nil).
 			WithHint("create one with `agentdrive token create`, without --read-only or --append-only")
@@ -70,7 +68,7 @@ func checkNoParent(arg string) error {
 }
 
 // drivePaths is drivePath for several paths of one drive. The root gets a final slash.
-func (a *App) drivePaths(in *Input, args []string, mode meta.MountMode) (c roles.SessionConfig, names []string, err error) {
+func (a *App) drivePaths(ctx context.Context, in *Input, args []string, mode meta.MountMode) (c session.Config, names []string, err error) {
 	first, _, _ := strings.Cut(args[0], ":")
 	for _, arg := range args {
 		if !isDrivePath(arg) {
@@ -81,7 +79,7 @@ func (a *App) drivePaths(in *Input, args []string, mode meta.MountMode) (c roles
 			return c, nil, err
 		}
 	}
-	if c, _, err = a.drivePath(in, args[0], mode); err != nil {
+	if c, _, err = a.drivePath(ctx, in, args[0], mode); err != nil {
 		return c, nil, err
 	}
 	for _, arg := range args {
@@ -100,12 +98,16 @@ func (a *App) drivePaths(in *Input, args []string, mode meta.MountMode) (c roles
 
 // withDrive calls use with a session. A closed standard output does not kill the program
 // meanwhile, which would leave other clients waiting for the session to expire.
-func (a *App) withDrive(ctx context.Context, in *Input, c roles.SessionConfig, use func(transfer.Drive) error) error {
+func (a *App) withDrive(ctx context.Context, in *Input, c session.Config, use func(transfer.Drive) error) error {
 	pipe := make(chan os.Signal, 1)
 	signal.Notify(pipe, unix.SIGPIPE)
 	defer signal.Stop(pipe)
 	return a.explain(in, a.WithSession(ctx, c, func(client *fuseclient.Client) error {
-		return use(transfer.Drive{Client: client, Subtree: c.Path, User: meta.Cred{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}})
+		d := transfer.Drive{Client: client, Subtree: c.Path}
+		if c.Account == nil { // the user IDs of an account's computer mean nothing on the drive
+			d.User = meta.Cred{UID: uint32(os.Geteuid()), GID: uint32(os.Getegid())}
+		}
+		return use(d)
 	}))
 }
 

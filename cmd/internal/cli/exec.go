@@ -16,11 +16,7 @@ type exited int
 func (e exited) Error() string { return fmt.Sprintf("exit code %d", int(e)) }
 
 func (o *sandboxOptions) runSandboxExec(ctx context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
-	if err != nil {
-		return err
-	}
-	c, err := plane.In(d).Client()
+	c, err := planeClient(ctx, in)
 	if err != nil {
 		return err
 	}

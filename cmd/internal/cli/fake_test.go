@@ -17,6 +17,7 @@ import (
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/cmd/internal/roles"
+	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/daemon/lockfile"
@@ -82,7 +83,7 @@ func fakeDeps() Deps {
 			<-ctx.Done()
 			return s.Close()
 		},
-		Serve: func(_ context.Context, c mountd.Config) (mountd.Filesystem, error) {
+		Serve: func(_ context.Context, c session.Target) (mountd.Filesystem, error) {
 			return nil, errs.E("mount", errs.NotExist, "no drive "+c.Drive, nil).WithHint("create it")
 		},
 	}

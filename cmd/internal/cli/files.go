@@ -24,7 +24,7 @@ func catCommand(in *Input) *Command {
 }
 
 func (a *App) catFiles(ctx context.Context, in *Input, args []string) error {
-	c, names, err := a.drivePaths(in, args, meta.ReadOnly)
+	c, names, err := a.drivePaths(ctx, in, args, meta.ReadOnly)
 	if err != nil {
 		return err
 	}
@@ -64,7 +64,7 @@ func runMove(ctx context.Context, a *App, in *Input) error {
 	if err := checkNoDot(in.Args[:last]); err != nil {
 		return err
 	}
-	c, names, err := a.drivePaths(in, in.Args, meta.ReadWrite)
+	c, names, err := a.drivePaths(ctx, in, in.Args, meta.ReadWrite)
 	if err != nil {
 		return err
 	}
@@ -113,7 +113,7 @@ func (o *rmOptions) run(ctx context.Context, a *App, in *Input) error {
 	if err := checkNoDot(in.Args); err != nil {
 		return err
 	}
-	c, names, err := a.drivePaths(in, in.Args, meta.ReadWrite)
+	c, names, err := a.drivePaths(ctx, in, in.Args, meta.ReadWrite)
 	if err != nil {
 		return err
 	}

@@ -97,6 +97,7 @@ func seeHelp(c *Command) string { return "see `agentdrive " + c.Name + " --help`
 
 // completeInput fills in the flags that were not given, and checks the command line.
 func (c *Command) completeInput(in *Input, env []string) error {
+	in.env = env
 	for _, f := range in.flags {
 		if len(f.given) > 1 && f.To.Type != Pairs && f.To.Type != List && !f.To.repeats {
 			return usage("--%s is given twice", f.Name).WithHint(seeHelp(c))

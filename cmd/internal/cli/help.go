@@ -12,7 +12,7 @@ const helpWidth = 88 // columns of wrapped help
 
 const overview = `Agent Drive is a distributed POSIX filesystem for AI-agent sandboxes.
 
-Commands use the local cluster in --data DIR (AGENTDRIVE_DATA, default ./data), or the remote cluster at --servers HOST:PORT,... (AGENTDRIVE_SERVERS).`
+Commands use the local cluster in --data DIR (AGENTDRIVE_DATA, default ./data), or the remote cluster at --servers HOST:PORT,... (AGENTDRIVE_SERVERS). Without either, they use the account of "agentdrive login", or of BL_API_URL and BL_API_KEY.`
 
 const overviewExample = `  agentdrive up --detach
   agentdrive drive create demo

@@ -85,7 +85,7 @@ func infoOf(i node.Image) imageInfo { return imageInfo{i.Reference, i.Digest, i.
 // images opens the images of the data directory. The control plane need not
 // run; it sees what changes.
 func images(in *Input) (*image.Store, error) {
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return nil, err
 	}
@@ -113,7 +113,7 @@ func runImageBuildBase(ctx context.Context, a *App, in *Input) error {
 }
 
 func buildImages(ctx context.Context, s *image.Store, in *Input, progress image.Progress) (made []node.Image, err error) {
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return nil, err
 	}
@@ -157,7 +157,7 @@ type login struct{ authn.Basic }
 func (l *login) Resolve(authn.Resource) (authn.Authenticator, error) { return &l.Basic, nil }
 
 func (o *imageOptions) runImagePull(ctx context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return err
 	}

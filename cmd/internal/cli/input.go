@@ -21,12 +21,16 @@ type Input struct {
 
 	serversGiven, proxyGiven, timeoutGiven bool
 
+	useAccount bool // even if another way to a cluster is given: see account
+
 	flags []*flagValue // all flags of the command
+	env   []string     // "K=V"
 }
 
 const (
-	defaultData  = "./data"
-	dataVariable = envPrefix + "DATA"
+	defaultData    = "./data"
+	dataVariable   = envPrefix + "DATA"
+	defaultTimeout = time.Minute // for commands without --timeout
 )
 
 func (in *Input) jsonFlag() Flag {

@@ -48,7 +48,7 @@ func (o *lsOptions) run(ctx context.Context, a *App, in *Input) error {
 	if arg := in.Args[0]; !isDrivePath(arg) && (arg == "" || strings.ContainsAny(arg, "/:")) {
 		return usage("%q is not of the form DRIVE:/PATH", arg)
 	}
-	c, name, err := a.drivePath(in, in.Args[0], meta.ReadOnly)
+	c, name, err := a.drivePath(ctx, in, in.Args[0], meta.ReadOnly)
 	if err != nil {
 		return err
 	}

@@ -9,8 +9,7 @@ import (
 
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
-	"agentdrive/cmd/internal/roles"
-	"agentdrive/controlplane/drive"
+	"agentdrive/cmd/internal/session"
 	"agentdrive/controlplane/drivemcp"
 	"agentdrive/fuseclient"
 	"agentdrive/internal/obs"
@@ -28,7 +27,7 @@ func mcpCommand(in *Input) *Command {
 	return &Command{
 		Name: "mcp", Run: o.run, Summary: "serve a drive to an agent as MCP tools, on standard input and output",
 		Help: `The tools read, write, edit, list, move, delete, find and grep files. Their paths start at PATH, or else at the
-token's subtree, and cannot leave it. With the cluster key instead of a token or proxy, there are also snapshot, fork,
+token's subtree, and cannot leave it. With an API key or the cluster key instead of a token or proxy, there are also snapshot, fork,
 diff, merge, log and undo. --json affects only errors.`,
 		Args:  []Arg{{Name: "DRIVE[:/PATH]", Help: "DRIVE may be DRIVE@SNAPSHOT, which is read-only"}},
 		Flags: append(in.drivePathFlags(), Flag{Name: "read-only", To: boolVar(&o.readOnly), Help: "refuse all changes"}, actorFlag(&o.actor)),
@@ -40,7 +39,7 @@ diff, merge, log and undo. --json affects only errors.`,
 }
 
 func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
-	c, dir, err := a.drivePath(in, in.Args[0], meta.ReadOnly)
+	c, dir, err := a.drivePath(ctx, in, in.Args[0], meta.ReadOnly)
 	if err != nil {
 		return err
 	}
@@ -51,7 +50,7 @@ func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	c.Path, c.Mode = path.Clean(dir), modeOf(o.readOnly || snapshot, false)
-	if err := mayMount(in, &c.Config); err != nil { // limits the mode to the token's
+	if err := mayMount(ctx, in, &c.Target); err != nil { // limits the mode to the token's
 		return err
 	}
 	c.Dir, c.Brief, c.Actor = "(mcp)", true, o.actor
@@ -72,7 +71,7 @@ func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
 	if c.Token != "" || c.Proxy != "" || snapshot {
 		return serveMCP(ctx, config)
 	}
-	return a.withCluster(in, func(cluster Cluster) error {
+	return a.withDrives(in, func(cluster Cluster) error {
 		if err := addForks(ctx, &config, cluster.Metadata()); err != nil {
 			return err
 		}
@@ -81,7 +80,7 @@ func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
 }
 
 // checkSession reports a wrong drive, token or address at the start, and not in every call.
-func (a *App) checkSession(ctx context.Context, c roles.SessionConfig) error {
+func (a *App) checkSession(ctx context.Context, c session.Config) error {
 	return a.WithSession(ctx, c, func(*fuseclient.Client) error { return nil })
 }
 
@@ -93,7 +92,8 @@ func addForks(ctx context.Context, c *drivemcp.Config, mc *metaclient.Client) (e
 		if err := refuseHidden(name); err != nil {
 			return drivemcp.Drive{}, err
 		}
-		info, err := drive.Servers{Client: mc}.Find(ctx, name)
+		var info meta.DriveInfo
+		err := mc.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &info)
 		return drivemcp.Drive{Name: name, Info: info, Path: served.Path, Mode: served.Mode}, err
 	}
 	c.Fork = func(ctx context.Context, snapshot, name string) error {

@@ -12,12 +12,13 @@ import (
 
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
 
@@ -33,17 +34,17 @@ type mountOptions struct {
 }
 
 // mountConfig reads the mount's description from the command line.
-func (o *mountOptions) mountConfig(in *Input, a *App) (cluster.Dir, mountd.Config, error) {
-	c := mountd.Config{
+func (o *mountOptions) mountConfig(ctx context.Context, in *Input, a *App) (cluster.Dir, session.Target, error) {
+	c := session.Target{Config: mountd.Config{
 		Drive: in.Args[0], Path: o.path, Mode: modeOf(o.readOnly, o.appendOnly), AllowOther: o.allowOther, Strict: o.strict,
 		ACL: o.acl, Inotify: o.inotify, Actor: o.actor,
 		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: a.logFormat(), Metrics: o.metrics,
-	}
+	}}
 	var err error
 	if c.Path, err = cleanSubtree(c.Path); err != nil {
 		return "", c, err
 	}
-	d, err := dataDir(in)
+	d, err := mountsDir(in)
 	if err != nil {
 		return d, c, err
 	}
@@ -55,10 +56,10 @@ func (o *mountOptions) mountConfig(in *Input, a *App) (cluster.Dir, mountd.Confi
 		return d, c, errs.E("mount", errs.Refused, "a mount on "+c.Dir+" would hide the data directory "+string(d), nil).
 			WithHint("choose a different mount point")
 	}
-	if c.Servers, c.Proxy, err = route(in); err != nil {
+	if err := route(in, &c); err != nil {
 		return d, c, err
 	}
-	if err := mayMount(in, &c); err != nil && !keeper.Inherited() { // the keeper has the token
+	if err := mayMount(ctx, in, &c); err != nil && !keeper.Inherited() { // the keeper has the token
 		return d, c, err
 	}
 	if c.Inotify && c.Mode == meta.ReadOnly {
@@ -93,30 +94,6 @@ func cacheBytes(size *uint64) int64 {
 	return int64(min(*size, math.MaxInt64))
 }
 
-// mayMount finds the token or the key that allows a mount. A token says by itself
-// what it is for.
-func mayMount(in *Input, c *mountd.Config) (err error) {
-	if c.Token, err = readToken(in); err != nil {
-		return err
-	}
-	if c.Token == "" && c.Proxy != "" && in.key == "" {
-		return usage("--proxy needs --token-file").WithHint("create a token on the host with `agentdrive token create`")
-	}
-	if c.Token == "" {
-		c.Key, err = clusterKey(in)
-		return err
-	}
-	k, _, err := capability.Parse(c.Token)
-	if err != nil {
-		return err
-	}
-	if c.Path == "/" {
-		c.Path = k.Path
-	}
-	c.Mode = max(c.Mode, k.Mode)
-	return nil
-}
-
 // modeOf reads --read-only and --append-only; of both the stricter counts.
 func modeOf(readOnly, appendOnly bool) meta.MountMode {
 	switch {
@@ -143,7 +120,7 @@ type mounted struct {
 
 func (o *mountOptions) runMount(ctx context.Context, a *App, in *Input) error {
 	notify := background.NewNotifier(in.readyFD)
-	d, c, err := o.mountConfig(in, a)
+	d, c, err := o.mountConfig(ctx, in, a)
 	if err == nil && in.readyFD != 0 {
 		c.Keeper, err = a.attachKeeper(ctx)
 	}
@@ -152,7 +129,7 @@ func (o *mountOptions) runMount(ctx context.Context, a *App, in *Input) error {
 		r := mountd.Registry(d.Mounts())
 		switch {
 		case in.readyFD != 0: // the starter has prepared the directory
-			err = mountd.Serve(ctx, r, c, a.Serve, notify.Ready)
+			err = mountd.Serve(ctx, r, c.Config, a.serveAs(c.Account), notify.Ready)
 		case o.foreground:
 			err = a.mountHere(ctx, r, c)
 		default:
@@ -165,16 +142,23 @@ func (o *mountOptions) runMount(ctx context.Context, a *App, in *Input) error {
 	return err
 }
 
+// serveAs mounts with the rights of an account, unless that is nil.
+func (a *App) serveAs(account *plane.Client) mountd.ServeFunc {
+	return func(ctx context.Context, c mountd.Config) (mountd.Filesystem, error) {
+		return a.Serve(ctx, session.Target{Config: c, Account: account})
+	}
+}
+
 // mountHere serves the mount in this process.
-func (a *App) mountHere(ctx context.Context, r mountd.Registry, c mountd.Config) error {
-	already, err := r.Prepare(ctx, c)
+func (a *App) mountHere(ctx context.Context, r mountd.Registry, c session.Target) error {
+	already, err := r.Prepare(ctx, c.Config)
 	if err != nil {
 		return err
 	}
 	if already {
 		return a.result(map[string]any{"already": true, "dir": c.Dir}, "drive %[2]s is already mounted on %[1]s", c.Dir, c.Drive)
 	}
-	return mountd.Serve(ctx, r, c, a.Serve, func() { a.note("drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive)) })
+	return mountd.Serve(ctx, r, c.Config, a.serveAs(c.Account), func() { a.note("drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive)) })
 }
 
 // snapshotNote tells of a mode that the user has not asked for.
@@ -186,7 +170,7 @@ func snapshotNote(drive string) string {
 }
 
 // mountBehind starts a daemon that serves the mount.
-func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mountd.Config) error {
+func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c session.Target) error {
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()
 	args := []string{
@@ -205,7 +189,11 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	if c.Metrics != "" {
 		args = append(args, "--metrics", c.Metrics)
 	}
-	if c.Proxy != "" {
+	var env []string
+	if c.Account != nil { // the daemon keeps this account after another login; arguments would show the key to all users
+		args = append(args, "--account")
+		env = append(slices.Clone(a.Env), "BL_API_URL="+c.Account.API, "BL_API_KEY="+c.Account.Key, "BL_WORKSPACE="+c.Account.Workspace)
+	} else if c.Proxy != "" {
 		args = append(args, "--proxy", c.Proxy)
 	} else if in.servers != nil {
 		args = append(args, "--proxy=", "--servers", strings.Join(c.Servers, ","))
@@ -222,7 +210,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c mount
 	args = append(args, "--", c.Drive, c.Dir)
 	log := d.LogOf("mount-" + mountd.Key(c.Dir))
 	progress := a.progress(d, "mounting")
-	st, err := mountd.Registry(d.Mounts()).Start(ctx, c, background.Spec{Args: args, Log: log})
+	st, err := mountd.Registry(d.Mounts()).Start(ctx, c.Config, background.Spec{Args: args, Log: log, Env: env})
 	progress()
 	if err != nil {
 		return a.explain(in, err)
@@ -308,7 +296,7 @@ func runSync(ctx context.Context, a *App, in *Input) error {
 }
 
 func mountPoint(in *Input) (mountd.Registry, string, error) {
-	d, err := dataDir(in)
+	d, err := mountsDir(in)
 	if err != nil {
 		return "", "", err
 	}

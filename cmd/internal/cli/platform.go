@@ -233,32 +233,3 @@ func inherit(flag, addr string, fd int) (net.Listener, error) {
 	}
 	return l, nil
 }
-
-func runEnv(_ context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
-	if err != nil {
-		return err
-	}
-	var pythonPath string
-	for _, kv := range a.Env {
-		if v, ok := strings.CutPrefix(kv, "PYTHONPATH="); ok {
-			pythonPath = v
-		}
-	}
-	list, err := plane.In(d).Environment(pythonPath)
-	if err != nil {
-		return err
-	}
-	if a.json {
-		out := map[string]string{}
-		for _, v := range list {
-			out[v.Name] = v.Value
-		}
-		return a.result(out, "")
-	}
-	var b strings.Builder
-	for _, v := range list {
-		fmt.Fprintf(&b, "export %s='%s'\n", v.Name, strings.ReplaceAll(v.Value, "'", `'\''`))
-	}
-	return a.print(b.String())
-}

@@ -92,8 +92,8 @@ func (o *platformOptions) edgeFlags() []Flag {
 func envCommand(in *Input) *Command {
 	return &Command{
 		Name: "env", Run: runEnv, Summary: "print environment variables for the SDKs",
-		Help: `Prints shell exports with the local control plane's URLs, workspace, development API key and
-region. The @blaxel/core (npm) and blaxel (PyPI) SDKs and the bl tool then work unmodified. Run "bl login
+		Help: `Prints shell exports with the control plane's URLs, the workspace, the region and an API key: that of your account, or
+the development key of a local cluster. The @blaxel/core (npm) and blaxel (PyPI) SDKs and the bl tool then work unmodified. Run "bl login
 default" before mounting drives with bl.
 
 The Python SDK has no URL setting, so a directory is added to PYTHONPATH with a startup hook that sets the SDK's

@@ -5,7 +5,6 @@ import (
 	"crypto/ed25519"
 
 	"agentdrive/cmd/internal/roles"
-	"agentdrive/fuseclient/proxy"
 	"agentdrive/metaserver/capability"
 )
 
@@ -75,19 +74,4 @@ func clusterIdentity(in *Input) (ed25519.PublicKey, error) {
 		return nil, usage("--servers needs --key or --token-file")
 	}
 	return key.Public(), nil
-}
-
-// route returns the metaservers, or the proxy that takes their place. A flag
-// overrides the other's environment variable.
-func route(in *Input) (list []string, via string, err error) {
-	via = in.proxy
-	switch {
-	case via != "" && in.proxyGiven && in.serversGiven:
-		return nil, "", usage("--proxy and --servers are mutually exclusive").WithHint("the proxy knows the servers")
-	case via != "" && !in.serversGiven:
-		_, err = proxy.NewNetwork(via)
-		return nil, via, err
-	}
-	list, err = servers(in)
-	return list, "", err
 }

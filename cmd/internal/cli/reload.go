@@ -38,7 +38,7 @@ It needs Linux 6.9. A daemon is left running, and reported, if its users would b
 }
 
 func runReload(ctx context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
+	d, err := mountsDir(in)
 	if err != nil {
 		return err
 	}

@@ -50,7 +50,7 @@ Mounts and volumes that are open at that time keep their tokens.`,
 }
 
 func (r *rotation) run(ctx context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return err
 	}

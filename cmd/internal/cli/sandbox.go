@@ -70,13 +70,9 @@ func (s *sandbox) info() sandboxInfo {
 	return sandboxInfo{s.Metadata.Name, s.Status, s.Spec.Runtime.Image, s.Spec.Runtime.Memory, labels, s.Metadata.URL}
 }
 
-// withPlane calls f with a client of the local control plane.
+// withPlane calls f with a client of the control plane, within --timeout.
 func (a *App) withPlane(ctx context.Context, in *Input, f func(context.Context, *plane.Client) error) error {
-	d, err := dataDir(in)
-	if err != nil {
-		return err
-	}
-	c, err := plane.In(d).Client()
+	c, err := planeClient(ctx, in)
 	if err != nil {
 		return err
 	}

@@ -83,7 +83,7 @@ func (o *statsOptions) runStats(ctx context.Context, a *App, in *Input) error {
 // statsOf asks the daemon of a mount, or that of the sandboxes.
 func statsOf(ctx context.Context, in *Input) (dir string, list []mountd.Metric, err error) {
 	if len(in.Args) == 0 {
-		d, err := dataDir(in)
+		d, err := mountsDir(in)
 		if err != nil {
 			return "", nil, err
 		}

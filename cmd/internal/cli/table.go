@@ -68,6 +68,7 @@ func sections() []section {
 // makes a subcommand. The flags are bound to in and to new options structs.
 func buildSections(in *Input) []section {
 	return []section{
+		{"Account", loginCommands(in)},
 		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), topCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in), []*Command{s3KeyCommand(in)},
 			tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
@@ -307,6 +308,7 @@ chunk server answers within 10 s.`,
 			{Name: "foreground", To: boolVar(&o.foreground), NoEnv: true, Help: "serve in this process until unmounted or SIGTERM"},
 			{Name: "metrics", To: addressVar(&o.metrics), Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
 			cacheSizeFlag(&o.cacheSize), in.timeoutFlag("the mount"), in.logLevelFlag(), in.readyFlag(),
+			{Name: "account", To: boolVar(&in.useAccount), Hidden: true},
 		},
 		Examples: []Example{
 			{"agentdrive mount demo /mnt/demo", "the whole drive"},

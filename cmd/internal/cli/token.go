@@ -2,7 +2,6 @@ package cli
 
 import (
 	"context"
-	"os"
 	"path"
 	"path/filepath"
 	"strings"
@@ -10,7 +9,6 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/fuseclient/s3gateway"
-	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -196,21 +194,4 @@ func (o *tokenOptions) runTokenRevoke(ctx context.Context, a *App, in *Input) er
 		}
 		return a.result(map[string]int{"ended": n}, "%s disconnected", plural(uint64(n), "mount"))
 	})
-}
-
-// readToken reads the file of --token-file, if there is one.
-func readToken(in *Input) (string, error) {
-	file := in.tokenFile
-	if file == "" {
-		return "", nil
-	}
-	b, err := os.ReadFile(file)
-	if err != nil {
-		return "", errs.E("mount.token", errs.NotExist, "", err).WithHint("create one with `agentdrive token create`")
-	}
-	token := strings.TrimSpace(strings.TrimPrefix(string(b), "\ufeff"))
-	if token == "" { // the mount would fall back to the cluster key, with full access
-		return "", usage("token file %s is empty", file).WithHint("create a token with `agentdrive token create`")
-	}
-	return token, nil
 }

@@ -428,7 +428,7 @@ func (a *App) resume(d cluster.Dir) error {
 }
 
 func (o *logsOptions) runLogs(ctx context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return err
 	}

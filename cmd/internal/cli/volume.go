@@ -120,7 +120,7 @@ func (a *App) withCatalog(ctx context.Context, in *Input, f func(context.Context
 }
 
 func (o *volumeOptions) runVolumeCreate(ctx context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return err
 	}

@@ -68,7 +68,7 @@ func (o *volumeOptions) volumeRegion(d cluster.Dir) (string, error) {
 }
 
 func (o *templateOptions) runTemplatePush(ctx context.Context, a *App, in *Input) error {
-	d, err := dataDir(in)
+	d, err := operatorDir(in)
 	if err != nil {
 		return err
 	}

@@ -45,7 +45,7 @@ func (o *warmOptions) run(ctx context.Context, a *App, in *Input) error {
 	if cacheBytes(o.cacheSize) == 0 {
 		return usage("--cache-size 0 disables the disk cache").WithHint("give a size, or leave the flag and AGENTDRIVE_CACHE_SIZE unset")
 	}
-	c, name, err := a.drivePath(in, in.Args[0], meta.ReadOnly)
+	c, name, err := a.drivePath(ctx, in, in.Args[0], meta.ReadOnly)
 	if err != nil {
 		return err
 	}
@@ -58,7 +58,7 @@ func (o *warmOptions) run(ctx context.Context, a *App, in *Input) error {
 			return usage("%q is outside --path %s", given, c.Path).WithHint("paths start at the drive's root, as in " + quotePath(path.Join(c.Path, given)))
 		}
 	}
-	dir, err := dataDir(in)
+	dir, err := mountsDir(in)
 	if err == nil {
 		err = dir.Make()
 	}

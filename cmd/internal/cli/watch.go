@@ -5,8 +5,7 @@ import (
 	"context"
 	"path"
 
-	"agentdrive/cmd/internal/roles"
-	"agentdrive/fuseclient/mountd"
+	"agentdrive/cmd/internal/session"
 	"agentdrive/metaserver/meta"
 )
 
@@ -39,18 +38,13 @@ behind and skipped some, or that a merge or rollback has changed thousands of fi
 }
 
 func (o *watchOptions) runWatch(ctx context.Context, a *App, in *Input) (err error) {
-	c := roles.WatchConfig{Config: mountd.Config{Drive: in.Args[0], Path: "/"}, Recursive: !o.noRecursive, Timeout: in.timeout}
+	c := session.WatchConfig{Recursive: !o.noRecursive, Timeout: in.timeout}
+	c.Drive, c.Path = in.Args[0], "/"
 	if len(in.Args) == 2 {
 		c.Path = path.Join("/", in.Args[1])
 	}
-	if c.Servers, c.Proxy, err = route(in); err != nil {
+	if err := reach(ctx, in, &c.Target); err != nil {
 		return err
-	}
-	if err := mayMount(in, &c.Config); err != nil {
-		return err
-	}
-	if c.Token == "" && c.Key == nil {
-		return usage("--servers needs --key or --token-file")
 	}
 	err = a.Watch(ctx, c, func(change meta.Change) error {
 		name := path.Join(c.Path, change.Path)

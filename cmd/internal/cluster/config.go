@@ -167,7 +167,7 @@ func Load(d Dir) (Config, error) {
 	err := atomicfile.ReadJSON("cluster", d.ConfigFile(), &c, remedy)
 	if errs.Is(err, errs.NotExist) {
 		return c, errs.E("cluster", errs.NotExist, "no cluster in "+string(d), nil).
-			WithHint("start one with `agentdrive up`, or select a directory with --data or a remote cluster with --servers")
+			WithHint("start one with `agentdrive up`, log in to one with `agentdrive login URL`, or select one with --data or --servers")
 	}
 	if err != nil {
 		return c, err

@@ -18,6 +18,7 @@ type Client struct {
 	API, Gateway string // URLs
 	Workspace    string
 	Key          string
+	Remote       bool // the user is not the operator of this host, and cannot start the control plane or read its log
 }
 
 // Client returns a client with the development key.
@@ -98,6 +99,29 @@ var httpClient = func() *http.Client {
 	return &http.Client{Transport: transport}
 }()
 
+// remoteClient follows no redirect, which would send the key wherever it points.
+var remoteClient = &http.Client{Transport: httpClient.Transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+
+func (c *Client) http() *http.Client {
+	if c.Remote {
+		return remoteClient
+	}
+	return httpClient
+}
+
+// noResponse explains the failure of a request that has got no answer.
+func (c *Client) noResponse(ctx context.Context, err error) error {
+	const longer = "it may still be working on this; repeat the command with a longer --timeout"
+	late, lost := longer+", or check `agentdrive logs controlplane`", "start it with `agentdrive up`, or check `agentdrive logs controlplane`"
+	if c.Remote {
+		late, lost = longer, "check the URL and your network; `agentdrive login URL` or BL_API_URL chooses the installation"
+	}
+	if ctx.Err() != nil {
+		return errs.E("controlplane", errs.Timeout, "no response in time", err).WithHint(late)
+	}
+	return errs.E("controlplane", errs.Unavailable, "no response", err).WithHint(lost)
+}
+
 // send is open for a body that is already encoded.
 func (c *Client) send(ctx context.Context, method, url string, body io.Reader, contentType, accept string) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, url, body)
@@ -110,22 +134,23 @@ func (c *Client) send(ctx context.Context, method, url string, body io.Reader, c
 	} {
 		req.Header.Set(name, value)
 	}
-	res, err := httpClient.Do(req)
+	res, err := c.http().Do(req)
 	if err != nil {
-		if ctx.Err() != nil {
-			return nil, errs.E("controlplane", errs.Timeout, "no response in time", err).
-				WithHint("it may still be working on this; repeat the command with a longer --timeout, or check `agentdrive logs controlplane`")
-		}
-		return nil, errs.E("controlplane", errs.Unavailable, "no response", err).
-			WithHint("start it with `agentdrive up`, or check `agentdrive logs controlplane`")
+		return nil, c.noResponse(ctx, err)
 	}
 	if res.StatusCode == http.StatusOK || res.StatusCode == http.StatusNoContent {
 		return res, nil
 	}
 	defer res.Body.Close()
+	if to, err := res.Location(); err == nil {
+		return nil, errs.E("", errs.Usage, url+" redirects to "+to.String(), nil).WithHint("log in with the URL that it redirects to")
+	}
 	b, err := io.ReadAll(res.Body)
 	if err != nil {
 		return nil, errs.E("controlplane", errs.Unavailable, "the response was interrupted", err)
+	}
+	if c.Remote && res.StatusCode == http.StatusBadGateway { // from a proxy in front of the API
+		return nil, errs.E("", errs.Unavailable, "", failure(res.StatusCode, b))
 	}
 	return nil, failure(res.StatusCode, b)
 }
@@ -160,4 +185,12 @@ func failure(status int, body []byte) error {
 		}
 	}
 	return errs.E("", kinds[status], text, nil)
+}
+
+// gatewayHint is the way out if the gateway does not answer.
+func (c *Client) gatewayHint() string {
+	if c.Remote {
+		return "check that you can reach " + c.Gateway
+	}
+	return "check `agentdrive status`"
 }

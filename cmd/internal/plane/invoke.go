@@ -22,7 +22,7 @@ func (c *Client) Invoke(ctx context.Context, method, path, body string, out io.W
 	// Following a workload's redirect would send the key wherever it points.
 	res, err := httpClient.Transport.RoundTrip(req)
 	if err != nil {
-		return errs.E("gateway", errs.Unavailable, "no response", err).WithHint("check `agentdrive status`, or raise --timeout")
+		return errs.E("gateway", errs.Unavailable, "no response", err).WithHint(c.gatewayHint() + ", or raise --timeout")
 	}
 	defer res.Body.Close()
 	if res.Header.Get("X-Blaxel-Source") == "platform" {

@@ -108,7 +108,7 @@ func (d Dir) Load() (Config, error) {
 	err := atomicfile.ReadJSON("controlplane", d.join("plane.json"), &c, "`agentdrive up` recreates it")
 	if errs.Is(err, errs.NotExist) {
 		return c, errs.E("controlplane", errs.NotExist, "no control plane was started in "+filepath.Dir(string(d)), nil).
-			WithHint("start one with `agentdrive up`, or select another directory with --data")
+			WithHint("start one with `agentdrive up`, log in to one with `agentdrive login URL`, or select another directory with --data")
 	}
 	return c, err
 }
@@ -180,14 +180,15 @@ func (d Dir) Environment(pythonPath string) ([]Variable, error) {
 	if err != nil {
 		return nil, err
 	}
-	key, err := d.Key()
+	client, err := d.Client()
 	if err != nil {
 		return nil, err
 	}
 	python, err := d.python()
-	if err != nil {
-		return nil, err
-	}
+	return client.environment(regions.Default(), python, pythonPath), err
+}
+
+func (c *Client) environment(region, python, pythonPath string) []Variable {
 	paths := []string{python}
 	for _, p := range filepath.SplitList(pythonPath) {
 		if p != python && p != "" && !hasShim(p) {
@@ -195,18 +196,18 @@ func (d Dir) Environment(pythonPath string) ([]Variable, error) {
 		}
 	}
 	return []Variable{
-		{"BL_API_URL", "http://" + c.API + "/v0"},
-		{"BL_RUN_URL", "http://" + c.Gateway},
-		{"BL_APP_URL", "http://" + c.API},
-		{"BL_WORKSPACE", Workspace},
-		{"BL_API_KEY", key},
-		{"BL_REGION", regions.Default()},
-		{"BL_DRIVE_REGION", regions.Default()},
+		{"BL_API_URL", c.API},
+		{"BL_RUN_URL", c.Gateway},
+		{"BL_APP_URL", strings.TrimSuffix(c.API, "/v0")},
+		{"BL_WORKSPACE", c.Workspace},
+		{"BL_API_KEY", c.Key},
+		{"BL_REGION", region},
+		{"BL_DRIVE_REGION", region},
 		// Otherwise the TypeScript client sends everything, with the key, to the
 		// public platform when a region has the name of one there.
 		{"BL_DISABLE_H2", "1"},
 		{"PYTHONPATH", strings.Join(paths, string(filepath.ListSeparator))},
-	}, nil
+	}
 }
 
 // hasShim reports whether dir holds our sitecustomize.py, of any release.

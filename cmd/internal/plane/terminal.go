@@ -32,7 +32,7 @@ func (c *Client) OpenTerminal(ctx context.Context, sandbox string, params url.Va
 		text, _ := io.ReadAll(res.Body) // the library has buffered it
 		return nil, failure(res.StatusCode, text)
 	}
-	return nil, errs.E("gateway", errs.Unavailable, "no response", err).WithHint("check `agentdrive status`")
+	return nil, errs.E("gateway", errs.Unavailable, "no response", err).WithHint(c.gatewayHint())
 }
 
 // Resize tells the shell the size of the window.

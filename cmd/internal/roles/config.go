@@ -5,12 +5,10 @@ import (
 	"io"
 	"log/slog"
 	"net"
-	"time"
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/node/kube"
-	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/trust"
 	"agentdrive/volumes"
@@ -70,11 +68,4 @@ type ProxyConfig struct {
 	Log            io.Writer
 	LogLevel       string
 	LogFormat      string
-}
-
-// WatchConfig says which changes to follow.
-type WatchConfig struct {
-	mountd.Config // drive, path, servers and credentials
-	Recursive     bool
-	Timeout       time.Duration // for the start
 }

@@ -8,12 +8,12 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/fuseclient/mounter"
-	"agentdrive/fuseclient/proxy"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/procs"
@@ -21,22 +21,16 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Serve is a mountd.ServeFunc: it opens a session and shows it in a directory.
-func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, error) {
+// Serve opens a session and shows it in a directory.
+func (r Runner) Serve(ctx context.Context, c session.Target) (mountd.Filesystem, error) {
 	log, err := logger(c.Log, "text", c.LogLevel)
 	if err != nil {
 		return nil, err
 	}
 	reg := r.registry("mount")
-	network, servers, err := connectVia(ctx, c.Servers, c.Proxy)
-	if err != nil {
-		return nil, err
-	}
-	go EndAbandoned(ctx, c.SessionDir)
-	done := obs.Waiting(log.With("servers", servers), "the metadata servers")
-	client, err := fuseclient.Open(ctx, fuseclient.Config{
-		Meter: fuseclient.NewMeter(reg), Sessions: fuseclient.SessionFiles{Dir: c.SessionDir, Proxy: c.Proxy},
-		Servers: servers, Network: network, Token: c.Token, Key: c.Key, Drive: c.Drive, CheckName: true, Path: c.Path,
+	done := obs.Waiting(log.With("servers", c.Servers), "the metadata servers")
+	client, err := c.Open(ctx, fuseclient.Config{
+		Meter: fuseclient.NewMeter(reg), Drive: c.Drive, Path: c.Path,
 		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, WriteLog: true, Dir: c.Dir, Actor: c.Actor, AllowOther: c.AllowOther, Log: log,
 		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg}, Holder: c.Keeper.Scope(mountd.HeldMount),
 	})
@@ -54,7 +48,7 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	}
 	var m *kernel.Mount
 	if client.Inherited() {
-		m, err = takeOver(ctx, c, client, cfg)
+		m, err = takeOver(ctx, c.Config, client, cfg)
 	} else {
 		m, err = mountNew(ctx, client, cfg)
 	}
@@ -92,14 +86,14 @@ func (r Runner) Serve(ctx context.Context, c mountd.Config) (mountd.Filesystem, 
 	return f, nil
 }
 
-func mountNew(ctx context.Context, client *fuseclient.Client, cfg kernel.Config) (*kernel.Mount, error) {
-	if err := client.ReachChunkServers(ctx, reachTimeout); err != nil {
+func mountNew(ctx context.Context, client session.Session, cfg kernel.Config) (*kernel.Mount, error) {
+	if err := client.ReachChunkServers(ctx, session.ReachTimeout); err != nil {
 		closing, cancel := context.WithTimeout(ctx, closeWait)
 		defer cancel()
 		_ = client.Close(closing) // unused; the session expires otherwise
 		return nil, err
 	}
-	m, err := kernel.New(client, cfg)
+	m, err := kernel.New(client.Client, cfg)
 	if err != nil {
 		ended, cancel := context.WithCancel(ctx)
 		cancel() // nothing is buffered: do not wait for the servers
@@ -110,9 +104,9 @@ func mountNew(ctx context.Context, client *fuseclient.Client, cfg kernel.Config)
 
 // takeOver continues a dead daemon's mount. If its connection could not be kept, it
 // stores the buffered writes and mounts the drive again.
-func takeOver(ctx context.Context, c mountd.Config, client *fuseclient.Client, cfg kernel.Config) (*kernel.Mount, error) {
+func takeOver(ctx context.Context, c mountd.Config, client session.Session, cfg kernel.Config) (*kernel.Mount, error) {
 	if kernel.CanTakeOver(cfg.Holder) {
-		d, err := kernel.TakeOver(client, cfg)
+		d, err := kernel.TakeOver(client.Client, cfg)
 		if err != nil {
 			return nil, err
 		}
@@ -120,25 +114,13 @@ func takeOver(ctx context.Context, c mountd.Config, client *fuseclient.Client, c
 	}
 	client.TakeOver(nil)
 	if !c.Detached {
-		if m, err := kernel.Remount(client, cfg); m != nil || err != nil {
+		if m, err := kernel.Remount(client.Client, cfg); m != nil || err != nil {
 			cfg.Logger.Warn("the connection was lost with the previous daemon; mounting again. Files that were open fail with ENOTCONN")
 			return m, err
 		}
 	}
 	c.Keeper.Ready() // it needs no further attempt
 	return nil, errors.Join(errs.E("mount", errs.Expired, c.Dir+" is no longer mounted", nil), client.Close(ctx))
-}
-
-// EndAbandoned ends the sessions of dead daemons, unless they expire first.
-func EndAbandoned(ctx context.Context, dir string) {
-	ctx, cancel := context.WithTimeout(ctx, 15*time.Second)
-	defer cancel()
-	fuseclient.EndAbandoned(ctx, dir, func(via string) (rpc.Network, error) {
-		if via == "" {
-			return rpc.TCP{}, nil
-		}
-		return proxy.NewNetwork(via)
-	})
 }
 
 // Mounter serves the drives in the sandboxes of this host.
@@ -166,7 +148,7 @@ func (r Runner) Mounter(ctx context.Context, c MounterConfig, ready func()) erro
 
 // filesystem is a mount of ours as mountd sees it.
 type filesystem struct {
-	client      *fuseclient.Client
+	client      session.Session
 	mount       *kernel.Mount
 	metrics     *obs.Registry
 	stopMetrics func()
@@ -201,6 +183,9 @@ func (f *filesystem) Health() mountd.Health {
 	h := mountd.Health{Session: uint64(f.client.CurrentSession()), State: mountd.StateMounted, Ended: f.client.Over()}
 	if state, text := f.client.State(); state != core.StateReady {
 		h.State, h.Why = mountd.StateWaiting, text
+	}
+	if err := f.client.Refusal(); err != nil {
+		h.State, h.Why = mountd.StateWaiting, err.Error()
 	}
 	if err := f.client.Lost(); err != nil {
 		h.Lost = err.Error()
@@ -245,4 +230,14 @@ func (f *filesystem) Close() error {
 		}
 	})
 	return f.err
+}
+
+// raiseEvents turns the drive's changes into inotify events on m until ctx ends. It
+// returns when it has begun to follow them.
+func raiseEvents(ctx context.Context, c session.Target, m *kernel.Mount) error {
+	feed, err := session.OpenFeed(ctx, c, true)
+	if err != nil {
+		return err
+	}
+	return m.FollowChanges(ctx, "/", c.Dir, feed)
 }

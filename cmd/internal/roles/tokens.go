@@ -25,19 +25,30 @@ func (s signer) Issue(d meta.DriveInfo, path string, mode meta.MountMode, bearer
 
 // IssueNamed is Issue for a workload whose name the servers display.
 func (s signer) IssueNamed(d meta.DriveInfo, path string, mode meta.MountMode, bearer, name string) (string, error) {
-	return s.sign(d, path, mode, bearer, meta.LabelWorkload, name)
+	return s.sign(claimsFor(d, path, mode, bearer, meta.LabelWorkload, name))
 }
 
 // IssueAs is Issue for a session whose changes are recorded as those of author.
 func (s signer) IssueAs(d meta.DriveInfo, path string, mode meta.MountMode, bearer, author string) (string, error) {
-	return s.sign(d, path, mode, bearer, meta.LabelAuthor, author)
+	return s.sign(claimsFor(d, path, mode, bearer, meta.LabelAuthor, author))
 }
 
-func (s signer) sign(d meta.DriveInfo, path string, mode meta.MountMode, bearer, label, name string) (string, error) {
+// IssueUntil is IssueAs for a token that leaves the control plane.
+func (s signer) IssueUntil(d meta.DriveInfo, path string, mode meta.MountMode, bearer, author string, expires time.Time) (string, error) {
+	k := claimsFor(d, path, mode, bearer, meta.LabelAuthor, author)
+	k.Expires = expires.Unix()
+	return s.sign(k)
+}
+
+func (s signer) sign(k capability.Claims) (string, error) {
 	if s.key == nil {
 		return "", errs.E("token.issue", errs.Refused, "the control plane does not have the cluster's key", nil).
 			WithHint("start it with --key")
 	}
+	return capability.Sign(s.key, k)
+}
+
+func claimsFor(d meta.DriveInfo, path string, mode meta.MountMode, bearer, label, name string) capability.Claims {
 	k := capability.Claims{
 		Drive: d.ID, Group: d.Group, Path: path, Mode: mode,
 		Labels: map[string]string{meta.LabelBearer: bearer},
@@ -45,7 +56,7 @@ func (s signer) sign(d meta.DriveInfo, path string, mode meta.MountMode, bearer,
 	if name != "" {
 		k.Labels[label] = name
 	}
-	return capability.Sign(s.key, k)
+	return k
 }
 
 // Revoke implements drive.Tokens.

@@ -10,9 +10,23 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
+// Sides says how the source and the destination of a copy are related.
+type Sides int
+
+// The relations.
+const (
+	// LocalAndDrive: a mount may show one side within the other. Landmarks find that out.
+	LocalAndDrive Sides = iota
+	// OneDrive: the paths of both sides can be compared too.
+	OneDrive
+	// TwoDrives share no file. Landmarks would mislead, since a fork has the inode numbers and times of its parent.
+	TwoDrives
+)
+
 // Job is one copy.
 type Job struct {
 	From, To  Filesystem
+	Sides     Sides
 	Sources   []string
 	Dst       string
 	Recursive bool
@@ -54,7 +68,9 @@ func (j *Job) Run(ctx context.Context) error {
 		return err
 	}
 	for _, o := range origins {
-		j.landmarks = append(j.landmarks, landmark{j.From, o.path, o.id.inode})
+		if j.Sides != TwoDrives {
+			j.landmarks = append(j.landmarks, landmark{j.From, o.path, o.id.inode})
+		}
 	}
 	if j.DryRun {
 		j.To = dryRun{j.To}
@@ -165,8 +181,16 @@ func (j *Job) copySeveral(ctx context.Context, origins []origin, dst string, old
 		return err
 	}
 	defer dir.close()
+	similar := similarNames{}
 	for _, o := range origins {
 		to := path.Join(dst, o.as)
+		similar.add(o.as)
+		if similar.hasTwin(o.as) {
+			if err := checkDistinct(ctx, dir, o.as); err != nil {
+				j.report(ctx, o.as, err)
+				continue
+			}
+		}
 		switch {
 		case ctx.Err() != nil:
 			return ctx.Err()
@@ -186,6 +210,9 @@ func (j *Job) copySeveral(ctx context.Context, origins []origin, dst string, old
 }
 
 func (j *Job) copySingle(ctx context.Context, from origin, dst string) error {
+	if j.Sides == OneDrive && from.path == dst {
+		return errs.E("", errs.Invalid, fmt.Sprintf("cannot copy %q onto itself", from.given), nil)
+	}
 	if err := j.To.mkdirAll(ctx, path.Dir(dst), 0o755); err != nil {
 		return err
 	}

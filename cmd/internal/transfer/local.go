@@ -129,6 +129,9 @@ func (d *localDir) close() {
 }
 
 func (d *localDir) list(ctx context.Context) ([]entry, error) {
+	if _, err := d.file.Seek(0, io.SeekStart); err != nil { // it may have been listed before
+		return nil, localError(err)
+	}
 	names, err := d.file.Readdirnames(0)
 	if err := cmp.Or(ctx.Err(), err); err != nil {
 		return nil, localError(err)

@@ -41,11 +41,13 @@ type Reporter struct {
 	// OnError gets the failures after which the work goes on.
 	OnError  func(path string, err error)
 	OnChange func(Change) // optional
+	// OnSpecial, which is optional, gets the sockets, named pipes and devices that a copy leaves out.
+	OnSpecial func(path string)
 	Progress
 
 	from, to Filesystem
 	stop     context.CancelCauseFunc
-	calling  sync.Mutex // held during OnError and OnChange; leaf
+	calling  sync.Mutex // held during the functions above; leaf
 }
 
 // run calls work, and makes its changes durable.
@@ -83,6 +85,14 @@ func (r *Reporter) report(ctx context.Context, name string, err error) {
 		r.calling.Lock()
 		defer r.calling.Unlock()
 		r.OnError(name, err)
+	}
+}
+
+func (r *Reporter) skipSpecial(name string) {
+	if r.OnSpecial != nil {
+		r.calling.Lock()
+		defer r.calling.Unlock()
+		r.OnSpecial(name)
 	}
 }
 

@@ -1,4 +1,4 @@
-// Package transfer copies files and trees between the local filesystem and a drive,
+// Package transfer copies files and trees between the local filesystem and drives,
 // and moves and removes them on a drive.
 // docs/guide/copying.md has the guarantees.
 package transfer

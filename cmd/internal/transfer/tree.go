@@ -3,8 +3,10 @@ package transfer
 import (
 	"cmp"
 	"context"
+	"fmt"
 	"path"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 
@@ -61,6 +63,9 @@ func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry)
 	e := from.entry
 	if err := checkKinds(e, old); err != nil {
 		return err
+	}
+	if j.Sides == OneDrive && strings.HasPrefix(path.Clean(dst)+"/", strings.TrimSuffix(from.path, "/")+"/") {
+		return errs.E("", errs.Invalid, fmt.Sprintf("cannot copy the directory %q into itself", from.given), nil)
 	}
 	if err := j.To.mkdirAll(ctx, dst, e.perm()|0o700); err != nil {
 		return err
@@ -122,8 +127,13 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 		present = t.prune(ctx, p, entries, present)
 	}
 	olds := make(map[string]*entry, len(present))
+	similar := similarNames{}
 	for i := range present {
 		olds[present[i].name] = &present[i]
+		similar.add(present[i].name)
+	}
+	for _, e := range entries {
+		similar.add(e.name)
 	}
 	for _, e := range entries {
 		if ctx.Err() != nil {
@@ -132,11 +142,20 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 		name, old := t.nameOf(p, e.name), olds[e.name]
 		if t.Exclude.match(name, e) {
 			continue
+		} else if e.isSpecial() {
+			t.skipSpecial(name)
+			continue
 		}
-		if err := t.admit(name, e, old); err != nil {
+		err, hasTwin := t.admit(name, e, old), similar.hasTwin(e.name)
+		if err == nil && hasTwin && old == nil {
+			err = checkDistinct(ctx, p.dst, e.name)
+		}
+		if err != nil {
 			t.report(ctx, name, err)
 		} else if e.isDir() {
 			t.report(ctx, name, t.descend(ctx, p, e, old))
+		} else if hasTwin { // not by a worker, so that the file is there when its twin is checked
+			t.report(ctx, name, t.fileTask(ctx, p, e, old)())
 		} else {
 			task := t.fileTask(ctx, p, e, old)
 			p.users.Add(1)
@@ -171,7 +190,7 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 	if len(p.path) > meta.MaxPath {
 		return errs.E("", errs.NameTooLong, "the path is too long; is the destination mounted inside the source?", nil)
 	}
-	if t.target.is(ctx, parent.src, e) {
+	if t.Sides != TwoDrives && t.target.is(ctx, parent.src, e) {
 		return errs.E("", errs.Invalid, "this is the destination, seen through a mount; it is not copied into itself", nil)
 	}
 	if t.Delete && old != nil && t.landmarks.has(ctx, parent.dst, *old) {

@@ -19,6 +19,8 @@ var (
 	writeAll   = access{path: "/", mode: meta.ReadWrite}
 	readFiles  = access{path: "/", mode: meta.ReadOnly, files: true}
 	writeFiles = access{path: "/", mode: meta.ReadWrite, files: true}
+
+	readSomeFiles = access{mode: meta.ReadOnly, files: true}
 )
 
 // authorize refuses a caller that could not mount the drive with the needed access. Members manage
@@ -45,7 +47,19 @@ func asWorkload(ctx context.Context, running Workloads, who identity.Principal, 
 	if who.Kind == identity.Workload || who.Role == identity.RoleWorkload {
 		return running.Find(ctx, node.Spec{ID: who.ID, Workspace: who.Workspace, Name: who.Name})
 	}
-	return Workload{Workspace: who.Workspace, Type: strings.ReplaceAll(string(who.Kind), "_", "-"), Name: who.Name, Region: r.Spec.Region}, nil
+	return accountAsWorkload(who, r), nil
+}
+
+func accountAsWorkload(who identity.Principal, r *resource) Workload {
+	return Workload{Workspace: who.Workspace, Type: strings.ReplaceAll(string(who.Kind), "_", "-"), Name: who.Name, Region: r.Spec.Region}
+}
+
+// mergeAccess returns what a merge needs of a fork and of its parent. An update is the reverse.
+func mergeAccess(update bool) (fork, parent access) {
+	if update {
+		return writeFiles, readFiles
+	}
+	return readFiles, writeFiles
 }
 
 // accessOf returns what a workload may do with a drive, or errs.Access if that is less than it needs.

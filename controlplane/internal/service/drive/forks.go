@@ -148,10 +148,7 @@ func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta
 
 // mergeHandler answers a merge of a fork into its parent, or an update, which is the reverse.
 func (s *Service) mergeHandler(update bool) func(context.Context, *api.Request) (any, error) {
-	forkAccess, parentAccess := readFiles, writeFiles
-	if update {
-		forkAccess, parentAccess = writeFiles, readFiles
-	}
+	forkAccess, parentAccess := mergeAccess(update)
 	return func(ctx context.Context, req *api.Request) (any, error) {
 		in := req.Body.(*DriveMerge)
 		fork, err := s.open(ctx, req, forkAccess)

@@ -132,7 +132,7 @@ func (s *Service) withdraw(ctx context.Context, r *resource) error {
 		}
 	}
 	s.pruneRevocations(ctx, r)
-	return nil
+	return s.withdrawFromAccounts(ctx, r)
 }
 
 // Relabeled takes back what a workload got by labels that it had before. w has

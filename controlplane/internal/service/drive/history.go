@@ -119,12 +119,12 @@ func parseMoment(field, text string) (int64, error) {
 
 // openSelection returns the request's drive, and a selection that is confined to the caller's subtree.
 func (s *Service) openSelection(ctx context.Context, req *api.Request, mode meta.MountMode, by, since, name string) (*resource, meta.Selection, error) {
-	sel := meta.Selection{By: by}
+	sel := meta.Selection{By: s.viaInCluster(req.Workspace, by)}
 	r, err := s.open(ctx, req, readSome)
 	if err != nil {
 		return nil, sel, err
 	}
-	all, err := s.allowed(ctx, req, r, access{mode: meta.ReadOnly, files: true})
+	all, err := s.allowed(ctx, req, r, readSomeFiles)
 	if err != nil {
 		return nil, sel, err
 	}

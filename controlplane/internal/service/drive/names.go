@@ -77,3 +77,23 @@ func (s *Service) checkFreeName(ctx context.Context, workspace, name string) err
 	}
 	return err
 }
+
+// driveInVia matches the start of a history's "via" that has the name of a drive, as in undo/merge/NAME.
+var driveInVia = regexp.MustCompile(`^((?:undo/)*(?:merge|update)/)([a-z0-9-]+)`)
+
+// viaInCluster translates the drive name in a "via" for the servers. Names of the cluster stay as they are.
+func (s *Service) viaInCluster(workspace, via string) string {
+	m := driveInVia.FindStringSubmatch(via)
+	if m == nil || strings.Contains(m[2], between) {
+		return via
+	}
+	return m[1] + s.ClusterName(workspace, m[2]) + via[len(m[0]):]
+}
+
+// viaInWorkspace is the reverse of viaInCluster, except for names that were shortened.
+func (s *Service) viaInWorkspace(workspace, via string) string {
+	if short := strings.Replace(via, "/"+workspace+between, "/", 1); s.viaInCluster(workspace, short) == via {
+		return short
+	}
+	return via
+}

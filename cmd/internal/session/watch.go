@@ -1,10 +1,10 @@
-package roles
+package session
 
 import (
 	"context"
+	"time"
 
 	"agentdrive/fuseclient/kernel"
-	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -17,11 +17,18 @@ const (
 	watchOverflow meta.ChangeOp = "OVERFLOW"
 )
 
+// WatchConfig says which changes to follow.
+type WatchConfig struct {
+	Target
+	Recursive bool
+	Timeout   time.Duration // for the start
+}
+
 // Watch reports the changes in a subtree until ctx ends or report fails.
 func Watch(ctx context.Context, c WatchConfig, report func(meta.Change) error) error {
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	follow, err := openFeed(ctx, c.Config, c.Recursive)
+	follow, err := OpenFeed(ctx, c.Target, c.Recursive)
 	if err != nil {
 		return err
 	}
@@ -43,7 +50,10 @@ func Watch(ctx context.Context, c WatchConfig, report func(meta.Change) error) e
 }
 
 // DialMetadata connects to the servers for reading, until ctx ends. The claims are those of c.Token, if there is one.
-func DialMetadata(ctx context.Context, c mountd.Config) (mc *metaclient.Client, claims capability.Claims, _ error) {
+func DialMetadata(ctx context.Context, c Target) (mc *metaclient.Client, claims capability.Claims, _ error) {
+	if c.Account != nil {
+		return c.Account.Metadata(), claims, nil
+	}
 	network, servers, err := connectVia(ctx, c.Servers, c.Proxy)
 	cfg := metaclient.Config{Servers: servers, Network: network, Key: c.Key}
 	if err == nil && c.Token != "" {
@@ -59,7 +69,8 @@ func DialMetadata(ctx context.Context, c mountd.Config) (mc *metaclient.Client, 
 	return mc, claims, err
 }
 
-func openFeed(ctx context.Context, c mountd.Config, recursive bool) (kernel.Feed, error) {
+// OpenFeed returns the changes below the target's path, until ctx ends.
+func OpenFeed(ctx context.Context, c Target, recursive bool) (kernel.Feed, error) {
 	mc, claims, err := DialMetadata(ctx, c)
 	if err != nil {
 		return nil, err
@@ -73,14 +84,4 @@ func openFeed(ctx context.Context, c mountd.Config, recursive bool) (kernel.Feed
 		}
 		return mc.FollowCall(ctx, meta.FeedCall{Group: claims.Group, Drive: claims.Drive, Path: c.Path, Recursive: recursive, Token: c.Token})
 	}, nil
-}
-
-// raiseEvents turns the drive's changes into inotify events on m until ctx ends. It
-// returns when it has begun to follow them.
-func raiseEvents(ctx context.Context, c mountd.Config, m *kernel.Mount) error {
-	feed, err := openFeed(ctx, c, true)
-	if err != nil {
-		return err
-	}
-	return m.FollowChanges(ctx, "/", c.Dir, feed)
 }

@@ -1,0 +1,177 @@
+package drive
+
+import (
+	"context"
+	"slices"
+
+	"agentdrive/controlplane/object"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// clusterVersion returns only the part of the map that says which calls the servers know.
+func (c relay) clusterVersion(ctx context.Context, _ *meta.MapCall) (meta.MapReply, error) {
+	m, err := c.Meta.Map(ctx)
+	if err != nil {
+		return meta.MapReply{}, err
+	}
+	return meta.MapReply{ClusterVersion: m.ClusterVersion}, nil
+}
+
+func (c relay) findDrive(ctx context.Context, call *meta.DriveCall) (d meta.DriveInfo, _ error) {
+	_, clusterName, err := c.openVersion(ctx, c.req, call.Name, readSome)
+	if err == nil {
+		d, err = c.Cluster.Find(ctx, clusterName)
+	}
+	d.Name = call.Name
+	return d, err
+}
+
+// ownDrives returns the drives of the workspace, with the names that they have there.
+func (c relay) ownDrives(ctx context.Context) (own []meta.DriveInfo, _ error) {
+	names := map[meta.DriveID]string{}
+	err := c.Drives.Each(ctx, c.req.Workspace, func(r *resource) error {
+		names[r.Status.Drive] = r.Name
+		return nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	all, err := c.Cluster.List(ctx)
+	for _, d := range all {
+		if d.Name = names[d.ID]; d.Name != "" {
+			own = append(own, d)
+		}
+	}
+	return own, err
+}
+
+func (c relay) listDrives(ctx context.Context, _ *meta.DrivesCall) (reply meta.DrivesReply, err error) {
+	if err = c.sync(ctx, c.req.Workspace, 0); err == nil {
+		reply.Drives, err = c.ownDrives(ctx)
+	}
+	return reply, err
+}
+
+// groupUsage returns only the sizes and limits of the workspace's drives in a group.
+func (c relay) groupUsage(ctx context.Context, call *meta.GroupCall) (reply meta.GroupReply, _ error) {
+	own, err := c.ownDrives(ctx)
+	if err != nil || !slices.ContainsFunc(own, func(d meta.DriveInfo) bool { return d.Group == call.Group }) {
+		return reply, err
+	}
+	group, err := c.Meta.Group(ctx, meta.GroupCall{Group: call.Group})
+	if err != nil {
+		return reply, err
+	}
+	ids := map[meta.DriveID]bool{}
+	for _, d := range own {
+		ids[d.ID] = true
+	}
+	for _, u := range group.Drives {
+		if ids[u.ID] {
+			reply.Drives = append(reply.Drives, meta.DriveUse{ID: u.ID, Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Limits: u.Limits})
+		}
+	}
+	return reply, nil
+}
+
+// dirQuotas leaves out the directories that the account may not read.
+func (c relay) dirQuotas(ctx context.Context, call *meta.GroupDriveCall) (reply meta.DirQuotasReply, _ error) {
+	r, err := c.byID(ctx, call.Drive, readSome)
+	if err != nil {
+		return reply, err
+	}
+	granted, err := c.allowed(ctx, c.req, r, readSomeFiles)
+	if errs.Is(err, errs.Access) {
+		return reply, nil
+	} else if err != nil {
+		return reply, err
+	}
+	reply, err = forward[meta.DirQuotasReply](ctx, c, r, &call.Group, call)
+	reply.Quotas = slices.DeleteFunc(reply.Quotas, func(q meta.DirQuota) bool { return !granted.covers(q.Path) })
+	return reply, err
+}
+
+func (c relay) createDrive(ctx context.Context, call *meta.DriveCall) (meta.DriveInfo, error) {
+	c.req.Body = &Drive{Metadata: object.Metadata{Name: call.Name}}
+	if _, err := c.create(ctx, c.req); err != nil {
+		return meta.DriveInfo{}, err
+	}
+	return c.findDrive(ctx, call)
+}
+
+// deleteDrive refuses a mounted drive unless the call forces it, which the REST route always does.
+func (c relay) deleteDrive(ctx context.Context, call *meta.DriveCall) (reply meta.Empty, _ error) {
+	c.req.Path = map[string]string{"driveName": call.Name}
+	r, err := c.open(ctx, c.req, writeAll)
+	if err != nil {
+		return reply, err
+	}
+	if err := c.Meta.Leader(ctx, 0, c.method, &meta.DriveCall{Name: c.info(r).Name, Force: call.Force}, &reply); err != nil {
+		return reply, err
+	}
+	return reply, c.forget(ctx, r)
+}
+
+func (c relay) forkDrive(ctx context.Context, call *meta.ForkCall) (meta.DriveInfo, error) {
+	_, snapshot, atSnapshot := meta.SplitSnapshot(call.From)
+	if err := meta.CheckSnapshotName(snapshot); atSnapshot && err != nil {
+		return meta.DriveInfo{}, err
+	}
+	parent, _, err := c.openVersion(ctx, c.req, call.From, writeAll)
+	if err == nil {
+		_, err = ForkAs(ctx, c.Service, c.req.Principal, c.info(parent), DriveFork{TargetName: call.Name, SnapshotID: snapshot})
+	}
+	if err != nil {
+		return meta.DriveInfo{}, err
+	}
+	return c.findDrive(ctx, &meta.DriveCall{Name: call.Name})
+}
+
+// driveFamily leaves out relatives in other workspaces, and the operator's buckets.
+func (c relay) driveFamily(ctx context.Context, call *meta.HistoryCall) (h meta.DriveHistory, _ error) {
+	r, err := c.byID(ctx, call.Drive, readSome)
+	if err != nil {
+		return h, err
+	}
+	if h, err = forward[meta.DriveHistory](ctx, c, r, &call.Group, call); err != nil {
+		return h, err
+	}
+	ancestors, err := c.visibleAncestors(ctx, c.req.Workspace, h.Ancestors)
+	var forks []DriveRelative
+	if err == nil && len(h.Forks) > 0 {
+		forks, err = c.visibleForks(ctx, r)
+	}
+	h.Ancestors, h.Forks, h.FamilyS3 = h.Ancestors[:len(ancestors)], nil, nil
+	for i, a := range ancestors {
+		h.Ancestors[i].Drive = a.Name
+	}
+	for _, f := range forks {
+		h.Forks = append(h.Forks, f.Name)
+	}
+	for i := range h.Snapshots {
+		h.Snapshots[i].Note = ""
+	}
+	return h, err
+}
+
+func (c relay) takeSnapshot(ctx context.Context, call *meta.SnapshotCall) (meta.SnapshotInfo, error) {
+	call.Note = ""
+	return forwardIf[meta.SnapshotInfo](ctx, c, writeAll, call.Drive, &call.Group, call)
+}
+
+func (c relay) dropSnapshot(ctx context.Context, call *meta.SnapshotCall) (meta.Empty, error) {
+	return forwardIf[meta.Empty](ctx, c, writeAll, call.Drive, &call.Group, call)
+}
+
+func (c relay) scheduleSnapshots(ctx context.Context, call *meta.ScheduleCall) (meta.Empty, error) {
+	return forwardIf[meta.Empty](ctx, c, writeAll, call.Drive, &call.Group, call)
+}
+
+func (c relay) keepHistory(ctx context.Context, call *meta.SetHistoryCall) (meta.Empty, error) {
+	return forwardIf[meta.Empty](ctx, c, writeFiles, call.Drive, &call.Group, call)
+}
+
+func (c relay) limitHistory(ctx context.Context, call *meta.LimitHistoryCall) (meta.Empty, error) {
+	return forwardIf[meta.Empty](ctx, c, writeFiles, call.Drive, &call.Group, call)
+}

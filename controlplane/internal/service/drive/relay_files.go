@@ -1,0 +1,179 @@
+package drive
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/metaserver/drivediff"
+	"agentdrive/metaserver/meta"
+)
+
+// change forwards a call that changes the files of target. Like the REST routes, it
+// says how many mounts could not be checked, but not which.
+func change[C any](ctx context.Context, c relay, target *resource, group *uint32, call *C) (meta.MergeReply, error) {
+	reply, err := forward[meta.MergeReply](ctx, c, target, group, call)
+	reply.Target = target.Name
+	for i := range reply.Unchecked {
+		reply.Unchecked[i] = "a mount"
+	}
+	return reply, err
+}
+
+func (c relay) rollBack(ctx context.Context, call *meta.SnapshotCall) (meta.MergeReply, error) {
+	r, err := c.byID(ctx, call.Drive, writeFiles)
+	if err != nil {
+		return meta.MergeReply{}, err
+	}
+	call.Author = Author(c.req.Principal)
+	return change(ctx, c, r, &call.Group, call)
+}
+
+func (c relay) merge(ctx context.Context, call *meta.MergeCall) (reply meta.MergeReply, _ error) {
+	update := call.Options != nil && call.Options.Update
+	forkAccess, parentAccess := mergeAccess(update)
+	fork, err := c.byID(ctx, call.Drive, forkAccess)
+	if err != nil {
+		return reply, err
+	}
+	target, err := c.openParent(ctx, c.req, fork, parentAccess)
+	if err != nil {
+		return reply, err
+	}
+	if update {
+		target = fork
+	}
+	call.Author = Author(c.req.Principal)
+	return change(ctx, c, target, &call.Group, call)
+}
+
+// confine limits a selection to the account's subtree, which is also the default for its path. The
+// client may choose a narrower root, as `agentdrive mcp` does.
+func (c relay) confine(ctx context.Context, id meta.DriveID, mode meta.MountMode, root, name *meta.RawPath) (*resource, error) {
+	r, err := c.byID(ctx, id, readSome)
+	if err != nil {
+		return nil, err
+	}
+	granted, err := c.allowed(ctx, c.req, r, readSomeFiles)
+	if err != nil {
+		return nil, err
+	}
+	for _, p := range []*meta.RawPath{root, name} {
+		clean, err := cleanPath(cmp.Or(string(*p), string(*root), granted.path))
+		if err != nil {
+			return nil, err
+		}
+		if err := c.authorize(ctx, c.req, r, access{path: clean, mode: mode, files: true}); err != nil {
+			return nil, err
+		}
+		*p = meta.RawPath(clean)
+	}
+	return r, nil
+}
+
+func (c relay) revert(ctx context.Context, call *meta.RevertCall) (meta.MergeReply, error) {
+	r, err := c.confine(ctx, call.Drive, meta.ReadWrite, &call.Root, &call.Path)
+	if err == nil && (call.At == 0 || call.By != "") { // an undo follows files that others have moved, also out of a subtree
+		err = c.authorize(ctx, c.req, r, writeFiles)
+	}
+	if err != nil {
+		return meta.MergeReply{}, err
+	}
+	call.Author, call.By = Author(c.req.Principal), c.viaInCluster(c.req.Workspace, call.By)
+	return change(ctx, c, r, &call.Group, call)
+}
+
+func (c relay) timeline(ctx context.Context, call *meta.TimelineCall) (meta.TimelineReply, error) {
+	r, err := c.confine(ctx, call.Drive, meta.ReadOnly, &call.Root, &call.Path)
+	if err != nil {
+		return meta.TimelineReply{}, err
+	}
+	call.Token, call.By = "", c.viaInCluster(c.req.Workspace, call.By)
+	page, err := forward[meta.TimelineReply](ctx, c, r, &call.Group, call)
+	for i, e := range page.Entries {
+		page.Entries[i].Via = c.viaInWorkspace(c.req.Workspace, e.Via)
+	}
+	return page, err
+}
+
+func (c relay) compare(ctx context.Context, call *meta.DiffCall) (page meta.DiffReply, _ error) {
+	root := call.Root
+	r, err := c.confine(ctx, call.To.Drive, meta.ReadOnly, &root, &call.Path)
+	if err != nil {
+		return page, err
+	}
+	if call.By != "" || call.Root != "" { // otherwise patterns start at the drive's root
+		call.Root = root
+	}
+	call.By = c.viaInCluster(c.req.Workspace, call.By)
+	paths := []string{string(call.Path)}
+	if call.Gitignore { // which reads the files from the root down to the path
+		paths = append(paths, cmp.Or(string(call.Root), "/"))
+	}
+	for _, name := range paths {
+		if err := c.authorizeSides(ctx, r, call, access{path: name, mode: meta.ReadOnly, files: true}); err != nil {
+			return page, err
+		}
+	}
+	page, err = forward[meta.DiffReply](ctx, c, r, &call.Group, call)
+	page.Changes = slices.DeleteFunc(page.Changes, func(found meta.PathChange) bool { return movedOut(drivediff.Diff{Call: *call}, found) })
+	return page, err
+}
+
+// authorizeSides checks every drive whose files a diff of r shows.
+func (c relay) authorizeSides(ctx context.Context, r *resource, call *meta.DiffCall, need access) error {
+	err := c.authorize(ctx, c.req, r, need)
+	hasFrom := call.From != meta.Version{}
+	if err == nil && hasFrom {
+		_, err = c.byID(ctx, call.From.Drive, need)
+	}
+	if err == nil && (call.Parent || !hasFrom && call.By == "") {
+		_, err = c.openParent(ctx, c.req, r, need)
+	}
+	return err
+}
+
+func (c relay) readFile(ctx context.Context, call *meta.ReadFileCall) (reply meta.ReadFileReply, _ error) {
+	name, err := cleanPath(string(call.Path))
+	if err != nil {
+		return reply, err
+	}
+	call.Path = []byte(name)
+	need := access{path: name, mode: meta.ReadOnly, files: true}
+	if call.Past != nil { // it names an inode, which could be anywhere
+		need = readFiles
+	}
+	r, err := c.byID(ctx, call.Version.Drive, need)
+	if err == nil && call.MergeBase {
+		_, err = c.openParent(ctx, c.req, r, need)
+	}
+	if err != nil {
+		return reply, err
+	}
+	return forward[meta.ReadFileReply](ctx, c, r, &call.Group, call)
+}
+
+// feed follows the rules that the servers have for a token, since they trust the control plane's calls.
+func (c relay) feed(ctx context.Context, call *meta.FeedCall) (reply meta.FeedReply, _ error) {
+	root, name := meta.RawPath(""), meta.RawPath(call.Path)
+	r, err := c.confine(ctx, call.Drive, meta.ReadOnly, &root, &name)
+	if err != nil {
+		return reply, err
+	}
+	call.Path = string(name)
+	if reply, err = forward[meta.FeedReply](ctx, c, r, &call.Group, call); err != nil || len(reply.Changes) == 0 {
+		return reply, err
+	}
+	// The call may have waited while the permissions changed.
+	if _, err := c.byID(ctx, call.Drive, access{path: call.Path, mode: meta.ReadOnly, files: true}); err != nil {
+		return reply, err
+	}
+	// The client chooses Root, so it must still be what the path names.
+	start := &meta.FeedCall{Drive: call.Drive, Path: call.Path}
+	now, err := forward[meta.FeedReply](ctx, c, r, &start.Group, start)
+	if err == nil && now.Root != call.Root {
+		err = errs.E("", errs.Range, call.Path+" is another directory now", nil)
+	}
+	return reply, err
+}

@@ -1,0 +1,61 @@
+// Package remote is the protocol between the control plane and a command line that has only an API key.
+// It is not part of the REST API. cmd/internal/DESIGN.md explains it.
+//
+// Every request carries the key, and goes to a path below Prefix on the API's port. Status 401 or 403 means
+// that the key is not good in the workspace. The failure of a call is in a Response with status 200.
+package remote
+
+import (
+	"encoding/json"
+
+	"agentdrive/internal/rpc/rpcerr"
+)
+
+// Paths below /v0.
+const (
+	Prefix = "/cli/"
+	// CallPath, followed by the name of a call, takes a Request by POST and returns a Response.
+	CallPath = Prefix + "calls/"
+	// TunnelPath is a WebSocket to the storage server whose address is in the parameter "server".
+	// Its binary messages must form a TLS connection, so the tunnel grants no access by itself.
+	TunnelPath = Prefix + "tunnel"
+)
+
+// The calls that the control plane answers itself. All others are calls of the metadata servers.
+const (
+	CallAccount = "account" // takes an empty object, and returns Account
+	CallGrant   = "grant"   // takes a GrantCall, and returns Grant
+)
+
+// Request is one call.
+type Request struct {
+	Call json.RawMessage
+	// Drives has the names under which the client found the drive IDs that Call may contain.
+	// The control plane checks permissions by name, and then that the ID is still that drive's.
+	Drives map[uint64]string `json:",omitempty"`
+}
+
+// Response has the reply to a call, or its error.
+type Response struct {
+	Reply json.RawMessage `json:",omitempty"`
+	Error rpcerr.Record   `json:",omitzero"`
+}
+
+// Account describes the owner of an API key, and what its clients need to know.
+type Account struct {
+	Name      string
+	Workspace string
+	Role      string
+	Gateway   string // URL
+	Region    string // the default
+}
+
+// GrantCall asks for access to the files of DRIVE or DRIVE@SNAPSHOT.
+type GrantCall struct{ Drive string }
+
+// Grant is all that an account may do with the files of a drive.
+type Grant struct {
+	Token   string   // see package capability
+	Seconds int      // until the token expires; relative, because the client's clock may be wrong
+	Servers []string // the metadata servers, as tunnels address them
+}
