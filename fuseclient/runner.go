@@ -63,8 +63,9 @@ type runner struct {
 	ended   bool
 	drains  int // calls of drain in progress
 
-	// ownAppend, if not nil, takes the append of this step. Its caller saves a wake-up by carrying it out itself.
-	ownAppend *core.AppendWriteLog
+	// If takesAppend is set, ownAppend takes the append of this step. Its caller saves a wake-up by carrying it out itself.
+	takesAppend bool
+	ownAppend   core.AppendWriteLog
 
 	coreVersion meta.ClusterVersion // last version passed to the core
 	refreshing  bool                // the cluster map is being fetched for its version
@@ -101,6 +102,9 @@ type waiter struct {
 	request *journal.Request // nil if the journal needs no record of it
 }
 
+// answerChans holds empty channels for waiter.answer. Each request receives its one answer, so its channel can be reused.
+var answerChans = sync.Pool{New: func() any { return make(chan core.Answer, 1) }}
+
 // do executes a request of the kernel and waits for its answer.
 func (r *runner) do(call *kernel.Call, op any) core.Answer {
 	if t := r.takeover.Load(); t != nil {
@@ -125,7 +129,8 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 			return core.Answer{Err: errs.E("mount", errs.Invalid, "a condition needs a session without leases", nil)}
 		}
 	}
-	ch := make(chan core.Answer, 1)
+	ch := answerChans.Get().(chan core.Answer)
+	defer answerChans.Put(ch)
 	r.mu.Lock()
 	if r.ended {
 		r.mu.Unlock()
@@ -143,18 +148,19 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 		}
 	}
 	r.waiting[id] = w
-	var own core.AppendWriteLog
-	r.ownAppend = &own
+	r.takesAppend = true
 	r.stepLocked(core.Request{ID: id, Op: op})
-	r.ownAppend = nil
+	own := r.ownAppend
+	r.takesAppend, r.ownAppend = false, core.AppendWriteLog{}
 	r.mu.Unlock()
 	if own.Log != nil {
 		call.BlocksBriefly()
 		r.writeLog.append(own)
 	}
-	if len(ch) == 0 {
-		call.Waits()
+	if len(ch) > 0 {
+		return <-ch
 	}
+	call.Waits()
 	return r.await(call, id, ch)
 }
 
@@ -280,8 +286,8 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 		r.spawn(func() { r.putBlock(ef) })
 	case core.AppendWriteLog:
 		r.writeLog.noteSyncLocked()
-		if r.ownAppend != nil {
-			*r.ownAppend = ef
+		if r.takesAppend {
+			r.ownAppend = ef
 		} else {
 			r.spawn(func() { r.writeLog.append(ef) })
 		}

@@ -1,6 +1,7 @@
 package kernel
 
 import (
+	"maps"
 	"slices"
 	"sync"
 	"syscall"
@@ -108,8 +109,9 @@ func (c *conn) requestHoldsDirLock(dir uint64) bool {
 type epochs struct {
 	started broadcast.Signal // notified when an epoch has started
 
-	mu     sync.Mutex            // guards the fields below; leaf
-	listed map[listing]time.Time // READDIRPLUS replies, by when they were written
+	mu       sync.Mutex            // guards the fields below; leaf
+	listed   map[listing]time.Time // READDIRPLUS replies, by when they were written
+	prunedAt time.Time             // when old replies were last removed from listed
 }
 
 // listing identifies a READDIRPLUS reply by directory and calling thread.
@@ -131,12 +133,9 @@ func (e *epochs) noteListing(l listing) {
 		e.listed = map[listing]time.Time{}
 	}
 	e.listed[l] = now
-	if len(e.listed) > 64 {
-		for x, at := range e.listed {
-			if now.Sub(at) > recentListing {
-				delete(e.listed, x)
-			}
-		}
+	if now.Sub(e.prunedAt) > recentListing { // not for each reply: a walk lists thousands of directories in that time
+		maps.DeleteFunc(e.listed, func(_ listing, at time.Time) bool { return now.Sub(at) > recentListing })
+		e.prunedAt = now
 	}
 }
 

@@ -185,9 +185,6 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 // fcntl locks on the file, after flushing.
 func (f *fileSystem) Flush(_ <-chan struct{}, in *fuse.FlushIn) fuse.Status {
 	readOnly := in.Fh&syscall.O_ACCMODE == syscall.O_RDONLY
-	if readOnly && f.conn.locks.empty() {
-		return fuse.OK
-	}
 	defer f.conn.cancelIfKilled(in.Unique)()
 	var err error
 	if !readOnly {

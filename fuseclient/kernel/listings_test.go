@@ -158,6 +158,7 @@ func TestLateReplyDoesNotRefillListing(t *testing.T) {
 		_, err := relist(slow)
 		return err
 	})
+	defer s.fs.releaseHeld() // also if the test fails
 	told := s.renameKeepingMtime("a", "b")
 	// The invalidation waits for the delayed reply, which it would not for one that is still at the servers.
 	s.m.conn.invalAttrs(s.dir)

@@ -23,6 +23,7 @@ type request struct {
 	header
 	to     fusetransport.Replier
 	in     [][]byte        // the message: header and, for WRITE, data
+	parts  [2][]byte       // the memory of in
 	pooled *[smallBuf]byte // buffer of in[0] to return to the pool, or nil
 	cancel chan struct{}   // closed when the caller stops waiting
 	call   Call
@@ -166,11 +167,32 @@ func (c *conn) Accept(msg []byte, to fusetransport.Replier) fusetransport.Job {
 			to.Send(errorReply(h.unique, syscall.EAGAIN))
 		}
 		return nil
+	case opFlush:
+		if c.flushHasNoWork(msg) {
+			c.answerEmptyFlush(h, to)
+			return nil
+		}
 	}
 	if req := c.newRequest(h, to, msg); c.admit(req) {
 		return req
 	}
 	return nil
+}
+
+// flushHasNoWork reports whether a FLUSH is for a read-only handle, which has no data to flush and no
+// error to collect, on a mount without locks. A snapshot must answer ENOSYS instead.
+func (c *conn) flushHasNoWork(msg []byte) bool {
+	return len(msg) >= flushHandleAt+8 && binary.NativeEndian.Uint64(msg[flushHandleAt:])&syscall.O_ACCMODE == syscall.O_RDONLY &&
+		c.locks.empty() && !isSnapshot(c.backend)
+}
+
+// answerEmptyFlush answers such a FLUSH without registering it. These are a third of the requests
+// of a program that reads cached files.
+func (c *conn) answerEmptyFlush(h header, to fusetransport.Replier) {
+	start := time.Now()
+	c.newNames.takeWalk(h.pid) // every request ends the thread's walk
+	to.Send(errorReply(h.unique, 0))
+	c.stats.op(opFlush).observe(time.Since(start))
 }
 
 // Run implements fusetransport.Job. Afterwards it runs parked requests as long
@@ -205,7 +227,7 @@ func (c *conn) newRequest(h header, to fusetransport.Replier, msg []byte) *reque
 	} else {
 		head = slices.Clone(head)
 	}
-	req.in = [][]byte{head}
+	req.in = append(req.parts[:0], head)
 	if data != nil {
 		req.in = append(req.in, data)
 	}

@@ -38,6 +38,7 @@ const (
 	opSetXattr    = 21
 	opGetXattr    = 22
 	opListXattr   = 23
+	opFlush       = 25
 	opInit        = 26
 	opReadDir     = 28
 	opSetLockWait = 33
@@ -75,6 +76,7 @@ const (
 	direntNameAt   = 16  // fuse_dirent.namelen
 	entryModeAt    = 100 // fuse_entry_out.attr.mode
 
+	flushHandleAt  = 40     // fuse_flush_in.fh
 	renameDirAt    = 40     // fuse_rename_in.newdir
 	setAttrValidAt = 40     // fuse_setattr_in.valid
 	setAttrSize    = 1 << 3 // FATTR_SIZE

@@ -19,6 +19,12 @@ type buffers struct {
 	replyBufs [len(replyClasses)]sync.Pool
 }
 
+// replyBuffer is an element of replyBufs. It keeps its function, so that a request allocates none.
+type replyBuffer struct {
+	bytes []byte
+	free  func()
+}
+
 // replyClasses are the sizes of reply buffers; the last holds the largest.
 var replyClasses = [...]int{4096 + 1024, 64<<10 + 1024, 256<<10 + 1024, maxWrite + 1024}
 
@@ -33,12 +39,14 @@ func buffersFor(write int) *buffers {
 }
 
 func newBuffers(write int) *buffers {
-	pool := func(n int) func() any {
-		return func() any { b := make([]byte, n); return &b }
-	}
 	b := &buffers{readBufs: make(chan []byte, 2*procs.Available()+2), readSize: write + 8192}
 	for i, n := range replyClasses {
-		b.replyBufs[i].New = pool(n)
+		pool := &b.replyBufs[i]
+		pool.New = func() any {
+			r := &replyBuffer{bytes: make([]byte, n)}
+			r.free = func() { pool.Put(r) }
+			return r
+		}
 	}
 	return b
 }
@@ -69,8 +77,8 @@ func (b *buffers) putReadBuf(buf []byte) {
 func (b *buffers) replyBuf(n int) ([]byte, func()) {
 	for i, size := range replyClasses {
 		if n <= size {
-			p := b.replyBufs[i].Get().(*[]byte)
-			return *p, func() { b.replyBufs[i].Put(p) }
+			r := b.replyBufs[i].Get().(*replyBuffer)
+			return r.bytes, r.free
 		}
 	}
 	return make([]byte, n), func() {}

@@ -127,9 +127,10 @@ func (d *device) ended() bool {
 }
 
 // again reports whether a read failed for a passing reason: a signal, or a
-// request that was withdrawn while it was being copied.
+// request that was withdrawn while it was being copied. err is the system call's own
+// error, which is compared directly because every poll ends here.
 func again(err error) bool {
-	return errors.Is(err, syscall.EINTR) || errors.Is(err, syscall.ENOENT) || errors.Is(err, syscall.EAGAIN)
+	return err == syscall.EAGAIN || err == syscall.EINTR || err == syscall.ENOENT
 }
 
 // pollRead is read that tries for at most d.spin, and returns 0 when nothing came.

@@ -90,7 +90,7 @@ func (p *readers) leaveIdle(job Job) {
 		p.solo.note(job.Origin())
 	}
 	if p.solo.active() {
-		p.solo.watch(p.checkSolo)
+		p.watchSolo()
 	} else {
 		p.ensureReaderLocked()
 	}

@@ -44,14 +44,15 @@ func (s *solo) note(thread uint32, quick bool) {
 	}
 }
 
-// watch makes sure that fire is called within soloWatchdog.
-func (s *solo) watch(fire func()) {
+// watchSolo makes sure that checkSolo is called within soloWatchdog. The caller holds mu.
+func (p *readers) watchSolo() {
+	s := &p.solo
 	if s.armed {
 		return
 	}
 	s.armed, s.seen = true, s.requests
 	if s.watchdog == nil {
-		s.watchdog = time.AfterFunc(soloWatchdog, fire)
+		s.watchdog = time.AfterFunc(soloWatchdog, p.checkSolo)
 	} else {
 		s.watchdog.Reset(soloWatchdog)
 	}
@@ -69,7 +70,7 @@ func (p *readers) checkSolo() {
 		p.solo.streak = 0
 		p.ensureReaderLocked()
 	} else {
-		p.solo.watch(p.checkSolo)
+		p.watchSolo()
 	}
 }
 
