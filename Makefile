@@ -30,7 +30,7 @@ build: ## one static binary, bin/agentdrive
 	@scripts/console-libraries || echo "warning: this binary will have no console" >&2
 	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o bin/agentdrive ./cmd/agentdrive
 
-package: ## a tarball and a .deb for amd64 and arm64, in dist/
+package: ## a tarball and a .deb for Linux, and a tarball for macOS, for amd64 and arm64, in dist/
 	@VERSION="$(VERSION)" scripts/package
 
 console:
@@ -48,7 +48,7 @@ up: ## start the demo cluster in $(DATA), mount it below $(MNT)
 down: ## stop the demo cluster and remove it (KEEP=1 keeps $(DATA))
 	@DATA="$(DATA)" MNT="$(MNT)" scripts/down
 
-check: ## formatting, vet, staticcheck, modules, generated files, alert rules, compatibility
+check: ## formatting, vet, staticcheck, modules, generated files, alert rules, compatibility, macOS
 	@scripts/install promtool
 	@scripts/check
 

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"syscall"
 
-	"golang.org/x/sys/unix"
+	"golang.org/x/term"
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/internal/obs"
@@ -35,10 +35,9 @@ func run() int {
 	defer stop()
 	context.AfterFunc(ctx, stop)
 
-	_, err := unix.IoctlGetTermios(int(os.Stderr.Fd()), unix.TCGETS)
 	app := cli.App{
 		Deps: deps(version), Stdout: os.Stdout, Stderr: os.Stderr,
-		Env: os.Environ(), Terminal: err == nil,
+		Env: os.Environ(), Terminal: term.IsTerminal(int(os.Stderr.Fd())),
 	}
 	// Reading a terminal would stop a background job, and nohup leaves an unreadable /dev/null.
 	if info, err := os.Stdin.Stat(); err == nil && info.Mode()&os.ModeCharDevice == 0 {

@@ -7,12 +7,11 @@ import (
 	"time"
 
 	"agentdrive/controlplane/guest/process"
+	"agentdrive/internal/remote"
 )
 
-// AttachedStream is the media type that a client of POST /process accepts to
-// receive every byte of output. Output events then have base64 "bytes" instead
-// of "data", and a slow client slows the process down.
-const AttachedStream = "application/vnd.agentdrive.exec+ndjson"
+// AttachedStream is the media type with which a client of POST /process receives every byte of output.
+const AttachedStream = remote.AttachedStream
 
 // attachedOutput is an output event of an AttachedStream.
 type attachedOutput struct {

@@ -17,18 +17,14 @@ import (
 	"agentdrive/controlplane/guest/internal/terminal"
 	"agentdrive/controlplane/guest/process"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/remote"
 )
 
 // TerminalMessage is a WebSocket message of /terminal/ws.
-type TerminalMessage struct {
-	Type string `json:"type"` // input or resize from the client; output or error to it
-	Data string `json:"data,omitempty"`
-	Cols uint16 `json:"cols,omitempty"`
-	Rows uint16 `json:"rows,omitempty"`
-}
+type TerminalMessage = remote.TerminalMessage
 
 // TerminalExit is the format of the close reason when the shell has exited.
-const TerminalExit = "exit code %d"
+const TerminalExit = remote.TerminalExit
 
 const (
 	maxTerminalInput     = 1 << 20

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/sys"
 )
 
 // attributes are what an entry has besides its content.
@@ -45,7 +47,7 @@ func (x *extractor) setAttributes(name string, a attributes) error {
 
 func timespec(t time.Time) unix.Timespec {
 	if t.IsZero() {
-		return unix.Timespec{Nsec: unix.UTIME_OMIT}
+		return unix.Timespec{Nsec: sys.UtimeOmit}
 	}
 	return unix.Timespec{Sec: t.Unix(), Nsec: int64(t.Nanosecond())}
 }

@@ -8,7 +8,8 @@ import (
 	"io/fs"
 	"os"
 	"syscall"
-	"time"
+
+	"agentdrive/internal/sys"
 )
 
 // ErrDevice is the error for a device file, which would give its reader a device of the host.
@@ -36,10 +37,10 @@ func (w *Writer) Add(path, name string, info fs.FileInfo) (err error) {
 	stat := info.Sys().(*syscall.Stat_t)
 	h := &tar.Header{
 		Format: tar.FormatPAX, Name: name, Mode: int64(stat.Mode &^ syscall.S_IFMT),
-		ModTime: info.ModTime(), AccessTime: time.Unix(stat.Atim.Unix()),
+		ModTime: info.ModTime(), AccessTime: sys.AccessTime(stat),
 	}
 	if stat.Nlink > 1 && !info.IsDir() {
-		id := fileID{stat.Dev, stat.Ino}
+		id := fileID{uint64(stat.Dev), stat.Ino}
 		if first, seen := w.firstNames[id]; seen {
 			h.Typeflag, h.Linkname = tar.TypeLink, first
 			return w.tar.WriteHeader(h)

@@ -5,6 +5,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/sys"
 )
 
 // boottime reads CLOCK_BOOTTIME without a system call. Go reads the wall clock and
@@ -71,7 +73,7 @@ var host = boottime{
 	},
 	ask: func() int64 {
 		var ts unix.Timespec
-		if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
+		if err := unix.ClockGettime(sys.ClockBoottime, &ts); err != nil {
 			panic("clock: CLOCK_BOOTTIME: " + err.Error()) // Linux has had it since 2.6.39
 		}
 		return ts.Nano()

@@ -1,9 +1,8 @@
 package disk
 
 import (
-	"golang.org/x/sys/unix"
-
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 // Allocate extends an empty file to size bytes of reserved space that reads as
@@ -13,7 +12,7 @@ func Allocate(f File, size int64) error {
 	case *observedFile:
 		return Allocate(f.File, size)
 	case *osFile:
-		return wrap("allocate", f.Name(), eintr(func() error { return unix.Fallocate(int(f.f.Fd()), 0, 0, size) }))
+		return wrap("allocate", f.Name(), eintr(func() error { return sys.Allocate(int(f.f.Fd()), size, false) }))
 	}
 	return errs.E("disk.allocate", errs.Unsupported, f.Name(), nil)
 }

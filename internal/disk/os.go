@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 // OS is the local filesystem of this machine.
@@ -187,7 +188,7 @@ func (OS) Usage(name string) (Usage, error) {
 	if err := eintr(func() error { return unix.Statfs(name, &st) }); err != nil {
 		return Usage{}, wrap("usage", name, err)
 	}
-	return Usage{Total: int64(st.Blocks) * st.Bsize, Free: int64(st.Bavail) * st.Bsize}, nil
+	return Usage{Total: int64(st.Blocks) * int64(st.Bsize), Free: int64(st.Bavail) * int64(st.Bsize)}, nil
 }
 
 type osFile struct{ f *os.File }
@@ -223,7 +224,7 @@ func (o *osFile) Sync() error {
 	}
 	var serr error
 	if err := rc.Control(func(fd uintptr) {
-		serr = eintr(func() error { return unix.Fdatasync(int(fd)) })
+		serr = eintr(func() error { return sys.Fdatasync(int(fd)) })
 	}); err != nil {
 		return wrap("sync", o.f.Name(), err)
 	}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 const (
@@ -279,7 +280,7 @@ func (r *Reserve) resize(size int64) error {
 		err = errors.Join(f.Truncate(0), f.Sync())
 	}
 	if err == nil && size > 0 {
-		err = eintr(func() error { return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_KEEP_SIZE, 0, size) })
+		err = eintr(func() error { return sys.Allocate(int(f.Fd()), size, true) })
 		if err == unix.EOPNOTSUPP || err == unix.ENOSPC {
 			err = nil
 		}

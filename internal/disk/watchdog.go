@@ -9,7 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"agentdrive/internal/sys"
 )
 
 const (
@@ -123,7 +123,7 @@ func (w *Watchdog) probe(ctx context.Context, dir string) {
 			f, _ = createUnnamed(dir)
 		}
 		if _, err := f.WriteAt([]byte{0}, 0); err == nil {
-			_ = unix.Fdatasync(int(f.Fd()))
+			_ = sys.Fdatasync(int(f.Fd()))
 		}
 		end()
 		w.active.Store(false)
@@ -131,7 +131,7 @@ func (w *Watchdog) probe(ctx context.Context, dir string) {
 }
 
 func createUnnamed(dir string) (*os.File, error) {
-	f, err := os.OpenFile(dir, os.O_WRONLY|unix.O_TMPFILE, 0o600)
+	f, err := os.OpenFile(dir, os.O_WRONLY|sys.OTmpfile, 0o600)
 	if !errors.Is(err, errors.ErrUnsupported) {
 		return f, err
 	}

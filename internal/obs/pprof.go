@@ -8,7 +8,7 @@ import (
 	"os"
 	"time"
 
-	"golang.org/x/sys/unix"
+	"agentdrive/internal/sys"
 )
 
 // ProfileSocket is the abstract Unix socket on which a process serves pprof. An
@@ -55,8 +55,8 @@ func fromOwner(conn *net.UnixConn) (ok bool) {
 		return false
 	}
 	err = raw.Control(func(fd uintptr) {
-		peer, err := unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
-		ok = err == nil && (peer.Uid == 0 || int(peer.Uid) == os.Geteuid())
+		uid, err := sys.PeerUID(int(fd))
+		ok = err == nil && (uid == 0 || int(uid) == os.Geteuid())
 	})
 	return ok && err == nil
 }

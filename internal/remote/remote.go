@@ -1,5 +1,6 @@
 // Package remote is the protocol between the control plane and a command line that has only an API key.
-// It is not part of the REST API. cmd/internal/DESIGN.md explains it.
+// It is not part of the REST API. cmd/internal/DESIGN.md explains it. The package also has the formats that
+// the command line shares with the server in a sandbox, which compiles only for Linux.
 //
 // Every request carries the key, and goes to a path below Prefix on the API's port. Status 401 or 403 means
 // that the key is not good in the workspace. The failure of a call is in a Response with status 200.

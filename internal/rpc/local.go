@@ -4,10 +4,10 @@ import (
 	"context"
 	"net"
 	"os"
-
-	"golang.org/x/sys/unix"
+	"runtime"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 // localBuffer is the send buffer of a Unix socket, in bytes. The larger it is, the less
@@ -19,7 +19,7 @@ const localBuffer = 1 << 20
 // ports are, and end with their socket.
 func localName(address string) string {
 	host, port, err := net.SplitHostPort(address)
-	if ip := net.ParseIP(host); err == nil && ip.IsLoopback() {
+	if ip := net.ParseIP(host); err == nil && ip.IsLoopback() && runtime.GOOS == "linux" { // only Linux has abstract sockets
 		return "@agentdrive/" + net.JoinHostPort(ip.String(), port)
 	}
 	return ""
@@ -80,17 +80,17 @@ func listenerTrusted(conn *net.UnixConn) error {
 	if err != nil {
 		return err
 	}
-	var who *unix.Ucred
+	var uid uint32
 	var cerr error
 	if err := raw.Control(func(fd uintptr) {
-		who, cerr = unix.GetsockoptUcred(int(fd), unix.SOL_SOCKET, unix.SO_PEERCRED)
+		uid, cerr = sys.PeerUID(int(fd))
 	}); err != nil {
 		return err
 	}
 	if cerr != nil {
 		return cerr
 	}
-	if who.Uid != 0 && int(who.Uid) != os.Geteuid() {
+	if uid != 0 && int(uid) != os.Geteuid() {
 		return errs.E("rpc.dial", errs.Refused, "the socket belongs to another user", nil)
 	}
 	return nil

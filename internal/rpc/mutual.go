@@ -10,9 +10,8 @@ import (
 	"syscall"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 	"agentdrive/internal/trust"
 )
 
@@ -31,7 +30,7 @@ const peerTimeout = time.Minute
 func setPeerTimeout(_, _ string, raw syscall.RawConn) error {
 	var failed error
 	err := raw.Control(func(fd uintptr) {
-		failed = unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, unix.TCP_USER_TIMEOUT, int(peerTimeout.Milliseconds()))
+		failed = sys.SetUserTimeout(int(fd), peerTimeout)
 	})
 	return errors.Join(err, failed)
 }

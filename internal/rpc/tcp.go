@@ -14,6 +14,7 @@ import (
 
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 // TCP is the real Network: TCP with TCP_NODELAY and keepalive, and unix
@@ -49,16 +50,7 @@ func tune(network, _ string, raw syscall.RawConn) error {
 	}
 	var serr error
 	err := raw.Control(func(fd uintptr) {
-		set := func(option, value int) error {
-			return unix.SetsockoptInt(int(fd), unix.IPPROTO_TCP, option, value)
-		}
-		serr = errors.Join(
-			set(unix.TCP_USER_TIMEOUT, int(silence.Milliseconds())),
-			set(unix.TCP_THIN_LINEAR_TIMEOUTS, 1), // the first six attempts
-		)
-		if err := set(unix.TCP_RTO_MAX_MS, int(longestPause.Milliseconds())); !errors.Is(err, unix.ENOPROTOOPT) { // before Linux 6.15
-			serr = errors.Join(serr, err)
-		}
+		serr = errors.Join(sys.SetUserTimeout(int(fd), silence), sys.LimitRetransmitPause(int(fd), longestPause))
 	})
 	return errors.Join(err, serr)
 }

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/procs"
+	"agentdrive/internal/sys"
 )
 
 const (
@@ -71,7 +72,7 @@ func (g *Gate) AwaitReadable(fd int, limit time.Duration) (readable bool) {
 			readable = true
 			break
 		}
-		unix.RawSyscallNoError(unix.SYS_SCHED_YIELD, 0, 0, 0)
+		sys.Yield()
 	}
 	g.Leave(readable)
 	if waited > limit+preempted {

@@ -4,6 +4,7 @@ package packaging
 
 import (
 	"debug/elf"
+	"debug/macho"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -37,7 +38,7 @@ func TestInstall(t *testing.T) {
 	}
 	run := func(dir string, env []string, args ...string) {
 		t.Helper()
-		if r := cluster.Exec(t.Context(), dir, 20*time.Minute, env, args...); r.Code != 0 {
+		if r := cluster.Exec(t.Context(), dir, 30*time.Minute, env, args...); r.Code != 0 {
 			t.Fatal(r)
 		}
 	}
@@ -65,6 +66,18 @@ func TestInstall(t *testing.T) {
 			if arch == runtime.GOARCH {
 				prefixes = append(prefixes, prefix)
 			}
+		}
+	}
+	for arch, cpu := range map[string]macho.Cpu{"amd64": macho.CpuAmd64, "arm64": macho.CpuArm64} {
+		dir := t.TempDir()
+		run(dist, nil, "tar", "-C", dir, "-xf", "agentdrive_1.2.3_darwin_"+arch+".tar.gz")
+		binary, err := macho.Open(filepath.Join(dir, "agentdrive/bin/agentdrive"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		binary.Close()
+		if binary.Cpu != cpu {
+			t.Errorf("darwin/%s: built for %v", arch, binary.Cpu)
 		}
 	}
 	for _, prefix := range prefixes {

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/sys"
 )
 
 // blockingConn is a connection whose calls wait in the kernel. Only Close may be called concurrently.
@@ -62,7 +64,7 @@ func (c *blockingConn) retry(event int16, deadline time.Time, call func(fd int) 
 				timeout = new(unix.NsecToTimespec(int64(max(time.Until(deadline), 0))))
 			}
 			var ready int
-			ready, err = unix.Ppoll([]unix.PollFd{{Fd: int32(fd), Events: event}}, timeout, nil)
+			ready, err = sys.Poll([]unix.PollFd{{Fd: int32(fd), Events: event}}, timeout)
 			if ready <= 0 && err != unix.EINTR {
 				err = cmp.Or(err, os.ErrDeadlineExceeded)
 				return

@@ -4,11 +4,8 @@ import (
 	"context"
 
 	"agentdrive/cmd/internal/admin"
-	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/roles"
 	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient"
-	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -21,30 +18,11 @@ type Deps struct {
 	// servers. It need not reach any of them. key is the cluster's, nil if it is
 	// not known: then the servers refuse most calls.
 	Connect func(servers []string, key *trust.Key) (Cluster, error)
-	Run     cluster.RunFunc // runs a server
-	// Serve mounts and serves a drive, as a mountd.ServeFunc does.
-	Serve func(ctx context.Context, t session.Target) (mountd.Filesystem, error)
-	// ControlPlane runs the control plane and the agent of this host until ctx
-	// ends.
-	ControlPlane func(ctx context.Context, c roles.ControlPlane) error
-	// EndSandboxes ends what sandboxes run in a data directory whose control
-	// plane does not.
-	EndSandboxes func(ctx context.Context, d cluster.Dir) error
-	// ServeMounter serves the drives in this host's sandboxes until it is told
-	// to stop. ready is called once it answers.
-	ServeMounter func(ctx context.Context, c roles.MounterConfig, ready func()) error
-	// NodeAgent runs the agent of a Kubernetes node until ctx ends.
-	NodeAgent func(ctx context.Context, c roles.NodeAgent) error
-	// S3 runs an S3 endpoint until ctx ends.
-	S3 func(ctx context.Context, c roles.S3Config) error
-	// Proxy runs a proxy until ctx ends.
-	Proxy func(ctx context.Context, c roles.ProxyConfig) error
 	// Watch reports the changes in a drive until ctx ends or report fails.
 	Watch func(ctx context.Context, c session.WatchConfig, report func(meta.Change) error) error
 	// WithSession calls use with a session that has no mount.
 	WithSession func(ctx context.Context, c session.Config, use func(*fuseclient.Client) error) error
-	// EndAbandoned ends the sessions that dead mount daemons have recorded in dir.
-	EndAbandoned func(ctx context.Context, dir string)
+	HostDeps
 }
 
 // Cluster is a client of a cluster. Calls wait for servers until ctx ends:
@@ -84,4 +62,20 @@ type DriveAdmin interface {
 	Family(ctx context.Context, drive string) (*admin.Family, error)
 	// Metadata returns the client for snapshots, forks and merges.
 	Metadata() *metaclient.Client
+}
+
+// Membership changes the servers of a cluster; see the calls in package meta.
+type Membership interface {
+	Drain(ctx context.Context, call meta.DrainCall) error
+	// Remove fails with errs.Again while the removal is in progress.
+	Remove(ctx context.Context, call meta.RemoveCall) error
+	SetPolicy(ctx context.Context, call meta.PolicyCall) error
+	// TransferLeadership makes a metadata server the leader of every group that it holds.
+	TransferLeadership(ctx context.Context, to uint32) error
+	// Resign moves the leaderships of a metadata server to others.
+	Resign(ctx context.Context, id uint32) error
+	// ClaimBucket makes the cluster the owner of its objects in s3://BUCKET/PREFIX.
+	ClaimBucket(ctx context.Context, bucket string) error
+	// AcceptRollback lets the groups with outdated metadata delete again, and counts them.
+	AcceptRollback(ctx context.Context) (groups int, err error)
 }

@@ -12,8 +12,6 @@ import (
 	"strings"
 
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/controlplane/node/oci"
-	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/trust"
@@ -51,18 +49,9 @@ func (a *App) Run(ctx context.Context, args []string) int {
 }
 
 func (a *App) run(ctx context.Context, args []string) error {
-	if len(args) == 1 && args[0] == guestCommand().Name {
-		return runGuest(ctx, a, nil) // every sandbox would pay for building the command tree
-	}
-	if len(args) > 0 && args[0] == oci.VMCommand {
-		return oci.RunVM(args[1:])
-	}
-	if len(args) > 0 && args[0] == keeper.Command {
-		return a.runKeeper(args[1:])
-	}
 	a.args = args
-	if len(args) == 1 && args[0] == podInitName {
-		return runPodInit(ctx, a, nil)
+	if internal, err := a.runInternal(ctx, args); internal {
+		return err
 	}
 	c, in, err := a.parse(args)
 	if c == nil {

@@ -269,7 +269,7 @@ func subcommands(cmd *cobra.Command) []string {
 }
 
 func unknownCommand(parent *cobra.Command, name string) error {
-	hint := "see `agentdrive help`"
+	hint := unknownCommandHint
 	if parent.HasParent() && parent.HasSubCommands() {
 		hint = "available commands: " + strings.Join(subcommands(parent), ", ")
 	}

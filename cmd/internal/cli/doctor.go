@@ -1,21 +1,16 @@
+//go:build linux
+
 package cli
 
 import (
 	"context"
 	"fmt"
-	"runtime"
 	"strings"
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/doctor"
 	"agentdrive/internal/errs"
 )
-
-func runVersion(_ context.Context, a *App, _ *Input) error {
-	return a.result(map[string]string{
-		"version": a.Version, "go": runtime.Version(), "os": runtime.GOOS, "arch": runtime.GOARCH,
-	}, "agentdrive %s (%s, %s/%s)", a.Version, runtime.Version(), runtime.GOOS, runtime.GOARCH)
-}
 
 func (o *vmOptions) runDoctor(ctx context.Context, a *App, in *Input) error {
 	d, err := dataDir(in)

@@ -44,7 +44,7 @@ func (a *App) drivePath(ctx context.Context, in *Input, arg string, mode meta.Mo
 		c.Log = io.Discard
 	}
 	if d, err := dataDir(in); err == nil && unix.Access(d.Mounts(), unix.W_OK) == nil {
-		c.SessionDir = sessionDir(mountd.Registry(d.Mounts()))
+		c.SessionDir = sessionDir(d.Mounts())
 	}
 	switch err := reach(ctx, in, &c.Target); {
 	case err != nil:

@@ -51,3 +51,17 @@ func runEnv(ctx context.Context, a *App, in *Input) error {
 	}
 	return a.print(b.String())
 }
+
+func envCommand(in *Input) *Command {
+	return &Command{
+		Name: "env", Run: runEnv, Summary: "print environment variables for the SDKs",
+		Help: `Prints shell exports with the control plane's URLs, the workspace, the region and an API key: that of your account, or
+the development key of a local cluster. The @blaxel/core (npm) and blaxel (PyPI) SDKs and the bl tool then work unmodified. Run "bl login
+default" before mounting drives with bl.
+
+The Python SDK has no URL setting, so a directory is added to PYTHONPATH with a startup hook that sets the SDK's
+URLs from these variables.`,
+		Flags:    []Flag{in.dataFlag()},
+		Examples: []Example{{`eval "$(agentdrive env)"`, "configure the current shell"}},
+	}
+}

@@ -54,37 +54,39 @@ func fakeDeps() Deps {
 	return Deps{
 		Version: "test",
 		Connect: func(servers []string, _ *trust.Key) (Cluster, error) { return listening(servers), nil },
-		Run: func(ctx context.Context, c cluster.ServerConfig) error {
-			if err := os.MkdirAll(c.Data, 0o700); err != nil {
-				return err
-			}
-			lock, err := lockfile.Try(filepath.Join(c.Data, "LOCK"))
-			if err != nil {
-				return err
-			}
-			defer lock.Close()
-			l, err := net.Listen("tcp", c.Listen)
-			if err != nil {
-				return err
-			}
-			fmt.Fprintf(c.Log, "%s %d of cluster %x listens, %d peers, %d copies\n", c.Role, c.ID, c.Cluster, len(c.Peers), c.Copies)
-			<-ctx.Done()
-			return l.Close()
-		},
-		EndSandboxes: func(context.Context, cluster.Dir) error { return nil },
-		ControlPlane: func(ctx context.Context, c roles.ControlPlane) error {
-			answer := func(context.Context, string, json.RawMessage) (any, error) {
-				return plane.State{ControlPlane: plane.Part{State: plane.Up, Pid: os.Getpid()}, Node: plane.Part{State: plane.Off, Why: "a test"}}, nil
-			}
-			s, err := ctl.Listen(c.Dir.Socket(), answer)
-			if err != nil {
-				return err
-			}
-			<-ctx.Done()
-			return s.Close()
-		},
-		Serve: func(_ context.Context, c session.Target) (mountd.Filesystem, error) {
-			return nil, errs.E("mount", errs.NotExist, "no drive "+c.Drive, nil).WithHint("create it")
+		HostDeps: HostDeps{
+			Run: func(ctx context.Context, c cluster.ServerConfig) error {
+				if err := os.MkdirAll(c.Data, 0o700); err != nil {
+					return err
+				}
+				lock, err := lockfile.Try(filepath.Join(c.Data, "LOCK"))
+				if err != nil {
+					return err
+				}
+				defer lock.Close()
+				l, err := net.Listen("tcp", c.Listen)
+				if err != nil {
+					return err
+				}
+				fmt.Fprintf(c.Log, "%s %d of cluster %x listens, %d peers, %d copies\n", c.Role, c.ID, c.Cluster, len(c.Peers), c.Copies)
+				<-ctx.Done()
+				return l.Close()
+			},
+			EndSandboxes: func(context.Context, cluster.Dir) error { return nil },
+			ControlPlane: func(ctx context.Context, c roles.ControlPlane) error {
+				answer := func(context.Context, string, json.RawMessage) (any, error) {
+					return plane.State{ControlPlane: plane.Part{State: plane.Up, Pid: os.Getpid()}, Node: plane.Part{State: plane.Off, Why: "a test"}}, nil
+				}
+				s, err := ctl.Listen(c.Dir.Socket(), answer)
+				if err != nil {
+					return err
+				}
+				<-ctx.Done()
+				return s.Close()
+			},
+			Serve: func(_ context.Context, c session.Target) (mountd.Filesystem, error) {
+				return nil, errs.E("mount", errs.NotExist, "no drive "+c.Drive, nil).WithHint("create it")
+			},
 		},
 	}
 }

@@ -1,3 +1,5 @@
+//go:build linux
+
 package cli
 
 import (
@@ -17,22 +19,6 @@ import (
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
-
-// Membership changes the servers of a cluster; see the calls in package meta.
-type Membership interface {
-	Drain(ctx context.Context, call meta.DrainCall) error
-	// Remove fails with errs.Again while the removal is in progress.
-	Remove(ctx context.Context, call meta.RemoveCall) error
-	SetPolicy(ctx context.Context, call meta.PolicyCall) error
-	// TransferLeadership makes a metadata server the leader of every group that it holds.
-	TransferLeadership(ctx context.Context, to uint32) error
-	// Resign moves the leaderships of a metadata server to others.
-	Resign(ctx context.Context, id uint32) error
-	// ClaimBucket makes the cluster the owner of its objects in s3://BUCKET/PREFIX.
-	ClaimBucket(ctx context.Context, bucket string) error
-	// AcceptRollback lets the groups with outdated metadata delete again, and counts them.
-	AcceptRollback(ctx context.Context) (groups int, err error)
-}
 
 type membershipOptions struct {
 	cancel, force bool

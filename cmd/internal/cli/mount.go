@@ -1,3 +1,5 @@
+//go:build linux
+
 package cli
 
 import (
@@ -48,7 +50,7 @@ func (o *mountOptions) mountConfig(ctx context.Context, in *Input, a *App) (clus
 	if err != nil {
 		return d, c, err
 	}
-	c.CacheFile, c.CacheSize, c.SessionDir = d.BlockCache(), cacheBytes(o.cacheSize), sessionDir(mountd.Registry(d.Mounts()))
+	c.CacheFile, c.CacheSize, c.SessionDir = d.BlockCache(), cacheBytes(o.cacheSize), sessionDir(d.Mounts())
 	if c.Dir, err = mountd.Canonical(in.Args[1]); err != nil {
 		return d, c, err
 	}
@@ -76,9 +78,6 @@ func cleanSubtree(name string) (string, error) {
 	return path.Clean(name), nil
 }
 
-// sessionDir holds the session files of a registry's mounts.
-func sessionDir(r mountd.Registry) string { return filepath.Join(string(r), "sessions") }
-
 func cacheSizeFlag(p **uint64) Flag {
 	return Flag{
 		Name: "cache-size", To: sizeVar(p), Value: "SIZE",
@@ -92,17 +91,6 @@ func cacheBytes(size *uint64) int64 {
 		return fuseclient.AutomaticCacheSize
 	}
 	return int64(min(*size, math.MaxInt64))
-}
-
-// modeOf reads --read-only and --append-only; of both the stricter counts.
-func modeOf(readOnly, appendOnly bool) meta.MountMode {
-	switch {
-	case readOnly:
-		return meta.ReadOnly
-	case appendOnly:
-		return meta.AppendOnly
-	}
-	return meta.ReadWrite
 }
 
 func (a *App) logFormat() string {
@@ -254,7 +242,7 @@ func (o *umountOptions) runUmount(ctx context.Context, a *App, in *Input) error 
 	if (out.Dead || mode == mountd.Force) && a.EndAbandoned != nil {
 		ctx, cancel := context.WithTimeout(ctx, 2*time.Second) // the servers may be down
 		defer cancel()
-		a.EndAbandoned(ctx, sessionDir(r))
+		a.EndAbandoned(ctx, sessionDir(string(r)))
 	}
 	a.tellOutcome(dir, out)
 	return a.result(struct {

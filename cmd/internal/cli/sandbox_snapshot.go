@@ -92,11 +92,24 @@ func sandboxSnapshotCommands(in *Input) []*Command {
 
 // sandboxAt reads NAME@SNAPSHOT, or NAME and --at.
 func (o *sandboxSnapshotOptions) sandboxAt(in *Input) (name, snapshot string, err error) {
-	ref, snapshot, err := (&volumeOptions{at: o.at, atGiven: o.atGiven}).volumeAt(in)
-	if err != nil {
-		return ref.Name, snapshot, err
+	if name, snapshot, err = nameAt(in.Args[0], o.at, o.atGiven); err != nil {
+		return name, snapshot, err
 	}
-	return ref.Name, snapshot, object.CheckName("sandbox", ref.Name)
+	return name, snapshot, object.CheckName("sandbox", name)
+}
+
+// nameAt reads the argument NAME@SNAPSHOT, or NAME and the value of --at.
+func nameAt(arg, at string, atGiven bool) (name, snapshot string, _ error) {
+	name, snapshot, ok := meta.SplitSnapshot(arg)
+	switch {
+	case ok && atGiven:
+		return name, "", usage("name the snapshot with @ or with --at, not both")
+	case atGiven:
+		snapshot = strings.TrimPrefix(at, name+"@")
+	case !ok:
+		return name, "", nil
+	}
+	return name, snapshot, meta.CheckSnapshotName(snapshot)
 }
 
 func (o *sandboxSnapshotOptions) runSnapshot(ctx context.Context, a *App, in *Input) error {

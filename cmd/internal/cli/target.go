@@ -3,12 +3,14 @@ package cli
 import (
 	"context"
 	"os"
+	"path/filepath"
 	"strings"
 
 	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient/proxy"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/meta"
 )
 
 // reach fills in the way to the servers and the credentials, which may limit the subtree and the mode.
@@ -96,3 +98,17 @@ func readToken(in *Input) (string, error) {
 	}
 	return token, nil
 }
+
+// modeOf reads --read-only and --append-only; of both the stricter counts.
+func modeOf(readOnly, appendOnly bool) meta.MountMode {
+	switch {
+	case readOnly:
+		return meta.ReadOnly
+	case appendOnly:
+		return meta.AppendOnly
+	}
+	return meta.ReadWrite
+}
+
+// sessionDir holds the session files of the mounts in a registry's directory.
+func sessionDir(registry string) string { return filepath.Join(registry, "sessions") }

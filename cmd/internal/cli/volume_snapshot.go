@@ -1,13 +1,13 @@
+//go:build linux
+
 package cli
 
 import (
 	"context"
 	"fmt"
-	"strings"
 	"text/tabwriter"
 	"time"
 
-	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
 )
 
@@ -52,17 +52,8 @@ func runVolumeSnapshots(ctx context.Context, a *App, in *Input) error {
 
 // volumeAt reads NAME@SNAPSHOT, or NAME and --at.
 func (o *volumeOptions) volumeAt(in *Input) (volumes.Ref, string, error) {
-	name, snapshot, ok := meta.SplitSnapshot(in.Args[0])
-	ref := volumes.Ref{Workspace: in.workspace, Name: name}
-	switch {
-	case ok && o.atGiven:
-		return ref, "", usage("name the snapshot with @ or with --at, not both")
-	case o.atGiven:
-		snapshot = strings.TrimPrefix(o.at, name+"@")
-	case !ok:
-		return ref, "", nil
-	}
-	return ref, snapshot, meta.CheckSnapshotName(snapshot)
+	name, snapshot, err := nameAt(in.Args[0], o.at, o.atGiven)
+	return volumes.Ref{Workspace: in.workspace, Name: name}, snapshot, err
 }
 
 func (o *volumeOptions) runVolumeFork(ctx context.Context, a *App, in *Input) error {

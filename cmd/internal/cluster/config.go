@@ -4,6 +4,7 @@ import (
 	"crypto/rand"
 	"encoding/hex"
 	"fmt"
+	"io"
 	"math/big"
 	"net"
 	"os"
@@ -11,7 +12,6 @@ import (
 	"strconv"
 
 	"agentdrive/internal/atomicfile"
-	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -132,23 +132,6 @@ func (d Dir) Sandboxes() string { return d.join("sandboxes") }
 func (d Dir) PidFile(e Entry) string { return d.pidFile(e.Name()) }
 
 func (d Dir) pidFile(name string) string { return d.join("run", name+".pid") }
-
-// Pid reads the pid of a server; 0 when it does not run. It is for display:
-// right after a crash it may be out of date.
-func (d Dir) Pid(e Entry) int {
-	b, err := os.ReadFile(d.PidFile(e))
-	if err != nil {
-		return 0
-	}
-	var pid int
-	if _, err := fmt.Sscan(string(b), &pid); err != nil {
-		return 0
-	}
-	if !procfs.Runs(pid) {
-		return 0
-	}
-	return pid
-}
 
 // Make creates the directories of the layout.
 func (d Dir) Make() error {
@@ -293,4 +276,31 @@ func freePorts(n int) ([]int, error) {
 
 func (c Config) store(d Dir) error {
 	return atomicfile.WriteJSON(d.ConfigFile(), c)
+}
+
+// Peer is another server of the cluster.
+type Peer struct {
+	ID      uint32
+	Address string // host:port
+}
+
+// ServerConfig says how to start one server.
+type ServerConfig struct {
+	Role    string   // Metaserver or Chunkserver
+	ID      uint32   // from 1, unique in its role
+	Cluster [16]byte // id of the cluster; zero: take the directory's, or the peers'
+	Data    string   // the server's own directory
+	Listen  string   // host:port
+	KeyFile string   // of the cluster; "": the copy in Data
+	Peers   []Peer   // all metaservers; for a metaserver, itself among them
+	Copies  int      // copies of each block that new drives keep: 3 or 1
+	Groups  int      // Raft groups that hold drives; 0: one
+	Log     io.Writer
+
+	Join       bool   // a metaserver joins the cluster of Peers, which need not name it
+	Rack, Zone string // failure domains of a chunkserver
+	Advertise  string // host:port that others dial; "": Listen
+
+	LogLevel  string // debug, info, warn or error
+	LogFormat string // text or json
 }

@@ -1,3 +1,5 @@
+//go:build linux
+
 package cluster
 
 import (
@@ -15,6 +17,7 @@ import (
 
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/daemon/lockfile"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 )
@@ -27,33 +30,6 @@ const (
 	inheritWait         = 15 * time.Second // for the servers of a killed supervisor to end
 	askTimeout          = 2 * time.Second  // for a supervisor to say that it lives
 )
-
-// Peer is another server of the cluster.
-type Peer struct {
-	ID      uint32
-	Address string // host:port
-}
-
-// ServerConfig says how to start one server.
-type ServerConfig struct {
-	Role    string   // Metaserver or Chunkserver
-	ID      uint32   // from 1, unique in its role
-	Cluster [16]byte // id of the cluster; zero: take the directory's, or the peers'
-	Data    string   // the server's own directory
-	Listen  string   // host:port
-	KeyFile string   // of the cluster; "": the copy in Data
-	Peers   []Peer   // all metaservers; for a metaserver, itself among them
-	Copies  int      // copies of each block that new drives keep: 3 or 1
-	Groups  int      // Raft groups that hold drives; 0: one
-	Log     io.Writer
-
-	Join       bool   // a metaserver joins the cluster of Peers, which need not name it
-	Rack, Zone string // failure domains of a chunkserver
-	Advertise  string // host:port that others dial; "": Listen
-
-	LogLevel  string // debug, info, warn or error
-	LogFormat string // text or json
-}
 
 // Address is where clients and other servers reach the server.
 func (c ServerConfig) Address() string { return cmp.Or(c.Advertise, c.Listen) }
@@ -354,4 +330,21 @@ func (s *Supervisor) notePid(name string, pid int) {
 	if err != nil { // the file is for people only
 		s.log.Printf("pid file of %s: %v", name, err)
 	}
+}
+
+// Pid reads the pid of a server; 0 when it does not run. It is for display:
+// right after a crash it may be out of date.
+func (d Dir) Pid(e Entry) int {
+	b, err := os.ReadFile(d.PidFile(e))
+	if err != nil {
+		return 0
+	}
+	var pid int
+	if _, err := fmt.Sscan(string(b), &pid); err != nil {
+		return 0
+	}
+	if !procfs.Runs(pid) {
+		return 0
+	}
+	return pid
 }

@@ -14,7 +14,6 @@ import (
 
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/object"
-	"agentdrive/controlplane/sandbox"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
 )
@@ -82,9 +81,9 @@ func (p *Project) deployWorkload(ctx context.Context, c *plane.Client) (address 
 			printed = p.printBuildLog(ctx, c, printed)
 		}
 		switch s.Status {
-		case sandbox.Deployed:
+		case "DEPLOYED":
 			return s.Metadata.URL, nil
-		case sandbox.Failed, sandbox.Terminated, sandbox.Deleting, "DEACTIVATED":
+		case "FAILED", "TERMINATED", "DELETING", "DEACTIVATED":
 			return "", p.failure(s)
 		}
 	}

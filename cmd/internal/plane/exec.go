@@ -12,8 +12,8 @@ import (
 	"net/http"
 	"strings"
 
-	"agentdrive/controlplane/guest"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/remote"
 )
 
 // Command is a command to run in a sandbox.
@@ -47,12 +47,12 @@ func (c *Client) Exec(ctx context.Context, name string, cmd Command) (Process, e
 	if cmd.Dir != "" {
 		in["workingDir"] = cmd.Dir
 	}
-	res, err := c.open(ctx, http.MethodPost, c.sandbox(name)+"/process", in, guest.AttachedStream)
+	res, err := c.open(ctx, http.MethodPost, c.sandbox(name)+"/process", in, remote.AttachedStream)
 	if err != nil {
 		return Process{}, err
 	}
 	defer res.Body.Close()
-	if res.Header.Get("Content-Type") != guest.AttachedStream {
+	if res.Header.Get("Content-Type") != remote.AttachedStream {
 		cmd.Warn("an older version started this sandbox, so output that is binary or over 4 MiB may be damaged; recreate the sandbox to fix this")
 	}
 	if cmd.Stdin != nil {

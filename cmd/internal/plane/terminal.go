@@ -13,8 +13,8 @@ import (
 	"github.com/coder/websocket"
 	"github.com/coder/websocket/wsjson"
 
-	"agentdrive/controlplane/guest"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/remote"
 )
 
 // Terminal is a connection to a shell in a sandbox.
@@ -37,7 +37,7 @@ func (c *Client) OpenTerminal(ctx context.Context, sandbox string, params url.Va
 
 // Resize tells the shell the size of the window.
 func (t *Terminal) Resize(ctx context.Context, cols, rows int) error {
-	return wsjson.Write(ctx, t.conn, guest.TerminalMessage{Type: "resize", Cols: uint16(cols), Rows: uint16(rows)})
+	return wsjson.Write(ctx, t.conn, remote.TerminalMessage{Type: "resize", Cols: uint16(cols), Rows: uint16(rows)})
 }
 
 // Run copies input and output until the shell exits, and closes the connection.
@@ -46,10 +46,10 @@ func (t *Terminal) Run(ctx context.Context, input io.Reader, output io.Writer) (
 	defer t.conn.CloseNow()
 	go t.copyInput(ctx, bufio.NewReader(input)) // not waited for: a read of standard input cannot be interrupted
 	for {
-		var m guest.TerminalMessage
+		var m remote.TerminalMessage
 		if err := wsjson.Read(ctx, t.conn, &m); err != nil {
 			closed, _ := errors.AsType[websocket.CloseError](err)
-			if _, notExit := fmt.Sscanf(closed.Reason, guest.TerminalExit, &exitCode); notExit != nil {
+			if _, notExit := fmt.Sscanf(closed.Reason, remote.TerminalExit, &exitCode); notExit != nil {
 				return 0, errs.E("terminal", errs.Unavailable, "disconnected", err)
 			}
 			return exitCode, nil
@@ -72,7 +72,7 @@ func (t *Terminal) copyInput(ctx context.Context, input *bufio.Reader) {
 		if err == nil && input.Buffered() > 0 && text.Len() < 4096 {
 			continue
 		}
-		if wsjson.Write(ctx, t.conn, guest.TerminalMessage{Type: "input", Data: text.String()}) != nil || err != nil {
+		if wsjson.Write(ctx, t.conn, remote.TerminalMessage{Type: "input", Data: text.String()}) != nil || err != nil {
 			return
 		}
 		text.Reset()

@@ -17,6 +17,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/internal/sys"
 	"agentdrive/metaserver/meta"
 )
 
@@ -87,9 +88,9 @@ func (Local) sync(context.Context) error { return nil } // each file and directo
 func localEntry(info fs.FileInfo) entry {
 	st := info.Sys().(*syscall.Stat_t)
 	return entry{
-		name: info.Name(), id: fileID{st.Dev, st.Ino}, mode: st.Mode, size: uint64(st.Size), links: uint64(st.Nlink),
+		name: info.Name(), id: fileID{uint64(st.Dev), st.Ino}, mode: uint32(st.Mode), size: uint64(st.Size), links: uint64(st.Nlink),
 		mtime: int64(info.ModTime().Sub(time.Unix(0, 0))), // saturates, unlike UnixNano
-		ctime: st.Ctim.Nano(), sparse: st.Blocks*512 < st.Size,
+		ctime: sys.ChangeTime(st), sparse: st.Blocks*512 < st.Size,
 	}
 }
 
@@ -156,9 +157,7 @@ func (d *localDir) stat(_ context.Context, name string) (entry, error) {
 	if e.kind() == meta.ModeSymlink {
 		e.target, err = d.root.Readlink(name)
 	} else if e.isDir() {
-		var st unix.Statx_t
-		known := unix.Statx(d.fd(), name, unix.AT_SYMLINK_NOFOLLOW|unix.AT_STATX_DONT_SYNC, 0, &st) == nil
-		e.mountPoint = known && st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+		e.mountPoint = sys.IsMountPoint(d.fd(), name)
 	}
 	return e, localError(err)
 }
@@ -182,7 +181,7 @@ func (d *localDir) prepareDir(_ context.Context, e entry, old *entry) (err error
 }
 
 func (d *localDir) setTime(name string, mtime int64) error {
-	return unix.UtimesNanoAt(d.fd(), name, []unix.Timespec{{Nsec: unix.UTIME_OMIT}, unix.NsecToTimespec(mtime)}, unix.AT_SYMLINK_NOFOLLOW)
+	return unix.UtimesNanoAt(d.fd(), name, []unix.Timespec{{Nsec: sys.UtimeOmit}, unix.NsecToTimespec(mtime)}, unix.AT_SYMLINK_NOFOLLOW)
 }
 
 func (d *localDir) finish(ctx context.Context, e *entry) error {
@@ -194,44 +193,6 @@ func (d *localDir) finish(ctx context.Context, e *entry) error {
 		}
 	}
 	return localError(errors.Join(err, d.file.Sync()))
-}
-
-// pathOf names an entry for the calls that take no directory.
-func (d *localDir) pathOf(name string) string {
-	return fmt.Sprintf("/proc/self/fd/%d/%s", d.fd(), name)
-}
-
-func (d *localDir) acl(_ context.Context, name string) ([]byte, error) {
-	size, err := unix.Lgetxattr(d.pathOf(name), meta.XattrAccessACL, nil)
-	if err == unix.ENODATA || err == unix.EOPNOTSUPP || err == unix.ENOENT {
-		return nil, nil
-	} else if err != nil {
-		return nil, localError(err)
-	}
-	acl := make([]byte, size)
-	size, err = unix.Lgetxattr(d.pathOf(name), meta.XattrAccessACL, acl)
-	return acl[:max(size, 0)], localError(err)
-}
-
-// keepACL is pathfs.Tree.InheritAccess with pathfs.InheritACL, for a local file.
-func (d *localDir) keepACL(ctx context.Context, name string, f *os.File) error {
-	var old unix.Stat_t
-	if unix.Fstatat(d.fd(), name, &old, unix.AT_SYMLINK_NOFOLLOW) != nil || old.Mode&unix.S_IFMT != unix.S_IFREG {
-		return nil
-	}
-	acl, err := d.acl(ctx, name)
-	if err != nil {
-		return err
-	} else if acl == nil {
-		if err = unix.Fremovexattr(int(f.Fd()), meta.XattrAccessACL); err == unix.ENODATA || err == unix.EOPNOTSUPP {
-			return nil
-		}
-		return err
-	}
-	if err := f.Chown(int(old.Uid), int(old.Gid)); err != nil {
-		return errs.E("", errs.Permission, "its ACL needs its present owner and group", err).WithHint("copy as its owner, or remove the file first")
-	}
-	return unix.Fsetxattr(int(f.Fd()), meta.XattrAccessACL, acl, 0)
 }
 
 func (d *localDir) setAttrs(_ context.Context, e entry) error {
@@ -260,7 +221,7 @@ func (d *localDir) putFile(ctx context.Context, c *content, _ bool) error {
 	if !canLinkUnnamed() {
 		return d.putNamed(ctx, c)
 	}
-	fd, err := unix.Openat(d.fd(), ".", unix.O_TMPFILE|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
+	fd, err := unix.Openat(d.fd(), ".", sys.OTmpfile|unix.O_WRONLY|unix.O_CLOEXEC, 0o600)
 	if err != nil {
 		return d.putNamed(ctx, c)
 	}

@@ -21,6 +21,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/disk"
+	"agentdrive/internal/sys"
 )
 
 const (
@@ -70,7 +71,7 @@ func (f *file) read(p []byte, off int64) error {
 	if f.optional.Hung() {
 		return errHung
 	}
-	if n, _ := unix.Preadv2(int(f.Fd()), [][]byte{p}, off, unix.RWF_NOWAIT); n == len(p) { // from the page cache
+	if n, _ := sys.ReadCached(int(f.Fd()), p, off); n == len(p) { // from the page cache
 		return nil
 	}
 	var err error
@@ -89,10 +90,10 @@ func (f *file) read(p []byte, off int64) error {
 // lock that much memory still has the pages until memory is short.
 func (f *file) pinIndex() {
 	if f.ringAt <= maxPinned {
-		f.pinned, _ = unix.Mmap(int(f.Fd()), 0, int(f.ringAt), unix.PROT_READ, unix.MAP_SHARED|unix.MAP_POPULATE)
+		f.pinned, _ = unix.Mmap(int(f.Fd()), 0, int(f.ringAt), unix.PROT_READ, unix.MAP_SHARED|sys.MapPopulate)
 		_ = unix.Mlock(f.pinned)
 	}
-	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_RANDOM) // neighbors in the ring are unrelated
+	_ = sys.AdviseRandom(int(f.Fd())) // neighbors in the ring are unrelated
 }
 
 func (f *file) close() error {

@@ -6,11 +6,11 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 const (
@@ -42,8 +42,7 @@ func spare(disk *unix.Statfs_t, keepFree int) int64 {
 
 // automaticSize returns the size of a new automatic cache.
 func automaticSize(disk *unix.Statfs_t, keepFree int) (int64, error) {
-	unfit := []uint32{unix.TMPFS_MAGIC, unix.RAMFS_MAGIC, unix.FUSE_SUPER_MAGIC, unix.NFS_SUPER_MAGIC, unix.V9FS_MAGIC}
-	if slices.Contains(unfit, uint32(disk.Type)) {
+	if !sys.IsLocalDisk(disk) {
 		return 0, errors.New("the directory is not on a local disk")
 	}
 	size := min(spare(disk, keepFree)/4, maxAutomatic) &^ (MinSize - 1)

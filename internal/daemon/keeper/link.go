@@ -24,6 +24,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 // Command is the program's hidden command that calls Run. Daemons of
@@ -174,9 +175,9 @@ func newSentinel() descriptor {
 	var park func()
 	park = func() {
 		runtime.LockOSThread()
-		if unix.Gettid() == unix.Getpid() {
+		if sys.Gettid() == unix.Getpid() {
 			go park()
-		} else if fd, err := unix.PidfdOpen(unix.Gettid(), pidfdThread); err == nil {
+		} else if fd, err := sys.PidfdOpen(sys.Gettid(), pidfdThread); err == nil {
 			result <- descriptor(fd)
 		} else {
 			result <- 0

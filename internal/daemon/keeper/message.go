@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/sys"
 )
 
 // The two processes exchange JSON messages over a SOCK_SEQPACKET pair, each with at
@@ -61,7 +63,7 @@ func dup(fd int) (int, error) {
 
 // start runs the other process and returns the socket that leads to it.
 func start(cmd *exec.Cmd) (*os.File, error) {
-	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|unix.SOCK_CLOEXEC, 0)
+	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_SEQPACKET|sys.SockCloexec, 0)
 	if err != nil {
 		return nil, os.NewSyscallError("socketpair", err)
 	}
@@ -98,7 +100,7 @@ func send(socket *os.File, m message, fd descriptor) error {
 // receive returns io.EOF when the other end is closed.
 func receive(socket *os.File, flags int) (m message, fd descriptor, err error) {
 	b, control := make([]byte, maxMessage), make([]byte, unix.CmsgSpace(4))
-	n, controlLen, result, _, err := unix.Recvmsg(int(socket.Fd()), b, control, flags|unix.MSG_CMSG_CLOEXEC)
+	n, controlLen, result, _, err := unix.Recvmsg(int(socket.Fd()), b, control, flags|sys.MsgCmsgCloexec)
 	switch {
 	case errors.Is(err, unix.EINTR), errors.Is(err, unix.ECONNRESET): // the latter precedes the queued messages
 		return receive(socket, flags)

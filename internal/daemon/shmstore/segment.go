@@ -6,6 +6,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 // A segment begins with its class, which determines the size of its slots.
@@ -81,7 +82,7 @@ func (s *segment) release(at uint32) {
 
 // discard frees the memory of an empty segment, which then reads as zeros.
 func (s *segment) discard() error {
-	err := unix.Madvise(s.mem, unix.MADV_REMOVE)
+	err := unix.Madvise(s.mem, sys.MadvRemove)
 	if err == nil {
 		*s = segment{index: s.index, mem: s.mem}
 	}

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/sys"
 )
 
 // Layout of the header, in native byte order.
@@ -58,7 +59,7 @@ type Store struct {
 // Create makes an empty store. version is that of the user's record formats.
 // onFailure is called once if a record cannot be stored; Open refuses the store then.
 func Create(version uint64, onFailure func(error)) (*Store, error) {
-	fd, err := unix.MemfdCreate("agentdrive-state", unix.MFD_CLOEXEC)
+	fd, err := sys.MemoryFile("agentdrive-state")
 	if err != nil {
 		return nil, os.NewSyscallError("memfd_create", err)
 	}
