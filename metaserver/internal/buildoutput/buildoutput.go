@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"agentdrive/metaserver/internal/ignore"
+	"agentdrive/internal/ignore"
 )
 
 // Kind is the part that a file has in a build.

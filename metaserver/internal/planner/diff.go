@@ -5,7 +5,7 @@ import (
 	"slices"
 	"strings"
 
-	"agentdrive/metaserver/internal/ignore"
+	"agentdrive/internal/ignore"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )

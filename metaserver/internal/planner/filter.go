@@ -7,9 +7,9 @@ import (
 	"strings"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/ignore"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/internal/fileunit"
-	"agentdrive/metaserver/internal/ignore"
 	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
