@@ -12,6 +12,7 @@ type moveArgs struct {
 	From      string `json:"from"`
 	To        string `json:"to" jsonschema:"The whole new path"`
 	Overwrite bool   `json:"overwrite,omitempty" jsonschema:"Replace a file at the new path"`
+	Force     bool   `json:"force,omitempty" jsonschema:"Also replace a file that a program has open for writing"`
 	inFork
 }
 
@@ -27,12 +28,20 @@ type changed struct {
 }
 
 func (f *files) move(in moveArgs) (changed, error) {
-	from, source, fromErr := f.lookup(in.From)
+	from, fromErr := pathfs.Clean(in.From)
 	to, err := pathfs.Clean(in.To)
 	if err := cmp.Or(fromErr, err); err != nil {
 		return changed{}, err
+	}
+	if _, source, err := f.Find(f.ctx, from); err != nil {
+		return changed{}, err
 	} else if strings.HasSuffix(in.To, "/") && !source.IsDir() {
 		return changed{}, errs.Invalidf("to must be the whole new path, with the file's name")
+	}
+	if p, old, err := f.Find(f.ctx, to); err == nil && in.Overwrite && old.IsRegular() { // Rename reports the errors
+		if err := f.checkUnused(pathfs.Match{Place: p, File: old}, in.Force); err != nil {
+			return changed{}, err
+		}
 	}
 	switch err = f.Rename(f.ctx, from, to, pathfs.Existing(in.Overwrite)); errs.KindOf(err) {
 	case errs.Exist, errs.IsDir, errs.NotEmpty:
@@ -46,16 +55,18 @@ func (f *files) delete(in deleteArgs) (changed, error) {
 	if err != nil {
 		return changed{}, err
 	}
-	if in.Version != "" {
+	p, a, err := f.Find(f.ctx, name)
+	if err == nil && in.Version != "" {
 		return changed{name}, f.untilUnchanged(func() error {
 			m, err := f.fileAt(name, in.Version)
 			if err != nil {
 				return err
+			} else if pathfs.IsLink(a) { // the version is that of the target, which stays
+				return f.Unlink(f.ctx, p)
 			}
 			return f.RemoveIf(f.ctx, m, nil)
 		})
 	}
-	p, a, err := f.Find(f.ctx, name)
 	switch {
 	case err != nil:
 	case in.Recursive:

@@ -1,13 +1,10 @@
 package drivemcp
 
 import (
-	"bufio"
-	"bytes"
 	"context"
 	"errors"
+	"fmt"
 	"path"
-	"regexp"
-	"regexp/syntax"
 	"slices"
 	"strings"
 	"time"
@@ -15,35 +12,42 @@ import (
 	"agentdrive/controlplane/guest/search"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/internal/ignore"
 	"agentdrive/metaserver/meta"
 )
 
 const (
 	searchTimeout = 20 * time.Second
-	walkPage      = 10_000  // entries of a directory that a search holds
-	maxLine       = 1 << 20 // that grep searches
-	maxExcerpt    = 400     // bytes of a line that grep shows
-	maxSkipped    = 20      // files that grep names
+	walkPage      = 10_000 // entries of a directory that a search holds
+	gitignore     = ".gitignore"
 )
 
 var errFull = errors.New("the answer is full")
 
 type searchArgs struct {
-	Path        string   `json:"path,omitempty" jsonschema:"Where to search; the default is /"`
-	Glob        string   `json:"glob,omitempty" jsonschema:"For names, such as *.go, or with a slash for paths below path, such as src/**/*.ts"`
-	ExcludeDirs []string `json:"excludeDirs,omitempty" jsonschema:"Names of directories to skip; the default is .git and node_modules"`
+	Path           string   `json:"path,omitempty" jsonschema:"Where to search; the default is /"`
+	Glob           string   `json:"glob,omitempty" jsonschema:"For names, such as *.go, or with a slash for paths below path, such as src/**/*.ts"`
+	ExcludeDirs    []string `json:"excludeDirs,omitempty" jsonschema:"Names of directories to skip; the default is .git and node_modules"`
+	IncludeIgnored bool     `json:"includeIgnored,omitempty" jsonschema:"Also search what .gitignore files match"`
 	inFork
 }
 
+// searchEnd says what a search has left out.
+type searchEnd struct {
+	Ignored   string `json:"ignored,omitempty"`
+	Truncated string `json:"truncated,omitempty"`
+}
+
 type found struct {
-	Paths     []string `json:"paths"`
-	Truncated string   `json:"truncated,omitempty"`
+	Paths []string `json:"paths"`
+	searchEnd
 }
 
 func (f *files) find(in searchArgs) (out found, err error) {
 	var room budget
 	out.Paths = []string{}
-	out.Truncated, err = f.search(in, func(_ context.Context, name string, mode uint32, _ meta.Ino) error {
+	out.searchEnd, err = f.search(in, func(_ context.Context, p pathfs.Place, mode uint32) error {
+		name := p.Path
 		if pathfs.TypeName(mode) == "directory" {
 			name += "/"
 		}
@@ -56,12 +60,13 @@ func (f *files) find(in searchArgs) (out found, err error) {
 	return out, err
 }
 
-// visitor gets a path, its type, and the directory that has it.
-type visitor func(ctx context.Context, name string, mode uint32, dir meta.Ino) error
+// visitor gets the place of a file, and its type.
+type visitor func(ctx context.Context, p pathfs.Place, mode uint32) error
 
-// search visits the selected paths in order, and says why it has stopped early, if it has.
-func (f *files) search(in searchArgs, visit visitor) (truncated string, _ error) {
-	w := walker{Scope: f.Scope, visit: visit, scope: search.Scope{ExcludeDirs: in.ExcludeDirs}}
+// search visits the selected paths in order. It follows symbolic links only on the way to in.Path,
+// so that it finds no file twice.
+func (f *files) search(in searchArgs, visit visitor) (end searchEnd, _ error) {
+	w := &walker{files: f, visit: visit, scope: search.Scope{ExcludeDirs: in.ExcludeDirs}, includeIgnored: in.IncludeIgnored}
 	if in.ExcludeDirs == nil {
 		w.scope.ExcludeDirs = []string{".git", "node_modules"}
 	}
@@ -69,64 +74,100 @@ func (f *files) search(in searchArgs, visit visitor) (truncated string, _ error)
 		w.scope.Patterns = []string{strings.TrimPrefix(in.Glob, "./")}
 	}
 	if err := w.scope.Check(); err != nil {
-		return "", err
+		return end, err
 	}
 	name, a, err := f.lookup(in.Path)
 	if err != nil {
-		return "", err
+		return end, err
 	}
 	ctx, cancel := context.WithTimeout(f.ctx, searchTimeout)
 	defer cancel()
 	switch w.scope.Dir = name; {
 	case a.IsDir():
-		err = w.walk(ctx, a.Ino, "")
+		var rules ignore.Rules
+		if rules, err = w.rulesAbove(name); err == nil {
+			err = w.walk(ctx, a, "", rules)
+		}
 	case !a.IsRegular():
 		err = f.CheckType(ctx, name, a, meta.ModeRegular)
 	case w.scope.Wants(path.Base(name)):
 		var p pathfs.Place
-		if p, err = f.Place(ctx, name); err == nil {
-			err = visit(ctx, name, a.Mode, p.Dir.Ino)
+		if p, a, err = f.FindTarget(ctx, name); err == nil {
+			err = visit(ctx, p, a.Mode)
 		}
+	}
+	if w.ignored > 0 {
+		end.Ignored = fmt.Sprintf(".gitignore hides %d files or directories; set includeIgnored to search them too", w.ignored)
 	}
 	switch {
 	case err == errFull:
-		return "there are more matches; narrow the search", nil
+		end.Truncated, err = "there are more matches; narrow the search", nil
 	case err != nil && ctx.Err() != nil && f.ctx.Err() == nil:
-		return "the search was stopped after 20 s; narrow path or glob", nil
+		end.Truncated, err = "the search was stopped after 20 s; narrow path or glob", nil
 	}
-	return "", err
+	return end, err
 }
 
 type walker struct {
-	*pathfs.Scope
-	scope search.Scope
-	visit visitor
+	files          *files
+	scope          search.Scope
+	visit          visitor
+	includeIgnored bool
+	ignored        int // the names that it has passed over
+}
+
+// rulesAbove reads the .gitignore files above the directory at which a search starts. A caller
+// who names an ignored directory, such as /.venv/lib, wants to search it, so no rules apply then.
+func (w *walker) rulesAbove(start string) (rules ignore.Rules, _ error) {
+	above := "/"
+	for name := range strings.FieldsFuncSeq(start, func(r rune) bool { return r == '/' }) {
+		dir, err := w.files.Resolve(w.files.ctx, above)
+		if err == nil {
+			rules, err = w.withRulesOf(dir, above, rules)
+		}
+		if err != nil {
+			return nil, err
+		}
+		above = path.Join(above, name)
+		w.includeIgnored = w.includeIgnored || rules.Match(above, true)
+	}
+	return rules, nil
+}
+
+// withRulesOf adds the .gitignore of a directory, if it has one, to the rules from above.
+func (w *walker) withRulesOf(dir meta.Attr, name string, rules ignore.Rules) (ignore.Rules, error) {
+	if w.includeIgnored {
+		return nil, nil
+	}
+	held := &files{Tree: w.files.Sub(), ctx: w.files.ctx}
+	defer held.Release()
+	var text []byte
+	a, err := held.Lookup(held.ctx, dir.Ino, gitignore)
+	if err == nil && a.IsRegular() {
+		text, err = held.readRange(a, 0, min(a.Size, maxFile))
+	}
+	if pathfs.IsGone(err) || err == pathfs.ErrChanged {
+		return rules, nil
+	}
+	return rules.With(strings.TrimSuffix(name, "/"), string(text)), err
 }
 
 // walk passes over what others remove meanwhile.
-func (w walker) walk(ctx context.Context, dir meta.Ino, below string) error {
+func (w *walker) walk(ctx context.Context, dir meta.Attr, below string, rules ignore.Rules) error {
 	if len(below) > meta.MaxPath {
 		return errs.Invalidf("%.300q has paths longer than 4096 bytes; skip it with excludeDirs", below)
 	}
 	for after := ""; ; {
-		page, err := pathfs.SortedPage(w.Names(ctx, dir), byName, after, walkPage)
+		page, err := pathfs.SortedPage(w.files.Names(ctx, dir.Ino), byName, after, walkPage)
+		if err == nil && after == "" && (len(page) == walkPage || slices.ContainsFunc(page, func(e meta.DirEntry) bool { return e.Name == gitignore })) {
+			rules, err = w.withRulesOf(dir, path.Join(w.scope.Dir, below), rules)
+		}
 		if err != nil && !pathfs.IsGone(err) {
 			return err
 		}
 		for _, e := range page {
-			rel := path.Join(below, e.Name)
-			if e.Attr.IsDir() && slices.Contains(w.scope.ExcludeDirs, e.Name) {
-				continue
-			}
-			if w.scope.Wants(rel) {
-				if err := w.visit(ctx, path.Join(w.scope.Dir, rel), e.Attr.Mode, dir); err != nil && !pathfs.IsGone(err) {
-					return err
-				}
-			}
-			if e.Attr.IsDir() {
-				if err := w.walk(ctx, e.Attr.Ino, rel); err != nil {
-					return err
-				}
+			if err := w.walkEntry(ctx, dir, e, path.Join(below, e.Name), rules); err != nil {
+				return err
 			}
 		}
 		if len(page) < walkPage {
@@ -136,101 +177,21 @@ func (w walker) walk(ctx context.Context, dir meta.Ino, below string) error {
 	}
 }
 
-type grepArgs struct {
-	Pattern    string `json:"pattern" jsonschema:"A regular expression in RE2 syntax"`
-	IgnoreCase bool   `json:"ignoreCase,omitempty"`
-	searchArgs
-}
-
-type match struct {
-	Path string `json:"path"`
-	Line int    `json:"line"`
-	Text string `json:"text"`
-	Cut  bool   `json:"cut,omitempty" jsonschema:"The text is only a part of the line"`
-}
-
-type matches struct {
-	Matches      []match  `json:"matches"`
-	SkippedCount int      `json:"skippedCount,omitempty" jsonschema:"Files not searched to their end: binary, shrinking, or with a line over 1 MiB"`
-	Skipped      []string `json:"skipped,omitempty" jsonschema:"The first 20 of them"`
-	Truncated    string   `json:"truncated,omitempty"`
-}
-
-// grepper collects the matches of one call.
-type grepper struct {
-	scope   *pathfs.Scope
-	pattern *regexp.Regexp
-	room    budget
-	out     matches
-}
-
-func (f *files) grep(in grepArgs) (_ matches, err error) {
-	g := &grepper{scope: f.Scope.Sub(), out: matches{Matches: []match{}}}
-	if in.IgnoreCase {
-		in.Pattern = "(?i)" + in.Pattern
+func (w *walker) walkEntry(ctx context.Context, dir meta.Attr, e meta.DirEntry, below string, rules ignore.Rules) error {
+	name, isDir, wanted := path.Join(w.scope.Dir, below), e.Attr.IsDir(), w.scope.Wants(below)
+	switch {
+	case isDir && slices.Contains(w.scope.ExcludeDirs, e.Name), !isDir && !wanted:
+		return nil
+	case !w.includeIgnored && rules.Match(name, isDir):
+		w.ignored++
+		return nil
+	case wanted:
+		if err := w.visit(ctx, pathfs.Place{Dir: dir, Name: e.Name, Path: name}, e.Attr.Mode); err != nil && !pathfs.IsGone(err) {
+			return err
+		}
 	}
-	if g.pattern, err = regexp.Compile(in.Pattern); err != nil {
-		return g.out, errs.Invalidf("%.300s; escape special characters with a backslash", err)
-	}
-	if tree, err := syntax.Parse(in.Pattern, syntax.Perl); err == nil && needsNewline(tree) {
-		return g.out, errs.Invalidf("grep searches each line alone, so the pattern cannot match; leave out its line break")
-	}
-	g.out.Truncated, err = f.search(in.searchArgs, g.searchFile)
-	return g.out, err
-}
-
-// needsNewline reports whether every match has a literal line break.
-func needsNewline(re *syntax.Regexp) bool {
-	switch re.Op {
-	case syntax.OpLiteral:
-		return slices.Contains(re.Rune, '\n')
-	case syntax.OpConcat, syntax.OpCapture, syntax.OpPlus:
-		return slices.ContainsFunc(re.Sub, needsNewline)
-	}
-	return false
-}
-
-func (g *grepper) searchFile(ctx context.Context, name string, mode uint32, dir meta.Ino) error {
-	if pathfs.TypeName(mode) != "file" {
+	if !isDir {
 		return nil
 	}
-	defer g.scope.Release()
-	a, err := g.scope.Lookup(ctx, dir, path.Base(name))
-	if err != nil || !a.IsRegular() {
-		return err
-	}
-	file := pathfs.NewReader(ctx, g.scope.Open(a.Ino), 0, a.Size)
-	defer file.Close()
-	lines := bufio.NewScanner(file)
-	lines.Buffer(nil, maxLine)
-	for n := 1; lines.Scan(); n++ {
-		line := lines.Bytes()
-		if bytes.IndexByte(line, 0) >= 0 {
-			return g.skip(name)
-		} else if n == 1 {
-			line = bytes.TrimPrefix(line, []byte("\ufeff"))
-		}
-		if at := g.pattern.FindIndex(line); at != nil {
-			start := max(0, min(at[0]-maxExcerpt/4, len(line)-maxExcerpt))
-			text := string(line[start:min(len(line), start+maxExcerpt)])
-			if !g.room.take(len(name) + len(text)) {
-				return errFull
-			}
-			g.out.Matches = append(g.out.Matches, match{name, n, text, len(text) < len(line)})
-		}
-	}
-	if err = explainRead(lines.Err()); err == bufio.ErrTooLong || err == pathfs.ErrChanged {
-		return g.skip(name)
-	}
-	return err
-}
-
-func (g *grepper) skip(name string) error {
-	if g.out.SkippedCount++; g.out.SkippedCount <= maxSkipped {
-		if !g.room.take(len(name)) {
-			return errFull
-		}
-		g.out.Skipped = append(g.out.Skipped, name)
-	}
-	return nil
+	return w.walk(ctx, e.Attr, below, rules)
 }

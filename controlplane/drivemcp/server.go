@@ -2,8 +2,8 @@
 //
 // Each call has its own session without leases, so it sees what mounts have written, and an idle
 // agent holds nothing. The session has only the caller's subtree and mode, which the servers enforce.
-// Paths start at that subtree; ".." is refused, and symbolic links are not followed. Snapshots, forks,
-// diffs, merges and the history use the cluster key instead, so those tools check the caller's access themselves.
+// Paths start at that subtree; ".." is refused, and symbolic links are followed only within it. Snapshots,
+// forks, diffs, merges and the history use the cluster key instead, so those tools check the caller's access themselves.
 //
 // A change of a file is a new file that is renamed over the old one, under a meta.Condition.
 package drivemcp
@@ -82,19 +82,20 @@ func NewServer(c Config) *mcp.Server {
 	s := &server{Config: c, mcp: mcp.NewServer(&mcp.Implementation{Name: "agentdrive", Version: cmp.Or(c.Version, "dev")}, &mcp.ServerOptions{
 		Capabilities: &mcp.ServerCapabilities{Tools: &mcp.ToolCapabilities{}}, SchemaCache: c.Schemas,
 		Instructions: fmt.Sprintf("The files of drive %s (access: %s), which others may change at the same time. Paths start at /. "+
-			"Symbolic links are not followed. An answer that was cut has the field truncated, which says how to get the rest.", c.Drive.Name, c.Drive.Mode),
+			"Relative symbolic links are followed. An answer that was cut has the field truncated, which says how to get the rest.", c.Drive.Name, c.Drive.Mode),
 	})}
+	s.mcp.AddReceivingMiddleware(forCommonClients)
 	addFileTool(s, "read", meta.ReadOnly, (*files).read,
-		"Read up to 64 KiB of a file, by lines or bytes, and get its version for write, edit and delete.")
+		"Read up to 64 KiB of a file, by lines or bytes, and get its version for write, edit and delete. A PNG, JPEG, GIF or WebP file is returned as a picture.")
 	addFileTool(s, "write", meta.AppendOnly, (*files).write,
-		"Atomically create a file of up to 8 MiB, and its parent directories. Replacing a file needs version or overwrite.")
+		"Atomically create a file of up to 8 MiB, and its parent directories. Replacing a file needs version or overwrite, and keeps its encoding and line ends.")
 	addFileTool(s, "edit", meta.ReadWrite, (*files).edit,
-		"Atomically replace exact text in a UTF-8 file of up to 8 MiB. In a file whose lines all end in CRLF, LF stands for CRLF.")
+		"Atomically replace exact text in a text file of up to 8 MiB, and keep its encoding. Where lines end in CRLF, LF stands for CRLF.")
 	addFileTool(s, "list", meta.ReadOnly, (*files).list, "List a directory in the order of names.")
 	addFileTool(s, "move", meta.ReadWrite, (*files).move, "Atomically move or rename a file or directory, and create its new parent directories.")
 	addFileTool(s, "delete", meta.ReadWrite, (*files).delete, "Delete a file, symbolic link or directory.")
-	addFileTool(s, "find", meta.ReadOnly, (*files).find, "Find files and directories by a glob. Directories end in a slash.")
-	addFileTool(s, "grep", meta.ReadOnly, (*files).grep, "Find the lines of text files that match a regular expression.")
+	addFileTool(s, "find", meta.ReadOnly, (*files).find, "Find files and directories by a glob, except what .gitignore files match. Directories end in a slash.")
+	addFileTool(s, "grep", meta.ReadOnly, (*files).grep, "Find the lines of text files that match a regular expression, except in what .gitignore files match.")
 	if c.Meta != nil {
 		addTool(s, "snapshot", meta.AppendOnly, s.snapshot, "Record the state of the whole drive under a name, for diff and fork. It copies no data.")
 		addTool(s, "fork", meta.AppendOnly, s.fork,
@@ -123,12 +124,20 @@ func addTool[In, Out any](s *server, name string, effect meta.MountMode, run fun
 		defer cancel()
 		switch out, err = run(ctx, in); {
 		case err == nil:
-			return nil, out, nil
+			return withPicture(out), out, nil
 		case ctx.Err() != nil && effect != meta.ReadOnly:
 			return nil, out, errors.New("the call did not finish in time, and may have taken effect; check before you repeat it")
 		}
 		return nil, out, errors.New(api.PublicText(err))
 	})
+}
+
+// withPicture returns the content that a tool's answer has besides its JSON, or nil.
+func withPicture[Out any](out Out) *mcp.CallToolResult {
+	if r, ok := any(out).(readResult); ok && r.picture != nil {
+		return &mcp.CallToolResult{Content: []mcp.Content{&mcp.ImageContent{Data: r.picture, MIMEType: r.MIMEType}}}
+	}
+	return nil
 }
 
 // inFork is an argument of all file tools.
@@ -149,7 +158,7 @@ func addFileTool[In interface{ fork() string }, Out any](s *server, name string,
 			return out, denied("%s is not allowed, because your access to drive %s is %s", name, d.Name, d.Mode)
 		}
 		err = s.Session(ctx, d, func(client *fuseclient.Client) (err error) {
-			f := newFiles(ctx, client)
+			f := newFiles(ctx, client, d.Path)
 			defer f.Release()
 			if out, err = run(f, in); err == nil && need != meta.ReadOnly {
 				err = f.Sync(ctx)

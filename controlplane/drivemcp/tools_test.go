@@ -47,7 +47,7 @@ func encodings(f *fixture) {
 	f.has("/bin", "a\x00\xff")
 	f.want(`read {"path":"/bin","base64":true}`, `"YQD/"`)
 	f.refuses(`read {"path":"/bin"}`, "base64")
-	f.refuses(`edit {"path":"/bin","oldString":"a","newString":"b"}`, "not UTF-8")
+	f.refuses(`edit {"path":"/bin","oldString":"a","newString":"b"}`, "not text")
 	f.refuses(`write {"path":"/bad","content":"!","base64":true}`, "not base64")
 	f.want(`grep {"pattern":"a","path":"/bin"}`, `"matches":[],"skipped":["/bin"]`)
 }
@@ -67,6 +67,10 @@ func hugeFiles(f *fixture) {
 		f.Errorf("the parts have %d bytes of %d", len(got), len(line))
 	}
 	f.want(`grep {"pattern":"€$","path":"/line"}`, `"cut":true`)
+
+	f.put("/notebook", strings.Repeat("0", 2<<20)+"plot\ndef train\n"+strings.Repeat("0", maxLine+1)+"\ndef test")
+	f.want(`grep {"pattern":"plot","path":"/notebook"}`, `"line":1,`)
+	f.want(`grep {"pattern":"^def","path":"/notebook"}`, `"text":"def train"},{"line":4,"path":"/notebook","text":"def test"}],"skipped":["/notebook"]`)
 
 	f.put("/log", strings.Repeat(strings.Repeat("x", 999)+"\n", 9000)+"last\n")
 	f.want(`read {"path":"/log"}`, "continue with offset 65000")

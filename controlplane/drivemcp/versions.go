@@ -197,7 +197,7 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 		return out, err
 	}
 	// A rename across the boundary of sel.Path shows as an addition or a removal.
-	diff := drivediff.Diff{Meta: s.Meta, To: d.Info.Name, Call: meta.DiffCall{
+	diff := drivediff.Diff{Meta: s.Meta, To: d.Info.Name, Decode: decodeFile, Call: meta.DiffCall{
 		Path: sel.Path, Root: sel.Root, By: sel.By, Since: sel.Since, Exclude: meta.PatternsOf(in.Exclude), Gitignore: in.Gitignore,
 	}}
 	if in.Snapshot != "" {

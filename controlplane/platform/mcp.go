@@ -33,7 +33,7 @@ func (p *Platform) withMCP(next http.Handler) http.Handler {
 	if p.Console == nil {
 		return next
 	}
-	schemas := mcp.NewSchemaCache()
+	schemas, origins := mcp.NewSchemaCache(), http.NewCrossOriginProtection()
 	options := &mcp.StreamableHTTPOptions{
 		Stateless: true, JSONResponse: true, MaxRequestBodyBytes: drivemcp.MaxMessage, PropagateRequestCancellation: true,
 		DisableLocalhostProtection: true, // every request has a credential, and a proxy on this host may keep the Host header
@@ -42,6 +42,10 @@ func (p *Platform) withMCP(next http.Handler) http.Handler {
 		match := mcpPath.FindStringSubmatch(r.URL.Path)
 		if match == nil || r.Method == http.MethodOptions || match[1] == "by-external-id" && r.Method != http.MethodPost {
 			next.ServeHTTP(w, r)
+			return
+		}
+		if origins.Check(r) != nil { // MCP requires this, so that a web page cannot use its visitor's servers
+			api.WriteError(w, errs.E("", errs.Access, "a page of another origin may not use this MCP server; connect without the header Origin", nil))
 			return
 		}
 		config, err := p.mcpConfig(r, match[1])

@@ -18,6 +18,8 @@ type CheckUnusedCall struct {
 	Group uint32
 	Drive DriveID
 	Files []ReplacedFile
+	// Token, with write access, replaces the cluster key for one file. The answer then names no holder.
+	Token string `json:",omitempty"`
 }
 
 // CheckUnusedReply says that no file is known to be in use.

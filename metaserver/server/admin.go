@@ -31,6 +31,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	// Mounts need these, and have tokens only.
 	admin[meta.CallFeed] = handle(s.serveFeed)
 	admin[meta.CallTimeline] = handle((&historyService{s.replicas}).read)
+	admin[meta.CallCheckUnused] = handle((&mergeService{replicas: s.replicas}).checkUnused)
 	admin[meta.CallCheckTokenName] = handle(sessions.checkTokenName)
 	admin[meta.CallHeldVolume] = handle(volumes.heldVolume)
 	admin[meta.CallWriteLog] = handle(s.writeLogs.update)
@@ -142,7 +143,6 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallRollbackDrive:    handle(merges.rollbackDrive),
 		meta.CallRollbackWithUndo: handle(merges.rollbackWithUndo),
 		meta.CallCheckRollback:    handle(merges.checkRollback),
-		meta.CallCheckUnused:      handle(merges.checkUnused),
 		meta.CallEndSession:       handle(sessions.end),
 		meta.CallRevoke:           handle(sessions.revoke),
 		meta.CallNextSerial:       handle(sessions.nextSerial),

@@ -130,3 +130,22 @@ func TestTokensOnlyReadTheHistory(t *testing.T) {
 		wantError(t, g.client.Leader(w.ctx, 1, method, &call, &meta.Empty{}), errs.Refused, "key")
 	}
 }
+
+func TestTokensWithWriteAccessCheckOneFile(t *testing.T) {
+	w, d := upgradedWorld(t)
+	g := w.guest(d, func(*capability.Claims) {})
+	token := func(drive meta.DriveInfo, mode meta.MountMode) string {
+		return string(w.signed(testKey, w.claims(drive, func(k *capability.Claims) { k.Mode = mode })))
+	}
+	check := func(token string, files int) error {
+		call := meta.CheckUnusedCall{Group: 1, Drive: d.ID, Token: token, Files: make([]meta.ReplacedFile, files)}
+		return g.client.Leader(w.ctx, 1, meta.CallCheckUnused, &call, new(meta.CheckUnusedReply))
+	}
+	if err := check(token(d, meta.ReadWrite), 1); err != nil {
+		t.Error(err)
+	}
+	wantError(t, check("", 1), errs.Refused, "key")
+	wantError(t, check(token(d, meta.ReadWrite), 2), errs.Refused, "one file")
+	wantError(t, check(token(d, meta.ReadOnly), 1), errs.Refused, "mode")
+	wantError(t, check(token(w.drive("other"), meta.ReadWrite), 1), errs.Refused, "another drive")
+}

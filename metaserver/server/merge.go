@@ -9,6 +9,8 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -138,6 +140,29 @@ func (s *mergeService) checkUnused(ctx context.Context, q *meta.CheckUnusedCall)
 	if err != nil {
 		return nil, err
 	}
-	unchecked, err := h.merger.checkUnused(ctx, q.Drive, q.Files)
-	return &meta.CheckUnusedReply{Unchecked: unchecked}, err
+	if rpc.HoldsKey(ctx) {
+		unchecked, err := h.merger.checkUnused(ctx, q.Drive, q.Files)
+		return &meta.CheckUnusedReply{Unchecked: unchecked}, err
+	}
+	if err := s.replicas.confirmed(ctx, q.Group)(func(v kv.View) error { return checkWriter(v, h.guard, q) }); err != nil {
+		return nil, err
+	}
+	if _, err = h.merger.checkUnused(ctx, q.Drive, q.Files); errs.Is(err, errs.Busy) {
+		err = errs.E("", errs.Busy, "the file is in use", nil) // the holder may belong to another tenant of the drive
+	}
+	return &meta.CheckUnusedReply{}, err
+}
+
+// checkWriter admits a call without the cluster key, if its token may replace files.
+func checkWriter(v kv.View, g *guard, q *meta.CheckUnusedCall) error {
+	unchecked, _, err := capability.Parse(q.Token)
+	if err != nil || len(q.Files) != 1 {
+		return errs.E("", errs.Refused, "this needs the cluster's key, or a token and exactly one file", nil)
+	}
+	k, err := g.checkToken(&meta.Capability{Drive: q.Drive, Path: unchecked.Path, Mode: meta.ReadWrite, Token: []byte(q.Token)})
+	if err != nil {
+		return err
+	}
+	facts := factsOf(&k)
+	return state.CheckRevoked(v, q.Drive, &facts)
 }

@@ -96,6 +96,14 @@ func driveTools(t *testing.T, c *cluster.Cluster) {
 	remote.want("merge", `{"fork":"tools-try"}`, `"applied":true`)
 	wantOutput(t, c, "tools", "cat /work/sub/f", "two")
 	request("wrong", "POST", "/mcp", "401")
+	fromPage, err := http.NewRequest("POST", url+"/mcp", nil)
+	must(t, err)
+	fromPage.Header.Set("Origin", "https://page.test")
+	answer, err := withBearer(key.APIKey).RoundTrip(fromPage)
+	must(t, err)
+	if answer.Body.Close(); answer.StatusCode != http.StatusForbidden {
+		t.Errorf("a request from another origin: %s", answer.Status)
+	}
 	request(key.APIKey, "POST", "/mcp?path=/sub", "unknown query parameter")
 
 	permit(`,{"labels":{"blaxel-name":"editor"},"path":"/sub"}`)
@@ -134,6 +142,11 @@ func driveTools(t *testing.T, c *cluster.Cluster) {
 	local := stdio("tools", "--token-file", token)
 	local.want("edit", `{"path":"/f","oldString":"three","newString":"four"}`, "version")
 	wantOutput(t, c, "tools", "cat /work/sub/f", "four")
+	do(t, c, "sandbox", "exec", "tools", `cd /work/sub; mkfifo /tmp/go; exec 8>>log; echo first >&8
+		(read line </tmp/go; echo second >&8; exec 8>&-; echo >/tmp/go) </dev/null >/dev/null 2>&1 &`)
+	local.want("edit", `{"path":"/log","oldString":"first","newString":"done"}`, "error: open for writing")
+	wantOutput(t, c, "tools", "echo >/tmp/go; read line </tmp/go; cat /work/sub/log", "first second")
+	local.want("edit", `{"path":"/log","oldString":"first","newString":"done"}`, "version")
 	local.staysInside()
 	local.want("list", `{"fork":"tools-try"}`, "error: only drive tools")
 	refuses(t, c, "outside the token's subtree", "mcp", "tools:/other", "--token-file", token)

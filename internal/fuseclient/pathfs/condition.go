@@ -81,6 +81,22 @@ func (t *Tree) ifUnchanged(ctx context.Context, m Match, again Rematch, change f
 	}
 }
 
+// AwaitUnused fails with errs.WouldBlock if a program on a mount keeps a file locked or open for writing
+// for 2 s. Such a program would go on writing to the old file after a replacement, and lose that data.
+func (t *Tree) AwaitUnused(ctx context.Context, m Match) error {
+	for start := time.Now(); ; {
+		err := t.client.CheckUnused(ctx, meta.ReplacedFile{Ino: m.File.Ino, Path: meta.RawPath(m.path())}) // waits a little itself
+		switch {
+		case errs.Is(err, errs.Refused): // an older server cannot tell; a bad token fails the replacement too
+			return nil
+		case !errs.Is(err, errs.Busy):
+			return explain(ctx, err)
+		case time.Since(start) >= lockWait:
+			return errs.E("", errs.WouldBlock, "a program on a mount has locked the file, or has it open for writing", nil)
+		}
+	}
+}
+
 // LockShared takes both kinds of shared lock on a file. So a change that is made before unlock does not
 // fall between the read and the write of a program that locks the file on a mount. It fails with
 // errs.WouldBlock if such a program keeps its lock for 2 s. Call unlock also after an error.

@@ -3,6 +3,7 @@ package pathfs
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"path"
 	"slices"
@@ -141,6 +142,39 @@ func (t *Tree) Find(ctx context.Context, name string) (p Place, a meta.Attr, err
 	return p, a, err
 }
 
+// FindTarget is Find, but for a symbolic link it returns the place of the file that the link leads to. Replacing
+// the file at that place keeps the link. For a link to a directory, the place is still that of the link.
+func (t *Tree) FindTarget(ctx context.Context, name string) (Place, meta.Attr, error) {
+	p, a, err := t.Find(ctx, name)
+	if err != nil || !IsLink(a) {
+		return p, a, err
+	}
+	dirs, _ := split(path.Dir(p.Path)) // Find has checked them
+	chain, err := t.Walk(ctx, t.client.Root(), dirs)
+	if err != nil {
+		return p, a, err
+	}
+	chain, found, err := t.follow(ctx, append(chain, a))
+	if errs.Is(err, errs.NotExist) {
+		return p, a, t.brokenLink(ctx, p.Path, a)
+	} else if err == nil && !chain[len(chain)-1].IsDir() {
+		p.Dir, p.Name = chain[len(chain)-2], found
+	}
+	return p, chain.Last(), err
+}
+
+// ErrBrokenLink is the cause of an errs.NotExist for a path whose symbolic link cannot be followed.
+// Unlike a missing name, such a path cannot be created.
+var ErrBrokenLink = errors.New("broken symbolic link")
+
+func (t *Tree) brokenLink(ctx context.Context, name string, link meta.Attr) error {
+	target, err := t.Readlink(ctx, link.Ino)
+	if err != nil {
+		return err
+	}
+	return errs.E("", errs.NotExist, fmt.Sprintf("%.300q is a symbolic link to %.300q, which is missing, absolute or outside the root", name, target), ErrBrokenLink)
+}
+
 // Chain is the session's root, followed by the inodes along a path.
 type Chain []meta.Attr
 
@@ -184,7 +218,9 @@ func (t *Tree) walk(ctx context.Context, root meta.Attr, names []string, next st
 			chain = append(chain, a)
 		}
 		if t.FollowLinks && IsLink(a) {
-			chain, err = t.Follow(ctx, chain)
+			if chain, err = t.Follow(ctx, chain); errs.Is(err, errs.NotExist) {
+				return chain, t.brokenLink(ctx, whole[:walked], a)
+			}
 		}
 		if IsGone(err) && !t.client.Over() { // errs.Stale if the directory has just been removed
 			return chain, Place{Path: whole}.explain(errNowhere)
@@ -201,6 +237,12 @@ var errNowhere = errs.E("", errs.NotExist, "", nil)
 // errs.NotExist for a link that leads out of the session's root, and for an absolute link, because
 // that depends on where a mount has the drive.
 func (t *Tree) Follow(ctx context.Context, link Chain) (Chain, error) {
+	chain, _, err := t.follow(ctx, link)
+	return chain, err
+}
+
+// follow also returns the last name that it has looked up. Unless the chain ends in a directory, that is the name of its end.
+func (t *Tree) follow(ctx context.Context, link Chain) (_ Chain, found string, _ error) {
 	// Nothing is looked up above the root. The only way back from there is along the root's own
 	// path, so above counts how many of that path's names are still to come.
 	root, above := strings.FieldsFunc(t.Subtree, func(c rune) bool { return c == '/' }), 0
@@ -211,18 +253,18 @@ func (t *Tree) Follow(ctx context.Context, link Chain) (Chain, error) {
 		if IsLink(last) {
 			target, err := t.Readlink(ctx, last.Ino)
 			if err != nil {
-				return link, err
+				return link, "", err
 			}
 			if links++; links > maxLinks || strings.HasPrefix(target, "/") {
-				return link, errNowhere
+				return link, "", errNowhere
 			}
 			chain, names = chain[:len(chain)-1], append(strings.Split(target, "/"), names...)
 			continue
 		}
 		if len(names) == 0 && above == 0 {
-			return chain, nil
+			return chain, found, nil
 		} else if len(names) == 0 || !last.IsDir() {
-			return link, errNowhere
+			return link, "", errNowhere
 		}
 		name := names[0]
 		switch names = names[1:]; {
@@ -234,13 +276,13 @@ func (t *Tree) Follow(ctx context.Context, link Chain) (Chain, error) {
 		case above > 0 && name == root[len(root)-above]:
 			above--
 		case above > 0 || rules.CheckName(name) != nil:
-			return link, errNowhere
+			return link, "", errNowhere
 		default:
 			next, err := t.Lookup(ctx, last.Ino, name)
 			if err != nil {
-				return link, err
+				return link, "", err
 			}
-			chain = append(chain, next)
+			chain, found = append(chain, next), name
 		}
 	}
 }

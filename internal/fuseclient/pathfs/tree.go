@@ -29,7 +29,7 @@ import (
 // Options are the ways in which a front end departs from the rules of the package.
 type Options struct {
 	// FollowLinks resolves the symbolic links that stay within the session's root, except for a link
-	// that is itself being replaced, renamed or removed (drivefs).
+	// that is itself being replaced, renamed or removed (drivefs, MCP).
 	FollowLinks bool
 	// Subtree is the path of the session's root in the drive. With Subtree "/a", the link
 	// "../a/file" in the root can be followed, although it leaves the root on its way.

@@ -28,6 +28,8 @@ type Diff struct {
 	// Parent is the name of the fork's parent, if that is the new side instead of the fork.
 	Parent string
 	Call   meta.DiffCall
+	// Decode, if set, lets Hunks compare text that is not UTF-8. It reports false for binary data.
+	Decode func(content []byte) (text string, isText bool)
 }
 
 // Page returns the changes from Call.Cursor on.
@@ -81,14 +83,22 @@ func (d Diff) Hunks(ctx context.Context, c meta.PathChange) (hunks, omitted stri
 		return "", "", err
 	}
 	after, err := d.Read(ctx, c, false)
-	switch {
-	case err != nil || bytes.Equal(before, after):
+	if err != nil || bytes.Equal(before, after) {
 		return "", "", err
-	case !IsText(before) || !IsText(after):
+	}
+	decode := d.Decode
+	if decode == nil {
+		decode = asUTF8
+	}
+	oldText, oldIsText := decode(before)
+	newText, newIsText := decode(after)
+	if !oldIsText || !newIsText {
 		return "", "binary", nil
 	}
-	return strings.TrimPrefix(udiff.Unified("a", "b", string(before), string(after)), "--- a\n+++ b\n"), "", nil
+	return strings.TrimPrefix(udiff.Unified("a", "b", oldText, newText), "--- a\n+++ b\n"), "", nil
 }
 
-// IsText reports whether data is UTF-8 without NUL.
-func IsText(data []byte) bool { return utf8.Valid(data) && bytes.IndexByte(data, 0) < 0 }
+// asUTF8 accepts UTF-8 without NUL as text.
+func asUTF8(data []byte) (string, bool) {
+	return string(data), utf8.Valid(data) && bytes.IndexByte(data, 0) < 0
+}
