@@ -36,6 +36,8 @@ func (r *request) authenticate(c fiber.Ctx, streamed bool) (err error) {
 			return err
 		}
 		err = r.identify()
+	} else if r.v2 != nil {
+		err = r.checkPresignedV2(c)
 	} else {
 		region, err = r.checkSignature(c, streamed)
 	}
@@ -46,13 +48,23 @@ func (r *request) authenticate(c fiber.Ctx, streamed bool) (err error) {
 	return err
 }
 
+func (r *request) checkPresignedV2(c fiber.Ctx) error {
+	if utils.IsStreamingPayload(c.Get("X-Amz-Content-Sha256")) {
+		return unsupported("A chunked payload with Signature Version 2")
+	}
+	r.identify = func() error { _, err := r.lookUpKey(r.v2.access); return err }
+	secret, err := r.lookUpKey(r.v2.access)
+	if err != nil {
+		return err
+	}
+	return r.v2.verify(r.in, secret)
+}
+
 // checkSignature accepts any region, and returns it.
 func (r *request) checkSignature(c fiber.Ctx, streamed bool) (region string, err error) {
 	var signed utils.AuthData
 	presigned := utils.IsPresignedURLAuth(c)
 	switch {
-	case utils.IsPresignedURLAuthV2(c):
-		err = s3err.GetAPIError(s3err.ErrUnsupportedAuthorizationMechanism)
 	case presigned:
 		if scope := strings.Split(c.Query("X-Amz-Credential"), "/"); len(scope) > 2 {
 			region = scope[2]

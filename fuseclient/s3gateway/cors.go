@@ -107,6 +107,9 @@ func (r *request) preflight(c fiber.Ctx) (*controllers.Response, error) {
 	}
 	defer r.g.preflights.Release(1)
 	access, _, _ := strings.Cut(c.Query("X-Amz-Credential"), "/")
+	if r.v2 != nil {
+		access = r.v2.access
+	}
 	if _, err := r.lookUpKey(access); err == nil && c.Get("Origin") != "" {
 		if allowed, _ := r.allowOrigin(c, c.Get("Access-Control-Request-Method"), headers); allowed { // an error would tell more
 			return &controllers.Response{MetaOpts: &controllers.MetaOptions{}}, nil

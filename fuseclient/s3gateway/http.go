@@ -38,6 +38,7 @@ type request struct {
 	out  http.ResponseWriter
 	body *rawBody
 
+	v2        *presignedV2 // nil for any other kind of signature
 	key       *driveKey
 	principal Principal    // if there is no key
 	identify  func() error // looks up the credentials again
@@ -75,7 +76,8 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, in *http.Request) {
 		// the next put on the connection, and waits for that put until its timeout.
 		w.Header().Set("Connection", "close")
 	}
-	r := &request{g: g, ctx: in.Context(), in: in, out: w, body: &rawBody{source: in.Body, conn: http.NewResponseController(w)}}
+	v2, in := cutPresignedV2(in)
+	r := &request{g: g, ctx: in.Context(), v2: v2, in: in, out: w, body: &rawBody{source: in.Body, conn: http.NewResponseController(w)}}
 	defer func() {
 		for _, f := range slices.Backward(r.cleanup) {
 			f()

@@ -1,10 +1,13 @@
 """Uses boto3 with its defaults. The working directory is a mount of the bucket."""
 
+import contextlib
 import fcntl
 import hashlib
+import http.client
 import io
 import os
 import unittest
+import urllib.parse
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
@@ -110,6 +113,40 @@ class Boto3(unittest.TestCase):
         urllib.request.urlopen(urllib.request.Request(s3.generate_presigned_url("put_object", where), b"<p>", method="PUT"))
         got = urllib.request.urlopen(s3.generate_presigned_url("get_object", where | {"ResponseContentType": "text/html"}))
         self.assertEqual((got.read(), got.headers.get_all("Content-Type")), (b"<p>", ["text/html"]))
+
+    def test_presigned_in_us_east_1(self):
+        """There boto3 presigns with Signature Version 2."""
+        client = boto3.client("s3", endpoint_url=os.environ["AWS_ENDPOINT_URL"], region_name="us-east-1")
+
+        def sign(operation, seconds=60, **params):
+            url = client.generate_presigned_url(operation, {"Bucket": BUCKET, **params}, seconds)
+            self.assertIn("AWSAccessKeyId=", url)
+            return url
+
+        def send(method, url, body=None, **headers):
+            parts = urllib.parse.urlsplit(url)
+            connect = http.client.HTTPSConnection if parts.scheme == "https" else http.client.HTTPConnection
+            with contextlib.closing(connect(parts.netloc)) as connection:
+                connection.request(method, parts.path + "?" + parts.query, body, headers)
+                answer = connection.getresponse()
+                return answer.status, answer.read()
+
+        key = "v2/é +(1)~%.txt"
+        put = sign("put_object", Key=key, ContentType="text/html", Metadata={"color": "dark red"})
+        self.assertEqual(send("PUT", put, b"<p>", **{"Content-Type": "text/html"})[0], 200)
+        self.assertEqual((Path(key).read_bytes(), os.getxattr(key, "user.color")), (b"<p>", b"dark red"))
+        get = sign("get_object", Key=key, ResponseContentDisposition='attachment; filename="a b"')
+        self.assertEqual(send("GET", get), (200, b"<p>"))
+        self.assertIn(b"<KeyCount>1<", send("GET", sign("list_objects_v2", Prefix="v2/"))[1])
+        upload = {"Key": "v2/parts", "UploadId": client.create_multipart_upload(Bucket=BUCKET, Key="v2/parts")["UploadId"]}
+        self.assertEqual(send("PUT", sign("upload_part", PartNumber=1, **upload), b"part")[0], 200)
+        self.assertEqual(send("DELETE", sign("abort_multipart_upload", **upload))[0], 204)
+        for method, url, headers in [
+            ("DELETE", get, {}), ("GET", get.replace("v2/", "v3/"), {}), ("GET", get + "&tagging", {}), ("GET", get.replace("Expires=", "Expires=1"), {}),
+            ("GET", sign("get_object", -5, Key=key), {}), ("PUT", put, {"Content-Type": "text/plain"}),
+            ("PUT", put, {"X-Amz-Copy-Source": BUCKET + "/presigned"}), ("PUT", put + "&x-amz-copy-source=demo/presigned", {}),
+        ]:
+            self.assertEqual(send(method, url, **headers)[0], 403, (method, url, headers))
 
 
 unittest.main()
