@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"regexp"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -254,6 +255,24 @@ var (
 	}
 )
 
+// tableAdvice names the keys of a table that was given a single value, or returns "" for any other key.
+func tableAdvice(k key) string {
+	if strings.EqualFold(k.name, "entrypoint") {
+		return `; give the whole command as entrypoint.prod, such as entrypoint.prod = "python3 main.py"`
+	}
+	var inside []string
+	for name, types := range appliesTo {
+		if types != noType && len(name) > len(k.name) && (key{name: name}).within(k.name) {
+			inside = append(inside, name)
+		}
+	}
+	if len(inside) == 0 {
+		return ""
+	}
+	slices.Sort(inside)
+	return "; use a table with keys such as " + strings.Join(inside[:min(len(inside), 5)], ", ")
+}
+
 func (m *Manifest) decodeError(err error, data []byte) error {
 	e, ok := errors.AsType[*toml.DecodeError](err)
 	if !ok {
@@ -269,7 +288,7 @@ func (m *Manifest) decodeError(err error, data []byte) error {
 	}
 	problem := strings.TrimPrefix(e.Error(), "toml: ")
 	if match := typeMismatch.FindStringSubmatch(problem); match != nil {
-		problem = "unexpected " + match[1] + typeAdvice[match[2]]
+		problem = "unexpected " + match[1] + cmp.Or(typeAdvice[match[2]], tableAdvice(k))
 	} else if strings.ContainsAny(line, "\u00a0“”‘’") {
 		problem += "; replace no-break spaces and typographic quotes with plain ones"
 	}

@@ -69,9 +69,13 @@ func TestParse(t *testing.T) {
 
 func TestErrorsNameLineAndKey(t *testing.T) {
 	for text, want := range map[string]string{
-		"name = web":           ":2: name: ",
-		"name = 1":             ":2: name: unexpected integer; use a quoted string",
-		"type = 'application'": ":2: type: ",
+		"name = web":              ":2: name: ",
+		"entrypoint = 'main.py'":  ":2: entrypoint: unexpected string; give the whole command as entrypoint.prod",
+		"Entrypoint = ['a', 'b']": ":2: Entrypoint: unexpected array; give the whole command as entrypoint.prod",
+		"drives = ['data']":       ":2: drives: unexpected string; use a table with keys such as drives.acl",
+		"build = 'make'":          ":2: build: unexpected string; use a table with keys such as build.args",
+		"name = 1":                ":2: name: unexpected integer; use a quoted string",
+		"type = 'application'":    ":2: type: ",
 		"[[triggers]]\n[[triggers.configuration]]\nretry = 1": ":3: ",
 		"policies = ['eu']":             ":2: policies: not supported",
 		"[[drives]]\nname = 'd'":        ":3: drives.name: not supported",
