@@ -61,7 +61,7 @@ var serverPrefix = regexp.MustCompile(`^(metaserver: \S+: )+`)
 func PublicText(err error) string {
 	hint := errs.HintOf(err)
 	if hint != "" {
-		hint = "; " + hint
+		hint = "; " + hintForAPI(hint)
 	}
 	for cause := err; cause != nil; {
 		var e *errs.Error

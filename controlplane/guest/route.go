@@ -88,7 +88,7 @@ func (h *Handler) table() []route {
 // why.
 var absent = map[string]string{
 	"/drives/*":           "not implemented: drive mounts on this port; send the request to the sandbox's URL",
-	"/terminal":           "not implemented: terminal page; connect to /terminal/ws, or run `agentdrive sandbox connect`",
+	"/terminal":           "not implemented: terminal page; connect to /terminal/ws with a WebSocket client",
 	"/network/tunnel/*":   "not implemented: network tunnels",
 	"/archive/*":          "not implemented: archives; keep files on a drive",
 	"/environment/reload": "not implemented: environment reload; the environment is fixed at creation",

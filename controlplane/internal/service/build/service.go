@@ -114,7 +114,7 @@ func (s *Service) BeginWith(ctx context.Context, t deploy.Target, source []byte)
 
 func (s *Service) begin(ctx context.Context, t deploy.Target, supply func(*resource) error) (string, error) {
 	if s.cfg.Builder == nil {
-		return "", api.NotImplemented("image builds", "this host cannot run sandboxes; see `agentdrive status`")
+		return "", api.NotImplemented("image builds", "this host cannot run sandboxes; the operator sees why in `agentdrive status`")
 	}
 	spec := request{ID: strings.ToLower(rand.Text()[:12]), Process: s.process, Expires: time.Now().Add(upload.TTL)}
 	r := &resource{Workspace: t.Workspace, Name: recordName(t), Spec: spec}

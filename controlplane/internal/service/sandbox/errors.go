@@ -35,7 +35,7 @@ func noImage(name string, known []string) error {
 	if len(known) > 0 {
 		have = strings.Join(known, ", ")
 	}
-	fix := "build or import one with `agentdrive image`"
+	fix := "build one with POST /v0/images, or have the operator import it with `agentdrive image import`"
 	if base := strings.TrimSuffix(name, ":latest"); base == "blaxel/jupyter-server" || base == "blaxel/nextjs" {
 		fix = "the operator builds it with `agentdrive image build-base " + base + "`"
 	}
