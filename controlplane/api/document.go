@@ -1,8 +1,10 @@
 package api
 
 import (
+	"cmp"
 	"encoding/json"
 	"net/http"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -11,22 +13,30 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// failure is the common part of all errors, for the document.
-type failure struct {
+// Failure is the common part of all errors, for the document.
+type Failure struct {
 	Error   string `json:"error" required:"true" doc:"What is wrong and what to do about it"`
 	Message string `json:"message" required:"true" doc:"The same"`
 	Code    any    `json:"code" required:"true" doc:"The HTTP status, or a word for programs"`
 	Status  int    `json:"status_code,omitempty" doc:"The HTTP status where code is a word"`
 }
 
+// sandboxFailure is an error at a sandbox's URL.
+type sandboxFailure struct {
+	Error any    `json:"error" required:"true" doc:"A text from the sandbox, or from the gateway an object with code, message and retryable"`
+	Code  string `json:"code,omitempty"`
+}
+
+// sandboxServer replaces the document's server for the routes of a sandbox.
+var sandboxServer = &huma.Server{URL: "{sandboxUrl}", Variables: map[string]*huma.ServerVariable{
+	"sandboxUrl": {Default: "http://127.0.0.1:7401/default/sandboxes/NAME", Description: "The field metadata.url of a sandbox"},
+}}
+
 // document describes endpoints as OpenAPI 3.1.
-func document(version string, s *schemas, endpoints []*endpoint) ([]byte, error) {
-	if version == "" {
-		version = "dev"
-	}
+func document(o Options, s *schemas, endpoints []*endpoint) ([]byte, error) {
 	doc := &huma.OpenAPI{
 		OpenAPI: "3.1.0",
-		Info:    &huma.Info{Title: "Agent Drive", Version: version, Description: "Control plane: drives, and the sandboxes that mount them."},
+		Info:    &huma.Info{Title: "Agent Drive", Version: cmp.Or(o.Version, "dev"), Description: "Control plane: drives, and the sandboxes that mount them."},
 		Servers: []*huma.Server{{URL: prefix}},
 		Components: &huma.Components{Schemas: s.registry, SecuritySchemes: map[string]*huma.SecurityScheme{
 			"bearer": {Type: "http", Scheme: "bearer", Description: "An API key or an access token"},
@@ -36,28 +46,20 @@ func document(version string, s *schemas, endpoints []*endpoint) ([]byte, error)
 			},
 		}},
 	}
-	failed := s.of(failure{})
 	s.of(meta{})
 	for _, e := range endpoints {
-		op := &huma.Operation{
-			OperationID: e.ID, Method: e.Method, Path: e.Path, Summary: e.Doc, Parameters: e.parameters(),
-			Tags: []string{strings.Trim(e.segments[0], "{}")},
-			Responses: map[string]*huma.Response{
-				strconv.Itoa(http.StatusOK): {Description: "Done", Content: s.content(e)},
-				"default":                   {Description: "Error", Content: jsonOf(failed)},
-			},
-		}
-		if _, empty := e.Reply.(NoContent); empty {
-			delete(op.Responses, strconv.Itoa(http.StatusOK))
-			op.Responses[strconv.Itoa(http.StatusNoContent)] = &huma.Response{Description: "Done"}
-		}
-		if e.Access != Public {
-			op.Security = []map[string][]string{{"bearer": {}}, {"header": {}}}
-		}
-		if e.Body != nil {
-			op.RequestBody = &huma.RequestBody{Content: jsonOf(e.checks.schema)}
-		}
+		op := s.operation(&e.Route, s.of(Failure{}))
+		op.Parameters = append(e.headers(), op.Parameters...)
 		doc.AddOperation(op)
+	}
+	for _, r := range o.Sandbox {
+		if taken := doc.Paths[r.Path]; taken != nil && taken.Servers == nil {
+			return nil, errs.E("api.document", errs.Invalid, "both the control plane and the sandbox API have "+r.Path, nil)
+		}
+		op := s.operation(&r, s.of(sandboxFailure{}))
+		op.Tags, op.Description = []string{"sandbox-api"}, "Send this request to the metadata.url of a sandbox."
+		doc.AddOperation(op)
+		doc.Paths[r.Path].Servers = []*huma.Server{sandboxServer}
 	}
 	text, err := json.Marshal(doc)
 	if err != nil {
@@ -66,12 +68,49 @@ func document(version string, s *schemas, endpoints []*endpoint) ([]byte, error)
 	return text, nil
 }
 
-// content is what an endpoint answers.
-func (s *schemas) content(e *endpoint) map[string]*huma.MediaType {
-	if _, ok := e.Reply.(HTML); ok {
-		return map[string]*huma.MediaType{"text/html": {Schema: &huma.Schema{Type: huma.TypeString}}}
+func (s *schemas) operation(r *Route, failed *huma.Schema) *huma.Operation {
+	tag, _, _ := strings.Cut(r.Path[1:], "/")
+	op := &huma.Operation{
+		OperationID: r.ID, Method: r.Method, Path: r.Path, Summary: r.Doc, Parameters: r.parameters(), RequestBody: s.requestBody(r),
+		Tags: []string{strings.Trim(tag, "{}")}, Responses: map[string]*huma.Response{"default": {Description: "Error", Content: jsonOf(failed)}},
 	}
-	return jsonOf(s.reply(e))
+	if _, empty := r.Reply.(NoContent); empty {
+		op.Responses[strconv.Itoa(http.StatusNoContent)] = &huma.Response{Description: "Done"}
+	} else {
+		op.Responses[strconv.Itoa(http.StatusOK)] = &huma.Response{Description: "Done", Content: s.content(r)}
+	}
+	if r.Conflict != nil {
+		op.Responses[strconv.Itoa(http.StatusConflict)] = &huma.Response{Description: "Conflict", Content: jsonOf(s.of(r.Conflict))}
+	}
+	if r.Access != Public {
+		op.Security = []map[string][]string{{"bearer": {}}, {"header": {}}}
+	}
+	return op
+}
+
+func (s *schemas) requestBody(r *Route) *huma.RequestBody {
+	binary := &huma.Schema{Type: huma.TypeString, Format: "binary"}
+	switch r.Body.(type) {
+	case nil:
+		return nil
+	case Bytes:
+		return &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"application/octet-stream": {Schema: binary}}}
+	case FileForm:
+		form := &huma.Schema{Type: huma.TypeObject, Required: []string{"file"}, Properties: map[string]*huma.Schema{"file": binary}}
+		return &huma.RequestBody{Required: true, Content: map[string]*huma.MediaType{"multipart/form-data": {Schema: form}}}
+	}
+	return &huma.RequestBody{Content: jsonOf(s.of(r.Body))}
+}
+
+// content is what a route answers.
+func (s *schemas) content(r *Route) map[string]*huma.MediaType {
+	switch text := (&huma.MediaType{Schema: &huma.Schema{Type: huma.TypeString}}); r.Reply.(type) {
+	case HTML:
+		return map[string]*huma.MediaType{"text/html": text}
+	case Text:
+		return map[string]*huma.MediaType{"text/plain": text}
+	}
+	return jsonOf(s.reply(r))
 }
 
 func jsonOf(s *huma.Schema) map[string]*huma.MediaType {
@@ -79,7 +118,7 @@ func jsonOf(s *huma.Schema) map[string]*huma.MediaType {
 }
 
 // reply is the schema of an answer.
-func (s *schemas) reply(e *endpoint) *huma.Schema {
+func (s *schemas) reply(e *Route) *huma.Schema {
 	one := s.of(e.Reply)
 	if e.Paged == NotPaged {
 		return one
@@ -95,8 +134,8 @@ func (s *schemas) reply(e *endpoint) *huma.Schema {
 	return &huma.Schema{AnyOf: []*huma.Schema{page, array}, Description: "An array for clients before " + versionPages}
 }
 
-// parameters are those of the path, the query and the headers.
-func (e *endpoint) parameters() []*huma.Param {
+// headers are the parameters that all routes of the control plane take.
+func (e *endpoint) headers() []*huma.Param {
 	text := &huma.Schema{Type: huma.TypeString}
 	out := []*huma.Param{{
 		Name: versionHeader, In: "header", Description: "Version of the protocol, " + versionArrays + " by default",
@@ -105,27 +144,44 @@ func (e *endpoint) parameters() []*huma.Param {
 	if e.Access != Public {
 		out = append(out, &huma.Param{Name: "X-Blaxel-Workspace", In: "header", Description: "The workspace, by default that of the credential", Schema: text})
 	}
-	for _, s := range e.segments {
-		if s[0] == '{' {
-			out = append(out, &huma.Param{Name: strings.Trim(s, "{}"), In: "path", Required: true, Schema: text})
+	return out
+}
+
+// parameters are those of the path and the query.
+func (r *Route) parameters() (out []*huma.Param) {
+	for segment := range strings.SplitSeq(r.Path, "/") {
+		if strings.HasPrefix(segment, "{") {
+			out = append(out, &huma.Param{Name: strings.Trim(segment, "{}"), In: "path", Required: true, Schema: &huma.Schema{Type: huma.TypeString}})
 		}
 	}
-	query := e.Query
-	if e.Paged == Pages {
-		query = append(query[:len(query):len(query)], pageParams...)
+	query := r.Query
+	if r.Paged == Pages {
+		query = slices.Concat(query, pageParams)
 	}
 	for _, p := range query {
-		schema := &huma.Schema{Type: huma.TypeString}
-		for _, v := range p.Enum {
-			if !p.Many {
-				schema.Enum = append(schema.Enum, v)
-			}
-		}
 		doc := p.Doc
 		if p.Many && p.Enum != nil {
 			doc += "; some of " + strings.Join(p.Enum, ", ") + ", separated by commas"
 		}
-		out = append(out, &huma.Param{Name: p.Name, In: "query", Description: doc, Schema: schema})
+		out = append(out, &huma.Param{Name: p.Name, In: "query", Description: doc, Required: p.Required, Schema: p.schema()})
 	}
 	return out
+}
+
+func (p Param) schema() *huma.Schema {
+	schema := &huma.Schema{Type: huma.TypeString}
+	switch {
+	case p.Integer:
+		schema.Type = huma.TypeInteger
+	case slices.Equal(p.Enum, []string{"true", "false"}):
+		schema.Type = huma.TypeBoolean
+	case !p.Many:
+		for _, v := range p.Enum {
+			schema.Enum = append(schema.Enum, v)
+		}
+	}
+	if p.Repeated {
+		return &huma.Schema{Type: huma.TypeArray, Items: schema}
+	}
+	return schema
 }

@@ -33,7 +33,7 @@ type meta struct {
 // pageParams are the parameters that every paged list has.
 var pageParams = []Param{
 	{Name: "cursor", Doc: "Continue behind the page that gave this cursor, with the same other parameters"},
-	{Name: "limit", Doc: "Elements of a page, 50 by default and 200 at most"},
+	{Name: "limit", Doc: "Elements of a page, 50 by default and 200 at most", Integer: true},
 	{Name: "sort", Doc: "Order, createdAt:desc by default", Enum: []string{
 		string(kernel.NewestFirst), string(kernel.OldestFirst), string(kernel.NameUp), string(kernel.NameDown)}},
 	{Name: "q", Doc: "Text in the name, the display name or a label"},

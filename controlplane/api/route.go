@@ -35,6 +35,9 @@ type Route struct {
 	// one element.
 	Reply any
 	Paged Paging
+	// Conflict is a zero value of the body of status 409, if that has more fields
+	// than Failure. It only goes into the document.
+	Conflict any
 	// Do returns a Reply, or a pointer to one; with BareArray a slice of them,
 	// with Pages what ListOf returns. Errors are a Problem or get their status
 	// by kind.
@@ -43,6 +46,15 @@ type Route struct {
 
 // HTML is a Reply that is a page for a browser.
 type HTML string
+
+// Text is a Reply that is plain text.
+type Text string
+
+// Bytes is a Body of any content and size, which Do reads from Request.HTTP.
+type Bytes struct{}
+
+// FileForm is like Bytes, for a multipart form with the field "file".
+type FileForm struct{}
 
 // NoContent is a Reply with status 204 and no body.
 type NoContent struct{}
@@ -78,6 +90,9 @@ type Param struct {
 	// them, separated by commas. nil: anything.
 	Enum []string
 	Many bool
+	// These go only into the document, and Do checks them. Repeated means that the
+	// parameter may be given several times.
+	Integer, Required, Repeated bool
 }
 
 // Request is a request that was checked.
@@ -90,7 +105,7 @@ type Request struct {
 	Body      any           // a pointer to the type of Route.Body
 	Header    http.Header   // of the answer
 	Base      string        // scheme and host under which the client reached us
-	HTTP      *http.Request // as it came; its body is consumed
+	HTTP      *http.Request // as it came; its body is consumed, unless that is Bytes
 
 	sent json.RawMessage
 }

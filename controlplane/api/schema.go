@@ -45,6 +45,9 @@ func schemaName(t reflect.Type, hint string) string {
 	}
 	name := huma.DefaultSchemaNamer(t, hint)
 	pkg := path.Base(t.PkgPath())
+	if strings.Contains(t.PkgPath(), "/controlplane/guest") || strings.HasSuffix(t.PkgPath(), "/node/agent") {
+		return "SandboxAPI" + name
+	}
 	if t.Name() != "" && t.PkgPath() != "" && pkg != commonPackage && pkg != "api" && !strings.HasPrefix(strings.ToLower(name), pkg) {
 		name = strings.ToUpper(pkg[:1]) + pkg[1:] + name
 	}
@@ -63,7 +66,7 @@ func (s *schemas) describe(e *endpoint) (err error) {
 		return errs.E("api", errs.Invalid, "route "+e.Method+" "+e.Path+" has no reply, no function or no id", nil)
 	}
 	s.of(e.Reply)
-	if e.Body != nil {
+	if e.hasJSONBody() {
 		e.checks = bodyChecks{registry: s.registry, schema: s.of(e.Body), typ: reflect.TypeOf(e.Body), strict: e.Access != Public}
 	}
 	return nil
@@ -106,4 +109,12 @@ func relax(t reflect.Type, schema *huma.Schema) {
 			field.Items.PatternDescription = ""
 		}
 	}
+}
+
+func (r *Route) hasJSONBody() bool {
+	switch r.Body.(type) {
+	case nil, Bytes, FileForm:
+		return false
+	}
+	return true
 }

@@ -36,6 +36,9 @@ type Options struct {
 	// there are none.
 	Mounts  func(context.Context) ([]obs.Sample, error)
 	Version string // of the program, for the document
+	// Sandbox has the routes that each sandbox serves at its own URL. They only go
+	// into the document, and have no Do.
+	Sandbox []Route
 }
 
 // Server serves the routes of services below /v0, with their OpenAPI document
@@ -72,7 +75,7 @@ func New(o Options, services ...Service) (*Server, error) {
 		}
 	}
 	var err error
-	s.document, err = document(o.Version, schemas, all)
+	s.document, err = document(o, schemas, all)
 	return s, err
 }
 
@@ -188,6 +191,11 @@ func (s *Server) answer(r *http.Request, h http.Header, e *endpoint, params map[
 		h.Set("Content-Security-Policy", "default-src 'none'; style-src 'unsafe-inline'; form-action 'self'; frame-ancestors 'none'")
 		return []byte(page), nil
 	}
+	if plain, ok := reply.(Text); ok {
+		h.Set("Content-Type", "text/plain; charset=utf-8")
+		h.Set("X-Content-Type-Options", "nosniff") // it may be a user's HTML
+		return []byte(plain), nil
+	}
 	h.Set("Content-Type", "application/json")
 	return encode(reply)
 }
@@ -271,7 +279,7 @@ func (e *endpoint) read(req *Request) error {
 			return err
 		}
 	}
-	if e.Body == nil {
+	if !e.hasJSONBody() {
 		return nil
 	}
 	var err error

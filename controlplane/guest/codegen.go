@@ -76,11 +76,13 @@ func (h *Handler) runEdit(ctx context.Context, provider *codemodel.Provider, mod
 	return appliedEdit{true, "Code edit applied", e.path, provider.Name, e.original, updated}, nil
 }
 
+type editRequest struct {
+	CodeEdit string `json:"codeEdit"`
+	Model    string `json:"model"`
+}
+
 func (h *Handler) fastApply(c *call) error {
-	var req struct {
-		CodeEdit string `json:"codeEdit"`
-		Model    string `json:"model"`
-	}
+	var req editRequest
 	path, err := h.path(c)
 	if err != nil {
 		return err

@@ -196,6 +196,12 @@ func list(path string) (*directory, error) {
 	return dir, nil
 }
 
+type writeRequest struct {
+	Content     string `json:"content"`
+	IsDirectory bool   `json:"isDirectory"`
+	Permissions string `json:"permissions"`
+}
+
 // write makes a directory or writes a file, from JSON or from a form.
 func (h *Handler) write(c *call) error {
 	path, err := h.path(c)
@@ -205,11 +211,7 @@ func (h *Handler) write(c *call) error {
 	if kind, _, _ := mime.ParseMediaType(c.r.Header.Get("Content-Type")); kind == "multipart/form-data" {
 		return h.writeForm(c, path)
 	}
-	var req struct {
-		Content     string `json:"content"`
-		IsDirectory bool   `json:"isDirectory"`
-		Permissions string `json:"permissions"`
-	}
+	var req writeRequest
 	if err := c.body(&req); err != nil {
 		return err
 	}

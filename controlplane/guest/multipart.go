@@ -49,15 +49,22 @@ type uploadedPart struct {
 	UploadedAt time.Time `json:"uploadedAt"`
 }
 
+type uploadRequest struct {
+	Permissions string `json:"permissions"`
+}
+
+type startedUpload struct {
+	ID   string `json:"uploadId"`
+	Path string `json:"path"`
+}
+
 // initiateUpload makes room for the parts of a file.
 func (h *Handler) initiateUpload(c *call) error {
 	path, err := h.path(c)
 	if err != nil {
 		return err
 	}
-	var req struct {
-		Permissions string `json:"permissions"`
-	}
+	var req uploadRequest
 	if err := c.body(&req); err != nil {
 		return err
 	}
@@ -83,10 +90,7 @@ func (h *Handler) initiateUpload(c *call) error {
 		return refused("upload", err)
 	}
 	h.uploads.add(u)
-	return c.reply(struct {
-		ID   string `json:"uploadId"`
-		Path string `json:"path"`
-	}{id, path})
+	return c.reply(startedUpload{id, path})
 }
 
 // add remembers u and drops the uploads that nobody went on with.
@@ -181,14 +185,16 @@ func (u *upload) store(number int, content io.Reader) (*uploadedPart, error) {
 
 func (u *upload) part(number int) string { return filepath.Join(u.dir, strconv.Itoa(number)) }
 
+type completionRequest struct {
+	Parts []struct {
+		PartNumber int    `json:"partNumber"`
+		ETag       string `json:"etag"`
+	} `json:"parts"`
+}
+
 // completeUpload puts the named parts together, in their order, as the file.
 func (h *Handler) completeUpload(c *call) error {
-	var req struct {
-		Parts []struct {
-			PartNumber int    `json:"partNumber"`
-			ETag       string `json:"etag"`
-		} `json:"parts"`
-	}
+	var req completionRequest
 	if err := c.body(&req); err != nil {
 		return err
 	}
@@ -280,6 +286,11 @@ func (h *Handler) abortUpload(c *call) error {
 	return c.reply(done{"Multipart upload aborted successfully", u.Path})
 }
 
+type partList struct {
+	ID    string          `json:"uploadId"`
+	Parts []*uploadedPart `json:"parts"`
+}
+
 func (h *Handler) listParts(c *call) error {
 	u, err := h.uploads.get(c.id, false)
 	if err != nil {
@@ -292,10 +303,11 @@ func (h *Handler) listParts(c *call) error {
 		parts = append(parts, p)
 	}
 	slices.SortFunc(parts, func(a, b *uploadedPart) int { return a.PartNumber - b.PartNumber })
-	return c.reply(struct {
-		ID    string          `json:"uploadId"`
-		Parts []*uploadedPart `json:"parts"`
-	}{u.ID, parts})
+	return c.reply(partList{u.ID, parts})
+}
+
+type uploadList struct {
+	Uploads []*upload `json:"uploads"`
 }
 
 func (h *Handler) listUploads(c *call) error {
@@ -306,7 +318,5 @@ func (h *Handler) listUploads(c *call) error {
 		all = append(all, u)
 	}
 	slices.SortFunc(all, func(a, b *upload) int { return a.InitiatedAt.Compare(b.InitiatedAt) })
-	return c.reply(struct {
-		Uploads []*upload `json:"uploads"`
-	}{all})
+	return c.reply(uploadList{all})
 }

@@ -43,6 +43,11 @@ func portsOf(pid int) ([]sockets.Socket, error) {
 	return ports, err
 }
 
+type portList struct {
+	Pid   int              `json:"pid"`
+	Ports []sockets.Socket `json:"ports"`
+}
+
 func (h *Handler) openPorts(c *call) error {
 	pid, err := c.pid()
 	if err != nil {
@@ -52,10 +57,11 @@ func (h *Handler) openPorts(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.reply(struct {
-		Pid   int              `json:"pid"`
-		Ports []sockets.Socket `json:"ports"`
-	}{pid, ports})
+	return c.reply(portList{pid, ports})
+}
+
+type monitorRequest struct {
+	Callback string `json:"callback"`
 }
 
 // monitorPorts calls back for each port that the process opens from now on.
@@ -64,9 +70,7 @@ func (h *Handler) monitorPorts(c *call) error {
 	if err != nil {
 		return err
 	}
-	var req struct {
-		Callback string `json:"callback"`
-	}
+	var req monitorRequest
 	if err := c.body(&req); err != nil {
 		return err
 	}

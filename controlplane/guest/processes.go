@@ -25,12 +25,12 @@ const (
 
 // processRequest is what POST /process takes.
 type processRequest struct {
-	Command           string            `json:"command"`
+	Command           string            `json:"command" required:"true"`
 	Name              string            `json:"name"`
 	WorkingDir        string            `json:"workingDir"`
 	Env               map[string]string `json:"env"`
 	WaitForCompletion bool              `json:"waitForCompletion"`
-	Timeout           *int              `json:"timeout"` // seconds, 0 for none
+	Timeout           *int              `json:"timeout" doc:"Seconds, or 0 for none"`
 	WaitForPorts      []int             `json:"waitForPorts"`
 	RestartOnFailure  bool              `json:"restartOnFailure"`
 	MaxRestarts       int               `json:"maxRestarts"`
@@ -299,16 +299,18 @@ func endAndWait(ctx context.Context, p *process.Process, end func(*process.Proce
 	}
 }
 
+type processLogs struct {
+	Stdout string `json:"stdout"`
+	Stderr string `json:"stderr"`
+	Logs   string `json:"logs"`
+}
+
 func (h *Handler) processLogs(c *call) error {
 	p, err := h.processes.Find(c.id)
 	if err != nil {
 		return err
 	}
-	return c.reply(struct {
-		Stdout string `json:"stdout"`
-		Stderr string `json:"stderr"`
-		Logs   string `json:"logs"`
-	}{p.Log().Tail(process.Stdout, fullLogs), p.Log().Tail(process.Stderr, fullLogs), p.Log().Merged(2 * fullLogs)})
+	return c.reply(processLogs{p.Log().Tail(process.Stdout, fullLogs), p.Log().Tail(process.Stderr, fullLogs), p.Log().Merged(2 * fullLogs)})
 }
 
 // streamLogs sends the output so far and what follows, line by line, until the

@@ -46,6 +46,11 @@ func isDir(path string) error {
 	return nil
 }
 
+type foundNames struct {
+	Matches []search.Match `json:"matches"`
+	Total   int            `json:"total"`
+}
+
 // find lists files or directories by name.
 func (h *Handler) find(c *call) error {
 	s, q, err := h.scope(c, true)
@@ -67,10 +72,12 @@ func (h *Handler) find(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.reply(struct {
-		Matches []search.Match `json:"matches"`
-		Total   int            `json:"total"`
-	}{matches, len(matches)})
+	return c.reply(foundNames{matches, len(matches)})
+}
+
+type rankedNames struct {
+	Matches []search.Ranked `json:"matches"`
+	Total   int             `json:"total"`
 }
 
 // fuzzySearch ranks paths by likeness. Some clients never send the query: then
@@ -104,10 +111,13 @@ func (h *Handler) fuzzySearch(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.reply(struct {
-		Matches []search.Ranked `json:"matches"`
-		Total   int             `json:"total"`
-	}{matches, len(matches)})
+	return c.reply(rankedNames{matches, len(matches)})
+}
+
+type foundLines struct {
+	Query   string       `json:"query"`
+	Matches []search.Hit `json:"matches"`
+	Total   int          `json:"total"`
 }
 
 // contentSearch finds lines that hold a text.
@@ -134,9 +144,5 @@ func (h *Handler) contentSearch(c *call) error {
 	if err != nil {
 		return err
 	}
-	return c.reply(struct {
-		Query   string       `json:"query"`
-		Matches []search.Hit `json:"matches"`
-		Total   int          `json:"total"`
-	}{query.Text, append([]search.Hit{}, hits...), len(hits)})
+	return c.reply(foundLines{query.Text, append([]search.Hit{}, hits...), len(hits)})
 }

@@ -127,15 +127,17 @@ func readUpTo(path string, limit int) (string, error) {
 	return string(b), nil
 }
 
+type treeRequest struct {
+	Files map[string]string `json:"files"`
+}
+
 // writeTree writes many files below a directory and answers with its listing.
 func (h *Handler) writeTree(c *call) error {
 	path, err := h.path(c)
 	if err != nil {
 		return err
 	}
-	var req struct {
-		Files map[string]string `json:"files"`
-	}
+	var req treeRequest
 	if err := c.body(&req); err != nil {
 		return err
 	}
@@ -159,14 +161,16 @@ func (h *Handler) writeTree(c *call) error {
 	return c.reply(dir)
 }
 
+type copyRequest struct {
+	Source      string `json:"source"`
+	Destination string `json:"destination"`
+	NoOverwrite bool   `json:"noOverwrite"`
+}
+
 // copyFiles copies without overwriting anything. (With overwriting, clients run
 // cp.)
 func (h *Handler) copyFiles(c *call) error {
-	var req struct {
-		Source      string `json:"source"`
-		Destination string `json:"destination"`
-		NoOverwrite bool   `json:"noOverwrite"`
-	}
+	var req copyRequest
 	if err := c.body(&req); err != nil {
 		return err
 	}

@@ -46,12 +46,14 @@ func TakeHandover() (*Handover, error) {
 	return &h, errors.Join(json.NewDecoder(f).Decode(&h), os.Unsetenv(handoverVariable))
 }
 
+type upgradeRequest struct {
+	Version string `json:"version"`
+	BaseURL string `json:"baseUrl"`
+}
+
 // upgrade replaces this program by the host's current one. The new program responds.
 func (h *Handler) upgrade(c *call) error {
-	var req struct {
-		Version string `json:"version"`
-		BaseURL string `json:"baseUrl"`
-	}
+	var req upgradeRequest
 	if c.r.ContentLength != 0 {
 		if err := c.body(&req); err != nil {
 			return err

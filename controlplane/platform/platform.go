@@ -18,6 +18,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/gateway"
+	"agentdrive/controlplane/guest"
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/secrets"
 	"agentdrive/controlplane/internal/service/build"
@@ -31,6 +32,7 @@ import (
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
+	hostagent "agentdrive/controlplane/node/agent"
 	"agentdrive/controlplane/region"
 	"agentdrive/fuseclient/s3gateway"
 	"agentdrive/internal/obs"
@@ -194,7 +196,9 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		workspaces.S3Endpoint = p.gatewayURL
 	}
 	services = append(services, p.previewServices()...)
-	p.api, err = api.New(api.Options{Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version}, services...)
+	p.api, err = api.New(api.Options{
+		Who: c.Directory, Log: c.Log, Metrics: c.Metrics, Mounts: c.Mounts, Version: c.Version, Sandbox: append(guest.Routes(), hostagent.Routes()...),
+	}, services...)
 	return p, err
 }
 

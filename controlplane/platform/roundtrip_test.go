@@ -142,7 +142,7 @@ func TestRoundTrip(t *testing.T) {
 	openAPI, zeros := s.do("GET", "/openapi.json", ""), map[string]any{}
 	for route, methods := range child(openAPI, "paths") {
 		schema := child(methods.(document), "put.requestBody.content.application/json.schema")
-		if schema == nil || child(methods.(document), "get") == nil {
+		if schema == nil || child(methods.(document), "get") == nil || methods.(document)["servers"] != nil { // the last is the sandbox API
 			continue
 		}
 		url := regexp.MustCompile(`\{\w+\}`).ReplaceAllString(path.Dir(strings.TrimPrefix(route, "/v0")), "shared")

@@ -97,10 +97,14 @@ func driveTools(t *testing.T, c *cluster.Cluster) {
 	wantOutput(t, c, "tools", "cat /work/sub/f", "two")
 	request("wrong", "POST", "/mcp", "401")
 	fromPage, err := http.NewRequest("POST", url+"/mcp", nil)
-	must(t, err)
+	if err != nil {
+		t.Fatal(err)
+	}
 	fromPage.Header.Set("Origin", "https://page.test")
 	answer, err := withBearer(key.APIKey).RoundTrip(fromPage)
-	must(t, err)
+	if err != nil {
+		t.Fatal(err)
+	}
 	if answer.Body.Close(); answer.StatusCode != http.StatusForbidden {
 		t.Errorf("a request from another origin: %s", answer.Status)
 	}
@@ -116,7 +120,7 @@ func driveTools(t *testing.T, c *cluster.Cluster) {
 	request(key.APIKey, "GET", "/content?path=/sub/up/secret", "400")
 	for _, refused := range []string{
 		"GET /content?path=/secret", "GET /content?path=/sub/../secret", "GET /files?path=/subway", "PUT /content?path=/new", "DELETE /files?path=/secret",
-		"DELETE /folders?path=/sub", "POST /rename?path=/secret&to=/sub/mine", "POST /rename?path=/sub/f&to=/f", "GET /diff?from=tools-try",
+		"DELETE /folders?path=/sub", "POST /folders?path=/subway", "PUT /content?path=/other/new", "POST /rename?path=/secret&to=/sub/mine", "POST /rename?path=/sub/f&to=/f", "GET /diff?from=tools-try",
 	} {
 		method, path, _ := strings.Cut(refused, " ")
 		request(key.APIKey, method, path, "403")

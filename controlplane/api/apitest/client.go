@@ -132,7 +132,7 @@ func (c *Client) check(method, path string, h http.Header, got *httptest.Respons
 	if method == http.MethodHead || method == http.MethodOptions || got.Code == http.StatusNoContent {
 		return
 	}
-	if strings.HasPrefix(got.Header().Get("Content-Type"), "text/html") {
+	if strings.HasPrefix(got.Header().Get("Content-Type"), "text/") {
 		return
 	}
 	if got.Header().Get("Content-Type") != "application/json" || !json.Valid(got.Body.Bytes()) {

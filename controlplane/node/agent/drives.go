@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/strictjson"
@@ -32,9 +33,9 @@ const (
 
 // mountRequest is the body of POST /drives/mount.
 type mountRequest struct {
-	DriveName string `json:"driveName"`
-	MountPath string `json:"mountPath"`
-	DrivePath string `json:"drivePath"`
+	DriveName string `json:"driveName" required:"true" doc:"NAME, or NAME@SNAPSHOT, which is read-only"`
+	MountPath string `json:"mountPath" required:"true"`
+	DrivePath string `json:"drivePath" doc:"The directory of the drive to mount; the default is /"`
 	ReadOnly  bool   `json:"readOnly"`
 	UIDMap    string `json:"uidMap"`
 	GIDMap    string `json:"gidMap"`
@@ -49,7 +50,8 @@ type mountReply struct {
 	mountRequest
 }
 
-type unmountReply struct {
+// mountOutcome is the reply to an unmount, and the part of mountReply that the OpenAPI document shows.
+type mountOutcome struct {
 	Success   bool   `json:"success"`
 	Message   string `json:"message"`
 	MountPath string `json:"mountPath"`
@@ -57,6 +59,15 @@ type unmountReply struct {
 
 type listReply struct {
 	Mounts []mountRequest `json:"mounts"`
+}
+
+// Routes describes the part of the sandbox API that the host serves, for api.Options.Sandbox.
+func Routes() []api.Route {
+	return []api.Route{
+		{Method: http.MethodPost, Path: drivesPath, ID: "MountSandboxDrive", Doc: "Mount a drive.", Body: mountRequest{}, Reply: mountOutcome{}},
+		{Method: http.MethodGet, Path: drivesPath, ID: "ListSandboxMounts", Doc: "List the mounted drives.", Reply: listReply{}},
+		{Method: http.MethodDelete, Path: drivesPath + "/{path}", ID: "UnmountSandboxDrive", Doc: "Unmount a drive, once its changes are durable.", Reply: mountOutcome{}},
+	}
 }
 
 // serveDrives answers /drives/mount and, with a rest of the path, what is below.
@@ -291,5 +302,5 @@ func (a *Agent) deleteMount(id, rest string, w http.ResponseWriter, r *http.Requ
 		return
 	}
 	a.mounted.Notify()
-	reply(w, http.StatusOK, unmountReply{true, "Drive unmounted successfully", at})
+	reply(w, http.StatusOK, mountOutcome{true, "Drive unmounted successfully", at})
 }

@@ -46,8 +46,8 @@ func (s *Service) Routes() []api.Route {
 			{Name: "search", Doc: "Only lines that contain this text"},
 			{Name: "executionId", Doc: "Only output of job executions whose ID starts with this"},
 			{Name: "taskId", Doc: "Only output of this task, such as task0"},
-			{Name: "limit", Doc: "Maximum number of lines; the default is 1000"},
-			{Name: "offset", Doc: "Number of newest lines to skip"},
+			{Name: "limit", Doc: "Maximum number of lines; the default is 1000", Integer: true},
+			{Name: "offset", Doc: "Number of newest lines to skip", Integer: true},
 			{Name: "interval", Doc: "Histogram interval, sent by clients; no histogram is returned"},
 		},
 	}}

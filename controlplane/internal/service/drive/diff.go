@@ -25,8 +25,8 @@ type DriveDiff struct {
 
 // DriveChange is one difference.
 type DriveChange struct {
-	Kind    string       `json:"kind" enum:"added,removed,modified,renamed"`
-	Path    string       `json:"path" doc:"Bytes that are not UTF-8 are replaced"`
+	Kind    string       `json:"kind" required:"true" enum:"added,removed,modified,renamed"`
+	Path    string       `json:"path" required:"true" doc:"Bytes that are not UTF-8 are replaced"`
 	Written bool         `json:"written,omitempty" doc:"A file on both sides was written, even if with the same bytes"`
 	Old     *ChangedFile `json:"old,omitempty"`
 	New     *ChangedFile `json:"new,omitempty"`
@@ -52,22 +52,27 @@ type FilePatch struct {
 func (s *Service) diffRoutes() []api.Route {
 	from := api.Param{Name: "from", Doc: "The old side: NAME or NAME@SNAPSHOT. The default for a fork is its state when it was made or last merged"}
 	side := api.Param{Name: "side", Doc: "For a fork, without from: parent shows what its parent has changed since their common base", Enum: []string{"fork", "parent"}}
+	selection := []api.Param{
+		from, side, byParam, sinceParam, {Name: "path", Doc: "Only this file or directory tree"},
+		{Name: "exclude", Doc: "Leave out what this line of a .gitignore would match", Repeated: true},
+		{Name: "gitignore", Doc: "Leave out what the new side's .gitignore files match", Enum: []string{"true", "false"}},
+	}
 	return []api.Route{
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/diff", ID: "DiffDrive", Access: api.Workload,
 			Doc: "List the changes that lead to a drive, or to NAME@SNAPSHOT.", Reply: DriveDiff{}, Do: s.diff,
-			Query: []api.Param{
-				from, side, byParam, sinceParam, {Name: "path", Doc: "Only this file or directory tree"},
-				{Name: "exclude", Doc: "Leave out what this line of a .gitignore would match; repeatable"},
-				{Name: "gitignore", Doc: "Leave out what the new side's .gitignore files match", Enum: []string{"true", "false"}},
-				{Name: "cursor", Doc: "nextCursor of the previous page"},
-			},
+			Query: append(slices.Clip(selection), api.Param{Name: "cursor", Doc: "nextCursor of the previous page"}),
+		},
+		{
+			Method: http.MethodGet, Path: "/drives/{driveName}/diff.patch", ID: "GetDrivePatch", Access: api.Workload,
+			Doc:   "Get all changes of a diff as one patch for git apply. Files of more than 4 MiB are only named.",
+			Query: selection, Reply: api.Text(""), Do: s.wholePatch,
 		},
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/patch", ID: "DiffDriveFile", Access: api.Workload,
 			Doc: "Compare the lines of a changed text file of up to 256 KiB.", Reply: FilePatch{}, Do: s.patch,
 			Query: []api.Param{
-				from, side, byParam, sinceParam, {Name: "path", Doc: "The file"}, {Name: "oldPath", Doc: "Its path on the old side, if it was renamed"},
+				from, side, byParam, sinceParam, {Name: "path", Doc: "The file", Required: true}, {Name: "oldPath", Doc: "Its path on the old side, if it was renamed"},
 				{Name: "below", Doc: "With by: the path that the diff was limited to"},
 			},
 		},
@@ -130,13 +135,19 @@ func (s *Service) openComparison(ctx context.Context, req *api.Request, name str
 	return c, err
 }
 
-func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
+// openFiltered is openComparison for the request's path, exclude and gitignore.
+func (s *Service) openFiltered(ctx context.Context, req *api.Request) (drivediff.Diff, error) {
 	c, err := s.openComparison(ctx, req, req.Query.Get("path"))
 	call := &c.Call
 	call.Cursor, call.Exclude, call.Gitignore = req.Query.Get("cursor"), meta.PatternsOf(req.Query["exclude"]), req.Query.Get("gitignore") == "true"
 	if err == nil && call.Gitignore { // which reads files above the path
 		_, err = s.openComparison(ctx, req, "/")
 	}
+	return c, err
+}
+
+func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
+	c, err := s.openFiltered(ctx, req)
 	if err != nil {
 		return nil, err
 	}
@@ -166,7 +177,7 @@ func renderFile(name string, f meta.FileInfo) *ChangedFile {
 func (s *Service) patch(ctx context.Context, req *api.Request) (any, error) {
 	name := req.Query.Get("path")
 	if name == "" {
-		return nil, errs.E("", errs.Invalid, "path is missing", nil)
+		return nil, errs.E("", errs.Invalid, "path is missing", nil).WithHint("GET /v0/drives/NAME/diff.patch has all files")
 	}
 	find := s.findChange
 	if byAuthor(req) {

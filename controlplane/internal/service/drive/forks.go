@@ -50,9 +50,16 @@ type MergeResult struct {
 	UncheckedMounts int             `json:"uncheckedMounts,omitempty" doc:"How many mounts were too old to say whether they were writing the changed files"`
 }
 
+// MergeFailure is the body of status 409 for a merge, an update or an undo.
+type MergeFailure struct {
+	api.Failure
+	ConflictCount uint64          `json:"conflictCount,omitempty" doc:"With the code MERGE_CONFLICT. Files in use give no conflicts"`
+	Conflicts     []MergeConflict `json:"conflicts,omitempty" doc:"The first 500"`
+}
+
 // MergeConflict is a path that both sides have changed.
 type MergeConflict struct {
-	Path       string `json:"path"`
+	Path       string `json:"path" required:"true"`
 	Ours       string `json:"ours" doc:"The kind of change in the drive that is changed"`
 	Theirs     string `json:"theirs" doc:"The kind of change in the other"`
 	Reason     string `json:"reason,omitempty" doc:"Why several files are one conflict"`
@@ -100,12 +107,12 @@ func (s *Service) forkRoutes() []api.Route {
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/merge", ID: "MergeDrive", Access: api.Workload,
 			Doc:  "Apply the changes of a fork to its parent. Conflicts and files in use give status 409.",
-			Body: DriveMerge{}, Reply: MergeResult{}, Do: s.mergeHandler(false),
+			Body: DriveMerge{}, Reply: MergeResult{}, Conflict: MergeFailure{}, Do: s.mergeHandler(false),
 		},
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/update", ID: "UpdateFork", Access: api.Workload,
 			Doc:  "Bring the newer changes of its parent into a fork. Conflicts and files in use give status 409.",
-			Body: DriveMerge{}, Reply: MergeResult{}, Do: s.mergeHandler(true),
+			Body: DriveMerge{}, Reply: MergeResult{}, Conflict: MergeFailure{}, Do: s.mergeHandler(true),
 		},
 		family,
 		older,

@@ -89,13 +89,13 @@ func (s *Service) historyRoutes() []api.Route {
 			Doc: "List who changed what, newest first.", Reply: DriveLog{}, Do: s.log,
 			Query: []api.Param{
 				byParam, sinceParam, {Name: "path", Doc: "Only this file or directory tree; the default is all that the caller may read"},
-				{Name: "cursor", Doc: "nextCursor of the previous page"}, {Name: "limit", Doc: "Entries per page: 100 by default, at most 1000"},
+				{Name: "cursor", Doc: "nextCursor of the previous page"}, {Name: "limit", Doc: "Entries per page: 100 by default, at most 1000", Integer: true},
 			},
 		},
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/undo", ID: "UndoDriveChanges", Access: api.Workload,
 			Doc:  "Take back the changes of one author, and keep all other work. Conflicts and files in use give status 409.",
-			Body: DriveUndo{}, Reply: RevertResult{}, Do: s.undo,
+			Body: DriveUndo{}, Reply: RevertResult{}, Conflict: MergeFailure{}, Do: s.undo,
 		},
 		{
 			Method: http.MethodPost, Path: "/drives/{driveName}/restore", ID: "RestoreDrivePath", Access: api.Workload,

@@ -6,7 +6,6 @@ import (
 	"io"
 	"net/http"
 	"path"
-	"slices"
 	"time"
 
 	"agentdrive/controlplane/api"
@@ -31,8 +30,11 @@ func (r driveSession) checkChange(name string) error {
 	return r.access.check(dir)
 }
 
+// finder is Tree.Place, or Tree.NewPlace for a change that creates missing directories.
+type finder func(*pathfs.Tree, context.Context, string) (pathfs.Place, error)
+
 // change calls apply for the request's path, and makes the outcome durable.
-func (s *Service) change(ctx context.Context, req *api.Request, apply func(driveSession, pathfs.Place) error) error {
+func (s *Service) change(ctx context.Context, req *api.Request, find finder, apply func(driveSession, pathfs.Place) error) error {
 	opening, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	r, _, err := s.openDrive(opening, req, meta.ReadWrite)
@@ -44,7 +46,7 @@ func (s *Service) change(ctx context.Context, req *api.Request, apply func(drive
 	if err := r.checkChange(name); err != nil {
 		return err
 	}
-	p, err := r.NewPlace(opening, name)
+	p, err := find(r.Tree, opening, name)
 	if err != nil {
 		return asInvalid(err)
 	}
@@ -59,9 +61,32 @@ func (s *Service) change(ctx context.Context, req *api.Request, apply func(drive
 func (s *Service) deleteFile(ctx context.Context, req *api.Request) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return api.NoContent{}, s.change(ctx, req, func(r driveSession, p pathfs.Place) error {
+	return api.NoContent{}, s.change(ctx, req, (*pathfs.Tree).Place, func(r driveSession, p pathfs.Place) error {
 		return r.Unlink(ctx, p)
 	})
+}
+
+func (s *Service) createFolder(ctx context.Context, req *api.Request) (any, error) {
+	name, err := pathfs.Clean(req.Query.Get("path"))
+	if err != nil || req.Query.Get("path") == "" {
+		return nil, errs.E("", errs.Invalid, `path must name a directory, without ".."`, err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
+	defer cancel()
+	r, _, err := s.openDrive(ctx, req, meta.ReadWrite)
+	if err != nil {
+		return nil, err
+	}
+	defer r.close()
+	if err := r.access.check(name); err != nil {
+		return nil, err
+	}
+	if _, err := r.MkdirAll(ctx, name); errs.Is(err, errs.NotDir) {
+		return nil, errs.E("", errs.Exist, "", err)
+	} else if err != nil {
+		return nil, err
+	}
+	return api.NoContent{}, r.Flush(ctx)
 }
 
 func (s *Service) deleteFolder(ctx context.Context, req *api.Request) (any, error) {
@@ -105,7 +130,7 @@ func (r driveSession) removeFolder(ctx context.Context, name string) error {
 func (s *Service) renameFile(ctx context.Context, req *api.Request) (any, error) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return api.NoContent{}, s.change(ctx, req, func(r driveSession, from pathfs.Place) error {
+	return api.NoContent{}, s.change(ctx, req, (*pathfs.Tree).Place, func(r driveSession, from pathfs.Place) error {
 		to := req.Query.Get("to")
 		if err := r.checkChange(to); err != nil {
 			return err
@@ -115,12 +140,8 @@ func (s *Service) renameFile(ctx context.Context, req *api.Request) (any, error)
 }
 
 func (s *Service) uploadFile(ctx context.Context, req *api.Request) (any, error) {
-	replace := req.Query.Get("replace")
-	if !slices.Contains([]string{"", "true", "false"}, replace) {
-		return nil, errs.E("", errs.Invalid, "replace must be true or false", nil)
-	}
-	err := s.change(ctx, req, func(r driveSession, p pathfs.Place) error {
-		_, err := r.WriteFile(ctx, p, req.HTTP.Body, replace == "true")
+	err := s.change(ctx, req, (*pathfs.Tree).NewPlace, func(r driveSession, p pathfs.Place) error {
+		_, err := r.WriteFile(ctx, p, req.HTTP.Body, req.Query.Get("replace") == "true")
 		if errs.Is(err, errs.Other) { // the drive's errors have a kind, so this one is the body's
 			return errs.E("", errs.Invalid, "the upload was cut off", err)
 		}

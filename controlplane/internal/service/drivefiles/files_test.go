@@ -72,6 +72,8 @@ func TestAccessAndValidation(t *testing.T) {
 		{identity.RoleWorkload, "POST rename?path=/a", 403, "API key"},
 		{identity.RoleWorkload, "DELETE files?path=/a", 403, "API key"},
 		{identity.RoleWorkload, "DELETE folders?path=/a", 403, "API key"},
+		{identity.RoleWorkload, "POST folders?path=/a", 403, "API key"},
+		{identity.RoleMember, "POST folders?path=/a/../b", 400, "must name a directory"},
 		{identity.RoleMember, "GET files", 404, "no such drive"},
 		{identity.RoleMember, "GET files?limit=1001", 400, "1 to 1000"},
 		{identity.RoleMember, "GET files?cursor=!", 400, "nextCursor"},

@@ -32,27 +32,31 @@ func (s *Service) Routes() []api.Route {
 		return nil
 	}
 	path := api.Param{Name: "path", Doc: "Path in the drive; symbolic links are not followed"}
+	target := api.Param{Name: path.Name, Doc: path.Doc, Required: true}
 	return []api.Route{{
 		Method: http.MethodGet, Path: "/drives/{driveName}/files", ID: "ListDriveFiles", Reply: Listing{}, Do: s.listFiles,
 		Doc: "List a directory by name, directories first.",
 		Query: []api.Param{path, {Name: "q", Doc: "Only names that contain this text, in any letter case"},
-			{Name: "cursor", Doc: "nextCursor of the previous page"}, {Name: "limit", Doc: "Entries per page: 100 by default, at most 1000"}},
+			{Name: "cursor", Doc: "nextCursor of the previous page"}, {Name: "limit", Doc: "Entries per page: 100 by default, at most 1000", Integer: true}},
 	}, {
 		Method: http.MethodGet, Path: "/drives/{driveName}/content", ID: "ReadDriveFile", Reply: Content{}, Do: s.readFile,
 		Doc:   "Read part of a regular file.",
-		Query: []api.Param{path, {Name: "offset", Doc: "First byte; the default is 0"}, {Name: "length", Doc: "Bytes: 4 MiB by default and at most"}},
+		Query: []api.Param{target, {Name: "offset", Doc: "First byte; the default is 0", Integer: true}, {Name: "length", Doc: "Bytes: 4 MiB by default and at most", Integer: true}},
 	}, {
-		Method: http.MethodPut, Path: "/drives/{driveName}/content", ID: "UploadDriveFile", Reply: api.NoContent{}, Do: s.uploadFile,
-		Doc:   "Store the raw request body as a file, which appears whole and durable.",
-		Query: []api.Param{path, {Name: "replace", Doc: "true replaces an existing file; by default that is a conflict"}},
+		Method: http.MethodPut, Path: "/drives/{driveName}/content", ID: "UploadDriveFile", Body: api.Bytes{}, Reply: api.NoContent{}, Do: s.uploadFile,
+		Doc:   "Store the raw request body as a file, which appears whole and durable. Missing directories are created.",
+		Query: []api.Param{target, {Name: "replace", Doc: "Replace an existing file; by default that is a conflict", Enum: []string{"true", "false"}}},
 	}, {
 		Method: http.MethodPost, Path: "/drives/{driveName}/rename", ID: "RenameDriveFile", Reply: api.NoContent{}, Do: s.renameFile,
-		Doc: "Rename or move a file or directory.", Query: []api.Param{path, {Name: "to", Doc: "New path, which must not exist"}},
+		Doc: "Rename or move a file or directory.", Query: []api.Param{target, {Name: "to", Doc: "New path, which must not exist; missing directories are created", Required: true}},
 	}, {
 		Method: http.MethodDelete, Path: "/drives/{driveName}/files", ID: "DeleteDriveFile", Reply: api.NoContent{}, Do: s.deleteFile,
-		Doc: "Delete anything but a directory.", Query: []api.Param{path},
+		Doc: "Delete anything but a directory.", Query: []api.Param{target},
+	}, {
+		Method: http.MethodPost, Path: "/drives/{driveName}/folders", ID: "CreateDriveFolder", Reply: api.NoContent{}, Do: s.createFolder,
+		Doc: "Create a directory and its parents, unless they exist.", Query: []api.Param{target},
 	}, {
 		Method: http.MethodDelete, Path: "/drives/{driveName}/folders", ID: "DeleteDriveFolder", Reply: api.NoContent{}, Do: s.deleteFolder,
-		Doc: "Delete a directory and its contents. It is not atomic, and safe to repeat.", Query: []api.Param{path},
+		Doc: "Delete a directory and its contents. It is not atomic, and safe to repeat.", Query: []api.Param{target},
 	}}
 }

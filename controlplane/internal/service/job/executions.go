@@ -53,7 +53,7 @@ func (s *Service) executionRoutes() []api.Route {
 		},
 		{Method: http.MethodGet, Path: all, ID: "ListJobExecutions", Doc: "List executions without their tasks.",
 			Reply: JobExecution{}, Paged: api.Pages, Do: s.listExecutions, Access: api.Deployed,
-			Query: []api.Param{{Name: "offset", Doc: "Only 0; use cursor"}}},
+			Query: []api.Param{{Name: "offset", Doc: "Only 0; use cursor", Integer: true}}},
 		{Method: http.MethodGet, Path: one, ID: "GetJobExecution", Doc: "Get an execution and its tasks.",
 			Reply: JobExecution{}, Do: s.getExecution, Access: api.Deployed},
 		{Method: http.MethodDelete, Path: one, ID: "DeleteJobExecution", Doc: "Cancel an execution.",

@@ -72,7 +72,7 @@ func (s *Service) Routes() []api.Route {
 		{Name: "start", Doc: "Earliest time, such as 2026-01-02T15:04:05Z"},
 		{Name: "end", Doc: "Latest time"},
 	}
-	list := append(slices.Clip(common), api.Param{Name: "limit", Doc: "Maximum number of results, up to 1000; the default is 100"})
+	list := append(slices.Clip(common), api.Param{Name: "limit", Doc: "Maximum number of results, up to 1000; the default is 100", Integer: true})
 	return []api.Route{
 		{
 			Method: http.MethodGet, Path: "/observability/metrics", ID: "GetMetrics",
