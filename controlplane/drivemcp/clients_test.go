@@ -110,19 +110,19 @@ func pictures(f *fixture) {
 }
 
 func links(f *fixture) {
-	f.put("/sub/docs/AGENTS.md", "use tabs")
-	for name, target := range map[string]string{"RULES.md": "d/../docs/AGENTS.md", "again": "../sub/RULES.md", "d": "docs", "dangling": "none", "loop": "loop"} {
+	f.put("/sub/help/AGENTS.md", "use tabs")
+	for name, target := range map[string]string{"RULES.md": "d/../help/AGENTS.md", "again": "../sub/RULES.md", "d": "help", "dangling": "none", "loop": "loop"} {
 		f.make("/sub/"+name, meta.Make{Mode: meta.ModeSymlink | 0o777, Target: target})
 	}
 	sub := f.with("/sub", meta.ReadWrite)
 	version := result[readResult](sub, `read {"path":"/again"}`).Version
 	version = result[written](sub, `edit {"path":"/again","oldString":"tabs","newString":"spaces","version":%q}`, version).Version
-	f.has("/sub/docs/AGENTS.md", "use spaces")
+	f.has("/sub/help/AGENTS.md", "use spaces")
 	sub.want(`grep {"path":"/RULES.md","pattern":"spaces"}`, `"path":"/RULES.md"`)
-	sub.want(`find {"glob":"AGENTS.md"}`, `["/docs/AGENTS.md"]`)
+	sub.want(`find {"glob":"AGENTS.md"}`, `["/help/AGENTS.md"]`)
 	sub.want(`list {"path":"/d"}`, `"AGENTS.md"`)
 	sub.want(`write {"path":"/d/e/new","content":"new"}`, "")
-	f.has("/sub/docs/e/new", "new")
+	f.has("/sub/help/e/new", "new")
 	for _, name := range []string{"dangling", "dangling/below", "loop"} {
 		sub.refuses(fmt.Sprintf(`read {"path":%q}`, name), "is a symbolic link to")
 		sub.refuses(fmt.Sprintf(`write {"path":%q,"content":"","overwrite":true}`, name), "is a symbolic link to")
@@ -130,7 +130,7 @@ func links(f *fixture) {
 	sub.want(`move {"from":"/dangling","to":"/moved"}`, "")
 	sub.want(`delete {"path":"/again","version":"`+version+`"}`, "")
 	sub.want(`delete {"path":"/d","recursive":true}`, "")
-	sub.want(`find {}`, `["/RULES.md","/docs/","/docs/AGENTS.md","/docs/e/","/docs/e/new","/loop","/moved"]`)
+	sub.want(`find {}`, `["/RULES.md","/help/","/help/AGENTS.md","/help/e/","/help/e/new","/loop","/moved"]`)
 }
 
 func ignoredFiles(f *fixture) {

@@ -125,7 +125,8 @@ func (f *files) readPart(a meta.Attr, in readArgs, enc encoding) (out readResult
 		if !isText || len(data) == 0 && wanted > 0 || enc.splitsCharacter(around, int(in.Offset-from)) {
 			return out, errs.Invalidf("%.300q is not text, or the range splits a character; set base64 to read its bytes", in.Path)
 		}
-		if out.Content = text; enc.isUTF16() {
+		out.Content = text
+		if enc.isUTF16() {
 			out.Encoding = enc
 		} else if !utf8.Valid(data) {
 			out.Encoding = windows1252

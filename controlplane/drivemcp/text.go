@@ -128,7 +128,8 @@ func (e encoding) sizeOf(text string, data []byte) (size int) {
 func (e encoding) lines(data []byte, limit uint32) (count uint32, end int) {
 	for at := 0; count < limit && at < len(data); {
 		r, size := e.next(data[at:])
-		if at += size; r == '\n' {
+		at += size
+		if r == '\n' {
 			count, end = count+1, at
 		}
 	}

@@ -105,7 +105,8 @@ func driveTools(t *testing.T, c *cluster.Cluster) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if answer.Body.Close(); answer.StatusCode != http.StatusForbidden {
+	answer.Body.Close()
+	if answer.StatusCode != http.StatusForbidden {
 		t.Errorf("a request from another origin: %s", answer.Status)
 	}
 	request(key.APIKey, "POST", "/mcp?path=/sub", "unknown query parameter")

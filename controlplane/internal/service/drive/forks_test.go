@@ -212,7 +212,7 @@ func (f family) permissions() {
 		{"GET /open/diff?path=sub&gitignore=true", "writer reader", 404},
 		{"GET /open/diff?path=/subway", "writer reader", 404},
 		{"GET /open/diff.patch", "writer reader", 200},
-		{"GET /open/diff.patch?path=/sub", "writer reader subtree", 200},
+		{"GET /open/diff.patch?path=/sub", "writer reader subtree", 404},
 		{"GET /open/patch?path=/sub/f", "writer reader subtree", 404},
 		{"GET /open/patch?path=/sub/f&oldPath=/f", "writer reader", 404},
 		{"GET /ruled/retention", "writer reader subtree", 200},

@@ -48,9 +48,10 @@ func (s *Service) wholePatch(ctx context.Context, req *api.Request) (any, error)
 		text, err := formatPatches(ctx, d, batch)
 		if err != nil {
 			return nil, err
-		} else if patch.WriteString(text); patch.Len() > maxPatch {
+		} else if patch.Len()+len(text) > maxPatch {
 			return nil, errLargePatch
 		}
+		patch.WriteString(text)
 	}
 	return api.Text(patch.String()), nil
 }
