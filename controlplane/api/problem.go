@@ -59,10 +59,14 @@ var serverPrefix = regexp.MustCompile(`^(metaserver: \S+: )+`)
 // PublicText is what an error says to users: its outermost message and the way
 // out, without the operations that led to it.
 func PublicText(err error) string {
-	hint := errs.HintOf(err)
-	if hint != "" {
-		hint = "; " + hintForAPI(hint)
+	if hint := errs.HintOf(err); hint != "" {
+		return PublicMessage(err) + "; " + hintForAPI(hint)
 	}
+	return PublicMessage(err)
+}
+
+// PublicMessage is PublicText without the hint, for a command line that shows the hint as it was written.
+func PublicMessage(err error) string {
 	for cause := err; cause != nil; {
 		var e *errs.Error
 		if !errors.As(cause, &e) {
@@ -73,11 +77,11 @@ func PublicText(err error) string {
 			_, message, _ = strings.Cut(message, ": ")
 		}
 		if message != "" {
-			return message + hint
+			return message
 		}
 		cause = e.Err
 	}
-	return errs.KindOf(err).String() + hint
+	return errs.KindOf(err).String()
 }
 
 // write answers with p. The envelope fits the errors of all routes: error, code

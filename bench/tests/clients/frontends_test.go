@@ -66,7 +66,7 @@ var behaviours = []behaviour{
 	{"a rename", "mkdir d; touch d/f", "rename d e", showAll, "e/f:f e:d", nil},
 	{"a rename over a file", oldFile + "echo new >g", "rename g f", "cat f; " + showAll, "new f:f",
 		map[string]string{"rest": "refused old f:f g:f"}},
-	{"a rename to missing parents", oldFile, "rename f d/f", showAll, "d/f:f d:d", map[string]string{"cp": "refused f:f"}},
+	{"a rename to missing parents", oldFile, "rename f d/f", showAll, "d/f:f d:d", map[string]string{"rest cp": "refused f:f"}},
 	{"a rename into itself", "mkdir d", "rename d d/e/f", showAll, "refused d:d", nil},
 	{"a rename to a hard link", oldFile + "ln f g", "rename f g", showAll, "refused f:f g:f", nil},
 

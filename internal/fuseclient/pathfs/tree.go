@@ -35,7 +35,7 @@ type Options struct {
 	// "../a/file" in the root can be followed, although it leaves the root on its way.
 	Subtree string
 
-	// NoParents fails with errs.NotExist instead of creating parent directories (`mv`).
+	// NoParents fails with errs.NotExist instead of creating parent directories (a rename with REST or `mv`).
 	NoParents bool
 	// MakeParent, if set, creates each missing parent directory (S3 marks the directory, and file
 	// restore copies it from the backup).

@@ -81,14 +81,13 @@ func Relay(ctx context.Context, s *Service, who identity.Principal, method strin
 	if err == nil {
 		return reply, nil
 	}
-	kind, text, hint := errs.KindOf(err), api.PublicText(err), errs.HintOf(err)
+	kind, text, hint := errs.KindOf(err), api.PublicMessage(err), errs.HintOf(err)
 	if problem, ok := errors.AsType[*api.Problem](err); ok {
 		text = problem.Message
 		if problem.Status == http.StatusConflict {
 			kind = errs.Exist
 		}
 	}
-	text = strings.TrimSuffix(text, "; "+hint)
 	if who.Workspace != s.Workspace { // the servers know drives by their names in the cluster
 		text, hint = strings.ReplaceAll(text, who.Workspace+between, ""), strings.ReplaceAll(hint, who.Workspace+between, "")
 	}

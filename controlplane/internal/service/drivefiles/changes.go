@@ -135,6 +135,7 @@ func (s *Service) renameFile(ctx context.Context, req *api.Request) (any, error)
 		if err := r.checkChange(to); err != nil {
 			return err
 		}
+		r.NoParents = true // a missing directory is more likely a typing mistake here
 		return r.Rename(ctx, from.Path, to, pathfs.Exclusive)
 	})
 }

@@ -48,7 +48,7 @@ func (s *Service) Routes() []api.Route {
 		Query: []api.Param{target, {Name: "replace", Doc: "Replace an existing file; by default that is a conflict", Enum: []string{"true", "false"}}},
 	}, {
 		Method: http.MethodPost, Path: "/drives/{driveName}/rename", ID: "RenameDriveFile", Reply: api.NoContent{}, Do: s.renameFile,
-		Doc: "Rename or move a file or directory.", Query: []api.Param{target, {Name: "to", Doc: "New path, which must not exist; missing directories are created", Required: true}},
+		Doc: "Rename or move a file or directory.", Query: []api.Param{target, {Name: "to", Doc: "New path, which must not exist, in a directory that does", Required: true}},
 	}, {
 		Method: http.MethodDelete, Path: "/drives/{driveName}/files", ID: "DeleteDriveFile", Reply: api.NoContent{}, Do: s.deleteFile,
 		Doc: "Delete anything but a directory.", Query: []api.Param{target},
