@@ -139,7 +139,8 @@ func (d *dirCache) setHandle(handle uint64, fill *dirFill) {
 // closeListing forgets a handle. The kernel has applied all its replies.
 func (c *conn) closeListing(dir, handle uint64) {
 	c.nodes.updateListing(dir, func(d *dirCache) {
-		if delete(d.handles, handle); len(d.handles) == 0 {
+		delete(d.handles, handle)
+		if len(d.handles) == 0 {
 			d.handles = nil // most directories are closed, and a map keeps its memory
 		}
 	})
