@@ -68,7 +68,7 @@ test-quick: console ## unit tests in short mode, without the race detector or wh
 	CGO_ENABLED=0 $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: console ## the tests that are too slow for `make test`, and then make test-race
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 actionlint standard-kernel $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 	@$(MAKE) --no-print-directory test-race
 

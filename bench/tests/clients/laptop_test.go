@@ -184,11 +184,14 @@ agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set 
 
 	l.want("agentdrive drive merge app-agent; agentdrive cat app:/repo/src/main", "removed 1 2 3 4")
 	l.want("agentdrive drive log app /repo/src/main", "service-account/developer (merge/app-agent)")
+	l.want("agentdrive drive diff app --by merge/app-agent --patch --exclude .git", "2 3 +4")
 	l.want("agentdrive drive undo app --by merge/app-agent; agentdrive cp -r app:/repo back; diff -r project/src back/src; git -C back log --format=%s", "first")
 	l.want("agentdrive drive get app; agentdrive drive list | cut -d' ' -f1", "forks: app-agent history:")
 	l.want("agentdrive drive list | cut -d' ' -f1; echo end", "DRIVE app app-agent end")
 	l.want("agentdrive cp -r app-agent:/repo/src app:/copy; agentdrive cp app:/copy/main app:/twin; agentdrive cat app:/twin", "1 2 3 4")
 	l.want(`eval "$(agentdrive env)"; echo $BL_WORKSPACE $BL_RUN_URL; agentdrive sandbox list`, "laptop "+env["BL_RUN_URL"]+" SANDBOX STATUS IMAGE MEMORY agent")
+	l.want(`mkdir web; printf 'type = "sandbox"\nimage = "blaxel/base-image"\n[runtime]\nmemory = 256\n' >web/blaxel.toml
+agentdrive deploy web; agentdrive sandbox delete web`, "sandbox web deployed at "+env["BL_RUN_URL"]+"/laptop/")
 	l.want(`mkfifo events; agentdrive watch app /copy >events & exec <events; read ready; agentdrive rm app:/copy/main >&2; read change; kill $!; echo $change`,
 		"REMOVE /copy/main")
 	l.want(`mkfifo replies; { echo '{"jsonrpc":"2.0","id":1,"method":"initialize","params":{"protocolVersion":"2025-06-18","capabilities":{},"clientInfo":{"name":"t","version":"1"}}}'

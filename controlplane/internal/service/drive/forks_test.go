@@ -62,6 +62,7 @@ func TestForks(t *testing.T) {
 	t.Run("inheritance", func(t *testing.T) { newFamily(t, s).inheritance() })
 	t.Run("permissions", func(t *testing.T) { newFamily(t, s).permissions() })
 	t.Run("workspaces", func(t *testing.T) { newFamily(t, s).workspaces() })
+	t.Run("relay", func(t *testing.T) { newFamily(t, s).relayedCalls() })
 	t.Run("requests", func(t *testing.T) { newFamily(t, s).requests() })
 }
 
