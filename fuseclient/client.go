@@ -59,6 +59,7 @@ type Config struct {
 	Cache      int64 // bytes of block data in memory; default 256 MiB, negative for none
 	Disk       DiskCache
 	MaxDirty   int    // bytes buffered before writes wait; default 256 MiB
+	MaxFiles   int    // inodes whose metadata is cached; default core.DefaultMaxNodes
 	Meter      *Meter // the session's metrics; may be nil
 	NoRing     bool   // ignored
 	Sessions   SessionFiles
@@ -174,7 +175,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		r.log.Warn("cannot create the session's file; after a crash, other mounts will wait for it to expire", "err", err)
 	}
 	r.core = core.New(core.Config{
-		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
+		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, MaxNodes: cfg.MaxFiles, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
 		Journal: r.journal != nil, NoLeases: cfg.NoLeases, WriteLog: cfg.WriteLog && cfg.Mode == meta.ReadWrite,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,

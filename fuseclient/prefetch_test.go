@@ -107,7 +107,7 @@ func (m *modelTree) walk(c *fuseclient.Client, dir meta.Ino, enter func(meta.Ino
 }
 
 func TestWalkSeesChangesAheadOfIt(t *testing.T) {
-	for _, version := range []meta.ClusterVersion{meta.ClusterV1, meta.ClusterV2} {
+	for _, version := range []meta.ClusterVersion{meta.ClusterV1, meta.ClusterV2, meta.ClusterV5} {
 		t.Run(fmt.Sprint("version ", version), func(t *testing.T) {
 			c, m := newModelTree(t, version)
 			walker, other := c.open("walker", "demo", "/sub"), c.open("other", "demo", "/")
@@ -122,7 +122,7 @@ func TestWalkSeesChangesAheadOfIt(t *testing.T) {
 }
 
 func TestWalkPrefetchesWithoutRecalling(t *testing.T) {
-	c, m := newModelTree(t, meta.ClusterV2)
+	c, m := newModelTree(t, meta.ClusterV5)
 	writer, walker := c.open("writer", "demo", "/sub"), c.open("walker", "demo", "/sub")
 	leaves := m.dirs[(modelDirs-1)/3:]
 	busy := leaves[len(leaves)/2]
@@ -142,7 +142,7 @@ func TestWalkPrefetchesWithoutRecalling(t *testing.T) {
 
 func TestRandomLookupsPrefetchLittle(t *testing.T) {
 	const dirs, files, lookups = 60, 400, 200
-	c, m := newModelTree(t, meta.ClusterV2)
+	c, m := newModelTree(t, meta.ClusterV5)
 	maker := c.open("filler", "demo", "/large")
 	for i := range dirs {
 		dir := do[*meta.EntryResult](t, maker, &meta.Make{Parent: maker.Root().Ino, Name: fmt.Sprint(i), Mode: meta.ModeDir | 0o755}).Attr.Ino
@@ -159,5 +159,45 @@ func TestRandomLookupsPrefetchLittle(t *testing.T) {
 	}
 	if n := reader.Stats().ReadLeases; n > dirs*files/2 {
 		t.Errorf("%d lookups fetched %d of %d files", lookups, n, dirs*files)
+	}
+}
+
+// The only mount of a drive reads and changes a tree that it did not create with few round trips,
+// in whatever order. A second mount's visit costs it one more.
+func TestOnlyMountHardlyWaits(t *testing.T) {
+	c, m := newModelTree(t, meta.ClusterV5)
+	agent := c.open("agent", "demo", "/sub")
+	waitsOf := func(work func()) uint64 {
+		before := agent.Stats().Waits
+		work()
+		return agent.Stats().Waits - before
+	}
+	readAll := func() { m.walk(agent, m.dirs[0], func(meta.Ino) bool { return true }) }
+	if n := waitsOf(readAll); n > modelDirs {
+		t.Errorf("reading %d files waits %d times", modelDirs*modelFiles, n)
+	}
+	if n := waitsOf(readAll); n > 0 {
+		t.Errorf("reading them again waits %d times", n)
+	}
+	chmodAll := func(name string) func() {
+		return func() {
+			for _, dir := range m.dirs {
+				do[*meta.AttrResult](t, agent, &meta.SetAttr{Ino: m.lookup(agent, dir, name).Ino, Set: meta.SetMode, Mode: 0o600})
+			}
+		}
+	}
+	if n := waitsOf(chmodAll("f0")); n != 1 {
+		t.Errorf("changing a file in each of %d directories waits %d times, want once", modelDirs, n)
+	}
+
+	other := c.open("other", "demo", "/sub")
+	if mode := m.lookup(other, m.dirs[modelDirs-1], "f0").Mode & 0o777; mode != 0o600 {
+		t.Errorf("a second mount sees the mode %o", mode)
+	}
+	if err := other.Close(c.ctx()); err != nil {
+		t.Fatal(err)
+	}
+	if n := waitsOf(chmodAll("f1")); n != 1 {
+		t.Errorf("after the second mount has gone, the same waits %d times, want once", n)
 	}
 }

@@ -10,7 +10,7 @@ var archiveNoise = []weighted{
 	{Unlink, 3}, {Rename, 3}, {Create, 4}, {Lookup, 3}, {Open, 3}, {Truncate, 2}, {Write, 3}, {Read, 6}, {Fsync, 2}, {Close, 1},
 }
 
-func (p *Plan) isArchive() bool { return p.sliced() && p.Seed%4 == 1 }
+func (p *Plan) isArchive() bool { return p.sliced() && p.baseSeed()%4 == 1 }
 
 // archivePlan has one mount write files and set their attributes, as tar does, while all
 // mounts read, overwrite and remove them.

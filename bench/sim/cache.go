@@ -179,7 +179,7 @@ func (k *kernel) takes(ino meta.Ino, version uint64) bool {
 func (k *kernel) fill(attr *meta.Attr, timeout client_core.Time, version uint64) *ref {
 	r := k.refs[attr.Ino]
 	if !k.takes(attr.Ino, version) {
-		if !k.c.w.leases {
+		if !k.c.leases {
 			// Without leases this is all that tells of other clients' writes, and
 			// Linux misses it here: a model that did so would find nothing else.
 			k.dropPages(r, 0, ^uint32(0))

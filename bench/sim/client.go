@@ -42,6 +42,7 @@ type client struct {
 	log      *mountLog // of the newest session, if the plan has write logs
 	conn     *conn     // newest
 	want     uint64    // number of the newest stream asked for
+	leases   bool      // its daemon asks for leases
 	incEpoch bool      // its kernel has FUSE_NOTIFY_INC_EPOCH
 	keyless  bool      // it lacks the cluster key, so its sessions are untrusted
 	paused   bool
@@ -91,7 +92,14 @@ func (c *client) boot() {
 		cfg.Open.Capability.Facts.Labels = map[string]string{meta.LabelUntrusted: "true"}
 	}
 	cfg.NewBlockID = c.newBlockID
-	cfg.NoLeases, cfg.WriteLog = !c.w.leases, c.w.plan.hasWriteLogs()
+	c.leases = c.takesLeases()
+	cfg.NoLeases, cfg.WriteLog = !c.leases, c.w.plan.hasWriteLogs()
+	if c.w.plan.isCurrent() || c.w.plan.Seed%20 == 10 {
+		cfg.MissEarns = 32 << c.rng.IntN(8) // the trees are too small for the default to fetch much
+		if c.rng.IntN(4) == 0 {
+			cfg.MaxNodes = 4 + c.rng.IntN(40)
+		}
+	}
 	c.incEpoch = c.rng.IntN(4) > 0
 	cfg.IncEpoch = c.incEpoch
 	cfg.Break = c.w.rule.client()
@@ -106,6 +114,9 @@ func (c *client) boot() {
 	}
 	if c.w.plan.Untrusted && version == meta.ClusterV3 || cfg.WriteLog {
 		version = meta.ClusterV4
+	}
+	if c.w.plan.isCurrent() {
+		version = meta.MaxClusterVersion
 	}
 	c.later(span(c.rng, 0, 50*ms), func() { c.post(client_core.ClusterVersion{Version: version}) })
 }

@@ -58,9 +58,9 @@ func newFleet(t *testing.T, cfg fleetConfig) *fleet {
 		leader:  core.New(core.Config{Break: cfg.broken}),
 		replica: &node{w: w, mem: kv.NewMem(), machine: state.Machine{Group: 1}},
 	}
-	f.apply(&state.Entry{Items: []state.Item{{Internal: &state.RaiseVersion{Version: meta.ClusterV4}}}})
+	f.apply(&state.Entry{Items: []state.Item{{Internal: &state.RaiseVersion{Version: meta.MaxClusterVersion}}}})
 	f.apply(&state.Entry{Items: []state.Item{{Internal: &state.InitDrive{Drive: theDrive, Name: "fleet"}}}})
-	f.post(core.VersionCommitted{Version: meta.ClusterV4})
+	f.post(core.VersionCommitted{Version: meta.MaxClusterVersion})
 	f.post(core.BecameLeader{Term: 1})
 	for id := range cfg.mounts {
 		m := &fleetMount{f: f, id: id, rng: w.rand(fmt.Sprint("agent ", id)), vfs: newVFS()}
@@ -69,7 +69,7 @@ func newFleet(t *testing.T, cfg fleetConfig) *fleet {
 			Open: meta.Open{Capability: meta.Capability{Drive: theDrive, Path: "/"}},
 		})
 		f.mounts = append(f.mounts, m)
-		m.post(client_core.ClusterVersion{Version: meta.ClusterV4})
+		m.post(client_core.ClusterVersion{Version: meta.MaxClusterVersion})
 	}
 	return f
 }

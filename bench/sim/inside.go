@@ -10,7 +10,7 @@ import (
 // epoch would take it away. The adapter tells the core before and after.
 func (c *client) mountsInside() {
 	rng := c.w.rand(fmt.Sprintf("inside %d.%d", c.id, c.incarnations))
-	if !c.incEpoch || !c.w.leases || rng.IntN(4) > 0 {
+	if !c.incEpoch || !c.leases || rng.IntN(4) > 0 {
 		return
 	}
 	on := false

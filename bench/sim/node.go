@@ -69,6 +69,9 @@ func (n *node) boot() {
 	cfg.LogBudget = cfg.Reclaim // as small, so that sessions with time slices get windows
 	if rng := n.w.rand("crowded"); rng.IntN(4) == 0 {
 		cfg.MaxLeases = 2 + rng.IntN(8)
+		if n.w.plan.isCurrent() {
+			cfg.MaxGroupLeases = 2 * cfg.MaxLeases
+		}
 	}
 	n.core, n.ended = core.New(cfg), nil
 	if n.w.plan.Untrusted || n.w.plan.hasWriteLogs() {

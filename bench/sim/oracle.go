@@ -423,6 +423,9 @@ func (o *oracle) replied(c *client, f *meta.Reply) {
 	if !first {
 		return // of a second transmission: the core ignores it
 	}
+	if n := len(f.Grants); n > 0 && f.Grants[n-1].Ino == meta.WholeDrive {
+		o.stats.driveLeases++
+	}
 	switch x.op.Kind() {
 	case meta.KindAcquire, meta.KindSetLock, meta.KindGetLock:
 		return // of the leader's memory
@@ -432,6 +435,11 @@ func (o *oracle) replied(c *client, f *meta.Reply) {
 		if list, ok := x.op.(*meta.ListDir); ok && list.Speculative {
 			o.stats.Prefetches++
 		}
+	}
+	if tree, ok := f.Outcome.Result.(*meta.TreeResult); ok {
+		o.stats.treePages += len(tree.Pages)
+		o.readDone(c, x, meta.Outcome{Result: withoutGrants(tree)})
+		return
 	}
 	if x.op.Kind().IsRead() {
 		o.readDone(c, x, f.Outcome)

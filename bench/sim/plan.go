@@ -141,10 +141,13 @@ const planTime = 6 * s
 // others most clients are of earlier releases.
 const firstSliced = uint64(1) << 31
 
-func (p *Plan) sliced() bool { return p.Seed >= firstSliced && p.Seed < focused }
+func (p *Plan) sliced() bool { return p.baseSeed() >= firstSliced && p.baseSeed() < focused }
 
 // NewPlan makes the plan of a seed.
 func NewPlan(seed uint64) *Plan {
+	if seed >= firstCurrent {
+		return currentPlan(seed)
+	}
 	rng := rand.New(rand.NewPCG(seed, 0x73696d))
 	p := &Plan{Seed: seed, Clients: 2 + rng.IntN(3), Leases: seed%4 != 0, Slow: seed%3 == 0}
 	if p.hasWriteLogs() {

@@ -94,7 +94,7 @@ var ruleNames = [rules]string{
 // clientBreaks are the words of fuseclient/core.Config.Break.
 var clientBreaks = []string{
 	"C2-attr-in-create", "C3-long", "C4-no-inval", "C5-no-entry", "C7-flush-first", "C8-append-offset",
-	"C9-wait-for-log", "D4-no-self-recall", "ack-before-flush", "log-reorder", "keep-after-recall",
+	"C9-wait-for-log", "D4-no-self-recall", "ack-before-flush", "log-reorder", "keep-after-recall", "C14-no-report",
 }
 
 // serverBreak is the first rule that the server's core breaks, clientBreak the

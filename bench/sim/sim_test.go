@@ -207,6 +207,39 @@ func TestTimeSlices(t *testing.T) {
 	}
 }
 
+// currentSeed cycles through the kinds of plans.
+func currentSeed(i int) uint64 {
+	return firstCurrent + []uint64{0, firstSliced, focused, firstLogged}[i%4] + *firstFlag + uint64(i/4)
+}
+
+// TestDriveLease runs plans in which a mount is often alone on its drive (rules S12 and C14). In
+// every fifth, the mounts are untrusted.
+func TestDriveLease(t *testing.T) {
+	plan := func(i int) *Plan {
+		p := NewPlan(currentSeed(i))
+		p.Untrusted = p.Untrusted || i%5 == 0
+		p.Liar = i%10 == 0 && !p.hasWriteLogs()
+		return p
+	}
+	rule, failed := theRule(t), 0
+	var sum Stats
+	for i, res := range runAll(seedsUsual()/2, rule, plan) {
+		sum.add(res.Stats)
+		if res.Failure == nil {
+			continue
+		}
+		if failed++; failed > 2 {
+			t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
+		} else {
+			report(t, plan(i), rule, res.Failure)
+		}
+	}
+	t.Logf("%d drive leases, %d pages of trees", sum.driveLeases, sum.treePages)
+	if sum.driveLeases == 0 || sum.treePages == 0 {
+		t.Errorf("the seeds leave something out: %+v", sum)
+	}
+}
+
 // TestSameSeedSameTrace: a seed replays exactly.
 func TestSameSeedSameTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 20; seed++ {
@@ -314,6 +347,12 @@ func ruleSeeds(rule Rule) []uint64 {
 	special := focused
 	if strings.HasPrefix(rule.String(), "S11-") {
 		special = firstLogged
+	}
+	if name := rule.String(); strings.HasPrefix(name, "S12-") || strings.HasPrefix(name, "C14-") {
+		for i := range n {
+			list = append(list, currentSeed(i))
+		}
+		return list
 	}
 	for i := range uint64(focusedUsual) {
 		list = append(list, special+i)

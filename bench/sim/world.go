@@ -123,6 +123,7 @@ type Stats struct {
 	Records                    int // of delegated logs
 	Recalls                    int // frames
 	replayed                   int // frames of write logs
+	driveLeases, treePages     int
 	Crowded                    int // leases asked back from sessions that had too many
 	Postponed                  int // recalls that waited for the end of a time slice
 	Prefetches, ListedMaps     int // speculative listings; extent maps that came with listings
@@ -281,6 +282,8 @@ func (a *Stats) add(b Stats) {
 	a.Records += b.Records
 	a.Recalls += b.Recalls
 	a.replayed += b.replayed
+	a.driveLeases += b.driveLeases
+	a.treePages += b.treePages
 	a.Crowded += b.Crowded
 	a.Prefetches += b.Prefetches
 	a.ListedMaps += b.ListedMaps

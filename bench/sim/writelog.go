@@ -18,7 +18,7 @@ import (
 // firstLogged is the first of the seeds in which mounts sync often and have write logs (rules S11 and C12).
 const firstLogged = uint64(1) << 33
 
-func (p *Plan) hasWriteLogs() bool { return p.Seed >= firstLogged }
+func (p *Plan) hasWriteLogs() bool { return p.baseSeed() >= firstLogged }
 
 // loggedPlan lets clients sync what their stream no longer carries, and then ends their sessions.
 func loggedPlan(p *Plan, rng *rand.Rand) {

@@ -57,39 +57,34 @@ func (lt *leases) acquire(r *request, wants []meta.Grant, fn func(err error)) {
 		return
 	}
 	for _, w := range wants {
-		if w.Kind == meta.LeaseWrite && !lt.mayRequest(w.Ino) {
+		if w.Kind != meta.LeaseWrite {
+			continue
+		}
+		lt.c.drive.upgrade(lt.nodeOf(w.Ino))
+		if !lt.mayRequest(w.Ino) {
 			fn(nil)
 			return
 		}
 	}
-	lt.acquireWithExtra(r, wants, nil, fn)
+	lt.request(r, wants, fn)
 }
 
-// acquireWithExtra is like acquire. If it has to send a request, it adds the
-// extra leases, but does not wait for them.
-func (lt *leases) acquireWithExtra(r *request, wants, extra []meta.Grant, fn func(err error)) {
+// request is acquire for a caller that has checked that the leases are worth asking for.
+func (lt *leases) request(r *request, wants []meta.Grant, fn func(err error)) {
 	a := &leaseWaiter{req: r, fn: fn}
 	for _, w := range wants {
-		if lt.holds(w) {
-			continue
-		}
-		if lt.queueAcquire(w, a) {
+		if !lt.holds(w) {
+			lt.queueAcquire(w, a)
 			a.remaining++
 		}
 	}
 	if a.remaining == 0 {
 		fn(nil)
-		return
-	}
-	for _, w := range extra {
-		if !lt.holds(w) {
-			lt.queueAcquire(w, nil)
-		}
 	}
 }
 
 // queueAcquire adds one lease to the next Acquire.
-func (lt *leases) queueAcquire(w meta.Grant, a *leaseWaiter) bool {
+func (lt *leases) queueAcquire(w meta.Grant, a *leaseWaiter) {
 	q := &lt.acq
 	x, ok := q.byIno.Get(w.Ino)
 	if !ok || x.kind < w.Kind {
@@ -103,10 +98,7 @@ func (lt *leases) queueAcquire(w meta.Grant, a *leaseWaiter) bool {
 		}
 		q.queue = append(q.queue, w)
 	}
-	if a != nil {
-		x.waiters = append(x.waiters, a)
-	}
-	return true
+	x.waiters = append(x.waiters, a)
 }
 
 // sendAcquires submits the queued lease requests.

@@ -340,6 +340,9 @@ type Piece struct {
 	BlockOff uint32
 }
 
+// DefaultMaxNodes is the default of Config.MaxNodes.
+const DefaultMaxNodes = 1 << 18
+
 // Config configures a client. Zero values select the defaults.
 type Config struct {
 	Group      uint32 // Raft group of the drive
@@ -357,14 +360,16 @@ type Config struct {
 	Strict   bool
 	IncEpoch bool // the kernel has FUSE_NOTIFY_INC_EPOCH (Linux 6.16)
 	NoLeases bool // request no leases: every operation goes to the servers
-	MaxNodes int  // limit on cached inodes, least recently used released first; default 1 Mi
+	MaxNodes int  // limit on cached inodes, least recently used released first; default DefaultMaxNodes
+	// MissEarns is how many entries each cache miss lets the client prefetch; default 32.
+	MissEarns int
 	// Journal enables the effects from which the adapter builds Inherit.
 	Journal bool
 	// WriteLog enables AppendWriteLog.
 	WriteLog bool
 	// Break names one rule to violate, so that tests can prove that they detect
 	// the violation: C2-attr-in-create, C3-long, C4-no-inval, C5-no-entry,
-	// C7-flush-first, C8-append-offset, C9-wait-for-log, D4-no-self-recall,
+	// C7-flush-first, C8-append-offset, C9-wait-for-log, C14-no-report, D4-no-self-recall,
 	// ack-before-flush, log-reorder, keep-after-recall.
 	Break string
 	// NewBlockID makes random block ids; injected because a core has no

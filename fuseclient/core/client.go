@@ -47,6 +47,7 @@ type Client struct {
 	log      opLog
 	writeLog writeLog
 	leases   leases
+	drive    driveLease
 	pins     pins
 	credit   credit
 	cache    inodeCache
@@ -77,14 +78,15 @@ func New(cfg Config) *Client {
 	setDefault(&cfg.DirtyAge, Time(5e8))
 	setDefault(&cfg.RenewEvery, Time(5e9))
 	setDefault(&cfg.RetryAfter, Time(50e6))
-	setDefault(&cfg.MaxNodes, 1<<20)
+	setDefault(&cfg.MaxNodes, DefaultMaxNodes)
+	setDefault(&cfg.MissEarns, missEarns)
 	cfg.Open.Leases = !cfg.NoLeases
 	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers can enforce append-only
 	c := &Client{cfg: cfg}
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
 	c.cache.c, c.cache.absent.c, c.prefetch.c, c.inval.c, c.watch.c, c.slicer.c = c, c, c, c, c, c
 	c.reads = readPlanner{c: c, maps: extentmap.New(mapCacheBytes, c.log.durable)}
-	c.wb, c.writeLog.c = newWriteBack(c), c
+	c.wb, c.writeLog.c, c.drive.c = newWriteBack(c), c, c
 	c.locks = fileLocks{c: c, table: locks.New()}
 	c.ses.nonce = cfg.Open.Nonce
 	if c.ses.nonce == ([16]byte{}) {
@@ -136,6 +138,8 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 // operations and recall acknowledgements refer to its sequence numbers.
 func (c *Client) sendPending() {
 	c.slicer.declare()
+	c.drive.declare()
+	c.prefetch.advance()
 	c.inval.advance()
 	c.inval.retryPurges()
 	c.inval.finishNestedMounts()
@@ -190,11 +194,12 @@ func (c *Client) handleEvent(ev Event) {
 	case SetToken:
 		c.ses.setToken(ev.Token)
 	case ClusterVersion:
-		c.prefetch.enabled = ev.Version >= meta.ClusterV2
+		c.prefetch.version = ev.Version
 		c.watch.enable(ev.Version >= meta.ClusterV3)
 		c.cache.looksUpFiles = ev.Version >= meta.ClusterV4
 		c.writeLog.enabled = c.cfg.WriteLog && ev.Version >= meta.ClusterV4
 		c.slicer.enabled = ev.Version >= meta.ClusterV3
+		c.drive.enabled = ev.Version >= meta.ClusterV5
 	case Tick:
 		if now := c.now; now >= c.timerAt {
 			c.timerAt = 0

@@ -288,6 +288,8 @@ func (ic *inodeCache) lookupLocal(r *request, o *meta.Lookup) (done bool) {
 	}
 	ic.c.leases.touchNode(p)
 	ic.c.leases.touchNode(n)
+	n.parent = p.ino
+	ic.c.prefetch.noteUse(n, listNames)
 	ic.c.pins.pinLocal(ino)
 	res := &meta.EntryResult{Attr: attr}
 	ic.c.answerCached(r, res, nil, Cache{
@@ -353,9 +355,12 @@ func (ic *inodeCache) readDirLocal(r *request, o *meta.ReadDir) (done bool) {
 	var timeouts []Cache
 	if o.Plus {
 		timeouts = make([]Cache, len(res.Entries))
-		for i := range res.Entries {
-			e := &res.Entries[i]
-			n := ic.c.leases.nodeOf(e.Attr.Ino)
+	}
+	for i := range res.Entries {
+		e := &res.Entries[i]
+		n := ic.c.leases.nodeOf(e.Attr.Ino)
+		ic.c.prefetch.noteUse(n, listNames)
+		if o.Plus {
 			ic.c.leases.touchNode(n)
 			ic.c.pins.pinLocal(e.Attr.Ino)
 			e.Attr = ic.c.wb.withLocalWrites(n.attr)

@@ -80,6 +80,11 @@ func (f *file) inUse() bool {
 	return f.handles > 0 || f.dirty.bytes > 0 || len(f.parts) > 0 || len(f.serverWrites) > 0
 }
 
+// isUnchanged reports whether the servers have all of the file, and no read of its map is in flight.
+func (f *file) isUnchanged() bool {
+	return f.dirty.bytes+len(f.parts)+len(f.serverWrites)+len(f.truncations)+f.reads == 0
+}
+
 // removeIfUnused removes the file's state if nothing needs it. It also clears
 // the errors that end with the last handle.
 func (wb *writeBack) removeIfUnused(f *file) {

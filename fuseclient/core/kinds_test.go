@@ -14,6 +14,7 @@ func TestEveryKindIsDispatched(t *testing.T) {
 	sentByCoreOnly := map[meta.OpKind]bool{
 		meta.KindWrite: true, meta.KindLateAck: true, meta.KindReadMap: true,
 		meta.KindAcquire: true, meta.KindListDir: true, meta.KindLookupFile: true, meta.KindFindAbsent: true,
+		meta.KindListTree: true,
 	}
 	for kind := range 256 {
 		op := meta.NewOp(meta.OpKind(kind))

@@ -15,12 +15,11 @@ const (
 	maxCacheTimeout = Time(10e9) // longest kernel cache timeout (C3)
 	refusalBackoff  = Time(1e9)  // wait before repeating a refused Acquire
 	heldNameTimeout = Time(2e9)  // how long a heldName is used
-	idleTimeout     = Time(30e9) // release a lease unused for this long after its cache timeouts
-	idleWriteFactor = 10         // write leases stay idle this many times longer
+	idleTimeout     = Time(30e9) // a node that is unused for this long is idle: see releaseIdle
 	idleBatchPeriod = Time(1e9)  // leases that become idle within it share a timer and a Release
 	releaseBatch    = 512        // leases in one Release
-	// evictInterval is the pause between scans for leases to release when the
-	// table exceeds MaxNodes.
+	// evictInterval is the pause after a scan that found too few leases to release
+	// when the table exceeds MaxNodes.
 	evictInterval = Time(100e6)
 )
 
@@ -67,6 +66,9 @@ func (lt *leases) cacheTimeout() Time {
 	s := &lt.c.ses
 	if lt.c.breaksRule("C3-long") {
 		return 6 * maxCacheTimeout
+	}
+	if lt.isOverfull() {
+		return 0
 	}
 	return max(0, min(maxCacheTimeout, s.leasesValidUntil-lt.c.now-s.ttl*2/15))
 }
@@ -148,7 +150,7 @@ func (lt *leases) nodeOf(ino meta.Ino) *node {
 func (lt *leases) ensureNode(ino meta.Ino) *node {
 	n, ok := lt.table.Get(ino)
 	if !ok {
-		n = &node{ino: ino, recallLimit: meta.LeaseWrite, lastUsed: lt.c.now, lruTime: lt.c.now}
+		n = &node{ino: ino, recallLimit: meta.LeaseWrite, lastUsed: lt.c.now}
 		lt.lru.pushBack(n)
 		lt.table.Set(ino, n)
 	}
@@ -157,7 +159,7 @@ func (lt *leases) ensureNode(ino meta.Ino) *node {
 
 // touchNode marks a node as recently used.
 func (lt *leases) touchNode(n *node) {
-	n.lastUsed, n.lruTime = lt.c.now, lt.c.now
+	n.lastUsed = lt.c.now
 	lt.lru.moveToBack(n)
 }
 
@@ -204,6 +206,7 @@ func (lt *leases) downgrade(n *node, to meta.LeaseKind) {
 		n.attrValid = false
 	}
 	if to == meta.LeaseNone {
+		lt.touchNode(n) // releaseIdle removes the node if it must stay for now
 		lt.removeIfUnused(n)
 		lt.c.pins.unpinIfUnused(n.ino)
 	}
@@ -272,6 +275,8 @@ func (lt *leases) ownsDirOf(body meta.Op) bool {
 		return lt.usableLeaseOf(o.Dir) == meta.LeaseWrite
 	case *meta.ListDir:
 		return lt.usableLeaseOf(o.Dir) == meta.LeaseWrite
+	case *meta.ListTree: // its first directory
+		return lt.usableLeaseOf(o.Dirs[0].Ino) == meta.LeaseWrite
 	}
 	return false
 }
@@ -333,7 +338,10 @@ func (lt *leases) runTimers() {
 		lt.invalidateExpired()
 	}
 	lt.releaseDrained()
-	lt.releaseIdle()
+	if s.phase == phaseReady {
+		lt.releaseIdle()
+		lt.evict()
+	}
 	lt.c.log.resumeStalled()
 }
 
@@ -373,8 +381,11 @@ func (lt *leases) timers(want func(Time)) {
 			want(max(lt.kernelCacheExpiry(n), lt.c.now+1))
 		}
 	}
-	if n := lt.lru.first; n != nil {
+	if n := lt.lru.active; n != nil {
 		want(max(n.idleCheckAt(), lt.c.now+1))
+	}
+	if lt.table.Len() > lt.c.cfg.MaxNodes {
+		want(max(lt.nextEvictAt, lt.c.now+1))
 	}
 }
 
@@ -439,7 +450,7 @@ func (lt *leases) allKernelItems() (items []Inval) {
 func (lt *leases) dropAll() {
 	var all []*node
 	lt.table.Scan(func(_ meta.Ino, n *node) bool { all = append(all, n); return true })
-	lt.recalls = nil
+	lt.recalls, lt.c.drive.grantedBy, lt.c.drive.proof = nil, 0, nil
 	for _, n := range all {
 		n.proof = nil
 		n.lastSeq, n.createSeq, n.recalls, n.recallLimit, n.changedAfter, n.releasedAfter = 0, 0, 0, meta.LeaseWrite, 0, 0

@@ -143,7 +143,6 @@ func (c *Client) mutate(r *request, body meta.Op) {
 		c.answer(r, nil, err)
 		return
 	}
-	c.prefetch.noteMutation(body)
 	if o, ok := body.(*meta.SetAttr); ok && changesContent(body) {
 		c.wb.afterDeferredWrites(o.Ino, r, func() { c.tryLocal(r, body, 0) })
 		return
@@ -186,6 +185,11 @@ func dirsOf(body meta.Op) []meta.Ino {
 	return nil
 }
 
+// changesLocally reports whether the mount ever executes mutations under write leases.
+func (c *Client) changesLocally() bool {
+	return !c.cfg.NoLeases && !c.cfg.Strict && c.cfg.Open.Capability.Mode == meta.ReadWrite
+}
+
 // maxLocalTries bounds the rounds in which a mutation fetches the leases and
 // names that it lacks.
 const maxLocalTries = 6
@@ -196,7 +200,7 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 	if r.done {
 		return
 	}
-	if c.cfg.NoLeases || c.cfg.Strict || c.cfg.Open.Capability.Mode != meta.ReadWrite || try >= maxLocalTries || !c.ses.leasesValid() {
+	if !c.changesLocally() || try >= maxLocalTries || !c.ses.leasesValid() {
 		c.mutateAtServer(r, body)
 		return
 	}
@@ -205,8 +209,17 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 	case p.atServer:
 		c.mutateAtServer(r, body)
 	case len(p.wants) > 0:
-		again := func(error) { c.tryLocal(r, body, try+1) }
-		c.acquireFor(r, p, again)
+		acquire := func() { c.acquireFor(r, p, func(error) { c.tryLocal(r, body, try+1) }) }
+		retry := func() bool {
+			if !r.done && len(c.planLocal(body).wants) > 0 {
+				return false
+			}
+			c.tryLocal(r, body, try)
+			return true
+		}
+		if !c.prefetch.onLeaseMiss(p.wants, retry, acquire) {
+			acquire()
+		}
 	case p.lookup != nil:
 		c.resolveName(r, p.lookup, func() { c.tryLocal(r, body, try+2) })
 	case p.err != nil:
@@ -234,7 +247,7 @@ func (c *Client) acquireFor(r *request, p *plan, fn func(error)) {
 	if c.cfg.IncEpoch && c.slicer.awaitAck(p.wants, func() { fn(nil) }) {
 		return
 	}
-	c.leases.acquireWithExtra(r, p.wants, p.extra, func(err error) {
+	c.leases.request(r, p.wants, func(err error) {
 		for _, w := range p.wants {
 			if !c.leases.holds(w) && c.ses.phase != phaseEnded && c.slicer.find(w.Ino) == nil {
 				c.mutateAtServer(r, p.body)

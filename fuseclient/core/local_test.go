@@ -127,28 +127,6 @@ func (h *harness) wantRequestErr(k errs.Kind, op any) {
 	h.wantErr(h.request(op), k)
 }
 
-func TestPrefetch(t *testing.T) {
-	h := withLeases(t)
-	id := h.request(&meta.ReadDir{Dir: 1, Limit: 100, Plus: true})
-	list := []meta.DirEntry{entryOf("a", 10), entryOf("b", 11), entryOf("c", 12), entryOf("d", 13)}
-	slices.SortFunc(list, func(a, b meta.DirEntry) int { return int(int64(a.Cookie>>1) - int64(b.Cookie>>1)) })
-	list[3].Attr.Nlink = 2
-	h.replyWithGrants(h.op().ID, &meta.DirResult{EOF: true, Plus: true, Entries: list}, readGrants(1, 10, 11, 12, 13))
-	h.wantResult(id)
-	if got := h.c.prefetch.siblingLeases(h.c.leases.nodeOf(1), list[0].Name); got != nil {
-		t.Fatalf("a single unlink acquires %+v", got)
-	}
-	h.c.prefetch.usedAt, h.c.prefetch.access.changes.score = h.now, trendThreshold // as after several unlinks
-	h.request(&meta.Unlink{Parent: 1, Name: list[0].Name})
-	w := h.op().Op.(*meta.Acquire)
-	want := writeGrants(1, list[0].Attr.Ino, list[1].Attr.Ino, list[2].Attr.Ino)
-	if !slices.Equal(w.Wants, want) {
-		t.Fatalf("%+v", w)
-	}
-	h.request(&meta.Unlink{Parent: 1, Name: list[1].Name})
-	h.wantQuiet("asked for already")
-}
-
 func TestRecallOfWriteFlushesFirst(t *testing.T) {
 	h := withLeases(t)
 	h.ownDir(1)

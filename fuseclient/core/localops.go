@@ -28,7 +28,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	}
 	now := c.leases.nextTimestamp(dir)
 	n := c.leases.ensureNode(ino)
-	n.lease, n.localLocks, n.private = meta.LeaseWrite, true, true
+	n.lease, n.localLocks, n.private, n.parent = meta.LeaseWrite, true, true, dir.ino
 	n.attr, n.attrValid = rules.Born(&dir.attr, o, mode, ino, now), true
 	switch {
 	case n.attr.IsDir():
@@ -138,7 +138,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	if moved.attr.IsDir() && !moved.private {
 		c.log.flushTo = c.log.last // another mount may have a working directory there
 	}
-	moved.heldName = nil
+	moved.heldName, moved.parent = nil, m.Op.NewParent
 	if over != nil {
 		over.unlinked, over.heldName = over.attr.Nlink == 0, nil
 	}

@@ -20,11 +20,8 @@ type mapPrefetch struct {
 	waiters []func()
 }
 
-const (
-	prefetchFile  = 256 << 10 // bytes prefetched from the start of a file
-	prefetchBytes = 16 << 20  // for one page of a listing
-	bytesPerEntry = 16 << 10  // prefetched bytes that count as one entry in a walk's window
-)
+// prefetchBytes bounds the data that one reply has fetched ahead.
+const prefetchBytes = 32 << 20
 
 // blockPrefetch collects the ranges of blocks that hold the first bytes of files.
 type blockPrefetch struct {
@@ -36,7 +33,7 @@ func (b *blockPrefetch) add(m *meta.MapResult) {
 	if b.bytes >= prefetchBytes {
 		return
 	}
-	pieces, _ := serverPieces(m, 0, min(m.Attr.Size, m.Covered, prefetchFile)) // a read reports a corrupt map
+	pieces, _ := serverPieces(m, 0, min(m.Attr.Size, m.Covered, meta.PrefetchBytes)) // a read reports a corrupt map
 	for _, p := range pieces {
 		if p.Block != nil {
 			b.pieces = append(b.pieces, p)
@@ -68,7 +65,7 @@ func (rp *readPlanner) prefetchNeighbourMaps(ino meta.Ino) {
 		if budget--; budget < 0 || left == 0 || !areNeighbours(ino, other) {
 			return false
 		}
-		if rp.shouldPrefetchMap(n) {
+		if rp.mayPrefetchMap(n) {
 			rp.prefetchMap(n)
 			left--
 		}
@@ -79,16 +76,16 @@ func (rp *readPlanner) prefetchNeighbourMaps(ino meta.Ino) {
 	rp.c.leases.table.Descend(ino-1, visit)
 }
 
-// shouldPrefetchMap reports whether n is a leased, non-empty file that has no
-// cached map and is not in use.
-func (rp *readPlanner) shouldPrefetchMap(n *node) bool {
+// mayPrefetchMap reports whether n is a leased, non-empty file that has no cached map and no
+// changes that a map from the servers could lack.
+func (rp *readPlanner) mayPrefetchMap(n *node) bool {
 	if !n.attrValid || !n.attr.IsRegular() || n.attr.Size == 0 ||
 		n.attr.Size > mapExtents*uint64(rp.c.cfg.BlockSize) || n.recalls > 0 ||
 		rp.c.leases.usableLease(n) < meta.LeaseRead {
 		return false
 	}
-	_, used := rp.c.wb.files.Get(n.ino)
-	return !rp.maps.Has(n.ino) && !used
+	f, used := rp.c.wb.files.Get(n.ino)
+	return !rp.maps.Has(n.ino) && (!used || f.isUnchanged())
 }
 
 func (rp *readPlanner) prefetchMap(n *node) {
@@ -144,7 +141,7 @@ func (rp *readPlanner) waitForMapPrefetch(ino meta.Ino, fn func()) bool {
 // cacheListedMap caches a map from the reply to o, unless it may be stale. n is the node that
 // the reply grants, or nil.
 func (rp *readPlanner) cacheListedMap(o *op, n *node, m *meta.MapResult) bool {
-	current := n != nil && n.lastSeq <= o.afterSeq && o.id > n.changedAfter && rp.shouldPrefetchMap(n) && n.attr.DataVersion == m.Attr.DataVersion
+	current := n != nil && n.lastSeq <= o.afterSeq && o.id > n.changedAfter && rp.mayPrefetchMap(n) && n.attr.DataVersion == m.Attr.DataVersion
 	if current {
 		rp.cacheMap(n.ino, m, 0, meta.MaxSize)
 	}

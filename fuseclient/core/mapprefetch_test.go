@@ -77,17 +77,17 @@ func TestNoMapsArePrefetchedAtLowBandwidth(t *testing.T) {
 	h.step(ClusterVersion{meta.ClusterV2})
 	h.frame(&meta.LogWindow{Bytes: meta.MaxInline})
 	h.hold(meta.LeaseRead, dirAttr(1))
-	for i := range meta.Ino(files) {
+	for i := range meta.Ino(2 * files) {
 		h.hold(meta.LeaseRead, regular(10+i, 100, 3))
+		h.c.leases.nodeOf(10 + i).parent = 1
 	}
 	for i := range meta.Ino(files) {
 		h.readVia(10+i, mapOf(regular(10+i, 100, 3), pattern(0, 100))) // with one request
 	}
-	for _, maps := range []bool{false, true} {
-		h.request(&meta.ReadDir{Dir: 1, Limit: 10, Plus: true})
-		if list := h.op().Op.(*meta.ListDir); list.Maps != maps {
-			t.Errorf("%+v, want Maps = %v", list, maps)
-		}
-		h.frame(&meta.LogWindow{Bytes: 1 << 20})
+	h.frame(&meta.LogWindow{Bytes: 1 << 20})
+	h.c.cfg.MissEarns = minFetch
+	h.request(ReadFile{Ino: 10 + files, Len: 100})
+	if list, ok := h.op().Op.(*meta.ListDir); !ok || !list.Maps {
+		t.Errorf("sent %+v, want a listing with maps", list)
 	}
 }

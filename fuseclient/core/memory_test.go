@@ -92,7 +92,8 @@ func TestMemoryOfCachedInodes(t *testing.T) {
 	t.Run("leases end first", func(t *testing.T) {
 		h := newManyFiles(t, meta.LeaseRead)
 		h.wantBytesPerFile("under a lease", leased)
-		h.idle(3 * idleTimeout)
+		h.c.cfg.MaxNodes = 1
+		h.idle(2 * maxCacheTimeout)
 		h.wantBytesPerFile("only referenced", referenced)
 		h.forget()
 		h.idle(2 * unpinDelay)
@@ -102,7 +103,8 @@ func TestMemoryOfCachedInodes(t *testing.T) {
 		h := newManyFiles(t, meta.LeaseWrite)
 		h.wantBytesPerFile("under a lease", leased)
 		h.forget()
-		h.idle((idleWriteFactor + 3) * idleTimeout)
+		h.c.cfg.MaxNodes = 0
+		h.idle(2 * maxCacheTimeout)
 		h.wantBytesPerFile("forgotten", forgotten)
 		if s := h.c.Stats(); s.Pins+s.Nodes != 0 {
 			t.Errorf("something is left: %+v", s)

@@ -397,6 +397,7 @@ func (ic *inodeCache) cacheReadResult(o *op, res meta.Result, err error) {
 			ic.ensureDir(n).fill(b.Name, e.Attr.Ino, e.Attr.Mode)
 		}
 		if m := ic.c.leases.grantedNode(o, e.Attr.Ino); m != nil {
+			m.parent = b.Parent
 			ic.cacheAttr(o, m, &e.Attr)
 		}
 		ic.noteHeldName(o, b.Parent, b.Name, e.Attr.Ino)
@@ -440,7 +441,7 @@ func (ic *inodeCache) cacheDirPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
 	// searching the grants for each entry.
 	for _, g := range o.grants {
 		if n := ic.c.leases.nodeOf(g.Ino); n != nil && o.id > n.releasedAfter && g.Ino != b.Dir {
-			n.grantedBy = o.id
+			n.grantedBy, n.parent = o.id, b.Dir
 		}
 	}
 	for i := range d.Entries {

@@ -10,6 +10,7 @@ import "agentdrive/metaserver/meta"
 // and fields that a plain file does not need belong in nodeExtra.
 type node struct {
 	ino      meta.Ino
+	parent   meta.Ino         // a directory in which it was seen, as a hint for the prefetcher
 	attr     meta.Attr        // valid if attrValid; authoritative under LeaseWrite
 	dir      *directory       // cached entries of a directory, or nil
 	heldName *heldName        // may be nil
@@ -18,10 +19,12 @@ type node struct {
 
 	lease          meta.LeaseKind // the lease that the servers may have on record
 	recallLimit    meta.LeaseKind // caps the usable lease while recalls are pending
+	prefetched     listMode       // what was fetched ahead, and has not been used yet
 	attrValid      bool           // implies a lease
 	bytesEstimated bool           // attr.Bytes is an estimate
 	localLocks     bool           // advisory locks are decided locally while the write lease lasts
 	forOthers      bool           // created in a contended directory: see shareWhenClosed
+	upgraded       bool           // its write lease was taken under the drive lease; the leader may not know
 	accessOnly     bool           // the read lease covers only nodeExtra.access
 	private        bool           // created by this client and never recalled
 	draining       bool           // release the directory when its cache timeouts have expired
@@ -42,7 +45,6 @@ type node struct {
 
 	grantedAt  Time // when the lease was last raised
 	lastUsed   Time
-	lruTime    Time  // lastUsed, or later to postpone the next idle check
 	prev, next *node // links in leases.lru
 }
 
@@ -96,6 +98,7 @@ func (r *nodeExtra) hasLockRequests() bool {
 // nodes, because an element of container/list would cost 48 bytes.
 type lruList struct {
 	first, last *node
+	active      *node // the first node that is not idle, or nil
 	len         int
 }
 
@@ -107,12 +110,18 @@ func (t *lruList) pushBack(n *node) {
 	} else {
 		t.first = n
 	}
+	if t.active == nil {
+		t.active = n
+	}
 	t.last = n
 	t.len++
 }
 
 // remove unlinks a node that is in the list.
 func (t *lruList) remove(n *node) {
+	if t.active == n {
+		t.active = n.next
+	}
 	if n.prev != nil {
 		n.prev.next = n.next
 	} else {
@@ -130,7 +139,7 @@ func (t *lruList) remove(n *node) {
 // moveToBack marks a node as most recently used. It does nothing if the node is
 // no longer in the list.
 func (t *lruList) moveToBack(n *node) {
-	if n.next != nil {
+	if n.next != nil || t.last == n {
 		t.remove(n)
 		t.pushBack(n)
 	}

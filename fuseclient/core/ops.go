@@ -210,7 +210,7 @@ func (oq *ops) onReply(r *meta.Reply) {
 	if o.awaited {
 		oq.c.stats.Waits++
 	}
-	oq.c.leases.applyGrants(o, r.Grants)
+	oq.c.leases.applyGrants(o, oq.c.drive.takeGrant(o, r.Grants))
 	switch {
 	case r.Outcome.Err != nil && (r.Outcome.Err.Kind == errs.Again || oq.quotaMayFree(o, r.Outcome.Err)):
 		oq.retryLater(o)

@@ -11,7 +11,6 @@ type plan struct {
 	body     meta.Op
 	atServer bool         // the servers must execute it
 	wants    []meta.Grant // leases to request first
-	extra    []meta.Grant // leases worth requesting in the same batch
 	lookup   *meta.Lookup // a name to resolve first
 	err      error        // the error that package rules gives
 	run      func(r *request)
@@ -21,10 +20,12 @@ type plan struct {
 // Otherwise it adds a write lease to p.wants and returns nil.
 func (p *plan) needWriteLease(c *Client, ino meta.Ino) *node {
 	n := c.leases.nodeOf(ino)
+	c.drive.upgrade(n)
 	if !c.leases.canMutate(n) {
 		p.wants = append(p.wants, meta.Grant{Ino: ino, Kind: meta.LeaseWrite})
 		return nil
 	}
+	c.prefetch.noteUse(n, listWrite)
 	return n
 }
 
@@ -129,14 +130,7 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 		return
 	}
 	dir := p.needWriteLease(c, parent)
-	if d := c.leases.nodeOf(parent); d != nil && c.leases.canRead(d) && d.dir != nil {
-		if ino, _, known := d.dir.find(name); known && ino != 0 {
-			p.needWriteLease(c, ino)
-			if _, unlink := p.body.(*meta.Unlink); unlink && len(p.wants) > 0 && p.wants[len(p.wants)-1].Ino == ino {
-				p.extra = c.prefetch.siblingLeases(d, name)
-			}
-		}
-	}
+	p.needWriteLeaseByName(c, parent, name)
 	if dir == nil || len(p.wants) > 0 {
 		return
 	}
@@ -190,11 +184,7 @@ func (c *Client) planRename(p *plan, o *meta.Rename) {
 	if o.NewParent != o.OldParent {
 		to = p.needWriteLease(c, o.NewParent)
 	}
-	wanted := len(p.wants)
 	p.needWriteLeaseByName(c, o.OldParent, o.OldName)
-	if len(p.wants) > wanted {
-		p.extra = c.prefetch.siblingLeases(c.leases.nodeOf(o.OldParent), o.OldName)
-	}
 	p.needWriteLeaseByName(c, o.NewParent, o.NewName)
 	if len(p.wants) > 0 || from == nil || to == nil {
 		return

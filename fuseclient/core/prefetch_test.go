@@ -22,7 +22,7 @@ func listingFiles(t *testing.T) (*harness, ReqID, *meta.OpFrame) {
 	h := withLeases(t)
 	h.step(ClusterVersion{meta.ClusterV2})
 	h.hold(meta.LeaseRead, dirAttr(1))
-	h.missing(0, missesFirst-1)
+	h.missing(0, minFetch/missEarns-1)
 	id := h.request(&meta.Lookup{Parent: 1, Name: "f2"})
 	o := h.op()
 	if list, ok := o.Op.(*meta.ListDir); !ok || !list.Speculative || list.Write {
@@ -93,96 +93,13 @@ func TestListedMapDoesNotHideOwnWrite(t *testing.T) {
 	h.wantData(h.wantResult(id).(*FilePlan), pattern(7, 100), nil)
 }
 
-// A mount that keeps removing another's files recalls the rest, and uses each page
-// although its own removals have changed the directory meanwhile.
-func TestRemovalsTakeOverTheDirectory(t *testing.T) {
-	h := withLeases(t)
-	h.step(ClusterVersion{meta.ClusterV2})
-	dir := dirAttr(1)
-	dir.Size = 8 * takeoverMin
-	const parent = meta.Ino(5)
-	h.c.cache.recent.set(parent, "dir", 1)
-	h.hold(meta.LeaseWrite, dir)
-	const removed = trendThreshold / trendStep
-	for i := range removed {
-		ino := meta.Ino(100 + i)
-		h.lookup(1, fmt.Sprint("old", i), regular(ino, 0, 1), []meta.Grant{{Ino: ino, Kind: meta.LeaseWrite}})
-		h.c.cache.ensureDir(h.c.leases.nodeOf(1)).misses = -listBackoff
-		h.c.prefetch.historyOf(1).misses = 0
-		h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: fmt.Sprint("old", i)}))
-	}
-	first := one(h, sentOps(h), "operations")
-	if list, ok := first.Op.(*meta.ListDir); !ok || list.Speculative || !list.Write || list.Limit != prefetchPage {
-		t.Fatalf("sent %+v", first.Op)
-	}
-	page := filesPage(1)
-	page.Page.EOF = false
-	h.replyWithGrants(first.ID, page, []meta.Grant{{Ino: 10, Kind: meta.LeaseWrite}})
-	second := one(h, sentOps(h), "operations")
-	if next := second.Op.(*meta.ListDir); next.Speculative || !next.Write {
-		t.Errorf("the next page is %+v", next)
-	}
-	h.reply(second.ID, filesPage(0))
-	h.c.leases.nodeOf(1).attr.Size /= 4
-	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f0"}))
-	if a, ok := one(h, sentOps(h), "operations").Op.(*meta.Acquire); !ok || a.Wants[0].Ino != parent {
-		t.Errorf("sent %+v, want an Acquire of the parent for rmdir", a)
-	}
-}
-
 func TestNoListDirBeforeClusterV2(t *testing.T) {
 	h := withLeases(t)
 	h.step(ClusterVersion{meta.ClusterV1})
 	h.hold(meta.LeaseRead, dirAttr(1))
-	h.missing(0, 4*missesAgain)
+	h.missing(0, 64)
 	h.request(&meta.ReadDir{Dir: 1, Limit: 10, Plus: true})
 	if o := h.op(); o.Op.Kind() != meta.KindReadDir {
 		t.Errorf("sent %+v", o.Op)
-	}
-}
-
-// children returns the four subdirectories of a directory in a tree of five levels.
-func children(dir meta.Ino) (list []walkDir) {
-	for i := range meta.Ino(4) {
-		if dir < 1e4 {
-			list = append(list, walkDir{ino: 10*dir + 1 + i, cost: 32})
-		}
-	}
-	return list
-}
-
-func TestWalkStaysAheadWithinItsWindow(t *testing.T) {
-	for _, reverse := range []bool{false, true} {
-		var w walk
-		ahead := map[meta.Ino]bool{}
-		entered, missed := 0, 0
-		var visit func(dir meta.Ino)
-		visit = func(dir meta.Ino) {
-			entered++
-			if !ahead[dir] {
-				missed++
-			}
-			delete(ahead, dir)
-			w.enter(dir)
-			w.add(dir, children(dir))
-			for ino := w.nextToPrefetch(listAttrs); ino != 0; ino = w.nextToPrefetch(listAttrs) {
-				ahead[ino] = true
-				w.add(ino, children(ino))
-			}
-			if entered <= 1+walkWarmup && len(ahead) > 0 || !reverse && len(ahead) > walkWindow/32 {
-				t.Fatalf("%d directories prefetched after %d were entered", len(ahead), entered)
-			}
-			subdirs := children(dir)
-			for i := range subdirs {
-				if reverse {
-					i = len(subdirs) - 1 - i
-				}
-				visit(subdirs[i].ino)
-			}
-		}
-		visit(1)
-		if missed > entered/10 || len(w.stack) != 0 {
-			t.Errorf("reverse %v: %d of %d directories were not prefetched, %d are left", reverse, missed, entered, len(w.stack))
-		}
 	}
 }

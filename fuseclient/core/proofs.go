@@ -7,7 +7,11 @@ import "agentdrive/metaserver/meta"
 func (ses *session) onProofs(f *meta.LeaseProofs) {
 	ses.proofStream = ses.stream
 	for i := range f.Proofs {
-		ses.c.leases.ensureNode(f.Proofs[i].Ino).proof = &f.Proofs[i]
+		if p := &f.Proofs[i]; p.Ino == meta.WholeDrive {
+			ses.c.drive.proof = p
+		} else {
+			ses.c.leases.ensureNode(p.Ino).proof = p
+		}
 	}
 }
 
@@ -17,6 +21,9 @@ func (ses *session) presentProofs() {
 		return
 	}
 	frame := &meta.LeaseProofs{}
+	if p := ses.c.drive.proof; p != nil {
+		frame.Proofs = append(frame.Proofs, *p)
+	}
 	sendAbove := func(entries int) {
 		if len(frame.Proofs)+len(frame.LocalLocks) > entries {
 			ses.c.send(frame)

@@ -5,6 +5,7 @@ import (
 	"go/parser"
 	"go/token"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -44,12 +45,12 @@ func TestPurity(t *testing.T) {
 				t.Errorf("%s: concurrency", fset.Position(n.Pos()))
 			case *ast.RangeStmt:
 				// The only Go maps here are these fields; they are for look-up.
-				if s, ok := n.X.(*ast.SelectorExpr); ok && (s.Sel.Name == "byToken" || s.Sel.Name == "byName" || s.Sel.Name == "fill") {
+				if s, ok := n.X.(*ast.SelectorExpr); ok && slices.Contains([]string{"byToken", "byName", "fill", "history", "visited"}, s.Sel.Name) {
 					t.Errorf("%s: iterates over a map", fset.Position(n.Pos()))
 				}
 			case *ast.MapType:
 				switch name {
-				case "dirty.go", "recentnames.go", "upload.go", "write.go", "read.go":
+				case "dirty.go", "recentnames.go", "upload.go", "write.go", "read.go", "prefetch.go", "frontier.go", "fetch.go":
 				default:
 					t.Errorf("%s: a map in a file that has none; iterate over ordered structures only", fset.Position(n.Pos()))
 				}

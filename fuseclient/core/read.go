@@ -86,7 +86,7 @@ func (rp *readPlanner) planRead(r *request, o ReadFile) {
 		})
 		return
 	}
-	if rp.waitForMapPrefetch(o.Ino, func() { rp.planRead(r, o) }) {
+	if rp.waitForMapPrefetch(o.Ino, func() { rp.planRead(r, o) }) || rp.c.prefetch.onMapMiss(r, o) {
 		return
 	}
 	rp.readFromServer(r, o)
@@ -107,6 +107,7 @@ func (rp *readPlanner) readFromCache(r *request, o ReadFile) bool {
 		return false
 	}
 	rp.c.leases.touchNode(n)
+	rp.c.prefetch.noteUse(n, listMaps)
 	pieces := piecesOf(ranges)
 	if f, ok := rp.c.wb.files.Get(o.Ino); ok {
 		pieces = rp.overlay(f, m.Version, pieces, pos, end)

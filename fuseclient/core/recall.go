@@ -217,6 +217,7 @@ func (c *Client) ackRecall(rc *recall) {
 // recalls that it still needs on the next stream.
 func (c *Client) abandonRecalls() {
 	c.slicer.streamDown()
+	c.drive.streamDown()
 	old := c.leases.recalls
 	c.leases.recalls = nil
 	for _, rc := range old {

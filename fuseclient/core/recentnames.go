@@ -40,16 +40,6 @@ func (n *recentNames) set(parent meta.Ino, name string, ino meta.Ino) {
 	n.byName[k] = ino
 }
 
-// parentOf returns a directory in which an inode was found recently, or 0.
-func (n *recentNames) parentOf(ino meta.Ino) meta.Ino {
-	for _, k := range n.ring {
-		if n.byName[k] == ino {
-			return k.parent
-		}
-	}
-	return 0
-}
-
 // setAbsent records that a name does not exist.
 func (n *recentNames) setAbsent(parent meta.Ino, name string) { n.set(parent, name, 0) }
 

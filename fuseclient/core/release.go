@@ -28,65 +28,92 @@ func (lt *leases) kernelCacheExpiry(n *node) Time {
 	return end
 }
 
-// idleCheckAt returns when releaseIdle looks at a node next.
+// idleCheckAt returns when releaseIdle looks at a node.
 func (n *node) idleCheckAt() Time {
-	return (n.lruTime + idleTimeout + idleBatchPeriod - 1) / idleBatchPeriod * idleBatchPeriod
+	return (n.lastUsed + idleTimeout + idleBatchPeriod - 1) / idleBatchPeriod * idleBatchPeriod
 }
 
-// releaseIdle releases leases that have long been unused. If the table exceeds
-// MaxNodes, it also releases the least recently used ones.
+// isWorthKeeping reports whether a node's lease covers anything that a later request could use.
+func (n *node) isWorthKeeping() bool {
+	return n.lease > meta.LeaseNone && (n.attrValid || n.dir != nil) && !n.unlinked && !n.outsideSubtree && !n.accessOnly
+}
+
+// releaseIdle looks once at each node that has not been used for idleTimeout. It releases the node
+// if that caches nothing useful. All others stay until they are recalled or evicted, because an agent
+// pauses between its commands, and then needs the same files again.
 func (lt *leases) releaseIdle() {
-	if lt.c.ses.phase != phaseReady || lt.lru.len == 0 {
+	var idle []*node
+	for scanned := 0; scanned < 2*releaseBatch && len(idle) < releaseBatch; scanned++ {
+		n := lt.lru.active
+		if n == nil || n.idleCheckAt() > lt.c.now {
+			break
+		}
+		switch {
+		case !lt.mayRelease(n):
+			lt.touchNode(n)
+		case n.isWorthKeeping():
+			lt.lru.active = n.next
+		default:
+			lt.touchNode(n) // for the next check, if release has to leave it in the table
+			idle = append(idle, n)
+		}
+	}
+	lt.release(idle)
+}
+
+// isOverfull reports whether applications visit inodes faster than the kernel's cache timeouts let
+// evict release them. The kernel then gets no timeouts, so the table stays near twice MaxNodes.
+func (lt *leases) isOverfull() bool { return lt.table.Len() > 2*lt.c.cfg.MaxNodes }
+
+// evict releases the least recently used leases while the table exceeds MaxNodes.
+func (lt *leases) evict() {
+	over := lt.table.Len() - lt.c.cfg.MaxNodes
+	if over <= 0 || lt.c.now < lt.nextEvictAt {
 		return
 	}
-	over := 0
-	if lt.c.now >= lt.nextEvictAt {
-		over = lt.table.Len() - lt.c.cfg.MaxNodes
-	}
-	var idle []*node
+	want := min(over+lt.c.cfg.MaxNodes/64, releaseBatch) // more than necessary, to fill the frames
+	var oldest []*node
 	next, last := lt.lru.first, lt.lru.last
-	for scanned := 0; next != nil && len(idle) < releaseBatch && scanned < 2*releaseBatch; scanned++ {
+	for scanned := 0; next != nil && len(oldest) < want && scanned < 2*releaseBatch; scanned++ {
 		n := next
 		next = n.next
 		if n == last {
 			next = nil // the nodes after it were moved there by this scan
 		}
-		overLimit := len(idle) < over
-		if !overLimit && n.idleCheckAt() > lt.c.now {
-			break
+		if lt.mayRelease(n) {
+			oldest = append(oldest, n)
+		} else if !lt.inUse(n) && !lt.isOverfull() {
+			break // its cache timeout has not ended, and neither have those of the later nodes
 		}
-		if from := lt.releasableAt(n, overLimit); from > lt.c.now {
-			// Check the node again when it could be idle. The list stays almost
-			// sorted by lruTime, because cache timeouts are short.
-			n.lruTime = max(n.lruTime, min(from-idleTimeout, lt.c.now+maxCacheTimeout))
-			if overLimit {
-				n.lruTime = lt.c.now
-			}
-			lt.lru.moveToBack(n)
-			continue
-		}
-		idle = append(idle, n)
+		lt.touchNode(n)
 	}
-	if over > 0 {
-		lt.nextEvictAt = lt.c.now + evictInterval
+	before := lt.table.Len()
+	lt.release(oldest)
+	if before-lt.table.Len() < want && !lt.isOverfull() {
+		lt.nextEvictAt = lt.c.now + evictInterval // the kernel or a request still needs the others
+	} else if before == lt.table.Len() {
+		lt.nextEvictAt = lt.c.now + evictInterval/100
 	}
-	lt.release(idle)
 }
 
-// releasableAt returns when a node's lease may be released. If the table is
-// over its limit, only the kernel's cache timeouts are waited for.
-func (lt *leases) releasableAt(n *node, overLimit bool) Time {
-	end := lt.kernelCacheExpiry(n)
-	switch {
-	case lt.inUse(n):
-		return lt.c.now + idleTimeout
-	case overLimit:
-		return end
-	case lt.c.keepsIdleLease(n.ino),
-		n.lease == meta.LeaseWrite && !n.unlinked && n.lastUsed+idleWriteFactor*idleTimeout > lt.c.now:
-		return lt.c.now + idleTimeout // check again after one more period
+// dropIdle forgets the idle leases before a Reclaim. A new leader must check each claimed lease before
+// it serves the session, and hundreds of idle mounts would delay it by seconds.
+func (lt *leases) dropIdle() {
+	var idle []*node
+	for n := lt.lru.first; n != lt.lru.active; n = n.next {
+		if lt.mayRelease(n) && !lt.c.keepsIdleLease(n.ino) {
+			idle = append(idle, n)
+		}
 	}
-	return max(end, n.lastUsed) + idleTimeout
+	for _, n := range idle {
+		n.releasedAfter = lt.c.ops.lastID
+		lt.downgrade(n, meta.LeaseNone)
+	}
+}
+
+// mayRelease reports whether neither the kernel nor a request relies on a node's lease.
+func (lt *leases) mayRelease(n *node) bool {
+	return lt.kernelCacheExpiry(n) <= lt.c.now && !lt.inUse(n)
 }
 
 // inUse reports whether a node must keep its lease.
@@ -152,11 +179,6 @@ func (lt *leases) release(nodes []*node) {
 			lt.downgrade(n, meta.LeaseNone)
 		default:
 			lt.removeIfUnused(n)
-		}
-		if m := lt.nodeOf(n.ino); m == n {
-			// Keep the next scan from finding it at the front again.
-			n.lruTime = lt.c.now
-			lt.lru.moveToBack(n)
 		}
 	}
 	if len(out) > 0 {

@@ -7,39 +7,68 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-func TestIdleLeasesAreReleased(t *testing.T) {
-	h := withLeases(t)
-	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
-	for range 9 {
-		h.advance(5e9)
-		for _, r := range frames[*meta.Renew](h) {
-			h.frame(&meta.Renewed{Seq: r.Seq, Now: 1e18})
+// idleFor lets time pass while the session is renewed, and returns how many Release frames were sent.
+func (h *harness) idleFor(d Time) (releases int) {
+	for end := h.now + d; h.now < end; {
+		h.advance(idleBatchPeriod / 2)
+		releases += h.answerRenewals()
+	}
+	return releases
+}
+
+// answerRenewals takes all frames that were sent, and returns how many are Release frames.
+func (h *harness) answerRenewals() (releases int) {
+	for _, send := range take[Send](h) {
+		switch f := send.Frame.(type) {
+		case *meta.Renew:
+			h.frame(&meta.Renewed{Seq: f.Seq, Now: 1e18})
+		case *meta.Release:
+			releases++
 		}
 	}
-	if s := h.c.Stats(); s.ReadLeases != 0 || s.Nodes != 0 {
-		t.Fatalf("%+v", s)
+	return releases
+}
+
+// reconnect resumes the session on a new stream.
+func (h *harness) reconnect() {
+	h.streamDown()
+	h.streamUp()
+	h.welcome(h.c.ses.id)
+}
+
+func TestIdleLeasesAreKept(t *testing.T) {
+	h := withLeases(t)
+	h.lookup(1, "a", regular(10, 5, 1), readGrants(1, 10))
+	if releases := h.idleFor(600e9); releases > 0 {
+		t.Errorf("%d Release frames", releases)
+	}
+	h.wantResult(h.request(&meta.Lookup{Parent: 1, Name: "a"}))
+}
+
+func TestIdleLeasesAreNotReclaimed(t *testing.T) {
+	h := withLeases(t)
+	h.lookup(1, "idle", regular(10, 5, 1), readGrants(10))
+	h.idleFor(2 * idleTimeout)
+	h.lookup(1, "used", regular(11, 5, 1), readGrants(11))
+	h.reconnect()
+	if claims := one(h, frames[*meta.Reclaim](h), "Reclaim frames").Leases; len(claims) != 1 || claims[0].Ino != 11 {
+		t.Errorf("claims %+v, want only inode 11", claims)
 	}
 }
 
-func TestIdleLeasesShareARelease(t *testing.T) {
-	h := withLeases(t)
-	for ino := range meta.Ino(10) {
+func TestLeastRecentlyUsedLeasesAreEvicted(t *testing.T) {
+	const limit = 64
+	h := withLeases(t, func(c *Config) { c.MaxNodes = limit })
+	for ino := range meta.Ino(10 * limit) {
 		h.lookup(1, fmt.Sprint("f", ino), regular(10+ino, 5, 1), readGrants(10+ino))
-		h.advance(idleBatchPeriod / 10)
-	}
-	releases := 0
-	for range 10 * (idleTimeout + 2*maxCacheTimeout) / idleBatchPeriod {
-		h.advance(idleBatchPeriod / 10)
-		for _, send := range take[Send](h) {
-			switch f := send.Frame.(type) {
-			case *meta.Renew:
-				h.frame(&meta.Renewed{Seq: f.Seq, Now: 1e18})
-			case *meta.Release:
-				releases++
-			}
+		h.advance(evictInterval / 10)
+		h.answerRenewals()
+		if n := h.c.Stats().Nodes; n > 2*limit+12 { // with those of one evictInterval
+			t.Fatalf("%d nodes while the kernel's timeouts run", n)
 		}
 	}
-	if held := h.c.Stats().ReadLeases; held > 0 || releases > 2 {
-		t.Errorf("%d frames have left %d leases", releases, held)
+	h.idleFor(maxCacheTimeout + idleBatchPeriod)
+	if s := h.c.Stats(); s.Nodes > limit || s.ReadLeases < limit/2 {
+		t.Errorf("%+v, want about %d leases", s, limit)
 	}
 }

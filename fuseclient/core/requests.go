@@ -184,9 +184,6 @@ func (c *Client) handleRequest(ev Request) {
 		c.seekFile(r, o)
 	case ReadFile:
 		c.reads.readFile(r, o)
-		if o.Off == 0 {
-			c.prefetch.noteFileRead(o.Ino)
-		}
 	case WriteFile:
 		c.mutationCount++
 		c.wb.writeFile(r, o)
@@ -210,7 +207,7 @@ func (c *Client) handleRequest(ev Request) {
 // readMetadata answers a read from the cache, from a listing or from the servers.
 func (c *Client) readMetadata(r *request, body meta.Op) {
 	local := c.cache.readLocal(r, body)
-	if c.prefetch.observe(r, body) || local {
+	if c.prefetch.observeRead(r, body) || local {
 		return
 	}
 	if l, ok := body.(*meta.Lookup); !ok || !c.cache.listBeforeLookup(r, l) && !c.cache.lookupWithContent(r, l) {

@@ -154,6 +154,7 @@ func (c *Client) handleFrame(ev FrameIn) {
 	case *meta.LogAck:
 		c.log.onAck(f)
 	case *meta.Recall:
+		c.drive.onRecall(f)
 		c.slicer.onRecall(f)
 	case *meta.Credited:
 		c.credit.onCredited(f)
@@ -209,6 +210,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 		ses.c.pins.reclaimInNewSession()
 	default:
 		ses.c.log.resumeAt(w.LastLogSeq)
+		ses.c.leases.dropIdle()
 		ses.c.pins.reclaim()
 	}
 	ses.c.emitNotice(StateReady, nil, fmt.Sprintf("session %d", ses.id))
@@ -216,6 +218,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 		ses.c.send(&meta.Close{})
 	}
 	ses.c.slicer.declare()
+	ses.c.drive.declare()
 	ses.c.log.sendReady() // first, because operations refer to log records
 	ses.c.ops.resend()
 	ses.c.credit.onWelcome()

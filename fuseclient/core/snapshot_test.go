@@ -17,12 +17,8 @@ func withSnapshot(t *testing.T) *harness {
 func TestSnapshotKeepsLeasesWhileTheKernelHasTheInode(t *testing.T) {
 	h := withSnapshot(t)
 	leasesLater := func() int {
-		for range 24 {
-			h.advance(5e9)
-			for _, r := range frames[*meta.Renew](h) {
-				h.frame(&meta.Renewed{Seq: r.Seq, Now: 1e18})
-			}
-		}
+		h.idleFor(4 * idleTimeout)
+		h.reconnect()
 		return h.c.Stats().ReadLeases
 	}
 	if n := leasesLater(); n != 2 || len(take[Invalidate](h)) > 0 {

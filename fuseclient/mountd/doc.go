@@ -73,6 +73,7 @@ type Config struct {
 	Key        *trust.Key
 	CacheFile  string // of the block cache on disk
 	CacheSize  int64  // see fuseclient.DiskCache
+	MaxFiles   int    // see fuseclient.Config
 	Log        io.Writer
 	LogLevel   string       // debug, info, warn or error
 	LogFormat  string       // text or json

@@ -175,6 +175,9 @@ func (ac *acquirer) onAttributes(a *acquireRequest, res *meta.AcquireResult) {
 	}
 	ac.stats.Refused += uint64(len(a.wants) - len(g.grants))
 	a.releaseLatches()
+	if slices.ContainsFunc(a.wants, func(w meta.Grant) bool { return w.Kind == meta.LeaseWrite }) {
+		g.grantDriveLease()
+	}
 	ac.reads.answer(a.request, meta.Outcome{Result: res}, g.grants)
 }
 

@@ -292,8 +292,11 @@ type Config struct {
 	Reclaim     int  // keys for each step of garbage collection; default 512
 
 	// MaxLeases is how many leases a session may hold before the leader recalls the
-	// oldest. The default is 2 Mi, twice the limit that clients apply themselves.
+	// oldest. The default is 2 Mi; clients normally keep far fewer.
 	MaxLeases int
+	// MaxGroupLeases is how many leases all sessions may hold together before the leader recalls those of
+	// quiet sessions. The default is 2 Mi.
+	MaxGroupLeases int
 
 	// Break disables one rule, for tests that must notice: see Breaks. It is empty in
 	// production.

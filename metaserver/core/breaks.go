@@ -14,6 +14,8 @@ type breaks struct {
 	anyEndedTerm        bool // S5-any-term: it adopts leases that the leader of any earlier term reports
 	logNoPin            bool // S6-log-no-pin: inodes created in a log are not pinned
 	grantDespiteOther   bool // S7-grant-despite-holder: a write lease is granted beside read leases
+	driveBesideOthers   bool // S12-beside-others: the drive lease is granted beside other mounts
+	driveUnsettled      bool // S12-unsettled: it is granted during a mutation, recall or downgrade
 	staleGrant          bool // G-stale-grant: stale results are granted
 	noQuery             bool // R-no-query: reads do not make writers flush
 	staleAccess         bool // A-stale-grant: an access lease is granted while the mode changes
@@ -35,7 +37,7 @@ var Breaks = []string{
 	"S6-log-no-pin", "S7-grant-despite-holder", "G-stale-grant", "R-no-query",
 	"U-any-proof", "U-earlier-wins", "U-writer-wins", "U-no-wait", "U-unverified", "U-no-names", "U-early-ack",
 	"A-stale-grant", "A-no-recall", "A-stale-absence", "A-keep-absence",
-	"S5-any-subtree", "S5-any-term",
+	"S5-any-subtree", "S5-any-term", "S12-beside-others", "S12-unsettled",
 }
 
 func parseBreak(name string) breaks {
@@ -51,6 +53,8 @@ func parseBreak(name string) breaks {
 		anyEndedTerm:        name == "S5-any-term",
 		logNoPin:            name == "S6-log-no-pin",
 		grantDespiteOther:   name == "S7-grant-despite-holder",
+		driveBesideOthers:   name == "S12-beside-others",
+		driveUnsettled:      name == "S12-unsettled",
 		staleGrant:          name == "G-stale-grant",
 		noQuery:             name == "R-no-query",
 		staleAccess:         name == "A-stale-grant",

@@ -90,6 +90,10 @@ func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.
 		if o.Err == nil {
 			g.grantListing(op, o)
 		}
+	case *meta.ListTree:
+		if res, ok := o.Result.(*meta.TreeResult); ok {
+			g.grantTree(op, res)
+		}
 	default:
 		switch ino, _ := readSubject(op); {
 		case ino == 0:
@@ -201,7 +205,7 @@ func (g *grantBuilder) joinsReaders(op meta.Op, ino meta.Ino) bool {
 // inode may be stale.
 func (se *session) mayHaveChanged(ino meta.Ino, read Token) bool {
 	return se.drive.changes.changedSince(latchKey{ino: ino}, read) ||
-		se.log.lastRemoval >= read && se.leaseKind(ino) == meta.LeaseWrite
+		se.log.lastRemoval >= read && se.mayBeWriting(ino)
 }
 
 func (g *grantBuilder) countRefusal() { g.se.drive.stats.Grants[meta.LeaseNone]++ }

@@ -51,6 +51,7 @@ func (x sampleTree) samples() []sample {
 		read(&meta.ReadDir{Dir: x.dir, Limit: 9}, "dir downgrade"),
 		read(&meta.ListDir{Dir: x.dir, Limit: 9}, "dir downgrade"),
 		read(&meta.ListDir{Dir: x.dir, Limit: 9, Speculative: true}, ""),
+		read(&meta.ListTree{Dirs: []meta.TreeDir{{Ino: x.dir}}, Budget: 9}, ""),
 		read(&meta.ListSorted{Dir: x.dir}, "dir downgrade"),
 		read(&meta.GetXattr{Ino: x.file, Name: "user.a"}, "file query"),
 		read(&meta.ListXattr{Ino: x.file}, "file query"),

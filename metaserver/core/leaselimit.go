@@ -2,13 +2,17 @@ package core
 
 import "agentdrive/metaserver/meta"
 
-// Every lease uses memory on the leader. Clients release unused leases on their own. If a
-// session still exceeds Config.MaxLeases, the leader recalls its oldest read leases, a batch
-// at a time. Write leases are exempt: they may cover changes that have not arrived yet, and
-// clients keep few unused ones.
+// Every lease uses memory on the leader, and clients keep theirs until their own caches are full. If
+// a session exceeds Config.MaxLeases, the leader recalls its oldest read leases, a batch at a time. If
+// all sessions together exceed Config.MaxGroupLeases, it recalls the leases of the session that has
+// been quiet for longest, such as a sandbox whose agent has finished.
 
 // leaseLimitBatch bounds the leases in one such recall, and the work of choosing them.
 const leaseLimitBatch = 256
+
+// quietTTLs is how long a session must have sent no operation before the group's limit takes its
+// leases: 30 s. Taking them from a busy session would only make it fetch them again.
+const quietTTLs = 2
 
 // leaseAges lists the leases of a session, oldest first. Entries of released leases are
 // removed lazily.
@@ -49,9 +53,9 @@ func (se *session) findAged(x agedLease) *lease {
 	return nil
 }
 
-// oldestReadLeases chooses up to n read leases to recall. Every lease that it examines moves
-// to the end of the list, so that the next call makes progress.
-func (se *session) oldestReadLeases(n int) []recallTarget {
+// oldestLeases chooses up to n leases of at most the given kind to recall. Every lease that it
+// examines moves to the end of the list, so that the next call makes progress.
+func (se *session) oldestLeases(n int, kind meta.LeaseKind) []recallTarget {
 	var targets []recallTarget
 	ages := &se.leases.ages
 	for examined := 0; len(targets) < n && examined < 2*leaseLimitBatch && len(ages.list) > 0; examined++ {
@@ -62,7 +66,7 @@ func (se *session) oldestReadLeases(n int) []recallTarget {
 			continue
 		}
 		ages.list = append(ages.list, x)
-		if l.kind == meta.LeaseRead && !l.draining && !se.recalls.isRevoking(x.ino) {
+		if l.kind <= kind && !l.draining && !se.recalls.isRevoking(x.ino) {
 			targets = append(targets, recallTarget{holder: se, ino: x.ino, mode: meta.RecallRelease})
 		}
 	}
@@ -77,7 +81,7 @@ func (rc *recaller) enforceLeaseLimit() {
 		if se.ended || se.closing {
 			continue
 		}
-		targets := se.oldestReadLeases(min(len(se.leases.inodes)-rc.cfg.MaxLeases, leaseLimitBatch))
+		targets := se.oldestLeases(min(len(se.leases.inodes)-rc.cfg.MaxLeases, leaseLimitBatch), meta.LeaseRead)
 		if len(targets) == 0 {
 			se.leases.ages.trimming = false // the next grant checks again
 			continue
@@ -88,4 +92,26 @@ func (rc *recaller) enforceLeaseLimit() {
 			se.drive.leases.checkLimit(se)
 		})
 	}
+}
+
+// enforceGroupLimit recalls a batch of leases if the group has too many, and no such recall is in flight.
+func (rc *recaller) enforceGroupLimit() {
+	t := rc.sessions
+	if t.leaseCount <= rc.cfg.MaxGroupLeases || t.trimmingGroup {
+		return
+	}
+	var quietest *session
+	for _, se := range t.all {
+		quiet := rc.now-se.activeAt >= quietTTLs*rc.cfg.TTL && se.stream != nil && se.reclaimed && !se.closing
+		if quiet && len(se.leases.inodes) > 0 && (quietest == nil || se.activeAt < quietest.activeAt) {
+			quietest = se
+		}
+	}
+	if quietest == nil {
+		return
+	}
+	targets := quietest.oldestLeases(min(t.leaseCount-rc.cfg.MaxGroupLeases, leaseLimitBatch), meta.LeaseWrite)
+	t.trimmingGroup = len(targets) > 0
+	rc.stats.Crowded += uint64(len(targets))
+	rc.recall(targets, func() { t.trimmingGroup = false })
 }

@@ -51,6 +51,8 @@ type sessionLeases struct {
 	writes int // how many are write leases
 	ages   leaseAges
 
+	downgrading int // leases that a Release lowers to read leases once the log is applied
+
 	// The access lease on one directory may also cover the absence of some names.
 	absentIn meta.Ino
 	absent   []string
@@ -82,8 +84,9 @@ func (se *session) hasLease(ino meta.Ino) bool { return se.leases.inodes[ino] !=
 // gets a lease, and recaller for how one is taken back.
 type leaseTable struct {
 	*env
-	changes   *changeLog
-	overLimit *[]*session // sessions that exceed Config.MaxLeases are added here
+	changes    *changeLog
+	overLimit  *[]*session // sessions that exceed Config.MaxLeases are added here
+	groupCount *int        // the leases of all drives
 
 	inodes  map[meta.Ino]*leasedInode
 	holders int // sessions with any lease
@@ -116,15 +119,13 @@ func (t *leaseTable) on(ino meta.Ino) []lease {
 	return nil
 }
 
-// kindOfOthers returns the strongest lease that any session but se holds on an inode.
+// kindOfOthers returns the strongest lease that any session but se may hold on an inode.
 func (t *leaseTable) kindOfOthers(ino meta.Ino, se *session) meta.LeaseKind {
-	kind := meta.LeaseNone
-	for _, l := range t.on(ino) {
-		if l.holder != se {
-			kind = max(kind, l.kind)
-		}
+	held := t.on(ino)
+	if i := slices.IndexFunc(held, func(l lease) bool { return l.holder != se }); i >= 0 {
+		return held[i].possibleKind() // a write lease is the only lease on its inode
 	}
-	return kind
+	return meta.LeaseNone
 }
 
 // hasOtherHolders reports whether any session but se holds a lease on the drive.
@@ -165,6 +166,7 @@ func (t *leaseTable) insert(se *session, ino meta.Ino) *lease {
 	serial := se.recordLeaseAge(ino)
 	n.leases = slices.Insert(n.leases, i, lease{holder: se, serial: serial})
 	se.leases.inodes[ino] = n
+	*t.groupCount++
 	if len(se.leases.inodes) == 1 {
 		t.holders++
 	}
@@ -184,6 +186,8 @@ func (t *leaseTable) lower(se *session, ino meta.Ino, kind meta.LeaseKind) {
 		if se.leases.writes == 0 {
 			t.writers--
 		}
+	}
+	if l.possibleKind() == meta.LeaseWrite {
 		t.changes.recordWriteLeaseEnd(ino)
 	}
 	l.kind, l.logKind, l.managesLocks, l.grantsLocks = kind, min(l.logKind, kind), false, false
@@ -199,6 +203,7 @@ func (t *leaseTable) remove(se *session, ino meta.Ino) {
 		delete(t.inodes, ino)
 	}
 	delete(se.leases.inodes, ino)
+	*t.groupCount--
 	if len(se.leases.inodes) == 0 {
 		t.holders--
 	}

@@ -30,6 +30,7 @@ type sessionLifecycle struct {
 	orphans     *orphanTracker
 	collector   *garbageCollector
 	replyAcks   *replyAcks
+	recalls     *recaller
 	locks       *lockServer
 	mutations   *mutator
 
@@ -103,6 +104,9 @@ func (l *sessionLifecycle) openApplied(p *proposal, o meta.Outcome) deferredFram
 	se.Leases = se.Leases || open.Leases
 	se.drive.usesLeases = se.drive.usesLeases || se.Leases
 	se.drive.reclaims.arrive(se)
+	if se.Leases && !se.holdsDrive() {
+		l.recalls.recallDriveLease(se.drive)
+	}
 	if (p.opener.keyless || se.untrusted) && se.drive.sessionsOf(se.Token.ID) > maxTokenSessions {
 		l.sessions.close(se)
 		if !p.opener.closed {

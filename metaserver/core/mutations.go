@@ -143,7 +143,7 @@ func (m *mutation) planRecalls() []recallTarget {
 			if l.accessOnly && !endsAccess && !(endsAbsence && l.holder.leases.coversAbsenceOf(key)) {
 				continue
 			}
-			done := l.kind != meta.LeaseWrite &&
+			done := l.possibleKind() != meta.LeaseWrite &&
 				(meta.OnlyReads(m.intent.Op, key.ino) || slices.Contains(m.recalled, recalledKey{l.holder, key}))
 			if l.holder == m.se || done || slices.Contains(m.blocked, l.holder) {
 				continue

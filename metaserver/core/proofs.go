@@ -79,8 +79,11 @@ var (
 	unprovenByLabel = grantOrder{0, 0}
 	// unproven may be the true claim of an older client.
 	unproven = grantOrder{0, 1}
+	// byUpgrade is the claim of a session that has held the drive lease. All other sessions were opened
+	// after that, so whatever they were granted or have created came later.
+	byUpgrade = grantOrder{0, 2}
 	// byCreation needs no proof, since the inode's number was allocated to the session.
-	byCreation = grantOrder{0, 2}
+	byCreation = grantOrder{0, 3}
 )
 
 func (a grantOrder) compare(b grantOrder) int {
@@ -96,10 +99,17 @@ func (se *session) orderOf(g meta.Grant) grantOrder {
 		return grantOrder{x.Term, x.Seq}
 	case se.ownsNumber(g.Ino):
 		return byCreation
+	case se.provesDriveLease():
+		return byUpgrade
 	case se.Token.Untrusted():
 		return unprovenByLabel
 	}
 	return unproven
+}
+
+func (se *session) provesDriveLease() bool {
+	x, presented := se.claims.proofs[meta.WholeDrive]
+	return presented && se.drive.prover.provenKind(se.ID, &x) == meta.LeaseWrite
 }
 
 // couldLoseClaims reports whether a modified client could take a lease that is granted now from the

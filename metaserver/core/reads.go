@@ -59,11 +59,11 @@ func (r *request) awaitsOwnLog() bool {
 // before it may cause a recall.
 func (r *request) needsSubtreeCheck() bool { return r.se.confined() && !r.inSubtree }
 
-// isSpeculative reports whether the read must not disturb other sessions. Its client uses
-// only what the reply grants, so no holder has to flush and rule M3 does not apply.
+// isSpeculative reports whether the client uses only what the reply grants, so that no holder
+// has to flush and rule M3 does not apply.
 func (r *request) isSpeculative() bool {
 	list, ok := r.op.(*meta.ListDir)
-	return ok && list.Speculative
+	return ok && list.Speculative || r.op.Kind() == meta.KindListTree
 }
 
 // takesOverFiles reports whether the read is a listing for a client that is changing most
@@ -101,7 +101,7 @@ func (d *drive) flushTarget(ino meta.Ino, downgrade bool) recallTarget {
 	}
 	n.lastFlush = max(d.now, 1)
 	for _, l := range n.leases {
-		if l.kind == meta.LeaseWrite {
+		if l.possibleKind() == meta.LeaseWrite {
 			t.holder = l.holder
 			break
 		}
@@ -279,6 +279,12 @@ func (rd *reader) onResult(r *request, o meta.Outcome) {
 	}
 	if r.needsSubtreeCheck() && !rd.finishSubtreeCheck(r, o) {
 		return
+	}
+	if res, ok := o.Result.(*meta.TreeResult); ok {
+		if targets := r.treeRecalls(r.op.(*meta.ListTree), res); len(targets) > 0 {
+			rd.recallAndExecute(r, targets)
+			return
+		}
 	}
 	if !r.isSpeculative() {
 		if targets := r.entriesToFlush(&o); len(targets) > 0 {

@@ -179,6 +179,7 @@ func (rc *recaller) recall(targets []recallTarget, then func()) {
 	w := &waiter{then: then}
 	for len(targets) > 0 {
 		own := ofFirstHolder(targets)
+		rc.recallDriveLease(own[0].holder.drive) // so that later requests know which leases are upgraded
 		rc.recallFrom(own[0].holder, own, w)
 		targets = targets[len(own):]
 	}
@@ -370,10 +371,16 @@ func (rc *recaller) onRelease(st *stream, f *meta.Release) {
 		rc.streams.evict(st, protocolError("lease released after log records that were never received"))
 		return
 	}
+	downgrades := 0
 	for _, g := range f.Leases {
 		holder.restrictLog(g.Ino, g.Kind)
+		if g.Kind == meta.LeaseRead {
+			downgrades++
+		}
 	}
+	holder.leases.downgrading += downgrades
 	holder.afterLogApplied(holder.endOfLog(f.LogSeq), func() {
+		holder.leases.downgrading -= downgrades
 		for _, g := range f.Leases {
 			holder.drive.leases.lower(holder, g.Ino, g.Kind)
 		}

@@ -126,7 +126,15 @@ func (rc *reclaimer) onReclaim(st *stream, f *meta.Reclaim) {
 	for _, p := range f.Pins {
 		se.pins.counts[p.Ino] += p.Count
 	}
-	se.claims.leases = append(se.claims.leases, f.Leases...)
+	for _, g := range f.Leases {
+		if g.Ino == meta.WholeDrive { // it ends with its stream
+			continue
+		}
+		if g.Kind == meta.LeaseWrite {
+			se.upgrade(g.Ino)
+		}
+		se.claims.leases = append(se.claims.leases, g)
+	}
 	se.claims.locks = append(se.claims.locks, f.Locks...)
 	if !f.Last || se.closing {
 		return

@@ -56,6 +56,10 @@ func forEachEntry(o *meta.Outcome, fn func(*meta.Attr)) {
 		}
 	case *meta.ListResult:
 		forEachEntry(&meta.Outcome{Result: &res.Page}, fn)
+	case *meta.TreeResult:
+		for i := range res.Pages {
+			forEachEntry(&meta.Outcome{Result: &res.Pages[i].Page}, fn)
+		}
 	}
 }
 

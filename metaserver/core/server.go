@@ -83,7 +83,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	c.lifecycle = &sessionLifecycle{
 		env: e, proposals: c.proposals, confirmer: c.confirmer, stateReader: c.stateReader, sessions: c.sessions,
 		streams: c.streams, orphans: c.orphans, collector: c.collector, replyAcks: c.replyAcks,
-		locks: c.locks, mutations: c.mutations,
+		recalls: c.recalls, locks: c.locks, mutations: c.mutations,
 	}
 	c.handover = &handover{e, c.proposals, c.sessions, c.streams, c.orphans, c.collector, c.lifecycle, map[Token]func(bool){}}
 	return c
@@ -105,6 +105,9 @@ func New(cfg Config) *Server {
 	}
 	if cfg.MaxLeases == 0 {
 		cfg.MaxLeases = 2 << 20
+	}
+	if cfg.MaxGroupLeases == 0 {
+		cfg.MaxGroupLeases = 2 << 20
 	}
 	e := &env{cfg: cfg, breaks: parseBreak(cfg.Break)}
 	e.tokens.reset()
@@ -137,6 +140,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.recalls.enforceLeaseLimit()
 		s.credits.writeOffOverdue()
 		s.continueWaiting()
+		s.recalls.enforceGroupLimit()
 		s.inquiries.advance()
 		s.replays.advance()
 		s.collector.startDeferred()
@@ -333,8 +337,10 @@ func (s *Server) replay(d deferredFrames) {
 func (s *Server) onSessionFrame(st *stream, f meta.Frame) {
 	switch f := f.(type) {
 	case *meta.OpFrame:
+		st.session.activeAt = s.now
 		s.onOp(st, f)
 	case *meta.Log:
+		st.session.activeAt = s.now
 		s.logs.onLog(st, f)
 	case *meta.Renew:
 		s.recalls.onProgress(st.session, f.Progress)
@@ -357,6 +363,8 @@ func (s *Server) onSessionFrame(st *stream, f meta.Frame) {
 		s.watchers.onWatch(st, f)
 	case *meta.TimeSlices:
 		st.timeSlices = f
+	case *meta.Upgraded:
+		s.recalls.onUpgraded(st, f)
 	case *meta.SizeSeen:
 		s.watchers.onSizeSeen(st, f)
 	case *meta.UseReport:

@@ -15,6 +15,7 @@ type session struct {
 	state.Session
 	drive    *drive
 	stream   *stream // nil while the client is disconnected
+	activeAt Time    // of its last operation or log record
 	deadline Time    // the session expires unless it is renewed before
 
 	// untrusted says that the client may be modified: its token has meta.LabelUntrusted, or

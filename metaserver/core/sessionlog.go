@@ -99,6 +99,7 @@ func (se *session) admitRecord(op meta.Op, named []meta.Ino) (denied meta.Ino, o
 		return 0, true
 	}
 	mayChange := func(ino meta.Ino) bool {
+		se.upgrade(ino)
 		l := se.lease(ino)
 		// A replay may have records from before an Ack, which takes effect only after them.
 		return l != nil && (l.logKind == meta.LeaseWrite || se.replaying && l.kind == meta.LeaseWrite)

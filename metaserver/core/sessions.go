@@ -46,6 +46,8 @@ type sessionTable struct {
 	drives map[meta.DriveID]*drive
 
 	overLeaseLimit  []*session // filled by the lease tables, emptied by enforceLeaseLimit
+	leaseCount      int        // of all drives; kept by the lease tables
+	trimmingGroup   bool       // see enforceGroupLimit
 	reclaimDeadline Time       // for sessions from earlier terms to reclaim their leases
 
 	// nextDeadline is a lower bound on all deadlines of sessions and recalls, or 0 if there
@@ -68,7 +70,7 @@ func (t *sessionTable) drive(id meta.DriveID) *drive {
 	d.changes = changeLog{tokens: &t.tokens, stamps: map[latchKey]changeStamps{}}
 	d.latches = latchTable{env: t.env, changes: &d.changes, byKey: map[latchKey]*latch{}}
 	d.leases = leaseTable{
-		env: t.env, changes: &d.changes, overLimit: &t.overLeaseLimit,
+		env: t.env, changes: &d.changes, overLimit: &t.overLeaseLimit, groupCount: &t.leaseCount,
 		inodes: map[meta.Ino]*leasedInode{}, absent: map[latchKey]int{},
 	}
 	d.downgrades = downgradeTable{}

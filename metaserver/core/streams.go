@@ -54,7 +54,9 @@ type stream struct {
 	setLocks   map[meta.OpID]*lockRequest // unanswered SetLock requests
 	watches    map[meta.Ino]*sizeWatch    // nil until the client has sent a Watch
 	timeSlices *meta.TimeSlices           // nil unless the client has sent one
-	logWindow  uint32                     // of the last LogWindow frame
+
+	takesDriveLease bool   // the client has sent meta.Upgraded
+	logWindow       uint32 // of the last LogWindow frame
 }
 
 type heldFrame struct {

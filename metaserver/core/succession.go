@@ -53,9 +53,11 @@ func (t *EndedTerm) LeasesOf(id meta.SessionID) (HeldLeases, bool) {
 		Untrusted: se.untrusted, KeepsProofs: se.keepsProofs,
 	}
 	for _, ino := range slices.Sorted(maps.Keys(se.leases.inodes)) {
-		if se.leaseKind(ino) == meta.LeaseWrite {
+		switch {
+		case ino == meta.WholeDrive:
+		case se.mayBeWriting(ino):
 			held.Writes = append(held.Writes, ino)
-		} else {
+		default:
 			held.Reads = append(held.Reads, ino)
 		}
 	}

@@ -36,6 +36,7 @@ const (
 	FrameTimeSlices FrameKind = 16 // ClusterV3
 	FrameDraining   FrameKind = 17 // after a LogWindow
 	FrameUseReport  FrameKind = 20 // after an AskUse
+	FrameUpgraded   FrameKind = 22 // ClusterV5
 )
 
 // Server to client.
@@ -130,6 +131,8 @@ func newFrame(k FrameKind) Frame {
 		return new(Position)
 	case FrameAskUse:
 		return new(AskUse)
+	case FrameUpgraded:
+		return new(Upgraded)
 	case FrameUseReport:
 		return new(UseReport)
 	case FrameLeaseProofs:

@@ -41,6 +41,7 @@ const (
 	KindFindInode  OpKind = 78
 	KindLookupFile OpKind = 79
 	KindFindAbsent OpKind = 80
+	KindListTree   OpKind = 81
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -118,6 +119,8 @@ func newRead(k OpKind) describedOp {
 		return new(GetLock)
 	case KindListDir:
 		return new(ListDir)
+	case KindListTree:
+		return new(ListTree)
 	case KindListSorted:
 		return new(ListSorted)
 	case KindFindAbsent:

@@ -24,6 +24,7 @@ const (
 	ResultLock    ResultKind = 11
 	ResultList    ResultKind = 12
 	ResultSorted  ResultKind = 13
+	ResultTree    ResultKind = 14
 )
 
 // Result answers an operation.
@@ -58,6 +59,8 @@ func newResult(k ResultKind) Result {
 		return new(LockResult)
 	case ResultSorted:
 		return new(SortedResult)
+	case ResultTree:
+		return new(TreeResult)
 	case ResultList:
 		return new(ListResult)
 	}

@@ -152,6 +152,11 @@ func normal(f Frame) {
 }
 
 func normalOutcome(o *Outcome) {
+	if tree, ok := o.Result.(*TreeResult); ok {
+		for i := range tree.Pages {
+			normalOutcome(&Outcome{Result: &tree.Pages[i].ListResult})
+		}
+	}
 	d, ok := o.Result.(*DirResult)
 	if list, isList := o.Result.(*ListResult); isList {
 		d, ok = &list.Page, true

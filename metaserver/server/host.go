@@ -362,7 +362,7 @@ func (h *host) startRead(ef core.Read) {
 	switch ef.Op.(type) {
 	case *meta.ListSorted:
 		h.queueRead(h.sortedReads, read)
-	case *meta.ReadDir, *meta.ListDir, *meta.PathOf, *meta.FindAbsent: // these may take long
+	case *meta.ReadDir, *meta.ListDir, *meta.ListTree, *meta.PathOf, *meta.FindAbsent: // these may take long
 		h.queueRead(h.reads, read)
 	default:
 		h.readNow(read)

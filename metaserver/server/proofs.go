@@ -18,6 +18,15 @@ import (
 // extent. Any other session needs proofs only for blocks that another drive of the family wrote, such
 // as the parent of a fork.
 func (g *guard) proveBlocks(v kv.View, ef core.Read, res meta.Result) error {
+	if tree, ok := res.(*meta.TreeResult); ok {
+		// Page by page, so that a file's slices do not depend on what else a mount fetches with it.
+		for i := range tree.Pages {
+			if err := g.proveBlocks(v, ef, &tree.Pages[i].ListResult); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
 	maps := mapsOf(res)
 	writers, err := state.ForeignBlocks(v, ef.Drive, maps)
 	if err != nil || len(maps) == 0 || ef.Subtree == 0 && len(writers) == 0 {

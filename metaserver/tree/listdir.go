@@ -38,12 +38,18 @@ func (s Space) listDir(v kv.View, x *meta.ListDir) (meta.Result, error) {
 			continue // reported to whoever reads the file, not to whoever lists its directory
 		}
 		m := found.(*meta.MapResult)
-		for j := range m.Extents {
-			size += extentBytes + len(m.Extents[j].Inline)
-		}
+		size += mapBytes(m)
 		res.Maps = append(res.Maps, *m)
 	}
 	return res, nil
+}
+
+// mapBytes estimates the encoded size of a map.
+func mapBytes(m *meta.MapResult) (n int) {
+	for i := range m.Extents {
+		n += extentBytes + len(m.Extents[i].Inline)
+	}
+	return n
 }
 
 // lookupMapFile is the largest file whose map a LookupFile returns. Its client may not read it.

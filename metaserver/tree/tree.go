@@ -189,6 +189,8 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 		return s.readDir(v, x)
 	case *meta.ListDir:
 		return s.listDir(v, x)
+	case *meta.ListTree:
+		return s.listTree(v, x)
 	case *meta.LookupFile:
 		return s.lookupFile(v, x)
 	case *meta.ListSorted:

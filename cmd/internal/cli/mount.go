@@ -30,6 +30,7 @@ type umountOptions struct {
 
 type mountOptions struct {
 	cacheSize                                *uint64
+	cachedFiles                              int
 	path, metrics, actor                     string
 	readOnly, appendOnly, strict, allowOther bool
 	acl, inotify, foreground                 bool
@@ -39,7 +40,7 @@ type mountOptions struct {
 func (o *mountOptions) mountConfig(ctx context.Context, in *Input, a *App) (cluster.Dir, session.Target, error) {
 	c := session.Target{Config: mountd.Config{
 		Drive: in.Args[0], Path: o.path, Mode: modeOf(o.readOnly, o.appendOnly), AllowOther: o.allowOther, Strict: o.strict,
-		ACL: o.acl, Inotify: o.inotify, Actor: o.actor,
+		ACL: o.acl, Inotify: o.inotify, Actor: o.actor, MaxFiles: o.cachedFiles,
 		Log: a.Stderr, LogLevel: in.logLevel, LogFormat: a.logFormat(), Metrics: o.metrics,
 	}}
 	var err error
@@ -170,6 +171,9 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c sessi
 	}
 	if c.CacheSize != fuseclient.AutomaticCacheSize {
 		args = append(args, "--cache-size", strconv.FormatInt(c.CacheSize, 10))
+	}
+	if c.MaxFiles != 0 {
+		args = append(args, "--cached-files", strconv.Itoa(c.MaxFiles))
 	}
 	if c.Actor != "" {
 		args = append(args, "--as", c.Actor)

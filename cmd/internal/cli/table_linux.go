@@ -162,6 +162,10 @@ chunk server answers within 10 s.`,
 				Help: "make every change durable before acknowledging it; " +
 					"otherwise a crash of this host can lose recent writes that were not fsynced",
 			},
+			{
+				Name: "cached-files", To: intVar(&o.cachedFiles), Value: "N",
+				Help: "keep the metadata of this many files and directories in memory, at about 800 bytes each (default: 262144)",
+			},
 			actorFlag(&o.actor),
 			{Name: "allow-other", To: boolVar(&o.allowOther), Help: "allow access by other users, subject to file permissions"},
 			{Name: "acl", To: boolVar(&o.acl), Help: "store and enforce POSIX ACLs; access by users other than a file's owner becomes slower"},

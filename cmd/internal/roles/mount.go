@@ -30,7 +30,7 @@ func (r Runner) Serve(ctx context.Context, c session.Target) (mountd.Filesystem,
 	reg := r.registry("mount")
 	done := obs.Waiting(log.With("servers", c.Servers), "the metadata servers")
 	client, err := c.Open(ctx, fuseclient.Config{
-		Meter: fuseclient.NewMeter(reg), Drive: c.Drive, Path: c.Path,
+		Meter: fuseclient.NewMeter(reg), Drive: c.Drive, Path: c.Path, MaxFiles: c.MaxFiles,
 		CreatePath: c.Mode != meta.ReadOnly, Mode: c.Mode, Strict: c.Strict, WriteLog: true, Dir: c.Dir, Actor: c.Actor, AllowOther: c.AllowOther, Log: log,
 		Disk: fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, Metrics: reg}, Holder: c.Keeper.Scope(mountd.HeldMount),
 	})

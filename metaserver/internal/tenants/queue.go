@@ -34,6 +34,8 @@ func (c *cost) add(op meta.Op) {
 		c.readsData = true
 	case *meta.ListDir:
 		c.readsData = op.Maps
+	case *meta.ListTree:
+		c.readsData = op.Maps
 	}
 }
 
@@ -58,6 +60,10 @@ func inlineBytes(result meta.Result) (n uint64) {
 	case *meta.ListResult:
 		for i := range r.Maps {
 			n += inlineBytes(&r.Maps[i])
+		}
+	case *meta.TreeResult:
+		for i := range r.Pages {
+			n += inlineBytes(&r.Pages[i].ListResult)
 		}
 	}
 	return n
