@@ -14,6 +14,7 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/coder/websocket"
 	"golang.org/x/sys/unix"
 
 	"agentdrive/bench/cluster"
@@ -138,6 +139,28 @@ func newAccount(admin bl, name string) testAccount {
 // exports starts a script with the variables that select the account.
 func (a testAccount) exports() string { return "export BL_API_URL=$URL BL_API_KEY=" + a.key + "; " }
 
+// checkTunnels: a tunnel needs a key, leads only to a storage server of the cluster, and carries only TLS.
+func checkTunnels(t *testing.T, c *cluster.Cluster, env map[string]string, a testAccount) {
+	tunnel, server := env["BL_API_URL"]+"/cli/tunnel?server=", read[cluster.Status](t, c, "status").Servers[0].Address
+	if got := fetchObject(t, "GET", tunnel+server, "wrong"); !strings.Contains(got, "401") {
+		t.Errorf("with a wrong key: %s", got)
+	}
+	if got := fetchObject(t, "GET", tunnel+strings.TrimPrefix(env["BL_RUN_URL"], "http://"), a.key); !strings.Contains(got, "not a server of the cluster") {
+		t.Errorf("to the gateway: %s", got)
+	}
+	socket, _, err := websocket.Dial(t.Context(), tunnel+server+"&token="+a.key, nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer socket.CloseNow()
+	if err := socket.Write(t.Context(), websocket.MessageBinary, []byte("GET /metrics HTTP/1.0\r\n\r\n")); err != nil {
+		t.Fatal(err)
+	}
+	if _, reply, err := socket.Read(t.Context()); err == nil {
+		t.Errorf("without TLS: %.100s", reply)
+	}
+}
+
 // fromLaptop does the whole loop with a URL and an API key, in a workspace whose drives have other names in the cluster.
 func fromLaptop(t *testing.T, c *cluster.Cluster) {
 	env := read[map[string]string](t, c, "env")
@@ -152,6 +175,7 @@ func fromLaptop(t *testing.T, c *cluster.Cluster) {
 	const readOnly = `{"labels":{"blaxel-name":"reader"},"mode":"read"}`
 	l := newLaptop(t, c, env)
 
+	checkTunnels(t, c, env, developer)
 	l.refused("", 3, "agentdrive login", "drive list", "sandbox list", "login")
 	l.refused("echo wrong | ", 6, "API key was refused", "login $URL")
 	l.want("echo "+developer.key+" | agentdrive login $URL/console/; stat -c %a .config/agentdrive/login.json", "service-account/developer, member of workspace laptop 600")
