@@ -116,8 +116,10 @@ func (p *prefetcher) cachePages(f *fetch, pages []meta.TreePage) {
 		p.c.emit(Prefetch{Pieces: blocks.pieces})
 	}
 	if 2*refused > listed {
+		if p.contested { // even recalls do not help
+			clear(p.allowance[:])
+		}
 		p.contested = true
-		clear(p.allowance[:])
 	}
 }
 

@@ -433,6 +433,9 @@ func (ic *inodeCache) cacheDirPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
 			}
 		}
 		ic.ensureDir(n).fillPage(b.Cookie, to, d.Entries)
+		for i := 0; d.Plus && i < len(d.Entries); i++ {
+			ic.c.leases.ensureNode(d.Entries[i].Attr.Ino).parent = b.Dir // also if another mount holds the entry
+		}
 	}
 	if !d.Plus {
 		return
@@ -441,7 +444,7 @@ func (ic *inodeCache) cacheDirPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
 	// searching the grants for each entry.
 	for _, g := range o.grants {
 		if n := ic.c.leases.nodeOf(g.Ino); n != nil && o.id > n.releasedAfter && g.Ino != b.Dir {
-			n.grantedBy, n.parent = o.id, b.Dir
+			n.grantedBy = o.id
 		}
 	}
 	for i := range d.Entries {

@@ -28,6 +28,7 @@ const (
 	// allowanceHalfLife keeps occasional misses, which cost an application little, from adding up to a fetch.
 	allowanceHalfLife = Time(500e6)
 
+	boostAfterDirs = 16        // see countMiss
 	entriesPerMiss = 256       // a large directory is listed after one miss for this many entries
 	missesAgain    = 2         // misses before a directory is listed again; doubles each time
 	prefetchIdle   = Time(5e9) // the history is dropped after this long without use
@@ -55,6 +56,8 @@ type prefetcher struct {
 
 	allowance [listWrite + 1]int // by mode: what may be fetched
 	lead      [listWrite + 1]int // by mode: what was fetched since the last miss, and is still unused
+	spread    [listWrite + 1]int // by mode: the directories with recent first misses
+	boosted   listMode           // see countMiss
 	contested bool               // other mounts hold what was fetched last, so fetches recall leases
 	current   meta.Ino           // the directory that was used last
 	history   map[meta.Ino]*dirHistory
@@ -66,6 +69,7 @@ type prefetcher struct {
 
 // dirHistory is what the prefetcher has tried in a directory.
 type dirHistory struct {
+	missed   listMode
 	listed   listMode
 	complete listMode // nothing is left to fetch in the whole subtree
 	listings int
@@ -84,11 +88,12 @@ type miss struct {
 func (p *prefetcher) ready() bool {
 	c := p.c
 	if c.now-p.usedAt > prefetchIdle || len(p.history) > maxHistory {
-		p.contested, p.history = false, nil
+		p.contested, p.boosted, p.history = false, 0, nil
 	}
 	if halvings := c.now/allowanceHalfLife - p.usedAt/allowanceHalfLife; halvings > 0 {
 		for _, mode := range listModes {
 			p.allowance[mode] >>= halvings
+			p.spread[mode] >>= halvings
 		}
 	}
 	p.usedAt = c.now
@@ -136,12 +141,7 @@ func (p *prefetcher) onMiss(m miss) bool {
 		return false
 	}
 	p.current, p.lead[m.mode] = m.dir, 0
-	p.historyOf(m.dir).misses++
-	if p.recalls(m.mode) {
-		p.earn(m.mode, p.c.cfg.MissEarns/recallDivisor)
-	} else {
-		p.earn(m.mode, p.c.cfg.MissEarns)
-	}
+	p.countMiss(m)
 	f := p.fetch
 	fetching := f != nil && f.mode.covers(m.mode)
 	switch {
@@ -156,6 +156,26 @@ func (p *prefetcher) onMiss(m miss) bool {
 	}
 	p.waiting = append(p.waiting, m)
 	return true
+}
+
+// countMiss adds what a miss earns. A program that misses in many directories in quick succession, as pnpm
+// does in its store, would take long to earn a large fetch. So it gets the largest allowance, once.
+func (p *prefetcher) countMiss(m miss) {
+	if p.recalls(m.mode) {
+		p.earn(m.mode, p.c.cfg.MissEarns/recallDivisor)
+	} else {
+		p.earn(m.mode, p.c.cfg.MissEarns)
+	}
+	h := p.historyOf(m.dir)
+	h.misses++
+	if h.missed.covers(m.mode) || p.boosted.covers(m.mode) {
+		return
+	}
+	h.missed |= m.mode
+	p.spread[m.mode]++
+	if p.spread[m.mode] >= boostAfterDirs {
+		p.allowance[m.mode], p.boosted = maxAllowance, p.boosted|m.mode
+	}
 }
 
 // isWorthListing reports whether the misses in a directory justify a listing of all its entries.

@@ -1,6 +1,10 @@
 package core
 
-import "agentdrive/metaserver/meta"
+import (
+	"slices"
+
+	"agentdrive/metaserver/meta"
+)
 
 // A ListTree fills a client's cache, and the client uses only what the reply grants. So the leader
 // owes it no flush (rule M3), and recalls leases only if the client asks for that.
@@ -16,7 +20,7 @@ func (r *request) treeRecalls(op *meta.ListTree, res *meta.TreeResult) (targets 
 	}
 	seen := map[meta.Ino]bool{}
 	take := func(ino meta.Ino, isDir bool) {
-		if seen[ino] || d.contention.isContended(ino) || isDir && !d.contention.unusedByOthers(ino, se) {
+		if seen[ino] || d.contention.isContended(ino) || isDir && d.isInUseByOthers(ino, se) {
 			return
 		}
 		seen[ino] = true
@@ -32,7 +36,7 @@ func (r *request) treeRecalls(op *meta.ListTree, res *meta.TreeResult) (targets 
 	}
 	for i := range res.Pages {
 		page := &res.Pages[i]
-		if d.contention.isContended(page.Dir) || i > 0 && !d.contention.unusedByOthers(page.Dir, se) {
+		if d.contention.isContended(page.Dir) || i > 0 && d.isInUseByOthers(page.Dir, se) {
 			continue
 		}
 		take(page.Dir, true)
@@ -42,6 +46,19 @@ func (r *request) treeRecalls(op *meta.ListTree, res *meta.TreeResult) (targets 
 		}
 	}
 	return targets
+}
+
+// isInUseByOthers reports whether another session has used a directory lately and is still at work.
+// For example, a mount that has just filled a package store and then went quiet no longer uses it.
+func (d *drive) isInUseByOthers(dir meta.Ino, se *session) bool {
+	if d.contention.unusedByOthers(dir, se) {
+		return false
+	}
+	use := d.contention.inodes[dir]
+	return slices.ContainsFunc(d.sessions, func(other *session) bool {
+		used := other.ID == use.lastWriter || other.ID == use.lastReader
+		return used && other != se && d.now-other.activeAt < d.cfg.TTL/100
+	})
 }
 
 // grantTree grants the directories and entries of a ListTree.
