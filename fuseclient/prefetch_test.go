@@ -201,3 +201,28 @@ func TestOnlyMountHardlyWaits(t *testing.T) {
 		t.Errorf("after the second mount has gone, the same waits %d times, want once", n)
 	}
 }
+
+// pnpm's node_modules consists of hard links. A subtree mount cannot know whether a file's other names
+// are inside its subtree, but removes them without waiting all the same.
+func TestSubtreeMountRemovesHardLinksLocally(t *testing.T) {
+	c, m := newModelTree(t, meta.ClusterV5)
+	agent := c.open("agent", "demo", "/sub")
+	m.walk(agent, m.dirs[0], func(meta.Ino) bool { return true })
+	for _, dir := range m.dirs {
+		do[*meta.EntryResult](t, agent, &meta.Link{Parent: dir, Name: "link", Ino: m.lookup(agent, dir, "f0").Ino})
+	}
+	before := agent.Stats().Waits
+	for _, dir := range m.dirs {
+		do[*meta.AttrResult](t, agent, &meta.Unlink{Parent: dir, Name: "link"})
+	}
+	if n := agent.Stats().Waits - before; n > 1 {
+		t.Errorf("removing %d links waits %d times", modelDirs, n)
+	}
+	for _, dir := range m.dirs {
+		m.rewrite(agent, dir, "f0")
+	}
+	m.walk(c.open("other", "demo", "/sub"), m.dirs[0], func(meta.Ino) bool { return true })
+	if s := agent.Stats(); s.Lost > 0 {
+		t.Errorf("%+v", s)
+	}
+}

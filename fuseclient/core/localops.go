@@ -82,6 +82,7 @@ func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string
 	if n.attr.IsRegular() {
 		c.wb.beforeUnlink(n.ino, n.attr.Nlink <= 1)
 	}
+	n.outsideSubtree = c.mayLeaveSubtree(n)
 	now := c.leases.nextTimestamp(dir, n)
 	stampAt(now).Unlinked(&dir.attr, &n.attr)
 	c.removeEntry(dir, name)

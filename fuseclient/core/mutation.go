@@ -375,6 +375,15 @@ func (ic *inodeCache) cacheAttr(o *op, n *node, a *meta.Attr) {
 	}
 }
 
+// cacheReadAttr is cacheAttr for a lookup, listing or GetAttr. The servers answer those only within the
+// mount's subtree, so a read that followed all of the client's changes proves that the inode is still inside.
+func (ic *inodeCache) cacheReadAttr(o *op, n *node, a *meta.Attr) {
+	if n.lastSeq <= o.afterSeq && o.id > n.changedAfter && n.mutating == 0 {
+		n.outsideSubtree = false
+	}
+	ic.cacheAttr(o, n, a)
+}
+
 // cacheReadResult caches the granted parts of the reply to a read.
 func (ic *inodeCache) cacheReadResult(o *op, res meta.Result, err error) {
 	switch b := o.body.(type) {
@@ -398,11 +407,15 @@ func (ic *inodeCache) cacheReadResult(o *op, res meta.Result, err error) {
 		}
 		if m := ic.c.leases.grantedNode(o, e.Attr.Ino); m != nil {
 			m.parent = b.Parent
-			ic.cacheAttr(o, m, &e.Attr)
+			ic.cacheReadAttr(o, m, &e.Attr)
 		}
 		ic.noteHeldName(o, b.Parent, b.Name, e.Attr.Ino)
 	case *meta.GetAttr:
-		ic.cacheAttrResult(o, res)
+		if a, ok := res.(*meta.AttrResult); ok {
+			if n := ic.c.leases.grantedNode(o, b.Ino); n != nil {
+				ic.cacheReadAttr(o, n, &a.Attr)
+			}
+		}
 		ic.cacheAccess(o, res)
 	case *meta.ReadDir:
 		if d, ok := res.(*meta.DirResult); ok {
@@ -450,7 +463,7 @@ func (ic *inodeCache) cacheDirPage(o *op, b *meta.ReadDir, d *meta.DirResult) {
 	for i := range d.Entries {
 		a := &d.Entries[i].Attr
 		if n := ic.c.leases.nodeOf(a.Ino); n != nil && n.grantedBy == o.id && n.lease > meta.LeaseNone {
-			ic.cacheAttr(o, n, a)
+			ic.cacheReadAttr(o, n, a)
 		}
 	}
 }

@@ -146,7 +146,8 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 		return
 	}
 	n := c.leases.nodeOf(ino)
-	if p.atServer = c.mayLeaveSubtree(n); p.atServer {
+	if _, used := c.wb.files.Get(ino); used && c.mayLeaveSubtree(n) {
+		p.atServer = true // its buffered writes could follow the removal in the log
 		return
 	}
 	switch o := p.body.(type) {

@@ -17,11 +17,13 @@ func TestUnlinkedFileMayBeOutside(t *testing.T) {
 		root meta.Ino
 		op   meta.Op
 		ino  meta.Ino // in the reply
+		open bool
 		sync bool
 	}{
-		{"unlink", 5, &meta.Unlink{Parent: 5, Name: "f"}, 10, true},
-		{"renamed over", 5, &meta.Rename{OldParent: 5, OldName: "g", NewParent: 5, NewName: "f"}, 11, true},
-		{"whole drive", meta.RootIno, &meta.Unlink{Parent: meta.RootIno, Name: "f"}, 10, false},
+		{"unlink", 5, &meta.Unlink{Parent: 5, Name: "f"}, 10, true, true},
+		{"unlink of a closed file", 5, &meta.Unlink{Parent: 5, Name: "f"}, 10, false, false},
+		{"renamed over", 5, &meta.Rename{OldParent: 5, OldName: "g", NewParent: 5, NewName: "f"}, 11, false, true},
+		{"whole drive", meta.RootIno, &meta.Unlink{Parent: meta.RootIno, Name: "f"}, 10, true, false},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			h := newHarness(t)
@@ -34,20 +36,25 @@ func TestUnlinkedFileMayBeOutside(t *testing.T) {
 			for _, o := range sentOps(h) {
 				h.replyWithGrants(o.ID, &meta.AttrResult{Attr: dirAttr(tt.root)}, writeGrants(tt.root))
 			}
+			if tt.open {
+				h.step(OpenFile{Ino: 10})
+			}
 			h.out = nil
 			id := h.request(tt.op)
 			for _, v := range take[Invalidate](h) {
 				h.step(Invalidated{Token: v.Token})
 			}
-			if !tt.sync {
-				h.wantResult(id)
+			if tt.sync {
+				a := linked
+				a.Ino, a.Nlink = tt.ino, 1
+				h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: a}, writeGrants(tt.root, tt.ino))
+			}
+			h.wantResult(id)
+			if tt.root == meta.RootIno {
 				return
 			}
-			a := linked
-			a.Ino, a.Nlink = tt.ino, 1
-			h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: a}, writeGrants(tt.root, tt.ino))
-			h.wantResult(id)
 			id = h.request(WriteFile{Ino: 10, Data: []byte("x")})
+			h.ackLog()
 			for range 2 { // the lease is refused, and then the write
 				for _, v := range take[Invalidate](h) {
 					h.step(Invalidated{Token: v.Token})
