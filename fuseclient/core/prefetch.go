@@ -248,6 +248,9 @@ func (p *prefetcher) observeRead(r *request, body meta.Op) bool {
 	var dir meta.Ino
 	switch o := body.(type) {
 	case *meta.Lookup:
+		if r.done || p.c.cache.recent.has(o.Parent, o.Name) {
+			return false // a name that misses again is being changed by another mount, which a fetch would only disturb
+		}
 		dir = o.Parent
 	case *meta.ReadDir:
 		dir = o.Dir

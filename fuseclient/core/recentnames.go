@@ -40,6 +40,11 @@ func (n *recentNames) set(parent meta.Ino, name string, ino meta.Ino) {
 	n.byName[k] = ino
 }
 
+func (n *recentNames) has(parent meta.Ino, name string) bool {
+	_, known := n.byName[nameKey{parent, name}]
+	return known
+}
+
 // setAbsent records that a name does not exist.
 func (n *recentNames) setAbsent(parent meta.Ino, name string) { n.set(parent, name, 0) }
 
