@@ -77,7 +77,7 @@ func replay(t *testing.T, ops []byte) {
 			if err != nil || ok != wok || (ok && string(got) != w) {
 				t.Fatalf("op %d: get %s = %q %v %v, want %q %v", i/3, key, got, ok, err, w, wok)
 			}
-			got, ok, err = tx.GetBase(key) // possibly remembered from a scan
+			got, ok, err = tx.GetBase(key) // possibly remembered
 			if w, wok := committed[string(key)]; err != nil || ok != wok || string(got) != w {
 				t.Fatalf("op %d: base of %s = %q %v %v, want %q %v", i/3, key, got, ok, err, w, wok)
 			}

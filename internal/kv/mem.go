@@ -16,6 +16,15 @@ type Mem struct {
 	tree   *btree.BTreeG[entry]
 }
 
+// entry is one pair of a Mem.
+type entry struct{ key, val []byte }
+
+func newTree() *btree.BTreeG[entry] {
+	return btree.NewBTreeGOptions(
+		func(a, b entry) bool { return bytes.Compare(a.key, b.key) < 0 },
+		btree.Options{NoLocks: true})
+}
+
 // NewMem returns an empty store.
 func NewMem() *Mem { return &Mem{tree: newTree()} }
 

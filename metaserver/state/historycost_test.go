@@ -21,6 +21,7 @@ type cost struct{ keys, bytes, gets, scans int }
 type costWorld struct {
 	tb      testing.TB
 	machine *Machine
+	dir     string
 	db      *kvstore.Store
 	index   uint64
 	agents  []*costAgent
@@ -50,10 +51,9 @@ func (c costTx) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 }
 
 func newCostWorld(tb testing.TB, history bool, agents, authors int) *costWorld {
-	db, err := kvstore.Open(kvstore.Options{Dir: tb.TempDir(), Log: slog.New(slog.DiscardHandler)})
-	w := &costWorld{tb: tb, machine: NewMachine(1), db: db}
-	w.must(err)
-	tb.Cleanup(func() { w.must(db.Close()) })
+	w := &costWorld{tb: tb, machine: NewMachine(1), dir: tb.TempDir()}
+	w.reopen()
+	tb.Cleanup(func() { w.must(w.db.Close()) })
 	w.apply(Item{Internal: &RaiseVersion{Version: meta.ClusterV4}})
 	w.apply(Item{Internal: &InitDrive{Drive: 1, Name: "d"}})
 	for i := range agents {
@@ -68,6 +68,16 @@ func newCostWorld(tb testing.TB, history bool, agents, authors int) *costWorld {
 		w.apply(Item{Internal: &SetHistory{Drive: 1, Keep: int64(time.Hour)}})
 	}
 	return w
+}
+
+// reopen leaves all keys in Badger's tables, and none in the store's buffer or cache.
+func (w *costWorld) reopen() {
+	if w.db != nil {
+		w.must(w.db.Close())
+	}
+	db, err := kvstore.Open(kvstore.Options{Dir: w.dir, Log: slog.New(slog.DiscardHandler)})
+	w.must(err)
+	w.db = db
 }
 
 func (w *costWorld) must(err error) {

@@ -6,7 +6,9 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/rules"
 	"agentdrive/metaserver/tree"
 )
 
@@ -47,27 +49,26 @@ func RemovedNames(op meta.Op) []NameKey {
 // ResolveNames returns the inode of each name, or 0.
 func ResolveNames(v kv.View, drive meta.DriveID, names []NameKey) ([]meta.Ino, error) {
 	d, err := LoadDrive(v, drive)
-	inos := make([]meta.Ino, len(names))
+	inos, in := make([]meta.Ino, len(names)), d.Space()
+	if err == nil {
+		in.Head, err = layers.Open(v, layers.Point{Layer: d.Layer, Pin: layers.Head})
+	}
 	for i := 0; i < len(names) && err == nil; i++ {
-		var attr meta.Attr
-		attr, err = resolveName(v, d.Space(), names[i])
-		inos[i] = attr.Ino
+		inos[i], err = resolveName(v, in, names[i])
 	}
 	return inos, err
 }
 
-// resolveName returns zero attributes for a name that does not exist.
-func resolveName(v kv.View, in tree.Space, n NameKey) (meta.Attr, error) {
-	res, err := in.Read(v, &meta.Lookup{Parent: n.Dir, Name: n.Name})
-	if err == nil {
-		return res.(*meta.EntryResult).Attr, nil
+// resolveName returns 0 for a name that does not exist. It reads only the entry, and neither of the two inodes.
+func resolveName(v kv.View, in tree.Space, n NameKey) (meta.Ino, error) {
+	if rules.CheckName(n.Name) != nil {
+		return 0, nil
 	}
-	for _, absent := range []errs.Kind{errs.NotExist, errs.Stale, errs.NotDir, errs.NameTooLong, errs.Invalid} {
-		if errs.Is(err, absent) {
-			return meta.Attr{}, nil
-		}
+	if in.Head != nil {
+		v = in.Head
 	}
-	return meta.Attr{}, err
+	ino, _, err := in.NameOf(v, n.Dir, n.Name)
+	return ino, err
 }
 
 func keyOverdraft(s meta.SessionID) []byte {
@@ -108,13 +109,19 @@ func (c *logChecker) execute(tx kv.Tx, st tree.Stamp, d *DriveState, in tree.Spa
 	}
 	rename, _ := op.(*meta.Rename)
 	for i, name := range RemovedNames(op) {
-		attr, err := resolveName(tx, in, name)
-		switch {
-		case err != nil:
+		ino, err := resolveName(tx, in, name)
+		if err != nil {
 			return nil, err
-		case i >= len(c.named) || attr.Ino != c.named[i]:
+		}
+		if i >= len(c.named) || ino != c.named[i] {
 			return nil, errs.E("", errs.Refused, "the name refers to an inode that the session has no write lease on", nil)
-		case rename != nil && attr.IsDir() && rename.OldParent != rename.NewParent:
+		}
+		if ino == 0 || rename == nil || rename.OldParent == rename.NewParent {
+			continue
+		}
+		if res, err := in.Read(tx, &meta.Lookup{Parent: name.Dir, Name: name.Name}); err != nil {
+			return nil, err
+		} else if res.(*meta.EntryResult).Attr.IsDir() {
 			return nil, errs.E("", errs.Refused, "only the servers can move a directory to another parent", nil)
 		}
 	}

@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/internal/history"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -309,22 +310,38 @@ func (x *ResolveOrphans) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result
 	if err != nil {
 		return nil, err
 	}
-	for _, o := range x.Orphans {
-		live := o.Pins[:0:0]
-		for _, s := range o.Pins {
-			ok, err := d.pins(tx, s, o.Ino)
-			if err != nil {
-				return nil, err
+	return nil, d.withHead(tx, st, func(in tree.Space) error {
+		for _, o := range x.Orphans {
+			live := o.Pins[:0:0]
+			for _, s := range o.Pins {
+				ok, err := d.pins(tx, s, o.Ino)
+				if err != nil {
+					return err
+				}
+				if ok {
+					live = append(live, s)
+				}
 			}
-			if ok {
-				live = append(live, s)
+			if err := in.ResolveOrphan(tx, st, o.Ino, live); err != nil {
+				return err
 			}
 		}
-		if err := d.Space().ResolveOrphan(tx, st, o.Ino, live); err != nil {
-			return nil, err
-		}
+		return nil
+	})
+}
+
+// withHead calls fn with a space whose operations share one view of the drive's layers. fn must not add or release a pin.
+func (x *DriveState) withHead(tx kv.Tx, st tree.Stamp, fn func(tree.Space) error) (err error) {
+	in := x.Space()
+	if in.Head, err = layers.Open(tx, layers.Point{Layer: x.Layer, Pin: layers.Head}); err != nil {
+		return err
 	}
-	return nil, nil
+	if in.Head == nil || st.Version < meta.ClusterV5 {
+		return fn(in)
+	}
+	in.Head.Defer() // fills the index with fewer and larger pages
+	err = fn(in)
+	return cmp.Or(err, in.Head.Flush(tx))
 }
 
 // pins reports whether a session that counts an orphan as referenced keeps it. One
@@ -365,7 +382,7 @@ func (x *UnpinOrphans) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, 
 	if err != nil {
 		return nil, err
 	}
-	return nil, d.Space().UnpinOrphans(tx, st, s.ID, x.Inos)
+	return nil, d.withHead(tx, st, func(in tree.Space) error { return in.UnpinOrphans(tx, st, s.ID, x.Inos) })
 }
 
 // Read executes a read operation on behalf of a session's drive.

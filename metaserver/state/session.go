@@ -430,7 +430,7 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 	if it.After > s.LastLogSeq {
 		return meta.Failed(errs.E("session.op", errs.Again, fmt.Sprintf("waits for log record %d", it.After), nil))
 	}
-	res, err := m.execute(tx, &s, it.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
+	res, err := m.execute(tx, &s, new(sessionDrive), it.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
 		if it.Outside { // and what it names has come inside since the leader looked
 			return nil, outside(referencedInodes(meta.Describe(it.Op))[0])
 		}
@@ -447,9 +447,43 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 	return rec
 }
 
+// sessionDrive is what the operations of one item need of their session's drive. It is read once for all of them.
+// The zero value is not loaded yet.
+type sessionDrive struct {
+	DriveState
+	loaded bool
+
+	head   *layers.View // nil for a plain drive
+	opened bool
+}
+
+// load fails with errs.Again while a merge changes the drive.
+func (d *sessionDrive) load(v kv.View, id meta.DriveID) (err error) {
+	if d.loaded {
+		return nil
+	}
+	if d.DriveState, err = LoadDrive(v, id); err != nil {
+		return err
+	}
+	if _, merging, err := v.Get(keyMerge(id)); err != nil || merging {
+		return cmp.Or[error](err, errs.E("session.op", errs.Again, mergeInProgress, nil))
+	}
+	d.loaded = true
+	return nil
+}
+
+// openHead is for a drive without a history, which gets no pin between the operations of an item.
+func (d *sessionDrive) openHead(v kv.View) (_ *layers.View, err error) {
+	if !d.opened {
+		d.head, err = layers.Open(v, layers.Point{Layer: d.Layer, Pin: layers.Head})
+		d.opened = err == nil
+	}
+	return d.head, err
+}
+
 // execute runs a mutation for a session: apply does what concerns the drive, in
 // the space as the session may change it.
-func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveState, tree.Space) (meta.Result, error)) (meta.Result, error) {
+func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, apply func(*DriveState, tree.Space) (meta.Result, error)) (meta.Result, error) {
 	if late, ok := op.(*meta.LateAck); ok {
 		if s.Mode != meta.ReadWrite || m.version == meta.ClusterV3 && s.Token.Untrusted() {
 			return &meta.EmptyResult{}, nil // a lie would cost what exists a copy: repair looks for itself
@@ -464,12 +498,9 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 			return nil, err
 		}
 	}
-	d, err := LoadDrive(tx, s.Drive)
+	err := d.load(tx, s.Drive)
 	if err != nil {
 		return nil, err
-	}
-	if _, merging, err := tx.Get(keyMerge(d.ID)); err != nil || merging {
-		return nil, cmp.Or[error](err, errs.E("session.op", errs.Again, mergeInProgress, nil))
 	}
 	if subtree := s.Subtree(); subtree != 0 {
 		if err := d.checkWithin(tx, subtree, op); err != nil {
@@ -481,17 +512,21 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 			return nil, err
 		}
 	}
-	in := m.space(&d)
+	in := m.space(&d.DriveState)
 	in.AppendOnly = s.Mode == meta.AppendOnly
 	if in.Writer, err = confinedWriter(tx, s, op); err != nil {
 		return nil, err
 	}
-	res, err := m.recorded(tx, s, op, func(head *layers.View) (meta.Result, error) {
-		in.Head = head
-		return apply(&d, in)
+	res, err := m.recorded(tx, s, op, func(head *layers.View) (_ meta.Result, err error) {
+		if in.Head = head; head == nil {
+			if in.Head, err = d.openHead(tx); err != nil {
+				return nil, err
+			}
+		}
+		return apply(&d.DriveState, in)
 	})
 	if err == nil && d.Feed {
-		err = m.tell(tx, &d, s, op, res)
+		err = m.tell(tx, &d.DriveState, s, op, res)
 	}
 	return res, err
 }
@@ -499,9 +534,9 @@ func (m *Machine) execute(tx kv.Tx, s *Session, op meta.Op, apply func(*DriveSta
 // executeLogged runs a record of a session's log. Its client has answered for
 // it already: it is not held against the quota (its credit was), and must not
 // be put off.
-func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, rec *meta.LogRecord, check *logChecker) error {
+func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, drive *sessionDrive, rec *meta.LogRecord, check *logChecker) error {
 	st := tree.Stamp{Index: index, Now: rec.Now, Version: m.version}
-	_, err := m.execute(tx, s, rec.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
+	_, err := m.execute(tx, s, drive, rec.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
 		return check.execute(tx, st, d, in, rec.Op)
 	})
 	return err
@@ -545,6 +580,7 @@ func (m *Machine) applyLog(tx kv.Tx, st tree.Stamp, it *Item) (meta.Result, erro
 		return nil, err
 	}
 	var refused error
+	var drive sessionDrive
 	for i := range it.Records {
 		rec := &it.Records[i]
 		seq := it.First + uint64(i)
@@ -552,7 +588,7 @@ func (m *Machine) applyLog(tx kv.Tx, st tree.Stamp, it *Item) (meta.Result, erro
 		if seq <= s.LastLogSeq {
 			continue
 		}
-		if err := m.executeLogged(tx, st.Index, &s, rec, check); err != nil && !onDead(rec.Op, err) {
+		if err := m.executeLogged(tx, st.Index, &s, &drive, rec, check); err != nil && !onDead(rec.Op, err) {
 			refused = errs.E("session.log", errs.Other, fmt.Sprintf("record %d", seq), err)
 			break
 		}

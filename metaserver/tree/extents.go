@@ -133,15 +133,11 @@ const dropDirectly = 16
 // dropContent ends the content of n: at once if it is small, else by handing
 // it to the queue under its content id.
 func (u *unit) dropContent(n *node) error {
-	end, _, err := u.reach(n.Content, 0, meta.MaxSize, dropDirectly)
+	all, small, err := u.fewExtents(n)
 	if err != nil {
 		return err
 	}
-	if n.Extents <= dropDirectly && end == meta.MaxSize {
-		all, _, err := u.collect(u.tx, &n.inode, 0, math.MaxInt, func(*extent) bool { return true })
-		if err != nil {
-			return err
-		}
+	if small {
 		u.execute(n, change{drop: all}, nil)
 	} else {
 		u.enqueueGC(gcContent, n.Content, gcTask{})
@@ -150,6 +146,40 @@ func (u *unit) dropContent(n *node) error {
 	}
 	n.Trim = trim{}
 	return nil
+}
+
+// fewExtents returns all extents of n, unless they are many or lie among many tombstones.
+func (u *unit) fewExtents(n *node) (all []extent, ok bool, err error) {
+	if n.Extents > dropDirectly {
+		return nil, false, nil
+	}
+	if all, err = u.extentsFromEnd(n); err != nil || uint64(len(all)) == n.Extents {
+		return all, true, err
+	}
+	end, _, err := u.reach(n.Content, 0, meta.MaxSize, dropDirectly)
+	if err != nil || end < meta.MaxSize {
+		return nil, false, err
+	}
+	all, _, err = u.collect(u.tx, &n.inode, 0, math.MaxInt, func(*extent) bool { return true })
+	return all, true, err
+}
+
+// extentsFromEnd returns the extents between the last hole of n and its end, ascending. The key of an extent
+// is its last byte, so this needs no scan, which in a fork would merge two ranges of each layer.
+func (u *unit) extentsFromEnd(n *node) (list []extent, _ error) {
+	for end := n.Size; end > 0 && uint64(len(list)) < n.Extents; end = list[0].Off {
+		k := u.extentKey(n.Content, end-1)
+		val, ok, err := u.tx.Get(k)
+		if err != nil || !ok {
+			return list, err
+		}
+		e, err := decodeExtent(k, val)
+		if err != nil {
+			return nil, err
+		}
+		list = slices.Insert(list, 0, e)
+	}
+	return list, nil
 }
 
 // truncate removes the content of n, a regular file, from size on. The size

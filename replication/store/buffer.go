@@ -75,6 +75,7 @@ func (b *buffer) sizeWith(writes []write) int {
 func (b *buffer) add(index uint64, writes []write) (replaced int64) {
 	b.size = b.sizeWith(writes)
 	versions := make([]version, len(writes))
+	var hint btree.PathHint // the writes ascend
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for i, w := range writes {
@@ -82,7 +83,7 @@ func (b *buffer) add(index uint64, writes []write) (replaced int64) {
 		if k == nil {
 			k = &bufferedKey{key: w.key, stored: w.existed}
 			b.byKey[string(w.key)] = k
-			b.sorted.Set(k)
+			b.sorted.SetHint(k, &hint)
 			replaced += int64(w.oldBytes)
 		}
 		versions[i] = version{index, w.val, w.deleted, k.newest}

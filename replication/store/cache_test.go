@@ -11,12 +11,17 @@ import (
 
 // Views of several ages read few keys that keep changing, so that most reads come from the buffer or the cache.
 func TestCacheAgainstModel(t *testing.T) {
+	t.Run("few keys", func(t *testing.T) { checkCache(t, 20, 4, 1500) })
+	t.Run("many spans", func(t *testing.T) { checkCache(t, 300, 100, 400) })
+}
+
+func checkCache(t *testing.T, keys, maxWrites int, commits uint64) {
 	type snapshot struct {
 		view *View
 		want map[string]string
 	}
 	s, random, state := open(t, t.TempDir()), rand.New(rand.NewPCG(1, 1)), map[string]string{}
-	key := func() string { return fmt.Sprint(random.IntN(3), "/", random.IntN(20)) }
+	key := func() string { return fmt.Sprint(random.IntN(3), "/", random.IntN(keys)) }
 	var views []snapshot
 	defer func() {
 		for _, v := range views {
@@ -24,12 +29,12 @@ func TestCacheAgainstModel(t *testing.T) {
 		}
 	}()
 	cachedScans := 0
-	for index := uint64(1); index <= 1500; index++ {
+	for index := uint64(1); index <= commits; index++ {
 		tx, err := s.Begin()
 		if err != nil {
 			t.Fatal(err)
 		}
-		for range random.IntN(4) {
+		for range random.IntN(maxWrites) {
 			k, val := key(), fmt.Sprint(index)
 			if random.IntN(200) == 0 {
 				val = strings.Repeat("x", maxCachedValue)
@@ -48,6 +53,9 @@ func TestCacheAgainstModel(t *testing.T) {
 		if random.IntN(4) == 0 {
 			emptyBuffer(t, s)
 		}
+		if random.IntN(50) == 0 {
+			s.gen.cache.spans = spanSet{} // as if it were full
+		}
 		if views = append(views, snapshot{mustView(t, s), maps.Clone(state)}); len(views) > 3 {
 			views[0].view.Release()
 			views = views[1:]
@@ -58,13 +66,13 @@ func TestCacheAgainstModel(t *testing.T) {
 				t.Fatalf("commit %d, view %d: %s is %q, %v, %v; want %q", index, v.view.at.Index, k, val, ok, err, v.want[k])
 			}
 			var got, want []string
-			limit := 1 + random.IntN(20)
+			limit := 1 + random.IntN(keys)
 			for _, k := range slices.Sorted(maps.Keys(v.want)) {
 				if lo <= k && k < hi {
 					want = append(want, k+"="+v.want[k])
 				}
 			}
-			if _, known := s.gen.cache.scan([]byte(lo), []byte(hi), v.view.buffer.base); known && len(want) > 0 {
+			if s.gen.cache.span([]byte(lo), v.view.buffer.base) != nil && len(want) > 0 {
 				cachedScans++
 			}
 			want = want[:min(len(want), limit)]
@@ -77,7 +85,7 @@ func TestCacheAgainstModel(t *testing.T) {
 			}
 		}
 	}
-	if cachedScans < 500 {
+	if cachedScans < int(commits)/3 {
 		t.Errorf("only %d scans were cached", cachedScans)
 	}
 }
@@ -86,12 +94,63 @@ func TestCacheIsBounded(t *testing.T) {
 	var c cache
 	for i := range 3 * maxCachedKeys {
 		c.add(fmt.Append(nil, i), cachedValue{})
-		c.addRange(cachedRange{})
+		key := fmt.Appendf(nil, "%08d", i)
+		c.addSpan(&span{lo: key, hi: append(key, 0), pairs: []spanPair{newSpanPair(key, make([]byte, 500))}})
 		if _, known := c.get([]byte("0"), 0); !known {
 			t.Fatalf("a key that is in use is forgotten after %d others", i)
 		}
 	}
-	if n := len(c.recent) + len(c.older); n > 2*maxCachedKeys || len(c.ranges) != maxRanges {
-		t.Errorf("%d keys and %d ranges", n, len(c.ranges))
+	if n := len(c.recent) + len(c.older); n > 2*maxCachedKeys || c.spans.byEnd.Len() > maxSpanMemory/500 {
+		t.Errorf("%d keys and %d spans", n, c.spans.byEnd.Len())
+	}
+}
+
+func TestReadingAhead(t *testing.T) {
+	const n = 4096
+	s := open(t, t.TempDir())
+	key := func(prefix string, i int) []byte { return fmt.Appendf(nil, "%s%08d", prefix, i) }
+	for index := uint64(1); index <= 2; index++ {
+		tx, err := s.Begin()
+		check(t, err)
+		for i := range n {
+			tx.Set(key("a", i), []byte("value"))
+			if tx.Set(key("d", i), []byte("value")); index == 2 {
+				tx.Delete(key("d", i))
+			}
+		}
+		check(t, tx.Commit(index, 1))
+		emptyBuffer(t, s)
+	}
+	s.gen.cache.spans = spanSet{}
+	v := mustView(t, s)
+	defer v.Release()
+	for _, c := range []struct {
+		name, prefix string
+		searches     int64
+	}{{"existing", "a", n / spanPairs}, {"absent", "b", 1}, {"deleted", "d", n / spanTombstones}} {
+		before := s.gen.searches.Load()
+		for i := range n {
+			if _, ok, err := v.Get(key(c.prefix, i)); err != nil || ok != (c.prefix == "a") {
+				t.Fatalf("%s key %d: %t, %v", c.name, i, ok, err)
+			}
+		}
+		check(t, v.Scan(key(c.prefix, 0), key(c.prefix, n), func(_, _ []byte) bool { return true }))
+		if got := s.gen.searches.Load() - before; got > c.searches {
+			t.Errorf("%d %s keys took %d searches, want at most %d", n, c.name, got, c.searches)
+		}
+	}
+}
+
+func TestRandomReadsRarelyReadAhead(t *testing.T) {
+	const reads = 9000
+	var set spanSet
+	spans := 0
+	for i := range reads {
+		if set.plan(fmt.Append(nil, "k", i)) != nil {
+			spans++
+		}
+	}
+	if spans < reads/10 || spans > reads/8 {
+		t.Errorf("%d of %d reads made a span that nobody used", spans, reads)
 	}
 }

@@ -69,8 +69,7 @@ func (v *View) computeSum(throttle func() error) (sum uint64, err error) {
 	var stopped error
 	n := 0
 	unchecked := func(_, _ []byte, fn func(key, val []byte) bool) error {
-		_, err := v.scanUnchecked([]byte{prefixUser}, []byte{prefixUser + 1}, func(key, val []byte) bool { return fn(key[1:], val) })
-		return err
+		return v.scanUnchecked([]byte{prefixUser}, []byte{prefixUser + 1}, func(key, val []byte) bool { return fn(key[1:], val) })
 	}
 	err = v.buffer.scan(unchecked, v.at.Index, nil, nil, func(key, val []byte) bool {
 		sum += pairHash(key, val)

@@ -51,6 +51,7 @@ type generation struct {
 	reserve   *disk.Reserve
 	compactor *compactor
 	discardTs atomic.Uint64            // as last told to Badger
+	searches  atomic.Int64             // see Stats.Searches
 	memLogs   int                      // logs of memory tables allocated so far; owned by the writer
 	openSum   uint64                   // digest of the last commit when it was opened
 	scrubbed  atomic.Pointer[[]uint64] // the tables at the last check of the digest

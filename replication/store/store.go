@@ -258,6 +258,8 @@ type Stats struct {
 	// Replaced is the bytes in Badger that were deleted or overwritten since Open or the last Compact.
 	Replaced int64
 	Deleted  int64 // keys, likewise
+
+	Searches int64 // gets and scans that the cache has left to Badger, since Open or Restore
 }
 
 // Stats takes a look; cost grows with the number of tables.
@@ -269,7 +271,7 @@ func (s *Store) Stats() (Stats, error) {
 	}
 	g := s.gen
 	g.refs++
-	st := Stats{Applied: s.applied, Durable: s.durable, Replaced: s.replaced.Load(), Deleted: s.deleted.Load()}
+	st := Stats{Applied: s.applied, Durable: s.durable, Replaced: s.replaced.Load(), Deleted: s.deleted.Load(), Searches: g.searches.Load()}
 	for _, n := range s.views {
 		st.Views += n
 	}

@@ -74,8 +74,22 @@ func (v *View) Get(key []byte) ([]byte, bool, error) {
 	if b := v.buffer.get(key, v.at.Index); b != nil {
 		return b.val, !b.deleted, v.checkRead()
 	}
-	if c, known := v.g.cache.get(key, v.buffer.base); known {
-		return c.val, c.ok, v.checkRead()
+	s := v.g.cache.span(key, v.buffer.base)
+	if s == nil {
+		if c, known := v.g.cache.get(key, v.buffer.base); known {
+			return c.val, c.ok, v.checkRead()
+		}
+		var err error
+		if s, _, err = v.readSpan(key, key); err != nil {
+			return nil, false, err
+		}
+	}
+	if s != nil {
+		if i, found := s.search(key); !found {
+			return nil, false, v.checkRead()
+		} else if !s.pairs[i].large {
+			return s.pairs[i].val, true, v.checkRead()
+		}
 	}
 	val, ok, err := v.get(userKey(key))
 	if err == nil {
@@ -89,6 +103,7 @@ func (v *View) Meta(name string) ([]byte, bool, error) { return v.get(reservedKe
 
 func (v *View) get(raw []byte) ([]byte, bool, error) {
 	reading := v.watchdog.BeginRead()
+	v.g.searches.Add(1)
 	item, err := v.txn.Get(raw)
 	reading.End()
 	if err := v.checkRead(); err != nil {
@@ -117,40 +132,13 @@ func (v *View) scanBase(lo, hi []byte, fn func(key, val []byte) bool) error {
 	if hi == nil {
 		return v.scan(userKey(lo), []byte{prefixUser + 1}, func(key, val []byte) bool { return fn(key[1:], val) })
 	}
-	if pairs, known := v.g.cache.scan(lo, hi, v.buffer.base); known {
-		for _, p := range pairs {
-			if !fn(p.Key, p.Val) {
-				break
-			}
-		}
-		return v.checkRead()
-	}
-	keys, cacheable := 0, true
-	skipped, err := v.scanUnchecked(userKey(lo), userKey(hi), func(key, val []byte) bool {
-		more := fn(key[1:], val)
-		keys++
-		cacheable = cacheable && more && keys <= maxRangeKeys && len(key)+len(val) <= maxCachedValue
-		return more
-	})
-	if err != nil {
+	rest, more, err := v.scanSpans(lo, hi, fn)
+	if more {
+		return v.scan(userKey(rest), userKey(hi), func(key, val []byte) bool { return fn(key[1:], val) })
+	} else if err != nil {
 		return err
 	}
-	if cacheable && skipped >= max(keys, minSkipped) {
-		return v.cacheRange(lo, hi)
-	}
 	return v.checkRead()
-}
-
-func (v *View) cacheRange(lo, hi []byte) error {
-	r := cachedRange{lo: bytes.Clone(lo), hi: bytes.Clone(hi), since: v.buffer.base}
-	err := v.scan(userKey(lo), userKey(hi), func(key, val []byte) bool {
-		r.pairs = append(r.pairs, pair{bytes.Clone(key[1:]), bytes.Clone(val)})
-		return true
-	})
-	if err == nil {
-		v.g.cache.addRange(r)
-	}
-	return err
 }
 
 // maxStale is how many old versions of a key a scan passes one by one before it
@@ -159,14 +147,19 @@ func (v *View) cacheRange(lo, hi []byte) error {
 const maxStale = 3
 
 func (v *View) scan(lo, hi []byte, fn func(key, val []byte) bool) error {
-	if _, err := v.scanUnchecked(lo, hi, fn); err != nil {
+	if err := v.scanUnchecked(lo, hi, fn); err != nil {
 		return err
 	}
 	return v.checkRead()
 }
 
-// scanUnchecked returns how many deleted keys and old versions it has passed.
-func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) (skipped int, err error) {
+func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) error {
+	return v.walk(lo, hi, func(key, val []byte, deleted bool) bool { return deleted || fn(key, val) })
+}
+
+// walk visits the newest version of each of Badger's keys in a range, which may be a deletion.
+func (v *View) walk(lo, hi []byte, fn func(key, val []byte, deleted bool) bool) error {
+	v.g.searches.Add(1)
 	reading := v.watchdog.BeginRead()
 	defer func() { reading.End() }()
 	prefix := commonPrefix(lo, hi)
@@ -180,7 +173,6 @@ func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) (skip
 		item := it.Item()
 		key := item.Key()
 		if last != nil && bytes.Equal(key, last) {
-			skipped++
 			if stale++; stale > maxStale {
 				it.Seek(append(last, 0))
 			} else {
@@ -189,30 +181,26 @@ func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) (skip
 			continue
 		}
 		if bytes.Compare(key, hi) >= 0 {
-			return skipped, nil
+			return nil
 		}
 		last, stale = append(last[:0], key...), 0
-		if item.IsDeletedOrExpired() {
-			skipped++
-		} else {
-			more := true
-			err := item.Value(func(val []byte) error {
-				reading.End() // the caller may take its time
-				reading = nil
-				more = fn(key, val)
-				reading = v.watchdog.BeginRead()
-				return nil
-			})
-			if err != nil {
-				return skipped, badgerError("store.scan", v.g.dir, err)
-			}
-			if !more {
-				return skipped, nil
-			}
+		more := true
+		err := item.Value(func(val []byte) error {
+			reading.End() // the caller may take its time
+			reading = nil
+			more = fn(key, val, item.IsDeletedOrExpired())
+			reading = v.watchdog.BeginRead()
+			return nil
+		})
+		if err != nil {
+			return badgerError("store.scan", v.g.dir, err)
+		}
+		if !more {
+			return nil
 		}
 		it.Next()
 	}
-	return skipped, nil
+	return nil
 }
 
 // commonPrefix lets Badger skip tables outside the range.

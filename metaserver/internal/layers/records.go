@@ -168,7 +168,12 @@ func pointOf(key []byte) Point {
 
 func layerOf(key []byte) meta.LayerID { return meta.LayerID(binary.BigEndian.Uint64(key[1:])) }
 
-func nameOf(key []byte) []byte { return slices.Concat(key[:1], key[layerEnd:]) }
+func nameOf(key []byte) []byte {
+	name := make([]byte, 1+len(key)-layerEnd)
+	name[0] = key[0]
+	copy(name[1:], key[layerEnd:])
+	return name
+}
 
 func headKey(id meta.LayerID, name []byte) []byte { return append(layerKey(name[0], id), name[1:]...) }
 

@@ -53,11 +53,14 @@ func (v *View) Get(key []byte) ([]byte, bool, error) {
 	if !isVersioned(key) {
 		return v.Store.Get(key)
 	}
-	if v.isFlat() && layerOf(key) == v.Layer().ID {
+	chain := v.chain
+	if chain[0].pin == Head && layerOf(key) == v.Layer().ID { // the key is the head's, which saves building it
 		s, err := readHead(v.Store, key)
-		return s.value, len(s.value) > 0, err
+		if chain = chain[1:]; s.present || err != nil || len(chain) == 0 {
+			return s.value, len(s.value) > 0, err
+		}
 	}
-	val, err := resolve(v.Store, v.chain, nameOf(key))
+	val, err := resolve(v.Store, chain, nameOf(key))
 	return val, len(val) > 0, err
 }
 
@@ -158,7 +161,7 @@ func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
 		return nil
 	}
 	l := v.Layer()
-	if val == nil {
+	if val == nil && len(v.chain) > 1 {
 		inherited, err := resolve(tx, v.chain[1:], nameOf(key))
 		if err != nil {
 			return err
