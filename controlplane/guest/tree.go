@@ -162,9 +162,9 @@ func (h *Handler) writeTree(c *call) error {
 }
 
 type copyRequest struct {
-	Source      string `json:"source"`
-	Destination string `json:"destination"`
-	NoOverwrite bool   `json:"noOverwrite"`
+	Source      string `json:"source" required:"true"`
+	Destination string `json:"destination" required:"true"`
+	NoOverwrite bool   `json:"noOverwrite" required:"true" doc:"Must be true"`
 }
 
 // copyFiles copies without overwriting anything. (With overwriting, clients run
