@@ -53,7 +53,7 @@ func (c relay) listDrives(ctx context.Context, _ *meta.DrivesCall) (reply meta.D
 	return reply, err
 }
 
-// groupUsage returns only the sizes and limits of the workspace's drives in a group.
+// groupUsage returns only the sizes and limits of the workspace's drives in a group, and of the snapshots that the request names.
 func (c relay) groupUsage(ctx context.Context, call *meta.GroupCall) (reply meta.GroupReply, _ error) {
 	own, err := c.ownDrives(ctx)
 	if err != nil || !slices.ContainsFunc(own, func(d meta.DriveInfo) bool { return d.Group == call.Group }) {
@@ -66,6 +66,14 @@ func (c relay) groupUsage(ctx context.Context, call *meta.GroupCall) (reply meta
 	ids := map[meta.DriveID]bool{}
 	for _, d := range own {
 		ids[d.ID] = true
+	}
+	for id := range c.names { // a snapshot has its own ID
+		if id := meta.DriveID(id); id.IsSnapshot() {
+			if _, err := c.byID(ctx, id, readSome); err != nil {
+				return reply, err
+			}
+			ids[id] = true
+		}
 	}
 	for _, u := range group.Drives {
 		if ids[u.ID] {
