@@ -86,7 +86,7 @@ func Serve(ctx context.Context, r Registry, c Config, serve ServeFunc, ready fun
 		disconnected: make(chan struct{}), ended: make(chan struct{}), detached: make(chan struct{}, 1),
 		rec: Record{
 			Version: recordVersion, Drive: c.Drive, Path: c.Path, Dir: c.Dir, Mode: c.Mode,
-			AllowOther: c.AllowOther, Strict: c.Strict, ACL: c.ACL, Inotify: c.Inotify, Actor: c.Actor,
+			AllowOther: c.AllowOther, Strict: c.Strict, ACL: c.ACL, Inotify: c.Inotify, Actor: c.Actor, Owner: c.Owner,
 			Pid: os.Getpid(), Started: started, Detached: c.Detached,
 		},
 		gone: c.Detached,

@@ -64,6 +64,7 @@ type Config struct {
 	AllowOther bool   // other users may enter
 	Strict     bool   // changes are durable before they are answered
 	Actor      string // see fuseclient.Config
+	Owner      string // the account, with its workspace and installation, in which Drive is a name; empty without an API key
 	ACL        bool
 	Inotify    bool     // raise events for changes by other mounts
 	SessionDir string   // see fuseclient.SessionFiles
@@ -140,6 +141,7 @@ type Record struct {
 	AllowOther bool           `json:"allow_other"`
 	Strict     bool           `json:"strict,omitempty"`
 	Actor      string         `json:"actor,omitempty"`
+	Owner      string         `json:"owner,omitempty"`
 	ACL        bool           `json:"acl,omitempty"`
 	Inotify    bool           `json:"inotify,omitempty"`
 	Pid        int            `json:"pid"`

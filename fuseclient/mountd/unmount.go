@@ -69,7 +69,7 @@ func notMounted(op, dir string) error {
 	m, ok, err := procfs.MountAt(dir)
 	switch {
 	case err != nil || !ok:
-		return errs.E(op, errs.NotExist, "nothing is mounted on "+dir, nil).WithHint("`agentdrive status` lists the mounts")
+		return errs.E(op, errs.NotExist, "nothing is mounted on "+dir, nil).WithHint("`findmnt -t " + FSType + "` lists the mounts")
 	case m.Type == FSType:
 		return errs.E(op, errs.NotExist, dir+" is not a mount of this data directory", nil).
 			WithHint("pass the --data it was mounted with")

@@ -199,6 +199,8 @@ agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set 
 		l.want(reader.exports()+"agentdrive cat app:/repo/notes; agentdrive drive diff app-agent --exclude .git", "secret M /repo/src/main")
 		l.refused(writer.exports(), 6, "/repo/src", append(changes, reads...)...)
 		l.want(writer.exports()+"agentdrive drive diff app-agent --patch", "2 3 +4")
+		l.refused(writer.exports(), 6, `use only "/repo/src", not "/"`, "cp -r --delete project/ app:/", "cp -r --delete app:/ project", "ls app:/")
+		l.want(writer.exports()+"agentdrive ls app; agentdrive ls app:/repo/src", "main main")
 		management := []string{"drive fork app mine", "drive get app", "drive delete app", "mcp app", "mount app mnt", "sandbox exec agent true"}
 		l.refused(stranger.exports(), 3, "not found", append(append(changes, reads...), management...)...)
 		l.refused(stranger.exports(), 3, "not found", "cat laptop--app:/repo/notes", "drive merge laptop--app-agent")
@@ -211,6 +213,7 @@ agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set 
 	l.want("agentdrive drive diff app --by merge/app-agent --patch --exclude .git", "2 3 +4")
 	l.want("agentdrive drive undo app --by merge/app-agent; agentdrive cp -r app:/repo back; diff -r project/src back/src; git -C back log --format=%s", "first")
 	l.want("agentdrive drive get app; agentdrive drive list | cut -d' ' -f1", "forks: app-agent history:")
+	l.want("agentdrive drive snapshot app now; agentdrive drive get app@now | grep -c '^app@now  *[1-9]'", "created 1")
 	l.want("agentdrive drive list | cut -d' ' -f1; echo end", "DRIVE app app-agent end")
 	l.want("agentdrive cp -r app-agent:/repo/src app:/copy; agentdrive cp app:/copy/main app:/twin; agentdrive cat app:/twin", "1 2 3 4")
 	l.want(`eval "$(agentdrive env)"; echo $BL_WORKSPACE $BL_RUN_URL; agentdrive sandbox list`, "laptop "+env["BL_RUN_URL"]+" SANDBOX STATUS IMAGE MEMORY agent")
@@ -220,13 +223,19 @@ agentdrive deploy web; agentdrive sandbox delete web`, "sandbox web deployed at 
 		"REMOVE /copy/main")
 	l.want(`mkfifo replies; { echo '{"jsonrpc":"2.0","id":1,"method":"initialize","params":{"protocolVersion":"2025-06-18","capabilities":{},"clientInfo":{"name":"t","version":"1"}}}'
 read reply; echo '{"jsonrpc":"2.0","method":"notifications/initialized"}'
-echo '{"jsonrpc":"2.0","id":2,"method":"tools/call","params":{"name":"fork","arguments":{"name":"by-mcp"}}}'; read reply; } <replies | agentdrive mcp app >replies
+echo '{"jsonrpc":"2.0","id":2,"method":"tools/call","params":{"name":"fork","arguments":{"name":"by-mcp"}}}'; read reply
+echo '{"jsonrpc":"2.0","id":3,"method":"tools/call","params":{"name":"log","arguments":{}}}'; head -1 >log; } <replies | agentdrive mcp app --as me >replies
 agentdrive cat by-mcp:/twin; agentdrive drive delete by-mcp`, "1 2 3 4 drive by-mcp deleted")
+	l.want("cat log", `"you":"service-account/developer:me"`)
 
 	// A mount ends when its account loses the permission, or its key.
 	const awaitRefusal = `i=0; while (date >>%s) 2>/dev/null; do i=$((i+1)); [ $i -lt 600 ]; sleep 0.1; done`
 	defer l.run("agentdrive umount --force whole || true; agentdrive umount --force part")
 	l.want("agentdrive mount app whole; "+writer.exports()+"agentdrive mount app part; echo new >part/new; cat whole/repo/src/new", "new")
+	l.want(developer.exports()+"agentdrive mount app whole", "already mounted")
+	l.want(stranger.exports()+"agentdrive drive create app", "created")
+	l.refused(stranger.exports(), 4, "service-account/developer in workspace laptop", "mount app whole") // another drive of the same name
+	l.want(stranger.exports()+"agentdrive drive delete app", "deleted")
 	permit(readOnly + `,{"labels":{"blaxel-name":"writer"},"mode":"read"}`)
 	l.want(fmt.Sprintf(awaitRefusal, "part/new")+"; date >whole/still; agentdrive umount part", "")
 	l.want("agentdrive logout; ls whole", "logged out copy repo still twin")

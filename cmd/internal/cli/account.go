@@ -13,6 +13,7 @@ import (
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/remote"
 )
 
 func (in *Input) variable(name string) string { return strings.TrimSpace(lookupEnv(in.env, name)) }
@@ -51,6 +52,10 @@ func (in *Input) userAccount() (c *plane.Client, err error) {
 	if err == nil && api != "" && (c == nil || c.API != api) {
 		return nil, usage("BL_API_URL is set, but BL_API_KEY is not").WithHint("set it, or run `agentdrive login " + api + "`")
 	}
+	if c != nil && key != "" && key != c.Key { // ignoring the variable would run the command with the rights of another account
+		return nil, usage("BL_API_KEY is not the key of your login, and BL_API_URL is not set").
+			WithHint("set BL_API_URL=" + c.API + " to use that key there, or unset BL_API_KEY to use the login")
+	}
 	if c != nil {
 		c.Workspace = cmp.Or(in.variable("BL_WORKSPACE"), c.Workspace)
 	}
@@ -72,7 +77,7 @@ func (in *Input) account() (*plane.Client, error) {
 	chosen := slices.ContainsFunc(in.flags, func(f *flagValue) bool {
 		return slices.Contains([]string{"data", "servers", "proxy", "key", "token-file"}, f.Name) && (f.fromEnv || len(f.given) > 0)
 	})
-	if !in.useAccount && (chosen || hasCluster(in.data)) {
+	if in.daemonAccount == "" && (chosen || hasCluster(in.data)) {
 		return nil, nil
 	}
 	return in.userAccount()
@@ -97,7 +102,7 @@ func planeClient(ctx context.Context, in *Input) (*plane.Client, error) {
 	if err != nil {
 		return nil, err
 	} else if c != nil {
-		_, err := completeAccount(ctx, in, c)
+		_, err := describeAccount(ctx, in, c)
 		return c, err
 	}
 	d, err := dataDir(in)
@@ -107,19 +112,19 @@ func planeClient(ctx context.Context, in *Input) (*plane.Client, error) {
 	return plane.In(d).Client()
 }
 
-// completeAccount asks the API for the workspace and the gateway of c. It returns the default region.
-func completeAccount(ctx context.Context, in *Input, c *plane.Client) (region string, _ error) {
+// describeAccount asks the API for the owner of the key, and fills in the workspace and the gateway of c.
+func describeAccount(ctx context.Context, in *Input, c *plane.Client) (remote.Account, error) {
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(in.timeout, defaultTimeout))
 	defer cancel()
 	account, err := c.Account(ctx)
 	c.Workspace, c.Gateway = account.Workspace, cmp.Or(c.Gateway, account.Gateway)
-	return account.Region, err
+	return account, err
 }
 
 // mountsDir is the data directory for the logs and the block cache of mounts. An account's
 // is in the user's cache, because ./data would end up in the projects that it uploads.
 func mountsDir(in *Input) (cluster.Dir, error) {
-	if account, _ := in.account(); account == nil || in.useAccount { // a daemon is told the directory
+	if account, _ := in.account(); account == nil || in.daemonAccount != "" { // a daemon is told the directory
 		return dataDir(in)
 	}
 	dir, err := in.userDir("XDG_CACHE_HOME", ".cache")

@@ -47,7 +47,8 @@ func TestChoiceOfAccount(t *testing.T) {
 	check("", "", "login "+first, "no API key")
 	check(variables, "\ufeffsaved\r\n", "login "+first, "workspace first-saved") // not the key of the other installation
 	check("", "", "env", "first-saved")
-	check("BL_API_KEY=variable", "", "env", "first-saved")
+	check("BL_API_KEY=saved", "", "env", "first-saved")
+	check("BL_API_KEY=variable", "", "env", "BL_API_KEY is not the key of your login")
 	check("BL_API_URL="+first, "", "env", "first-saved")
 	check("BL_API_URL="+second, "", "env", "BL_API_KEY is not")
 	check(variables, "", "env", "second-variable")

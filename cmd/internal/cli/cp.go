@@ -229,9 +229,10 @@ func (o *cpOptions) withSides(ctx context.Context, a *App, in *Input, job *trans
 		return readThenRun()
 	}
 	if drive, _, _ := strings.Cut(job.Dst, ":"); strings.HasPrefix(job.Sources[0], drive+":") { // two sessions would recall each other's leases
-		return open(append([]string{job.Dst}, job.Sources...), meta.ReadWrite, func(d transfer.Drive, names []string) error {
-			job.From, job.Sources, job.Sides = d, names[1:], transfer.OneDrive
-			job.To, job.Dst = o.withOwner(d), names[0]
+		return open(append(slices.Clone(job.Sources), job.Dst), meta.ReadWrite, func(d transfer.Drive, names []string) error {
+			last := len(names) - 1
+			job.From, job.Sources, job.Sides = d, names[:last], transfer.OneDrive
+			job.To, job.Dst = o.withOwner(d), names[last]
 			return run()
 		})
 	}

@@ -32,7 +32,7 @@ func (in *Input) drivePathFlags() []Flag {
 
 // drivePath returns the session for DRIVE:/PATH, and the clean path.
 func (a *App) drivePath(ctx context.Context, in *Input, arg string, mode meta.MountMode) (c session.Config, name string, err error) {
-	drive, name, _ := strings.Cut(arg, ":")
+	drive, _, _ := strings.Cut(arg, ":")
 	if err := checkNoParent(arg); err != nil {
 		return c, "", err
 	}
@@ -56,8 +56,22 @@ func (a *App) drivePath(ctx context.Context, in *Input, arg string, mode meta.Mo
 		return c, "", errs.E("", errs.Refused, fmt.Sprintf("the token has the mode %s, but changing a drive needs rw", c.Mode), nil).
 			WithHint("create one with `agentdrive token create`, without --read-only or --append-only")
 	}
-	name, err = withinSubtree(c.Path, name)
+	name, err = pathInSession(c, arg)
 	return c, name, err
+}
+
+// pathInSession returns the clean path of DRIVE:/PATH. For a token, DRIVE:/ stands for its subtree. For an account
+// it does not, because an administrator can narrow the account's permission at any time. With a permission for
+// /src, `cp -r --delete . app:/` would then replace the contents of /src with the whole project.
+func pathInSession(c session.Config, arg string) (string, error) {
+	_, given, hasPath := strings.Cut(arg, ":")
+	name, err := withinSubtree(c.Path, given)
+	clean := path.Join("/", given)
+	if namesRoot := hasPath && clean == "/"; c.Account != nil && (err != nil || namesRoot && c.Path != "/") {
+		return "", errs.E("", errs.Refused, fmt.Sprintf("the permissions of drive %s let your account use only %q, not %q", c.Drive, c.Path, clean), nil).
+			WithHint("paths start at the drive's root, as in " + quotePath(c.Drive+":"+path.Join(c.Path, clean)))
+	}
+	return name, err
 }
 
 func checkNoParent(arg string) error {
@@ -74,7 +88,7 @@ func (a *App) drivePaths(ctx context.Context, in *Input, args []string, mode met
 		if !isDrivePath(arg) {
 			return c, nil, usage("%q is not of the form DRIVE:/PATH", arg)
 		} else if !strings.HasPrefix(arg, first+":") {
-			return c, nil, usage("%q and %q are on different drives", args[0], arg).WithHint("one command works on one drive")
+			return c, nil, usage("%q and %q are on different drives", args[0], arg).WithHint("only `agentdrive cp` works between drives, from one drive to one other")
 		} else if err := checkNoParent(arg); err != nil {
 			return c, nil, err
 		}
@@ -83,12 +97,11 @@ func (a *App) drivePaths(ctx context.Context, in *Input, args []string, mode met
 		return c, nil, err
 	}
 	for _, arg := range args {
-		given := strings.TrimPrefix(arg, first+":")
-		name, err := withinSubtree(c.Path, given)
+		name, err := pathInSession(c, arg)
 		if err != nil {
 			return c, nil, err
 		}
-		if path.Join("/", given) == "/" {
+		if path.Join("/", strings.TrimPrefix(arg, first+":")) == "/" {
 			name = strings.TrimSuffix(name, "/") + "/"
 		}
 		names = append(names, name)

@@ -22,7 +22,7 @@ func clientEnvironment(ctx context.Context, in *Input) ([]plane.Variable, error)
 		}
 		return plane.In(d).Environment(pythonPath)
 	}
-	region, err := completeAccount(ctx, in, c)
+	account, err := describeAccount(ctx, in, c)
 	if err != nil {
 		return nil, err
 	}
@@ -30,7 +30,7 @@ func clientEnvironment(ctx context.Context, in *Input) ([]plane.Variable, error)
 	if err != nil {
 		return nil, err
 	}
-	return home.Environment(c, region, pythonPath)
+	return home.Environment(c, account.Region, pythonPath)
 }
 
 func runEnv(ctx context.Context, a *App, in *Input) error {

@@ -21,7 +21,7 @@ type Input struct {
 
 	serversGiven, proxyGiven, timeoutGiven bool
 
-	useAccount bool // even if another way to a cluster is given: see account
+	daemonAccount string // mountd.Config.Owner of a mount's daemon, which uses its account even though it has --data
 
 	flags []*flagValue // all flags of the command
 	env   []string     // "K=V"

@@ -71,6 +71,13 @@ func (o *mcpOptions) run(ctx context.Context, a *App, in *Input) error {
 	if c.Token != "" || c.Proxy != "" || snapshot {
 		return serveMCP(ctx, config)
 	}
+	if c.Account != nil { // the history records changes under the account, and the tool log must return that name
+		account, err := describeAccount(ctx, in, c.Account)
+		if err != nil {
+			return err
+		}
+		config.Author = account.Name
+	}
 	return a.withDrives(in, func(cluster Cluster) error {
 		if err := addForks(ctx, &config, cluster.Metadata()); err != nil {
 			return err

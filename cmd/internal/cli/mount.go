@@ -4,6 +4,7 @@ package cli
 
 import (
 	"context"
+	"fmt"
 	"math"
 	"path"
 	"path/filepath"
@@ -64,6 +65,13 @@ func (o *mountOptions) mountConfig(ctx context.Context, in *Input, a *App) (clus
 	}
 	if err := mayMount(ctx, in, &c); err != nil && !keeper.Inherited() { // the keeper has the token
 		return d, c, err
+	}
+	if c.Owner = in.daemonAccount; c.Account != nil && c.Owner == "" {
+		account, err := describeAccount(ctx, in, c.Account)
+		if err != nil {
+			return d, c, err
+		}
+		c.Owner = fmt.Sprintf("%s in workspace %s of %s", quotePath(account.Name), account.Workspace, c.Account.API)
 	}
 	if c.Inotify && c.Mode == meta.ReadOnly {
 		return d, c, usage("--inotify does not work on a read-only mount").WithHint("use `agentdrive watch`, or let the application poll")
@@ -183,7 +191,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c sessi
 	}
 	var env []string
 	if c.Account != nil { // the daemon keeps this account after another login; arguments would show the key to all users
-		args = append(args, "--account")
+		args = append(args, "--account="+c.Owner)
 		env = append(slices.Clone(a.Env), "BL_API_URL="+c.Account.API, "BL_API_KEY="+c.Account.Key, "BL_WORKSPACE="+c.Account.Workspace)
 	} else if c.Proxy != "" {
 		args = append(args, "--proxy", c.Proxy)

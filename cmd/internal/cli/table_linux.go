@@ -173,7 +173,7 @@ chunk server answers within 10 s.`,
 			{Name: "foreground", To: boolVar(&o.foreground), NoEnv: true, Help: "serve in this process until unmounted or SIGTERM"},
 			{Name: "metrics", To: addressVar(&o.metrics), Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
 			cacheSizeFlag(&o.cacheSize), in.timeoutFlag("the mount"), in.logLevelFlag(), in.readyFlag(),
-			{Name: "account", To: boolVar(&in.useAccount), Hidden: true},
+			{Name: "account", To: stringVar(&in.daemonAccount), Value: "OWNER", Hidden: true},
 		},
 		Examples: []Example{
 			{"agentdrive mount demo /mnt/demo", "the whole drive"},

@@ -96,8 +96,9 @@ func mountNew(ctx context.Context, client session.Session, cfg kernel.Config) (*
 	m, err := kernel.New(client.Client, cfg)
 	if err != nil {
 		ended, cancel := context.WithCancel(ctx)
-		cancel() // nothing is buffered: do not wait for the servers
-		return nil, errors.Join(err, client.Close(ended))
+		cancel()                // nothing is buffered: do not wait for the servers
+		_ = client.Close(ended) // only reports that it has not waited
+		return nil, err
 	}
 	return m, nil
 }

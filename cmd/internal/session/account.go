@@ -42,6 +42,9 @@ func (n *accountNetwork) open(ctx context.Context, cfg fuseclient.Config) (*fuse
 	}
 	n.living, n.end = context.WithCancelCause(context.Background())
 	cfg.Network, cfg.Servers, cfg.Token = n, grant.Servers, grant.Token
+	if cfg.Log != nil { // errors name the addresses of storage servers, which the user cannot reach
+		cfg.Log = cfg.Log.With("through", n.account.API)
+	}
 	client, err := fuseclient.Open(ctx, cfg)
 	if err != nil {
 		n.stop()

@@ -10,7 +10,7 @@ import (
 )
 
 var (
-	errIsSource   = errs.E("", errs.Invalid, "this is the source, seen through a mount; nothing in it is deleted", nil)
+	errIsSource   = errs.E("", errs.Invalid, "this is the source, on the same drive or seen through a mount; nothing in it is deleted", nil)
 	errMountPoint = errs.E("", errs.Busy, "this is a mount point; nothing in it is deleted", nil).WithHint("unmount it, or leave it out with --exclude")
 )
 
