@@ -25,7 +25,7 @@ type frontier struct {
 // does, gets their maps in the same fetch.
 func (p *prefetcher) newFrontier(mode listMode) *frontier {
 	f := &frontier{p: p, mode: mode | listNames, payer: mode, recall: p.recalls(mode), visited: map[meta.Ino]bool{}}
-	f.budget = min(max(p.allowance[mode], minFetch), maxFetch)
+	f.budget = min(max(p.allowance[mode], minFetch), p.largestFetch())
 	if mode == listNames && p.allowance[listMaps] >= minFetch && !p.c.reads.lowBandwidth() {
 		f.mode |= listMaps
 	}

@@ -18,7 +18,7 @@ const (
 	idleTimeout     = Time(30e9) // a node that is unused for this long is idle: see releaseIdle
 	idleBatchPeriod = Time(1e9)  // leases that become idle within it share a timer and a Release
 	releaseBatch    = 512        // leases in one Release
-	// evictInterval is the pause after a scan that found too few leases to release
+	// evictInterval is the pause after a scan that found no lease to release
 	// when the table exceeds MaxNodes.
 	evictInterval = Time(100e6)
 )
@@ -41,6 +41,7 @@ type leases struct {
 	draining       []*node                  // nodes with draining set
 	releaseQueue   []*node                  // unlinked inodes whose leases are to be released
 	nextEvictAt    Time                     // earliest time of the next scan for leases over MaxNodes
+	evicting       bool                     // evict is waiting for an invalidation
 	expired        bool                     // leasesValidUntil passed without a renewal
 	progress       uint64                   // incremented whenever a recall's flush may have advanced
 }
@@ -66,9 +67,6 @@ func (lt *leases) cacheTimeout() Time {
 	s := &lt.c.ses
 	if lt.c.breaksRule("C3-long") {
 		return 6 * maxCacheTimeout
-	}
-	if lt.isOverfull() {
-		return 0
 	}
 	return max(0, min(maxCacheTimeout, s.leasesValidUntil-lt.c.now-s.ttl*2/15))
 }
@@ -384,7 +382,7 @@ func (lt *leases) timers(want func(Time)) {
 	if n := lt.lru.active; n != nil {
 		want(max(n.idleCheckAt(), lt.c.now+1))
 	}
-	if lt.table.Len() > lt.c.cfg.MaxNodes {
+	if lt.table.Len() > lt.c.cfg.MaxNodes && !lt.evicting {
 		want(max(lt.nextEvictAt, lt.c.now+1))
 	}
 }

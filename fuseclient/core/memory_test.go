@@ -3,6 +3,7 @@ package core
 import (
 	"fmt"
 	"runtime"
+	"slices"
 	"testing"
 
 	"agentdrive/metaserver/meta"
@@ -52,7 +53,10 @@ func newManyFiles(t *testing.T, kind meta.LeaseKind) manyFiles {
 // does.
 func (h manyFiles) idle(d Time) {
 	for end := h.now + d; h.now < end; h.now += 50e6 {
-		h.out = h.c.Step(h.now, Tick{})
+		h.out = slices.Clone(h.c.Step(h.now, Tick{}))
+		for _, v := range take[Invalidate](h.harness) {
+			h.c.Step(h.now, Invalidated{Token: v.Token})
+		}
 		for _, r := range frames[*meta.Renew](h.harness) {
 			h.c.Step(h.now, FrameIn{Stream: h.c.ses.stream, Frame: &meta.Renewed{Seq: r.Seq}})
 		}

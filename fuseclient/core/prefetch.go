@@ -118,6 +118,9 @@ func (p *prefetcher) earn(mode listMode, entries int) {
 	p.allowance[mode] = min(p.allowance[mode]+entries, maxAllowance)
 }
 
+// largestFetch is small enough that a fetch does not evict the one before it.
+func (p *prefetcher) largestFetch() int { return min(maxFetch, max(p.c.cfg.MaxNodes/4, 1)) }
+
 func (p *prefetcher) recalls(mode listMode) bool { return p.contested || mode.covers(listWrite) }
 
 // noteUse notes that an application has used n's name, content or write lease. n may be nil.
@@ -200,7 +203,7 @@ func (p *prefetcher) advance() {
 		p.fetchForMisses()
 	}
 	for _, mode := range listModes {
-		if p.fetch != nil || p.allowance[mode] < fetchAheadFrom || p.lead[mode] >= maxFetch || !p.isPossible() {
+		if p.fetch != nil || p.allowance[mode] < fetchAheadFrom || p.lead[mode] >= p.largestFetch() || !p.isPossible() {
 			continue
 		}
 		f := p.newFrontier(mode)

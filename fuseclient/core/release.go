@@ -61,38 +61,41 @@ func (lt *leases) releaseIdle() {
 	lt.release(idle)
 }
 
-// isOverfull reports whether applications visit inodes faster than the kernel's cache timeouts let
-// evict release them. The kernel then gets no timeouts, so the table stays near twice MaxNodes.
-func (lt *leases) isOverfull() bool { return lt.table.Len() > 2*lt.c.cfg.MaxNodes }
-
-// evict releases the least recently used leases while the table exceeds MaxNodes.
+// evict releases the least recently used leases while the table exceeds MaxNodes. If the kernel still
+// caches a file's attributes, evict invalidates them first, and releases the file in its next scan. A
+// directory stays until its cache timeouts have expired, because invalidating entries can block.
 func (lt *leases) evict() {
 	over := lt.table.Len() - lt.c.cfg.MaxNodes
-	if over <= 0 || lt.c.now < lt.nextEvictAt {
+	if over <= 0 || lt.evicting || lt.c.now < lt.nextEvictAt {
 		return
 	}
 	want := min(over+lt.c.cfg.MaxNodes/64, releaseBatch) // more than necessary, to fill the frames
 	var oldest []*node
+	var cached []Inval
 	next, last := lt.lru.first, lt.lru.last
-	for scanned := 0; next != nil && len(oldest) < want && scanned < 2*releaseBatch; scanned++ {
+	for scanned := 0; next != nil && len(oldest)+len(cached) < want && scanned < 2*releaseBatch; scanned++ {
 		n := next
 		next = n.next
 		if n == last {
 			next = nil // the nodes after it were moved there by this scan
 		}
-		if lt.mayRelease(n) {
+		switch {
+		case lt.mayRelease(n):
 			oldest = append(oldest, n)
-		} else if !lt.inUse(n) && !lt.isOverfull() {
-			break // its cache timeout has not ended, and neither have those of the later nodes
+			lt.touchNode(n)
+		case n.dir == nil && !lt.inUse(n):
+			cached = lt.c.inval.invalAttr(cached, n)
+		default:
+			lt.touchNode(n)
 		}
-		lt.touchNode(n)
 	}
 	before := lt.table.Len()
 	lt.release(oldest)
-	if before-lt.table.Len() < want && !lt.isOverfull() {
-		lt.nextEvictAt = lt.c.now + evictInterval // the kernel or a request still needs the others
+	if len(cached) > 0 {
+		lt.evicting = true
+		lt.c.inval.invalidate(cached, func() { lt.evicting = false })
 	} else if before == lt.table.Len() {
-		lt.nextEvictAt = lt.c.now + evictInterval/100
+		lt.nextEvictAt = lt.c.now + evictInterval
 	}
 }
 

@@ -11,19 +11,13 @@ import (
 func (h *harness) idleFor(d Time) (releases int) {
 	for end := h.now + d; h.now < end; {
 		h.advance(idleBatchPeriod / 2)
-		releases += h.answerRenewals()
-	}
-	return releases
-}
-
-// answerRenewals takes all frames that were sent, and returns how many are Release frames.
-func (h *harness) answerRenewals() (releases int) {
-	for _, send := range take[Send](h) {
-		switch f := send.Frame.(type) {
-		case *meta.Renew:
-			h.frame(&meta.Renewed{Seq: f.Seq, Now: 1e18})
-		case *meta.Release:
-			releases++
+		for _, send := range take[Send](h) {
+			switch f := send.Frame.(type) {
+			case *meta.Renew:
+				h.frame(&meta.Renewed{Seq: f.Seq, Now: 1e18})
+			case *meta.Release:
+				releases++
+			}
 		}
 	}
 	return releases
@@ -57,18 +51,25 @@ func TestIdleLeasesAreNotReclaimed(t *testing.T) {
 }
 
 func TestLeastRecentlyUsedLeasesAreEvicted(t *testing.T) {
-	const limit = 64
+	const limit, files = 64, 640
 	h := withLeases(t, func(c *Config) { c.MaxNodes = limit })
-	for ino := range meta.Ino(10 * limit) {
+	invalidated := 0
+	for ino := range meta.Ino(files) {
 		h.lookup(1, fmt.Sprint("f", ino), regular(10+ino, 5, 1), readGrants(10+ino))
-		h.advance(evictInterval / 10)
-		h.answerRenewals()
-		if n := h.c.Stats().Nodes; n > 2*limit+12 { // with those of one evictInterval
-			t.Fatalf("%d nodes while the kernel's timeouts run", n)
+		h.step(Tick{})
+		for _, v := range take[Invalidate](h) {
+			if len(frames[*meta.Release](h)) > 0 {
+				t.Fatal("a lease is released while the kernel caches its attributes")
+			}
+			invalidated += len(v.Items)
+			h.step(Invalidated{Token: v.Token})
+		}
+		h.out = nil
+		if n := h.c.Stats().Nodes; n > limit {
+			t.Fatalf("%d nodes", n)
 		}
 	}
-	h.idleFor(maxCacheTimeout + idleBatchPeriod)
-	if s := h.c.Stats(); s.Nodes > limit || s.ReadLeases < limit/2 {
-		t.Errorf("%+v, want about %d leases", s, limit)
+	if h.c.leases.nodeOf(10) != nil || h.c.leases.nodeOf(10+files-limit/2) == nil || invalidated < files-limit {
+		t.Errorf("the oldest inode is cached, or a recent one is not, or only %d were invalidated", invalidated)
 	}
 }
