@@ -23,8 +23,8 @@ import (
 // proposed in small steps, one at a time and between reads, unless it is overdue.
 
 const (
-	orphansPerStep  = 32
-	maxResolveBatch = 256 // orphans in one ResolveOrphans when the work is overdue
+	orphansPerStep  = 128
+	maxResolveBatch = 512 // orphans in one ResolveOrphans when the work is overdue
 )
 
 // inodeKey identifies an inode within the group.

@@ -103,7 +103,7 @@ func (p *project) remove() {
 		}
 		p.send()
 	}
-	for files := range slices.Chunk(p.files, 32) {
+	for files := range slices.Chunk(p.files, filesInEntry) {
 		resolve := &ResolveOrphans{Drive: p.drive}
 		for _, f := range files {
 			resolve.Orphans = append(resolve.Orphans, OrphanPins{Ino: f.ino})
@@ -143,7 +143,7 @@ var fileWorkloads = []struct {
 	{"create in a fork", true, true, (*project).create, fileCost{keys: 3.2, gets: 21, scans: 0.01, searches: 0.03}},
 	{"remove", false, false, (*project).remove, fileCost{keys: 8.2, gets: 14, scans: 0.01, searches: 0.15}},
 	{"remove with a history", true, false, (*project).remove, fileCost{keys: 17.5, gets: 22, scans: 0.01, searches: 0.15}},
-	{"remove in a fork", true, true, (*project).remove, fileCost{keys: 8.2, gets: 36, scans: 0.01, searches: 0.15}},
+	{"remove in a fork", true, true, (*project).remove, fileCost{keys: 8.2, gets: 29, scans: 0.01, searches: 0.15}},
 }
 
 func filledProject(tb testing.TB, history, fork bool) *project {

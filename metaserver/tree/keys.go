@@ -41,14 +41,17 @@ const (
 	// and the lower-case letters.
 )
 
-// key builds a key from a prefix and integers, with spare capacity for a name.
-func key(prefix byte, ints ...uint64) []byte {
-	k := make([]byte, 1, 1+8*len(ints)+32)
+// key builds a key from a prefix and integers.
+func key(prefix byte, ints ...uint64) []byte { return namedKey(prefix, "", ints...) }
+
+// namedKey is key with a name at the end.
+func namedKey(prefix byte, name string, ints ...uint64) []byte {
+	k := make([]byte, 1, 1+8*len(ints)+len(name))
 	k[0] = prefix
 	for _, v := range ints {
 		k = binary.BigEndian.AppendUint64(k, v)
 	}
-	return k
+	return append(k, name...)
 }
 
 // keyInt reads the i-th integer of a key.
@@ -65,7 +68,7 @@ func (s Space) inodeKey(ino meta.Ino) []byte {
 }
 
 func (s Space) entryKey(dir meta.Ino, name string) []byte {
-	return append(key(prefixEntry, uint64(s.Layer), uint64(dir), meta.NameCookie(name)), name...)
+	return namedKey(prefixEntry, name, uint64(s.Layer), uint64(dir), meta.NameCookie(name))
 }
 
 func entryName(k []byte) string { return string(k[1+3*8:]) }
@@ -77,7 +80,7 @@ func (s Space) extentKey(content, last uint64) []byte {
 }
 
 func (s Space) xattrKey(ino meta.Ino, name string) []byte {
-	return append(key(prefixXattr, uint64(s.Layer), uint64(ino)), name...)
+	return namedKey(prefixXattr, name, uint64(s.Layer), uint64(ino))
 }
 
 func (s Space) parentKey(ino, parent meta.Ino) []byte {
@@ -121,7 +124,7 @@ func splitGCKey(k []byte) (kind uint8, id uint64, ok bool) {
 
 func (s Space) counterKey() []byte { return key(prefixCounter, uint64(s.Layer)) }
 
-func blockKey(id chunk.BlockID) []byte { return append([]byte{prefixBlock}, id[:]...) }
+func blockKey(id chunk.BlockID) []byte { return namedKey(prefixBlock, string(id[:])) }
 
 func repairKey(server chunk.ServerID, id chunk.BlockID) []byte {
 	k := binary.BigEndian.AppendUint32([]byte{prefixRepair}, uint32(server))

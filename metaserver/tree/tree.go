@@ -233,15 +233,20 @@ func (s Space) Stats(v kv.View) (bytes, files uint64, err error) {
 // inode reads an inode. errs.Stale: there is none.
 func (s Space) inode(v kv.View, ino meta.Ino) (*inode, error) {
 	n := &inode{}
-	ok, err := get(v, s.inodeKey(ino), n)
-	if err != nil {
+	if err := s.readInode(v, ino, n); err != nil {
 		return nil, err
 	}
-	if !ok {
-		return nil, fail("tree.inode", errs.Stale, "inode %d is gone", ino)
+	return n, nil
+}
+
+// readInode is inode for a caller that has the memory.
+func (s Space) readInode(v kv.View, ino meta.Ino, n *inode) error {
+	ok, err := get(v, s.inodeKey(ino), n)
+	if err == nil && !ok {
+		err = fail("tree.inode", errs.Stale, "inode %d is gone", ino)
 	}
 	n.Ino = ino
-	return n, nil
+	return err
 }
 
 // dir reads a directory. errs.NotDir: it is something else.

@@ -78,11 +78,11 @@ func (u *unit) load(ino meta.Ino) (*node, error) {
 			return n, nil
 		}
 	}
-	in, err := u.inode(u.tx, ino)
-	if err != nil {
+	n := new(node)
+	if err := u.readInode(u.tx, ino, &n.inode); err != nil {
 		return nil, err
 	}
-	n := &node{inode: *in, loadedVersion: in.DataVersion, loaded: positionOf(in)}
+	n.loadedVersion, n.loaded = n.DataVersion, positionOf(&n.inode)
 	u.nodes = append(u.nodes, n)
 	return n, nil
 }
@@ -105,8 +105,17 @@ func (u *unit) loadEntry(e entry) (*node, error) {
 	return n, err
 }
 
-func (u *unit) set(k, val []byte) { u.edits = append(u.edits, edit{k, val}) }
-func (u *unit) del(k []byte)      { u.edits = append(u.edits, edit{k, nil}) }
+// usualEdits is enough for an operation on a small file.
+const usualEdits = 6
+
+func (u *unit) set(k, val []byte) {
+	if u.edits == nil {
+		u.edits = make([]edit, 0, usualEdits)
+	}
+	u.edits = append(u.edits, edit{k, val})
+}
+
+func (u *unit) del(k []byte) { u.set(k, nil) }
 
 // enqueueGC adds a garbage collection task to the queue.
 func (u *unit) enqueueGC(kind uint8, id uint64, d gcTask) { u.set(u.gcKey(kind, id), encode(&d)) }

@@ -48,9 +48,10 @@ type version struct {
 	older   *version
 }
 
-func newBuffer(base uint64) *buffer {
+// newBuffer takes the number of keys to expect, because growing the map costs as much as filling it.
+func newBuffer(base uint64, keys int) *buffer {
 	less := func(a, b *bufferedKey) bool { return bytes.Compare(a.key, b.key) < 0 }
-	return &buffer{base: base, byKey: map[string]*bufferedKey{}, sorted: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
+	return &buffer{base: base, byKey: make(map[string]*bufferedKey, keys), sorted: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
 }
 
 // at returns nil if the key is unchanged from base to that commit.

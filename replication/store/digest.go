@@ -46,7 +46,7 @@ func (s *Store) Digests() []Digest {
 // loadSum reads the digest of the commit at. It is computed if a version of
 // this program without digests made that commit.
 func (g *generation) loadSum(at Applied) (uint64, error) {
-	v := &View{g: g, txn: g.db.NewTransactionAt(at.Index, false), buffer: newBuffer(at.Index)}
+	v := &View{g: g, txn: g.db.NewTransactionAt(at.Index, false), buffer: newBuffer(at.Index, 0)}
 	defer v.txn.Discard()
 	raw, ok, err := v.get(digestKey)
 	if err != nil {

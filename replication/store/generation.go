@@ -99,7 +99,7 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 	if err != nil {
 		return nil, Applied{}, errors.Join(err, g.close())
 	}
-	g.cache.index, g.buffer = at.Index, newBuffer(at.Index)
+	g.cache.index, g.buffer = at.Index, newBuffer(at.Index, 0)
 	return g, at, nil
 }
 

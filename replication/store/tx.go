@@ -208,5 +208,5 @@ func (s *Store) writeBuffer(g *generation, at Applied, sum uint64, meta map[stri
 		}
 	}
 	s.since += int64(size)
-	return newBuffer(at.Index), nil
+	return newBuffer(at.Index, min(len(g.buffer.byKey), bufferBytes/versionOverhead)), nil
 }

@@ -82,10 +82,14 @@ func (l level) own(store kv.View, name []byte) (version, error) {
 
 // first returns the first undo record of a name from the pin on, or else the head.
 func (l level) first(store kv.View, name []byte) (version, error) {
+	head, err := readHead(store, headKey(l.ID, name))
+	if err != nil || head.after != 0 && head.after < l.pin { // by its stamp, the key has not changed since the pin
+		return head, err
+	}
 	if s, pin, err := l.undo(store, name); err != nil || pin != 0 {
 		return s, err
 	}
-	return readHead(store, headKey(l.ID, name))
+	return head, nil
 }
 
 func readHead(store kv.View, key []byte) (version, error) {
