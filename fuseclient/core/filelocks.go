@@ -22,7 +22,7 @@ import (
 
 // MountLockOwner owns locks that reserve a file for the whole mount. If such a lock
 // is lost with its session, the file takes no other lock until all handles are closed.
-const MountLockOwner = ^uint64(0)
+const MountLockOwner = meta.MountLockOwner
 
 // fileLocks holds the advisory locks of this mount.
 type fileLocks struct {

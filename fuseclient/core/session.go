@@ -167,6 +167,8 @@ func (c *Client) handleFrame(ev FrameIn) {
 		c.log.setWindow(f.Records)
 	case *meta.Announcing:
 		c.watch.onAnnouncing(f)
+	case *meta.AskLocks:
+		c.locks.onAskLocks(f)
 	case *meta.AskUse:
 		c.locks.onAskUse(f)
 	case *meta.LeaseProofs:

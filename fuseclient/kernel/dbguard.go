@@ -170,7 +170,8 @@ func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) er
 		}
 		if f.conn.guards.shouldWarn() {
 			f.conn.log.Warn("lock refused: another mount has this database open. SQLite in WAL mode and LMDB use shared memory, "+
-				"so only one mount can use them at a time; to share SQLite, set journal_mode=DELETE", "inode", uint64(l.Ino), "pid", in.Pid)
+				"so only one mount can use them at a time; to share SQLite, set journal_mode=DELETE. `agentdrive locks DRIVE` names the other mount",
+				"inode", uint64(l.Ino), "pid", in.Pid)
 		}
 		return err
 	}

@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"sync/atomic"
 
@@ -15,6 +16,7 @@ import (
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
 
@@ -30,6 +32,7 @@ type mount struct {
 	closed chan struct{} // closed when the session has ended
 	scope  *keeper.Scope
 	events *eventSource // nil without Inotify
+	name   string       // see meta.MountName; empty after a takeover, which has no token
 
 	lossReported bool        // guarded by the sandbox's lock
 	disowned     atomic.Bool // see Client.Disown
@@ -142,6 +145,9 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 			m.scope.Drop("")
 		}
 	}()
+	if k, _, err := capability.Parse(r.Token); err == nil && k.Labels[meta.LabelWorkload] != "" {
+		m.name = meta.MountName(k.Labels[meta.LabelWorkload], meta.ClientInfo{Dir: m.label()})
+	}
 	if m.client, err = openOrMake(ctx, d.clientConfig(m, r.Token)); err != nil {
 		return nil, err
 	}
@@ -183,17 +189,24 @@ func (d *server) followChanges(m *mount) error {
 	return m.tree.FollowChanges(ctx, fmt.Sprintf("/proc/%d/root", m.events.PID), m.At, feed)
 }
 
+func (d *server) logOf(m *mount) *slog.Logger {
+	if m.name == "" {
+		return d.cfg.Log.With("sandbox", m.Sandbox)
+	}
+	return d.cfg.Log.With("sandbox", m.Sandbox, "mount", m.name)
+}
+
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
 		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, WriteLog: true, Dir: m.label(), Meter: d.meter, MaxDirty: d.cfg.Guest.Buffer,
-		Log: d.cfg.Log.With("sandbox", m.Sandbox), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.scope,
+		Log: d.logOf(m), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.scope,
 	}
 }
 
 func (d *server) kernelConfig(m *mount) kernel.Config {
 	return kernel.Config{
 		Dir: m.label(), Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
-		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
+		RootUID: m.UID, RootGID: m.GID, Logger: d.logOf(m), Metrics: d.cfg.Metrics,
 		Locks: true, ACL: m.ACL, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
 	}
 }

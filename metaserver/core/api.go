@@ -42,6 +42,7 @@ type StreamOpened struct {
 
 	RefreshesMaps bool // see meta.HeaderRefreshesMaps
 	ReportsUse    bool // see meta.HeaderReportsUse
+	ReportsLocks  bool // see meta.HeaderReportsLocks
 	KeepsProofs   bool // see meta.HeaderKeepsProofs
 	AccessLeases  bool // see meta.HeaderAccessLeases
 	Keyless       bool // the client has not proved the cluster key, so its session is untrusted

@@ -39,6 +39,7 @@ type contention struct {
 type inodeActivity struct {
 	ino     meta.Ino
 	updated Time
+	uses    int         // updates of this record, by which hotspots are ranked
 	users   []inodeUser // the latest ones, oldest first
 
 	lastWriter   meta.SessionID // the last session that changed it
@@ -65,6 +66,7 @@ func (c *contention) activity(ino meta.Ino) *inodeActivity {
 		c.queue = append(c.queue, a)
 	}
 	a.updated = c.now
+	a.uses++
 	return a
 }
 

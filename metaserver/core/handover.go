@@ -83,7 +83,7 @@ func (h *handover) checkFollow(drives map[meta.DriveID]bool) (later error) {
 		switch {
 		case !drives[se.Drive]:
 		case se.stream == nil || se.closing:
-			text := fmt.Sprintf("the mount at %.200q is not connected", se.Client.Host+":"+se.Client.Dir)
+			text := fmt.Sprintf("the mount at %.200q is not connected", meta.MountName(se.Token.Labels[meta.LabelWorkload], se.Client))
 			later = errs.E("", errs.Again, text, nil).WithHint("try again when it is back, or its session has expired")
 		case se.stream.drive != se.Drive:
 			return state.OldMountError(&se.Session)

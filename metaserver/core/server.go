@@ -40,6 +40,7 @@ type components struct {
 	mutations   *mutator
 	barriers    *barrierKeeper
 	inquiries   *inquirer
+	lockLists   *lockLister
 	logs        *logReceiver
 	replays     *logReplayer
 	relocations *relocator
@@ -73,6 +74,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	c.relocations = &relocator{e, c.proposals, c.sessions, c.recalls}
 	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
 	c.inquiries = &inquirer{env: e, sessions: c.sessions, recalls: c.recalls}
+	c.lockLists = &lockLister{env: e, sessions: c.sessions}
 	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
 	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.recalls, c.barriers, flow, map[Token]*nameResolution{}}
 	c.replays = &logReplayer{env: e, sessions: c.sessions, streams: c.streams, logs: c.logs}
@@ -118,6 +120,7 @@ func New(cfg Config) *Server {
 // counting, so that a late answer from an earlier term matches nothing.
 func (s *Server) reset() {
 	s.inquiries.fail(s.notLeader())
+	s.lockLists.fail(s.notLeader())
 	s.replays.fail(s.notLeader())
 	old := s.components
 	s.components = newComponents(s.env, old.streams.byID)
@@ -142,6 +145,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.continueWaiting()
 		s.recalls.enforceGroupLimit()
 		s.inquiries.advance()
+		s.lockLists.advance()
 		s.replays.advance()
 		s.collector.startDeferred()
 		if s.clientsAreWaiting() {
@@ -227,6 +231,13 @@ func (s *Server) dispatch(ev Event) {
 		}
 	case ReplayLog:
 		s.replays.onReplay(ev)
+	case FindLocks:
+		s.lockLists.start(ev)
+		if !s.leading {
+			s.lockLists.fail(s.notLeader())
+		}
+	case FindHotspots:
+		s.sessions.findHotspots(ev)
 	case FindUsers:
 		s.inquiries.start(ev)
 		if !s.leading {
@@ -367,6 +378,8 @@ func (s *Server) onSessionFrame(st *stream, f meta.Frame) {
 		s.recalls.onUpgraded(st, f)
 	case *meta.SizeSeen:
 		s.watchers.onSizeSeen(st, f)
+	case *meta.LockReport:
+		s.lockLists.onReport(st, f)
 	case *meta.UseReport:
 		s.inquiries.onReport(st, f)
 	case *meta.Close:

@@ -24,6 +24,7 @@ type stream struct {
 	drive         meta.DriveID   // see meta.HeaderDrive
 	refreshesMaps bool           // see meta.HeaderRefreshesMaps
 	reportsUse    bool           // see meta.HeaderReportsUse
+	reportsLocks  bool           // see meta.HeaderReportsLocks
 	keepsProofs   bool           // see meta.HeaderKeepsProofs
 	accessLeases  bool           // see meta.HeaderAccessLeases
 	keyless       bool           // see StreamOpened
@@ -84,7 +85,7 @@ type streamTable struct {
 func (t *streamTable) add(ev StreamOpened) {
 	t.byID[ev.Stream] = &stream{
 		id: ev.Stream, refreshesMaps: ev.RefreshesMaps, reportsUse: ev.ReportsUse, keepsProofs: ev.KeepsProofs, keyless: ev.Keyless,
-		accessLeases: ev.AccessLeases, drive: ev.Drive, answered: map[meta.OpID]bool{},
+		accessLeases: ev.AccessLeases, reportsLocks: ev.ReportsLocks, drive: ev.Drive, answered: map[meta.OpID]bool{},
 	}
 }
 

@@ -311,6 +311,8 @@ type SessionInfo struct {
 	Mode   MountMode
 	Client ClientInfo
 	Opened int64 // Unix nanoseconds
+
+	Workload string `json:",omitempty"` // see LabelWorkload
 }
 
 // RepairUse counts copies that are missing.

@@ -37,6 +37,7 @@ const (
 	FrameDraining   FrameKind = 17 // after a LogWindow
 	FrameUseReport  FrameKind = 20 // after an AskUse
 	FrameUpgraded   FrameKind = 22 // ClusterV5
+	FrameLockReport FrameKind = 30 // after an AskLocks
 )
 
 // Server to client.
@@ -58,6 +59,7 @@ const (
 	FrameLogWindow   FrameKind = 79 // after TimeSlices
 	FrameAskUse      FrameKind = 82 // with HeaderReportsUse
 	FramePosition    FrameKind = 90 // with HeaderPosition
+	FrameAskLocks    FrameKind = 91 // with HeaderReportsLocks
 )
 
 // In both directions.
@@ -129,6 +131,10 @@ func newFrame(k FrameKind) Frame {
 		return new(Announcing)
 	case FramePosition:
 		return new(Position)
+	case FrameAskLocks:
+		return new(AskLocks)
+	case FrameLockReport:
+		return new(LockReport)
 	case FrameAskUse:
 		return new(AskUse)
 	case FrameUpgraded:

@@ -185,6 +185,10 @@ type DiffCall struct {
 	// By, with a live drive as To and without From, selects changes from its history: see Selection.
 	By    string `json:",omitempty"`
 	Since int64  `json:",omitempty"`
+
+	// FoldRoot, if set, folds each .git and each ignored directory below Path into one change; see
+	// PathChange.Folded. The .gitignore files are read from this directory down. Older servers do not fold.
+	FoldRoot RawPath `json:",omitempty"`
 }
 
 // Patterns is a list that can be compared. Each pattern ends in a NUL.
@@ -248,6 +252,10 @@ type PathChange struct {
 	Old, New FileInfo `json:",omitzero"`
 
 	OldFile, NewFile *PastFile `json:",omitempty"` // with DiffCall.By
+
+	// Folded, with DiffCall.FoldRoot, is the number of changes at and below Path for which this one stands.
+	// Folded changes follow all others.
+	Folded uint64 `json:",omitempty"`
 }
 
 // FileInfo is one side of a PathChange. It is zero if the path does not exist there.

@@ -55,6 +55,15 @@ type DriveActivity struct {
 	Limits
 	Activity
 	Mounts []MountActivity `json:"mounts"`
+
+	Contended []ContendedPath `json:"contended,omitempty"` // the worst few, the worst first
+}
+
+// ContendedPath is a file or directory that several mounts are competing for.
+type ContendedPath struct {
+	Path    string   `json:"path"`
+	Mounts  []string `json:"mounts"`  // see MountName; the latest writers, and those that hold or want a lock
+	Waiters int      `json:"waiters"` // blocked lock requests
 }
 
 // ActivityCall asks a group's leader about the drives that are mounted or were just used.

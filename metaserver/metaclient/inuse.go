@@ -9,9 +9,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// ReportingUse returns a context for the stream of a client that answers meta.AskUse.
+// ReportingUse returns a context for the stream of a client that answers meta.AskUse and meta.AskLocks.
 func ReportingUse(ctx context.Context) context.Context {
-	return metadata.AppendToOutgoingContext(ctx, meta.HeaderReportsUse, "1")
+	return metadata.AppendToOutgoingContext(ctx, meta.HeaderReportsUse, "1", meta.HeaderReportsLocks, "1")
 }
 
 // CheckUnused returns errs.Busy if a program has one of the files locked or open for writing.

@@ -31,6 +31,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	// Mounts need these, and have tokens only.
 	admin[meta.CallFeed] = handle(s.serveFeed)
 	admin[meta.CallTimeline] = handle((&historyService{s.replicas}).read)
+	admin[meta.CallLocks] = handle((&lockService{s.replicas}).list)
 	admin[meta.CallCheckUnused] = handle((&mergeService{replicas: s.replicas}).checkUnused)
 	admin[meta.CallCheckTokenName] = handle(sessions.checkTokenName)
 	admin[meta.CallHeldVolume] = handle(volumes.heldVolume)

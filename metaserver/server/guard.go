@@ -135,6 +135,19 @@ func (g *guard) checkToken(c *meta.Capability) (capability.Claims, error) {
 	return k, err.(*errs.Error).WithHint("ask for a token that allows what you want to mount")
 }
 
+// checkCaller verifies the token of a call that has no session, and that it is not revoked.
+// The caller of checkCaller must keep the answer within the token's path.
+func (g *guard) checkCaller(v kv.View, drive meta.DriveID, token string, mode meta.MountMode) (capability.Claims, error) {
+	k, _, err := capability.Parse(token)
+	if err == nil {
+		k, err = g.checkToken(&meta.Capability{Drive: drive, Path: k.Path, Mode: mode, Token: []byte(token)})
+	}
+	if err != nil {
+		return k, err
+	}
+	return k, state.CheckRevoked(v, drive, new(factsOf(&k)))
+}
+
 // knowsDriveOf reports whether a token is for this group, or for a drive that has moved to it or through it.
 func (g *guard) knowsDriveOf(k *capability.Claims) (bool, error) {
 	if k.Group == g.id {

@@ -71,9 +71,11 @@ func (s *historyService) read(ctx context.Context, q *meta.TimelineCall) (*meta.
 	}
 	return read(view, func(v kv.View) (*meta.TimelineReply, error) {
 		if withToken {
-			if err := limitToToken(v, h.guard, q); err != nil {
+			k, err := h.guard.checkCaller(v, q.Drive, q.Token, meta.ReadOnly)
+			if err != nil {
 				return nil, err
 			}
+			q.Root = meta.RawPath(k.Path)
 		}
 		t, err := state.TimelineOf(v, q.Drive)
 		if err != nil {
@@ -81,20 +83,6 @@ func (s *historyService) read(ctx context.Context, q *meta.TimelineCall) (*meta.
 		}
 		return t.Read(v, q)
 	})
-}
-
-// limitToToken checks the call's token, and limits the query to the token's subtree.
-func limitToToken(v kv.View, g *guard, q *meta.TimelineCall) error {
-	unchecked, _, err := capability.Parse(q.Token)
-	if err != nil {
-		return err
-	}
-	k, err := g.checkToken(&meta.Capability{Drive: q.Drive, Path: unchecked.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)})
-	if err != nil {
-		return err
-	}
-	q.Root = meta.RawPath(k.Path)
-	return state.CheckRevoked(v, q.Drive, new(factsOf(&k)))
 }
 
 // revert runs an undo or a restore. A conflict with a reason concerns a git repository or a database,

@@ -216,6 +216,10 @@ func (h *host) do(ef core.Effect) {
 		h.wg.Go(func() { h.mail.put(h.reader.findOrphans()) })
 	case core.Submitted:
 		h.calls.answer(ef.Token, ef)
+	case core.LocksFound:
+		h.calls.answer(ef.Token, ef)
+	case core.HotspotsFound:
+		h.calls.answer(ef.Token, ef)
 	case core.UsersFound:
 		h.calls.answer(ef.Token, ef)
 	case core.RecoverLog:

@@ -153,16 +153,22 @@ func (s *mergeService) checkUnused(ctx context.Context, q *meta.CheckUnusedCall)
 	return &meta.CheckUnusedReply{}, err
 }
 
-// checkWriter admits a call without the cluster key, if its token may replace files.
+// checkWriter admits a call without the cluster key, if its token may replace the file.
 func checkWriter(v kv.View, g *guard, q *meta.CheckUnusedCall) error {
-	unchecked, _, err := capability.Parse(q.Token)
-	if err != nil || len(q.Files) != 1 {
+	if _, _, err := capability.Parse(q.Token); err != nil || len(q.Files) != 1 {
 		return errs.E("", errs.Refused, "this needs the cluster's key, or a token and exactly one file", nil)
 	}
-	k, err := g.checkToken(&meta.Capability{Drive: q.Drive, Path: unchecked.Path, Mode: meta.ReadWrite, Token: []byte(q.Token)})
+	k, err := g.checkCaller(v, q.Drive, q.Token, meta.ReadWrite)
+	if err != nil || k.Path == "/" {
+		return err
+	}
+	d, err := state.LoadDrive(v, q.Drive)
 	if err != nil {
 		return err
 	}
-	facts := factsOf(&k)
-	return state.CheckRevoked(v, q.Drive, &facts)
+	name, _, err := d.Space().PathWithin(v, k.Path, q.Files[0].Ino)
+	if errs.Is(err, errs.Stale) || err == nil && name == "" { // one answer for both, so that the token cannot probe for inodes
+		return errs.E("", errs.Refused, "the file is not in the token's subtree", nil)
+	}
+	return err
 }

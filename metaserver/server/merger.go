@@ -257,7 +257,7 @@ func describeUses(users []core.FileUser, files map[meta.Ino]meta.ReplacedFile) (
 	}
 	described := map[fileInMount]bool{}
 	for _, u := range users {
-		mount := describeMount(u.Client)
+		mount := describeMount(u)
 		switch key := (fileInMount{u.Ino, u.Client}); {
 		case u.Kind == meta.UseUnknown:
 			unchecked = append(unchecked, mount)
@@ -276,8 +276,8 @@ func describeUses(users []core.FileUser, files map[meta.Ino]meta.ReplacedFile) (
 	return uses, unchecked
 }
 
-func describeMount(c meta.ClientInfo) string {
-	return fmt.Sprintf("mount %.200q on host %.100q", c.Dir, c.Host)
+func describeMount(u core.FileUser) string {
+	return fmt.Sprintf("mount %.200q", meta.MountName(u.Token.Labels[meta.LabelWorkload], u.Client))
 }
 
 func listUses(uses []string) string {

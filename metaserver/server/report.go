@@ -34,7 +34,7 @@ const pageBytes = 1 << 20
 
 // firstPage returns the items that fit in pageBytes, at least one, and whether
 // others follow.
-func firstPage[T meta.DriveInfo | meta.DriveUse | meta.DriveActivity | meta.SessionInfo | meta.PathChange](items []T) (page []T, more bool, err error) {
+func firstPage[T meta.DriveInfo | meta.DriveUse | meta.DriveActivity | meta.SessionInfo | meta.PathChange | meta.LockedFile](items []T) (page []T, more bool, err error) {
 	size := 0
 	for i := range items {
 		b, err := json.Marshal(items[i])
@@ -179,7 +179,9 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 	}
 	sessions = slices.DeleteFunc(sessions, func(s state.Session) bool { return s.ID <= q.AfterSession })
 	for _, se := range sessions {
-		r.Sessions = append(r.Sessions, meta.SessionInfo{ID: se.ID, Drive: se.Drive, Path: se.Path, Mode: se.Mode, Client: se.Client, Opened: se.Opened})
+		r.Sessions = append(r.Sessions, meta.SessionInfo{
+			ID: se.ID, Drive: se.Drive, Path: se.Path, Mode: se.Mode, Client: se.Client, Opened: se.Opened, Workload: se.Token.Labels[meta.LabelWorkload],
+		})
 	}
 	if r.RepairTargets, err = tree.RepairTargets(v); err != nil {
 		return err
@@ -280,6 +282,9 @@ func (s *statusService) activity(ctx context.Context, q *meta.ActivityCall) (*me
 	}
 	r := new(meta.ActivityReply)
 	h.gate.with(func(t *tenants.Scheduler) { r.Drives = t.Activity(q.After) })
+	if err := h.addContendedPaths(ctx, r.Drives); err != nil {
+		return nil, err
+	}
 	r.Drives, r.More, err = firstPage(r.Drives)
 	return r, err
 }

@@ -96,7 +96,7 @@ func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, kept, 
 		return err
 	}
 	for _, u := range users {
-		holders[u.Ino] = append(holders[u.Ino], fmt.Sprintf("%.100q in %s", history.FullName(history.AuthorOf(&u.Token, u.Client)), describeMount(u.Client)))
+		holders[u.Ino] = append(holders[u.Ino], fmt.Sprintf("%.100q in %s", history.FullName(history.AuthorOf(&u.Token, u.Client)), describeMount(u)))
 	}
 	var uses []string
 	for _, f := range locks {

@@ -137,7 +137,7 @@ func checkMovable(v kv.View, members []Member) error {
 
 // OldMountError says that a session cannot follow its drive to another group.
 func OldMountError(s *Session) error {
-	return errs.E("", errs.Version, fmt.Sprintf("the mount at %.200q is too old to follow the drive", s.Client.Host+":"+s.Client.Dir), nil).
+	return errs.E("", errs.Version, fmt.Sprintf("the mount at %.200q is too old to follow the drive", s.mountName()), nil).
 		WithHint("unmount it, or mount it again with this version")
 }
 

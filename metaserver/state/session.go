@@ -62,6 +62,10 @@ func Sessions(v kv.View) ([]Session, error) {
 	return list, err
 }
 
+func (x *Session) mountName() string {
+	return meta.MountName(x.Token.Labels[meta.LabelWorkload], x.Client)
+}
+
 // DescribeMount names the mount of an open session, for messages. errs.Expired: the session has ended.
 func DescribeMount(v kv.View, id meta.SessionID) (string, error) {
 	s, err := FindSession(v, id)
@@ -69,7 +73,7 @@ func DescribeMount(v kv.View, id meta.SessionID) (string, error) {
 		return "", err
 	}
 	d, err := LoadDrive(v, s.Drive)
-	return fmt.Sprintf("the mount of drive %q at %.80q (session %d)", d.Name, s.Client.Host+":"+s.Client.Dir, id), err
+	return fmt.Sprintf("the mount of drive %q at %.80q (session %d)", d.Name, s.mountName(), id), err
 }
 
 // Closed lists up to limit closed sessions above after, by id, whose

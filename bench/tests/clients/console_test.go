@@ -20,7 +20,7 @@ func consoleCluster(t *testing.T, nodes int) *cluster.Cluster {
 	if why := cluster.Unfit(); why != "" {
 		t.Skip(why)
 	}
-	need(t, "chromium")
+	need(t, "chromium", "sqlite3", "flock")
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

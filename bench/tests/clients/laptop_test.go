@@ -187,6 +187,7 @@ agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set 
 	defer l.run("agentdrive sandbox delete agent")
 	l.want(`agentdrive sandbox exec agent 'cd /work/repo; echo 4 >>src/main; git status --short'`, "M src/main")
 	l.want("agentdrive drive diff app-agent --patch --exclude .git", "2 3 +4")
+	l.want(`agentdrive sandbox exec agent 'cd /work/repo; date >.git/note'; script -qec "agentdrive drive diff app-agent" /dev/null`, "M /repo/src/main M /repo/.git/ (")
 
 	t.Run("refusals", func(t *testing.T) {
 		l := laptop{t, l.home, l.pid, l.url}
@@ -194,7 +195,7 @@ agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set 
 			"cp project/notes app:/notes", "rm app:/repo/notes", "drive merge app-agent", "drive update app-agent", "drive undo app --by restore",
 			"drive restore app /repo/notes --at 1s", "drive rollback app --at first", "drive set app --history none",
 		}
-		reads := []string{"cat app:/repo/notes", "cat app@first:/repo/notes", "drive diff app-agent --path /repo/notes", "drive log app /repo/notes", "watch app /repo"}
+		reads := []string{"cat app:/repo/notes", "cat app@first:/repo/notes", "drive diff app-agent --path /repo/notes", "drive log app /repo/notes", "watch app /repo", "locks app /repo"}
 		l.refused(reader.exports(), 6, "drive app", changes...)
 		l.want(reader.exports()+"agentdrive cat app:/repo/notes; agentdrive drive diff app-agent --exclude .git", "secret M /repo/src/main")
 		l.refused(writer.exports(), 6, "/repo/src", append(changes, reads...)...)
@@ -210,6 +211,7 @@ agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set 
 
 	l.want("agentdrive drive merge app-agent; agentdrive cat app:/repo/src/main", "removed 1 2 3 4")
 	l.want("agentdrive drive log app /repo/src/main", "service-account/developer (merge/app-agent)")
+	l.want("agentdrive drive log app /repo --group-by-path", "/repo/src/ service-account/developer")
 	l.want("agentdrive drive diff app --by merge/app-agent --patch --exclude .git", "2 3 +4")
 	l.want("agentdrive drive undo app --by merge/app-agent; agentdrive cp -r app:/repo back; diff -r project/src back/src; git -C back log --format=%s", "first")
 	l.want("agentdrive drive get app; agentdrive drive list | cut -d' ' -f1", "forks: app-agent history:")
@@ -236,6 +238,9 @@ agentdrive cat by-mcp:/twin; agentdrive drive delete by-mcp`, "1 2 3 4 drive by-
 	l.want(stranger.exports()+"agentdrive drive create app", "created")
 	l.refused(stranger.exports(), 4, "service-account/developer in workspace laptop", "mount app whole") // another drive of the same name
 	l.want(stranger.exports()+"agentdrive drive delete app", "deleted")
+	const whileLocked = "flock whole/repo/notes flock whole/repo/src/new "
+	l.want(whileLocked+"agentdrive locks app | cut -d: -f2", "PID "+l.home+"/whole")
+	l.want(writer.exports()+whileLocked+"agentdrive locks app | cut -d: -f1", "PID /repo/src/new held flock exclusive service-account/developer")
 	permit(readOnly + `,{"labels":{"blaxel-name":"writer"},"mode":"read"}`)
 	l.want(fmt.Sprintf(awaitRefusal, "part/new")+"; date >whole/still; agentdrive umount part", "")
 	l.want("agentdrive logout; ls whole", "logged out copy repo still twin")

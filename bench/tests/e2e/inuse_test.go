@@ -1,7 +1,6 @@
 package e2e
 
 import (
-	"fmt"
 	"os"
 	"strings"
 	"testing"
@@ -42,7 +41,7 @@ func TestFilesInUseAreNotReplaced(t *testing.T) {
 		for _, command := range commands {
 			r := c.Run(command...)
 			wantFailure(t, r, use)
-			wantFailure(t, r, fmt.Sprintf("mount %q", dir))
+			wantFailure(t, r, ":"+dir+`"`)
 		}
 		wantText(t, "after a refusal", read(t, file), "new")
 	}
@@ -90,6 +89,7 @@ func TestFilesInUseAreNotReplaced(t *testing.T) {
 		c.Do(append(commands[i], "--force")...)
 		wantText(t, "with --force", read(t, file), want)
 	}
+	t.Run("locks", func(t *testing.T) { listLocks(t, c, dir) })
 }
 
 // rollBackUnderReleasedMount checks what the leader can tell of a released mount. Only mounts since 7a75a471 list

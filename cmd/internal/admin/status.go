@@ -123,7 +123,7 @@ func mounts(v *health.View) []Mount {
 		}
 		for _, s := range g.Reply.Sessions {
 			m := Mount{
-				Drive: names[s.Drive], Path: s.Path, Dir: s.Client.Dir, Pid: int(s.Client.PID),
+				Name: meta.MountName(s.Workload, s.Client), Drive: names[s.Drive], Path: s.Path, Dir: s.Client.Dir, Pid: int(s.Client.PID),
 				Session: uint64(s.ID), Mode: s.Mode.String(), State: mountd.StateMounted,
 			}
 			list = append(list, m)

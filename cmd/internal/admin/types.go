@@ -119,6 +119,7 @@ type Quota struct{ MaxBytes, MaxFiles *uint64 }
 // Mount is one mount, as the servers' session or this host's registry knows
 // it.
 type Mount struct {
+	Name    string `json:"name,omitempty"` // see meta.MountName; absent if the servers do not know the mount
 	Drive   string `json:"drive"`
 	Path    string `json:"path"`
 	Dir     string `json:"dir"`

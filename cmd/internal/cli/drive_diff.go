@@ -3,9 +3,13 @@ package cli
 import (
 	"context"
 	"fmt"
+	"os"
 	"strconv"
 	"strings"
 	"unicode/utf8"
+
+	"github.com/dustin/go-humanize/english"
+	"golang.org/x/term"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
@@ -20,6 +24,7 @@ type diffOptions struct {
 	since            int64
 	exclude          []string
 	patch, gitignore bool
+	noFold           bool
 }
 
 func driveDiffCommand(in *Input) *Command {
@@ -31,13 +36,17 @@ compared with its drive. A fork alone shows what it has changed since it was mad
 what one author has changed in a drive that keeps a history.
 
 Paths are marked A (added), D (deleted), M (modified) or R (renamed). A file is modified if it was written, even
-with the same bytes, or if its mode, owner or extended attributes differ. Times are ignored.`,
+with the same bytes, or if its mode, owner or extended attributes differ. Times are ignored.
+
+On a terminal, each .git and each directory that a .gitignore matches is folded into one line, after the other changes.
+Folding does not affect a merge. Other output, and --json, always have all changes.`,
 		Args: []Arg{{Name: "FROM", Help: "the old side"}, {Name: "TO", Optional: true, Help: "the new side"}},
 		Flags: in.adminFlags(append(selectionFlags(&o.by, &o.since),
 			Flag{Name: "path", To: stringVar(&o.path), Value: "/SUB", NoEnv: true, Help: "compare only this file or directory"},
 			Flag{Name: "exclude", Value: "PATTERN", To: listVar(&o.exclude), NoEnv: true, Help: "leave out what this line of a .gitignore would match"},
 			Flag{Name: "gitignore", To: boolVar(&o.gitignore), NoEnv: true, Help: "leave out what the new side's .gitignore files match"},
 			Flag{Name: "patch", To: boolVar(&o.patch), NoEnv: true, Help: "show the changes of files up to 4 MiB, as git diff --binary does"},
+			Flag{Name: "no-fold", To: boolVar(&o.noFold), NoEnv: true, Help: "on a terminal, list the changes in .git and ignored directories too"},
 			in.longTimeoutFlag(),
 		)...),
 		Examples: []Example{
@@ -87,6 +96,9 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 	} else if drive, _, ok := meta.SplitSnapshot(args[0]); ok {
 		diff.From, diff.To = args[0], drive
 	}
+	if f, ok := a.Stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) && !a.json && !o.noFold {
+		diff.Call.FoldRoot = "/"
+	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
 	var changes []meta.PathChange
 	for c, err := range diff.Changes(ctx) {
@@ -101,7 +113,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 		c := changes[i]
 		out := pathChange{c.Kind, string(c.Path), string(c.OldPath), c.Written, newFileState(c.Old), newFileState(c.New), ""}
 		text := changeLine(c)
-		if o.patch {
+		if o.patch && c.Folded == 0 {
 			out.Patch, err = patchOf(ctx, diff, c)
 			text = out.Patch
 		}
@@ -110,6 +122,9 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 		} else if err == nil {
 			err = a.print(text)
 		}
+	}
+	if err == nil && len(changes) > 0 && changes[len(changes)-1].Folded > 0 {
+		err = a.print("Folded directories are merged too. --no-fold lists their changes.\n")
 	}
 	if err != nil {
 		return err
@@ -133,6 +148,9 @@ func changeLine(c meta.PathChange) string {
 		return quotePath(string(path))
 	}
 	switch {
+	case c.Folded > 0:
+		mark := map[meta.DiffKind]string{meta.DiffAdded: "A", meta.DiffRemoved: "D", meta.DiffModified: "M"}[c.Kind]
+		return fmt.Sprintf("%s %s (%s folded)\n", mark, quotePath(string(c.Path)+"/"), english.Plural(int(c.Folded), "change", ""))
 	case c.Kind == meta.DiffAdded:
 		return "A " + name(c.Path, c.New) + "\n"
 	case c.Kind == meta.DiffRemoved:

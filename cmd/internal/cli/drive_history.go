@@ -21,6 +21,7 @@ type historyOptions struct {
 	meta.RevertCall
 	path         string
 	limit        int
+	group        bool
 	ours, theirs bool
 }
 
@@ -67,9 +68,10 @@ author to one file are one line. With a token it shows that token's subtree.`,
 			Args: []Arg{drive, {Name: "PATH", Optional: true, Help: "file or directory, from the root of the drive"}},
 			Flags: in.adminFlags(append(selectionFlags(&o.By, &o.Since),
 				Flag{Name: "limit", Value: "N", To: intVar(&o.limit), NoEnv: true, Help: "stop after this many changes (default: all)"},
+				Flag{Name: "group-by-path", To: boolVar(&o.group), NoEnv: true, Help: "sum the changes up, with one line for each name in the directory that has them all"},
 				in.tokenFileFlag(), in.proxyFlag(), in.timeoutFlag("each page"),
 			)...),
-			Examples: []Example{{"agentdrive drive log work /src --by sandbox/red --since 1h", ""}},
+			Examples: []Example{{"agentdrive drive log work /src --by sandbox/red --since 1h", ""}, {"agentdrive drive log work --group-by-path", "where the changes are"}},
 		},
 		{
 			Name: "drive undo", Run: withMetadata(o.runUndo), Summary: "take back the changes of one author",
@@ -146,7 +148,7 @@ func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err err
 		for _, e := range page.Entries {
 			entry := logEntry{time.Unix(0, e.Time).UTC(), time.Unix(0, e.First).UTC(), e.Author, e.Via, e.Op, string(e.Path), string(e.OldPath), e.Dir, e.Actor}
 			shown++
-			if a.json {
+			if a.json || o.group {
 				list = append(list, entry)
 			} else if err == nil {
 				err = a.print(entry.String())
@@ -156,6 +158,8 @@ func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err err
 	}
 	if err != nil {
 		return a.explain(in, err)
+	} else if o.group {
+		return a.printLogGroups(groupByPath(list))
 	}
 	return a.result(map[string][]logEntry{"changes": list}, "")
 }

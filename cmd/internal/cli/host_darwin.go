@@ -15,7 +15,7 @@ func buildSections(in *Input) []section {
 	return []section{
 		{"Account", append(loginCommands(in), versionCommand())},
 		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in))},
-		{"Files", []*Command{lsCommand(in), cpCommand(in), catCommand(in), mvCommand(in), rmCommand(in), watchCommand(in), mcpCommand(in)}},
+		{"Files", []*Command{lsCommand(in), cpCommand(in), catCommand(in), mvCommand(in), rmCommand(in), watchCommand(in), locksCommand(in), mcpCommand(in)}},
 		{"Sandboxes", slices.Concat(sandboxCommands(in), sandboxSnapshotCommands(in), []*Command{deployCommand(in), envCommand(in)})},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(in), servedKind("function").commands(in))},
 		{"Jobs", jobCommands(in)},

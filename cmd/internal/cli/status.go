@@ -214,6 +214,7 @@ func addMounts(ctx context.Context, st *admin.Status, d cluster.Dir) error {
 		if i < 0 {
 			st.Mounts = append(st.Mounts, mine)
 		} else {
+			mine.Name = st.Mounts[i].Name
 			st.Mounts[i] = mine
 		}
 	}
@@ -280,7 +281,7 @@ func (a *App) printStatus(st *admin.Status) error {
 			if m.Why != "" {
 				state += " (" + m.Why + ")"
 			}
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", quotePath(m.Dir), m.Drive, quotePath(m.Path), m.Mode, state, dash(m.Pid))
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", quotePath(cmp.Or(m.Name, m.Dir)), m.Drive, quotePath(m.Path), m.Mode, state, dash(m.Pid))
 		}
 		w.Flush()
 	}

@@ -13,7 +13,7 @@ func buildSections(in *Input) []section {
 		{
 			"Mounts", []*Command{
 				mountCommand(in), umountCommand(in), syncCommand(in), quiesceCommand(in), resumeCommand(in),
-				reloadCommand(in), detachAllCommand(in), watchCommand(in), statsCommand(in),
+				reloadCommand(in), detachAllCommand(in), watchCommand(in), locksCommand(in), statsCommand(in),
 			},
 		},
 		{"Files", []*Command{lsCommand(in), cpCommand(in), catCommand(in), mvCommand(in), rmCommand(in), warmCommand(in), mcpCommand(in)}},

@@ -46,6 +46,9 @@ func topCommand(in *Input) *Command {
 seconds, as the servers see them: what a mount answers from its cache does not appear. LATENCY is the mean time of
 an operation. SLOWED says that requests wait for the drive's rate limit, or to be fair to lighter mounts.
 
+Below the drives are up to five contended paths of each: those that one mount changes while another uses them, and
+those with calls that wait for a lock on another mount. "agentdrive locks" lists all locks.
+
 With --json, each update is one line.`,
 		Args: []Arg{{Name: "DRIVE", Optional: true, Help: "show only this drive"}},
 		Flags: []Flag{
@@ -180,16 +183,35 @@ func (u *topUpdate) table() string {
 		}
 		row(d.Activity, d.Name)
 		for _, m := range d.Mounts {
-			if _, dir, ok := strings.Cut(m.Dir, ":"); ok && m.Workload != "" {
-				m.Dir = dir // without the sandbox's id
-			}
-			name := "  " + quotePath(cmp.Or(m.Workload, m.Host)+":"+m.Dir)
+			name := "  " + quotePath(meta.MountName(m.Workload, meta.ClientInfo{Host: m.Host, Dir: m.Dir}))
 			if m.Path != "" && m.Path != "/" {
 				name += " (path: " + quotePath(m.Path) + ")"
 			}
 			row(m.Activity, name)
 		}
 	}
+	_ = w.Flush() // to memory
+	return b.String() + u.contendedTable()
+}
+
+// contendedTable is empty if no drive has contended paths.
+func (u *topUpdate) contendedTable() string {
+	var rows []string
+	for _, d := range u.Drives {
+		for _, p := range d.Contended {
+			mounts := make([]string, len(p.Mounts))
+			for i, name := range p.Mounts {
+				mounts[i] = quotePath(name)
+			}
+			rows = append(rows, fmt.Sprintf("%s:%s\t%d\t%s\n", d.Name, quotePath(p.Path), p.Waiters, strings.Join(mounts, ", ")))
+		}
+	}
+	if len(rows) == 0 {
+		return ""
+	}
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
+	fmt.Fprint(w, "\nCONTENDED PATH\tLOCK WAITERS\tWRITERS AND LOCK USERS\n", strings.Join(rows, ""))
 	_ = w.Flush() // to memory
 	return b.String()
 }

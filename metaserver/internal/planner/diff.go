@@ -17,6 +17,7 @@ type DiffQuery struct {
 	Path    []string // the names from the root to the path at and below which changes are listed
 	Root    string   // the directory from which patterns start, such as "/"
 	Options Options  // Exclude, Gitignore and Contents apply
+	Folding *Folding // may be nil
 }
 
 // Diff lists the differences between two versions of a family, each directory before its files.
@@ -65,7 +66,11 @@ func diffSides(from, to side, q DiffQuery) ([]meta.PathChange, error) {
 	if root == nil || in.store.failed() {
 		return nil, in.store.err
 	}
-	return listChanges(strings.Join(append([]string{""}, q.Path...), "/"), root), nil
+	changes := listChanges(strings.Join(append([]string{""}, q.Path...), "/"), root)
+	if q.Folding != nil {
+		changes = q.fold(from, to, changes)
+	}
+	return changes, in.store.err
 }
 
 // pruneAt removes the excluded changes from d, which is at the path names. It first walks down to

@@ -213,7 +213,7 @@ func (s *Scheduler) Receive(now time.Duration, stream core.StreamID, f meta.Fram
 	}
 	c := costOf(f)
 	switch f := f.(type) {
-	case *meta.Renew, *meta.SizeSeen, *meta.UseReport:
+	case *meta.Renew, *meta.SizeSeen, *meta.UseReport, *meta.LockReport:
 		return true
 	case *meta.TimeSlices:
 		m.takesWindows = true

@@ -39,6 +39,7 @@ type Workload struct {
 
 // Mount is a session with a drive.
 type Mount struct {
+	Name      string    `json:"name,omitempty" doc:"As in commands and lists of locks. On a host, shown only to those who may see the cluster"`
 	Workload  *Workload `json:"workload,omitempty" doc:"Absent for a mount on a host"`
 	Host      string    `json:"host,omitempty" doc:"Shown only to those who may see the cluster"`
 	MountPath string    `json:"mountPath,omitempty" doc:"On a host, shown only to those who may see the cluster"`
@@ -113,10 +114,12 @@ func (s *Service) getUsage(ctx context.Context, req *api.Request) (any, error) {
 		m := Mount{DrivePath: session.Path, Mode: session.Mode.String(), Since: time.Unix(0, session.Opened).UTC(), Activity: g.mounts[session.ID]}
 		if s.isOperator(req.Principal) {
 			m.Host, m.MountPath = session.Client.Host, session.Client.Dir
+			m.Name = meta.MountName(session.Workload, session.Client)
 		}
 		id, mountPath, _ := strings.Cut(session.Client.Dir, ":") // as the mount daemon of sandboxes reports it
 		if w, ok := workloads[id]; ok {
 			m.Workload, m.MountPath = &w, mountPath
+			m.Name = meta.MountName(w.Type+"/"+w.Name, session.Client)
 		}
 		u.Mounts = append(u.Mounts, m)
 	}

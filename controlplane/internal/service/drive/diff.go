@@ -30,6 +30,7 @@ type DriveChange struct {
 	Written bool         `json:"written,omitempty" doc:"A file on both sides was written, even if with the same bytes"`
 	Old     *ChangedFile `json:"old,omitempty"`
 	New     *ChangedFile `json:"new,omitempty"`
+	Folded  uint64       `json:"folded,omitempty" doc:"With fold: this directory stands for so many changes"`
 }
 
 // ChangedFile is one side of a difference.
@@ -52,6 +53,7 @@ type FilePatch struct {
 func (s *Service) diffRoutes() []api.Route {
 	from := api.Param{Name: "from", Doc: "The old side: NAME or NAME@SNAPSHOT. The default for a fork is its state when it was made or last merged"}
 	side := api.Param{Name: "side", Doc: "For a fork, without from: parent shows what its parent has changed since their common base", Enum: []string{"fork", "parent"}}
+	fold := api.Param{Name: "fold", Doc: "List each .git and each ignored directory below path as one change, after all others", Enum: []string{"true", "false"}}
 	selection := []api.Param{
 		from, side, byParam, sinceParam, {Name: "path", Doc: "Only this file or directory tree"},
 		{Name: "exclude", Doc: "Leave out what this line of a .gitignore would match", Repeated: true},
@@ -61,7 +63,7 @@ func (s *Service) diffRoutes() []api.Route {
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/diff", ID: "DiffDrive", Access: api.Workload,
 			Doc: "List the changes that lead to a drive, or to NAME@SNAPSHOT.", Reply: DriveDiff{}, Do: s.diff,
-			Query: append(slices.Clip(selection), api.Param{Name: "cursor", Doc: "nextCursor of the previous page"}),
+			Query: append(slices.Clip(selection), fold, api.Param{Name: "cursor", Doc: "nextCursor of the previous page"}),
 		},
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/diff.patch", ID: "GetDrivePatch", Access: api.Workload,
@@ -151,13 +153,19 @@ func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if req.Query.Get("fold") == "true" {
+		c.Call.FoldRoot = cmp.Or(c.Call.Root, "/")
+		if _, err := s.openComparison(ctx, req, string(c.Call.FoldRoot)); err != nil { // the caller may not read the .gitignore files above the path
+			c.Call.FoldRoot = c.Call.Path
+		}
+	}
 	page, err := c.Page(ctx)
 	page.Changes = slices.DeleteFunc(page.Changes, func(change meta.PathChange) bool { return movedOut(c, change) })
 	out := DriveDiff{Changes: make([]DriveChange, len(page.Changes)), NextCursor: page.Cursor}
 	for i, change := range page.Changes {
 		name := string(change.Path)
 		out.Changes[i] = DriveChange{
-			Kind: string(change.Kind), Path: name, Written: change.Written,
+			Kind: string(change.Kind), Path: name, Written: change.Written, Folded: change.Folded,
 			Old: renderFile(cmp.Or(string(change.OldPath), name), change.Old), New: renderFile(name, change.New),
 		}
 	}

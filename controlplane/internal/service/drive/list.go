@@ -23,7 +23,26 @@ func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return api.ListOf(page, func(r *resource) Drive { return s.render(req, r) }), nil
+	names, err := s.namesByID(ctx, req.Workspace)
+	if err != nil {
+		return nil, err
+	}
+	return api.ListOf(page, func(r *resource) Drive {
+		d := s.render(req, r)
+		d.ForkOf = names[r.Status.Origin.Drive]
+		return d
+	}), nil
+}
+
+// namesByID returns the names of a workspace's drives that exist in the cluster.
+func (s *Service) namesByID(ctx context.Context, workspace string) (map[meta.DriveID]string, error) {
+	names := map[meta.DriveID]string{}
+	return names, s.Drives.Each(ctx, workspace, func(r *resource) error {
+		if r.Status.Drive != 0 {
+			names[r.Status.Drive] = r.Name
+		}
+		return nil
+	})
 }
 
 // external finds the newest drive with an external id.

@@ -51,6 +51,7 @@ var relayed = map[string]relayHandler{
 	meta.CallDiff:           typed(relay.compare),
 	meta.CallReadFile:       typed(relay.readFile),
 	meta.CallFeed:           typed(relay.feed),
+	meta.CallLocks:          typed(relay.listLocks),
 }
 
 // typed decodes a call and encodes its reply. It refuses unknown fields, which would be options of

@@ -29,11 +29,7 @@ func (c relay) findDrive(ctx context.Context, call *meta.DriveCall) (d meta.Driv
 
 // ownDrives returns the drives of the workspace, with the names that they have there.
 func (c relay) ownDrives(ctx context.Context) (own []meta.DriveInfo, _ error) {
-	names := map[meta.DriveID]string{}
-	err := c.Drives.Each(ctx, c.req.Workspace, func(r *resource) error {
-		names[r.Status.Drive] = r.Name
-		return nil
-	})
+	names, err := c.namesByID(ctx, c.req.Workspace)
 	if err != nil {
 		return nil, err
 	}

@@ -116,6 +116,12 @@ func (c relay) compare(ctx context.Context, call *meta.DiffCall) (page meta.Diff
 			return page, err
 		}
 	}
+	if call.FoldRoot != "" { // folding reads .gitignore files from there down
+		call.FoldRoot = root
+		if c.authorizeSides(ctx, r, call, access{path: string(root), mode: meta.ReadOnly, files: true}) != nil {
+			call.FoldRoot = call.Path
+		}
+	}
 	page, err = forward[meta.DiffReply](ctx, c, r, &call.Group, call)
 	page.Changes = slices.DeleteFunc(page.Changes, func(found meta.PathChange) bool { return movedOut(drivediff.Diff{Call: *call}, found) })
 	return page, err

@@ -45,6 +45,9 @@ func (f family) relayedCalls() {
 		{"subtree", meta.CallDiff, `{"To":{"Drive":GUARDED},"From":{"Drive":OPEN},"Gitignore":true}`, errs.Access},
 		{"subtree", meta.CallReadFile, `{"Version":{"Drive":GUARDED},"Path":"L3N1Yi8uLi9m"}`, errs.Access}, // /sub/../f
 		{"subtree", meta.CallReadFile, `{"Version":{"Drive":GUARDED},"Path":"L3N1Yi9m","Past":{"Ino":2}}`, errs.Access},
+		{"stranger", meta.CallLocks, `{"Drive":GUARDED}`, errs.Access},
+		{"subtree", meta.CallLocks, `{"Drive":GUARDED,"Root":"Lw=="}`, errs.Access},         // /
+		{"subtree", meta.CallLocks, `{"Drive":GUARDED,"Path":"L3N1Yi8uLg=="}`, errs.Access}, // /sub/..
 		{"subtree", meta.CallFeed, `{"Drive":GUARDED,"Path":"/sub/.."}`, errs.Access},
 	} {
 		if err := call(c.account, c.method, c.call, map[uint64]string{guarded: "guarded", open: "unguarded"}); !errs.Is(err, c.want) {

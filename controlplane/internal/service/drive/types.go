@@ -17,6 +17,7 @@ type Drive struct {
 	Status   string          `json:"status,omitempty" readOnly:"true"`
 	State    PublicState     `json:"state,omitzero" readOnly:"true"`
 	Events   []object.Event  `json:"events,omitempty" readOnly:"true"`
+	ForkOf   string          `json:"forkOf,omitempty" readOnly:"true" doc:"In lists: the drive of this workspace from which it was forked"`
 }
 
 // Spec is what a user wants of a drive.
@@ -64,7 +65,7 @@ func (s *Service) Routes() []api.Route {
 	if s.Meta == nil {
 		return s.driveRoutes()
 	}
-	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes(), s.historyRoutes())
+	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes(), s.historyRoutes(), s.lockRoutes())
 }
 
 func (s *Service) driveRoutes() []api.Route {

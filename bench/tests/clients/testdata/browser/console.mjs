@@ -138,7 +138,7 @@ const storage = [
   ["throughput-and-mounts", async () => {
     await cli("sandbox", "create", "reader", "--memory", "256", "--drive", "work=/mnt/work");
     await open("/drives/work");
-    await see(/reader sandbox\s+\/mnt\/work/);
+    await see("sandbox/reader:/mnt/work");
     await see(mount);
     equal((await rows()).length, 2, "mounts");
     assert((await cli("top", "work", "--once")).includes("sandbox/reader:/mnt/work"), "top does not name the sandbox");
@@ -276,7 +276,7 @@ const storage = [
     await sh(`cd both; echo parent | tee a b >db; ${commit} parent`);
     await sh(`cd ${fork}/both; echo fork | tee a b db-wal base >run.log; ${commit} fork`);
     await open("/drives/rival/changes");
-    const listed = (wanted) => until(`the changes ${wanted}`, async () => (await texts(".change code")).filter((p) => !p.includes("/.git/")).join(" ") === wanted);
+    const listed = (wanted) => until(`the changes ${wanted}`, async () => (await texts(".change code")).filter((p) => p !== "/both/.git/").join(" ") === wanted);
     await listed("/both/a /both/b /both/base /both/db-wal /both/run.log");
     await page.type("textarea[name=exclude]", "*.log\n/both/a");
     await listed("/both/b /both/base /both/db-wal");
@@ -365,6 +365,75 @@ const storage = [
     await page.setViewport({ width: 1280, height: 860 });
     for (const dir of [own, other]) await cli("umount", dir);
     await cli("drive", "delete", "shared");
+  }],
+  ["review", async () => {
+    const fork = `${mount}-review`, commit = "git add -A; git -c user.name=t -c user.email=t@localhost commit -qm";
+    const packages = process.env.CONSOLE_NODE_MODULES ?? `${import.meta.dirname}/node_modules/ws`; // the variable can name a whole node_modules
+    await sh(`mkdir -p app/src; cd app; echo node_modules/ >.gitignore; seq 3 >src/main.js; git init -qb main; ${commit} base`);
+    await cli("drive", "fork", "work", "feature");
+    await cli("drive", "create", "unrelated");
+    await cli("drive", "fork", "feature", "experiment");
+    await cli("drive", "set", "feature", "--history", "1d");
+    await cli("mount", "feature", fork);
+    await sh(`cd ${fork}/app; echo 4 >>src/main.js; echo new >src/util.js; ${commit} work; cp -r '${packages}' node_modules; mkdir 'node_modules/${markup}'`);
+    await open("/drives");
+    await see("fork of feature");
+    equal((await texts("tbody td:first-child a")).join(" "), "unrelated work feature experiment", "forks below their parents");
+    await shot("drives-forks");
+    await click("feature", "table");
+    await see("Fork of work", "header.page");
+    await click("Review its changes");
+    await see("2 changes in the sources");
+    equal(await texts(".change code"), ["/app/src/main.js", "/app/src/util.js", "/app/.git/", "/app/node_modules/"], "the rows");
+    await page.click(".change summary");
+    await see("+4", ".patch");
+    await shot("review");
+    await page.click(".folded:last-of-type > summary");
+    await see(`/app/node_modules/`, ".inside .change");
+    await shot("review-unfolded");
+
+    await click("History");
+    await (await page.waitForSelector("[name=group]")).click();
+    await see("/app/node_modules/", "td");
+    equal((await rows()).filter((p) => p !== "/app").sort(), ["/app/.git/", "/app/node_modules/", "/app/src/"], "the groups");
+    await shot("log-grouped");
+    await click("/app/src/", "table");
+    await until("the files of a group", async () => (await rows()).sort().join() === "/app/src/main.js,/app/src/util.js");
+    await click("/app/src/util.js", "table");
+    await see("CREATE", "td");
+    equal([...new Set(await texts("td code"))], ["/app/src/util.js"], "the log of one path");
+    await page.click("td a");
+    await see("in /app/src/util.js", "h2");
+    await (await page.waitForSelector(".change summary")).click();
+    await see("+new", ".patch");
+    await shot("log-path");
+
+    await cli("umount", fork);
+    await click("Changes");
+    await click("Merge");
+    await submit();
+    await see("In work:", "dialog");
+    await click("Done");
+    await closed();
+    await sh(`cd app; test -d 'node_modules/${markup}'; git log --format=%s | grep -qx work`); // the folded directories were merged
+    for (const drive of ["experiment", "feature", "unrelated"]) await cli("drive", "delete", drive);
+    await sh("rm -r app");
+  }],
+  ["locks", async () => {
+    await open("/drives/work/locks");
+    await see("No file is locked");
+    const holder = spawn("flock", [`${mount}/${markup}`, "sqlite3", `${mount}/state.db`], { stdio: ["pipe", "ignore", "inherit"] });
+    holder.stdin.write("pragma journal_mode=wal; create table t(x);\n");
+    await see(`:${mount} has the database open`, "td");
+    const waiter = spawn("flock", ["--shared", `${mount}/${markup}`, "true"]);
+    const ended = new Promise((resolve) => waiter.on("exit", resolve));
+    await see(`flock shared, process ${waiter.pid}`, "td:last-child");
+    equal((await rows())[0], `/${markup}`, "the file with a waiter");
+    await shot("locks");
+    holder.stdin.end();
+    await ended;
+    await see("No file is locked");
+    await sh(`rm state.db '${markup}'`);
   }],
   ["volume-life", async () => {
     await click("Volumes");
@@ -674,7 +743,7 @@ const sandboxes = [
 
 const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
 const plot = ["plot", () => page.waitForSelector(".plot canvas")];
-const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "snapshots", "merge-options", "history", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "snapshots", "merge-options", "history", "review", "locks", "volume-life", "sandbox", "keys-and-roles"].map(named)];
 
 // Each case of compute is a part of its own, because builds are slow.
 const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];

@@ -53,12 +53,12 @@ export function PagedList({ route, title, searchable = true, statuses, columns, 
 }
 
 // Detail is the page of one resource. tabs and actions are functions of it.
-export function Detail({ kind, kinds, name, tab, tabs, actions, deletion }) {
+export function Detail({ kind, kinds, name, tab, tabs, about, actions, deletion }) {
   const route = path`/${kinds}/${name}`;
   const resource = useQuery(route, 4);
   const r = resource.data;
   return html`
-    <${Page} title=${name} parent=${{ title: capital(kinds), href: `#/${kinds}` }} status=${r?.status && html`<${Badge} status=${statusOf(r)} />`}
+    <${Page} title=${name} about=${about} parent=${{ title: capital(kinds), href: `#/${kinds}` }} status=${r?.status && html`<${Badge} status=${statusOf(r)} />`}
       actions=${r && html`${actions?.(r)}${deletion && html`<${DeleteButton} kind=${kind} name=${name} route=${route} onDone=${() => (location.hash = `#/${kinds}`)} ...${deletion} />`}`}>
       <${Loaded} query=${resource}>${() => html`<${Tabs} base="#${route}" current=${tab} tabs=${tabs(r)} />`}<//>
     <//>`;

@@ -2,10 +2,9 @@
 
 import { useState } from "preact/hooks";
 import { path, query } from "../api.js";
-import { count } from "../format.js";
 import { refresh, useDebounced, useQuery } from "../hooks.js";
-import { Alert, Card, Empty, Loaded, LongTable, Search, html } from "../ui.js";
-import { ChangeList, loadDiff } from "./diff.js";
+import { Card, Empty, Loaded, Search, html } from "../ui.js";
+import { Review } from "./diff.js";
 import { merge, patternsOf } from "./merge.js";
 
 function Comparison({ drive, params, parent, snapshots, relatives }) {
@@ -15,7 +14,7 @@ function Comparison({ drive, params, parent, snapshots, relatives }) {
   const below = useDebounced(text);
   const excluded = patternsOf(useDebounced(patterns)).map((pattern) => path`&exclude=${pattern}`).join("");
   const sides = { from: params.get("from") ?? (parent ? "" : snapshots[0] ?? relatives[0]), to: params.get("to") ?? drive };
-  const route = path`/drives/${sides.to}/diff?from=${sides.from}&path=${below}&gitignore=${gitignore}` + excluded;
+  const route = path`/drives/${sides.to}/diff?from=${sides.from}&gitignore=${gitignore}` + excluded;
   const select = (label, side, versions) => html`
     <label class="row side">${label}
       <select name=${side} value=${sides[side]} onChange=${(e) => (location.hash = path`#/drives/${drive}/changes` + query({ ...sides, [side]: e.target.value }))}>
@@ -34,10 +33,7 @@ function Comparison({ drive, params, parent, snapshots, relatives }) {
         </label>
         <label class="row"><input type="checkbox" name="gitignore" checked=${gitignore} onChange=${(e) => setGitignore(e.target.checked)} /> and what .gitignore files match</label>
       </div>
-      <${Loaded} query=${useQuery(route, 0, loadDiff)}>${({ changes, cut }) => html`
-        ${cut && html`<${Alert} tone="busy">These are the first ${count(changes.length)} changes. Enter a path to see others.<//>`}
-        <${LongTable} body=${ChangeList} rows=${changes} patchRoute=${path`/drives/${sides.to}/patch?from=${sides.from}`} />`}
-      <//>
+      <${Review} route=${route} below=${below} patchRoute=${path`/drives/${sides.to}/patch?from=${sides.from}`} />
     <//>`;
 }
 

@@ -2,9 +2,9 @@
 
 import { useState } from "preact/hooks";
 import { api, path } from "../api.js";
-import { bytes, count, visible } from "../format.js";
+import { bytes, count, plural, visible } from "../format.js";
 import { useQuery } from "../hooks.js";
-import { Badge, Empty, Icon, Loaded, html } from "../ui.js";
+import { Alert, Badge, Empty, Icon, Loaded, LongTable, html } from "../ui.js";
 
 const maxChanges = 20_000;
 const maxLines = 5000;
@@ -58,3 +58,40 @@ function Change({ change, patchRoute, expanded }) {
 export const ChangeList = ({ rows, patchRoute, expanded = false }) => rows.length === 0
   ? html`<${Empty} title="No changes" />`
   : rows.map((change) => html`<${Change} key=${(change.new ?? change.old).escapedPath} change=${change} patchRoute=${patchRoute} expanded=${expanded} />`);
+
+// Folder is .git or an ignored directory. Its changes are loaded when it is opened.
+function Folder({ change, routeOf, patchRoute }) {
+  const [open, setOpen] = useState(false);
+  const inside = useQuery(open && routeOf((change.new ?? change.old).escapedPath), 0, loadDiff);
+  return html`
+    <details class="change folded" onToggle=${(e) => e.target === e.currentTarget && setOpen(e.target.open)}>
+      <summary>
+        <${Badge} status=${change.kind} />
+        <span class="entry"><${Icon} name="directory" /><code><bdi>${visible(change.path)}/</bdi></code></span>
+        <span class="muted">${plural(change.folded, "change")}</span>
+      </summary>
+      ${open && html`<div class="inside"><${Loaded} query=${inside}>${({ changes, cut }) => html`
+        ${cut && html`<${Cut} changes=${changes} />`}<${LongTable} body=${ChangeList} rows=${changes} patchRoute=${patchRoute} />`}<//></div>`}
+    </details>`;
+}
+
+const Cut = ({ changes }) => html`<${Alert} tone="busy">These are the first ${count(changes.length)} changes. Enter a path to see others.<//>`;
+
+const FolderList = ({ rows, ...routes }) => rows.map((change) => html`<${Folder} key=${(change.new ?? change.old).escapedPath} change=${change} ...${routes} />`);
+
+// Review shows a diff like a pull request: first the sources, and then one row for each folded
+// directory. route is that of the diff, with a query but without a path.
+export function Review({ route, below, patchRoute }) {
+  const routeOf = (escapedPath) => `${route}&path=${escapedPath}`;
+  return html`
+    <${Loaded} query=${useQuery(`${routeOf(path`${below}`)}&fold=true`, 0, loadDiff)}>${({ changes, cut }) => {
+      const sources = changes.filter((c) => !c.folded), folders = changes.filter((c) => c.folded);
+      return html`
+        ${cut && html`<${Cut} changes=${changes} />`}
+        ${folders.length > 0 && html`<h3 class="group">${plural(sources.length, "change")} in the sources</h3>`}
+        ${(sources.length > 0 || folders.length === 0) && html`<${LongTable} body=${ChangeList} rows=${sources} patchRoute=${patchRoute} />`}
+        ${folders.length > 0 && html`
+          <h3 class="group">Git data and ignored folders <span class="muted">Folding leaves nothing out of a merge or an undo.</span></h3>
+          <${LongTable} body=${FolderList} rows=${folders} routeOf=${routeOf} patchRoute=${patchRoute} />`}`;
+    }}<//>`;
+}

@@ -3,11 +3,12 @@ import { ask, nameField } from "../dialog.js";
 import { bytes, count, duration, rate, visible } from "../format.js";
 import { useQuery } from "../hooks.js";
 import { Throughput } from "../plot.js";
-import { Detail, Details, PagedList, column, workloadLink } from "../resource.js";
-import { Alert, Card, Empty, Loaded, LongTable, Meter, Page, Stat, Stats, Table, Time, code, html, labels } from "../ui.js";
+import { Detail, Details, PagedList, column, driveLink, workloadLink } from "../resource.js";
+import { Alert, Card, Empty, Icon, Loaded, LongTable, Meter, Page, Stat, Stats, Table, Time, code, html, labels } from "../ui.js";
 import { Changes } from "./changes.js";
 import { Files } from "./files.js";
 import { History } from "./history.js";
+import { Locks } from "./locks.js";
 import { Snapshots } from "./snapshots.js";
 
 const quotaField = { name: "size", label: "Quota in GiB", type: "number", min: 1 };
@@ -29,6 +30,29 @@ const perSecond = (n) => `${count(Math.round(n))}/s`;
 const latency = ({ latency, slowed }) => duration(latency * 1000) + (slowed ? ` (${slowed})` : "");
 const rateLimit = (u) => [u.maxOps && `${count(u.maxOps)} ops/s`, u.maxBandwidth && rate(u.maxBandwidth)].filter(Boolean).join(", ") || "None";
 
+// withForksBelow moves each fork below its parent, if that is among the drives, and adds its depth.
+function withForksBelow(drives) {
+  const names = new Set(drives.map((d) => d.metadata.name));
+  const withForks = (drive, depth) => [{ ...drive, depth }, ...drives.filter((d) => d.forkOf === drive.metadata.name).flatMap((fork) => withForks(fork, depth + 1))];
+  return drives.filter((d) => !names.has(d.forkOf)).flatMap((drive) => withForks(drive, 0));
+}
+
+const nameColumn = {
+  title: "Name",
+  cell: ({ metadata, forkOf, depth }) => forkOf
+    ? html`<span class="entry" style=${{ marginLeft: `${Math.min(depth, 6) * 16}px` }}><${Icon} name="fork" />${driveLink(metadata.name)}<span class="muted">fork of ${forkOf}</span></span>`
+    : driveLink(metadata.name),
+};
+
+// Origin says in the heading of a fork where it comes from.
+function Origin({ name }) {
+  const parent = useQuery(path`/drives/${name}/family`).data?.ancestors[0];
+  if (!parent) return null;
+  return parent.deleted
+    ? `Fork of ${parent.name}, which was deleted`
+    : html`Fork of ${driveLink(parent.name)} · <a href=${path`#/drives/${name}/changes`}>Review its changes</a>`;
+}
+
 function DriveTable({ rows, ...table }) {
   const usage = useQuery(rows.length > 0 && `/drive-usage${query({ drives: rows.map((d) => d.metadata.name).join() })}`, 3);
   const byName = new Map(usage.data?.map((u) => [u.name, u]));
@@ -42,7 +66,7 @@ function DriveTable({ rows, ...table }) {
     },
   });
   const columns = [
-    column.name("drives"),
+    nameColumn,
     figure("Size", (u) => bytes(u.bytes) + (u.maxBytes ? ` of ${bytes(u.maxBytes)}` : "")),
     figure("Files", (u) => count(u.files), "minor"),
     figure("Mounts", (u) => count(u.mountCount)),
@@ -51,12 +75,12 @@ function DriveTable({ rows, ...table }) {
     figure("Write", (u) => rate(u.throughput[0]?.write), "minor"),
     column.labels, column.created,
   ];
-  return html`${usage.error && html`<${Alert}>${usage.error.message}<//>`}<${Table} ...${table} rows=${rows} columns=${columns} />`;
+  return html`${usage.error && html`<${Alert}>${usage.error.message}<//>`}<${Table} ...${table} rows=${withForksBelow(rows)} columns=${columns} />`;
 }
 
 const mountColumns = [
-  { title: "Mounted by", cell: ({ workload: w, host }) => (w ? html`${workloadLink(w.type, w.name)} <span class="muted">${w.type}</span>` : html`${host} <span class="muted">host</span>`) },
-  { title: "Mount point", type: "wrap", cell: (m) => code(visible(m.mountPath ?? "")) },
+  { title: "Mount", type: "wrap", cell: (m) => (m.name ? code(visible(m.name)) : html`<span class="muted">on a host</span>`) },
+  { title: "Workload", cell: ({ workload: w }) => (w ? workloadLink(w.type, w.name) : "–") },
   { title: "Drive path", type: "wrap minor", cell: (m) => code(visible(m.drivePath)) },
   { title: "Mode", cell: (m) => ({ rw: "read-write", ro: "read-only" })[m.mode] ?? m.mode },
   { title: "Ops", type: "number minor", cell: (m) => perSecond(m.activity.ops) },
@@ -105,7 +129,7 @@ const renamedTabs = new Map([["history", "snapshots"], ["timeline", "log"]]);
 
 export const Drives = ({ name, tab, params }) => name
   ? html`
-    <${Detail} kind="drive" kinds="drives" name=${name} tab=${renamedTabs.get(tab) ?? tab}
+    <${Detail} kind="drive" kinds="drives" name=${name} tab=${renamedTabs.get(tab) ?? tab} about=${html`<${Origin} name=${name} />`}
       deletion=${{ typed: true, text: "All its files and snapshots are deleted, and its mounts stop working. Its forks stay. This cannot be undone." }}
       actions=${(drive) => html`<button onClick=${() => setQuota(drive)}>Set quota</button>`}
       tabs=${(drive) => ({
@@ -114,6 +138,7 @@ export const Drives = ({ name, tab, params }) => name
         History: { id: "log", view: () => html`<${History} drive=${name} params=${params} />` },
         Snapshots: () => html`<${Snapshots} drive=${name} />`,
         Changes: () => html`<${Changes} drive=${name} params=${params} />`,
+        Locks: () => html`<${Locks} drive=${name} />`,
         Settings: () => html`<${Settings} drive=${drive} />`,
       })} />`
   : html`

@@ -4,8 +4,9 @@ import { api, path, query } from "../api.js";
 import { ask, useSubmit } from "../dialog.js";
 import { count, plural, visible } from "../format.js";
 import { refresh, useCursors, useQuery } from "../hooks.js";
-import { Alert, Card, Empty, Loaded, LongTable, Table, Time, html } from "../ui.js";
-import { ChangeList, loadDiff } from "./diff.js";
+import { Alert, Card, Empty, Loaded, LongTable, Time, html } from "../ui.js";
+import { Review } from "./diff.js";
+import { groupByPath, loadLog } from "./loggroups.js";
 import { summary } from "./merge.js";
 
 const name = (text) => html`<code><bdi>${visible(text)}</bdi></code>`;
@@ -50,12 +51,9 @@ function Undo({ drive, filter }) {
   return html`<form class="row" onSubmit=${onSubmit}>${error && html`<${Alert}>${error.message}<//>`}<button class="danger" aria-busy=${busy}>Undo</button></form>`;
 }
 
-const AuthorDiff = ({ drive, filter }) => html`
-  <${Card} title="Changes of ${visible(filter.by)}" actions=${html`<${Undo} drive=${drive} filter=${filter} />`}>
-    <${Loaded} query=${useQuery(path`/drives/${drive}/diff` + query(filter), 0, loadDiff)}>${({ changes, cut }) => html`
-      ${cut && html`<${Alert} tone="busy">These are the first ${count(changes.length)} changes.<//>`}
-      <${LongTable} body=${ChangeList} rows=${changes} patchRoute=${path`/drives/${drive}/patch` + query(filter)} />`}
-    <//>
+const AuthorDiff = ({ drive, filter: { by, since, path: below } }) => html`
+  <${Card} title="Changes of ${visible(by)}${below && ` in ${visible(below)}`}" actions=${html`<${Undo} drive=${drive} filter=${{ by, since, path: below }} />`}>
+    <${Review} route=${path`/drives/${drive}/diff` + query({ by, since })} below=${below} patchRoute=${path`/drives/${drive}/patch` + query({ by, since, below })} />
   <//>`;
 
 function Log({ drive, filter, retention }) {
@@ -68,21 +66,32 @@ function Log({ drive, filter, retention }) {
     { title: "Path", type: "wrap", cell: (e) => html`${e.oldPath && html`${name(e.oldPath)} → `}${name(e.path)}` },
     { title: "Time", type: "minor", cell: (e) => html`<${Time} value=${e.time} />` },
   ];
-  const { onSubmit } = useSubmit(({ by, since }) => {
-    location.hash = hrefOf(drive, { by, since: since.trim() });
+  const groupColumns = [
+    { title: "Path", type: "wrap", cell: (g) => html`<a href=${hrefOf(drive, { ...filter, path: g.path, group: g.hasChildren ? "path" : "" })}>${name(g.path + (g.hasChildren ? "/" : ""))}</a>` },
+    { title: "Changes", type: "number", cell: (g) => count(g.changes) },
+    { title: "Authors", type: "wrap", cell: (g) => html`<span class="row">${[...g.authors].map((by) => author(by))}</span>` },
+    { title: "Latest", type: "minor", cell: (g) => html`<${Time} value=${g.time} />` },
+  ];
+  const { group, ...selection } = filter;
+  const log = useQuery(path`/drives/${drive}/log` + query({ ...selection, limit: group ? 1000 : 50, cursor: cursors.cursor }), 0, group ? loadLog : api);
+  const { onSubmit } = useSubmit(({ by, since, path: below, group }) => {
+    location.hash = hrefOf(drive, { by, since: since.trim(), path: below, group: group ? "path" : "" });
     refresh();
   });
   return html`
     <${Card} title="Kept for ${length(retention.keep)}" actions=${html`
       <form class="row" key=${query(filter)} onSubmit=${onSubmit}>
-        <input name="by" aria-label="Author" placeholder="Author" defaultValue=${filter.by} />
-        <input name="since" aria-label="Since" placeholder="Since, such as 1h" defaultValue=${filter.since} />
+        <input name="by" size="13" aria-label="Author" placeholder="Author" defaultValue=${filter.by} />
+        <input name="since" size="13" aria-label="Since" placeholder="Since, such as 1h" defaultValue=${filter.since} />
+        <input name="path" size="13" aria-label="Path" placeholder="Path, such as /src" defaultValue=${filter.path} />
+        <label class="row"><input type="checkbox" name="group" defaultChecked=${Boolean(group)} onChange=${(e) => e.target.form.requestSubmit()} /> Group by path</label>
         <button>Show</button>
       </form>
       <button onClick=${() => setRetention(drive, retention)}>Set length</button>`}>
       ${retention.shortenedAt && html`<${Alert} tone="busy"><span>The history was shortened <${Time} value=${retention.shortenedAt} />, because ${retention.maxBytes && "it exceeded its limit or "}a disk was nearly full.</span><//>`}
-      <${Loaded} query=${useQuery(path`/drives/${drive}/log` + query({ ...filter, limit: 50, cursor: cursors.cursor }))}>${({ entries, nextCursor }) => html`
-        <${Table} columns=${columns} rows=${entries} empty=${html`<${Empty} title=${nextCursor ? "No changes on this page" : "No changes"} />`} />
+      <${Loaded} query=${log}>${({ entries, nextCursor }) => html`
+        ${group && (nextCursor || cursors.page > 0) && html`<${Alert} tone="busy">This page groups ${plural(entries.length, "change")}. The log has more.<//>`}
+        <${LongTable} columns=${group ? groupColumns : columns} rows=${group ? groupByPath(entries) : entries} empty=${html`<${Empty} title=${nextCursor ? "No changes on this page" : "No changes"} />`} />
         ${(nextCursor || cursors.page > 0) && html`
           <footer class="pager">
             <button disabled=${cursors.page === 0} onClick=${cursors.back}>Newer</button>
@@ -93,7 +102,7 @@ function Log({ drive, filter, retention }) {
 }
 
 export function History({ drive, params }) {
-  const filter = { by: params.get("by") ?? "", since: params.get("since") ?? "" };
+  const filter = Object.fromEntries(["by", "since", "path", "group"].map((name) => [name, params.get(name) ?? ""]));
   return html`
     <${Loaded} query=${useQuery(path`/drives/${drive}/retention`)}>${(retention) => retention.start
       ? html`${filter.by && html`<${AuthorDiff} key=${query(filter)} drive=${drive} filter=${filter} />`}<${Log} ...${{ drive, filter, retention }} />`

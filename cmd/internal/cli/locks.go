@@ -1,0 +1,105 @@
+package cli
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"text/tabwriter"
+
+	"agentdrive/cmd/internal/session"
+	"agentdrive/fuseclient/mountd"
+	"agentdrive/metaserver/meta"
+)
+
+func locksCommand(in *Input) *Command {
+	return &Command{
+		Name: "locks", Run: runLocks, Summary: "list the locked files of a drive, with holders and waiters",
+		Help: `Lists the flock and fcntl locks on all mounts, and the calls that wait for them. Files with waiters come first.
+A "database" lock says that a mount has a SQLite WAL or LMDB database open, which keeps out all other mounts.
+A "program" lock says that the file is being run. PID is the process as the mount's daemon sees it.
+
+With a token or an account, it shows only the subtree that these may read.`,
+		Args:     []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "PATH", Optional: true, Help: "file or directory, from the root of the drive"}},
+		Flags:    in.adminFlags(in.tokenFileFlag(), in.proxyFlag(), in.timeoutFlag("the servers")),
+		Examples: []Example{{"agentdrive locks work", ""}, {"agentdrive locks work /home/.cache --json", ""}},
+	}
+}
+
+func runLocks(ctx context.Context, a *App, in *Input) error {
+	target := session.Target{Config: mountd.Config{Drive: in.Args[0], Path: "/"}}
+	if err := refuseHidden(target.Drive); err != nil {
+		return err
+	}
+	if err := reach(ctx, in, &target); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, in.timeout)
+	defer cancel()
+	mc, claims, err := session.DialMetadata(ctx, target)
+	if err != nil {
+		return a.explain(in, err)
+	}
+	call := meta.LocksCall{Group: claims.Group, Drive: claims.Drive, Token: target.Token}
+	if len(in.Args) == 2 {
+		call.Path = meta.RawPath(in.Args[1])
+	}
+	reply, err := mc.Locks(ctx, target.Drive, call)
+	if err != nil {
+		return a.explain(in, err)
+	} else if a.json {
+		return a.result(reply, "")
+	}
+	return a.print(lockTable(reply))
+}
+
+func lockTable(reply meta.LocksReply) string {
+	var b strings.Builder
+	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "PATH\tSTATE\tLOCK\tMOUNT\tPID")
+	hasDatabase := false
+	for _, f := range reply.Files {
+		name := quotePath(f.Path)
+		if f.Deleted {
+			name += " (deleted)"
+		}
+		for i, u := range slices.Concat(f.Holders, f.Waiters) {
+			state, pid := "held", "-"
+			if u.PID != 0 {
+				pid = fmt.Sprint(u.PID)
+			}
+			if i >= len(f.Holders) {
+				state = "waiting"
+			}
+			hasDatabase = hasDatabase || u.Type == meta.LockTypeDatabase
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", name, state, describeLock(u), quotePath(u.Mount), pid)
+		}
+	}
+	_ = w.Flush() // to memory
+	if hasDatabase {
+		b.WriteString("\nOnly one mount at a time can open a SQLite WAL or LMDB database. Close it there, or give SQLite journal_mode=DELETE.\n")
+	}
+	if reply.Truncated {
+		b.WriteString("\nThere are more locks than are listed. Name a path to see others.\n")
+	}
+	for _, mount := range reply.Unchecked {
+		fmt.Fprintf(&b, "\nLocks of %s may be missing or out of date: it did not answer, is too old to be asked, or has too many.\n", quotePath(mount))
+	}
+	return b.String()
+}
+
+func describeLock(u meta.LockUser) string {
+	if u.Type == meta.LockTypeDatabase || u.Type == meta.LockTypeProgram {
+		return u.Type
+	}
+	text := u.Type + " shared"
+	if u.Exclusive {
+		text = u.Type + " exclusive"
+	}
+	if u.Length > 0 {
+		return fmt.Sprintf("%s %d-%d", text, u.Start, u.Start+u.Length-1)
+	} else if u.Start > 0 {
+		return fmt.Sprintf("%s %d-end", text, u.Start)
+	}
+	return text
+}

@@ -1,0 +1,34 @@
+package locks
+
+import (
+	"iter"
+	"slices"
+
+	"agentdrive/metaserver/meta"
+)
+
+// Entry is a granted lock or a blocked request.
+type Entry struct {
+	Session meta.SessionID
+	Lock    meta.FileLock
+	Waiting bool
+}
+
+// All iterates over the table by inode. An inode's waiters follow its granted locks, in order of arrival.
+func (t *Table) All() iter.Seq[Entry] {
+	return func(yield func(Entry) bool) {
+		for _, ino := range t.order {
+			f := t.files[ino]
+			for _, h := range slices.Concat(f.flock, f.posix) {
+				if !yield(Entry{h.owner.Session, h.toFileLock(ino), false}) {
+					return
+				}
+			}
+			for _, w := range f.waiters {
+				if !yield(Entry{w.session, w.lock, true}) {
+					return
+				}
+			}
+		}
+	}
+}
