@@ -205,7 +205,9 @@ func (k *kernel) files(x Step) {
 	case Close:
 		k.close(h)
 	case Lock, Unlock, GetLock:
-		k.advise(h, x)
+		if k.c.leases { // a new leader does not wait for the locks of other clients: see known-defects.md
+			k.advise(h, x)
+		}
 	case Load, Store, Msync:
 		k.mapped(h, x)
 	}

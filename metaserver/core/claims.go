@@ -84,7 +84,7 @@ func (se *session) dropUnverifiedClaims(c *claimCheck) {
 	}
 	se.claims.locks = slices.DeleteFunc(se.claims.locks, func(l meta.FileLock) bool {
 		place, owned := c.locate(l.Ino)
-		if lease := se.lease(l.Ino); checksTable && (lease != nil || !owned) {
+		if lease := se.lease(l.Ino); checksTable && !se.locksUnknown && (lease != nil || !owned) {
 			// This leader knows all locks, except those that the client has decided locally
 			// under a lease that lets it manage the inode's locks.
 			return (lease == nil || !lease.managesLocks) && len(d.locks.table.OwnedOn(l.Ino, se.ID)) == 0

@@ -76,6 +76,7 @@ type reclaimBarrier struct {
 
 // expect registers a session that a new leader has found in the state.
 func (b *reclaimBarrier) expect(se *session) {
+	se.locksUnknown = !se.Leases
 	if se.Leases {
 		se.leasesKnown = false
 		b.missing.insert(se)

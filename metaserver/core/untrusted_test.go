@@ -545,3 +545,15 @@ func TestSessionsOfATokenAreBounded(t *testing.T) {
 	w.openKeyless(2002, 1, true)
 	take[*meta.Welcome](w.world, 2002)
 }
+
+// MCP, REST and S3 take no leases, but lock a file while they replace it.
+func TestSessionWithoutLeasesReclaimsItsLock(t *testing.T) {
+	w := withLiar(t, "", func(f *meta.Open) { untrusted(f); f.Leases = false })
+	lock := posixLock(1, meta.LockExcl, 0, 10)
+	lock.Ino = meta.RootIno
+	wantLock(t, w.ask(1, &meta.SetLock{Lock: lock}), 0)
+	w.elect()
+	w.reclaim(1, &meta.LeaseProofs{}, meta.Reclaim{Locks: []meta.FileLock{lock}})
+	w.reclaim(2, &meta.LeaseProofs{}, meta.Reclaim{})
+	wantLock(t, w.ask(12, &meta.SetLock{Lock: lock}), errs.WouldBlock)
+}
