@@ -86,8 +86,11 @@ func (p *prefetcher) nextPage(f *fetch, pages []meta.TreePage) *fetch {
 		return nil
 	}
 	last := &pages[len(pages)-1]
-	entries := last.Page.Entries
-	if last.Page.EOF || len(entries) == 0 || !p.c.leases.canRead(p.c.leases.nodeOf(last.Dir)) || !last.Granted && !f.op.ownsDir {
+	entries, dir := last.Page.Entries, p.c.leases.nodeOf(last.Dir)
+	if last.Page.EOF || len(entries) == 0 || !p.c.leases.canRead(dir) || !last.Granted && !f.op.ownsDir {
+		return nil
+	}
+	if !dir.attrValid || !p.fitsCache(dir) { // the frontier includes directories whose size it does not know
 		return nil
 	}
 	body := *f.body

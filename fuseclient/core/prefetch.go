@@ -121,6 +121,9 @@ func (p *prefetcher) earn(mode listMode, entries int) {
 // largestFetch is small enough that a fetch does not evict the one before it.
 func (p *prefetcher) largestFetch() int { return min(maxFetch, max(p.c.cfg.MaxNodes/4, 1)) }
 
+// fitsCache reports whether all entries of a directory can be fetched without evicting each other.
+func (p *prefetcher) fitsCache(dir *node) bool { return dir.attr.Size <= uint64(p.c.cfg.MaxNodes/4) }
+
 func (p *prefetcher) recalls(mode listMode) bool { return p.contested || mode.covers(listWrite) }
 
 // noteUse notes that an application has used n's name, content or write lease. n may be nil.
@@ -184,7 +187,7 @@ func (p *prefetcher) countMiss(m miss) {
 // isWorthListing reports whether the misses in a directory justify a listing of all its entries.
 func (p *prefetcher) isWorthListing(dir *node, mode listMode) bool {
 	size, h := dir.attr.Size, p.historyOf(dir.ino)
-	if size > uint64(p.c.cfg.MaxNodes/4) || size > maxAllowance && mode == listMaps { // they would evict each other
+	if !p.fitsCache(dir) || size > maxAllowance && mode == listMaps {
 		return false
 	}
 	need := 0

@@ -103,3 +103,18 @@ func TestNoListDirBeforeClusterV2(t *testing.T) {
 		t.Errorf("sent %+v", o.Op)
 	}
 }
+
+// Other misses wait for a fetch, so it must not go through a directory that the cache could not hold.
+func TestFetchStopsInADirectoryThatIsTooLarge(t *testing.T) {
+	for size, wantOps := range map[uint64]int{10: 1, DefaultMaxNodes: 0} {
+		h, id, o := listingFiles(t)
+		h.c.leases.nodeOf(1).attr.Size = size
+		page := filesPage(5)
+		page.Page.EOF = false
+		h.replyWithGrants(o.ID, page, readGrants(1, 10, 11, 12, 13, 14))
+		h.wantResult(id)
+		if ops := sentOps(h); len(ops) != wantOps {
+			t.Errorf("%d entries: %d further pages are fetched, want %d", size, len(ops), wantOps)
+		}
+	}
+}
