@@ -97,7 +97,7 @@ func (rc *recaller) enforceLeaseLimit() {
 // enforceGroupLimit recalls a batch of leases if the group has too many, and no such recall is in flight.
 func (rc *recaller) enforceGroupLimit() {
 	t := rc.sessions
-	if t.leaseCount <= rc.cfg.MaxGroupLeases || t.trimmingGroup {
+	if t.leaseCount <= rc.cfg.MaxGroupLeases || t.trimmingGroup || rc.now < t.nextGroupTrim {
 		return
 	}
 	var quietest *session
@@ -108,6 +108,7 @@ func (rc *recaller) enforceGroupLimit() {
 		}
 	}
 	if quietest == nil {
+		t.nextGroupTrim = rc.now + rc.tickInterval() // otherwise every event would scan all sessions
 		return
 	}
 	targets := quietest.oldestLeases(min(t.leaseCount-rc.cfg.MaxGroupLeases, leaseLimitBatch), meta.LeaseWrite)

@@ -48,6 +48,7 @@ type sessionTable struct {
 	overLeaseLimit  []*session // filled by the lease tables, emptied by enforceLeaseLimit
 	leaseCount      int        // of all drives; kept by the lease tables
 	trimmingGroup   bool       // see enforceGroupLimit
+	nextGroupTrim   Time       // when enforceGroupLimit may look for a quiet session again
 	reclaimDeadline Time       // for sessions from earlier terms to reclaim their leases
 
 	// nextDeadline is a lower bound on all deadlines of sessions and recalls, or 0 if there
