@@ -226,3 +226,37 @@ func TestSubtreeMountRemovesHardLinksLocally(t *testing.T) {
 		t.Errorf("%+v", s)
 	}
 }
+
+// Git stores an object by writing a temporary file, linking it to its name and removing the first name.
+// All names of a file that the mount has created are inside its subtree, until another session uses the file.
+func TestSubtreeMountLinksItsOwnFilesLocally(t *testing.T) {
+	c, m := newModelTree(t, meta.ClusterV5)
+	agent, root := c.open("agent", "demo", "/sub"), m.dirs[0]
+	m.walk(agent, root, func(dir meta.Ino) bool { return dir == root })
+	m.rewrite(agent, root, "first")
+	before := agent.Stats().Waits
+	for i := range modelDirs {
+		name := fmt.Sprint("object", i)
+		m.rewrite(agent, root, "tmp")
+		do[*meta.EntryResult](t, agent, &meta.Link{Parent: root, Name: name, Ino: m.lookup(agent, root, "tmp").Ino})
+		do[*meta.AttrResult](t, agent, &meta.Unlink{Parent: root, Name: "tmp"})
+		m.files[root][name] = m.files[root]["tmp"]
+		delete(m.files[root], "tmp")
+		m.rewrite(agent, root, name)
+	}
+	if n := agent.Stats().Waits - before; n > modelDirs/4 {
+		t.Errorf("storing %d objects waits %d times", modelDirs, n)
+	}
+
+	whole, ino := c.open("whole", "demo", "/"), create(t, agent, root, "leaving").Ino
+	m.lookup(whole, root, "leaving")
+	do[*meta.EntryResult](t, whole, &meta.Link{Parent: meta.RootIno, Name: "outside", Ino: ino})
+	do[*meta.AttrResult](t, agent, &meta.Unlink{Parent: root, Name: "leaving"})
+	if _, err := agent.Exec(core.WriteFile{Ino: ino, Data: []byte("x")}); err == nil {
+		t.Error("a file that has left the subtree was written")
+	}
+	m.walk(whole, root, func(meta.Ino) bool { return true })
+	if s := agent.Stats(); s.Lost > 0 {
+		t.Errorf("%+v", s)
+	}
+}

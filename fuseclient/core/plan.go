@@ -162,9 +162,10 @@ func (c *Client) planRemove(p *plan, parent meta.Ino, name string) {
 // mayLeaveSubtree reports whether removing one name of an inode could take it
 // out of the mount's subtree, because its other links may be outside. The
 // servers would then refuse log records of later writes to it, and end the
-// session.
+// session. A private file cannot leave: this mount made all its links, and
+// another session must recall it to add one or to move one out.
 func (c *Client) mayLeaveSubtree(n *node) bool {
-	return c.ses.root != meta.RootIno && !n.attr.IsDir() && n.attr.Nlink > 1
+	return c.ses.root != meta.RootIno && !n.attr.IsDir() && n.attr.Nlink > 1 && !n.private
 }
 
 // planRename plans a Rename. Exchanges, whiteouts and moves of a directory to
