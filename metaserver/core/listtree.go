@@ -12,6 +12,29 @@ import (
 // maxTreeRecalls is how often a ListTree recalls leases before it is answered with those that are free.
 const maxTreeRecalls = 2
 
+// treeWait is a ListTree that waits for recalls. It also lists files that no application has asked for,
+// while the client's other misses wait behind it. So a holder that is dead, paused or unwilling
+// delays it only until the deadline, and later ones not at all.
+type treeWait struct {
+	deadline    Time
+	stopWaiting func()
+}
+
+// endTreeWaits continues the ListTrees whose deadline has passed. The leader's regular Ticks suffice for that.
+func (rd *reader) endTreeWaits() {
+	for len(rd.treeWaits) > 0 && rd.treeWaits[0].deadline <= rd.now {
+		rd.ready.push(rd.treeWaits[0].stopWaiting)
+		rd.treeWaits[0] = treeWait{}
+		rd.treeWaits = rd.treeWaits[1:]
+	}
+}
+
+// answersRecalls reports whether the session is connected, and has no recall that a ListTree would have given up on.
+func (se *session) answersRecalls() bool {
+	d, pending := se.drive, se.recalls.pending
+	return se.stream != nil && (len(pending) == 0 || d.now-pending[0].started < d.responseGrace())
+}
+
 // treeRecalls returns the leases of other sessions that keep a result from being granted.
 func (r *request) treeRecalls(op *meta.ListTree, res *meta.TreeResult) (targets []recallTarget) {
 	se, d := r.se, r.se.drive
@@ -26,7 +49,7 @@ func (r *request) treeRecalls(op *meta.ListTree, res *meta.TreeResult) (targets 
 		seen[ino] = true
 		for _, l := range d.leases.on(ino) {
 			switch {
-			case l.holder == se:
+			case l.holder == se || !l.holder.answersRecalls():
 			case op.Write && se.mayGetWriteLease(ino):
 				targets = append(targets, recallTarget{holder: l.holder, ino: ino, mode: meta.RecallRelease})
 			case l.possibleKind() == meta.LeaseWrite:

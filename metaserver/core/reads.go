@@ -163,6 +163,8 @@ type reader struct {
 	confirmer   *confirmer
 	stateReader *stateReader
 	recalls     *recaller
+
+	treeWaits []treeWait // oldest first
 }
 
 // prepare returns the function that starts a read once leadership is confirmed.
@@ -196,10 +198,11 @@ func (rd *reader) startRead(r *request) {
 }
 
 // awaitsMissing reports whether a missing session may have changed the subject of a read or the
-// entries of its result. The read then starts again later (rule S5).
+// entries of its result. The read then starts again later (rule S5). A ListTree need not wait, because
+// its client uses only what is granted, and nothing is granted that a missing session may hold.
 func (rd *reader) awaitsMissing(r *request, o *meta.Outcome) bool {
 	b := &r.se.drive.reclaims
-	return b.awaitsAny() && b.delays(r.se, r.inodesOf(o), meta.LeaseRead, func() { rd.startRead(r) })
+	return b.awaitsAny() && r.op.Kind() != meta.KindListTree && b.delays(r.se, r.inodesOf(o), meta.LeaseRead, func() { rd.startRead(r) })
 }
 
 // execute reads the state and passes the outcome to r.onResult.
@@ -243,8 +246,8 @@ func (rd *reader) flushSubject(r *request) bool {
 }
 
 // recallAndExecute executes a request after the recalls have completed. They may take long,
-// so leadership is confirmed again first.
-func (rd *reader) recallAndExecute(r *request, targets []recallTarget) {
+// so leadership is confirmed again first. Calling stopWaiting executes the request without them.
+func (rd *reader) recallAndExecute(r *request, targets []recallTarget) (stopWaiting func()) {
 	if r.flushed == nil {
 		r.flushed = map[meta.Ino]bool{}
 	}
@@ -255,16 +258,20 @@ func (rd *reader) recallAndExecute(r *request, targets []recallTarget) {
 	if r.latches == nil {
 		r.se.drive.downgrades.add(r, targets)
 	}
-	rd.recalls.recall(targets, func() {
-		if r.abandoned() {
+	waiting := true
+	stopWaiting = func() {
+		if !waiting || r.abandoned() {
 			return
 		}
+		waiting = false
 		rd.confirmer.beforeReply(func() {
 			if !r.abandoned() {
 				rd.execute(r)
 			}
 		})
-	})
+	}
+	rd.recalls.recall(targets, stopWaiting)
+	return stopWaiting
 }
 
 // onResult answers a read, unless it has to be executed again.
@@ -282,7 +289,7 @@ func (rd *reader) onResult(r *request, o meta.Outcome) {
 	}
 	if res, ok := o.Result.(*meta.TreeResult); ok {
 		if targets := r.treeRecalls(r.op.(*meta.ListTree), res); len(targets) > 0 {
-			rd.recallAndExecute(r, targets)
+			rd.treeWaits = append(rd.treeWaits, treeWait{rd.now + rd.responseGrace(), rd.recallAndExecute(r, targets)})
 			return
 		}
 	}

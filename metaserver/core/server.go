@@ -63,7 +63,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	c.credits = &creditor{env: e, proposals: c.proposals, stateReader: c.stateReader, sessions: c.sessions, streams: c.streams}
 	c.quota = &quotaRetrier{e, c.orphans, c.credits}
 	c.recalls = &recaller{e, c.sessions, c.streams}
-	c.reads = &reader{e, c.confirmer, c.stateReader, c.recalls}
+	c.reads = &reader{env: e, confirmer: c.confirmer, stateReader: c.stateReader, recalls: c.recalls}
 	c.acquires = &acquirer{e, c.recalls, c.reads}
 	c.locks = &lockServer{e, c.confirmer, c.recalls, c.reads}
 	c.mutations = &mutator{
@@ -140,6 +140,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 	if s.leading {
 		s.sessions.closeOverdue()
 		s.watchers.expireNotices()
+		s.reads.endTreeWaits()
 		s.recalls.enforceLeaseLimit()
 		s.credits.writeOffOverdue()
 		s.continueWaiting()

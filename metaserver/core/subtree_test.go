@@ -58,10 +58,10 @@ func claim(kind meta.LeaseKind, inos ...meta.Ino) (list []meta.Grant) {
 }
 
 // holds fails unless a session has a lease.
-func (p *subtreeWorld) holds(st StreamID, ino meta.Ino, want meta.LeaseKind) {
-	p.t.Helper()
-	if got := p.s.Lease(p.ids[st], ino); got != want {
-		p.t.Errorf("session %d holds inode %d as %d, not %d", st, ino, got, want)
+func (w *world) holds(st StreamID, ino meta.Ino, want meta.LeaseKind) {
+	w.t.Helper()
+	if got := w.s.Lease(w.ids[st], ino); got != want {
+		w.t.Errorf("session %d holds inode %d as %d, not %d", st, ino, got, want)
 	}
 }
 
