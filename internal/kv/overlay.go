@@ -105,7 +105,8 @@ func (o *Overlay) readBase(key []byte, s *slot) ([]byte, bool, error) {
 		return s.old, s.existed, nil
 	}
 	val, ok, err := o.base.Get(key)
-	if o.err = err; err != nil {
+	o.err = err
+	if err != nil {
 		return nil, false, err
 	}
 	if s == nil && len(o.slots) < maxKnown && len(val) <= maxKnownBytes {

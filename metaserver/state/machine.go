@@ -341,7 +341,8 @@ func (x *DriveState) withHead(tx kv.Tx, st tree.Stamp, fn func(tree.Space) error
 	}
 	in.Head.Defer() // fills the index with fewer and larger pages
 	err = fn(in)
-	return cmp.Or(err, in.Head.Flush(tx))
+	flushErr := in.Head.Flush(tx) // also after an error, because what fn has written stays
+	return cmp.Or(err, flushErr)
 }
 
 // pins reports whether a session that counts an orphan as referenced keeps it. One

@@ -451,40 +451,6 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 	return rec
 }
 
-// sessionDrive is what the operations of one item need of their session's drive. It is read once for all of them.
-// The zero value is not loaded yet.
-type sessionDrive struct {
-	DriveState
-	loaded bool
-
-	head   *layers.View // nil for a plain drive
-	opened bool
-}
-
-// load fails with errs.Again while a merge changes the drive.
-func (d *sessionDrive) load(v kv.View, id meta.DriveID) (err error) {
-	if d.loaded {
-		return nil
-	}
-	if d.DriveState, err = LoadDrive(v, id); err != nil {
-		return err
-	}
-	if _, merging, err := v.Get(keyMerge(id)); err != nil || merging {
-		return cmp.Or[error](err, errs.E("session.op", errs.Again, mergeInProgress, nil))
-	}
-	d.loaded = true
-	return nil
-}
-
-// openHead is for a drive without a history, which gets no pin between the operations of an item.
-func (d *sessionDrive) openHead(v kv.View) (_ *layers.View, err error) {
-	if !d.opened {
-		d.head, err = layers.Open(v, layers.Point{Layer: d.Layer, Pin: layers.Head})
-		d.opened = err == nil
-	}
-	return d.head, err
-}
-
 // execute runs a mutation for a session: apply does what concerns the drive, in
 // the space as the session may change it.
 func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, apply func(*DriveState, tree.Space) (meta.Result, error)) (meta.Result, error) {
@@ -522,7 +488,8 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 		return nil, err
 	}
 	res, err := m.recorded(tx, s, op, func(head *layers.View) (_ meta.Result, err error) {
-		if in.Head = head; head == nil {
+		in.Head = head
+		if head == nil {
 			if in.Head, err = d.openHead(tx); err != nil {
 				return nil, err
 			}

@@ -114,7 +114,8 @@ func TestReadingAhead(t *testing.T) {
 		check(t, err)
 		for i := range n {
 			tx.Set(key("a", i), []byte("value"))
-			if tx.Set(key("d", i), []byte("value")); index == 2 {
+			tx.Set(key("d", i), []byte("value"))
+			if index == 2 {
 				tx.Delete(key("d", i))
 			}
 		}

@@ -70,22 +70,30 @@ func indexedPaths(paths []string, path string) []string {
 
 // hashes returns the sorted hashes of all queries that list a record of the page.
 func (p *page) hashes() (hashes []uint64) {
-	paths := make([]string, 0, maxDepth+1)
+	paths, hashed := make([]string, 0, maxDepth+1), make([]string, 0, maxDepth+1)
 	var names []string
+	var previous *record // whose paths are in hashed
 	for i := range p.records {
 		r := &p.records[i]
 		if r.Superseded {
 			continue
 		}
-		names = namesOf(append(names[:0], ""), r.Author)
-		if r.Via != "" {
-			names = append(names, r.Via)
+		if previous == nil || r.Author != previous.Author || r.Via != previous.Via {
+			names, hashed = namesOf(append(names[:0], ""), r.Author), hashed[:0]
+			if r.Via != "" {
+				names = append(names, r.Via)
+			}
 		}
-		for _, path := range indexedPaths(paths, r.path()) {
+		paths = indexedPaths(paths[:0], r.path())
+		for depth, path := range paths {
+			if depth < len(hashed) && hashed[depth] == path { // neighbouring records mostly share their directories
+				continue
+			}
 			for _, name := range names {
 				hashes = append(hashes, hashOf(name, path))
 			}
 		}
+		previous, paths, hashed = r, hashed, paths
 	}
 	slices.Sort(hashes)
 	return slices.Compact(hashes)
