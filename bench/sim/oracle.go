@@ -438,6 +438,9 @@ func (o *oracle) replied(c *client, f *meta.Reply) {
 	}
 	if tree, ok := f.Outcome.Result.(*meta.TreeResult); ok {
 		o.stats.treePages += len(tree.Pages)
+		for i := range tree.Pages {
+			o.stats.treeMaps += len(tree.Pages[i].Maps)
+		}
 		o.readDone(c, x, meta.Outcome{Result: withoutGrants(tree)})
 		return
 	}

@@ -163,6 +163,10 @@ func NewPlan(seed uint64) *Plan {
 		archivePlan(p, rng)
 		return p
 	}
+	if p.hasReaders() {
+		readersPlan(p, rng)
+		return p
+	}
 	if seed%5 == 2 || p.sliced() && seed%2 == 0 {
 		p.Leases = true
 		hotPlan(p, rng)

@@ -123,7 +123,8 @@ type Stats struct {
 	Records                    int // of delegated logs
 	Recalls                    int // frames
 	replayed                   int // frames of write logs
-	driveLeases, treePages     int
+	driveLeases                int
+	treePages, treeMaps        int
 	Crowded                    int // leases asked back from sessions that had too many
 	Postponed                  int // recalls that waited for the end of a time slice
 	Prefetches, ListedMaps     int // speculative listings; extent maps that came with listings
@@ -284,6 +285,7 @@ func (a *Stats) add(b Stats) {
 	a.replayed += b.replayed
 	a.driveLeases += b.driveLeases
 	a.treePages += b.treePages
+	a.treeMaps += b.treeMaps
 	a.Crowded += b.Crowded
 	a.Prefetches += b.Prefetches
 	a.ListedMaps += b.ListedMaps
