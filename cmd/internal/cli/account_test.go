@@ -45,6 +45,10 @@ func TestChoiceOfAccount(t *testing.T) {
 	}
 	variables := "BL_API_URL=" + second + " BL_API_KEY=variable"
 	check("", "", "login "+first, "no API key")
+	check("", "key", "login "+strings.TrimPrefix(first, "http://"), "use "+first+" as the URL")
+	private := httptest.NewTLSServer(http.NotFoundHandler())
+	defer private.Close()
+	check("", "key", "login "+private.URL, "SSL_CERT_FILE")
 	check(variables, "\ufeffsaved\r\n", "login "+first, "workspace first-saved") // not the key of the other installation
 	check("", "", "env", "first-saved")
 	check("BL_API_KEY=saved", "", "env", "first-saved")

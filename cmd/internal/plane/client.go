@@ -3,10 +3,13 @@ package plane
 import (
 	"bytes"
 	"context"
+	"crypto/x509"
 	"encoding/json"
+	"errors"
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
@@ -118,6 +121,13 @@ func (c *Client) noResponse(ctx context.Context, err error) error {
 	}
 	if ctx.Err() != nil {
 		return errs.E("controlplane", errs.Timeout, "no response in time", err).WithHint(late)
+	}
+	if plain, ok := strings.CutPrefix(c.API, "https://"); ok && errors.Is(err, http.ErrSchemeMismatch) {
+		return errs.E("", errs.Usage, "the server answers in plain HTTP, not HTTPS", nil).
+			WithHint("use http://" + strings.TrimSuffix(plain, "/v0") + " as the URL, if you trust the network with your API key")
+	}
+	if errors.As(err, new(x509.UnknownAuthorityError)) {
+		lost = "if the server has a private certificate authority, set SSL_CERT_FILE to the file with its certificate"
 	}
 	return errs.E("controlplane", errs.Unavailable, "no response", err).WithHint(lost)
 }
