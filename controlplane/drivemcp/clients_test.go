@@ -28,7 +28,9 @@ func commonClients(f *fixture) {
 	f.want(`grep {"pattern":"&&","excludeDirs":null,"glob":null}`, `<p>{a && b}</p>`)
 	f.want(`list null`, `"page"`)
 	f.refuses(`read {"path":null}`, "path")
-	f.refuses(`read {"path":"/page","lines":1}`, "lines")
+	f.refuses(`read {"path":"/page","lines":1}`, `read has no argument "lines"; its arguments are `)
+	f.refuses(`read {"file":"/page"}`, "fork, ") // from an embedded struct
+	f.refuses(`read {"path":"/missing","lines":null}`, "/missing")
 }
 
 func legacyText(f *fixture) {

@@ -3,6 +3,7 @@ package drivemcp
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"maps"
 	"slices"
 	"strings"
@@ -30,6 +31,38 @@ func forCommonClients(next mcp.MethodHandler) mcp.MethodHandler {
 		}
 		return result, nil
 	}
+}
+
+// explainUnknownArguments replaces the library's error for an unknown argument with one that lists
+// the valid arguments, so that a model can correct its call.
+func (s *server) explainUnknownArguments(next mcp.MethodHandler) mcp.MethodHandler {
+	return func(ctx context.Context, method string, req mcp.Request) (mcp.Result, error) {
+		result, err := next(ctx, method, req)
+		if r, ok := result.(*mcp.CallToolResult); ok && err == nil && r.IsError {
+			if unknown := s.checkArgumentNames(req.(*mcp.CallToolRequest).Params); unknown != nil {
+				refusal := new(mcp.CallToolResult)
+				refusal.SetError(unknown)
+				return refusal, nil
+			}
+		}
+		return result, err
+	}
+}
+
+// checkArgumentNames returns an error for the first argument that the tool does not have.
+func (s *server) checkArgumentNames(call *mcp.CallToolParamsRaw) error {
+	var given map[string]json.RawMessage
+	schema, err := jsonschema.ForType(s.inputs[call.Name], nil)
+	if err != nil || json.Unmarshal(call.Arguments, &given) != nil {
+		return nil // the library has reported these errors
+	}
+	for _, name := range slices.Sorted(maps.Keys(given)) {
+		if schema.Properties[name] == nil {
+			valid := slices.Sorted(maps.Keys(schema.Properties))
+			return fmt.Errorf("%s has no argument %.100q; its arguments are %s", call.Name, name, strings.Join(valid, ", "))
+		}
+	}
+	return nil
 }
 
 // withoutNulls removes the arguments that are null. Frameworks with strict schemas make a model

@@ -15,6 +15,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"reflect"
 	"runtime/debug"
 	"strings"
 	"time"
@@ -71,7 +72,8 @@ type Config struct {
 
 type server struct {
 	Config
-	mcp *mcp.Server
+	mcp    *mcp.Server
+	inputs map[string]reflect.Type // the arguments of each tool, by its name
 }
 
 // NewServer returns a server with the tools for c.Drive.
@@ -79,12 +81,12 @@ func NewServer(c Config) *mcp.Server {
 	c.Log = cmp.Or(c.Log, slog.Default())
 	c.Author = cmp.Or(c.Author, metaclient.Author(context.Background()))
 	c.Actor = cmp.Or(c.Actor, "mcp-"+strings.ToLower(rand.Text()[:8]))
-	s := &server{Config: c, mcp: mcp.NewServer(&mcp.Implementation{Name: "agentdrive", Version: cmp.Or(c.Version, "dev")}, &mcp.ServerOptions{
+	s := &server{Config: c, inputs: map[string]reflect.Type{}, mcp: mcp.NewServer(&mcp.Implementation{Name: "agentdrive", Version: cmp.Or(c.Version, "dev")}, &mcp.ServerOptions{
 		Capabilities: &mcp.ServerCapabilities{Tools: &mcp.ToolCapabilities{}}, SchemaCache: c.Schemas,
 		Instructions: fmt.Sprintf("The files of drive %s (access: %s), which others may change at the same time. Paths start at /. "+
 			"Relative symbolic links are followed. An answer that was cut has the field truncated, which says how to get the rest.", c.Drive.Name, c.Drive.Mode),
 	})}
-	s.mcp.AddReceivingMiddleware(forCommonClients)
+	s.mcp.AddReceivingMiddleware(forCommonClients, s.explainUnknownArguments)
 	addFileTool(s, "read", meta.ReadOnly, (*files).read,
 		"Read up to 64 KiB of a file, by lines or bytes, and get its version for write, edit and delete. A PNG, JPEG, GIF or WebP file is returned as a picture.")
 	addFileTool(s, "write", meta.AppendOnly, (*files).write,
@@ -113,6 +115,7 @@ func addTool[In, Out any](s *server, name string, effect meta.MountMode, run fun
 	tool := &mcp.Tool{Name: name, Description: description, Annotations: &mcp.ToolAnnotations{
 		ReadOnlyHint: effect == meta.ReadOnly, DestructiveHint: new(effect == meta.ReadWrite || name == "write"), OpenWorldHint: new(false),
 	}}
+	s.inputs[name] = reflect.TypeFor[In]()
 	mcp.AddTool(s.mcp, tool, func(ctx context.Context, _ *mcp.CallToolRequest, in In) (_ *mcp.CallToolResult, out Out, err error) {
 		defer func() { // the library calls tools in its own goroutines, where a panic would end the control plane
 			if p := recover(); p != nil {
