@@ -3,6 +3,7 @@ package drive
 import (
 	"cmp"
 	"context"
+	"slices"
 	"strings"
 
 	"agentdrive/controlplane/api"
@@ -23,9 +24,11 @@ func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	names, err := s.namesByID(ctx, req.Workspace)
-	if err != nil {
-		return nil, err
+	var names map[meta.DriveID]string // namesByID reads all drives of the workspace, which only forks need
+	if slices.ContainsFunc(page.Items, func(r *resource) bool { return r.Status.Origin.Drive != 0 }) {
+		if names, err = s.namesByID(ctx, req.Workspace); err != nil {
+			return nil, err
+		}
 	}
 	return api.ListOf(page, func(r *resource) Drive {
 		d := s.render(req, r)
