@@ -10,7 +10,7 @@ import (
 // the token; otherwise Locks finds them by the drive's name.
 func (c *Client) Locks(ctx context.Context, drive string, call meta.LocksCall) (reply meta.LocksReply, err error) {
 	if call.Token != "" {
-		err = c.CheckTokenName(ctx, call.Group, meta.TokenNameCall{Token: call.Token, Name: drive})
+		err = c.CheckTokenName(ctx, call.Group, meta.TokenNameCall{Token: call.Token, Name: drive, Exact: true})
 	} else {
 		var d meta.DriveInfo
 		err = c.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: drive}, &d)

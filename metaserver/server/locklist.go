@@ -16,6 +16,7 @@ import (
 	"agentdrive/metaserver/internal/planner"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 // maxLockUsers bounds the holders and the waiters of one file, and the unchecked mounts, in a reply.
@@ -52,8 +53,9 @@ func (s *lockService) list(ctx context.Context, q *meta.LocksCall) (*meta.LocksR
 	}
 	report := &lockReport{call: q, found: answer.(core.LocksFound)}
 	reply, err := read(h.view, report.render)
-	// A mount may not have sent the creation of a locked file yet. A token must not make others flush at will.
-	if err == nil && report.hasUnknownFiles && !withToken && h.clusterVersion() >= meta.ClusterV3 {
+	// A mount may not have sent the creation of a locked file, or of the listed path, yet.
+	// A token must not make others flush at will.
+	if report.hasUnknownFiles && !withToken && h.clusterVersion() >= meta.ClusterV3 {
 		return read(s.replicas.flushed(ctx, q.Group, meta.Version{Drive: q.Drive}), report.render)
 	}
 	return reply, err
@@ -78,7 +80,7 @@ func (r *lockReport) render(v kv.View) (*meta.LocksReply, error) {
 		if f == nil {
 			f = &meta.LockedFile{Holders: []meta.LockUser{}, Waiters: []meta.LockUser{}}
 			files[e.Lock.Ino] = f
-			if f.Path, f.Deleted, err = d.Space().PathWithin(v, string(r.call.Path), e.Lock.Ino); errs.Is(err, errs.Stale) {
+			if f.Path, f.Deleted, err = r.pathOf(v, d.Space(), e.Lock.Ino); errs.Is(err, errs.Stale) {
 				r.hasUnknownFiles = true
 			} else if err != nil {
 				return nil, err
@@ -103,6 +105,11 @@ func (r *lockReport) render(v kv.View) (*meta.LocksReply, error) {
 			reply.Files = append(reply.Files, *f)
 		}
 	}
+	if len(reply.Files) == 0 && r.call.Path != r.call.Root {
+		if err := r.checkPathExists(v, d.Space()); err != nil {
+			return nil, err
+		}
+	}
 	slices.SortFunc(reply.Files, func(a, b meta.LockedFile) int {
 		return cmp.Or(cmp.Compare(min(len(b.Waiters), 1), min(len(a.Waiters), 1)), cmp.Compare(a.Path, b.Path))
 	})
@@ -113,6 +120,29 @@ func (r *lockReport) render(v kv.View) (*meta.LocksReply, error) {
 	reply.Truncated = reply.Truncated || more
 	reply.Unchecked, err = r.uncheckedMounts(v, sessions)
 	return reply, err
+}
+
+// pathOf returns "" for a file that the call does not select. The path of a SQLite database also
+// selects its -shm file, which has the lock that keeps other mounts out.
+func (r *lockReport) pathOf(v kv.View, space tree.Space, ino meta.Ino) (name string, deleted bool, err error) {
+	name, deleted, err = space.PathWithin(v, string(r.call.Path), ino)
+	if shm := string(r.call.Path) + "-shm"; err == nil && name == "" && planner.Within(shm, string(r.call.Root)) {
+		if name, deleted, err = space.PathWithin(v, shm, ino); name != shm {
+			name = ""
+		}
+	}
+	return name, deleted, err
+}
+
+// checkPathExists refuses a mistyped path, for which an empty list would say that the file is not locked.
+func (r *lockReport) checkPathExists(v kv.View, space tree.Space) error {
+	_, err := space.ResolvePath(v, string(r.call.Path))
+	if !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.NotDir) {
+		return err
+	}
+	r.hasUnknownFiles = true
+	return errs.E("", errs.NotExist, fmt.Sprintf("the drive has no path %.300q", r.call.Path), nil).
+		WithHint("give the path from the root of the drive, without the mount point or symbolic links")
 }
 
 // uncheckedMounts leaves out the mounts that cannot reach the listed path.

@@ -78,6 +78,38 @@ func TestLocksStayInsideTheSubtree(t *testing.T) {
 	}
 }
 
+func TestLocksOfOnePath(t *testing.T) {
+	w := newLockedTree(t)
+	se := w.open(w.drive)
+	se.do(&meta.Make{Parent: meta.RootIno, Name: "idle", Mode: meta.ModeRegular})
+	se.do(&meta.Make{Parent: meta.RootIno, Name: "db", Mode: meta.ModeDir})
+	shm := se.do(&meta.Make{Parent: meta.RootIno, Name: "db-shm", Mode: meta.ModeRegular}).(*meta.EntryResult).Attr.Ino
+	se.do(&meta.SetLock{Lock: meta.FileLock{Ino: shm, Owner: meta.MountLockOwner, Kind: meta.LockExcl, End: 1}})
+	check := func(call meta.LocksCall, want string) {
+		t.Helper()
+		var paths []string
+		for _, f := range must(w.mc.Locks(w.ctx, w.drive.Name, call)).Files {
+			paths = append(paths, f.Path)
+		}
+		if got := strings.Join(paths, " "); got != want {
+			t.Errorf("%+v lists %q, want %q", call, got, want)
+		}
+	}
+	for _, locked := range []string{"/mine/f", "/mine/gone", "/mine/link", "/mine-too/first", "/db-shm"} {
+		check(meta.LocksCall{Path: meta.RawPath(locked)}, locked)
+	}
+	check(meta.LocksCall{Path: "/idle"}, "")
+	check(meta.LocksCall{Path: "/db"}, "/db-shm")
+	check(meta.LocksCall{Root: "/db"}, "") // /db-shm is outside of the subtree
+
+	for _, missing := range []meta.RawPath{"/mnt/work/mine/f", "/idle/below"} {
+		_, err := w.keyless.Locks(w.ctx, w.drive.Name, meta.LocksCall{Group: 1, Drive: w.drive.ID, Token: w.tokenFor("/"), Path: missing})
+		wantError(t, err, errs.NotExist, "has no path")
+	}
+	_, err := w.keyless.Locks(w.ctx, "other", meta.LocksCall{Group: 1, Drive: w.drive.ID, Token: w.tokenFor("/")})
+	wantError(t, err, errs.Invalid, "the token is for")
+}
+
 func TestTokensCheckOnlyFilesOfTheirSubtree(t *testing.T) {
 	w := newLockedTree(t)
 	check := func(path string, ino meta.Ino) error {

@@ -68,6 +68,8 @@ func listLocks(t *testing.T, c *cluster.Cluster, a string) {
 	_, sqlite := background("sqlite3", a+"/locks/state.db")
 	fmt.Fprintln(sqlite, "pragma journal_mode=wal; create table t(x);")
 	shows(fmt.Sprintf("/locks/state.db-shm held database %s:%s", host, a), "locks", "demo")
+	shows("/locks/state.db-shm held database", "locks", "demo:/locks/state.db")
+	wantFailure(t, c.Run("locks", "demo", a+"/locks/state.db"), "without the mount point")
 
 	token := c.Root + "/locks.token"
 	write(t, token, c.Do("token", "create", "demo", "--path", "/d"))

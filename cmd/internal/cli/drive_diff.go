@@ -124,7 +124,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 		}
 	}
 	if err == nil && len(changes) > 0 && changes[len(changes)-1].Folded > 0 {
-		err = a.print("Folded directories are merged too. --no-fold lists their changes.\n")
+		err = a.print("--no-fold lists the folded changes. A merge or undo includes them.\n")
 	}
 	if err != nil {
 		return err

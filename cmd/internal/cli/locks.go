@@ -27,7 +27,14 @@ With a token or an account, it shows only the subtree that these may read.`,
 }
 
 func runLocks(ctx context.Context, a *App, in *Input) error {
-	target := session.Target{Config: mountd.Config{Drive: in.Args[0], Path: "/"}}
+	drive, path, hasPath := strings.Cut(in.Args[0], ":")
+	if len(in.Args) == 2 {
+		if hasPath {
+			return usage("the path is given twice").WithHint("use DRIVE PATH or DRIVE:PATH")
+		}
+		path = in.Args[1]
+	}
+	target := session.Target{Config: mountd.Config{Drive: drive, Path: "/"}}
 	if err := refuseHidden(target.Drive); err != nil {
 		return err
 	}
@@ -40,10 +47,7 @@ func runLocks(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return a.explain(in, err)
 	}
-	call := meta.LocksCall{Group: claims.Group, Drive: claims.Drive, Token: target.Token}
-	if len(in.Args) == 2 {
-		call.Path = meta.RawPath(in.Args[1])
-	}
+	call := meta.LocksCall{Group: claims.Group, Drive: claims.Drive, Path: meta.RawPath(path), Token: target.Token}
 	reply, err := mc.Locks(ctx, target.Drive, call)
 	if err != nil {
 		return a.explain(in, err)
