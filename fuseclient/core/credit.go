@@ -13,6 +13,7 @@ type credit struct {
 	c *Client
 
 	groups        []groupRange
+	groupsAsked   uint32 // by the last request for groups
 	bytes         uint64
 	files         uint64
 	unlimited     bool
@@ -27,10 +28,10 @@ type groupRange struct{ next, end uint64 }
 
 // Amounts of credit.
 const (
-	wantGroups = 64
-	minGroups  = 16
-	wantBytes  = 256 << 20
-	wantFiles  = 8192
+	minGroups = 64 // in the first request; each further one asks for twice as many
+	maxGroups = 1024
+	wantBytes = 256 << 20
+	wantFiles = 8192
 )
 
 func (x *credit) groupsLeft() (n uint64) {
@@ -40,9 +41,15 @@ func (x *credit) groupsLeft() (n uint64) {
 	return n
 }
 
+// needsGroups reports whether to request groups. Each new directory takes one, and the answer waits for
+// the log. So a mount that keeps creating directories, as for npm, asks for more, and earlier.
+func (x *credit) needsGroups() bool {
+	return x.groupsLeft() < uint64(max(minGroups/4, x.groupsAsked/2))
+}
+
 // isLow reports whether it is time to request more credit.
 func (x *credit) isLow() bool {
-	return x.groupsLeft() < minGroups || !x.unlimited && (x.files < wantFiles/4 || x.bytes < wantBytes/4)
+	return x.needsGroups() || !x.unlimited && (x.files < wantFiles/4 || x.bytes < wantBytes/4)
 }
 
 // refill requests more credit if it is low.
@@ -53,8 +60,9 @@ func (cr *credit) refill() {
 	}
 	cr.requested = true
 	f := &meta.Credit{Bytes: wantBytes, Files: wantFiles, Held: cr.outstanding()}
-	if cr.groupsLeft() < minGroups {
-		f.Groups = wantGroups
+	if cr.needsGroups() {
+		cr.groupsAsked = min(max(2*cr.groupsAsked, minGroups), maxGroups)
+		f.Groups = cr.groupsAsked
 	}
 	cr.c.send(f)
 }

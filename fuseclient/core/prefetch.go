@@ -28,7 +28,8 @@ const (
 	// allowanceHalfLife keeps occasional misses, which cost an application little, from adding up to a fetch.
 	allowanceHalfLife = Time(500e6)
 
-	boostAfterDirs = 16        // see countMiss
+	boostAfterDirs = 16 // see countMiss
+	usesPerBoost   = maxAllowance / 32
 	entriesPerMiss = 256       // a large directory is listed after one miss for this many entries
 	missesAgain    = 2         // misses before a directory is listed again; doubles each time
 	prefetchIdle   = Time(5e9) // the history is dropped after this long without use
@@ -57,7 +58,7 @@ type prefetcher struct {
 	allowance [listWrite + 1]int // by mode: what may be fetched
 	lead      [listWrite + 1]int // by mode: what was fetched since the last miss, and is still unused
 	spread    [listWrite + 1]int // by mode: the directories with recent first misses
-	boosted   listMode           // see countMiss
+	usesOwed  [listWrite + 1]int // by mode: uses of prefetched entries before the next boost
 	contested bool               // other mounts hold what was fetched last, so fetches recall leases
 	current   meta.Ino           // the directory that was used last
 	history   map[meta.Ino]*dirHistory
@@ -88,7 +89,8 @@ type miss struct {
 func (p *prefetcher) ready() bool {
 	c := p.c
 	if c.now-p.usedAt > prefetchIdle || len(p.history) > maxHistory {
-		p.contested, p.boosted, p.history = false, 0, nil
+		p.contested, p.history = false, nil
+		clear(p.usesOwed[:])
 	}
 	if halvings := c.now/allowanceHalfLife - p.usedAt/allowanceHalfLife; halvings > 0 {
 		for _, mode := range listModes {
@@ -136,7 +138,7 @@ func (p *prefetcher) noteUse(n *node, mode listMode) {
 		p.current = n.parent
 		cost := meta.EntryCost(&n.attr, mode == listMaps)
 		p.earn(mode, useEarnsFactor*cost)
-		p.lead[mode] = max(p.lead[mode]-cost, 0)
+		p.lead[mode], p.usesOwed[mode] = max(p.lead[mode]-cost, 0), max(p.usesOwed[mode]-1, 0)
 	}
 }
 
@@ -165,7 +167,8 @@ func (p *prefetcher) onMiss(m miss) bool {
 }
 
 // countMiss adds what a miss earns. A program that misses in many directories in quick succession, as pnpm
-// does in its store, would take long to earn a large fetch. So it gets the largest allowance, once.
+// does in its store, would take long to earn a large fetch. So it gets the largest allowance at once. It gets
+// that boost again only after it has used some of what was fetched, which random access to a huge tree does not.
 func (p *prefetcher) countMiss(m miss) {
 	if p.recalls(m.mode) {
 		p.earn(m.mode, p.c.cfg.MissEarns/recallDivisor)
@@ -174,13 +177,13 @@ func (p *prefetcher) countMiss(m miss) {
 	}
 	h := p.historyOf(m.dir)
 	h.misses++
-	if h.missed.covers(m.mode) || p.boosted.covers(m.mode) {
+	if h.missed.covers(m.mode) || p.usesOwed[m.mode] > 0 {
 		return
 	}
 	h.missed |= m.mode
 	p.spread[m.mode]++
 	if p.spread[m.mode] >= boostAfterDirs {
-		p.allowance[m.mode], p.boosted = maxAllowance, p.boosted|m.mode
+		p.allowance[m.mode], p.spread[m.mode], p.usesOwed[m.mode] = maxAllowance, 0, usesPerBoost
 	}
 }
 
