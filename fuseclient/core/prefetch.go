@@ -29,7 +29,7 @@ const (
 	allowanceHalfLife = Time(500e6)
 
 	boostAfterDirs = 16 // see countMiss
-	usesPerBoost   = maxAllowance / 32
+	usesPerBoost   = maxAllowance / 8
 	entriesPerMiss = 256       // a large directory is listed after one miss for this many entries
 	missesAgain    = 2         // misses before a directory is listed again; doubles each time
 	prefetchIdle   = Time(5e9) // the history is dropped after this long without use
@@ -58,7 +58,7 @@ type prefetcher struct {
 	allowance [listWrite + 1]int // by mode: what may be fetched
 	lead      [listWrite + 1]int // by mode: what was fetched since the last miss, and is still unused
 	spread    [listWrite + 1]int // by mode: the directories with recent first misses
-	usesOwed  [listWrite + 1]int // by mode: uses of prefetched entries before the next boost
+	usesOwed  [listWrite + 1]int // by mode: what uses must be worth before the next boost
 	contested bool               // other mounts hold what was fetched last, so fetches recall leases
 	current   meta.Ino           // the directory that was used last
 	history   map[meta.Ino]*dirHistory
@@ -71,6 +71,7 @@ type prefetcher struct {
 // dirHistory is what the prefetcher has tried in a directory.
 type dirHistory struct {
 	missed   listMode
+	used     listMode // prefetched entries of the directory were used
 	listed   listMode
 	complete listMode // nothing is left to fetch in the whole subtree
 	listings int
@@ -134,12 +135,19 @@ func (p *prefetcher) noteUse(n *node, mode listMode) {
 		return
 	}
 	n.prefetched &^= mode
-	if p.ready() {
-		p.current = n.parent
-		cost := meta.EntryCost(&n.attr, mode == listMaps)
-		p.earn(mode, useEarnsFactor*cost)
-		p.lead[mode], p.usesOwed[mode] = max(p.lead[mode]-cost, 0), max(p.usesOwed[mode]-1, 0)
+	if !p.ready() {
+		return
 	}
+	p.current = n.parent
+	cost := meta.EntryCost(&n.attr, mode == listMaps)
+	p.lead[mode] = max(p.lead[mode]-cost, 0)
+	worth, h := cost, p.historyOf(n.parent)
+	if !(h.missed | h.used).covers(mode) { // the fetch has saved a miss, even if the directory's other entries stay unused
+		h.used |= mode
+		worth += p.c.cfg.MissEarns
+	}
+	p.earn(mode, useEarnsFactor*worth)
+	p.usesOwed[mode] = max(p.usesOwed[mode]-worth, 0)
 }
 
 // onMiss reports whether a fetch takes care of a request. If so, it later calls m.retry and perhaps m.fail.
