@@ -56,6 +56,7 @@ func TestMissesListTheDirectory(t *testing.T) {
 	h.replyWithGrants(h.op().ID, &meta.EntryResult{Attr: regular(14, 50, 4)}, readGrants(1, 14))
 	h.wantResult(id)
 	id = h.request(ReadFile{Ino: 14, Len: 100})
+	h.replyErr(h.op().ID, errs.IO) // reading f3 has earned another listing, which brings nothing
 	h.reply(h.op().ID, mapOf(regular(14, 50, 4), pattern(7, 50)))
 	h.wantData(h.wantResult(id).(*FilePlan), pattern(7, 50), nil)
 }
