@@ -128,56 +128,6 @@ func wrap(text string) string {
 	return b.String()
 }
 
-const valueFormats = `## Values
-
-| Kind | Examples | Notes |
-|---|---|---|
-| size | 10g, 1.5G, 10Gi, "10 GiB", 2TB | any letter case; K, Ki and KiB are 1024, KB is 1000 |
-| duration | 90s, 1h30m, 7d, "2 weeks" | a unit is required |
-| server list | ms1:7001,ms2:7001 or 1=ms1:7001,2=ms2:7001 | |
-
-`
-
-// Markdown is the reference docs/reference/cli.md.
-func Markdown() string {
-	var b strings.Builder
-	b.WriteString("# Command line\n\nGenerated from the command table by `make generate`; do not edit.\n\n")
-	b.WriteString("Flags may come before or after arguments, as `--name value` or `--name=value`. " +
-		"Every command takes `--json`. With it, errors are `{\"error\", \"kind\", \"hint\"}` on standard error. " +
-		"Unknown commands, flags and `AGENTDRIVE_` variables are errors.\n\n")
-	b.WriteString("`agentdrive help COMMAND` shows help, and `agentdrive completion SHELL` prints a completion script for bash, zsh, fish or powershell.\n\n" +
-		valueFormats)
-	visible := slices.DeleteFunc(Commands(), func(c *Command) bool { return c.Hidden })
-	b.WriteString("## Exit codes\n\n| Code | Meaning |\n|---|---|\n")
-	for code, meaning := range exitMeanings {
-		fmt.Fprintf(&b, "| %d | %s |\n", code, meaning)
-	}
-	b.WriteString("\n## Commands\n\n| Command | |\n|---|---|\n")
-	for _, c := range visible {
-		fmt.Fprintf(&b, "| [`%s`](#%s) | %s |\n", c.Name, strings.ReplaceAll(c.Name, " ", "-"), c.Summary)
-	}
-	for _, c := range visible {
-		fmt.Fprintf(&b, "\n### %s\n\n`%s`\n\n%s.\n", c.Name, c.usageLine(), c.title())
-		if c.Help != "" {
-			fmt.Fprintf(&b, "\n%s\n", c.paragraphs())
-		}
-		b.WriteString("\n| | |\n|---|---|\n")
-		for _, arg := range c.Args {
-			fmt.Fprintf(&b, "| `%s` | %s |\n", arg.Name, arg.Help)
-		}
-		for _, f := range c.allFlags() {
-			if !f.Hidden {
-				fmt.Fprintf(&b, "| `%s` | %s |\n", f.spell(), f.explain())
-			}
-		}
-		if len(c.Examples) > 0 {
-			fmt.Fprintf(&b, "\n```sh\n%s\n```\n", c.examples(""))
-		}
-	}
-	b.WriteString("\n## Environment\n\n```\n" + environment() + "```\n")
-	return b.String()
-}
-
 // paragraphs returns Help with each paragraph on one line.
 func (c *Command) paragraphs() string {
 	parts := strings.Split(c.Help, "\n\n")

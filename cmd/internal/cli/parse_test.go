@@ -208,6 +208,23 @@ func TestReferenceIsCurrent(t *testing.T) {
 	}
 }
 
+func TestReferenceExplainsCommonFlagsOnce(t *testing.T) {
+	page := Markdown()
+	for _, f := range append(commonFlags(), new(Input).jsonFlag(), helpFlag()) {
+		if n := strings.Count(page, f.referenceRow()); n != 1 {
+			t.Errorf("--%s is explained %d times", f.Name, n)
+		}
+	}
+	// A command names its common flags, and explains a flag that only has the name of a common one.
+	for name, want := range map[string]string{"drive create": "`--servers`", "server remove": "(default 24h;"} {
+		var section strings.Builder
+		find(name).writeReference(&section)
+		if !strings.Contains(section.String(), want) {
+			t.Errorf("%s lacks %s:\n%s", name, want, &section)
+		}
+	}
+}
+
 func TestDistance(t *testing.T) {
 	for _, c := range []struct {
 		a, b string
