@@ -1,6 +1,6 @@
 // Package transfer copies files and trees between the local filesystem and drives,
 // and moves and removes them on a drive.
-// docs/guide/copying.md has the guarantees.
+// docs/reference/copying.md has the guarantees.
 package transfer
 
 import (
