@@ -205,9 +205,7 @@ func (k *kernel) files(x Step) {
 	case Close:
 		k.close(h)
 	case Lock, Unlock, GetLock:
-		if k.c.leases { // a new leader does not wait for the locks of other clients: see known-defects.md
-			k.advise(h, x)
-		}
+		k.advise(h, x)
 	case Load, Store, Msync:
 		k.mapped(h, x)
 	}

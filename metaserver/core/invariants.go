@@ -122,7 +122,7 @@ func (d *drive) checkCounters() error {
 	if !maps.Equal(absent, d.leases.absent) {
 		return fmt.Errorf("leases cover the absence of %v, and the table counts %v", absent, d.leases.absent)
 	}
-	if missing == 0 && len(d.reclaims.waiting) > 0 {
+	if missing == 0 && len(d.reclaims.missingLocks) == 0 && len(d.reclaims.waiting) > 0 {
 		return fmt.Errorf("%d operations wait although all sessions have reclaimed", len(d.reclaims.waiting))
 	}
 	return nil

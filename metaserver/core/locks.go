@@ -107,7 +107,7 @@ func (ls *lockServer) startLock(r *lockRequest) {
 	switch d := r.se.drive; {
 	case r.stream.closed:
 	case isSet && r.stream.setLocks[r.id] != r: // it was answered when it was cancelled
-	case d.reclaims.awaitsAny() && d.reclaims.delaysLock(r.lock.Ino, func() { ls.startLock(r) }):
+	case d.reclaims.awaitsLocks() && d.reclaims.delaysLock(r.lock.Ino, func() { ls.startLock(r) }):
 	case r.needsSubtreeCheck():
 		ls.reads.execute(r.request) // the only time that a lock request reads the state
 	case isSet:

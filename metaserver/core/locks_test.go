@@ -171,6 +171,7 @@ func TestLocksOfAResumedSession(t *testing.T) {
 	w.step(LostLeadership{})
 	w.sent = map[StreamID][]meta.Frame{}
 	w.lead()
+	w.resume(9, 19) // it has made the files, and takes no leases
 	w.step(StreamOpened{Stream: 22})
 	se = w.s.sessions.byID[w.ids[2]]
 	w.frame(22, &meta.Resume{Session: se.ID, Epoch: se.Epoch, Nonce: se.Nonce})

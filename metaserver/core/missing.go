@@ -13,6 +13,9 @@ import (
 //
 // A missing session gets no lease. So an inode that was outside its subtree at any time in
 // this term is not leased to it, and the state has to be asked only once for each inode.
+//
+// A session that takes no leases, such as that of an MCP connection, can still hold file locks.
+// Only lock requests wait for such a session.
 
 // FindEnclosing asks the applied state which of the subtrees at Roots contain each inode. Inos
 // ascend. Answer: EnclosingFound.
@@ -70,31 +73,43 @@ type reclaimBarrier struct {
 	replaying int // missing sessions that will never reclaim: see logReplayer
 	waiting   []func()
 
+	missingLocks sessionList // the sessions with locksUnknown, which are not in missing
+
 	enclosing map[meta.Ino][]meta.Ino // the roots of the missing sessions that contain an inode
 	lookups   map[Token]func(EnclosingFound)
 }
 
 // expect registers a session that a new leader has found in the state.
 func (b *reclaimBarrier) expect(se *session) {
-	se.locksUnknown = !se.Leases
 	if se.Leases {
 		se.leasesKnown = false
 		b.missing.insert(se)
-		b.enclosing = map[meta.Ino][]meta.Ino{}
+	} else {
+		se.locksUnknown = true
+		b.missingLocks.insert(se)
 	}
+	b.enclosing = map[meta.Ino][]meta.Ino{}
 }
 
-// arrive notes that a session's leases are known, or that it has ended.
+// isAwaited reports whether the session may hold leases or locks that this leader does not know.
+func (se *session) isAwaited() bool { return !se.leasesKnown || se.locksUnknown }
+
+// arrive notes that a session's leases and locks are known, or that it has ended.
 func (b *reclaimBarrier) arrive(se *session) {
-	if se.leasesKnown {
+	switch {
+	case se.locksUnknown:
+		se.locksUnknown = false
+		b.missingLocks.remove(se)
+	case !se.leasesKnown:
+		se.leasesKnown = true
+		b.missing.remove(se)
+		if se.replaying {
+			b.replaying--
+		}
+	default:
 		return
 	}
-	se.leasesKnown = true
-	b.missing.remove(se)
-	if se.replaying {
-		b.replaying--
-	}
-	if len(b.missing) == 0 {
+	if len(b.missing)+len(b.missingLocks) == 0 {
 		b.enclosing = nil
 	}
 	b.retryWaiting()
@@ -173,21 +188,40 @@ func (b *reclaimBarrier) delays(se *session, inos []meta.Ino, kind meta.LeaseKin
 		return false
 	}
 	slices.Sort(unknown)
-	unknown = slices.Compact(unknown)
+	b.locate(slices.Compact(unknown), retry)
+	return true
+}
+
+// locate adds the inodes, which ascend, to enclosing. Then retry runs.
+func (b *reclaimBarrier) locate(inos []meta.Ino, retry func()) {
 	known := b.enclosing // the answer says nothing about sessions that are expected later
-	b.findEnclosing(unknown, func(enclosing [][]meta.Ino) {
-		for i, ino := range unknown {
+	b.findEnclosing(inos, func(enclosing [][]meta.Ino) {
+		for i, ino := range inos {
 			known[ino] = enclosing[i]
 		}
 		b.ready.push(retry)
 	})
-	return true
+}
+
+// awaitsLocks reports whether file locks may exist that this leader does not know.
+func (b *reclaimBarrier) awaitsLocks() bool {
+	return len(b.missing)+len(b.missingLocks) > 0 && !b.breaks.noReclaimWait
 }
 
 // delaysLock is delays for a lock request. The requester's own write lease does not help,
 // because other sessions keep their locks without a lease.
 func (b *reclaimBarrier) delaysLock(ino meta.Ino, retry func()) bool {
-	return b.delays(new(session), []meta.Ino{ino}, meta.LeaseWrite, retry)
+	roots, located := b.enclosing[ino]
+	mayHoldLock := func(se *session) bool { return !se.confined() || slices.Contains(roots, se.Subtree()) }
+	switch {
+	case slices.ContainsFunc(b.missingLocks, mayHoldLock):
+		b.wait(retry)
+	case len(b.missingLocks) > 0 && !located:
+		b.locate([]meta.Ino{ino}, retry)
+	default:
+		return b.delays(new(session), []meta.Ino{ino}, meta.LeaseWrite, retry)
+	}
+	return true
 }
 
 // delaysDeparture is delays for a rename that takes a directory out of the subtrees at roots.
@@ -204,7 +238,7 @@ func (b *reclaimBarrier) delaysDeparture(roots []meta.Ino, retry func()) bool {
 // state cannot tell, every root counts.
 func (b *reclaimBarrier) findEnclosing(inos []meta.Ino, done func([][]meta.Ino)) {
 	var roots []meta.Ino
-	for _, se := range b.missing {
+	for _, se := range slices.Concat(b.missing, b.missingLocks) {
 		if se.confined() {
 			roots = append(roots, se.Subtree())
 		}
@@ -251,13 +285,13 @@ func (b *reclaimBarrier) decidableChecks() (decidable, rivals []*claimCheck) {
 	})
 }
 
-// AbsentSessions lists the sessions that have not told this leader their leases. With onlyAwaited, it
+// AbsentSessions lists the sessions that have not told this leader their leases and locks. With onlyAwaited, it
 // leaves out the drives on which nothing waits.
 func (s *Server) AbsentSessions(onlyAwaited bool) (ids []meta.SessionID) {
 	hasClaimed := func(se *session) bool { return se.completeClaims() != nil }
 	for _, se := range s.sessions.all {
 		b := &se.drive.reclaims
-		if !se.leasesKnown && !hasClaimed(se) && (!onlyAwaited || len(b.waiting) > 0 || slices.ContainsFunc(b.missing, hasClaimed)) {
+		if se.isAwaited() && !hasClaimed(se) && (!onlyAwaited || len(b.waiting) > 0 || slices.ContainsFunc(b.missing, hasClaimed)) {
 			ids = append(ids, se.ID)
 		}
 	}

@@ -63,6 +63,41 @@ func TestWorkWaitsOnlyForTheSubtreesOfMissingSessions(t *testing.T) {
 	}
 }
 
+// The absent session takes no leases, and has locked a file in its subtree /alpha.
+func TestOnlyLocksWaitForASessionWithoutLeases(t *testing.T) {
+	for name, c := range map[string]struct {
+		endWait func(p *subtreeWorld, held HeldLeases)
+		blocked bool
+	}{
+		"it comes back without the lock": {func(p *subtreeWorld, _ HeldLeases) { p.resume(2, 12) }, false},
+		"the previous leader answers":    {func(p *subtreeWorld, held HeldLeases) { p.step(held) }, true},
+		"it ends": {func(p *subtreeWorld, held HeldLeases) {
+			p.s.sessions.close(p.s.sessions.byID[held.Session])
+			p.step(VersionCommitted{meta.ClusterV4})
+		}, false},
+	} {
+		p := newSubtreeWorld(t)
+		p.frame(2, &meta.Close{})
+		p.open(2, func(o *meta.Open) { o.Capability.Path, o.Leases = "/alpha", false })
+		wantLock(t, p.call(2, 1, exclusiveLock(p.own)), 0)
+		p.elect()
+		held, _ := p.s.TakeEndedTerm().LeasesOf(p.ids[2])
+		p.resume(1, 11)
+		made(t, p.call(11, 1, fileIn(p.alpha, "new")))
+		wantLock(t, p.call(11, 2, exclusiveLock(p.secret)), 0)
+		p.op(11, 3, exclusiveLock(p.own))
+		p.nothing(11)
+		if awaited := p.s.AbsentSessions(true); !slices.Equal(awaited, []meta.SessionID{p.ids[2]}) {
+			t.Errorf("%s: the lock awaits the sessions %v", name, awaited)
+		}
+		c.endWait(p, held)
+		p.run()
+		if r := take[*meta.Reply](p.world, 11); failedWith(&r.Outcome, errs.WouldBlock) != c.blocked || !c.blocked && r.Outcome.Err != nil {
+			t.Errorf("%s: %+v", name, r.Outcome)
+		}
+	}
+}
+
 func TestLeasesAreGrantedOutsideMissingSubtrees(t *testing.T) {
 	for brk, want := range map[string]int{"": 0, "S5-any-subtree": 1} {
 		p := newSubtreeWorld(t)

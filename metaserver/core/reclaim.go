@@ -275,7 +275,7 @@ func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
 	se.drive.credit.set(se, se.reportedCredit(last.Held))
 	rc.replyAcks.receive(st, se.ops.unwanted(last.Open))
 	se.ops.recorded, se.log.names = nil, nil
-	se.reclaimed, se.locksUnknown = true, false
+	se.reclaimed = true
 	rc.sendProofs(st, newlyProven)
 	rc.orphans.reconcilePins(se)
 	rc.recalls.resend(se)

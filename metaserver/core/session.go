@@ -32,7 +32,7 @@ type session struct {
 	// leases from this leader, or the previous leader has reported them. It stays true across reconnections.
 	leasesKnown bool
 	// locksUnknown is true for a session from an earlier term that takes no leases, until it has
-	// reclaimed its locks. Nobody waits for such a session, so leasesKnown is true from the start.
+	// reclaimed its locks. Only lock requests wait for such a session, and leasesKnown is true from the start.
 	locksUnknown bool
 	// inheritedIn is the term at whose start the leader found the session in the state, or 0.
 	inheritedIn uint64

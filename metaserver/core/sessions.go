@@ -148,7 +148,7 @@ func (t *sessionTable) checkDeadlines(se *session) {
 		}
 		t.watchDeadline(at)
 	}
-	if !se.leasesKnown {
+	if se.isAwaited() {
 		if t.now >= t.reclaimDeadline && (se.stream == nil || se.stream.claimCheck == nil) {
 			t.evict(se, "it did not reclaim its leases from the new leader")
 			return

@@ -35,7 +35,7 @@ func (p *subtreeWorld) enter(st StreamID) {
 	p.world.open(st, func(o *meta.Open) { o.Capability.Path = "/alpha" })
 }
 
-// elect starts the term of a new leader, and closes all streams.
+// elect starts the term of a new leader, and closes all streams. Only the session that made the files comes back.
 func (p *subtreeWorld) elect() {
 	p.t.Helper()
 	for st := range p.ids {
@@ -44,6 +44,7 @@ func (p *subtreeWorld) elect() {
 	p.step(LostLeadership{})
 	p.sent = map[StreamID][]meta.Frame{}
 	p.lead()
+	p.resume(9, 19)
 }
 
 func fileIn(dir meta.Ino, name string) *meta.Make {

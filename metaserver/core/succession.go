@@ -45,7 +45,7 @@ func (s *Server) TakeEndedTerm() *EndedTerm {
 // LeasesOf returns false if the leader did not know the session's leases, or was ending the session.
 func (t *EndedTerm) LeasesOf(id meta.SessionID) (HeldLeases, bool) {
 	se := t.sessions[id]
-	if se == nil || !se.leasesKnown || se.closing {
+	if se == nil || se.isAwaited() || se.closing {
 		return HeldLeases{}, false
 	}
 	held := HeldLeases{
@@ -67,7 +67,7 @@ func (t *EndedTerm) LeasesOf(id meta.SessionID) (HeldLeases, bool) {
 // adopt installs the leases of a missing session, unless its own claims are being checked.
 func (rc *reclaimer) adopt(held HeldLeases) {
 	se := rc.sessions.byID[held.Session]
-	if se == nil || se.leasesKnown || se.closing || se.stream != nil && se.stream.claimCheck != nil {
+	if se == nil || !se.isAwaited() || se.closing || se.stream != nil && se.stream.claimCheck != nil {
 		return
 	}
 	if se.inheritedIn != held.Term+1 && !rc.breaks.anyEndedTerm {

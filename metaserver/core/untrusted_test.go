@@ -553,7 +553,8 @@ func TestSessionWithoutLeasesReclaimsItsLock(t *testing.T) {
 	lock.Ino = meta.RootIno
 	wantLock(t, w.ask(1, &meta.SetLock{Lock: lock}), 0)
 	w.elect()
-	w.reclaim(1, &meta.LeaseProofs{}, meta.Reclaim{Locks: []meta.FileLock{lock}})
 	w.reclaim(2, &meta.LeaseProofs{}, meta.Reclaim{})
-	wantLock(t, w.ask(12, &meta.SetLock{Lock: lock}), errs.WouldBlock)
+	w.op(12, 50, &meta.SetLock{Lock: lock})
+	w.reclaim(1, &meta.LeaseProofs{}, meta.Reclaim{Locks: []meta.FileLock{lock}})
+	wantLock(t, take[*meta.Reply](w.world, 12), errs.WouldBlock)
 }
