@@ -249,7 +249,7 @@ func (d *server) stop(ctx context.Context, discard bool) error {
 		case <-m.closed:
 			return nil
 		case <-ctx.Done():
-			return errs.E("mounter.stop", errs.Timeout, "the end of "+m.label(), ctx.Err())
+			return errs.E("mounter.stop", errs.Timeout, "the end of "+m.name, ctx.Err())
 		}
 	})
 	if err == nil {

@@ -13,9 +13,11 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/chunkserver/chunktest"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
 
@@ -324,6 +326,30 @@ func TestDaemonDies(t *testing.T) {
 	}
 	if got := box.Must("ls /mnt/data"); got != "" {
 		t.Errorf("unmounted: %q", got)
+	}
+}
+
+func TestLogNamesAMountAfterATakeover(t *testing.T) {
+	box := nstest.Start(t)
+	c := newCluster(t)
+	d, r, info := c.daemon("kept"), c.request(box, "id7", "demo", "/", "/mnt/data"), c.drives["demo"]
+	var err error
+	claims := capability.Claims{Drive: info.ID, Group: info.Group, Mode: meta.ReadWrite, Labels: map[string]string{meta.LabelWorkload: "sandbox/red"}}
+	if r.Token, err = capability.Sign(chunktest.Key, claims); err != nil {
+		t.Fatal(err)
+	}
+	mustMount(t, d, r)
+	if err := os.Truncate(d.Daemon.Log, 0); err != nil {
+		t.Fatal(err)
+	}
+	kill(t, d)
+	box.Must("echo after >/mnt/data/f && sync /mnt/data/f")
+	if err := d.Stop(within(t), true); err != nil {
+		t.Fatal(err)
+	}
+	log, err := os.ReadFile(d.Daemon.Log)
+	if text := string(log); err != nil || !strings.Contains(text, "mount=sandbox/red:/mnt/data") || strings.Contains(text, "mount=id7") {
+		t.Errorf("the next daemon has logged (%v):\n%s", err, text)
 	}
 }
 

@@ -5,7 +5,6 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
-	"log/slog"
 	"slices"
 	"sync/atomic"
 
@@ -32,7 +31,7 @@ type mount struct {
 	closed chan struct{} // closed when the session has ended
 	scope  *keeper.Scope
 	events *eventSource // nil without Inotify
-	name   string       // see meta.MountName; empty after a takeover, which has no token
+	name   string       // see meta.MountName; the label if the token names no workload
 
 	lossReported bool        // guarded by the sandbox's lock
 	disowned     atomic.Bool // see Client.Disown
@@ -136,7 +135,7 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 
 // open opens the session and creates its detached mount.
 func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
-	m := &mount{Mount: r.Mount, space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text())}
+	m := &mount{Mount: r.Mount, name: r.label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text())}
 	if r.Inotify {
 		m.events = &eventSource{PID: r.PID, Token: r.Token}
 	}
@@ -189,24 +188,17 @@ func (d *server) followChanges(m *mount) error {
 	return m.tree.FollowChanges(ctx, fmt.Sprintf("/proc/%d/root", m.events.PID), m.At, feed)
 }
 
-func (d *server) logOf(m *mount) *slog.Logger {
-	if m.name == "" {
-		return d.cfg.Log.With("sandbox", m.Sandbox)
-	}
-	return d.cfg.Log.With("sandbox", m.Sandbox, "mount", m.name)
-}
-
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
 		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, WriteLog: true, Dir: m.label(), Meter: d.meter, MaxDirty: d.cfg.Guest.Buffer,
-		Log: d.logOf(m), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.scope,
+		Log: d.cfg.Log.With("sandbox", m.Sandbox, "mount", m.name), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.scope,
 	}
 }
 
 func (d *server) kernelConfig(m *mount) kernel.Config {
 	return kernel.Config{
-		Dir: m.label(), Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
-		RootUID: m.UID, RootGID: m.GID, Logger: d.logOf(m), Metrics: d.cfg.Metrics,
+		Dir: m.name, Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
+		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
 		Locks: true, ACL: m.ACL, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
 	}
 }
@@ -320,9 +312,9 @@ func (d *server) closeWhenUnmounted(b *sandboxMounts, m *mount) {
 	d.mu.Unlock()
 	if err := m.client.Close(d.flushCtx); err != nil {
 		files, bytes := m.client.Unpublished()
-		d.cfg.Log.Error("session did not close cleanly", "mount", m.label(), "lost_files", files, "lost_bytes", bytes, "err", err)
+		d.cfg.Log.Error("session did not close cleanly", "mount", m.name, "lost_files", files, "lost_bytes", bytes, "err", err)
 	} else if err := m.client.Lost(); err != nil {
-		d.cfg.Log.Error("data was lost while the drive was mounted", "mount", m.label(), "err", err)
+		d.cfg.Log.Error("data was lost while the drive was mounted", "mount", m.name, "err", err)
 	}
 	d.mu.Lock()
 	b.leaving = slices.DeleteFunc(b.leaving, func(o *mount) bool { return o == m })
@@ -458,7 +450,7 @@ func (d *server) release(ctx context.Context, p mountRef) error {
 			// A program can hide a mount by moving a directory above it. That
 			// must not keep the sandbox alive, and the mount ends with the
 			// sandbox anyway.
-			d.cfg.Log.Warn("a drive stays mounted until its sandbox ends", "mount", m.label(), "err", err)
+			d.cfg.Log.Warn("a drive stays mounted until its sandbox ends", "mount", m.name, "err", err)
 			continue
 		}
 		failed = append(failed, m.flush(ctx))
@@ -487,7 +479,7 @@ func (d *server) awaitSessionsClosed(ctx context.Context, b *sandboxMounts, sand
 		select {
 		case <-m.closed:
 		case <-ctx.Done():
-			return flushError(errs.E("drive.release", errs.Timeout, m.label(), ctx.Err()))
+			return flushError(errs.E("drive.release", errs.Timeout, m.name, ctx.Err()))
 		}
 	}
 }

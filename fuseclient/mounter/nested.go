@@ -105,7 +105,7 @@ func (d *server) blockInnerPaths(ctx context.Context, b *sandboxMounts, space *n
 			return err
 		}
 		if err != nil { // the drive cannot be mounted there either
-			d.cfg.Log.Warn("the folder at a mount point may be seen for a moment", "mount", m.Sandbox+":"+at, "err", err)
+			d.cfg.Log.Warn("the folder at a mount point may be seen for a moment", "mount", m.name, "at", at, "err", err)
 			continue
 		}
 		covered = at

@@ -1,6 +1,7 @@
 package mounter
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"strings"
@@ -22,11 +23,12 @@ type savedMount struct {
 	Space   uint64
 	Leaving bool
 	Events  *eventSource
+	Name    string // empty from a daemon of an earlier release
 }
 
 func (d *server) save(m *mount, leaving bool) {
-	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.events}); err != nil {
-		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.label(), "err", err)
+	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.events, m.name}); err != nil {
+		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.name, "err", err)
 	}
 }
 
@@ -47,7 +49,7 @@ func (d *server) takeOver(ctx context.Context) error {
 			scope.Drop("")
 			continue
 		}
-		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope, events: s.Events}
+		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope, events: s.Events, name: cmp.Or(s.Name, s.Mount.label())}
 		all, leaving[m] = append(all, m), s.Leaving
 	}
 	if err := forEachMount(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {
@@ -95,13 +97,13 @@ func (d *server) resume(ctx context.Context, m *mount) (err error) {
 		m.client.TakeOver(nil)
 		go func() {
 			if err := errors.Join(m.client.Close(d.flushCtx), m.client.Lost()); err != nil {
-				d.cfg.Log.Error("buffered writes of the previous daemon were lost", "mount", m.label(), "err", err)
+				d.cfg.Log.Error("buffered writes of the previous daemon were lost", "mount", m.name, "err", err)
 			}
 			m.scope.Drop("")
 		}()
 	}
 	if errs.Is(err, errs.Corrupt) {
-		d.cfg.Log.Error("cannot take over a mount; its buffered writes are lost", "mount", m.label(), "err", err)
+		d.cfg.Log.Error("cannot take over a mount; its buffered writes are lost", "mount", m.name, "err", err)
 		m.scope.Drop("")
 		return nil
 	}
