@@ -27,6 +27,9 @@ type Query struct {
 	Limit  int // 0: 50
 	// FromEnd wants the last page instead of the first.
 	FromEnd bool
+	// Parents has the parent of each resource that has one, by the resource's name. A resource
+	// is then listed below its parent, and Order applies among siblings.
+	Parents map[string]Position
 
 	// Text must be part of the name, the display name, or a label's key or
 	// value; lower case.
@@ -58,6 +61,10 @@ func (c *Collection[S, T]) List(ctx context.Context, workspace string, q Query, 
 		q.Limit = 50
 	}
 	order := q.compare()
+	if len(q.Parents) > 0 {
+		amongSiblings := order
+		order = func(a, b Position) int { return slices.CompareFunc(q.lineage(a), q.lineage(b), amongSiblings) }
+	}
 	if q.FromEnd {
 		forward := order
 		order = func(a, b Position) int { return forward(b, a) }
@@ -121,6 +128,15 @@ func (c *Collection[S, T]) Each(ctx context.Context, workspace string, f func(*R
 }
 
 func (r *Resource[S, T]) position() Position { return Position{r.Meta.CreatedAt, r.Name} }
+
+// lineage returns the ancestors of a position, oldest first, followed by the position.
+func (q Query) lineage(p Position) (line []Position) {
+	for found := true; found; p, found = q.Parents[p.Name] {
+		line = append(line, p)
+	}
+	slices.Reverse(line)
+	return line
+}
 
 func (q Query) compare() func(a, b Position) int {
 	byTime := func(a, b Position) int { return cmp.Or(a.Created.Compare(b.Created), cmp.Compare(a.Name, b.Name)) }

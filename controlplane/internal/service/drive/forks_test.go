@@ -63,6 +63,7 @@ func TestForks(t *testing.T) {
 	t.Run("permissions", func(t *testing.T) { newFamily(t, s).permissions() })
 	t.Run("workspaces", func(t *testing.T) { newFamily(t, s).workspaces() })
 	t.Run("relay", func(t *testing.T) { newFamily(t, s).relayedCalls() })
+	t.Run("list", func(t *testing.T) { newFamily(t, s).listedBelowParents() })
 	t.Run("requests", func(t *testing.T) { newFamily(t, s).requests() })
 }
 
@@ -98,6 +99,39 @@ func (f family) must(err error) {
 func (f family) forkInCluster(from, name string) {
 	_, err := f.Meta.Fork(f.Context(), from, name)
 	f.must(err)
+}
+
+// listedBelowParents reads pages of two drives. By age alone, each fork would come before its parent.
+func (f family) listedBelowParents() {
+	for _, d := range [][2]string{{"tree-a"}, {"tree-b"}, {"tree-old", "tree-a"}, {"tree-c"}, {"tree-new", "tree-a"}, {"tree-deep", "tree-new"}} {
+		if d[1] == "" {
+			f.createRuled(d[0])
+		} else {
+			f.forkInCluster(d[1], d[0])
+			f.ok("GET /"+d[0], ruledSpec)
+		}
+	}
+	for query, want := range map[string]string{
+		"group=forks":               "c b a new<a deep<new old<a",
+		"group=forks&sort=name:asc": "a new<a deep<new old<a b c",
+		"sort=name:asc":             "a b c deep<new new<a old<a",
+	} {
+		var listed []string
+		for cursor, more := "", true; more; more = cursor != "" {
+			var page struct {
+				Data []Drive
+				Meta struct{ NextCursor string }
+			}
+			f.must(json.Unmarshal(f.ask(apitest.Admin, "GET ?q=tree-&limit=2&"+query+"&cursor="+cursor, 200, ""), &page))
+			for _, d := range page.Data {
+				listed = append(listed, strings.TrimSuffix(d.Metadata.Name+"<"+d.ForkOf, "<"))
+			}
+			cursor = page.Meta.NextCursor
+		}
+		if got := strings.ReplaceAll(strings.Join(listed, " "), "tree-", ""); got != want {
+			f.Errorf("%s lists %s, want %s", query, got, want)
+		}
+	}
 }
 
 // nameRace has a fork take a name between the record of a new drive and its creation.

@@ -20,21 +20,47 @@ func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 	if err := s.sync(ctx, req.Workspace, 0); err != nil {
 		return nil, err
 	}
-	page, err := s.Drives.List(ctx, req.Workspace, req.List, nil)
+	query := req.List
+	var err error
+	if req.Query.Get("group") != "" {
+		if query.Parents, err = s.parents(ctx, req.Workspace); err != nil {
+			return nil, err
+		}
+	}
+	page, err := s.Drives.List(ctx, req.Workspace, query, nil)
 	if err != nil {
 		return nil, err
 	}
-	var names map[meta.DriveID]string // namesByID reads all drives of the workspace, which only forks need
-	if slices.ContainsFunc(page.Items, func(r *resource) bool { return r.Status.Origin.Drive != 0 }) {
-		if names, err = s.namesByID(ctx, req.Workspace); err != nil {
+	parents := query.Parents // finding them reads all drives of the workspace, which only forks need
+	if parents == nil && slices.ContainsFunc(page.Items, func(r *resource) bool { return r.Status.Origin.Drive != 0 }) {
+		if parents, err = s.parents(ctx, req.Workspace); err != nil {
 			return nil, err
 		}
 	}
 	return api.ListOf(page, func(r *resource) Drive {
 		d := s.render(req, r)
-		d.ForkOf = names[r.Status.Origin.Drive]
+		d.ForkOf = parents[r.Name].Name
 		return d
 	}), nil
+}
+
+// parents returns the parent of each fork, by the fork's name, if that parent is in the workspace.
+func (s *Service) parents(ctx context.Context, workspace string) (map[string]kernel.Position, error) {
+	drives, origins := map[meta.DriveID]kernel.Position{}, map[string]meta.DriveID{}
+	err := s.Drives.Each(ctx, workspace, func(r *resource) error {
+		if r.Status.Drive != 0 {
+			drives[r.Status.Drive] = kernel.Position{Created: r.Meta.CreatedAt, Name: r.Name}
+		}
+		origins[r.Name] = r.Status.Origin.Drive
+		return nil
+	})
+	parents := map[string]kernel.Position{}
+	for name, origin := range origins {
+		if parent, found := drives[origin]; found {
+			parents[name] = parent
+		}
+	}
+	return parents, err
 }
 
 // namesByID returns the names of a workspace's drives that exist in the cluster.

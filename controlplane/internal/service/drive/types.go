@@ -75,6 +75,7 @@ func (s *Service) driveRoutes() []api.Route {
 			Query: []api.Param{
 				{Name: "externalId", Doc: "Only drives with this external id"},
 				{Name: "status", Doc: "Only drives with one of these statuses"},
+				{Name: "group", Doc: "List each fork below its parent; sort then applies among the forks of one drive", Enum: []string{"forks"}},
 			}},
 		{
 			Method: http.MethodPost, Path: "/drives", ID: "CreateDrive", Access: api.Workload,

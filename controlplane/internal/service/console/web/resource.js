@@ -29,12 +29,12 @@ export const column = {
 const statusOf = (r) => (r.status === "DEPLOYED" && typeof r.state === "string" ? r.state : r.status);
 
 // PagedList shows a paged route. body may replace the table.
-export function PagedList({ route, title, searchable = true, statuses, columns, empty, body }) {
+export function PagedList({ route, params, title, searchable = true, statuses, columns, empty, body }) {
   const [text, setText] = useState("");
   const [status, setStatus] = useState("");
   const q = useDebounced(text.trim());
   const cursors = useCursors(`${status} ${q}`);
-  const list = useQuery(route + query({ q, status, limit: pageSize, cursor: cursors.cursor }), 4);
+  const list = useQuery(route + query({ ...params, q, status, limit: pageSize, cursor: cursors.cursor }), 4);
   const filters = searchable && html`
     <${Search} label="Search names and labels" value=${text} onInput=${setText} />
     ${statuses && html`

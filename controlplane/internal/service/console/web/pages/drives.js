@@ -30,11 +30,14 @@ const perSecond = (n) => `${count(Math.round(n))}/s`;
 const latency = ({ latency, slowed }) => duration(latency * 1000) + (slowed ? ` (${slowed})` : "");
 const rateLimit = (u) => [u.maxOps && `${count(u.maxOps)} ops/s`, u.maxBandwidth && rate(u.maxBandwidth)].filter(Boolean).join(", ") || "None";
 
-// withForksBelow moves each fork below its parent, if that is among the drives, and adds its depth.
-function withForksBelow(drives) {
-  const names = new Set(drives.map((d) => d.metadata.name));
-  const withForks = (drive, depth) => [{ ...drive, depth }, ...drives.filter((d) => d.forkOf === drive.metadata.name).flatMap((fork) => withForks(fork, depth + 1))];
-  return drives.filter((d) => !names.has(d.forkOf)).flatMap((drive) => withForks(drive, 0));
+// withDepths adds the indentation of each fork. The API lists a fork below its parent, which may be on an earlier page.
+function withDepths(drives) {
+  const depths = new Map();
+  return drives.map((drive) => {
+    const depth = drive.forkOf ? (depths.get(drive.forkOf) ?? 0) + 1 : 0;
+    depths.set(drive.metadata.name, depth);
+    return { ...drive, depth };
+  });
 }
 
 const nameColumn = {
@@ -75,7 +78,7 @@ function DriveTable({ rows, ...table }) {
     figure("Write", (u) => rate(u.throughput[0]?.write), "minor"),
     column.labels, column.created,
   ];
-  return html`${usage.error && html`<${Alert}>${usage.error.message}<//>`}<${Table} ...${table} rows=${withForksBelow(rows)} columns=${columns} />`;
+  return html`${usage.error && html`<${Alert}>${usage.error.message}<//>`}<${Table} ...${table} rows=${withDepths(rows)} columns=${columns} />`;
 }
 
 const mountColumns = [
@@ -143,5 +146,5 @@ export const Drives = ({ name, tab, params }) => name
       })} />`
   : html`
     <${Page} title="Drives" about="Replicated filesystems that many sandboxes and hosts mount at once." actions=${html`<button class="primary" onClick=${create}>New drive</button>`}>
-      <${PagedList} route="/drives" body=${DriveTable} empty=${html`<${Empty} title="No drives yet" command="agentdrive drive create NAME" />`} />
+      <${PagedList} route="/drives" params=${{ group: "forks" }} body=${DriveTable} empty=${html`<${Empty} title="No drives yet" command="agentdrive drive create NAME" />`} />
     <//>`;
