@@ -78,7 +78,7 @@ func (s *server) log(ctx context.Context, in logArgs) (logPage, error) {
 	}
 	// A cursor is valid only at the end of a page, so a page that is too large is read again.
 	for limit := meta.DefaultTimelinePage; ; limit /= 2 {
-		page, err := s.Meta.Timeline(d.Info.Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: in.Cursor})
+		page, err := s.Meta.Timeline(d.Info.Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: in.Cursor, Account: s.Author})
 		out := logPage{You: s.Author + ":" + s.Actor, Entries: []logEntry{}}
 		if s.Anonymous {
 			out.You, out.Note = "", "your client keeps no MCP session, so each call is another actor; add ?as=NAME to the server's URL"

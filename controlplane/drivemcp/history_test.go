@@ -84,7 +84,7 @@ func actors(f *fixture) {
 	}
 	undo(result[logPage](f, `log {}`).You, "a b c d other")
 	first := result[logPage](f, `log {"path":"/a"}`).Entries[0]
-	if first.Author != "agent/" || !strings.HasPrefix(first.Actor, "agent/:a-") {
+	if first.Author != "agent/" || !strings.HasPrefix(first.Actor, "agent/:") || !strings.HasSuffix(first.Actor, "/a") {
 		f.Errorf("a mount's entry is %+v", first)
 	}
 	undo(first.Actor, "b c d other")

@@ -75,8 +75,11 @@ type TimelineCall struct {
 	Selection
 	Limit  int    `json:",omitempty"`
 	Cursor string `json:",omitempty"` // valid on every leader
-	// Token authorizes a caller without the cluster key, and decides Root.
+	// Token authorizes a caller without the cluster key, and decides Root and Account.
 	Token string `json:",omitempty"`
+	// Account is the caller's name as an author. Unless it is empty, the reply does not say
+	// where other authors have mounted the drive on a host.
+	Account string `json:",omitempty"`
 }
 
 // TimelineReply has entries, newest first. A page that is not the last may be short, or empty.

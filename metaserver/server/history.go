@@ -75,7 +75,7 @@ func (s *historyService) read(ctx context.Context, q *meta.TimelineCall) (*meta.
 			if err != nil {
 				return nil, err
 			}
-			q.Root = meta.RawPath(k.Path)
+			q.Root, q.Account = meta.RawPath(k.Path), new(factsOf(&k)).Author()
 		}
 		t, err := state.TimelineOf(v, q.Drive)
 		if err != nil {

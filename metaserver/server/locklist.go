@@ -172,10 +172,11 @@ func (r *lockReport) maySee(se *state.Session) bool {
 }
 
 func (r *lockReport) describe(se *state.Session, l meta.FileLock) meta.LockUser {
-	author := history.FullName(history.AuthorOf(&se.Token, se.Client))
-	u := meta.LockUser{Mount: author, Author: author, Exclusive: l.Kind == meta.LockExcl}
+	author := history.AuthorOf(&se.Token, se.Client)
+	public := history.PublicName(author)
+	u := meta.LockUser{Mount: public, Author: public, Exclusive: l.Kind == meta.LockExcl}
 	if r.maySee(se) {
-		u.Mount, u.PID = nameOfMount(se), l.PID
+		u.Mount, u.Author, u.PID = nameOfMount(se), history.FullName(author), l.PID
 	}
 	switch {
 	case l.Flock && l.Owner == meta.MountLockOwner:

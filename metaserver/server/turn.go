@@ -96,7 +96,7 @@ func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, kept, 
 		return err
 	}
 	for _, u := range users {
-		holders[u.Ino] = append(holders[u.Ino], fmt.Sprintf("%.100q in %s", history.FullName(history.AuthorOf(&u.Token, u.Client)), describeMount(u)))
+		holders[u.Ino] = append(holders[u.Ino], describeActor(u))
 	}
 	var uses []string
 	for _, f := range locks {
@@ -107,6 +107,15 @@ func (m *merger) findLockHolders(ctx context.Context, drive meta.DriveID, kept, 
 		uses = append(uses, fmt.Sprintf("%.300q %s", f.Path, holder))
 	}
 	return newObstacle(errs.E("", errs.Busy, "git has locked a repository that would change:"+listUses(uses), nil), users, nil)
+}
+
+// describeActor returns a user's name in the history, followed by its mount unless that name includes it.
+func describeActor(u core.FileUser) string {
+	actor := history.FullName(history.AuthorOf(&u.Token, u.Client))
+	if strings.HasSuffix(actor, meta.MountName(u.Token.Labels[meta.LabelWorkload], u.Client)) {
+		return fmt.Sprintf("%.300q", actor)
+	}
+	return fmt.Sprintf("%.100q in %s", actor, describeMount(u))
 }
 
 // namesOf resolves paths to names in directories. It omits the paths whose directory has gone meanwhile.

@@ -241,6 +241,9 @@ agentdrive cat by-mcp:/twin; agentdrive drive delete by-mcp`, "1 2 3 4 drive by-
 	const whileLocked = "flock whole/repo/notes flock whole/repo/src/new "
 	l.want(whileLocked+"agentdrive locks app | cut -d: -f2", "PID "+l.home+"/whole")
 	l.want(writer.exports()+whileLocked+"agentdrive locks app | cut -d: -f1", "PID /repo/src/new held flock exclusive service-account/developer")
+	const lastActor = "agentdrive drive log app /repo/src/own --limit 1 | "
+	l.want("date >whole/repo/src/own; agentdrive sync whole; "+lastActor+"cut -d: -f5", l.home+"/whole")
+	l.want(reader.exports()+lastActor+"grep -o 'developer:whole-'", "developer:whole-")
 	permit(readOnly + `,{"labels":{"blaxel-name":"writer"},"mode":"read"}`)
 	l.want(fmt.Sprintf(awaitRefusal, "part/new")+"; date >whole/still; agentdrive umount part", "")
 	l.want("agentdrive logout; ls whole", "logged out copy repo still twin")

@@ -145,7 +145,7 @@ func driveAuthors(t *testing.T, c *cluster.Cluster) {
 	named.want("log", `{}`, `"you":"service-account/second:helper"`)
 	named.want("undo", `{"by":"service-account/second:helper"}`, `"removed":1`)
 	do(t, c, "sandbox", "exec", "author", "touch /work/sub/f")
-	request(key.APIKey, "GET", url+"/log?limit=1", `"actor":"sandbox/author:work-`)
+	request(key.APIKey, "GET", url+"/log?limit=1", `"actor":"sandbox/author:/work"`)
 	tools.want("undo", `{"by":"service-account/first"}`, `"applied":true`)
 	wantAuthor("/s3-first", "service-account/second undo/service-account/first")
 

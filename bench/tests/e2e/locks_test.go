@@ -57,6 +57,11 @@ func listLocks(t *testing.T, c *cluster.Cluster, a string) {
 	noError(t, f.Close())
 	c.Eventually("no locks", func() bool { return strings.TrimSpace(c.Do("locks", "demo", "/locks", "--json")) == `{"files":[]}` })
 
+	c.Do("drive", "set", "demo", "--history", "1h")
+	write(t, b+"/locks/job", "b")
+	shows(fmt.Sprintf("host/%s:%s WRITE /locks/job", host, b), "drive", "log", "demo", "--by", host+":"+b)
+	c.Do("drive", "set", "demo", "--history", "none")
+
 	c.Eventually("top names a file that both mounts write", func() bool {
 		for range 5 {
 			write(t, a+"/locks/shared", "a")

@@ -26,7 +26,8 @@ type query struct {
 	by         string
 	since      int64
 	path, root string
-	onlyLast   bool // superseded writes are not needed, as in a listing
+	account    string // see meta.TimelineCall.Account
+	onlyLast   bool   // superseded writes are not needed, as in a listing
 	pagesRead  int
 }
 
@@ -81,7 +82,7 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 	}
 	reply := &meta.TimelineReply{Entries: []meta.TimelineEntry{}, Start: status.Start}
 	limit := min(cmp.Or(max(call.Limit, 0), meta.DefaultTimelinePage), meta.MaxTimelinePage)
-	q.onlyLast = true
+	q.onlyLast, q.account = true, call.Account
 	return reply, q.each(from.interval, func(interval uint64, records []*record) bool {
 		if q.pagesRead > maxPagesRead && interval < from.interval {
 			reply.Cursor = startOfInterval(interval).String()
@@ -113,7 +114,11 @@ func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
 		e.Op, e.OldPath = meta.Created, ""
 	}
 	if author, _, found := strings.Cut(e.Author, below); found {
-		e.Author, e.Actor = author, FullName(e.Author)
+		e.Actor = PublicName(e.Author)
+		if q.account == author || q.account == "" && q.root == "" {
+			e.Actor = FullName(e.Author)
+		}
+		e.Author = author
 	}
 	e.Path = cmp.Or(e.Path, "/")
 	return e

@@ -187,7 +187,7 @@ func (s *Service) log(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	page, err := s.Meta.Timeline(s.info(r).Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: q.Get("cursor")})
+	page, err := s.Meta.Timeline(s.info(r).Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: q.Get("cursor"), Account: s.viewer(req.Principal)})
 	out := DriveLog{Entries: make([]DriveLogEntry, len(page.Entries)), NextCursor: page.Cursor}
 	for i, e := range page.Entries {
 		out.Entries[i] = DriveLogEntry{timestamp(e.Time), timestamp(e.First), e.Author, e.Via, string(e.Op), string(e.Path), string(e.OldPath), e.Dir, e.Actor}

@@ -22,7 +22,7 @@ func (s *Service) locks(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return s.Meta.Locks(ctx, s.info(r).Name, meta.LocksCall{Path: sel.Path, Root: sel.Root, Account: s.lockViewer(req.Principal)})
+	return s.Meta.Locks(ctx, s.info(r).Name, meta.LocksCall{Path: sel.Path, Root: sel.Root, Account: s.viewer(req.Principal)})
 }
 
 func (c relay) listLocks(ctx context.Context, call *meta.LocksCall) (meta.LocksReply, error) {
@@ -30,12 +30,12 @@ func (c relay) listLocks(ctx context.Context, call *meta.LocksCall) (meta.LocksR
 	if err != nil {
 		return meta.LocksReply{}, err
 	}
-	call.Token, call.Account = "", c.lockViewer(c.req.Principal)
+	call.Token, call.Account = "", c.viewer(c.req.Principal)
 	return forward[meta.LocksReply](ctx, c, r, &call.Group, call)
 }
 
-// lockViewer returns meta.LocksCall.Account. Only the administrators of the default workspace see all hosts.
-func (s *Service) lockViewer(who identity.Principal) string {
+// viewer returns the Account of a meta.LocksCall or meta.TimelineCall. Only the administrators of the default workspace see all hosts.
+func (s *Service) viewer(who identity.Principal) string {
 	if who.Role == identity.RoleAdmin && who.Workspace == s.Workspace {
 		return ""
 	}

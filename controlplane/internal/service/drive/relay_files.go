@@ -89,7 +89,7 @@ func (c relay) timeline(ctx context.Context, call *meta.TimelineCall) (meta.Time
 	if err != nil {
 		return meta.TimelineReply{}, err
 	}
-	call.Token, call.By = "", c.viaInCluster(c.req.Workspace, call.By)
+	call.Token, call.Account, call.By = "", c.viewer(c.req.Principal), c.viaInCluster(c.req.Workspace, call.By)
 	page, err := forward[meta.TimelineReply](ctx, c, r, &call.Group, call)
 	for i, e := range page.Entries {
 		page.Entries[i].Via = c.viaInWorkspace(c.req.Workspace, e.Via)
