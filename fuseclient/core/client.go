@@ -4,7 +4,6 @@ import (
 	"github.com/tidwall/btree"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/fuseclient/internal/extentmap"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/locks"
 	"agentdrive/metaserver/meta"
@@ -85,7 +84,7 @@ func New(cfg Config) *Client {
 	c := &Client{cfg: cfg}
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
 	c.cache.c, c.cache.absent.c, c.prefetch.c, c.inval.c, c.watch.c, c.slicer.c = c, c, c, c, c, c
-	c.reads = readPlanner{c: c, maps: extentmap.New(mapCacheBytes, c.log.durable)}
+	c.reads = readPlanner{c: c, maps: newMapCache(c)}
 	c.wb, c.writeLog.c, c.drive.c = newWriteBack(c), c, c
 	c.locks = fileLocks{c: c, table: locks.New()}
 	c.ses.nonce = cfg.Open.Nonce

@@ -10,11 +10,17 @@ import (
 // The servers' extent map of a file is cached while the inode is leased. Reads
 // overlay the unpublished data on it.
 const (
-	mapExtents    = 64       // extents requested from the start of a file, or one for each mapStride
-	mapStride     = 1 << 20  // bytes
-	mapMinExtents = 16       // fewest extents requested from the offset of a read
-	mapCacheBytes = 32 << 20 // bytes of memory for all maps
+	mapExtents    = 64      // extents requested from the start of a file, or one for each mapStride
+	mapStride     = 1 << 20 // bytes
+	mapMinExtents = 16      // fewest extents requested from the offset of a read
 )
+
+// newMapCache returns an empty cache of maps. Maps contain the data of small files, and the prefetcher
+// needs room for a whole node_modules, so the limit grows with the number of cached files.
+func newMapCache(c *Client) *extentmap.Cache {
+	const bytesPerFile, least = 512, 32 << 20
+	return extentmap.New(max(c.cfg.MaxNodes*bytesPerFile, least), c.log.durable)
+}
 
 // cacheMap caches a reply that covers the file from offset lo. Content from
 // offset cut on has been truncated since.
@@ -34,6 +40,9 @@ func (rp *readPlanner) cacheMap(ino meta.Ino, m *meta.MapResult, lo, cut uint64)
 func (rp *readPlanner) dropMap(ino meta.Ino) {
 	if f, ok := rp.c.wb.files.Get(ino); ok {
 		f.mapDrops++
+	}
+	if n := rp.c.leases.nodeOf(ino); n != nil {
+		n.prefetched &^= listMaps
 	}
 	rp.maps.Drop(ino)
 }

@@ -285,7 +285,17 @@ func (p *prefetcher) observeRead(r *request, body meta.Op) bool {
 func (p *prefetcher) onMapMiss(r *request, o ReadFile) bool {
 	rp, n := &p.c.reads, p.c.leases.nodeOf(o.Ino)
 	small := n != nil && n.attr.Size <= uint64(p.c.cfg.BlockSize)
-	return small && !o.Fresh && rp.mayPrefetchMap(n) && p.c.slicer.find(o.Ino) == nil && p.onMiss(miss{
+	if !small || o.Fresh || !rp.mayPrefetchMap(n) || p.c.slicer.find(o.Ino) != nil {
+		return false
+	}
+	if n.prefetched.covers(listMaps) {
+		// The map was evicted before its first use. So the history overstates what is cached, and the
+		// fetches were larger than the cache.
+		n.prefetched &^= listMaps
+		p.history = nil
+		p.allowance[listMaps] = min(p.allowance[listMaps], minFetch)
+	}
+	return p.onMiss(miss{
 		dir: n.parent, mode: listMaps,
 		retry: func() bool { return r.done || rp.readFromCache(r, o) },
 		fail:  func() { rp.readFromServer(r, o) },

@@ -119,3 +119,24 @@ func TestFetchStopsInADirectoryThatIsTooLarge(t *testing.T) {
 		}
 	}
 }
+
+// The prefetcher does not list a directory again for a single miss, unless the cache has lost what it listed.
+func TestEvictedMapsAreListedAgain(t *testing.T) {
+	h, id, o := listingFiles(t)
+	inos := []meta.Ino{1, 10, 11, 12, 13, 14}
+	h.replyWithGrants(o.ID, filesPage(5), readGrants(inos...))
+	h.wantResult(id)
+	h.c.prefetch.historyOf(1).listed |= listMaps
+	h.c.prefetch.allowance[listMaps] = fetchAheadFrom - 1
+	h.c.reads.maps.Drop(13)
+	h.c.reads.maps.Drop(14)
+
+	id = h.request(ReadFile{Ino: 13, Len: 100})
+	o = h.op()
+	if list, ok := o.Op.(*meta.ListDir); !ok || !list.Maps {
+		t.Fatalf("sent %+v", o.Op)
+	}
+	h.replyWithGrants(o.ID, filesPage(5), readGrants(inos...))
+	h.wantData(h.wantResult(id).(*FilePlan), pattern(0, 100), nil)
+	h.wantData(h.read(14, 0, 100), pattern(0, 100), nil)
+}

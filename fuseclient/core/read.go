@@ -107,14 +107,16 @@ func (rp *readPlanner) readFromCache(r *request, o ReadFile) bool {
 		return false
 	}
 	rp.c.leases.touchNode(n)
+	keep := rp.c.leases.mayKeepPages(n)
+	if keep && n.prefetched.covers(listMaps) && pos == 0 && end == n.attr.Size {
+		rp.maps.Release(m) // the kernel will cache the whole file
+	}
 	rp.c.prefetch.noteUse(n, listMaps)
 	pieces := piecesOf(ranges)
 	if f, ok := rp.c.wb.files.Get(o.Ino); ok {
 		pieces = rp.overlay(f, m.Version, pieces, pos, end)
 	}
-	rp.c.answer(r, &FilePlan{
-		Attr: n.attr, Pieces: mergePieces(pieces), Keep: rp.c.leases.mayKeepPages(n), Cached: !o.Fresh,
-	}, nil)
+	rp.c.answer(r, &FilePlan{Attr: n.attr, Pieces: mergePieces(pieces), Keep: keep, Cached: !o.Fresh}, nil)
 	return true
 }
 

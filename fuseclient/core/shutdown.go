@@ -3,7 +3,6 @@ package core
 import (
 	"container/list"
 
-	"agentdrive/fuseclient/internal/extentmap"
 	"agentdrive/metaserver/meta"
 )
 
@@ -97,7 +96,7 @@ func (c *Client) dropEverything(err error) {
 	c.pins = pins{c: c}
 	c.wb.files.Clear()
 	c.wb.buf = buffers{aged: list.New(), queue: list.New()}
-	c.reads.maps = extentmap.New(mapCacheBytes, c.log.durable)
+	c.reads.maps = newMapCache(c)
 	c.wb.uploads.queue, c.wb.uploads.running = nil, 0
 	clear(c.wb.uploads.byToken)
 	c.wb.late = lateCopies{}

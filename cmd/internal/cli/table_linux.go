@@ -164,7 +164,8 @@ chunk server answers within 10 s.`,
 			},
 			{
 				Name: "cached-files", To: intVar(&o.cachedFiles), Value: "N",
-				Help: "keep the metadata of this many files and directories in memory, at about 800 bytes each (default: 262144)",
+				Help: "keep the metadata of this many files and directories in memory, at about 800 bytes each; " +
+					"the content of small files may take another 512 bytes for each, or 32 MiB if that is more (default: 262144)",
 			},
 			actorFlag(&o.actor),
 			{Name: "allow-other", To: boolVar(&o.allowOther), Help: "allow access by other users, subject to file permissions"},

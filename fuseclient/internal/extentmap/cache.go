@@ -80,6 +80,13 @@ func (c *Cache) update(m *Map, ranges []Range, apply func(Range)) {
 	}
 }
 
+// Release says that a map will probably not be used again. It is dropped, unless the cache is mostly empty.
+func (c *Cache) Release(m *Map) {
+	if c.cost > c.limit/4 && m.Born <= c.durable() {
+		c.Drop(m.ino)
+	}
+}
+
 // Drop forgets the map of a file.
 func (c *Cache) Drop(ino meta.Ino) {
 	if m, ok := c.table.Delete(ino); ok {

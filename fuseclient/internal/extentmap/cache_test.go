@@ -123,3 +123,13 @@ func TestMalformedReply(t *testing.T) {
 		}
 	}
 }
+
+func TestReleaseDropsAMapOnlyWhenRoomIsNeeded(t *testing.T) {
+	c := New(8*mapCost, allDurable)
+	c.Release(c.Fill(1, 1))
+	c.Fill(2, 1)
+	c.Release(c.Fill(3, 1))
+	if !c.Has(1) || c.Has(3) {
+		t.Errorf("the cache has the maps of %v, want 1 and 2", c.Files())
+	}
+}
