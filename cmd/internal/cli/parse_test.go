@@ -58,7 +58,7 @@ func TestUsageErrors(t *testing.T) {
 		{"up --detch", "", []string{"--detch", "did you mean `--detach`"}},
 		{"up --nodes", "", []string{"needs an argument"}},
 		{"up --nodes x", "", []string{`"x"`, "a number"}},
-		{"up --nodes -1", "", []string{"a number"}},
+		{"up --nodes -1", "", []string{"not negative"}},
 		{"up --nodes 2", "", []string{"--nodes 3"}},
 		{"up --nodes 1 --nodes 3", "", []string{"twice"}},
 		{"status --wait --for helthy", "", []string{"did you mean `healthy`"}},

@@ -84,7 +84,7 @@ func intVar(p *int) Value {
 	return newValue(Number, p, func(where, text string) (int, string, error) {
 		n, err := strconv.Atoi(text)
 		if err != nil || n < 0 {
-			return 0, "", mustBe(where, text, "a number")
+			return 0, "", mustBe(where, text, "a number that is whole and not negative")
 		}
 		return n, text, nil
 	})
