@@ -32,6 +32,9 @@ type fleetConfig struct {
 	mounts int
 	guests bool   // the mounts are untrusted, and their kernels lack INC_EPOCH
 	broken string // one of core.Breaks
+
+	leaseless int          // so many of the mounts, the last ones, take no leases, like the REST API
+	fill      func(*fleet) // fills the drive before the mounts start
 }
 
 // fleet is one leader and many mounts, with the default limits and timeouts. It has no faults
@@ -60,12 +63,15 @@ func newFleet(t *testing.T, cfg fleetConfig) *fleet {
 	}
 	f.apply(&state.Entry{Items: []state.Item{{Internal: &state.RaiseVersion{Version: meta.MaxClusterVersion}}}})
 	f.apply(&state.Entry{Items: []state.Item{{Internal: &state.InitDrive{Drive: theDrive, Name: "fleet"}}}})
+	if cfg.fill != nil {
+		cfg.fill(f)
+	}
 	f.post(core.VersionCommitted{Version: meta.MaxClusterVersion})
 	f.post(core.BecameLeader{Term: 1})
 	for id := range cfg.mounts {
 		m := &fleetMount{f: f, id: id, rng: w.rand(fmt.Sprint("agent ", id)), vfs: newVFS()}
 		m.core = client_core.New(client_core.Config{
-			Group: 1, IncEpoch: !cfg.guests, NewBlockID: f.newBlockID,
+			Group: 1, IncEpoch: !cfg.guests, NewBlockID: f.newBlockID, NoLeases: id >= cfg.mounts-cfg.leaseless,
 			Open: meta.Open{Capability: meta.Capability{Drive: theDrive, Path: "/"}},
 		})
 		f.mounts = append(f.mounts, m)

@@ -255,7 +255,11 @@ func (o *oracle) record(index uint64, s meta.SessionID, seq uint64, r *meta.LogR
 	case *meta.Link:
 		o.w.data.order.named(index, m.op, x.Ino)
 	case *meta.Rename:
-		o.w.data.order.named(index, m.op, got.(*meta.AttrResult).Attr.Ino)
+		moved := got.(*meta.AttrResult).Attr
+		o.w.data.order.named(index, m.op, moved.Ino)
+		if moved.IsDir() && x.OldParent != x.NewParent {
+			o.stats.movedDirs++
+		}
 	}
 	o.stats.Records++
 }

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
@@ -57,10 +58,14 @@ type proposal struct {
 
 func newRaft(w *world) *raft {
 	r := &raft{w: w, rng: w.rand("raft"), leaderTerms: map[uint64]*leaderTerm{}}
-	first := state.EncodeEntry(nil, &state.Entry{Now: 1, Items: []state.Item{
+	items := []state.Item{
 		{Internal: &state.InitDrive{Drive: theDrive, Name: "demo"}},
 		{Internal: &state.SetQuota{Drive: theDrive, SetBytes: true, MaxBytes: w.plan.Bytes, SetFiles: true, MaxFiles: w.plan.Files}},
-	}})
+	}
+	if w.plan.isCurrent() {
+		items = append(items, state.Item{Internal: &state.RaiseVersion{Version: meta.MaxClusterVersion}})
+	}
+	first := state.EncodeEntry(nil, &state.Entry{Now: 1, Items: items})
 	r.log = append(r.log, entry{0, first})
 	w.oracle.committed(1, 0, first)
 	return r

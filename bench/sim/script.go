@@ -45,6 +45,7 @@ func (w *world) script() {
 	w.readEverything()
 	w.finish("every mount is connected", w.connected)
 	w.rest(3 * s)
+	w.runUntil(w.now+2*s, w.pinsAgree) // the limit on leases may have recalled some just now
 	w.checkPins(false)
 	for _, c := range w.clients {
 		c.kernel.forgetAll()
@@ -63,6 +64,14 @@ func (w *world) script() {
 		w.history.judge()
 		w.checkWriteLogs()
 	}
+}
+
+// pinsAgree reports whether the leader counts as many pinned inodes as each client.
+func (w *world) pinsAgree() bool {
+	term := w.raft.leaderTerm
+	return term == nil || !slices.ContainsFunc(w.clients, func(c *client) bool {
+		return !c.kernel.closing && len(term.node.core.Pins(c.session)) != c.core.Stats().Pins
+	})
 }
 
 // rest lets time pass.

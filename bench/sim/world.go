@@ -124,6 +124,7 @@ type Stats struct {
 	Recalls                    int // frames
 	replayed                   int // frames of write logs
 	driveLeases                int
+	movedDirs                  int // to another parent, by log records
 	treePages, treeMaps        int
 	Crowded                    int // leases asked back from sessions that had too many
 	Postponed                  int // recalls that waited for the end of a time slice
@@ -284,6 +285,7 @@ func (a *Stats) add(b Stats) {
 	a.Recalls += b.Recalls
 	a.replayed += b.replayed
 	a.driveLeases += b.driveLeases
+	a.movedDirs += b.movedDirs
 	a.treePages += b.treePages
 	a.treeMaps += b.treeMaps
 	a.Crowded += b.Crowded

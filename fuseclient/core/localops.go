@@ -103,8 +103,9 @@ func (c *Client) removeEntry(dir *node, name string) {
 }
 
 // renameLocal executes a Rename. nodes holds the old directory, the new
-// directory, the moved inode, and the replaced inode or nil.
-func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
+// directory, the moved inode, and the replaced inode or nil. ancestors is the
+// result of planDirectoryMove: a recall of any of them flushes the record too.
+func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node, ancestors []*node) {
 	from, to, moved, over := nodes[0], nodes[1], nodes[2], nodes[3]
 	movedBytes, paid := uint64(0), true
 	if from != to {
@@ -135,7 +136,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node) {
 	if to == from {
 		to = nil
 	}
-	c.logLocalOp(&record{timestamp: now, op: m.Op, movedBytes: movedBytes}, from, to, moved, over)
+	c.logLocalOp(&record{timestamp: now, op: m.Op, movedBytes: movedBytes}, append([]*node{from, to, moved, over}, ancestors...)...)
 	if moved.attr.IsDir() && !moved.private {
 		c.log.flushTo = c.log.last // another mount may have a working directory there
 	}

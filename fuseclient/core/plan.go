@@ -168,8 +168,7 @@ func (c *Client) mayLeaveSubtree(n *node) bool {
 	return c.ses.root != meta.RootIno && !n.attr.IsDir() && n.attr.Nlink > 1 && !n.private
 }
 
-// planRename plans a Rename. Exchanges, whiteouts and moves of a directory to
-// another parent go to the servers.
+// planRename plans a Rename. Exchanges and whiteouts go to the servers.
 func (c *Client) planRename(p *plan, o *meta.Rename) {
 	if o.Flags&(meta.RenameExchange|meta.RenameWhiteout) != 0 {
 		p.atServer = true
@@ -226,9 +225,12 @@ func (p *plan) needWriteLeaseByName(c *Client, dir meta.Ino, name string) {
 // and the moved inode.
 func (c *Client) planMove(p *plan, o *meta.Rename, n [3]*node, taken meta.Ino) {
 	from, to, moved := n[0], n[1], n[2]
+	var ancestors []*node
 	if moved.attr.IsDir() && from != to {
-		p.atServer = true // only the servers can detect a cycle
-		return
+		ancestors = c.planDirectoryMove(p, moved, to)
+		if p.atServer || len(p.wants) > 0 {
+			return
+		}
 	}
 	if p.err = rules.CheckNew(o, &to.attr, taken != 0); p.err != nil {
 		return
@@ -248,5 +250,5 @@ func (c *Client) planMove(p *plan, o *meta.Rename, n [3]*node, taken meta.Ino) {
 		return
 	}
 	p.err = m.Check()
-	p.run = func(r *request) { c.renameLocal(r, m, [4]*node{from, to, moved, over}) }
+	p.run = func(r *request) { c.renameLocal(r, m, [4]*node{from, to, moved, over}, ancestors) }
 }

@@ -79,7 +79,13 @@ func (l *sessionLifecycle) proposeOpen(st *stream, f *meta.Open) {
 	if f.CreatePath && f.Capability.Mode != meta.ReadOnly && d != nil && d.usesLeases {
 		op.Open.CreatePath, p.createTries = false, maxCreateTries
 	}
-	l.proposals.add(p)
+	if !takesLeasesInSubtree(f) {
+		l.proposals.add(p)
+		return
+	}
+	p.mutation = &mutation{se: &session{drive: d}, intent: state.Intent{Drive: d.id}, awaitsMoves: true}
+	p.mutation.propose = func() { l.proposals.add(p) }
+	l.mutations.start(p.mutation)
 }
 
 func (l *sessionLifecycle) openApplied(p *proposal, o meta.Outcome) deferredFrames {
@@ -148,6 +154,7 @@ func (l *sessionLifecycle) refuse(st *stream, err error) {
 func (l *sessionLifecycle) createSubtree(d *drive, st *stream, open meta.Open, triesLeft int) {
 	// The session does not exist yet. A placeholder without leases stands in for it.
 	m := &mutation{se: &session{drive: d}, intent: state.Intent{Drive: d.id, Path: open.Capability.Path}}
+	m.awaitsMoves = takesLeasesInSubtree(&open)
 	m.propose = func() {
 		if st.closed {
 			m.release(false)

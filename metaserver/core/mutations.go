@@ -23,13 +23,16 @@ import (
 // mutation is a change of the namespace between its arrival and its application.
 type mutation struct {
 	se       *session
-	intent   state.Intent // without Op, it creates the subtree of a new session
+	intent   state.Intent // without Op, it opens a session and creates Path, if that is set
 	item     state.Item   // set if there is an Op
 	afterSeq uint64       // it builds on the session's log up to this record
 	propose  func()       // proposes it, after the recalls
 
 	touched TouchSet
 	latches latchSet
+
+	// awaitsMoves is set if it opens a session that takes leases in a subtree: see directorymoves.go.
+	awaitsMoves bool
 
 	// readToken is the token of the last ReadTouched, or 0 if there was none. With
 	// subtreeCheckOnly, that read only confirmed that the operation stays in the session's
@@ -73,7 +76,7 @@ func (m *mutation) releaseLatches(changed bool) {
 // that file, so it matters only if another session may have unflushed changes to it.
 func (m *mutation) needsLookup() bool {
 	if m.intent.Op == nil {
-		return true
+		return m.intent.Path != ""
 	}
 	if create, ok := m.intent.Op.(*meta.Make); ok {
 		return !create.Excl && m.se.drive.leases.hasOtherHolders(m.se)
@@ -104,6 +107,9 @@ func (m *mutation) touchSetIsStale() bool {
 // awaitsMissing is reclaimBarrier.delays for everything that the mutation touches (rule S5).
 func (m *mutation) awaitsMissing(set *TouchSet, retry func()) bool {
 	b := &m.se.drive.reclaims
+	if m.awaitsMoves && b.delays(m.se, []meta.Ino{meta.RootIno}, meta.LeaseRead, retry) {
+		return true
+	}
 	return b.delaysDeparture(set.Left, retry) || b.delays(m.se, slices.Concat(set.Dirs, set.Inos), meta.LeaseWrite, retry)
 }
 
@@ -128,7 +134,7 @@ func (m *mutation) planRecalls() []recallTarget {
 	if !d.leases.hasOtherHolders(m.se) {
 		return nil
 	}
-	var targets []recallTarget
+	targets := m.recallsOfMoves()
 	// Finding the leases below a moved directory would need a walk. Such renames are rare,
 	// so the blocked sessions give up all their leases.
 	for _, se := range m.blocked {
@@ -241,7 +247,7 @@ func (mu *mutator) start(m *mutation) {
 		mu.readTouchSet(m)
 	default:
 		m.touched = state.DeclaredBy(m.intent.Op)
-		mu.takeLatches(m, latchesFor(m.intent.Op, &m.touched))
+		mu.takeLatches(m, m.latchSpecs())
 	}
 }
 
@@ -299,7 +305,7 @@ func (mu *mutator) onTouched(ev Touched) {
 		return
 	}
 	m.touched = set
-	specs := latchesFor(m.intent.Op, &set)
+	specs := m.latchSpecs()
 	if m.latches.covers(specs) {
 		mu.recallAndPropose(m)
 		return

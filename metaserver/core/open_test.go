@@ -17,13 +17,14 @@ func (w *world) opening(st StreamID, path string) {
 }
 
 // Creating a subtree is a mutation: the name is recalled from the parent's holders, and
-// nothing else is.
+// nothing else is, except a write lease on the root.
 func TestOpenMakesItsSubtree(t *testing.T) {
 	w, d, f := two(t, "")
 	first := groupOf(w, 1)
 	w.call(1, 1, wantWrite(1, d))
 	w.call(2, 1, wantWrite(f))
 	w.opening(3, "/d/sub/deep")
+	w.frame(1, &meta.Ack{Recall: w.wantRecall(1, "1 attr").ID}) // rule S13
 	rec := w.wantRecall(1, show64(d)+" names sub")
 	w.nothing(3)
 	w.nothing(2)
@@ -84,7 +85,9 @@ func TestOpenFindsAnotherNameMissing(t *testing.T) {
 	w, d, _ := two(t, "")
 	w.call(1, 1, wantWrite(1))
 	w.hold = func(ef Effect) bool { _, ok := ef.(ReadTouched); return ok }
-	w.opening(3, "/d/sub")
+	w.step(StreamOpened{Stream: 3})
+	// Without leases, because rule S13 would otherwise flush the log first.
+	w.frame(3, &meta.Open{Nonce: [16]byte{99}, Capability: meta.Capability{Drive: 1, Path: "/d/sub"}, CreatePath: true})
 	w.hold = holdPropose
 	move := &meta.Rename{OldParent: 1, OldName: "d", NewParent: 1, NewName: "e"}
 	w.frame(1, &meta.Log{First: 1, Records: []meta.LogRecord{record(move)}})

@@ -84,7 +84,7 @@ func (t *sessionTable) drive(id meta.DriveID) *drive {
 
 // forgetDriveIfUnused discards the state of a drive that has no sessions.
 func (t *sessionTable) forgetDriveIfUnused(id meta.DriveID) {
-	if d := t.drives[id]; d != nil && len(d.sessions) == 0 && !d.barrier.isActive() && len(d.reclaims.lookups) == 0 {
+	if d := t.drives[id]; d != nil && len(d.sessions) == 0 && !d.barrier.isActive() && len(d.reclaims.lookups)+len(d.latches.byKey) == 0 {
 		delete(t.drives, id)
 	}
 }

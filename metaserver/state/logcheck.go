@@ -2,6 +2,7 @@ package state
 
 import (
 	"encoding/binary"
+	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -122,7 +123,9 @@ func (c *logChecker) execute(tx kv.Tx, st tree.Stamp, d *DriveState, in tree.Spa
 		if res, err := in.Read(tx, &meta.Lookup{Parent: name.Dir, Name: name.Name}); err != nil {
 			return nil, err
 		} else if res.(*meta.EntryResult).Attr.IsDir() {
-			return nil, errs.E("", errs.Refused, "only the servers can move a directory to another parent", nil)
+			if err := checkDirectoryMove(tx, st, d, in); err != nil {
+				return nil, err
+			}
 		}
 	}
 	in.Overdraft = &tree.Overdraft{Quota: d.available(Reserved{}), Left: &c.overdraft}
@@ -134,6 +137,28 @@ func (c *logChecker) execute(tx kv.Tx, st tree.Stamp, d *DriveState, in tree.Spa
 		return nil, errs.E("", errs.Exist, "the session was given the write lease on an inode that it did not create", nil)
 	}
 	return res, err
+}
+
+// checkDirectoryMove refuses a record that moves a directory to another parent, if the move may need
+// recalls: it could leave the subtree of a session that has leases, or carry a tree into or out of a quota.
+func checkDirectoryMove(v kv.View, st tree.Stamp, d *DriveState, in tree.Space) error {
+	refused := errs.E("", errs.Refused, "only the servers can move a directory to another parent", nil)
+	if st.Version < meta.ClusterV5 {
+		return refused
+	}
+	if quotas, err := in.DirQuotas(v); err != nil {
+		return err
+	} else if len(quotas) > 0 {
+		return refused
+	}
+	if d.Bound == 0 {
+		return nil
+	}
+	sessions, err := Sessions(v)
+	if slices.ContainsFunc(sessions, func(s Session) bool { return s.Drive == d.ID && s.Leases && s.Subtree() != 0 }) {
+		return refused
+	}
+	return err
 }
 
 func (c *logChecker) save(tx kv.Tx, s meta.SessionID) {
