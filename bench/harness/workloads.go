@@ -59,6 +59,7 @@ var workloads = []workload{
 	{name: "contention", run: contention, peers: 1},
 	{name: "fleet", run: pacedAgents, grows: true, ifNamed: true},
 	{name: "fairness", run: fairness, tenants: true, ifNamed: true},
+	{name: "large-tree", run: largeTree, programs: []string{"git"}, prepare: (*sources).makeSmallFiles, tenants: true, ifNamed: true},
 }
 
 // WorkloadNames lists the workloads in the order in which they run.
