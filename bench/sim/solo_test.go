@@ -88,7 +88,7 @@ func TestOnlyMountMovesDirectoriesLocally(t *testing.T) {
 		mount.run(func(m *fleetMount) error {
 			_, srcErr := m.listDir("src")
 			_, innerErr := m.listDir("outer/middle/inner")
-			return errors.Join(srcErr, innerErr, m.mkdir("src/new"))
+			return errors.Join(srcErr, innerErr, m.mkdir("src/first"))
 		})
 		f.runFor(100 * ms) // the first change has requested the drive lease and credit
 		mount.run(func(m *fleetMount) error { _, err := m.listDir("src"); return err })
@@ -105,6 +105,9 @@ func TestOnlyMountMovesDirectoriesLocally(t *testing.T) {
 
 		// The second rename shares no inode with the first, which is still in the mount's log, but would close a cycle.
 		mount.run(func(m *fleetMount) error {
+			if err := m.mkdir("src/new"); err != nil { // the move of a directory that nobody else knows is not sent at once
+				return err
+			}
 			dir, err := m.create("src/new/sub", meta.ModeDir|0o755)
 			if err == nil {
 				sub = dir.ino
