@@ -187,7 +187,7 @@ func (c *Config) raftConfig(notify chan<- bool) *raft.Config {
 	rc.HeartbeatTimeout = t.Heartbeat
 	rc.ElectionTimeout = t.Election
 	rc.LeaderLeaseTimeout = t.Heartbeat - 1  // see look
-	rc.CommitTimeout = 20 * time.Millisecond // only how soon an idle follower learns the commit index
+	rc.CommitTimeout = 50 * time.Millisecond // only how soon an idle follower learns the commit index
 	rc.MaxAppendEntries = t.MaxAppend
 	rc.BatchApplyCh = true
 	rc.TrailingLogs = t.TrailingLogs

@@ -38,7 +38,7 @@ func (c *Config) checkDisk() error {
 // cannot: its main loop may be waiting for the disk. To the owner the pause is then
 // an outage, in which no session expires. Leadership resumes in a new term.
 func (g *Group) resignWithoutDisk() {
-	for resigned := false; g.sleep(100 * time.Millisecond); {
+	for resigned := false; g.sleep(250 * time.Millisecond); {
 		unusable := g.cfg.checkDisk() != nil
 		if unusable {
 			g.lead.lost()

@@ -20,6 +20,8 @@ const (
 	flattenStepMessage = "\n"
 	// spacePoll is how often a compactor looks at the free space.
 	spacePoll = 100 * time.Millisecond
+	// idlePoll is how often it looks for work while there is none.
+	idlePoll = 500 * time.Millisecond
 	// retryRest is how many times longer a compactor rests than it took to refuse a step.
 	retryRest = 9
 	// pairOverhead bounds what a table needs for a pair beyond its key and value.
@@ -30,21 +32,26 @@ const (
 // would fit, it suspends Badger's own, and runs only steps for which it has borrowed the space:
 // on request, and to keep level 0 small.
 //
-// Badger has no interface for either. But Flatten suspends the background compactions until it
-// returns, and calls the logger between its own. The compactor waits there, or ends the call.
+// It also suspends them while no level needs a compaction, because they look for work 40 times a second,
+// and those wake-ups would be a third of an idle server's processor time.
+//
+// Badger has no interface for any of this. But Flatten suspends the background compactions until
+// it returns, and calls the logger before each of its own. The compactor waits there, or ends the call.
 type compactor struct {
 	g         *generation
 	requests  chan chan error
 	stopping  chan struct{}
+	stopped   chan struct{}
 	suspended atomic.Bool // for lack of space
 
 	// Owned by run, and by the Flatten for which it waits.
 	request  chan error // being served, or nil
 	giveBack func()     // the space of the running step, or nil
+	closing  bool       // stop waits for stopped
 }
 
 func newCompactor(g *generation) *compactor {
-	return &compactor{g: g, requests: make(chan chan error), stopping: make(chan struct{})}
+	return &compactor{g: g, requests: make(chan chan error), stopping: make(chan struct{}), stopped: make(chan struct{})}
 }
 
 // flatten merges all levels. errs.NoSpace: it has stopped at a step that does not fit.
@@ -55,14 +62,16 @@ func (c *compactor) flatten() error {
 }
 
 // stop precedes closing the database.
-func (c *compactor) stop() { c.stopping <- struct{}{} }
+func (c *compactor) stop() {
+	c.stopping <- struct{}{}
+	<-c.stopped
+}
 
 func (c *compactor) run() {
-	for {
-		if c.request == nil && !c.mustSuspend() {
-			if !c.wait(spacePoll) {
-				return
-			}
+	defer close(c.stopped)
+	for !c.closing {
+		if c.request == nil && !c.mustSuspend() && !c.isIdle() {
+			c.wait(spacePoll)
 			continue
 		}
 		ended, failed := make(chan struct{}), false
@@ -77,10 +86,15 @@ func (c *compactor) run() {
 			failed = err != nil
 		}()
 		<-ended
-		if failed && !c.wait(spacePoll) {
-			return
+		if failed {
+			c.wait(spacePoll)
 		}
 	}
+}
+
+// isIdle reports whether Badger's own compactions would find nothing to do.
+func (c *compactor) isIdle() bool {
+	return !slices.ContainsFunc(c.g.db.Levels(), func(l badger.LevelInfo) bool { return l.Score >= 1 })
 }
 
 func (c *compactor) mustSuspend() bool {
@@ -89,15 +103,14 @@ func (c *compactor) mustSuspend() bool {
 	return short
 }
 
-// wait returns at a request or after a pause, and false at stop.
-func (c *compactor) wait(pause time.Duration) bool {
+// wait returns at a request, at stop, or after a pause.
+func (c *compactor) wait(pause time.Duration) {
 	select {
 	case <-c.stopping:
-		return false
+		c.closing = true
 	case c.request = <-c.requests:
 	case <-time.After(pause):
 	}
-	return true
 }
 
 // beforeStep returns when Flatten may take its next step.
@@ -112,11 +125,20 @@ func (c *compactor) beforeStep() {
 			}
 			c.answer(err)
 		}
-		if !c.mustSuspend() {
+		switch {
+		case c.mustSuspend():
+			c.wait(spacePoll + retryRest*time.Since(began))
+			if c.closing {
+				close(c.stopped)
+				select {} // without space, the background compactions must not resume before the database is closed
+			}
+		case c.isIdle():
+			c.wait(idlePoll)
+			if c.closing {
+				runtime.Goexit()
+			}
+		default:
 			runtime.Goexit() // the deferred call in Flatten resumes the background compactions
-		}
-		if !c.wait(spacePoll + retryRest*time.Since(began)) {
-			select {} // they must not resume on a closed database
 		}
 	}
 }

@@ -7,6 +7,7 @@ import (
 	"math"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"sync/atomic"
 	"syscall"
@@ -50,11 +51,12 @@ type generation struct {
 	cache     cache
 	reserve   *disk.Reserve
 	compactor *compactor
-	discardTs atomic.Uint64            // as last told to Badger
-	searches  atomic.Int64             // see Stats.Searches
-	memLogs   int                      // logs of memory tables allocated so far; owned by the writer
-	openSum   uint64                   // digest of the last commit when it was opened
-	scrubbed  atomic.Pointer[[]uint64] // the tables at the last check of the digest
+	discardTs atomic.Uint64          // as last told to Badger
+	searches  atomic.Int64           // see Stats.Searches
+	memLogs   int                    // logs of memory tables allocated so far; owned by the writer
+	openSum   uint64                 // digest of the last commit when it was opened
+	scrubbed  atomic.Pointer[uint64] // how many tables had been removed at the last check of the digest
+	verified  verifiedTables
 
 	// Guarded by Store.mu.
 	buffer  *buffer // the writer, who alone replaces it, may read the field without
@@ -201,8 +203,14 @@ func (g *generation) close() error {
 func (g *generation) write(at Applied, sum uint64, writes []write, meta map[string][]byte) error {
 	c := newCommit(g, at.Index)
 	defer func() { c.discard() }()
+	size := len(writes)
 	for _, w := range writes {
-		if err := c.put(userKey(w.key), w.val, w.deleted); err != nil {
+		size += len(w.key)
+	}
+	keys := make([]byte, 0, size)
+	for _, w := range writes {
+		keys = append(append(keys[len(keys):], prefixUser), w.key...)
+		if err := c.put(slices.Clip(keys), w.val, w.deleted); err != nil {
 			return err
 		}
 	}

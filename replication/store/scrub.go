@@ -64,8 +64,8 @@ func checkNotDamaged(dir string) error {
 // Verify is Scrub at full speed.
 func (s *Store) Verify() error { return s.Scrub(unthrottled) }
 
-// Scrub checks the checksums of every table and, if tables were written since
-// the last call, the digest. Badger itself treats a damaged block as absent, in
+// Scrub checks the checksums of every table and, at the first call and after
+// a compaction, the digest. Badger itself treats a damaged block as absent, in
 // reads and in compactions. Damage is errs.Corrupt and marks the store. throttle
 // is called between pieces of work; its error ends the scrub.
 func (s *Store) Scrub(throttle func() error) error {
@@ -98,7 +98,10 @@ func (v *View) scrub(throttle func() error) error {
 			return err
 		}
 	}
-	if last := v.g.scrubbed.Load(); last != nil && slices.Equal(*last, ids) {
+	v.g.verified.keepOnly(ids)
+	// Badger numbers tables from 1, and only a compaction removes any.
+	removed := slices.Max(append(ids, 0)) - uint64(len(ids))
+	if last := v.g.scrubbed.Load(); last != nil && *last == removed {
 		return nil
 	}
 	sum, err := v.computeSum(throttle)
@@ -106,13 +109,16 @@ func (v *View) scrub(throttle func() error) error {
 		err = v.checkSum(sum)
 	}
 	if err == nil {
-		v.g.scrubbed.Store(&ids)
+		v.g.scrubbed.Store(&removed)
 	}
 	return err
 }
 
 // verifyLive is verifyTable for a table that a compaction may truncate and remove meanwhile.
 func (g *generation) verifyLive(id uint64) error {
+	if g.verified.isUnchanged(g.dir, id) {
+		return nil
+	}
 	data, err := readTable(g.dir, id)
 	// Part of a table must not count as a bad block. A file that is still whole has been read whole.
 	if st, statErr := os.Stat(table.NewFilename(id, g.dir)); statErr != nil || st.Size() == 0 {
@@ -120,10 +126,13 @@ func (g *generation) verifyLive(id uint64) error {
 			return nil
 		}
 	}
-	if err != nil {
-		return err
+	if err == nil {
+		err = verifyContent(g.dir, id, data)
 	}
-	return verifyContent(g.dir, id, data)
+	if err == nil {
+		g.verified.add(id, data)
+	}
+	return err
 }
 
 func (g *generation) tableIDs() []uint64 {

@@ -192,3 +192,19 @@ func TestCompactFlushesWhatWasOnlyRewrittenInMemory(t *testing.T) {
 		t.Errorf("%d of %d commits are durable: %v", durable, last, err)
 	}
 }
+
+func TestCompactionsResumeWhenThereIsWork(t *testing.T) {
+	s, err := Open(Options{Dir: t.TempDir(), MemTable: MinMemTable})
+	check(t, err)
+	defer s.Close()
+	for index := range uint64(s.gen.db.Opts().NumLevelZeroTables) {
+		tx, err := s.Begin()
+		check(t, err)
+		tx.Set([]byte{byte(index)}, nil)
+		check(t, tx.Commit(index+1, 1))
+		check(t, s.Flush())
+	}
+	for !s.gen.hasLowerLevels() {
+		time.Sleep(spacePoll)
+	}
+}
