@@ -204,3 +204,32 @@ func TestOverlayRemembersWhatItRead(t *testing.T) {
 		t.Errorf("%d reads: a large value is not to be kept", base.gets)
 	}
 }
+
+func TestOverlayIsEmptyAfterReset(t *testing.T) {
+	empty := kv.NewMem().View()
+	o := kv.NewOverlay(empty)
+	for _, keys := range []int{3, 1000, 20000, 100} {
+		var kept [][]byte
+		for i := range keys {
+			key := fmt.Appendf(nil, "%08d", i)
+			if _, found, _ := o.Get(key); found {
+				t.Fatalf("%s is left", key)
+			}
+			o.Set(key, key)
+		}
+		o.Each(func(key, _ []byte, _ bool) bool {
+			kept = append(kept, key)
+			return true
+		})
+		kv.ResetOverlay(o, empty)
+		o.Delete([]byte("overwrite"))
+		for i := range keys {
+			if want := fmt.Sprintf("%08d", i); string(kept[i]) != want {
+				t.Fatalf("key %s has become %s", want, kept[i])
+			}
+		}
+		if o.Len() != 1 || o.Bytes() != len("overwrite") {
+			t.Fatalf("len %d bytes %d", o.Len(), o.Bytes())
+		}
+	}
+}

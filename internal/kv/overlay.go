@@ -16,7 +16,7 @@ const (
 // slot is what an Overlay knows of one key. The operations of a transaction read the same few small
 // records again and again, and its commit reads the old value of every key that it writes.
 type slot struct {
-	key []byte
+	key []byte // in Overlay.keyMemory until the slot is written
 
 	written, deleted bool
 	val              []byte
@@ -24,8 +24,15 @@ type slot struct {
 	known, existed bool // known: existed and old are the base's answer
 	old            []byte
 
-	next *slot // of another key with the same hash
+	hash uint64
+	next *slot // in the same bucket
 }
+
+// An Overlay allocates slots and their keys in pieces of these sizes.
+const (
+	slotsPerPiece    = 64
+	keyBytesPerPiece = 2 << 10
+)
 
 var hashSeed = maphash.MakeSeed()
 
@@ -35,10 +42,16 @@ var hashSeed = maphash.MakeSeed()
 // safe for concurrent use.
 type Overlay struct {
 	base  View
-	slots map[uint64]*slot     // by the hash of the key, so that a growing map need not read the keys
 	tree  *btree.BTreeG[*slot] // the written slots
+	hint  btree.PathHint
 	bytes int
 	err   error // first failure of base; later reads fail with it
+
+	// A hash table. Unlike a map, it can be emptied in the time that it took to fill, and keep its memory.
+	buckets   []*slot // a power of two
+	pieces    []*[slotsPerPiece]slot
+	slots     int // in use, from the first piece on
+	keyMemory []byte
 }
 
 var _ Tx = (*Overlay)(nil)
@@ -46,23 +59,63 @@ var _ Tx = (*Overlay)(nil)
 // NewOverlay starts with no writes over base, which must stay readable and
 // unchanged while the overlay is used.
 func NewOverlay(base View) *Overlay {
+	o := &Overlay{buckets: make([]*slot, slotsPerPiece)}
+	ResetOverlay(o, base)
+	return o
+}
+
+// ResetOverlay makes o like a new one over base. It keeps the memory of up to maxKnown keys,
+// because allocating that is much of a transaction's work. It is no method, so that a Tx which embeds o does not offer it.
+func ResetOverlay(o *Overlay, base View) {
+	for i := range o.slots {
+		s := o.slot(i)
+		*o.bucket(s.hash), *s = nil, slot{}
+	}
+	if o.slots > maxKnown {
+		o.buckets, o.pieces = make([]*slot, slotsPerPiece), nil
+	}
 	less := func(a, b *slot) bool { return bytes.Compare(a.key, b.key) < 0 }
-	return &Overlay{base: base, slots: map[uint64]*slot{}, tree: btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})}
+	o.base, o.tree = base, btree.NewBTreeGOptions(less, btree.Options{NoLocks: true})
+	o.bytes, o.err, o.slots, o.keyMemory = 0, nil, 0, o.keyMemory[:0]
+}
+
+func (o *Overlay) slot(i int) *slot { return &o.pieces[i/slotsPerPiece][i%slotsPerPiece] }
+
+func (o *Overlay) bucket(hash uint64) **slot { return &o.buckets[hash&uint64(len(o.buckets)-1)] }
+
+func (o *Overlay) link(s *slot) {
+	first := o.bucket(s.hash)
+	s.next, *first = *first, s
 }
 
 // find returns nil for a key without a slot.
 func (o *Overlay) find(key []byte) *slot {
-	s := o.slots[maphash.Bytes(hashSeed, key)]
-	for s != nil && !bytes.Equal(s.key, key) {
+	hash := maphash.Bytes(hashSeed, key)
+	s := *o.bucket(hash)
+	for s != nil && (s.hash != hash || !bytes.Equal(s.key, key)) {
 		s = s.next
 	}
 	return s
 }
 
 func (o *Overlay) addSlot(key []byte) *slot {
-	hash := maphash.Bytes(hashSeed, key)
-	s := &slot{key: clone(key), next: o.slots[hash]}
-	o.slots[hash] = s
+	if o.slots == len(o.buckets) {
+		o.buckets = make([]*slot, 2*o.slots)
+		for i := range o.slots {
+			o.link(o.slot(i))
+		}
+	}
+	if o.slots == len(o.pieces)*slotsPerPiece {
+		o.pieces = append(o.pieces, new([slotsPerPiece]slot))
+	}
+	if len(key) > cap(o.keyMemory)-len(o.keyMemory) {
+		o.keyMemory = make([]byte, 0, max(len(key), keyBytesPerPiece))
+	}
+	o.keyMemory = append(o.keyMemory, key...)
+	s := o.slot(o.slots)
+	s.key, s.hash = o.keyMemory[len(o.keyMemory)-len(key):], maphash.Bytes(hashSeed, key)
+	o.link(s)
+	o.slots++
 	return s
 }
 
@@ -109,7 +162,7 @@ func (o *Overlay) readBase(key []byte, s *slot) ([]byte, bool, error) {
 	if err != nil {
 		return nil, false, err
 	}
-	if s == nil && len(o.slots) < maxKnown && len(val) <= maxKnownBytes {
+	if s == nil && o.slots < maxKnown && len(val) <= maxKnownBytes {
 		s = o.addSlot(key)
 		s.known, s.existed, s.old = true, ok, val
 	}
@@ -139,7 +192,8 @@ func (o *Overlay) put(key []byte, s *slot, val []byte) {
 		s = o.addSlot(key)
 	}
 	if !s.written {
-		o.tree.Set(s)
+		s.key = clone(key) // the owner may keep it
+		o.tree.SetHint(s, &o.hint)
 		o.bytes += len(key)
 	}
 	o.bytes += len(val) - len(s.val)
@@ -147,7 +201,7 @@ func (o *Overlay) put(key []byte, s *slot, val []byte) {
 }
 
 // Each calls fn for every buffered write in ascending order of keys until fn
-// returns false. The slices stay valid as long as the overlay.
+// returns false. The caller may keep the slices.
 func (o *Overlay) Each(fn func(key, val []byte, deleted bool) bool) {
 	o.tree.Scan(func(s *slot) bool { return fn(s.key, s.val, s.deleted) })
 }

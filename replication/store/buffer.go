@@ -75,14 +75,15 @@ func (b *buffer) sizeWith(writes []write) int {
 // add keeps the writes of the next commit, and their slices. It returns the bytes of Badger's pairs that they replace.
 func (b *buffer) add(index uint64, writes []write) (replaced int64) {
 	b.size = b.sizeWith(writes)
-	versions := make([]version, len(writes))
+	versions, keys := make([]version, len(writes)), make([]bufferedKey, len(writes))
 	var hint btree.PathHint // the writes ascend
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for i, w := range writes {
 		k := b.byKey[string(w.key)]
 		if k == nil {
-			k = &bufferedKey{key: w.key, stored: w.existed}
+			k = &keys[i]
+			k.key, k.stored = w.key, w.existed
 			b.byKey[string(w.key)] = k
 			b.sorted.SetHint(k, &hint)
 			replaced += int64(w.oldBytes)

@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 )
 
@@ -81,8 +82,9 @@ type Store struct {
 	opts Options
 	lock *os.File
 
-	writer sync.Mutex     // rank 1: held by the open Tx or by Restore
-	bg     sync.WaitGroup // removals of replaced generations; Add under writer
+	writer  sync.Mutex     // rank 1: held by the open Tx or by Restore
+	overlay *kv.Overlay    // of each Tx in turn; guarded by writer
+	bg      sync.WaitGroup // removals of replaced generations; Add under writer
 
 	scrubMu    sync.Mutex   // rank 0: held by Scrub and Compact
 	compacting atomic.Bool  // Compact waits for scrubMu or holds it
@@ -124,7 +126,7 @@ func Open(o Options) (*Store, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Store{opts: o, lock: lock, views: map[uint64]int{}}
+	s := &Store{opts: o, lock: lock, overlay: kv.NewOverlay(nil), views: map[uint64]int{}}
 	countBadBlocks()
 	s.cleared.Store(badBlocks.Load())
 	if err := s.openCurrent(); err != nil {

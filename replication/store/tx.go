@@ -33,7 +33,8 @@ func (s *Store) Begin() (*Tx, error) {
 	}
 	v := s.viewLocked()
 	v.iterators = &iteratorCache{}
-	return &Tx{Overlay: kv.NewOverlay(v), view: v}, nil
+	kv.ResetOverlay(s.overlay, v)
+	return &Tx{Overlay: s.overlay, view: v}, nil
 }
 
 // SetMeta writes a small record outside the users' keys, in the same commit.
@@ -51,7 +52,8 @@ func (t *Tx) Discard() {
 	}
 	s := t.view.s
 	t.view.Release()
-	t.view = nil
+	kv.ResetOverlay(t.Overlay, nil) // lets go of the writes
+	t.view, t.Overlay = nil, nil
 	s.writer.Unlock()
 }
 
