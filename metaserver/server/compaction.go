@@ -43,15 +43,19 @@ func (h *host) trackWrites(e *state.Entry) {
 				}
 			}
 		}
-		if replay, ok := it.Internal.(*state.ReplayWriteLog); ok {
-			if w, ok := replay.Op.(*meta.Write); ok {
-				h.writes.Note(replay.Drive, w)
+		switch command := it.Internal.(type) {
+		case *state.InitDrive:
+			h.writes.NoteCreated(command.Drive)
+		case *state.InitFork:
+			h.writes.NoteCreated(command.Drive)
+		case *state.ReplayWriteLog:
+			if w, ok := command.Op.(*meta.Write); ok {
+				h.writes.Note(command.Drive, w)
 			}
-		}
-		if patch, ok := it.Internal.(*state.StagePatch); ok {
-			for _, r := range patch.Records {
+		case *state.StagePatch:
+			for _, r := range command.Records {
 				if ino, ok := tree.InodeOfKey(r.Key); ok {
-					h.writes.NoteCopy(patch.Drive, ino)
+					h.writes.NoteCopy(command.Drive, ino)
 				}
 			}
 		}

@@ -156,8 +156,10 @@ func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool) error {
 				continue
 			}
 			d := known[rec.ID]
+			// At the start of a term, another leader may have written to a drive that this server has created.
+			tracked := c.cfg.Writes.takeCreated(rec.ID) && known != nil
 			if d == nil {
-				d = &drive{scanWanted: true, unreadable: map[chunk.BlockID]bool{}}
+				d = &drive{scanWanted: !tracked, unreadable: map[chunk.BlockID]bool{}}
 			}
 			d.space, d.scanWanted = rec.Space(), d.scanWanted || rescan[rec.ID]
 			d.packing.age = (*time.Duration)(packAges[rec.ID])

@@ -215,3 +215,15 @@ func TestWriteAmplificationOfRandomWrites(t *testing.T) {
 		w.check(tree.CheckBlocks(w.tx, func(problem string) { t.Error(problem) }))
 	}
 }
+
+func TestOnlyDrivesFromElsewhereAreScanned(t *testing.T) {
+	w := newWorld(t)
+	w.cfg.Writes.NoteCreated(2)
+	for _, drive := range []meta.DriveID{2, 3} {
+		w.check(w.Submit(t.Context(), &state.InitDrive{Drive: drive}))
+	}
+	w.rounds(2)
+	if scans := w.metrics.scans.Value(); scans != 2 {
+		t.Errorf("%d scans, want those of drives 1 and 3", scans)
+	}
+}

@@ -52,6 +52,26 @@ type Tracker struct {
 	files    map[fileID]*fileWrites
 	overflow map[meta.DriveID]bool
 	tiny     map[meta.DriveID]inodeRanges // files that may be tiny and inline
+	created  map[meta.DriveID]bool        // drives that the compactor has not seen yet
+}
+
+// NoteCreated records a new drive or fork. It has no data of its own, so it needs no first scan.
+func (t *Tracker) NoteCreated(drive meta.DriveID) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.created == nil {
+		t.created = map[meta.DriveID]bool{}
+	}
+	t.created[drive] = true
+}
+
+// takeCreated reports whether NoteCreated was called for a drive, and forgets that.
+func (t *Tracker) takeCreated(drive meta.DriveID) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	created := t.created[drive]
+	delete(t.created, drive)
+	return created
 }
 
 // Note records a write.
