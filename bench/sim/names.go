@@ -155,6 +155,9 @@ func (k *kernel) remove(dir *ref, name string, op meta.Op) {
 						k.drop(key)
 					}
 					a.end()
+					if ans.Err == nil && k.c.w.plan.isCurrent() && r.attr.Nlink <= 1 {
+						k.forget(r) // as Linux does, unless the file is in use
+					}
 				}, dir, r)
 			}, r)
 		})

@@ -74,7 +74,9 @@ func (n *node) boot() {
 		}
 	}
 	n.core, n.ended = core.New(cfg), nil
-	if n.w.plan.Untrusted || n.w.plan.hasWriteLogs() {
+	if n.w.plan.isCurrent() {
+		n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: meta.MaxClusterVersion})
+	} else if n.w.plan.Untrusted || n.w.plan.hasWriteLogs() {
 		n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: meta.ClusterV4})
 	}
 	n.conns, n.submits = map[core.StreamID]*conn{}, map[core.Token]func(error){}

@@ -243,6 +243,11 @@ func (o *oracle) record(index uint64, s meta.SessionID, seq uint64, r *meta.LogR
 		return
 	}
 	o.noteOrphans(r.Op, meta.Outcome{Result: got})
+	if orphan := o.orphans[r.Forgotten]; orphan != nil {
+		orphan.resolved = true
+		o.stats.forgotten++
+		o.settle(index, r.Forgotten)
+	}
 	if m == nil && !o.ofData(s, r.Op) {
 		o.w.fail("entry %d, record %d of session %d: nobody asked for %T %+v", index, seq, s, r.Op, r.Op)
 		return

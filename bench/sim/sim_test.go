@@ -234,8 +234,8 @@ func TestDriveLease(t *testing.T) {
 			report(t, plan(i), rule, res.Failure)
 		}
 	}
-	t.Logf("%d drive leases, %d pages of trees with %d maps", sum.driveLeases, sum.treePages, sum.treeMaps)
-	if sum.driveLeases == 0 || sum.treePages == 0 || sum.treeMaps == 0 {
+	t.Logf("%d drive leases, %d pages of trees with %d maps, %d inodes deleted with their names", sum.driveLeases, sum.treePages, sum.treeMaps, sum.forgotten)
+	if sum.driveLeases == 0 || sum.treePages == 0 || sum.treeMaps == 0 || sum.forgotten == 0 {
 		t.Errorf("the seeds leave something out: %+v", sum)
 	}
 }

@@ -113,7 +113,8 @@ type Stats struct {
 	Elections, Crashes         int
 	Evictions, Resumes         int
 	Resent                     int // operations sent more than once
-	Orphans                    int // inodes that lived on without a name
+	Orphans                    int // inodes that lost their last name
+	forgotten                  int // those of them that were deleted by the same record
 	Blocks                     int // blocks published
 	Deleted                    int // blocks deleted
 	Refused                    int // entries that came into the log of another term
@@ -275,6 +276,7 @@ func (a *Stats) add(b Stats) {
 	a.Resumes += b.Resumes
 	a.Resent += b.Resent
 	a.Orphans += b.Orphans
+	a.forgotten += b.forgotten
 	a.Blocks += b.Blocks
 	a.Deleted += b.Deleted
 	a.Refused += b.Refused

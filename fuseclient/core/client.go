@@ -199,6 +199,7 @@ func (c *Client) handleEvent(ev Event) {
 		c.writeLog.enabled = c.cfg.WriteLog && ev.Version >= meta.ClusterV4
 		c.slicer.enabled = ev.Version >= meta.ClusterV3
 		c.drive.enabled = ev.Version >= meta.ClusterV5
+		c.pins.reportsForgotten = ev.Version >= meta.ClusterV5
 	case Tick:
 		if now := c.now; now >= c.timerAt {
 			c.timerAt = 0

@@ -86,12 +86,20 @@ func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string
 	now := c.leases.nextTimestamp(dir, n)
 	stampAt(now).Unlinked(&dir.attr, &n.attr)
 	c.removeEntry(dir, name)
-	c.logLocalOp(&record{timestamp: now, op: body}, dir, n)
+	c.logLocalOp(&record{timestamp: now, op: body, removed: inoIfNameless(n)}, dir, n)
 	c.cache.recent.setAbsent(dir.ino, name)
 	c.cache.noteStale(r, n)
 	r.local = true
 	c.answer(r, &meta.AttrResult{Attr: c.wb.withLocalWrites(n.attr)}, nil)
 	n.unlinked, n.heldName = n.attr.Nlink == 0, nil
+}
+
+// inoIfNameless returns n's number if it has no name left, and otherwise 0. n may be nil.
+func inoIfNameless(n *node) meta.Ino {
+	if n == nil || n.attr.Nlink > 0 {
+		return 0
+	}
+	return n.ino
 }
 
 // removeEntry records that a name no longer exists. The kernel drops its own
@@ -136,7 +144,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node, ancestor
 	if to == from {
 		to = nil
 	}
-	c.logLocalOp(&record{timestamp: now, op: m.Op, movedBytes: movedBytes}, append([]*node{from, to, moved, over}, ancestors...)...)
+	c.logLocalOp(&record{timestamp: now, op: m.Op, movedBytes: movedBytes, removed: inoIfNameless(over)}, append([]*node{from, to, moved, over}, ancestors...)...)
 	if moved.attr.IsDir() && !moved.private {
 		c.log.flushTo = c.log.last // another mount may have a working directory there
 	}

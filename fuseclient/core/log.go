@@ -12,6 +12,7 @@ const (
 	logDelay        = Time(50e6)  // records are batched for this long
 	logFrameBytes   = 256 << 10   // bytes in one frame; a full frame is sent at once
 	logFrameRecords = 512         // records in one frame
+	newFileRecords  = 16          // records after which a new file's data follows it; see publishNewFiles
 	logStallAge     = Time(500e6) // local operations wait while a record is older than this (P2)
 	logMaxBytes     = 16 << 20    // local operations wait while the log is this large
 )
@@ -24,6 +25,7 @@ type record struct {
 	timestamp int64
 	op        meta.Op
 	ready     bool
+	removed   meta.Ino        // the inode whose last name it removes, or 0
 	inos      []meta.Ino      // the inodes that it changes; pinned until it is durable
 	done      func(err error) // called when it is durable or the session is lost
 
@@ -42,6 +44,7 @@ type opLog struct {
 	last    uint64 // seq of the last one appended
 	acked   uint64 // durable up to here
 	sent    uint64 // sent on this stream up to here
+	checked uint64 // publishNewFiles has seen the records up to here
 	bytes   int
 	unsent  int    // bytes not yet sent on this stream
 	flushAt Time   // when to send the unsent records; 0 if there are none
@@ -153,12 +156,20 @@ func (lg *opLog) sendReady() {
 	if lg.c.ses.phase != phaseReady || lg.refused || lg.sent >= lg.last {
 		return
 	}
+	// A history ends an interval after a number of changes, so a file's data should follow it closely even in a large batch.
+	if from := max(lg.checked, lg.sent); lg.last >= from+2*newFileRecords {
+		lg.checked = lg.last - newFileRecords
+		lg.c.wb.publishNewFiles(lg.recs[from-lg.acked : lg.checked-lg.acked])
+	}
 	if lg.c.now < lg.flushAt && !lg.isBatchFull() && lg.flushTo <= lg.sent {
 		return
 	}
 	if lg.c.breaksRule("log-reorder") {
 		lg.sendReversed()
 		return
+	}
+	if unsent := lg.recs[lg.sent-lg.acked:]; unsent[0].ready {
+		lg.c.wb.publishNewFiles(unsent)
 	}
 	for lg.sendFrame() {
 	}
@@ -191,13 +202,17 @@ func (lg *opLog) shortenBatch() {
 func (lg *opLog) sendFrame() bool {
 	i := int(lg.sent - lg.acked)
 	f := &meta.Log{First: lg.sent + 1}
-	size := 0
+	size, settledBefore := 0, lg.c.oldestServerRequest()
 	for ; i < len(lg.recs) && lg.recs[i].ready && len(f.Records) < logFrameRecords; i++ {
 		r := lg.recs[i]
 		if size += r.bytes; size > logFrameBytes && len(f.Records) > 0 {
 			break
 		}
-		f.Records = append(f.Records, meta.LogRecord{Now: r.timestamp, Op: r.op})
+		logged := meta.LogRecord{Now: r.timestamp, Op: r.op}
+		if r.appendedAt < settledBefore && lg.c.pins.isForgotten(r) {
+			logged.Forgotten = r.removed
+		}
+		f.Records = append(f.Records, logged)
 		lg.markSent(r)
 	}
 	if len(f.Records) == 0 {

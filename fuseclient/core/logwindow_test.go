@@ -34,8 +34,7 @@ func TestClosedFileCountsAgainstLogWindow(t *testing.T) {
 		h.step(OpenFile{Ino: ino})
 		h.wantResult(h.request(WriteFile{Ino: ino, Data: []byte("data")}))
 		h.step(CloseFile{Ino: ino})
-		h.advance(logDelay)
-		if got := len(h.records()); got != want {
+		if got := len(h.c.log.recs); got != want {
 			t.Errorf("window %d: %d records, want %d", window, got, want)
 		}
 	}

@@ -36,6 +36,21 @@ func (wb *writeBack) logBufferedData(ino meta.Ino) uint64 {
 	return wb.c.log.lastSeq(ino)
 }
 
+// publishNewFiles logs the inline data of the closed files that these records create, so that it is sent with
+// them. After DirtyAge it would cost the servers much more: they would store the inode twice, and a
+// history would keep the empty file too.
+func (wb *writeBack) publishNewFiles(records []*record) {
+	for _, r := range records {
+		create, ok := r.op.(*meta.Make)
+		if !ok {
+			continue
+		}
+		if f, ok := wb.files.Get(create.Ino); ok && f.handles == 0 && !f.unlinked && len(f.parts) == 0 && f.dirty.bytes <= lazyInline {
+			wb.startPublish(f)
+		}
+	}
+}
+
 // logAllParts logs every part of a file, ready or not. All records that use a
 // shared block are appended together. If one came later, the block could be
 // freed with the other files' data before that record refers to it.

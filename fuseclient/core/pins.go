@@ -1,6 +1,8 @@
 package core
 
 import (
+	"math"
+
 	"github.com/tidwall/btree"
 
 	"agentdrive/metaserver/meta"
@@ -24,6 +26,8 @@ type pin struct {
 // if they are unlinked.
 type pins struct {
 	c *Client
+
+	reportsForgotten bool // the servers understand meta.LogRecord.Forgotten
 
 	table btree.Map[meta.Ino, pin]
 	// declared is set once the server has this session's counts on the current
@@ -92,6 +96,31 @@ func (pt *pins) unpinIfUnused(ino meta.Ino) {
 	if pt.flushAt == 0 {
 		pt.flushAt = pt.c.now + unpinDelay
 	}
+}
+
+// isForgotten reports whether a record removes the last name of an inode that neither the kernel
+// nor anything after the record uses, so that the servers may delete the inode with its name.
+func (pt *pins) isForgotten(r *record) bool {
+	if r.removed == 0 || !pt.reportsForgotten {
+		return false
+	}
+	p, _ := pt.table.Get(r.removed)
+	_, hasFileState := pt.c.wb.files.Get(r.removed)
+	n := pt.c.leases.nodeOf(r.removed)
+	return p.kernel == 0 && !hasFileState && n != nil && n.lastSeq == r.seq && n.mutating == 0
+}
+
+// oldestServerRequest returns when the oldest request arrived that waits for the servers. Its reply may
+// still give the kernel an inode whose name was removed after that time.
+func (c *Client) oldestServerRequest() Time {
+	oldest := Time(math.MaxInt64)
+	c.reqs.Scan(func(_ ReqID, r *request) bool {
+		if r.op != nil {
+			oldest = min(oldest, r.arrivedAt)
+		}
+		return true
+	})
+	return oldest
 }
 
 // flushUnpins sends the queued unpins if they are due or fill a frame. The

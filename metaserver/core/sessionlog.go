@@ -222,7 +222,7 @@ func (lr *logReceiver) propose(st *stream, f *meta.Log, names *nameResolution) {
 	if n := len(f.Records); n > 0 {
 		se.log.received = max(se.log.received, f.First+uint64(n)-1)
 	}
-	item := state.Item{Session: se.ID, Epoch: se.Epoch, First: f.First, Records: f.Records}
+	item := state.Item{Session: se.ID, Epoch: se.Epoch, First: f.First, Records: st.confirmForgotten(f.Records)}
 	if se.untrusted && lr.checksLogs() {
 		item.Check, se.overdraft.granted = check, meta.Room{}
 	}
@@ -243,6 +243,9 @@ func (lr *logReceiver) logApplied(p *proposal, o meta.Outcome) {
 	records := p.item.Records
 	for _, record := range records {
 		lr.collector.deferAfter(record.Op)
+		if record.Forgotten != 0 { // a large file leaves its extents to the queue
+			lr.collector.deferExtents()
+		}
 	}
 	se := lr.sessions.byID[p.item.Session]
 	if se == nil {

@@ -337,11 +337,31 @@ func (x *CancelOp) Wire(c *wire.Coder) { wire.Uint(c, &x.ID) }
 type LogRecord struct {
 	Now int64 // Unix nanoseconds
 	Op  Op
+	// Forgotten, if not 0, is the inode whose last name Op removes, and which the client will never
+	// use again. The leader clears it unless that holds for all sessions. Otherwise the inode is
+	// deleted with its name, and never becomes an orphan. The field needs ClusterV5.
+	Forgotten Ino
 }
 
-// Wire codes the fields in order.
+// kindForgotten and the inode precede the operation of a LogRecord that has Forgotten.
+const kindForgotten OpKind = 62
+
+// Wire codes the time, Forgotten if it is set, and the operation.
 func (x *LogRecord) Wire(c *wire.Coder) {
 	c.I64(&x.Now)
+	k := kindForgotten
+	if !c.Decoding() && x.Forgotten == 0 {
+		k = leadingKind(x.Op)
+	}
+	wire.Uint(c, &k)
+	if k != kindForgotten {
+		wireAfterKind(c, k, &x.Op)
+		return
+	}
+	wire.Uint(c, &x.Forgotten)
+	if x.Forgotten == 0 {
+		c.Fail("inode 0 is forgotten")
+	}
 	WireOp(c, &x.Op)
 }
 

@@ -139,12 +139,22 @@ func newRead(k OpKind) describedOp {
 func WireOp(c *wire.Coder, p *Op) {
 	var k OpKind
 	if !c.Decoding() {
-		k = (*p).Kind()
-		if ConditionOf(*p) != nil {
-			k = kindCondition
-		}
+		k = leadingKind(*p)
 	}
 	wire.Uint(c, &k)
+	wireAfterKind(c, k, p)
+}
+
+// leadingKind returns the first byte of an operation's encoding.
+func leadingKind(op Op) OpKind {
+	if ConditionOf(op) != nil {
+		return kindCondition
+	}
+	return op.Kind()
+}
+
+// wireAfterKind codes the rest of an operation whose leadingKind is k.
+func wireAfterKind(c *wire.Coder, k OpKind, p *Op) {
 	if k == kindCondition {
 		wireConditional(c, p)
 		return

@@ -37,7 +37,7 @@ func TestDirQuotaHistories(t *testing.T) {
 			h.deleteAll()
 		})
 	}
-	for _, event := range []string{"merged", "rollback", "quota", "cross_device", "compared", "nested", "hard link"} {
+	for _, event := range []string{"merged", "rollback", "quota", "cross_device", "compared", "nested", "hard link", "forgotten"} {
 		if counts[event] == 0 {
 			t.Errorf("no history had the event %q", event)
 		}

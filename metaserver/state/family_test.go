@@ -33,6 +33,9 @@ func TestFamilyHistories(t *testing.T) {
 				if seed%4 >= 2 && step >= 100 && step%10 == 0 {
 					h.changeTimeline(pick(h.r, h.drives))
 				}
+				if seed%4 == 3 && step == 500 {
+					h.do(&RaiseVersion{Version: meta.ClusterV5})
+				}
 				if step%150 == 0 {
 					h.verify()
 				}
@@ -40,7 +43,7 @@ func TestFamilyHistories(t *testing.T) {
 			h.deleteAll()
 		})
 	}
-	for _, event := range []string{"merged", "conflict", "abandoned", "rollback", "rename", "relocation", "pruned", "several pages"} {
+	for _, event := range []string{"merged", "conflict", "abandoned", "rollback", "rename", "relocation", "pruned", "several pages", "forgotten"} {
 		if counts[event] == 0 {
 			t.Errorf("no history had the event %q", event)
 		}

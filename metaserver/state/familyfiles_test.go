@@ -84,6 +84,8 @@ func (h *scenario) changeFiles(d *modelDrive) {
 		d.files[to] = f
 	case n < 8 && h.try(d, &meta.Rename{OldParent: parent, OldName: path.Base(p), NewParent: toDir, NewName: toName}):
 		d.files.rename(p, to)
+	case n == 8 && h.serial%2 == 0 && h.removeForgotten(d, p):
+		d.files.remove(p)
 	case n == 8 && (h.try(d, &meta.Unlink{Parent: parent, Name: path.Base(p)}) || h.try(d, &meta.Rmdir{Parent: parent, Name: path.Base(p)})):
 		d.files.remove(p)
 	case f.mode&meta.ModeType == meta.ModeSymlink:
@@ -99,6 +101,33 @@ func (h *scenario) changeFiles(d *modelDrive) {
 	case !f.isDir():
 		h.changeContent(d, f, ino)
 	}
+}
+
+// removeForgotten removes a file or an empty directory with a log record that also deletes it, unless it has another name.
+func (h *scenario) removeForgotten(d *modelDrive, p string) bool {
+	if p == "/" || slices.ContainsFunc(d.files.paths(), func(other string) bool { return path.Dir(other) == p }) {
+		return false
+	}
+	parent := h.ino(d, path.Dir(p))
+	record := meta.LogRecord{Now: h.now(), Op: &meta.Unlink{Parent: parent, Name: path.Base(p)}, Forgotten: h.ino(d, p)}
+	if d.files[p].isDir() {
+		record.Op = &meta.Rmdir{Parent: parent, Name: path.Base(p)}
+	}
+	s, err := FindSession(h.view(), d.session.Session)
+	h.must(err)
+	if o := h.apply(Item{Session: s.ID, Epoch: s.Epoch, First: s.LastLogSeq + 1, Records: []meta.LogRecord{record}})[0]; o.Err != nil {
+		h.t.Fatal(o.Err)
+	}
+	res, err := h.space(d).Read(h.view(), &meta.GetAttr{Ino: record.Forgotten})
+	if errs.Is(err, errs.Stale) {
+		h.counts["forgotten"]++
+		return true
+	}
+	h.must(err)
+	if res.(*meta.AttrResult).Attr.Nlink == 0 {
+		h.t.Fatalf("%s has become an orphan", p)
+	}
+	return true
 }
 
 func (h *scenario) changeContent(d *modelDrive, f *copiedFile, ino meta.Ino) {

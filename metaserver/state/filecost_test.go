@@ -94,15 +94,28 @@ func (p *project) create() {
 	}
 }
 
-// remove unlinks the files, and then resolves the orphans as the leader does.
+// remove unlinks files that the kernel forgets at once.
 func (p *project) remove() {
+	p.unlink(true)
+	p.files = nil
+}
+
+func (p *project) unlink(forgotten bool) {
 	for files := range slices.Chunk(p.files, filesInEntry) {
 		for _, f := range files {
 			p.log(&meta.Unlink{Parent: f.Dir, Name: f.Name})
 			p.named = append(p.named, f.ino)
+			if forgotten {
+				p.agent.log[len(p.agent.log)-1].Forgotten = f.ino
+			}
 		}
 		p.send()
 	}
+}
+
+// removeAsOrphans unlinks the files, and then resolves the orphans as the leader does.
+func (p *project) removeAsOrphans() {
+	p.unlink(false)
 	for files := range slices.Chunk(p.files, filesInEntry) {
 		resolve := &ResolveOrphans{Drive: p.drive}
 		for _, f := range files {
@@ -141,9 +154,12 @@ var fileWorkloads = []struct {
 	{"create", false, false, (*project).create, fileCost{keys: 3.2, gets: 12, scans: 0.01, searches: 0.03}},
 	{"create with a history", true, false, (*project).create, fileCost{keys: 3.5, gets: 19, scans: 0.01, searches: 0.03}},
 	{"create in a fork", true, true, (*project).create, fileCost{keys: 3.2, gets: 21, scans: 0.01, searches: 0.03}},
-	{"remove", false, false, (*project).remove, fileCost{keys: 8.2, gets: 14, scans: 0.01, searches: 0.15}},
-	{"remove with a history", true, false, (*project).remove, fileCost{keys: 17.5, gets: 22, scans: 0.01, searches: 0.15}},
-	{"remove in a fork", true, true, (*project).remove, fileCost{keys: 8.2, gets: 29, scans: 0.01, searches: 0.15}},
+	{"remove", false, false, (*project).remove, fileCost{keys: 3.2, gets: 14, scans: 0.01, searches: 0.15}},
+	{"remove with a history", true, false, (*project).remove, fileCost{keys: 6.5, gets: 22, scans: 0.01, searches: 0.15}},
+	{"remove in a fork", true, true, (*project).remove, fileCost{keys: 3.2, gets: 29, scans: 0.01, searches: 0.15}},
+	{"orphan", false, false, (*project).removeAsOrphans, fileCost{keys: 8.2, gets: 14, scans: 0.01, searches: 0.15}},
+	{"orphan with a history", true, false, (*project).removeAsOrphans, fileCost{keys: 16.5, gets: 22, scans: 0.01, searches: 0.15}},
+	{"orphan in a fork", true, true, (*project).removeAsOrphans, fileCost{keys: 8.2, gets: 29, scans: 0.01, searches: 0.15}},
 }
 
 func filledProject(tb testing.TB, history, fork bool) *project {

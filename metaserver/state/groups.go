@@ -34,17 +34,27 @@ type GroupRun struct{ First, Last uint64 }
 // Groups lists the locality groups that AllocGroups gave a session, ascending.
 func Groups(v kv.View, id meta.SessionID) ([]GroupRun, error) {
 	var list []GroupRun
+	err := scanGroups(v, id, keyGroups(id), func(run GroupRun) bool {
+		list = append(list, run)
+		return true
+	})
+	return list, err
+}
+
+// scanGroups calls fn with a session's runs from the key from on, until it returns false.
+func scanGroups(v kv.View, id meta.SessionID, from []byte, fn func(GroupRun) bool) error {
 	var bad error
 	pre := keyGroups(id)
-	err := v.Scan(pre, kv.PrefixEnd(pre), func(k, b []byte) bool {
+	err := v.Scan(from, kv.PrefixEnd(pre), func(k, b []byte) bool {
 		var first counter
-		if bad = decode(b, &first); bad == nil {
-			list = append(list, GroupRun{first.n, binary.BigEndian.Uint64(k[len(pre):])})
-		}
-		return bad == nil
+		bad = decode(b, &first)
+		return bad == nil && fn(GroupRun{first.n, binary.BigEndian.Uint64(k[len(pre):])})
 	})
-	return list, cmp.Or(err, bad)
+	return cmp.Or(err, bad)
 }
+
+// has is false for group 0, which belongs to no session.
+func (r GroupRun) has(group uint64) bool { return group != 0 && r.First <= group && group <= r.Last }
 
 // FirstGroup reads the result of AllocGroups: the groups are [first, first+N).
 func FirstGroup(res meta.Result) (first uint64, err error) {
@@ -92,20 +102,18 @@ func (x *AllocGroups) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, er
 // it ends: one that was found is not looked for again.
 func checkOwnGroup(v kv.View, s *Session, ino meta.Ino) error {
 	group := uint64(ino) >> meta.SlotBits
-	if group != 0 && group == s.ownGroup {
+	if s.ownGroups.has(group) {
 		return nil
 	}
-	own := false
-	err := scanRange(v, keyGroupsTo(s.ID, group), kv.PrefixEnd(keyGroups(s.ID)), func(first *counter) bool {
-		own = first.n <= group
+	err := scanGroups(v, s.ID, keyGroupsTo(s.ID, group), func(run GroupRun) bool {
+		s.ownGroups = run
 		return false
 	})
 	if err != nil {
 		return err
 	}
-	if !own {
+	if !s.ownGroups.has(group) {
 		return errs.E("session.make", errs.Invalid, fmt.Sprintf("locality group %d of inode %d is not the session's", group, ino), nil)
 	}
-	s.ownGroup = group
 	return nil
 }

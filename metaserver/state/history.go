@@ -153,7 +153,11 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *la
 	if m.version < meta.ClusterV5 {
 		return r.Execute(s.Token.Author(), op, apply)
 	}
-	return r.Execute(history.AuthorOf(&s.Token, s.Client), op, apply)
+	if s.author == "" {
+		s.author = history.AuthorOf(&s.Token, s.Client)
+	}
+	r.KeepsWritesOfDeleted = true
+	return r.Execute(s.author, op, apply)
 }
 
 // keyPatchHistory is the key of the records in a patch that carry its changes for the history. The key is never stored.

@@ -30,7 +30,8 @@ type Session struct {
 	Poisoned   bool // its log was refused; nothing of it is executed any more
 	Token      meta.TokenFacts
 
-	ownGroup uint64 // found to be its own since it was loaded, or 0; see checkOwnGroup
+	ownGroups GroupRun // found to be its own since it was loaded, or zero; see checkOwnGroup
+	author    string   // of its changes in a history, once that has been needed
 }
 
 // Wire codes the fields in order.
@@ -483,7 +484,7 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 		}
 	}
 	in := m.space(&d.DriveState)
-	in.AppendOnly = s.Mode == meta.AppendOnly
+	in.AppendOnly, in.Scratch = s.Mode == meta.AppendOnly, &d.scratch
 	if in.Writer, err = confinedWriter(tx, s, op); err != nil {
 		return nil, err
 	}
@@ -508,6 +509,7 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, drive *sessionDrive, rec *meta.LogRecord, check *logChecker) error {
 	st := tree.Stamp{Index: index, Now: rec.Now, Version: m.version}
 	_, err := m.execute(tx, s, drive, rec.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
+		in.Forgotten = rec.Forgotten
 		return check.execute(tx, st, d, in, rec.Op)
 	})
 	return err

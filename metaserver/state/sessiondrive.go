@@ -7,6 +7,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
 // sessionDrive is what the operations of one item need of their session's drive. It is read once for all of them.
@@ -17,6 +18,8 @@ type sessionDrive struct {
 
 	head   *layers.View // nil for a plain drive
 	opened bool
+
+	scratch tree.Scratch
 }
 
 // load fails with errs.Again while a merge changes the drive.

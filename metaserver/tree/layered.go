@@ -2,6 +2,7 @@ package tree
 
 import (
 	"cmp"
+	"math"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
@@ -39,6 +40,32 @@ type failedView struct{ err error }
 func (v failedView) Get([]byte) ([]byte, bool, error)                 { return nil, false, v.err }
 func (v failedView) Scan(_, _ []byte, _ func(_, _ []byte) bool) error { return v.err }
 
+// skipBasesForNewKeys tells a fork's view which keys its bases cannot have: those with an inode or a content
+// id that was allocated after the fork was made. A new file then costs no more reads than in a plain drive.
+func (u *unit) skipBasesForNewKeys() error {
+	if u.layered == nil || u.layered.Layer().Depth == 0 || u.layered.NeverInherited != nil {
+		return nil
+	}
+	base := counters{NextGroup: math.MaxUint64, NextContent: math.MaxUint64}
+	val, err := u.layered.InBase(u.counterKey())
+	if err == nil && len(val) > 0 {
+		err = decode(u.counterKey(), val, &base)
+	}
+	if err != nil {
+		return err
+	}
+	u.layered.NeverInherited = func(k []byte) bool {
+		switch k[0] {
+		case prefixInode, prefixEntry:
+			return keyInt(k, 1)>>meta.SlotBits >= base.NextGroup
+		case prefixExtent:
+			return keyInt(k, 1) >= base.NextContent
+		}
+		return false
+	}
+	return nil
+}
+
 // ledger sums the extent records that enter and leave the store. An extent that a layered
 // drive loses keeps its block while a snapshot has the record.
 type ledger struct {
@@ -72,7 +99,7 @@ func (u *unit) writeVersioned() error {
 			return err
 		}
 	}
-	u.edits, u.deltas, u.stored.deltas = nil, u.stored.deltas, nil
+	u.edits, u.deltas, u.stored.deltas = u.edits[:0], u.stored.deltas, nil
 	return u.stored.err
 }
 

@@ -48,7 +48,8 @@ func (u *unit) create(x *meta.Make) (meta.Result, error) {
 
 // addInode creates the inode of x in dir, without an entry.
 func (u *unit) addInode(dir *node, x *meta.Make, mode uint32, ino meta.Ino) *node {
-	n := &node{inode: inode{Attr: rules.Born(&dir.Attr, x, mode, ino, u.st.Now), Parent: dir.Ino}, dirty: true}
+	n := u.newNode()
+	n.Attr, n.Parent, n.dirty = rules.Born(&dir.Attr, x, mode, ino, u.st.Now), dir.Ino, true
 	if mode&meta.ModeType == meta.ModeSymlink {
 		n.Target = x.Target
 	}

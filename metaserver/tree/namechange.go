@@ -17,6 +17,7 @@ type NameChange struct {
 	Dir           bool
 	Ino           meta.Ino
 	Linked        bool // it changes a file that has other names too
+	Deleted       bool // it has removed the last name of an inode
 
 	opens bool // it may find the name in use, and change nothing
 }
@@ -148,7 +149,12 @@ func (f *PathFinder) at(op meta.ChangeOp, dir meta.Ino, name string) (*NameChang
 
 // After completes c with the result of its operation, and reports whether that has changed anything.
 func (f *PathFinder) After(c *NameChange, res meta.Result) bool {
-	if c.Dir && (c.Op == meta.Renamed || c.Op == meta.Removed) {
+	if removed, ok := res.(*meta.AttrResult); ok && c.Op == meta.Removed {
+		c.Deleted = removed.Attr.Nlink == 0
+		delete(f.dirs, removed.Attr.Ino) // a directory was empty, so no other path leads through it
+	}
+	// Earlier releases forget all paths at each removal of a directory. That shows only if a search then fails.
+	if c.Dir && (c.Op == meta.Renamed || c.Op == meta.Removed && f.searched) {
 		f.forgetPaths()
 	}
 	made, ok := res.(*meta.EntryResult)

@@ -68,12 +68,15 @@ func (u *unit) remove(dir, n *node, name string) (meta.Result, error) {
 }
 
 // unlinked books that a link of n, a name in dir, is gone. The last one makes it
-// an orphan.
+// an orphan, or deletes it if it is Forgotten.
 func (u *unit) unlinked(n, dir *node, name string) error {
 	n.relinked = true
 	switch n.Nlink {
 	case 0:
 		n.Parent = 0
+		if n.Ino == u.Forgotten {
+			return u.die(n)
+		}
 		o := orphan{Since: u.st.Index, Dir: dir.Ino, Name: name}
 		if u.Bound || u.count.DirQuotas > 0 {
 			var err error
@@ -109,7 +112,7 @@ func (u *unit) lastParent(n *node, gone meta.Ino) error {
 	return err
 }
 
-// die removes an orphan for good: the record at once, the rest now if it is
+// die removes an inode without a name for good: the record at once, the rest now if it is
 // little and through the queue if not.
 func (u *unit) die(n *node) error {
 	if n.Extents > 0 {
@@ -120,7 +123,6 @@ func (u *unit) die(n *node) error {
 	if n.XattrKeys > 0 {
 		u.enqueueGC(gcXattrs, uint64(n.Ino), gcTask{})
 	}
-	u.del(u.orphanKey(n.Ino))
 	u.resize(n, 0, n.Bytes)
 	u.count.Files--
 	u.dirty, n.dead = true, true
@@ -238,6 +240,7 @@ func (u *unit) settle(ino meta.Ino, o orphan) error {
 	if err != nil {
 		return err
 	}
+	u.del(u.orphanKey(ino))
 	return u.die(n)
 }
 

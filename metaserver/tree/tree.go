@@ -22,6 +22,9 @@ type Space struct {
 	// Head, if set, is the layer's view of the transaction to which operations are applied. They otherwise open their own.
 	Head *layers.View
 
+	// Scratch, if set, saves Apply allocations. Spaces that share it must not be used concurrently.
+	Scratch *Scratch
+
 	// cut replaces maxCut: in tests, so that small files reach the queue, and
 	// for Unbounded. It must be the same on all replicas; usually it is 0.
 	cut int
@@ -37,6 +40,10 @@ type Space struct {
 	// Writer, if not 0, is a session whose writes may name only the blocks that it
 	// published itself. Otherwise it could read any block by putting it into a file.
 	Writer meta.SessionID
+
+	// Forgotten, if not 0, is an inode that no session pins. If it loses its last name, it
+	// is deleted at once instead of becoming an orphan.
+	Forgotten meta.Ino
 
 	// Overdraft, if set, bounds how far operations go beyond the quotas.
 	Overdraft *Overdraft
@@ -101,7 +108,7 @@ func (s Space) Init(tx kv.Tx, st Stamp, mode uint32, uid, gid uint32) error {
 // errs.Again (run ReclaimStep, then repeat). See the package doc for what an
 // error leaves behind. meta.LateAck is not a namespace operation: see LateAck.
 func (s Space) Apply(tx kv.Tx, st Stamp, op meta.Op) (meta.Result, error) {
-	return s.newUnit(tx, st).apply(op, Unlimited)
+	return s.scratchUnit(tx, st).apply(op, Unlimited)
 }
 
 // ApplyWithin is Apply under a quota. It returns errs.Quota if the drive would grow
@@ -110,13 +117,16 @@ func (s Space) Apply(tx kv.Tx, st Stamp, op meta.Op) (meta.Result, error) {
 // collection, or it is not known yet whether an unlinked file is still in use.
 // The same holds for the quotas of directories: see FullDirectory.
 func (s Space) ApplyWithin(tx kv.Tx, st Stamp, op meta.Op, quota Room) (meta.Result, error) {
-	u := s.newUnit(tx, st)
+	u := s.scratchUnit(tx, st)
 	u.enforce = true
 	return u.apply(op, quota)
 }
 
 func (u *unit) apply(op meta.Op, quota Room) (meta.Result, error) {
 	if err := u.loadCounters(); err != nil {
+		return nil, err
+	}
+	if err := u.skipBasesForNewKeys(); err != nil {
 		return nil, err
 	}
 	before := u.count

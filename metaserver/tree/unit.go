@@ -35,6 +35,8 @@ type unit struct {
 	// enforce: growth beyond the quota of a directory is refused.
 	enforce bool
 	excess  excess
+
+	spareNodes []node // for newNode
 }
 
 // node is an inode in use by a unit.
@@ -51,11 +53,47 @@ type node struct {
 type edit struct{ key, val []byte }
 
 func (s Space) newUnit(tx kv.Tx, st Stamp) *unit {
+	u := new(unit)
+	u.start(s, tx, st)
+	return u
+}
+
+func (u *unit) start(s Space, tx kv.Tx, st Stamp) {
 	var v kv.View = s.Head
 	if s.Head == nil {
 		v = s.view(tx)
 	}
-	return &unit{Space: s, store: tx, tx: v, layered: layered(v), st: st}
+	u.Space, u.store, u.tx, u.layered, u.st = s, tx, v, layered(v), st
+}
+
+// Scratch is the memory for an operation on a small file. To allocate it for each operation would be
+// a third of what a replica allocates. The zero value is ready.
+type Scratch struct {
+	unit       unit
+	nodeMemory [2]node
+	nodeList   [2]*node
+	editList   [8]edit
+}
+
+// scratchUnit is newUnit for a unit that is needed only until the next call.
+func (s Space) scratchUnit(tx kv.Tx, st Stamp) *unit {
+	if s.Scratch == nil {
+		s.Scratch = new(Scratch)
+	}
+	m, u := s.Scratch, &s.Scratch.unit
+	*m = Scratch{}
+	u.start(s, tx, st)
+	u.spareNodes, u.nodes, u.edits = m.nodeMemory[:], m.nodeList[:0], m.editList[:0]
+	return u
+}
+
+// newNode returns a zero node.
+func (u *unit) newNode() (n *node) {
+	if len(u.spareNodes) == 0 {
+		return new(node)
+	}
+	n, u.spareNodes = &u.spareNodes[0], u.spareNodes[1:]
+	return n
 }
 
 func (u *unit) stamp() rules.Stamp { return rules.Stamp{Now: u.st.Now, Version: u.Version} }
@@ -78,7 +116,7 @@ func (u *unit) load(ino meta.Ino) (*node, error) {
 			return n, nil
 		}
 	}
-	n := new(node)
+	n := u.newNode()
 	if err := u.readInode(u.tx, ino, &n.inode); err != nil {
 		return nil, err
 	}
@@ -105,15 +143,7 @@ func (u *unit) loadEntry(e entry) (*node, error) {
 	return n, err
 }
 
-// usualEdits is enough for an operation on a small file.
-const usualEdits = 6
-
-func (u *unit) set(k, val []byte) {
-	if u.edits == nil {
-		u.edits = make([]edit, 0, usualEdits)
-	}
-	u.edits = append(u.edits, edit{k, val})
-}
+func (u *unit) set(k, val []byte) { u.edits = append(u.edits, edit{k, val}) }
 
 func (u *unit) del(k []byte) { u.set(k, nil) }
 

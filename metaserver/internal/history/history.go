@@ -56,7 +56,7 @@ const (
 	kindMoment = 'm' // number -> moment
 	kindPage   = 'r' // number -> page
 	kindIndex  = 'x' // segment, level, digit -> node
-	kindWrite  = 'w' // hash of a path -> position of the path's last record, if that record is a write
+	kindWrite  = 'w' // hash of a path -> position of the path's last record, if that record is a write; but see KeepsWritesOfDeleted
 )
 
 const (

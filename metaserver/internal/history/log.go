@@ -111,11 +111,11 @@ func (l *log) lastWrite(path string) (*record, error) {
 	return l.at(position)
 }
 
-// noteWrite updates what lastWrite returns, given the newest record of a path.
-func (l *log) noteWrite(r *record) {
+// noteWrite updates what lastWrite returns, given the newest record of a path and its position.
+func (l *log) noteWrite(r *record, position uint64) {
 	if r.Op == meta.Written && r.Via == "" {
-		l.tx.Set(l.writeKey(r.path()), binary.AppendUvarint(nil, r.position))
-	} else if r.Op != meta.Created { // a creation follows a removal, which has deleted the key already
+		l.tx.Set(l.writeKey(r.path()), binary.AppendUvarint(nil, position))
+	} else if r.Op != meta.Created { // a creation follows a removal, which has deleted the key if that matters
 		l.tx.Delete(l.writeKey(r.path()))
 	}
 }
@@ -131,7 +131,6 @@ func (l *log) append(r record) error {
 	r.position, r.Interval = l.Next, l.Last
 	p.records = append(slices.Grow(p.records, pageRecords-len(p.records)), r)
 	l.touch(&r)
-	l.noteWrite(&r)
 	l.positions[hashOf("", r.path())] = r.position
 	l.Next, l.Records, l.Entries = l.Next+1, l.Records+1, l.Entries+1
 	if l.Next%segmentRecords == 0 {

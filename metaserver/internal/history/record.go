@@ -24,6 +24,10 @@ const (
 // Recorder records the operations on one drive. It buffers its writes, so until Flush nothing
 // else may use the drive's history, or change the drive.
 type Recorder struct {
+	// KeepsWritesOfDeleted needs meta.ClusterV5. A removal that deletes a file then leaves the path's
+	// kindWrite key to expiry, which saves a random read. No later file at that path has the same inode, so none continues the write.
+	KeepsWritesOfDeleted bool
+
 	log
 	now   int64
 	paths *tree.PathFinder
@@ -158,9 +162,13 @@ func (r *Recorder) add(author, via string, c *tree.NameChange) error {
 	} else if c.Op == meta.Renamed {
 		departure := rec
 		departure.Departure = true
+		r.noteWrite(&departure, r.Next)
 		if err := r.append(departure); err != nil {
 			return err
 		}
+	}
+	if !c.Deleted || !r.KeepsWritesOfDeleted {
+		r.noteWrite(&rec, r.Next)
 	}
 	return r.append(rec)
 }
@@ -180,7 +188,7 @@ func (r *Recorder) join(rec *record) (joined bool, _ error) {
 	}
 	if last.Op == meta.AttrsSet && rec.Op == meta.Written {
 		last.Op = meta.Written
-		r.noteWrite(last)
+		r.noteWrite(last, last.position)
 	} else if r.now-last.Time < timePrecision {
 		return true, nil
 	}

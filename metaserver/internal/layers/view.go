@@ -2,6 +2,7 @@ package layers
 
 import (
 	"bytes"
+	"slices"
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
@@ -12,6 +13,9 @@ import (
 type View struct {
 	Store kv.View
 	chain []level // the layer, then its bases
+
+	// NeverInherited, if set, reports keys that no base can have. Reads and writes of them skip the bases.
+	NeverInherited func(key []byte) bool
 
 	deferred bool
 	unlisted []byte // names for a page
@@ -56,12 +60,26 @@ func (v *View) Get(key []byte) ([]byte, bool, error) {
 	chain := v.chain
 	if chain[0].pin == Head && layerOf(key) == v.Layer().ID { // the key is the head's, which saves building it
 		s, err := readHead(v.Store, key)
-		if chain = chain[1:]; s.present || err != nil || len(chain) == 0 {
+		if s.present || err != nil || !v.mayInherit(key) {
 			return s.value, len(s.value) > 0, err
 		}
+		chain = chain[1:]
 	}
 	val, err := resolve(v.Store, chain, nameOf(key))
 	return val, len(val) > 0, err
+}
+
+func (v *View) mayInherit(key []byte) bool {
+	return len(v.chain) > 1 && (v.NeverInherited == nil || !v.NeverInherited(key))
+}
+
+// InBase returns what the bases show for a key, even if the layer has its own value. It returns nil if
+// a base is retired, because Prune may have freed a value that the layer hides.
+func (v *View) InBase(key []byte) ([]byte, error) {
+	if slices.ContainsFunc(v.chain, func(l level) bool { return l.Retired }) {
+		return nil, nil
+	}
+	return resolve(v.Store, v.chain[1:], nameOf(key))
 }
 
 // resolve returns the value of a name in the first level that has it.
@@ -165,7 +183,7 @@ func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
 		return nil
 	}
 	l := v.Layer()
-	if val == nil && len(v.chain) > 1 {
+	if val == nil && v.mayInherit(key) {
 		inherited, err := resolve(tx, v.chain[1:], nameOf(key))
 		if err != nil {
 			return err
