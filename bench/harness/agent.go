@@ -23,9 +23,29 @@ const stepPeriod = 500 * time.Millisecond
 // span is a period of time.
 type span struct{ from, to time.Time }
 
+// routine is what each agent of a fleet does in a step.
+type routine struct {
+	name  string
+	dirs  []string // shared by all agents, like files
+	files []string
+	parts []func(a *agent, step int) error
+	check func(agents []*agent) error
+}
+
+// taskRoutine shares status files and a queue of tasks, without locks.
+var taskRoutine = &routine{
+	name: "fleet", dirs: []string{"status", "queue", "done"}, files: []string{"log"},
+	parts: []func(*agent, int) error{
+		(*agent).writeOwnFiles, (*agent).appendToLog, (*agent).saveStatus, (*agent).readPeers, (*agent).addTask, (*agent).claimTask,
+	},
+	check: checkFleetTasks,
+}
+
 // agent is one member of a fleet.
 type agent struct {
 	python
+	routine *routine
+	peers   int // how many agents the fleet has
 	id      int
 	root    string // the fleet's directory, as the agent's mount shows it
 	random  *rand.Rand
@@ -35,17 +55,22 @@ type agent struct {
 }
 
 // newFleet creates a fleet's directory, and an agent for each path to it.
-func newFleet(roots []string) (agents []*agent, err error) {
-	for _, dir := range []string{"", "/status", "/queue", "/done", "/work"} {
-		if err := os.Mkdir(roots[0]+dir, 0o755); err != nil {
+func newFleet(r *routine, roots []string) (agents []*agent, err error) {
+	for _, dir := range append([]string{"", "work"}, r.dirs...) {
+		if err := os.Mkdir(roots[0]+"/"+dir, 0o755); err != nil {
 			return nil, err
 		}
 	}
-	if err := os.WriteFile(roots[0]+"/log", nil, 0o644); err != nil {
-		return nil, err
+	for _, file := range r.files {
+		if err := os.WriteFile(roots[0]+"/"+file, nil, 0o644); err != nil {
+			return nil, err
+		}
 	}
 	for id, c := range newCallers(len(roots)) {
-		a := &agent{python: python{c}, id: id, root: roots[id], warm: make(chan struct{}), random: rand.New(rand.NewPCG(1, uint64(id)))}
+		a := &agent{
+			python: python{c}, routine: r, peers: len(roots), id: id, root: roots[id],
+			warm: make(chan struct{}), random: rand.New(rand.NewPCG(1, uint64(id))),
+		}
 		if err := os.Mkdir(a.ownDir(), 0o755); err != nil {
 			return nil, err
 		}
@@ -84,8 +109,8 @@ func (a *agent) work(ctx context.Context) error {
 }
 
 func (a *agent) step() error {
-	for _, part := range []func(n int) error{a.writeOwnFiles, a.appendToLog, a.saveStatus, a.readPeers, a.addTask, a.claimTask} {
-		if err := part(len(a.steps)); err != nil {
+	for _, part := range a.routine.parts {
+		if err := part(a, len(a.steps)); err != nil {
 			return err
 		}
 	}

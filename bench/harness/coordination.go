@@ -19,11 +19,8 @@ func sharedCounter(base *trial) {
 
 func incrementCounter(t *sharingTrial, c *caller, dir string, _ int) step {
 	file := t.openLog(c, dir, unix.O_RDWR|unix.O_CREAT)
-	flock := func(how int) error {
-		return c.call("flock", file.path, func() error { return unix.Flock(file.fd, how) })
-	}
 	return func(int) error {
-		if err := flock(unix.LOCK_EX); err != nil {
+		if err := file.flock(unix.LOCK_EX); err != nil {
 			return err
 		}
 		var value [8]byte // an empty file counts as 0
@@ -38,7 +35,7 @@ func incrementCounter(t *sharingTrial, c *caller, dir string, _ int) step {
 			binary.LittleEndian.PutUint64(value[:], binary.LittleEndian.Uint64(value[:])+1)
 			err = transfer("pwrite", unix.Pwrite)
 		}
-		return errors.Join(err, flock(unix.LOCK_UN))
+		return errors.Join(err, file.flock(unix.LOCK_UN))
 	}
 }
 

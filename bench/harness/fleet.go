@@ -26,9 +26,9 @@ func (c *Config) fleetMounts() []int {
 	return slices.Compact(slices.Sorted(slices.Values(c.FleetMounts)))
 }
 
-// pacedAgents measures one agent on each of several numbers of mounts. Each fleet gets new mounts, and every
+// measure runs one agent on each of several numbers of mounts. Each fleet gets new mounts, and every
 // second run starts with the largest, because a later fleet also pays for the work that an earlier one has left.
-func pacedAgents(t *trial) {
+func (r *routine) measure(t *trial) {
 	sizes := t.cfg.fleetMounts()
 	if t.round%2 == 1 {
 		slices.Reverse(sizes)
@@ -36,8 +36,8 @@ func pacedAgents(t *trial) {
 	for _, n := range sizes {
 		t.useMounts(n)
 		t.do(func() error {
-			t.cfg.Progress(fmt.Sprint("fleet of ", n))
-			if err := t.measureFleet(); err != nil {
+			t.cfg.Progress(fmt.Sprint(r.name, " of ", n))
+			if err := t.measureFleet(r); err != nil {
 				return fmt.Errorf("%d mounts: %w", n, err)
 			}
 			return t.dropMounts()
@@ -46,12 +46,12 @@ func pacedAgents(t *trial) {
 }
 
 // measureFleet runs an agent on each of the trial's mounts, in a new directory.
-func (t *trial) measureFleet() error {
+func (t *trial) measureFleet(r *routine) error {
 	var roots []string
 	for _, mount := range t.mounts {
 		roots = append(roots, fmt.Sprint(mount, "/", len(t.mounts)))
 	}
-	agents, err := newFleet(roots)
+	agents, err := newFleet(r, roots)
 	if err != nil {
 		return err
 	}
@@ -77,7 +77,7 @@ func (t *trial) measureFleet() error {
 	if err != nil {
 		return err
 	}
-	if err := errors.Join(checkFleetLog(agents), checkFleetTasks(agents)); err != nil {
+	if err := errors.Join(checkFleetLog(agents), r.check(agents)); err != nil {
 		return err
 	}
 	return t.recordFleet(agents, before, after)
@@ -182,7 +182,7 @@ func (t *trial) recordFleet(agents []*agent, before, after counters) error {
 	}
 	s := Sample{CPU: after.cpuBegun - before.cpuDone, Memory: residentMiB(t.target.processMark)}
 	record := func(m Metric, value float64) {
-		m.Name, s.Value = fmt.Sprintf("fleet of %d: %s", len(agents), m.Name), value
+		m.Name, s.Value = fmt.Sprintf("%s of %d: %s", agents[0].routine.name, len(agents), m.Name), value
 		t.record(m, s)
 	}
 	record(Metric{Name: "median step", Unit: "ms", LowerIsBetter: true, mounts: len(agents)}, median(times))

@@ -23,7 +23,7 @@ func TestFleetChecks(t *testing.T) {
 		`contains ""`:     func(a, b *agent) error { return os.Truncate(a.root+"/status/1", 0) },
 		"own status file": func(a, b *agent) error { return os.Remove(a.root + "/status/0") },
 	} {
-		agents, err := newFleet(slices.Repeat([]string{t.TempDir() + "/fleet"}, 2))
+		agents, err := newFleet(taskRoutine, slices.Repeat([]string{t.TempDir() + "/fleet"}, 2))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -70,5 +70,25 @@ func TestFleetReport(t *testing.T) {
 	var html strings.Builder
 	if err := report.WriteHTML(&html); err != nil || !strings.Contains(html.String(), `points="0,300 300,150 600,0 "`) {
 		t.Errorf("%v, or a wrong curve in:\n%s", err, &html)
+	}
+}
+
+func TestTeamNoticesALostIncrement(t *testing.T) {
+	agents, err := newFleet(teamRoutine, slices.Repeat([]string{t.TempDir() + "/team"}, 2))
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, a := range slices.Repeat(agents, 10) {
+		if err := a.step(); err != nil {
+			t.Fatal(err)
+		}
+		a.steps = append(a.steps, span{})
+	}
+	if err := checkTeamCounter(agents); err != nil {
+		t.Error(err)
+	}
+	agents[0].steps = append(agents[0].steps, span{})
+	if checkTeamCounter(agents) == nil {
+		t.Error("a step without an increment passes the check")
 	}
 }

@@ -42,7 +42,7 @@ type Config struct {
 
 	Delay time.Duration // added to each round trip of the remote targets
 
-	FleetMounts []int // numbers of mounts in the fleet workload; empty for 4, 16, 64 and 128
+	FleetMounts []int // numbers of mounts in the workloads fleet and team; empty for 4, 16, 64 and 128
 
 	Files     int           // size of the metadata workloads and of the generated tree
 	TreeFiles int           // size of the tree workload's generated tree; 0 for Files
@@ -86,8 +86,8 @@ func (c *Config) validate() error {
 			return usage("choose from "+strings.Join(WorkloadNames(), ", "), "unknown workload %q", name)
 		}
 	}
-	if len(c.FleetMounts) > 0 && !slices.Contains(c.Workloads, "fleet") {
-		return usage("add --workloads fleet", "--fleet-mounts applies only to the workload fleet")
+	if len(c.FleetMounts) > 0 && !slices.Contains(c.Workloads, "fleet") && !slices.Contains(c.Workloads, "team") {
+		return usage("add --workloads fleet or --workloads team", "--fleet-mounts applies only to the workloads fleet and team")
 	}
 	if err := c.validateTargets(); err != nil {
 		return err

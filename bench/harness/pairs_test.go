@@ -109,7 +109,7 @@ func mountFleet(b *testing.B, t *trial, mounts int, ownTokens bool) mountedFleet
 		})
 	}
 	must(b, mounting.Wait())
-	agents, err := newFleet(roots)
+	agents, err := newFleet(taskRoutine, roots)
 	must(b, err)
 	return mountedFleet{t, agents}
 }

@@ -17,11 +17,16 @@ func (d descriptor) size() (int64, error) {
 	return st.Size, err
 }
 
-func (d descriptor) seek(whence int) error {
-	return d.call("lseek", d.path, func() error {
-		_, err := unix.Seek(d.fd, 0, whence)
+func (d descriptor) seek(offset int64, whence int) (position int64, err error) {
+	err = d.call("lseek", d.path, func() (err error) {
+		position, err = unix.Seek(d.fd, offset, whence)
 		return err
 	})
+	return position, err
+}
+
+func (d descriptor) flock(how int) error {
+	return d.call("flock", d.path, func() error { return unix.Flock(d.fd, how) })
 }
 
 // withFile is "with open(path) as f: use(f)".
@@ -35,13 +40,15 @@ func (p python) withFile(path string, flags int, use func(descriptor) error) (er
 		return err
 	}
 	if flags&unix.O_APPEND != 0 {
-		if err := d.seek(io.SeekEnd); err != nil {
+		if _, err := d.seek(0, io.SeekEnd); err != nil {
 			return err
 		}
 	}
 	_, _ = unix.IoctlGetTermios(d.fd, unix.TCGETS) // isatty, to which any error means no
-	if err := errors.Join(d.seek(io.SeekCurrent), d.seek(io.SeekCurrent)); err != nil {
-		return err
+	for range 2 {
+		if _, err := d.seek(0, io.SeekCurrent); err != nil {
+			return err
+		}
 	}
 	return use(d)
 }
@@ -52,23 +59,38 @@ func (p python) writeText(path string, mode int, text string) error {
 }
 
 // readText is open(path).read(), for a file that fits into the caller's buffer.
-func (p python) readText(path string) (string, error) {
-	var length int
-	err := p.withFile(path, unix.O_RDONLY, func(d descriptor) error {
-		size, err := d.size()
-		end := min(int(size)+1, len(p.buffer))
-		for n := -1; err == nil && n != 0; length += max(n, 0) {
-			if length == end { // it has grown
-				end = len(p.buffer)
-			}
-			err = d.call("read", path, func() (err error) {
-				n, err = unix.Read(d.fd, p.buffer[length:end])
-				return err
-			})
-		}
+func (p python) readText(path string) (text string, err error) {
+	err = p.withFile(path, unix.O_RDONLY, func(d descriptor) (err error) {
+		text, err = d.readRest(0)
 		return err
 	})
-	return string(p.buffer[:length]), err
+	return text, err
+}
+
+// readRest is f.read() at a position, for a rest that fits into the caller's buffer.
+func (d descriptor) readRest(position int64) (string, error) {
+	size, err := d.size()
+	length, end := 0, min(int(max(size-position, 0))+1, len(d.buffer))
+	for n := -1; err == nil && n != 0; length += max(n, 0) {
+		if length == end { // it has grown
+			end = len(d.buffer)
+		}
+		err = d.call("read", d.path, func() (err error) {
+			n, err = unix.Read(d.fd, d.buffer[length:end])
+			return err
+		})
+	}
+	return string(d.buffer[:length]), err
+}
+
+// exists is os.path.exists(path).
+func (p python) exists(path string) (bool, error) {
+	var st unix.Stat_t
+	err := p.call("stat", path, func() error { return unix.Stat(path, &st) })
+	if errors.Is(err, unix.ENOENT) {
+		return false, nil
+	}
+	return err == nil, err
 }
 
 // listDir is os.listdir(path).

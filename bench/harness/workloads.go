@@ -57,7 +57,8 @@ var workloads = []workload{
 	{name: "log16", run: sharedLog, peers: manyPeers},
 	{name: "poll16", run: awaitedFile, peers: manyPeers},
 	{name: "contention", run: contention, peers: 1},
-	{name: "fleet", run: pacedAgents, grows: true, ifNamed: true},
+	{name: "fleet", run: taskRoutine.measure, grows: true, ifNamed: true},
+	{name: "team", run: teamRoutine.measure, grows: true, ifNamed: true},
 	{name: "fairness", run: fairness, tenants: true, ifNamed: true},
 	{name: "large-tree", run: largeTree, programs: []string{"git"}, prepare: (*sources).makeSmallFiles, tenants: true, ifNamed: true},
 }

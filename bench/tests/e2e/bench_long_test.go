@@ -36,8 +36,8 @@ func TestBenchWorkday(t *testing.T) {
 func TestBenchFleet(t *testing.T) {
 	fit(t, "mkfs.ext4", "fio")
 	rows := runBench(t, "--targets", "untrusted3,containers,drive@same", "--program", "same="+binary,
-		"--workloads", "fleet,write64k", "--fleet-mounts", "2,4", "--runs", "2", "--duration", "2s", "--size", "1MiB")
-	for _, name := range []string{"fleet of 2: median step", "fleet of 4: round trips for each step", "sequential 64 KiB writes + fsync"} {
+		"--workloads", "fleet,team,write64k", "--fleet-mounts", "2,4", "--runs", "2", "--duration", "2s", "--size", "1MiB")
+	for _, name := range []string{"fleet of 2: median step", "fleet of 4: round trips for each step", "team of 4: steps done", "sequential 64 KiB writes + fsync"} {
 		checkMeasured(t, rows, name, "untrusted3", "containers", "drive@same")
 	}
 }

@@ -65,7 +65,7 @@ func benchCommands(in *Input) []*Command {
 		{Name: "delay", To: durationVar(&o.delay), Value: "TIME", Help: "add this to each network round trip of the remote targets"},
 		{Name: "tree", To: stringVar(&o.tree), Given: &o.treeGiven, Value: "DIR", Help: "use this source tree instead of a generated one"},
 		{Name: "quick", To: boolVar(&o.quick), Help: "change the defaults to --runs 1 --files 300 --size 32MiB --duration 300ms"},
-		{Name: "fleet-mounts", To: stringVar(&o.fleetMounts), Value: "LIST", Help: "numbers of mounts in the fleet workload (default: 4,16,64,128)"},
+		{Name: "fleet-mounts", To: stringVar(&o.fleetMounts), Value: "LIST", Help: "numbers of mounts in the workloads fleet and team (default: 4,16,64,128)"},
 		{Name: "growth-mounts", To: stringVar(&o.growthMounts), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of mounts"},
 		{Name: "growth-files", To: stringVar(&o.growthFiles), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of files"},
 		{Name: "sandboxes", To: boolVar(&o.sandboxes), Help: "instead of the workloads, measure sandboxes that share a drive, on the platform of \"agentdrive env\""},
