@@ -409,7 +409,8 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 			return ctx.Err()
 		}
 	}
-	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1", meta.HeaderAccessLeases, "1", meta.HeaderDrive, fmt.Sprint(r.drive.Load()))
+	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1", meta.HeaderAccessLeases, "1",
+		meta.HeaderContendedFiles, "1", meta.HeaderDrive, fmt.Sprint(r.drive.Load()))
 	if r.actor != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderActor, r.actor)
 	}

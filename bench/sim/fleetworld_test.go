@@ -221,7 +221,7 @@ func (m *fleetMount) post(ev client_core.Event) {
 			}
 			m.stream = ef.Stream
 			f.post(core.StreamOpened{
-				Stream: stream, RefreshesMaps: true, ReportsUse: true, KeepsProofs: true, AccessLeases: true, Keyless: f.guests,
+				Stream: stream, RefreshesMaps: true, ReportsUse: true, KeepsProofs: true, AccessLeases: true, ContendedFiles: true, Keyless: f.guests,
 			})
 			answer(linkDelay, client_core.StreamUp{Stream: ef.Stream})
 		case client_core.Send:

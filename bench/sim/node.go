@@ -443,7 +443,10 @@ func (n *node) accept(k *conn) {
 	n.lastConn++
 	k.server = n.lastConn
 	n.conns[k.server] = k
-	n.post(core.StreamOpened{Stream: k.server, Peer: k.client.name, KeepsProofs: n.w.plan.Untrusted, AccessLeases: n.w.plan.Untrusted, Keyless: k.client.keyless})
+	n.post(core.StreamOpened{
+		Stream: k.server, Peer: k.client.name, KeepsProofs: n.w.plan.Untrusted, AccessLeases: n.w.plan.Untrusted,
+		ContendedFiles: true, Keyless: k.client.keyless,
+	})
 }
 
 func (n *node) crash() {

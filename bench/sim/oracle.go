@@ -435,6 +435,9 @@ func (o *oracle) replied(c *client, f *meta.Reply) {
 	if n := len(f.Grants); n > 0 && f.Grants[n-1].Ino == meta.WholeDrive {
 		o.stats.driveLeases++
 	}
+	if _, ok := f.Outcome.Result.(*meta.MapResult); ok && x.op.Kind() == meta.KindSetLock {
+		o.stats.lockLeases++
+	}
 	switch x.op.Kind() {
 	case meta.KindAcquire, meta.KindSetLock, meta.KindGetLock:
 		return // of the leader's memory

@@ -125,6 +125,7 @@ type Stats struct {
 	Recalls                    int // frames
 	replayed                   int // frames of write logs
 	driveLeases                int
+	lockLeases                 int
 	movedDirs                  int // to another parent, by log records
 	treePages, treeMaps        int
 	Crowded                    int // leases asked back from sessions that had too many
@@ -287,6 +288,7 @@ func (a *Stats) add(b Stats) {
 	a.Recalls += b.Recalls
 	a.replayed += b.replayed
 	a.driveLeases += b.driveLeases
+	a.lockLeases += b.lockLeases
 	a.movedDirs += b.movedDirs
 	a.treePages += b.treePages
 	a.treeMaps += b.treeMaps

@@ -225,7 +225,7 @@ type Answer struct {
 	// kernel's knowledge. The adapter invalidates their attributes before it
 	// writes the reply (rule C11).
 	Stale []meta.Ino
-	// Contended is set with the attributes of a directory that many mounts change: see GetAccess.
+	// Contended is set with the attributes of a directory or file that many mounts change. For a directory, see GetAccess.
 	Contended bool
 }
 

@@ -18,6 +18,11 @@ func (o *op) grantsAccessOnly() bool {
 	return len(o.grants) == 2 && o.grants[1].Kind == meta.LeaseNone && (o.body.Kind() == meta.KindGetAttr || o.body.Kind() == meta.KindFindAbsent)
 }
 
+// reportsContendedFile reports whether the reply to o says that many mounts change its file.
+func (o *op) reportsContendedFile() bool {
+	return o.body.Kind() == meta.KindGetAttr && len(o.grants) == 1 && o.grants[0].Kind == meta.LeaseNone
+}
+
 // applyAccessGrant is applyGrants for an access lease.
 func (lt *leases) applyAccessGrant(o *op) {
 	n := lt.ensureNode(o.grants[0].Ino)

@@ -124,6 +124,7 @@ func TestLeaseGrantedWithLastUnlockIsReleased(t *testing.T) {
 	h.c.pins.pinFromReply(10, true)
 	h.hold(meta.LeaseRead, regular(10, 0, 1))
 	h.c.leases.nodeOf(10).unlinked = true
+	h.c.locks.set(meta.FileLock{Ino: 10, Owner: 1, Kind: meta.LockExcl, End: 9}, false)
 	id := h.request(&meta.SetLock{Lock: meta.FileLock{Ino: 10, Owner: 1, End: 9}})
 	unlock := h.op()
 	h.step(Forget{Ino: 10, N: 1})

@@ -36,6 +36,7 @@ type nodeLocks struct {
 	unsyncedOwners []locks.Owner // owners whose locks have changed locally
 	inFlight       int           // unanswered SetLocks
 	reports        int           // those of them that hand over a local decision
+	broughtLease   bool          // the inode's lease came with a lock
 	waits          []*lockWait   // requests blocked locally
 
 	conversions []*conversion // unanswered flock requests
@@ -75,9 +76,10 @@ func (fl *fileLocks) setLock(r *request, x *meta.SetLock) {
 	n := fl.c.leases.nodeOf(x.Lock.Ino)
 	if !fl.decidesLocally(n) {
 		if x.Lock.Kind == meta.Unlocked {
-			fl.c.slicer.noteUnlock(x.Lock.Ino)
+			fl.unlockAtServer(r, x, n)
+		} else {
+			fl.lockAtServer(r, x)
 		}
-		fl.lockAtServer(r, x)
 		return
 	}
 	fl.c.leases.touchNode(n)
@@ -176,9 +178,12 @@ func (fl *fileLocks) lockAtServer(r *request, x *meta.SetLock) {
 		fl.lockWaits.atServer++ // first, so that the requests moved next also wait at the servers
 		fl.moveWaitsToServer()
 	}
-	o := &op{body: x, awaited: true}
+	o := &op{body: x, awaited: true, afterSeq: min(n.lastSeq, fl.c.log.sent)}
 	o.onWithdrawn = fl.beginConversion(n, o)
-	o.done = func(_ meta.Result, err error) {
+	o.done = func(res meta.Result, err error) {
+		if file, ok := res.(*meta.MapResult); ok {
+			fl.acceptLease(o, file)
+		}
 		fl.onLockReply(o, r.done, err)
 		fl.c.answer(r, &meta.EmptyResult{}, err)
 	}

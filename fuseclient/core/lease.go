@@ -188,7 +188,7 @@ func (lt *leases) downgrade(n *node, to meta.LeaseKind) {
 		n.attr, n.accessOnly = meta.Attr{}, false
 		lt.c.cache.dropAccess(n)
 		if n.extra != nil {
-			n.extra.target = nil
+			n.extra.target, n.extra.locks.broughtLease = nil, false
 		}
 		if n.dir != nil {
 			n.dir.dropEntries()
@@ -218,6 +218,9 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 	o.grants = grants
 	if o.grantsAccessOnly() {
 		lt.applyAccessGrant(o)
+		return
+	}
+	if o.reportsContendedFile() {
 		return
 	}
 	for _, g := range grants {

@@ -182,7 +182,7 @@ func (c *Client) ackFlushedRecalls() {
 // ackRecall lowers the recalled leases and sends the Ack. The servers wait for
 // the log up to Ack.LogSeq before they let another session proceed.
 func (c *Client) ackRecall(rc *recall) {
-	var lowered []meta.Grant
+	var lowered, released []meta.Grant
 	for i := range rc.items {
 		it := &rc.items[i]
 		n := c.leases.nodeOf(it.Ino)
@@ -194,6 +194,7 @@ func (c *Client) ackRecall(rc *recall) {
 		}
 		if it.remaining < n.lease {
 			n.releasedAfter = c.ops.lastID // first, because it keeps the node in the table
+			released = append(released, meta.Grant{Ino: it.Ino, Kind: it.remaining})
 		}
 		c.applyRecallItem(n, it)
 		if n.lease < leaseAfterRecall(it.Mode, meta.LeaseWrite) && ackReportsLease(it.Mode) {
@@ -202,7 +203,9 @@ func (c *Client) ackRecall(rc *recall) {
 		c.leases.removeIfUnused(n)
 	}
 	if rc.id == ownRecall {
-		c.send(&meta.Release{LogSeq: rc.flushSeq, Leases: []meta.Grant{{Ino: rc.items[0].Ino, Kind: meta.LeaseRead}}})
+		if len(released) > 0 { // if the servers' recall came first, a Release could take a lease that is granted next
+			c.send(&meta.Release{LogSeq: rc.flushSeq, Leases: released})
+		}
 		return
 	}
 	c.emit(HandedOver{c.now - rc.start})

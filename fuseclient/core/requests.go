@@ -27,6 +27,8 @@ type request struct {
 	local bool       // see Answer
 	held  bool       // held back by a Quiesce
 
+	contendedFile bool // see Answer.Contended
+
 	arrivedAt   Time
 	waited      bool // it was not answered in the step in which it arrived
 	readsShared bool // it reads a shared inode, and is counted in timeSlicer.openReads
@@ -63,7 +65,7 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 	}
 	c.emit(Answer{
 		ID: r.id, Result: result, Err: err, Cache: cache, Lives: timeouts,
-		Local: r.local, ReportRead: reportRead, Stale: r.stale, Contended: c.cache.isOfContendedDir(result),
+		Local: r.local, ReportRead: reportRead, Stale: r.stale, Contended: r.contendedFile || c.cache.isOfContendedDir(result),
 	})
 	c.unlockDirs(r)
 }
@@ -249,6 +251,7 @@ func (c *Client) callServerV3(r *request, body meta.Op) {
 
 func (c *Client) onServerReply(r *request, o *op, res meta.Result, err error) {
 	body := o.body
+	r.contendedFile = o.reportsContendedFile()
 	c.cache.recent.update(body, res, err)
 	if body.Kind().IsRead() {
 		c.cache.cacheReadResult(o, res, err)

@@ -58,6 +58,7 @@ type sharedInode struct {
 	fetches       int  // reads whose data has not reached the kernel
 	nextCall      bool // the kernel has asked for the attributes again, so the call that waited has returned
 	hasChanged    bool // a change has been answered since the grant
+	locked        bool // the lease came with its lock
 	unlocked      bool // its lock has been released at the servers since the grant
 	busyWriter    bool // it made many calls in its last time slice, or one right after it
 }
@@ -79,7 +80,7 @@ func (s *sharedInode) startSlice(now Time, kind meta.LeaseKind) {
 	}
 	s.busyWriter = kind == meta.LeaseWrite && s.hasChanged && (s.answers > 4*requestsPerCall || s.usedAt-s.recalledAt < sliceIdle)
 	s.grantedAt, s.usedAt, s.hasChanged, s.answers, s.fetches = now, now, false, 0, 0
-	s.nextCall, s.unlocked = false, false
+	s.nextCall, s.locked, s.unlocked = false, false, false
 	s.idleAt, s.writeSliceEnd = now+resumeIdle, now+s.writeSlice
 }
 
@@ -111,6 +112,8 @@ func (s *sharedInode) sliceEnd(lease meta.LeaseKind, waiting bool, since Time) T
 	switch {
 	case lease == meta.LeaseNone || s.unlocked:
 		return 0
+	case s.locked:
+		return s.grantedAt + maxWriteSlice
 	case lease == meta.LeaseRead && !s.isDir && s.slack > crowdSlack:
 		if s.nextCall && !waiting && s.fetches == 0 {
 			return 0

@@ -162,6 +162,13 @@ func (ts *timeSlicer) noteUse(r *request, visit func(s *sharedInode, changes boo
 	}
 }
 
+// noteLock starts the time slice of a file whose write lease came with its lock.
+func (ts *timeSlicer) noteLock(ino meta.Ino) {
+	ts.noteRecall(ino, ts.c.now)
+	ts.noteGrant(ino, meta.LeaseWrite)
+	ts.find(ino).locked = true
+}
+
 // noteUnlock ends the time slice of a file whose lock goes back to the servers. The lock's next holder needs it.
 func (ts *timeSlicer) noteUnlock(ino meta.Ino) {
 	if s := ts.find(ino); s != nil {
@@ -306,11 +313,16 @@ func (ts *timeSlicer) awaitAck(wants []meta.Grant, retry func()) bool {
 	for _, w := range wants {
 		if s := ts.find(w.Ino); s != nil && ts.c.leases.hasPendingRecall(w.Ino) {
 			s.unused = 0
-			ts.blocked = append(ts.blocked, blockedOperation{ino: w.Ino, retry: retry})
+			ts.afterRecalls(w.Ino, retry)
 			return true
 		}
 	}
 	return false
+}
+
+// afterRecalls calls retry when no recall of the inode is pending.
+func (ts *timeSlicer) afterRecalls(ino meta.Ino, retry func()) {
+	ts.blocked = append(ts.blocked, blockedOperation{ino: ino, retry: retry})
 }
 
 // pause calls retry after retryPause.

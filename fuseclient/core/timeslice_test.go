@@ -135,6 +135,7 @@ func TestUnlockEndsTheTimeSlice(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
 	h.recallDir(2, meta.RecallRelease)
 	h.wantNoRecallStarted()
+	h.c.locks.set(meta.FileLock{Ino: sharedDir, Owner: 1, Flock: true, Kind: meta.LockExcl, End: meta.LockEOF}, false)
 	h.request(&meta.SetLock{Lock: meta.FileLock{Ino: sharedDir, Owner: 1, Flock: true, Kind: meta.Unlocked}})
 	h.advance(1)
 	if len(take[Invalidate](h)) == 0 {

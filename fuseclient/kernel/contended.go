@@ -20,13 +20,18 @@ import (
 // contendedDirs saves round trips in directories that many mounts change, of which nothing but
 // the permissions can be cached.
 type contendedDirs struct {
-	// recent is only a hint, so directories that share a slot may replace each other.
-	recent [dirSlots]atomic.Uint64
+	contendedInodes
 
 	lastCaller atomic.Pointer[syscallFile] // the garbage collector closes the last one
 
 	mu       sync.Mutex // guards listings; leaf
 	listings map[uint64]listingRest
+}
+
+// contendedInodes are the inodes whose last attributes came with core.Answer.Contended. That is only
+// a hint, so inodes that share a slot may replace each other.
+type contendedInodes struct {
+	recent [dirSlots]atomic.Uint64
 }
 
 // listingRest is what a directory handle has fetched and not returned yet.
@@ -43,18 +48,21 @@ const dirSlots = 256
 // dirSlot is a Fibonacci hash below dirSlots.
 func dirSlot(dir meta.Ino) uint8 { return uint8(uint64(dir) * 0x9e3779b97f4a7c15 >> 56) }
 
-func (c *contendedDirs) slot(dir meta.Ino) *atomic.Uint64 { return &c.recent[dirSlot(dir)] }
+func (c *contendedInodes) slot(ino meta.Ino) *atomic.Uint64 { return &c.recent[dirSlot(ino)] }
 
-func (c *contendedDirs) has(dir meta.Ino) bool { return c.slot(dir).Load() == uint64(dir) }
+func (c *contendedInodes) has(ino meta.Ino) bool { return c.slot(ino).Load() == uint64(ino) }
 
 // note records core.Answer.Contended.
-func (c *contendedDirs) note(dir meta.Ino, contended bool) {
+func (c *contendedInodes) note(ino meta.Ino, contended bool) {
 	if contended {
-		c.slot(dir).Store(uint64(dir))
+		c.slot(ino).Store(uint64(ino))
 	} else {
-		c.slot(dir).CompareAndSwap(uint64(dir), 0)
+		c.take(ino)
 	}
 }
+
+// take removes an inode, and reports whether it was there.
+func (c *contendedInodes) take(ino meta.Ino) bool { return c.slot(ino).CompareAndSwap(uint64(ino), 0) }
 
 // keepRest stores the entries of a page after the first given ones, and its end. All directories
 // that a daemon of an earlier release opened have handle 0, so that keeps nothing.

@@ -29,6 +29,7 @@ type fileSystem struct {
 	conn               *conn
 	acl, locks         bool // as in Config
 	contended          contendedDirs
+	contendedFiles     contendedInodes
 }
 
 var _ fuse.RawFileSystem = (*fileSystem)(nil)
@@ -241,7 +242,11 @@ func (f *fileSystem) getAttr(h *fuse.InHeader, flags uint32) (*meta.Attr, time.D
 	if err != nil {
 		return nil, 0, err
 	}
-	f.contended.note(ino, a.Contended)
+	if r.Attr.IsDir() {
+		f.contended.note(ino, a.Contended)
+	} else {
+		f.contendedFiles.note(ino, a.Contended)
+	}
 	if isCheck && a.Contended && a.Cache.Attr <= 0 {
 		f.conn.newNames.noteCheck(call, check, &r.Attr)
 	}

@@ -31,7 +31,8 @@ func handleOf(unique uint64) uint64 { return unique &^ resentBit * handleStep }
 // Three kinds of handle bypass the page cache. An O_APPEND handle does, because
 // the kernel would put the bytes at its own idea of the end of the file (C8).
 // So does every writable handle, unless Config.CachedWrites is set, and a
-// reader of a file that another mount has just truncated (see attrView).
+// reader of a file that another mount has just truncated (see attrView) or that many
+// mounts are changing. Caching its pages would need a lease, which the next change recalls.
 func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fuse.OpenOut) {
 	open := f.backend.OpenFile
 	if b, ok := f.backend.(WriteOnlyOpener); ok && flags&syscall.O_ACCMODE == syscall.O_WRONLY {
@@ -43,7 +44,7 @@ func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fus
 	out.Fh = handleOf(h.Unique) | uint64(flags&syscall.O_ACCMODE)
 	bypass := f.conn.directWrites
 	if flags&syscall.O_ACCMODE == syscall.O_RDONLY {
-		bypass = f.conn.directMaps && f.conn.viewOf(ino).truncatedAt.within(settleTime)
+		bypass = f.conn.directMaps && (f.contendedFiles.take(ino) || f.conn.viewOf(ino).truncatedAt.within(settleTime))
 	}
 	if flags&(syscall.O_APPEND|syscall.O_DIRECT) != 0 || bypass {
 		out.OpenFlags |= fuse.FOPEN_DIRECT_IO

@@ -40,12 +40,13 @@ type StreamOpened struct {
 	Stream StreamID
 	Peer   string // address, for messages
 
-	RefreshesMaps bool // see meta.HeaderRefreshesMaps
-	ReportsUse    bool // see meta.HeaderReportsUse
-	ReportsLocks  bool // see meta.HeaderReportsLocks
-	KeepsProofs   bool // see meta.HeaderKeepsProofs
-	AccessLeases  bool // see meta.HeaderAccessLeases
-	Keyless       bool // the client has not proved the cluster key, so its session is untrusted
+	RefreshesMaps  bool // see meta.HeaderRefreshesMaps
+	ReportsUse     bool // see meta.HeaderReportsUse
+	ReportsLocks   bool // see meta.HeaderReportsLocks
+	KeepsProofs    bool // see meta.HeaderKeepsProofs
+	AccessLeases   bool // see meta.HeaderAccessLeases
+	ContendedFiles bool // see meta.HeaderContendedFiles
+	Keyless        bool // the client has not proved the cluster key, so its session is untrusted
 
 	Drive meta.DriveID // from meta.HeaderDrive, or 0
 }

@@ -22,8 +22,13 @@ func (se *session) mayGetLeases() bool {
 // mayGetWriteLease reports whether the session's mode and client, the inode's contention and the
 // drive's barriers allow a write lease.
 func (se *session) mayGetWriteLease(ino meta.Ino) bool {
+	return !se.drive.contention.isContended(ino) && se.mayHoldWriteLease(ino)
+}
+
+// mayHoldWriteLease is mayGetWriteLease regardless of contention.
+func (se *session) mayHoldWriteLease(ino meta.Ino) bool {
 	d := se.drive
-	return se.mayWriteLocally() && !d.contention.isContended(ino) && !d.barrier.withholds(meta.LeaseWrite) && !se.couldLoseClaims() &&
+	return se.mayWriteLocally() && !d.barrier.withholds(meta.LeaseWrite) && !se.couldLoseClaims() &&
 		d.reclaims.allowsGrant(se, ino, meta.LeaseWrite)
 }
 
@@ -256,8 +261,12 @@ func (g *grantBuilder) grantIf(current bool, ino meta.Ino, kind meta.LeaseKind) 
 
 // grantAccess grants an access lease with the attributes of a contended directory. A session
 // that still has an ordinary lease on it gets one when the next change has recalled that.
+// For a contended file, the reply only says that it is contended.
 func (g *grantBuilder) grantAccess(op meta.Op, attr *meta.Attr) {
 	se, d := g.se, g.se.drive
+	if op.Kind() == meta.KindGetAttr && attr != nil && attr.IsRegular() && se.stream != nil && se.stream.contendedFiles {
+		g.grants = append(g.grants, meta.Grant{Ino: attr.Ino, Kind: meta.LeaseNone})
+	}
 	if op.Kind() != meta.KindGetAttr || attr == nil || !attr.IsDir() || attr.Nlink == 0 || !se.takesAccessLeases() {
 		g.countRefusal()
 		return

@@ -23,6 +23,8 @@ type lockRequest struct {
 	ticket       locks.Ticket // of a SetLock that is queued in the table, or 0
 	cancelled    bool
 	noGrant      bool // the reply must not grant a lease
+	awaitsLease  bool // the lock is set, and the reply waits for the file's lease
+	awaitedLog   bool // it has waited for the log of the lease's last holder
 }
 
 // fileLocks are the locks of one drive.
@@ -146,6 +148,7 @@ func (ls *lockServer) setLock(r *lockRequest, wait bool) {
 		ls.answer(r, lockError(errs.Interrupted))
 		return
 	}
+	ls.answerWithoutLeases(r.stream, r.lock.Ino)
 	f := &r.se.drive.locks
 	// An unlock needs no recall, because it concerns only the session's own locks.
 	if r.lock.Kind != meta.Unlocked && ls.recallLocks(r) {
@@ -206,6 +209,11 @@ func lockError(kind errs.Kind) error { return errs.E("lock.set", kind, "", nil) 
 
 // answer replies that a lock request has failed, or with a nil error that the lock is set.
 func (ls *lockServer) answer(r *lockRequest, err error) {
+	ls.answerWithoutLeases(r.stream, r.lock.Ino)
+	if err == nil && r.comesWithLease() {
+		ls.fetchLease(r)
+		return
+	}
 	delete(r.stream.setLocks, r.id)
 	if r.stream.closed {
 		return // the client repeats the request, and finds the lock set
@@ -253,6 +261,10 @@ func (ls *lockServer) onCancelOp(st *stream, cancel *meta.CancelOp) {
 	r := st.setLocks[cancel.ID]
 	if r == nil {
 		return // already answered, or not a SetLock
+	}
+	if r.awaitsLease {
+		ls.answerWithoutLeases(st, r.lock.Ino)
+		return
 	}
 	r.cancelled = true
 	f := &r.se.drive.locks

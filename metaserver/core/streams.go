@@ -20,20 +20,21 @@ const (
 
 // stream is one connection of a client. A session outlives its streams.
 type stream struct {
-	id            StreamID
-	drive         meta.DriveID   // see meta.HeaderDrive
-	refreshesMaps bool           // see meta.HeaderRefreshesMaps
-	reportsUse    bool           // see meta.HeaderReportsUse
-	reportsLocks  bool           // see meta.HeaderReportsLocks
-	keepsProofs   bool           // see meta.HeaderKeepsProofs
-	accessLeases  bool           // see meta.HeaderAccessLeases
-	keyless       bool           // see StreamOpened
-	resumes       meta.SessionID // of its Resume
-	greeted       bool           // an Open or Resume has been received
-	session       *session       // set from Welcome until the stream is closed
-	closed        bool
-	replays       bool // it has no client: see logReplayer
-	unanswered    int  // reads and renewals
+	id             StreamID
+	drive          meta.DriveID   // see meta.HeaderDrive
+	refreshesMaps  bool           // see meta.HeaderRefreshesMaps
+	reportsUse     bool           // see meta.HeaderReportsUse
+	reportsLocks   bool           // see meta.HeaderReportsLocks
+	keepsProofs    bool           // see meta.HeaderKeepsProofs
+	accessLeases   bool           // see meta.HeaderAccessLeases
+	contendedFiles bool           // see meta.HeaderContendedFiles
+	keyless        bool           // see StreamOpened
+	resumes        meta.SessionID // of its Resume
+	greeted        bool           // an Open or Resume has been received
+	session        *session       // set from Welcome until the stream is closed
+	closed         bool
+	replays        bool // it has no client: see logReplayer
+	unanswered     int  // reads and renewals
 
 	// A client sends its Reclaim frames right after Resume, without waiting for Welcome.
 	// early buffers them, and earlyClaims counts their pins and leases.
@@ -85,7 +86,8 @@ type streamTable struct {
 func (t *streamTable) add(ev StreamOpened) {
 	t.byID[ev.Stream] = &stream{
 		id: ev.Stream, refreshesMaps: ev.RefreshesMaps, reportsUse: ev.ReportsUse, keepsProofs: ev.KeepsProofs, keyless: ev.Keyless,
-		accessLeases: ev.AccessLeases, reportsLocks: ev.ReportsLocks, drive: ev.Drive, answered: map[meta.OpID]bool{},
+		accessLeases: ev.AccessLeases, contendedFiles: ev.ContendedFiles,
+		reportsLocks: ev.ReportsLocks, drive: ev.Drive, answered: map[meta.OpID]bool{},
 	}
 }
 

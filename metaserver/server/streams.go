@@ -175,7 +175,7 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 	s.mail.put(core.StreamOpened{
 		Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: hasHeader(meta.HeaderReportsUse),
 		AccessLeases: hasHeader(meta.HeaderAccessLeases), KeepsProofs: hasHeader(meta.HeaderKeepsProofs), Keyless: !rpc.HoldsKey(fs.Context()),
-		Drive: clientDrive(fs.Context()), ReportsLocks: hasHeader(meta.HeaderReportsLocks),
+		Drive: clientDrive(fs.Context()), ReportsLocks: hasHeader(meta.HeaderReportsLocks), ContendedFiles: hasHeader(meta.HeaderContendedFiles),
 	})
 	defer func() {
 		st.out.close()

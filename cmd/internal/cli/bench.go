@@ -53,7 +53,7 @@ func benchCommands(in *Input) []*Command {
 		},
 		{
 			Name: "workloads", To: stringVar(&o.workloads), Given: &o.workloadsGiven, Value: "LIST",
-			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but write64k, coldread, fsync4k, workday, fleet, fairness and large-tree)",
+			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but write64k, coldread, fsync4k, workday, fleet, team, fairness and large-tree)",
 		},
 		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
 		{
