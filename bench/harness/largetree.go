@@ -79,7 +79,8 @@ func largeTree(base *trial) {
 		secret, err := output(t.ctx, "", nil, c.commandLine("token", "create", drive, "--labels", meta.LabelAuthor+"=remover")...)
 		return errors.Join(err, os.WriteFile(token, secret, 0o600))
 	})
-	if t.do(func() error { return c.run("mount", drive, mount, "--token-file", token) }); t.err != nil {
+	t.do(func() error { return c.run("mount", drive, mount, "--token-file", token) })
+	if t.err != nil {
 		return
 	}
 	defer func() { t.err = errors.Join(t.err, c.run("umount", mount)) }()
@@ -136,7 +137,8 @@ func (t *treeTrial) awaitQuiet(servers []procfs.Proc) {
 	period := 2 * t.cfg.Duration
 	for i := 0; i < 60 && t.err == nil && t.ctx.Err() == nil; i++ {
 		before := processorSeconds(servers)
-		if time.Sleep(period); processorSeconds(servers)-before < period.Seconds()/10 {
+		time.Sleep(period)
+		if processorSeconds(servers)-before < period.Seconds()/10 {
 			return
 		}
 	}

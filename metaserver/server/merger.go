@@ -35,6 +35,7 @@ type mergeGroup interface {
 	stateMachine
 	submitWith(context.Context, core.Submit) (meta.Result, error)
 	findUsers(context.Context, core.FindUsers) ([]core.FileUser, error)
+	watchKeys(prefixes [][]byte) (stop func() (unchanged bool))
 	leadingError() error
 }
 
@@ -45,7 +46,7 @@ var errMispredicted = errors.New("the merge changes more than was recalled")
 
 // run merges with as little disturbance as it can. It first plans while the drive is open. That prediction
 // reads the contents of files, which is the slow part, and shows which leases to recall. The attempt then
-// closes the drive and plans again. If the drives have changed in between so that the patch needs
+// closes the drive, and plans again only if a file of either drive has changed in between. If the patch then needs
 // other leases, the attempt is discarded, and run starts over.
 //
 // For example, the prediction replaces only /a. Before the drive closes, the fork writes /b. The attempt's
@@ -55,28 +56,53 @@ var errMispredicted = errors.New("the merge changes more than was recalled")
 // attempt, which recalls all leases. force skips the check for files in use.
 func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string) (*meta.MergeReply, error) {
 	for try := 0; try < maxPredictions && undo == ""; try++ {
-		only, err := m.predict(ctx, begin, o, force)
-		if errs.Is(err, errs.Busy) {
+		predicted, err := m.predict(ctx, begin, o, force)
+		if errs.Is(err, errs.Busy) || err != nil && ctx.Err() != nil {
 			return nil, err
 		} else if err != nil {
-			only = &state.Touched{} // if the error persists, the attempt reports it
+			predicted = prediction{touched: &state.Touched{}} // if the error persists, the attempt reports it
 		}
-		if reply, err := m.attempt(ctx, begin, o, force, "", only); !errors.Is(err, errMispredicted) {
+		if reply, err := m.attempt(ctx, begin, o, force, "", predicted); !errors.Is(err, errMispredicted) {
 			return reply, err
 		}
 	}
-	return m.attempt(ctx, begin, o, force, undo, nil)
+	return m.attempt(ctx, begin, o, force, undo, prediction{})
 }
 
-// predict has the mounts of both drives flush, and returns what the merge would touch now.
-// It returns errs.Busy if files are in use, so that the drive is not closed in vain.
-func (m *merger) predict(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (*state.Touched, error) {
+// prediction is what a merge would do at one time. With the zero value, an attempt recalls all leases and plans by itself.
+type prediction struct {
+	touched *state.Touched // nil means the whole drive
+	plan    *tree.LastPlan
+	// stopWatch reports whether the files of both drives are still as the plan has seen them. It may be called repeatedly.
+	stopWatch func() (unchanged bool)
+}
+
+// currentPlan returns the plan if it holds for a view that is already open, and otherwise nil. It ends the watch.
+func (p prediction) currentPlan() *tree.LastPlan {
+	if p.plan == nil || !p.stopWatch() {
+		return nil
+	}
+	p.plan.Confirm()
+	return p.plan
+}
+
+// predict has the mounts of both drives flush, and plans the merge. After a success, the caller must call currentPlan.
+// predict returns errs.Busy if files are in use, so that the drive is not closed in vain.
+func (m *merger) predict(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (prediction, error) {
+	var planned [][]byte
 	for _, drive := range slices.Compact([]meta.DriveID{begin.From.Drive, begin.Drive}) {
 		if _, err := m.group.submit(ctx, &state.FlushDrive{Drive: drive}); err != nil {
-			return nil, err
+			return prediction{}, err
 		}
+		d, err := readBy(m.group.view, state.LoadDrive, drive)
+		if err != nil {
+			return prediction{}, err
+		}
+		planned = append(planned, d.Space().PlannedKeys()...)
 	}
-	return read(m.group.view, func(v kv.View) (*state.Touched, error) {
+	o.Last = new(tree.LastPlan)
+	stopWatch := sync.OnceValue(m.group.watchKeys(planned))
+	touched, err := read(m.group.view, func(v kv.View) (*state.Touched, error) {
 		return state.PredictMerge(v, begin, o, m.clock.Now().UnixNano(), func(files []meta.ReplacedFile) (err error) {
 			if !force {
 				_, err = m.checkUnused(ctx, begin.Drive, files)
@@ -84,16 +110,22 @@ func (m *merger) predict(ctx context.Context, begin state.BeginMerge, o tree.Mer
 			return err
 		})
 	})
+	if err != nil {
+		stopWatch()
+		return prediction{}, err
+	}
+	return prediction{touched, o.Last, stopWatch}, nil
 }
 
-// attempt takes a merge through the three steps that state/merge.go describes. It recalls the leases in
-// only, or all leases if only is nil. If the caller goes away before the commit, the drive stays as it was.
+// attempt takes a merge through the three steps that state/merge.go describes. It recalls the leases that
+// the prediction names. If the caller goes away before the commit, the drive stays as it was.
 //
 // attempt looks for the users of files while the drive is closed. A program that opens a file after that
 // check must wait until the drive opens, so it reads nothing from before the merge.
 func (m *merger) attempt(
-	ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string, only *state.Touched,
+	ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string, predicted prediction,
 ) (*meta.MergeReply, error) {
+	defer predicted.currentPlan() // for the watch, if the attempt ends early
 	begin.ID = rand.Uint64() | 1
 	m.running.Store(begin.ID, true)
 	defer m.running.Delete(begin.ID)
@@ -105,7 +137,7 @@ func (m *merger) attempt(
 		}
 		return err
 	}
-	_, err := m.group.submitWith(m.ctx, core.Submit{First: undoSnapshot(begin, undo), Op: &begin, Only: only})
+	_, err := m.group.submitWith(m.ctx, core.Submit{First: undoSnapshot(begin, undo), Op: &begin, Only: predicted.touched})
 	if err == nil {
 		err = m.group.view(func(v kv.View) error {
 			merge, _, err := state.MergeInto(v, begin.Drive)
@@ -118,7 +150,7 @@ func (m *merger) attempt(
 			if err != nil {
 				return err
 			}
-			effects.Author = o.Via
+			effects.Author, o.Last = o.Via, predicted.currentPlan()
 			reply, err = merge.StageIf(v, o, m.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
 				if ctx.Err() != nil {
 					return contextError("drive.merge", ctx)
@@ -126,7 +158,7 @@ func (m *merger) attempt(
 				if err := checkUndo(v, begin, undo); err != nil {
 					return err
 				}
-				return m.stage(page, effects, only)
+				return m.stage(page, effects, predicted.touched)
 			})
 			return err
 		})

@@ -2,9 +2,11 @@ package server
 
 import (
 	"context"
+	"slices"
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -41,6 +43,24 @@ func TestFailedMergeLeavesTheDriveOpen(t *testing.T) {
 	if reply, err := m.run(t.Context(), begin, tree.MergeOptions{}, true, ""); err != nil || !reply.Applied || g.has("later") {
 		t.Errorf("forced: %+v, %v", reply, err)
 	}
+}
+
+// watchKeys compares the pairs, so unlike a real watch it misses a write that changes nothing.
+func (g *memGroup) watchKeys(prefixes [][]byte) func() bool {
+	pairs := func() (list []string) {
+		for _, prefix := range prefixes {
+			err := g.store.View().Scan(prefix, kv.PrefixEnd(prefix), func(key, val []byte) bool {
+				list = append(list, string(key), string(val))
+				return true
+			})
+			if err != nil {
+				g.t.Fatal(err)
+			}
+		}
+		return list
+	}
+	before := pairs()
+	return func() bool { return slices.Equal(before, pairs()) }
 }
 
 func TestCommittedMergeIsFinishedByTheNextLeader(t *testing.T) {

@@ -90,6 +90,12 @@ func (w *costWorld) must(err error) {
 func (w *costWorld) now() int64 { return 18e17 + int64(w.index)*int64(time.Millisecond) }
 
 func (w *costWorld) apply(item Item) meta.Result {
+	res, err := w.try(item)
+	w.must(err)
+	return res
+}
+
+func (w *costWorld) try(item Item) (meta.Result, error) {
 	w.index++
 	tx, err := w.db.Begin()
 	w.must(err)
@@ -100,9 +106,7 @@ func (w *costWorld) apply(item Item) meta.Result {
 	w.must(tx.Commit(w.index, 1))
 	out, err := DecodeOutcomes(encoded)
 	w.must(err)
-	res, err := out.List[0].Unpack()
-	w.must(err)
-	return res
+	return out.List[0].Unpack()
 }
 
 // call executes an operation in an entry of its own.

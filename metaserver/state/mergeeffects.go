@@ -57,23 +57,46 @@ func PredictMerge(v kv.View, begin BeginMerge, o tree.MergeOptions, now int64, c
 		return nil, err
 	}
 	effects, err := NewMergeEffects(v, begin.Drive)
-	if err == nil {
-		_, err = m.StageIf(v, o, now, check, effects.Add)
+	if err != nil {
+		return nil, err
+	}
+	plan, quota, _, err := m.plan(v, &o)
+	if plan == nil {
+		return effects.Touched(), err
+	}
+	emit := func(key, val []byte) error {
+		if err := effects.add(key, val); err != nil || !effects.tooLarge {
+			return err
+		}
+		return errTooLarge
+	}
+	if s := &plan.Summary; s.Added+s.Modified+s.Removed > maxMergeEffects { // each path has an effect, so only the checks remain
+		effects.tooLarge, emit = true, nil
+	}
+	if err = plan.CheckedPatch(tree.PatchOptions{Now: now, Quota: quota}, check, emit); errors.Is(err, errTooLarge) {
+		err = nil
 	}
 	return effects.Touched(), err
 }
 
+// errTooLarge ends a prediction whose further records cannot change its result.
+var errTooLarge = errors.New("the patch has too many effects")
+
 // Add takes the next page of the patch.
 func (e *MergeEffects) Add(page *StagePatch) error {
 	for _, r := range page.Records {
-		if e.tooLarge = len(e.patch.Entries)+len(e.patch.Inodes) > maxMergeEffects; e.tooLarge {
-			break
-		}
-		if err := e.patch.Add(r.Key, r.Value); err != nil {
+		if err := e.add(r.Key, r.Value); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+func (e *MergeEffects) add(key, val []byte) error {
+	if e.tooLarge = len(e.patch.Entries)+len(e.patch.Inodes) > maxMergeEffects; e.tooLarge {
+		return nil
+	}
+	return e.patch.Add(key, val)
 }
 
 // Touched returns what mounts must not have cached when the patch is applied: the Names, the attributes
@@ -145,7 +168,7 @@ func keyPatchEvents(d meta.DriveID) []byte { return keyFeed(d, 0) }
 // go into the last page, so a watcher that reacts to an event finds the whole merge applied.
 func (e *MergeEffects) AddEvents(page *StagePatch) {
 	var events feedEvents
-	if page.Commit {
+	if page.Commit && !e.tooLarge {
 		events = e.events()
 	}
 	for i := range events {

@@ -34,40 +34,9 @@ func (x *Merge) Stage(v kv.View, prefer meta.MergeSide, now int64, submit func(*
 func (x *Merge) StageIf(
 	v kv.View, o tree.MergeOptions, now int64, check func([]meta.ReplacedFile) error, submit func(*StagePatch) error,
 ) (meta.MergeReply, error) {
-	d, err := LoadDrive(v, x.Drive)
-	merge, quota := tree.Merge{Base: d.Space(), Ours: d.Space()}, tree.Unlimited
-	if err == nil && !x.IsRollback() {
-		fork := x.From.Drive
-		if o.Update {
-			fork = x.Drive
-		}
-		merge, d, err = directedMerge(v, fork, o.Update)
-		quota = d.available(Reserved{})
-	}
-	if err != nil {
-		return meta.MergeReply{}, err
-	}
-	if reply, err := x.earlierReply(v, d.Name); err != nil || reply.Applied {
+	plan, quota, reply, err := x.plan(v, &o)
+	if plan == nil {
 		return reply, err
-	}
-	merge.Theirs, merge.Options = spaceAt(x.Source), &o
-	var moment int64
-	if o.Revert != nil {
-		if merge.Revert, moment, err = revertOf(v, o.Revert); err != nil {
-			return meta.MergeReply{}, err
-		}
-		quota = d.available(Reserved{})
-	}
-	plan, err := merge.Plan(v)
-	if err == nil && len(plan.GitLocks)+len(plan.RemovedGitLocks) > 0 && o.CheckGitLocks != nil {
-		err = o.CheckGitLocks(plan.GitLocks, plan.RemovedGitLocks)
-	}
-	if err != nil {
-		return meta.MergeReply{}, err
-	}
-	plan.Summary.Target, plan.Summary.Moment = d.Name, moment
-	if plan.Summary.Stopped(o.Prefer) {
-		return plan.Summary, nil
 	}
 	page, size := &StagePatch{Drive: x.Drive, ID: x.ID}, 0
 	emit := func(key, val []byte) error {
@@ -92,6 +61,46 @@ func (x *Merge) StageIf(
 	}
 	plan.Summary.Applied = err == nil
 	return plan.Summary, err
+}
+
+// plan decides the merge. It returns no plan but a reply if there is nothing to stage.
+func (x *Merge) plan(v kv.View, o *tree.MergeOptions) (_ *tree.MergePlan, quota tree.Room, reply meta.MergeReply, _ error) {
+	d, err := LoadDrive(v, x.Drive)
+	merge, quota := tree.Merge{Base: d.Space(), Ours: d.Space()}, tree.Unlimited
+	if err == nil && !x.IsRollback() {
+		fork := x.From.Drive
+		if o.Update {
+			fork = x.Drive
+		}
+		merge, d, err = directedMerge(v, fork, o.Update)
+		quota = d.available(Reserved{})
+	}
+	if err != nil {
+		return nil, quota, reply, err
+	}
+	if reply, err := x.earlierReply(v, d.Name); err != nil || reply.Applied {
+		return nil, quota, reply, err
+	}
+	merge.Theirs, merge.Options = spaceAt(x.Source), o
+	var moment int64
+	if o.Revert != nil {
+		if merge.Revert, moment, err = revertOf(v, o.Revert); err != nil {
+			return nil, quota, reply, err
+		}
+		quota = d.available(Reserved{})
+	}
+	plan, err := merge.Plan(v)
+	if err == nil && len(plan.GitLocks)+len(plan.RemovedGitLocks) > 0 && o.CheckGitLocks != nil {
+		err = o.CheckGitLocks(plan.GitLocks, plan.RemovedGitLocks)
+	}
+	if err != nil {
+		return nil, quota, reply, err
+	}
+	plan.Summary.Target, plan.Summary.Moment = d.Name, moment
+	if plan.Summary.Stopped(o.Prefer) {
+		return nil, quota, plan.Summary, nil
+	}
+	return plan, quota, reply, nil
 }
 
 // PreviewMerge returns what a merge of a fork into its parent would do now, with whole files. It changes nothing.

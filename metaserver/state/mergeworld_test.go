@@ -20,6 +20,7 @@ type mergeWorld struct {
 	*scenario
 	drives  map[string]*modelDrive
 	request uint64 // of the next merges
+	merges  int
 }
 
 func newMergeWorld(t *testing.T) *mergeWorld {
@@ -82,7 +83,14 @@ func (w *mergeWorld) mergeInto(target string, o tree.MergeOptions) meta.MergeRep
 
 func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOptions) meta.MergeReply {
 	w.t.Helper()
-	w.do(&BeginMerge{Drive: d.id, ID: 1, From: from, Request: w.request})
+	begin := BeginMerge{Drive: d.id, ID: 1, From: from, Request: w.request}
+	if w.merges++; w.merges%2 == 0 { // as on a leader that reuses its prediction
+		o.Last = new(tree.LastPlan)
+		_, err := PredictMerge(w.view(), begin, o, w.now(), nil)
+		w.must(err)
+		o.Last.Confirm()
+	}
+	w.do(&begin)
 	m, _, err := MergeInto(w.view(), d.id)
 	w.must(err)
 	reply, err := m.StageIf(w.view(), o, w.now(), nil, func(page *StagePatch) error { w.do(page); return nil })

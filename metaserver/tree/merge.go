@@ -29,6 +29,7 @@ type MergeOptions struct {
 	Fork     string         // the name of Theirs, for messages and conflict markers
 	Target   string         // the name of Ours
 	Contents *MergeContents // without it, no file's bytes can be read
+	Last     *LastPlan      // may be nil
 
 	// The planner ignores the remaining fields, which are for package state.
 
@@ -72,6 +73,9 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 		return nil, err
 	}
 	o, family := cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}}), newFamily(v)
+	if again := o.Last.reuse(v, m, base); again != nil {
+		return again, nil
+	}
 	plan, err := planner.Merge{
 		Base: base, Ours: m.Ours.point(), Theirs: m.Theirs.point(), Rollback: m.isRollback(), Undo: m.Revert.undo(),
 		Options: planner.Options{MergeOptions: o.MergeOptions, Prefer: cmp.Or(o.Prefer, m.Prefer), Fork: o.Fork, Target: o.Target, Contents: o.Contents},
@@ -79,7 +83,13 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &MergePlan{Summary: plan.Summary, GitLocks: plan.GitLocks, RemovedGitLocks: plan.RemovedGitLocks, merge: m, family: family, plan: plan}, nil
+	planned := m.planned(family, plan)
+	o.Last.keep(planned, base)
+	return planned, nil
+}
+
+func (m Merge) planned(family *family, plan *planner.Plan) *MergePlan {
+	return &MergePlan{Summary: plan.Summary, GitLocks: plan.GitLocks, RemovedGitLocks: plan.RemovedGitLocks, merge: m, family: family, plan: plan}
 }
 
 func (m Merge) isRollback() bool { return m.Base == m.Ours && m.Revert == nil }

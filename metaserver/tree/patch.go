@@ -41,7 +41,7 @@ func (p *MergePlan) Patch(o PatchOptions, emit func(key, val []byte) error) erro
 // CheckedPatch is Patch. check, unless it is nil, gets the files that lose a name or get other
 // content, and can refuse the patch. All checks precede the first record.
 func (p *MergePlan) CheckedPatch(o PatchOptions, check func([]meta.ReplacedFile) error, emit func(key, val []byte) error) error {
-	ours := p.merge.Ours.open(p.family.store)
+	ours := p.family.open(p.merge.Ours)
 	var sums counters
 	if _, err := get(ours.v, ours.counterKey(), &sums); err != nil {
 		return err

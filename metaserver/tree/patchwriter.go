@@ -122,7 +122,9 @@ func (w *patchWriter) writeInode(p *planner.Inode) {
 	if w.quotas != nil {
 		w.quotas.book(p, &n)
 	}
-	w.update(w.ours.inodeKey(n.Ino), encode(&n))
+	if val := encode(&n); p.Old == nil || !bytes.Equal(val, encode(&old)) {
+		w.set(w.ours.inodeKey(n.Ino), val)
+	}
 }
 
 // writeLinks sets Nlink and Parent. An inode with several names has a record for each parent instead.
@@ -135,7 +137,7 @@ func (w *patchWriter) writeLinks(n *inode, p *planner.Inode) {
 		}
 	}
 	n.Nlink, n.Parent = 0, 0
-	for _, dir := range slices.Sorted(maps.Keys(p.Links)) {
+	for _, dir := range dirsOf(p) {
 		n.Nlink += p.Links[dir]
 		if len(p.Links) == 1 && n.Nlink == 1 {
 			n.Parent = dir

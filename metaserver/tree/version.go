@@ -12,15 +12,22 @@ import (
 type family struct {
 	store  kv.View // of the whole group
 	opened map[layers.Point]*version
+	ahead  layers.ReadAhead
 }
 
-func newFamily(v kv.View) *family { return &family{v, map[layers.Point]*version{}} }
+func newFamily(v kv.View) *family { return &family{store: v, opened: map[layers.Point]*version{}} }
 
 func (f *family) version(at layers.Point) *version {
 	if f.opened[at] == nil {
-		f.opened[at] = Space{Layer: at.Layer, Pin: at.Pin}.open(f.store)
+		f.opened[at] = f.open(Space{Layer: at.Layer, Pin: at.Pin})
 	}
 	return f.opened[at]
+}
+
+func (f *family) open(s Space) *version {
+	opened := s.open(f.store)
+	f.ahead.Attach(layered(opened.v))
+	return opened
 }
 
 func (f *family) Open(at layers.Point) planner.Version { return f.version(at) }

@@ -87,6 +87,9 @@ func (l level) cursors(lo, hi []byte) [2]cursor {
 func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 	if !isVersioned(lo) {
 		return v.Store.Scan(lo, hi, fn)
+	} else if g := v.groupOf(lo); g.reaches(hi) {
+		g.scan(lo, hi, fn)
+		return nil
 	} else if v.isFlat() {
 		return v.Store.Scan(lo, hi, func(key, val []byte) bool { return fn(key, Value(key, val)) })
 	}

@@ -12,7 +12,8 @@ import (
 // through. A View is valid until a pin is added or released.
 type View struct {
 	Store kv.View
-	chain []level // the layer, then its bases
+	chain []level    // the layer, then its bases
+	ahead *ReadAhead // may be nil
 
 	// NeverInherited, if set, reports keys that no base can have. Reads and writes of them skip the bases.
 	NeverInherited func(key []byte) bool
@@ -56,6 +57,9 @@ func (v *View) isFlat() bool { return len(v.chain) == 1 && v.chain[0].pin == Hea
 func (v *View) Get(key []byte) ([]byte, bool, error) {
 	if !isVersioned(key) {
 		return v.Store.Get(key)
+	}
+	if g := v.groupOf(key); g != nil {
+		return g.get(key)
 	}
 	chain := v.chain
 	if chain[0].pin == Head && layerOf(key) == v.Layer().ID { // the key is the head's, which saves building it

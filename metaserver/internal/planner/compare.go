@@ -88,9 +88,8 @@ func (b *pathBudget) spend() error {
 // comparison is one walk down two sides.
 type comparison struct {
 	old, new side
-	// suspects has the names that may differ, for the directories that have the same number on
-	// both sides. If the map is nil, all names may differ.
-	suspects map[meta.Ino][]string
+	// suspects applies to the directories that have the same number on both sides. If it is nil, all names may differ.
+	suspects *suspects
 	budget   pathBudget
 	tooLarge error
 }
@@ -122,58 +121,73 @@ func compareFiles(old, new side, name string, a, b *File) *pathDiff {
 	return d
 }
 
-// findSuspects returns the changed entries, and the names from the root to each changed inode.
-func findSuspects(old, new side) map[meta.Ino][]string {
-	suspects := map[meta.Ino][]string{}
-	seen := map[meta.Ino]bool{meta.RootIno: true}
-	search := map[meta.Ino]bool{} // directories in which a changed inode has a name that its hint does not give
-	var climb func(meta.Ino)
-	climb = func(ino meta.Ino) {
-		if seen[ino] {
-			return
-		}
-		seen[ino] = true
-		n, err := new.version.Inode(ino)
-		if errs.Is(err, errs.Stale) { // it was removed, so its entry is among the changes
-			return
-		} else if err != nil {
-			new.store.fail(err)
-			return
-		}
-		name, err := new.version.HintedName(n)
-		new.store.fail(err)
-		parents, err := new.version.Parents(n)
-		new.store.fail(err)
-		for dir := range parents { // the order does not matter, because compare sorts the names
-			if name == "" {
-				search[dir] = true
-			} else {
-				suspects[dir] = append(suspects[dir], name)
-			}
-			climb(dir)
-		}
-	}
+// suspects is what may differ between two sides, by directory.
+type suspects struct {
+	entries map[meta.Ino][]string
+	// files has the changed inodes and the directories above them. Their names are looked up only
+	// when the walk needs them, which it does not inside a new directory.
+	files map[meta.Ino][]*File
+	seen  map[meta.Ino]bool // the numbers of all those files
+}
+
+// findSuspects returns the changed entries, and the way from the root to each changed inode.
+func findSuspects(old, new side) *suspects {
+	s := &suspects{map[meta.Ino][]string{}, map[meta.Ino][]*File{}, map[meta.Ino]bool{meta.RootIno: true}}
 	for _, o := range []*overlay{old.overlay, new.overlay} {
 		for dir, names := range o.names {
-			suspects[dir] = slices.AppendSeq(suspects[dir], maps.Keys(names))
-			climb(dir)
+			s.entries[dir] = slices.AppendSeq(s.entries[dir], maps.Keys(names))
+			s.climb(new, dir)
 		}
 	}
 	new.store.fail(new.store.family.EachChange(old.Point, new.Point, func(ino meta.Ino, name string) error {
 		if name != "" {
-			suspects[ino] = append(suspects[ino], name)
+			s.entries[ino] = append(s.entries[ino], name)
 		}
-		climb(ino)
+		s.climb(new, ino)
 		return new.store.err
 	}))
-	for _, dir := range slices.Sorted(maps.Keys(search)) {
+	return s
+}
+
+// climb adds a stored inode of the side new, and the directories above that inode.
+func (s *suspects) climb(new side, ino meta.Ino) {
+	if s.seen[ino] {
+		return
+	}
+	s.seen[ino] = true
+	if ino >= firstEarlier { // only an overlay can name it
+		return
+	}
+	f := new.fileIfExists(ino)
+	if f == nil { // it was removed, so its entry is among the changes
+		return
+	}
+	parents, err := new.version.Parents(&f.Inode)
+	new.store.fail(err)
+	for dir := range parents { // the order does not matter, because namesIn sorts the names
+		s.files[dir] = append(s.files[dir], f)
+		s.climb(new, dir)
+	}
+}
+
+// namesIn returns the names that may differ in a directory of the side new, sorted.
+func (s *suspects) namesIn(new side, dir meta.Ino) []string {
+	names := slices.Clone(s.entries[dir])
+	for _, f := range s.files[dir] {
+		name, err := new.version.HintedName(&f.Inode)
+		new.store.fail(err)
+		if name != "" {
+			names = append(names, name)
+			continue
+		}
 		new.eachEntry(dir, func(name string, ino meta.Ino) {
-			if seen[ino] {
-				suspects[dir] = append(suspects[dir], name)
+			if s.seen[ino] {
+				names = append(names, name)
 			}
 		})
+		break
 	}
-	return suspects
+	return sortedNames(names)
 }
 
 func (c *comparison) compare(name string, a, b *File) *pathDiff {
@@ -198,7 +212,7 @@ func (c *comparison) compare(name string, a, b *File) *pathDiff {
 
 func (c *comparison) namesToCompare(a, b *File) []string {
 	if c.suspects != nil && a.isDir() && b.isDir() && a.Ino == b.Ino {
-		return sortedNames(c.suspects[a.Ino])
+		return c.suspects.namesIn(c.new, a.Ino)
 	}
 	return sortedNames(append(c.old.list(a), c.new.list(b)...))
 }

@@ -24,8 +24,8 @@ type BlockReader interface {
 
 // Contents reads the bytes of files, and remembers bytes and digests by content stamp.
 //
-// The leader plans a merge twice: first while the target is open, and again after it has closed
-// the target. Both plans share a Contents, so the second reads only what was written in between,
+// The leader plans a merge while the target is open, and again after it has closed the target if files
+// have changed meanwhile. Both plans share a Contents, so the second reads only what was written in between,
 // and the target is closed briefly. Stamps are unique only in a family, so a Contents serves one
 // family, and one plan at a time. A nil *Contents can read nothing.
 type Contents struct {
@@ -37,7 +37,7 @@ type Contents struct {
 
 // NewContents returns a Contents that has read nothing yet.
 func NewContents(blocks BlockReader) *Contents {
-	return &Contents{blocks: blocks, files: map[contentID][]byte{}, digests: map[contentID][sha256.Size]byte{}}
+	return &Contents{blocks: newBlockCache(blocks), files: map[contentID][]byte{}, digests: map[contentID][sha256.Size]byte{}}
 }
 
 type contentID struct {

@@ -137,7 +137,7 @@ func (b Base) Find(family Family, path string) (layers.Point, *meta.Attr, error)
 	if f == nil || base.store.failed() {
 		return b.Point, nil, base.store.err
 	}
-	ref := base.ref(f.Ino)
-	f.Ino = ref.Ino
-	return ref.Point, &f.Attr, nil
+	ref, attr := base.ref(f.Ino), f.Attr
+	attr.Ino = ref.Ino
+	return ref.Point, &attr, nil
 }

@@ -63,11 +63,22 @@ type side struct {
 
 func (st *store) side(at layers.Point) side { return side{at, st.family.Open(at), newOverlay(), st} }
 
-// load reads the file with a number. A file of another version keeps its identity, but its Ino is the number.
+// load returns the file with a number, which the caller must not change. A file of another version keeps its identity, but its Ino is the number.
 func (s side) load(number meta.Ino) (*File, error) {
 	if f := s.overlay.files[number]; f != nil {
 		return f, nil
 	}
+	if f := s.overlay.stored[number]; f != nil {
+		return f, nil
+	}
+	f, err := s.read(number)
+	if err == nil {
+		s.overlay.stored[number] = f
+	}
+	return f, err
+}
+
+func (s side) read(number meta.Ino) (*File, error) {
 	_, version, ino := s.locate(number)
 	n, err := version.Inode(ino)
 	if err != nil {

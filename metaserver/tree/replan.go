@@ -1,0 +1,85 @@
+package tree
+
+import (
+	"slices"
+
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/planner"
+)
+
+// LastPlan carries a plan from one view of the store to a later one. The leader plans a merge while
+// the target is open, and needs the plan again after it has closed the target. If no file has changed
+// in between, the decisions still hold, and only the patch is made from the later view.
+// The zero value has no plan.
+type LastPlan struct {
+	plan      *MergePlan
+	base      planner.Base
+	confirmed bool
+}
+
+// PlannedKeys returns the prefixes of the drive's keys on which the decisions of a merge depend. Extents are
+// not among them: a write also changes the inode, and data that merely moves keeps its bytes.
+func (s Space) PlannedKeys() (prefixes [][]byte) {
+	for _, prefix := range []byte{prefixInode, prefixEntry, prefixXattr, prefixParent} {
+		prefixes = append(prefixes, key(prefix, uint64(s.Layer)))
+	}
+	return prefixes
+}
+
+// Confirm lets the next Merge.Plan use the plan. The caller must know that none of the PlannedKeys of
+// the source and the target were written between the two views.
+func (l *LastPlan) Confirm() { l.confirmed = true }
+
+func (l *LastPlan) keep(plan *MergePlan, base planner.Base) {
+	if l != nil {
+		*l = LastPlan{plan: plan, base: base}
+	}
+}
+
+// reuse returns the confirmed plan for the view v, or nil if m has other sides. It empties l, which may be nil.
+func (l *LastPlan) reuse(v kv.View, m Merge, base planner.Base) *MergePlan {
+	if l == nil {
+		return nil
+	}
+	last := *l
+	*l = LastPlan{}
+	if !last.confirmed || last.plan == nil || !sameBase(last.base, base) || !m.continues(last.plan.merge) {
+		return nil
+	}
+	family, plan := last.plan.family, last.plan.plan
+	family.store, family.ahead = v, layers.ReadAhead{}
+	for at, version := range family.opened {
+		space := version.Space
+		if m.Revert == nil && at == last.plan.merge.Theirs.point() {
+			space.Pin = m.Theirs.Pin
+		}
+		*version = *family.open(space)
+	}
+	if plan.Mark != nil {
+		plan.Mark.Point = m.Theirs.point()
+	}
+	return m.planned(family, plan)
+}
+
+// continues reports whether m has the sides of an earlier merge. A live source may have been pinned since.
+func (m Merge) continues(earlier Merge) bool {
+	if earlier.Theirs.Pin == 0 {
+		earlier.Theirs.Pin = m.Theirs.Pin
+	}
+	return m.Ours.point() == earlier.Ours.point() && m.Theirs.point() == earlier.Theirs.point() && sameUndo(m.Revert.undo(), earlier.Revert.undo())
+}
+
+func sameBase(a, b planner.Base) bool {
+	return a.Point == b.Point && a.Crossed == b.Crossed && a.Origin == b.Origin && slices.Equal(a.LeftOut, b.LeftOut)
+}
+
+func sameUndo(a, b *planner.Undo) bool {
+	if a == nil || b == nil {
+		return a == b
+	}
+	sameStep := func(x, y planner.Step) bool {
+		return x.Before == y.Before && x.After == y.After && x.EarlierUndo == y.EarlierUndo && slices.Equal(x.Paths, y.Paths)
+	}
+	return a.Path == b.Path && (a.From == b.From || a.From != nil && b.From != nil && *a.From == *b.From) && slices.EqualFunc(a.Steps, b.Steps, sameStep)
+}
