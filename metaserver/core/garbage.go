@@ -30,6 +30,9 @@ type deferredCleanup struct {
 // cleanupDelay is how long deferredCleanup waits: 200 ms.
 func (e *env) cleanupDelay() Time { return max(1, e.cfg.TTL/75) }
 
+// writeCleanupDelays is how many times as long it waits after writes alone, where it rarely finds anything.
+const writeCleanupDelays = 5
+
 // deferAfter notes the garbage that an applied operation may have left.
 func (c *garbageCollector) deferAfter(op meta.Op) {
 	access := meta.Describe(op).Access
@@ -37,7 +40,10 @@ func (c *garbageCollector) deferAfter(op meta.Op) {
 	switch {
 	case access == meta.RemovesNames, create != nil && create.Unnamed():
 		c.deferred.orphans = true
-		c.startDelay()
+		c.cleanUpWithin(c.cleanupDelay())
+	case op.Kind() == meta.KindWrite: // leaves garbage only if it covers very many extents
+		c.deferred.extents = true
+		c.cleanUpWithin(writeCleanupDelays * c.cleanupDelay())
 	case op.Kind() == meta.KindFallocate, op.Kind() == meta.KindClone: // these free their extents themselves
 	case access == meta.ChangesContent, op.Kind() == meta.KindSetAttr:
 		c.deferExtents()
@@ -46,13 +52,11 @@ func (c *garbageCollector) deferAfter(op meta.Op) {
 
 func (c *garbageCollector) deferExtents() {
 	c.deferred.extents = true
-	c.startDelay()
+	c.cleanUpWithin(c.cleanupDelay())
 }
 
-func (c *garbageCollector) startDelay() {
-	if c.deferred.due == 0 {
-		c.deferred.due = c.now + c.cleanupDelay()
-	}
+func (c *garbageCollector) cleanUpWithin(delay Time) {
+	c.deferred.due = earliest(c.deferred.due, c.now+delay)
 }
 
 // startDeferred starts the deferred cleanup if it is due.
