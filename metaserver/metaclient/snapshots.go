@@ -101,6 +101,15 @@ func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall
 	return r, err
 }
 
+// Progress tells how far a running merge, rollback, undo or diff is. drive is the drive that the running call names.
+func (c *Client) Progress(ctx context.Context, drive string) (p meta.Progress, err error) {
+	d, err := c.findLiveDrive(ctx, drive)
+	if err == nil {
+		err = c.Leader(ctx, d.Group, meta.CallProgress, &meta.ProgressCall{Group: d.Group, Drive: d.ID}, &p)
+	}
+	return p, err
+}
+
 func (c *Client) needV4(ctx context.Context, what string) error {
 	m, err := c.Map(ctx)
 	if err == nil && m.ClusterVersion < meta.ClusterV4 {

@@ -138,6 +138,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallDiff:             handle(s.snapshots.diff),
 		meta.CallReadFile:         handle(s.snapshots.readFile),
 		meta.CallMerge:            handle(merges.merge),
+		meta.CallProgress:         handle(merges.progress),
 		meta.CallLimitHistory:     handle(histories.limitHistory),
 		meta.CallSetHistory:       handle(histories.setHistory),
 		meta.CallRevert:           handle(histories.revert),

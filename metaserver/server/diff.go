@@ -34,7 +34,7 @@ func (s *snapshotService) diff(ctx context.Context, q *meta.DiffCall) (*meta.Dif
 			return nil, err
 		}
 	}
-	changes, err := read(s.replicas.flushed(ctx, q.Group, q.From, changing), func(v kv.View) ([]meta.PathChange, error) {
+	changes, err := read(h.merger.progress.counting(ctx, q.To.Drive, s.replicas.flushed(ctx, q.Group, q.From, changing)), func(v kv.View) ([]meta.PathChange, error) {
 		return state.DiffWith(v, q, tree.NewMergeContents(&blockReader{ctx: ctx, host: h}))
 	})
 	if err != nil {

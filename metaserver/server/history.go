@@ -136,7 +136,7 @@ func (s *historyService) revertOnce(ctx context.Context, h *host, o tree.MergeOp
 	if !q.DryRun {
 		return h.merger.runInTurn(ctx, state.BeginMerge{Drive: q.Drive, From: own, Request: q.Request}, o, q.Force)
 	}
-	reply, err := readBy(s.replicas.flushed(ctx, q.Group, own), state.PreviewRevert, o)
+	reply, err := readBy(h.merger.progress.counting(ctx, q.Drive, s.replicas.flushed(ctx, q.Group, own)), state.PreviewRevert, o)
 	return &reply, err
 }
 

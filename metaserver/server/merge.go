@@ -95,7 +95,7 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if !q.DryRun {
 		return h.merger.runInTurn(ctx, state.BeginMerge{Drive: target.ID, From: from, Request: q.Request}, o, q.Force)
 	}
-	reply, err := read(s.replicas.flushed(ctx, q.Group, from, meta.Version{Drive: target.ID}), func(v kv.View) (meta.MergeReply, error) {
+	reply, err := read(h.merger.progress.counting(ctx, q.Drive, s.replicas.flushed(ctx, q.Group, from, meta.Version{Drive: target.ID})), func(v kv.View) (meta.MergeReply, error) {
 		return state.PreviewMergeWith(v, q.Drive, o)
 	})
 	return &reply, err

@@ -23,11 +23,12 @@ import (
 
 // merger runs the merges of one group on its leader. Updates, rollbacks, undos and restores are merges too.
 type merger struct {
-	group   mergeGroup
-	ctx     context.Context // the server's, because a merge that has begun must be finished even without its caller
-	clock   clock.Clock
-	running sync.Map // the ids of the merges that attempt is running
-	tell    func(core.Event)
+	group    mergeGroup
+	ctx      context.Context // the server's, because a merge that has begun must be finished even without its caller
+	clock    clock.Clock
+	running  sync.Map // the ids of the merges that attempt is running
+	tell     func(core.Event)
+	progress progressBoard
 }
 
 // mergeGroup is what a merger needs of its Raft group.
@@ -55,6 +56,8 @@ var errMispredicted = errors.New("the merge changes more than was recalled")
 // undo names a snapshot to take first. It can be taken only once, so such a rollback makes a single
 // attempt, which recalls all leases. force skips the check for files in use.
 func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string) (*meta.MergeReply, error) {
+	_, end := m.progress.track(namedDrive(begin, o))
+	defer end()
 	for try := 0; try < maxPredictions && undo == ""; try++ {
 		predicted, err := m.predict(ctx, begin, o, force)
 		if errs.Is(err, errs.Busy) || err != nil && ctx.Err() != nil {
@@ -67,6 +70,14 @@ func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOp
 		}
 	}
 	return m.attempt(ctx, begin, o, force, undo, prediction{})
+}
+
+// namedDrive returns the drive that the caller of a merge has named, and under which the progress is listed.
+func namedDrive(begin state.BeginMerge, o tree.MergeOptions) meta.DriveID {
+	if o.Update {
+		return begin.Drive
+	}
+	return begin.From.Drive
 }
 
 // prediction is what a merge would do at one time. With the zero value, an attempt recalls all leases and plans by itself.
@@ -102,7 +113,7 @@ func (m *merger) predict(ctx context.Context, begin state.BeginMerge, o tree.Mer
 	}
 	o.Last = new(tree.LastPlan)
 	stopWatch := sync.OnceValue(m.group.watchKeys(planned))
-	touched, err := read(m.group.view, func(v kv.View) (*state.Touched, error) {
+	touched, err := read(m.progress.counting(ctx, namedDrive(begin, o), m.group.view), func(v kv.View) (*state.Touched, error) {
 		return state.PredictMerge(v, begin, o, m.clock.Now().UnixNano(), func(files []meta.ReplacedFile) (err error) {
 			if !force {
 				_, err = m.checkUnused(ctx, begin.Drive, files)
@@ -126,6 +137,9 @@ func (m *merger) attempt(
 	ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool, undo string, predicted prediction,
 ) (*meta.MergeReply, error) {
 	defer predicted.currentPlan() // for the watch, if the attempt ends early
+	progress, end := m.progress.track(namedDrive(begin, o))
+	defer end()
+	progress.beginAttempt()
 	begin.ID = rand.Uint64() | 1
 	m.running.Store(begin.ID, true)
 	defer m.running.Delete(begin.ID)
@@ -139,7 +153,7 @@ func (m *merger) attempt(
 	}
 	_, err := m.group.submitWith(m.ctx, core.Submit{First: undoSnapshot(begin, undo), Op: &begin, Only: predicted.touched})
 	if err == nil {
-		err = m.group.view(func(v kv.View) error {
+		err = m.progress.counting(ctx, namedDrive(begin, o), m.group.view)(func(v kv.View) error {
 			merge, _, err := state.MergeInto(v, begin.Drive)
 			if err != nil {
 				return err
@@ -158,13 +172,14 @@ func (m *merger) attempt(
 				if err := checkUndo(v, begin, undo); err != nil {
 					return err
 				}
+				progress.staged.Add(1)
 				return m.stage(page, effects, predicted.touched)
 			})
 			return err
 		})
 	}
 	reply.Unchecked = unchecked
-	finishErr := m.finish(begin, reply.Applied)
+	finishErr := m.finish(begin, reply.Applied, progress)
 	if reply.Applied && (errs.Is(finishErr, errs.NotLeader) || errs.Is(finishErr, errs.Unavailable)) {
 		return &reply, nil // the merge is committed, and will be finished before anything reads the drive
 	}
@@ -188,7 +203,7 @@ func (m *merger) stage(page *state.StagePatch, effects *state.MergeEffects, reca
 }
 
 // finish applies or discards the staged patch, and so opens the drive.
-func (m *merger) finish(merge state.BeginMerge, committed bool) error {
+func (m *merger) finish(merge state.BeginMerge, committed bool, p *progress) error {
 	for {
 		_, err := m.group.submit(m.ctx, &state.AdvanceMerge{Drive: merge.Drive, ID: merge.ID})
 		if err == nil && committed {
@@ -197,6 +212,7 @@ func (m *merger) finish(merge state.BeginMerge, committed bool) error {
 		if !errs.Is(err, errs.Again) {
 			return err
 		}
+		p.applied.Add(1)
 	}
 }
 
@@ -217,7 +233,11 @@ func (m *merger) finishAbandoned() error {
 	merges, err := read(m.group.view, state.Merges)
 	for _, merge := range merges {
 		if _, running := m.running.Load(merge.ID); !running {
-			err = errors.Join(err, m.finish(merge.BeginMerge, merge.Committed))
+			p, end := m.progress.track(merge.From.Drive)
+			p.staged.Store(merge.Staged)
+			p.applied.Store(merge.Advanced)
+			err = errors.Join(err, m.finish(merge.BeginMerge, merge.Committed, p))
+			end()
 		}
 	}
 	return err

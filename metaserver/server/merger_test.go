@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"testing"
 
@@ -42,6 +43,42 @@ func TestFailedMergeLeavesTheDriveOpen(t *testing.T) {
 
 	if reply, err := m.run(t.Context(), begin, tree.MergeOptions{}, true, ""); err != nil || !reply.Applied || g.has("later") {
 		t.Errorf("forced: %+v, %v", reply, err)
+	}
+}
+
+func TestLargeMergeReportsProgressAndCanBeInterrupted(t *testing.T) {
+	g, m, begin, _ := newRollback(t)
+	for i := range readsPerCheck {
+		g.file(fmt.Sprint(i))
+	}
+	var last meta.Progress
+	interruptedAt := func(at func() bool) context.Context {
+		ctx, interrupt := context.WithCancel(t.Context())
+		t.Cleanup(interrupt)
+		g.beforeSubmit = func(state.Internal) error {
+			last = m.progress.of(memDrive)
+			if at() {
+				interrupt()
+			}
+			return nil
+		}
+		return ctx
+	}
+	ctx := interruptedAt(func() bool { return last.Staged == 1 })
+	_, err := m.run(ctx, begin, tree.MergeOptions{}, true, "")
+	wantError(t, err, errs.Canceled, "")
+	_, err = m.run(ctx, begin, tree.MergeOptions{}, true, "")
+	wantError(t, err, errs.Canceled, "")
+	if len(g.recalled) != 1 || len(g.files()) != readsPerCheck+2 {
+		t.Fatalf("%d attempts have left %d files", len(g.recalled), len(g.files()))
+	}
+
+	ctx = interruptedAt(func() bool { return last.Applied == 1 })
+	if reply, err := m.run(ctx, begin, tree.MergeOptions{}, true, ""); err != nil || !reply.Applied || len(g.files()) != 1 {
+		t.Errorf("%+v, %v; %d files", reply, err, len(g.files()))
+	}
+	if last.Read < readsPerCheck || last.Staged < 3 || last.Applied != last.Staged-1 || m.progress.of(memDrive) != (meta.Progress{}) {
+		t.Errorf("before the last page: %+v, afterwards: %+v", last, m.progress.of(memDrive))
 	}
 }
 

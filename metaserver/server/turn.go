@@ -67,12 +67,15 @@ func (m *merger) runInTurn(ctx context.Context, begin state.BeginMerge, o tree.M
 	}
 	turn, start := rand.Uint64(), m.clock.Mono()
 	defer m.tell(core.EndTurn{Drive: begin.Drive, Turn: turn})
+	progress, end := m.progress.track(namedDrive(begin, o))
+	defer end()
 	for round := 1; ; round++ {
 		reply, err := m.run(ctx, begin, o, force, "")
 		inWay, ok := errors.AsType[*obstacle](err)
 		if !ok {
 			return reply, err
 		}
+		progress.obstacle.Store(&inWay.cause.Msg)
 		m.tell(core.AwaitTurn{Drive: begin.Drive, Turn: turn, Names: m.namesOf(begin.Drive, inWay.paths), Holders: inWay.holders})
 		deadline, limited := ctx.Deadline()
 		if round >= turnRounds && m.clock.Mono()-start >= int64(turnPatience) ||

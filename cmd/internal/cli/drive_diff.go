@@ -30,7 +30,7 @@ type diffOptions struct {
 func driveDiffCommand(in *Input) *Command {
 	o := new(diffOptions)
 	return &Command{
-		Name: "drive diff", Run: withMetadata(o.runDiff), Summary: "list the differences between snapshots and forks",
+		Name: "drive diff", Run: withProgress(o.runDiff), Summary: "list the differences between snapshots and forks",
 		Help: `Each side is DRIVE or DRIVE@SNAPSHOT, and both must stem from the same drive. A snapshot alone is
 compared with its drive. A fork alone shows what it has changed since it was made or last merged. With --by, it shows
 what one author has changed in a drive that keeps a history.
@@ -47,7 +47,7 @@ Folding does not affect a merge. Other output, and --json, always have all chang
 			Flag{Name: "gitignore", To: boolVar(&o.gitignore), NoEnv: true, Help: "leave out what the new side's .gitignore files match"},
 			Flag{Name: "patch", To: boolVar(&o.patch), NoEnv: true, Help: "show the changes of files up to 4 MiB, as git diff --binary does"},
 			Flag{Name: "no-fold", To: boolVar(&o.noFold), NoEnv: true, Help: "on a terminal, list the changes in .git and ignored directories too"},
-			in.longTimeoutFlag(),
+			in.progressTimeoutFlag(),
 		)...),
 		Examples: []Example{
 			{"agentdrive drive diff try-1", "what the fork has changed"},
@@ -101,13 +101,19 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
 	var changes []meta.PathChange
-	for c, err := range diff.Changes(ctx) {
-		if err != nil {
-			return explainTimeout(ctx, mc, diff.To, err, "the diff is not ready")
+	err := a.follow(ctx, mc, diff.To, func() error {
+		for c, err := range diff.Changes(ctx) {
+			if err != nil {
+				return err
+			}
+			changes = append(changes, c)
+			noteProgress(ctx)
 		}
-		changes = append(changes, c)
+		return nil
+	})
+	if err != nil {
+		return explainTimeout(ctx, mc, diff.To, err, "the diff is not ready")
 	}
-	var err error
 	list := []pathChange{}
 	for i := 0; i < len(changes) && err == nil; i++ {
 		c := changes[i]
@@ -116,6 +122,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 		if o.patch && c.Folded == 0 {
 			out.Patch, err = patchOf(ctx, diff, c)
 			text = out.Patch
+			noteProgress(ctx)
 		}
 		if a.json {
 			list = append(list, out)

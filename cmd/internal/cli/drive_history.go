@@ -58,7 +58,7 @@ func driveHistoryCommands(in *Input) []*Command {
 	drive := Arg{Name: "DRIVE", Help: "name of the drive"}
 	revertFlags := func(more ...Flag) []Flag {
 		dryRun := Flag{Name: "dry-run", To: boolVar(&o.DryRun), NoEnv: true, Help: "report the result without changing anything"}
-		return in.adminFlags(append(more, dryRun, forceInUseFlag(&o.Force), in.longTimeoutFlag())...)
+		return in.adminFlags(append(more, dryRun, forceInUseFlag(&o.Force), in.progressTimeoutFlag())...)
 	}
 	return []*Command{
 		{
@@ -74,7 +74,7 @@ author to one file are one line. With a token it shows that token's subtree.`,
 			Examples: []Example{{"agentdrive drive log work /src --by sandbox/red --since 1h", ""}, {"agentdrive drive log work --group-by-path", "where the changes are"}},
 		},
 		{
-			Name: "drive undo", Run: withMetadata(o.runUndo), Summary: "take back the changes of one author",
+			Name: "drive undo", Run: withProgress(o.runUndo), Summary: "take back the changes of one author",
 			Help: `Returns each path that the author has changed to its earlier state, completely or not at all, and keeps the work of
 all others. Where they have changed the same text file, it merges by lines. If conflicts remain, it lists them, changes
 nothing and exits with 1. The undo is recorded as undo/AUTHOR, which can be undone too.`,
@@ -87,7 +87,7 @@ nothing and exits with 1. The undo is recorded as undo/AUTHOR, which can be undo
 			Examples: []Example{{"agentdrive drive undo work --by sandbox/red --dry-run", ""}, {"agentdrive drive undo work --by undo/sandbox/red", "undo that undo"}},
 		},
 		{
-			Name: "drive restore", Run: withMetadata(o.runRestore), Summary: "return a file or directory to an earlier time",
+			Name: "drive restore", Run: withProgress(o.runRestore), Summary: "return a file or directory to an earlier time",
 			Help: `Replaces the path with its state from the drive's history, whoever has changed it since, and prints the time of that state.
 It is at most 5 s before the given time. The path may have been deleted. "drive undo --by restore" takes it back.`,
 			Args:     []Arg{drive, {Name: "PATH", Help: "file or directory, from the root of the drive"}},
@@ -184,7 +184,11 @@ type revertResult struct {
 }
 
 func (o *historyOptions) revert(ctx context.Context, a *App, mc *metaclient.Client, drive string) (meta.MergeReply, error) {
-	reply, err := mc.Timeline(drive).Revert(ctx, o.RevertCall)
+	var reply meta.MergeReply
+	err := a.follow(ctx, mc, drive, func() (err error) {
+		reply, err = mc.Timeline(drive).Revert(ctx, o.RevertCall)
+		return err
+	})
 	a.warnUnchecked(reply.Unchecked...)
 	return reply, explainTimeout(ctx, mc, drive, err, "the change is applied completely or not at all")
 }

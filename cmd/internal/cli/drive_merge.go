@@ -21,7 +21,7 @@ type mergeOptions struct {
 func driveMergeCommand(in *Input) *Command {
 	o := new(mergeOptions)
 	return &Command{
-		Name: "drive merge", Run: withMetadata(o.runMerge), Summary: "apply the changes of a fork to its parent",
+		Name: "drive merge", Run: withProgress(o.runMerge), Summary: "apply the changes of a fork to its parent",
 		Help: `Applies what the fork has changed since it was made, last merged or updated, completely or not at all.
 
 Text files are merged by lines, and renames are followed. If conflicts remain, the command lists them,
@@ -44,7 +44,7 @@ The command does not replace or remove files that programs have locked or open f
 func driveUpdateCommand(in *Input) *Command {
 	o := &mergeOptions{MergeOptions: meta.MergeOptions{Update: true}}
 	return &Command{
-		Name: "drive update", Run: withMetadata(o.runMerge), Summary: "bring the newer changes of its parent into a fork",
+		Name: "drive update", Run: withProgress(o.runMerge), Summary: "bring the newer changes of its parent into a fork",
 		Help: `Merges the parent into the fork, by the rules of drive merge. The parent does not change, and the next
 merge starts from the parent's present state. As in git, "ours" is the side that is changed: here the fork.`,
 		Args: []Arg{{Name: "FORK", Help: "name of the fork"}},
@@ -64,7 +64,7 @@ func (o *mergeOptions) flags(in *Input, ours, theirs string) []Flag {
 		{Name: "gitignore", To: boolVar(&o.Gitignore), NoEnv: true, Help: "leave out what the " + theirs + "'s .gitignore files match"},
 		{Name: "whole-files", To: boolVar(&o.WholeFiles), NoEnv: true, Help: "look into no file: any path that both sides have changed is a conflict"},
 		{Name: "dry-run", To: boolVar(&o.dryRun), NoEnv: true, Help: "report the result without changing anything"},
-		forceInUseFlag(&o.force), in.longTimeoutFlag(),
+		forceInUseFlag(&o.force), in.progressTimeoutFlag(),
 	}
 }
 
@@ -206,7 +206,11 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 }
 
 func (a *App) callMerge(ctx context.Context, mc *metaclient.Client, fork string, call meta.MergeCall) (meta.MergeReply, error) {
-	reply, err := mc.MergeWith(ctx, fork, call)
+	var reply meta.MergeReply
+	err := a.follow(ctx, mc, fork, func() (err error) {
+		reply, err = mc.MergeWith(ctx, fork, call)
+		return err
+	})
 	if err != nil {
 		outcome := "the merge is applied completely or not at all"
 		if call.DryRun {

@@ -62,11 +62,11 @@ tier policy, but without its snapshots, schedule or tokens. The parent can be de
 		},
 		driveDiffCommand(in), driveMergeCommand(in), driveUpdateCommand(in), driveMoveCommand(in),
 		{
-			Name: "drive rollback", Run: withMetadata(o.runRollback), Summary: "return a drive to a snapshot",
+			Name: "drive rollback", Run: withProgress(o.runRollback), Summary: "return a drive to a snapshot",
 			Help: `Discards all changes since the snapshot; take another snapshot first to keep them. Later snapshots
 and forks stay. Mounts wait during the rollback, and then show the restored files. It is refused if it would
 replace or remove files that programs have locked or open for writing: stop those first.`,
-			Args: []Arg{drive}, Flags: in.adminFlags(at("the snapshot to return to"), forceInUseFlag(&o.force), in.longTimeoutFlag()),
+			Args: []Arg{drive}, Flags: in.adminFlags(at("the snapshot to return to"), forceInUseFlag(&o.force), in.progressTimeoutFlag()),
 			Examples: []Example{{"agentdrive drive rollback work --at before-refactor", ""}},
 		},
 	}, driveHistoryCommands(in)...)
@@ -75,15 +75,19 @@ replace or remove files that programs have locked or open for writing: stop thos
 // withMetadata runs a command with a client of the metadata servers, within --timeout.
 func withMetadata(run func(ctx context.Context, a *App, mc *metaclient.Client, args []string) error) runFunc {
 	return func(ctx context.Context, a *App, in *Input) error {
-		for _, arg := range in.Args {
-			if err := refuseHidden(arg); err != nil {
-				return err
-			}
-		}
 		ctx, cancel := context.WithTimeout(ctx, in.timeout)
 		defer cancel()
-		return a.withDrives(in, func(c Cluster) error { return explainOldServers(run(ctx, a, c.Metadata(), in.Args)) })
+		return a.runWithMetadata(ctx, in, run)
 	}
+}
+
+func (a *App) runWithMetadata(ctx context.Context, in *Input, run func(ctx context.Context, a *App, mc *metaclient.Client, args []string) error) error {
+	for _, arg := range in.Args {
+		if err := refuseHidden(arg); err != nil {
+			return err
+		}
+	}
+	return a.withDrives(in, func(c Cluster) error { return explainOldServers(run(ctx, a, c.Metadata(), in.Args)) })
 }
 
 func refuseHidden(name string) error {
@@ -183,7 +187,11 @@ func (o *driveSnapshotOptions) runRollback(ctx context.Context, a *App, mc *meta
 	if err != nil || !ok {
 		return cmp.Or[error](err, usage("`agentdrive drive rollback` needs --at SNAPSHOT").WithHint("list them with: agentdrive drive snapshots "+drive))
 	}
-	reply, err := mc.RollbackWith(ctx, drive, meta.SnapshotCall{Name: snapshot, Force: o.force})
+	var reply meta.MergeReply
+	err = a.follow(ctx, mc, drive, func() (err error) {
+		reply, err = mc.RollbackWith(ctx, drive, meta.SnapshotCall{Name: snapshot, Force: o.force})
+		return err
+	})
 	if err != nil {
 		return explainTimeout(ctx, mc, drive, err, "the rollback is applied completely or not at all")
 	}

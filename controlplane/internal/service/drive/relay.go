@@ -47,6 +47,7 @@ var relayed = map[string]relayHandler{
 	meta.CallRollbackDrive:  typed(relay.rollBack),
 	meta.CallMerge:          typed(relay.merge),
 	meta.CallRevert:         typed(relay.revert),
+	meta.CallProgress:       typed(relay.progress),
 	meta.CallTimeline:       typed(relay.timeline),
 	meta.CallDiff:           typed(relay.compare),
 	meta.CallReadFile:       typed(relay.readFile),

@@ -48,6 +48,14 @@ func (c relay) merge(ctx context.Context, call *meta.MergeCall) (reply meta.Merg
 	return change(ctx, c, target, &call.Group, call)
 }
 
+func (c relay) progress(ctx context.Context, call *meta.ProgressCall) (meta.Progress, error) {
+	p, err := forwardIf[meta.Progress](ctx, c, readSome, call.Drive, &call.Group, call)
+	if p.Obstacle != "" { // it may name files and users that the account must not see
+		p.Obstacle = "programs use files that would change"
+	}
+	return p, err
+}
+
 // confine limits a selection to the account's subtree, which is also the default for its path. The
 // client may choose a narrower root, as `agentdrive mcp` does.
 func (c relay) confine(ctx context.Context, id meta.DriveID, mode meta.MountMode, root, name *meta.RawPath) (*resource, error) {
