@@ -50,7 +50,7 @@ func (s *sources) makeSmallFiles(ctx context.Context) error {
 // largeTree takes a tree of small files through a fork, two merges, a removal, an undo and a rollback.
 // Its drives stay until the cluster is removed, because deleting them would disturb later runs.
 func largeTree(base *trial) {
-	t := &treeTrial{base}
+	t := newTreeTrial(base)
 	c, mount, token := t.target.cluster, t.target.peers[0], t.target.peers[0]+".token"
 	drive := filepath.Base(t.dir)
 	first, second := drive+"-a", drive+"-b"
@@ -94,7 +94,29 @@ func largeTree(base *trial) {
 }
 
 // treeTrial is a trial that also records what each step costs the servers and their other users.
-type treeTrial struct{ *trial }
+type treeTrial struct {
+	*trial
+	metadata, servers []procfs.Proc
+	idleLoad          float64 // the CPUs that the servers use for the neighbour alone
+}
+
+func newTreeTrial(base *trial) *treeTrial {
+	t := &treeTrial{trial: base}
+	t.metadata = processesOf(t.target.processMark, metaRole, "up") // the servers of a single node run inside "up"
+	t.servers = slices.Concat(t.metadata, processesOf(t.target.processMark, chunkRole))
+	stop := watchNeighbour(t.path("neighbour"), nil)
+	t.idleLoad = t.load()
+	seen := stop()
+	t.do(func() error { return seen.err })
+	return t
+}
+
+// load returns how many CPUs the servers use during twice the configured duration.
+func (t *treeTrial) load() float64 {
+	before, start := processorSeconds(t.servers), time.Now()
+	time.Sleep(2 * t.cfg.Duration)
+	return (processorSeconds(t.servers) - before) / time.Since(start).Seconds()
+}
 
 // checkTree reads the first and the last file of the tree.
 func (t *treeTrial) checkTree(tree string) {
@@ -113,32 +135,28 @@ func (t *treeTrial) checkTree(tree string) {
 // measure records the time of a step. The other rows also cover the work that the servers do after the step has returned.
 func (t *treeTrial) measure(name string, step func() error) Sample {
 	name = "large tree: " + name
-	metadata := processesOf(t.target.processMark, metaRole, "up") // the servers of a single node run inside "up"
-	servers := slices.Concat(metadata, processesOf(t.target.processMark, chunkRole))
-	t.awaitQuiet(servers)
-	before := processorSeconds(servers)
-	stop := watchNeighbour(t.path("neighbour"), metadata)
+	t.awaitQuiet()
+	before, start := processorSeconds(t.servers), time.Now()
+	stop := watchNeighbour(t.path("neighbour"), t.metadata)
 	s := t.observe(step)
-	t.awaitQuiet(servers)
+	t.awaitQuiet()
 	seen := stop()
+	used := max(processorSeconds(t.servers)-before-t.idleLoad*time.Since(start).Seconds(), 0)
 	t.do(func() error { return seen.err })
 	t.record(seconds(name), s)
 	cost := func(row, unit string, value float64) {
 		t.record(Metric{Name: name + ", " + row, Unit: unit, LowerIsBetter: true}, Sample{Value: value})
 	}
-	cost("servers' processor time for each file", "µs", (processorSeconds(servers)-before)*1e6/float64(t.cfg.Files))
+	cost("servers' processor time for each file", "µs", used*1e6/float64(t.cfg.Files))
 	cost("leader's peak memory", "MiB", float64(seen.peakBytes)/(1<<20))
 	cost("another drive's longest fsync", "ms", seen.longestSync.Seconds()*1e3)
 	return s
 }
 
-// awaitQuiet waits until the servers use less than a tenth of a CPU for twice the configured duration, or for at most 60 such periods.
-func (t *treeTrial) awaitQuiet(servers []procfs.Proc) {
-	period := 2 * t.cfg.Duration
-	for i := 0; i < 60 && t.err == nil && t.ctx.Err() == nil; i++ {
-		before := processorSeconds(servers)
-		time.Sleep(period)
-		if processorSeconds(servers)-before < period.Seconds()/10 {
+// awaitQuiet waits until the servers' load is within a tenth of a CPU of their idle load, but not forever.
+func (t *treeTrial) awaitQuiet() {
+	for range 60 {
+		if t.err != nil || t.ctx.Err() != nil || t.load() < t.idleLoad+0.1 {
 			return
 		}
 	}
