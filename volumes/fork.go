@@ -39,7 +39,7 @@ func (c *Catalog) fork(ctx context.Context, source *Volume, to Ref, o ForkOption
 		return c.markReady(ctx, v, func(v *Volume) {
 			v.Spec.Size = max(note.Size, o.MinSize)
 			v.Status.FilesystemSize, v.Status.RawWritten = note.FilesystemSize, after.Status.RawWritten
-			v.Ancestors = append([]Ancestor{{source.Ref, o.At}}, source.Ancestors...)
+			v.Ancestors = append([]Ancestor{{source.Ref, o.At}}, source.Ancestors[:min(len(source.Ancestors), maxAncestors-1)]...)
 		})
 	})
 	return v, note.Consistency, err
@@ -65,3 +65,6 @@ func (c *Catalog) forkDrive(ctx context.Context, source *Volume, snapshot, drive
 	}
 	return note, err
 }
+
+// maxAncestors keeps the record of a volume small at the end of a long chain of forks.
+const maxAncestors = 32

@@ -72,7 +72,7 @@ type Volume struct {
 	Status Status `json:"status"`
 	Phase  string `json:"phase"`
 
-	Ancestors []Ancestor `json:"ancestors,omitempty"` // of a fork, the parent first
+	Ancestors []Ancestor `json:"ancestors,omitempty"` // of a fork, the parent first; at most maxAncestors
 
 	revision uint64
 }

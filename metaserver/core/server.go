@@ -454,7 +454,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		if o.Err == nil {
 			s.lifecycle.driveDropped(op.Reader)
 		}
-	case *state.InitFork, *state.ExpireHistory:
+	case *state.InitFork, *state.ExpireHistory, *state.Flatten, *state.DropShortcut:
 		s.collector.deferExtents()
 	case *state.BeginMerge:
 		if o.Err != nil {

@@ -29,13 +29,21 @@ const (
 const (
 	MaxSnapshots        = 2000 // of one drive
 	MaxSnapshotNote     = 256  // bytes
-	MaxForkDepth        = 32   // generations below a drive that is not a fork
+	MaxForkDepth        = 32   // before ClusterV5; see ForkDepthLimit
 	MinSnapshotInterval = time.Second
 	// MaxChangedPaths bounds one diff, merge or rollback, which the leader holds in memory.
 	MaxChangedPaths = 2_000_000
 	// MaxListedConflicts bounds MergeReply.Conflicts.
 	MaxListedConflicts = 500
 )
+
+// ForkDepthLimit returns how many generations of forks can be below a drive that is not a fork.
+func ForkDepthLimit(version ClusterVersion) int {
+	if version < ClusterV5 {
+		return MaxForkDepth
+	}
+	return 10_000 // each generation keeps a record, and DriveHistory lists them all
+}
 
 // SplitSnapshot splits DRIVE@SNAPSHOT. For any other name, ok is false and drive is that name.
 func SplitSnapshot(name string) (drive, snapshot string, ok bool) { return strings.Cut(name, "@") }

@@ -37,9 +37,16 @@ type background struct {
 
 // pause waits, or tells that ctx ended.
 func (b *background) pause(ctx context.Context, d time.Duration) error {
+	return b.pauseUntil(ctx, d, nil)
+}
+
+// pauseUntil is pause, which a signal on wake ends early.
+func (b *background) pauseUntil(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
 	t := b.clock.NewTimer(d)
 	defer t.Stop()
 	select {
+	case <-wake:
+		return nil
 	case <-t.C():
 		return nil
 	case <-ctx.Done():
@@ -92,6 +99,7 @@ func (s *Server) startTasks(h *host) error {
 		}}
 		s.whileLeading(h, "expiring history", expirer.pass)
 		s.whileLeading(h, "freeing deleted drives", pruner.pass)
+		s.whileLeadingOn(h, h.forked, "flattening chains of forks", (&flattener{group: h, background: s.background}).pass)
 		s.whileLeading(h, "freeing merged forks", pruner.dropStubs)
 		s.whileLeading(h, "freeing deleted files", pruner.expireRetained)
 		s.whileLeading(h, "measuring snapshots and forks", func() error { return h.usage.pass(h.tasks) })
@@ -133,8 +141,13 @@ func (s *Server) newClusterMaintainer() *clusterMaintainer {
 // whileLeading starts a loop that calls pass after each maintenancePause, if this server leads
 // the group and no restore is in progress.
 func (s *Server) whileLeading(h *host, name string, pass func() error) {
+	s.whileLeadingOn(h, nil, name, pass)
+}
+
+// whileLeadingOn is whileLeading, and also calls pass after each signal on wake.
+func (s *Server) whileLeadingOn(h *host, wake <-chan struct{}, name string, pass func() error) {
 	s.background.Go(func() {
-		for s.background.pause(h.tasks, maintenancePause) == nil {
+		for s.background.pauseUntil(h.tasks, maintenancePause, wake) == nil {
 			var err error
 			if h.isLeading() && !h.isRestoring() {
 				err = pass()

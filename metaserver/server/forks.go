@@ -118,6 +118,7 @@ func (s *driveService) initFork(ctx context.Context, q *initForkCall) (*meta.Emp
 			return nil, err
 		}
 	}
+	defer h.wakeFlattener()
 	op := &state.InitFork{Drive: q.Drive.ID, Name: q.Drive.Name, From: q.From}
 	if op.Drive.IsSnapshot() { // it has no name in group 0
 		return s.replicas.inGroup(ctx, h.id, op)

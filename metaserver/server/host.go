@@ -35,6 +35,7 @@ type host struct {
 	merger  merger
 	moves   moveLocks
 	usage   usageMeter
+	forked  chan struct{} // wakes the flattener
 
 	succession succession
 
@@ -80,7 +81,7 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 		core: core.New(core.Config{TTL: core.Time(cfg.TTL)}), metrics: newMetrics(cfg.Metrics, id),
 		mail: newMailbox[core.Event](), proposed: newMailbox[proposal](),
 		reads: make(chan func() core.Event, 64*readers), sortedReads: make(chan func() core.Event),
-		credited: map[core.StreamID]bool{},
+		credited: map[core.StreamID]bool{}, forked: make(chan struct{}, 1),
 	}
 	h.ctx, h.stop = context.WithCancel(context.Background())
 	h.tasks, h.stopTasks = context.WithCancel(ctx)

@@ -40,13 +40,14 @@ func (p *pruner) pass() error {
 		index = applied
 		return err
 	})
+	var retired []meta.LayerID
 	for _, l := range all {
-		if err == nil && l.Retired && l.Newest != 0 {
-			err = p.prune(l.ID)
+		if l.Retired && l.Newest != 0 {
+			retired = append(retired, l.ID)
 		}
-		if errs.Is(err, errs.Again) { // the end of that merge will change the index
-			err = nil
-		}
+	}
+	if err == nil {
+		err = p.prune(retired)
 	}
 	if err != nil {
 		return err
@@ -55,18 +56,36 @@ func (p *pruner) pass() error {
 	return p.background.pause(p.background.ctx, pruneRest*time.Duration(p.background.clock.Mono()-began))
 }
 
-func (p *pruner) prune(id meta.LayerID) (err error) {
-	for from := []byte{}; from != nil && err == nil && p.background.ctx.Err() == nil; {
-		op := &state.Prune{Layer: id}
-		err = p.group.view(func(v kv.View) (err error) {
-			op.Keys, from, err = layers.FindUnreachable(v, id, from, prunePage)
+// prune searches the layers a page at a time. A page may span many small layers.
+func (p *pruner) prune(retired []meta.LayerID) error {
+	for from := []byte(nil); len(retired) > 0 && p.background.ctx.Err() == nil; {
+		var found []*state.Prune
+		err := p.group.view(func(v kv.View) (err error) {
+			for search := layers.NewSearch(v, prunePage); len(retired) > 0; retired = retired[1:] {
+				op := &state.Prune{Layer: retired[0]}
+				if op.Keys, from, err = search.FindUnreachable(op.Layer, from); len(op.Keys) > 0 {
+					found = append(found, op)
+				}
+				if err != nil || from != nil {
+					break
+				}
+			}
 			return err
 		})
-		if err == nil && len(op.Keys) > 0 {
-			_, err = p.group.submit(p.background.ctx, op)
+		if err != nil {
+			return err
+		}
+		for _, op := range found {
+			_, err := p.group.submit(p.background.ctx, op)
+			if !errs.Is(err, errs.Again) && err != nil {
+				return err
+			}
+			if err != nil && from != nil && op.Layer == retired[0] { // the end of that merge will change the index
+				retired, from = retired[1:], nil
+			}
 		}
 	}
-	return err
+	return nil
 }
 
 // dropStubs deletes what merged forks have left, once their blocks are gone.

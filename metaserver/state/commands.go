@@ -111,6 +111,8 @@ var commands = map[uint8]command{
 	200: {new(DropStubs), meta.ClusterV3, duringRestore, noBarrier},
 	201: {new(ExpireRetained), meta.ClusterV3, never, noBarrier},
 	202: {new(SetLayout), meta.ClusterV3, never, noBarrier},
+	207: {new(Flatten), meta.ClusterV5, onFullDisk | duringRestore, noBarrier},
+	208: {new(DropShortcut), meta.ClusterV5, duringRestore, noBarrier},
 	220: {new(SetLimits), meta.ClusterV3, duringRestore, noBarrier},
 	230: {new(SetPacking), meta.ClusterV3, duringRestore, noBarrier},
 	231: {new(SetDirQuota), meta.ClusterV3, duringRestore, untilApplied},

@@ -33,7 +33,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 		SetPacking SetRollback SetSchedule SkipDriveIDs StagePatch StartRun WriteLog
 	`),
 	meta.ClusterV4: {"AdvanceMove", "BeginMove", "CarryTokens", "ExpireHistory", "FreezeMove", "ListMoved", "NoteDepartures", "PurgeMove", "ReceiveMove", "RevokeAll", "SetHistory"},
-	meta.ClusterV5: {"GiveUp", "LimitHistory", "ReserveForDrive"},
+	meta.ClusterV5: {"DropShortcut", "Flatten", "GiveUp", "LimitHistory", "ReserveForDrive"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }
@@ -84,13 +84,13 @@ func TestEveryCommandHasItsVersion(t *testing.T) {
 }
 
 func TestCommandsThatAddData(t *testing.T) {
-	wantCommands(t, []string{"CreateDrive", "CreateFork", "CreateSnapshot", "ReceiveMove", "StagePatch"}, func(op Internal) bool { return Describe(op).AddsData })
+	wantCommands(t, []string{"CreateDrive", "CreateFork", "CreateSnapshot", "Flatten", "ReceiveMove", "StagePatch"}, func(op Internal) bool { return Describe(op).AddsData })
 }
 
 func TestCommandsRefusedDuringARestore(t *testing.T) {
 	want := strings.Fields(`
 		AdvanceMerge BeginMerge CarryTokens CompleteDirQuota CreateDrive CreateFork CreateSnapshot DeleteSnapshot
-		DropStubs ExpireHistory FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
+		DropShortcut DropStubs ExpireHistory Flatten FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
 		RevokeSerials SetDirQuota SetHistory LimitHistory SetLimits SetPacking SetSchedule StagePatch BeginMove ReceiveMove
 	`)
 	wantCommands(t, want, func(op Internal) bool {

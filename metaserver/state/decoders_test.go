@@ -85,7 +85,7 @@ func FuzzDecoders(f *testing.F) {
 		new(SetLimits),
 		new(CreateFork),
 		new(InitFork),
-		new(Prune),
+		new(Prune), new(Flatten), new(DropShortcut),
 		new(FlushDrive),
 		new(BeginMerge),
 		new(StagePatch),

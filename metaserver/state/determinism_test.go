@@ -144,6 +144,8 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&RaiseVersion{Version: meta.ClusterV5})
 	w.apply(&LimitHistory{Drive: 1, MaxBytes: 1 << 20})
 	w.apply(&ReserveForDrive{Drive: 1, Reservation: tree.Reservation{Blocks: []tree.ReservedBlock{{Len: 1}}}})
+	w.apply(&Flatten{Layer: 4, To: 2, Budget: 10})
+	w.apply(&DropShortcut{Layer: 4})
 	w.apply(&GiveUp{LastDrive: 1})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {

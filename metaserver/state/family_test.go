@@ -191,6 +191,7 @@ func (h *scenario) deleteDrive(d *modelDrive) {
 
 // background does work that may also fall between the entries of a merge.
 func (h *scenario) background(d *modelDrive) {
+	h.flatten()
 	switch n := h.r.IntN(20); {
 	case n == 0:
 		h.prune()
@@ -225,7 +226,7 @@ func (h *scenario) prune() {
 	for _, l := range all {
 		for from := []byte{}; from != nil && l.Retired; {
 			op := &Prune{Layer: l.ID}
-			op.Keys, from, err = layers.FindUnreachable(h.view(), l.ID, from, 50)
+			op.Keys, from, err = layers.NewSearch(h.view(), 50).FindUnreachable(l.ID, from)
 			h.must(err)
 			if len(op.Keys) > 0 && h.internal(op).Err == nil {
 				h.counts["pruned"]++

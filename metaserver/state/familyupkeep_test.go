@@ -117,7 +117,7 @@ func TestPruneEntriesStaySmallWithManyForks(t *testing.T) {
 	}
 	pruned := 0
 	for from := []byte{}; from != nil; {
-		keys, next, err := layers.FindUnreachable(h.view(), layer, from, 512)
+		keys, next, err := layers.NewSearch(h.view(), 512).FindUnreachable(layer, from)
 		h.must(err)
 		h.doWithin(10_000, &Prune{Layer: layer, Keys: keys})
 		from, pruned = next, pruned+len(keys)

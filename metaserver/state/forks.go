@@ -82,13 +82,13 @@ func (x *InitFork) Wire(c *wire.Coder) {
 
 func (x *InitFork) barriers() (flush, recall meta.DriveID) { return unflushed(x.From), 0 }
 
-func (x *InitFork) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+func (x *InitFork) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	if _, err := LoadDrive(tx, x.Drive); !errs.Is(err, errs.NotExist) {
 		return nil, err
 	}
 	parent, parentErr := LiveDrive(tx, x.From.Drive)
 	last, err := loadCounter(tx, keyLastLayer())
-	if err := cmp.Or(parentErr, err, x.check(tx, &parent)); err != nil {
+	if err := cmp.Or(parentErr, err, x.check(tx, &parent, m.version)); err != nil {
 		return nil, err
 	}
 	base, err := retain(tx, x.From)
@@ -106,7 +106,7 @@ func (x *InitFork) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, erro
 	return nil, cmp.Or(err, copyLimits(tx, parent.ID, d.ID), layers.Fork(tx, base, d.Layer, origin), d.Space().InitFork(tx, st))
 }
 
-func (x *InitFork) check(v kv.View, parent *DriveState) error {
+func (x *InitFork) check(v kv.View, parent *DriveState, version meta.ClusterVersion) error {
 	if x.Drive.IsSnapshot() {
 		_, s, err := FindSnapshot(v, parent.ID, x.From.Snapshot)
 		if err == nil && s.Reader != x.Drive {
@@ -115,9 +115,12 @@ func (x *InitFork) check(v kv.View, parent *DriveState) error {
 		return err
 	}
 	l, err := layers.Find(v, parent.Layer)
-	if err == nil && l != nil && l.Depth >= meta.MaxForkDepth {
-		err = errs.E("", errs.TooBig, fmt.Sprintf("drive %q is %d forks deep, which is the limit", parent.Name, l.Depth), nil).
-			WithHint("merge it into its parent and fork that, or copy its files to a new drive")
+	if err == nil && l != nil && int(l.Depth) >= meta.ForkDepthLimit(version) {
+		hint := "merge it into its parent and fork that, or copy its files to a new drive"
+		if version < meta.ClusterV5 {
+			hint = "upgrade all metadata servers, or " + hint
+		}
+		err = errs.E("", errs.TooBig, fmt.Sprintf("drive %q is %d forks deep, which is the limit", parent.Name, l.Depth), nil).WithHint(hint)
 	}
 	return err
 }

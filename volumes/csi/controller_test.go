@@ -215,11 +215,14 @@ func TestReadySnapshotsCanBeRestored(t *testing.T) {
 			f.check(err)
 			from, generations = v.VolumeId, append(generations, v.VolumeId)
 		}
-		id, err := f.snapshot(kind, generations[meta.MaxForkDepth-2])
+		id, err := f.snapshot(kind, generations[meta.MaxForkDepth-1])
 		f.check(err)
 		_, err = f.create("restored", kind, "", id)
 		f.check(err)
-		_, err = f.snapshot("too-deep", generations[meta.MaxForkDepth-1])
+	}
+	for version, deepest := range map[meta.ClusterVersion]int{meta.ClusterV4: 30, meta.ClusterV5: 9998} {
+		f.check(checkDepth(target{drive: "d"}, deepest, version))
+		err := checkDepth(target{drive: "d"}, deepest+1, version)
 		f.wantKind(err, errs.TooBig)
 	}
 }

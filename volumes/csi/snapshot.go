@@ -150,11 +150,22 @@ func (d *driver) checkRestorable(ctx context.Context, source target) error {
 		drive = meta.HiddenDrive(v.UID)
 	}
 	h, err := d.Meta.History(ctx, drive, false)
-	if depth := len(h.Ancestors); depth+2 > meta.MaxForkDepth {
-		why := fmt.Sprintf("%s is %d forks deep; restoring its snapshot would exceed the limit of %d", source.id(), depth, meta.MaxForkDepth)
+	if err != nil || len(h.Ancestors)+2 <= meta.MaxForkDepth { // any cluster allows that
+		return err
+	}
+	m, err := d.Meta.Map(ctx)
+	if err != nil {
+		return err
+	}
+	return checkDepth(source, len(h.Ancestors), m.ClusterVersion)
+}
+
+func checkDepth(source target, depth int, version meta.ClusterVersion) error {
+	if limit := meta.ForkDepthLimit(version); depth+2 > limit {
+		why := fmt.Sprintf("%s is %d forks deep; restoring its snapshot would exceed the limit of %d", source.id(), depth, limit)
 		return errs.E("", errs.TooBig, why, nil).WithHint("copy its files to a new claim")
 	}
-	return err
+	return nil
 }
 
 // DeleteSnapshot implements spec.ControllerServer.

@@ -259,14 +259,17 @@ func printFamily(w io.Writer, f *admin.Family) {
 	}
 	fmt.Fprintf(w, "\ndata:\t%s own, %s shared\nsnapshots:\t%d, %s\n", size(f.OwnBytes), size(f.SharedBytes), f.Snapshots, describeSchedule(f))
 	printSpaceUse(w, f.Space, f.S3Bytes)
-	for _, a := range f.Ancestors {
+	const shown = 20
+	for _, a := range f.Ancestors[:min(shown, len(f.Ancestors))] {
 		name := strings.TrimSuffix(a.Drive+"@"+a.Snapshot, "@")
 		if a.Deleted {
 			name += " (deleted)"
 		}
 		fmt.Fprintf(w, "forked from:\t%s at %s\n", name, a.Forked.Format(time.RFC3339))
 	}
-	const shown = 20
+	if n := len(f.Ancestors); n > shown {
+		fmt.Fprintf(w, "forked from:\t%d earlier drives, which --json lists\n", n-shown)
+	}
 	if n := len(f.Forks); n > shown {
 		fmt.Fprintf(w, "forks:\t%s and %d more\n", strings.Join(f.Forks[:shown], ", "), n-shown)
 	} else if n > 0 {

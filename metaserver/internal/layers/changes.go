@@ -10,17 +10,21 @@ import (
 // as keys of to's layer, in no order and perhaps repeatedly. It reads only the changes between the two.
 func Changes(from, to *View, prefix byte, fn func(key []byte) error) error {
 	found := func(name []byte) error { return fn(headKey(to.Layer().ID, name)) }
-	a, b := from.chain, to.chain
-	for a[0].ID != b[0].ID {
-		if len(a) < len(b) {
+	a, b := from.chain[0], to.chain[0]
+	for a.ID != b.ID {
+		if a.Depth < b.Depth {
 			a, b = b, a
 		}
-		if err := a[0].eachOwn(to.Store, prefix, found); err != nil {
+		base, err := Get(to.Store, a.Base.Layer)
+		if err != nil {
 			return err
 		}
-		a = a[1:]
+		if err := a.eachOwn(to.Store, prefix, found); err != nil {
+			return err
+		}
+		a = level{base, a.Base.Pin}
 	}
-	return a[0].eachChanged(to.Store, prefix, min(a[0].pin, b[0].pin), max(a[0].pin, b[0].pin), found)
+	return a.eachChanged(to.Store, prefix, min(a.pin, b.pin), max(a.pin, b.pin), found)
 }
 
 // EachPrivate calls fn with the keys of one first byte whose Sharing may be Private, once each.

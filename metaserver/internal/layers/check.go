@@ -1,6 +1,7 @@
 package layers
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"maps"
@@ -21,7 +22,7 @@ func EachValue(v kv.View, prefix byte, fn func(key, val []byte) error) error {
 	return cmp.Or(Each(v, []byte{prefix}, []byte{prefix + 1}, visit), Each(v, []byte{prefixUndo}, []byte{prefixUndo + 1}, visit))
 }
 
-// Check verifies the pins and undo tables of a group. held has a pin for each reference of the caller.
+// Check verifies the pins, undo tables and shortcuts of a group. held has a pin for each reference of the caller.
 func Check(v kv.View, held []Point, report func(problem string)) error {
 	all, err := All(v)
 	if err != nil {
@@ -45,13 +46,19 @@ func Check(v kv.View, held []Point, report func(problem string)) error {
 			refs[l.Base]++
 			err = cmp.Or(err, c.require(fmt.Sprintf("layer %d is not listed as a fork", l.ID), forkKey(l.Base, l.ID)))
 		}
+		if err == nil {
+			err = c.shortcut(&l)
+		}
 		newest, pinErr := pinBefore(v, Point{l.ID, Head})
 		err = cmp.Or(err, pinErr)
 		if err == nil && newest != l.Newest {
 			report(fmt.Sprintf("layer %d: newest pin %d, want %d", l.ID, l.Newest, newest))
 		}
 	}
-	return cmp.Or(err, c.pins(refs), c.undoRecords())
+	if err := cmp.Or(err, c.pins(refs), c.undoRecords()); err != nil {
+		return err
+	}
+	return c.shortcutOwners(all)
 }
 
 type checker struct {
@@ -122,4 +129,49 @@ func (c checker) undoRecords() error {
 		c.report(fmt.Sprintf("%d undo records are not in the index", unindexed))
 	}
 	return err
+}
+
+// shortcut verifies that a layer's bases show the same with and without its shortcut.
+func (c checker) shortcut(l *Layer) error {
+	if l.Shortcut.Number == 0 || !l.isReadable() {
+		return nil
+	}
+	bare := *l
+	bare.Shortcut = Shortcut{}
+	covered, _, coveredErr := appendBases(c.store, nil, &bare, l.Shortcut.To)
+	short, err := l.bases(c.store)
+	if err := cmp.Or(coveredErr, err); err != nil {
+		return err
+	}
+	// The shortcut comes last, and only adds the names that it should not have.
+	return mergeFrom(c.store, append(covered, short[0]), nil, func(name []byte, s version, at level) (_ bool, err error) {
+		var want []byte
+		if s.present && at != short[0] {
+			want, _, err = at.follow(c.store, name, s)
+		} else {
+			want, err = resolve(c.store, short[1:], name)
+		}
+		got, gotErr := resolve(c.store, short, name)
+		if err = cmp.Or(err, gotErr); err == nil && !bytes.Equal(got, want) {
+			c.report(fmt.Sprintf("the shortcut of layer %d is wrong about %q", l.ID, name))
+			return false, nil
+		}
+		return true, err
+	})
+}
+
+// shortcutOwners reports entries that Collect would never free.
+func (c checker) shortcutOwners(all []Layer) error {
+	known := map[Point]bool{}
+	for _, l := range all {
+		known[Point{l.ID, l.Shortcut.Number}], known[Point{l.ID, l.Draft.Number}] = true, true
+	}
+	return Each(c.store, []byte{prefixShortcut}, []byte{prefixShortcut + 1}, func(key, _ []byte) error {
+		p := pointOf(key)
+		if known[p] {
+			return nil
+		}
+		known[p] = true
+		return c.require(fmt.Sprintf("layer %d has entries of an unknown shortcut", p.Layer), pointKey(prefixWork, p.Layer, p.Pin))
+	})
 }

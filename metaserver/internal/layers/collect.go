@@ -11,7 +11,7 @@ import (
 // Forget is called with the drive of each layer whose record is deleted.
 type Forget func(kv.Tx, meta.DriveID)
 
-// Collect frees up to about budget records of released pins and unused layers, and reports
+// Collect frees up to about budget records of released pins, discarded shortcuts and unused layers, and reports
 // whether none is left.
 func Collect(tx kv.Tx, budget int, book Ledger, forget Forget) (done bool, err error) {
 	c := collector{tx, budget, book, forget}
@@ -28,6 +28,8 @@ func Collect(tx kv.Tx, budget int, book Ledger, forget Forget) (done bool, err e
 		var next []byte
 		if p.Pin == Head {
 			next, err = c.removeLayer(l, work[0].val)
+		} else if p.Pin.isShortcut() {
+			next, err = c.removeShortcuts(work[0].val, shortcutKey(l.ID, p.Pin, nil), shortcutKey(l.ID, p.Pin+1, nil))
 		} else {
 			next, err = c.removePin(l, p.Pin, work[0].val)
 		}
@@ -115,7 +117,15 @@ func (c *collector) passOnUndo(older level, name []byte, pin Pin) error {
 	return nil
 }
 
-// removeLayer deletes the head of a layer without pins, and the stubs of a root's family.
+func (c *collector) removeShortcuts(from, lo, hi []byte) ([]byte, error) {
+	entries, next, err := c.take(from, lo, hi)
+	for _, e := range entries {
+		c.tx.Delete(e.key)
+	}
+	return next, err
+}
+
+// removeLayer deletes the head and the shortcuts of a layer without pins, and the stubs of a root's family.
 func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 	for _, prefix := range append([]byte(Versioned), prefixFork) {
 		pairs, next, err := c.take(from, layerKey(prefix, l.ID), layerKey(prefix, l.ID+1))
@@ -126,6 +136,12 @@ func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 				err = cmp.Or(err, DropStub(c.tx, meta.LayerID(lastInt(p.key)), c.forget))
 			}
 		}
+		if err != nil || next != nil {
+			return next, err
+		}
+	}
+	if l.hasShortcut() {
+		next, err := c.removeShortcuts(from, layerKey(prefixShortcut, l.ID), layerKey(prefixShortcut, l.ID+1))
 		if err != nil || next != nil {
 			return next, err
 		}

@@ -4,7 +4,7 @@
 // A drive's records are the head of its layer. A pin is a moment of a layer that can still be
 // read: the first change of a key after the pin saves the old state in an undo record, unless the key is
 // new and gets a stamp. A fork
-// is a layer that reads what it lacks from a pin of its base.
+// is a layer that reads what it lacks from a pin of its base. In a long chain of forks, shortcuts keep such reads short.
 package layers
 
 import (
@@ -34,11 +34,13 @@ const (
 	prefixIndex = 'i' // layer, pin, name -> empty, for an undo record; or a page of names
 	prefixFork  = 'b' // base, pin, layer -> empty. Pin 0 of a root lists the family's stubs
 	prefixWork  = 'd' // layer, pin -> where Collect continues; pin Head removes the layer
+
+	prefixShortcut = 'f' // layer, number, name -> an entry of a Shortcut
 )
 
 // Owns reports whether a key is one of this package's own.
 func Owns(key []byte) bool {
-	return slices.Contains([]byte{prefixLayer, prefixPin, prefixUndo, prefixIndex, prefixFork, prefixWork}, key[0])
+	return slices.Contains([]byte{prefixLayer, prefixPin, prefixUndo, prefixIndex, prefixFork, prefixWork, prefixShortcut}, key[0])
 }
 
 // Pin numbers the moments of one layer, from 1.
@@ -77,6 +79,12 @@ type Layer struct {
 	Updated []Pin
 	Retired bool // its drive was deleted, and only forks read it
 	Stamped bool // see StartStamping
+
+	Shortcut     Shortcut
+	Draft        Shortcut // the next Shortcut, while Flatten builds it
+	DraftNext    string   // the first name that the draft lacks
+	LastShortcut Pin      // the highest number so far
+	Copied       bool     // shortcuts of its forks may have copies of its values
 }
 
 // Origin describes the drive of a layer, also after its deletion.
@@ -107,6 +115,13 @@ func (x *Layer) Wire(c *wire.Coder) {
 	}
 	if c.Version() >= stampedVersion {
 		c.Bool(&x.Stamped)
+	}
+	if c.Version() >= shortcutVersion {
+		x.Shortcut.Wire(c)
+		x.Draft.Wire(c)
+		c.String(&x.DraftNext)
+		wire.Uint(c, &x.LastShortcut)
+		c.Bool(&x.Copied)
 	}
 }
 
@@ -143,11 +158,12 @@ func undoVersion(name, val []byte) version {
 }
 
 const (
-	recordVersion  = 1
-	updatedVersion = 2     // of a Layer with Updated, which only meta.ClusterV4 writes
-	stampedVersion = 3     // of a Layer with Stamped, likewise
-	layerEnd       = 1 + 8 // the length of a key up to and including its layer
-	undoSuffix     = 1 + 8
+	recordVersion   = 1
+	updatedVersion  = 2     // of a Layer with Updated, which only meta.ClusterV4 writes
+	stampedVersion  = 3     // of a Layer with Stamped, likewise
+	shortcutVersion = 4     // of a Layer that has had a Shortcut or is Copied, which only meta.ClusterV5 writes
+	layerEnd        = 1 + 8 // the length of a key up to and including its layer
+	undoSuffix      = 1 + 8
 )
 
 func isVersioned(key []byte) bool {
@@ -215,7 +231,9 @@ func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil,
 
 func (x *Layer) save(tx kv.Tx) {
 	version := uint8(recordVersion)
-	if x.Stamped {
+	if x.LastShortcut != 0 || x.Copied {
+		version = shortcutVersion
+	} else if x.Stamped {
 		version = stampedVersion
 	} else if len(x.Updated) > 0 {
 		version = updatedVersion
@@ -230,7 +248,7 @@ func Find(v kv.View, id meta.LayerID) (*Layer, error) {
 		return nil, err
 	}
 	l := new(Layer)
-	return l, wire.Unmarshal(val, stampedVersion, l)
+	return l, wire.Unmarshal(val, shortcutVersion, l)
 }
 
 // Get is Find for a layer that must have a record.
@@ -246,7 +264,7 @@ func Get(v kv.View, id meta.LayerID) (*Layer, error) {
 func All(v kv.View) (list []Layer, err error) {
 	err = Each(v, []byte{prefixLayer}, []byte{prefixLayer + 1}, func(_, val []byte) error {
 		list = append(list, Layer{})
-		return wire.Unmarshal(val, stampedVersion, &list[len(list)-1])
+		return wire.Unmarshal(val, shortcutVersion, &list[len(list)-1])
 	})
 	return list, err
 }

@@ -35,6 +35,11 @@ func (r Renumbering) Pair(key, val []byte) (newKey, newVal []byte, err error) {
 	case prefixIndex:
 		name, _, err = r.Record(indexedName(key), nil)
 		rest = slices.Concat(rest[:8], name)
+	case prefixShortcut:
+		if name, _, err = r.Record(indexedName(key), nil); err == nil {
+			val, err = r.shortcutEntry(val)
+		}
+		rest = slices.Concat(rest[:8], name)
 	case prefixUndo:
 		header := min(1, len(val))
 		old, pin := splitUndoKey(key)
@@ -50,9 +55,25 @@ func (r Renumbering) Pair(key, val []byte) (newKey, newVal []byte, err error) {
 
 func (r Renumbering) layerRecord(val []byte) ([]byte, error) {
 	var l Layer
-	if err := wire.Unmarshal(val, stampedVersion, &l); err != nil {
+	if err := wire.Unmarshal(val, shortcutVersion, &l); err != nil {
 		return nil, err
 	}
 	l.ID, l.Root, l.Base.Layer = r.Layer(l.ID), r.Layer(l.Root), r.Layer(l.Base.Layer)
+	l.Shortcut.To, l.Draft.To = r.Layer(l.Shortcut.To), r.Layer(l.Draft.To)
+	if l.DraftNext != "" {
+		next, _, err := r.Record([]byte(l.DraftNext), nil)
+		if err != nil {
+			return nil, err
+		}
+		l.DraftNext = string(next)
+	}
 	return wire.Marshal(nil, val[0], &l), nil
+}
+
+func (r Renumbering) shortcutEntry(entry []byte) ([]byte, error) {
+	if len(entry) == 0 || entry[0] == copyMark {
+		return entry, nil
+	}
+	at, err := decodeEntry(entry)
+	return encodeEntry(Point{r.Layer(at.Layer), at.Pin}), err
 }

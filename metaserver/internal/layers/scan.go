@@ -12,7 +12,7 @@ const (
 	maxPage   = 512
 )
 
-// cursor reads the names of a level's head, or of its undo records, in order.
+// cursor reads the names of a level's head, of its undo records or of a shortcut, in order.
 type cursor struct {
 	lo, hi []byte // the keys not read yet; lo is nil at the end
 	pin    Pin    // Head for the head
@@ -43,6 +43,8 @@ func (c *cursor) fill(store kv.View) error {
 		var next namedVersion
 		if c.pin == Head {
 			next = namedVersion{nameOf(key), headVersion(key[0], bytes.Clone(val))}
+		} else if c.pin.isShortcut() {
+			next = namedVersion{bytes.Clone(indexedName(key)), version{present: true, value: bytes.Clone(val)}}
 		} else {
 			name, pin := splitUndoKey(key)
 			if pin < c.pin || len(c.page) > 0 && bytes.Equal(name, c.page[len(c.page)-1].name) {
@@ -71,6 +73,13 @@ func (c *cursor) take(name []byte) (s version, ok bool) {
 // cursors returns those of the level's head and undo records, for a range of another layer's keys.
 func (l level) cursors(lo, hi []byte) [2]cursor {
 	from := nameOf(lo)
+	if l.pin.isShortcut() {
+		to := []byte{lo[0] + 1}
+		if bytes.HasPrefix(hi, lo[:layerEnd]) {
+			to = nameOf(hi)
+		}
+		return [2]cursor{{lo: shortcutKey(l.ID, l.pin, from), hi: shortcutKey(l.ID, l.pin, to), pin: l.pin}}
+	}
 	head := cursor{lo: headKey(l.ID, from), hi: layerKey(lo[0], l.ID+1), pin: Head}
 	undo := cursor{lo: undoPrefix(l.ID, from), hi: undoPrefix(l.ID, []byte{lo[0] + 1}), pin: l.pin}
 	if bytes.HasPrefix(hi, lo[:layerEnd]) {
@@ -115,17 +124,32 @@ func (v *View) CountHidden(lo, hi []byte, shown, limit int) (hidden int, last []
 
 // merge visits each name that any level has in a range. val is empty if the view does not show it.
 func (v *View) merge(lo, hi []byte, fn func(key, val []byte) bool) error {
-	levels := make([][2]cursor, len(v.chain))
-	for i, l := range v.chain {
+	key := bytes.Clone(lo[:layerEnd])
+	_, err := mergeLevels(v.Store, v.chain, lo, hi, func(name []byte, s version, at level) (bool, error) {
+		val, _, err := at.follow(v.Store, name, s)
+		key = append(key[:layerEnd], name[1:]...)
+		return err == nil && fn(key, val), err
+	})
+	return err
+}
+
+// visitor gets a name with its state in the first level where it is present, and returns whether to go on.
+// If no level has the name at its pin, s is not present.
+type visitor func(name []byte, s version, at level) (bool, error)
+
+// mergeLevels visits the names of a range of any layer's keys in order, and reports whether it has reached the end.
+func mergeLevels(store kv.View, chain []level, lo, hi []byte, visit visitor) (ended bool, _ error) {
+	levels := make([][2]cursor, len(chain))
+	for i, l := range chain {
 		levels[i] = l.cursors(lo, hi)
 	}
-	key := bytes.Clone(lo[:layerEnd])
 	for {
-		name, err := lowestName(v.Store, levels)
+		name, err := lowestName(store, levels)
 		if name == nil || err != nil {
-			return err
+			return err == nil, err
 		}
 		var visible version
+		var at level
 		for i := range levels {
 			own, _ := levels[i][0].take(name)
 			saved, changed := levels[i][1].take(name)
@@ -133,12 +157,11 @@ func (v *View) merge(lo, hi []byte, fn func(key, val []byte) bool) error {
 				own = saved
 			}
 			if !visible.present {
-				visible = own.at(v.chain[i].pin)
+				visible, at = own.at(chain[i].pin), chain[i]
 			}
 		}
-		key = append(key[:layerEnd], name[1:]...)
-		if !fn(key, visible.value) {
-			return nil
+		if more, err := visit(name, visible, at); !more || err != nil {
+			return false, err
 		}
 	}
 }

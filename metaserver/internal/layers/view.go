@@ -9,7 +9,7 @@ import (
 )
 
 // View shows a Point as if its layer held all its records. Keys that are not versioned pass
-// through. A View is valid until a pin is added or released.
+// through. A View is valid until a pin is added or released, or a shortcut is discarded.
 type View struct {
 	Store kv.View
 	chain []level    // the layer, then its bases
@@ -23,7 +23,7 @@ type View struct {
 	buffer   []byte // for a value with its stamp
 }
 
-// level is a layer as of a pin.
+// level is a layer as of a pin, or the layer's shortcut if pin is the number of that.
 type level struct {
 	*Layer
 	pin Pin
@@ -35,16 +35,11 @@ func Open(store kv.View, at Point) (*View, error) {
 	if l == nil || err != nil {
 		return nil, err
 	}
-	v := &View{Store: store, chain: []level{{l, at.Pin}}}
-	for range l.Depth {
-		base := l.Base
-		l, err = Get(store, base.Layer)
-		if err != nil {
-			return nil, err
-		}
-		v.chain = append(v.chain, level{l, base.Pin})
+	chain, _, err := appendBases(store, []level{{l, at.Pin}}, l, l.Root)
+	if err != nil {
+		return nil, err
 	}
-	return v, nil
+	return &View{Store: store, chain: chain}, nil
 }
 
 // Layer returns the record of the view's layer.
@@ -77,27 +72,47 @@ func (v *View) mayInherit(key []byte) bool {
 	return len(v.chain) > 1 && (v.NeverInherited == nil || !v.NeverInherited(key))
 }
 
-// InBase returns what the bases show for a key, even if the layer has its own value. It returns nil if
-// a base is retired, because Prune may have freed a value that the layer hides.
+// InBase returns what the bases show for a key, even if the layer has its own value. It may return nil
+// instead: a retired base, or one behind a shortcut, may have lost to Prune a value that the layer hides.
 func (v *View) InBase(key []byte) ([]byte, error) {
-	if slices.ContainsFunc(v.chain, func(l level) bool { return l.Retired }) {
-		return nil, nil
+	bases := v.chain[1:]
+	if l := v.Layer(); l.Shortcut.Number != 0 {
+		parent, err := Get(v.Store, l.Base.Layer)
+		if err != nil {
+			return nil, err
+		}
+		bases = []level{{parent, l.Base.Pin}}
 	}
-	return resolve(v.Store, v.chain[1:], nameOf(key))
+	if i := slices.IndexFunc(bases, func(l level) bool { return l.Retired || l.pin.isShortcut() }); i >= 0 {
+		bases = bases[:i]
+	}
+	return resolve(v.Store, bases, nameOf(key))
 }
 
 // resolve returns the value of a name in the first level that has it.
 func resolve(store kv.View, chain []level, name []byte) ([]byte, error) {
-	for _, l := range chain {
-		if s, err := l.own(store, name); err != nil || s.present {
-			return s.value, err
-		}
-	}
-	return nil, nil
+	val, _, err := locate(store, chain, name)
+	return val, err
 }
 
-// own returns the layer's own state of a name.
+// locate is resolve, and also returns the layer that follow returns.
+func locate(store kv.View, chain []level, name []byte) (val []byte, from meta.LayerID, err error) {
+	for _, l := range chain {
+		if s, err := l.own(store, name); err != nil {
+			return nil, 0, err
+		} else if s.present {
+			return l.follow(store, name, s)
+		}
+	}
+	return nil, 0, nil
+}
+
+// own returns the layer's own state of a name, or the entry of a shortcut.
 func (l level) own(store kv.View, name []byte) (version, error) {
+	if l.pin.isShortcut() {
+		entry, ok, err := store.Get(shortcutKey(l.ID, l.pin, name))
+		return version{present: ok, value: entry}, err
+	}
 	s, err := l.first(store, name)
 	return s.at(l.pin), err
 }

@@ -126,11 +126,14 @@ func (s *Service) hasUnseenFork(ctx context.Context, r *resource) (bool, error) 
 
 // ancestorIn returns a living ancestor as a drive of the workspace, or errs.NotExist.
 func (s *Service) ancestorIn(ctx context.Context, workspace string, a meta.Ancestor) (*resource, error) {
+	if a.Deleted { // a long chain has thousands, and recordOf may read all records for each
+		return nil, missing(a.Drive)
+	}
 	r, err := s.get(ctx, workspace, strings.TrimPrefix(a.Drive, workspace+between))
 	if errs.Is(err, errs.NotExist) { // its name may have been shortened
 		r, err = s.recordOf(ctx, a)
 	}
-	if err == nil && (a.Deleted || r.Workspace != workspace || r.Status.Drive != a.ID) {
+	if err == nil && (r.Workspace != workspace || r.Status.Drive != a.ID) {
 		err = missing(a.Drive)
 	}
 	return r, err
