@@ -61,6 +61,7 @@ var workloads = []workload{
 	{name: "team", run: teamRoutine.measure, grows: true, ifNamed: true},
 	{name: "fairness", run: fairness, tenants: true, ifNamed: true},
 	{name: "large-tree", run: largeTree, programs: []string{"git"}, prepare: (*sources).makeSmallFiles, tenants: true, ifNamed: true},
+	{name: "chain", run: forkChains, programs: []string{"git", "find"}, prepare: (*sources).makeSmallFiles, tenants: true, ifNamed: true},
 }
 
 // WorkloadNames lists the workloads in the order in which they run.
