@@ -95,6 +95,7 @@ func (c *client) boot() {
 	c.leases = c.takesLeases()
 	cfg.NoLeases, cfg.WriteLog = !c.leases, c.w.plan.hasWriteLogs()
 	if c.w.plan.isCurrent() || c.w.plan.hasReaders() || c.w.plan.Seed%20 == 10 {
+		cfg.PromptCloses = 2 * (c.id % 2)
 		cfg.MissEarns = 32 << c.rng.IntN(8) // the trees are too small for the default to fetch much
 		if c.rng.IntN(4) == 0 {
 			cfg.MaxNodes = 4 + c.rng.IntN(40)

@@ -363,6 +363,8 @@ type Config struct {
 	MaxNodes int  // limit on cached inodes, least recently used released first; default DefaultMaxNodes
 	// MissEarns is how many entries each cache miss lets the client prefetch; default 32.
 	MissEarns int
+	// PromptCloses is how many small files in each DirtyAge are published when they are closed.
+	PromptCloses int
 	// Journal enables the effects from which the adapter builds Inherit.
 	Journal bool
 	// WriteLog enables AppendWriteLog.

@@ -121,13 +121,24 @@ func (wb *writeBack) closeFile(ino meta.Ino) {
 	f.handles--
 	wb.c.watch.update(f)
 	// A small file's Write costs the servers as much as its creation, so it counts against the log's window.
-	if wb.c.log.window > 0 && f.handles == 0 && !f.unlinked && len(f.parts) == 0 && f.dirty.bytes <= wb.c.cfg.BlockSize/4 {
+	small := f.handles == 0 && !f.unlinked && len(f.parts) == 0 && f.dirty.bytes <= wb.c.cfg.BlockSize/4
+	if small && (wb.c.log.window > 0 || f.dirty.bytes > 0 && wb.mayPublishAtClose()) {
 		wb.logIntoOpenBlock(ino)
 	}
 	if f.handles == 0 {
 		wb.c.leases.shareWhenClosed(ino)
 	}
 	wb.removeIfUnused(f)
+}
+
+// mayPublishAtClose reports whether a small file is published when it is closed, so that a program that watches it
+// on another mount hears of the edit soon. The rest of a burst of files waits, and shares blocks.
+func (wb *writeBack) mayPublishAtClose() bool {
+	if period := wb.c.now / wb.c.cfg.DirtyAge; period != wb.closesPeriod {
+		wb.closesPeriod, wb.closes = period, 0
+	}
+	wb.closes++
+	return wb.closes <= wb.c.cfg.PromptCloses && wb.c.drive.grantedBy == 0 // a drive's only mount has nobody to tell
 }
 
 // withLocalWrites returns the attributes to show to applications: the cached

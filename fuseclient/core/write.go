@@ -18,6 +18,9 @@ type writeBack struct {
 	open    openBlock
 	late    lateCopies
 	losses  losses
+
+	closes       int  // of changed files, in closesPeriod
+	closesPeriod Time // in units of Config.DirtyAge
 }
 
 func newWriteBack(c *Client) writeBack {

@@ -43,6 +43,7 @@ func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
 	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), detached: true, done: make(chan struct{})}
 	m.inside = u.Namespace >= 0 && (u.Inside || !MapsIDs())
 	m.idmap = u.Namespace >= 0 && !m.inside
+	cfg.Events = cfg.Events && !m.inside // see startEvents
 	var dev, tree int
 	if m.inside {
 		dev, tree, err = fusemount.NewTreeInside(cfg.mountOptions(), u.Namespace)

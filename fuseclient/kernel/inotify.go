@@ -15,9 +15,11 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// FUSE has no message that raises an inotify event. But the kernel raises IN_MODIFY
-// after it has set a file's mtime alone. So this process sets one that no file can
-// have, and answers its own SETATTR without changing anything.
+// This file keeps the released FollowChanges and RaiseEvents, which raise only IN_MODIFY.
+// Mounts use Config.Events instead.
+//
+// The kernel raises IN_MODIFY after it has set a file's mtime alone. So this process sets one
+// that no file can have, and answers its own SETATTR without changing anything.
 
 // eventTime is that mtime in seconds, far outside the range of a drive's timestamps.
 const eventTime = -0x4164_4576_656e

@@ -7,6 +7,7 @@ import (
 	"os"
 	"runtime"
 	"strconv"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -46,6 +47,13 @@ func runIsolated(f func() error) error {
 		close(jobs)
 	}
 	return err
+}
+
+// runUnisolated lets an isolated thread call f, which needs the process's descriptors.
+func runUnisolated(f func()) {
+	var done sync.WaitGroup
+	done.Go(f) // no other goroutine runs on a locked thread
+	done.Wait()
 }
 
 // isolatedWorker runs jobs on one locked thread. Go terminates that thread with

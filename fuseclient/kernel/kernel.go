@@ -79,6 +79,8 @@ type Config struct {
 	// it has refreshed the attributes and a user other than the owner accesses
 	// the inode.
 	ACL bool
+	// Events makes the changes of other mounts raise inotify events, if the Backend is an EventSource.
+	Events bool
 	// CachedWrites sends write(2) through the page cache. Other processes on
 	// this host then see the bytes before the write is answered, and before
 	// other mounts do. By default, writable handles bypass the page cache for
@@ -164,6 +166,6 @@ func (c Config) withDefaults() (Config, error) {
 func (c Config) mountOptions() fusemount.Options {
 	return fusemount.Options{
 		Dir: c.Dir, Source: c.Source, MaxWrite: c.MaxWrite, ReadOnly: c.Mode == meta.ReadOnly,
-		AllowOther: c.AllowOther, Helper: c.Helper,
+		AllowOther: c.AllowOther, Helper: c.Helper, Replayed: c.Events,
 	}
 }

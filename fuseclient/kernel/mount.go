@@ -105,6 +105,7 @@ func (m *Mount) attach(b Backend) {
 }
 
 func (m *Mount) start() {
+	m.startEvents()
 	m.conn.dev.Start(m.conn)
 	go func() {
 		if err := m.conn.teardown(); err != nil {

@@ -21,12 +21,14 @@ import (
 const savedVersion = 1
 
 const (
-	savedNode    shmstore.Kind = iota + 1 // node id, lookups, flags
-	savedHandle                           // handleKey, node id, opener or readOnlyHandle
-	savedOwner                            // lockOwner.key, handle
-	savedGuard                            // guardKey
-	savedOverlay                          // see noteOverlay
-	savedHolds                            // JSON: a list of savedHold
+	savedNode          shmstore.Kind = iota + 1 // node id, lookups, flags
+	savedHandle                                 // handleKey, node id, opener or readOnlyHandle
+	savedOwner                                  // lockOwner.key, handle
+	savedGuard                                  // guardKey
+	savedOverlay                                // see noteOverlay
+	savedHolds                                  // JSON: a list of savedHold
+	savedReplayer                               // replayerKey, process
+	savedReplayedUntil                          // no key, Unix nanoseconds
 )
 
 // Flags of a savedNode. The dbKind is above them.

@@ -110,6 +110,17 @@ const resolveCached = 0x20
 // openDir opens dir below root if it belongs to this file system. A sandbox may
 // have put anything at that path, so it is checked through O_PATH first.
 func (s selfAccess) openDir(root, dir string, resolve uint64) (fd int, err error) {
+	found, err := s.findDir(root, dir, resolve)
+	if err != nil {
+		return -1, err
+	}
+	defer closeFD(found)
+	fd, err = unix.Openat(found, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
+	return fd, os.NewSyscallError("openat", err)
+}
+
+// findDir is openDir for an O_PATH descriptor.
+func (s selfAccess) findDir(root, dir string, resolve uint64) (fd int, err error) {
 	const look = unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC
 	top, err := unix.Open(root, look, 0)
 	if err != nil {
@@ -124,12 +135,11 @@ func (s selfAccess) openDir(root, dir string, resolve uint64) (fd int, err error
 	if err != nil {
 		return -1, &os.PathError{Op: "openat2", Path: dir, Err: err}
 	}
-	defer closeFD(found)
 	if dev, err := fusemount.DeviceOf(found); err != nil || dev != s.dev {
+		closeFD(found)
 		return -1, errs.E("kernel.self", errs.Stale, "something else is at "+dir, err)
 	}
-	fd, err = unix.Openat(found, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
-	return fd, os.NewSyscallError("openat", err)
+	return found, nil
 }
 
 // closeFD closes a directory or O_PATH descriptor, which flushes nothing and

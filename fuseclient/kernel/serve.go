@@ -16,6 +16,7 @@ import (
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/blockbuf"
+	"agentdrive/fuseclient/internal/watchers"
 	"agentdrive/internal/fusetransport"
 	"agentdrive/metaserver/meta"
 )
@@ -84,6 +85,13 @@ type conn struct {
 	hasEpoch        bool                      // the kernel supports FUSE_NOTIFY_INC_EPOCH
 	noEntryCache    bool                      // entries get no cache timeout
 	entriesExpireAt atomic.Pointer[time.Time] // see noteOverlay; nil without overlayfs
+
+	watches        *watchers.Mount // nil without Config.Events
+	inheritedSince time.Time       // up to when an earlier daemon has raised events; zero without one
+	replaying      sync.Mutex      // held during a replay
+	replayThread   atomic.Uint32   // whose requests the stage answers, or 0
+	stage          stage
+	deadReplayers  deadReplayers
 
 	revalidations revalidations
 	// listingWait is the constant of that name; tests that starve a thread
@@ -158,6 +166,9 @@ func (c *conn) Accept(msg []byte, to fusetransport.Replier) fusetransport.Job {
 		return nil
 	}
 	h := parseHeader(msg)
+	if c.acceptReplay(h, msg, to) {
+		return nil
+	}
 	switch h.op {
 	case opForget, opBatchForget:
 		c.ps.HandleRequest([][]byte{msg}, nil)

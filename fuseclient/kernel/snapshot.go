@@ -23,7 +23,7 @@ func isSnapshot(b Backend) bool {
 func (c Config) forBackend(b Backend) Config {
 	if isSnapshot(b) {
 		// Without FLUSH and RELEASE, only the kernel knows when a lock ends.
-		c.Mode, c.Locks = meta.ReadOnly, false
+		c.Mode, c.Locks, c.Events = meta.ReadOnly, false, false
 	}
 	return c
 }

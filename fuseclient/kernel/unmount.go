@@ -23,7 +23,14 @@ func (m *Mount) Done() <-chan struct{} { return m.done }
 // Unmount detaches the file system and waits for the connection to end. If the
 // file system is in use, it fails with errs.Busy and the mount stays.
 func (m *Mount) Unmount() error {
-	if err := m.detach(false); err != nil {
+	if !m.direct { // an ordinary user's replay goes through the mount point
+		m.conn.replaying.Lock()
+	}
+	err := m.detach(false)
+	if !m.direct {
+		m.conn.replaying.Unlock()
+	}
+	if err != nil {
 		return err
 	}
 	m.Wait()

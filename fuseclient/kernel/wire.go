@@ -40,14 +40,17 @@ const (
 	opSetXattr    = 21
 	opGetXattr    = 22
 	opListXattr   = 23
+	opRemoveXattr = 24
 	opFlush       = 25
 	opInit        = 26
+	opOpenDir     = 27
 	opReadDir     = 28
 	opSetLockWait = 33
 	opCreate      = 35
 	opInterrupt   = 36
 	opIoctl       = 39
 	opBatchForget = 42
+	opFallocate   = 43
 	opReadDirPlus = 44
 	opRename2     = 45
 	opTmpfile     = 51

@@ -208,7 +208,7 @@ func (w *workDir) withMountRoot(fn func(top int, ancestors []meta.Ino, path stri
 // kernelPath returns the kernel's cached path of an isolated thread's descriptor,
 // or "" if it cannot be read. It ends in " (deleted)" if the entry was dropped.
 func kernelPath(fd int) string {
-	path, _ := os.Readlink("/proc/thread-self/fd/" + strconv.Itoa(fd))
+	path, _ := os.Readlink(fdPath(fd))
 	return path
 }
 

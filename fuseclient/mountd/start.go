@@ -104,7 +104,7 @@ func (r Registry) inspect(ctx context.Context, c Config, out *Started) (done boo
 		return false, r.remove(key)
 	}
 	if st.Drive != c.Drive || st.Path != c.Path || st.Mode != c.Mode || st.AllowOther != c.AllowOther || st.Strict != c.Strict ||
-		st.ACL != c.ACL || st.Inotify != c.Inotify || st.Actor != c.Actor || st.Owner != c.Owner {
+		st.ACL != c.ACL || st.Inotify && !c.Inotify || st.Actor != c.Actor || st.Owner != c.Owner {
 		return false, errs.E("mount", errs.Busy, fmt.Sprintf("%s already shows %s", c.Dir, describe(&st)), nil).
 			WithHint("unmount it first with `agentdrive umount`, or choose another directory")
 	}
@@ -133,8 +133,8 @@ func describe(st *Status) string {
 	if st.ACL {
 		s += ", with ACLs"
 	}
-	if st.Inotify {
-		s += ", with inotify events"
+	if !st.Inotify {
+		s += ", without inotify events"
 	}
 	return s
 }

@@ -3,7 +3,6 @@ package mounter
 import (
 	"context"
 	"crypto/ed25519"
-	"errors"
 	"maps"
 	"slices"
 
@@ -61,7 +60,6 @@ func (d *server) applyToAll(ctx context.Context, op string, force bool) error {
 			return m.client.Quiesce(ctx, force)
 		case op == "disown":
 			m.disowned.Store(true)
-			m.stopFollowing()
 		case m.disowned.Load():
 			return m.tree.Abort()
 		default:
@@ -79,20 +77,11 @@ func (d *server) replaceTokens(tokens []string) error {
 		for _, token := range tokens {
 			claims, _, err := capability.Parse(token)
 			if err == nil && claims.Path == m.Path && claims.Mode == m.Mode && m.client.SetToken(token) == nil {
-				d.setFeedToken(m, token)
 				return nil
 			}
 		}
 		return errs.E("mounter", errs.Refused, "no new token for the drive at "+m.At, nil)
 	})
-}
-
-func (d *server) setFeedToken(m *mount, token string) {
-	d.mu.Lock()
-	defer d.mu.Unlock()
-	if m.events != nil {
-		m.events.Token = token
-	}
 }
 
 // claim continues a disowned mount.
@@ -109,6 +98,5 @@ func (d *server) claim(ctx context.Context, m *mount, r Request) error {
 	m.Drive = r.Drive
 	d.mu.Unlock()
 	m.disowned.Store(false)
-	d.setFeedToken(m, r.Token)
-	return errors.Join(m.client.Resume(ctx), d.followChanges(m))
+	return m.client.Resume(ctx)
 }

@@ -30,8 +30,7 @@ type mount struct {
 	tree   *kernel.Detached
 	closed chan struct{} // closed when the session has ended
 	scope  *keeper.Scope
-	events *eventSource // nil without Inotify
-	name   string       // see meta.MountName; the label if the token names no workload
+	name   string // see meta.MountName; the label if the token names no workload
 
 	lossReported bool        // guarded by the sandbox's lock
 	disowned     atomic.Bool // see Client.Disown
@@ -118,12 +117,11 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 		return false, errors.Join(err, m.discard())
 	}
 	go d.closeWhenUnmounted(b, m)
-	err = d.followChanges(m)
-	if err == nil && replaces != "" && len(r.Inside) > 0 {
+	if replaces != "" && len(r.Inside) > 0 {
 		// This is needed only when a mount is replaced. The programs of a new
 		// sandbox wait until all its paths are mounted.
 		err = d.replaceOuter(ctx, b, space, m, replaces, r.Inside)
-	} else if err == nil {
+	} else {
 		err = d.attach(ctx, b, space, attachment{m, m.tree.Tree(), r.At}, nsmount.Place{Path: r.At, Instead: replaces})
 	}
 	if err != nil {
@@ -136,9 +134,6 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 // open opens the session and creates its detached mount.
 func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
 	m := &mount{Mount: r.Mount, name: r.label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text())}
-	if r.Inotify {
-		m.events = &eventSource{PID: r.PID, Token: r.Token}
-	}
 	defer func() {
 		if err != nil {
 			m.scope.Drop("")
@@ -157,37 +152,6 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 	return m, nil
 }
 
-// eventSource is what a daemon needs to raise inotify events on a mount.
-type eventSource struct {
-	PID   int    // of the sandbox's first process
-	Token string // guarded by server.mu
-
-	stop context.CancelFunc
-}
-
-func (m *mount) stopFollowing() {
-	if m.events != nil && m.events.stop != nil {
-		m.events.stop()
-	}
-}
-
-func (d *server) followChanges(m *mount) error {
-	if m.events == nil {
-		return nil
-	}
-	ctx := d.flushCtx
-	if d.cfg.Guest.Cluster != nil {
-		ctx, m.events.stop = context.WithCancel(ctx)
-	}
-	feed := func(ctx context.Context) (func(context.Context) ([]meta.Change, error), error) {
-		d.mu.Lock()
-		token := m.events.Token
-		d.mu.Unlock()
-		return d.link.Feed(token, m.Path)(ctx)
-	}
-	return m.tree.FollowChanges(ctx, fmt.Sprintf("/proc/%d/root", m.events.PID), m.At, feed)
-}
-
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
 		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, WriteLog: true, Dir: m.label(), Meter: d.meter, MaxDirty: d.cfg.Guest.Buffer,
@@ -199,7 +163,7 @@ func (d *server) kernelConfig(m *mount) kernel.Config {
 	return kernel.Config{
 		Dir: m.name, Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
-		Locks: true, ACL: m.ACL, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
+		Locks: true, ACL: m.ACL, Events: true, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
 	}
 }
 

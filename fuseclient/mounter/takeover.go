@@ -22,12 +22,11 @@ type savedMount struct {
 	Mount   Mount
 	Space   uint64
 	Leaving bool
-	Events  *eventSource
 	Name    string // empty from a daemon of an earlier release
 }
 
 func (d *server) save(m *mount, leaving bool) {
-	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.events, m.name}); err != nil {
+	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.name, "err", err)
 	}
 }
@@ -49,7 +48,7 @@ func (d *server) takeOver(ctx context.Context) error {
 			scope.Drop("")
 			continue
 		}
-		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope, events: s.Events, name: cmp.Or(s.Name, s.Mount.label())}
+		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope, name: cmp.Or(s.Name, s.Mount.label())}
 		all, leaving[m] = append(all, m), s.Leaving
 	}
 	if err := forEachMount(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {
@@ -81,7 +80,6 @@ func (d *server) takeOver(ctx context.Context) error {
 			b.nested[h.Label()] = &nestedPoint{outer: m, hold: h, m: b.mounts[h.Label()]}
 		}
 		go d.closeWhenUnmounted(b, m)
-		go d.followChanges(m) // logs and retries its failures
 	}
 	return nil
 }

@@ -30,6 +30,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	maps.Copy(admin, requireClusterKey(s.contentCalls(records)))
 	// Mounts need these, and have tokens only.
 	admin[meta.CallFeed] = handle(s.serveFeed)
+	admin[meta.CallEvents] = handle((&eventService{s.replicas}).events)
+	admin[meta.CallInspect] = handle((&eventService{s.replicas}).inspect)
 	admin[meta.CallTimeline] = handle((&historyService{s.replicas}).read)
 	admin[meta.CallLocks] = handle((&lockService{s.replicas}).list)
 	admin[meta.CallCheckUnused] = handle((&mergeService{replicas: s.replicas}).checkUnused)

@@ -60,6 +60,7 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 	cfg := *s.cfg
 	cfg.Metrics = cfg.Metrics.Scope()
 	stream := cfg.Mux.Raft(id)
+	machine := state.NewReplicaMachine(id, cfg.Clock.Now().UnixNano())
 	g, err := consensus.Open(consensus.Config{
 		Group: id, ID: cfg.ID, Addr: cfg.Addr,
 		Dir:       filepath.Join(cfg.Dir, groupDir(id)),
@@ -69,7 +70,7 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 		Watchdog:  &s.dir.watchdog,
 		Stream:    stream,
 		Terms:     groupPeers{s.router.peers, id, cfg.Mux},
-		Applier:   state.NewMachine(id),
+		Applier:   machine,
 		Tuning:    cfg.Tuning,
 		Log:       cfg.Log,
 		Metrics:   cfg.Metrics,
@@ -80,7 +81,9 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 		// would keep the group registered.
 		return nil, errs.E("metaserver.open", errs.Other, fmt.Sprintf("group %d", id), errors.Join(err, stream.Close()))
 	}
-	return newHost(s.background.ctx, id, g, &cfg, s.maintenanceCluster(), s.chunks), nil
+	h := newHost(s.background.ctx, id, g, &cfg, s.maintenanceCluster(), s.chunks)
+	h.machine = machine
+	return h, nil
 }
 
 func (s *Server) startReplica(group uint32, founders []consensus.Peer) error {

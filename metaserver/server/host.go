@@ -62,6 +62,8 @@ type host struct {
 	version     meta.ClusterVersion // that the core knows; owned by run
 	now         []core.Event        // what the core is to hear next; owned by run
 
+	machine *state.Machine // that the group applies its entries to
+
 	credited map[core.StreamID]bool // streams that may hold credit; owned by run
 }
 

@@ -17,14 +17,16 @@ import (
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
 
 // Machine applies entries of one group. Unless it is from NewMachine, it is stateless and safe to share.
 type Machine struct {
-	Group uint32
-	cache *history.Cache
+	Group  uint32
+	cache  *history.Cache
+	recent *recent.Log // or nil
 
 	// These are set in the copy that applies one entry.
 	version   meta.ClusterVersion
@@ -34,6 +36,13 @@ type Machine struct {
 
 // NewMachine returns a Machine for one replica. It has a cache, on which no result depends.
 func NewMachine(group uint32) *Machine { return &Machine{Group: group, cache: new(history.Cache)} }
+
+// NewReplicaMachine is NewMachine for a replica that starts at now, and keeps its latest changes for ReadEvents.
+func NewReplicaMachine(group uint32, now int64) *Machine {
+	m := NewMachine(group)
+	m.recent = recent.New(now)
+	return m
+}
 
 // space returns a drive's namespace under the rules of the entry being applied.
 func (m *Machine) space(d *DriveState) tree.Space {
@@ -61,6 +70,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 	if err != nil {
 		return nil, cmp.Or(Unreadable(err), err)
 	}
+	m.recent.Begin(recent.Position{Index: index, Time: e.Now})
 	if e.Term != 0 && e.Term != term {
 		return EncodeOutcomes(nil, refused(e, term)), nil
 	}
@@ -68,7 +78,7 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 	if err != nil {
 		return nil, cmp.Or(Unreadable(err), err)
 	}
-	m = &Machine{Group: m.Group, version: version, recording: newRecording(e.Now, m.cache)}
+	m = &Machine{Group: m.Group, recent: m.recent, version: version, recording: newRecording(e.Now, m.cache)}
 	st := tree.Stamp{Index: index, Now: e.Now, Version: version}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {

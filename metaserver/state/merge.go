@@ -199,13 +199,13 @@ func (x *AdvanceMerge) Wire(c *wire.Coder) {
 	c.U64(&x.ID)
 }
 
-func (x *AdvanceMerge) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+func (x *AdvanceMerge) apply(machine *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	m, ok, err := MergeInto(tx, x.Drive)
 	if err != nil || !ok || m.ID != x.ID {
 		return nil, err
 	}
 	if m.Committed {
-		if err := m.applyPage(tx, st); err != nil {
+		if err := m.applyPage(machine, tx, st); err != nil {
 			return nil, err
 		}
 	}
@@ -223,14 +223,14 @@ func (x *AdvanceMerge) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, 
 }
 
 // applyPage first takes out the page's records for the change feed and for the history. The remaining records are the drive's own.
-func (x *Merge) applyPage(tx kv.Tx, st tree.Stamp) error {
+func (x *Merge) applyPage(m *Machine, tx kv.Tx, st tree.Stamp) error {
 	var page StagePatch
 	d, driveErr := LoadDrive(tx, x.Drive)
 	_, err := load(tx, keyPatch(x.Drive, x.Advanced), &page)
 	if err := cmp.Or(driveErr, err); err != nil || len(page.Records) == 0 {
 		return err
 	}
-	if err := tellPatch(tx, &d, &page); err != nil {
+	if err := m.tellPatch(tx, &d, &page); err != nil {
 		return err
 	}
 	if err := x.recordPatch(tx, st, &page); err != nil {

@@ -221,14 +221,16 @@ func (x feedEvents) sortParentsFirst() {
 }
 
 // tellPatch removes the record for the change feed from a page, and appends its events to the feed.
-func tellPatch(tx kv.Tx, d *DriveState, page *StagePatch) error {
+func (m *Machine) tellPatch(tx kv.Tx, d *DriveState, page *StagePatch) error {
 	last := len(page.Records) - 1
 	if !bytes.Equal(page.Records[last].Key, keyPatchEvents(d.ID)) {
+		m.recent.Interrupt(d.ID)
 		return interruptFeed(tx, d)
 	}
 	var events feedEvents
 	err := decode(page.Records[last].Value, &events)
 	page.Records = page.Records[:last]
+	m.notePatch(tx, d, events)
 	for i := 0; i < len(events) && err == nil && d.Feed; i++ {
 		err = appendEvent(tx, d, &events[i])
 	}

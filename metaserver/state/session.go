@@ -488,6 +488,7 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 	if in.Writer, err = confinedWriter(tx, s, op); err != nil {
 		return nil, err
 	}
+	replaced := m.replacedBy(tx, &d.DriveState, op)
 	res, err := m.recorded(tx, s, op, func(head *layers.View) (_ meta.Result, err error) {
 		in.Head = head
 		if head == nil {
@@ -497,6 +498,9 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 		}
 		return apply(&d.DriveState, in)
 	})
+	if err == nil {
+		m.noteChange(s, op, res, replaced)
+	}
 	if err == nil && d.Feed {
 		err = m.tell(tx, &d.DriveState, s, op, res)
 	}

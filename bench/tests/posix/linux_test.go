@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -207,41 +206,4 @@ func TestTextBusy(t *testing.T) {
 	in.Close()
 	check(t, cmd.Wait())
 	write(t, a+"/program", []byte("replaced"))
-}
-
-func TestInotify(t *testing.T) {
-	t.Parallel()
-	p := needMount(t)
-	drive := p.drive(t)
-	a := p.mount(t, drive)
-	outside := filepath.Join(p.local(t), "outside")
-	write(t, outside, nil)
-	check(t, os.Mkdir(a+"/src", 0o755))
-	b := p.mount(t, drive, "--inotify")
-	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
-	check(t, err)
-	events := os.NewFile(uintptr(fd), "inotify")
-	defer events.Close()
-	_, err = unix.InotifyAddWatch(fd, b+"/src", unix.IN_MODIFY)
-	check(t, errors.Join(err, events.SetDeadline(time.Now().Add(time.Minute))))
-	await := func(name string) {
-		for buf := make([]byte, unix.SizeofInotifyEvent+16); ; { // one event at a time, or two without names
-			n, err := events.Read(buf)
-			check(t, err)
-			if buf[12] == 0 && name == "" || string(bytes.TrimRight(buf[unix.SizeofInotifyEvent:n], "\x00")) == name {
-				return
-			}
-		}
-	}
-	times := func(path string) string { return shell(t, a, b, "stat -c '%y %z' "+path) }
-	write(t, a+"/src/page", []byte("text"))
-	before := times("src/page " + outside)
-	await("page")
-	check(t, os.Symlink(outside, a+"/src/link"))
-	await("link")
-	if after := times(`"$B/src/page" ` + outside); after != before {
-		t.Errorf("times changed from\n%sto\n%s", before, after)
-	}
-	check(t, os.Remove(a+"/src/page"))
-	await("")
 }

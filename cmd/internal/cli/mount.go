@@ -73,9 +73,6 @@ func (o *mountOptions) mountConfig(ctx context.Context, in *Input, a *App) (clus
 		}
 		c.Owner = fmt.Sprintf("%s in workspace %s of %s", quotePath(account.Name), account.Workspace, c.Account.API)
 	}
-	if c.Inotify && c.Mode == meta.ReadOnly {
-		return d, c, usage("--inotify does not work on a read-only mount").WithHint("use `agentdrive watch`, or let the application poll")
-	}
 	return d, c, d.Make()
 }
 

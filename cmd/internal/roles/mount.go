@@ -40,7 +40,7 @@ func (r Runner) Serve(ctx context.Context, c session.Target) (mountd.Filesystem,
 	}
 	cfg := kernel.Config{
 		Dir: c.Dir, Root: client.Root().Ino, Source: "agentdrive:" + c.Drive,
-		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, ACL: c.ACL, Spin: kernel.DefaultSpin,
+		Mode: c.Mode, AllowOther: c.AllowOther, Logger: log, Metrics: reg, Locks: true, ACL: c.ACL, Events: c.Inotify, Spin: kernel.DefaultSpin,
 		Holder: c.Keeper.Scope(mountd.HeldMount),
 	}
 	if uid := os.Geteuid(); uid != 0 { // else a new drive, which is root's, would be closed to him
@@ -59,15 +59,6 @@ func (r Runner) Serve(ctx context.Context, c session.Target) (mountd.Filesystem,
 	procs.ShareProcessors()
 	procs.PaceCollector()
 	f := &filesystem{client: client, mount: m, metrics: reg, stopMetrics: func() {}}
-	var following context.Context
-	following, f.stopEvents = context.WithCancel(context.Background())
-	if c.Inotify {
-		if err := raiseEvents(following, c, m); err != nil && client.Inherited() {
-			log.Error("cannot raise inotify events", "err", err)
-		} else if err != nil {
-			return nil, errors.Join(err, f.Close())
-		}
-	}
 	if c.Metrics != "" {
 		ln, err := listenMetrics(c.Metrics)
 		for try := 0; err != nil && client.Inherited() && try < 20; try++ {
@@ -153,7 +144,6 @@ type filesystem struct {
 	mount       *kernel.Mount
 	metrics     *obs.Registry
 	stopMetrics func()
-	stopEvents  func()
 	once        sync.Once
 	err         error
 }
@@ -215,7 +205,6 @@ const closeWait = 4 * time.Second
 func (f *filesystem) Close() error {
 	f.once.Do(func() {
 		f.stopMetrics()
-		f.stopEvents()
 		if f.err = f.mount.Abort(); f.err != nil {
 			return // it may live for ever: do not wait for its end
 		}
@@ -231,14 +220,4 @@ func (f *filesystem) Close() error {
 		}
 	})
 	return f.err
-}
-
-// raiseEvents turns the drive's changes into inotify events on m until ctx ends. It
-// returns when it has begun to follow them.
-func raiseEvents(ctx context.Context, c session.Target, m *kernel.Mount) error {
-	feed, err := session.OpenFeed(ctx, c, true)
-	if err != nil {
-		return err
-	}
-	return m.FollowChanges(ctx, "/", c.Dir, feed)
 }

@@ -20,7 +20,7 @@ func (c Options) options(dev int) [][2]string {
 	if c.AllowOther {
 		opts = append(opts, [2]string{"allow_other", ""})
 	}
-	if c.ReadOnly {
+	if c.ReadOnly && !c.Replayed {
 		opts = append(opts, [2]string{"ro", ""})
 	}
 	return opts
@@ -94,3 +94,34 @@ func DeviceOf(tree int) (string, error) {
 
 // DeviceName is "major:minor", as in mountinfo.
 func DeviceName(st *unix.Statx_t) string { return fmt.Sprintf("%d:%d", st.Dev_major, st.Dev_minor) }
+
+// MountAgain returns a new mount, without a mount point, of the file system that the descriptor dev of
+// /dev/fuse serves. It needs root and Linux 5.15.
+func MountAgain(dev int) (tree int, err error) {
+	fs, err := unix.Fsopen("fuse", unix.FSOPEN_CLOEXEC)
+	if err != nil {
+		return -1, os.NewSyscallError("fsopen", err)
+	}
+	defer unix.Close(fs)
+	if err = unix.FsconfigSetString(fs, "fd", fmt.Sprint(dev)); err == nil {
+		err = unix.FsconfigCreate(fs)
+	}
+	if err != nil {
+		return -1, os.NewSyscallError("fsconfig", err)
+	}
+	tree, err = unix.Fsmount(fs, unix.FSMOUNT_CLOEXEC, unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NODEV)
+	return tree, os.NewSyscallError("fsmount", err)
+}
+
+// attachNewTree mounts with NewTree, and returns the descriptor of /dev/fuse.
+func attachNewTree(cfg Options) (dev int, err error) {
+	dev, tree, err := NewTree(cfg)
+	if err != nil {
+		return -1, err
+	}
+	defer unix.Close(tree)
+	if err := unix.MoveMount(tree, "", unix.AT_FDCWD, cfg.Dir, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+		return -1, errors.Join(os.NewSyscallError("move_mount", err), unix.Close(dev))
+	}
+	return dev, nil
+}

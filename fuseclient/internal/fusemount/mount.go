@@ -22,10 +22,12 @@ const Subtype = "agentdrive"
 
 // Options describe a mount.
 type Options struct {
-	Dir        string
-	Source     string
-	MaxWrite   int
-	ReadOnly   bool
+	Dir      string
+	Source   string
+	MaxWrite int
+	ReadOnly bool
+	// Replayed makes only the mount read-only, and not its file system, so that MountAgain gives a writable mount.
+	Replayed   bool
 	AllowOther bool
 	Helper     bool // use fusermount3 even where mount(2) is allowed
 }
@@ -57,6 +59,11 @@ func ResolveDir(dir string) (string, error) {
 // fusermount3.
 func Mount(cfg Options) (fd int, direct bool, err error) {
 	if !cfg.Helper && os.Geteuid() == 0 {
+		if cfg.ReadOnly && cfg.Replayed {
+			if fd, err = attachNewTree(cfg); err == nil { // otherwise the mount works without events
+				return fd, true, nil
+			}
+		}
 		fd, err = mountDirect(cfg)
 		if err == nil || !errors.Is(err, unix.EPERM) {
 			return fd, true, err

@@ -1,0 +1,139 @@
+//go:build linux
+
+// Package watchers finds out which inodes of a FUSE mount programs watch with inotify. Linux does not tell
+// the daemon, so the package reads /proc.
+//
+// A program can add a watch only while the kernel has the file's attributes, and so only shortly after
+// some request to the mount. While a mount is idle, nothing is read. Otherwise one goroutine, for all
+// mounts of this process, looks often at the processes that are new or have made requests, and seldom at
+// all others. A watch is therefore found late, but with a time before which it did not exist.
+package watchers
+
+import (
+	"maps"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// Watches is what is known about one mount.
+type Watches struct {
+	Inodes map[uint64]bool // must not be changed
+	// Hidden says that some user of the mount is a process that cannot be examined, and may watch anything.
+	Hidden bool
+	// Since is a time before the first of the watches was added.
+	Since time.Time
+
+	device    string
+	processes []uint32
+}
+
+// Reread returns Inodes as they are now, of the processes that had watches. It returns nil if Hidden is set.
+func (w Watches) Reread() map[uint64]bool {
+	if w.Hidden {
+		return nil
+	}
+	inodes := map[uint64]bool{}
+	for _, pid := range w.processes {
+		found, _ := watchesOf(pid) // it may have ended
+		for _, ino := range found[w.device] {
+			inodes[ino] = true
+		}
+	}
+	return inodes
+}
+
+// Any reports whether a program may be watching.
+func (w Watches) Any() bool { return w.Hidden || len(w.Inodes) > 0 }
+
+// Mount follows the watches on one device.
+type Mount struct {
+	device     string
+	lastCaller atomic.Int64 // to skip repeated requests of one thread; -1 after each scan
+	changed    chan struct{}
+
+	mu          sync.Mutex // guards the fields below; a leaf
+	callers     map[uint32]bool
+	activeSince time.Time // the first request after an idle period
+	activeUntil time.Time
+	watches     Watches
+}
+
+// activeFor is longer than the kernel caches attributes.
+const activeFor = 12 * time.Second
+
+// Follow begins to follow the watches on a device, "major:minor". If programs may have watches already,
+// existing is a time before which those need not be told anything; otherwise it is zero.
+func Follow(device string, existing time.Time) *Mount {
+	m := &Mount{device: device, changed: make(chan struct{}, 1), callers: map[uint32]bool{}}
+	m.lastCaller.Store(-1)
+	if !existing.IsZero() {
+		m.activeSince, m.activeUntil = existing, time.Now().Add(activeFor)
+	}
+	theScanner.add(m, !existing.IsZero())
+	return m
+}
+
+// Close ends Follow.
+func (m *Mount) Close() { theScanner.remove(m) }
+
+// NoteRequest is called for each request. Thread 0 is one in a process namespace that this process cannot see.
+func (m *Mount) NoteRequest(thread uint32) {
+	if m.lastCaller.Load() == int64(thread) {
+		return
+	}
+	m.lastCaller.Store(int64(thread))
+	m.mu.Lock()
+	m.callers[thread] = true
+	now := time.Now()
+	wasIdle := now.After(m.activeUntil)
+	if m.activeUntil = now.Add(activeFor); wasIdle {
+		m.activeSince = now
+	}
+	m.mu.Unlock()
+	if wasIdle {
+		theScanner.wake()
+	}
+}
+
+// Watches returns the result of the last scan.
+func (m *Mount) Watches() Watches {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return m.watches
+}
+
+// Changed receives a value after the result of Watches has changed.
+func (m *Mount) Changed() <-chan struct{} { return m.changed }
+
+// takeCallers returns the threads that have made requests since the last call, and whether a watch may have been added lately.
+func (m *Mount) takeCallers(now time.Time) (callers map[uint32]bool, active bool) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.lastCaller.Store(-1)
+	if len(m.callers) > 0 {
+		callers, m.callers = m.callers, map[uint32]bool{}
+	}
+	return callers, now.Before(m.activeUntil)
+}
+
+// update takes the result of a scan. Since stays as it is while there are watches.
+func (m *Mount) update(found Watches) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	old := m.watches
+	if found.Hidden = found.Hidden || old.Hidden; found.Hidden == old.Hidden && maps.Equal(found.Inodes, old.Inodes) {
+		m.watches.processes = found.processes
+		return
+	}
+	if old.Any() {
+		found.Since = old.Since
+	} else if found.Since.Before(m.activeSince) {
+		found.Since = m.activeSince
+	}
+	m.watches = found
+	select {
+	case m.changed <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,138 @@
+// Package watchset remembers the inodes that programs watch, with the entries of those that are directories.
+// When a mount has missed changes, as after a rollback or a burst, it compares those with the servers'
+// state, and gets events for the differences.
+package watchset
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"agentdrive/metaserver/meta"
+)
+
+// Reader makes one call to the servers.
+type Reader func(meta.InspectCall) (*meta.InspectReply, error)
+
+// Set is not safe for concurrent use.
+type Set struct {
+	// inodes has nil for an inode that the servers did not find.
+	inodes map[meta.Ino]*inode
+}
+
+type inode struct {
+	path    meta.EventPath
+	self    meta.InspectedEntry
+	entries map[meta.RawPath]meta.InspectedEntry
+}
+
+// New returns an empty set.
+func New() *Set { return &Set{map[meta.Ino]*inode{}} }
+
+// inspect reads inodes from the servers, and returns the servers' time.
+func inspect(inos []meta.Ino, read Reader) (found map[meta.Ino]*inode, now int64, err error) {
+	const inodesPerCall, mergePause = 1024, 50 * time.Millisecond
+	found = map[meta.Ino]*inode{}
+	slices.Sort(inos)
+	inos = slices.Compact(inos)
+	for _, ino := range inos {
+		found[ino] = nil
+	}
+	for cookie := uint64(0); len(inos) > 0; {
+		reply, err := read(meta.InspectCall{Inodes: inos[:min(len(inos), inodesPerCall)], Cookie: cookie})
+		if err != nil {
+			return nil, 0, err
+		}
+		if reply.Done == 0 && len(reply.Found) == 0 { // a merge is being applied
+			time.Sleep(mergePause)
+		}
+		for _, f := range reply.Found {
+			if found[f.Self.Ino] == nil {
+				found[f.Self.Ino] = &inode{path: f.Path, self: f.Self, entries: map[meta.RawPath]meta.InspectedEntry{}}
+			}
+			for _, e := range f.Entries {
+				found[f.Self.Ino].entries[e.Name] = e
+			}
+		}
+		inos, cookie, now = inos[min(max(reply.Done, 0), len(inos)):], reply.Cookie, reply.Now
+	}
+	return found, now, nil
+}
+
+// Watch makes the set hold exactly these inodes. It reads the new ones.
+func (s *Set) Watch(watched []meta.Ino, read Reader) error {
+	kept := make(map[meta.Ino]*inode, len(watched))
+	var added []meta.Ino
+	for _, ino := range watched {
+		if n, known := s.inodes[ino]; known {
+			kept[ino] = n
+		} else {
+			added = append(added, ino)
+		}
+	}
+	found, _, err := inspect(added, read)
+	if err == nil {
+		maps.Copy(kept, found)
+		s.inodes = kept
+	}
+	return err
+}
+
+// Apply keeps the names up to date. It leaves the attributes alone, so a later CatchUp may repeat a write.
+func (s *Set) Apply(root meta.Ino, events []meta.Event) {
+	for i := range events {
+		switch e := &events[i]; e.Kind {
+		case meta.EventCreated, meta.EventLinked:
+			s.put(root, e.Path, e.File)
+		case meta.EventRemoved:
+			s.put(root, e.Path, meta.EventFile{})
+			if n := s.inodes[e.File.Ino]; n != nil && slices.Equal(n.path, e.Path) {
+				s.inodes[e.File.Ino] = nil
+			}
+		case meta.EventRenamed:
+			s.put(root, e.Path, meta.EventFile{})
+			s.put(root, e.To, e.File)
+		case meta.EventExchanged:
+			s.put(root, e.Path, e.Replaced)
+			s.put(root, e.To, e.File)
+		}
+	}
+}
+
+// put records what a path refers to now.
+func (s *Set) put(root meta.Ino, path meta.EventPath, file meta.EventFile) {
+	if len(path) == 0 {
+		return
+	}
+	step := meta.PathStep{Name: path[len(path)-1].Name, Ino: file.Ino}
+	if n := s.inodes[file.Ino]; n != nil {
+		n.path = append(slices.Clone(path[:len(path)-1]), step)
+	}
+	if len(path) > 1 {
+		root = path[len(path)-2].Ino
+	}
+	if dir := s.inodes[root]; dir != nil && file.Ino == 0 {
+		delete(dir.entries, step.Name)
+	} else if dir != nil {
+		dir.entries[step.Name] = meta.InspectedEntry{PathStep: step, Mode: file.Mode}
+	}
+}
+
+// CatchUp reads the watched inodes again, and returns events for what has changed. Of an inode that
+// the set did not hold yet, it reports what has a ctime after since.
+func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]meta.Event, error) {
+	found, now, err := inspect(watched, read)
+	if err != nil {
+		return nil, err
+	}
+	d := difference{current: found, since: now - int64(time.Since(since)), told: map[entryEvent]bool{}}
+	for _, ino := range slices.Sorted(maps.Keys(found)) {
+		d.compare(s.inodes[ino], found[ino])
+	}
+	s.inodes = found
+	// As a program would: removals with children first, and then the rest with parents first.
+	slices.SortStableFunc(d.removed, func(a, b meta.Event) int { return cmp.Compare(len(b.Path), len(a.Path)) })
+	slices.SortStableFunc(d.others, func(a, b meta.Event) int { return cmp.Compare(len(a.Path), len(b.Path)) })
+	return append(d.removed, d.others...), nil
+}

@@ -1,0 +1,374 @@
+//go:build linux
+
+package kernel
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/fuseclient/core"
+	"agentdrive/metaserver/meta"
+)
+
+// replay repeats changes of other mounts as system calls, for which the kernel raises the inotify events.
+// It runs on the thread of onReplayThread, and the stage answers its requests.
+//
+// For example, another mount has removed src/a.ts. The replay opens src, sets the stage so that a.ts
+// refers to the old inode, and calls unlink. The kernel raises IN_DELETE on src, and IN_DELETE_SELF on the file.
+type replay struct {
+	c       *conn
+	root    directory
+	watched func() map[uint64]bool // returns nil if any inode may be watched
+
+	last     directory // the directory of the last event; fd is -1 if there is none
+	lastPath meta.EventPath
+	workDirs []string // the paths of working directories; nil until they are needed
+}
+
+// directory is an open directory.
+type directory struct {
+	fd   int
+	node uint64
+}
+
+// outside is where a rename across the border of a subtree comes from or goes to.
+var outside = meta.EventPath{{Name: ".outside of this mount"}, {Name: "file"}}
+
+// errInUse refuses to hide an entry that a nested mount or a working directory depends on.
+var errInUse = errors.New("the entry is in use")
+
+// replayEvents raises the events. It reports whether it could not reach a directory, because the kernel's
+// entries already show later changes.
+func (c *conn) replayEvents(events []meta.Event) (unreached bool, err error) {
+	watched := sync.OnceValue(func() (inodes map[uint64]bool) {
+		runUnisolated(func() { inodes = c.watches.Watches().Reread() })
+		return inodes
+	})
+	err = c.onReplayThread(func(root int) {
+		r := &replay{c: c, root: directory{root, rootNode}, watched: watched, last: directory{fd: -1}}
+		defer r.leaveDir()
+		for i := range events {
+			if e := &events[i]; c.concernsKernel(e) && !c.isDead() {
+				unreached = !r.raise(e) || unreached
+			}
+		}
+	})
+	return unreached, err
+}
+
+// concernsKernel reports whether the kernel has an inode on which an event could be watched.
+func (c *conn) concernsKernel(e *meta.Event) bool {
+	known := func(ino meta.Ino) bool { return ino == c.root() || c.nodes.lookups(uint64(ino)) > 0 }
+	inKnownDir := func(p meta.EventPath) bool { return len(p) == 1 || len(p) > 1 && known(p[len(p)-2].Ino) }
+	return !e.Own && (inKnownDir(e.Path) || inKnownDir(e.To) || known(e.File.Ino) || known(e.Replaced.Ino))
+}
+
+// raise replays one change, and reports whether it reached the change's directory.
+func (r *replay) raise(e *meta.Event) (reached bool) {
+	if e.File.Ino == r.c.root() {
+		_ = raiseAttrib(r.root.fd) // only an ordinary user can be refused
+		return true
+	}
+	path := e.Path
+	if len(path) == 0 {
+		path = outside
+	}
+	dir, err := r.enterDir(path[:len(path)-1])
+	if err != nil {
+		return false
+	}
+	at := entryKey{dir.node, string(path[len(path)-1].Name)}
+	switch e.Kind {
+	case meta.EventCreated, meta.EventLinked:
+		err = r.create(dir, at, e)
+	case meta.EventRemoved:
+		err = r.remove(dir, at, e.File)
+	case meta.EventRenamed, meta.EventExchanged:
+		err = r.rename(dir, at, e)
+		if len(e.Path) == 0 || len(e.To) == 0 {
+			defer r.forgetOutside()
+		}
+	case meta.EventWritten:
+		err = r.onFile(dir, at, r.writable(e.File), raiseWrite)
+	case meta.EventAttrsSet:
+		err = r.onFile(dir, at, prop{e.File, true}, raiseAttrib)
+	}
+	if err != nil {
+		_ = raiseAttrib(dir.fd) // most programs then read the directory again
+	}
+	switch {
+	case e.Kind == meta.EventLinked, e.Kind == meta.EventRemoved && !e.File.Gone:
+		r.raiseLinkCount(e.File)
+	case e.Kind == meta.EventRenamed && !e.Replaced.Gone:
+		r.raiseLinkCount(e.Replaced)
+	}
+	return true
+}
+
+// raiseLinkCount raises IN_ATTRIB for the watches on a file itself, and for no directory.
+func (r *replay) raiseLinkCount(file meta.EventFile) {
+	if isDirFile(file) || r.c.nodes.lookups(uint64(file.Ino)) == 0 {
+		return
+	}
+	if dir, err := r.enterDir(outside[:1]); err == nil {
+		_ = r.onFile(dir, entryKey{dir.node, string(outside[1].Name)}, prop{file, true}, raiseAttrib) // the directories have their events
+		r.forgetOutside()
+	}
+}
+
+// forgetOutside drops the entries below outside. The kernel raises no IN_DELETE_SELF while an inode has another entry.
+func (r *replay) forgetOutside() {
+	r.leaveDir()
+	r.invalidate(entryKey{rootNode, string(outside[0].Name)})
+}
+
+func (r *replay) invalidate(at entryKey) {
+	runUnisolated(func() { r.c.invalEntry(core.Inval{Dir: r.c.ino(at.dir), Name: at.name}) })
+}
+
+// enterDir returns the directory at a path. It stays open until the next call.
+func (r *replay) enterDir(path meta.EventPath) (directory, error) {
+	if r.last.fd >= 0 && slices.Equal(path, r.lastPath) {
+		return r.last, nil
+	}
+	r.leaveDir()
+	dir, err := r.openDir(path)
+	if err == nil {
+		r.last, r.lastPath = dir, path
+	}
+	return dir, err
+}
+
+func (r *replay) leaveDir() {
+	if r.last.fd >= 0 {
+		closeFD(r.last.fd)
+		r.last.fd = -1
+	}
+}
+
+// openDir walks to a directory. It moves no directory and hides none, so it fails if the kernel has them elsewhere.
+func (r *replay) openDir(path meta.EventPath) (directory, error) {
+	fd, err := unix.FcntlInt(uintptr(r.root.fd), unix.F_DUPFD_CLOEXEC, 0)
+	dir := directory{fd, rootNode}
+	for i := 0; i < len(path) && err == nil; i++ {
+		parent := dir
+		dir, err = r.openSubdir(parent, path[i])
+		closeFD(parent.fd)
+	}
+	return dir, err
+}
+
+func (r *replay) openSubdir(parent directory, step meta.PathStep) (directory, error) {
+	at, node := entryKey{parent.node, string(step.Name)}, uint64(step.Ino)
+	dentry := dentryID(at.dir, at.name)
+	there, kernel := r.c.nodes.dirAt(dentry), r.c.nodes.get(node)
+	if there != 0 && there != node || kernel.dentry != 0 && kernel.dentry != dentry && at.dir&aliasBit == 0 && r.isInUse(at, node) {
+		return directory{}, errInUse
+	}
+	r.c.stage.set(map[entryKey]prop{at: {meta.EventFile{Ino: step.Ino, Mode: meta.ModeDir}, true}})
+	fd, err := openRelative(parent.fd, at.name)
+	if err != nil {
+		return directory{}, err
+	}
+	if ino, err := inodeOf(fd); err != nil || ino != step.Ino {
+		closeFD(fd)
+		return directory{}, errCachedEntry
+	}
+	if shown, asked := r.c.stage.shownAt(at); asked {
+		node = shown
+	}
+	return directory{fd, node}, nil
+}
+
+// isInUse reports whether a nested mount or a working directory may be at or below the directory node, which the kernel has at a name.
+func (r *replay) isInUse(at entryKey, node uint64) bool {
+	if r.workDirs == nil {
+		runUnisolated(r.findUsers)
+	}
+	return r.c.holds.holdsDir(meta.Ino(node)) || slices.ContainsFunc(r.workDirs, func(path string) bool { return strings.Contains(path, "/"+at.name+"/") })
+}
+
+func (r *replay) findUsers() {
+	r.c.scanNestedMounts()
+	r.workDirs = []string{}
+	for _, w := range workDirs(r.c.self.dev) {
+		for _, user := range w.users {
+			path, _ := os.Readlink(user.path("cwd"))
+			r.workDirs = append(r.workDirs, path+"/")
+		}
+	}
+}
+
+// perform sets the stage, and makes a system call. The kernel drops an entry for which the stage shows
+// something else, and with a directory's entry it would detach mounts and break getcwd. So such a call is
+// refused if that directory is in use, and otherwise the directory is put back.
+func (r *replay) perform(props map[entryKey]prop, dirs map[uint64]directory, call func() error) error {
+	hidden := map[entryKey]uint64{}
+	for at, p := range props {
+		dentry := dentryID(at.dir, at.name)
+		there := r.c.nodes.dirAt(dentry)
+		if there != 0 && (!p.real || there != uint64(p.file.Ino)) {
+			if hidden[at] = there; r.isInUse(at, there) {
+				return errInUse
+			}
+		} else if there == 0 && r.c.nodes.hasEntry(dentry) {
+			runUnisolated(r.c.scanNestedMounts) // a file can be a mount point too
+		}
+		if r.c.holds.find(at.dir, at.name) != nil {
+			return errInUse
+		}
+	}
+	r.c.stage.set(props)
+	err := call()
+	for try := 0; try < 2 && err != nil && !errors.Is(err, unix.EACCES) && !errors.Is(err, unix.EROFS); try++ {
+		for at := range props { // the kernel may have used a current entry without asking
+			r.invalidate(at)
+		}
+		r.c.stage.set(props)
+		err = call()
+	}
+	for at, node := range hidden {
+		if dir, err := r.openSubdir(dirs[at.dir], meta.PathStep{Name: meta.RawPath(at.name), Ino: meta.Ino(node)}); err == nil {
+			closeFD(dir.fd)
+		}
+	}
+	return err
+}
+
+func (r *replay) performIn(dir directory, at entryKey, p prop, call func() error) error {
+	return r.perform(map[entryKey]prop{at: p}, map[uint64]directory{dir.node: dir}, call)
+}
+
+func isDirFile(f meta.EventFile) bool { return f.Mode&meta.ModeType == meta.ModeDir }
+
+func (r *replay) create(dir directory, at entryKey, e *meta.Event) error {
+	err := r.performIn(dir, at, prop{}, func() error {
+		if isDirFile(e.File) {
+			return unix.Mkdirat(dir.fd, at.name, 0o777)
+		}
+		return unix.Mknodat(dir.fd, at.name, unix.S_IFREG|0o666, 0)
+	})
+	if err == nil && e.Kind == meta.EventCreated && e.File.Mode&meta.ModeType == meta.ModeRegular {
+		err = r.onFile(dir, at, r.writable(e.File), raiseClose)
+	}
+	return err
+}
+
+func (r *replay) remove(dir directory, at entryKey, file meta.EventFile) error {
+	flags := 0
+	if isDirFile(file) {
+		flags = unix.AT_REMOVEDIR
+	}
+	// The kernel would take the last link from the real inode, which ends the watches on it.
+	return r.performIn(dir, at, prop{file, file.Gone}, func() error { return unix.Unlinkat(dir.fd, at.name, flags) })
+}
+
+func (r *replay) rename(dir directory, from entryKey, e *meta.Event) error {
+	path := e.To
+	if len(path) == 0 {
+		path = outside
+	}
+	newDir, err := r.openDir(path[:len(path)-1])
+	if err != nil {
+		return err
+	}
+	defer closeFD(newDir.fd)
+	to, flags := entryKey{newDir.node, string(path[len(path)-1].Name)}, uint(0)
+	moved, replaced := r.movable(from, e.File, len(e.To) > 0), prop{e.Replaced, e.Replaced.Gone}
+	if e.Kind == meta.EventExchanged {
+		replaced, flags = r.movable(to, e.Replaced, len(e.Path) > 0), unix.RENAME_EXCHANGE
+	}
+	// The kernel moves the entries that it looked up. A concurrent lookup must not give them a timeout.
+	r.c.renamed.add(dentryID(from.dir, from.name))
+	r.c.renamed.add(dentryID(to.dir, to.name))
+	return r.perform(map[entryKey]prop{from: moved, to: replaced}, map[uint64]directory{dir.node: dir, newDir.node: newDir}, func() error {
+		err := unix.Renameat2(dir.fd, from.name, newDir.fd, to.name, flags)
+		if err == nil {
+			r.noteMove(from, to)
+		}
+		if err == nil && e.Kind == meta.EventExchanged {
+			r.noteMove(to, from)
+		}
+		return err
+	})
+}
+
+// movable returns the prop for a file that is renamed. A real directory is moved only forwards, and only within the mount.
+func (r *replay) movable(from entryKey, file meta.EventFile, staysInside bool) prop {
+	dentry := r.c.nodes.get(uint64(file.Ino)).dentry
+	return prop{file, !isDirFile(file) || staysInside && (dentry == 0 || dentry == dentryID(from.dir, from.name))}
+}
+
+// noteMove records that the kernel has moved the entry that it was shown at from.
+func (r *replay) noteMove(from, to entryKey) {
+	if node, _ := r.c.stage.shownAt(from); node != 0 && node&aliasBit == 0 {
+		r.c.nodes.setDentry(node, dentryID(to.dir, to.name))
+	}
+}
+
+// onFile calls raise with an O_PATH descriptor of a file. If the real inode refuses, as a running program
+// does, an alias still raises the event for the directory's watches.
+func (r *replay) onFile(dir directory, at entryKey, p prop, raise func(fd int) error) error {
+	file := p.file
+	if file.Mode == 0 {
+		file.Mode = meta.ModeRegular
+	}
+	use := func(real bool) error {
+		return r.performIn(dir, at, prop{file, real}, func() error {
+			fd, err := unix.Openat(dir.fd, at.name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+			if err != nil {
+				return err
+			}
+			defer closeFD(fd)
+			if _, asked := r.c.stage.shownAt(at); !asked {
+				if ino, _ := inodeOf(fd); !real || ino != file.Ino {
+					return errCachedEntry
+				}
+				r.c.stage.noteMode(uint64(file.Ino), file.Mode)
+			}
+			return raise(fd)
+		})
+	}
+	if p.real && use(true) == nil {
+		return nil
+	}
+	return use(false)
+}
+
+// writable returns the prop for a file that is opened for writing. A program could not be started
+// meanwhile, so its real inode is used only if that is watched.
+func (r *replay) writable(file meta.EventFile) prop {
+	return prop{file, file.Mode&0o111 == 0 || r.watched() == nil || r.watched()[uint64(file.Ino)]}
+}
+
+func fdPath(fd int) string { return "/proc/thread-self/fd/" + strconv.Itoa(fd) }
+
+// raiseAttrib raises IN_ATTRIB. Unlike the reply to a SETATTR, that to a REMOVEXATTR has no attributes for the kernel to apply.
+func raiseAttrib(fd int) error {
+	if os.Geteuid() == 0 {
+		return unix.Removexattr(fdPath(fd), "trusted.agentdrive") // symbolic links have no user attributes
+	}
+	return unix.Removexattr(fdPath(fd), "user.agentdrive")
+}
+
+// raiseWrite raises IN_MODIFY and IN_CLOSE_WRITE.
+func raiseWrite(fd int) error {
+	return openForWriting(fd, func(fd int) error { return unix.Fallocate(fd, unix.FALLOC_FL_KEEP_SIZE, 0, 1) })
+}
+
+// raiseClose raises IN_CLOSE_WRITE.
+func raiseClose(fd int) error { return openForWriting(fd, func(int) error { return nil }) }
+
+func openForWriting(path int, use func(fd int) error) error {
+	fd, err := unix.Open(fdPath(path), unix.O_WRONLY|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(use(fd), unix.Close(fd))
+}

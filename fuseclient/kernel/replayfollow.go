@@ -1,0 +1,199 @@
+//go:build linux
+
+package kernel
+
+import (
+	"context"
+	"maps"
+	"os"
+	"slices"
+	"time"
+
+	"agentdrive/fuseclient/internal/watchers"
+	"agentdrive/fuseclient/internal/watchset"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
+	"agentdrive/metaserver/meta"
+)
+
+// EventSource is a Backend that can tell what other mounts have changed: see Config.Events.
+type EventSource interface {
+	Events(context.Context, meta.EventsCall) (*meta.EventsReply, error)
+	Inspect(context.Context, meta.InspectCall) (*meta.InspectReply, error)
+}
+
+const (
+	// eventBatchPause lets the changes of a busy drive accumulate.
+	eventBatchPause = 20 * time.Millisecond
+	// eventCallTimeout ends a call to a leader that hangs. A leader that works answers within 5 s.
+	eventCallTimeout = 8 * time.Second
+	eventRetryPause  = time.Second
+)
+
+// follower asks the servers for changes while a program watches the mount, and has them replayed.
+type follower struct {
+	c      *conn
+	source EventSource
+
+	cursor meta.EventCursor
+	// since is the time up to which the changes have been replayed.
+	since time.Time
+	// seen holds the watched directories as the programs should know them.
+	seen *watchset.Set
+	// behind is a time since which changes may have been missed, or zero.
+	behind time.Time
+	warned bool
+}
+
+var replayedUntilKey = savedKey{kind: savedReplayedUntil}
+
+// startEvents is called before the first request is read.
+func (m *Mount) startEvents() {
+	c := m.conn
+	c.expireReplayers()
+	source, ok := c.backend.(EventSource)
+	if !m.cfg.Events || !ok {
+		return
+	}
+	if m.inside {
+		m.log.Warn("fuse: other mounts' changes raise no inotify events in a sandbox before Linux 6.12; let programs poll")
+		return
+	}
+	if m.cfg.Mode == meta.ReadOnly && !m.direct && !m.detached {
+		m.log.Warn("fuse: other mounts' changes raise no inotify events on an ordinary user's read-only mount; let programs poll")
+		return
+	}
+	c.watches = watchers.Follow(m.dev, c.inheritedSince)
+	ctx, cancel := context.WithCancel(context.Background())
+	go func() {
+		<-c.ended
+		cancel()
+	}()
+	c.goNotify(func() {
+		defer c.watches.Close()
+		c.followWhileWatched(ctx, source)
+	})
+}
+
+func (c *conn) followWhileWatched(ctx context.Context, source EventSource) {
+	var f *follower
+	for ctx.Err() == nil {
+		w := c.watches.Watches()
+		if !w.Any() {
+			f = nil
+			c.saved.remove(replayedUntilKey)
+			select {
+			case <-c.watches.Changed():
+			case <-ctx.Done():
+			}
+			continue
+		}
+		if f == nil {
+			f = &follower{c: c, source: source, since: w.Since, seen: watchset.New()}
+		}
+		c.saved.put(replayedUntilKey, uint64(f.since.UnixNano()))
+		_ = retry.Sleep(ctx, f.pauseAfter(f.step(ctx))) // the loop ends with ctx
+	}
+}
+
+func (f *follower) pauseAfter(err error) time.Duration {
+	if err == nil {
+		f.warned = false
+		return eventBatchPause
+	}
+	if !f.warned && !f.c.isDead() && !errs.Is(err, errs.Unavailable) { // the session reports an outage
+		f.c.log.Warn("fuse: cannot raise inotify events for other mounts' changes; will retry", "err", err)
+		f.warned = true
+	}
+	return eventRetryPause
+}
+
+// step replays the next changes, and takes note of new watches.
+func (f *follower) step(ctx context.Context) error {
+	start := time.Now()
+	reply, err := f.await(ctx)
+	if err != nil {
+		return err
+	}
+	if reply != nil && reply.Cursor.Index != 0 {
+		missed := reply.Missed
+		if slices.ContainsFunc(reply.Events, func(e meta.Event) bool { return f.c.concernsKernel(&e) }) {
+			f.c.watches.NoteRequest(uint32(os.Getpid())) // so that the end of the last watch is noticed
+			if missed, err = f.c.replayEvents(reply.Events); err != nil {
+				return err
+			}
+		}
+		f.seen.Apply(f.c.root(), reply.Events)
+		if missed && f.behind.IsZero() {
+			f.behind = f.since
+		}
+		f.cursor, f.since = reply.Cursor, start
+	}
+	return f.inspect(ctx, f.c.watches.Watches())
+}
+
+// await returns the next changes, or nil if the watches change first.
+func (f *follower) await(ctx context.Context) (*meta.EventsReply, error) {
+	ctx, cancel := context.WithTimeout(ctx, eventCallTimeout)
+	defer cancel()
+	changed := f.c.watches.Changed()
+	if f.cursor.Index == 0 || !f.behind.IsZero() {
+		changed = nil
+	}
+	type result struct {
+		reply *meta.EventsReply
+		err   error
+	}
+	done := make(chan result, 1)
+	call := meta.EventsCall{Cursor: f.cursor, Age: time.Since(f.since)}
+	go func() {
+		reply, err := f.source.Events(ctx, call)
+		done <- result{reply, err}
+	}()
+	select {
+	case r := <-done:
+		return r.reply, r.err
+	case <-changed:
+		return nil, nil
+	}
+}
+
+// inspect reads the newly watched inodes from the servers. If changes were missed it reads all, and
+// replays the differences.
+func (f *follower) inspect(ctx context.Context, w watchers.Watches) error {
+	var watched []meta.Ino
+	for ino := range maps.Keys(w.Inodes) {
+		watched = append(watched, meta.Ino(ino))
+	}
+	if w.Hidden && !f.behind.IsZero() {
+		watched = append(append(watched, f.c.root()), f.c.nodes.directories()...)
+	}
+	read := func(call meta.InspectCall) (*meta.InspectReply, error) {
+		ctx, cancel := context.WithTimeout(ctx, eventCallTimeout)
+		defer cancel()
+		return f.source.Inspect(ctx, call)
+	}
+	if f.behind.IsZero() {
+		return f.seen.Watch(watched, read)
+	}
+	events, err := f.seen.CatchUp(watched, f.behind, read)
+	if err == nil && len(events) > 0 {
+		_, err = f.c.replayEvents(events)
+	}
+	if err == nil {
+		f.behind = time.Time{}
+	}
+	return err
+}
+
+// directories returns the directories that the kernel has, but for the root.
+func (t *nodeTable) directories() (dirs []meta.Ino) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for id, n := range t.m {
+		if n.dir {
+			dirs = append(dirs, meta.Ino(id))
+		}
+	}
+	return dirs
+}

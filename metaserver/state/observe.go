@@ -1,0 +1,250 @@
+package state
+
+import (
+	"slices"
+
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/recent"
+	"agentdrive/metaserver/meta"
+)
+
+// observation answers a mount's meta.EventsCall or meta.InspectCall from one state.
+type observation struct {
+	teller
+	session meta.SessionID
+	paths   map[meta.Ino]meta.EventPath // of directories, at the time of the current event; nil if outside
+}
+
+func observe(v kv.View, o *meta.Observer, places Places) (*observation, error) {
+	d, err := LoadDrive(v, o.Drive)
+	if err == nil && d.Dropped {
+		err = errs.E("events", errs.NotExist, "the drive was deleted", nil)
+	}
+	t := teller{v: v, drive: d.ID, space: d.Space(), root: o.Root, places: places, was: map[meta.Ino]place{}}
+	return &observation{teller: t, session: o.Session, paths: map[meta.Ino]meta.EventPath{}}, err
+}
+
+// maxEventBytes is about the size of a reply with events or entries. One with more events is a burst,
+// after which the mount compares its watched directories instead.
+const maxEventBytes = 2 << 20
+
+func stepBytes(name meta.RawPath) int { return 100 + 2*len(name) }
+
+// eventsOf adds the paths to changes, which must include all up to this state. It goes from the newest
+// to the oldest, as the teller does. It returns false if the events do not fit into a reply.
+func (o *observation) eventsOf(changes []recent.Change) (events []meta.Event, ok bool, err error) {
+	for _, c := range changes {
+		if at := place(c.To); at.Dir != 0 {
+			o.places.Put(o.drive, c.File.Ino, at.Dir, at.Name)
+		} else if c.Kind == meta.EventCreated {
+			o.places.Put(o.drive, c.File.Ino, c.At.Dir, c.At.Name)
+		}
+	}
+	size := 0
+	for _, c := range slices.Backward(changes) {
+		e, inside, err := o.eventOf(&c)
+		if err != nil {
+			return nil, false, err
+		}
+		o.goBackBefore(&c)
+		if n := len(events); !inside || n > 0 && isRepeat(&e, &events[n-1]) {
+			continue
+		}
+		for _, step := range slices.Concat(e.Path, e.To) {
+			size += stepBytes(step.Name) / 3
+		}
+		if size += stepBytes(""); size > maxEventBytes {
+			return nil, false, nil
+		}
+		events = append(events, e)
+	}
+	slices.Reverse(events)
+	return events, true, nil
+}
+
+func isRepeat(a, b *meta.Event) bool {
+	return a.Kind == b.Kind && a.Kind >= meta.EventWritten && a.File.Ino == b.File.Ino
+}
+
+func (o *observation) goBackBefore(c *recent.Change) {
+	if c.Kind != meta.EventRemoved && c.To.Dir == 0 {
+		return
+	}
+	o.was[c.File.Ino] = place(c.At)
+	if c.Replaced.Ino != 0 {
+		o.was[c.Replaced.Ino] = place(c.To)
+	}
+	if isDirMode(c.File.Mode) || isDirMode(c.Replaced.Mode) {
+		clear(o.paths)
+	}
+}
+
+func isDirMode(mode uint32) bool { return mode&meta.ModeType == meta.ModeDir }
+
+// eventOf reports whether the observer may and should hear of a change.
+func (o *observation) eventOf(c *recent.Change) (e meta.Event, inside bool, err error) {
+	e = meta.Event{Kind: c.Kind, File: c.File, Replaced: c.Replaced, Own: c.Session == o.session}
+	at := place(c.At)
+	if at.Dir == 0 { // a change of the inode alone
+		if e.Own || c.File.Ino == o.root {
+			return e, !e.Own, nil
+		}
+		if at, err = o.find(c.File.Ino); err != nil {
+			return e, false, err
+		}
+	}
+	if e.Path, err = o.pathTo(at, c.File.Ino); err != nil {
+		return e, false, err
+	}
+	if e.To, err = o.pathTo(place(c.To), c.File.Ino); err != nil || e.Path == nil && e.To == nil {
+		return e, false, err
+	}
+	if e.To == nil && e.Kind == meta.EventRenamed {
+		e.Replaced = meta.EventFile{}
+	}
+	if e.Own {
+		return e, true, nil
+	}
+	if e.File.Mode == 0 || e.Kind == meta.EventRemoved {
+		err = o.complete(&e.File)
+	}
+	if err == nil && e.Replaced.Ino != 0 {
+		err = o.complete(&e.Replaced)
+	}
+	return e, e.Kind != meta.EventWritten || e.File.Mode&meta.ModeType == meta.ModeRegular, err
+}
+
+// complete adds what the state knows of a file.
+func (o *observation) complete(f *meta.EventFile) error {
+	attr, err := o.attrOf(f.Ino)
+	if f.Gone = attr.Nlink == 0; attr.Mode != 0 {
+		f.Mode = attr.Mode
+	}
+	return err
+}
+
+// attrOf returns the zero value for an inode that does not exist.
+func (o *observation) attrOf(ino meta.Ino) (meta.Attr, error) {
+	res, err := o.space.Read(o.v, &meta.GetAttr{Ino: ino})
+	if found, ok := res.(*meta.AttrResult); ok && err == nil {
+		return found.Attr, nil
+	} else if errs.Is(err, errs.Stale) {
+		err = nil
+	}
+	return meta.Attr{}, err
+}
+
+// pathTo returns the path of a name that refers to ino, or nil if the name is not below the root.
+func (o *observation) pathTo(at place, ino meta.Ino) (meta.EventPath, error) {
+	step := meta.PathStep{Name: meta.RawPath(at.Name), Ino: ino}
+	switch at.Dir {
+	case o.root:
+		return meta.EventPath{step}, nil
+	case 0, meta.RootIno:
+		return nil, nil
+	}
+	above, known := o.paths[at.Dir]
+	if !known {
+		o.paths[at.Dir] = nil // ends a way up that runs in a circle, because a place was remembered wrongly
+		up, err := o.find(at.Dir)
+		if err == nil {
+			above, err = o.pathTo(up, at.Dir)
+		}
+		if err != nil {
+			return nil, err
+		}
+		o.paths[at.Dir] = above
+	}
+	if above == nil {
+		return nil, nil
+	}
+	return append(slices.Clip(above), step), nil
+}
+
+// ReadEvents answers an EventsCall from the state after the entry applied. The reply has no cursor
+// while a merge is half applied, because that state has no valid paths.
+func (m *Machine) ReadEvents(v kv.View, applied uint64, q *meta.EventsCall, now int64, places Places) (*meta.EventsReply, error) {
+	o, err := observe(v, &q.Observer, places)
+	if err != nil {
+		return nil, err
+	}
+	if _, merging, err := MergeInto(v, q.Drive); merging || err != nil {
+		return &meta.EventsReply{}, err
+	}
+	reply := &meta.EventsReply{Cursor: meta.EventCursor{Group: m.Group, Index: applied}, Missed: true}
+	if q.Cursor.Index != 0 && (q.Cursor.Group != m.Group || q.Cursor.Index > applied) {
+		return reply, nil // the drive has moved, or the metadata has gone back
+	}
+	changes, complete := m.recent.After(q.Drive, recent.Position{Index: q.Cursor.Index, Time: now - int64(q.Age)}, applied)
+	if complete {
+		reply.Events, complete, err = o.eventsOf(changes)
+	}
+	reply.Missed = !complete
+	return reply, err
+}
+
+// WatchDrive is recent.Log.Watch, for a Machine from NewReplicaMachine.
+func (m *Machine) WatchDrive(drive meta.DriveID) (latest uint64, changed <-chan struct{}) {
+	return m.recent.Watch(drive)
+}
+
+// Inspect answers an InspectCall.
+func Inspect(v kv.View, q *meta.InspectCall, places Places) (*meta.InspectReply, error) {
+	const maxInodes, pageEntries = 1024, 1024
+	o, err := observe(v, &q.Observer, places)
+	if err != nil {
+		return nil, err
+	}
+	if _, merging, err := MergeInto(v, q.Drive); merging || err != nil {
+		return &meta.InspectReply{Cookie: q.Cookie}, err
+	}
+	reply := &meta.InspectReply{Cookie: q.Cookie}
+	for size := 0; reply.Done < min(len(q.Inodes), maxInodes) && size < maxEventBytes/2; {
+		found, inside, err := o.inspect(q.Inodes[reply.Done])
+		page := &meta.DirResult{EOF: true}
+		if inside && isDirMode(found.Self.Mode) {
+			var res meta.Result
+			res, err = o.space.Read(v, &meta.ReadDir{Dir: found.Self.Ino, Cookie: reply.Cookie, Limit: pageEntries, Plus: true})
+			page, _ = res.(*meta.DirResult)
+		}
+		if err != nil {
+			return nil, err
+		}
+		for i := range page.Entries {
+			e := &page.Entries[i]
+			found.Entries, reply.Cookie = append(found.Entries, inspected(e.Name, &e.Attr)), e.Cookie
+			size += stepBytes(meta.RawPath(e.Name))
+		}
+		for _, step := range found.Path {
+			size += stepBytes(step.Name)
+		}
+		if inside {
+			reply.Found = append(reply.Found, found)
+		}
+		if page.EOF {
+			reply.Done, reply.Cookie = reply.Done+1, 0
+		}
+	}
+	return reply, nil
+}
+
+func (o *observation) inspect(ino meta.Ino) (found meta.InspectedInode, inside bool, err error) {
+	var at place
+	if ino != o.root {
+		if at, err = o.find(ino); err == nil {
+			found.Path, err = o.pathTo(at, ino)
+		}
+		if found.Path == nil {
+			return found, false, err
+		}
+	}
+	attr, err := o.attrOf(ino)
+	found.Self = inspected(at.Name, &attr)
+	return found, attr.Nlink > 0, err
+}
+
+func inspected(name string, a *meta.Attr) meta.InspectedEntry {
+	step := meta.PathStep{Name: meta.RawPath(name), Ino: a.Ino}
+	return meta.InspectedEntry{PathStep: step, Mode: a.Mode, DataVersion: a.DataVersion, Mtime: a.Mtime, Ctime: a.Ctime}
+}

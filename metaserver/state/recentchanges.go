@@ -1,0 +1,79 @@
+package state
+
+import (
+	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/recent"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// This file records the changes that a replica applies in its recent.Log. No result depends on that.
+
+// fileAt returns what a name refers to, or the zero value.
+func fileAt(v kv.View, s tree.Space, dir meta.Ino, name string) meta.EventFile {
+	res, _ := s.Read(v, &meta.Lookup{Parent: dir, Name: name}) // the change itself fails on a damaged record
+	if found, ok := res.(*meta.EntryResult); ok {
+		return meta.EventFile{Ino: found.Attr.Ino, Mode: found.Attr.Mode}
+	}
+	return meta.EventFile{}
+}
+
+// replacedBy returns the inode whose name an operation is about to take.
+func (m *Machine) replacedBy(v kv.View, d *DriveState, op meta.Op) meta.EventFile {
+	if move, ok := op.(*meta.Rename); ok && m.recent != nil {
+		return fileAt(v, d.Space(), move.NewParent, move.NewName)
+	}
+	return meta.EventFile{}
+}
+
+var eventKinds = [...]meta.EventKind{
+	feedCreated: meta.EventCreated, feedRemoved: meta.EventRemoved, feedRenamed: meta.EventRenamed,
+	feedSwapped: meta.EventExchanged, feedWritten: meta.EventWritten, feedAttrsSet: meta.EventAttrsSet,
+}
+
+func changeOf(e *feedEvent) recent.Change {
+	return recent.Change{Kind: eventKinds[e.Kind], File: meta.EventFile{Ino: e.Ino}, At: recent.Name(e.At), To: recent.Name(e.To)}
+}
+
+// noteChange records a session's mutation that has succeeded.
+func (m *Machine) noteChange(s *Session, op meta.Op, res meta.Result, replaced meta.EventFile) {
+	e, ok := eventOf(op, res)
+	if !ok || m.recent == nil || replaced.Ino == e.Ino { // a rename between two links of one inode does nothing
+		return
+	}
+	c := changeOf(&e)
+	c.Session, c.Replaced = s.ID, replaced
+	switch res := res.(type) {
+	case *meta.EntryResult:
+		c.File.Mode = res.Attr.Mode
+	case *meta.AttrResult:
+		c.File.Mode = res.Attr.Mode
+	}
+	if op.Kind() == meta.KindLink {
+		c.Kind = meta.EventLinked
+	}
+	m.recent.Add(s.Drive, c)
+}
+
+// notePatch records the events of a merge, before its patch is applied.
+func (m *Machine) notePatch(v kv.View, d *DriveState, events feedEvents) {
+	if m.recent == nil {
+		return
+	}
+	removed := map[place]bool{}
+	for i := range events {
+		e := &events[i]
+		if (e.Kind == feedRemoved || e.Kind == feedCreated) && !removed[e.At] { // a creation can replace a file
+			if old := fileAt(v, d.Space(), e.At.Dir, e.At.Name); old.Ino != 0 {
+				m.recent.Add(d.ID, recent.Change{Kind: meta.EventRemoved, File: old, At: recent.Name(e.At)})
+			}
+			removed[e.At] = true
+		}
+		if e.Kind != feedRemoved {
+			m.recent.Add(d.ID, changeOf(e))
+		}
+		if e.Kind == feedCreated {
+			m.recent.Add(d.ID, recent.Change{Kind: meta.EventWritten, File: meta.EventFile{Ino: e.Ino}})
+		}
+	}
+}
