@@ -107,6 +107,9 @@ func explainOldServers(err error) error {
 // explainTimeout keeps the servers from being blamed for a call that waits for mounts, if the
 // drive's leader answers another. outcome says what becomes of the call.
 func explainTimeout(ctx context.Context, mc *metaclient.Client, version string, err error, outcome string) error {
+	if err != nil && ctx.Err() == context.Canceled {
+		return errs.E("", errs.Canceled, "interrupted; "+outcome, nil)
+	}
 	if timedOut := errs.Is(err, errs.Timeout) || errs.Is(err, errs.Unavailable) && ctx.Err() == context.DeadlineExceeded; !timedOut {
 		return err
 	}
