@@ -90,7 +90,10 @@ type prediction struct {
 
 // currentPlan returns the plan if it holds for a view that is already open, and otherwise nil. It ends the watch.
 func (p prediction) currentPlan() *tree.LastPlan {
-	if p.plan == nil || !p.stopWatch() {
+	if p.plan == nil {
+		return nil
+	} else if !p.stopWatch() {
+		*p.plan = tree.LastPlan{} // so that the leader does not hold two plans
 		return nil
 	}
 	p.plan.Confirm()

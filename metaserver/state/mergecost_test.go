@@ -47,6 +47,16 @@ type largeTreeWorld struct {
 	files      int
 	blocks     map[chunk.BlockID][]byte
 	blockReads int
+	packed     bool // the data is in blocks, as from a mount. Otherwise it is inline, as from "agentdrive cp"
+}
+
+func newLargeTreeWorld(tb testing.TB, files int, packed bool) *largeTreeWorld {
+	w := &largeTreeWorld{costWorld: newCostWorld(tb, true, 0, 0), files: files, packed: packed, blocks: map[chunk.BlockID][]byte{}}
+	w.apply(Item{Internal: &RaiseVersion{Version: meta.ClusterV5}})
+	for _, fork := range []meta.DriveID{2, 3} {
+		w.apply(Item{Internal: &InitFork{Drive: fork, Name: fmt.Sprint("fork", fork), From: meta.Version{Drive: 1}}})
+	}
+	return w
 }
 
 func (w *largeTreeWorld) ReadBlock(b meta.BlockRef, off uint32, dst []byte) error {
@@ -90,8 +100,15 @@ func (w *largeTreeWorld) fill(fork meta.DriveID) {
 	}
 }
 
-// pack gives the writes one block, as a mount does with small files.
+// pack gives the writes their data.
 func (w *largeTreeWorld) pack(writes []*meta.Write, data []byte) {
+	if !w.packed {
+		for _, write := range writes {
+			e := write.Extents[0]
+			write.Extents[0] = meta.Extent{Kind: meta.ExtentInline, Len: e.Len, Inline: data[e.BlockOff:][:e.Len]}
+		}
+		return
+	}
 	block := meta.NewBlock{Epoch: 1, Len: uint32(len(data)), Acked: []chunk.ServerID{1}}
 	binary.BigEndian.PutUint64(block.ID[:], uint64(len(w.blocks)+1))
 	w.blocks[block.ID] = data
@@ -178,13 +195,10 @@ func (w *largeTreeWorld) merge(from meta.Version, o tree.MergeOptions) (c mergeC
 }
 
 // playLargeTree reports the cost of each row. It calls around with the row's name and its work.
-func playLargeTree(tb testing.TB, files int, around func(row string, run func() mergeCost)) {
-	w := &largeTreeWorld{costWorld: newCostWorld(tb, true, 0, 0), files: files, blocks: map[chunk.BlockID][]byte{}}
-	w.apply(Item{Internal: &RaiseVersion{Version: meta.ClusterV5}})
-	for _, fork := range []meta.DriveID{2, 3} {
-		w.apply(Item{Internal: &InitFork{Drive: fork, Name: fmt.Sprint("fork", fork), From: meta.Version{Drive: 1}}})
-		w.fill(fork)
-	}
+func playLargeTree(tb testing.TB, files int, packed bool, around func(row string, run func() mergeCost)) {
+	w := newLargeTreeWorld(tb, files, packed)
+	w.fill(2)
+	w.fill(3)
 	around("merge", func() mergeCost { return w.merge(meta.Version{Drive: 2}, tree.MergeOptions{}) })
 	around("same", func() mergeCost { return w.merge(meta.Version{Drive: 3}, tree.MergeOptions{}) })
 	w.apply(Item{Internal: &CreateSnapshot{Drive: 1, Name: "s"}})
@@ -200,7 +214,7 @@ func playLargeTree(tb testing.TB, files int, around func(row string, run func() 
 func TestLargeTreeCost(t *testing.T) {
 	const files, paths = 1000, 1000 + 100 + 2
 	changed := map[string]uint64{"merge": paths, "undo": paths}
-	playLargeTree(t, files, func(row string, run func() mergeCost) {
+	playLargeTree(t, files, true, func(row string, run func() mergeCost) {
 		c := run()
 		if r := c.reply; !r.Applied || r.Added != changed[row] || r.Modified+r.Removed+r.ConflictCount > 0 {
 			t.Errorf("%s: %+v", row, r)
@@ -211,20 +225,33 @@ func TestLargeTreeCost(t *testing.T) {
 	})
 }
 
+func TestSmallMergeSkipsTheParentsTree(t *testing.T) {
+	const files = 3000
+	w := newLargeTreeWorld(t, files, true)
+	w.fill(2)
+	w.merge(meta.Version{Drive: 2}, tree.MergeOptions{})
+	a := w.open(3, "editor")
+	w.logNew(a, meta.RootIno, "notes", "text")
+	w.flush(a)
+	if c := w.merge(meta.Version{Drive: 3}, tree.MergeOptions{}); c.reply.Added != 1 || c.plan.gets+c.plan.scans > files/20 {
+		t.Errorf("%+v after %d gets and %d scans", c.reply, c.plan.gets, c.plan.scans)
+	}
+}
+
 // BenchmarkLargeTree logs the costs for each file. A processor profile has a label for each row.
 func BenchmarkLargeTree(b *testing.B) {
 	for _, files := range []int{2000, 20_000, 200_000} {
 		b.Run(fmt.Sprint(files), func(b *testing.B) {
 			for b.Loop() {
-				playLargeTree(b, files, func(row string, run func() mergeCost) {
+				playLargeTree(b, files, false, func(row string, run func() mergeCost) {
 					var c mergeCost
 					var before, after runtime.MemStats
 					runtime.ReadMemStats(&before)
 					pprof.Do(b.Context(), pprof.Labels("row", row), func(context.Context) { c = run() })
 					runtime.ReadMemStats(&after)
 					each := func(total int) float64 { return float64(total) / float64(files) }
-					b.Logf("%-8s leader: %3.0f µs, %4.1f gets, %4.1f scans, %.2f block reads; replica: %3.0f µs, %4.1f gets, %3.1f keys, %4.0f bytes; %5.0f bytes allocated, heap %d MiB", row,
-						each(int(c.planTime.Microseconds())), each(c.plan.gets), each(c.plan.scans), each(c.blockReads),
+					b.Logf("%-8s leader: %3.0f µs, %4.1f gets, %4.1f scans; replica: %3.0f µs, %4.1f gets, %3.1f keys, %4.0f bytes; %5.0f bytes allocated, heap %d MiB", row,
+						each(int(c.planTime.Microseconds())), each(c.plan.gets), each(c.plan.scans),
 						each(int(c.applyTime.Microseconds())), each(c.apply.gets), each(c.apply.keys), each(c.apply.bytes),
 						each(int(after.TotalAlloc-before.TotalAlloc)), after.HeapSys>>20)
 				})

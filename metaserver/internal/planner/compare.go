@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -22,10 +23,38 @@ import (
 type changes struct {
 	theirs  *pathDiff // from the base to theirs, without the names that are left out; nil if nothing differs
 	leftOut leftOut
-	// ours leads from the base to ours. Only renames and the times of build outputs need it, so it is
-	// nil in a merge of whole files. It is also nil if ours has too many changes, which sets oursTooLarge.
-	ours         *pathDiff
-	oursTooLarge bool
+	ours    *ourChanges
+}
+
+// ourChanges leads from the base to ours. Only renames and the times of build outputs need it, so the comparison
+// runs at the first use. A fork that has edited one file thus merges quickly into a parent that has gained a large tree.
+type ourChanges struct {
+	in       *input
+	compared bool
+	found    *pathDiff
+	tooLarge bool
+}
+
+// diff returns nil if ours has no changes. It also does if ours has too many, so that a small fork can still be merged.
+func (o *ourChanges) diff() (_ *pathDiff, tooLarge bool) {
+	if !o.compared {
+		var err error
+		o.found, err = compareAt(o.in.base, o.in.ours, nil)
+		o.compared, o.tooLarge = true, err != nil
+	}
+	return o.found, o.tooLarge
+}
+
+var errMany = errors.New("there are more changes")
+
+// isCheap reports whether diff has run already, or would follow at most limit changed records.
+func (o *ourChanges) isCheap(limit int) bool {
+	return o.compared || o.in.store.family.EachChange(o.in.base.Point, o.in.ours.Point, func(meta.Ino, string) error {
+		if limit--; limit < 0 {
+			return errMany
+		}
+		return nil
+	}) == nil
 }
 
 // compareSides is stage 1.
@@ -38,11 +67,7 @@ func compareSides(in *input) (c changes) {
 		c.theirs, err = compareAt(in.base, in.theirs, nil)
 		in.store.fail(err)
 	}
-	if c.theirs != nil && in.mergesContents() {
-		// A small fork must still merge into a parent that has changed a great deal.
-		c.ours, err = compareAt(in.base, in.ours, nil)
-		c.oursTooLarge = err != nil
-	}
+	c.ours = &ourChanges{in: in}
 	return c
 }
 

@@ -21,7 +21,8 @@
 // # Stages
 //
 // planSides runs the first three stages, and [Plan.Patch] the fourth. A stage reads the input
-// and the results of earlier stages, and returns a value of its own.
+// and the results of earlier stages, and returns a value of its own. Stage 1 compares ours with
+// the base only when a later stage asks for that.
 //
 //	stage            function      result     files
 //	1. compare       compareSides  changes    compare.go, filter.go

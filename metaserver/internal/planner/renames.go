@@ -1,6 +1,10 @@
 package planner
 
-import "agentdrive/metaserver/meta"
+import (
+	"slices"
+
+	"agentdrive/metaserver/meta"
+)
 
 // Stage 2 pairs renames.
 //
@@ -20,7 +24,7 @@ import "agentdrive/metaserver/meta"
 
 // renames is the result of stage 2.
 type renames struct {
-	byUs map[meta.Ino]*departure // all our renames, by the number in the base
+	byUs map[meta.Ino]*departure // our renames, by the number in the base; empty if none can matter
 	// byThem has their renames of files that ours has changed, by the number in the base.
 	// Their other renames need nothing special: the removal and the addition give the right result.
 	byThem   map[meta.Ino]*departure
@@ -52,13 +56,20 @@ func (d *departure) isRename() bool { return d != nil && d.to != nil && !d.impli
 // pairRenames is stage 2. Without changes of ours there is nothing to follow.
 func pairRenames(in *input, c changes) renames {
 	r := renames{byUs: map[meta.Ino]*departure{}, byThem: map[meta.Ino]*departure{}, byBoth: map[meta.Ino]*File{}}
-	if c.ours == nil {
+	if c.theirs == nil || !in.mergesContents() {
+		return r
+	}
+	_, theirList := departures(c.theirs)
+	if !slices.ContainsFunc(theirList, (*departure).isRename) && !lacksChangedPath(in.ours, in.ours.root(), c.theirs) {
+		return r // theirs has renamed nothing, and ours nothing that theirs has changed
+	}
+	ourDiff, _ := c.ours.diff()
+	if ourDiff == nil {
 		return r
 	}
 	changedByUs := map[meta.Ino]bool{}
-	markChanged(c.ours, changedByUs)
-	ours, ourList := departures(c.ours)
-	_, theirList := departures(c.theirs)
+	markChanged(ourDiff, changedByUs)
+	ours, ourList := departures(ourDiff)
 	for _, t := range theirList {
 		base := t.from.old
 		o := ours[base.Ino]
@@ -84,6 +95,17 @@ func pairRenames(in *input, c changes) renames {
 		}
 	}
 	return r
+}
+
+// lacksChangedPath reports whether ours no longer has a path of the base that theirs has changed below d. dir is our file at d.
+func lacksChangedPath(ours side, dir *File, d *pathDiff) bool {
+	return slices.ContainsFunc(d.children, func(child *pathDiff) bool {
+		if child.old == nil {
+			return false
+		}
+		f := ours.find(dir, child.name)
+		return f == nil || lacksChangedPath(ours, f, child)
+	})
 }
 
 // departures pairs the paths that one side has vacated with the paths that it has added. It returns

@@ -47,13 +47,22 @@ func setTimes(inodes []*Inode, taken []takenName, now int64) {
 	}
 }
 
+// fewChanges is a number of changed records that cost less to compare than reading a file from a chunk server.
+const fewChanges = 256
+
 // outdateOutputs makes their build outputs older than every source that ours has written since the
 // base, because theirs built them without those changes. For example, ours has edited util.h, and
 // theirs brings a.o. With the time of the merge, a.o would look up to date.
 // bySource has the inodes of the patch by their number.
 func outdateOutputs(in *input, c changes, d *decisions, bySource map[meta.Ino]*Inode, now int64) {
-	if d.replacements == nil || !c.oursTooLarge && !c.ours.any((*pathDiff).addsOrModifies) {
+	if d.replacements == nil {
 		return
+	}
+	// There is nothing to do without changes of ours, or without outputs of theirs. The cheaper test comes first.
+	if c.ours.isCheap(fewChanges + len(d.taken)) {
+		if ours, tooLarge := c.ours.diff(); !tooLarge && !ours.any((*pathDiff).addsOrModifies) {
+			return
+		}
 	}
 	theirs := newOutputFinder(in.theirs, in.options.Contents)
 	var outputs []*Inode
@@ -87,11 +96,14 @@ func outdateOutputs(in *input, c changes, d *decisions, bySource map[meta.Ino]*I
 // oldestOwnSource returns the earliest time of the sources that ours has written since the base,
 // or math.MaxInt64 if there are none. If our changes are unknown, it assumes the worst.
 func oldestOwnSource(in *input, c changes) int64 {
-	if c.oursTooLarge {
+	changed, tooLarge := c.ours.diff()
+	if tooLarge {
 		return 1
+	} else if changed == nil {
+		return math.MaxInt64
 	}
 	ours, oldest := newOutputFinder(in.ours, in.options.Contents), int64(math.MaxInt64)
-	c.ours.walk("", func(path string, d *pathDiff) {
+	changed.walk("", func(path string, d *pathDiff) {
 		written := d.new.isRegular() && (d.old == nil || !SameContent(d.old, d.new))
 		if written && d.new.Mtime < oldest && ours.kindOf(path, d.new) == buildoutput.Source {
 			oldest = d.new.Mtime
