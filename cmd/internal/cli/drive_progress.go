@@ -85,7 +85,8 @@ func (a *App) followWith(limit *idleLimit, ask func(context.Context) (meta.Progr
 		began, shown := time.Now(), false
 		for retry.Sleep(ctx, min(progressPause, limit.patience/4)) == nil {
 			if p, err := ask(ctx); err == nil && p != last && p != (meta.Progress{}) {
-				if last = p; p.Obstacle == "" {
+				last = p
+				if p.Obstacle == "" {
 					limit.extend()
 				}
 			}
