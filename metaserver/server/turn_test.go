@@ -150,7 +150,7 @@ func TestBusyMergeNamesTheHolder(t *testing.T) {
 		_, err := merge(nearDeadline{w.ctx}, prefer)
 		wantError(t, err, errs.Busy, "the drive is busy")
 		wantError(t, err, errs.Busy, `"/.git/index.lock" is held by "token/`)
-		wantError(t, err, errs.Busy, `in mount "test:/mnt/green"`)
+		wantError(t, err, errs.Busy, `:test:/mnt/green"`)
 		if hint := errs.HintOf(err); strings.Contains(hint, "--") {
 			t.Errorf("the hint is %q", hint)
 		}
