@@ -57,7 +57,7 @@ func (c *Config) programOf(name string) string {
 }
 
 // builtInPeers returns how many further mounts a built-in target offers.
-func (c *Config) builtInPeers() int { return max(manyPeers, slices.Max(c.fleetMounts())-1) }
+func (c *Config) builtInPeers() int { return max(manyPeers, idleMounts, slices.Max(c.fleetMounts())-1) }
 
 // target is a filesystem under measurement.
 type target struct {

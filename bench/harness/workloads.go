@@ -62,6 +62,7 @@ var workloads = []workload{
 	{name: "fairness", run: fairness, tenants: true, ifNamed: true},
 	{name: "large-tree", run: largeTree, programs: []string{"git"}, prepare: (*sources).makeSmallFiles, tenants: true, ifNamed: true},
 	{name: "chain", run: forkChains, programs: []string{"git", "find"}, prepare: (*sources).makeSmallFiles, tenants: true, ifNamed: true},
+	{name: "watch", run: watch, tenants: true, ifNamed: true},
 }
 
 // WorkloadNames lists the workloads in the order in which they run.

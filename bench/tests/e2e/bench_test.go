@@ -60,13 +60,15 @@ func checkMeasured(t *testing.T, rows map[string]*harness.Row, name string, colu
 
 func TestBench(t *testing.T) {
 	fit(t, "mkfs.ext4")
-	rows := runBench(t, "--targets", "Drive, limit", "--workloads", "metadata,tree,handover,large-tree,chain", "--files", "20")
+	rows := runBench(t, "--targets", "Drive, limit", "--workloads", "metadata,tree,handover,large-tree,chain,watch", "--files", "20")
 	checkMeasured(t, rows, "fresh mount: grep -r", "drive", "limit")
 	checkMeasured(t, rows, "write + fsync + rename", "drive")
 	checkMeasured(t, rows, "hand-over, hot file: read, p50", "drive")
 	checkMeasured(t, rows, "large tree: merge, of git merge", "drive")
 	checkMeasured(t, rows, "large tree: rollback, leader's peak memory", "drive")
 	checkMeasured(t, rows, "chain, ancestors deleted: first find at the end", "drive")
+	checkMeasured(t, rows, "watch, rewritten file: close to event, p50", "drive")
+	checkMeasured(t, rows, "watch, writer beside 16 idle mounts", "drive")
 	if memory := rows["untar"].Results["drive"].Median.Memory; memory == 0 {
 		t.Error("the drive's processes were not found")
 	}
