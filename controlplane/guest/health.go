@@ -53,7 +53,7 @@ func (h *Handler) health(c *call) error {
 		"keepAliveProcesses": kept.Processes, "keptUntil": kept.Until,
 	}
 	if h.drives != (driveOptions{}) {
-		answer["driveAcl"], answer["driveInotify"] = h.drives.acl, h.drives.inotify
+		answer["driveAcl"], answer["driveInotify"], answer["driveNoInotify"] = h.drives.acl, h.drives.inotify, h.drives.noInotify
 	}
 	if h.uid != nil {
 		answer["driveUid"] = *h.uid

@@ -64,7 +64,7 @@ func driveOwner(u *process.User) (uid, gid *uint32, err error) {
 const driveOptionsVariable = "SANDBOX_DRIVE_OPTIONS"
 
 // driveOptions apply to all mounts of a sandbox.
-type driveOptions struct{ acl, inotify bool }
+type driveOptions struct{ acl, inotify, noInotify bool }
 
 func parseDriveOptions(list string) (o driveOptions, err error) {
 	for name := range strings.FieldsSeq(strings.ReplaceAll(list, ",", " ")) {
@@ -73,9 +73,14 @@ func parseDriveOptions(list string) (o driveOptions, err error) {
 			o.acl = true
 		case "inotify":
 			o.inotify = true
+		case "noinotify":
+			o.noInotify = true
 		default:
-			return o, errs.E("guest", errs.Invalid, fmt.Sprintf("%s has the unknown option %.40q; use acl, inotify or both", driveOptionsVariable, name), nil)
+			return o, errs.E("guest", errs.Invalid, fmt.Sprintf("%s has the unknown option %.40q; the options are acl, inotify and noinotify", driveOptionsVariable, name), nil)
 		}
+	}
+	if o.inotify && o.noInotify {
+		return o, errs.E("guest", errs.Invalid, driveOptionsVariable+" has both inotify and noinotify; remove one of them", nil)
 	}
 	return o, nil
 }

@@ -151,8 +151,10 @@ type DriveMount struct {
 	// UID and GID own, inside the sandbox, what belongs to root on the drive;
 	// nil: 0.
 	UID, GID *uint32
-	// ACL enables POSIX ACLs, and Inotify events for the changes of other mounts.
-	ACL, Inotify bool `json:",omitempty"`
+	ACL      bool `json:",omitempty"` // enables POSIX ACLs
+	// The changes of other mounts raise inotify events where that is possible. With Inotify, the mount fails
+	// where it is not. NoInotify turns the events off.
+	Inotify, NoInotify bool `json:",omitempty"`
 }
 
 // Drives mounts drives into running sandboxes.
@@ -220,9 +222,10 @@ type Health struct {
 	// DriveUID and DriveGID are DriveMount.UID and GID where a mount names none.
 	DriveUID *uint32 `json:"driveUid,omitempty"`
 	DriveGID *uint32 `json:"driveGid,omitempty"`
-	// DriveACL and DriveInotify turn those options on for the sandbox's mounts.
-	DriveACL     bool `json:"driveAcl,omitempty"`
-	DriveInotify bool `json:"driveInotify,omitempty"`
+	// DriveACL, DriveInotify and DriveNoInotify turn those options on for the sandbox's mounts.
+	DriveACL       bool `json:"driveAcl,omitempty"`
+	DriveInotify   bool `json:"driveInotify,omitempty"`
+	DriveNoInotify bool `json:"driveNoInotify,omitempty"`
 }
 
 // SandboxIDs is how many user and group ids a sandbox has, from 0.

@@ -17,7 +17,7 @@ const (
 	sampleRuntime = `"image": "blaxel/base-image", "memory?": 512,
 		"envs?": [{"name": "A", "value?": "a", "secret?": true}, {"name": "B", "value": "b"}]`
 	sampleVolumes = `"volumes?": [{"name": "tmp", "mountPath": "/scratch", "type": "~ephemeral", "sizeMb": 1024}]`
-	sampleDrives  = `"drives?": [{"name": "shared", "mountPath": "/shared", "readOnly?": true, "acl?": true, "inotify?": true}]`
+	sampleDrives  = `"drives?": [{"name": "shared", "mountPath": "/shared", "readOnly?": true, "acl?": true, "inotify?": true, "noInotify?": true}]`
 	sampleServing = sampleVolumes + `,` + sampleDrives + `, "enabled?": false, "public?": true, "policies?": ["shared"],
 		"triggers?": [
 			{"type": "~http", "id?": "t", "enabled?": false, "configuration?": {"authenticationType?": "~public|private", "retry?": 2}},

@@ -44,7 +44,7 @@ func (c *Client) Ensure(ctx context.Context, r Request) (existed bool, err error
 			return false, err
 		}
 		err := c.call(ctx, "mount", r, &existed)
-		if err == nil && (r.ACL || r.Inotify) {
+		if err == nil && (r.ACL || r.Inotify || r.NoInotify) {
 			return existed, c.checkOptions(ctx, r, existed)
 		}
 		if err == nil || again {
@@ -66,7 +66,7 @@ func (c *Client) checkOptions(ctx context.Context, r Request, existed bool) erro
 	if !existed {
 		err = c.Unmount(ctx, r.Sandbox, r.PID, r.At)
 	}
-	return errs.E("drive.mount", errs.Version, "this host's mount daemon is too old for acl and inotify", err).WithHint("restart it with the new version")
+	return errs.E("drive.mount", errs.Version, "this host's mount daemon is too old for the options acl, inotify and noInotify", err).WithHint("restart it with the new version")
 }
 
 // PID returns the daemon's process ID, or 0 if none is running.

@@ -37,7 +37,7 @@ func TestReplaceTokens(t *testing.T) {
 	drives := []string{"demo", "other"}
 	for _, drive := range drives {
 		r := c.request(box, "box", drive, "/sub", "/mnt/"+drive)
-		r.Token, r.Inotify = token(drive, 1), true
+		r.Token = token(drive, 1)
 		mustMount(t, d, r)
 	}
 	box.Must("exec 3>/mnt/demo/f 4>/mnt/other/f; echo before >&3; echo before >&4")
@@ -58,7 +58,7 @@ func TestReplaceTokens(t *testing.T) {
 	box.Must("echo after >&3 && echo after >&4")
 	reader.Must(`test "$(cat /mnt/demo/f /mnt/other/f | xargs)" = "before after before after"`)
 
-	// Events come again once the feed has noticed the revocation.
+	// Events come again with the new token.
 	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
 	check(err)
 	defer unix.Close(fd)

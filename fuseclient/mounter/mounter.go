@@ -30,9 +30,11 @@ type Mount struct {
 	// UID and GID are shown as the owner of files that root owns on the drive.
 	UID uint32 `json:"uid"`
 	GID uint32 `json:"gid"`
-	// ACL enables POSIX ACLs, and Inotify events for the changes of other mounts.
-	ACL     bool `json:"acl,omitempty"`
-	Inotify bool `json:"inotify,omitempty"`
+	ACL bool   `json:"acl,omitempty"` // enables POSIX ACLs
+	// The changes of other mounts raise inotify events where that is possible. With Inotify, the mount fails
+	// where it is not. NoInotify turns the events off.
+	Inotify   bool `json:"inotify,omitempty"`
+	NoInotify bool `json:"no_inotify,omitempty"`
 }
 
 // Request asks for a Mount.

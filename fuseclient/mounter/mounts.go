@@ -30,6 +30,7 @@ type mount struct {
 	tree   *kernel.Detached
 	closed chan struct{} // closed when the session has ended
 	scope  *keeper.Scope
+	events bool   // false with NoInotify, and if an earlier release has mounted it without Inotify
 	name   string // see meta.MountName; the label if the token names no workload
 
 	lossReported bool        // guarded by the sandbox's lock
@@ -133,7 +134,12 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 
 // open opens the session and creates its detached mount.
 func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *mount, err error) {
-	m := &mount{Mount: r.Mount, name: r.label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text())}
+	if r.Inotify && space.Users() >= 0 && (d.cfg.Inside || !kernel.MapsIDs()) {
+		return nil, errs.E("drive.mount", errs.Invalid, "inotify in a sandbox needs Linux 6.12 or later", nil).WithHint("mount without it, and let the application poll")
+	}
+	m := &mount{
+		Mount: r.Mount, events: !r.NoInotify, name: r.label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text()),
+	}
 	defer func() {
 		if err != nil {
 			m.scope.Drop("")
@@ -163,7 +169,7 @@ func (d *server) kernelConfig(m *mount) kernel.Config {
 	return kernel.Config{
 		Dir: m.name, Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
-		Locks: true, ACL: m.ACL, Events: true, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
+		Locks: true, ACL: m.ACL, Events: m.events, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
 	}
 }
 

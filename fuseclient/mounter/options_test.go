@@ -21,6 +21,7 @@ func TestACLAndInotify(t *testing.T) {
 	if err := c.daemon("inside").Mount(within(t), r); !strings.Contains(fmt.Sprint(err), "Linux 6.12") {
 		t.Errorf("without id-mapped mounts: %v", err)
 	}
+	r.Inotify = false // events are the default
 	mustMount(t, d, r)
 	mustMount(t, d, c.request(b, "b", "demo", "/", "/mnt/all"))
 
@@ -31,6 +32,17 @@ func TestACLAndInotify(t *testing.T) {
 	events := os.NewFile(uintptr(fd), "inotify")
 	defer events.Close()
 	if _, err := unix.InotifyAddWatch(fd, fmt.Sprintf("/proc/%d/root/mnt/src", a.PID()), unix.IN_MODIFY); err != nil {
+		t.Fatal(err)
+	}
+	quiet := c.request(a, "a", "demo", "/src", "/mnt/quiet")
+	quiet.NoInotify = true
+	mustMount(t, d, quiet)
+	quietFD, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer unix.Close(quietFD)
+	if _, err := unix.InotifyAddWatch(quietFD, fmt.Sprintf("/proc/%d/root/mnt/quiet", a.PID()), unix.IN_MODIFY); err != nil {
 		t.Fatal(err)
 	}
 	b.Must("echo new >/mnt/all/src/page.js")
@@ -46,6 +58,9 @@ func TestACLAndInotify(t *testing.T) {
 	}
 	if _, code := b.Run("setfacl -m u:1234:r /mnt/all/src/page.js"); code == 0 {
 		t.Error("a mount without the option has set an ACL")
+	}
+	if n, _ := unix.Read(quietFD, make([]byte, 4096)); n > 0 {
+		t.Error("a mount with NoInotify has raised an event")
 	}
 	a.End()
 	if err := d.Release(within(t), "a", a.PID()); err != nil {

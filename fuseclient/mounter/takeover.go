@@ -19,14 +19,15 @@ const (
 )
 
 type savedMount struct {
-	Mount   Mount
-	Space   uint64
-	Leaving bool
-	Name    string // empty from a daemon of an earlier release
+	Mount        Mount
+	Space        uint64
+	Leaving      bool
+	Name         string // empty from a daemon of an earlier release
+	RaisesEvents bool   // likewise
 }
 
 func (d *server) save(m *mount, leaving bool) {
-	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name}); err != nil {
+	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name, m.events}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.name, "err", err)
 	}
 }
@@ -49,6 +50,7 @@ func (d *server) takeOver(ctx context.Context) error {
 			continue
 		}
 		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope, name: cmp.Or(s.Name, s.Mount.label())}
+		m.events = s.RaisesEvents || s.Mount.Inotify
 		all, leaving[m] = append(all, m), s.Leaving
 	}
 	if err := forEachMount(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {

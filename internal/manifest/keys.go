@@ -41,7 +41,7 @@ var appliesTo = map[string]string{
 	"triggers.configuration.callbackUrl": servers, "triggers.configuration.retry": servers, "triggers.configuration.timeout": servers,
 	"triggers.configuration.path": servers, "triggers.configuration.authenticationType": servers,
 	"drives.name": programs, "drives.mountPath": programs, "drives.drivePath": programs, "drives.readOnly": programs,
-	"drives.acl": programs, "drives.inotify": programs,
+	"drives.acl": programs, "drives.inotify": programs, "drives.noInotify": programs,
 
 	"runtime.timeout": programs, "runtime.maxRetries": Job, "runtime.maxConcurrentTasks": Job,
 	"triggers.configuration.schedule": scheduled, "triggers.configuration.tasks": scheduled,

@@ -195,6 +195,7 @@ type Drive struct {
 	ReadOnly  bool   `json:"readOnly,omitempty"`
 	ACL       bool   `json:"acl,omitempty"`
 	Inotify   bool   `json:"inotify,omitempty"`
+	NoInotify bool   `json:"noInotify,omitempty"`
 }
 
 // Valid reports whether d has a name and an absolute mount path.

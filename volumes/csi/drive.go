@@ -59,6 +59,7 @@ func (d *driver) mountDrive(ctx context.Context, name, dir string, req *spec.Nod
 		return err
 	}
 	c := mountd.Config{Drive: name, Dir: dir, AllowOther: true, Strict: hasFlag(req.VolumeCapability, "strict"), ACL: hasFlag(req.VolumeCapability, "acl")}
+	c.Inotify = !hasFlag(req.VolumeCapability, "noinotify")
 	if c.Path, err = drivePath(req.VolumeContext); err != nil {
 		return err
 	}
@@ -100,7 +101,7 @@ func (d *driver) mountDrive(ctx context.Context, name, dir string, req *spec.Nod
 			"--servers", strings.Join(d.Servers, ","), "--token-file", tokenFile, "--path", c.Path, "--allow-other",
 			"--read-only=" + strconv.FormatBool(c.Mode == meta.ReadOnly), "--append-only=" + strconv.FormatBool(c.Mode == meta.AppendOnly),
 			"--cache-size", "0", // each mount has its own data directory, so the caches would add up
-			"--strict=" + strconv.FormatBool(c.Strict), "--acl=" + strconv.FormatBool(c.ACL), "--", name, dir,
+			"--strict=" + strconv.FormatBool(c.Strict), "--acl=" + strconv.FormatBool(c.ACL), "--inotify=" + strconv.FormatBool(c.Inotify), "--", name, dir,
 		},
 	})
 	if errs.Is(err, errs.Busy) {

@@ -211,7 +211,7 @@ func readOnly(c *spec.VolumeCapability) bool {
 func (t target) check(capabilities ...*spec.VolumeCapability) error {
 	kind, filesystem, flags := "volume", "ext4", []string{"ro"}
 	if t.drive != "" {
-		kind, filesystem, flags = "drive", "agentdrive", []string{"ro", "append-only", "strict", "acl"}
+		kind, filesystem, flags = "drive", "agentdrive", []string{"ro", "append-only", "strict", "acl", "noinotify"}
 	}
 	for _, c := range capabilities {
 		switch fs := c.GetMount().GetFsType(); {

@@ -116,7 +116,7 @@ func startWatcher(t *testing.T, c *cluster.Cluster) (check func()) {
 		refuses(t, c, "gVisor", "sandbox", "create", "watcher", "--memory", "256", "--drive", "site=/site", "--inotify")
 		return func() { do(t, c, "sandbox", "delete", "watcher") }
 	}
-	do(t, c, "sandbox", "create", "watcher", "--memory", "256", "--drive", "site=/site", "--inotify", "--acl")
+	do(t, c, "sandbox", "create", "watcher", "--memory", "256", "--drive", "site=/site", "--acl")
 	do(t, c, "sandbox", "create", "editor", "--memory", "256", "--drive", "site=/site")
 	do(t, c, "sandbox", "exec", "watcher", `setsid node -e 'fs.watch("/site", (_, name) => console.log(name))' </dev/null >/events 2>&1 &`)
 	return func() {

@@ -140,6 +140,8 @@ func translateMountOptions(text string, sloppy bool) (set map[string]string, noe
 		case name == "rw": // mount(8) always passes one of the two
 		case name == "sync":
 			set["strict"] = "true"
+		case name == "noinotify":
+			set["inotify"] = "false"
 		case name == "exec", name == "noexec":
 			noexec = name == "noexec"
 		case name == "remount":

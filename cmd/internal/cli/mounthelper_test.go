@@ -7,8 +7,8 @@ import (
 )
 
 func TestMountOptions(t *testing.T) {
-	set, noexec, err := translateMountOptions("ro,Servers=1=a:1,2=b:2,[::1]:3,token_file=/t,allow_other=no,sync,noexec,_netdev,x-systemd.requires=a", false)
-	want := map[string]string{"read-only": "true", "servers": "1=a:1,2=b:2,[::1]:3", "token-file": "/t", "allow-other": "no", "strict": "true"}
+	set, noexec, err := translateMountOptions("ro,Servers=1=a:1,2=b:2,[::1]:3,token_file=/t,allow_other=no,sync,noexec,noinotify,_netdev,x-systemd.requires=a", false)
+	want := map[string]string{"read-only": "true", "servers": "1=a:1,2=b:2,[::1]:3", "token-file": "/t", "allow-other": "no", "strict": "true", "inotify": "false"}
 	if err != nil || !noexec || !maps.Equal(set, want) {
 		t.Errorf("got %v, noexec %v, %v", set, noexec, err)
 	}

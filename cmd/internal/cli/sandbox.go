@@ -59,7 +59,8 @@ type sandboxOptions struct {
 	env, label, drive, volume pairs
 	driveFork                 pairs
 	ifNotExists, noStdin      bool
-	acl, inotify              bool
+	acl                       bool
+	inotify, inotifyGiven     bool
 }
 
 func (s *sandbox) info() sandboxInfo {
@@ -102,7 +103,7 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *App, in *Input
 		return err
 	}
 	mounts = parentsFirst(append(mounts, o.driveMounts(o.drive)...))
-	if len(mounts) == 0 && (o.acl || o.inotify) {
+	if len(mounts) == 0 && (o.acl || o.requiresInotify()) {
 		return usage("--acl and --inotify need --drive or --drive-fork")
 	}
 	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) (err error) {
@@ -170,12 +171,17 @@ func (o *sandboxOptions) volumeMounts() (out []volumeMount) {
 	return out
 }
 
+// requiresInotify reports whether the user has asked for events, so that a sandbox that cannot get them must be refused.
+func (o *sandboxOptions) requiresInotify() bool { return o.inotifyGiven && o.inotify }
+
 // driveMounts reads --drive or --drive-fork.
 func (o *sandboxOptions) driveMounts(flag pairs) []plane.DriveMount {
 	var out []plane.DriveMount
 	for _, d := range flag { // one drive may be mounted twice
 		drive, subtree, _ := strings.Cut(d.name, "/")
-		out = append(out, plane.DriveMount{Drive: drive, Path: "/" + subtree, Dir: d.value, ACL: o.acl, Inotify: o.inotify})
+		out = append(out, plane.DriveMount{
+			Drive: drive, Path: "/" + subtree, Dir: d.value, ACL: o.acl, Inotify: o.requiresInotify(), NoInotify: o.inotifyGiven && !o.inotify,
+		})
 	}
 	return out
 }

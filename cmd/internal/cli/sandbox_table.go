@@ -40,7 +40,10 @@ func sandboxCommands(in *Input) []*Command {
 					Help: "like --drive, but mount a new fork of DRIVE or DRIVE@SNAPSHOT, which is named DRIVE-NAME and outlives the sandbox (repeatable)",
 				},
 				{Name: "acl", To: boolVar(&o.acl), NoEnv: true, Help: "store and enforce POSIX ACLs on these drives"},
-				{Name: "inotify", To: boolVar(&o.inotify), NoEnv: true, Help: "raise inotify events when other mounts change these drives"},
+				{
+					Name: "inotify", To: boolVar(&o.inotify), Given: &o.inotifyGiven, NoEnv: true,
+					Help: "fail unless other mounts' changes raise inotify events, as they do by default where possible; --inotify=false turns them off",
+				},
 				{
 					Name: "volume", To: pairsVar(&o.volume, "NAME=DIR[:ro]"), Value: "NAME=DIR[:ro]",
 					NoEnv: true, Help: "attach a volume at DIR in the sandbox (repeatable)",

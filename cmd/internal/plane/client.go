@@ -64,11 +64,12 @@ func (c *Client) sandbox(name string) string {
 
 // DriveMount is a drive, or a subtree of it, in a sandbox.
 type DriveMount struct {
-	Drive   string `json:"driveName"`
-	Path    string `json:"drivePath"` // from the root of the drive
-	Dir     string `json:"mountPath"` // in the sandbox
-	ACL     bool   `json:"acl,omitempty"`
-	Inotify bool   `json:"inotify,omitempty"`
+	Drive     string `json:"driveName"`
+	Path      string `json:"drivePath"` // from the root of the drive
+	Dir       string `json:"mountPath"` // in the sandbox
+	ACL       bool   `json:"acl,omitempty"`
+	Inotify   bool   `json:"inotify,omitempty"`
+	NoInotify bool   `json:"noInotify,omitempty"`
 }
 
 // Mount mounts a drive in a running sandbox. A mount that is there already is no

@@ -30,9 +30,13 @@ func (h *Host) Start(ctx context.Context, s Spec) error {
 	}
 	parentsFirst := func(a, b manifest.Drive) int { return strings.Compare(a.MountPath, b.MountPath) }
 	for _, d := range slices.SortedFunc(slices.Values(s.Drives), parentsFirst) {
-		body, err := json.Marshal(map[string]any{
+		request := map[string]any{
 			"driveName": d.Name, "mountPath": d.MountPath, "drivePath": d.DrivePath, "readOnly": d.ReadOnly, "acl": d.ACL, "inotify": d.Inotify,
-		})
+		}
+		if d.NoInotify { // an older agent refuses the field
+			request["noInotify"] = true
+		}
+		body, err := json.Marshal(request)
 		if err == nil {
 			err = h.call(ctx, s.ID, http.MethodPost, "/drives/mount", body, &response{})
 		}

@@ -40,7 +40,8 @@ type mountRequest struct {
 	UIDMap    string `json:"uidMap"`
 	GIDMap    string `json:"gidMap"`
 	ACL       bool   `json:"acl,omitempty"`
-	Inotify   bool   `json:"inotify,omitempty"`
+	Inotify   bool   `json:"inotify,omitempty" doc:"Fail unless the changes of other mounts raise inotify events, as they do by default where possible"`
+	NoInotify bool   `json:"noInotify,omitempty" doc:"Raise no inotify events for the changes of other mounts"`
 }
 
 // mountReply echoes the request.
@@ -108,7 +109,7 @@ func (a *Agent) postMount(id string, w http.ResponseWriter, r *http.Request) {
 		failMount(w, q.MountPath, err)
 		return
 	}
-	q.ACL, q.Inotify = m.ACL, m.Inotify
+	q.ACL, q.Inotify, q.NoInotify = m.ACL, m.Inotify, m.NoInotify
 	if finder, ok := a.runtime.(node.Finder); ok && (m.ACL || m.Inotify) {
 		if st, _ := finder.Find(id); st.Isolation == node.IsolationGVisor { // Mount reports an unknown sandbox
 			fail(w, http.StatusBadRequest, "acl and inotify do not work under gVisor, which has its own kernel; mount without them")
@@ -148,6 +149,8 @@ func (q *mountRequest) mount() (m node.DriveMount, err error) {
 		return m, bad("driveName is required")
 	case len(drive) > maxName || !driveName.MatchString(drive):
 		return m, bad("driveName %q: at most %d letters, digits, - and _, the first a letter or digit", q.DriveName, maxName)
+	case q.Inotify && q.NoInotify:
+		return m, bad("inotify and noInotify are both set; remove one of them")
 	case q.MountPath == "":
 		return m, bad("mountPath is required")
 	case q.MountPath == "~" || strings.HasPrefix(q.MountPath, "~/"):
@@ -171,7 +174,7 @@ func (q *mountRequest) mount() (m node.DriveMount, err error) {
 			return m, bad("%s %q must not contain a zero byte", name, p)
 		}
 	}
-	m = node.DriveMount{Drive: q.DriveName, DrivePath: path.Clean(q.DrivePath), MountPath: path.Clean(q.MountPath), ACL: q.ACL, Inotify: q.Inotify}
+	m = node.DriveMount{Drive: q.DriveName, DrivePath: path.Clean(q.DrivePath), MountPath: path.Clean(q.MountPath), ACL: q.ACL, Inotify: q.Inotify, NoInotify: q.NoInotify}
 	if q.ReadOnly {
 		m.Mode = meta.ReadOnly
 	}
@@ -202,7 +205,10 @@ func (a *Agent) fillDefaults(ctx context.Context, id string, m *node.DriveMount)
 		m.GID = h.DriveGID
 	}
 	m.ACL = m.ACL || h.DriveACL
-	m.Inotify = m.Inotify || h.DriveInotify && m.Mode != meta.ReadOnly
+	if !m.Inotify && !m.NoInotify {
+		// The sandbox's option has never made a read-only mount fail. Such a mount gets events by default.
+		m.Inotify, m.NoInotify = h.DriveInotify && m.Mode != meta.ReadOnly, h.DriveNoInotify
+	}
 	return nil
 }
 
@@ -271,7 +277,7 @@ func (a *Agent) getMounts(id string, w http.ResponseWriter, r *http.Request) {
 	for _, m := range all {
 		out.Mounts = append(out.Mounts, mountRequest{
 			DriveName: m.Drive, MountPath: m.MountPath, DrivePath: m.DrivePath, ReadOnly: m.Mode == meta.ReadOnly,
-			UIDMap: formatOwnerID(m.UID), GIDMap: formatOwnerID(m.GID), ACL: m.ACL, Inotify: m.Inotify,
+			UIDMap: formatOwnerID(m.UID), GIDMap: formatOwnerID(m.GID), ACL: m.ACL, Inotify: m.Inotify, NoInotify: m.NoInotify,
 		})
 	}
 	reply(w, http.StatusOK, out)

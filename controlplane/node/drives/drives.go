@@ -21,7 +21,6 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/meta"
 )
 
 // Mounter is the mount daemon as it is used here; see mounter.Client.
@@ -207,9 +206,6 @@ func (d *Drives) Mount(ctx context.Context, sandbox string, m node.DriveMount) e
 	if err != nil {
 		return err
 	}
-	if m.Inotify && !r.Inotify {
-		return errs.E("drive.mount", errs.Invalid, "inotify does not work on a read-only mount", nil).WithHint("use fs.watch, or let the application poll")
-	}
 	m.Mode = r.Mode
 	old := b.rec.at(m.MountPath)
 	if old != nil && old.Blocked {
@@ -276,7 +272,7 @@ func (d *Drives) request(ctx context.Context, b *box, m node.DriveMount, pid int
 	r := mounter.Request{PID: pid, Token: g.Token, Mount: mounter.Mount{
 		Sandbox: b.rec.Sandbox.ID, At: m.MountPath, Drive: m.Drive, Path: m.DrivePath, Mode: max(m.Mode, g.Mode),
 	}}
-	r.ACL, r.Inotify = m.ACL, m.Inotify && r.Mode != meta.ReadOnly
+	r.ACL, r.Inotify, r.NoInotify = m.ACL, m.Inotify, m.NoInotify
 	for _, x := range b.rec.inside(m.MountPath) {
 		r.Inside = append(r.Inside, x.MountPath)
 	}

@@ -93,7 +93,7 @@ func same(a, b node.DriveMount) bool {
 		return *p
 	}
 	return a.Drive == b.Drive && a.DrivePath == b.DrivePath && a.Mode == b.Mode && a.ACL == b.ACL && a.Inotify == b.Inotify &&
-		id(a.UID) == id(b.UID) && id(a.GID) == id(b.GID)
+		a.NoInotify == b.NoInotify && id(a.UID) == id(b.UID) && id(a.GID) == id(b.GID)
 }
 
 func (r record) store(s store) error {

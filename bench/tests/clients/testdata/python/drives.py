@@ -105,8 +105,12 @@ def drives(one):
         got = {m.mount_path: m.additional_properties for m in await sandbox.drives.list()}
         equal(got, {"/rw": {"acl": True, "inotify": True}, "/ro": {"acl": True}}, "options")
         await sandbox.delete()
+        sandbox = await create("py-quiet", "noinotify")
+        await sandbox.drives.mount("py-storage", "/rw")
+        equal([m.additional_properties for m in await sandbox.drives.list()], [{"noInotify": True}], "options")
+        await sandbox.delete()
         why = await refused(create("py-typo", "notify"), "an unknown option")
-        assert "use acl, inotify or both" in why, why
+        assert "acl, inotify and noinotify" in why, why
 
     async def outlives():
         await SandboxInstance.delete("py-agent")
