@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/fsevents"
 	"agentdrive/metaserver/meta"
 )
 
@@ -27,7 +28,7 @@ type replay struct {
 	watched func() map[uint64]bool // returns nil if any inode may be watched
 
 	last     directory // the directory of the last event; fd is -1 if there is none
-	lastPath meta.EventPath
+	lastPath fsevents.Path
 	workDirs []string // the paths of working directories; nil until they are needed
 }
 
@@ -38,14 +39,14 @@ type directory struct {
 }
 
 // outside is where a rename across the border of a subtree comes from or goes to.
-var outside = meta.EventPath{{Name: ".outside of this mount"}, {Name: "file"}}
+var outside = fsevents.Path{{Name: ".outside of this mount"}, {Name: "file"}}
 
 // errInUse refuses to hide an entry that a nested mount or a working directory depends on.
 var errInUse = errors.New("the entry is in use")
 
 // replayEvents raises the events. It reports whether it could not reach a directory, because the kernel's
 // entries already show later changes.
-func (c *conn) replayEvents(events []meta.Event) (unreached bool, err error) {
+func (c *conn) replayEvents(events []fsevents.Event) (unreached bool, err error) {
 	watched := sync.OnceValue(func() (inodes map[uint64]bool) {
 		runUnisolated(func() { inodes = c.watches.Watches().Reread() })
 		return inodes
@@ -63,14 +64,14 @@ func (c *conn) replayEvents(events []meta.Event) (unreached bool, err error) {
 }
 
 // concernsKernel reports whether the kernel has an inode on which an event could be watched.
-func (c *conn) concernsKernel(e *meta.Event) bool {
+func (c *conn) concernsKernel(e *fsevents.Event) bool {
 	known := func(ino meta.Ino) bool { return ino == c.root() || c.nodes.lookups(uint64(ino)) > 0 }
-	inKnownDir := func(p meta.EventPath) bool { return len(p) == 1 || len(p) > 1 && known(p[len(p)-2].Ino) }
+	inKnownDir := func(p fsevents.Path) bool { return len(p) == 1 || len(p) > 1 && known(p[len(p)-2].Ino) }
 	return !e.Own && (inKnownDir(e.Path) || inKnownDir(e.To) || known(e.File.Ino) || known(e.Replaced.Ino))
 }
 
 // raise replays one change, and reports whether it reached the change's directory.
-func (r *replay) raise(e *meta.Event) (reached bool) {
+func (r *replay) raise(e *fsevents.Event) (reached bool) {
 	if e.File.Ino == r.c.root() {
 		_ = raiseAttrib(r.root.fd) // only an ordinary user can be refused
 		return true
@@ -85,39 +86,43 @@ func (r *replay) raise(e *meta.Event) (reached bool) {
 	}
 	at := entryKey{dir.node, string(path[len(path)-1].Name)}
 	switch e.Kind {
-	case meta.EventCreated, meta.EventLinked:
+	case fsevents.Created, fsevents.Linked:
 		err = r.create(dir, at, e)
-	case meta.EventRemoved:
+	case fsevents.Removed:
 		err = r.remove(dir, at, e.File)
-	case meta.EventRenamed, meta.EventExchanged:
+	case fsevents.Renamed, fsevents.Exchanged:
 		err = r.rename(dir, at, e)
 		if len(e.Path) == 0 || len(e.To) == 0 {
 			defer r.forgetOutside()
 		}
-	case meta.EventWritten:
-		err = r.onFile(dir, at, r.writable(e.File), raiseWrite)
-	case meta.EventAttrsSet:
+	case fsevents.Written:
+		err = r.write(dir, at, e.File)
+	case fsevents.Closed:
+		err = r.onFile(dir, at, r.writable(e.File), raiseClose)
+	case fsevents.AttrsSet:
 		err = r.onFile(dir, at, prop{e.File, true}, raiseAttrib)
 	}
 	if err != nil {
 		_ = raiseAttrib(dir.fd) // most programs then read the directory again
 	}
 	switch {
-	case e.Kind == meta.EventLinked, e.Kind == meta.EventRemoved && !e.File.Gone:
-		r.raiseLinkCount(e.File)
-	case e.Kind == meta.EventRenamed && !e.Replaced.Gone:
-		r.raiseLinkCount(e.Replaced)
+	case e.Kind == fsevents.Linked, e.Kind == fsevents.Removed && !e.File.Gone: // the link count has changed
+		r.onInodeAlone(prop{e.File, true}, raiseAttrib)
+	case e.Kind == fsevents.Renamed && !e.Replaced.Gone:
+		r.onInodeAlone(prop{e.Replaced, true}, raiseAttrib)
+	case e.Kind == fsevents.Written && e.File.Open:
+		r.onInodeAlone(r.writable(e.File), raiseWrite)
 	}
 	return true
 }
 
-// raiseLinkCount raises IN_ATTRIB for the watches on a file itself, and for no directory.
-func (r *replay) raiseLinkCount(file meta.EventFile) {
-	if isDirFile(file) || r.c.nodes.lookups(uint64(file.Ino)) == 0 {
+// onInodeAlone raises an event for the watches on a file itself, and for no directory.
+func (r *replay) onInodeAlone(p prop, raise func(fd int) error) {
+	if !p.real || isDirFile(p.file) || r.c.nodes.lookups(uint64(p.file.Ino)) == 0 {
 		return
 	}
 	if dir, err := r.enterDir(outside[:1]); err == nil {
-		_ = r.onFile(dir, entryKey{dir.node, string(outside[1].Name)}, prop{file, true}, raiseAttrib) // the directories have their events
+		_ = r.onFile(dir, entryKey{dir.node, string(outside[1].Name)}, p, raise) // the directories have their events
 		r.forgetOutside()
 	}
 }
@@ -133,7 +138,7 @@ func (r *replay) invalidate(at entryKey) {
 }
 
 // enterDir returns the directory at a path. It stays open until the next call.
-func (r *replay) enterDir(path meta.EventPath) (directory, error) {
+func (r *replay) enterDir(path fsevents.Path) (directory, error) {
 	if r.last.fd >= 0 && slices.Equal(path, r.lastPath) {
 		return r.last, nil
 	}
@@ -153,7 +158,7 @@ func (r *replay) leaveDir() {
 }
 
 // openDir walks to a directory. It moves no directory and hides none, so it fails if the kernel has them elsewhere.
-func (r *replay) openDir(path meta.EventPath) (directory, error) {
+func (r *replay) openDir(path fsevents.Path) (directory, error) {
 	fd, err := unix.FcntlInt(uintptr(r.root.fd), unix.F_DUPFD_CLOEXEC, 0)
 	dir := directory{fd, rootNode}
 	for i := 0; i < len(path) && err == nil; i++ {
@@ -164,14 +169,14 @@ func (r *replay) openDir(path meta.EventPath) (directory, error) {
 	return dir, err
 }
 
-func (r *replay) openSubdir(parent directory, step meta.PathStep) (directory, error) {
+func (r *replay) openSubdir(parent directory, step fsevents.PathStep) (directory, error) {
 	at, node := entryKey{parent.node, string(step.Name)}, uint64(step.Ino)
 	dentry := dentryID(at.dir, at.name)
 	there, kernel := r.c.nodes.dirAt(dentry), r.c.nodes.get(node)
 	if there != 0 && there != node || kernel.dentry != 0 && kernel.dentry != dentry && at.dir&aliasBit == 0 && r.isInUse(at, node) {
 		return directory{}, errInUse
 	}
-	r.c.stage.set(map[entryKey]prop{at: {meta.EventFile{Ino: step.Ino, Mode: meta.ModeDir}, true}})
+	r.c.stage.set(map[entryKey]prop{at: {fsevents.File{Ino: step.Ino, Mode: meta.ModeDir}, true}})
 	fd, err := openRelative(parent.fd, at.name)
 	if err != nil {
 		return directory{}, err
@@ -214,7 +219,8 @@ func (r *replay) perform(props map[entryKey]prop, dirs map[uint64]directory, cal
 		dentry := dentryID(at.dir, at.name)
 		there := r.c.nodes.dirAt(dentry)
 		if there != 0 && (!p.real || there != uint64(p.file.Ino)) {
-			if hidden[at] = there; r.isInUse(at, there) {
+			hidden[at] = there
+			if r.isInUse(at, there) {
 				return errInUse
 			}
 		} else if there == 0 && r.c.nodes.hasEntry(dentry) {
@@ -234,7 +240,7 @@ func (r *replay) perform(props map[entryKey]prop, dirs map[uint64]directory, cal
 		err = call()
 	}
 	for at, node := range hidden {
-		if dir, err := r.openSubdir(dirs[at.dir], meta.PathStep{Name: meta.RawPath(at.name), Ino: meta.Ino(node)}); err == nil {
+		if dir, err := r.openSubdir(dirs[at.dir], fsevents.PathStep{Name: meta.RawPath(at.name), Ino: meta.Ino(node)}); err == nil {
 			closeFD(dir.fd)
 		}
 	}
@@ -245,22 +251,31 @@ func (r *replay) performIn(dir directory, at entryKey, p prop, call func() error
 	return r.perform(map[entryKey]prop{at: p}, map[uint64]directory{dir.node: dir}, call)
 }
 
-func isDirFile(f meta.EventFile) bool { return f.Mode&meta.ModeType == meta.ModeDir }
+func isDirFile(f fsevents.File) bool { return f.Mode&meta.ModeType == meta.ModeDir }
 
-func (r *replay) create(dir directory, at entryKey, e *meta.Event) error {
+func (r *replay) create(dir directory, at entryKey, e *fsevents.Event) error {
 	err := r.performIn(dir, at, prop{}, func() error {
 		if isDirFile(e.File) {
 			return unix.Mkdirat(dir.fd, at.name, 0o777)
 		}
 		return unix.Mknodat(dir.fd, at.name, unix.S_IFREG|0o666, 0)
 	})
-	if err == nil && e.Kind == meta.EventCreated && e.File.Mode&meta.ModeType == meta.ModeRegular {
+	if err == nil && e.Kind == fsevents.Created && e.File.Mode&meta.ModeType == meta.ModeRegular && !e.File.Open {
 		err = r.onFile(dir, at, r.writable(e.File), raiseClose)
 	}
 	return err
 }
 
-func (r *replay) remove(dir directory, at entryKey, file meta.EventFile) error {
+// write raises IN_MODIFY, and IN_CLOSE_WRITE unless the writer has the file open. Without opening a
+// file, only a SETATTR raises IN_MODIFY. The kernel would apply its reply, so that goes to an alias.
+func (r *replay) write(dir directory, at entryKey, file fsevents.File) error {
+	if file.Open {
+		return r.onFile(dir, at, prop{file: file}, raiseModify)
+	}
+	return r.onFile(dir, at, r.writable(file), raiseWrite)
+}
+
+func (r *replay) remove(dir directory, at entryKey, file fsevents.File) error {
 	flags := 0
 	if isDirFile(file) {
 		flags = unix.AT_REMOVEDIR
@@ -269,7 +284,7 @@ func (r *replay) remove(dir directory, at entryKey, file meta.EventFile) error {
 	return r.performIn(dir, at, prop{file, file.Gone}, func() error { return unix.Unlinkat(dir.fd, at.name, flags) })
 }
 
-func (r *replay) rename(dir directory, from entryKey, e *meta.Event) error {
+func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
 	path := e.To
 	if len(path) == 0 {
 		path = outside
@@ -281,7 +296,7 @@ func (r *replay) rename(dir directory, from entryKey, e *meta.Event) error {
 	defer closeFD(newDir.fd)
 	to, flags := entryKey{newDir.node, string(path[len(path)-1].Name)}, uint(0)
 	moved, replaced := r.movable(from, e.File, len(e.To) > 0), prop{e.Replaced, e.Replaced.Gone}
-	if e.Kind == meta.EventExchanged {
+	if e.Kind == fsevents.Exchanged {
 		replaced, flags = r.movable(to, e.Replaced, len(e.Path) > 0), unix.RENAME_EXCHANGE
 	}
 	// The kernel moves the entries that it looked up. A concurrent lookup must not give them a timeout.
@@ -292,7 +307,7 @@ func (r *replay) rename(dir directory, from entryKey, e *meta.Event) error {
 		if err == nil {
 			r.noteMove(from, to)
 		}
-		if err == nil && e.Kind == meta.EventExchanged {
+		if err == nil && e.Kind == fsevents.Exchanged {
 			r.noteMove(to, from)
 		}
 		return err
@@ -300,7 +315,7 @@ func (r *replay) rename(dir directory, from entryKey, e *meta.Event) error {
 }
 
 // movable returns the prop for a file that is renamed. A real directory is moved only forwards, and only within the mount.
-func (r *replay) movable(from entryKey, file meta.EventFile, staysInside bool) prop {
+func (r *replay) movable(from entryKey, file fsevents.File, staysInside bool) prop {
 	dentry := r.c.nodes.get(uint64(file.Ino)).dentry
 	return prop{file, !isDirFile(file) || staysInside && (dentry == 0 || dentry == dentryID(from.dir, from.name))}
 }
@@ -343,7 +358,7 @@ func (r *replay) onFile(dir directory, at entryKey, p prop, raise func(fd int) e
 
 // writable returns the prop for a file that is opened for writing. A program could not be started
 // meanwhile, so its real inode is used only if that is watched.
-func (r *replay) writable(file meta.EventFile) prop {
+func (r *replay) writable(file fsevents.File) prop {
 	return prop{file, file.Mode&0o111 == 0 || r.watched() == nil || r.watched()[uint64(file.Ino)]}
 }
 
@@ -355,6 +370,11 @@ func raiseAttrib(fd int) error {
 		return unix.Removexattr(fdPath(fd), "trusted.agentdrive") // symbolic links have no user attributes
 	}
 	return unix.Removexattr(fdPath(fd), "user.agentdrive")
+}
+
+// raiseModify raises IN_MODIFY.
+func raiseModify(fd int) error {
+	return unix.UtimesNanoAt(unix.AT_FDCWD, fdPath(fd), []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Sec: 1}}, 0)
 }
 
 // raiseWrite raises IN_MODIFY and IN_CLOSE_WRITE.

@@ -12,14 +12,15 @@ import (
 	"agentdrive/fuseclient/internal/watchers"
 	"agentdrive/fuseclient/internal/watchset"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fsevents"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
 // EventSource is a Backend that can tell what other mounts have changed: see Config.Events.
 type EventSource interface {
-	Events(context.Context, meta.EventsCall) (*meta.EventsReply, error)
-	Inspect(context.Context, meta.InspectCall) (*meta.InspectReply, error)
+	Events(context.Context, fsevents.Call) (*fsevents.Reply, error)
+	Inspect(context.Context, fsevents.InspectCall) (*fsevents.InspectReply, error)
 }
 
 const (
@@ -35,11 +36,12 @@ type follower struct {
 	c      *conn
 	source EventSource
 
-	cursor meta.EventCursor
+	cursor fsevents.Cursor
 	// since is the time up to which the changes have been replayed.
 	since time.Time
 	// seen holds the watched directories as the programs should know them.
 	seen *watchset.Set
+	open watchset.OpenFiles
 	// behind is a time since which changes may have been missed, or zero.
 	behind time.Time
 	warned bool
@@ -117,23 +119,26 @@ func (f *follower) step(ctx context.Context) error {
 	}
 	if reply != nil && reply.Cursor.Index != 0 {
 		missed := reply.Missed
-		if slices.ContainsFunc(reply.Events, func(e meta.Event) bool { return f.c.concernsKernel(&e) }) {
+		events, open := f.open.Follow(reply)
+		if slices.ContainsFunc(events, func(e fsevents.Event) bool { return f.c.concernsKernel(&e) }) {
 			f.c.watches.NoteRequest(uint32(os.Getpid())) // so that the end of the last watch is noticed
-			if missed, err = f.c.replayEvents(reply.Events); err != nil {
+			unreached, err := f.c.replayEvents(events)
+			if err != nil {
 				return err
 			}
+			missed = missed || unreached
 		}
 		f.seen.Apply(f.c.root(), reply.Events)
 		if missed && f.behind.IsZero() {
 			f.behind = f.since
 		}
-		f.cursor, f.since = reply.Cursor, start
+		f.cursor, f.since, f.open = reply.Cursor, start, open
 	}
 	return f.inspect(ctx, f.c.watches.Watches())
 }
 
 // await returns the next changes, or nil if the watches change first.
-func (f *follower) await(ctx context.Context) (*meta.EventsReply, error) {
+func (f *follower) await(ctx context.Context) (*fsevents.Reply, error) {
 	ctx, cancel := context.WithTimeout(ctx, eventCallTimeout)
 	defer cancel()
 	changed := f.c.watches.Changed()
@@ -141,11 +146,12 @@ func (f *follower) await(ctx context.Context) (*meta.EventsReply, error) {
 		changed = nil
 	}
 	type result struct {
-		reply *meta.EventsReply
+		reply *fsevents.Reply
 		err   error
 	}
 	done := make(chan result, 1)
-	call := meta.EventsCall{Cursor: f.cursor, Age: time.Since(f.since)}
+	call := fsevents.Call{Cursor: f.cursor, Age: time.Since(f.since)}
+	call.Open, call.Wait = f.open.Question()
 	go func() {
 		reply, err := f.source.Events(ctx, call)
 		done <- result{reply, err}
@@ -168,7 +174,7 @@ func (f *follower) inspect(ctx context.Context, w watchers.Watches) error {
 	if w.Hidden && !f.behind.IsZero() {
 		watched = append(append(watched, f.c.root()), f.c.nodes.directories()...)
 	}
-	read := func(call meta.InspectCall) (*meta.InspectReply, error) {
+	read := func(call fsevents.InspectCall) (*fsevents.InspectReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, eventCallTimeout)
 		defer cancel()
 		return f.source.Inspect(ctx, call)

@@ -13,6 +13,7 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
+	"agentdrive/internal/fsevents"
 	"agentdrive/internal/fusetransport"
 	"agentdrive/metaserver/meta"
 )
@@ -30,7 +31,7 @@ const replayHandle = math.MaxUint64
 
 // prop is what the replay sees at a name. The zero value is a name that does not exist.
 type prop struct {
-	file meta.EventFile
+	file fsevents.File
 	// real shows the kernel's own inode, if it has one, so that the watches on that inode get their events.
 	// Otherwise the replay sees an alias, which nobody watches.
 	real bool
@@ -127,7 +128,7 @@ func (c *conn) stageReply(h header, in []byte) (body []byte, node uint64, errno 
 		if h.op == opMknod {
 			mode = meta.ModeRegular
 		}
-		return encodeReply(c.aliasEntry(meta.EventFile{Mode: mode})), 0, 0
+		return encodeReply(c.aliasEntry(fsevents.File{Mode: mode})), 0, 0
 	case opUnlink, opRmdir:
 		if !wasShown(h.node, 0) {
 			errno = errCachedEntry
@@ -140,7 +141,10 @@ func (c *conn) stageReply(h header, in []byte) (body []byte, node uint64, errno 
 		if _, second := name(first); !wasShown(h.node, first) || !wasShown(binary.NativeEndian.Uint64(in), second) {
 			errno = errCachedEntry
 		}
-	case opGetAttr:
+	case opGetAttr, opSetAttr:
+		if h.op == opSetAttr && h.node&aliasBit == 0 {
+			return nil, 0, syscall.EPERM // the kernel would not discard the attributes
+		}
 		return encodeReply(&fuse.AttrOut{Attr: c.stageAttr(h.node, cmp.Or(s.modes[h.node], meta.ModeDir))}), 0, 0
 	case opOpen:
 		return encodeReply(&fuse.OpenOut{Fh: replayHandle, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_KEEP_CACHE}), 0, 0
@@ -169,7 +173,8 @@ func (c *conn) showProp(at entryKey) (body []byte, node uint64, errno syscall.Er
 	if !ok {
 		return nil, 0, syscall.EIO
 	}
-	if s.shown[at] = 0; p.file.Mode == 0 {
+	s.shown[at] = 0
+	if p.file.Mode == 0 {
 		return nil, 0, syscall.ENOENT
 	}
 	id := uint64(p.file.Ino)
@@ -182,7 +187,7 @@ func (c *conn) showProp(at entryKey) (body []byte, node uint64, errno syscall.Er
 	return encodeReply(&fuse.EntryOut{NodeId: id, Generation: generation, Attr: c.stageAttr(id, p.file.Mode)}), id, 0
 }
 
-func (c *conn) aliasEntry(file meta.EventFile) *fuse.EntryOut {
+func (c *conn) aliasEntry(file fsevents.File) *fuse.EntryOut {
 	id := c.aliases.nextID()
 	c.stage.modes[id] = file.Mode
 	out := &fuse.EntryOut{NodeId: id, Generation: generation, Attr: c.stageAttr(id, file.Mode)}

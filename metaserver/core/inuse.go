@@ -14,6 +14,8 @@ type FindUsers struct {
 	// Pinning asks no mount, and counts each that pins a file as meta.UseLocked. It is for
 	// lock files, which git does not keep open.
 	Pinning bool
+	// Sessions, unless it is nil, limits the question to these. Those of them that cannot answer it are left out.
+	Sessions map[meta.SessionID]bool
 }
 
 // UsersFound answers FindUsers.
@@ -69,7 +71,9 @@ func (in *inquirer) start(ev FindUsers) {
 	q := &inquiry{FindUsers: ev, deadline: in.now + in.sessionLifetime()} // a dead mount's session ends first
 	if d := in.sessions.drives[ev.Drive]; d != nil {
 		for _, se := range d.sessions {
-			q.pending = append(q.pending, &question{se: se})
+			if ev.Sessions == nil || ev.Sessions[se.ID] && (se.stream == nil || se.stream.reportsUse) {
+				q.pending = append(q.pending, &question{se: se})
+			}
 		}
 	}
 	in.active = append(in.active, q)

@@ -9,6 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fsevents"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
@@ -30,8 +31,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	maps.Copy(admin, requireClusterKey(s.contentCalls(records)))
 	// Mounts need these, and have tokens only.
 	admin[meta.CallFeed] = handle(s.serveFeed)
-	admin[meta.CallEvents] = handle((&eventService{s.replicas}).events)
-	admin[meta.CallInspect] = handle((&eventService{s.replicas}).inspect)
+	admin[fsevents.CallEvents] = handle((&eventService{s.replicas}).events)
+	admin[fsevents.CallInspect] = handle((&eventService{s.replicas}).inspect)
 	admin[meta.CallTimeline] = handle((&historyService{s.replicas}).read)
 	admin[meta.CallLocks] = handle((&lockService{s.replicas}).list)
 	admin[meta.CallCheckUnused] = handle((&mergeService{replicas: s.replicas}).checkUnused)

@@ -1,10 +1,15 @@
 package server
 
 import (
+	"cmp"
 	"context"
+	"slices"
+	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fsevents"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -14,7 +19,7 @@ import (
 type eventService struct{ replicas *replicaSet }
 
 // checkObserver refuses a call whose token does not allow it to read below its root.
-func checkObserver(v kv.View, g *guard, o *meta.Observer) error {
+func checkObserver(v kv.View, g *guard, o *fsevents.Observer) error {
 	k, err := g.checkCaller(v, o.Drive, o.Token, meta.ReadOnly)
 	if err != nil || k.Path == "/" {
 		return err
@@ -33,13 +38,45 @@ func checkObserver(v kv.View, g *guard, o *meta.Observer) error {
 	return nil
 }
 
-func (s *eventService) events(ctx context.Context, q *meta.EventsCall) (reply *meta.EventsReply, err error) {
+func (s *eventService) events(ctx context.Context, q *fsevents.Call) (*fsevents.Reply, error) {
 	h, err := s.replicas.led(q.Group)
 	if err != nil {
 		return nil, err
 	}
+	reply, err := awaitEvents(ctx, h, q)
+	if err == nil && len(reply.Open) > 0 {
+		reply.Open = stillOpen(ctx, h, q.Drive, reply.Open)
+	}
+	return reply, err
+}
+
+// writerTimeout is how long events wait for their writer to say whether it has closed the files.
+const writerTimeout = 500 * time.Millisecond
+
+// stillOpen returns the files that their writers have open. That asks the writers, but recalls nothing.
+func stillOpen(ctx context.Context, h *host, drive meta.DriveID, files []fsevents.OpenFile) []fsevents.OpenFile {
+	ctx, cancel := context.WithTimeout(ctx, writerTimeout)
+	defer cancel()
+	find := core.FindUsers{Drive: drive, Sessions: map[meta.SessionID]bool{}}
+	for _, f := range files {
+		find.Files, find.Sessions[f.Session] = append(find.Files, f.Ino), true
+	}
+	slices.Sort(find.Files)
+	find.Files = slices.Compact(find.Files)
+	if users, err := h.findUsers(ctx, find); err == nil { // otherwise the next call asks again
+		files = files[:0]
+		for _, u := range users {
+			if u.Kind == meta.UseWriting {
+				files = append(files, fsevents.OpenFile{Ino: u.Ino, Session: u.Session})
+			}
+		}
+	}
+	return files[:min(len(files), fsevents.MaxOpen)]
+}
+
+func awaitEvents(ctx context.Context, h *host, q *fsevents.Call) (reply *fsevents.Reply, err error) {
 	now, first := h.clock.Now().UnixNano(), q.Cursor.Index == 0
-	wait, cancel := context.WithTimeout(ctx, watchLimit)
+	wait, cancel := context.WithTimeout(ctx, min(cmp.Or(q.Wait, watchLimit), watchLimit))
 	defer cancel()
 	var needed uint64
 	if q.Cursor.Group == h.id {
@@ -61,7 +98,7 @@ func (s *eventService) events(ctx context.Context, q *meta.EventsCall) (reply *m
 			needed++
 			continue
 		case merging:
-			return &meta.EventsReply{Cursor: q.Cursor}, nil
+			return &fsevents.Reply{}, nil
 		case err != nil || first || reply.Missed || len(reply.Events) > 0:
 			return reply, err
 		}
@@ -74,12 +111,12 @@ func (s *eventService) events(ctx context.Context, q *meta.EventsCall) (reply *m
 	}
 }
 
-func (s *eventService) inspect(_ context.Context, q *meta.InspectCall) (*meta.InspectReply, error) {
+func (s *eventService) inspect(_ context.Context, q *fsevents.InspectCall) (*fsevents.InspectReply, error) {
 	h, err := s.replicas.led(q.Group)
 	if err != nil {
 		return nil, err
 	}
-	return read(h.view, func(v kv.View) (*meta.InspectReply, error) {
+	return read(h.view, func(v kv.View) (*fsevents.InspectReply, error) {
 		if err := checkObserver(v, h.guard, &q.Observer); err != nil {
 			return nil, err
 		}

@@ -1,28 +1,31 @@
 package state
 
 import (
+	"maps"
 	"slices"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/fsevents"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 )
 
-// observation answers a mount's meta.EventsCall or meta.InspectCall from one state.
+// observation answers a mount's fsevents.Call or fsevents.InspectCall from one state.
 type observation struct {
 	teller
 	session meta.SessionID
-	paths   map[meta.Ino]meta.EventPath // of directories, at the time of the current event; nil if outside
+	written map[fsevents.OpenFile]bool // by other sessions, in the events so far
+	paths   map[meta.Ino]fsevents.Path // of directories, at the time of the current event; nil if outside
 }
 
-func observe(v kv.View, o *meta.Observer, places Places) (*observation, error) {
+func observe(v kv.View, o *fsevents.Observer, places Places) (*observation, error) {
 	d, err := LoadDrive(v, o.Drive)
 	if err == nil && d.Dropped {
 		err = errs.E("events", errs.NotExist, "the drive was deleted", nil)
 	}
 	t := teller{v: v, drive: d.ID, space: d.Space(), root: o.Root, places: places, was: map[meta.Ino]place{}}
-	return &observation{teller: t, session: o.Session, paths: map[meta.Ino]meta.EventPath{}}, err
+	return &observation{teller: t, session: o.Session, written: map[fsevents.OpenFile]bool{}, paths: map[meta.Ino]fsevents.Path{}}, err
 }
 
 // maxEventBytes is about the size of a reply with events or entries. One with more events is a burst,
@@ -33,11 +36,11 @@ func stepBytes(name meta.RawPath) int { return 100 + 2*len(name) }
 
 // eventsOf adds the paths to changes, which must include all up to this state. It goes from the newest
 // to the oldest, as the teller does. It returns false if the events do not fit into a reply.
-func (o *observation) eventsOf(changes []recent.Change) (events []meta.Event, ok bool, err error) {
+func (o *observation) eventsOf(changes []recent.Change) (events []fsevents.Event, ok bool, err error) {
 	for _, c := range changes {
 		if at := place(c.To); at.Dir != 0 {
 			o.places.Put(o.drive, c.File.Ino, at.Dir, at.Name)
-		} else if c.Kind == meta.EventCreated {
+		} else if c.Kind == fsevents.Created {
 			o.places.Put(o.drive, c.File.Ino, c.At.Dir, c.At.Name)
 		}
 	}
@@ -48,6 +51,10 @@ func (o *observation) eventsOf(changes []recent.Change) (events []meta.Event, ok
 			return nil, false, err
 		}
 		o.goBackBefore(&c)
+		writes := c.Kind == fsevents.Written || c.Kind == fsevents.Created && c.File.Mode&meta.ModeType == meta.ModeRegular
+		if inside && writes && !e.Own && c.Session != 0 {
+			o.written[fsevents.OpenFile{Ino: c.File.Ino, Session: c.Session}] = true
+		}
 		if n := len(events); !inside || n > 0 && isRepeat(&e, &events[n-1]) {
 			continue
 		}
@@ -63,12 +70,12 @@ func (o *observation) eventsOf(changes []recent.Change) (events []meta.Event, ok
 	return events, true, nil
 }
 
-func isRepeat(a, b *meta.Event) bool {
-	return a.Kind == b.Kind && a.Kind >= meta.EventWritten && a.File.Ino == b.File.Ino
+func isRepeat(a, b *fsevents.Event) bool {
+	return a.Kind == b.Kind && a.Kind >= fsevents.Written && a.File.Ino == b.File.Ino
 }
 
 func (o *observation) goBackBefore(c *recent.Change) {
-	if c.Kind != meta.EventRemoved && c.To.Dir == 0 {
+	if c.Kind != fsevents.Removed && c.To.Dir == 0 {
 		return
 	}
 	o.was[c.File.Ino] = place(c.At)
@@ -83,8 +90,8 @@ func (o *observation) goBackBefore(c *recent.Change) {
 func isDirMode(mode uint32) bool { return mode&meta.ModeType == meta.ModeDir }
 
 // eventOf reports whether the observer may and should hear of a change.
-func (o *observation) eventOf(c *recent.Change) (e meta.Event, inside bool, err error) {
-	e = meta.Event{Kind: c.Kind, File: c.File, Replaced: c.Replaced, Own: c.Session == o.session}
+func (o *observation) eventOf(c *recent.Change) (e fsevents.Event, inside bool, err error) {
+	e = fsevents.Event{Kind: c.Kind, File: c.File, Replaced: c.Replaced, Own: c.Session == o.session}
 	at := place(c.At)
 	if at.Dir == 0 { // a change of the inode alone
 		if e.Own || c.File.Ino == o.root {
@@ -100,25 +107,26 @@ func (o *observation) eventOf(c *recent.Change) (e meta.Event, inside bool, err 
 	if e.To, err = o.pathTo(place(c.To), c.File.Ino); err != nil || e.Path == nil && e.To == nil {
 		return e, false, err
 	}
-	if e.To == nil && e.Kind == meta.EventRenamed {
-		e.Replaced = meta.EventFile{}
+	if e.To == nil && e.Kind == fsevents.Renamed {
+		e.Replaced = fsevents.File{}
 	}
 	if e.Own {
 		return e, true, nil
 	}
-	if e.File.Mode == 0 || e.Kind == meta.EventRemoved {
+	if e.File.Mode == 0 || e.Kind == fsevents.Removed {
 		err = o.complete(&e.File)
 	}
 	if err == nil && e.Replaced.Ino != 0 {
 		err = o.complete(&e.Replaced)
 	}
-	return e, e.Kind != meta.EventWritten || e.File.Mode&meta.ModeType == meta.ModeRegular, err
+	return e, e.Kind != fsevents.Written || e.File.Mode&meta.ModeType == meta.ModeRegular, err
 }
 
 // complete adds what the state knows of a file.
-func (o *observation) complete(f *meta.EventFile) error {
+func (o *observation) complete(f *fsevents.File) error {
 	attr, err := o.attrOf(f.Ino)
-	if f.Gone = attr.Nlink == 0; attr.Mode != 0 {
+	f.Gone = attr.Nlink == 0
+	if attr.Mode != 0 {
 		f.Mode = attr.Mode
 	}
 	return err
@@ -136,11 +144,11 @@ func (o *observation) attrOf(ino meta.Ino) (meta.Attr, error) {
 }
 
 // pathTo returns the path of a name that refers to ino, or nil if the name is not below the root.
-func (o *observation) pathTo(at place, ino meta.Ino) (meta.EventPath, error) {
-	step := meta.PathStep{Name: meta.RawPath(at.Name), Ino: ino}
+func (o *observation) pathTo(at place, ino meta.Ino) (fsevents.Path, error) {
+	step := fsevents.PathStep{Name: meta.RawPath(at.Name), Ino: ino}
 	switch at.Dir {
 	case o.root:
-		return meta.EventPath{step}, nil
+		return fsevents.Path{step}, nil
 	case 0, meta.RootIno:
 		return nil, nil
 	}
@@ -163,16 +171,16 @@ func (o *observation) pathTo(at place, ino meta.Ino) (meta.EventPath, error) {
 }
 
 // ReadEvents answers an EventsCall from the state after the entry applied. The reply has no cursor
-// while a merge is half applied, because that state has no valid paths.
-func (m *Machine) ReadEvents(v kv.View, applied uint64, q *meta.EventsCall, now int64, places Places) (*meta.EventsReply, error) {
+// while a merge is half applied, because that state has no valid paths. Its Open lists the files that may be open.
+func (m *Machine) ReadEvents(v kv.View, applied uint64, q *fsevents.Call, now int64, places Places) (*fsevents.Reply, error) {
 	o, err := observe(v, &q.Observer, places)
 	if err != nil {
 		return nil, err
 	}
 	if _, merging, err := MergeInto(v, q.Drive); merging || err != nil {
-		return &meta.EventsReply{}, err
+		return &fsevents.Reply{}, err
 	}
-	reply := &meta.EventsReply{Cursor: meta.EventCursor{Group: m.Group, Index: applied}, Missed: true}
+	reply := &fsevents.Reply{Cursor: fsevents.Cursor{Group: m.Group, Index: applied}, Missed: true}
 	if q.Cursor.Index != 0 && (q.Cursor.Group != m.Group || q.Cursor.Index > applied) {
 		return reply, nil // the drive has moved, or the metadata has gone back
 	}
@@ -180,7 +188,12 @@ func (m *Machine) ReadEvents(v kv.View, applied uint64, q *meta.EventsCall, now 
 	if complete {
 		reply.Events, complete, err = o.eventsOf(changes)
 	}
-	reply.Missed = !complete
+	for _, f := range q.Open[:min(len(q.Open), fsevents.MaxOpen)] {
+		if inside, _ := o.space.InSubtree(v, q.Root, f.Ino); inside { // a deleted file counts as closed
+			o.written[f] = true
+		}
+	}
+	reply.Missed, reply.Open = !complete, slices.Collect(maps.Keys(o.written))
 	return reply, err
 }
 
@@ -190,16 +203,16 @@ func (m *Machine) WatchDrive(drive meta.DriveID) (latest uint64, changed <-chan 
 }
 
 // Inspect answers an InspectCall.
-func Inspect(v kv.View, q *meta.InspectCall, places Places) (*meta.InspectReply, error) {
+func Inspect(v kv.View, q *fsevents.InspectCall, places Places) (*fsevents.InspectReply, error) {
 	const maxInodes, pageEntries = 1024, 1024
 	o, err := observe(v, &q.Observer, places)
 	if err != nil {
 		return nil, err
 	}
 	if _, merging, err := MergeInto(v, q.Drive); merging || err != nil {
-		return &meta.InspectReply{Cookie: q.Cookie}, err
+		return &fsevents.InspectReply{Cookie: q.Cookie}, err
 	}
-	reply := &meta.InspectReply{Cookie: q.Cookie}
+	reply := &fsevents.InspectReply{Cookie: q.Cookie}
 	for size := 0; reply.Done < min(len(q.Inodes), maxInodes) && size < maxEventBytes/2; {
 		found, inside, err := o.inspect(q.Inodes[reply.Done])
 		page := &meta.DirResult{EOF: true}
@@ -229,7 +242,7 @@ func Inspect(v kv.View, q *meta.InspectCall, places Places) (*meta.InspectReply,
 	return reply, nil
 }
 
-func (o *observation) inspect(ino meta.Ino) (found meta.InspectedInode, inside bool, err error) {
+func (o *observation) inspect(ino meta.Ino) (found fsevents.InspectedInode, inside bool, err error) {
 	var at place
 	if ino != o.root {
 		if at, err = o.find(ino); err == nil {
@@ -244,7 +257,7 @@ func (o *observation) inspect(ino meta.Ino) (found meta.InspectedInode, inside b
 	return found, attr.Nlink > 0, err
 }
 
-func inspected(name string, a *meta.Attr) meta.InspectedEntry {
-	step := meta.PathStep{Name: meta.RawPath(name), Ino: a.Ino}
-	return meta.InspectedEntry{PathStep: step, Mode: a.Mode, DataVersion: a.DataVersion, Mtime: a.Mtime, Ctime: a.Ctime}
+func inspected(name string, a *meta.Attr) fsevents.InspectedEntry {
+	step := fsevents.PathStep{Name: meta.RawPath(name), Ino: a.Ino}
+	return fsevents.InspectedEntry{PathStep: step, Mode: a.Mode, DataVersion: a.DataVersion, Mtime: a.Mtime, Ctime: a.Ctime}
 }

@@ -1,6 +1,7 @@
 package state
 
 import (
+	"agentdrive/internal/fsevents"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
@@ -10,33 +11,33 @@ import (
 // This file records the changes that a replica applies in its recent.Log. No result depends on that.
 
 // fileAt returns what a name refers to, or the zero value.
-func fileAt(v kv.View, s tree.Space, dir meta.Ino, name string) meta.EventFile {
+func fileAt(v kv.View, s tree.Space, dir meta.Ino, name string) fsevents.File {
 	res, _ := s.Read(v, &meta.Lookup{Parent: dir, Name: name}) // the change itself fails on a damaged record
 	if found, ok := res.(*meta.EntryResult); ok {
-		return meta.EventFile{Ino: found.Attr.Ino, Mode: found.Attr.Mode}
+		return fsevents.File{Ino: found.Attr.Ino, Mode: found.Attr.Mode}
 	}
-	return meta.EventFile{}
+	return fsevents.File{}
 }
 
 // replacedBy returns the inode whose name an operation is about to take.
-func (m *Machine) replacedBy(v kv.View, d *DriveState, op meta.Op) meta.EventFile {
+func (m *Machine) replacedBy(v kv.View, d *DriveState, op meta.Op) fsevents.File {
 	if move, ok := op.(*meta.Rename); ok && m.recent != nil {
 		return fileAt(v, d.Space(), move.NewParent, move.NewName)
 	}
-	return meta.EventFile{}
+	return fsevents.File{}
 }
 
-var eventKinds = [...]meta.EventKind{
-	feedCreated: meta.EventCreated, feedRemoved: meta.EventRemoved, feedRenamed: meta.EventRenamed,
-	feedSwapped: meta.EventExchanged, feedWritten: meta.EventWritten, feedAttrsSet: meta.EventAttrsSet,
+var eventKinds = [...]fsevents.Kind{
+	feedCreated: fsevents.Created, feedRemoved: fsevents.Removed, feedRenamed: fsevents.Renamed,
+	feedSwapped: fsevents.Exchanged, feedWritten: fsevents.Written, feedAttrsSet: fsevents.AttrsSet,
 }
 
 func changeOf(e *feedEvent) recent.Change {
-	return recent.Change{Kind: eventKinds[e.Kind], File: meta.EventFile{Ino: e.Ino}, At: recent.Name(e.At), To: recent.Name(e.To)}
+	return recent.Change{Kind: eventKinds[e.Kind], File: fsevents.File{Ino: e.Ino}, At: recent.Name(e.At), To: recent.Name(e.To)}
 }
 
 // noteChange records a session's mutation that has succeeded.
-func (m *Machine) noteChange(s *Session, op meta.Op, res meta.Result, replaced meta.EventFile) {
+func (m *Machine) noteChange(s *Session, op meta.Op, res meta.Result, replaced fsevents.File) {
 	e, ok := eventOf(op, res)
 	if !ok || m.recent == nil || replaced.Ino == e.Ino { // a rename between two links of one inode does nothing
 		return
@@ -50,7 +51,7 @@ func (m *Machine) noteChange(s *Session, op meta.Op, res meta.Result, replaced m
 		c.File.Mode = res.Attr.Mode
 	}
 	if op.Kind() == meta.KindLink {
-		c.Kind = meta.EventLinked
+		c.Kind = fsevents.Linked
 	}
 	m.recent.Add(s.Drive, c)
 }
@@ -65,7 +66,7 @@ func (m *Machine) notePatch(v kv.View, d *DriveState, events feedEvents) {
 		e := &events[i]
 		if (e.Kind == feedRemoved || e.Kind == feedCreated) && !removed[e.At] { // a creation can replace a file
 			if old := fileAt(v, d.Space(), e.At.Dir, e.At.Name); old.Ino != 0 {
-				m.recent.Add(d.ID, recent.Change{Kind: meta.EventRemoved, File: old, At: recent.Name(e.At)})
+				m.recent.Add(d.ID, recent.Change{Kind: fsevents.Removed, File: old, At: recent.Name(e.At)})
 			}
 			removed[e.At] = true
 		}
@@ -73,7 +74,7 @@ func (m *Machine) notePatch(v kv.View, d *DriveState, events feedEvents) {
 			m.recent.Add(d.ID, changeOf(e))
 		}
 		if e.Kind == feedCreated {
-			m.recent.Add(d.ID, recent.Change{Kind: meta.EventWritten, File: meta.EventFile{Ino: e.Ino}})
+			m.recent.Add(d.ID, recent.Change{Kind: fsevents.Written, File: fsevents.File{Ino: e.Ino}})
 		}
 	}
 }

@@ -148,6 +148,32 @@ func (w *takeoverWork) workDir(dir string) {
 	})
 }
 
+// replayedNames changes names in dir while a program watches them in another mount. Each name is soon used
+// again, so a replayed call that reached the drive would remove or move a file.
+func (w *takeoverWork) replayedNames(dir, watched string) {
+	noError(w.t, errors.Join(os.Mkdir(dir, 0o755), os.WriteFile(dir+"/file", nil, 0o644), os.Mkdir(dir+"/dir", 0o755)))
+	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+	noError(w.t, err)
+	events := os.NewFile(uintptr(fd), "inotify")
+	w.t.Cleanup(func() { events.Close() })
+	_, err = unix.InotifyAddWatch(fd, watched, unix.IN_CREATE)
+	noError(w.t, err)
+	buffer := make([]byte, 1<<20)
+	w.repeat("replayed names", func(n int) error {
+		err := errors.Join(unix.Rename(dir+"/file", dir+"/moved"), unix.Unlink(dir+"/moved"), unix.Mknod(dir+"/file", unix.S_IFREG|0o644, 0),
+			unix.Rmdir(dir+"/dir"), unix.Mkdir(dir+"/dir", 0o755))
+		if err != nil || n%20 != 0 {
+			return err
+		}
+		mark := fmt.Sprint("mark", n) // no kill may lose its event
+		err = errors.Join(os.Mkdir(dir+"/"+mark, 0o755), events.SetDeadline(time.Now().Add(2*time.Minute)))
+		for length := 0; err == nil && !bytes.Contains(buffer[:length], []byte(mark)); {
+			length, err = events.Read(buffer)
+		}
+		return err
+	}, nil)
+}
+
 // TestDaemonKills kills the daemons of a mount and a volume at random moments, and
 // replaces them as an upgrade does. No application may notice.
 func TestDaemonKills(t *testing.T) {
@@ -184,6 +210,7 @@ func TestDaemonKills(t *testing.T) {
 	w.appends(a+"/own/log", b+"/own/log", 0)
 	w.appends(a+"/own/synced", b+"/own/synced", os.O_SYNC)
 	w.workDir(a + "/idle")
+	w.replayedNames(b+"/replayed", a+"/replayed")
 	w.repeat("git", func(n int) error {
 		return try(a+"/git", "sh", "-c", fmt.Sprintf("date +%%N >f%d && git add . && git -c user.name=a -c user.email=a@example.com commit -qm x", n%20))
 	}, func(n int) error {

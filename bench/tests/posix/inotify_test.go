@@ -53,7 +53,8 @@ func (w *watcher) watchAll() (paths []string) {
 	}
 	check(w.t, fs.WalkDir(os.DirFS(w.dir), ".", func(path string, _ fs.DirEntry, err error) error {
 		wd, addErr := unix.InotifyAddWatch(w.fd, filepath.Join(w.dir, path), mask)
-		if paths = append(paths, path); w.labels[uint32(wd)] == "" {
+		paths = append(paths, path)
+		if w.labels[uint32(wd)] == "" {
 			w.labels[uint32(wd)] = path
 		}
 		return errors.Join(err, addErr)
@@ -76,7 +77,8 @@ func (w *watcher) readUntil(wanted func(event string) bool) (events []string) {
 			field := func(i int) uint32 { return binary.NativeEndian.Uint32(rest[4*i:]) }
 			wd, mask, cookie, end := field(0), field(1), field(2), unix.SizeofInotifyEvent+field(3)
 			name := strings.TrimRight(string(rest[unix.SizeofInotifyEvent:end]), "\x00")
-			if rest = rest[end:]; mask&unix.IN_ISDIR != 0 {
+			rest = rest[end:]
+			if mask&unix.IN_ISDIR != 0 {
 				name += "/"
 			}
 			if mask&unix.IN_MOVED_FROM != 0 {
@@ -175,6 +177,18 @@ func TestInotify(t *testing.T) {
 		if got := w.eventsSoFar(writer); !slices.Equal(got, []string{"src CREATE new/"}) {
 			t.Errorf("got %q", got)
 		}
+	})
+	t.Run("a file that stays open", func(t *testing.T) {
+		_, writer, w := setUp(t)
+		f, err := os.Create(writer + "/src/upload")
+		check(t, err)
+		_, err = f.WriteString("part")
+		check(t, errors.Join(err, f.Sync()))
+		if got := w.eventsSoFar(writer); !slices.Equal(got, []string{"src CREATE upload", "src MODIFY upload"}) {
+			t.Errorf("before the close: %q", got)
+		}
+		check(t, f.Close())
+		w.readUntil(func(e string) bool { return e == "src CLOSE_WRITE upload" })
 	})
 	t.Run("read-only", func(t *testing.T) {
 		_, writer, w := setUp(t, "--read-only")

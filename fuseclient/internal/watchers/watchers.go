@@ -87,7 +87,8 @@ func (m *Mount) NoteRequest(thread uint32) {
 	m.callers[thread] = true
 	now := time.Now()
 	wasIdle := now.After(m.activeUntil)
-	if m.activeUntil = now.Add(activeFor); wasIdle {
+	m.activeUntil = now.Add(activeFor)
+	if wasIdle {
 		m.activeSince = now
 	}
 	m.mu.Unlock()

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"agentdrive/internal/fsevents"
 	"agentdrive/metaserver/meta"
 )
 
@@ -13,17 +14,17 @@ type difference struct {
 	current map[meta.Ino]*inode
 	since   int64 // by the servers' clock
 
-	removed, others []meta.Event
+	removed, others []fsevents.Event
 	told            map[entryEvent]bool // a file and its directory may both be watched
 }
 
 type entryEvent struct {
-	kind meta.EventKind
+	kind fsevents.Kind
 	dir  meta.Ino
-	step meta.PathStep
+	step fsevents.PathStep
 }
 
-func (d *difference) add(kind meta.EventKind, path meta.EventPath, entry meta.InspectedEntry) {
+func (d *difference) add(kind fsevents.Kind, path fsevents.Path, entry fsevents.InspectedEntry) {
 	key := entryEvent{kind: kind, step: entry.PathStep}
 	if len(path) > 0 {
 		key.step = path[len(path)-1]
@@ -31,12 +32,12 @@ func (d *difference) add(kind meta.EventKind, path meta.EventPath, entry meta.In
 	if len(path) > 1 {
 		key.dir = path[len(path)-2].Ino
 	}
-	if d.told[key] || kind == meta.EventWritten && entry.Mode&meta.ModeType != meta.ModeRegular {
+	if d.told[key] || kind == fsevents.Written && entry.Mode&meta.ModeType != meta.ModeRegular {
 		return
 	}
 	d.told[key] = true
-	e := meta.Event{Kind: kind, Path: path, File: meta.EventFile{Ino: entry.Ino, Mode: entry.Mode}}
-	if kind != meta.EventRemoved {
+	e := fsevents.Event{Kind: kind, Path: path, File: fsevents.File{Ino: entry.Ino, Mode: entry.Mode}}
+	if kind != fsevents.Removed {
 		d.others = append(d.others, e)
 		return
 	}
@@ -45,12 +46,12 @@ func (d *difference) add(kind meta.EventKind, path meta.EventPath, entry meta.In
 	d.removed = append(d.removed, e)
 }
 
-func (d *difference) addNew(path meta.EventPath, entry meta.InspectedEntry) {
-	d.add(meta.EventCreated, path, entry)
-	d.add(meta.EventWritten, path, entry)
+func (d *difference) addNew(path fsevents.Path, entry fsevents.InspectedEntry) {
+	d.add(fsevents.Created, path, entry)
+	d.add(fsevents.Written, path, entry)
 }
 
-func (n *inode) pathOf(entry meta.InspectedEntry) meta.EventPath {
+func (n *inode) pathOf(entry fsevents.InspectedEntry) fsevents.Path {
 	return append(slices.Clip(n.path), entry.PathStep)
 }
 
@@ -63,7 +64,7 @@ func (d *difference) compare(old, current *inode) {
 	case current == nil:
 		d.compareEntries(old, &inode{path: old.path})
 		if len(old.path) > 0 {
-			d.add(meta.EventRemoved, old.path, old.self)
+			d.add(fsevents.Removed, old.path, old.self)
 		}
 	default:
 		d.compareAttributes(current.path, old.self, current.self)
@@ -74,8 +75,8 @@ func (d *difference) compare(old, current *inode) {
 // guess reports what may have changed in an inode whose earlier state is unknown.
 func (d *difference) guess(n *inode) {
 	if n.self.Ctime >= d.since {
-		d.add(meta.EventWritten, n.path, n.self)
-		d.add(meta.EventAttrsSet, n.path, n.self) // for a directory, this stands for removed entries too
+		d.add(fsevents.Written, n.path, n.self)
+		d.add(fsevents.AttrsSet, n.path, n.self) // for a directory, this stands for removed entries too
 	}
 	for _, name := range slices.Sorted(maps.Keys(n.entries)) {
 		if entry := n.entries[name]; entry.Ctime >= d.since {
@@ -87,7 +88,7 @@ func (d *difference) guess(n *inode) {
 func (d *difference) compareEntries(old, current *inode) {
 	for _, name := range slices.Sorted(maps.Keys(old.entries)) {
 		if entry := old.entries[name]; entry.Ino != current.entries[name].Ino {
-			d.add(meta.EventRemoved, current.pathOf(entry), entry)
+			d.add(fsevents.Removed, current.pathOf(entry), entry)
 		}
 	}
 	for _, name := range slices.Sorted(maps.Keys(current.entries)) {
@@ -99,16 +100,16 @@ func (d *difference) compareEntries(old, current *inode) {
 	}
 }
 
-func (d *difference) compareAttributes(path meta.EventPath, old, current meta.InspectedEntry) {
+func (d *difference) compareAttributes(path fsevents.Path, old, current fsevents.InspectedEntry) {
 	isDir := current.Mode&meta.ModeType == meta.ModeDir // whose times change with its entries
 	switch {
 	case old.Mode != current.Mode:
-		d.add(meta.EventAttrsSet, path, current)
-		d.add(meta.EventWritten, path, current)
+		d.add(fsevents.AttrsSet, path, current)
+		d.add(fsevents.Written, path, current)
 	case isDir:
 	case old.DataVersion != current.DataVersion || old.Mtime != current.Mtime:
-		d.add(meta.EventWritten, path, current)
+		d.add(fsevents.Written, path, current)
 	case old.Ctime != current.Ctime:
-		d.add(meta.EventAttrsSet, path, current)
+		d.add(fsevents.AttrsSet, path, current)
 	}
 }

@@ -9,11 +9,12 @@ import (
 	"slices"
 	"time"
 
+	"agentdrive/internal/fsevents"
 	"agentdrive/metaserver/meta"
 )
 
 // Reader makes one call to the servers.
-type Reader func(meta.InspectCall) (*meta.InspectReply, error)
+type Reader func(fsevents.InspectCall) (*fsevents.InspectReply, error)
 
 // Set is not safe for concurrent use.
 type Set struct {
@@ -22,9 +23,9 @@ type Set struct {
 }
 
 type inode struct {
-	path    meta.EventPath
-	self    meta.InspectedEntry
-	entries map[meta.RawPath]meta.InspectedEntry
+	path    fsevents.Path
+	self    fsevents.InspectedEntry
+	entries map[meta.RawPath]fsevents.InspectedEntry
 }
 
 // New returns an empty set.
@@ -40,7 +41,7 @@ func inspect(inos []meta.Ino, read Reader) (found map[meta.Ino]*inode, now int64
 		found[ino] = nil
 	}
 	for cookie := uint64(0); len(inos) > 0; {
-		reply, err := read(meta.InspectCall{Inodes: inos[:min(len(inos), inodesPerCall)], Cookie: cookie})
+		reply, err := read(fsevents.InspectCall{Inodes: inos[:min(len(inos), inodesPerCall)], Cookie: cookie})
 		if err != nil {
 			return nil, 0, err
 		}
@@ -49,7 +50,7 @@ func inspect(inos []meta.Ino, read Reader) (found map[meta.Ino]*inode, now int64
 		}
 		for _, f := range reply.Found {
 			if found[f.Self.Ino] == nil {
-				found[f.Self.Ino] = &inode{path: f.Path, self: f.Self, entries: map[meta.RawPath]meta.InspectedEntry{}}
+				found[f.Self.Ino] = &inode{path: f.Path, self: f.Self, entries: map[meta.RawPath]fsevents.InspectedEntry{}}
 			}
 			for _, e := range f.Entries {
 				found[f.Self.Ino].entries[e.Name] = e
@@ -80,20 +81,20 @@ func (s *Set) Watch(watched []meta.Ino, read Reader) error {
 }
 
 // Apply keeps the names up to date. It leaves the attributes alone, so a later CatchUp may repeat a write.
-func (s *Set) Apply(root meta.Ino, events []meta.Event) {
+func (s *Set) Apply(root meta.Ino, events []fsevents.Event) {
 	for i := range events {
 		switch e := &events[i]; e.Kind {
-		case meta.EventCreated, meta.EventLinked:
+		case fsevents.Created, fsevents.Linked:
 			s.put(root, e.Path, e.File)
-		case meta.EventRemoved:
-			s.put(root, e.Path, meta.EventFile{})
+		case fsevents.Removed:
+			s.put(root, e.Path, fsevents.File{})
 			if n := s.inodes[e.File.Ino]; n != nil && slices.Equal(n.path, e.Path) {
 				s.inodes[e.File.Ino] = nil
 			}
-		case meta.EventRenamed:
-			s.put(root, e.Path, meta.EventFile{})
+		case fsevents.Renamed:
+			s.put(root, e.Path, fsevents.File{})
 			s.put(root, e.To, e.File)
-		case meta.EventExchanged:
+		case fsevents.Exchanged:
 			s.put(root, e.Path, e.Replaced)
 			s.put(root, e.To, e.File)
 		}
@@ -101,11 +102,11 @@ func (s *Set) Apply(root meta.Ino, events []meta.Event) {
 }
 
 // put records what a path refers to now.
-func (s *Set) put(root meta.Ino, path meta.EventPath, file meta.EventFile) {
+func (s *Set) put(root meta.Ino, path fsevents.Path, file fsevents.File) {
 	if len(path) == 0 {
 		return
 	}
-	step := meta.PathStep{Name: path[len(path)-1].Name, Ino: file.Ino}
+	step := fsevents.PathStep{Name: path[len(path)-1].Name, Ino: file.Ino}
 	if n := s.inodes[file.Ino]; n != nil {
 		n.path = append(slices.Clone(path[:len(path)-1]), step)
 	}
@@ -115,13 +116,13 @@ func (s *Set) put(root meta.Ino, path meta.EventPath, file meta.EventFile) {
 	if dir := s.inodes[root]; dir != nil && file.Ino == 0 {
 		delete(dir.entries, step.Name)
 	} else if dir != nil {
-		dir.entries[step.Name] = meta.InspectedEntry{PathStep: step, Mode: file.Mode}
+		dir.entries[step.Name] = fsevents.InspectedEntry{PathStep: step, Mode: file.Mode}
 	}
 }
 
 // CatchUp reads the watched inodes again, and returns events for what has changed. Of an inode that
 // the set did not hold yet, it reports what has a ctime after since.
-func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]meta.Event, error) {
+func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]fsevents.Event, error) {
 	found, now, err := inspect(watched, read)
 	if err != nil {
 		return nil, err
@@ -132,7 +133,7 @@ func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]meta.
 	}
 	s.inodes = found
 	// As a program would: removals with children first, and then the rest with parents first.
-	slices.SortStableFunc(d.removed, func(a, b meta.Event) int { return cmp.Compare(len(b.Path), len(a.Path)) })
-	slices.SortStableFunc(d.others, func(a, b meta.Event) int { return cmp.Compare(len(a.Path), len(b.Path)) })
+	slices.SortStableFunc(d.removed, func(a, b fsevents.Event) int { return cmp.Compare(len(b.Path), len(a.Path)) })
+	slices.SortStableFunc(d.others, func(a, b fsevents.Event) int { return cmp.Compare(len(a.Path), len(b.Path)) })
 	return append(d.removed, d.others...), nil
 }

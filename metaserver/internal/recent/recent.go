@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 
+	"agentdrive/internal/fsevents"
 	"agentdrive/metaserver/meta"
 )
 
@@ -25,12 +26,12 @@ type Name struct {
 	Name string
 }
 
-// Change is a meta.Event before its paths are known. A change of an inode alone has no names.
+// Change is a fsevents.Event before its paths are known. A change of an inode alone has no names.
 type Change struct {
 	Position
 	Session        meta.SessionID
-	Kind           meta.EventKind
-	File, Replaced meta.EventFile
+	Kind           fsevents.Kind
+	File, Replaced fsevents.File
 	At, To         Name
 }
 

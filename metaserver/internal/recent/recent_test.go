@@ -4,13 +4,14 @@ import (
 	"slices"
 	"testing"
 
+	"agentdrive/internal/fsevents"
 	"agentdrive/metaserver/meta"
 )
 
 // apply records an entry that changes inode index of a drive, at time 10*index.
 func (l *Log) apply(index uint64, drive meta.DriveID) {
 	l.Begin(Position{index, 10 * int64(index)})
-	l.Add(drive, Change{File: meta.EventFile{Ino: meta.Ino(index)}})
+	l.Add(drive, Change{File: fsevents.File{Ino: meta.Ino(index)}})
 }
 
 func (l *Log) want(t *testing.T, drive meta.DriveID, after Position, applied uint64, want ...meta.Ino) {
