@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"agentdrive/bench/cluster"
 )
 
@@ -50,6 +52,9 @@ func history(t *testing.T, c *cluster.Cluster, n int, p Plan) Report {
 	for i := range n {
 		p.Mounts = append(p.Mounts, c.Mount("demo", fmt.Sprint("m", i), "--path", *subtree, "--allow-other"))
 	}
+	for i := 1; i < n; i += 2 {
+		defer watch(t, p.Mounts[i])()
+	}
 	if p.Groups == nil {
 		p.Groups = allGroups
 	}
@@ -86,6 +91,18 @@ func history(t *testing.T, c *cluster.Cluster, n int, p Plan) Report {
 		t.Errorf("%d of %d arenas have parts that are undecided", len(rep.Undecided), rep.Arenas)
 	}
 	return rep
+}
+
+// watch adds an inotify watch, so that the mount replays the changes of the others in all directories that it knows.
+func watch(t *testing.T, dir string) (stop func()) {
+	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC)
+	if err == nil {
+		_, err = unix.InotifyAddWatch(fd, dir, unix.IN_CREATE)
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return func() { unix.Close(fd) }
 }
 
 func demo(t *testing.T, nodes int) *cluster.Cluster {
