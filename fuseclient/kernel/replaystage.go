@@ -81,6 +81,7 @@ func (c *conn) acceptReplay(h header, msg []byte, to fusetransport.Replier) bool
 	case h.pid != 0 && h.pid == c.replayThread.Load() && h.op != opRelease:
 		c.answerReplay(h, msg[inHeaderBytes:], to)
 	case c.deadReplayers.made(h):
+		c.log.Info("fuse: refused a request that the previous daemon made to raise an inotify event", "opcode", h.op)
 		to.Send(errorReply(h.unique, syscall.EIO))
 	default:
 		// Requests without a thread are also those that the kernel sends by itself, such as RELEASE.

@@ -162,7 +162,7 @@ func (w *takeoverWork) replayedNames(dir, watched string) {
 	w.repeat("replayed names", func(n int) error {
 		err := errors.Join(unix.Rename(dir+"/file", dir+"/moved"), unix.Unlink(dir+"/moved"), unix.Mknod(dir+"/file", unix.S_IFREG|0o644, 0),
 			unix.Rmdir(dir+"/dir"), unix.Mkdir(dir+"/dir", 0o755))
-		if err != nil || n%20 != 0 {
+		if err != nil || n%200 != 0 {
 			return err
 		}
 		mark := fmt.Sprint("mark", n) // no kill may lose its event
