@@ -54,9 +54,14 @@ func (c *conn) replayEvents(events []fsevents.Event) (unreached bool, err error)
 	err = c.onReplayThread(func(root int) {
 		r := &replay{c: c, root: directory{root, rootNode}, watched: watched, last: directory{fd: -1}}
 		defer r.leaveDir()
+		c.newDirs.beginBatch(c)
 		for i := range events {
-			if e := &events[i]; c.concernsKernel(e) && !c.isDead() {
+			e := &events[i]
+			c.newDirs.awaitWatch(e.Path)
+			c.newDirs.awaitWatch(e.To)
+			if c.concernsKernel(e) && !c.isDead() {
 				unreached = !r.raise(e) || unreached
+				c.newDirs.noteRaised(e)
 			}
 		}
 	})

@@ -86,6 +86,7 @@ type conn struct {
 	noEntryCache    bool                      // entries get no cache timeout
 	entriesExpireAt atomic.Pointer[time.Time] // see noteOverlay; nil without overlayfs
 
+	newDirs        newDirs         // guarded by replaying
 	watches        *watchers.Mount // nil without Config.Events
 	inheritedSince time.Time       // up to when an earlier daemon has raised events; zero without one
 	replaying      sync.Mutex      // held during a replay

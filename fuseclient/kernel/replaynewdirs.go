@@ -1,0 +1,83 @@
+//go:build linux
+
+package kernel
+
+import (
+	"maps"
+	"time"
+
+	"agentdrive/internal/fsevents"
+	"agentdrive/metaserver/meta"
+)
+
+// newDirGrace is how long a program may take to watch a new directory.
+const newDirGrace = 500 * time.Millisecond
+
+// newDirs holds back the events inside a new directory until a program watches that directory.
+//
+// A recursive watcher adds its watch when it gets IN_CREATE. After a local "mkdir routes; echo >routes/a.py"
+// it is usually in time for the file, but a replay has no pause between the two calls. Some programs, such as
+// uvicorn, do not read the new directory, and would never learn of a.py.
+type newDirs struct {
+	c *conn
+	// deadlines has the directories that were lately created in a watched directory. It outlasts a batch of events.
+	deadlines map[meta.Ino]time.Time
+	// watched is the latest reading of the watches, or nil.
+	watched map[uint64]bool
+	// gaveUp limits the delay of a batch if the programs do not watch recursively.
+	gaveUp bool
+}
+
+// beginBatch is called with conn.replaying held, as are the other methods.
+func (n *newDirs) beginBatch(c *conn) {
+	if n.deadlines == nil {
+		n.c, n.deadlines = c, map[meta.Ino]time.Time{}
+	}
+	maps.DeleteFunc(n.deadlines, func(_ meta.Ino, deadline time.Time) bool { return time.Now().After(deadline) })
+	n.watched, n.gaveUp = nil, false
+}
+
+// noteRaised is called after an event has been raised.
+func (n *newDirs) noteRaised(e *fsevents.Event) {
+	if e.Kind != fsevents.Created || !isDirFile(e.File) {
+		return
+	}
+	if n.watched == nil {
+		n.reread()
+	}
+	if n.isWatched(n.parent(e.Path)) {
+		n.deadlines[e.File.Ino] = time.Now().Add(newDirGrace)
+	}
+}
+
+// awaitWatch waits if path is in a new directory that is not watched yet.
+func (n *newDirs) awaitWatch(path fsevents.Path) {
+	dir := n.parent(path)
+	deadline, isNew := n.deadlines[dir]
+	if !isNew {
+		return
+	}
+	delete(n.deadlines, dir)
+	for pause := 100 * time.Microsecond; !n.gaveUp && !n.isWatched(dir); pause *= 2 {
+		time.Sleep(min(pause, time.Until(deadline)))
+		n.reread()
+		n.gaveUp = time.Now().After(deadline) && !n.isWatched(dir)
+	}
+}
+
+func (n *newDirs) parent(path fsevents.Path) meta.Ino {
+	if len(path) < 2 {
+		return n.c.root()
+	}
+	return path[len(path)-2].Ino
+}
+
+func (n *newDirs) reread() { runUnisolated(func() { n.watched = n.c.watches.Watches().Reread() }) }
+
+// isWatched falls back on whether the kernel has the directory if the watches cannot be read.
+func (n *newDirs) isWatched(dir meta.Ino) bool {
+	if n.c.watches.Watches().Hidden {
+		return dir == n.c.root() || n.c.nodes.lookups(uint64(dir)) > 0
+	}
+	return n.watched[uint64(dir)]
+}
