@@ -120,6 +120,7 @@ func (p installation) commonCases(t *testing.T) {
 			"drive-undo":       driveUndo,
 			"drive-authors":    driveAuthors,
 			"drive-tools":      driveTools,
+			"drive-nodemon":    nodemon.seesAllChanges,
 			"volume-refusals":  volumeRefusals,
 			"volume-race":      volumeRace,
 			"volume-templates": volumeTemplates,
