@@ -91,7 +91,7 @@ func TestVMSharesDrives(t *testing.T) {
 	h := vmHost{c, t}
 	c.Do("drive", "create", "shared")
 	c.Do("drive", "create", "inner")
-	c.Do("sandbox", "create", "one", "--memory", "256", "--drive", "shared/a/b=/work", "--drive", "inner=/work/inner", "--inotify", "--storage", "256MiB")
+	c.Do("sandbox", "create", "one", "--memory", "256", "--drive", "shared/a/b=/work", "--drive", "inner=/work/inner", "--storage", "256MiB")
 	c.Do("sandbox", "create", "two", "--memory", "128", "--drive", "shared/a/b=/work")
 	if n := strings.Count(strings.Join(h.processes(), ""), "Name:\tqemu"); n != 2 {
 		t.Errorf("%d QEMUs are in the sandboxes' cgroups", n)
@@ -110,6 +110,16 @@ func TestVMSharesDrives(t *testing.T) {
 		t.Fatal(r)
 	}
 	wantOutput(t, c, "one", "sort -u /work/log | wc -l; mountpoint /work/inner", "200 /work/inner is a mountpoint")
+
+	// A guest gets the events of another guest's changes.
+	c.Do("sandbox", "exec", "one", `setsid node -e 'fs.watch("/work", console.log); console.log("ready")' </dev/null >/events 2>&1 & echo $! >/watcher
+		until test -s /events; do sleep 0.2; done`)
+	c.Do("sandbox", "exec", "two", "cd /work; echo more >>one; mkdir made; mv made moved; rm two")
+	c.Eventually("the events of each change", func() bool {
+		events := c.Do("sandbox", "exec", "one", "cat /events")
+		return !slices.ContainsFunc([]string{"change one", "rename made", "rename moved", "rename two"}, func(e string) bool { return !strings.Contains(events, e) })
+	})
+	c.Do("sandbox", "exec", "one", "kill $(cat /watcher)")
 
 	// The holder of a lock stays awake while the other enters standby.
 	c.Do("sandbox", "exec", "one", "exec 3</work/log; flock 3; (until test -e /unlock; do date >/work/tick; sleep 0.2; done) >/dev/null 2>&1 &")
