@@ -135,6 +135,9 @@ func checkReleasedFlag(t *testing.T, line []string, f Flag, variable string) {
 	if f.Name == "cache-size" { // the cache was off, and is now automatic; it changes no result
 		f.Default = ""
 	}
+	if f.Name == "inotify" && line[0] == "mount" { // events were off, and are now on; see docs/operations/upgrades.md
+		f.Default = "true"
+	}
 	if got != f.Default {
 		t.Errorf("%v: the default of --%s is %q, was %q", line, f.Name, got, f.Default)
 	}
