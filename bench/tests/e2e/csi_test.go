@@ -68,6 +68,27 @@ func wantCode(t *testing.T, code codes.Code) func(any, error) {
 	}
 }
 
+// csiNoInotify learns a mount's setting from whether a repeated call accepts that mount.
+func csiNoInotify(t *testing.T, n *csiNode) {
+	n.c.Do("drive", "create", "watched")
+	ok, dir := wantCode(t, codes.OK), n.data+"-watched"
+	publish := func(flags ...string) (*csi.NodePublishVolumeResponse, error) {
+		access := csiMount(csi.VolumeCapability_AccessMode_MULTI_NODE_MULTI_WRITER)
+		access.GetMount().MountFlags = flags
+		return n.NodePublishVolume(t.Context(), &csi.NodePublishVolumeRequest{VolumeId: "drive/watched", TargetPath: dir, VolumeCapability: access})
+	}
+	unpublish := func() {
+		ok(n.NodeUnpublishVolume(t.Context(), &csi.NodeUnpublishVolumeRequest{VolumeId: "drive/watched", TargetPath: dir}))
+	}
+	ok(publish())
+	ok(publish())
+	wantCode(t, codes.AlreadyExists)(publish("noinotify"))
+	unpublish()
+	ok(publish("noinotify"))
+	ok(publish("noinotify"))
+	unpublish()
+}
+
 func TestCSI(t *testing.T) {
 	fit(t)
 	c := start(t, 1)
@@ -77,6 +98,7 @@ func TestCSI(t *testing.T) {
 	t.Run("volume snapshot", func(t *testing.T) { csiSnapshot(t, a, "volume") })
 	t.Run("subtree copies", func(t *testing.T) { csiSubtreeCopies(t, a) })
 	t.Run("fsGroup", func(t *testing.T) { csiFSGroup(t, a) })
+	t.Run("noinotify", func(t *testing.T) { csiNoInotify(t, a) })
 	t.Run("fencing", func(t *testing.T) { csiFencing(t, a, b) })
 	t.Run("shutdown", func(t *testing.T) { csiShutdown(t, a) })
 }
