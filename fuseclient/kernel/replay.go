@@ -13,7 +13,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
-	"agentdrive/internal/fsevents"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

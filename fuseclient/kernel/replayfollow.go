@@ -12,7 +12,7 @@ import (
 	"agentdrive/fuseclient/internal/watchers"
 	"agentdrive/fuseclient/internal/watchset"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fsevents"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )

@@ -6,7 +6,7 @@ import (
 	"maps"
 	"time"
 
-	"agentdrive/internal/fsevents"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

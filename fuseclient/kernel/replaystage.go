@@ -13,8 +13,8 @@ import (
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
-	"agentdrive/internal/fsevents"
 	"agentdrive/internal/fusetransport"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

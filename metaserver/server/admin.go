@@ -9,7 +9,7 @@ import (
 	"google.golang.org/grpc"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fsevents"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"

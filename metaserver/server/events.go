@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fsevents"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"

@@ -5,8 +5,8 @@ import (
 	"slices"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fsevents"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 )

@@ -1,8 +1,8 @@
 package state
 
 import (
-	"agentdrive/internal/fsevents"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"

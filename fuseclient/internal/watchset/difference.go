@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"agentdrive/internal/fsevents"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

@@ -29,7 +29,7 @@ var layers = [][]string{
 // alike. What else it is made of is its own
 // business. Programs construct services, and tests may run one.
 var faces = map[string][]string{
-	"metaserver":  {"metaserver/meta", "metaserver/metaclient", "metaserver/capability", "metaserver/rules", "metaserver/locks", "internal/metaserver/drivediff", "internal/metaserver/gitpatch"},
+	"metaserver":  {"metaserver/meta", "metaserver/metaclient", "metaserver/capability", "metaserver/rules", "metaserver/locks", "internal/metaserver/drivediff", "internal/metaserver/gitpatch", "internal/metaserver/fsevents"},
 	"chunkserver": {"chunkserver/chunk", "chunkserver/chunkclient", "chunkserver/chunktest"},
 }
 

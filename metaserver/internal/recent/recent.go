@@ -10,7 +10,7 @@ import (
 	"slices"
 	"sync"
 
-	"agentdrive/internal/fsevents"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 
