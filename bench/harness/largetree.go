@@ -30,6 +30,9 @@ func (s *sources) gitInSmallFiles(args ...string) []string {
 }
 
 func (s *sources) makeSmallFiles(ctx context.Context) error {
+	if stat(s.path(smallFilesName)) == nil { // an earlier workload has made them
+		return nil
+	}
 	for i := range s.cfg.Files {
 		name, content := smallFile(i)
 		path := filepath.Join(s.path(smallFilesTree), name)
