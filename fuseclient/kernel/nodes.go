@@ -111,10 +111,13 @@ func (t *nodeTable) dirAtLocked(dentry uint64) uint64 {
 }
 
 // hasEntry reports whether the kernel last saw an inode at a dentry.
-func (t *nodeTable) hasEntry(dentry uint64) bool {
+func (t *nodeTable) hasEntry(dentry uint64) bool { return t.entryAt(dentry) != 0 }
+
+// entryAt returns the inode that the kernel last saw at a dentry, or 0.
+func (t *nodeTable) entryAt(dentry uint64) uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	return t.entries[dentry] != 0
+	return t.entries[dentry]
 }
 
 // addRefs counts the references in a reply. It is called before the reply is

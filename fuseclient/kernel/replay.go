@@ -5,9 +5,7 @@ package kernel
 import (
 	"errors"
 	"os"
-	"slices"
 	"strconv"
-	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -29,24 +27,15 @@ type replay struct {
 
 	last     directory // the directory of the last event; fd is -1 if there is none
 	lastPath fsevents.Path
-	workDirs []string // the paths of working directories; nil until they are needed
-}
-
-// directory is an open directory.
-type directory struct {
-	fd   int
-	node uint64
+	paused   bool // see awaitWorkDir
 }
 
 // outside is where a rename across the border of a subtree comes from or goes to.
 var outside = fsevents.Path{{Name: ".outside of this mount"}, {Name: "file"}}
 
-// errInUse refuses to hide an entry that a nested mount or a working directory depends on.
-var errInUse = errors.New("the entry is in use")
-
-// replayEvents raises the events. It reports whether it could not reach a directory, because the kernel's
-// entries already show later changes.
-func (c *conn) replayEvents(events []fsevents.Event) (unreached bool, err error) {
+// replayEvents raises the events, and returns them without those that it could not raise. That happens
+// if the kernel's entries already show later changes.
+func (c *conn) replayEvents(events []fsevents.Event) (done []fsevents.Event, err error) {
 	watched := sync.OnceValue(func() (inodes map[uint64]bool) {
 		runUnisolated(func() { inodes = c.watches.Watches().Reread() })
 		return inodes
@@ -60,12 +49,15 @@ func (c *conn) replayEvents(events []fsevents.Event) (unreached bool, err error)
 			c.newDirs.awaitWatch(e.Path)
 			c.newDirs.awaitWatch(e.To)
 			if c.concernsKernel(e) && !c.isDead() {
-				unreached = !r.raise(e) || unreached
+				if !r.raise(e) {
+					continue
+				}
 				c.newDirs.noteRaised(e)
 			}
+			done = append(done, *e)
 		}
 	})
-	return unreached, err
+	return done, err
 }
 
 // concernsKernel reports whether the kernel has an inode on which an event could be watched.
@@ -75,8 +67,8 @@ func (c *conn) concernsKernel(e *fsevents.Event) bool {
 	return !e.Own && (inKnownDir(e.Path) || inKnownDir(e.To) || known(e.File.Ino) || known(e.Replaced.Ino))
 }
 
-// raise replays one change, and reports whether it reached the change's directory.
-func (r *replay) raise(e *fsevents.Event) (reached bool) {
+// raise replays one change, and reports whether it succeeded.
+func (r *replay) raise(e *fsevents.Event) bool {
 	if e.File.Ino == r.c.root() {
 		_ = raiseAttrib(r.root.fd) // only an ordinary user can be refused
 		return true
@@ -105,17 +97,18 @@ func (r *replay) raise(e *fsevents.Event) (reached bool) {
 	case fsevents.Closed:
 		err = r.onFile(dir, at, r.writable(e.File), raiseClose)
 	case fsevents.AttrsSet:
-		err = r.onFile(dir, at, prop{e.File, true}, raiseAttrib)
+		err = r.onFile(dir, at, prop{file: e.File, real: true}, raiseAttrib)
 	}
 	if err != nil {
-		_ = raiseAttrib(dir.fd) // most programs then read the directory again
+		_ = raiseAttrib(dir.fd)                                             // most programs then read the directory again
+		return errors.Is(err, unix.EACCES) || errors.Is(err, errMountPoint) // another attempt would fail too
 	}
 	switch {
 	case e.Kind == fsevents.Linked, e.Kind == fsevents.Removed && !e.File.Gone: // the link count has changed
-		r.onInodeAlone(prop{e.File, true}, raiseAttrib)
+		r.onInodeAlone(prop{file: e.File, real: true}, raiseAttrib)
 	case e.Kind == fsevents.Renamed && !e.Replaced.Gone:
-		r.onInodeAlone(prop{e.Replaced, true}, raiseAttrib)
-	case e.Kind == fsevents.Written && e.File.Open:
+		r.onInodeAlone(prop{file: e.Replaced, real: true}, raiseAttrib)
+	case e.Kind == fsevents.Written && e.File.Open && !r.isOpenHere(e.File):
 		r.onInodeAlone(r.writable(e.File), raiseWrite)
 	}
 	return true
@@ -142,123 +135,16 @@ func (r *replay) invalidate(at entryKey) {
 	runUnisolated(func() { r.c.invalEntry(core.Inval{Dir: r.c.ino(at.dir), Name: at.name}) })
 }
 
-// enterDir returns the directory at a path. It stays open until the next call.
-func (r *replay) enterDir(path fsevents.Path) (directory, error) {
-	if r.last.fd >= 0 && slices.Equal(path, r.lastPath) {
-		return r.last, nil
-	}
-	r.leaveDir()
-	dir, err := r.openDir(path)
-	if err == nil {
-		r.last, r.lastPath = dir, path
-	}
-	return dir, err
-}
-
-func (r *replay) leaveDir() {
-	if r.last.fd >= 0 {
-		closeFD(r.last.fd)
-		r.last.fd = -1
-	}
-}
-
-// openDir walks to a directory. It moves no directory and hides none, so it fails if the kernel has them elsewhere.
-func (r *replay) openDir(path fsevents.Path) (directory, error) {
-	fd, err := unix.FcntlInt(uintptr(r.root.fd), unix.F_DUPFD_CLOEXEC, 0)
-	dir := directory{fd, rootNode}
-	for i := 0; i < len(path) && err == nil; i++ {
-		parent := dir
-		dir, err = r.openSubdir(parent, path[i])
-		closeFD(parent.fd)
-	}
-	return dir, err
-}
-
-func (r *replay) openSubdir(parent directory, step fsevents.PathStep) (directory, error) {
-	at, node := entryKey{parent.node, string(step.Name)}, uint64(step.Ino)
-	dentry := dentryID(at.dir, at.name)
-	there, kernel := r.c.nodes.dirAt(dentry), r.c.nodes.get(node)
-	if there != 0 && there != node || kernel.dentry != 0 && kernel.dentry != dentry && at.dir&aliasBit == 0 && r.isInUse(at, node) {
-		return directory{}, errInUse
-	}
-	r.c.stage.set(map[entryKey]prop{at: {fsevents.File{Ino: step.Ino, Mode: meta.ModeDir}, true}})
-	fd, err := openRelative(parent.fd, at.name)
-	if err != nil {
-		return directory{}, err
-	}
-	if ino, err := inodeOf(fd); err != nil || ino != step.Ino {
-		closeFD(fd)
-		return directory{}, errCachedEntry
-	}
-	if shown, asked := r.c.stage.shownAt(at); asked {
-		node = shown
-	}
-	return directory{fd, node}, nil
-}
-
-// isInUse reports whether a nested mount or a working directory may be at or below the directory node, which the kernel has at a name.
-func (r *replay) isInUse(at entryKey, node uint64) bool {
-	if r.workDirs == nil {
-		runUnisolated(r.findUsers)
-	}
-	return r.c.holds.holdsDir(meta.Ino(node)) || slices.ContainsFunc(r.workDirs, func(path string) bool { return strings.Contains(path, "/"+at.name+"/") })
-}
-
-func (r *replay) findUsers() {
-	r.c.scanNestedMounts()
-	r.workDirs = []string{}
-	for _, w := range workDirs(r.c.self.dev) {
-		for _, user := range w.users {
-			path, _ := os.Readlink(user.path("cwd"))
-			r.workDirs = append(r.workDirs, path+"/")
-		}
-	}
-}
-
-// perform sets the stage, and makes a system call. The kernel drops an entry for which the stage shows
-// something else, and with a directory's entry it would detach mounts and break getcwd. So such a call is
-// refused if that directory is in use, and otherwise the directory is put back.
-func (r *replay) perform(props map[entryKey]prop, dirs map[uint64]directory, call func() error) error {
-	hidden := map[entryKey]uint64{}
-	for at, p := range props {
-		dentry := dentryID(at.dir, at.name)
-		there := r.c.nodes.dirAt(dentry)
-		if there != 0 && (!p.real || there != uint64(p.file.Ino)) {
-			hidden[at] = there
-			if r.isInUse(at, there) {
-				return errInUse
-			}
-		} else if there == 0 && r.c.nodes.hasEntry(dentry) {
-			runUnisolated(r.c.scanNestedMounts) // a file can be a mount point too
-		}
-		if r.c.holds.find(at.dir, at.name) != nil {
-			return errInUse
-		}
-	}
-	r.c.stage.set(props)
-	err := call()
-	for try := 0; try < 2 && err != nil && !errors.Is(err, unix.EACCES) && !errors.Is(err, unix.EROFS); try++ {
-		for at := range props { // the kernel may have used a current entry without asking
-			r.invalidate(at)
-		}
-		r.c.stage.set(props)
-		err = call()
-	}
-	for at, node := range hidden {
-		if dir, err := r.openSubdir(dirs[at.dir], fsevents.PathStep{Name: meta.RawPath(at.name), Ino: meta.Ino(node)}); err == nil {
-			closeFD(dir.fd)
-		}
-	}
-	return err
-}
-
 func (r *replay) performIn(dir directory, at entryKey, p prop, call func() error) error {
-	return r.perform(map[entryKey]prop{at: p}, map[uint64]directory{dir.node: dir}, call)
+	return r.perform(call, stagedName{dir, at.name, p})
 }
 
 func isDirFile(f fsevents.File) bool { return f.Mode&meta.ModeType == meta.ModeDir }
 
 func (r *replay) create(dir directory, at entryKey, e *fsevents.Event) error {
+	if n := r.c.nodes.get(uint64(e.File.Ino)); n.dir && n.dentry == 0 { // from an earlier daemon, which knew its name
+		r.c.nodes.setDentry(uint64(e.File.Ino), dentryID(at.dir, at.name))
+	}
 	err := r.performIn(dir, at, prop{}, func() error {
 		if isDirFile(e.File) {
 			return unix.Mkdirat(dir.fd, at.name, 0o777)
@@ -274,10 +160,15 @@ func (r *replay) create(dir directory, at entryKey, e *fsevents.Event) error {
 // write raises IN_MODIFY, and IN_CLOSE_WRITE unless the writer has the file open. Without opening a
 // file, only a SETATTR raises IN_MODIFY. The kernel would apply its reply, so that goes to an alias.
 func (r *replay) write(dir directory, at entryKey, file fsevents.File) error {
-	if file.Open {
+	if file.Open && !r.isOpenHere(file) {
 		return r.onFile(dir, at, prop{file: file}, raiseModify)
 	}
 	return r.onFile(dir, at, r.writable(file), raiseWrite)
+}
+
+// isOpenHere reports whether a program has the file open. Its path would show as deleted after an alias had taken its name.
+func (r *replay) isOpenHere(file fsevents.File) bool {
+	return r.c.nodes.get(uint64(file.Ino)).opens > 0
 }
 
 func (r *replay) remove(dir directory, at entryKey, file fsevents.File) error {
@@ -286,7 +177,7 @@ func (r *replay) remove(dir directory, at entryKey, file fsevents.File) error {
 		flags = unix.AT_REMOVEDIR
 	}
 	// The kernel would take the last link from the real inode, which ends the watches on it.
-	return r.performIn(dir, at, prop{file, file.Gone}, func() error { return unix.Unlinkat(dir.fd, at.name, flags) })
+	return r.performIn(dir, at, prop{file: file, real: file.Gone}, func() error { return unix.Unlinkat(dir.fd, at.name, flags) })
 }
 
 func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
@@ -300,14 +191,13 @@ func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
 	}
 	defer closeFD(newDir.fd)
 	to, flags := entryKey{newDir.node, string(path[len(path)-1].Name)}, uint(0)
-	moved, replaced := r.movable(from, e.File, len(e.To) > 0), prop{e.Replaced, e.Replaced.Gone}
-	if e.Kind == fsevents.Exchanged {
-		replaced, flags = r.movable(to, e.Replaced, len(e.Path) > 0), unix.RENAME_EXCHANGE
-	}
 	// The kernel moves the entries that it looked up. A concurrent lookup must not give them a timeout.
 	r.c.renamed.add(dentryID(from.dir, from.name))
 	r.c.renamed.add(dentryID(to.dir, to.name))
-	return r.perform(map[entryKey]prop{from: moved, to: replaced}, map[uint64]directory{dir.node: dir, newDir.node: newDir}, func() error {
+	if e.Kind == fsevents.Exchanged {
+		flags = unix.RENAME_EXCHANGE
+	}
+	call := func() error {
 		err := unix.Renameat2(dir.fd, from.name, newDir.fd, to.name, flags)
 		if err == nil {
 			r.noteMove(from, to)
@@ -316,13 +206,27 @@ func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
 			r.noteMove(to, from)
 		}
 		return err
-	})
+	}
+	source, target := stagedName{dir, from.name, prop{file: e.File}}, stagedName{newDir, to.name, prop{file: e.Replaced}}
+	source.real, target.real = r.mayMove(e.File, e), e.Replaced.Gone
+	if e.Kind == fsevents.Exchanged {
+		target.real = r.mayMove(e.Replaced, e)
+	}
+	if source.real && isDirFile(e.File) && r.c.nodes.dirAt(dentryID(to.dir, to.name)) == uint64(e.File.Ino) {
+		// The kernel has moved the directory already.
+		_ = r.perform(func() error { return nil }, source) // moves it back; otherwise it is parked next
+	}
+	return r.perform(call, source, target)
 }
 
-// movable returns the prop for a file that is renamed. A real directory is moved only forwards, and only within the mount.
-func (r *replay) movable(from entryKey, file fsevents.File, staysInside bool) prop {
-	dentry := r.c.nodes.get(uint64(file.Ino)).dentry
-	return prop{file, !isDirFile(file) || staysInside && (dentry == 0 || dentry == dentryID(from.dir, from.name))}
+// mayMove reports whether a rename is replayed with the real inode. A directory must not leave the mount,
+// and the path to a nested mount stays as it is.
+func (r *replay) mayMove(file fsevents.File, e *fsevents.Event) bool {
+	if !isDirFile(file) {
+		return true
+	}
+	runUnisolated(r.c.scanNestedMounts)
+	return len(e.Path) > 0 && len(e.To) > 0 && !r.c.holds.holdsDir(file.Ino)
 }
 
 // noteMove records that the kernel has moved the entry that it was shown at from.
@@ -340,7 +244,7 @@ func (r *replay) onFile(dir directory, at entryKey, p prop, raise func(fd int) e
 		file.Mode = meta.ModeRegular
 	}
 	use := func(real bool) error {
-		return r.performIn(dir, at, prop{file, real}, func() error {
+		return r.performIn(dir, at, prop{file: file, real: real}, func() error {
 			fd, err := unix.Openat(dir.fd, at.name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
 			if err != nil {
 				return err
@@ -364,7 +268,8 @@ func (r *replay) onFile(dir directory, at entryKey, p prop, raise func(fd int) e
 // writable returns the prop for a file that is opened for writing. A program could not be started
 // meanwhile, so its real inode is used only if that is watched.
 func (r *replay) writable(file fsevents.File) prop {
-	return prop{file, file.Mode&0o111 == 0 || r.watched() == nil || r.watched()[uint64(file.Ino)]}
+	isProgram := (file.Mode|r.c.viewOf(file.Ino).access.mode)&0o111 != 0
+	return prop{file: file, real: !isProgram || r.watched() == nil || r.watched()[uint64(file.Ino)]}
 }
 
 func fdPath(fd int) string { return "/proc/thread-self/fd/" + strconv.Itoa(fd) }

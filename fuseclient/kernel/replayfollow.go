@@ -122,13 +122,13 @@ func (f *follower) step(ctx context.Context) error {
 		events, open := f.open.Follow(reply)
 		if slices.ContainsFunc(events, func(e fsevents.Event) bool { return f.c.concernsKernel(&e) }) {
 			f.c.watches.NoteRequest(uint32(os.Getpid())) // so that the end of the last watch is noticed
-			unreached, err := f.c.replayEvents(events)
+			done, err := f.c.replayEvents(events)
 			if err != nil {
 				return err
 			}
-			missed = missed || unreached
+			events, missed = done, missed || len(done) < len(events) // the comparison then finds the others
 		}
-		f.seen.Apply(f.c.root(), reply.Events)
+		f.seen.Apply(f.c.root(), events)
 		if missed && f.behind.IsZero() {
 			f.behind = f.since
 		}

@@ -35,6 +35,8 @@ type prop struct {
 	// real shows the kernel's own inode, if it has one, so that the watches on that inode get their events.
 	// Otherwise the replay sees an alias, which nobody watches.
 	real bool
+	// hidesFile allows the kernel to drop the entry of another file at that name. No prop hides a directory.
+	hidesFile bool
 }
 
 // stage holds what the replay's next system call is to find.
@@ -173,6 +175,11 @@ func (c *conn) showProp(at entryKey) (body []byte, node uint64, errno syscall.Er
 	p, ok := s.props[at]
 	if !ok {
 		return nil, 0, syscall.EIO
+	}
+	if there := c.nodes.entryAt(dentryID(at.dir, at.name)); there != 0 && (!p.real || there != uint64(p.file.Ino)) {
+		if !p.hidesFile || c.nodes.get(there).dir {
+			return nil, 0, syscall.ENOMEM // the only error after which all kernels keep the entry
+		}
 	}
 	s.shown[at] = 0
 	if p.file.Mode == 0 {

@@ -113,9 +113,7 @@ func (o *observation) eventOf(c *recent.Change) (e fsevents.Event, inside bool, 
 	if e.Own {
 		return e, true, nil
 	}
-	if e.File.Mode == 0 || e.Kind == fsevents.Removed {
-		err = o.complete(&e.File)
-	}
+	err = o.complete(&e.File)
 	if err == nil && e.Replaced.Ino != 0 {
 		err = o.complete(&e.Replaced)
 	}

@@ -226,19 +226,33 @@ func TestInotify(t *testing.T) {
 	})
 	t.Run("working directories and nested mounts survive", func(t *testing.T) {
 		_, writer, w := setUp(t)
-		shell(t, writer, "", "mkdir -p new/cwd new/point") // the replay comes later than the next calls
-		check(t, unix.Mount("none", w.dir+"/new/point", "tmpfs", 0, ""))
-		defer func() { check(t, unix.Unmount(w.dir+"/new/point", 0)) }()
-		inside := exec.Command("sh", "-c", "read line; /bin/pwd -P")
-		inside.Dir = w.dir + "/new/cwd"
-		input, err := inside.StdinPipe()
-		var output strings.Builder
-		inside.Stdout = &output
-		check(t, errors.Join(err, inside.Start()))
-		w.eventsOf(writer, "chmod 700 new; mv new/cwd new/moved")
-		check(t, errors.Join(input.Close(), inside.Wait()))
-		if output.String() != w.dir+"/new/moved\n" {
-			t.Errorf("the working directory is %q", &output)
+		for i := range 6 { // each time, the replay races with the first use of the new directories
+			name := fmt.Sprint("new", i)
+			check(t, errors.Join(os.Mkdir(writer+"/"+name, 0o755), os.Mkdir(writer+"/src/"+name, 0o755)))
+			time.Sleep(time.Duration(i) * time.Millisecond)
+			point := w.dir + "/src/" + name
+			check(t, unix.Mount("none", point, "tmpfs", 0, ""))
+			inside := exec.Command("sh", "-c", "read line; /bin/pwd -P")
+			inside.Dir = w.dir + "/" + name
+			input, err := inside.StdinPipe()
+			var output strings.Builder
+			inside.Stdout = &output
+			check(t, errors.Join(err, inside.Start()))
+			wantEvents(t, w.eventsSoFar(writer), ". CREATE "+name+"/", "src CREATE "+name+"/")
+
+			check(t, os.Rename(writer+"/"+name, writer+"/src/lib/"+name))
+			_, err = os.Stat(w.dir + "/src/lib/" + name)
+			wantEvents(t, w.eventsSoFar(writer), fmt.Sprintf("src/lib MOVED_TO %s/ from %[1]s/", name))
+			check(t, errors.Join(err, unix.Unmount(point, 0), input.Close(), inside.Wait()))
+			if output.String() != w.dir+"/src/lib/"+name+"\n" {
+				t.Errorf("the working directory is %q", &output)
+			}
 		}
+	})
+	t.Run("a directory that has moved on", func(t *testing.T) {
+		_, writer, w := setUp(t)
+		w.eventsSoFar(writer)
+		shell(t, writer, w.dir, `cd src; rm lib/c; mv lib old; mkdir lib; ls "$B/src/lib"`)
+		w.readUntil(func(e string) bool { return e == "src/lib DELETE c" })
 	})
 }
