@@ -122,7 +122,10 @@ func (wb *writeBack) closeFile(ino meta.Ino) {
 	wb.c.watch.update(f)
 	// A small file's Write costs the servers as much as its creation, so it counts against the log's window.
 	small := f.handles == 0 && !f.unlinked && len(f.parts) == 0 && f.dirty.bytes <= wb.c.cfg.BlockSize/4
-	if small && (wb.c.log.window > 0 || f.dirty.bytes > 0 && wb.mayPublishAtClose()) {
+	if small && f.dirty.bytes > 0 && wb.c.drive.grantedBy == 0 { // a drive's only mount has nobody to tell
+		wb.publishEdit(ino)
+	}
+	if small && wb.c.log.window > 0 {
 		wb.logIntoOpenBlock(ino)
 	}
 	if f.handles == 0 {
@@ -131,14 +134,23 @@ func (wb *writeBack) closeFile(ino meta.Ino) {
 	wb.removeIfUnused(f)
 }
 
-// mayPublishAtClose reports whether a small file is published when it is closed, so that a program that watches it
-// on another mount hears of the edit soon. The rest of a burst of files waits, and shares blocks.
-func (wb *writeBack) mayPublishAtClose() bool {
-	if period := wb.c.now / wb.c.cfg.DirtyAge; period != wb.closesPeriod {
-		wb.closesPeriod, wb.closes = period, 0
+// publishEdit logs a small file that has just been closed, so that a program that watches it on another mount
+// hears of the edit soon. The first of a burst of files is sent after a few milliseconds, and the next few
+// with the usual batch. The rest wait, and share blocks.
+func (wb *writeBack) publishEdit(ino meta.Ino) {
+	c := wb.c
+	if c.now/c.cfg.DirtyAge != wb.closedAt/c.cfg.DirtyAge {
+		wb.closes = 0
 	}
-	wb.closes++
-	return wb.closes <= wb.c.cfg.PromptCloses && wb.c.drive.grantedBy == 0 // a drive's only mount has nobody to tell
+	first := c.now-wb.closedAt > logDelay
+	wb.closes, wb.closedAt = wb.closes+1, c.now
+	if wb.closes > c.cfg.PromptCloses {
+		return
+	}
+	wb.logIntoOpenBlock(ino)
+	if first && c.log.sent < c.log.last {
+		c.log.flushAt = min(c.log.flushAt, c.now+sliceLogDelay)
+	}
 }
 
 // withLocalWrites returns the attributes to show to applications: the cached

@@ -19,8 +19,8 @@ type writeBack struct {
 	late    lateCopies
 	losses  losses
 
-	closes       int  // of changed files, in closesPeriod
-	closesPeriod Time // in units of Config.DirtyAge
+	closedAt Time // when a changed file was last closed
+	closes   int  // of such files, in the same period of Config.DirtyAge
 }
 
 func newWriteBack(c *Client) writeBack {
