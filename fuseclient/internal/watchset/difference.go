@@ -15,6 +15,7 @@ type difference struct {
 	since   int64 // by the servers' clock
 
 	removed, others []fsevents.Event
+	newDirs         []meta.Ino          // whose entries have not been added
 	told            map[entryEvent]bool // a file and its directory may both be watched
 }
 
@@ -49,6 +50,9 @@ func (d *difference) add(kind fsevents.Kind, path fsevents.Path, entry fsevents.
 func (d *difference) addNew(path fsevents.Path, entry fsevents.InspectedEntry) {
 	d.add(fsevents.Created, path, entry)
 	d.add(fsevents.Written, path, entry)
+	if _, watched := d.current[entry.Ino]; !watched && entry.Mode&meta.ModeType == meta.ModeDir {
+		d.newDirs = append(d.newDirs, entry.Ino)
+	}
 }
 
 func (n *inode) pathOf(entry fsevents.InspectedEntry) fsevents.Path {

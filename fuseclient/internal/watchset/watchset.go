@@ -120,6 +120,9 @@ func (s *Set) put(root meta.Ino, path fsevents.Path, file fsevents.File) {
 	}
 }
 
+// maxNewEvents ends the descent into new directories. It is many times what an inotify queue holds.
+const maxNewEvents = 1 << 17
+
 // CatchUp reads the watched inodes again, and returns events for what has changed. Of an inode that
 // the set did not hold yet, it reports what has a ctime after since.
 func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]fsevents.Event, error) {
@@ -130,6 +133,19 @@ func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]fseve
 	d := difference{current: found, since: now - int64(time.Since(since)), told: map[entryEvent]bool{}}
 	for _, ino := range slices.Sorted(maps.Keys(found)) {
 		d.compare(s.inodes[ino], found[ino])
+	}
+	// A recursive watcher will watch a new directory, but may not read it.
+	for len(d.newDirs) > 0 && len(d.others) < maxNewEvents {
+		dirs, _, err := inspect(d.newDirs, read)
+		if err != nil {
+			return nil, err
+		}
+		d.newDirs = nil
+		for _, ino := range slices.Sorted(maps.Keys(dirs)) {
+			if dir := dirs[ino]; dir != nil {
+				d.compareEntries(&inode{}, dir)
+			}
+		}
 	}
 	s.inodes = found
 	// As a program would: removals with children first, and then the rest with parents first.

@@ -1,0 +1,103 @@
+package watchset
+
+import (
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/meta"
+)
+
+// tree maps paths to inodes. Inodes below 100 are directories, and "." is the root.
+type tree map[string]meta.Ino
+
+func (t tree) entry(name string) fsevents.InspectedEntry {
+	e := fsevents.InspectedEntry{PathStep: fsevents.PathStep{Name: meta.RawPath(path.Base(name)), Ino: t[name]}, Mode: meta.ModeRegular}
+	if t[name] < 100 {
+		e.Mode = meta.ModeDir
+	}
+	return e
+}
+
+func (t tree) path(name string) fsevents.Path {
+	if name == "." {
+		return nil
+	}
+	return append(t.path(path.Dir(name)), t.entry(name).PathStep)
+}
+
+// read answers for one inode at a time.
+func (t tree) read(call fsevents.InspectCall) (*fsevents.InspectReply, error) {
+	reply := &fsevents.InspectReply{Done: 1, Now: time.Now().UnixNano()}
+	for name, ino := range t {
+		if ino != call.Inodes[0] {
+			continue
+		}
+		found := fsevents.InspectedInode{Path: t.path(name), Self: t.entry(name)}
+		for _, child := range slices.Sorted(maps.Keys(t)) {
+			if child != "." && path.Dir(child) == name {
+				found.Entries = append(found.Entries, t.entry(child))
+			}
+		}
+		reply.Found = append(reply.Found, found)
+	}
+	return reply, nil
+}
+
+func describe(events []fsevents.Event) (lines []string) {
+	kinds := map[fsevents.Kind]string{fsevents.Created: "create", fsevents.Removed: "remove", fsevents.Written: "write", fsevents.Closed: "close"}
+	for _, e := range events {
+		var names []string
+		for _, step := range e.Path {
+			names = append(names, string(step.Name))
+		}
+		line := fmt.Sprint(kinds[e.Kind], " ", strings.Join(names, "/"))
+		if e.File.Gone {
+			line += " gone"
+		}
+		lines = append(lines, line)
+	}
+	return lines
+}
+
+func TestCatchUp(t *testing.T) {
+	drive, watched := tree{".": 1, "old": 2, "old/a": 100, "b": 101, "same": 102}, []meta.Ino{1, 2, 101}
+	s := New()
+	if err := s.Watch(watched, drive.read); err != nil {
+		t.Fatal(err)
+	}
+	drive["told"] = 103
+	s.Apply(1, []fsevents.Event{{Kind: fsevents.Created, File: fsevents.File{Ino: 103, Mode: meta.ModeRegular}, Path: drive.path("told")}})
+
+	drive = tree{".": 1, "b": 104, "same": 102, "new": 3, "new/c": 105}
+	events, err := s.CatchUp(watched, time.Now(), drive.read)
+	want := []string{
+		"remove old/a", "remove b gone", "remove old gone", "remove told",
+		"create b", "write b", "create new", "create new/c", "write new/c",
+	}
+	if got := describe(events); err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q, %v", got, err)
+	}
+	if events, err = s.CatchUp(watched, time.Now(), drive.read); len(events) > 0 || err != nil {
+		t.Errorf("the second time: %q, %v", describe(events), err)
+	}
+}
+
+func TestCloseFollowsARename(t *testing.T) {
+	drive, file := tree{"a": 100, "b": 100}, fsevents.File{Ino: 100}
+	stillOpen := []fsevents.OpenFile{{Ino: 100}}
+	events, open := OpenFiles{}.Follow(&fsevents.Reply{Open: stillOpen, Events: []fsevents.Event{
+		{Kind: fsevents.Written, File: file, Path: drive.path("a")}, {Kind: fsevents.Renamed, File: file, Path: drive.path("a"), To: drive.path("b")},
+	}})
+	if asked, _ := open.Question(); !events[0].File.Open || !slices.Equal(asked, stillOpen) {
+		t.Fatalf("%+v; the next call asks about %v", events, asked)
+	}
+	if events, _ = open.Follow(&fsevents.Reply{}); !slices.Equal(describe(events), []string{"close b"}) {
+		t.Errorf("got %q", describe(events))
+	}
+}
