@@ -83,7 +83,7 @@ func awaitEvents(ctx context.Context, h *host, q *fsevents.Call) (reply *fsevent
 		needed = q.Cursor.Index // a new leader may not have applied as much yet
 	}
 	for {
-		latest, changed := h.machine.WatchDrive(q.Drive)
+		latest, changed := h.changes.Watch(q.Drive)
 		_ = h.group.WaitApplied(wait, max(needed, latest)) // otherwise the reply is about what has been applied
 		err = h.viewAt(func(v kv.View, applied uint64) (err error) {
 			needed = applied

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
@@ -60,7 +61,8 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 	cfg := *s.cfg
 	cfg.Metrics = cfg.Metrics.Scope()
 	stream := cfg.Mux.Raft(id)
-	machine := state.NewReplicaMachine(id, cfg.Clock.Now().UnixNano())
+	changes := recent.New(cfg.Clock.Now().UnixNano())
+	machine := state.NewReplicaMachine(id, changes)
 	g, err := consensus.Open(consensus.Config{
 		Group: id, ID: cfg.ID, Addr: cfg.Addr,
 		Dir:       filepath.Join(cfg.Dir, groupDir(id)),
@@ -82,7 +84,7 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 		return nil, errs.E("metaserver.open", errs.Other, fmt.Sprintf("group %d", id), errors.Join(err, stream.Close()))
 	}
 	h := newHost(s.background.ctx, id, g, &cfg, s.maintenanceCluster(), s.chunks)
-	h.machine = machine
+	h.machine, h.changes = machine, changes
 	return h, nil
 }
 

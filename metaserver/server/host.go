@@ -13,6 +13,7 @@ import (
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/internal/compactor"
 	"agentdrive/metaserver/internal/maintenance"
+	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
@@ -63,6 +64,7 @@ type host struct {
 	now         []core.Event        // what the core is to hear next; owned by run
 
 	machine *state.Machine // that the group applies its entries to
+	changes *recent.Log    // that machine records
 
 	credited map[core.StreamID]bool // streams that may hold credit; owned by run
 }

@@ -37,10 +37,10 @@ type Machine struct {
 // NewMachine returns a Machine for one replica. It has a cache, on which no result depends.
 func NewMachine(group uint32) *Machine { return &Machine{Group: group, cache: new(history.Cache)} }
 
-// NewReplicaMachine is NewMachine for a replica that starts at now, and keeps its latest changes for ReadEvents.
-func NewReplicaMachine(group uint32, now int64) *Machine {
+// NewReplicaMachine is NewMachine for a replica that records its changes, for ReadEvents.
+func NewReplicaMachine(group uint32, changes *recent.Log) *Machine {
 	m := NewMachine(group)
-	m.recent = recent.New(now)
+	m.recent = changes
 	return m
 }
 

@@ -195,11 +195,6 @@ func (m *Machine) ReadEvents(v kv.View, applied uint64, q *fsevents.Call, now in
 	return reply, err
 }
 
-// WatchDrive is recent.Log.Watch, for a Machine from NewReplicaMachine.
-func (m *Machine) WatchDrive(drive meta.DriveID) (latest uint64, changed <-chan struct{}) {
-	return m.recent.Watch(drive)
-}
-
 // Inspect answers an InspectCall.
 func Inspect(v kv.View, q *fsevents.InspectCall, places Places) (*fsevents.InspectReply, error) {
 	const maxInodes, pageEntries = 1024, 1024

@@ -147,7 +147,8 @@ func (p *watchedProject) awaitSeen(t *testing.T, change fileChange, seconds int)
 			sleep 0.2
 		done
 		until test "$size" = "$(wc -c </tmp/output)"; do size=$(wc -c </tmp/output); sleep 0.3; done`
-	if p.marks[change.path] = change.mark; change.mark == "" {
+	p.marks[change.path] = change.mark
+	if change.mark == "" {
 		delete(p.marks, change.path)
 	}
 	want := strings.Join(slices.Sorted(maps.Values(p.marks)), " ")
