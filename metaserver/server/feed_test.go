@@ -6,6 +6,8 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
+	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -92,4 +94,24 @@ func TestFeedChecksItsTokenAfterWaiting(t *testing.T) {
 	}}
 	_, err = f.nextWithToken(t.Context(), g.guard(), call)
 	wantError(t, err, errs.Refused, "revoked")
+}
+
+func TestEventsNeedATokenForTheRoot(t *testing.T) {
+	g := newMemGroup(t)
+	sub, other := g.make(meta.RootIno, "sub", meta.ModeDir), g.make(meta.RootIno, "other", meta.ModeDir)
+	claims := capability.Claims{ID: meta.TokenID{1}, Drive: memDrive, Group: 1, Path: "/sub", Mode: meta.ReadOnly, Issued: g.clock.Now().UnixNano()}
+	token := must(capability.Sign(testKey, claims))
+	check := func(root meta.Ino) error {
+		return g.view(func(v kv.View) error {
+			return checkObserver(v, g.guard(), &fsevents.Observer{Drive: memDrive, Root: root, Token: token})
+		})
+	}
+	if err := check(sub); err != nil {
+		t.Error(err)
+	}
+	for _, root := range []meta.Ino{meta.RootIno, other, other + 99} {
+		wantError(t, check(root), errs.Refused, "not in the token's subtree")
+	}
+	g.commit(&state.Revoke{Drive: memDrive, Tokens: meta.Tokens{ID: claims.ID}})
+	wantError(t, check(sub), errs.Refused, "revoked")
 }
