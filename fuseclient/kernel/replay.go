@@ -10,7 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/fuseclient/core"
 	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
@@ -55,6 +54,9 @@ func (c *conn) replayEvents(events []fsevents.Event) (done []fsevents.Event, err
 				c.newDirs.noteRaised(e)
 			}
 			done = append(done, *e)
+		}
+		if r.paused { // a working directory has been moved, perhaps to a name that a later change has ended
+			c.Moved(0)
 		}
 	})
 	return done, err
@@ -128,11 +130,18 @@ func (r *replay) onInodeAlone(p prop, raise func(fd int) error) {
 // forgetOutside drops the entries below outside. The kernel raises no IN_DELETE_SELF while an inode has another entry.
 func (r *replay) forgetOutside() {
 	r.leaveDir()
-	r.invalidate(entryKey{rootNode, string(outside[0].Name)})
+	runUnisolated(func() { r.c.notify(invalEntryMessage(rootNode, string(outside[0].Name))) })
 }
 
+// invalidate makes the kernel look a name up again. It never drops the entry of a directory.
 func (r *replay) invalidate(at entryKey) {
-	runUnisolated(func() { r.c.invalEntry(core.Inval{Dir: r.c.ino(at.dir), Name: at.name}) })
+	runUnisolated(func() {
+		if hasExpire {
+			r.c.notify(expireEntryMessage(at.dir, at.name), unix.ENOTDIR)
+		} else if r.c.nodes.dirAt(dentryID(at.dir, at.name)) == 0 {
+			r.c.notify(invalEntryMessage(at.dir, at.name), unix.ENOTDIR)
+		}
+	})
 }
 
 func (r *replay) performIn(dir directory, at entryKey, p prop, call func() error) error {
@@ -245,7 +254,8 @@ func (r *replay) onFile(dir directory, at entryKey, p prop, raise func(fd int) e
 	}
 	use := func(real bool) error {
 		return r.performIn(dir, at, prop{file: file, real: real}, func() error {
-			fd, err := unix.Openat(dir.fd, at.name, unix.O_PATH|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0)
+			// On a file that is mounted here from another file system, raise would have its real effect.
+			fd, err := unix.Openat2(dir.fd, at.name, &unix.OpenHow{Flags: unix.O_PATH | unix.O_NOFOLLOW | unix.O_CLOEXEC, Resolve: unix.RESOLVE_NO_XDEV})
 			if err != nil {
 				return err
 			}

@@ -65,7 +65,11 @@ func (r *replay) openDir(path fsevents.Path) (directory, error) {
 func (r *replay) openSubdir(parent directory, name string, ino meta.Ino) (directory, error) {
 	at, node := entryKey{parent.node, name}, uint64(ino)
 	r.c.stage.set(map[entryKey]prop{at: {file: fsevents.File{Ino: ino, Mode: meta.ModeDir}, real: true, hidesFile: r.c.holds.find(at.dir, name) == nil}})
+	before := r.c.nodes.get(node).dentry
 	fd, err := openRelative(parent.fd, name)
+	if errors.Is(err, unix.ESTALE) && before != 0 { // the kernel has not moved it, because another call had its parent locked
+		r.c.nodes.setDentry(node, before)
+	}
 	if err != nil {
 		return directory{}, err
 	}
@@ -130,8 +134,11 @@ func (n *stagedName) key() entryKey { return entryKey{n.dir.node, n.name} }
 // perform makes a system call that finds the props at the names. It tries again if the kernel has used a
 // current entry without asking, or has got an entry meanwhile.
 func (r *replay) perform(call func() error, names ...stagedName) (err error) {
-	const tries = 4
+	const tries = 8
 	for try := range tries {
+		if try > 1 {
+			time.Sleep(time.Millisecond << (try - 2))
+		}
 		for i := 0; i < len(names) && try > 0; i++ {
 			r.invalidate(names[i].key())
 		}
@@ -169,11 +176,15 @@ func (r *replay) performOnce(call func() error, names []stagedName) error {
 		props[n.key()] = n.prop
 	}
 	for _, n := range names { // a directory that is to be renamed goes back first, because rename(2) holds the lock that a move needs
-		if at := r.c.nodes.get(uint64(n.file.Ino)).dentry; n.real && isDirFile(n.file) && at != 0 && at != dentryID(n.dir.node, n.name) {
+		at := r.c.nodes.get(uint64(n.file.Ino)).dentry
+		if !n.real || !isDirFile(n.file) || at == 0 {
+			continue
+		}
+		if at != dentryID(n.dir.node, n.name) {
 			r.awaitWorkDir(n.file.Ino)
-			if err := r.moveDir(n.file.Ino, n.dir, n.name); err != nil {
-				return err
-			}
+		}
+		if err := r.moveDir(n.file.Ino, n.dir, n.name); err != nil {
+			return err
 		}
 	}
 	r.c.stage.set(props)
