@@ -40,6 +40,9 @@ type scanner struct {
 	processes map[uint32]*process
 	listedAt  time.Time
 	nextFull  time.Time
+	// owesFullScan says that a mount has been active since the last full scan. Only that finds the watch of
+	// a program that has made no request.
+	owesFullScan bool
 }
 
 // process is the result of a process's last examination.
@@ -75,9 +78,18 @@ func (s *scanner) wake() {
 }
 
 func (s *scanner) run() {
-	for range s.woken {
+	var fullScanDue <-chan time.Time
+	for {
+		select {
+		case <-s.woken:
+		case <-fullScanDue:
+		}
 		for pause := minPause / 4; pause > 0; pause = s.scan() { // the first request is often followed by a watch
 			time.Sleep(pause)
+		}
+		fullScanDue = nil
+		if s.owesFullScan {
+			fullScanDue = time.After(time.Until(s.nextFull))
 		}
 	}
 }
@@ -96,11 +108,11 @@ func (s *scanner) scan() time.Duration {
 			callers[m] = threads
 		}
 	}
-	if len(callers) == 0 && s.nextFull.IsZero() {
+	full := scanAll || now.After(s.nextFull)
+	if len(callers) == 0 && (!full || !s.owesFullScan) {
 		return 0
 	}
-	// Before the mounts are left alone, a last full scan finds the watches of programs that made no request.
-	full := scanAll || len(callers) == 0 || now.After(s.nextFull)
+	s.owesFullScan = len(callers) > 0
 	users := map[*Mount][]*process{}
 	cost := processorTime(func() {
 		s.listProcesses(now)
@@ -113,8 +125,10 @@ func (s *scanner) scan() time.Duration {
 		s.nextFull = now.Add(pauseAfter(processorTime(func() { s.examine(now, func(*process) bool { return true }) }), max(len(callers), 1)))
 	}
 	s.report(mounts, users)
+	for i := 0; full && i < len(mounts); i++ {
+		mounts[i].noteFullScan(now)
+	}
 	if len(callers) == 0 {
-		s.nextFull = time.Time{}
 		return 0
 	}
 	return min(pauseAfter(cost, len(callers)), max(maxQuickPause, cost*minPauseFactor))
@@ -139,8 +153,8 @@ func (s *scanner) listProcesses(now time.Time) {
 		p := s.processes[pid]
 		if p == nil {
 			p = &process{examinedAt: s.listedAt}
-			if now.Sub(s.listedAt) < activeFor {
-				p.suspectUntil = now.Add(activeFor)
+			if now.Sub(s.listedAt) < activeFor { // a program such as inotifywait adds its watch when it starts
+				p.suspectUntil = now.Add(minPause + minPause/2)
 			}
 		}
 		current[pid] = p

@@ -54,7 +54,7 @@ type Mount struct {
 
 	mu          sync.Mutex // guards the fields below; a leaf
 	callers     map[uint32]bool
-	activeSince time.Time // the first request after an idle period
+	activeSince time.Time // the first request after a full scan of the idle mount; zero before that request
 	activeUntil time.Time
 	watches     Watches
 }
@@ -88,7 +88,7 @@ func (m *Mount) NoteRequest(thread uint32) {
 	now := time.Now()
 	wasIdle := now.After(m.activeUntil)
 	m.activeUntil = now.Add(activeFor)
-	if wasIdle {
+	if m.activeSince.IsZero() {
 		m.activeSince = now
 	}
 	m.mu.Unlock()
@@ -116,6 +116,15 @@ func (m *Mount) takeCallers(now time.Time) (callers map[uint32]bool, active bool
 		callers, m.callers = m.callers, map[uint32]bool{}
 	}
 	return callers, now.Before(m.activeUntil)
+}
+
+// noteFullScan is called after the result of a scan of all processes, which began at start.
+func (m *Mount) noteFullScan(start time.Time) {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if start.After(m.activeUntil) {
+		m.activeSince = time.Time{}
+	}
 }
 
 // update takes the result of a scan. Since stays as it is while there are watches.
