@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"io"
 	"math"
-	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -16,6 +15,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
@@ -25,7 +25,7 @@ const (
 	archiveCacheBytes   = 16 << 20
 )
 
-var versionForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
+var versionForm = lazyregexp.New(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 func (t *Template) indexOfName(name string) int {
 	return slices.IndexFunc(t.Versions, func(v TemplateVersion) bool { return v.Name == name })
@@ -38,7 +38,7 @@ func (t *Template) indexOfID(id string) int {
 // CheckNewVersion says why a version cannot be added. The name "" is the next number.
 func (t *Template) CheckNewVersion(name string) error {
 	switch {
-	case name == LatestVersion || name != "" && !versionForm.MatchString(name):
+	case name == LatestVersion || name != "" && !versionForm().MatchString(name):
 		return errs.E("", errs.Invalid, fmt.Sprintf("invalid version name %.70q", name), nil).
 			WithHint(`use up to 63 letters, digits, dots, hyphens and underscores, other than "latest"`)
 	case t.indexOfName(name) >= 0:

@@ -8,7 +8,6 @@ import (
 	"net/url"
 	"os/exec"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 
@@ -17,6 +16,7 @@ import (
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/units"
 )
 
@@ -43,12 +43,12 @@ func (o *platformOptions) readTLSFlags(c *plane.Config) (err error) {
 	return err
 }
 
-var domainForm = regexp.MustCompile(`^([a-z0-9-]{1,63}\.)*[a-z][a-z0-9-]{0,62}$`)
+var domainForm = lazyregexp.New(`^([a-z0-9-]{1,63}\.)*[a-z][a-z0-9-]{0,62}$`)
 
 func (o *platformOptions) readPreviewDomains(c *plane.Config) error {
 	for text := range strings.SplitSeq(o.previewDomains, ",") {
 		domain := strings.TrimPrefix(strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), "."), "*.")
-		if !domainForm.MatchString(domain) {
+		if !domainForm().MatchString(domain) {
 			return usage("--preview-domains: %.80q is not a domain; use a form like preview.example.org", text)
 		}
 		c.PreviewDomains = append(c.PreviewDomains, domain)

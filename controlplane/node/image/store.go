@@ -11,7 +11,6 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -23,6 +22,7 @@ import (
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 )
 
 // Store keeps images in a directory. Several processes may use one directory
@@ -45,11 +45,11 @@ func Open(dir string) (*Store, error) {
 }
 
 // reference is [WORKSPACE@][HOST:PORT/]NAME[:TAG]; see node.PrivateImage.
-var reference = regexp.MustCompile(`^([a-z0-9-]+@)?([a-z0-9][a-z0-9.-]*:[0-9]+/)?[a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*(:[A-Za-z0-9_][A-Za-z0-9._-]{0,127})?$`)
+var reference = lazyregexp.New(`^([a-z0-9-]+@)?([a-z0-9][a-z0-9.-]*:[0-9]+/)?[a-z0-9]+(([._/]|__|-+)[a-z0-9]+)*(:[A-Za-z0-9_][A-Za-z0-9._-]{0,127})?$`)
 
 // Canonical gives a reference its tag: latest, where none is written.
 func Canonical(ref string) (string, error) {
-	if len(ref) > 200 || !reference.MatchString(ref) {
+	if len(ref) > 200 || !reference().MatchString(ref) {
 		return "", errs.E("image", errs.Invalid, "not a reference: "+ref, nil).
 			WithHint("use NAME or NAME:TAG, such as blaxel/base-image:latest")
 	}

@@ -24,6 +24,7 @@ import (
 	"agentdrive/controlplane/node/network"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/keylock"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/trust"
 )
 
@@ -212,7 +213,7 @@ func (r *Runtime) begin(ctx context.Context, id string) (end func(), err error) 
 
 var (
 	validID   = regexp.MustCompile(`^[a-z0-9][a-z0-9-]{0,39}$`)
-	validName = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
+	validName = lazyregexp.New(`^[A-Za-z0-9]([A-Za-z0-9-]{0,61}[A-Za-z0-9])?$`)
 )
 
 // minMemory is what the server inside needs beside any work, in MiB.
@@ -222,7 +223,7 @@ func (r *Runtime) check(s node.Spec) error {
 	switch {
 	case !validID.MatchString(s.ID):
 		return errs.E("sandbox.start", errs.Invalid, "bad id "+s.ID, nil).WithHint("lower-case letters, digits and -, at most 40")
-	case !validName.MatchString(s.Name):
+	case !validName().MatchString(s.Name):
 		return errs.E("sandbox.start", errs.Invalid, "bad name "+s.Name, nil).WithHint("letters, digits and -, at most 63")
 	case s.MemoryMiB < minMemory:
 		return errs.E("sandbox.start", errs.Invalid, "too little memory", nil).WithHint("request at least 64 MiB")

@@ -151,7 +151,7 @@ func (s *Service) sync(ctx context.Context, workspace string, needed meta.DriveI
 
 // await gives a drive of the cluster a resource that lists show, and that build completes.
 func (s *Service) await(ctx context.Context, workspace, name string, d meta.DriveInfo) error {
-	if ours, err := s.owns(ctx, workspace, name); !ours || d.ID == 0 || !clusterNameForm.MatchString(name) {
+	if ours, err := s.owns(ctx, workspace, name); !ours || d.ID == 0 || !clusterNameForm().MatchString(name) {
 		return cmp.Or(err, ctx.Err())
 	}
 	r := &resource{Workspace: workspace, Name: name, Phase: deploying, Status: State{Awaited: d.ID}}

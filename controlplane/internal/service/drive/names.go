@@ -7,10 +7,11 @@ import (
 
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/metaserver/meta"
 )
 
-var clusterNameForm = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+var clusterNameForm = lazyregexp.New(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 
 var shortenedForm = regexp.MustCompile(`--.+--[0-9a-f]{16}$`)
 

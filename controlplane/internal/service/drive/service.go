@@ -82,7 +82,7 @@ const (
 // get returns a drive as the cluster has it: one that was made there gets a
 // resource, one that was deleted there loses it. errs.NotExist.
 func (s *Service) get(ctx context.Context, workspace, name string) (*resource, error) {
-	if !clusterNameForm.MatchString(name) {
+	if !clusterNameForm().MatchString(name) {
 		return nil, missing(name)
 	}
 	r, err := s.Drives.Get(ctx, workspace, name)

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"errors"
 	"maps"
-	"regexp"
 	"slices"
 	"strings"
 	"unicode"
@@ -12,12 +11,13 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/outbound"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/manifest"
 )
 
 const maxBytes = 32 << 10 // of the settings, and of the secrets
 
-var keyForm = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
+var keyForm = lazyregexp.New(`^[A-Za-z_][A-Za-z0-9_]{0,127}$`)
 
 // apply validates a request and writes it to r.
 func (s *Service) apply(req *api.Request, r *resource) error {
@@ -103,7 +103,7 @@ func normalize(part string, in map[string]string, fields []outbound.Field, known
 			}
 		}
 		switch _, twice := out[key]; {
-		case !keyForm.MatchString(key):
+		case !keyForm().MatchString(key):
 			return nil, errs.Invalidf("spec.%s: %.40q is not a variable name; use letters, digits and underscores", part, key)
 		case twice:
 			return nil, errs.Invalidf("spec.%s sets %s twice", part, key)

@@ -8,13 +8,13 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"regexp"
 	"strconv"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/manifest"
 )
 
@@ -25,7 +25,7 @@ const (
 	maxUnfinished    = 100 // executions of a job
 )
 
-var executionID = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$`)
+var executionID = lazyregexp.New(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$`)
 
 // ExecutionRequest starts an execution.
 type ExecutionRequest struct {
@@ -84,7 +84,7 @@ func (s *Service) newExecution(r *resource, in ExecutionRequest) (e *execution, 
 	switch {
 	case r.Deleted != nil || r.Spec.Disabled || t.Image == "":
 		return nil, errs.E("", errs.Busy, "job "+r.Name+" has status "+status(r)+"; it must be deployed and enabled", nil)
-	case !executionID.MatchString(id):
+	case !executionID().MatchString(id):
 		return nil, errs.Invalidf("executionId must have up to 128 letters, digits, dots, hyphens and underscores")
 	case in.Memory > t.Memory:
 		return nil, errs.Invalidf("memory must not exceed the job's %d MiB", t.Memory)

@@ -16,6 +16,7 @@ import (
 
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 )
 
 const (
@@ -167,13 +168,13 @@ func (r *request) textSize() int64 {
 // textFields are read as text even if they hold base64.
 var textFields = []string{"content", "text", "input", "inputs", "prompt", "system", "instructions", "output"}
 
-var dataURL = regexp.MustCompile(`^data:[^,]{0,200};base64,`)
+var dataURL = lazyregexp.New(`^data:[^,]{0,200};base64,`)
 
 // isBase64 takes the text between two quotes in JSON. Some encoders escape / and +. A
 // backslash at the end means that the quotes are inside a longer string.
 func isBase64(text []byte) bool {
 	const alphabet = `ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/-_=\`
-	text = text[len(dataURL.Find(text)):]
+	text = text[len(dataURL().Find(text)):]
 	return len(bytes.TrimLeft(text, alphabet)) == 0 && !bytes.HasSuffix(text, []byte(`\`))
 }
 

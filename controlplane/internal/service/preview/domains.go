@@ -144,7 +144,7 @@ func (s *Service) createDomain(ctx context.Context, req *api.Request) (any, erro
 	labels := strings.Split(d.Name, ".")
 	switch {
 	case len(d.Name) > maxDomain || len(labels) < 2 || strings.Trim(labels[len(labels)-1], "0123456789") == "" ||
-		slices.ContainsFunc(labels, func(l string) bool { return !labelForm.MatchString(l) }):
+		slices.ContainsFunc(labels, func(l string) bool { return !labelForm().MatchString(l) }):
 		return nil, errs.Invalidf("metadata.name must be a domain such as apps.example.com, of at most %d characters", maxDomain)
 	case parentOf(s.gatewayHost(req)) == d.Name || slices.ContainsFunc(s.Domains, func(own string) bool { return overlaps(own, d.Name) }):
 		return nil, errs.Invalidf("%s overlaps a domain of the platform; choose another", d.Name)

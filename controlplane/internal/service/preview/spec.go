@@ -13,6 +13,7 @@ import (
 	"golang.org/x/net/http/httpguts"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/units"
 )
 
@@ -99,7 +100,7 @@ func checkHeaders(field string, headers map[string]string) error {
 }
 
 var (
-	labelForm      = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+	labelForm      = lazyregexp.New(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
 	generatedLabel = regexp.MustCompile(`[0-9a-f]{20}$`)
 )
 
@@ -113,7 +114,7 @@ func (s *Service) hostOf(ctx context.Context, r *resource) (string, error) {
 	if !slices.Contains(usable, domain) {
 		label, parent, _ := strings.Cut(domain, ".")
 		switch {
-		case !slices.Contains(usable, parent) || !labelForm.MatchString(label) || generatedLabel.MatchString(label):
+		case !slices.Contains(usable, parent) || !labelForm().MatchString(label) || generatedLabel.MatchString(label):
 			return "", errs.Invalidf("spec.customDomain must be %s or a verified custom domain of this workspace, or a host directly below one",
 				strings.Join(s.Domains, ", "))
 		case prefix != "":
@@ -125,7 +126,7 @@ func (s *Service) hostOf(ctx context.Context, r *resource) (string, error) {
 	if prefix != "" {
 		label = prefix + "-" + r.Spec.Workspace + "-" + label
 	}
-	if !labelForm.MatchString(label) {
+	if !labelForm().MatchString(label) {
 		return "", errs.Invalidf("spec.prefixUrl must have only letters, digits and hyphens, and together with the workspace name at most 41")
 	}
 	return label + "." + domain, nil

@@ -20,6 +20,7 @@ import (
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/manifest"
 )
 
@@ -166,14 +167,14 @@ func parseNetwork(in any) (*network, error) {
 	return n, nil
 }
 
-var domainForm = regexp.MustCompile(`^([a-z0-9_-]{1,63}\.)*[a-z0-9_-]*[a-z][a-z0-9_-]*$`)
+var domainForm = lazyregexp.New(`^([a-z0-9_-]{1,63}\.)*[a-z0-9_-]*[a-z][a-z0-9_-]*$`)
 
 // domainPattern normalizes a pattern of node.Egress.
 func domainPattern(text string) (string, error) {
 	pattern := strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), ".")
 	domain := strings.TrimPrefix(pattern, "*.")
 	ascii, err := idna.Punycode.ToASCII(domain)
-	if pattern != "*" && (err != nil || !domainForm.MatchString(ascii)) {
+	if pattern != "*" && (err != nil || !domainForm().MatchString(ascii)) {
 		return "", errs.Invalidf("spec.network: %.80q is not a domain; use example.com, *.example.com or *, without a scheme, port or path", text)
 	}
 	return strings.TrimSuffix(pattern, domain) + ascii, nil

@@ -6,7 +6,6 @@ import (
 	"encoding/json"
 	"maps"
 	"net/http"
-	"regexp"
 	"slices"
 	"strings"
 	"time"
@@ -17,6 +16,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/manifest"
 	"agentdrive/internal/units"
 )
@@ -156,11 +156,11 @@ func (s *Service) apply(req *api.Request, r *resource) (err error) {
 	return err
 }
 
-var idForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$`)
+var idForm = lazyregexp.New(`^[A-Za-z0-9][A-Za-z0-9_.-]{0,63}$`)
 
 func (s *Service) create(ctx context.Context, req *api.Request, uid string) (any, error) {
 	r := &resource{Workspace: uid, Name: cmp.Or(req.Body.(*SandboxScheduleEntry).ID, object.NewName("schedule"))}
-	if !idForm.MatchString(r.Name) {
+	if !idForm().MatchString(r.Name) {
 		return nil, errs.Invalidf("id must have up to 64 letters, digits, dots, hyphens and underscores")
 	}
 	if err := s.apply(req, r); err != nil {

@@ -18,6 +18,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 )
 
 const (
@@ -29,7 +30,7 @@ const (
 
 var (
 	traceparentForm = regexp.MustCompile(`^00-([0-9a-f]{32})-([0-9a-f]{16})-[0-9a-f]{2}$`)
-	nameForm        = regexp.MustCompile(`^[a-z0-9-]{1,64}$`)
+	nameForm        = lazyregexp.New(`^[a-z0-9-]{1,64}$`)
 )
 
 // observation follows one request through the gateway.
@@ -85,7 +86,7 @@ func Measure(c *call.Call, w http.ResponseWriter, r *http.Request, serve http.Ha
 		w.Header().Set(traceHeader, hex.EncodeToString(span.TraceId))
 	}
 	defer func() {
-		if c.Forwarded || errs.Is(c.Err, errs.NotExist) || !nameForm.MatchString(c.Name) { // anyone can make up names
+		if c.Forwarded || errs.Is(c.Err, errs.NotExist) || !nameForm().MatchString(c.Name) { // anyone can make up names
 			return
 		}
 		o.duration, o.status = time.Since(o.start), cmp.Or(o.status, http.StatusOK)

@@ -26,6 +26,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 )
 
 // Path is the OTLP/HTTP endpoint on the API's address.
@@ -229,7 +230,7 @@ func oneLog(r *resourcepb.Resource, scope *commonpb.InstrumentationScope, log *l
 }
 
 var (
-	placeForm = regexp.MustCompile(`^(agents|functions|jobs|sandboxes)/[a-z0-9-]{1,64}$`)
+	placeForm = lazyregexp.New(`^(agents|functions|jobs|sandboxes)/[a-z0-9-]{1,64}$`)
 	notInName = regexp.MustCompile(`[^a-z0-9]+`)
 )
 
@@ -240,7 +241,7 @@ func (b *batch) identify(r *resourcepb.Resource) (*resourcepb.Resource, string) 
 	place := claimed["workload.type"] + "/" + claimed["workload.id"]
 	if b.who.Place != "" {
 		place = b.who.Place
-	} else if !placeForm.MatchString(place) {
+	} else if !placeForm().MatchString(place) {
 		place = fmt.Sprintf("external/%.64s", notInName.ReplaceAllString(strings.ToLower(cmp.Or(claimed["service.name"], "unknown")), "-"))
 	}
 	return resourceOf(b.who.Workspace, place, r.GetAttributes()), place
