@@ -256,7 +256,7 @@ func (g *groupChecker) checkDrive(d state.DriveState) error {
 	head := fileTree{d.Space(), d.Name}
 	g.trees = append(g.trees, head)
 	merge, _, err := state.MergeInto(g.view, d.ID)
-	if err != nil || merge.Committed && merge.Advanced > 0 {
+	if err != nil || merge.Staged > 0 {
 		g.report(Finding{Kind: Unchecked, Drive: d.Name, Detail: "a merge or rollback was in progress; check again"})
 		return err
 	}

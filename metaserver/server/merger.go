@@ -36,7 +36,7 @@ type mergeGroup interface {
 	stateMachine
 	submitWith(context.Context, core.Submit) (meta.Result, error)
 	findUsers(context.Context, core.FindUsers) ([]core.FileUser, error)
-	watchKeys(prefixes [][]byte) (stop func() (unchanged bool))
+	watchKeys(prefixes [][]byte) (stop func() (written []string, complete bool))
 	leadingError() error
 }
 
@@ -47,8 +47,8 @@ var errMispredicted = errors.New("the merge changes more than was recalled")
 
 // run merges with as little disturbance as it can. It first plans while the drive is open. That prediction
 // reads the contents of files, which is the slow part, and shows which leases to recall. The attempt then
-// closes the drive, and plans again only if a file of either drive has changed in between. If the patch then needs
-// other leases, the attempt is discarded, and run starts over.
+// closes the drive. It plans again only if the source has changed in between, or something that the plan has
+// read in the target. If the patch then needs other leases, the attempt is discarded, and run starts over.
 //
 // For example, the prediction replaces only /a. Before the drive closes, the fork writes /b. The attempt's
 // patch also replaces /b, which a mount may still cache. So it is discarded, and the next prediction has both.
@@ -84,19 +84,21 @@ func namedDrive(begin state.BeginMerge, o tree.MergeOptions) meta.DriveID {
 type prediction struct {
 	touched *state.Touched // nil means the whole drive
 	plan    *tree.LastPlan
-	// stopWatch reports whether the files of both drives are still as the plan has seen them. It may be called repeatedly.
-	stopWatch func() (unchanged bool)
+	// stopWatch returns the keys of both drives that were written since the plan's view. It may be called repeatedly.
+	stopWatch func() (written []string, complete bool)
 }
 
-// currentPlan returns the plan if it holds for a view that is already open, and otherwise nil. It ends the watch.
+// currentPlan ends the watch, and returns the plan for a view that is already open. It returns nil if the changes since the plan are unknown.
 func (p prediction) currentPlan() *tree.LastPlan {
 	if p.plan == nil {
 		return nil
-	} else if !p.stopWatch() {
+	}
+	written, complete := p.stopWatch()
+	if !complete {
 		*p.plan = tree.LastPlan{} // so that the leader does not hold two plans
 		return nil
 	}
-	p.plan.Confirm()
+	p.plan.Confirm(written)
 	return p.plan
 }
 
@@ -115,7 +117,7 @@ func (m *merger) predict(ctx context.Context, begin state.BeginMerge, o tree.Mer
 		planned = append(planned, d.Space().PlannedKeys()...)
 	}
 	o.Last = new(tree.LastPlan)
-	stopWatch := sync.OnceValue(m.group.watchKeys(planned))
+	stopWatch := sync.OnceValues(m.group.watchKeys(planned))
 	touched, err := read(m.progress.counting(ctx, namedDrive(begin, o), m.group.view), func(v kv.View) (*state.Touched, error) {
 		return state.PredictMerge(v, begin, o, m.clock.Now().UnixNano(), func(files []meta.ReplacedFile) (err error) {
 			if !force {
@@ -168,16 +170,15 @@ func (m *merger) attempt(
 				return err
 			}
 			effects.Author, o.Last = o.Via, predicted.currentPlan()
-			reply, err = merge.StageIf(v, o, m.clock.Now().UnixNano(), check, func(page *state.StagePatch) error {
+			pages := &pageSender{merger: m, effects: effects, recalled: predicted.touched, progress: progress}
+			pages.check = func() error {
 				if ctx.Err() != nil {
 					return contextError("drive.merge", ctx)
 				}
-				if err := checkUndo(v, begin, undo); err != nil {
-					return err
-				}
-				progress.staged.Add(1)
-				return m.stage(page, effects, predicted.touched)
-			})
+				return checkUndo(v, begin, undo)
+			}
+			reply, err = merge.StageIf(v, o, m.clock.Now().UnixNano(), check, pages.send)
+			_ = pages.wait() // a page is left in flight only after another error
 			return err
 		})
 	}
@@ -192,16 +193,47 @@ func (m *merger) attempt(
 	return &reply, finishErr
 }
 
-// stage submits a page, unless it changes something whose leases were not recalled.
-func (m *merger) stage(page *state.StagePatch, effects *state.MergeEffects, recalled *state.Touched) error {
-	if err := effects.Add(page); err != nil {
+// pageSender submits the pages of a patch. The leader makes the next page while the replicas store the last.
+// No page is submitted before the last has succeeded, so a merge cannot be committed with a page missing.
+type pageSender struct {
+	merger   *merger
+	effects  *state.MergeEffects
+	recalled *state.Touched
+	progress *progress
+	check    func() error // can refuse the next page
+	inFlight chan error   // or nil
+}
+
+// send submits a page, unless it changes something whose leases were not recalled. It waits for the outcome only of the last page.
+func (s *pageSender) send(page *state.StagePatch) error {
+	if err := s.effects.Add(page); err != nil {
 		return err
 	}
-	if !effects.IsWithin(recalled) {
+	s.effects.AddEvents(page)
+	if err := s.wait(); err != nil {
+		return err
+	} else if err := s.check(); err != nil {
+		return err
+	} else if !s.effects.IsWithin(s.recalled) {
 		return errMispredicted
 	}
-	effects.AddEvents(page)
-	_, err := m.group.submit(m.ctx, page)
+	s.progress.staged.Add(1)
+	outcome := make(chan error, 1)
+	go func() {
+		_, err := s.merger.group.submit(s.merger.ctx, page)
+		outcome <- err
+	}()
+	s.inFlight = outcome
+	if page.Commit {
+		return s.wait()
+	}
+	return nil
+}
+
+func (s *pageSender) wait() (err error) {
+	if s.inFlight != nil {
+		err, s.inFlight = <-s.inFlight, nil
+	}
 	return err
 }
 
@@ -215,8 +247,15 @@ func (m *merger) finish(merge state.BeginMerge, committed bool, p *progress) err
 		if !errs.Is(err, errs.Again) {
 			return err
 		}
-		p.applied.Add(1)
+		if now, err := readBy(m.group.view, advancedPages, merge.Drive); err == nil {
+			p.applied.Store(now)
+		}
 	}
+}
+
+func advancedPages(v kv.View, drive meta.DriveID) (uint64, error) {
+	merge, _, err := state.MergeInto(v, drive)
+	return merge.Advanced, err
 }
 
 // reopenSubtrees ends the sessions of subtrees whose root directory has come back with a new inode, as after

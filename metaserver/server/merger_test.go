@@ -3,11 +3,10 @@ package server
 import (
 	"context"
 	"fmt"
-	"slices"
 	"testing"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/kvtest"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -83,21 +82,9 @@ func TestLargeMergeReportsProgressAndCanBeInterrupted(t *testing.T) {
 }
 
 // watchKeys compares the pairs, so unlike a real watch it misses a write that changes nothing.
-func (g *memGroup) watchKeys(prefixes [][]byte) func() bool {
-	pairs := func() (list []string) {
-		for _, prefix := range prefixes {
-			err := g.store.View().Scan(prefix, kv.PrefixEnd(prefix), func(key, val []byte) bool {
-				list = append(list, string(key), string(val))
-				return true
-			})
-			if err != nil {
-				g.t.Fatal(err)
-			}
-		}
-		return list
-	}
-	before := pairs()
-	return func() bool { return slices.Equal(before, pairs()) }
+func (g *memGroup) watchKeys(prefixes [][]byte) func() ([]string, bool) {
+	before := g.store.View()
+	return func() ([]string, bool) { return kvtest.ChangedKeys(before, g.store.View(), prefixes), true }
 }
 
 func TestCommittedMergeIsFinishedByTheNextLeader(t *testing.T) {

@@ -33,7 +33,7 @@ func TestFamilyHistories(t *testing.T) {
 				if seed%4 >= 2 && step >= 100 && step%10 == 0 {
 					h.changeTimeline(pick(h.r, h.drives))
 				}
-				if seed%4 == 3 && step == 500 {
+				if seed%2 == 1 && step == 500 {
 					h.do(&RaiseVersion{Version: meta.ClusterV5})
 				}
 				if step%150 == 0 {
@@ -244,13 +244,13 @@ func (h *scenario) runMerge(target *modelDrive, from meta.Version, prefer meta.M
 		h.t.Fatal("a closed drive was changed")
 	}
 	reply, err := m.Stage(h.view(), prefer, h.now(), func(page *StagePatch) error {
-		if page.Commit && h.r.IntN(8) == 0 {
-			return errs.E("", errs.NotLeader, "", nil)
-		}
 		cut := h.r.IntN(len(page.Records) + 1)
 		h.do(&StagePatch{Drive: page.Drive, ID: page.ID, Records: page.Records[:cut]})
 		page.Records = page.Records[cut:]
 		h.background(pick(h.r, h.drives))
+		if page.Commit && h.r.IntN(6) == 0 {
+			return errs.E("", errs.NotLeader, "", nil)
+		}
 		h.do(page)
 		if !page.Commit {
 			h.counts["several pages"]++

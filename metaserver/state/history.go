@@ -5,7 +5,6 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -163,8 +162,17 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *la
 // keyPatchHistory is the key of the records in a patch that carry its changes for the history. The key is never stored.
 func keyPatchHistory() []byte { return []byte{history.Prefix} }
 
-// patchChanges is how many changes one of those records has.
-const patchChanges = 16
+// patchChangeBytes is the size of paths at which one of those records is full.
+const patchChangeBytes = 8 << 10
+
+// firstChanges returns the changes for the next record.
+func firstChanges(all []tree.NameChange) []tree.NameChange {
+	n := 0
+	for size := 0; n < len(all) && size < patchChangeBytes; n++ {
+		size += len(all[n].Op) + len(all[n].Path) + len(all[n].OldPath)
+	}
+	return all[:n]
+}
 
 // emitChanges returns a function for tree.MergePlan.OnChanges, which emits the records for the history.
 // It returns nil if the drive keeps no history. result must have the merge's conflicts.
@@ -174,7 +182,9 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 		return nil, err
 	}
 	return func(all []tree.NameChange) error {
-		for changes := range slices.Chunk(all, patchChanges) {
+		for len(all) > 0 {
+			changes := firstChanges(all)
+			all = all[len(changes):]
 			p := history.Patch{Author: cmp.Or(o.Author, "unknown"), Via: cmp.Or(o.Via, "merge"), Undone: history.UndoneBy(o.Revert, result), Changes: changes}
 			if err := emit(keyPatchHistory(), wire.Marshal(nil, recordVersion, &p)); err != nil {
 				return err
@@ -184,20 +194,29 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 	}, nil
 }
 
-// recordPatch removes the records for the history from a page, and adds their changes to the history.
-// At the first page it also takes the moment before the merge. These records precede all others in
-// a patch, so the history is complete before any file changes.
-func (x *Merge) recordPatch(tx kv.Tx, st tree.Stamp, page *StagePatch) error {
+// beginRecording returns the Recorder for a page of the patch, or nil if the drive keeps no history.
+// Until the first page has been applied, it also takes the moment before the merge, unless the history has that moment.
+func (x *Merge) beginRecording(tx kv.Tx, st tree.Stamp) (*history.Recorder, error) {
 	if st.Version < meta.ClusterV4 {
-		return nil
+		return nil, nil
 	}
 	t, err := history.Find(tx, x.Drive)
 	if !t.IsOn() {
-		return err
+		return nil, err
 	}
 	r := history.NewRecorder(tx, t, st.Now, nil)
 	if x.Advanced == 0 {
 		err = r.BeginPatch()
+	}
+	return r, err
+}
+
+// recordPatch removes the records for the history from a page, and adds their changes to the history.
+// These records precede all others in a patch, so the history is complete before any name changes.
+func (x *Merge) recordPatch(tx kv.Tx, st tree.Stamp, page *StagePatch) error {
+	r, err := x.beginRecording(tx, st)
+	if r == nil {
+		return err
 	}
 	for ; err == nil && len(page.Records) > 0 && bytes.Equal(page.Records[0].Key, keyPatchHistory()); page.Records = page.Records[1:] {
 		var p history.Patch

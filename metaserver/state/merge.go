@@ -1,6 +1,7 @@
 package state
 
 import (
+	"bytes"
 	"cmp"
 	"encoding/binary"
 	"fmt"
@@ -18,8 +19,9 @@ import (
 //
 //  1. BeginMerge closes the target drive. From then on, nothing else reads or changes its files.
 //  2. The leader plans a patch, outside the log (mergeplan.go), and stores it page by page with
-//     StagePatch. The last page commits the merge.
-//  3. Each AdvanceMerge applies one page, or discards one page if the merge was not committed.
+//     StagePatch. The last page commits the merge. From meta.ClusterV5, StagePatch writes the records
+//     of new files at once, since nothing leads to them yet (tree/newfiles.go).
+//  3. Each AdvanceMerge applies about a page of records, or discards a page if the merge was not committed.
 //     The last AdvanceMerge opens the drive.
 //
 // A new leader always continues with step 3, so the drive changes completely or not at all.
@@ -166,7 +168,7 @@ func (x *StagePatch) all(yield func(key, val []byte) bool) {
 	}
 }
 
-func (x *StagePatch) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+func (x *StagePatch) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	m, ok, err := MergeInto(tx, x.Drive)
 	if err != nil {
 		return nil, err
@@ -174,19 +176,59 @@ func (x *StagePatch) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, err
 	if !ok || m.ID != x.ID || m.Committed || m.Advanced > 0 {
 		return nil, errs.E("", errs.Unavailable, fmt.Sprintf("merge %x was abandoned after a change of leader", x.ID), nil)
 	}
-	if x.Commit {
+	if st.Version >= meta.ClusterV5 {
+		x, err = m.writeNewFiles(tx, st, *x)
+	}
+	if x.Commit && err == nil {
 		if x, err = m.storeReceipt(tx, *x); err != nil {
 			return nil, err
 		}
 	}
-	store(tx, keyPatch(m.Drive, m.Staged), x)
+	store(tx, keyPatch(m.Drive, m.Staged), x) // also after an error, so that what was written is discarded
 	m.Staged++
-	m.Committed = x.Commit
+	m.Committed = x.Commit && err == nil
 	store(tx, keyMerge(m.Drive), &m)
-	return nil, nil
+	return nil, err
 }
 
-// AdvanceMerge applies or discards the next page of a patch. The error errs.Again means that it
+// keyPatchNewFiles is the key of the first record in a stored page whose new files were written. That record has their ranges.
+func keyPatchNewFiles() []byte { return prefix(spacePatch) }
+
+// writeNewFiles writes the records of new files, and returns the page with their ranges in their place.
+func (x *Merge) writeNewFiles(tx kv.Tx, st tree.Stamp, page StagePatch) (*StagePatch, error) {
+	d, err := LoadDrive(tx, x.Drive)
+	if err == nil {
+		_, err = x.beginRecording(tx, st) // no moment may have the new files before the merge
+	}
+	if err != nil {
+		return &page, err
+	}
+	files, err := d.Space().NewFiles(tx, st, x.FirstGroup)
+	if err != nil {
+		return &page, err
+	}
+	rest := []Pair{{Key: keyPatchNewFiles()}}
+	for _, r := range page.Records {
+		if !files.Take(r.Key, r.Value) {
+			rest = append(rest, r)
+		}
+	}
+	if rest[0].Value = files.Ranges(); rest[0].Value == nil {
+		return &page, nil
+	}
+	page.Records = rest
+	return &page, files.Write()
+}
+
+// takeNewFiles removes the record that writeNewFiles has added to a page. It returns the ranges, or nil.
+func (x *StagePatch) takeNewFiles() (ranges []byte) {
+	if len(x.Records) > 0 && bytes.Equal(x.Records[0].Key, keyPatchNewFiles()) {
+		ranges, x.Records = x.Records[0].Value, x.Records[1:]
+	}
+	return ranges
+}
+
+// AdvanceMerge applies or discards the next pages of a patch. The error errs.Again means that it
 // has done so, and that more pages are left. After a success the merge is over, and the drive is open.
 type AdvanceMerge struct {
 	Drive meta.DriveID
@@ -204,13 +246,18 @@ func (x *AdvanceMerge) apply(machine *Machine, tx kv.Tx, st tree.Stamp) (meta.Re
 	if err != nil || !ok || m.ID != x.ID {
 		return nil, err
 	}
-	if m.Committed {
-		if err := m.applyPage(machine, tx, st); err != nil {
+	for left := patchPageBytes / 2; ; {
+		size, err := m.advance(machine, tx, st)
+		if err != nil {
+			if st.Version >= meta.ClusterV5 { // the earlier pages of this entry stay applied
+				store(tx, keyMerge(m.Drive), &m)
+			}
 			return nil, err
 		}
+		if left -= size; left <= 0 || m.Advanced >= m.Staged || st.Version < meta.ClusterV5 {
+			break
+		}
 	}
-	tx.Delete(keyPatch(m.Drive, m.Advanced))
-	m.Advanced++
 	if m.Advanced < m.Staged {
 		store(tx, keyMerge(m.Drive), &m)
 		return nil, errs.E("", errs.Again, mergeInProgress, nil)
@@ -222,18 +269,43 @@ func (x *AdvanceMerge) apply(machine *Machine, tx kv.Tx, st tree.Stamp) (meta.Re
 	return nil, layers.Release(tx, m.Source)
 }
 
-// applyPage first takes out the page's records for the change feed and for the history. The remaining records are the drive's own.
-func (x *Merge) applyPage(m *Machine, tx kv.Tx, st tree.Stamp) error {
+// pageOverhead is the work for a page without records, in bytes of records.
+const pageOverhead = 1 << 10
+
+// advance applies or discards one page, and returns a measure of the work in bytes of records.
+func (x *Merge) advance(m *Machine, tx kv.Tx, st tree.Stamp) (size int, _ error) {
 	var page StagePatch
 	d, driveErr := LoadDrive(tx, x.Drive)
 	_, err := load(tx, keyPatch(x.Drive, x.Advanced), &page)
-	if err := cmp.Or(driveErr, err); err != nil || len(page.Records) == 0 {
+	if err := cmp.Or(driveErr, err); err != nil {
+		return 0, err
+	}
+	size = pageOverhead + len(page.Records)*patchPageBytes/patchPageRecords
+	for k, val := range page.all {
+		size += len(k) + len(val)
+	}
+	if x.Committed {
+		err = x.applyPage(m, tx, st, &d, &page)
+	} else if ranges := page.takeNewFiles(); ranges != nil {
+		size, err = patchPageBytes, d.Space().DiscardNewFiles(tx, st, ranges)
+	}
+	if err == nil {
+		tx.Delete(keyPatch(x.Drive, x.Advanced))
+		x.Advanced++
+	}
+	return size, err
+}
+
+// applyPage first takes out the page's records for the change feed and for the history. The remaining records are the drive's own.
+func (x *Merge) applyPage(m *Machine, tx kv.Tx, st tree.Stamp, d *DriveState, page *StagePatch) error {
+	if len(page.Records) == 0 {
+		return nil
+	}
+	if err := m.tellPatch(tx, d, page); err != nil {
 		return err
 	}
-	if err := m.tellPatch(tx, &d, &page); err != nil {
-		return err
-	}
-	if err := x.recordPatch(tx, st, &page); err != nil {
+	page.takeNewFiles()
+	if err := x.recordPatch(tx, st, page); err != nil {
 		return err
 	}
 	return d.Space().ApplyPatch(tx, st, page.all)

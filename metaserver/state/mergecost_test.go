@@ -168,7 +168,7 @@ func (w *largeTreeWorld) merge(from meta.Version, o tree.MergeOptions) (c mergeC
 		w.must(err)
 	})
 	w.apply(Item{Internal: &begin})
-	o.Last.Confirm()
+	o.Last.Confirm(nil)
 	var pages []*StagePatch
 	w.view(func(v kv.View) {
 		v = costView{v, &c.plan}

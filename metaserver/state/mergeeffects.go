@@ -93,7 +93,7 @@ func (e *MergeEffects) Add(page *StagePatch) error {
 }
 
 func (e *MergeEffects) add(key, val []byte) error {
-	if e.tooLarge = len(e.patch.Entries)+len(e.patch.Inodes) > maxMergeEffects; e.tooLarge {
+	if e.tooLarge = max(len(e.patch.Entries), e.patch.Created)+len(e.patch.Inodes) > maxMergeEffects; e.tooLarge { // a new inode will get an entry
 		return nil
 	}
 	return e.patch.Add(key, val)

@@ -4,10 +4,12 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"path"
+	"reflect"
 	"strings"
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/testing/kvtest"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
@@ -20,12 +22,15 @@ type mergeWorld struct {
 	*scenario
 	drives  map[string]*modelDrive
 	request uint64 // of the next merges
-	merges  int
+
+	meanwhile func(target *modelDrive) // runs between the prediction and the beginning of a merge
 }
 
-func newMergeWorld(t *testing.T) *mergeWorld {
+func newMergeWorld(t *testing.T) *mergeWorld { return newMergeWorldAt(t, meta.MaxClusterVersion) }
+
+func newMergeWorldAt(t *testing.T, version meta.ClusterVersion) *mergeWorld {
 	h := &scenario{world: newWorld(t, 1), blocks: map[chunk.BlockID]string{}, counts: map[string]int{}}
-	h.do(&RaiseVersion{Version: meta.ClusterV4})
+	h.do(&RaiseVersion{Version: version})
 	h.do(&InitDrive{Drive: 1, Name: "P"})
 	return &mergeWorld{scenario: h, drives: map[string]*modelDrive{"P": h.add(&modelDrive{id: 1})}}
 }
@@ -84,23 +89,46 @@ func (w *mergeWorld) mergeInto(target string, o tree.MergeOptions) meta.MergeRep
 func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOptions) meta.MergeReply {
 	w.t.Helper()
 	begin := BeginMerge{Drive: d.id, ID: 1, From: from, Request: w.request}
-	if w.merges++; w.merges%2 == 0 { // as on a leader that reuses its prediction
-		o.Last = new(tree.LastPlan)
-		_, err := PredictMerge(w.view(), begin, o, w.now(), nil)
-		w.must(err)
-		o.Last.Confirm()
+	last, before := new(tree.LastPlan), w.view()
+	o.Last = last
+	_, err := PredictMerge(before, begin, o, w.now(), nil)
+	w.must(err)
+	if w.meanwhile != nil {
+		w.meanwhile(d)
 	}
 	w.do(&begin)
+	last.Confirm(kvtest.ChangedKeys(before, w.view(), w.space(d).PlannedKeys()))
 	m, _, err := MergeInto(w.view(), d.id)
 	w.must(err)
-	reply, err := m.StageIf(w.view(), o, w.now(), nil, func(page *StagePatch) error { w.do(page); return nil })
-	w.must(err)
+	now := w.now()
+	stage := func(last *tree.LastPlan) (pages []*StagePatch, reply meta.MergeReply) {
+		o.Last = last
+		reply, err := m.StageIf(w.view(), o, now, nil, func(page *StagePatch) error {
+			pages = append(pages, page)
+			return nil
+		})
+		w.must(err)
+		return pages, reply
+	}
+	pages, reply := stage(last)
+	if newPages, newReply := stage(nil); !reflect.DeepEqual(pages, newPages) || !reflect.DeepEqual(reply, newReply) {
+		w.t.Fatalf("with the prediction the reply is %+v, and the patch is not that of a new plan, which gives %+v", reply, newReply)
+	}
+	for _, page := range pages {
+		w.do(page)
+	}
+	w.finishMerge(d)
+	return reply
+}
+
+// finishMerge applies or discards the staged pages, and checks the result's records.
+func (w *mergeWorld) finishMerge(d *modelDrive) {
+	w.t.Helper()
 	for w.internal(&AdvanceMerge{Drive: d.id, ID: 1}).Err != nil {
 	}
 	w.must(w.space(d).Check(w.view(), w.problem))
 	w.must(tree.CheckBlocks(w.view(), w.problem))
 	w.must(CheckFamilies(w.view(), w.problem))
-	return reply
 }
 
 // listing has the regular files of a drive, with the text on one line and * if they are executable.
@@ -190,7 +218,7 @@ func (w *mergeWorld) deleteDrives() {
 func TestMergesInBothDirections(t *testing.T) {
 	for seed := range uint64(testsize.Of(10, 500)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
-			w := newMergeWorld(t)
+			w := newMergeWorldAt(t, meta.ClusterV4+meta.ClusterVersion(min(seed%3, 1)))
 			w.r = rand.New(rand.NewPCG(seed, 3))
 			read := func(name string) *modelDrive {
 				d := w.drives[name]
@@ -214,7 +242,14 @@ func TestMergesInBothDirections(t *testing.T) {
 				change("P", w.r.IntN(10))
 				change("F", w.r.IntN(10))
 				side := pick(w.r, []string{"ours", "theirs"})
+				w.meanwhile = func(target *modelDrive) {
+					target.files, _ = w.read(w.space(target))
+					for range w.r.IntN(3) {
+						w.changeFiles(target)
+					}
+				}
 				w.play(pick(w.r, []string{"merge ", "merge exclude=b ", "update markers ", "update exclude=a* "}) + side)
+				w.meanwhile = nil
 				w.compareQuotasWithWalk(read("P"))
 				if w.r.IntN(2) == 0 {
 					conflicts := w.play("update " + side)

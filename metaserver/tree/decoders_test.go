@@ -23,6 +23,7 @@ func FuzzDecoders(f *testing.F) {
 		new(freed),
 		new(record.Inode),
 		new(record.MergeMark),
+		new(newRanges),
 		new(orphan),
 		new(Relocation),
 		new(repair),

@@ -75,6 +75,8 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 	o, family := cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}}), newFamily(v)
 	if again := o.Last.reuse(v, m, base); again != nil {
 		return again, nil
+	} else if o.Last != nil {
+		family.reads = newPlanReads(m.Ours.point())
 	}
 	plan, err := planner.Merge{
 		Base: base, Ours: m.Ours.point(), Theirs: m.Theirs.point(), Rollback: m.isRollback(), Undo: m.Revert.undo(),

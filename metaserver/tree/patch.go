@@ -110,14 +110,24 @@ func (s Space) ApplyPatch(tx kv.Tx, st Stamp, records iter.Seq2[[]byte, []byte])
 	if err := u.loadCounters(); err != nil {
 		return err
 	}
+	if u.layered == nil || st.Version < meta.ClusterV5 {
+		return u.applyPatch(records)
+	}
+	u.layered.Defer() // fills the index with fewer and larger pages
+	err := u.applyPatch(records)
+	flushErr := u.layered.Flush(tx) // also after an error, because what has been written stays
+	return cmp.Or(err, flushErr)
+}
+
+func (u *unit) applyPatch(records iter.Seq2[[]byte, []byte]) error {
 	for k, val := range records {
-		if bytes.HasPrefix(k, s.quotaKeys()) {
+		if bytes.HasPrefix(k, u.quotaKeys()) {
 			if err := u.patchQuota(k, val); err != nil {
 				return err
 			}
 			continue
 		}
-		erased, err := s.isErasedMark(tx, k)
+		erased, err := u.isErasedMark(u.store, k)
 		switch {
 		case erased:
 			continue
@@ -128,7 +138,7 @@ func (s Space) ApplyPatch(tx kv.Tx, st Stamp, records iter.Seq2[[]byte, []byte])
 		case k[0] == prefixOrphan:
 			var o orphan
 			err = decode(k, val, &o)
-			o.Since = st.Index
+			o.Since = u.st.Index
 			val = encode(&o)
 			u.set(u.unresolvedKey(o.Since, meta.Ino(keyInt(k, 1))), []byte{recordVersion})
 		}
@@ -148,8 +158,6 @@ func (u *unit) countPatchedInode(k, val []byte) error {
 		u.count.Files++
 	}
 	err = cmp.Or(err, decode(k, val, &n))
-	u.count.Bytes += n.Bytes - old.Bytes
-	u.count.NextContent = max(u.count.NextContent, n.Content+1)
-	u.dirty = true
+	u.countInode(&n, 0, n.Bytes-old.Bytes)
 	return err
 }

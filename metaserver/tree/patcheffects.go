@@ -2,6 +2,7 @@ package tree
 
 import (
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -12,6 +13,7 @@ type PatchEffects struct {
 
 	Entries []ChangedEntry
 	Inodes  []ChangedInode // that exist before the patch; one may be listed several times
+	Created int            // the number of new inodes
 }
 
 // ChangedEntry is a name that a patch adds, removes or gives to another inode. 0 means none.
@@ -30,7 +32,7 @@ type ChangedInode struct {
 
 // NewPatchEffects starts with no records. v is the state before the patch.
 func NewPatchEffects(s Space, v kv.View) *PatchEffects {
-	return &PatchEffects{space: s, view: s.view(v)}
+	return &PatchEffects{space: s, view: s.view(layers.NewReadAhead(v))}
 }
 
 // Add takes the next record.
@@ -49,6 +51,9 @@ func (e *PatchEffects) Add(k, val []byte) error {
 		ino := meta.Ino(keyInt(k, 1))
 		exists, err := get(e.view, e.space.inodeKey(ino), &before)
 		if err != nil || !exists {
+			if k[0] == prefixInode {
+				e.Created++
+			}
 			return err
 		}
 		after := before

@@ -14,24 +14,21 @@ import (
 // The paths in the planner's decisions will not do. If theirs renames /d to /x and removes /x/f, the
 // planner removes "/x/f", a path that exists at no time. The history must show that /d/f was removed.
 type patchNames struct {
-	patch        *planner.Patch
-	ours         *PathFinder                      // knows the paths before the patch
-	taken, given map[planner.Place]*planner.Inode // the inodes that lose and gain each name
-	arrivals     map[meta.Ino]planner.Place       // the last name that each inode gains
-	dirsAfter    map[meta.Ino]string
-	err          error
+	patch     *planner.Patch
+	ours      *PathFinder                // knows the paths before the patch
+	arrivals  map[meta.Ino]planner.Place // the last name that each directory gains
+	dirsAfter map[meta.Ino]string
+	err       error
 }
 
 func newPatchNames(ours *version, patch *planner.Patch) *patchNames {
 	p := &patchNames{
-		patch: patch, ours: NewPathFinder(ours.v, ours.Space, nil), taken: map[planner.Place]*planner.Inode{}, given: map[planner.Place]*planner.Inode{},
+		patch: patch, ours: NewPathFinder(ours.v, ours.Space, nil),
 		arrivals: map[meta.Ino]planner.Place{}, dirsAfter: map[meta.Ino]string{meta.RootIno: ""},
 	}
 	for _, e := range patch.Names {
-		if e.Given {
-			p.given[e.At], p.arrivals[e.Inode.Ino] = e.Inode, e.At
-		} else if p.given[e.At] == nil {
-			p.taken[e.At] = e.Inode
+		if e.Given && e.Inode.Result().IsDir() {
+			p.arrivals[e.Inode.Ino] = e.At
 		}
 	}
 	return p
@@ -71,7 +68,7 @@ func (p *patchNames) checkWithin(root string) error {
 		if e.Given {
 			return !planner.Within(p.after(e.At), root)
 		}
-		return p.taken[e.At] != nil && !planner.Within(p.before(e.At), root)
+		return e.Old != nil && !planner.Within(p.before(e.At), root)
 	})
 	if !outside || p.err != nil {
 		return p.err
@@ -84,7 +81,7 @@ func (p *patchNames) checkWithin(root string) error {
 func (p *patchNames) changes() (list []NameChange, _ error) {
 	departed := map[*planner.Inode]planner.Place{} // the old name of each renamed inode
 	for _, e := range p.patch.Names {
-		if n := e.Inode; p.given[e.At] == nil && len(n.Links) == 1 && n.Old != nil && !n.Old.IsLinked() {
+		if n := e.Inode; e.New == nil && len(n.Links) == 1 && n.Old != nil && !n.Old.IsLinked() {
 			departed[n] = e.At
 		}
 	}
@@ -93,16 +90,16 @@ func (p *patchNames) changes() (list []NameChange, _ error) {
 		c := NameChange{Op: meta.Written, Dir: n.Result().IsDir()}
 		origin, renamed := departed[n]
 		switch {
-		case p.given[e.At] == nil && !renamed:
+		case e.New == nil && !renamed:
 			list = append(list, NameChange{Op: meta.Removed, Path: p.before(e.At), Dir: c.Dir})
 			continue
-		case !e.Given || p.given[e.At] != n: // the edit that gives the name its final inode describes it
+		case !e.Given || e.New != n: // the edit that gives the name its final inode describes it
 			continue
 		case renamed:
 			c.Op, c.OldPath = meta.Renamed, p.before(origin)
-		case p.taken[e.At] == nil:
+		case e.Old == nil:
 			c.Op = meta.Created
-		case p.taken[e.At] != n: // another inode replaces the file, which counts as a write
+		case e.Old != n: // another inode replaces the file, which counts as a write
 		case n.Source == nil || planner.SameState(n.Old, n.Source):
 			continue
 		case planner.SameContent(n.Old, n.Source):

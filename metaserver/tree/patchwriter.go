@@ -64,17 +64,7 @@ func (w *patchWriter) write(patch *planner.Patch) error {
 	for i := 0; i < len(patch.Inodes) && w.err == nil; i++ {
 		w.writeInode(patch.Inodes[i])
 	}
-	entries := make(map[string][]byte, len(patch.Entries))
-	for at, n := range patch.Entries { // the keys are sorted below
-		var val []byte
-		if n != nil {
-			val = encode(&entry{Ino: n.Ino, Type: n.Result().Mode & meta.ModeType})
-		}
-		entries[string(w.ours.entryKey(at.Dir, at.Name))] = val
-	}
-	for _, k := range slices.Sorted(maps.Keys(entries)) {
-		w.update([]byte(k), entries[k])
-	}
+	w.writeEntries(patch.Entries)
 	if w.quotas != nil {
 		w.quotas.write(w)
 	}
@@ -92,15 +82,34 @@ func (w *patchWriter) write(patch *planner.Patch) error {
 	return w.err
 }
 
+// writeEntries emits the entries in the order of their keys, in which the store takes them fastest.
+func (w *patchWriter) writeEntries(entries []*planner.Entry) {
+	var edits []edit
+	for _, e := range entries {
+		if e.Old == e.New {
+			continue
+		}
+		var val []byte
+		if e.New != nil {
+			val = encode(&entry{Ino: e.New.Ino, Type: e.New.Result().Mode & meta.ModeType})
+		}
+		edits = append(edits, edit{w.ours.entryKey(e.At.Dir, e.At.Name), val})
+	}
+	slices.SortFunc(edits, func(a, b edit) int { return bytes.Compare(a.key, b.key) })
+	for _, e := range edits {
+		w.set(e.key, e.val)
+	}
+}
+
 // writeInode starts from our record, so the inode keeps what belongs to this drive, such as its content id.
 func (w *patchWriter) writeInode(p *planner.Inode) {
-	old := inode{Attr: meta.Attr{Ino: p.Ino, Nlink: 2}}
+	old, oldXattrs := inode{Attr: meta.Attr{Ino: p.Ino, Nlink: 2}}, ""
 	if p.Old != nil {
-		old = p.Old.Inode
+		old, oldXattrs = p.Old.Inode, p.Old.AllXattrs
 	}
 	n := old
 	if p.Source != nil {
-		if p.Old == nil || p.Old.AllXattrs != p.Source.AllXattrs {
+		if oldXattrs != p.Source.AllXattrs {
 			w.copyXattrs(&n, p.Source)
 		}
 		copyAttributes(&n, &p.Source.Inode)
@@ -132,17 +141,17 @@ func (w *patchWriter) writeLinks(n *inode, p *planner.Inode) {
 	if p.Old != nil && p.Old.Parent == 0 {
 		before, err := w.ours.Parents(&p.Old.Inode)
 		w.fail(err)
-		for _, dir := range slices.Sorted(maps.Keys(before)) {
-			w.set(w.ours.parentKey(n.Ino, dir), nil)
+		for _, link := range before {
+			w.set(w.ours.parentKey(n.Ino, link.Dir), nil)
 		}
 	}
 	n.Nlink, n.Parent = 0, 0
-	for _, dir := range dirsOf(p) {
-		n.Nlink += p.Links[dir]
+	for _, link := range p.Links {
+		n.Nlink += link.Names
 		if len(p.Links) == 1 && n.Nlink == 1 {
-			n.Parent = dir
+			n.Parent = link.Dir
 		} else {
-			w.set(w.ours.parentKey(n.Ino, dir), encode(&count{p.Links[dir]}))
+			w.set(w.ours.parentKey(n.Ino, link.Dir), encode(&count{link.Names}))
 		}
 	}
 	if p.Last.Name != "" {

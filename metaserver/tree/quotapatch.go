@@ -3,8 +3,6 @@ package tree
 import (
 	"cmp"
 	"fmt"
-	"maps"
-	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/internal/planner"
@@ -33,7 +31,12 @@ func newQuotaPatch(ours *version, inodes []*planner.Inode) *quotaPatch {
 }
 
 // dirsOf returns the directories in which an inode has a name after the patch.
-func dirsOf(p *planner.Inode) []meta.Ino { return slices.Sorted(maps.Keys(p.Links)) }
+func dirsOf(p *planner.Inode) (dirs []meta.Ino) {
+	for _, link := range p.Links {
+		dirs = append(dirs, link.Dir)
+	}
+	return dirs
+}
 
 func (q *quotaPatch) err() error { return cmp.Or(q.before.err, q.after.err) }
 

@@ -69,6 +69,7 @@ var records = []struct {
 	{"Conversions", func() wire.Message { return &Conversions{} }, []wire.Message{
 		&Conversions{[]Conversion{{chunk.BlockID{1}, 2, 3, []chunk.ServerID{4}, chunk.Layout{Tag: 5, Bucket: "s3://cold", Sums: []uint32{6}}}}}}},
 	{"DiscardedObject", func() wire.Message { return &DiscardedObject{} }, []wire.Message{&DiscardedObject{Bucket: "s3://cold", Since: birth}}},
+	{"newRanges", func() wire.Message { return &newRanges{} }, []wire.Message{&newRanges{{[]byte("D1"), []byte("D2")}, {[]byte("E1"), []byte("E1")}, {[]byte("I1"), []byte("I3")}}}},
 	{"surplus", func() wire.Message { return &surplus{} }, []wire.Message{&surplus{birth}}},
 	{"totals", func() wire.Message { return &totals{} }, []wire.Message{&totals{1, 1 << 50}}},
 }

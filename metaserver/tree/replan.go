@@ -9,13 +9,14 @@ import (
 )
 
 // LastPlan carries a plan from one view of the store to a later one. The leader plans a merge while
-// the target is open, and needs the plan again after it has closed the target. If no file has changed
-// in between, the decisions still hold, and only the patch is made from the later view.
+// the target is open, and needs the plan again after it has closed the target. If nothing that the plan
+// has read was written in between, the decisions still hold, and only the patch is made from the later view.
 // The zero value has no plan.
 type LastPlan struct {
 	plan      *MergePlan
 	base      planner.Base
 	confirmed bool
+	written   []string
 }
 
 // PlannedKeys returns the prefixes of the drive's keys on which the decisions of a merge depend. Extents are
@@ -27,17 +28,17 @@ func (s Space) PlannedKeys() (prefixes [][]byte) {
 	return prefixes
 }
 
-// Confirm lets the next Merge.Plan use the plan. The caller must know that none of the PlannedKeys of
-// the source and the target were written between the two views.
-func (l *LastPlan) Confirm() { l.confirmed = true }
+// Confirm lets the next Merge.Plan use the plan if it still holds. written must have all PlannedKeys of
+// the source and the target that were written between the two views.
+func (l *LastPlan) Confirm(written []string) { l.confirmed, l.written = true, written }
 
 func (l *LastPlan) keep(plan *MergePlan, base planner.Base) {
 	if l != nil {
-		*l = LastPlan{plan: plan, base: base}
+		*l, plan.family.reads.ended = LastPlan{plan: plan, base: base}, true
 	}
 }
 
-// reuse returns the confirmed plan for the view v, or nil if m has other sides. It empties l, which may be nil.
+// reuse returns the confirmed plan for the view v, or nil if m has other sides or the plan is outdated. It empties l, which may be nil.
 func (l *LastPlan) reuse(v kv.View, m Merge, base planner.Base) *MergePlan {
 	if l == nil {
 		return nil
@@ -48,13 +49,18 @@ func (l *LastPlan) reuse(v kv.View, m Merge, base planner.Base) *MergePlan {
 		return nil
 	}
 	family, plan := last.plan.family, last.plan.plan
-	family.store, family.ahead = v, layers.ReadAhead{}
+	family.store = layers.NewReadAhead(v)
 	for at, version := range family.opened {
 		space := version.Space
 		if m.Revert == nil && at == last.plan.merge.Theirs.point() {
 			space.Pin = m.Theirs.Pin
 		}
 		*version = *family.open(space)
+	}
+	if !family.reads.holdAfter(last.written, family.version(m.Ours.point())) {
+		return nil
+	} else if len(last.written) > 0 {
+		plan.ForgetTarget()
 	}
 	if plan.Mark != nil {
 		plan.Mark.Point = m.Theirs.point()

@@ -10,12 +10,14 @@ import (
 
 // family implements planner.Family. It opens each version once.
 type family struct {
-	store  kv.View // of the whole group
+	store  *layers.ReadAhead // of the whole group
 	opened map[layers.Point]*version
-	ahead  layers.ReadAhead
+	reads  *planReads // nil unless the plan is kept for a later view
 }
 
-func newFamily(v kv.View) *family { return &family{store: v, opened: map[layers.Point]*version{}} }
+func newFamily(v kv.View) *family {
+	return &family{store: layers.NewReadAhead(v), opened: map[layers.Point]*version{}}
+}
 
 func (f *family) version(at layers.Point) *version {
 	if f.opened[at] == nil {
@@ -26,13 +28,21 @@ func (f *family) version(at layers.Point) *version {
 
 func (f *family) open(s Space) *version {
 	opened := s.open(f.store)
-	f.ahead.Attach(layered(opened.v))
+	opened.listings = map[meta.Ino]*listing{}
 	return opened
 }
 
-func (f *family) Open(at layers.Point) planner.Version { return f.version(at) }
+func (f *family) Open(at layers.Point) planner.Version {
+	if f.reads.covers(at) {
+		return notedVersion{f.version(at), f.reads}
+	}
+	return f.version(at)
+}
 
 func (f *family) EachChange(old, new layers.Point, fn func(ino meta.Ino, name string) error) error {
+	if old != new && (f.reads.covers(old) || f.reads.covers(new)) {
+		f.reads.everything = true
+	}
 	for _, prefix := range []byte{prefixEntry, prefixInode, prefixXattr} {
 		err := layers.Changes(layered(f.version(old).v), layered(f.version(new).v), prefix, func(k []byte) error {
 			if prefix == prefixEntry {
@@ -50,10 +60,11 @@ func (f *family) EachChange(old, new layers.Point, fn func(ino meta.Ino, name st
 // version is a Space together with its view of the store. It implements planner.Version, which describes its methods.
 type version struct {
 	Space
-	v kv.View
+	v        kv.View
+	listings map[meta.Ino]*listing // nil if the view may change
 }
 
-func (s Space) open(v kv.View) *version { return &version{s, s.view(v)} }
+func (s Space) open(v kv.View) *version { return &version{Space: s, v: s.view(v)} }
 
 func (s Space) point() layers.Point { return layers.Point{Layer: s.Layer, Pin: s.Pin} }
 
@@ -70,30 +81,16 @@ func (s *version) LargeXattrs(n *record.Inode) (map[string]string, error) {
 	})
 }
 
-func (s *version) Lookup(dir meta.Ino, name string) (meta.Ino, error) {
-	e, _, err := s.entry(s.v, dir, name)
-	return e.Ino, err
-}
-
-func (s *version) EachEntry(dir meta.Ino, fn func(name string, ino meta.Ino) error) error {
-	return scanPrefix(s.v, key(prefixEntry, uint64(s.Layer), uint64(dir)), func(k, val []byte) error {
-		var e entry
-		if err := decode(k, val, &e); err != nil {
-			return err
-		}
-		return fn(entryName(k), e.Ino)
-	})
-}
-
-func (s *version) Parents(n *record.Inode) (map[meta.Ino]uint32, error) {
+func (s *version) Parents(n *record.Inode) (links planner.Links, _ error) {
 	if n.Parent != 0 {
-		return map[meta.Ino]uint32{n.Parent: 1}, nil
+		return planner.Links{{Dir: n.Parent, Names: 1}}, nil
 	}
-	links, prefix := map[meta.Ino]uint32{}, key(prefixParent, uint64(s.Layer), uint64(n.Ino))
-	return links, scanRecords(s.v, prefix, kv.PrefixEnd(prefix), func(k []byte, c *count) bool {
-		links[meta.Ino(keyInt(k, 2))] = c.N
+	prefix := key(prefixParent, uint64(s.Layer), uint64(n.Ino))
+	err := scanRecords(s.v, prefix, kv.PrefixEnd(prefix), func(k []byte, c *count) bool {
+		links = append(links, planner.Link{Dir: meta.Ino(keyInt(k, 2)), Names: c.N})
 		return true
 	})
+	return links, err
 }
 
 func (s *version) HintedName(n *record.Inode) (string, error) { return s.hintedName(s.v, n) }

@@ -24,6 +24,8 @@ type model struct {
 	pins   []*modelState // one for each reference
 	booked map[string]int
 	serial int
+
+	written [modelKeys]bool // by any head
 }
 
 type modelState struct {
@@ -237,8 +239,12 @@ func (m *model) step() {
 	case n < 56:
 		m.prune()
 	case n < 80:
+		write := m.open(head).Write
+		if !m.written[key] {
+			write, m.written[key] = m.open(head).Insert, true
+		}
 		head.values[key] = fmt.Sprint(m.r.IntN(4))
-		m.must(m.open(head).Write(m.tx, modelKey(head.at.Layer, key), []byte(head.values[key]), m.book))
+		m.must(write(m.tx, modelKey(head.at.Layer, key), []byte(head.values[key]), m.book))
 	default:
 		delete(head.values, key)
 		m.must(m.open(head).Write(m.tx, modelKey(head.at.Layer, key), nil, m.book))

@@ -42,10 +42,10 @@ func TestReadAheadChangesNoAnswer(t *testing.T) {
 		}
 		m.pin(head)
 	}
-	var ahead ReadAhead
+	ahead := NewReadAhead(m.tx)
 	for _, s := range append(m.pins, head) {
 		plain, cached := m.open(s), m.open(s)
-		ahead.Attach(cached)
+		cached.Store = ahead
 		for range 1000 {
 			key := randomKey(s.at.Layer)
 			hi := numberedKey(key[0], s.at.Layer, binary.BigEndian.Uint64(key[layerEnd:])+1+m.r.Uint64N(3))
@@ -66,25 +66,56 @@ func TestReadAheadChangesNoAnswer(t *testing.T) {
 	}
 }
 
-// A few lookups in a large directory do not read all of it, and many lookups read it once.
-func TestReadAheadCostsLittleInLargeGroups(t *testing.T) {
-	const entries = 20_000
-	m := &model{t: t, tx: kv.NewMem().Begin()}
-	for i := range uint64(entries) {
-		m.tx.Set(numberedKey('D', 1, 7, i+1), []byte("entry"))
+// countingStore counts the searches, and the pairs that scans pass.
+type countingStore struct {
+	kv.View
+	searches, pairs int
+}
+
+func (s *countingStore) Get(key []byte) ([]byte, bool, error) {
+	s.searches++
+	return s.View.Get(key)
+}
+
+func (s *countingStore) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
+	s.searches++
+	return s.View.Scan(lo, hi, func(key, val []byte) bool {
+		s.pairs++
+		return fn(key, val)
+	})
+}
+
+func TestReadAheadCost(t *testing.T) {
+	const records = 50_000
+	tx := kv.NewMem().Begin()
+	inode := func(i int) []byte { return numberedKey('I', 1, uint64(i)) }
+	entry := func(i int) []byte { return numberedKey('D', 1, 7, uint64(i)) }
+	for i := range records {
+		tx.Set(inode(i), make([]byte, 70))
+		tx.Set(entry(i), []byte("entry"))
 	}
-	m.pin(&modelState{at: Point{1, Head}})
-	for lookups, most := range map[uint64]int{5: 500, entries: 3 * entries} {
-		v, counter := m.open(m.pins[0]), &limitedStore{m.tx, 10 * entries}
-		v.Store = counter
-		new(ReadAhead).Attach(v)
-		for i := range lookups {
-			if _, found, err := v.Get(numberedKey('D', 1, 7, i+1)); !found {
-				t.Fatalf("entry %d: %v", i, err)
+	shuffled := rand.New(rand.NewPCG(1, 2)).Perm(records)
+	for _, c := range []struct {
+		name            string
+		key             func(int) []byte
+		order           []int
+		searches, pairs int
+	}{
+		{"a few inodes", inode, shuffled[:50], 50, 0},
+		{"scattered inodes", inode, shuffled[:1000], 1100, 5000},
+		{"all inodes in order", inode, slices.Sorted(slices.Values(shuffled)), records / 100, records + 200},
+		{"some names of a large directory", entry, shuffled[:1000], 1100, 6000},
+		{"all names of a large directory", entry, shuffled, records / 4, records + 1000},
+	} {
+		store := &countingStore{View: tx}
+		ahead := NewReadAhead(store)
+		for _, i := range c.order {
+			if _, found, err := ahead.Get(c.key(i)); !found {
+				t.Fatalf("%s: record %d: %v", c.name, i, err)
 			}
 		}
-		if scanned := 10*entries - counter.left; scanned > most || scanned < int(lookups) {
-			t.Errorf("%d lookups have scanned %d records", lookups, scanned)
+		if store.searches > c.searches || store.pairs > c.pairs {
+			t.Errorf("%s: %d searches have passed %d pairs", c.name, store.searches, store.pairs)
 		}
 	}
 }

@@ -2,6 +2,7 @@ package layers
 
 import (
 	"bytes"
+	"errors"
 
 	"agentdrive/internal/kv"
 )
@@ -96,13 +97,39 @@ func (l level) cursors(lo, hi []byte) [2]cursor {
 func (v *View) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 	if !isVersioned(lo) {
 		return v.Store.Scan(lo, hi, fn)
-	} else if g := v.groupOf(lo); g.reaches(hi) {
-		g.scan(lo, hi, fn)
-		return nil
 	} else if v.isFlat() {
 		return v.Store.Scan(lo, hi, func(key, val []byte) bool { return fn(key, Value(key, val)) })
 	}
 	return v.merge(lo, hi, func(key, val []byte) bool { return len(val) == 0 || fn(key, val) })
+}
+
+// ScanWithin is Scan for a caller that has another way if the range is large. It gives up after passing limit stored
+// records, which may be tombstones or the undo records of other pins, and reports whether it has reached the end.
+func (v *View) ScanWithin(lo, hi []byte, limit int, fn func(key, val []byte) bool) (complete bool, err error) {
+	limited := View{Store: &limitedStore{v.Store, limit}, chain: v.chain}
+	if err = limited.Scan(lo, hi, fn); errors.Is(err, errScanLimit) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+var errScanLimit = errors.New("the scans have passed too many records")
+
+// limitedStore fails when its scans have passed a number of records.
+type limitedStore struct {
+	kv.View
+	left int
+}
+
+func (s *limitedStore) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
+	err := s.View.Scan(lo, hi, func(key, val []byte) bool {
+		s.left--
+		return s.left >= 0 && fn(key, val)
+	})
+	if err == nil && s.left < 0 {
+		return errScanLimit
+	}
+	return err
 }
 
 // CountHidden counts the keys of a versioned range that Scan would pass without showing them, such as

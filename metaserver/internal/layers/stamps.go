@@ -145,7 +145,7 @@ func namesIn(key, page []byte) (names []listedName, _ error) {
 
 // eachListed lists the names of one first byte in the pages of a pin.
 func (x *Layer) eachListed(store kv.View, prefix byte, pin Pin, fn func(name []byte) error) error {
-	if !x.Stamped || !mayStamp(prefix) {
+	if !mayStamp(prefix) {
 		return nil
 	}
 	return Each(store, pageKey(x.ID, pin), indexKey(x.ID, pin, []byte{pageName + 1}), func(key, page []byte) error {

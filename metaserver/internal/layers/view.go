@@ -12,8 +12,7 @@ import (
 // through. A View is valid until a pin is added or released, or a shortcut is discarded.
 type View struct {
 	Store kv.View
-	chain []level    // the layer, then its bases
-	ahead *ReadAhead // may be nil
+	chain []level // the layer, then its bases
 
 	// NeverInherited, if set, reports keys that no base can have. Reads and writes of them skip the bases.
 	NeverInherited func(key []byte) bool
@@ -52,9 +51,6 @@ func (v *View) isFlat() bool { return len(v.chain) == 1 && v.chain[0].pin == Hea
 func (v *View) Get(key []byte) ([]byte, bool, error) {
 	if !isVersioned(key) {
 		return v.Store.Get(key)
-	}
-	if g := v.groupOf(key); g != nil {
-		return g.get(key)
 	}
 	chain := v.chain
 	if chain[0].pin == Head && layerOf(key) == v.Layer().ID { // the key is the head's, which saves building it
@@ -213,7 +209,7 @@ func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
 	if err != nil || old.equal(next) {
 		return err
 	}
-	stamped := l.Stamped && mayStamp(key[0])
+	stamped := l.Stamped && mayStamp(key[0]) || old.after > 0
 	if stamped {
 		next.after = l.Newest
 	}
@@ -238,6 +234,18 @@ func (v *View) Write(tx kv.Tx, key, val []byte, book Ledger) error {
 	return err
 }
 
+// Insert is Write for an entry, an extent or an inode whose key neither the layer nor its bases have ever had.
+// It needs meta.ClusterV5, because it stamps the value in any layer. The key then has a stamp until it is deleted.
+func (v *View) Insert(tx kv.Tx, key, val []byte, book Ledger) error {
+	book(key[0], val, +1)
+	v.buffer = version{true, val, v.Layer().Newest}.appendTo(v.buffer[:0])
+	tx.Insert(key, v.buffer)
+	if v.Layer().Newest == 0 {
+		return nil
+	}
+	return v.list(tx, key, false)
+}
+
 // saveOld makes old the undo record of the newest pin, unless that has one.
 func (x *Layer) saveOld(tx kv.Tx, name []byte, old, next version, book Ledger) error {
 	saved, pin, err := level{x, x.Newest}.undo(tx, name)
@@ -247,7 +255,7 @@ func (x *Layer) saveOld(tx kv.Tx, name []byte, old, next version, book Ledger) e
 	case pin == 0:
 		putUndo(tx, x.ID, name, x.Newest, old)
 		return nil
-	case x.Released == 0 && next.after == 0 && saved.equal(next): // a temporary file leaves no trace
+	case x.Released == 0 && next.after == 0 && saved.after == 0 && saved.equal(next): // a temporary file leaves no trace
 		deleteUndo(tx, x.ID, name, pin)
 		book.add(name, saved, -1)
 	}

@@ -189,9 +189,9 @@ func (s *suspects) climb(new side, ino meta.Ino) {
 	}
 	parents, err := new.version.Parents(&f.Inode)
 	new.store.fail(err)
-	for dir := range parents { // the order does not matter, because namesIn sorts the names
-		s.files[dir] = append(s.files[dir], f)
-		s.climb(new, dir)
+	for _, link := range parents {
+		s.files[link.Dir] = append(s.files[link.Dir], f)
+		s.climb(new, link.Dir)
 	}
 }
 

@@ -25,7 +25,7 @@ type BlockReader interface {
 // Contents reads the bytes of files, and remembers bytes and digests by content stamp.
 //
 // The leader plans a merge while the target is open, and again after it has closed the target if files
-// have changed meanwhile. Both plans share a Contents, so the second reads only what was written in between,
+// that matter have changed meanwhile. Both plans share a Contents, so the second reads only what was written in between,
 // and the target is closed briefly. Stamps are unique only in a family, so a Contents serves one
 // family, and one plan at a time. A nil *Contents can read nothing.
 type Contents struct {

@@ -3,6 +3,7 @@ package planner
 import (
 	"cmp"
 	"fmt"
+	"slices"
 	"strings"
 
 	"agentdrive/internal/errs"
@@ -28,8 +29,8 @@ import (
 // Patch is the result of stage 4: all that changes in ours.
 type Patch struct {
 	Inodes      []*Inode
-	Entries     map[Place]*Inode // the final state of each changed entry; nil removes the name
-	Names       []NameEdit       // all removals and additions of names, in order
+	Entries     []*Entry   // each once
+	Names       []NameEdit // all removals and additions of names, in order
 	Directories []DirectoryUpdate
 
 	touched []touchedName
@@ -43,8 +44,8 @@ type Inode struct {
 	// SourceAt is the version that stores the extents of Source.
 	SourceAt layers.Point
 
-	Links map[meta.Ino]uint32 // the number of its names after the patch, by directory; empty for an orphan
-	Last  Place               // the name that it gained or lost last
+	Links Links // after the patch; empty for an orphan
+	Last  Place // the name that it gained or lost last
 
 	Entries, Subdirs int   // how many a directory gains; negative for a loss
 	Touched          int64 // if not 0, the new mtime and ctime
@@ -53,14 +54,40 @@ type Inode struct {
 // Result returns the file whose state the inode has after the patch.
 func (n *Inode) Result() *File { return cmp.Or(n.Source, n.Old) }
 
+// Links counts the names of an inode by directory, in the order of the directories.
+type Links []Link
+
+// Link is the number of an inode's names in one directory.
+type Link struct {
+	Dir   meta.Ino
+	Names uint32
+}
+
+// add counts one more name in dir if delta is +1, and one fewer if delta is -1.
+func (l *Links) add(dir meta.Ino, delta int) {
+	i, found := slices.BinarySearchFunc(*l, dir, func(link Link, dir meta.Ino) int { return cmp.Compare(link.Dir, dir) })
+	if !found {
+		*l = slices.Insert(*l, i, Link{Dir: dir})
+	}
+	if (*l)[i].Names += uint32(delta); (*l)[i].Names == 0 {
+		*l = slices.Delete(*l, i, i+1)
+	}
+}
+
+// Entry is a name that a patch edits, with its inodes before and after the patch. Either may be nil, and both may be the same.
+type Entry struct {
+	At       Place
+	Old, New *Inode
+}
+
 // NameEdit gives a name to an inode, or takes it away.
 type NameEdit struct {
 	Inode *Inode
-	At    Place
+	*Entry
 	Given bool
 }
 
-// touchedName is a NameEdit of a regular file that ours already has. If At is zero, the file keeps
+// touchedName is a NameEdit of a regular file that ours already has. If Entry is nil, the file keeps
 // its name, but a directory above it moves.
 type touchedName struct {
 	NameEdit
@@ -80,7 +107,7 @@ func (p *Patch) ReplacedFiles() (files []meta.ReplacedFile) {
 		n := t.Inode
 		inPlace := n.Source != nil && !SameContent(n.Old, n.Source)
 		// The entry alone does not tell, because the path also changes if a directory above is renamed.
-		keepsName := given[t.path] == n && p.Entries[t.At] == n
+		keepsName := given[t.path] == n && t.Entry != nil && t.New == n
 		if (inPlace || !keepsName) && !listed[n.Ino] {
 			files, listed[n.Ino] = append(files, meta.ReplacedFile{Ino: n.Ino, Path: meta.RawPath(t.path), InPlace: inPlace}), true
 		}
@@ -106,7 +133,9 @@ type patchBuilder struct {
 	budget  pathBudget
 	patch   *Patch
 
-	byIno    map[meta.Ino]*Inode // by our number
+	// entries finds the Entry of a place. It omits new directories, whose names are given only once, unless there are written files.
+	entries  map[Place]*Entry
+	byIno    map[meta.Ino]*Inode // those that ours has, by our number
 	bySource map[meta.Ino]*Inode // by their number
 	// inPlace has, by their number, our inode of each file that theirs has changed in place.
 	// The two numbers differ if an earlier merge or rollback made our inode as a copy.
@@ -117,7 +146,7 @@ type patchBuilder struct {
 func buildPatch(in *input, c changes, d *decisions, firstIno meta.Ino, now int64) *Patch {
 	b := &patchBuilder{
 		in: in, decided: d, now: now, nextIno: firstIno, budget: d.budget,
-		patch: &Patch{Entries: map[Place]*Inode{}, Directories: d.directories},
+		patch: &Patch{Directories: d.directories}, entries: map[Place]*Entry{},
 		byIno: map[meta.Ino]*Inode{}, bySource: map[meta.Ino]*Inode{}, inPlace: map[meta.Ino]*Inode{},
 	}
 	for _, u := range d.directories {
@@ -158,6 +187,9 @@ func (b *patchBuilder) edit(ours *File) *Inode {
 	if n := b.byIno[ours.Ino]; n != nil {
 		return n
 	}
+	if ours.IsDir() { // it may have gained or lost other entries since the decisions; see Plan.ForgetTarget
+		ours = b.in.ours.file(ours.Ino)
+	}
 	links, err := b.in.ours.version.Parents(&ours.Inode)
 	b.in.store.fail(err)
 	n := &Inode{Ino: ours.Ino, Old: ours, Links: links}
@@ -166,26 +198,42 @@ func (b *patchBuilder) edit(ours *File) *Inode {
 }
 
 func (b *patchBuilder) newInode() *Inode {
-	n := &Inode{Ino: b.nextIno, Links: map[meta.Ino]uint32{}}
+	n := &Inode{Ino: b.nextIno}
 	b.nextIno++
-	b.patch.Inodes, b.byIno[n.Ino] = append(b.patch.Inodes, n), n
+	b.patch.Inodes = append(b.patch.Inodes, n)
 	return n
+}
+
+// entry returns the patch's Entry for a name, and adds it at the first call. old is the inode that has the name, or nil.
+func (b *patchBuilder) entry(dir *Inode, name string, old *Inode) *Entry {
+	at, indexed := Place{dir.Ino, name}, dir.Old != nil || len(b.decided.written) > 0
+	if indexed && b.entries[at] != nil {
+		return b.entries[at]
+	}
+	e := &Entry{At: at, Old: old}
+	b.patch.Entries = append(b.patch.Entries, e)
+	if indexed {
+		b.entries[at] = e
+	}
+	return e
 }
 
 // relink gives a name in dir to n if delta is +1, and takes the name from n if delta is -1.
 func (b *patchBuilder) relink(dir, n *Inode, name, path string, delta int) {
-	p, e := b.patch, NameEdit{n, Place{dir.Ino, name}, delta > 0}
-	p.Entries[e.At], p.Names = nil, append(p.Names, e)
+	p, e := b.patch, NameEdit{Inode: n, Given: delta > 0}
 	if e.Given {
-		p.Entries[e.At] = n
+		e.Entry = b.entry(dir, name, nil)
+		e.New = n
+	} else {
+		e.Entry = b.entry(dir, name, n)
+		e.New = nil
 	}
+	p.Names = append(p.Names, e)
 	if n.Old.isRegular() {
 		p.touched = append(p.touched, touchedName{e, path})
 	}
 	n.Last = e.At
-	if n.Links[dir.Ino] += uint32(delta); n.Links[dir.Ino] == 0 {
-		delete(n.Links, dir.Ino)
-	}
+	n.Links.add(dir.Ino, delta)
 	dir.Entries += delta
 	if n.Result().IsDir() {
 		dir.Subdirs += delta
@@ -247,7 +295,7 @@ func (b *patchBuilder) inodeFor(theirs *File) *Inode {
 	}
 	// Ours has the file unchanged under other names, so the new name is another hard link to it.
 	stored := b.in.theirs.ref(theirs.Ino).Ino
-	if n := b.byIno[stored]; theirs.IsLinked() && !b.decided.matched[stored] && (n == nil || n.Old == nil || n.Source == nil) {
+	if n := b.byIno[stored]; theirs.IsLinked() && !b.decided.matched[stored] && (n == nil || n.Source == nil) {
 		if ours := b.in.ours.fileIfExists(stored); SameState(ours, theirs) && sameFile(ours, theirs) && ours.Nlink > 0 {
 			return b.edit(ours)
 		}
@@ -290,8 +338,8 @@ func (b *patchBuilder) addWritten(w writtenFile) {
 
 // lookup returns the inode that a name has in the result so far, or nil.
 func (b *patchBuilder) lookup(dir *Inode, name string) *Inode {
-	if n, changed := b.patch.Entries[Place{dir.Ino, name}]; changed {
-		return n
+	if e := b.entries[Place{dir.Ino, name}]; e != nil {
+		return e.New
 	}
 	if f := b.in.ours.find(dir.Old, name); f != nil {
 		return b.edit(f)

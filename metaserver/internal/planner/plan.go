@@ -1,6 +1,8 @@
 package planner
 
 import (
+	"maps"
+
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
@@ -96,6 +98,15 @@ func (m Merge) Plan(family Family) (*Plan, error) {
 		options: m.Options, ancestry: m.Base, rollback: m.Rollback,
 	}
 	return planSides(in, newConflictLog(&in.options))
+}
+
+// ForgetTarget has the next Patch read ours again. The caller must know that the decisions still hold.
+// They hold if only the sizes, link counts and times of directories differ from what Merge.Plan has read.
+func (p *Plan) ForgetTarget() {
+	for _, s := range []side{p.in.base, p.in.ours, p.in.theirs} { // the sides of an undo may have our files too
+		maps.DeleteFunc(s.overlay.stored, func(number meta.Ino, _ *File) bool { return s.ref(number).Point == p.in.ours.Point })
+	}
+	p.changes.ours = &ourChanges{in: p.in}
 }
 
 // planSides runs the stages up to the decisions. earlier has the conflicts that the replay of an

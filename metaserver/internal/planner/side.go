@@ -32,7 +32,7 @@ type Version interface {
 	Lookup(dir meta.Ino, name string) (meta.Ino, error)
 	EachEntry(dir meta.Ino, fn func(name string, ino meta.Ino) error) error
 	// Parents counts the names of an inode by directory.
-	Parents(n *record.Inode) (map[meta.Ino]uint32, error)
+	Parents(n *record.Inode) (Links, error)
 	// HintedName returns the name of n in n.Parent, or "" if finding it needs a scan of that directory.
 	HintedName(n *record.Inode) (string, error)
 	// Name is HintedName, and scans the directory if necessary.
@@ -233,9 +233,9 @@ func (c *pathCache) pathsOf(ino meta.Ino) (paths []string) {
 	}
 	parents, err := c.side.version.Parents(n)
 	c.side.store.fail(err)
-	for dir := range parents {
-		for _, prefix := range c.pathsOf(dir) {
-			for _, name := range c.namesIn(dir)[ino] {
+	for _, link := range parents {
+		for _, prefix := range c.pathsOf(link.Dir) {
+			for _, name := range c.namesIn(link.Dir)[ino] {
 				paths = append(paths, prefix+"/"+name)
 			}
 		}

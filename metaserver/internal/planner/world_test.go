@@ -43,7 +43,7 @@ type modelDrive struct {
 
 func newMergeWorld(t *testing.T) *mergeWorld {
 	w := &mergeWorld{t: t, machine: state.NewMachine(1), db: kv.NewMem(), drives: map[string]*modelDrive{}, blocks: map[chunk.BlockID]string{}}
-	w.do(&state.RaiseVersion{Version: meta.ClusterV4})
+	w.do(&state.RaiseVersion{Version: meta.MaxClusterVersion})
 	w.do(&state.InitDrive{Drive: 1, Name: "P"})
 	w.mount("P", 1, nil)
 	return w
