@@ -4,10 +4,13 @@ package watchers
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"errors"
 	"fmt"
 	"os"
 	"strconv"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -41,6 +44,44 @@ func processOf(thread uint32) uint32 {
 	field, _, _ := bytes.Cut(rest, []byte("\n"))
 	pid, _ := strconv.ParseUint(string(field), 10, 32)
 	return uint32(pid)
+}
+
+// lastProcessID returns the id of the newest process or thread, or 0.
+func lastProcessID() uint32 {
+	load, _ := os.ReadFile("/proc/loadavg")
+	pid, _ := strconv.ParseUint(string(bytes.TrimSpace(load[bytes.LastIndexByte(load, ' ')+1:])), 10, 32)
+	return uint32(pid)
+}
+
+// startOf returns a time just before a process started, or zero if it has ended.
+func startOf(pid uint32) time.Time {
+	const startField, tick = 19, 10 * time.Millisecond // counted from the field after the name
+	stat, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	fields := bytes.Fields(stat[bytes.LastIndexByte(stat, ')')+1:])
+	now := time.Now()
+	var uptime unix.Timespec
+	if len(fields) <= startField || unix.ClockGettime(unix.CLOCK_BOOTTIME, &uptime) != nil {
+		return time.Time{}
+	}
+	ticks, _ := strconv.ParseInt(string(fields[startField]), 10, 64)
+	return now.Add(time.Duration(ticks)*tick - time.Duration(uptime.Nano()))
+}
+
+// viewOfProcesses returns a hash of what decides which processes this one can examine.
+func viewOfProcesses() (string, error) {
+	var proc unix.Stat_t
+	status, statusErr := os.ReadFile("/proc/self/status")
+	users, usersErr := os.Readlink("/proc/self/ns/user")
+	label, _ := os.ReadFile("/proc/self/attr/current") // only a security module has one
+	err := errors.Join(statusErr, usersErr, unix.Stat("/proc", &proc))
+	view := fmt.Appendln(label, users, proc.Dev)
+	for line := range strings.Lines(string(status)) {
+		switch key, _, _ := strings.Cut(line, ":"); key {
+		case "Uid", "Gid", "Groups", "CapEff", "NoNewPrivs":
+			view = append(view, line...)
+		}
+	}
+	return fmt.Sprintf("%.8x", sha256.Sum256(view)), err
 }
 
 // watchesOf returns what a process watches with inotify or fanotify. It causes no request to any file system.

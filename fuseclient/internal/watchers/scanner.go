@@ -27,7 +27,12 @@ func pauseAfter(cost time.Duration, activeMounts int) time.Duration {
 	return max(minPause, cost*time.Duration(max(pauseFactor/activeMounts, minPauseFactor)))
 }
 
-// scanner reads /proc for all mounts of this process.
+// quickPauseAfter is pauseAfter for the scans that find most watches.
+func quickPauseAfter(cost time.Duration, activeMounts int) time.Duration {
+	return min(pauseAfter(cost, activeMounts), max(maxQuickPause, cost*minPauseFactor))
+}
+
+// scanner reads the watches of the processes that use the mounts of this process, and of those that the survey names.
 type scanner struct {
 	start sync.Once
 	woken chan struct{}
@@ -37,21 +42,18 @@ type scanner struct {
 	scanAll bool // the next scan must examine every process
 
 	// Owned by run.
-	processes map[uint32]*process
-	listedAt  time.Time
-	nextFull  time.Time
-	// owesFullScan says that a mount has been active since the last full scan. Only that finds the watch of
-	// a program that has made no request.
-	owesFullScan bool
+	surveyor  surveyor
+	processes map[uint32]*process // each scan examines these
+	newUserAt time.Time           // when a process last began to make requests
 }
 
 // process is the result of a process's last examination.
 type process struct {
-	watches      watchedInodes
-	examinedAt   time.Time // or, before the first examination, a time at which the process did not exist
-	previousAt   time.Time // what examinedAt was before
-	suspectUntil time.Time // it is examined in each scan until then
-	hidden       bool
+	watches    watchedInodes
+	examinedAt time.Time // or, before the first examination, a time at which the process had no watch
+	previousAt time.Time // what examinedAt was before
+	keepUntil  time.Time // it is forgotten then, unless it has watches
+	hidden     bool
 }
 
 var theScanner = scanner{woken: make(chan struct{}, 1), mounts: map[*Mount]bool{}, processes: map[uint32]*process{}}
@@ -78,29 +80,34 @@ func (s *scanner) wake() {
 }
 
 func (s *scanner) run() {
-	var fullScanDue <-chan time.Time
+	s.surveyor.file = surveyFile()
+	var earliest time.Time
+	var due <-chan time.Time
 	for {
 		select {
 		case <-s.woken:
-		case <-fullScanDue:
+			time.Sleep(max(minPause/4, time.Until(earliest))) // the first request is often followed by a watch
+		case <-due:
 		}
-		for pause := minPause / 4; pause > 0; pause = s.scan() { // the first request is often followed by a watch
-			time.Sleep(pause)
-		}
-		fullScanDue = nil
-		if s.owesFullScan {
-			fullScanDue = time.After(time.Until(s.nextFull))
+		atLeast, atMost := s.scan()
+		earliest, due = time.Now().Add(atLeast), nil
+		if atMost > 0 {
+			due = time.After(max(atLeast, atMost))
 		}
 	}
 }
 
-// scan updates the watches of the active mounts. It returns the pause before the next scan, or 0 if all are idle.
-func (s *scanner) scan() time.Duration {
+// scan updates the watches of the mounts. It returns the pause before the next scan, which a new caller
+// shortens to atLeast. atMost is 0 if no watch can appear before the next request.
+func (s *scanner) scan() (atLeast, atMost time.Duration) {
 	s.mu.Lock()
 	mounts, scanAll := slices.Collect(maps.Keys(s.mounts)), s.scanAll
 	s.scanAll = false
 	s.mu.Unlock()
 
+	if !slices.ContainsFunc(mounts, (*Mount).awaitsFullScan) {
+		return 0, 0
+	}
 	now := time.Now()
 	callers := map[*Mount]map[uint32]bool{}
 	for _, m := range mounts {
@@ -108,30 +115,26 @@ func (s *scanner) scan() time.Duration {
 			callers[m] = threads
 		}
 	}
-	full := scanAll || now.After(s.nextFull)
-	if len(callers) == 0 && (!full || !s.owesFullScan) {
-		return 0
-	}
-	s.owesFullScan = len(callers) > 0
+	activeMounts := max(len(callers), 1)
+	s.surveyor.update(activeMounts, scanAll)
 	users := map[*Mount][]*process{}
 	cost := processorTime(func() {
-		s.listProcesses(now)
+		s.addWatchers(mounts, now)
 		for m, threads := range callers {
-			users[m] = s.suspect(threads, now)
+			users[m] = s.addUsers(threads, now)
 		}
-		s.examine(now, func(p *process) bool { return now.Before(p.suspectUntil) || p.watchesAny(mounts) })
+		s.examine(mounts, now)
 	})
-	if full {
-		s.nextFull = now.Add(pauseAfter(processorTime(func() { s.examine(now, func(*process) bool { return true }) }), max(len(callers), 1)))
-	}
 	s.report(mounts, users)
-	for i := 0; full && i < len(mounts); i++ {
-		mounts[i].noteFullScan(now)
+	for _, m := range mounts {
+		m.noteFullScan(s.surveyor.Full.Start)
 	}
-	if len(callers) == 0 {
-		return 0
+	atLeast = quickPauseAfter(cost, activeMounts)
+	if len(callers) == 0 { // only a full scan finds the watch of a program that has made no request
+		return atLeast, max(maxQuickPause, time.Until(s.surveyor.fullDue(activeMounts)))
 	}
-	return min(pauseAfter(cost, len(callers)), max(maxQuickPause, cost*minPauseFactor))
+	// Most programs add their first watch soon after their first request.
+	return atLeast, max(minPause, min(now.Sub(s.newUserAt)/4, maxQuickPause))
 }
 
 // processorTime returns how long f has run, without the time in which it waited for a processor.
@@ -145,47 +148,52 @@ func processorTime(f func()) time.Duration {
 	return time.Duration(after.Nano() - before.Nano())
 }
 
-// listProcesses notes the processes that have started or ended.
-func (s *scanner) listProcesses(now time.Time) {
-	pids, _ := numericEntries("/proc") // use whatever could be read
-	current := make(map[uint32]*process, len(pids))
-	for _, pid := range pids {
-		p := s.processes[pid]
-		if p == nil {
-			p = &process{examinedAt: s.listedAt}
-			if now.Sub(s.listedAt) < activeFor { // a program such as inotifywait adds its watch when it starts
-				p.suspectUntil = now.Add(minPause + minPause/2)
+// addWatchers adds the processes that the survey has found to watch one of the mounts.
+func (s *scanner) addWatchers(mounts []*Mount, now time.Time) {
+	for _, w := range s.surveyor.Watchers {
+		if slices.ContainsFunc(mounts, func(m *Mount) bool { return m.device == w.Device }) {
+			p := s.processes[w.PID]
+			if p == nil {
+				p = &process{examinedAt: w.Since}
+				s.processes[w.PID] = p
 			}
+			p.keepUntil = now.Add(activeFor)
 		}
-		current[pid] = p
 	}
-	delete(current, uint32(os.Getpid()))
-	s.processes, s.listedAt = current, now
 }
 
-// suspect returns the processes of threads that have made requests.
-func (s *scanner) suspect(threads map[uint32]bool, now time.Time) (users []*process) {
-	for thread := range threads {
-		p := s.processes[thread]
-		if thread == 0 {
-			p = &process{hidden: true}
-		} else if p == nil {
-			p = s.processes[processOf(thread)]
+// addUsers adds and returns the processes of threads that have made requests.
+func (s *scanner) addUsers(threads map[uint32]bool, now time.Time) (users []*process) {
+	for pid := range threads {
+		if pid == 0 {
+			users = append(users, &process{hidden: true})
+			continue
 		}
-		if p != nil {
-			p.suspectUntil, users = now.Add(activeFor), append(users, p)
+		if s.processes[pid] == nil {
+			pid = processOf(pid)
 		}
+		if pid == 0 || pid == uint32(os.Getpid()) {
+			continue
+		}
+		p := s.processes[pid]
+		if p == nil {
+			p = &process{examinedAt: s.surveyor.Full.Start}
+			s.processes[pid], s.newUserAt = p, now
+		}
+		p.keepUntil, users = now.Add(activeFor), append(users, p)
 	}
 	return users
 }
 
-func (s *scanner) examine(now time.Time, selected func(*process) bool) {
+func (s *scanner) examine(mounts []*Mount, now time.Time) {
+	delete(s.processes, uint32(os.Getpid()))
 	for pid, p := range s.processes {
-		if p.examinedAt != now && selected(p) {
-			var err error
-			p.watches, err = watchesOf(pid)
-			p.hidden = errors.Is(err, os.ErrPermission) && now.Before(p.suspectUntil) && processOf(pid) != 0
-			p.previousAt, p.examinedAt = p.examinedAt, now
+		var err error
+		p.watches, err = watchesOf(pid)
+		p.hidden = errors.Is(err, os.ErrPermission) && processOf(pid) != 0
+		p.previousAt, p.examinedAt = p.examinedAt, now
+		if errors.Is(err, os.ErrNotExist) || now.After(p.keepUntil) && !p.watchesAny(mounts) {
+			delete(s.processes, pid)
 		}
 	}
 }
@@ -207,10 +215,14 @@ func (s *scanner) report(mounts []*Mount, users map[*Mount][]*process) {
 		found.Hidden = slices.ContainsFunc(users[m], func(p *process) bool { return p.hidden })
 		for i, pid := range found.processes {
 			p := s.processes[pid]
+			since := p.previousAt
+			if start := startOf(pid); start.After(since) {
+				since = start
+			}
 			if i == 0 {
-				found.Inodes, found.Since = map[uint64]bool{}, p.previousAt
-			} else if p.previousAt.Before(found.Since) {
-				found.Since = p.previousAt
+				found.Inodes, found.Since = map[uint64]bool{}, since
+			} else if since.Before(found.Since) {
+				found.Since = since
 			}
 			for _, ino := range p.watches[m.device] {
 				found.Inodes[ino] = true

@@ -5,8 +5,9 @@
 //
 // A program can add a watch only while the kernel has the file's attributes, and so only shortly after
 // some request to the mount. While a mount is idle, nothing is read. Otherwise one goroutine, for all
-// mounts of this process, looks often at the processes that are new or have made requests, and seldom at
-// all others. A watch is therefore found late, but with a time before which it did not exist.
+// mounts of this process, looks often at the processes that have made requests. The daemons of a host take
+// turns to look at the other processes: often at the new ones, and seldom at all.
+// A watch is therefore found late, but with a time before which it did not exist.
 package watchers
 
 import (
@@ -54,7 +55,8 @@ type Mount struct {
 
 	mu          sync.Mutex // guards the fields below; a leaf
 	callers     map[uint32]bool
-	activeSince time.Time // the first request after a full scan of the idle mount; zero before that request
+	oldCallers  map[uint32]bool // those that the last scan took
+	activeSince time.Time       // the first request after a full scan of the idle mount; zero before that request
 	activeUntil time.Time
 	watches     Watches
 }
@@ -84,15 +86,15 @@ func (m *Mount) NoteRequest(thread uint32) {
 	}
 	m.lastCaller.Store(int64(thread))
 	m.mu.Lock()
-	m.callers[thread] = true
 	now := time.Now()
-	wasIdle := now.After(m.activeUntil)
+	isNew := now.After(m.activeUntil) || !m.callers[thread] && !m.oldCallers[thread]
+	m.callers[thread] = true
 	m.activeUntil = now.Add(activeFor)
 	if m.activeSince.IsZero() {
 		m.activeSince = now
 	}
 	m.mu.Unlock()
-	if wasIdle {
+	if isNew {
 		theScanner.wake()
 	}
 }
@@ -115,7 +117,15 @@ func (m *Mount) takeCallers(now time.Time) (callers map[uint32]bool, active bool
 	if len(m.callers) > 0 {
 		callers, m.callers = m.callers, map[uint32]bool{}
 	}
+	m.oldCallers = callers
 	return callers, now.Before(m.activeUntil)
+}
+
+// awaitsFullScan reports whether a watch can have been added since the last scan of all processes.
+func (m *Mount) awaitsFullScan() bool {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	return !m.activeSince.IsZero()
 }
 
 // noteFullScan is called after the result of a scan of all processes, which began at start.
