@@ -213,6 +213,11 @@ func (t *teller) find(ino meta.Ino) (place, error) {
 	if at, ok := t.was[ino]; ok {
 		return at, nil
 	}
+	return t.findNow(ino)
+}
+
+// findNow is find for the time of the state.
+func (t *teller) findNow(ino meta.Ino) (place, error) {
 	var last place
 	if last.Dir, last.Name = t.places.Get(t.drive, ino); last.Dir != 0 {
 		now, ok, err := t.space.NameOf(t.v, last.Dir, last.Name)

@@ -17,6 +17,7 @@ type observation struct {
 	session meta.SessionID
 	written map[fsevents.OpenFile]bool // by other sessions, in the events so far
 	paths   map[meta.Ino]fsevents.Path // of directories, at the time of the current event; nil if outside
+	links   hardLinks
 }
 
 func observe(v kv.View, o *fsevents.Observer, places Places) (*observation, error) {
@@ -25,7 +26,9 @@ func observe(v kv.View, o *fsevents.Observer, places Places) (*observation, erro
 		err = errs.E("events", errs.NotExist, "the drive was deleted", nil)
 	}
 	t := teller{v: v, drive: d.ID, space: d.Space(), root: o.Root, places: places, was: map[meta.Ino]place{}}
-	return &observation{teller: t, session: o.Session, written: map[fsevents.OpenFile]bool{}, paths: map[meta.Ino]fsevents.Path{}}, err
+	return &observation{
+		teller: t, session: o.Session, written: map[fsevents.OpenFile]bool{}, paths: map[meta.Ino]fsevents.Path{}, links: newHardLinks(),
+	}, err
 }
 
 // maxEventBytes is about the size of a reply with events or entries. One with more events is a burst,
@@ -38,33 +41,40 @@ func stepBytes(name meta.RawPath) int { return 100 + 2*len(name) }
 // to the oldest, as the teller does. It returns false if the events do not fit into a reply.
 func (o *observation) eventsOf(changes []recent.Change) (events []fsevents.Event, ok bool, err error) {
 	for _, c := range changes {
+		o.links.want(c.File.Ino)
 		if at := place(c.To); at.Dir != 0 {
 			o.places.Put(o.drive, c.File.Ino, at.Dir, at.Name)
-		} else if c.Kind == fsevents.Created {
+		} else if c.Kind == fsevents.Created || c.Kind == fsevents.Linked {
 			o.places.Put(o.drive, c.File.Ino, c.At.Dir, c.At.Name)
 		}
 	}
 	size := 0
 	for _, c := range slices.Backward(changes) {
-		e, inside, err := o.eventOf(&c)
+		found, err := o.eventsOfChange(&c)
 		if err != nil {
 			return nil, false, err
 		}
 		o.goBackBefore(&c)
-		writes := c.Kind == fsevents.Written || c.Kind == fsevents.Created && c.File.Mode&meta.ModeType == meta.ModeRegular
-		if inside && writes && !e.Own && c.Session != 0 {
-			o.written[fsevents.OpenFile{Ino: c.File.Ino, Session: c.Session}] = true
-		}
-		if n := len(events); !inside || n > 0 && isRepeat(&e, &events[n-1]) {
+		if len(found) == 0 {
 			continue
 		}
-		for _, step := range slices.Concat(e.Path, e.To) {
-			size += stepBytes(step.Name) / 3
+		writes := c.Kind == fsevents.Written || c.Kind == fsevents.Created && c.File.Mode&meta.ModeType == meta.ModeRegular
+		if writes && c.Session != o.session && c.Session != 0 {
+			o.written[fsevents.OpenFile{Ino: c.File.Ino, Session: c.Session}] = true
 		}
-		if size += stepBytes(""); size > maxEventBytes {
+		if n := len(events); n > 0 && isRepeat(&found[0], &events[n-1]) {
+			continue
+		}
+		for _, e := range found {
+			for _, step := range slices.Concat(e.Path, e.To) {
+				size += stepBytes(step.Name) / 3
+			}
+			size += stepBytes("")
+		}
+		if size > maxEventBytes {
 			return nil, false, nil
 		}
-		events = append(events, e)
+		events = append(events, found...)
 	}
 	slices.Reverse(events)
 	return events, true, nil
@@ -75,6 +85,7 @@ func isRepeat(a, b *fsevents.Event) bool {
 }
 
 func (o *observation) goBackBefore(c *recent.Change) {
+	o.links.goBackBefore(c)
 	if c.Kind != fsevents.Removed && c.To.Dir == 0 {
 		return
 	}
@@ -89,18 +100,34 @@ func (o *observation) goBackBefore(c *recent.Change) {
 
 func isDirMode(mode uint32) bool { return mode&meta.ModeType == meta.ModeDir }
 
-// eventOf reports whether the observer may and should hear of a change.
-func (o *observation) eventOf(c *recent.Change) (e fsevents.Event, inside bool, err error) {
-	e = fsevents.Event{Kind: c.Kind, File: c.File, Replaced: c.Replaced, Own: c.Session == o.session}
-	at := place(c.At)
-	if at.Dir == 0 { // a change of the inode alone
-		if e.Own || c.File.Ino == o.root {
-			return e, !e.Own, nil
-		}
-		if at, err = o.find(c.File.Ino); err != nil {
-			return e, false, err
+// eventsOfChange returns the events that the observer may and should get for a change. The servers do not know
+// through which name a file was written, so a change of the inode alone is reported under each of its names.
+func (o *observation) eventsOfChange(c *recent.Change) (events []fsevents.Event, err error) {
+	names := []place{place(c.At)}
+	switch {
+	case c.At.Dir != 0:
+	case c.Session == o.session:
+		return nil, nil
+	case c.File.Ino == o.root:
+		return []fsevents.Event{{Kind: c.Kind, File: c.File}}, nil
+	default:
+		if names, err = o.namesOf(c.File.Ino); err != nil {
+			return nil, err
 		}
 	}
+	for _, at := range names {
+		e, inside, err := o.eventAt(at, c)
+		if err != nil {
+			return nil, err
+		} else if inside {
+			events = append(events, e)
+		}
+	}
+	return events, nil
+}
+
+func (o *observation) eventAt(at place, c *recent.Change) (e fsevents.Event, inside bool, err error) {
+	e = fsevents.Event{Kind: c.Kind, File: c.File, Replaced: c.Replaced, Own: c.Session == o.session}
 	if e.Path, err = o.pathTo(at, c.File.Ino); err != nil {
 		return e, false, err
 	}
@@ -205,6 +232,9 @@ func Inspect(v kv.View, q *fsevents.InspectCall, places Places) (*fsevents.Inspe
 	if _, merging, err := MergeInto(v, q.Drive); merging || err != nil {
 		return &fsevents.InspectReply{Cookie: q.Cookie}, err
 	}
+	for _, ino := range q.Inodes {
+		o.links.want(ino)
+	}
 	reply := &fsevents.InspectReply{Cookie: q.Cookie}
 	for size := 0; reply.Done < min(len(q.Inodes), maxInodes) && size < maxEventBytes/2; {
 		found, inside, err := o.inspect(q.Inodes[reply.Done])
@@ -238,7 +268,9 @@ func Inspect(v kv.View, q *fsevents.InspectCall, places Places) (*fsevents.Inspe
 func (o *observation) inspect(ino meta.Ino) (found fsevents.InspectedInode, inside bool, err error) {
 	var at place
 	if ino != o.root {
-		if at, err = o.find(ino); err == nil {
+		names, err := o.namesOf(ino)
+		for i := 0; i < len(names) && err == nil && found.Path == nil; i++ {
+			at = names[i]
 			found.Path, err = o.pathTo(at, ino)
 		}
 		if found.Path == nil {

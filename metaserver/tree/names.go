@@ -32,6 +32,11 @@ func (s Space) ParentOf(v kv.View, ino meta.Ino) (meta.Ino, error) {
 	return dir, err
 }
 
+// LinkParents returns the directories that hold a file with several names, and nothing for any other inode.
+func (s Space) LinkParents(v kv.View, ino meta.Ino) ([]meta.Ino, error) {
+	return s.linkParents(s.view(v), &inode{Attr: meta.Attr{Ino: ino}})
+}
+
 // Names shows the names in dir with their inodes to fn, in no useful order, until
 // fn returns false, or after a million.
 func (s Space) Names(v kv.View, dir meta.Ino, fn func(name string, ino meta.Ino) bool) error {

@@ -204,6 +204,15 @@ func TestInotify(t *testing.T) {
 			t.Errorf("got %q, want %q", got, want)
 		}
 	})
+	t.Run("a write is reported under each hard link", func(t *testing.T) {
+		_, writer, w := setUp(t, "--path", "/src")
+		w.eventsOf(writer+"/src", "ln ../secret/key one; ln ../secret/key two; ln ../secret/key lib/three")
+		got := w.eventsOf(writer+"/src", "echo new >>../secret/key; sync one; ln one later; mv two moved")
+		wantEvents(t, got, ". MODIFY one", ". MODIFY two", "lib MODIFY three", ". CLOSE_WRITE one", "lib CLOSE_WRITE three")
+		if slices.Contains(got, ". MODIFY later") || slices.Contains(got, ". MODIFY moved") {
+			t.Errorf("the write is reported under a name that the file got afterwards: %q", got)
+		}
+	})
 	t.Run("merge and rollback", func(t *testing.T) {
 		drive, writer, w := setUp(t)
 		p.must(t, "drive", "fork", drive, drive+"-fork")
