@@ -21,7 +21,21 @@ const crossingTime = 2 * applyTime
 type renamedEntries struct {
 	mu      sync.Mutex // guards the fields; a leaf
 	at      map[uint64]coarseTime
-	pruneAt int // size of at from which old records are removed
+	pruneAt int    // size of at from which old records are removed
+	target  uint64 // see holdTarget
+}
+
+// holdTarget denies a dentry a timeout until release is called. A replayed rename must look its target
+// up, and a program that reads the file all the time would keep that entry valid. The rename discards
+// the entry, so a late reply does no harm. Only one replay runs at a time.
+func (r *renamedEntries) holdTarget(dentry uint64) (release func()) {
+	set := func(target uint64) {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.target = target
+	}
+	set(dentry)
+	return func() { set(0) }
 }
 
 func (r *renamedEntries) add(dentry uint64) {
@@ -44,5 +58,5 @@ func (r *renamedEntries) add(dentry uint64) {
 func (r *renamedEntries) mayHaveCrossed(dentry uint64, start time.Time) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	return r.at[dentry].within(crossingTime) || time.Since(start) > applyTime
+	return dentry == r.target || r.at[dentry].within(crossingTime) || time.Since(start) > applyTime
 }

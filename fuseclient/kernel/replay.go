@@ -99,7 +99,7 @@ func (r *replay) raise(e *fsevents.Event) bool {
 	case fsevents.Closed:
 		err = r.onFile(dir, at, r.writable(e.File), raiseClose)
 	case fsevents.AttrsSet:
-		err = r.onFile(dir, at, prop{file: e.File, real: true}, raiseAttrib)
+		err = r.onFile(dir, at, withAttributes(e.File), raiseAttrib)
 	}
 	if err != nil {
 		_ = raiseAttrib(dir.fd)                                             // most programs then read the directory again
@@ -202,7 +202,10 @@ func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
 	to, flags := entryKey{newDir.node, string(path[len(path)-1].Name)}, uint(0)
 	// The kernel moves the entries that it looked up. A concurrent lookup must not give them a timeout.
 	r.c.renamed.add(dentryID(from.dir, from.name))
-	r.c.renamed.add(dentryID(to.dir, to.name))
+	if e.Kind == fsevents.Exchanged || isDirFile(e.File) { // a directory may be moved back from there first
+		r.c.renamed.add(dentryID(to.dir, to.name))
+	}
+	defer r.c.renamed.holdTarget(dentryID(to.dir, to.name))()
 	if e.Kind == fsevents.Exchanged {
 		flags = unix.RENAME_EXCHANGE
 	}
@@ -280,6 +283,15 @@ func (r *replay) onFile(dir directory, at entryKey, p prop, raise func(fd int) e
 func (r *replay) writable(file fsevents.File) prop {
 	isProgram := (file.Mode|r.c.viewOf(file.Ino).access.mode)&0o111 != 0
 	return prop{file: file, real: !isProgram || r.watched() == nil || r.watched()[uint64(file.Ino)]}
+}
+
+// withAttributes returns the prop for raiseAttrib. An ordinary user can remove extended attributes only from
+// regular files and directories, so a regular alias stands in for a symbolic link, a pipe or a socket.
+func withAttributes(file fsevents.File) prop {
+	if os.Geteuid() == 0 || isDirFile(file) || file.Mode&meta.ModeType == meta.ModeRegular {
+		return prop{file: file, real: true}
+	}
+	return prop{file: fsevents.File{Ino: file.Ino, Mode: meta.ModeRegular}}
 }
 
 func fdPath(fd int) string { return "/proc/thread-self/fd/" + strconv.Itoa(fd) }

@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/procs"
 )
 
 // A replayed UNLINK looks like any other. Only its thread's id tells it apart, so two rules keep it
@@ -62,6 +63,7 @@ func (c *conn) expireReplayers() {
 func (c *conn) onReplayThread(fn func(root int)) error {
 	c.replaying.Lock()
 	defer c.replaying.Unlock()
+	procs.ExpectBlocking()
 	// A mount of its own is writable, maps no ids, has nothing mounted inside, and does not keep the users' mount busy.
 	private, privateErr := fusemount.MountAgain(c.dev.FD())
 	if privateErr == nil {

@@ -34,8 +34,9 @@ var (
 	nextSample atomic.Int64 // since started; 0 before ShareProcessors
 	overloaded atomic.Bool
 
-	sampleMu  sync.Mutex // guards lastUsage
-	lastUsage usage
+	sampleMu      sync.Mutex // guards the variables below, and changes of overloaded
+	lastUsage     usage
+	blockingUntil time.Duration // since started; see ExpectBlocking
 )
 
 // ShareProcessors is for a process of which a host may run hundreds. It slows the monitor thread
@@ -61,19 +62,31 @@ func Overloaded() bool {
 	return overloaded.Load()
 }
 
+// ExpectBlocking is called before a series of system calls that wait for this process itself. With one slot,
+// each of those would stop all goroutines for 20 ms. So the process keeps all its slots for the next seconds.
+func ExpectBlocking() {
+	sampleMu.Lock()
+	defer sampleMu.Unlock()
+	blockingUntil = time.Since(started) + overloadedSamplePeriod
+	setOverloaded(false)
+}
+
 func sample(now time.Duration) {
 	sampleMu.Lock()
 	defer sampleMu.Unlock()
-	was, is := overloaded.Load(), runnableThreads() > overloadRatio*hostProcessors()
+	was, is := overloaded.Load(), now >= blockingUntil && runnableThreads() > overloadRatio*hostProcessors()
 	if is && !was { // one thread waits less than many, so only the host's load ends an overload
 		total := totalUsage()
 		is, lastUsage = usage{total.ran - lastUsage.ran, total.waited - lastUsage.waited}.isOverload(), total
 	}
-	overloaded.Store(is)
 	if is {
 		nextSample.Store(int64(now + overloadedSamplePeriod))
 	}
-	switch {
+	setOverloaded(is)
+}
+
+func setOverloaded(is bool) {
+	switch was := overloaded.Swap(is); {
 	case is && !was:
 		runtime.GOMAXPROCS(1)
 		slowMonitor(overloadedMonitorSlack)

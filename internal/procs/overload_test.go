@@ -44,3 +44,18 @@ func TestOverloadEndsByTheProcessorsOfTheHost(t *testing.T) {
 		}
 	}
 }
+
+func TestExpectBlockingSuspendsAnOverload(t *testing.T) {
+	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
+	defer func(count func() int) { hostProcessors, blockingUntil = count, 0 }(hostProcessors)
+	hostProcessors = func() int { return 0 }
+	setOverloaded(true)
+	ExpectBlocking()
+	if overloaded.Load() || runtime.GOMAXPROCS(0) == 1 {
+		t.Error("the process still has one slot")
+	}
+	overloaded.Store(true) // which a sample confirms on a host without processors, unless it is suspended
+	if sample(blockingUntil - 1); overloaded.Load() {
+		t.Error("the next sample finds an overload")
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"math"
 	"path"
+	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -214,6 +215,9 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c sessi
 	}
 	if st.Buried {
 		a.note("removed a stale mount on %s whose daemon had died", c.Dir)
+	}
+	if _, _, snapshot := meta.SplitSnapshot(c.Drive); c.Inotify && c.Mode == meta.ReadOnly && !snapshot && os.Geteuid() != 0 {
+		a.note("other mounts' changes raise no inotify events on a read-only mount without root; let programs poll, or mount read-write")
 	}
 	out := mounted{Already: st.Already, Mount: admin.Mount{
 		Drive: st.Drive, Path: st.Path, Dir: st.Dir, Pid: st.Pid, Session: st.Session, Mode: st.Mode.String(), State: st.State, Why: st.Why,
