@@ -47,8 +47,6 @@ type follower struct {
 	warned bool
 }
 
-var replayedUntilKey = savedKey{kind: savedReplayedUntil}
-
 // startEvents is called before the first request is read.
 func (m *Mount) startEvents() {
 	c := m.conn
@@ -65,7 +63,7 @@ func (m *Mount) startEvents() {
 		m.log.Warn("fuse: other mounts' changes raise no inotify events on an ordinary user's read-only mount; let programs poll")
 		return
 	}
-	c.watches = watchers.Follow(m.dev, c.inheritedSince)
+	c.watches = watchers.Follow(m.dev, c.inheritedEvents.since)
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		<-c.ended
@@ -82,8 +80,10 @@ func (c *conn) followWhileWatched(ctx context.Context, source EventSource) {
 	for ctx.Err() == nil {
 		w := c.watches.Watches()
 		if !w.Any() {
+			if f != nil {
+				f.end()
+			}
 			f = nil
-			c.saved.remove(replayedUntilKey)
 			select {
 			case <-c.watches.Changed():
 			case <-ctx.Done():
@@ -91,11 +91,20 @@ func (c *conn) followWhileWatched(ctx context.Context, source EventSource) {
 			continue
 		}
 		if f == nil {
-			f = &follower{c: c, source: source, since: w.Since, seen: watchset.New()}
+			seen := watchset.New(savedNames{c.saved}, c.inheritedEvents.names)
+			f = &follower{c: c, source: source, since: w.Since, seen: seen, open: c.inheritedEvents.open}
+			c.inheritedEvents = inheritedEvents{}
 		}
 		c.saved.put(replayedUntilKey, uint64(f.since.UnixNano()))
 		_ = retry.Sleep(ctx, f.pauseAfter(f.step(ctx))) // the loop ends with ctx
 	}
+}
+
+// end removes the records for the next daemon, after the last watch has ended.
+func (f *follower) end() {
+	f.seen.Clear()
+	f.c.saved.remove(openFilesKey)
+	f.c.saved.remove(replayedUntilKey)
 }
 
 func (f *follower) pauseAfter(err error) time.Duration {
@@ -133,6 +142,10 @@ func (f *follower) step(ctx context.Context) error {
 			f.behind = f.since
 		}
 		f.cursor, f.since, f.open = reply.Cursor, start, open
+		f.c.saved.openFiles(open)
+	}
+	if f.cursor.Index == 0 { // a merge is being applied; an inspection would take its changes as known
+		return nil
 	}
 	return f.inspect(ctx, f.c.watches.Watches())
 }
@@ -184,6 +197,7 @@ func (f *follower) inspect(ctx context.Context, w watchers.Watches) error {
 	}
 	events, err := f.seen.CatchUp(watched, f.behind, read)
 	if err == nil && len(events) > 0 {
+		f.open.Mark(events)
 		_, err = f.c.replayEvents(events)
 	}
 	if err == nil {

@@ -29,6 +29,8 @@ const (
 	savedHolds                                  // JSON: a list of savedHold
 	savedReplayer                               // replayerKey, process
 	savedReplayedUntil                          // no key, Unix nanoseconds
+	savedWatchedName                            // watchedNameKey, inode, mode, and then the name
+	savedOpenFiles                              // JSON: watchset.OpenFiles
 )
 
 // Flags of a savedNode. The dbKind is above them.

@@ -86,13 +86,13 @@ type conn struct {
 	noEntryCache    bool                      // entries get no cache timeout
 	entriesExpireAt atomic.Pointer[time.Time] // see noteOverlay; nil without overlayfs
 
-	newDirs        newDirs         // guarded by replaying
-	watches        *watchers.Mount // nil without Config.Events
-	inheritedSince time.Time       // up to when an earlier daemon has raised events; zero without one
-	replaying      sync.Mutex      // held during a replay
-	replayThread   atomic.Uint32   // whose requests the stage answers, or 0
-	stage          stage
-	deadReplayers  deadReplayers
+	newDirs         newDirs         // guarded by replaying
+	watches         *watchers.Mount // nil without Config.Events
+	inheritedEvents inheritedEvents
+	replaying       sync.Mutex    // held during a replay
+	replayThread    atomic.Uint32 // whose requests the stage answers, or 0
+	stage           stage
+	deadReplayers   deadReplayers
 
 	revalidations revalidations
 	// listingWait is the constant of that name; tests that starve a thread

@@ -120,7 +120,7 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 func (m *Mount) restore() error {
 	c := m.conn
 	c.nodes.root.listing = inheritedDirCache()
-	c.inheritedSince = time.Now().Add(-maxCacheTimeout) // a watch may have been added, and not noticed yet
+	c.inheritedEvents.since = time.Now().Add(-maxCacheTimeout) // a watch may have been added, and not noticed yet
 	var holds []savedHold
 	node := func(id uint64) *node {
 		if c.nodes.m[id] == nil {
@@ -157,7 +157,12 @@ func (m *Mount) restore() error {
 		case savedReplayer:
 			c.inheritReplayer(uint32(w[0]))
 		case savedReplayedUntil:
-			c.inheritedSince = time.Unix(0, int64(w[3]))
+			c.inheritedEvents.since = time.Unix(0, int64(w[3]))
+		case savedWatchedName:
+			c.inheritedEvents.restoreName(data)
+		case savedOpenFiles:
+			c.saved.refs[openFilesKey] = ref
+			return json.Unmarshal(data, &c.inheritedEvents.open)
 		case savedHolds:
 			c.saved.refs[savedKey{kind: kind}] = ref
 			return json.Unmarshal(data, &holds)

@@ -174,6 +174,36 @@ func (w *takeoverWork) replayedNames(dir, watched string) {
 	}, nil)
 }
 
+// openFile keeps a file in dir open during all kills. A program that watches it in another mount must learn of its close.
+func (w *takeoverWork) openFile(dir, watched string) {
+	noError(w.t, os.Mkdir(dir, 0o755))
+	fd, err := unix.InotifyInit1(unix.IN_CLOEXEC | unix.IN_NONBLOCK)
+	noError(w.t, err)
+	events := os.NewFile(uintptr(fd), "inotify")
+	w.t.Cleanup(func() { events.Close() })
+	_, err = unix.InotifyAddWatch(fd, watched, unix.IN_CLOSE_WRITE|unix.IN_MODIFY)
+	noError(w.t, err)
+	await := func(mask byte) (err error) {
+		const maskAt, eventBytes = 4, 2 * unix.SizeofInotifyEvent // with a short name
+		event := make([]byte, eventBytes)
+		for err = events.SetDeadline(time.Now().Add(2 * time.Minute)); err == nil && event[maskAt] != mask; {
+			_, err = events.Read(event)
+		}
+		return err
+	}
+	noError(w.t, unix.Mknod(dir+"/upload", unix.S_IFREG|0o644, 0))
+	noError(w.t, await(unix.IN_CLOSE_WRITE))
+	f, err := os.OpenFile(dir+"/upload", os.O_WRONLY|os.O_SYNC, 0)
+	noError(w.t, err)
+	w.t.Cleanup(func() { f.Close() })
+	_, err = f.WriteString("part")
+	noError(w.t, errors.Join(err, await(unix.IN_MODIFY)))
+	w.repeat("an open file", func(int) error {
+		time.Sleep(100 * time.Millisecond) // there is nothing to do until the kills have ended
+		return nil
+	}, func(int) error { return errors.Join(f.Close(), await(unix.IN_CLOSE_WRITE)) })
+}
+
 // TestDaemonKills kills the daemons of a mount and a volume at random moments, and
 // replaces them as an upgrade does. No application may notice.
 func TestDaemonKills(t *testing.T) {
@@ -202,6 +232,7 @@ func TestDaemonKills(t *testing.T) {
 
 	w := &takeoverWork{t: t}
 	defer func() { w.stopped.Store(true); w.wg.Wait() }()
+	w.openFile(b+"/open", a+"/open")
 	w.fio("fio", a+"/fio")
 	w.fio("fio on the volume", volume.dir)
 	for _, prefix := range []string{a + "/own/", a + "/shared/a-", b + "/shared/b-"} {

@@ -11,8 +11,8 @@ import (
 // difference collects the events that lead from one state of the watched inodes to another. A rename
 // shows as a removal and a creation.
 type difference struct {
-	current map[meta.Ino]*inode
-	since   int64 // by the servers' clock
+	old, current map[meta.Ino]*inode
+	since        int64 // by the servers' clock
 
 	removed, others []fsevents.Event
 	newDirs         []meta.Ino          // whose entries have not been added
@@ -25,14 +25,20 @@ type entryEvent struct {
 	step fsevents.PathStep
 }
 
-func (d *difference) add(kind fsevents.Kind, path fsevents.Path, entry fsevents.InspectedEntry) {
-	key := entryEvent{kind: kind, step: entry.PathStep}
+// keyOf identifies the entry at the end of a path, also after its directory has been renamed.
+func keyOf(kind fsevents.Kind, path fsevents.Path) entryEvent {
+	key := entryEvent{kind: kind}
 	if len(path) > 0 {
 		key.step = path[len(path)-1]
 	}
 	if len(path) > 1 {
 		key.dir = path[len(path)-2].Ino
 	}
+	return key
+}
+
+func (d *difference) add(kind fsevents.Kind, path fsevents.Path, entry fsevents.InspectedEntry) {
+	key := keyOf(kind, path)
 	if d.told[key] || kind == fsevents.Written && entry.Mode&meta.ModeType != meta.ModeRegular {
 		return
 	}
@@ -62,8 +68,11 @@ func (n *inode) pathOf(entry fsevents.InspectedEntry) fsevents.Path {
 // compare compares two states of a watched inode, of which either may be nil.
 func (d *difference) compare(old, current *inode) {
 	switch {
-	case old == nil && current == nil:
+	case current == nil && (old == nil || old.inherited): // its path is unknown, but its directory may be watched
 	case old == nil:
+		d.guess(current)
+	case old.inherited:
+		d.compareNames(old, current)
 		d.guess(current)
 	case current == nil:
 		d.compareEntries(old, &inode{path: old.path})
@@ -87,6 +96,30 @@ func (d *difference) guess(n *inode) {
 			d.addNew(n.pathOf(entry), entry)
 		}
 	}
+}
+
+// compareNames is compareEntries for a directory of which only the earlier names are known.
+func (d *difference) compareNames(old, current *inode) {
+	for _, name := range slices.Sorted(maps.Keys(old.entries)) {
+		entry := old.entries[name]
+		if entry.Ino == current.entries[name].Ino {
+			continue
+		}
+		d.add(fsevents.Removed, current.pathOf(entry), entry)
+		if below := d.old[entry.Ino]; below != nil && d.current[entry.Ino] == nil && !isOnPath(current.path, entry.Ino) {
+			d.compareNames(below, &inode{path: current.pathOf(entry)})
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(current.entries)) {
+		if entry := current.entries[name]; entry.Ino != old.entries[name].Ino {
+			d.addNew(current.pathOf(entry), entry)
+		}
+	}
+}
+
+// isOnPath ends a descent that runs in a circle, because a daemon was killed while it recorded renames.
+func isOnPath(path fsevents.Path, ino meta.Ino) bool {
+	return slices.ContainsFunc(path, func(step fsevents.PathStep) bool { return step.Ino == ino })
 }
 
 func (d *difference) compareEntries(old, current *inode) {

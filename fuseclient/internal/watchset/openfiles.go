@@ -12,44 +12,59 @@ import (
 // OpenFiles are the files that other mounts have changed and not closed yet. The servers know nothing
 // of a close, so each call asks about these files again. The zero value is empty, and a value never changes.
 type OpenFiles struct {
-	files     []fsevents.OpenFile
-	closes    map[meta.Ino]fsevents.Event // to raise when the file is closed
-	changedAt time.Time
+	Files []fsevents.OpenFile
+	// Closes are the events to raise when a file is closed, one for each of its names.
+	Closes    map[meta.Ino][]fsevents.Event
+	ChangedAt time.Time
 }
 
 // Question returns Open and Wait of the next call. The longer the files stay unchanged, the less often it asks.
 func (o OpenFiles) Question() (files []fsevents.OpenFile, wait time.Duration) {
-	if len(o.files) == 0 {
+	if len(o.Files) == 0 {
 		return nil, 0
 	}
-	return o.files, max(50*time.Millisecond, time.Since(o.changedAt)/4)
+	return o.Files, max(50*time.Millisecond, time.Since(o.ChangedAt)/4)
 }
 
 // Follow returns the events of a reply with the closes before them, and the files that are open afterwards.
 func (o OpenFiles) Follow(reply *fsevents.Reply) (events []fsevents.Event, after OpenFiles) {
-	after = OpenFiles{files: reply.Open, closes: map[meta.Ino]fsevents.Event{}, changedAt: o.changedAt}
+	after = OpenFiles{Files: reply.Open, Closes: map[meta.Ino][]fsevents.Event{}, ChangedAt: o.ChangedAt}
 	isOpen := map[meta.Ino]bool{}
 	for _, f := range reply.Open {
 		isOpen[f.Ino] = true
 	}
-	for _, ino := range slices.Sorted(maps.Keys(o.closes)) {
+	for _, ino := range slices.Sorted(maps.Keys(o.Closes)) {
 		if isOpen[ino] {
-			after.closes[ino] = o.closes[ino]
+			after.Closes[ino] = o.Closes[ino]
 		} else {
-			events = append(events, o.closes[ino])
+			events = append(events, o.Closes[ino]...)
 		}
 	}
 	for _, e := range reply.Events {
-		_, pending := after.closes[e.File.Ino]
 		switch {
 		case !isOpen[e.File.Ino]:
 		case !e.Own && (e.Kind == fsevents.Created || e.Kind == fsevents.Written):
-			after.closes[e.File.Ino], after.changedAt = fsevents.Event{Kind: fsevents.Closed, File: e.File, Path: e.Path}, time.Now()
-			e.File.Open = true
-		case pending && e.Kind == fsevents.Renamed:
-			after.closes[e.File.Ino] = fsevents.Event{Kind: fsevents.Closed, File: e.File, Path: e.To}
+			after.closeAt(e.File, e.Path, e.Path)
+			after.ChangedAt, e.File.Open = time.Now(), true
+		case e.Kind == fsevents.Renamed && after.Closes[e.File.Ino] != nil:
+			after.closeAt(e.File, e.Path, e.To)
 		}
 		events = append(events, e)
 	}
 	return events, after
+}
+
+// closeAt makes the close of a file be raised at a path, instead of at the name that ends old.
+func (o OpenFiles) closeAt(file fsevents.File, old, path fsevents.Path) {
+	closes := slices.DeleteFunc(slices.Clone(o.Closes[file.Ino]), func(e fsevents.Event) bool {
+		return keyOf(e.Kind, e.Path) == keyOf(fsevents.Closed, old)
+	})
+	o.Closes[file.Ino] = append(closes, fsevents.Event{Kind: fsevents.Closed, File: file, Path: path})
+}
+
+// Mark sets File.Open in those events of Set.CatchUp whose close is still to come.
+func (o OpenFiles) Mark(events []fsevents.Event) {
+	for i := range events {
+		events[i].File.Open = o.Closes[events[i].File.Ino] != nil
+	}
 }

@@ -19,17 +19,72 @@ type Reader func(fsevents.InspectCall) (*fsevents.InspectReply, error)
 // Set is not safe for concurrent use.
 type Set struct {
 	// inodes has nil for an inode that the servers did not find.
-	inodes map[meta.Ino]*inode
+	inodes  map[meta.Ino]*inode
+	journal Journal
 }
+
+// Name is an entry of a watched directory.
+type Name struct {
+	Dir  meta.Ino
+	Name meta.RawPath
+	File fsevents.File // zero if the name no longer exists
+}
+
+// Journal is told of each change to the names in a Set, so that those can outlive the process.
+type Journal interface{ Record(Name) }
 
 type inode struct {
 	path    fsevents.Path
 	self    fsevents.InspectedEntry
 	entries map[meta.RawPath]fsevents.InspectedEntry
+	// inherited says that only the names are known, from an earlier process's Journal.
+	inherited bool
 }
 
-// New returns an empty set.
-func New() *Set { return &Set{map[meta.Ino]*inode{}} }
+// New returns a set that holds the names that an earlier process has left in the journal.
+func New(journal Journal, inherited []Name) *Set {
+	s := &Set{map[meta.Ino]*inode{}, journal}
+	for _, n := range inherited {
+		if s.inodes[n.Dir] == nil {
+			s.inodes[n.Dir] = &inode{entries: map[meta.RawPath]fsevents.InspectedEntry{}, inherited: true}
+		}
+		s.inodes[n.Dir].entries[n.Name] = fsevents.InspectedEntry{PathStep: fsevents.PathStep{Name: n.Name, Ino: n.File.Ino}, Mode: n.File.Mode}
+	}
+	return s
+}
+
+// Clear empties the set and its journal.
+func (s *Set) Clear() { s.replace(map[meta.Ino]*inode{}) }
+
+func (s *Set) replace(inodes map[meta.Ino]*inode) {
+	for ino, old := range s.inodes {
+		if _, kept := inodes[ino]; !kept {
+			s.record(ino, old, nil)
+		}
+	}
+	for ino, current := range inodes {
+		s.record(ino, s.inodes[ino], current)
+	}
+	s.inodes = inodes
+}
+
+// record tells the journal the differences between two states of a directory, of which either may be nil.
+func (s *Set) record(dir meta.Ino, old, current *inode) {
+	if old == current {
+		return
+	}
+	old, current = cmp.Or(old, &inode{}), cmp.Or(current, &inode{})
+	for name := range old.entries {
+		if _, kept := current.entries[name]; !kept {
+			s.journal.Record(Name{Dir: dir, Name: name})
+		}
+	}
+	for name, entry := range current.entries {
+		if entry.Ino != old.entries[name].Ino {
+			s.journal.Record(Name{dir, name, fsevents.File{Ino: entry.Ino, Mode: entry.Mode}})
+		}
+	}
+}
 
 // inspect reads inodes from the servers, and returns the servers' time.
 func inspect(inos []meta.Ino, read Reader) (found map[meta.Ino]*inode, now int64, err error) {
@@ -66,7 +121,7 @@ func (s *Set) Watch(watched []meta.Ino, read Reader) error {
 	kept := make(map[meta.Ino]*inode, len(watched))
 	var added []meta.Ino
 	for _, ino := range watched {
-		if n, known := s.inodes[ino]; known {
+		if n, known := s.inodes[ino]; known && (n == nil || !n.inherited) {
 			kept[ino] = n
 		} else {
 			added = append(added, ino)
@@ -75,7 +130,7 @@ func (s *Set) Watch(watched []meta.Ino, read Reader) error {
 	found, _, err := inspect(added, read)
 	if err == nil {
 		maps.Copy(kept, found)
-		s.inodes = kept
+		s.replace(kept)
 	}
 	return err
 }
@@ -89,6 +144,7 @@ func (s *Set) Apply(root meta.Ino, events []fsevents.Event) {
 		case fsevents.Removed:
 			s.put(root, e.Path, fsevents.File{})
 			if n := s.inodes[e.File.Ino]; n != nil && slices.Equal(n.path, e.Path) {
+				s.record(e.File.Ino, n, nil)
 				s.inodes[e.File.Ino] = nil
 			}
 		case fsevents.Renamed:
@@ -113,11 +169,16 @@ func (s *Set) put(root meta.Ino, path fsevents.Path, file fsevents.File) {
 	if len(path) > 1 {
 		root = path[len(path)-2].Ino
 	}
-	if dir := s.inodes[root]; dir != nil && file.Ino == 0 {
+	dir := s.inodes[root]
+	if dir == nil {
+		return
+	}
+	if file.Ino == 0 {
 		delete(dir.entries, step.Name)
-	} else if dir != nil {
+	} else {
 		dir.entries[step.Name] = fsevents.InspectedEntry{PathStep: step, Mode: file.Mode}
 	}
+	s.journal.Record(Name{root, step.Name, file})
 }
 
 // maxNewEvents ends the descent into new directories. It is many times what an inotify queue holds.
@@ -130,7 +191,7 @@ func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]fseve
 	if err != nil {
 		return nil, err
 	}
-	d := difference{current: found, since: now - int64(time.Since(since)), told: map[entryEvent]bool{}}
+	d := difference{old: s.inodes, current: found, since: now - int64(time.Since(since)), told: map[entryEvent]bool{}}
 	for _, ino := range slices.Sorted(maps.Keys(found)) {
 		d.compare(s.inodes[ino], found[ino])
 	}
@@ -147,7 +208,7 @@ func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]fseve
 			}
 		}
 	}
-	s.inodes = found
+	s.replace(found)
 	// As a program would: removals with children first, and then the rest with parents first.
 	slices.SortStableFunc(d.removed, func(a, b fsevents.Event) int { return cmp.Compare(len(b.Path), len(a.Path)) })
 	slices.SortStableFunc(d.others, func(a, b fsevents.Event) int { return cmp.Compare(len(a.Path), len(b.Path)) })

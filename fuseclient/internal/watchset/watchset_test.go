@@ -67,7 +67,7 @@ func describe(events []fsevents.Event) (lines []string) {
 
 func TestCatchUp(t *testing.T) {
 	drive, watched := tree{".": 1, "old": 2, "old/a": 100, "b": 101, "same": 102}, []meta.Ino{1, 2, 101}
-	s := New()
+	s := New(journal{}, nil)
 	if err := s.Watch(watched, drive.read); err != nil {
 		t.Fatal(err)
 	}
@@ -85,6 +85,39 @@ func TestCatchUp(t *testing.T) {
 	}
 	if events, err = s.CatchUp(watched, time.Now(), drive.read); len(events) > 0 || err != nil {
 		t.Errorf("the second time: %q, %v", describe(events), err)
+	}
+}
+
+// journal maps a Name without its file to the whole Name.
+type journal map[Name]Name
+
+func (j journal) Record(n Name) {
+	if key := (Name{Dir: n.Dir, Name: n.Name}); n.File.Ino == 0 {
+		delete(j, key)
+	} else {
+		j[key] = n
+	}
+}
+
+func TestCatchUpInTheNextDaemon(t *testing.T) {
+	drive, watched, saved := tree{".": 1, "old": 2, "old/a": 100, "b": 101, "same": 102}, []meta.Ino{1, 2}, journal{}
+	s := New(saved, nil)
+	if err := s.Watch(watched, drive.read); err != nil {
+		t.Fatal(err)
+	}
+	drive["told"] = 101
+	s.Apply(1, []fsevents.Event{{Kind: fsevents.Renamed, File: fsevents.File{Ino: 101, Mode: meta.ModeRegular}, Path: drive.path("b"), To: drive.path("told")}})
+
+	s, drive = New(saved, slices.Collect(maps.Values(saved))), tree{".": 1, "same": 102, "new": 103}
+	events, err := s.CatchUp(watched, time.Now(), drive.read)
+	if got, want := describe(events), []string{"remove old/a", "remove old gone", "remove told", "create new", "write new"}; err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %q, %v", got, err)
+	}
+	if len(saved) != 2 {
+		t.Errorf("the journal has %v", saved)
+	}
+	if s.Clear(); len(saved) != 0 {
+		t.Errorf("the journal still has %v", saved)
 	}
 }
 

@@ -1,0 +1,67 @@
+//go:build linux
+
+package kernel
+
+import (
+	"encoding/json"
+	"hash/fnv"
+	"time"
+
+	"agentdrive/fuseclient/internal/watchset"
+	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/meta"
+)
+
+// This file records for the next daemon what the watching programs have been told. Without the names, that daemon
+// could not tell which files were removed among missed changes. Without the open files, it would raise no IN_CLOSE_WRITE.
+
+var (
+	replayedUntilKey = savedKey{kind: savedReplayedUntil}
+	openFilesKey     = savedKey{kind: savedOpenFiles}
+)
+
+// inheritedEvents is what an earlier daemon has recorded.
+type inheritedEvents struct {
+	since time.Time // up to when it has raised events; zero without such a daemon
+	names []watchset.Name
+	open  watchset.OpenFiles
+}
+
+// savedNames is a watchset.Journal.
+type savedNames struct{ saved *savedStore }
+
+func watchedNameKey(dir meta.Ino, name meta.RawPath) savedKey {
+	hash := fnv.New64a()
+	hash.Write([]byte(name))
+	return savedKey{savedWatchedName, [3]uint64{uint64(dir), hash.Sum64()}}
+}
+
+// Record implements watchset.Journal.
+func (s savedNames) Record(n watchset.Name) {
+	key := watchedNameKey(n.Dir, n.Name)
+	if n.File.Ino == 0 {
+		s.saved.remove(key)
+	} else if s.saved != nil {
+		s.saved.replace(key, append(appendWords(nil, key.words[0], key.words[1], 0, uint64(n.File.Ino), uint64(n.File.Mode)), n.Name...))
+	}
+}
+
+func (e *inheritedEvents) restoreName(data []byte) {
+	w := wordsOf(data)
+	name := meta.RawPath(data[min(8*len(w), len(data)):])
+	e.names = append(e.names, watchset.Name{Dir: meta.Ino(w[0]), Name: name, File: fsevents.File{Ino: meta.Ino(w[3]), Mode: uint32(w[4])}})
+}
+
+// maxOpenFilesBytes holds fsevents.MaxOpen files with long paths, and fits into a record.
+const maxOpenFilesBytes = 1 << 21
+
+func (s *savedStore) openFiles(open watchset.OpenFiles) {
+	if s == nil {
+		return
+	}
+	data, _ := json.Marshal(open) // plain data
+	if len(open.Files) == 0 || len(data) > maxOpenFilesBytes {
+		data = nil
+	}
+	s.replace(openFilesKey, data)
+}
