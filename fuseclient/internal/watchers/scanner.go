@@ -80,7 +80,7 @@ func (s *scanner) wake() {
 }
 
 func (s *scanner) run() {
-	s.surveyor.file = surveyFile()
+	s.surveyor.file = surveyFile(runtimeDir())
 	var earliest time.Time
 	var due <-chan time.Time
 	for {

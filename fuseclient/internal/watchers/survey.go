@@ -9,6 +9,8 @@ import (
 	"slices"
 	"strconv"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // survey says which processes of the host have watches. Finding those costs the same for one mount as for
@@ -93,17 +95,31 @@ type surveyor struct {
 	file string // if it is empty or cannot be written, this process surveys for itself
 }
 
-// surveyFile names the file of the daemons that can examine the same processes as this one.
-func surveyFile() string {
-	dir := os.Getenv("XDG_RUNTIME_DIR")
+func runtimeDir() string {
 	if os.Geteuid() == 0 {
-		dir = "/run"
+		return "/run"
 	}
+	return os.Getenv("XDG_RUNTIME_DIR")
+}
+
+// surveyFile names the file, below dir, of the daemons that can examine the same processes as this one.
+func surveyFile(dir string) string {
 	view, err := viewOfProcesses()
-	if err != nil || !filepath.IsAbs(dir) {
+	if err != nil || !filepath.IsAbs(dir) || !isOwnDir(dir) {
 		return ""
 	}
-	return filepath.Join(dir, "agentdrive", "watchers-"+view+".json")
+	dir = filepath.Join(dir, "agentdrive")
+	if os.MkdirAll(dir, 0o755) != nil || !isOwnDir(dir) {
+		return ""
+	}
+	return filepath.Join(dir, "watchers-"+view+".json")
+}
+
+// isOwnDir reports whether only this user can write to a directory. With XDG_RUNTIME_DIR=/tmp, for
+// example, another user could leave a survey that hides the watches.
+func isOwnDir(dir string) bool {
+	var stat unix.Stat_t
+	return unix.Stat(dir, &stat) == nil && int(stat.Uid) == os.Geteuid() && stat.Mode&(unix.S_IWGRP|unix.S_IWOTH) == 0
 }
 
 // update reads the survey, and renews it if that is due or forced.

@@ -103,3 +103,15 @@ func TestSurveyRecovers(t *testing.T) {
 		t.Errorf("without a file, process %d is not in %+v", pid, s.survey)
 	}
 }
+
+func TestSurveyIsNotSharedWithOtherUsers(t *testing.T) {
+	for _, open := range []string{".", "agentdrive"} {
+		dir := t.TempDir()
+		if err := os.Chmod(dir, 0o700); err != nil || surveyFile(dir) == "" {
+			t.Fatalf("no survey in a private directory: %v", err)
+		}
+		if err := os.Chmod(filepath.Join(dir, open), 0o777); err != nil || surveyFile(dir) != "" {
+			t.Errorf("the survey is used although all users can write to %q: %v", open, err)
+		}
+	}
+}
