@@ -3,6 +3,7 @@
 package kernel
 
 import (
+	"cmp"
 	"context"
 	"maps"
 	"os"
@@ -64,6 +65,9 @@ func (m *Mount) startEvents() {
 		return
 	}
 	c.watches = watchers.Follow(m.dev, c.inheritedEvents.since)
+	if c.inheritedEvents.hidden { // that program may wait for an event before it makes another request
+		c.watches.NoteRequest(0)
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	go func() {
 		<-c.ended
@@ -95,7 +99,10 @@ func (c *conn) followWhileWatched(ctx context.Context, source EventSource) {
 			f = &follower{c: c, source: source, since: w.Since, seen: seen, open: c.inheritedEvents.open}
 			c.inheritedEvents = inheritedEvents{}
 		}
-		c.saved.put(replayedUntilKey, uint64(f.since.UnixNano()))
+		if w.Hidden {
+			c.saved.put(hiddenUserKey, 0)
+		}
+		c.saved.put(replayedUntilKey, uint64(cmp.Or(f.behind, f.since).UnixNano()))
 		_ = retry.Sleep(ctx, f.pauseAfter(f.step(ctx))) // the loop ends with ctx
 	}
 }
@@ -195,13 +202,30 @@ func (f *follower) inspect(ctx context.Context, w watchers.Watches) error {
 	if f.behind.IsZero() {
 		return f.seen.Watch(watched, read)
 	}
-	events, err := f.seen.CatchUp(watched, f.behind, read)
-	if err == nil && len(events) > 0 {
-		f.open.Mark(events)
+	err := f.seen.CatchUp(watched, f.behind, read, func(events []fsevents.Event) error { return f.replayMissed(ctx, events) })
+	if err == nil {
+		f.behind = time.Time{}
+	}
+	return err
+}
+
+// replayMissed replays the differences that a comparison has found.
+func (f *follower) replayMissed(ctx context.Context, events []fsevents.Event) error {
+	events, open, err := f.open.FollowMissed(events, func(files []fsevents.OpenFile) ([]fsevents.OpenFile, error) {
+		ctx, cancel := context.WithTimeout(ctx, eventCallTimeout)
+		defer cancel()
+		reply, err := f.source.Events(ctx, fsevents.Call{Open: files})
+		if err != nil {
+			return nil, err
+		}
+		return reply.Open, nil
+	})
+	if err == nil {
 		_, err = f.c.replayEvents(events)
 	}
 	if err == nil {
-		f.behind = time.Time{}
+		f.open = open
+		f.c.saved.openFiles(open)
 	}
 	return err
 }

@@ -17,14 +17,16 @@ import (
 
 var (
 	replayedUntilKey = savedKey{kind: savedReplayedUntil}
+	hiddenUserKey    = savedKey{kind: savedHiddenUser}
 	openFilesKey     = savedKey{kind: savedOpenFiles}
 )
 
 // inheritedEvents is what an earlier daemon has recorded.
 type inheritedEvents struct {
-	since time.Time // up to when it has raised events; zero without such a daemon
-	names []watchset.Name
-	open  watchset.OpenFiles
+	since  time.Time // up to when it has raised events; zero without such a daemon
+	hidden bool      // see watchers.Watches.Hidden
+	names  []watchset.Name
+	open   watchset.OpenFiles
 }
 
 // savedNames is a watchset.Journal.
@@ -42,14 +44,23 @@ func (s savedNames) Record(n watchset.Name) {
 	if n.File.Ino == 0 {
 		s.saved.remove(key)
 	} else if s.saved != nil {
-		s.saved.replace(key, append(appendWords(nil, key.words[0], key.words[1], 0, uint64(n.File.Ino), uint64(n.File.Mode)), n.Name...))
+		tail := []byte(n.Name)
+		if n.Name == "" {
+			tail, _ = json.Marshal(n.Path) // plain data
+		}
+		s.saved.replace(key, append(appendWords(nil, key.words[0], key.words[1], 0, uint64(n.File.Ino), uint64(n.File.Mode)), tail...))
 	}
 }
 
 func (e *inheritedEvents) restoreName(data []byte) {
 	w := wordsOf(data)
-	name := meta.RawPath(data[min(8*len(w), len(data)):])
-	e.names = append(e.names, watchset.Name{Dir: meta.Ino(w[0]), Name: name, File: fsevents.File{Ino: meta.Ino(w[3]), Mode: uint32(w[4])}})
+	n := watchset.Name{Dir: meta.Ino(w[0]), File: fsevents.File{Ino: meta.Ino(w[3]), Mode: uint32(w[4])}}
+	if tail := data[min(8*len(w), len(data)):]; w[1] != watchedNameKey(n.Dir, "").words[1] {
+		n.Name = meta.RawPath(tail)
+	} else if json.Unmarshal(tail, &n.Path) != nil {
+		return // an event is not worth the mount
+	}
+	e.names = append(e.names, n)
 }
 
 // maxOpenFilesBytes holds fsevents.MaxOpen files with long paths, and fits into a record.

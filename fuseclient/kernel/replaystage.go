@@ -87,7 +87,7 @@ func (c *conn) acceptReplay(h header, msg []byte, to fusetransport.Replier) bool
 		to.Send(errorReply(h.unique, syscall.EIO))
 	default:
 		// Requests without a thread are also those that the kernel sends by itself, such as RELEASE.
-		if c.watches != nil && (h.pid != 0 || h.op == opLookup || h.op == opOpen || h.op == opOpenDir) {
+		if c.watches != nil && (h.pid != 0 || h.op == opLookup || h.op == opGetAttr || h.op == opOpen || h.op == opOpenDir) {
 			c.watches.NoteRequest(h.pid)
 		}
 		return false

@@ -29,8 +29,9 @@ const (
 	savedHolds                                  // JSON: a list of savedHold
 	savedReplayer                               // replayerKey, process
 	savedReplayedUntil                          // no key, Unix nanoseconds
-	savedWatchedName                            // watchedNameKey, inode, mode, and then the name
+	savedWatchedName                            // watchedNameKey, inode, mode, and then the name, or without one the path as JSON
 	savedOpenFiles                              // JSON: watchset.OpenFiles
+	savedHiddenUser                             // no key; see watchers.Watches.Hidden
 )
 
 // Flags of a savedNode. The dbKind is above them.

@@ -158,6 +158,8 @@ func (m *Mount) restore() error {
 			c.inheritReplayer(uint32(w[0]))
 		case savedReplayedUntil:
 			c.inheritedEvents.since = time.Unix(0, int64(w[3]))
+		case savedHiddenUser:
+			c.inheritedEvents.hidden = true
 		case savedWatchedName:
 			c.inheritedEvents.restoreName(data)
 		case savedOpenFiles:

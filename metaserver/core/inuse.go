@@ -15,6 +15,7 @@ type FindUsers struct {
 	// lock files, which git does not keep open.
 	Pinning bool
 	// Sessions, unless it is nil, limits the question to these. Those of them that cannot answer it are left out.
+	// Session 0 stands for all.
 	Sessions map[meta.SessionID]bool
 }
 
@@ -71,7 +72,7 @@ func (in *inquirer) start(ev FindUsers) {
 	q := &inquiry{FindUsers: ev, deadline: in.now + in.sessionLifetime()} // a dead mount's session ends first
 	if d := in.sessions.drives[ev.Drive]; d != nil {
 		for _, se := range d.sessions {
-			if ev.Sessions == nil || ev.Sessions[se.ID] && (se.stream == nil || se.stream.reportsUse) {
+			if ev.Sessions == nil || (ev.Sessions[se.ID] || ev.Sessions[0]) && (se.stream == nil || se.stream.reportsUse) {
 				q.pending = append(q.pending, &question{se: se})
 			}
 		}

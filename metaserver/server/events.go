@@ -45,7 +45,7 @@ func (s *eventService) events(ctx context.Context, q *fsevents.Call) (*fsevents.
 	}
 	reply, err := awaitEvents(ctx, h, q)
 	if err == nil && len(reply.Open) > 0 {
-		reply.Open = stillOpen(ctx, h, q.Drive, reply.Open)
+		reply.Open = stillOpen(ctx, h, &q.Observer, reply.Open)
 	}
 	return reply, err
 }
@@ -54,10 +54,10 @@ func (s *eventService) events(ctx context.Context, q *fsevents.Call) (*fsevents.
 const writerTimeout = 500 * time.Millisecond
 
 // stillOpen returns the files that their writers have open. That asks the writers, but recalls nothing.
-func stillOpen(ctx context.Context, h *host, drive meta.DriveID, files []fsevents.OpenFile) []fsevents.OpenFile {
+func stillOpen(ctx context.Context, h *host, o *fsevents.Observer, files []fsevents.OpenFile) []fsevents.OpenFile {
 	ctx, cancel := context.WithTimeout(ctx, writerTimeout)
 	defer cancel()
-	find := core.FindUsers{Drive: drive, Sessions: map[meta.SessionID]bool{}}
+	find := core.FindUsers{Drive: o.Drive, Sessions: map[meta.SessionID]bool{}}
 	for _, f := range files {
 		find.Files, find.Sessions[f.Session] = append(find.Files, f.Ino), true
 	}
@@ -66,7 +66,7 @@ func stillOpen(ctx context.Context, h *host, drive meta.DriveID, files []fsevent
 	if users, err := h.findUsers(ctx, find); err == nil { // otherwise the next call asks again
 		files = files[:0]
 		for _, u := range users {
-			if u.Kind == meta.UseWriting {
+			if u.Kind == meta.UseWriting && u.Session != o.Session {
 				files = append(files, fsevents.OpenFile{Ino: u.Ino, Session: u.Session})
 			}
 		}

@@ -62,7 +62,7 @@ func (o *observation) eventsOf(changes []recent.Change) (events []fsevents.Event
 		if writes && c.Session != o.session && c.Session != 0 {
 			o.written[fsevents.OpenFile{Ino: c.File.Ino, Session: c.Session}] = true
 		}
-		if n := len(events); n > 0 && isRepeat(&found[0], &events[n-1]) {
+		if n := len(events) - len(found); n >= 0 && slices.EqualFunc(found, events[n:], isRepeat) {
 			continue
 		}
 		for _, e := range found {
@@ -80,7 +80,7 @@ func (o *observation) eventsOf(changes []recent.Change) (events []fsevents.Event
 	return events, true, nil
 }
 
-func isRepeat(a, b *fsevents.Event) bool {
+func isRepeat(a, b fsevents.Event) bool {
 	return a.Kind == b.Kind && a.Kind >= fsevents.Written && a.File.Ino == b.File.Ino
 }
 

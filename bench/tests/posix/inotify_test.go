@@ -227,11 +227,19 @@ func TestInotify(t *testing.T) {
 	t.Run("a merge that is too large to list", func(t *testing.T) {
 		drive, writer, w := setUp(t)
 		p.must(t, "drive", "fork", drive, drive+"-fork")
-		shell(t, p.mount(t, drive+"-fork"), "", "echo new >>src/a; rm -r src/lib; mkdir many; cd many; seq -f %0200.0f 1500 | xargs touch")
+		shell(t, p.mount(t, drive+"-fork"), "", "echo new >>src/a; rm -r src/lib; ln src/b src/open; mkdir many; cd many; seq -f %0200.0f 1500 | xargs touch")
+		open, err := os.OpenFile(writer+"/src/b", os.O_WRONLY, 0)
+		check(t, err)
+		defer open.Close()
 		w.eventsSoFar(writer)
 		p.must(t, "drive", "merge", drive+"-fork")
 		got := w.readUntil(func(e string) bool { return e == "src/a CLOSE_WRITE" })
 		wantEvents(t, got, ". CREATE many/", "src/lib DELETE c", "src DELETE lib/", "src/lib DELETE_SELF")
+		if got = append(got, w.eventsSoFar(writer)...); !slices.Contains(got, "src MODIFY open") || slices.Contains(got, "src CLOSE_WRITE open") {
+			t.Error("a file that is still open must be reported as written, and not as closed")
+		}
+		check(t, open.Close())
+		w.readUntil(func(e string) bool { return e == "src CLOSE_WRITE open" })
 	})
 	t.Run("working directories and nested mounts survive", func(t *testing.T) {
 		_, writer, w := setUp(t)

@@ -148,7 +148,7 @@ func (m *Mount) update(found Watches) {
 	}
 	if old.Any() {
 		found.Since = old.Since
-	} else if found.Since.Before(m.activeSince) {
+	} else if found.Hidden || found.Since.Before(m.activeSince) {
 		found.Since = m.activeSince
 	}
 	m.watches = found

@@ -11,8 +11,8 @@ import (
 // difference collects the events that lead from one state of the watched inodes to another. A rename
 // shows as a removal and a creation.
 type difference struct {
-	old, current map[meta.Ino]*inode
-	since        int64 // by the servers' clock
+	current map[meta.Ino]*inode
+	since   int64 // by the servers' clock
 
 	removed, others []fsevents.Event
 	newDirs         []meta.Ino          // whose entries have not been added
@@ -68,17 +68,17 @@ func (n *inode) pathOf(entry fsevents.InspectedEntry) fsevents.Path {
 // compare compares two states of a watched inode, of which either may be nil.
 func (d *difference) compare(old, current *inode) {
 	switch {
-	case current == nil && (old == nil || old.inherited): // its path is unknown, but its directory may be watched
+	case current == nil && (old == nil || old.self.Ino == 0): // its path is unknown
 	case old == nil:
-		d.guess(current)
-	case old.inherited:
-		d.compareNames(old, current)
 		d.guess(current)
 	case current == nil:
 		d.compareEntries(old, &inode{path: old.path})
 		if len(old.path) > 0 {
 			d.add(fsevents.Removed, old.path, old.self)
 		}
+	case old.inherited:
+		d.compareEntries(old, current)
+		d.guess(current)
 	default:
 		d.compareAttributes(current.path, old.self, current.self)
 		d.compareEntries(old, current)
@@ -98,30 +98,6 @@ func (d *difference) guess(n *inode) {
 	}
 }
 
-// compareNames is compareEntries for a directory of which only the earlier names are known.
-func (d *difference) compareNames(old, current *inode) {
-	for _, name := range slices.Sorted(maps.Keys(old.entries)) {
-		entry := old.entries[name]
-		if entry.Ino == current.entries[name].Ino {
-			continue
-		}
-		d.add(fsevents.Removed, current.pathOf(entry), entry)
-		if below := d.old[entry.Ino]; below != nil && d.current[entry.Ino] == nil && !isOnPath(current.path, entry.Ino) {
-			d.compareNames(below, &inode{path: current.pathOf(entry)})
-		}
-	}
-	for _, name := range slices.Sorted(maps.Keys(current.entries)) {
-		if entry := current.entries[name]; entry.Ino != old.entries[name].Ino {
-			d.addNew(current.pathOf(entry), entry)
-		}
-	}
-}
-
-// isOnPath ends a descent that runs in a circle, because a daemon was killed while it recorded renames.
-func isOnPath(path fsevents.Path, ino meta.Ino) bool {
-	return slices.ContainsFunc(path, func(step fsevents.PathStep) bool { return step.Ino == ino })
-}
-
 func (d *difference) compareEntries(old, current *inode) {
 	for _, name := range slices.Sorted(maps.Keys(old.entries)) {
 		if entry := old.entries[name]; entry.Ino != current.entries[name].Ino {
@@ -131,7 +107,7 @@ func (d *difference) compareEntries(old, current *inode) {
 	for _, name := range slices.Sorted(maps.Keys(current.entries)) {
 		if entry := current.entries[name]; entry.Ino != old.entries[name].Ino {
 			d.addNew(current.pathOf(entry), entry)
-		} else {
+		} else if !old.inherited {
 			d.compareAttributes(current.pathOf(entry), old.entries[name], entry)
 		}
 	}

@@ -62,9 +62,23 @@ func (o OpenFiles) closeAt(file fsevents.File, old, path fsevents.Path) {
 	o.Closes[file.Ino] = append(closes, fsevents.Event{Kind: fsevents.Closed, File: file, Path: path})
 }
 
-// Mark sets File.Open in those events of Set.CatchUp whose close is still to come.
-func (o OpenFiles) Mark(events []fsevents.Event) {
-	for i := range events {
-		events[i].File.Open = o.Closes[events[i].File.Ino] != nil
+// FollowMissed is Follow for the events of Set.CatchUp, whose writers are unknown. ask returns those of
+// some files that any other mount has open.
+func (o OpenFiles) FollowMissed(events []fsevents.Event, ask func([]fsevents.OpenFile) ([]fsevents.OpenFile, error)) ([]fsevents.Event, OpenFiles, error) {
+	var written []fsevents.OpenFile
+	for _, e := range events {
+		if e.Kind == fsevents.Written && o.Closes[e.File.Ino] == nil {
+			written = append(written, fsevents.OpenFile{Ino: e.File.Ino})
+		}
 	}
+	reply := &fsevents.Reply{Events: events, Open: slices.Clone(o.Files)}
+	for files := range slices.Chunk(written, fsevents.MaxOpen) {
+		open, err := ask(files)
+		if err != nil {
+			return nil, o, err
+		}
+		reply.Open = append(reply.Open, open...)
+	}
+	events, after := o.Follow(reply)
+	return events, after, nil
 }

@@ -23,11 +23,12 @@ type Set struct {
 	journal Journal
 }
 
-// Name is an entry of a watched directory.
+// Name is an entry of a watched directory. If the field Name is empty, it is the watched inode Dir itself, which may be a file.
 type Name struct {
 	Dir  meta.Ino
 	Name meta.RawPath
 	File fsevents.File // zero if the name no longer exists
+	Path fsevents.Path // of the watched inode itself
 }
 
 // Journal is told of each change to the names in a Set, so that those can outlive the process.
@@ -48,7 +49,12 @@ func New(journal Journal, inherited []Name) *Set {
 		if s.inodes[n.Dir] == nil {
 			s.inodes[n.Dir] = &inode{entries: map[meta.RawPath]fsevents.InspectedEntry{}, inherited: true}
 		}
-		s.inodes[n.Dir].entries[n.Name] = fsevents.InspectedEntry{PathStep: fsevents.PathStep{Name: n.Name, Ino: n.File.Ino}, Mode: n.File.Mode}
+		entry := fsevents.InspectedEntry{PathStep: fsevents.PathStep{Name: n.Name, Ino: n.File.Ino}, Mode: n.File.Mode}
+		if watched := s.inodes[n.Dir]; n.Name == "" {
+			watched.self, watched.path = entry, n.Path
+		} else {
+			watched.entries[n.Name] = entry
+		}
 	}
 	return s
 }
@@ -68,12 +74,15 @@ func (s *Set) replace(inodes map[meta.Ino]*inode) {
 	s.inodes = inodes
 }
 
-// record tells the journal the differences between two states of a directory, of which either may be nil.
+// record tells the journal the differences between two states of an inode, of which either may be nil.
 func (s *Set) record(dir meta.Ino, old, current *inode) {
 	if old == current {
 		return
 	}
 	old, current = cmp.Or(old, &inode{}), cmp.Or(current, &inode{})
+	if old.self.Ino != current.self.Ino || !slices.Equal(old.path, current.path) {
+		s.recordPath(dir, current)
+	}
 	for name := range old.entries {
 		if _, kept := current.entries[name]; !kept {
 			s.journal.Record(Name{Dir: dir, Name: name})
@@ -81,9 +90,13 @@ func (s *Set) record(dir meta.Ino, old, current *inode) {
 	}
 	for name, entry := range current.entries {
 		if entry.Ino != old.entries[name].Ino {
-			s.journal.Record(Name{dir, name, fsevents.File{Ino: entry.Ino, Mode: entry.Mode}})
+			s.journal.Record(Name{Dir: dir, Name: name, File: fsevents.File{Ino: entry.Ino, Mode: entry.Mode}})
 		}
 	}
+}
+
+func (s *Set) recordPath(ino meta.Ino, n *inode) {
+	s.journal.Record(Name{Dir: ino, File: fsevents.File{Ino: n.self.Ino, Mode: n.self.Mode}, Path: n.path})
 }
 
 // inspect reads inodes from the servers, and returns the servers' time.
@@ -165,6 +178,7 @@ func (s *Set) put(root meta.Ino, path fsevents.Path, file fsevents.File) {
 	step := fsevents.PathStep{Name: path[len(path)-1].Name, Ino: file.Ino}
 	if n := s.inodes[file.Ino]; n != nil {
 		n.path = append(slices.Clone(path[:len(path)-1]), step)
+		s.recordPath(file.Ino, n)
 	}
 	if len(path) > 1 {
 		root = path[len(path)-2].Ino
@@ -178,20 +192,21 @@ func (s *Set) put(root meta.Ino, path fsevents.Path, file fsevents.File) {
 	} else {
 		dir.entries[step.Name] = fsevents.InspectedEntry{PathStep: step, Mode: file.Mode}
 	}
-	s.journal.Record(Name{root, step.Name, file})
+	s.journal.Record(Name{Dir: root, Name: step.Name, File: file})
 }
 
 // maxNewEvents ends the descent into new directories. It is many times what an inotify queue holds.
 const maxNewEvents = 1 << 17
 
-// CatchUp reads the watched inodes again, and returns events for what has changed. Of an inode that
-// the set did not hold yet, it reports what has a ctime after since.
-func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]fsevents.Event, error) {
+// CatchUp reads the watched inodes again, and calls raise with events for what has changed. Of an inode that
+// the set did not hold yet, it reports what has a ctime after since. The set changes only after raise
+// has succeeded, so that another call, or the next daemon, finds the same differences after a failure.
+func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader, raise func([]fsevents.Event) error) error {
 	found, now, err := inspect(watched, read)
 	if err != nil {
-		return nil, err
+		return err
 	}
-	d := difference{old: s.inodes, current: found, since: now - int64(time.Since(since)), told: map[entryEvent]bool{}}
+	d := difference{current: found, since: now - int64(time.Since(since)), told: map[entryEvent]bool{}}
 	for _, ino := range slices.Sorted(maps.Keys(found)) {
 		d.compare(s.inodes[ino], found[ino])
 	}
@@ -199,7 +214,7 @@ func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]fseve
 	for len(d.newDirs) > 0 && len(d.others) < maxNewEvents {
 		dirs, _, err := inspect(d.newDirs, read)
 		if err != nil {
-			return nil, err
+			return err
 		}
 		d.newDirs = nil
 		for _, ino := range slices.Sorted(maps.Keys(dirs)) {
@@ -208,9 +223,14 @@ func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader) ([]fseve
 			}
 		}
 	}
-	s.replace(found)
 	// As a program would: removals with children first, and then the rest with parents first.
 	slices.SortStableFunc(d.removed, func(a, b fsevents.Event) int { return cmp.Compare(len(b.Path), len(a.Path)) })
 	slices.SortStableFunc(d.others, func(a, b fsevents.Event) int { return cmp.Compare(len(a.Path), len(b.Path)) })
-	return append(d.removed, d.others...), nil
+	if events := append(d.removed, d.others...); len(events) > 0 {
+		if err := raise(events); err != nil {
+			return err
+		}
+	}
+	s.replace(found)
+	return nil
 }

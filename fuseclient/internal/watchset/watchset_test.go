@@ -1,6 +1,7 @@
 package watchset
 
 import (
+	"errors"
 	"fmt"
 	"maps"
 	"path"
@@ -65,6 +66,14 @@ func describe(events []fsevents.Event) (lines []string) {
 	return lines
 }
 
+func catchUp(s *Set, watched []meta.Ino, drive tree) (events []fsevents.Event, err error) {
+	err = s.CatchUp(watched, time.Now(), drive.read, func(raised []fsevents.Event) error {
+		events = raised
+		return nil
+	})
+	return events, err
+}
+
 func TestCatchUp(t *testing.T) {
 	drive, watched := tree{".": 1, "old": 2, "old/a": 100, "b": 101, "same": 102}, []meta.Ino{1, 2, 101}
 	s := New(journal{}, nil)
@@ -75,7 +84,11 @@ func TestCatchUp(t *testing.T) {
 	s.Apply(1, []fsevents.Event{{Kind: fsevents.Created, File: fsevents.File{Ino: 103, Mode: meta.ModeRegular}, Path: drive.path("told")}})
 
 	drive = tree{".": 1, "b": 104, "same": 102, "new": 3, "new/c": 105}
-	events, err := s.CatchUp(watched, time.Now(), drive.read)
+	failure := errors.New("no replay")
+	if err := s.CatchUp(watched, time.Now(), drive.read, func([]fsevents.Event) error { return failure }); !errors.Is(err, failure) {
+		t.Errorf("a failed replay gives %v", err)
+	}
+	events, err := catchUp(s, watched, drive)
 	want := []string{
 		"remove old/a", "remove b gone", "remove old gone", "remove told",
 		"create b", "write b", "create new", "create new/c", "write new/c",
@@ -83,16 +96,16 @@ func TestCatchUp(t *testing.T) {
 	if got := describe(events); err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %q, %v", got, err)
 	}
-	if events, err = s.CatchUp(watched, time.Now(), drive.read); len(events) > 0 || err != nil {
+	if events, err = catchUp(s, watched, drive); len(events) > 0 || err != nil {
 		t.Errorf("the second time: %q, %v", describe(events), err)
 	}
 }
 
-// journal maps a Name without its file to the whole Name.
-type journal map[Name]Name
+// journal maps Dir and Name to the whole Name.
+type journal map[fsevents.PathStep]Name
 
 func (j journal) Record(n Name) {
-	if key := (Name{Dir: n.Dir, Name: n.Name}); n.File.Ino == 0 {
+	if key := (fsevents.PathStep{Ino: n.Dir, Name: n.Name}); n.File.Ino == 0 {
 		delete(j, key)
 	} else {
 		j[key] = n
@@ -109,15 +122,29 @@ func TestCatchUpInTheNextDaemon(t *testing.T) {
 	s.Apply(1, []fsevents.Event{{Kind: fsevents.Renamed, File: fsevents.File{Ino: 101, Mode: meta.ModeRegular}, Path: drive.path("b"), To: drive.path("told")}})
 
 	s, drive = New(saved, slices.Collect(maps.Values(saved))), tree{".": 1, "same": 102, "new": 103}
-	events, err := s.CatchUp(watched, time.Now(), drive.read)
+	events, err := catchUp(s, watched, drive)
 	if got, want := describe(events), []string{"remove old/a", "remove old gone", "remove told", "create new", "write new"}; err != nil || !slices.Equal(got, want) {
 		t.Errorf("got %q, %v", got, err)
 	}
-	if len(saved) != 2 {
+	if len(saved) != 3 { // the root and its two entries
 		t.Errorf("the journal has %v", saved)
 	}
 	if s.Clear(); len(saved) != 0 {
 		t.Errorf("the journal still has %v", saved)
+	}
+}
+
+func TestNextDaemonReportsAFileWhoseDirectoryIsNotWatched(t *testing.T) {
+	drive, watched, saved := tree{".": 1, "etc": 2, "etc/a": 100, "etc/b": 100}, []meta.Ino{100}, journal{}
+	s := New(saved, nil)
+	if err := s.Watch(watched, tree{".": 1, "etc": 2, "etc/a": 100}.read); err != nil {
+		t.Fatal(err)
+	}
+	s.Apply(1, []fsevents.Event{{Kind: fsevents.Renamed, File: fsevents.File{Ino: 100, Mode: meta.ModeRegular}, Path: drive.path("etc/a"), To: drive.path("etc/b")}})
+
+	events, err := catchUp(New(saved, slices.Collect(maps.Values(saved))), watched, tree{".": 1, "etc": 2})
+	if got := describe(events); err != nil || !slices.Equal(got, []string{"remove etc/b gone"}) || len(saved) != 0 {
+		t.Errorf("got %q, %v; the journal has %v", got, err, saved)
 	}
 }
 

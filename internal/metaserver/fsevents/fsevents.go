@@ -36,7 +36,7 @@ type Call struct {
 // OpenFile is a file that another mount has changed, and still has open for writing.
 type OpenFile struct {
 	Ino     meta.Ino
-	Session meta.SessionID
+	Session meta.SessionID // 0 asks about all other mounts
 }
 
 // MaxOpen bounds the open files of a reply. Further ones count as closed.
