@@ -55,7 +55,8 @@ func (s savedNames) Record(n watchset.Name) {
 func (e *inheritedEvents) restoreName(data []byte) {
 	w := wordsOf(data)
 	n := watchset.Name{Dir: meta.Ino(w[0]), File: fsevents.File{Ino: meta.Ino(w[3]), Mode: uint32(w[4])}}
-	if tail := data[min(8*len(w), len(data)):]; w[1] != watchedNameKey(n.Dir, "").words[1] {
+	tail := data[min(8*len(w), len(data)):]
+	if w[1] != watchedNameKey(n.Dir, "").words[1] {
 		n.Name = meta.RawPath(tail)
 	} else if json.Unmarshal(tail, &n.Path) != nil {
 		return // an event is not worth the mount

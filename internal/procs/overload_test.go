@@ -55,7 +55,8 @@ func TestExpectBlockingSuspendsAnOverload(t *testing.T) {
 		t.Error("the process still has one slot")
 	}
 	overloaded.Store(true) // which a sample confirms on a host without processors, unless it is suspended
-	if sample(blockingUntil - 1); overloaded.Load() {
+	sample(blockingUntil - 1)
+	if overloaded.Load() {
 		t.Error("the next sample finds an overload")
 	}
 }

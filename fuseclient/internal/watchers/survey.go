@@ -62,7 +62,8 @@ func (v *survey) examine(now time.Time, lastPID uint32, full bool) {
 			}
 		}
 	})
-	if v.LastPIDs = [2]uint32{v.LastPIDs[1], lastPID}; v.Full.Start.IsZero() {
+	v.LastPIDs = [2]uint32{v.LastPIDs[1], lastPID}
+	if v.Full.Start.IsZero() {
 		v.LastPIDs[0] = lastPID
 	}
 	if full {

@@ -71,7 +71,8 @@ func TestQuickPassFindsNewProcesses(t *testing.T) {
 	var v survey
 	v.examine(time.Now(), lastProcessID(), true)
 	pid, _, _ := startWatcher(t)
-	if v.examine(time.Now(), lastProcessID(), false); !v.names(pid) {
+	v.examine(time.Now(), lastProcessID(), false)
+	if !v.names(pid) {
 		t.Errorf("process %d is not in %+v", pid, v)
 	}
 	if start := startOf(pid); start.IsZero() || start.After(time.Now()) {
@@ -94,12 +95,14 @@ func TestSurveyRecovers(t *testing.T) {
 		if err := os.WriteFile(s.file, []byte(content), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		if s.update(1, false); !s.names(pid) {
+		s.update(1, false)
+		if !s.names(pid) {
 			t.Errorf("%s: process %d is not in %+v", name, pid, s.survey)
 		}
 	}
 	s := surveyor{file: "/dev/null/survey"}
-	if s.update(1, false); !s.names(pid) {
+	s.update(1, false)
+	if !s.names(pid) {
 		t.Errorf("without a file, process %d is not in %+v", pid, s.survey)
 	}
 }

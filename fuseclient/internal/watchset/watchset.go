@@ -50,7 +50,8 @@ func New(journal Journal, inherited []Name) *Set {
 			s.inodes[n.Dir] = &inode{entries: map[meta.RawPath]fsevents.InspectedEntry{}, inherited: true}
 		}
 		entry := fsevents.InspectedEntry{PathStep: fsevents.PathStep{Name: n.Name, Ino: n.File.Ino}, Mode: n.File.Mode}
-		if watched := s.inodes[n.Dir]; n.Name == "" {
+		watched := s.inodes[n.Dir]
+		if n.Name == "" {
 			watched.self, watched.path = entry, n.Path
 		} else {
 			watched.entries[n.Name] = entry

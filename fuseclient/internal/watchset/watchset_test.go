@@ -105,7 +105,8 @@ func TestCatchUp(t *testing.T) {
 type journal map[fsevents.PathStep]Name
 
 func (j journal) Record(n Name) {
-	if key := (fsevents.PathStep{Ino: n.Dir, Name: n.Name}); n.File.Ino == 0 {
+	key := (fsevents.PathStep{Ino: n.Dir, Name: n.Name})
+	if n.File.Ino == 0 {
 		delete(j, key)
 	} else {
 		j[key] = n
@@ -129,7 +130,8 @@ func TestCatchUpInTheNextDaemon(t *testing.T) {
 	if len(saved) != 3 { // the root and its two entries
 		t.Errorf("the journal has %v", saved)
 	}
-	if s.Clear(); len(saved) != 0 {
+	s.Clear()
+	if len(saved) != 0 {
 		t.Errorf("the journal still has %v", saved)
 	}
 }
