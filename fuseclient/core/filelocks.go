@@ -29,6 +29,20 @@ type fileLocks struct {
 	c         *Client
 	table     *locks.Table // locks granted to this mount, recorded as session 0
 	lockWaits lockWaits
+
+	// interrupted has the owners whose locks at the servers may be missing from table. An unlock or a
+	// conversion is removed from table before it is sent, but the servers may cancel it instead.
+	interrupted []fileOwner
+}
+
+// fileOwner is an owner of locks on one file.
+type fileOwner struct {
+	ino   meta.Ino
+	owner locks.Owner
+}
+
+func fileOwnerOf(l *meta.FileLock) fileOwner {
+	return fileOwner{l.Ino, locks.Owner{Flock: l.Flock, ID: l.Owner}}
 }
 
 // nodeLocks is the pending lock state of one inode.
@@ -222,8 +236,15 @@ func (fl *fileLocks) submitLock(n *node, o *op) {
 func (fl *fileLocks) onLockReply(o *op, abandoned bool, err error) {
 	x := o.body.(*meta.SetLock)
 	fl.endConversion(o)
+	owner := fileOwnerOf(&x.Lock)
+	if errs.Is(err, errs.Interrupted) && !slices.Contains(fl.interrupted, owner) {
+		fl.interrupted = append(fl.interrupted, owner)
+	}
 	if err != nil {
 		return
+	}
+	if x.Lock.Start == 0 && x.Lock.End == meta.LockEOF { // this has replaced all of the owner's locks
+		fl.interrupted = slices.DeleteFunc(fl.interrupted, func(f fileOwner) bool { return f == owner })
 	}
 	if !fl.supersededByConversion(o) {
 		fl.set(x.Lock, false)
@@ -362,6 +383,7 @@ func (fl *fileLocks) onSessionLost(err *errs.Error) {
 		return true
 	})
 	fl.table = locks.New()
+	fl.interrupted = nil
 	for _, w := range waits {
 		w.req.lock = nil
 		if !w.req.done {

@@ -28,7 +28,7 @@ func (fl *fileLocks) unlockAtServer(r *request, x *meta.SetLock, n *node) {
 	c, ino := fl.c, x.Lock.Ino
 	ofOwner := func(l meta.FileLock) bool { return l.Flock == x.Lock.Flock && l.Owner == x.Lock.Owner }
 	tableIsCurrent := n == nil || n.readExtra().locks.inFlight == 0 && !n.localLocks
-	if tableIsCurrent && !slices.ContainsFunc(fl.table.OwnedOn(ino, 0), ofOwner) {
+	if tableIsCurrent && !slices.Contains(fl.interrupted, fileOwnerOf(&x.Lock)) && !slices.ContainsFunc(fl.table.OwnedOn(ino, 0), ofOwner) {
 		c.answer(r, &meta.EmptyResult{}, nil) // as when a file is closed after its unlock
 		return
 	}

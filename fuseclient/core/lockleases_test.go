@@ -3,6 +3,7 @@ package core
 import (
 	"testing"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -38,4 +39,25 @@ func TestLeaseGoesBackWithTheLock(t *testing.T) {
 	h.reply(h.op().ID, &meta.EmptyResult{})
 	h.wantResult(unlock)
 	h.wantResult(h.request(flockOf(meta.Unlocked))) // as at close, without the servers
+}
+
+// A signal can interrupt an unlock or a conversion before the leader executes it. The leader then still has the lock.
+func TestUnlockAfterInterruptionReachesTheServers(t *testing.T) {
+	for _, kind := range []meta.LockKind{meta.Unlocked, meta.LockShared} {
+		h := withCredit(t)
+		lock := h.request(flockOf(meta.LockExcl))
+		h.reply(h.op().ID, &meta.EmptyResult{})
+		h.wantResult(lock)
+
+		interrupted := h.request(flockOf(kind))
+		id := h.op().ID
+		h.step(Cancel{ID: interrupted})
+		h.frame(&meta.Reply{ID: id, Outcome: meta.Failed(errs.E("lock.set", errs.Interrupted, "", nil))})
+		take[Answer](h)
+
+		unlock := h.request(flockOf(meta.Unlocked))
+		h.reply(h.op().ID, &meta.EmptyResult{})
+		h.wantResult(unlock)
+		h.wantResult(h.request(flockOf(meta.Unlocked)))
+	}
 }
