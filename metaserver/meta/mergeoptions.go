@@ -19,6 +19,10 @@ type MergeOptions struct {
 
 	// Ours and Theirs decide the conflicts at and below paths, before Markers and MergeCall.Prefer.
 	Ours, Theirs []RawPath `json:",omitempty"`
+	// StrategyOption is git's -X. That side wins the conflicting lines of a text, and the other side's
+	// other edits stay. It also wins a binary file that both have changed, but no conflict with a removal.
+	// It applies after Ours and Theirs, and before MergeCall.Prefer. It needs ClusterV5.
+	StrategyOption MergeSide `json:",omitempty"`
 
 	Path      RawPath  `json:",omitempty"` // merge only this file or directory
 	Exclude   []string `json:",omitempty"` // patterns as in a .gitignore at the root

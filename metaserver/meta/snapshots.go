@@ -322,6 +322,8 @@ type MergeReply struct {
 	ConflictCount uint64
 	Conflicts     []Conflict `json:",omitempty"` // the first MaxListedConflicts
 	KeptRefs      []KeptRef  `json:",omitempty"` // likewise
+	// KeptCaches are the caches and build outputs with conflicting changes, of which the target's version stays.
+	KeptCaches []RawPath `json:",omitempty"` // the first MaxListedConflicts
 
 	Resolved uint64 `json:",omitempty"` // conflicts that have a Resolution
 	LeftOut  uint64 `json:",omitempty"` // changed files and directories that the options exclude
