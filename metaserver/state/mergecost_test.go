@@ -219,7 +219,7 @@ func TestLargeTreeCost(t *testing.T) {
 		if r := c.reply; !r.Applied || r.Added != changed[row] || r.Modified+r.Removed+r.ConflictCount > 0 {
 			t.Errorf("%s: %+v", row, r)
 		}
-		if reads := c.plan.gets + c.plan.scans; reads > 10*files || c.blockReads > files/20 || c.apply.keys > 4*files {
+		if reads := c.plan.gets + c.plan.scans; reads > 4*files || c.blockReads > files/20 || c.apply.keys > 4*files {
 			t.Errorf("%s of %d files: %d reads of the store, %d of blocks, and %d keys written", row, files, reads, c.blockReads, c.apply.keys)
 		}
 	})

@@ -71,6 +71,9 @@ func PredictMerge(v kv.View, begin BeginMerge, o tree.MergeOptions, now int64, c
 		return errTooLarge
 	}
 	if s := &plan.Summary; s.Added+s.Modified+s.Removed > maxMergeEffects { // each path has an effect, so only the checks remain
+		if s.Modified+s.Removed == 0 { // no file is replaced, so check has nothing to refuse
+			return nil, nil
+		}
 		effects.tooLarge, emit = true, nil
 	}
 	if err = plan.CheckedPatch(tree.PatchOptions{Now: now, Quota: quota}, check, emit); errors.Is(err, errTooLarge) {

@@ -17,10 +17,11 @@ import (
 // Reading ahead is wasted if the keys are far apart, so each table must earn it. A read adds readCredit, and twice
 // the size of what it finds. A load spends the credit. Reads of neighbours thus lead to long loads, while
 // scattered reads cost a small multiple of what they would cost alone, and a small merge loads nothing.
+// Credit does not expire, because a walk that enters a new part of a tree needs several loads in a row.
 const (
-	readCredit = 512      // in bytes, like the other constants
+	readCredit = 1 << 10  // in bytes, like the other constants
 	pairCost   = 64       // is added to the size of each pair
-	firstDebt  = 32 << 10 // of a new table
+	firstDebt  = 64 << 10 // of a new table
 	minLoad    = 16 << 10
 	maxLoad    = 128 << 10
 	// maxReadAhead is the memory at which the largest table is dropped.
@@ -93,7 +94,7 @@ func (c *ReadAhead) tableOf(key []byte) *table {
 	return t
 }
 
-func (t *table) earn(found int) { t.credit = min(t.credit+2*found, maxLoad) }
+func (t *table) earn(found int) { t.credit += 2 * found }
 
 // Get implements kv.View.
 func (c *ReadAhead) Get(key []byte) ([]byte, bool, error) {
@@ -127,7 +128,10 @@ func (c *ReadAhead) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 		if err != nil {
 			return err
 		} else if s == nil {
-			return c.store.Scan(lo, hi, fn)
+			return c.store.Scan(lo, hi, func(key, val []byte) bool {
+				t.earn(len(key) + len(val))
+				return fn(key, val)
+			})
 		}
 		for _, p := range s.from(lo) {
 			if bytes.Compare(s.key(p), hi) >= 0 {
@@ -172,12 +176,13 @@ func (c *ReadAhead) spanAround(t *table, key []byte) (*span, error) {
 	return s, nil
 }
 
-// load reads from lo on, until it reaches hi or the table's credit is spent.
+// load reads from lo on, until it reaches hi, or has spent the table's credit or maxLoad.
 func (c *ReadAhead) load(t *table, lo, hi []byte) (*span, error) {
 	data, pairs := c.scratch.data[:0], c.scratch.pairs[:0]
-	t.credit = min(t.credit, maxLoad) - minLoad/2 // for the search
+	saved := max(t.credit-maxLoad, 0)
+	t.credit -= minLoad / 2 // for the search
 	err := c.store.Scan(lo, hi, func(key, val []byte) bool {
-		if t.credit <= 0 {
+		if t.credit <= saved {
 			hi = bytes.Clone(key)
 			return false
 		}
