@@ -25,6 +25,24 @@ type sizeWatch struct {
 	changed     bool      // the file has changed since that notice was begun
 	writers     []*waiter // wait for that notice
 	nextWriters []*waiter // wait for the next one
+
+	size    uint64 // in the last notice
+	sizeAt  Token  // of the read that found size; 0 while the next read is in progress
+	resized bool   // a change since the last notice was begun may have given the file another size
+}
+
+// keepsSize reports whether an applied change has left the file with the size in the last notice.
+func (w *sizeWatch) keepsSize(op meta.Op) bool {
+	if w.sizeAt == 0 || w.resized || w.stream.session.drive.barrier.overlapped(w.sizeAt) { // a merge is not announced
+		return false
+	}
+	switch op := op.(type) {
+	case *meta.Write:
+		return !op.Append && !slices.ContainsFunc(op.Extents, func(e meta.Extent) bool { return e.Off+uint64(e.Len) > w.size })
+	case *meta.SetAttr:
+		return op.Size == w.size
+	}
+	return false
 }
 
 // watchers sends size and rename notices.
@@ -95,10 +113,12 @@ func (ws *watchers) readFor(st *stream, op meta.Op, then func(meta.Result)) Toke
 func (ws *watchers) sendSize(w *sizeWatch) {
 	st := w.stream
 	w.deadline, w.changed = ws.now+ws.responseGrace(), false
+	w.sizeAt, w.resized = 0, false
 	w.noticeID = uint64(ws.readFor(st, &meta.GetAttr{Ino: w.key.ino}, func(res meta.Result) {
 		switch a, ok := res.(*meta.AttrResult); {
 		case st.watches[w.key.ino] != w: // the watch has ended
 		case ok:
+			w.size, w.sizeAt = a.Attr.Size, Token(w.noticeID)
 			ws.send(st, &meta.SizeChanged{ID: w.noticeID, Attr: a.Attr})
 		default: // the file is deleted, or outside the subtree
 			ws.unwatch(w)
@@ -158,8 +178,14 @@ func (ws *watchers) announce(se *session, op meta.Op, logged bool) {
 	}
 	writer := &waiter{}
 	for _, w := range ws.byInode[inodeKey{se.Drive, desc.Inodes[0]}] {
-		if !logged || w.stream.session != se {
+		// Most changes of a locked file keep its size, and all mounts that wait for the lock watch it.
+		w.resized = !w.keepsSize(op)
+		switch {
+		case logged && w.stream.session == se:
+		case w.resized:
 			ws.sizeChanged(w, writer)
+		case w.noticeID != 0: // the watcher may not have that size yet
+			ws.awaitNotice(w, &w.writers, writer)
 		}
 	}
 	if writer.pending == 0 {
@@ -190,7 +216,7 @@ func (ws *watchers) announceLog(se *session, records []meta.LogRecord) {
 	}
 }
 
-// sizeChanged notifies a watcher. The writer waits for it, unless it is already overdue.
+// sizeChanged notifies a watcher, and makes the writer wait for it.
 func (ws *watchers) sizeChanged(w *sizeWatch, writer *waiter) {
 	waiting := &w.writers
 	if w.noticeID == 0 {
@@ -199,6 +225,11 @@ func (ws *watchers) sizeChanged(w *sizeWatch, writer *waiter) {
 		w.changed = true
 		waiting = &w.nextWriters
 	}
+	ws.awaitNotice(w, waiting, writer)
+}
+
+// awaitNotice adds a writer to one of a watch's lists, unless the watcher is already overdue.
+func (ws *watchers) awaitNotice(w *sizeWatch, waiting *[]*waiter, writer *waiter) {
 	if ws.now < w.deadline {
 		*waiting = append(*waiting, writer)
 		writer.pending++

@@ -58,6 +58,44 @@ func TestSizeWatch(t *testing.T) {
 	}
 }
 
+func TestOverwritesAreNotAnnounced(t *testing.T) {
+	w, _, f := two(t, "")
+	write := func(id meta.OpID, text string) {
+		w.op(1, id, &meta.Write{Ino: f, Extents: []meta.Extent{{Kind: meta.ExtentInline, Len: uint32(len(text)), Inline: []byte(text)}}})
+	}
+	see := func(size uint64) {
+		t.Helper()
+		n := take[*meta.SizeChanged](w, 2)
+		if n.Attr.Size != size {
+			t.Fatalf("size %d, want %d", n.Attr.Size, size)
+		}
+		w.frame(2, &meta.SizeSeen{ID: n.ID, Ino: f})
+	}
+	w.frame(1, &meta.Watch{})
+	w.frame(2, &meta.Watch{Files: []meta.Ino{f}})
+	see(0)
+
+	// The second write gets no notice of its own, but waits for that of the first.
+	for id, text := range []string{"98", "99"} {
+		write(meta.OpID(id+1), text)
+		take[*meta.Announcing](w, 1)
+		take[*meta.Reply](w, 1)
+	}
+	see(2)
+	take[*meta.Announcing](w, 1)
+	take[*meta.Announcing](w, 1)
+
+	write(3, "00")
+	take[*meta.Reply](w, 1)
+	w.op(1, 4, &meta.SetAttr{Ino: f, Set: meta.SetSize, Size: 2})
+	take[*meta.Reply](w, 1)
+	w.nothing(1)
+	w.nothing(2)
+
+	write(5, "100")
+	see(3)
+}
+
 // Clients that have sent no Watch would not understand Moved.
 func TestMovedAndPathOf(t *testing.T) {
 	w, d, _ := two(t, "")
