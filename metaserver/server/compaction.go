@@ -45,9 +45,9 @@ func (h *host) trackWrites(e *state.Entry) {
 		}
 		switch command := it.Internal.(type) {
 		case *state.InitDrive:
-			h.writes.NoteCreated(command.Drive)
+			h.writes.NoteCreated(command.Drive, e.Term)
 		case *state.InitFork:
-			h.writes.NoteCreated(command.Drive)
+			h.writes.NoteCreated(command.Drive, e.Term)
 		case *state.ReplayWriteLog:
 			if w, ok := command.Op.(*meta.Write); ok {
 				h.writes.Note(command.Drive, w)

@@ -99,7 +99,7 @@ func (c *Compactor) Run(ctx context.Context) {
 
 func (c *Compactor) round(ctx context.Context) error {
 	due, overflow := c.cfg.Writes.endRound()
-	tiny := c.cfg.Writes.takeTiny()
+	tiny, created := c.cfg.Writes.takeTiny(), c.cfg.Writes.takeCreated()
 	term, ok := c.cfg.Group.Leading()
 	if !ok {
 		c.term = 0
@@ -112,7 +112,7 @@ func (c *Compactor) round(ctx context.Context) error {
 	if err := c.copier.freeAbandoned(ctx); err != nil {
 		return err
 	}
-	if err := c.loadDrives(overflow); err != nil {
+	if err := c.loadDrives(overflow, created); err != nil {
 		return err
 	}
 	if err := c.countQuotas(ctx); err != nil {
@@ -143,7 +143,7 @@ func (c *Compactor) round(ctx context.Context) error {
 	return nil
 }
 
-func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool) error {
+func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool, createdIn map[meta.DriveID]uint64) error {
 	return c.cfg.Group.View(func(v kv.View, _ uint64) error {
 		list, err := state.GroupDrives(v)
 		packAges, agesErr := state.PackAges(v)
@@ -156,10 +156,8 @@ func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool) error {
 				continue
 			}
 			d := known[rec.ID]
-			// At the start of a term, another leader may have written to a drive that this server has created.
-			tracked := c.cfg.Writes.takeCreated(rec.ID) && known != nil
 			if d == nil {
-				d = &drive{scanWanted: !tracked, unreadable: map[chunk.BlockID]bool{}}
+				d = &drive{scanWanted: createdIn[rec.ID] != c.term, unreadable: map[chunk.BlockID]bool{}}
 			}
 			d.space, d.scanWanted = rec.Space(), d.scanWanted || rescan[rec.ID]
 			d.packing.age = (*time.Duration)(packAges[rec.ID])

@@ -218,12 +218,14 @@ func TestWriteAmplificationOfRandomWrites(t *testing.T) {
 
 func TestOnlyDrivesFromElsewhereAreScanned(t *testing.T) {
 	w := newWorld(t)
-	w.cfg.Writes.NoteCreated(2)
-	for _, drive := range []meta.DriveID{2, 3} {
+	term, _ := w.Leading()
+	w.cfg.Writes.NoteCreated(2, term)
+	w.cfg.Writes.NoteCreated(4, term-1) // another leader may have written to it since
+	for _, drive := range []meta.DriveID{2, 3, 4} {
 		w.check(w.Submit(t.Context(), &state.InitDrive{Drive: drive}))
 	}
 	w.rounds(2)
-	if scans := w.metrics.scans.Value(); scans != 2 {
-		t.Errorf("%d scans, want those of drives 1 and 3", scans)
+	if scans := w.metrics.scans.Value(); scans != 3 {
+		t.Errorf("%d scans, want those of drives 1, 3 and 4", scans)
 	}
 }

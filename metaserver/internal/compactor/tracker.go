@@ -52,25 +52,26 @@ type Tracker struct {
 	files    map[fileID]*fileWrites
 	overflow map[meta.DriveID]bool
 	tiny     map[meta.DriveID]inodeRanges // files that may be tiny and inline
-	created  map[meta.DriveID]bool        // drives that the compactor has not seen yet
+	created  map[meta.DriveID]uint64      // see NoteCreated
 }
 
-// NoteCreated records a new drive or fork. It has no data of its own, so it needs no first scan.
-func (t *Tracker) NoteCreated(drive meta.DriveID) {
+// NoteCreated records a drive or fork that this server creates as the leader of a term. As long as
+// that term lasts, the Tracker sees all writes to the drive, so it needs no first scan.
+func (t *Tracker) NoteCreated(drive meta.DriveID, term uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.created == nil {
-		t.created = map[meta.DriveID]bool{}
+		t.created = map[meta.DriveID]uint64{}
 	}
-	t.created[drive] = true
+	t.created[drive] = term
 }
 
-// takeCreated reports whether NoteCreated was called for a drive, and forgets that.
-func (t *Tracker) takeCreated(drive meta.DriveID) bool {
+// takeCreated returns the terms of the drives that were created since the last call.
+func (t *Tracker) takeCreated() map[meta.DriveID]uint64 {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	created := t.created[drive]
-	delete(t.created, drive)
+	created := t.created
+	t.created = nil
 	return created
 }
 
