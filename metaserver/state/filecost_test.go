@@ -94,6 +94,24 @@ func (p *project) create() {
 	}
 }
 
+// copyIn adds the files as `cp` does: with inline data, and their times.
+func (p *project) copyIn() {
+	top := p.make(meta.RootIno, fmt.Sprint("tree", p.index), meta.ModeDir|0o755)
+	data := make([]byte, projectFileSize/2)
+	var dir meta.Ino
+	for n := range projectFiles {
+		if n%filesInDir == 0 {
+			dir = p.make(top, fmt.Sprint("package", n), meta.ModeDir|0o755)
+		}
+		ino := p.make(dir, fmt.Sprint("file", n, ".js"), meta.ModeRegular|0o644)
+		p.log(&meta.Write{Ino: ino, Extents: []meta.Extent{{Kind: meta.ExtentInline, Len: uint32(len(data)), Inline: data}}})
+		p.log(&meta.SetAttr{Ino: ino, Set: meta.SetMtime | meta.SetMode, Mode: 0o644, Mtime: 1e18})
+		if (n+1)%filesInEntry == 0 {
+			p.send()
+		}
+	}
+}
+
 // remove unlinks files that the kernel forgets at once.
 func (p *project) remove() {
 	p.unlink(true)
@@ -151,15 +169,16 @@ var fileWorkloads = []struct {
 	work          func(*project)
 	limit         fileCost
 }{
-	{"create", false, false, (*project).create, fileCost{keys: 3.2, gets: 12, scans: 0.01, searches: 0.03}},
-	{"create with a history", true, false, (*project).create, fileCost{keys: 3.5, gets: 19, scans: 0.01, searches: 0.03}},
-	{"create in a fork", true, true, (*project).create, fileCost{keys: 3.2, gets: 21, scans: 0.01, searches: 0.03}},
-	{"remove", false, false, (*project).remove, fileCost{keys: 3.2, gets: 14, scans: 0.01, searches: 0.15}},
-	{"remove with a history", true, false, (*project).remove, fileCost{keys: 6.5, gets: 22, scans: 0.01, searches: 0.15}},
-	{"remove in a fork", true, true, (*project).remove, fileCost{keys: 3.2, gets: 29, scans: 0.01, searches: 0.15}},
-	{"orphan", false, false, (*project).removeAsOrphans, fileCost{keys: 8.2, gets: 14, scans: 0.01, searches: 0.15}},
-	{"orphan with a history", true, false, (*project).removeAsOrphans, fileCost{keys: 16.5, gets: 22, scans: 0.01, searches: 0.15}},
-	{"orphan in a fork", true, true, (*project).removeAsOrphans, fileCost{keys: 8.2, gets: 29, scans: 0.01, searches: 0.15}},
+	{"create", false, false, (*project).create, fileCost{keys: 3.2, gets: 8, scans: 0.01, searches: 0.03}},
+	{"create with a history", true, false, (*project).create, fileCost{keys: 3.5, gets: 10, scans: 0.01, searches: 0.03}},
+	{"create in a fork", true, true, (*project).create, fileCost{keys: 3.2, gets: 10, scans: 0.01, searches: 0.03}},
+	{"copy into a fork", true, true, (*project).copyIn, fileCost{keys: 3.2, gets: 7, scans: 0.01, searches: 0.03}},
+	{"remove", false, false, (*project).remove, fileCost{keys: 3.2, gets: 8, scans: 0.01, searches: 0.15}},
+	{"remove with a history", true, false, (*project).remove, fileCost{keys: 6.5, gets: 9, scans: 0.01, searches: 0.15}},
+	{"remove in a fork", true, true, (*project).remove, fileCost{keys: 3.2, gets: 15, scans: 0.01, searches: 0.15}},
+	{"orphan", false, false, (*project).removeAsOrphans, fileCost{keys: 8.2, gets: 12, scans: 0.01, searches: 0.15}},
+	{"orphan with a history", true, false, (*project).removeAsOrphans, fileCost{keys: 16.5, gets: 19, scans: 0.01, searches: 0.15}},
+	{"orphan in a fork", true, true, (*project).removeAsOrphans, fileCost{keys: 8.2, gets: 24, scans: 0.01, searches: 0.15}},
 }
 
 func filledProject(tb testing.TB, history, fork bool) *project {

@@ -132,7 +132,7 @@ func (r *recording) flush() (err error) {
 
 // recorded calls apply, which executes op for the session s, and records the change if the drive keeps a history.
 // apply gets the Recorder's view of the drive, or nil.
-func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
+func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, batch *tree.Batch, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
 	if m.version < meta.ClusterV4 {
 		return apply(nil)
 	}
@@ -150,13 +150,13 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, apply func(head *la
 		return apply(nil)
 	}
 	if m.version < meta.ClusterV5 {
-		return r.Execute(s.Token.Author(), op, apply)
+		return r.Execute(s.Token.Author(), op, batch, apply)
 	}
 	if s.author == "" {
 		s.author = history.AuthorOf(&s.Token, s.Client)
 	}
 	r.KeepsWritesOfDeleted = true
-	return r.Execute(s.author, op, apply)
+	return r.Execute(s.author, op, batch, apply)
 }
 
 // keyPatchHistory is the key of the records in a patch that carry its changes for the history. The key is never stored.

@@ -484,12 +484,12 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 		}
 	}
 	in := m.space(&d.DriveState)
-	in.AppendOnly, in.Scratch = s.Mode == meta.AppendOnly, &d.scratch
+	in.AppendOnly, in.Batch = s.Mode == meta.AppendOnly, &d.batch
 	if in.Writer, err = confinedWriter(tx, s, op); err != nil {
 		return nil, err
 	}
 	replaced := m.replacedBy(tx, &d.DriveState, op)
-	res, err := m.recorded(tx, s, op, func(head *layers.View) (_ meta.Result, err error) {
+	res, err := m.recorded(tx, s, op, &d.batch, func(head *layers.View) (_ meta.Result, err error) {
 		in.Head = head
 		if head == nil {
 			if in.Head, err = d.openHead(tx); err != nil {
@@ -558,6 +558,7 @@ func (m *Machine) applyLog(tx kv.Tx, st tree.Stamp, it *Item) (meta.Result, erro
 	}
 	var refused error
 	var drive sessionDrive
+	drive.batch.Defers = m.version >= meta.ClusterV5 && len(it.Records) > 1
 	for i := range it.Records {
 		rec := &it.Records[i]
 		seq := it.First + uint64(i)
@@ -570,6 +571,9 @@ func (m *Machine) applyLog(tx kv.Tx, st tree.Stamp, it *Item) (meta.Result, erro
 			break
 		}
 		s.LastLogSeq = seq
+	}
+	if err := drive.batch.Flush(); err != nil {
+		return nil, err
 	}
 	check.save(tx, s.ID)
 	s.Poisoned = s.Poisoned || refused != nil

@@ -19,7 +19,7 @@ type sessionDrive struct {
 	head   *layers.View // nil for a plain drive
 	opened bool
 
-	scratch tree.Scratch
+	batch tree.Batch
 }
 
 // load fails with errs.Again while a merge changes the drive.

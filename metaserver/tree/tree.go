@@ -22,8 +22,8 @@ type Space struct {
 	// Head, if set, is the layer's view of the transaction to which operations are applied. They otherwise open their own.
 	Head *layers.View
 
-	// Scratch, if set, saves Apply allocations. Spaces that share it must not be used concurrently.
-	Scratch *Scratch
+	// Batch, if set, saves Apply work. Spaces that share it must not be used concurrently.
+	Batch *Batch
 
 	// cut replaces maxCut: in tests, so that small files reach the queue, and
 	// for Unbounded. It must be the same on all replicas; usually it is 0.
@@ -108,7 +108,7 @@ func (s Space) Init(tx kv.Tx, st Stamp, mode uint32, uid, gid uint32) error {
 // errs.Again (run ReclaimStep, then repeat). See the package doc for what an
 // error leaves behind. meta.LateAck is not a namespace operation: see LateAck.
 func (s Space) Apply(tx kv.Tx, st Stamp, op meta.Op) (meta.Result, error) {
-	return s.scratchUnit(tx, st).apply(op, Unlimited)
+	return s.batchUnit(tx, st).apply(op, Unlimited)
 }
 
 // ApplyWithin is Apply under a quota. It returns errs.Quota if the drive would grow
@@ -117,7 +117,7 @@ func (s Space) Apply(tx kv.Tx, st Stamp, op meta.Op) (meta.Result, error) {
 // collection, or it is not known yet whether an unlinked file is still in use.
 // The same holds for the quotas of directories: see FullDirectory.
 func (s Space) ApplyWithin(tx kv.Tx, st Stamp, op meta.Op, quota Room) (meta.Result, error) {
-	u := s.scratchUnit(tx, st)
+	u := s.batchUnit(tx, st)
 	u.enforce = true
 	return u.apply(op, quota)
 }

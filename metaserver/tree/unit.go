@@ -37,16 +37,18 @@ type unit struct {
 	excess  excess
 
 	spareNodes []node // for newNode
+	batch      *Batch // nil unless it defers writes
 }
 
 // node is an inode in use by a unit.
 type node struct {
 	inode
-	dirty         bool
-	dead          bool
-	loadedVersion uint64   // DataVersion before the operation
-	loaded        position // zero for a new inode
-	relinked      bool     // it gained, lost or moved a name
+	dirty          bool
+	dead           bool
+	loadedVersion  uint64   // DataVersion before the operation
+	loaded         position // zero for a new inode
+	loadedIdentity identity
+	relinked       bool // it gained, lost or moved a name
 }
 
 // edit is a write that waits for commit; val nil deletes.
@@ -66,27 +68,6 @@ func (u *unit) start(s Space, tx kv.Tx, st Stamp) {
 	u.Space, u.store, u.tx, u.layered, u.st = s, tx, v, layered(v), st
 }
 
-// Scratch is the memory for an operation on a small file. To allocate it for each operation would be
-// a third of what a replica allocates. The zero value is ready.
-type Scratch struct {
-	unit       unit
-	nodeMemory [2]node
-	nodeList   [2]*node
-	editList   [8]edit
-}
-
-// scratchUnit is newUnit for a unit that is needed only until the next call.
-func (s Space) scratchUnit(tx kv.Tx, st Stamp) *unit {
-	if s.Scratch == nil {
-		s.Scratch = new(Scratch)
-	}
-	m, u := s.Scratch, &s.Scratch.unit
-	*m = Scratch{}
-	u.start(s, tx, st)
-	u.spareNodes, u.nodes, u.edits = m.nodeMemory[:], m.nodeList[:0], m.editList[:0]
-	return u
-}
-
 // newNode returns a zero node.
 func (u *unit) newNode() (n *node) {
 	if len(u.spareNodes) == 0 {
@@ -99,6 +80,10 @@ func (u *unit) newNode() (n *node) {
 func (u *unit) stamp() rules.Stamp { return rules.Stamp{Now: u.st.Now, Version: u.Version} }
 
 func (u *unit) loadCounters() error {
+	if u.batch != nil && u.batch.counted {
+		u.count = u.batch.count
+		return nil
+	}
 	ok, err := get(u.tx, u.counterKey(), &u.count)
 	if err != nil {
 		return err
@@ -117,10 +102,12 @@ func (u *unit) load(ino meta.Ino) (*node, error) {
 		}
 	}
 	n := u.newNode()
-	if err := u.readInode(u.tx, ino, &n.inode); err != nil {
-		return nil, err
+	if !u.batch.readInode(ino, &n.inode) {
+		if err := u.readInode(u.tx, ino, &n.inode); err != nil {
+			return nil, err
+		}
 	}
-	n.loadedVersion, n.loaded = n.DataVersion, positionOf(&n.inode)
+	n.loadedVersion, n.loaded, n.loadedIdentity = n.DataVersion, positionOf(&n.inode), identityOf(&n.inode)
 	u.nodes = append(u.nodes, n)
 	return n, nil
 }
@@ -159,11 +146,18 @@ func (u *unit) commit() error {
 		}
 	}
 	for _, n := range u.nodes {
+		if n.dirty && !n.dead {
+			u.stampContent(n)
+		}
+	}
+	if u.batch != nil {
+		u.batch.hold(u)
+	}
+	for _, n := range u.nodes {
 		switch {
 		case n.dead:
 			u.del(u.inodeKey(n.Ino))
 		case n.dirty:
-			u.stampContent(n)
 			u.set(u.inodeKey(n.Ino), encode(&n.inode))
 		}
 	}

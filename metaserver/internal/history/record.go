@@ -78,7 +78,8 @@ func (r *Recorder) Flush() error {
 
 // Execute calls apply, which executes op, and records what op has changed. It first takes a
 // moment if op could not be told apart from the other changes in the newest interval.
-func (r *Recorder) Execute(author string, op meta.Op, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
+// batch has what earlier operations have not written yet, which that moment must include.
+func (r *Recorder) Execute(author string, op meta.Op, batch *tree.Batch, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
 	change, err := r.paths.Before(op)
 	if err != nil {
 		return nil, err
@@ -91,7 +92,9 @@ func (r *Recorder) Execute(author string, op meta.Op, apply func(head *layers.Vi
 	exclusive, alone := change.Linked, change.Op == meta.Renamed && change.Dir
 	ends, err := r.endsInterval(author, change)
 	if r.Records > 0 && (ends || alone || exclusive && r.Author != author) && err == nil {
-		err = r.beginInterval()
+		if err = batch.Flush(); err == nil {
+			err = r.beginInterval()
+		}
 	}
 	if err != nil {
 		return nil, err
