@@ -1,5 +1,5 @@
 // Package buildoutput tells generated files from sources, by their names and by the .gitignore
-// files and makefiles above them. A merge gives the two different times.
+// files and makefiles above them. A merge gives the two different times. The package also recognizes caches.
 package buildoutput
 
 import (
@@ -27,6 +27,8 @@ var compiled = []string{".o", ".obj", ".lo", ".a", ".so", ".gch", ".class", ".py
 type Dir struct {
 	all              Kind // of everything in it, unless that is Source
 	ignored, targets ignore.Rules
+	// Checkout is the nearest directory at or above this one that has a .git, or "".
+	Checkout string
 }
 
 // Enter returns the directory at dir, which is in d. The root is "". read returns one of its entries.
@@ -35,7 +37,7 @@ func (d Dir) Enter(dir string, read func(name string) (text string, exists bool)
 		return Dir{all: Neither}
 	}
 	if _, isRepository := read(".git"); isRepository {
-		d = Dir{}
+		d = Dir{Checkout: dir}
 	} else if d.all == Output || d.ignored.Match(dir, true) {
 		return Dir{all: Output}
 	}
@@ -56,6 +58,11 @@ func (d Dir) KindOf(file string) Kind {
 		return Output
 	}
 	return d.all
+}
+
+// Ignores reports whether a .gitignore matches the absolute path of an entry in d, or a directory above it.
+func (d Dir) Ignores(entry string, isDir bool) bool {
+	return d.all == Output || d.ignored.Match(entry, isDir)
 }
 
 // ruleWithRecipe captures the targets. A rule without a recipe may name a source, such as a header.

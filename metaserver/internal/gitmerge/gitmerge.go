@@ -8,7 +8,7 @@
 //	objects  the result has those of both sides (uniteObjects)
 //	refs     merged ref by ref, whether loose or packed (refs.go)
 //	HEAD     follows theirs only if ours has not moved (checkout.go)
-//	index    merged entry by entry (checkout.go, index.go)
+//	index    merged entry by entry (indexmerge.go)
 //	config   merged section by section (config.go)
 //	caches   such as FETCH_HEAD: never a conflict
 //	locks    not merged, but reported, because they show a running command
@@ -37,6 +37,10 @@ type Merge struct {
 	Undo               bool   // Theirs is made from a past state of Ours, so a rebase or merge that it shows is not running any more
 	Restore            bool   // Base is Ours, and Theirs is a past state
 	MaxWrite           int    // the limit for the Data of an Edit
+
+	// Exists and IsIgnored describe their working file at a path of the main checkout.
+	// Both are nil if the repository has no working files.
+	Exists, IsIgnored func(path string) bool
 }
 
 // The labels start the names under which the refs of the losing side are kept, as in replaced/main
@@ -77,6 +81,7 @@ func IsRepository(has func(name string) bool) bool {
 type merger struct {
 	Merge
 	base, ours, theirs *version
+	commits            *commitGraph
 	conflict           string // the first reason why the sides cannot be combined
 
 	edits      map[string]Edit
@@ -84,11 +89,13 @@ type merger struct {
 	kept       []KeptRef
 	taken      refSet // the names of the result's refs; keep fills it when it first needs it
 	submodules []string
+	shared     map[string][]SharedChange // by the path of a HEAD; sharedChanges fills it
 }
 
 func (m Merge) start() *merger {
-	g := &merger{Merge: m, edits: map[string]Edit{}, refs: map[string]string{}}
+	g := &merger{Merge: m, edits: map[string]Edit{}, refs: map[string]string{}, shared: map[string][]SharedChange{}}
 	g.base, g.ours, g.theirs = newVersion(m.Base, g.fail), newVersion(m.Ours, g.fail), newVersion(m.Theirs, g.fail)
+	g.commits = newCommitGraph(objectStore{g.theirs, g.ours, g.base})
 	g.findSubmodules("")
 	return g
 }
@@ -118,7 +125,7 @@ func (m Merge) Combine() (r Result, conflict string) {
 			r.Refusal = g.conflict
 		}
 		return r, ""
-	case !g.differs(g.base, g.ours, "") && !g.hasDispute() && g.sameHash():
+	case !g.differs(g.base, g.ours, "") && !g.hasDispute() && g.sameHash() && !g.keepsSparseness():
 		g.mirror("")
 		g.uniteObjects()
 	default:
@@ -273,6 +280,7 @@ func (g *merger) mirror(p string) {
 func (g *merger) mergeFiles(p string) {
 	switch role := roleOf(p); {
 	case slices.Contains(g.submodules, p), role != plain && role != cache:
+	case (p == sparsePatterns || p == sparseSettings) && g.keepsSparseness():
 	case g.bothDirectories(p):
 		for _, child := range children(p, g.ours, g.theirs) {
 			g.mergeFiles(child)

@@ -58,6 +58,8 @@ func sh(t testing.TB, dir, script string) string {
 func mergeOnDisk(t *testing.T, root, dir string, theirsWins, crossed, restore bool) (kept []string, conflict string) {
 	ours, theirs := root+"/ours/"+dir, root+"/theirs/"+dir
 	m := Merge{Base: diskDir(root + "/base/" + dir), Ours: diskDir(ours), Theirs: diskDir(theirs), Name: "f", OurName: "p", Crossed: crossed, MaxWrite: 1 << 20}
+	m.Exists = func(p string) bool { return diskDir(root+"/theirs").Stat(p).Type != Missing }
+	m.IsIgnored = func(p string) bool { return strings.HasPrefix(p, "ignored") }
 	if restore {
 		m.Base, m.Restore = m.Ours, true
 	}
@@ -142,7 +144,19 @@ func TestMerge(t *testing.T) {
 		{name: "we stage, they commit", base: "git update-index --index-version 4", ours: "echo o >o; git add o; echo >n; git add -N n", theirs: "c d/b t; git rm -q a; git commit -qm t",
 			want: "main=t A o"},
 		{name: "both commit, they stage", ours: "c a o", theirs: "c b t; echo s >s; git add s", kept: "refs/heads/from-f/main", want: "from-f/main=t main=o A b A s"},
-		{name: "both stage a file", ours: "echo o >a; git add a", theirs: "echo t >a; git add a", conflict: `"a" is staged`, check: "git show :a", want: "o"},
+		{name: "both stage a file", ours: "echo o >a; git add a", theirs: "echo t >a; git add a", check: "git show :a", want: "o"},
+		{name: "we stage what they commit", ours: "echo o >a; git add a", theirs: "c a t", want: "main=t"},
+		{name: "they stage what we commit", ours: "c a o", theirs: "echo t >a; git add a", want: "main=o"},
+		{name: "both pull, they further", base: "git checkout -qb up; c a 2; c n 2; c a 3; git rm -q n; git commit -qm 4; git checkout -q main; git gc -q",
+			ours: "git merge -q up~2; echo >s; git add s", theirs: "git merge -q up", want: "main=4 up=4 A s"},
+		{name: "both pull, we further", base: "git checkout -qb up; c a 2; c a 3; git checkout -q main", ours: "git merge -q up", theirs: "git merge -q up~; echo >s; git add s",
+			want: "main=3 up=3 A s"},
+		{name: "no fast-forward over our reset", base: "c a 2", ours: "git reset -q --hard @^", theirs: "c b t", kept: "refs/heads/from-f/main", want: "from-f/main=t main=base"},
+		{name: "commits that git add would miss", base: "c ignored base", ours: "c o o", kept: "refs/heads/from-f/main",
+			theirs: "git rm -q --cached ignored; git update-index --add --cacheinfo 160000,$(git rev-parse @),sub; c ignored2 t; c b t", want: "from-f/main=t main=o D ignored A ignored2 A sub"},
+		{name: "their sparse checkout", base: "c d/b base; c e/b base", theirs: "git sparse-checkout set d; c d/b t",
+			check: tips + "git ls-files -t; git sparse-checkout list 2>/dev/null || :", want: "main=t H a H d/b H e/b"},
+		{name: "we refresh a sparse index", base: "c d/b base; c e/b base; git sparse-checkout set --sparse-index d", ours: "touch -d @1 a; git status", theirs: "c d/b t", want: "main=t"},
 		{name: "a file and a directory", ours: "echo o >d; git add d", theirs: "c d/b t", conflict: "as a directory", kept: "refs/heads/from-f/main", want: "from-f/main=t main=base A d"},
 		{name: "they are merging", ours: "c b o", theirs: "git checkout -qb x; c a x; git checkout -q main; c a t; git merge x || :", theirsWins: true,
 			conflict: "MERGE_HEAD", kept: "refs/heads/replaced/main", want: "main=t replaced/main=o x=x U a"},
@@ -166,8 +180,9 @@ func TestMerge(t *testing.T) {
 		{name: "config", ours: "git config o.k 1; git config s.k 3", theirs: "git config s.k 3; git config t.k 2", check: "git config --get-regexp '^.[.]k'", want: "o.k 1 s.k 3 t.k 2"},
 		{name: "one setting", ours: "git config s.k 1", theirs: "git config s.k 2", conflict: "config", check: "git config s.k", want: "1"},
 		{name: "a remote", ours: "git tag o", theirs: "git remote add -f r ../base; git remote set-head r main", check: "git log --format=%s r", want: "base"},
-		{name: "split index", base: "git update-index --split-index", ours: "echo >o; git add o", theirs: "c b t", conflict: "split", kept: "refs/heads/from-f/main",
-			want: "from-f/main=t main=base A o"},
+		{name: "split index", base: "git update-index --split-index", ours: "echo >o; git add o", theirs: "c b t", want: "main=t A o"},
+		{name: "split index with replaced and deleted entries", base: "seq 200 | xargs touch; git add .; git commit -qm base; git update-index --split-index",
+			ours: "echo >7; git add 7; git rm -q 150; touch -d @1 9; git status", theirs: "c 99 t", want: "main=t D 150 M 7"},
 		{name: "worktree", base: "git worktree add -q w; echo ../../../w/.git >.git/worktrees/w/gitdir; echo 'gitdir: ../.git/worktrees/w' >w/.git",
 			ours: "c a o", theirs: "cd w; c b t", check: tips + "cd w; " + staged, want: "main=o w=t"},
 		{name: "submodule", base: "git clone -q . ../lib; git submodule -q add ../lib x/lib; git commit -qm base", ours: "cd x/lib; c a o", theirs: "cd x/lib; c a t",
@@ -207,18 +222,19 @@ func TestTakenIndexHidesNoChange(t *testing.T) {
 	}
 }
 
-func TestReadsPackedCommits(t *testing.T) {
+func TestReadsPackedObjects(t *testing.T) {
 	root := t.TempDir()
-	sh(t, root, `git init -q; for i in $(seq 12); do c n "$(seq -s- 150)-$i"; done`)
+	sh(t, root, `git init -q; for i in $(seq 12); do seq ${i}0000 >large; git add large; c n "$(seq -s- 150)-$i"; done`)
 	for _, offsets := range []string{"true", "false"} {
-		deltas := sh(t, root, "git -c repack.useDeltaBaseOffset="+offsets+" repack -qadf; git verify-pack -v .git/objects/pack/*.idx | awk '$2 == \"commit\" && NF == 7'")
-		if deltas == "" {
-			t.Fatal("no commit is a delta")
+		listing := "git -c repack.useDeltaBaseOffset=" + offsets + " repack -qadf; git verify-pack -v .git/objects/pack/*.idx"
+		if got := sh(t, root, listing+" | awk 'NF == 7 && $2 != \"tree\" { print $2 }' | sort -u"); got != "blob commit" {
+			t.Fatalf("the deltas are of the types %q", got)
 		}
 		v := newVersion(diskDir(root+"/.git"), func(format string, names ...string) { t.Error(format, names) })
-		for pair := range slices.Chunk(strings.Fields(sh(t, root, "git log --format='%H %T'")), 2) {
-			if c, ok := v.commit(pair[0]); !ok || c.tree != pair[1] {
-				t.Errorf("commit %s: %v, want the tree %s", pair[0], c, pair[1])
+		for pair := range slices.Chunk(strings.Fields(sh(t, root, "git cat-file --batch-all-objects --batch-check='%(objectname) %(objecttype)'")), 2) {
+			data := v.object(pair[0], 0)
+			if name := objectName(pair[1], data, sha1.New()); name != pair[0] {
+				t.Errorf("the %s %s was read as %d bytes with the name %s", pair[1], pair[0], len(data), name)
 			}
 		}
 	}
@@ -233,8 +249,8 @@ func (f oneFile) ReadAt(_ string, offset, n uint64) []byte { return f[offset : o
 
 func FuzzParsers(f *testing.F) {
 	root := f.TempDir()
-	sh(f, root, "git init -q; c a 1; c d/b 2; git gc -q; cd .git; cp index index2; git -C .. update-index --index-version 4; cp objects/pack/*.idx idx; cp objects/pack/*.pack pack")
-	for _, name := range []string{"index", "index2", "packed-refs", "config", "idx", "pack"} {
+	sh(f, root, "git init -q; c a 1; c d/b 2; git gc -q; cd .git; cp index index2; git -C .. update-index --index-version 4; cp index index4; git -C .. update-index --split-index; git -C .. rm -q a; cp objects/pack/*.idx idx; cp objects/pack/*.pack pack")
+	for _, name := range []string{"index", "index2", "index4", "packed-refs", "config", "idx", "pack"} {
 		data, err := os.ReadFile(root + "/.git/" + name)
 		if err != nil {
 			f.Fatal(err)
@@ -242,7 +258,9 @@ func FuzzParsers(f *testing.F) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if x := parseIndex(data, sha1.Size); x.complete {
+		if x := parseIndex(data, sha1.Size); x.link != nil {
+			newVersion(oneFile(data), func(string, ...string) {}).joinSharedIndex(x, "")
+		} else if x.complete {
 			treeName(x.entries, "", sha1.New())
 			if !sameEntries(x, parseIndex(formatIndex(x.entries, sha1.New()), sha1.Size)) {
 				t.Error("the index changes when it is written")
@@ -258,9 +276,12 @@ func FuzzParsers(f *testing.F) {
 		}
 		v := newVersion(oneFile(data), func(string, ...string) {})
 		v.findInPack("", append(slices.Clone(data[:min(len(data), 1)]), make([]byte, 19)...))
-		v.commit(strings.Repeat("0", 40))
-		if len(v.unpack("", 12, sha1.Size, 0)) > 2*maxCommit || len(applyDelta([]byte("base"), data)) > 2*maxCommit {
-			t.Error("a commit exceeds the limit")
+		v.object(strings.Repeat("0", 40), 0)
+		parseCommit(data)
+		parseTree(data, sha1.Size)
+		parseBitmap(data, 1000)
+		if len(v.unpack("", 12, sha1.Size, 0)) > 2*maxObject || len(applyDelta([]byte("base"), data)) > 2*maxObject {
+			t.Error("an object exceeds the limit")
 		}
 	})
 }

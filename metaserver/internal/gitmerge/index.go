@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"hash"
+	"path"
 	"slices"
 	"strings"
 )
@@ -13,8 +14,10 @@ import (
 // indexFile is a file in the format of gitformat-index(5), versions 2 to 4.
 type indexFile struct {
 	entries []indexEntry
-	// complete is false if the file is damaged, or needs an extension, as split and sparse indexes do.
+	// complete is false if the file is damaged, or needs an unknown extension.
 	complete bool
+	sparse   bool   // some entries are directories
+	link     []byte // the extension of a split index; see splitindex.go
 }
 
 type indexEntry struct {
@@ -33,7 +36,12 @@ const (
 	flagExtended = 0x4000
 	flagsStage   = 0x3000
 	flagsLength  = 0x0fff
+
+	extendedSkipWorktree = 0x4000
 )
+
+// isNameless is true for the entries of a split index that replace shared ones.
+func (e indexEntry) isNameless() bool { return e.name == "" }
 
 // seconds returns the modification time that git has recorded for the working file.
 func (e indexEntry) seconds() int64 { return int64(binary.BigEndian.Uint32(e.stat[8:])) }
@@ -52,13 +60,16 @@ func (v *version) index(p string) *indexFile {
 		if v.has(p) {
 			v.indexes[p] = parseIndex(v.read(p), v.hash().Size())
 		}
+		if v.indexes[p].link != nil {
+			v.joinSharedIndex(v.indexes[p], path.Dir(p))
+		}
 	}
 	return v.indexes[p]
 }
 
-// isPlain reports whether the index can be merged by entries: it is complete, and has no unmerged paths, which would have several entries.
+// isPlain reports whether the index can be merged by entries: it is complete, is not sparse, and has no unmerged paths, which would have several entries.
 func (x *indexFile) isPlain() bool {
-	return x.complete && !slices.ContainsFunc(x.entries, func(e indexEntry) bool { return e.flags&flagsStage != 0 })
+	return x.complete && !x.sparse && !slices.ContainsFunc(x.entries, func(e indexEntry) bool { return e.flags&flagsStage != 0 })
 }
 
 func (x *indexFile) byName() map[string]indexEntry {
@@ -86,14 +97,21 @@ func parseIndex(data []byte, hashSize int) *indexFile {
 		}
 		x.entries, rest, previous = append(x.entries, e), rest[n:], e.name
 	}
-	for len(rest) >= 8 && rest[0] >= 'A' && rest[0] <= 'Z' { // optional extensions
+	for len(rest) >= 8 {
 		size := uint64(binary.BigEndian.Uint32(rest[4:])) + 8
-		if size > uint64(len(rest)) {
-			break
+		switch name := string(rest[:4]); {
+		case size > uint64(len(rest)):
+			return x
+		case name == "link":
+			x.link = rest[8:size]
+		case name == "sdir":
+			x.sparse = true
+		case name[0] < 'A' || name[0] > 'Z': // the extension is not optional
+			return x
 		}
 		rest = rest[size:]
 	}
-	x.complete = len(rest) == 0
+	x.complete = len(rest) == 0 && (x.link != nil || !slices.ContainsFunc(x.entries, indexEntry.isNameless))
 	return x
 }
 
@@ -124,7 +142,7 @@ func parseEntry(data []byte, hashSize int, compressed bool, previous string) (e 
 	if !compressed {
 		n = (n + 7) &^ 7
 	}
-	if !ended || n > len(data) || e.name == "" || len(e.name) > 4096 {
+	if !ended || n > len(data) || len(e.name) > 4096 {
 		return e, 0
 	}
 	return e, n
@@ -162,11 +180,17 @@ func treeName(entries []indexEntry, dir string, h hash.Hash) string {
 				n++
 			}
 			object, _ := hex.DecodeString(treeName(entries[:n], below, h))
-			e.mode, e.object = 0o40000, string(object)
+			e.mode, e.object = modeTree, string(object)
 		}
 		tree, entries = fmt.Appendf(tree, "%o %s\x00%s", e.mode, name, e.object), entries[n:]
 	}
+	return objectName("tree", tree, h)
+}
+
+// objectName returns the name of an object with a type and a content.
+func objectName(kind string, content []byte, h hash.Hash) string {
 	h.Reset()
-	fmt.Fprintf(h, "tree %d\x00%s", len(tree), tree)
+	fmt.Fprintf(h, "%s %d\x00", kind, len(content))
+	h.Write(content)
 	return hex.EncodeToString(h.Sum(nil))
 }

@@ -17,6 +17,7 @@ import (
 //	feature  c1    c1    c2      c2
 //	old      c1    c1    none    deleted
 //	main     c1    c3    c4      c3, and from-FORK/main gets c4
+//	dev      c1    c2    c5      c5, if c5 descends from c2 (a fast-forward)
 
 // The value of a ref is the name of an object, or symbolic followed by the name of another ref. It is "" if the ref does not exist.
 const (
@@ -46,8 +47,8 @@ func parsePackedRefs(data []byte) (refs map[string]string, ok bool) {
 	return refs, true
 }
 
-func formatPackedRefs(refs map[string]string) []byte {
-	data := []byte("# pack-refs with: sorted \n")
+// formatPackedRefs writes no header. GitPython refuses a header that does not promise peeled tags.
+func formatPackedRefs(refs map[string]string) (data []byte) {
 	for _, name := range slices.Sorted(maps.Keys(refs)) {
 		data = fmt.Appendf(data, "%s %s\n", refs[name], name)
 	}
@@ -156,7 +157,11 @@ func (g *merger) mergeRefs() {
 		switch {
 		case sameRef(g.ours, g.theirs, name):
 		case !sameRef(g.base, g.ours, name), g.isDisputed(name):
-			rejected = append(rejected, name)
+			if ahead, behind := g.compareBranch(name); ahead {
+				moved = append(moved, name)
+			} else if !behind {
+				rejected = append(rejected, name)
+			}
 		case g.theirs.ref(name) == "":
 			g.move(name)
 		default:
@@ -174,6 +179,17 @@ func (g *merger) mergeRefs() {
 	for _, name := range rejected {
 		g.keep(name, g.theirs, g.ours, theirLabel+g.Name)
 	}
+}
+
+// compareBranch reports whether their value of a branch is a fast-forward from ours, and whether ours contains
+// it already. If ours was reset or rebased, a fast-forward would bring back the commits that we have dropped.
+func (g *merger) compareBranch(name string) (ahead, behind bool) {
+	base, ours, theirs := g.base.ref(name), g.ours.ref(name), g.theirs.ref(name)
+	if !strings.HasPrefix(name, branches) && !strings.HasPrefix(name, "refs/remotes/") || !isObjectName(ours) || !isObjectName(theirs) {
+		return false, false
+	}
+	shared := g.commits.mergeBase(ours, theirs)
+	return shared == ours && !g.Undo && (base == "" || g.commits.descends(ours, base)), shared == theirs
 }
 
 // move gives a ref their value.
@@ -277,7 +293,7 @@ func (g *merger) keep(name string, loser, winner *version, label string) {
 			if !changed {
 				old = winner.ref(as)
 			}
-			canAdvance := old != "" && !changed && winner == g.ours && !g.isCheckedOut(as) && loser.descends(value, old)
+			canAdvance := old != "" && !changed && winner == g.ours && !g.isCheckedOut(as) && g.commits.descends(value, old)
 			if !g.taken.blocks(as) && (old == "" || old == value || canAdvance) {
 				g.refs[as], g.kept = value, append(g.kept, KeptRef{name, as})
 				g.taken.add(as)
@@ -304,7 +320,7 @@ func (g *merger) isDisputed(name string) bool {
 	case theirs == "":
 		return g.theirs.ref(keptName(name, theirLabel+g.OurName, 1)) == ours
 	}
-	return !g.theirs.descends(theirs, ours)
+	return !g.commits.descends(theirs, ours)
 }
 
 // hasDispute reports whether any ref or HEAD is disputed. Refs that cannot be read count as disputed.

@@ -59,13 +59,19 @@ func (o *ourChanges) isCheap(limit int) bool {
 
 // compareSides is stage 1.
 func compareSides(in *input) (c changes) {
-	var err error
-	c.theirs, err = compareAt(in.base, in.theirs, nil)
-	in.store.fail(err)
-	if o := &in.options; o.Path != "" || len(o.Exclude) > 0 || o.Gitignore {
-		c.leftOut = leaveOut(in, c.theirs)
+	compare := func() {
+		var err error
 		c.theirs, err = compareAt(in.base, in.theirs, nil)
 		in.store.fail(err)
+	}
+	compare()
+	unaligned := alignBase(in, c.theirs)
+	if len(unaligned) > 0 {
+		compare()
+	}
+	if o := &in.options; o.Path != "" || len(o.Exclude) > 0 || o.Gitignore {
+		c.leftOut = leaveOut(in, c.theirs, unaligned)
+		compare()
 	}
 	c.ours = &ourChanges{in: in}
 	return c

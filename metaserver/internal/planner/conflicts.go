@@ -40,7 +40,19 @@ func (l *conflictLog) branch() *conflictLog {
 
 // theirsWins records a conflict, and reports whether it is resolved for theirs. reason is for the user, and may be "".
 func (l *conflictLog) theirsWins(path string, v versions, reason string) bool {
-	c := newConflict(path, v, l.resolution(cmp.Or(path, "/")))
+	return l.resolve(path, v, reason, l.resolution(cmp.Or(path, "/")))
+}
+
+// theirContentWins is theirsWins for two contents that cannot be merged, which the strategy option decides too.
+func (l *conflictLog) theirContentWins(path string, v versions, reason string) bool {
+	if v.ours.isRegular() && v.theirs.isRegular() && l.options.StrategyOption != "" && l.sideNamedFor(path) == "" {
+		return l.resolve(path, v, reason, l.options.StrategyOption)
+	}
+	return l.theirsWins(path, v, reason)
+}
+
+func (l *conflictLog) resolve(path string, v versions, reason string, resolution meta.MergeSide) bool {
+	c := newConflict(path, v, resolution)
 	c.Reason = reason
 	if v.ours != nil {
 		l.theirsWon[v.ours.Ino] = c.Resolution == meta.MergeTheirs

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"bytes"
 	"crypto/sha256"
 
 	"agentdrive/metaserver/internal/record"
@@ -67,6 +68,22 @@ func (c *Contents) bytes(s side, f *File) (data []byte, ok bool) {
 		c.files[f.contentID()], c.kept = data, c.kept+f.Size
 	}
 	return data, true
+}
+
+// start returns the first bytes of a file of any size: as many as git reads to tell whether it is text.
+func (c *Contents) start(s side, f *File) []byte {
+	const size = 8000
+	data, ok := c.bytes(s, f)
+	if !ok && c != nil && f.isRegular() && c.read+size <= maxReadBytes {
+		data = make([]byte, min(f.Size, size))
+		c.readAt(s, f, 0, data)
+	}
+	return data[:min(len(data), size)]
+}
+
+// isProgram reports whether a file is a compiled program.
+func (c *Contents) isProgram(s side, f *File) bool {
+	return f.isExecutable() && bytes.HasPrefix(c.start(s, f), []byte("\x7fELF"))
 }
 
 // equal is SameContent for a of the side sa and b of the side sb, but it compares the bytes

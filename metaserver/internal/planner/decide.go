@@ -12,9 +12,11 @@ import (
 //
 //  1. The path belongs to a git repository or another unit, which is decided as a whole (units.go, git.go).
 //  2. A rename has brought the file here or taken it away, so the change follows the file (follow.go).
-//  3. Both sides have a directory, so its children are decided one by one.
-//  4. Both sides have changed a file, and the changes can be combined (combine.go).
-//  5. Otherwise the path gets the file of the side that has changed it, or it is a conflict (conflicts.go).
+//  3. The path is a cache with conflicting changes, so ours stays (caches.go).
+//  4. Both sides have a directory, so its children are decided one by one.
+//  5. One side has removed a directory, to which the other may have added files (removeddirs.go).
+//  6. Both sides have changed a file, and the changes can be combined (combine.go).
+//  7. Otherwise the path gets the file of the side that has changed it, or it is a conflict (conflicts.go).
 //
 // A second pass then reunites the names of files with hard links (links.go).
 // The results are collected in decisions.go.
@@ -51,7 +53,8 @@ func decide(in *input, theirs *pathDiff, r renames, earlier *conflictLog) (*deci
 	}
 	byUs, byThem := maps.Clone(r.byUs), maps.Clone(r.byThem)
 	for attempt := 1; ; attempt++ {
-		d := &decider{in: in, combiner: &combiner{in: in}, conflicts: earlier.branch(), out: newDecisions()}
+		d := &decider{in: in, conflicts: earlier.branch(), out: newDecisions()}
+		d.combiner = &combiner{in: in, conflicts: d.conflicts, target: in.ours}
 		d.units = &unitMerger{in: in, combiner: d.combiner, conflicts: d.conflicts, out: d.out}
 		d.follower = &follower{all: r, byUs: byUs, byThem: byThem, visits: map[meta.Ino]int{}}
 		d.startFollowing()
@@ -92,12 +95,13 @@ func (d *decider) mergeEntry(path string, diff *pathDiff, dir *File) {
 	}
 }
 
-// mergePath applies the rules 3 to 5.
+// mergePath applies the rules 3 to 7.
 func (d *decider) mergePath(c change) {
 	switch {
+	case d.keepsCache(c):
 	case c.ours.isDir() && c.new.isDir():
 		d.mergeDirectory(c)
-	case d.stopsAtMarkers(c), d.mergeBothChanged(c):
+	case d.mergeRemovedDirectory(c), d.stopsAtMarkers(c), d.mergeBothChanged(c):
 	case d.takesTheirs(c):
 		d.out.replace(d.in, c)
 	}
@@ -124,7 +128,7 @@ func (d *decider) mergeBothChanged(c change) (done bool) {
 	if !d.in.mergesContents() || c.ours.isDir() || c.new.isDir() || !c.changesState() || SameState(c.ours, c.old) || SameState(c.ours, c.new) {
 		return false
 	}
-	result, ok := d.combineOrMark(c.path, c.versions())
+	result, ok := d.combiner.combineOrResolve(c.path, c.versions())
 	switch {
 	case !ok, result == c.ours:
 	case result == c.new:
@@ -133,21 +137,6 @@ func (d *decider) mergeBothChanged(c change) (done bool) {
 		d.out.rewrite(d.in, c, result)
 	}
 	return ok
-}
-
-// combineOrMark is combiner.combine. If the changes conflict and the options ask for markers,
-// it records the conflict, and returns a text that has the lines of both sides.
-func (d *decider) combineOrMark(path string, v versions) (result *File, ok bool) {
-	if result, ok = d.combiner.combine(v); ok {
-		return result, true
-	}
-	if !d.in.options.Markers || !v.ours.isRegular() || !v.theirs.isRegular() || v.ours.IsLinked() || v.theirs.IsLinked() || d.conflicts.sideNamedFor(path) != "" {
-		return nil, false
-	}
-	if result = d.combiner.withMarkers(v); result != nil {
-		d.conflicts.add(newConflict(path, v, meta.MergeMarkers))
-	}
-	return result, result != nil
 }
 
 // takesTheirs reports whether the path gets their file, with all that is below it. It records a

@@ -7,6 +7,8 @@ type decisions struct {
 	replacements []replacement
 	directories  []DirectoryUpdate
 	written      []writtenFile
+	// onlyChildren has the entries that are taken from some of their directories, by their number. The others are taken whole.
+	onlyChildren map[meta.Ino][]*pathDiff
 
 	// Our files that follow their renames.
 	moves map[meta.Ino]*movedFile // by their number
@@ -21,7 +23,7 @@ type decisions struct {
 	counterparts map[meta.Ino]counterpart // by their number
 	matched      map[meta.Ino]bool        // by our number
 
-	summary                   meta.MergeReply // the counts of paths, and KeptRefs
+	summary                   meta.MergeReply // the counts of paths, KeptRefs and KeptCaches
 	gitLocks, removedGitLocks []meta.ReplacedFile
 	budget                    pathBudget
 }
@@ -29,7 +31,7 @@ type decisions struct {
 func newDecisions() *decisions {
 	return &decisions{
 		moves: map[meta.Ino]*movedFile{}, moved: map[meta.Ino]bool{}, lostNames: map[meta.Ino]uint32{},
-		counterparts: map[meta.Ino]counterpart{}, matched: map[meta.Ino]bool{},
+		counterparts: map[meta.Ino]counterpart{}, matched: map[meta.Ino]bool{}, onlyChildren: map[meta.Ino][]*pathDiff{},
 	}
 }
 

@@ -84,7 +84,7 @@ func (x *excluder) pruneAt(root string, names []string, d *pathDiff) *pathDiff {
 			if theirs.isWhole(dir) {
 				return d
 			}
-			gitignore = x.readGitignore(at, dir, gitignore)
+			gitignore = x.readGitignore(at, versions{theirs: dir}, gitignore)
 			paths, _ := x.decidingPaths(at, versions{theirs: dir}, name)
 			if x.excludes(paths, i < len(names)-1 || cmp.Or(d.new, d.old).IsDir(), gitignore) {
 				return nil
@@ -101,7 +101,7 @@ func (x *excluder) prune(path string, d *pathDiff, gitignore ignore.Rules) {
 	if len(d.children) == 0 || x.in.theirs.isWhole(d.new) {
 		return
 	}
-	gitignore = x.readGitignore(path, d.new, gitignore)
+	gitignore = x.readGitignore(path, versions{theirs: d.new}, gitignore)
 	d.children = slices.DeleteFunc(d.children, func(child *pathDiff) bool {
 		paths, _ := x.decidingPaths(path, versions{base: d.old, theirs: d.new}, child.name)
 		return x.excludes(paths, cmp.Or(child.new, child.old).IsDir(), gitignore)

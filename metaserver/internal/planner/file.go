@@ -33,6 +33,11 @@ var unwritten = record.ContentStamp{Layer: math.MaxUint64, Serial: 1}
 // IsUnwritten reports whether the content is in Data, and not in any stored version.
 func (f *File) IsUnwritten() bool { return f.Written == unwritten }
 
+// setData gives the file a content that no stored version has.
+func (f *File) setData(data []byte) {
+	f.Data, f.Written, f.Size, f.Bytes = data, unwritten, uint64(len(data)), uint64(len(data))
+}
+
 // IsLinked reports whether the file has several names. f may be nil.
 func (f *File) IsLinked() bool { return f != nil && !f.IsDir() && f.Nlink > 1 }
 
@@ -41,6 +46,8 @@ func (f *File) isDir() bool { return f != nil && f.IsDir() }
 
 // isRegular is IsRegular for a file that may be nil.
 func (f *File) isRegular() bool { return f != nil && f.IsRegular() }
+
+func (f *File) isExecutable() bool { return f.isRegular() && f.Mode&0o100 != 0 }
 
 // number is Ino, or 0 for nil.
 func (f *File) number() meta.Ino {

@@ -67,12 +67,17 @@ func newExcluder(in *input, root string) *excluder {
 	return &excluder{in: in, exclude: ignore.Rules{}.With(strings.TrimSuffix(root, "/"), strings.Join(in.options.Exclude, "\n"))}
 }
 
-// readGitignore adds the rules in one of their directories to the rules from above that directory.
-func (x *excluder) readGitignore(path string, dir *File, above ignore.Rules) ignore.Rules {
+// readGitignore adds the rules in their version of a directory to the rules from above that directory.
+// An undo reads our version, because theirs has only a part of the past.
+func (x *excluder) readGitignore(path string, dir versions, above ignore.Rules) ignore.Rules {
 	if !x.in.options.Gitignore {
 		return above
 	}
-	text, _ := x.in.options.Contents.bytes(x.in.theirs, x.in.theirs.find(dir, ".gitignore"))
+	s, f := x.in.theirs, dir.theirs
+	if x.in.undo != nil && dir.ours.isDir() {
+		s, f = x.in.ours, dir.ours
+	}
+	text, _ := x.in.options.Contents.bytes(s, s.find(f, ".gitignore"))
 	return above.With(path, string(text))
 }
 
@@ -102,20 +107,39 @@ func (x *excluder) excludes(paths []string, isDir bool, gitignore ignore.Rules) 
 	})
 }
 
+// leavesOut reports whether the patterns match a path of ours, or a directory above it. The replay of an undo needs that
+// before there is a difference to walk down.
+func (x *excluder) leavesOut(path string) bool {
+	files, above := newPathCache(x.in.ours), ""
+	var gitignore ignore.Rules
+	for name := range strings.SplitSeq(strings.TrimPrefix(path, "/"), "/") {
+		dir := files.resolve(above)
+		if x.in.ours.isWhole(dir) {
+			return false
+		}
+		gitignore, above = x.readGitignore(above, versions{ours: dir}, gitignore), above+"/"+name
+		if x.excludes([]string{above}, above != path || files.resolve(path).isDir(), gitignore) {
+			return true
+		}
+	}
+	return false
+}
+
 // mergeFilter walks down their changes, and hides the names that a merge leaves out.
 type mergeFilter struct {
 	in       *input
 	excluder *excluder
 	renamed  map[meta.Ino]*diffAt // the base's path of each directory that theirs has renamed, by their number
-	result   leftOut
+	// unaligned has what the base had before alignBase. The mark can refer only to those files, since pins keep them.
+	unaligned map[Place]meta.Ino
+	result    leftOut
 }
 
 // leaveOut hides the changes that the options leave out. The caller must compare the sides again.
-func leaveOut(in *input, theirs *pathDiff) leftOut {
-	f := &mergeFilter{in: in, excluder: newExcluder(in, "/"), renamed: map[meta.Ino]*diffAt{}}
+func leaveOut(in *input, theirs *pathDiff, unaligned map[Place]meta.Ino) leftOut {
+	f := &mergeFilter{in: in, excluder: newExcluder(in, "/"), renamed: map[meta.Ino]*diffAt{}, unaligned: unaligned}
 	if !in.isPartial() {
-		_, list := departures(theirs)
-		for _, d := range list {
+		for _, d := range findDepartures(theirs).list {
 			if d.isRename() && d.from.old.IsDir() {
 				f.renamed[d.to.new.Ino] = d.from
 			}
@@ -137,7 +161,7 @@ func (f *mergeFilter) visit(path string, d *pathDiff, ours *File, gitignore igno
 	if d == nil || len(d.children) == 0 || in.theirs.isWhole(d.new) || in.ours.isWhole(ours) || in.base.isWhole(d.old) {
 		return
 	}
-	gitignore = f.excluder.readGitignore(path, d.new, gitignore)
+	gitignore = f.excluder.readGitignore(path, versions{d.old, ours, d.new}, gitignore)
 	if in.mergesContents() {
 		f.excluder.units.read(in, in.ours, path, ours)
 		f.excluder.units.read(in, in.theirs, path, d.new)
@@ -191,6 +215,9 @@ func (f *mergeFilter) hide(dir, child *pathDiff) {
 	if child.old != nil {
 		n.Was = f.in.base.ref(child.old.Ino)
 		f.in.base.overlay.set(dir.old.Ino, child.name, 0)
+	}
+	if was, aligned := f.unaligned[Place{dir.old.number(), child.name}]; aligned {
+		n.Was = f.in.base.ref(was)
 	}
 	f.in.theirs.overlay.set(dir.new.Ino, child.name, 0)
 	f.result.names = append(f.result.names, n)

@@ -59,17 +59,14 @@ func (d *decider) followRename(c change) (done bool) {
 		}
 		return true
 	}
-	if r := f.byUs[c.old.Ino]; r != nil && c.ours == nil && c.new != nil && c.new.IsDir() == c.old.IsDir() {
-		if isInUnit(d.in, d.in.ours, r.to.path) {
-			return false
-		}
+	if r := d.ourRename(c.pathDiff); r != nil && c.ours == nil {
 		f.redirected = append(f.redirected, r)
 		there := *c.pathDiff
 		there.name = r.to.name
 		d.mergeEntry(r.to.path, &there, r.to.parent.new)
 		return true
 	}
-	if r := f.byThem[c.old.Ino]; r != nil && c.new == nil && c.ours != nil && !c.ours.IsLinked() && c.ours.id().kind == c.old.id().kind {
+	if r := f.theirRename(c.old, c.ours); r != nil && c.new == nil {
 		d.out.replacements = append(d.out.replacements, replacement{c.dir, c.name, c.path, c.versions()})
 		d.out.take(c.path, &pathDiff{old: c.ours})
 		d.out.summary.Removed++
@@ -77,6 +74,23 @@ func (d *decider) followRename(c change) (done bool) {
 		return true
 	}
 	return false
+}
+
+// ourRename returns the rename that their change of a file of the base can follow, or nil.
+func (d *decider) ourRename(theirs *pathDiff) *departure {
+	r := d.follower.byUs[theirs.old.Ino]
+	if r == nil || theirs.new == nil || theirs.new.IsDir() != theirs.old.IsDir() || isInUnit(d.in, d.in.ours, r.to.path) {
+		return nil
+	}
+	return r
+}
+
+// theirRename returns the rename that our version of a file of the base can follow, or nil.
+func (f *follower) theirRename(base, ours *File) *departure {
+	if ours == nil || ours.IsLinked() || ours.id().kind != base.id().kind {
+		return nil
+	}
+	return f.byThem[base.Ino]
 }
 
 // mergeMoved merges our file with the file that theirs has renamed. Conflicts have the new path.
@@ -90,7 +104,7 @@ func (d *decider) mergeMoved(r *departure, ours *File) {
 		}
 		return
 	}
-	result, ok := d.combineOrMark(r.to.path, v)
+	result, ok := d.combiner.combineOrResolve(r.to.path, v)
 	if !ok && d.conflicts.theirsWins(r.to.path, v, "") {
 		result = v.theirs
 	}
@@ -99,15 +113,17 @@ func (d *decider) mergeMoved(r *departure, ours *File) {
 	}
 }
 
-// arrive notes the moves that end inside d, a difference that the merge takes. It returns d without
-// the files below those ends, because they come from our moved directory, and not from theirs.
+// arrive notes the moves that end inside d, a difference that the merge takes. It returns d without the files
+// below either end of a move, because they stay in our moved directory.
 func (out *decisions) arrive(d *pathDiff) *pathDiff {
-	if d == nil || d.new == nil || len(out.moves) == 0 {
+	if d == nil || len(out.moves) == 0 {
 		return d
 	}
 	rest := &pathDiff{name: d.name, old: d.old, new: d.new}
-	if m := out.moves[d.new.Ino]; m != nil && d.old == nil {
+	if m := out.moves[d.new.number()]; m != nil && d.old == nil {
 		m.arrived = true
+		return rest
+	} else if d.new == nil && out.moved[d.old.Ino] {
 		return rest
 	}
 	for _, child := range d.children {

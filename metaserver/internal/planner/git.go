@@ -22,6 +22,11 @@ func (u *unitMerger) mergeRepository(dirPath string, dir versions) {
 		Base: base, Ours: ours, Theirs: theirs, Name: in.options.Fork, OurName: in.options.Target,
 		Crossed: in.undo == nil && in.isCrossed(dir.base), Undo: in.undo != nil, Restore: in.undo != nil && in.undo.From != nil, MaxWrite: maxMergedFile,
 	}
+	if top, isCheckout := strings.CutSuffix(dirPath, "/.git"); isCheckout {
+		files := newPathCache(in.theirs)
+		m.Exists = func(p string) bool { return files.resolve(top+"/"+p) != nil }
+		m.IsIgnored = func(p string) bool { return in.caches.isIgnored(top+"/"+p, false) }
+	}
 	result, conflict := m.Combine()
 	lockFile := func(p string) meta.ReplacedFile {
 		return meta.ReplacedFile{Ino: ours.file(p).number(), Path: meta.RawPath(dirPath + "/" + p)}
@@ -34,6 +39,8 @@ func (u *unitMerger) mergeRepository(dirPath string, dir versions) {
 	}
 	if conflict != "" {
 		result = m.Choose(u.conflicts.theirsWins(dirPath, dir, "it is a git repository, and "+conflict))
+	} else if in.undo == nil {
+		u.relinkWorktrees(ours, theirs)
 	}
 	if result.Refusal != "" {
 		in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("replacing the git repository %q would lose its commits, because %s", cmp.Or(dirPath, "/"), result.Refusal), nil).

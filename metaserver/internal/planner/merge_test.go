@@ -64,8 +64,91 @@ func TestMergeFollowsRenames(t *testing.T) {
 		{"P mv a p; F rm a; merge", "/a", "d/b=678 p=12345"},
 		{"P rm a; F mv a f; merge", "/a", "d/b=678"},
 		{"F mv a c; P put a 1; P put c 2; merge", "/a /c", "a=1 c=2 d/b=678"},
-		{"P mv a d/a; F put a 1; F rm d/b; F rm d; merge theirs", "/a /d", "a=1"},
+		{"P mv a d/a; F put a 1; F rm d/b; F rm d; merge", "", "d/a=1"},
+		{"P mv a d/a; P put d/b 1; F put a 1; F rm d/b; F rm d; merge theirs", "/a /d", "a=1"},
 	})
+}
+
+func TestMergePairsSimilarFiles(t *testing.T) {
+	runMergeCases(t, []mergeCase{
+		{"F mv a c; F save c x2345; P save a 1234y; merge; F save c z2345; merge", "", "c=z234y d/b=678"},
+		{"P mv a c; P save c x2345; F save a 1234y; merge", "", "c=x234y d/b=678"},
+		{"P rm a; P put c x2345; F rm a; F put c 1234y; merge", "", "c=x234y d/b=678"},
+		{"F rm a; F put c xyz45; P put a 1234y; merge", "/a", "a=1234y d/b=678"},
+		{"F rm a; F put c 1x3z5; F put e 1x345; P put a 1234y; merge", "", "c=1x3z5 d/b=678 e=1x34y"},
+		{"F rm a; F put c x2345; P rm a; merge", "/a", "d/b=678"},
+		{"F rm a; F put c x2345; P put a 1234y; merge whole", "/a", "a=1234y d/b=678"},
+		{"P rm a; P line d/.git x; P put d/a 12345; F put a 1234y; merge", "/a", "d/.git=x d/a=12345 d/b=678"},
+		{"F mv d e; F save e/b x78; P put d/b 67y; merge", "", "a=12345 e/b=x7y"},
+		{"F line .gitignore c; F rm a; F put c x2345; P put a 1234y; merge", "/a", "a=1234y d/b=678"},
+		{"F put e x2345; merge; F rm a; F rm e; F put c x2345; P put a 1234y; merge", "/a", "a=1234y d/b=678 e=x2345"},
+	})
+}
+
+func TestMergeRemovedDirectories(t *testing.T) {
+	const rmP, rmF = "P rm d/b; P rm d; ", "F rm d/b; F rm d; "
+	runMergeCases(t, []mergeCase{
+		{rmF + "P put d/s/n 1; merge", "", "a=12345 d/s/n=1"},
+		{rmP + "F put d/s/n 1; merge; F put d/s/n 2; merge", "", "a=12345 d/s/n=2"},
+		{rmP + "F mv a d/a; P put a 1; merge", "", "d/a=1"},
+		{rmF + "P save d/b 678; merge", "", "a=12345"},
+		{rmP + "F save d/b 678; merge", "", "a=12345"},
+		{rmF + "P put d/__pycache__/b.pyc 1; merge", "", "a=12345"},
+		{rmF + "P put d/b 1; P put d/n 2; merge ours", "/d", "a=12345 d/b=1 d/n=2"},
+		{rmP + "F put d/b 1; merge theirs", "/d", "a=12345 d/b=1"},
+		{rmF + "P put d/b-wal 1; merge", "/d", "a=12345 d/b=678 d/b-wal=1"},
+		{rmP + "F put d/b-wal 1; merge", "/d", "a=12345"},
+		{"F mv d/b e/b; F rm d; P put d/b 1; merge", "", "a=12345 e/b=1"},
+		{"P mv d/b e/b; P rm d; F put d/b 1; merge", "", "a=12345 e/b=1"},
+		{"F mv d/b e/b; F rm d; P put d/n 1; merge", "/d", "a=12345 d/b=678 d/n=1"},
+		{rmP + "P put e/b 678; F put d/n 1; merge", "/d", "a=12345 e/b=678"},
+	})
+}
+
+func TestStrategyOption(t *testing.T) {
+	runMergeCases(t, []mergeCase{
+		{"P put a x234p; F put a y2f45; merge X=theirs", "/a", "a=y2f4p d/b=678"},
+		{"P put a x234p; F put a y2f45; merge X=ours", "/a", "a=x2f4p d/b=678"},
+		{"P put a x234p; F put a y2f45; merge X=ours take=a", "/a", "a=y2f45 d/b=678"},
+		{"P put a x234p; F mv a c; F put c y2f45; merge X=theirs", "/c", "c=y2f4p d/b=678"},
+		{"P put a \x00p; F put a \x00f; F chmod a; merge X=ours", "/a", "a*=\x00p d/b=678"},
+		{"P put n 1p; F put n 1f; merge X=theirs", "/n", "a=12345 d/b=678 n=1f"},
+		{"P put a 1; F rm a; merge X=theirs", "/a", "a=1 d/b=678"},
+		{"P put a x234p; F put a y2345; P put d/b 1; F rm d/b; merge X=theirs ours", "/a /d/b", "a=y234p d/b=1"},
+		{"P ln a c; P put a x234p; F put a y2345; merge X=theirs", "/a", "a=x234p c=x234p d/b=678"},
+		{"P put a p; P put a-wal p; F put a f; merge X=theirs", "/a", "a=f d/b=678"},
+	})
+}
+
+func TestGitAttributes(t *testing.T) {
+	runMergeCases(t, []mergeCase{
+		{"P text .gitattributes b merge=union; P put d/b 678p; F put d/b 678f; merge", "", ".gitattributes=b merge=union a=12345 d/b=678pf"},
+		{"P text .gitattributes a -merge; P put a x2345; F put a 1234y; merge", "/a", ".gitattributes=a -merge a=x2345 d/b=678"},
+		{"P text .gitattributes a -merge; P put a x2345; F put a 1234y; merge X=theirs", "/a", ".gitattributes=a -merge a=1234y d/b=678"},
+		{"P text .gitattributes a merge=npm; P put a x2345; F put a 1234y; merge", "/a", ".gitattributes=a merge=npm a=x2345 d/b=678"},
+		{"P text .gitattributes b -merge; P line d/.git x; P put d/b x78; F put d/b 67y; merge", "", ".gitattributes=b -merge a=12345 d/.git=x d/b=x7y"},
+	})
+}
+
+func TestCachesCauseNoConflict(t *testing.T) {
+	both := func(p string) string { return "P put " + p + " p; F put " + p + " f; " }
+	const ignored, rest = "P line .gitignore *; ", ".gitignore=* a=12345 d/b=678 "
+	runMergeCases(t, []mergeCase{
+		{both("d/x.pyc") + "merge", "", "a=12345 d/b=678 d/x.pyc=p"},
+		{both("d/x.pyc") + "merge theirs", "/d/x.pyc", "a=12345 d/b=678 d/x.pyc=f"},
+		{ignored + both("dist/x") + "F put dist/y f; merge", "", rest + "dist/x=p"},
+		{ignored + both("dist/x") + "merge take=dist/x", "/dist/x", rest + "dist/x=f"},
+		{ignored + "P put dist/x p; F put dist/y f; merge", "", rest + "dist/x=p dist/y=f"},
+		{ignored + both("t/CACHEDIR.TAG") + "merge", "", rest + "t/CACHEDIR.TAG=p"},
+		{ignored + "P line prog \x7fELFp; P chmod prog; F line prog \x7fELFf; F chmod prog; merge", "", rest + "prog*=\x7fELFp"},
+		{both("dist/x") + "merge", "/dist/x", "a=12345 d/b=678 dist/x=p"},
+		{ignored + both("x.env") + both("y.db") + both("node_modules/m/dist/x") + "merge", "/node_modules/m/dist/x /x.env /y.db", rest + "node_modules/m/dist/x=p x.env=p y.db=p"},
+	})
+	w := newMergeWorld(t)
+	w.play("fork; P put d/__pycache__/x p; F put d/__pycache__/x f")
+	if kept := w.playMerge([]string{"merge"}).KeptCaches; !slices.Equal(kept, []meta.RawPath{"/d/__pycache__"}) {
+		t.Errorf("the reply names the caches %q", kept)
+	}
 }
 
 func TestMergedFilesGetThePresentTime(t *testing.T) {

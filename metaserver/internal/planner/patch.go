@@ -278,6 +278,12 @@ func (b *patchBuilder) add(dir *Inode, name, path string, theirs *File) {
 		n.Source = theirs
 	}
 	b.relink(dir, n, name, path, +1)
+	if children, limited := b.decided.onlyChildren[theirs.Ino]; limited {
+		for _, child := range children {
+			b.add(n, child.name, path+"/"+child.name, child.new)
+		}
+		return
+	}
 	b.in.theirs.eachChild(theirs, func(name string, child *File) { b.add(n, name, path+"/"+name, child) })
 }
 

@@ -56,7 +56,7 @@ type Plan struct {
 }
 
 // input is what every stage reads. The stages do not change it, except that
-// leaveOut hides names in the overlays of base and theirs.
+// alignBase and leaveOut change the overlays of base and theirs.
 type input struct {
 	store              *store
 	base, ours, theirs side
@@ -64,6 +64,7 @@ type input struct {
 	ancestry           Base
 	rollback           bool
 	undo               *Undo // also for a restore
+	caches             *cacheFinder
 	// undoneRenames has the files that an undo renames back. The replay fills it.
 	undoneRenames map[fileID]bool
 }
@@ -97,6 +98,7 @@ func (m Merge) Plan(family Family) (*Plan, error) {
 		store: st, base: m.Base.side(st), ours: st.side(m.Ours), theirs: st.side(m.Theirs),
 		options: m.Options, ancestry: m.Base, rollback: m.Rollback,
 	}
+	in.caches = newCacheFinder(in)
 	return planSides(in, newConflictLog(&in.options))
 }
 

@@ -1,7 +1,6 @@
 package planner
 
 import (
-	"bytes"
 	"math"
 	"path"
 	"slices"
@@ -53,21 +52,27 @@ const fewChanges = 256
 // outdateOutputs makes their build outputs older than every source that ours has written since the
 // base, because theirs built them without those changes. For example, ours has edited util.h, and
 // theirs brings a.o. With the time of the merge, a.o would look up to date.
+//
+// An output that an undo or a restore brings back keeps its old time. Any source may have changed since
+// that output was built, also before the first undone change.
+//
 // bySource has the inodes of the patch by their number.
 func outdateOutputs(in *input, c changes, d *decisions, bySource map[meta.Ino]*Inode, now int64) {
 	if d.replacements == nil {
 		return
 	}
-	// There is nothing to do without changes of ours, or without outputs of theirs. The cheaper test comes first.
-	if c.ours.isCheap(fewChanges + len(d.taken)) {
+	finder := in.caches.theirs
+	if in.undo != nil {
+		finder = in.caches.ours // the stored version of theirs may be older than the makefile
+	} else if c.ours.isCheap(fewChanges + len(d.taken)) {
+		// There is nothing to do without changes of ours, or without outputs of theirs. The cheaper test comes first.
 		if ours, tooLarge := c.ours.diff(); !tooLarge && !ours.any((*pathDiff).addsOrModifies) {
 			return
 		}
 	}
-	theirs := newOutputFinder(in.theirs, in.options.Contents)
 	var outputs []*Inode
 	consider := func(path string, f *File) {
-		if n := bySource[f.Ino]; f.IsRegular() && n != nil && n.Source != nil && theirs.kindOf(path, f) == buildoutput.Output {
+		if n := bySource[f.Ino]; f.IsRegular() && n != nil && n.Source != nil && finder.kindOf(path, in.theirs, f) == buildoutput.Output {
 			outputs = append(outputs, n)
 		}
 	}
@@ -82,9 +87,11 @@ func outdateOutputs(in *input, c changes, d *decisions, bySource map[meta.Ino]*I
 	if outputs == nil {
 		return
 	}
-	oldest := oldestOwnSource(in, c)
-	if oldest == math.MaxInt64 {
-		return
+	oldest := int64(math.MaxInt64)
+	if in.undo == nil {
+		if oldest = oldestOwnSource(in, c); oldest == math.MaxInt64 {
+			return
+		}
 	}
 	for _, n := range outputs {
 		outdated := *n.Source
@@ -102,10 +109,10 @@ func oldestOwnSource(in *input, c changes) int64 {
 	} else if changed == nil {
 		return math.MaxInt64
 	}
-	ours, oldest := newOutputFinder(in.ours, in.options.Contents), int64(math.MaxInt64)
+	oldest := int64(math.MaxInt64)
 	changed.walk("", func(path string, d *pathDiff) {
 		written := d.new.isRegular() && (d.old == nil || !SameContent(d.old, d.new))
-		if written && d.new.Mtime < oldest && ours.kindOf(path, d.new) == buildoutput.Source {
+		if written && d.new.Mtime < oldest && in.caches.ours.kindOf(path, in.ours, d.new) == buildoutput.Source {
 			oldest = d.new.Mtime
 		}
 	})
@@ -142,13 +149,11 @@ func (o *outputFinder) dirOf(p string) buildoutput.Dir {
 	return o.dirs[p]
 }
 
-// kindOf classifies a file by its path. An executable is an output too, if it is an ELF program or too large to read.
-func (o *outputFinder) kindOf(path string, f *File) buildoutput.Kind {
+// kindOf classifies the file f of the side s by its path. A compiled program is an output too.
+func (o *outputFinder) kindOf(path string, s side, f *File) buildoutput.Kind {
 	kind := o.dirOf(path).KindOf(path)
-	if kind == buildoutput.Source && f.Mode&0o100 != 0 && !f.IsUnwritten() {
-		if data, ok := o.contents.bytes(o.files.side, f); !ok || bytes.HasPrefix(data, []byte("\x7fELF")) {
-			return buildoutput.Output
-		}
+	if kind == buildoutput.Source && o.contents.isProgram(s, f) {
+		return buildoutput.Output
 	}
 	return kind
 }

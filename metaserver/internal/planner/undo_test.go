@@ -83,34 +83,39 @@ func (w historyWorld) append(author, p, line string) {
 
 func TestUndo(t *testing.T) {
 	for name, tt := range map[string]struct{ steps, path, want, conflicts string }{
-		"edits and new files":             {steps: "A put d/f 9; A put n 1; B put m 2", want: "d/e/g=4 d/f=123 m=2"},
-		"rm -r":                           {steps: "B put d/b 7; B put d/f 1234; A rm d/b; A rm d/f; A rm d/e/g; A rm d/e; A rm d", want: "d/b=7 d/e/g=4 d/f=1234"},
-		"rm -r after others removed":      {steps: "A put x 1; B rm d/f; A rm d/e/g; A rm d/e; A rm d", want: "d/e/g=4"},
-		"others make the directory again": {steps: "A rm d/e/g; A rm d/e; B put d/e/h 5; A put d/e/i 6", want: "d/e/g=4 d/e/h=5 d/f=123"},
-		"one file of an rm -r":            {steps: "A rm d/f; A rm d/e/g; A rm d/e; A rm d", path: "/d/e/g", want: "d/e/g=4"},
-		"others append afterwards":        {steps: "A put d/f x; B put d/f xy", want: "d/e/g=4 d/f=123y"},
-		"others edit in between":          {steps: "A put d/f a123; B put d/f a123b; A put d/f a1c23b; C put d/f a1c23bd", want: "d/e/g=4 d/f=123bd"},
-		"others edit the same line":       {steps: "A put d/f 1a3; B put d/f 1b3", conflicts: "/d/f"},
-		"the same line in between":        {steps: "A put d/f 1a3; B put d/f 1b3; A put d/f 1c3", conflicts: "/d/f"},
-		"others edit a new file":          {steps: "A put n 1; B put n 12", conflicts: "/n"},
-		"others use a new directory":      {steps: "A put n/m/a 1; B put n/m/b 2", want: "d/e/g=4 d/f=123 n/m/b=2"},
-		"a renamed directory":             {steps: "A mv d x; B put x/f 1234; B put x/n 5; A put x/e/g 6", want: "d/e/g=4 d/f=1234 d/n=5"},
-		"others rename the directory":     {steps: "A put d/f 1; B mv d x; A put x/e/g 5; C mv x/e y", want: "x/f=123 y/g=4"},
-		"others rename the file":          {steps: "A put d/f 1; B mv d/f h", want: "d/e/g=4 h=123"},
-		"they rename it in between":       {steps: "A put d/f a123; B mv d/f h; A put h a123b", want: "d/e/g=4 h=123"},
-		"lines for a file that goes":      {steps: "A mv d/f d/e/g; B put d/e/g 1239", conflicts: "/d/e/g"},
-		"a rename over another file":      {steps: "A mv d/f d/e/g", want: "d/e/g=4 d/f=123"},
-		"a rename out of the path":        {steps: "A mv d/f h; A put n 1", path: "/h", want: "d/e/g=4 d/f=123 n=1"},
-		"a save through a temporary file": {steps: "B put d/f 1234; A put t a1234; A mv t d/f", path: "/d/f", want: "d/e/g=4 d/f=1234"},
-		"a rename of another's file":      {steps: "A put t 1; A rm t; B put t 2; A mv t h", path: "/h", want: "d/e/g=4 d/f=123 t=2"},
-		"a rename of an edited file":      {steps: "A put t 1; B put t 12; A mv t h", path: "/h", want: "d/e/g=4 d/f=123 t=12"},
-		"another file had the old name":   {steps: "B put y/t 2; A put x/t 1; B mv x z; B mv y x; A mv x/t h", path: "/h", want: "d/e/g=4 d/f=123 x/t=2 z/t=1"},
-		"a save that misses an append":    {steps: "A put t a123; B put d/f 1234; A mv t d/f; B put d/f a1235", want: "d/e/g=4 d/f=12345"},
-		"mode and content":                {steps: "A chmod d/f; B put d/f 1234; A put d/f 01234", want: "d/e/g=4 d/f=1234"},
-		"hard links":                      {steps: "B ln d/f l; A put l a123; B put d/f a123b", conflicts: "/l"},
-		"a newer hard link":               {steps: "A put n 1; B put h 5; B ln h l; A rm l", want: "d/e/g=4 d/f=123 h=5 l=5"},
-		"nested renames":                  {steps: "A put d/e/n 1; A mv d x; A mv x/e x/y", want: "d/e/g=4 d/f=123"},
-		"a database and its journal":      {steps: "A put db 2; B put db-wal 3; A rm db-wal", conflicts: "/db-wal"},
+		"edits and new files":              {steps: "A put d/f 9; A put n 1; B put m 2", want: "d/e/g=4 d/f=123 m=2"},
+		"rm -r":                            {steps: "B put d/b 7; B put d/f 1234; A rm d/b; A rm d/f; A rm d/e/g; A rm d/e; A rm d", want: "d/b=7 d/e/g=4 d/f=1234"},
+		"rm -r after others removed":       {steps: "A put x 1; B rm d/f; A rm d/e/g; A rm d/e; A rm d", want: "d/e/g=4"},
+		"others make the directory again":  {steps: "A rm d/e/g; A rm d/e; B put d/e/h 5; A put d/e/i 6", want: "d/e/g=4 d/e/h=5 d/f=123"},
+		"others remove the emptied parent": {steps: "A rm d/e/g; B rm d/e", want: "d/e/g=4 d/f=123"},
+		"and the author makes it again":    {steps: "A rm d/e/g; B rm d/e; A put d/e/n 1", want: "d/e/g=4 d/f=123"},
+		"one file of an rm -r":             {steps: "A rm d/f; A rm d/e/g; A rm d/e; A rm d", path: "/d/e/g", want: "d/e/g=4"},
+		"others append afterwards":         {steps: "A put d/f x; B put d/f xy", want: "d/e/g=4 d/f=123y"},
+		"others edit in between":           {steps: "A put d/f a123; B put d/f a123b; A put d/f a1c23b; C put d/f a1c23bd", want: "d/e/g=4 d/f=123bd"},
+		"others edit the same line":        {steps: "A put d/f 1a3; B put d/f 1b3", conflicts: "/d/f"},
+		"the same line in between":         {steps: "A put d/f 1a3; B put d/f 1b3; A put d/f 1c3", conflicts: "/d/f"},
+		"others edit the next line":        {steps: "A put d/f 1a3; B put d/f 1ab", conflicts: "/d/f"},
+		"others rename it and save":        {steps: "A put d/f a123; B mv d/f h; B save h a123b", want: "d/e/g=4 h=123b"},
+		"others rebuild a cache":           {steps: "A put d/x.o 1; B put d/x.o 2; A put d/x.o 3; B put d/x.o 4; A put d/f 1", want: "d/e/g=4 d/f=123 d/x.o=4"},
+		"others edit a new file":           {steps: "A put n 1; B put n 12", conflicts: "/n"},
+		"others use a new directory":       {steps: "A put n/m/a 1; B put n/m/b 2", want: "d/e/g=4 d/f=123 n/m/b=2"},
+		"a renamed directory":              {steps: "A mv d x; B put x/f 1234; B put x/n 5; A put x/e/g 6", want: "d/e/g=4 d/f=1234 d/n=5"},
+		"others rename the directory":      {steps: "A put d/f 1; B mv d x; A put x/e/g 5; C mv x/e y", want: "x/f=123 y/g=4"},
+		"others rename the file":           {steps: "A put d/f 1; B mv d/f h", want: "d/e/g=4 h=123"},
+		"they rename it in between":        {steps: "A put d/f a123; B mv d/f h; A put h a123b", want: "d/e/g=4 h=123"},
+		"lines for a file that goes":       {steps: "A mv d/f d/e/g; B put d/e/g 1239", conflicts: "/d/e/g"},
+		"a rename over another file":       {steps: "A mv d/f d/e/g", want: "d/e/g=4 d/f=123"},
+		"a rename out of the path":         {steps: "A mv d/f h; A put n 1", path: "/h", want: "d/e/g=4 d/f=123 n=1"},
+		"a save through a temporary file":  {steps: "B put d/f 1234; A put t a1234; A mv t d/f", path: "/d/f", want: "d/e/g=4 d/f=1234"},
+		"a rename of another's file":       {steps: "A put t 1; A rm t; B put t 2; A mv t h", path: "/h", want: "d/e/g=4 d/f=123 t=2"},
+		"a rename of an edited file":       {steps: "A put t 1; B put t 12; A mv t h", path: "/h", want: "d/e/g=4 d/f=123 t=12"},
+		"another file had the old name":    {steps: "B put y/t 2; A put x/t 1; B mv x z; B mv y x; A mv x/t h", path: "/h", want: "d/e/g=4 d/f=123 x/t=2 z/t=1"},
+		"a save that misses an append":     {steps: "A put t a123; B put d/f 1234; A mv t d/f; B put d/f a1235", want: "d/e/g=4 d/f=12345"},
+		"mode and content":                 {steps: "A chmod d/f; B put d/f 1234; A put d/f 01234", want: "d/e/g=4 d/f=1234"},
+		"hard links":                       {steps: "B ln d/f l; A put l a123; B put d/f a123b", conflicts: "/l"},
+		"a newer hard link":                {steps: "A put n 1; B put h 5; B ln h l; A rm l", want: "d/e/g=4 d/f=123 h=5 l=5"},
+		"nested renames":                   {steps: "A put d/e/n 1; A mv d x; A mv x/e x/y", want: "d/e/g=4 d/f=123"},
+		"a database and its journal":       {steps: "A put db 2; B put db-wal 3; A rm db-wal", conflicts: "/db-wal"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newHistoryWorld(t, "P put d/f 123; P put d/e/g 4")
@@ -126,6 +131,32 @@ func TestUndo(t *testing.T) {
 				w.wantListing(before)
 			}
 		})
+	}
+}
+
+func TestUndoOptions(t *testing.T) {
+	const steps = "A put f a234a; A put log/x 1; B put f b234a; B put log/x 2; A put f c234a; A put log/x 3"
+	for want, options := range map[string]meta.MergeOptions{
+		".gitignore=log f=12345 log/x=3": {StrategyOption: meta.MergeTheirs, Exclude: []string{"log/"}},
+		".gitignore=log f=b2345 log/x=3": {StrategyOption: meta.MergeOurs, Gitignore: true},
+	} {
+		w := newHistoryWorld(t, "P put f 12345")
+		w.play("P line .gitignore log; " + steps)
+		o := w.options(by("A"))
+		o.MergeOptions = options
+		if reply := w.runPatch(w.drives["P"], meta.Version{Drive: 1}, o); !reply.Applied || len(reply.Conflicts) != 1 {
+			t.Errorf("%+v: %+v", options, reply)
+		}
+		w.wantListing(want)
+	}
+}
+
+func TestUndoLeavesOutputsOutOfDate(t *testing.T) {
+	w := newHistoryWorld(t, "P put a.c 1; P put b.c 1; P put all.o 11; P put b.c 2")
+	w.play("A put all.o 12")
+	w.revert(by("A"))
+	if files := w.read(w.drives["P"]); files["/all.o"].Mtime >= files["/b.c"].Mtime {
+		t.Error("the old output is newer than a source that it does not have")
 	}
 }
 

@@ -35,6 +35,12 @@ func (r *replayer) takeOthers(path string, at Place, from side, f *File) (number
 		}
 		return number
 	}
+	if f == nil && old.isDir() && from.directory(cmp.Or(r.dirs.inodes[old.Ino], old.Ino)) == nil && r.restoresInto(old, r.theirs.at(at)) {
+		// As in a merge, others have removed only the files that they knew, and theirs keeps the directory for the rest.
+		r.removeOthers(path, old, "")
+		r.base.overlay.put(at, 0)
+		return 0
+	}
 	if old.isDir() {
 		r.displaced = append(r.displaced, old.Ino)
 	}
@@ -48,6 +54,20 @@ func (r *replayer) takeOthers(path string, at Place, from side, f *File) (number
 	r.mergeOthers(path, at, from, old, f)
 	r.base.overlay.put(at, f.number())
 	return 0
+}
+
+// restoresInto reports whether theirs has a name below a directory of the base that a selected change has removed.
+func (r *replayer) restoresInto(base, theirs *File) bool {
+	if !base.isDir() || base.Ino != theirs.number() {
+		return false
+	}
+	for name := range r.base.overlay.names[base.Ino] {
+		b, t := r.base.find(base, name), r.theirs.find(theirs, name)
+		if b == nil && t != nil || r.restoresInto(b, t) {
+			return true
+		}
+	}
+	return false
 }
 
 // predecessor returns the number of the known directory for which the new directory dir stands, or 0.
@@ -106,7 +126,7 @@ func (r *replayer) mergeOthers(path string, at Place, from side, old, others *Fi
 	case r.splitsUnit(path, at.Dir, from):
 		ok = false
 	case !isUnchanged(old, v.theirs):
-		result, ok = r.combineOthers(v)
+		result, ok = r.combineOthers(path, v)
 	}
 	if !ok {
 		if r.conflictWithOthers(path, v) {
@@ -124,7 +144,9 @@ func (r *replayer) mergeOthers(path string, at Place, from side, old, others *Fi
 // v.ours is the file of others.
 func (r *replayer) conflictWithOthers(path string, v versions) bool {
 	if _, known := r.undoWins[path]; !known {
-		r.undoWins[path] = r.conflicts.theirsWins(path, v, "")
+		// Others keep a cache and an excluded path without a conflict.
+		isKept := !r.in.options.choosesSideAround(path) && r.in.caches.isInCache(path) || newExcluder(r.in, "/").leavesOut(path)
+		r.undoWins[path] = !isKept && r.conflicts.theirsWins(path, v, "")
 	}
 	return r.undoWins[path]
 }
@@ -141,13 +163,13 @@ func (r *replayer) splitsUnit(path string, dir meta.Ino, from side) bool {
 
 // combineOthers merges the contents and attributes of a file as a merge does, with the file of
 // others as v.ours. It adds a combined result to the overlay of theirs. ok is false for a conflict.
-func (r *replayer) combineOthers(v versions) (_ *File, ok bool) {
+func (r *replayer) combineOthers(path string, v versions) (_ *File, ok bool) {
 	if v.base.isDir() || v.theirs.isDir() {
 		return nil, false
 	}
 	in := *r.in
 	in.ours = r.base // whose numbering has the file of others
-	result, ok := (&combiner{in: &in}).combine(v)
+	result, ok := (&combiner{in: &in, conflicts: r.conflicts, target: r.ours}).combineOrResolve(path, v)
 	if !ok || result == v.ours || result == v.theirs {
 		return result, ok
 	}

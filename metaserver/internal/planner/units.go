@@ -159,7 +159,7 @@ func (u *unitMerger) mergeUnit(dir change, unit fileunit.Unit, path string, at v
 			break
 		}
 	}
-	if take || u.conflicts.theirsWins(path, at, reason) {
+	if take || u.conflicts.theirContentWins(path, at, reason) {
 		for _, m := range unit {
 			u.takeWhole(dir.path, dir.ours, m.Name, in.theirs.find(dir.new, m.Name))
 		}

@@ -262,6 +262,10 @@ func (w *mergeWorld) play(steps string) (conflicts []string) {
 			w.put(d, "/"+words[2], strings.Join(strings.Split(words[3], ""), "\n")+"\n")
 		case words[1] == "line":
 			w.put(d, "/"+words[2], words[3])
+		case words[1] == "text":
+			w.put(d, "/"+words[2], strings.Join(words[3:], " "))
+		case words[1] == "save": // as an editor does
+			w.play(words[0] + " put saved " + words[3] + "; " + words[0] + " mv saved " + words[2])
 		case words[1] == "snapshot":
 			w.do(&state.CreateSnapshot{Drive: d.id, Name: "s"})
 		case words[1] == "rollback":
@@ -298,6 +302,8 @@ func (w *mergeWorld) playMerge(words []string) meta.MergeReply {
 			o.Markers = true
 		case "gitignore":
 			o.Gitignore = true
+		case "X":
+			o.StrategyOption = meta.MergeSide(value)
 		case "exclude":
 			o.Exclude = append(o.Exclude, value)
 		case "path":

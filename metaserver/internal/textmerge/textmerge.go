@@ -25,13 +25,11 @@ func IsText(data []byte) bool {
 	return bytes.IndexByte(data, 0) < 0 && bytes.Count(data, []byte("\n")) <= maxLines
 }
 
-// Merge returns base with the changes of both sides. If clean is false, the result has
-// conflict markers, which carry the labels.
-func Merge(base, ours, theirs []byte, ourLabel, theirLabel string) (merged []byte, clean bool) {
+// Merge returns base with the changes of both sides.
+func Merge(base, ours, theirs []byte) (r Result) {
 	old := splitLines(base)
 	a, b := newVersion(old, ours), newVersion(old, theirs)
-	var out []string
-	clean, done := true, 0
+	done := 0
 	for len(a.hunks)+len(b.hunks) > 0 {
 		// Take the next range of the base in which hunks overlap or touch. x and y are that range on the two sides.
 		start := min(a.nextStart(), b.nextStart())
@@ -40,24 +38,19 @@ func Merge(base, ours, theirs []byte, ourLabel, theirLabel string) (merged []byt
 			end = b.advance(a.advance(end))
 		}
 		x, y := a.lines[fromA:end+a.shift], b.lines[fromB:end+b.shift]
-		out = append(out, old[done:start]...)
+		r.addCommon(old[done:start])
 		switch {
 		case slices.Equal(x, old[start:end]):
-			out = append(out, y...)
-		case slices.Equal(y, old[start:end]), slices.Equal(x, y):
-			out = append(out, x...)
+			r.sections = append(r.sections, section{kind: change, ours: y})
+		case slices.Equal(y, old[start:end]):
+			r.sections = append(r.sections, section{kind: change, ours: x})
 		default:
-			out, clean = appendConflict(out, x, y, ourLabel, theirLabel), false
+			r.addConflicts(x, y)
 		}
 		done = end
 	}
-	return []byte(strings.Join(append(out, old[done:]...), "")), clean
-}
-
-// HasMarkers reports whether data has a conflict that Merge has marked with these labels.
-func HasMarkers(data []byte, ourLabel, theirLabel string) bool {
-	_, rest, _ := bytes.Cut(data, []byte("<<<<<<< "+ourLabel+"\n"))
-	return bytes.Contains(rest, []byte("\n>>>>>>> "+theirLabel+"\n"))
+	r.addCommon(old[done:])
+	return r
 }
 
 func splitLines(data []byte) []string { return slices.Collect(strings.Lines(string(data))) }
@@ -93,55 +86,25 @@ func (v *version) advance(end int) int {
 	return max(end, h.End)
 }
 
-// appendConflict appends our lines x and their lines y between markers. Lines with which both begin or end stay outside the markers.
-func appendConflict(out, x, y []string, ourLabel, theirLabel string) []string {
-	for len(x) > 0 && len(y) > 0 && x[0] == y[0] {
-		out, x, y = append(out, x[0]), x[1:], y[1:]
-	}
-	n := 0
-	for n < min(len(x), len(y)) && x[len(x)-1-n] == y[len(y)-1-n] {
-		n++
-	}
-	section := func(lines []string) string {
-		text := strings.Join(lines[:len(lines)-n], "")
-		if text != "" && !strings.HasSuffix(text, "\n") {
-			text += "\n"
-		}
-		return text
-	}
-	out = append(out, "<<<<<<< "+ourLabel+"\n", section(x), "=======\n", section(y), ">>>>>>> "+theirLabel+"\n")
-	return append(out, x[len(x)-n:]...)
-}
-
-// Revert is a more lenient Merge, for an undo. base has the changes to undo, earlier is base without
-// them, and later is base with what others have changed since. Unlike Merge, Revert accepts hunks that
-// only touch. If both sides append to the text, the lines of later come last.
+// RevertBeforeAppended is for an undo whose Merge has a conflict. base has the changes to undo, earlier is
+// base without them, and later is base with what others have changed since. Text that others have appended
+// stays at the end, although it touches the changes. All other changes must merge cleanly.
 //
 // For example, A has appended "a" to a log, and B has then appended "b". The base is "1 a", earlier is
-// "1", and later is "1 a b". Removing "a" touches B's line, so Merge would conflict. Revert returns "1 b".
-func Revert(base, earlier, later []byte) (merged []byte, clean bool) {
+// "1", and later is "1 a b". Removing "a" touches B's line, so Merge conflicts. This function returns "1 b".
+//
+// Text that starts with an indented line continues what is above it, like the body of a function. Without
+// that, it would be wrong or belong to something else, so it stays a conflict.
+func RevertBeforeAppended(base, earlier, later []byte) (merged []byte, clean bool) {
 	old := splitLines(base)
-	a, b := newVersion(old, earlier), newVersion(old, later)
-	var out []string
-	done := 0
-	for len(a.hunks)+len(b.hunks) > 0 {
-		next := a
-		if b.nextStart() < a.nextStart() {
-			next = b
-		} else if b.nextStart() == a.nextStart() {
-			x, y := a.hunks[0], b.hunks[0]
-			if x.End == y.End && x.Start < len(old) {
-				return nil, false
-			} else if y.End < x.End {
-				next = b
-			}
-		}
-		h := next.hunks[0]
-		if h.Start < done {
-			return nil, false
-		}
-		out = append(append(out, old[done:h.Start]...), next.lines[h.ReplStart:h.ReplEnd]...)
-		next.hunks, done = next.hunks[1:], h.End
+	v := newVersion(old, later)
+	if len(v.hunks) == 0 || v.hunks[len(v.hunks)-1].Start < len(old) {
+		return nil, false
 	}
-	return []byte(strings.Join(append(out, old[done:]...), "")), true
+	appended := strings.Join(v.lines[v.hunks[len(v.hunks)-1].ReplStart:], "")
+	if strings.IndexAny(strings.TrimLeft(appended, "\r\n"), " \t") == 0 {
+		return nil, false
+	}
+	r := Merge(base, later[:len(later)-len(appended)], earlier)
+	return []byte(terminated(string(r.Ours())) + appended), r.IsClean()
 }

@@ -1,0 +1,71 @@
+package gitmerge
+
+import (
+	"cmp"
+	"encoding/binary"
+	"encoding/hex"
+	"path"
+	"slices"
+)
+
+// A split index has only the differences from a shared index, which is another file. Its "link" extension has
+// the name of that file, a bitmap of the shared entries that are deleted, and a bitmap of those that are
+// replaced. The replacements are the first entries of the split index, and have no names.
+
+// joinSharedIndex gives the split index x in the directory dir all its entries, or marks it as not complete.
+func (v *version) joinSharedIndex(x *indexFile, dir string) {
+	size := v.hash().Size()
+	if x.complete = x.complete && len(x.link) >= size; !x.complete {
+		return
+	}
+	shared := parseIndex(v.read(path.Join(dir, "sharedindex."+hex.EncodeToString(x.link[:size]))), size)
+	deleted, rest, deletedOK := parseBitmap(x.link[size:], len(shared.entries))
+	replaced, _, replacedOK := parseBitmap(rest, len(shared.entries))
+	var entries []indexEntry
+	own := x.entries
+	for i, e := range shared.entries {
+		if replaced[i] && len(own) > 0 {
+			name := e.name
+			e, own = own[0], own[1:]
+			e.name = name
+		}
+		if !deleted[i] {
+			entries = append(entries, e)
+		}
+	}
+	x.entries = append(entries, own...)
+	slices.SortFunc(x.entries, func(a, b indexEntry) int {
+		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.flags&flagsStage, b.flags&flagsStage))
+	})
+	x.complete = shared.complete && deletedOK && replacedOK && !slices.ContainsFunc(x.entries, indexEntry.isNameless)
+}
+
+// parseBitmap returns the first n bits of the EWAH bitmap at the start of data, and the rest of data. No data is an
+// empty bitmap. A bitmap is a sequence of 64-bit words. A marker word has a bit, the number of
+// words that consist of that bit and are left out, and the number of literal words that follow.
+func parseBitmap(data []byte, n int) (bits []bool, rest []byte, ok bool) {
+	bits = make([]bool, n)
+	if len(data) < 12 || uint64(binary.BigEndian.Uint32(data[4:])) > uint64(len(data)-12)/8 {
+		return bits, nil, len(data) == 0
+	}
+	end := 8 + 8*int(binary.BigEndian.Uint32(data[4:]))
+	next, literals := 0, uint64(0)
+	add := func(word uint64) {
+		for i := 0; i < 64 && next < n; i, next = i+1, next+1 {
+			bits[next] = word>>i&1 != 0
+		}
+	}
+	for encoded := range slices.Chunk(data[8:end], 8) {
+		word := binary.BigEndian.Uint64(encoded)
+		if literals > 0 {
+			add(word)
+			literals--
+			continue
+		}
+		for repeats := uint32(word >> 1); repeats > 0 && next < n; repeats-- {
+			add(-(word & 1))
+		}
+		literals = word >> 33
+	}
+	return bits, data[end+4:], true
+}
