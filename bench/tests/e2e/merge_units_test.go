@@ -60,7 +60,7 @@ func (d forkedDrive) holdDatabase(sql string) {
 }
 
 func TestMergeUnits(t *testing.T) {
-	fit(t, "git", "sqlite3")
+	fit(t, "git", "sqlite3", "make")
 	c := start(t, 1)
 
 	t.Run("sqlite", func(t *testing.T) {
@@ -179,6 +179,9 @@ conflict: /level (modified in stores, modified in stores-1): it is the data dire
 		c.Do("drive", "merge", "on-main")
 		wantText(t, "after git merge in the fork", parent.sh(state+"; git status --short"), "main\njoined\n")
 	})
+
+	t.Run("git checkouts", func(t *testing.T) { checkGitCheckouts(t, c) })
+	t.Run("random commands", func(t *testing.T) { compareWithGit(t, c, 5) })
 
 	// The pack is too large to be read whole, and a worktree names its repository by a relative path.
 	t.Run("nested repositories", func(t *testing.T) {
