@@ -156,6 +156,8 @@ func TestMerge(t *testing.T) {
 			theirs: "git rm -q --cached ignored; git update-index --add --cacheinfo 160000,$(git rev-parse @),sub; c ignored2 t; c b t", want: "from-f/main=t main=o D ignored A ignored2 A sub"},
 		{name: "their sparse checkout", base: "c d/b base; c e/b base", theirs: "git sparse-checkout set d; c d/b t",
 			check: tips + "git ls-files -t; git sparse-checkout list 2>/dev/null || :", want: "main=t H a H d/b H e/b"},
+		{name: "they pull outside their sparse checkout", base: "c e/b base; git checkout -qb up; c e/b 2; git checkout -q main", theirs: "git sparse-checkout set d; git merge -q up",
+			conflict: "sparse-checkout disable", kept: "refs/heads/from-f/main", want: "from-f/main=2 main=base up=2"},
 		{name: "we refresh a sparse index", base: "c d/b base; c e/b base; git sparse-checkout set --sparse-index d", ours: "touch -d @1 a; git status", theirs: "c d/b t", want: "main=t"},
 		{name: "a file and a directory", ours: "echo o >d; git add d", theirs: "c d/b t", conflict: "as a directory", kept: "refs/heads/from-f/main", want: "from-f/main=t main=base A d"},
 		{name: "they are merging", ours: "c b o", theirs: "git checkout -qb x; c a x; git checkout -q main; c a t; git merge x || :", theirsWins: true,

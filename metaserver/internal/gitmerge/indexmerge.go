@@ -65,7 +65,13 @@ func (g *merger) takeEntries(head string, takes func(base, ours, theirs staged) 
 		if keepsSparseness {
 			b, t = b.sparseLike(o), t.sparseLike(o)
 		}
-		if t.staged == b.staged || t.staged == o.staged || !takes(b.staged, o.staged, t.staged) {
+		if t.staged == b.staged || t.staged == o.staged {
+			continue
+		}
+		if keepsSparseness && wanted[name].isLeftOut() && !o.isLeftOut() { // no working file brings the change
+			g.fail(`a commit changed %s, which is outside the sparse checkout; run "git sparse-checkout disable" there`, name)
+		}
+		if !takes(b.staged, o.staged, t.staged) {
 			continue
 		}
 		result[name], changed = t.unverified(), true // their entry describes their file

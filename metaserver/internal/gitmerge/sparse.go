@@ -16,6 +16,8 @@ func (g *merger) keepsSparseness() bool {
 	return !g.Undo && !sameFile(g.ours, g.theirs, sparsePatterns)
 }
 
+func (e indexEntry) isLeftOut() bool { return e.extended&extendedSkipWorktree != 0 }
+
 // sparseLike returns the entry, as part of the checkout exactly if other is.
 func (e indexEntry) sparseLike(other indexEntry) indexEntry {
 	if e.name != "" {
@@ -29,7 +31,7 @@ func (e indexEntry) sparseLike(other indexEntry) indexEntry {
 func (m Merge) OutsideCheckout() (paths []string) {
 	if g := m.start(); g.theirs.has(sparsePatterns) && g.keepsSparseness() {
 		for _, e := range g.theirs.index("index").entries {
-			if e.extended&extendedSkipWorktree != 0 {
+			if e.isLeftOut() {
 				paths = append(paths, e.name)
 			}
 		}
