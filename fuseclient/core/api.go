@@ -364,6 +364,7 @@ type Config struct {
 	// MissEarns is how many entries each cache miss lets the client prefetch; default 32.
 	MissEarns int
 	// PromptCloses is how many small files in each DirtyAge are published when they are closed.
+	// As many again are published before they are removed or emptied.
 	PromptCloses int
 	// Journal enables the effects from which the adapter builds Inherit.
 	Journal bool

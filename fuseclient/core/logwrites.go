@@ -203,6 +203,7 @@ func (wb *writeBack) cacheEmptyMap(ino meta.Ino, seq uint64) {
 func (wb *writeBack) beforeTruncate(ino meta.Ino, size uint64) {
 	if f, ok := wb.files.Get(ino); ok && f.stickyErr == nil {
 		if size == 0 {
+			wb.logLastVersion(f)
 			wb.discardUnlogged(f)
 		} else if f.dirty.end() > size {
 			wb.shrinkDirty(f, f.dirty.cost(), func() { f.dirty.removeRange(size, f.dirty.end()) })
@@ -259,14 +260,32 @@ func truncateSpans(spans []span, size uint64) []span {
 	return out
 }
 
+// logLastVersion logs the buffered data of a small file that is about to be removed or emptied, so that a drive's
+// history has that version. The data travels inline: an upload could fail, and would then hold up the removal.
+// A program that churns through temporary files sends only the first few in each DirtyAge.
+func (wb *writeBack) logLastVersion(f *file) {
+	cfg := &wb.c.cfg
+	if f.dirty.bytes == 0 || f.dirty.bytes > cfg.Inline || len(f.parts) > f.loggedParts {
+		return
+	}
+	if period := wb.c.now / cfg.DirtyAge; period != wb.lastVersionPeriod {
+		wb.lastVersionPeriod, wb.lastVersions = period, 0
+	}
+	if wb.lastVersions++; wb.lastVersions <= cfg.PromptCloses {
+		wb.startUrgentPublish(f)
+		wb.logAllParts(f)
+	}
+}
+
 // beforeUnlink is called before the record that removes one of a file's names.
-// If that is the last name and the file is closed, its data is not published,
-// and is dropped when the kernel forgets the inode.
+// If that is the last name and the file is closed, data that logLastVersion leaves is not
+// published, and is dropped when the kernel forgets the inode.
 func (wb *writeBack) beforeUnlink(ino meta.Ino, last bool) {
 	f, ok := wb.files.Get(ino)
 	switch {
 	case !ok:
 	case last && f.handles == 0:
+		wb.logLastVersion(f)
 		f.unlinked = true
 	default:
 		wb.logBufferedData(ino)

@@ -21,6 +21,9 @@ type writeBack struct {
 
 	closedAt Time // when a changed file was last closed
 	closes   int  // of such files, in the same period of Config.DirtyAge
+
+	lastVersionPeriod Time // the number of the period of Config.DirtyAge in which logLastVersion last had data
+	lastVersions      int  // how often it had in that period
 }
 
 func newWriteBack(c *Client) writeBack {
