@@ -33,7 +33,7 @@ func command(words string) *regexp.Regexp {
 // apiFields has the field or parameter of a request that does what a flag does.
 var apiFields = strings.NewReplacer(
 	"--force (force=true in the API)", "force=true", "--force", "force=true", "--whole-files", "wholeFiles=true", "--markers", "markers=true",
-	"--since", "since", "--path", "path", "--ours", "ours", "--theirs", "theirs", "--exclude", "exclude", "--snapshot-keep", "keep", "--snapshot-every", "every",
+	"--since", "since", "--until", "until", "--path", "path", "--ours", "ours", "--theirs", "theirs", "--exclude", "exclude", "--snapshot-keep", "keep", "--snapshot-every", "every",
 )
 
 var commandOrFlag = regexp.MustCompile(`agentdrive [a-z]|(^| )--[a-z]`)

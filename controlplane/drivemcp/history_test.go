@@ -49,6 +49,17 @@ func history(f *fixture) {
 	f.refuses(`undo {"by":"undo/agent/"}`, `["/sub/f"]`)
 	f.want(`undo {"by":"undo/agent/","prefer":"theirs"}`, `"applied":true`)
 	f.has("/sub/f", "two\n")
+
+	sub.refuses(`redo {}`, "all of drive")
+	f.want(`redo {}`, `"redone":"undo/undo/agent/"`)
+	f.has("/sub/f", "three\n")
+	f.want(`write {"path":"/report","content":"result"}`, "")
+	written := result[logPage](f, `log {}`).Entries[0].ID
+	f.want(`delete {"path":"/report"}`, "")
+	f.want(fmt.Sprintf(`restore {"path":"/report","at":%q}`, strings.ToUpper(written)), `"applied":true`)
+	f.has("/report", "result")
+	f.want(fmt.Sprintf(`diff {"by":"agent/","since":%q,"until":%[1]q}`, written), `"kind":"added"`)
+	f.refuses(`undo {"by":"agent/","strategyOption":"mine"}`, "not a strategy option")
 }
 
 // actors has two connections and three mounts, which all have one author.

@@ -106,6 +106,8 @@ func NewServer(c Config) *mcp.Server {
 		addTool(s, "merge", meta.ReadWrite, s.merge, "Apply the changes of a fork to the drive, completely or not at all. Text is merged by lines.")
 		addTool(s, "log", meta.ReadOnly, s.log, "List who changed what, newest first, if the drive keeps a history.")
 		addTool(s, "undo", meta.ReadWrite, s.undo, "Take back the changes of one author or actor, completely or not at all, and keep the work of all others.")
+		addTool(s, "restore", meta.ReadWrite, s.restore, "Return a file or directory to its state at an entry of the log or at a time, whoever has changed it since.")
+		addTool(s, "redo", meta.ReadWrite, s.redo, "Take back the last undo or restore of the drive, whoever has made it. Each further redo goes one further back.")
 	}
 	return s.mcp
 }

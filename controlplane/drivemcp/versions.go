@@ -103,17 +103,21 @@ type mergeArgs struct {
 	WholeFiles bool     `json:"wholeFiles,omitempty" jsonschema:"Do not merge by lines"`
 	Update     bool     `json:"update,omitempty" jsonschema:"Merge the drive into the fork instead; ours is then the fork"`
 	Markers    bool     `json:"markers,omitempty" jsonschema:"With update: write conflict markers into the fork. Edit them away, then merge"`
+
+	StrategyOption string `json:"strategyOption,omitempty" jsonschema:"ours or theirs, as git's -X: that side wins only the conflicting lines"`
 }
 
 type mergeResult struct {
-	Applied   bool     `json:"applied"`
-	Added     uint64   `json:"added"`
-	Modified  uint64   `json:"modified"`
-	Removed   uint64   `json:"removed"`
-	Conflicts []string `json:"conflicts,omitempty"`
-	KeptRefs  []string `json:"keptRefs,omitempty"`
-	LeftOut   uint64   `json:"leftOut,omitempty"`
-	Truncated string   `json:"truncated,omitempty"`
+	Applied    bool     `json:"applied"`
+	Added      uint64   `json:"added"`
+	Modified   uint64   `json:"modified"`
+	Removed    uint64   `json:"removed"`
+	Conflicts  []string `json:"conflicts,omitempty"`
+	KeptRefs   []string `json:"keptRefs,omitempty"`
+	KeptCaches []string `json:"keptCaches,omitempty" jsonschema:"Both sides changed these caches, and the changed drive keeps its version"`
+	Warning    string   `json:"warning,omitempty"`
+	LeftOut    uint64   `json:"leftOut,omitempty"`
+	Truncated  string   `json:"truncated,omitempty"`
 }
 
 func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ error) {
@@ -133,18 +137,27 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 	}
 	r, err := s.Meta.MergeWith(ctx, fork.Info.Name, meta.MergeCall{Prefer: prefer, DryRun: in.DryRun, Options: &meta.MergeOptions{
 		Update: in.Update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
-		Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore,
+		Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore, StrategyOption: meta.MergeSide(in.StrategyOption),
 	}})
 	out = newMergeResult(r)
 	if err == nil && r.Stopped(prefer) {
 		err = errs.Invalidf("nothing was merged, because both sides have changed %d paths, among them %q; "+
-			"set prefer to ours or theirs, or set update and markers to resolve text in the fork", r.ConflictCount, out.Conflicts)
+			"%sset prefer to ours or theirs; or set update and markers to resolve text in the fork",
+			r.ConflictCount, out.Conflicts, suggestStrategy(r, !in.WholeFiles && !in.Markers && in.StrategyOption == ""))
 	}
 	return out, err
 }
 
+// suggestStrategy returns the start of a conflict's hint, if strategyOption can decide one of the conflicts.
+func suggestStrategy(r meta.MergeReply, mergesLines bool) string {
+	if !mergesLines || !r.HasContentConflict() {
+		return ""
+	}
+	return "set strategyOption to ours or theirs to decide only the conflicting lines; for whole files, "
+}
+
 func newMergeResult(r meta.MergeReply) mergeResult {
-	out := mergeResult{Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, LeftOut: r.LeftOut}
+	out := mergeResult{Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, LeftOut: r.LeftOut, Warning: r.Warning}
 	var room budget
 	for _, c := range r.Conflicts {
 		if len(out.Conflicts) < maxConflicts && room.take(len(c.Path)) {
@@ -154,6 +167,11 @@ func newMergeResult(r meta.MergeReply) mergeResult {
 	for _, k := range r.KeptRefs {
 		if text := fmt.Sprintf("%s in %s as %s", k.Ref, k.Repository, k.As); room.take(len(text)) {
 			out.KeptRefs = append(out.KeptRefs, text)
+		}
+	}
+	for _, path := range r.KeptCaches {
+		if room.take(len(path)) {
+			out.KeptCaches = append(out.KeptCaches, string(path))
 		}
 	}
 	if r.ConflictCount > uint64(len(out.Conflicts)) {
@@ -166,7 +184,8 @@ type diffArgs struct {
 	Fork     string `json:"fork,omitempty" jsonschema:"The new side, instead of the drive. Alone, it is compared with its start or last merge"`
 	Snapshot string `json:"snapshot,omitempty" jsonschema:"The old side: a snapshot of the drive"`
 	By       string `json:"by,omitempty" jsonschema:"Instead of two sides: the changes of this author or via from log"`
-	Since    string `json:"since,omitempty" jsonschema:"With by: an RFC 3339 time, or an age such as 1h"`
+	Since    string `json:"since,omitempty" jsonschema:"With by: an id from log, an RFC 3339 time, or an age such as 1h"`
+	Until    string `json:"until,omitempty" jsonschema:"With by: the last id or time"`
 	Path     string `json:"path,omitempty" jsonschema:"Compare only this file or directory"`
 	Patch    bool   `json:"patch,omitempty" jsonschema:"Add the changed lines of text files"`
 
@@ -189,17 +208,16 @@ type changes struct {
 }
 
 func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
-	if in.By == "" && (in.Since != "" || in.Fork == "" && in.Snapshot == "") {
-		return out, errs.Invalidf("give a fork, a snapshot or both, or an author as by; since needs by")
+	if in.By == "" && (in.Since != "" || in.Until != "" || in.Fork == "" && in.Snapshot == "") {
+		return out, errs.Invalidf("give a fork, a snapshot or both, or an author as by; since and until need by")
 	}
-	d, sel, err := s.open(ctx, in.By, selection{in.Since, in.Path, inFork{in.Fork}})
+	d, sel, err := s.open(ctx, in.By, selection{in.Since, in.Until, in.Path, inFork{in.Fork}})
 	if err != nil {
 		return out, err
 	}
 	// A rename across the boundary of sel.Path shows as an addition or a removal.
-	diff := drivediff.Diff{Meta: s.Meta, To: d.Info.Name, Decode: decodeFile, Call: meta.DiffCall{
-		Path: sel.Path, Root: sel.Root, By: sel.By, Since: sel.Since, Exclude: meta.PatternsOf(in.Exclude), Gitignore: in.Gitignore,
-	}}
+	diff := drivediff.Diff{Meta: s.Meta, To: d.Info.Name, Decode: decodeFile, Call: sel.DiffCall()}
+	diff.Call.Exclude, diff.Call.Gitignore = meta.PatternsOf(in.Exclude), in.Gitignore
 	if in.Snapshot != "" {
 		diff.From = s.Drive.Info.Name + "@" + in.Snapshot
 	}

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"path"
 	"slices"
+	"strings"
 
 	"agentdrive/internal/errs"
 )
@@ -51,7 +52,12 @@ func (o *MergeOptions) NeedsV4() bool {
 // Normalize makes the paths absolute and clean, and refuses options that contradict each other.
 func (o *MergeOptions) Normalize() error {
 	invalid := func(text, hint string) error { return errs.E("", errs.Invalid, text, nil).WithHint(hint) }
+	o.StrategyOption = MergeSide(strings.ToLower(strings.TrimSpace(string(o.StrategyOption))))
 	switch {
+	case o.StrategyOption != "" && o.StrategyOption != MergeOurs && o.StrategyOption != MergeTheirs:
+		return invalid(fmt.Sprintf("%.40q is not a strategy option", o.StrategyOption), `use "ours" or "theirs"`)
+	case o.StrategyOption != "" && (o.Markers || o.WholeFiles):
+		return invalid("a strategy option decides conflicting lines, so it goes neither with conflict markers nor with whole files", "choose one")
 	case len(o.Exclude)+len(o.Paths()) > maxMergePatterns:
 		return invalid(fmt.Sprintf("a merge or diff takes at most %d paths and patterns", maxMergePatterns), "name their directories")
 	case slices.Contains(o.Paths(), ""):
@@ -85,9 +91,24 @@ func RawPaths(list []string) (paths []RawPath) {
 	return paths
 }
 
+// PathStrings is the reverse of RawPaths.
+func PathStrings(paths []RawPath) (list []string) {
+	for _, p := range paths {
+		list = append(list, string(p))
+	}
+	return list
+}
+
 func (p RawPath) absolute() RawPath { return RawPath(path.Clean("/" + string(p))) }
 
 // Stopped reports whether conflicts stop the merge. prefer is that of the call.
 func (r *MergeReply) Stopped(prefer MergeSide) bool {
 	return !r.Applied && prefer == "" && r.ConflictCount > r.Resolved
+}
+
+// HasContentConflict reports whether an unresolved conflict is between two contents of a file, which a StrategyOption can decide.
+func (r *MergeReply) HasContentConflict() bool {
+	return slices.ContainsFunc(r.Conflicts, func(c Conflict) bool {
+		return c.Resolution == "" && c.Reason == "" && c.Ours != DiffRemoved && c.Theirs != DiffRemoved && (c.Ours != DiffRenamed || c.Theirs != DiffRenamed)
+	})
 }

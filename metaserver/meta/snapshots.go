@@ -193,10 +193,23 @@ type DiffCall struct {
 	// By, with a live drive as To and without From, selects changes from its history: see Selection.
 	By    string `json:",omitempty"`
 	Since int64  `json:",omitempty"`
+	// These three need ClusterV5.
+	Until            int64   `json:",omitempty"`
+	SinceID, UntilID EntryID `json:",omitempty"`
 
 	// FoldRoot, if set, folds each .git and each ignored directory below Path into one change; see
 	// PathChange.Folded. The .gitignore files are read from this directory down. Older servers do not fold.
 	FoldRoot RawPath `json:",omitempty"`
+}
+
+// Selection returns the changes that a call with By compares.
+func (q *DiffCall) Selection() Selection {
+	return Selection{By: q.By, Since: q.Since, Path: q.Path, Root: q.Root, Until: q.Until, SinceID: q.SinceID, UntilID: q.UntilID}
+}
+
+// DiffCall returns the diff of the selected changes.
+func (s Selection) DiffCall() DiffCall {
+	return DiffCall{By: s.By, Since: s.Since, Path: s.Path, Root: s.Root, Until: s.Until, SinceID: s.SinceID, UntilID: s.UntilID}
 }
 
 // Patterns is a list that can be compared. Each pattern ends in a NUL.
@@ -330,7 +343,8 @@ type MergeReply struct {
 
 	Unchecked []string `json:",omitempty"` // see CheckUnusedReply
 	Moment    int64    `json:",omitempty"` // see RevertCall
-	Warning   string   `json:",omitempty"` // of an undo: its history was cut
+	Warning   string   `json:",omitempty"` // the history was cut, a time is not met exactly, or the last merge was undone
+	Redone    string   `json:",omitempty"` // of a redo: the TimelineEntry.Via of what it takes back
 }
 
 // Conflict is a path that both sides have changed. For a directory that includes everything in it.
@@ -350,6 +364,11 @@ type KeptRef struct {
 // CallCheckTokenName takes a TokenNameCall to the leader of the token's group.
 // errs.Invalid: the name is that of another fork or snapshot than the token's.
 const CallCheckTokenName = "CheckTokenName"
+
+// TokenNameReply answers CallCheckTokenName. Servers of earlier releases leave it empty.
+type TokenNameReply struct {
+	IsFork bool `json:",omitempty"` // of the token's drive
+}
 
 // TokenNameCall has a token, and the name of the drive that its user wants.
 type TokenNameCall struct {

@@ -60,7 +60,21 @@ type Selection struct {
 	Path  RawPath `json:",omitempty"` // a file or directory tree, from the root of the drive
 	// Root is the subtree that the caller may see, which must contain Path.
 	Root RawPath `json:",omitempty"`
+
+	// The fields below need ClusterV5. All bounds are inclusive.
+
+	Until            int64   `json:",omitempty"` // Unix nanoseconds
+	SinceID, UntilID EntryID `json:",omitempty"` // the first and the last entry; a merge counts as one entry
 }
+
+// NeedsV5 reports whether older clusters would ignore one of the bounds.
+func (s Selection) NeedsV5() bool { return s.Until != 0 || s.SinceID != 0 || s.UntilID != 0 }
+
+// IsBounded reports whether the selection has a start or an end.
+func (s Selection) IsBounded() bool { return s.Since != 0 || s.NeedsV5() }
+
+// ViaRedo is the TimelineEntry.Via of a redo.
+const ViaRedo = "redo"
 
 // Limits of TimelineCall.Limit.
 const (
@@ -94,16 +108,20 @@ type TimelineEntry struct {
 	Time    int64 // of the last write; Unix nanoseconds
 	First   int64 // of the first
 	Author  string
-	Via     string   `json:",omitempty"` // "merge/FORK", "update/PARENT", "rollback/SNAPSHOT", "undo/AUTHOR" or "restore"
+	Via     string   `json:",omitempty"` // "merge/FORK", "update/PARENT", "rollback/SNAPSHOT", "undo/AUTHOR", "restore" or "redo"
 	Op      ChangeOp // Renamed has both paths
 	Path    RawPath
 	OldPath RawPath `json:",omitempty"`
 	Dir     bool    `json:",omitempty"`
 	Actor   string  `json:",omitempty"` // Author, a colon and the actor's name; see HeaderActor
+	ID      EntryID `json:",omitempty"`
 }
 
-// RevertCall undoes the selected changes or, with At, returns Path to its state at that time.
-// MergeReply.Moment is then the time of that state, and otherwise the start of the history.
+// RevertCall is one of three things, and MergeReply.Moment is a different time for each:
+//
+//   - With By, it undoes the selected changes. Moment is the start of the history.
+//   - With At or AtID, it restores Path. Moment is the time of the restored state.
+//   - With Redo, it takes back the last undo or restore that no redo has taken back. Moment is the time of that undo or restore.
 type RevertCall struct {
 	Group uint32
 	Drive DriveID
@@ -119,6 +137,36 @@ type RevertCall struct {
 	Request uint64 `json:",omitempty"` // random, to recognize a repeated call
 	Author  string `json:",omitempty"`
 	Actor   string `json:",omitempty"` // its name below Author
+
+	// The fields below need ClusterV5.
+
+	AtID EntryID `json:",omitempty"` // restore the state after this entry
+	Redo bool    `json:",omitempty"`
+	// Exact refuses a time that cannot be met exactly, with errs.Range. Otherwise the reply has a Warning. An ID is always exact.
+	Exact bool `json:",omitempty"`
+
+	StrategyOption MergeSide `json:",omitempty"` // these three are as in MergeOptions
+	Exclude        []string  `json:",omitempty"`
+	Gitignore      bool      `json:",omitempty"`
+}
+
+// IsRestore reports whether the call names a state to return to.
+func (q *RevertCall) IsRestore() bool { return q.At != 0 || q.AtID != 0 }
+
+// Via returns the TimelineEntry.Via of the call's changes.
+func (q *RevertCall) Via() string {
+	switch {
+	case q.IsRestore():
+		return "restore"
+	case q.Redo:
+		return ViaRedo
+	}
+	return "undo/" + q.By
+}
+
+// NeedsV5 reports whether older clusters would ignore a part of the call.
+func (q *RevertCall) NeedsV5() bool {
+	return q.Selection.NeedsV5() || q.AtID != 0 || q.Redo || q.Exact || q.StrategyOption != "" || len(q.Exclude) > 0 || q.Gitignore
 }
 
 // PastFile is one side of a PathChange from a drive's history, for ReadFileCall.

@@ -89,7 +89,12 @@ func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, 
 // MergeWith is Merge with the Prefer, DryRun, Force and Options of call.
 func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall) (r meta.MergeReply, err error) {
 	if call.Options != nil && call.Options.NeedsV4() { // an older leader would ignore them, and merge everything
-		if err := c.needV4(ctx, "this option of a merge"); err != nil {
+		if err := c.needVersion(ctx, meta.ClusterV4, "this option of a merge"); err != nil {
+			return r, err
+		}
+	}
+	if call.Options != nil && call.Options.StrategyOption != "" {
+		if err := c.needVersion(ctx, meta.ClusterV5, "a strategy option"); err != nil {
 			return r, err
 		}
 	}
@@ -110,10 +115,10 @@ func (c *Client) Progress(ctx context.Context, drive string) (p meta.Progress, e
 	return p, err
 }
 
-func (c *Client) needV4(ctx context.Context, what string) error {
+func (c *Client) needVersion(ctx context.Context, version meta.ClusterVersion, what string) error {
 	m, err := c.Map(ctx)
-	if err == nil && m.ClusterVersion < meta.ClusterV4 {
-		return errs.E("", errs.Version, what+" needs cluster version 4", nil).WithHint("upgrade and start all metadata servers")
+	if err == nil && m.ClusterVersion < version {
+		return errs.E("", errs.Version, fmt.Sprintf("%s needs cluster version %d", what, version), nil).WithHint("upgrade and start all metadata servers")
 	}
 	return err
 }
@@ -132,11 +137,11 @@ func DiffWith(ctx context.Context, c *Client, from, to string, call meta.DiffCal
 // DiffWith is Diff with the Path, Cursor and options of call.
 func (c *Client) DiffWith(ctx context.Context, from, to string, call meta.DiffCall) (r meta.DiffReply, err error) {
 	if call.Parent || call.Gitignore || call.Exclude != "" || call.By != "" { // an older leader would ignore them
-		if err := c.needV4(ctx, "this option of a diff"); err != nil {
+		if err := c.needVersion(ctx, meta.ClusterV4, "this option of a diff"); err != nil {
 			return r, err
 		}
 	}
-	if from != "" {
+	if err = c.checkBounds(ctx, call.Selection()); from != "" && err == nil {
 		call.From, _, err = c.findVersion(ctx, from)
 	}
 	if err == nil {

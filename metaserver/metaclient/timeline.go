@@ -53,7 +53,7 @@ func (c *Client) Timeline(drive string) Timeline { return Timeline{c, drive} }
 func TimelineOf(c *Client, drive string) Timeline { return c.Timeline(drive) }
 
 func (h Timeline) findDrive(ctx context.Context) (meta.DriveInfo, error) {
-	if err := h.c.needV4(ctx, "a drive's history"); err != nil {
+	if err := h.c.needVersion(ctx, meta.ClusterV4, "a drive's history"); err != nil {
 		return meta.DriveInfo{}, err
 	}
 	return h.c.findLiveDrive(ctx, h.drive)
@@ -80,8 +80,19 @@ func (h Timeline) SetMaxBytes(ctx context.Context, limit uint64) error {
 	return err
 }
 
+// checkBounds refuses the bounds that a leader of an earlier release would ignore.
+func (c *Client) checkBounds(ctx context.Context, s meta.Selection) error {
+	if !s.NeedsV5() {
+		return nil
+	}
+	return c.needVersion(ctx, meta.ClusterV5, "a selection with an end or with the ID of an entry")
+}
+
 // Log returns a page of a drive's history. A call with a Token must have its Group and Drive.
 func (h Timeline) Log(ctx context.Context, call meta.TimelineCall) (r meta.TimelineReply, err error) {
+	if err := h.c.checkBounds(ctx, call.Selection); err != nil {
+		return r, err
+	}
 	if call.Token == "" {
 		d, err := h.findDrive(ctx)
 		if err != nil {
@@ -93,9 +104,14 @@ func (h Timeline) Log(ctx context.Context, call meta.TimelineCall) (r meta.Timel
 	return r, err
 }
 
-// Revert undoes changes or restores a path. Conflicts and errors are as for Client.Merge.
+// Revert undoes changes, restores a path, or redoes. Conflicts and errors are as for Client.Merge.
 func (h Timeline) Revert(ctx context.Context, call meta.RevertCall) (r meta.MergeReply, err error) {
 	d, err := h.findDrive(ctx)
+	if call.Redo && err == nil {
+		err = h.c.needVersion(ctx, meta.ClusterV5, "a redo")
+	} else if call.NeedsV5() && err == nil { // a leader of an earlier release would ignore the option
+		err = h.c.needVersion(ctx, meta.ClusterV5, "this option of an undo or a restore")
+	}
 	if err == nil {
 		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, rand.Uint64(), Author(ctx), Actor(ctx)
 		err = h.c.Leader(ctx, d.Group, meta.CallRevert, &call, &r)

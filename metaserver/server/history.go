@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -85,7 +86,7 @@ func (s *historyService) read(ctx context.Context, q *meta.TimelineCall) (*meta.
 	})
 }
 
-// revert runs an undo or a restore. A conflict with a reason concerns a git repository or a database,
+// revert runs an undo, a restore or a redo. A conflict with a reason concerns a git repository or a database,
 // and may only mean that another agent is in the middle of a command. So revert tries again for a while.
 func (s *historyService) revert(ctx context.Context, q *meta.RevertCall) (*meta.MergeReply, error) {
 	h, err := s.host(q.Group)
@@ -93,11 +94,12 @@ func (s *historyService) revert(ctx context.Context, q *meta.RevertCall) (*meta.
 		return nil, err
 	}
 	o := tree.MergeOptions{
-		MergeOptions: meta.MergeOptions{Ours: q.Ours, Theirs: q.Theirs}, Prefer: q.Prefer, Fork: "undo", Revert: q,
-		Author: h.authorWith(q.Author, q.Actor), Via: "undo/" + q.By, Contents: tree.NewMergeContents(&blockReader{ctx: ctx, host: h}),
+		MergeOptions: meta.MergeOptions{Ours: q.Ours, Theirs: q.Theirs, StrategyOption: q.StrategyOption, Exclude: q.Exclude, Gitignore: q.Gitignore},
+		Prefer:       q.Prefer, Fork: "undo", Revert: q,
+		Author: h.authorWith(q.Author, q.Actor), Via: q.Via(), Contents: tree.NewMergeContents(&blockReader{ctx: ctx, host: h}),
 	}
-	if q.At != 0 {
-		o.Via = "restore"
+	if q.NeedsV5() && h.clusterVersion() < meta.ClusterV5 {
+		return nil, errOldCluster("a redo, and this option of an undo or a restore, need", meta.ClusterV5)
 	}
 	if err := checkRevert(q, h.clock.Now()); err != nil {
 		return nil, err
@@ -105,6 +107,7 @@ func (s *historyService) revert(ctx context.Context, q *meta.RevertCall) (*meta.
 	if err := o.Normalize(); err != nil {
 		return nil, err
 	}
+	q.StrategyOption = o.StrategyOption
 	for start := time.Now(); ; {
 		reply, err := s.revertOnce(ctx, h, o)
 		hasReason := func(c meta.Conflict) bool { return c.Reason != "" && c.Resolution == "" }
@@ -119,9 +122,9 @@ func (s *historyService) revert(ctx context.Context, q *meta.RevertCall) (*meta.
 func warnOfCut(h *host, q *meta.RevertCall, reply *meta.MergeReply, err error) (*meta.MergeReply, error) {
 	t, _ := readBy(h.view, history.Find, q.Drive) // the undo has just read this record; without it there is no warning
 	switch warning := t.Warning(h.clock.Now().UnixNano()); {
-	case warning == "" || q.By == "" || q.Since != 0: // an undo with a Since before the cut has failed already
+	case warning == "" || q.By == "" || q.Since != 0 || q.SinceID != 0: // an undo with a Since before the cut has failed already
 	case err == nil:
-		reply.Warning = warning
+		reply.Warning = strings.TrimSuffix(warning+"; "+reply.Warning, "; ")
 	case errs.Is(err, errs.NotExist):
 		err = errs.E("", errs.NotExist, fmt.Sprintf("%v: %s", err, warning), nil).WithHint("restore those files from a snapshot or a backup")
 	}
@@ -146,9 +149,13 @@ const clockTolerance = time.Minute
 func checkRevert(q *meta.RevertCall, now time.Time) error {
 	invalid := func(text, hint string) error { return errs.E("", errs.Invalid, text, nil).WithHint(hint) }
 	switch {
-	case (q.By == "") == (q.At == 0):
+	case q.Redo && (q.By != "" || q.IsRestore() || q.IsBounded() || q.Path != q.Root):
+		return invalid("a redo takes back the whole of the last undo or restore", "give no author, time or path")
+	case !q.Redo && (q.By != "") == q.IsRestore():
 		return invalid("an undo needs an author, and a restore needs a time", "give one of the two")
-	case q.At != 0 && q.Path == "":
+	case q.IsRestore() && (q.Selection.NeedsV5() || q.At != 0 && q.AtID != 0):
+		return invalid("a restore returns to one time or entry", "give only that")
+	case q.IsRestore() && q.Path == "":
 		return invalid("a restore needs a path", "give / for the whole drive")
 	case max(q.At, q.Since) > now.Add(clockTolerance).UnixNano():
 		return invalid("the time lies in the future", "it is "+now.UTC().Format(time.RFC3339)+" on the server; check the time zone")

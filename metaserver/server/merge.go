@@ -76,6 +76,9 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if o.NeedsV4() && h.clusterVersion() < meta.ClusterV4 {
 		return nil, errOldCluster("this option of a merge needs", meta.ClusterV4)
 	}
+	if o.StrategyOption != "" && h.clusterVersion() < meta.ClusterV5 {
+		return nil, errOldCluster("a strategy option needs", meta.ClusterV5)
+	}
 	var source, target state.DriveState
 	err = h.view(func(v kv.View) (err error) {
 		if _, target, err = state.ForkMerge(v, q.Drive); err == nil {

@@ -131,15 +131,18 @@ func (s *sessionService) carryTokens(ctx context.Context, q *meta.GroupCall) (*m
 }
 
 // checkTokenName needs only the token, and not the cluster key.
-func (s *sessionService) checkTokenName(ctx context.Context, q *meta.TokenNameCall) (*meta.Empty, error) {
+func (s *sessionService) checkTokenName(ctx context.Context, q *meta.TokenNameCall) (*meta.TokenNameReply, error) {
 	claims, _, err := s.replicas.root.guard.verify(q.Token, s.clock.Now())
 	if err != nil {
 		return nil, err
 	}
-	return &meta.Empty{}, s.replicas.leading(ctx, cmp.Or(q.Group, claims.Group), func(h *host, v kv.View) error {
+	reply := new(meta.TokenNameReply)
+	return reply, s.replicas.leading(ctx, cmp.Or(q.Group, claims.Group), func(h *host, v kv.View) error {
 		if _, err := h.guard.checkToken(&meta.Capability{Drive: claims.Drive, Path: claims.Path, Mode: meta.ReadOnly, Token: []byte(q.Token)}); err != nil {
 			return err
 		}
+		_, _, err := state.ForkMerge(v, claims.Drive) // which fails unless the drive has a parent
+		reply.IsFork = err == nil
 		return state.CheckTokenName(v, claims.Drive, q.Name, q.Exact)
 	})
 }

@@ -155,7 +155,7 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, batch *tree.Batch, 
 	if s.author == "" {
 		s.author = history.AuthorOf(&s.Token, s.Client)
 	}
-	r.KeepsWritesOfDeleted = true
+	r.KeepsWritesOfDeleted, r.KeepsVersions = true, true
 	return r.Execute(s.author, op, batch, apply)
 }
 
@@ -238,33 +238,55 @@ func TimelineOf(v kv.View, drive meta.DriveID) (*history.Timeline, error) {
 	return t, err
 }
 
-// revertOf returns what an undo or a restore must do, and the time for meta.MergeReply.Moment.
-//
-// The history records an undo of A's changes as made via "undo/A", and an undo of that undo via
-// "undo/undo/A". revertOf looks for both, so that no change is taken back twice.
-func revertOf(v kv.View, q *meta.RevertCall) (*tree.Revert, int64, error) {
+// revertOf returns what an undo, a restore or a redo must do.
+func revertOf(v kv.View, q *meta.RevertCall) (history.Reversal, error) {
 	t, err := TimelineOf(v, q.Drive)
-	if err != nil {
-		return nil, 0, err
-	} else if q.At != 0 {
-		return t.StateAt(v, q.Selection, q.At)
+	switch {
+	case err != nil:
+		return history.Reversal{}, err
+	case q.IsRestore():
+		return t.Restore(v, q)
+	case q.Redo:
+		return t.Redo(v, q.Root)
 	}
 	status, statusErr := t.Status(v)
-	revert, err := t.Steps(v, q.Selection)
-	if err = cmp.Or(statusErr, err); err == nil && len(revert.Steps) == 0 {
+	undo, err := t.Steps(v, q.Selection, q.Exact)
+	if err = cmp.Or(statusErr, err); err == nil && len(undo.Steps) == 0 {
 		err = errs.E("", errs.NotExist, fmt.Sprintf("the history has no such changes by %.100q", q.By), nil).WithHint("`agentdrive drive log` lists the changes and their authors")
 	}
 	if err != nil {
-		return nil, 0, err
+		return undo, err
 	}
-	undone, redone := q.Selection, q.Selection
-	undone.By, redone.By = "undo/"+q.By, "undo/undo/"+q.By
-	undos, undosErr := t.Steps(v, undone)
-	redos, err := t.Steps(v, redone)
-	if err = cmp.Or(undosErr, err); err == nil {
-		revert.AddUndos(undos.Steps, redos.Steps)
+	// The history records an undo of A's changes as made via "undo/A", and an undo of that undo via
+	// "undo/undo/A". Both matter, so that no change is taken back twice.
+	undos, undosErr := undosInEffect(v, t, q.Selection, "undo/")
+	redos, err := undosInEffect(v, t, q.Selection, "undo/undo/")
+	undo.AddUndos(undos, redos)
+	undo.Moment = status.Start
+	return undo, cmp.Or(undosErr, err)
+}
+
+// undosInEffect returns the undos with a prefix before the selection's author, except those that a redo has taken back.
+func undosInEffect(v kv.View, t *history.Timeline, s meta.Selection, prefix string) ([]tree.RevertStep, error) {
+	hasEnd := s.Until != 0 || s.UntilID != 0
+	s.By, s.Until, s.UntilID = prefix+s.By, 0, 0 // an undo comes after the changes that it selects
+	undos, err := t.Steps(v, s, false)
+	if err != nil {
+		return nil, err
 	}
-	return revert, status.Start, err
+	for i := range undos.Steps {
+		undos.Steps[i].UndoesPart = undos.Steps[i].UndoesPart && !hasEnd
+	}
+	return t.WithoutRedone(v, undos.Steps)
+}
+
+// warnOfUndoneMerge returns the meta.MergeReply.Warning for a merge into a drive.
+func warnOfUndoneMerge(v kv.View, target meta.DriveID, via string) (string, error) {
+	t, err := history.Find(v, target)
+	if !t.IsOn() || via == "" {
+		return "", err
+	}
+	return t.WarnOfUndoneMerge(v, via)
 }
 
 // diffOfAuthor lists the changes that an undo with the same selection would take back.
@@ -277,7 +299,7 @@ func diffOfAuthor(v kv.View, q *meta.DiffCall, contents *tree.MergeContents) ([]
 	if err := cmp.Or(historyErr, err); err != nil {
 		return nil, err
 	}
-	revert, err := t.Steps(v, meta.Selection{By: q.By, Since: q.Since, Path: q.Path, Root: q.Root})
+	revert, err := t.Steps(v, q.Selection(), false)
 	if err != nil {
 		return nil, err
 	}

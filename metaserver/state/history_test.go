@@ -36,7 +36,7 @@ func newHistoryWorld(t *testing.T, before string) historyWorld {
 
 func (w historyWorld) options(q meta.RevertCall) tree.MergeOptions {
 	q.Drive = 1
-	return tree.MergeOptions{Prefer: q.Prefer, Revert: &q, Fork: "undo", Author: "admin", Via: "undo/" + q.By, Contents: tree.NewMergeContents(w)}
+	return tree.MergeOptions{Prefer: q.Prefer, Revert: &q, Fork: "undo", Author: "admin", Via: q.Via(), Contents: tree.NewMergeContents(w)}
 }
 
 // revert returns the paths of the conflicts.

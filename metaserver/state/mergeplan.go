@@ -4,6 +4,7 @@ import (
 	"cmp"
 
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -82,12 +83,15 @@ func (x *Merge) plan(v kv.View, o *tree.MergeOptions) (_ *tree.MergePlan, quota 
 		return nil, quota, reply, err
 	}
 	merge.Theirs, merge.Options = spaceAt(x.Source), o
-	var moment int64
+	var reversal history.Reversal
 	if o.Revert != nil {
-		if merge.Revert, moment, err = revertOf(v, o.Revert); err != nil {
-			return nil, quota, reply, err
-		}
-		quota = d.available(Reserved{})
+		reversal, err = revertOf(v, o.Revert)
+		merge.Revert, quota = reversal.Revert, d.available(Reserved{})
+	} else if !x.IsRollback() {
+		reversal.Warning, err = warnOfUndoneMerge(v, x.Drive, o.Via)
+	}
+	if err != nil {
+		return nil, quota, reply, err
 	}
 	plan, err := merge.Plan(v)
 	if err == nil && len(plan.GitLocks)+len(plan.RemovedGitLocks) > 0 && o.CheckGitLocks != nil {
@@ -96,7 +100,7 @@ func (x *Merge) plan(v kv.View, o *tree.MergeOptions) (_ *tree.MergePlan, quota 
 	if err != nil {
 		return nil, quota, reply, err
 	}
-	plan.Summary.Target, plan.Summary.Moment = d.Name, moment
+	plan.Summary.Target, plan.Summary.Moment, plan.Summary.Warning, plan.Summary.Redone = d.Name, reversal.Moment, reversal.Warning, reversal.Redone
 	if plan.Summary.Stopped(o.Prefer) {
 		return nil, quota, plan.Summary, nil
 	}
@@ -120,7 +124,8 @@ func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.M
 		return meta.MergeReply{}, err
 	}
 	plan.Summary.Target = target.Name
-	if !plan.Summary.Stopped(o.Prefer) { // the real merge would go on, and could still exceed a quota
+	plan.Summary.Warning, err = warnOfUndoneMerge(v, target.ID, o.Via)
+	if !plan.Summary.Stopped(o.Prefer) && err == nil { // the real merge would go on, and could still exceed a quota
 		err = plan.Patch(tree.PatchOptions{Quota: target.available(Reserved{})}, nil)
 	}
 	return plan.Summary, err

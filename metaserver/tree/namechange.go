@@ -18,6 +18,7 @@ type NameChange struct {
 	Ino           meta.Ino
 	Linked        bool // it changes a file that has other names too
 	Deleted       bool // it has removed the last name of an inode
+	Discards      bool // it empties a file, or is a rename that replaces a file
 
 	opens bool // it may find the name in use, and change nothing
 }
@@ -101,6 +102,8 @@ func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
 		c.Op = meta.AttrsSet
 	} else if desc.Access != meta.ChangesContent && !ok {
 		return nil, nil
+	} else if ok {
+		c.Discards = set.Size == 0
 	}
 	c.Ino = desc.Inodes[0]
 	if path, known := f.files[c.Ino]; known {
@@ -116,6 +119,15 @@ func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
 		f.addFile(c.Ino, c.Path)
 	}
 	return c, err
+}
+
+// HasData reports whether an inode is a file that is not empty.
+func (f *PathFinder) HasData(ino meta.Ino) (bool, error) {
+	n, err := f.head.inode(f.head.v, ino)
+	if errs.Is(err, errs.Stale) || errs.Is(err, errs.NotExist) {
+		return false, nil
+	}
+	return err == nil && !n.IsDir() && n.Size > 0, err
 }
 
 func (f *PathFinder) addFile(file meta.Ino, path string) {
@@ -139,6 +151,7 @@ func (f *PathFinder) describeRename(op *meta.Rename) (*NameChange, error) {
 		return nil, err
 	}
 	c.OldPath, c.Ino, c.Dir = from.Path, moved.Ino, moved.Type == meta.ModeDir || replaced.Type == meta.ModeDir
+	c.Discards = !c.Dir && replaced.Ino != 0 && replaced.Ino != moved.Ino && op.Flags&meta.RenameExchange == 0
 	return c, nil
 }
 

@@ -92,6 +92,26 @@ func TestUndoOneAgent(t *testing.T) {
 	wantContains(c.Do("drive", "restore", "work", "/src/main.go", "--at", at), "restored /src/main.go as it was at")
 	wantText(t, "restored", must(t, dirs["green"], "sh", "-ec", `ls src; cat src/main.go`), "main.go\nmain\ngreen\n")
 
+	t.Log("an agent's last turn is undone and redone")
+	must(t, dirs["blue"], "sh", "-ec", `echo one >notes; sed -i s/one/two/ notes; sed -i s/two/three/ notes; echo new >later`)
+	turn := strings.Split(strings.TrimSpace(c.Do("drive", "log", "work", "--by", "blue", "--limit", "4")), "\n")
+	for i, want := range []string{"CREATE  /later", "WRITE   /notes", "WRITE   /notes", "CREATE  /notes"} {
+		wantContains(turn[i], want)
+	}
+	c.Do("drive", "undo", "work", "--by", "blue", "--since", strings.Fields(turn[1])[0])
+	wantText(t, "after the undo of a turn", must(t, owner, "sh", "-ec", `test ! -e later; ! ls | grep ^sed; cat notes`), "two\n")
+	wantContains(c.Do("drive", "redo", "work"), "took back undo/blue")
+	wantText(t, "after the redo", must(t, owner, "cat", "notes", "later"), "three\nnew\n")
+	wantFailure(t, c.Run("drive", "undo", "work", "--by", "blue", "-X", "mine"), "ours or theirs")
+
+	t.Log("the mount of a fork warns of a worktree that leads into the parent")
+	must(t, owner, "git", "worktree", "add", "-q", "--no-checkout", "tree")
+	c.Do("drive", "fork", "work", "try")
+	forkDir := filepath.Join(c.Root, "m", "try")
+	wantContains(c.Run("mount", "try", forkDir).Stderr, "the git worktree", fmt.Sprintf("the parent's path %q", owner))
+	c.Do("umount", forkDir)
+	c.Do("drive", "delete", "try")
+
 	t.Log("a token sees only its subtree")
 	write(t, tokens["red"], c.Do("token", "create", "work", "--path", "/src", "--read-only"))
 	log := c.Do("drive", "log", "work", "--token-file", tokens["red"])

@@ -20,8 +20,8 @@ import (
 )
 
 type diffOptions struct {
-	path, by         string
-	since            int64
+	meta.Selection
+	path             string
 	exclude          []string
 	patch, gitignore bool
 	noFold           bool
@@ -41,9 +41,9 @@ with the same bytes, or if its mode, owner or extended attributes differ. Times 
 On a terminal, each .git and each directory that a .gitignore matches is folded into one line, after the other changes.
 Folding does not affect a merge. Other output, and --json, always have all changes.`,
 		Args: []Arg{{Name: "FROM", Help: "the old side"}, {Name: "TO", Optional: true, Help: "the new side"}},
-		Flags: in.adminFlags(append(selectionFlags(&o.by, &o.since),
+		Flags: in.adminFlags(append(selectionFlags(&o.Selection),
 			Flag{Name: "path", To: stringVar(&o.path), Value: "/SUB", NoEnv: true, Help: "compare only this file or directory"},
-			Flag{Name: "exclude", Value: "PATTERN", To: listVar(&o.exclude), NoEnv: true, Help: "leave out what this line of a .gitignore would match"},
+			excludeFlag(&o.exclude),
 			Flag{Name: "gitignore", To: boolVar(&o.gitignore), NoEnv: true, Help: "leave out what the new side's .gitignore files match"},
 			Flag{Name: "patch", To: boolVar(&o.patch), NoEnv: true, Help: "show the changes of files up to 4 MiB, as git diff --binary does"},
 			Flag{Name: "no-fold", To: boolVar(&o.noFold), NoEnv: true, Help: "on a terminal, list the changes in .git and ignored directories too"},
@@ -85,12 +85,11 @@ func newFileState(f meta.FileInfo) *fileState {
 }
 
 func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
-	if o.since != 0 && o.by == "" {
-		return usage("--since needs --by AUTHOR").WithHint("`agentdrive drive log --since` lists the changes of all authors")
+	if o.IsBounded() && o.By == "" {
+		return usage("--since and --until need --by AUTHOR").WithHint("`agentdrive drive log --since` lists the changes of all authors")
 	}
-	diff := drivediff.Diff{Meta: mc, To: args[len(args)-1], Call: meta.DiffCall{
-		Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore, By: o.by, Since: o.since,
-	}}
+	diff := drivediff.Diff{Meta: mc, To: args[len(args)-1], Call: o.DiffCall()}
+	diff.Call.Path, diff.Call.Exclude, diff.Call.Gitignore = meta.RawPath(o.path), meta.PatternsOf(o.exclude), o.gitignore
 	if len(args) == 2 {
 		diff.From = args[0]
 	} else if drive, _, ok := meta.SplitSnapshot(args[0]); ok {

@@ -12,7 +12,6 @@ import (
 	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 )
@@ -25,14 +24,13 @@ type historyOptions struct {
 	ours, theirs bool
 }
 
-// momentVar sets Unix nanoseconds.
-func momentVar(p *int64) Value {
-	return newValue(Text, p, func(where, text string) (int64, string, error) {
-		t, err := units.ParseMoment(text, time.Now())
-		if err != nil {
+// timeOrIDVar sets either Unix nanoseconds or the ID of a log entry.
+func timeOrIDVar(nanos *int64, id *meta.EntryID) Value {
+	return newValue(Text, nanos, func(where, text string) (t int64, _ string, err error) {
+		if t, *id, err = meta.ParseTimeOrID(cmp.Or(text, " "), time.Now()); err != nil {
 			return 0, "", usage("%s: %v", where, err)
 		}
-		return t.UnixNano(), text, nil
+		return t, text, nil
 	})
 }
 
@@ -46,10 +44,11 @@ func actorFlag(name *string) Flag {
 	return Flag{Name: "as", Value: "NAME", To: newStringValue(Text, name, check), NoEnv: true, Help: "record changes in the drive's history as AUTHOR:NAME, instead of a generated name"}
 }
 
-func selectionFlags(by *string, since *int64) []Flag {
+func selectionFlags(s *meta.Selection) []Flag {
 	return []Flag{
-		{Name: "by", Value: "AUTHOR", To: stringVar(by), NoEnv: true, Help: "only the changes of this author, actor, merge or undo, as drive log names them"},
-		{Name: "since", Value: "TIME", To: momentVar(since), NoEnv: true, Help: "only changes from this time on: 1h (ago), 10:42 or a date"},
+		{Name: "by", Value: "AUTHOR", To: stringVar(&s.By), NoEnv: true, Help: "only the changes of this author, actor, merge or undo, as drive log names them"},
+		{Name: "since", Value: "TIME|ID", To: timeOrIDVar(&s.Since, &s.SinceID), NoEnv: true, Help: "only changes from this time or log entry on: 1h (ago), 10:42, a date, or c42"},
+		{Name: "until", Value: "TIME|ID", To: timeOrIDVar(&s.Until, &s.UntilID), NoEnv: true, Help: "only changes up to and including this time or log entry"},
 	}
 }
 
@@ -58,15 +57,20 @@ func driveHistoryCommands(in *Input) []*Command {
 	drive := Arg{Name: "DRIVE", Help: "name of the drive"}
 	revertFlags := func(more ...Flag) []Flag {
 		dryRun := Flag{Name: "dry-run", To: boolVar(&o.DryRun), NoEnv: true, Help: "report the result without changing anything"}
-		return in.adminFlags(append(more, dryRun, forceInUseFlag(&o.Force), in.progressTimeoutFlag())...)
+		gitignore := Flag{Name: "gitignore", To: boolVar(&o.Gitignore), NoEnv: true, Help: "leave out what .gitignore files match"}
+		strategy := strategyOptionFlag(&o.StrategyOption, "ours is the present state, theirs the earlier one")
+		return in.adminFlags(append(more, strategy, excludeFlag(&o.Exclude), gitignore, dryRun, forceInUseFlag(&o.Force), in.progressTimeoutFlag())...)
 	}
+	ours := Flag{Name: "ours", To: sideVar(&o.ours, &o.Ours), NoEnv: true, Help: "in a conflict, keep the work of others; with =PATH, only there"}
+	theirs := Flag{Name: "theirs", To: sideVar(&o.theirs, &o.Theirs), NoEnv: true, Help: "in a conflict, go back regardless; with =PATH, only there"}
+	exact := Flag{Name: "exact", To: boolVar(&o.Exact), NoEnv: true, Help: "fail instead of warning if a time cannot be met exactly"}
 	return []*Command{
 		{
 			Name: "drive log", Run: o.runLog, Summary: "list who changed what in a drive",
-			Help: `Needs "drive set DRIVE --history TIME". Lists the newest changes first, in local time. Repeated writes of one
-author to one file are one line. With a token it shows that token's subtree.`,
+			Help: `Needs "drive set DRIVE --history TIME". Lists the newest changes first, in local time. Each line starts with
+an ID for --since, --until and --at. A save, or a series of writes to one file, is one line. With a token it shows that token's subtree.`,
 			Args: []Arg{drive, {Name: "PATH", Optional: true, Help: "file or directory, from the root of the drive"}},
-			Flags: in.adminFlags(append(selectionFlags(&o.By, &o.Since),
+			Flags: in.adminFlags(append(selectionFlags(&o.Selection),
 				Flag{Name: "limit", Value: "N", To: intVar(&o.limit), NoEnv: true, Help: "stop after this many changes (default: all)"},
 				Flag{Name: "group-by-path", To: boolVar(&o.group), NoEnv: true, Help: "sum the changes up, with one line for each name in the directory that has them all"},
 				in.tokenFileFlag(), in.proxyFlag(), in.timeoutFlag("each page"),
@@ -77,22 +81,33 @@ author to one file are one line. With a token it shows that token's subtree.`,
 			Name: "drive undo", Run: withProgress(o.runUndo), Summary: "take back the changes of one author",
 			Help: `Returns each path that the author has changed to its earlier state, completely or not at all, and keeps the work of
 all others. Where they have changed the same text file, it merges by lines. If conflicts remain, it lists them, changes
-nothing and exits with 1. The undo is recorded as undo/AUTHOR, which can be undone too.`,
+nothing and exits with 1. The undo is recorded as undo/AUTHOR, and "drive redo" takes it back.`,
 			Args: []Arg{drive},
-			Flags: revertFlags(append(selectionFlags(&o.By, &o.Since),
+			Flags: revertFlags(append(selectionFlags(&o.Selection),
 				Flag{Name: "path", Value: "PATH", To: stringVar(&o.path), NoEnv: true, Help: "only the changes of this file or directory"},
-				Flag{Name: "ours", To: sideVar(&o.ours, &o.Ours), NoEnv: true, Help: "in a conflict, keep the work of others; with =PATH, only there"},
-				Flag{Name: "theirs", To: sideVar(&o.theirs, &o.Theirs), NoEnv: true, Help: "in a conflict, undo regardless; with =PATH, only there"},
+				exact, ours, theirs,
 			)...),
-			Examples: []Example{{"agentdrive drive undo work --by sandbox/red --dry-run", ""}, {"agentdrive drive undo work --by undo/sandbox/red", "undo that undo"}},
+			Examples: []Example{
+				{"agentdrive drive undo work --by sandbox/red --dry-run", ""},
+				{"agentdrive drive undo work --by sandbox/red --since c42", "from that entry of the log on"},
+			},
+		},
+		{
+			Name: "drive redo", Run: withProgress(o.runRedo), Summary: "take back the last undo or restore",
+			Help: `Takes back the last undo or restore of the drive, whoever has made it, and keeps the work since. Each further redo
+takes back the undo or restore before that. Conflicts are as for "drive undo".`,
+			Args:     []Arg{drive},
+			Flags:    revertFlags(ours, theirs),
+			Examples: []Example{{"agentdrive drive redo work", ""}},
 		},
 		{
 			Name: "drive restore", Run: withProgress(o.runRestore), Summary: "return a file or directory to an earlier time",
 			Help: `Replaces the path with its state from the drive's history, whoever has changed it since, and prints the time of that state.
-It is at most 5 s before the given time. The path may have been deleted. "drive undo --by restore" takes it back.`,
+The path may have been deleted. If the history lacks the state of the given time, the command first warns, and then uses a state
+that is at most 5 s older. "drive redo" takes the restore back.`,
 			Args:     []Arg{drive, {Name: "PATH", Help: "file or directory, from the root of the drive"}},
-			Flags:    revertFlags(Flag{Name: "at", Value: "TIME", To: momentVar(&o.At), NoEnv: true, Help: "10m (ago), 10:42 or a date"}),
-			Examples: []Example{{"agentdrive drive restore work /src/main.go --at 10:42", ""}},
+			Flags:    revertFlags(Flag{Name: "at", Value: "TIME|ID", To: timeOrIDVar(&o.At, &o.AtID), NoEnv: true, Help: "10m (ago), 10:42, a date, or c42 for the state after that log entry"}, exact),
+			Examples: []Example{{"agentdrive drive restore work /src/main.go --at 10:42", ""}, {"agentdrive drive restore work /report --at c42", ""}},
 		},
 	}
 }
@@ -108,6 +123,7 @@ type logEntry struct {
 	OldPath string        `json:"old_path,omitempty"`
 	Dir     bool          `json:"directory"`
 	Actor   string        `json:"actor,omitempty"`
+	ID      string        `json:"id,omitempty"`
 }
 
 func (e *logEntry) String() string {
@@ -122,7 +138,7 @@ func (e *logEntry) String() string {
 	if e.OldPath != "" {
 		path = quotePath(e.OldPath) + " -> " + path
 	}
-	return fmt.Sprintf("%s  %-20s  %-6s  %s\n", e.Time.Local().Format(time.DateTime), author, e.Op, path)
+	return fmt.Sprintf("%-6s  %s  %-20s  %-6s  %s\n", e.ID, e.Time.Local().Format(time.DateTime), author, e.Op, path)
 }
 
 func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err error) {
@@ -146,7 +162,7 @@ func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err err
 		call.Limit = cmp.Or(max(o.limit-shown, 0), meta.MaxTimelinePage)
 		page, err = readLog(ctx, mc, c.Drive, call, in.timeout)
 		for _, e := range page.Entries {
-			entry := logEntry{time.Unix(0, e.Time).UTC(), time.Unix(0, e.First).UTC(), e.Author, e.Via, e.Op, string(e.Path), string(e.OldPath), e.Dir, e.Actor}
+			entry := logEntry{time.Unix(0, e.Time).UTC(), time.Unix(0, e.First).UTC(), e.Author, e.Via, e.Op, string(e.Path), string(e.OldPath), e.Dir, e.Actor, e.ID.String()}
 			shown++
 			if a.json || o.group {
 				list = append(list, entry)
@@ -175,20 +191,35 @@ func readLog(ctx context.Context, mc *metaclient.Client, drive string, call meta
 	return mc.Timeline(drive).Log(ctx, call)
 }
 
-// revertResult is the JSON output of an undo or restore.
+// revertResult is the JSON output of an undo, a restore or a redo.
 type revertResult struct {
 	mergeResult
 	HistoryStart time.Time `json:"history_start,omitzero"`
 	RestoredFrom time.Time `json:"restored_from,omitzero"`
-	Warning      string    `json:"warning,omitempty"`
+	Redone       string    `json:"redone,omitempty"`
 }
 
-func (o *historyOptions) revert(ctx context.Context, a *App, mc *metaclient.Client, drive string) (meta.MergeReply, error) {
-	var reply meta.MergeReply
-	err := a.follow(ctx, mc, drive, func() (err error) {
-		reply, err = mc.Timeline(drive).Revert(ctx, o.RevertCall)
-		return err
-	})
+// revert runs the call. If a time cannot be met exactly, it warns before anything changes.
+func (o *historyOptions) revert(ctx context.Context, a *App, mc *metaclient.Client, drive string) (reply meta.MergeReply, err error) {
+	run := func(call meta.RevertCall) error {
+		return a.follow(ctx, mc, drive, func() (err error) {
+			reply, err = mc.Timeline(drive).Revert(ctx, call)
+			return err
+		})
+	}
+	exact, preview := o.RevertCall, o.RevertCall
+	exact.Exact, preview.DryRun = o.Exact || !o.DryRun && (o.At != 0 || o.Since != 0 || o.Until != 0), true
+	var warned string
+	if err = run(exact); exact.Exact && !o.Exact && (errs.Is(err, errs.Range) || errs.Is(err, errs.Version)) {
+		if err = run(preview); err == nil {
+			warned = reply.Warning
+			a.warnOfMerge(warned)
+			err = run(o.RevertCall)
+		}
+	}
+	if reply.Warning != warned {
+		a.warnOfMerge(reply.Warning)
+	}
 	a.warnUnchecked(reply.Unchecked...)
 	return reply, explainTimeout(ctx, mc, drive, err, "the change is applied completely or not at all")
 }
@@ -205,24 +236,29 @@ func (o *historyOptions) runUndo(ctx context.Context, a *App, mc *metaclient.Cli
 	if err != nil {
 		return err
 	}
-	r := revertResult{mergeResult: newMergeResult(reply), HistoryStart: time.Unix(0, reply.Moment).UTC(), Warning: reply.Warning}
-	if r.Warning != "" {
-		a.note("agentdrive: warning: %s", r.Warning)
-	}
-	lines := r.conflictLines(map[meta.MergeSide]string{meta.MergeOurs: ", kept as it is", meta.MergeTheirs: ", undone regardless"}, "%s by others, %s by the undo")
+	r := revertResult{mergeResult: newMergeResult(reply), HistoryStart: time.Unix(0, reply.Moment).UTC()}
+	return o.report(a, "undo", reply, r, o.describeUndo(reply.Moment, &r.mergeResult))
+}
+
+// report prints the result of an undo or a redo, which is named by kind. It prints summary unless conflicts have stopped the command.
+func (o *historyOptions) report(a *App, kind string, reply meta.MergeReply, r revertResult, summary string) (err error) {
+	lines := r.conflictLines(map[meta.MergeSide]string{meta.MergeOurs: ", kept as it is", meta.MergeTheirs: ", " + kind + "ne regardless"}, "%s by others, %s by the "+kind)
 	if reply.Stopped(o.Prefer) {
-		err = errs.E("", errs.Other, fmt.Sprintf("the undo conflicts with the work of others; drive %s is unchanged", r.Drive), nil).
-			WithHint("add --ours to leave those paths as they are, or --theirs to undo them regardless")
+		err = errs.E("", errs.Other, fmt.Sprintf("the %s conflicts with the work of others; drive %s is unchanged", kind, r.Drive), nil).
+			WithHint(conflictHint(reply, o.StrategyOption == "", "add --ours to leave those paths as they are, or --theirs to "+kind+" them regardless"))
 	} else {
-		lines = append(append(lines, o.describeUndo(reply.Moment, &r.mergeResult)), r.keptLines()...)
+		lines = append(append(lines, summary), r.keptLines()...)
 	}
 	return cmp.Or(a.result(r, "%s", strings.Join(lines, "\n")), err)
 }
 
 func (o *historyOptions) describeUndo(historyStart int64, r *mergeResult) string {
-	changes := fmt.Sprintf("the changes of %s since %s", quotePath(o.By), localTime(max(o.Since, historyStart)))
+	changes := fmt.Sprintf("the changes of %s since %s", quotePath(o.By), cmp.Or(o.SinceID.String(), localTime(max(o.Since, historyStart))))
+	if o.Until != 0 || o.UntilID != 0 {
+		changes += " until " + cmp.Or(o.UntilID.String(), localTime(o.Until))
+	}
 	switch {
-	case r.Added+r.Modified+r.Removed == 0 && len(r.Conflicts) == 0:
+	case r.Added+r.Modified+r.Removed+r.LeftOut == 0 && len(r.Conflicts) == 0:
 		return "nothing to undo: " + changes + " are undone already, or had no lasting effect"
 	case o.DryRun:
 		return "would undo " + changes + ": " + r.counts()
@@ -230,9 +266,26 @@ func (o *historyOptions) describeUndo(historyStart int64, r *mergeResult) string
 	return "undid " + changes + ": " + r.counts()
 }
 
+func (o *historyOptions) runRedo(ctx context.Context, a *App, mc *metaclient.Client, args []string) (err error) {
+	o.Redo = true
+	if o.Prefer, err = preferredSide(o.ours, o.theirs); err != nil {
+		return err
+	}
+	reply, err := o.revert(ctx, a, mc, args[0])
+	if err != nil {
+		return err
+	}
+	r := revertResult{mergeResult: newMergeResult(reply), Redone: reply.Redone}
+	verb, what := map[bool]string{false: "took back", true: "would take back"}[o.DryRun], "the last undo or restore"
+	if r.Redone != "" { // the reply to a repeated call lacks it
+		what = fmt.Sprintf("%s of %s", quotePath(r.Redone), localTime(reply.Moment))
+	}
+	return o.report(a, "redo", reply, r, fmt.Sprintf("%s %s: %s", verb, what, r.counts()))
+}
+
 func (o *historyOptions) runRestore(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
-	if o.At == 0 {
-		return usage("`agentdrive drive restore` needs --at TIME").WithHint(fmt.Sprintf("list the changes with: agentdrive drive log %s %s", args[0], quotePath(args[1])))
+	if !o.IsRestore() {
+		return usage("`agentdrive drive restore` needs --at TIME or --at ID").WithHint(fmt.Sprintf("list the changes with: agentdrive drive log %s %s", args[0], quotePath(args[1])))
 	}
 	o.Path, o.Prefer = meta.RawPath(args[1]), meta.MergeTheirs
 	reply, err := o.revert(ctx, a, mc, args[0])
@@ -245,7 +298,7 @@ func (o *historyOptions) runRestore(ctx context.Context, a *App, mc *metaclient.
 	for _, k := range r.KeptRefs {
 		lines = append(lines, fmt.Sprintf("the later commits of %s in %s are kept as %s", quotePath(k.Ref), quotePath(k.Repository), quotePath(k.As)))
 	}
-	return a.result(r, "%s", strings.Join(lines, "\n"))
+	return a.result(r, "%s", strings.Join(append(lines, r.cacheLines()...), "\n"))
 }
 
 func localTime(unixNanos int64) string { return time.Unix(0, unixNanos).Format(time.DateTime) }

@@ -25,7 +25,8 @@ func driveMergeCommand(in *Input) *Command {
 		Help: `Applies what the fork has changed since it was made, last merged or updated, completely or not at all.
 
 Text files are merged by lines, and renames are followed. If conflicts remain, the command lists them,
-changes nothing and exits with 1. --ours and --theirs choose a side for all of them. Followed by a path that
+changes nothing and exits with 1. -X ours and -X theirs decide only the conflicting lines, as in git.
+--ours and --theirs take one side's whole file in all conflicts. Followed by a path that
 starts with a slash, or as --ours=PATH, they choose for that file or directory, and can be repeated.
 
 The command does not replace or remove files that programs have locked or open for writing.`,
@@ -36,6 +37,7 @@ The command does not replace or remove files that programs have locked or open f
 		)...),
 		Examples: []Example{
 			{"agentdrive drive merge try-1 --dry-run", ""}, {"agentdrive drive merge try-1 --gitignore", ""},
+			{"agentdrive drive merge try-1 -X theirs", "the fork wins conflicting lines"},
 			{"agentdrive drive merge try-1 --theirs --ours /package-lock.json", ""},
 		},
 	}
@@ -58,14 +60,39 @@ merge starts from the parent's present state. As in git, "ours" is the side that
 // flags returns those that both directions have. ours and theirs describe the drives.
 func (o *mergeOptions) flags(in *Input, ours, theirs string) []Flag {
 	return []Flag{
+		strategyOptionFlag(&o.StrategyOption, "ours is the "+ours+", theirs the "+theirs),
 		{Name: "ours", To: sideVar(&o.ours, &o.Ours), NoEnv: true, Help: "in a conflict, keep the " + ours + "'s version; with =PATH, only there"},
 		{Name: "theirs", To: sideVar(&o.theirs, &o.Theirs), NoEnv: true, Help: "in a conflict, take the " + theirs + "'s version; with =PATH, only there"},
-		{Name: "exclude", Value: "PATTERN", To: listVar(&o.Exclude), NoEnv: true, Help: "leave out what this line of a .gitignore would match"},
+		excludeFlag(&o.Exclude),
 		{Name: "gitignore", To: boolVar(&o.Gitignore), NoEnv: true, Help: "leave out what the " + theirs + "'s .gitignore files match"},
 		{Name: "whole-files", To: boolVar(&o.WholeFiles), NoEnv: true, Help: "look into no file: any path that both sides have changed is a conflict"},
 		{Name: "dry-run", To: boolVar(&o.dryRun), NoEnv: true, Help: "report the result without changing anything"},
 		forceInUseFlag(&o.force), in.progressTimeoutFlag(),
 	}
+}
+
+func excludeFlag(patterns *[]string) Flag {
+	return Flag{Name: "exclude", Value: "PATTERN", To: listVar(patterns), NoEnv: true, Help: "leave out what this line of a .gitignore would match"}
+}
+
+// strategyOptionFlag is git's -X. sides says what ours and theirs are.
+func strategyOptionFlag(side *meta.MergeSide, sides string) Flag {
+	value := newValue(Text, side, func(where, text string) (meta.MergeSide, string, error) {
+		o := meta.MergeOptions{StrategyOption: meta.MergeSide(text)}
+		if o.Normalize() != nil || o.StrategyOption == "" {
+			return "", "", usage("%s is %.40q, but must be ours or theirs", where, text)
+		}
+		return o.StrategyOption, string(o.StrategyOption), nil
+	})
+	return Flag{Name: "strategy-option", Short: "X", Value: "ours|theirs", To: value, NoEnv: true, Help: "this side wins conflicting lines, and all other edits are merged; " + sides}
+}
+
+// conflictHint suggests -X before the other choices, if that can decide one of the conflicts.
+func conflictHint(reply meta.MergeReply, mergesLines bool, others string) string {
+	if mergesLines && reply.HasContentConflict() {
+		return "add -X ours or -X theirs to decide only the conflicting lines; for whole files, " + others
+	}
+	return others
 }
 
 // sideVar is a switch that also takes paths, any number of times.
@@ -95,7 +122,7 @@ func preferredSide(ours, theirs bool) (meta.MergeSide, error) {
 
 // joinSidePaths turns "--ours /PATH" into "--ours=/PATH". No drive's name starts with a slash.
 func joinSidePaths(args []string) (joined []string) {
-	isMerge := slices.Contains(args, "drive") && (slices.Contains(args, "merge") || slices.Contains(args, "update") || slices.Contains(args, "undo"))
+	isMerge := slices.Contains(args, "drive") && (slices.Contains(args, "merge") || slices.Contains(args, "update") || slices.Contains(args, "undo") || slices.Contains(args, "redo"))
 	for i, arg := range args {
 		if isMerge && i > 0 && (args[i-1] == "--ours" || args[i-1] == "--theirs") && strings.HasPrefix(arg, "/") && !slices.Contains(args[:i], "--") {
 			joined[len(joined)-1] += "=" + arg
@@ -116,6 +143,8 @@ type mergeResult struct {
 	ConflictCount uint64          `json:"conflict_count"`
 	Conflicts     []mergeConflict `json:"conflicts"`
 	KeptRefs      []keptRef       `json:"kept_refs,omitempty"`
+	KeptCaches    []string        `json:"kept_caches,omitempty"`
+	Warning       string          `json:"warning,omitempty"`
 	LeftOut       uint64          `json:"left_out,omitempty"`
 	Update        *mergeResult    `json:"update,omitempty"` // what --markers did to the fork
 }
@@ -135,7 +164,10 @@ type mergeConflict struct {
 }
 
 func newMergeResult(reply meta.MergeReply) mergeResult {
-	r := mergeResult{reply.Target, reply.Applied, reply.Added, reply.Modified, reply.Removed, reply.ConflictCount, []mergeConflict{}, nil, reply.LeftOut, nil}
+	r := mergeResult{
+		Drive: reply.Target, Applied: reply.Applied, Added: reply.Added, Modified: reply.Modified, Removed: reply.Removed,
+		ConflictCount: reply.ConflictCount, Conflicts: []mergeConflict{}, KeptCaches: meta.PathStrings(reply.KeptCaches), Warning: reply.Warning, LeftOut: reply.LeftOut,
+	}
 	for _, c := range reply.Conflicts {
 		r.Conflicts = append(r.Conflicts, mergeConflict{string(c.Path), c.Ours, c.Theirs, c.Reason, c.Resolution})
 	}
@@ -148,6 +180,13 @@ func newMergeResult(reply meta.MergeReply) mergeResult {
 func (r *mergeResult) keptLines() (lines []string) {
 	for _, k := range r.KeptRefs {
 		lines = append(lines, fmt.Sprintf("both sides changed %s in %s; the other version is kept as %s", quotePath(k.Ref), quotePath(k.Repository), quotePath(k.As)))
+	}
+	return append(lines, r.cacheLines()...)
+}
+
+func (r *mergeResult) cacheLines() (lines []string) {
+	for _, path := range r.KeptCaches {
+		lines = append(lines, fmt.Sprintf("both sides changed the cache %s; %s keeps its version", quotePath(path), r.Drive))
 	}
 	return lines
 }
@@ -167,7 +206,11 @@ func (r *mergeResult) conflictLines(labels map[meta.MergeSide]string, sides stri
 }
 
 func (r *mergeResult) counts() string {
-	return fmt.Sprintf("%d added, %d modified, %d removed", r.Added, r.Modified, r.Removed)
+	text := fmt.Sprintf("%d added, %d modified, %d removed", r.Added, r.Modified, r.Removed)
+	if r.LeftOut > 0 {
+		text += fmt.Sprintf(", %d left out", r.LeftOut)
+	}
+	return text
 }
 
 func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
@@ -180,6 +223,9 @@ func (o *mergeOptions) runMerge(ctx context.Context, a *App, mc *metaclient.Clie
 	}
 	if o.Markers && !o.Update && (call.Prefer != "" || o.path != "" || o.WholeFiles) {
 		return usage("--markers does not go with --path, --whole-files, or a side for all conflicts")
+	}
+	if o.StrategyOption != "" && (o.Markers || o.WholeFiles) {
+		return usage("-X decides conflicting lines, so it goes neither with --markers nor with --whole-files")
 	}
 	reply, err := a.callMerge(ctx, mc, fork, call)
 	if err != nil {
@@ -219,7 +265,14 @@ func (a *App) callMerge(ctx context.Context, mc *metaclient.Client, fork string,
 		return reply, explainTimeout(ctx, mc, fork, err, outcome)
 	}
 	a.warnUnchecked(reply.Unchecked...)
+	a.warnOfMerge(reply.Warning)
 	return reply, nil
+}
+
+func (a *App) warnOfMerge(warning string) {
+	if warning != "" {
+		a.note("agentdrive: warning: %s", warning)
+	}
 }
 
 // describeMerge returns the output, and an error if conflicts have stopped the merge.
@@ -234,15 +287,13 @@ func describeMerge(reply meta.MergeReply, fork string, call meta.MergeCall) (lin
 	labels[""] = labels[call.Prefer]
 	lines = r.conflictLines(labels, "%s in "+r.Drive+", %s in "+source)
 	if reply.Stopped(call.Prefer) {
-		return lines, errs.E("", errs.Other, fmt.Sprintf("the merge has conflicts; drive %s is unchanged", r.Drive), nil).
-			WithHint(fmt.Sprintf("add --ours to keep the versions of %s, --theirs to take those of %s, or --markers to resolve text in the fork", r.Drive, source))
+		hint := fmt.Sprintf("add --ours to keep the versions of %s or --theirs to take those of %s; --markers lets you resolve text in the fork", r.Drive, source)
+		mergesLines := !call.Options.WholeFiles && !call.Options.Markers && call.Options.StrategyOption == ""
+		return lines, errs.E("", errs.Other, fmt.Sprintf("the merge has conflicts; drive %s is unchanged", r.Drive), nil).WithHint(conflictHint(reply, mergesLines, hint))
 	}
 	summary := fmt.Sprintf("merged %s into %s: %s", source, r.Drive, r.counts())
 	if call.DryRun {
 		summary = "would merge" + strings.TrimPrefix(summary, "merged")
-	}
-	if r.LeftOut > 0 {
-		summary += fmt.Sprintf(", %d left out", r.LeftOut)
 	}
 	return append(append(lines, summary), r.keptLines()...), nil
 }

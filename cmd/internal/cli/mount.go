@@ -153,7 +153,10 @@ func (a *App) mountHere(ctx context.Context, r mountd.Registry, c session.Target
 	if already {
 		return a.result(map[string]any{"already": true, "dir": c.Dir}, "drive %[2]s is already mounted on %[1]s", c.Dir, c.Drive)
 	}
-	return mountd.Serve(ctx, r, c.Config, a.serveAs(c.Account), func() { a.note("drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive)) })
+	return mountd.Serve(ctx, r, c.Config, a.serveAs(c.Account), func() {
+		a.note("drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive))
+		a.warnIfFork(ctx, c)
+	})
 }
 
 // snapshotNote tells of a mode that the user has not asked for.
@@ -228,6 +231,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c sessi
 	if st.Already {
 		return a.result(out, "drive %s is already mounted on %s", c.Drive, c.Dir)
 	}
+	a.warnIfFork(ctx, c)
 	return a.result(out, "drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive))
 }
 

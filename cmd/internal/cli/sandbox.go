@@ -118,6 +118,11 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *App, in *Input
 		}
 		for _, f := range forks {
 			a.note("drive %s is this sandbox's fork of %s", f.Name, f.From)
+			for _, m := range mounts {
+				if m.Drive == f.Name {
+					a.warnOfAbsolutePaths(ctx, accountMount(c, m))
+				}
+			}
 		}
 		return a.result(struct {
 			sandboxInfo

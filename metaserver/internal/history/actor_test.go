@@ -47,7 +47,7 @@ func TestLogHidesTheDirectoriesOfOthersHosts(t *testing.T) {
 		shown         bool
 	}{{"", "", true}, {"user/ann", "/sub", true}, {"user/bob", "", false}, {"", "/sub", false}} {
 		q := query{account: c.account, root: c.root}
-		if e := q.visible(entry); e.Author != "user/ann" || (e.Actor == "user/ann:laptop:/home/ann/work") != c.shown || strings.Contains(e.Actor, "home") != c.shown {
+		if e := q.visible(&record{TimelineEntry: entry}); e.Author != "user/ann" || (e.Actor == "user/ann:laptop:/home/ann/work") != c.shown || strings.Contains(e.Actor, "home") != c.shown {
 			t.Errorf("account %q in %q sees %+v", c.account, c.root, e)
 		}
 	}

@@ -26,10 +26,13 @@
 // that share a key. A segment is 64 pages, and is added to the index when it is complete.
 //
 //	record.go            decides when to take a moment, and makes the records
+//	versions.go          takes further moments, so that the result of each entry can be restored
 //	log.go, page.go      append records, and store them
 //	index.go             finds the pages with the records of an author and a path
 //	walk.go, query.go    read the selected records, for a listing
+//	bounds.go            limits a selection by times and entries
 //	steps.go, undone.go  turn the selected records into the steps of an undo
+//	restore.go, redo.go  find what a restore and a redo bring back
 //	expire.go            turns a history on and off, and deletes old intervals
 package history
 
@@ -122,7 +125,7 @@ type moment struct {
 	// Continues is set if a merge has more changes than fit one interval. No state in the middle of a
 	// merge may be restored, so each further interval repeats the moment from before the merge.
 	Continues bool
-	Undone    Undone // set if the interval after the moment is an undo
+	Undone    Undone // set if the interval after the moment is an undo, a restore or a redo
 }
 
 // Wire codes the fields in order.

@@ -16,9 +16,9 @@ type record struct {
 	meta.TimelineEntry
 	Ino        meta.Ino
 	Interval   uint64
-	Continues  uint64 // the position of the earlier write that this record supersedes, or 0
+	Continues  uint64 // the position of the earlier write that this record supersedes, or of the temporary file of a save; or 0
 	Departure  bool   // this is the record of a rename at its OldPath
-	Superseded bool   // a record in a later interval continues this write
+	Superseded bool   // a later record continues this write, or saves this temporary file
 	Truncated  bool   // the real path was too long, and this is a directory above it
 
 	position uint64 // in the log, from 1
@@ -81,6 +81,25 @@ func (r *record) path() string {
 		return string(r.OldPath)
 	}
 	return string(r.Path)
+}
+
+// id returns the ID of the record's entry. Both records of a rename have that of the arrival.
+func (r *record) id() meta.EntryID {
+	if r.Departure {
+		return meta.EntryID(r.position + 1)
+	}
+	return meta.EntryID(r.position)
+}
+
+// isSave reports whether the record is a rename that has replaced a file with a new, temporary file.
+func (r *record) isSave() bool { return r.Op == meta.Renamed && r.Continues != 0 }
+
+// isTemporary reports whether the record is the creation of the temporary file of a save.
+func (r *record) isTemporary() bool { return r.Op == meta.Created && r.Superseded }
+
+// isBy reports whether a name selects the record: that of its author, its actor or its merge.
+func (r *record) isBy(name string) bool {
+	return r.Via == name || slices.Contains(namesOf(nil, r.Author), name)
 }
 
 // page has the records whose position, divided by pageRecords, is its number. It lacks the records that have been freed.

@@ -12,7 +12,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/tree"
 )
 
 // maxPagesRead ends a reply early, with a cursor, if it has read many pages and found little.
@@ -24,11 +23,15 @@ type query struct {
 	*Timeline
 	v          kv.View
 	by         string
-	since      int64
 	path, root string
-	account    string // see meta.TimelineCall.Account
-	onlyLast   bool   // superseded writes are not needed, as in a listing
-	pagesRead  int
+
+	since, until   int64   // bounds by time
+	oldest, newest *cursor // bounds by entry, or nil
+	lastTime       int64   // of the entry at newest
+
+	account   string // see meta.TimelineCall.Account
+	onlyLast  bool   // superseded writes are not needed, as in a listing
+	pagesRead int
 }
 
 func clean(p meta.RawPath) string { return strings.TrimSuffix(path.Clean("/"+string(p)), "/") }
@@ -36,15 +39,17 @@ func clean(p meta.RawPath) string { return strings.TrimSuffix(path.Clean("/"+str
 func within(path, dir string) bool { return path == dir || strings.HasPrefix(path, dir+"/") }
 
 func (t *Timeline) newQuery(v kv.View, s meta.Selection) (query, error) {
-	q := query{Timeline: t, v: v, by: s.By, since: s.Since, path: clean(cmp.Or(s.Path, s.Root)), root: clean(s.Root)}
+	q := query{Timeline: t, v: v, by: s.By, path: clean(cmp.Or(s.Path, s.Root)), root: clean(s.Root)}
 	if !within(q.path, q.root) {
 		return q, errs.E("", errs.Access, fmt.Sprintf("%.200q is outside the subtree %q", q.path, q.root), nil).WithHint("give the path from the root of the drive")
 	}
-	return q, nil
+	err := q.setBounds(s)
+	return q, err
 }
 
+// selects ignores the bounds, because the records next to a bound tell whether it can be met.
 func (q *query) selects(r *record) bool {
-	return r.Time >= q.since && within(r.path(), q.path) && (q.by == "" || r.Via == q.by || slices.Contains(namesOf(nil, r.Author), q.by))
+	return within(r.path(), q.path) && (q.by == "" || r.isBy(q.by))
 }
 
 // cursor is a place in a listing. It is the sort key of the next record, and not a count, so
@@ -69,7 +74,7 @@ func (c cursor) compare(d cursor) int {
 }
 
 // Read returns one page of the listing of a history that is on, newest change first. It shows a
-// rename once, and a series of writes to a file as one entry.
+// rename once, and a series of writes to a file or a save by rename as one write.
 func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply, error) {
 	q, queryErr := t.newQuery(v, call.Selection)
 	status, err := t.Status(v)
@@ -90,14 +95,15 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 		}
 		slices.SortFunc(records, func(a, b *record) int { return cursorAt(a).compare(cursorAt(b)) })
 		for _, r := range records {
-			if cursorAt(r).compare(from) < 0 || r.Superseded || r.Departure && within(string(r.Path), q.path) {
+			hidden := r.Superseded || r.Departure && (r.isSave() || within(string(r.Path), q.path))
+			if hidden || cursorAt(r).compare(from) < 0 || !q.isInBounds(r) && !q.beganInBounds(r) {
 				continue
 			}
 			if len(reply.Entries) == limit {
 				reply.Cursor = cursorAt(r).String()
 				return false
 			}
-			reply.Entries = append(reply.Entries, q.visible(r.TimelineEntry))
+			reply.Entries = append(reply.Entries, q.visible(r))
 		}
 		return true
 	})
@@ -106,8 +112,12 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 // visible returns an entry as the caller may see it. A caller in a subtree must not learn paths outside it,
 // so a rename out of the subtree becomes a removal, and a rename into it a creation. visible also
 // separates the actor from the author.
-func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
+func (q *query) visible(r *record) meta.TimelineEntry {
+	e := r.TimelineEntry
+	e.ID = r.id()
 	switch {
+	case r.isSave():
+		e.Op, e.OldPath = meta.Written, ""
 	case !within(string(e.Path), q.root):
 		e.Op, e.Path, e.OldPath = meta.Removed, e.OldPath, ""
 	case e.Op == meta.Renamed && !within(string(e.OldPath), q.root):
@@ -125,23 +135,3 @@ func (q *query) visible(e meta.TimelineEntry) meta.TimelineEntry {
 }
 
 func formatTime(t int64) string { return time.Unix(0, t).UTC().Format(time.RFC3339) }
-
-// StateAt returns the restore of a path to the time at. It uses the newest moment that has no change
-// after at, or the live drive if nothing has changed since. had is the latest time up to at when the
-// drive is known to have had that state. For example, if a moment was taken at 10:00:00, and the
-// next contains changes up to 10:00:04, a restore to 10:00:03 gets the first, and had is 10:00:00.
-func (t *Timeline) StateAt(v kv.View, s meta.Selection, at int64) (revert *tree.Revert, had int64, _ error) {
-	q, queryErr := t.newQuery(v, s)
-	next, err := t.search(v, func(m moment) bool { return m.Changed > at })
-	if err := cmp.Or(queryErr, err); err != nil {
-		return nil, 0, err
-	}
-	m, err := t.moment(v, max(next-1, t.First))
-	if next == t.First && err == nil {
-		err = errs.E("", errs.Range, strings.TrimSuffix("the history starts at "+formatTime(m.Changed)+"; "+t.Warning(at), "; "), nil).WithHint("give a later time, or use a snapshot")
-	}
-	if at >= t.Changed {
-		m = moment{Taken: at}
-	}
-	return &tree.Revert{Root: q.root, Path: q.path, From: &tree.Space{Layer: t.Layer, Pin: m.Pin}}, min(at, m.Taken), err
-}

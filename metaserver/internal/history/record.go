@@ -17,7 +17,7 @@ const (
 	// and of an expiry, which deletes them in one entry.
 	maxRecords = 1024
 	// timePrecision is how old the time in a record may be before a further write to the file updates it.
-	// Without it, each write would store the record's page again.
+	// It applies only without Recorder.KeepsVersions: a restore needs the exact time to tell which moment it may use.
 	timePrecision = int64(time.Second)
 )
 
@@ -27,6 +27,8 @@ type Recorder struct {
 	// KeepsWritesOfDeleted needs meta.ClusterV5. A removal that deletes a file then leaves the path's
 	// kindWrite key to expiry, which saves a random read. No later file at that path has the same inode, so none continues the write.
 	KeepsWritesOfDeleted bool
+	// KeepsVersions needs meta.ClusterV5, and turns on what versions.go describes.
+	KeepsVersions bool
 
 	log
 	now   int64
@@ -91,6 +93,12 @@ func (r *Recorder) Execute(author string, op meta.Op, batch *tree.Batch, apply f
 	// changes the path of all that is inside it, so the interval admits no other change.
 	exclusive, alone := change.Linked, change.Op == meta.Renamed && change.Dir
 	ends, err := r.endsInterval(author, change)
+	var temporary *record
+	if r.KeepsVersions && err == nil {
+		if temporary, err = r.temporaryOf(author, change); !ends && err == nil {
+			ends, err = r.keepsVersion(change, temporary, batch)
+		}
+	}
 	if r.Records > 0 && (ends || alone || exclusive && r.Author != author) && err == nil {
 		if err = batch.Flush(); err == nil {
 			err = r.beginInterval()
@@ -103,7 +111,14 @@ func (r *Recorder) Execute(author string, op meta.Op, batch *tree.Batch, apply f
 	if err != nil || !r.paths.After(change, res) {
 		return res, err
 	}
-	if err := r.add(author, "", change); err != nil {
+	var saved uint64
+	if temporary != nil {
+		if err := r.hide(temporary); err != nil {
+			return nil, err
+		}
+		saved = temporary.position
+	}
+	if err := r.add(author, "", change, saved); err != nil {
 		return nil, err
 	}
 	r.Exclusive, r.Sealed = r.Exclusive || exclusive, alone
@@ -147,19 +162,21 @@ func truncate(path string) string {
 
 // add records a change that has happened. via names the merge or undo that made it, if any.
 // A rename gets a record at each of its paths, so that a query for either path finds it.
-func (r *Recorder) add(author, via string, c *tree.NameChange) error {
+// temporary is the position of the temporary file's creation if the change is a save by rename, and otherwise 0.
+func (r *Recorder) add(author, via string, c *tree.NameChange, temporary uint64) error {
 	if r.Records == 0 {
 		r.Author, r.Began = author, r.now
 	} else if r.Author != author {
 		r.Author = ""
 	}
 	r.Changed, r.modified = r.now, true
-	rec := record{Ino: c.Ino, Truncated: max(len(c.Path), len(c.OldPath)) > meta.MaxPath, TimelineEntry: meta.TimelineEntry{
+	rec := record{Ino: c.Ino, Continues: temporary, Truncated: max(len(c.Path), len(c.OldPath)) > meta.MaxPath, TimelineEntry: meta.TimelineEntry{
 		Time: r.now, First: r.now, Author: author, Via: via, Op: c.Op, Dir: c.Dir,
 		Path: meta.RawPath(truncate(c.Path)), OldPath: meta.RawPath(truncate(c.OldPath)),
 	}}
+	rewrites := r.KeepsVersions && c.Op == meta.Written && c.Discards
 	if (c.Op == meta.Written || c.Op == meta.AttrsSet) && via == "" {
-		if joined, err := r.join(&rec); joined || err != nil {
+		if joined, err := r.join(&rec, rewrites); joined || err != nil {
 			return err
 		}
 	} else if c.Op == meta.Renamed {
@@ -170,7 +187,9 @@ func (r *Recorder) add(author, via string, c *tree.NameChange) error {
 			return err
 		}
 	}
-	if !c.Deleted || !r.KeepsWritesOfDeleted {
+	if rewrites { // like a creation, it stays in the listing when later writes follow
+		r.tx.Delete(r.writeKey(rec.path()))
+	} else if !c.Deleted || !r.KeepsWritesOfDeleted {
 		r.noteWrite(&rec, r.Next)
 	}
 	return r.append(rec)
@@ -178,10 +197,10 @@ func (r *Recorder) add(author, via string, c *tree.NameChange) error {
 
 // join makes a write or a change of attributes part of the file's last record, if that record is
 // in the newest interval, and reports whether it did. For example, creating a file and writing to it
-// ten times leaves one record. If the last record is in an older interval, rec may supersede it.
-func (r *Recorder) join(rec *record) (joined bool, _ error) {
+// ten times leaves one record. If the last record is in an older interval, rec may supersede it, unless rec rewrites the file.
+func (r *Recorder) join(rec *record, rewrites bool) (joined bool, _ error) {
 	last, err := r.lastInInterval(rec.path())
-	if err != nil {
+	if err != nil || last == nil && rewrites {
 		return false, err
 	} else if last == nil {
 		return false, r.supersede(rec)
@@ -192,7 +211,7 @@ func (r *Recorder) join(rec *record) (joined bool, _ error) {
 	if last.Op == meta.AttrsSet && rec.Op == meta.Written {
 		last.Op = meta.Written
 		r.noteWrite(last, last.position)
-	} else if r.now-last.Time < timePrecision {
+	} else if r.now == last.Time || r.now-last.Time < timePrecision && !r.KeepsVersions {
 		return true, nil
 	}
 	last.Time = r.now
@@ -266,7 +285,7 @@ func (r *Recorder) AddPatch(p *Patch) error {
 			m.Continues = true
 			r.addMoment(m)
 		}
-		if err := r.add(p.Author, p.Via, &p.Changes[i]); err != nil {
+		if err := r.add(p.Author, p.Via, &p.Changes[i], 0); err != nil {
 			return err
 		}
 		r.Sealed = true

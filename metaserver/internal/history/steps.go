@@ -17,27 +17,42 @@ import (
 //
 // For example, A has written /a in interval 1, and /a and /b in interval 4, which is the newest. The
 // steps are /a from moment 1 to moment 2, and /a and /b from moment 4 to the live drive.
-func (t *Timeline) Steps(v kv.View, s meta.Selection) (*tree.Revert, error) {
+//
+// If a bound cannot be met exactly, the result has a warning. With exact, or with a bound by entry, that is an error.
+func (t *Timeline) Steps(v kv.View, s meta.Selection, exact bool) (Reversal, error) {
 	q, err := t.newQuery(v, s)
 	if err != nil {
-		return nil, err
+		return Reversal{}, err
 	}
 	if s.Since != 0 && s.Since <= t.Expired {
 		why := cmp.Or(t.Warning(s.Since), "the history up to "+formatTime(t.Expired)+" has expired, with the versions from that time")
-		return nil, errs.E("", errs.Range, why, nil).WithHint("give a later time, or none")
+		return Reversal{}, errs.E("", errs.Range, why, nil).WithHint("give a later time, or none")
 	}
-	selected := selection{query: q, paths: map[uint64][]string{}}
+	return q.steps(exact || s.SinceID != 0 || s.UntilID != 0)
+}
+
+func (q *query) steps(exact bool) (result Reversal, _ error) {
+	selected := selection{query: *q, paths: map[uint64][]string{}}
 	var failed error
-	err = q.each(t.Last, func(interval uint64, records []*record) bool {
+	err := q.each(q.Last, func(interval uint64, records []*record) bool {
+		path, divided, err := q.dividedPath(records)
+		failed = err
+		if divided && exact && err == nil {
+			failed = q.errInexact(q.v, interval, path)
+		} else if divided {
+			result.Warning = notKept(path) + fmt.Sprintf("; up to %v of its changes may be on the wrong side", meta.HistoryInterval)
+		}
 		for i := 0; i < len(records) && failed == nil; i++ {
-			failed = selected.add(interval, records[i])
+			if r := records[i]; q.isInBounds(r) && !r.isTemporary() {
+				failed = selected.add(interval, r)
+			}
 		}
 		return failed == nil
 	})
-	if err := cmp.Or(err, failed); err != nil {
-		return nil, err
+	if err = cmp.Or(err, failed); err == nil {
+		result.Revert, err = selected.revert()
 	}
-	return selected.revert()
+	return result, err
 }
 
 // selection gathers the paths of a query's records.
@@ -55,6 +70,10 @@ func (s *selection) add(interval uint64, r *record) error {
 		return errs.E("", errs.NameTooLong, fmt.Sprintf("a changed path below %.200q is longer than %d bytes", r.Path, meta.MaxPath), nil).WithHint("choose another path")
 	case !within(from, s.root) || !within(to, s.root):
 		return errs.E("", errs.Access, fmt.Sprintf("%.200q was moved into or out of the subtree", r.path()), nil).WithHint("use access to the whole drive")
+	case r.isSave():
+		if err := s.addTemporary(interval, r); err != nil {
+			return err
+		}
 	case !within(from, s.path) && !r.Dir && r.Via == "":
 		if err := s.addCreation(interval, r); err != nil {
 			return err
@@ -71,6 +90,18 @@ func (s *selection) addPaths(interval uint64, paths ...string) error {
 	return nil
 }
 
+// addTemporary selects the creation of a save's temporary file, which may lie in the interval before the save.
+func (s *selection) addTemporary(interval uint64, save *record) error {
+	if save.Departure && within(string(save.Path), s.path) { // the arrival is selected too
+		return nil
+	}
+	created, err := s.recordAt(s.v, save.Continues)
+	if created == nil || created.Interval == interval {
+		return err
+	}
+	return s.addPaths(created.Interval, created.path())
+}
+
 // addCreation selects the earlier changes of a file that was renamed into the query's path, if the
 // same author has created the file and nobody else has changed it. For example, an editor saves /f by
 // writing /f.tmp and renaming it. An undo of /f that took back only the rename would leave /f.tmp behind.
@@ -81,7 +112,7 @@ func (s *selection) addCreation(renamed uint64, rename *record) error {
 	var created bool
 	err := old.each(renamed, func(interval uint64, records []*record) bool {
 		for _, r := range slices.Backward(records) {
-			if r.path() != old.path || interval == renamed && r.position >= rename.position-1 { // the departure, or later
+			if r.path() != old.path || old.isTooOld(r) || interval == renamed && r.position >= rename.position-1 { // the departure, or later
 				continue
 			} else if r.Ino != rename.Ino || r.Author != rename.Author || r.Op == meta.Renamed {
 				return false
@@ -122,11 +153,10 @@ func (s *selection) step(interval uint64) (tree.RevertStep, error) {
 		Before: tree.Space{Layer: s.Layer, Pin: m.Pin}, After: tree.Space{Layer: s.Layer}, Paths: s.paths[interval],
 		UndoesAll: m.Undone.covers(&s.query), UndoesPart: m.Undone.isPartOf(&s.query),
 	}
-	for next := interval + 1; next <= s.Last && err == nil; next++ {
-		if m, err = s.moment(s.v, next); !m.Continues {
-			step.After.Pin = m.Pin
-			break
-		}
+	next, nextErr := s.nextState(s.v, interval)
+	if err = cmp.Or(err, nextErr); next <= s.Last && err == nil {
+		m, err = s.moment(s.v, next)
+		step.After.Pin = m.Pin
 	}
 	return step, err
 }

@@ -9,10 +9,10 @@ import (
 
 // Undone is the selection that an undo has taken back. It is stored with the moment before that undo,
 // so that a later undo of the same author takes nothing back twice (see tree.Revert.AddUndos).
-// It is zero for a merge, a rollback or a restore.
+// It is zero for a merge or a rollback. For a restore or a redo it has only isUndo, by which a redo finds them.
 type Undone struct {
 	isUndo   bool
-	complete bool // no conflict has kept the undo from taking back a selected change
+	complete bool // the undo has taken back all changes of its author and path from since on
 	since    int64
 	path     string
 }
@@ -20,10 +20,11 @@ type Undone struct {
 // UndoneBy returns the Undone for a call and its result. call is nil for a merge or a rollback.
 func UndoneBy(call *meta.RevertCall, result *meta.MergeReply) Undone {
 	if call == nil || call.By == "" {
-		return Undone{}
+		return Undone{isUndo: call != nil}
 	}
 	complete := result.ConflictCount == 0 || call.Prefer == meta.MergeTheirs && len(call.Ours) == 0
-	return Undone{true, complete, call.Since, clean(cmp.Or(call.Path, call.Root))}
+	narrowed := call.Selection.NeedsV5() || len(call.Exclude) > 0 || call.Gitignore || call.StrategyOption == meta.MergeOurs
+	return Undone{true, complete && !narrowed, call.Since, clean(cmp.Or(call.Path, call.Root))}
 }
 
 // Wire codes the fields in order.
@@ -45,7 +46,7 @@ func (u Undone) covers(q *query) bool {
 // isPartOf reports whether the undo has taken back only changes that q selects.
 // For example, an undo of /src/lib is part of a later query for /src.
 func (u Undone) isPartOf(q *query) bool {
-	return u.isUndo && q.since <= u.since && within(u.path, q.path)
+	return u.isUndo && q.oldest == nil && q.since <= u.since && within(u.path, q.path)
 }
 
 // noteUndone stores u with the moment before the merge that has begun. It acts only before the merge's first record.

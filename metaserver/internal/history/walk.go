@@ -6,11 +6,11 @@ import (
 	"strings"
 )
 
-// each calls fn with the selected records of each interval, from the interval from to older ones, until
+// each calls fn with the records of the query's author and path in each interval, from the interval from to older ones, until
 // fn returns false. The records are sorted by path, and then by position. each skips most intervals
 // without selected records, but fn may get an empty list.
 func (q *query) each(from uint64, fn func(interval uint64, records []*record) bool) error {
-	first, err := q.firstKept(q.v, q.since)
+	first, err := q.firstInterval()
 	if err != nil || from < first {
 		return err
 	}

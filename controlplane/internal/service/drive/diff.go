@@ -55,7 +55,7 @@ func (s *Service) diffRoutes() []api.Route {
 	side := api.Param{Name: "side", Doc: "For a fork, without from: parent shows what its parent has changed since their common base", Enum: []string{"fork", "parent"}}
 	fold := api.Param{Name: "fold", Doc: "List each .git and each ignored directory below path as one change, after all others", Enum: []string{"true", "false"}}
 	selection := []api.Param{
-		from, side, byParam, sinceParam, {Name: "path", Doc: "Only this file or directory tree"},
+		from, side, byParam, sinceParam, untilParam, {Name: "path", Doc: "Only this file or directory tree"},
 		{Name: "exclude", Doc: "Leave out what this line of a .gitignore would match", Repeated: true},
 		{Name: "gitignore", Doc: "Leave out what the new side's .gitignore files match", Enum: []string{"true", "false"}},
 	}
@@ -74,7 +74,7 @@ func (s *Service) diffRoutes() []api.Route {
 			Method: http.MethodGet, Path: "/drives/{driveName}/patch", ID: "DiffDriveFile", Access: api.Workload,
 			Doc: "Compare the lines of a changed text file of up to 256 KiB.", Reply: FilePatch{}, Do: s.patch,
 			Query: []api.Param{
-				from, side, byParam, sinceParam, {Name: "path", Doc: "The file", Required: true}, {Name: "oldPath", Doc: "Its path on the old side, if it was renamed"},
+				from, side, byParam, sinceParam, untilParam, {Name: "path", Doc: "The file", Required: true}, {Name: "oldPath", Doc: "Its path on the old side, if it was renamed"},
 				{Name: "below", Doc: "With by: the path that the diff was limited to"},
 			},
 		},
@@ -97,17 +97,17 @@ func cleanPath(name string) (string, error) {
 // openAuthor is openComparison for the changes of one author.
 func (s *Service) openAuthor(ctx context.Context, req *api.Request, name string) (d drivediff.Diff, _ error) {
 	if q := req.Query; q.Get("by") == "" || q.Get("from") != "" || q.Get("side") == "parent" {
-		return d, errs.E("", errs.Invalid, "since needs by, and by cannot be combined with from or side", nil)
+		return d, errs.E("", errs.Invalid, "since and until need by, and by cannot be combined with from or side", nil)
 	}
-	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, req.Query.Get("by"), req.Query.Get("since"), name)
+	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, selectionIn(req, name))
 	if err != nil {
 		return d, err
 	}
-	return drivediff.Diff{Meta: s.Meta, To: s.info(r).Name, Call: meta.DiffCall{Path: sel.Path, By: sel.By, Since: sel.Since, Root: sel.Root}}, nil
+	return drivediff.Diff{Meta: s.Meta, To: s.info(r).Name, Call: sel.DiffCall()}, nil
 }
 
 func byAuthor(req *api.Request) bool {
-	return req.Query.Get("by") != "" || req.Query.Get("since") != ""
+	return req.Query.Get("by") != "" || req.Query.Get("since") != "" || req.Query.Get("until") != ""
 }
 
 // openComparison checks that the caller may read a path on both sides of a diff.

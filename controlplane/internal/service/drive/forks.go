@@ -34,6 +34,8 @@ type DriveMerge struct {
 	Gitignore  bool     `json:"gitignore,omitempty" doc:"Leave out what their .gitignore files match"`
 	WholeFiles bool     `json:"wholeFiles,omitempty" doc:"Look into no file: any path that both sides have changed is a conflict"`
 	Markers    bool     `json:"markers,omitempty" doc:"For an update: write both versions of conflicting lines into the fork"`
+
+	StrategyOption string `json:"strategyOption,omitempty" doc:"ours or theirs, as git's -X: that side wins conflicting lines, and all other edits are merged"`
 }
 
 // MergeResult is the result of a merge or a rollback.
@@ -46,11 +48,13 @@ type MergeResult struct {
 	ConflictCount   uint64          `json:"conflictCount"`
 	Conflicts       []MergeConflict `json:"conflicts,omitempty" doc:"The first 500"`
 	KeptRefs        []KeptRef       `json:"keptRefs,omitempty" doc:"The first 500"`
+	KeptCaches      []string        `json:"keptCaches,omitempty" doc:"Caches that both sides have changed, of which the target keeps its version; the first 500"`
+	Warning         string          `json:"warning,omitempty" doc:"The last merge was undone, the history was cut, or a time was not met exactly"`
 	LeftOut         uint64          `json:"leftOut,omitempty" doc:"Changed files and directories that were excluded"`
 	UncheckedMounts int             `json:"uncheckedMounts,omitempty" doc:"How many mounts were too old to say whether they were writing the changed files"`
 }
 
-// MergeFailure is the body of status 409 for a merge, an update or an undo.
+// MergeFailure is the body of status 409 for a merge, an update, an undo or a redo.
 type MergeFailure struct {
 	api.Failure
 	ConflictCount uint64          `json:"conflictCount,omitempty" doc:"With the code MERGE_CONFLICT. Files in use give no conflicts"`
@@ -172,16 +176,24 @@ func (s *Service) mergeHandler(update bool) func(context.Context, *api.Request) 
 		}
 		call := meta.MergeCall{Prefer: meta.MergeSide(in.Prefer), DryRun: in.DryRun, Force: in.Force, Options: &meta.MergeOptions{
 			Update: update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
-			Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore,
+			Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore, StrategyOption: meta.MergeSide(in.StrategyOption),
 		}}
 		reply, err := s.Meta.MergeWith(asCaller(ctx, req), s.info(fork).Name, call)
 		result := renderMerge(ours, reply)
 		if err != nil || !reply.Stopped(call.Prefer) {
 			return result, err
 		}
-		return nil, conflictProblem(result, fmt.Sprintf("nothing was merged, because %[1]s and %[2]s have changed the same paths; "+
-			`set prefer to "ours" for the version of %[1]s, or to "theirs" for that of %[2]s`, ours, theirs))
+		return nil, conflictProblem(result, fmt.Sprintf("nothing was merged, because %[1]s and %[2]s have changed the same paths; %[3]s"+
+			`set prefer to "ours" for the version of %[1]s, or to "theirs" for that of %[2]s`, ours, theirs, suggestStrategy(reply, !in.WholeFiles && !in.Markers && in.StrategyOption == "")))
 	}
+}
+
+// suggestStrategy returns the start of a conflict's hint, if strategyOption can decide one of the conflicts.
+func suggestStrategy(reply meta.MergeReply, mergesLines bool) string {
+	if !mergesLines || !reply.HasContentConflict() {
+		return ""
+	}
+	return `set strategyOption to "ours" or "theirs" to decide only the conflicting lines; for whole files, `
 }
 
 func conflictProblem(r MergeResult, message string) error {
@@ -193,7 +205,7 @@ func conflictProblem(r MergeResult, message string) error {
 
 func renderMerge(target string, r meta.MergeReply) MergeResult {
 	out := MergeResult{Target: target, Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.ConflictCount}
-	out.UncheckedMounts, out.LeftOut = len(r.Unchecked), r.LeftOut
+	out.UncheckedMounts, out.LeftOut, out.KeptCaches, out.Warning = len(r.Unchecked), r.LeftOut, meta.PathStrings(r.KeptCaches), r.Warning
 	for _, c := range r.Conflicts {
 		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs), c.Reason, string(c.Resolution)})
 	}

@@ -258,9 +258,12 @@ func (f family) permissions() {
 		{"GET /ruled/diff?by=a&path=/subway", "writer reader", 200},
 		{"GET /ruled/patch?by=a&path=/f&below=/", "writer reader", 404},
 		{`POST /ruled/undo {"by":"a"}`, "writer", 404},
+		{`POST /ruled/redo {"strategyOption":"Ours"}`, "writer", 404},
 		{`POST /ruled/undo {"by":"a","path":"/sub","dryRun":true}`, "writer", 404},
 		{`POST /ruled/restore {"path":"/sub/f","at":"1h"}`, "writer subtree", 400}, // before the history
 		{`POST /ruled/restore {"path":"/f","at":"1h"}`, "writer", 400},
+		{`POST /ruled/restore {"path":"/sub/f","at":"c99","exclude":["x"]}`, "writer subtree", 400},
+		{`POST /ruled/restore {"path":"/sub/f","at":"c99","gitignore":true}`, "writer", 400},
 		{"DELETE /ruled/snapshots/s", "", 0},
 		{`PUT /ruled/snapshot-schedule {"every":"1h"}`, "", 0},
 	} {

@@ -18,7 +18,7 @@ func (s *Service) lockRoutes() []api.Route {
 }
 
 func (s *Service) locks(ctx context.Context, req *api.Request) (any, error) {
-	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, "", "", req.Query.Get("path"))
+	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, selectionText{path: req.Query.Get("path")})
 	if err != nil {
 		return nil, err
 	}

@@ -82,14 +82,16 @@ func (c relay) confine(ctx context.Context, id meta.DriveID, mode meta.MountMode
 
 func (c relay) revert(ctx context.Context, call *meta.RevertCall) (meta.MergeReply, error) {
 	r, err := c.confine(ctx, call.Drive, meta.ReadWrite, &call.Root, &call.Path)
-	if err == nil && (call.At == 0 || call.By != "") { // an undo follows files that others have moved, also out of a subtree
-		err = c.authorize(ctx, c.req, r, writeFiles)
+	if err == nil {
+		err = c.authorizeRevert(ctx, c.req, r, call)
 	}
 	if err != nil {
 		return meta.MergeReply{}, err
 	}
 	call.Author, call.By = Author(c.req.Principal), c.viaInCluster(c.req.Workspace, call.By)
-	return change(ctx, c, r, &call.Group, call)
+	reply, err := change(ctx, c, r, &call.Group, call)
+	reply.Redone = c.viaInWorkspace(c.req.Workspace, reply.Redone)
+	return reply, err
 }
 
 func (c relay) timeline(ctx context.Context, call *meta.TimelineCall) (meta.TimelineReply, error) {

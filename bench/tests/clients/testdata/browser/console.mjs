@@ -356,6 +356,12 @@ const storage = [
     await click("Done");
     await closed();
     equal(await files(), "other\nbase\n", "the files after the undo");
+    await click("Redo");
+    await see(`Take back undo/${author}?`, "dialog");
+    await submit();
+    await click("Done");
+    await closed();
+    equal(await files(), `other\n${markup}\n`, "the files after the redo");
     await fill("[name=by]", `undo/${author}`);
     await click("Show");
     await see(`(undo/${author})`, "td");

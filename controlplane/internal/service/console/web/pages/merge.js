@@ -16,6 +16,8 @@ export function summary(r) {
     ${!r.applied && html`<p>This is a preview. Nothing was changed.</p>`}
     <p>In ${r.target}: ${count(r.added)} added, ${count(r.modified)} modified, ${count(r.removed)} removed${r.leftOut > 0 && `, ${count(r.leftOut)} left out`}.</p>
     ${r.uncheckedMounts > 0 && html`<${Alert} tone="busy">${plural(r.uncheckedMounts, "older mount")} could not say whether the changed files were in use.<//>`}
+    ${r.warning && html`<${Alert} tone="busy">${visible(r.warning)}<//>`}
+    ${r.keptCaches?.map((cache) => html`<p>Both sides changed the cache ${name(cache)}; ${r.target} keeps its version.</p>`)}
     ${marked.map((c) => html`<p>${r.applied ? "Resolve the" : "There would be"} conflict markers in ${name(c.path)}.</p>`)}
     ${r.keptRefs?.map((k) => html`<p>Both changed ${name(k.ref)} in ${name(k.repository)}. The other version is kept as ${name(k.as)}.</p>`)}`;
 }
@@ -58,11 +60,25 @@ const Conflicts = ({ rows, ...props }) => rows.map((c, i) => html`<${Conflict} k
 
 export const patternsOf = (text) => text.split(/\r?\n/).filter((line) => line.trim());
 
+// strategy returns the field for git's -X, and the option for each of its choices.
+export function strategy(oursWins, theirsWins) {
+  const options = { "Treat the file as a conflict": undefined, [oursWins]: "ours", [theirsWins]: "theirs" };
+  const field = { name: "lines", label: "If both have changed the same lines", options: Object.keys(options), hint: "All other edits of the file are merged" };
+  return { field, options };
+}
+
+// advice is the end of the message for conflicts. It suggests a side for lines first, if that can decide one of them.
+export function advice(conflicts, mergesLines, whole) {
+  const ofContents = (c) => !c.resolution && !c.reason && ![c.ours, c.theirs].includes("removed") && (c.ours !== "renamed" || c.theirs !== "renamed");
+  return mergesLines && conflicts.some(ofContents) ? `Choose whose lines win, or choose ${whole}.` : `Choose ${whole}.`;
+}
+
 // merge asks for a "merge" or an "update". Ours is the drive that is changed. filter fills in the exclusions.
 export function merge(fork, parent, verb = "merge", filter = {}) {
   const update = verb === "update";
   const [ours, theirs] = update ? [fork, parent] : [parent, fork];
   const sides = { [`Keep the version of ${ours}`]: "ours", [`Take the version of ${theirs}`]: "theirs" };
+  const lineSides = strategy(`Keep the lines of ${ours}`, `Take the lines of ${theirs}`);
   const check = (name, label) => ({ name, label, type: "checkbox" });
   const choices = new Map(); // the side for each path
   const chosen = (side) => [...choices.keys()].filter((p) => choices.get(p) === side);
@@ -70,6 +86,7 @@ export function merge(fork, parent, verb = "merge", filter = {}) {
   ask({
     title: update ? `Update ${fork} from ${parent}?` : `Merge ${fork} into ${parent}?`, button: update ? "Update" : "Merge", show: summary,
     fields: [
+      lineSides.field,
       { name: "side", label: "If both have changed a path", options: ["Merge nothing", ...Object.keys(sides)] },
       update ? check("markers", "Write both versions of conflicting lines into the fork") : { name: "path", label: "Only this file or directory" },
       { name: "exclude", label: "Leave out", rows: 2, value: filter.exclude, hint: "One pattern on each line, as in .gitignore" },
@@ -78,17 +95,17 @@ export function merge(fork, parent, verb = "merge", filter = {}) {
       check("force", "Also replace files that are in use"),
       check("dryRun", "Only preview the result"),
     ],
-    submit: ({ side, path: only, exclude, ...checked }) => api(path`/drives/${fork}/${verb}`, {
+    submit: ({ side, lines, path: only, exclude, ...checked }) => api(path`/drives/${fork}/${verb}`, {
       method: "POST",
       body: {
-        prefer: sides[side], ours: chosen("ours"), theirs: chosen("theirs"), path: only, exclude: patternsOf(exclude),
+        strategyOption: lineSides.options[lines], prefer: sides[side], ours: chosen("ours"), theirs: chosen("theirs"), path: only, exclude: patternsOf(exclude),
         ...Object.fromEntries(Object.keys(checked).map((option) => [option, true])),
       },
     }).catch((error) => {
       const { conflicts, conflictCount } = error.body ?? {};
       if (conflicts) {
         const more = conflictCount > conflicts.length ? ` These are the first ${count(conflicts.length)}.` : "";
-        error.message = `Nothing was merged, because of ${plural(conflictCount, "conflict")}. Choose a side for each.${more}`;
+        error.message = `Nothing was merged, because of ${plural(conflictCount, "conflict")}. ${advice(conflicts, !lineSides.options[lines] && !checked.wholeFiles && !checked.markers, "a side for each")}${more}`;
         details = html`<${LongTable} body=${Conflicts} rows=${conflicts} ...${{ fork, ours, theirs, sides, choices }} />`;
       }
       throw Object.assign(error, { details });

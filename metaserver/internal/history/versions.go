@@ -1,0 +1,63 @@
+package history
+
+import (
+	"time"
+
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// From meta.ClusterV5, a history keeps the state after each entry of its log, as far as the cost allows.
+// It takes a moment before a path gets its second entry in an interval, for example before a file that
+// was just written is removed, replaced or written anew. Copying or installing a tree takes no such moment.
+//
+// The servers do not see a file being closed. So a write counts as a new entry if it empties the file, or follows a pause.
+const (
+	// settleTime is the age from which a state is always kept. That takes at most one moment in each such time.
+	settleTime = int64(time.Second)
+	// A younger state is kept only if the last burstTime has had fewer than burstMoments moments.
+	burstMoments = 32
+	burstTime    = int64(time.Minute)
+)
+
+// keepsVersion reports whether to take a moment before a change, so that the result of an earlier entry stays.
+// temporary is the result of temporaryOf.
+func (r *Recorder) keepsVersion(c *tree.NameChange, temporary *record, batch *tree.Batch) (bool, error) {
+	last, err := r.lastInInterval(truncate(c.Path))
+	if last == nil && c.OldPath != "" && temporary == nil && err == nil {
+		last, err = r.lastInInterval(truncate(c.OldPath))
+	}
+	if last == nil || err != nil {
+		return false, err
+	}
+	switch isWrite := c.Op == meta.Written || c.Op == meta.AttrsSet; {
+	case c.Op == meta.Created && last.Op != meta.Removed && !last.Departure: // it only opens the file
+		return false, nil
+	case isWrite && last.Op != meta.Renamed:
+		if !c.Discards && r.now-r.Changed <= settleTime {
+			return false, nil
+		} else if err := batch.Flush(); err != nil { // it may have the file's size
+			return false, err
+		} else if hasData, err := r.paths.HasData(c.Ino); !hasData {
+			return false, err
+		}
+	}
+	if r.now-last.Time >= settleTime || r.Last < r.Freed+burstMoments {
+		return true, nil
+	}
+	m, err := r.moment(r.tx, r.Last-burstMoments)
+	return r.now-m.Taken >= burstTime, err
+}
+
+// temporaryOf returns the creation of the temporary file if a change completes a save by rename, and otherwise nil.
+// For example, sed -i creates /sedX1, writes it, and renames it over /f. A listing shows that as one write of /f.
+func (r *Recorder) temporaryOf(author string, c *tree.NameChange) (*record, error) {
+	if c.Op != meta.Renamed || !c.Discards {
+		return nil, nil
+	}
+	last, err := r.lastInInterval(c.OldPath)
+	if last == nil || last.Op != meta.Created || last.Ino != c.Ino || last.Author != author || last.Via != "" || last.path() != c.OldPath {
+		return nil, err
+	}
+	return last, nil
+}

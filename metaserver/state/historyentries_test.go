@@ -1,0 +1,198 @@
+package state
+
+import (
+	"fmt"
+	"strings"
+	"testing"
+	"time"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
+)
+
+// ids returns the IDs of the log's entries, oldest first.
+func (w historyWorld) ids() (ids []meta.EntryID) {
+	for _, e := range w.entries(meta.Selection{}, 3) {
+		ids = append(ids, e.ID)
+	}
+	return ids
+}
+
+func restoreTo(path meta.RawPath, id meta.EntryID) meta.RevertCall {
+	return meta.RevertCall{Selection: meta.Selection{Path: path}, AtID: id, Prefer: meta.MergeTheirs}
+}
+
+func (w historyWorld) wantRefusal(call meta.RevertCall, kind errs.Kind, text string) {
+	w.t.Helper()
+	if _, err := PreviewRevert(w.view(), w.options(call)); !errs.Is(err, kind) || !strings.Contains(err.Error(), text) {
+		w.t.Errorf("%+v: got %v, want %q", call, err, text)
+	}
+}
+
+// atOnce runs operations of A while the clock stands still.
+func (w historyWorld) atOnce(ops ...meta.Op) {
+	w.t.Helper()
+	for _, op := range ops {
+		w.skew -= int64(time.Second)
+		w.call(w.drives["A"], op)
+	}
+}
+
+// write creates or rewrites a file in the root without a pause.
+func (w historyWorld) write(name, text string) {
+	w.atOnce(&meta.Make{Parent: meta.RootIno, Name: name, Mode: meta.ModeRegular | 0o644})
+	ino := w.ino(w.drives["A"], "/"+name)
+	w.atOnce(&meta.SetAttr{Ino: ino, Set: meta.SetSize}, inline(ino, 0, text))
+}
+
+// save replaces a file in the root as sed -i does.
+func (w historyWorld) save(name, text string) {
+	w.write("tmp", text)
+	w.atOnce(&meta.Rename{OldParent: meta.RootIno, OldName: "tmp", NewParent: meta.RootIno, NewName: name})
+}
+
+// A burst of changes within one instant: each entry of the log can be restored, and can begin or end an undo.
+func TestEachEntryIsAnExactBound(t *testing.T) {
+	states := []string{"f=1", "f=1 g=2", "f=3 g=2", "f=3 g=4", "f=5 g=4", "f=5", "f=5 h=6", "f=5 i=6"}
+	burst := func() (historyWorld, []meta.EntryID) {
+		w := newHistoryWorld(t, "")
+		w.write("f", "1")
+		w.write("g", "2")
+		w.write("f", "3")
+		w.save("g", "4")
+		w.save("f", "5")
+		w.atOnce(&meta.Unlink{Parent: meta.RootIno, Name: "g"})
+		w.write("h", "6")
+		w.atOnce(&meta.Rename{OldParent: meta.RootIno, OldName: "h", NewParent: meta.RootIno, NewName: "i"})
+		return w, w.ids()
+	}
+	w, ids := burst()
+	if got, want := w.log(meta.Selection{}), "A CREATE /f; A CREATE /g; A WRITE /f; A WRITE /g; A WRITE /f; A REMOVE /g; A CREATE /h; A RENAME /h /i"; got != want {
+		t.Fatalf("the log is %q, want %q", got, want)
+	}
+	if got := w.log(meta.Selection{SinceID: ids[3], UntilID: ids[5]}); got != "A WRITE /g; A WRITE /f; A REMOVE /g" {
+		t.Errorf("a part of the log is %q", got)
+	}
+	for i, want := range states {
+		w.revert(restoreTo("/", ids[i]))
+		w.wantListing(want)
+		if i+1 < len(states) {
+			w, ids := burst()
+			undo := meta.RevertCall{Selection: meta.Selection{By: "A", SinceID: ids[i+1]}}
+			for range 2 { // the second has nothing left to undo
+				w.revert(undo)
+				w.wantListing(want)
+			}
+		}
+	}
+	w, ids = burst()
+	w.revert(meta.RevertCall{Selection: meta.Selection{By: "A", SinceID: ids[4], UntilID: ids[5]}})
+	w.wantListing("f=3 g=4 i=6")
+	w.revert(by("A"))
+	w.wantListing("")
+
+	w.wantRefusal(restoreTo("/", 9999), errs.Invalid, "no entry c9999")
+	w.wantRefusal(meta.RevertCall{Selection: meta.Selection{By: "A", SinceID: ids[2], UntilID: ids[1]}}, errs.Invalid, "before its start")
+	w.expire(w.now() + 1)
+	w.wantRefusal(restoreTo("/", ids[0]), errs.Range, "has expired")
+}
+
+func TestVersionsHaveABoundedCost(t *testing.T) {
+	w := newHistoryWorld(t, "")
+	moments := func() uint64 {
+		line, err := TimelineOf(w.view(), 1)
+		w.must(err)
+		return line.Last
+	}
+	for i := range 50 {
+		w.write(fmt.Sprint("copied", i), "x")
+	}
+	if n := moments(); n != 1 {
+		t.Errorf("a copy takes %d moments", n)
+	}
+	for i := range 100 {
+		w.write("hot", fmt.Sprint(i))
+	}
+	if n := moments(); n > 34 {
+		t.Errorf("a file that is rewritten without pause takes %d moments", n)
+	}
+	w.write("brief", "x")
+	w.atOnce(&meta.Unlink{Parent: meta.RootIno, Name: "brief"})
+	brief := w.entries(meta.Selection{Path: "/brief"}, 10)
+	w.wantRefusal(restoreTo("/brief", brief[0].ID), errs.Range, "has not kept its state")
+	w.wantRefusal(meta.RevertCall{Selection: meta.Selection{By: "A", SinceID: brief[1].ID}}, errs.Range, "has not kept its state")
+
+	w.write("report", "result")
+	between := w.now() + 1
+	w.play("A rm report") // a second later
+	w.revert(meta.RevertCall{Selection: meta.Selection{Path: "/report"}, At: between, Exact: true})
+	if got := w.listing("P"); !strings.HasSuffix(got, "report=result") {
+		t.Errorf("the drive has %s", got)
+	}
+}
+
+func TestInexactTimeWarnsOrIsRefused(t *testing.T) {
+	w := newHistoryWorld(t, "P put f 0")
+	w.append("A", "/f", "1")
+	at := w.now() + 1
+	w.append("A", "/f", "2")
+	for _, call := range []meta.RevertCall{
+		{Selection: meta.Selection{Path: "/f"}, At: at}, {Selection: meta.Selection{By: "A", Since: at}},
+	} {
+		if reply, err := PreviewRevert(w.view(), w.options(call)); err != nil || !strings.Contains(reply.Warning, "has not kept its state") {
+			t.Errorf("%+v: %+v, %v", call, reply, err)
+		}
+		call.Exact = true
+		w.wantRefusal(call, errs.Range, "has not kept its state")
+	}
+}
+
+func TestRedoTakesBackOneStepAtATime(t *testing.T) {
+	w, redo := newHistoryWorld(t, "P put f 123"), meta.RevertCall{Redo: true}
+	w.wantRefusal(redo, errs.NotExist, "nothing to redo")
+	w.play("A put bad 1")
+	w.revert(by("A"))
+	w.play("A put good 2; A put f a123")
+	good := w.ids()
+	w.revert(by("A"))
+	w.play("B put f 123b")
+	w.revert(redo)
+	w.wantListing("f=a123b good=2")
+	w.revert(by("A")) // a redone undo no longer counts as done
+	w.wantListing("f=123b")
+	w.revert(restoreTo("/good", good[len(good)-1]))
+	for _, want := range []string{"f=123b", "f=a123b good=2", "bad=1 f=a123b good=2"} {
+		w.revert(redo)
+		w.wantListing(want)
+	}
+	w.wantRefusal(redo, errs.NotExist, "nothing to redo")
+}
+
+func TestMergeSaysThatTheLastMergeWasUndone(t *testing.T) {
+	for name, goBack := range map[string]func(before meta.EntryID) meta.RevertCall{
+		"undo":           func(meta.EntryID) meta.RevertCall { return by("merge/F") },
+		"undo of author": func(meta.EntryID) meta.RevertCall { return by("merger") },
+		"restore":        func(before meta.EntryID) meta.RevertCall { return restoreTo("/", before) },
+	} {
+		w := newHistoryWorld(t, "")
+		wantWarning := func(want bool) {
+			t.Helper()
+			if got := w.mergeInto("P", tree.MergeOptions{Author: "merger", Via: "merge/F"}).Warning; (got != "") != want {
+				t.Errorf("%s: the warning is %q", name, got)
+			}
+		}
+		w.play("A put a 1; fork; F put f 2")
+		before := w.ids()
+		wantWarning(false)
+		w.play("B put f 3")
+		w.revert(by("B"))
+		wantWarning(false)
+		call := goBack(before[len(before)-1])
+		w.revert(call)
+		wantWarning(true)
+		w.revert(meta.RevertCall{Redo: true})
+		wantWarning(false)
+		w.wantListing("a=1 f=2")
+	}
+}
