@@ -29,6 +29,28 @@ func TestUndoOneAgent(t *testing.T) {
 		write(t, tokens[name], c.Do("token", "create", "work", "--labels", "agentdrive/author="+name))
 		dirs[name] = c.Mount("work", name, "--token-file", tokens[name])
 	}
+	wantContains := func(got string, parts ...string) {
+		t.Helper()
+		for _, part := range parts {
+			if !strings.Contains(got, part) {
+				t.Errorf("%q is not in:\n%.3000s", part, got)
+			}
+		}
+	}
+
+	t.Log("an agent's last turn is undone and redone")
+	must(t, dirs["blue"], "sh", "-ec", `echo one >notes; sed -i s/one/two/ notes; sed -i s/two/three/ notes; echo new >later`)
+	turn := strings.Split(strings.TrimSpace(c.Do("drive", "log", "work", "--by", "blue", "--limit", "4")), "\n")
+	for i, want := range []string{"CREATE  /later", "WRITE   /notes", "WRITE   /notes", "CREATE  /notes"} {
+		wantContains(turn[i], want)
+	}
+	c.Do("drive", "undo", "work", "--by", "blue", "--since", strings.Fields(turn[1])[0])
+	wantText(t, "after the undo of a turn", must(t, owner, "sh", "-ec", `test ! -e later; ! ls | grep ^sed; cat notes`), "two\n")
+	wantContains(c.Do("drive", "redo", "work"), "took back undo/blue")
+	wantText(t, "after the redo", must(t, owner, "cat", "notes", "later"), "three\nnew\n")
+	wantFailure(t, c.Run("drive", "undo", "work", "--by", "blue", "-X", "mine"), "ours or theirs")
+
+	t.Log("one of three agents is undone")
 	must(t, dirs["green"], "sh", "-ec", `echo green >>src/main.go; echo new >src/green.go`)
 	must(t, dirs["red"], "sh", "-ec", historyGit+`echo red >red; flock lock git add red; flock lock git commit -qm red`)
 	stop, done := filepath.Join(c.Root, "stop"), make(chan cluster.Result, 2)
@@ -57,14 +79,6 @@ func TestUndoOneAgent(t *testing.T) {
 	bothAppend()
 	restart := c.Kill(c.LeaderOf(1))
 	bothAppend()
-	wantContains := func(got string, parts ...string) {
-		t.Helper()
-		for _, part := range parts {
-			if !strings.Contains(got, part) {
-				t.Errorf("%q is not in:\n%.3000s", part, got)
-			}
-		}
-	}
 	wantContains(c.Do("drive", "log", "work", "/src", "--by", "red", "--since", "1h"), "REMOVE  /src/\n", "REMOVE  /src/lib/f7\n")
 	wantContains(c.Do("drive", "diff", "work", "--by", "red", "--patch", "--exclude", ".git"), "-main\n-green\n", "+garbage\n", "+++ b/red\n")
 	wantContains(c.Do("drive", "undo", "work", "--by", "red", "--dry-run"), "would undo")
@@ -91,18 +105,6 @@ func TestUndoOneAgent(t *testing.T) {
 	must(t, dirs["blue"], "rm", "-r", "src") // an undo ends its interval, so the state before this is kept
 	wantContains(c.Do("drive", "restore", "work", "/src/main.go", "--at", at), "restored /src/main.go as it was at")
 	wantText(t, "restored", must(t, dirs["green"], "sh", "-ec", `ls src; cat src/main.go`), "main.go\nmain\ngreen\n")
-
-	t.Log("an agent's last turn is undone and redone")
-	must(t, dirs["blue"], "sh", "-ec", `echo one >notes; sed -i s/one/two/ notes; sed -i s/two/three/ notes; echo new >later`)
-	turn := strings.Split(strings.TrimSpace(c.Do("drive", "log", "work", "--by", "blue", "--limit", "4")), "\n")
-	for i, want := range []string{"CREATE  /later", "WRITE   /notes", "WRITE   /notes", "CREATE  /notes"} {
-		wantContains(turn[i], want)
-	}
-	c.Do("drive", "undo", "work", "--by", "blue", "--since", strings.Fields(turn[1])[0])
-	wantText(t, "after the undo of a turn", must(t, owner, "sh", "-ec", `test ! -e later; ! ls | grep ^sed; cat notes`), "two\n")
-	wantContains(c.Do("drive", "redo", "work"), "took back undo/blue")
-	wantText(t, "after the redo", must(t, owner, "cat", "notes", "later"), "three\nnew\n")
-	wantFailure(t, c.Run("drive", "undo", "work", "--by", "blue", "-X", "mine"), "ours or theirs")
 
 	t.Log("the mount of a fork warns of a worktree that leads into the parent")
 	must(t, owner, "git", "worktree", "add", "-q", "--no-checkout", "tree")

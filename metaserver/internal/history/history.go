@@ -64,7 +64,7 @@ const (
 
 const (
 	recordVersion = 1
-	// limitedVersion is the version of a head record with MaxBytes, from meta.ClusterV5.
+	// limitedVersion is the version of a head record with MaxBytes or BudgetFull, from meta.ClusterV5.
 	limitedVersion = 2
 )
 
@@ -82,6 +82,8 @@ type Timeline struct {
 	Entries, Bytes     uint64 // the stored records, and the size of their pages and index
 	Next               uint64 // the position of the next record in the log
 	Revision           uint64 // counts the writes of this record, so that it changes whenever a page does; see Cache
+
+	BudgetFull int64 // when the budget for the moments of versions.go has refilled; 0 if it was never used
 
 	// The remaining fields describe the newest interval, Last.
 	Began, Changed int64  // when the interval began, and the time of the drive's last change
@@ -107,11 +109,12 @@ func (t *Timeline) Wire(c *wire.Coder) {
 	c.Bool(&t.Sealed)
 	if c.Version() >= limitedVersion {
 		c.U64(&t.MaxBytes)
+		c.I64(&t.BudgetFull)
 	}
 }
 
 func (t *Timeline) encode() []byte {
-	if t.MaxBytes > 0 {
+	if t.MaxBytes > 0 || t.BudgetFull != 0 {
 		return wire.Marshal(nil, limitedVersion, t)
 	}
 	return wire.Marshal(nil, recordVersion, t)

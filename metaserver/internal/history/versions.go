@@ -15,9 +15,9 @@ import (
 const (
 	// settleTime is the age from which a state is always kept. That takes at most one moment in each such time.
 	settleTime = int64(time.Second)
-	// A younger state is kept only if the last burstTime has had fewer than burstMoments moments.
+	// A younger state takes a moment from a budget, which holds burstMoments and regains one in each refillTime.
 	burstMoments = 32
-	burstTime    = int64(time.Minute)
+	refillTime   = int64(time.Second)
 )
 
 // keepsVersion reports whether to take a moment before a change, so that the result of an earlier entry stays.
@@ -42,11 +42,17 @@ func (r *Recorder) keepsVersion(c *tree.NameChange, temporary *record, batch *tr
 			return false, err
 		}
 	}
-	if r.now-last.Time >= settleTime || r.Last < r.Freed+burstMoments {
-		return true, nil
+	return r.now-last.Time >= settleTime || r.takeFromBudget(), nil
+}
+
+// takeFromBudget reports whether the budget had a moment left.
+func (r *Recorder) takeFromBudget() bool {
+	full := max(r.BudgetFull, r.now) + refillTime
+	if full > r.now+burstMoments*refillTime {
+		return false
 	}
-	m, err := r.moment(r.tx, r.Last-burstMoments)
-	return r.now-m.Taken >= burstTime, err
+	r.BudgetFull = full
+	return true
 }
 
 // temporaryOf returns the creation of the temporary file if a change completes a save by rename, and otherwise nil.
