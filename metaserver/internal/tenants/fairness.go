@@ -5,6 +5,10 @@ import "time"
 // The order of a queue cannot protect a light mount, because a flood also takes the processors
 // and disks that its commit needs. So, like Linux's io.latency, the governor watches the commits
 // of light mounts, and paces the heavy ones only while those are slower than usual.
+//
+// Pacing keeps the servers idle for the next light commit, which is wasted if that does not come
+// soon. So, like BFQ's idling, it applies only while light commits follow each other closely.
+// Beside occasional commits, heavy mounts only get a window, which bounds the work ahead of a commit.
 
 const (
 	period = 100 * time.Millisecond
@@ -22,6 +26,11 @@ const (
 	// Pacing ends after idlePeriods without light or without heavy mounts, or calmPeriods without harm.
 	idlePeriods = 3
 	calmPeriods = 20
+	// maxPause is the longest time between two light commits that follow each other closely.
+	maxPause = period / 2
+	// Heavy mounts have a window of queueRecords for lightMemory after a light commit.
+	queueRecords = maxFrameRecords
+	lightMemory  = calmPeriods * period
 
 	shareBurst = 10 * time.Millisecond
 	maxYield   = 250 * time.Millisecond // longest wait for the share
@@ -35,6 +44,8 @@ type behaviour struct {
 	depth      uint64 // weight in flight
 	heavyUntil time.Duration
 	yields     bool // it is paced by its drive's share
+	bounded    bool // it has a window of queueRecords
+	lightUntil time.Duration
 
 	// In this period:
 	work     uint64 // weight admitted
@@ -48,7 +59,7 @@ func (m *mount) begin(now time.Duration, c cost) {
 	}
 }
 
-func (m *mount) finish(now time.Duration, r request) {
+func (s *Scheduler) finish(now time.Duration, m *mount, r request) {
 	if m.depth > lightDepth {
 		m.heavyUntil = now + heavyMemory
 	}
@@ -57,6 +68,10 @@ func (m *mount) finish(now time.Duration, r request) {
 	if r.commit {
 		m.commits++
 		m.waitTime += now - r.at
+		if m.isLight(now) {
+			m.lightUntil = now + lightMemory
+			s.governor.run.add(r.at, now)
+		}
 	}
 }
 
@@ -67,11 +82,25 @@ func (m *mount) isLight(now time.Duration) bool {
 	return m.commits > 0 && !m.isHeavy(now) && now >= m.limitedUntil+heavyMemory
 }
 
+// commitRun is the latest series of light commits, of any mounts, without a pause above maxPause.
+type commitRun struct{ firstStart, lastStart, end time.Duration }
+
+func (r *commitRun) add(start, end time.Duration) {
+	if start > r.end+maxPause {
+		r.firstStart = start
+	}
+	r.lastStart, r.end = max(r.lastStart, start), end
+}
+
+// isSteady tells a mount that keeps committing from one that needs a few commits for one fsync.
+func (r *commitRun) isSteady() bool { return r.lastStart-r.firstStart >= period }
+
 // observation sums up a period. Rates are weight per second.
 type observation struct {
 	light     LightLoad // without Usual
 	heavyRate float64   // of the drive whose heavy mounts did most
 	anyHeavy  bool
+	anyLight  bool // within lightMemory
 
 	// In other groups:
 	lightElsewhere                 LightLoad
@@ -94,8 +123,9 @@ func (s *Scheduler) govern(now time.Duration) {
 	for _, m := range s.mounts {
 		if yields := g.share > 0 && (heavy[m] || m.yields && o.light.Commits+o.lightElsewhere.Commits == 0); yields != m.yields {
 			m.yields, s.due = yields, 0
-			s.updateWindow(m)
 		}
+		m.bounded = heavy[m] && o.anyLight
+		s.updateWindow(m)
 		m.drive.share.Rate = g.share
 		m.work, m.commits, m.waitTime = 0, 0, 0
 	}
@@ -125,8 +155,11 @@ func (s *Scheduler) observe(now, elapsed time.Duration) (o observation, heavy ma
 				heavyRates[m.drive] += rate
 				o.heavyRate = max(o.heavyRate, heavyRates[m.drive])
 			}
-		case m.isLight(now) && !m.yields:
-			o.light = o.light.Plus(LightLoad{Commits: m.commits, Seconds: m.waitTime.Seconds(), Rate: rate})
+		case now < m.lightUntil && !m.yields:
+			o.anyLight = true
+			if m.isLight(now) && s.governor.run.isSteady() {
+				o.light = o.light.Plus(LightLoad{Commits: m.commits, Seconds: m.waitTime.Seconds(), Rate: rate})
+			}
 		}
 	}
 	return o, heavy
@@ -140,6 +173,7 @@ type governor struct {
 	unpaced     float64   // what they did without pacing
 	idle, calm  int       // periods in a row
 	last        LightLoad // of this group, in the period before
+	run         commitRun
 }
 
 // update reports whether the heavy mounts had their smallest share.

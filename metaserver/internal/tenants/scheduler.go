@@ -195,6 +195,9 @@ func (s *Scheduler) updateWindow(m *mount) {
 	if limit := m.drive.limits.MaxBandwidth; limit > 0 {
 		lower(&bytes, max(limit/4, meta.MaxInline))
 	}
+	if m.bounded {
+		lower(&records, queueRecords)
+	}
 	if m.yields {
 		lower(&records, yieldRecords)
 		lower(&bytes, yieldBytes)
@@ -265,14 +268,14 @@ func (s *Scheduler) Send(now time.Duration, stream core.StreamID, f meta.Frame) 
 		return false
 	case *meta.LogAck:
 		for ; len(m.logs) > 0 && m.logs[0].id <= f.Seq; m.logs = m.logs[1:] {
-			m.finish(now, m.logs[0])
+			s.finish(now, m, m.logs[0])
 		}
 	case *meta.Reply:
 		if r, ok := m.ops[f.ID]; ok {
 			delete(m.ops, f.ID)
 			// The wait for a recall says nothing about the group's load.
 			r.commit = r.commit && m.drive.recalledAt < r.at
-			m.finish(now, r)
+			s.finish(now, m, r)
 		}
 		if n := inlineBytes(f.Outcome.Result); n > 0 {
 			m.count(Counters{Read: n})

@@ -173,6 +173,41 @@ func TestLightMountIsProtected(t *testing.T) {
 	}
 }
 
+// A flood is paced for a mount that keeps committing. For an occasional commit, its queue is only kept short.
+func TestPacingDependsOnTheLightMountsPauses(t *testing.T) {
+	for _, c := range []struct {
+		pause      time.Duration
+		leastShare float64       // of the flood's full rate
+		medianWait time.Duration // for a light commit, at most
+	}{
+		{100 * time.Millisecond, 0.9, queueRecords*recordTime + 2*commitTime},
+		{10 * time.Millisecond, minShare * 0.9, 2 * (commitTime + tick)},
+	} {
+		w := newWorld()
+		light := w.mount(1, 0)
+		commitFor := func(span time.Duration) (waits []time.Duration) {
+			for end := w.now + span; w.now < end; w.run(c.pause) {
+				start := w.now
+				for w.log(light, 1); light.acked < light.sent; {
+					w.run(tick)
+				}
+				waits = append(waits, w.now-start)
+			}
+			slices.Sort(waits)
+			return waits
+		}
+		commitFor(time.Second)
+		flood := w.mount(2, 5000)
+		commitFor(time.Second)
+		start, before := w.now, flood.acked
+		waits := commitFor(3 * time.Second)
+		share := float64(flood.acked-before) * recordTime.Seconds() / (w.now - start).Seconds()
+		if wait := waits[len(waits)/2]; share < c.leastShare || wait > c.medianWait {
+			t.Errorf("with pauses of %v, the flood keeps %.2f of its rate, and a commit takes %v", c.pause, share, wait)
+		}
+	}
+}
+
 func TestSilentNeighbourEndsPacing(t *testing.T) {
 	w := newWorld()
 	c := w.mount(1, 0)
