@@ -282,6 +282,7 @@ func (s *Server) loseLeadership(ev LostLeadership) {
 			s.emit(Submitted{p.submit, meta.Failed(s.notLeader())})
 		}
 	}
+	s.watchers.answerMerges()
 	s.streams.redirectAll()
 	s.reset()
 }
@@ -439,6 +440,7 @@ func (s *Server) proposalApplied(p *proposal, o meta.Outcome) {
 }
 
 func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
+	var merged *drive
 	switch op := p.item.Internal.(type) {
 	case *state.CloseSession:
 		if failedWith(&o, errs.Again) {
@@ -462,6 +464,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		}
 	case *state.AdvanceMerge:
 		if o.Err == nil {
+			merged = s.sessions.drives[op.Drive]
 			s.credits.merged(op.Drive)
 			s.barriers.open(op.Drive, op.ID)
 		}
@@ -493,6 +496,10 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 	if p.submit != 0 {
 		s.barriers.proposalEnded(p.item.Internal)
 		s.handover.proposalEnded(p.submit, o.Err == nil)
+	}
+	if merged != nil {
+		s.watchers.announceMerge(merged, Submitted{p.submit, o})
+	} else if p.submit != 0 {
 		s.emit(Submitted{p.submit, o})
 	}
 }

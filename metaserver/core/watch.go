@@ -27,13 +27,13 @@ type sizeWatch struct {
 	nextWriters []*waiter // wait for the next one
 
 	size    uint64 // in the last notice
-	sizeAt  Token  // of the read that found size; 0 while the next read is in progress
+	hasSize bool   // false while the read for the next notice is in progress
 	resized bool   // a change since the last notice was begun may have given the file another size
 }
 
 // keepsSize reports whether an applied change has left the file with the size in the last notice.
 func (w *sizeWatch) keepsSize(op meta.Op) bool {
-	if w.sizeAt == 0 || w.resized || w.stream.session.drive.barrier.overlapped(w.sizeAt) { // a merge is not announced
+	if !w.hasSize || w.resized {
 		return false
 	}
 	switch op := op.(type) {
@@ -52,6 +52,7 @@ type watchers struct {
 
 	byInode map[inodeKey][]*sizeWatch
 	awaited map[*sizeWatch]bool // the watches for which writers wait
+	merges  []*Submitted        // results that wait for notices
 }
 
 func newWatchers(e *env, reader *stateReader) *watchers {
@@ -113,12 +114,12 @@ func (ws *watchers) readFor(st *stream, op meta.Op, then func(meta.Result)) Toke
 func (ws *watchers) sendSize(w *sizeWatch) {
 	st := w.stream
 	w.deadline, w.changed = ws.now+ws.responseGrace(), false
-	w.sizeAt, w.resized = 0, false
+	w.hasSize, w.resized = false, false
 	w.noticeID = uint64(ws.readFor(st, &meta.GetAttr{Ino: w.key.ino}, func(res meta.Result) {
 		switch a, ok := res.(*meta.AttrResult); {
 		case st.watches[w.key.ino] != w: // the watch has ended
 		case ok:
-			w.size, w.sizeAt = a.Attr.Size, Token(w.noticeID)
+			w.size, w.hasSize = a.Attr.Size, true
 			ws.send(st, &meta.SizeChanged{ID: w.noticeID, Attr: a.Attr})
 		default: // the file is deleted, or outside the subtree
 			ws.unwatch(w)
@@ -213,6 +214,38 @@ func (ws *watchers) announceLog(se *session, records []meta.LogRecord) {
 			last = r
 		}
 		ws.announce(se, record.Op, true)
+	}
+}
+
+// announceMerge notifies all watchers on a drive after a merge, an undo or a rollback, which may
+// have changed any file in place. It emits the result when the watchers have their new sizes.
+func (ws *watchers) announceMerge(d *drive, result Submitted) {
+	merge := &waiter{pending: 1, then: func() {
+		ws.merges = slices.DeleteFunc(ws.merges, func(r *Submitted) bool { return r == &result })
+		ws.answerMerge(result)
+	}}
+	ws.merges = append(ws.merges, &result)
+	for _, se := range d.sessions {
+		if st := se.stream; st != nil {
+			for _, ino := range slices.Sorted(maps.Keys(st.watches)) {
+				st.watches[ino].resized = true
+				ws.sizeChanged(st.watches[ino], merge)
+			}
+		}
+	}
+	merge.done(&ws.ready)
+}
+
+// answerMerges emits the waiting results when the term ends. The watchers get their sizes from the next leader.
+func (ws *watchers) answerMerges() {
+	for _, result := range ws.merges {
+		ws.answerMerge(*result)
+	}
+}
+
+func (ws *watchers) answerMerge(result Submitted) {
+	if result.Token != 0 { // otherwise the core itself has ended the merge
+		ws.emit(result)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // A writer hears when a watcher has its size, and waits only once for a silent one.
@@ -132,5 +133,32 @@ func TestRenameOfAFileCostsOneReadForAllSessions(t *testing.T) {
 	w.call(9, 4, &meta.Rename{OldParent: d, OldName: "old", NewParent: d, NewName: "new"})
 	if n := w.s.tokens.last - before; n >= 10 {
 		t.Errorf("%d reads and proposals", n)
+	}
+}
+
+// A rollback ends when the watchers have their new sizes, or the term ends.
+func TestRollbackIsAnnounced(t *testing.T) {
+	for _, failover := range []bool{false, true} {
+		w, _, f := two(t, "")
+		w.submit(&state.CreateSnapshot{Drive: 1, Name: "s"})
+		w.submit(&state.BeginMerge{Drive: 1, ID: 7, From: meta.Version{Drive: 1, Snapshot: "s"}})
+		w.frame(2, &meta.Watch{Files: []meta.Ino{f}})
+		w.frame(2, &meta.SizeSeen{ID: take[*meta.SizeChanged](w, 2).ID, Ino: f})
+
+		w.hold = func(ef Effect) bool { _, ok := ef.(Submitted); return ok }
+		w.submit(&state.AdvanceMerge{Drive: 1, ID: 7})
+		notice := take[*meta.SizeChanged](w, 2)
+		if len(w.queue) > 0 {
+			t.Fatalf("before the watcher's answer: %+v", w.queue)
+		}
+		if failover {
+			w.step(LostLeadership{})
+			w.run()
+		} else {
+			w.frame(2, &meta.SizeSeen{ID: notice.ID, Ino: f})
+		}
+		if len(w.queue) != 1 || w.queue[0].(Submitted).Outcome.Err != nil {
+			t.Errorf("failover %v: the results are %+v", failover, w.queue)
+		}
 	}
 }

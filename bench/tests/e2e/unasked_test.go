@@ -28,6 +28,7 @@ func TestUnaskedCalls(t *testing.T) {
 	}{
 		{"size after fsync", sizeAfterFsync},
 		{"size without fsync", sizeWithoutFsync},
+		{"size after a rollback and a merge", sizeAfterMerge},
 		{"working directory after rename", workDirAfterRename},
 		{"working directory beside changes", workDirBesideChanges},
 		{"git after rename", gitAfterRename},
@@ -134,6 +135,39 @@ func sizeWithoutFsync(t *testing.T, c *cluster.Cluster, a, b string) {
 	_, err := w.WriteString("line\n")
 	noError(t, err)
 	awaitSize(t, c, r, 5)
+}
+
+// A rollback and a merge change a file in place, also while a program has it open for reading.
+func sizeAfterMerge(t *testing.T, c *cluster.Cluster, a, b string) {
+	fill := func(dir string, size int) {
+		for name := range sizeCalls {
+			write(t, dir+"/"+name, strings.Repeat("x", size))
+		}
+	}
+	out := int(openFor(t, b+"/out", os.O_CREATE|os.O_WRONLY).Fd())
+	fill(a, 9000)
+	c.Do("drive", "snapshot", "demo", "long")
+	fill(a, 100)
+	readers := map[string]int{}
+	for name := range sizeCalls {
+		readers[name] = int(openFor(t, b+"/"+name, os.O_RDONLY).Fd())
+	}
+	check := func(after string, want int64) {
+		for name, measure := range sizeCalls {
+			_, err := unix.Seek(readers[name], 0, unix.SEEK_SET)
+			noError(t, err)
+			if got, err := measure(readers[name], out); got != want || err != nil {
+				t.Errorf("%s after %s: got %d bytes, want %d; %v", name, after, got, want, err)
+			}
+		}
+	}
+	check("the open", 100)
+	c.Do("drive", "rollback", "demo", "--at", "long", "--force") // replaces out
+	check("a rollback", 9000)
+	c.Do("drive", "fork", "demo", "fork")
+	fill(c.Mount("fork", "fork")+"/"+filepath.Base(a), 50)
+	c.Do("drive", "merge", "fork")
+	check("a merge", 50)
 }
 
 func awaitSize(t *testing.T, c *cluster.Cluster, fd int, want int64) {
