@@ -23,6 +23,13 @@ func (o *op) reportsContendedFile() bool {
 	return o.body.Kind() == meta.KindGetAttr && len(o.grants) == 1 && o.grants[0].Kind == meta.LeaseNone
 }
 
+// expectRefusal saves the next change of a contended file an Acquire, which the servers would refuse.
+func (lt *leases) expectRefusal(ino meta.Ino) {
+	if n := lt.ensureNode(ino); n.lease < meta.LeaseWrite {
+		n.editExtra().refusedUntil = lt.c.now + refusalBackoff
+	}
+}
+
 // applyAccessGrant is applyGrants for an access lease.
 func (lt *leases) applyAccessGrant(o *op) {
 	n := lt.ensureNode(o.grants[0].Ino)

@@ -47,6 +47,20 @@ func TestAccessLeaseAnswersOnlyPermissionChecks(t *testing.T) {
 	}
 }
 
+func TestChangeOfContendedFileAsksForNoLease(t *testing.T) {
+	for wait, want := range map[Time]meta.OpKind{0: meta.KindSetAttr, refusalBackoff: meta.KindAcquire} {
+		h := withCredit(t)
+		h.c.pins.pinFromReply(10, true)
+		h.request(&meta.GetAttr{Ino: 10})
+		h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: regular(10, 8, 3)}, []meta.Grant{{Ino: 10}})
+		h.advance(wait)
+		h.request(&meta.SetAttr{Ino: 10, Set: meta.SetMtime, Mtime: 1})
+		if op := h.op().Op; op.Kind() != want {
+			t.Errorf("after %d ns, a change begins with %T", wait, op)
+		}
+	}
+}
+
 func TestAccessLeaseEnds(t *testing.T) {
 	for name, end := range map[string]func(*harness){
 		"recall": func(h *harness) {

@@ -221,6 +221,7 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 		return
 	}
 	if o.reportsContendedFile() {
+		lt.expectRefusal(grants[0].Ino)
 		return
 	}
 	for _, g := range grants {
