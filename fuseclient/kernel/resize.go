@@ -22,7 +22,7 @@ func (c *conn) Resize(a meta.Attr, done func()) {
 			}
 		}
 		if known || c.recordPushedAttr(&a) {
-			c.applySize(&a)
+			c.applySize(c.refetchIfOlder(&a))
 		}
 	}) {
 		go done()
@@ -38,6 +38,27 @@ func (c *conn) recordPushedAttr(a *meta.Attr) (known bool) {
 		}
 	})
 	return known
+}
+
+// refetchIfOlder returns pushed attributes, or the current ones if the pushed size was ignored for its
+// older ctime. Usually a later answer has overtaken the notice, but a rollback also restores a ctime.
+func (c *conn) refetchIfOlder(pushed *meta.Attr) *meta.Attr {
+	before := c.viewOf(pushed.Ino)
+	if pushed.Ctime >= before.ctime || sizeOf(pushed) == before.size {
+		return pushed
+	}
+	answer := c.backend.Do(NewCall(c.ended, 0), &meta.GetAttr{Ino: pushed.Ino})
+	current, ok := answer.Result.(*meta.AttrResult)
+	if !ok {
+		return pushed
+	}
+	c.nodes.update(c.node(pushed.Ino), func(n *node) {
+		// An answer that was recorded meanwhile may be newer still.
+		if v := &n.view; v.tracked() && v.ctime == before.ctime && v.size == before.size {
+			v.noteAnswer(&current.Attr, &Call{retried: true})
+		}
+	})
+	return &current.Attr
 }
 
 // applySize gives the kernel the newest size that is known.

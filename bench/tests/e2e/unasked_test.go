@@ -147,6 +147,8 @@ func sizeAfterMerge(t *testing.T, c *cluster.Cluster, a, b string) {
 	out := int(openFor(t, b+"/out", os.O_CREATE|os.O_WRONLY).Fd())
 	fill(a, 9000)
 	c.Do("drive", "snapshot", "demo", "long")
+	fill(a, 10)
+	c.Do("drive", "snapshot", "demo", "short")
 	fill(a, 100)
 	readers := map[string]int{}
 	for name := range sizeCalls {
@@ -162,12 +164,14 @@ func sizeAfterMerge(t *testing.T, c *cluster.Cluster, a, b string) {
 		}
 	}
 	check("the open", 100)
-	c.Do("drive", "rollback", "demo", "--at", "long", "--force") // replaces out
+	c.Do("drive", "rollback", "demo", "--at", "long", "--force") // out is open for writing
 	check("a rollback", 9000)
 	c.Do("drive", "fork", "demo", "fork")
 	fill(c.Mount("fork", "fork")+"/"+filepath.Base(a), 50)
 	c.Do("drive", "merge", "fork")
 	check("a merge", 50)
+	c.Do("drive", "rollback", "demo", "--at", "short", "--force")
+	check("a second rollback", 10)
 }
 
 func awaitSize(t *testing.T, c *cluster.Cluster, fd int, want int64) {
