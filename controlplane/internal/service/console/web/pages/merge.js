@@ -86,8 +86,8 @@ export function merge(fork, parent, verb = "merge", filter = {}) {
   ask({
     title: update ? `Update ${fork} from ${parent}?` : `Merge ${fork} into ${parent}?`, button: update ? "Update" : "Merge", show: summary,
     fields: [
-      lineSides.field,
       { name: "side", label: "If both have changed a path", options: ["Merge nothing", ...Object.keys(sides)] },
+      lineSides.field,
       update ? check("markers", "Write both versions of conflicting lines into the fork") : { name: "path", label: "Only this file or directory" },
       { name: "exclude", label: "Leave out", rows: 2, value: filter.exclude, hint: "One pattern on each line, as in .gitignore" },
       { ...check("gitignore", `Leave out what the .gitignore files of ${theirs} match`), defaultChecked: filter.gitignore },
