@@ -105,8 +105,22 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 	return g, at, nil
 }
 
+// Badger moves data down a level one table at a time, and rewrites each lower table that the upper table overlaps.
+// A large merge adds long runs of new keys between old ones, so each table of a run overlaps a lower table that it
+// does not change. With Badger's defaults the lower tables are larger, and moving 2 MiB rewrites another 4 MiB.
+// So tables have the same size at all levels. The first level below level 0 has room for the output of a
+// compaction of level 0, whose tables reach across the gaps between runs, and overlap most of the next level.
+const (
+	tableSize     = 4 << 20
+	baseLevelSize = 8 * tableSize
+)
+
 func badgerOptions(o Options, dir string) badger.Options {
-	return badger.DefaultOptions(dir).
+	defaults := badger.DefaultOptions(dir)
+	defaults.TableSizeMultiplier = 1
+	return defaults.
+		WithBaseTableSize(tableSize).
+		WithBaseLevelSize(baseLevelSize).
 		WithMetricsEnabled(false).
 		WithBypassLockGuard(true). // LOCK guards all generations
 		WithCompression(compression).
