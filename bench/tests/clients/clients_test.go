@@ -43,6 +43,7 @@ func TestClients(t *testing.T) {
 		tasks:  100,
 	}.commonCases(t)
 	t.Run("laptop", func(t *testing.T) { fromLaptop(t, c) })
+	t.Run("tutorial", func(t *testing.T) { followTutorial(t, c) })
 }
 
 // killControlPlane also checks, at the end of the test, that another process has taken its place.
