@@ -98,6 +98,15 @@ func TestEachEntryIsAnExactBound(t *testing.T) {
 	w.wantRefusal(restoreTo("/", ids[0]), errs.Range, "has expired")
 }
 
+func TestRestoreIntoABurstKeepsLaterCommits(t *testing.T) {
+	first, second := strings.Repeat("1", 40), strings.Repeat("2", 40)
+	w := newHistoryWorld(t, "P line HEAD "+first+"; P mkdir objects; P line packed-refs #")
+	w.write("description", "a bare repository")
+	w.save("HEAD", second)
+	w.revert(restoreTo("/", w.ids()[0]))
+	w.wantListing("HEAD=" + first + " description=a bare repository packed-refs=" + second + " refs/replaced/HEAD")
+}
+
 func TestVersionsHaveABoundedCost(t *testing.T) {
 	w := newHistoryWorld(t, "")
 	moments := func() uint64 {

@@ -87,5 +87,5 @@ func sameUndo(a, b *planner.Undo) bool {
 	sameStep := func(x, y planner.Step) bool {
 		return x.Before == y.Before && x.After == y.After && x.EarlierUndo == y.EarlierUndo && slices.Equal(x.Paths, y.Paths)
 	}
-	return a.Path == b.Path && (a.From == b.From || a.From != nil && b.From != nil && *a.From == *b.From) && slices.EqualFunc(a.Steps, b.Steps, sameStep)
+	return a.Path == b.Path && a.IsRestore == b.IsRestore && (a.From == b.From || a.From != nil && b.From != nil && *a.From == *b.From) && slices.EqualFunc(a.Steps, b.Steps, sameStep)
 }

@@ -14,6 +14,8 @@ type Revert struct {
 	Root  string       // the caller's subtree: nothing outside it may change
 	Steps []RevertStep // the changes to undo, oldest first
 	From  *Space       // for a restore, instead of Steps: the version from which Path is taken
+	// IsRestore is set if Steps has all changes of Path after some point, so that the undo acts as a restore.
+	IsRestore bool
 }
 
 // RevertStep is the changes at Paths from one version to another. Between the two versions, nobody
@@ -57,7 +59,7 @@ func (r *Revert) undo() *planner.Undo {
 	if r == nil {
 		return nil
 	}
-	u := &planner.Undo{Path: r.Path}
+	u := &planner.Undo{Path: r.Path, IsRestore: r.IsRestore}
 	if r.From != nil {
 		u.From = new(r.From.point())
 	}

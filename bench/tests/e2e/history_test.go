@@ -16,7 +16,7 @@ const historyGit = `export GIT_AUTHOR_NAME=a GIT_AUTHOR_EMAIL=a@localhost GIT_CO
 // Three agents work in one repository. One commits, removes src and overwrites a shared file, while the others go on.
 func TestUndoOneAgent(t *testing.T) {
 	fit(t, "git")
-	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3})
+	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
 	c.Do("drive", "create", "work")
 	owner := c.Mount("work", "owner")
 	must(t, owner, "sh", "-ec", historyGit+`git init -q -b main; mkdir -p src/lib green blue; for i in $(seq 30); do seq $i 9000 >src/lib/f$i; done
@@ -40,7 +40,7 @@ func TestUndoOneAgent(t *testing.T) {
 
 	t.Log("an agent's last turn is undone and redone")
 	must(t, dirs["blue"], "sh", "-ec", `echo one >notes; sed -i s/one/two/ notes; sed -i s/two/three/ notes; echo new >later`)
-	turn := strings.Split(strings.TrimSpace(c.Do("drive", "log", "work", "--by", "blue", "--limit", "4")), "\n")
+	turn := strings.Split(strings.TrimSpace(c.Do("drive", "log", "work", "--by", "blue", "--limit", "4", "--ids")), "\n")
 	for i, want := range []string{"CREATE  /later", "WRITE   /notes", "WRITE   /notes", "CREATE  /notes"} {
 		wantContains(turn[i], want)
 	}

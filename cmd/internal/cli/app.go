@@ -7,9 +7,12 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
+
+	"golang.org/x/term"
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
@@ -90,6 +93,11 @@ func (a *App) print(text string) error {
 		return errs.E("", errs.IO, "standard output", err)
 	}
 	return nil
+}
+
+func (a *App) printsToTerminal() bool {
+	f, ok := a.Stdout.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
 }
 
 // result prints v under --json, otherwise text.

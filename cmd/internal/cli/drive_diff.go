@@ -3,13 +3,9 @@ package cli
 import (
 	"context"
 	"fmt"
-	"os"
 	"strconv"
 	"strings"
 	"unicode/utf8"
-
-	"github.com/dustin/go-humanize/english"
-	"golang.org/x/term"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/fuseclient/pathfs"
@@ -17,6 +13,7 @@ import (
 	"agentdrive/internal/metaserver/gitpatch"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
+	"github.com/dustin/go-humanize/english"
 )
 
 type diffOptions struct {
@@ -95,7 +92,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 	} else if drive, _, ok := meta.SplitSnapshot(args[0]); ok {
 		diff.From, diff.To = args[0], drive
 	}
-	if f, ok := a.Stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) && !a.json && !o.noFold {
+	if a.printsToTerminal() && !a.json && !o.noFold {
 		diff.Call.FoldRoot = "/"
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.

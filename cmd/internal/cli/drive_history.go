@@ -20,7 +20,7 @@ type historyOptions struct {
 	meta.RevertCall
 	path         string
 	limit        int
-	group        bool
+	group, ids   bool
 	ours, theirs bool
 }
 
@@ -67,11 +67,12 @@ func driveHistoryCommands(in *Input) []*Command {
 	return []*Command{
 		{
 			Name: "drive log", Run: o.runLog, Summary: "list who changed what in a drive",
-			Help: `Needs "drive set DRIVE --history TIME". Lists the newest changes first, in local time. Each line starts with
+			Help: `Needs "drive set DRIVE --history TIME". Lists the newest changes first, in local time. On a terminal, each line starts with
 an ID for --since, --until and --at. A save, or a series of writes to one file, is one line. With a token it shows that token's subtree.`,
 			Args: []Arg{drive, {Name: "PATH", Optional: true, Help: "file or directory, from the root of the drive"}},
 			Flags: in.adminFlags(append(selectionFlags(&o.Selection),
 				Flag{Name: "limit", Value: "N", To: intVar(&o.limit), NoEnv: true, Help: "stop after this many changes (default: all)"},
+				Flag{Name: "ids", To: boolVar(&o.ids), NoEnv: true, Help: "start each line with its ID also in a pipe or file"},
 				Flag{Name: "group-by-path", To: boolVar(&o.group), NoEnv: true, Help: "sum the changes up, with one line for each name in the directory that has them all"},
 				in.tokenFileFlag(), in.proxyFlag(), in.timeoutFlag("each page"),
 			)...),
@@ -138,7 +139,7 @@ func (e *logEntry) String() string {
 	if e.OldPath != "" {
 		path = quotePath(e.OldPath) + " -> " + path
 	}
-	return fmt.Sprintf("%-6s  %s  %-20s  %-6s  %s\n", e.ID, e.Time.Local().Format(time.DateTime), author, e.Op, path)
+	return fmt.Sprintf("%s  %-20s  %-6s  %s\n", e.Time.Local().Format(time.DateTime), author, e.Op, path)
 }
 
 func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err error) {
@@ -156,7 +157,7 @@ func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err err
 	if len(in.Args) == 2 {
 		call.Path = meta.RawPath(in.Args[1])
 	}
-	list := []logEntry{}
+	list, isTerminal := []logEntry{}, a.printsToTerminal()
 	for shown, more := 0, true; more && err == nil; more = call.Cursor != "" && (o.limit == 0 || shown < o.limit) {
 		var page meta.TimelineReply
 		call.Limit = cmp.Or(max(o.limit-shown, 0), meta.MaxTimelinePage)
@@ -166,6 +167,8 @@ func (o *historyOptions) runLog(ctx context.Context, a *App, in *Input) (err err
 			shown++
 			if a.json || o.group {
 				list = append(list, entry)
+			} else if err == nil && (o.ids || isTerminal) { // scripts rely on the columns without IDs
+				err = a.print(fmt.Sprintf("%-6s  %s", entry.ID, entry.String()))
 			} else if err == nil {
 				err = a.print(entry.String())
 			}

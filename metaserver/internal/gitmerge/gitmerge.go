@@ -36,6 +36,7 @@ type Merge struct {
 	Crossed            bool   // Base is a state of Ours that was merged into Theirs; see isDisputed
 	Undo               bool   // Theirs is made from a past state of Ours, so a rebase or merge that it shows is not running any more
 	Restore            bool   // Base is Ours, and Theirs is a past state
+	KeepReplaced       bool   // our value of each ref that changes gets a new name, as with Restore
 	MaxWrite           int    // the limit for the Data of an Edit
 
 	// Exists and IsIgnored describe their working file at a path of the main checkout.
@@ -125,7 +126,7 @@ func (m Merge) Combine() (r Result, conflict string) {
 			r.Refusal = g.conflict
 		}
 		return r, ""
-	case !g.differs(g.base, g.ours, "") && !g.hasDispute() && g.sameHash() && !g.keepsSparseness():
+	case !g.differs(g.base, g.ours, "") && !g.hasDispute() && g.sameHash() && !g.keepsSparseness() && !g.KeepReplaced:
 		g.mirror("")
 		g.uniteObjects()
 	default:
@@ -135,6 +136,9 @@ func (m Merge) Combine() (r Result, conflict string) {
 			g.mergeFiles("")
 			g.mergeRefs()
 			g.mergeCheckouts()
+			if g.KeepReplaced {
+				g.keepReplaced()
+			}
 			g.writeRefs(g.ours)
 		}
 		return g.result(), g.conflict

@@ -303,6 +303,16 @@ func (g *merger) keep(name string, loser, winner *version, label string) {
 	}
 }
 
+// keepReplaced gives a new name to our value of each ref or HEAD that has taken their value.
+func (g *merger) keepReplaced() {
+	for _, name := range append(slices.Sorted(maps.Keys(g.refs)), g.heads(g.ours)...) {
+		_, moved := g.refs[name]
+		if _, edited := g.edits[name]; moved || edited {
+			g.keep(name, g.ours, g.ours, ourLabel)
+		}
+	}
+}
+
 // isDisputed reports whether their value of a ref or HEAD only seems to be a change from ours.
 //
 // For example, the parent and the fork have both committed to main. An update leaves the fork's main

@@ -109,7 +109,7 @@ func (q *query) restoreToEntry() (Reversal, error) {
 	if errs.Is(err, errs.Access) || err == nil && q.hasMovedSince(r.Steps[0].After) {
 		return Reversal{}, q.errInexact(q.v, end.interval, q.path)
 	} else if err == nil {
-		r.Root, r.Moment = q.root, q.lastTime
+		r.Root, r.Moment, r.IsRestore = q.root, q.lastTime, true
 	}
 	return r, err
 }

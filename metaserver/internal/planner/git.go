@@ -20,7 +20,8 @@ func (u *unitMerger) mergeRepository(dirPath string, dir versions) {
 	base, ours, theirs := newGitDir(in, in.base, dir.base), newGitDir(in, in.ours, dir.ours), newGitDir(in, in.theirs, dir.theirs)
 	m := gitmerge.Merge{
 		Base: base, Ours: ours, Theirs: theirs, Name: in.options.Fork, OurName: in.options.Target,
-		Crossed: in.undo == nil && in.isCrossed(dir.base), Undo: in.undo != nil, Restore: in.undo != nil && in.undo.From != nil, MaxWrite: maxMergedFile,
+		Crossed: in.undo == nil && in.isCrossed(dir.base), Undo: in.undo != nil, MaxWrite: maxMergedFile,
+		Restore: in.undo != nil && in.undo.From != nil, KeepReplaced: in.undo != nil && in.undo.IsRestore,
 	}
 	if top, isCheckout := strings.CutSuffix(dirPath, "/.git"); isCheckout {
 		files := newPathCache(in.theirs)

@@ -41,6 +41,8 @@ type Undo struct {
 	Path  string        // the path by which the changes were selected, or that is restored; "" is the root
 	Steps []Step        // oldest first
 	From  *layers.Point // for a restore, instead of Steps: the version from which Path is taken
+	// IsRestore is set if Steps has the changes of all authors. As with From, a git repository then keeps its later commits under new names.
+	IsRestore bool
 }
 
 // Step is the selected changes between two versions. Between the two, nobody else has changed

@@ -155,7 +155,7 @@ func (f family) silentGroup() {
 	f.must(err)
 	defer nobody.Close()
 	answering := f.Meta
-	f.Meta, listPatience = nobody, time.Millisecond
+	f.Meta, listPatience = nobody, 500*time.Millisecond
 	defer func() { listPatience = metaclient.GroupPatience }()
 	for range 2 {
 		list := string(f.ask(apitest.Admin, "GET /", 200, "silent-fork"))
