@@ -83,17 +83,21 @@ func (m *mount) isLight(now time.Duration) bool {
 }
 
 // commitRun is the latest series of light commits, of any mounts, without a pause above maxPause.
-type commitRun struct{ firstStart, lastStart, end time.Duration }
+type commitRun struct {
+	firstStart, end time.Duration
+	// steadyUntil outlasts a run, because the flood itself causes single long pauses.
+	steadyUntil time.Duration
+}
 
+// add counts a run as steady once it has lasted for a period. The few commits of a single fsync take less.
 func (r *commitRun) add(start, end time.Duration) {
 	if start > r.end+maxPause {
 		r.firstStart = start
 	}
-	r.lastStart, r.end = max(r.lastStart, start), end
+	if r.end = end; start-r.firstStart >= period {
+		r.steadyUntil = end + heavyMemory
+	}
 }
-
-// isSteady tells a mount that keeps committing from one that needs a few commits for one fsync.
-func (r *commitRun) isSteady() bool { return r.lastStart-r.firstStart >= period }
 
 // observation sums up a period. Rates are weight per second.
 type observation struct {
@@ -157,7 +161,7 @@ func (s *Scheduler) observe(now, elapsed time.Duration) (o observation, heavy ma
 			}
 		case now < m.lightUntil && !m.yields:
 			o.anyLight = true
-			if m.isLight(now) && s.governor.run.isSteady() {
+			if m.isLight(now) && now < s.governor.run.steadyUntil {
 				o.light = o.light.Plus(LightLoad{Commits: m.commits, Seconds: m.waitTime.Seconds(), Rate: rate})
 			}
 		}
