@@ -99,7 +99,11 @@ func (s *server) log(ctx context.Context, in logArgs) (logPage, error) {
 	}
 }
 
+// formatTime returns "" for 0, which is the time in the reply to a repeated call.
 func formatTime(unixNanos int64) string {
+	if unixNanos == 0 {
+		return ""
+	}
 	return time.Unix(0, unixNanos).UTC().Format(time.RFC3339Nano)
 }
 

@@ -182,6 +182,9 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 		return nil, err
 	}
 	return func(all []tree.NameChange) error {
+		if len(all) == 0 && o.Via == meta.ViaRedo { // only an entry in the log takes the undo off the stack
+			all = []tree.NameChange{{Op: meta.AttrsSet, Dir: true, Ino: meta.RootIno}}
+		}
 		for len(all) > 0 {
 			changes := firstChanges(all)
 			all = all[len(changes):]

@@ -178,6 +178,18 @@ func TestRedoTakesBackOneStepAtATime(t *testing.T) {
 	w.wantRefusal(redo, errs.NotExist, "nothing to redo")
 }
 
+func TestRedoWithoutEffectCountsAsDone(t *testing.T) {
+	w, redo := newHistoryWorld(t, ""), meta.RevertCall{Redo: true}
+	for _, name := range []string{"first", "second"} {
+		w.play("A put " + name + " 1")
+		w.revert(by("A"))
+	}
+	w.play("B put second 1")
+	w.revert(redo)
+	w.revert(redo)
+	w.wantListing("first=1 second=1")
+}
+
 func TestMergeSaysThatTheLastMergeWasUndone(t *testing.T) {
 	for name, goBack := range map[string]func(before meta.EntryID) meta.RevertCall{
 		"undo":           func(meta.EntryID) meta.RevertCall { return by("merge/F") },

@@ -117,6 +117,20 @@ func compareWithGit(t *testing.T, c *cluster.Cluster, seeds uint64) {
 	t.Logf("%d clean results and %d conflicts", g.clean, g.conflicts)
 }
 
+// checkBothPulled covers what random commands do not: exclusions, and edits from before the fork.
+func checkBothPulled(t *testing.T, c *cluster.Cluster) {
+	parent := newForkedDrive(t, c, "pulled", `git init -q -b main; mkdir docs; seq 9 | tee docs/a >b; git add .; git commit -qm base
+		git checkout -qb up; sed -i 1s/1/up/ docs/a b; echo z >docs/z; git add .; git commit -qm up; git checkout -q main; echo edit >>b`)
+	fork := parent.fork("pulled-1")
+	parent.sh("git merge -q --autostash up")
+	fork.sh("git merge -q --autostash up; git checkout -q b; sed -i 1s/up/1/ docs/a; rm docs/z")
+	wantFailure(t, c.Run("drive", "merge", fork.name, "--exclude", "docs"), "exclude .git too")
+	c.Do("drive", "merge", fork.name, "--exclude", "docs", "--exclude", ".git")
+	wantText(t, "after the first merge", parent.sh("git status -s"), "")
+	c.Do("drive", "merge", fork.name)
+	wantText(t, "after the second merge", parent.sh("git status -s"), " M docs/a\n D docs/z\n")
+}
+
 // checkGitCheckouts covers the states of a checkout that random commands do not reach.
 func checkGitCheckouts(t *testing.T, c *cluster.Cluster) {
 	parent := newForkedDrive(t, c, "checkouts", "git init -q -b main; mkdir a b; seq 9 | tee a/f b/f >.env; git add .; git commit -qm base")
@@ -136,8 +150,8 @@ func checkGitCheckouts(t *testing.T, c *cluster.Cluster) {
 	c.Do("drive", "merge", odd.name)
 	want := parent.sh("git merge-tree --write-tree HEAD from-odd/main")
 	wantText(t, "the tree of the working files", parent.sh("git add -A; git write-tree"), want)
-	_, recipe, _ := strings.Cut(read(t, "../../../docs/guide/merging-repositories.md"), "$ git reset ")
+	_, recipe, _ := strings.Cut(read(t, "../../../docs/guide/merging-repositories.md"), "$ tree=")
 	recipe, _, _ = strings.Cut(recipe, "```")
-	parent.sh("git reset -q " + strings.ReplaceAll(recipe, "from-two", "from-odd"))
+	parent.sh("tree=" + strings.ReplaceAll(recipe, "from-two", "from-odd"))
 	wantText(t, "the guide's merge commit", parent.sh("git status -s; git log -1 --format=%T; git merge from-odd/main"), want+"Already up to date.\n")
 }

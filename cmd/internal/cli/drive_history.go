@@ -239,8 +239,16 @@ func (o *historyOptions) runUndo(ctx context.Context, a *App, mc *metaclient.Cli
 	if err != nil {
 		return err
 	}
-	r := revertResult{mergeResult: newMergeResult(reply), HistoryStart: time.Unix(0, reply.Moment).UTC()}
+	r := revertResult{mergeResult: newMergeResult(reply), HistoryStart: momentOf(reply)}
 	return o.report(a, "undo", reply, r, o.describeUndo(reply.Moment, &r.mergeResult))
+}
+
+// momentOf returns the zero time if the reply lacks its Moment, as that to a repeated call does.
+func momentOf(reply meta.MergeReply) time.Time {
+	if reply.Moment == 0 {
+		return time.Time{}
+	}
+	return time.Unix(0, reply.Moment).UTC()
 }
 
 // report prints the result of an undo or a redo, which is named by kind. It prints summary unless conflicts have stopped the command.
@@ -256,7 +264,10 @@ func (o *historyOptions) report(a *App, kind string, reply meta.MergeReply, r re
 }
 
 func (o *historyOptions) describeUndo(historyStart int64, r *mergeResult) string {
-	changes := fmt.Sprintf("the changes of %s since %s", quotePath(o.By), cmp.Or(o.SinceID.String(), localTime(max(o.Since, historyStart))))
+	changes := "the changes of " + quotePath(o.By)
+	if since := max(o.Since, historyStart); since != 0 || o.SinceID != 0 {
+		changes += " since " + cmp.Or(o.SinceID.String(), localTime(since))
+	}
 	if o.Until != 0 || o.UntilID != 0 {
 		changes += " until " + cmp.Or(o.UntilID.String(), localTime(o.Until))
 	}
@@ -295,9 +306,13 @@ func (o *historyOptions) runRestore(ctx context.Context, a *App, mc *metaclient.
 	if err != nil {
 		return err
 	}
-	r := revertResult{mergeResult: newMergeResult(reply), RestoredFrom: time.Unix(0, reply.Moment).UTC()}
+	r := revertResult{mergeResult: newMergeResult(reply), RestoredFrom: momentOf(reply)}
 	verb := map[bool]string{false: "restored", true: "would restore"}[o.DryRun]
-	lines := []string{fmt.Sprintf("%s %s as it was at %s: %s", verb, quotePath(args[1]), localTime(reply.Moment), r.counts())}
+	what := quotePath(args[1])
+	if reply.Moment != 0 {
+		what += " as it was at " + localTime(reply.Moment)
+	}
+	lines := []string{fmt.Sprintf("%s %s: %s", verb, what, r.counts())}
 	for _, k := range r.KeptRefs {
 		lines = append(lines, fmt.Sprintf("the later commits of %s in %s are kept as %s", quotePath(k.Ref), quotePath(k.Repository), quotePath(k.As)))
 	}

@@ -34,10 +34,10 @@ func TestKindOf(t *testing.T) {
 func TestCacheRuleFor(t *testing.T) {
 	for path, want := range map[string]CacheRule{
 		"/src/__pycache__": Always, "/a.o": Always, "/node_modules/.vite": Always, "/.venv/lib/site-packages/m/__pycache__": Always,
-		"/dist": IfIgnored, "/lib/a.so": IfIgnored, "/.env": IfMarked, "/app.db": IfMarked, "/node_modules": IfMarked,
+		"/dist": IfIgnored, "/lib/a.so": IfIgnored, "/.env": IfMarked, "/conf.d/": IfMarked, "/app.db": IfMarked, "/node_modules": IfMarked,
 		"/node_modules/m/dist": Never, "/.venv/lib/site-packages/a.so": Never, "/.git/refs/heads/a.o": Never,
 	} {
-		if got := CacheRuleFor(path); got != want {
+		if got := CacheRuleFor(strings.TrimSuffix(path, "/"), strings.HasSuffix(path, "/")); got != want {
 			t.Errorf("%s has the rule %d, want %d", path, got, want)
 		}
 	}

@@ -30,22 +30,22 @@ var (
 	}
 	cacheExtensions  = []string{".pyc", ".pyo", ".o", ".lo", ".gch", ".tsbuildinfo"}
 	outputNames      = []string{"build", "dist", "target", "coverage", "htmlcov", ".coverage", ".cache", ".gradle"}
-	outputExtensions = []string{".a", ".so", ".d", ".obj", ".class", ".egg-info"}
+	outputExtensions = []string{".a", ".so", ".d", ".class"}
 )
 
 // CacheRuleFor takes an absolute path. It does not ask whether a directory above the path is a cache.
-func CacheRuleFor(p string) CacheRule {
+func CacheRuleFor(p string, isDir bool) CacheRule {
 	dir, name := path.Split(p)
 	switch {
 	case strings.Contains(dir, "/.git/"):
 		return Never
-	case slices.Contains(cacheNames, name), slices.Contains(cacheExtensions, path.Ext(name)):
+	case slices.Contains(cacheNames, name), !isDir && slices.Contains(cacheExtensions, path.Ext(name)):
 		return Always
 	case strings.HasSuffix(dir, "/node_modules/") && slices.Contains([]string{".cache", ".vite", ".vite-temp", ".tmp", ".package-lock.json"}, name):
 		return Always
 	case strings.Contains(dir, "/node_modules/"), strings.Contains(dir, "/site-packages/"):
 		return Never // no build repairs an installed package, although it has a directory "dist"
-	case slices.Contains(outputNames, name), slices.Contains(outputExtensions, path.Ext(name)):
+	case slices.Contains(outputNames, name), path.Ext(name) == ".egg-info", !isDir && slices.Contains(outputExtensions, path.Ext(name)):
 		return IfIgnored
 	}
 	return IfMarked

@@ -7,8 +7,12 @@ import (
 	"strings"
 )
 
-// maxAncestors bounds a search for a merge base. Beyond it, two commits count as unrelated.
-const maxAncestors = 20_000
+// Limits on the searches for merge bases. Beyond them, two commits count as unrelated.
+const (
+	maxAncestors = 20_000  // steps of one search
+	maxSteps     = 500_000 // of all searches in a repository
+	maxOpenLines = 1000    // of history, which a search follows at once
+)
 
 // commit is zero if the object cannot be read.
 type commit struct {
@@ -38,10 +42,11 @@ func parseCommit(data []byte) (c commit) {
 type commitGraph struct {
 	objects objectStore
 	commits map[string]commit
+	steps   int
 }
 
 func newCommitGraph(objects objectStore) *commitGraph {
-	return &commitGraph{objects, map[string]commit{}}
+	return &commitGraph{objects: objects, commits: map[string]commit{}}
 }
 
 func (g *commitGraph) get(name string) commit {
@@ -74,7 +79,7 @@ func (g *commitGraph) commonAncestors(a, b string) (found []string) {
 	marks, queue := map[string]int{a: fromA}, []string{a, b}
 	marks[b] |= fromB
 	isOpen := func(name string) bool { return marks[name]&belowFound == 0 }
-	for steps := 0; steps < maxAncestors && len(queue) < maxAncestors && slices.ContainsFunc(queue, isOpen); steps++ {
+	for end := min(g.steps+maxAncestors, maxSteps); g.steps < end && len(queue) < maxOpenLines && slices.ContainsFunc(queue, isOpen); g.steps++ {
 		name := slices.MaxFunc(queue, func(x, y string) int { return cmp.Compare(g.get(x).time, g.get(y).time) })
 		queue = slices.DeleteFunc(queue, func(other string) bool { return other == name })
 		mark := marks[name]

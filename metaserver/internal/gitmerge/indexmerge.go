@@ -89,10 +89,10 @@ func (g *merger) baseEntries(head string) map[string]indexEntry {
 	entries := g.base.index(indexOf(head)).byName()
 	for _, c := range g.sharedChanges(head) {
 		e := entries[c.Path]
-		object, _ := hex.DecodeString(c.object)
-		e.name, e.object, e.mode = c.Path, string(object), c.Mode
+		object, _ := hex.DecodeString(c.New.object)
+		e.name, e.object, e.mode = c.Path, string(object), c.New.Mode
 		entries[c.Path] = e
-		if c.Mode == 0 {
+		if c.New.Mode == 0 {
 			delete(entries, c.Path)
 		}
 	}

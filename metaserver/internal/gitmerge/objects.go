@@ -16,8 +16,9 @@ import (
 // Limits on reading objects. An object beyond them counts as unknown. That is safe, because it only makes the
 // merge more cautious: it keeps a ref under a new name, or reports a conflict that git would not have.
 const (
-	maxObject = 4 << 20 // bytes
-	maxDeltas = 64
+	maxObject   = 4 << 20 // bytes
+	maxDeltas   = 64
+	maxUnpacked = 2 << 30 // bytes of all objects of a version, with the bases of their deltas
 )
 
 // objectStore has the objects of several versions. An object's name stands for its content, so any version will do.
@@ -35,11 +36,12 @@ func (s objectStore) read(name string) []byte {
 
 // object returns the content of a loose or packed object, or nil. depth counts the deltas that led here.
 func (v *version) object(name string, depth int) []byte {
-	if !isObjectName(name) {
+	if !isObjectName(name) || v.unpacked > maxUnpacked {
 		return nil
 	}
 	if loose := "objects/" + name[:2] + "/" + name[2:]; v.has(loose) {
 		_, content, _ := bytes.Cut(inflate(v.readUpTo(loose, 0, maxObject)), []byte{0})
+		v.unpacked += len(content)
 		return content
 	}
 	id, _ := hex.DecodeString(name)
@@ -92,7 +94,8 @@ func (v *version) findInPack(idx string, id []byte) uint64 {
 }
 
 // unpack returns the content of the object at an offset of a pack, or nil. The object may be stored as a delta to another.
-func (v *version) unpack(pack string, offset uint64, hashSize, depth int) []byte {
+func (v *version) unpack(pack string, offset uint64, hashSize, depth int) (content []byte) {
+	defer func() { v.unpacked += len(content) }()
 	const offsetDelta, nameDelta, usualSize = 6, 7, 1024
 	data := v.readUpTo(pack, offset, usualSize)
 	header, n := binary.Uvarint(data) // three bits of the first byte are the type, and the rest is the size

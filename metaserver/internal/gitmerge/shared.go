@@ -29,21 +29,26 @@ const (
 // maxTrees bounds the trees that are read to list the changes between two commits.
 const maxTrees = 100_000
 
-// SharedChange is the state of a path after the commits that both sides have gained.
+// SharedChange is a path before and after the commits that both sides have gained.
 type SharedChange struct {
-	Path   string // relative to the top of the working files
-	Mode   uint32 // as git records it; 0 if the path was removed
+	Path     string // relative to the top of the working files
+	Old, New CommittedFile
+}
+
+// CommittedFile is a file as a commit has it.
+type CommittedFile struct {
+	Mode   uint32 // as git records it; 0 if the commit has no such file
 	object string
 	merger *merger
 }
 
-// Matches reports whether the path has this content, or this target if it is a symbolic link.
-func (c SharedChange) Matches(content []byte) bool {
-	return objectName("blob", content, c.merger.ours.hash()) == c.object
+// Matches reports whether the file has this content, or this target if it is a symbolic link.
+func (f CommittedFile) Matches(content []byte) bool {
+	return objectName("blob", content, f.merger.ours.hash()) == f.object
 }
 
-// Content returns the content of the path, or nil if it cannot be read.
-func (c SharedChange) Content() []byte { return c.merger.commits.objects.read(c.object) }
+// Content returns the content of the file, or nil if it cannot be read.
+func (f CommittedFile) Content() []byte { return f.merger.commits.objects.read(f.object) }
 
 // SharedChanges returns the changes to working files that both sides have gained through git since the base.
 func (m Merge) SharedChanges() []SharedChange { return m.start().sharedChanges("HEAD") }
@@ -94,7 +99,7 @@ func (d *treeDiff) compare(dir, oldTree, newTree string) bool {
 		oldFile, oldBelow := old[name].split()
 		newFile, newBelow := new[name].split()
 		if oldFile != newFile {
-			d.changes = append(d.changes, SharedChange{dir + name, newFile.mode, newFile.object, d.merger})
+			d.changes = append(d.changes, SharedChange{dir + name, CommittedFile{oldFile.mode, oldFile.object, d.merger}, CommittedFile{newFile.mode, newFile.object, d.merger}})
 		}
 		if !d.compare(dir+name+"/", oldBelow, newBelow) {
 			return false

@@ -48,11 +48,12 @@ const maxFile = 64 << 20
 // version is a Dir, with a cache of what has been read and parsed. fail records a conflict.
 type version struct {
 	Dir
-	fail    func(format string, names ...string)
-	files   map[string][]byte
-	indexes map[string]*indexFile
-	packed  map[string]string
-	loose   []string
+	fail     func(format string, names ...string)
+	files    map[string][]byte
+	indexes  map[string]*indexFile
+	packed   map[string]string
+	loose    []string
+	unpacked int // see maxUnpacked
 }
 
 func newVersion(d Dir, fail func(string, ...string)) *version {

@@ -32,7 +32,7 @@ func (c *cacheFinder) isIgnored(path string, isDir bool) bool {
 
 // isCache reports whether the file f of the side s is a cache at path.
 func (c *cacheFinder) isCache(path string, s side, f *File) bool {
-	switch buildoutput.CacheRuleFor(path) {
+	switch buildoutput.CacheRuleFor(path, f.isDir()) {
 	case buildoutput.Always:
 		return true
 	case buildoutput.IfIgnored:

@@ -65,12 +65,12 @@ func compareSides(in *input) (c changes) {
 		in.store.fail(err)
 	}
 	compare()
-	unaligned := alignBase(in, c.theirs)
-	if len(unaligned) > 0 {
+	aligned := alignBase(in, c.theirs)
+	if len(aligned.original) > 0 {
 		compare()
 	}
 	if o := &in.options; o.Path != "" || len(o.Exclude) > 0 || o.Gitignore {
-		c.leftOut = leaveOut(in, c.theirs, unaligned)
+		c.leftOut = leaveOut(in, c.theirs, aligned)
 		compare()
 	}
 	c.ours = &ourChanges{in: in}

@@ -3,6 +3,7 @@ package planner
 import (
 	"cmp"
 	"fmt"
+	"path"
 	"slices"
 	"strings"
 
@@ -130,23 +131,25 @@ type mergeFilter struct {
 	in       *input
 	excluder *excluder
 	renamed  map[meta.Ino]*diffAt // the base's path of each directory that theirs has renamed, by their number
-	// unaligned has what the base had before alignBase. The mark can refer only to those files, since pins keep them.
-	unaligned map[Place]meta.Ino
-	result    leftOut
+	moving   map[meta.Ino]bool    // the same directories, by the number in the base
+	aligned  *alignment
+	hidden   map[string]bool // by path
+	result   leftOut
 }
 
 // leaveOut hides the changes that the options leave out. The caller must compare the sides again.
-func leaveOut(in *input, theirs *pathDiff, unaligned map[Place]meta.Ino) leftOut {
-	f := &mergeFilter{in: in, excluder: newExcluder(in, "/"), renamed: map[meta.Ino]*diffAt{}, unaligned: unaligned}
+func leaveOut(in *input, theirs *pathDiff, aligned *alignment) leftOut {
+	f := &mergeFilter{in: in, excluder: newExcluder(in, "/"), renamed: map[meta.Ino]*diffAt{}, moving: map[meta.Ino]bool{}, aligned: aligned, hidden: map[string]bool{}}
 	if !in.isPartial() {
 		for _, d := range findDepartures(theirs).list {
 			if d.isRename() && d.from.old.IsDir() {
-				f.renamed[d.to.new.Ino] = d.from
+				f.renamed[d.to.new.Ino], f.moving[d.from.old.Ino] = d.from, true
 			}
 		}
 	}
 	f.visit("", theirs, in.ours.root(), nil)
 	f.keepNested()
+	f.checkAligned()
 	mark := &record.MergeMark{Point: in.theirs.Point, LeftOut: f.result.names}
 	if !in.isPartial() && len(wire.Marshal(nil, record.LeftOutVersion, mark)) > maxLeftOutBytes {
 		in.store.fail(errs.E("", errs.TooBig, fmt.Sprintf("the merge would leave out %d paths, which is too many to record", f.result.count), nil).
@@ -185,13 +188,18 @@ func (f *mergeFilter) visit(path string, d *pathDiff, ours *File, gitignore igno
 			if !inUnit {
 				f.descend(at, child, ours, gitignore)
 			}
+		case in.undo != nil && selected && child.new == nil && child.old.isDir() && !f.moving[child.old.Ino]:
+			// Nobody has asked to remove this directory with the excluded files in it, so they keep it.
+			if !inUnit {
+				f.visit(at, child, in.ours.find(ours, child.name), gitignore)
+			}
 		case !selected:
 			in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be merged alone, because %q was removed or replaced", limit, at), nil).
 				WithHint(fmt.Sprintf("limit the merge to %q", at)))
 		}
 	}
 	for _, child := range hidden {
-		f.hide(d, child)
+		f.hide(path+"/"+child.name, d, child)
 	}
 }
 
@@ -207,20 +215,48 @@ func (f *mergeFilter) descend(path string, d *pathDiff, ourDir *File, gitignore 
 	f.visit(path, d, ours, gitignore)
 }
 
-func (f *mergeFilter) hide(dir, child *pathDiff) {
+func (f *mergeFilter) hide(path string, dir, child *pathDiff) {
+	f.hidden[path] = true
 	if child.any((*pathDiff).changesState) {
 		f.result.count++
+	}
+	if dir.new == nil {
+		f.in.base.overlay.set(dir.old.Ino, child.name, 0)
+		f.in.excludedFromRemoval[path] = true
+		return
 	}
 	n := record.LeftOutName{Dir: record.FileRef{Ino: dir.new.Ino}, Name: child.name}
 	if child.old != nil {
 		n.Was = f.in.base.ref(child.old.Ino)
 		f.in.base.overlay.set(dir.old.Ino, child.name, 0)
 	}
-	if was, aligned := f.unaligned[Place{dir.old.number(), child.name}]; aligned {
+	if was, aligned := f.aligned.original[Place{dir.old.number(), child.name}]; aligned { // no pin keeps the aligned file
 		n.Was = f.in.base.ref(was)
 	}
 	f.in.theirs.overlay.set(dir.new.Ino, child.name, 0)
 	f.result.names = append(f.result.names, n)
+}
+
+// checkAligned refuses to leave out a change to a file whose base alignBase has changed, unless the repository is
+// left out too. The mark cannot record the aligned file, and the next merge would not align that file again.
+// For example, both sides have pulled a commit that adds /z, and theirs has then removed /z. Against the
+// old base, which has no /z either, the next merge would see no change.
+func (f *mergeFilter) checkAligned() {
+	isHidden := func(p string) bool {
+		for ; p != "/"; p = path.Dir(p) {
+			if f.hidden[p] {
+				return true
+			}
+		}
+		return false
+	}
+	for _, a := range f.aligned.files {
+		if !f.in.isPartial() && isHidden(a.path) && !isHidden(a.repository) {
+			f.in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be left out while %q is merged, because git has changed the file, by a pull on both sides or a sparse checkout", a.path, a.repository), nil).
+				WithHint("exclude .git too, or do not exclude that file"))
+			return
+		}
+	}
 }
 
 // keepNested copies a name from the last mark into the new mark if the name lies inside a directory

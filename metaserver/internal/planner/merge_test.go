@@ -94,6 +94,7 @@ func TestMergeRemovedDirectories(t *testing.T) {
 		{rmF + "P save d/b 678; merge", "", "a=12345"},
 		{rmP + "F save d/b 678; merge", "", "a=12345"},
 		{rmF + "P put d/__pycache__/b.pyc 1; merge", "", "a=12345"},
+		{rmF + "P line .gitignore dist; P put d/dist/n 1; merge", "", ".gitignore=dist a=12345 d/dist/n=1"},
 		{rmF + "P put d/b 1; P put d/n 2; merge ours", "/d", "a=12345 d/b=1 d/n=2"},
 		{rmP + "F put d/b 1; merge theirs", "/d", "a=12345 d/b=1"},
 		{rmF + "P put d/b-wal 1; merge", "/d", "a=12345 d/b=678 d/b-wal=1"},

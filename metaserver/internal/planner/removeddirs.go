@@ -1,10 +1,14 @@
 package planner
 
-import "agentdrive/metaserver/meta"
+import (
+	"agentdrive/metaserver/internal/buildoutput"
+	"agentdrive/metaserver/meta"
+)
 
 // Git has no directories: it removes one together with its last file. So if one side has removed a directory,
 // that means only that it has removed the files which it knew. For example, theirs runs "git rm changes/old",
 // which also removes /changes, and ours adds /changes/new. The result has /changes with only the new file.
+// New files that only tools use, such as __pycache__, do not keep a directory.
 //
 // Three kinds of change by the other side are a conflict for the whole directory:
 //
@@ -20,6 +24,7 @@ type removal struct {
 	vacated  map[meta.Ino]bool    // by the removing side
 
 	moved    []change // the changes that follow renames
+	hasAdded bool     // the other side has added a file, as opposed to one that the options only leave out
 	conflict bool
 }
 
@@ -30,10 +35,14 @@ func (r *removal) additions(path string, d *pathDiff) *pathDiff {
 	case d == nil || d.new == nil:
 	case d.old != nil && r.followed(d):
 		r.moved = append(r.moved, change{pathDiff: d, path: path})
-	case !d.any((*pathDiff).addsOrModifies), in.caches.isCache(path, r.other, d.new):
+	case in.excludedFromRemoval[path]:
+		return d
+	case !d.any((*pathDiff).addsOrModifies), buildoutput.CacheRuleFor(path, d.new.IsDir()) == buildoutput.Always:
 	case d.old == nil:
 		r.conflict = r.conflict || isInUnit(in, r.other, path)
+		r.hasAdded = true
 		return d
+	case in.caches.isCache(path, r.other, d.new) && !d.any(func(d *pathDiff) bool { return d.old == nil }):
 	case d.old.isDir() && !d.changesState():
 		added := &pathDiff{name: d.name, new: d.new}
 		for _, child := range d.children {
@@ -42,7 +51,7 @@ func (r *removal) additions(path string, d *pathDiff) *pathDiff {
 			}
 		}
 		if added.children != nil {
-			r.conflict = r.conflict || r.vacated[d.old.Ino]
+			r.conflict = r.conflict || r.hasAdded && r.vacated[d.old.Ino]
 			return added
 		}
 	default:

@@ -2,6 +2,7 @@ package planner
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"slices"
 	"strings"
 
@@ -16,9 +17,11 @@ import (
 // the removed directory around it. Files that git does not see, such as ignored ones, are not paired,
 // and neither are files of different checkouts, which are often clones of one project.
 
-// maxSimilarPairs bounds the removed files times the added files, like git's merge.renameLimit.
-// Beyond it the files stay a removal and an addition, and a change to the old file is a conflict.
-const maxSimilarPairs = 7000 * 7000
+// Limits on the search. Beyond them files stay a removal and an addition, and a change to the old file is a conflict.
+const (
+	maxSimilarPairs = 7000 * 7000 // removed files times added files, like git's merge.renameLimit
+	maxIndexedBytes = 16 << 20    // of the removed files, whose index takes several times as much memory
+)
 
 // pairSimilar completes the departures of the side s. changedByOther has files of the base, as markChanged finds them.
 func (d *departures) pairSimilar(in *input, s side, changedByOther map[meta.Ino]bool) {
@@ -48,9 +51,22 @@ func (d *departures) pairSimilar(in *input, s side, changedByOther map[meta.Ino]
 	if len(added) == 0 || len(added)*len(removed) > maxSimilarPairs {
 		return
 	}
-	for _, x := range removed {
-		data, _ := contents.bytes(in.base, x.from.old) // a file that cannot be read matches nothing
+	slices.SortStableFunc(removed, func(a, b *departure) int { return cmp.Compare(a.from.old.Size, b.from.old.Size) })
+	for i, total := 0, uint64(0); i < len(removed) && total < maxIndexedBytes; i++ {
+		data, _ := contents.bytes(in.base, removed[i].from.old) // a file that cannot be read matches nothing
 		index.Add(data)
+		total += removed[i].from.old.Size
+	}
+	digests := map[[sha256.Size]byte]bool{} // of the other files with the sizes that were asked for
+	isExactRename := func(f *File) bool {
+		for _, old := range others[f.Size] {
+			if sum, ok := contents.digest(in.base, old); ok {
+				digests[sum] = true
+			}
+		}
+		delete(others, f.Size)
+		sum, _ := contents.digest(s, f)
+		return digests[sum]
 	}
 	var pairs []similarPair
 	for _, at := range added {
@@ -65,8 +81,7 @@ func (d *departures) pairSimilar(in *input, s side, changedByOther map[meta.Ino]
 			}
 		}
 		slices.SortStableFunc(found, similarPair.compare)
-		isExactRename := func(old *File) bool { return contents.equal(in.base, old, s, at.new) }
-		if found != nil && (found[0].percent == 100 || !slices.ContainsFunc(others[at.new.Size], isExactRename)) {
+		if found != nil && (found[0].percent == 100 || !isExactRename(at.new)) {
 			pairs = append(pairs, found[:min(len(found), pairsPerFile)]...)
 		}
 	}

@@ -104,7 +104,7 @@ func replay(u *Undo, ours side, options Options) *replayer {
 	if u.From != nil {
 		in.theirs = restore(in.theirs, st.side(*u.From), u.Path)
 	}
-	in.caches = newCacheFinder(in)
+	in.caches, in.excludedFromRemoval = newCacheFinder(in), map[string]bool{}
 	r := &replayer{
 		in: in, base: in.base, ours: ours, theirs: in.theirs, conflicts: newConflictLog(&in.options), dirs: newDirNumbers(in.base),
 		origins: map[Place]Place{}, changedAt: map[meta.Ino]Place{}, replaced: map[Place]bool{}, undoWins: map[string]bool{},

@@ -151,6 +151,23 @@ func TestUndoOptions(t *testing.T) {
 	}
 }
 
+func TestExcludedFilesKeepTheirDirectory(t *testing.T) {
+	for _, isRestore := range []bool{false, true} {
+		w := newHistoryWorld(t, "P put f 1")
+		w.index += 10
+		call := meta.RevertCall{At: w.now(), Prefer: meta.MergeTheirs}
+		w.index += 10
+		w.play("A put d/s/k.env 2; A put d/s/a 3; A mv f d/f; A put e/b 4")
+		if !isRestore {
+			call = by("A")
+		}
+		o := w.options(call)
+		o.Exclude = []string{"*.env"}
+		w.runPatch(w.drives["P"], meta.Version{Drive: 1}, o)
+		w.wantListing("d/s/k.env=2 f=1")
+	}
+}
+
 func TestUndoLeavesOutputsOutOfDate(t *testing.T) {
 	w := newHistoryWorld(t, "P put a.c 1; P put b.c 1; P put all.o 11; P put b.c 2")
 	w.play("A put all.o 12")

@@ -289,6 +289,7 @@ func (s *Service) revert(ctx context.Context, req *api.Request, r *resource, o R
 	switch {
 	case call.Redo:
 		result.Redone, kind = s.viaInWorkspace(req.Workspace, reply.Redone), "redo"
+	case reply.Moment == 0: // the reply to a repeated call
 	case call.IsRestore():
 		result.RestoredFrom = timestamp(reply.Moment)
 	default:
