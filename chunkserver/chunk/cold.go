@@ -13,7 +13,7 @@ import (
 const PiecePrefix = 12
 
 // Layout says where a cold block is stored in place of its copies. Its pieces are
-// either shards on chunk servers, or one object in S3.
+// either shards on chunk servers, or one object in S3. A block with a Source has no pieces.
 type Layout struct {
 	// Tag, of 24 bits, is new for each conversion, so that the ids of discarded
 	// pieces are not used again.
@@ -26,6 +26,35 @@ type Layout struct {
 	Sums  []uint32 // of the block
 
 	Encryption *Encryption `json:",omitempty"` // of an object, from cluster version 3
+
+	// Source, from cluster version 5, replaces all fields above but Owner. Bucket stays empty,
+	// so nothing that deletes or audits the cluster's own objects finds a name here.
+	Source *Source `json:",omitempty"`
+}
+
+// Source is a range of an object in a user's bucket. The cluster only reads that object.
+type Source struct {
+	Mirror   uint64 // the drive that imported the object
+	Location string // s3://BUCKET/PREFIX
+	Name     string // the object's key below the prefix
+	Version  string // empty if the bucket keeps no versions
+	ETag     string
+	Size     uint64 // of the object
+	Offset   uint64 // of the block in the object
+}
+
+// URL returns s3://BUCKET/KEY.
+func (s *Source) URL() string { return s.Location + "/" + s.Name }
+
+// Wire codes the fields in order.
+func (s *Source) Wire(c *wire.Coder) {
+	c.U64(&s.Mirror)
+	c.String(&s.Location)
+	c.String(&s.Name)
+	c.String(&s.Version)
+	c.String(&s.ETag)
+	c.U64(&s.Size)
+	c.U64(&s.Offset)
 }
 
 // Encryption describes an object that has one frame of package crypt for each stride.
@@ -34,8 +63,12 @@ type Encryption struct {
 	Frames []uint32  // their lengths
 }
 
-// tagEncrypted is set in the coded Tag of a layout that ends with an Encryption.
-const tagEncrypted = 1 << 24
+const (
+	// tagEncrypted is set in the coded Tag of a layout that ends with an Encryption.
+	tagEncrypted = 1 << 24
+	// tagSource is the coded Tag of a layout that has only an Owner and a Source.
+	tagSource = 1 << 25
+)
 
 // Wire codes the fields in order.
 func (l *Layout) Wire(c *wire.Coder) {
@@ -43,9 +76,20 @@ func (l *Layout) Wire(c *wire.Coder) {
 	if l.Encryption != nil {
 		tag |= tagEncrypted
 	}
+	if l.Source != nil {
+		tag = tagSource
+	}
 	c.U32(&tag)
+	if tag == tagSource {
+		if c.Decoding() {
+			*l = Layout{Source: new(Source)}
+		}
+		l.Owner.Wire(c)
+		l.Source.Wire(c)
+		return
+	}
 	if c.Decoding() {
-		l.Tag, l.Encryption = tag&^tagEncrypted, nil
+		l.Tag, l.Encryption, l.Source = tag&^tagEncrypted, nil, nil
 		if tag&tagEncrypted != 0 {
 			l.Encryption = new(Encryption)
 		}
@@ -65,7 +109,7 @@ func (l *Layout) Wire(c *wire.Coder) {
 	}
 }
 
-// InS3 reports whether the block is an object rather than shards.
+// InS3 reports whether the block is an object of the S3 tier, which the cluster owns.
 func (l *Layout) InS3() bool { return l.Bucket != "" }
 
 // PieceID returns the id of a block's shard, or with index 0 that of its object.

@@ -26,6 +26,12 @@ func (c *Client) CheckDecrypts(ctx context.Context) error {
 	return c.call(ctx, chunkrpc.Decrypts, &chunkrpc.Empty{}, &chunkrpc.Empty{})
 }
 
+// CheckSource has the server read the first byte of a block from a user's bucket. errs.Refused: the
+// server cannot read the bucket. errs.Unsupported: it is too old.
+func (c *Client) CheckSource(ctx context.Context, g chunk.Grant, b chunk.ColdBlock) error {
+	return c.call(ctx, chunkrpc.CheckSource, &chunkrpc.ColdRequest{Grant: g, Block: b}, &chunkrpc.Empty{})
+}
+
 // RebuildShard has the server store a shard, which it copies or computes from the others.
 func (c *Client) RebuildShard(ctx context.Context, g chunk.Grant, b chunk.ColdBlock, shard int) error {
 	return c.call(ctx, chunkrpc.RebuildShard, &chunkrpc.ColdRequest{Grant: g, Block: b, Shard: uint8(shard)}, &chunkrpc.Empty{})

@@ -18,6 +18,9 @@ const (
 // Decrypts (Empty -> Empty) exists on servers that support chunk.Encryption.
 const Decrypts = "Decrypts"
 
+// CheckSource (ColdRequest -> Empty) exists on servers that support chunk.Source.
+const CheckSource = "CheckSource"
+
 // ColdRequest names a cold block.
 type ColdRequest struct {
 	Grant chunk.Grant

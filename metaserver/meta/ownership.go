@@ -44,6 +44,8 @@ type ObjectReport struct {
 	Cause   string `json:",omitempty"` // of the last failure
 	// Owners has the buckets whose owner has been looked up in this term.
 	Owners map[string]BucketOwner `json:",omitempty"`
+	// Vanished has imported files whose objects cannot be read. Lost does not count their blocks.
+	Vanished []VanishedFile `json:",omitempty"`
 }
 
 // BucketOwner says who owns a group's objects in a bucket.

@@ -95,6 +95,8 @@ type LocateCall struct {
 	Block chunk.BlockID
 	// Decrypts says that the caller knows chunk.Encryption. Others would take such an object for damaged.
 	Decrypts bool `json:",omitempty"`
+	// ReadsSources says that the caller knows chunk.Source.
+	ReadsSources bool `json:",omitempty"`
 }
 
 // LocateReply answers LocateCall.
