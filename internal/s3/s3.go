@@ -20,7 +20,13 @@ import (
 
 // NewClient returns a client that makes up to attempts attempts at a throttled or
 // failed request; 0 is the library's default.
-func NewClient(attempts int) (*minio.Client, error) {
+func NewClient(attempts int) (*minio.Client, error) { return NewClientIn(Region(), attempts) }
+
+// Region returns the region that the environment names, if any.
+func Region() string { return cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")) }
+
+// NewClientIn is NewClient for a given region. Without a region, the client asks each bucket for its own.
+func NewClientIn(region string, attempts int) (*minio.Client, error) {
 	address := cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
 	if !strings.Contains(address, "://") {
 		address = "https://" + address
@@ -40,8 +46,7 @@ func NewClient(attempts int) (*minio.Client, error) {
 		return nil, err
 	}
 	return minio.New(endpoint.Host, &minio.Options{
-		Creds: keys, Secure: endpoint.Scheme == "https", MaxRetries: attempts, Transport: transport,
-		Region: cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")),
+		Creds: keys, Secure: endpoint.Scheme == "https", MaxRetries: attempts, Transport: transport, Region: region,
 	})
 }
 

@@ -24,12 +24,19 @@ type driveOptions struct {
 	quotaPathGiven     bool
 }
 
-func (o *driveOptions) runDriveCreate(ctx context.Context, a *App, in *Input) error {
-	if err := meta.CheckDriveName(in.Args[0]); err != nil {
-		return errs.E("", errs.KindOf(err), fmt.Sprintf("invalid drive name %.70q", in.Args[0]), nil).WithHint(errs.HintOf(err))
+func checkNewDriveName(name string) error {
+	if err := meta.CheckDriveName(name); err != nil {
+		return errs.E("", errs.KindOf(err), fmt.Sprintf("invalid drive name %.70q", name), nil).WithHint(errs.HintOf(err))
 	}
-	if meta.IsHiddenDrive(in.Args[0]) {
+	if meta.IsHiddenDrive(name) {
 		return errs.E("", errs.Invalid, "drive names of this form are reserved for volumes", nil).WithHint("choose another name")
+	}
+	return nil
+}
+
+func (o *driveOptions) runDriveCreate(ctx context.Context, a *App, in *Input) error {
+	if err := checkNewDriveName(in.Args[0]); err != nil {
+		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.timeout)
 	defer cancel()

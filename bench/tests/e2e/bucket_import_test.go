@@ -1,0 +1,203 @@
+//go:build long
+
+package e2e
+
+import (
+	"encoding/json"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net/http"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+// treeOf maps the paths below dir to the contents of files. The paths of directories end with a slash.
+func treeOf(t *testing.T, dir string) map[string]string {
+	t.Helper()
+	tree := map[string]string{}
+	noError(t, fs.WalkDir(os.DirFS(dir), ".", func(path string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
+			tree[path] = read(t, filepath.Join(dir, path))
+		} else if path != "." {
+			tree[path+"/"] = ""
+		}
+		return err
+	}))
+	return tree
+}
+
+func wantTree(t *testing.T, dir string, want map[string]string) {
+	t.Helper()
+	if got := treeOf(t, dir); !maps.Equal(got, want) {
+		t.Errorf("%s has\n%.40q\nwant\n%.40q", dir, got, want)
+	}
+}
+
+func wantOutput(t *testing.T, r cluster.Result, stdout string) {
+	t.Helper()
+	if r.Code != 0 || !strings.Contains(r.Stdout, stdout) {
+		t.Fatalf("want success with %q: %v", stdout, r)
+	}
+}
+
+func TestImportAndRefresh(t *testing.T) {
+	fit(t)
+	s3, proxy := startMinIO(t), startS3Proxy(t)
+	c := start(t, 1)
+	for name, versioned := range map[string]bool{"plain": false, "versioned": true} {
+		t.Run(name, func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, name, versioned), proxy, versioned) })
+	}
+	t.Run("mistakes", func(t *testing.T) { importMistakes(t, c, s3.newBucket(t, "mistakes", false)) })
+	t.Run("failures", func(t *testing.T) { importThroughFailures(t, c, s3.newBucket(t, "failures", true), proxy) })
+	c.Do("fsck")
+}
+
+func importAndRefresh(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy, versioned bool) {
+	drive, fork := b.name, b.name+"-try"
+	tree := map[string]string{
+		"a.txt": "text", "a/": "", "a/b": "below", "a+b/": "", "empty": "", "folder/": "", "odd é+%20 &?#\"<.txt": "odd", "same-size": "old",
+		"becomes-dir": "file", "large": strings.Repeat("0123456789abcde", 600_000),
+	}
+	for key, content := range tree {
+		b.put(t, "set/"+key, content)
+	}
+	for _, key := range []string{"set/", "set/gone/deep/file", "set/becomes-file/x", "set/deleted", "settings"} {
+		b.put(t, key, "")
+	}
+	b.remove(t, "set/deleted")
+	maps.Copy(tree, map[string]string{"gone/": "", "gone/deep/": "", "gone/deep/file": "", "becomes-file/": "", "becomes-file/x": ""})
+
+	r := c.Run("drive", "import", drive, b.url("set/"))
+	wantOutput(t, r, ": 9 files, 8.6 MiB\n")
+	if warned := strings.Contains(r.Stderr, "keeps no versions"); warned == versioned {
+		t.Errorf("the warning about versions: %v", r)
+	}
+	mirror := c.Mount(drive, drive)
+	wantTree(t, mirror, tree)
+	c.Do("drive", "fork", drive, fork)
+
+	proxy.takeRequests()
+	wantOutput(t, c.Run("drive", "refresh", drive), "0 added, 0 modified, 0 removed")
+	if requests := proxy.takeRequests(); len(requests) != 1 || !strings.Contains(requests[0], "prefix=set") {
+		t.Errorf("a refresh without changes has sent %q", requests)
+	}
+
+	old := maps.Clone(tree)
+	for _, key := range []string{"gone/deep/file", "becomes-file/x", "becomes-dir", "folder/"} {
+		b.remove(t, "set/"+key)
+	}
+	maps.DeleteFunc(tree, func(key, _ string) bool {
+		return strings.HasPrefix(key, "gone") || strings.HasPrefix(key, "becomes") || key == "folder/"
+	})
+	for key, content := range map[string]string{"same-size": "new", "empty": "full", "a.txt": "", "becomes-file": "file", "becomes-dir/x": "x"} {
+		b.put(t, "set/"+key, content)
+		tree[key] = content
+	}
+	tree["becomes-dir/"] = ""
+	wantOutput(t, c.Run("drive", "refresh", drive), "2 added, 3 modified, 3 removed")
+	wantTree(t, mirror, tree)
+	wantOutput(t, c.Run("drive", "refresh", drive), "0 added, 0 modified, 0 removed")
+
+	work := c.Mount(fork, fork)
+	if versioned {
+		wantTree(t, work, old)
+	}
+	write(t, work+"/result", "mine")
+	c.Do("drive", "update", fork)
+	tree["result"] = "mine"
+	wantTree(t, work, tree)
+	wantFailure(t, c.Run("drive", "refresh", fork), "drive update "+fork)
+	wantFailure(t, c.Run("drive", "import", drive, b.url("set")), "drive refresh "+drive)
+}
+
+func importMistakes(t *testing.T, c *cluster.Cluster, b userBucket) {
+	write(t, c.Mount("demo", "demo")+"/mine", "kept")
+	wantFailure(t, c.Run("drive", "import", "demo", b.url("")), "already exists")
+	wantFailure(t, c.Run("drive", "refresh", "demo"), "was not imported")
+	wantFailure(t, c.Run("drive", "import", "other", "https://example/data"), "s3://BUCKET/PREFIX")
+	wantFailure(t, c.Run("drive", "import", "other", "s3://absent"), "does not exist")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "wrong")
+	wantFailure(t, c.Run("drive", "import", "other", b.url("")), "check the S3 credentials")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", minioPassword)
+	if r := c.Run("drive", "get", "other"); r.Code == 0 {
+		t.Errorf("a refused import has left a drive: %v", r)
+	}
+
+	b.put(t, "file", "data")
+	var result struct {
+		Files    int
+		Warnings []string
+	}
+	noError(t, json.Unmarshal([]byte(c.Do("drive", "import", "other", b.url("file"), "--json")), &result))
+	if result.Files != 0 || !strings.Contains(strings.Join(result.Warnings, "\n"), "must be a folder") {
+		t.Errorf("the import of an object's key: %+v", result)
+	}
+}
+
+// atSecondPage runs action once, while the request for the second page of a listing waits.
+func (p *s3Proxy) atSecondPage(action func()) {
+	var once sync.Once
+	p.intercept(func(r *http.Request) {
+		if r.URL.Query().Has("key-marker") {
+			once.Do(action)
+		}
+	})
+}
+
+// killAtSecondPage kills a command in the middle of its listing, as soon as condition holds.
+func killAtSecondPage(t *testing.T, c *cluster.Cluster, proxy *s3Proxy, condition func() bool, args ...string) {
+	reached, killed := make(chan struct{}), make(chan struct{})
+	defer close(killed)
+	proxy.atSecondPage(func() { close(reached); <-killed })
+	killWhen(t, c, func() bool {
+		select {
+		case <-reached:
+			return condition()
+		default:
+			return false
+		}
+	}, args...)
+}
+
+func importThroughFailures(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy) {
+	const drive, objects = "failures", 1100 // S3 lists 1,000 keys at a time
+	for i := range objects {
+		b.put(t, fmt.Sprintf("%d/%d", i%7, i), "data")
+	}
+	hasFiles := func() bool { return !strings.Contains(c.Do("drive", "get", drive, "--json"), `"files":0,`) }
+	killAtSecondPage(t, c, proxy, hasFiles, "drive", "import", drive, b.url(""))
+	wantFailure(t, c.Run("drive", "fork", drive, "early"), "import")
+	wantFailure(t, c.Run("drive", "refresh", drive), "has not finished")
+	wantFailure(t, c.Run("drive", "import", drive, b.url("1")), "has not finished")
+
+	proxy.atSecondPage(b.stop)
+	wantFailure(t, c.Run("drive", "import", drive, b.url(""), "--timeout", "3s"), "repeat the command to continue")
+	b.start()
+	var resumed struct{ Files, Added int }
+	noError(t, json.Unmarshal([]byte(c.Do("drive", "import", drive, b.url(""), "--json")), &resumed))
+	if resumed.Files != objects || resumed.Added == objects {
+		t.Errorf("the continued import: %+v", resumed)
+	}
+
+	mirror := c.Mount(drive, drive)
+	b.put(t, "0/new", "first")
+	b.put(t, "last", "last")
+	killAtSecondPage(t, c, proxy, hasFiles, "drive", "refresh", drive)
+	proxy.atSecondPage(b.stop)
+	wantFailure(t, c.Run("drive", "refresh", drive, "--timeout", "3s"), "completely or not at all")
+	b.start()
+	wantText(t, "files after failed refreshes", must(t, mirror, "sh", "-c", "find -type f | wc -l"), fmt.Sprintln(objects))
+
+	proxy.atSecondPage(func() { b.stop(); b.start() })
+	wantOutput(t, c.Run("drive", "refresh", drive), "2 added, 0 modified, 0 removed")
+	wantText(t, "the new files", must(t, mirror, "cat", "0/new", "last"), "firstlast")
+	if drives := c.Do("drive", "list"); strings.Contains(drives, "agentdrive-refresh") {
+		t.Errorf("a refresh has left its fork:\n%s", drives)
+	}
+}

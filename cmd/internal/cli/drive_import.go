@@ -1,0 +1,196 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"fmt"
+	"time"
+
+	"agentdrive/cmd/internal/mirror"
+	"agentdrive/internal/bucket"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/s3"
+)
+
+// maxLeftOutInJSON bounds the keys in the JSON output. Without --json, each is printed as it is found.
+const maxLeftOutInJSON = 1000
+
+func driveImportCommands(in *Input) []*Command {
+	flags := func() []Flag {
+		timeout := in.progressTimeoutFlag()
+		timeout.Help = "how long to wait for the bucket or the servers without progress"
+		return in.adminFlags(timeout)
+	}
+	return []*Command{
+		{
+			Name: "drive import", Run: runDriveImport, Summary: "create a drive that shows the objects of an S3 bucket",
+			Help: `Lists the bucket, and copies nothing: files are read from the bucket when they are used. The drive is
+read-only, so work in its forks. Keys that cannot be paths and archived objects are reported and left out.
+If the import is interrupted, repeat the command to continue.
+
+This command and the chunk servers need AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and for another
+service than Amazon's AWS_ENDPOINT_URL. Read-only credentials are enough.`,
+			Args:  []Arg{{Name: "NAME", Help: "name of the new drive"}, {Name: "LOCATION", Help: "s3://BUCKET or s3://BUCKET/PREFIX"}},
+			Flags: flags(), Examples: []Example{{"agentdrive drive import data s3://datasets/reviews", ""}},
+		},
+		{
+			Name: "drive refresh", Run: runDriveRefresh, Summary: "bring the changes of its bucket into an imported drive",
+			Help: `Lists the bucket again, and applies all differences at once or not at all. Forks do not change
+until "drive update". The command needs the same S3 credentials as "drive import".`,
+			Args:  []Arg{{Name: "DRIVE", Help: "name of the imported drive"}},
+			Flags: flags(), Examples: []Example{{"agentdrive drive refresh data", ""}},
+		},
+	}
+}
+
+// importResult is the JSON output of an import or a refresh.
+type importResult struct {
+	Drive     string `json:"drive"`
+	Location  string `json:"location"`
+	Versioned bool   `json:"versioned"`
+	mirror.Counts
+	LeftOutCount uint64       `json:"left_out_count"`
+	LeftOut      []leftOutKey `json:"left_out"`
+	Warnings     []string     `json:"warnings"`
+}
+
+type leftOutKey struct {
+	Key    string `json:"key"`
+	Reason string `json:"reason"`
+}
+
+func (r *importResult) leftOutText() string {
+	if r.LeftOutCount == 0 {
+		return ""
+	}
+	return "; " + plural(r.LeftOutCount, "object") + " left out"
+}
+
+func runDriveImport(ctx context.Context, a *App, in *Input) error {
+	if err := checkNewDriveName(in.Args[0]); err != nil {
+		return err
+	}
+	location, err := s3.CleanLocation(in.Args[1])
+	if err != nil {
+		return err
+	}
+	run := &importRun{app: a}
+	err = run.do(ctx, in, "repeat the command to continue", func(ctx context.Context, job *mirror.Job) (mirror.Result, error) { return job.Import(ctx, location) })
+	if err != nil {
+		return err
+	}
+	const consequence = "a file becomes unreadable, in forks and snapshots too, when its object is replaced or deleted"
+	switch run.versioning {
+	case bucket.VersionsOff:
+		run.warn("the bucket keeps no versions, so " + consequence + "; turn on its versioning before you import")
+	case bucket.VersionsDenied:
+		run.warn("cannot tell whether the bucket keeps versions; without them, " + consequence + "; allow s3:GetBucketVersioning and s3:ListBucketVersions")
+	}
+	r := &run.result
+	if r.Files == 0 {
+		run.warn("found no files below " + quotePath(location) + "/; check the prefix, which must be a folder")
+	}
+	return a.result(r, "drive %s imported from %s: %s, %s%s", r.Drive, quotePath(location), plural(r.Files, "file"), size(r.Bytes), r.leftOutText())
+}
+
+func runDriveRefresh(ctx context.Context, a *App, in *Input) error {
+	if err := refuseHidden(in.Args[0]); err != nil {
+		return err
+	}
+	run := &importRun{app: a}
+	err := run.do(ctx, in, "a refresh is applied completely or not at all; repeat the command", func(ctx context.Context, job *mirror.Job) (mirror.Result, error) { return job.Refresh(ctx) })
+	if err != nil {
+		return err
+	}
+	r := &run.result
+	return a.result(r, "drive %s refreshed from %s: %d added, %d modified, %d removed%s", r.Drive, quotePath(r.Location), r.Added, r.Modified, r.Removed, r.leftOutText())
+}
+
+// importRun shows the progress and the warnings of an import or a refresh, and collects its result.
+type importRun struct {
+	app        *App
+	result     importResult
+	versioning bucket.Versioning
+	lastShown  time.Time
+	lineInUse  bool // the terminal's last line shows progress
+}
+
+// do runs work with the cluster's key, never with an API key. nextStep is the hint after an interrupt or a timeout.
+func (r *importRun) do(ctx context.Context, in *Input, nextStep string, work func(context.Context, *mirror.Job) (mirror.Result, error)) error {
+	limit := newIdleLimit(ctx, in.timeout)
+	defer limit.stop()
+	ctx = context.WithValue(limit, idleLimitKey{}, limit)
+	r.result, r.lastShown = importResult{Drive: in.Args[0], LeftOut: []leftOutKey{}, Warnings: []string{}}, time.Now()
+	defer r.clearLine()
+	return r.app.withCluster(in, func(c Cluster) error {
+		var outage error // of the bucket, since the last object
+		done, err := work(ctx, &mirror.Job{
+			Client: c.Metadata(), Drive: in.Args[0], OnLeftOut: r.leaveOut,
+			OnListed: func(objects uint64) {
+				outage = nil
+				limit.extend()
+				r.showProgress(objects)
+			},
+			OnRetry: func(err error) {
+				outage = err
+				r.note("agentdrive: warning: %v; trying again", err)
+			},
+			Follow: func(fork string, merge func() error) error {
+				r.clearLine()
+				return r.app.follow(ctx, c.Metadata(), fork, merge)
+			},
+		})
+		r.result.Location, r.result.Counts, r.versioning = done.Location, done.Counts, done.Versioning
+		r.result.Versioned = done.Versioning == bucket.VersionsKept
+		switch {
+		case err == nil:
+			return nil
+		case limit.Err() == context.Canceled:
+			return errs.E("", errs.Canceled, "interrupted", nil).WithHint(nextStep)
+		case limit.Err() != nil && outage != nil:
+			return errs.E("", errs.Unavailable, "", outage).WithHint(nextStep)
+		case limit.Err() != nil && errs.HintOf(err) == "":
+			return errs.E("", errs.Timeout, fmt.Sprintf("no progress for %v", in.timeout), nil).WithHint("check the bucket and `agentdrive status`; " + nextStep)
+		case errs.Is(err, errs.Quota):
+			return errs.E("", errs.Quota, "", err).WithHint("raise the quota with `agentdrive drive set " + in.Args[0] + "`; " + nextStep)
+		}
+		return err
+	})
+}
+
+func (r *importRun) showProgress(objects uint64) {
+	switch since := time.Since(r.lastShown); {
+	case r.app.json:
+	case r.app.Terminal && since >= progressPause:
+		fmt.Fprintf(r.app.Stderr, "%slisted %s", eraseLine, plural(objects, "object"))
+		r.lastShown, r.lineInUse = time.Now(), true
+	case since >= 5*time.Second:
+		r.note("listed %s", plural(objects, "object"))
+		r.lastShown = time.Now()
+	}
+}
+
+func (r *importRun) clearLine() {
+	if r.lineInUse {
+		fmt.Fprint(r.app.Stderr, eraseLine)
+		r.lineInUse = false
+	}
+}
+
+func (r *importRun) note(format string, args ...any) {
+	r.clearLine()
+	r.app.note(format, args...)
+}
+
+func (r *importRun) warn(text string) {
+	r.result.Warnings = append(r.result.Warnings, text)
+	r.note("agentdrive: warning: %s", text)
+}
+
+func (r *importRun) leaveOut(key, reason string) {
+	if r.result.LeftOutCount++; len(r.result.LeftOut) < maxLeftOutInJSON {
+		r.result.LeftOut = append(r.result.LeftOut, leftOutKey{key, reason})
+	}
+	r.note("agentdrive: warning: left out %s: %s", quotePath(key), reason)
+}

@@ -1,0 +1,253 @@
+// Package mirror makes a drive show the objects of a user's bucket, for `drive import` and `drive refresh`.
+//
+// Both compare the bucket's listing with the drive's, and send only the differences. They keep no state of
+// their own, so repeating a killed command completes its work.
+package mirror
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"iter"
+	"strings"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"agentdrive/internal/bucket"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+const (
+	// stagingPrefix starts the name of the fork in which a refresh collects its changes.
+	stagingPrefix = "agentdrive-refresh-"
+	// cleanupTimeout bounds the deletion of that fork after an interrupt. The next refresh deletes what is left.
+	cleanupTimeout = 10 * time.Second
+)
+
+// Job is an import or a refresh. All fields are required, and the functions are called one at a time.
+type Job struct {
+	Client *metaclient.Client
+	Drive  string
+
+	OnListed  func(objects uint64)     // after each object, with the number so far
+	OnLeftOut func(key, reason string) // for each object that the drive cannot show
+	OnRetry   func(error)              // for each failure after which the listing continues
+	// Follow runs a merge of fork, which may take long.
+	Follow func(fork string, merge func() error) error
+}
+
+// Result describes a finished job.
+type Result struct {
+	Location   string
+	Versioning bucket.Versioning
+	Counts
+}
+
+// Import creates the drive as a mirror of location, which is from s3.CleanLocation. It continues an unfinished import of that location.
+func (j *Job) Import(ctx context.Context, location string) (r Result, err error) {
+	r.Location = location
+	lister, err := bucket.NewLister(location)
+	if err != nil {
+		return r, err
+	}
+	if r.Versioning, err = lister.Probe(ctx); err != nil {
+		return r, err
+	}
+	if err := j.beginImport(ctx, location); err != nil {
+		return r, err
+	}
+	if _, err := j.fill(ctx, j.Drive, lister, &r); err != nil {
+		return r, err
+	}
+	return r, j.Client.FinishImport(ctx, j.Drive, r.Versioning == bucket.VersionsKept)
+}
+
+// beginImport also accepts an empty drive, which is what a kill right after its creation leaves.
+func (j *Job) beginImport(ctx context.Context, location string) error {
+	err := j.Client.Leader(ctx, 0, meta.CallCreate, &meta.DriveCall{Name: j.Drive}, new(meta.DriveInfo))
+	if err == nil {
+		if err = j.Client.BeginImport(ctx, j.Drive, location); errs.Is(err, errs.Version) {
+			_ = j.deleteDrive(ctx, j.Drive) // the refusal matters more than an empty drive
+		}
+		return err
+	}
+	if !errs.Is(err, errs.Exist) {
+		return err
+	}
+	reply, err := j.Client.Source(ctx, j.Drive, false)
+	if err != nil {
+		return err
+	}
+	exists := errs.E("", errs.Exist, fmt.Sprintf("drive %s already exists", j.Drive), nil).WithHint("choose another name")
+	switch source := reply.Source; {
+	case source == nil:
+		if err = j.Client.BeginImport(ctx, j.Drive, location); errs.Is(err, errs.Exist) {
+			return exists
+		}
+		return err
+	case source.Role == meta.SourceImporting && source.Location == location:
+		return nil
+	case source.Role == meta.SourceImporting:
+		return j.unfinished(source)
+	case source.Role == meta.SourceMirror && source.Location == location && !source.Detached:
+		return exists.WithHint("take the bucket's changes with: agentdrive drive refresh " + j.Drive)
+	}
+	return exists
+}
+
+func (j *Job) unfinished(source *meta.DriveSource) error {
+	return errs.E("", errs.Busy, fmt.Sprintf("the import of %s into drive %s has not finished", source.Location, j.Drive), nil).
+		WithHint("repeat that `agentdrive drive import`, or delete the drive")
+}
+
+// Refresh brings the bucket's changes into a mirror. It collects them in a fork and merges that fork, so mounts see all changes at once.
+func (j *Job) Refresh(ctx context.Context) (r Result, err error) {
+	source, err := j.mirrorSource(ctx)
+	if err != nil {
+		return r, err
+	}
+	if r.Location = source.Location; source.Versioned {
+		r.Versioning = bucket.VersionsKept
+	}
+	lister, err := bucket.NewLister(source.Location)
+	if err != nil {
+		return r, err
+	}
+	if err := j.deleteStagingForks(ctx); err != nil {
+		return r, err
+	}
+	staging := stagingPrefix + strings.ToLower(rand.Text()[:12])
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+		defer cancel()
+		if deleted := j.deleteDrive(ctx, staging); errs.Is(deleted, errs.NotExist) && errs.Is(err, errs.NotExist) {
+			err = errs.E("", errs.Busy, "another refresh of drive "+j.Drive+" has taken over", nil).WithHint("wait for that refresh")
+		}
+	}()
+	if err := j.refreshThrough(ctx, staging, lister, &r); err != nil {
+		return r, err
+	}
+	return r, j.Client.FinishImport(ctx, j.Drive, r.Versioning == bucket.VersionsKept)
+}
+
+func (j *Job) refreshThrough(ctx context.Context, staging string, lister *bucket.Lister, r *Result) error {
+	if _, err := j.Client.Fork(ctx, j.Drive, staging); err != nil {
+		return err
+	}
+	if err := j.Client.BeginImport(ctx, staging, r.Location); err != nil {
+		return err
+	}
+	if changed, err := j.fill(ctx, staging, lister, r); err != nil || !changed {
+		return err
+	}
+	// The bucket's owner may have turned versioning on or off. A refresh without changes does not spend a request on asking.
+	if versioning, err := lister.Probe(ctx); err == nil && versioning != bucket.VersionsDenied {
+		r.Versioning = versioning
+	}
+	return j.Follow(staging, func() error {
+		// Programs that have a replaced file open keep reading the old object, so they are no reason to wait.
+		_, err := j.Client.MergeWith(ctx, staging, meta.MergeCall{Prefer: meta.MergeTheirs, Force: true, Options: &meta.MergeOptions{WholeFiles: true}})
+		return err
+	})
+}
+
+func (j *Job) mirrorSource(ctx context.Context) (*meta.DriveSource, error) {
+	reply, err := j.Client.Source(ctx, j.Drive, false)
+	switch source := reply.Source; {
+	case err != nil:
+		return nil, err
+	case source == nil:
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("drive %s was not imported from a bucket", j.Drive), nil).
+			WithHint("see `agentdrive drive import --help`")
+	case source.Detached:
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("drive %s was detached from %s", j.Drive, source.Location), nil).
+			WithHint("import the bucket again, under another name")
+	case source.Role == meta.SourceImporting:
+		return nil, j.unfinished(source)
+	case source.Role != meta.SourceMirror:
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("drive %s is a fork", j.Drive), nil).
+			WithHint("refresh the imported drive, and then run: agentdrive drive update " + j.Drive)
+	}
+	return reply.Source, nil
+}
+
+// deleteStagingForks deletes the forks of killed refreshes. A refresh that is still running then fails, and changes nothing.
+func (j *Job) deleteStagingForks(ctx context.Context) error {
+	history, err := j.Client.History(ctx, j.Drive, false)
+	if err != nil {
+		return err
+	}
+	for _, fork := range history.Forks {
+		if strings.HasPrefix(fork, stagingPrefix) {
+			if err := j.deleteDrive(ctx, fork); err != nil && !errs.Is(err, errs.NotExist) {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (j *Job) deleteDrive(ctx context.Context, name string) error {
+	return j.Client.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: name}, &meta.Empty{})
+}
+
+// fill makes drive match the bucket, and sets r.Counts. The servers store one batch of changes while the next is listed.
+func (j *Job) fill(ctx context.Context, drive string, lister *bucket.Lister, r *Result) (changed bool, err error) {
+	group, ctx := errgroup.WithContext(ctx)
+	changes := make(chan meta.ObjectChange, meta.MaxObjectsPerCall)
+	c := comparison{leaveOut: j.OnLeftOut, change: func(change meta.ObjectChange) error {
+		changed = true
+		select {
+		case changes <- change:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
+	}}
+	group.Go(func() error { return j.store(ctx, drive, changes) })
+	group.Go(func() error {
+		defer close(changes)
+		_, prefix := bucket.Split(r.Location)
+		objects := j.list(ctx, lister, r.Versioning == bucket.VersionsKept)
+		return c.run(entriesOf(objects, prefix, j.OnLeftOut), j.Client.ListObjects(ctx, drive))
+	})
+	err = group.Wait()
+	r.Counts = c.Counts
+	return changed, err
+}
+
+func (j *Job) list(ctx context.Context, lister *bucket.Lister, versioned bool) iter.Seq2[bucket.Listed, error] {
+	lister.OnRetry = j.OnRetry
+	return func(yield func(bucket.Listed, error) bool) {
+		var listed uint64
+		for object, err := range lister.List(ctx, versioned) {
+			if err == nil {
+				listed++
+				j.OnListed(listed)
+			}
+			// Reading by version needs a permission of its own, and gains nothing if the bucket keeps no versions.
+			if !versioned && object.Version == bucket.NullVersion {
+				object.Version = ""
+			}
+			if !yield(object, err) {
+				return
+			}
+		}
+	}
+}
+
+func (j *Job) store(ctx context.Context, drive string, changes <-chan meta.ObjectChange) error {
+	var batch []meta.ObjectChange
+	for change := range changes {
+		if batch = append(batch, change); len(batch) == meta.MaxObjectsPerCall {
+			if err := j.Client.PutObjects(ctx, drive, batch); err != nil {
+				return err
+			}
+			batch = batch[:0]
+		}
+	}
+	return j.Client.PutObjects(ctx, drive, batch)
+}
