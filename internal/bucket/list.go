@@ -109,7 +109,8 @@ func (l *Lister) objects(ctx context.Context, options minio.ListObjectsOptions) 
 						break
 					}
 				}
-				if mayRedirect = false; !yield(object) || object.Err != nil {
+				mayRedirect = false
+				if !yield(object) || object.Err != nil {
 					return
 				}
 			}

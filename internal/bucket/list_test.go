@@ -38,7 +38,8 @@ func scriptedLister(t *testing.T, script ...scriptedReply) *Lister {
 		fmt.Fprint(w, reply.body)
 	}))
 	t.Cleanup(func() {
-		if server.Close(); len(replies) > 0 {
+		server.Close()
+		if len(replies) > 0 {
 			t.Errorf("%d requests are missing", len(replies))
 		}
 	})
@@ -104,7 +105,8 @@ func TestList(t *testing.T) {
 			var got []string
 			var failure error
 			for object, err := range scriptedLister(t, c.script...).List(t.Context(), c.needVersions) {
-				if failure = err; err == nil {
+				failure = err
+				if err == nil {
 					got = append(got, object.Key+"@"+object.Version+map[bool]string{true: " archived"}[object.Archived])
 				}
 			}

@@ -189,7 +189,8 @@ func (r *importRun) warn(text string) {
 }
 
 func (r *importRun) leaveOut(key, reason string) {
-	if r.result.LeftOutCount++; len(r.result.LeftOut) < maxLeftOutInJSON {
+	r.result.LeftOutCount++
+	if len(r.result.LeftOut) < maxLeftOutInJSON {
 		r.result.LeftOut = append(r.result.LeftOut, leftOutKey{key, reason})
 	}
 	r.note("agentdrive: warning: left out %s: %s", quotePath(key), reason)

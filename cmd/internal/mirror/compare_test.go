@@ -46,7 +46,8 @@ func (d modelDrive) list() iter.Seq2[meta.ObjectFile, error] {
 	for _, key := range slices.Sorted(maps.Keys(d)) {
 		file := meta.ObjectFile{Path: meta.RawPath(strings.TrimSuffix(key, "/")), Mode: meta.ModeDir}
 		if object := d[key]; object != nil {
-			if file.Mode, file.Size = meta.ModeRegular, object.Size; object.Size > 0 {
+			file.Mode, file.Size = meta.ModeRegular, object.Size
+			if object.Size > 0 {
 				file.Object = object
 			}
 		}
@@ -73,7 +74,8 @@ func listing[T any](items []T, err error) iter.Seq2[T, error] {
 func (d modelDrive) contents() map[string]string {
 	contents := map[string]string{}
 	for key, object := range d {
-		if contents[key] = ""; object != nil {
+		contents[key] = ""
+		if object != nil {
 			contents[key] = object.ETag
 		}
 	}

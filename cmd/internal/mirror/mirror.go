@@ -109,7 +109,8 @@ func (j *Job) Refresh(ctx context.Context) (r Result, err error) {
 	if err != nil {
 		return r, err
 	}
-	if r.Location = source.Location; source.Versioned {
+	r.Location = source.Location
+	if source.Versioned {
 		r.Versioning = bucket.VersionsKept
 	}
 	lister, err := bucket.NewLister(source.Location)
