@@ -119,6 +119,10 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	}
 	explaining := time.AfterFunc(time.Second, func() { link.warnIfUnconfirmed(ctx) })
 	c, err := open(ctx, cfg, link, a, previous)
+	if errs.Is(err, errs.ReadOnly) && cfg.Mode != meta.ReadOnly { // the drive mirrors a bucket
+		cfg.Mode, cfg.CreatePath = meta.ReadOnly, false
+		c, err = open(ctx, cfg, link, a, previous)
+	}
 	explaining.Stop()
 	switch {
 	case cfg.Link != nil:
@@ -139,7 +143,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 			return nil, err
 		}
 	}
-	if a.claims.Drive.IsSnapshot() {
+	if a.claims.Drive.IsSnapshot() || previous != nil && previous.ReadOnly {
 		cfg.Mode, cfg.CreatePath = meta.ReadOnly, false
 	}
 	data, err := link.getDataPath(ctx)

@@ -28,6 +28,7 @@ type savedClient struct {
 	Token      string
 	Root       meta.Attr
 	Generation uint64
+	ReadOnly   bool `json:",omitempty"` // the session is, whatever the mount has asked for
 }
 
 // HeldToken returns the token of the session that a previous daemon left at the
@@ -78,7 +79,7 @@ func (r *runner) openJournal(scope *keeper.Scope) (*journal.Contents, error) {
 // save stores the savedClient at the keeper. It is called after Open and, under
 // the runner's lock, when the token or the root changes.
 func (c *Client) save() error {
-	return keeper.Save(c.scope, keptClient, savedClient{Token: c.auth.token, Root: c.Root(), Generation: c.generation})
+	return keeper.Save(c.scope, keptClient, savedClient{Token: c.auth.token, Root: c.Root(), Generation: c.generation, ReadOnly: c.mode == meta.ReadOnly})
 }
 
 // Inherited reports whether Open found a previous daemon's session in Config.Holder.

@@ -92,6 +92,9 @@ func (s *Server) orCold(ctx context.Context, g *chunk.Grant, id chunk.BlockID, l
 
 // readCold reads a range of a cold block and verifies it.
 func (s *Server) readCold(ctx context.Context, b *chunk.ColdBlock, off int, dst []byte) (err error) {
+	if b.Layout.Source != nil {
+		return s.readSource(ctx, b, off, dst)
+	}
 	from := off / chunk.SumStride * chunk.SumStride
 	to := min(chunk.Strides(uint32(off+len(dst)))*chunk.SumStride, int(b.Len))
 	data := dst

@@ -20,6 +20,7 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/chunkserver/chunkrpc"
 	"agentdrive/chunkserver/internal/dataconn"
+	"agentdrive/internal/bucket"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
@@ -39,6 +40,7 @@ type Config struct {
 	ID      chunk.ServerID // of this server; 0 reaches its own shards over the network
 	Locate  Locator        // nil: cold blocks are not served
 	Objects ObjectStore    // default: S3, as the environment describes it
+	Sources SourceReader   // likewise
 
 	// Listed asks the group that has a drive whether it lists this server's copy of a block. Without it,
 	// chunk.Provisional is ignored.
@@ -98,6 +100,9 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
+	if cfg.Sources == nil {
+		cfg.Sources = new(bucket.Reader)
+	}
 	if cfg.Objects == nil {
 		cfg.Objects = &s3.Objects{Log: cfg.Log}
 	}
@@ -127,7 +132,7 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 		chunkrpc.Status: method(s.status), chunkrpc.Pull: method(s.pull), chunkrpc.Health: method(s.health),
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard), chunkrpc.Decrypts: method(s.decrypts),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
-		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects),
+		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects), chunkrpc.CheckSource: method(s.checkSource),
 		chunkrpc.Slices: method(s.slices), chunkrpc.Report: method(s.report), chunkrpc.Owners: method(s.owners),
 	})
 }

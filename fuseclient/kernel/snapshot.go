@@ -19,8 +19,11 @@ func isSnapshot(b Backend) bool {
 	return ok && s.IsSnapshot()
 }
 
-// forBackend returns c with the settings that a snapshot overrides.
+// forBackend returns c with the settings that a snapshot, or the mirror of a bucket, overrides.
 func (c Config) forBackend(b Backend) Config {
+	if session, ok := b.(interface{ Mode() meta.MountMode }); ok && session.Mode() == meta.ReadOnly {
+		c.Mode = meta.ReadOnly
+	}
 	if isSnapshot(b) {
 		// Without FLUSH and RELEASE, only the kernel knows when a lock ends.
 		c.Mode, c.Locks, c.Events = meta.ReadOnly, false, false

@@ -22,9 +22,12 @@ import (
 // checkCold is checkBlock for a block that is erasure coded or in S3.
 func (g *groupChecker) checkCold(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) (lost bool, err error) {
 	var bad []chunk.ServerID
-	if rec.Cold.InS3() {
-		lost = g.objectLost(ctx, id, rec)
-	} else {
+	switch {
+	case rec.Source() != nil:
+		lost = g.objectLost(ctx, id, rec, rec.Source().Location)
+	case rec.Cold.InS3():
+		lost = g.objectLost(ctx, id, rec, rec.Cold.Bucket)
+	default:
 		bad, lost = g.readShards(ctx, id, rec)
 	}
 	if !lost && len(bad) == 0 {
@@ -122,13 +125,14 @@ func (c *checker) askBucket(ctx context.Context, bucket string, n int, request f
 }
 
 // objectLost reads a block from S3, or only its last byte for a quick check. The
-// chunk server verifies what it reads.
-func (g *groupChecker) objectLost(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) bool {
+// chunk server verifies what it reads. A block in a user's bucket has no checksums, so
+// one byte shows all that can be shown: that the imported version is still there.
+func (g *groupChecker) objectLost(ctx context.Context, id chunk.BlockID, rec tree.BlockRec, bucket string) bool {
 	from := uint32(0)
-	if g.Quick {
+	if g.Quick || rec.Source() != nil {
 		from = rec.Len - 1
 	}
-	_, err := g.askBucket(ctx, rec.Cold.Bucket, int(id[0]), func(ctx context.Context, c *chunkclient.Client) error {
+	_, err := g.askBucket(ctx, bucket, int(id[0]), func(ctx context.Context, c *chunkclient.Client) error {
 		_, err := chunk.Get(ctx, c, g.cluster.GroupGrant(g.id, chunk.RightRead), id, from, rec.Len-from)
 		return err
 	})
@@ -219,7 +223,7 @@ func (g *groupChecker) reportLeakedObjects(ctx context.Context, bucket string, a
 // rebuildShard does nothing if the shard is no longer the server's.
 func rebuildShard(ctx context.Context, cluster *snapshot.Cluster, c *chunkclient.Client, a action) error {
 	var reply meta.LocateReply
-	err := cluster.Call(ctx, a.Group, meta.CallLocate, &meta.LocateCall{Group: a.Group, Block: a.Block, Decrypts: true}, &reply)
+	err := cluster.Call(ctx, a.Group, meta.CallLocate, &meta.LocateCall{Group: a.Group, Block: a.Block, Decrypts: true, ReadsSources: true}, &reply)
 	if err != nil || reply.Cold == nil || reply.Cold.Layout.ShardOn(a.Server) < 0 {
 		return err
 	}

@@ -3,7 +3,10 @@ package health
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"time"
 
@@ -91,6 +94,9 @@ func (p *problems) addBuckets(v *View) {
 func (p *problems) addObjects(v *View, g *meta.GroupReply) {
 	buckets := slices.DeleteFunc(bucketsOf(g), func(name string) bool { return name == "" })
 	objects := g.Objects
+	if objects != nil {
+		p.addVanished(objects)
+	}
 	if len(buckets) == 0 && (objects == nil || objects.Lost == 0) {
 		return
 	}
@@ -127,5 +133,30 @@ func (p *problems) addObjects(v *View, g *meta.GroupReply) {
 			"put the objects back or make them readable, or delete or restore the files that `agentdrive fsck` names")
 	} else if !checked {
 		p.add(fmt.Sprintf("the objects of group %d in S3 are being checked", g.Group), waitForRaft)
+	}
+}
+
+// addVanished reports the imported files that give EIO, for each drive.
+func (p *problems) addVanished(objects *meta.ObjectReport) {
+	const shown = 10
+	byDrive := map[string][]meta.VanishedFile{}
+	for _, file := range objects.Vanished {
+		byDrive[file.Drive] = append(byDrive[file.Drive], file)
+	}
+	for _, drive := range slices.Sorted(maps.Keys(byDrive)) {
+		files := byDrive[drive]
+		var names []string
+		for _, file := range files[:min(len(files), shown)] {
+			names = append(names, strconv.Quote("/"+file.Path))
+		}
+		if len(files) > shown || objects.More {
+			names = append(names, "others")
+		}
+		remedy := "run `agentdrive drive refresh " + drive + "`, and `agentdrive drive update` for its forks"
+		if !files[0].Mirror {
+			remedy = "refresh the imported drive and run `agentdrive drive update " + drive + "`, or delete the files"
+		}
+		p.add(fmt.Sprintf("drive %q cannot read %s, because the bucket no longer serves the imported versions (last failure: %s)",
+			drive, strings.Join(names, ", "), objects.Cause), remedy+"; or make those versions readable again")
 	}
 }

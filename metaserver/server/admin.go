@@ -104,6 +104,7 @@ func (s *Server) contentCalls(records *recordService) map[string]rpc.UnaryHandle
 func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandler {
 	settings, tiers := &settingService{replicas: s.replicas}, &tierService{replicas: s.replicas}
 	merges, histories := &mergeService{replicas: s.replicas, snapshots: s.snapshots}, &historyService{s.replicas}
+	mirrors := &mirrorService{replicas: s.replicas}
 	return map[string]rpc.UnaryHandler{
 		meta.CallDrives:           handle(s.drives.list),
 		meta.CallFindDrive:        handle(s.drives.find),
@@ -134,6 +135,13 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallLocate:           handle(tiers.locate),
 		meta.CallClaimBucket:      handle(tiers.claimBucket),
 		meta.CallCheckOwner:       handle(tiers.checkOwner),
+		meta.CallDriveSource:      handle(mirrors.source),
+		meta.CallBeginImport:      handle(mirrors.beginImport),
+		meta.CallFinishImport:     handle(mirrors.finishImport),
+		meta.CallDetach:           handle(mirrors.detach),
+		meta.CallPutObjects:       handle(mirrors.putObjects),
+		meta.CallListObjects:      handle(mirrors.listObjects),
+		meta.CallStatObjects:      handle(mirrors.statObjects),
 		meta.CallCreateSnapshot:   handle(s.snapshots.create),
 		meta.CallDeleteSnapshot:   handle(s.snapshots.delete),
 		meta.CallDriveHistory:     handle(s.snapshots.family),

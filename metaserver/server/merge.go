@@ -93,6 +93,9 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if o.Update {
 		source, target, o.Via = target, source, "update/"+target.Name
 	}
+	if err := h.view(func(v kv.View) error { return state.CheckMirrorMerge(v, &target, source.ID) }); err != nil {
+		return nil, err
+	}
 	o.Fork, o.Target = source.Name, target.Name
 	from := meta.Version{Drive: source.ID}
 	if !q.DryRun {

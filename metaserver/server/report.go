@@ -143,10 +143,35 @@ func fillIncidents(r *meta.GroupReply, v kv.View) error {
 		r.Restoring = restore.Backup
 	}
 	r.RolledBack = rollback.Pending()
-	if n := len(lost.Blocks); r.Objects != nil && n > 0 {
-		r.Objects.Lost, r.Objects.More, r.Objects.Cause = n, n == maintenance.MaxLostObjects, lost.Cause
+	if lostErr == nil && r.Objects != nil && len(lost.Blocks) > 0 {
+		lostErr = fillLostObjects(r.Objects, v, lost)
 	}
 	return errors.Join(restoreErr, rollbackErr, lostErr)
+}
+
+// fillLostObjects counts the lost objects of the S3 tier, and names the files whose objects in users' buckets have vanished.
+func fillLostObjects(r *meta.ObjectReport, v kv.View, lost state.SetLostObjects) error {
+	r.More, r.Cause = len(lost.Blocks) == maintenance.MaxLostObjects, lost.Cause
+	for _, id := range lost.Blocks {
+		rec, ok, err := tree.Block(v, id)
+		if err != nil {
+			return err
+		}
+		if rec.Source() == nil {
+			if ok && rec.Cold != nil { // otherwise the auditor is about to take it off the list
+				r.Lost++
+			}
+			continue
+		}
+		file, err := state.ImportedFile(v, rec.Source())
+		if err != nil {
+			return err
+		}
+		if file != nil && !slices.Contains(r.Vanished, *file) {
+			r.Vanished = append(r.Vanished, *file)
+		}
+	}
+	return nil
 }
 
 func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {

@@ -111,6 +111,9 @@ func (s *tierService) locate(ctx context.Context, q *meta.LocateCall) (*meta.Loc
 	if rec.Cold.Encryption != nil && !q.Decrypts {
 		return nil, errs.E("block.locate", errs.Version, "the block is encrypted; upgrade this chunk server", nil)
 	}
+	if rec.Cold.Source != nil && !q.ReadsSources {
+		return nil, errs.E("block.locate", errs.Version, "the block is in an imported bucket; upgrade this chunk server", nil)
+	}
 	view, err := s.replicas.clusterMap(ctx, &meta.MapCall{})
 	if err != nil {
 		return nil, err

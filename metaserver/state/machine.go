@@ -280,7 +280,7 @@ func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 	if err := dropTiers(tx, &d); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(wipe(tx, keyWriteLogs(d.ID)), wipe(tx, keyPacking(d.ID))); err != nil {
+	if err := cmp.Or(wipe(tx, keyWriteLogs(d.ID)), wipe(tx, keyPacking(d.ID)), wipe(tx, keySource(d.ID))); err != nil {
 		return nil, err
 	}
 	d.Dropped = true

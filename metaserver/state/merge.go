@@ -131,6 +131,9 @@ func (x *BeginMerge) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, err
 	if err := cmp.Or(err, CheckNotMerging(tx, d.ID), checkNoWriteLog(tx, d.ID), checkNoHolder(tx, d.ID, d.Name)); err != nil {
 		return nil, err
 	}
+	if err := CheckMirrorMerge(tx, &d, x.From.Drive); err != nil {
+		return nil, err
+	}
 	m := Merge{BeginMerge: *x}
 	m.FirstGroup, err = d.Space().AllocGroups(tx, tree.PatchGroups)
 	if err == nil {

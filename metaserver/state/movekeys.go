@@ -112,6 +112,9 @@ func checkMovable(v kv.View, members []Member) error {
 		return err
 	}
 	for _, m := range members {
+		if err := checkMirrorMove(v, m.Drive); err != nil {
+			return err
+		}
 		if p := policies[m.Drive]; p.Erasure.Data == 0 && p.Bucket == "" {
 			continue
 		}

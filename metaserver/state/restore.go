@@ -113,7 +113,7 @@ func Restorable(group uint32, key []byte) bool {
 	prefixes := [][]byte{
 		prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer(),
 		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), prefix(spaceLimits), {history.Prefix}, prefix(spaceResidence),
-		keyGivenUp(),
+		keyGivenUp(), keySources(), keyDetaches(),
 	}
 	if group == 0 {
 		prefixes = [][]byte{

@@ -140,6 +140,9 @@ func (x *OpenSession) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, e
 	if d.ID.IsSnapshot() && capa.Mode != meta.ReadOnly {
 		return nil, errReadOnlySnapshot(&d)
 	}
+	if err := checkMirrorSession(tx, &d, capa.Mode); err != nil {
+		return nil, err
+	}
 	if capa.Facts.Expires != 0 && capa.Facts.Expires*1e9 < st.Now {
 		return nil, errs.E("session.open", errs.Refused, "the capability has expired", nil)
 	}

@@ -100,7 +100,11 @@ func (s Space) PlanCompaction(v kv.View, ino meta.Ino, from, to uint64, policyOf
 				return p, err
 			}
 		}
-		if rec := p.Blocks[e.Block]; sharing == layers.Pinned || rec.Live > uint64(rec.Len) {
+		rec := p.Blocks[e.Block]
+		if rec.Source() != nil { // it takes no space here, and a copy would no longer name its object
+			continue
+		}
+		if sharing == layers.Pinned || rec.Live > uint64(rec.Len) {
 			shared[e.Off] = true
 		} else {
 			total += uint64(e.Len)

@@ -154,12 +154,17 @@ func liveInS3(rec *tree.BlockRec) bool {
 	return rec.State == tree.BlockLive && rec.Cold != nil && rec.Cold.InS3()
 }
 
+// record reads a block's record. A block in a user's bucket counts as in S3 only while a drive has its
+// file: after a refresh, it is normal that old states of the drive keep versions which the bucket has dropped.
 func (r *objectRound) record(id chunk.BlockID) (rec tree.BlockRec, inS3 bool, err error) {
+	var file *meta.VanishedFile
 	err = r.via.m.Read(func(v kv.View) (err error) {
-		rec, _, err = tree.Block(v, id)
+		if rec, _, err = tree.Block(v, id); err == nil && rec.Source() != nil {
+			file, err = state.ImportedFile(v, rec.Source())
+		}
 		return err
 	})
-	return rec, liveInS3(&rec), err
+	return rec, file != nil || liveInS3(&rec), err
 }
 
 func (r *objectRound) read(ctx context.Context, id chunk.BlockID, rec tree.BlockRec) error {
@@ -180,6 +185,9 @@ func (r *objectRound) add(ctx context.Context, id chunk.BlockID) error {
 		return nil
 	}
 	if !errs.Is(failure, errs.Corrupt) {
+		if rec.Source() != nil {
+			return nil // an outage; the next failed read makes the block a suspect again
+		}
 		// Such as a denial for this object's encryption key. The second read tells
 		// that from an outage that has just ended.
 		err := r.via.call(ctx, func(ctx context.Context, _ chunk.ServerID, c *chunkclient.Client) error {

@@ -85,10 +85,11 @@ func (m *Worker) repairShards(ctx context.Context, target chunk.ServerID, due []
 
 // coldPlanner decides where cold blocks belong under one cluster map.
 type coldPlanner struct {
-	view    *meta.MapReply
-	drives  map[meta.LayerID]state.TieredDrive
-	now     time.Time
-	servers map[shardGroup][]chunk.ServerID
+	view     *meta.MapReply
+	drives   map[meta.LayerID]state.TieredDrive
+	detached map[meta.DriveID]bool // mirrors
+	now      time.Time
+	servers  map[shardGroup][]chunk.ServerID
 }
 
 type shardGroup struct {
@@ -97,12 +98,20 @@ type shardGroup struct {
 }
 
 func (m *Worker) newColdPlanner() (*coldPlanner, error) {
-	drives, err := m.TieredDrives()
-	return &coldPlanner{&m.Map, drives, m.Clock.Now(), map[shardGroup][]chunk.ServerID{}}, err
+	p := &coldPlanner{view: &m.Map, now: m.Clock.Now(), servers: map[shardGroup][]chunk.ServerID{}}
+	return p, m.Read(func(v kv.View) (err error) {
+		if p.drives, err = state.TieredDrives(v); err == nil {
+			p.detached, err = state.DetachedMirrors(v)
+		}
+		return err
+	})
 }
 
 // thaws reports whether a cold block is to get plain copies again.
 func (p *coldPlanner) thaws(rec *tree.BlockRec) bool {
+	if source := rec.Source(); source != nil {
+		return p.detached[meta.DriveID(source.Mirror)]
+	}
 	d, ok := p.drives[rec.Layer]
 	return ok && targetForm(d.Policy, rec, p.now) == meta.Form{}
 }

@@ -53,6 +53,24 @@ func (m *Worker) checkBucket(ctx context.Context, servers []chunk.ServerID, buck
 	return results
 }
 
+// CheckSource makes sure that the chunk servers which answer can read an object in a user's bucket.
+func (m *Worker) CheckSource(ctx context.Context, source chunk.Source) error {
+	block := chunk.ColdBlock{Group: m.ID, Len: 1, Layout: chunk.Layout{Source: &source}}
+	for id := range m.Probe(ctx) {
+		err := m.call(ctx, id, callTimeout/2, func(ctx context.Context, c *chunkclient.Client) error {
+			return c.CheckSource(ctx, m.Grant(chunk.RightRead), block)
+		})
+		if errs.Is(err, errs.Unsupported) {
+			return errs.E("", errs.Version, meta.ChunkRef(id).String()+" is too old for imported buckets", nil).WithHint("upgrade all chunk servers first")
+		} else if err != nil {
+			return errs.E("", errs.Refused, fmt.Sprintf("%s cannot read %s", meta.ChunkRef(id), source.Location), err).
+				WithHint("start every chunk server with an AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL " +
+					"that allow s3:GetObject and s3:GetObjectVersion there")
+		}
+	}
+	return nil
+}
+
 // CheckServers makes sure that all chunk servers in use can serve cold blocks, also
 // from the bucket if there is one. Its errors are never errs.Unavailable, which the
 // caller would retry.

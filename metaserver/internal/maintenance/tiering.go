@@ -153,7 +153,7 @@ type candidate struct {
 }
 
 // scanTiered calls fn for each page of the live blocks of some drives, with their
-// target forms. No view is open during the call.
+// target forms. It leaves out the blocks in users' buckets. No view is open during the call.
 func (m *Worker) scanTiered(ctx context.Context, drives map[meta.LayerID]state.TieredDrive, after chunk.BlockID, fn func([]candidate) error) error {
 	if len(drives) == 0 {
 		return ctx.Err()
@@ -162,7 +162,7 @@ func (m *Worker) scanTiered(ctx context.Context, drives map[meta.LayerID]state.T
 		var page []candidate
 		now := m.Clock.Now()
 		for _, b := range blocks {
-			if d, ok := drives[b.Rec.Layer]; ok {
+			if d, ok := drives[b.Rec.Layer]; ok && b.Rec.Source() == nil {
 				page = append(page, candidate{b.ID, b.Rec, targetForm(d.Policy, &b.Rec, now)})
 			}
 		}
