@@ -5,6 +5,7 @@ package s3
 import (
 	"cmp"
 	"fmt"
+	"net/http"
 	"net/url"
 	"os"
 	"path"
@@ -27,6 +28,15 @@ func Region() string { return cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEF
 
 // NewClientIn is NewClient for a given region. Without a region, the client asks each bucket for its own.
 func NewClientIn(region string, attempts int) (*minio.Client, error) {
+	return newClient(region, attempts, func(t http.RoundTripper) http.RoundTripper { return t })
+}
+
+// NewClientWith is NewClient, but sends the signed requests through the transport that wrap returns.
+func NewClientWith(attempts int, wrap func(http.RoundTripper) http.RoundTripper) (*minio.Client, error) {
+	return newClient(Region(), attempts, wrap)
+}
+
+func newClient(region string, attempts int, wrap func(http.RoundTripper) http.RoundTripper) (*minio.Client, error) {
 	address := cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
 	if !strings.Contains(address, "://") {
 		address = "https://" + address
@@ -46,7 +56,7 @@ func NewClientIn(region string, attempts int) (*minio.Client, error) {
 		return nil, err
 	}
 	return minio.New(endpoint.Host, &minio.Options{
-		Creds: keys, Secure: endpoint.Scheme == "https", MaxRetries: attempts, Transport: transport, Region: region,
+		Creds: keys, Secure: endpoint.Scheme == "https", MaxRetries: attempts, Transport: wrap(transport), Region: region,
 	})
 }
 

@@ -8,7 +8,7 @@ func buildSections(in *Input) []section {
 	return []section{
 		{"Account", loginCommands(in)},
 		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), topCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
-		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in), driveImportCommands(in), []*Command{s3KeyCommand(in)},
+		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in), driveImportCommands(in), []*Command{drivePushCommand(in), s3KeyCommand(in)},
 			tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
 		{
 			"Mounts", []*Command{

@@ -198,3 +198,23 @@ func TestPureCores(t *testing.T) {
 		})
 	}
 }
+
+// Only package push can write to a user's bucket, so no server, and no other command, may reach that package.
+func TestOnlyPushCommandImportsPush(t *testing.T) {
+	const push, command = "cmd/internal/push", "cmd/internal/cli/drive_push.go"
+	found := false
+	for _, s := range sources(t) {
+		for _, imp := range s.imports() {
+			if imp != module+"/"+push {
+				continue
+			}
+			found = true
+			if s.path != command {
+				t.Errorf("%s imports %s, which only %s may", s.path, push, command)
+			}
+		}
+	}
+	if !found {
+		t.Errorf("nothing imports %s", push)
+	}
+}

@@ -1,0 +1,110 @@
+//go:build long
+
+package clients
+
+import (
+	"crypto/rand"
+	"io/fs"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/credentials"
+
+	"agentdrive/bench/cluster"
+)
+
+// startDatasetBucket runs MinIO on loopback, with the versioned bucket "datasets", and points the environment at it.
+func startDatasetBucket(t *testing.T, c *cluster.Cluster, password string) *minio.Client {
+	const address, user = "127.0.0.1:19000", "tester"
+	dir := t.TempDir()
+	server := exec.Command("minio", "server", "--quiet", "--address", address, "--certs-dir", dir+"/certs", dir+"/data")
+	server.Env = []string{"HOME=" + dir, "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + password, "MINIO_BROWSER=off", "MINIO_UPDATE=off"}
+	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	must(t, server.Start())
+	t.Cleanup(func() { _, _ = server.Process.Kill(), server.Wait() })
+	s3, err := minio.New(address, &minio.Options{Creds: credentials.NewStaticV4(user, password, "")})
+	must(t, err)
+	c.Eventually("MinIO", func() bool { return s3.MakeBucket(t.Context(), "datasets", minio.MakeBucketOptions{}) == nil })
+	must(t, s3.EnableVersioning(t.Context(), "datasets"))
+	for name, value := range map[string]string{
+		"AWS_ENDPOINT_URL_S3": "http://" + address, "AWS_ACCESS_KEY_ID": user, "AWS_SECRET_ACCESS_KEY": password,
+		"AWS_SESSION_TOKEN": "", "AWS_SHARED_CREDENTIALS_FILE": dir + "/none", "AWS_CONFIG_FILE": dir + "/none",
+	} {
+		t.Setenv(name, value)
+	}
+	return s3
+}
+
+// The example of docs/guide/buckets.md: two sandboxes fork an imported Parquet dataset, read it with
+// pyarrow and write a result each. One result is pushed.
+func TestSandboxesForkBucket(t *testing.T) {
+	if why := cluster.Unfit(); why != "" {
+		t.Skip(why)
+	}
+	need(t, "minio")
+	script := pythonWith(t, "testdata/pyarrow")
+	onHost := func(args ...string) string {
+		t.Helper()
+		r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, nil, args...)
+		if r.Code != 0 {
+			t.Fatal(r)
+		}
+		return strings.TrimSpace(r.Stdout)
+	}
+	bin, err := cluster.Build(t.TempDir())
+	must(t, err)
+	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
+	password, local := rand.Text(), t.TempDir()
+	s3 := startDatasetBucket(t, c, password)
+	onHost(append(script, "generate", local)...)
+	var keys []string
+	must(t, fs.WalkDir(os.DirFS(local), ".", func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && !entry.IsDir() {
+			keys = append(keys, "taxi/"+name)
+			_, err = s3.FPutObject(t.Context(), "datasets", "taxi/"+name, filepath.Join(local, name), minio.PutObjectOptions{})
+		}
+		return err
+	}))
+	images(t, bin, c.Data)
+	c.Up()
+	c.WaitFor("healthy")
+	do(t, c, "drive", "create", "tools")
+	onHost("cp", "-r", filepath.Join(script[0], "../../lib/python3.11/site-packages/pyarrow"), script[1], c.Mount("tools", "tools"))
+
+	do(t, c, "drive", "import", "data", "s3://datasets/taxi")
+	const sums, maxima = "59999700000 59999900000 60000100000", "599997 599998 599999"
+	for _, agent := range []struct{ name, function, want string }{{"red", "sum", sums}, {"green", "max", maxima}} {
+		do(t, c, "sandbox", "create", agent.name, "--memory", "1024", "--drive", "tools=/tools", "--drive-fork", "data=/data")
+		wantOutput(t, c, agent.name, "python3 /tools/main.py aggregate /data "+agent.function, agent.want)
+		if strings.Contains(do(t, c, "sandbox", "exec", agent.name, "env"), password) {
+			t.Errorf("sandbox %s has the bucket's credentials", agent.name)
+		}
+	}
+
+	do(t, c, "drive", "push", "data-red", "--path", "/results")
+	const result = "results/fares.parquet"
+	must(t, s3.FGetObject(t.Context(), "datasets", "taxi/"+result, filepath.Join(local, result), minio.GetObjectOptions{}))
+	if got := onHost(append(script, "show", local)...); got != sums {
+		t.Errorf("the pushed result is %q, want %q", got, sums)
+	}
+	refuses(t, c, "the push has conflicts", "drive", "push", "data-green")
+	var versions []string
+	for object := range s3.ListObjectsIter(t.Context(), "datasets", minio.ListObjectsOptions{Recursive: true, WithVersions: true}) {
+		must(t, object.Err)
+		versions = append(versions, object.Key)
+	}
+	if want := append([]string{"taxi/" + result}, keys...); !slices.Equal(versions, want) {
+		t.Errorf("the bucket has the versions %q, want %q", versions, want)
+	}
+
+	do(t, c, "drive", "refresh", "data")
+	do(t, c, "drive", "update", "data-red")
+	do(t, c, "drive", "update", "data-green", "--theirs")
+	wantOutput(t, c, "green", "python3 /tools/main.py show /data", sums)
+}

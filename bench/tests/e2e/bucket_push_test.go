@@ -1,0 +1,311 @@
+//go:build long
+
+package e2e
+
+import (
+	"fmt"
+	"maps"
+	"net/http"
+	"slices"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+
+	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/signer"
+
+	"agentdrive/bench/cluster"
+)
+
+// pushCase is a bucket whose prefix "set" was imported, with a mounted fork.
+type pushCase struct {
+	t         *testing.T
+	c         *cluster.Cluster
+	b         userBucket
+	proxy     *s3Proxy
+	fork, dir string
+}
+
+func TestPush(t *testing.T) {
+	fit(t)
+	s3, proxy := startMinIO(t), startS3Proxy(t)
+	c := start(t, 1)
+	run := func(name string, versioned bool, test func(*pushCase)) {
+		t.Run(name, func(t *testing.T) {
+			defer proxy.intercept(nil)
+			p := &pushCase{t: t, c: c, b: s3.newBucket(t, name, versioned), proxy: proxy, fork: name + "-try"}
+			for key, content := range importedObjects() {
+				p.b.put(t, "set/"+key, content)
+			}
+			c.Do("drive", "import", name, p.b.url("set"))
+			c.Do("drive", "fork", name, p.fork)
+			p.dir = c.Mount(p.fork, p.fork)
+			test(p)
+		})
+	}
+	for suffix, versioned := range map[string]bool{"-plain": false, "-versioned": true} {
+		run("repeated"+suffix, versioned, pushRepeatedly)
+		run("conflicts"+suffix, versioned, pushConflicts)
+		run("failures"+suffix, versioned, pushThroughFailures)
+	}
+	run("renames", true, pushRenames)
+	run("losses", false, pushLosesNothing)
+	run("unsupported", true, pushUnsupported)
+	run("careless", false, pushToCarelessStore)
+	wantFailure(t, c.Run("drive", "push", "demo"), "has no bucket behind it")
+	wantFailure(t, c.Run("drive", "push", "renames"), "push one of its forks")
+	c.Do("drive", "fork", "renames-try", "grandchild")
+	wantFailure(t, c.Run("drive", "push", "grandchild"), "push renames-try")
+	c.Do("fsck")
+}
+
+func importedObjects() map[string]string {
+	return map[string]string{"a": "first", "b": "second", "dir/c": "third", "empty": "", "folder/": ""}
+}
+
+func (p *pushCase) sh(script string) { p.t.Helper(); must(p.t, p.dir, "sh", "-ec", script) }
+
+func (p *pushCase) run(flags ...string) cluster.Result {
+	return p.c.Run(append([]string{"drive", "push", p.fork}, flags...)...)
+}
+
+// push wants success, and these lines before the summary.
+func (p *pushCase) push(lines string, flags ...string) {
+	p.t.Helper()
+	r := p.run(flags...)
+	if summary, ok := strings.CutPrefix(r.Stdout, lines); r.Code != 0 || !ok || strings.Count(summary, "\n") != 1 {
+		p.t.Fatalf("want the lines %q: %v", lines, r)
+	}
+}
+
+// fails wants a failure with text in its output.
+func (p *pushCase) fails(text string, flags ...string) {
+	p.t.Helper()
+	if r := p.run(flags...); r.Code <= 0 || !strings.Contains(r.Stdout+r.Stderr, text) {
+		p.t.Fatalf("want a failure with %q: %v", text, r)
+	}
+}
+
+// wantObjects compares the whole bucket with the imported objects, apart from those that are changed or deleted.
+func (p *pushCase) wantObjects(changed map[string]string, deleted ...string) {
+	p.t.Helper()
+	want, got := importedObjects(), map[string]string{}
+	maps.Copy(want, changed)
+	maps.DeleteFunc(want, func(key, _ string) bool { return slices.Contains(deleted, key) })
+	for _, key := range p.b.keys(p.t) {
+		got[strings.TrimPrefix(key, "set/")] = p.b.get(p.t, key)
+	}
+	if !maps.Equal(got, want) {
+		p.t.Fatalf("the bucket has\n%.40q\nwant\n%.40q", got, want)
+	}
+}
+
+func (p *pushCase) wantOnlyReads() {
+	p.t.Helper()
+	for _, request := range p.proxy.takeRequests() {
+		if !strings.HasPrefix(request, "GET ") && !strings.HasPrefix(request, "HEAD ") {
+			p.t.Errorf("the push has sent %s", request)
+		}
+	}
+}
+
+func (p *pushCase) refreshAndUpdate(flags ...string) {
+	p.t.Helper()
+	p.c.Do("drive", "refresh", p.b.name)
+	p.c.Do(append([]string{"drive", "update", p.fork}, flags...)...)
+}
+
+// once runs do before the first request that has this method, and text in its URL.
+func (p *pushCase) once(method, text string, do func()) {
+	var once sync.Once
+	p.proxy.intercept(func(r *http.Request) {
+		if r.Method == method && strings.Contains(r.URL.RequestURI(), text) {
+			once.Do(do)
+		}
+	})
+}
+
+// twoParts is large enough for a multipart upload.
+var twoParts = strings.Repeat("0123456789abcdef!", 1<<20)
+
+func pushRepeatedly(p *pushCase) {
+	const odd = "new/odd é+%20 &?#.json"
+	p.push("")
+	p.sh(`printf FIRST >a; printf full >empty; printf second >b; : >zero`)
+	write(p.t, p.dir+"/"+odd, "{}")
+	write(p.t, p.dir+"/large", twoParts)
+	const lines = "M /a\nM /empty\nA /large\nA /" + odd + "\nA /zero\n"
+	p.proxy.takeRequests()
+	p.push(lines, "--dry-run")
+	p.wantOnlyReads()
+	p.push("A /"+odd+"\n", "--path", "/new")
+	// What the fork writes during a push is left for the next push.
+	p.once("HEAD", "/set/a", func() { write(p.t, p.dir+"/a", "later"); write(p.t, p.dir+"/large", twoParts+"more") })
+	p.push("M /a\nM /empty\nA /large\nA /zero\n")
+	want := map[string]string{"a": "FIRST", "empty": "full", "large": twoParts, odd: "{}", "zero": ""}
+	p.wantObjects(want)
+	if info, err := p.b.StatObject(p.t.Context(), p.b.name, "set/"+odd, minio.StatObjectOptions{}); err != nil || info.ContentType != "application/json" {
+		p.t.Errorf("content type %q, %v", info.ContentType, err)
+	}
+	p.push("M /a\nM /large\n")
+	want["a"], want["large"] = "later", twoParts+"more"
+	p.proxy.takeRequests()
+	p.push("")
+	p.wantOnlyReads()
+
+	p.b.put(p.t, "set/theirs", "x")
+	p.refreshAndUpdate()
+	p.push("")
+	p.sh(`printf again >a; printf ours >theirs`)
+	p.push("M /a\nM /theirs\n")
+	want["a"], want["theirs"] = "again", "ours"
+	p.wantObjects(want)
+	if list := p.c.Do("drive", "snapshots", p.fork); strings.Count(list, "push-") != 1 {
+		p.t.Errorf("want only the snapshot of the last push:\n%s", list)
+	}
+	if n := len(slices.Collect(p.b.ListObjectsIter(p.t.Context(), p.b.name, minio.ListObjectsOptions{Prefix: "set/.agentdrive", WithVersions: true}))); n > 0 {
+		p.t.Errorf("%d versions of the probe remain", n)
+	}
+}
+
+func pushConflicts(p *pushCase) {
+	p.sh(`for f in a b new same harmless; do printf ours >$f; done; rm dir/c`)
+	theirs := map[string]string{"a": "them", "new": "them", "same": "ours", "dir/c": "them"}
+	for key, content := range theirs {
+		p.b.put(p.t, "set/"+key, content)
+	}
+	p.b.remove(p.t, "set/b")
+	p.proxy.takeRequests()
+	p.fails(`conflict: /a (changed in the bucket and in the fork)
+conflict: /b (deleted in the bucket, changed in the fork)
+conflict: /dir/c (changed in the bucket, removed in the fork)
+conflict: /new (added in the bucket and in the fork)
+`, "--delete")
+	p.wantOnlyReads()
+	p.refreshAndUpdate("--ours")
+	p.push("M /a\nA /b\nkept: /dir/c (removed in the fork; --delete deletes the object)\nA /harmless\nM /new\n")
+
+	// A program that keeps the metadata of an object while it changes the content.
+	info, err := p.b.StatObject(p.t.Context(), p.b.name, "set/a", minio.StatObjectOptions{})
+	noError(p.t, err)
+	_, err = p.b.PutObject(p.t.Context(), p.b.name, "set/a", strings.NewReader("edit"), 4, minio.PutObjectOptions{UserMetadata: info.UserMetadata})
+	noError(p.t, err)
+	p.fails("conflict: /a ")
+
+	// Changes between the comparison and the write.
+	for _, race := range []struct{ name, content, method, url string }{
+		{"b", "again", "PUT", "/set/b"}, {"small", "ours", "PUT", "/set/small"}, {"large", twoParts, "POST", "/set/large?uploadId"},
+	} {
+		write(p.t, p.dir+"/"+race.name, race.content)
+		p.once(race.method, race.url, func() { p.b.put(p.t, "set/"+race.name, "raced") })
+		p.fails("conflict: /"+race.name, "--path", race.name)
+	}
+	p.wantObjects(map[string]string{
+		"a": "edit", "b": "raced", "small": "raced", "large": "raced", "new": "ours", "same": "ours", "harmless": "ours", "dir/c": "them",
+	})
+	for upload := range p.b.ListIncompleteUploads(p.t.Context(), p.b.name, "set/large", true) {
+		p.t.Errorf("an upload was not aborted: %+v", upload)
+	}
+}
+
+func pushThroughFailures(p *pushCase) {
+	want := map[string]string{"large": twoParts}
+	for i := range 90 {
+		want[fmt.Sprintf("out/%02d", i)] = fmt.Sprint("result ", i)
+	}
+	for name, content := range want {
+		write(p.t, p.dir+"/"+name, content)
+	}
+	pid := make(chan int, 1)
+	killed := make(chan int)
+	p.once("PUT", "/set/out/40", func() {
+		pid := <-pid
+		_ = syscall.Kill(pid, syscall.SIGKILL)
+		killed <- pid
+	})
+	pid <- p.c.Spawn(p.fork, "drive", "push", p.fork, "--data", p.c.Data)
+	p.c.Gone(<-killed)
+	want["out/00"] = "edited after the kill"
+	write(p.t, p.dir+"/out/00", want["out/00"])
+
+	p.once("PUT", "/set/out/80", p.b.stop)
+	p.fails("repeat the command")
+	p.b.start()
+	if r := p.run(); r.Code != 0 || strings.Contains(r.Stdout, "/out/10") || !strings.Contains(r.Stdout, "A /out/80") {
+		p.t.Fatalf("want only the remaining files: %v", r)
+	}
+	p.wantObjects(want)
+}
+
+func pushRenames(p *pushCase) {
+	p.c.Do("drive", "snapshot", p.fork, "start")
+	p.sh(`mv a x; mv b a; mv x b; mv dir moved; rmdir folder; printf temporary >new`)
+	const kept = " (removed in the fork; --delete deletes the object)\n"
+	p.push("M /a\nM /b\nkept: /dir/c" + kept + "kept: /folder/" + kept + "A /moved/c\nA /new\n")
+	want := map[string]string{"a": "second", "b": "first", "moved/c": "third", "new": "temporary"}
+	p.wantObjects(want)
+
+	// The fork no longer differs from its base in /new, and later pushes must still remember the object.
+	p.sh(`rm new; printf other >other`)
+	p.push("kept: /dir/c" + kept + "kept: /folder/" + kept + "kept: /new" + kept + "A /other\n")
+	p.push("D /dir/c\nD /folder/\nD /new\n", "--delete")
+	want["other"] = "other"
+	p.wantObjects(want, "dir/c", "folder/", "new")
+
+	p.c.Do("drive", "rollback", p.fork, "--at", "start")
+	p.fails("conflict: /dir/c (deleted in the bucket, and back in the fork", "--delete")
+	p.sh(`printf third >dir/c`)
+	p.push("M /a\nM /b\nA /dir/c\nD /moved/c\nD /other\n", "--delete")
+	p.wantObjects(nil, "folder/")
+
+	p.sh(`rm -r a dir; mkdir a; printf below >a/x; printf file >dir`)
+	p.fails("refused: /a/x (the bucket would have a file and a directory of one name")
+	p.push("D /a\nA /a/x\nA /dir\nD /dir/c\n", "--delete")
+	p.wantObjects(map[string]string{"a/x": "below", "dir": "file"}, "a", "dir/c", "folder/")
+}
+
+// Without versions, the only copy of a renamed or partly written file is the object with its old name.
+func pushLosesNothing(p *pushCase) {
+	p.sh(`mv a a.old; printf new >a; printf ' line' >>b`)
+	p.fails(`refused: /a (the bucket keeps no versions, and "/a.old" still reads from this object`, "--path", "/a")
+	p.fails(`refused: /b (`)
+	p.wantObjects(nil)
+	p.sh(`for f in a.old b; do cat $f >copy; mv copy $f; done`)
+	p.push("M /a\nA /a.old\nM /b\n")
+	p.refreshAndUpdate()
+	p.sh(`test "$(cat a a.old b)" = "newfirstsecond line"; rm dir/c`)
+	p.fails("ignores the conditions of deletions", "--delete") // as MinIO does
+	p.wantObjects(map[string]string{"a": "new", "a.old": "first", "b": "second line"})
+}
+
+func pushUnsupported(p *pushCase) {
+	p.sh(`ln -sf a b; mkfifo pipe; mkdir -p deep/hollow; chmod 600 a; printf run >tool; chmod +x tool; ln dir/c hard`)
+	write(p.t, p.dir+"/bad\xff", "")
+	p.fails(`refused: "/bad\xff" (a key must be UTF-8)`)
+	p.wantObjects(nil)
+	p.push(`A /hard
+A /tool
+not stored: /a (S3 cannot hold modes, owners and extended attributes)
+not stored: /b (S3 has no symbolic links)
+not stored: /deep/hollow/ (S3 has no empty directories)
+not stored: /pipe (S3 has no pipes, sockets or devices)
+not stored: /tool (S3 holds the content, but not the permission to execute it)
+`, "--delete", "--exclude", "bad*")
+	p.wantObjects(map[string]string{"hard": "third", "tool": "run"})
+}
+
+func pushToCarelessStore(p *pushCase) {
+	p.sh(`printf new >a`)
+	write(p.t, p.dir+"/large", twoParts)
+	for _, ignored := range [][2]string{{"PUT", "If-Match"}, {"PUT", "If-None-Match"}, {"POST", "If-Match"}, {"POST", "If-None-Match"}} {
+		p.proxy.intercept(func(r *http.Request) {
+			if r.Method == ignored[0] && r.Header.Get(ignored[1]) != "" {
+				r.Header.Del(ignored[1])
+				*r = *signer.SignV4(*r, minioUser, minioPassword, "", "us-east-1")
+			}
+		})
+		p.fails("ignores the conditions of uploads")
+		p.wantObjects(nil)
+	}
+}

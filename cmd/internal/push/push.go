@@ -1,0 +1,254 @@
+// Package push uploads the changes of a fork to the bucket from which its parent was imported.
+// No other package can write to a user's bucket, and only the command line imports this package.
+//
+// A push reads a snapshot of the fork, so programs can go on writing. It first compares each changed
+// path with its object, and writes only if there is no conflict. Each write names the ETag that the
+// comparison saw, so a change that somebody makes in between is a conflict too.
+//
+// A fork's base moves only with an update, so a second push lists the first push's changes again.
+// Two records tell it what the earlier pushes did:
+//
+//   - Each uploaded object carries a mark of the fork (content.go). A later push may replace such an object.
+//   - The snapshot of a push stays. The difference from that snapshot shows the changes that the fork has
+//     taken back since, such as a new file that was pushed and then removed.
+package push
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"sync/atomic"
+
+	"golang.org/x/sync/errgroup"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+// parallelFiles is how many files are compared or uploaded at once.
+const parallelFiles = 16
+
+// Files reads the files of a snapshot.
+type Files interface {
+	// Open returns size bytes of a regular file, from offset on.
+	Open(ctx context.Context, path string, offset, size int64) (io.ReadCloser, error)
+}
+
+// Job describes a push.
+type Job struct {
+	Meta *metaclient.Client
+	Fork string
+	// Filter selects the changes by its Path, Exclude and Gitignore.
+	Filter meta.DiffCall
+	Delete bool
+	DryRun bool
+	// WithFiles calls use with the files of DRIVE@SNAPSHOT.
+	WithFiles func(ctx context.Context, snapshot string, use func(Files) error) error
+	// Progress is updated while the push runs.
+	Progress Progress
+}
+
+// Progress counts the work of a push. Safe for concurrent use.
+type Progress struct {
+	Paths, Compared    atomic.Int64
+	BytesRead          atomic.Int64 // for comparisons
+	Writes, Written    atomic.Int64 // uploads and deletions
+	Bytes, BytesStored atomic.Int64
+}
+
+// Action is what a push does with a path.
+type Action string
+
+// Actions.
+const (
+	Create   Action = "create"
+	Replace  Action = "replace"
+	Delete   Action = "delete"
+	Keep     Action = "keep"     // the fork has removed the file, but Job.Delete is not set
+	Skip     Action = "skip"     // S3 cannot hold the change
+	Conflict Action = "conflict" // somebody else has changed the object
+	Refuse   Action = "refuse"   // the file cannot be uploaded as it is
+
+	unchanged Action = "" // the bucket needs no change
+)
+
+func (a Action) writes() bool { return a == Create || a == Replace || a == Delete }
+
+// Change is one line of a push's report. A path can have a Skip beside another change.
+type Change struct {
+	Action Action `json:"action"`
+	Path   string `json:"path"`
+	Size   uint64 `json:"size,omitempty"`
+	Reason string `json:"reason,omitempty"`
+	// Done says that the object was created, replaced or deleted.
+	Done bool `json:"done"`
+}
+
+// Result says what a push has done, or would do.
+type Result struct {
+	Location string   `json:"location"`
+	Changes  []Change `json:"changes"`
+	Warnings []string `json:"warnings,omitempty"`
+}
+
+// pusher is one run of a Job.
+type pusher struct {
+	*Job
+	source    meta.DriveSource
+	parent    string
+	bucket    *writer
+	files     Files
+	snapshots snapshots
+	forkID    string // unique among all clusters
+	entries   []*entry
+	skipped   []Change
+	// hasWritten is set before the first write to one of the entries' objects.
+	hasWritten bool
+}
+
+// Run pushes the fork. Conflicts and refused files are in the result, and are no error.
+// After an error, the result tells what was done until then.
+func (j *Job) Run(ctx context.Context) (Result, error) {
+	p := &pusher{Job: j}
+	err := p.open(ctx)
+	if err != nil {
+		return Result{}, err
+	}
+	if err = p.listChanges(ctx); err == nil && len(p.entries) > 0 {
+		err = j.WithFiles(ctx, p.snapshots.currentVersion(), func(files Files) error {
+			p.files = files
+			return p.compareAndWrite(ctx)
+		})
+	}
+	r := Result{Location: p.source.Location, Changes: []Change{}, Warnings: p.bucket.warnings}
+	if cleanErr := p.deleteUnneededSnapshots(ctx, err == nil); cleanErr != nil {
+		r.Warnings = append(r.Warnings, fmt.Sprintf("cannot delete a snapshot that the push no longer needs: %v", cleanErr))
+	}
+	for _, e := range p.entries {
+		if e.action != unchanged && (err == nil || e.done) {
+			r.Changes = append(r.Changes, Change{e.action, "/" + e.path, e.size, e.reason, e.done})
+		}
+	}
+	r.Changes = append(r.Changes, p.skipped...)
+	return r, err
+}
+
+// open checks that the drive can be pushed, and connects to its bucket.
+func (p *pusher) open(ctx context.Context) error {
+	reply, err := p.Meta.Source(ctx, p.Fork, false)
+	if err != nil {
+		return err
+	}
+	history, err := p.Meta.History(ctx, p.Fork, false)
+	if err != nil {
+		return err
+	}
+	refuse := func(problem, hint string) error {
+		return errs.E("", errs.Invalid, fmt.Sprintf("drive %s %s", p.Fork, problem), nil).WithHint(hint)
+	}
+	switch source := reply.Source; {
+	case source == nil:
+		return refuse("has no bucket behind it", "push a fork of a drive that `agentdrive drive import` has made")
+	case source.Detached:
+		return refuse("was detached from "+source.Location, "import the bucket again, and copy the files to a fork of the new drive")
+	case source.Role != meta.SourceFork || len(history.Ancestors) == 0:
+		return refuse("mirrors "+source.Location+", and has no changes of its own", "push one of its forks")
+	case history.Ancestors[0].ID != source.Mirror:
+		return refuse("is a fork of the fork "+history.Ancestors[0].Drive, "merge it with `agentdrive drive merge`, and push "+history.Ancestors[0].Drive)
+	case history.Ancestors[0].Deleted:
+		return refuse("has lost its parent "+history.Ancestors[0].Drive, "import the bucket again, and copy the files to a fork of the new drive")
+	}
+	p.source, p.parent = *reply.Source, history.Ancestors[0].Drive
+	p.snapshots = findSnapshots(p.Job, history.Snapshots)
+	var drive meta.DriveInfo
+	if err := p.Meta.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: p.Fork}, &drive); err != nil {
+		return err
+	}
+	p.forkID = fmt.Sprintf("%d-%d", drive.ID, drive.Created)
+	p.bucket, err = newWriter(p.source.Location, &p.Progress)
+	return err
+}
+
+func (p *pusher) compareAndWrite(ctx context.Context) error {
+	p.Progress.Paths.Store(int64(len(p.entries)))
+	if err := forEach(ctx, p.entries, &p.Progress.Compared, p.compare); err != nil {
+		return err
+	}
+	refuseClashes(p.entries)
+	if err := p.refuseLosses(ctx); err != nil {
+		return err
+	}
+	uploads, deletions := p.entriesWith(Create, Replace), p.entriesWith(Delete)
+	if p.DryRun || p.isStopped() || len(uploads)+len(deletions) == 0 {
+		return nil
+	}
+	needs := requests{deletions: len(deletions) > 0}
+	for _, e := range uploads {
+		p.Progress.Bytes.Add(int64(e.size))
+		needs.multipart = needs.multipart || len(e.digest.parts) > 1
+	}
+	if err := p.bucket.checkConditions(ctx, p.forkID, needs); err != nil {
+		return err
+	}
+	p.hasWritten = true
+	p.Progress.Writes.Store(int64(len(uploads) + len(deletions)))
+	// Deletions come last, so that the bucket has a renamed file under one of its names at all times.
+	if err := forEach(ctx, uploads, &p.Progress.Written, p.write); err != nil || p.isStopped() {
+		return err
+	}
+	return forEach(ctx, deletions, &p.Progress.Written, p.write)
+}
+
+func (p *pusher) isStopped() bool { return len(p.entriesWith(Conflict, Refuse)) > 0 }
+
+// writeAttempts bounds the writes of one object whose condition fails although a comparison finds no conflict.
+const writeAttempts = 4
+
+// write carries out an entry's action. A failed condition is not always a conflict: the client
+// repeats a request whose reply was lost, and the repetition then fails on the first request's result.
+func (p *pusher) write(ctx context.Context, e *entry) (err error) {
+	planned := e.action
+	for range writeAttempts {
+		if e.action == Delete {
+			err = p.bucket.delete(ctx, e.key, e.object.etag)
+		} else {
+			err = p.bucket.upload(ctx, e.key, e.object, p.contentOf(e))
+		}
+		if !errors.Is(err, errConditionFailed) {
+			e.done = err == nil
+			return err
+		}
+		if err := p.compare(ctx, e); err != nil {
+			return err
+		}
+		if e.action == unchanged {
+			e.action, e.done = planned, true
+		}
+		if e.done || !e.action.writes() {
+			return nil
+		}
+	}
+	return err
+}
+
+// forEach calls do for several entries at once, and counts the finished calls. It stops at the first error.
+func forEach(ctx context.Context, entries []*entry, finished *atomic.Int64, do func(context.Context, *entry) error) error {
+	group, groupCtx := errgroup.WithContext(ctx)
+	group.SetLimit(parallelFiles)
+	for _, e := range entries {
+		if groupCtx.Err() != nil {
+			break
+		}
+		group.Go(func() error {
+			if err := do(groupCtx, e); err != nil {
+				return errs.E("", errs.Other, fmt.Sprintf("%q", "/"+e.path), err)
+			}
+			finished.Add(1)
+			return nil
+		})
+	}
+	return cmp.Or(group.Wait(), ctx.Err())
+}
