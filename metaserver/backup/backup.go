@@ -100,7 +100,7 @@ func (r *Repository) Backup(ctx context.Context, cfg Cluster, verify bool) (_ *R
 				if err := checkListed(v, group, groupOf); err != nil {
 					return err
 				}
-				if err := r.eachLiveBlock(ctx, v, &m, b.copy); err != nil {
+				if err := r.eachLiveBlock(ctx, v, &m, r.IncludeBuckets, b.copy); err != nil {
 					return err
 				}
 				leftOut, err := b.missing.check(v)
@@ -186,12 +186,22 @@ func (r *Repository) putFile(ctx context.Context, name, path string) (sum string
 	return hex.EncodeToString(h.Sum(nil)), object, err
 }
 
-// eachLiveBlock visits a group's blocks concurrently and counts them in total.
-func (r *Repository) eachLiveBlock(ctx context.Context, v kv.View, total *Manifest, visit func(context.Context, chunk.BlockID, tree.BlockRec) error) error {
+// eachLiveBlock visits a group's blocks concurrently and counts them in total. Without
+// inBuckets, it only counts the blocks that are in users' buckets.
+func (r *Repository) eachLiveBlock(
+	ctx context.Context, v kv.View, total *Manifest, inBuckets bool, visit func(context.Context, chunk.BlockID, tree.BlockRec) error,
+) error {
 	g, running := errgroup.WithContext(ctx)
 	g.SetLimit(transfers)
 	err := tree.ScanBlocks(v, chunk.BlockID{}, func(id chunk.BlockID, rec tree.BlockRec) bool {
-		if rec.State == tree.BlockLive {
+		switch source := rec.Source(); {
+		case rec.State != tree.BlockLive:
+		case source != nil && !inBuckets:
+			total.BucketBytes += uint64(rec.Len)
+			if !slices.Contains(total.Buckets, source.Location) {
+				total.Buckets = append(total.Buckets, source.Location)
+			}
+		default:
 			g.Go(func() error { return visit(running, id, rec) })
 			total.Blocks++
 			total.Bytes += uint64(rec.Len)

@@ -45,6 +45,9 @@ func (c codec) objectKey(name string) []byte { return c.derive("object", name) }
 // mac covers all that a restore relies on.
 func (c codec) mac(m *Manifest) string {
 	text := fmt.Sprintf("%d %q %d %q %d %q %q %q", m.Format, m.ID, m.Time.UnixNano(), m.Cluster, m.ClusterVersion, m.PublicKey, m.Metadata, m.Index)
+	if m.BucketBytes > 0 { // older manifests keep their MAC
+		text += fmt.Sprintf(" %d %q", m.BucketBytes, m.Buckets)
+	}
 	return hex.EncodeToString(c.derive("manifest", text))
 }
 

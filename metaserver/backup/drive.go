@@ -108,7 +108,12 @@ func (r *Repository) withDrive(ctx context.Context, m *Manifest, choose func(kv.
 		}
 		d := &Drive{
 			MaxBytes: head.MaxBytes, MaxFiles: head.MaxFiles, space: head.Space(), view: v, cache: map[chunk.BlockID]func() ([]byte, error){},
-			fetch: func(id chunk.BlockID) ([]byte, error) { return r.getBlock(ctx, c, id) },
+		}
+		d.fetch = func(id chunk.BlockID) ([]byte, error) {
+			if err := d.checkIncluded(m, id); err != nil {
+				return nil, err
+			}
+			return r.getBlock(ctx, c, id)
 		}
 		if isSnapshot {
 			_, at, err := state.FindSnapshot(v, found.ID, snapshotName)
@@ -120,6 +125,18 @@ func (r *Repository) withDrive(ctx context.Context, m *Manifest, choose func(kv.
 		}
 		return use(d)
 	})
+}
+
+// checkIncluded fails for a block that the backup has left in a user's bucket.
+func (d *Drive) checkIncluded(m *Manifest, id chunk.BlockID) error {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	rec, _, err := tree.Block(d.view, id)
+	if err != nil || !m.leavesInBucket(&rec) {
+		return err
+	}
+	return errs.E("", errs.Unsupported, fmt.Sprintf("the data is not in backup %s, but only in %s", m.ID, rec.Source().URL()), nil).
+		WithHint("restore only the paths that were written with --path, restore the whole cluster, or use a backup made with --include-buckets")
 }
 
 func driveIDs(drives []state.Drive) map[meta.DriveID]bool {

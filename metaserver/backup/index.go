@@ -63,7 +63,7 @@ func (r *Repository) indexFromMetadata(ctx context.Context, m *Manifest) (index,
 	for group := 1; group < len(m.Metadata) && err == nil; group++ {
 		err = files.View(ctx, uint32(group), func(v kv.View) error {
 			return tree.ScanBlocks(v, chunk.BlockID{}, func(id chunk.BlockID, rec tree.BlockRec) bool {
-				if rec.State == tree.BlockLive {
+				if rec.State == tree.BlockLive && !m.leavesInBucket(&rec) {
 					blocks[id] = rec.Len + sealSize
 				}
 				return true

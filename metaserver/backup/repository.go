@@ -25,6 +25,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 )
 
 const (
@@ -56,6 +57,10 @@ type Manifest struct {
 	Blocks         uint64              `json:"blocks"`
 	Bytes          uint64              `json:"bytes"`
 
+	// BucketBytes is the data that imported drives read from the Buckets. If it is not 0, the backup has none of that data.
+	BucketBytes uint64   `json:"bucket_bytes,omitempty"`
+	Buckets     []string `json:"buckets,omitempty"`
+
 	// Of an encrypted backup.
 	KeyID   string `json:"key_id,omitempty"`
 	KeyFile string `json:"key_file,omitempty"` // where the key was
@@ -63,6 +68,11 @@ type Manifest struct {
 
 	// MAC is made with the backup's key, or with the cluster key if it is not encrypted. Older plain backups have none.
 	MAC string `json:"mac,omitempty"`
+}
+
+// leavesInBucket reports whether a block is in a user's bucket and not in the backup.
+func (m *Manifest) leavesInBucket(rec *tree.BlockRec) bool {
+	return m.BucketBytes > 0 && rec.Source() != nil
 }
 
 // Repository is a location that holds backups, which share their blocks.
@@ -76,6 +86,8 @@ type Repository struct {
 	// Key is for encrypted backups. For Backup and Restore, the default is the key of their cluster.
 	Key        Key
 	Encryption Encryption
+	// IncludeBuckets makes Backup copy the data that imported drives read from their buckets.
+	IncludeBuckets bool
 
 	location string
 	store    objectStore

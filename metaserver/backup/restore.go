@@ -52,7 +52,7 @@ func (r *Repository) Restore(ctx context.Context, m *Manifest, cfg Cluster, skip
 	if err := r.fetchMetadata(ctx, c, m, files); err != nil {
 		return 0, err
 	}
-	x := &restorer{repository: r, codec: c, cluster: cluster, id: m.ID, version: m.ClusterVersion, skipDamaged: skipDamaged}
+	x := &restorer{repository: r, codec: c, cluster: cluster, manifest: m, skipDamaged: skipDamaged}
 	// Group 0 begins first, which keeps others from using the cluster, and
 	// finishes last, which makes the drives visible.
 	if progress, err := x.send(ctx, 0, nil, false); err != nil {
@@ -111,8 +111,7 @@ type restorer struct {
 	repository  *Repository
 	codec       codec
 	cluster     *snapshot.Cluster
-	id          string
-	version     meta.ClusterVersion
+	manifest    *Manifest
 	skipDamaged bool
 	skipped     atomic.Uint64
 	missing     missingBlocks
@@ -121,10 +120,10 @@ type restorer struct {
 
 // send imports pairs. The first call for a group has none, so a group that is too old gets none.
 func (x *restorer) send(ctx context.Context, group uint32, pairs []state.Pair, done bool) (progress snapshot.ImportReply, err error) {
-	call := &snapshot.ImportCall{Group: group, Import: state.Import{Backup: x.id, Pairs: pairs, Done: done}}
+	call := &snapshot.ImportCall{Group: group, Import: state.Import{Backup: x.manifest.ID, Pairs: pairs, Done: done}}
 	err = x.cluster.Call(ctx, group, snapshot.CallImport, call, &progress)
-	if have := max(progress.Version, meta.ClusterV2); err == nil && have < x.version {
-		err = errs.E("", errs.Version, fmt.Sprintf("the backup needs cluster version %d, but the cluster has version %d", x.version, have), nil).
+	if have := max(progress.Version, meta.ClusterV2); err == nil && have < x.manifest.ClusterVersion {
+		err = errs.E("", errs.Version, fmt.Sprintf("the backup needs cluster version %d, but the cluster has version %d", x.manifest.ClusterVersion, have), nil).
 			WithHint("upgrade and start all metadata servers, then run the restore again")
 	}
 	return progress, err
@@ -192,10 +191,16 @@ func (x *restorer) nextBatch(v kv.View, group uint32, after []byte) (b batch, er
 			return err == nil
 		}
 		if isBlock {
-			block.rec.Missing, block.rec.Cold = nil, nil
+			inBucket := x.manifest.leavesInBucket(&block.rec)
+			if !inBucket {
+				block.rec.Missing, block.rec.Cold = nil, nil
+			}
 			block.rec.Writer = 0 // the new cluster numbers its own sessions
 			block.rec.PG, block.rec.Epoch, block.servers, err = x.cluster.Map().Place(block.id)
-			b.blocks, value = append(b.blocks, block), tree.EncodeBlock(block.rec)
+			value = tree.EncodeBlock(block.rec)
+			if !inBucket {
+				b.blocks = append(b.blocks, block)
+			}
 		}
 		b.pairs = append(b.pairs, state.Pair{Key: bytes.Clone(key), Value: bytes.Clone(value)})
 		size += len(key) + len(value)

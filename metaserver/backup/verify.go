@@ -156,7 +156,7 @@ func (v *verifier) checkGroup(ctx context.Context, c codec, files snapshot.Files
 		}
 		before := len(v.lost)
 		var missing missingBlocks
-		err = v.eachLiveBlock(ctx, view, &v.total, func(ctx context.Context, id chunk.BlockID, _ tree.BlockRec) error {
+		err = v.eachLiveBlock(ctx, view, &v.total, v.manifest.BucketBytes == 0, func(ctx context.Context, id chunk.BlockID, _ tree.BlockRec) error {
 			_, err := v.getBlock(ctx, c, id)
 			if errs.Is(err, errs.Corrupt) {
 				missing.add(id, err)

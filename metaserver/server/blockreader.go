@@ -2,10 +2,15 @@ package server
 
 import (
 	"context"
+	"fmt"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/maintenance"
+	"agentdrive/metaserver/internal/planner"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/tree"
 	"agentdrive/replication/blockio"
 )
 
@@ -31,5 +36,17 @@ func (r *blockReader) ReadBlock(b meta.BlockRef, off uint32, dst []byte) (err er
 			return err
 		}
 	}
-	return r.reader.Read(r.ctx, r.worker.Grant(chunk.RightRead), r.worker.Map.Members(b.PG, b.Epoch), b.ID, off, dst)
+	err = r.reader.Read(r.ctx, r.worker.Grant(chunk.RightRead), r.worker.Map.Members(b.PG, b.Epoch), b.ID, off, dst)
+	if errs.Is(err, errs.Corrupt) && r.isImported(b.ID) {
+		return fmt.Errorf("%w: %w", planner.ErrVanished, err)
+	}
+	return err
+}
+
+func (r *blockReader) isImported(id chunk.BlockID) bool {
+	rec, err := read(r.host.view, func(v kv.View) (tree.BlockRec, error) {
+		rec, _, err := tree.Block(v, id)
+		return rec, err
+	})
+	return err == nil && rec.Source() != nil
 }

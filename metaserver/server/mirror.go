@@ -40,8 +40,9 @@ func (s *mirrorService) source(ctx context.Context, q *meta.SourceCall) (*meta.S
 		if source.Detached {
 			reply.Blocked = h.loops.Rebalancer.Progress().Blocked
 		}
-		return tree.ScanBlocks(v, chunk.BlockID{}, func(_ chunk.BlockID, rec tree.BlockRec) bool {
-			if object := rec.Source(); object != nil && rec.State == tree.BlockLive && object.Mirror == uint64(source.Mirror) {
+		return tree.ScanBlocks(v, chunk.BlockID{}, func(id chunk.BlockID, rec tree.BlockRec) bool {
+			object := rec.Source()
+			if object != nil && object.Mirror == uint64(source.Mirror) && rec.State == tree.BlockLive && !h.loops.Rebalancer.HasAbandoned(id) {
 				reply.Bytes += uint64(rec.Len)
 			}
 			return true

@@ -42,6 +42,7 @@ type Family struct {
 	SnapshotKeep         uint32 `json:"snapshot_keep,omitempty"`
 
 	History *History `json:"history,omitempty"`
+	Source  *Source  `json:"source,omitempty"`
 }
 
 // History is meta.TimelineStatus.
@@ -89,6 +90,9 @@ func (c *Client) Family(ctx context.Context, drive string) (*Family, error) {
 		if !meta.IsHiddenDrive(name) {
 			f.Forks = append(f.Forks, name)
 		}
+	}
+	if err == nil {
+		f.Source, err = c.source(ctx, drive)
 	}
 	return f, err
 }

@@ -33,6 +33,7 @@ type restoreOptions struct {
 type backupOptions struct {
 	key                                          string
 	verify, noEncryption, keyGiven, generatedKey bool
+	includeBuckets                               bool
 }
 
 // maintenanceFlags returns a command's own flags and those for reaching the cluster.
@@ -58,6 +59,7 @@ For S3, set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and AWS_ENDPOINT_URL fo
 		Args: []Arg{{Name: "DEST", Help: locationHelp}},
 		Flags: append(in.maintenanceFlags(
 			Flag{Name: "verify", To: boolVar(&o.verify), Help: "also read the blocks that DEST already has, and replace damaged ones"},
+			Flag{Name: "include-buckets", To: boolVar(&o.includeBuckets), Help: "also copy the data that imported drives read from their buckets"},
 			Flag{
 				Name: "backup-key", To: stringVar(&o.key), Given: &o.keyGiven, Value: "FILE",
 				Help: `encrypt with this file from "agentdrive key", also in a destination that was unencrypted`,
@@ -134,7 +136,7 @@ func (o *backupOptions) runBackup(ctx context.Context, a *App, in *Input) error 
 		return err
 	}
 	repository.Waiting = func() { a.note("waiting for a prune to stop; that takes up to 3 minutes if it was killed") }
-	repository.Progress = a.byteProgress("backed up")
+	repository.Progress, repository.IncludeBuckets = a.byteProgress("backed up"), o.includeBuckets
 	r, err := repository.Backup(ctx, cfg, o.verify)
 	if err != nil {
 		return a.explain(in, err)
@@ -148,6 +150,9 @@ func (o *backupOptions) runBackup(ctx context.Context, a *App, in *Input) error 
 		a.note("agentdrive: warning: this backup opens with the cluster key, unlike the previous one; "+
 			"if you forgot --backup-key, back up again with it, delete backups/%s in the destination, and prune", r.ID)
 	}
+	if r.BucketBytes > 0 {
+		a.note("agentdrive: warning: %s; add --include-buckets to copy them too", describeBuckets(&r.Manifest))
+	}
 	if r.LeftOut > 0 {
 		a.note("agentdrive: warning: %s without an intact copy left out, which no file has; `agentdrive fsck` names the forks that keep them", plural(r.LeftOut, "block"))
 	}
@@ -159,6 +164,11 @@ func (o *backupOptions) runBackup(ctx context.Context, a *App, in *Input) error 
 		a.note("agentdrive: warning: a lifecycle rule of the bucket deletes this backup from %s on", r.Expires.UTC().Format(time.RFC3339))
 	}
 	return a.result(r, "backup %s is complete: %s in blocks, %s copied", r.ID, humanize.IBytes(r.Bytes), humanize.IBytes(r.CopiedBytes))
+}
+
+// describeBuckets says what a backup lacks because it is only in users' buckets.
+func describeBuckets(m *backup.Manifest) string {
+	return fmt.Sprintf("%s of imported drives are not in the backup, but only in %s", humanize.IBytes(m.BucketBytes), quotePath(strings.Join(m.Buckets, ", ")))
 }
 
 func (o *restoreOptions) runRestore(ctx context.Context, a *App, in *Input) error {
@@ -213,6 +223,9 @@ func (o *restoreOptions) runRestore(ctx context.Context, a *App, in *Input) erro
 	if err := a.withCatalog(ctx, in, func(ctx context.Context, c *volumes.Catalog) error { return c.ReleaseAll(ctx) }); err != nil {
 		return errs.E("", errs.Other, "the data is restored, but some volumes still name their old holders", err).WithHint("attach them with --steal")
 	}
+	if m.BucketBytes > 0 {
+		a.note("%s; give the chunk servers the credentials to read them", describeBuckets(m))
+	}
 	if !sameKey {
 		a.note("the new cluster has a different key: old tokens are invalid, and the variables of agents and functions must be deployed again")
 	}
@@ -230,6 +243,9 @@ func (a *App) verifyBackup(ctx context.Context, repository *backup.Repository, m
 	repository.Progress, repository.Label = a.byteProgress("verified"), volumes.LabelDrive
 	if err := repository.Verify(ctx, m); err != nil {
 		return err
+	}
+	if m.BucketBytes > 0 {
+		a.note("%s, and were not checked", describeBuckets(m))
 	}
 	locked := m.Encrypted() && repository.Key.Secret == nil
 	if locked {

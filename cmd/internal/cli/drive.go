@@ -209,6 +209,7 @@ func (a *App) printDrives(drives []admin.Drive) error {
 		printFamily(w, d.Family)
 		if d.Family != nil {
 			printHistory(w, d.Family.History)
+			printSource(w, d.Family.Source)
 		}
 		if d.Family != nil && d.PackAfterSeconds != nil {
 			fmt.Fprintf(w, "\n%s\n", describePacking(*d.PackAfterSeconds))

@@ -41,6 +41,7 @@ until "drive update". The command needs the same S3 credentials as "drive import
 			Args:  []Arg{{Name: "DRIVE", Help: "name of the imported drive"}},
 			Flags: flags(), Examples: []Example{{"agentdrive drive refresh data", ""}},
 		},
+		driveDetachCommand(in),
 	}
 }
 

@@ -14,6 +14,7 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/metaserver/state"
@@ -47,16 +48,20 @@ type Rebalancer struct {
 	due          int64 // monotonic time of the next count
 	servers      map[chunk.ServerID]chunk.Status
 	surplusAfter map[chunk.ServerID]chunk.BlockID
+	// vanished has the blocks of detached drives whose versions their buckets no longer serve. Those that no
+	// file has are abandoned, or the first state of an old fork would keep a detach from ever finishing.
+	vanished, abandoned map[chunk.BlockID]bool
 }
 
 type termReport struct {
-	term   uint64
-	report meta.RebalanceReport
+	term      uint64
+	report    meta.RebalanceReport
+	abandoned map[chunk.BlockID]bool
 }
 
 // NewRebalancer returns a Rebalancer with an empty report.
 func NewRebalancer(env *Env) *Rebalancer {
-	r := &Rebalancer{m: NewWorker(env), wake: newTrigger(), surplusAfter: map[chunk.ServerID]chunk.BlockID{}}
+	r := &Rebalancer{m: NewWorker(env), wake: newTrigger(), surplusAfter: map[chunk.ServerID]chunk.BlockID{}, vanished: map[chunk.BlockID]bool{}}
 	r.publish()
 	return r
 }
@@ -64,7 +69,18 @@ func NewRebalancer(env *Env) *Rebalancer {
 func (r *Rebalancer) publish() {
 	report := r.report
 	report.Leaving = maps.Clone(report.Leaving)
-	r.published.Store(&termReport{r.token.Term, report})
+	r.published.Store(&termReport{r.token.Term, report, r.abandoned})
+}
+
+// HasAbandoned reports whether a block of a detached drive is not going to be copied, because its
+// version has vanished and no file has it.
+func (r *Rebalancer) HasAbandoned(id chunk.BlockID) bool { return r.published.Load().abandoned[id] }
+
+// scanMisplaced is Worker.scanMisplaced without the abandoned blocks.
+func (r *Rebalancer) scanMisplaced(ctx context.Context, fn func([]misplaced) error) error {
+	return r.m.scanMisplaced(ctx, func(page []misplaced) error {
+		return fn(slices.DeleteFunc(page, func(b misplaced) bool { return r.abandoned[b.ID] }))
+	})
 }
 
 // Progress returns the report of the current leader term, which is empty before
@@ -128,7 +144,17 @@ func (r *Rebalancer) rebalance(ctx context.Context, settled bool) error {
 	}
 	report.RaisingCopies = !settled && clock.Now().Sub(time.Unix(0, view.CopiesRaised)) < r.settleTime()+maxClockSkew
 	ranks := map[int]bool{}
-	err := r.m.scanMisplaced(ctx, func(page []misplaced) error {
+	err := r.m.Read(func(v kv.View) error {
+		abandoned, err := usage.Unreadable(v, r.vanished)
+		if err == nil {
+			r.abandoned = abandoned
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	err = r.scanMisplaced(ctx, func(page []misplaced) error {
 		if r.servers == nil {
 			r.servers = r.m.Probe(ctx)
 		}
@@ -187,7 +213,7 @@ func (r *Rebalancer) rank(b misplaced) int {
 // moveRank moves the blocks of one rank.
 func (r *Rebalancer) moveRank(ctx context.Context, copies int, deadline int64) error {
 	clock := r.m.Clock
-	return r.m.scanMisplaced(ctx, func(page []misplaced) error {
+	return r.scanMisplaced(ctx, func(page []misplaced) error {
 		page = slices.DeleteFunc(page, func(b misplaced) bool { return r.rank(b) != copies || !r.targetsReady(b) })
 		for len(page) > 0 {
 			n, size := 0, 0
@@ -308,6 +334,9 @@ func (r *Rebalancer) copyBlocks(ctx context.Context, blocks []misplaced) map[met
 					err = results[i].Err
 				}
 				copied[c] = err == nil
+				if errs.Is(err, errs.Corrupt) && slices.ContainsFunc(blocks, func(b misplaced) bool { return b.ID == id && b.Thaw && b.layout.Source != nil }) {
+					r.vanished[id] = true
+				}
 				if err == nil {
 					delete(failures, c)
 				} else if route.from == route.to && errs.Is(err, errs.Corrupt) && failures[c] == "" {

@@ -3,6 +3,7 @@ package planner
 import (
 	"bytes"
 	"crypto/sha256"
+	"errors"
 
 	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
@@ -22,6 +23,10 @@ const (
 type BlockReader interface {
 	ReadBlock(b meta.BlockRef, off uint32, dst []byte) error
 }
+
+// ErrVanished is in the error of a BlockReader if a user's bucket has dropped the block's version. That is normal for
+// the base of a merge in a bucket without versions, so the file counts as unreadable, and the plan goes on.
+var ErrVanished = errors.New("the bucket no longer serves the imported version")
 
 // Contents reads the bytes of files, and remembers bytes and digests by content stamp.
 //
@@ -139,7 +144,11 @@ func (c *Contents) readAt(s side, f *File, off uint64, dst []byte) bool {
 		}
 		for _, e := range m.Extents {
 			if lo, hi := max(e.Off, at), min(e.Off+uint64(e.Len), end); lo < hi && !s.store.failed() {
-				s.store.fail(c.readExtent(m, e, uint32(lo-e.Off), dst[lo-off:hi-off]))
+				err := c.readExtent(m, e, uint32(lo-e.Off), dst[lo-off:hi-off])
+				if errors.Is(err, ErrVanished) {
+					return false
+				}
+				s.store.fail(err)
 			}
 		}
 		at = m.Covered

@@ -1,0 +1,126 @@
+//go:build long
+
+package e2e
+
+import (
+	"errors"
+	"os"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+// TestImportedBlocks follows the data of a bucket without versions through reads, an outage, backups and a detach.
+func TestImportedBlocks(t *testing.T) {
+	fit(t)
+	s3, proxy := startMinIO(t), startS3Proxy(t)
+	c, b := start(t, 3), s3.newBucket(t, "data", false)
+	tree := map[string]string{"dir/": "", "dir/small": "small", "large": strings.Repeat("0123456789abcde", 600_000), "replaced": "old", "late": "late"}
+	for key, content := range tree {
+		if key != "dir/" {
+			b.put(t, key, content)
+		}
+	}
+	c.Do("drive", "import", "data", b.url(""))
+	c.Do("drive", "fork", "data", "try")
+	wantOutput(t, c.Run("drive", "get", "try"), "8.6 MiB of the drive and its relatives are only in that bucket")
+
+	mirror, fork := c.Mount("data", "data"), c.Mount("try", "try")
+	if err := os.WriteFile(mirror+"/large", nil, 0o644); !errors.Is(err, syscall.EROFS) {
+		t.Errorf("a write to the mirror: %v", err)
+	}
+	token := c.Root + "/token"
+	write(t, token, c.Do("token", "create", "try", "--path", "/dir"))
+	wantTree(t, c.Mount("try", "subtree", "--token-file", token), map[string]string{"small": "small"})
+	must(t, fork, "sh", "-c", "printf X | dd of=large bs=1 seek=5000000 conv=notrunc,fsync")
+	wantFailure(t, c.Run("drive", "merge", "try"), "drive push")
+	wantFailure(t, c.Run("drive", "detach", "try"), "drive detach data")
+
+	t.Run("cache", func(t *testing.T) { forksShareTheCache(t, c, proxy, tree["large"]) })
+
+	b.put(t, "replaced", "new")
+	if data, err := os.ReadFile(fork + "/replaced"); !errors.Is(err, syscall.EIO) {
+		t.Errorf("a replaced object reads as %q, %v", data, err)
+	}
+	c.Eventually("status names the file", func() bool { return strings.Contains(c.Run("status").Stdout, `drive "data" cannot read "/replaced"`) })
+	if r := c.Run("fsck"); r.Code == 0 || !strings.Contains(r.Stdout, "replaced") {
+		t.Errorf("fsck does not name the file: %v", r)
+	}
+	c.Do("drive", "refresh", "data")
+	for _, name := range []string{"try", "first", "second"} {
+		c.Do("drive", "update", name)
+	}
+	tree["replaced"] = "new"
+	c.WaitFor("healthy")
+
+	s3.stop()
+	late := make(chan string)
+	go func() {
+		data, err := os.ReadFile(fork + "/late")
+		if err != nil {
+			data = []byte(err.Error())
+		}
+		late <- string(data)
+	}()
+	proxy.takeRequests()
+	c.Eventually("a read meets the outage", func() bool { return len(proxy.takeRequests()) > 0 })
+	s3.start()
+	if got := <-late; got != "late" {
+		t.Errorf("a read during an outage gives %q", got)
+	}
+
+	t.Run("backup", func(t *testing.T) { backUpImported(t, c, tree) })
+
+	// The forks' first states keep the version that the bucket has lost, but no file has it.
+	c.Do("drive", "detach", "data")
+	for _, request := range proxy.takeRequests() {
+		if !strings.HasPrefix(request, "GET ") {
+			t.Errorf("the cluster has sent %s", request)
+		}
+	}
+	s3.stop()
+	wantTree(t, c.Mount("second", "detached"), tree)
+	if got := read(t, c.Mount("try", "detached-try")+"/large"); got != tree["large"][:5000000]+"X"+tree["large"][5000001:] {
+		t.Error("the fork's changed file differs")
+	}
+	write(t, c.Mount("data", "writable")+"/new", "an ordinary drive")
+	s3.start()
+	if keys := b.keys(t); !slices.Equal(keys, []string{"dir/small", "large", "late", "replaced"}) {
+		t.Errorf("the bucket has %q", keys)
+	}
+}
+
+func forksShareTheCache(t *testing.T, c *cluster.Cluster, proxy *s3Proxy, large string) {
+	c.Do("drive", "fork", "data", "first")
+	c.Do("drive", "fork", "data", "second")
+	c.Do("warm", "first:/large", "--cache-size", "64M")
+	proxy.takeRequests()
+	for _, fork := range []string{"first", "second"} {
+		if read(t, c.Mount(fork, fork, "--cache-size", "64M")+"/large") != large {
+			t.Errorf("%s has other bytes", fork)
+		}
+	}
+	if requests := proxy.takeRequests(); len(requests) > 0 {
+		t.Errorf("reads of a warm file have sent %q", requests)
+	}
+}
+
+func backUpImported(t *testing.T, c *cluster.Cluster, tree map[string]string) {
+	without, with := t.TempDir(), t.TempDir()
+	if r := c.Run("backup", without); r.Code != 0 || !strings.Contains(r.Stderr, "are not in the backup, but only in s3://data") {
+		t.Fatalf("the backup does not say what it lacks: %v", r)
+	}
+	c.Do("restore", without, "--verify-only")
+	wantFailure(t, c.Run("restore", without, "--drive", "data", "--to", "copy"), "--include-buckets")
+	restored := cluster.Start(t, cluster.Options{Bin: binary, Groups: 2})
+	restored.Do("restore", without)
+	wantTree(t, restored.Mount("data", "data"), tree)
+	wantOutput(t, restored.Run("drive", "refresh", "data"), "0 added, 0 modified, 0 removed")
+
+	c.Do("backup", with, "--include-buckets")
+	c.Do("restore", with, "--drive", "data", "--to", "included")
+	wantTree(t, c.Mount("included", "included"), tree)
+}

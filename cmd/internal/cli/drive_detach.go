@@ -1,0 +1,122 @@
+//go:build linux
+
+package cli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"math"
+	"time"
+
+	"agentdrive/cmd/internal/admin"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
+)
+
+func driveDetachCommand(in *Input) *Command {
+	timeout := in.progressTimeoutFlag()
+	timeout.Help = "how long to wait for the copy without progress"
+	return &Command{
+		Name: "drive detach", Run: runDriveDetach, Summary: "copy an imported drive's data into the cluster, and stop using its bucket",
+		Help: `Copies the data of the imported drive, of its snapshots and of all its forks, which stay in use meanwhile.
+The imported drive becomes an ordinary drive, and neither "drive refresh" nor "drive push" works any more.
+The bucket is not changed. If you interrupt the command, the servers go on copying.`,
+		Args:  []Arg{{Name: "DRIVE", Help: "name of the imported drive, or of a fork if that drive was deleted"}},
+		Flags: in.adminFlags(timeout), Examples: []Example{{"agentdrive drive detach data", ""}},
+	}
+}
+
+func runDriveDetach(ctx context.Context, a *App, in *Input) error {
+	drive := in.Args[0]
+	if err := refuseHidden(drive); err != nil {
+		return err
+	}
+	limit := newIdleLimit(ctx, in.timeout)
+	defer limit.stop()
+	return a.withCluster(in, func(c Cluster) error {
+		if err := checkDetachable(limit, c.Metadata(), drive); err != nil {
+			return err
+		}
+		if err := c.Metadata().Detach(limit, drive); err != nil {
+			return err
+		}
+		location, err := awaitDetached(limit, c.Metadata(), drive, a.byteProgress("still to copy:"))
+		if err != nil {
+			return err
+		}
+		return a.result(map[string]string{"drive": drive, "location": location}, "drive %s and its relatives no longer read from %s", drive, quotePath(location))
+	})
+}
+
+// checkDetachable refuses a fork whose mirror exists, because its user may expect that only the fork is detached.
+func checkDetachable(ctx context.Context, c *metaclient.Client, drive string) error {
+	r, err := c.Source(ctx, drive, false)
+	if err != nil || r.Source == nil || r.Source.Detached || r.Source.Role != meta.SourceFork {
+		return err
+	}
+	family, err := c.History(ctx, drive, false)
+	for _, ancestor := range family.Ancestors {
+		if ancestor.ID == r.Source.Mirror && !ancestor.Deleted {
+			return errs.E("", errs.Invalid, fmt.Sprintf("drive %q is a fork, and shares its data with the imported drive %q", drive, ancestor.Drive), nil).
+				WithHint("`agentdrive drive detach " + ancestor.Drive + "` detaches that drive and all its forks")
+		}
+	}
+	return err
+}
+
+// awaitDetached waits until no data of a drive's family is left only in its bucket, and returns the bucket's location.
+func awaitDetached(limit *idleLimit, c *metaclient.Client, drive string, progress func(left uint64)) (string, error) {
+	left, blocked := uint64(math.MaxUint64), ""
+	for {
+		start := time.Now()
+		r, err := c.Source(limit, drive, true)
+		if err == nil && r.Source == nil {
+			return "", errs.E("", errs.NotExist, fmt.Sprintf("drive %q was replaced meanwhile", drive), nil)
+		} else if err == nil && r.Bytes == 0 {
+			return r.Source.Location, nil
+		} else if err == nil {
+			if r.Bytes < left {
+				limit.extend()
+			}
+			left, blocked = r.Bytes, r.Blocked
+			progress(left)
+			// The count reads the group's block table, so it gets a tenth of the leader's time at most.
+			err = retry.Sleep(limit, max(time.Second/4, 10*time.Since(start)))
+		}
+		switch {
+		case err == nil:
+		case limit.Err() == nil || left == math.MaxUint64:
+			return "", err
+		case limit.Err() == context.Canceled:
+			return "", errs.E("", errs.Canceled, "interrupted; the servers go on copying", nil).WithHint("repeat the command to wait for them")
+		default:
+			if blocked != "" {
+				blocked = ": " + blocked
+			}
+			return "", errs.E("", errs.Timeout, fmt.Sprintf("the copy makes no progress, and %s are still only in the bucket%s", size(left), blocked), nil).
+				WithHint("the servers keep trying; if the bucket has lost a version, delete the files, snapshots and forks that `agentdrive fsck` names, and repeat the command")
+		}
+	}
+}
+
+// printSource shows the bucket behind a drive.
+func printSource(w io.Writer, s *admin.Source) {
+	switch {
+	case s == nil:
+		return
+	case s.State == admin.SourceDetached:
+		fmt.Fprintf(w, "\nDetached from %s.\n", quotePath(s.Location))
+	case s.State == admin.SourceImporting:
+		fmt.Fprintf(w, "\nThe import from %s has not finished.\n", quotePath(s.Location))
+	case s.State == admin.SourceMirror:
+		fmt.Fprintf(w, "\nRead-only mirror of %s, listed at %s.\n", quotePath(s.Location), s.Listed.Format(time.RFC3339))
+	default:
+		fmt.Fprintf(w, "\nForked from a mirror of %s.\n", quotePath(s.Location))
+	}
+	if s.Bytes > 0 {
+		fmt.Fprintf(w, "%s of the drive and its relatives are only in that bucket.\n", size(s.Bytes))
+	}
+}
