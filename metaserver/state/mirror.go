@@ -101,11 +101,11 @@ func CheckMirrorMerge(v kv.View, target *DriveState, from meta.DriveID) error {
 	return nil
 }
 
-// checkMirrorFork refuses a fork of an incomplete mirror.
+// checkMirrorFork refuses a fork of an incomplete mirror. After errs.Busy, the leader would keep the fork's name and create the fork later.
 func checkMirrorFork(v kv.View, parent *DriveState) error {
 	source, err := SourceOf(v, parent.ID)
 	if err == nil && isBeingFilled(source) {
-		err = errBeingFilled(parent, source)
+		err = errs.E("", errs.Unsupported, "", errBeingFilled(parent, source))
 	}
 	return err
 }

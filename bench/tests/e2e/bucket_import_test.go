@@ -14,6 +14,8 @@ import (
 	"sync"
 	"testing"
 
+	"github.com/minio/minio-go/v7"
+
 	"agentdrive/bench/cluster"
 )
 
@@ -50,19 +52,18 @@ func TestImportAndRefresh(t *testing.T) {
 	fit(t)
 	s3, proxy := startMinIO(t), startS3Proxy(t)
 	c := start(t, 1)
-	for name, versioned := range map[string]bool{"plain": false, "versioned": true} {
-		t.Run(name, func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, name, versioned), proxy, versioned) })
-	}
+	t.Run("versioned", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "versioned", true), proxy, true) })
 	t.Run("mistakes", func(t *testing.T) { importMistakes(t, c, s3.newBucket(t, "mistakes", false)) })
 	t.Run("failures", func(t *testing.T) { importThroughFailures(t, c, s3.newBucket(t, "failures", true), proxy) })
-	c.Do("fsck")
+	c.Do("fsck") // before objects are lost, in the bucket without versions
+	t.Run("plain", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "plain", false), proxy, false) })
 }
 
 func importAndRefresh(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy, versioned bool) {
 	drive, fork := b.name, b.name+"-try"
 	tree := map[string]string{
 		"a.txt": "text", "a/": "", "a/b": "below", "a+b/": "", "empty": "", "folder/": "", "odd é+%20 &?#\"<.txt": "odd", "same-size": "old",
-		"becomes-dir": "file", "large": strings.Repeat("0123456789abcde", 600_000),
+		"becomes-dir": "", "large": strings.Repeat("0123456789abcde", 600_000),
 	}
 	for key, content := range tree {
 		b.put(t, "set/"+key, content)
@@ -89,9 +90,11 @@ func importAndRefresh(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3P
 	}
 
 	old := maps.Clone(tree)
-	for _, key := range []string{"gone/deep/file", "becomes-file/x", "becomes-dir", "folder/"} {
+	for _, key := range []string{"gone/deep/file", "becomes-file/x", "folder/"} {
 		b.remove(t, "set/"+key)
 	}
+	// MinIO lists nothing below a key that has a version or a delete marker.
+	noError(t, b.RemoveObject(t.Context(), b.name, "set/becomes-dir", minio.RemoveObjectOptions{ForceDelete: true}))
 	maps.DeleteFunc(tree, func(key, _ string) bool {
 		return strings.HasPrefix(key, "gone") || strings.HasPrefix(key, "becomes") || key == "folder/"
 	})
@@ -138,6 +141,16 @@ func importMistakes(t *testing.T, c *cluster.Cluster, b userBucket) {
 	if result.Files != 0 || !strings.Contains(strings.Join(result.Warnings, "\n"), "must be a folder") {
 		t.Errorf("the import of an object's key: %+v", result)
 	}
+
+	b.put(t, "second", "data")
+	b.put(t, "third", "data")
+	c.Do("drive", "create", "limited")
+	c.Do("drive", "set", "limited", "--max-bytes", "5")
+	wantFailure(t, c.Run("drive", "import", "limited", b.url("")), "raise the quota")
+	c.Do("drive", "set", "limited", "--max-bytes", "12")
+	wantOutput(t, c.Run("drive", "import", "limited", b.url("")), "3 files")
+	b.put(t, "fourth", "data")
+	wantFailure(t, c.Run("drive", "refresh", "limited"), "raise the quota")
 }
 
 // atSecondPage runs action once, while the request for the second page of a listing waits.
@@ -197,7 +210,7 @@ func importThroughFailures(t *testing.T, c *cluster.Cluster, b userBucket, proxy
 	proxy.atSecondPage(func() { b.stop(); b.start() })
 	wantOutput(t, c.Run("drive", "refresh", drive), "2 added, 0 modified, 0 removed")
 	wantText(t, "the new files", must(t, mirror, "cat", "0/new", "last"), "firstlast")
-	if drives := c.Do("drive", "list"); strings.Contains(drives, "agentdrive-refresh") {
-		t.Errorf("a refresh has left its fork:\n%s", drives)
+	if drives := c.Do("drive", "list"); strings.Contains(drives, "agentdrive-refresh") || strings.Contains(drives, "early") {
+		t.Errorf("a refresh or a refused command has left a fork:\n%s", drives)
 	}
 }
