@@ -206,8 +206,18 @@ func (g *groupChecker) reportLost(lost map[chunk.BlockID]bool) error {
 		}
 	}
 	unreadable, err := usage.Unreadable(g.view, lost)
-	if err != nil || len(unreadable) == 0 {
+	if err != nil {
 		return err
+	}
+	for id := range unreadable {
+		if rec, _, err := tree.Block(g.view, id); err != nil {
+			return err
+		} else if rec.Source() != nil { // a user may drop old versions from a bucket, and that is no damage
+			delete(unreadable, id)
+		}
+	}
+	if len(unreadable) == 0 {
+		return nil
 	}
 	return g.reportBases(unreadable)
 }

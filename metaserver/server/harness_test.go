@@ -48,6 +48,7 @@ type world struct {
 	groups     uint32
 
 	objects memObjects
+	sources memSources
 }
 
 type testLog struct{ t *testing.T }
@@ -138,7 +139,7 @@ func (w *world) serveChunk(id chunk.ServerID, port string) (addr string) {
 		w.t.Fatal(err)
 	}
 	return servertest.Serve(w.t, host, chunkHost(id)+port, w.stores[id], chunkserver.Config{
-		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Objects: &w.objects, Dir: dir,
+		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Objects: &w.objects, Sources: &w.sources, Dir: dir,
 		Locate: func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
 			var reply meta.LocateReply
 			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id, Decrypts: true, ReadsSources: true}, &reply)

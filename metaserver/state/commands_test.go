@@ -33,7 +33,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 		SetPacking SetRollback SetSchedule SkipDriveIDs StagePatch StartRun WriteLog
 	`),
 	meta.ClusterV4: {"AdvanceMove", "BeginMove", "CarryTokens", "ExpireHistory", "FreezeMove", "ListMoved", "NoteDepartures", "PurgeMove", "ReceiveMove", "RevokeAll", "SetHistory"},
-	meta.ClusterV5: {"DropShortcut", "Flatten", "GiveUp", "LimitHistory", "ReserveForDrive"},
+	meta.ClusterV5: {"BeginImport", "Detach", "DropShortcut", "FinishImport", "Flatten", "GiveUp", "LimitHistory", "PutObjects", "ReserveForDrive"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }
@@ -84,7 +84,7 @@ func TestEveryCommandHasItsVersion(t *testing.T) {
 }
 
 func TestCommandsThatAddData(t *testing.T) {
-	wantCommands(t, []string{"CreateDrive", "CreateFork", "CreateSnapshot", "Flatten", "ReceiveMove", "StagePatch"}, func(op Internal) bool { return Describe(op).AddsData })
+	wantCommands(t, []string{"CreateDrive", "CreateFork", "CreateSnapshot", "Flatten", "PutObjects", "ReceiveMove", "StagePatch"}, func(op Internal) bool { return Describe(op).AddsData })
 }
 
 func TestCommandsRefusedDuringARestore(t *testing.T) {
@@ -92,6 +92,7 @@ func TestCommandsRefusedDuringARestore(t *testing.T) {
 		AdvanceMerge BeginMerge CarryTokens CompleteDirQuota CreateDrive CreateFork CreateSnapshot DeleteSnapshot
 		DropShortcut DropStubs ExpireHistory Flatten FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
 		RevokeSerials SetDirQuota SetHistory LimitHistory SetLimits SetPacking SetSchedule StagePatch BeginMove ReceiveMove
+		BeginImport PutObjects FinishImport Detach
 	`)
 	wantCommands(t, want, func(op Internal) bool {
 		w := newWorld(t, 1)

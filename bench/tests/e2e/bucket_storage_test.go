@@ -55,6 +55,7 @@ func TestImportedBlocks(t *testing.T) {
 	}
 	tree["replaced"] = "new"
 	c.WaitFor("healthy")
+	c.Do("fsck")
 
 	s3.stop()
 	late := make(chan string)
