@@ -146,6 +146,7 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&ReserveForDrive{Drive: 1, Reservation: tree.Reservation{Blocks: []tree.ReservedBlock{{Len: 1}}}})
 	w.apply(&Flatten{Layer: 4, To: 2, Budget: 10})
 	w.apply(&DropShortcut{Layer: 4})
+	w.importBucket()
 	w.apply(&GiveUp{LastDrive: 1})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
@@ -163,6 +164,25 @@ func (w *writer) digest() string {
 		})
 	})
 	return hex.EncodeToString(w.sum.Sum(nil))
+}
+
+// importBucket takes a drive from its import to its detach.
+func (w *writer) importBucket() {
+	const drive = 200
+	edits := tree.ObjectEdits{Seed: chunk.BlockID{1}, Epoch: 1, PGs: 64}
+	for range 100 {
+		size := w.r.Uint64N(3 * chunk.MaxBlock)
+		edits.List = append(edits.List, tree.ObjectEdit{
+			Path: w.name() + "/" + w.name(), Type: meta.ModeRegular, Source: chunk.Source{Mirror: drive, ETag: w.name(), Size: size}, Len: size,
+		})
+	}
+	for _, op := range []Internal{
+		&InitDrive{Drive: drive, Name: "mirror"}, &BeginImport{drive, "s3://user"}, &PutObjects{drive, edits}, &FinishImport{drive, true}, &Detach{drive},
+	} {
+		if o := w.apply(op); o.Err != nil {
+			w.t.Errorf("%T: %v", op, o.Err)
+		}
+	}
 }
 
 // limitDirectories gives the subtrees of sessions a quota.
