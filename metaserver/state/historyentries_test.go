@@ -157,6 +157,17 @@ func TestInexactTimeWarnsOrIsRefused(t *testing.T) {
 	}
 }
 
+func TestRestoreWarnsOfDataThatWasNeverSent(t *testing.T) {
+	w := newHistoryWorld(t, "")
+	w.atOnce(&meta.Make{Parent: meta.RootIno, Name: "f", Mode: meta.ModeRegular | 0o644}, &meta.Unlink{Parent: meta.RootIno, Name: "f"})
+	call := restoreTo("/f", w.ids()[0])
+	if reply, err := PreviewRevert(w.view(), w.options(call)); err != nil || !strings.Contains(reply.Warning, "never have sent") {
+		t.Errorf("%+v, %v", reply, err)
+	}
+	call.Exact = true
+	w.wantRefusal(call, errs.Range, "never have sent")
+}
+
 func TestRedoTakesBackOneStepAtATime(t *testing.T) {
 	w, redo := newHistoryWorld(t, "P put f 123"), meta.RevertCall{Redo: true}
 	w.wantRefusal(redo, errs.NotExist, "nothing to redo")

@@ -211,7 +211,7 @@ func (o *historyOptions) revert(ctx context.Context, a *App, mc *metaclient.Clie
 		})
 	}
 	exact, preview := o.RevertCall, o.RevertCall
-	exact.Exact, preview.DryRun = o.Exact || !o.DryRun && (o.At != 0 || o.Since != 0 || o.Until != 0), true
+	exact.Exact, preview.DryRun = o.Exact || !o.DryRun && (o.IsRestore() || o.Since != 0 || o.Until != 0), true
 	var warned string
 	if err = run(exact); exact.Exact && !o.Exact && (errs.Is(err, errs.Range) || errs.Is(err, errs.Version)) {
 		if err = run(preview); err == nil {

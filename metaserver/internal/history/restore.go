@@ -2,8 +2,10 @@ package history
 
 import (
 	"cmp"
+	"fmt"
 	"slices"
 	"strings"
+	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -24,10 +26,17 @@ func (t *Timeline) Restore(v kv.View, call *meta.RevertCall) (Reversal, error) {
 	q, err := t.newQuery(v, meta.Selection{Path: call.Path, Root: call.Root, UntilID: call.AtID})
 	if err != nil {
 		return Reversal{}, err
-	} else if call.AtID != 0 {
-		return q.restoreToEntry()
 	}
-	return q.restoreToTime(call.At, call.Exact)
+	var r Reversal
+	if call.AtID != 0 {
+		r, err = q.restoreToEntry()
+	} else {
+		r, err = q.restoreToTime(call.At, call.Exact)
+	}
+	if err == nil && call.Exact && r.Warning != "" {
+		return Reversal{}, errs.E("", errs.Range, r.Warning, nil).WithHint("choose another state, or do not ask for an exact one")
+	}
+	return r, err
 }
 
 // restoreFrom returns the restore from a moment, or from the live drive for Last+1.
@@ -36,7 +45,28 @@ func (q *query) restoreFrom(n uint64, had int64) (_ Reversal, err error) {
 	if n <= q.Last {
 		m, err = q.moment(q.v, n)
 	}
-	return Reversal{Revert: &tree.Revert{Root: q.root, Path: q.path, From: &tree.Space{Layer: q.Layer, Pin: m.Pin}}, Moment: had}, err
+	r := Reversal{Revert: &tree.Revert{Root: q.root, Path: q.path, From: &tree.Space{Layer: q.Layer, Pin: m.Pin}}, Moment: had}
+	if n <= q.Last && err == nil {
+		r.Warning, err = q.warnOfUnsentData(n, *r.From)
+	}
+	return r, err
+}
+
+// warnOfUnsentData returns a warning if a file is empty in the version at the start of an interval, and was removed
+// right afterwards. A mount holds data back for a moment, and drops all but the smallest if the file is removed meanwhile.
+func (q *query) warnOfUnsentData(interval uint64, version tree.Space) (string, error) {
+	unbounded := *q
+	unbounded.newest = nil
+	records, err := unbounded.recordsOf(interval)
+	for _, r := range records {
+		if r.Op != meta.Removed || r.Dir || r.Via != "" {
+			continue
+		}
+		if a, err := version.ResolvePath(q.v, string(r.Path)); err == nil && a.IsRegular() && a.Size == 0 && r.Time-a.Ctime < int64(time.Second) {
+			return fmt.Sprintf("%q is empty in that state; it was removed within a second, so its mount may never have sent its data", r.Path), nil
+		}
+	}
+	return "", err
 }
 
 // recordsOf returns the records of one interval at and below the query's path.
