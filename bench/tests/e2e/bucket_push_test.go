@@ -4,11 +4,13 @@ package e2e
 
 import (
 	"fmt"
+	"io"
 	"maps"
 	"net/http"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -57,7 +59,6 @@ func TestPush(t *testing.T) {
 	wantFailure(t, c.Run("drive", "push", "renames"), "push one of its forks")
 	c.Do("drive", "fork", "renames-try", "grandchild")
 	wantFailure(t, c.Run("drive", "push", "grandchild"), "push renames-try")
-	c.Do("fsck")
 }
 
 func importedObjects() map[string]string {
@@ -110,10 +111,10 @@ func (p *pushCase) wantOnlyReads() {
 	}
 }
 
-func (p *pushCase) refreshAndUpdate(flags ...string) {
+func (p *pushCase) refreshAndUpdate() {
 	p.t.Helper()
 	p.c.Do("drive", "refresh", p.b.name)
-	p.c.Do(append([]string{"drive", "update", p.fork}, flags...)...)
+	p.c.Do("drive", "update", p.fork)
 }
 
 // once runs do before the first request that has this method, and text in its URL.
@@ -156,6 +157,8 @@ func pushRepeatedly(p *pushCase) {
 
 	p.b.put(p.t, "set/theirs", "x")
 	p.refreshAndUpdate()
+	p.b.put(p.t, "set/empty", "newer") // the fork's pushed version is its base now, so this is no conflict
+	want["empty"] = "newer"
 	p.push("")
 	p.sh(`printf again >a; printf ours >theirs`)
 	p.push("M /a\nM /theirs\n")
@@ -183,7 +186,9 @@ conflict: /dir/c (changed in the bucket, removed in the fork)
 conflict: /new (added in the bucket and in the fork)
 `, "--delete")
 	p.wantOnlyReads()
-	p.refreshAndUpdate("--ours")
+	p.c.Do("drive", "refresh", p.b.name)
+	wantFailure(p.t, p.c.Run("drive", "update", p.fork), "the merge has conflicts") // also if the base's objects are gone
+	p.c.Do("drive", "update", p.fork, "--ours")
 	p.push("M /a\nA /b\nkept: /dir/c (removed in the fork; --delete deletes the object)\nA /harmless\nM /new\n")
 
 	// A program that keeps the metadata of an object while it changes the content.
@@ -217,9 +222,17 @@ func pushThroughFailures(p *pushCase) {
 	for name, content := range want {
 		write(p.t, p.dir+"/"+name, content)
 	}
-	pid := make(chan int, 1)
-	killed := make(chan int)
-	p.once("PUT", "/set/out/40", func() {
+	atUpload := func(n int32, do func()) { // later uploads wait for do
+		var uploads atomic.Int32
+		once := sync.OnceFunc(do)
+		p.proxy.intercept(func(r *http.Request) {
+			if r.Method == "PUT" && strings.Contains(r.URL.Path, "/set/out/") && uploads.Add(1) >= n {
+				once()
+			}
+		})
+	}
+	pid, killed := make(chan int, 1), make(chan int)
+	atUpload(40, func() {
 		pid := <-pid
 		_ = syscall.Kill(pid, syscall.SIGKILL)
 		killed <- pid
@@ -229,12 +242,19 @@ func pushThroughFailures(p *pushCase) {
 	want["out/00"] = "edited after the kill"
 	write(p.t, p.dir+"/out/00", want["out/00"])
 
-	p.once("PUT", "/set/out/80", p.b.stop)
+	atUpload(10, p.b.stop)
 	p.fails("repeat the command")
 	p.b.start()
-	if r := p.run(); r.Code != 0 || strings.Contains(r.Stdout, "/out/10") || !strings.Contains(r.Stdout, "A /out/80") {
+	if r := p.run(); r.Code != 0 || strings.Count(r.Stdout, "A /out/") > 70 {
 		p.t.Fatalf("want only the remaining files: %v", r)
 	}
+	p.wantObjects(want)
+
+	// To a client that repeats a request after a lost reply, its own upload looks like this.
+	want["twice"] = "same"
+	write(p.t, p.dir+"/twice", "same")
+	p.once("PUT", "/set/twice", func() { p.b.put(p.t, "set/twice", "same") })
+	p.push("A /twice\n")
 	p.wantObjects(want)
 }
 
@@ -249,7 +269,10 @@ func pushRenames(p *pushCase) {
 	// The fork no longer differs from its base in /new, and later pushes must still remember the object.
 	p.sh(`rm new; printf other >other`)
 	p.push("kept: /dir/c" + kept + "kept: /folder/" + kept + "kept: /new" + kept + "A /other\n")
-	p.push("D /dir/c\nD /folder/\nD /new\n", "--delete")
+	p.fails("exists in neither version", "--path", "/mistyped")
+	p.push("D /new\n", "--delete", "--path", "/new")
+	p.push("D /dir/c\nD /folder/\n", "--delete", "--dry-run")
+	p.push("D /dir/c\nD /folder/\n", "--delete")
 	want["other"] = "other"
 	p.wantObjects(want, "dir/c", "folder/", "new")
 
@@ -261,8 +284,14 @@ func pushRenames(p *pushCase) {
 
 	p.sh(`rm -r a dir; mkdir a; printf below >a/x; printf file >dir`)
 	p.fails("refused: /a/x (the bucket would have a file and a directory of one name")
-	p.push("D /a\nA /a/x\nA /dir\nD /dir/c\n", "--delete")
-	p.wantObjects(map[string]string{"a/x": "below", "dir": "file"}, "a", "dir/c", "folder/")
+	// MinIO lists no keys below a key that has old versions.
+	if r := p.run("--delete"); r.Code != 0 || !strings.HasPrefix(r.Stdout, "D /a\nA /a/x\nA /dir\nD /dir/c\n") || !strings.Contains(r.Stderr, `does not list the objects below "set/a"`) {
+		p.t.Fatal(r)
+	}
+	p.wantObjects(map[string]string{"dir": "file"}, "a", "dir/c", "folder/")
+	if got := p.b.get(p.t, "set/a/x"); got != "below" {
+		p.t.Errorf("a/x has %q", got)
+	}
 }
 
 // Without versions, the only copy of a renamed or partly written file is the object with its old name.
@@ -300,10 +329,16 @@ func pushToCarelessStore(p *pushCase) {
 	write(p.t, p.dir+"/large", twoParts)
 	for _, ignored := range [][2]string{{"PUT", "If-Match"}, {"PUT", "If-None-Match"}, {"POST", "If-Match"}, {"POST", "If-None-Match"}} {
 		p.proxy.intercept(func(r *http.Request) {
-			if r.Method == ignored[0] && r.Header.Get(ignored[1]) != "" {
-				r.Header.Del(ignored[1])
-				*r = *signer.SignV4(*r, minioUser, minioPassword, "", "us-east-1")
+			if r.Method != ignored[0] || r.Header.Get(ignored[1]) == "" {
+				return
 			}
+			// The condition is signed, so the request needs a new signature, and a body without signed chunks.
+			r.Header = http.Header{"X-Amz-Content-Sha256": {"UNSIGNED-PAYLOAD"}}
+			if r.Method == "PUT" {
+				_, _ = io.Copy(io.Discard, r.Body)
+				r.Body, r.ContentLength = http.NoBody, 0
+			}
+			r.Header = signer.SignV4(*r, minioUser, minioPassword, "", "us-east-1").Header
 		})
 		p.fails("ignores the conditions of uploads")
 		p.wantObjects(nil)

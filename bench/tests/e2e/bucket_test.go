@@ -22,7 +22,7 @@ type userBucket struct {
 }
 
 // newBucket creates an empty bucket. Start MinIO before the cluster, whose servers take the credentials from the environment.
-func (s *minioServer) newBucket(t *testing.T, name string, versioned bool) userBucket {
+func (s *minioServer) newBucket(t testing.TB, name string, versioned bool) userBucket {
 	t.Helper()
 	noError(t, s.MakeBucket(t.Context(), name, minio.MakeBucketOptions{}))
 	if versioned {
@@ -33,13 +33,13 @@ func (s *minioServer) newBucket(t *testing.T, name string, versioned bool) userB
 
 func (b userBucket) url(prefix string) string { return "s3://" + b.name + "/" + prefix }
 
-func (b userBucket) put(t *testing.T, key, content string) {
+func (b userBucket) put(t testing.TB, key, content string) {
 	t.Helper()
 	_, err := b.PutObject(t.Context(), b.name, key, strings.NewReader(content), int64(len(content)), minio.PutObjectOptions{})
 	noError(t, err)
 }
 
-func (b userBucket) get(t *testing.T, key string) string {
+func (b userBucket) get(t testing.TB, key string) string {
 	t.Helper()
 	object, err := b.GetObject(t.Context(), b.name, key, minio.GetObjectOptions{})
 	noError(t, err)
@@ -49,13 +49,13 @@ func (b userBucket) get(t *testing.T, key string) string {
 	return string(content)
 }
 
-func (b userBucket) remove(t *testing.T, key string) {
+func (b userBucket) remove(t testing.TB, key string) {
 	t.Helper()
 	noError(t, b.RemoveObject(t.Context(), b.name, key, minio.RemoveObjectOptions{}))
 }
 
 // keys lists the current objects.
-func (b userBucket) keys(t *testing.T) (keys []string) {
+func (b userBucket) keys(t testing.TB) (keys []string) {
 	t.Helper()
 	for object := range b.ListObjectsIter(t.Context(), b.name, minio.ListObjectsOptions{Recursive: true}) {
 		noError(t, object.Err)
@@ -72,7 +72,7 @@ type s3Proxy struct {
 }
 
 // startS3Proxy points the environment at the proxy. Call it after startMinIO.
-func startS3Proxy(t *testing.T) *s3Proxy {
+func startS3Proxy(t testing.TB) *s3Proxy {
 	p := new(s3Proxy)
 	forward := httputil.NewSingleHostReverseProxy(&url.URL{Scheme: "http", Host: minioAddress})
 	forward.ErrorHandler = func(w http.ResponseWriter, _ *http.Request, _ error) { w.WriteHeader(http.StatusBadGateway) }

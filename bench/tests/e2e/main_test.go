@@ -87,7 +87,7 @@ func output(dir string, args ...string) (string, error) {
 }
 
 // must runs a program in dir that must succeed, and returns what it printed.
-func must(t *testing.T, dir string, args ...string) string {
+func must(t testing.TB, dir string, args ...string) string {
 	t.Helper()
 	out, err := output(dir, args...)
 	if err != nil {

@@ -20,13 +20,13 @@ const minioAddress, minioUser, minioPassword = "127.0.0.1:19000", "tester", "not
 // minioServer is an S3 service on loopback.
 type minioServer struct {
 	*minio.Client
-	t       *testing.T
+	t       testing.TB
 	dir     string
 	process *exec.Cmd
 }
 
 // startMinIO serves the bucket "backups", and points the environment at it.
-func startMinIO(t *testing.T) *minioServer {
+func startMinIO(t testing.TB) *minioServer {
 	t.Setenv("PATH", os.Getenv("PATH")+":"+strings.TrimSpace(must(t, ".", "realpath", "-m", "../../../bin/tools")))
 	s := &minioServer{t: t, dir: t.TempDir()}
 	s.start()

@@ -53,18 +53,18 @@ func (p *pusher) listChanges(ctx context.Context) error {
 		return err
 	}
 	list := newChangeList()
-	for _, from := range append([]meta.SnapshotInfo{{}}, p.snapshots.earlier...) {
-		diff := drivediff.Diff{Meta: p.Meta, To: p.snapshots.currentVersion(), Call: p.Filter}
-		if from.Name != "" {
-			diff.From = p.snapshots.version(from)
+	// The filter's path is a mistake only if no version has it.
+	missing := p.addChanges(ctx, list, meta.SnapshotInfo{})
+	if missing != nil && !errs.Is(missing, errs.NotExist) {
+		return missing
+	}
+	for _, earlier := range p.snapshots.earlier {
+		if err := p.addChanges(ctx, list, earlier); err != nil && !errs.Is(err, errs.NotExist) {
+			return err
 		}
-		for c, err := range diff.Changes(ctx) {
-			if err != nil {
-				return err
-			}
-			list.add(c, from)
-			p.Progress.Paths.Add(1)
-		}
+	}
+	if missing != nil && (p.Filter.Path == "" || len(list.entries) == 0) {
+		return missing
 	}
 	p.entries, p.skipped = list.finish()
 	var paths []meta.RawPath
@@ -85,6 +85,22 @@ func (p *pusher) listChanges(ctx context.Context) error {
 		return errs.E("", errs.Busy, "a refresh or an update ran while the push was starting", nil).WithHint("repeat the command")
 	}
 	return err
+}
+
+// addChanges adds the changes since the snapshot from, or since the fork's base if from is zero.
+func (p *pusher) addChanges(ctx context.Context, list *changeList, from meta.SnapshotInfo) error {
+	diff := drivediff.Diff{Meta: p.Meta, To: p.snapshots.currentVersion(), Call: p.Filter}
+	if from.Name != "" {
+		diff.From = p.snapshots.version(from)
+	}
+	for c, err := range diff.Changes(ctx) {
+		if err != nil {
+			return err
+		}
+		list.add(c, from)
+		p.Progress.Paths.Add(1)
+	}
+	return nil
 }
 
 // pendingUpdate is a value that changes with each update of a fork.

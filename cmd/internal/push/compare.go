@@ -3,6 +3,7 @@ package push
 import (
 	"context"
 	"fmt"
+	"iter"
 	"path"
 	"unicode/utf8"
 
@@ -37,6 +38,12 @@ func (p *pusher) compare(ctx context.Context, e *entry) (err error) {
 		e.action = Keep
 	case e.action == Create:
 		err = p.digestFile(ctx, e)
+	case e.action == Conflict && e.changed && e.exists && e.base.Object != nil && e.base.Size == e.size:
+		// A file that was written with the bytes of its base has no change to conflict with. That is
+		// the state of every pushed file after a refresh and an update.
+		if err = p.digestFile(ctx, e); err == nil && e.digest.etag == e.base.Object.ETag {
+			e.action, e.reason = unchanged, ""
+		}
 	}
 	return err
 }
@@ -135,6 +142,15 @@ func (p *pusher) objectHasFile(ctx context.Context, e *entry, isBase, isOurs boo
 	return p.bucket.hasContent(ctx, e.key, e.object, e.digest.etag)
 }
 
+// parentsOf yields the directories above a relative path, without the root.
+func parentsOf(name string) iter.Seq[string] {
+	return func(yield func(string) bool) {
+		for dir := path.Dir(name); dir != "." && yield(dir); {
+			dir = path.Dir(dir)
+		}
+	}
+}
+
 // refuseClashes refuses the uploads that would put a key such as "a/b" beside "a", because no drive can show both.
 // That happens if the fork has replaced a file with a directory, or the reverse, and the old objects are kept.
 func refuseClashes(entries []*entry) {
@@ -142,15 +158,15 @@ func refuseClashes(entries []*entry) {
 	for _, e := range entries {
 		if e.action == Keep {
 			keptFiles[e.path] = true
-			for dir := path.Dir(e.path); dir != "."; dir = path.Dir(dir) {
+			for dir := range parentsOf(e.path) {
 				keptDirectories[dir] = true
 			}
 		}
 	}
 	for _, e := range entries {
 		clashes := keptDirectories[e.path]
-		for dir := path.Dir(e.path); dir != "." && !clashes; dir = path.Dir(dir) {
-			clashes = keptFiles[dir]
+		for dir := range parentsOf(e.path) {
+			clashes = clashes || keptFiles[dir]
 		}
 		if clashes && e.action == Create {
 			e.action, e.reason = Refuse, "the bucket would have a file and a directory of one name; add --delete"

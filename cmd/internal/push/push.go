@@ -132,7 +132,9 @@ func (j *Job) Run(ctx context.Context) (Result, error) {
 			r.Changes = append(r.Changes, Change{e.action, "/" + e.path, e.size, e.reason, e.done})
 		}
 	}
-	r.Changes = append(r.Changes, p.skipped...)
+	if err == nil {
+		r.Changes = append(r.Changes, p.skipped...)
+	}
 	return r, err
 }
 
@@ -199,7 +201,33 @@ func (p *pusher) compareAndWrite(ctx context.Context) error {
 	if err := forEach(ctx, uploads, &p.Progress.Written, p.write); err != nil || p.isStopped() {
 		return err
 	}
-	return forEach(ctx, deletions, &p.Progress.Written, p.write)
+	if err := forEach(ctx, deletions, &p.Progress.Written, p.write); err != nil {
+		return err
+	}
+	return p.warnOfHiddenObjects(ctx)
+}
+
+// warnOfHiddenObjects looks at the directories that have replaced files. MinIO stores the key "a/b",
+// but does not list it while the key "a" has old versions.
+func (p *pusher) warnOfHiddenObjects(ctx context.Context) error {
+	directories := map[string]bool{}
+	for _, e := range p.entriesWith(Create) {
+		for dir := range parentsOf(e.path) {
+			directories[dir] = true
+		}
+	}
+	for _, e := range p.entries {
+		if !directories[e.path] {
+			continue
+		}
+		if listed, err := p.bucket.listsKeysBelow(ctx, e.key); err != nil {
+			return err
+		} else if !listed {
+			p.bucket.warnings = append(p.bucket.warnings, fmt.Sprintf(
+				"the store does not list the objects below %q, so a refresh will not find them; delete the old versions of that key", e.key))
+		}
+	}
+	return nil
 }
 
 func (p *pusher) isStopped() bool { return len(p.entriesWith(Conflict, Refuse)) > 0 }
@@ -225,11 +253,23 @@ func (p *pusher) write(ctx context.Context, e *entry) (err error) {
 			return err
 		}
 		if e.action == unchanged {
-			e.action, e.done = planned, true
-		}
-		if e.done || !e.action.writes() {
+			return p.finishUnchanged(ctx, e, planned)
+		} else if !e.action.writes() {
 			return nil
 		}
+	}
+	return err
+}
+
+// finishUnchanged ends a write that is no longer needed. Either the bucket has the planned result, or
+// the write was to take back an earlier push, and somebody else has replaced that push's object first.
+func (p *pusher) finishUnchanged(ctx context.Context, e *entry, planned Action) (err error) {
+	e.done = !e.exists && e.object == nil
+	if e.exists && e.object != nil {
+		e.done, err = p.bucket.hasContent(ctx, e.key, e.object, e.digest.etag)
+	}
+	if e.action = planned; !e.done {
+		e.action, e.reason = Conflict, "changed in the bucket during the push"
 	}
 	return err
 }

@@ -58,15 +58,13 @@ func (p *pusher) takeSnapshot(ctx context.Context) (err error) {
 	return err
 }
 
-// deleteUnneededSnapshots deletes the current snapshot if the bucket was not changed. After a complete push
-// it deletes the earlier snapshots, except those that alone show a change that is still to be pushed.
+// deleteUnneededSnapshots runs at the end. The snapshot of a complete push replaces the earlier snapshots, except those
+// that alone show a change that is still to be pushed. Any other push keeps its snapshot only if it has changed the bucket.
 func (p *pusher) deleteUnneededSnapshots(ctx context.Context, succeeded bool) error {
 	var unneeded []meta.SnapshotInfo
 	switch s := &p.snapshots; {
 	case s.current.Name == "":
-	case !p.hasWritten:
-		unneeded = append(unneeded, s.current)
-	case succeeded && !p.isStopped():
+	case succeeded && !p.DryRun && !p.isStopped() && len(s.earlier) > 0:
 		needed := map[string]bool{}
 		for _, e := range p.entriesWith(Keep) {
 			needed[e.listedBy] = true
@@ -77,6 +75,8 @@ func (p *pusher) deleteUnneededSnapshots(ctx context.Context, succeeded bool) er
 				unneeded = append(unneeded, earlier)
 			}
 		}
+	case !p.hasWritten:
+		unneeded = append(unneeded, s.current)
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 	defer cancel()

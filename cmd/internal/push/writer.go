@@ -71,6 +71,16 @@ func (w *writer) stat(ctx context.Context, key string) (*object, error) {
 	}, nil
 }
 
+// listsKeysBelow reports whether the listing of a key's parent directory shows the key as a directory.
+func (w *writer) listsKeysBelow(ctx context.Context, key string) (bool, error) {
+	for found := range w.client.ListObjectsIter(ctx, w.bucket, minio.ListObjectsOptions{Prefix: key}) {
+		if found.Err != nil || found.Key == key+"/" {
+			return found.Err == nil, w.explain(found.Err)
+		}
+	}
+	return false, ctx.Err()
+}
+
 // hasContent reports whether an object's content has the digest etag. A different ETag proves
 // nothing, because it also depends on the sizes of the parts and on encryption. The object is then downloaded.
 func (w *writer) hasContent(ctx context.Context, key string, o *object, etag string) (bool, error) {

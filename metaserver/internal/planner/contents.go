@@ -81,7 +81,9 @@ func (c *Contents) start(s side, f *File) []byte {
 	data, ok := c.bytes(s, f)
 	if !ok && c != nil && f.isRegular() && c.read+size <= maxReadBytes {
 		data = make([]byte, min(f.Size, size))
-		c.readAt(s, f, 0, data)
+		if !c.readAt(s, f, 0, data) {
+			return nil // zeros would make a text file look binary
+		}
 	}
 	return data[:min(len(data), size)]
 }

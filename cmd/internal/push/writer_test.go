@@ -1,0 +1,76 @@
+package push
+
+import (
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+)
+
+// These tests cover what Amazon's S3 does, and the MinIO of bench/tests/e2e does not.
+
+func writerFor(t *testing.T, store http.HandlerFunc) *writer {
+	server := httptest.NewServer(store)
+	t.Cleanup(server.Close)
+	for name, value := range map[string]string{
+		"AWS_ENDPOINT_URL_S3": server.URL, "AWS_ACCESS_KEY_ID": "tester", "AWS_SECRET_ACCESS_KEY": "not-a-secret", "AWS_REGION": "local",
+	} {
+		t.Setenv(name, value)
+	}
+	w, err := newWriter("s3://bucket/set", new(Progress))
+	if err != nil {
+		t.Fatal(err)
+	}
+	return w
+}
+
+func TestStoreThatChecksDeletions(t *testing.T) {
+	w := writerFor(t, func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		if match := r.Header.Get("If-Match"); match != "" && match != `"current"` || r.Header.Get("If-None-Match") != "" {
+			w.WriteHeader(http.StatusPreconditionFailed)
+		} else if r.Method == http.MethodDelete {
+			w.WriteHeader(http.StatusNoContent)
+		}
+	})
+	if err := w.checkConditions(t.Context(), "fork", requests{deletions: true}); err != nil || len(w.warnings) > 0 {
+		t.Fatalf("a bucket without versions must do: %v, warnings %q", err, w.warnings)
+	}
+	if err := w.delete(t.Context(), "set/a", "older"); !errors.Is(err, errConditionFailed) {
+		t.Errorf("deleting a changed object: %v", err)
+	}
+	if err := w.delete(t.Context(), "set/a", "current"); err != nil {
+		t.Error(err)
+	}
+}
+
+// With KMS, an ETag says nothing about the content.
+func TestObjectEncryptedWithKMS(t *testing.T) {
+	const text, keyHeader = "content", "X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id"
+	w := writerFor(t, func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set("ETag", `"opaque"`)
+		w.Header().Set(keyHeader, "the-key")
+		http.ServeContent(w, r, "", time.Now(), strings.NewReader(text))
+	})
+	o, err := w.stat(t.Context(), "set/a")
+	if err != nil {
+		t.Fatal(err)
+	}
+	for _, file := range []string{text, "CONTENT"} {
+		d, err := digestOf(strings.NewReader(file), int64(len(file)), new(atomic.Int64))
+		if err != nil {
+			t.Fatal(err)
+		}
+		if same, err := w.hasContent(t.Context(), "set/a", o, d.etag); err != nil || same != (file == text) {
+			t.Errorf("the object has %q: %t, %v", file, same, err)
+		}
+	}
+	options := conditionOn(o)
+	if err := describe(&options, "set/a", o, mark{}); err != nil || options.Header().Get(keyHeader) != "the-key" {
+		t.Errorf("a replacement would have the headers %q, %v", options.Header(), err)
+	}
+}
