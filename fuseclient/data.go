@@ -290,6 +290,11 @@ func (d *dataPath) prefetch(ctx context.Context, grants *blockGrants, p *core.Pi
 	return d.cache.Load(ctx, p.Block.ID, p.Block.Len, p.BlockOff, p.Len, d.fetcher(grants, p.Block, true, false))
 }
 
+// prefetchAtOnce is prefetch with one request for the whole range.
+func (d *dataPath) prefetchAtOnce(ctx context.Context, grants *blockGrants, p *core.Piece) error {
+	return d.cache.LoadAtOnce(ctx, p.Block.ID, p.Block.Len, p.BlockOff, p.Len, d.fetcher(grants, p.Block, true, false))
+}
+
 // fetcher returns the function that reads a block from the disk cache or the chunk
 // servers. Either needs a valid grant, and reaches only blocks of the grant's drive, or of
 // the drive that the block's proof names. So forks share what they inherit.

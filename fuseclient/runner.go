@@ -30,6 +30,7 @@ type runner struct {
 	data       *dataPath
 	grants     *blockGrants
 	prefetcher blockPrefetcher
+	readAhead  readAhead
 	meter      *Meter
 	writeLog   mountLog
 	actor      string        // see meta.HeaderActor
@@ -533,6 +534,7 @@ func (r *runner) close() {
 	}
 	r.mu.Unlock()
 	r.meter.remove(r)
+	r.readAhead.close()
 	r.wg.Wait()
 	r.sessionFile.close(r.core.Session().Session == 0 || r.state.State == core.StateEnded)
 	if r.journal != nil {

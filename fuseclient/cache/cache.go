@@ -15,6 +15,7 @@
 package cache
 
 import (
+	"bytes"
 	"container/list"
 	"context"
 	"fmt"
@@ -158,6 +159,41 @@ func (c *Cache) Load(ctx context.Context, id chunk.BlockID, blockLen, off, n uin
 	}
 	return nil
 }
+
+// LoadAtOnce is Load for an origin whose requests are slow. It makes one fetch, from the first
+// to the last of the pages that are neither here nor on their way, and does not wait for the others.
+func (c *Cache) LoadAtOnce(ctx context.Context, id chunk.BlockID, blockLen, off, n uint32, fetch Fetch) error {
+	if err := checkRange(id, blockLen, off, int(n)); err != nil || c.max <= 0 || blockLen > chunk.MaxBlock {
+		return err
+	}
+	var keys []pageKey
+	var flights []*flight
+	c.mu.Lock()
+	for k := (pageKey{id, off / PageSize}); k.index*PageSize < off+n; k.index++ {
+		if c.pages[k] == nil && c.flights[k] == nil {
+			c.flights[k] = &flight{done: make(chan struct{})}
+			keys, flights = append(keys, k), append(flights, c.flights[k])
+		}
+	}
+	c.mu.Unlock()
+	if len(keys) == 0 {
+		return nil
+	}
+	start, end := keys[0].index*PageSize, min((keys[len(keys)-1].index+1)*PageSize, blockLen)
+	buffer := blockBuffers.Get().(*[chunk.MaxBlock]byte)
+	defer blockBuffers.Put(buffer)
+	err := fetch(ctx, id, start, buffer[start:end])
+	for i, f := range flights {
+		if f.err = err; err == nil { // a copy, or one page would keep the whole buffer in memory
+			at := keys[i].index * PageSize
+			f.data = bytes.Clone(buffer[at:min(at+PageSize, end)])
+		}
+		c.landed(keys[i], f)
+	}
+	return err
+}
+
+var blockBuffers = sync.Pool{New: func() any { return new([chunk.MaxBlock]byte) }}
 
 // bypass reports whether a read is to be fetched without the rest of its page.
 func (c *Cache) bypass(id chunk.BlockID, blockLen, off uint32, n int) bool {

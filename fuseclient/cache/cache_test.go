@@ -230,3 +230,27 @@ func TestLoadedPagesAreCopied(t *testing.T) {
 		}
 	}
 }
+
+func TestLoadAtOnceMakesOneFetch(t *testing.T) {
+	const size = 3*PageSize + 10
+	o, ids := newOrigin(rand.New(rand.NewPCG(1, 11)), size)
+	c := New(1 << 30)
+	o.fail = errs.E("", errs.Unavailable, "down", nil)
+	if err := c.LoadAtOnce(t.Context(), ids[0], size, 0, size, o.fetch); err == nil || c.Bytes() > 0 {
+		t.Fatalf("a failed fetch gives %v, and leaves %d bytes", err, c.Bytes())
+	}
+	o.fail = nil
+	got := make([]byte, size)
+	for _, err := range []error{
+		c.Load(t.Context(), ids[0], size, 2*PageSize, 1, o.fetch),
+		c.LoadAtOnce(t.Context(), ids[0], size, 5, size-5, o.fetch),
+		c.Read(t.Context(), ids[0], size, 0, got, o.fetch),
+	} {
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	if !bytes.Equal(got, o.data[ids[0]]) || len(o.fetches) != 2 || c.Bytes() != size {
+		t.Errorf("wrong data, or %d bytes after the fetches %v", c.Bytes(), o.fetches)
+	}
+}

@@ -320,6 +320,7 @@ func (Notice) effect()     {}
 // (short at the end of the file). The adapter must not modify their Data.
 type FilePlan struct {
 	Attr   meta.Attr // includes the effect of buffered writes
+	Off    uint64    // of the first piece in the file
 	Pieces []Piece
 	// Keep allows the kernel to keep the pages cached. If it is false, the
 	// adapter invalidates their range once the reply is written, and holds back

@@ -116,7 +116,7 @@ func (rp *readPlanner) readFromCache(r *request, o ReadFile) bool {
 	if f, ok := rp.c.wb.files.Get(o.Ino); ok {
 		pieces = rp.overlay(f, m.Version, pieces, pos, end)
 	}
-	rp.c.answer(r, &FilePlan{Attr: n.attr, Pieces: mergePieces(pieces), Keep: keep, Cached: !o.Fresh}, nil)
+	rp.c.answer(r, &FilePlan{Attr: n.attr, Off: pos, Pieces: mergePieces(pieces), Keep: keep, Cached: !o.Fresh}, nil)
 	return true
 }
 
@@ -234,7 +234,7 @@ func (rp *readPlanner) onMapReply(rd *pendingRead, o *op, res meta.Result, err e
 	if !keep && attr.Nlink > 0 && rp.retryWithLease(rd) { // an unlinked file gets no new lease
 		return
 	}
-	rp.finishRead(rd, &FilePlan{Attr: attr, Pieces: mergePieces(rd.pieces), Keep: keep}, nil)
+	rp.finishRead(rd, &FilePlan{Attr: attr, Off: rd.args.Off, Pieces: mergePieces(rd.pieces), Keep: keep}, nil)
 }
 
 // maxLeaseTries bounds how often a read into the page cache tries to get a
