@@ -94,7 +94,8 @@ func (r *commitRun) add(start, end time.Duration) {
 	if start > r.end+maxPause {
 		r.firstStart = start
 	}
-	if r.end = end; start-r.firstStart >= period {
+	r.end = end
+	if start-r.firstStart >= period {
 		r.steadyUntil = end + heavyMemory
 	}
 }
