@@ -184,7 +184,8 @@ func (c *Cache) LoadAtOnce(ctx context.Context, id chunk.BlockID, blockLen, off,
 	defer blockBuffers.Put(buffer)
 	err := fetch(ctx, id, start, buffer[start:end])
 	for i, f := range flights {
-		if f.err = err; err == nil { // a copy, or one page would keep the whole buffer in memory
+		f.err = err
+		if err == nil { // a copy, or one page would keep the whole buffer in memory
 			at := keys[i].index * PageSize
 			f.data = bytes.Clone(buffer[at:min(at+PageSize, end)])
 		}

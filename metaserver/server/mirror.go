@@ -34,7 +34,8 @@ func (s *mirrorService) source(ctx context.Context, q *meta.SourceCall) (*meta.S
 		if err != nil || source.Role == 0 {
 			return err
 		}
-		if reply.Source = &source; !q.Usage {
+		reply.Source = &source
+		if !q.Usage {
 			return nil
 		}
 		if source.Detached {
@@ -108,7 +109,7 @@ func (s *mirrorService) putObjects(ctx context.Context, q *meta.PutObjectsCall) 
 	}
 	for len(edits) > 0 {
 		n := editsInEntry(edits)
-		op := &state.PutObjects{Drive: q.Drive, Edits: tree.ObjectEdits{Seed: unique.ID(), Epoch: w.Map.Epoch(), PGs: w.Map.PGs, List: edits[:n]}}
+		op := &state.PutObjects{Drive: q.Drive, Edits: edits[:n], Seed: unique.ID(), Epoch: w.Map.Epoch(), PGs: w.Map.PGs}
 		if _, err := h.submit(ctx, op); err != nil {
 			return nil, err
 		}

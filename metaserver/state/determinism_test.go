@@ -169,15 +169,15 @@ func (w *writer) digest() string {
 // importBucket takes a drive from its import to its detach.
 func (w *writer) importBucket() {
 	const drive = 200
-	edits := tree.ObjectEdits{Seed: chunk.BlockID{1}, Epoch: 1, PGs: 64}
+	put := &PutObjects{Drive: drive, Seed: chunk.BlockID{1}, Epoch: 1, PGs: 64}
 	for range 100 {
 		size := w.r.Uint64N(3 * chunk.MaxBlock)
-		edits.List = append(edits.List, tree.ObjectEdit{
+		put.Edits = append(put.Edits, tree.ObjectEdit{
 			Path: w.name() + "/" + w.name(), Type: meta.ModeRegular, Source: chunk.Source{Mirror: drive, ETag: w.name(), Size: size}, Len: size,
 		})
 	}
 	for _, op := range []Internal{
-		&InitDrive{Drive: drive, Name: "mirror"}, &BeginImport{drive, "s3://user"}, &PutObjects{drive, edits}, &FinishImport{drive, true}, &Detach{drive},
+		&InitDrive{Drive: drive, Name: "mirror"}, &BeginImport{drive, "s3://user"}, put, &FinishImport{drive, true}, &Detach{drive},
 	} {
 		if o := w.apply(op); o.Err != nil {
 			w.t.Errorf("%T: %v", op, o.Err)

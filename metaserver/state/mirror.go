@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
 
@@ -11,6 +12,7 @@ import (
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
+	"agentdrive/replication/placement"
 )
 
 // sourceRecord is the stored form of a meta.DriveSource. Detached has a record of its own, which
@@ -156,7 +158,10 @@ func (x *BeginImport) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, er
 	d, driveErr := LiveDrive(tx, x.Drive)
 	source, sourceErr := SourceOf(tx, x.Drive)
 	sessions, err := sessionsOf(tx, x.Drive)
-	if err := cmp.Or(driveErr, sourceErr, err, CheckNotMerging(tx, x.Drive)); err != nil {
+	if err := cmp.Or(driveErr, sourceErr, err); err != nil {
+		return nil, err
+	}
+	if err := CheckNotMerging(tx, x.Drive); err != nil {
 		return nil, err
 	}
 	if isBeingFilled(source) && source.Location == x.Location {
@@ -247,13 +252,24 @@ func (x *Detach) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) 
 // PutObjects is tree.Space.EditObjects, for a drive that BeginImport has prepared.
 type PutObjects struct {
 	Drive meta.DriveID
-	Edits tree.ObjectEdits
+	Edits []tree.ObjectEdit
+
+	// From these, all replicas give the new blocks the same ids and places.
+	Seed  chunk.BlockID // random
+	Epoch uint64        // the newest placement epoch, whose members relay the reads
+	PGs   uint32
 }
 
 // Wire codes the fields in order.
 func (x *PutObjects) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
-	x.Edits.Wire(c)
+	wire.List(c, &x.Edits, func(c *wire.Coder, e *tree.ObjectEdit) { e.Wire(c) })
+	x.Seed.Wire(c)
+	c.U64(&x.Epoch)
+	c.U32(&x.PGs)
+	if c.Decoding() && c.Err() == nil && len(x.Edits) > 0 && x.PGs == 0 {
+		c.Fail("no placement groups")
+	}
 }
 
 func (x *PutObjects) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
@@ -264,9 +280,16 @@ func (x *PutObjects) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	if !isBeingFilled(source) {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("no import into drive %q is in progress", d.Name), nil)
 	}
+	var blocks uint64
+	nextBlock := func() meta.BlockRef {
+		blocks++
+		sum := sha256.Sum256(binary.BigEndian.AppendUint64(x.Seed[:], blocks))
+		id := chunk.BlockID(sum[:len(x.Seed)]).ForGroup(m.Group)
+		return meta.BlockRef{ID: id, PG: placement.Group(id, x.PGs), Epoch: x.Epoch}
+	}
 	return nil, d.withHead(tx, st, func(in tree.Space) error {
 		in.Version = m.version
-		return in.EditObjects(tx, st, m.Group, &x.Edits, d.available(Reserved{}))
+		return in.EditObjects(tx, st, m.Group, x.Edits, d.available(Reserved{}), nextBlock)
 	})
 }
 
@@ -278,7 +301,8 @@ func FileFinder(v kv.View, q *meta.StatObjectsCall) (func(path string) (tree.Spa
 		merge, _, err = ForkMerge(v, q.Drive)
 	}
 	return func(path string) (in tree.Space, attr meta.Attr, err error) {
-		if in = space; q.MergeBase {
+		in = space
+		if q.MergeBase {
 			in, attr, err = merge.BaseFile(v, path)
 		} else {
 			attr, err = space.ResolvePath(v, path)

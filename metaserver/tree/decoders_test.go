@@ -24,6 +24,7 @@ func FuzzDecoders(f *testing.F) {
 		new(record.Inode),
 		new(record.MergeMark),
 		new(newRanges),
+		new(ObjectEdit),
 		new(orphan),
 		new(Relocation),
 		new(repair),

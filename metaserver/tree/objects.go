@@ -2,8 +2,6 @@ package tree
 
 import (
 	"cmp"
-	"crypto/sha256"
-	"encoding/binary"
 	"path"
 	"slices"
 
@@ -12,7 +10,6 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
-	"agentdrive/replication/placement"
 )
 
 // An imported file has one block for each 4 MiB of its object. The blocks have a chunk.Source
@@ -30,57 +27,44 @@ type ObjectEdit struct {
 	Modified int64
 }
 
-// ObjectEdits is a list of edits, with what all replicas need to give the new blocks the same ids and places.
-type ObjectEdits struct {
-	Seed  chunk.BlockID // random
-	Epoch uint64        // the newest placement epoch, whose members relay the reads
-	PGs   uint32
-	List  []ObjectEdit
-}
-
 // Wire codes the fields in order.
-func (x *ObjectEdits) Wire(c *wire.Coder) {
-	x.Seed.Wire(c)
-	c.U64(&x.Epoch)
-	c.U32(&x.PGs)
-	wire.List(c, &x.List, func(c *wire.Coder, e *ObjectEdit) {
-		c.String(&e.Path)
-		c.U32(&e.Type)
-		e.Source.Wire(c)
-		c.U64(&e.Len)
-		c.I64(&e.Modified)
-		if c.Decoding() && c.Err() == nil && (e.Len > MaxObjectEdit || e.Source.Offset > meta.MaxSize-e.Len || x.PGs == 0) {
-			c.Fail("range %d+%d of an object, in %d placement groups", e.Source.Offset, e.Len, x.PGs)
-		}
-	})
+func (x *ObjectEdit) Wire(c *wire.Coder) {
+	c.String(&x.Path)
+	c.U32(&x.Type)
+	x.Source.Wire(c)
+	c.U64(&x.Len)
+	c.I64(&x.Modified)
+	if c.Decoding() && c.Err() == nil && (x.Len > MaxObjectEdit || x.Source.Offset > meta.MaxSize-x.Len) {
+		c.Fail("range %d+%d of an object", x.Source.Offset, x.Len)
+	}
 }
 
 // MaxObjectEdit bounds ObjectEdit.Len, and so the records that one edit writes.
 const MaxObjectEdit = meta.MaxExtents * chunk.MaxBlock
 
 // EditObjects applies edits in order, and stops at the first error. The drive must have no
-// sessions, because the edits recall no leases and leave no orphans.
-func (s Space) EditObjects(tx kv.Tx, st Stamp, group uint32, x *ObjectEdits, quota Room) (err error) {
+// sessions, because the edits recall no leases and leave no orphans. nextBlock gives each new block its ID, PG and Epoch.
+func (s Space) EditObjects(tx kv.Tx, st Stamp, group uint32, edits []ObjectEdit, quota Room, nextBlock func() meta.BlockRef) (err error) {
 	s.Batch = &Batch{Defers: true}
-	w := objectWriter{space: s, tx: tx, st: st, edits: x, quota: quota, owner: chunk.Owner{Group: group, Drive: uint64(s.Drive)}}
-	for i := 0; i < len(x.List) && err == nil; i++ {
-		if err = w.apply(&x.List[i]); err != nil {
-			err = errs.E("", errs.Other, x.List[i].Path, err)
+	w := objectWriter{space: s, tx: tx, st: st, nextBlock: nextBlock, quota: quota, owner: chunk.Owner{Group: group, Drive: uint64(s.Drive)}}
+	for i := 0; i < len(edits) && err == nil; i++ {
+		if err = w.apply(&edits[i]); err != nil {
+			err = errs.E("", errs.Other, edits[i].Path, err)
 		}
 	}
-	return cmp.Or(err, s.Batch.Flush())
+	flushErr := s.Batch.Flush() // also after an error, because the earlier edits stay
+	return cmp.Or(err, flushErr)
 }
 
-// objectWriter applies one ObjectEdits.
+// objectWriter applies one list of edits.
 type objectWriter struct {
-	space Space
-	tx    kv.Tx
-	st    Stamp
-	edits *ObjectEdits
-	quota Room
-	owner chunk.Owner
+	space     Space
+	tx        kv.Tx
+	st        Stamp
+	nextBlock func() meta.BlockRef
+	quota     Room
+	owner     chunk.Owner
 
-	blocks uint64 // made so far
 	// A listing is sorted, so most edits are in the same directory as the edit before them.
 	lastDir    string
 	lastDirIno meta.Ino
@@ -232,13 +216,13 @@ func (w *objectWriter) appendBlocks(u *unit, n *node, e *ObjectEdit) {
 	var fresh []newBlock
 	end := e.Source.Offset + e.Len
 	for off := e.Source.Offset; off < end; off += chunk.MaxBlock {
-		source, id, length := e.Source, w.nextID(), uint32(min(end-off, chunk.MaxBlock))
+		source, b, length := e.Source, w.nextBlock(), uint32(min(end-off, chunk.MaxBlock))
 		source.Offset = off
-		fresh = append(fresh, newBlock{id, BlockRec{
-			PG: placement.Group(id, w.edits.PGs), Epoch: w.edits.Epoch, Len: length, Layer: u.Layer, State: BlockLive,
+		fresh = append(fresh, newBlock{b.ID, BlockRec{
+			PG: b.PG, Epoch: b.Epoch, Len: length, Layer: u.Layer, State: BlockLive,
 			Born: u.st.Now / 1e9, Cold: &chunk.Layout{Owner: w.owner, Source: &source},
 		}})
-		ch.put = append(ch.put, extent{meta.Extent{Kind: meta.ExtentBlock, Off: off, Len: length, Block: id}, n.DataVersion + 1})
+		ch.put = append(ch.put, extent{meta.Extent{Kind: meta.ExtentBlock, Off: off, Len: length, Block: b.ID}, n.DataVersion + 1})
 	}
 	if e.Len > 0 {
 		u.ensureContent(n)
@@ -247,12 +231,6 @@ func (w *objectWriter) appendBlocks(u *unit, n *node, e *ObjectEdit) {
 	}
 	n.Mtime = e.Modified
 	changed(n)
-}
-
-func (w *objectWriter) nextID() chunk.BlockID {
-	w.blocks++
-	sum := sha256.Sum256(binary.BigEndian.AppendUint64(w.edits.Seed[:], w.blocks))
-	return chunk.BlockID(sum[:len(chunk.BlockID{})]).ForGroup(w.owner.Group)
 }
 
 // Source returns the range of a user's object that holds the block, or nil if the cluster stores the block.

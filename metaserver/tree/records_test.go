@@ -68,6 +68,8 @@ var records = []struct {
 	},
 	{"Conversions", func() wire.Message { return &Conversions{} }, []wire.Message{
 		&Conversions{[]Conversion{{chunk.BlockID{1}, 2, 3, []chunk.ServerID{4}, chunk.Layout{Tag: 5, Bucket: "s3://cold", Sums: []uint32{6}}}}}}},
+	{"ObjectEdit", func() wire.Message { return &ObjectEdit{} }, []wire.Message{
+		&ObjectEdit{"a/b", meta.ModeRegular, chunk.Source{Mirror: 1, Location: "s3://user", Name: "a/b", Version: "v", ETag: "e", Size: 3, Offset: 1}, 2, birth}}},
 	{"DiscardedObject", func() wire.Message { return &DiscardedObject{} }, []wire.Message{&DiscardedObject{Bucket: "s3://cold", Since: birth}}},
 	{"newRanges", func() wire.Message { return &newRanges{} }, []wire.Message{&newRanges{{[]byte("D1"), []byte("D2")}, {[]byte("E1"), []byte("E1")}, {[]byte("I1"), []byte("I3")}}}},
 	{"surplus", func() wire.Message { return &surplus{} }, []wire.Message{&surplus{birth}}},

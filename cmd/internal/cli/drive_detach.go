@@ -5,11 +5,9 @@ package cli
 import (
 	"context"
 	"fmt"
-	"io"
 	"math"
 	"time"
 
-	"agentdrive/cmd/internal/admin"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
@@ -99,24 +97,5 @@ func awaitDetached(limit *idleLimit, c *metaclient.Client, drive string, progres
 			return "", errs.E("", errs.Timeout, fmt.Sprintf("the copy makes no progress, and %s are still only in the bucket%s", size(left), blocked), nil).
 				WithHint("the servers keep trying; if the bucket has lost a version, delete the files, snapshots and forks that `agentdrive fsck` names, and repeat the command")
 		}
-	}
-}
-
-// printSource shows the bucket behind a drive.
-func printSource(w io.Writer, s *admin.Source) {
-	switch {
-	case s == nil:
-		return
-	case s.State == admin.SourceDetached:
-		fmt.Fprintf(w, "\nDetached from %s.\n", quotePath(s.Location))
-	case s.State == admin.SourceImporting:
-		fmt.Fprintf(w, "\nThe import from %s has not finished.\n", quotePath(s.Location))
-	case s.State == admin.SourceMirror:
-		fmt.Fprintf(w, "\nRead-only mirror of %s, listed at %s.\n", quotePath(s.Location), s.Listed.Format(time.RFC3339))
-	default:
-		fmt.Fprintf(w, "\nForked from a mirror of %s.\n", quotePath(s.Location))
-	}
-	if s.Bytes > 0 {
-		fmt.Fprintf(w, "%s of the drive and its relatives are only in that bucket.\n", size(s.Bytes))
 	}
 }
