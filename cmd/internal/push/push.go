@@ -268,7 +268,8 @@ func (p *pusher) finishUnchanged(ctx context.Context, e *entry, planned Action) 
 	if e.exists && e.object != nil {
 		e.done, err = p.bucket.hasContent(ctx, e.key, e.object, e.digest.etag)
 	}
-	if e.action = planned; !e.done {
+	e.action = planned
+	if !e.done {
 		e.action, e.reason = Conflict, "changed in the bucket during the push"
 	}
 	return err
