@@ -55,8 +55,22 @@ func TestImportAndRefresh(t *testing.T) {
 	t.Run("versioned", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "versioned", true), proxy, true) })
 	t.Run("mistakes", func(t *testing.T) { importMistakes(t, c, s3.newBucket(t, "mistakes", false)) })
 	t.Run("failures", func(t *testing.T) { importThroughFailures(t, c, s3.newBucket(t, "failures", true), proxy) })
+	t.Run("versions later", func(t *testing.T) { importBeforeVersioning(t, c, s3.newBucket(t, "later", false)) })
 	c.Do("fsck") // before objects are lost, in the bucket without versions
 	t.Run("plain", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "plain", false), proxy, false) })
+}
+
+// The fork's name is like those that a refresh deletes.
+func importBeforeVersioning(t *testing.T, c *cluster.Cluster, b userBucket) {
+	const fork = "agentdrive-refresh-mine"
+	b.put(t, "a", "old")
+	c.Do("drive", "import", b.name, b.url(""))
+	c.Do("drive", "fork", b.name, fork)
+	noError(t, b.EnableVersioning(t.Context(), b.name))
+	c.Do("drive", "refresh", b.name, "--check-versioning")
+	c.Do("drive", "update", fork)
+	b.put(t, "a", "new")
+	wantText(t, "the imported version", c.Do("cat", fork+":/a"), "old")
 }
 
 func importAndRefresh(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy, versioned bool) {

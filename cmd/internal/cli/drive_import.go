@@ -17,10 +17,11 @@ import (
 const maxLeftOutInJSON = 1000
 
 func driveImportCommands(in *Input) []*Command {
-	flags := func() []Flag {
+	var checkVersioning bool
+	flags := func(more ...Flag) []Flag {
 		timeout := in.progressTimeoutFlag()
 		timeout.Help = "how long to wait for the bucket or the servers without progress"
-		return in.adminFlags(timeout)
+		return in.adminFlags(append(more, timeout)...)
 	}
 	return []*Command{
 		{
@@ -35,11 +36,15 @@ service than Amazon's AWS_ENDPOINT_URL. Read-only credentials are enough.`,
 			Flags: flags(), Examples: []Example{{"agentdrive drive import data s3://datasets/reviews", ""}},
 		},
 		{
-			Name: "drive refresh", Run: runDriveRefresh, Summary: "bring the changes of its bucket into an imported drive",
+			Name: "drive refresh", Summary: "bring the changes of its bucket into an imported drive",
+			Run: func(ctx context.Context, a *App, in *Input) error {
+				return runDriveRefresh(ctx, a, in, checkVersioning)
+			},
 			Help: `Lists the bucket again, and applies all differences at once or not at all. Forks do not change
 until "drive update". The command needs the same S3 credentials as "drive import".`,
-			Args:  []Arg{{Name: "DRIVE", Help: "name of the imported drive"}},
-			Flags: flags(), Examples: []Example{{"agentdrive drive refresh data", ""}},
+			Args:     []Arg{{Name: "DRIVE", Help: "name of the imported drive"}},
+			Flags:    flags(Flag{Name: "check-versioning", To: boolVar(&checkVersioning), NoEnv: true, Help: "if the bucket keeps versions by now, tie every file to its version"}),
+			Examples: []Example{{"agentdrive drive refresh data", ""}},
 		},
 		driveDetachCommand(in),
 	}
@@ -84,7 +89,7 @@ func runDriveImport(ctx context.Context, a *App, in *Input) error {
 	const consequence = "a file becomes unreadable, in forks and snapshots too, when its object is replaced or deleted"
 	switch run.versioning {
 	case bucket.VersionsOff:
-		run.warn("the bucket keeps no versions, so " + consequence + "; turn on its versioning before you import")
+		run.warn("the bucket keeps no versions, so " + consequence + "; turn on its versioning, and run: agentdrive drive refresh --check-versioning " + in.Args[0])
 	case bucket.VersionsDenied:
 		run.warn("cannot tell whether the bucket keeps versions; without them, " + consequence + "; allow s3:GetBucketVersioning and s3:ListBucketVersions")
 	}
@@ -95,12 +100,14 @@ func runDriveImport(ctx context.Context, a *App, in *Input) error {
 	return a.result(r, "drive %s imported from %s: %s, %s%s", r.Drive, quotePath(location), plural(r.Files, "file"), size(r.Bytes), r.leftOutText())
 }
 
-func runDriveRefresh(ctx context.Context, a *App, in *Input) error {
+func runDriveRefresh(ctx context.Context, a *App, in *Input, checkVersioning bool) error {
 	if err := refuseHidden(in.Args[0]); err != nil {
 		return err
 	}
 	run := &importRun{app: a}
-	err := run.do(ctx, in, "a refresh is applied completely or not at all; repeat the command", func(ctx context.Context, job *mirror.Job) (mirror.Result, error) { return job.Refresh(ctx) })
+	err := run.do(ctx, in, "a refresh is applied completely or not at all; repeat the command", func(ctx context.Context, job *mirror.Job) (mirror.Result, error) {
+		return job.Refresh(ctx, checkVersioning)
+	})
 	if err != nil {
 		return err
 	}

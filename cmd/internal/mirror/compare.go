@@ -1,7 +1,6 @@
 package mirror
 
 import (
-	"cmp"
 	"iter"
 	"strings"
 
@@ -153,6 +152,7 @@ func hasObject(file *meta.ObjectFile, object *meta.Object) bool {
 	if old == nil {
 		return file.Size == 0 && object.Size == 0
 	}
-	return old.Key == object.Key && old.ETag == object.ETag && old.Size == object.Size &&
-		cmp.Or(old.Version, bucket.NullVersion) == cmp.Or(object.Version, bucket.NullVersion)
+	// A file without a version gets the null version once the bucket keeps versions, and then survives its object's replacement.
+	sameVersion := old.Version == object.Version || old.Version == bucket.NullVersion && object.Version == ""
+	return old.Key == object.Key && old.ETag == object.ETag && old.Size == object.Size && sameVersion
 }

@@ -104,7 +104,8 @@ func (j *Job) unfinished(source *meta.DriveSource) error {
 }
 
 // Refresh brings the bucket's changes into a mirror. It collects them in a fork and merges that fork, so mounts see all changes at once.
-func (j *Job) Refresh(ctx context.Context) (r Result, err error) {
+// With checkVersioning, it first asks whether the bucket keeps versions by now.
+func (j *Job) Refresh(ctx context.Context, checkVersioning bool) (r Result, err error) {
 	source, err := j.mirrorSource(ctx)
 	if err != nil {
 		return r, err
@@ -116,6 +117,11 @@ func (j *Job) Refresh(ctx context.Context) (r Result, err error) {
 	lister, err := bucket.NewLister(source.Location)
 	if err != nil {
 		return r, err
+	}
+	if checkVersioning {
+		if r.Versioning, err = lister.Probe(ctx); err != nil {
+			return r, err
+		}
 	}
 	if err := j.deleteStagingForks(ctx); err != nil {
 		return r, err
@@ -182,10 +188,15 @@ func (j *Job) deleteStagingForks(ctx context.Context) error {
 		return err
 	}
 	for _, fork := range history.Forks {
-		if strings.HasPrefix(fork, stagingPrefix) {
-			if err := j.deleteDrive(ctx, fork); err != nil && !errs.Is(err, errs.NotExist) {
-				return err
-			}
+		if !strings.HasPrefix(fork, stagingPrefix) {
+			continue
+		}
+		reply, err := j.Client.Source(ctx, fork, false)
+		if err == nil && reply.Source != nil && reply.Source.Role == meta.SourceStaging { // a user's fork can have such a name too
+			err = j.deleteDrive(ctx, fork)
+		}
+		if err != nil && !errs.Is(err, errs.NotExist) {
+			return err
 		}
 	}
 	return nil
