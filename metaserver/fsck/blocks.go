@@ -192,9 +192,37 @@ func (g *groupChecker) checkCopies(ctx context.Context) error {
 	return nil
 }
 
+// reportVanished names the files whose versions a user's bucket has dropped, and takes their blocks out of lost.
+// It is no damage if only the base of a fork, or a file that a refresh has replaced, has such a version.
+func (g *groupChecker) reportVanished(lost map[chunk.BlockID]bool) error {
+	vanished := map[chunk.BlockID]bool{}
+	for id := range lost {
+		if rec, _, err := tree.Block(g.view, id); err != nil {
+			return err
+		} else if rec.Source() != nil {
+			vanished[id] = true
+			delete(lost, id)
+		}
+	}
+	for i := 0; i < len(g.trees) && len(vanished) > 0; i++ {
+		files := g.trees[i]
+		findings := g.newFileFindings(files, VanishedFile)
+		err := files.FilesUsing(g.view, vanished, func(ino meta.Ino, bytes uint64) error {
+			if removed, err := usage.IsRemoved(g.view, files.Space, ino); err != nil || removed {
+				return err
+			}
+			return findings.add(ino, fmt.Sprintf("%d bytes are in a version that the imported bucket no longer serves", bytes))
+		})
+		if err := errors.Join(err, findings.flush()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
 func (g *groupChecker) reportLost(lost map[chunk.BlockID]bool) error {
-	if len(lost) == 0 {
-		return nil
+	if err := g.reportVanished(lost); err != nil || len(lost) == 0 {
+		return err
 	}
 	for _, files := range g.trees {
 		findings := g.newFileFindings(files, DamagedFile)
@@ -206,18 +234,8 @@ func (g *groupChecker) reportLost(lost map[chunk.BlockID]bool) error {
 		}
 	}
 	unreadable, err := usage.Unreadable(g.view, lost)
-	if err != nil {
+	if err != nil || len(unreadable) == 0 {
 		return err
-	}
-	for id := range unreadable {
-		if rec, _, err := tree.Block(g.view, id); err != nil {
-			return err
-		} else if rec.Source() != nil { // a user may drop old versions from a bucket, and that is no damage
-			delete(unreadable, id)
-		}
-	}
-	if len(unreadable) == 0 {
-		return nil
 	}
 	return g.reportBases(unreadable)
 }

@@ -33,13 +33,14 @@ type Kind string
 
 // Kinds of findings. All but OverQuota are problems.
 const (
-	Metadata    Kind = "metadata"     // records contradict each other
-	DamagedFile Kind = "damaged-file" // some of its data has no intact copy
-	DamagedBase Kind = "damaged-base" // the same, in an earlier state that only forks keep
-	BadCopy     Kind = "bad-copy"     // missing or corrupt, while another copy is intact
-	LeakedBlock Kind = "leaked-block" // stored, but nothing refers to it
-	Unchecked   Kind = "unchecked"    // a chunk server or a bucket did not answer, or leaks cannot be told
-	OverQuota   Kind = "over-quota"   // legal after a quota was lowered
+	Metadata     Kind = "metadata"      // records contradict each other
+	DamagedFile  Kind = "damaged-file"  // some of its data has no intact copy
+	DamagedBase  Kind = "damaged-base"  // the same, in an earlier state that only forks keep
+	VanishedFile Kind = "vanished-file" // an imported bucket no longer serves its version
+	BadCopy      Kind = "bad-copy"      // missing or corrupt, while another copy is intact
+	LeakedBlock  Kind = "leaked-block"  // stored, but nothing refers to it
+	Unchecked    Kind = "unchecked"     // a chunk server or a bucket did not answer, or leaks cannot be told
+	OverQuota    Kind = "over-quota"    // legal after a quota was lowered
 )
 
 // Finding is something that the check found.

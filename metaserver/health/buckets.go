@@ -70,6 +70,14 @@ func (v *View) checkBuckets(ctx context.Context, cluster [16]byte, key *trust.Ke
 
 // addBuckets reports each bucket that chunk servers cannot read.
 func (p *problems) addBuckets(v *View) {
+	// With an S3 tier, addObjects says this. The leader names the files a moment later.
+	hasTier := slices.ContainsFunc(v.buckets(), func(name string) bool { return name != "" })
+	for _, s := range v.Chunks {
+		if !hasTier && s.Report != nil && len(s.Report.FailedReads) > 0 {
+			p.add("reads from an imported bucket have failed, and are being checked", "run `agentdrive status` again in a few seconds to see the files")
+			break
+		}
+	}
 	for j, bucket := range v.buckets() {
 		var servers []uint32
 		var cause error
@@ -154,7 +162,7 @@ func (p *problems) addVanished(objects *meta.ObjectReport) {
 		}
 		remedy := "run `agentdrive drive refresh " + drive + "`, and `agentdrive drive update` for its forks"
 		if !files[0].Mirror {
-			remedy = "refresh the imported drive and run `agentdrive drive update " + drive + "`, or delete the files"
+			remedy = "delete or rewrite the files; in a fork of a drive that is not detached, a refresh and `agentdrive drive update` replace them too"
 		}
 		p.add(fmt.Sprintf("drive %q cannot read %s, because the bucket no longer serves the imported versions (last failure: %s)",
 			drive, strings.Join(names, ", "), objects.Cause), remedy+"; or make those versions readable again")

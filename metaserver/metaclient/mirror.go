@@ -33,7 +33,7 @@ func (c *Client) FinishImport(ctx context.Context, drive string, versioned bool)
 }
 
 // Detach starts to copy the data of a mirror and of all its forks into the cluster. The copy is complete
-// when Source reports no bytes.
+// when Source reports no bytes. errs.Again: the servers are still checking the bucket; repeat the call at once.
 func (c *Client) Detach(ctx context.Context, drive string) error {
 	return c.changeSource(ctx, drive, meta.CallDetach, meta.SourceCall{})
 }

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"agentdrive/chunkserver/chunk"
@@ -22,6 +23,8 @@ import (
 type mirrorService struct {
 	replicas *replicaSet
 	checked  atomic.Uint64 // the last drive whose bucket the chunk servers have shown that they can read
+
+	detachChecks sync.Map // of detachCheck, by drive
 }
 
 func (s *mirrorService) source(ctx context.Context, q *meta.SourceCall) (*meta.SourceReply, error) {
@@ -61,16 +64,6 @@ func (s *mirrorService) beginImport(ctx context.Context, q *meta.SourceCall) (*m
 
 func (s *mirrorService) finishImport(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {
 	return s.replicas.inGroup(ctx, q.Group, &state.FinishImport{Drive: q.Drive, Versioned: q.Versioned})
-}
-
-func (s *mirrorService) detach(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {
-	h, err := s.replicas.led(q.Group)
-	if err != nil {
-		return nil, err
-	}
-	_, err = h.submit(ctx, &state.Detach{Drive: q.Drive})
-	h.env.Epochs.Note(0) // makes the rebalancer count
-	return &meta.Empty{}, err
 }
 
 // One Raft entry has at most this many bytes of names, and makes about this many blocks.

@@ -208,3 +208,16 @@ func TestOnlyADetachCopiesImportedBlocks(t *testing.T) {
 	}
 	wantRead(w.worker().Map.Members(w.record(0).PG, w.record(0).Epoch)[0])
 }
+
+func TestDetachChecksTheBucketFirst(t *testing.T) {
+	w := newMirrorWorld(t)
+	w.put("data", putObject("a", "1", (detachCheckBlocks+1)*chunk.MaxBlock))
+	w.must(w.mc.FinishImport(w.ctx, "data", false))
+	w.refused("the first page", w.mc.Detach(w.ctx, "data"), errs.Again)
+	w.sources.fail(errs.E("", errs.NotExist, "replaced", nil))
+	w.refused("a vanished object", w.mc.Detach(w.ctx, "data"), errs.Refused)
+	w.must(w.mc.FinishImport(w.ctx, "data", false)) // a refresh still works
+	w.sources.fail(nil)
+	w.refused("the first page again", w.mc.Detach(w.ctx, "data"), errs.Again)
+	w.must(w.mc.Detach(w.ctx, "data"))
+}

@@ -45,8 +45,12 @@ func TestImportedBlocks(t *testing.T) {
 	if data, err := os.ReadFile(fork + "/replaced"); !errors.Is(err, syscall.EIO) {
 		t.Errorf("a replaced object reads as %q, %v", data, err)
 	}
+	if r := c.Run("status"); !strings.Contains(r.Stdout, "imported") {
+		t.Errorf("status right after the failure: %v", r)
+	}
+	wantFailure(t, c.Run("drive", "detach", "data"), "s3://data/replaced")
 	c.Eventually("status names the file", func() bool { return strings.Contains(c.Run("status").Stdout, `drive "data" cannot read "/replaced"`) })
-	if r := c.Run("fsck"); r.Code == 0 || !strings.Contains(r.Stdout, "replaced") {
+	if r := c.Run("fsck"); r.Code == 0 || !strings.Contains(r.Stdout, `vanished-file: "/replaced"`) || !strings.Contains(r.Stderr, "drive refresh") {
 		t.Errorf("fsck does not name the file: %v", r)
 	}
 	c.Do("drive", "refresh", "data")

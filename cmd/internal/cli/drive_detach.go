@@ -38,7 +38,15 @@ func runDriveDetach(ctx context.Context, a *App, in *Input) error {
 		if err := checkDetachable(limit, c.Metadata(), drive); err != nil {
 			return err
 		}
-		if err := c.Metadata().Detach(limit, drive); err != nil {
+		err := c.Metadata().Detach(limit, drive)
+		for shown := time.Now(); errs.Is(err, errs.Again); err = c.Metadata().Detach(limit, drive) { // each call checks more objects
+			limit.extend()
+			if time.Since(shown) >= 5*time.Second {
+				shown = time.Now()
+				a.note("checking that the bucket still has all objects")
+			}
+		}
+		if err != nil {
 			return err
 		}
 		location, err := awaitDetached(limit, c.Metadata(), drive, a.byteProgress("still to copy:"))

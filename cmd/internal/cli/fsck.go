@@ -63,13 +63,14 @@ func (o *fsckOptions) runFsck(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	var printErr error
-	damaged, inFork := false, false
+	damaged, inFork, vanished := false, false, false
 	s, err := fsck.Run(ctx, cfg, fsck.Options{
 		Quick: o.quick, Repair: o.repair, AllowMassDelete: o.allowMassDelete,
 		Progress: a.byteProgress("checked"),
 		Found: func(f fsck.Finding) {
 			damaged = damaged || f.Kind == fsck.DamagedFile || f.Kind == fsck.Metadata
 			inFork = inFork || f.Kind == fsck.DamagedBase
+			vanished = vanished || f.Kind == fsck.VanishedFile
 			if printErr == nil {
 				printErr = a.result(f, "%s", findingText(f))
 			}
@@ -93,6 +94,9 @@ func (o *fsckOptions) runFsck(ctx context.Context, a *App, in *Input) error {
 	hint := "not everything could be checked; follow `agentdrive status`, and check again"
 	if inFork {
 		hint = "merge the named forks, or copy what you need of them, and delete them"
+	}
+	if vanished {
+		hint = "run `agentdrive drive refresh` for the imported drive and `agentdrive drive update` for its forks; delete the files and snapshots that are still named then"
 	}
 	if damaged {
 		hint = "start any servers that are down, and replace damaged files from a backup with `agentdrive restore --drive`"

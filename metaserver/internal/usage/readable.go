@@ -13,7 +13,8 @@ import (
 )
 
 // Unreadable returns those of the blocks that no file of a drive or a snapshot has, or can get again.
-// Only a Base, or a deletion in progress, keeps them.
+// Only a Base, or a deletion in progress, keeps them. For a block in a user's bucket, a file that
+// IsRemoved does not count, because a refresh leaves such files behind.
 func Unreadable(v kv.View, blocks map[chunk.BlockID]bool) (map[chunk.BlockID]bool, error) {
 	left := maps.Clone(blocks)
 	if len(left) == 0 {
@@ -21,12 +22,25 @@ func Unreadable(v kv.View, blocks map[chunk.BlockID]bool) (map[chunk.BlockID]boo
 	}
 	spaces, err := readable(v)
 	for i := 0; i < len(spaces) && len(left) > 0 && err == nil; i++ {
-		err = spaces[i].EachUse(v, left, func(_ meta.Ino, id chunk.BlockID, _ uint64) error {
-			delete(left, id)
-			return nil
+		err = spaces[i].EachUse(v, left, func(ino meta.Ino, id chunk.BlockID, _ uint64) error {
+			rec, _, err := tree.Block(v, id)
+			removed := false
+			if err == nil && rec.Source() != nil {
+				removed, err = IsRemoved(v, spaces[i], ino)
+			}
+			if !removed {
+				delete(left, id)
+			}
+			return err
 		})
 	}
 	return left, err
+}
+
+// IsRemoved reports whether a file has lost its last name, and stays only because a mount still knows its inode.
+func IsRemoved(v kv.View, space tree.Space, ino meta.Ino) (bool, error) {
+	res, err := space.Read(v, &meta.GetAttr{Ino: ino})
+	return err == nil && res.(*meta.AttrResult).Attr.Nlink == 0, err
 }
 
 func readable(v kv.View) (spaces []tree.Space, err error) {
