@@ -52,6 +52,7 @@ func TestPush(t *testing.T) {
 		run("failures"+suffix, versioned, pushThroughFailures)
 	}
 	run("renames", true, pushRenames)
+	run("colleagues", true, pushBesideColleagues)
 	run("losses", false, pushLosesNothing)
 	run("unsupported", true, pushUnsupported)
 	run("careless", false, pushToCarelessStore)
@@ -212,6 +213,27 @@ conflict: /new (added in the bucket and in the fork)
 	for upload := range p.b.ListIncompleteUploads(p.t.Context(), p.b.name, "set/large", true) {
 		p.t.Errorf("an upload was not aborted: %+v", upload)
 	}
+}
+
+func pushBesideColleagues(p *pushCase) {
+	p.sh(`printf mine >new; printf 1 >gone; rm b`)
+	p.push("D /b\nA /gone\nA /new\n", "--delete")
+	p.b.remove(p.t, "set/new")
+	p.b.put(p.t, "set/b", "second")
+	const notAgain = "not stored: /b (the last push deleted the object, and somebody has put it back)\n" +
+		"not stored: /new (deleted in the bucket since the last push; to upload the file, write it again)\n"
+	p.push(notAgain, "--delete")
+	p.wantObjects(map[string]string{"gone": "1"})
+
+	p.sh(`printf again >new; rm gone; ln -s a gone`)
+	p.run()
+	p.sh(`rm gone`)
+	p.run("--delete", "--exclude", "/b")
+	p.b.put(p.t, "set/x/1", "theirs")
+	p.b.put(p.t, "set/y", "theirs")
+	p.sh(`printf ours >x; mkdir y; printf ours >y/1`)
+	p.fails("conflict: /x (a directory in the bucket, and a file in the fork)\nconflict: /y/1 (")
+	p.wantObjects(map[string]string{"new": "again", "x/1": "theirs", "y": "theirs"})
 }
 
 func pushThroughFailures(p *pushCase) {

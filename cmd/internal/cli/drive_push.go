@@ -134,7 +134,7 @@ func (a *App) showPushProgress(ctx context.Context, p *push.Progress) (stop func
 	wg.Go(func() {
 		began, logged, lastWork, shown := time.Now(), time.Now(), int64(0), false
 		for retry.Sleep(ctx, min(progressPause, limit.patience/4)) == nil {
-			if work := p.Paths.Load() + p.Compared.Load() + p.BytesRead.Load() + p.Written.Load() + p.BytesStored.Load(); work != lastWork {
+			if work := p.Paths.Load() + p.Compared.Load() + p.Checked.Load() + p.BytesRead.Load() + p.Written.Load() + p.BytesStored.Load(); work != lastWork {
 				lastWork = work
 				limit.extend()
 			}

@@ -27,7 +27,9 @@ type entry struct {
 	listedBy string
 	// wasDeleted says that an earlier push may have deleted the object, because its snapshot lacks the file.
 	wasDeleted bool
-	base       meta.ObjectFile
+	// wasPushed says that the last complete push had the path in its present state.
+	wasPushed bool
+	base      meta.ObjectFile
 
 	// The comparison sets the fields below.
 	digest *digest // of the file
@@ -53,6 +55,7 @@ func (p *pusher) listChanges(ctx context.Context) error {
 		return err
 	}
 	list := newChangeList()
+	list.lastComplete = p.snapshots.lastComplete().Name
 	// The filter's path is a mistake only if no version has it.
 	missing := p.addChanges(ctx, list, meta.SnapshotInfo{})
 	if missing != nil && !errs.Is(missing, errs.NotExist) {
@@ -70,6 +73,7 @@ func (p *pusher) listChanges(ctx context.Context) error {
 	var paths []meta.RawPath
 	for _, e := range p.entries {
 		e.key = p.bucket.prefix + e.path
+		e.wasPushed = list.lastComplete != "" && !list.changedSince[strings.TrimSuffix(e.path, "/")]
 		paths = append(paths, meta.RawPath(strings.TrimSuffix(e.path, "/")))
 	}
 	bases, err := p.Meta.StatObjects(ctx, p.Fork, true, paths)
@@ -128,10 +132,13 @@ type changeList struct {
 	skipped []Change
 	// newDirectories tells for each added directory whether it has an entry.
 	newDirectories map[string]bool
+	// changedSince has the paths whose content or type differs from the snapshot lastComplete.
+	lastComplete string
+	changedSince map[string]bool
 }
 
 func newChangeList() *changeList {
-	return &changeList{entries: map[string]*entry{}, newDirectories: map[string]bool{}}
+	return &changeList{entries: map[string]*entry{}, newDirectories: map[string]bool{}, changedSince: map[string]bool{}}
 }
 
 // add takes a change since the snapshot from, or since the fork's base if from is zero. The changes since the base must come first.
@@ -144,13 +151,16 @@ func (l *changeList) add(c meta.PathChange, from meta.SnapshotInfo) {
 	oldType, newType := c.Old.Mode&meta.ModeType, c.New.Mode&meta.ModeType
 	if from.Name == "" {
 		l.noteUnsupported(name, c)
+	} else if from.Name == l.lastComplete && (oldType != newType || c.Written) {
+		l.changedSince[name] = true
 	}
 	if oldType == meta.ModeDir && newType != meta.ModeDir && from.Name == "" {
 		l.entries[name+"/"] = &entry{path: name + "/", changed: true}
 	}
 	written := newType == meta.ModeRegular && (oldType != meta.ModeRegular || c.Written)
-	// The object of a file that became a link stays: the fork still has something under its name.
-	removed := oldType == meta.ModeRegular && (newType == 0 || newType == meta.ModeDir)
+	// The object of a file that became a link stays, because the fork still has something under its name.
+	// An object that the fork itself has pushed counts as removed, or no later push would know of it.
+	removed := oldType == meta.ModeRegular && newType != meta.ModeRegular && (newType == 0 || newType == meta.ModeDir || from.Name != "")
 	if !written && !removed {
 		return
 	}

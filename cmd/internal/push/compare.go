@@ -34,6 +34,10 @@ func (p *pusher) compare(ctx context.Context, e *entry) (err error) {
 		return err
 	}
 	switch {
+	case e.action == Create && e.wasPushed:
+		e.action, e.reason = Skip, "deleted in the bucket since the last push; to upload the file, write it again"
+	case e.action == Delete && e.wasPushed && hasDeleted(p.snapshots.lastComplete()):
+		e.action, e.reason = Skip, "the last push deleted the object, and somebody has put it back"
 	case e.action == Delete && !p.Delete:
 		e.action = Keep
 	case e.action == Create:

@@ -10,7 +10,8 @@
 //
 //   - Each uploaded object carries a mark of the fork (content.go). A later push may replace such an object.
 //   - The snapshot of a push stays. The difference from that snapshot shows the changes that the fork has
-//     taken back since, such as a new file that was pushed and then removed.
+//     taken back since, such as a new file that was pushed and then removed. If that push was complete, a change that
+//     the snapshot has too is not made a second time: somebody else must have taken it back in the bucket.
 package push
 
 import (
@@ -54,6 +55,7 @@ type Job struct {
 // Progress counts the work of a push. Safe for concurrent use.
 type Progress struct {
 	Paths, Compared    atomic.Int64
+	Checked            atomic.Int64 // new keys, for clashes
 	BytesRead          atomic.Int64 // for comparisons
 	Writes, Written    atomic.Int64 // uploads and deletions
 	Bytes, BytesStored atomic.Int64
@@ -68,7 +70,7 @@ const (
 	Replace  Action = "replace"
 	Delete   Action = "delete"
 	Keep     Action = "keep"     // the fork has removed the file, but Job.Delete is not set
-	Skip     Action = "skip"     // S3 cannot hold the change
+	Skip     Action = "skip"     // S3 cannot hold the change, or somebody has taken it back in the bucket
 	Conflict Action = "conflict" // somebody else has changed the object
 	Refuse   Action = "refuse"   // the file cannot be uploaded as it is
 
@@ -180,12 +182,20 @@ func (p *pusher) compareAndWrite(ctx context.Context) error {
 		return err
 	}
 	refuseClashes(p.entries)
+	if err := p.findForeignClashes(ctx); err != nil {
+		return err
+	}
 	if err := p.refuseLosses(ctx); err != nil {
 		return err
 	}
 	uploads, deletions := p.entriesWith(Create, Replace), p.entriesWith(Delete)
-	if p.DryRun || p.isStopped() || len(uploads)+len(deletions) == 0 {
+	if p.DryRun && len(deletions) > 0 && !p.source.Versioned {
+		p.bucket.warnings = append(p.bucket.warnings, "the bucket keeps no versions, so the push will be refused if the store ignores the conditions of deletions; a dry run cannot test that")
+	}
+	if p.DryRun || p.isStopped() {
 		return nil
+	} else if len(uploads)+len(deletions) == 0 {
+		return p.warnOfHiddenObjects(ctx) // an interrupted push may have made all writes
 	}
 	needs := requests{deletions: len(deletions) > 0}
 	for _, e := range uploads {
@@ -211,9 +221,9 @@ func (p *pusher) compareAndWrite(ctx context.Context) error {
 // but does not list it while the key "a" has old versions.
 func (p *pusher) warnOfHiddenObjects(ctx context.Context) error {
 	directories := map[string]bool{}
-	for _, e := range p.entriesWith(Create) {
+	for _, e := range p.entriesWith(Create, unchanged) {
 		for dir := range parentsOf(e.path) {
-			directories[dir] = true
+			directories[dir] = directories[dir] || e.exists && e.changed
 		}
 	}
 	for _, e := range p.entries {

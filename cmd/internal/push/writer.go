@@ -53,7 +53,7 @@ type object struct {
 	size int64
 	mark mark
 	// The settings below pass to the object that replaces this one.
-	contentType, cacheControl, storageClass, kmsKey string
+	contentType, contentEncoding, cacheControl, storageClass, kmsKey string
 }
 
 // stat returns nil if the bucket has no such object.
@@ -66,7 +66,7 @@ func (w *writer) stat(ctx context.Context, key string) (*object, error) {
 	}
 	return &object{
 		etag: info.ETag, size: info.Size, mark: parseMark(info.Metadata.Get(markHeader)),
-		contentType: info.ContentType, cacheControl: info.Metadata.Get("Cache-Control"),
+		contentType: info.ContentType, contentEncoding: info.Metadata.Get("Content-Encoding"), cacheControl: info.Metadata.Get("Cache-Control"),
 		storageClass: info.Metadata.Get("X-Amz-Storage-Class"), kmsKey: info.Metadata.Get(encrypt.SseKmsKeyID),
 	}, nil
 }
@@ -117,6 +117,7 @@ func describe(options *minio.PutObjectOptions, key string, old *object, m mark) 
 	options.UserMetadata, options.ContentType = map[string]string{markHeader: m.String()}, mime.TypeByExtension(path.Ext(key))
 	if old != nil {
 		options.ContentType, options.CacheControl, options.StorageClass = old.contentType, old.cacheControl, old.storageClass
+		options.ContentEncoding = old.contentEncoding
 		if old.kmsKey != "" {
 			options.ServerSideEncryption, err = encrypt.NewSSEKMS(old.kmsKey, nil)
 		}
