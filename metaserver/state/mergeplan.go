@@ -82,7 +82,10 @@ func (x *Merge) plan(v kv.View, o *tree.MergeOptions) (_ *tree.MergePlan, quota 
 	if reply, err := x.earlierReply(v, d.Name); err != nil || reply.Applied {
 		return nil, quota, reply, err
 	}
-	merge.Theirs, merge.Options = spaceAt(x.Source), o
+	merge.Theirs = spaceAt(x.Source)
+	if merge.Options, err = withPushes(v, x.Drive, *o); err != nil {
+		return nil, quota, reply, err
+	}
 	var reversal history.Reversal
 	if o.Revert != nil {
 		reversal, err = revertOf(v, o.Revert)
@@ -118,7 +121,9 @@ func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.M
 	if err := cmp.Or(err, CheckNotMerging(v, merge.Ours.Drive), CheckNotMerging(v, merge.Theirs.Drive)); err != nil {
 		return meta.MergeReply{}, err
 	}
-	merge.Options = &o
+	if merge.Options, err = withPushes(v, target.ID, o); err != nil {
+		return meta.MergeReply{}, err
+	}
 	plan, err := merge.Plan(v)
 	if err != nil {
 		return meta.MergeReply{}, err

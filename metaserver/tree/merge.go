@@ -30,6 +30,7 @@ type MergeOptions struct {
 	Target   string         // the name of Ours
 	Contents *MergeContents // without it, no file's bytes can be read
 	Last     *LastPlan      // may be nil
+	Pushes   []Space        // for an update: the snapshots that pushes have taken of Ours, oldest first
 
 	// The planner ignores the remaining fields, which are for package state.
 
@@ -73,6 +74,9 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 		return nil, err
 	}
 	o, family := cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}}), newFamily(v)
+	if base.Pushes, err = m.pushes(v, o.Pushes); err != nil {
+		return nil, err
+	}
 	if again := o.Last.reuse(v, m, base); again != nil {
 		return again, nil
 	} else if o.Last != nil {

@@ -64,6 +64,26 @@ func (m Merge) base(v kv.View) (planner.Base, error) {
 	return base, err
 }
 
+// pushes pairs each snapshot of Ours with the base that an update had then. The snapshot's mark keeps that base pinned.
+func (m Merge) pushes(v kv.View, snapshots []Space) (pushes []planner.Push, _ error) {
+	for _, snapshot := range snapshots {
+		fork, err := layers.Get(v, snapshot.Layer)
+		if err != nil {
+			return nil, err
+		}
+		at, err := UpdateBase(v, snapshot, fork)
+		if err != nil {
+			return nil, err
+		}
+		base, err := Merge{Base: Space{Layer: at.Layer, Pin: at.Pin}, Ours: snapshot, Theirs: m.Theirs}.base(v)
+		if err != nil {
+			return nil, err
+		}
+		pushes = append(pushes, planner.Push{Snapshot: snapshot.point(), Base: base})
+	}
+	return pushes, nil
+}
+
 // AddEarlierBases adds to needed the pins that a mark of s refers to besides its own, so that they are
 // not released. These pins hold the files that the last merge or update from the layer other has left out.
 func AddEarlierBases(v kv.View, s Space, other meta.LayerID, needed map[layers.Point]bool) error {

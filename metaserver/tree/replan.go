@@ -77,7 +77,9 @@ func (m Merge) continues(earlier Merge) bool {
 }
 
 func sameBase(a, b planner.Base) bool {
-	return a.Point == b.Point && a.Crossed == b.Crossed && a.Origin == b.Origin && slices.Equal(a.LeftOut, b.LeftOut)
+	samePush := func(x, y planner.Push) bool { return x.Snapshot == y.Snapshot }
+	return slices.EqualFunc(a.Pushes, b.Pushes, samePush) &&
+		a.Point == b.Point && a.Crossed == b.Crossed && a.Origin == b.Origin && slices.Equal(a.LeftOut, b.LeftOut)
 }
 
 func sameUndo(a, b *planner.Undo) bool {

@@ -32,6 +32,9 @@ type baseAligner struct {
 
 func alignBase(in *input, theirs *pathDiff) *alignment {
 	a := &baseAligner{in: in, alignment: alignment{original: map[Place]meta.Ino{}}}
+	if len(in.ancestry.Pushes) > 0 && theirs != nil {
+		a.alignPushes(theirs)
+	}
 	if in.mergesContents() && in.undo == nil && theirs != nil {
 		a.visit("", theirs)
 	}

@@ -29,6 +29,8 @@ type Base struct {
 	Crossed bool
 	// Origin is the version from which the source was forked. Only LeftOut and Crossed need it.
 	Origin layers.Point
+	// Pushes may have brought changes of the target into the source since, oldest first (see pushbase.go).
+	Pushes []Push
 }
 
 // Options is what the caller of a merge chooses and provides.

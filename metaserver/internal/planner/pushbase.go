@@ -1,0 +1,90 @@
+package planner
+
+import (
+	"slices"
+
+	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/meta"
+)
+
+// A push uploads a fork's changes to a bucket, and a refresh brings them into the parent, which mirrors that bucket.
+// Neither leaves a merge mark, so the next update would take the fork's own changes for the parent's. For example, the
+// fork creates /n, pushes, and removes /n. Against the old base, the parent has added /n, and the update would bring it back.
+// So the base gets the pushed changes. The snapshot of a push does not tell which paths were uploaded, because a push can
+// have a filter or be interrupted. For a path that the fork had changed in the snapshot:
+//
+//   - If theirs has the snapshot's content, the change has arrived. The base gets their file, so ours stays as it is.
+//   - Otherwise somebody else has changed the path, perhaps after the push. If the fork has taken its change back, the
+//     base gets the snapshot's file. Their file is then merged or is a conflict, and does not silently replace ours.
+
+// Push is the snapshot that a push has taken of ours, and the base that an update had at that time.
+type Push struct {
+	Snapshot layers.Point
+	Base     Base
+}
+
+// pushedPath is one path in the two versions of a Push.
+type pushedPath struct {
+	snapshot, base side
+	pushed, before *File
+}
+
+// alignPushes aligns their changes, which start at the root.
+func (a *baseAligner) alignPushes(theirs *pathDiff) {
+	var roots []pushedPath
+	for _, push := range a.in.ancestry.Pushes {
+		snapshot, base := a.in.store.side(push.Snapshot), push.Base.side(a.in.store)
+		roots = append(roots, pushedPath{snapshot, base, snapshot.root(), base.root()})
+	}
+	a.alignPushedChildren(meta.RootIno, theirs, a.in.ours.root(), roots)
+}
+
+// alignPushedChildren aligns their changes below the base's directory dir, and reports whether all of them came from pushes.
+func (a *baseAligner) alignPushedChildren(dir meta.Ino, d *pathDiff, ours *File, parents []pushedPath) (allPushed bool) {
+	allPushed = true
+	for _, child := range d.children {
+		var pushes []pushedPath
+		for _, p := range parents {
+			p.pushed, p.before = p.snapshot.find(p.pushed, child.name), p.base.find(p.before, child.name)
+			// Once an update has brought a change of the path, the base is newer than the push. Files in a directory may still be older.
+			if SameState(p.before, child.old) || child.old.isDir() && (p.before.isDir() || p.pushed.isDir()) {
+				pushes = append(pushes, p)
+			}
+		}
+		if len(pushes) == 0 || !a.alignPushedPath(Place{dir, child.name}, child, a.in.ours.find(ours, child.name), pushes) {
+			allPushed = false
+		}
+	}
+	return allPushed
+}
+
+// alignPushedPath reports whether the base now has their file at a place, or lacks the file as theirs does.
+func (a *baseAligner) alignPushedPath(at Place, d *pathDiff, ours *File, pushes []pushedPath) bool {
+	in, contents := a.in, a.in.options.Contents
+	switch {
+	case d.old.isDir():
+		if allPushed := a.alignPushedChildren(d.old.Ino, d, ours, pushes); !allPushed || d.new.isDir() {
+			return false
+		}
+	case d.new.isDir():
+		if slices.ContainsFunc(pushes, func(p pushedPath) bool { return p.pushed.isDir() }) {
+			dir := in.base.adoptEmpty(in.theirs, d.new)
+			a.set(at, d.old, dir)
+			a.alignPushedChildren(dir, d, ours, pushes)
+		}
+		return false
+	case !d.changesState():
+		return false
+	}
+	pushes = slices.DeleteFunc(pushes, func(p pushedPath) bool { return contents.equal(p.snapshot, p.pushed, in.base, d.old) })
+	if slices.ContainsFunc(pushes, func(p pushedPath) bool { return contents.equal(p.snapshot, p.pushed, in.theirs, d.new) }) {
+		a.set(at, d.old, in.base.adopt(in.theirs, d.new))
+		return true
+	}
+	if len(pushes) > 0 && !d.old.isDir() && contents.equal(in.ours, ours, in.base, d.old) {
+		if last := pushes[len(pushes)-1]; !last.pushed.isDir() {
+			a.set(at, d.old, in.base.adopt(last.snapshot, last.pushed))
+		}
+	}
+	return false
+}
