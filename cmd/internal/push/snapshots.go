@@ -14,7 +14,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The note of a push's snapshot is notePrefix, and then the other parts that apply. Later pushes read it.
+// The note of a push's snapshot is notePrefix, and then the other parts that apply. Later pushes read it,
+// and the servers recognize the snapshot by notePrefix (metaserver/state/pushes.go), so that text must not change.
 const (
 	notePrefix     = "kept by drive push"
 	noteDeletes    = "; with deletions" // this push or an earlier push had Job.Delete
