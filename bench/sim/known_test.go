@@ -47,7 +47,6 @@ var knownSeeds = map[string]uint64{
 	"no-barrier":              4294967296,
 	"no-retry":                4294967325,
 	"keep-pages":              1777,
-	"early-attr":              4022,
 	"wait-for-own-write":      12,
 	"attr-beside-change":      4294967324,
 	"attr-beside-setattr":     4294967306,
