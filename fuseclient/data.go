@@ -321,7 +321,7 @@ func (d *dataPath) fetcher(grants *blockGrants, b *meta.BlockRef, maybeDeleted, 
 			return reader.Read(ctx, g, from, id, off, dst)
 		}
 		if d.disk != nil {
-			fetch = d.disk.Through(d.diskKey(g, b), b.Len, fetch)
+			fetch = d.disk.Through(d.diskKey(g, b), b.Len, b.Cold(), fetch)
 		}
 		return fetch(ctx, id, off, dst)
 	}

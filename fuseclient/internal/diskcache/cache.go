@@ -16,6 +16,8 @@ const (
 	queuePages = 128 // pages waiting to be written; more are dropped
 	retryAfter = 5 * time.Second
 	checkEvery = time.Second
+	// maxQueueWait is how long a costly fetch waits for room in the queue, so that a stuck disk cannot stop reads.
+	maxQueueWait = time.Second
 )
 
 // Cache is an open disk cache. Reads never wait for its writes, and miss while its disk hangs.
@@ -110,8 +112,9 @@ func (c *Cache) Read(k Key, blockLen, off uint32, dst []byte) bool {
 
 // Through returns a function that reads the block of k, which has blockLen bytes, from
 // the cache. It fetches everything from the first missing page on, and stores the
-// whole pages among that.
-func (c *Cache) Through(k Key, blockLen uint32, fetch cache.Fetch) cache.Fetch {
+// whole pages among that. If the disk is slower than the fetches, pages are dropped, unless
+// they are costly to fetch again, as those from S3 are. The function then waits for the disk.
+func (c *Cache) Through(k Key, blockLen uint32, costly bool, fetch cache.Fetch) cache.Fetch {
 	return func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
 		n := c.readPrefix(k, blockLen, off, dst)
 		c.hits.Add(uint64(n))
@@ -122,7 +125,11 @@ func (c *Cache) Through(k Key, blockLen uint32, fetch cache.Fetch) cache.Fetch {
 			return err
 		}
 		c.misses.Add(uint64(len(dst)))
-		c.store(k, blockLen, off, dst)
+		patience := time.Duration(0)
+		if costly {
+			patience = maxQueueWait
+		}
+		c.store(k, blockLen, off, dst, patience)
 		return nil
 	}
 }
@@ -148,24 +155,32 @@ func (c *Cache) readPrefix(k Key, blockLen, off uint32, dst []byte) int {
 	return done
 }
 
-// store queues copies of the whole pages in data, which lies at off.
-func (c *Cache) store(k Key, blockLen, off uint32, data []byte) {
+// store queues copies of the whole pages in data, which lies at off. It waits for room for at most patience.
+func (c *Cache) store(k Key, blockLen, off uint32, data []byte, patience time.Duration) {
 	c.mu.RLock()
-	defer c.mu.RUnlock()
-	if c.file == nil {
+	hasFile := c.file != nil
+	c.mu.RUnlock() // before the wait, because writeLoop may need the lock
+	if !hasFile {
 		return
 	}
+	deadline := time.Now().Add(patience)
 	for k.Page = (off + cache.PageSize - 1) / cache.PageSize; k.Page*cache.PageSize < blockLen; k.Page++ {
 		start := k.Page * cache.PageSize
 		end := min(start+cache.PageSize, blockLen)
-		if end > off+uint32(len(data)) || len(c.queue) == queuePages {
+		if end > off+uint32(len(data)) || len(c.queue) == queuePages && patience == 0 {
 			return
 		}
 		w := write{key: k, buf: buffers.Get().(*[recordBytes]byte)}
 		w.len = copy(w.buf[:], data[start-off:end-off])
 		select {
 		case c.queue <- w:
+			continue
 		default:
+		}
+		select {
+		case c.queue <- w:
+		case <-time.After(time.Until(deadline)):
+			return
 		}
 	}
 }

@@ -47,7 +47,7 @@ func use(t testing.TB, path string, size int64, fn func(*Cache)) *Cache {
 func read(t testing.TB, c *Cache, k Key, data []byte, off, n int) (fetched int) {
 	t.Helper()
 	got := make([]byte, n)
-	err := c.Through(k, uint32(len(data)), func(_ context.Context, _ chunk.BlockID, off uint32, dst []byte) error {
+	err := c.Through(k, uint32(len(data)), false, func(_ context.Context, _ chunk.BlockID, off uint32, dst []byte) error {
 		fetched += copy(dst, data[off:])
 		return nil
 	})(context.Background(), k.Block, uint32(off), got)
