@@ -42,6 +42,8 @@ func TestKubernetes(t *testing.T) {
 		k.sh(t, `kubectl -n storage wait resourcequota/ad-node --for=jsonpath='{.status.used.pods}'=4 --timeout=2m`)
 	})
 	t.Run("s3", func(t *testing.T) { s3Credentials(t, k, c) })
+	t.Run("csi-events", func(t *testing.T) { csiEvents(t, k) })
+	t.Run("sandbox-events", func(t *testing.T) { sandboxEvents(t, k, c) })
 	t.Run("csi-drive", func(t *testing.T) { csiDrive(t, k) })
 	t.Run("csi-volume", func(t *testing.T) { csiVolume(t, k) })
 	t.Run("csi-block", func(t *testing.T) { csiBlock(t, k) })
