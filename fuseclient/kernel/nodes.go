@@ -39,6 +39,9 @@ type nodeTable struct {
 	entries map[uint64]uint64 // node ids, by the dentryID at which the kernel last saw them
 	peak    int               // largest size of m since it was allocated
 	root    node              // not reference-counted
+	// dirs has the directories in m, and dirAdded receives a value after it has grown. Both are nil before followDirs.
+	dirs     map[uint64]bool
+	dirAdded chan struct{}
 
 	saved *savedStore
 }
@@ -59,6 +62,13 @@ func (t *nodeTable) modify(id uint64, f func(*node)) {
 	if gone {
 		t.remove(id)
 		return
+	}
+	if t.dirs != nil && n.dir && !t.dirs[id] {
+		t.dirs[id] = true
+		select {
+		case t.dirAdded <- struct{}{}:
+		default:
+		}
 	}
 	if n.dentry != 0 && (n.dir || n.dentry != dentry && t.dirAtLocked(n.dentry) == 0) {
 		t.entries[n.dentry] = id
@@ -82,6 +92,22 @@ func (t *nodeTable) ids() []uint64 {
 	return slices.Collect(maps.Keys(t.m))
 }
 
+// followDirs returns the directories, but for the root, and a channel that receives a value when there are more.
+// Only the first call looks at all nodes.
+func (t *nodeTable) followDirs() (dirs []uint64, added <-chan struct{}) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.dirs == nil {
+		t.dirs, t.dirAdded = map[uint64]bool{}, make(chan struct{}, 1)
+		for id, n := range t.m {
+			if n.dir {
+				t.dirs[id] = true
+			}
+		}
+	}
+	return slices.Collect(maps.Keys(t.dirs)), t.dirAdded
+}
+
 // shrinkFrom is the peak size from which the map is reallocated once three
 // quarters of its entries are gone.
 const shrinkFrom = 1 << 14
@@ -91,6 +117,7 @@ const shrinkFrom = 1 << 14
 func (t *nodeTable) remove(id uint64) {
 	t.peak = max(t.peak, len(t.m))
 	delete(t.m, id)
+	delete(t.dirs, id)
 	if t.peak >= shrinkFrom && len(t.m) < t.peak/4 {
 		t.m, t.entries, t.peak = maps.Collect(maps.All(t.m)), maps.Collect(maps.All(t.entries)), 0
 	}

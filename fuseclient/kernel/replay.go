@@ -24,7 +24,8 @@ type replay struct {
 	root    directory
 	watched func() map[uint64]bool // returns nil if any inode may be watched
 
-	last     directory // the directory of the last event; fd is -1 if there is none
+	event    *fsevents.Event // the one that is being raised
+	last     directory       // the directory of the last event; fd is -1 if there is none
 	lastPath fsevents.Path
 	paused   bool // see awaitWorkDir
 }
@@ -64,15 +65,20 @@ func (c *conn) replayEvents(events []fsevents.Event) (done []fsevents.Event, err
 
 // concernsKernel reports whether the kernel has an inode on which an event could be watched.
 func (c *conn) concernsKernel(e *fsevents.Event) bool {
-	known := func(ino meta.Ino) bool { return ino == c.root() || c.nodes.lookups(uint64(ino)) > 0 }
-	inKnownDir := func(p fsevents.Path) bool { return len(p) == 1 || len(p) > 1 && known(p[len(p)-2].Ino) }
-	return !e.Own && (inKnownDir(e.Path) || inKnownDir(e.To) || known(e.File.Ino) || known(e.Replaced.Ino))
+	inKnownDir := func(p fsevents.Path) bool { return len(p) > 0 && c.knows(c.parentOf(p)) }
+	return !e.Own && (inKnownDir(e.Path) || inKnownDir(e.To) || c.knows(e.File.Ino) || c.knows(e.Replaced.Ino))
 }
+
+// knows reports whether the kernel has an inode.
+func (c *conn) knows(ino meta.Ino) bool { return ino == c.root() || c.nodes.lookups(uint64(ino)) > 0 }
 
 // raise replays one change, and reports whether it succeeded.
 func (r *replay) raise(e *fsevents.Event) bool {
+	r.event = e
 	if e.File.Ino == r.c.root() {
-		_ = raiseAttrib(r.root.fd) // only an ordinary user can be refused
+		if isRefused(raiseAttrib(r.root.fd)) {
+			r.warnIfWatched(gapInode, nil, e.File.Ino)
+		}
 		return true
 	}
 	path := e.Path
@@ -81,7 +87,7 @@ func (r *replay) raise(e *fsevents.Event) bool {
 	}
 	dir, err := r.enterDir(path[:len(path)-1])
 	if err != nil {
-		return false
+		return r.settleFailure(e, err)
 	}
 	at := entryKey{dir.node, string(path[len(path)-1].Name)}
 	switch e.Kind {
@@ -102,8 +108,8 @@ func (r *replay) raise(e *fsevents.Event) bool {
 		err = r.onFile(dir, at, withAttributes(e.File), raiseAttrib)
 	}
 	if err != nil {
-		_ = raiseAttrib(dir.fd)                                             // most programs then read the directory again
-		return errors.Is(err, unix.EACCES) || errors.Is(err, errMountPoint) // another attempt would fail too
+		_ = raiseAttrib(dir.fd) // most programs then read the directory again
+		return r.settleFailure(e, err)
 	}
 	switch {
 	case e.Kind == fsevents.Linked, e.Kind == fsevents.Removed && !e.File.Gone: // the link count has changed
@@ -114,6 +120,27 @@ func (r *replay) raise(e *fsevents.Event) bool {
 		r.onInodeAlone(r.writable(e.File), raiseWrite)
 	}
 	return true
+}
+
+// settleFailure does what is possible for a change that another attempt could not replay either. It reports whether this is such a change.
+func (r *replay) settleFailure(e *fsevents.Event, err error) bool {
+	switch {
+	case isRefused(err):
+		r.raiseInstead(e)
+	case errors.Is(err, errMountPoint):
+		path := e.Path
+		if len(e.To) > 0 { // a rename onto the mount point
+			path = e.To
+		}
+		r.warnIfWatched(gapMountPoint, path, r.c.parentOf(path))
+	default:
+		return false
+	}
+	return true
+}
+
+func (r *replay) mayBeWatched(ino meta.Ino) bool {
+	return r.watched() == nil && r.c.knows(ino) || r.watched()[uint64(ino)]
 }
 
 // onInodeAlone raises an event for the watches on a file itself, and for no directory.
@@ -272,8 +299,14 @@ func (r *replay) onFile(dir directory, at entryKey, p prop, raise func(fd int) e
 			return raise(fd)
 		})
 	}
-	if p.real && use(true) == nil {
-		return nil
+	if p.real {
+		err := use(true)
+		if err == nil {
+			return nil
+		}
+		if isRefused(err) {
+			r.warnIfWatched(gapInode, r.event.Path, file.Ino)
+		}
 	}
 	return use(false)
 }
@@ -282,7 +315,7 @@ func (r *replay) onFile(dir directory, at entryKey, p prop, raise func(fd int) e
 // meanwhile, so its real inode is used only if that is watched.
 func (r *replay) writable(file fsevents.File) prop {
 	isProgram := (file.Mode|r.c.viewOf(file.Ino).access.mode)&0o111 != 0
-	return prop{file: file, real: !isProgram || r.watched() == nil || r.watched()[uint64(file.Ino)]}
+	return prop{file: file, real: !isProgram || r.mayBeWatched(file.Ino)}
 }
 
 // withAttributes returns the prop for raiseAttrib. An ordinary user can remove extended attributes only from

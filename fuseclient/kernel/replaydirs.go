@@ -142,7 +142,7 @@ func (r *replay) perform(call func() error, names ...stagedName) (err error) {
 		for i := 0; i < len(names) && try > 0; i++ {
 			r.invalidate(names[i].key())
 		}
-		if err = r.performOnce(call, names); err == nil || errors.Is(err, unix.EACCES) || errors.Is(err, unix.EROFS) || errors.Is(err, errMountPoint) {
+		if err = r.performOnce(call, names); err == nil || isRefused(err) || errors.Is(err, unix.EROFS) || errors.Is(err, errMountPoint) {
 			break
 		}
 	}

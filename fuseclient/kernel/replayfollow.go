@@ -42,7 +42,11 @@ type follower struct {
 	since time.Time
 	// seen holds the watched directories as the programs should know them.
 	seen *watchset.Set
-	open watchset.OpenFiles
+	// listed says that seen holds all that was watched when the channels of changes were last read.
+	listed bool
+	// dirAdded is that of nodeTable.followDirs. It is nil while all programs can be examined.
+	dirAdded <-chan struct{}
+	open     watchset.OpenFiles
 	// behind is a time since which changes may have been missed, or zero.
 	behind time.Time
 	warned bool
@@ -57,15 +61,16 @@ func (m *Mount) startEvents() {
 		return
 	}
 	if m.inside {
-		m.log.Warn("fuse: other mounts' changes raise no inotify events in a sandbox before Linux 6.12; let programs poll")
+		c.warnOfGap(gapOldKernel, nil)
 		return
 	}
 	if m.cfg.Mode == meta.ReadOnly && !m.direct && !m.detached {
-		m.log.Warn("fuse: other mounts' changes raise no inotify events on an ordinary user's read-only mount; let programs poll")
+		c.warnOfGap(gapReadOnly, nil)
 		return
 	}
 	c.watches = watchers.Follow(m.dev, c.inheritedEvents.since)
-	if c.inheritedEvents.hidden { // that program may wait for an event before it makes another request
+	// A hidden program may wait for an event before it makes a request. Only its sandbox can reach a detached mount.
+	if c.inheritedEvents.hidden || !m.detached && watchers.ServesHiddenUsers(m.dev, m.cfg.AllowOther) {
 		c.watches.NoteRequest(0)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
@@ -154,16 +159,19 @@ func (f *follower) step(ctx context.Context) error {
 	if f.cursor.Index == 0 { // a merge is being applied; an inspection would take its changes as known
 		return nil
 	}
-	return f.inspect(ctx, f.c.watches.Watches())
+	if !f.behind.IsZero() {
+		return f.catchUp(ctx)
+	}
+	return f.listWatched(ctx)
 }
 
 // await returns the next changes, or nil if the watches change first.
 func (f *follower) await(ctx context.Context) (*fsevents.Reply, error) {
-	ctx, cancel := context.WithTimeout(ctx, eventCallTimeout)
+	callCtx, cancel := context.WithTimeout(ctx, eventCallTimeout)
 	defer cancel()
-	changed := f.c.watches.Changed()
+	changed, dirAdded := f.c.watches.Changed(), f.dirAdded
 	if f.cursor.Index == 0 || !f.behind.IsZero() {
-		changed = nil
+		changed, dirAdded = nil, nil
 	}
 	type result struct {
 		reply *fsevents.Reply
@@ -173,40 +181,89 @@ func (f *follower) await(ctx context.Context) (*fsevents.Reply, error) {
 	call := fsevents.Call{Cursor: f.cursor, Age: time.Since(f.since)}
 	call.Open, call.Wait = f.open.Question()
 	go func() {
-		reply, err := f.source.Events(ctx, call)
+		reply, err := f.source.Events(callCtx, call)
 		done <- result{reply, err}
 	}()
-	select {
-	case r := <-done:
-		return r.reply, r.err
-	case <-changed:
-		return nil, nil
+	for len(done) == 0 {
+		select {
+		case r := <-done:
+			return r.reply, r.err
+		case <-changed:
+			f.listed = false
+			return nil, nil
+		case <-dirAdded: // the call goes on, because a program that walks a large tree would end every call
+			f.listed = false
+			if err := f.listWatched(ctx); err != nil {
+				return nil, err
+			}
+			_ = retry.Sleep(ctx, eventBatchPause) // the call ends with ctx
+		}
 	}
+	r := <-done
+	return r.reply, r.err
 }
 
-// inspect reads the newly watched inodes from the servers. If changes were missed it reads all, and
-// replays the differences.
-func (f *follower) inspect(ctx context.Context, w watchers.Watches) error {
-	var watched []meta.Ino
-	for ino := range maps.Keys(w.Inodes) {
-		watched = append(watched, meta.Ino(ino))
+// watched returns the inodes whose entries must be known. If a program cannot be examined, it may
+// watch any directory that the kernel has.
+func (f *follower) watched() []meta.Ino {
+	w := f.c.watches.Watches()
+	nodes := slices.Collect(maps.Keys(w.Inodes))
+	if w.Hidden {
+		var dirs []uint64
+		dirs, f.dirAdded = f.c.nodes.followDirs()
+		nodes = append(append(nodes, dirs...), uint64(f.c.root()))
 	}
-	if w.Hidden && !f.behind.IsZero() {
-		watched = append(append(watched, f.c.root()), f.c.nodes.directories()...)
+	return inodesOf(nodes)
+}
+
+func inodesOf(nodes []uint64) (inodes []meta.Ino) {
+	for _, node := range nodes {
+		if node&aliasBit == 0 {
+			inodes = append(inodes, meta.Ino(node))
+		}
 	}
-	read := func(call fsevents.InspectCall) (*fsevents.InspectReply, error) {
+	return inodes
+}
+
+func (f *follower) reader(ctx context.Context) watchset.Reader {
+	return func(call fsevents.InspectCall) (*fsevents.InspectReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, eventCallTimeout)
 		defer cancel()
 		return f.source.Inspect(ctx, call)
 	}
-	if f.behind.IsZero() {
-		return f.seen.Watch(watched, read)
+}
+
+// listWatched reads the newly watched inodes from the servers.
+func (f *follower) listWatched(ctx context.Context) error {
+	select {
+	case <-f.c.watches.Changed():
+	case <-f.dirAdded:
+	default:
+		if f.listed {
+			return nil
+		}
 	}
-	err := f.seen.CatchUp(watched, f.behind, read, func(events []fsevents.Event) error { return f.replayMissed(ctx, events) })
-	if err == nil {
-		f.behind = time.Time{}
-	}
+	err := f.seen.Watch(f.watched(), f.reader(ctx))
+	f.listed = err == nil
 	return err
+}
+
+// catchUp reads all that may be watched, and replays the differences.
+func (f *follower) catchUp(ctx context.Context) error {
+	f.c.watches.Refresh(ctx) // a watch that is found later would miss these differences
+	missed := watchset.Missed{Since: f.behind, Root: f.c.root(), Watched: f.watched()}
+	if f.c.watches.Watches().Hidden {
+		missed.MaybeWatched = inodesOf(f.c.nodes.ids())
+	}
+	unlisted, err := f.seen.CatchUp(missed, f.reader(ctx), func(events []fsevents.Event) error { return f.replayMissed(ctx, events) })
+	if err != nil {
+		return err
+	}
+	if len(unlisted) > 0 {
+		f.c.warnOfGap(gapUnlisted, unlisted[0])
+	}
+	f.behind = time.Time{}
+	return nil
 }
 
 // replayMissed replays the differences that a comparison has found.
@@ -228,16 +285,4 @@ func (f *follower) replayMissed(ctx context.Context, events []fsevents.Event) er
 		f.c.saved.openFiles(open)
 	}
 	return err
-}
-
-// directories returns the directories that the kernel has, but for the root.
-func (t *nodeTable) directories() (dirs []meta.Ino) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	for id, n := range t.m {
-		if n.dir {
-			dirs = append(dirs, meta.Ino(id))
-		}
-	}
-	return dirs
 }

@@ -45,14 +45,14 @@ func (n *newDirs) noteRaised(e *fsevents.Event) {
 	if n.watched == nil {
 		n.reread()
 	}
-	if n.isWatched(n.parent(e.Path)) {
+	if n.isWatched(n.c.parentOf(e.Path)) {
 		n.deadlines[e.File.Ino] = time.Now().Add(newDirGrace)
 	}
 }
 
 // awaitWatch waits if path is in a new directory that is not watched yet.
 func (n *newDirs) awaitWatch(path fsevents.Path) {
-	dir := n.parent(path)
+	dir := n.c.parentOf(path)
 	deadline, isNew := n.deadlines[dir]
 	if !isNew {
 		return
@@ -65,9 +65,9 @@ func (n *newDirs) awaitWatch(path fsevents.Path) {
 	}
 }
 
-func (n *newDirs) parent(path fsevents.Path) meta.Ino {
+func (c *conn) parentOf(path fsevents.Path) meta.Ino {
 	if len(path) < 2 {
-		return n.c.root()
+		return c.root()
 	}
 	return path[len(path)-2].Ino
 }
@@ -77,7 +77,7 @@ func (n *newDirs) reread() { runUnisolated(func() { n.watched = n.c.watches.Watc
 // isWatched falls back on whether the kernel has the directory if the watches cannot be read.
 func (n *newDirs) isWatched(dir meta.Ino) bool {
 	if n.c.watches.Watches().Hidden {
-		return dir == n.c.root() || n.c.nodes.lookups(uint64(dir)) > 0
+		return n.c.knows(dir)
 	}
 	return n.watched[uint64(dir)]
 }

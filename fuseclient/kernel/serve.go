@@ -89,6 +89,8 @@ type conn struct {
 	newDirs         newDirs         // guarded by replaying
 	watches         *watchers.Mount // nil without Config.Events
 	inheritedEvents inheritedEvents
+	eventGaps       eventGaps
+	dir             string        // Config.Dir, for messages
 	replaying       sync.Mutex    // held during a replay
 	replayThread    atomic.Uint32 // whose requests the stage answers, or 0
 	stage           stage
@@ -125,6 +127,7 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 		dev:          dev,
 		backend:      b,
 		fixedRoot:    cfg.Root,
+		dir:          cfg.Dir,
 		ids:          idMap{cfg.RootUID, cfg.RootGID},
 		log:          cfg.Logger,
 		maxRunning:   cfg.MaxRunning,

@@ -123,7 +123,7 @@ const (
 type Health struct {
 	Session    uint64 `json:"session"`
 	State      string `json:"state"`         // StateMounted or StateWaiting
-	Why        string `json:"why,omitempty"` // reason for StateWaiting, or else Lost
+	Why        string `json:"why,omitempty"` // reason for StateWaiting, or else Lost, or else which inotify events are missing
 	DirtyBytes int64  `json:"dirty_bytes"`   // written, not yet published
 	DirtyFiles int64  `json:"dirty_files"`
 	Lost       string `json:"lost,omitempty"` // describes acknowledged changes that were never stored

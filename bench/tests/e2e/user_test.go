@@ -42,6 +42,16 @@ mkdir a/src; touch a/src/old; ln -s old a/src/link
 python3 -c "$1" b/src 'echo text >a/src/new; mv a/src/new a/src/page; chmod 600 a/src/page; rm a/src/old; touch -h a/src/link' \
 	100:new 8:new 40:new 80:page 4:page 200:old 4:link
 agentdrive mount demo c --read-only 2>&1 | grep "no inotify events"
+
+: Linux lets the daemon repeat no creation, rename or removal in a directory to which it cannot write.
+mkdir a/locked; touch a/locked/gone; sync a/locked/gone; chmod 555 a/locked
+agentdrive drive fork demo fork
+agentdrive mount fork f
+chmod 755 f/locked; mkdir f/locked/new; rm f/locked/gone; chmod 555 f/locked
+python3 -c "$1" b/locked 'agentdrive drive merge fork' 40000004:new 4:gone
+agentdrive status | grep 'b/locked.*mount as root'
+test "$(grep -r 'WARN.*b/locked.*mount as root' /tmp --include 'mount-*.log' --exclude-dir '[abcf]' | wc -l)" = 1
+agentdrive status | grep "no inotify events"
 agentdrive down`
 	if err := try("/", "unshare", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-c", asNobody, "sh", binary, work, awaitEvents); err != nil {
 		t.Fatal(err)

@@ -182,6 +182,7 @@ func (f *filesystem) Health() mountd.Health {
 		h.Lost = err.Error()
 		h.Why = cmp.Or(h.Why, h.Lost)
 	}
+	h.Why = cmp.Or(h.Why, f.mount.EventWarnings())
 	files, bytes := f.client.Unpublished()
 	h.DirtyFiles, h.DirtyBytes = int64(files), int64(bytes)
 	return h

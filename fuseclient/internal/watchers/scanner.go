@@ -39,7 +39,8 @@ type scanner struct {
 
 	mu      sync.Mutex // guards the fields below; a leaf
 	mounts  map[*Mount]bool
-	scanAll bool // the next scan must examine every process
+	scanAll bool            // the next scan must examine every process
+	waiters []chan struct{} // closed after the next scan
 
 	// Owned by run.
 	surveyor  surveyor
@@ -72,6 +73,16 @@ func (s *scanner) remove(m *Mount) {
 	delete(s.mounts, m)
 }
 
+// nextScan asks for a scan, and returns a channel that is closed after it.
+func (s *scanner) nextScan() <-chan struct{} {
+	done := make(chan struct{})
+	s.mu.Lock()
+	s.waiters = append(s.waiters, done)
+	s.mu.Unlock()
+	s.wake()
+	return done
+}
+
 func (s *scanner) wake() {
 	select {
 	case s.woken <- struct{}{}:
@@ -102,7 +113,10 @@ func (s *scanner) run() {
 func (s *scanner) scan() (atLeast, atMost time.Duration) {
 	s.mu.Lock()
 	mounts, scanAll := slices.Collect(maps.Keys(s.mounts)), s.scanAll
-	s.scanAll = false
+	for _, done := range s.waiters {
+		defer close(done)
+	}
+	s.scanAll, s.waiters = false, nil
 	s.mu.Unlock()
 
 	if !slices.ContainsFunc(mounts, (*Mount).awaitsFullScan) {

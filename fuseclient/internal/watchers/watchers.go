@@ -11,6 +11,7 @@
 package watchers
 
 import (
+	"context"
 	"maps"
 	"sync"
 	"sync/atomic"
@@ -104,6 +105,14 @@ func (m *Mount) Watches() Watches {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.watches
+}
+
+// Refresh waits for a scan that begins after this call, or for the end of ctx.
+func (m *Mount) Refresh(ctx context.Context) {
+	select {
+	case <-theScanner.nextScan():
+	case <-ctx.Done():
+	}
 }
 
 // Changed receives a value after the result of Watches has changed.

@@ -1,6 +1,7 @@
 package watchset
 
 import (
+	"cmp"
 	"maps"
 	"slices"
 
@@ -16,6 +17,7 @@ type difference struct {
 
 	removed, others []fsevents.Event
 	newDirs         []meta.Ino          // whose entries have not been added
+	unlisted        []fsevents.Path     // changed directories whose earlier entries are unknown
 	told            map[entryEvent]bool // a file and its directory may both be watched
 }
 
@@ -65,12 +67,33 @@ func (n *inode) pathOf(entry fsevents.InspectedEntry) fsevents.Path {
 	return append(slices.Clip(n.path), entry.PathStep)
 }
 
+func (n *inode) isDir() bool { return n.self.Mode&meta.ModeType == meta.ModeDir }
+
+// isFileIn reports whether n, which may be nil, is a file in one of the directories.
+func (n *inode) isFileIn(dirs map[meta.Ino]*inode, root meta.Ino) bool {
+	return n != nil && !n.isDir() && dirs[cmp.Or(keyOf(0, n.path).dir, root)] != nil
+}
+
+// wasReadLate reports whether an inode was first read only after some of the missed changes.
+func (d *difference) wasReadLate(n *inode) bool {
+	if !n.unreported {
+		return false
+	}
+	for _, entry := range n.entries {
+		if entry.Ctime >= d.since {
+			return true
+		}
+	}
+	return n.self.Ctime >= d.since
+}
+
 // compare compares two states of a watched inode, of which either may be nil.
 func (d *difference) compare(old, current *inode) {
 	switch {
 	case current == nil && (old == nil || old.self.Ino == 0): // its path is unknown
 	case old == nil:
 		d.guess(current)
+		d.noteUnlisted(current)
 	case current == nil:
 		d.compareEntries(old, &inode{path: old.path})
 		if len(old.path) > 0 {
@@ -82,6 +105,17 @@ func (d *difference) compare(old, current *inode) {
 	default:
 		d.compareAttributes(current.path, old.self, current.self)
 		d.compareEntries(old, current)
+		if d.wasReadLate(old) {
+			d.guess(current)
+			d.noteUnlisted(old)
+		}
+	}
+}
+
+// noteUnlisted takes the earliest known state of an inode.
+func (d *difference) noteUnlisted(n *inode) {
+	if n.isDir() && n.self.Ctime >= d.since {
+		d.unlisted = append(d.unlisted, n.path)
 	}
 }
 

@@ -40,6 +40,8 @@ type inode struct {
 	entries map[meta.RawPath]fsevents.InspectedEntry
 	// inherited says that only the names are known, from an earlier process's Journal.
 	inherited bool
+	// unreported says that Watch has read the inode. It may have seen changes that no event has reported.
+	unreported bool
 }
 
 // New returns a set that holds the names that an earlier process has left in the journal.
@@ -142,11 +144,17 @@ func (s *Set) Watch(watched []meta.Ino, read Reader) error {
 		}
 	}
 	found, _, err := inspect(added, read)
-	if err == nil {
-		maps.Copy(kept, found)
-		s.replace(kept)
+	if err != nil {
+		return err
 	}
-	return err
+	for _, n := range found {
+		if n != nil {
+			n.unreported = true
+		}
+	}
+	maps.Copy(kept, found)
+	s.replace(kept)
+	return nil
 }
 
 // Apply keeps the names up to date. It leaves the attributes alone, so a later CatchUp may repeat a write.
@@ -199,23 +207,39 @@ func (s *Set) put(root meta.Ino, path fsevents.Path, file fsevents.File) {
 // maxNewEvents ends the descent into new directories. It is many times what an inotify queue holds.
 const maxNewEvents = 1 << 17
 
+// Missed describes changes that a mount has missed.
+type Missed struct {
+	Since   time.Time
+	Root    meta.Ino
+	Watched []meta.Ino
+	// MaybeWatched are further inodes that get their events, but that the set is not to hold. It may repeat those of Watched.
+	MaybeWatched []meta.Ino
+}
+
 // CatchUp reads the watched inodes again, and calls raise with events for what has changed. Of an inode that
-// the set did not hold yet, it reports what has a ctime after since. The set changes only after raise
-// has succeeded, so that another call, or the next daemon, finds the same differences after a failure.
-func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader, raise func([]fsevents.Event) error) error {
-	found, now, err := inspect(watched, read)
+// the set did not hold yet, it reports what has a ctime after m.Since. Removals from such a directory cannot
+// be named, so CatchUp returns those that have changed. The set changes only after raise has succeeded,
+// so that another call, or the next daemon, finds the same differences after a failure.
+func (s *Set) CatchUp(m Missed, read Reader, raise func([]fsevents.Event) error) (unlisted []fsevents.Path, err error) {
+	found, now, err := inspect(slices.Concat(m.Watched, m.MaybeWatched), read)
 	if err != nil {
-		return err
+		return nil, err
 	}
-	d := difference{current: found, since: now - int64(time.Since(since)), told: map[entryEvent]bool{}}
+	d := difference{current: found, since: now - int64(time.Since(m.Since)), told: map[entryEvent]bool{}}
+	kept := make(map[meta.Ino]*inode, len(m.Watched))
+	for _, ino := range m.Watched {
+		kept[ino] = found[ino]
+	}
 	for _, ino := range slices.Sorted(maps.Keys(found)) {
-		d.compare(s.inodes[ino], found[ino])
+		if _, watched := kept[ino]; watched || !found[ino].isFileIn(kept, m.Root) { // otherwise its directory is compared
+			d.compare(s.inodes[ino], found[ino])
+		}
 	}
 	// A recursive watcher will watch a new directory, but may not read it.
 	for len(d.newDirs) > 0 && len(d.others) < maxNewEvents {
 		dirs, _, err := inspect(d.newDirs, read)
 		if err != nil {
-			return err
+			return nil, err
 		}
 		d.newDirs = nil
 		for _, ino := range slices.Sorted(maps.Keys(dirs)) {
@@ -229,9 +253,10 @@ func (s *Set) CatchUp(watched []meta.Ino, since time.Time, read Reader, raise fu
 	slices.SortStableFunc(d.others, func(a, b fsevents.Event) int { return cmp.Compare(len(a.Path), len(b.Path)) })
 	if events := append(d.removed, d.others...); len(events) > 0 {
 		if err := raise(events); err != nil {
-			return err
+			return nil, err
 		}
 	}
-	s.replace(found)
-	return nil
+	s.replace(kept)
+	isNew := func(dir fsevents.Path) bool { return d.told[keyOf(fsevents.Created, dir)] }
+	return slices.DeleteFunc(d.unlisted, isNew), nil
 }

@@ -67,7 +67,7 @@ func describe(events []fsevents.Event) (lines []string) {
 }
 
 func catchUp(s *Set, watched []meta.Ino, drive tree) (events []fsevents.Event, err error) {
-	err = s.CatchUp(watched, time.Now(), drive.read, func(raised []fsevents.Event) error {
+	_, err = s.CatchUp(Missed{Since: time.Now(), Watched: watched}, drive.read, func(raised []fsevents.Event) error {
 		events = raised
 		return nil
 	})
@@ -85,7 +85,7 @@ func TestCatchUp(t *testing.T) {
 
 	drive = tree{".": 1, "b": 104, "same": 102, "new": 3, "new/c": 105}
 	failure := errors.New("no replay")
-	if err := s.CatchUp(watched, time.Now(), drive.read, func([]fsevents.Event) error { return failure }); !errors.Is(err, failure) {
+	if _, err := s.CatchUp(Missed{Since: time.Now(), Watched: watched}, drive.read, func([]fsevents.Event) error { return failure }); !errors.Is(err, failure) {
 		t.Errorf("a failed replay gives %v", err)
 	}
 	events, err := catchUp(s, watched, drive)
@@ -98,6 +98,52 @@ func TestCatchUp(t *testing.T) {
 	}
 	if events, err = catchUp(s, watched, drive); len(events) > 0 || err != nil {
 		t.Errorf("the second time: %q, %v", describe(events), err)
+	}
+}
+
+func TestCatchUpOnFilesThatMayBeWatched(t *testing.T) {
+	drive, saved := tree{".": 1, "removed": 100, "same": 101}, journal{}
+	s := New(saved, nil)
+	if err := s.Watch([]meta.Ino{1}, drive.read); err != nil {
+		t.Fatal(err)
+	}
+	delete(drive, "removed")
+	var got []string
+	missed := Missed{Since: time.Now(), Root: 1, Watched: []meta.Ino{1}, MaybeWatched: []meta.Ino{1, 100, 101}}
+	_, err := s.CatchUp(missed, drive.read, func(events []fsevents.Event) error {
+		got = describe(events)
+		return nil
+	})
+	if err != nil || !slices.Equal(got, []string{"remove removed gone"}) {
+		t.Errorf("got %q, %v", got, err)
+	}
+	if len(saved) != 2 { // the root and its entry
+		t.Errorf("the journal has %v", saved)
+	}
+}
+
+// A watch can be found after a large merge, but before the leader has said that changes are missing.
+func TestCatchUpOnADirectoryThatWasReadLate(t *testing.T) {
+	drive, missed := tree{".": 1, "src": 2, "src/merged": 100}, Missed{Since: time.Now().Add(-time.Minute), Root: 1, Watched: []meta.Ino{2}}
+	changedAt := time.Now().UnixNano()
+	read := func(call fsevents.InspectCall) (*fsevents.InspectReply, error) {
+		reply, err := drive.read(call)
+		reply.Found[0].Self.Ctime, reply.Found[0].Entries[0].Ctime = changedAt, changedAt
+		return reply, err
+	}
+	s := New(journal{}, nil)
+	if err := s.Watch(missed.Watched, read); err != nil {
+		t.Fatal(err)
+	}
+	for _, wantReport := range []bool{true, false} {
+		var got []string
+		unlisted, err := s.CatchUp(missed, read, func(events []fsevents.Event) error {
+			got = describe(events)
+			return nil
+		})
+		if err != nil || slices.Contains(got, "create src/merged") != wantReport || (len(unlisted) == 1) != wantReport {
+			t.Errorf("want a report: %v; got %q, %v, %v", wantReport, got, unlisted, err)
+		}
 	}
 }
 

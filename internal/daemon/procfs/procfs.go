@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"sort"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -16,6 +17,8 @@ import (
 // Mount is one line of /proc/self/mountinfo.
 type Mount struct {
 	ID     uint64 // of the mount, as in statx(2)
+	Parent uint64 // the ID of the mount that holds the mount point
+	Shared bool   // it propagates to and from its peers, which may be in other namespaces
 	Device string // of the filesystem: "0:57"
 	Root   string // the directory of the filesystem that is shown
 	Dir    string // mount point, as seen by this process
@@ -48,10 +51,14 @@ func ParseMountinfo(text string) []Mount {
 			continue
 		}
 		id, err := strconv.ParseUint(left[0], 10, 64)
-		if err != nil {
+		parent, parentErr := strconv.ParseUint(left[1], 10, 64)
+		if err != nil || parentErr != nil {
 			continue
 		}
-		out = append(out, Mount{ID: id, Device: left[2], Root: unescape(left[3]), Dir: unescape(left[4]), Type: right[0], Source: unescape(right[1])})
+		out = append(out, Mount{
+			ID: id, Parent: parent, Device: left[2], Root: unescape(left[3]), Dir: unescape(left[4]), Type: right[0], Source: unescape(right[1]),
+			Shared: slices.ContainsFunc(left[6:], func(tag string) bool { return strings.HasPrefix(tag, "shared:") }),
+		})
 	}
 	return out
 }

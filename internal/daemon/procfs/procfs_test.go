@@ -20,10 +20,10 @@ broken line
 `
 	got := procfs.ParseMountinfo(text)
 	want := []procfs.Mount{
-		{ID: 23, Device: "0:21", Root: "/", Dir: "/proc", Type: "proc", Source: "proc"},
-		{ID: 90, Device: "0:55", Root: "/", Dir: `/mnt/a b\c`, Type: "fuse.agentdrive", Source: "agentdrive:demo"},
-		{ID: 91, Device: "0:56", Root: "/sub", Dir: "/x", Type: "ext4", Source: "/dev/sda1"},
-		{ID: 93, Device: "0:57", Root: "/", Dir: `/yA\9`, Type: "tmpfs"},
+		{ID: 23, Parent: 28, Shared: true, Device: "0:21", Root: "/", Dir: "/proc", Type: "proc", Source: "proc"},
+		{ID: 90, Parent: 28, Device: "0:55", Root: "/", Dir: `/mnt/a b\c`, Type: "fuse.agentdrive", Source: "agentdrive:demo"},
+		{ID: 91, Parent: 28, Shared: true, Device: "0:56", Root: "/sub", Dir: "/x", Type: "ext4", Source: "/dev/sda1"},
+		{ID: 93, Parent: 28, Device: "0:57", Root: "/", Dir: `/yA\9`, Type: "tmpfs"},
 	}
 	if len(got) != len(want) {
 		t.Fatalf("%+v", got)
