@@ -13,6 +13,7 @@ const (
 	// watchEdits makes no call on the mount other than adding its watch.
 	watchEdits = `node -e 'fs.watch("/data", (kind, name) => console.log(kind, name)); console.log("watching")'`
 	makeEdits  = `cd /data && echo new >created && echo new >rewritten && mv source target && rm removed`
+	editEvents = "rename created\nchange rewritten\nrename source\nrename target\nrename removed"
 )
 
 // wantEdits makes each kind of change once, and waits until the output of watchEdits has its event.
@@ -20,9 +21,7 @@ func (k *kube) wantEdits(t *testing.T, edit func(), printOutput string, args ...
 	k.until(t, `output=$(`+printOutput+`); grep -x watching <<<"$output"`, args...)
 	edit()
 	k.until(t, `output=$(`+printOutput+`); echo "$output"
-		for event in "rename created" "change rewritten" "rename source" "rename target" "rename removed"; do
-			grep -qx "$event" <<<"$output"
-		done`, args...)
+		while read -r event; do grep -qx "$event" <<<"$output"; done <<<"`+editEvents+`"`, args...)
 }
 
 // csiEvents checks that a pod with a default volume gets inotify events for the changes of another node.
