@@ -19,7 +19,7 @@ TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 ma
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity csi-snapshotter iptables openssl pgrep minio
 
-.PHONY: all build console package image up down check test test-race test-race-storage test-quick test-long test-vm test-kubernetes test-kubernetes-v2 chaos fuzz bench generate clean help
+.PHONY: all build console package image up down check test test-race test-race-storage test-quick test-long test-vm test-kubernetes test-kubernetes-v2 chaos fuzz bench figures generate clean help
 
 all: build
 
@@ -95,6 +95,10 @@ fuzz: ## every fuzz function for FUZZTIME each
 bench: build ## compare a drive, a volume, the FUSE limit and ext4 (flags in BENCH)
 	@scripts/install fusermount3 mkfs.ext4 fio git sqlite3 pgbench npm pip3
 	bin/agentdrive bench --duration 2s --html bin/bench.html $(BENCH)
+
+figures: build ## measure this build on an idle machine, and write the tables of the manual; FIGURES (a regular expression) selects sections
+	@scripts/install fusermount3 mkfs.ext4 fio git sqlite3 pgbench rg node npm python3-venv ip rclone minio
+	CGO_ENABLED=0 $(GO) run ./bench/internal/figures -build '$(VERSION)' -only '$(FIGURES)' $(FIGURES_FLAGS)
 
 generate: ## docs/reference/cli.md from the command table, docs/reference/metrics.md from the source
 	$(GO) generate ./...

@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"agentdrive/bench/internal/benchtext"
 	"agentdrive/fuseclient/mountd"
 )
 
@@ -185,7 +186,7 @@ func (t *trial) recordFleet(agents []*agent, before, after counters) error {
 		m.Name, s.Value = fmt.Sprintf("%s of %d: %s", agents[0].routine.name, len(agents), m.Name), value
 		t.record(m, s)
 	}
-	record(Metric{Name: "median step", Unit: "ms", LowerIsBetter: true, mounts: len(agents)}, median(times))
+	record(Metric{Name: "median step", Unit: "ms", LowerIsBetter: true, mounts: len(agents)}, benchtext.Median(times))
 	record(Metric{Name: "steps done", Unit: "steps/s"}, steps/after.begun.Sub(before.done).Seconds())
 	record(Metric{Name: "steps planned", Unit: "steps/s"}, float64(len(agents))/stepPeriod.Seconds())
 	if t.target.cluster != nil {

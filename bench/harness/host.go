@@ -9,7 +9,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -127,18 +126,4 @@ func evictFiles(dir string) error {
 		}
 		return err
 	})
-}
-
-func describeMachine() string {
-	var name unix.Utsname
-	var info unix.Sysinfo_t
-	_, _ = unix.Uname(&name), unix.Sysinfo(&info) // cannot fail with valid pointers
-	model := unix.ByteSliceToString(name.Machine[:])
-	if proc, err := procfs.NewDefaultFS(); err == nil {
-		if cpus, err := proc.CPUInfo(); err == nil && len(cpus) > 0 && cpus[0].ModelName != "" {
-			model = cpus[0].ModelName
-		}
-	}
-	return fmt.Sprintf("%d CPUs (%s), %.0f GiB, Linux %s", runtime.NumCPU(), model,
-		float64(info.Totalram)*float64(info.Unit)/(1<<30), unix.ByteSliceToString(name.Release[:]))
 }

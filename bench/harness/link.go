@@ -13,6 +13,8 @@ import (
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netns"
 	"golang.org/x/sys/unix"
+
+	"agentdrive/bench/internal/benchtext"
 )
 
 const (
@@ -171,5 +173,5 @@ func roundTrip(near, far *linkEnd) (float64, error) {
 		}
 		times = append(times, time.Since(start).Seconds()*1000)
 	}
-	return median(times), nil
+	return benchtext.Median(times), nil
 }

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/dustin/go-humanize"
+
+	"agentdrive/bench/internal/benchtext"
 )
 
 // The size of a plot's area, as in report.html.
@@ -72,7 +74,7 @@ func (t *Table) plot() *plot {
 		c := curve{Label: column, Color: i % colors}
 		for _, row := range rows {
 			if r := row.Results[column]; r != nil {
-				c.Points = append(c.Points, point{x(row), y(r.Median.Value), number(r.Median.Value)})
+				c.Points = append(c.Points, point{x(row), y(r.Median.Value), benchtext.Number(r.Median.Value)})
 			}
 		}
 		if len(c.Points) > 0 {

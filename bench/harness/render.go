@@ -6,32 +6,24 @@ import (
 	"html/template"
 	"io"
 	"math"
-	"strconv"
 	"strings"
 
-	"github.com/dustin/go-humanize"
+	"agentdrive/bench/internal/benchtext"
 )
 
 const legend = "Values are medians, and ± is half the range of the runs. Ratios compare speed: above 1 is faster than the reference."
 
 const resourceLegend = "CPU seconds of the whole machine during each measurement, and MiB of memory of the serving processes after it."
 
-// number formats v with three significant digits, or as a whole number.
-func number(v float64) string {
-	if v >= 100 || v <= 0 {
-		return humanize.Comma(int64(math.Round(v)))
-	}
-	return strconv.FormatFloat(v, 'f', 2-int(math.Floor(math.Log10(v))), 64)
-}
-
 func (r *Result) text() string {
-	switch {
-	case r == nil:
+	if r == nil {
 		return "-"
-	case len(r.Samples) == 1 || r.Median.Value == 0:
-		return number(r.Median.Value)
 	}
-	return fmt.Sprintf("%s ±%.0f%%", number(r.Median.Value), 50*(r.Max-r.Min)/r.Median.Value)
+	var values []float64
+	for _, s := range r.Samples {
+		values = append(values, s.Value)
+	}
+	return benchtext.Spread(values)
 }
 
 // grid is a table as text. Its first row is the header.
@@ -84,28 +76,14 @@ func (t *Table) resources() grid {
 
 var markdownEscaper = strings.NewReplacer(`\`, `\\`, "|", `\|`, "<", `\<`, "[", `\[`, "*", `\*`, "`", "\\`", "\n", " ")
 
-// markdown pads the cells, so that the table is also readable in a terminal.
 func (g grid) markdown() string {
-	widths := make([]int, len(g[0]))
-	for _, row := range g {
-		for i, cell := range row {
-			widths[i] = max(widths[i], len([]rune(markdownEscaper.Replace(cell))))
+	escaped := make([][]string, len(g))
+	for i, row := range g {
+		for _, cell := range row {
+			escaped[i] = append(escaped[i], markdownEscaper.Replace(cell))
 		}
 	}
-	var b strings.Builder
-	for n, row := range g {
-		for i, cell := range row {
-			fmt.Fprintf(&b, "| %-*s ", widths[i], markdownEscaper.Replace(cell))
-		}
-		b.WriteString("|\n")
-		if n == 0 {
-			for _, width := range widths {
-				b.WriteString("|" + strings.Repeat("-", width+2))
-			}
-			b.WriteString("|\n")
-		}
-	}
-	return b.String()
+	return benchtext.Table(escaped)
 }
 
 func (r *Report) summary() string {
@@ -141,7 +119,7 @@ func (t *Table) bars(row *Row) (bars []bar) {
 	}
 	for i, column := range t.Columns {
 		if r := row.Results[column]; r != nil {
-			bars = append(bars, bar{column, number(r.Median.Value), i % colors, 100 * r.Median.Value / largest, 100 * r.Min / largest, 100 * r.Max / largest})
+			bars = append(bars, bar{column, benchtext.Number(r.Median.Value), i % colors, 100 * r.Median.Value / largest, 100 * r.Min / largest, 100 * r.Max / largest})
 		}
 	}
 	return bars

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"agentdrive/bench/internal/benchtext"
 )
 
 // Report is the result of a run. It is also the output of --json.
@@ -68,7 +70,7 @@ func newReport(cfg *Config) *Report {
 		tree := cmp.Or(cfg.Tree, fmt.Sprintf("generated, %d files", cmp.Or(cfg.TreeFiles, cfg.Files)))
 		settings += fmt.Sprintf(", files: %d, fio size: %d MiB, tree: %s", cfg.Files, cfg.FileSize>>20, tree)
 	}
-	return &Report{Version: cfg.Version, Started: time.Now().UTC().Truncate(time.Second), Machine: describeMachine(), Settings: settings}
+	return &Report{Version: cfg.Version, Started: time.Now().UTC().Truncate(time.Second), Machine: benchtext.Machine(), Settings: settings}
 }
 
 func (r *Report) note(text string) {
@@ -125,14 +127,9 @@ func (t *Table) add(m Metric, column string, s Sample) {
 		values, cpu, memory = append(values, s.Value), append(cpu, s.CPU), append(memory, s.Memory)
 	}
 	t.Rows[i].Results[column] = &Result{
-		Median: Sample{median(values), median(cpu), median(memory)},
+		Median: Sample{benchtext.Median(values), benchtext.Median(cpu), benchtext.Median(memory)},
 		Min:    slices.Min(values), Max: slices.Max(values), Samples: samples,
 	}
-}
-
-func median(values []float64) float64 {
-	slices.Sort(values)
-	return (values[len(values)/2] + values[(len(values)-1)/2]) / 2
 }
 
 // speed returns how many times faster the subject is than the reference.

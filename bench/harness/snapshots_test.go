@@ -15,6 +15,7 @@ import (
 	"time"
 
 	testcluster "agentdrive/bench/cluster"
+	"agentdrive/bench/internal/benchtext"
 	"agentdrive/fuseclient"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
@@ -22,9 +23,12 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-var largeDrive = flag.Int("snapshots.files", 1_000_000, "files in the largest drive of BenchmarkSnapshots")
+var (
+	largeDrive = flag.Int("snapshots.files", 1_000_000, "files in the largest drive of BenchmarkSnapshots")
+	jsonReport = flag.Bool("report.json", false, "print the report of BenchmarkSnapshots as JSON")
+)
 
-// BenchmarkSnapshots prints the tables of snapshots in docs/reference/performance.md. It calls
+// BenchmarkSnapshots measures snapshots and forks. It calls
 // the servers directly, because starting a command takes longer than a snapshot.
 func BenchmarkSnapshots(b *testing.B) {
 	s := newSnapshotBench(b)
@@ -32,6 +36,10 @@ func BenchmarkSnapshots(b *testing.B) {
 	b.Run("trees", s.part(s.trees))
 	b.Run("writers", s.part(s.writers))
 	b.Run("sizes", s.part(s.sizes))
+	if *jsonReport {
+		must(b, json.NewEncoder(os.Stdout).Encode(s.report))
+		return
+	}
 	fmt.Println(s.report.Markdown())
 }
 
@@ -116,7 +124,7 @@ func (s *snapshotBench) latency(name string, pause time.Duration, call func() er
 		return call()
 	}))
 	if s.err == nil {
-		s.record(Metric{Name: name, Unit: "ms", LowerIsBetter: true}, Sample{Value: median(times)})
+		s.record(Metric{Name: name, Unit: "ms", LowerIsBetter: true}, Sample{Value: benchtext.Median(times)})
 	}
 }
 

@@ -90,7 +90,7 @@ func (h manyFiles) wantBytesPerFile(what string, limit int) {
 }
 
 // The limits leave room for the adapter and the collector within 1 KiB of RSS
-// (docs/reference/performance.md, "Memory").
+// (docs/operations/capacity.md, "Unit costs").
 func TestMemoryOfCachedInodes(t *testing.T) {
 	const leased, referenced, forgotten = 450, 64, 4
 	t.Run("leases end first", func(t *testing.T) {

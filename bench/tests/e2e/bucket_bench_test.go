@@ -83,8 +83,11 @@ func benchmarkImport(b *testing.B, c *cluster.Cluster, bucket userBucket, proxy 
 	}
 	_, tenthMiB := runImport("tenth", "part0")
 	importing, allMiB := runImport("all", "")
-	b.Logf("%d objects: import %.1f s, rclone lsf %.1f s, creating files %.1f s; importer %.0f MiB, and %.0f MiB for a tenth",
-		*bucketObjects, importing, listing, creating, allMiB, tenthMiB)
+	b.ReportMetric(importing, "import-s")
+	b.ReportMetric(listing, "rclone-lsf-s")
+	b.ReportMetric(creating, "create-s")
+	b.ReportMetric(allMiB, "importer-MiB")
+	b.ReportMetric(tenthMiB, "tenth-importer-MiB")
 	b.ReportMetric(importing/(listing+creating), "import/reference")
 	b.ReportMetric(allMiB/tenthMiB, "memory/tenth")
 
@@ -128,7 +131,9 @@ func benchmarkBucketReads(b *testing.B, c *cluster.Cluster, bucket userBucket, p
 	for i := range rounds {
 		ours, theirs = append(ours, rate(cold, i)), append(theirs, rate(reference, i))
 	}
-	b.Logf("MiB/s with %v of delay: drive %.0f, rclone mount %.0f", delay, ours, theirs)
+	for i := range rounds { // ReportMetric keeps one value, and a result line for each round also gives the spread
+		fmt.Printf("%s 1 %.1f read-MiB/s %.1f rclone-read-MiB/s\n", b.Name(), ours[i], theirs[i])
+	}
 	b.ReportMetric(median(ours)/median(theirs), "read/rclone")
 
 	rate(mountFork("first", "--cache-size", "1G"), 0)
