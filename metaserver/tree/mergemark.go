@@ -61,6 +61,9 @@ func (m Merge) base(v kv.View) (planner.Base, error) {
 	if err == nil {
 		base.LeftOut, base.Crossed, base.Origin = mark.LeftOut, crossed, theirs.Base
 	}
+	if !crossed {
+		base.SpentPushes = mark.SpentPushes
+	}
 	return base, err
 }
 

@@ -45,6 +45,9 @@ func encode(m wire.Message) []byte {
 	if c, ok := m.(*counters); ok && c.DirQuotas != 0 {
 		return wire.Marshal(nil, dirQuotaVersion, m)
 	}
+	if x, ok := m.(*record.MergeMark); ok && x.SpentPushes != 0 {
+		return wire.Marshal(nil, record.SpentPushesVersion, m)
+	}
 	if x, ok := m.(*record.MergeMark); ok && len(x.LeftOut) > 0 {
 		return wire.Marshal(nil, record.LeftOutVersion, m)
 	}
@@ -62,7 +65,7 @@ func decode(k, val []byte, m wire.Message) error {
 	case *counters:
 		newest = dirQuotaVersion
 	case *record.MergeMark:
-		newest = record.LeftOutVersion
+		newest = record.SpentPushesVersion
 	}
 	if err := wire.Unmarshal(val, newest, m); err != nil {
 		return errs.E("tree.decode", errs.Other, fmt.Sprintf("record %q", k), err)

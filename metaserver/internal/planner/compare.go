@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -21,9 +22,10 @@ import (
 
 // changes is the result of stage 1.
 type changes struct {
-	theirs  *pathDiff // from the base to theirs, without the names that are left out; nil if nothing differs
-	leftOut leftOut
-	ours    *ourChanges
+	spentPushes layers.Pin // for the next mark
+	theirs      *pathDiff  // from the base to theirs, without the names that are left out; nil if nothing differs
+	leftOut     leftOut
+	ours        *ourChanges
 }
 
 // ourChanges leads from the base to ours. Only renames and the times of build outputs need it, so the comparison
@@ -66,6 +68,7 @@ func compareSides(in *input) (c changes) {
 	}
 	compare()
 	aligned := alignBase(in, c.theirs)
+	c.spentPushes = aligned.spentPushes
 	if len(aligned.original) > 0 {
 		compare()
 	}

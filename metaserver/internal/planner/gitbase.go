@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"agentdrive/metaserver/internal/gitmerge"
+	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
 
@@ -16,8 +17,9 @@ import (
 
 // alignment is what alignBase has changed. If original is not empty, the caller must compare the sides again.
 type alignment struct {
-	original map[Place]meta.Ino // the number that each changed place had in the base before, which may be 0
-	files    []alignedFile
+	original    map[Place]meta.Ino // the number that each changed place had in the base before, which may be 0
+	files       []alignedFile
+	spentPushes layers.Pin // see record.MergeMark
 }
 
 // alignedFile is the path of a working file, and that of its git directory.
@@ -31,7 +33,7 @@ type baseAligner struct {
 }
 
 func alignBase(in *input, theirs *pathDiff) *alignment {
-	a := &baseAligner{in: in, alignment: alignment{original: map[Place]meta.Ino{}}}
+	a := &baseAligner{in: in, alignment: alignment{original: map[Place]meta.Ino{}, spentPushes: in.ancestry.SpentPushes}}
 	if len(in.ancestry.Pushes) > 0 && theirs != nil {
 		a.alignPushes(theirs)
 	}

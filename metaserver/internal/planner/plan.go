@@ -31,6 +31,8 @@ type Base struct {
 	Origin layers.Point
 	// Pushes may have brought changes of the target into the source since, oldest first (see pushbase.go).
 	Pushes []Push
+	// SpentPushes is from the mark of the last update.
+	SpentPushes layers.Pin
 }
 
 // Options is what the caller of a merge chooses and provides.
@@ -132,7 +134,7 @@ func planSides(in *input, earlier *conflictLog) (*Plan, error) {
 	p.Summary.Conflicts, p.Summary.ConflictCount, p.Summary.Resolved = conflicts.listed, conflicts.count, conflicts.resolved
 	p.Summary.LeftOut = changes.leftOut.count
 	if !in.isPartial() && in.undo == nil {
-		p.Mark = &record.MergeMark{Point: in.theirs.Point, LeftOut: changes.leftOut.names}
+		p.Mark = &record.MergeMark{Point: in.theirs.Point, LeftOut: changes.leftOut.names, SpentPushes: changes.spentPushes}
 	}
 	return p, nil
 }

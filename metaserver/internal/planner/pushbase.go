@@ -16,6 +16,11 @@ import (
 //   - If theirs has the snapshot's content, the change has arrived. The base gets their file, so ours stays as it is.
 //   - Otherwise somebody else has changed the path, perhaps after the push. If the fork has taken its change back, the
 //     base gets the snapshot's file. Their file is then merged or is a conflict, and does not silently replace ours.
+//
+// These rules apply while the base has the path as it was before the push. A base can return to that state: the fork pushes
+// the new file /n, an update brings it, a colleague deletes it, and a second update brings that. If the colleague then
+// creates /n again, that is not the push arriving. So the second update records in its mark that the push is spent. Its
+// mirror was refreshed after the first update, and so has the other changes of that push too, and those of earlier pushes.
 
 // Push is the snapshot that a push has taken of ours, and the base that an update had at that time.
 type Push struct {
@@ -33,6 +38,9 @@ type pushedPath struct {
 func (a *baseAligner) alignPushes(theirs *pathDiff) {
 	var roots []pushedPath
 	for _, push := range a.in.ancestry.Pushes {
+		if push.Base.Pin <= a.in.ancestry.SpentPushes {
+			continue
+		}
 		snapshot, base := a.in.store.side(push.Snapshot), push.Base.side(a.in.store)
 		roots = append(roots, pushedPath{snapshot, base, snapshot.root(), base.root()})
 	}
@@ -49,6 +57,8 @@ func (a *baseAligner) alignPushedChildren(dir meta.Ino, d *pathDiff, ours *File,
 			// Once an update has brought a change of the path, the base is newer than the push. Files in a directory may still be older.
 			if SameState(p.before, child.old) || child.old.isDir() && (p.before.isDir() || p.pushed.isDir()) {
 				pushes = append(pushes, p)
+			} else if SameState(p.before, child.new) && !SameState(p.before, p.pushed) {
+				a.spentPushes = max(a.spentPushes, p.base.Pin)
 			}
 		}
 		if len(pushes) == 0 || !a.alignPushedPath(Place{dir, child.name}, child, a.in.ours.find(ours, child.name), pushes) {

@@ -34,6 +34,14 @@ func TestUpdateAfterPush(t *testing.T) {
 		{added + "P put n/m 2; F rm n/m; update", "/n/m", start},
 		{"F put a x2345; F push; P put a 1234z; update", "", "a=x234z d/b=678"},
 		{edited + "update; P put a 2; update; P put a x2345; update", "", "a=x2345 d/b=678"},
+		// A colleague takes a pushed change back, and later makes it again.
+		{added + "update; P rm n/m; update; P put n/m 1; update", "", start + " n/m=1"},
+		{added + "update; P rm n/m; P rm n; update; P put o 1; update; update; P put n/m 1; update", "", start + " n/m=1 o=1"},
+		{"F put n 1; F push; P put n 1; update; P rm n; update; P put n 2; update", "", start + " n=2"},
+		{"F mkdir e; F put e/n 1; F push; P put e/n 1; update; P rm e/n; P rm e; update; P put e/n 1; update exclude=a", "", start + " e/n=1"},
+		// That does not end a later push.
+		{"F put n 1; F push; P put n 1; update; P rm n; update; F put n 1; F push; P put n 1; F rm n; update", "", start},
+		{"F put n 1; F push; P put n 1; update; P rm n; F put o 1; F push; update; P put o 1; F rm o; update", "", start},
 	} {
 		t.Run(c.steps, func(t *testing.T) {
 			w := newMergeWorld(t)

@@ -9,6 +9,9 @@ import (
 // LeftOutVersion is the version of a MergeMark with LeftOut, which only meta.ClusterV4 writes.
 const LeftOutVersion = 5
 
+// SpentPushesVersion is the version of a MergeMark with SpentPushes. Only a fork of a mirror has pushes, which needs meta.ClusterV5.
+const SpentPushesVersion = 6
+
 // MergeMark is a drive's record of the last merge or update from another drive. Its Point is the
 // source of that merge, and so the base of the next.
 type MergeMark struct {
@@ -16,6 +19,8 @@ type MergeMark struct {
 	// LeftOut has the names that the merge has excluded. At these names, the next base has
 	// the file of an earlier base, so their changes stay pending.
 	LeftOut []LeftOutName
+	// SpentPushes is a pin of the source. Updates ignore the pushes whose base was this pin or an older pin (see planner/pushbase.go).
+	SpentPushes layers.Pin
 }
 
 // LeftOutName says that in the base, a name in the directory Dir stands for the file Was.
@@ -40,6 +45,9 @@ func (x *MergeMark) Wire(c *wire.Coder) {
 			c.String(&n.Name)
 			n.Was.code(c)
 		})
+	}
+	if c.Version() >= SpentPushesVersion {
+		wire.Uint(c, &x.SpentPushes)
 	}
 }
 
