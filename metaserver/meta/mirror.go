@@ -17,6 +17,10 @@ const (
 // MaxObjectsPerCall bounds the changes, paths or files of one call.
 const MaxObjectsPerCall = 1000
 
+// PushNotePrefix starts the note of each snapshot that `drive push` keeps. Later pushes and updates
+// recognize the stored snapshots by it, so the text must not change.
+const PushNotePrefix = "kept by drive push"
+
 // SourceRole says how a drive relates to its bucket.
 type SourceRole uint8
 

@@ -8,9 +8,6 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// pushNotePrefix starts the note of each snapshot that `drive push` keeps (cmd/internal/push/snapshots.go).
-const pushNotePrefix = "kept by drive push"
-
 // withPushes returns the options of a merge into target. For an update, it adds the snapshots of the target's pushes.
 func withPushes(v kv.View, target meta.DriveID, o tree.MergeOptions) (*tree.MergeOptions, error) {
 	if !o.Update {
@@ -18,7 +15,7 @@ func withPushes(v kv.View, target meta.DriveID, o tree.MergeOptions) (*tree.Merg
 	}
 	snapshots, err := Snapshots(v, target)
 	for _, s := range snapshots {
-		if strings.HasPrefix(s.Note, pushNotePrefix) {
+		if strings.HasPrefix(s.Note, meta.PushNotePrefix) {
 			o.Pushes = append(o.Pushes, s.Space())
 		}
 	}

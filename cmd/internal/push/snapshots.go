@@ -14,10 +14,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The note of a push's snapshot is notePrefix, and then the other parts that apply. Later pushes read it,
-// and the servers recognize the snapshot by notePrefix (metaserver/state/pushes.go), so that text must not change.
+// The note of a push's snapshot is meta.PushNotePrefix, and then those of the parts below that apply. Later pushes read them.
 const (
-	notePrefix     = "kept by drive push"
 	noteDeletes    = "; with deletions" // this push or an earlier push had Job.Delete
 	noteOwnDeletes = "; deleting"       // this push had Job.Delete
 	noteFilter     = "; filter "        // followed by a hash of Job.Filter
@@ -54,7 +52,7 @@ func findSnapshots(j *Job, all []meta.SnapshotInfo) snapshots {
 			s.markers = append(s.markers, snapshot.Name)
 		}
 	}
-	s.earlier = slices.DeleteFunc(all, func(s meta.SnapshotInfo) bool { return !strings.HasPrefix(s.Note, notePrefix) })
+	s.earlier = slices.DeleteFunc(all, func(s meta.SnapshotInfo) bool { return !strings.HasPrefix(s.Note, meta.PushNotePrefix) })
 	if j.Filter != (meta.DiffCall{}) {
 		sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %t", j.Filter.Path, j.Filter.Exclude, j.Filter.Gitignore))
 		s.filter = fmt.Sprintf("%s%x", noteFilter, sum[:8])
@@ -82,7 +80,7 @@ func (s *snapshots) lastComplete() meta.SnapshotInfo {
 }
 
 func (p *pusher) takeSnapshot(ctx context.Context) (err error) {
-	note := notePrefix
+	note := meta.PushNotePrefix
 	if p.Delete && !p.DryRun || slices.ContainsFunc(p.snapshots.earlier, hadDeletions) {
 		note += noteDeletes
 	}

@@ -269,7 +269,7 @@ func (w *mergeWorld) play(steps string) (conflicts []string) {
 		case words[1] == "snapshot":
 			w.do(&state.CreateSnapshot{Drive: d.id, Name: "s"})
 		case words[1] == "push": // takes only the snapshot; further steps change P as a refresh would
-			w.do(&state.CreateSnapshot{Drive: d.id, Name: fmt.Sprint("push-", w.index), Note: "kept by drive push; with deletions"})
+			w.do(&state.CreateSnapshot{Drive: d.id, Name: fmt.Sprint("push-", w.index), Note: meta.PushNotePrefix + "; with deletions"})
 		case words[1] == "rollback":
 			w.runPatch(d, meta.Version{Drive: d.id, Snapshot: "s"}, tree.MergeOptions{})
 		case words[1] == "mv":
