@@ -31,7 +31,8 @@ const (
 	// SourceMirror is a drive whose import has finished. Its mounts are read-only, and only a
 	// SourceStaging fork can be merged into it.
 	SourceMirror SourceRole = 2
-	// SourceStaging is a fork of a mirror that PutObjects changes for a refresh. It cannot be mounted or forked.
+	// SourceStaging is a fork of a mirror that PutObjects changes for a refresh. It cannot be mounted or forked,
+	// and it can be merged only between a CallFinishImport and the next CallBeginImport.
 	SourceStaging SourceRole = 3
 	// SourceFork is any other descendant of a mirror. It is an ordinary drive.
 	SourceFork SourceRole = 4
@@ -49,13 +50,18 @@ type DriveSource struct {
 	// Detached says that the data is being, or has been, copied into the cluster. The mirror is then an
 	// ordinary drive, and the family can be neither refreshed nor pushed.
 	Detached bool `json:",omitempty"`
+	// Run is the SourceCall.Run that is filling the drive, or 0 once that run has finished.
+	Run uint64 `json:"-"`
 }
 
 // SourceCall names a drive, and for CallBeginImport its bucket.
 type SourceCall struct {
-	Group     uint32
-	Drive     DriveID
-	Location  string `json:",omitempty"` // CallBeginImport
+	Group    uint32
+	Drive    DriveID
+	Location string `json:",omitempty"` // CallBeginImport
+	// Run is a random number other than 0 that identifies one import or refresh. CallBeginImport gives the drive to that run,
+	// and the CallPutObjects and CallFinishImport of other runs then fail. Otherwise one refresh could merge half of another's changes.
+	Run       uint64 `json:",omitempty"`
 	Versioned bool   `json:",omitempty"` // CallFinishImport
 	Usage     bool   `json:",omitempty"` // CallDriveSource: count SourceReply.Bytes, which reads the group's block table
 }
@@ -101,6 +107,7 @@ type ObjectChange struct {
 type PutObjectsCall struct {
 	Group   uint32
 	Drive   DriveID
+	Run     uint64 // see SourceCall
 	Changes []ObjectChange
 }
 

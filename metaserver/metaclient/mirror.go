@@ -22,14 +22,15 @@ func (c *Client) Source(ctx context.Context, drive string, usage bool) (r meta.S
 
 // BeginImport prepares a drive for PutObjects. An empty drive becomes meta.SourceImporting, and a fork
 // of the location's mirror becomes meta.SourceStaging. For a drive that has one of those roles and
-// the same location, BeginImport does nothing. errs.Exist: the drive has files or another source.
-func (c *Client) BeginImport(ctx context.Context, drive, location string) error {
-	return c.changeSource(ctx, drive, meta.CallBeginImport, meta.SourceCall{Location: location})
+// the same location, BeginImport only changes the run (see meta.SourceCall). errs.Exist: the drive has files or another source.
+func (c *Client) BeginImport(ctx context.Context, drive, location string, run uint64) error {
+	return c.changeSource(ctx, drive, meta.CallBeginImport, meta.SourceCall{Location: location, Run: run})
 }
 
-// FinishImport makes a meta.SourceImporting drive a mirror. For a mirror, it records that a refresh has finished.
-func (c *Client) FinishImport(ctx context.Context, drive string, versioned bool) error {
-	return c.changeSource(ctx, drive, meta.CallFinishImport, meta.SourceCall{Versioned: versioned})
+// FinishImport makes a meta.SourceImporting drive a mirror, and allows the merge of a meta.SourceStaging fork.
+// For a mirror, it records that a refresh has finished.
+func (c *Client) FinishImport(ctx context.Context, drive string, versioned bool, run uint64) error {
+	return c.changeSource(ctx, drive, meta.CallFinishImport, meta.SourceCall{Versioned: versioned, Run: run})
 }
 
 // Detach starts to copy the data of a mirror and of all its forks into the cluster. The copy is complete
@@ -51,13 +52,13 @@ func (c *Client) changeSource(ctx context.Context, drive, method string, call me
 }
 
 // PutObjects applies any number of changes to a drive that BeginImport has prepared; see meta.PutObjectsCall.
-func (c *Client) PutObjects(ctx context.Context, drive string, changes []meta.ObjectChange) error {
+func (c *Client) PutObjects(ctx context.Context, drive string, changes []meta.ObjectChange, run uint64) error {
 	d, err := c.findLiveDrive(ctx, drive)
 	if err != nil {
 		return err
 	}
 	for batch := range slices.Chunk(changes, meta.MaxObjectsPerCall) {
-		call := meta.PutObjectsCall{Group: d.Group, Drive: d.ID, Changes: batch}
+		call := meta.PutObjectsCall{Group: d.Group, Drive: d.ID, Run: run, Changes: batch}
 		if err := c.Leader(ctx, d.Group, meta.CallPutObjects, &call, &meta.Empty{}); err != nil {
 			return err
 		}

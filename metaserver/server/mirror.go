@@ -59,11 +59,11 @@ func (s *mirrorService) beginImport(ctx context.Context, q *meta.SourceCall) (*m
 	if err != nil {
 		return nil, err
 	}
-	return s.replicas.inGroup(ctx, q.Group, &state.BeginImport{Drive: q.Drive, Location: location})
+	return s.replicas.inGroup(ctx, q.Group, &state.BeginImport{Drive: q.Drive, Location: location, Run: q.Run})
 }
 
 func (s *mirrorService) finishImport(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {
-	return s.replicas.inGroup(ctx, q.Group, &state.FinishImport{Drive: q.Drive, Versioned: q.Versioned})
+	return s.replicas.inGroup(ctx, q.Group, &state.FinishImport{Drive: q.Drive, Versioned: q.Versioned, Run: q.Run})
 }
 
 // One Raft entry has at most this many bytes of names, and makes about this many blocks.
@@ -102,7 +102,7 @@ func (s *mirrorService) putObjects(ctx context.Context, q *meta.PutObjectsCall) 
 	}
 	for len(edits) > 0 {
 		n := editsInEntry(edits)
-		op := &state.PutObjects{Drive: q.Drive, Edits: edits[:n], Seed: unique.ID(), Epoch: w.Map.Epoch(), PGs: w.Map.PGs}
+		op := &state.PutObjects{Drive: q.Drive, Run: q.Run, Edits: edits[:n], Seed: unique.ID(), Epoch: w.Map.Epoch(), PGs: w.Map.PGs}
 		if _, err := h.submit(ctx, op); err != nil {
 			return nil, err
 		}

@@ -37,7 +37,7 @@ func (s *memSources) Read(_ context.Context, _, _, _ string, off uint64, dst []b
 	return s.failure
 }
 
-const userBucket = "s3://user/set"
+const userBucket, testRun = "s3://user/set", 1
 
 func putObject(path, etag string, size uint64) meta.ObjectChange {
 	return meta.ObjectChange{Path: path, Object: &meta.Object{Key: "set/" + path, Version: "v" + etag, ETag: etag, Size: size, Modified: 1e18}}
@@ -52,13 +52,13 @@ type mirrorWorld struct {
 func newMirrorWorld(t *testing.T) mirrorWorld {
 	w := mirrorWorld{cold: newCold(t)}
 	w.data = w.drive("data")
-	w.must(w.mc.BeginImport(w.ctx, "data", userBucket))
+	w.must(w.mc.BeginImport(w.ctx, "data", userBucket, testRun))
 	return w
 }
 
 func (w mirrorWorld) put(drive string, changes ...meta.ObjectChange) {
 	w.t.Helper()
-	w.must(w.mc.PutObjects(w.ctx, drive, changes))
+	w.must(w.mc.PutObjects(w.ctx, drive, changes, testRun))
 }
 
 func (w mirrorWorld) listKeys(drive string) (keys []string) {
@@ -127,23 +127,23 @@ func TestObjectChanges(t *testing.T) {
 	outside := putObject("x", "e", 1)
 	outside.Object.Key = "other/x"
 	for what, change := range map[string]meta.ObjectChange{"no ETag": putObject("x", "", 1), "a parent": putObject("../x", "e", 1), "another prefix": outside} {
-		w.refused(what, w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{change}), errs.Invalid)
+		w.refused(what, w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{change}, testRun), errs.Invalid)
 	}
-	w.refused("a full directory", w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{putObject("kept", "e", 1)}), errs.NotEmpty)
+	w.refused("a full directory", w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{putObject("kept", "e", 1)}, testRun), errs.NotEmpty)
 	w.call(1, meta.CallSetQuota, &meta.QuotaCall{Group: 1, Drive: w.data.ID, MaxBytes: new(uint64(100))}, &meta.Empty{})
-	w.refused("a quota", w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{putObject("x", "e", 100)}), errs.Quota)
+	w.refused("a quota", w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{putObject("x", "e", 100)}, testRun), errs.Quota)
 }
 
 func TestOnlyARefreshChangesAMirror(t *testing.T) {
 	w := newMirrorWorld(t)
 	w.sources.fail(errs.E("", errs.Access, "denied", nil))
-	w.refused("a bucket that chunk servers cannot read", w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{putObject("a", "1", 5)}), errs.Refused)
+	w.refused("a bucket that chunk servers cannot read", w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{putObject("a", "1", 5)}, testRun), errs.Refused)
 	w.sources.fail(nil)
 	w.put("data", putObject("a", "1", 5))
-	w.refused("an import into a drive with files", w.mc.BeginImport(w.ctx, "demo", userBucket), errs.Exist)
+	w.refused("an import into a drive with files", w.mc.BeginImport(w.ctx, "demo", userBucket, testRun), errs.Exist)
 	w.refused("a detach during the import", w.mc.Detach(w.ctx, "data"), errs.Busy)
-	w.must(w.mc.FinishImport(w.ctx, "data", true))
-	w.refused("a change of a mirror", w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{{Path: "a"}}), errs.Invalid)
+	w.must(w.mc.FinishImport(w.ctx, "data", true, testRun))
+	w.refused("a change of a mirror", w.mc.PutObjects(w.ctx, "data", []meta.ObjectChange{{Path: "a"}}, testRun), errs.Invalid)
 	_, err := w.mc.CreateSnapshot(w.ctx, "data", "old", "")
 	w.must(err)
 	for _, name := range []string{"try", "staging"} {
@@ -153,8 +153,9 @@ func TestOnlyARefreshChangesAMirror(t *testing.T) {
 	_, err = w.mc.Merge(w.ctx, "try", "", false)
 	w.refused("a merge", err, errs.ReadOnly)
 
-	w.must(w.mc.BeginImport(w.ctx, "staging", userBucket))
+	w.must(w.mc.BeginImport(w.ctx, "staging", userBucket, testRun))
 	w.put("staging", putObject("a", "2", 5))
+	w.must(w.mc.FinishImport(w.ctx, "staging", true, testRun))
 	_, err = w.mc.Merge(w.ctx, "staging", "", false)
 	w.must(err)
 	if now, base := w.stat("data", false, "a").Object, w.stat("try", true, "a").Object; now.ETag != "2" || base.ETag != "1" {
@@ -164,11 +165,41 @@ func TestOnlyARefreshChangesAMirror(t *testing.T) {
 	w.refused("a rollback", err, errs.ReadOnly)
 }
 
+func TestRefreshTakesOverAStagingFork(t *testing.T) {
+	const laterRun = testRun + 1
+	w := newMirrorWorld(t)
+	setQuota := func(bytes uint64) {
+		w.call(1, meta.CallSetQuota, &meta.QuotaCall{Group: 1, Drive: w.data.ID, MaxBytes: &bytes}, &meta.Empty{})
+	}
+	setQuota(5)
+	w.must(w.mc.FinishImport(w.ctx, "data", true, testRun))
+	_, err := w.mc.Fork(w.ctx, "data", "staging")
+	w.must(err)
+	w.must(w.mc.BeginImport(w.ctx, "staging", userBucket, testRun))
+	w.put("staging", putObject("a", "1", 5))
+	w.must(w.mc.FinishImport(w.ctx, "staging", true, testRun))
+
+	setQuota(10)
+	w.must(w.mc.BeginImport(w.ctx, "staging", userBucket, laterRun))
+	w.must(w.mc.PutObjects(w.ctx, "staging", []meta.ObjectChange{putObject("b", "1", 5)}, laterRun))
+	w.refused("a change by the earlier run", w.mc.PutObjects(w.ctx, "staging", []meta.ObjectChange{{Path: "b"}}, testRun), errs.Busy)
+	w.refused("the end of the earlier run", w.mc.FinishImport(w.ctx, "staging", true, testRun), errs.Busy)
+	_, err = w.mc.Merge(w.ctx, "staging", "", false)
+	w.refused("a merge while the later run stores", err, errs.Busy)
+
+	w.must(w.mc.FinishImport(w.ctx, "staging", true, laterRun))
+	_, err = w.mc.Merge(w.ctx, "staging", "", false)
+	w.must(err)
+	if got := w.listKeys("data"); !slices.Equal(got, []string{"a", "b"}) {
+		t.Errorf("the mirror has %q", got)
+	}
+}
+
 func TestOnlyADetachCopiesImportedBlocks(t *testing.T) {
 	w := newMirrorWorld(t)
 	const size = chunk.MaxBlock + 1000
 	w.put("data", putObject("a", "1", size))
-	w.must(w.mc.FinishImport(w.ctx, "data", true))
+	w.must(w.mc.FinishImport(w.ctx, "data", true, testRun))
 	w.demo = w.data
 	for _, bucket := range []string{testBucket, ""} { // a tier policy, and its end
 		w.must(w.trySet(meta.TiersCall{Bucket: &bucket}))
@@ -212,11 +243,11 @@ func TestOnlyADetachCopiesImportedBlocks(t *testing.T) {
 func TestDetachChecksTheBucketFirst(t *testing.T) {
 	w := newMirrorWorld(t)
 	w.put("data", putObject("a", "1", (detachCheckBlocks+1)*chunk.MaxBlock))
-	w.must(w.mc.FinishImport(w.ctx, "data", false))
+	w.must(w.mc.FinishImport(w.ctx, "data", false, testRun))
 	w.refused("the first page", w.mc.Detach(w.ctx, "data"), errs.Again)
 	w.sources.fail(errs.E("", errs.NotExist, "replaced", nil))
 	w.refused("a vanished object", w.mc.Detach(w.ctx, "data"), errs.Refused)
-	w.must(w.mc.FinishImport(w.ctx, "data", false)) // a refresh still works
+	w.must(w.mc.FinishImport(w.ctx, "data", false, testRun)) // a refresh still works
 	w.sources.fail(nil)
 	w.refused("the first page again", w.mc.Detach(w.ctx, "data"), errs.Again)
 	w.must(w.mc.Detach(w.ctx, "data"))

@@ -169,7 +169,7 @@ func (w *writer) digest() string {
 // importBucket takes a drive from its import to its detach.
 func (w *writer) importBucket() {
 	const drive = 200
-	put := &PutObjects{Drive: drive, Seed: chunk.BlockID{1}, Epoch: 1, PGs: 64}
+	put := &PutObjects{Drive: drive, Run: 1, Seed: chunk.BlockID{1}, Epoch: 1, PGs: 64}
 	for range 100 {
 		size := w.r.Uint64N(3 * chunk.MaxBlock)
 		put.Edits = append(put.Edits, tree.ObjectEdit{
@@ -177,7 +177,7 @@ func (w *writer) importBucket() {
 		})
 	}
 	for _, op := range []Internal{
-		&InitDrive{Drive: drive, Name: "mirror"}, &BeginImport{drive, "s3://user"}, put, &FinishImport{drive, true}, &Detach{drive},
+		&InitDrive{Drive: drive, Name: "mirror"}, &BeginImport{drive, "s3://user", 1}, put, &FinishImport{drive, true, 1}, &Detach{drive},
 	} {
 		if o := w.apply(op); o.Err != nil {
 			w.t.Errorf("%T: %v", op, o.Err)

@@ -26,6 +26,7 @@ func (x *sourceRecord) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Mirror)
 	c.Bool(&x.Versioned)
 	c.I64(&x.Listed)
+	c.U64(&x.Run)
 }
 
 func keySources() []byte  { return append(prefix(spaceCounter), "source"...) }
@@ -72,6 +73,10 @@ func errBeingFilled(d *DriveState, source meta.DriveSource) error {
 		WithHint("wait for it, or if it was interrupted, run the same command again")
 }
 
+func errTakenOver(source meta.DriveSource) error {
+	return errs.E("", errs.Busy, "another import or refresh of "+source.Location+" has taken over", nil).WithHint("wait for that command")
+}
+
 // checkMirrorSession refuses a session that could change a mirror, or see an incomplete one.
 func checkMirrorSession(v kv.View, d *DriveState, mode meta.MountMode) error {
 	source, err := SourceOf(v, d.ID)
@@ -99,6 +104,8 @@ func CheckMirrorMerge(v kv.View, target *DriveState, from meta.DriveID) error {
 	case activeRole(source) == meta.SourceMirror && fork.Role != meta.SourceStaging:
 		return errs.E("", errs.ReadOnly, fmt.Sprintf("drive %q mirrors %s, and only a refresh changes it", target.Name, source.Location), nil).
 			WithHint("upload a fork's changes with `agentdrive drive push FORK`, and then run `agentdrive drive refresh " + target.Name + "`")
+	case activeRole(source) == meta.SourceMirror && fork.Run != 0:
+		return errTakenOver(source)
 	}
 	return nil
 }
@@ -142,16 +149,19 @@ func sourcedDrive(v kv.View, id meta.DriveID) (DriveState, meta.DriveSource, err
 	return d, source, err
 }
 
-// BeginImport makes an empty drive meta.SourceImporting, or a fork of a mirror meta.SourceStaging. Idempotent.
+// BeginImport makes an empty drive meta.SourceImporting, or a fork of a mirror meta.SourceStaging.
+// If the drive already has such a role, Run takes it over. Idempotent.
 type BeginImport struct {
 	Drive    meta.DriveID
 	Location string
+	Run      uint64
 }
 
 // Wire codes the fields in order.
 func (x *BeginImport) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
 	c.String(&x.Location)
+	c.U64(&x.Run)
 }
 
 func (x *BeginImport) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
@@ -164,15 +174,23 @@ func (x *BeginImport) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, er
 	if err := CheckNotMerging(tx, x.Drive); err != nil {
 		return nil, err
 	}
-	if isBeingFilled(source) && source.Location == x.Location {
-		return nil, nil
-	}
-	if source, err = x.newSource(tx, &d, source); err != nil {
-		return nil, err
+	if !isBeingFilled(source) || source.Location != x.Location {
+		if source, err = x.newSource(tx, &d, source); err != nil {
+			return nil, err
+		}
 	}
 	if len(sessions) > 0 {
 		return nil, errs.E("", errs.Busy, fmt.Sprintf("drive %q is mounted", d.Name), nil).WithHint("unmount it, or import into a new drive")
 	}
+	if source.Role == meta.SourceStaging { // the mirror's quota may have changed since an earlier run
+		mirror, err := LiveDrive(tx, source.Mirror)
+		if err != nil {
+			return nil, err
+		}
+		d.MaxBytes, d.MaxFiles = mirror.MaxBytes, mirror.MaxFiles
+		store(tx, keyDrive(d.ID), &d)
+	}
+	source.Run = x.Run
 	store(tx, keySource(d.ID), (*sourceRecord)(&source))
 	return nil, nil
 }
@@ -203,16 +221,18 @@ func (x *BeginImport) newSource(v kv.View, d *DriveState, old meta.DriveSource) 
 	return meta.DriveSource{Location: x.Location, Role: meta.SourceImporting, Mirror: d.ID}, err
 }
 
-// FinishImport makes a drive that is being imported a mirror, or records a mirror's refresh.
+// FinishImport makes a drive that is being imported a mirror, allows the merge of a staging fork, or records a mirror's refresh.
 type FinishImport struct {
 	Drive     meta.DriveID
 	Versioned bool
+	Run       uint64
 }
 
 // Wire codes the fields in order.
 func (x *FinishImport) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
 	c.Bool(&x.Versioned)
+	c.U64(&x.Run)
 }
 
 func (x *FinishImport) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
@@ -220,10 +240,15 @@ func (x *FinishImport) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, 
 	if err != nil {
 		return nil, err
 	}
-	if source.Mirror != d.ID {
+	switch {
+	case source.Run != 0 && source.Run != x.Run:
+		return nil, errTakenOver(source)
+	case source.Role == meta.SourceFork:
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("drive %q is a fork, and not the mirror of %s", d.Name, source.Location), nil)
+	case source.Role != meta.SourceStaging:
+		source.Role, source.Versioned, source.Listed = meta.SourceMirror, x.Versioned, st.Now
 	}
-	source.Role, source.Versioned, source.Listed = meta.SourceMirror, x.Versioned, st.Now
+	source.Run = 0
 	store(tx, keySource(d.ID), (*sourceRecord)(&source))
 	return nil, nil
 }
@@ -252,6 +277,7 @@ func (x *Detach) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) 
 // PutObjects is tree.Space.EditObjects, for a drive that BeginImport has prepared.
 type PutObjects struct {
 	Drive meta.DriveID
+	Run   uint64
 	Edits []tree.ObjectEdit
 
 	// From these, all replicas give the new blocks the same ids and places.
@@ -263,6 +289,7 @@ type PutObjects struct {
 // Wire codes the fields in order.
 func (x *PutObjects) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Drive)
+	c.U64(&x.Run)
 	wire.List(c, &x.Edits, func(c *wire.Coder, e *tree.ObjectEdit) { e.Wire(c) })
 	x.Seed.Wire(c)
 	c.U64(&x.Epoch)
@@ -279,6 +306,9 @@ func (x *PutObjects) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	}
 	if !isBeingFilled(source) {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("no import into drive %q is in progress", d.Name), nil)
+	}
+	if source.Run != x.Run {
+		return nil, errTakenOver(source)
 	}
 	var blocks uint64
 	nextBlock := func() meta.BlockRef {

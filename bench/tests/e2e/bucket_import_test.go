@@ -10,6 +10,7 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 	"sync"
 	"testing"
@@ -17,6 +18,8 @@ import (
 	"github.com/minio/minio-go/v7"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // treeOf maps the paths below dir to the contents of files. The paths of directories end with a slash.
@@ -55,6 +58,7 @@ func TestImportAndRefresh(t *testing.T) {
 	t.Run("versioned", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "versioned", true), proxy, true) })
 	t.Run("mistakes", func(t *testing.T) { importMistakes(t, c, s3.newBucket(t, "mistakes", false)) })
 	t.Run("failures", func(t *testing.T) { importThroughFailures(t, c, s3.newBucket(t, "failures", true), proxy) })
+	t.Run("outdated", func(t *testing.T) { refreshAfterAnother(t, c, s3.newBucket(t, "outdated", true)) })
 	t.Run("versions later", func(t *testing.T) { importBeforeVersioning(t, c, s3.newBucket(t, "later", false)) })
 	c.Do("fsck") // before objects are lost, in the bucket without versions
 	t.Run("plain", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "plain", false), proxy, false) })
@@ -165,6 +169,14 @@ func importMistakes(t *testing.T, c *cluster.Cluster, b userBucket) {
 	wantOutput(t, c.Run("drive", "import", "limited", b.url("")), "3 files")
 	b.put(t, "fourth", "data")
 	wantFailure(t, c.Run("drive", "refresh", "limited"), "raise the quota")
+	c.Do("drive", "set", "limited", "--max-bytes", "16")
+	wantOutput(t, c.Run("drive", "refresh", "limited"), "1 added")
+	b.put(t, "fifth", "data")
+	wantFailure(t, c.Run("drive", "refresh", "limited"), "raise the quota")
+	c.Do("drive", "detach", "limited")
+	if forks := stagingForks(t, c, "limited"); len(forks) > 0 {
+		t.Errorf("a detach has left %q", forks)
+	}
 }
 
 // atSecondPage runs action once, while the request for the second page of a listing waits.
@@ -194,6 +206,7 @@ func killAtSecondPage(t *testing.T, c *cluster.Cluster, proxy *s3Proxy, conditio
 
 func importThroughFailures(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy) {
 	const drive, objects = "failures", 1100 // S3 lists 1,000 keys at a time
+	c.Do("drive", "import", "behind", b.url(""))
 	for i := range objects {
 		b.put(t, fmt.Sprintf("%d/%d", i%7, i), "data")
 	}
@@ -224,7 +237,64 @@ func importThroughFailures(t *testing.T, c *cluster.Cluster, b userBucket, proxy
 	proxy.atSecondPage(func() { b.stop(); b.start() })
 	wantOutput(t, c.Run("drive", "refresh", drive), "2 added, 0 modified, 0 removed")
 	wantText(t, "the new files", must(t, mirror, "cat", "0/new", "last"), "firstlast")
+	refreshContinues(t, c, b, proxy, "behind", objects+2)
 	if drives := c.Do("drive", "list"); strings.Contains(drives, "agentdrive-refresh") || strings.Contains(drives, "early") {
 		t.Errorf("a refresh or a refused command has left a fork:\n%s", drives)
 	}
+}
+
+func stagingForks(t *testing.T, c *cluster.Cluster, mirror string) []string {
+	t.Helper()
+	return regexp.MustCompile(`agentdrive-refresh-\w+`).FindAllString(c.Do("drive", "get", mirror), -1)
+}
+
+// refreshContinues kills the refresh of an empty mirror after its first batch of 1,000 changes, and then changes staged objects.
+func refreshContinues(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy, drive string, objects int) {
+	mirror := c.Mount(drive, drive)
+	killAtSecondPage(t, c, proxy, func() bool {
+		var staged struct{ Files int }
+		noError(t, json.Unmarshal([]byte(c.Do("drive", "get", stagingForks(t, c, drive)[0], "--json")), &staged))
+		return staged.Files >= 1000
+	}, "drive", "refresh", drive)
+	wantTree(t, mirror, nil)
+	wantFailure(t, c.Run("drive", "merge", stagingForks(t, c, drive)[0]), "refresh")
+
+	b.remove(t, "0/0")
+	b.put(t, "0/7", "replaced")
+	b.put(t, "0/added", "added")
+	proxy.atSecondPage(func() {
+		if entries, err := os.ReadDir(mirror); err != nil || len(entries) > 0 {
+			t.Errorf("during the refresh, the mirror has %v, %v", entries, err)
+		}
+	})
+	var resumed struct{ Added, Modified, Removed, Stored int }
+	noError(t, json.Unmarshal([]byte(c.Do("drive", "refresh", drive, "--json")), &resumed))
+	const directories, changedSince = 7, 3
+	if resumed.Added != objects || resumed.Modified+resumed.Removed != 0 || resumed.Stored != objects+directories-1000+changedSince {
+		t.Errorf("the continued refresh: %+v", resumed)
+	}
+	wantText(t, "the changed files", must(t, mirror, "sh", "-ec", "test ! -e 0/0; cat 0/7 0/added 0/14"), "replacedaddeddata")
+	wantOutput(t, c.Run("drive", "refresh", drive), "0 added, 0 modified, 0 removed")
+}
+
+// A staging fork is outdated if another fork has been merged since, as after two refreshes that started together.
+func refreshAfterAnother(t *testing.T, c *cluster.Cluster, b userBucket) {
+	const outdated, other = "agentdrive-refresh-outdated", "other-staging"
+	ctx, cfg := t.Context(), catalogConfig(t, c)
+	client, err := metaclient.New(metaclient.Config{Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key})
+	noError(t, err)
+	defer client.Close()
+	b.put(t, "kept", "data")
+	c.Do("drive", "import", b.name, b.url(""))
+	for _, fork := range []string{outdated, other} {
+		c.Do("drive", "fork", b.name, fork)
+		noError(t, client.BeginImport(ctx, fork, "s3://"+b.name, 1))
+	}
+	noError(t, client.PutObjects(ctx, other, []meta.ObjectChange{{Path: "deleted-since", Object: &meta.Object{Key: "deleted-since"}}}, 1))
+	noError(t, client.FinishImport(ctx, other, false, 1))
+	c.Do("drive", "merge", other)
+	c.Do("drive", "delete", other)
+
+	wantOutput(t, c.Run("drive", "refresh", b.name), "0 added, 0 modified, 1 removed")
+	wantTree(t, c.Mount(b.name, b.name), map[string]string{"kept": "data"})
 }

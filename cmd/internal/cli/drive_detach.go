@@ -8,6 +8,7 @@ import (
 	"math"
 	"time"
 
+	"agentdrive/cmd/internal/mirror"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
@@ -36,6 +37,10 @@ func runDriveDetach(ctx context.Context, a *App, in *Input) error {
 	defer limit.stop()
 	return a.withCluster(in, func(c Cluster) error {
 		if err := checkDetachable(limit, c.Metadata(), drive); err != nil {
+			return err
+		}
+		// No refresh could continue, and the staged files would be checked and copied for nothing.
+		if err := mirror.AbandonRefresh(limit, c.Metadata(), drive); err != nil {
 			return err
 		}
 		err := c.Metadata().Detach(limit, drive)

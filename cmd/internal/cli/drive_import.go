@@ -41,7 +41,8 @@ service than Amazon's AWS_ENDPOINT_URL. Read-only credentials are enough.`,
 				return runDriveRefresh(ctx, a, in, checkVersioning)
 			},
 			Help: `Lists the bucket again, and applies all differences at once or not at all. Forks do not change
-until "drive update". The command needs the same S3 credentials as "drive import".`,
+until "drive update". If the refresh is interrupted, repeat the command to continue.
+The command needs the same S3 credentials as "drive import".`,
 			Args:     []Arg{{Name: "DRIVE", Help: "name of the imported drive"}},
 			Flags:    flags(Flag{Name: "check-versioning", To: boolVar(&checkVersioning), NoEnv: true, Help: "if the bucket keeps versions by now, tie every file to its version"}),
 			Examples: []Example{{"agentdrive drive refresh data", ""}},
@@ -56,6 +57,7 @@ type importResult struct {
 	Location  string `json:"location"`
 	Versioned bool   `json:"versioned"`
 	mirror.Counts
+	Stored       uint64       `json:"stored"`
 	LeftOutCount uint64       `json:"left_out_count"`
 	LeftOut      []leftOutKey `json:"left_out"`
 	Warnings     []string     `json:"warnings"`
@@ -105,7 +107,7 @@ func runDriveRefresh(ctx context.Context, a *App, in *Input, checkVersioning boo
 		return err
 	}
 	run := &importRun{app: a}
-	err := run.do(ctx, in, "a refresh is applied completely or not at all; repeat the command", func(ctx context.Context, job *mirror.Job) (mirror.Result, error) {
+	err := run.do(ctx, in, "a refresh is applied completely or not at all; repeat the command to continue", func(ctx context.Context, job *mirror.Job) (mirror.Result, error) {
 		return job.Refresh(ctx, checkVersioning)
 	})
 	if err != nil {
@@ -150,7 +152,7 @@ func (r *importRun) do(ctx context.Context, in *Input, nextStep string, work fun
 			},
 		})
 		r.result.Location, r.result.Counts, r.versioning = done.Location, done.Counts, done.Versioning
-		r.result.Versioned = done.Versioning == bucket.VersionsKept
+		r.result.Versioned, r.result.Stored = done.Versioning == bucket.VersionsKept, done.Stored
 		switch {
 		case err == nil:
 			return nil

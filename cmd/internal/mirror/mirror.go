@@ -1,16 +1,14 @@
 // Package mirror makes a drive show the objects of a user's bucket, for `drive import` and `drive refresh`.
 //
-// Both compare the bucket's listing with the drive's, and send only the differences. They keep no state of
-// their own, so repeating a killed command completes its work.
+// Both compare the bucket's listing with the drive's, and send only the differences. What a killed command
+// has stored stays in that drive, so repeating the command continues its work.
 package mirror
 
 import (
 	"context"
-	"crypto/rand"
 	"fmt"
 	"iter"
-	"strings"
-	"time"
+	"math/rand/v2"
 
 	"golang.org/x/sync/errgroup"
 
@@ -20,14 +18,7 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-const (
-	// stagingPrefix starts the name of the fork in which a refresh collects its changes.
-	stagingPrefix = "agentdrive-refresh-"
-	// cleanupTimeout bounds the deletion of that fork after an interrupt. The next refresh deletes what is left.
-	cleanupTimeout = 10 * time.Second
-)
-
-// Job is an import or a refresh. All fields are required, and the functions are called one at a time.
+// Job is an import or a refresh. All exported fields are required, and the functions are called one at a time.
 type Job struct {
 	Client *metaclient.Client
 	Drive  string
@@ -37,6 +28,8 @@ type Job struct {
 	OnRetry   func(error)              // for each failure after which the listing continues
 	// Follow runs a merge of fork, which may take long.
 	Follow func(fork string, merge func() error) error
+
+	run uint64 // see meta.SourceCall
 }
 
 // Result describes a finished job.
@@ -44,11 +37,13 @@ type Result struct {
 	Location   string
 	Versioning bucket.Versioning
 	Counts
+	// Stored counts the changes of files and directories that this job has sent, without those of an interrupted job before it.
+	Stored uint64
 }
 
 // Import creates the drive as a mirror of location, which is from s3.CleanLocation. It continues an unfinished import of that location.
 func (j *Job) Import(ctx context.Context, location string) (r Result, err error) {
-	r.Location = location
+	r.Location, j.run = location, rand.Uint64()|1
 	lister, err := bucket.NewLister(location)
 	if err != nil {
 		return r, err
@@ -59,18 +54,18 @@ func (j *Job) Import(ctx context.Context, location string) (r Result, err error)
 	if err := j.beginImport(ctx, location); err != nil {
 		return r, err
 	}
-	if _, err := j.fill(ctx, j.Drive, lister, &r); err != nil {
+	if err := j.fill(ctx, j.Drive, lister, &r); err != nil {
 		return r, err
 	}
-	return r, j.Client.FinishImport(ctx, j.Drive, r.Versioning == bucket.VersionsKept)
+	return r, j.Client.FinishImport(ctx, j.Drive, r.Versioning == bucket.VersionsKept, j.run)
 }
 
 // beginImport also accepts an empty drive, which is what a kill right after its creation leaves.
 func (j *Job) beginImport(ctx context.Context, location string) error {
 	err := j.Client.Leader(ctx, 0, meta.CallCreate, &meta.DriveCall{Name: j.Drive}, new(meta.DriveInfo))
 	if err == nil {
-		if err = j.Client.BeginImport(ctx, j.Drive, location); errs.Is(err, errs.Version) {
-			_ = j.deleteDrive(ctx, j.Drive) // the refusal matters more than an empty drive
+		if err = j.Client.BeginImport(ctx, j.Drive, location, j.run); errs.Is(err, errs.Version) {
+			_ = deleteDrive(ctx, j.Client, j.Drive) // the refusal matters more than an empty drive
 		}
 		return err
 	}
@@ -84,12 +79,12 @@ func (j *Job) beginImport(ctx context.Context, location string) error {
 	exists := errs.E("", errs.Exist, fmt.Sprintf("drive %s already exists", j.Drive), nil).WithHint("choose another name")
 	switch source := reply.Source; {
 	case source == nil:
-		if err = j.Client.BeginImport(ctx, j.Drive, location); errs.Is(err, errs.Exist) {
+		if err = j.Client.BeginImport(ctx, j.Drive, location, j.run); errs.Is(err, errs.Exist) {
 			return exists
 		}
 		return err
 	case source.Role == meta.SourceImporting && source.Location == location:
-		return nil
+		return j.Client.BeginImport(ctx, j.Drive, location, j.run)
 	case source.Role == meta.SourceImporting:
 		return j.unfinished(source)
 	case source.Role == meta.SourceMirror && source.Location == location && !source.Detached:
@@ -110,7 +105,7 @@ func (j *Job) Refresh(ctx context.Context, checkVersioning bool) (r Result, err 
 	if err != nil {
 		return r, err
 	}
-	r.Location = source.Location
+	r.Location, j.run = source.Location, rand.Uint64()|1
 	if source.Versioned {
 		r.Versioning = bucket.VersionsKept
 	}
@@ -123,32 +118,32 @@ func (j *Job) Refresh(ctx context.Context, checkVersioning bool) (r Result, err 
 			return r, err
 		}
 	}
-	if err := j.deleteStagingForks(ctx); err != nil {
+	staging, resumed, err := j.openStagingFork(ctx, r.Location)
+	if err != nil {
 		return r, err
 	}
-	staging := stagingPrefix + strings.ToLower(rand.Text()[:12])
-	defer func() {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-		defer cancel()
-		if deleted := j.deleteDrive(ctx, staging); errs.Is(deleted, errs.NotExist) && errs.Is(err, errs.NotExist) {
-			err = errs.E("", errs.Busy, "another refresh of drive "+j.Drive+" has taken over", nil).WithHint("wait for that refresh")
+	if err := j.refreshThrough(ctx, staging, resumed, lister, &r); err != nil {
+		// The fork stays if it may have changes, or if another refresh has taken it over.
+		if err = j.explainTakeover(ctx, staging, err); !resumed && r.Stored == 0 && !errs.Is(err, errs.Busy) {
+			j.discard(ctx, staging)
 		}
-	}()
-	if err := j.refreshThrough(ctx, staging, lister, &r); err != nil {
 		return r, err
 	}
-	return r, j.Client.FinishImport(ctx, j.Drive, r.Versioning == bucket.VersionsKept)
+	j.discard(ctx, staging)
+	return r, j.Client.FinishImport(ctx, j.Drive, r.Versioning == bucket.VersionsKept, j.run)
 }
 
-func (j *Job) refreshThrough(ctx context.Context, staging string, lister *bucket.Lister, r *Result) error {
-	if _, err := j.Client.Fork(ctx, j.Drive, staging); err != nil {
+func (j *Job) refreshThrough(ctx context.Context, staging string, resumed bool, lister *bucket.Lister, r *Result) error {
+	if err := j.fill(ctx, staging, lister, r); err != nil {
 		return err
 	}
-	if err := j.Client.BeginImport(ctx, staging, r.Location); err != nil {
+	if err := j.Client.FinishImport(ctx, staging, false, j.run); err != nil || !resumed && r.Stored == 0 {
 		return err
 	}
-	if changed, err := j.fill(ctx, staging, lister, r); err != nil || !changed {
-		return err
+	if resumed {
+		if err := j.countStaged(ctx, staging, &r.Counts); err != nil {
+			return err
+		}
 	}
 	// The bucket's owner may have turned versioning on or off. A refresh without changes does not spend a request on asking.
 	if versioning, err := lister.Probe(ctx); err == nil && versioning != bucket.VersionsDenied {
@@ -181,37 +176,12 @@ func (j *Job) mirrorSource(ctx context.Context) (*meta.DriveSource, error) {
 	return reply.Source, nil
 }
 
-// deleteStagingForks deletes the forks of killed refreshes. A refresh that is still running then fails, and changes nothing.
-func (j *Job) deleteStagingForks(ctx context.Context) error {
-	history, err := j.Client.History(ctx, j.Drive, false)
-	if err != nil {
-		return err
-	}
-	for _, fork := range history.Forks {
-		if !strings.HasPrefix(fork, stagingPrefix) {
-			continue
-		}
-		reply, err := j.Client.Source(ctx, fork, false)
-		if err == nil && reply.Source != nil && reply.Source.Role == meta.SourceStaging { // a user's fork can have such a name too
-			err = j.deleteDrive(ctx, fork)
-		}
-		if err != nil && !errs.Is(err, errs.NotExist) {
-			return err
-		}
-	}
-	return nil
-}
-
-func (j *Job) deleteDrive(ctx context.Context, name string) error {
-	return j.Client.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: name}, &meta.Empty{})
-}
-
-// fill makes drive match the bucket, and sets r.Counts. The servers store one batch of changes while the next is listed.
-func (j *Job) fill(ctx context.Context, drive string, lister *bucket.Lister, r *Result) (changed bool, err error) {
+// fill makes drive match the bucket, and sets r.Counts and r.Stored. The servers store one batch of changes while the next is listed.
+func (j *Job) fill(ctx context.Context, drive string, lister *bucket.Lister, r *Result) error {
 	group, ctx := errgroup.WithContext(ctx)
 	changes := make(chan meta.ObjectChange, meta.MaxObjectsPerCall)
 	c := comparison{leaveOut: j.OnLeftOut, change: func(change meta.ObjectChange) error {
-		changed = true
+		r.Stored++
 		select {
 		case changes <- change:
 			return nil
@@ -226,9 +196,9 @@ func (j *Job) fill(ctx context.Context, drive string, lister *bucket.Lister, r *
 		objects := j.list(ctx, lister, r.Versioning == bucket.VersionsKept)
 		return c.run(entriesOf(objects, prefix, j.OnLeftOut), j.Client.ListObjects(ctx, drive))
 	})
-	err = group.Wait()
+	err := group.Wait()
 	r.Counts = c.Counts
-	return changed, err
+	return err
 }
 
 func (j *Job) list(ctx context.Context, lister *bucket.Lister, versioned bool) iter.Seq2[bucket.Listed, error] {
@@ -255,11 +225,11 @@ func (j *Job) store(ctx context.Context, drive string, changes <-chan meta.Objec
 	var batch []meta.ObjectChange
 	for change := range changes {
 		if batch = append(batch, change); len(batch) == meta.MaxObjectsPerCall {
-			if err := j.Client.PutObjects(ctx, drive, batch); err != nil {
+			if err := j.Client.PutObjects(ctx, drive, batch, j.run); err != nil {
 				return err
 			}
 			batch = batch[:0]
 		}
 	}
-	return j.Client.PutObjects(ctx, drive, batch)
+	return j.Client.PutObjects(ctx, drive, batch, j.run)
 }
