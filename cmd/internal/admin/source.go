@@ -21,7 +21,7 @@ const (
 
 // Source is the user's bucket behind an imported drive and its forks.
 type Source struct {
-	Location  string      `json:"location"`
+	Location  string      `json:"location"` // empty for an API key
 	State     SourceState `json:"state"`
 	Versioned bool        `json:"versioned"`
 	Listed    time.Time   `json:"listed,omitzero"` // of a mirror: its last import or refresh
@@ -32,7 +32,7 @@ type Source struct {
 // source returns nil for a drive without a bucket behind it.
 func (c *Client) source(ctx context.Context, drive string) (*Source, error) {
 	r, err := c.mc.Source(ctx, drive, true)
-	if errs.Is(err, errs.Refused) { // an API key does not see the operator's buckets
+	if errs.Is(err, errs.Refused) { // by an older control plane
 		return nil, nil
 	} else if err != nil || r.Source == nil {
 		return nil, err

@@ -55,6 +55,9 @@ then uploads nothing, and exits with 1. A push is not atomic: after an interrupt
 }
 
 func (o *pushOptions) run(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
+	if _, err := servers(o.in); err != nil { // refuses an API key
+		return err
+	}
 	job := &push.Job{
 		Meta: mc, Fork: args[0], Delete: o.delete, DryRun: o.dryRun,
 		Filter: meta.DiffCall{Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore},

@@ -282,17 +282,22 @@ func printFamily(w io.Writer, f *admin.Family) {
 
 // printSource shows the bucket behind a drive.
 func printSource(w io.Writer, s *admin.Source) {
-	switch {
-	case s == nil:
+	if s == nil {
 		return
+	}
+	location := "a bucket"
+	if s.Location != "" {
+		location = quotePath(s.Location)
+	}
+	switch {
 	case s.State == admin.SourceDetached:
-		fmt.Fprintf(w, "\nDetached from %s.\n", quotePath(s.Location))
+		fmt.Fprintf(w, "\nDetached from %s.\n", location)
 	case s.State == admin.SourceImporting:
-		fmt.Fprintf(w, "\nThe import from %s has not finished.\n", quotePath(s.Location))
+		fmt.Fprintf(w, "\nThe import from %s has not finished.\n", location)
 	case s.State == admin.SourceMirror:
-		fmt.Fprintf(w, "\nRead-only mirror of %s, listed at %s.\n", quotePath(s.Location), s.Listed.Format(time.RFC3339))
+		fmt.Fprintf(w, "\nRead-only mirror of %s, listed at %s.\n", location, s.Listed.Format(time.RFC3339))
 	default:
-		fmt.Fprintf(w, "\nForked from a mirror of %s.\n", quotePath(s.Location))
+		fmt.Fprintf(w, "\nForked from a mirror of %s.\n", location)
 	}
 	if s.Bytes > 0 {
 		fmt.Fprintf(w, "%s of the drive and its relatives are only in that bucket.\n", size(s.Bytes))

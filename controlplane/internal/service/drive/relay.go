@@ -39,6 +39,7 @@ var relayed = map[string]relayHandler{
 	meta.CallDelete:         typed(relay.deleteDrive),
 	meta.CallFork:           typed(relay.forkDrive),
 	meta.CallDriveHistory:   typed(relay.driveFamily),
+	meta.CallDriveSource:    typed(relay.driveSource),
 	meta.CallCreateSnapshot: typed(relay.takeSnapshot),
 	meta.CallDeleteSnapshot: typed(relay.dropSnapshot),
 	meta.CallSetSchedule:    typed(relay.scheduleSnapshots),

@@ -159,6 +159,16 @@ func (c relay) driveFamily(ctx context.Context, call *meta.HistoryCall) (h meta.
 	return h, err
 }
 
+// driveSource tells whether a drive's data is in a bucket, but not in which: the bucket is the operator's.
+func (c relay) driveSource(ctx context.Context, call *meta.SourceCall) (meta.SourceReply, error) {
+	reply, err := forwardIf[meta.SourceReply](ctx, c, readSome, call.Drive, &call.Group, call)
+	if reply.Source != nil {
+		reply.Source.Location, reply.Source.Mirror = "", 0
+	}
+	reply.Blocked = ""
+	return reply, err
+}
+
 func (c relay) takeSnapshot(ctx context.Context, call *meta.SnapshotCall) (meta.SnapshotInfo, error) {
 	call.Note = ""
 	return forwardIf[meta.SnapshotInfo](ctx, c, writeAll, call.Drive, &call.Group, call)
