@@ -129,6 +129,8 @@ type Health struct {
 	Lost       string `json:"lost,omitempty"` // describes acknowledged changes that were never stored
 	// Ended: the servers refuse the session for good, and Why says why.
 	Ended bool `json:"ended,omitempty"`
+	// ReadOnly: the session cannot write. That of an imported drive cannot, whatever mode was asked for.
+	ReadOnly bool `json:"read_only,omitempty"`
 }
 
 // Record is the registry's entry of a mount.
@@ -153,6 +155,14 @@ type Record struct {
 type Status struct {
 	Record
 	Health
+}
+
+// ActualMode is the mode that the mount has. Mode is the mode that was asked for.
+func (s *Status) ActualMode() meta.MountMode {
+	if s.ReadOnly {
+		return meta.ReadOnly
+	}
+	return s.Mode
 }
 
 // Mode names the way to unmount.

@@ -103,7 +103,7 @@ func (r Registry) inspect(ctx context.Context, c Config, out *Started) (done boo
 		out.Buried = true
 		return false, r.remove(key)
 	}
-	if st.Drive != c.Drive || st.Path != c.Path || st.Mode != c.Mode || st.AllowOther != c.AllowOther || st.Strict != c.Strict ||
+	if st.Drive != c.Drive || st.Path != c.Path || st.Mode != c.Mode && st.ActualMode() != c.Mode || st.AllowOther != c.AllowOther || st.Strict != c.Strict ||
 		st.ACL != c.ACL || st.Inotify && !c.Inotify || st.Actor != c.Actor || st.Owner != c.Owner {
 		return false, errs.E("mount", errs.Busy, fmt.Sprintf("%s already shows %s", c.Dir, describe(&st)), nil).
 			WithHint("unmount it first with `agentdrive umount`, or choose another directory")
@@ -117,7 +117,7 @@ func (r Registry) inspect(ctx context.Context, c Config, out *Started) (done boo
 }
 
 func describe(st *Status) string {
-	s := fmt.Sprintf("drive %s, path %s, mode %v", st.Drive, st.Path, st.Mode)
+	s := fmt.Sprintf("drive %s, path %s, mode %v", st.Drive, st.Path, st.ActualMode())
 	if st.Owner != "" {
 		s += ", for " + st.Owner
 	}

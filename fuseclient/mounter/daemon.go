@@ -20,6 +20,7 @@ import (
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/meta"
 )
 
 // Config of the daemon.
@@ -204,6 +205,7 @@ func (d *server) list() []Status {
 	out := []Status{}
 	for _, m := range all {
 		s := Status{Mount: m.Mount, State: Mounted, Daemon: os.Getpid(), Session: uint64(m.client.CurrentSession())}
+		s.ReadOnly = m.client.Mode() == meta.ReadOnly
 		if state, why := m.client.State(); state != core.StateReady {
 			s.State, s.Why = Waiting, why
 		}

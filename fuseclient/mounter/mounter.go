@@ -63,6 +63,8 @@ type Status struct {
 	Daemon     int    `json:"daemon"`        // its process
 	Session    uint64 `json:"session"`
 	DirtyBytes int64  `json:"dirty_bytes"` // written, not yet published
+	// ReadOnly: the session cannot write. That of an imported drive cannot, whatever Mode is.
+	ReadOnly bool `json:"read_only,omitempty"`
 }
 
 // mountRef names a sandbox, or a mount in it.

@@ -154,14 +154,14 @@ func (a *App) mountHere(ctx context.Context, r mountd.Registry, c session.Target
 		return a.result(map[string]any{"already": true, "dir": c.Dir}, "drive %[2]s is already mounted on %[1]s", c.Dir, c.Drive)
 	}
 	return mountd.Serve(ctx, r, c.Config, a.serveAs(c.Account), func() {
-		a.note("drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive))
+		a.note("drive %s is mounted on %s%s", c.Drive, c.Dir, readOnlyNote(c.Drive, false))
 		a.warnIfFork(ctx, c)
 	})
 }
 
-// snapshotNote tells of a mode that the user has not asked for.
-func snapshotNote(drive string) string {
-	if _, _, ok := meta.SplitSnapshot(drive); ok {
+// readOnlyNote tells of a mode that the user has not asked for: that of a snapshot, or one that the servers have imposed.
+func readOnlyNote(drive string, imposed bool) string {
+	if _, _, ok := meta.SplitSnapshot(drive); ok || imposed {
 		return " (read-only)"
 	}
 	return ""
@@ -223,7 +223,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c sessi
 		a.note("other mounts' changes raise no inotify events on a read-only mount without root; let programs poll, or mount read-write")
 	}
 	out := mounted{Already: st.Already, Mount: admin.Mount{
-		Drive: st.Drive, Path: st.Path, Dir: st.Dir, Pid: st.Pid, Session: st.Session, Mode: st.Mode.String(), State: st.State, Why: st.Why,
+		Drive: st.Drive, Path: st.Path, Dir: st.Dir, Pid: st.Pid, Session: st.Session, Mode: st.ActualMode().String(), State: st.State, Why: st.Why,
 	}}
 	if st.Already && st.Lost != "" {
 		return a.result(out, "drive %s is already mounted on %s, but data was lost: %s", c.Drive, c.Dir, st.Lost)
@@ -232,7 +232,7 @@ func (a *App) mountBehind(ctx context.Context, in *Input, d cluster.Dir, c sessi
 		return a.result(out, "drive %s is already mounted on %s", c.Drive, c.Dir)
 	}
 	a.warnIfFork(ctx, c)
-	return a.result(out, "drive %s is mounted on %s%s", c.Drive, c.Dir, snapshotNote(c.Drive))
+	return a.result(out, "drive %s is mounted on %s%s", c.Drive, c.Dir, readOnlyNote(c.Drive, st.ActualMode() != c.Mode))
 }
 
 func (o *umountOptions) runUmount(ctx context.Context, a *App, in *Input) error {

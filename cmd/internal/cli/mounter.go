@@ -12,6 +12,7 @@ import (
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
 )
 
 type mounterOptions struct {
@@ -86,6 +87,9 @@ func sandboxMounts(ctx context.Context, d cluster.Dir) ([]admin.Mount, error) {
 	}
 	var out []admin.Mount
 	for _, m := range all {
+		if m.ReadOnly {
+			m.Mode = meta.ReadOnly
+		}
 		out = append(out, admin.Mount{
 			Drive: m.Drive, Path: m.Path, Dir: m.Sandbox + ":" + m.At, Pid: m.Daemon, Session: m.Session,
 			Mode: m.Mode.String(), State: m.State, Why: m.Why,

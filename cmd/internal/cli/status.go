@@ -204,7 +204,7 @@ func addMounts(ctx context.Context, st *admin.Status, d cluster.Dir) error {
 	}
 	for _, m := range local {
 		all = append(all, admin.Mount{
-			Drive: m.Drive, Path: m.Path, Dir: m.Dir, Pid: m.Pid, Session: m.Session, Mode: m.Mode.String(), State: m.State, Why: m.Why,
+			Drive: m.Drive, Path: m.Path, Dir: m.Dir, Pid: m.Pid, Session: m.Session, Mode: m.ActualMode().String(), State: m.State, Why: m.Why,
 		})
 	}
 	for _, mine := range all {

@@ -172,6 +172,7 @@ func (f *filesystem) Resume(ctx context.Context) error { return f.client.Resume(
 // Health implements mountd.Filesystem.
 func (f *filesystem) Health() mountd.Health {
 	h := mountd.Health{Session: uint64(f.client.CurrentSession()), State: mountd.StateMounted, Ended: f.client.Over()}
+	h.ReadOnly = f.client.Mode() == meta.ReadOnly
 	if state, text := f.client.State(); state != core.StateReady {
 		h.State, h.Why = mountd.StateWaiting, text
 	}
