@@ -82,10 +82,12 @@ func TestSandboxesForkBucket(t *testing.T) {
 	for _, agent := range []struct{ name, function, want string }{{"red", "sum", sums}, {"green", "max", maxima}} {
 		do(t, c, "sandbox", "create", agent.name, "--memory", "1024", "--drive", "tools=/tools", "--drive-fork", "data=/data")
 		wantOutput(t, c, agent.name, "python3 /tools/main.py aggregate /data "+agent.function, agent.want)
-		if strings.Contains(do(t, c, "sandbox", "exec", agent.name, "env"), password) {
-			t.Errorf("sandbox %s has the bucket's credentials", agent.name)
+		const everything = "env; cat /proc/[0-9]*/environ /proc/[0-9]*/cmdline /proc/mounts 2>/dev/null; true"
+		if seen := do(t, c, "sandbox", "exec", agent.name, everything); strings.Contains(seen, password) || !strings.Contains(seen, "/data") {
+			t.Errorf("sandbox %s has the bucket's credentials, or lacks its drive:\n%s", agent.name, seen)
 		}
 	}
+	apiKeyHasNoBucket(t, c, password)
 
 	do(t, c, "drive", "push", "data-red", "--path", "/results")
 	const result = "results/fares.parquet"
@@ -107,4 +109,30 @@ func TestSandboxesForkBucket(t *testing.T) {
 	do(t, c, "drive", "update", "data-red")
 	do(t, c, "drive", "update", "data-green", "--theirs")
 	wantOutput(t, c, "green", "python3 /tools/main.py show /data", sums)
+}
+
+// apiKeyHasNoBucket uses the key of the workspace's administrator, which can do more than any other API key.
+func apiKeyHasNoBucket(t *testing.T, c *cluster.Cluster, password string) {
+	env := read[map[string]string](t, c, "env")
+	l, key := newLaptop(t, c, env), testAccount{key: env["BL_API_KEY"]}.exports()
+	l.refused(key, 6, "needs the cluster key", "drive import other s3://datasets/taxi", "drive refresh data", "drive push data-red", "drive detach data")
+	l.want(key+"agentdrive drive get data", "Read-only mirror of a bucket")
+	l.want(key+"agentdrive drive get data-red", "of the drive and its relatives are only in that bucket")
+
+	r := l.run(key + `agentdrive env; agentdrive drive list --json; agentdrive sandbox list --json
+for drive in data data-red; do agentdrive drive get $drive --json; agentdrive drive snapshots $drive --json; done`)
+	if r.Code != 0 {
+		t.Fatal(r)
+	}
+	seen := r.Stdout + r.Stderr
+	for _, route := range []string{"/drives", "/drives/data", "/drives/data-red", "/sandboxes/red"} {
+		reply := fetchObject(t, "GET", env["BL_API_URL"]+route, env["BL_API_KEY"])
+		seen += reply
+		if !strings.HasPrefix(reply, "200") {
+			t.Errorf("%s: %s", route, reply)
+		}
+	}
+	if strings.Contains(seen, password) || strings.Contains(seen, "s3://datasets") {
+		t.Errorf("an API key sees the bucket's credentials or its name:\n%s", seen)
+	}
 }

@@ -62,6 +62,7 @@ func TestImportAndRefresh(t *testing.T) {
 	t.Run("versions later", func(t *testing.T) { importBeforeVersioning(t, c, s3.newBucket(t, "later", false)) })
 	c.Do("fsck") // before objects are lost, in the bucket without versions
 	t.Run("plain", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "plain", false), proxy, false) })
+	proxy.wantNoWrites(t)
 }
 
 // The fork's name is like those that a refresh deletes.
@@ -75,6 +76,8 @@ func importBeforeVersioning(t *testing.T, c *cluster.Cluster, b userBucket) {
 	c.Do("drive", "update", fork)
 	b.put(t, "a", "new")
 	wantText(t, "the imported version", c.Do("cat", fork+":/a"), "old")
+	c.Do("drive", "delete", fork)
+	c.Do("drive", "delete", b.name)
 }
 
 func importAndRefresh(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy, versioned bool) {

@@ -7,6 +7,8 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"os"
+	"os/exec"
 	"slices"
 	"strings"
 	"sync"
@@ -44,6 +46,9 @@ func TestPush(t *testing.T) {
 			c.Do("drive", "fork", name, p.fork)
 			p.dir = c.Mount(p.fork, p.fork)
 			test(p)
+			if !versioned { // the mirror still has the files whose objects were replaced, which fsck would report
+				c.Do("drive", "refresh", name)
+			}
 		})
 	}
 	for suffix, versioned := range map[string]bool{"-plain": false, "-versioned": true} {
@@ -53,6 +58,8 @@ func TestPush(t *testing.T) {
 	}
 	run("renames", true, pushRenames)
 	run("colleagues", true, pushBesideColleagues)
+	run("recreated", true, pushAndRecreate)
+	run("progress", true, pushShowsProgress)
 	run("losses", false, pushLosesNothing)
 	run("unsupported", true, pushUnsupported)
 	run("careless", false, pushToCarelessStore)
@@ -60,6 +67,7 @@ func TestPush(t *testing.T) {
 	wantFailure(t, c.Run("drive", "push", "renames"), "push one of its forks")
 	c.Do("drive", "fork", "renames-try", "grandchild")
 	wantFailure(t, c.Run("drive", "push", "grandchild"), "push renames-try")
+	c.Do("fsck")
 }
 
 func importedObjects() map[string]string {
@@ -234,6 +242,40 @@ func pushBesideColleagues(p *pushCase) {
 	p.sh(`printf ours >x; mkdir y; printf ours >y/1`)
 	p.fails("conflict: /x (a directory in the bucket, and a file in the fork)\nconflict: /y/1 (")
 	p.wantObjects(map[string]string{"new": "again", "x/1": "theirs", "y": "theirs"})
+}
+
+// A colleague deletes a pushed file, and later creates it again with the same bytes.
+func pushAndRecreate(p *pushCase) {
+	p.sh(`printf mine >new`)
+	p.push("A /new\n")
+	p.refreshAndUpdate()
+	p.b.remove(p.t, "set/new")
+	p.refreshAndUpdate()
+	p.sh(`test ! -e new`)
+	p.b.put(p.t, "set/new", "mine")
+	p.refreshAndUpdate()
+	p.sh(`test "$(cat new)" = mine`)
+	p.push("", "--delete")
+	p.wantObjects(map[string]string{"new": "mine"})
+}
+
+// The upload waits until the push has printed its progress.
+func pushShowsProgress(p *pushCase) {
+	p.sh(`printf mine >new`)
+	shown, screen := make(chan struct{}), p.t.TempDir()+"/stderr"
+	p.once("PUT", "/set/new", func() { <-shown })
+	stderr, err := os.Create(screen)
+	noError(p.t, err)
+	defer stderr.Close()
+	push := exec.CommandContext(p.t.Context(), binary, "drive", "push", p.fork, "--data", p.c.Data)
+	push.Stderr = stderr
+	noError(p.t, push.Start())
+	func() {
+		defer close(shown)
+		p.c.Eventually("the push's progress", func() bool { return strings.Contains(read(p.t, screen), "pushed 0 of 1 changes") })
+	}()
+	noError(p.t, push.Wait())
+	p.wantObjects(map[string]string{"new": "mine"})
 }
 
 func pushThroughFailures(p *pushCase) {

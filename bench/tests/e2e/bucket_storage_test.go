@@ -3,7 +3,9 @@
 package e2e
 
 import (
+	"encoding/json"
 	"errors"
+	"fmt"
 	"os"
 	"slices"
 	"strings"
@@ -11,6 +13,11 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // TestImportedBlocks follows the data of a bucket without versions through reads, an outage, backups and a detach.
@@ -32,6 +39,10 @@ func TestImportedBlocks(t *testing.T) {
 	if err := os.WriteFile(mirror+"/large", nil, 0o644); !errors.Is(err, syscall.EROFS) {
 		t.Errorf("a write to the mirror: %v", err)
 	}
+	wantOutput(t, c.Run("mount", "data", mirror, "--json"), `"mode":"ro"`)
+	wantOutput(t, c.Run("mount", "data", mirror, "--read-only"), "already mounted")
+	wantFailure(t, c.Run("mount", "data", mirror, "--strict"), "mode ro")
+	wantOutput(t, c.Run("mount", "data", mirror+"-again"), "(read-only)")
 	token := c.Root + "/token"
 	write(t, token, c.Do("token", "create", "try", "--path", "/dir"))
 	wantTree(t, c.Mount("try", "subtree", "--token-file", token), map[string]string{"small": "small"})
@@ -39,6 +50,8 @@ func TestImportedBlocks(t *testing.T) {
 	wantFailure(t, c.Run("drive", "merge", "try"), "drive push")
 	wantFailure(t, c.Run("drive", "detach", "try"), "drive detach data")
 
+	t.Run("token", func(t *testing.T) { tokenHasNoBucket(t, c, b) })
+	t.Run("released mount", func(t *testing.T) { readWithRelease(t, c, tree) })
 	t.Run("cache", func(t *testing.T) { forksShareTheCache(t, c, proxy, tree["large"]) })
 
 	b.put(t, "replaced", "new")
@@ -81,11 +94,7 @@ func TestImportedBlocks(t *testing.T) {
 
 	// The forks' first states keep the version that the bucket has lost, but no file has it.
 	c.Do("drive", "detach", "data")
-	for _, request := range proxy.takeRequests() {
-		if !strings.HasPrefix(request, "GET ") {
-			t.Errorf("the cluster has sent %s", request)
-		}
-	}
+	proxy.wantNoWrites(t)
 	s3.stop()
 	wantTree(t, c.Mount("second", "detached"), tree)
 	if got := read(t, c.Mount("try", "detached-try")+"/large"); got != tree["large"][:5000000]+"X"+tree["large"][5000001:] {
@@ -95,6 +104,86 @@ func TestImportedBlocks(t *testing.T) {
 	s3.start()
 	if keys := b.keys(t); !slices.Equal(keys, []string{"dir/small", "large", "late", "replaced"}) {
 		t.Errorf("the bucket has %q", keys)
+	}
+}
+
+// tokenHasNoBucket checks the commands, and the calls that the modified mount of a token's bearer could make.
+func tokenHasNoBucket(t *testing.T, c *cluster.Cluster, b userBucket) {
+	ctx, address := t.Context(), c.Leader().Address
+	token, tokenFile := strings.TrimSpace(c.Do("token", "create", "try")), c.Root+"/whole-token"
+	write(t, tokenFile, token)
+	t.Setenv("AGENTDRIVE_TOKEN_FILE", tokenFile)
+	for _, command := range [][]string{{"import", "stolen", b.url("")}, {"refresh", "data"}, {"push", "try"}, {"detach", "data"}} {
+		wantFailure(t, c.Run(slices.Concat([]string{"drive"}, command, []string{"--servers", address})...), "needs the cluster's key")
+	}
+
+	claims, server, err := capability.Parse(token)
+	noError(t, err)
+	client, err := metaclient.New(metaclient.Config{Servers: []string{address}, Network: rpc.TCP{}, Server: server})
+	noError(t, err)
+	defer client.Close()
+	for _, method := range []string{
+		meta.CallDriveSource, meta.CallBeginImport, meta.CallPutObjects, meta.CallFinishImport, meta.CallDetach, meta.CallListObjects, meta.CallStatObjects,
+	} {
+		call := &meta.SourceCall{Group: claims.Group, Drive: claims.Drive, Location: b.url("")}
+		if err := client.Leader(ctx, claims.Group, method, call, &meta.Empty{}); !errs.Is(err, errs.Refused) || !strings.Contains(err.Error(), "needs the cluster's key") {
+			t.Errorf("%s without the cluster key: %v", method, err)
+		}
+	}
+
+	// A host without the credentials reads the files, and nothing that it receives and keeps has them.
+	t.Setenv("AWS_ACCESS_KEY_ID", "")
+	t.Setenv("AWS_SECRET_ACCESS_KEY", "")
+	host := c.Root + "/token-host"
+	dir := c.Mount("try", "token", "--servers", address, "--data", host, "--cache-size", "16M", "--log-level", "debug")
+	wantText(t, "an imported file", read(t, dir+"/dir/small"), "small")
+	var clusterMap json.RawMessage
+	noError(t, client.Leader(ctx, 0, meta.CallMap, &meta.MapCall{}, &clusterMap))
+	seen := fmt.Sprint(claims, string(clusterMap), must(t, dir, "getfattr", "-Rdm-", "."))
+	c.Do("umount", dir, "--data", host)
+	if seen += must(t, host, "find", "-type", "f", "-exec", "cat", "{}", "+"); strings.Contains(seen, minioPassword) {
+		t.Error("the token's bearer has the bucket's secret key")
+	}
+
+	// No record, log or backup can reveal the credentials, because the servers do not store them.
+	if r := cluster.Exec(ctx, c.Data, workLimit, nil, "grep", "-rlF", "-D", "skip", minioPassword, "."); r.Stdout != "" {
+		t.Errorf("the cluster stores the bucket's secret key: %v", r)
+	}
+}
+
+// readWithRelease mounts with the last release, which knows no imported drives.
+func readWithRelease(t *testing.T, c *cluster.Cluster, tree map[string]string) {
+	released, host := buildRelease(t, "7a75a471"), c.Root+"/released-host"
+	c.Do("drive", "fork", "data", "released")
+	defer c.Do("drive", "delete", "released")
+	token := c.Root + "/released-token"
+	write(t, token, c.Do("token", "create", "released"))
+	run := func(args ...string) cluster.Result {
+		return cluster.Exec(t.Context(), c.Root, workLimit, nil, slices.Concat([]string{released}, args, []string{"--data", host})...)
+	}
+	dir, key := c.Root+"/m/released", c.Data+"/cluster.key"
+	mount := func(drive string, flags ...string) cluster.Result {
+		return run(append([]string{"mount", drive, dir, "--servers", c.Leader().Address, "--cache-size", "64M"}, flags...)...)
+	}
+	wantFailure(t, mount("data", "--key", key), "use it read-only")
+	for _, args := range [][]string{{"data", "--key", key, "--read-only"}, {"released", "--token-file", token}, {"released", "--key", key}} {
+		wantOutput(t, mount(args[0], args[1:]...), "is mounted")
+		wantTree(t, dir, tree)
+		wantOutput(t, run("umount", dir), "")
+	}
+}
+
+// An import needs all metadata servers to be newer than the last release.
+func TestImportIntoOldCluster(t *testing.T) {
+	fit(t)
+	b := startMinIO(t).newBucket(t, "data", true)
+	b.put(t, "file", "data")
+	c := cluster.Start(t, cluster.Options{Bin: buildRelease(t, "7a75a471"), Nodes: 1})
+	r := cluster.Exec(t.Context(), c.Root, workLimit, nil, binary, "drive", "import", "data", b.url(""), "--data", c.Data)
+	wantFailure(t, r, "needs cluster version 5")
+	wantFailure(t, r, "upgrade")
+	if r := c.Run("drive", "get", "data"); r.Code == 0 {
+		t.Errorf("the refused import has left a drive: %v", r)
 	}
 }
 

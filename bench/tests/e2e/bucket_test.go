@@ -69,6 +69,7 @@ type s3Proxy struct {
 	mu       sync.Mutex
 	requests []string
 	before   func(*http.Request)
+	writes   []string // the requests other than GET and HEAD
 }
 
 // startS3Proxy points the environment at the proxy. Call it after startMinIO.
@@ -79,6 +80,9 @@ func startS3Proxy(t testing.TB) *s3Proxy {
 	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		p.mu.Lock()
 		p.requests = append(p.requests, r.Method+" "+r.URL.RequestURI())
+		if r.Method != http.MethodGet && r.Method != http.MethodHead {
+			p.writes = append(p.writes, r.Method+" "+r.URL.RequestURI())
+		}
 		before := p.before
 		p.mu.Unlock()
 		if before != nil {
@@ -98,6 +102,16 @@ func (p *s3Proxy) takeRequests() []string {
 	requests := p.requests
 	p.requests = nil
 	return requests
+}
+
+// wantNoWrites checks that read-only credentials would have been enough for all requests so far.
+func (p *s3Proxy) wantNoWrites(t testing.TB) {
+	t.Helper()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if len(p.writes) > 0 {
+		t.Errorf("the bucket has received %q", p.writes)
+	}
 }
 
 // intercept runs before ahead of each request, which waits for it. nil ends that.

@@ -20,7 +20,7 @@ const (
 	maxQueueWait = time.Second
 )
 
-// Cache is an open disk cache. Reads never wait for its writes, and miss while its disk hangs.
+// Cache is an open disk cache. Only costly reads wait for its writes (see Through), and reads miss while its disk hangs.
 // If another process replaces the file, the cache follows. Safe for concurrent use.
 type Cache struct {
 	path     string

@@ -11,6 +11,8 @@ import (
 	"os/exec"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -252,5 +254,56 @@ func TestFullDisk(t *testing.T) {
 		if err := os.Remove(path); err != nil {
 			t.Fatal(err)
 		}
+	}
+}
+
+// The test takes the place of writeLoop, and its clock advances only while all goroutines wait.
+func TestOnlyCostlyPagesWaitForTheDisk(t *testing.T) {
+	const pages = 4
+	k, data := block(0, pages*cache.PageSize)
+	for name, c := range map[string]struct {
+		costly    bool
+		writeTime time.Duration // of a page
+		queued    int
+		waited    time.Duration
+	}{
+		"cheap pages":  {false, maxQueueWait / 10, 0, 0},
+		"a slow disk":  {true, maxQueueWait / 10, pages, pages * maxQueueWait / 10},
+		"a stuck disk": {true, time.Hour, 0, maxQueueWait},
+	} {
+		t.Run(name, func(t *testing.T) {
+			opened := use(t, filepath.Join(t.TempDir(), "blocks"), testSize, func(*Cache) {})
+			f, err := openFile(opened.path, testSize, 0, false)
+			if err != nil {
+				t.Fatal(err)
+			}
+			defer f.close()
+			synctest.Test(t, func(t *testing.T) {
+				full := &Cache{queue: make(chan write, queuePages), hits: opened.hits, misses: opened.misses}
+				_ = full.use(f) // there is no old file
+				for range queuePages {
+					full.queue <- write{}
+				}
+				go func() {
+					for range pages {
+						time.Sleep(c.writeTime)
+						<-full.queue
+					}
+				}()
+				began, got := time.Now(), make([]byte, len(data))
+				err := full.Through(k, uint32(len(data)), c.costly, func(_ context.Context, _ chunk.BlockID, off uint32, dst []byte) error {
+					copy(dst, data[off:])
+					return nil
+				})(t.Context(), k.Block, 0, got)
+				if waited := time.Since(began); err != nil || !bytes.Equal(got, data) || waited != c.waited {
+					t.Errorf("the read has wrong data, the error %v, or has waited %v instead of %v", err, waited, c.waited)
+				}
+				time.Sleep(pages * c.writeTime)
+				synctest.Wait()
+				if queued := len(full.queue) - (queuePages - pages); queued != c.queued {
+					t.Errorf("%d pages were queued, want %d", queued, c.queued)
+				}
+			})
+		})
 	}
 }
