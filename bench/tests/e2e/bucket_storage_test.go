@@ -153,7 +153,7 @@ func tokenHasNoBucket(t *testing.T, c *cluster.Cluster, b userBucket) {
 
 // readWithRelease mounts with the last release, which knows no imported drives.
 func readWithRelease(t *testing.T, c *cluster.Cluster, tree map[string]string) {
-	released, host := buildRelease(t, "7a75a471"), c.Root+"/released-host"
+	released, host := releaseBeforeImports(t), c.Root+"/released-host"
 	c.Do("drive", "fork", "data", "released")
 	defer c.Do("drive", "delete", "released")
 	token := c.Root + "/released-token"
@@ -178,7 +178,7 @@ func TestImportIntoOldCluster(t *testing.T) {
 	fit(t)
 	b := startMinIO(t).newBucket(t, "data", true)
 	b.put(t, "file", "data")
-	c := cluster.Start(t, cluster.Options{Bin: buildRelease(t, "7a75a471"), Nodes: 1})
+	c := cluster.Start(t, cluster.Options{Bin: releaseBeforeImports(t), Nodes: 1})
 	r := cluster.Exec(t.Context(), c.Root, workLimit, nil, binary, "drive", "import", "data", b.url(""), "--data", c.Data)
 	wantFailure(t, r, "needs cluster version 5")
 	wantFailure(t, r, "upgrade")
@@ -217,4 +217,11 @@ func backUpImported(t *testing.T, c *cluster.Cluster, tree map[string]string) {
 	c.Do("backup", with, "--include-buckets")
 	c.Do("restore", with, "--drive", "data", "--to", "included")
 	wantTree(t, c.Mount("included", "included"), tree)
+}
+
+// releaseBeforeImports returns the program of that release under the name agentdrive, by which a cluster finds and ends its processes.
+func releaseBeforeImports(t *testing.T) string {
+	program := t.TempDir() + "/agentdrive"
+	must(t, "/", "cp", buildRelease(t, "7a75a471"), program)
+	return program
 }
