@@ -24,10 +24,11 @@ type replay struct {
 	root    directory
 	watched func() map[uint64]bool // returns nil if any inode may be watched
 
-	event    *fsevents.Event // the one that is being raised
-	last     directory       // the directory of the last event; fd is -1 if there is none
-	lastPath fsevents.Path
-	paused   bool // see awaitWorkDir
+	event     *fsevents.Event // the one that is being raised
+	unwatched []missedEvent   // see warnIfFoundWatched
+	last      directory       // the directory of the last event; fd is -1 if there is none
+	lastPath  fsevents.Path
+	paused    bool // see awaitWorkDir
 }
 
 // outside is where a rename across the border of a subtree comes from or goes to.
@@ -55,6 +56,9 @@ func (c *conn) replayEvents(events []fsevents.Event) (done []fsevents.Event, err
 				c.newDirs.noteRaised(e)
 			}
 			done = append(done, *e)
+		}
+		if len(r.unwatched) > 0 {
+			go c.warnIfFoundWatched(r.unwatched)
 		}
 		if r.paused { // a working directory has been moved, perhaps to a name that a later change has ended
 			c.Moved(0)

@@ -3,6 +3,7 @@
 package kernel
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -86,6 +87,26 @@ func isRefused(err error) bool {
 func (r *replay) warnIfWatched(gap eventGap, path fsevents.Path, inodes ...meta.Ino) {
 	if slices.ContainsFunc(inodes, r.mayBeWatched) {
 		runUnisolated(func() { r.c.warnOfGap(gap, path) })
+	} else if slices.ContainsFunc(inodes, r.c.knows) {
+		r.unwatched = append(r.unwatched, missedEvent{gap, path, inodes})
+	}
+}
+
+// missedEvent is an event that some inodes have not got.
+type missedEvent struct {
+	gap    eventGap
+	path   fsevents.Path
+	inodes []meta.Ino
+}
+
+// warnIfFoundWatched is for inodes that seemed unwatched. A program's first watch is found only by the next scan.
+func (c *conn) warnIfFoundWatched(missed []missedEvent) {
+	c.watches.Refresh(context.Background()) // a scan always comes
+	w := c.watches.Watches()
+	for _, m := range missed {
+		if w.Hidden || slices.ContainsFunc(m.inodes, func(ino meta.Ino) bool { return w.Inodes[uint64(ino)] }) {
+			c.warnOfGap(m.gap, m.path)
+		}
 	}
 }
 

@@ -51,7 +51,9 @@ chmod 755 f/locked; mkdir f/locked/new; rm f/locked/gone; chmod 555 f/locked
 python3 -c "$1" b/locked 'agentdrive drive merge fork' 40000004:new 4:gone
 agentdrive status | grep 'b/locked.*mount as root'
 test "$(grep -r 'WARN.*b/locked.*mount as root' /tmp --include 'mount-*.log' --exclude-dir '[abcf]' | wc -l)" = 1
-agentdrive status | grep "no inotify events"
+chmod 444 a/src/page
+python3 -c "$1" b/src/page 'touch a/src/page; until agentdrive status | grep "b/src/page.* itself gets no"; do sleep 0.2; done'
+agentdrive status | grep "no inotify events in .*/c"
 agentdrive down`
 	if err := try("/", "unshare", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-c", asNobody, "sh", binary, work, awaitEvents); err != nil {
 		t.Fatal(err)

@@ -266,6 +266,15 @@ func TestInotify(t *testing.T) {
 			}
 		}
 	})
+	t.Run("a file that something is mounted on", func(t *testing.T) {
+		_, writer, w := setUp(t)
+		check(t, unix.Mount("/dev/null", w.dir+"/src/a", "", unix.MS_BIND, ""))
+		defer func() { check(t, unix.Unmount(w.dir+"/src/a", 0)) }()
+		wantEvents(t, w.eventsOf(writer, "echo new >src/draft; mv src/draft src/a"), "src ATTRIB /")
+		if status := p.must(t, "status"); !strings.Contains(status, w.dir+`/src/a" raise only IN_ATTRIB`) {
+			t.Errorf("the status has no warning:\n%s", status)
+		}
+	})
 	t.Run("a directory that has moved on", func(t *testing.T) {
 		_, writer, w := setUp(t)
 		w.eventsSoFar(writer)
