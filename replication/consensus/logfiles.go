@@ -32,6 +32,9 @@ type logFiles struct {
 
 	mu    sync.Mutex // guards spare; a leaf
 	spare chan error // yields once what became of the file under spareName; nil: there is none
+
+	deletions sync.WaitGroup
+	deleting  sync.Mutex // lets one deletion run at a time; a leaf
 }
 
 var _ types.VFS = (*logFiles)(nil)
@@ -59,12 +62,17 @@ func (v *logFiles) Create(dir, name string, size uint64) (types.WritableFile, er
 	return &segmentFile{File: f, files: v, dir: dir, unnamed: true}, nil
 }
 
-// Delete implements types.VFS.
+// Delete implements types.VFS. raft-wal calls it for each segment that is cut off, and holds up all appends
+// meanwhile. So the file is removed in the background. If that fails, raft-wal deletes it at the next start.
 func (v *logFiles) Delete(dir, name string) error {
-	if err := v.fs.Remove(path.Join(dir, name)); err != nil {
-		return err
-	}
-	return v.fs.SyncDir(dir)
+	v.deletions.Go(func() {
+		v.deleting.Lock()
+		defer v.deleting.Unlock()
+		if err := errors.Join(v.fs.Remove(path.Join(dir, name)), v.fs.SyncDir(dir)); err != nil {
+			v.log.Warn("cannot delete an old segment of the log", "err", err)
+		}
+	})
+	return nil
 }
 
 // OpenReader implements types.VFS.
@@ -128,9 +136,10 @@ func (v *logFiles) fill(name string, size uint64) (err error) {
 	return nil
 }
 
-// Close waits for what is being prepared; the file is left for the next start,
+// Close waits for deletions, and for the spare that is being prepared. That file is left for the next start,
 // which writes it anew.
 func (v *logFiles) Close() error {
+	v.deletions.Wait()
 	if err := v.take(); err != nil && !errs.Is(err, errs.NotExist) {
 		return err
 	}

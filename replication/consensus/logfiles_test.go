@@ -125,3 +125,31 @@ func TestPowerCutLeavesNoEntriesInTheSpare(t *testing.T) {
 		t.Error("no seed lost the new name of a spare")
 	}
 }
+
+// heldRemovals is a filesystem whose removals wait for a signal.
+type heldRemovals struct {
+	disk.FS
+	released chan struct{}
+}
+
+func (fs heldRemovals) Remove(name string) error {
+	<-fs.released
+	return fs.FS.Remove(name)
+}
+
+func TestDeletingASegmentHoldsUpNoAppend(t *testing.T) {
+	fs := heldRemovals{fakedisk.NewMem(), make(chan struct{})}
+	v := newLogFiles(t, fs)
+	createSegment(t, v, "1.wal")
+	if err := v.Delete(testLogDir, "1.wal"); err != nil {
+		t.Fatal(err)
+	}
+	appendSynced(t, createSegment(t, v, "2.wal"), []byte("a"), 0)
+	close(fs.released)
+	if err := v.Close(); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := fs.Stat(path.Join(testLogDir, "1.wal")); !errs.Is(err, errs.NotExist) {
+		t.Errorf("the segment is still there after Close: %v", err)
+	}
+}

@@ -87,6 +87,7 @@ func openLog(dir string, seams logSeams, state durableStore, fail func(error), c
 	if err != nil {
 		return nil, errors.Join(logError("open", dir, tv, err), seams.meta.Close(), files.Close())
 	}
+	files.deletions.Wait() // of left-over files, whose names a new segment could take
 	return &logStore{WAL: w, meta: seams.meta, vfs: tv, files: files, state: state, fail: fail, metrics: newMetrics(cfg.Metrics, cfg.Group), watchdog: cfg.Watchdog}, nil
 }
 
