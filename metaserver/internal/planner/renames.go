@@ -128,12 +128,10 @@ type departures struct {
 // findDepartures pairs the paths by the identity of their files. A file that was added at two paths is paired with neither.
 func findDepartures(changes *pathDiff) *departures {
 	d := &departures{byIno: map[meta.Ino]*departure{}}
-	byID, copies := map[fileID]*diffAt{}, map[fileID]int{}
 	var visit func(*diffAt)
 	visit = func(at *diffAt) {
 		if at.old == nil && !at.new.IsLinked() {
-			d.added, byID[at.new.id()] = append(d.added, at), at
-			copies[at.new.id()]++
+			d.added = append(d.added, at)
 		} else if at.new == nil && !at.old.IsLinked() {
 			d.byIno[at.old.Ino] = &departure{from: at}
 			d.list = append(d.list, d.byIno[at.old.Ino])
@@ -144,6 +142,14 @@ func findDepartures(changes *pathDiff) *departures {
 	}
 	if changes != nil {
 		visit(&diffAt{pathDiff: changes})
+	}
+	if len(d.list) == 0 {
+		return d
+	}
+	byID, copies := map[fileID]*diffAt{}, map[fileID]int{}
+	for _, at := range d.added {
+		byID[at.new.id()] = at
+		copies[at.new.id()]++
 	}
 	for _, x := range d.list {
 		above := d.byIno[x.from.parent.old.Ino]
