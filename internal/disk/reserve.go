@@ -19,7 +19,7 @@ const (
 	ballastName   = "RESERVE"
 	reserveMargin = 32 << 20               // between refusing growth and using the ballast
 	ballastStep   = 8 << 20                // released beyond what is missing
-	heldScratch   = 128 << 20              // the most scratch space that the ballast holds
+	HeldScratch   = 128 << 20              // the most scratch space that the ballast holds
 	settleTime    = 200 * time.Millisecond // between two measurements of a filling disk
 )
 
@@ -168,7 +168,7 @@ func (r *Reserve) Refresh() error {
 	for _, s := range r.scratch {
 		scratch += s.Bytes
 	}
-	target := floor + reserveMargin + min(scratch, heldScratch)
+	target := floor + reserveMargin + min(scratch, HeldScratch)
 	available := u.Free + held
 	r.full.Store(available < floor)
 	spare := available - target - floor - reserveMargin

@@ -87,7 +87,11 @@ func (g *Group) reclaimSpace() {
 		begun := time.Now()
 		stats, err := g.state.Stats()
 		if (low || err == nil && garbage.due(stats)) && !g.cfg.Reserve.Full() {
-			if err := g.state.Compact(); err == nil || errs.Is(err, errs.NoSpace) {
+			compact := g.state.CompactUntilBusy
+			if low {
+				compact = g.state.Compact
+			}
+			if err := compact(); err == nil || errs.Is(err, errs.NoSpace) {
 				g.cutLog()
 			} else if !errs.Is(err, errs.Unavailable) {
 				g.failed(err)

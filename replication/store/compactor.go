@@ -12,6 +12,7 @@ import (
 	badger "github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/y"
 
+	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -26,6 +27,8 @@ const (
 	retryRest = 9
 	// pairOverhead bounds what a table needs for a pair beyond its key and value.
 	pairOverhead = 32
+	// maxWaitingTables is how far level 0 may grow during a burst of commits. Each table makes scans slower.
+	maxWaitingTables = 20
 )
 
 // compactor keeps compactions from filling the disk, which would be SIGBUS. Unless the largest
@@ -35,30 +38,41 @@ const (
 // It also suspends them while no level needs a compaction, because they look for work 40 times a second,
 // and those wake-ups would be a third of an idle server's processor time.
 //
+// And it keeps them suspended during a burst of commits, such as a large merge. A compaction runs in up to ten
+// goroutines, which would leave the applier a small share of the processors, and so delay the commits of every drive.
+// One later compaction also rewrites the level below less often than several earlier ones would.
+//
 // Badger has no interface for any of this. But Flatten suspends the background compactions until
 // it returns, and calls the logger before each of its own. The compactor waits there, or ends the call.
 type compactor struct {
 	g         *generation
-	requests  chan chan error
+	requests  chan *flattenRequest
 	stopping  chan struct{}
 	stopped   chan struct{}
 	suspended atomic.Bool // for lack of space
 
 	// Owned by run, and by the Flatten for which it waits.
-	request  chan error // being served, or nil
-	giveBack func()     // the space of the running step, or nil
-	closing  bool       // stop waits for stopped
+	request     *flattenRequest // being served, or nil
+	giveBack    func()          // the space of the running step, or nil
+	closing     bool            // stop waits for stopped
+	fullBuffers uint64          // generation.fullBuffers at the last look
+}
+
+type flattenRequest struct {
+	mayContinue func() error
+	result      chan error
 }
 
 func newCompactor(g *generation) *compactor {
-	return &compactor{g: g, requests: make(chan chan error), stopping: make(chan struct{}), stopped: make(chan struct{})}
+	return &compactor{g: g, requests: make(chan *flattenRequest), stopping: make(chan struct{}), stopped: make(chan struct{})}
 }
 
-// flatten merges all levels. errs.NoSpace: it has stopped at a step that does not fit.
-func (c *compactor) flatten() error {
-	result := make(chan error, 1)
-	c.requests <- result
-	return <-result
+// flatten merges all levels. It calls mayContinue before each step, and stops at its error.
+// errs.NoSpace: it has stopped at a step that does not fit.
+func (c *compactor) flatten(mayContinue func() error) error {
+	request := &flattenRequest{mayContinue, make(chan error, 1)}
+	c.requests <- request
+	return <-request.result
 }
 
 // stop precedes closing the database.
@@ -97,6 +111,19 @@ func (c *compactor) isIdle() bool {
 	return !slices.ContainsFunc(c.g.db.Levels(), func(l badger.LevelInfo) bool { return l.Score >= 1 })
 }
 
+// yieldsToBurst reports whether commits have filled a buffer since the last call, and compactions can wait for them.
+func (c *compactor) yieldsToBurst() bool {
+	before := c.fullBuffers
+	c.fullBuffers = c.g.fullBuffers.Load()
+	return c.fullBuffers != before && canWait(c.g.db.Levels())
+}
+
+// canWait also requires that the reserve's ballast could hold the next compaction's output, in case another program fills the disk.
+func canWait(levels []badger.LevelInfo) bool {
+	base := slices.IndexFunc(levels, func(l badger.LevelInfo) bool { return l.IsBaseLevel })
+	return levels[0].NumTables < maxWaitingTables && levels[0].Size+levels[base].Size < disk.HeldScratch
+}
+
 func (c *compactor) mustSuspend() bool {
 	short := !c.g.reserve.HasScratch()
 	c.suspended.Store(short)
@@ -118,7 +145,12 @@ func (c *compactor) beforeStep() {
 	c.endStep()
 	for {
 		began := time.Now()
-		if c.request != nil || c.g.level0() > c.g.db.Opts().NumLevelZeroTables {
+		if c.request != nil {
+			if err := c.request.mayContinue(); err != nil {
+				c.answer(err)
+			}
+		}
+		if c.request != nil || c.mustSuspend() && c.g.level0() > c.g.db.Opts().NumLevelZeroTables {
 			err := c.borrow()
 			if err == nil {
 				return
@@ -132,7 +164,7 @@ func (c *compactor) beforeStep() {
 				close(c.stopped)
 				select {} // without space, the background compactions must not resume before the database is closed
 			}
-		case c.isIdle():
+		case c.yieldsToBurst(), c.isIdle():
 			c.wait(idlePoll)
 			if c.closing {
 				runtime.Goexit()
@@ -145,7 +177,7 @@ func (c *compactor) beforeStep() {
 
 func (c *compactor) answer(err error) {
 	if c.request != nil {
-		c.request <- err
+		c.request.result <- err
 		c.request = nil
 	}
 }

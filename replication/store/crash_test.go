@@ -254,7 +254,7 @@ func TestHalfOfASplitCommitStaysInvisible(t *testing.T) {
 		t.Fatalf("durable %d with half of 17 on disk: %v", d, err)
 	}
 	model.check(t, s)
-	if err := s.gen.compactor.flatten(); err != nil {
+	if err := s.gen.compactor.flatten(unthrottled); err != nil {
 		t.Fatal(err)
 	}
 	cut := t.TempDir()

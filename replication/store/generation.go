@@ -48,15 +48,16 @@ type generation struct {
 	dir string
 	db  *badger.DB
 
-	cache     cache
-	reserve   *disk.Reserve
-	compactor *compactor
-	discardTs atomic.Uint64          // as last told to Badger
-	searches  atomic.Int64           // see Stats.Searches
-	memLogs   int                    // logs of memory tables allocated so far; owned by the writer
-	openSum   uint64                 // digest of the last commit when it was opened
-	scrubbed  atomic.Pointer[uint64] // how many tables had been removed at the last check of the digest
-	verified  verifiedTables
+	cache       cache
+	reserve     *disk.Reserve
+	compactor   *compactor
+	discardTs   atomic.Uint64          // as last told to Badger
+	searches    atomic.Int64           // see Stats.Searches
+	fullBuffers atomic.Uint64          // how often commits have filled the buffer
+	memLogs     int                    // logs of memory tables allocated so far; owned by the writer
+	openSum     uint64                 // digest of the last commit when it was opened
+	scrubbed    atomic.Pointer[uint64] // how many tables had been removed at the last check of the digest
+	verified    verifiedTables
 
 	// Guarded by Store.mu.
 	buffer  *buffer // the writer, who alone replaces it, may read the field without
@@ -130,6 +131,7 @@ func badgerOptions(o Options, dir string) badger.Options {
 		WithMemTableSize(o.MemTable).
 		WithNumMemtables(3).
 		WithNumCompactors(2).
+		WithNumLevelZeroTablesStall(2 * maxWaitingTables).
 		WithValueThreshold(min(1<<20, o.MemTable*15/100)).
 		WithValueLogFileSize(1 << 20).                     // stays empty: all values are below the threshold
 		WithChecksumVerificationMode(options.OnBlockRead). // OnTableRead would open past damaged tables

@@ -77,7 +77,7 @@ func TestLiveDamageIsFoundAndRemembered(t *testing.T) {
 		},
 		"after a compaction dropped it": func(t *testing.T, s *Store, file string) error {
 			flipMiddle(t, file)
-			check(t, s.compact())
+			check(t, s.compact(unthrottled))
 			for _, id := range s.gen.tableIDs() {
 				check(t, verifyTable(s.gen.dir, id))
 			}
@@ -93,7 +93,7 @@ func TestLiveDamageIsFoundAndRemembered(t *testing.T) {
 		},
 		"by a read after a compaction": func(t *testing.T, s *Store, file string) error {
 			flipMiddle(t, file)
-			check(t, s.compact())
+			check(t, s.compact(unthrottled))
 			return readAll(t, s, func(v *View) kv.View { return v })
 		},
 		"by a scan": func(t *testing.T, s *Store, file string) error {

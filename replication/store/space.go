@@ -96,7 +96,30 @@ func (g *generation) tableBytes() (n int64) {
 // Compact returns the space of deleted and overwritten pairs to the filesystem.
 // Badger does that only as new data arrives, which a full disk prevents. errs.NoSpace:
 // it did the steps that fit on the disk. Not to be called concurrently.
-func (s *Store) Compact() error {
+func (s *Store) Compact() error { return s.compactGarbage(unthrottled) }
+
+// CompactUntilBusy is Compact, but gives up with errs.Unavailable once commits fill a buffer, because it would slow them down.
+func (s *Store) CompactUntilBusy() error {
+	g, err := s.use()
+	if err != nil {
+		return err
+	}
+	defer s.unref(g)
+	return s.compactGarbage(g.whileQuiet())
+}
+
+// whileQuiet returns a function that fails once commits have filled a buffer.
+func (g *generation) whileQuiet() func() error {
+	before := g.fullBuffers.Load()
+	return func() error {
+		if g.fullBuffers.Load() != before {
+			return errs.E("store.compact", errs.Unavailable, "the store has become busy", nil)
+		}
+		return nil
+	}
+}
+
+func (s *Store) compactGarbage(mayContinue func() error) error {
 	garbage, replaced, deleted := s.garbage.Load(), s.replaced.Load(), s.deleted.Load()
 	if garbage < minGarbage {
 		return nil
@@ -106,10 +129,10 @@ func (s *Store) Compact() error {
 	defer s.compacting.Store(false)
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	if err := s.scrub(unthrottled); err != nil { // compacting a damaged table loses more of it
+	if err := s.scrub(mayContinue); err != nil { // compacting a damaged table loses more of it
 		return err
 	}
-	if err := s.compact(); err != nil {
+	if err := s.compact(mayContinue); err != nil {
 		return err
 	}
 	s.garbage.Add(-garbage)
@@ -118,7 +141,7 @@ func (s *Store) Compact() error {
 	return nil
 }
 
-func (s *Store) compact() error {
+func (s *Store) compact(mayContinue func() error) error {
 	g, err := s.use()
 	if err != nil {
 		return err
@@ -137,7 +160,7 @@ func (s *Store) compact() error {
 	if _, err := s.Durable(); err != nil { // lets Badger discard
 		return err
 	}
-	return g.compactor.flatten()
+	return g.compactor.flatten(mayContinue)
 }
 
 func (g *generation) hasLowerLevels() bool {

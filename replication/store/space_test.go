@@ -10,6 +10,8 @@ import (
 	"testing"
 	"time"
 
+	badger "github.com/dgraph-io/badger/v4"
+
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
@@ -37,7 +39,7 @@ func newSmallDisk(t *testing.T) *smallDisk {
 		_, _ = random.Read(val)
 		d.set(fmt.Sprintf("k%03d", i), string(val))
 	}
-	check(t, d.compact())
+	check(t, d.compact(unthrottled))
 	return d
 }
 
@@ -143,7 +145,7 @@ func TestLevel0OutgrowsTheFreeSpace(t *testing.T) {
 	flushed := d.Applied()
 	d.fill(filepath.Join(d.root, "more"), smallFloor+d.gen.db.Levels()[0].Size-512<<10)
 	giveBack()
-	if err := d.gen.compactor.flatten(); !errs.Is(err, errs.NoSpace) || d.gen.level0() != 2*usual {
+	if err := d.gen.compactor.flatten(unthrottled); !errs.Is(err, errs.NoSpace) || d.gen.level0() != 2*usual {
 		t.Errorf("a merge that lacks 512 KiB left %d tables: %v", d.gen.level0(), err)
 	}
 
@@ -206,5 +208,56 @@ func TestCompactionsResumeWhenThereIsWork(t *testing.T) {
 	}
 	for !s.gen.hasLowerLevels() {
 		time.Sleep(spacePoll)
+	}
+}
+
+// fillBuffer commits as much as a step of a large merge.
+func fillBuffer(t *testing.T, s *Store) {
+	half := strings.Repeat("x", bufferBytes/2)
+	commit1(t, s, s.Applied().Index+1, "a", half, "b", half)
+}
+
+func TestCompactionsYieldToABurstWithinBounds(t *testing.T) {
+	s, err := Open(Options{Dir: t.TempDir(), MemTable: MinMemTable})
+	check(t, err)
+	defer s.Close()
+	watcher := newCompactor(s.gen) // is not running, so the test decides when it looks
+	fillBuffer(t, s)
+	if !watcher.yieldsToBurst() {
+		t.Error("does not yield after a full buffer")
+	}
+	commit1(t, s, s.Applied().Index+1, "a", "small")
+	if watcher.yieldsToBurst() {
+		t.Error("yields to a small commit")
+	}
+	for name, levels := range map[string][]badger.LevelInfo{
+		"many tables":  {{NumTables: maxWaitingTables}, {IsBaseLevel: true}},
+		"large tables": {{NumTables: 1, Size: disk.HeldScratch / 2}, {IsBaseLevel: true, Size: disk.HeldScratch / 2}},
+	} {
+		if canWait(levels) {
+			t.Errorf("a compaction of %s would wait", name)
+		}
+	}
+}
+
+func TestCompactionOfGarbageGivesUpWhenBusy(t *testing.T) {
+	s, err := Open(Options{Dir: t.TempDir(), MemTable: MinMemTable})
+	check(t, err)
+	defer s.Close()
+	for range 8 {
+		fillBuffer(t, s)
+	}
+	check(t, s.Flush())
+	quiet := s.gen.whileQuiet()
+	fillBuffer(t, s)
+	if err := s.compactGarbage(quiet); !errs.Is(err, errs.Unavailable) {
+		t.Errorf("the scrub after a burst: %v", err)
+	}
+	if err := s.gen.compactor.flatten(quiet); !errs.Is(err, errs.Unavailable) {
+		t.Errorf("the steps after a burst: %v", err)
+	}
+	check(t, s.CompactUntilBusy())
+	if !s.gen.hasLowerLevels() || s.garbage.Load() != 0 {
+		t.Errorf("%d bytes of garbage remain after the next attempt", s.garbage.Load())
 	}
 }

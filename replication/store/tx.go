@@ -86,6 +86,7 @@ func (t *Tx) Commit(index, term uint64) error {
 	next := g.buffer
 	replaced := next.add(index, writes)
 	if due {
+		g.fullBuffers.Add(1)
 		if next, err = s.writeBuffer(g, at, sum, t.meta); err != nil {
 			return err
 		}
