@@ -29,7 +29,7 @@ const (
 	// maxPause is the longest time between two light commits that follow each other closely.
 	maxPause = period / 2
 	// Heavy mounts have a window of queueRecords for lightMemory after a light commit.
-	queueRecords = maxFrameRecords
+	queueRecords = maxFrameRecords / 2
 	lightMemory  = calmPeriods * period
 
 	shareBurst = 10 * time.Millisecond
