@@ -70,6 +70,7 @@ func largeTree(base *trial) {
 	t.do(agentdrive("drive", "set", drive, "--history", "1d"))
 	t.do(agentdrive("drive", "fork", drive, first))
 	t.do(agentdrive("drive", "fork", drive, second))
+	t.do(t.cacheSmallFiles)
 	t.measure("cp -r into a fork", copyInto(first))
 	merge := t.measure("merge", agentdrive("drive", "merge", first))
 	merge.Value /= gitMerge.Value
@@ -119,6 +120,17 @@ func (t *treeTrial) load() float64 {
 	before, start := processorSeconds(t.servers), time.Now()
 	time.Sleep(2 * t.cfg.Duration)
 	return (processorSeconds(t.servers) - before) / time.Since(start).Seconds()
+}
+
+// cacheSmallFiles reads the local tree. A large tree leaves the page cache while git works, and a copy would then measure the local disk.
+func (t *treeTrial) cacheSmallFiles() error {
+	for i := range t.cfg.Files {
+		name, _ := smallFile(i)
+		if _, err := os.ReadFile(filepath.Join(t.sources.path(smallFilesTree), name)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // checkTree reads the first and the last file of the tree.
