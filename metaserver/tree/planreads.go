@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/inomap"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/internal/planner"
 	"agentdrive/metaserver/internal/record"
@@ -18,14 +19,15 @@ type planReads struct {
 	target layers.Point
 	ended  bool // the plan is decided. Its patch is built again in any case, so later reads do not count
 
-	everything bool                // the plan has listed the target's changes
-	inodes     map[meta.Ino]*inode // the value is nil, except for directories
+	everything bool // the plan has listed the target's changes
+	inodes     inomap.Map[bool]
+	dirs       map[meta.Ino]*inode // those of the inodes that are directories
 	listed     map[meta.Ino]bool   // directories
 	names      []uint64            // hashes of the names that were looked up
 }
 
 func newPlanReads(target layers.Point) *planReads {
-	return &planReads{target: target, inodes: map[meta.Ino]*inode{}, listed: map[meta.Ino]bool{}}
+	return &planReads{target: target, dirs: map[meta.Ino]*inode{}, listed: map[meta.Ino]bool{}}
 }
 
 // covers reports whether reads of a version must be noted. r may be nil.
@@ -40,7 +42,7 @@ func (r *planReads) holdAfter(written []string, now *version) bool {
 	for _, text := range written {
 		k := []byte(text)
 		ino := meta.Ino(keyInt(k, 1))
-		old, wasRead := r.inodes[ino]
+		old, wasRead := r.dirs[ino], r.inodes.Get(ino)
 		switch {
 		case r.everything || meta.LayerID(keyInt(k, 0)) != r.target.Layer:
 			return false
@@ -77,9 +79,9 @@ type notedVersion struct {
 func (v notedVersion) Inode(ino meta.Ino) (*record.Inode, error) {
 	n, err := v.version.Inode(ino)
 	if r := v.reads; !r.ended && (err == nil || errs.Is(err, errs.Stale)) {
-		r.inodes[ino] = nil
+		r.inodes.Set(ino, true)
 		if err == nil && n.IsDir() {
-			r.inodes[ino] = n
+			r.dirs[ino] = n
 		}
 	}
 	return n, err

@@ -171,7 +171,7 @@ func TestFrontEndsBuildNoRename(t *testing.T) {
 // nothing in them reads a clock, does I/O or runs beside the caller.
 var (
 	pureCores = []string{
-		"metaserver/core", "metaserver/tree", "metaserver/internal/layers", "metaserver/internal/planner", "metaserver/internal/record",
+		"metaserver/core", "metaserver/tree", "metaserver/internal/inomap", "metaserver/internal/layers", "metaserver/internal/planner", "metaserver/internal/record",
 		"metaserver/rules", "metaserver/locks", "fuseclient/core", "fuseclient/internal/extentmap", "replication/writelog",
 	}
 	impure = []string{"time", "sync", "os", "net", "math/rand", "crypto/rand", "io/ioutil", "log", "runtime", "syscall", "golang.org/x/sys", "context"}

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/inomap"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 )
@@ -161,12 +162,13 @@ type suspects struct {
 	// files has the changed inodes and the directories above them. Their names are looked up only
 	// when the walk needs them, which it does not inside a new directory.
 	files map[meta.Ino][]*File
-	seen  map[meta.Ino]bool // the numbers of all those files
+	seen  inomap.Map[bool] // the numbers of all those files
 }
 
 // findSuspects returns the changed entries, and the way from the root to each changed inode.
 func findSuspects(old, new side) *suspects {
-	s := &suspects{map[meta.Ino][]string{}, map[meta.Ino][]*File{}, map[meta.Ino]bool{meta.RootIno: true}}
+	s := &suspects{entries: map[meta.Ino][]string{}, files: map[meta.Ino][]*File{}}
+	s.seen.Set(meta.RootIno, true)
 	for _, o := range []*overlay{old.overlay, new.overlay} {
 		for dir, names := range o.names {
 			s.entries[dir] = slices.AppendSeq(s.entries[dir], maps.Keys(names))
@@ -185,10 +187,10 @@ func findSuspects(old, new side) *suspects {
 
 // climb adds a stored inode of the side new, and the directories above that inode.
 func (s *suspects) climb(new side, ino meta.Ino) {
-	if s.seen[ino] {
+	if s.seen.Get(ino) {
 		return
 	}
-	s.seen[ino] = true
+	s.seen.Set(ino, true)
 	if ino >= firstEarlier { // only an overlay can name it
 		return
 	}
@@ -215,7 +217,7 @@ func (s *suspects) namesIn(new side, dir meta.Ino) []string {
 			continue
 		}
 		new.eachEntry(dir, func(name string, ino meta.Ino) {
-			if s.seen[ino] {
+			if s.seen.Get(ino) {
 				names = append(names, name)
 			}
 		})

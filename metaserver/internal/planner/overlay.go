@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"agentdrive/metaserver/internal/inomap"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
@@ -40,12 +41,12 @@ type overlay struct {
 type numbering struct {
 	earlier []record.FileRef // by number, counted from firstEarlier
 	numbers map[record.FileRef]meta.Ino
-	empty   map[meta.Ino]bool  // directories whose stored entries are hidden
-	stored  map[meta.Ino]*File // those that were read so far, by number
+	empty   map[meta.Ino]bool // directories whose stored entries are hidden
+	stored  inomap.Map[*File] // those that were read so far, by number
 }
 
 func newOverlay() *overlay {
-	n := &numbering{numbers: map[record.FileRef]meta.Ino{}, empty: map[meta.Ino]bool{}, stored: map[meta.Ino]*File{}}
+	n := &numbering{numbers: map[record.FileRef]meta.Ino{}, empty: map[meta.Ino]bool{}}
 	return &overlay{n, map[meta.Ino]map[string]meta.Ino{}, map[meta.Ino]Place{}, map[meta.Ino]*File{}}
 }
 

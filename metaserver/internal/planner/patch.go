@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/inomap"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
@@ -49,6 +50,10 @@ type Inode struct {
 
 	Entries, Subdirs int   // how many a directory gains; negative for a loss
 	Touched          int64 // if not 0, the new mtime and ctime
+
+	// edited has a directory's entries in the patch, by name. A new directory has none, unless there
+	// are written files, because its names are given only once.
+	edited map[string]*Entry
 }
 
 // Result returns the file whose state the inode has after the patch.
@@ -78,6 +83,8 @@ func (l *Links) add(dir meta.Ino, delta int) {
 type Entry struct {
 	At       Place
 	Old, New *Inode
+
+	newPath string // the path under which New got the name
 }
 
 // NameEdit gives a name to an inode, or takes it away.
@@ -97,17 +104,12 @@ type touchedName struct {
 // ReplacedFiles returns our regular files that lose a path or get other content.
 // The leader refuses the merge if a program is using one of them.
 func (p *Patch) ReplacedFiles() (files []meta.ReplacedFile) {
-	listed, given := map[meta.Ino]bool{}, map[string]*Inode{}
-	for _, t := range p.touched {
-		if t.Given {
-			given[t.path] = t.Inode
-		}
-	}
+	listed := map[meta.Ino]bool{}
 	for _, t := range p.touched {
 		n := t.Inode
 		inPlace := n.Source != nil && !SameContent(n.Old, n.Source)
 		// The entry alone does not tell, because the path also changes if a directory above is renamed.
-		keepsName := given[t.path] == n && t.Entry != nil && t.New == n
+		keepsName := t.Entry != nil && t.New == n && t.newPath == t.path
 		if (inPlace || !keepsName) && !listed[n.Ino] {
 			files, listed[n.Ino] = append(files, meta.ReplacedFile{Ino: n.Ino, Path: meta.RawPath(t.path), InPlace: inPlace}), true
 		}
@@ -133,21 +135,18 @@ type patchBuilder struct {
 	budget  pathBudget
 	patch   *Patch
 
-	// entries finds the Entry of a place. It omits new directories, whose names are given only once, unless there are written files.
-	entries  map[Place]*Entry
-	byIno    map[meta.Ino]*Inode // those that ours has, by our number
-	bySource map[meta.Ino]*Inode // by their number
+	byIno    inomap.Map[*Inode] // those that ours has, by our number
+	bySource inomap.Map[*Inode] // by their number
 	// inPlace has, by their number, our inode of each file that theirs has changed in place.
 	// The two numbers differ if an earlier merge or rollback made our inode as a copy.
-	inPlace map[meta.Ino]*Inode
+	inPlace inomap.Map[*Inode]
 }
 
 // buildPatch is stage 4. It removes all names before it adds any, so that a renamed file finds its inode free.
 func buildPatch(in *input, c changes, d *decisions, firstIno meta.Ino, now int64) *Patch {
 	b := &patchBuilder{
 		in: in, decided: d, now: now, nextIno: firstIno, budget: d.budget,
-		patch: &Patch{Directories: d.directories}, entries: map[Place]*Entry{},
-		byIno: map[meta.Ino]*Inode{}, bySource: map[meta.Ino]*Inode{}, inPlace: map[meta.Ino]*Inode{},
+		patch: &Patch{Directories: d.directories},
 	}
 	for _, u := range d.directories {
 		b.edit(u.Ours).Source = u.Theirs
@@ -161,12 +160,12 @@ func buildPatch(in *input, c changes, d *decisions, firstIno meta.Ino, now int64
 			dir.Touched = now
 		}
 		if r.isInPlace() {
-			b.inPlace[r.theirs.Ino] = b.byIno[r.ours.Ino]
+			b.inPlace.Set(r.theirs.Ino, b.byIno.Get(r.ours.Ino))
 		}
 	}
 	for _, r := range d.replacements {
 		if r.theirs != nil {
-			b.add(b.byIno[r.dir.Ino], r.name, r.path, r.theirs)
+			b.add(b.byIno.Get(r.dir.Ino), r.name, r.path, r.theirs)
 		}
 	}
 	for _, w := range d.written {
@@ -174,7 +173,7 @@ func buildPatch(in *input, c changes, d *decisions, firstIno meta.Ino, now int64
 	}
 	if in.mergesContents() {
 		setTimes(b.patch.Inodes, d.taken, now)
-		outdateOutputs(in, c, d, b.bySource, now)
+		outdateOutputs(in, c, d, &b.bySource, now)
 	}
 	for _, n := range b.patch.Inodes {
 		n.SourceAt = in.theirs.ref(n.Source.number()).Point
@@ -184,7 +183,7 @@ func buildPatch(in *input, c changes, d *decisions, firstIno meta.Ino, now int64
 
 // edit returns the patch's Inode for one of our files, and adds it at the first call.
 func (b *patchBuilder) edit(ours *File) *Inode {
-	if n := b.byIno[ours.Ino]; n != nil {
+	if n := b.byIno.Get(ours.Ino); n != nil {
 		return n
 	}
 	if ours.IsDir() { // it may have gained or lost other entries since the decisions; see Plan.ForgetTarget
@@ -193,7 +192,8 @@ func (b *patchBuilder) edit(ours *File) *Inode {
 	links, err := b.in.ours.version.Parents(&ours.Inode)
 	b.in.store.fail(err)
 	n := &Inode{Ino: ours.Ino, Old: ours, Links: links}
-	b.patch.Inodes, b.byIno[n.Ino] = append(b.patch.Inodes, n), n
+	b.patch.Inodes = append(b.patch.Inodes, n)
+	b.byIno.Set(n.Ino, n)
 	return n
 }
 
@@ -206,14 +206,16 @@ func (b *patchBuilder) newInode() *Inode {
 
 // entry returns the patch's Entry for a name, and adds it at the first call. old is the inode that has the name, or nil.
 func (b *patchBuilder) entry(dir *Inode, name string, old *Inode) *Entry {
-	at, indexed := Place{dir.Ino, name}, dir.Old != nil || len(b.decided.written) > 0
-	if indexed && b.entries[at] != nil {
-		return b.entries[at]
+	if e := dir.edited[name]; e != nil {
+		return e
 	}
-	e := &Entry{At: at, Old: old}
+	e := &Entry{At: Place{dir.Ino, name}, Old: old}
 	b.patch.Entries = append(b.patch.Entries, e)
-	if indexed {
-		b.entries[at] = e
+	if dir.Old != nil || len(b.decided.written) > 0 {
+		if dir.edited == nil {
+			dir.edited = map[string]*Entry{}
+		}
+		dir.edited[name] = e
 	}
 	return e
 }
@@ -223,7 +225,7 @@ func (b *patchBuilder) relink(dir, n *Inode, name, path string, delta int) {
 	p, e := b.patch, NameEdit{Inode: n, Given: delta > 0}
 	if e.Given {
 		e.Entry = b.entry(dir, name, nil)
-		e.New = n
+		e.New, e.newPath = n, path
 	} else {
 		e.Entry = b.entry(dir, name, n)
 		e.New = nil
@@ -273,7 +275,7 @@ func (b *patchBuilder) add(dir *Inode, name, path string, theirs *File) {
 		return
 	}
 	n := b.inodeFor(theirs)
-	b.bySource[theirs.Ino] = n
+	b.bySource.Set(theirs.Ino, n)
 	if !b.decided.counterparts[theirs.Ino].oursWins {
 		n.Source = theirs
 	}
@@ -289,24 +291,24 @@ func (b *patchBuilder) add(dir *Inode, name, path string, theirs *File) {
 
 // inodeFor chooses the inode that stands for their file.
 func (b *patchBuilder) inodeFor(theirs *File) *Inode {
-	if n := b.bySource[theirs.Ino]; n != nil {
+	if n := b.bySource.Get(theirs.Ino); n != nil {
 		return n // an earlier name of the same file has chosen it
 	}
 	if c, ok := b.decided.counterparts[theirs.Ino]; ok {
 		return b.edit(c.ours)
 	}
 	// Ours has the file under the same number, and the patch has removed its names.
-	if n := b.byIno[theirs.Ino]; b.isFree(n) && sameFile(n.Old, theirs) && n.Old.Target == theirs.Target {
+	if n := b.byIno.Get(theirs.Ino); b.isFree(n) && sameFile(n.Old, theirs) && n.Old.Target == theirs.Target {
 		return n
 	}
 	// Ours has the file unchanged under other names, so the new name is another hard link to it.
 	stored := b.in.theirs.ref(theirs.Ino).Ino
-	if n := b.byIno[stored]; theirs.IsLinked() && !b.decided.matched[stored] && (n == nil || n.Source == nil) {
+	if n := b.byIno.Get(stored); theirs.IsLinked() && !b.decided.matched[stored] && (n == nil || n.Source == nil) {
 		if ours := b.in.ours.fileIfExists(stored); SameState(ours, theirs) && sameFile(ours, theirs) && ours.Nlink > 0 {
 			return b.edit(ours)
 		}
 	}
-	if n := b.inPlace[theirs.Ino]; b.isFree(n) {
+	if n := b.inPlace.Get(theirs.Ino); b.isFree(n) {
 		return n
 	}
 	return b.newInode()
@@ -344,7 +346,7 @@ func (b *patchBuilder) addWritten(w writtenFile) {
 
 // lookup returns the inode that a name has in the result so far, or nil.
 func (b *patchBuilder) lookup(dir *Inode, name string) *Inode {
-	if e := b.entries[Place{dir.Ino, name}]; e != nil {
+	if e := dir.edited[name]; e != nil {
 		return e.New
 	}
 	if f := b.in.ours.find(dir.Old, name); f != nil {

@@ -1,8 +1,6 @@
 package planner
 
 import (
-	"maps"
-
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
@@ -112,7 +110,7 @@ func (m Merge) Plan(family Family) (*Plan, error) {
 // They hold if only the sizes, link counts and times of directories differ from what Merge.Plan has read.
 func (p *Plan) ForgetTarget() {
 	for _, s := range []side{p.in.base, p.in.ours, p.in.theirs} { // the sides of an undo may have our files too
-		maps.DeleteFunc(s.overlay.stored, func(number meta.Ino, _ *File) bool { return s.ref(number).Point == p.in.ours.Point })
+		s.overlay.stored.ClearIf(func(number meta.Ino) bool { return s.ref(number).Point == p.in.ours.Point })
 	}
 	p.changes.ours = &ourChanges{in: p.in}
 }

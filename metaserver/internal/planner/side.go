@@ -68,12 +68,12 @@ func (s side) load(number meta.Ino) (*File, error) {
 	if f := s.overlay.files[number]; f != nil {
 		return f, nil
 	}
-	if f := s.overlay.stored[number]; f != nil {
+	if f := s.overlay.stored.Get(number); f != nil {
 		return f, nil
 	}
 	f, err := s.read(number)
 	if err == nil {
-		s.overlay.stored[number] = f
+		s.overlay.stored.Set(number, f)
 	}
 	return f, err
 }

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"agentdrive/metaserver/internal/buildoutput"
+	"agentdrive/metaserver/internal/inomap"
 	"agentdrive/metaserver/meta"
 )
 
@@ -57,7 +58,7 @@ const fewChanges = 256
 // that output was built, also before the first undone change.
 //
 // bySource has the inodes of the patch by their number.
-func outdateOutputs(in *input, c changes, d *decisions, bySource map[meta.Ino]*Inode, now int64) {
+func outdateOutputs(in *input, c changes, d *decisions, bySource *inomap.Map[*Inode], now int64) {
 	if d.replacements == nil {
 		return
 	}
@@ -72,7 +73,7 @@ func outdateOutputs(in *input, c changes, d *decisions, bySource map[meta.Ino]*I
 	}
 	var outputs []*Inode
 	consider := func(path string, f *File) {
-		if n := bySource[f.Ino]; f.IsRegular() && n != nil && n.Source != nil && finder.kindOf(path, in.theirs, f) == buildoutput.Output {
+		if n := bySource.Get(f.Ino); f.IsRegular() && n != nil && n.Source != nil && finder.kindOf(path, in.theirs, f) == buildoutput.Output {
 			outputs = append(outputs, n)
 		}
 	}
