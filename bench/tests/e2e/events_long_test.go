@@ -21,7 +21,10 @@ import (
 func TestEventsOnABadDay(t *testing.T) {
 	fit(t, "setpriv")
 	c := start(t, 3)
-	writer, watched := c.Mount("demo", "writer"), c.MountApart("demo", "watched")
+	writer := c.Mount("demo", "writer")
+	noError(t, os.MkdirAll(writer+"/unseen/deep", 0o755))
+	c.Do("sync", writer)
+	watched := c.MountApart("demo", "watched")
 	noError(t, os.Mkdir(writer+"/src", 0o755))
 	w, err := fsnotify.NewBufferedWatcher(4096)
 	noError(t, err)
@@ -42,12 +45,22 @@ func TestEventsOnABadDay(t *testing.T) {
 		await(t, fsnotify.Event{Name: name, Op: fsnotify.Write})
 	}
 
-	t.Run("events recall no lease", func(t *testing.T) {
-		recalls := func() float64 {
-			metrics, err := mountd.Registry(c.Data+"/mounts").Stats(t.Context(), writer)
-			noError(t, err)
-			return metrics[slices.IndexFunc(metrics, func(m mountd.Metric) bool { return m.Name == "agentdrive_client_recalls_total" })].Value
+	total := func(t *testing.T, dir, name string) (sum float64) {
+		metrics, err := mountd.Registry(c.Data+"/mounts").Stats(t.Context(), dir)
+		noError(t, err)
+		if !slices.ContainsFunc(metrics, func(m mountd.Metric) bool { return m.Name == name }) {
+			t.Fatal("no metric", name)
 		}
+		for _, m := range metrics {
+			if m.Name == name {
+				sum += m.Value
+			}
+		}
+		return sum
+	}
+
+	t.Run("events recall no lease", func(t *testing.T) {
+		recalls := func() float64 { return total(t, writer, "agentdrive_client_recalls_total") }
 		create(t, "first")
 		before := recalls()
 		for i := range 20 {
@@ -55,6 +68,17 @@ func TestEventsOnABadDay(t *testing.T) {
 		}
 		if after := recalls(); after != before {
 			t.Errorf("the writer's recalls have grown from %v to %v", before, after)
+		}
+	})
+	t.Run("a directory that the kernel has never seen costs no request", func(t *testing.T) {
+		const files = 500
+		before := total(t, watched, "agentdrive_fuse_requests_total")
+		for i := range files {
+			write(t, fmt.Sprint(writer, "/unseen/deep/", i), "new")
+		}
+		create(t, "after") // events keep their order
+		if requests := total(t, watched, "agentdrive_fuse_requests_total") - before; requests > files/5 {
+			t.Errorf("%v requests for %d unseen files and one watched file", requests, files)
 		}
 	})
 	for name, disturb := range map[string]func() (end func()){
