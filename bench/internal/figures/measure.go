@@ -17,7 +17,7 @@ import (
 )
 
 // commandLimit keeps a benchmark that hangs from holding up the remaining sections.
-const commandLimit = 15 * time.Minute
+const commandLimit = 30 * time.Minute
 
 // command is "agentdrive bench" or "go test -bench". Its arguments must not need quotes in a shell.
 type command struct {
