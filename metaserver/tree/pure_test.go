@@ -16,7 +16,7 @@ import (
 var allowed = []string{
 	"agentdrive/chunkserver/chunk", "agentdrive/internal/errs", "agentdrive/metaserver/internal/layers",
 	"agentdrive/internal/kv", "agentdrive/internal/wire", "agentdrive/metaserver/meta", "agentdrive/metaserver/rules",
-	"agentdrive/metaserver/internal/planner", "agentdrive/metaserver/internal/record", "github.com/tidwall/btree",
+	"agentdrive/metaserver/internal/inomap", "agentdrive/metaserver/internal/planner", "agentdrive/metaserver/internal/record", "github.com/tidwall/btree",
 	"bytes", "cmp", "encoding/binary", "fmt", "iter", "maps", "math", "path", "slices", "strings",
 }
 
