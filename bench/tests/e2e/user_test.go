@@ -48,8 +48,9 @@ mkdir a/locked; touch a/locked/gone; sync a/locked/gone; chmod 555 a/locked
 agentdrive drive fork demo fork
 agentdrive mount fork f
 chmod 755 f/locked; mkdir f/locked/new; rm f/locked/gone; chmod 555 f/locked
-python3 -c "$1" b/locked 'agentdrive drive merge fork' 40000004:new 4:gone
-agentdrive status | grep 'b/locked.*mount as root'
+: A warning may come only with the next search for watches, so the watch stays until then.
+python3 -c "$1" b/locked 'agentdrive drive merge fork && until agentdrive status | grep "b/locked.*mount as root"; do sleep 0.2; done' \
+	40000004:new 4:gone
 test "$(grep -r 'WARN.*b/locked.*mount as root' /tmp --include 'mount-*.log' --exclude-dir '[abcf]' | wc -l)" = 1
 chmod 444 a/src/page
 python3 -c "$1" b/src/page 'touch a/src/page; until agentdrive status | grep "b/src/page.* itself gets no"; do sleep 0.2; done'

@@ -271,9 +271,8 @@ func TestInotify(t *testing.T) {
 		check(t, unix.Mount("/dev/null", w.dir+"/src/a", "", unix.MS_BIND, ""))
 		defer func() { check(t, unix.Unmount(w.dir+"/src/a", 0)) }()
 		wantEvents(t, w.eventsOf(writer, "echo new >src/draft; mv src/draft src/a"), "src ATTRIB /")
-		if status := p.must(t, "status"); !strings.Contains(status, w.dir+`/src/a" raise only IN_ATTRIB`) {
-			t.Errorf("the status has no warning:\n%s", status)
-		}
+		// The mount warns once it has found the watch, which may take until its next scan of /proc.
+		p.awaitOutput(t, w.dir+`/src/a" raise only IN_ATTRIB`, "status")
 	})
 	t.Run("a directory that has moved on", func(t *testing.T) {
 		_, writer, w := setUp(t)

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"strings"
 	"testing"
 	"time"
 
@@ -81,12 +80,7 @@ func TestTmpfile(t *testing.T) {
 	check(t, err)
 	_, err = f.Write(data)
 	check(t, errors.Join(err, f.Sync(), f.Close(), os.Remove(a+"/f1")))
-	for deadline := time.Now().Add(time.Minute); !strings.Contains(p.must(t, "drive", "get", drive, "--json"),
-		`"files":3,`); time.Sleep(100 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("want only /, /sub and /sub/f0: %s", p.must(t, "drive", "get", drive, "--json"))
-		}
-	}
+	p.awaitOutput(t, `"files":3,`, "drive", "get", drive, "--json") // only /, /sub and /sub/f0
 }
 
 func TestCopyFileRange(t *testing.T) {

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 	"time"
@@ -119,6 +120,19 @@ func (p *program) must(t testing.TB, args ...string) string {
 		t.Fatal(err)
 	}
 	return out
+}
+
+// awaitOutput repeats a command until its output contains want.
+func (p *program) awaitOutput(t testing.TB, want string, args ...string) {
+	t.Helper()
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(250 * time.Millisecond) {
+		out := p.must(t, args...)
+		if strings.Contains(out, want) {
+			return
+		} else if time.Now().After(deadline) {
+			t.Fatalf("the output of %q lacks %q:\n%s", args, want, out)
+		}
+	}
 }
 
 func (p *program) status(t testing.TB) (s status) {
