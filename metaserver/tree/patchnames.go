@@ -108,8 +108,8 @@ func (p *patchNames) changes() (list []NameChange, _ error) {
 		c.Path = p.after(e.At)
 		list = append(list, c)
 	}
-	for _, d := range p.patch.Directories {
-		if !planner.SameAttributes(d.Ours, d.Theirs) {
+	for _, d := range p.patch.Attributes {
+		if !planner.SameAttributes(d.Ours, d.Theirs) { // a directory, because other files are listed only for their times
 			list = append(list, NameChange{Op: meta.AttrsSet, Path: p.dirAfter(d.Ours.Ino), Dir: true})
 		}
 	}

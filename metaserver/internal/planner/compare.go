@@ -175,13 +175,24 @@ func findSuspects(old, new side) *suspects {
 			s.climb(new, dir)
 		}
 	}
+	var changed []meta.Ino
+	var listed inomap.Map[bool]
 	new.store.fail(new.store.family.EachChange(old.Point, new.Point, func(ino meta.Ino, name string) error {
 		if name != "" {
 			s.entries[ino] = append(s.entries[ino], name)
 		}
-		s.climb(new, ino)
-		return new.store.err
+		if !listed.Get(ino) {
+			listed.Set(ino, true)
+			changed = append(changed, ino)
+		}
+		return nil
 	}))
+	// The changes come in the order in which they were made. In the order of their numbers, the store reads
+	// each range of inodes once, also if the tree is larger than its caches.
+	slices.Sort(changed)
+	for i := 0; i < len(changed) && !new.store.failed(); i++ {
+		s.climb(new, changed[i])
+	}
 	return s
 }
 

@@ -80,7 +80,7 @@ func (d *decider) mergeDirectory(c change) {
 	if modified {
 		d.out.updateDirectory(c.ours, c.new)
 	} else if d.in.rollback { // which also restores times, without counting them
-		d.out.directories = append(d.out.directories, DirectoryUpdate{c.ours, c.new})
+		d.out.attributes = append(d.out.attributes, AttributeUpdate{c.ours, c.new})
 	}
 	for _, child := range d.units.mergeUnits(c) {
 		d.mergeEntry(c.path+"/"+child.name, child, c.ours)
@@ -101,6 +101,8 @@ func (d *decider) mergePath(c change) {
 	case d.keepsCache(c):
 	case c.ours.isDir() && c.new.isDir():
 		d.mergeDirectory(c)
+	case d.in.rollback && differsOnlyInTimes(c.ours, c.new): // as each file does that an undo has brought back
+		d.out.attributes = append(d.out.attributes, AttributeUpdate{c.ours, c.new})
 	case d.mergeRemovedDirectory(c), d.stopsAtMarkers(c), d.mergeBothChanged(c):
 	case d.takesTheirs(c):
 		d.out.replace(d.in, c)

@@ -5,7 +5,7 @@ import "agentdrive/metaserver/meta"
 // decisions is the result of stage 3: what happens to each path of ours. Stage 4 works out the inodes.
 type decisions struct {
 	replacements []replacement
-	directories  []DirectoryUpdate
+	attributes   []AttributeUpdate
 	written      []writtenFile
 	// onlyChildren has the entries that are taken from some of their directories, by their number. The others are taken whole.
 	onlyChildren map[meta.Ino][]*pathDiff
@@ -48,8 +48,9 @@ func (r *replacement) isInPlace() bool {
 	return sameFile(r.base, r.theirs) && r.base.IsRegular() && SameState(r.ours, r.base)
 }
 
-// DirectoryUpdate gives our directory the attributes of their directory. Its entries are decided separately.
-type DirectoryUpdate struct{ Ours, Theirs *File }
+// AttributeUpdate gives our file the attributes of their file, and leaves its names alone. The entries of a
+// directory are decided separately.
+type AttributeUpdate struct{ Ours, Theirs *File }
 
 // writtenFile is a new file that neither side has, such as a merged packed-refs. It replaces
 // whatever file the other decisions leave at its path.
@@ -66,7 +67,7 @@ type takenName struct {
 
 func (out *decisions) updateDirectory(ours, theirs *File) {
 	out.summary.Modified++
-	out.directories = append(out.directories, DirectoryUpdate{ours, theirs})
+	out.attributes = append(out.attributes, AttributeUpdate{ours, theirs})
 }
 
 // replace gives the name to their file, or removes the name. It counts each path that changes below it.

@@ -97,6 +97,11 @@ func identical(a, b *File) bool {
 		(a.IsDir() || a.Nlink == b.Nlink && (a.Nlink == 1 || a.Ino == b.Ino)))
 }
 
+// differsOnlyInTimes reports whether a and b are versions of one file that has the same state, and no other name, in both.
+func differsOnlyInTimes(a, b *File) bool {
+	return sameFile(a, b) && SameState(a, b) && !a.IsLinked() && !b.IsLinked()
+}
+
 // kindOf names the change between two files that differ.
 func kindOf(old, new *File) meta.DiffKind {
 	switch {

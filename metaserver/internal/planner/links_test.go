@@ -1,11 +1,16 @@
 package planner_test
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"testing"
 
+	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
+	"agentdrive/metaserver/tree"
 )
 
 // Each case starts with a directory d and a file x with the text 0, which the parent P either
@@ -45,6 +50,51 @@ func TestMergeKeepsHardLinks(t *testing.T) {
 					}
 				}
 			})
+		}
+	}
+}
+
+// linkGroups describes each file by its text, its times and all its names.
+func linkGroups(files map[string]*storedFile) (groups []string) {
+	for _, path := range pathsOf(files) {
+		f := files[path]
+		names := slices.DeleteFunc(pathsOf(files), func(p string) bool { return files[p].Ino != f.Ino })
+		groups = append(groups, fmt.Sprint(names, f.data, " ", f.Mtime, f.Ctime))
+	}
+	return groups
+}
+
+// A restore can give a drive two inodes with one identity. Rollbacks must keep the two apart, whichever name each has by then.
+func TestRollbackKeepsCopiesApart(t *testing.T) {
+	for seed := range uint64(testsize.Of(30, 1000)) {
+		rng, w := rand.New(rand.NewPCG(seed, 0)), newHistoryWorld(t, "")
+		w.play("A put z 1")
+		w.index += 10
+		restore := meta.RevertCall{Selection: meta.Selection{Path: "/z"}, At: w.now()}
+		w.play("B mv z a")
+		w.revert(restore)
+
+		d, names := w.drives["P"], []string{"a", "b", "z"}
+		var snapshots [][]string
+		for step := range 30 {
+			w.do(&state.CreateSnapshot{Drive: 1, Name: fmt.Sprint("s", step)})
+			files := w.read(d)
+			snapshots = append(snapshots, linkGroups(files))
+			from, to := names[rng.IntN(3)], names[rng.IntN(3)]
+			switch f, kind := files["/"+from], rng.IntN(5); {
+			case f != nil && kind == 0:
+				w.move(d, "/"+from, "/"+to)
+			case f != nil && kind == 1:
+				w.try(d, &meta.Link{Ino: f.Ino, Parent: meta.RootIno, Name: to})
+			case f != nil && kind == 2:
+				w.remove(d, "/"+from)
+			default:
+				n := rng.IntN(len(snapshots))
+				w.runPatch(d, meta.Version{Drive: 1, Snapshot: fmt.Sprint("s", n)}, tree.MergeOptions{})
+				if got := linkGroups(w.read(d)); !slices.Equal(got, snapshots[n]) {
+					t.Fatalf("seed %d, step %d: the drive has %q, want %q", seed, step, got, snapshots[n])
+				}
+			}
 		}
 	}
 }

@@ -37,7 +37,7 @@ type overlay struct {
 }
 
 // numbering gives numbers to the files of other versions. The base and theirs of an undo share a
-// numbering, so that a number means the same file on both.
+// numbering, so that a number means the same file on both. So do the base and ours of a rollback.
 type numbering struct {
 	earlier []record.FileRef // by number, counted from firstEarlier
 	numbers map[record.FileRef]meta.Ino

@@ -29,10 +29,10 @@ import (
 
 // Patch is the result of stage 4: all that changes in ours.
 type Patch struct {
-	Inodes      []*Inode
-	Entries     []*Entry   // each once
-	Names       []NameEdit // all removals and additions of names, in order
-	Directories []DirectoryUpdate
+	Inodes     []*Inode
+	Entries    []*Entry   // each once
+	Names      []NameEdit // all removals and additions of names, in order
+	Attributes []AttributeUpdate
 
 	touched []touchedName
 }
@@ -146,9 +146,9 @@ type patchBuilder struct {
 func buildPatch(in *input, c changes, d *decisions, firstIno meta.Ino, now int64) *Patch {
 	b := &patchBuilder{
 		in: in, decided: d, now: now, nextIno: firstIno, budget: d.budget,
-		patch: &Patch{Directories: d.directories},
+		patch: &Patch{Attributes: d.attributes},
 	}
-	for _, u := range d.directories {
+	for _, u := range d.attributes {
 		b.edit(u.Ours).Source = u.Theirs
 	}
 	for _, r := range d.replacements {
@@ -302,9 +302,12 @@ func (b *patchBuilder) inodeFor(theirs *File) *Inode {
 		return n
 	}
 	// Ours has the file unchanged under other names, so the new name is another hard link to it.
+	// In a rollback, a file that keeps its only name has no other name in the snapshot either. That
+	// name then belongs to a copy of their file, such as a restore makes, and the two must stay apart.
 	stored := b.in.theirs.ref(theirs.Ino).Ino
 	if n := b.byIno.Get(stored); theirs.IsLinked() && !b.decided.matched[stored] && (n == nil || n.Source == nil) {
-		if ours := b.in.ours.fileIfExists(stored); SameState(ours, theirs) && sameFile(ours, theirs) && ours.Nlink > 0 {
+		ours := b.in.ours.fileIfExists(stored)
+		if SameState(ours, theirs) && sameFile(ours, theirs) && ours.Nlink > 0 && (ours.IsLinked() || !b.in.rollback) {
 			return b.edit(ours)
 		}
 	}

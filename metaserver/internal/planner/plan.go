@@ -102,6 +102,9 @@ func (m Merge) Plan(family Family) (*Plan, error) {
 		store: st, base: m.Base.side(st), ours: st.side(m.Ours), theirs: st.side(m.Theirs),
 		options: m.Options, ancestry: m.Base, rollback: m.Rollback,
 	}
+	if m.Rollback { // the base is ours, so each file is read and kept only once
+		in.base.overlay.numbering = in.ours.overlay.numbering
+	}
 	in.caches = newCacheFinder(in)
 	return planSides(in, newConflictLog(&in.options))
 }
