@@ -284,12 +284,12 @@ func undosInEffect(v kv.View, t *history.Timeline, s meta.Selection, prefix stri
 }
 
 // warnOfUndoneMerge returns the meta.MergeReply.Warning for a merge into a drive.
-func warnOfUndoneMerge(v kv.View, target meta.DriveID, via string) (string, error) {
+func warnOfUndoneMerge(v kv.View, target meta.DriveID, via string, merge tree.Merge) (string, error) {
 	t, err := history.Find(v, target)
 	if !t.IsOn() || via == "" {
 		return "", err
 	}
-	return t.WarnOfUndoneMerge(v, via)
+	return t.WarnOfUndoneMerge(v, via, merge)
 }
 
 // diffOfAuthor lists the changes that an undo with the same selection would take back.

@@ -216,6 +216,7 @@ func TestMergeSaysThatTheLastMergeWasUndone(t *testing.T) {
 		}
 		w.play("A put a 1; fork; F put f 2")
 		before := w.ids()
+		w.do(&CreateSnapshot{Drive: 1, Name: "unmerged"})
 		wantWarning(false)
 		w.play("B put f 3")
 		w.revert(by("B"))
@@ -224,6 +225,12 @@ func TestMergeSaysThatTheLastMergeWasUndone(t *testing.T) {
 		w.revert(call)
 		wantWarning(true)
 		w.revert(meta.RevertCall{Redo: true})
+		wantWarning(false)
+		w.wantListing("a=1 f=2")
+
+		w.revert(restoreTo("/", before[len(before)-1]))
+		wantWarning(true)
+		w.runPatch(w.drives["P"], meta.Version{Drive: 1, Snapshot: "unmerged"}, tree.MergeOptions{Via: "rollback/unmerged"})
 		wantWarning(false)
 		w.wantListing("a=1 f=2")
 	}

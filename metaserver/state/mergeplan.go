@@ -91,7 +91,7 @@ func (x *Merge) plan(v kv.View, o *tree.MergeOptions) (_ *tree.MergePlan, quota 
 		reversal, err = revertOf(v, o.Revert)
 		merge.Revert, quota = reversal.Revert, d.available(Reserved{})
 	} else if !x.IsRollback() {
-		reversal.Warning, err = warnOfUndoneMerge(v, x.Drive, o.Via)
+		reversal.Warning, err = warnOfUndoneMerge(v, x.Drive, o.Via, merge)
 	}
 	if err != nil {
 		return nil, quota, reply, err
@@ -129,7 +129,7 @@ func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.M
 		return meta.MergeReply{}, err
 	}
 	plan.Summary.Target = target.Name
-	plan.Summary.Warning, err = warnOfUndoneMerge(v, target.ID, o.Via)
+	plan.Summary.Warning, err = warnOfUndoneMerge(v, target.ID, o.Via, merge)
 	if !plan.Summary.Stopped(o.Prefer) && err == nil { // the real merge would go on, and could still exceed a quota
 		err = plan.Patch(tree.PatchOptions{Quota: target.available(Reserved{})}, nil)
 	}

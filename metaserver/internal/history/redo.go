@@ -83,7 +83,8 @@ func (t *Timeline) WithoutRedone(v kv.View, undos []tree.RevertStep) ([]tree.Rev
 
 // WarnOfUndoneMerge returns a warning if an undo or a restore has taken back changes of the last merge
 // with the name via. As in git, the next merge does not bring these changes again, because its base has them.
-func (t *Timeline) WarnOfUndoneMerge(v kv.View, via string) (string, error) {
+// next has the target and the source of that next merge.
+func (t *Timeline) WarnOfUndoneMerge(v kv.View, via string, next tree.Merge) (string, error) {
 	var merge *record
 	q, _ := t.newQuery(v, meta.Selection{By: via})
 	err := q.each(t.Last, func(_ uint64, records []*record) bool {
@@ -103,6 +104,9 @@ func (t *Timeline) WarnOfUndoneMerge(v kv.View, via string) (string, error) {
 		if takenBack || isUndo && !merge.isBy(by) {
 			continue
 		}
+		if forgotten, err := isRolledBack(v, next, s.before); forgotten || err != nil {
+			return "", err
+		}
 		overlaps := by == via
 		if !overlaps {
 			overlaps, err = t.haveCommonPath(v, merge, s.record)
@@ -114,6 +118,15 @@ func (t *Timeline) WarnOfUndoneMerge(v kv.View, via string) (string, error) {
 		}
 	}
 	return "", err
+}
+
+// isRolledBack reports whether the target has since returned to a state from before the last merge that it had at a pin.
+// The next merge then has an earlier base, and does bring that merge's changes again.
+func isRolledBack(v kv.View, next tree.Merge, pin layers.Pin) (bool, error) {
+	source := &layers.Layer{ID: next.Theirs.Layer}
+	then, thenErr := tree.Space{Layer: next.Ours.Layer, Pin: pin}.MergeBase(v, source)
+	now, err := next.Ours.MergeBase(v, source)
+	return now.Pin < then.Pin, cmp.Or(thenErr, err)
 }
 
 // haveCommonPath compares the merges to which two records belong. It reports false for merges that are too large for an undo.
