@@ -77,31 +77,59 @@ func (w *garbageWatch) due(now store.Stats) bool {
 	return w.quiet >= quietChecks && now.Replaced+now.Deleted*tombstoneCost >= max(minReplaced, now.Bytes/4)
 }
 
+// restFactor is how many times longer a replica rests than it has worked to free space.
+const restFactor = 4
+
+// compactionRest is the pause after a compaction.
+type compactionRest struct {
+	until    time.Time
+	replaced int64 // the part of store.Stats.Replaced that the compaction has failed to free
+}
+
+// isOver ends the pause early if space is low and much has been deleted since, because writers wait for that space.
+// For example, a disk fills up, and a compaction of five minutes frees nothing. The operator deletes a large drive
+// meanwhile. The next compaction then starts at once, and not twenty minutes later.
+func (r compactionRest) isOver(now time.Time, stats store.Stats, low bool) bool {
+	return !now.Before(r.until) || low && stats.Replaced-r.replaced > stats.Bytes/4
+}
+
 // reclaimSpace compacts the state and cuts the log while space is low, and after
 // large deletions. It also bounds the size of the log.
 func (g *Group) reclaimSpace() {
 	var garbage garbageWatch
-	for rest := time.Duration(0); g.sleep(time.Second + rest); {
+	var rest compactionRest
+	for pause := time.Duration(0); g.sleep(time.Second + pause); {
 		// The extra second lets a program that is filling the disk fast finish first.
 		low := g.cfg.Reserve.Low() && g.sleep(time.Second)
-		begun := time.Now()
 		stats, err := g.state.Stats()
-		if (low || err == nil && garbage.due(stats)) && !g.cfg.Reserve.Full() {
-			compact := g.state.CompactUntilBusy
-			if low {
-				compact = g.state.Compact
-			}
-			if err := compact(); err == nil || errs.Is(err, errs.NoSpace) {
-				g.cutLog()
-			} else if !errs.Is(err, errs.Unavailable) {
-				g.failed(err)
-			}
+		if (low || err == nil && garbage.due(stats)) && !g.cfg.Reserve.Full() && rest.isOver(time.Now(), stats, low) {
+			rest = g.compact(stats, low)
 		}
+		begun := time.Now()
 		if err := errors.Join(boundReplay(g.state, stats, g.cfg.Reserve), g.boundLog()); err != nil && g.ctx.Err() == nil {
 			g.cfg.Log.Warn("cannot bound the size of the log", "err", err)
 		}
-		rest = 4 * time.Since(begun)
+		pause = restFactor * time.Since(begun)
 	}
+}
+
+// compact compacts the state and cuts the log. Unless space is low, it gives way to a burst of commits.
+func (g *Group) compact(before store.Stats, low bool) (rest compactionRest) {
+	begun, compact := time.Now(), g.state.CompactUntilBusy
+	if low {
+		compact = g.state.Compact
+	}
+	err := compact()
+	if err == nil || errs.Is(err, errs.NoSpace) {
+		g.cutLog()
+	} else if !errs.Is(err, errs.Unavailable) {
+		g.failed(err)
+	}
+	if err != nil {
+		rest.replaced = before.Replaced
+	}
+	rest.until = time.Now().Add(restFactor * time.Since(begun))
+	return rest
 }
 
 // cutLog drops the entries that are kept for lagging followers only.
