@@ -3,12 +3,16 @@
 package mountd
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -132,34 +136,54 @@ func (r Registry) StopAll(ctx context.Context, mode Mode) (map[string]Outcome, e
 	if err != nil {
 		return done, err
 	}
+	byDepth := map[int]map[string]Record{} // and then by key
 	for _, key := range keys {
-		rec, rerr := r.load(key)
-		if rerr != nil {
-			if !errs.Is(rerr, errs.NotExist) && err == nil {
-				err = rerr
+		rec, loadErr := r.load(key)
+		if loadErr != nil {
+			if !errs.Is(loadErr, errs.NotExist) {
+				err = cmp.Or(err, loadErr)
 			}
 			continue
 		}
-		var out Outcome
-		var uerr error
-		if live, lerr := r.aliveFor(ctx, key, mode); lerr != nil {
-			uerr = lerr
-		} else if live {
-			out, uerr = r.tell(ctx, key, mode)
-		} else if rec.Detached {
-			uerr = r.remove(key)
-		} else {
-			out, uerr = r.Umount(ctx, rec.Dir, mode)
+		depth := strings.Count(rec.Dir, "/")
+		if byDepth[depth] == nil {
+			byDepth[depth] = map[string]Record{}
 		}
-		if uerr != nil && !errs.Is(uerr, errs.NotExist) {
-			if err == nil {
-				err = uerr
-			}
-			continue
+		byDepth[depth][key] = rec
+	}
+	// A mount that another namespace still holds takes seconds to stop, so mounts stop side by side.
+	// Deeper ones come first, because they may be inside the others.
+	var mu sync.Mutex // guards done and err
+	for _, depth := range slices.Backward(slices.Sorted(maps.Keys(byDepth))) {
+		var stopping sync.WaitGroup
+		for key, rec := range byDepth[depth] {
+			stopping.Go(func() {
+				out, stopErr := r.stop(ctx, key, rec, mode)
+				mu.Lock()
+				defer mu.Unlock()
+				if stopErr == nil || errs.Is(stopErr, errs.NotExist) {
+					done[rec.Dir] = out
+				} else {
+					err = cmp.Or(err, stopErr)
+				}
+			})
 		}
-		done[rec.Dir] = out
+		stopping.Wait()
 	}
 	return done, err
+}
+
+// stop ends one mount, whose daemon may be dead.
+func (r Registry) stop(ctx context.Context, key string, rec Record, mode Mode) (Outcome, error) {
+	switch live, err := r.aliveFor(ctx, key, mode); {
+	case err != nil:
+		return Outcome{}, err
+	case live:
+		return r.tell(ctx, key, mode)
+	case rec.Detached:
+		return Outcome{}, r.remove(key)
+	}
+	return r.Umount(ctx, rec.Dir, mode)
 }
 
 // settleTime is how long the kernel may hold on to a mount that no process uses: the
