@@ -16,6 +16,7 @@ import (
 	"golang.org/x/term"
 
 	"agentdrive/cmd/internal/cli"
+	_ "agentdrive/cmd/internal/startgc" // for its effect on the garbage collector
 	"agentdrive/internal/obs"
 )
 

@@ -36,7 +36,7 @@ func (a *App) parse(args []string) (*Command, *Input, error) {
 	root.SetOut(a.Stdout)
 	root.SetErr(a.Stderr)
 	root.InitDefaultCompletionCmd() // after SetOut: it keeps the writer
-	setUpGroups(root)
+	inv.setUpGroups(root)
 	if len(args) == 0 && !a.json {
 		fmt.Fprint(a.Stderr, root.UsageString())
 	}
@@ -82,7 +82,7 @@ func (inv *invocation) root() *cobra.Command {
 // needs reports whether cmd needs its flags and its help text. Building those of all
 // commands would take a quarter of a short run.
 func (inv *invocation) needs(cmd *cobra.Command) bool {
-	return inv.words == nil || slices.Contains(inv.words, cmd.Name())
+	return inv.words == nil || slices.Contains(inv.words, cmd.Name()) || slices.ContainsFunc(inv.words, cmd.HasAlias)
 }
 
 // addCommand adds leaf at a path of names, and returns the child of parent on it.
@@ -126,11 +126,11 @@ func (inv *invocation) addHelp(root *cobra.Command) {
 // isGroup reports whether cmd only groups others. `backup` also takes an argument of its own.
 func isGroup(cmd *cobra.Command) bool { return cmd.HasSubCommands() && cmd.Use == cmd.Name() }
 
-func setUpGroups(parent *cobra.Command) {
+func (inv *invocation) setUpGroups(parent *cobra.Command) {
 	for _, cmd := range parent.Commands() {
-		if isGroup(cmd) {
+		if isGroup(cmd) && inv.needs(cmd) {
 			requireSubcommand(cmd)
-			setUpGroups(cmd)
+			inv.setUpGroups(cmd)
 		}
 	}
 }
