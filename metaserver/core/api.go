@@ -249,8 +249,8 @@ type ResolveNames struct {
 	Names []state.NameKey
 }
 
-// FindOrphans lists unresolved orphans at the applied state. Answer:
-// OrphansFound.
+// FindOrphans lists unresolved orphans at the applied state. It may stop at
+// MaxFoundOrphans for each drive. Answer: OrphansFound.
 type FindOrphans struct{}
 
 // Submitted answers Submit.

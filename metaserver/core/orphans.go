@@ -20,11 +20,15 @@ import (
 // its pins. Proposals count because a scan can find a new file before its creator has the pin.
 //
 // Every read waits for the entries that were committed before it. So the work on orphans is
-// proposed in small steps, one at a time and between reads, unless it is overdue.
+// proposed in small steps, one at a time and between reads. Overdue work takes larger steps and
+// does not wait for reads, but it still waits for its last step. For example, the undo of a merge leaves
+// 200,000 orphans at once. If all were proposed, every commit of the group would wait until they are deleted.
 
 const (
-	orphansPerStep  = 128
-	maxResolveBatch = 512 // orphans in one ResolveOrphans when the work is overdue
+	orphansPerStep        = 128
+	orphansPerOverdueStep = 512
+	// MaxFoundOrphans is how many orphans of one drive an answer to FindOrphans needs to list. Another scan finds the rest.
+	MaxFoundOrphans = 8 * orphansPerOverdueStep
 )
 
 // inodeKey identifies an inode within the group.
@@ -47,12 +51,13 @@ type orphanTracker struct {
 
 	scanNeeded   bool // an operation may have made an orphan
 	scanInFlight bool
+	scanWasFull  bool               // the last scan may have left orphans out
 	linked       []inodeKey         // got a name while the scan was in flight
 	unresolved   []unresolvedOrphan // in order of discovery
 	discovered   map[inodeKey]bool  // unresolved, or being resolved
 
 	unpins      []state.UnpinOrphans // not proposed yet
-	inFlight    int                  // ResolveOrphans and UnpinOrphans that have not been applied
+	inFlight    int                  // orphans in the ResolveOrphans and UnpinOrphans that have not been applied
 	deadline    Time                 // for unresolved and unpins; 0 if both are empty
 	pausedUntil Time
 
@@ -80,7 +85,7 @@ func (t *orphanTracker) inherit(orphans []Orphan) {
 }
 
 func (t *orphanTracker) onFound(orphans []Orphan) {
-	t.scanInFlight = false
+	t.scanInFlight, t.scanWasFull = false, len(orphans) >= MaxFoundOrphans
 	for _, o := range orphans {
 		key := inodeKey{o.Drive, o.Ino}
 		if o.Name == "" && slices.Contains(t.linked, key) {
@@ -135,15 +140,16 @@ func (t *orphanTracker) advance() {
 	}
 	overdue := t.now >= t.deadline
 	switch {
-	case overdue:
-		t.proposeUnpins(math.MaxInt)
-		t.proposeResolves(maxResolveBatch)
+	case overdue && t.inFlight < orphansPerOverdueStep:
+		t.proposeUnpins(orphansPerOverdueStep)
+		t.proposeResolves(orphansPerOverdueStep)
 	case t.inFlight == 0 && t.pauseEnd() == 0:
 		t.proposeResolves(orphansPerStep - t.proposeUnpins(orphansPerStep))
 	}
 	done := len(t.unresolved) == 0 && len(t.unpins) == 0
 	if done {
 		t.deadline = 0
+		t.scanNeeded, t.scanWasFull = t.scanNeeded || t.scanWasFull, false
 	}
 	if t.scanNeeded && !t.scanInFlight && (done || overdue) {
 		t.scanNeeded, t.scanInFlight = false, true
@@ -151,18 +157,14 @@ func (t *orphanTracker) advance() {
 	}
 }
 
-func (t *orphanTracker) propose(op state.Internal) {
-	t.inFlight++
-	t.proposals.addInternal(op)
-}
-
 // proposeUnpins proposes up to limit of the queued unpins, and returns their number.
 func (t *orphanTracker) proposeUnpins(limit int) (proposed int) {
 	for len(t.unpins) > 0 && proposed < limit {
 		next := &t.unpins[0]
 		n := min(len(next.Inos), limit-proposed)
-		t.propose(&state.UnpinOrphans{Session: next.Session, Inos: next.Inos[:n:n]})
+		t.proposals.addInternal(&state.UnpinOrphans{Session: next.Session, Inos: next.Inos[:n:n]})
 		proposed += n
+		t.inFlight += n
 		next.Inos = next.Inos[n:]
 		if len(next.Inos) == 0 {
 			t.unpins = t.unpins[1:]
@@ -192,9 +194,10 @@ func (t *orphanTracker) proposeResolves(limit int) {
 		if batch == nil {
 			batch = &state.ResolveOrphans{Drive: o.drive}
 			batches[o.drive] = batch
-			t.propose(batch) // it is not proposed before the end of the step
+			t.proposals.addInternal(batch) // it is not proposed before the end of the step
 		}
 		batch.Orphans = append(batch.Orphans, state.OrphanPins{Ino: o.ino, Pins: t.pinningSessions(o.inodeKey)})
+		t.inFlight++
 	}
 	t.unresolved = later
 }
@@ -223,7 +226,7 @@ func (t *orphanTracker) pinningSessions(key inodeKey) (ids []meta.SessionID) {
 // orphansResolved records the pins that are now in the state, and removes those that were
 // released while the entry was in flight.
 func (t *orphanTracker) orphansResolved(op *state.ResolveOrphans) {
-	t.inFlight--
+	t.inFlight -= len(op.Orphans)
 	for _, o := range op.Orphans {
 		key := inodeKey{op.Drive, o.Ino}
 		delete(t.discovered, key)
@@ -248,7 +251,7 @@ func (t *orphanTracker) orphansResolved(op *state.ResolveOrphans) {
 
 // resolveFailed lets the next scan find the orphans again.
 func (t *orphanTracker) resolveFailed(op *state.ResolveOrphans) {
-	t.inFlight--
+	t.inFlight -= len(op.Orphans)
 	for _, o := range op.Orphans {
 		delete(t.discovered, inodeKey{op.Drive, o.Ino})
 	}
@@ -285,7 +288,7 @@ func (t *orphanTracker) queueUnpin(id meta.SessionID, inos []meta.Ino) {
 	}
 }
 
-func (t *orphanTracker) unpinApplied() { t.inFlight-- }
+func (t *orphanTracker) unpinApplied(op *state.UnpinOrphans) { t.inFlight -= len(op.Inos) }
 
 // flushUnpins proposes all queued unpins, and reports whether any for the drive has not been
 // applied yet.

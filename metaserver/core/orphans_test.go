@@ -74,6 +74,29 @@ func TestOverdueOrphansAreDeletedAtOnce(t *testing.T) {
 	sc.wantOrphanWork(0, 2*orphansPerStep)
 }
 
+// Other commits would wait behind all orphans that are proposed.
+func TestManyOverdueOrphansDoNotFloodTheLog(t *testing.T) {
+	sc := newScript(t)
+	sc.lead(BecameLeader{})
+	var found OrphansFound
+	for i := range meta.Ino(MaxFoundOrphans) {
+		found.Orphans = append(found.Orphans, Orphan{Drive: 1, Ino: 10 + i, Dir: 1, Name: "x"})
+	}
+	sc.s.orphans.expedite()
+	sc.step(found)
+	for left := MaxFoundOrphans; left > 0; left -= orphansPerOverdueStep {
+		sc.wantOrphanWork(0, orphansPerOverdueStep)
+		proposed := slices.Clone(sc.last)
+		if scans := slices.Contains(proposed, Effect(FindOrphans{})); scans != (left == orphansPerOverdueStep) {
+			t.Fatalf("with %d orphans left, the scan for further ones is %v", left, scans)
+		}
+		sc.step(Tick{})
+		sc.wantOrphanWork(0, 0)
+		sc.last = proposed
+		sc.apply()
+	}
+}
+
 func TestUnnamedFilesAreResolvedAtOnce(t *testing.T) {
 	withOrphans(t, "").wantOrphanWork(0, 3*orphansPerStep)
 }

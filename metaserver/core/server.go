@@ -491,7 +491,7 @@ func (s *Server) internalApplied(p *proposal, o meta.Outcome) {
 		s.orphans.orphansResolved(op)
 	case *state.UnpinOrphans:
 		s.collector.schedule()
-		s.orphans.unpinApplied()
+		s.orphans.unpinApplied(op)
 	}
 	if p.submit != 0 {
 		s.barriers.proposalEnded(p.item.Internal)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"math"
 	"sync"
 
 	"agentdrive/internal/errs"
@@ -244,7 +245,7 @@ func takeOver(h *host, op *state.AdvanceMove) error {
 		drives, sessions, in, err := state.Parked(v)
 		ev.Sessions = sessions
 		if err == nil {
-			ev.Orphans, err = orphansIn(drives, func(d *state.DriveState) ([]tree.Orphan, error) { return orphansOf(in, d.Space(), true) })
+			ev.Orphans, err = orphansIn(drives, func(d *state.DriveState) ([]tree.Orphan, error) { return orphansOf(in, d.Space(), true, math.MaxInt) })
 		}
 		return err
 	})

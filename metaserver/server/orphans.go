@@ -37,12 +37,12 @@ func (f *orphanFinder) unresolvedIn(v kv.View, next uint64, d *state.DriveState)
 	oldest, begun := f.oldest[d.Layer]
 	f.mu.Unlock()
 	if begun {
-		all, err = unresolvedSince(v, d.Space(), oldest)
+		all, err = d.Space().Unresolved(v, tree.Orphan{Since: oldest}, core.MaxFoundOrphans)
 	} else {
-		all, err = orphansOf(v, d.Space(), false)
+		all, err = orphansOf(v, d.Space(), false, core.MaxFoundOrphans)
 	}
-	if err != nil {
-		return nil, err
+	if err != nil || !begun && len(all) >= core.MaxFoundOrphans { // by inode number, so the oldest may be missing
+		return all, err
 	}
 	for _, o := range all {
 		next = min(next, o.Since)
@@ -53,26 +53,8 @@ func (f *orphanFinder) unresolvedIn(v kv.View, next uint64, d *state.DriveState)
 	return all, nil
 }
 
-// unresolvedSince reads the unresolved orphans that have been such since an index
-// or a later one.
-func unresolvedSince(v kv.View, s tree.Space, index uint64) ([]tree.Orphan, error) {
-	var all []tree.Orphan
-	after := tree.Orphan{Since: index}
-	for {
-		page, err := s.Unresolved(v, after, orphanPage)
-		if err != nil {
-			return nil, err
-		}
-		all = append(all, page...)
-		if len(page) < orphanPage {
-			return all, nil
-		}
-		after = page[len(page)-1]
-	}
-}
-
-// orphansOf reads the orphans whose pins are known, or the others.
-func orphansOf(v kv.View, s tree.Space, resolved bool) ([]tree.Orphan, error) {
+// orphansOf reads the orphans whose pins are known, or the others. It stops after the page that brings it to enough.
+func orphansOf(v kv.View, s tree.Space, resolved bool, enough int) ([]tree.Orphan, error) {
 	var all []tree.Orphan
 	for after := meta.Ino(0); ; {
 		page, err := s.Orphans(v, after, orphanPage)
@@ -85,7 +67,7 @@ func orphansOf(v kv.View, s tree.Space, resolved bool) ([]tree.Orphan, error) {
 				all = append(all, o)
 			}
 		}
-		if len(page) < orphanPage {
+		if len(page) < orphanPage || len(all) >= enough {
 			return all, nil
 		}
 	}

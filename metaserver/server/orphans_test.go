@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -31,5 +32,26 @@ func TestOrphansAreFoundUntilResolved(t *testing.T) {
 		g.commit(&state.ResolveOrphans{Drive: memDrive, Orphans: []state.OrphanPins{{Ino: want[0]}}})
 		want = want[1:]
 		check()
+	}
+}
+
+func TestManyOrphansAreFoundInParts(t *testing.T) {
+	g := newMemGroup(t)
+	finder := &orphanFinder{group: g, oldest: map[meta.LayerID]uint64{}}
+	for _, search := range []string{"first", "later"} {
+		for range core.MaxFoundOrphans + 1 {
+			g.file("f")
+			g.do(&meta.Unlink{Parent: meta.RootIno, Name: "f"})
+		}
+		for _, want := range []int{core.MaxFoundOrphans, 1, 0} {
+			resolve := &state.ResolveOrphans{Drive: memDrive}
+			for _, o := range must(finder.unresolved()) {
+				resolve.Orphans = append(resolve.Orphans, state.OrphanPins{Ino: o.Ino})
+			}
+			if len(resolve.Orphans) != want {
+				t.Fatalf("a %s search found %d orphans, want %d", search, len(resolve.Orphans), want)
+			}
+			g.commit(resolve)
+		}
 	}
 }

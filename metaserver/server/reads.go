@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"fmt"
+	"math"
 	"sync/atomic"
 
 	"agentdrive/internal/kv"
@@ -119,7 +120,7 @@ func (r *coreReader) becameLeader(term uint64) (core.BecameLeader, error) {
 	copy(ev.ProofKey[:], r.guard.key.LastingCode("lease proofs", fmt.Append(nil, r.guard.id)))
 	err := r.view(func(v kv.View) (err error) {
 		if ev.Sessions, err = state.Sessions(v); err == nil {
-			ev.Orphans, err = listOrphans(v, func(d *state.DriveState) ([]tree.Orphan, error) { return orphansOf(v, d.Space(), true) })
+			ev.Orphans, err = listOrphans(v, func(d *state.DriveState) ([]tree.Orphan, error) { return orphansOf(v, d.Space(), true, math.MaxInt) })
 		}
 		if err == nil {
 			ev.Merges, err = state.Merges(v)
