@@ -275,6 +275,15 @@ func (x *AdvanceMerge) apply(machine *Machine, tx kv.Tx, st tree.Stamp) (meta.Re
 // pageOverhead is the work for a page without records, in bytes of records.
 const pageOverhead = 1 << 10
 
+// patchWork is the work of applying a record, in bytes. The history's records list a change in
+// about 30 bytes, but each change costs as much as another record of four times that size.
+func patchWork(key, val []byte) int {
+	if bytes.Equal(key, keyPatchHistory()) {
+		return 4 * len(val)
+	}
+	return len(key) + len(val)
+}
+
 // advance applies or discards one page, and returns a measure of the work in bytes of records.
 func (x *Merge) advance(m *Machine, tx kv.Tx, st tree.Stamp) (size int, _ error) {
 	var page StagePatch
@@ -285,7 +294,7 @@ func (x *Merge) advance(m *Machine, tx kv.Tx, st tree.Stamp) (size int, _ error)
 	}
 	size = pageOverhead + len(page.Records)*patchPageBytes/patchPageRecords
 	for k, val := range page.all {
-		size += len(k) + len(val)
+		size += patchWork(k, val)
 	}
 	if x.Committed {
 		err = x.applyPage(m, tx, st, &d, &page)

@@ -42,7 +42,7 @@ func (x *Merge) StageIf(
 	page, size := &StagePatch{Drive: x.Drive, ID: x.ID}, 0
 	emit := func(key, val []byte) error {
 		page.Records = append(page.Records, Pair{key, val})
-		size += len(key) + len(val)
+		size += patchWork(key, val)
 		if size < patchPageBytes && len(page.Records) < patchPageRecords {
 			return nil
 		}
