@@ -167,6 +167,8 @@ func listenError(addr string, err error) error {
 	switch {
 	case errors.Is(err, unix.EADDRINUSE):
 		return busyError(addr, err)
+	case errors.Is(err, unix.EADDRNOTAVAIL):
+		return errs.E("rpc.listen", kind, "cannot listen on "+addr, err).WithHint("use an address of this host; `ip address` lists them")
 	case errors.Is(err, fs.ErrPermission):
 		kind = errs.Access
 	case errors.Is(err, fs.ErrNotExist):

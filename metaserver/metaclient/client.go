@@ -366,7 +366,7 @@ func (c *Client) Any(ctx context.Context, method string, call, reply any) error 
 		return err
 	}
 	return errs.E("metaclient.call", errs.Unavailable, "no metadata server answers", errors.Join(all...)).
-		WithHint("is the cluster running? start it with: agentdrive up")
+		WithHint("check that the servers are running and can be reached; start a local cluster with: agentdrive up")
 }
 
 // Map fetches the cluster map and learns the metadata servers' addresses.

@@ -276,7 +276,12 @@ func TestDaemonKills(t *testing.T) {
 		volumePauses = append(volumePauses, time.Since(began))
 		must(t, volume.dir, "dd", "if=/dev/zero", "of=synced", "count=1", "conv=fsync")
 		if round%10 == 5 {
-			c.Do("reload")
+			if r := c.Run("reload", "--data", t.TempDir()); !strings.Contains(r.Stderr, c.Root) || !strings.Contains(r.Stderr, "was not reloaded") {
+				t.Errorf("no warning of the mounts of another data directory: %v", r)
+			}
+			if r := c.Run("reload"); r.Code != 0 || strings.Contains(r.Stderr, "warning: "+c.Root) {
+				t.Fatal(r)
+			}
 			for i, pid := range pids {
 				pids[i] = daemonOf(c, locks[i], pid)
 			}

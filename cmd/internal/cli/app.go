@@ -61,6 +61,7 @@ func (a *App) run(ctx context.Context, args []string) error {
 		return err
 	}
 	a.json = in.json
+	a.warnOfTwoClusters(in)
 	if c.Daemon {
 		if stop, err := obs.ServeProfiles(); err != nil {
 			a.note("agentdrive: warning: profiling is unavailable: %v", err)
@@ -149,6 +150,17 @@ func servers(in *Input) ([]string, error) {
 		return nil, err
 	}
 	return c.Metaservers(), nil
+}
+
+// warnOfTwoClusters warns if --data names a local cluster, but the environment sends the command to other servers.
+func (a *App) warnOfTwoClusters(in *Input) {
+	if !in.dataGiven || in.servers == nil || in.serversGiven {
+		return
+	}
+	local, err := cluster.Load(cluster.Dir(in.data))
+	if err == nil && !slices.ContainsFunc(local.Metaservers(), func(address string) bool { return slices.Contains(in.servers, address) }) {
+		a.note("agentdrive: warning: using the servers in %s; unset that variable to use the cluster in %s", in.serversFlag().Env(), in.data)
+	}
 }
 
 // clusterKey is that of --key, or of the local cluster; nil for a remote one

@@ -185,6 +185,10 @@ func TestUpDetachedThenDown(t *testing.T) {
 	if r.out != "ready\n" || !strings.Contains(r.err, "already running") {
 		t.Fatal("second up:", r)
 	}
+	r = runApp(withMemory(&memory{}), []string{"AGENTDRIVE_SERVERS=localhost:1"}, "drive", "list", "--data", data)
+	if !strings.Contains(r.err, "using the servers in AGENTDRIVE_SERVERS") {
+		t.Error("no warning that --data does not select the cluster:", r)
+	}
 	if r := program(t, "up", "--detach", "--nodes", "5", "--data", data, "--json"); r.code != ExitRefused || !strings.Contains(r.err, "refused") {
 		t.Fatal("other number of nodes:", r)
 	}

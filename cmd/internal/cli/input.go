@@ -19,7 +19,7 @@ type Input struct {
 	parentFD  int
 	json      bool
 
-	serversGiven, proxyGiven, timeoutGiven bool
+	dataGiven, serversGiven, proxyGiven, timeoutGiven bool
 
 	daemonAccount string // mountd.Config.Owner of a mount's daemon, which uses its account even though it has --data
 
@@ -39,7 +39,7 @@ func (in *Input) jsonFlag() Flag {
 
 func (in *Input) dataFlag() Flag {
 	return Flag{
-		Name: "data", To: stringVar(&in.data), Value: "DIR", Default: defaultData,
+		Name: "data", To: stringVar(&in.data), Given: &in.dataGiven, Value: "DIR", Default: defaultData,
 		Help: "data directory of the local cluster and mounts",
 	}
 }

@@ -34,6 +34,9 @@ func runLocks(ctx context.Context, a *App, in *Input) error {
 		}
 		path = in.Args[1]
 	}
+	if strings.HasPrefix(drive, "/") {
+		return usage("%q is a path, and not the name of a drive", drive).WithHint("use DRIVE PATH, with the path from the root of the drive")
+	}
 	target := session.Target{Config: mountd.Config{Drive: drive, Path: "/"}}
 	if err := refuseHidden(target.Drive); err != nil {
 		return err

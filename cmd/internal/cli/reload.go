@@ -7,10 +7,13 @@ import (
 	"errors"
 	"log/slog"
 	"os"
+	"slices"
+	"strings"
 
 	"agentdrive/cmd/internal/roles"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 )
@@ -87,5 +90,29 @@ func runReload(ctx context.Context, a *App, in *Input) error {
 		}
 	}
 	reload("the drives in sandboxes", func(ctx context.Context) (bool, error) { return roles.Mounter(d, nil).Restart(ctx, program) })
-	return errors.Join(a.result(map[string][]string{"reloaded": reloaded}, "daemons reloaded: %d", len(reloaded)), failed)
+	table, err := procfs.Mounts()
+	others := otherMounts(table, string(d), mounts)
+	for _, dir := range others {
+		a.note("agentdrive: warning: %s was not reloaded, because it is not a mount of %s; pass the --data it was mounted with", quotePath(dir), d)
+	}
+	result := map[string][]string{"reloaded": reloaded, "other_mounts": others}
+	return errors.Join(a.result(result, "daemons reloaded: %d", len(reloaded)), failed, err)
+}
+
+// otherMounts returns the mount points of the drives in the table that do not belong to a data directory.
+// own has the directory's mounts. Their bind mounts belong to it too, and so do the drives of its sandboxes.
+func otherMounts(table []procfs.Mount, data string, own []mountd.Status) []string {
+	ownDevices := map[string]bool{}
+	for _, m := range table {
+		if strings.HasPrefix(m.Dir, data+"/") || slices.ContainsFunc(own, func(s mountd.Status) bool { return s.Dir == m.Dir }) {
+			ownDevices[m.Device] = true
+		}
+	}
+	others := []string{}
+	for _, m := range table {
+		if m.Type == mountd.FSType && !ownDevices[m.Device] {
+			others = append(others, m.Dir)
+		}
+	}
+	return others
 }

@@ -74,7 +74,8 @@ func checkIdentity(c *cluster.ServerConfig, name string, b []byte) error {
 	}
 	if id.Role != c.Role || id.ID != c.ID {
 		return errs.E("server.claim", errs.Mismatch, fmt.Sprintf("%s belongs to %s %d, not to %s %d", c.Data, id.Role, id.ID, c.Role, c.ID), nil).
-			WithHint("start it on its own directory: check --data, --id and which disk is mounted there")
+			WithHint("start it on its own directory: check --data, --id and which disk is mounted there; " +
+				"if this is a new disk whose first start had a wrong --id, use another empty directory")
 	}
 	own, err := metaclient.Cluster(id.Cluster)
 	if err != nil {

@@ -178,8 +178,11 @@ func fromTransport(op, peer string, st *status.Status) error {
 	case codes.DeadlineExceeded:
 		return errs.E(op, errs.Timeout, peer, cause)
 	case codes.Unimplemented:
-		return errs.E(op, errs.Unsupported, peer+" does not know the call", cause).
-			WithHint("upgrade the server at " + peer)
+		hint := "upgrade the server at " + peer
+		if strings.HasPrefix(st.Message(), "unknown service") {
+			hint = "check the port: " + peer + " may be another kind of server, such as a chunk server; otherwise upgrade it"
+		}
+		return errs.E(op, errs.Unsupported, peer+" does not know the call", cause).WithHint(hint)
 	case codes.ResourceExhausted:
 		return errs.E(op, errs.TooBig, peer, cause)
 	}
