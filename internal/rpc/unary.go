@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"time"
 
 	"google.golang.org/grpc"
 )
@@ -46,6 +47,11 @@ func unaryHandler(full string, ec ErrorCodec, h UnaryHandler) grpc.MethodHandler
 func CallUnary(ctx context.Context, cc grpc.ClientConnInterface, ec ErrorCodec, method Method, req []byte) ([]byte, error) {
 	var reply []byte
 	if err := cc.Invoke(ctx, method.full(), &req, &reply, grpc.ForceCodecV2(RawCodec{})); err != nil {
+		// gRPC compares the deadline with the clock, and can be ahead of the context's timer.
+		// Callers need ctx.Err to tell their own timeout from one that the server reports.
+		if deadline, ok := ctx.Deadline(); ok && !time.Now().Before(deadline) {
+			<-ctx.Done()
+		}
 		return nil, ec.fromWire(err)
 	}
 	return reply, nil

@@ -133,6 +133,26 @@ func TestLeaderFollowsHints(t *testing.T) {
 	}
 }
 
+// lateContext ends some time after its deadline, as a context does on a busy machine.
+type lateContext struct {
+	context.Context
+	deadline time.Time
+}
+
+func (c lateContext) Deadline() (time.Time, bool) { return c.deadline, true }
+
+// Listings leave out a group that is unavailable, but fail as a whole for any other error.
+func TestGroupWithoutLeaderIsUnavailableAtTheDeadline(t *testing.T) {
+	f := newFakes(t)
+	f.serve("a", &fake{lead: follows("")})
+	ctx, cancel := context.WithTimeout(f.ctx, 400*time.Millisecond)
+	defer cancel()
+	late := lateContext{ctx, time.Now().Add(200 * time.Millisecond)}
+	if err := f.client("a:1").Leader(late, 0, meta.CallDrives, &meta.Empty{}, new(meta.DrivesReply)); !errs.Is(err, errs.Unavailable) {
+		t.Error(err)
+	}
+}
+
 // Followers name a dead leader until they have another.
 func TestLeaderIgnoresHintsToTheDead(t *testing.T) {
 	f := newFakes(t)
