@@ -177,11 +177,20 @@ func (h *host) run() {
 func (h *host) step(ev core.Event) {
 	for h.now = append(h.now, ev); len(h.now) > 0; {
 		ev, h.now = h.now[0], h.now[1:]
-		for _, ef := range h.core.Step(core.Time(h.clock.Mono()), ev) {
-			h.do(ef)
+		// The event may be the read that has stopped this replica. Its error must not reach an application, because
+		// the next leader can answer. Raft reports the end of the term only later.
+		if h.group.Err() != nil {
+			h.stepOnce(core.LostLeadership{})
 		}
+		h.stepOnce(ev)
 	}
 	h.now = nil
+}
+
+func (h *host) stepOnce(ev core.Event) {
+	for _, ef := range h.core.Step(core.Time(h.clock.Mono()), ev) {
+		h.do(ef)
+	}
 }
 
 func (h *host) do(ef core.Effect) {

@@ -23,7 +23,7 @@ type coreReader struct {
 	free atomic.Uint64
 }
 
-// view stops the replica if fn meets a record that does not decode.
+// view stops the replica if fn meets damage, or a record that does not decode.
 func (r *coreReader) view(fn func(kv.View) error) error {
 	err := r.replica.view(fn)
 	r.replica.stopIfUnreadable(err)

@@ -14,6 +14,7 @@ import (
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/replication/consensus"
+	"agentdrive/replication/store"
 )
 
 // replica reads this server's copy of one group.
@@ -125,9 +126,11 @@ func (r *replica) leadingError() error {
 	return errs.E("group", errs.NotLeader, fmt.Sprintf("group %d is led by server %d", r.id, id), nil).WithHint(addr)
 }
 
-// stopIfUnreadable stops the replica if a read met a record that does not decode.
+// stopIfUnreadable stops the replica if a read met a damaged table, or a record that does not decode.
 func (r *replica) stopIfUnreadable(err error) {
-	if err := state.Unreadable(err); err != nil {
+	if errs.HintOf(err) == store.HintDamaged {
+		r.group.Fail(err)
+	} else if err := state.Unreadable(err); err != nil {
 		r.group.Fail(err)
 	}
 }
