@@ -16,7 +16,6 @@ import (
 	"golang.org/x/term"
 
 	"agentdrive/cmd/internal/cli"
-	_ "agentdrive/cmd/internal/startgc" // for its effect on the garbage collector
 	"agentdrive/internal/obs"
 )
 
