@@ -131,12 +131,12 @@ func (r *replay) settleFailure(e *fsevents.Event, err error) bool {
 	switch {
 	case isRefused(err):
 		r.raiseInstead(e)
-	case errors.Is(err, errMountPoint):
+	case errors.Is(err, errMountPoint), errors.Is(err, unix.EBUSY) && !isDirFile(e.File): // the kernel may notice the mount first
 		path := e.Path
 		if len(e.To) > 0 { // a rename onto the mount point
 			path = e.To
 		}
-		r.warnIfWatched(gapMountPoint, path, r.c.parentOf(path))
+		runUnisolated(func() { r.c.warnOfGap(gapMountPoint, path) })
 	default:
 		return false
 	}

@@ -271,7 +271,6 @@ func TestInotify(t *testing.T) {
 		check(t, unix.Mount("/dev/null", w.dir+"/src/a", "", unix.MS_BIND, ""))
 		defer func() { check(t, unix.Unmount(w.dir+"/src/a", 0)) }()
 		wantEvents(t, w.eventsOf(writer, "echo new >src/draft; mv src/draft src/a"), "src ATTRIB /")
-		// The mount warns once it has found the watch, which may take until its next scan of /proc.
 		p.awaitOutput(t, w.dir+`/src/a" raise only IN_ATTRIB`, "status")
 	})
 	t.Run("a directory that has moved on", func(t *testing.T) {
