@@ -209,10 +209,16 @@ func (t *leaseTable) remove(se *session, ino meta.Ino) {
 	}
 }
 
-// dropSession removes all leases of a session that has ended.
+// dropSession removes all leases of a session that has ended. All drives of the group wait meanwhile, and a session
+// that has made a large tree has a lease on each file. So the table of a drive's only holder is dropped as a whole.
 func (t *leaseTable) dropSession(se *session) {
-	for ino := range se.leases.inodes { // the order does not matter
-		t.remove(se, ino)
+	if t.hasOtherHolders(se) {
+		for ino := range se.leases.inodes { // the order does not matter
+			t.remove(se, ino)
+		}
+	} else {
+		*t.groupCount -= len(se.leases.inodes)
+		t.inodes, t.holders = map[meta.Ino]*leasedInode{}, 0
 	}
 	if se.leases.writes > 0 {
 		t.writers--
