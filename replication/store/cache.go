@@ -64,14 +64,18 @@ func (c *cache) span(key []byte, at uint64) *span {
 	return s
 }
 
-// planSpan returns where a new span from a key must end. It returns nil if the view of a commit should not read ahead.
-func (c *cache) planSpan(key []byte, at uint64) (limit []byte) {
+// planSpan returns where a new span from a key must end, and the factor for its bounds.
+// The limit is nil if the view of a commit should not read ahead.
+func (c *cache) planSpan(key []byte, at uint64) (limit []byte, factor int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if at != c.index {
-		return nil
+		return nil, 0
 	}
-	return c.spans.plan(key)
+	if c.spans.endsAt(key) {
+		return c.spans.plan(key), sequentialFactor
+	}
+	return c.spans.plan(key), 1
 }
 
 // addSpan records what the view of a commit has read.

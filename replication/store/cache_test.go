@@ -128,7 +128,7 @@ func TestReadingAhead(t *testing.T) {
 	for _, c := range []struct {
 		name, prefix string
 		searches     int64
-	}{{"existing", "a", n / spanPairs}, {"absent", "b", 1}, {"deleted", "d", n / spanTombstones}} {
+	}{{"existing", "a", 1 + n/spanPairs/sequentialFactor}, {"absent", "b", 1}, {"deleted", "d", 1 + n/spanTombstones/sequentialFactor}} {
 		before := s.gen.searches.Load()
 		for i := range n {
 			if _, ok, err := v.Get(key(c.prefix, i)); err != nil || ok != (c.prefix == "a") {

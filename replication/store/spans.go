@@ -21,6 +21,10 @@ const (
 	spanTombstones = 64
 )
 
+// sequentialFactor raises the bounds for a read that continues at the end of a span. During a burst
+// of commits, each search costs as much as reading hundreds of pairs, because level 0 has many tables.
+const sequentialFactor = 4
+
 // maxSpanMemory is the size at which all spans are dropped. Those in use come back with few reads.
 const maxSpanMemory = 8 << 20
 
@@ -108,6 +112,15 @@ func (set *spanSet) around(key []byte) *span {
 	return nil
 }
 
+// endsAt reports whether a key is the first after some span.
+func (set *spanSet) endsAt(key []byte) (found bool) {
+	if set.byEnd != nil {
+		set.probe.hi = key
+		_, found = set.byEnd.Get(&set.probe)
+	}
+	return found
+}
+
 // used notes that a span has saved a read.
 func (set *spanSet) used(s *span) {
 	if s.refunds > 0 {
@@ -192,7 +205,7 @@ func (set *spanSet) replace(old *span, pairs []spanPair, index uint64) {
 // The span has a pair, or reaches at least to needed, however many deleted keys that takes, unless
 // the cache limits it. sparse reports that Badger has at least as many deleted keys there as pairs.
 func (v *View) readSpan(lo, needed []byte) (s *span, sparse bool, _ error) {
-	limit := v.g.cache.planSpan(lo, v.buffer.base)
+	limit, factor := v.g.cache.planSpan(lo, v.buffer.base)
 	if limit == nil {
 		return nil, false, nil
 	}
@@ -200,7 +213,8 @@ func (v *View) readSpan(lo, needed []byte) (s *span, sparse bool, _ error) {
 	size, tombstones := 0, 0
 	err := v.walk(userKey(lo), userKey(limit), func(key, val []byte, deleted bool) bool {
 		key = key[1:]
-		if len(s.pairs) >= spanPairs || size >= spanBytes || tombstones >= spanTombstones && (len(s.pairs) > 0 || bytes.Compare(key, needed) > 0) {
+		full := len(s.pairs) >= factor*spanPairs || size >= factor*spanBytes
+		if full || tombstones >= factor*spanTombstones && (len(s.pairs) > 0 || bytes.Compare(key, needed) > 0) {
 			s.hi = bytes.Clone(key)
 			return false
 		}
