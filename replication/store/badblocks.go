@@ -55,7 +55,7 @@ func (v *View) checkRead() error {
 	if errs.Is(failed, errs.Corrupt) {
 		return failed
 	}
-	if err := s.scrub(unthrottled); err != nil {
+	if err := s.inspect((*View).scrub, unthrottled); err != nil {
 		return err
 	}
 	s.cleared.Store(seen)

@@ -13,6 +13,7 @@ import (
 const (
 	digestVersion = 1
 	keptDigests   = 256
+	throttledKeys = 1024 // that a scrub reads between two rests
 )
 
 // digestKey sorts before appliedKey: a compaction that drops the rest of a
@@ -69,13 +70,15 @@ func (v *View) computeSum(throttle func() error) (sum uint64, err error) {
 	var stopped error
 	n := 0
 	unchecked := func(_, _ []byte, fn func(key, val []byte) bool) error {
-		return v.scanUnchecked([]byte{prefixUser}, []byte{prefixUser + 1}, func(key, val []byte) bool { return fn(key[1:], val) })
+		return v.walk([]byte{prefixUser}, []byte{prefixUser + 1}, func(key, val []byte, deleted bool) bool {
+			if n++; n%throttledKeys == 0 { // deleted keys count, because a removed tree leaves long runs of them
+				stopped = throttle()
+			}
+			return stopped == nil && (deleted || fn(key[1:], val))
+		})
 	}
 	err = v.buffer.scan(unchecked, v.at.Index, nil, nil, func(key, val []byte) bool {
 		sum += pairHash(key, val)
-		if n++; n%1024 == 0 {
-			stopped = throttle()
-		}
 		return stopped == nil
 	})
 	if err != nil {

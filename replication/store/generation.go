@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync/atomic"
 	"syscall"
+	"time"
 
 	badger "github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/options"
@@ -51,6 +52,7 @@ type generation struct {
 	cache       cache
 	reserve     *disk.Reserve
 	compactor   *compactor
+	pacer       pacer
 	discardTs   atomic.Uint64          // as last told to Badger
 	searches    atomic.Int64           // see Stats.Searches
 	fullBuffers atomic.Uint64          // how often commits have filled the buffer
@@ -80,7 +82,8 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 		return nil, Applied{}, err
 	}
 	g.compactor = newCompactor(g)
-	opts := badgerOptions(o, g.dir).WithLogger(badgerLog{o.Log.With("dir", g.dir), g.compactor.beforeStep})
+	g.pacer.stop = g.compactor.stopped
+	opts := badgerOptions(o, g.dir).WithLogger(badgerLog{o.Log.With("dir", g.dir), g.compactor.beforeStep, g.pacer.afterTable})
 	size, err := verifyClosed(opts)
 	if err != nil {
 		return nil, Applied{}, err
@@ -93,6 +96,7 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 		return nil, Applied{}, badgerError(opOpen, g.dir, err)
 	}
 	g.db = db
+	g.pacer.start(g.isCompactionUrgent)
 	g.reserveFor(size)
 	go g.compactor.run()
 	at, err := g.readApplied()
@@ -112,8 +116,8 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 // So tables have the same size at all levels. The first level below level 0 has room for the output of a
 // compaction of level 0, whose tables reach across the gaps between runs, and overlap most of the next level.
 const (
-	tableSize     = 4 << 20
-	baseLevelSize = 8 * tableSize
+	tableSize     = 2 << 20 // small, because a pacer can interrupt a compaction only between tables
+	baseLevelSize = 32 << 20
 )
 
 func badgerOptions(o Options, dir string) badger.Options {
@@ -318,7 +322,8 @@ const HintRebuild = "this server's copy is damaged: with a healthy majority, " +
 // inside Badger is detail here.
 type badgerLog struct {
 	log        *slog.Logger
-	beforeStep func() // of Flatten
+	beforeStep func()                   // of Flatten
+	afterTable func(took time.Duration) // of a compaction
 }
 
 func (l badgerLog) Infof(f string, a ...any) {
@@ -329,9 +334,15 @@ func (l badgerLog) Infof(f string, a ...any) {
 	}
 }
 
+func (l badgerLog) Debugf(f string, a ...any) {
+	if f == tableBuiltMessage {
+		took, _ := a[len(a)-1].(time.Duration)
+		l.afterTable(took)
+	}
+}
+
 func (l badgerLog) Errorf(f string, a ...any)   { l.log.Error(line(f, a)) }
 func (l badgerLog) Warningf(f string, a ...any) { l.log.Warn(line(f, a)) }
-func (l badgerLog) Debugf(string, ...any)       {}
 
 func line(format string, args []any) string {
 	return "badger: " + strings.TrimSpace(fmt.Sprintf(format, args...))

@@ -71,7 +71,7 @@ func (s *Store) Verify() error { return s.Scrub(unthrottled) }
 func (s *Store) Scrub(throttle func() error) error {
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
-	return s.scrub(func() error {
+	return s.inspect((*View).scrub, func() error {
 		if s.compacting.Load() {
 			return nil
 		}
@@ -79,16 +79,17 @@ func (s *Store) Scrub(throttle func() error) error {
 	})
 }
 
-func (s *Store) scrub(throttle func() error) error {
+// inspect runs a check on the latest state, and marks the store if the check proves damage.
+func (s *Store) inspect(check func(*View, func() error) error, throttle func() error) error {
 	v, err := s.View()
 	if err != nil {
 		return err
 	}
 	defer v.Release()
-	return v.noteDamage(v.scrub(throttle))
+	return v.noteDamage(check(v, throttle))
 }
 
-func (v *View) scrub(throttle func() error) error {
+func (v *View) verifyTables(throttle func() error) error {
 	ids := v.g.tableIDs()
 	for _, id := range ids {
 		if err := v.g.verifyLive(id); err != nil {
@@ -99,6 +100,14 @@ func (v *View) scrub(throttle func() error) error {
 		}
 	}
 	v.g.verified.keepOnly(ids)
+	return nil
+}
+
+func (v *View) scrub(throttle func() error) error {
+	ids := v.g.tableIDs()
+	if err := v.verifyTables(throttle); err != nil {
+		return err
+	}
 	// Badger numbers tables from 1, and only a compaction removes any.
 	removed := slices.Max(append(ids, 0)) - uint64(len(ids))
 	if last := v.g.scrubbed.Load(); last != nil && *last == removed {

@@ -96,10 +96,24 @@ func (g *generation) tableBytes() (n int64) {
 // Compact returns the space of deleted and overwritten pairs to the filesystem.
 // Badger does that only as new data arrives, which a full disk prevents. errs.NoSpace:
 // it did the steps that fit on the disk. Not to be called concurrently.
-func (s *Store) Compact() error { return s.compactGarbage(unthrottled) }
+func (s *Store) Compact() error {
+	if s.garbage.Load() < minGarbage {
+		return nil
+	}
+	s.compacting.Store(true) // hurries a running scrub
+	defer s.compacting.Store(false)
+	s.scrubMu.Lock()
+	defer s.scrubMu.Unlock()
+	return s.compactGarbage(unthrottled)
+}
 
-// CompactUntilBusy is Compact, but gives up with errs.Unavailable once commits fill a buffer, because it would slow them down.
+// CompactUntilBusy is Compact for a disk that has enough space, and must not slow commits down. It gives up with
+// errs.Unavailable once commits fill a buffer. It also does so during a scrub, which would otherwise have to hurry.
 func (s *Store) CompactUntilBusy() error {
+	if !s.scrubMu.TryLock() {
+		return errs.E("store.compact", errs.Unavailable, "a scrub is running", nil)
+	}
+	defer s.scrubMu.Unlock()
 	g, err := s.use()
 	if err != nil {
 		return err
@@ -119,17 +133,13 @@ func (g *generation) whileQuiet() func() error {
 	}
 }
 
+// compactGarbage needs scrubMu, because the view of a running scrub would keep the deleted pairs alive.
 func (s *Store) compactGarbage(mayContinue func() error) error {
 	garbage, replaced, deleted := s.garbage.Load(), s.replaced.Load(), s.deleted.Load()
 	if garbage < minGarbage {
 		return nil
 	}
-	// The view of a running scrub would keep the deleted pairs alive.
-	s.compacting.Store(true)
-	defer s.compacting.Store(false)
-	s.scrubMu.Lock()
-	defer s.scrubMu.Unlock()
-	if err := s.scrub(mayContinue); err != nil { // compacting a damaged table loses more of it
+	if err := s.inspect((*View).verifyTables, mayContinue); err != nil { // compacting a damaged table loses more of it
 		return err
 	}
 	if err := s.compact(mayContinue); err != nil {

@@ -147,14 +147,10 @@ func (v *View) scanBase(lo, hi []byte, fn func(key, val []byte) bool) error {
 const maxStale = 3
 
 func (v *View) scan(lo, hi []byte, fn func(key, val []byte) bool) error {
-	if err := v.scanUnchecked(lo, hi, fn); err != nil {
+	if err := v.walk(lo, hi, func(key, val []byte, deleted bool) bool { return deleted || fn(key, val) }); err != nil {
 		return err
 	}
 	return v.checkRead()
-}
-
-func (v *View) scanUnchecked(lo, hi []byte, fn func(key, val []byte) bool) error {
-	return v.walk(lo, hi, func(key, val []byte, deleted bool) bool { return deleted || fn(key, val) })
 }
 
 // walk visits the newest version of each of Badger's keys in a range, which may be a deletion.
