@@ -672,7 +672,7 @@ const story = [
     await see(/Requests\s+3\s+1 failed[^]*Tokens\s+600/);
     await shot("agent");
     await click("stories");
-    await see(/writer agent\s+\/stories/);
+    await see(/agent\/writer:\/stories\s+writer/);
     await click("Files");
     await see("1–2 of 2");
     await click((await rows())[0]);
