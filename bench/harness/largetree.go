@@ -152,12 +152,12 @@ func (t *treeTrial) measure(name string, step func() error) Sample {
 	name = "large tree: " + name
 	t.awaitQuiet()
 	before, start := processorSeconds(t.servers), time.Now()
-	stop := watchNeighbour(t.path("neighbour"), t.metadata)
+	stop, stopLocal := watchNeighbour(t.path("neighbour"), t.metadata), watchNeighbour(t.sources.path("neighbour"), nil)
 	s := t.observe(step)
 	t.awaitQuiet()
-	seen := stop()
+	seen, local := stop(), stopLocal()
 	used := max(processorSeconds(t.servers)-before-t.idleLoad*time.Since(start).Seconds(), 0)
-	t.do(func() error { return seen.err })
+	t.do(func() error { return errors.Join(seen.err, local.err) })
 	t.record(seconds(name), s)
 	cost := func(row, unit string, value float64) {
 		t.record(Metric{Name: name + ", " + row, Unit: unit, LowerIsBetter: true}, Sample{Value: value})
@@ -165,13 +165,18 @@ func (t *treeTrial) measure(name string, step func() error) Sample {
 	cost("servers' processor time for each file", "µs", used*1e6/float64(t.cfg.Files))
 	cost("leader's peak memory", "MiB", float64(seen.peakBytes)/(1<<20))
 	cost("another drive's longest fsync", "ms", seen.longestSync.Seconds()*1e3)
+	cost("local disk's longest fsync", "ms", local.longestSync.Seconds()*1e3)
 	return s
 }
 
-// awaitQuiet waits until the servers' load is within a tenth of a CPU of their idle load, but not forever.
+// scrubLoad is the part of a CPU with which a metadata server checks its store. That work has no end, because each compaction restarts it.
+const scrubLoad = 0.05
+
+// awaitQuiet waits until the servers' load is close to their idle load, but not forever.
 func (t *treeTrial) awaitQuiet() {
+	quiet := t.idleLoad + 0.05 + scrubLoad*float64(len(t.metadata))
 	for range 60 {
-		if t.err != nil || t.ctx.Err() != nil || t.load() < t.idleLoad+0.1 {
+		if t.err != nil || t.ctx.Err() != nil || t.load() < quiet {
 			return
 		}
 	}

@@ -19,7 +19,7 @@ func goBench(name, arguments, full, quick string) *command {
 
 var (
 	smallTreeRun = bench("large-tree", "--workloads large-tree --targets history3", "--files 20000 --runs 3", tiny)
-	largeTreeRun = bench("larger-tree", "--workloads large-tree --targets history3", "--files 200000 --runs 1", "--files 300 --duration 50ms --runs 1")
+	largeTreeRun = bench("larger-tree", "--workloads large-tree --targets history3", "--files 200000 --runs 3", "--files 300 --duration 50ms --runs 1")
 	treeSteps    = []row{
 		{"`cp -r` into a fork", "cp -r into a fork"},
 		{"merge", "merge"},
@@ -42,6 +42,7 @@ func treeColumns(c *command) []column {
 		values("Servers' processor time for each file, µs", series{c, treeProcessorTime}),
 		values("Peak memory of a metadata server, MiB", series{c, "large tree: *, leader's peak memory on history3"}),
 		values("Another drive's longest fsync, ms", series{c, "large tree: *, another drive's longest fsync on history3"}),
+		values("The local disk's, ms", series{c, "large tree: *, local disk's longest fsync on history3"}),
 	}
 }
 
