@@ -101,15 +101,19 @@ func largeTree(base *trial) {
 type treeTrial struct {
 	*trial
 	metadata, servers []procfs.Proc
-	idleLoad          float64 // the CPUs that the servers use for the neighbour alone
 }
 
+// newTreeTrial also measures the target's idle load: the CPUs that the servers use for the neighbour alone.
+// Only the first run can do that, because a later run starts during the deferred work of the run before.
 func newTreeTrial(base *trial) *treeTrial {
 	t := &treeTrial{trial: base}
 	t.metadata = processesOf(t.target.processMark, metaRole, "up") // the servers of a single node run inside "up"
 	t.servers = slices.Concat(t.metadata, processesOf(t.target.processMark, chunkRole))
+	if t.round > 0 {
+		return t
+	}
 	stop := watchNeighbour(t.path("neighbour"), nil)
-	t.idleLoad = t.load()
+	t.target.idleLoad = t.load()
 	seen := stop()
 	t.do(func() error { return seen.err })
 	return t
@@ -156,7 +160,7 @@ func (t *treeTrial) measure(name string, step func() error) Sample {
 	s := t.observe(step)
 	t.awaitQuiet()
 	seen, local := stop(), stopLocal()
-	used := max(processorSeconds(t.servers)-before-t.idleLoad*time.Since(start).Seconds(), 0)
+	used := max(processorSeconds(t.servers)-before-t.target.idleLoad*time.Since(start).Seconds(), 0)
 	t.do(func() error { return errors.Join(seen.err, local.err) })
 	t.record(seconds(name), s)
 	cost := func(row, unit string, value float64) {
@@ -174,7 +178,7 @@ const scrubLoad = 0.05
 
 // awaitQuiet waits until the servers' load is close to their idle load, but not forever.
 func (t *treeTrial) awaitQuiet() {
-	quiet := t.idleLoad + 0.05 + scrubLoad*float64(len(t.metadata))
+	quiet := t.target.idleLoad + 0.05 + scrubLoad*float64(len(t.metadata))
 	for range 60 {
 		if t.err != nil || t.ctx.Err() != nil || t.load() < quiet {
 			return

@@ -69,6 +69,7 @@ type target struct {
 	processMark string       // path that identifies the serving processes
 	volatile    bool         // fsync does nothing
 	temporary   bool         // removed as a whole at the end
+	idleLoad    float64      // see newTreeTrial
 }
 
 func (t *target) flush() error {
