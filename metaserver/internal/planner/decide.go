@@ -155,7 +155,9 @@ func (d *decider) takesTheirs(c change) bool {
 	case !c.changesState() && !c.any((*pathDiff).addsOrModifies):
 		// Theirs has changed only times or links, or has removed files from a directory that ours no longer has.
 		onlyCopied := d.in.isCrossed(c.old) && !c.old.IsLinked() && !c.new.IsLinked()
-		return SameState(c.ours, c.old) && !relinked && !onlyCopied
+		// A file that an undo renames back must give up this name, even to a file that looks the same.
+		movesBack := c.old != nil && d.in.undoneRenames[c.old.id()]
+		return SameState(c.ours, c.old) && !relinked && (!onlyCopied || movesBack)
 	case SameState(c.ours, c.new):
 		// Both sides made the same change. Their file is needed only if it is a hard link to another file.
 		return c.new.IsLinked() && !sameFile(c.ours, c.new) && (!relinked || d.conflict(c))

@@ -64,16 +64,21 @@ func linkGroups(files map[string]*storedFile) (groups []string) {
 	return groups
 }
 
-// A restore can give a drive two inodes with one identity. Rollbacks must keep the two apart, whichever name each has by then.
+// newWorldWithCopy uses a restore to give a drive two inodes with one identity: /a and /z.
+func newWorldWithCopy(t *testing.T) historyWorld {
+	w := newHistoryWorld(t, "")
+	w.play("A put z 1")
+	w.index += 10
+	restore := meta.RevertCall{Selection: meta.Selection{Path: "/z"}, At: w.now()}
+	w.play("B mv z a")
+	w.revert(restore)
+	return w
+}
+
+// Rollbacks must keep a file and its copy apart, whichever name each has by then.
 func TestRollbackKeepsCopiesApart(t *testing.T) {
 	for seed := range uint64(testsize.Of(30, 1000)) {
-		rng, w := rand.New(rand.NewPCG(seed, 0)), newHistoryWorld(t, "")
-		w.play("A put z 1")
-		w.index += 10
-		restore := meta.RevertCall{Selection: meta.Selection{Path: "/z"}, At: w.now()}
-		w.play("B mv z a")
-		w.revert(restore)
-
+		rng, w := rand.New(rand.NewPCG(seed, 0)), newWorldWithCopy(t)
 		d, names := w.drives["P"], []string{"a", "b", "z"}
 		var snapshots [][]string
 		for step := range 30 {
@@ -94,6 +99,32 @@ func TestRollbackKeepsCopiesApart(t *testing.T) {
 				if got := linkGroups(w.read(d)); !slices.Equal(got, snapshots[n]) {
 					t.Fatalf("seed %d, step %d: the drive has %q, want %q", seed, step, got, snapshots[n])
 				}
+			}
+		}
+	}
+}
+
+// A name that a restore or an undo brings back must not become a hard link to a copy of its file.
+func TestRevertKeepsCopiesApart(t *testing.T) {
+	for _, removal := range []string{"C rm a", "C rm b", "C rm z", "C rm a; C rm b", "C rm z; C rm b", "C rm a; C rm b; C mv z a", "C rm z; C rm b; C mv a z"} {
+		for _, linked := range []string{"/a", "/z"} {
+			for _, kind := range []string{"undo", "restore"} {
+				t.Run(fmt.Sprint(kind, " of ", removal, " with a link to ", linked[1:]), func(t *testing.T) {
+					w := newWorldWithCopy(t)
+					d := w.drives["P"]
+					w.try(d, &meta.Link{Ino: w.read(d)[linked].Ino, Parent: meta.RootIno, Name: "b"})
+					w.index += 10
+					call := meta.RevertCall{Selection: meta.Selection{Path: "/"}, At: w.now()}
+					if kind == "undo" {
+						call = meta.RevertCall{Selection: meta.Selection{By: "C"}}
+					}
+					w.play(removal)
+					conflicts := w.revert(call)
+					f := w.read(d)
+					if conflicts != "" || f["/a"] == nil || f["/b"] == nil || f["/z"] == nil || f["/a"].Ino == f["/z"].Ino || f["/b"].Ino != f[linked].Ino {
+						t.Errorf("the drive has %q, with conflicts at %q", linkGroups(f), conflicts)
+					}
+				})
 			}
 		}
 	}
