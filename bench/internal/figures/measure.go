@@ -17,7 +17,8 @@ import (
 )
 
 // commandLimit keeps a benchmark that hangs from holding up the remaining sections.
-const commandLimit = 30 * time.Minute
+// On two slow processors, the runs of the larger tree take more than half an hour.
+const commandLimit = 90 * time.Minute
 
 // command is "agentdrive bench" or "go test -bench". Its arguments must not need quotes in a shell.
 type command struct {
@@ -76,7 +77,7 @@ func (j *job) output(ctx context.Context, args []string) ([]byte, error) {
 	// In a process group of its own, the command gets exactly one interrupt, and then removes its clusters.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
-	cmd.WaitDelay = 2 * time.Minute
+	cmd.WaitDelay = 10 * time.Minute // a killed command would print no partial results, and leave its files behind
 	out, err := cmd.Output()
 	if ctx.Err() != nil {
 		err = context.Cause(ctx)
