@@ -96,7 +96,7 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 		return nil, Applied{}, badgerError(opOpen, g.dir, err)
 	}
 	g.db = db
-	g.pacer.start(g.isCompactionUrgent)
+	g.pacer.start(func() bool { return o.isStopped() || g.isCompactionUrgent() })
 	g.reserveFor(size)
 	go g.compactor.run()
 	at, err := g.readApplied()

@@ -11,6 +11,9 @@ const tableBuiltMessage = "[%d] LOG Compact. Added %d keys. Skipped %d keys. Ite
 // urgentTables is the size of level 0 from which compactions are not paced. Badger stops commits at 2*maxWaitingTables.
 const urgentTables = maxWaitingTables * 3 / 2
 
+// maxRest bounds one rest. A table takes long if most of its keys are dropped, and a rest after that work would help nobody.
+const maxRest = 500 * time.Millisecond
+
 // pacer limits the compactions of a database to about one processor, and spreads their writes. Badger splits a
 // large compaction among five goroutines, and has no option against that. They would delay each commit meanwhile.
 //
@@ -34,7 +37,7 @@ func (p *pacer) start(isUrgent func() bool) {
 func (p *pacer) afterTable(took time.Duration) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for ; took > 0 && p.isUrgent != nil && !p.isUrgent(); took -= spacePoll {
+	for took = min(took, maxRest); took > 0 && p.isUrgent != nil && !p.isUrgent(); took -= spacePoll {
 		select {
 		case <-p.stop:
 			return

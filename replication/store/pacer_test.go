@@ -13,7 +13,7 @@ import (
 
 func TestPacerRestsUntilUrgentOrStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const took = 10 * spacePoll
+		const took = 2 * maxRest
 		stop := make(chan struct{})
 		p := &pacer{stop: stop}
 		var urgent atomic.Bool
@@ -31,7 +31,7 @@ func TestPacerRestsUntilUrgentOrStopped(t *testing.T) {
 		urgent.Store(false)
 		close(stop)
 		rest()
-		if want := []time.Duration{0, took, spacePoll, 0}; !slices.Equal(rests, want) {
+		if want := []time.Duration{0, maxRest, spacePoll, 0}; !slices.Equal(rests, want) {
 			t.Errorf("rested for %v, want %v", rests, want)
 		}
 	})
@@ -72,16 +72,21 @@ func TestCompactionsReachThePacer(t *testing.T) {
 	}
 }
 
-func TestScrubRestsAmongDeletedKeysAndBesideACompaction(t *testing.T) {
+func TestScrubRestsAmongDeletedKeysAndYieldsOnlyOnce(t *testing.T) {
 	const want = 4
 	s, rests := storeWithGarbage(t, want*throttledKeys), 0
-	check(t, s.Scrub(func() error {
+	compactInEachRest := func() error {
 		rests++
 		if err := s.CompactUntilBusy(); !errs.Is(err, errs.Unavailable) {
 			t.Errorf("a compaction during the scrub: %v", err)
 		}
 		return nil
-	}))
+	}
+	if err := s.Scrub(compactInEachRest); !errs.Is(err, errs.Unavailable) || rests != 1 {
+		t.Errorf("the first scrub: %v after %d rests", err, rests)
+	}
+	rests = 0
+	check(t, s.Scrub(compactInEachRest))
 	if rests < want {
 		t.Errorf("%d rests, want %d", rests, want)
 	}

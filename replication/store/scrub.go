@@ -61,17 +61,30 @@ func checkNotDamaged(dir string) error {
 	return damaged(name+" records earlier damage: "+strings.TrimSpace(string(why)), nil)
 }
 
-// Verify is Scrub at full speed.
-func (s *Store) Verify() error { return s.Scrub(unthrottled) }
+// Verify is Scrub at full speed, and never yields.
+func (s *Store) Verify() error {
+	s.scrubMu.Lock()
+	defer s.scrubMu.Unlock()
+	return s.inspect((*View).scrub, unthrottled)
+}
 
 // Scrub checks the checksums of every table and, at the first call and after
 // a compaction, the digest. Badger itself treats a damaged block as absent, in
 // reads and in compactions. Damage is errs.Corrupt and marks the store. throttle
 // is called between pieces of work; its error ends the scrub.
+//
+// A scrub yields to CompactUntilBusy with errs.Unavailable, unless the scrub before it has done so.
 func (s *Store) Scrub(throttle func() error) error {
 	s.scrubMu.Lock()
 	defer s.scrubMu.Unlock()
+	mayYield := !s.scrubYielded
+	s.scrubYielded = false
+	s.compactionDue.Store(false)
 	return s.inspect((*View).scrub, func() error {
+		if mayYield && s.compactionDue.Load() {
+			s.scrubYielded = true
+			return errs.E("store.verify", errs.Unavailable, "a compaction is due", nil)
+		}
 		if s.compacting.Load() {
 			return nil
 		}

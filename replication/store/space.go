@@ -108,9 +108,10 @@ func (s *Store) Compact() error {
 }
 
 // CompactUntilBusy is Compact for a disk that has enough space, and must not slow commits down. It gives up with
-// errs.Unavailable once commits fill a buffer. It also does so during a scrub, which would otherwise have to hurry.
+// errs.Unavailable once commits fill a buffer. It also does so during a scrub, but asks that scrub to yield to the next call.
 func (s *Store) CompactUntilBusy() error {
 	if !s.scrubMu.TryLock() {
+		s.compactionDue.Store(true)
 		return errs.E("store.compact", errs.Unavailable, "a scrub is running", nil)
 	}
 	defer s.scrubMu.Unlock()

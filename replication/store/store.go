@@ -47,6 +47,15 @@ type Options struct {
 	Watchdog *disk.Watchdog // sees the reads that memory does not answer; may be nil
 }
 
+func (o Options) isStopped() bool {
+	select {
+	case <-o.Stop:
+		return true
+	default:
+		return false
+	}
+}
+
 func (o Options) withDefaults() Options {
 	if o.Log == nil {
 		o.Log = slog.Default()
@@ -91,6 +100,9 @@ type Store struct {
 	garbage    atomic.Int64 // bytes that Compact may free, estimated
 	replaced   atomic.Int64 // bytes deleted or overwritten since Open or Compact
 	deleted    atomic.Int64 // keys, likewise
+
+	compactionDue atomic.Bool // CompactUntilBusy has met the running scrub
+	scrubYielded  bool        // the last scrub ended early for that reason; guarded by scrubMu
 
 	clearMu sync.Mutex    // held by checkRead while it verifies; before durableMu
 	cleared atomic.Uint64 // badBlocks when the store was last found intact
