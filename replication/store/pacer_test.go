@@ -46,7 +46,8 @@ func storeWithGarbage(t *testing.T, keys int) *Store {
 		tx, err := s.Begin()
 		check(t, err)
 		for i := range keys {
-			if key := fmt.Append(nil, "key", i); index == 1 {
+			key := fmt.Append(nil, "key", i)
+			if index == 1 {
 				tx.Set(key, make([]byte, minGarbage/keys))
 			} else {
 				tx.Delete(key)
