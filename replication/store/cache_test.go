@@ -37,7 +37,7 @@ func checkCache(t *testing.T, keys, maxWrites int, commits uint64) {
 		for range random.IntN(maxWrites) {
 			k, val := key(), fmt.Sprint(index)
 			if random.IntN(200) == 0 {
-				val = strings.Repeat("x", maxCachedValue)
+				val = strings.Repeat("x", []int{maxCachedValue, spanBytes}[index%2])
 			}
 			state[k] = val
 			if random.IntN(2) == 0 {
@@ -95,7 +95,7 @@ func TestCacheIsBounded(t *testing.T) {
 	for i := range 3 * maxCachedKeys {
 		c.add(fmt.Append(nil, i), cachedValue{})
 		key := fmt.Appendf(nil, "%08d", i)
-		c.addSpan(&span{lo: key, hi: append(key, 0), pairs: []spanPair{newSpanPair(key, make([]byte, 500))}})
+		c.addSpan(&span{lo: key, hi: append(key, 0), pairs: []spanPair{newSpanPair(key, make([]byte, 500), spanBytes)}})
 		if _, known := c.get([]byte("0"), 0); !known {
 			t.Fatalf("a key that is in use is forgotten after %d others", i)
 		}
@@ -139,6 +139,34 @@ func TestReadingAhead(t *testing.T) {
 		if got := s.gen.searches.Load() - before; got > c.searches {
 			t.Errorf("%d %s keys took %d searches, want at most %d", n, c.name, got, c.searches)
 		}
+	}
+}
+
+// A fork's removal of an inherited file reads the content twice, and a listing scans for it.
+func TestReadingAheadKeepsSmallFiles(t *testing.T) {
+	const files, size = 512, 2 << 10
+	s, content := open(t, t.TempDir()), strings.Repeat("x", size)
+	key := func(i int) []byte { return fmt.Appendf(nil, "x%08d", i) }
+	tx, err := s.Begin()
+	check(t, err)
+	for i := range files {
+		tx.Set(key(i), []byte(content))
+	}
+	check(t, tx.Commit(1, 1))
+	emptyBuffer(t, s)
+	s.gen.cache.spans = spanSet{}
+	v := mustView(t, s)
+	defer v.Release()
+	before := s.gen.searches.Load()
+	for i := range files {
+		val, _, err := v.Get(key(i))
+		if err != nil || string(val) != content {
+			t.Fatalf("file %d has %d bytes: %v", i, len(val), err)
+		}
+		check(t, v.Scan(key(i), key(i+1), func(_, _ []byte) bool { return true }))
+	}
+	if got := s.gen.searches.Load() - before; got > files/8 {
+		t.Errorf("%d files took %d searches, want at most %d", files, got, files/8)
 	}
 }
 

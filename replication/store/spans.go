@@ -50,8 +50,10 @@ type spanPair struct {
 	large    bool // only Badger has the value
 }
 
-func newSpanPair(key, val []byte) spanPair {
-	if len(key)+len(val) > maxCachedValue {
+// newSpanPair keeps a value that takes at most limit bytes with its key. Reading ahead has a higher limit than a commit:
+// the content of small files is read in runs, as by grep or rm, but seldom right after it was written.
+func newSpanPair(key, val []byte, limit int) spanPair {
+	if len(key)+len(val) > limit {
 		return spanPair{key: key, large: true}
 	}
 	return spanPair{key: key, val: val}
@@ -75,7 +77,7 @@ func (s *span) with(writes []write) []spanPair {
 			rest = rest[1:]
 		}
 		if !w.deleted {
-			pairs = append(pairs, newSpanPair(w.key, w.val))
+			pairs = append(pairs, newSpanPair(w.key, w.val, maxCachedValue))
 		}
 	}
 	return append(pairs, rest...)
@@ -176,7 +178,7 @@ func (set *spanSet) commit(index uint64, writes []write) {
 			set.replace(s, s.with(writes[from:to]), index)
 		}
 		for _, w := range writes[from:to] {
-			set.memory += newSpanPair(w.key, w.val).memory()
+			set.memory += newSpanPair(w.key, w.val, maxCachedValue).memory()
 		}
 		writes = writes[to:]
 	}
@@ -223,7 +225,7 @@ func (v *View) readSpan(lo, needed []byte) (s *span, sparse bool, _ error) {
 			return true
 		}
 		size += len(key) + len(val)
-		p := newSpanPair(key, val)
+		p := newSpanPair(key, val, spanBytes)
 		both := slices.Concat(p.key, p.val)
 		p.key, p.val = both[:len(key):len(key)], both[len(key):len(both):len(both)]
 		s.pairs = append(s.pairs, p)
