@@ -78,8 +78,9 @@ var buckets = section{
 }
 
 var (
-	workdayRun               = bench("workday", "--workloads workday --targets drive3,ext4", "--duration 300ms --runs 3", tiny)
+	workdayRun               = bench("workday", "--workloads workday --targets drive3,limit,ext4", "--duration 300ms --runs 3", tiny)
 	workdayExt4, workdayFork = series{workdayRun, "workday: * on ext4"}, series{workdayRun, "workday: * on drive3"}
+	workdayLimit             = series{workdayRun, "workday: * on limit"}
 	workdayHeadlines         = []row{
 		{"`git status`, the first time", "git status, first"},
 		{"`git status`, again", "git status, again"},
@@ -117,8 +118,10 @@ var workday = section{
 		{"link 1,000 files from another mount's store", "link from another mount's store"},
 	}, []column{
 		values("ext4, s", workdayExt4),
+		values("FUSE limit, s", workdayLimit),
 		values("Fork, s", workdayFork),
 		speed("Fork's speed, of ext4's", workdayFork, workdayExt4),
+		speed("Of the limit's", workdayFork, workdayLimit),
 		values("Fork's waits for a server", series{workdayRun, "workday, waits for a server: * on drive3"}),
 	}}},
 }
