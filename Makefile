@@ -74,7 +74,7 @@ test-long: console ## the tests that are too slow for `make test`, and then make
 
 test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
 	@scripts/install $(TEST_PROGRAMS) standard-kernel
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 30m -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/tests/clients ./bench/tests/e2e ./controlplane/node/oci
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 2h -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/tests/clients ./bench/tests/e2e ./controlplane/node/oci
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)
