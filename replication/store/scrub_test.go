@@ -115,6 +115,7 @@ func TestLiveDamageIsFoundAndRemembered(t *testing.T) {
 			}
 			filter := y.NewFilter(hashes, y.BloomBitsPerKey(len(hashes), s.gen.db.Opts().BloomFalsePositive))
 			overwrite(t, file, int64(bytes.Index(data, filter)), make([]byte, len(filter)-1))
+			s.gen.cache.spans.debt['k'] = 2 * maxDebt // as after random reads; reading ahead does not consult the filter
 			return readAll(t, s, (*View).Strict)
 		},
 		"by an export": func(t *testing.T, s *Store, file string) error {
