@@ -292,7 +292,7 @@ func (x *Merge) advance(m *Machine, tx kv.Tx, st tree.Stamp) (size int, _ error)
 	if err := cmp.Or(driveErr, err); err != nil {
 		return 0, err
 	}
-	size = pageOverhead + len(page.Records)*patchPageBytes/patchPageRecords
+	size = pageOverhead + len(page.Records)*patchPageBytes/patchPageChanges
 	for k, val := range page.all {
 		size += patchWork(k, val)
 	}

@@ -38,6 +38,7 @@ type mergeCost struct {
 	plan, apply         cost
 	planTime, applyTime time.Duration
 	blockReads          int
+	largestStep         int // the most keys that one AdvanceMerge has written
 	reply               meta.MergeReply
 }
 
@@ -188,7 +189,10 @@ func (w *largeTreeWorld) merge(from meta.Version, o tree.MergeOptions) (c mergeC
 	for _, page := range pages {
 		w.apply(Item{Internal: page})
 	}
-	for !w.advance(begin) {
+	for done := false; !done; {
+		before := w.cost.keys
+		done = w.advance(begin)
+		c.largestStep = max(c.largestStep, w.cost.keys-before)
 	}
 	c.apply, c.applyTime = w.cost, processorTime(w.tb)-start-c.planTime
 	return c
@@ -221,6 +225,9 @@ func TestLargeTreeCost(t *testing.T) {
 		}
 		if reads := c.plan.gets + c.plan.scans; reads > 4*files || c.blockReads > files/20 || c.apply.keys > 4*files {
 			t.Errorf("%s of %d files: %d reads of the store, %d of blocks, and %d keys written", row, files, reads, c.blockReads, c.apply.keys)
+		}
+		if c.largestStep > files { // other drives wait for such a step
+			t.Errorf("%s: one step has written %d keys", row, c.largestStep)
 		}
 	})
 }

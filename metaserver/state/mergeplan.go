@@ -16,10 +16,13 @@ func wholeFiles(prefer meta.MergeSide) tree.MergeOptions {
 	return tree.MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}, Prefer: prefer}
 }
 
-// Limits of a page of a patch, which may be exceeded by one record.
+// Limits of a page of a patch, which may be exceeded by one record. Each commit of the group may have to wait for one page.
 const (
 	patchPageBytes   = 128 << 10
 	patchPageRecords = 1024
+	// patchPageChanges limits the records that do not belong to new files. For each of them a replica reads
+	// the old value, from compressed tables if the tree is large, and saves that value for the snapshots.
+	patchPageChanges = 256
 )
 
 // Stage is StageIf for a merge of whole files, without a check.
@@ -39,15 +42,22 @@ func (x *Merge) StageIf(
 	if plan == nil {
 		return reply, err
 	}
-	page, size := &StagePatch{Drive: x.Drive, ID: x.ID}, 0
+	unused, err := x.unusedKeys(v)
+	if err != nil {
+		return reply, err
+	}
+	page, size, changes := &StagePatch{Drive: x.Drive, ID: x.ID}, 0, 0
 	emit := func(key, val []byte) error {
 		page.Records = append(page.Records, Pair{key, val})
 		size += patchWork(key, val)
-		if size < patchPageBytes && len(page.Records) < patchPageRecords {
+		if !unused.Has(key) {
+			changes++
+		}
+		if size < patchPageBytes && len(page.Records) < patchPageRecords && changes < patchPageChanges {
 			return nil
 		}
 		full := page
-		page, size = &StagePatch{Drive: x.Drive, ID: x.ID}, 0
+		page, size, changes = &StagePatch{Drive: x.Drive, ID: x.ID}, 0, 0
 		return submit(full)
 	}
 	if plan.OnChanges, err = emitChanges(v, x.Drive, &o, &plan.Summary, emit); err == nil {
@@ -62,6 +72,14 @@ func (x *Merge) StageIf(
 	}
 	plan.Summary.Applied = err == nil
 	return plan.Summary, err
+}
+
+func (x *Merge) unusedKeys(v kv.View) (tree.UnusedKeys, error) {
+	d, err := LoadDrive(v, x.Drive)
+	if err != nil {
+		return tree.UnusedKeys{}, err
+	}
+	return d.Space().UnusedKeys(v, x.FirstGroup)
 }
 
 // plan decides the merge. It returns no plan but a reply if there is nothing to stage.

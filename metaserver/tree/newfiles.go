@@ -21,13 +21,44 @@ import (
 // newPrefixes has the first bytes of the keys that NewFiles takes.
 const newPrefixes = string(prefixEntry) + string(prefixExtent) + string(prefixInode)
 
+// UnusedKeys is the set of keys in those ranges. The zero value is empty.
+type UnusedKeys struct {
+	layer                   meta.LayerID
+	firstGroup, nextContent uint64
+}
+
+// UnusedKeys returns the keys that a patch can give to new files. firstGroup is that of PatchOptions.
+func (s Space) UnusedKeys(v kv.View, firstGroup uint64) (UnusedKeys, error) {
+	v = s.view(v)
+	var count counters
+	if _, err := get(v, s.counterKey(), &count); err != nil || layered(v) == nil {
+		return UnusedKeys{}, err
+	}
+	return UnusedKeys{s.Layer, firstGroup, count.NextContent}, nil
+}
+
+// Has reports whether a key is in the set.
+func (u UnusedKeys) Has(k []byte) bool {
+	if u.layer == 0 || keyInt(k, 0) != uint64(u.layer) {
+		return false
+	}
+	switch k[0] {
+	case prefixInode, prefixEntry:
+		group := keyInt(k, 1) >> meta.SlotBits
+		return group >= u.firstGroup && group-u.firstGroup < PatchGroups
+	case prefixExtent:
+		return keyInt(k, 1) >= u.nextContent
+	}
+	return false
+}
+
 // NewFiles collects the records of new files from one page of a patch. It relies on a patch having each key
 // only once, and an inode after its extents.
 type NewFiles struct {
-	unit       *unit
-	firstGroup uint64
-	records    []edit
-	ranges     newRanges
+	unit    *unit
+	unused  UnusedKeys
+	records []edit
+	ranges  newRanges
 }
 
 // newRanges has the first and the last key for each of newPrefixes. Both are empty if there is no such key.
@@ -44,12 +75,16 @@ func (x *newRanges) Wire(c *wire.Coder) {
 // NewFiles starts with no records. firstGroup is that of PatchOptions.
 func (s Space) NewFiles(tx kv.Tx, st Stamp, firstGroup uint64) (*NewFiles, error) {
 	u := s.newUnit(tx, st)
-	return &NewFiles{unit: u, firstGroup: firstGroup}, u.loadCounters()
+	unused, err := s.UnusedKeys(tx, firstGroup)
+	if err != nil {
+		return nil, err
+	}
+	return &NewFiles{unit: u, unused: unused}, u.loadCounters()
 }
 
 // Take keeps a record if it belongs to a new file, and reports whether it does.
 func (f *NewFiles) Take(k, val []byte) bool {
-	if len(k) == 0 || len(val) == 0 || !f.isUnused(k) {
+	if len(k) == 0 || len(val) == 0 || !f.unused.Has(k) {
 		return false
 	}
 	r := &f.ranges[strings.IndexByte(newPrefixes, k[0])]
@@ -61,20 +96,6 @@ func (f *NewFiles) Take(k, val []byte) bool {
 	}
 	f.records = append(f.records, edit{k, val})
 	return true
-}
-
-func (f *NewFiles) isUnused(k []byte) bool {
-	if f.unit.layered == nil || keyInt(k, 0) != uint64(f.unit.Layer) {
-		return false
-	}
-	switch k[0] {
-	case prefixInode, prefixEntry:
-		group := keyInt(k, 1) >> meta.SlotBits
-		return group >= f.firstGroup && group-f.firstGroup < PatchGroups
-	case prefixExtent:
-		return keyInt(k, 1) >= f.unit.count.NextContent
-	}
-	return false
 }
 
 // Ranges returns what DiscardNewFiles needs to take Write back, or nil if no record was taken.
