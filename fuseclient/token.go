@@ -92,12 +92,14 @@ func (c *Client) setToken(token string, mayBeFork bool) error {
 	if err != nil {
 		return err
 	}
-	sameCluster := c.isIssuer(server)
+	if err := c.checkIssuer(server); err != nil {
+		return err
+	}
 	c.run.mu.Lock()
 	defer c.run.mu.Unlock()
 	old := c.auth
 	fork := mayBeFork && c.run.core.Session().Session == 0
-	if !sameCluster || k.Drive != old.claims.Drive && !fork || !k.Covers(c.path) || c.mode < k.Mode {
+	if k.Drive != old.claims.Drive && !fork || !k.Covers(c.path) || c.mode < k.Mode {
 		return errs.E("mount.token", errs.Refused, fmt.Sprintf("the token does not cover the mounted path %s", c.path), nil).
 			WithHint("ask for one with the drive, path and mode of the mount")
 	}
@@ -111,17 +113,27 @@ func (c *Client) setToken(token string, mayBeFork bool) error {
 	return c.save()
 }
 
-// isIssuer reports whether an identity is the cluster's, whose key may have been rotated.
-func (c *Client) isIssuer(identity ed25519.PublicKey) bool {
+// checkIssuer protects a session from the token of another cluster, which would end the session. An unknown
+// identity may also be the cluster's rotated key, so checkIssuer asks a server.
+//
+// A client without a session asks nobody, because the servers check the token when the next session opens.
+// For example, a virtual machine gets new tokens while it wakes, when its connections are still dead.
+func (c *Client) checkIssuer(identity ed25519.PublicKey) error {
 	c.run.mu.Lock()
-	known := c.auth.server
+	known, hasSession := c.auth.server, c.run.core.Session().Session != 0
 	c.run.mu.Unlock()
-	if identity.Equal(known) {
-		return true
+	if identity.Equal(known) || !hasSession {
+		return nil
 	}
 	ctx, cancel := context.WithTimeout(c.run.ctx, versionProbe)
 	defer cancel()
 	var hello meta.HelloReply
-	_ = c.run.client.Any(ctx, meta.CallHello, &meta.Empty{}, &hello) // without an answer, it has no issuers
-	return slices.ContainsFunc(hello.Issuers, func(issuer []byte) bool { return bytes.Equal(issuer, identity) })
+	if err := c.run.client.Any(ctx, meta.CallHello, &meta.Empty{}, &hello); err != nil {
+		return errs.E("mount.token", errs.Unavailable, "cannot check the key that signed the token", err)
+	}
+	if !slices.ContainsFunc(hello.Issuers, func(issuer []byte) bool { return bytes.Equal(issuer, identity) }) {
+		return errs.E("mount.token", errs.Refused, "the token is not signed with this cluster's key", nil).
+			WithHint("ask the cluster of the mount for a new token")
+	}
+	return nil
 }

@@ -12,6 +12,7 @@ import (
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
+	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
@@ -69,4 +70,29 @@ func TestReplaceTokens(t *testing.T) {
 		check(retry.Sleep(ctx, 100*time.Millisecond))
 		_, _ = unix.Read(fd, event) // there may be none yet
 	}
+}
+
+// A guest that wakes after a key rotation cannot ask a server about the new key.
+func TestOnlyAQuiescedMountTakesATokenOfAnUnconfirmedKey(t *testing.T) {
+	box, c := nstest.Start(t), newCluster(t)
+	d, drive := c.daemon("idmap"), c.drives["demo"]
+	mustMount(t, d, c.request(box, "box", "demo", "/", "/mnt/demo"))
+	token, err := capability.Sign(trust.New(), capability.Claims{Drive: drive.ID, Group: drive.Group, Path: "/"})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := d.ReplaceTokens(within(t), []string{token}); !errs.Is(err, errs.Refused) {
+		t.Errorf("with a session: %v", err)
+	}
+	box.Must("echo kept >/mnt/demo/f")
+	if err := d.Quiesce(within(t), false); err != nil {
+		t.Fatal(err)
+	}
+	if err := d.ReplaceTokens(within(t), []string{token}); err != nil {
+		t.Errorf("without a session: %v", err)
+	}
+	if err := d.Resume(within(t)); err != nil {
+		t.Fatal(err)
+	}
+	box.Must("! cat /mnt/demo/f") // the servers do not know this key
 }
