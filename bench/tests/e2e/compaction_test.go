@@ -232,9 +232,9 @@ func TestCompactionUnderEndlessOverwrites(t *testing.T) {
 	f.verify(c.Mount("demo", "b"))
 }
 
+// This test does not run in parallel. It leaves the largest backlog, and compaction rests longer on a busy machine.
 func TestCompactionOfASparseFile(t *testing.T) {
 	fit(t)
-	t.Parallel()
 	const size, writes = 10 << 30, 100_000
 	c := start(t, 1)
 	f := newMirroredFile(t, c.Mount("demo", "a")+"/disk", 0)
