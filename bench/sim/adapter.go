@@ -303,6 +303,9 @@ func (ad *adapter) write(r *reply) {
 		}
 	}
 	ad.withdraw(r)
+	for _, ino := range r.a.Stale { // rule C11
+		ad.k.invalInode(ino, true, 0, 0, func(bool) {})
+	}
 	ad.applying = append(ad.applying, r)
 	list := false
 	if d, ok := r.x.op.(*meta.ReadDir); ok && d.Plus {

@@ -16,6 +16,7 @@ type fsModel struct {
 	used  map[meta.Ino]bool
 	block func(e *meta.Extent) []byte
 
+	version meta.ClusterVersion
 	changes changes // what the last operation changed
 }
 
@@ -69,9 +70,13 @@ func (o *fsOp) touch(n *fsNode) {
 }
 
 func (o *fsOp) modify(n *fsNode) {
-	n.attr.Mtime = o.later(n.attr.Mtime)
-	n.attr.DataVersion++
 	o.touch(n)
+	n.attr.DataVersion++
+	if o.version >= meta.ClusterV2 {
+		n.attr.Mtime = n.attr.Ctime
+	} else {
+		n.attr.Mtime = o.later(n.attr.Mtime)
+	}
 }
 
 // check executes op and compares the outcome with what the server gave.

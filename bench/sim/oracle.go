@@ -312,6 +312,8 @@ func (o *oracle) internal(index uint64, now int64, op state.Internal, got meta.O
 		root := histKey{'a', meta.RootIno, ""}
 		o.w.history.keys[histKey{'p', meta.RootIno, ""}] = &versions{list: []version{{value: modeText(attrText(&o.fs.nodes[meta.RootIno].attr))}}}
 		o.w.history.keys[root] = &versions{list: []version{{value: attrText(&o.fs.nodes[meta.RootIno].attr)}}}
+	case *state.RaiseVersion:
+		o.fs.version = x.Version
 	case *state.OpenSession:
 		o.opened(index, x, got)
 	case *state.CloseSession:

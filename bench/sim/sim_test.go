@@ -240,6 +240,21 @@ func TestDriveLease(t *testing.T) {
 	}
 }
 
+// TestRareSeeds runs plans with cases that the seeds of a short run do not reach.
+func TestRareSeeds(t *testing.T) {
+	for name, seed := range map[string]uint64{
+		"a rename replaces another inode than the kernel looked up": 2147484225,
+		"one entry renames a file and writes to it":                 17179869488,
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := NewPlan(seed)
+			if f := Run(p, NoRule, nil).Failure; f != nil {
+				report(t, p, NoRule, f)
+			}
+		})
+	}
+}
+
 // TestSameSeedSameTrace: a seed replays exactly.
 func TestSameSeedSameTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 20; seed++ {
