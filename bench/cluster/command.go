@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -88,9 +89,36 @@ func (r Result) Fault() (Fault, error) {
 func Exec(ctx context.Context, dir string, limit time.Duration, env []string, args ...string) Result {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
+	return execute(ctx, dir, env, args, io.Discard, limit.String())
+}
+
+// ExecUntilSilent is like Exec, but the limit starts again whenever the program writes to
+// its standard output. A program that reports its progress may take longer on a busy machine.
+func ExecUntilSilent(ctx context.Context, dir string, limit time.Duration, env []string, args ...string) Result {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	timer := time.AfterFunc(limit, cancel)
+	defer timer.Stop()
+	return execute(ctx, dir, env, args, watchdog{timer, limit}, limit.String()+" without output")
+}
+
+// watchdog restarts its timer at every write.
+type watchdog struct {
+	timer *time.Timer
+	limit time.Duration
+}
+
+func (w watchdog) Write(p []byte) (int, error) {
+	w.timer.Reset(w.limit)
+	return len(p), nil
+}
+
+// execute runs a program until ctx ends, and copies its standard output to observer.
+// limit describes the end of ctx, for the result of a program that is cut off.
+func execute(ctx context.Context, dir string, env, args []string, observer io.Writer, limit string) Result {
 	var stdout, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, &stdout, &stderr
+	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, io.MultiWriter(&stdout, observer), &stderr
 	cmd.Env = append(os.Environ(), env...)
 	cmd.WaitDelay = 5 * time.Second // a grandchild may hold the pipes
 	err := cmd.Run()

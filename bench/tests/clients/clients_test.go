@@ -15,7 +15,7 @@ import (
 	"agentdrive/internal/testing/testnet"
 )
 
-const casesLimit = 6 * time.Minute // of all cases of a client; bounds a failure
+const casesLimit = 6 * time.Minute // of one case or command of a client; bounds a failure
 
 func TestMain(m *testing.M) {
 	testnet.Isolate()
@@ -177,7 +177,7 @@ func cases(t *testing.T, c *cluster.Cluster, program []string) map[string]time.D
 		"PYTHONDONTWRITEBYTECODE=", // compiling the client takes seconds
 	}
 	args := append([]string{"sh", "-c", `eval "$("$0" env)" && exec "$@"`, c.Bin()}, program...)
-	r := cluster.Exec(context.Background(), t.TempDir(), casesLimit, env, args...)
+	r := cluster.ExecUntilSilent(context.Background(), t.TempDir(), casesLimit, env, args...)
 	done, took := false, map[string]time.Duration{}
 	for lines := bufio.NewScanner(strings.NewReader(r.Stdout)); lines.Scan(); {
 		var said told
