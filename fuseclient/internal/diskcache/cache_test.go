@@ -132,6 +132,8 @@ func TestOldestPagesAreOverwritten(t *testing.T) {
 func TestPagesNeedTheirWholeKey(t *testing.T) {
 	path := filepath.Join(t.TempDir(), "blocks")
 	k, data := block(0, 5000)
+	// An id that ends in zeros could match the last byte of a record and the unused space after it.
+	rand.NewChaCha8([32]byte{1}).Read(k.Block[:])
 	use(t, path, testSize, func(c *Cache) { read(t, c, k, data, 0, len(data)) })
 	raw, err := os.ReadFile(path)
 	if err != nil || bytes.Contains(raw, data[:16]) || bytes.Contains(raw, k.Block[:]) {
