@@ -47,7 +47,7 @@ func followTutorial(t *testing.T, c *cluster.Cluster) {
 	script := "cd clone; git init -q; git add .; git -c user.name=me -c user.email=me@localhost commit -qm first; exec 2>&1; set +e\n"
 	steps := tutorialSteps(t)
 	for _, step := range steps {
-		if strings.HasPrefix(step.command, "curl ") { // the page says that the server takes a moment
+		if strings.HasPrefix(step.command, "curl -sS ") { // the page says that a reload takes a moment
 			script += fmt.Sprintf("for i in $(seq 300); do %s | grep -qxF '%s' && break; sleep 0.2; done\n", step.command, strings.TrimSpace(step.output))
 		}
 		script += fmt.Sprintf("%s\necho \"exit $?\"; echo '%s'\n", step.command, separator)
