@@ -15,9 +15,10 @@ const (
 	ClusterV3 ClusterVersion = 3
 	ClusterV4 ClusterVersion = 4
 	ClusterV5 ClusterVersion = 5
+	ClusterV6 ClusterVersion = 6
 
 	// MaxClusterVersion is the newest version that this program supports.
-	MaxClusterVersion = ClusterV5
+	MaxClusterVersion = ClusterV6
 )
 
 // HeaderRefreshesMaps is a gRPC header of a client's stream. It says that the client
