@@ -115,6 +115,7 @@ type mergeResult struct {
 	Conflicts  []string `json:"conflicts,omitempty"`
 	KeptRefs   []string `json:"keptRefs,omitempty"`
 	KeptCaches []string `json:"keptCaches,omitempty" jsonschema:"Both sides changed these caches, and the changed drive keeps its version"`
+	Skipped    []string `json:"skipped,omitempty" jsonschema:"Lock files, logs and caches whose changes were not taken"`
 	Warning    string   `json:"warning,omitempty"`
 	LeftOut    uint64   `json:"leftOut,omitempty"`
 	Truncated  string   `json:"truncated,omitempty"`
@@ -173,6 +174,14 @@ func newMergeResult(r meta.MergeReply) mergeResult {
 		if room.take(len(path)) {
 			out.KeptCaches = append(out.KeptCaches, string(path))
 		}
+	}
+	for _, path := range r.Skipped {
+		if room.take(len(path)) {
+			out.Skipped = append(out.Skipped, string(path))
+		}
+	}
+	if r.SkippedCount > uint64(len(out.Skipped)) {
+		out.Truncated = fmt.Sprintf("%d paths were skipped", r.SkippedCount)
 	}
 	if r.ConflictCount > uint64(len(out.Conflicts)) {
 		out.Truncated = fmt.Sprintf("there are %d conflicts; diff lists the changes", r.ConflictCount)

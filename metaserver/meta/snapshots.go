@@ -337,6 +337,10 @@ type MergeReply struct {
 	KeptRefs      []KeptRef  `json:",omitempty"` // likewise
 	// KeptCaches are the caches and build outputs with conflicting changes, of which the target's version stays.
 	KeptCaches []RawPath `json:",omitempty"` // the first MaxListedConflicts
+	// Skipped are temporary files whose change the result does not have: the lock file of a database
+	// that was only opened, or a cache in a directory that the other side has removed.
+	Skipped      []RawPath `json:",omitempty"` // likewise
+	SkippedCount uint64    `json:",omitempty"`
 
 	Resolved uint64 `json:",omitempty"` // conflicts that have a Resolution
 	LeftOut  uint64 `json:",omitempty"` // changed files and directories that the options exclude

@@ -26,7 +26,9 @@ func checkFilteredDiff(t *testing.T, c *cluster.Cluster) {
 	wantFailure(t, c.Run("drive", "diff", "edited", "--exclude=["), "is not a pattern")
 
 	must(t, fork, "sh", "-ec", `rm -r app; echo 1 >db; echo 1 >db-wal; echo 1 >a.log; echo 1 >keep.log`)
-	wantText(t, "several patterns", diff("--exclude=*.py", "--exclude=*-wal", "--exclude=*.log", "--exclude=!keep.log"), "D /app/\nA /db\nA /db-wal\nA /keep.log\n")
+	wantText(t, "several patterns", diff("--exclude=*.py", "--exclude=*-wal", "--exclude=*.log", "--exclude=!keep.log"), "D /app/\nA /db\nA /keep.log\n")
+	must(t, fork, "sh", "-ec", `sqlite3 real.db "create table t (x)"; echo 1 >real.db-wal`)
+	wantFailure(t, c.Run("drive", "diff", "edited", "--exclude=*-wal"), `"/real.db-wal" cannot be left out alone`)
 
 	for drive, dir := range map[string]string{"python": parent, "edited": fork} {
 		c.Do("umount", dir)

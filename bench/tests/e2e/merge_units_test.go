@@ -90,7 +90,8 @@ func TestMergeUnits(t *testing.T) {
 	})
 
 	t.Run("renames", func(t *testing.T) {
-		parent := newForkedDrive(t, c, "moved", "mkdir level; echo 1 | tee a.db b.db level/CURRENT level/MANIFEST-1 level/LOG")
+		parent := newForkedDrive(t, c, "moved", `sqlite3 a.db "create table t (x)"; cp a.db b.db
+			mkdir level; echo MANIFEST-1 | tee level/CURRENT level/MANIFEST-1 level/LOG`)
 		fork := parent.fork("moved-1")
 		parent.sh("mv a.db c.db; echo o >c.db-wal; echo o >>b.db; mv level/LOG level/LOG.old.1")
 		fork.sh("echo t >>a.db; mkdir d; mv b.db d; echo t >d/b.db-wal; mv level/LOG level/LOG.old.2")
@@ -98,7 +99,7 @@ func TestMergeUnits(t *testing.T) {
 	})
 
 	t.Run("directories and patterns", func(t *testing.T) {
-		parent := newForkedDrive(t, c, "stores", `mkdir -p level pg/global pg/base data/index; touch level/CURRENT level/MANIFEST-1 level/1.log pg/PG_VERSION
+		parent := newForkedDrive(t, c, "stores", `mkdir -p level pg/global pg/base data/index; echo MANIFEST-1 >level/CURRENT; touch level/MANIFEST-1 level/1.log pg/PG_VERSION
 			seq 100 >a.shp; touch a.dbf b.shp b.dbf; printf '\357\273\277*.shp *.dbf\r\ndata/index/\r\n' >.merge-units`)
 		fork := parent.fork("stores-1")
 		parent.sh(`echo o >level/2.ldb; rm level/1.log; echo o >pg/postmaster.pid; sed -i 1d a.shp; echo o >data/index/o; echo o >b.shp`)

@@ -144,6 +144,8 @@ type mergeResult struct {
 	Conflicts     []mergeConflict `json:"conflicts"`
 	KeptRefs      []keptRef       `json:"kept_refs,omitempty"`
 	KeptCaches    []string        `json:"kept_caches,omitempty"`
+	Skipped       []string        `json:"skipped,omitempty"`
+	SkippedCount  uint64          `json:"skipped_count,omitempty"`
 	Warning       string          `json:"warning,omitempty"`
 	LeftOut       uint64          `json:"left_out,omitempty"`
 	Update        *mergeResult    `json:"update,omitempty"` // what --markers did to the fork
@@ -167,6 +169,7 @@ func newMergeResult(reply meta.MergeReply) mergeResult {
 	r := mergeResult{
 		Drive: reply.Target, Applied: reply.Applied, Added: reply.Added, Modified: reply.Modified, Removed: reply.Removed,
 		ConflictCount: reply.ConflictCount, Conflicts: []mergeConflict{}, KeptCaches: meta.PathStrings(reply.KeptCaches), Warning: reply.Warning, LeftOut: reply.LeftOut,
+		Skipped: meta.PathStrings(reply.Skipped), SkippedCount: reply.SkippedCount,
 	}
 	for _, c := range reply.Conflicts {
 		r.Conflicts = append(r.Conflicts, mergeConflict{string(c.Path), c.Ours, c.Theirs, c.Reason, c.Resolution})
@@ -187,6 +190,12 @@ func (r *mergeResult) keptLines() (lines []string) {
 func (r *mergeResult) cacheLines() (lines []string) {
 	for _, path := range r.KeptCaches {
 		lines = append(lines, fmt.Sprintf("both sides changed the cache %s; %s keeps its version", quotePath(path), r.Drive))
+	}
+	for _, path := range r.Skipped {
+		lines = append(lines, "skipped the change of "+quotePath(path)+", which is a lock file, a log or a cache")
+	}
+	if more := r.SkippedCount - uint64(len(r.Skipped)); more > 0 {
+		lines = append(lines, fmt.Sprintf("and skipped %d more", more))
 	}
 	return lines
 }

@@ -13,26 +13,67 @@ func first(u Unit) string {
 	return u[0].Name
 }
 
+// testDir has the content of each file. The name of a directory ends with a slash.
+type testDir map[string]string
+
+func (d testDir) Names() (names []string) {
+	for name := range d {
+		names = append(names, strings.TrimSuffix(name, "/"))
+	}
+	slices.Sort(names)
+	return names
+}
+
+func (d testDir) IsFile(name string) bool { return d.Headers(name) != nil }
+
+func (d testDir) IsDir(name string) bool { return d.IsFile(name + "/") }
+
+func (d testDir) Headers(name string) []string {
+	if content, ok := d[name]; ok {
+		return []string{content}
+	}
+	return nil
+}
+
 func TestDatabase(t *testing.T) {
-	files := strings.Fields("a.db a.db-wal b b-journal c.duckdb c.duckdb.wal data.mdb lock.mdb alone.db travel-journal Gemfile Gemfile.lock h.mv.db h.trace.db")
+	dir := testDir{
+		"a.db": sqliteMagic, "a.db-wal": "", "a.db-lock": "", "encrypted": "?", "encrypted-wal": "\x37\x7f\x06\x82", "alone.db": sqliteMagic,
+		"c.duckdb": "checksumDUCK", "c.duckdb.wal": "", "data.mdb": strings.Repeat("\x00", 16) + lmdbMagic, "lock.mdb": "", "h.mv.db": "H:2,", "h.trace.db": "",
+		"travel": "Rome", "travel-journal": "Day 1", "deploy": "\x7fELF\x00", "deploy-lock": "\x7fELF\x00",
+	}
 	for name, want := range map[string]string{
-		"a.db": "a.db", "a.db-wal": "a.db", "a.db-shm": "a.db", "b-journal": "b", "c.duckdb.wal": "c.duckdb", "lock.mdb": "data.mdb", "h.trace.db": "h.mv.db",
-		"alone.db": "", "travel-journal": "", "Gemfile": "", "Gemfile.lock": "",
+		"a.db": "a.db", "a.db-wal": "a.db", "a.db-shm": "a.db", "encrypted": "encrypted", "c.duckdb.wal": "c.duckdb", "lock.mdb": "data.mdb", "h.trace.db": "h.mv.db",
+		"alone.db": "", "a.db-lock": "", "travel-journal": "", "deploy": "", "deploy-lock": "",
 	} {
-		if got := first(Database(name, func(name string) bool { return slices.Contains(files, name) })); got != want {
+		if got := first(Database(dir, name)); got != want {
 			t.Errorf("%s belongs to %q, want %q", name, got, want)
 		}
 	}
 }
 
-func TestIsStore(t *testing.T) {
-	for list, want := range map[string]bool{
-		"CURRENT MANIFEST-000002 000003.log": true, "LOCK marker.manifest.000001.MANIFEST-000001": true, "MANIFEST KEYREGISTRY": true, "PG_VERSION global base": true,
-		"CURRENT README": false, "MANIFEST setup.py": false, "PG_VERSION Dockerfile": false,
+func TestStore(t *testing.T) {
+	for _, c := range []struct {
+		dir  testDir
+		want string
+	}{
+		{testDir{"CURRENT": "MANIFEST-2\n", "MANIFEST-2": "", "3.log": "", "app.log": ""}, "CURRENT 3.log MANIFEST-2"},
+		{testDir{"LOCK": "", "marker.manifest.1.MANIFEST-1": "", ".env": ""}, "LOCK marker.manifest.1.MANIFEST-1"},
+		{testDir{"MANIFEST": "Bdgr", "KEYREGISTRY": "", "1.vlog": ""}, "KEYREGISTRY 1.vlog MANIFEST"},
+		{testDir{"PG_VERSION": "15\n", "global/": "", "base/": "", "pg_wal/": "", "server.key": ""}, "PG_VERSION base global pg_wal"},
+		{testDir{"ibdata1": "\x00", "mysql/": "", "shop/": "", "dump.sql": "", ".git/": ""}, "ibdata1 mysql shop"},
+		{testDir{"CURRENT": "version 2", "MANIFEST-2": "a.txt"}, ""},
+		{testDir{"MANIFEST": "", "setup.py": ""}, ""},
+		{testDir{"PG_VERSION": "15\n", "Dockerfile": ""}, ""},
+		{testDir{"chroma.sqlite3": sqliteMagic, "how-to-use-this-app.md": ""}, ""},
 	} {
-		names := strings.Fields(list)
-		if got := IsStore(func(name string) bool { return slices.Contains(names, name) }, func() []string { return names }); got != want {
-			t.Errorf("%s: %v", list, got)
+		var members []string
+		if store := FindStore(c.dir); store != nil {
+			for _, m := range store.Unit(c.dir) {
+				members = append(members, m.Name)
+			}
+		}
+		if got := strings.Join(members, " "); got != c.want {
+			t.Errorf("the store in %q has %q, want %q", c.dir.Names(), got, c.want)
 		}
 	}
 }

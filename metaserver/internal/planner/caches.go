@@ -71,6 +71,8 @@ func (d *decider) keepsCache(c change) bool {
 	}
 	if kept := &d.out.summary.KeptCaches; len(*kept) < meta.MaxListedConflicts {
 		*kept = append(*kept, meta.RawPath(c.path))
+	} else {
+		d.out.skip(c.path)
 	}
 	return true
 }

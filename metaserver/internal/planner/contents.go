@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"errors"
 
+	"agentdrive/metaserver/internal/fileunit"
 	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
@@ -37,13 +38,14 @@ var ErrVanished = errors.New("the bucket no longer serves the imported version")
 type Contents struct {
 	blocks     BlockReader
 	files      map[contentID][]byte
+	headers    map[contentID]string
 	digests    map[contentID][sha256.Size]byte
 	kept, read uint64 // bytes
 }
 
 // NewContents returns a Contents that has read nothing yet.
 func NewContents(blocks BlockReader) *Contents {
-	return &Contents{blocks: newBlockCache(blocks), files: map[contentID][]byte{}, digests: map[contentID][sha256.Size]byte{}}
+	return &Contents{blocks: newBlockCache(blocks), files: map[contentID][]byte{}, headers: map[contentID]string{}, digests: map[contentID][sha256.Size]byte{}}
 }
 
 type contentID struct {
@@ -86,6 +88,28 @@ func (c *Contents) start(s side, f *File) []byte {
 		}
 	}
 	return data[:min(len(data), size)]
+}
+
+// header returns the first bytes of a regular file, by which package fileunit recognizes a database.
+func (c *Contents) header(s side, f *File) (header string, ok bool) {
+	if c == nil || !f.isRegular() {
+		return "", false
+	}
+	size := min(f.Size, fileunit.HeaderSize)
+	if f.IsUnwritten() {
+		return string(f.Data[:size]), true
+	}
+	if header, ok := c.headers[f.contentID()]; ok {
+		return header, true
+	}
+	data := make([]byte, size)
+	if !c.readAt(s, f, 0, data) {
+		return "", false
+	}
+	if c.kept+size <= maxKeptBytes {
+		c.headers[f.contentID()], c.kept = string(data), c.kept+size
+	}
+	return string(data), true
 }
 
 // isProgram reports whether a file is a compiled program.

@@ -23,7 +23,7 @@ type decisions struct {
 	counterparts map[meta.Ino]counterpart // by their number
 	matched      map[meta.Ino]bool        // by our number
 
-	summary                   meta.MergeReply // the counts of paths, KeptRefs and KeptCaches
+	summary                   meta.MergeReply // the counts of paths, KeptRefs, KeptCaches and Skipped
 	gitLocks, removedGitLocks []meta.ReplacedFile
 	budget                    pathBudget
 }
@@ -68,6 +68,13 @@ type takenName struct {
 func (out *decisions) updateDirectory(ours, theirs *File) {
 	out.summary.Modified++
 	out.attributes = append(out.attributes, AttributeUpdate{ours, theirs})
+}
+
+// skip names temporary files whose change the result does not have.
+func (out *decisions) skip(paths ...string) {
+	out.summary.SkippedCount += uint64(len(paths))
+	room := meta.MaxListedConflicts - len(out.summary.Skipped)
+	out.summary.Skipped = append(out.summary.Skipped, meta.RawPaths(paths[:min(len(paths), room)])...)
 }
 
 // replace gives the name to their file, or removes the name. It counts each path that changes below it.

@@ -76,21 +76,19 @@ func diffSides(from, to side, q DiffQuery) ([]meta.PathChange, error) {
 // pruneAt removes the excluded changes from d, which is at the path names. It first walks down to
 // that path, to read the .gitignore files on the way from root. It returns nil if the path itself is excluded.
 func (x *excluder) pruneAt(root string, names []string, d *pathDiff) *pathDiff {
-	theirs := x.in.theirs
-	dir, at := theirs.root(), ""
+	dir, at := versions{base: x.in.base.root(), theirs: x.in.theirs.root()}, ""
 	var gitignore ignore.Rules
-	for i, name := range names {
+	for _, name := range names {
 		if Within(at, root) {
-			if theirs.isWhole(dir) {
+			entries := x.enter(at, dir, gitignore)
+			if excluded, whole := entries.decide(name, "/"+strings.Join(names, "/"), d); excluded {
+				return nil
+			} else if whole {
 				return d
 			}
-			gitignore = x.readGitignore(at, versions{theirs: dir}, gitignore)
-			paths, _ := x.decidingPaths(at, versions{theirs: dir}, name)
-			if x.excludes(paths, i < len(names)-1 || cmp.Or(d.new, d.old).IsDir(), gitignore) {
-				return nil
-			}
+			gitignore = entries.gitignore
 		}
-		at, dir = at+"/"+name, theirs.find(dir, name)
+		at, dir = at+"/"+name, x.in.child(dir, name)
 	}
 	x.prune(at, d, gitignore)
 	return d
@@ -98,17 +96,18 @@ func (x *excluder) pruneAt(root string, names []string, d *pathDiff) *pathDiff {
 
 // prune removes the excluded changes below the directory d.
 func (x *excluder) prune(path string, d *pathDiff, gitignore ignore.Rules) {
-	if len(d.children) == 0 || x.in.theirs.isWhole(d.new) {
+	if len(d.children) == 0 {
 		return
 	}
-	gitignore = x.readGitignore(path, versions{theirs: d.new}, gitignore)
+	entries := x.enter(path, versions{base: d.old, theirs: d.new}, gitignore)
 	d.children = slices.DeleteFunc(d.children, func(child *pathDiff) bool {
-		paths, _ := x.decidingPaths(path, versions{base: d.old, theirs: d.new}, child.name)
-		return x.excludes(paths, cmp.Or(child.new, child.old).IsDir(), gitignore)
+		at := path + "/" + child.name
+		excluded, whole := entries.decide(child.name, at, child)
+		if !excluded && !whole {
+			x.prune(at, child, entries.gitignore)
+		}
+		return excluded
 	})
-	for _, child := range d.children {
-		x.prune(path+"/"+child.name, child, gitignore)
-	}
 }
 
 // listChanges flattens the difference root, which is at path. It joins the removal and the addition

@@ -10,7 +10,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/ignore"
 	"agentdrive/internal/wire"
-	"agentdrive/metaserver/internal/fileunit"
 	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
@@ -29,7 +28,7 @@ import (
 // In the second row the base is the fork's pin, with a0 from the origin. A merge that is limited
 // to a path needs no list: it writes no mark, so the whole base stays.
 //
-// The filter never splits a git repository, a database or another unit (see units.go).
+// The filter never splits a git repository, a database or another unit (see exclude.go).
 
 // maxLeftOutBytes bounds the record of a mark.
 const maxLeftOutBytes = 256 << 10
@@ -56,76 +55,6 @@ func checkOptions(in *input) {
 	}
 }
 
-// excluder applies the patterns of Exclude and of their .gitignore files, for a merge or a diff.
-type excluder struct {
-	in      *input
-	exclude ignore.Rules
-	units   unitRules
-}
-
-// newExcluder takes the directory from which anchored patterns start.
-func newExcluder(in *input, root string) *excluder {
-	return &excluder{in: in, exclude: ignore.Rules{}.With(strings.TrimSuffix(root, "/"), strings.Join(in.options.Exclude, "\n"))}
-}
-
-// readGitignore adds the rules in their version of a directory to the rules from above that directory.
-// An undo reads our version, because theirs has only a part of the past.
-func (x *excluder) readGitignore(path string, dir versions, above ignore.Rules) ignore.Rules {
-	if !x.in.options.Gitignore {
-		return above
-	}
-	s, f := x.in.theirs, dir.theirs
-	if x.in.undo != nil && dir.ours.isDir() {
-		s, f = x.in.ours, dir.ours
-	}
-	text, _ := x.in.options.Contents.bytes(s, s.find(f, ".gitignore"))
-	return above.With(path, string(text))
-}
-
-// decidingPaths returns the paths that decide whether a name in dir is left out. That is the name's
-// own path or, in a unit, the paths of the unit's data files. For example, the pattern "*.db" also
-// excludes x.db-wal, and "*-wal" excludes nothing of that database.
-func (x *excluder) decidingPaths(dirPath string, dir versions, name string) (paths []string, inUnit bool) {
-	unit, _ := x.units.unitOf(dirPath, name, func(name string) bool {
-		file := x.in.child(dir, name)
-		return file.theirs.isRegular() || file.ours.isRegular() || file.base.isRegular()
-	})
-	for _, m := range unit {
-		if m.Role == fileunit.Data && x.in.child(dir, m.Name) != (versions{}) {
-			paths = append(paths, dirPath+"/"+m.Name)
-		}
-	}
-	if paths == nil {
-		return []string{dirPath + "/" + name}, false
-	}
-	return paths, true
-}
-
-// excludes reports whether a pattern matches one of the paths. As in git, no .gitignore applies to .git.
-func (x *excluder) excludes(paths []string, isDir bool, gitignore ignore.Rules) bool {
-	return slices.ContainsFunc(paths, func(path string) bool {
-		return x.exclude.Match(path, isDir) || !strings.HasSuffix(path, "/.git") && gitignore.Match(path, isDir)
-	})
-}
-
-// leavesOut reports whether the patterns match a path of ours, or a directory above it. The replay of an undo needs that
-// before there is a difference to walk down.
-func (x *excluder) leavesOut(path string) bool {
-	files, above := newPathCache(x.in.ours), ""
-	var gitignore ignore.Rules
-	for name := range strings.SplitSeq(strings.TrimPrefix(path, "/"), "/") {
-		dir := files.resolve(above)
-		if x.in.ours.isWhole(dir) {
-			return false
-		}
-		gitignore, above = x.readGitignore(above, versions{ours: dir}, gitignore), above+"/"+name
-		if x.excludes([]string{above}, above != path || files.resolve(path).isDir(), gitignore) {
-			return true
-		}
-	}
-	return false
-}
-
 // mergeFilter walks down their changes, and hides the names that a merge leaves out.
 type mergeFilter struct {
 	in       *input
@@ -133,13 +62,13 @@ type mergeFilter struct {
 	renamed  map[meta.Ino]*diffAt // the base's path of each directory that theirs has renamed, by their number
 	moving   map[meta.Ino]bool    // the same directories, by the number in the base
 	aligned  *alignment
-	hidden   map[string]bool // by path
 	result   leftOut
 }
 
 // leaveOut hides the changes that the options leave out. The caller must compare the sides again.
 func leaveOut(in *input, theirs *pathDiff, aligned *alignment) leftOut {
-	f := &mergeFilter{in: in, excluder: newExcluder(in, "/"), renamed: map[meta.Ino]*diffAt{}, moving: map[meta.Ino]bool{}, aligned: aligned, hidden: map[string]bool{}}
+	f := &mergeFilter{in: in, excluder: newExcluder(in, "/"), renamed: map[meta.Ino]*diffAt{}, moving: map[meta.Ino]bool{}, aligned: aligned}
+	in.hidden = map[string]bool{}
 	if !in.isPartial() {
 		for _, d := range findDepartures(theirs).list {
 			if d.isRename() && d.from.old.IsDir() {
@@ -161,25 +90,31 @@ func leaveOut(in *input, theirs *pathDiff, aligned *alignment) leftOut {
 // visit filters the children of d, which is one of their directories or nil. ours is our file at that path.
 func (f *mergeFilter) visit(path string, d *pathDiff, ours *File, gitignore ignore.Rules) {
 	in := f.in
-	if d == nil || len(d.children) == 0 || in.theirs.isWhole(d.new) || in.ours.isWhole(ours) || in.base.isWhole(d.old) {
+	if d == nil || len(d.children) == 0 {
 		return
 	}
-	gitignore = f.excluder.readGitignore(path, versions{d.old, ours, d.new}, gitignore)
 	if in.mergesContents() {
 		f.excluder.units.read(in, in.ours, path, ours)
 		f.excluder.units.read(in, in.theirs, path, d.new)
 	}
+	dir := f.excluder.enter(path, versions{d.old, ours, d.new}, gitignore)
+	gitignore = dir.gitignore
 	limit := cmp.Or(string(in.options.Path), "/")
 	var hidden []*pathDiff // hidden after the loop, because a unit is recognized by all its names
 	for _, child := range d.children {
 		at := path + "/" + child.name
-		paths, inUnit := f.excluder.decidingPaths(path, versions{d.old, ours, d.new}, child.name)
+		paths := []string{at}
+		if in.isPartial() {
+			paths, _ = dir.mainPaths(child.name)
+		}
 		selected := slices.ContainsFunc(paths, func(path string) bool { return Within(path, limit) })
-		switch {
-		case !selected && !Within(limit, at): // neither inside the limit, nor on the way to it
+		if !selected && !Within(limit, at) { // neither inside the limit, nor on the way to it
 			hidden = append(hidden, child)
+			continue
+		}
+		switch excluded, inUnit := dir.decide(child.name, at, child); {
 		case !child.any((*pathDiff).changesState):
-		case f.excluder.excludes(paths, cmp.Or(child.new, child.old).IsDir(), gitignore):
+		case excluded:
 			hidden = append(hidden, child)
 		case !selected && inUnit:
 			in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be merged alone, because it belongs to %q", limit, paths[0]), nil).
@@ -216,7 +151,7 @@ func (f *mergeFilter) descend(path string, d *pathDiff, ourDir *File, gitignore 
 }
 
 func (f *mergeFilter) hide(path string, dir, child *pathDiff) {
-	f.hidden[path] = true
+	f.in.hidden[path] = true
 	if child.any((*pathDiff).changesState) {
 		f.result.count++
 	}
@@ -244,7 +179,7 @@ func (f *mergeFilter) hide(path string, dir, child *pathDiff) {
 func (f *mergeFilter) checkAligned() {
 	isHidden := func(p string) bool {
 		for ; p != "/"; p = path.Dir(p) {
-			if f.hidden[p] {
+			if f.in.hidden[p] {
 				return true
 			}
 		}

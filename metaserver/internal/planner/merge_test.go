@@ -97,8 +97,8 @@ func TestMergeRemovedDirectories(t *testing.T) {
 		{rmF + "P line .gitignore dist; P put d/dist/n 1; merge", "", ".gitignore=dist a=12345 d/dist/n=1"},
 		{rmF + "P put d/b 1; P put d/n 2; merge ours", "/d", "a=12345 d/b=1 d/n=2"},
 		{rmP + "F put d/b 1; merge theirs", "/d", "a=12345 d/b=1"},
-		{rmF + "P put d/b-wal 1; merge", "/d", "a=12345 d/b=678 d/b-wal=1"},
-		{rmP + "F put d/b-wal 1; merge", "/d", "a=12345"},
+		{rmF + "P db d/b-wal 1; merge", "/d", "a=12345 d/b=678 d/b-wal=1"},
+		{rmP + "F db d/b-wal 1; merge", "/d", "a=12345"},
 		{"F mv d/b e/b; F rm d; P put d/b 1; merge", "", "a=12345 e/b=1"},
 		{"P mv d/b e/b; P rm d; F put d/b 1; merge", "", "a=12345 e/b=1"},
 		{"F mv d/b e/b; F rm d; P put d/n 1; merge", "/d", "a=12345 d/b=678 d/n=1"},
@@ -117,7 +117,7 @@ func TestStrategyOption(t *testing.T) {
 		{"P put a 1; F rm a; merge X=theirs", "/a", "a=1 d/b=678"},
 		{"P put a x234p; F put a y2345; P put d/b 1; F rm d/b; merge X=theirs ours", "/a /d/b", "a=y234p d/b=1"},
 		{"P ln a c; P put a x234p; F put a y2345; merge X=theirs", "/a", "a=x234p c=x234p d/b=678"},
-		{"P put a p; P put a-wal p; F put a f; merge X=theirs", "/a", "a=f d/b=678"},
+		{"P put a p; P db a-wal p; F put a f; merge X=theirs", "/a", "a=f d/b=678"},
 	})
 }
 
@@ -212,8 +212,8 @@ func (v *failingView) Scan(lo, hi []byte, fn func(key, val []byte) bool) error {
 
 // After an error the stages run on through empty directories. Wherever the error strikes, they must end and report it.
 func TestFailedReadFailsThePlan(t *testing.T) {
-	w := newHistoryWorld(t, "P put d/a 123; P put d/e/b 4; P put x.db 5; P put x.db-wal 6; P put l 7; P line .git/HEAD "+strings.Repeat("0", 40)+"; P put .git/objects/x 1; P put .git/packed-refs #; fork")
-	w.play("F mv d n; F put n/a 12y; F put x.db 8; F ln l m; F put o.o 1; F line .git/refs/tags/f " + strings.Repeat("1", 40))
+	w := newHistoryWorld(t, "P put d/a 123; P put d/e/b 4; P db x.db 5; P put x.db-wal 6; P put l 7; P line .git/HEAD "+strings.Repeat("0", 40)+"; P put .git/objects/x 1; P put .git/packed-refs #; fork")
+	w.play("F mv d n; F put n/a 12y; F db x.db 8; F ln l m; F put o.o 1; F line .git/refs/tags/f " + strings.Repeat("1", 40))
 	w.play("A put d/a x23; B mv d/e e; A put e/b 9; A put new/f 1; B put new/g 2; B line .git/refs/tags/p " + strings.Repeat("2", 40))
 	merge := tree.MergeOptions{MergeOptions: meta.MergeOptions{Exclude: []string{"*.o"}}, Prefer: meta.MergeTheirs}
 	for name, plan := range map[string]func(kv.View) (meta.MergeReply, error){

@@ -32,15 +32,14 @@ func TestMergeLeavesOut(t *testing.T) {
 		{"F put n/x.o 1; F put n/y 2; merge exclude=*.o; has P a=12345 d/b=678 n/y=2; F put n/y 3; merge exclude=*.o; merge", "", "a=12345 d/b=678 n/x.o=1 n/y=3"},
 		{"F put a 1; merge exclude=a; has P a=12345 d/b=678; merge", "", "a=1 d/b=678"},
 		{"F line d/.gitignore o/; F put d/o/x 1; P put d/o/x 2; F put o/x 3; merge gitignore", "", "a=12345 d/.gitignore=o/ d/b=678 d/o/x=2 o/x=3"},
-		{"F put n/x.db 1; F put n/x.db-wal 2; merge exclude=*-wal", "", "a=12345 d/b=678 n/x.db=1 n/x.db-wal=2"},
-		{"F put n/CURRENT 1; F put n/MANIFEST-1 2; F put n/1.log 3; merge exclude=*.log", "", "a=12345 d/b=678 n/1.log=3 n/CURRENT=1 n/MANIFEST-1=2"},
+		{"F db n/x.db 1; F put n/x.db-wal 2; merge exclude=*-wal exclude=!/n/x.db-wal", "", "a=12345 d/b=678 n/x.db=1 n/x.db-wal=2"},
 		{"F put x 1; merge exclude=x; update; has F a=12345 d/b=678 x=1; merge", "", "a=12345 d/b=678 x=1"},
 		{"F line .gitignore .*; F put .git/x 1; merge gitignore", "", ".git/x=1 a=12345 d/b=678"},
 		// Units.
-		{"F put x.db 1; F put x.db-wal 2; merge exclude=*.db", "", "a=12345 d/b=678"},
-		{"P put x.db p; F put x.db 1; F put x.db-wal 2; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=p"},
-		{"F put x.db 1; F put x.db-wal 2; merge; F put x.db 3; F rm x.db-wal; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=1 x.db-wal=2"},
-		{"F put x.db 1; F put x.db-wal 2; merge; F put x.db 3; F rm x.db-wal; merge path=x.db", "", "a=12345 d/b=678 x.db=3"},
+		{"F db x.db 1; F put x.db-wal 2; merge exclude=*.db", "", "a=12345 d/b=678"},
+		{"P db x.db p; F db x.db 1; F put x.db-wal 2; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=p"},
+		{"F db x.db 1; F put x.db-wal 2; merge; F db x.db 3; F rm x.db-wal; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=1 x.db-wal=2"},
+		{"F db x.db 1; F put x.db-wal 2; merge; F db x.db 3; F rm x.db-wal; merge path=x.db", "", "a=12345 d/b=678 x.db=3"},
 	})
 }
 
@@ -55,7 +54,7 @@ func TestLeftOutChangesStayPending(t *testing.T) {
 		{"F rm a; merge exclude=a; update; has F d/b=678; has P a=12345 d/b=678; merge", "", "d/b=678"},
 		{"F rm a; merge exclude=a; merge; update; has F d/b=678", "", "d/b=678"},
 		{"F rm d/b; merge exclude=d; P put d/n 1; update; has F a=12345 d/n=1; merge", "", "a=12345 d/n=1"},
-		{"F put x.db 1; F put x.db-wal 2; merge; P rm x.db; P rm x.db-wal; update exclude=*.db; merge", "", "a=12345 d/b=678"},
+		{"F db x.db 1; F put x.db-wal 2; merge; P rm x.db; P rm x.db-wal; update exclude=*.db; merge", "", "a=12345 d/b=678"},
 		// Additions and edits.
 		{"P put x 1; update exclude=x; has F a=12345 d/b=678; merge", "", "a=12345 d/b=678 x=1"},
 		{"P put a 1; update exclude=a; merge; update; has F a=1 d/b=678", "", "a=1 d/b=678"},
@@ -137,7 +136,7 @@ func TestMergeLeavesOutListedUnitsWhole(t *testing.T) {
 	w.play("P put r.shp 1; P put r.dbf 1; P put d/x.o 1")
 	w.put(w.drives["P"], "/.merge-units", "*.shp *.dbf\nd/")
 	w.play("fork; F put r.shp 2; F put r.dbf 2; F put n.shp 2; F put n.dbf 2; F put d/x.o 2; F put d/y 2")
-	conflicts := w.play("merge exclude=*.dbf exclude=*.o theirs")
+	conflicts := w.play("merge exclude=*.dbf exclude=*.o exclude=!/d/x.o theirs")
 	if got := w.listing("P"); conflicts != nil || !strings.HasSuffix(got, " d/x.o=2 d/y=2 r.dbf=1 r.shp=1") {
 		t.Errorf("conflicts %q, and the parent has %q", conflicts, got)
 	}

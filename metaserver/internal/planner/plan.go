@@ -67,6 +67,8 @@ type input struct {
 	rollback           bool
 	undo               *Undo // also for a restore
 	caches             *cacheFinder
+	// hidden has the paths that leaveOut has hidden.
+	hidden map[string]bool
 	// excludedFromRemoval has the paths that an undo leaves out inside the directories that it removes.
 	excludedFromRemoval map[string]bool
 	// undoneRenames has the files that an undo renames back. The replay fills it.

@@ -24,6 +24,7 @@ type removal struct {
 	vacated  map[meta.Ino]bool    // by the removing side
 
 	moved    []change // the changes that follow renames
+	caches   []string // the changed caches, which go with the directory
 	hasAdded bool     // the other side has added a file, as opposed to one that the options only leave out
 	conflict bool
 }
@@ -37,12 +38,15 @@ func (r *removal) additions(path string, d *pathDiff) *pathDiff {
 		r.moved = append(r.moved, change{pathDiff: d, path: path})
 	case in.excludedFromRemoval[path]:
 		return d
-	case !d.any((*pathDiff).addsOrModifies), buildoutput.CacheRuleFor(path, d.new.IsDir()) == buildoutput.Always:
+	case !d.any((*pathDiff).addsOrModifies):
+	case buildoutput.CacheRuleFor(path, d.new.IsDir()) == buildoutput.Always:
+		r.caches = append(r.caches, path)
 	case d.old == nil:
 		r.conflict = r.conflict || isInUnit(in, r.other, path)
 		r.hasAdded = true
 		return d
 	case in.caches.isCache(path, r.other, d.new) && !d.any(func(d *pathDiff) bool { return d.old == nil }):
+		r.caches = append(r.caches, path)
 	case d.old.isDir() && !d.changesState():
 		added := &pathDiff{name: d.name, new: d.new}
 		for _, child := range d.children {
@@ -92,6 +96,7 @@ func (d *decider) mergeTheirRemoval(c change) {
 		for _, m := range r.moved {
 			d.mergeMoved(f.byThem[m.old.Ino], m.new)
 		}
+		d.out.skip(r.caches...)
 		d.out.replace(d.in, c)
 	}
 }
@@ -108,6 +113,7 @@ func (d *decider) mergeOurRemoval(c change) {
 	for _, m := range r.moved {
 		d.followRename(m)
 	}
+	d.out.skip(r.caches...)
 	if added != nil {
 		d.out.takeOnly(added)
 		d.out.replace(d.in, change{added, c.path, c.dir, nil})

@@ -14,7 +14,8 @@ import (
 // For example, to restore /d/app.db after "rm -r d", the overlay gets an empty copy of the old /d,
 // and in it the old app.db. It also gets the database's journals as they were at that time, which
 // may mean that a present journal is removed.
-func restore(now, from side, path string) side {
+func restore(in *input, from side, path string) side {
+	now := in.theirs
 	if newPathCache(from).resolve(path) == nil {
 		now.store.fail(errs.E("", errs.NotExist, fmt.Sprintf("%q did not exist at that time", path), nil).
 			WithHint("give it from the root of the drive; `agentdrive drive log` shows its changes"))
@@ -35,9 +36,7 @@ func restore(now, from side, path string) side {
 		}
 		now.overlay.put(at, dir.Ino)
 	}
-	unit := fileunit.Database(last, func(name string) bool {
-		return from.find(old, name).isRegular() || now.find(dir, name).isRegular()
-	})
+	unit := fileunit.Database(in.union(sideDir{from, old}, sideDir{now, dir}), last)
 	for _, m := range append(unit, fileunit.Member{Name: last}) {
 		now.overlay.put(Place{dir.Ino, m.Name}, now.adopt(from, from.find(old, m.Name)))
 	}

@@ -102,7 +102,7 @@ func replay(u *Undo, ours side, options Options) *replayer {
 	in := &input{store: st, base: st.side(start), ours: ours, theirs: st.side(start), options: options, undo: u, undoneRenames: map[fileID]bool{}}
 	in.theirs.overlay.numbering = in.base.overlay.numbering
 	if u.From != nil {
-		in.theirs = restore(in.theirs, st.side(*u.From), u.Path)
+		in.theirs = restore(in, st.side(*u.From), u.Path)
 	}
 	in.caches, in.excludedFromRemoval = newCacheFinder(in), map[string]bool{}
 	r := &replayer{

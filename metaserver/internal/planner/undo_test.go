@@ -115,7 +115,7 @@ func TestUndo(t *testing.T) {
 		"hard links":                       {steps: "B ln d/f l; A put l a123; B put d/f a123b", conflicts: "/l"},
 		"a newer hard link":                {steps: "A put n 1; B put h 5; B ln h l; A rm l", want: "d/e/g=4 d/f=123 h=5 l=5"},
 		"nested renames":                   {steps: "A put d/e/n 1; A mv d x; A mv x/e x/y", want: "d/e/g=4 d/f=123"},
-		"a database and its journal":       {steps: "A put db 2; B put db-wal 3; A rm db-wal", conflicts: "/db-wal"},
+		"a database and its journal":       {steps: "A db db 2; B put db-wal 3; A rm db-wal", conflicts: "/db-wal"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			w := newHistoryWorld(t, "P put d/f 123; P put d/e/g 4")
@@ -301,10 +301,10 @@ func TestRestoreFromHistory(t *testing.T) {
 		"/d/e/g": "d/e/g=4 d/f=9 d/n=8 db=7 db-wal=6", "d": "d/e/g=4 d/f=123 db=7 db-wal=6", "/db": "d/f=9 d/n=8 db=5", "/": "d/e/g=4 d/f=123 db=5",
 	} {
 		w := newHistoryWorld(t, "P put d/f 12")
-		w.play("A put d/f 123; B put d/e/g 4; B put db 5")
+		w.play("A put d/f 123; B put d/e/g 4; B db db 5")
 		w.index += 10
 		call := meta.RevertCall{Selection: meta.Selection{Path: meta.RawPath(p)}, At: w.now()}
-		w.play("A put d/f 9; B rm d/e/g; B rm d/e; C put d/n 8; C put db 7; C put db-wal 6")
+		w.play("A put d/f 9; B rm d/e/g; B rm d/e; C put d/n 8; C db db 7; C put db-wal 6")
 		if reply, err := state.PreviewRevert(w.view(), w.options(call)); err != nil || reply.Moment != call.At {
 			t.Errorf("%+v, %v", reply, err)
 		}

@@ -46,17 +46,17 @@ func (r *replayer) keepUsedDirectories() {
 			return !movesBack && !SameState(r.base.find(base, name), r.ours.find(ours, name))
 		}
 		if slices.ContainsFunc(r.ours.list(ours), changedByOthers) {
-			r.keepDirectory(outsideUnits(r.base, number))
+			r.keepDirectory(outsideUnits(r.in, r.base, number))
 		}
 	}
 }
 
 // outsideUnits returns number, unless that directory is part of a repository or of a database's data
 // directory. Keeping only a part would break such a unit, so it then returns the parent of the outermost unit.
-func outsideUnits(s side, number meta.Ino) meta.Ino {
+func outsideUnits(in *input, s side, number meta.Ino) meta.Ino {
 	for at := number; at != 0; {
 		dir := s.directory(at)
-		if at = s.placeOf(at).Dir; at != 0 && s.isWhole(dir) {
+		if at = s.placeOf(at).Dir; at != 0 && in.isWhole(s, dir) {
 			number = at
 		}
 	}

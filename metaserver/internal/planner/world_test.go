@@ -229,13 +229,16 @@ func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOpti
 	return reply
 }
 
+// sqliteHeader starts the files of the step "db". Listings omit the header.
+const sqliteHeader = "SQLite format 3\x00"
+
 // listing has the regular files of a drive, with the text on one line and * if they are executable.
 func (w *mergeWorld) listing(drive string) string {
 	files := w.read(w.drives[drive])
 	var list []string
 	for _, p := range pathsOf(files) {
 		if f := files[p]; !f.IsDir() {
-			list = append(list, p[1:]+strings.Repeat("*", int(f.Mode&1))+"="+strings.ReplaceAll(f.data, "\n", ""))
+			list = append(list, p[1:]+strings.Repeat("*", int(f.Mode&1))+"="+strings.NewReplacer("\n", "", sqliteHeader, "").Replace(f.data))
 		}
 	}
 	return strings.Join(list, " ")
@@ -260,6 +263,8 @@ func (w *mergeWorld) play(steps string) (conflicts []string) {
 			}
 		case words[1] == "put":
 			w.put(d, "/"+words[2], strings.Join(strings.Split(words[3], ""), "\n")+"\n")
+		case words[1] == "db":
+			w.put(d, "/"+words[2], sqliteHeader+words[3])
 		case words[1] == "line":
 			w.put(d, "/"+words[2], words[3])
 		case words[1] == "text":

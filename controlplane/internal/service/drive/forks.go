@@ -49,6 +49,8 @@ type MergeResult struct {
 	Conflicts       []MergeConflict `json:"conflicts,omitempty" doc:"The first 500"`
 	KeptRefs        []KeptRef       `json:"keptRefs,omitempty" doc:"The first 500"`
 	KeptCaches      []string        `json:"keptCaches,omitempty" doc:"Caches that both sides have changed, of which the target keeps its version; the first 500"`
+	Skipped         []string        `json:"skipped,omitempty" doc:"Lock files, logs and caches whose changes were not taken; the first 500"`
+	SkippedCount    uint64          `json:"skippedCount,omitempty"`
 	Warning         string          `json:"warning,omitempty" doc:"The last merge was undone, the history was cut, or a time was not met exactly"`
 	LeftOut         uint64          `json:"leftOut,omitempty" doc:"Changed files and directories that were excluded"`
 	UncheckedMounts int             `json:"uncheckedMounts,omitempty" doc:"How many mounts were too old to say whether they were writing the changed files"`
@@ -206,6 +208,7 @@ func conflictProblem(r MergeResult, message string) error {
 func renderMerge(target string, r meta.MergeReply) MergeResult {
 	out := MergeResult{Target: target, Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.ConflictCount}
 	out.UncheckedMounts, out.LeftOut, out.KeptCaches, out.Warning = len(r.Unchecked), r.LeftOut, meta.PathStrings(r.KeptCaches), r.Warning
+	out.Skipped, out.SkippedCount = meta.PathStrings(r.Skipped), r.SkippedCount
 	for _, c := range r.Conflicts {
 		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs), c.Reason, string(c.Resolution)})
 	}

@@ -18,6 +18,7 @@ export function summary(r) {
     ${r.uncheckedMounts > 0 && html`<${Alert} tone="busy">${plural(r.uncheckedMounts, "older mount")} could not say whether the changed files were in use.<//>`}
     ${r.warning && html`<${Alert} tone="busy">${visible(r.warning)}<//>`}
     ${r.keptCaches?.map((cache) => html`<p>Both sides changed the cache ${name(cache)}; ${r.target} keeps its version.</p>`)}
+    ${r.skipped?.map((path) => html`<p>The change of ${name(path)}, a lock file, log or cache, is skipped.</p>`)}
     ${marked.map((c) => html`<p>${r.applied ? "Resolve the" : "There would be"} conflict markers in ${name(c.path)}.</p>`)}
     ${r.keptRefs?.map((k) => html`<p>Both changed ${name(k.ref)} in ${name(k.repository)}. The other version is kept as ${name(k.as)}.</p>`)}`;
 }
