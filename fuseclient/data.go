@@ -26,6 +26,9 @@ import (
 // cluster map.
 const mapRetry = 200 * time.Millisecond
 
+// maxReadRetry is the longest pause between the attempts of a read.
+const maxReadRetry = 3 * time.Second
+
 // dataPath reads and writes blocks on the chunk servers.
 type dataPath struct {
 	log        *slog.Logger
@@ -42,6 +45,17 @@ type dataPath struct {
 
 	mu   sync.Mutex // guards the fields below; leaf
 	late map[chunk.BlockID]*lateAcks
+}
+
+// coldStores are the chunk servers as relays for cold blocks.
+type coldStores struct{ servers *members.Registry }
+
+func (s coldStores) Store(id chunk.ServerID) (chunk.Store, error) {
+	c, err := s.servers.Client(id)
+	if err != nil {
+		return nil, err
+	}
+	return c.Cold(), nil
 }
 
 // lateAcks are the copies of one block that became durable after the quorum.
@@ -250,7 +264,7 @@ func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.P
 		return nil
 	}
 	fetch := d.fetcher(grants, p.Block, cached, false)
-	for first := true; ; first = false {
+	for began, first := time.Now(), true; ; first = false {
 		err := d.readWithinLimit(ctx, p, dst, fetch)
 		if !cached && errors.Is(err, blockio.ErrLikelyDeleted) {
 			continue // shared the fetch of a read with a cached map
@@ -262,7 +276,8 @@ func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.P
 			fetch = d.fetcher(grants, p.Block, cached, true)
 			d.log.Warn("a read waits for chunk servers", "block", p.Block.ID.String(), "err", err)
 		}
-		if retry.Sleep(ctx, mapRetry) != nil {
+		// The pause grows with the outage, or thousands of waiting reads would keep the servers busy.
+		if retry.Sleep(ctx, min(mapRetry+time.Since(began)/10, maxReadRetry)) != nil {
 			return errs.E("mount.read", errs.Interrupted, "", err)
 		}
 		if err := d.refresh(ctx); err != nil && ctx.Err() == nil {

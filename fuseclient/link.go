@@ -206,7 +206,7 @@ func newDataPath(ctx context.Context, cfg LinkConfig, mc *metaclient.Client) (*d
 	if err != nil {
 		return nil, err
 	}
-	if d.coldReader, err = blockio.NewReader(blockio.ReaderConfig{Stores: d.servers, HedgeMin: blockio.ColdHedge, HedgeMax: blockio.ColdHedge}); err != nil {
+	if d.coldReader, err = blockio.NewReader(blockio.ReaderConfig{Stores: coldStores{d.servers}, HedgeMin: blockio.ColdHedge, HedgeMax: blockio.ColdHedge}); err != nil {
 		return nil, err
 	}
 	mc.WatchMap(func(_ context.Context, m *meta.MapReply) {

@@ -30,7 +30,7 @@ type Dialer func(ctx context.Context, addr string) (net.Conn, error)
 type Config struct {
 	Addr  string // as in package rpc
 	Dial  Dialer
-	Conns int // connections for block data at most, one for each call in flight; default 32
+	Conns int // writes in flight, each on its own connection, and as many reads and cold reads; default 32
 }
 
 // Client is a chunk server seen from elsewhere. Safe for concurrent use.
@@ -124,13 +124,17 @@ var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
 // Read implements chunk.Store.
 func (c *Client) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off uint32, dst []byte) error {
+	return c.read(ctx, g, id, off, dst, false)
+}
+
+func (c *Client) read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off uint32, dst []byte, cold bool) error {
 	const op = "chunk.get"
 	if err := chunk.CheckRange(op, id, 0, uint32(min(len(dst), chunk.MaxBlock+1)), chunk.MaxBlock); err != nil {
 		return err
 	}
 	req := chunkrpc.GetRequest{Grant: g, ID: id, Off: off, Length: uint32(len(dst))}
 	var reply chunkrpc.GetReply
-	if err := c.data.do(ctx, &call{op: op, kind: chunkrpc.Get, req: &req, reply: &reply, dst: dst}); err != nil {
+	if err := c.data.do(ctx, &call{op: op, kind: chunkrpc.Get, cold: cold, req: &req, reply: &reply, dst: dst}); err != nil {
 		return err
 	}
 	if crc32.Checksum(dst, castagnoli) != reply.Sum {

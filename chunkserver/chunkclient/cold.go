@@ -7,6 +7,15 @@ import (
 	"agentdrive/chunkserver/chunkrpc"
 )
 
+// Cold returns the server as a store for reading cold blocks. Those reads delay no other call.
+func (c *Client) Cold() chunk.Store { return coldStore{c} }
+
+type coldStore struct{ *Client }
+
+func (c coldStore) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off uint32, dst []byte) error {
+	return c.read(ctx, g, id, off, dst, true)
+}
+
 // Convert has the server read a block and store its pieces as b says. It returns
 // the layout with its Owner, Sums and frames.
 func (c *Client) Convert(ctx context.Context, g chunk.Grant, b chunk.ColdBlock) (chunk.Layout, error) {
@@ -28,6 +37,7 @@ func (c *Client) CheckDecrypts(ctx context.Context) error {
 
 // CheckSource has the server read the first byte of a block from a user's bucket. errs.Refused: the
 // server cannot read the bucket. errs.Unsupported: it is too old.
+// A source without a Name asks only whether the bucket answers, and gives errs.Unavailable if not.
 func (c *Client) CheckSource(ctx context.Context, g chunk.Grant, b chunk.ColdBlock) error {
 	return c.call(ctx, chunkrpc.CheckSource, &chunkrpc.ColdRequest{Grant: g, Block: b}, &chunkrpc.Empty{})
 }

@@ -31,7 +31,7 @@ var callsInFlight atomic.Int32
 type lanes struct {
 	addr  string
 	dial  Dialer
-	slots chan struct{}   // holds one for each call in flight
+	slots slots
 	ctx   context.Context // ends with the client
 	stop  context.CancelFunc
 	gate  spin.Gate
@@ -53,6 +53,7 @@ type lane struct {
 type call struct {
 	op      string // for errors
 	kind    chunkrpc.Kind
+	cold    bool // the server may have to read from a bucket
 	req     wire.Message
 	payload []byte
 	reply   wire.Message
@@ -60,7 +61,7 @@ type call struct {
 }
 
 func newLanes(addr string, dial Dialer, most int) *lanes {
-	l := &lanes{addr: addr, dial: dial, slots: make(chan struct{}, most)}
+	l := &lanes{addr: addr, dial: dial, slots: newSlots(most)}
 	l.ctx, l.stop = context.WithCancel(context.Background())
 	return l
 }
@@ -160,12 +161,11 @@ func (l *lanes) do(ctx context.Context, c *call) error {
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.ctx, cancel)()
-	select {
-	case l.slots <- struct{}{}:
-		defer func() { <-l.slots }()
-	case <-inner.Done():
+	held := l.slots.acquire(c, inner.Done())
+	if held == nil {
 		return l.judge(ctx, op, inner.Err())
 	}
+	defer held.release()
 	alone := callsInFlight.Add(1) == 1
 	defer callsInFlight.Add(-1)
 	short := c.kind == chunkrpc.Get && len(c.dst) <= chunkrpc.ShortData
@@ -175,7 +175,7 @@ func (l *lanes) do(ctx context.Context, c *call) error {
 			return l.judge(ctx, op, err)
 		}
 		again := x.used // the server may have closed it while it was idle
-		began, err := l.exchange(inner, x, c)
+		began, err := l.exchange(inner, x, c, held)
 		if err == nil || began || !again || inner.Err() != nil {
 			return l.judge(ctx, op, err)
 		}
@@ -202,7 +202,7 @@ func (l *lanes) judge(ctx context.Context, op string, err error) error {
 
 // exchange sends a request and takes its reply; began tells whether there was
 // one. The connection is idle or closed afterwards.
-func (l *lanes) exchange(ctx context.Context, x *lane, c *call) (began bool, err error) {
+func (l *lanes) exchange(ctx context.Context, x *lane, c *call, held *slot) (began bool, err error) {
 	release := context.AfterFunc(ctx, func() { x.conn.Close() }) // reading and writing tell
 	whole := false
 	defer func() {
@@ -216,7 +216,7 @@ func (l *lanes) exchange(ctx context.Context, x *lane, c *call) (began bool, err
 		return false, err
 	}
 	x.conn.Poll(&l.gate, pollLimit)
-	if _, err := x.conn.In.Peek(1); err != nil {
+	if err := held.awaitReply(x); err != nil {
 		return false, err
 	}
 	whole, err = l.receive(x, c)

@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"reflect"
 	"sync"
@@ -70,8 +71,8 @@ func (s *Server) orCold(ctx context.Context, g *chunk.Grant, id chunk.BlockID, l
 	var failure error
 	for b := s.layouts.get(key); ; {
 		if b != nil {
-			if failure = read(ctx, b); failure == nil {
-				return nil
+			if failure = read(ctx, b); failure == nil || errors.Is(failure, errStalled) {
+				return failure
 			}
 		}
 		locating, cancel := context.WithTimeout(ctx, locateTimeout)
@@ -93,7 +94,7 @@ func (s *Server) orCold(ctx context.Context, g *chunk.Grant, id chunk.BlockID, l
 // readCold reads a range of a cold block and verifies it.
 func (s *Server) readCold(ctx context.Context, b *chunk.ColdBlock, off int, dst []byte) (err error) {
 	if b.Layout.Source != nil {
-		return s.readSource(ctx, b, off, dst)
+		return s.stalls.run(b.Layout.Source.Location, func() error { return s.readSource(ctx, b, off, dst) })
 	}
 	from := off / chunk.SumStride * chunk.SumStride
 	to := min(chunk.Strides(uint32(off+len(dst)))*chunk.SumStride, int(b.Len))
@@ -104,7 +105,7 @@ func (s *Server) readCold(ctx context.Context, b *chunk.ColdBlock, off int, dst 
 		data = aligned.take(to - from)
 	}
 	if b.Layout.InS3() {
-		err = s.readObject(ctx, b, from, data)
+		err = s.stalls.run(b.Layout.Bucket, func() error { return s.readObject(ctx, b, from, data) })
 	} else {
 		if !s.readDataShards(ctx, b, from, data) {
 			err = s.reconstruct(ctx, b, from, data)
@@ -147,13 +148,13 @@ func (s *Server) readWhole(ctx context.Context, g *chunk.Grant, id chunk.BlockID
 }
 
 // admitCopy checks the grant of a call that copies a block, and waits for memory.
-func (s *Server) admitCopy(ctx context.Context, op string, g *chunk.Grant) (release func(), err error) {
+func (s *Server) admitCopy(ctx context.Context, op string, g *chunk.Grant, tokens chan struct{}) (release func(), err error) {
 	if err := s.allowServer(op, g, chunk.RightWrite); err != nil {
 		return nil, err
 	}
 	select {
-	case s.pulls <- struct{}{}:
-		return func() { <-s.pulls }, nil
+	case tokens <- struct{}{}:
+		return func() { <-tokens }, nil
 	case <-ctx.Done():
 		return nil, chunk.Ended(op, ctx)
 	}
@@ -162,7 +163,7 @@ func (s *Server) admitCopy(ctx context.Context, op string, g *chunk.Grant) (rele
 // convert stores the pieces of a block. It leaves the block as it is.
 func (s *Server) convert(ctx context.Context, req *chunkrpc.ColdRequest) (wire.Message, error) {
 	const op = "chunk.convert"
-	release, err := s.admitCopy(ctx, op, &req.Grant)
+	release, err := s.admitCopy(ctx, op, &req.Grant, s.conversions)
 	if err != nil {
 		return nil, err
 	}

@@ -34,7 +34,7 @@ type Config struct {
 	Cluster   [16]byte
 	Key       *trust.Key         // the cluster's: checks grants
 	Dial      chunkclient.Dialer // to other chunk servers; nil refuses Pull
-	PullBytes int64              // memory for blocks being pulled, by all callers; default 64 MiB
+	PullBytes int64              // memory for blocks being pulled, by all callers, and again for those being converted; default 64 MiB
 	Now       func() time.Time   // for the expiry of grants; default time.Now
 
 	ID      chunk.ServerID // of this server; 0 reaches its own shards over the network
@@ -60,20 +60,22 @@ type Config struct {
 
 // Server serves one store.
 type Server struct {
-	store   chunk.Store
-	cfg     Config
-	pulls   chan struct{} // one token for each block in memory
-	fences  fences
-	witness *witness
-	tenants tenants
-	rosters rosters
-	uploads *uploads
+	store       chunk.Store
+	cfg         Config
+	pulls       chan struct{} // one token for each block in memory
+	conversions chan struct{} // likewise; separate from repairs, because a conversion may wait for a bucket
+	fences      fences
+	witness     *witness
+	tenants     tenants
+	rosters     rosters
+	uploads     *uploads
 
 	provisional provisional
 	adoptions   adoptions
 	logLocks    logLocks
 	layouts     layouts
 	suspects    suspects
+	stalls      stalls
 	failedReads failedReads
 
 	ctx   context.Context // of calls on data connections; ends with the server
@@ -116,6 +118,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	s := &Server{store: store, cfg: cfg, witness: witness, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
 		peers: map[string]*chunkclient.Client{}, conns: connSet{open: map[*dataconn.Conn]bool{}}}
 	s.uploads, s.provisional.s, s.adoptions.cfg = newUploads(s), s, &s.cfg
+	s.conversions = make(chan struct{}, cap(s.pulls))
 	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.talks.Go(s.savePositions)

@@ -225,7 +225,7 @@ func (s *Server) writeShards(ctx context.Context, b *chunk.ColdBlock, data []byt
 // rebuildShard stores a shard here, for a repair or a move.
 func (s *Server) rebuildShard(ctx context.Context, req *chunkrpc.ColdRequest) (wire.Message, error) {
 	const op = "chunk.rebuild"
-	release, err := s.admitCopy(ctx, op, &req.Grant)
+	release, err := s.admitCopy(ctx, op, &req.Grant, s.pulls)
 	if err != nil {
 		return nil, err
 	}

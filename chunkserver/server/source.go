@@ -37,8 +37,20 @@ func (s *Server) checkSource(ctx context.Context, req *chunkrpc.ColdRequest) (wi
 	if source == nil {
 		return nil, errs.E(op, errs.Invalid, "the block is not in a user's bucket", nil)
 	}
+	if source.Name == "" {
+		return &chunkrpc.Empty{}, s.probeSource(ctx, source.Location)
+	}
 	if err := s.cfg.Sources.Read(ctx, source.URL(), source.Version, source.ETag, 0, make([]byte, 1)); err != nil && !errs.Is(err, errs.NotExist) {
 		return nil, errs.E("", errs.Refused, err.Error(), nil)
 	}
 	return &chunkrpc.Empty{}, nil
+}
+
+// probeSource returns the error that would make reads from a location wait. It asks for an object
+// that does not exist, so "not found" is a good answer, as is "denied" for a key that may not list.
+func (s *Server) probeSource(ctx context.Context, location string) error {
+	if err := s.cfg.Sources.Read(ctx, location+"/.agentdrive-health", "", "0", 0, make([]byte, 1)); errs.Is(err, errs.Unavailable) {
+		return err
+	}
+	return nil
 }

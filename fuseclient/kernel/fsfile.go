@@ -111,12 +111,15 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 	buf = buf[:min(len(buf), int(in.Size))]
 	op := core.ReadFile{Ino: f.ino(in.NodeId), Off: in.Offset, Len: uint32(len(buf)), Direct: isDirectRead(in)}
 	var n int
-	for attempt := 1; ; attempt++ {
+	for failures := 0; ; {
 		plan, _, err := do[*core.FilePlan](f, &in.InHeader, op)
 		if err != nil {
 			return nil, status(err)
 		}
-		if n, err = f.backend.ReadData(f.conn.call(in.Unique), plan, buf); err == nil {
+		var overtaken bool
+		if n, overtaken, err = f.fetchData(f.conn.call(in.Unique), op, plan, buf); err == nil && overtaken {
+			continue
+		} else if err == nil {
 			break
 		}
 		if status(err) == fuse.EINTR {
@@ -126,7 +129,7 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 		// name blocks that have since been overwritten and deleted, so plan
 		// again. A subtree mount gets errs.Refused for such a block instead of
 		// errs.NotExist.
-		if attempt == planAttempts || !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.Refused) {
+		if failures++; failures == planAttempts || !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.Refused) {
 			f.conn.log.Error("file data is unreadable; see `agentdrive status`", "inode",
 				uint64(op.Ino), "offset", op.Off, "err", err)
 			return nil, fuse.EIO

@@ -60,10 +60,12 @@ type pageDrop struct {
 
 // pageLocker is a WRITE or truncation during which the kernel may keep pages
 // locked. It lasts from the request's arrival until its reply is written.
+// A READ counts only while it is slow (slowread.go).
 type pageLocker struct {
-	ino   meta.Ino
-	span  span        // the whole file for a truncation
-	drops []*pageDrop // become due when the request ends
+	ino    meta.Ino
+	span   span // the whole file for a truncation
+	isRead bool
+	drops  []*pageDrop // become due when the request ends
 }
 
 // pageState is the sequencer's state for an inode's pages.
@@ -132,7 +134,7 @@ func (l *sequencer) deferLockedSpans(ino meta.Ino, spans []span, all bool, d *pa
 	rest := unionOf(spans)
 	for _, ch := range f.lockers {
 		pages := ch.span
-		if all {
+		if all && !ch.isRead { // a READ locks only its own pages, and may last for hours
 			pages = allPages
 		}
 		locked := rest.Within(pages)
@@ -335,6 +337,9 @@ func (c *conn) dropPages(ino meta.Ino, spans []span, d *pageDrop) (postponed boo
 		}
 		if len(free) == 0 || c.tryInvalPages(ino, free) {
 			return postponed
+		}
+		if hung > 1 { // behind a READ that is not slow yet; each further attempt would block another thread
+			time.Sleep(slowRead / 4)
 		}
 	}
 }

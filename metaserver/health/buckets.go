@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
@@ -19,6 +20,17 @@ import (
 
 // bucketTimeout leaves time for a chunk server's own retries.
 const bucketTimeout = 4 * time.Second
+
+// imports lists one location in each of the users' buckets from which a group reads.
+func (v *View) imports() (list []string) {
+	for _, g := range v.Groups {
+		if g.Reply != nil {
+			list = append(list, g.Reply.Imports...)
+		}
+	}
+	slices.Sort(list)
+	return slices.Compact(list)
+}
 
 // buckets lists those that hold blocks or are to receive some.
 func (v *View) buckets() (list []string) {
@@ -43,8 +55,8 @@ func bucketsOf(g *meta.GroupReply) (list []string) {
 
 // checkBuckets asks the chunk servers that answer whether they reach the buckets.
 func (v *View) checkBuckets(ctx context.Context, cluster [16]byte, key *trust.Key) {
-	buckets := v.buckets()
-	if key == nil || len(buckets) == 0 {
+	buckets, imports := v.buckets(), v.imports()
+	if key == nil || len(buckets)+len(imports) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, bucketTimeout)
@@ -58,11 +70,20 @@ func (v *View) checkBuckets(ctx context.Context, cluster [16]byte, key *trust.Ke
 			continue // already in s.Err
 		}
 		defer c.Close()
-		s.BucketErrs = make([]error, len(buckets))
+		s.BucketErrs = make([]error, len(buckets)+len(imports))
+		if s.Status == nil {
+			continue
+		}
 		for j, bucket := range buckets {
-			if s.Status != nil {
-				wg.Go(func() { s.BucketErrs[j] = c.CheckBucket(ctx, grant, bucket) })
-			}
+			wg.Go(func() { s.BucketErrs[j] = c.CheckBucket(ctx, grant, bucket) })
+		}
+		for j, location := range imports {
+			wg.Go(func() {
+				err := c.CheckSource(ctx, grant, chunk.ColdBlock{Len: 1, Layout: chunk.Layout{Source: &chunk.Source{Location: location}}})
+				if !errs.Is(err, errs.Refused) { // the answer of a server that is too old for this check
+					s.BucketErrs[len(buckets)+j] = err
+				}
+			})
 		}
 	}
 	wg.Wait()
@@ -78,7 +99,7 @@ func (p *problems) addBuckets(v *View) {
 			break
 		}
 	}
-	for j, bucket := range v.buckets() {
+	for j, bucket := range append(v.buckets(), v.imports()...) {
 		var servers []uint32
 		var cause error
 		for _, s := range v.Chunks {

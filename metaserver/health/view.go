@@ -50,7 +50,7 @@ type ChunkState struct {
 	Health  chunk.Health
 	Report  *chunk.Report // nil if the server is too old to make one
 	Err     error
-	// BucketErrs has the result of reading each bucket in use.
+	// BucketErrs has the result of reading each bucket in use: those of the S3 tier, and then the imported ones.
 	BucketErrs []error
 }
 

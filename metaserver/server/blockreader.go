@@ -2,6 +2,7 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 
 	"agentdrive/chunkserver/chunk"
@@ -13,6 +14,9 @@ import (
 	"agentdrive/metaserver/tree"
 	"agentdrive/replication/blockio"
 )
+
+// errDataUnavailable ends a merge before it closes the drive, whose mounts would otherwise wait for the same data.
+var errDataUnavailable = errors.New("cannot read the content of a file")
 
 // blockReader reads file data on the leader for one call. It implements tree.BlockReader.
 type blockReader struct {
@@ -39,6 +43,8 @@ func (r *blockReader) ReadBlock(b meta.BlockRef, off uint32, dst []byte) (err er
 	err = r.reader.Read(r.ctx, r.worker.Grant(chunk.RightRead), r.worker.Map.Members(b.PG, b.Epoch), b.ID, off, dst)
 	if errs.Is(err, errs.Corrupt) && r.isImported(b.ID) {
 		return fmt.Errorf("%w: %w", planner.ErrVanished, err)
+	} else if errs.Is(err, errs.Unavailable) {
+		return fmt.Errorf("%w: %w", errDataUnavailable, err)
 	}
 	return err
 }

@@ -60,7 +60,7 @@ func (m *merger) run(ctx context.Context, begin state.BeginMerge, o tree.MergeOp
 	defer end()
 	for try := 0; try < maxPredictions && undo == ""; try++ {
 		predicted, err := m.predict(ctx, begin, o, force)
-		if errs.Is(err, errs.Busy) || err != nil && ctx.Err() != nil {
+		if errs.Is(err, errs.Busy) || errors.Is(err, errDataUnavailable) || err != nil && ctx.Err() != nil {
 			return nil, err
 		} else if err != nil {
 			predicted = prediction{touched: &state.Touched{}} // if the error persists, the attempt reports it

@@ -5,6 +5,7 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"strings"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
@@ -54,6 +55,23 @@ func DetachedMirrors(v kv.View) (map[meta.DriveID]bool, error) {
 		mirrors[meta.DriveID(mirror.n)] = true
 		return true
 	})
+}
+
+// ImportedLocations returns one location in each bucket that has a drive which is not detached.
+func ImportedLocations(v kv.View) (locations []string, _ error) {
+	detached, err := DetachedMirrors(v)
+	if err != nil {
+		return nil, err
+	}
+	seen := map[string]bool{}
+	err = scanRecords(v, keySources(), func(source *sourceRecord) bool {
+		bucket, _, _ := strings.Cut(strings.TrimPrefix(source.Location, "s3://"), "/")
+		if !detached[source.Mirror] && !seen[bucket] {
+			seen[bucket], locations = true, append(locations, source.Location)
+		}
+		return true
+	})
+	return locations, err
 }
 
 // activeRole returns a drive's role, or 0 if the drive has no bucket or was detached from it.

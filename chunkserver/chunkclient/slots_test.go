@@ -1,0 +1,40 @@
+package chunkclient
+
+import (
+	"context"
+	"io"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"agentdrive/chunkserver/chunkrpc"
+)
+
+func TestSilentReadsDelayNoOtherCall(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var sent atomic.Int32
+		l := newLanes("silent", func(context.Context, string) (net.Conn, error) {
+			client, server := net.Pipe()
+			sent.Add(1)
+			go io.Copy(io.Discard, server)
+			return client, nil
+		}, 1)
+		defer l.close()
+		want := func(when string, calls int32) {
+			t.Helper()
+			if synctest.Wait(); sent.Load() != calls {
+				t.Errorf("%s, %d calls were sent, want %d", when, sent.Load(), calls)
+			}
+		}
+		for i, c := range []call{{kind: chunkrpc.Fetch, cold: true}, {kind: chunkrpc.Fetch}, {kind: chunkrpc.Put}} {
+			c.req = &chunkrpc.Empty{}
+			go l.do(t.Context(), &c)
+			go l.do(t.Context(), &c)
+			want("with one slot for each class", int32(i+1))
+		}
+		time.Sleep(silentRead)
+		want("after the first reads have given up their slots", 5)
+	})
+}
