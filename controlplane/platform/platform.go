@@ -230,7 +230,7 @@ type Listeners struct{ API, Gateway []net.Listener }
 // Handlers returns the REST API and the run plane, for a caller that has its own
 // listeners. They need Run.
 func (p *Platform) Handlers() (restAPI, gateway http.Handler) {
-	return p.afterLogs(p.withConsole(p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.withMCP(p.withRemote(p.api))))))), p.front
+	return markOrigin(p.afterLogs(p.withConsole(p.uploads.Wrap(p.withOTLP(p.withJobURLs(p.withMCP(p.withRemote(p.api)))))))), p.front
 }
 
 // Run reconciles, and serves the REST API and the run plane, until ctx ends or a

@@ -31,6 +31,14 @@ const (
 	tlsHandshake   = 0x16             // first byte of a TLS connection
 )
 
+// markOrigin adds remote.OriginHeader to all responses.
+func markOrigin(next http.Handler) http.Handler {
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		w.Header().Set(remote.OriginHeader, "1")
+		next.ServeHTTP(w, r)
+	})
+}
+
 // withRemote serves command lines that have only an API key: see package remote.
 func (p *Platform) withRemote(next http.Handler) http.Handler {
 	if p.drives.Meta == nil {

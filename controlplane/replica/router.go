@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/relay"
+	"agentdrive/internal/remote"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
@@ -68,7 +69,7 @@ func NewRouter(e *Election, key *trust.Key) *Router {
 			if !errs.Is(err, errs.NotLeader) {
 				err = errs.E("", errs.Unavailable, "the connection to the control plane's leader was lost; the request may have been carried out", err)
 			}
-			api.WriteError(w, err)
+			writeError(w, err)
 		},
 	}
 	return r
@@ -184,7 +185,7 @@ func (r *Router) Peer() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {
 		listener, secure := strings.CutSuffix(req.Header.Get(listenerHeader), tlsSuffix)
 		if listener != "api" && listener != "gateway" && listener != slotsListener {
-			api.WriteError(w, errs.E("", errs.Invalid, "this address is for other control plane replicas", nil))
+			writeError(w, errs.E("", errs.Invalid, "this address is for other control plane replicas", nil))
 			return
 		}
 		req = withCaller(req, r.key)
@@ -201,7 +202,13 @@ func (r *Router) Peer() http.Handler {
 		case <-r.leading:
 			r.local[listener].ServeHTTP(w, req)
 		case <-ctx.Done():
-			api.WriteError(w, errs.E("", errs.NotLeader, "the control plane is electing a leader; try again", nil))
+			writeError(w, errs.E("", errs.NotLeader, "the control plane is electing a leader; try again", nil))
 		}
 	})
+}
+
+// writeError answers in place of the leader, and marks the answer as not being a proxy's.
+func writeError(w http.ResponseWriter, err error) {
+	w.Header().Set(remote.OriginHeader, "1")
+	api.WriteError(w, err)
 }

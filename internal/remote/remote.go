@@ -2,8 +2,8 @@
 // It is not part of the REST API. cmd/internal/DESIGN.md explains it. The package also has the formats that
 // the command line shares with the server in a sandbox, which compiles only for Linux.
 //
-// Every request carries the key, and goes to a path below Prefix on the API's port. Status 401 or 403 means
-// that the key is not good in the workspace. The failure of a call is in a Response with status 200.
+// Every request carries the key, and goes to a path below Prefix on the API's port. Status 401 or 403 with
+// OriginHeader means that the key is not good in the workspace. The failure of a call is in a Response with status 200.
 package remote
 
 import (
@@ -11,6 +11,9 @@ import (
 
 	"agentdrive/internal/rpc/rpcerr"
 )
+
+// OriginHeader is in every response of the API, and so tells the answers of a proxy from ours.
+const OriginHeader = "X-Agentdrive-Api"
 
 // Paths below /v0.
 const (

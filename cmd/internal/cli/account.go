@@ -117,7 +117,8 @@ func describeAccount(ctx context.Context, in *Input, c *plane.Client) (remote.Ac
 	ctx, cancel := context.WithTimeout(ctx, cmp.Or(in.timeout, defaultTimeout))
 	defer cancel()
 	account, err := c.Account(ctx)
-	c.Workspace, c.Gateway = account.Workspace, cmp.Or(c.Gateway, account.Gateway)
+	c.Workspace = account.Workspace
+	c.AdoptGateway(account.Gateway)
 	return account, err
 }
 

@@ -94,7 +94,7 @@ func (o *deployOptions) runDeploy(ctx context.Context, a *App, in *Input) error 
 	}
 	remote := &plane.Client{
 		API: strings.TrimSuffix(strings.TrimRight(o.apiURL, "/"), "/v0") + "/v0",
-		Key: strings.TrimSpace(project.Environ["BL_API_KEY"]), Workspace: project.Environ["BL_WORKSPACE"],
+		Key: strings.TrimSpace(project.Environ["BL_API_KEY"]), Workspace: project.Environ["BL_WORKSPACE"], Remote: true,
 	}
 	if !strings.HasPrefix(remote.API, "http") || remote.Key == "" {
 		return usage("--api-url needs a URL such as https://api.example.org/v0, and an API key in BL_API_KEY")

@@ -10,9 +10,9 @@ import (
 	"net/http"
 	"net/url"
 	"strings"
+	"sync/atomic"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/rpc"
 )
 
 // Client speaks to a control plane and to what it runs, as any client of the
@@ -22,6 +22,10 @@ type Client struct {
 	Workspace    string
 	Key          string
 	Remote       bool // the user is not the operator of this host, and cannot start the control plane or read its log
+
+	plainGateway   bool        // see AdoptGateway
+	hasAnswered    atomic.Bool // a call of package remote has reached the control plane
+	marksResponses atomic.Bool // a response had remote.OriginHeader
 }
 
 // Client returns a client with the development key.
@@ -96,23 +100,6 @@ func (c *Client) open(ctx context.Context, method, url string, in any, accept st
 	return c.send(ctx, method, url, body, "application/json", accept)
 }
 
-// httpClient is the default one, except that it gives up on a replica whose host is lost.
-var httpClient = func() *http.Client {
-	transport := http.DefaultTransport.(*http.Transport).Clone()
-	transport.DialContext = rpc.PeerDialer().DialContext
-	return &http.Client{Transport: transport}
-}()
-
-// remoteClient follows no redirect, which would send the key wherever it points.
-var remoteClient = &http.Client{Transport: httpClient.Transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
-
-func (c *Client) http() *http.Client {
-	if c.Remote {
-		return remoteClient
-	}
-	return httpClient
-}
-
 // noResponse explains the failure of a request that has got no answer.
 func (c *Client) noResponse(ctx context.Context, err error) error {
 	const longer = "it may still be working on this; repeat the command with a longer --timeout"
@@ -139,31 +126,25 @@ func (c *Client) send(ctx context.Context, method, url string, body io.Reader, c
 	if err != nil {
 		return nil, errs.E("controlplane", errs.Usage, "", err)
 	}
-	for name, value := range map[string]string{
-		"Accept": accept, "Content-Type": contentType, "Blaxel-Version": version,
-		"X-Blaxel-Authorization": "Bearer " + c.Key, "X-Blaxel-Workspace": c.Workspace,
-	} {
-		req.Header.Set(name, value)
+	if req.Header, err = c.credentials(url); err != nil {
+		return nil, err
 	}
-	res, err := c.http().Do(req)
+	req.Header.Set("Accept", accept)
+	req.Header.Set("Content-Type", contentType)
+	req.Header.Set("Blaxel-Version", version)
+	res, err := httpClient.Do(req)
 	if err != nil {
 		return nil, c.noResponse(ctx, err)
 	}
-	if res.StatusCode == http.StatusOK || res.StatusCode == http.StatusNoContent {
+	if c.isOwnSuccess(res) {
 		return res, nil
 	}
 	defer res.Body.Close()
-	if to, err := res.Location(); err == nil {
-		return nil, errs.E("", errs.Usage, url+" redirects to "+to.String(), nil).WithHint("log in with the URL that it redirects to")
-	}
 	b, err := io.ReadAll(res.Body)
 	if err != nil {
 		return nil, errs.E("controlplane", errs.Unavailable, "the response was interrupted", err)
 	}
-	if c.Remote && res.StatusCode == http.StatusBadGateway { // from a proxy in front of the API
-		return nil, errs.E("", errs.Unavailable, "", failure(res.StatusCode, b))
-	}
-	return nil, failure(res.StatusCode, b)
+	return nil, c.failureOf(res, b)
 }
 
 // kinds are the errors behind statuses of HTTP.

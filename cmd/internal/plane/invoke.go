@@ -12,15 +12,17 @@ import (
 
 // Invoke sends JSON to a gateway path below the workspace and streams the response to out.
 func (c *Client) Invoke(ctx context.Context, method, path, body string, out io.Writer) error {
-	req, err := http.NewRequestWithContext(ctx, method, c.Gateway+"/"+c.Workspace+path, strings.NewReader(body))
+	url := c.Gateway + "/" + c.Workspace + path
+	req, err := http.NewRequestWithContext(ctx, method, url, strings.NewReader(body))
 	if err != nil {
 		return errs.E("", errs.Usage, "", err)
 	}
+	if req.Header, err = c.credentials(url); err != nil {
+		return err
+	}
 	req.Header.Set("Accept", "application/json, text/event-stream")
 	req.Header.Set("Content-Type", "application/json")
-	req.Header.Set("X-Blaxel-Authorization", "Bearer "+c.Key)
-	// Following a workload's redirect would send the key wherever it points.
-	res, err := httpClient.Transport.RoundTrip(req)
+	res, err := httpClient.Do(req)
 	if err != nil {
 		return errs.E("gateway", errs.Unavailable, "no response", err).WithHint(c.gatewayHint() + ", or raise --timeout")
 	}

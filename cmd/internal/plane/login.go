@@ -73,6 +73,9 @@ func (h Home) Forget() (bool, error) {
 
 // Environment is Dir.Environment for the installation and the key of c.
 func (h Home) Environment(c *Client, region, pythonPath string) ([]Variable, error) {
+	if err := c.checkGateway(); err != nil {
+		return nil, err
+	}
 	python, err := writePython(filepath.Join(string(h), "python"))
 	return c.environment(region, python, pythonPath), err
 }

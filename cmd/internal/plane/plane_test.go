@@ -105,3 +105,14 @@ func TestErrorsOfEveryForm(t *testing.T) {
 		}
 	}
 }
+
+func TestReleasedLoginLoads(t *testing.T) {
+	const of16c3437c = `{"api_url": "https://api.example.org/v0", "workspace": "team", "api_key": "example"}`
+	home := Home(t.TempDir())
+	if err := os.WriteFile(filepath.Join(string(home), "login.json"), []byte(of16c3437c), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if c, err := home.Load(); err != nil || c.API != "https://api.example.org/v0" || c.Workspace != "team" || c.Key != "example" {
+		t.Errorf("%+v, %v", c, err)
+	}
+}

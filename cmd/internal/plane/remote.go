@@ -38,12 +38,16 @@ func (c *Client) explainStatus(err error) error {
 func (c *Client) relay(ctx context.Context, method string, drives map[uint64]string, call json.RawMessage) (json.RawMessage, error) {
 	var out remote.Response
 	err := c.Call(ctx, http.MethodPost, remote.CallPath+method, remote.Request{Call: call, Drives: drives}, &out)
-	if errs.Is(err, errs.NotExist) || errs.Is(err, errs.Corrupt) {
-		return nil, errs.E("", errs.Mismatch, c.API+" is not the API of an Agent Drive installation that accepts logins", nil).
-			WithHint("use the URL of the API, not that of the gateway; an older installation must be upgraded")
-	} else if err != nil {
+	unknown := errs.Is(err, errs.NotExist) || errs.Is(err, errs.Corrupt) || err == nil && out.Reply == nil && out.Error.Err() == nil
+	switch {
+	case unknown && c.hasAnswered.Load():
+		return nil, errs.E("", errs.Unavailable, "the response from "+c.API+" is incomplete, or is not from Agent Drive", err)
+	case unknown:
+		return nil, c.errNotAPI()
+	case err != nil:
 		return nil, c.explainStatus(err)
 	}
+	c.hasAnswered.Store(true)
 	return out.Reply, out.Error.Err()
 }
 
@@ -98,11 +102,17 @@ func (r *metadataRelay) call(ctx context.Context, method string, call []byte) ([
 	return reply, err
 }
 
+func (c *Client) dialSocket(ctx context.Context, url string) (*websocket.Conn, *http.Response, error) {
+	header, err := c.credentials(url)
+	if err != nil {
+		return nil, nil, err
+	}
+	return websocket.Dial(ctx, url, &websocket.DialOptions{HTTPClient: httpClient, HTTPHeader: header})
+}
+
 // DialServer connects to a storage server through the API's port. The caller must speak TLS.
 func (c *Client) DialServer(ctx context.Context, address string) (net.Conn, error) {
-	header := http.Header{"X-Blaxel-Authorization": {"Bearer " + c.Key}, "X-Blaxel-Workspace": {c.Workspace}}
-	socket, res, err := websocket.Dial(ctx, c.API+remote.TunnelPath+"?server="+url.QueryEscape(address),
-		&websocket.DialOptions{HTTPClient: c.http(), HTTPHeader: header})
+	socket, res, err := c.dialSocket(ctx, c.API+remote.TunnelPath+"?server="+url.QueryEscape(address))
 	if err == nil {
 		return tunnel{websocket.NetConn(context.Background(), socket, websocket.MessageBinary), socket}, nil
 	}
@@ -110,7 +120,7 @@ func (c *Client) DialServer(ctx context.Context, address string) (net.Conn, erro
 		return nil, errs.E("", errs.Unavailable, "no response from "+c.API, err)
 	}
 	text, _ := io.ReadAll(res.Body) // the library has buffered it
-	if err = c.explainStatus(failure(res.StatusCode, text)); errors.Is(err, ErrKeyRefused) {
+	if err = c.explainStatus(c.failureOf(res, text)); errors.Is(err, ErrKeyRefused) {
 		return nil, err
 	}
 	return nil, errs.E("", errs.Unavailable, "no tunnel to the storage servers", err).WithHint("a proxy in front of the API must pass WebSockets")

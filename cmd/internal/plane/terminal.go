@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/http"
 	"net/url"
 	"strings"
 
@@ -22,15 +21,16 @@ type Terminal struct{ conn *websocket.Conn }
 
 // OpenTerminal connects to /terminal/ws with the given query parameters.
 func (c *Client) OpenTerminal(ctx context.Context, sandbox string, params url.Values) (*Terminal, error) {
-	conn, res, err := websocket.Dial(ctx, c.sandbox(sandbox)+"/terminal/ws?"+params.Encode(),
-		&websocket.DialOptions{HTTPHeader: http.Header{"X-Blaxel-Authorization": {"Bearer " + c.Key}}})
+	conn, res, err := c.dialSocket(ctx, c.sandbox(sandbox)+"/terminal/ws?"+params.Encode())
 	switch {
 	case err == nil:
 		conn.SetReadLimit(1 << 20)
 		return &Terminal{conn}, nil
 	case res != nil && res.Body != nil:
 		text, _ := io.ReadAll(res.Body) // the library has buffered it
-		return nil, failure(res.StatusCode, text)
+		return nil, c.failureOf(res, text)
+	case errs.Is(err, errs.Usage):
+		return nil, err
 	}
 	return nil, errs.E("gateway", errs.Unavailable, "no response", err).WithHint(c.gatewayHint())
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"net/http"
 	"net/url"
+	"strings"
 
 	"agentdrive/internal/errs"
 )
@@ -27,6 +28,10 @@ func (c *Client) UploadURL(ctx context.Context, method, path string, in, out any
 // Upload sends an archive to an upload URL. An errs.Invalid from reading it is
 // returned as it is.
 func (c *Client) Upload(ctx context.Context, to, contentType string, archive io.Reader) error {
+	// Behind a proxy, the control plane may not know the scheme, host and prefix by which it is reached.
+	if _, token, ok := strings.Cut(to, "/v0/uploads/"); ok {
+		to = c.API + "/uploads/" + token
+	}
 	res, err := c.send(ctx, http.MethodPut, to, archive, contentType, "application/json")
 	if failed, ok := errors.AsType[*url.Error](err); ok && errs.Is(failed.Err, errs.Invalid) {
 		return failed.Err
