@@ -6,32 +6,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-
-	"github.com/joho/godotenv"
-
-	"agentdrive/internal/errs"
 )
-
-// ParseEnv reads a .env file. Its errors never quote the content, which is secret.
-func ParseEnv(file string, data []byte) (map[string]string, error) {
-	data, err := decodeText(file, data)
-	if err != nil {
-		return nil, err
-	}
-	text := string(data) + "\n"
-	if vars, err := godotenv.Unmarshal(text); err == nil {
-		return vars, nil
-	}
-	// The library reports no position: find the first statement that it refuses.
-	const maxStatementLines = 1000
-	lines, first := slices.Collect(strings.Lines(text)), 0
-	for end := 1; end <= min(len(lines), first+maxStatementLines); end++ {
-		if _, err := godotenv.Unmarshal(strings.Join(lines[first:end], "")); err == nil {
-			first = end
-		}
-	}
-	return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s:%d: expected NAME=VALUE, with matching quotes if any", file, first+1), nil)
-}
 
 // Variable is an environment variable of a workload.
 type Variable struct {

@@ -106,15 +106,44 @@ func TestHarmlessKeysOnlyWarn(t *testing.T) {
 	}
 }
 
+func TestEnvValues(t *testing.T) {
+	for _, c := range []struct {
+		text, want string
+		warns      bool
+	}{
+		{`pa$$W0RD$1x`, `pa$$W0RD$1x`, false},
+		{`"$2b$10$ABC/def"`, `$2b$10$ABC/def`, false},
+		{`"^\d+$"`, `^\d+$`, false},
+		{`C:\new\Users`, `C:\new\Users`, false},
+		{`$(DATE)`, `$(DATE)`, false},
+		{`a # one # two`, `a`, false},
+		{` # nothing`, ``, false},
+		{`#fff`, `#fff`, false},
+		{`"say \"hi\"" # greeting`, `say "hi"`, false},
+		{`{"a": "b"}`, `{"a": "b"}`, false},
+		{`'$HOST\n'`, `$HOST\n`, false},
+		{`${HOST}:${PORT:-80}`, `db:80`, false},
+		{`$HOST/x`, `db/x`, true},
+		{`a\$B`, `a$B`, true},
+		{`a${hunter2}`, `a`, true},
+	} {
+		vars, warnings, err := ParseEnv(".env", []byte("HOST=db\nVALUE="+c.text))
+		warning := strings.Join(warnings, "")
+		if err != nil || vars["VALUE"] != c.want || strings.HasPrefix(warning, ".env:2: in VALUE") != c.warns || strings.Contains(warning, "hunter2") {
+			t.Errorf("%s is read as %s, want %s; %q, %v", c.text, vars["VALUE"], c.want, warnings, err)
+		}
+	}
+}
+
 func TestParseEnv(t *testing.T) {
 	const good = "export A=1 # one\nB=\"two\nlines\"\nC='$D'\n"
 	for name, text := range encodings(good) {
-		if got, err := ParseEnv(".env", []byte(text)); err != nil || !maps.Equal(got, map[string]string{"A": "1", "B": "two\nlines", "C": "$D"}) {
+		if got, _, err := ParseEnv(".env", []byte(text)); err != nil || !maps.Equal(got, map[string]string{"A": "1", "B": "two\nlines", "C": "$D"}) {
 			t.Errorf("%s: %q, %v", name, got, err)
 		}
 	}
 	for _, bad := range []string{"hunter2", "X='hunter2\nY=1"} {
-		if _, err := ParseEnv(".env", []byte(good+bad)); err == nil || !strings.Contains(err.Error(), ".env:5:") || strings.Contains(err.Error(), "hunter2") {
+		if _, _, err := ParseEnv(".env", []byte(good+bad)); err == nil || !strings.Contains(err.Error(), ".env:5:") || strings.Contains(err.Error(), "hunter2") {
 			t.Errorf("%q: %v", bad, err)
 		}
 	}
@@ -126,7 +155,7 @@ func FuzzParse(f *testing.F) {
 		if _, _, err := load(text); err != nil && !strings.Contains(err.Error(), FileName) {
 			t.Errorf("the error does not name the file: %v", err)
 		}
-		if _, err := ParseEnv(".env", []byte(text)); err != nil && !strings.Contains(err.Error(), ".env") {
+		if _, _, err := ParseEnv(".env", []byte(text)); err != nil && !strings.Contains(err.Error(), ".env") {
 			t.Errorf("the error does not name the file: %v", err)
 		}
 	})

@@ -129,7 +129,8 @@ func readSource(dir, envFile string, note func(string)) (*source, error) {
 	if text, err = readConfig(s.envFile); err != nil && (envFile != "" || !errors.Is(err, fs.ErrNotExist)) {
 		return nil, errs.E("", errs.Invalid, "", err).WithHint("name the file of secrets with --env-file")
 	}
-	s.secrets, err = manifest.ParseEnv(cmp.Or(envFile, ".env"), text)
+	s.secrets, s.Warnings, err = manifest.ParseEnv(cmp.Or(envFile, ".env"), text)
+	s.warn()
 	return s, err
 }
 
