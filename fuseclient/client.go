@@ -43,6 +43,9 @@ type Config struct {
 	// Key instead, the client signs a token for itself.
 	Token string
 	Key   *trust.Key
+	// NewToken, unless nil, replaces a Token that has expired, or whose key was rotated, while the client
+	// had no connection. It is called again if it fails with errs.Unavailable.
+	NewToken func(context.Context) (string, error)
 
 	Drive      string // its name; with a Token only for messages and CheckName
 	CheckName  bool   // refuse a Token that is for another fork or snapshot than Drive
@@ -96,7 +99,7 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	if cfg.Clock == nil {
 		cfg.Clock = clock.Real{}
 	}
-	link := cfg.Link
+	link, signsToken := cfg.Link, cfg.Link == nil && cfg.Key != nil && cfg.Token == ""
 	if link != nil {
 		cfg.Key = link.cfg.Key
 	}
@@ -109,6 +112,9 @@ func Open(ctx context.Context, cfg Config) (*Client, error) {
 	a, err := parseCredentials(&cfg)
 	if err != nil {
 		return nil, err
+	}
+	if signsToken {
+		cfg.NewToken = a.signAgain(cfg.Key)
 	}
 	if link == nil {
 		if link, err = NewLink(LinkConfig{
@@ -194,6 +200,9 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	cfg.Meter.add(r)
 	c := &Client{run: r, auth: a, path: cfg.Path, mode: cfg.Mode, scope: cfg.Holder}
 	r.onRoot = c.followRootLocked
+	if cfg.NewToken != nil {
+		r.onStream = func(ctx context.Context, server string) error { return c.renewIfOutdated(ctx, server, cfg.NewToken) }
+	}
 	if cfg.WriteLog && cfg.Mode == meta.ReadWrite {
 		r.writeLog.c, r.writeLog.updateLock = c, semaphore.NewWeighted(1)
 	}

@@ -39,7 +39,8 @@ type runner struct {
 	id         [16]byte // cluster
 	snapshot   bool
 	noLeases   bool
-	onRoot     func(meta.Attr) // called under mu at each Welcome; may be nil
+	onStream   func(ctx context.Context, server string) error // called before the core uses a new stream; may be nil
+	onRoot     func(meta.Attr)                                // called under mu at each Welcome; may be nil
 	ctx        context.Context
 	stop       context.CancelFunc
 	wg         sync.WaitGroup
@@ -420,6 +421,11 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 		return err
 	}
 	defer s.Close()
+	if r.onStream != nil {
+		if err := r.onStream(ctx, s.Addr()); err != nil {
+			return err
+		}
+	}
 	r.step(core.StreamUp{Stream: st.number})
 	r.spawn(func() { r.sendLoop(st, s) })
 	for {

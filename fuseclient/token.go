@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -57,6 +58,47 @@ func (a *credentials) ensureToken(ctx context.Context, cfg *Config, mc *metaclie
 	a.claims = capability.Claims{Drive: d.ID, Group: d.Group, Path: cfg.Path, Mode: cfg.Mode, Labels: map[string]string{meta.LabelAuthor: metaclient.Author(ctx)}}
 	a.token, err = capability.Sign(cfg.Key, a.claims)
 	return err
+}
+
+// signAgain is the Config.NewToken of a client that has signed its own token.
+func (a *credentials) signAgain(key *trust.Key) func(context.Context) (string, error) {
+	return func(context.Context) (string, error) { return capability.Sign(key, a.claims) }
+}
+
+// renewIfOutdated replaces a token that server would refuse for a new session, which would end the client.
+// A good token stays, because its file may by now have the token of another mount, with other labels.
+func (c *Client) renewIfOutdated(ctx context.Context, server string, newToken func(context.Context) (string, error)) error {
+	if c.root.Load() == nil || c.CurrentSession() != 0 { // the first session reports a bad token, and an open session needs none
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, versionProbe)
+	defer cancel()
+	var hello meta.HelloReply
+	if err := c.run.client.At(ctx, server, meta.CallHello, &meta.Empty{}, &hello); err != nil {
+		return errs.E("mount.token", errs.Unavailable, "", err)
+	}
+	isGood := func(token string) bool {
+		return slices.ContainsFunc(hello.Issuers, func(issuer []byte) bool {
+			_, err := capability.Verify(issuer, token, c.run.clock.Now())
+			return err == nil
+		})
+	}
+	c.run.mu.Lock()
+	old := c.auth.token
+	c.run.mu.Unlock()
+	if len(hello.Issuers) == 0 || isGood(old) { // the first releases list no issuers
+		return nil
+	}
+	token, err := newToken(ctx)
+	if err == nil && isGood(token) {
+		err = c.SetToken(token)
+	}
+	if errs.Is(err, errs.Unavailable) {
+		return err
+	} else if err != nil {
+		c.run.log.Warn("cannot replace the outdated token", "err", err)
+	}
+	return nil
 }
 
 // checkActor refuses a name that the history would not have.

@@ -16,7 +16,6 @@ import (
 
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
-	"agentdrive/cmd/internal/plane"
 	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
@@ -124,7 +123,7 @@ func (o *mountOptions) runMount(ctx context.Context, a *App, in *Input) error {
 		r := mountd.Registry(d.Mounts())
 		switch {
 		case in.readyFD != 0: // the starter has prepared the directory
-			err = mountd.Serve(ctx, r, c.Config, a.serveAs(c.Account), notify.Ready)
+			err = mountd.Serve(ctx, r, c.Config, a.serveAs(c), notify.Ready)
 		case o.foreground:
 			err = a.mountHere(ctx, r, c)
 		default:
@@ -137,10 +136,11 @@ func (o *mountOptions) runMount(ctx context.Context, a *App, in *Input) error {
 	return err
 }
 
-// serveAs mounts with the rights of an account, unless that is nil.
-func (a *App) serveAs(account *plane.Client) mountd.ServeFunc {
+// serveAs mounts with the credentials of a target.
+func (a *App) serveAs(t session.Target) mountd.ServeFunc {
 	return func(ctx context.Context, c mountd.Config) (mountd.Filesystem, error) {
-		return a.Serve(ctx, session.Target{Config: c, Account: account})
+		t.Config = c
+		return a.Serve(ctx, t)
 	}
 }
 
@@ -153,7 +153,7 @@ func (a *App) mountHere(ctx context.Context, r mountd.Registry, c session.Target
 	if already {
 		return a.result(map[string]any{"already": true, "dir": c.Dir}, "drive %[2]s is already mounted on %[1]s", c.Dir, c.Drive)
 	}
-	return mountd.Serve(ctx, r, c.Config, a.serveAs(c.Account), func() {
+	return mountd.Serve(ctx, r, c.Config, a.serveAs(c), func() {
 		a.note("drive %s is mounted on %s%s", c.Drive, c.Dir, readOnlyNote(c.Drive, false))
 		a.warnIfFork(ctx, c)
 	})

@@ -67,6 +67,9 @@ func mayMount(ctx context.Context, in *Input, t *session.Target) (err error) {
 		t.Key, err = clusterKey(in)
 		return err
 	}
+	if file, err := os.Stat(in.tokenFile); err == nil && file.Mode().IsRegular() { // a pipe can be read only once
+		t.NewToken = func(context.Context) (string, error) { return readToken(in) }
+	}
 	return limitToToken(t, t.Token)
 }
 

@@ -42,6 +42,10 @@ func (n *accountNetwork) open(ctx context.Context, cfg fuseclient.Config) (*fuse
 	}
 	n.living, n.end = context.WithCancelCause(context.Background())
 	cfg.Network, cfg.Servers, cfg.Token = n, grant.Servers, grant.Token
+	cfg.NewToken = func(ctx context.Context) (string, error) {
+		grant, err := n.account.Grant(ctx, n.drive)
+		return grant.Token, err
+	}
 	if cfg.Log != nil { // errors name the addresses of storage servers, which the user cannot reach
 		cfg.Log = cfg.Log.With("through", n.account.API)
 	}

@@ -21,6 +21,8 @@ type Target struct {
 	mountd.Config
 	// Account, unless nil, takes the place of Servers, Proxy, Token and Key.
 	Account *plane.Client
+	// NewToken reads the file of Token again. It is nil without such a file.
+	NewToken func(context.Context) (string, error)
 }
 
 // Session is a client of a Target.
@@ -63,6 +65,7 @@ func (t Target) Open(ctx context.Context, cfg fuseclient.Config) (s Session, err
 		go EndAbandoned(ctx, t.SessionDir)
 	}
 	cfg.Token, cfg.Key, cfg.CheckName, cfg.Sessions = t.Token, t.Key, true, fuseclient.SessionFiles{Dir: t.SessionDir, Proxy: t.Proxy}
+	cfg.NewToken = t.NewToken
 	s.Client, err = fuseclient.Open(ctx, cfg)
 	return s, err
 }

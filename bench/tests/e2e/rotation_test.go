@@ -1,0 +1,32 @@
+package e2e
+
+import (
+	"path/filepath"
+	"testing"
+)
+
+func TestQuiescedMountsResumeAfterKeyRotation(t *testing.T) {
+	fit(t)
+	c := start(t, 1)
+	mount := func(name string) (dir, tokenFile string) {
+		tokenFile = filepath.Join(c.Root, name+".token")
+		write(t, tokenFile, c.Do("token", "create", "demo"))
+		return c.Mount("demo", name, "--token-file", tokenFile), tokenFile
+	}
+	renewed, tokenFile := mount("renewed")
+	forgotten, _ := mount("forgotten")
+	withKey := c.Mount("demo", "key")
+	write(t, renewed+"/f", "kept")
+	for _, dir := range []string{renewed, forgotten, withKey} {
+		c.Do("quiesce", dir)
+	}
+	c.Do("cluster", "rotate-key")
+	write(t, tokenFile, c.Do("token", "create", "demo"))
+	c.Do("cluster", "rotate-key", "--finish")
+
+	for _, dir := range []string{renewed, withKey} {
+		c.Do("resume", dir)
+		wantText(t, dir, read(t, dir+"/f"), "kept")
+	}
+	wantFailure(t, c.Run("resume", forgotten), "has been rotated")
+}
