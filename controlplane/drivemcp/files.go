@@ -11,7 +11,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// As with S3, every user of a mount may change what an agent creates.
+// As with S3, every user who can enter a directory may change what an agent creates there.
 const fileMode, dirMode = 0o666, 0o777
 
 // files is the caller's subtree, for the duration of a call.

@@ -149,6 +149,20 @@ func attributes(f *fixture) {
 	}
 }
 
+func privateDirectories(f *fixture) {
+	for home, want := range map[uint32][2]uint32{0o700: {0o700, 0o600}, 0o750: {0o770, 0o660}, 0o755: {0o777, 0o666}} {
+		name := fmt.Sprintf("/home%o", home)
+		_, err := f.mount.MkdirAll(f.Context(), name, home)
+		f.ok(err)
+		f.want(fmt.Sprintf(`write {"path":"%s/.ssh/config","content":"User git"}`, name), "")
+		for i, p := range []string{"/.ssh", "/.ssh/config"} {
+			if a, err := f.mount.Resolve(f.Context(), name+p); err != nil || a.Mode&0o777 != want[i] {
+				f.Errorf("%s has mode %o, want %o: %v", name+p, a.Mode, want[i], err)
+			}
+		}
+	}
+}
+
 func lockedFile(f *fixture) {
 	lock := meta.FileLock{Ino: f.put("/a", "a").Ino(), Owner: 1, Flock: true, End: meta.LockEOF, Kind: meta.LockExcl}
 	f.ok(f.mount.Do(f.Context(), &meta.SetLock{Lock: lock}))

@@ -29,7 +29,7 @@ type bucket struct {
 	claims capability.Claims
 }
 
-// Every user of a mount may change what S3 creates. Tokens limit access to a drive, and S3 has no user ids.
+// Every user who can enter a directory may change what S3 creates there. Tokens limit access to a drive, and S3 has no user ids.
 const fileMode, dirMode = 0o666, 0o777
 
 func (g *Gateway) newBucket(ctx context.Context, client *fuseclient.Client, subtree string) *bucket {

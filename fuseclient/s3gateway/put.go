@@ -116,7 +116,7 @@ func (d *destination) inParent(add func(pathfs.Place) error) error {
 
 // makeImplied creates a parent directory of a key, and marks it to be removed with its last object.
 func (b *bucket) makeImplied(ctx context.Context, p pathfs.Place) (meta.Attr, error) {
-	dir, err := b.Mkdir(ctx, p, dirMode)
+	dir, err := b.Mkdir(ctx, p, pathfs.ModeIn(p.Dir, dirMode))
 	if err == nil && b.client.Mode() == meta.ReadWrite {
 		_, err = b.describe(dir.Ino, record{Implied: true}, nil)
 	}
@@ -126,9 +126,9 @@ func (b *bucket) makeImplied(ctx context.Context, p pathfs.Place) (meta.Attr, er
 // putDir creates the directory of a key that ends with a slash, or replaces its description.
 func (d *destination) putDir(headers, metadata map[string]string) (o object, _ error) {
 	err := d.inParent(func(p pathfs.Place) error {
-		dir, err := d.Mkdir(d.ctx, p, dirMode)
+		dir, err := d.Mkdir(d.ctx, p, pathfs.ModeIn(p.Dir, dirMode))
 		if errs.Is(err, errs.Exist) && d.existing == pathfs.Replace {
-			dir, err = d.EnsureDir(d.ctx, p, dirMode)
+			dir, err = d.EnsureDir(d.ctx, p, pathfs.ModeIn(p.Dir, dirMode))
 		}
 		o = objectOf(dir, nil)
 		if err != nil || d.client.Mode() == meta.AppendOnly && len(metadata) == 0 {

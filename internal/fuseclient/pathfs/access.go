@@ -7,6 +7,17 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
+// ModeIn returns the default permissions perm of a new file, without those of the group or of other users if
+// dir keeps them out. For example, 0666 becomes 0600 in a home directory of 0700, as ssh requires.
+func ModeIn(dir meta.Attr, perm uint32) uint32 {
+	for _, class := range []uint32{0o070, 0o007} {
+		if dir.Mode&class&0o111 == 0 {
+			perm &^= class
+		}
+	}
+	return perm
+}
+
 // A replacement is a new inode. With only the old mode it would admit more users: the group's bits of a
 // file with an ACL are the mask of that ACL, and the directory's default ACL may name further users.
 

@@ -45,7 +45,7 @@ func (t *Tree) NewDraft(ctx context.Context, dir, old meta.Attr) (*Draft, error)
 	if old.IsRegular() {
 		return t.draftAs(ctx, t.ownerLike(old), dir.Ino, old.Mode&0o777)
 	}
-	return t.draftAs(ctx, t.ownerLike(dir), dir.Ino, t.FileMode)
+	return t.draftAs(ctx, t.ownerLike(dir), dir.Ino, ModeIn(dir, t.FileMode))
 }
 
 // Create is NewDraft for a place. It refuses a name that Commit would refuse, so that no content is sent in vain.

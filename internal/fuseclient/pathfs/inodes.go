@@ -63,7 +63,7 @@ func (s *Scope) Resolve(ctx context.Context, path string) (meta.Attr, error) {
 // MkdirAll is Resolve for a directory, and creates the missing ones.
 func (s *Scope) MkdirAll(ctx context.Context, path string, perm uint32) (meta.Attr, error) {
 	t := s.tree()
-	t.DirMode = perm
+	t.MakeParent = func(ctx context.Context, p Place) (meta.Attr, error) { return t.Mkdir(ctx, p, perm) }
 	return t.MkdirAll(ctx, path)
 }
 
