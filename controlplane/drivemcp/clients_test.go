@@ -146,6 +146,8 @@ func ignoredFiles(f *fixture) {
 	f.want(`grep {"pattern":"needle","path":"/src"}`, `"matches":[{"line":1,"path":"/src/app.py","text":"needle"}]`)
 	f.want(`grep {"pattern":"needle","path":"/src/a.gen.py"}`, `"line":1`)
 	f.want(`find {"glob":"*.py","path":"/.venv"}`, `{"paths":["/.venv/lib/m.py"]}`)
+	f.want(`find {"glob":"m.py","excludeDirs":[]}`, `{"paths":["/.venv/lib/m.py"]}`)
+	f.want(`find {"glob":"m.py","excludeDirs":[],"includeIgnored":false}`, `"paths":[]`)
 	f.want(`find {"glob":"m.py","includeIgnored":true}`, `{"paths":["/.venv/lib/m.py"]}`)
 }
 

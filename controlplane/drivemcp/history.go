@@ -64,10 +64,11 @@ type logEntry struct {
 }
 
 type logPage struct {
-	You       string     `json:"you" jsonschema:"The actor of your own changes, and of no others"`
-	Note      string     `json:"note,omitempty"`
-	Entries   []logEntry `json:"entries"`
-	Truncated string     `json:"truncated,omitempty"`
+	You        string     `json:"you" jsonschema:"The actor of your own changes, and of no others"`
+	YourAuthor string     `json:"yourAuthor" jsonschema:"The author of your own changes, which others can share"`
+	Note       string     `json:"note,omitempty"`
+	Entries    []logEntry `json:"entries"`
+	Truncated  string     `json:"truncated,omitempty"`
 }
 
 func (s *server) log(ctx context.Context, in logArgs) (logPage, error) {
@@ -78,7 +79,7 @@ func (s *server) log(ctx context.Context, in logArgs) (logPage, error) {
 	// A cursor is valid only at the end of a page, so a page that is too large is read again.
 	for limit := meta.DefaultTimelinePage; ; limit /= 2 {
 		page, err := s.Meta.Timeline(d.Info.Name).Log(ctx, meta.TimelineCall{Selection: sel, Limit: limit, Cursor: in.Cursor, Account: s.Author})
-		out := logPage{You: s.Author + ":" + s.Actor, Entries: []logEntry{}}
+		out := logPage{You: s.Author + ":" + s.Actor, YourAuthor: s.Author, Entries: []logEntry{}}
 		if s.Anonymous {
 			out.You, out.Note = "", "your client keeps no MCP session, so each call is another actor; add ?as=NAME to the server's URL"
 		}

@@ -93,7 +93,13 @@ func actors(f *fixture) {
 			f.Errorf("the undo of %s leaves %q, want %q", by, names, left)
 		}
 	}
-	undo(result[logPage](f, `log {}`).You, "a b c d other")
+	page := result[logPage](f, `log {}`)
+	for _, e := range page.Entries {
+		if mine := e.Path == "/mine"; mine && e.Author != page.YourAuthor || (e.Actor == page.You) != mine {
+			f.Errorf("%q has the entry %+v", page.You, e)
+		}
+	}
+	undo(page.You, "a b c d other")
 	first := result[logPage](f, `log {"path":"/a"}`).Entries[0]
 	if first.Author != "agent/" || !strings.HasPrefix(first.Actor, "agent/:") || !strings.HasSuffix(first.Actor, "/a") {
 		f.Errorf("a mount's entry is %+v", first)

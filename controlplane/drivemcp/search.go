@@ -28,7 +28,7 @@ type searchArgs struct {
 	Path           string   `json:"path,omitempty" jsonschema:"Where to search; the default is /"`
 	Glob           string   `json:"glob,omitempty" jsonschema:"For names, such as *.go, or with a slash for paths below path, such as src/**/*.ts"`
 	ExcludeDirs    []string `json:"excludeDirs,omitempty" jsonschema:"Names of directories to skip; the default is .git and node_modules"`
-	IncludeIgnored bool     `json:"includeIgnored,omitempty" jsonschema:"Also search what .gitignore files match"`
+	IncludeIgnored *bool    `json:"includeIgnored,omitempty" jsonschema:"Also search what .gitignore files match; the default if excludeDirs is an empty list"`
 	inFork
 }
 
@@ -66,7 +66,11 @@ type visitor func(ctx context.Context, p pathfs.Place, mode uint32) error
 // search visits the selected paths in order. It follows symbolic links only on the way to in.Path,
 // so that it finds no file twice.
 func (f *files) search(in searchArgs, visit visitor) (end searchEnd, _ error) {
-	w := &walker{files: f, visit: visit, scope: search.Scope{ExcludeDirs: in.ExcludeDirs}, includeIgnored: in.IncludeIgnored}
+	w := &walker{files: f, visit: visit, scope: search.Scope{ExcludeDirs: in.ExcludeDirs}}
+	w.includeIgnored = in.ExcludeDirs != nil && len(in.ExcludeDirs) == 0 // an empty list asks to skip nothing
+	if in.IncludeIgnored != nil {
+		w.includeIgnored = *in.IncludeIgnored
+	}
 	if in.ExcludeDirs == nil {
 		w.scope.ExcludeDirs = []string{".git", "node_modules"}
 	}
