@@ -173,7 +173,7 @@ func readWithRelease(t *testing.T, c *cluster.Cluster, tree map[string]string) {
 	}
 }
 
-// An import needs all metadata servers to be newer than the last release.
+// An import needs all metadata servers to have cluster version 5.
 func TestImportIntoOldCluster(t *testing.T) {
 	fit(t)
 	b := startMinIO(t).newBucket(t, "data", true)

@@ -40,17 +40,20 @@ var manuals = map[string][]manualPage{
 		{file: "docs/operations/fsck"},
 		{file: "docs/operations/backup", before: saveKey, want: "restored backup"},
 	},
-	"7a75a471": {
-		{file: "docs/guide/getting-started", before: startDemo, want: "\nshared\n"},
-		{file: "docs/guide/snapshots", want: "\nsecond draft\n"},
-		{file: "docs/guide/volumes", want: "2.0 GiB"},
-		{file: "docs/guide/copying", before: fillDemo + moreFiles, want: "report"},
-		{file: "docs/guide/quotas", before: "mkdir -p mnt/work/team/a", want: "/team/a"},
-		{file: "docs/operations/tenants"},
-		{file: "docs/operations/compaction"},
-		{file: "docs/operations/fsck"},
-		{file: "docs/operations/backup", before: saveKey + snapshotVolume, want: "restored backup"},
-	},
+	"7a75a471": recentPages,
+	"16c3437c": recentPages,
+}
+
+var recentPages = []manualPage{
+	{file: "docs/guide/getting-started", before: startDemo, want: "\nshared\n"},
+	{file: "docs/guide/snapshots", want: "\nsecond draft\n"},
+	{file: "docs/guide/volumes", want: "2.0 GiB"},
+	{file: "docs/guide/copying", before: fillDemo + moreFiles, want: "report"},
+	{file: "docs/guide/quotas", before: "mkdir -p mnt/work/team/a", want: "/team/a"},
+	{file: "docs/operations/tenants"},
+	{file: "docs/operations/compaction"},
+	{file: "docs/operations/fsck"},
+	{file: "docs/operations/backup", before: saveKey + snapshotVolume, want: "restored backup"},
 }
 
 const (

@@ -20,7 +20,7 @@ import (
 )
 
 // releases are the commits of all releases, oldest first.
-var releases = []string{"d18f4d7", "da1075a", "5fe0fb56", "7a75a471"}
+var releases = []string{"d18f4d7", "da1075a", "5fe0fb56", "7a75a471", "16c3437c"}
 
 // buildRelease needs a clone with history. The binary stays in the user's cache.
 func buildRelease(t *testing.T, commit string) string {

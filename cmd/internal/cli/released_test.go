@@ -66,7 +66,7 @@ func describeCommandLine(release string) string {
 		fmt.Fprintf(&out, "command|%s|%d|%d\n", c.Name, least, most)
 		for _, f := range append(slices.Clone(c.Flags), new(Input).jsonFlag()) {
 			values := cmp.Or(samples[f.To.Type], strings.Join(f.To.Choices, " "))
-			if f.To.Type == Text && f.Value == "TIME" { // a point in time
+			if f.To.Type == Text && strings.HasPrefix(f.Value, "TIME") { // a point in time
 				values = "90m 2026-03-01 2026-03-01T10:42:00Z"
 			}
 			fmt.Fprintf(&out, "flag|%s|%s|%s|%s|%s|%s\n", c.Name, f.Name, f.Short, f.Env(), f.Default, values)

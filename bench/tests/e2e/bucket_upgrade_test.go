@@ -1,0 +1,44 @@
+//go:build long
+
+package e2e
+
+import (
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+// The fixtures of TestReleasedDataOpens have no bucket, so each release with imports makes this data anew.
+func TestReleasedImportsAndPushesContinue(t *testing.T) {
+	fit(t, "git")
+	s3 := startMinIO(t)
+	for _, commit := range releases[slices.Index(releases, "16c3437c"):] {
+		t.Run(commit, func(t *testing.T) {
+			program := filepath.Join(t.TempDir(), "agentdrive")
+			must(t, "/", "cp", buildRelease(t, commit), program)
+			c := cluster.Start(t, cluster.Options{Bin: program, Nodes: 1})
+			p := &pushCase{t: t, c: c, b: s3.newBucket(t, "release-"+commit, true), fork: "try"}
+			for key, content := range importedObjects() {
+				p.b.put(t, "set/"+key, content)
+			}
+			c.Do("drive", "import", p.b.name, p.b.url("set"))
+			c.Do("drive", "fork", p.b.name, p.fork)
+			p.dir = c.Mount(p.fork, "released")
+			p.sh("printf old >a; printf old >result")
+			p.push("M /a\nA /result\n")
+			c.Do("down")
+
+			must(t, "/", "cp", "--remove-destination", binary, program)
+			c.Up()
+			p.dir = c.Mount(p.fork, "new")
+			p.sh("cat b >>result")
+			p.push("M /result\n")
+			p.wantObjects(map[string]string{"a": "old", "result": "oldsecond"})
+			p.refreshAndUpdate()
+			p.push("")
+			c.Do("fsck")
+		})
+	}
+}
