@@ -68,6 +68,8 @@ func describeCommandLine(release string) string {
 			values := cmp.Or(samples[f.To.Type], strings.Join(f.To.Choices, " "))
 			if f.To.Type == Text && strings.HasPrefix(f.Value, "TIME") { // a point in time
 				values = "90m 2026-03-01 2026-03-01T10:42:00Z"
+			} else if f.Value == "ours|theirs" {
+				values = "ours theirs"
 			}
 			fmt.Fprintf(&out, "flag|%s|%s|%s|%s|%s|%s\n", c.Name, f.Name, f.Short, f.Env(), f.Default, values)
 		}
