@@ -73,8 +73,11 @@ func (s Selection) NeedsV5() bool { return s.Until != 0 || s.SinceID != 0 || s.U
 // IsBounded reports whether the selection has a start or an end.
 func (s Selection) IsBounded() bool { return s.Since != 0 || s.NeedsV5() }
 
-// ViaRedo is the TimelineEntry.Via of a redo.
-const ViaRedo = "redo"
+// The TimelineEntry.Via of a redo and of a restore.
+const (
+	ViaRedo    = "redo"
+	ViaRestore = "restore"
+)
 
 // Limits of TimelineCall.Limit.
 const (
@@ -157,7 +160,7 @@ func (q *RevertCall) IsRestore() bool { return q.At != 0 || q.AtID != 0 }
 func (q *RevertCall) Via() string {
 	switch {
 	case q.IsRestore():
-		return "restore"
+		return ViaRestore
 	case q.Redo:
 		return ViaRedo
 	}

@@ -25,11 +25,15 @@ type standing struct {
 
 // standingSince returns the part of the stack that was made from an interval on, oldest first.
 func (t *Timeline) standingSince(v kv.View, interval uint64) (stack []standing, _ error) {
+	restores, err := t.restoresSince(v, interval)
+	if err != nil {
+		return nil, err
+	}
 	var reversals []moment
-	err := layers.Each(v, t.momentKey(interval), t.momentKey(t.Last+1), func(_, val []byte) error {
+	err = layers.Each(v, t.momentKey(interval), t.momentKey(t.Last+1), func(_, val []byte) error {
 		var m moment
 		err := wire.Unmarshal(val, recordVersion, &m)
-		if m.Undone.isUndo && !m.Continues {
+		if (m.Undone.isUndo || restores[m.Start]) && !m.Continues {
 			reversals = append(reversals, moment{Pin: m.Pin, Start: m.Start})
 		}
 		return err
@@ -43,6 +47,20 @@ func (t *Timeline) standingSince(v kv.View, interval uint64) (stack []standing, 
 		}
 	}
 	return stack, err
+}
+
+// restoresSince returns the first position of each interval with a restore, from an interval on.
+// Leaders before meta.ClusterV5 did not mark the moment before a restore, so only the log shows those restores.
+func (t *Timeline) restoresSince(v kv.View, interval uint64) (map[uint64]bool, error) {
+	starts := map[uint64]bool{}
+	q := query{Timeline: t, v: v, by: meta.ViaRestore, oldest: &cursor{interval: interval}}
+	return starts, q.each(t.Last, func(_ uint64, records []*record) bool {
+		if len(records) > 0 && records[0].Via == meta.ViaRestore {
+			first := slices.MinFunc(records, func(a, b *record) int { return cmp.Compare(a.position, b.position) })
+			starts[first.position] = true
+		}
+		return true
+	})
 }
 
 // changesOf returns the steps of the merge, undo or restore to which a record belongs.
