@@ -70,7 +70,7 @@ func (s *historyService) read(ctx context.Context, q *meta.TimelineCall) (*meta.
 	if !withToken && q.Cursor == "" { // a token must not make others flush at will
 		view = s.replicas.flushed(ctx, q.Group, meta.Version{Drive: q.Drive})
 	}
-	return read(view, func(v kv.View) (*meta.TimelineReply, error) {
+	t, err := read(view, func(v kv.View) (*history.Timeline, error) {
 		if withToken {
 			k, err := h.guard.checkCaller(v, q.Drive, q.Token, meta.ReadOnly)
 			if err != nil {
@@ -78,9 +78,21 @@ func (s *historyService) read(ctx context.Context, q *meta.TimelineCall) (*meta.
 			}
 			q.Root, q.Account = meta.RawPath(k.Path), new(factsOf(&k)).Author()
 		}
+		return state.TimelineOf(v, q.Drive)
+	})
+	canSeal := h.clusterVersion() >= meta.ClusterV6
+	if err == nil && canSeal && q.Cursor == "" && t.IsOpen() {
+		_, err = h.submit(ctx, &state.SealHistory{Drive: q.Drive})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return read(h.view, func(v kv.View) (*meta.TimelineReply, error) {
 		t, err := state.TimelineOf(v, q.Drive)
 		if err != nil {
 			return nil, err
+		} else if canSeal {
+			return t.ReadSealed(v, q)
 		}
 		return t.Read(v, q)
 	})

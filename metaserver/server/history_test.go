@@ -149,3 +149,16 @@ func TestTokensWithWriteAccessCheckOneFile(t *testing.T) {
 	wantError(t, check(token(d, meta.ReadOnly), 1), errs.Refused, "mode")
 	wantError(t, check(token(w.drive("other"), meta.ReadWrite), 1), errs.Refused, "another drive")
 }
+
+func TestListedEntryDoesNotChange(t *testing.T) {
+	w, _ := upgradedWorld(t)
+	d := w.drive("d")
+	w.call(1, meta.CallSetHistory, &meta.SetHistoryCall{Group: 1, Drive: d.ID, Keep: time.Hour}, &meta.Empty{})
+	se := w.open(d)
+	ino := se.file("f")
+	first := w.history(d).Entries
+	se.publish(ino, chunk.BlockID{1}, 1, 2, 3)
+	if second := w.history(d).Entries; len(first) != 1 || len(second) != 2 || second[1] != first[0] {
+		t.Errorf("a write changes the log from %+v to %+v", first, second)
+	}
+}

@@ -132,6 +132,7 @@ var commands = map[uint8]command{
 	241: {new(SetHistory), meta.ClusterV4, duringRestore, untilProposed},
 	242: {new(ExpireHistory), meta.ClusterV4, duringRestore, noBarrier},
 	243: {new(LimitHistory), meta.ClusterV5, duringRestore, noBarrier},
+	244: {new(SealHistory), meta.ClusterV6, duringRestore, noBarrier},
 	245: {new(RetireBearers), meta.ClusterV3, duringRestore, noBarrier},
 	246: {new(BeginMove), meta.ClusterV4, duringRestore, noBarrier},
 	247: {new(ReceiveMove), meta.ClusterV4, onFullDisk | duringRestore, noBarrier},

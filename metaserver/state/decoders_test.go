@@ -17,7 +17,7 @@ func FuzzDecoders(f *testing.F) {
 		new(CopiesDone),
 		new(CopiesLost),
 		new(RaiseVersion),
-		new(RevokeAll), new(CarryTokens), new(SetHistory), new(ExpireHistory), new(LimitHistory),
+		new(RevokeAll), new(CarryTokens), new(SetHistory), new(ExpireHistory), new(LimitHistory), new(SealHistory),
 		new(ConfineBlocks), new(ExpireRetained),
 		new(counter),
 		new(CreateDrive),

@@ -148,6 +148,8 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&DropShortcut{Layer: 4})
 	w.importBucket()
 	w.apply(&GiveUp{LastDrive: 1})
+	w.apply(&RaiseVersion{Version: meta.ClusterV6})
+	w.apply(&SealHistory{Drive: 1})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

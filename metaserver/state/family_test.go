@@ -374,7 +374,7 @@ func (h *scenario) collectAll() {
 	for range 10_000 {
 		all, err := history.All(h.view())
 		h.must(err)
-		if i := slices.IndexFunc(all, func(t *history.Timeline) bool { return !t.IsOn() }); i >= 0 {
+		if i := slices.IndexFunc(all, func(t *history.Timeline) bool { return !t.IsOn() && t.Freed <= t.Last }); i >= 0 {
 			h.do(&ExpireHistory{Drive: all[i].Drive})
 		} else if h.do(&Reclaim{Budget: 50}).(*meta.BytesResult).Data[0] == 1 {
 			h.prune()

@@ -69,6 +69,20 @@ func (x *LimitHistory) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, e
 	return nil, err
 }
 
+// SealHistory keeps the entries of a drive's log as they are, so that their IDs can be listed.
+type SealHistory struct{ Drive meta.DriveID }
+
+// Wire codes the drive.
+func (x *SealHistory) Wire(c *wire.Coder) { wire.Uint(c, &x.Drive) }
+
+func (x *SealHistory) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
+	t, err := TimelineOf(tx, x.Drive)
+	if err == nil {
+		t.Seal(tx)
+	}
+	return nil, err
+}
+
 // ExpireHistory gives up the changes of a drive from before a time, and deletes a bounded part of what
 // has expired. The leader repeats it until nothing is left to delete.
 type ExpireHistory struct {
@@ -84,15 +98,28 @@ func (x *ExpireHistory) Wire(c *wire.Coder) {
 	c.Bool(&x.Early)
 }
 
-func (x *ExpireHistory) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
-	if err := CheckNotMerging(tx, x.Drive); err != nil { // the patch of an undo may name blocks that only the history keeps
+func (x *ExpireHistory) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+	var d DriveState
+	exists, err := load(tx, keyDrive(x.Drive), &d)
+	if err != nil {
 		return nil, err
+	}
+	return nil, x.expire(tx, st, m.version >= meta.ClusterV6 && exists && !d.Dropped)
+}
+
+// expire does the work of apply. With keepsIDs, a history that is off keeps its head record, which has the next ID.
+func (x *ExpireHistory) expire(tx kv.Tx, st tree.Stamp, keepsIDs bool) error {
+	if err := CheckNotMerging(tx, x.Drive); err != nil { // the patch of an undo may name blocks that only the history keeps
+		return err
 	}
 	t, err := history.Find(tx, x.Drive)
 	if err != nil || t == nil {
-		return nil, err
+		return err
 	}
-	return nil, t.Expire(tx, x.Before, st.Now, x.Early, expiryBudget)
+	if err = t.Expire(tx, x.Before, st.Now, x.Early, expiryBudget); err == nil && !keepsIDs {
+		t.DeleteIfEmpty(tx)
+	}
+	return err
 }
 
 // dropHistory turns off the history of a drive that is deleted, and starts to delete it. The leader's expiry does the rest.
@@ -103,8 +130,7 @@ func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 	if err := history.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID}, 0, st.Now); err != nil {
 		return err
 	}
-	_, err := (&ExpireHistory{Drive: d.ID}).apply(m, tx, st)
-	return err
+	return (&ExpireHistory{Drive: d.ID}).expire(tx, st, false)
 }
 
 // recording has the Recorders that the operations of one Raft entry use. An entry may hold many
@@ -155,7 +181,7 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, batch *tree.Batch, 
 	if s.author == "" {
 		s.author = history.AuthorOf(&s.Token, s.Client)
 	}
-	r.KeepsWritesOfDeleted, r.KeepsVersions = true, true
+	r.KeepsWritesOfDeleted, r.KeepsVersions, r.ListsAllNames = true, true, m.version >= meta.ClusterV6
 	return r.Execute(s.author, op, batch, apply)
 }
 

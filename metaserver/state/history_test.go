@@ -20,7 +20,11 @@ import (
 type historyWorld struct{ *mergeWorld }
 
 func newHistoryWorld(t *testing.T, before string) historyWorld {
-	w := historyWorld{newMergeWorld(t)}
+	return newHistoryWorldAt(t, meta.MaxClusterVersion, before)
+}
+
+func newHistoryWorldAt(t *testing.T, version meta.ClusterVersion, before string) historyWorld {
+	w := historyWorld{newMergeWorldAt(t, version)}
 	for _, author := range []string{"A", "B", "C"} {
 		facts := meta.TokenFacts{Labels: map[string]string{meta.LabelAuthor: author}}
 		open := meta.Open{Nonce: [16]byte{author[0]}, Capability: meta.Capability{Drive: 1, Path: "/", Facts: facts}}

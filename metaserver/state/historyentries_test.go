@@ -2,6 +2,7 @@ package state
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -234,4 +235,67 @@ func TestMergeSaysThatTheLastMergeWasUndone(t *testing.T) {
 		wantWarning(false)
 		w.wantListing("a=1 f=2")
 	}
+}
+
+// sealedIDs returns the IDs that a server lists, newest first.
+func (w historyWorld) sealedIDs() (ids []meta.EntryID) {
+	line, err := TimelineOf(w.view(), 1)
+	w.must(err)
+	page, err := line.ReadSealed(w.view(), &meta.TimelineCall{})
+	w.must(err)
+	for _, e := range page.Entries {
+		ids = append(ids, e.ID)
+	}
+	return ids
+}
+
+func TestListedIDKeepsItsState(t *testing.T) {
+	for first, second := range map[string]string{
+		"A add f 1":             "A create junk; A add f 2",
+		"A chmod f":             "A add f 2",
+		"A create n; A add n 1": "A add n 2",
+		"A create t; A add t 1": "A mv t f",
+	} {
+		w := newHistoryWorld(t, "P put f 0")
+		w.playLinks(first, time.Millisecond)
+		w.skew -= int64(time.Second)
+		w.do(&SealHistory{Drive: 1})
+		ids, want := w.sealedIDs(), w.linkListing()
+		w.playLinks(second, time.Millisecond)
+		if got := w.sealedIDs(); !slices.Equal(got, ids) {
+			t.Errorf("%s between the seal and the listing changes the IDs from %v to %v", second, ids, got)
+		}
+		w.wantReverted(restoreTo("/", ids[0]), want)
+	}
+}
+
+func TestNewHistoryHasNewIDs(t *testing.T) {
+	w := newHistoryWorld(t, "")
+	w.play("A put f 1")
+	old := w.ids()[0]
+	for range 2 {
+		w.do(&SetHistory{Drive: 1})
+		w.expire(0)
+		w.do(&SetHistory{Drive: 1, Keep: int64(time.Hour)})
+		w.play("A put f 2")
+		w.wantRefusal(restoreTo("/", old), errs.Range, "has expired")
+		w.wantReverted(by("A"), "f=1")
+	}
+	w.do(&SetHistory{Drive: 1})
+	w.expire(0)
+	w.do(&DropDrive{Drive: 1, Force: true})
+	if n := w.historyKeys(); n != 0 {
+		t.Errorf("a deleted drive leaves %d keys", n)
+	}
+}
+
+func TestRedoFindsARestoreWithoutAMark(t *testing.T) {
+	w, redo := newHistoryWorld(t, "P put note 1; P put work 2"), meta.RevertCall{Redo: true}
+	w.do(&CreateSnapshot{Drive: 1, Name: "s"})
+	w.play("A rm work; B put note 3")
+	w.revert(by("A"))
+	// A leader of cluster version 4 records a restore as it does a rollback.
+	w.runPatch(w.drives["P"], meta.Version{Drive: 1, Snapshot: "s"}, tree.MergeOptions{Via: "restore"})
+	w.wantReverted(redo, "note=3 work=2")
+	w.wantReverted(redo, "note=3")
 }

@@ -166,6 +166,8 @@ func (w *mergeWorld) play(steps string) (conflicts []string) {
 			w.runPatch(d, meta.Version{Drive: d.id, Snapshot: "s"}, tree.MergeOptions{})
 		case words[1] == "mv":
 			w.move(d, "/"+words[2], "/"+words[3])
+		case words[1] == "ln":
+			w.call(d, &meta.Link{Ino: w.ino(d, "/"+words[2]), Parent: w.ino(d, path.Dir("/"+words[3])), Name: path.Base(words[3])})
 		case words[1] == "rm":
 			w.remove(d, "/"+words[2])
 		case words[1] == "chmod":

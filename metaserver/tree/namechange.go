@@ -25,10 +25,11 @@ type NameChange struct {
 
 // PathFinder describes operations by path. It must be told of each operation on its drive, before and after.
 type PathFinder struct {
-	head  *version
-	names *NameCache
-	dirs  map[meta.Ino]string
-	files map[meta.Ino]string // those with one name
+	head   *version
+	names  *NameCache
+	dirs   map[meta.Ino]string
+	files  map[meta.Ino]string   // those with one name
+	linked map[meta.Ino][]string // the results of PathsOf
 
 	bytes    int  // of all paths that were added
 	searched bool // a name has needed a search, which may fail the next time
@@ -36,7 +37,9 @@ type PathFinder struct {
 
 // NewPathFinder takes the head of a layered drive.
 func NewPathFinder(v kv.View, s Space, names *NameCache) *PathFinder {
-	return &PathFinder{head: s.open(v), names: names, dirs: map[meta.Ino]string{meta.RootIno: ""}, files: map[meta.Ino]string{}}
+	f := &PathFinder{head: s.open(v), names: names}
+	f.forgetPaths()
+	return f
 }
 
 // maxKeptPathBytes bounds what a suspended PathFinder knows.
@@ -54,7 +57,13 @@ func (f *PathFinder) Suspend() {
 func (f *PathFinder) Resume(v kv.View) { f.head.v = f.head.view(v) }
 
 func (f *PathFinder) forgetPaths() {
-	f.dirs, f.files, f.bytes, f.searched = map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}, 0, false
+	f.dirs, f.files, f.linked = map[meta.Ino]string{meta.RootIno: ""}, map[meta.Ino]string{}, map[meta.Ino][]string{}
+	f.bytes, f.searched = 0, false
+}
+
+func (f *PathFinder) forgetFile(ino meta.Ino) {
+	delete(f.files, ino)
+	delete(f.linked, ino)
 }
 
 // addDir returns the path that it keeps. That of a very deep directory is its parent's, which bounds their sum.
@@ -87,7 +96,7 @@ func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
 		c.opens = true
 		return c, err
 	case *meta.Link:
-		delete(f.files, op.Ino)
+		f.forgetFile(op.Ino)
 		return f.at(meta.Created, op.Parent, op.Name)
 	case *meta.Unlink, *meta.Rmdir:
 		_, entryErr := f.release(desc.Names[0].Dir, desc.Names[0].Name)
@@ -138,7 +147,7 @@ func (f *PathFinder) addFile(file meta.Ino, path string) {
 // release returns the entry of a name that may be about to change, and forgets the path of its file.
 func (f *PathFinder) release(dir meta.Ino, name string) (entry, error) {
 	e, _, err := f.head.entry(f.head.v, dir, name)
-	delete(f.files, e.Ino)
+	f.forgetFile(e.Ino)
 	return e, err
 }
 

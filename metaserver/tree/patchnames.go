@@ -113,5 +113,34 @@ func (p *patchNames) changes() (list []NameChange, _ error) {
 			list = append(list, NameChange{Op: meta.AttrsSet, Path: p.dirAfter(d.Ours.Ino), Dir: true})
 		}
 	}
+	list = append(list, p.changesAtKeptNames()...)
 	return list, p.err
+}
+
+// changesAtKeptNames describes the changes that show under names which the patch does not edit, through hard links.
+func (p *patchNames) changesAtKeptNames() (list []NameChange) {
+	edited := map[planner.Place]bool{}
+	for _, e := range p.patch.Entries {
+		if e.Old != nil {
+			edited[e.At] = true
+		}
+	}
+	for _, n := range p.patch.Inodes {
+		isLinked := len(n.Links) > 1 || len(n.Links) == 1 && n.Links[0].Names > 1
+		if !isLinked || n.Old == nil || planner.SameState(n.Old, n.Result()) {
+			continue
+		}
+		op := meta.Written
+		if planner.SameContent(n.Old, n.Source) {
+			op = meta.AttrsSet
+		}
+		places, err := p.ours.head.placesOf(n.Ino)
+		p.err = cmp.Or(p.err, err)
+		for _, at := range places {
+			if !edited[at] {
+				list = append(list, NameChange{Op: op, Path: p.after(at)})
+			}
+		}
+	}
+	return list
 }

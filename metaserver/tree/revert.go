@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"agentdrive/metaserver/internal/planner"
+	"agentdrive/metaserver/meta"
 )
 
 // Revert makes a Merge an undo of selected changes, or a restore of one path. Package history
@@ -23,6 +24,8 @@ type Revert struct {
 type RevertStep struct {
 	Before, After Space
 	Paths         []string
+	Written       []meta.Ino // see planner.Step
+	IsMerge       bool
 	// These two describe a step that is itself an earlier undo, relative to the present selection.
 	// UndoesAll: the earlier undo has taken back all selected changes that precede it.
 	// UndoesPart: it has taken back only selected changes, but perhaps not all of them.
@@ -59,12 +62,14 @@ func (r *Revert) undo() *planner.Undo {
 	if r == nil {
 		return nil
 	}
-	u := &planner.Undo{Path: r.Path, IsRestore: r.IsRestore}
+	u := &planner.Undo{Path: r.Path, Root: r.Root, IsRestore: r.IsRestore}
 	if r.From != nil {
 		u.From = new(r.From.point())
 	}
 	for _, s := range r.Steps {
-		u.Steps = append(u.Steps, planner.Step{Before: s.Before.point(), After: s.After.point(), Paths: s.Paths, EarlierUndo: s.earlierUndo})
+		u.Steps = append(u.Steps, planner.Step{
+			Before: s.Before.point(), After: s.After.point(), Paths: s.Paths, Written: s.Written, IsMerge: s.IsMerge, EarlierUndo: s.earlierUndo,
+		})
 	}
 	return u
 }

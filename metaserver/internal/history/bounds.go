@@ -33,28 +33,30 @@ func (t *Timeline) recordAt(v kv.View, position uint64) (*record, error) {
 }
 
 // spanOf returns the span of an entry. For a change of a merge, it is the span of the whole merge.
-func (t *Timeline) spanOf(v kv.View, id meta.EntryID) (*entrySpan, error) {
+func (q *query) spanOf(id meta.EntryID) (*entrySpan, error) {
 	if id == 0 {
 		return nil, nil
-	} else if uint64(id) >= t.Next {
+	} else if uint64(id) >= q.Next {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("the log has no entry %s", id), nil).WithHint("`agentdrive drive log` lists the IDs")
 	}
-	r, err := t.recordAt(v, uint64(id))
+	r, err := q.recordAt(q.v, uint64(id))
 	if r == nil {
 		return nil, cmp.Or[error](err, errs.E("", errs.Range, fmt.Sprintf("the entry %s has expired", id), nil).WithHint("give a later entry, or use a snapshot"))
 	}
 	s := &entrySpan{cursorAt(r), cursorAt(r), r.Time}
 	switch {
 	case r.Via != "":
-		first, startErr := t.startOf(v, r.Interval, nil)
-		next, err := t.nextState(v, r.Interval)
+		first, startErr := q.startOf(q.v, r.Interval, nil)
+		next, err := q.nextState(q.v, r.Interval)
 		return &entrySpan{cursor{interval: first}, startOfInterval(next - 1), r.Time}, cmp.Or(startErr, err)
 	case r.Departure:
 		s.newest.position++
 	case r.Op == meta.Renamed:
 		s.oldest.position--
+	case r.writesInode() || r.addsName():
+		err = q.includeOtherNames(s, r)
 	}
-	return s, nil
+	return s, err
 }
 
 // nextState returns the first moment after an interval that is no repetition, or Last+1 for the live drive.
@@ -69,8 +71,8 @@ func (t *Timeline) nextState(v kv.View, interval uint64) (uint64, error) {
 
 // setBounds resolves the bounds of a selection.
 func (q *query) setBounds(s meta.Selection) error {
-	first, firstErr := q.spanOf(q.v, s.SinceID)
-	last, err := q.spanOf(q.v, s.UntilID)
+	first, firstErr := q.spanOf(s.SinceID)
+	last, err := q.spanOf(s.UntilID)
 	if err := cmp.Or(firstErr, err); err != nil {
 		return err
 	}
@@ -136,7 +138,8 @@ func (q *query) dividedPath(records []*record) (path string, found bool, _ error
 			return r.path(), true, err
 		}
 	}
-	return "", false, nil
+	path, found = q.dividedFile(records)
+	return path, found, nil
 }
 
 // notKept says that the history lacks the state of a path at a bound.

@@ -86,15 +86,14 @@ func (t *Timeline) startOf(v kv.View, n uint64, err error) (uint64, error) {
 // NeedsExpiry reports whether Expire has work to do.
 func (t *Timeline) NeedsExpiry(v kv.View, before int64) (bool, error) {
 	if !t.IsOn() || t.Freed < t.First {
-		return true, nil
+		return t.Freed < t.First, nil
 	}
 	first, err := t.firstKept(v, before)
 	return first > t.First, err
 }
 
 // Expire gives up the intervals that have no change at or after the time before, and deletes about budget
-// records. early says that the reason is a full disk or MaxBytes, and not Keep. When the last
-// interval of a history that is off has gone, Expire deletes the head record too.
+// records. early says that the reason is a full disk or MaxBytes, and not Keep.
 func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) error {
 	if t.IsOn() {
 		first, err := t.firstKept(tx, before)
@@ -117,12 +116,16 @@ func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) e
 			return err
 		}
 	}
+	t.save(tx)
+	return nil
+}
+
+// DeleteIfEmpty deletes the head record of a history that is off, once its last interval has gone.
+// A later history of the drive would then use the same IDs again.
+func (t *Timeline) DeleteIfEmpty(tx kv.Tx) {
 	if t.Freed > t.Last {
 		tx.Delete(key(kindHead, t.Drive))
-	} else {
-		t.save(tx)
 	}
-	return nil
 }
 
 // free deletes the interval Freed with its moment, and subtracts its records from budget.

@@ -30,6 +30,8 @@
 //	log.go, page.go      append records, and store them
 //	index.go             finds the pages with the records of an author and a path
 //	walk.go, query.go    read the selected records, for a listing
+//	seal.go              keeps the meaning of the IDs that a listing shows
+//	links.go             finds the records of a file under its other names
 //	bounds.go            limits a selection by times and entries
 //	steps.go, undone.go  turn the selected records into the steps of an undo
 //	restore.go, redo.go  find what a restore and a redo bring back
@@ -72,7 +74,7 @@ const (
 type Timeline struct {
 	Drive    meta.DriveID
 	Layer    meta.LayerID
-	Keep     time.Duration // how long changes are kept; 0 while the history is being deleted
+	Keep     time.Duration // how long changes are kept; 0 if the history is off
 	MaxBytes uint64        // 0 for no limit
 
 	// The intervals from First to Last can be read. The intervals from Freed to First-1 have expired, and await deletion.
@@ -191,7 +193,7 @@ func Find(v kv.View, drive meta.DriveID) (*Timeline, error) {
 // IsOn reports whether changes are recorded. t may be nil.
 func (t *Timeline) IsOn() bool { return t != nil && t.Keep > 0 }
 
-// All lists the histories of a group, including the histories that are being deleted.
+// All lists the histories of a group, including the histories that are off.
 func All(v kv.View) (list []*Timeline, err error) {
 	err = layers.Each(v, []byte{Prefix, kindHead}, []byte{Prefix, kindHead + 1}, func(_, val []byte) error {
 		list = append(list, new(Timeline))

@@ -29,8 +29,9 @@ type query struct {
 	oldest, newest *cursor // bounds by entry, or nil
 	lastTime       int64   // of the entry at newest
 
-	account   string // see meta.TimelineCall.Account
-	onlyLast  bool   // superseded writes are not needed, as in a listing
+	account   string          // see meta.TimelineCall.Account
+	onlyLast  bool            // superseded writes are not needed, as in a listing
+	unhidden  map[uint64]bool // the positions of the superseded writes that are needed despite onlyLast
 	pagesRead int
 }
 
@@ -76,9 +77,17 @@ func (c cursor) compare(d cursor) int {
 // Read returns one page of the listing of a history that is on, newest change first. It shows a
 // rename once, and a series of writes to a file or a save by rename as one write.
 func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply, error) {
+	return t.readBefore(v, call, t.Next)
+}
+
+// readBefore is Read for the log as it was when its next position was end.
+func (t *Timeline) readBefore(v kv.View, call *meta.TimelineCall, end uint64) (*meta.TimelineReply, error) {
 	q, queryErr := t.newQuery(v, call.Selection)
 	status, err := t.Status(v)
 	if err := cmp.Or(queryErr, err); err != nil {
+		return nil, err
+	}
+	if q.unhidden, err = t.supersededFrom(v, end); err != nil {
 		return nil, err
 	}
 	from := startOfInterval(t.Last)
@@ -95,7 +104,7 @@ func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply
 		}
 		slices.SortFunc(records, func(a, b *record) int { return cursorAt(a).compare(cursorAt(b)) })
 		for _, r := range records {
-			hidden := r.Superseded || r.Departure && (r.isSave() || within(string(r.Path), q.path))
+			hidden := r.position >= end || r.Superseded && !q.unhidden[r.position] || r.Departure && (r.isSave() || within(string(r.Path), q.path))
 			if hidden || cursorAt(r).compare(from) < 0 || !q.isInBounds(r) && !q.beganInBounds(r) {
 				continue
 			}

@@ -29,6 +29,8 @@ type Recorder struct {
 	KeepsWritesOfDeleted bool
 	// KeepsVersions needs meta.ClusterV5, and turns on what versions.go describes.
 	KeepsVersions bool
+	// ListsAllNames needs meta.ClusterV6. A change of a file with hard links then gets a record under each name.
+	ListsAllNames bool
 
 	log
 	now   int64
@@ -122,7 +124,10 @@ func (r *Recorder) Execute(author string, op meta.Op, batch *tree.Batch, apply f
 		return nil, err
 	}
 	r.Exclusive, r.Sealed = r.Exclusive || exclusive, alone
-	return res, nil
+	if change.Linked && r.ListsAllNames {
+		err = r.addUnderOtherNames(author, *change)
+	}
+	return res, err
 }
 
 // run calls apply with the view of the live drive, which it opens once for each interval.

@@ -32,7 +32,7 @@ func (t *Timeline) Steps(v kv.View, s meta.Selection, exact bool) (Reversal, err
 }
 
 func (q *query) steps(exact bool) (result Reversal, _ error) {
-	selected := selection{query: *q, paths: map[uint64][]string{}}
+	selected := selection{query: *q, paths: map[uint64][]string{}, written: map[uint64][]meta.Ino{}, merges: map[uint64]bool{}}
 	var failed error
 	err := q.each(q.Last, func(interval uint64, records []*record) bool {
 		path, divided, err := q.dividedPath(records)
@@ -42,10 +42,8 @@ func (q *query) steps(exact bool) (result Reversal, _ error) {
 		} else if divided {
 			result.Warning = notKept(path) + fmt.Sprintf("; up to %v of its changes may be on the wrong side", meta.HistoryInterval)
 		}
-		for i := 0; i < len(records) && failed == nil; i++ {
-			if r := records[i]; q.isInBounds(r) && !r.isTemporary() {
-				failed = selected.add(interval, r)
-			}
+		if failed == nil {
+			failed = selected.addInterval(interval, records)
 		}
 		return failed == nil
 	})
@@ -58,8 +56,23 @@ func (q *query) steps(exact bool) (result Reversal, _ error) {
 // selection gathers the paths of a query's records.
 type selection struct {
 	query
-	paths map[uint64][]string // by interval
-	count int
+	paths   map[uint64][]string   // by interval
+	written map[uint64][]meta.Ino // by interval
+	merges  map[uint64]bool       // the intervals that hold a merge
+	count   int
+}
+
+// addInterval selects those records of an interval that are within the bounds.
+func (s *selection) addInterval(interval uint64, records []*record) (err error) {
+	records = slices.DeleteFunc(records, func(r *record) bool { return !s.isInBounds(r) || r.isTemporary() })
+	for _, r := range records {
+		if err := s.add(interval, r); err != nil {
+			return err
+		}
+		s.merges[interval] = r.Via != ""
+	}
+	s.written[interval], err = s.writtenInodes(interval, records)
+	return err
 }
 
 // add selects the paths of a record. A rename selects both of its paths, also if one is outside the query's path.
@@ -151,6 +164,7 @@ func (s *selection) step(interval uint64) (tree.RevertStep, error) {
 	m, err := s.moment(s.v, interval)
 	step := tree.RevertStep{
 		Before: tree.Space{Layer: s.Layer, Pin: m.Pin}, After: tree.Space{Layer: s.Layer}, Paths: s.paths[interval],
+		Written: s.written[interval], IsMerge: s.merges[interval],
 		UndoesAll: m.Undone.covers(&s.query), UndoesPart: m.Undone.isPartOf(&s.query),
 	}
 	next, nextErr := s.nextState(s.v, interval)

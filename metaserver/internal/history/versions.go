@@ -58,7 +58,7 @@ func (r *Recorder) takeFromBudget() bool {
 // temporaryOf returns the creation of the temporary file if a change completes a save by rename, and otherwise nil.
 // For example, sed -i creates /sedX1, writes it, and renames it over /f. A listing shows that as one write of /f.
 func (r *Recorder) temporaryOf(author string, c *tree.NameChange) (*record, error) {
-	if c.Op != meta.Renamed || !c.Discards {
+	if c.Op != meta.Renamed || !c.Discards || r.Sealed { // a listing may have shown the creation in a sealed interval
 		return nil, nil
 	}
 	last, err := r.lastInInterval(c.OldPath)

@@ -21,6 +21,9 @@ func (q *query) each(from uint64, fn func(interval uint64, records []*record) bo
 	}
 	paths := indexedPaths(nil, q.path)
 	w := walk{query: q, fn: fn, start: start, end: end}
+	for position := range q.unhidden { // the index lacks them
+		w.add(position / pageRecords)
+	}
 	s := search{q.Timeline, q.v, hashOf(q.by, paths[len(paths)-1]), start / pageRecords, (end - 1) / pageRecords, w.visit}
 	more, err := s.run()
 	if more {

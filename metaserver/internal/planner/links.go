@@ -28,12 +28,13 @@ type linkMatcher struct {
 	out          *decisions
 	ours, theirs *pathCache
 	basePaths    map[meta.Ino][]string // the changed paths of each file in the base, by its stored number
+	takenPaths   map[meta.Ino][]string // of their files with hard links, by their number
 	earlier      map[fileID]*File      // the base's files that come from other versions
 }
 
 // matchLinks adds the counterparts to out, and corrects its counts. changes leads from the base to theirs.
 func matchLinks(in *input, changes *pathDiff, conflicts *conflictLog, out *decisions) {
-	m := &linkMatcher{in, conflicts, out, newPathCache(in.ours), newPathCache(in.theirs), map[meta.Ino][]string{}, map[fileID]*File{}}
+	m := &linkMatcher{in, conflicts, out, newPathCache(in.ours), newPathCache(in.theirs), map[meta.Ino][]string{}, map[meta.Ino][]string{}, map[fileID]*File{}}
 	changes.walk("", func(path string, d *pathDiff) {
 		if d.old == nil || d.old.IsDir() {
 			return
@@ -46,6 +47,11 @@ func matchLinks(in *input, changes *pathDiff, conflicts *conflictLog, out *decis
 			m.earlier[d.old.id()] = d.old
 		}
 	})
+	for _, name := range out.taken {
+		if name.theirs.IsLinked() {
+			m.takenPaths[name.theirs.Ino] = append(m.takenPaths[name.theirs.Ino], name.path)
+		}
+	}
 	seen := map[meta.Ino]bool{}
 	for _, name := range out.taken {
 		ino := name.theirs.Ino
@@ -73,7 +79,9 @@ func (m *linkMatcher) findCounterpart(name takenName) *File {
 	if fits(name.ours) && (len(paths) == 0 || slices.Contains(paths, name.path)) {
 		return name.ours
 	}
-	if name.theirs.IsLinked() && m.in.undo == nil { // pathsOf cannot follow the overlays of an undo
+	if name.theirs.IsLinked() && m.in.undo != nil { // pathsOf cannot follow the overlays of an undo
+		paths = append(paths, m.takenPaths[name.theirs.Ino]...)
+	} else if name.theirs.IsLinked() {
 		links := m.theirs.pathsOf(name.theirs.Ino)
 		slices.Sort(links)
 		paths = append(paths, links...)
@@ -95,7 +103,7 @@ func (m *linkMatcher) mergeFile(path string, ours, theirs *File) {
 	}
 	if keptNames > 0 && !SameState(ours, theirs) {
 		inBase := theirs.Ino
-		if m.in.ancestry.Crossed {
+		if m.in.ancestry.Crossed || m.in.undo != nil && m.in.undo.From != nil { // the base of a restore is ours
 			inBase = ours.Ino
 		}
 		base := cmp.Or(m.earlier[ours.id()], m.in.base.fileIfExists(inBase))

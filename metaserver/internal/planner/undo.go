@@ -39,6 +39,7 @@ import (
 // Undo selects what an undo takes back, or what a restore brings back.
 type Undo struct {
 	Path  string        // the path by which the changes were selected, or that is restored; "" is the root
+	Root  string        // the caller's subtree, outside which the replay looks at no name
 	Steps []Step        // oldest first
 	From  *layers.Point // for a restore, instead of Steps: the version from which Path is taken
 	// IsRestore is set if Steps has the changes of all authors. As with From, a git repository then keeps its later commits under new names.
@@ -50,6 +51,10 @@ type Undo struct {
 type Step struct {
 	Before, After layers.Point
 	Paths         []string
+	// Written has the files whose contents or attributes the selected changes may have changed, under whichever name.
+	// It is sorted. With IsMerge it is empty, because a merge is the only change between its versions.
+	Written []meta.Ino
+	IsMerge bool
 	// EarlierUndo is set if the step is not selected, but is an earlier undo of some of the selected
 	// changes. Its result goes into both sides, so that these changes are not taken back twice.
 	EarlierUndo bool
@@ -59,6 +64,7 @@ type Step struct {
 func planUndo(u *Undo, ours side, options Options) (*Plan, error) {
 	r := replay(u, ours, options)
 	if u.From == nil {
+		r.links.finish()
 		r.keepUsedDirectories()
 		r.restoreAncestors(u.Path)
 		r.keepRepositories(meta.RootIno, ours.root())
@@ -78,6 +84,7 @@ type replayer struct {
 	base, ours, theirs side   // those of in
 	conflicts          *conflictLog
 	dirs               *dirNumbers
+	links              *linkReplayer
 
 	// origins has the selected renames: the file's place in theirs, by its place in the base.
 	origins map[Place]Place
@@ -109,16 +116,17 @@ func replay(u *Undo, ours side, options Options) *replayer {
 		in: in, base: in.base, ours: ours, theirs: in.theirs, conflicts: newConflictLog(&in.options), dirs: newDirNumbers(in.base),
 		origins: map[Place]Place{}, changedAt: map[meta.Ino]Place{}, replaced: map[Place]bool{}, undoWins: map[string]bool{},
 	}
+	r.links = newLinkReplayer(r)
 	for _, step := range u.Steps {
 		before, after := st.side(step.Before), st.side(step.After)
 		if !step.EarlierUndo {
-			r.replayStep(before, after, step.Paths)
+			r.replayStep(before, after, step)
 			continue
 		}
 		// A step from a version to itself selects nothing, and only takes in the changes of others up to that version.
-		r.replayStep(before, before, step.Paths)
+		r.replayStep(before, before, step)
 		r.inEarlierUndo = true
-		r.replayStep(after, after, step.Paths)
+		r.replayStep(after, after, step)
 		r.inEarlierUndo = false
 	}
 	// A displaced directory may still exist under another name. Both sides get that name, so that
@@ -134,7 +142,7 @@ func replay(u *Undo, ours side, options Options) *replayer {
 
 // inOurs returns our version of a directory of the sides, or nil if ours no longer has it.
 func (r *replayer) inOurs(number meta.Ino) *File {
-	return r.ours.directory(cmp.Or(r.dirs.inodes[number], number))
+	return r.ours.directory(r.dirs.inodeOf(number))
 }
 
 // changedName is a name that a step changes.
@@ -164,12 +172,13 @@ func changedNames(before, after side, paths []string) (list []*changedName) {
 }
 
 // replayStep brings the paths of a step up to the version before on both sides, and then up to the version after in the base.
-func (r *replayer) replayStep(before, after side, paths []string) {
-	if slices.Contains(paths, "") { // the root has no name, only attributes
+func (r *replayer) replayStep(before, after side, step Step) {
+	if slices.Contains(step.Paths, "") { // the root has no name, only attributes
 		r.takeOthersAttributes("", meta.RootIno, before.root())
 		r.base.overlay.setAttributes(meta.RootIno, r.base.root(), after.root())
 	}
-	names, numbers := changedNames(before, after, paths), map[meta.Ino]meta.Ino{}
+	names, numbers := changedNames(before, after, step.Paths), map[meta.Ino]meta.Ino{}
+	linked := r.links.beginStep(before, after, names, step)
 	for _, n := range names {
 		if _, known := numbers[n.stored.Dir]; !known {
 			numbers[n.stored.Dir] = r.findDirectory(before, before.directory(n.stored.Dir))
@@ -193,6 +202,7 @@ func (r *replayer) replayStep(before, after side, paths []string) {
 			r.origins[n.at], r.in.undoneRenames[n.after.id()] = origin, true
 		}
 	}
+	r.links.endStep(before, after, linked, step)
 }
 
 // removeFromBase removes the names that a step has taken from their files, deepest first.
@@ -219,6 +229,7 @@ func (r *replayer) removeFromBase(names []*changedName, after side) map[meta.Ino
 func (r *replayer) addToBase(at Place, from side, f *File) {
 	if !f.isDir() {
 		r.changedAt[f.Ino] = at
+		r.links.note(at, f)
 		r.base.overlay.put(at, r.base.adopt(from, f))
 		return
 	}

@@ -1,6 +1,7 @@
 package planner
 
 import (
+	"cmp"
 	"fmt"
 
 	"agentdrive/internal/errs"
@@ -30,6 +31,9 @@ func (d *dirNumbers) numberOf(dir *File) meta.Ino {
 	}
 	return d.numbers[dir.Ino]
 }
+
+// inodeOf is the reverse of numberOf.
+func (d *dirNumbers) inodeOf(number meta.Ino) meta.Ino { return cmp.Or(d.inodes[number], number) }
 
 // assign numbers a directory of the version from. It gets the number sameAs of an existing
 // directory, which it then stands for, or a new number if sameAs is 0.
@@ -68,6 +72,14 @@ func (s side) placeOf(number meta.Ino) Place {
 		return Place{}
 	}
 	return at
+}
+
+// pathOf returns the path of a place.
+func (s side) pathOf(at Place) (path string) {
+	for ; at.Dir != 0; at = s.placeOf(at.Dir) {
+		path = "/" + at.Name + path
+	}
+	return path
 }
 
 // moveDirectory gives a directory another name. It keeps two invariants, without which walks

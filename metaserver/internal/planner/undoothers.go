@@ -20,7 +20,8 @@ import (
 // takeOthers gives a place in the base the state f, which is nil or a file of the version from,
 // and merges that change into theirs. If f is a directory, takeOthers returns its number, and otherwise 0.
 func (r *replayer) takeOthers(path string, at Place, from side, f *File) (number meta.Ino) {
-	if f != nil && !f.IsLinked() {
+	r.links.note(at, f)
+	if f != nil && !r.links.linked[f.Ino] {
 		r.followOthers(r.changedAt[f.Ino], at, f)
 	}
 	old := r.base.at(at)
@@ -35,7 +36,7 @@ func (r *replayer) takeOthers(path string, at Place, from side, f *File) (number
 		}
 		return number
 	}
-	if f == nil && old.isDir() && from.directory(cmp.Or(r.dirs.inodes[old.Ino], old.Ino)) == nil && r.restoresInto(old, r.theirs.at(at)) {
+	if f == nil && old.isDir() && from.directory(r.dirs.inodeOf(old.Ino)) == nil && r.restoresInto(old, r.theirs.at(at)) {
 		// As in a merge, others have removed only the files that they knew, and theirs keeps the directory for the rest.
 		r.removeOthers(path, old, "")
 		r.base.overlay.put(at, 0)
