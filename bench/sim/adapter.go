@@ -4,7 +4,6 @@ import (
 	"math/rand/v2"
 	"slices"
 
-	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 
 	client_core "agentdrive/fuseclient/core"
@@ -44,6 +43,8 @@ type reply struct {
 	at   int64 // of the answer
 	seq  uint64
 	drop *drop // pages to be forgotten when it is written
+
+	awaited []*drop // see waitsForDrops
 }
 
 // order is an invalidation. It waits until every reply up to seq is written.
@@ -117,23 +118,11 @@ func (ad *adapter) soon(d int64, fn func()) {
 	})
 }
 
-// request takes an upcall. One for attributes waits for pages that are to go:
-// a read(2) that asks for them looks at the pages next.
+// request takes an upcall.
 func (ad *adapter) request(x *call) {
 	if ad.rule() == NotifyAlone && ad.invals > 0 {
 		ad.soon(500*us, func() { ad.request(x) })
 		return
-	}
-	if op, ok := x.op.(*meta.GetAttr); ok && ad.rule() != EarlyAttr {
-		switch d := ad.awaits(x, op.Ino); {
-		case d == nil:
-		case x.canceled:
-			ad.k.answered(client_core.Answer{ID: x.id, Err: errs.E("kernel.getattr", errs.Interrupted, "", nil)})
-			return
-		default:
-			d.then = append(d.then, func() { ad.request(x) })
-			return
-		}
 	}
 	ad.enter(x)
 	if op, ok := x.op.(*meta.SetAttr); ok {
@@ -288,6 +277,9 @@ func (ad *adapter) tell(ev client_core.Event) {
 // write gives a reply to the kernel.
 func (ad *adapter) write(r *reply) {
 	w := ad.k.c.w
+	if ad.waitsForDrops(r) {
+		return
+	}
 	if ad.ahead(r) {
 		ad.soon(50*us, func() { ad.write(r) })
 		return
@@ -407,7 +399,7 @@ func (ad *adapter) zeroStaleTimeouts(r *reply) {
 func (ad *adapter) passOrders() {
 	oldest := ^uint64(0)
 	for _, u := range ad.unwritten {
-		if _, data := u.x.op.(client_core.ReadFile); !data { // its bytes may have to be fetched
+		if _, data := u.x.op.(client_core.ReadFile); !data && len(u.awaited) == 0 { // both may wait for the servers
 			oldest = min(oldest, u.seq)
 		}
 	}

@@ -99,3 +99,23 @@ func TestFullLifetimes(t *testing.T) {
 		t.Error("full-lifetimes is broken, and nothing is seen")
 	}
 }
+
+// A read(2) uses the pages after its GETATTR, so the reply also waits for a drop that is newer than the request.
+func TestAttributesWaitForLaterDrop(t *testing.T) {
+	scene := func(w *world) func() bool {
+		ad := w.clients[0].kernel.ad
+		early := true
+		getattr := &call{op: &meta.GetAttr{Ino: 9}, done: func(client_core.Answer) { early = ad.pagesPending(9) }}
+		ad.request(getattr)
+		d := ad.promise(9, pageSpan{0, 1})
+		ad.answered(getattr, client_core.Answer{Result: &meta.AttrResult{Attr: meta.Attr{Ino: 9, Mode: meta.ModeRegular}}})
+		w.after(300*ms, func() { ad.carryDrop(d) })
+		return func() bool { return early }
+	}
+	if breached(NoRule, scene) {
+		t.Error("the reply comes before the drop")
+	}
+	if !breached(EarlyAttr, scene) {
+		t.Error("early-attr is broken, and nothing is seen")
+	}
+}

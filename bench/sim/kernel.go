@@ -77,8 +77,7 @@ type call struct {
 	version  uint64         // of attributes when it was sent
 	epoch    uint64         // of names when it was sent
 	canceled bool
-	sent     bool    // the core has it
-	drops    []*drop // that it waits for; see adapter.awaits
+	sent     bool // the core has it
 	lock     *lockCall
 	done     func(client_core.Answer)
 }

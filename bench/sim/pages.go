@@ -52,16 +52,26 @@ func (ad *adapter) pagesPending(ino meta.Ino) bool {
 	return f != nil && len(f.drops) > 0
 }
 
-// awaits gives pages of an inode that were to be forgotten when a request arrived and
-// still are, or nil. Later ones do not hold it up: of a busy file there are always some.
-func (ad *adapter) awaits(x *call, ino meta.Ino) *drop {
-	if x.drops == nil {
-		x.drops = append([]*drop{}, ad.file(ino).drops...)
+// waitsForDrops postpones the reply to a GETATTR until the drops that exist after its answer are
+// done, because a read(2) uses the pages next. It does not wait for later drops, which a busy file
+// always has. A postponed reply delays no invalidation, and so gets no cache timeout.
+func (ad *adapter) waitsForDrops(r *reply) bool {
+	op, ok := r.x.op.(*meta.GetAttr)
+	if !ok || r.a.Err != nil || ad.rule() == EarlyAttr {
+		return false
 	}
-	if i := slices.IndexFunc(x.drops, func(d *drop) bool { return !d.done }); i >= 0 {
-		return x.drops[i]
+	if len(r.awaited) == 0 {
+		r.awaited = slices.Clone(ad.file(op.Ino).drops)
 	}
-	return nil
+	for _, d := range r.awaited {
+		if !d.done {
+			r.a.Cache.Attr = 0
+			d.then = append(d.then, func() { ad.write(r) })
+			ad.passOrders()
+			return true
+		}
+	}
+	return false
 }
 
 // enter notes a change of content that arrives.
