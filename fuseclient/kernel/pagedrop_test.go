@@ -1,6 +1,13 @@
 package kernel
 
-import "testing"
+import (
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/fuseclient/core"
+	"agentdrive/metaserver/meta"
+)
 
 // A drop that waits for two requests becomes due again if the second ends while
 // it is being carried out for the first.
@@ -27,4 +34,35 @@ func TestDropDueTwice(t *testing.T) {
 	if l.busy.Load() != 0 || len(l.files) != 0 {
 		t.Fatalf("%d drops are counted, %d files remembered", l.busy.Load(), len(l.files))
 	}
+}
+
+// While a read waits for its attributes, an invalidation has to leave the pages until a
+// WRITE has ended. The read must wait for that drop, although the drop is newer.
+func TestReadWaitsForLaterDrop(t *testing.T) {
+	s := newFixture(t, nil)
+	ino, fd := s.cachedFile("f", "old")
+	c, got := s.m.conn, make([]byte, 3)
+	<-s.fs.invalidate(nil, core.Inval{Ino: ino, Attr: true})
+	s.fs.hang(anyOp[*meta.GetAttr]())
+	read := s.start(func() error {
+		_, err := unix.Pread(fd, got, 0)
+		return err
+	})
+	<-s.fs.invalidate(s.changeDataOnly(ino, "new"), core.Inval{Ino: ino, Attr: true})
+	write := &pageLocker{ino: ino, span: allPages}
+	c.sequencer.addLocker(write)
+	c.sequencer.deferLockedSpans(ino, []span{allPages}, true, nil)
+	s.fs.releaseHeld()
+	select {
+	case <-c.sequencer.wakeChan(ino):
+	case err := <-read:
+		read <- err
+	}
+	c.scheduleDrops(ino, c.sequencer.removeLocker(write)...)
+	must(t, <-read)
+	if string(got) != "new" {
+		t.Errorf("read %q, want new", got)
+	}
+	must(t, unix.Close(fd))
+	s.end()
 }
