@@ -117,9 +117,11 @@ func compareWithGit(t *testing.T, c *cluster.Cluster, seeds uint64) {
 	t.Logf("%d clean results and %d conflicts", g.clean, g.conflicts)
 }
 
-// checkBothPulled covers what random commands do not: exclusions, and edits from before the fork.
+// checkBothPulled covers what random commands do not: exclusions, edits from before the fork, and a file that
+// git converts, for which the times that git saw on the mount must be those that the servers have.
 func checkBothPulled(t *testing.T, c *cluster.Cluster) {
-	parent := newForkedDrive(t, c, "pulled", `git init -q -b main; mkdir docs; seq 9 | tee docs/a >b; git add .; git commit -qm base
+	parent := newForkedDrive(t, c, "pulled", `git init -q -b main; mkdir docs; seq 9 | tee docs/a >b; echo 'a filter=f' >.gitattributes
+		git config filter.f.clean 'tr 1-9 A-I'; git config filter.f.smudge 'tr A-I 1-9'; git add .; git commit -qm base
 		git checkout -qb up; sed -i 1s/1/up/ docs/a b; echo z >docs/z; git add .; git commit -qm up; git checkout -q main; echo edit >>b`)
 	fork := parent.fork("pulled-1")
 	parent.sh("git merge -q --autostash up")

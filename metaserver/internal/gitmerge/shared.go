@@ -42,12 +42,17 @@ type CommittedFile struct {
 	merger *merger
 }
 
-// Matches reports whether the file has this content, or this target if it is a symbolic link.
+// SameBlob reports whether two files differ at most in their executable bits.
+func (f CommittedFile) SameBlob(other CommittedFile) bool {
+	return f.object == other.object && f.Mode&^0o777 == other.Mode&^0o777
+}
+
+// Matches reports whether the blob has these bytes. A working file can have others: see SharedChange.Recorded.
 func (f CommittedFile) Matches(content []byte) bool {
 	return objectName("blob", content, f.merger.ours.hash()) == f.object
 }
 
-// Content returns the content of the file, or nil if it cannot be read.
+// Content returns the bytes of the blob, or nil if it cannot be read.
 func (f CommittedFile) Content() []byte { return f.merger.commits.objects.read(f.object) }
 
 // SharedChanges returns the changes to working files that both sides have gained through git since the base.

@@ -1,11 +1,12 @@
 package planner
 
 import (
-	"cmp"
+	"bytes"
 	"strings"
 
 	"agentdrive/metaserver/internal/gitmerge"
 	"agentdrive/metaserver/internal/layers"
+	"agentdrive/metaserver/internal/textmerge"
 	"agentdrive/metaserver/meta"
 )
 
@@ -68,14 +69,11 @@ func (a *baseAligner) alignCheckout(topPath string, top versions) {
 		a.files = append(a.files, alignedFile{topPath + "/" + path, topPath + "/.git"})
 	}
 	for _, c := range m.SharedChanges() {
-		// A file of the base with an uncommitted edit stays, because a side may have dropped that edit since.
 		at, v := a.find(top, c.Path, c.New.Mode != 0)
-		if at.Dir == 0 || !a.isCommitted(in.base, v.base, c.Old) {
+		if at.Dir == 0 {
 			continue
 		}
-		if c.New.Mode == 0 {
-			align(c.Path, at, v.base, 0)
-		} else if number := a.committedFile(c.New, v); number != 0 {
+		if number := a.afterChange(c, v); number != v.base.number() {
 			align(c.Path, at, v.base, number)
 		}
 	}
@@ -85,20 +83,6 @@ func (a *baseAligner) alignCheckout(topPath string, top versions) {
 			align(path, at, v.base, 0)
 		}
 	}
-}
-
-// isCommitted reports whether f, which may be nil, is a file as a commit has it.
-func (a *baseAligner) isCommitted(s side, f *File, c gitmerge.CommittedFile) bool {
-	switch {
-	case f == nil:
-		return c.Mode == 0
-	case f.Mode&meta.ModeType != c.Mode&meta.ModeType:
-		return false
-	case f.Target != "":
-		return c.Matches([]byte(f.Target))
-	}
-	data, ok := a.in.options.Contents.bytes(s, f)
-	return ok && f.Mode&0o100 == c.Mode&0o100 && c.Matches(data)
 }
 
 // find returns the place of a path in the base, or the zero Place, and the files at that path.
@@ -129,35 +113,71 @@ func (a *baseAligner) set(at Place, old *File, number meta.Ino) {
 	a.in.base.overlay.set(at.Dir, at.Name, number)
 }
 
-// committedFile returns the number in the base of a file with the state of c, or 0 if it cannot make one.
-// Usually a side has that very file. If both have changed it since, the content comes from git's objects.
-func (a *baseAligner) committedFile(c gitmerge.CommittedFile, v versions) meta.Ino {
-	in := a.in
-	if v.ours.IsLinked() || v.theirs.IsLinked() {
-		return 0
-	}
-	from, like := in.theirs, cmp.Or(v.theirs, v.ours)
-	if v.theirs == nil {
-		from = in.ours
-	}
+// unknownContent stands for a file of the base that cannot be worked out. It differs from both
+// sides and is no text, so the path is a conflict.
+const unknownContent = "\x00the content at the shared commit is unknown"
+
+// afterChange returns the number of the file that the base would have if it had pulled too, or 0 for no file.
+// Usually a side has that very file.
+func (a *baseAligner) afterChange(c gitmerge.SharedChange, v versions) meta.Ino {
+	in, working := a.in, newWorkingPath(a.in, c, v)
+	unedited := working.isCheckout(in.base, v.base, c.Old)
 	switch {
-	case a.isCommitted(in.theirs, v.theirs, c):
-		return in.base.adopt(in.theirs, v.theirs)
-	case a.isCommitted(in.ours, v.ours, c):
-		return in.base.adopt(in.ours, v.ours)
-	case !like.isRegular() || c.Mode&meta.ModeType != meta.ModeRegular:
+	case unedited && c.New.Mode == 0:
 		return 0
+	case v.base.isDir(), v.base == nil && !unedited, len(working.files) == 0, working.files[0].inBase:
+		return v.base.number() // the base or both sides have removed the file
 	}
-	data := c.Content()
-	if a.madeBytes += len(data); data == nil || a.madeBytes > maxWrittenBytes {
-		return 0
+	executable := c.New.Mode&0o100 != 0
+	if c.Old.Mode == c.New.Mode {
+		executable = v.base.isExecutable()
 	}
-	made := *like
-	made.Ino, made.Original = in.base.adopt(from, like), like.id().ino
-	made.setData(data)
-	if made.Mode&0o100 != c.Mode&0o100 {
+	like := working.files[0]
+	if !v.ours.IsLinked() && !v.theirs.IsLinked() {
+		if f, found := working.find(c.New); found && !f.inBase && (unedited || working.isCheckout(in.base, v.base, c.New)) {
+			return a.addFile(f, executable, nil)
+		}
+		data, ok := working.content(c.New)
+		if ok && !unedited {
+			data, ok = a.withEdits(working, c.Old, v.base, data)
+		}
+		if a.madeBytes += len(data); ok && like.IsRegular() && a.madeBytes <= maxWrittenBytes {
+			return a.addFile(like, executable, append([]byte{}, data...))
+		}
+	}
+	if in.options.Contents.equalState(in.ours, v.ours, in.theirs, v.theirs) {
+		return v.base.number()
+	}
+	return a.addFile(like, executable, []byte(unknownContent))
+}
+
+// withEdits adds the base's uncommitted edits to the pulled text, because a side may have dropped them since.
+func (a *baseAligner) withEdits(working workingPath, old gitmerge.CommittedFile, base *File, pulled []byte) (data []byte, ok bool) {
+	edited, ok := a.in.options.Contents.bytes(a.in.base, base)
+	if !ok || bytes.Equal(edited, pulled) {
+		return pulled, ok
+	}
+	committed, ok := working.content(old)
+	if !ok || !textmerge.IsText(committed) || !textmerge.IsText(edited) || !textmerge.IsText(pulled) {
+		return nil, false
+	}
+	merged := textmerge.Merge(committed, edited, pulled)
+	return merged.Ours(), merged.IsClean()
+}
+
+// addFile gives a side's file a number in the base. Unless data is nil, the base has a regular file with that content.
+func (a *baseAligner) addFile(f workingFile, executable bool, data []byte) meta.Ino {
+	made := *f.File
+	made.Ino, made.Original, made.Nlink = a.in.base.adopt(f.side, f.File), f.id().ino, 1
+	if data != nil {
+		made.Mode, made.Target = meta.ModeRegular|made.Mode&meta.ModePerm, ""
+		made.setData(data)
+	}
+	if made.IsRegular() && made.isExecutable() != executable {
 		made.Mode ^= made.Mode & 0o444 >> 2
 	}
-	in.base.overlay.files[made.Ino] = &made
+	if data != nil || made.Mode != f.Mode {
+		a.in.base.overlay.files[made.Ino] = &made
+	}
 	return made.Ino
 }
