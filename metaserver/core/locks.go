@@ -18,6 +18,9 @@ type lockRequest struct {
 	*request
 	lock meta.FileLock
 
+	checked bool  // it waits only for earlier requests
+	refusal error // from the subtree check
+
 	recalled     bool         // a GetLock has had the holder report its locks
 	awaitsHolder bool         // a SetLock is counted in fileLocks.awaitingHolder
 	ticket       locks.Ticket // of a SetLock that is queued in the table, or 0
@@ -74,7 +77,7 @@ func (f *fileLocks) dropRequests(st *stream) {
 		f.endHolderWait(r)
 		f.dequeue(r)
 	}
-	st.setLocks = nil
+	st.setLocks, st.lockOrder = nil, nil
 }
 
 // lockServer answers SetLock and GetLock requests.
@@ -100,35 +103,68 @@ func (ls *lockServer) prepare(req *request) (start func()) {
 		r.stream.setLocks[r.id] = r
 	}
 	req.onResult = func(o meta.Outcome) { ls.finishSubtreeCheck(r, o) }
-	return func() { ls.startLock(r) }
+	return func() {
+		if r.stream.lockOrder == nil {
+			r.stream.lockOrder = map[meta.Ino][]*lockRequest{}
+		}
+		r.stream.lockOrder[r.lock.Ino] = append(r.stream.lockOrder[r.lock.Ino], r)
+		ls.check(r)
+	}
 }
 
-// startLock begins or restarts a confirmed request.
-func (ls *lockServer) startLock(r *lockRequest) {
-	set, isSet := r.op.(*meta.SetLock)
+// check waits until the inode's locks are known, and whether the inode is in the session's subtree.
+func (ls *lockServer) check(r *lockRequest) {
+	retry := func() { ls.check(r) }
 	switch d := r.se.drive; {
 	case r.stream.closed:
-	case isSet && r.stream.setLocks[r.id] != r: // it was answered when it was cancelled
-	case d.reclaims.awaitsLocks() && d.reclaims.delaysLock(r.lock.Ino, func() { ls.startLock(r) }):
-	case r.needsSubtreeCheck():
+	case d.reclaims.awaitsLocks() && d.reclaims.delaysLock(r.lock.Ino, retry):
+	case !r.needsSubtreeCheck():
+		ls.startInOrder(r)
+	case r.awaitsOwnLog(): // which may create the inode
+		r.se.afterLogApplied(r.afterSeq, retry)
+	default:
 		ls.reads.execute(r.request) // the only time that a lock request reads the state
+	}
+}
+
+func (ls *lockServer) finishSubtreeCheck(r *lockRequest, o meta.Outcome) {
+	switch {
+	case o.Err == nil:
+	case r.op.Kind() == meta.KindSetLock && r.lock.Kind == meta.Unlocked:
+		r.noGrant = true // a session may unlock a file that has left its subtree
+	default:
+		r.refusal = o.Err
+	}
+	ls.startInOrder(r)
+}
+
+// startInOrder starts a checked request after the stream's earlier requests for its inode. Checks end in any
+// order, but a holder reports its locks as an unlock followed by the locks, without waiting for replies.
+func (ls *lockServer) startInOrder(r *lockRequest) {
+	r.checked = true
+	order, ino := r.stream.lockOrder, r.lock.Ino
+	for len(order[ino]) > 0 && order[ino][0].checked {
+		first := order[ino][0]
+		if order[ino] = order[ino][1:]; len(order[ino]) == 0 {
+			delete(order, ino)
+		}
+		ls.startLock(first)
+	}
+}
+
+// startLock begins or restarts a checked request.
+func (ls *lockServer) startLock(r *lockRequest) {
+	set, isSet := r.op.(*meta.SetLock)
+	switch {
+	case r.stream.closed:
+	case isSet && r.stream.setLocks[r.id] != r: // it was answered when it was cancelled
+	case r.refusal != nil:
+		ls.answer(r, r.refusal)
 	case isSet:
 		ls.setLock(r, set.Wait)
 	default:
 		ls.getLock(r)
 	}
-}
-
-func (ls *lockServer) finishSubtreeCheck(r *lockRequest, o meta.Outcome) {
-	if o.Err != nil {
-		if r.op.Kind() != meta.KindSetLock || r.lock.Kind != meta.Unlocked {
-			ls.answer(r, o.Err)
-			return
-		}
-		r.noGrant = true // a session may unlock a file that has left its subtree
-	}
-	r.inSubtree = true
-	ls.startLock(r)
 }
 
 func (ls *lockServer) getLock(r *lockRequest) {

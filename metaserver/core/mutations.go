@@ -39,6 +39,7 @@ type mutation struct {
 	// subtree, and touched comes from the description.
 	readToken        Token
 	subtreeCheckOnly bool
+	readSeq          uint64 // that read has seen the session's log at least up to this record
 
 	// recalled lists the recalls since the latches were taken. Some modes leave the holder a
 	// read lease, which would otherwise be recalled again and again.
@@ -275,7 +276,7 @@ func (mu *mutator) readTouchSet(m *mutation) {
 			return
 		}
 		mu.tokens.endRead(m.readToken)
-		m.readToken = mu.tokens.beginRead()
+		m.readToken, m.readSeq = mu.tokens.beginRead(), m.se.LastLogSeq
 		mu.awaitingTouchSet[m.readToken] = m
 		mu.stats.Looks++
 		mu.emit(ReadTouched{m.readToken, m.intent})
@@ -319,7 +320,7 @@ func (mu *mutator) onTouched(ev Touched) {
 // without any recall. The refusal goes through the Raft log, like every outcome.
 func (mu *mutator) refuseOutside(m *mutation) {
 	m.release(false)
-	if m.afterSeq > m.se.LastLogSeq { // the session's own log may still create the inode
+	if m.afterSeq > m.readSeq { // the read may have missed the log record that creates the inode
 		m.se.afterLogApplied(m.afterSeq, func() { mu.start(m) })
 		return
 	}

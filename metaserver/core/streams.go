@@ -53,9 +53,10 @@ type stream struct {
 	claimCheck *claimCheck // it is held for this
 	awaitsLog  bool        // it is held for maxRecordsInFlight
 
-	setLocks   map[meta.OpID]*lockRequest // unanswered SetLock requests
-	watches    map[meta.Ino]*sizeWatch    // nil until the client has sent a Watch
-	timeSlices *meta.TimeSlices           // nil unless the client has sent one
+	setLocks   map[meta.OpID]*lockRequest  // unanswered SetLock requests
+	lockOrder  map[meta.Ino][]*lockRequest // see lockServer.startInOrder
+	watches    map[meta.Ino]*sizeWatch     // nil until the client has sent a Watch
+	timeSlices *meta.TimeSlices            // nil unless the client has sent one
 
 	takesDriveLease bool   // the client has sent meta.Upgraded
 	logWindow       uint32 // of the last LogWindow frame
