@@ -39,6 +39,7 @@ type advisory struct {
 
 // hold is one unit of a lock.
 type hold struct {
+	ino     meta.Ino
 	owner   lockOwner
 	session meta.SessionID
 	unit    int
@@ -80,7 +81,7 @@ func (v *advisory) ask(o lockOwner, op *meta.SetLock) *lockCall {
 		return c
 	}
 	for u := range lockUnits {
-		h := &hold{owner: o, unit: u, excl: l.Kind == meta.LockExcl, asked: c.asked, until: c.asked}
+		h := &hold{ino: l.Ino, owner: o, unit: u, excl: l.Kind == meta.LockExcl, asked: c.asked, until: c.asked}
 		if h.meets(l) {
 			c.wants = append(c.wants, h)
 		}
@@ -115,6 +116,7 @@ func (v *advisory) answered(c *lockCall, session meta.SessionID, err error) {
 		v.Given += len(c.wants)
 	case errs.Is(err, errs.Interrupted) || errs.Is(err, errs.IO) || errs.Is(err, errs.Unavailable) || errs.Is(err, errs.Expired) || errs.Is(err, errs.Stale):
 		// It may have been granted, and given back since, or not.
+	case errs.Is(err, errs.Access) && c.owner.k.hasLeft(l.Ino):
 	default:
 		for _, h := range c.wants {
 			h.gone = now
@@ -140,7 +142,10 @@ func (v *advisory) beside(c *lockCall) bool {
 	})
 }
 
-func (v *advisory) mayBeStale(h *hold) bool { return h.owner.k.dead || h.owner.k.c.mayBeStale(v.w.now) }
+func (v *advisory) mayBeStale(h *hold) bool {
+	k := h.owner.k
+	return k.dead || k.c.mayBeStale(v.w.now) || k.hasLeft(h.ino)
+}
 
 // exclusive checks that a lock held certainly from now on meets no other.
 func (v *advisory) exclusive(ino meta.Ino, h *hold) {

@@ -2,20 +2,19 @@ package sim
 
 import "math/rand/v2"
 
-// archiveBlock is the block size in archive plans. Their files are small enough to share one.
-const archiveBlock = 256 * unit
+// largeBlock is a block size at which several files share a block.
+const largeBlock = 256 * unit
 
 // archiveNoise is what happens to the files while their block is open or being stored.
 var archiveNoise = []weighted{
 	{Unlink, 3}, {Rename, 3}, {Create, 4}, {Lookup, 3}, {Open, 3}, {Truncate, 2}, {Write, 3}, {Read, 6}, {Fsync, 2}, {Close, 1},
 }
 
-func (p *Plan) isArchive() bool { return p.sliced() && p.baseSeed()%4 == 1 }
-
 // archivePlan has one mount write files and set their attributes, as tar does, while all
 // mounts read, overwrite and remove them.
 func archivePlan(p *Plan, rng *rand.Rand) {
 	const files = 4
+	p.Leases, p.largeBlocks = true, true
 	add := func(at int64, k Kind, client int, a, b, c uint32) {
 		p.Steps = append(p.Steps, Step{At: at, Kind: k, Client: client, A: a, B: b, C: c})
 	}

@@ -156,7 +156,7 @@ func (a *app) sawLookup(x *call, key dentry, ans client_core.Answer) {
 		h.name(a, key, e.Attr.Ino, x.inv, "lookup")
 		switch {
 		case !a.k.takes(e.Attr.Ino, x.version):
-		case h.w.plan.Untrusted && e.Attr.IsDir() && ans.Cache.Attr == 0: // a stat asks again
+		case h.w.plan.accessLeases() && e.Attr.IsDir() && ans.Cache.Attr == 0: // a stat asks again
 			h.look(a.k, histKey{'p', e.Attr.Ino, ""}, modeText(attrText(&e.Attr)), x.inv, "lookup")
 		default:
 			h.attr(a, &e.Attr, x.inv, "lookup")

@@ -80,12 +80,19 @@ func (c *client) boot() {
 	c.state, c.timer, c.goodbye, c.valid = "", c.timer+1, false, 0
 	c.sentAt = map[uint64]int64{}
 	cfg := clientConfig(c.rng)
-	if c.w.plan.isArchive() {
-		cfg.BlockSize, cfg.MaxDirty = archiveBlock, 2*archiveBlock
+	if c.w.plan.largeBlocks {
+		cfg.BlockSize, cfg.MaxDirty = largeBlock, 2*largeBlock
 	}
 	cfg.Open = meta.Open{
 		Capability: meta.Capability{Drive: theDrive, Path: "/"},
 		Client:     meta.ClientInfo{Host: c.name},
+	}
+	mounted := c.drawSubtree()
+	if mounted != nil {
+		cfg.Open.Capability.Path += mounted.name
+	}
+	if c.readOnly() {
+		cfg.Open.Capability.Mode = meta.ReadOnly
 	}
 	c.keyless = c.w.plan.Untrusted && c.rng.IntN(3) > 0
 	if c.keyless && c.rng.IntN(2) == 0 {
@@ -93,8 +100,8 @@ func (c *client) boot() {
 	}
 	cfg.NewBlockID = c.newBlockID
 	c.leases = c.takesLeases()
-	cfg.NoLeases, cfg.WriteLog = !c.leases, c.w.plan.hasWriteLogs()
-	if c.w.plan.isCurrent() || c.w.plan.hasReaders() || c.w.plan.Seed%20 == 10 {
+	cfg.NoLeases, cfg.WriteLog = !c.leases, c.writeLog()
+	if c.w.plan.prefetch {
 		cfg.PromptCloses = 2 * (c.id % 2)
 		cfg.MissEarns = 32 << c.rng.IntN(8) // the trees are too small for the default to fetch much
 		if c.rng.IntN(4) == 0 {
@@ -105,22 +112,17 @@ func (c *client) boot() {
 	cfg.IncEpoch = c.incEpoch
 	cfg.Break = c.w.rule.client()
 	c.core = client_core.New(cfg)
-	c.kernel = newKernel(c)
+	c.kernel = newKernel(c, mounted)
+	c.later(0, c.kernel.findSubtrees)
 	c.inside = false
 	c.mountsInside()
-	// Some clients do not watch, and some do not prefetch either.
-	version := []meta.ClusterVersion{meta.ClusterV1, meta.ClusterV2, meta.ClusterV2, meta.ClusterV3}[cfg.MaxPuts-1]
-	if c.w.plan.sliced() {
-		version = meta.ClusterV3
-	}
-	if c.w.plan.Untrusted && version == meta.ClusterV3 || cfg.WriteLog {
-		version = meta.ClusterV4
-	}
-	if c.w.plan.isCurrent() {
-		version = meta.MaxClusterVersion
-	}
+	version := c.w.plan.clientVersion(c.rng)
 	c.later(span(c.rng, 0, 50*ms), func() { c.post(client_core.ClusterVersion{Version: version}) })
 }
+
+func (c *client) readOnly() bool { return c.w.plan.readOnly && c.id == c.w.plan.Clients-1 }
+
+func (c *client) writeLog() bool { return c.w.plan.writeLogs && c.leases && !c.readOnly() }
 
 // later is after, void when the daemon dies.
 func (c *client) later(d int64, fn func()) {
@@ -367,7 +369,7 @@ func (c *client) received(f meta.Frame) {
 		c.w.history.clients[f.Session] = c
 		c.w.history.incarnations[f.Session] = incarnation{c.kernel, c.lost}
 		c.valid = c.helloAt + int64(serverTTL)
-		if c.w.plan.hasWriteLogs() && (c.log == nil || c.log.session != f.Session) {
+		if c.writeLog() && (c.log == nil || c.log.session != f.Session) {
 			c.log = &mountLog{c, f.Session, writelog.Writer{Limits: writelog.DefaultLimits}}
 			c.later(0, c.log.maintain)
 		}

@@ -104,9 +104,9 @@ func TestClientSleepsAnywhere(t *testing.T) {
 // The other clients wait, with locked pages, while a new leader replays the write log of a dead one.
 func TestReplayEvictsNoBystander(t *testing.T) {
 	plan := func(i int) *Plan {
-		seed := firstLogged + *firstFlag + uint64(i)
+		seed := *firstFlag + uint64(i)
 		rng := rand.New(rand.NewPCG(seed, 0))
-		p := &Plan{Seed: seed, Clients: 3, Leases: true, Untrusted: i%2 == 0}
+		p := &Plan{Seed: seed, Clients: 3, Leases: true, Untrusted: i%2 == 0, features: features{writeLogs: true}}
 		add := func(at int64, k Kind, c int, a, b uint32, d int64) {
 			p.Steps = append(p.Steps, Step{At: at, Kind: k, Client: c, A: a, B: b, C: rng.Uint32(), D: d})
 		}
@@ -128,7 +128,7 @@ func TestReplayEvictsNoBystander(t *testing.T) {
 		return p
 	}
 	replayed := 0
-	for i, r := range runAll(seedsUsual()/20, NoRule, plan) {
+	for i, r := range runAll(seedsUsual()/40, NoRule, plan) {
 		replayed += r.Stats.replayed
 		if r.Failure != nil || r.Stats.Evictions > 0 {
 			t.Errorf("seed %d: %d evictions, %v", plan(i).Seed, r.Stats.Evictions, r.Failure)

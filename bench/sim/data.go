@@ -3,6 +3,7 @@ package sim
 import (
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -45,6 +46,7 @@ type dataWrite struct {
 	reported bool      // and the application was told, or nobody was there to tell
 	unaware  bool      // lost, but the client does not know yet
 	mut      *mutation // of a truncation
+	restored []byte    // what a rollback, which counts as a truncation to 0, has put in the file
 }
 
 func newDataOracle(w *world) *dataOracle {
@@ -58,6 +60,21 @@ func (d *dataOracle) begin(c *client, ino meta.Ino, off, n uint32) *dataWrite {
 	d.all = append(d.all, x)
 	d.files[ino] = append(d.files[ino], x)
 	return x
+}
+
+// replaced notes that a rollback has given a file other content.
+func (d *dataOracle) replaced(m *mutation, ino meta.Ino, content []byte) {
+	x := d.begin(m.k.c, ino, 0, 0)
+	x.trunc, x.restored = true, content
+	x.inv, x.resp, x.pub = m.inv, m.resp, m.resp
+}
+
+// leaves reports whether x is a truncation or rollback after which the unit u starts with word.
+func (x *dataWrite) leaves(u uint32, word uint64) bool {
+	if int(u*unit) < len(x.restored) {
+		return binary.BigEndian.Uint64(x.restored[u*unit:]) == word
+	}
+	return x.trunc && x.covers(u) && word == 0
 }
 
 // content makes the bytes of a write.
@@ -282,6 +299,9 @@ func (d *dataOracle) checkUnit(c *client, ino meta.Ino, inv stamp, u uint32, b [
 	if first == 0 {
 		return d.checkZero(c, ino, inv, u, "zeros")
 	}
+	if d.wasLeft(c, ino, inv, u, first) {
+		return nil
+	}
 	id, at := first>>16, uint32(first&0xffff)
 	if id > uint64(len(d.all)) {
 		return fmt.Errorf("content %x that nobody wrote", first)
@@ -300,13 +320,13 @@ func (d *dataOracle) checkUnit(c *client, ino meta.Ino, inv stamp, u uint32, b [
 // or as a truncation left it.
 func (d *dataOracle) checkZero(c *client, ino meta.Ino, inv stamp, u uint32, what string) error {
 	y := d.newer(nil, c, ino, inv, u)
-	if y == nil {
+	if y == nil || d.wasLeft(c, ino, inv, u, 0) {
 		return nil
 	}
-	for _, x := range d.files[ino] {
-		if x.trunc && x.covers(u) && d.newer(x, c, ino, inv, u) == nil {
-			return nil
-		}
-	}
 	return fmt.Errorf("%s, not write %d of %s (unit %d+%d), which had to be seen", what, y.id, y.client.name, y.off, y.n)
+}
+
+// wasLeft reports whether a read may find a word in a unit because of a truncation or rollback.
+func (d *dataOracle) wasLeft(c *client, ino meta.Ino, inv stamp, u uint32, word uint64) bool {
+	return slices.ContainsFunc(d.files[ino], func(x *dataWrite) bool { return x.leaves(u, word) && d.newer(x, c, ino, inv, u) == nil })
 }

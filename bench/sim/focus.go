@@ -2,12 +2,8 @@ package sim
 
 import "math/rand/v2"
 
-// focused is the first seed of focused plans: two mounts, slow kernels, and again
-// and again the same few requests about one thing within milliseconds. They meet
-// what is a matter of microseconds between a kernel, its adapter and the servers.
-const focused = uint64(1) << 32
-
-// focusPlan fills a plan with one of three scenes.
+// focusPlan has two mounts with slow kernels repeat one of three scenes: a few requests about one thing
+// within milliseconds. They find races of microseconds between a kernel, its adapter and the servers.
 func focusPlan(p *Plan, rng *rand.Rand) {
 	p.Clients, p.Leases, p.Slow = 2, true, true
 	add := func(at int64, k Kind, c int, a, b, x uint32) {
@@ -16,7 +12,7 @@ func focusPlan(p *Plan, rng *rand.Rand) {
 	for i := range uint32(2) {
 		add(1*ms, Create, 1, 0, i, 1)
 	}
-	scene := [...]func(*rand.Rand, int64, adder){meeting, listing, ownChange}[p.Seed%3]
+	scene := [...]func(*rand.Rand, int64, adder){meeting, listing, ownChange}[rng.IntN(3)]
 	for at := 300 * ms; at < planTime-300*ms; at += span(rng, 80*ms, 300*ms) {
 		scene(rng, at, add)
 	}

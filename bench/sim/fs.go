@@ -2,6 +2,8 @@ package sim
 
 import (
 	"fmt"
+	"maps"
+	"path"
 	"slices"
 
 	"agentdrive/internal/errs"
@@ -34,6 +36,45 @@ func newFSModel(now int64) *fsModel {
 		Ino: meta.RootIno, Mode: meta.ModeDir | 0o755, Nlink: 2, Atime: now, Mtime: now, Ctime: now, Btime: now,
 	}}
 	return &fsModel{nodes: map[meta.Ino]*fsNode{meta.RootIno: root}, used: map[meta.Ino]bool{meta.RootIno: true}}
+}
+
+// clone shares only the data, which no operation changes in place.
+func (n *fsNode) clone() fsNode {
+	c := *n
+	c.names, c.xattrs, c.data = maps.Clone(n.names), maps.Clone(n.xattrs), slices.Clip(n.data)
+	return c
+}
+
+// walk visits the inode at p and all paths below it, in any order.
+func (m *fsModel) walk(p string, ino meta.Ino, visit func(string, *fsNode)) {
+	n := m.nodes[ino]
+	visit(p, n)
+	for name, child := range n.names {
+		m.walk(path.Join(p, name), child, visit)
+	}
+}
+
+// replace sets the whole state of an inode, and returns the new values of its keys in any order.
+func (m *fsModel) replace(n *fsNode) changes {
+	o, ino := &fsOp{fsModel: m}, n.attr.Ino
+	m.changes = nil
+	if old := m.nodes[ino]; old != nil {
+		for name := range old.names {
+			o.note('n', ino, name, absent)
+		}
+		for name := range old.xattrs {
+			o.note('x', ino, name, absent)
+		}
+	}
+	for name, child := range n.names {
+		o.note('n', ino, name, inoText(child))
+	}
+	for name, value := range n.xattrs {
+		o.note('x', ino, name, fmt.Sprintf("%x", value))
+	}
+	o.note('a', ino, "", attrText(&n.attr))
+	m.nodes[ino], m.used[ino] = n, true
+	return m.changes
 }
 
 // fsOp is one operation on its way.

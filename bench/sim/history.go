@@ -271,7 +271,7 @@ func (h *history) committed(index uint64, m *mutation, ch changes) {
 		m.index = index
 	}
 	for _, c := range ch {
-		if c.key.kind == 'a' && h.w.plan.Untrusted {
+		if c.key.kind == 'a' && h.w.plan.accessLeases() {
 			h.committed(index, m, changes{{histKey{'p', c.key.ino, ""}, modeText(c.value)}})
 		}
 		v := h.keys[c.key]

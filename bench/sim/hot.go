@@ -7,8 +7,8 @@ import "math/rand/v2"
 // kernel's caches and its client need several requests for one object within a few
 // milliseconds.
 func hotPlan(p *Plan, rng *rand.Rand) {
-	p.Clients = 2 + rng.IntN(2)
-	crowd := p.sliced() && p.Seed%8 == 0 // too many writers to take turns (rule S9)
+	p.Clients, p.Leases = 2+rng.IntN(2), true
+	crowd := rng.IntN(8) == 0 // too many writers to take turns (rule S9)
 	if crowd {
 		p.Clients = 6
 	}

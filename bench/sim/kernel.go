@@ -16,6 +16,8 @@ import (
 type kernel struct {
 	c       *client
 	ad      *adapter
+	subtree *subtree // that is mounted; nil for the whole drive
+	root    meta.Ino
 	refs    map[meta.Ino]*ref
 	order   []meta.Ino // of refs, by first sight
 	handles []*handle
@@ -82,14 +84,17 @@ type call struct {
 	done     func(client_core.Answer)
 }
 
-func newKernel(c *client) *kernel {
+func newKernel(c *client, mounted *subtree) *kernel {
 	k := &kernel{
-		c: c, refs: map[meta.Ino]*ref{}, calls: map[client_core.ReqID]*call{},
+		c: c, subtree: mounted, root: meta.RootIno, refs: map[meta.Ino]*ref{}, calls: map[client_core.ReqID]*call{},
 		dents: map[dentry]*dent{}, looking: map[dentry][]func(){},
 	}
+	if mounted != nil {
+		k.root = mounted.root
+	}
 	k.ad, k.version = newAdapter(k), 1
-	k.refs[meta.RootIno] = &ref{ino: meta.RootIno, mode: meta.ModeDir, lookups: 1}
-	k.order = []meta.Ino{meta.RootIno}
+	k.refs[k.root] = &ref{ino: k.root, mode: meta.ModeDir, lookups: 1}
+	k.order = []meta.Ino{k.root}
 	return k
 }
 
@@ -206,7 +211,7 @@ func (k *kernel) finish(x *call, a client_core.Answer) {
 
 // checkStale is rule S6 as applications see it.
 func (k *kernel) checkStale(x *call, err error) {
-	if !errs.Is(err, errs.Stale) || x.lost != k.c.lost || x.session == 0 || len(x.uses) == 0 {
+	if !errs.Is(err, errs.Stale) || x.lost != k.c.lost || x.session == 0 || len(x.uses) == 0 || k.usesDeparted(x) {
 		return
 	}
 	if op, ok := x.op.(meta.Op); ok {
@@ -216,7 +221,7 @@ func (k *kernel) checkStale(x *call, err error) {
 		}
 	}
 	for _, r := range x.uses {
-		if r.ino != meta.RootIno && r.session != k.c.session {
+		if r.ino != k.root && r.session != k.c.session {
 			return // a reference from an ended session
 		}
 	}
@@ -239,7 +244,7 @@ func (k *kernel) checkPassed(x *call, a client_core.Answer) {
 		if sent != nil && sent.reply != nil && sent.reply.Err != nil {
 			explained = explained || sent.reply.Err.Kind == kind
 		}
-		if !explained {
+		if !explained && !(kind == errs.Access && k.usesDeparted(x)) {
 			k.c.w.fail("%s: nothing explains the answer to request %d %T: %v", k.c.name, x.id, x.op, a.Err)
 		}
 		return
@@ -322,7 +327,7 @@ func (k *kernel) reference(a *meta.Attr, given meta.SessionID) {
 // forget gives all references of an idle inode back. What the kernel knew of
 // it, and of names in it, goes too.
 func (k *kernel) forget(r *ref) {
-	if r.busy > 0 || r.ino == meta.RootIno || k.refs[r.ino] != r || r.isDirty(0, ^uint32(0)) {
+	if r.busy > 0 || r.ino == k.root || k.refs[r.ino] != r || r.isDirty(0, ^uint32(0)) {
 		return
 	}
 	for key, d := range k.dents { // any order: all are only removed
@@ -347,6 +352,7 @@ func (k *kernel) pick(sel uint32, fit func(*ref) bool) *ref {
 			list = append(list, r)
 		}
 	}
+	slices.SortStableFunc(list, func(a, b *ref) int { return k.rank(a) - k.rank(b) })
 	if len(list) == 0 {
 		return nil
 	}

@@ -84,7 +84,7 @@ func (l *liar) connect(g *leaderTerm) {
 }
 
 func (l *liar) send(f meta.Frame) {
-	l.w.note("liar sends %T %+v", f, f)
+	l.w.note("liar sends %s", describe(f))
 	l.node.post(core.StreamFrame{Stream: l.stream, Frame: f})
 }
 

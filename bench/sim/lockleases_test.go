@@ -41,11 +41,10 @@ func crowdWithLocks(seed uint64) *Plan {
 }
 
 func TestLocksBringLeases(t *testing.T) {
-	// In these seeds all mounts take leases: see takesLeases.
-	plan := func(i int) *Plan { return crowdWithLocks(((firstCurrent+firstSliced)/9+1+uint64(i))*9 + uint64(i%3)) }
+	plan := func(i int) *Plan { return crowdWithLocks(*firstFlag + uint64(i)) }
 	rule := theRule(t)
 	var sum Stats
-	for i, res := range runAll(seedsUsual()/16, rule, plan) {
+	for i, res := range runAll(seedsUsual()/32, rule, plan) {
 		sum.add(res.Stats)
 		if res.Failure != nil {
 			report(t, plan(i), rule, res.Failure)

@@ -21,7 +21,7 @@ func (n *node) maintain() {
 		return
 	}
 	v := n.mem.View()
-	if n.w.plan.Barriers {
+	if n.w.plan.Barriers || n.w.plan.rollbacks {
 		n.raiseBarrier(v)
 	}
 	closed, err := state.Closed(v, 0, 8)

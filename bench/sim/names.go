@@ -19,6 +19,7 @@ func (k *kernel) run(x Step) {
 	if k.closing {
 		return
 	}
+	k.findSubtrees()
 	switch {
 	case x.Kind <= Link:
 		k.names(x)
@@ -36,7 +37,7 @@ func (k *kernel) run(x Step) {
 func (k *kernel) names(x Step) {
 	dir := k.pick(x.A, isDir)
 	name := nameOf(x.B)
-	if k.c.w.plan.Untrusted {
+	if k.c.w.plan.accessLeases() {
 		k.begin(dir).checkAccess(dir)
 	}
 	switch x.Kind {
@@ -155,7 +156,7 @@ func (k *kernel) remove(dir *ref, name string, op meta.Op) {
 						k.drop(key)
 					}
 					a.end()
-					if ans.Err == nil && k.c.w.plan.isCurrent() && r.attr.Nlink <= 1 {
+					if ans.Err == nil && r.attr.Nlink <= 1 {
 						k.forget(r) // as Linux does, unless the file is in use
 					}
 				}, dir, r)

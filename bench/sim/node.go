@@ -69,16 +69,10 @@ func (n *node) boot() {
 	cfg.LogBudget = cfg.Reclaim // as small, so that sessions with time slices get windows
 	if rng := n.w.rand("crowded"); rng.IntN(4) == 0 {
 		cfg.MaxLeases = 2 + rng.IntN(8)
-		if n.w.plan.isCurrent() {
-			cfg.MaxGroupLeases = 2 * cfg.MaxLeases
-		}
+		cfg.MaxGroupLeases = 2 * cfg.MaxLeases * rng.IntN(2)
 	}
 	n.core, n.ended = core.New(cfg), nil
-	if n.w.plan.isCurrent() {
-		n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: meta.MaxClusterVersion})
-	} else if n.w.plan.Untrusted || n.w.plan.hasWriteLogs() {
-		n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: meta.ClusterV4})
-	}
+	n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: n.w.plan.version()})
 	n.conns, n.submits = map[core.StreamID]*conn{}, map[core.Token]func(error){}
 	n.wake()
 }
@@ -151,45 +145,10 @@ func (n *node) do(ef core.Effect) {
 		w.raft.propose(g, ef.Token, ef.Entry)
 	case core.Confirm:
 		n.confirm(ef.Round)
-	case core.Read:
+	case core.Read, core.ReadTouched, core.ReadSession, core.Prove, core.FindEnclosing, core.ResolveNames, core.FindOrphans:
 		n.later(n.work(), func() {
-			out := n.read(ef)
-			n.later(span(n.rng, 0, 2*ms), func() { n.post(core.ReadDone{Token: ef.Token, Outcome: out}) })
-		})
-	case core.ReadTouched:
-		n.later(n.work(), func() {
-			ev := core.Touched{Token: ef.Token}
-			ev.Set, ev.Err = ef.Touches(n.mem.View())
+			ev := n.query(ef)
 			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
-		})
-	case core.ReadSession:
-		n.later(n.work(), func() {
-			v := n.mem.View()
-			ev := core.SessionRead{Token: ef.Token}
-			if _, ev.Result, ev.Err = state.ResumeInfo(v, ef.Session, ef.Epoch, ef.Nonce); ev.Err == nil {
-				ev.Replies, ev.Err = state.Replies(v, ef.Session)
-			}
-			if ev.Err == nil {
-				ev.Groups, ev.Err = state.Groups(v, ef.Session)
-			}
-			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
-		})
-	case core.Prove:
-		n.later(n.work(), func() {
-			ev := core.Proven{Token: ef.Token}
-			ev.Places, ev.Err = state.Locate(n.mem.View(), ef.Drive, ef.Subtree, ef.Inos)
-			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
-		})
-	case core.ResolveNames:
-		n.later(n.work(), func() {
-			ev := core.NamesResolved{Token: ef.Token}
-			ev.Inos, ev.Err = state.ResolveNames(n.mem.View(), ef.Drive, ef.Names)
-			n.later(span(n.rng, 0, 2*ms), func() { n.post(ev) })
-		})
-	case core.FindOrphans:
-		n.later(n.work(), func() {
-			list := n.orphans(false)
-			n.later(span(n.rng, 0, 10*ms), func() { n.post(core.OrphansFound{Orphans: list}) })
 		})
 	case core.Submitted:
 		then, waits := n.submits[ef.Token]
@@ -214,6 +173,37 @@ func (n *node) do(ef core.Effect) {
 	case core.Notice:
 		n.notice(ef)
 	}
+}
+
+// query answers an effect that reads the replica.
+func (n *node) query(ef core.Effect) core.Event {
+	v := n.mem.View()
+	switch ef := ef.(type) {
+	case core.Read:
+		return core.ReadDone{Token: ef.Token, Outcome: n.read(ef)}
+	case core.ReadTouched:
+		set, err := ef.Touches(v)
+		return core.Touched{Token: ef.Token, Set: set, Err: err}
+	case core.ReadSession:
+		ev := core.SessionRead{Token: ef.Token}
+		if _, ev.Result, ev.Err = state.ResumeInfo(v, ef.Session, ef.Epoch, ef.Nonce); ev.Err == nil {
+			ev.Replies, ev.Err = state.Replies(v, ef.Session)
+		}
+		if ev.Err == nil {
+			ev.Groups, ev.Err = state.Groups(v, ef.Session)
+		}
+		return ev
+	case core.Prove:
+		places, err := state.Locate(v, ef.Drive, ef.Subtree, ef.Inos)
+		return core.Proven{Token: ef.Token, Places: places, Err: err}
+	case core.FindEnclosing:
+		roots, err := state.Enclosing(v, ef.Drive, ef.Roots, ef.Inos)
+		return core.EnclosingFound{Token: ef.Token, Drive: ef.Drive, Roots: roots, Err: err}
+	case core.ResolveNames:
+		inos, err := state.ResolveNames(v, ef.Drive, ef.Names)
+		return core.NamesResolved{Token: ef.Token, Inos: inos, Err: err}
+	}
+	return core.OrphansFound{Orphans: n.orphans(false)}
 }
 
 // notice fails the run if the leader takes a correct client for a modified one.
@@ -444,7 +434,7 @@ func (n *node) accept(k *conn) {
 	k.server = n.lastConn
 	n.conns[k.server] = k
 	n.post(core.StreamOpened{
-		Stream: k.server, Peer: k.client.name, KeepsProofs: n.w.plan.Untrusted, AccessLeases: n.w.plan.Untrusted,
+		Stream: k.server, Peer: k.client.name, KeepsProofs: true, AccessLeases: n.w.plan.accessLeases(),
 		ContendedFiles: true, Keyless: k.client.keyless,
 	})
 }

@@ -22,11 +22,14 @@ type oracle struct {
 	mem     *kv.Mem
 	views   []kv.Snapshot // state after entry i+1
 
-	outcomes [][]byte // of entry i+1, as the witness had them
-	fs       *fsModel
-	sessions map[meta.SessionID]bool // open in the log
-	nonces   map[[16]byte]meta.SessionID
-	orphans  map[meta.Ino]*orphanModel
+	outcomes  [][]byte // of entry i+1, as the witness had them
+	fs        *fsModel
+	sessions  map[meta.SessionID]bool // open in the log
+	nonces    map[[16]byte]meta.SessionID
+	orphans   map[meta.Ino]*orphanModel
+	subtrees  []*subtree
+	confined  map[meta.SessionID]meta.Ino // the roots of the open sessions of subtrees
+	rollbacks *rollbackOracle
 
 	logged  map[meta.SessionID]uint64 // last record in the log; look-up only
 	done    map[opKey]*executed
@@ -68,9 +71,10 @@ func newOracle(w *world) *oracle {
 	o := &oracle{
 		w: w, mem: kv.NewMem(), sessions: map[meta.SessionID]bool{}, nonces: map[[16]byte]meta.SessionID{},
 		orphans: map[meta.Ino]*orphanModel{}, logged: map[meta.SessionID]uint64{}, done: map[opKey]*executed{}, doneBy: map[meta.Op]opKey{},
-		ops: map[opKey]*sentOp{}, latest: map[meta.Op]*sentOp{},
+		ops: map[opKey]*sentOp{}, latest: map[meta.Op]*sentOp{}, confined: map[meta.SessionID]meta.Ino{},
 	}
 	o.machine.Group = 1
+	o.rollbacks = newRollbackOracle(o)
 	return o
 }
 
@@ -153,6 +157,9 @@ func (o *oracle) mutation(index uint64, now int64, it *state.Item, got meta.Outc
 	if index <= sent.floor {
 		o.w.fail("entry %d executes operation %v, sent when entry %d was proven", index, key, sent.floor)
 	}
+	if o.checkConfined(index, it.Session, it.Op, got) {
+		return
+	}
 	if o.overQuota(index, it, got) {
 		delete(o.doneBy, sent.op) // its client may ask again, when it has removed something
 		return
@@ -161,7 +168,7 @@ func (o *oracle) mutation(index uint64, now int64, it *state.Item, got meta.Outc
 		o.w.fail("entry %d, operation %v: %v", index, key, err)
 		return
 	}
-	o.noteOrphans(it.Op, got)
+	o.namesChanged()
 	if got.Err != nil {
 		return
 	}
@@ -231,6 +238,7 @@ func (o *oracle) ofData(s meta.SessionID, op meta.Op) bool {
 func (o *oracle) record(index uint64, s meta.SessionID, seq uint64, r *meta.LogRecord) {
 	o.w.note("  %d: record %d of session %d at %d: %T %+v", index, seq, s, r.Now, r.Op, r.Op)
 	m := o.w.history.record(s, r.Op)
+	o.checkConfined(index, s, r.Op, meta.Outcome{})
 	got, err := o.fs.execute(r.Op, r.Now)
 	if errs.Is(err, errs.Stale) && changesInode(r.Op) {
 		if m != nil {
@@ -242,7 +250,7 @@ func (o *oracle) record(index uint64, s meta.SessionID, seq uint64, r *meta.LogR
 		o.w.fail("entry %d, record %d of session %d: %T %+v: the model refuses it: %v", index, seq, s, r.Op, r.Op, err)
 		return
 	}
-	o.noteOrphans(r.Op, meta.Outcome{Result: got})
+	o.namesChanged()
 	if orphan := o.orphans[r.Forgotten]; orphan != nil {
 		orphan.resolved = true
 		o.stats.forgotten++
@@ -269,16 +277,9 @@ func (o *oracle) record(index uint64, s meta.SessionID, seq uint64, r *meta.LogR
 	o.stats.Records++
 }
 
-// noteOrphans finds inodes that just lost their last name.
-func (o *oracle) noteOrphans(op meta.Op, got meta.Outcome) {
-	switch op.(type) {
-	case *meta.Unlink, *meta.Rmdir, *meta.Rename:
-	default:
-		return
-	}
-	if got.Err != nil {
-		return
-	}
+// namesChanged follows a change of the model's names. It finds the inodes that have lost their last name.
+func (o *oracle) namesChanged() {
+	o.updateSubtrees()
 	// A map is walked, but nothing depends on the order.
 	for ino, n := range o.fs.nodes {
 		if n.attr.Nlink == 0 && o.orphans[ino] == nil {
@@ -296,7 +297,11 @@ func (o *oracle) internal(index uint64, now int64, op state.Internal, got meta.O
 		case *state.OpenSession, *state.AllocGroups, *state.WriteLog:
 			expected = got.Err.Kind == errs.Expired
 		case *state.CloseSession:
-			if got.Err.Kind == errs.Again && o.w.plan.hasWriteLogs() {
+			if got.Err.Kind == errs.Again && o.w.plan.writeLogs {
+				return
+			}
+		case *state.StagePatch:
+			if got.Err.Kind == errs.Unavailable && o.rollbacks.begin == nil { // the rollback was abandoned
 				return
 			}
 		}
@@ -305,6 +310,7 @@ func (o *oracle) internal(index uint64, now int64, op state.Internal, got meta.O
 			return
 		}
 	}
+	o.rollbacks.applied(index, op)
 	switch x := op.(type) {
 	case *state.InitDrive:
 		o.fs = newFSModel(now)
@@ -316,8 +322,12 @@ func (o *oracle) internal(index uint64, now int64, op state.Internal, got meta.O
 		o.fs.version = x.Version
 	case *state.OpenSession:
 		o.opened(index, x, got)
+		if x.Open.CreatePath {
+			o.subtreeCreated(index, now, x.Open.Capability.Path[1:], got.Result.(*meta.SessionResult).Root)
+		}
 	case *state.CloseSession:
 		delete(o.sessions, x.Session)
+		delete(o.confined, x.Session)
 		o.w.advisory.ended(x.Session)
 		if c := o.w.history.clients[x.Session]; c != nil && o.w.leases {
 			c.ended(x.Session)
@@ -340,7 +350,7 @@ func (o *oracle) internal(index uint64, now int64, op state.Internal, got meta.O
 			}
 			or.resolved = true
 			for _, p := range r.Pins {
-				if o.sessions[p] {
+				if o.sessions[p] && o.pinCounts(index, p, r.Ino) {
 					or.pins[p] = true
 				}
 			}
@@ -368,6 +378,9 @@ func (o *oracle) opened(index uint64, x *state.OpenSession, got meta.Outcome) {
 	case !known:
 		o.nonces[x.Open.Nonce] = res.Session
 		o.sessions[res.Session] = true
+		if res.Root.Ino != meta.RootIno {
+			o.confined[res.Session] = res.Root.Ino
+		}
 	}
 }
 
@@ -386,7 +399,7 @@ func (o *oracle) settle(index uint64, ino meta.Ino) {
 	delete(o.fs.nodes, ino)
 	o.w.note("  %d: inode %d dies", index, ino)
 	for _, c := range o.w.clients {
-		if c.kernel.dead {
+		if c.kernel.dead || c.kernel.hasLeft(ino) {
 			continue
 		}
 		if ref := c.kernel.refs[ino]; ref != nil && ref.session == c.session && o.sessions[c.session] {
@@ -476,6 +489,15 @@ func (o *oracle) replied(c *client, f *meta.Reply) {
 	o.floor = max(o.floor, ex.index)
 }
 
+// withoutGrants returns a result as the state gave it, before the leader's core marked what it grants.
+func withoutGrants(res *meta.TreeResult) *meta.TreeResult {
+	pages := slices.Clone(res.Pages)
+	for i := range pages {
+		pages[i].Granted = false
+	}
+	return &meta.TreeResult{Pages: pages}
+}
+
 // readDone finds the first state, not older than anything answered before the
 // read was sent, that gives the answer. Taking the first one for each read, in
 // the order of the answers, finds a linear history if there is one.
@@ -484,8 +506,9 @@ func (o *oracle) readDone(c *client, x *sentOp, got meta.Outcome) {
 	if absent, ok := got.Result.(*meta.NamesResult); ok && op.Kind() == meta.KindFindAbsent { // it may leave names out
 		op = &meta.FindAbsent{Dir: op.(*meta.FindAbsent).Dir, Names: absent.Names}
 	}
+	session := state.Session{Root: c.kernel.root}
 	for i := max(x.floor, 1); i <= uint64(len(o.views)); i++ {
-		res, err := state.Read(o.views[i-1], theDrive, op)
+		res, err := state.ReadIn(o.views[i-1], theDrive, session.Subtree(), op)
 		want := meta.Outcome{Result: res}
 		if err != nil {
 			want = meta.Failed(err)
@@ -549,38 +572,3 @@ func dump(m *kv.Mem) []byte {
 }
 
 func encodeOutcome(x meta.Outcome) []byte { return wire.Marshal(nil, 1, &x) }
-
-// outcomeText is an outcome in a few words.
-func outcomeText(x meta.Outcome) string {
-	if x.Err != nil {
-		return "error " + x.Err.Kind.String() + " (" + x.Err.Error() + ")"
-	}
-	switch r := x.Result.(type) {
-	case *meta.EntryResult:
-		return fmt.Sprintf("inode %d (%o, %d links, %d bytes, created %v)", r.Attr.Ino, r.Attr.Mode, r.Attr.Nlink, r.Attr.Size, r.Created)
-	case *meta.AttrResult:
-		return fmt.Sprintf("inode %d (%o, %d links, %d bytes, version %d)", r.Attr.Ino, r.Attr.Mode, r.Attr.Nlink, r.Attr.Size, r.Attr.DataVersion)
-	}
-	return fmt.Sprintf("%T %+v", x.Result, x.Result)
-}
-
-// describe is a frame in a few words.
-func describe(f meta.Frame) string {
-	switch f := f.(type) {
-	case *meta.OpFrame:
-		return fmt.Sprintf("op %d %T %+v acked %v", f.ID, f.Op, f.Op, f.Acked)
-	case *meta.Reply:
-		return fmt.Sprintf("reply %d grants %v %s", f.ID, f.Grants, outcomeText(f.Outcome))
-	case *meta.Log: // pointers have no place in a trace: it is compared
-		text := fmt.Sprintf("log from %d", f.First)
-		for i := range f.Records {
-			text += fmt.Sprintf(" [%d %T %+v]", f.Records[i].Now, f.Records[i].Op, f.Records[i].Op)
-		}
-		return text
-	case *meta.Evicted:
-		return fmt.Sprintf("evicted: %v", f.Err)
-	case *meta.LogAck:
-		return fmt.Sprintf("log ack %d refused %v: %v", f.Seq, f.Refused, f.Err)
-	}
-	return fmt.Sprintf("%T %+v", f, f)
-}

@@ -2,6 +2,7 @@ package sim
 
 import (
 	"fmt"
+	"hash/fnv"
 	"math/rand/v2"
 )
 
@@ -102,7 +103,7 @@ type Strike struct {
 
 // Plan is all that decides a run.
 type Plan struct {
-	Untrusted bool // most mounts lack the cluster key; all use cluster version 4, proofs and access leases
+	Untrusted bool // most mounts lack the cluster key
 	Liar      bool // a modified client is beside them
 
 	Seed    uint64
@@ -115,6 +116,9 @@ type Plan struct {
 	Strike  Strike // Point 0: none
 
 	Barriers bool // leaders take snapshots and begin rollbacks (rule S8)
+
+	workload string // that has drawn the steps, if any
+	features
 }
 
 // weights of the requests; a plan chooses one of the mixes.
@@ -137,48 +141,41 @@ var mixes = [...][Crash]int{
 // planTime is when the last step comes at the latest.
 const planTime = 6 * s
 
-// firstSliced is the first of the seeds in which every client uses time slices. In the
-// others most clients are of earlier releases.
-const firstSliced = uint64(1) << 31
+// workloads draw the steps of a plan, and turn on the features without which those steps would be pointless.
+var workloads = map[string]func(*Plan, *rand.Rand){
+	"mixed": mixedPlan, "hot": hotPlan, "wide": widePlan, "focused": focusPlan, "logged": loggedPlan,
+	"archive": archivePlan, "readers": readersPlan, "crossing": crossingPlan,
+}
 
-func (p *Plan) sliced() bool { return p.baseSeed() >= firstSliced && p.baseSeed() < focused }
+// workloadShares has each workload as often as its share of the random plans.
+var workloadShares = [...]string{
+	"mixed", "mixed", "mixed", "mixed", "mixed", "mixed", "hot", "hot", "hot", "hot", "wide", "wide", "wide",
+	"focused", "focused", "focused", "logged", "logged", "archive", "readers", "crossing", "crossing",
+}
 
 // NewPlan makes the plan of a seed.
 func NewPlan(seed uint64) *Plan {
-	if seed >= firstCurrent {
-		return currentPlan(seed)
+	p := &Plan{Seed: seed}
+	p.drawFeatures()
+	rng := p.rand("steps")
+	p.Clients = 2 + rng.IntN(3)
+	p.workload = workloadShares[rng.IntN(len(workloadShares))]
+	workloads[p.workload](p, rng)
+	if p.readOnly {
+		p.addReadOnlyMount(rng)
 	}
-	rng := rand.New(rand.NewPCG(seed, 0x73696d))
-	p := &Plan{Seed: seed, Clients: 2 + rng.IntN(3), Leases: seed%4 != 0, Slow: seed%3 == 0}
-	if p.hasWriteLogs() {
-		loggedPlan(p, rng)
-		return p
-	}
-	if seed >= focused {
-		focusPlan(p, rng)
-		return p
-	}
-	if p.isArchive() {
-		p.Leases = true
-		archivePlan(p, rng)
-		return p
-	}
-	if p.hasReaders() {
-		readersPlan(p, rng)
-		return p
-	}
-	if seed%5 == 2 || p.sliced() && seed%2 == 0 {
-		p.Leases = true
-		hotPlan(p, rng)
-		return p
-	}
-	if seed%5 == 4 {
-		widePlan(p, rng)
-		return p
-	}
-	fillPlan(p, rng, mixes[rng.IntN(len(mixes))])
 	return p
 }
+
+// rand gives a generator of its own to a part of the plan or of its run, so that what one
+// part draws does not move the others.
+func (p *Plan) rand(part string) *rand.Rand {
+	h := fnv.New64a()
+	h.Write([]byte(part))
+	return rand.New(rand.NewPCG(p.Seed, h.Sum64()))
+}
+
+func mixedPlan(p *Plan, rng *rand.Rand) { fillPlan(p, rng, mixes[rng.IntN(len(mixes))]) }
 
 // fillPlan draws the steps of a plan: requests in bursts, and faults.
 func fillPlan(p *Plan, rng *rand.Rand, mix [Crash]int) {

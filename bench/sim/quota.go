@@ -24,7 +24,7 @@ func (o *oracle) checkQuota(index uint64) {
 		return
 	}
 	u := o.use(index)
-	if p.Files != 0 && u.Files > p.Files || p.Bytes != 0 && u.Bytes > p.Bytes+o.w.driven {
+	if p.Files != 0 && u.Files > p.Files+o.rollbacks.grownFiles || p.Bytes != 0 && u.Bytes > p.Bytes+o.w.driven+o.rollbacks.grownBytes {
 		o.w.fail("entry %d: the drive takes %d files and %d bytes, and may take %d and %d", index, u.Files, u.Bytes, p.Files, p.Bytes)
 	}
 }

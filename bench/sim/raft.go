@@ -6,7 +6,6 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/core"
-	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
@@ -58,17 +57,26 @@ type proposal struct {
 
 func newRaft(w *world) *raft {
 	r := &raft{w: w, rng: w.rand("raft"), leaderTerms: map[uint64]*leaderTerm{}}
-	items := []state.Item{
-		{Internal: &state.InitDrive{Drive: theDrive, Name: "demo"}},
-		{Internal: &state.SetQuota{Drive: theDrive, SetBytes: true, MaxBytes: w.plan.Bytes, SetFiles: true, MaxFiles: w.plan.Files}},
+	r.preload(
+		&state.InitDrive{Drive: theDrive, Name: "demo"},
+		&state.SetQuota{Drive: theDrive, SetBytes: true, MaxBytes: w.plan.Bytes, SetFiles: true, MaxFiles: w.plan.Files},
+		&state.RaiseVersion{Version: w.plan.version()},
+	)
+	if w.plan.subtrees {
+		r.createSubtrees()
 	}
-	if w.plan.isCurrent() {
-		items = append(items, state.Item{Internal: &state.RaiseVersion{Version: meta.MaxClusterVersion}})
-	}
-	first := state.EncodeEntry(nil, &state.Entry{Now: 1, Items: items})
-	r.log = append(r.log, entry{0, first})
-	w.oracle.committed(1, 0, first)
 	return r
+}
+
+// preload commits an entry before the first election.
+func (r *raft) preload(ops ...state.Internal) {
+	e := &state.Entry{Now: 1}
+	for _, op := range ops {
+		e.Items = append(e.Items, state.Item{Internal: op})
+	}
+	cmd := state.EncodeEntry(nil, e)
+	r.log = append(r.log, entry{0, cmd})
+	r.w.oracle.committed(uint64(len(r.log)), 0, cmd)
 }
 
 // reachable reports whether n can exchange messages with a majority.

@@ -2,14 +2,11 @@ package sim
 
 import "math/rand/v2"
 
-// hasReaders reports whether the plan is a readersPlan. The mounts of these seeds prefetch eagerly: see client.boot.
-func (p *Plan) hasReaders() bool { return p.baseSeed() < firstSliced && p.baseSeed()%100 == 26 }
-
 // readersPlan has one mount fill a directory, and the others read its files in turn, as grep does,
 // while the first overwrites some. Random plans rarely miss often enough to fetch extent maps with a listing.
 func readersPlan(p *Plan, rng *rand.Rand) {
 	const files, shortWrite = 4, 13 // only files within one block are prefetched
-	p.Clients = 4
+	p.Clients, p.Leases, p.prefetch = 4, true, true
 	add := func(at int64, k Kind, client int, a, b, c uint32) {
 		p.Steps = append(p.Steps, Step{At: at, Kind: k, Client: client, A: a, B: b, C: c})
 	}

@@ -79,6 +79,8 @@ const (
 	endWithoutReplay
 	// replayWithoutSeal: a write log takes records after the leader has read it (S11).
 	replayWithoutSeal
+	// mergeWithoutRecall: a merge leaves the read leases on what it changes (S8).
+	mergeWithoutRecall
 	rules
 )
 
@@ -88,7 +90,7 @@ var ruleNames = [rules]string{
 	"ack-before-durable", "hide-loss", "reorder-streams",
 	"lie-lifetimes", "full-lifetimes", "no-barrier", "no-retry", "keep-pages", "early-attr",
 	"wait-for-own-write", "epoch-beside-listing", "attr-beside-change", "attr-beside-setattr", "ahead-of-change", "log-before-reply",
-	"notify-alone", "S11-no-replay", "S11-no-seal",
+	"notify-alone", "S11-no-replay", "S11-no-seal", "S8-no-recall",
 }
 
 // clientBreaks are the words of fuseclient/core.Config.Break.

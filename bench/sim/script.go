@@ -336,7 +336,7 @@ func (w *world) checkPins(none bool) {
 			w.fail("the leader counts %d inodes pinned by %s, its client %d, its kernel %d", len(pins), c.name, held, known)
 		}
 		for _, ino := range c.kernel.order {
-			if ino != meta.RootIno && !pinned(pins, ino) {
+			if ino != c.kernel.root && !pinned(pins, ino) && !c.kernel.hasLeft(ino) {
 				w.fail("the leader does not know that %s references inode %d", c.name, ino)
 			}
 		}
@@ -375,7 +375,7 @@ func (w *world) shutdown() {
 	}
 	w.finish("every mount is shut down", w.quiet)
 	for _, c := range w.clients {
-		c.kernel.issue(&meta.GetAttr{Ino: meta.RootIno}, func(a client_core.Answer) {
+		c.kernel.issue(&meta.GetAttr{Ino: c.kernel.root}, func(a client_core.Answer) {
 			if !errs.Is(a.Err, errs.Expired) {
 				w.fail("%s answers a request after its end: %v", c.name, a.Err)
 			}

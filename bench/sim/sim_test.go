@@ -20,20 +20,20 @@ import (
 )
 
 var (
-	seedFlag  = flag.Uint64("sim.seed", 0, "run only this seed; with -v its trace is printed")
-	countFlag = flag.Int("sim.seeds", 0, "run so many seeds instead of the usual number")
-	firstFlag = flag.Uint64("sim.first", 1, "begin with this seed")
-	tailFlag  = flag.Int("sim.tail", 60, "print so many lines of a shrunk plan's trace")
-	breakFlag = flag.String("sim.break", "none", "break this rule, see rules.go")
+	seedFlag   = flag.Uint64("sim.seed", 0, "run only this seed; with -v its trace is printed")
+	countFlag  = flag.Int("sim.seeds", 0, "run so many seeds instead of the usual number")
+	firstFlag  = flag.Uint64("sim.first", 1, "begin with this seed")
+	tailFlag   = flag.Int("sim.tail", 60, "print so many lines of a shrunk plan's trace")
+	shrinkFlag = flag.Int("sim.shrink", 3, "shrink so many of the plans that fail")
+	breakFlag  = flag.String("sim.break", "none", "break this rule, see rules.go")
 )
-
-// focusedUsual is how many focused plans run besides.
-const focusedUsual = 120
 
 // TestMain: each run leaves a small world behind, thousands in all; collecting
 // them less often saves a third of the time.
 func TestMain(m *testing.M) {
-	debug.SetGCPercent(400)
+	if os.Getenv("GOGC") == "" {
+		debug.SetGCPercent(400)
+	}
 	os.Exit(m.Run())
 }
 
@@ -45,7 +45,7 @@ func seedsUsual() int {
 	case raceEnabled:
 		return 40
 	}
-	return testsize.Of(500, 2500)
+	return testsize.Of(1000, 5000)
 }
 
 // runAll runs plans made by their numbers, on all processors. Each is a world of
@@ -114,23 +114,6 @@ func tail(text string, n int, f *Failure) string {
 	return strings.Join(lines[max(0, len(lines)-n):], "\n")
 }
 
-// untrustedPlan has mounts with and without the cluster key, and in two of three plans a modified client.
-func untrustedPlan(i int) *Plan {
-	p := NewPlan([]uint64{0, firstSliced, focused}[i%3] + *firstFlag + uint64(i/3))
-	p.Untrusted, p.Liar = true, i/3%3 > 0
-	return p
-}
-
-func TestUntrusted(t *testing.T) {
-	rule := theRule(t)
-	for i, res := range runAll(seedsUsual()/5, rule, untrustedPlan) {
-		if res.Failure != nil {
-			report(t, untrustedPlan(i), rule, res.Failure)
-			t.Fatal("to replay it, run TestUntrusted with the same flags: TestSeeds has no untrusted mounts")
-		}
-	}
-}
-
 // TestSeeds runs the cores through the usual seeds, or through the one asked
 // for.
 func TestSeeds(t *testing.T) {
@@ -143,115 +126,43 @@ func TestSeeds(t *testing.T) {
 			fmt.Print(trace.String())
 		}
 		t.Logf("%+v", res)
-		if res.Failure != nil {
+		if res.Failure != nil && *shrinkFlag == 0 {
+			t.Errorf("%v\n%v", res.Failure, p)
+		} else if res.Failure != nil {
 			report(t, p, rule, res.Failure)
 		}
 		return
 	}
+	const batch = 1000
 	var sum Stats
-	failed, entries, checked := 0, 0, 0
-	n, more := seedsUsual(), focusedUsual
-	if raceEnabled {
-		more = 10
-	}
-	plan := func(i int) *Plan {
-		if i >= n {
-			return NewPlan(focused + uint64(i-n))
-		}
-		if i%10 == 9 {
-			return NewPlan(firstLogged + *firstFlag + uint64(i/10))
-		}
-		return NewPlan(*firstFlag + uint64(i))
-	}
-	for i, res := range runAll(n+more, rule, plan) {
-		entries += res.Entries
-		checked += res.Checked
-		sum.add(res.Stats)
-		if res.Failure == nil {
-			continue
-		}
-		p := plan(i)
-		if failed++; failed > 3 {
-			t.Errorf("seed %d: %v", p.Seed, res.Failure)
-			continue
-		}
-		report(t, p, rule, res.Failure)
-	}
-	t.Logf("%d entries, %d reads placed, %+v", entries, checked, sum)
-	// A run in which nothing happens proves nothing.
-	if sum.Requests == 0 || sum.Elections == 0 || sum.Crashes == 0 || sum.Evictions == 0 ||
-		sum.Resumes == 0 || sum.Resent == 0 || sum.Orphans == 0 || sum.Blocks == 0 || sum.Crowded == 0 || checked == 0 ||
-		sum.Prefetches == 0 || sum.ListedMaps == 0 || sum.replayed == 0 {
-		t.Errorf("the seeds leave something out: %+v", sum)
-	}
-}
-
-// TestTimeSlices runs plans in which all clients postpone recalls (rules S9 and C10).
-func TestTimeSlices(t *testing.T) {
-	plan := func(i int) *Plan { return NewPlan(firstSliced + *firstFlag + uint64(i)) }
-	postponed, failed := 0, 0
-	for i, res := range runAll(seedsUsual()/4, NoRule, plan) {
-		postponed += res.Stats.Postponed
-		if res.Failure == nil {
-			continue
-		}
-		if failed++; failed > 2 {
-			t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
-		} else {
-			report(t, plan(i), NoRule, res.Failure)
-		}
-	}
-	t.Logf("%d recalls were postponed", postponed)
-	if postponed == 0 {
-		t.Error("no recall was postponed")
-	}
-}
-
-// currentSeed cycles through the kinds of plans.
-func currentSeed(i int) uint64 {
-	return firstCurrent + []uint64{0, firstSliced, focused, firstLogged}[i%4] + *firstFlag + uint64(i/4)
-}
-
-// TestDriveLease runs plans in which a mount is often alone on its drive (rules S12 and C14). In
-// every fifth, the mounts are untrusted.
-func TestDriveLease(t *testing.T) {
-	plan := func(i int) *Plan {
-		p := NewPlan(currentSeed(i))
-		p.Untrusted = p.Untrusted || i%5 == 0
-		p.Liar = i%10 == 0 && !p.hasWriteLogs()
-		return p
-	}
-	rule, failed := theRule(t), 0
-	var sum Stats
-	for i, res := range runAll(seedsUsual()/2, rule, plan) {
-		sum.add(res.Stats)
-		if res.Failure == nil {
-			continue
-		}
-		if failed++; failed > 2 {
-			t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
-		} else {
-			report(t, plan(i), rule, res.Failure)
-		}
-	}
-	t.Logf("%d drive leases, %d pages of trees with %d maps, %d inodes deleted with their names", sum.driveLeases, sum.treePages, sum.treeMaps, sum.forgotten)
-	if sum.driveLeases == 0 || sum.treePages == 0 || sum.treeMaps == 0 || sum.forgotten == 0 {
-		t.Errorf("the seeds leave something out: %+v", sum)
-	}
-}
-
-// TestRareSeeds runs plans with cases that the seeds of a short run do not reach.
-func TestRareSeeds(t *testing.T) {
-	for name, seed := range map[string]uint64{
-		"a rename replaces another inode than the kernel looked up": 2147484225,
-		"one entry renames a file and writes to it":                 17179869488,
-	} {
-		t.Run(name, func(t *testing.T) {
-			p := NewPlan(seed)
-			if f := Run(p, NoRule, nil).Failure; f != nil {
-				report(t, p, NoRule, f)
+	failed := 0
+	for done, n := 0, seedsUsual(); done < n; done += batch {
+		plan := func(i int) *Plan { return NewPlan(*firstFlag + uint64(done+i)) }
+		for i, res := range runAll(min(batch, n-done), rule, plan) {
+			sum.add(res.Stats)
+			if res.Failure == nil {
+				continue
 			}
-		})
+			if failed++; failed > *shrinkFlag {
+				t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
+			} else {
+				report(t, plan(i), rule, res.Failure)
+			}
+		}
+		t.Logf("%d of %d seeds from %d, %d failed", min(done+batch, n), n, *firstFlag, failed)
+	}
+	t.Logf("%+v", sum)
+	// A run in which nothing happens proves nothing.
+	for what, n := range map[string]int{
+		"elections": sum.Elections, "crashes": sum.Crashes, "evictions": sum.Evictions, "resumed sessions": sum.Resumes,
+		"repeated operations": sum.Resent, "orphans": sum.Orphans, "blocks": sum.Blocks, "sessions over the lease limit": sum.Crowded,
+		"prefetches": sum.Prefetches, "maps in listings": sum.ListedMaps, "maps in trees": sum.treeMaps,
+		"replayed write logs": sum.replayed, "postponed recalls": sum.Postponed, "drive leases": sum.driveLeases,
+		"removals in one step": sum.forgotten, "moves out of subtrees": sum.departures, "rollbacks of cached files": sum.rolledBack,
+	} {
+		if n == 0 {
+			t.Errorf("the seeds have no %s", what)
+		}
 	}
 }
 
@@ -283,8 +194,8 @@ func TestRulesAreNoticed(t *testing.T) {
 			t.Parallel()
 			p, f := notice(t, rule)
 			if p == nil {
-				t.Fatalf("%d seeds do not notice that %v is broken; if the cores have changed, look for another one (-sim.seeds 5000) "+
-					"and note it in known_test.go", len(ruleSeeds(rule)), rule)
+				t.Fatalf("no seed notices that %v is broken; if the cores have changed, look further (-sim.seeds 5000) "+
+					"and note the seed in known_test.go", rule)
 			}
 			t.Logf("seed %d, %d steps: %v", p.Seed, len(p.Steps), f)
 		})
@@ -348,36 +259,6 @@ func TestPlans(t *testing.T) {
 	}
 }
 
-// ruleSeeds are the seeds that may notice a broken rule: the one that did last,
-// then others.
-func ruleSeeds(rule Rule) []uint64 {
-	var list []uint64
-	if seed := knownSeeds[rule.String()]; seed != 0 {
-		list = append(list, seed)
-	}
-	n := 600
-	if *countFlag > 0 {
-		n = *countFlag
-	}
-	special := focused
-	if strings.HasPrefix(rule.String(), "S11-") {
-		special = firstLogged
-	}
-	if name := rule.String(); strings.HasPrefix(name, "S12-") || strings.HasPrefix(name, "C14-") {
-		for i := range n {
-			list = append(list, currentSeed(i))
-		}
-		return list
-	}
-	for i := range uint64(focusedUsual) {
-		list = append(list, special+i)
-	}
-	for i := range uint64(n) {
-		list = append(list, *firstFlag+i)
-	}
-	return list
-}
-
 // TestShrink: a shrunk plan fails as well, and no step of it can go.
 func TestShrink(t *testing.T) {
 	const rule = ReclaimNothing
@@ -419,19 +300,6 @@ func TestNoFaultNoEviction(t *testing.T) {
 		res := Run(p, NoRule, nil)
 		if res.Failure != nil || res.Stats.Evictions != 0 {
 			t.Errorf("seed %d: %v, %+v", seed, res.Failure, res.Stats)
-		}
-	}
-}
-
-func TestBarriers(t *testing.T) {
-	plan := func(i int) *Plan {
-		p := NewPlan(*firstFlag + uint64(i))
-		p.Barriers = true
-		return p
-	}
-	for i, res := range runAll(seedsUsual()/5, theRule(t), plan) {
-		if res.Failure != nil {
-			t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
 		}
 	}
 }

@@ -141,8 +141,9 @@ func TestOnlyMountMovesDirectoriesLocally(t *testing.T) {
 
 // movingPlan is a plan with the drive lease in which the applications mostly create and move directories.
 func movingPlan(i int) *Plan {
-	p := NewPlan(firstCurrent + *firstFlag + uint64(i))
-	p.Untrusted, p.Bytes, p.Files = i%3 == 0, 0, 0
+	p := NewPlan(*firstFlag + uint64(i))
+	p.Leases, p.Bytes, p.Files = true, 0, 0
+	p.solo, p.readOnly = true, false
 	for j := range p.Steps {
 		x := &p.Steps[j]
 		if x.Kind >= Crash {
@@ -160,7 +161,7 @@ func movingPlan(i int) *Plan {
 // The oracle fails a run in which a log record is refused, as one that closes a cycle would be.
 func TestDirectoryMoves(t *testing.T) {
 	moved := 0
-	for i, res := range runAll(seedsUsual()/10, NoRule, movingPlan) {
+	for i, res := range runAll(seedsUsual()/20, NoRule, movingPlan) {
 		moved += res.Stats.movedDirs
 		if res.Failure != nil {
 			report(t, movingPlan(i), NoRule, res.Failure)

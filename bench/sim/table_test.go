@@ -2,10 +2,12 @@ package sim
 
 import (
 	"bytes"
+	"cmp"
 	"flag"
 	"fmt"
 	"go/format"
 	"os"
+	"slices"
 	"strings"
 	"testing"
 )
@@ -45,7 +47,7 @@ func TestTable(t *testing.T) {
 	write(t, knownFile, string(text))
 }
 
-// notice finds what notices a broken rule: its plan, or the first seed.
+// notice finds what notices a broken rule: its kept plan, the seed that did last, or the first of the likely seeds.
 func notice(t *testing.T, rule Rule) (*Plan, *Failure) {
 	t.Helper()
 	p, err := directed(rule)
@@ -57,23 +59,31 @@ func notice(t *testing.T, rule Rule) (*Plan, *Failure) {
 			return p, f
 		}
 	}
-	seeds := ruleSeeds(rule)
-	for n := 1; len(seeds) > 0; n = min(2*n, 64) { // mostly the first one does
-		some := seeds[:min(n, len(seeds))]
-		seeds = seeds[len(some):]
-		plan := func(i int) *Plan {
-			p := NewPlan(some[i])
-			p.Liar = p.Liar || strings.HasPrefix(rule.String(), "U-")
-			p.Untrusted = p.Untrusted || p.Liar || strings.HasPrefix(rule.String(), "A-")
-			return p
+	if seed := knownSeeds[rule.String()]; seed != 0 {
+		p := NewPlan(seed)
+		if f := Run(p, rule, nil).Failure; f != nil {
+			return p, f
 		}
-		for i, r := range runAll(len(some), rule, plan) {
-			if r.Failure != nil {
-				return plan(i), r.Failure
+	}
+	for seed, left := *firstFlag, cmp.Or(*countFlag, 600); left > 0; seed++ {
+		if p := NewPlan(seed); mayNotice(p, rule) {
+			if f := Run(p, rule, nil).Failure; f != nil {
+				return p, f
 			}
+			left--
 		}
 	}
 	return nil, nil
+}
+
+func mayNotice(p *Plan, rule Rule) bool {
+	text := p.String()
+	for word, rules := range likelyPlans {
+		if slices.Contains(strings.Fields(rules), rule.String()) && !strings.Contains(text, word) {
+			return false
+		}
+	}
+	return true
 }
 
 func write(t *testing.T, path, text string) {

@@ -11,6 +11,17 @@ import (
 func (p *Plan) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "seed %d clients %d leases %v slow %v bytes %d files %d\n", p.Seed, p.Clients, p.Leases, p.Slow, p.Bytes, p.Files)
+	if p.workload != "" {
+		fmt.Fprintf(&b, "# %s\n", p.workload)
+	}
+	if p.oldVersion != 0 {
+		fmt.Fprintf(&b, "version %d\n", p.oldVersion)
+	}
+	for _, f := range p.switches() {
+		if *f.on {
+			fmt.Fprintf(&b, "with %s\n", f.name)
+		}
+	}
 	for _, x := range p.Steps {
 		fmt.Fprintf(&b, "%v\n", x)
 	}
@@ -30,6 +41,10 @@ func ParsePlan(text string) (*Plan, error) {
 			p = &Plan{}
 			_, err = fmt.Sscanf(line, "seed %d clients %d leases %t slow %t bytes %d files %d",
 				&p.Seed, &p.Clients, &p.Leases, &p.Slow, &p.Bytes, &p.Files)
+		case strings.HasPrefix(line, "version "):
+			_, err = fmt.Sscanf(line, "version %d", &p.oldVersion)
+		case strings.HasPrefix(line, "with "):
+			err = p.turnOn(strings.TrimPrefix(line, "with "))
 		default:
 			var x Step
 			if x, err = parseStep(line); err == nil {
@@ -45,6 +60,16 @@ func ParsePlan(text string) (*Plan, error) {
 	}
 	sortSteps(p.Steps)
 	return p, nil
+}
+
+func (p *Plan) turnOn(name string) error {
+	for _, f := range p.switches() {
+		if f.name == name {
+			*f.on = true
+			return nil
+		}
+	}
+	return fmt.Errorf("there is no feature %q", name)
 }
 
 func parseStep(line string) (x Step, err error) {

@@ -301,6 +301,9 @@ func (k *kernel) read(h *handle, off, n uint32) {
 func (a *app) readFailed(h *handle, err error) {
 	k := a.k
 	kind := errs.KindOf(err)
+	if kind == errs.Access && k.hasLeft(h.ref.ino) {
+		return
+	}
 	if kind != errs.Interrupted && kind != errs.Stale && !(kind == errs.Expired && k.closing) && a.lost == k.c.lost && !k.dead {
 		k.c.w.fail("%s: a read of inode %d fails: %v", k.c.name, h.ref.ino, err)
 	}

@@ -127,6 +127,8 @@ type Stats struct {
 	driveLeases                int
 	lockLeases                 int
 	movedDirs                  int // to another parent, by log records
+	departures                 int // of inodes from mounted subtrees
+	rolledBack                 int // contents that a kernel had cached
 	treePages, treeMaps        int
 	Crowded                    int // leases asked back from sessions that had too many
 	Postponed                  int // recalls that waited for the end of a time slice
@@ -183,13 +185,7 @@ func (w *world) result() Result {
 	return r
 }
 
-// rand gives a generator of its own to a part of the world, so that what one
-// part draws does not move the others.
-func (w *world) rand(part string) *rand.Rand {
-	h := fnv.New64a()
-	h.Write([]byte(part))
-	return rand.New(rand.NewPCG(w.plan.Seed, h.Sum64()))
-}
+func (w *world) rand(part string) *rand.Rand { return w.plan.rand(part) }
 
 // after lets fn happen in d from now.
 func (w *world) after(d int64, fn func()) { w.at(w.now+d, fn) }
@@ -291,6 +287,9 @@ func (a *Stats) add(b Stats) {
 	a.lockLeases += b.lockLeases
 	a.movedDirs += b.movedDirs
 	a.treePages += b.treePages
+	a.departures += b.departures
+	a.rolledBack += b.rolledBack
+	a.Postponed += b.Postponed
 	a.treeMaps += b.treeMaps
 	a.Crowded += b.Crowded
 	a.Prefetches += b.Prefetches

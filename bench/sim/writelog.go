@@ -15,15 +15,10 @@ import (
 	client_core "agentdrive/fuseclient/core"
 )
 
-// firstLogged is the first of the seeds in which mounts sync often and have write logs (rules S11 and C12).
-const firstLogged = uint64(1) << 33
-
-func (p *Plan) hasWriteLogs() bool { return p.baseSeed() >= firstLogged }
-
 // loggedPlan lets clients sync what their stream no longer carries, and then ends their sessions.
 func loggedPlan(p *Plan, rng *rand.Rand) {
-	p.Leases, p.Untrusted, p.Liar, p.Barriers = true, p.Seed%2 == 1, p.Seed%8 == 1, p.Seed%5 == 0
-	if p.Seed%3 == 0 {
+	p.Leases, p.writeLogs = true, p.version() >= meta.ClusterV4
+	if rng.IntN(3) == 0 {
 		fillPlan(p, rng, mixes[rng.IntN(3)])
 	}
 	add := func(at int64, k Kind, c int, a, b uint32, d int64) {
