@@ -127,6 +127,10 @@ func (o *oracle) checkConfined(index uint64, session meta.SessionID, op meta.Op,
 	for _, name := range desc.Names {
 		inos = append(inos, name.Dir)
 	}
+	isGone := func(ino meta.Ino) bool { return o.fs.nodes[ino] == nil }
+	if got.Err != nil && got.Err.Kind == errs.Stale && slices.ContainsFunc(inos, isGone) {
+		return true // the subtree check comes before the operation's own errors
+	}
 	refused := got.Err != nil && got.Err.Kind == errs.Access
 	must := slices.ContainsFunc(inos, func(ino meta.Ino) bool { return o.isOutside(k.subtree, ino) })
 	may := slices.ContainsFunc(inos, k.hasLeft) // a refusal stands even if the inode has come back
