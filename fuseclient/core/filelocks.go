@@ -344,7 +344,7 @@ func (fl *fileLocks) cancelLock(r *request) bool {
 	}
 	o.canceled = true
 	if fl.c.ses.phase != phaseReady {
-		return false // CancelOp follows when the operation is resent
+		return false // see ops.resend
 	}
 	r.canceled = true
 	fl.c.send(&meta.CancelOp{ID: o.id})

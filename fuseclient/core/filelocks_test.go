@@ -161,3 +161,23 @@ func TestLostMountLockRefusesLocks(t *testing.T) {
 		t.Fatalf("refused after close: %+v", a)
 	}
 }
+
+// A late grant of the interrupted request would have to be undone, which would also end the owner's other locks.
+func TestRetryOfInterruptedLockIsKept(t *testing.T) {
+	h := withLeases(t)
+	interrupted := h.request(flockOf(meta.LockExcl))
+	h.op()
+	h.streamDown()
+	h.step(Cancel{ID: interrupted})
+	h.wantErr(interrupted, errs.Interrupted)
+	retry := h.request(flockOf(meta.LockExcl))
+	h.streamUp()
+	h.frame(&meta.Welcome{Session: 77, Epoch: 4, Root: dirAttr(1), TTLMillis: 15000, Now: 1e18, Resumed: true})
+	for _, o := range frames[*meta.OpFrame](h) {
+		h.reply(o.ID, &meta.EmptyResult{})
+	}
+	h.wantResult(retry)
+	for _, o := range frames[*meta.OpFrame](h) {
+		t.Errorf("sent %+v while the lock is held", o.Op)
+	}
+}

@@ -336,8 +336,8 @@ func TestLocks(t *testing.T) {
 	h.replyErr(o.ID, errs.Interrupted)
 	h.wantErr(id, errs.Interrupted)
 
-	// Without a stream the request is interrupted, and CancelOp follows later.
-	id, o = set(other, true)
+	// Without a stream the request is interrupted, and Reclaim leaves its lock out.
+	id, _ = set(other, true)
 	h.streamDown()
 	h.step(Cancel{ID: id})
 	h.wantErr(id, errs.Interrupted)
@@ -350,14 +350,8 @@ func TestLocks(t *testing.T) {
 	if len(rc.Locks) != 1 || rc.Locks[0] != want {
 		t.Fatalf("%+v", rc.Locks)
 	}
-	if x, ok := sent[3].Frame.(*meta.CancelOp); !ok || x.ID != o.ID {
-		t.Fatalf("%+v", sent)
-	}
-	// The lock was granted anyway, so it is released.
-	h.reply(o.ID, &meta.EmptyResult{})
-	u := h.op().Op.(*meta.SetLock)
-	if u.Lock.Kind != meta.Unlocked || u.Lock.Ino != 11 {
-		t.Fatalf("%+v", u)
+	if len(sent) != 2 {
+		t.Fatalf("the request was sent again: %+v", sent)
 	}
 }
 

@@ -13,7 +13,7 @@ type op struct {
 	body       meta.Op   // immutable once sent
 	read       bool
 	dropped    bool         // withdrawn before it was sent
-	canceled   bool         // a cancelled SetLock; CancelOp is sent after it
+	canceled   bool         // a cancelled SetLock, which is not sent again
 	awaited    bool         // a request waits for the reply; for Stats.Waits
 	accessOnly bool         // its reply has granted an access lease
 	ownsDir    bool         // it reads entries, and the directory was write-leased when it was sent
@@ -168,14 +168,17 @@ func (oq *ops) sendOp(o *op) {
 }
 
 // resend repeats all unanswered operations on a new stream, with their original
-// order and ids.
+// order and ids. A cancelled SetLock ends here, because Reclaim has replaced
+// whatever the servers may have granted.
 func (oq *ops) resend() {
 	var again []*op
 	oq.inFlight.Scan(func(_ meta.OpID, o *op) bool { again = append(again, o); return true })
 	for _, o := range again {
-		oq.sendOp(o)
 		if o.canceled {
-			oq.c.send(&meta.CancelOp{ID: o.id})
+			oq.inFlight.Delete(o.id)
+			o.done(nil, errs.E("lock.set", errs.Interrupted, "", nil))
+		} else {
+			oq.sendOp(o)
 		}
 	}
 }
