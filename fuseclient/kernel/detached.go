@@ -65,6 +65,9 @@ func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
 			return nil, errors.Join(err, d.Drop()) // ends the workers
 		}
 	}
+	if m.usersCanMount() {
+		m.conn.watchNestedMounts(m.dev)
+	}
 	m.raiseReadAhead()
 	return d, nil
 }

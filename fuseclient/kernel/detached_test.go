@@ -1,9 +1,12 @@
 package kernel
 
 import (
+	"errors"
 	"log/slog"
 	"os"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/fusemount"
@@ -128,4 +131,20 @@ func TestSandboxEnds(t *testing.T) {
 			checkBalance(t, fs)
 		})
 	}
+}
+
+// Root in a virtual machine has the daemon's user namespace, and can mount inside a drive.
+func TestMountInsideADetachedMount(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("mounting needs root")
+	}
+	fs, dir := newMemFS(), t.TempDir()
+	d, err := NewDetached(fs, Config{Dir: dir, Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}, Users{Namespace: -1})
+	must(t, err)
+	defer func() { must(t, errors.Join(d.Abort(), unix.Unmount(dir, unix.MNT_DETACH))) }()
+	must(t, errors.Join(unix.MoveMount(d.Tree(), "", unix.AT_FDCWD, dir, unix.MOVE_MOUNT_F_EMPTY_PATH), d.Drop()))
+	run := container(t)
+	run("cd " + dir + " && touch .env && mount --bind /dev/null .env")
+	<-fs.invalidate(nil, core.Inval{Dir: meta.RootIno, Name: ".env"})
+	run("test -c " + dir + "/.env")
 }

@@ -4,6 +4,7 @@ package kernel
 
 import (
 	"context"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -56,6 +57,8 @@ type entryKey struct {
 	dir  uint64 // node
 	name string
 }
+
+func (k entryKey) id() uint64 { return dentryID(k.dir, k.name) }
 
 // holdTable is a connection's table of held entries.
 type holdTable struct {
@@ -295,6 +298,18 @@ func (t *holdTable) find(dir uint64, name string) *meta.Attr {
 		return &x.attr
 	}
 	return nil
+}
+
+// hasLabelled reports whether a caller of HoldAs holds exactly this path.
+func (t *holdTable) hasLabelled(names []string) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for h := range t.active {
+		if h.label != "" && slices.EqualFunc(h.path, names, func(x *heldEntry, name string) bool { return x.key.name == name }) {
+			return true
+		}
+	}
+	return false
 }
 
 // holdsDir reports whether a directory is held under some name.

@@ -188,6 +188,27 @@ func TestNested(t *testing.T) {
 	}
 }
 
+// A mount on a file stays even if the file's name is invalidated before the next periodic scan.
+func TestNewMountOnAFile(t *testing.T) {
+	if os.Geteuid() != 0 {
+		t.Skip("mounting needs root")
+	}
+	for _, way := range []string{"host", "container"} {
+		t.Run(way, func(t *testing.T) {
+			s := newFixture(t, nil)
+			s.remoteMake(&meta.Make{Parent: s.dir, Name: ".env", Mode: meta.ModeRegular | 0o644})
+			run := func(command string) { shell(t, command) }
+			if way == "container" {
+				run = container(t)
+			}
+			run("mount --bind /dev/null " + s.path(".env"))
+			<-s.fs.invalidate(nil, core.Inval{Dir: s.dir, Name: ".env"})
+			run("test -c " + s.path(".env") + " && umount " + s.path(".env"))
+			must(t, s.m.Abort())
+		})
+	}
+}
+
 // container starts a process in a mount namespace of its own, and returns what runs a
 // command there.
 func container(t *testing.T) func(command string) {

@@ -6,6 +6,7 @@ import (
 	"context"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/internal/daemon/procfs"
@@ -22,7 +23,7 @@ type nestedMounts struct {
 	unsupported bool       // the kernel cannot list mounts
 	table       procfs.Everywhere
 	known       map[mountKey]uint32 // the last scan that saw each mount
-	scans       uint32
+	scans       atomic.Uint32       // how many have begun
 	holds       map[mountKey]*Hold
 }
 
@@ -35,6 +36,10 @@ const nestedLookupTimeout = 2 * time.Second
 
 // nestedScanInterval is the time between scans. One takes about 30 us.
 const nestedScanInterval = time.Second
+
+// usersCanMount reports whether programs can mount inside this file system without a Hold. They can on a host and in a
+// virtual machine. A sandbox with a user namespace is a container, whose seccomp filter forbids that.
+func (m *Mount) usersCanMount() bool { return !m.idmap && !m.inside }
 
 // watchNestedMounts starts the periodic scan.
 func (c *conn) watchNestedMounts(dev string) {
@@ -57,19 +62,20 @@ func (c *conn) watchNestedMounts(dev string) {
 }
 
 // scanNestedMounts holds the paths to new nested mounts, and releases those of
-// mounts that are gone.
+// mounts that are gone. Callers that wait at the same time share one scan.
 func (c *conn) scanNestedMounts() {
 	n := &c.nested
+	before := n.scans.Load()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	if n.dev == "" || n.unsupported {
+	if n.dev == "" || n.unsupported || n.scans.Load() != before {
 		return
 	}
 	first := n.known == nil // mounts older than this one cannot be inside it
 	if first {
 		n.known, n.holds = map[mountKey]uint32{}, map[mountKey]*Hold{}
 	}
-	n.scans++
+	scan := n.scans.Add(1)
 	var fresh []mountKey
 	total := 0
 	err := n.table.Each(func(space, id uint64) {
@@ -77,7 +83,7 @@ func (c *conn) scanNestedMounts() {
 		if _, ok := n.known[k]; !ok && !first {
 			fresh = append(fresh, k)
 		}
-		n.known[k] = n.scans
+		n.known[k] = scan
 		total++
 	})
 	if err != nil {
@@ -87,7 +93,7 @@ func (c *conn) scanNestedMounts() {
 		return
 	}
 	for _, k := range fresh {
-		if names, ok := n.pathTo(k); ok {
+		if names, ok := n.pathTo(k); ok && !c.holds.hasLabelled(names) {
 			c.holdFound(k, names)
 		}
 	}
@@ -95,7 +101,7 @@ func (c *conn) scanNestedMounts() {
 		return
 	}
 	for k, seen := range n.known {
-		if seen != n.scans {
+		if seen != scan {
 			delete(n.known, k)
 			if h := n.holds[k]; h != nil {
 				delete(n.holds, k)

@@ -113,10 +113,7 @@ func (c *conn) runInval(o *pendingInval, nextEpoch <-chan struct{}) {
 		return
 	}
 	items := c.waitOutEntries(o.items)
-	isDir := func(it core.Inval) bool {
-		return it.Name != "" && c.nodes.dirAt(dentryID(c.node(it.Dir), it.Name)) != 0
-	}
-	if slices.ContainsFunc(items, isDir) {
+	if slices.ContainsFunc(items, func(it core.Inval) bool { return it.Name != "" }) {
 		c.scanNestedMounts()
 	}
 	var inodes []core.Inval

@@ -5,6 +5,7 @@ package kernel
 import (
 	"encoding/json"
 	"errors"
+	"slices"
 	"syscall"
 	"time"
 
@@ -110,7 +111,7 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 	}
 	m.start()
 	c.goNotify(c.lockAndSyncLoneNames)
-	if !m.detached {
+	if m.usersCanMount() {
 		c.goNotify(m.adoptNestedMounts)
 	}
 	return &Detached{Mount: m, tree: -1}, nil
@@ -242,9 +243,13 @@ func (c *conn) redelivered(req *request) (done bool) {
 }
 
 // InheritedHolds returns the Holds that the previous daemon made with HoldAs.
-func (m *Mount) InheritedHolds() []*Hold { return m.conn.holds.inherited }
+func (m *Mount) InheritedHolds() []*Hold {
+	return slices.DeleteFunc(slices.Clone(m.conn.holds.inherited), m.isFoundByScan)
+}
 
-// adoptNestedMounts finds the mounts inside this one again, then releases the previous daemon's Holds.
+func (m *Mount) isFoundByScan(h *Hold) bool { return h.label == "" && m.usersCanMount() }
+
+// adoptNestedMounts finds the mounts inside this one again, then releases the previous daemon's Holds for them.
 func (m *Mount) adoptNestedMounts() {
 	n := &m.conn.nested
 	n.mu.Lock()
@@ -252,7 +257,9 @@ func (m *Mount) adoptNestedMounts() {
 	n.mu.Unlock()
 	m.conn.watchNestedMounts(m.dev)
 	for _, h := range m.conn.holds.inherited {
-		h.Release()
+		if m.isFoundByScan(h) {
+			h.Release()
+		}
 	}
 }
 
