@@ -307,11 +307,15 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 }
 
 func (r *runner) reportUseLocked(ef core.ReportUse) {
-	k, ok := r.kernel.(kernel.WriterLister)
+	addWriters := func() {}
+	if k, ok := r.kernel.(kernel.WriterLister); ok {
+		addWriters = sync.OnceFunc(func() { ef.Report.Uses = append(ef.Report.Uses, k.Writers(ef.Files)...) })
+	}
+	if ef.Report.ID&meta.AskUnpublished != 0 {
+		addWriters() // before another write and close; only directories, which are not among these files, would take long
+	}
 	r.spawn(func() {
-		if ok {
-			ef.Report.Uses = append(ef.Report.Uses, k.Writers(ef.Files)...)
-		}
+		addWriters()
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		r.sendLocked(core.Send{Stream: ef.Stream, Frame: ef.Report})

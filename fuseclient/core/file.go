@@ -81,8 +81,11 @@ func (f *file) inUse() bool {
 }
 
 // isUnchanged reports whether the servers have all of the file, and no read of its map is in flight.
-func (f *file) isUnchanged() bool {
-	return f.dirty.bytes+len(f.parts)+len(f.serverWrites)+len(f.truncations)+f.reads == 0
+func (f *file) isUnchanged() bool { return !f.hasUnpublished() && f.reads == 0 }
+
+// hasUnpublished reports whether the servers lack a change of the file's content.
+func (f *file) hasUnpublished() bool {
+	return f.dirty.bytes+len(f.parts)+len(f.serverWrites)+len(f.truncations) > 0
 }
 
 // removeIfUnused removes the file's state if nothing needs it. It also clears

@@ -62,8 +62,27 @@ const applyCPUTime = time.Millisecond
 // run for applyCPUTime. It returns false if none of these happens before the
 // deadline.
 func (t caller) awaitProgress(deadline time.Time) bool {
+	return t.awaitWhile(func() bool { return isRunnable(uint32(t)) }, deadline)
+}
+
+// mayBeOpening reports whether the thread is runnable, or waits in a call that will keep the entry at the end of its path.
+func (t caller) mayBeOpening() bool {
+	text, err := readProcFile(t.path("syscall"))
+	if err != nil {
+		return t.busy()
+	}
+	call, _ := parseSystemCall(string(text))
+	switch call.number {
+	case oldOpen, unix.SYS_OPENAT, unix.SYS_OPENAT2, unix.SYS_EXECVE, unix.SYS_EXECVEAT, unix.SYS_CHDIR, unix.SYS_MOUNT, unix.SYS_MOVE_MOUNT:
+		return true
+	}
+	return bytes.HasPrefix(text, []byte("running"))
+}
+
+// awaitWhile is awaitProgress for another sign that the thread has not finished.
+func (t caller) awaitWhile(unfinished func() bool, deadline time.Time) bool {
 	start := t.processorTime()
-	for ; isRunnable(uint32(t)) && t.processorTime()-start < applyCPUTime; nanosleep(4 * fastPoll) {
+	for ; unfinished() && t.processorTime()-start < applyCPUTime; nanosleep(4 * fastPoll) {
 		if time.Now().After(deadline) {
 			return false
 		}

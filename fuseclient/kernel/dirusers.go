@@ -32,6 +32,15 @@ func (o *openDirs) has(dir meta.Ino) bool {
 	return o.m[dir] > 0
 }
 
+func (o *openDirs) nodes() (dirs []uint64) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	for dir := range o.m {
+		dirs = append(dirs, uint64(dir))
+	}
+	return dirs
+}
+
 func (t *nodeTable) isDir(id uint64) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()

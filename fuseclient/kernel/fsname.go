@@ -59,13 +59,19 @@ func (f *fileSystem) Link(_ <-chan struct{}, in *fuse.LinkIn, name string, out *
 
 // Unlink implements fuse.RawFileSystem.
 func (f *fileSystem) Unlink(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	_, _, err := do[*meta.AttrResult](f, h, &meta.Unlink{Cred: f.cred(h), Parent: f.ino(h.NodeId), Name: name})
-	return status(err)
+	return f.removeEntry(h, name, &meta.Unlink{Cred: f.cred(h), Parent: f.ino(h.NodeId), Name: name})
 }
 
 // Rmdir implements fuse.RawFileSystem.
 func (f *fileSystem) Rmdir(_ <-chan struct{}, h *fuse.InHeader, name string) fuse.Status {
-	_, _, err := do[*meta.AttrResult](f, h, &meta.Rmdir{Cred: f.cred(h), Parent: f.ino(h.NodeId), Name: name})
+	return f.removeEntry(h, name, &meta.Rmdir{Cred: f.cred(h), Parent: f.ino(h.NodeId), Name: name})
+}
+
+func (f *fileSystem) removeEntry(h *fuse.InHeader, name string, op meta.Op) fuse.Status {
+	r, _, err := do[*meta.AttrResult](f, h, op)
+	if err == nil {
+		f.conn.nodes.noteRemoved(uint64(r.Attr.Ino), entryKey{h.NodeId, name})
+	}
 	return status(err)
 }
 
@@ -86,9 +92,9 @@ func (f *fileSystem) Rename(_ <-chan struct{}, in *fuse.RenameIn, oldName, newNa
 		Flags: in.Flags,
 	})
 	if err == nil {
-		f.conn.nodes.setDentry(uint64(r.Attr.Ino), dentryID(in.Newdir, newName))
+		f.conn.nodes.setDentry(uint64(r.Attr.Ino), entryKey{in.Newdir, newName})
 		if other != 0 {
-			f.conn.nodes.setDentry(uint64(other), dentryID(in.NodeId, oldName))
+			f.conn.nodes.setDentry(uint64(other), entryKey{in.NodeId, oldName})
 		}
 		f.conn.holds.onRename(entryKey{in.NodeId, oldName}, entryKey{in.Newdir, newName},
 			in.Flags&meta.RenameExchange != 0)

@@ -15,12 +15,17 @@ type node struct {
 	lookups     uint64     // the kernel's lookup count
 	unpinned    uint64     // those lookups that have no pin at the Backend
 	dentry      uint64     // where the kernel last saw it (dentryID); 0 if unknown
+	parent      uint64     // the directory of that dentry
+	lastUse     uint64     // nodeTable.uses at the last reply that gave the kernel an entry or a handle for it
+	finder      uint32     // thread of the last LOOKUP, which may be about to open it
+	foundAt     coarseTime // time of that LOOKUP
 	movedAt     coarseTime // when a LOOKUP showed it at a different dentry; 0 once the kernel has it there
 	movedBy     uint32     // thread of that LOOKUP
 	opens       uint32     // handles not yet released
 	opener      uint32     // thread that opened it last; a probe may use its descriptor
 	paged       bool       // it may have cached pages, because there was a READ
 	dir         bool
+	removed     bool // the name at dentry has been removed since
 	mappable    bool // it was opened with O_RDWR, which a writable mapping needs
 	db          dbKind
 	attrReaders attrReaders
@@ -37,6 +42,8 @@ type nodeTable struct {
 	mu      sync.Mutex // guards the fields; a leaf: nothing is called under it
 	m       map[uint64]*node
 	entries map[uint64]uint64 // node ids, by the dentryID at which the kernel last saw them
+	open    map[uint64]bool   // the nodes with handles
+	uses    uint64            // counts the entries and handles in replies
 	peak    int               // largest size of m since it was allocated
 	root    node              // not reference-counted
 	// dirs has the directories in m, and dirAdded receives a value after it has grown. Both are nil before followDirs.
@@ -53,8 +60,13 @@ func (t *nodeTable) modify(id uint64, f func(*node)) {
 	if n == nil {
 		n = &node{}
 	}
-	dentry := n.dentry
+	dentry, wasOpen := n.dentry, n.opens > 0
 	t.apply(id, n, f)
+	if n.opens > 0 && !wasOpen {
+		t.open[id] = true
+	} else if n.opens == 0 && wasOpen {
+		delete(t.open, id)
+	}
 	gone := n.lookups == 0 && n.opens == 0
 	if (gone || n.dentry != dentry) && t.entries[dentry] == id {
 		delete(t.entries, dentry)
@@ -157,20 +169,58 @@ func (t *nodeTable) addRefs(g replyRefs) {
 			if n.inherited {
 				n.lastReplyAt = coarseNow()
 			}
-			if r.dentry == 0 || r.dentry == n.dentry {
+			t.noteUse(n)
+			if g.lookup {
+				n.finder, n.foundAt = g.thread, coarseNow()
+			}
+			if r.dentry == 0 {
 				return
 			}
 			// A LOOKUP may only revalidate another inode's entry. The kernel
 			// then discards the reply, and asks again under the directory's lock.
-			if n.dentry != 0 && g.lookup {
+			if n.dentry != 0 && n.dentry != r.dentry && g.lookup {
 				n.movedAt, n.movedBy = coarseNow(), g.thread
 			}
-			n.dentry = r.dentry
+			n.dentry, n.parent, n.removed = r.dentry, g.parent, false
 		})
 	}
 	if g.opened != 0 {
-		t.modify(g.opened, func(n *node) { n.opens++ })
+		t.modify(g.opened, func(n *node) {
+			n.opens++
+			t.noteUse(n)
+		})
 	}
+}
+
+// noteUse is called with mu held.
+func (t *nodeTable) noteUse(n *node) {
+	t.uses++
+	n.lastUse = t.uses
+}
+
+// nextUse returns a number above the lastUse of every node. No later use gets a lower one.
+func (t *nodeTable) nextUse() uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	return t.uses + 1
+}
+
+// hasOpenBelow reports whether an open file, or one of the open directories, is the directory dir or below it.
+func (t *nodeTable) hasOpenBelow(dir uint64, openDirs []uint64) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	seen := map[uint64]bool{}
+	for _, id := range slices.AppendSeq(openDirs, maps.Keys(t.open)) {
+		for ; t.m[id] != nil && !seen[id]; id = t.m[id].parent {
+			seen[id] = true
+		}
+	}
+	return seen[dir]
+}
+
+// noteRemoved records that the kernel has removed an entry, whose inode may stay open.
+func (t *nodeTable) noteRemoved(id uint64, at entryKey) {
+	t.update(id, func(n *node) { n.removed = n.removed || n.dentry == at.id() })
 }
 
 // noteUnpinnedLookup records that the next entry reply for an inode has no pin
@@ -201,9 +251,16 @@ func (t *nodeTable) closeHandle(id uint64) {
 }
 
 // setDentry records that the kernel has moved an inode itself, in a rename.
-func (t *nodeTable) setDentry(id, dentry uint64) {
-	t.modify(id, func(n *node) { n.dentry = dentry })
+func (t *nodeTable) setDentry(id uint64, at entryKey) {
+	t.modify(id, func(n *node) { n.moveTo(at) })
 }
+
+// restoreDentry records that the kernel has refused a move.
+func (t *nodeTable) restoreDentry(id uint64, before node) {
+	t.modify(id, func(n *node) { n.dentry, n.parent = before.dentry, before.parent })
+}
+
+func (n *node) moveTo(at entryKey) { n.dentry, n.parent, n.removed = at.id(), at.dir, false }
 
 // mayHaveMoved reports whether another mount may have moved the inode to this
 // dentry while the kernel still has it at the old one. A file with several

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/watchers"
 	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
@@ -22,13 +23,14 @@ import (
 type replay struct {
 	c       *conn
 	root    directory
-	watched func() map[uint64]bool // returns nil if any inode may be watched
+	watched func() watchers.Masks // returns nil if any inode may be watched
 
-	event     *fsevents.Event // the one that is being raised
-	unwatched []missedEvent   // see warnIfFoundWatched
-	last      directory       // the directory of the last event; fd is -1 if there is none
-	lastPath  fsevents.Path
-	paused    bool // see awaitWorkDir
+	event        *fsevents.Event // the one that is being raised
+	unwatched    []missedEvent   // see warnIfFoundWatched
+	last         directory       // the directory of the last event; fd is -1 if there is none
+	lastPath     fsevents.Path
+	movedBack    bool // a directory was given its name from before a rename
+	waitedInVain bool // for an entry in use, so the rest of the batch does not wait
 }
 
 // outside is where a rename across the border of a subtree comes from or goes to.
@@ -37,7 +39,7 @@ var outside = fsevents.Path{{Name: ".outside of this mount"}, {Name: "file"}}
 // replayEvents raises the events, and returns them without those that it could not raise. That happens
 // if the kernel's entries already show later changes.
 func (c *conn) replayEvents(events []fsevents.Event) (done []fsevents.Event, err error) {
-	watched := sync.OnceValue(func() (inodes map[uint64]bool) {
+	watched := sync.OnceValue(func() (inodes watchers.Masks) {
 		runUnisolated(func() { inodes = c.watches.Watches().Reread() })
 		return inodes
 	})
@@ -60,7 +62,7 @@ func (c *conn) replayEvents(events []fsevents.Event) (done []fsevents.Event, err
 		if len(r.unwatched) > 0 {
 			go c.warnIfFoundWatched(r.unwatched)
 		}
-		if r.paused { // a working directory has been moved, perhaps to a name that a later change has ended
+		if r.movedBack { // a working directory may now have a name that a later change has ended
 			c.Moved(0)
 		}
 	})
@@ -107,7 +109,7 @@ func (r *replay) raise(e *fsevents.Event) bool {
 	case fsevents.Written:
 		err = r.write(dir, at, e.File)
 	case fsevents.Closed:
-		err = r.onFile(dir, at, r.writable(e.File), raiseClose)
+		err = r.close(dir, at, e.File)
 	case fsevents.AttrsSet:
 		err = r.onFile(dir, at, withAttributes(e.File), raiseAttrib)
 	}
@@ -120,8 +122,6 @@ func (r *replay) raise(e *fsevents.Event) bool {
 		r.onInodeAlone(prop{file: e.File, real: true}, raiseAttrib)
 	case e.Kind == fsevents.Renamed && !e.Replaced.Gone:
 		r.onInodeAlone(prop{file: e.Replaced, real: true}, raiseAttrib)
-	case e.Kind == fsevents.Written && e.File.Open && !r.isOpenHere(e.File):
-		r.onInodeAlone(r.writable(e.File), raiseWrite)
 	}
 	return true
 }
@@ -129,6 +129,8 @@ func (r *replay) raise(e *fsevents.Event) bool {
 // settleFailure does what is possible for a change that another attempt could not replay either. It reports whether this is such a change.
 func (r *replay) settleFailure(e *fsevents.Event, err error) bool {
 	switch {
+	case errors.Is(err, errInUse):
+		r.raiseNearest(e)
 	case isRefused(err):
 		r.raiseInstead(e)
 	case errors.Is(err, errMountPoint), errors.Is(err, unix.EBUSY) && !isDirFile(e.File): // the kernel may notice the mount first
@@ -144,7 +146,12 @@ func (r *replay) settleFailure(e *fsevents.Event, err error) bool {
 }
 
 func (r *replay) mayBeWatched(ino meta.Ino) bool {
-	return r.watched() == nil && r.c.knows(ino) || r.watched()[uint64(ino)]
+	return r.watched() == nil && r.c.knows(ino) || r.watched()[uint64(ino)] != 0
+}
+
+// awaitsClose reports whether a watch on an inode is known to ask for IN_CLOSE_WRITE.
+func (r *replay) awaitsClose(ino meta.Ino) bool {
+	return r.c.knows(ino) && r.watched()[uint64(ino)]&unix.IN_CLOSE_WRITE != 0
 }
 
 // onInodeAlone raises an event for the watches on a file itself, and for no directory.
@@ -152,8 +159,13 @@ func (r *replay) onInodeAlone(p prop, raise func(fd int) error) {
 	if !p.real || isDirFile(p.file) || r.c.nodes.lookups(uint64(p.file.Ino)) == 0 {
 		return
 	}
+	r.atOutside(func(dir directory, at entryKey) error { return r.onFile(dir, at, p, raise) })
+}
+
+// atOutside makes a call on a name in a directory that nobody watches. It closes the directory of enterDir.
+func (r *replay) atOutside(call func(dir directory, at entryKey) error) {
 	if dir, err := r.enterDir(outside[:1]); err == nil {
-		_ = r.onFile(dir, entryKey{dir.node, string(outside[1].Name)}, p, raise) // the directories have their events
+		_ = call(dir, entryKey{dir.node, string(outside[1].Name)}) // the directories have their events
 		r.forgetOutside()
 	}
 }
@@ -164,15 +176,18 @@ func (r *replay) forgetOutside() {
 	runUnisolated(func() { r.c.notify(invalEntryMessage(rootNode, string(outside[0].Name))) })
 }
 
-// invalidate makes the kernel look a name up again. It never drops the entry of a directory.
-func (r *replay) invalidate(at entryKey) {
+// invalidate makes the kernel look a name up again, and reports whether the kernel may have an entry for the name.
+// It never drops the entry of a directory or an open file.
+func (r *replay) invalidate(at entryKey) (exists bool) {
+	n := r.c.nodes.get(r.occupant(at))
 	runUnisolated(func() {
 		if hasExpire {
-			r.c.notify(expireEntryMessage(at.dir, at.name), unix.ENOTDIR)
-		} else if r.c.nodes.dirAt(dentryID(at.dir, at.name)) == 0 {
+			exists = r.c.notify(expireEntryMessage(at.dir, at.name), unix.ENOTDIR)
+		} else if exists = n.dir || n.opens > 0; !exists {
 			r.c.notify(invalEntryMessage(at.dir, at.name), unix.ENOTDIR)
 		}
 	})
+	return exists
 }
 
 func (r *replay) performIn(dir directory, at entryKey, p prop, call func() error) error {
@@ -183,7 +198,7 @@ func isDirFile(f fsevents.File) bool { return f.Mode&meta.ModeType == meta.ModeD
 
 func (r *replay) create(dir directory, at entryKey, e *fsevents.Event) error {
 	if n := r.c.nodes.get(uint64(e.File.Ino)); n.dir && n.dentry == 0 { // from an earlier daemon, which knew its name
-		r.c.nodes.setDentry(uint64(e.File.Ino), dentryID(at.dir, at.name))
+		r.c.nodes.setDentry(uint64(e.File.Ino), at)
 	}
 	err := r.performIn(dir, at, prop{}, func() error {
 		if isDirFile(e.File) {
@@ -199,14 +214,43 @@ func (r *replay) create(dir directory, at entryKey, e *fsevents.Event) error {
 
 // write raises IN_MODIFY, and IN_CLOSE_WRITE unless the writer has the file open. Without opening a
 // file, only a SETATTR raises IN_MODIFY. The kernel would apply its reply, so that goes to an alias.
+// The real inode can get IN_MODIFY only together with IN_CLOSE_WRITE. Where a watch would see that early close, it gets IN_ATTRIB instead.
 func (r *replay) write(dir directory, at entryKey, file fsevents.File) error {
-	if file.Open && !r.isOpenHere(file) {
-		return r.onFile(dir, at, prop{file: file}, raiseModify)
+	if !file.Open || r.isOpenHere(file) && !r.defersModify(dir, file) {
+		return r.onFile(dir, at, r.writable(file), raiseWrite)
 	}
-	return r.onFile(dir, at, r.writable(file), raiseWrite)
+	var err error = errInUse
+	if !r.isOpenHere(file) {
+		err = r.onFile(dir, at, prop{file: file}, raiseModify)
+	}
+	if errors.Is(err, errInUse) {
+		err = r.onFile(dir, at, withAttributes(file), raiseAttrib)
+	}
+	if err != nil {
+		return err
+	}
+	if r.awaitsClose(file.Ino) {
+		r.onInodeAlone(withAttributes(file), raiseAttrib)
+	} else {
+		r.onInodeAlone(r.writable(file), raiseWrite)
+	}
+	return nil
 }
 
-// isOpenHere reports whether a program has the file open. Its path would show as deleted after an alias had taken its name.
+// defersModify reports whether some watch gets the IN_MODIFY of a file only when the writer closes the file.
+func (r *replay) defersModify(dir directory, file fsevents.File) bool {
+	return r.awaitsClose(file.Ino) || r.isOpenHere(file) && r.awaitsClose(r.c.ino(dir.node))
+}
+
+// close raises IN_CLOSE_WRITE for a file whose writes have been replayed.
+func (r *replay) close(dir directory, at entryKey, file fsevents.File) error {
+	if r.defersModify(dir, file) {
+		return r.onFile(dir, at, r.writable(file), raiseWrite)
+	}
+	return r.onFile(dir, at, r.writable(file), raiseClose)
+}
+
+// isOpenHere reports whether a program has the file open.
 func (r *replay) isOpenHere(file fsevents.File) bool {
 	return r.c.nodes.get(uint64(file.Ino)).opens > 0
 }
@@ -217,7 +261,11 @@ func (r *replay) remove(dir directory, at entryKey, file fsevents.File) error {
 		flags = unix.AT_REMOVEDIR
 	}
 	// The kernel would take the last link from the real inode, which ends the watches on it.
-	return r.performIn(dir, at, prop{file: file, real: file.Gone}, func() error { return unix.Unlinkat(dir.fd, at.name, flags) })
+	err := r.performIn(dir, at, prop{file: file, real: file.Gone, ends: true}, func() error { return unix.Unlinkat(dir.fd, at.name, flags) })
+	if err == nil && file.Gone {
+		r.c.nodes.noteRemoved(uint64(file.Ino), at)
+	}
+	return err
 }
 
 func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
@@ -247,10 +295,12 @@ func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
 		}
 		if err == nil && e.Kind == fsevents.Exchanged {
 			r.noteMove(to, from)
+		} else if err == nil && e.Replaced.Gone {
+			r.c.nodes.noteRemoved(uint64(e.Replaced.Ino), to)
 		}
 		return err
 	}
-	source, target := stagedName{dir, from.name, prop{file: e.File}}, stagedName{newDir, to.name, prop{file: e.Replaced}}
+	source, target := stagedName{dir, from.name, prop{file: e.File}}, stagedName{newDir, to.name, prop{file: e.Replaced, ends: true}}
 	source.real, target.real = r.mayMove(e.File, e), e.Replaced.Gone
 	if e.Kind == fsevents.Exchanged {
 		target.real = r.mayMove(e.Replaced, e)
@@ -275,7 +325,7 @@ func (r *replay) mayMove(file fsevents.File, e *fsevents.Event) bool {
 // noteMove records that the kernel has moved the entry that it was shown at from.
 func (r *replay) noteMove(from, to entryKey) {
 	if node, _ := r.c.stage.shownAt(from); node != 0 && node&aliasBit == 0 {
-		r.c.nodes.setDentry(node, dentryID(to.dir, to.name))
+		r.c.nodes.setDentry(node, to)
 	}
 }
 

@@ -14,11 +14,10 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The kernel may have learned of a change before the change is replayed: a program enters a new directory
-// first. If the stage then said "no such name", the kernel would drop the directory's entry. That detaches
-// nested mounts, and getcwd fails from then on. So the stage never contradicts a directory's entry.
-// The replay parks the directory under another name for the time of its call, by a lookup that finds the
-// directory there. The kernel moves an entry for such a lookup, with all that depends on it, and raises no event.
+// The kernel may have learned of a change before the change is replayed: a program lists a new directory
+// first. If the stage then said "no such name", the kernel would drop the directory's entry and all entries below it.
+// So the replay parks a directory that is not in use under another name for the time of its call, by a lookup that
+// finds the directory there. The kernel moves an entry for such a lookup, and raises no event.
 
 // directory is an open directory.
 type directory struct {
@@ -51,24 +50,39 @@ func (r *replay) openDir(path fsevents.Path) (directory, error) {
 	fd, err := unix.FcntlInt(uintptr(r.root.fd), unix.F_DUPFD_CLOEXEC, 0)
 	dir := directory{fd, rootNode}
 	for i := 0; i < len(path) && err == nil; i++ {
-		parent, name := dir, string(path[i].Name)
-		err = errCachedEntry
-		if at := r.c.nodes.get(uint64(path[i].Ino)).dentry; at == 0 || at == dentryID(parent.node, name) || !r.isWorkDir(path[i].Ino) {
-			dir, err = r.openSubdir(parent, name, path[i].Ino)
-		}
+		parent := dir
+		dir, err = r.openStep(parent, path[i])
 		closeFD(parent.fd)
 	}
 	return dir, err
 }
 
+// openStep opens a directory under the name that it had at the time of the change, unless that disturbs an entry in use.
+func (r *replay) openStep(parent directory, step fsevents.PathStep) (dir directory, err error) {
+	at := entryKey{parent.node, string(step.Name)}
+	if now := r.c.nodes.get(uint64(step.Ino)).dentry; now != 0 && now != at.id() && r.isDirInUse(step.Ino) {
+		return dir, errCachedEntry
+	}
+	var displaces unusedEntry
+	if there := r.c.nodes.entryAt(at.id()); there != 0 && there != uint64(step.Ino) && !r.c.nodes.isDir(there) {
+		if displaces, err = r.checkUnused(there, at); err != nil {
+			return dir, errCachedEntry
+		}
+	}
+	if dir, err = r.openSubdir(parent, at.name, step.Ino, displaces); errors.Is(err, errInUse) {
+		err = errCachedEntry // no event can be raised below this name
+	}
+	return dir, err
+}
+
 // openSubdir opens the directory ino under a name. The kernel moves the directory's entry there.
-func (r *replay) openSubdir(parent directory, name string, ino meta.Ino) (directory, error) {
+func (r *replay) openSubdir(parent directory, name string, ino meta.Ino, displaces unusedEntry) (directory, error) {
 	at, node := entryKey{parent.node, name}, uint64(ino)
-	r.c.stage.set(map[entryKey]prop{at: {file: fsevents.File{Ino: ino, Mode: meta.ModeDir}, real: true, hidesFile: r.c.holds.find(at.dir, name) == nil}})
-	before := r.c.nodes.get(node).dentry
+	r.c.stage.set(map[entryKey]prop{at: {file: fsevents.File{Ino: ino, Mode: meta.ModeDir}, real: true, displaces: displaces}})
+	before := r.c.nodes.get(node)
 	fd, err := openRelative(parent.fd, name)
-	if errors.Is(err, unix.ESTALE) && before != 0 { // the kernel has not moved it, because another call had its parent locked
-		r.c.nodes.setDentry(node, before)
+	if errors.Is(err, unix.ESTALE) && before.dentry != 0 { // the kernel has not moved it, because another call had its parent locked
+		r.c.nodes.restoreDentry(node, before)
 	}
 	if err != nil {
 		return directory{}, err
@@ -84,8 +98,8 @@ func (r *replay) openSubdir(parent directory, name string, ino meta.Ino) (direct
 }
 
 // moveDir makes the kernel have the directory ino under a name.
-func (r *replay) moveDir(ino meta.Ino, parent directory, name string) error {
-	dir, err := r.openSubdir(parent, name, ino)
+func (r *replay) moveDir(ino meta.Ino, parent directory, name string, displaces unusedEntry) error {
+	dir, err := r.openSubdir(parent, name, ino, displaces)
 	if err == nil {
 		closeFD(dir.fd)
 	} else if errors.Is(err, unix.EXDEV) { // an ordinary user's replay meets the nested mount, after the lookup
@@ -110,18 +124,6 @@ func (r *replay) isWorkDir(ino meta.Ino) bool {
 	})
 }
 
-// workDirPause is how long the replay waits before it parks a working directory, for which getcwd gives another
-// name meanwhile. A process that has just been started in a new directory is likely to ask, and later it is not.
-const workDirPause = 500 * time.Millisecond
-
-// awaitWorkDir is called before a directory is moved.
-func (r *replay) awaitWorkDir(ino meta.Ino) {
-	if !r.paused && r.isWorkDir(ino) {
-		r.paused = true
-		time.Sleep(workDirPause)
-	}
-}
-
 // stagedName is a name in an open directory, with what the replay is to find there.
 type stagedName struct {
 	dir  directory
@@ -132,7 +134,7 @@ type stagedName struct {
 func (n *stagedName) key() entryKey { return entryKey{n.dir.node, n.name} }
 
 // perform makes a system call that finds the props at the names. It tries again if the kernel has used a
-// current entry without asking, or has got an entry meanwhile.
+// current entry without asking, or has got an entry meanwhile, and while a program may be about to close a file.
 func (r *replay) perform(call func() error, names ...stagedName) (err error) {
 	const tries = 8
 	for try := range tries {
@@ -142,36 +144,40 @@ func (r *replay) perform(call func() error, names ...stagedName) (err error) {
 		for i := 0; i < len(names) && try > 0; i++ {
 			r.invalidate(names[i].key())
 		}
-		if err = r.performOnce(call, names); err == nil || isRefused(err) || errors.Is(err, unix.EROFS) || errors.Is(err, errMountPoint) {
+		if err = r.performOnce(call, names); err == nil || isFinal(err) {
+			break
+		}
+		if try > 0 && errors.Is(err, errInUse) && r.waitedInVain {
 			break
 		}
 	}
+	r.waitedInVain = r.waitedInVain || errors.Is(err, errInUse)
 	return err
 }
 
-// errMountPoint refuses to hide a file that something is mounted on. Only a directory can be parked.
-var errMountPoint = errors.New("the file is a mount point")
+// isFinal reports whether another attempt at a call is useless.
+func isFinal(err error) bool {
+	return isRefused(err) || errors.Is(err, unix.EROFS) || errors.Is(err, unix.ETXTBSY) || errors.Is(err, errMountPoint)
+}
 
 func (r *replay) performOnce(call func() error, names []stagedName) error {
 	props := map[entryKey]prop{}
 	for _, n := range names {
-		dentry := dentryID(n.dir.node, n.name)
-		there, shown := meta.Ino(r.c.nodes.dirAt(dentry)), meta.Ino(0)
-		if n.real {
-			shown = n.file.Ino
+		there := r.occupant(n.key())
+		var err error
+		switch node := r.c.nodes.get(there); {
+		case !n.contradicts(there, node):
+			if there != 0 && !n.real {
+				err = r.checkNotMountPoint(n.key())
+			}
+		case node.dir:
+			err = r.park(there, n)
+			defer r.unpark(meta.Ino(there), n)
+		default:
+			n.displaces, err = r.checkUnused(there, n.key())
 		}
-		if there != 0 && there != shown {
-			r.awaitWorkDir(there)
-			if err := r.moveDir(there, n.dir, fmt.Sprint(".parked-", there)); err != nil {
-				return err
-			}
-			defer r.unpark(there, n)
-		} else if file := r.c.nodes.entryAt(dentry); file != 0 && file != uint64(shown) {
-			runUnisolated(r.c.scanNestedMounts)
-			if r.c.holds.find(n.dir.node, n.name) != nil {
-				return errMountPoint
-			}
-			n.hidesFile = true
+		if err != nil {
+			return err
 		}
 		props[n.key()] = n.prop
 	}
@@ -180,10 +186,8 @@ func (r *replay) performOnce(call func() error, names []stagedName) error {
 		if !n.real || !isDirFile(n.file) || at == 0 {
 			continue
 		}
-		if at != dentryID(n.dir.node, n.name) {
-			r.awaitWorkDir(n.file.Ino)
-		}
-		if err := r.moveDir(n.file.Ino, n.dir, n.name); err != nil {
+		r.movedBack = r.movedBack || at != n.key().id()
+		if err := r.moveDir(n.file.Ino, n.dir, n.name, props[n.key()].displaces); err != nil {
 			return err
 		}
 	}
@@ -191,10 +195,21 @@ func (r *replay) performOnce(call func() error, names []stagedName) error {
 	return call()
 }
 
+func parkedName(dir meta.Ino) string { return fmt.Sprint(".parked-", dir) }
+
+// park moves a directory out of the way, unless it is in use.
+func (r *replay) park(dir uint64, n stagedName) error {
+	unused, err := r.checkUnused(dir, n.key())
+	if err != nil {
+		return err
+	}
+	return r.moveDir(meta.Ino(dir), n.dir, parkedName(meta.Ino(dir)), unused)
+}
+
 // unpark puts a directory back, unless another thread's lookup has done so.
 func (r *replay) unpark(ino meta.Ino, n stagedName) {
-	parked := dentryID(n.dir.node, fmt.Sprint(".parked-", ino))
-	if r.c.nodes.get(uint64(ino)).dentry == parked && r.moveDir(ino, n.dir, n.name) != nil {
+	parked := dentryID(n.dir.node, parkedName(ino))
+	if r.c.nodes.get(uint64(ino)).dentry == parked && r.moveDir(ino, n.dir, n.name, unusedEntry{}) != nil {
 		r.c.Moved(ino) // finds the true path of a working directory
 	}
 }

@@ -68,7 +68,7 @@ func (m *Mount) startEvents() {
 		c.warnOfGap(gapReadOnly, nil)
 		return
 	}
-	c.watches = watchers.Follow(m.dev, c.inheritedEvents.since)
+	c.watches, c.eventOrder = watchers.Follow(m.dev, c.inheritedEvents.since), newEventOrder(c)
 	// A hidden program may wait for an event before it makes a request. Only its sandbox can reach a detached mount.
 	if c.inheritedEvents.hidden || !m.detached && watchers.ServesHiddenUsers(m.dev, m.cfg.AllowOther) {
 		c.watches.NoteRequest(0)
@@ -108,12 +108,18 @@ func (c *conn) followWhileWatched(ctx context.Context, source EventSource) {
 			c.saved.put(hiddenUserKey, 0)
 		}
 		c.saved.put(replayedUntilKey, uint64(cmp.Or(f.behind, f.since).UnixNano()))
-		_ = retry.Sleep(ctx, f.pauseAfter(f.step(ctx))) // the loop ends with ctx
+		pause := f.pauseAfter(f.round(ctx))
+		select {
+		case <-time.After(pause):
+		case <-c.eventOrder.roundWanted():
+		case <-ctx.Done():
+		}
 	}
 }
 
 // end removes the records for the next daemon, after the last watch has ended.
 func (f *follower) end() {
+	f.c.eventOrder.stop()
 	f.seen.Clear()
 	f.c.saved.remove(openFilesKey)
 	f.c.saved.remove(replayedUntilKey)
@@ -131,14 +137,29 @@ func (f *follower) pauseAfter(err error) time.Duration {
 	return eventRetryPause
 }
 
-// step replays the next changes, and takes note of new watches.
-func (f *follower) step(ctx context.Context) error {
+// round is a step, after which the changes that have waited for it go on.
+func (f *follower) round(ctx context.Context) error {
+	order := f.c.eventOrder
+	done := order.beginRound()
+	if done != nil {
+		defer close(done)
+	}
+	err := f.step(ctx, done != nil)
+	if err != nil {
+		order.stop()
+	}
+	return err
+}
+
+// step replays the next changes, and takes note of new watches. With flush, those include all changes that other mounts have finished.
+func (f *follower) step(ctx context.Context, flush bool) error {
 	start := time.Now()
-	reply, err := f.await(ctx)
+	reply, err := f.await(ctx, flush)
 	if err != nil {
 		return err
 	}
 	if reply != nil && reply.Cursor.Index != 0 {
+		f.c.eventOrder.setFollowing(true)
 		missed := reply.Missed
 		events, open := f.open.Follow(reply)
 		if slices.ContainsFunc(events, func(e fsevents.Event) bool { return f.c.concernsKernel(&e) }) {
@@ -165,12 +186,12 @@ func (f *follower) step(ctx context.Context) error {
 	return f.listWatched(ctx)
 }
 
-// await returns the next changes, or nil if the watches change first.
-func (f *follower) await(ctx context.Context) (*fsevents.Reply, error) {
+// await returns the next changes, or nil if the watches change or a flush is wanted first.
+func (f *follower) await(ctx context.Context, flush bool) (*fsevents.Reply, error) {
 	callCtx, cancel := context.WithTimeout(ctx, eventCallTimeout)
 	defer cancel()
 	changed, dirAdded := f.c.watches.Changed(), f.dirAdded
-	if f.cursor.Index == 0 || !f.behind.IsZero() {
+	if flush || f.cursor.Index == 0 || !f.behind.IsZero() {
 		changed, dirAdded = nil, nil
 	}
 	type result struct {
@@ -180,6 +201,10 @@ func (f *follower) await(ctx context.Context) (*fsevents.Reply, error) {
 	done := make(chan result, 1)
 	call := fsevents.Call{Cursor: f.cursor, Age: time.Since(f.since)}
 	call.Open, call.Wait = f.open.Question()
+	wanted := f.c.eventOrder.roundWanted()
+	if flush {
+		call.Flush, call.Wait, wanted = true, time.Millisecond, nil // an older leader knows only Wait
+	}
 	go func() {
 		reply, err := f.source.Events(callCtx, call)
 		done <- result{reply, err}
@@ -188,6 +213,8 @@ func (f *follower) await(ctx context.Context) (*fsevents.Reply, error) {
 		select {
 		case r := <-done:
 			return r.reply, r.err
+		case <-wanted:
+			return nil, nil
 		case <-changed:
 			f.listed = false
 			return nil, nil

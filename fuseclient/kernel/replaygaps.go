@@ -32,6 +32,8 @@ const (
 		"mount as root, watch its directory, or let programs poll"
 	gapMountPoint eventGap = "other mounts' changes to %q raise only IN_ATTRIB on its directory, because something is mounted on it; " +
 		"unmount that, or let programs poll"
+	gapInUse eventGap = "another mount's change to %q raised only IN_ATTRIB, because a program here was already using that path; " +
+		"restart a program that has missed the change"
 	gapUnlisted eventGap = "removals in %q may have raised only IN_ATTRIB on the directory, because a burst of changes came before the mount had listed it; " +
 		"restart a program that still shows a removed file"
 )
@@ -51,7 +53,7 @@ func (g *eventGaps) warn(log *slog.Logger, gap eventGap, path string) {
 		g.warned = map[eventGap]bool{}
 	}
 	g.warned[gap] = true
-	if isNew && gap != gapUnlisted {
+	if isNew && gap != gapUnlisted && gap != gapInUse {
 		g.lasting = append(g.lasting, text)
 	}
 	g.mu.Unlock()

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"time"
 
+	"agentdrive/fuseclient/internal/watchers"
 	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
@@ -23,7 +24,7 @@ type newDirs struct {
 	// deadlines has the directories that were lately created in a watched directory. It outlasts a batch of events.
 	deadlines map[meta.Ino]time.Time
 	// watched is the latest reading of the watches, or nil.
-	watched map[uint64]bool
+	watched watchers.Masks
 	// gaveUp limits the delay of a batch if the programs do not watch recursively.
 	gaveUp bool
 }
@@ -79,5 +80,5 @@ func (n *newDirs) isWatched(dir meta.Ino) bool {
 	if n.c.watches.Watches().Hidden {
 		return n.c.knows(dir)
 	}
-	return n.watched[uint64(dir)]
+	return n.watched[uint64(dir)] != 0
 }

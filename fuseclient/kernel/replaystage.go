@@ -35,8 +35,10 @@ type prop struct {
 	// real shows the kernel's own inode, if it has one, so that the watches on that inode get their events.
 	// Otherwise the replay sees an alias, which nobody watches.
 	real bool
-	// hidesFile allows the kernel to drop the entry of another file at that name. No prop hides a directory.
-	hidesFile bool
+	// ends says that the change has taken this name from the file, so the kernel may drop that entry although it is in use.
+	ends bool
+	// displaces allows the kernel to drop or move an entry that is in the way.
+	displaces unusedEntry
 }
 
 // stage holds what the replay's next system call is to find.
@@ -176,17 +178,15 @@ func (c *conn) showProp(at entryKey) (body []byte, node uint64, errno syscall.Er
 	if !ok {
 		return nil, 0, syscall.EIO
 	}
-	if there := c.nodes.entryAt(dentryID(at.dir, at.name)); there != 0 && (!p.real || there != uint64(p.file.Ino)) {
-		if !p.hidesFile || c.nodes.get(there).dir {
-			return nil, 0, syscall.ENOMEM // the only error after which all kernels keep the entry
-		}
+	if !p.mayBeShown(c, at) {
+		return nil, 0, errInUse
 	}
 	s.shown[at] = 0
 	if p.file.Mode == 0 {
 		return nil, 0, syscall.ENOENT
 	}
 	id := uint64(p.file.Ino)
-	if !p.real || p.file.Ino == c.root() || !c.nodes.addReplayRef(id, dentryID(at.dir, at.name)) {
+	if !p.real || p.file.Ino == c.root() || !c.nodes.addReplayRef(id, at) {
 		out := c.aliasEntry(p.file)
 		s.shown[at] = out.NodeId
 		return encodeReply(out), 0, 0
@@ -223,10 +223,13 @@ func (c *conn) stageAttr(node uint64, mode uint32) fuse.Attr {
 }
 
 // addReplayRef counts a reference that has no pin at the Backend, if the kernel has the inode already.
-func (t *nodeTable) addReplayRef(id, dentry uint64) (known bool) {
+func (t *nodeTable) addReplayRef(id uint64, at entryKey) (known bool) {
 	t.modify(id, func(n *node) {
 		if known = n.lookups > 0; known {
-			n.lookups, n.unpinned, n.dentry = n.lookups+1, n.unpinned+1, dentry
+			n.lookups, n.unpinned = n.lookups+1, n.unpinned+1
+		}
+		if n.dir || !n.keepsEntryBeside(at) {
+			n.moveTo(at)
 		}
 	})
 	return known

@@ -3,8 +3,10 @@
 package kernel
 
 import (
+	"bytes"
 	"encoding/binary"
 	"errors"
+	"hash/maphash"
 	"log/slog"
 	"slices"
 	"sync"
@@ -32,6 +34,7 @@ type request struct {
 	call   Call
 	locker *pageLocker // set for a WRITE or truncation that may lock pages
 	dir    uint64      // the new parent of a RENAME
+	dentry uint64      // that of a LOOKUP
 	start  time.Time
 
 	handleCounted bool // the previous daemon has counted the handle that it opens
@@ -90,6 +93,7 @@ type conn struct {
 	watches         *watchers.Mount // nil without Config.Events
 	inheritedEvents inheritedEvents
 	eventGaps       eventGaps
+	eventOrder      *eventOrder   // nil without Config.Events
 	dir             string        // Config.Dir, for messages
 	replaying       sync.Mutex    // held during a replay
 	replayThread    atomic.Uint32 // whose requests the stage answers, or 0
@@ -131,7 +135,7 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 		ids:          idMap{cfg.RootUID, cfg.RootGID},
 		log:          cfg.Logger,
 		maxRunning:   cfg.MaxRunning,
-		nodes:        nodeTable{m: map[uint64]*node{}, entries: map[uint64]uint64{}},
+		nodes:        nodeTable{m: map[uint64]*node{}, entries: map[uint64]uint64{}, open: map[uint64]bool{}},
 		sequencer:    newSequencer(),
 		holds:        newHolds(),
 		stats:        newConnStats(cfg.Metrics),
@@ -232,6 +236,9 @@ func (c *conn) newRequest(h header, to fusetransport.Replier, msg []byte) *reque
 	}
 	if (h.op == opRename || h.op == opRename2) && len(msg) >= renameDirAt+8 {
 		req.dir = binary.NativeEndian.Uint64(msg[renameDirAt:])
+	}
+	if h.op == opLookup {
+		req.dentry = dentryIDFromHash(h.node, maphash.Bytes(dentrySeed, bytes.TrimRight(msg[inHeaderBytes:], "\x00")))
 	}
 	head, data := msg, []byte(nil)
 	if h.op == opWrite && len(msg) >= writeInBytes {
@@ -334,13 +341,17 @@ func (c *conn) run(req *request) {
 	defer put()
 	defer c.afterReply(req)
 	if req.node&aliasBit != 0 {
+		c.eventOrder.noteRestart(req.pid)
 		req.to.Send(c.aliases.restartCall(req.header))
 		return
 	}
 	if req.unique&resentBit != 0 && c.saved != nil && c.redelivered(req) {
 		return
 	}
-	n, st := c.ps.HandleRequest(req.in, [][]byte{out})
+	n, st := 0, fuse.Status(syscall.ESTALE)
+	if c.eventOrder.admit(req) {
+		n, st = c.ps.HandleRequest(req.in, [][]byte{out})
+	}
 	reply := out[:n]
 	if n == 0 {
 		if st.Ok() {
@@ -350,7 +361,9 @@ func (c *conn) run(req *request) {
 	}
 	if int32(uint32At(reply, 4)) == -int32(syscall.ESTALE) {
 		c.newNames.addCaution(caution{thread: req.pid})
+		c.eventOrder.noteRestart(req.pid)
 	}
+	c.eventOrder.trimTimeouts(req, reply)
 	c.sequencer.trimTimeouts(&req.call, req.header, req.in[0], reply, c.ino)
 	if r, ok := req.call.op.(core.ReadFile); ok && req.op == opRead {
 		c.sequencer.dropIfRaced(&req.call, r)
@@ -359,7 +372,7 @@ func (c *conn) run(req *request) {
 		c.epochs.noteListing(listing{req.node, req.pid})
 	}
 	refs := parseReplyRefs(req.header, req.call.op, reply)
-	refs.lookup, refs.thread = req.op == opLookup, req.pid
+	refs.parent, refs.lookup, refs.thread = req.node, req.op == opLookup, req.pid
 	c.nodes.addRefs(refs)
 	if refs.opened != 0 {
 		access := uint32At(req.in[0], inHeaderBytes) & syscall.O_ACCMODE // in the flags of OPEN and CREATE

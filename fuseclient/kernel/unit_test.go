@@ -211,7 +211,7 @@ func TestEqualCookiesStayTogether(t *testing.T) {
 }
 
 func TestNodes(t *testing.T) {
-	n := nodeTable{m: map[uint64]*node{}}
+	n := nodeTable{m: map[uint64]*node{}, open: map[uint64]bool{}}
 	n.addRefs(replyRefs{nodes: []nodeRef{{node: 5}, {node: 5}, {node: 6}}, opened: 5})
 	n.forget(5, 1)
 	n.forget(6, 9) // more than were given, which must not underflow
@@ -219,7 +219,7 @@ func TestNodes(t *testing.T) {
 		t.Errorf("%v", n.m)
 	}
 	n.closeHandle(5)
-	if got := n.drain(); len(got) != 1 || *got[5] != (node{lookups: 1}) || len(n.m) != 0 {
+	if got := n.drain(); len(got) != 1 || *got[5] != (node{lookups: 1, lastUse: 4}) || len(n.m) != 0 {
 		t.Errorf("drained %v", got)
 	}
 }

@@ -142,6 +142,7 @@ func errorReply(unique uint64, errno syscall.Errno) []byte {
 type replyRefs struct {
 	nodes  []nodeRef
 	opened uint64
+	parent uint64 // the directory of the entries
 	lookup bool   // the reply is to a LOOKUP
 	thread uint32 // the calling thread
 }

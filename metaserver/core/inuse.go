@@ -17,6 +17,9 @@ type FindUsers struct {
 	// Sessions, unless it is nil, limits the question to these. Those of them that cannot answer it are left out.
 	// Session 0 stands for all.
 	Sessions map[meta.SessionID]bool
+	Except   meta.SessionID // is not asked
+	// Flags are those of meta.AskUse. With meta.AskAfterPublish, Files is empty, and every session that can have buffered changes is asked.
+	Flags uint64
 }
 
 // UsersFound answers FindUsers.
@@ -49,6 +52,18 @@ type inquiry struct {
 	users    []FileUser
 }
 
+func (q *inquiry) id() uint64 { return uint64(q.Token) | q.Flags }
+
+func (q *inquiry) publishes() bool { return q.Flags&meta.AskAfterPublish != 0 }
+
+// concerns reports whether a session is to be asked.
+func (q *inquiry) concerns(se *session) bool {
+	if se.ID == q.Except || q.publishes() && !se.mayWriteLocally() {
+		return false
+	}
+	return q.Sessions == nil || (q.Sessions[se.ID] || q.Sessions[0]) && (se.stream == nil || se.stream.reportsUse)
+}
+
 // question is the part of an inquiry that concerns one session.
 type question struct {
 	se      *session
@@ -72,7 +87,7 @@ func (in *inquirer) start(ev FindUsers) {
 	q := &inquiry{FindUsers: ev, deadline: in.now + in.sessionLifetime()} // a dead mount's session ends first
 	if d := in.sessions.drives[ev.Drive]; d != nil {
 		for _, se := range d.sessions {
-			if ev.Sessions == nil || (ev.Sessions[se.ID] || ev.Sessions[0]) && (se.stream == nil || se.stream.reportsUse) {
+			if q.concerns(se) {
 				q.pending = append(q.pending, &question{se: se})
 			}
 		}
@@ -95,7 +110,7 @@ func (in *inquirer) advance() {
 func (in *inquirer) settle(q *inquiry, x *question) bool {
 	se := x.se
 	if se.reclaimed && (x.askedOn == nil || se.stream != nil && se.stream != x.askedOn) {
-		if x.files = se.pins.among(q.Files); len(x.files) == 0 {
+		if x.files = se.pins.among(q.Files); len(x.files) == 0 && !q.publishes() {
 			return true
 		}
 		if q.Pinning {
@@ -127,8 +142,12 @@ func (in *inquirer) ask(q *inquiry, x *question) {
 	st := x.se.stream
 	x.askedOn, x.awaited, x.uses = st, 0, nil
 	if st.reportsUse {
+		if q.publishes() {
+			in.send(st, &meta.AskUse{ID: q.id()})
+			x.awaited++
+		}
 		for files := range slices.Chunk(x.files, filesPerQuestion) {
-			in.send(st, &meta.AskUse{ID: uint64(q.Token), Files: files})
+			in.send(st, &meta.AskUse{ID: q.id(), Files: files})
 			x.awaited++
 		}
 		return
@@ -168,7 +187,7 @@ func visibleUses(se *session, st *stream, files []meta.Ino) (uses []meta.FileUse
 func (in *inquirer) onReport(st *stream, f *meta.UseReport) {
 	for _, q := range in.active {
 		for _, x := range q.pending {
-			if uint64(q.Token) != f.ID || x.askedOn != st || !st.reportsUse || x.awaited == 0 {
+			if q.id() != f.ID || x.askedOn != st || !st.reportsUse || x.awaited == 0 {
 				continue
 			}
 			x.awaited--

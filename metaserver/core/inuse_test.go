@@ -59,6 +59,19 @@ func TestInquiryAsksAgainOnANewStream(t *testing.T) {
 	w.wantUses(meta.UseWriting)
 }
 
+func TestInquiryHasTheOtherMountsPublish(t *testing.T) {
+	w := newInquiryWorld(t, true)
+	w.step(FindUsers{Token: 7, Drive: 1, Except: w.ids[1], Flags: meta.AskAfterPublish})
+	w.run()
+	w.nothing(1)
+	ask := take[*meta.AskUse](w.world, 2) // although it pins nothing
+	if ask.ID&meta.AskAfterPublish == 0 || len(w.queue) > 0 {
+		t.Fatalf("asked %+v, and answered %v", ask, w.queue)
+	}
+	w.frame(2, &meta.UseReport{ID: ask.ID})
+	w.wantUses()
+}
+
 func TestInquiryOfASilentMount(t *testing.T) {
 	for _, alive := range []bool{true, false} {
 		w := newInquiryWorld(t, true)

@@ -69,6 +69,15 @@ type AskUse struct {
 	Files []Ino // ascending
 }
 
+// Flags in AskUse.ID, for the questions behind inotify events. A client that does not know
+// them returns them with the ID, and answers the plain question.
+const (
+	// AskUnpublished also counts a closed file as UseWriting while the servers lack some of its data.
+	AskUnpublished uint64 = 1 << 63
+	// AskAfterPublish delays the answer until all that the client has buffered is durable.
+	AskAfterPublish uint64 = 1 << 62
+)
+
 // FrameKind implements Frame.
 func (*AskUse) FrameKind() FrameKind { return FrameAskUse }
 

@@ -3,6 +3,8 @@ package server
 import (
 	"cmp"
 	"context"
+	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -10,6 +12,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -43,35 +46,81 @@ func (s *eventService) events(ctx context.Context, q *fsevents.Call) (*fsevents.
 	if err != nil {
 		return nil, err
 	}
+	if q.Flush {
+		if err := flushOthers(ctx, h, &q.Observer); err != nil {
+			return nil, err
+		}
+		q.Wait = 0 // the mount sets it for leaders that ignore Flush
+	}
 	reply, err := awaitEvents(ctx, h, q)
 	if err == nil && len(reply.Open) > 0 {
-		reply.Open = stillOpen(ctx, h, &q.Observer, reply.Open)
+		reply.Open = unfinished(ctx, h, &q.Observer, reply)
 	}
 	return reply, err
 }
 
-// writerTimeout is how long events wait for their writer to say whether it has closed the files.
-const writerTimeout = 500 * time.Millisecond
+const (
+	// writerTimeout is how long events wait for their writer to say whether it has closed the files.
+	writerTimeout = 500 * time.Millisecond
+	// flushTimeout is how long they wait for the changes that other mounts have buffered.
+	flushTimeout = 3 * time.Second
+)
 
-// stillOpen returns the files that their writers have open. That asks the writers, but recalls nothing.
-func stillOpen(ctx context.Context, h *host, o *fsevents.Observer, files []fsevents.OpenFile) []fsevents.OpenFile {
+// flushOthers waits until the other mounts of a drive have published their changes. It recalls nothing.
+func flushOthers(ctx context.Context, h *host, o *fsevents.Observer) error {
+	if err := h.view(func(v kv.View) error { return checkObserver(v, h.guard, o) }); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, flushTimeout)
+	defer cancel()
+	_, err := h.findUsers(ctx, core.FindUsers{Drive: o.Drive, Except: o.Session, Flags: meta.AskAfterPublish})
+	if errs.Is(err, errs.Timeout) { // a mount that hangs must not hold back the events of the others
+		return nil
+	}
+	return err
+}
+
+// unfinished returns those of a reply's written files whose close must not be reported yet. Their writer has
+// them open, or has data for them that is not among the reply's events.
+func unfinished(ctx context.Context, h *host, o *fsevents.Observer, reply *fsevents.Reply) []fsevents.OpenFile {
+	open := map[fsevents.OpenFile]bool{}
+	for _, f := range stillOpen(ctx, h, o, reply.Open) {
+		open[f] = true
+	}
+	written := map[meta.Ino]bool{}
+	for _, f := range reply.Open {
+		written[f.Ino] = true
+	}
+	// The writer may have finished between the events and its answer.
+	later, _ := h.changes.After(o.Drive, recent.Position{Index: reply.Cursor.Index}, math.MaxUint64) // the next call reports a gap
+	for _, c := range later {
+		if c.Kind == fsevents.Written && c.Session != o.Session && written[c.File.Ino] {
+			open[fsevents.OpenFile{Ino: c.File.Ino, Session: c.Session}] = true
+		}
+	}
+	return slices.Collect(maps.Keys(open))[:min(len(open), fsevents.MaxOpen)]
+}
+
+// stillOpen returns the files that their writers have open or have not published. That asks the writers, but recalls nothing.
+func stillOpen(ctx context.Context, h *host, o *fsevents.Observer, files []fsevents.OpenFile) (open []fsevents.OpenFile) {
 	ctx, cancel := context.WithTimeout(ctx, writerTimeout)
 	defer cancel()
-	find := core.FindUsers{Drive: o.Drive, Sessions: map[meta.SessionID]bool{}}
+	find := core.FindUsers{Drive: o.Drive, Sessions: map[meta.SessionID]bool{}, Except: o.Session, Flags: meta.AskUnpublished}
 	for _, f := range files {
 		find.Files, find.Sessions[f.Session] = append(find.Files, f.Ino), true
 	}
 	slices.Sort(find.Files)
 	find.Files = slices.Compact(find.Files)
-	if users, err := h.findUsers(ctx, find); err == nil { // otherwise the next call asks again
-		files = files[:0]
-		for _, u := range users {
-			if u.Kind == meta.UseWriting && u.Session != o.Session {
-				files = append(files, fsevents.OpenFile{Ino: u.Ino, Session: u.Session})
-			}
+	users, err := h.findUsers(ctx, find)
+	if err != nil {
+		return files // the next call asks again
+	}
+	for _, u := range users {
+		if u.Kind == meta.UseWriting {
+			open = append(open, fsevents.OpenFile{Ino: u.Ino, Session: u.Session})
 		}
 	}
-	return files[:min(len(files), fsevents.MaxOpen)]
+	return open
 }
 
 func awaitEvents(ctx context.Context, h *host, q *fsevents.Call) (reply *fsevents.Reply, err error) {
@@ -99,7 +148,7 @@ func awaitEvents(ctx context.Context, h *host, q *fsevents.Call) (reply *fsevent
 			continue
 		case merging:
 			return &fsevents.Reply{}, nil
-		case err != nil || first || reply.Missed || len(reply.Events) > 0:
+		case err != nil || first || q.Flush || reply.Missed || len(reply.Events) > 0:
 			return reply, err
 		}
 		q.Cursor = reply.Cursor

@@ -154,6 +154,10 @@ func TestInotifyAgreesWithLocalDisk(t *testing.T) {
 		script := randomChange(rng, reference.watchAll())
 		// sync keeps the mark from overtaking buffered data.
 		got, want := remote.eventsOf(writer, script+"; find . -type f -mmin -1 -exec sync {} +"), reference.eventsOf(local, script)
+		got = slices.DeleteFunc(got, func(e string) bool { // a file's own watch gets this for a write that is replayed before the close
+			file, isAttrib := strings.CutSuffix(e, " ATTRIB")
+			return isAttrib && slices.Contains(want, file+" MODIFY") && !slices.Contains(want, e)
+		})
 		if got, want = slices.Compact(got), slices.Compact(want); !slices.Equal(got, want) {
 			t.Errorf("%s\n got %q\nwant %q", script, got, want)
 		}
@@ -255,7 +259,9 @@ func TestInotify(t *testing.T) {
 			var output strings.Builder
 			inside.Stdout = &output
 			check(t, errors.Join(err, inside.Start()))
-			wantEvents(t, w.eventsSoFar(writer), ". CREATE "+name+"/", "src CREATE "+name+"/")
+			got := w.eventsSoFar(writer)
+			wantCreateOrAttrib(t, got, ".", name+"/")
+			wantCreateOrAttrib(t, got, "src", name+"/")
 
 			check(t, os.Rename(writer+"/"+name, writer+"/src/lib/"+name))
 			_, err = os.Stat(w.dir + "/src/lib/" + name)

@@ -15,8 +15,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// watchedInodes are inode numbers by device, which is "major:minor".
-type watchedInodes map[string][]uint64
+// Masks has the events, such as unix.IN_MODIFY, that the watches on each inode ask for.
+type Masks map[uint64]uint32
+
+// watchedInodes are the watches by device, which is "major:minor".
+type watchedInodes map[string]Masks
 
 // numericEntries lists the processes in /proc, or the descriptors of a process.
 func numericEntries(dir string) (numbers []uint32, err error) {
@@ -117,7 +120,11 @@ func (w watchedInodes) add(info string) watchedInodes {
 			w = watchedInodes{}
 		}
 		device := strconv.FormatUint(dev>>minorBits, 10) + ":" + strconv.FormatUint(dev&(1<<minorBits-1), 10)
-		w[device] = append(w[device], ino)
+		if w[device] == nil {
+			w[device] = Masks{}
+		}
+		mask, _ := hexField(line, " mask:")
+		w[device][ino] |= uint32(mask)
 	}
 	return w
 }
@@ -125,6 +132,6 @@ func (w watchedInodes) add(info string) watchedInodes {
 func hexField(line, key string) (uint64, bool) {
 	_, rest, _ := strings.Cut(line, key)
 	field, _, _ := strings.Cut(rest, " ")
-	n, err := strconv.ParseUint(field, 16, 64)
+	n, err := strconv.ParseUint(strings.TrimSpace(field), 16, 64)
 	return n, err == nil
 }

@@ -14,7 +14,7 @@ const fdinfo = "pos:\t0\nino:\t1057\ninotify wd:2 ino:9e7e sdev:800013 mask:800a
 	"fanotify mnt_id:12 mflags:40 mask:38\nfanotify ino:4f969 sdev:39 mflags:0 mask:3b\n"
 
 func TestFdinfo(t *testing.T) {
-	if got, want := watchedInodes(nil).add(fdinfo), (watchedInodes{"8:19": {0x9e7e}, "0:57": {0x4f969}}); !reflect.DeepEqual(got, want) {
+	if got, want := watchedInodes(nil).add(fdinfo), (watchedInodes{"8:19": {0x9e7e: 0x800afce}, "0:57": {0x4f969: 0x3b}}); !reflect.DeepEqual(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

@@ -238,7 +238,7 @@ func (s *scanner) report(mounts []*Mount, users map[*Mount][]*process) {
 			} else if since.Before(found.Since) {
 				found.Since = since
 			}
-			for _, ino := range p.watches[m.device] {
+			for ino := range p.watches[m.device] {
 				found.Inodes[ino] = true
 			}
 		}

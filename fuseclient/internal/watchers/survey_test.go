@@ -30,7 +30,9 @@ func startWatcher(t *testing.T) (pid uint32, device string, ino uint64) {
 	}
 	t.Cleanup(func() { _, _ = child.Process.Kill(), child.Wait() })
 	for name, inodes := range watchedInodes(nil).add(string(info)) {
-		device, ino = name, inodes[0]
+		for watched := range inodes {
+			device, ino = name, watched
+		}
 	}
 	return uint32(child.Process.Pid), device, ino
 }

@@ -13,9 +13,12 @@ package watchers
 import (
 	"context"
 	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Watches is what is known about one mount.
@@ -30,19 +33,27 @@ type Watches struct {
 	processes []uint32
 }
 
-// Reread returns Inodes as they are now, of the processes that had watches. It returns nil if Hidden is set.
-func (w Watches) Reread() map[uint64]bool {
+// Reread returns the watches as they are now, of the processes that had watches. It returns nil if Hidden is set.
+func (w Watches) Reread() Masks {
 	if w.Hidden {
 		return nil
 	}
-	inodes := map[uint64]bool{}
+	inodes := Masks{}
 	for _, pid := range w.processes {
 		found, _ := watchesOf(pid) // it may have ended
-		for _, ino := range found[w.device] {
-			inodes[ino] = true
+		for ino, mask := range found[w.device] {
+			inodes[ino] |= mask
 		}
 	}
 	return inodes
+}
+
+// HeldBy reports whether a thread belongs to a process that has some of the watches.
+func (w Watches) HeldBy(thread uint32) bool {
+	return slices.ContainsFunc(w.processes, func(pid uint32) bool {
+		err := unix.Tgkill(int(pid), int(thread), 0) // sends no signal
+		return err == nil || err == unix.EPERM
+	})
 }
 
 // Any reports whether a program may be watching.

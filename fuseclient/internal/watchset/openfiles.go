@@ -27,23 +27,27 @@ func (o OpenFiles) Question() (files []fsevents.OpenFile, wait time.Duration) {
 }
 
 // Follow returns the events of a reply with the closes before them, and the files that are open afterwards.
+// Of the events that write a file, all have File.Open set but the last one before the close.
 func (o OpenFiles) Follow(reply *fsevents.Reply) (events []fsevents.Event, after OpenFiles) {
 	after = OpenFiles{Files: reply.Open, Closes: map[meta.Ino][]fsevents.Event{}, ChangedAt: o.ChangedAt}
 	isOpen := map[meta.Ino]bool{}
 	for _, f := range reply.Open {
 		isOpen[f.Ino] = true
 	}
+	changes := withoutRepeatedWrites(reply.Events)
+	last := lastWrites(changes)
 	for _, ino := range slices.Sorted(maps.Keys(o.Closes)) {
 		if isOpen[ino] {
 			after.Closes[ino] = o.Closes[ino]
-		} else {
+		} else if _, written := last[ino]; !written {
 			events = append(events, o.Closes[ino]...)
 		}
 	}
-	for _, e := range reply.Events {
+	for i, e := range changes {
 		switch {
 		case !isOpen[e.File.Ino]:
-		case !e.Own && (e.Kind == fsevents.Created || e.Kind == fsevents.Written):
+			e.File.Open = writes(e) && i < last[e.File.Ino]
+		case writes(e):
 			after.closeAt(e.File, e.Path, e.Path)
 			after.ChangedAt, e.File.Open = time.Now(), true
 		case e.Kind == fsevents.Renamed && after.Closes[e.File.Ino] != nil:
@@ -52,6 +56,37 @@ func (o OpenFiles) Follow(reply *fsevents.Reply) (events []fsevents.Event, after
 		events = append(events, e)
 	}
 	return events, after
+}
+
+// writes reports whether an event shows that another mount had the file open for writing.
+func writes(e fsevents.Event) bool {
+	return !e.Own && (e.Kind == fsevents.Created || e.Kind == fsevents.Written)
+}
+
+// withoutRepeatedWrites keeps only the last write under each name.
+func withoutRepeatedWrites(events []fsevents.Event) (kept []fsevents.Event) {
+	seen := map[entryEvent]bool{}
+	for _, e := range slices.Backward(events) {
+		if key := keyOf(e.Kind, e.Path); e.Kind != fsevents.Written || !seen[key] {
+			kept, seen[key] = append(kept, e), true
+		}
+	}
+	slices.Reverse(kept)
+	return kept
+}
+
+// lastWrites returns the index at which each file's last write begins. A write has an event for each name of the file.
+func lastWrites(events []fsevents.Event) map[meta.Ino]int {
+	last := map[meta.Ino]int{}
+	goesOn := map[meta.Ino]bool{} // a further write is that under another name
+	for i, e := range events {
+		ino := e.File.Ino
+		if writes(e) && !goesOn[ino] {
+			last[ino] = i
+		}
+		goesOn[ino] = e.Kind == fsevents.Written || goesOn[ino] && e.Kind != fsevents.Renamed
+	}
+	return last
 }
 
 // closeAt makes the close of a file be raised at a path, instead of at the name that ends old.

@@ -7,7 +7,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The calls. Both read committed state, so they take no lease and wait for no other mount. The leader of the group answers them.
+// The calls. Both read committed state, so they take no lease. The leader of the group answers them.
 const (
 	CallEvents  = "Events"  // Call -> Reply
 	CallInspect = "Inspect" // InspectCall -> InspectReply
@@ -31,9 +31,11 @@ type Call struct {
 	// Open is that of the last reply. With it, the call waits at most Wait.
 	Open []OpenFile    `json:",omitempty"`
 	Wait time.Duration `json:",omitempty"`
+	// Flush has the other mounts publish what they have buffered first. The call then waits for no further change.
+	Flush bool `json:",omitempty"`
 }
 
-// OpenFile is a file that another mount has changed, and still has open for writing.
+// OpenFile is a file that another mount has changed, and still has open for writing or has more data for.
 type OpenFile struct {
 	Ino     meta.Ino
 	Session meta.SessionID // 0 asks about all other mounts

@@ -1,0 +1,204 @@
+//go:build linux
+
+package kernel
+
+import (
+	"maps"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// orderTimeout is how long a change waits for earlier events. It exceeds the leader's wait for the other mounts.
+const orderTimeout = 5 * time.Second
+
+// eventOrder delays a watching program's own change until the earlier changes of other mounts have been replayed.
+// watchman, for example, creates a file and takes that event to mean that it has all earlier events.
+//
+// A request that changes a name cannot wait, because it holds the directory's lock, which the replay needs. It is answered
+// with ESTALE, so the kernel restarts the system call. The thread then waits in its permission check of the directory,
+// a GETATTR for which it holds no lock.
+//
+// A nil eventOrder delays nothing.
+type eventOrder struct {
+	c       *conn
+	awaited atomic.Int32 // the length of checks
+
+	mu        sync.Mutex            // guards the fields below; a leaf
+	following bool                  // the follower runs and keeps up, so waiting is of use
+	next      chan struct{}         // closed after the follower's next round; nil if nobody waits for that
+	wanted    chan struct{}         // closed when next is made
+	checks    map[uint32]dirCheck   // by thread
+	restarted map[uint32]systemCall // the kernel restarts a call only once
+	waiting   map[uint32]bool       // threads
+}
+
+// dirCheck is the permission check in which a restarted call is to wait.
+type dirCheck struct {
+	dir   uint64
+	since coarseTime
+}
+
+func newEventOrder(c *conn) *eventOrder {
+	return &eventOrder{
+		c: c, wanted: make(chan struct{}),
+		checks: map[uint32]dirCheck{}, restarted: map[uint32]systemCall{}, waiting: map[uint32]bool{},
+	}
+}
+
+// admit is called before a request runs, and may wait. It returns false if the request must be answered with ESTALE.
+func (o *eventOrder) admit(req *request) bool {
+	if o == nil {
+		return true
+	}
+	switch req.op {
+	case opCreate, opMkdir, opSymlink, opLink, opUnlink, opRmdir, opRename, opRename2: // bind(2) would not repeat its MKNOD
+		return !o.isOrdered(req, req.dir) || !o.restart(req)
+	case opOpen:
+		writes := uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE != syscall.O_RDONLY
+		if writes && o.isOrdered(req, o.c.nodes.get(req.node).parent) {
+			o.await(req)
+		}
+	case opGetAttr, opStatx:
+		if o.awaited.Load() > 0 && o.takeCheck(req) {
+			o.await(req)
+		}
+	}
+	return true
+}
+
+// isOrdered reports whether a watching program has made a request whose inode or other directory is watched.
+// An earlier daemon may have executed or restarted a request that is sent again, and overlayfs makes several changes in one call.
+func (o *eventOrder) isOrdered(req *request, dir uint64) bool {
+	w := o.c.watches.Watches()
+	return w.Any() && (w.Inodes[uint64(o.c.ino(req.node))] || w.Inodes[uint64(o.c.ino(dir))]) && w.HeldBy(req.pid) &&
+		req.unique&resentBit == 0 && o.c.entriesExpireAt.Load() == nil
+}
+
+// restart reports whether a request's system call is to be restarted, and prepares its permission check.
+func (o *eventOrder) restart(req *request) bool {
+	call, seen := caller(req.pid).systemCall()
+	o.mu.Lock()
+	last, again := o.restarted[req.pid]
+	again = again && (last == call || !seen || last == systemCall{})
+	restart := o.following && !again
+	delete(o.restarted, req.pid)
+	if restart {
+		o.checks[req.pid] = dirCheck{req.node, coarseNow()}
+		o.awaited.Store(int32(len(o.checks)))
+	}
+	o.mu.Unlock()
+	if restart {
+		o.c.invalAttrs(o.c.ino(req.node))
+	}
+	return restart
+}
+
+// noteRestart is called before a thread is answered with ESTALE for any reason.
+func (o *eventOrder) noteRestart(thread uint32) {
+	if o == nil || !o.c.watches.Watches().HeldBy(thread) {
+		return
+	}
+	call, _ := caller(thread).systemCall() // an unknown call matches the thread's next change
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	maps.DeleteFunc(o.restarted, func(other uint32, _ systemCall) bool { return unix.Kill(int(other), 0) == unix.ESRCH })
+	o.restarted[thread] = call
+}
+
+// takeCheck reports whether a GETATTR is the permission check of a restarted call.
+func (o *eventOrder) takeCheck(req *request) (found bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if found = o.checks[req.pid].dir == req.node; found {
+		delete(o.checks, req.pid)
+	}
+	maps.DeleteFunc(o.checks, func(_ uint32, check dirCheck) bool { return !check.since.within(orderTimeout) }) // the call has failed
+	o.awaited.Store(int32(len(o.checks)))
+	return found
+}
+
+// trimTimeouts keeps a reply from caching the attributes that a restarted call must ask for.
+func (o *eventOrder) trimTimeouts(req *request, reply []byte) {
+	if o == nil || o.awaited.Load() == 0 {
+		return
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	eachCacheItem(req.header, req.in[0], reply, func(item cacheItem) {
+		for _, check := range o.checks {
+			if check.dir == item.node {
+				item.attr.shorten(maxCacheTimeout)
+			}
+		}
+	})
+}
+
+// await waits for a round of the follower that begins after this call.
+func (o *eventOrder) await(req *request) {
+	o.mu.Lock()
+	if !o.following {
+		o.mu.Unlock()
+		return
+	}
+	if o.next == nil {
+		o.next = make(chan struct{})
+		close(o.wanted)
+	}
+	done := o.next
+	o.waiting[req.pid] = true
+	o.mu.Unlock()
+
+	req.call.Waits()
+	select {
+	case <-done:
+	case <-req.cancel:
+	case <-time.After(orderTimeout):
+		o.setFollowing(false)
+	}
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	delete(o.waiting, req.pid)
+}
+
+// isWaiting reports whether a thread waits for the replay, which must then not wait for the thread.
+func (o *eventOrder) isWaiting(thread uint32) bool {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.waiting[thread]
+}
+
+func (o *eventOrder) setFollowing(following bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.following = following
+}
+
+// roundWanted returns a channel that is closed when a change waits for the next round.
+func (o *eventOrder) roundWanted() <-chan struct{} {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.wanted
+}
+
+// beginRound is called before the follower asks for changes. It returns nil if no change
+// waits, and otherwise the channel to close after the replay.
+func (o *eventOrder) beginRound() (done chan<- struct{}) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	if done = o.next; done != nil {
+		o.next, o.wanted = nil, make(chan struct{})
+	}
+	return done
+}
+
+// stop is called when the follower ends or fails. No change waits until setFollowing.
+func (o *eventOrder) stop() {
+	o.setFollowing(false)
+	if done := o.beginRound(); done != nil {
+		close(done)
+	}
+}
