@@ -448,7 +448,7 @@ func TestEpochDuringListing(t *testing.T) {
 			}
 		}
 		s.set(func(fs *memFS) { fs.timeouts = longTimeouts })
-		<-s.fs.invalidate(nil, core.Inval{Epoch: true})
+		<-s.fs.invalidate(nil, core.Inval{Epoch: true}, core.Inval{Ino: s.dir}) // the pages hold the cached listing
 	}
 	s.end()
 }
