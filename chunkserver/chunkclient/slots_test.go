@@ -24,7 +24,8 @@ func TestSilentReadsDelayNoOtherCall(t *testing.T) {
 		defer l.close()
 		want := func(when string, calls int32) {
 			t.Helper()
-			if synctest.Wait(); sent.Load() != calls {
+			synctest.Wait()
+			if sent.Load() != calls {
 				t.Errorf("%s, %d calls were sent, want %d", when, sent.Load(), calls)
 			}
 		}
