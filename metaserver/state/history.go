@@ -207,6 +207,11 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 	if !t.IsOn() {
 		return nil, err
 	}
+	undone := history.UndoneBy(o.Revert, result)
+	version, err := ClusterVersion(v)
+	if err == nil && version >= meta.ClusterV6 && o.Revert != nil && o.Revert.By != "" {
+		err = undone.SetRange(v, t, o.Revert.Selection)
+	}
 	return func(all []tree.NameChange) error {
 		if len(all) == 0 && o.Via == meta.ViaRedo { // only an entry in the log takes the undo off the stack
 			all = []tree.NameChange{{Op: meta.AttrsSet, Dir: true, Ino: meta.RootIno}}
@@ -214,13 +219,13 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 		for len(all) > 0 {
 			changes := firstChanges(all)
 			all = all[len(changes):]
-			p := history.Patch{Author: cmp.Or(o.Author, "unknown"), Via: cmp.Or(o.Via, "merge"), Undone: history.UndoneBy(o.Revert, result), Changes: changes}
+			p := history.Patch{Author: cmp.Or(o.Author, "unknown"), Via: cmp.Or(o.Via, "merge"), Undone: undone, Changes: changes}
 			if err := emit(keyPatchHistory(), wire.Marshal(nil, recordVersion, &p)); err != nil {
 				return err
 			}
 		}
 		return nil
-	}, nil
+	}, err
 }
 
 // beginRecording returns the Recorder for a page of the patch, or nil if the drive keeps no history.
@@ -286,27 +291,8 @@ func revertOf(v kv.View, q *meta.RevertCall) (history.Reversal, error) {
 	if err != nil {
 		return undo, err
 	}
-	// The history records an undo of A's changes as made via "undo/A", and an undo of that undo via
-	// "undo/undo/A". Both matter, so that no change is taken back twice.
-	undos, undosErr := undosInEffect(v, t, q.Selection, "undo/")
-	redos, err := undosInEffect(v, t, q.Selection, "undo/undo/")
-	undo.AddUndos(undos, redos)
 	undo.Moment = status.Start
-	return undo, cmp.Or(undosErr, err)
-}
-
-// undosInEffect returns the undos with a prefix before the selection's author, except those that a redo has taken back.
-func undosInEffect(v kv.View, t *history.Timeline, s meta.Selection, prefix string) ([]tree.RevertStep, error) {
-	hasEnd := s.Until != 0 || s.UntilID != 0
-	s.By, s.Until, s.UntilID = prefix+s.By, 0, 0 // an undo comes after the changes that it selects
-	undos, err := t.Steps(v, s, false)
-	if err != nil {
-		return nil, err
-	}
-	for i := range undos.Steps {
-		undos.Steps[i].UndoesPart = undos.Steps[i].UndoesPart && !hasEnd
-	}
-	return t.WithoutRedone(v, undos.Steps)
+	return undo, t.SubtractUndos(v, q.Selection, undo.Revert)
 }
 
 // warnOfUndoneMerge returns the meta.MergeReply.Warning for a merge into a drive.

@@ -299,3 +299,27 @@ func TestRedoFindsARestoreWithoutAMark(t *testing.T) {
 	w.wantReverted(redo, "note=3 work=2")
 	w.wantReverted(redo, "note=3")
 }
+
+func TestUndoGoesBackTurnByTurn(t *testing.T) {
+	for _, end := range []string{"none", "of the turn", "of the last turn"} {
+		w := newHistoryWorld(t, "P put f 0")
+		for _, text := range []string{"1", "2", "3"} {
+			w.write("f", text)
+		}
+		ids := w.ids()
+		for i, id := range slices.Backward(ids) {
+			until := map[string]meta.EntryID{"of the turn": id, "of the last turn": ids[2]}[end]
+			w.wantReverted(meta.RevertCall{Selection: meta.Selection{By: "A", SinceID: id, UntilID: until}}, fmt.Sprint("f=", i))
+		}
+	}
+}
+
+func TestUndoPassesTheUndoneWorkOfOthers(t *testing.T) {
+	w := newHistoryWorld(t, "P put f 0")
+	w.play("A put f 1; B put f 2")
+	w.write("f", "3")
+	ids := w.ids()
+	w.wantReverted(meta.RevertCall{Selection: meta.Selection{By: "A", SinceID: ids[len(ids)-1]}}, "f=2")
+	w.wantReverted(by("B"), "f=1")
+	w.wantReverted(by("A"), "f=0")
+}

@@ -34,6 +34,7 @@
 //	links.go             finds the records of a file under its other names
 //	bounds.go            limits a selection by times and entries
 //	steps.go, undone.go  turn the selected records into the steps of an undo
+//	earlierundos.go      keeps an undo from taking a change back twice
 //	restore.go, redo.go  find what a restore and a redo bring back
 //	expire.go            turns a history on and off, and deletes old intervals
 package history

@@ -25,9 +25,10 @@ type query struct {
 	by         string
 	path, root string
 
-	since, until   int64   // bounds by time
-	oldest, newest *cursor // bounds by entry, or nil
-	lastTime       int64   // of the entry at newest
+	since, until   int64       // bounds by time
+	oldest, newest *cursor     // bounds by entry, or nil
+	lastTime       int64       // of the entry at newest
+	undone         []entrySpan // the records that steps leaves out
 
 	account   string          // see meta.TimelineCall.Account
 	onlyLast  bool            // superseded writes are not needed, as in a listing
@@ -74,6 +75,8 @@ func (c cursor) compare(d cursor) int {
 	return cmp.Or(cmp.Compare(d.interval, c.interval), cmp.Compare(d.time, c.time), cmp.Compare(d.position, c.position))
 }
 
+func newestFirst(a, b *record) int { return cursorAt(a).compare(cursorAt(b)) }
+
 // Read returns one page of the listing of a history that is on, newest change first. It shows a
 // rename once, and a series of writes to a file or a save by rename as one write.
 func (t *Timeline) Read(v kv.View, call *meta.TimelineCall) (*meta.TimelineReply, error) {
@@ -102,7 +105,7 @@ func (t *Timeline) readBefore(v kv.View, call *meta.TimelineCall, end uint64) (*
 			reply.Cursor = startOfInterval(interval).String()
 			return false
 		}
-		slices.SortFunc(records, func(a, b *record) int { return cursorAt(a).compare(cursorAt(b)) })
+		slices.SortFunc(records, newestFirst)
 		for _, r := range records {
 			hidden := r.position >= end || r.Superseded && !q.unhidden[r.position] || r.Departure && (r.isSave() || within(string(r.Path), q.path))
 			if hidden || cursorAt(r).compare(from) < 0 || !q.isInBounds(r) && !q.beganInBounds(r) {

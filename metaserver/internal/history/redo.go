@@ -87,8 +87,8 @@ func (t *Timeline) Redo(v kv.View, root meta.RawPath) (Reversal, error) {
 	}
 }
 
-// WithoutRedone removes the undos that a redo has taken back from a list of steps.
-func (t *Timeline) WithoutRedone(v kv.View, undos []tree.RevertStep) ([]tree.RevertStep, error) {
+// withoutRedone removes the undos that a redo has taken back from a list of steps.
+func (t *Timeline) withoutRedone(v kv.View, undos []tree.RevertStep) ([]tree.RevertStep, error) {
 	if len(undos) == 0 {
 		return nil, nil
 	}

@@ -64,7 +64,7 @@ type selection struct {
 
 // addInterval selects those records of an interval that are within the bounds.
 func (s *selection) addInterval(interval uint64, records []*record) (err error) {
-	records = slices.DeleteFunc(records, func(r *record) bool { return !s.isInBounds(r) || r.isTemporary() })
+	records = slices.DeleteFunc(records, func(r *record) bool { return !s.isInBounds(r) || r.isTemporary() || s.isUndone(r) })
 	for _, r := range records {
 		if err := s.add(interval, r); err != nil {
 			return err
@@ -165,7 +165,6 @@ func (s *selection) step(interval uint64) (tree.RevertStep, error) {
 	step := tree.RevertStep{
 		Before: tree.Space{Layer: s.Layer, Pin: m.Pin}, After: tree.Space{Layer: s.Layer}, Paths: s.paths[interval],
 		Written: s.written[interval], IsMerge: s.merges[interval],
-		UndoesAll: m.Undone.covers(&s.query), UndoesPart: m.Undone.isPartOf(&s.query),
 	}
 	next, nextErr := s.nextState(s.v, interval)
 	if err = cmp.Or(err, nextErr); next <= s.Last && err == nil {
