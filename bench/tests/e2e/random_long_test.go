@@ -1,0 +1,75 @@
+//go:build long
+
+package e2e
+
+import (
+	"flag"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"testing"
+)
+
+var (
+	randomSeed   = flag.Uint64("random.seed", 0, "repeat this seed of TestRandomWorkWithNewSeeds")
+	randomSeeds  = flag.Int("random.seeds", 10, "how many new seeds TestRandomWorkWithNewSeeds takes")
+	randomRounds = flag.Int("random.rounds", 3, "how often a seed runs each action and fault")
+)
+
+func TestRandomWorkWithNewSeeds(t *testing.T) {
+	fit(t)
+	s3 := startMinIO(t)
+	actions := append(slices.Clone(randomActions), randomAction{"push to a bucket", func(r *randomRun, _ *randomDrive) { r.pushToBucket(s3) }})
+	run := func(seed uint64) {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Logf("repeat with -random.seed=%d", seed)
+			newRandomRun(t, seed).run(actions, *randomRounds)
+		})
+	}
+	if *randomSeed != 0 {
+		run(*randomSeed)
+		return
+	}
+	for range *randomSeeds {
+		run(1 + rand.Uint64N(1<<32))
+	}
+}
+
+// pushToBucket takes the work in a fork of an imported drive through the bucket, and back into that drive.
+func (r *randomRun) pushToBucket(s3 *minioServer) {
+	mirror, name := r.newName("mirror"), r.newName("fork")
+	bucket := s3.newBucket(r.t, fmt.Sprint("random-", r.Uint64()), true)
+	for _, zone := range zones {
+		bucket.put(r.t, "set"+zone+"/"+choose(r, specialNames[0]), string(r.newData()))
+	}
+	r.do("drive", "import", mirror, bucket.url("set"))
+	dir := r.c.Mount(mirror, mirror)
+	r.do("drive", "fork", mirror, name)
+	fork := r.open(name, dir)
+	for _, zone := range zones {
+		r.turn(fork, r.IntN(2), zone)
+	}
+	r.do("drive", "push", name, "--delete")
+	for _, command := range []string{"refresh", "detach"} {
+		r.do("drive", command, mirror)
+		if got, want := checksumsOf(readTree(r.t, dir)), checksumsOf(readTree(r.t, fork.plain)); !maps.Equal(got, want) {
+			r.t.Fatalf("after the %s, the imported drive has\n%v, want\n%v", command, got, want)
+		}
+	}
+	r.check(fork)
+	r.discard(fork)
+	r.do("umount", dir)
+	r.do("drive", "delete", mirror)
+}
+
+// checksumsOf returns what a bucket stores of a tree: the contents of its regular files.
+func checksumsOf(tree map[string]treeEntry) map[string]uint32 {
+	sums := map[string]uint32{}
+	for path, e := range tree {
+		if e.Mode.IsRegular() {
+			sums[path] = e.Checksum
+		}
+	}
+	return sums
+}
