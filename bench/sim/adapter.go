@@ -184,6 +184,19 @@ func (ad *adapter) withdraw(r *reply) {
 	}
 }
 
+// expireChanged invalidates the attributes in a reply if the kernel is still applying this mount's
+// change of them. Otherwise one thread could see the change in the reply, and then the old attributes in the cache.
+func (ad *adapter) expireChanged(r *reply) {
+	if ad.rule() == AttrBesideSetattr || ad.rule() == AttrBesideChange {
+		return
+	}
+	for _, ino := range tells(r) {
+		if slices.ContainsFunc(ad.applying, func(u *reply) bool { return slices.Contains(changesOf(u), ino) }) {
+			ad.k.invalInode(ino, true, 0, 0, func(bool) {})
+		}
+	}
+}
+
 // changesOf lists the inodes whose attributes an own change changes.
 func changesOf(r *reply) []meta.Ino {
 	if r.a.Err != nil {
@@ -295,6 +308,7 @@ func (ad *adapter) write(r *reply) {
 		}
 	}
 	ad.withdraw(r)
+	ad.expireChanged(r)
 	for _, ino := range r.a.Stale { // rule C11
 		ad.k.invalInode(ino, true, 0, 0, func(bool) {})
 	}

@@ -57,6 +57,9 @@ func newDataOracle(w *world) *dataOracle {
 
 func (d *dataOracle) begin(c *client, ino meta.Ino, off, n uint32) *dataWrite {
 	x := &dataWrite{id: uint64(len(d.all)) + 1, client: c, ino: ino, off: off, n: n, inv: d.w.observe()}
+	if d.w.leases && c.session != 0 && !d.w.oracle.live(c.session) { // see ended
+		x.lost, x.unaware = true, true
+	}
 	d.all = append(d.all, x)
 	d.files[ino] = append(d.files[ino], x)
 	return x

@@ -166,6 +166,22 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
+// TestRareSeeds runs plans with cases that the seeds of a short run do not reach.
+func TestRareSeeds(t *testing.T) {
+	for name, seed := range map[string]uint64{
+		"a subtree's mount renames into a deleted directory":   3007641,
+		"a client truncates after its session was ended early": 3018740,
+		"replies overtake that of a chmod in the kernel":       3023401,
+	} {
+		t.Run(name, func(t *testing.T) {
+			p := NewPlan(seed)
+			if f := Run(p, NoRule, nil).Failure; f != nil {
+				report(t, p, NoRule, f)
+			}
+		})
+	}
+}
+
 // TestSameSeedSameTrace: a seed replays exactly.
 func TestSameSeedSameTrace(t *testing.T) {
 	for seed := uint64(1); seed <= 20; seed++ {
