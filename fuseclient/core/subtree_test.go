@@ -69,3 +69,18 @@ func TestUnlinkedFileMayBeOutside(t *testing.T) {
 		})
 	}
 }
+
+// The servers would refuse the write's log record, and end the session.
+func TestRecallBuffersNoWriteOutsideSubtree(t *testing.T) {
+	h := withCredit(t)
+	h.c.pins.pinFromReply(10, true)
+	h.hold(meta.LeaseWrite, regular(10, 0, 1))
+	h.step(OpenFile{Ino: 10})
+	h.write(10, 0, 1)
+	h.c.leases.nodeOf(10).outsideSubtree = true
+	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
+	h.request(WriteFile{Ino: 10, Data: []byte("x")})
+	for _, a := range take[Answer](h) {
+		t.Errorf("the write was answered without the servers: %+v", a)
+	}
+}

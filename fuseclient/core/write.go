@@ -125,7 +125,7 @@ func (wb *writeBack) dispatchWrite(r *request) {
 // (C7).
 func (wb *writeBack) canBuffer(w *WriteFile) bool {
 	n := wb.c.leases.nodeOf(w.Ino)
-	if n == nil || n.lease != meta.LeaseWrite {
+	if n == nil || n.lease != meta.LeaseWrite || n.outsideSubtree {
 		return false
 	}
 	return n.attrValid && wb.c.leases.canBuffer(w.Ino) || !w.Append && wb.blocksInvalidation(n, w)
