@@ -74,7 +74,7 @@ func (o *deployOptions) runDeploy(ctx context.Context, a *App, in *Input) error 
 		var results []deploy.Result
 		var lines []string
 		for _, p := range all {
-			r, err := p.Deploy(ctx, *c)
+			r, err := p.Deploy(ctx, c)
 			if err != nil {
 				if len(all) > 1 {
 					a.note("%s", strings.Join(append(lines, "stopped at "+p.Type+" "+p.Name), "\n"))

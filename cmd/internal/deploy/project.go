@@ -36,6 +36,7 @@ type Project struct {
 	Server    *ServerSpec   `json:"server,omitempty"`
 	Job       *JobSpec      `json:"job,omitempty"`
 	Template  *TemplateSpec `json:"template,omitempty"`
+	Warnings  []string      `json:"warnings,omitempty"` // about its manifest and its secrets
 
 	source  string              // the directory to upload
 	image   string              // "" builds source
@@ -106,6 +107,7 @@ type source struct {
 	dir, envFile string
 	secrets      map[string]string
 	note         func(string)
+	warned       []string
 }
 
 // warn reports the warnings that have been added since the last call.
@@ -113,7 +115,7 @@ func (s *source) warn() {
 	for _, w := range s.Warnings {
 		s.note("warning: " + w)
 	}
-	s.Warnings = nil
+	s.warned, s.Warnings = append(s.warned, s.Warnings...), nil
 }
 
 func readSource(dir, envFile string, note func(string)) (*source, error) {
@@ -149,14 +151,18 @@ func (s *source) loadMember(member manifest.Member, o Options) (*Project, error)
 		o.Note(member.Path + ": warning: the projects that it lists are deployed only if the first " + manifest.FileName + " lists them too")
 	}
 	maps.Copy(own.secrets, s.secrets)
+	own.warned = append(own.warned, s.warned...)
 	own.Workspace, own.envFile = cmp.Or(own.Workspace, s.Workspace), s.envFile
 	return own.load(o)
 }
 
 func (s *source) load(o Options) (*Project, error) {
-	defer s.warn()
 	m := s.Manifest
 	p := &Project{Type: m.Type, source: s.dir, envFile: s.envFile, note: o.Note}
+	defer func() {
+		s.warn()
+		p.Warnings = s.warned
+	}()
 	vars, err := m.Resolve(s.secrets, o.Environ)
 	if err != nil {
 		return nil, err
@@ -200,16 +206,18 @@ type Result struct {
 	Name    string `json:"name"`
 	URL     string `json:"url,omitempty"`     // of a workload
 	Version string `json:"version,omitempty"` // of a template
+
+	Warnings []string `json:"warnings,omitempty"`
 }
 
 // Deploy creates or updates the resource and waits until it is usable.
-func (p *Project) Deploy(ctx context.Context, c plane.Client) (r Result, err error) {
-	c.Workspace = cmp.Or(p.Workspace, c.Workspace)
-	r = Result{Type: p.Type, Name: p.Name}
+func (p *Project) Deploy(ctx context.Context, c *plane.Client) (r Result, err error) {
+	c = c.InWorkspace(cmp.Or(p.Workspace, c.Workspace))
+	r = Result{Type: p.Type, Name: p.Name, Warnings: p.Warnings}
 	if p.Template != nil {
-		r.Version, err = p.deployTemplate(ctx, &c)
+		r.Version, err = p.deployTemplate(ctx, c)
 	} else {
-		r.URL, err = p.deployWorkload(ctx, &c)
+		r.URL, err = p.deployWorkload(ctx, c)
 	}
 	return r, err
 }

@@ -62,4 +62,7 @@ func TestOrdinaryKeys(t *testing.T) {
 	if r := all[0].Server.Runtime; r.Timeout != 600 || r.Transport != "" || fmt.Sprint(ignored) != "[description runtime.transport entrypoint.prod]" {
 		t.Errorf("got %+v, and warnings for %q", r, ignored)
 	}
+	if len(all[0].Warnings) != len(ignored) {
+		t.Errorf("the JSON form has the warnings %q", all[0].Warnings)
+	}
 }

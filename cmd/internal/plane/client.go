@@ -41,6 +41,11 @@ func (d Dir) Client() (*Client, error) {
 	return &Client{API: "http://" + c.API + "/v0", Gateway: "http://" + c.Gateway, Workspace: Workspace, Key: key}, nil
 }
 
+// InWorkspace returns a client with the same key for another workspace.
+func (c *Client) InWorkspace(name string) *Client {
+	return &Client{API: c.API, Gateway: c.Gateway, Workspace: name, Key: c.Key, Remote: c.Remote, plainGateway: c.plainGateway}
+}
+
 // version of the protocol: lists come in pages.
 const version = "2026-04-28"
 
