@@ -179,6 +179,8 @@ type DiffCall struct {
 	// From may be zero if To is of a fork. It then means the state at the fork or its last merge.
 	From, To Version
 	Path     RawPath `json:",omitempty"` // only this file or directory tree
+	// WholeUnits makes a Path that names a database select all its files, and refuses a Path that is only a part of one.
+	WholeUnits bool `json:",omitempty"`
 	// Cursor continues a diff. It is valid for a minute, at the same leader; then errs.Stale.
 	Cursor string `json:",omitempty"`
 

@@ -94,6 +94,7 @@ func (p *pusher) listChanges(ctx context.Context) error {
 // addChanges adds the changes since the snapshot from, or since the fork's base if from is zero.
 func (p *pusher) addChanges(ctx context.Context, list *changeList, from meta.SnapshotInfo) error {
 	diff := drivediff.Diff{Meta: p.Meta, To: p.snapshots.currentVersion(), Call: p.Filter}
+	diff.Call.WholeUnits = p.Filter.Path != ""
 	if from.Name != "" {
 		diff.From = p.snapshots.version(from)
 	}

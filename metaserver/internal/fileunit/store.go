@@ -32,7 +32,7 @@ const (
 )
 
 var lsmFiles = names(`CURRENT|LOCK|LOG(\.old.*)?|IDENTITY|MANIFEST(-.*)?|OPTIONS-.*|marker\..*|KEYREGISTRY|DISCARD|` +
-	`\d+\.(log|ldb|sst|blob|vlog|mem)|.*\.dbtmp|archive/`)
+	`\d+\.(log|ldb|sst|blob|vlog|mem)|.*\.dbtmp`)
 
 var stores = []Store{
 	{"CURRENT", names(`MANIFEST-\d+`), "MANIFEST-", lsmFiles},            // LevelDB, RocksDB

@@ -63,6 +63,7 @@ func decide(in *input, theirs *pathDiff, r renames, earlier *conflictLog) (*deci
 			return d.out, d.conflicts
 		}
 		if !d.follower.dropTangled(d.out) {
+			d.follower.checkExclusions(in, d.out)
 			matchLinks(in, theirs, d.conflicts, d.out)
 			in.store.fail(d.conflicts.splitErr)
 			return d.out, d.conflicts

@@ -18,6 +18,8 @@ type DiffQuery struct {
 	Root    string   // the directory from which patterns start, such as "/"
 	Options Options  // Exclude, Gitignore and Contents apply
 	Folding *Folding // may be nil
+	// WholeUnits makes a Path that stands for a unit select all files of that unit.
+	WholeUnits bool
 }
 
 // Diff lists the differences between two versions of a family, each directory before its files.
@@ -58,8 +60,7 @@ func diffSides(from, to side, q DiffQuery) ([]meta.PathChange, error) {
 	in := &input{store: from.store, base: from, theirs: to, options: q.Options}
 	in.store.fail(in.options.Normalize())
 	checkOptions(in)
-	root, err := compareAt(from, to, q.Path)
-	in.store.fail(err)
+	root := q.compare(in)
 	if root != nil && (len(q.Options.Exclude) > 0 || q.Options.Gitignore) {
 		root = newExcluder(in, q.Root).pruneAt(q.Root, q.Path, root)
 	}
@@ -71,6 +72,26 @@ func diffSides(from, to side, q DiffQuery) ([]meta.PathChange, error) {
 		changes = q.fold(from, to, changes)
 	}
 	return changes, in.store.err
+}
+
+// compare returns the differences at q.Path. For a unit, it shortens q.Path to the unit's directory.
+func (q *DiffQuery) compare(in *input) *pathDiff {
+	root, err := compareAt(in.base, in.theirs, q.Path)
+	in.store.fail(err)
+	if !q.WholeUnits || len(q.Path) == 0 {
+		return root
+	}
+	names := namesFor(in, in.theirs, in.base, "/"+strings.Join(q.Path, "/"))
+	if len(names) == 1 {
+		return root
+	}
+	q.Path = q.Path[:len(q.Path)-1]
+	root, err = compareAt(in.base, in.theirs, q.Path)
+	in.store.fail(err)
+	if root != nil {
+		root.children = slices.DeleteFunc(root.children, func(d *pathDiff) bool { return !slices.Contains(names, d.name) })
+	}
+	return root
 }
 
 // pruneAt removes the excluded changes from d, which is at the path names. It first walks down to

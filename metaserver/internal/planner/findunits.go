@@ -159,3 +159,30 @@ func isInUnit(in *input, s side, path string) bool {
 	}
 	return false
 }
+
+// namesFor returns the names in the directory of path that an operation on that path must take together: the
+// unit that the path stands for, or only its own name. It fails the operation if the path is another part
+// of a unit. Both sides show the databases, and now has the rules of listed units.
+func namesFor(in *input, now, other side, path string) (names []string) {
+	var rules unitRules
+	a, b, at := now.root(), other.root(), ""
+	for name := range strings.SplitSeq(path[1:], "/") {
+		rules.read(in, now, at, a)
+		unit, _ := rules.unitsIn(at, in.union(sideDir{now, a}, sideDir{other, b})).of(name)
+		hasRole := func(role fileunit.Role) bool { return slices.Contains(unit, fileunit.Member{Name: name, Role: role}) }
+		names = []string{name}
+		switch {
+		case unit == nil, hasRole(fileunit.Scratch) && name != unit[0].Name:
+		case at+"/"+name != path, hasRole(fileunit.Part):
+			whole := at + "/" + unit[0].Name
+			in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be taken alone, because it belongs to %q", path, whole), nil).
+				WithHint(fmt.Sprintf("give the path %q, which stands for all files that belong together", whole)))
+		default:
+			for _, m := range unit {
+				names = append(names, m.Name)
+			}
+		}
+		a, b, at = now.find(a, name), other.find(b, name), at+"/"+name
+	}
+	return sortedNames(names)
+}

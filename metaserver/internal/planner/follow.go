@@ -1,8 +1,11 @@
 package planner
 
 import (
+	"fmt"
 	"maps"
+	"path"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -83,6 +86,27 @@ func (d *decider) ourRename(theirs *pathDiff) *departure {
 		return nil
 	}
 	return r
+}
+
+// checkExclusions fails the merge if their changes have followed one of our renames to an excluded path.
+// The filter has seen those changes only at the old path.
+func (f *follower) checkExclusions(in *input, out *decisions) {
+	if len(in.options.Exclude) == 0 || len(f.redirected) == 0 {
+		return
+	}
+	x, byNewPath := newExcluder(in, "/"), map[string]*departure{}
+	for _, r := range f.redirected {
+		byNewPath[r.to.path] = r
+	}
+	for _, changed := range out.replacements {
+		for above := changed.path; len(above) > 1; above = path.Dir(above) {
+			if r := byNewPath[above]; r != nil && !SameState(changed.ours, changed.theirs) && x.leavesOut(changed.path) {
+				old := r.from.path + changed.path[len(r.to.path):]
+				in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q is excluded, but would get the change of %q, from which it was renamed", changed.path, old), nil).
+					WithHint(fmt.Sprintf("exclude %q too", old)))
+			}
+		}
+	}
 }
 
 // theirRename returns the rename that our version of a file of the base can follow, or nil.

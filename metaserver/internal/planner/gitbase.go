@@ -133,7 +133,7 @@ func (a *baseAligner) afterChange(c gitmerge.SharedChange, v versions) meta.Ino 
 		executable = v.base.isExecutable()
 	}
 	like := working.files[0]
-	if !v.ours.IsLinked() && !v.theirs.IsLinked() {
+	if !v.ours.IsLinked() && !v.theirs.IsLinked() && working.isConvertedAlike() {
 		if f, found := working.find(c.New); found && !f.inBase && (unedited || working.isCheckout(in.base, v.base, c.New)) {
 			return a.addFile(f, executable, nil)
 		}

@@ -42,6 +42,7 @@ pull() { git merge -q --autostash upstream; }
 // Both sides pull a commit that changes the line 5 of each file to X.
 func TestSharedCommitWithConvertedFiles(t *testing.T) {
 	const revert, opaque = "git revert --no-edit HEAD", "/encoding /filter /ident"
+	const fixEndings = `echo "eol eol=lf" >>.gitattributes; sed -i "s/\r//" eol; commit`
 	for _, c := range []struct{ name, base, ours, theirs, want, conflicts string }{
 		{name: "theirs reverts", theirs: revert},
 		{name: "ours reverts", ours: revert},
@@ -50,6 +51,8 @@ func TestSharedCommitWithConvertedFiles(t *testing.T) {
 		{name: "all indexes are stale", base: "touch -d @1 *", ours: "touch -d @1 *", theirs: revert + "; touch -d @1 *", conflicts: "/encoding /filter"},
 		{name: "both commit", ours: "write 's/5/X/;s/8/Y/'; commit", theirs: revert, want: "s/8/Y/", conflicts: opaque + " /link"},
 		{name: "an edit keeps the size and time", theirs: "cp -p filter .git/time; write s/5/Y/; touch -r .git/time filter", want: "s/5/Y/"},
+		{name: "theirs fixes line endings", theirs: fixEndings, want: "s/5/X/", conflicts: "/eol"},
+		{name: "ours edits what theirs fixes", ours: "sed -i s/8/Y/ eol", theirs: fixEndings, want: "s/5/X/", conflicts: "/eol"},
 		{name: "the base has edits", base: "write s/8/Y/; git checkout -q link encoding filter ident", theirs: "write s/8/Y/", want: "s/8/Y/"},
 	} {
 		t.Run(c.name, func(t *testing.T) {

@@ -70,6 +70,22 @@ func (p workingPath) usesCRLF() bool {
 
 func toLF(data []byte) []byte { return bytes.ReplaceAll(data, []byte("\r\n"), []byte("\n")) }
 
+// isConvertedAlike is false if the indexes show that one side has changed how git converts the file, for
+// example by adding eol=lf. That side's working file is then a change, although its blob is the same.
+func (p workingPath) isConvertedAlike() bool {
+	known := slices.DeleteFunc(slices.Clone(p.files), func(f workingFile) bool { return f.recorded.Mode == 0 || !f.IsRegular() })
+	if len(known) < 2 {
+		return true
+	}
+	a, b := known[0], known[1]
+	if a.recorded.SameBlob(b.recorded) {
+		return p.contents.equal(a.side, a.File, b.side, b.File)
+	}
+	inA, okA := p.contents.bytes(a.side, a.File)
+	inB, okB := p.contents.bytes(b.side, b.File)
+	return !okA || !okB || a.recorded.Matches(inA) == b.recorded.Matches(inB)
+}
+
 // find returns a side's checkout of c.
 func (p workingPath) find(c gitmerge.CommittedFile) (workingFile, bool) {
 	for _, f := range p.files {

@@ -5,7 +5,6 @@ import (
 	"strings"
 
 	"agentdrive/internal/errs"
-	"agentdrive/metaserver/internal/fileunit"
 )
 
 // restore returns the side theirs of a restore: the drive now, with one path as the version from has it.
@@ -24,7 +23,7 @@ func restore(in *input, from side, path string) side {
 		return from
 	}
 	names := strings.Split(path, "/")[1:]
-	dir, old, last := now.root(), from.root(), names[len(names)-1]
+	dir, old, together := now.root(), from.root(), namesFor(in, now, from, path)
 	for _, name := range names[:len(names)-1] {
 		at := Place{dir.Ino, name}
 		if dir, old = now.at(at), from.find(old, name); dir == nil {
@@ -36,9 +35,8 @@ func restore(in *input, from side, path string) side {
 		}
 		now.overlay.put(at, dir.Ino)
 	}
-	unit := fileunit.Database(in.union(sideDir{from, old}, sideDir{now, dir}), last)
-	for _, m := range append(unit, fileunit.Member{Name: last}) {
-		now.overlay.put(Place{dir.Ino, m.Name}, now.adopt(from, from.find(old, m.Name)))
+	for _, name := range together {
+		now.overlay.put(Place{dir.Ino, name}, now.adopt(from, from.find(old, name)))
 	}
 	return now
 }

@@ -79,6 +79,43 @@ func TestExclusionThatSplitsAUnitIsRefused(t *testing.T) {
 	}
 }
 
+func TestChangeFollowsNoRenameIntoAnExclusion(t *testing.T) {
+	for _, rename := range []string{"src/a prod/a", "src prod"} {
+		w := newHistoryWorld(t, "P put src/a 1; fork")
+		w.play("F put src/a 12; A put src/a 01; B mv " + rename)
+		o := w.options(by("A"))
+		o.Exclude = []string{"/prod/a"}
+		_, undo := state.PreviewRevert(w.view(), o)
+		_, merge := state.PreviewMergeWith(w.view(), 2, tree.MergeOptions{MergeOptions: o.MergeOptions, Contents: o.Contents})
+		for _, err := range []error{undo, merge} {
+			if err == nil || !strings.Contains(err.Error(), `"/prod/a" is excluded`) {
+				t.Errorf("after mv %s: %v", rename, err)
+			}
+		}
+	}
+}
+
+func TestPathStandsForItsWholeDatabase(t *testing.T) {
+	w := newHistoryWorld(t, "fork; "+levelDB+"merge")
+	w.index += 10
+	at := w.now()
+	w.play("F rm n/1.log; F put n/2.log 4; F put n/notes 5; merge")
+	restore := func(p meta.RawPath) meta.RevertCall {
+		return meta.RevertCall{Selection: meta.Selection{Path: p}, At: at}
+	}
+	if _, err := state.PreviewRevert(w.view(), w.options(restore("/n/1.log"))); err == nil || !strings.Contains(err.Error(), `belongs to "/n/CURRENT"`) {
+		t.Errorf("the restore of a part: %v", err)
+	}
+	w.revert(restore("/n/CURRENT"))
+	w.wantListing("n/1.log=3 n/CURRENT=MANIFEST-1 n/MANIFEST-1=2 n/notes=5")
+
+	w.play("F db x.db 1; F put x.db-wal 2; F put y 3")
+	changes, err := state.DiffWith(w.view(), &meta.DiffCall{To: meta.Version{Drive: 2}, Path: "/x.db", WholeUnits: true}, tree.NewMergeContents(w))
+	if err != nil || len(changes) != 2 || string(changes[1].Path) != "/x.db-wal" {
+		t.Errorf("the diff of a push: %+v, %v", changes, err)
+	}
+}
+
 // specialNames are groups of names that the planner's rules look for.
 var specialNames = [][]string{
 	{"x", "x-wal", "x-shm", "x-journal", "x-lock", "x.wal"},
