@@ -45,7 +45,7 @@ func TestBadSourceFailsBeforeAnyRequest(t *testing.T) {
 	if err := syscall.Mkfifo(filepath.Join(p.source, "pipe"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := p.Deploy(t.Context(), plane.Client{}); err == nil || !strings.Contains(err.Error(), ignoreFile) {
+	if _, err := p.Deploy(t.Context(), &plane.Client{}); err == nil || !strings.Contains(err.Error(), ignoreFile) {
 		t.Errorf("got %v", err)
 	}
 }
