@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"encoding/hex"
 	"maps"
+	"path"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,6 +34,7 @@ const maxTrees = 100_000
 type SharedChange struct {
 	Path     string // relative to the top of the working files
 	Old, New CommittedFile
+	index    string // the path of the checkout's index
 }
 
 // CommittedFile is a file as a commit has it.
@@ -56,7 +58,10 @@ func (f CommittedFile) Matches(content []byte) bool {
 func (f CommittedFile) Content() []byte { return f.merger.commits.objects.read(f.object) }
 
 // SharedChanges returns the changes to working files that both sides have gained through git since the base.
-func (m Merge) SharedChanges() []SharedChange { return m.start().sharedChanges("HEAD") }
+// worktree is "" for the main checkout, and otherwise like "worktrees/NAME".
+func (m Merge) SharedChanges(worktree string) []SharedChange {
+	return m.start().sharedChanges(path.Join(worktree, "HEAD"))
+}
 
 func (g *merger) sharedChanges(head string) []SharedChange {
 	if changes, known := g.shared[head]; known {
@@ -73,7 +78,7 @@ func (g *merger) sharedChanges(head string) []SharedChange {
 	if to == "" || from == "" {
 		return nil
 	}
-	d := treeDiff{merger: g}
+	d := treeDiff{merger: g, index: path.Join(path.Dir(head), "index")}
 	if d.compare("", g.commits.get(from).tree, g.commits.get(to).tree) {
 		g.shared[head] = d.changes
 	}
@@ -83,6 +88,7 @@ func (g *merger) sharedChanges(head string) []SharedChange {
 // treeDiff collects the changes between two trees.
 type treeDiff struct {
 	merger  *merger
+	index   string
 	trees   int
 	changes []SharedChange
 }
@@ -104,7 +110,7 @@ func (d *treeDiff) compare(dir, oldTree, newTree string) bool {
 		oldFile, oldBelow := old[name].split()
 		newFile, newBelow := new[name].split()
 		if oldFile != newFile {
-			d.changes = append(d.changes, SharedChange{dir + name, CommittedFile{oldFile.mode, oldFile.object, d.merger}, CommittedFile{newFile.mode, newFile.object, d.merger}})
+			d.changes = append(d.changes, SharedChange{dir + name, CommittedFile{oldFile.mode, oldFile.object, d.merger}, CommittedFile{newFile.mode, newFile.object, d.merger}, d.index})
 		}
 		if !d.compare(dir+name+"/", oldBelow, newBelow) {
 			return false

@@ -20,7 +20,7 @@ type WorkingStat struct {
 func (c SharedChange) Recorded(stats [3]WorkingStat) (files [3]CommittedFile) {
 	g := c.New.merger
 	for i, v := range []*version{g.base, g.ours, g.theirs} {
-		entries := v.index("index").entries
+		entries := v.index(c.index).entries
 		at, found := slices.BinarySearchFunc(entries, c.Path, func(e indexEntry, name string) int { return strings.Compare(e.name, name) })
 		if found && entries[at].describes(stats[i]) {
 			files[i] = CommittedFile{entries[at].mode, hex.EncodeToString([]byte(entries[at].object)), g}

@@ -46,29 +46,36 @@ func alignBase(in *input, theirs *pathDiff) *alignment {
 
 // visit looks for changed repositories at and below a directory that the base and theirs both have.
 func (a *baseAligner) visit(path string, d *pathDiff) {
+	align := func(gitPath, worktree string) {
+		a.alignCheckout(path, versions{d.old, newPathCache(a.in.ours).resolve(path), d.new}, gitPath, worktree)
+	}
+	if gitPath, worktree := linkedRepository(a.in, path, d.new); gitPath != "" {
+		align(gitPath, worktree)
+	}
 	for _, child := range d.children {
 		switch {
 		case !child.old.isDir() || !child.new.isDir():
 		case child.name == ".git":
-			a.alignCheckout(path, versions{d.old, newPathCache(a.in.ours).resolve(path), d.new})
+			align(path+"/.git", "")
 		default:
 			a.visit(path+"/"+child.name, child)
 		}
 	}
 }
 
-// alignCheckout aligns the working files in the directory top.
-func (a *baseAligner) alignCheckout(topPath string, top versions) {
-	in, git := a.in, a.in.child(top, ".git")
+// alignCheckout aligns the working files in the directory top, whose git directory is at gitPath.
+func (a *baseAligner) alignCheckout(topPath string, top versions, gitPath, worktree string) {
+	in := a.in
+	git := versions{newPathCache(in.base).resolve(gitPath), newPathCache(in.ours).resolve(gitPath), newPathCache(in.theirs).resolve(gitPath)}
 	if !in.base.isRepository(git.base) || !in.ours.isRepository(git.ours) || !in.theirs.isRepository(git.theirs) {
 		return
 	}
 	m := gitmerge.Merge{Base: newGitDir(in, in.base, git.base), Ours: newGitDir(in, in.ours, git.ours), Theirs: newGitDir(in, in.theirs, git.theirs)}
 	align := func(path string, at Place, old *File, number meta.Ino) {
 		a.set(at, old, number)
-		a.files = append(a.files, alignedFile{topPath + "/" + path, topPath + "/.git"})
+		a.files = append(a.files, alignedFile{topPath + "/" + path, gitPath})
 	}
-	for _, c := range m.SharedChanges() {
+	for _, c := range m.SharedChanges(worktree) {
 		at, v := a.find(top, c.Path, c.New.Mode != 0)
 		if at.Dir == 0 {
 			continue
@@ -76,6 +83,9 @@ func (a *baseAligner) alignCheckout(topPath string, top versions) {
 		if number := a.afterChange(c, v); number != v.base.number() {
 			align(c.Path, at, v.base, number)
 		}
+	}
+	if worktree != "" { // OutsideCheckout describes only the main checkout
+		return
 	}
 	for _, path := range m.OutsideCheckout() {
 		path = strings.TrimSuffix(path, "/")

@@ -83,6 +83,27 @@ func TestSharedCommitWithConvertedFiles(t *testing.T) {
 	}
 }
 
+func TestSharedCommitInLinkedCheckout(t *testing.T) {
+	for name, add := range map[string]string{
+		"submodule": "git -c protocol.file.allow=always submodule -q add $PWD/../up sub; commit",
+		"worktree":  "git worktree add -q sub",
+	} {
+		t.Run(name, func(t *testing.T) {
+			w, dir := newMergeWorld(t), t.TempDir()
+			runGit(t, dir, "git init -q --template= up; (cd up; echo good >f; commit); git clone -q --template= up P; cd P; "+add)
+			w.upload("P", dir)
+			w.fork()
+			runGit(t, dir, "(cd up; echo bad >f; commit); git -C P/sub pull -q $PWD/up")
+			w.upload("P", dir)
+			runGit(t, dir, "git -C P/sub revert --no-edit HEAD; mv P F") // the fork has its parent's mount point
+			w.upload("F", dir)
+			if reply := w.mergeInto("P", tree.MergeOptions{}); w.contents("P")["/sub/f"] != "good\n" {
+				t.Errorf("the revert is missing: %+v", reply)
+			}
+		})
+	}
+}
+
 func runGit(t *testing.T, dir, script string) {
 	t.Helper()
 	cmd := exec.Command("sh", "-ec", conversions+script)

@@ -37,3 +37,27 @@ func (u *unitMerger) relinkWorktrees(ours, theirs gitDir) {
 		}
 	}
 }
+
+// linkedRepository returns the git directory of their submodule or linked worktree at topPath, or "".
+// For a linked worktree, it also returns "worktrees/NAME".
+func linkedRepository(in *input, topPath string, top *File) (gitPath, worktree string) {
+	data, _ := in.options.Contents.bytes(in.theirs, in.theirs.find(top, ".git"))
+	link, ok := strings.CutPrefix(strings.TrimSpace(string(data)), "gitdir: ")
+	if !ok {
+		return "", ""
+	}
+	if !path.IsAbs(link) {
+		link = path.Join("/", topPath, link)
+	}
+	files := newPathCache(in.theirs)
+	for i, char := range link { // an absolute link starts with an unknown mount point
+		if char != '/' || files.resolve(link[i:]+"/HEAD") == nil {
+			continue
+		}
+		if repository, isWorktree := strings.CutSuffix(path.Dir(link[i:]), "/worktrees"); isWorktree {
+			return repository, "worktrees/" + path.Base(link)
+		}
+		return link[i:], ""
+	}
+	return "", ""
+}
