@@ -68,10 +68,10 @@ test-quick: console ## unit tests in short mode, without the race detector or wh
 	CGO_ENABLED=0 $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
 
 test-long: console ## the tests that are too slow for `make test`, then make test-race and the TLA+ model
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 podman actionlint java standard-kernel $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 	@$(MAKE) --no-print-directory test-race
-	@scripts/model
+	@if [ -n "$$TLC_JAR" ]; then scripts/install java && scripts/model; else echo "test-long: the TLA+ model was NOT checked; set TLC_JAR (bench/tla/README.md)"; fi
 
 test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
 	@scripts/install $(TEST_PROGRAMS) standard-kernel
