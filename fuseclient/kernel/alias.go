@@ -108,7 +108,7 @@ func (f *fileSystem) aliasIfRenameRaced(h *fuse.InHeader, name string, a *meta.A
 		return
 	}
 	c.scanNestedMounts()
-	if c.holds.find(h.NodeId, name) != nil {
+	if c.heldAt(entryKey{h.NodeId, name}) != nil {
 		return // replacing the kernel's entry would detach the nested mount
 	}
 	f.backend.Forget(a.Ino, 1)

@@ -28,8 +28,10 @@ func (c *conn) invalEntry(it core.Inval) {
 	dentry := dentryID(dir, it.Name)
 	node := c.nodes.dirAt(dentry)
 	alive := node != 0 && node != c.node(it.Gone)
-	if alive && hasExpire && c.revalidations.await(node, dentry) {
-		c.notify(expireEntryMessage(dir, it.Name), syscall.ENOTDIR)
+	if alive && hasExpire && c.revalidations.await(node, dentry) || c.heldAt(entryKey{dir, it.Name}) != nil {
+		if hasExpire {
+			c.notify(expireEntryMessage(dir, it.Name), syscall.ENOTDIR)
+		}
 		return
 	}
 	c.notify(invalEntryMessage(dir, it.Name), syscall.ENOTDIR)

@@ -168,7 +168,7 @@ func (f *fileSystem) Lookup(_ <-chan struct{}, h *fuse.InHeader, name string, ou
 	if name == "." || name == ".." {
 		return f.lookupHandle(h, name == "..", out)
 	}
-	if a := f.conn.holds.find(h.NodeId, name); a != nil {
+	if a := f.conn.heldAt(entryKey{h.NodeId, name}); a != nil {
 		f.conn.nodes.noteUnpinnedLookup(uint64(a.Ino))
 		f.fillEntry(out, a, core.Cache{Entry: core.Time(heldEntryTimeout)})
 		return fuse.OK

@@ -118,7 +118,7 @@ func (w *dirWriter) writeGroup(g []meta.DirEntry, timeouts []core.Cache) bool {
 		switch {
 		case w.plus && w.namesOnly:
 			w.out.AddDirLookupEntry(d) // node 0
-		case w.plus && w.f.conn.holds.find(w.dir, e.Name) != nil:
+		case w.plus && w.f.conn.heldAt(entryKey{w.dir, e.Name}) != nil:
 			w.out.AddDirLookupEntry(d) // node 0: the kernel keeps its existing entry
 			w.f.backend.Forget(e.Attr.Ino, 1)
 		case w.plus:

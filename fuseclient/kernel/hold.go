@@ -3,7 +3,9 @@
 package kernel
 
 import (
+	"cmp"
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -68,8 +70,9 @@ type holdTable struct {
 
 	inherited []*Hold // from the previous daemon; constant once requests are served
 
-	mu     sync.Mutex // guards names and its entries; a leaf
+	mu     sync.Mutex // guards the maps and their entries; a leaf
 	names  map[entryKey]*heldEntry
+	left   map[uint64]departure // by dentryID
 	active map[*Hold]bool
 	saved  *savedStore
 
@@ -88,7 +91,7 @@ const heldEntryTimeout = time.Second
 const maxCacheTimeout = 10 * time.Second
 
 func newHolds() *holdTable {
-	h := &holdTable{lock: make(chan struct{}, 1), names: map[entryKey]*heldEntry{}, active: map[*Hold]bool{}}
+	h := &holdTable{lock: make(chan struct{}, 1), names: map[entryKey]*heldEntry{}, left: map[uint64]departure{}, active: map[*Hold]bool{}}
 	h.lock <- struct{}{}
 	return h
 }
@@ -312,16 +315,66 @@ func (t *holdTable) hasLabelled(names []string) bool {
 	return false
 }
 
-// holdsDir reports whether a directory is held under some name.
-func (t *holdTable) holdsDir(dir meta.Ino) bool {
+// inodes returns the inodes of the held entries.
+func (t *holdTable) inodes() (inodes []uint64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	for _, x := range t.names {
-		if x.attr.Ino == dir {
-			return true
+		inodes = append(inodes, uint64(x.attr.Ino))
+	}
+	return inodes
+}
+
+// holdsDir reports whether a directory is on the kernel's path to a nested mount.
+func (c *conn) holdsDir(dir meta.Ino) bool {
+	return c.holds.nonEmpty.Load() && c.nodes.leadsTo(uint64(dir), c.holds.inodes())
+}
+
+// heldAt returns the attributes of what must stay at a name, or nil. After another mount's rename, a lookup
+// of the new name moves a directory there with its nested mounts. So that path is held too, while the kernel has it.
+func (c *conn) heldAt(at entryKey) *meta.Attr {
+	if a := c.holds.find(at.dir, at.name); a != nil || !c.holds.nonEmpty.Load() {
+		return a
+	}
+	dir := meta.Ino(cmp.Or(c.nodes.dirAt(at.id()), c.holds.dirThatLeft(at.id())))
+	if dir == 0 || !c.holdsDir(dir) {
+		return nil
+	}
+	access := c.viewOf(dir).access
+	return &meta.Attr{Ino: dir, Mode: access.mode | meta.ModeDir, UID: access.uid, GID: access.gid, Nlink: 1}
+}
+
+// departure is the move of a held directory away from a name. The name stays held for applyTime, because
+// a LOOKUP of it may be under way, and its failure would drop the entry in its new place.
+type departure struct {
+	dir uint64
+	at  coarseTime
+}
+
+// noteDepartures is called before the references of a reply are counted.
+func (c *conn) noteDepartures(refs replyRefs) {
+	t := c.holds
+	for _, r := range refs.nodes {
+		if !r.dir || r.dentry == 0 || !t.nonEmpty.Load() {
+			continue
+		}
+		if from := c.nodes.get(r.node).dentry; from != 0 && from != r.dentry && c.holdsDir(meta.Ino(r.node)) {
+			t.mu.Lock()
+			maps.DeleteFunc(t.left, func(_ uint64, d departure) bool { return !d.at.within(applyTime) })
+			t.left[from] = departure{r.node, coarseNow()}
+			t.mu.Unlock()
 		}
 	}
-	return false
+}
+
+// dirThatLeft returns the held directory that has just left a dentry, or 0.
+func (t *holdTable) dirThatLeft(dentry uint64) uint64 {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if d := t.left[dentry]; d.at.within(applyTime) {
+		return d.dir
+	}
+	return 0
 }
 
 // onRename updates the table after a rename by this mount, which moves the
@@ -334,6 +387,7 @@ func (t *holdTable) onRename(from, to entryKey, exchange bool) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	a, b := t.names[from], t.names[to]
+	delete(t.left, from.id())
 	delete(t.names, from)
 	delete(t.names, to)
 	if a != nil {

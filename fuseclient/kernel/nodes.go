@@ -208,9 +208,17 @@ func (t *nodeTable) nextUse() uint64 {
 // hasOpenBelow reports whether an open file, or one of the open directories, is the directory dir or below it.
 func (t *nodeTable) hasOpenBelow(dir uint64, openDirs []uint64) bool {
 	t.mu.Lock()
+	open := slices.AppendSeq(openDirs, maps.Keys(t.open))
+	t.mu.Unlock()
+	return t.leadsTo(dir, open)
+}
+
+// leadsTo reports whether one of the nodes is the directory dir or below it.
+func (t *nodeTable) leadsTo(dir uint64, nodes []uint64) bool {
+	t.mu.Lock()
 	defer t.mu.Unlock()
 	seen := map[uint64]bool{}
-	for _, id := range slices.AppendSeq(openDirs, maps.Keys(t.open)) {
+	for _, id := range nodes {
 		for ; t.m[id] != nil && !seen[id]; id = t.m[id].parent {
 			seen[id] = true
 		}

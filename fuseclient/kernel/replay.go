@@ -177,13 +177,13 @@ func (r *replay) forgetOutside() {
 }
 
 // invalidate makes the kernel look a name up again, and reports whether the kernel may have an entry for the name.
-// It never drops the entry of a directory or an open file.
+// It never drops the entry of a directory, an open file or a mount point.
 func (r *replay) invalidate(at entryKey) (exists bool) {
 	n := r.c.nodes.get(r.occupant(at))
 	runUnisolated(func() {
 		if hasExpire {
 			exists = r.c.notify(expireEntryMessage(at.dir, at.name), unix.ENOTDIR)
-		} else if exists = n.dir || n.opens > 0; !exists {
+		} else if exists = n.dir || n.opens > 0 || r.c.heldAt(at) != nil; !exists {
 			r.c.notify(invalEntryMessage(at.dir, at.name), unix.ENOTDIR)
 		}
 	})
@@ -300,7 +300,7 @@ func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
 		}
 		return err
 	}
-	source, target := stagedName{dir, from.name, prop{file: e.File}}, stagedName{newDir, to.name, prop{file: e.Replaced, ends: true}}
+	source, target := stagedName{dir, from.name, prop{file: e.File, ends: true}}, stagedName{newDir, to.name, prop{file: e.Replaced, ends: true}}
 	source.real, target.real = r.mayMove(e.File, e), e.Replaced.Gone
 	if e.Kind == fsevents.Exchanged {
 		target.real = r.mayMove(e.Replaced, e)
@@ -319,7 +319,7 @@ func (r *replay) mayMove(file fsevents.File, e *fsevents.Event) bool {
 		return true
 	}
 	runUnisolated(r.c.scanNestedMounts)
-	return len(e.Path) > 0 && len(e.To) > 0 && !r.c.holds.holdsDir(file.Ino)
+	return len(e.Path) > 0 && len(e.To) > 0 && !r.c.holdsDir(file.Ino)
 }
 
 // noteMove records that the kernel has moved the entry that it was shown at from.

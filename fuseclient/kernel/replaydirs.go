@@ -167,7 +167,7 @@ func (r *replay) performOnce(call func() error, names []stagedName) error {
 		var err error
 		switch node := r.c.nodes.get(there); {
 		case !n.contradicts(there, node):
-			if there != 0 && !n.real {
+			if there != 0 && (!n.real || n.ends) {
 				err = r.checkNotMountPoint(n.key())
 			}
 		case node.dir:

@@ -40,11 +40,20 @@ func (u unusedEntry) isStillUnused(c *conn) bool {
 
 // mayBeShown reports whether the stage can show the prop without disturbing a program.
 func (p prop) mayBeShown(c *conn, at entryKey) bool {
-	if p.displaces.node != 0 && !p.displaces.isStillUnused(c) {
+	if p.disturbsMount(c, at) || p.displaces.node != 0 && !p.displaces.isStillUnused(c) {
 		return false
 	}
 	there := c.nodes.entryAt(at.id())
 	return there == p.displaces.node || !p.contradicts(there, c.nodes.get(there))
+}
+
+// disturbsMount reports whether the prop would drop, replace or move an entry on the path to a nested mount, or let the call do so.
+func (p prop) disturbsMount(c *conn, at entryKey) bool {
+	if held := c.heldAt(at); held != nil && (!p.real || p.ends || p.file.Ino != held.Ino || (p.file.Mode^held.Mode)&meta.ModeType != 0) {
+		return true
+	}
+	n := c.nodes.get(uint64(p.file.Ino))
+	return p.real && n.dir && n.dentry != 0 && n.dentry != at.id() && c.holdsDir(p.file.Ino)
 }
 
 // contradicts reports whether the prop would displace the entry of a node, other than the change itself has.
@@ -103,7 +112,7 @@ func (r *replay) checkNotMountPoint(at entryKey) error {
 
 // isDirInUse reports whether a directory is on the path of an open file, a mount or a working directory.
 func (r *replay) isDirInUse(dir meta.Ino) bool {
-	return r.c.nodes.hasOpenBelow(uint64(dir), r.c.openDirs.nodes()) || r.c.holds.holdsDir(dir) || r.isWorkDir(dir)
+	return r.c.nodes.hasOpenBelow(uint64(dir), r.c.openDirs.nodes()) || r.c.holdsDir(dir) || r.isWorkDir(dir)
 }
 
 // raiseNearest stands in for a change that an entry in use has prevented. That name gets IN_ATTRIB. The other
@@ -138,6 +147,9 @@ func (r *replay) raiseInPlace(path fsevents.Path) {
 	at := entryKey{dir.node, string(path[len(path)-1].Name)}
 	ino := meta.Ino(r.occupant(at))
 	file := fsevents.File{Ino: ino, Mode: r.c.viewOf(ino).access.mode}
+	if r.c.nodes.isDir(uint64(ino)) { // the mode may be unknown, and another type would drop the entry
+		file.Mode |= meta.ModeDir
+	}
 	if r.onFile(dir, at, prop{file: file, real: true}, raiseAttrib) != nil {
 		_ = raiseAttrib(dir.fd) // the warning covers a failure
 	}

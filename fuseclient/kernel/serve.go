@@ -373,6 +373,7 @@ func (c *conn) run(req *request) {
 	}
 	refs := parseReplyRefs(req.header, req.call.op, reply)
 	refs.parent, refs.lookup, refs.thread = req.node, req.op == opLookup, req.pid
+	c.noteDepartures(refs)
 	c.nodes.addRefs(refs)
 	if refs.opened != 0 {
 		access := uint32At(req.in[0], inHeaderBytes) & syscall.O_ACCMODE // in the flags of OPEN and CREATE

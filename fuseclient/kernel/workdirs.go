@@ -143,7 +143,7 @@ func (c *conn) lookUpNewPath(w *workDir, moved map[meta.Ino]bool) error {
 	}
 	top, below := ancestors[len(ancestors)-1], ancestors[:len(ancestors)-1]
 	concerned := moved[0] || slices.ContainsFunc(below, func(ino meta.Ino) bool { return moved[ino] })
-	if !concerned || slices.ContainsFunc(below, func(ino meta.Ino) bool { return moved[ino] && c.holds.holdsDir(ino) }) {
+	if !concerned || slices.ContainsFunc(below, func(ino meta.Ino) bool { return moved[ino] && c.holdsDir(ino) }) {
 		return nil
 	}
 	names, ok := c.pathOf(top, w.ino)

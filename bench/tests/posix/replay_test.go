@@ -193,3 +193,30 @@ func TestReplayPrecedesTheWatchersOwnChange(t *testing.T) {
 		}
 	}
 }
+
+func TestReplayLeavesNestedMounts(t *testing.T) {
+	for name, scripts := range map[string][]string{
+		"renamed and back": {"touch d/n", "mv d d2", "mv d2 d", "mv d d2", "mv d2 d"},
+		"new ancestor":     {"mv d x/d", "mv x y", "mv y/d d; rmdir y"},
+		"removed":          {"rm -r d", "mkdir -p d/point"},
+		"replaced":         {"rmdir d/point; mv -T x d"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			writer, w := watchedPair(t, "mkdir -p d/point x")
+			point := w.dir + "/d/point"
+			check(t, unix.Mount("none", point, "tmpfs", 0, ""))
+			defer unix.Unmount(point, unix.MNT_DETACH)
+			f, err := os.Create(point + "/file")
+			check(t, err)
+			defer f.Close()
+			for _, script := range scripts {
+				w.eventsOf(writer, script)
+				shell(t, w.dir, "", "ls -d d2 x y; ls -lR; true") // as a watcher looks at the names in its events
+				if path, err := os.Readlink(fmt.Sprint("/proc/self/fd/", f.Fd())); !strings.HasPrefix(path, w.dir) {
+					t.Fatalf("after %q the mounted file is at %q (%v)", script, path, err)
+				}
+			}
+			shell(t, w.dir, "", "test -f d/point/file")
+		})
+	}
+}
