@@ -50,6 +50,8 @@ type follower struct {
 	// behind is a time since which changes may have been missed, or zero.
 	behind time.Time
 	warned bool
+	// nextAnnounce is the earliest time for announceDirs.
+	nextAnnounce time.Time
 }
 
 // startEvents is called before the first request is read.
@@ -121,6 +123,7 @@ func (c *conn) followWhileWatched(ctx context.Context, source EventSource) {
 func (f *follower) end() {
 	f.c.eventOrder.stop()
 	f.seen.Clear()
+	clear(f.c.newDirs.unannounced)
 	f.c.saved.remove(openFilesKey)
 	f.c.saved.remove(replayedUntilKey)
 }
@@ -183,7 +186,7 @@ func (f *follower) step(ctx context.Context, flush bool) error {
 	if !f.behind.IsZero() {
 		return f.catchUp(ctx)
 	}
-	return f.listWatched(ctx)
+	return cmp.Or(f.listWatched(ctx), f.announceDirs(ctx))
 }
 
 // await returns the next changes, or nil if the watches change or a flush is wanted first.

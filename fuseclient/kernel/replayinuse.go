@@ -123,6 +123,9 @@ func (r *replay) raiseNearest(e *fsevents.Event) {
 		r.raise(&fsevents.Event{Kind: e.Kind, To: e.To, File: e.File, Replaced: e.Replaced})
 		return
 	}
+	if isDirFile(e.File) && (e.Kind == fsevents.Created || len(e.To) > 0) {
+		r.c.newDirs.unannounced[e.File.Ino] = true
+	}
 	r.raiseInPlace(e.Path)
 	r.raiseInPlace(e.To)
 	lost := e.Replaced

@@ -3,7 +3,9 @@
 package kernel
 
 import (
+	"context"
 	"maps"
+	"slices"
 	"time"
 
 	"agentdrive/fuseclient/internal/watchers"
@@ -27,12 +29,14 @@ type newDirs struct {
 	watched watchers.Masks
 	// gaveUp limits the delay of a batch if the programs do not watch recursively.
 	gaveUp bool
+	// unannounced has the directories that were in use when their new name was replayed. Only the follower and its replays use it.
+	unannounced map[meta.Ino]bool
 }
 
 // beginBatch is called with conn.replaying held, as are the other methods.
 func (n *newDirs) beginBatch(c *conn) {
 	if n.deadlines == nil {
-		n.c, n.deadlines = c, map[meta.Ino]time.Time{}
+		n.c, n.deadlines, n.unannounced = c, map[meta.Ino]time.Time{}, map[meta.Ino]bool{}
 	}
 	maps.DeleteFunc(n.deadlines, func(_ meta.Ino, deadline time.Time) bool { return time.Now().After(deadline) })
 	n.watched, n.gaveUp = nil, false
@@ -81,4 +85,35 @@ func (n *newDirs) isWatched(dir meta.Ino) bool {
 		return n.c.knows(dir)
 	}
 	return n.watched[uint64(dir)] != 0
+}
+
+// announceDirs raises IN_CREATE for the unannounced directories that are no longer in use, under their current names.
+func (f *follower) announceDirs(ctx context.Context) error {
+	dirs, start := f.c.newDirs.unannounced, time.Now()
+	if len(dirs) == 0 || start.Before(f.nextAnnounce) {
+		return nil
+	}
+	var unused []meta.Ino
+	err := f.c.onReplayThread(func(int) {
+		unused = slices.DeleteFunc(slices.Sorted(maps.Keys(dirs)), (&replay{c: f.c}).isDirInUse)
+	})
+	f.nextAnnounce = start.Add(max(time.Second, 20*time.Since(start))) // limits the scans of /proc
+	if err != nil {
+		return err
+	}
+	for _, dir := range unused {
+		reply, err := f.reader(ctx)(fsevents.InspectCall{Inodes: []meta.Ino{dir}})
+		if err != nil || reply.Done == 0 && len(reply.Found) == 0 { // the latter while a merge is being applied
+			return err
+		}
+		delete(dirs, dir)
+		for _, found := range reply.Found {
+			created := fsevents.Event{Kind: fsevents.Created, Path: found.Path, File: fsevents.File{Ino: dir, Mode: found.Self.Mode}}
+			if done, err := f.c.replayEvents([]fsevents.Event{created}); len(done) == 0 {
+				dirs[dir] = true
+				return err
+			}
+		}
+	}
+	return nil
 }

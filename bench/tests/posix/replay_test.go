@@ -220,3 +220,15 @@ func TestReplayLeavesNestedMounts(t *testing.T) {
 		})
 	}
 }
+
+func TestReplayAnnouncesADirectoryAfterItsUse(t *testing.T) {
+	writer, w := watchedPair(t, "mkdir src")
+	shell(t, writer, "", delayReplay+"mkdir src/work; sync src")
+	dir, err := os.Open(w.dir + "/src/work")
+	check(t, err)
+	got := w.eventsSoFar(writer)
+	check(t, dir.Close())
+	if created := "src CREATE work/"; !slices.Contains(got, created) {
+		w.eventsBefore(created)
+	}
+}
