@@ -211,7 +211,7 @@ func TestReplayLeavesNestedMounts(t *testing.T) {
 			defer f.Close()
 			for _, script := range scripts {
 				w.eventsOf(writer, script)
-				shell(t, w.dir, "", "ls -d d2 x y; ls -lR; true") // as a watcher looks at the names in its events
+				shell(t, w.dir, "", "ls -d d2 x y || true; ls -lR || true") // as a watcher looks at the names in its events
 				if path, err := os.Readlink(fmt.Sprint("/proc/self/fd/", f.Fd())); !strings.HasPrefix(path, w.dir) {
 					t.Fatalf("after %q the mounted file is at %q (%v)", script, path, err)
 				}
