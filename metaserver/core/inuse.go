@@ -1,6 +1,7 @@
 package core
 
 import (
+	"maps"
 	"slices"
 
 	"agentdrive/metaserver/meta"
@@ -50,6 +51,9 @@ type inquiry struct {
 	deadline Time
 	pending  []*question
 	users    []FileUser
+	// after are the entries that were in flight at the start. The asker may have read a new file from one of
+	// them, but its creator has the pin and the reply only when the core has heard that the entry is applied.
+	after []Token
 }
 
 func (q *inquiry) id() uint64 { return uint64(q.Token) | q.Flags }
@@ -77,14 +81,18 @@ type question struct {
 // are not asked.
 type inquirer struct {
 	*env
-	sessions *sessionTable
-	recalls  *recaller
+	proposals *proposer
+	sessions  *sessionTable
+	recalls   *recaller
 
 	active []*inquiry
 }
 
 func (in *inquirer) start(ev FindUsers) {
 	q := &inquiry{FindUsers: ev, deadline: in.now + in.sessionLifetime()} // a dead mount's session ends first
+	if ev.Flags&meta.AskUnpublished != 0 {
+		q.after = slices.Sorted(maps.Keys(in.proposals.inFlight))
+	}
 	if d := in.sessions.drives[ev.Drive]; d != nil {
 		for _, se := range d.sessions {
 			if q.concerns(se) {
@@ -98,6 +106,9 @@ func (in *inquirer) start(ev FindUsers) {
 // advance needs no timer, because a leader steps at least once in each tickInterval.
 func (in *inquirer) advance() {
 	in.active = slices.DeleteFunc(in.active, func(q *inquiry) bool {
+		if slices.ContainsFunc(q.after, func(entry Token) bool { return in.proposals.inFlight[entry] != nil }) {
+			return false
+		}
 		q.pending = slices.DeleteFunc(q.pending, func(x *question) bool { return x.se.closing || in.settle(q, x) })
 		if len(q.pending) == 0 {
 			in.emit(UsersFound{Token: q.Token, Users: q.users})

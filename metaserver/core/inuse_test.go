@@ -112,3 +112,20 @@ func TestInquiryEndsWithTheTerm(t *testing.T) {
 		t.Fatalf("want two errors: %v", w.queue)
 	}
 }
+
+// The state shows a new file before the core hears that its entry is applied.
+func TestInquiryAsksTheCreatorOfANewFile(t *testing.T) {
+	w := newInquiryWorld(t, true)
+	holdAnswer := w.hold
+	w.hold = holdPropose
+	w.op(1, 2, &meta.Make{Parent: 1, Name: "new", Mode: meta.ModeRegular | 0o644, Excl: true})
+	entry := w.queue[0].(Propose)
+	w.queue, w.hold = nil, holdAnswer
+	outcomes := w.apply(entry.Entry)
+	file := outcomes[0].Result.(*meta.EntryResult).Attr.Ino
+	w.step(FindUsers{Token: 7, Drive: 1, Files: []meta.Ino{file}, Flags: meta.AskUnpublished})
+	w.step(Applied{Token: entry.Token, Outcomes: outcomes})
+	w.run()
+	w.frame(1, &meta.UseReport{ID: take[*meta.AskUse](w.world, 1).ID, Uses: []meta.FileUse{{Ino: file, Kind: meta.UseWriting}}})
+	w.wantUses(meta.UseWriting)
+}

@@ -73,7 +73,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	}
 	c.relocations = &relocator{e, c.proposals, c.sessions, c.recalls}
 	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
-	c.inquiries = &inquirer{env: e, sessions: c.sessions, recalls: c.recalls}
+	c.inquiries = &inquirer{env: e, proposals: c.proposals, sessions: c.sessions, recalls: c.recalls}
 	c.lockLists = &lockLister{env: e, sessions: c.sessions}
 	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
 	c.logs = &logReceiver{e, c.proposals, c.sessions, c.watchers, c.streams, c.collector, c.recalls, c.barriers, flow, map[Token]*nameResolution{}}
