@@ -186,7 +186,10 @@ func (f *follower) step(ctx context.Context, flush bool) error {
 	if !f.behind.IsZero() {
 		return f.catchUp(ctx)
 	}
-	return cmp.Or(f.listWatched(ctx), f.announceDirs(ctx))
+	if err := f.listWatched(ctx); err != nil {
+		return err
+	}
+	return f.announceDirs(ctx)
 }
 
 // await returns the next changes, or nil if the watches change or a flush is wanted first.
