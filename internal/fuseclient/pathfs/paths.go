@@ -191,7 +191,9 @@ func (t *Tree) Walk(ctx context.Context, root meta.Attr, names []string) (Chain,
 func (t *Tree) MakeDirs(ctx context.Context, root meta.Attr, names []string) (meta.Attr, error) {
 	create := t.MakeParent
 	if create == nil {
-		create = func(ctx context.Context, p Place) (meta.Attr, error) { return t.Mkdir(ctx, p, ModeIn(p.Dir, t.DirMode)) }
+		create = func(ctx context.Context, p Place) (meta.Attr, error) {
+			return t.Mkdir(ctx, p, ModeIn(p.Dir, t.DirMode))
+		}
 	}
 	chain, err := t.walk(ctx, root, names, func(ctx context.Context, p Place) (meta.Attr, error) {
 		return t.findOrCreate(ctx, p, create)
