@@ -172,6 +172,8 @@ func TestRareSeeds(t *testing.T) {
 		"a subtree's mount renames into a deleted directory":   3007641,
 		"a client truncates after its session was ended early": 3018740,
 		"replies overtake that of a chmod in the kernel":       3023401,
+		"an invalidation waits behind many readers of a page":  3038175,
+		"an expired session resumes after a liar's claim":      3039695,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

@@ -24,6 +24,7 @@ func (c *Client) notePagesRead(o ReadFile) {
 	if o.Direct || !c.leases.hasPendingRecall(o.Ino) {
 		return
 	}
+	c.leases.progress++ // the invalidation may be waiting for a page behind many readers
 	for _, rc := range c.leases.recalls {
 		if rc.releases(o.Ino) && rc.repeats < maxRepeatedInvals {
 			rc.pagesRead = append(rc.pagesRead, Inval{Ino: o.Ino, Off: o.Off, Len: uint64(o.Len)})
