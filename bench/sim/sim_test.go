@@ -174,6 +174,7 @@ func TestRareSeeds(t *testing.T) {
 		"replies overtake that of a chmod in the kernel":       3023401,
 		"an invalidation waits behind many readers of a page":  3038175,
 		"an expired session resumes after a liar's claim":      3039695,
+		"the liar has also asked for its claimed lease again":  3041669,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

@@ -169,6 +169,12 @@ func (b *reclaimBarrier) allowsGrant(se *session, ino meta.Ino, kind meta.LeaseK
 	return b.judge(se, ino, kind) == unleased || b.breaks.grantBeforeReclaims
 }
 
+// mayBeContested reports whether a lease must get no new proof. Claims are installed without waiting for a session
+// whose log is being replayed, but that session can still resume at the next leader, and must then win against a false claim.
+func (b *reclaimBarrier) mayBeContested(g meta.Grant) bool {
+	return b.replaying > 0 && b.judge(new(session), g.Ino, g.Kind) != unleased
+}
+
 // delays reports whether se must wait before it reads or changes the inodes. If so, retry runs later.
 func (b *reclaimBarrier) delays(se *session, inos []meta.Ino, kind meta.LeaseKind, retry func()) bool {
 	if !b.awaitsAny() {

@@ -59,7 +59,7 @@ func (e *env) sendProofs(st *stream, grants []meta.Grant) {
 	p.seq++
 	var proofs []meta.LeaseProof
 	for _, g := range grants {
-		if g.Kind > meta.LeaseNone {
+		if g.Kind > meta.LeaseNone && !se.drive.reclaims.mayBeContested(g) {
 			x := meta.LeaseProof{Ino: g.Ino, Term: p.term, Seq: p.seq}
 			x.Code = p.code(se.ID, g.Kind, &x)
 			proofs = append(proofs, x)

@@ -249,8 +249,7 @@ func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
 		return
 	}
 	var newlyProven []meta.Grant
-	// A session whose log is being replayed has not contested these claims, and may still resume at the next leader.
-	if se.untrusted && st.keepsProofs && se.drive.reclaims.replaying == 0 {
+	if se.untrusted && st.keepsProofs {
 		newlyProven = slices.DeleteFunc(slices.Clone(se.claims.leases), func(g meta.Grant) bool { return se.orderOf(g).compare(unproven) > 0 })
 	}
 	claims := se.claims
