@@ -97,7 +97,8 @@ func TestSharedCommitInLinkedCheckout(t *testing.T) {
 			w.upload("P", dir)
 			runGit(t, dir, "git -C P/sub revert --no-edit HEAD; mv P F") // the fork has its parent's mount point
 			w.upload("F", dir)
-			if reply := w.mergeInto("P", tree.MergeOptions{}); w.contents("P")["/sub/f"] != "good\n" {
+			reply := w.mergeInto("P", tree.MergeOptions{})
+			if w.contents("P")["/sub/f"] != "good\n" {
 				t.Errorf("the revert is missing: %+v", reply)
 			}
 		})
