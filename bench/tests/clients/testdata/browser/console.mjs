@@ -274,7 +274,7 @@ const storage = [
     await cli("drive", "fork", "work", "rival");
     await cli("mount", "rival", fork);
     await sh(`cd both; echo parent | tee a b >db; ${commit} parent`);
-    await sh(`cd ${fork}/both; echo fork | tee a b db-wal base >run.log; ${commit} fork`);
+    await sh(`cd ${fork}/both; echo fork | tee a b base >run.log; echo N38Gggo= | base64 -d >db-wal; ${commit} fork`); // the first bytes of a WAL
     await open("/drives/rival/changes");
     const listed = (wanted) => until(`the changes ${wanted}`, async () => (await texts(".change code")).filter((p) => p !== "/both/.git/").join(" ") === wanted);
     await listed("/both/a /both/b /both/base /both/db-wal /both/run.log");
