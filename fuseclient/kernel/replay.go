@@ -114,7 +114,9 @@ func (r *replay) raise(e *fsevents.Event) bool {
 		err = r.onFile(dir, at, withAttributes(e.File), raiseAttrib)
 	}
 	if err != nil {
-		_ = raiseAttrib(dir.fd) // most programs then read the directory again
+		if len(e.Path) > 0 { // otherwise the event would show the name of outside
+			_ = raiseAttrib(dir.fd) // most programs then read the directory again
+		}
 		return r.settleFailure(e, err)
 	}
 	switch {
@@ -191,7 +193,7 @@ func (r *replay) invalidate(at entryKey) (exists bool) {
 }
 
 func (r *replay) performIn(dir directory, at entryKey, p prop, call func() error) error {
-	return r.perform(call, stagedName{dir, at.name, p})
+	return r.perform(call, stagedName{dir: dir, name: at.name, prop: p})
 }
 
 func isDirFile(f fsevents.File) bool { return f.Mode&meta.ModeType == meta.ModeDir }
@@ -300,14 +302,14 @@ func (r *replay) rename(dir directory, from entryKey, e *fsevents.Event) error {
 		}
 		return err
 	}
-	source, target := stagedName{dir, from.name, prop{file: e.File, ends: true}}, stagedName{newDir, to.name, prop{file: e.Replaced, ends: true}}
+	source := stagedName{dir: dir, name: from.name, prop: prop{file: e.File, ends: true}}
+	target := stagedName{dir: newDir, name: to.name, prop: prop{file: e.Replaced, ends: true}}
 	source.real, target.real = r.mayMove(e.File, e), e.Replaced.Gone
 	if e.Kind == fsevents.Exchanged {
 		target.real = r.mayMove(e.Replaced, e)
 	}
-	if source.real && isDirFile(e.File) && r.c.nodes.dirAt(dentryID(to.dir, to.name)) == uint64(e.File.Ino) {
-		// The kernel has moved the directory already.
-		_ = r.perform(func() error { return nil }, source) // moves it back; otherwise it is parked next
+	if source.real && isDirFile(e.File) && e.Kind == fsevents.Renamed {
+		target.arriving = uint64(e.File.Ino)
 	}
 	return r.perform(call, source, target)
 }

@@ -129,6 +129,8 @@ type stagedName struct {
 	dir  directory
 	name string
 	prop
+	// arriving is the directory that the call renames to this name. A lookup can move it here before each attempt.
+	arriving uint64
 }
 
 func (n *stagedName) key() entryKey { return entryKey{n.dir.node, n.name} }
@@ -170,6 +172,7 @@ func (r *replay) performOnce(call func() error, names []stagedName) error {
 			if there != 0 && (!n.real || n.ends) {
 				err = r.checkNotMountPoint(n.key())
 			}
+		case there == n.arriving: // it is moved back below
 		case node.dir:
 			err = r.park(there, n)
 			defer r.unpark(meta.Ino(there), n)
