@@ -57,11 +57,11 @@ var recentPages = []manualPage{
 }
 
 const (
-	startDemo = "agentdrive up --detach; agentdrive drive create demo; agentdrive mount demo mnt/a"
+	startDemo = "agentdrive up --detach; agentdrive drive create demo; agentdrive mount demo mnt/a; echo hello >mnt/a/greeting"
 	saveKey   = "install -D data/cluster.key saved/cluster.key"
 	fillDemo  = `mkdir dataset mnt/a/out mnt/a/src; echo a | tee dataset/report mnt/a/out/report.pdf mnt/a/src/main.go
 		agentdrive drive snapshot demo monday`
-	moreFiles      = "; mkdir app src; echo a | tee app/main.go src/main.go mnt/a/out/data.csv mnt/a/run.log"
+	moreFiles      = "; mkdir app src mnt/try-1/dist; echo a | tee mnt/try-1/dist/app.js app/main.go src/main.go mnt/a/out/data.csv mnt/a/run.log"
 	snapshotVolume = "; agentdrive volume snapshot db monday"
 )
 
