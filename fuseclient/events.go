@@ -3,7 +3,7 @@ package fuseclient
 import (
 	"context"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 )
 
 // promptCloses is core.Config.PromptCloses: more files than an edit touches, and fewer than an installation.

@@ -3,7 +3,7 @@ package drivemcp
 import (
 	"fmt"
 
-	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

@@ -4,8 +4,8 @@ import (
 	"cmp"
 	"strings"
 
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 )
 
 type moveArgs struct {

@@ -10,8 +10,8 @@ import (
 	"time"
 
 	"agentdrive/controlplane/guest/search"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/internal/ignore"
 	"agentdrive/metaserver/meta"
 )

@@ -7,9 +7,9 @@ import (
 	"path"
 	"strings"
 
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
-	"agentdrive/internal/metaserver/drivediff"
+	"agentdrive/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 )
 

@@ -5,7 +5,7 @@
 // Symbolic links are never followed. Changes are buffered as on a mount: except for
 // Draft.Commit, they are durable after Scope.Sync.
 //
-// The types and their methods are documented in internal/fuseclient/pathfs.
+// The types and their methods are documented in fuseclient/pathfs.
 package direct
 
 import (
@@ -13,7 +13,7 @@ import (
 	"io"
 
 	"agentdrive/fuseclient"
-	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

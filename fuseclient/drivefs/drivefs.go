@@ -23,8 +23,8 @@ import (
 	"time"
 
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )

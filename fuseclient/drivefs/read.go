@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"agentdrive/fuseclient"
-	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

@@ -13,8 +13,8 @@ import (
 	"agentdrive/fuseclient/internal/watchers"
 	"agentdrive/fuseclient/internal/watchset"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/internal/retry"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

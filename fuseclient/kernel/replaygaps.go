@@ -15,7 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

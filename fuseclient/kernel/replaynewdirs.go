@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"agentdrive/fuseclient/internal/watchers"
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"agentdrive/fuseclient/internal/watchset"
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

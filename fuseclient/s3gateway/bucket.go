@@ -12,8 +12,8 @@ import (
 	"github.com/versity/versitygw/s3response"
 
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )

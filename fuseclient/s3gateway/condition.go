@@ -7,8 +7,8 @@ import (
 
 	"github.com/versity/versitygw/s3err"
 
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 )
 
 // matching evaluates If-Match for a write.

@@ -13,8 +13,8 @@ import (
 	"github.com/versity/versitygw/s3response"
 	"golang.org/x/sync/errgroup"
 
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 )
 
 const (

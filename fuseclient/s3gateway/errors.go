@@ -6,8 +6,8 @@ import (
 
 	"github.com/versity/versitygw/s3err"
 
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 )
 
 var errNoSuchKey error = s3err.GetAPIError(s3err.ErrNoSuchKey)

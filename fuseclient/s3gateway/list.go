@@ -16,7 +16,7 @@ import (
 	"github.com/versity/versitygw/s3response"
 	"golang.org/x/sync/errgroup"
 
-	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

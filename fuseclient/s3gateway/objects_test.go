@@ -20,7 +20,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/direct"
-	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

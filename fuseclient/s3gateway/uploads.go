@@ -15,8 +15,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

@@ -9,7 +9,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient"
-	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

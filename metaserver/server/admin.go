@@ -9,8 +9,8 @@ import (
 	"google.golang.org/grpc"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
 )

@@ -10,8 +10,8 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
-	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"

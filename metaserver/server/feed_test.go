@@ -7,8 +7,8 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
-	"agentdrive/internal/metaserver/fsevents"
 	"agentdrive/metaserver/capability"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )

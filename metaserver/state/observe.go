@@ -6,7 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 )

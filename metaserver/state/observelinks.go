@@ -3,7 +3,7 @@ package state
 import (
 	"slices"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 )

@@ -2,7 +2,7 @@ package state
 
 import (
 	"agentdrive/internal/kv"
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/internal/recent"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"

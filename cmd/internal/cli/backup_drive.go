@@ -11,8 +11,8 @@ import (
 	"strings"
 
 	"agentdrive/cmd/internal/admin"
-	"agentdrive/cmd/internal/filerestore"
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/filerestore"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/meta"

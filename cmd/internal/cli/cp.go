@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"agentdrive/cmd/internal/transfer"
+	"agentdrive/fuseclient/transfer"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"

@@ -8,11 +8,11 @@ import (
 	"math"
 	"time"
 
-	"agentdrive/cmd/internal/mirror"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
+	"agentdrive/metaserver/mirror"
 )
 
 func driveDetachCommand(in *Input) *Command {

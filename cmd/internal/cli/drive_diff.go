@@ -7,10 +7,10 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
-	"agentdrive/internal/metaserver/drivediff"
-	"agentdrive/internal/metaserver/gitpatch"
+	"agentdrive/metaserver/drivediff"
+	"agentdrive/metaserver/gitpatch"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"github.com/dustin/go-humanize/english"

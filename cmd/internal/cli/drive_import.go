@@ -7,10 +7,10 @@ import (
 	"fmt"
 	"time"
 
-	"agentdrive/cmd/internal/mirror"
 	"agentdrive/internal/bucket"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/s3"
+	"agentdrive/metaserver/mirror"
 )
 
 // maxLeftOutInJSON bounds the keys in the JSON output. Without --json, each is printed as it is found.

@@ -11,13 +11,13 @@ import (
 	"sync"
 	"time"
 
-	"agentdrive/cmd/internal/push"
-	"agentdrive/cmd/internal/transfer"
+	"agentdrive/fuseclient/pathfs"
+	"agentdrive/fuseclient/transfer"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
+	"agentdrive/metaserver/push"
 )
 
 type pushOptions struct {

@@ -13,9 +13,9 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/cmd/internal/session"
-	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/mountd"
+	"agentdrive/fuseclient/transfer"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )

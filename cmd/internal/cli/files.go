@@ -8,7 +8,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/cmd/internal/transfer"
+	"agentdrive/fuseclient/transfer"
 	"agentdrive/metaserver/meta"
 )
 

@@ -7,12 +7,12 @@ import (
 	"path"
 	"time"
 
-	"agentdrive/cmd/internal/forkpaths"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/cmd/internal/session"
-	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/forkpaths"
 	"agentdrive/fuseclient/mountd"
+	"agentdrive/fuseclient/transfer"
 	"agentdrive/metaserver/meta"
 )
 

@@ -11,9 +11,9 @@ import (
 	"text/tabwriter"
 	"time"
 
-	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
-	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/fuseclient/pathfs"
+	"agentdrive/fuseclient/transfer"
 	"agentdrive/metaserver/meta"
 )
 

@@ -10,10 +10,10 @@ import (
 	"strings"
 	"time"
 
-	"agentdrive/cmd/internal/transfer"
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/pathfs"
+	"agentdrive/fuseclient/transfer"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

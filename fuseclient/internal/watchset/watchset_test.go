@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

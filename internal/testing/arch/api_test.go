@@ -82,6 +82,18 @@ func registeredMetrics(t *testing.T, dir string) []string {
 	return slices.Compact(metrics)
 }
 
+// unsupportedPackages returns the packages that are outside internal folders only because other
+// components need them. A released package cannot become one: its names would count as removed.
+func unsupportedPackages(t *testing.T) map[string]bool {
+	paths := map[string]bool{}
+	for _, s := range sources(t) {
+		if strings.Contains(s.ast.Doc.Text(), "This package is not a supported API") {
+			paths[module+"/"+s.dir] = true
+		}
+	}
+	return paths
+}
+
 // exportedAPI returns one sorted line for each feature of the module in dir.
 func exportedAPI(t *testing.T, dir string) []string {
 	list := exec.Command("go", "list", "-export", "-f", `{{if ne .Name "main"}}{{.ImportPath}} {{.Export}}{{end}}`, "./...")
@@ -92,9 +104,10 @@ func exportedAPI(t *testing.T, dir string) []string {
 		t.Fatal(err)
 	}
 	var features []string
+	unsupported := unsupportedPackages(t)
 	for line := range strings.Lines(string(out)) {
 		path, file, _ := strings.Cut(strings.TrimSpace(line), " ")
-		if file == "" || slices.Contains(strings.Split(path, "/"), "internal") {
+		if file == "" || unsupported[path] || slices.Contains(strings.Split(path, "/"), "internal") {
 			continue
 		}
 		open := func(string) (io.ReadCloser, error) { return os.Open(file) }

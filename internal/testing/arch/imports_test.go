@@ -29,18 +29,16 @@ var layers = [][]string{
 // alike. What else it is made of is its own
 // business. Programs construct services, and tests may run one.
 var faces = map[string][]string{
-	"metaserver":  {"metaserver/meta", "metaserver/metaclient", "metaserver/capability", "metaserver/rules", "metaserver/locks", "internal/metaserver/drivediff", "internal/metaserver/gitpatch", "internal/metaserver/fsevents"},
+	"metaserver": {
+		"metaserver/meta", "metaserver/metaclient", "metaserver/capability", "metaserver/rules", "metaserver/locks",
+		"metaserver/backup", "metaserver/drivediff", "metaserver/fsevents", "metaserver/gitpatch",
+	},
 	"chunkserver": {"chunkserver/chunk", "chunkserver/chunkclient", "chunkserver/chunktest"},
 }
 
-// component returns the component of a package. Go hides fuseclient/internal from the components above,
-// so what fuseclient shares with them, but not with other modules, is in internal/fuseclient.
-// The same goes for metaserver.
+// component returns the component of a package: its top-level folder.
 func component(dir string) (name string, layer int) {
 	name, _, _ = strings.Cut(dir, "/")
-	if within(dir, "internal/fuseclient") || within(dir, "internal/metaserver") {
-		name = strings.Split(dir, "/")[1]
-	}
 	layer = slices.IndexFunc(layers, func(l []string) bool { return slices.Contains(l, name) })
 	return name, layer
 }
@@ -153,7 +151,7 @@ func TestProductDoesNotImportTestAids(t *testing.T) {
 // What writing or renaming a path means is decided once, in package pathfs. Apart from that package,
 // only a mount sends renames, and only the layers that execute or simulate them know the operation.
 func TestFrontEndsBuildNoRename(t *testing.T) {
-	frontEnds := []string{"cmd", "controlplane", "fuseclient/drivefs", "fuseclient/s3gateway"}
+	frontEnds := []string{"cmd", "controlplane", "fuseclient/drivefs", "fuseclient/filerestore", "fuseclient/s3gateway", "fuseclient/transfer", "metaserver/mirror", "metaserver/push"}
 	for _, s := range sources(t) {
 		if s.test || !slices.ContainsFunc(frontEnds, func(dir string) bool { return within(s.dir, dir) }) {
 			continue
@@ -201,7 +199,7 @@ func TestPureCores(t *testing.T) {
 
 // Only package push can write to a user's bucket, so no server, and no other command, may reach that package.
 func TestOnlyPushCommandImportsPush(t *testing.T) {
-	const push, command = "cmd/internal/push", "cmd/internal/cli/drive_push.go"
+	const push, command = "metaserver/push", "cmd/internal/cli/drive_push.go"
 	found := false
 	for _, s := range sources(t) {
 		for _, imp := range s.imports() {

@@ -10,7 +10,7 @@ import (
 	"slices"
 	"sync"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

@@ -4,7 +4,7 @@ import (
 	"slices"
 	"testing"
 
-	"agentdrive/internal/metaserver/fsevents"
+	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
 )
 

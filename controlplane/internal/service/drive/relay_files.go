@@ -6,7 +6,7 @@ import (
 	"slices"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/metaserver/drivediff"
+	"agentdrive/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 )
 

@@ -11,8 +11,8 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/metaserver/drivediff"
-	"agentdrive/internal/metaserver/gitpatch"
+	"agentdrive/metaserver/drivediff"
+	"agentdrive/metaserver/gitpatch"
 	"agentdrive/metaserver/meta"
 )
 

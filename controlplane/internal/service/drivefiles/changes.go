@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

@@ -9,8 +9,8 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

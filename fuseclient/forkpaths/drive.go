@@ -4,7 +4,7 @@ import (
 	"context"
 	"io"
 
-	"agentdrive/internal/fuseclient/pathfs"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 )
 

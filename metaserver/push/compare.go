@@ -7,7 +7,7 @@ import (
 	"path"
 	"unicode/utf8"
 
-	"agentdrive/internal/metaserver/drivediff"
+	"agentdrive/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 )
 

@@ -1,5 +1,7 @@
 // Package filerestore copies files from a backup to a drive that is in use. It is a client
 // like any other, so leases and quotas apply. docs/operations/backup.md has the guarantees.
+//
+// This package is not a supported API: any release may change it.
 package filerestore
 
 import (
@@ -12,8 +14,8 @@ import (
 	"sync"
 
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/meta"
 )

@@ -10,8 +10,8 @@ import (
 	"strings"
 
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/rules"
 )

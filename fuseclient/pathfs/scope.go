@@ -1,3 +1,4 @@
+// This package is not a supported API: any release may change it.
 package pathfs
 
 import (

@@ -1,6 +1,8 @@
 // Package transfer copies files and trees between the local filesystem and drives,
 // and moves and removes them on a drive.
 // docs/reference/copying.md has the guarantees.
+//
+// This package is not a supported API: any release may change it.
 package transfer
 
 import (

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/metaserver/drivediff"
+	"agentdrive/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 )

@@ -15,6 +15,8 @@
 // Where a release has promised something else for one front end, Options has a name for the difference.
 //
 // There is no kernel to check mode bits, so access is limited only by the session's token.
+//
+// This package is not a supported API: any release may change it.
 package pathfs
 
 import (

@@ -15,8 +15,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/fuseclient/pathfs"
 	"agentdrive/internal/sys"
 	"agentdrive/metaserver/meta"
 )

@@ -1,6 +1,8 @@
 // Package forkpaths finds the absolute paths in a fork that lead out of its mount. A Python virtual
 // environment and a git worktree store the path at which they were made. If a fork is mounted
 // beside its parent, an install or a commit in the fork then changes the parent.
+//
+// This package is not a supported API: any release may change it.
 package forkpaths
 
 import (

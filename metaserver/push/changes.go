@@ -9,7 +9,7 @@ import (
 	"strings"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/metaserver/drivediff"
+	"agentdrive/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 )
 

@@ -1,4 +1,6 @@
 // Package gitpatch formats the changes of a drive as git does, so that `git apply` accepts them.
+//
+// This package is not a supported API: any release may change it.
 package gitpatch
 
 import (

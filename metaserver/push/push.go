@@ -12,6 +12,8 @@
 //   - The snapshot of a push stays. The difference from that snapshot shows the changes that the fork has
 //     taken back since, such as a new file that was pushed and then removed. If that push was complete, a change that
 //     the snapshot has too is not made a second time: somebody else must have taken it back in the bucket.
+//
+// This package is not a supported API: any release may change it.
 package push
 
 import (
