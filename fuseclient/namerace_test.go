@@ -1,7 +1,6 @@
 package fuseclient_test
 
 import (
-	"os"
 	"path/filepath"
 	"sync"
 	"sync/atomic"
@@ -13,6 +12,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -36,9 +36,8 @@ type trap struct {
 }
 
 func mountRaced(t *testing.T, c *fuseclient.Client) *racedMount {
-	if _, err := os.Stat("/dev/fuse"); err != nil || os.Geteuid() != 0 {
-		t.Skip("needs root and /dev/fuse")
-	}
+	need.FUSE(t)
+	need.Admin(t)
 	r := &racedMount{Client: c, t: t, dir: t.TempDir()}
 	m, err := kernel.New(r, kernel.Config{Dir: r.dir, Root: c.RootIno(), AllowOther: true})
 	r.must(err)
@@ -125,9 +124,7 @@ func (r *racedMount) stat(fd int) unix.Stat_t {
 // kernel then takes the link from the wrong inode, and must learn of the right one before
 // the call returns.
 func TestRemovalHitsAnotherInode(t *testing.T) {
-	if !kernel.HasIncEpoch() {
-		t.Skip("the exchange would wait for the entry timeouts of the locked directory")
-	}
+	need.Linux(t, 6, 16)
 	c := newCluster(t, 1, 1)
 	for name, tt := range map[string]struct {
 		kind   meta.OpKind

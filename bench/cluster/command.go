@@ -12,7 +12,11 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"testing"
 	"time"
+
+	"agentdrive/internal/testing/need"
+	"agentdrive/internal/testing/testnet"
 )
 
 // commandLimit bounds every command; the commands' own --timeout is shorter.
@@ -44,17 +48,14 @@ func Build(dir string, flags ...string) (string, error) {
 	return bin, nil
 }
 
-// Unfit says why this host cannot run real mounts, or "".
-func Unfit() string {
-	if os.Geteuid() != 0 {
-		return "real mounts are tested as root"
-	}
-	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
-	if err != nil {
-		return fmt.Sprintf("no FUSE here: %v", err)
-	}
-	f.Close()
-	return ""
+// Need declares what most tests of whole clusters need: time, mounts as root, a private
+// network, and these programs.
+func Need(t testing.TB, programs ...string) {
+	t.Helper()
+	need.Time(t)
+	need.FUSE(t)
+	testnet.Need(t)
+	need.Programs(t, programs...)
 }
 
 // Result is how a command ended.

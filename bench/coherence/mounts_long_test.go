@@ -10,6 +10,6 @@ import (
 // Files and directories have many writers, each with few calls between those of the others.
 // Checking such a history can take minutes.
 func TestEightMounts(t *testing.T) {
-	fit(t)
+	needProgram(t)
 	history(t, demo(t, 1), 8, Plan{For: 8 * time.Second})
 }

@@ -25,14 +25,12 @@ var (
 	most     = flag.Int("most", 1, "violations after which a history ends")
 )
 
-var program string // built at first use, by fit
+var program string // built at first use, by needProgram
 
-// fit skips where no real mounts can be, and builds the program.
-func fit(t *testing.T) {
+// needProgram skips where no real mounts can be, and builds the program.
+func needProgram(t *testing.T) {
 	t.Helper()
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	if program != "" {
 		return
 	}
@@ -114,29 +112,29 @@ func demo(t *testing.T, nodes int) *cluster.Cluster {
 
 // One mount shows its own processes one history, with or without leases.
 func TestOneMount(t *testing.T) {
-	fit(t)
+	needProgram(t)
 	history(t, demo(t, 1), 1, Plan{Workers: 4, For: 5 * time.Second})
 }
 
 // What goes to the servers synchronously is right without leases too.
 func TestThreeMountsNames(t *testing.T) {
-	fit(t)
+	needProgram(t)
 	history(t, demo(t, 1), 3, Plan{For: 8 * time.Second, Groups: []string{"names", "tree", "log"}})
 }
 
 func TestTwoMounts(t *testing.T) {
-	fit(t)
+	needProgram(t)
 	history(t, demo(t, 1), 2, Plan{For: 10 * time.Second})
 }
 
 func TestThreeMounts(t *testing.T) {
-	fit(t)
+	needProgram(t)
 	history(t, demo(t, 1), 3, Plan{For: 10 * time.Second})
 }
 
 // The metadata leader is killed in the middle, twice.
 func TestLeaderKilled(t *testing.T) {
-	fit(t)
+	needProgram(t)
 	c := demo(t, 3)
 	during(t, c, 2, Plan{For: 15 * time.Second}, func() {
 		c.Signal(c.Leader(), syscall.SIGKILL)
@@ -146,7 +144,7 @@ func TestLeaderKilled(t *testing.T) {
 // The metadata leader is paused for some seconds. Another takes over, and the old one
 // resumes without knowing that it was deposed.
 func TestLeaderPaused(t *testing.T) {
-	fit(t)
+	needProgram(t)
 	c := demo(t, 3)
 	during(t, c, 2, Plan{For: 20 * time.Second}, func() {
 		s := c.Leader()
@@ -159,7 +157,7 @@ func TestLeaderPaused(t *testing.T) {
 // A mount's daemon is paused for less than the session TTL. The others wait for it, and
 // nothing is lost or stale.
 func TestMountPaused(t *testing.T) {
-	fit(t)
+	needProgram(t)
 	c := demo(t, 1)
 	during(t, c, 2, Plan{For: 15 * time.Second}, func() {
 		for _, m := range c.Status().Mounts {

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/testing/need"
 )
 
 func TestFiles(t *testing.T) {
@@ -300,9 +301,7 @@ func text(id *uint32) string {
 // What the API makes belongs to the user who runs its processes; what there was does
 // not change hands.
 func TestOwner(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root gives files away")
-	}
+	need.Users(t)
 	t.Setenv(userVariable, "54321:54322")
 	s := newSandbox(t)
 	s.file("old", "root's")

@@ -3,17 +3,16 @@ package guest
 import (
 	"context"
 	"errors"
-	"os"
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/testing/need"
 )
 
 // The image's command waits for the drives of its sandbox.
 func TestWorkWaitsForMounts(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root mounts")
-	}
+	need.Admin(t)
 	dir := t.TempDir()
 	ended, cancel := context.WithCancel(t.Context())
 	cancel()
@@ -22,9 +21,7 @@ func TestWorkWaitsForMounts(t *testing.T) {
 	}
 	there := make(chan error, 1)
 	go func() { there <- awaitMounts(t.Context(), []string{"/proc", dir}) }()
-	if err := unix.Mount("test", dir, "tmpfs", 0, ""); errors.Is(err, os.ErrPermission) {
-		t.Skipf("not permitted to mount: %v", err)
-	} else if err != nil {
+	if err := unix.Mount("test", dir, "tmpfs", 0, ""); err != nil {
 		t.Fatal(err)
 	}
 	defer func() {

@@ -2,7 +2,6 @@ package guest
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"net"
 	"net/http"
@@ -13,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"agentdrive/internal/testing/need"
 )
 
 const initEnv = "GUEST_TEST_SOCKET"
@@ -33,9 +34,7 @@ func TestMain(m *testing.M) {
 // As the first process of its PID namespace the server buries orphans without
 // taking anybody's exit code, and ends in order when it is asked to.
 func TestFirstProcess(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root makes PID namespaces")
-	}
+	need.Admin(t)
 	dir := t.TempDir()
 	socket := filepath.Join(dir, "api.sock")
 	program, err := os.Executable()
@@ -47,9 +46,7 @@ func TestFirstProcess(t *testing.T) {
 	cmd.Dir = dir
 	cmd.Stderr = os.Stderr
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWPID, Pdeathsig: syscall.SIGKILL}
-	if err := cmd.Start(); errors.Is(err, os.ErrPermission) {
-		t.Skip("this root may not make PID namespaces")
-	} else if err != nil {
+	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = cmd.Process.Kill() }) // an error: it has ended

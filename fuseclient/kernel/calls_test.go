@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -37,9 +38,7 @@ func lstat(t *testing.T, path string) unix.Stat_t {
 }
 
 func TestAttributes(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root changes owners and makes devices")
-	}
+	need.Users(t)
 	fs := newMemFS()
 	m := mount(t, fs, nil)
 	f := filepath.Join(m.Dir(), "f")

@@ -17,6 +17,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -176,9 +177,7 @@ func TestInvalidateDuringWrite(t *testing.T) {
 // afterwards, including those that read in between.
 func TestWriteIsNotSeenEarly(t *testing.T) {
 	s := newFixture(t, nil)
-	if !s.m.conn.directWrites {
-		t.Skip("this kernel maps no handle that bypasses its pages")
-	}
+	need.Linux(t, 6, 6)
 	ino := s.file("f", strings.Repeat("a", 8192))
 	rd, fd := s.open("f", unix.O_RDONLY), s.open("f", unix.O_RDWR)
 	p := startDirty(t, s.path("f"))
@@ -222,9 +221,7 @@ func TestWriteIsNotSeenEarly(t *testing.T) {
 // could be loaded afterwards.
 func TestInvalidateDuringDirectWrite(t *testing.T) {
 	s := newFixture(t, nil)
-	if !s.m.conn.directWrites {
-		t.Skip("this kernel maps no handle that bypasses its pages")
-	}
+	need.Linux(t, 6, 6)
 	ino := s.file("f", strings.Repeat("a", 8192))
 	fd := s.open("f", unix.O_RDWR)
 	p := startDirty(t, s.path("f"))
@@ -259,9 +256,7 @@ func TestInvalidateDuringDirectWrite(t *testing.T) {
 // does. The Backend must be able to tell, because pages need a lease.
 func TestFaultThroughDirectHandle(t *testing.T) {
 	s := newFixture(t, nil)
-	if !s.m.conn.directWrites {
-		t.Skip("this kernel maps no handle that bypasses its pages")
-	}
+	need.Linux(t, 6, 6)
 	s.file("f", strings.Repeat("a", 8192))
 	var direct, faults atomic.Int32
 	s.fs.hang(isOp(func(r core.ReadFile) bool {

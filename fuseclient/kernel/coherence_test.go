@@ -15,6 +15,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -304,9 +305,7 @@ func TestNewNamesLeaveNoAttributes(t *testing.T) {
 // ends the deadlock.
 func TestEntryInvalDuringCreate(t *testing.T) {
 	s := newFixture(t, nil)
-	if !s.m.conn.hasEpoch {
-		t.Skip("this kernel has no FUSE_NOTIFY_INC_EPOCH")
-	}
+	need.Linux(t, 6, 16)
 	wantErrno(t, "absent", s.stat("neg")(), syscall.ENOENT)
 	s.file("pos", "x")
 	must(t, s.stat("pos")())
@@ -330,9 +329,7 @@ func TestEntryInvalDuringCreate(t *testing.T) {
 // adapter starts an epoch itself to invalidate an entry in it.
 func TestEntryInvalDuringRmdir(t *testing.T) {
 	s := newFixture(t, nil)
-	if !s.m.conn.hasEpoch {
-		t.Skip("this kernel has no FUSE_NOTIFY_INC_EPOCH")
-	}
+	need.Linux(t, 6, 16)
 	sub := s.remoteMake(&meta.Make{Parent: s.dir, Name: "sub", Mode: meta.ModeDir | 0o755})
 	must(t, s.stat("sub")())
 	wantErrno(t, "absent", s.stat("sub/neg")(), syscall.ENOENT)

@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -65,9 +66,7 @@ func TestLargeData(t *testing.T) {
 }
 
 func TestReadAheadIsRaised(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root may raise it")
-	}
+	need.Admin(t)
 	fs := newMemFS()
 	m := mount(t, fs, func(c *Config) { c.ReadAhead = 4 << 20 })
 	b, err := os.ReadFile("/sys/class/bdi/" + m.dev + "/read_ahead_kb")
@@ -199,8 +198,8 @@ func TestMmap(t *testing.T) {
 		t.Run(mode, func(t *testing.T) {
 			fs := newMemFS()
 			m := mount(t, fs, nil)
-			if mode == "append" && m.Protocol().Flags>>36&1 == 0 {
-				t.Skip("this kernel maps no O_APPEND handle (FUSE_DIRECT_IO_ALLOW_MMAP)")
+			if mode == "append" {
+				need.Linux(t, 6, 6) // FUSE_DIRECT_IO_ALLOW_MMAP
 			}
 			f := filepath.Join(m.Dir(), "f")
 			must(t, os.WriteFile(f, bytes.Repeat([]byte("r"), 8192), 0o644))

@@ -3,24 +3,21 @@ package kernel
 import (
 	"errors"
 	"log/slog"
-	"os"
 	"testing"
 
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
-	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/fuseclient/nsmount/nstest"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 // intoSandbox mounts fs at /mnt/drive of a sandbox.
 func intoSandbox(t *testing.T, box *nstest.Sandbox, fs Backend, inside bool, change func(*Config)) *Detached {
 	t.Helper()
-	if _, err := os.Stat(fusemount.Device); err != nil {
-		t.Skipf("FUSE mounts are not possible here: %v", err)
-	}
+	need.FUSE(t)
 	space, err := nsmount.Open(box.PID(), nsmount.Inside{})
 	if err != nil {
 		t.Fatal(err)
@@ -135,9 +132,8 @@ func TestSandboxEnds(t *testing.T) {
 
 // Root in a virtual machine has the daemon's user namespace, and can mount inside a drive.
 func TestMountInsideADetachedMount(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("mounting needs root")
-	}
+	need.FUSE(t)
+	need.Admin(t)
 	fs, dir := newMemFS(), t.TempDir()
 	d, err := NewDetached(fs, Config{Dir: dir, Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}, Users{Namespace: -1})
 	must(t, err)

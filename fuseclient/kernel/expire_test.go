@@ -9,14 +9,13 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 // heldDir makes and opens a directory. named reports whether getcwd would succeed in it.
 func (s *fixture) heldDir(name string) (named func() bool, release func()) {
-	if !hasExpire || !HasIncEpoch() {
-		s.t.Skip("needs Linux 6.16")
-	}
+	need.Linux(s.t, 6, 16)
 	s.remoteMake(&meta.Make{Parent: s.dir, Name: name, Mode: meta.ModeDir | 0o755})
 	fd, err := unix.Open(s.path(name), dirPath, 0)
 	must(s.t, err)

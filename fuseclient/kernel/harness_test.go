@@ -13,8 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/fuseclient/internal/fusemount"
-	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 // TestMain lets the test binary act as an application. Page faults, signals and
@@ -61,17 +60,12 @@ func app(t *testing.T, name string, args ...string) *exec.Cmd {
 // however it ends.
 func mount(t *testing.T, fs Backend, change func(*Config)) *Mount {
 	t.Helper()
-	if _, err := os.Stat(fusemount.Device); err != nil {
-		t.Skipf("FUSE mounts are not possible here: %v", err)
-	}
+	need.FUSE(t)
 	cfg := Config{Dir: t.TempDir(), Spin: DefaultSpin, Logger: slog.New(slog.NewTextHandler(testLog{t}, nil))}
 	if change != nil {
 		change(&cfg)
 	}
 	m, err := New(fs, cfg)
-	if os.Geteuid() != 0 && (errors.Is(err, unix.EPERM) || errs.Is(err, errs.Permission) || errs.Is(err, errs.Unavailable)) {
-		t.Skipf("FUSE mounts are not permitted here: %v", err)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}

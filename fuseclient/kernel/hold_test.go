@@ -2,7 +2,6 @@ package kernel
 
 import (
 	"fmt"
-	"os"
 	"os/exec"
 	"strings"
 	"testing"
@@ -13,15 +12,14 @@ import (
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 // nest mounts a tmpfs on a new directory d/sub/point and holds the path to it.
 func nest(t *testing.T, s *fixture) (h *Hold, sub, point meta.Ino) {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("mounting needs root")
-	}
+	need.Admin(t)
 	sub = s.remoteMake(&meta.Make{Parent: s.dir, Name: "sub", Mode: meta.ModeDir | 0o755})
 	point = s.remoteMake(&meta.Make{Parent: sub, Name: "point", Mode: meta.ModeDir | 0o755})
 	must(t, s.stat("sub/point")())
@@ -154,9 +152,7 @@ func TestHoldFollowsRename(t *testing.T) {
 // A mount that another program makes inside the drive is detected and kept. An
 // epoch would detach it, so the adapter waits for the entry timeouts instead.
 func TestNested(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("mounting needs root")
-	}
+	need.Admin(t)
 	for _, way := range []string{"host", "container"} {
 		t.Run(way, func(t *testing.T) {
 			s := newFixture(t, nil)
@@ -190,9 +186,7 @@ func TestNested(t *testing.T) {
 
 // A mount on a file stays even if the file's name is invalidated before the next periodic scan.
 func TestNewMountOnAFile(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("mounting needs root")
-	}
+	need.Admin(t)
 	for _, way := range []string{"host", "container"} {
 		t.Run(way, func(t *testing.T) {
 			s := newFixture(t, nil)
@@ -224,7 +218,7 @@ func container(t *testing.T) func(command string) {
 		_ = cmd.Wait() // read found the end of its input
 	})
 	if n, err := out.Read(make([]byte, 8)); n == 0 {
-		t.Skipf("no mount namespaces here: %v", err)
+		t.Fatalf("no mount namespace: %v", err)
 	}
 	return func(command string) {
 		t.Helper()

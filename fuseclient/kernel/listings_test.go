@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -208,8 +209,8 @@ func TestListingRacesWithChanges(t *testing.T) {
 
 // One READDIRPLUS renews the entries that would otherwise need a LOOKUP each.
 func TestListingIsReadAgainWhenEntriesExpire(t *testing.T) {
-	if kernelAtLeast(6, 9) && !kernelAtLeast(6, 13) {
-		t.Skip("this kernel keeps a directory's pages without FOPEN_KEEP_CACHE")
+	if kernelAtLeast(6, 9) {
+		need.Linux(t, 6, 13) // those in between keep a directory's pages without FOPEN_KEEP_CACHE
 	}
 	s := newFixture(t, nil)
 	s.file("a", "")

@@ -12,6 +12,7 @@ import (
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/fuseclient/nsmount/nstest"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -82,9 +83,7 @@ func TestRemoteTruncationDuringTruncate(t *testing.T) {
 // Permission checks see another mount's chmod even if the kernel discards the
 // reply that reports it.
 func TestChmodDuringRecall(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root opens by handle")
-	}
+	need.Admin(t)
 	s := newFixture(t, func(c *Config) { c.MaxRunning = 1 }) // the probe's requests need no slot
 	ino := s.file("f", "#!")
 	must(t, s.stat("f")())
@@ -107,9 +106,7 @@ func TestChmodDuringRecall(t *testing.T) {
 // The same for a sandbox's user and each inode on the path, although the mount
 // is not attached in this process.
 func TestChmodInSandbox(t *testing.T) {
-	if !MapsIDs() {
-		t.Skip("a file system made inside the sandbox does not let this process in")
-	}
+	need.Linux(t, 6, 12)
 	box, fs := nstest.Start(t), newMemFS()
 	fs.timeouts = longTimeouts
 	s := &fixture{t: t, fs: fs, m: intoSandbox(t, box, fs, false, nil).Mount}

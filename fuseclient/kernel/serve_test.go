@@ -19,6 +19,7 @@ import (
 
 	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -220,9 +221,8 @@ func TestUnmountBusy(t *testing.T) {
 
 // A connection may end just before it is aborted.
 func TestAbortAfterEnd(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("only root can tell that it is over")
-	}
+	need.FUSE(t)
+	need.Admin(t)
 	if err := fusemount.Abort("999999"); err != nil {
 		t.Error(err)
 	}
@@ -327,9 +327,7 @@ func TestForgetBalance(t *testing.T) {
 }
 
 func TestHelperMount(t *testing.T) {
-	if _, err := exec.LookPath("fusermount3"); err != nil {
-		t.Fatalf("%v; `make test` installs it", err)
-	}
+	need.Programs(t, "fusermount3")
 	fs := newMemFS()
 	m := mount(t, fs, func(c *Config) { c.Helper, c.Source = true, `odd,na\me` })
 	must(t, os.WriteFile(filepath.Join(m.Dir(), "f"), []byte("x"), 0o644))

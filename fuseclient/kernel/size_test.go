@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -139,9 +140,7 @@ func TestGrowthDuringWrite(t *testing.T) {
 // depend on the kernel's size.
 func TestOpenAfterTruncation(t *testing.T) {
 	s := newFixture(t, nil)
-	if !s.m.conn.directMaps {
-		t.Skip("on this kernel readers keep their pages")
-	}
+	need.Linux(t, 6, 6)
 	ino, old := s.cachedFile("f", "a long text")
 	s.fs.hang(anyOp[*meta.SetAttr]()) // no reply changes the kernel's size meanwhile
 	done := s.start(func() error { return unix.Truncate(s.path("f"), 1) })

@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/nsmount/nstest"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -35,9 +36,7 @@ func (fs pathFS) Do(call *Call, op any) core.Answer {
 // A sandbox's mount has no mount point on the host, so the daemon enters it
 // through the sandbox's processes.
 func TestSandboxFollowsRename(t *testing.T) {
-	if !kernelAtLeast(6, 12) {
-		t.Skip("needs id-mapped FUSE mounts")
-	}
+	need.Linux(t, 6, 12)
 	box, fs := nstest.Start(t), pathFS{newMemFS(), new(sync.Map)}
 	d := intoSandbox(t, box, fs, false, nil)
 	box.Must("mkdir -p /mnt/drive/old/src && cd /mnt/drive/old/src")
@@ -53,9 +52,7 @@ func TestSandboxFollowsRename(t *testing.T) {
 // After an epoch, a lookup of a working directory makes getcwd fail until it is
 // answered. So the daemon must not look up one whose path is right.
 func TestUnmovedWorkDirIsLeftAlone(t *testing.T) {
-	if !HasIncEpoch() {
-		t.Skip("needs Linux 6.16")
-	}
+	need.Linux(t, 6, 16)
 	box, fs := nstest.Start(t), pathFS{newMemFS(), new(sync.Map)}
 	d := intoSandbox(t, box, fs, false, nil)
 	box.Must("mkdir -p /mnt/drive/old/src && cd /mnt/drive/old/src")

@@ -22,6 +22,7 @@ import (
 	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -177,11 +178,7 @@ type fixture struct {
 
 func setup(t *testing.T) *fixture {
 	t.Helper()
-	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil {
-		t.Skip("needs a usable /dev/fuse: ", err)
-	} else {
-		f.Close()
-	}
+	need.FUSE(t)
 	base, err := filepath.EvalSymlinks(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

@@ -15,6 +15,7 @@ import (
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -147,9 +148,7 @@ func TestBusy(t *testing.T) {
 
 // What no process uses is busy for a moment only, and is waited for.
 func TestBusyForAMoment(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root to mount something inside")
-	}
+	need.Admin(t)
 	f := setup(t)
 	f.mustStart(t)
 	inner := filepath.Join(f.dir, "inner")
@@ -199,9 +198,7 @@ func TestLazy(t *testing.T) {
 }
 
 func TestUmountWhileMountedElsewhere(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("a bind mount needs root")
-	}
+	need.Admin(t)
 	f, elsewhere := setup(t), t.TempDir()
 	f.mustStart(t)
 	if err := unix.Mount(f.dir, elsewhere, "", unix.MS_BIND, ""); err != nil {
@@ -304,11 +301,10 @@ func TestSignalStopsInOrder(t *testing.T) {
 }
 
 func TestUnmountedByHand(t *testing.T) {
+	need.Admin(t)
 	f := setup(t)
 	f.mustStart(t)
-	if err := syscall.Unmount(f.dir, 0); err == syscall.EPERM && os.Geteuid() != 0 {
-		t.Skip("umount(2) needs root")
-	} else if err != nil {
+	if err := syscall.Unmount(f.dir, 0); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "daemon has ended", func() bool { return len(f.list(t)) == 0 })

@@ -25,6 +25,7 @@ import (
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/rpc"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -93,6 +94,8 @@ type cluster struct {
 }
 
 func newCluster(t testing.TB) *cluster {
+	need.FUSE(t)
+	need.Admin(t)
 	dir, err := os.MkdirTemp("", "mounter") // short: sockets are in it
 	if err != nil {
 		t.Fatal(err)

@@ -7,9 +7,12 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 func TestAgreesWithGit(t *testing.T) {
+	need.Programs(t, "git")
 	const top = "# c\n*.o\n!keep.o\n/root\nbuild/\ndoc/*.html\nall/**\n!all/kept\na/**/z\n{x,y}\n\\#n\nspace  \n[0-9]?\n"
 	const inner = "!b.o\r\n/here\n"
 	files := strings.Fields(`a.o keep.o sub/a.o sub/b.o b.o root sub/root build/f sub/build doc/i.html doc/s/i.html sub/doc/i.html

@@ -9,11 +9,13 @@ import (
 	"strings"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 // A file is created, changed through many sizes, and removed. git applies each patch in both directions.
 func TestGitAppliesBinaryPatches(t *testing.T) {
+	need.Programs(t, "git")
 	dir, random := t.TempDir(), rand.NewChaCha8([32]byte{})
 	info := func(content []byte) meta.FileInfo {
 		if content == nil {

@@ -3,6 +3,7 @@ package model
 import (
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/metatest"
 )
 
@@ -21,11 +22,12 @@ func local(t *testing.T, ops []metatest.Op) string {
 // TestAgainstDisk compares the model with a local filesystem on random
 // operations: the oracle must be right itself.
 func TestAgainstDisk(t *testing.T) {
+	need.Users(t)
 	disk := metatest.NewOS(t.TempDir())
 	probe := disk.Do(metatest.Op{Kind: metatest.Mknod, Path: "dev", Mode: 0o020644, Rdev: 5})
 	disk.Close()
 	if probe.Errno != 0 {
-		t.Skipf("devices cannot be made here: %v; this needs root", probe.Errno)
+		need.Check(t, "to create device files", probe.Errno)
 	}
 	for seed := range uint64(60) {
 		ops := metatest.Gen(seed, 400, metatest.Config{Root: true, Local: true, Names: 3 + int(seed%4)})

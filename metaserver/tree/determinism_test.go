@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
@@ -109,9 +110,7 @@ func TestDeterminism(t *testing.T) {
 		fmt.Printf("hash=%s mutations=%d\n", hash, n)
 		return
 	}
-	if testing.Short() {
-		t.Skip("applies a long log twice")
-	}
+	need.Time(t)
 	var lines []string
 	for _, env := range [][]string{
 		{"GOMAXPROCS=1", "TZ=America/New_York", "LANG=C", "GOGC=20"},

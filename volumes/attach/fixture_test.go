@@ -12,7 +12,6 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
-	"runtime"
 	"strings"
 	"sync"
 	"syscall"
@@ -26,6 +25,8 @@ import (
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
+	"agentdrive/internal/testing/testnet"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -45,7 +46,7 @@ func TestMain(m *testing.M) {
 	case "shut-down":
 		err = ShutDown(args[1], args[2])
 	default:
-		if err = isolateMounts(); err == nil {
+		if err = testnet.IsolateMounts(); err == nil {
 			os.Exit(m.Run())
 		}
 	}
@@ -53,28 +54,6 @@ func TestMain(m *testing.M) {
 		fmt.Println(err)
 		os.Exit(1)
 	}
-}
-
-// isolateMounts executes the binary again in a private mount namespace, so that the
-// namespaces of other tests get no copies of our mounts. It drops its copies of theirs.
-func isolateMounts() error {
-	if os.Geteuid() != 0 || os.Getenv("TEST_OWN_MOUNTS") != "" {
-		return nil
-	}
-	runtime.LockOSThread()
-	if err := syscall.Unshare(syscall.CLONE_NEWNS); err != nil {
-		return err
-	}
-	if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
-		return err
-	}
-	mounts, _ := os.ReadFile("/proc/thread-self/mounts")
-	for line := range strings.Lines(string(mounts)) {
-		if m := strings.Fields(line); strings.HasPrefix(m[1], os.TempDir()+"/") {
-			syscall.Unmount(m[1], syscall.MNT_DETACH)
-		}
-	}
-	return syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), "TEST_OWN_MOUNTS=1"))
 }
 
 func runDaemon(keyed bool, network sockets, dir, request string) (err error) {
@@ -146,9 +125,9 @@ type fixture struct {
 }
 
 func newFixture(t *testing.T) *fixture {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.FUSE(t)
+	need.Loop(t)
+	need.Programs(t, "mkfs.ext4")
 	t.Parallel()
 	ctx := t.Context()
 	root, err := os.MkdirTemp("", "attach") // t.TempDir is too long for sockets

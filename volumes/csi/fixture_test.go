@@ -10,7 +10,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"runtime"
 	"strings"
 	"sync"
 	"syscall"
@@ -27,6 +26,8 @@ import (
 	chunktest "agentdrive/chunkserver/servertest"
 	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
+	"agentdrive/internal/testing/testnet"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -51,34 +52,12 @@ func TestMain(m *testing.M) {
 	case "mount":
 		background.NewNotifier(background.ReadyFD).Fail(errs.E("", errs.Unavailable, "no server answers", nil))
 	default:
-		if err := isolateMounts(); err != nil {
+		if err := testnet.IsolateMounts(); err != nil {
 			fmt.Println(err)
 			os.Exit(1)
 		}
 		m.Run()
 	}
-}
-
-// isolateMounts executes the binary again in a private mount namespace, so that the
-// namespaces of other tests get no copies of our mounts. It drops its copies of theirs.
-func isolateMounts() error {
-	if os.Geteuid() != 0 || os.Getenv("TEST_OWN_MOUNTS") != "" {
-		return nil
-	}
-	runtime.LockOSThread()
-	if err := syscall.Unshare(syscall.CLONE_NEWNS); err != nil {
-		return err
-	}
-	if err := syscall.Mount("", "/", "", syscall.MS_REC|syscall.MS_PRIVATE, ""); err != nil {
-		return err
-	}
-	mounts, _ := os.ReadFile("/proc/thread-self/mounts")
-	for line := range strings.Lines(string(mounts)) {
-		if m := strings.Fields(line); strings.HasPrefix(m[1], os.TempDir()+"/") {
-			syscall.Unmount(m[1], syscall.MNT_DETACH)
-		}
-	}
-	return syscall.Exec("/proc/self/exe", os.Args, append(os.Environ(), "TEST_OWN_MOUNTS=1"))
 }
 
 func serveVolume(network sockets, dir, request string, notify *background.Notifier) error {
@@ -148,9 +127,9 @@ var turn sync.Mutex
 
 // newNode returns the node "a", and the volume diskID with 16 MiB.
 func newNode(t *testing.T) *plugin {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.FUSE(t)
+	need.Loop(t)
+	need.Programs(t, "mkfs.ext4")
 	p := newPlugin(t)
 	p.ok(p.CreateVolume(p.ctx, claim("disk", "volume")))
 	turn.Lock()

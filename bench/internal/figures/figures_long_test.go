@@ -6,13 +6,13 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // A section fails if its command does, or if a benchmark no longer reports a row that the section shows.
 func TestEverySectionCanBeMeasured(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	need.FUSE(t)
+	need.Admin(t)
 	t.Chdir(repository)
 	program, err := cluster.Build(t.TempDir())
 	if err != nil {

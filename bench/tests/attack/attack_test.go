@@ -15,6 +15,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
@@ -30,7 +31,7 @@ func TestMain(m *testing.M) {
 }
 
 func run(m *testing.M) int {
-	if why := cluster.Unfit(); why != "" {
+	if !need.HasTime() {
 		return m.Run() // each test skips
 	}
 	dir, err := os.MkdirTemp("", "agentdrive-attack")
@@ -56,9 +57,7 @@ type prison struct {
 
 func newPrison(t *testing.T) *prison {
 	t.Helper()
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	p := &prison{Cluster: cluster.Start(t, cluster.Options{Bin: binary}), t: t}
 	p.Do("drive", "create", "demo")
 	p.Do("drive", "create", "other")

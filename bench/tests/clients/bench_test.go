@@ -19,9 +19,7 @@ import (
 )
 
 func benchCluster(b *testing.B, flags ...string) (*cluster.Cluster, bl) {
-	if why := cluster.Unfit(); why != "" {
-		b.Skip(why)
-	}
+	cluster.Need(b)
 	bin, err := cluster.Build(b.TempDir())
 	if err != nil {
 		b.Fatal(err)

@@ -64,10 +64,7 @@ func (s *buildSite) must(err error) {
 
 // newBuildSite returns a site whose cluster is not yet started.
 func newBuildSite(t *testing.T, limits string) *buildSite {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
-	need(t, "buildah", "mkfs.erofs", "busybox", "ip")
+	cluster.Need(t, "buildah", "mkfs.erofs", "busybox", "ip")
 	s := &buildSite{api: bl{t: t}, packages: t.TempDir(), open: make(chan struct{})}
 	bin, err := cluster.Build(t.TempDir())
 	s.must(err)

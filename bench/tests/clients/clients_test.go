@@ -23,9 +23,7 @@ func TestMain(m *testing.M) {
 }
 
 func TestClients(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

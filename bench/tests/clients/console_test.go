@@ -17,10 +17,7 @@ var (
 
 // consoleCluster prepares a cluster that does not run yet.
 func consoleCluster(t *testing.T, nodes int) *cluster.Cluster {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
-	need(t, "chromium", "sqlite3", "flock")
+	cluster.Need(t, "chromium", "sqlite3", "flock")
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

@@ -38,9 +38,7 @@ async def app(scope, receive, send): pass`},
 }
 
 func TestDevServers(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

@@ -11,9 +11,7 @@ import (
 
 // TestEventsAfterStandby changes a drive while the sandbox that watches it is in standby.
 func TestEventsAfterStandby(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	bin, err := cluster.Build(t.TempDir())
 	must(t, err)
 	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0", "--standby-after", "2s"}})

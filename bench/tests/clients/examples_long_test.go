@@ -127,9 +127,7 @@ func needGVisor(t *testing.T, programs ...string) {
 }
 
 func TestGVisor(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	needGVisor(t, "runsc")
 	e := newEdge(t, "--sandbox-runtime", "runsc")
 	e.offerNewProgram()

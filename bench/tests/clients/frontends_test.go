@@ -80,9 +80,7 @@ type frontEnd map[string]func(paths ...string) error
 // TestFrontEnds runs one table through every way to use files without a mount, while a mount
 // prepares each case and checks its outcome.
 func TestFrontEnds(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

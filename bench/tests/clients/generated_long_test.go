@@ -15,9 +15,7 @@ import (
 // TestGeneratedClients generates clients from the OpenAPI document, with the commands of the guide,
 // and runs the examples that use them beside the public SDKs.
 func TestGeneratedClients(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	bin, err := cluster.Build(t.TempDir())
 	must(t, err)
 	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})

@@ -44,10 +44,7 @@ func startDatasetBucket(t *testing.T, c *cluster.Cluster, password string) *mini
 // The example of docs/guide/buckets.md: two sandboxes fork an imported Parquet dataset, read it with
 // pyarrow and write a result each. One result is pushed.
 func TestSandboxesForkBucket(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
-	need(t, "minio")
+	cluster.Need(t, "minio")
 	script := pythonWith(t, "testdata/pyarrow")
 	onHost := func(args ...string) string {
 		t.Helper()

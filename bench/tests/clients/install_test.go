@@ -5,7 +5,6 @@ import (
 	"crypto/sha256"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
@@ -14,6 +13,7 @@ import (
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/daemon/lockfile"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -81,21 +81,12 @@ func copyTo(t *testing.T, dir, from string) {
 	}
 }
 
-func need(t testing.TB, programs ...string) {
-	t.Helper()
-	for _, p := range programs {
-		if _, err := exec.LookPath(p); err != nil {
-			t.Fatalf("%v; `make test` installs it", err)
-		}
-	}
-}
-
 // javascript returns the command that runs the cases of the client of npm.
 func javascript(t *testing.T) []string { return javascriptWith(t, "testdata/js") }
 
 // javascriptWith returns the command that runs main.mjs in source, with its packages.
 func javascriptWith(t *testing.T, source string) []string {
-	need(t, "node", "npm")
+	need.Programs(t, "node", "npm")
 	dir := installed(t, source+"/package-lock.json", func(string) [][]string {
 		return [][]string{{"npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund"}}
 	})
@@ -112,7 +103,7 @@ func python(t *testing.T) []string { return pythonWith(t, "testdata/python") }
 
 // pythonWith returns the command that runs main.py in source, with its packages.
 func pythonWith(t *testing.T, source string) []string {
-	need(t, "python3")
+	need.Programs(t, "python3")
 	const fits = "3.11 amd64" // what the hashes are of
 	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, "python3", "-c", "import sys; print('%d.%d' % sys.version_info[:2])")
 	if is := strings.TrimSpace(r.Stdout) + " " + runtime.GOARCH; is != fits {
@@ -137,7 +128,7 @@ func pythonWith(t *testing.T, source string) []string {
 // They are built once and kept in the cache.
 func images(t testing.TB, bin, data string) {
 	t.Helper()
-	need(t, "mmdebstrap", "runc")
+	need.Programs(t, "mmdebstrap", "runc")
 	kept := filepath.Join(cache(t), "data")
 	defer lock(t, kept).Close()
 	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, testnet.Installer(bin, "image", "build-base", "--data", kept)...)

@@ -6,11 +6,13 @@ import (
 	"os/exec"
 	"syscall"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // startSnapshots gives the cluster what the chart looks for before it adds csi-snapshotter.
 func (k *kube) startSnapshots(t *testing.T) {
-	need(t, k.tools+"/csi-snapshotter", k.tools+"/snapshot-controller")
+	need.Programs(t, k.tools+"/csi-snapshotter", k.tools+"/snapshot-controller")
 	k.sh(t, `kubectl apply -f "$1"; kubectl wait -f "$1" --for=condition=Established`, k.tools+"/snapshot-crds")
 	pushProgram(t, "csi-snapshotter:v8.3.0", k.tools+"/csi-snapshotter") // the chart's default name
 	controller := exec.Command(k.tools+"/snapshot-controller", "--kubeconfig", k.dir+"/kubeconfig")

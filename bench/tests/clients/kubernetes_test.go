@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -73,7 +74,7 @@ func TestKubernetes(t *testing.T) {
 func newKube(t *testing.T) (k *kube, bin string) {
 	tools, err := filepath.Abs("../../../bin/tools")
 	must(t, err)
-	need(t, tools+"/kubernetes-env/bin/kubelet", tools+"/containerd-debian/usr/bin/containerd")
+	need.Programs(t, tools+"/kubernetes-env/bin/kubelet", tools+"/containerd-debian/usr/bin/containerd")
 	bin, err = cluster.Build(t.TempDir(), "-ldflags=-s -w")
 	must(t, err)
 	return &kube{dir: cmp.Or(*kubeDir, t.TempDir()), tools: tools}, bin

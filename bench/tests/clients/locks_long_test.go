@@ -9,11 +9,12 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // newToolSite starts a site whose mirror has the real package managers, Python 3.12 and Node.js 24.
 func newToolSite(t *testing.T) *buildSite {
-	need(t, "python3", "npm", "micromamba")
+	need.Programs(t, "python3", "npm", "micromamba")
 	s := newBuildSite(t, `"disk": "16GiB"`)
 	copyTo(t, s.packages, installed(t, "testdata/locks/mirror.py", func(string) [][]string {
 		return [][]string{{"python3", "mirror.py", "download"}}

@@ -29,9 +29,7 @@ func examples(t *testing.T, page, end string) string {
 // The manual's examples run as written in a copy of the project. Those for three
 // hosts run in bench/tests/e2e.
 func TestManual(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

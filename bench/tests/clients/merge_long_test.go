@@ -34,10 +34,7 @@ npm test >/dev/null; git add .; git commit -qm feature%[1]d`
 
 // Eight sandboxes each fork a real Node.js repository, install, edit, test and commit. All merge without a flag.
 func TestEightSandboxesMerge(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
-	need(t, "npm")
+	cluster.Need(t, "npm")
 	packages := installed(t, "testdata/project/package-lock.json", func(string) [][]string {
 		return [][]string{{"npm", "ci", "--ignore-scripts", "--no-audit", "--no-fund", "--cache", "cache"}}
 	})

@@ -20,9 +20,7 @@ import (
 
 // BenchmarkFirstToken alternates between a provider on loopback and the gateway in front of it.
 func BenchmarkFirstToken(b *testing.B) {
-	if why := cluster.Unfit(); why != "" {
-		b.Skip(why)
-	}
+	cluster.Need(b)
 	provider := httptest.NewServer(&fakemodel.Provider{})
 	defer provider.Close()
 	bin, err := cluster.Build(b.TempDir())

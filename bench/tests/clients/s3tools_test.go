@@ -49,10 +49,7 @@ done`
 
 // TestS3Tools runs boto3, rclone and s3cmd against `agentdrive s3`. Over HTTPS, boto3 sends its checksums as trailers.
 func TestS3Tools(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
-	need(t, "rclone")
+	cluster.Need(t, "rclone")
 	boto3 := pythonWith(t, "testdata/s3")
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {

@@ -15,9 +15,7 @@ import (
 )
 
 func TestSavedSandboxFailures(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	bin, err := cluster.Build(t.TempDir())
 	if err != nil {
 		t.Fatal(err)

@@ -10,10 +10,7 @@ import (
 
 // vmFlags are the flags of `up` for emulated virtual machines.
 func vmFlags(t *testing.T) []string {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
-	need(t, "qemu-system-x86_64")
+	cluster.Need(t, "qemu-system-x86_64")
 	return []string{"--sandbox-runtime", "vm", "--vm-accelerator", "software", "--vm-kernel", guestKernel(t, "guest-kernel")}
 }
 

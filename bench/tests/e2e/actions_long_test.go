@@ -194,7 +194,7 @@ func (s *actionScene) upgrade() {
 // Each action of an operator meets a mount in each state, as in the table of docs/operations/daemons.md. No synced
 // write may be lost, and a mount either continues or fails with an error.
 func TestOperatorActionsMeetMountStates(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	for _, action := range []struct {
 		name   string
 		do     func(*actionScene)

@@ -12,7 +12,7 @@ import (
 
 // A founder and two servers that have joined are restarted in turn with more groups.
 func TestAddGroups(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newGrowing(t)
 	g.add(2, 3)
 	dir := g.c.Mount("demo", "old", g.admin()...)

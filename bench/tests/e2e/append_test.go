@@ -16,7 +16,7 @@ import (
 // With a token for appending, what exists is neither changed nor lost, by nobody
 // and in no race; the rest works.
 func TestAppendOnly(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 3)
 	all := c.Mount("demo", "all")
 	write(t, all+"/logs/dir/old", "old\n")

@@ -27,7 +27,7 @@ func runBackup(t *testing.T, c *cluster.Cluster, dest string) (result backup.Res
 }
 
 func TestBackupToS3(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	s3 := startMinIO(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Groups: 2})
 	const dest = "S3://backups/with space/"
@@ -94,7 +94,7 @@ func killWhen(t *testing.T, c *cluster.Cluster, condition func() bool, args ...s
 }
 
 func TestBackupThroughFailures(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
 	c.Do("drive", "create", "demo")
 	a := c.Mount("demo", "a")

@@ -9,12 +9,14 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // A one-node cluster is backed up while it is being written, and restored into
 // three nodes that run beside it.
 func TestBackupAndRestore(t *testing.T) {
-	fit(t, "mkfs.ext4", "setfattr")
+	cluster.Need(t, "mkfs.ext4", "setfattr")
+	need.Loop(t)
 	c := start(t, 1)
 	a := c.Mount("demo", "a")
 	must(t, a, "sh", "-ec", `mkdir -p d/e; head -c 9000000 /dev/urandom >d/big; echo small >d/e/small; ln d/big d/link

@@ -15,6 +15,7 @@ import (
 	"agentdrive/bench/cluster"
 	"agentdrive/bench/harness"
 	"agentdrive/internal/daemon/procfs"
+	"agentdrive/internal/testing/need"
 )
 
 // runBench runs a tiny benchmark and returns its rows by name.
@@ -59,7 +60,8 @@ func checkMeasured(t *testing.T, rows map[string]*harness.Row, name string, colu
 }
 
 func TestBench(t *testing.T) {
-	fit(t, "mkfs.ext4")
+	cluster.Need(t, "mkfs.ext4")
+	need.Loop(t)
 	rows := runBench(t, "--targets", "Drive, limit", "--workloads", "metadata,tree,handover,large-tree,chain,watch", "--files", "20")
 	checkMeasured(t, rows, "fresh mount: grep -r", "drive", "limit")
 	checkMeasured(t, rows, "write + fsync + rename", "drive")
@@ -75,7 +77,8 @@ func TestBench(t *testing.T) {
 }
 
 func TestBenchInterrupted(t *testing.T) {
-	fit(t, "mkfs.ext4", "fio")
+	cluster.Need(t, "mkfs.ext4", "fio")
+	need.Loop(t)
 	scratch := t.TempDir()
 	cmd := exec.Command(binary, "bench", "--targets", "drive,limit", "--workloads", "fio", "--size", "1MiB", "--duration", "1h", "--scratch", scratch)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

@@ -11,11 +11,13 @@ import (
 	"sync/atomic"
 	"syscall"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 // While reads wait for a bucket that hangs, the same mount does all other work, and keeps its session.
 func TestHungBucket(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	const readers, connections = 80, 32
 	s3, proxy := startMinIO(t), startS3Proxy(t)
 	c := start(t, 1)

@@ -52,7 +52,7 @@ func wantOutput(t *testing.T, r cluster.Result, stdout string) {
 }
 
 func TestImportAndRefresh(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	s3, proxy := startMinIO(t), startS3Proxy(t)
 	c := start(t, 1)
 	t.Run("versioned", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "versioned", true), proxy, true) })

@@ -32,7 +32,7 @@ type pushCase struct {
 }
 
 func TestPush(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	s3, proxy := startMinIO(t), startS3Proxy(t)
 	c := start(t, 1)
 	run := func(name string, versioned bool, test func(*pushCase)) {

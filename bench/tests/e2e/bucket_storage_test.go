@@ -22,7 +22,7 @@ import (
 
 // TestImportedBlocks follows the data of a bucket without versions through reads, an outage, backups and a detach.
 func TestImportedBlocks(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	s3, proxy := startMinIO(t), startS3Proxy(t)
 	c, b := start(t, 3), s3.newBucket(t, "data", false)
 	tree := map[string]string{"dir/": "", "dir/small": "small", "large": strings.Repeat("0123456789abcde", 600_000), "replaced": "old", "late": "late"}
@@ -175,7 +175,7 @@ func readWithRelease(t *testing.T, c *cluster.Cluster, tree map[string]string) {
 
 // An import needs all metadata servers to have cluster version 5.
 func TestImportIntoOldCluster(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	b := startMinIO(t).newBucket(t, "data", true)
 	b.put(t, "file", "data")
 	c := cluster.Start(t, cluster.Options{Bin: releaseBeforeImports(t), Nodes: 1})

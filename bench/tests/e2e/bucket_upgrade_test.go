@@ -12,7 +12,7 @@ import (
 
 // The fixtures of TestReleasedDataOpens have no bucket, so each release with imports makes this data anew.
 func TestReleasedImportsAndPushesContinue(t *testing.T) {
-	fit(t, "git")
+	cluster.Need(t, "git")
 	s3 := startMinIO(t)
 	for _, commit := range releases[slices.Index(releases, "16c3437c"):] {
 		t.Run(commit, func(t *testing.T) {

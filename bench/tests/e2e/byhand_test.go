@@ -54,7 +54,7 @@ func freePorts(t testing.TB, n int) []string {
 // Three metadata servers and three chunk servers started by hand form a
 // cluster; a drive of it is created and mounted with --servers.
 func TestFormedByHand(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.New(t, cluster.Options{Bin: binary})
 	ports := freePorts(t, 9)
 	h := byHand{c: c, addrs: strings.Join(ports[:3], ","), key: filepath.Join(c.Root, "key")}

@@ -200,7 +200,7 @@ func (c *chaos) pausedIdleMount(killLeader, expire bool) {
 // TestChaos is TestChaosShort with longer and more faults, a disk for each server,
 // an S3 tier, and an operator's mistakes.
 func TestChaos(t *testing.T) {
-	fit(t, "mkfs.ext4", "fsfreeze")
+	cluster.Need(t, "mkfs.ext4", "fsfreeze")
 	const tier = "s3://backups/chaos"
 	chosen, err := regexp.Compile(*chaosFaults)
 	noError(t, err)

@@ -18,6 +18,7 @@ import (
 	"github.com/vishvananda/netlink"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // chaosWorkloads are scripts for one round of work each, with its number in $1.
@@ -65,7 +66,8 @@ type chaos struct {
 }
 
 func newChaos(t *testing.T, seed uint64, scale time.Duration, newDisk func(dir string)) *chaos {
-	fit(t, "fio", "git", "sqlite3", "mkfs.ext4")
+	cluster.Need(t, "fio", "git", "sqlite3", "mkfs.ext4")
+	need.Loop(t)
 	lo, err := netlink.LinkByName("lo")
 	address, parseErr := netlink.ParseAddr(chaosHost + "/32")
 	if err = errors.Join(err, parseErr); err == nil {

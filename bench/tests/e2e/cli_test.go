@@ -15,7 +15,7 @@ import (
 // What scripts rely on: exit codes, errors as JSON, commands that may be run
 // twice. On the embedded default, one process.
 func TestCommandLine(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a := c.Mount("demo", "a")
 	full := filepath.Join(c.Root, "full")
@@ -110,7 +110,7 @@ func busyUmount(t *testing.T, c *cluster.Cluster, a string) {
 
 // down leaves nothing: no process, no mount; data stays.
 func TestDown(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 3)
 	a := c.Mount("demo", "a")
 	c.Mount("demo", "sub", "--path", "/sub")
@@ -131,7 +131,7 @@ func TestDown(t *testing.T) {
 // status tells how much is away: nothing, little, a majority, all. Operations
 // wait meanwhile, and can be interrupted.
 func TestServersAway(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
 	c.Do("drive", "create", "demo")
 	a := c.Mount("demo", "a")

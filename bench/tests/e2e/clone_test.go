@@ -9,6 +9,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/bench/cluster"
 )
 
 // copyRange repeats copy_file_range until it has copied the first n bytes of from.
@@ -23,7 +25,7 @@ func copyRange(to, from *os.File, at int64, n int) error {
 
 func TestClone(t *testing.T) {
 	const mib = 1 << 20
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a, requests := mountCounting(t, c, "demo", "a")
 	b := c.Mount("demo", "b")

@@ -110,7 +110,7 @@ func awaitCompaction(t *testing.T, c *cluster.Cluster) {
 }
 
 func TestCompactionAfterOverwrites(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	t.Parallel()
 	c := start(t, 1)
 	dir := c.Mount("demo", "a")
@@ -139,7 +139,7 @@ func TestCompactionAfterOverwrites(t *testing.T) {
 }
 
 func TestCompactionAfterDeletions(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	t.Parallel()
 	c := start(t, 1)
 	dir := c.Mount("demo", "a")
@@ -179,7 +179,7 @@ func verifyThinnedOut(t *testing.T, dir string, n int) {
 }
 
 func TestCompactionAfterSyncedAppends(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	t.Parallel()
 	c := start(t, 1)
 	f := newMirroredFile(t, c.Mount("demo", "a")+"/log", 0)
@@ -195,7 +195,7 @@ func TestCompactionAfterSyncedAppends(t *testing.T) {
 // Each flush also writes a page that is never written again, so that no block dies
 // by itself. The leader is killed twice while it compacts.
 func TestCompactionUnderEndlessOverwrites(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	t.Parallel()
 	const size, flushes, perSecond = 32 << 20, 1440, 8 // 4 MiB/s for three minutes
 	c := start(t, 3)
@@ -234,7 +234,7 @@ func TestCompactionUnderEndlessOverwrites(t *testing.T) {
 
 // This test does not run in parallel. It leaves the largest backlog, and compaction rests longer on a busy machine.
 func TestCompactionOfASparseFile(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	const size, writes = 10 << 30, 100_000
 	c := start(t, 1)
 	f := newMirroredFile(t, c.Mount("demo", "a")+"/disk", 0)
@@ -279,7 +279,7 @@ func TestCompactionOfASparseFile(t *testing.T) {
 // Subtree mounts of the release and of this version read files whose blocks were
 // deleted under their leases, while a chunk server does not answer.
 func TestCompactionUnderKeptMaps(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	t.Parallel()
 	released, program := buildRelease(t, releases[0]), filepath.Join(t.TempDir(), "agentdrive")
 	install := func(bin string) { must(t, "/", "cp", "--remove-destination", bin, program) }

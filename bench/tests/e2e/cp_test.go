@@ -3,6 +3,8 @@ package e2e
 import (
 	"path/filepath"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 // copyShell is the start of each script of TestCopy.
@@ -186,7 +188,7 @@ fails 6 'needs rw' cp -r src demo:/user --token-file ro`},
 
 // TestCopy runs `agentdrive cp`, `ls`, `cat`, `mv` and `rm`, and compares with a mount at $M.
 func TestCopy(t *testing.T) {
-	fit(t, "unshare", "setpriv")
+	cluster.Need(t, "unshare", "setpriv")
 	c := start(t, 1)
 	mount, proxy := c.Mount("demo", "a"), freePorts(t, 1)[0]
 	startProxy(c, proxy)

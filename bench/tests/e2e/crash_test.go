@@ -27,7 +27,7 @@ var crashSeed = flag.Uint64("crash.seed", uint64(time.Now().UnixNano()), "seed o
 // operations, each file holds a prefix of its writes, all of them from before an
 // operation that put a surviving name on it, and whatever fsync returned for.
 func TestClientCrash(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	const mounts = 4
 	t.Logf("seed %d (-crash.seed)", *crashSeed)
 	c := start(t, 1)

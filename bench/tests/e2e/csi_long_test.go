@@ -14,7 +14,7 @@ import (
 
 // TestCSISanity runs the conformance suite of the Kubernetes CSI project.
 func TestCSISanity(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	sanity, err := filepath.Abs("../../../bin/tools/csi-sanity")
 	noError(t, err)
 	c := cluster.Start(t, cluster.Options{Bin: binary})

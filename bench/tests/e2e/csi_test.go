@@ -90,7 +90,7 @@ func csiNoInotify(t *testing.T, n *csiNode) {
 }
 
 func TestCSI(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a, b := newCSINode(t, c, "a"), newCSINode(t, c, "b")
 	t.Run("drive", func(t *testing.T) { csiDrive(t, a) })

@@ -40,7 +40,7 @@ func wantText(t *testing.T, what, got, want string) {
 }
 
 func TestDriveRollback(t *testing.T) {
-	fit(t, "setfattr")
+	cluster.Need(t, "setfattr")
 	c := start(t, 1)
 	a, b, subtree := c.Mount("demo", "a"), c.Mount("demo", "b"), c.Mount("demo", "src", "--path", "/src")
 	must(t, a, "sh", "-ec", makeWorkspace)
@@ -106,7 +106,7 @@ func TestDriveRollback(t *testing.T) {
 }
 
 func TestDriveForkAndMerge(t *testing.T) {
-	fit(t, "setfattr", "git", "python3")
+	cluster.Need(t, "setfattr", "git", "python3")
 	c := start(t, 1)
 	parent := c.Mount("demo", "parent")
 	must(t, parent, "sh", "-ec", makeWorkspace)

@@ -12,7 +12,7 @@ import (
 
 // The objects of the last release stay readable beside encrypted ones, also after a rotation of the key.
 func TestEncryptionAcrossUpgradeAndRotation(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	released, s3, bin := buildRelease(t, "da1075a"), startMinIO(t), t.TempDir()+"/agentdrive"
 	must(t, "/", "ln", "-s", released, bin)
 	c := cluster.Start(t, cluster.Options{Bin: bin})

@@ -1,6 +1,10 @@
 package e2e
 
-import "testing"
+import (
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
 
 // inNamespaces starts a cluster, mounts its drive on /tmp/writer, and starts a container that shares /tmp/volume.
 // "$inside COMMAND" runs a command in that container, from where the script's processes cannot be seen.
@@ -26,7 +30,7 @@ export inside="nsenter --pid=/proc/$container/ns/pid_for_children --mount=/proc/
 // TestEventsAcrossProcessNamespaces has watchers that the daemon sees from above, as those of a pod, and watchers that
 // the daemon cannot see, because it runs in a container itself.
 func TestEventsAcrossProcessNamespaces(t *testing.T) {
-	fit(t, "unshare", "nsenter", "python3")
+	cluster.Need(t, "unshare", "nsenter", "python3")
 	needTakeover(t)
 	const work = `
 agentdrive mount demo host

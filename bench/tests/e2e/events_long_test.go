@@ -19,7 +19,7 @@ import (
 
 // TestEventsOnABadDay watches one mount while another writes: undisturbed, during an election, and while the first is cut off.
 func TestEventsOnABadDay(t *testing.T) {
-	fit(t, "setpriv")
+	cluster.Need(t, "setpriv")
 	c := start(t, 3)
 	writer := c.Mount("demo", "writer")
 	noError(t, os.MkdirAll(writer+"/unseen/deep", 0o755))

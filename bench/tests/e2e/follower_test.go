@@ -15,13 +15,14 @@ import (
 	"github.com/minio/minio-go/v7"
 	"github.com/minio/minio-go/v7/pkg/credentials"
 
+	"agentdrive/bench/cluster"
 	"agentdrive/internal/testing/fakemodel"
 )
 
 // A follower answers for a model and a bucket while the leader's process is stopped. One with other
 // settings leaves that to the leader.
 func TestFollowerServesWithoutTheLeader(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newGrowing(t)
 	c, ports := g.c, g.ports[maxServers/2:]
 	provider := httptest.NewServer(new(fakemodel.Provider))

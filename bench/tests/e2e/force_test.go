@@ -13,7 +13,7 @@ import (
 // fuseclient/mountd: here every command that the test starts would flush the
 // file that it holds open.)
 func TestForceWithoutServers(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	c.Do("drive", "create", "demo")
 	dir := c.Mount("demo", "a")

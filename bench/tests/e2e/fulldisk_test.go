@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // appendSynced appends random pieces, each synced, until one fails or n are
@@ -60,10 +61,8 @@ func fillDisk(t *testing.T, dir string, leave int64) (undo func()) {
 
 // upOnSmallDisk starts a cluster with the drive "demo", and returns the directory of its filesystem.
 func upOnSmallDisk(t *testing.T, size string) (*cluster.Cluster, string) {
-	fit(t, "mkfs.ext4")
-	if os.Geteuid() != 0 {
-		t.Skip("mounting an image needs root")
-	}
+	cluster.Need(t, "mkfs.ext4")
+	need.Loop(t)
 	small, image := t.TempDir(), filepath.Join(t.TempDir(), "image")
 	must(t, "/", "mkfs.ext4", "-q", "-m", "0", image, size)
 	must(t, "/", "mount", "-o", "loop", image, small)

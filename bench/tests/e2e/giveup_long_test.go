@@ -13,7 +13,7 @@ import (
 
 // A drive group loses all its replicas: with its directories, or with the servers and so the majority of group 0.
 func TestLostGroupIsGivenUp(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	for name, wiped := range map[string]string{"replicas": "group-1", "servers": ""} {
 		t.Run(name, func(t *testing.T) {
 			g := newSpread(t, 4, 2)

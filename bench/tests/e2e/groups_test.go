@@ -12,7 +12,7 @@ import (
 // Three drive groups, a drive in each, and the leader of one dies while all
 // three are written: nobody sees an error, and nothing is missing.
 func TestThreeGroups(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, Groups: 3})
 	const files = 120
 	dirs := map[uint32]string{}

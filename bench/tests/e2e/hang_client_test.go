@@ -9,6 +9,9 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // mountWith mounts the drive "demo" with a data directory of its own and a disk cache, and returns the daemon's process.
@@ -48,10 +51,8 @@ func suspend(t *testing.T, pid int) (resume func()) {
 }
 
 func TestMountsOutliveTheirDisk(t *testing.T) {
-	fit(t, "mkfs.ext4", "fsfreeze")
-	if os.Geteuid() != 0 {
-		t.Skip("mounting an image needs root")
-	}
+	cluster.Need(t, "mkfs.ext4", "fsfreeze")
+	need.Loop(t)
 	g := newGrowing(t)
 	c := g.c
 	a, b := c.Root+"/m/a", c.Root+"/m/b"

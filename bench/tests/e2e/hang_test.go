@@ -12,6 +12,7 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // mountImage puts a new ext4 filesystem at dir.
@@ -30,10 +31,8 @@ func freeze(t *testing.T, dir string) (thaw func()) {
 }
 
 func TestServersWithHungDisksAreReplaced(t *testing.T) {
-	fit(t, "mkfs.ext4", "fsfreeze")
-	if os.Geteuid() != 0 {
-		t.Skip("mounting an image needs root")
-	}
+	cluster.Need(t, "mkfs.ext4", "fsfreeze")
+	need.Loop(t)
 	g := newEmpty(t)
 	c := g.c
 	g.peers = []int{1, 2, 3}
@@ -89,7 +88,7 @@ func mountedPid(t testing.TB, output string) int {
 
 // Whatever waited for a paused mount would go on only after that mount's session had expired.
 func TestPausedMountAtAChangeOfLeader(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 3, 1)
 	c := g.c
 	g.createDrive("demo")

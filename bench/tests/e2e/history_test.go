@@ -15,7 +15,7 @@ const historyGit = `export GIT_AUTHOR_NAME=a GIT_AUTHOR_EMAIL=a@localhost GIT_CO
 
 // Three agents work in one repository. One commits, removes src and overwrites a shared file, while the others go on.
 func TestUndoOneAgent(t *testing.T) {
-	fit(t, "git")
+	cluster.Need(t, "git")
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
 	c.Do("drive", "create", "work")
 	owner := c.Mount("work", "owner")

@@ -12,7 +12,7 @@ import (
 
 // Rollbacks, merges and restores leave alone the files that programs are using, unless they are forced.
 func TestFilesInUseAreNotReplaced(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	dir := c.Mount("demo", "a")
 	file, dest := dir+"/d/file", c.Root+"/backup"

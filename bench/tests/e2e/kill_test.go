@@ -13,7 +13,7 @@ import (
 // lives they wait and go on, on the same mount. So they do when all servers stand
 // still for longer than a session lives without them.
 func TestKill(t *testing.T) {
-	fit(t, "git", "sqlite3")
+	cluster.Need(t, "git", "sqlite3")
 	repo := repository(t, 200)
 	kill := func(pick func(*cluster.Cluster) cluster.Server) func(*cluster.Cluster) {
 		return func(c *cluster.Cluster) { c.Kill(pick(c)) }

@@ -8,10 +8,12 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 func TestListingsWithoutADriveGroup(t *testing.T) {
-	fit(t, "curl", "mkfs.ext4")
+	cluster.Need(t, "curl", "mkfs.ext4")
 	g := newSpread(t, 6, 2)
 	c := g.c
 	g.do("cluster", "set", "--metadata-replicas=3")

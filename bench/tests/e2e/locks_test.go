@@ -16,7 +16,7 @@ import (
 // listLocks checks that commands name the holders and waiters of locks, wherever these were granted.
 // a is the only mount of the drive "demo".
 func listLocks(t *testing.T, c *cluster.Cluster, a string) {
-	fit(t, "sqlite3", "flock")
+	cluster.Need(t, "sqlite3", "flock")
 	host, err := os.Hostname()
 	noError(t, err)
 	shows := func(want string, command ...string) {

@@ -11,7 +11,7 @@ import (
 )
 
 func TestRecoveryFindsBlocksOfForgottenEpochs(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	// A recovery skips 32 epochs. After more, the next ones are used again, and later ones are unknown.
 	for _, c := range []struct{ copies, drains int }{{1, 0}, {3, 0}, {1, 16}, {1, 25}} {
 		copies := c.copies
@@ -51,7 +51,7 @@ func TestRecoveryFindsBlocksOfForgottenEpochs(t *testing.T) {
 }
 
 func TestRecoveryKeepsForgottenGroup(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 3, 1)
 	g.createDrive("first")
 	g.saveGroupZero(t)

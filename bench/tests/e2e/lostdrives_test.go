@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // createDrive returns the id of the new drive.
@@ -43,7 +44,8 @@ func (g *growing) recoverWithOldGroupZero(t *testing.T) {
 
 // The survivor's group 0 has missed the creation of drives, and its drive group has not.
 func TestRecoveryKeepsDrivesThatGroupZeroForgot(t *testing.T) {
-	fit(t, "mkfs.ext4")
+	cluster.Need(t, "mkfs.ext4")
+	need.Loop(t)
 	g := newSpread(t, 3, 1)
 	c := g.c
 	g.createDrive("first")
@@ -89,7 +91,7 @@ func TestRecoveryKeepsDrivesThatGroupZeroForgot(t *testing.T) {
 
 // Its tokens are still valid, and would reach what the parent has got since.
 func TestRecoveryDoesNotRepeatDeletedFork(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 3, 1)
 	g.createDrive("parent")
 	g.do("drive", "fork", "parent", "deleted")
@@ -111,7 +113,8 @@ func TestRecoveryDoesNotRepeatDeletedFork(t *testing.T) {
 }
 
 func TestRecoveryKeepsVolumesWithForgottenAttach(t *testing.T) {
-	fit(t, "mkfs.ext4")
+	cluster.Need(t, "mkfs.ext4")
+	need.Loop(t)
 	g := newSpread(t, 3, 1)
 	g.do("volume", "create", "disk", "--size", "16MiB")
 	g.do("volume", "create", "raw", "--size", "16MiB")

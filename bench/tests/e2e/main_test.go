@@ -5,13 +5,13 @@ import (
 	"flag"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -28,7 +28,7 @@ func TestMain(m *testing.M) {
 }
 
 func run(m *testing.M) int {
-	if why := cluster.Unfit(); why != "" {
+	if !need.HasTime() {
 		return m.Run() // each test skips
 	}
 	var flags []string
@@ -45,19 +45,6 @@ func run(m *testing.M) int {
 		return 1
 	}
 	return m.Run()
-}
-
-// fit skips a test that this host cannot run.
-func fit(t *testing.T, programs ...string) {
-	t.Helper()
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
-	for _, p := range programs {
-		if _, err := exec.LookPath(p); err != nil {
-			t.Fatalf("%v; `make test` installs it", err)
-		}
-	}
 }
 
 // start starts a cluster of n nodes with the drive "demo".

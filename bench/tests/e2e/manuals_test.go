@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // manualPage is a page of a release's manual, whose commands must keep working.
@@ -102,7 +103,8 @@ func runScript(t *testing.T, c *cluster.Cluster, script string) cluster.Result {
 }
 
 func followManual(t *testing.T, release string) {
-	fit(t, "git", "mkfs.ext4")
+	cluster.Need(t, "git", "mkfs.ext4")
+	need.Loop(t)
 	c := cluster.New(t, cluster.Options{Bin: binary})
 	t.Cleanup(func() {
 		c.Run("down", "--force")
@@ -118,7 +120,7 @@ func followManual(t *testing.T, release string) {
 
 // A backup needs no key that was only in the data directory. One that the operator keeps still encrypts.
 func TestBackupOutlivesDataDirectory(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.New(t, cluster.Options{Bin: binary})
 	t.Cleanup(func() { c.Run("down", "--force") })
 	runScript(t, c, `agentdrive up --detach; agentdrive drive create demo; yes secret | head -c 100000 >file; agentdrive cp file demo:/

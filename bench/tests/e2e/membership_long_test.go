@@ -15,7 +15,7 @@ import (
 // One node with one copy grows to three nodes and three copies. Then every server
 // is replaced, while two mounts work and a third is idle.
 func TestReplaceEveryServer(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newGrowing(t)
 	c := g.c
 	idle := c.Mount("demo", "idle", g.admin()...)

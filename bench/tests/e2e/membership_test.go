@@ -154,7 +154,7 @@ func keepBusy(t *testing.T, writer, reader string) func() int {
 
 // A single node gains two more under load, and the leading metadata server then leaves.
 func TestServersJoinAndLeave(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newGrowing(t)
 	c, spare := g.c, g.address(cluster.Meta, maxServers)
 	writer, reader := c.Mount("demo", "writer", g.admin()...), c.Mount("demo", "reader", g.admin()...)

@@ -7,10 +7,12 @@ import (
 	"regexp"
 	"slices"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 func TestMergeDisturbsOnlyWhatItChanges(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	writer, reader := c.Mount("demo", "writer"), c.Mount("demo", "reader")
 	must(t, writer, "sh", "-ec", `mkdir src; for i in $(seq 200); do echo $i >src/$i; done`)

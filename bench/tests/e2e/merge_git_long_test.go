@@ -2,9 +2,13 @@
 
 package e2e
 
-import "testing"
+import (
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
 
 func TestMergeAndUndoAgreeWithGit(t *testing.T) {
-	fit(t, "git", "make")
+	cluster.Need(t, "git", "make")
 	compareWithGit(t, start(t, 1), 60)
 }

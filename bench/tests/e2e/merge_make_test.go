@@ -3,11 +3,13 @@ package e2e
 import (
 	"fmt"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 // One side builds, the other changes a source, and make then has to rebuild from the merged files.
 func TestMakeAfterMerge(t *testing.T) {
-	fit(t, "make", "gcc")
+	cluster.Need(t, "make", "gcc")
 	c := start(t, 1)
 	const project = `echo 'int a = 1;' >a.c; echo 'int b = 1;' >b.c; echo 1 | tee a.txt >b.txt; echo /dist >.gitignore
 		echo 'extern int a, b; int main() { __builtin_printf("%d %d ", a, b); }' >main.c

@@ -60,7 +60,7 @@ func (d forkedDrive) holdDatabase(sql string) {
 }
 
 func TestMergeUnits(t *testing.T) {
-	fit(t, "git", "sqlite3", "make")
+	cluster.Need(t, "git", "sqlite3", "make")
 	c := start(t, 1)
 
 	t.Run("sqlite", func(t *testing.T) {

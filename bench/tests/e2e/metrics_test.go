@@ -16,7 +16,7 @@ import (
 // Every role tells Prometheus what it does, each number where it belongs, and
 // nothing that docs/reference/metrics.md does not list.
 func TestMetrics(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
 	c.Do("drive", "create", "demo")
 	free, err := net.Listen("tcp", "127.0.0.1:0")

@@ -129,7 +129,7 @@ func (c *chaos) halfUpgraded(released string) {
 // A copy that was made while the cluster was stopped reads the original's objects, and
 // deletes them only after it has claimed them.
 func TestCopyOfAClusterKeepsObjects(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	s3 := startMinIO(t)
 	noError(t, s3.EnableVersioning(t.Context(), "backups"))
 	g := newGrowing(t)

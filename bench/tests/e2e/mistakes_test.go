@@ -52,7 +52,7 @@ func writeNumbered(t *testing.T, dir string, n int) {
 // The metadata server starts once without its disk. The chunk server does not join what
 // it forms, and both a running mount and new processes wait for the real cluster.
 func TestMetadataOnAnEmptyDirectory(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newGrowing(t)
 	c := g.c
 	dir := c.Mount("demo", "a", g.admin()...)
@@ -109,7 +109,7 @@ func TestMetadataOnAnEmptyDirectory(t *testing.T) {
 // Two servers run on what an empty start has left behind, without the file that names
 // its formation. They must not change the third, which has the only real state.
 func TestLeftoverMetadataDirectories(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newEmpty(t)
 	c := g.c
 	g.peers = []int{1, 2, 3}
@@ -155,7 +155,7 @@ func TestLeftoverMetadataDirectories(t *testing.T) {
 
 // The metadata is put back to a copy that was made while a mount was writing.
 func TestMetadataFromAnOlderCopy(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newGrowing(t)
 	c := g.c
 	dir := c.Mount("demo", "a", g.admin()...)
@@ -196,7 +196,7 @@ func TestMetadataFromAnOlderCopy(t *testing.T) {
 
 // A mount that has only read a lost file must not take a new file with its inode number for it.
 func TestMountAcrossOlderMetadata(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newGrowing(t)
 	c := g.c
 	writer, reader := c.Mount("demo", "writer", g.admin()...), c.Mount("demo", "reader", g.admin()...)

@@ -14,7 +14,7 @@ import (
 
 // Read-only mounts, subtree mounts, other users.
 func TestKindsOfMount(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a := c.Mount("demo", "a")
 	write(t, a+"/top", "top")

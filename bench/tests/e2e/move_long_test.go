@@ -25,7 +25,7 @@ var moveFiles = flag.Int("move.files", 10_000, "files in the drive of TestMovePa
 
 // The log has the longest call that a mount saw while its drive moved.
 func TestMovePause(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, Groups: 2})
 	c.Do("drive", "create", "demo")
 	c.Do("umount", fillForMove(t, c, *moveFiles))
@@ -51,7 +51,7 @@ func fillForMove(t *testing.T, c *cluster.Cluster, files int) (mount string) {
 // A drive and its fork move between groups while their mounts are busy, also when the command or
 // any of the three leaders is killed.
 func TestMoveMountedDrive(t *testing.T) {
-	fit(t, "git")
+	cluster.Need(t, "git")
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, Groups: 2})
 	c.Do("drive", "create", "demo")
 	c.Do("drive", "set", "demo", "--history", "1h")

@@ -14,7 +14,7 @@ import (
 // whatever another mount of the outer drive does; nothing that is written there lands
 // beneath.
 func TestMountsInsideDrives(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	c.Do("drive", "create", "inner")
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")

@@ -47,7 +47,7 @@ func (g *growing) wantReplicas(servers, groups, replicas int) {
 
 // Mounts and a chunk server of the last release follow their groups to servers that they were never given.
 func TestReleasedClusterConvertsWhileMounted(t *testing.T) {
-	fit(t, "git")
+	cluster.Need(t, "git")
 	released, program := buildRelease(t, "da1075a"), t.TempDir()+"/agentdrive"
 	install := func(bin string) { must(t, "/", "ln", "-sf", bin, program) }
 	install(released)
@@ -91,7 +91,7 @@ func TestReleasedClusterConvertsWhileMounted(t *testing.T) {
 
 // Servers are killed while groups move and are added. The cluster then shrinks again.
 func TestPlacementSurvivesKills(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 3, 3)
 	verify := g.loadDrives(t, 3)
 	rng := rand.New(rand.NewPCG(1, 2))
@@ -125,7 +125,7 @@ func TestPlacementSurvivesKills(t *testing.T) {
 
 // The groups of a running server have nowhere to go until the dead one is removed too.
 func TestDeadServerIsRemovedDuringAnotherRemoval(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 4, 4)
 	g.wantReplicas(4, 4, 3)
 	g.killMeta(4)
@@ -141,7 +141,7 @@ func TestDeadServerIsRemovedDuringAnotherRemoval(t *testing.T) {
 }
 
 func TestConcurrentRemovalsLeaveOneServer(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 3, 1)
 	g.do("cluster", "set", "--groups=2")
 	g.wantReplicas(3, 2, 3)
@@ -164,7 +164,7 @@ func TestConcurrentRemovalsLeaveOneServer(t *testing.T) {
 }
 
 func TestPlacementReplacesLostReplicas(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 6, 2)
 	g.wantReplicas(6, 2, 5) // a cluster that tolerated two failures still does
 	g.do("cluster", "set", "--metadata-replicas=3")
@@ -185,7 +185,7 @@ func TestPlacementReplacesLostReplicas(t *testing.T) {
 
 // A group whose disks are all missing does not start over, and returns with them.
 func TestPlacedGroupDoesNotComeBackEmpty(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 4, 2)
 	g.loadDrives(t, 1)()
 	holders := g.balance(4)[1]
@@ -214,7 +214,7 @@ func TestPlacedGroupDoesNotComeBackEmpty(t *testing.T) {
 }
 
 func TestFullGroupsAreFollowedByANewOne(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 1, 1)
 	g.do("cluster", "set", "--group-size=16M")
 	for i := range 4 {
@@ -237,7 +237,7 @@ func TestFullGroupsAreFollowedByANewOne(t *testing.T) {
 
 // Two servers of a group are lost. That is a majority of group 0 too, unless there are five.
 func TestPlacedGroupsAreRecovered(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	for _, servers := range []int{4, 5} {
 		t.Run(fmt.Sprint(servers), func(t *testing.T) {
 			g := newSpread(t, servers, 4)
@@ -287,7 +287,7 @@ func TestPlacedGroupsAreRecovered(t *testing.T) {
 
 // One command does the same while the survivors run, and can leave the mounts alone.
 func TestPlacedGroupsAreRecoveredOnline(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	for _, servers := range []int{4, 5} {
 		t.Run(fmt.Sprint(servers), func(t *testing.T) {
 			g := newSpread(t, servers, 4)
@@ -322,7 +322,7 @@ func recoverOn(id int, flag string) []string {
 
 // newStopped returns three stopped metadata servers with a layout, and one group with the drive d0.
 func newStopped(t *testing.T) *growing {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 3, 1)
 	g.do("cluster", "set", "--metadata-replicas=3")
 	g.loadDrives(t, 1)()

@@ -88,7 +88,7 @@ func (g *growing) loadDrives(t *testing.T, n int) (verify func()) {
 }
 
 func TestThreeMetadataServersGrowToSix(t *testing.T) {
-	fit(t, "curl")
+	cluster.Need(t, "curl")
 	const groups = 6
 	g := newSpread(t, 3, groups)
 	verify := g.loadDrives(t, groups)

@@ -13,7 +13,7 @@ import (
 
 // The state of the leader is damaged while it runs, and that of a follower while it is down.
 func TestDamagedMetadataIsRebuilt(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
 	files := storeSamples(t, c)
 	c.Do("down")
@@ -51,7 +51,7 @@ func TestDamagedMetadataIsRebuilt(t *testing.T) {
 }
 
 func TestKeyRotation(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	files, key, old, token := storeSamples(t, c), c.Data+"/cluster.key", c.Root+"/old.key", c.Root+"/token"
 	write(t, token, c.Do("token", "create", "demo"))

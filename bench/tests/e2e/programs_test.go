@@ -7,15 +7,14 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 // Programs work on two mounts at once, and each mount sees what the other
 // wrote.
 func TestPrograms(t *testing.T) {
-	fit(t, "git", "sqlite3", "rsync", "tar", "diff", "go")
-	if testing.Short() {
-		t.Skip("long")
-	}
+	cluster.Need(t, "git", "sqlite3", "rsync", "tar", "diff", "go")
 	repo := repository(t, 60)
 	c := start(t, 3)
 	m := []string{c.Mount("demo", "a"), c.Mount("demo", "b")}

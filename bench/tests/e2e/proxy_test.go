@@ -29,7 +29,7 @@ func startProxy(c *cluster.Cluster, listen string) (pid int) {
 
 // The guest is a network namespace without any interface, and has only a token.
 func TestMountThroughProxy(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 3)
 	socket := filepath.Join(c.Root, "proxy.sock")
 	proxy := startProxy(c, "unix:"+socket)
@@ -83,7 +83,7 @@ func TestMountThroughProxy(t *testing.T) {
 }
 
 func TestQuiesce(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
 	f, err := os.Create(filepath.Join(a, "log"))
@@ -180,10 +180,7 @@ mount -t agentdrive missing m/ro -o "data=$PWD/data" || test $? = 32
 `
 
 func TestMountHelper(t *testing.T) {
-	fit(t)
-	if os.Geteuid() != 0 {
-		t.Skip("mount(8) needs root")
-	}
+	cluster.Need(t)
 	c := start(t, 1)
 	servers := freePorts(t, 1)[0] + "," + c.Leader().Address // the first is down
 	must(t, c.Root, "unshare", "--mount", "sh", "-exc", fstabScript, "sh", binary, servers, tokenFile(t, c, "/sub"))

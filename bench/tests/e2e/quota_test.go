@@ -16,7 +16,7 @@ import (
 // A drive's quota as programs see it: in statfs, and as EDQUOT from create, write,
 // fsync or close. A deletion frees quota again.
 func TestQuota(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a := c.Mount("demo", "a")
 	const limit = 1 << 20
@@ -81,7 +81,7 @@ func TestQuota(t *testing.T) {
 // Two mounts fill a drive to the last file. Each works locally with credit, and
 // together they reach the limit but never exceed it.
 func TestQuotaOfTwoMounts(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	const files = 600 // the root among them
 	dirs := []string{c.Mount("demo", "a"), c.Mount("demo", "b")}
@@ -118,7 +118,7 @@ func TestQuotaOfTwoMounts(t *testing.T) {
 
 // A file that another mount has just deleted frees its quota, unless it is still open.
 func TestQuotaAfterDeleteElsewhere(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
 	c.Do("drive", "set", "demo", "--max-bytes", "10M")

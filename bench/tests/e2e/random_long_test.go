@@ -9,6 +9,8 @@ import (
 	"math/rand/v2"
 	"slices"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 var (
@@ -18,7 +20,7 @@ var (
 )
 
 func TestRandomWorkWithNewSeeds(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	s3 := startMinIO(t)
 	actions := append(slices.Clone(randomActions), randomAction{"push to a bucket", func(r *randomRun, _ *randomDrive) { r.pushToBucket(s3) }})
 	run := func(seed uint64) {

@@ -23,7 +23,7 @@ import (
 //	randomFaults   random_faults_test.go    faults
 
 func TestRandomWork(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	newRandomRun(t, 1).run(randomActions, 1)
 }
 

@@ -19,7 +19,7 @@ import (
 )
 
 func TestRecoverFromTheLastMetadataServer(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newEmpty(t)
 	c := g.c
 	g.peers = []int{1, 2, 3}
@@ -103,7 +103,7 @@ func (g *growing) awaitWitness(group uint32) {
 
 // The survivor has missed a file, a drive and a revocation, and the lost servers turn up again.
 func TestRecoverStartsANewIncarnation(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 3, 1)
 	c := g.c
 	g.createDrive("demo")
@@ -188,7 +188,7 @@ func TestRecoverStartsANewIncarnation(t *testing.T) {
 
 // A mount that syncs often has its last writes only in its write log, which the chunk servers still have.
 func TestRecoverReplaysWriteLogs(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	g := newSpread(t, 3, 1)
 	c := g.c
 	g.createDrive("demo")

@@ -57,7 +57,7 @@ func awaitProblem(c *cluster.Cluster, cause string) {
 }
 
 func TestReplaceEveryChunkDisk(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
 	files := storeSamples(t, c)
 	for id := uint32(1); id <= 3; id++ {
@@ -73,7 +73,7 @@ func TestReplaceEveryChunkDisk(t *testing.T) {
 
 // Nobody reads the damaged copy, which lies in the active segment.
 func TestScrubRepairsDamagedCopy(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
 	files := storeSamples(t, c)
 	restart := c.Kill(c.Server(cluster.Chunk, 2)) // without a source the damage stays visible
@@ -121,7 +121,7 @@ func damageIfStored(t *testing.T, dir string, content []byte) bool {
 
 // The only chunk server starts without its disk, as after a failed mount at boot.
 func TestOnlyDiskGoneAndBack(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	files := storeSamples(t, c)
 	c.Do("down")

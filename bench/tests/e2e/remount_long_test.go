@@ -33,7 +33,7 @@ func buildWithoutResend(t *testing.T) string {
 
 // Where the connection cannot outlive its daemon, the drive is mounted again.
 func TestRemount(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: buildWithoutResend(t), Nodes: 1})
 	c.Do("drive", "create", "demo")
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")

@@ -15,7 +15,7 @@ import (
 // it returns it receives exactly what it missed: afterwards it alone serves
 // everything, with the two others gone.
 func TestChunkServerMissesWrites(t *testing.T) {
-	fit(t, "qemu-io")
+	cluster.Need(t, "qemu-io")
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, NoRespawn: true})
 	t.Run("erasure-coded volume", func(t *testing.T) { // it needs three chunk servers too
 		if tiers := checkVolumeTiers(t, c, "--erasure", "2+1"); tiers != (tierBytes{Erasure: 2 << 20}) {

@@ -5,6 +5,8 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 // describeRestored returns all that `restore --drive` keeps.
@@ -15,7 +17,7 @@ func describeRestored(t *testing.T, dir string) string {
 }
 
 func TestRestoreOneDrive(t *testing.T) {
-	fit(t, "setfattr", "setfacl")
+	cluster.Need(t, "setfattr", "setfacl")
 	c := start(t, 1)
 	a, dest := c.Mount("demo", "a", "--acl"), c.Root+"/backup"
 	must(t, a, "sh", "-ec", `mkdir -p d/e empty many; yes top secret | head -c 9000000 >d/big; echo top secret >d/e/small; ln d/big link

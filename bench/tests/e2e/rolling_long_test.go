@@ -2,10 +2,14 @@
 
 package e2e
 
-import "testing"
+import (
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
 
 func TestRollingUpgradeFromOlderReleases(t *testing.T) {
-	fit(t, "git")
+	cluster.Need(t, "git")
 	for _, commit := range releases[:len(releases)-1] {
 		t.Run(commit, func(t *testing.T) { upgradeFrom(t, commit) })
 	}

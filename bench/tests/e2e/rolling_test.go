@@ -16,6 +16,7 @@ import (
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/daemon/procfs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -35,9 +36,8 @@ func buildRelease(t *testing.T, commit string) string {
 	dir, err := os.MkdirTemp(cache, "build")
 	noError(t, err)
 	defer os.RemoveAll(dir)
-	if err := try("../../..", "git", "archive", "-o", dir+"/source.tar", commit); err != nil {
-		t.Fatalf("this needs the history; in a shallow clone, run `git fetch --unshallow`: %v", err)
-	}
+	need.Commit(t, commit)
+	must(t, "../../..", "git", "archive", "-o", dir+"/source.tar", commit)
 	must(t, dir, "tar", "-xf", "source.tar")
 	// Optimizing takes a third of the compiler's time. Two packages need it, because their code that runs
 	// after a fork must fit on a stack that cannot grow.
@@ -57,7 +57,7 @@ func buildRelease(t *testing.T, commit string) string {
 // A released mount and a new one keep working while the servers are upgraded one
 // by one. The upgrade can be undone until the last metadata server has it.
 func TestRollingUpgrade(t *testing.T) {
-	fit(t, "git")
+	cluster.Need(t, "git")
 	upgradeFrom(t, releases[len(releases)-1])
 }
 

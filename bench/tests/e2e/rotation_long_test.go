@@ -13,7 +13,7 @@ import (
 
 // Mounts of every kind, and a volume, work through two rotations and a restart of all servers.
 func TestKeyRotationWhileMounted(t *testing.T) {
-	fit(t, "mkfs.ext4", "ip")
+	cluster.Need(t, "mkfs.ext4", "ip")
 	const remote = "203.0.113.7" // any address but loopback uses TLS
 	must(t, "/", "ip", "address", "replace", remote+"/32", "dev", "lo")
 	for _, host := range []string{"127.0.0.1", remote} {
@@ -109,7 +109,7 @@ func rotateWhileMounted(t *testing.T, host string) {
 
 // A snapshot of the disk keeps the times of creation, by which a copied directory is told.
 func TestDiskSnapshotDoesNotOwnTheBucket(t *testing.T) {
-	fit(t, "mkfs.ext4")
+	cluster.Need(t, "mkfs.ext4")
 	startMinIO(t)
 	g := newEmpty(t)
 	c := g.c

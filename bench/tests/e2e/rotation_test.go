@@ -3,10 +3,12 @@ package e2e
 import (
 	"path/filepath"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 func TestQuiescedMountsResumeAfterKeyRotation(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	mount := func(name string) (dir, tokenFile string) {
 		tokenFile = filepath.Join(c.Root, name+".token")

@@ -15,6 +15,7 @@ import (
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/daemon/lockfile"
+	"agentdrive/internal/testing/need"
 	"agentdrive/volumes"
 )
 
@@ -30,7 +31,8 @@ func unitSetting(t *testing.T, unit, name string) (values []string) {
 
 // TestShutdown sends the commands and signals that systemd would, in its order.
 func TestShutdown(t *testing.T) {
-	fit(t, "mkfs.ext4")
+	cluster.Need(t, "mkfs.ext4")
+	need.Loop(t)
 	const hook = "agentdrive-detach@.service"
 	for unit, instance := range map[string]string{"agentdrive.service": "local", "agentdrive-controlplane.service": "controlplane"} {
 		if !slices.Contains(unitSetting(t, unit, "Wants"), "agentdrive-detach@"+instance+".service") ||
@@ -90,7 +92,8 @@ func TestShutdown(t *testing.T) {
 
 // All threads of the writeback path are I/O flushers, or else the log says why not.
 func TestIOFlusher(t *testing.T) {
-	fit(t, "mkfs.ext4")
+	cluster.Need(t, "mkfs.ext4")
+	need.Loop(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	v := newVolume(t, c, "disk", "16MiB")
 	daemon := v.attach(v.dir).Pid

@@ -6,12 +6,14 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 // Mounts of two subtrees and of the whole drive read files that share blocks, through
 // one disk cache. Each gets its own bytes, whichever filled the cache first.
 func TestSubtreesShareBlocksAndCache(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	c.Eventually("the switch to slices", func() bool {
 		return strings.Contains(c.Do("logs", "--lines", "1000"), "confined to byte ranges")

@@ -39,7 +39,7 @@ func mountCounting(t *testing.T, c *cluster.Cluster, drive, name string) (dir st
 }
 
 func TestSnapshotMount(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	live, text := c.Mount("demo", "live"), strings.Repeat("line\n", 4000)
 	for i := range 40 {

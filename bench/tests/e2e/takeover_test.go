@@ -23,6 +23,7 @@ import (
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/lockfile"
+	"agentdrive/internal/testing/need"
 )
 
 var takeoverKills = flag.Int("takeover.kills", 12, "how often TestDaemonKills kills the daemons")
@@ -431,8 +432,6 @@ func keepsConnections() bool {
 }
 
 func needTakeover(t *testing.T) {
-	fit(t)
-	if !keepsConnections() {
-		t.Skip("needs Linux 6.9; see TestRemount")
-	}
+	cluster.Need(t)
+	need.Linux(t, 6, 9) // TestRemount covers older kernels
 }

@@ -9,12 +9,14 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+
+	"agentdrive/bench/cluster"
 )
 
 // The lowest limits stall calls for longer than a session lasts, across an election and
 // recalls. Nothing fails, and everything completes when they are removed.
 func TestLowestRateLimits(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 3)
 	a, b, reader := c.Mount("demo", "a"), c.Mount("demo", "b"), c.Mount("demo", "reader")
 	data := strings.Repeat("0123456789abcdef", 16<<16)

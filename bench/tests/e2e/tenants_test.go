@@ -29,7 +29,7 @@ func atLeast(t *testing.T, want time.Duration, what string, work func()) {
 }
 
 func TestRateLimitsAndTop(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
 	c.Do("drive", "set", "demo", "--max-ops", "50")

@@ -111,7 +111,7 @@ func shellExamples(t *testing.T, file, heading string) (blocks []string) {
 // The README's commands form a cluster. Two of its hosts unpack Go's source tree
 // while all servers are killed, and one host comes back with an empty disk.
 func TestThreeHostsSurviveOutage(t *testing.T) {
-	fit(t, "ip", "nsenter")
+	cluster.Need(t, "ip", "nsenter")
 	examples := shellExamples(t, "../../../README.md", "Three hosts")
 	if len(examples) != 3 {
 		t.Fatalf("the README has %d examples for three hosts, want key, servers and mount", len(examples))

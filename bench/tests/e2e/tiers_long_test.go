@@ -55,7 +55,7 @@ func (g *growing) startInRack(id int) { g.start(cluster.Chunk, id, "--rack", fmt
 // The procedures of docs/operations/tiers.md, with a real S3 server. One mount is of the first
 // release, and no mount has S3 credentials.
 func TestColdTiers(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	released, s3 := buildRelease(t, releases[0]), startMinIO(t)
 	g := startChunkServers(t, 6)
 	c, source := g.c, t.TempDir()
@@ -131,7 +131,7 @@ func TestColdTiers(t *testing.T) {
 }
 
 func TestColdBlocksAreCompacted(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	const size = 64 << 20
 	g := startChunkServers(t, 6)
 	dir, local := g.c.Mount("demo", "a", g.admin()...), t.TempDir()
@@ -151,7 +151,7 @@ func TestColdBlocksAreCompacted(t *testing.T) {
 }
 
 func TestVolumeInS3(t *testing.T) {
-	fit(t, "qemu-io")
+	cluster.Need(t, "qemu-io")
 	startMinIO(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	if tiers := checkVolumeTiers(t, c, "--tier", "s3://backups/volumes"); tiers != (tierBytes{S3: 2 << 20}) {

@@ -10,11 +10,13 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 // Close-to-open between two mounts, and what is atomic at the server.
 func TestTwoMounts(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 3)
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
 	for _, tt := range []struct {

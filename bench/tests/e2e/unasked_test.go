@@ -19,7 +19,7 @@ import (
 
 // Some calls use a size or a path that the kernel has, and never ask the mount.
 func TestUnaskedCalls(t *testing.T) {
-	fit(t, "git")
+	cluster.Need(t, "git")
 	c := start(t, 1)
 	a, b := c.Mount("demo", "a"), c.Mount("demo", "b")
 	for _, tt := range []struct {

@@ -25,7 +25,7 @@ import (
 
 // eachFixture runs a test on each archive that scripts/record-release wrote.
 func eachFixture(t *testing.T, test func(*testing.T, *fixture)) {
-	fit(t, "xz", "getfattr", "curl")
+	cluster.Need(t, "xz", "getfattr", "curl")
 	testdata, err := filepath.Abs("testdata")
 	if err != nil {
 		t.Fatal(err)

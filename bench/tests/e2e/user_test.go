@@ -1,6 +1,10 @@
 package e2e
 
-import "testing"
+import (
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
 
 // asNobody runs its second argument as that user, with the binary that the first names, and passes it the third.
 // All that it makes, starts and mounts is in namespaces of its own, a FUSE device that is open
@@ -29,7 +33,7 @@ with open(fd, "rb") as events:
 
 // TestWithoutRoot: a user's new drive is his to write to, his two mounts agree, and each raises events for the other.
 func TestWithoutRoot(t *testing.T) {
-	fit(t, "unshare", "setpriv", "fusermount3", "python3")
+	cluster.Need(t, "unshare", "setpriv", "fusermount3", "python3")
 	const work = `set -x
 agentdrive up --detach --no-controlplane
 agentdrive drive create demo

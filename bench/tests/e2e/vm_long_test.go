@@ -20,7 +20,7 @@ import (
 )
 
 func TestAdvertise(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.New(t, cluster.Options{Bin: binary})
 	ports, key := freePorts(t, 3), filepath.Join(c.Root, "key")
 	c.Do("key", key)
@@ -165,10 +165,7 @@ func (g *guest) expect(line, want string) {
 func checksum(text string) string { return fmt.Sprintf("%x  -", sha256.Sum256([]byte(text))) }
 
 func TestVirtualMachine(t *testing.T) {
-	fit(t, "qemu-system-x86_64", "busybox", "mkfs.ext4")
-	if os.Geteuid() != 0 {
-		t.Skip("the guest's network needs a private namespace, and so root")
-	}
+	cluster.Need(t, "qemu-system-x86_64", "busybox", "mkfs.ext4")
 	c := start(t, 3)
 	host := c.Mount("demo", "host") + "/vm"
 	kernel, err := filepath.Abs("../../../bin/tools/guest-kernel")

@@ -9,13 +9,15 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 	"agentdrive/volumes"
 )
 
 // A volume that has filled its cluster says so, and after a new attach it can free
 // space.
 func TestVolumeFillsCluster(t *testing.T) {
-	fit(t, "mkfs.ext4")
+	cluster.Need(t, "mkfs.ext4")
+	need.Loop(t)
 	small, image := t.TempDir(), filepath.Join(t.TempDir(), "image")
 	must(t, "/", "mkfs.ext4", "-q", "-m", "0", image, "1G")
 	must(t, "/", "mount", "-o", "loop", image, small)

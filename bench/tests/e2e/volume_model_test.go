@@ -250,7 +250,7 @@ func (m *volumeModel) reopen() {
 }
 
 func TestVolumeMatchesReference(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	for seed := range *volumeSeeds {
 		name := fmt.Sprint("seed-", seed)
@@ -271,7 +271,7 @@ func TestVolumeMatchesReference(t *testing.T) {
 
 // Of several hosts that attach at once, with or without stealing, one can write.
 func TestVolumeHasOneHolder(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	c.Do("volume", "create", "v", "--size", "8MiB")
 	catalog, err := volumes.NewCatalog(catalogConfig(t, c))

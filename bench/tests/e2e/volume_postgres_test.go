@@ -57,7 +57,7 @@ func (p postgres) transactions() int { return p.number("select count(*) from pgb
 // stopped by kill -9 of the volume's daemon. The next holder loses the volume to a steal,
 // of which it does not learn.
 func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	installed, err := filepath.Glob("/usr/lib/postgresql/*/bin")
 	if len(installed) == 0 {
 		t.Fatalf("PostgreSQL is not installed: %v", err)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 	"agentdrive/volumes/attach"
 )
 
@@ -114,7 +115,8 @@ func (v *testVolume) expect(name, text string) {
 }
 
 func TestVolumes(t *testing.T) {
-	fit(t, "mkfs.ext4", "nbdcopy", "qemu-io", "qemu-img", "setfattr", "setfacl")
+	cluster.Need(t, "mkfs.ext4", "nbdcopy", "qemu-io", "qemu-img", "setfattr", "setfacl")
+	need.Loop(t)
 	c := cluster.Start(t, cluster.Options{Bin: binary})
 	for _, tt := range []struct {
 		name string

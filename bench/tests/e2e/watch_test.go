@@ -30,7 +30,7 @@ func startWatch(t *testing.T, args ...string) (next func() string) {
 }
 
 func TestWatch(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	a := c.Mount("demo", "a")
 	must(t, a, "mkdir", "-p", "src/deep", "other")
@@ -66,7 +66,7 @@ func TestWatch(t *testing.T) {
 
 // A session's file is removed only after the leader has confirmed its end.
 func TestDeadMountsSessionIsEnded(t *testing.T) {
-	fit(t)
+	cluster.Need(t)
 	c := start(t, 1)
 	live := c.Mount("demo", "live")
 	for _, unmount := range []bool{true, false} {

@@ -8,6 +8,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"agentdrive/bench/cluster"
 )
 
 // work is a program at work on a mount, in a goroutine of its own.
@@ -22,7 +24,7 @@ type work struct {
 func works(t *testing.T, dir, repo string) (all []*work, enough chan struct{}) {
 	t.Helper()
 	enough = make(chan struct{})
-	fit(t, "git", "sqlite3", "fio")
+	cluster.Need(t, "git", "sqlite3", "fio")
 	all = []*work{gitWork(dir, repo), sqliteWork(filepath.Join(dir, "db")), fioWork(filepath.Join(dir, "fio"))}
 	for _, w := range all {
 		w.err = make(chan error, 1)

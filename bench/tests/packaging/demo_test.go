@@ -35,9 +35,7 @@ test "$(agentdrive sandbox exec hello cat /mnt/demo/second)" = uploaded
 `
 
 func TestDemoContainer(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	page, err := os.ReadFile("../../../docs/guide/getting-started.md")
 	if err != nil {
 		t.Fatal(err)

@@ -33,9 +33,7 @@ test "$(cat b/file)" = hello
 `
 
 func TestInstall(t *testing.T) {
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	run := func(dir string, env []string, args ...string) {
 		t.Helper()
 		if r := cluster.Exec(t.Context(), dir, 30*time.Minute, env, args...); r.Code != 0 {

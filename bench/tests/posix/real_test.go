@@ -52,17 +52,7 @@ type status struct {
 // cluster otherwise.
 func needMount(t testing.TB) *program {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("builds and mounts the real program: not in short mode")
-	}
-	if os.Geteuid() != 0 {
-		t.Skip("mounts need root")
-	}
-	f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
-	if err != nil {
-		t.Skipf("mounts need /dev/fuse: %v", err)
-	}
-	f.Close()
+	cluster.Need(t)
 	real.once.Do(func() { real.err = real.start() })
 	if real.err != nil {
 		t.Fatal(real.err)

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,6 +17,7 @@ import (
 	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -46,7 +46,7 @@ func TestMain(m *testing.M) {
 }
 
 func run(m *testing.M) int {
-	if cluster.Unfit() != "" {
+	if !need.HasTime() {
 		return m.Run() // each test skips
 	}
 	dir, err := os.MkdirTemp("", "scenes")
@@ -76,20 +76,14 @@ type scene struct {
 // play starts a cluster of n nodes and two mounts.
 func play(t *testing.T, n int, programs ...string) *scene {
 	t.Helper()
-	for _, p := range programs {
-		if _, err := exec.LookPath(p); err != nil {
-			t.Fatalf("%v; `make test` installs it", err)
-		}
-	}
+	cluster.Need(t, programs...)
 	return start(t, cluster.Options{Nodes: n})
 }
 
 // start is play with more to say about the cluster.
 func start(t *testing.T, o cluster.Options) *scene {
 	t.Helper()
-	if why := cluster.Unfit(); why != "" {
-		t.Skip(why)
-	}
+	cluster.Need(t)
 	o.Bin = program
 	c := cluster.Start(t, o)
 	c.Do("drive", "create", "demo")

@@ -26,6 +26,7 @@ import (
 
 	"agentdrive/controlplane/node/kube"
 	"agentdrive/controlplane/node/podinit"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/trust"
 )
 
@@ -34,14 +35,9 @@ const chartImage = "registry.invalid/agentdrive:1"
 // helm runs a command on the chart that needs no cluster.
 func helm(t *testing.T, values string, args ...string) (stdout []byte, stderr string, err error) {
 	t.Helper()
-	if testing.Short() {
-		t.Skip("needs helm")
-	}
+	need.Programs(t, "helm")
 	args = append(args, "../../../scripts/chart", "--namespace", "storage", "--set", "image="+chartImage+","+values)
 	cmd := exec.Command("helm", args...)
-	if cmd.Err != nil {
-		t.Fatalf("%v; `make test` installs it", cmd.Err)
-	}
 	var complaints strings.Builder
 	cmd.Env, cmd.Stderr = []string{"HOME=" + t.TempDir()}, &complaints // no kubeconfig
 	stdout, err = cmd.Output()

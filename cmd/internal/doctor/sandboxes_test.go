@@ -9,6 +9,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/testing/need"
 )
 
 func wantFinding(t *testing.T, h Host, name, state, when string) {
@@ -20,9 +22,7 @@ func wantFinding(t *testing.T, h Host, name, state, when string) {
 }
 
 func TestForwardingIsProbed(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
 	runtime.LockOSThread() // the thread and its network namespace end with the test
 	if err := unix.Unshare(unix.CLONE_NEWNET); err != nil {
 		t.Fatal(err)
@@ -63,9 +63,7 @@ func TestForwardingIsProbed(t *testing.T) {
 }
 
 func TestProgramsAreProbed(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Admin(t)
 	probe := func(flags uintptr) Host {
 		h, disk := healthy(), t.TempDir()
 		if err := unix.Mount("data", disk, "tmpfs", flags, ""); err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func TestEnvironment(t *testing.T) {
@@ -71,6 +72,7 @@ func TestShimsOfTwoClusters(t *testing.T) {
 		}
 		all = d.join("python") + ":" + all
 	}
+	need.Programs(t, "python3")
 	python := exec.Command("python3", "-c", "")
 	python.Env = append(os.Environ(), "PYTHONPATH="+all)
 	if out, err := python.CombinedOutput(); err != nil || string(out) != "own\n" {

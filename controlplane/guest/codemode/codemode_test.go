@@ -7,12 +7,13 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"os"
-	"os/exec"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/modelcontextprotocol/go-sdk/mcp"
+
+	"agentdrive/internal/testing/need"
 )
 
 func TestMain(m *testing.M) {
@@ -83,12 +84,8 @@ func TestCredentials(t *testing.T) {
 }
 
 func TestScripts(t *testing.T) {
-	if os.Getuid() != 0 {
-		t.Skip("needs root")
-	}
-	if _, err := exec.LookPath("node"); err != nil {
-		t.Fatalf("%v; `make test` installs it", err)
-	}
+	need.Admin(t)
+	need.Programs(t, "node")
 	base, other := pets(t), httptest.NewServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) { t.Error("a script reached another server") }))
 	defer other.Close()
 	t.Setenv("AUTH_QUERY_KEY", "s3cr3t")

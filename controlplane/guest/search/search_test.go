@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/controlplane/guest/children"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 // fixture makes a tree with names and contents that are easily got wrong.
@@ -54,9 +55,7 @@ func fixture(t *testing.T) string {
 func engines(t *testing.T) map[string]Engine {
 	t.Helper()
 	program, err := exec.LookPath("rg")
-	if err != nil {
-		t.Fatalf("%v; `make test` installs it", err)
-	}
+	need.Check(t, "a program", err)
 	return map[string]Engine{"walker": Walker{}, "ripgrep": Ripgrep{program, children.New()}}
 }
 

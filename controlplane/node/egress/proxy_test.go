@@ -20,6 +20,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/internal/thread"
+	"agentdrive/internal/testing/need"
 )
 
 // sandbox is a network namespace without a way out. Every destination of its
@@ -32,9 +33,7 @@ type sandbox struct {
 }
 
 func newSandbox(t *testing.T) *sandbox {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
 	s := &sandbox{t: t, trust: x509.NewCertPool()}
 	own, err := os.Open("/proc/self/ns/net")
 	s.must(err)

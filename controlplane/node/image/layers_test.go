@@ -19,6 +19,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/tarball"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func must[T any](v T, err error) T {
@@ -60,9 +61,7 @@ func layoutOf(t *testing.T, images ...v1.Image) string {
 }
 
 func TestLayersApplyInOrder(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Users(t)
 	// A file is shown with the name of the entry that its content came from.
 	for layers, want := range map[string]string{
 		"cache/x y=cache/x | .wh.cache":    "y(cache/x)",

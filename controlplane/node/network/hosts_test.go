@@ -20,6 +20,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func check(t *testing.T, all ...error) {
@@ -62,9 +63,8 @@ func segmentSize(t *testing.T, client, server netns.NsHandle, address string) (s
 const smallMTU, largestSegment = 1400, 1360
 
 func TestSandboxSegmentsFitTheUplink(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	ownHost(t)
 	sandbox, server := newNamespace(t), newNamespace(t)
 	shell(t, `far="nsenter --net=/proc/self/fd/3"
@@ -114,9 +114,8 @@ func dropByDefault(t *testing.T, others ...string) *nftables.Chain {
 }
 
 func TestSandboxesPassDockersPolicy(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	ownHost(t)
 	const public, private = "203.0.113.200", "10.77.77.77"
 	outside(t, public, private)
@@ -150,9 +149,8 @@ func TestSandboxesPassDockersPolicy(t *testing.T) {
 }
 
 func TestCheckFollowsTheFirewall(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	ownHost(t)
 	n, err := Open(Config{Owner: t.TempDir()})
 	check(t, err)

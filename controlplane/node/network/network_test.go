@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func TestAddressesAreApart(t *testing.T) {
@@ -140,9 +141,8 @@ func outside(t *testing.T, addresses ...string) {
 }
 
 func TestWhatASandboxReaches(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	ownHost(t)
 	const public, metadata, private, allowed = "203.0.113.200", "169.254.77.77", "10.77.77.77", "10.77.77.78"
 	outside(t, public, metadata, private, allowed)
@@ -222,9 +222,8 @@ func TestWhatASandboxReaches(t *testing.T) {
 // On Azure, the host's name server is also a metadata service. An address for
 // documentation stands in for it.
 func TestDeniedNameServerIsReachedOnlyOnPort53(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	ownHost(t) // rules and links end with it
 	const server = "203.0.113.53"
 	outside(t, server)
@@ -255,9 +254,8 @@ func TestDeniedNameServerIsReachedOnlyOnPort53(t *testing.T) {
 }
 
 func TestNoForgedSender(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

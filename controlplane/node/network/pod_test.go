@@ -13,13 +13,13 @@ import (
 	"github.com/vishvananda/netns"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/testing/need"
 )
 
 // newPod connects a namespace at 192.0.2.2 to a host of the test's own at 192.0.2.1. Both listen on ports 22, 53 and 8126.
 func newPod(t *testing.T) (pod *os.File, inPod func(func() error) error) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	ownHost(t)
 	pod = newNamespace(t)
 	inPod = func(f func() error) error { return within(t, netns.NsHandle(pod.Fd()), f) }

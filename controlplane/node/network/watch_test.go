@@ -5,18 +5,18 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
-	"os"
 	"testing"
 	"time"
 
 	"github.com/google/nftables"
 	"github.com/vishvananda/netns"
+
+	"agentdrive/internal/testing/need"
 )
 
 func TestFirewallIsReinstalled(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	must := func(err error) {
 		t.Helper()
 		if err != nil {

@@ -25,6 +25,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/network"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -52,14 +53,10 @@ func testContext(t *testing.T) context.Context {
 
 func newHost(t *testing.T) *host {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("sandboxes need root")
-	}
-	for _, program := range []string{"runc", "busybox"} {
-		if _, err := exec.LookPath(program); err != nil {
-			t.Fatalf("%s is missing: scripts/install runc busybox", program)
-		}
-	}
+	testnet.Need(t)
+	need.Cgroups(t)
+	need.Loop(t)
+	need.Programs(t, "runc", "busybox", "mkfs.ext4", "mkfs.erofs")
 	dir := t.TempDir()
 	inside, images := shared(t)
 	net, err := network.Open(network.Config{Owner: dir})

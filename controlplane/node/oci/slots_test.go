@@ -1,16 +1,15 @@
 package oci
 
 import (
-	"os"
 	"sync"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // The tasks of a job start while others end.
 func TestSlotsAreClaimedWhileOthersAreFreed(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Admin(t)
 	var tasks sync.WaitGroup
 	for range 4 {
 		dir := t.TempDir()

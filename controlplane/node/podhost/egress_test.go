@@ -17,6 +17,7 @@ import (
 	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/controlplane/node/network"
+	"agentdrive/internal/testing/need"
 )
 
 func check(t *testing.T, err error) {
@@ -44,9 +45,8 @@ func newNamespace(t *testing.T) (pid int, ns *os.File) {
 
 // Cilium replaces a Service's address by that of a backend in connect(2), so the pod's firewall sees only the backend.
 func TestFilteredPodReachesThePlatformThroughASocketLoadBalancer(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Network(t)
+	need.Programs(t, "ip", "nsenter")
 	const service, backend = "192.0.2.1:7400", "192.0.2.9:7400"
 	pid, pod := newNamespace(t)
 	_, cluster := newNamespace(t)

@@ -20,6 +20,7 @@ import (
 	"agentdrive/fuseclient/cache"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/testing/need"
 )
 
 const testSize = 4 << 20
@@ -226,9 +227,7 @@ func TestWritersAreKilled(t *testing.T) {
 // smallDisk mounts a tmpfs of 1 MiB.
 func smallDisk(t *testing.T) string {
 	dir := t.TempDir()
-	if os.Geteuid() != 0 {
-		t.Skip("mounting a small file system needs root")
-	}
+	need.Admin(t)
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=1m"); err != nil {
 		t.Fatal(err)
 	}

@@ -6,11 +6,12 @@ import (
 	"bufio"
 	"fmt"
 	"io"
-	"os"
 	"os/exec"
 	"strings"
 	"syscall"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // FirstID is the host's number of the sandbox's root; Sandbox has IDs of them.
@@ -32,9 +33,7 @@ type Sandbox struct {
 // there can be none.
 func Start(t testing.TB) *Sandbox {
 	t.Helper()
-	if os.Geteuid() != 0 {
-		t.Skip("mounting into sandboxes needs root")
-	}
+	need.Admin(t)
 	s := &Sandbox{t: t, cmd: exec.Command("/bin/sh")}
 	ids := []syscall.SysProcIDMap{{ContainerID: 0, HostID: FirstID, Size: IDs}}
 	s.cmd.SysProcAttr = &syscall.SysProcAttr{
@@ -52,9 +51,7 @@ func Start(t testing.TB) *Sandbox {
 		t.Fatal(err)
 	}
 	s.out = bufio.NewReader(out)
-	if err := s.cmd.Start(); err != nil {
-		t.Skipf("no user and mount namespaces here: %v", err)
-	}
+	need.Check(t, "user namespaces", s.cmd.Start())
 	t.Cleanup(s.End)
 	s.Must("mount -t tmpfs -o mode=755 tmpfs /mnt")
 	return s

@@ -1,16 +1,17 @@
 package procfs_test
 
 import (
-	"os"
 	"os/exec"
 	"testing"
 
 	"agentdrive/internal/daemon/procfs"
-	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 // A mount in another namespace is seen.
 func TestEverywhere(t *testing.T) {
+	need.Admin(t)
+	need.Linux(t, 6, 12)
 	dir := t.TempDir()
 	cmd := exec.Command("unshare", "-m", "sh", "-c",
 		`mount -t tmpfs -o mode=700 elsewhere "$0" && mkdir "$0/in" && mount --bind "$0/in" "$0/in" && echo ready && read end`, dir)
@@ -23,7 +24,7 @@ func TestEverywhere(t *testing.T) {
 		t.Fatal(err)
 	}
 	if err := cmd.Start(); err != nil {
-		t.Skip(err)
+		t.Fatal(err)
 	}
 	defer func() {
 		if err := in.Close(); err != nil {
@@ -31,8 +32,8 @@ func TestEverywhere(t *testing.T) {
 		}
 		_ = cmd.Wait() // read found the end of its input
 	}()
-	if n, _ := out.Read(make([]byte, 10)); n == 0 || os.Geteuid() != 0 {
-		t.Skip("no mounts here")
+	if n, _ := out.Read(make([]byte, 10)); n == 0 {
+		t.Fatal("the child has not mounted")
 	}
 	var e procfs.Everywhere
 	found := map[string]procfs.Placed{}
@@ -43,9 +44,6 @@ func TestEverywhere(t *testing.T) {
 		}
 		found[m.Dir] = m
 	})
-	if errs.Is(err, errs.Unsupported) {
-		t.Skip(err)
-	}
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -7,6 +7,8 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 const repository = "../../.."
@@ -21,6 +23,7 @@ var (
 
 func trackedFiles(t *testing.T, patterns ...string) []string {
 	t.Helper()
+	need.Commit(t, "HEAD")
 	out, err := exec.Command("git", append([]string{"-C", repository, "ls-files", "--"}, patterns...)...).Output()
 	if err != nil || len(out) == 0 {
 		t.Fatalf("git ls-files %v: %v", patterns, err)

@@ -8,6 +8,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // Tests run side by side, and beside whatever else the host does. So the tests of
@@ -37,6 +39,7 @@ func TestTestsChangeNoKernelParameter(t *testing.T) {
 
 // A lock file that names a registry would send everyone to the mirror of whoever wrote it.
 func TestLockFilesNameNoRegistry(t *testing.T) {
+	need.Commit(t, "HEAD")
 	list := exec.Command("git", "ls-files", "*/package-lock.json", "*/requirements.txt")
 	list.Dir = "../../.."
 	out, err := list.Output()

@@ -4,35 +4,40 @@
 package testnet
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"runtime"
+	"testing"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/testing/need"
 )
 
 // hostVariable holds the path of the namespace in which the test was started.
 // It is set only inside the private namespace.
 const hostVariable = "TESTNET_HOST_NETNS"
 
+// errNotIsolated says why this process has the host's network, or is nil.
+var errNotIsolated = errors.New("TestMain has not called testnet.Isolate")
+
 // Isolate executes the test binary again in a new network namespace that has
-// only a loopback device, and returns there. Call it first in TestMain. It exits
-// if the namespace cannot be created. Without root it does nothing: tests that
-// need the namespace also need root.
+// only a loopback device, and returns there. Call it first in TestMain. If the host
+// forbids that, it returns in the host's network, and tests that call Need do not run.
 func Isolate() {
-	if os.Geteuid() != 0 || os.Getenv(hostVariable) != "" {
-		return
+	errNotIsolated = nil
+	if os.Getenv(hostVariable) == "" {
+		errNotIsolated = reexec()
 	}
-	fmt.Fprintln(os.Stderr, "cannot enter a private network namespace:", reexec())
-	os.Exit(1)
 }
 
-// Isolated reports whether this process is in a namespace that Isolate has created.
-func Isolated() bool {
-	host, hostErr := os.Stat(os.Getenv(hostVariable))
-	own, ownErr := os.Stat("/proc/self/ns/net")
-	return hostErr == nil && ownErr == nil && !os.SameFile(host, own)
+// Need declares that a test must not run in the host's network.
+func Need(t testing.TB) {
+	t.Helper()
+	need.Network(t)
+	need.Check(t, "a private network namespace", errNotIsolated)
 }
 
 // reexec returns only on failure. A namespace belongs to a thread; exec makes

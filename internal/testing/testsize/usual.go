@@ -2,4 +2,5 @@
 
 package testsize
 
-const long = false
+// Long reports whether the build tag long is set.
+const Long = false

@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // diskDir is a Dir on a local filesystem.
@@ -43,6 +45,7 @@ func (d diskDir) ReadAt(p string, offset, n uint64) []byte {
 // sh runs a script, in which "c FILE TEXT" commits a file with its text as the message.
 func sh(t testing.TB, dir, script string) string {
 	t.Helper()
+	need.Programs(t, "git")
 	cmd := exec.Command("sh", "-ec", `c() { mkdir -p "$(dirname $1)"; echo $2 >$1; git add $1; git commit -qm $2; }; `+script)
 	cmd.Dir = dir
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "GIT_CONFIG_NOSYSTEM=1", "GIT_ALLOW_PROTOCOL=file",

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
@@ -23,6 +24,7 @@ import (
 // where git's is not, and it must still have every new line of the files that remain.
 // Git also leaves a new subdirectory behind when its parent is renamed; here it goes along.
 func TestMergeAgreesWithGit(t *testing.T) {
+	need.Programs(t, "git")
 	repo := t.TempDir()
 	git := func(stdin string, args ...string) (string, error) {
 		cmd := exec.Command("git", append([]string{"-C", repo, "-c", "merge.directoryRenames=true"}, args...)...)

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -107,6 +108,7 @@ func TestSharedCommitInLinkedCheckout(t *testing.T) {
 
 func runGit(t *testing.T, dir, script string) {
 	t.Helper()
+	need.Programs(t, "git")
 	cmd := exec.Command("sh", "-ec", conversions+script)
 	cmd.Dir = dir
 	cmd.Env = []string{"PATH=" + os.Getenv("PATH"), "GIT_CONFIG_NOSYSTEM=1", "GIT_AUTHOR_NAME=t", "GIT_COMMITTER_NAME=t", "EMAIL=t@example.org"}

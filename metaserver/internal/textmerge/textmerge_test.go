@@ -11,6 +11,7 @@ import (
 	"strings"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 )
 
@@ -44,6 +45,7 @@ func randomTexts(seed uint64) (texts [3][]byte) {
 
 // Every result is that of git merge, byte for byte. Each seed is a file of one repository.
 func TestAgreesWithGit(t *testing.T) {
+	need.Programs(t, "git")
 	dir, seeds := t.TempDir(), uint64(testsize.Of(1000, 20000))
 	var commits bytes.Buffer
 	for i, branch := range []string{"base", "ours", "theirs"} {

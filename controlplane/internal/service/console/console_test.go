@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/api/apitest"
 	"agentdrive/controlplane/identity"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func TestRatesSurviveRestartsAndPauses(t *testing.T) {
@@ -79,8 +80,10 @@ func get(h http.Handler, url string, header ...string) *httptest.ResponseRecorde
 
 func TestFilesAreServedAndImportsResolve(t *testing.T) {
 	site := Site{API: http.NotFoundHandler()}
+	_, missing := fs.Stat(web, "web/third_party")
+	need.Check(t, "the console's libraries, which `make build` installs", missing)
 	if !strings.Contains(get(site, prefix).Body.String(), "app.js") {
-		t.Fatal("the console's libraries are missing; `make build` installs them")
+		t.Fatal("the front page does not load app.js")
 	}
 	references := regexp.MustCompile(`"(\.\.?/[\w./-]+\.js|third_party/[\w./-]+)"`)
 	err := fs.WalkDir(web, "web", func(name string, d fs.DirEntry, err error) error {

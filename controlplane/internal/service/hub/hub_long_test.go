@@ -22,9 +22,7 @@ func TestMain(m *testing.M) {
 
 // TestPublishedPackages starts each server without a network, with made-up credentials.
 func TestPublishedPackages(t *testing.T) {
-	if !testnet.Isolated() {
-		t.Fatal("this test runs other people's servers, and only in a network namespace of its own; run it as root")
-	}
+	testnet.Need(t) // it runs other people's servers
 	dir := t.TempDir()
 	install := []string{"npm", "install", "--prefix", dir, "--ignore-scripts", "--no-audit", "--no-fund"}
 	for _, e := range catalog[1:] { // after code mode

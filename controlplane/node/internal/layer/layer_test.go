@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/internal/testing/need"
 )
 
 // xattrsFor returns an ACL for user 7, and a capability, of the sandbox whose root is firstID.
@@ -24,9 +26,7 @@ func xattrsFor(firstID uint32) map[string][]byte {
 }
 
 func TestLayerMovesToOtherIDs(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Admin(t)
 	must := func(all ...error) {
 		t.Helper()
 		if err := errors.Join(all...); err != nil {
@@ -72,9 +72,7 @@ func TestLayerMovesToOtherIDs(t *testing.T) {
 
 // A label names the pod that wrote the file. Another pod could not read it, and Bottlerocket refuses to set it.
 func TestSELinuxLabelsStayBehind(t *testing.T) {
-	if os.Geteuid() != 0 {
-		t.Skip("needs root")
-	}
+	need.Admin(t)
 	const name, label = "security.selinux", "system_u:object_r:data_t:s0:c1,c2"
 	var stream bytes.Buffer // as earlier releases have saved it
 	out, to := gob.NewEncoder(&stream), t.TempDir()

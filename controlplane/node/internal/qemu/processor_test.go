@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 // processorOn returns what a guest gets on a host with some features. Every named model has avx2 and nothing else.
@@ -71,11 +72,7 @@ func TestNamedModelOutlivesAFeatureOfTheHost(t *testing.T) {
 
 func TestCheckModel(t *testing.T) {
 	qemu, err := Find()
-	if testing.Short() {
-		t.Skip("needs QEMU")
-	} else if err != nil {
-		t.Fatal(err)
-	}
+	need.Check(t, "QEMU", err)
 	for model, known := range map[string]bool{"host": true, "Haswell-v4": true, "EPYC": true, "Has": false, "avx2": false, "EPYC,+svm": false} {
 		if err := CheckModel(t.Context(), qemu, model); (err == nil) != known || !known && errs.HintOf(err) == "" {
 			t.Errorf("%s: %v", model, err)
