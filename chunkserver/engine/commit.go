@@ -3,9 +3,11 @@ package engine
 import (
 	"fmt"
 	"slices"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pace"
 )
 
 // batchBytes bounds one batch; what is queued beyond it goes into the next.
@@ -56,6 +58,7 @@ func (s *Store) commitAll(reqs []*request) {
 
 // commit makes one batch of the first requests and returns the others.
 func (s *Store) commit(reqs []*request) []*request {
+	began := time.Now()
 	b := &batch{s: s, puts: map[chunk.BlockID]*request{}, dels: map[chunk.BlockID]bool{}}
 	for len(reqs) > 0 && b.end-b.start < batchBytes {
 		r := reqs[0]
@@ -72,7 +75,11 @@ func (s *Store) commit(reqs []*request) []*request {
 			r.done <- err
 		}
 	}
+	hasPut := slices.ContainsFunc(b.waiters, func(r *request) bool { return r.kind == reqPut })
 	b.finish()
+	if hasPut {
+		pace.Background.NoteCommit(time.Since(began))
+	}
 	return reqs
 }
 

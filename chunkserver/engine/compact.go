@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pace"
 	"agentdrive/internal/retry"
 )
 
@@ -207,11 +208,11 @@ func (s *Store) neededTombstones(g *segment, entries []entry) []chunk.BlockID {
 	return ids
 }
 
-// moveBlocks appends the live blocks of g to the active segment, at the
-// configured rate.
+// moveBlocks appends the live blocks of g to the active segment, within the
+// budget for background work.
 func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) error {
 	var wait []*request
-	held := int64(0)
+	held, resumed := int64(0), time.Now()
 	settle := func() error {
 		var first error
 		for _, r := range wait {
@@ -222,9 +223,9 @@ func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) err
 		}
 		wait = wait[:0]
 		if first == nil {
-			first = s.pace(ctx, held)
+			first = s.rest(ctx, held, time.Since(resumed))
 		}
-		held = 0
+		held, resumed = 0, time.Now()
 		return first
 	}
 	for _, e := range entries {
@@ -259,15 +260,25 @@ func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) err
 	return settle()
 }
 
-// pace waits as long as n bytes take at the compaction rate.
-func (s *Store) pace(ctx context.Context, n int64) error {
+// rest follows the move of n bytes.
+func (s *Store) rest(ctx context.Context, n int64, worked time.Duration) error {
 	if s.cfg.manual || n == 0 {
 		return nil
 	}
-	if retry.Sleep(ctx, time.Duration(float64(n)/float64(s.cfg.CompactRate)*float64(time.Second))) != nil {
+	began, limit := time.Now(), pace.Bucket{Rate: float64(s.cfg.CompactRate)}
+	limit.Charge(0, uint64(n))
+	if pace.Background.Spend(ctx, worked, s.isSpaceShort) != nil || retry.Sleep(ctx, limit.Debt(time.Since(began))) != nil {
 		return chunk.Ended("engine.compact", ctx)
 	}
 	return nil
+}
+
+// isSpaceShort reports whether puts will be refused before the store has grown by a tenth.
+func (s *Store) isSpaceShort() bool {
+	obtainable, _, err := s.space()
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return err == nil && obtainable <= spareSegments+int64(len(s.segs))/10
 }
 
 // free makes a segment without needed records durably free. Until its header

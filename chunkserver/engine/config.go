@@ -19,7 +19,7 @@ type Config struct {
 
 	SegmentBytes int64            // size of new segments, a multiple of 4096; default 64 MiB
 	Reserve      int64            // bytes of the filesystem left to others; default min(1 GiB, 5 %), negative for none
-	CompactRate  int64            // bytes per second that compaction may rewrite; default 64 MiB
+	CompactRate  int64            // bytes per second that compaction may rewrite; default: only the budget for background work limits it
 	Log          *slog.Logger     // default: discard
 	Now          func() time.Time // for the expiry of grants; default time.Now
 
@@ -44,9 +44,6 @@ const (
 func (c *Config) validate() error {
 	if c.SegmentBytes == 0 {
 		c.SegmentBytes = defaultSegment
-	}
-	if c.CompactRate == 0 {
-		c.CompactRate = 64 << 20
 	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)

@@ -1,10 +1,10 @@
-// Package pace has a token bucket that may go into debt, so that a request of any size
-// can pass. It has no clock: times are monotonic, from any start.
+// Package pace limits work: a Bucket by its rate, and a Budget by the time that it takes.
 package pace
 
 import "time"
 
-// Bucket admits work whenever it is not in debt. The zero Bucket admits everything.
+// Bucket is a token bucket that admits work whenever it is not in debt, so that a request of any size
+// can pass. It has no clock: times are monotonic, from any start. The zero Bucket admits everything.
 type Bucket struct {
 	Rate    float64       // units per second; 0 is unlimited
 	Burst   time.Duration // how much idle time is saved up
