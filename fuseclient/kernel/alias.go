@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/replay"
 	"agentdrive/metaserver/meta"
 )
 
@@ -27,7 +28,7 @@ import (
 
 // aliasBit marks the node ids of aliases. Inode numbers would reach it only
 // after 2^43 directories.
-const aliasBit = 1 << 63
+const aliasBit = replay.AliasBit
 
 // aliasTable issues aliases.
 type aliasTable struct {

@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
@@ -17,13 +18,13 @@ import (
 func (s *fixture) heldDir(name string) (named func() bool, release func()) {
 	need.Linux(s.t, 6, 16)
 	s.remoteMake(&meta.Make{Parent: s.dir, Name: name, Mode: meta.ModeDir | 0o755})
-	fd, err := unix.Open(s.path(name), dirPath, 0)
+	fd, err := unix.Open(s.path(name), isolated.DirPath, 0)
 	must(s.t, err)
 	return func() bool {
 		path, err := os.Readlink(fmt.Sprint("/proc/self/fd/", fd))
 		must(s.t, err)
 		return !strings.HasSuffix(path, " (deleted)")
-	}, func() { closeFD(fd) }
+	}, func() { isolated.Close(fd) }
 }
 
 // An invalidated directory keeps its path, and is looked up again although the reply to a

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/testing/need"
 )
 
@@ -30,7 +31,7 @@ func TestMain(m *testing.M) {
 	// Unlike a daemon, tests have files of their own mounts open. An isolated
 	// thread that started later would flush them, and might wait for the call
 	// that is waiting for it.
-	if err := runIsolated(func() error { return nil }); err != nil {
+	if err := isolated.Run(func() error { return nil }); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
@@ -43,6 +44,8 @@ type Feed func(context.Context) (next func(context.Context) ([]meta.Change, erro
 // FollowChanges raises events for the changes of feed until ctx or the mount ends. The
 // mount point is dir below root, which is /proc/PID/root for another mount namespace.
 // It returns the result of the first subscription, and keeps trying after a failure.
+//
+// Deprecated: set Config.Events, which raises all kinds of events.
 func (m *Mount) FollowChanges(ctx context.Context, root, dir string, feed Feed) error {
 	if m.inside {
 		return errs.E("", errs.Invalid, "inotify in a sandbox needs Linux 6.12 or later", nil).WithHint("let the application poll")
@@ -97,15 +100,17 @@ func changedPaths(changes []meta.Change) (paths []string) {
 
 // RaiseEvents raises IN_MODIFY for files and directories, by their paths below the
 // mount point. For a path that is gone, the event is about its directory.
+//
+// Deprecated: set Config.Events, which raises all kinds of events.
 func (m *Mount) RaiseEvents(paths []string) error { return m.raiseEvents("/", m.cfg.Dir, paths) }
 
 func (m *Mount) raiseEvents(top, dir string, paths []string) error {
-	return runIsolated(func() error {
+	return isolated.Run(func() error {
 		root, err := m.conn.self.openDir(top, dir, 0)
 		if err != nil {
 			return err
 		}
-		defer closeFD(root)
+		defer isolated.Close(root)
 		raised := map[string]bool{}
 		for _, name := range paths {
 			for name = path.Clean(name); !raised[name]; name = path.Dir(name) {
@@ -129,6 +134,6 @@ func raiseEvent(root int, name string) error {
 	if err != nil {
 		return err
 	}
-	defer closeFD(fd)
+	defer isolated.Close(fd)
 	return unix.UtimesNanoAt(fd, "", []unix.Timespec{{Nsec: unix.UTIME_OMIT}, {Sec: eventTime}}, unix.AT_EMPTY_PATH)
 }

@@ -263,11 +263,6 @@ func (t *nodeTable) setDentry(id uint64, at entryKey) {
 	t.modify(id, func(n *node) { n.moveTo(at) })
 }
 
-// restoreDentry records that the kernel has refused a move.
-func (t *nodeTable) restoreDentry(id uint64, before node) {
-	t.modify(id, func(n *node) { n.dentry, n.parent = before.dentry, before.parent })
-}
-
 func (n *node) moveTo(at entryKey) { n.dentry, n.parent, n.removed = at.id(), at.dir, false }
 
 // mayHaveMoved reports whether another mount may have moved the inode to this

@@ -9,6 +9,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -80,7 +81,7 @@ func (c *conn) probe(t caller, a *meta.Attr) (applied bool, err error) {
 	c.probeSlots <- struct{}{}
 	defer func() { <-c.probeSlots }()
 	c.stats.probes.Inc()
-	err = runIsolated(func() (err error) {
+	err = isolated.Run(func() (err error) {
 		defer c.markProbeThread()()
 		applied, err = c.statUntilApplied(t, a)
 		return err
@@ -95,9 +96,9 @@ func (c *conn) statUntilApplied(t caller, a *meta.Attr) (applied bool, err error
 	if err != nil {
 		return false, err
 	}
-	defer closeFD(fd)
+	defer isolated.Close(fd)
 	for try := 0; ; try++ {
-		st, err := statx(fd, unix.AT_STATX_DONT_SYNC)
+		st, err := isolated.Statx(fd, unix.AT_STATX_DONT_SYNC)
 		if err != nil {
 			return false, err
 		}
@@ -105,7 +106,7 @@ func (c *conn) statUntilApplied(t caller, a *meta.Attr) (applied bool, err error
 		if applied || try == probeTries || c.sequencer.hasDrops(a.Ino) {
 			return applied, nil
 		}
-		if _, err := statx(fd, unix.AT_STATX_FORCE_SYNC); err != nil {
+		if _, err := isolated.Statx(fd, unix.AT_STATX_FORCE_SYNC); err != nil {
 			return false, err
 		}
 	}

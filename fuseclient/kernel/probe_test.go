@@ -1,16 +1,14 @@
 package kernel
 
 import (
-	"fmt"
 	"os"
 	"runtime"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
-	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
@@ -176,7 +174,7 @@ func TestAppendAfterRemoteGrowth(t *testing.T) {
 	<-s.fs.invalidate(s.change(ino, "abcdefgh"), core.Inval{Ino: ino})
 	_, err := unix.Write(writer, []byte("i"))
 	must(t, err)
-	st, err := statx(reader, unix.AT_STATX_DONT_SYNC)
+	st, err := isolated.Statx(reader, unix.AT_STATX_DONT_SYNC)
 	must(t, err)
 	if st.Size != 9 {
 		t.Errorf("the kernel's size is %d, want 9", st.Size)
@@ -198,28 +196,6 @@ func TestOutOfOrderAnswer(t *testing.T) {
 	if v.noteAnswer(older, call) || v.size != 5 || v.stale == nil {
 		t.Errorf("asked again, it does not count: %+v", v)
 	}
-}
-
-// An isolated thread keeps no descriptor open, so it cannot keep a killed
-// process's device alive. The Go runtime still works on it.
-func TestRunIsolated(t *testing.T) {
-	s := newFixture(t, nil)
-	for len(idleIsolated) > 0 { // they are older than the mount
-		close(<-idleIsolated)
-	}
-	for range 3 {
-		must(t, runIsolated(func() error {
-			if to, _ := os.Readlink(fmt.Sprint("/proc/thread-self/fd/", s.m.conn.dev.FD())); to == fusemount.Device {
-				t.Error("it has the device")
-			}
-			runtime.GC()
-			<-time.After(time.Microsecond)
-			return nil
-		}))
-	}
-	s.file("f", "")
-	must(t, s.stat("f")()) // the others still have it
-	s.end()
 }
 
 // No node is lost when the table is reallocated.

@@ -7,13 +7,11 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	"golang.org/x/sys/unix"
-)
 
-// orderTimeout is how long a change waits for earlier events. It exceeds the leader's wait for the other mounts.
-const orderTimeout = 5 * time.Second
+	"agentdrive/fuseclient/internal/replay"
+)
 
 // eventOrder delays a watching program's own change until the earlier changes of other mounts have been replayed.
 // watchman, for example, creates a file and takes that event to mean that it has all earlier events.
@@ -25,12 +23,10 @@ const orderTimeout = 5 * time.Second
 // A nil eventOrder delays nothing.
 type eventOrder struct {
 	c       *conn
+	rounds  *replay.Rounds
 	awaited atomic.Int32 // the length of checks
 
 	mu        sync.Mutex            // guards the fields below; a leaf
-	following bool                  // the follower runs and keeps up, so waiting is of use
-	next      chan struct{}         // closed after the follower's next round; nil if nobody waits for that
-	wanted    chan struct{}         // closed when next is made
 	checks    map[uint32]dirCheck   // by thread
 	restarted map[uint32]systemCall // the kernel restarts a call only once
 	waiting   map[uint32]bool       // threads
@@ -42,9 +38,9 @@ type dirCheck struct {
 	since coarseTime
 }
 
-func newEventOrder(c *conn) *eventOrder {
+func newEventOrder(c *conn, rounds *replay.Rounds) *eventOrder {
 	return &eventOrder{
-		c: c, wanted: make(chan struct{}),
+		c: c, rounds: rounds,
 		checks: map[uint32]dirCheck{}, restarted: map[uint32]systemCall{}, waiting: map[uint32]bool{},
 	}
 }
@@ -73,7 +69,7 @@ func (o *eventOrder) admit(req *request) bool {
 // isOrdered reports whether a watching program has made a request whose inode or other directory is watched.
 // An earlier daemon may have executed or restarted a request that is sent again, and overlayfs makes several changes in one call.
 func (o *eventOrder) isOrdered(req *request, dir uint64) bool {
-	w := o.c.watches.Watches()
+	w := o.c.events.watches.Watches()
 	return w.Any() && (w.Inodes[uint64(o.c.ino(req.node))] || w.Inodes[uint64(o.c.ino(dir))]) && w.HeldBy(req.pid) &&
 		req.unique&resentBit == 0 && o.c.entriesExpireAt.Load() == nil
 }
@@ -81,10 +77,11 @@ func (o *eventOrder) isOrdered(req *request, dir uint64) bool {
 // restart reports whether a request's system call is to be restarted, and prepares its permission check.
 func (o *eventOrder) restart(req *request) bool {
 	call, seen := caller(req.pid).systemCall()
+	following := o.rounds.Following()
 	o.mu.Lock()
 	last, again := o.restarted[req.pid]
 	again = again && (last == call || !seen || last == systemCall{})
-	restart := o.following && !again
+	restart := following && !again
 	delete(o.restarted, req.pid)
 	if restart {
 		o.checks[req.pid] = dirCheck{req.node, coarseNow()}
@@ -99,7 +96,7 @@ func (o *eventOrder) restart(req *request) bool {
 
 // noteRestart is called before a thread is answered with ESTALE for any reason.
 func (o *eventOrder) noteRestart(thread uint32) {
-	if o == nil || !o.c.watches.Watches().HeldBy(thread) {
+	if o == nil || !o.c.events.watches.Watches().HeldBy(thread) {
 		return
 	}
 	call, _ := caller(thread).systemCall() // an unknown call matches the thread's next change
@@ -116,7 +113,7 @@ func (o *eventOrder) takeCheck(req *request) (found bool) {
 	if found = o.checks[req.pid].dir == req.node; found {
 		delete(o.checks, req.pid)
 	}
-	maps.DeleteFunc(o.checks, func(_ uint32, check dirCheck) bool { return !check.since.within(orderTimeout) }) // the call has failed
+	maps.DeleteFunc(o.checks, func(_ uint32, check dirCheck) bool { return !check.since.within(replay.RoundTimeout) }) // the call has failed
 	o.awaited.Store(int32(len(o.checks)))
 	return found
 }
@@ -140,25 +137,11 @@ func (o *eventOrder) trimTimeouts(req *request, reply []byte) {
 // await waits for a round of the follower that begins after this call.
 func (o *eventOrder) await(req *request) {
 	o.mu.Lock()
-	if !o.following {
-		o.mu.Unlock()
-		return
-	}
-	if o.next == nil {
-		o.next = make(chan struct{})
-		close(o.wanted)
-	}
-	done := o.next
 	o.waiting[req.pid] = true
 	o.mu.Unlock()
 
 	req.call.Waits()
-	select {
-	case <-done:
-	case <-req.cancel:
-	case <-time.After(orderTimeout):
-		o.setFollowing(false)
-	}
+	o.rounds.Await(req.cancel)
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	delete(o.waiting, req.pid)
@@ -169,36 +152,4 @@ func (o *eventOrder) isWaiting(thread uint32) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	return o.waiting[thread]
-}
-
-func (o *eventOrder) setFollowing(following bool) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	o.following = following
-}
-
-// roundWanted returns a channel that is closed when a change waits for the next round.
-func (o *eventOrder) roundWanted() <-chan struct{} {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.wanted
-}
-
-// beginRound is called before the follower asks for changes. It returns nil if no change
-// waits, and otherwise the channel to close after the replay.
-func (o *eventOrder) beginRound() (done chan<- struct{}) {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	if done = o.next; done != nil {
-		o.next, o.wanted = nil, make(chan struct{})
-	}
-	return done
-}
-
-// stop is called when the follower ends or fails. No change waits until setFollowing.
-func (o *eventOrder) stop() {
-	o.setFollowing(false)
-	if done := o.beginRound(); done != nil {
-		close(done)
-	}
 }

@@ -29,8 +29,8 @@ type inheritedEvents struct {
 	open   watchset.OpenFiles
 }
 
-// savedNames is a watchset.Journal.
-type savedNames struct{ saved *savedStore }
+// replayJournal implements replay.Journal.
+type replayJournal struct{ saved *savedStore }
 
 func watchedNameKey(dir meta.Ino, name meta.RawPath) savedKey {
 	hash := fnv.New64a()
@@ -38,8 +38,7 @@ func watchedNameKey(dir meta.Ino, name meta.RawPath) savedKey {
 	return savedKey{savedWatchedName, [3]uint64{uint64(dir), hash.Sum64()}}
 }
 
-// Record implements watchset.Journal.
-func (s savedNames) Record(n watchset.Name) {
+func (s replayJournal) Record(n watchset.Name) {
 	key := watchedNameKey(n.Dir, n.Name)
 	if n.File.Ino == 0 {
 		s.saved.remove(key)
@@ -67,13 +66,24 @@ func (e *inheritedEvents) restoreName(data []byte) {
 // maxOpenFilesBytes holds fsevents.MaxOpen files with long paths, and fits into a record.
 const maxOpenFilesBytes = 1 << 21
 
-func (s *savedStore) openFiles(open watchset.OpenFiles) {
-	if s == nil {
+func (s replayJournal) RecordOpen(open watchset.OpenFiles) {
+	if s.saved == nil {
 		return
 	}
 	data, _ := json.Marshal(open) // plain data
 	if len(open.Files) == 0 || len(data) > maxOpenFilesBytes {
 		data = nil
 	}
-	s.replace(openFilesKey, data)
+	s.saved.replace(openFilesKey, data)
+}
+
+func (s replayJournal) RecordProgress(until time.Time, hidden bool) {
+	if hidden {
+		s.saved.put(hiddenUserKey, 0)
+	}
+	if until.IsZero() {
+		s.saved.remove(replayedUntilKey)
+	} else {
+		s.saved.put(replayedUntilKey, uint64(until.UnixNano()))
+	}
 }

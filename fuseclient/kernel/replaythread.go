@@ -10,6 +10,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/procs"
 )
@@ -37,8 +38,8 @@ func (d *deadReplayers) made(h header) bool {
 func replayerKey(thread uint32) savedKey { return savedKey{savedReplayer, [3]uint64{uint64(thread)}} }
 
 // inheritReplayer is called for each record of an earlier daemon's thread, before any request is read.
-func (c *conn) inheritReplayer(thread uint32) {
-	d := &c.deadReplayers
+func (e *events) inheritReplayer(thread uint32) {
+	d := &e.deadReplayers
 	if d.threads == nil {
 		d.threads = map[uint32]bool{}
 	}
@@ -46,48 +47,45 @@ func (c *conn) inheritReplayer(thread uint32) {
 }
 
 // expireReplayers is called when this daemon begins to read requests.
-func (c *conn) expireReplayers() {
-	c.deadReplayers.until = time.Now().Add(deadReplayerTime)
-	for thread := range c.deadReplayers.threads {
-		c.goNotify(func() {
+func (e *events) expireReplayers() {
+	e.deadReplayers.until = time.Now().Add(deadReplayerTime)
+	for thread := range e.deadReplayers.threads {
+		e.c.goNotify(func() {
 			select {
 			case <-time.After(deadReplayerTime):
-				c.saved.remove(replayerKey(thread))
-			case <-c.ended:
+				e.c.saved.remove(replayerKey(thread))
+			case <-e.c.ended:
 			}
 		})
 	}
 }
 
 // onReplayThread calls fn on a thread whose requests the stage answers, with a descriptor of the mount's root.
-func (c *conn) onReplayThread(fn func(root int)) error {
-	c.replaying.Lock()
-	defer c.replaying.Unlock()
+func (e *events) onReplayThread(fn func(root int)) error {
+	e.replaying.Lock()
+	defer e.replaying.Unlock()
 	procs.ExpectBlocking()
 	// A mount of its own is writable, maps no ids, has nothing mounted inside, and does not keep the users' mount busy.
-	private, privateErr := fusemount.MountAgain(c.dev.FD())
+	private, privateErr := fusemount.MountAgain(e.c.dev.FD())
 	if privateErr == nil {
-		defer closeFD(private)
+		defer isolated.Close(private)
 	}
-	return runIsolated(func() error {
-		defer c.markReplayThread()()
+	return isolated.Run(func() error {
+		defer e.markReplayThread()()
 		root, err := -1, privateErr
 		if privateErr == nil {
-			root, err = unix.Open(fmt.Sprintf("/proc/self/fd/%d", private), dirPath, 0)
-		} else if c.self.dir != "" {
-			root, err = c.self.findDir("/", c.self.dir, 0)
+			root, err = unix.Open(fmt.Sprintf("/proc/self/fd/%d", private), isolated.DirPath, 0)
+		} else if e.c.self.dir != "" {
+			root, err = e.c.self.findDir("/", e.c.self.dir, 0)
 		}
 		if err != nil {
 			return err
 		}
-		defer closeFD(root)
-		if _, err := statx(root, unix.AT_STATX_FORCE_SYNC); err != nil {
+		defer isolated.Close(root)
+		if _, err := isolated.Statx(root, unix.AT_STATX_FORCE_SYNC); err != nil {
 			return err
 		}
-		c.stage.mu.Lock()
-		recognised := c.stage.answered
-		c.stage.mu.Unlock()
-		if !recognised {
+		if !e.recognised.Load() {
 			return errs.E("kernel.replay", errs.Unsupported, "this daemon is in another process namespace than the one that mounted", nil)
 		}
 		fn(root)
@@ -96,15 +94,13 @@ func (c *conn) onReplayThread(fn func(root int)) error {
 }
 
 // markReplayThread has the stage answer this thread's requests until end is called.
-func (c *conn) markReplayThread() (end func()) {
+func (e *events) markReplayThread() (end func()) {
 	thread := uint32(unix.Gettid())
-	c.stage.mu.Lock()
-	c.stage.answered, c.stage.modes, c.stage.props = false, map[uint64]uint32{}, nil
-	c.stage.mu.Unlock()
-	runUnisolated(func() { c.saved.put(replayerKey(thread), uint64(os.Getpid())) })
-	c.replayThread.Store(thread)
+	e.recognised.Store(false)
+	isolated.Outside(func() { e.c.saved.put(replayerKey(thread), uint64(os.Getpid())) })
+	e.replayThread.Store(thread)
 	return func() {
-		c.replayThread.Store(0)
-		runUnisolated(func() { c.saved.remove(replayerKey(thread)) })
+		e.replayThread.Store(0)
+		isolated.Outside(func() { e.c.saved.remove(replayerKey(thread)) })
 	}
 }

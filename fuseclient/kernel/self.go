@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -53,11 +54,11 @@ func (s selfAccess) reopen(t caller, number uint64, ino meta.Ino) (fd int, ok bo
 	if err != nil {
 		return -1, false
 	}
-	if st, err := statx(fd, unix.AT_STATX_DONT_SYNC); err == nil && st.Ino == uint64(ino) &&
+	if st, err := isolated.Statx(fd, unix.AT_STATX_DONT_SYNC); err == nil && st.Ino == uint64(ino) &&
 		fusemount.DeviceName(&st) == s.dev {
 		return fd, true
 	}
-	closeFD(fd)
+	isolated.Close(fd)
 	return -1, false
 }
 
@@ -72,7 +73,7 @@ func (s selfAccess) byHandle(t caller, node uint64) (fd int, err error) {
 	if err != nil {
 		return -1, err
 	}
-	defer closeFD(dir)
+	defer isolated.Close(dir)
 	var handle [12]byte
 	binary.NativeEndian.PutUint32(handle[0:], uint32(node>>32))
 	binary.NativeEndian.PutUint32(handle[4:], uint32(node))
@@ -114,7 +115,7 @@ func (s selfAccess) openDir(root, dir string, resolve uint64) (fd int, err error
 	if err != nil {
 		return -1, err
 	}
-	defer closeFD(found)
+	defer isolated.Close(found)
 	fd, err = unix.Openat(found, ".", unix.O_RDONLY|unix.O_DIRECTORY|unix.O_CLOEXEC, 0)
 	return fd, os.NewSyscallError("openat", err)
 }
@@ -126,7 +127,7 @@ func (s selfAccess) findDir(root, dir string, resolve uint64) (fd int, err error
 	if err != nil {
 		return -1, &os.PathError{Op: "open", Path: root, Err: err}
 	}
-	defer closeFD(top)
+	defer isolated.Close(top)
 	how := unix.OpenHow{Flags: look, Resolve: unix.RESOLVE_IN_ROOT | unix.RESOLVE_NO_SYMLINKS | resolve}
 	found, err := unix.Openat2(top, dir, &how)
 	if errors.Is(err, unix.EAGAIN) { // any concurrent mount on this host causes it
@@ -136,18 +137,8 @@ func (s selfAccess) findDir(root, dir string, resolve uint64) (fd int, err error
 		return -1, &os.PathError{Op: "openat2", Path: dir, Err: err}
 	}
 	if dev, err := fusemount.DeviceOf(found); err != nil || dev != s.dev {
-		closeFD(found)
+		isolated.Close(found)
 		return -1, errs.E("kernel.self", errs.Stale, "something else is at "+dir, err)
 	}
 	return found, nil
-}
-
-// closeFD closes a directory or O_PATH descriptor, which flushes nothing and
-// cannot fail.
-func closeFD(fd int) { _ = unix.Close(fd) }
-
-// statx returns the attributes of a descriptor; sync is one of AT_STATX_*.
-func statx(fd, sync int) (st unix.Statx_t, err error) {
-	err = unix.Statx(fd, "", unix.AT_EMPTY_PATH|sync, unix.STATX_BASIC_STATS, &st)
-	return st, os.NewSyscallError("statx", err)
 }

@@ -18,7 +18,7 @@ import (
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/blockbuf"
-	"agentdrive/fuseclient/internal/watchers"
+	"agentdrive/fuseclient/internal/replay"
 	"agentdrive/internal/fusetransport"
 	"agentdrive/metaserver/meta"
 )
@@ -88,17 +88,7 @@ type conn struct {
 	hasEpoch        bool                      // the kernel supports FUSE_NOTIFY_INC_EPOCH
 	noEntryCache    bool                      // entries get no cache timeout
 	entriesExpireAt atomic.Pointer[time.Time] // see noteOverlay; nil without overlayfs
-
-	newDirs         newDirs         // guarded by replaying
-	watches         *watchers.Mount // nil without Config.Events
-	inheritedEvents inheritedEvents
-	eventGaps       eventGaps
-	eventOrder      *eventOrder   // nil without Config.Events
-	dir             string        // Config.Dir, for messages
-	replaying       sync.Mutex    // held during a replay
-	replayThread    atomic.Uint32 // whose requests the stage answers, or 0
-	stage           stage
-	deadReplayers   deadReplayers
+	events          *events
 
 	revalidations revalidations
 	// listingWait is the constant of that name; tests that starve a thread
@@ -131,7 +121,6 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 		dev:          dev,
 		backend:      b,
 		fixedRoot:    cfg.Root,
-		dir:          cfg.Dir,
 		ids:          idMap{cfg.RootUID, cfg.RootGID},
 		log:          cfg.Logger,
 		maxRunning:   cfg.MaxRunning,
@@ -148,6 +137,7 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 		probeSlots:   make(chan struct{}, maxProbes),
 		resizes:      resizeTable{m: map[meta.Ino]resize{}},
 	}
+	c.events = &events{c: c, gaps: replay.Gaps{Log: cfg.Logger, Dir: cfg.Dir}}
 	return c
 }
 
@@ -174,7 +164,7 @@ func (c *conn) Accept(msg []byte, to fusetransport.Replier) fusetransport.Job {
 		return nil
 	}
 	h := parseHeader(msg)
-	if c.acceptReplay(h, msg, to) {
+	if c.events.acceptReplay(h, msg, to) {
 		return nil
 	}
 	switch h.op {
@@ -341,7 +331,7 @@ func (c *conn) run(req *request) {
 	defer put()
 	defer c.afterReply(req)
 	if req.node&aliasBit != 0 {
-		c.eventOrder.noteRestart(req.pid)
+		c.events.order.noteRestart(req.pid)
 		req.to.Send(c.aliases.restartCall(req.header))
 		return
 	}
@@ -349,7 +339,7 @@ func (c *conn) run(req *request) {
 		return
 	}
 	n, st := 0, fuse.Status(syscall.ESTALE)
-	if c.eventOrder.admit(req) {
+	if c.events.order.admit(req) {
 		n, st = c.ps.HandleRequest(req.in, [][]byte{out})
 	}
 	reply := out[:n]
@@ -361,9 +351,9 @@ func (c *conn) run(req *request) {
 	}
 	if int32(uint32At(reply, 4)) == -int32(syscall.ESTALE) {
 		c.newNames.addCaution(caution{thread: req.pid})
-		c.eventOrder.noteRestart(req.pid)
+		c.events.order.noteRestart(req.pid)
 	}
-	c.eventOrder.trimTimeouts(req, reply)
+	c.events.order.trimTimeouts(req, reply)
 	c.sequencer.trimTimeouts(&req.call, req.header, req.in[0], reply, c.ino)
 	if r, ok := req.call.op.(core.ReadFile); ok && req.op == opRead {
 		c.sequencer.dropIfRaced(&req.call, r)

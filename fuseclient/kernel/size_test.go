@@ -9,6 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
@@ -288,8 +289,8 @@ func TestTransfersEndWithoutRequest(t *testing.T) {
 	out := s.open("out", os.O_WRONLY)
 	var pipe [2]int
 	must(t, unix.Pipe2(pipe[:], unix.O_CLOEXEC))
-	defer closeFD(pipe[0])
-	defer closeFD(pipe[1])
+	defer isolated.Close(pipe[0])
+	defer isolated.Close(pipe[1])
 	<-s.fs.invalidate(s.change(ino, "old and new"), core.Inval{Ino: ino})
 	requests := func() int { return s.count(fmt.Sprint("getattr ", ino)) + s.count("read") }
 	before := requests()
@@ -320,7 +321,7 @@ func TestFaultRaisesSizeBesideAnotherResize(t *testing.T) {
 	<-s.fs.invalidate(s.change(ino, "old and new"), core.Inval{Ino: ino})
 	s.m.conn.resizes.join(ino)
 	must(t, os.WriteFile(t.TempDir()+"/copy", mapping[:1], 0o600)) // faults in a system call
-	st, err := statx(fd, unix.AT_STATX_DONT_SYNC)
+	st, err := isolated.Statx(fd, unix.AT_STATX_DONT_SYNC)
 	s.m.conn.resizes.end(ino)
 	if err != nil || st.Size != 11 {
 		t.Errorf("the kernel's size is %d, want 11: %v", st.Size, err)

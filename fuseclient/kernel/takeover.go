@@ -121,7 +121,7 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 func (m *Mount) restore() error {
 	c := m.conn
 	c.nodes.root.listing = inheritedDirCache()
-	c.inheritedEvents.since = time.Now().Add(-maxCacheTimeout) // a watch may have been added, and not noticed yet
+	c.events.inherited.since = time.Now().Add(-maxCacheTimeout) // a watch may have been added, and not noticed yet
 	var holds []savedHold
 	node := func(id uint64) *node {
 		if c.nodes.m[id] == nil {
@@ -156,16 +156,16 @@ func (m *Mount) restore() error {
 			end := time.Now().Add(maxCacheTimeout)
 			c.entriesExpireAt.Store(&end)
 		case savedReplayer:
-			c.inheritReplayer(uint32(w[0]))
+			c.events.inheritReplayer(uint32(w[0]))
 		case savedReplayedUntil:
-			c.inheritedEvents.since = time.Unix(0, int64(w[3]))
+			c.events.inherited.since = time.Unix(0, int64(w[3]))
 		case savedHiddenUser:
-			c.inheritedEvents.hidden = true
+			c.events.inherited.hidden = true
 		case savedWatchedName:
-			c.inheritedEvents.restoreName(data)
+			c.events.inherited.restoreName(data)
 		case savedOpenFiles:
 			c.saved.refs[openFilesKey] = ref
-			return json.Unmarshal(data, &c.inheritedEvents.open)
+			return json.Unmarshal(data, &c.events.inherited.open)
 		case savedHolds:
 			c.saved.refs[savedKey{kind: kind}] = ref
 			return json.Unmarshal(data, &holds)

@@ -24,11 +24,11 @@ func (m *Mount) Done() <-chan struct{} { return m.done }
 // file system is in use, it fails with errs.Busy and the mount stays.
 func (m *Mount) Unmount() error {
 	if !m.direct { // an ordinary user's replay goes through the mount point
-		m.conn.replaying.Lock()
+		m.conn.events.replaying.Lock()
 	}
 	err := m.detach(false)
 	if !m.direct {
-		m.conn.replaying.Unlock()
+		m.conn.events.replaying.Unlock()
 	}
 	if err != nil {
 		return err

@@ -16,6 +16,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/internal/fusemount"
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -183,19 +184,19 @@ func (c *conn) isCurrentPath(top meta.Ino, dirs []meta.Ino, path string) bool {
 // kernel's path of the directory below it. It does nothing if all the processes
 // have left the directory.
 func (w *workDir) withMountRoot(fn func(top int, ancestors []meta.Ino, path string) error) error {
-	return runIsolated(func() error {
+	return isolated.Run(func() error {
 		for _, user := range w.users {
-			fd, err := unix.Open(user.path("cwd"), dirPath, 0)
+			fd, err := unix.Open(user.path("cwd"), isolated.DirPath, 0)
 			if err != nil {
 				continue
 			}
-			if ino, err := inodeOf(fd); err != nil || ino != w.ino {
-				closeFD(fd)
+			if ino, err := isolated.InodeOf(fd); err != nil || ino != w.ino {
+				isolated.Close(fd)
 				continue
 			}
 			path := kernelPath(fd)
 			top, ancestors, err := climbToRoot(fd)
-			defer closeFD(top)
+			defer isolated.Close(top)
 			if err != nil {
 				return err
 			}
@@ -208,23 +209,8 @@ func (w *workDir) withMountRoot(fn func(top int, ancestors []meta.Ino, path stri
 // kernelPath returns the kernel's cached path of an isolated thread's descriptor,
 // or "" if it cannot be read. It ends in " (deleted)" if the entry was dropped.
 func kernelPath(fd int) string {
-	path, _ := os.Readlink(fdPath(fd))
+	path, _ := os.Readlink(isolated.FDPath(fd))
 	return path
-}
-
-// dirPath opens a directory without a request.
-const dirPath = unix.O_PATH | unix.O_DIRECTORY | unix.O_CLOEXEC
-
-// openRelative opens a directory's child or parent in the same mount.
-func openRelative(dir int, name string) (fd int, err error) {
-	fd, err = unix.Openat2(dir, name,
-		&unix.OpenHow{Flags: dirPath, Resolve: unix.RESOLVE_NO_XDEV | unix.RESOLVE_NO_SYMLINKS})
-	return fd, os.NewSyscallError("openat2", err)
-}
-
-func inodeOf(fd int) (meta.Ino, error) {
-	st, err := statx(fd, unix.AT_STATX_DONT_SYNC)
-	return meta.Ino(st.Ino), err
 }
 
 // climbToRoot follows the kernel's parent links from fd, which it takes
@@ -232,19 +218,19 @@ func inodeOf(fd int) (meta.Ino, error) {
 // error.
 func climbToRoot(fd int) (top int, ancestors []meta.Ino, err error) {
 	for {
-		ino, err := inodeOf(fd)
+		ino, err := isolated.InodeOf(fd)
 		if err != nil || slices.Contains(ancestors, ino) { // a detached mount's root is its own parent
 			return fd, ancestors, err
 		}
 		ancestors = append(ancestors, ino)
-		parent, err := openRelative(fd, "..")
+		parent, err := isolated.OpenRelative(fd, "..")
 		if errors.Is(err, unix.EXDEV) {
 			return fd, ancestors, nil
 		}
 		if err != nil {
 			return fd, ancestors, err
 		}
-		closeFD(fd)
+		isolated.Close(fd)
 		fd = parent
 	}
 }
@@ -253,16 +239,16 @@ func climbToRoot(fd int) (top int, ancestors []meta.Ino, err error) {
 func descend(dir int, names []string, want meta.Ino) error {
 	if len(names) == 0 {
 		// The request shows that the kernel has moved it: see noteShownTo.
-		st, err := statx(dir, unix.AT_STATX_SYNC_AS_STAT)
+		st, err := isolated.Statx(dir, unix.AT_STATX_SYNC_AS_STAT)
 		if err == nil && meta.Ino(st.Ino) != want {
 			err = errs.E("kernel.follow", errs.Stale, "the path leads to another directory", nil)
 		}
 		return err
 	}
-	child, err := openRelative(dir, names[0])
+	child, err := isolated.OpenRelative(dir, names[0])
 	if err != nil {
 		return err
 	}
-	defer closeFD(child)
+	defer isolated.Close(child)
 	return descend(child, names[1:], want)
 }

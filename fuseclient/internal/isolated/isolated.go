@@ -1,6 +1,14 @@
 //go:build linux
 
-package kernel
+// Package isolated lets a FUSE daemon make system calls on its own mount.
+//
+// A thread that waits for a FUSE reply from its own process survives SIGKILL.
+// If it shared the descriptor table, it would keep /dev/fuse open, and the
+// connection, the process and all users of the mount would hang forever. So the
+// daemon accesses its own mount only from isolated threads, which have a
+// separate descriptor table. The device then closes when the other threads
+// exit, and that ends the wait.
+package isolated
 
 import (
 	"math"
@@ -13,26 +21,19 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// A thread that waits for a FUSE reply from its own process survives SIGKILL.
-// If it shared the descriptor table, it would keep /dev/fuse open, and the
-// connection, the process and all users of the mount would hang forever. So the
-// daemon accesses its own mount only from isolated threads, which have a
-// separate descriptor table. The device then closes when the other threads
-// exit, and that ends the wait.
+// idle is the pool of idle isolated threads.
+var idle = make(chan chan func(), 4)
 
-// idleIsolated is the pool of idle isolated threads.
-var idleIsolated = make(chan chan func(), maxProbes)
-
-// runIsolated runs f on an isolated thread. f cannot use the process's
+// Run runs f on an isolated thread. f cannot use the process's
 // descriptors, not even a log file's, and must close its own before it returns.
-func runIsolated(f func() error) error {
+func Run(f func() error) error {
 	done := make(chan error)
 	var jobs chan func()
 	select {
-	case jobs = <-idleIsolated:
+	case jobs = <-idle:
 	default:
 		jobs = make(chan func())
-		go isolatedWorker(jobs, make(chan struct{}))
+		go worker(jobs, make(chan struct{}))
 		jobs <- func() { done <- unshareDescriptors() }
 		if err := <-done; err != nil {
 			close(jobs)
@@ -42,30 +43,30 @@ func runIsolated(f func() error) error {
 	jobs <- func() { done <- f() }
 	err := <-done
 	select {
-	case idleIsolated <- jobs:
+	case idle <- jobs:
 	default:
 		close(jobs)
 	}
 	return err
 }
 
-// runUnisolated lets an isolated thread call f, which needs the process's descriptors.
-func runUnisolated(f func()) {
+// Outside lets an isolated thread call f, which needs the process's descriptors.
+func Outside(f func()) {
 	var done sync.WaitGroup
 	done.Go(f) // no other goroutine runs on a locked thread
 	done.Wait()
 }
 
-// isolatedWorker runs jobs on one locked thread. Go terminates that thread with
+// worker runs jobs on one locked thread. Go terminates that thread with
 // the goroutine and starts no other threads from it. locked is closed once the
 // goroutine has locked a thread.
-func isolatedWorker(jobs <-chan func(), locked chan<- struct{}) {
+func worker(jobs <-chan func(), locked chan<- struct{}) {
 	runtime.LockOSThread()
 	close(locked)
 	if unix.Gettid() == unix.Getpid() { // avoid the main thread, whose table /proc/self/fd shows
 		defer runtime.UnlockOSThread()
 		other := make(chan struct{})
-		go isolatedWorker(jobs, other)
+		go worker(jobs, other)
 		<-other
 		return
 	}

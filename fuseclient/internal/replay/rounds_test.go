@@ -1,4 +1,4 @@
-package kernel
+package replay
 
 import (
 	"testing"
@@ -8,16 +8,16 @@ import (
 
 func TestChangeDoesNotHangOnAStuckReplay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		o := newEventOrder(nil)
+		o := newRounds()
 		wantWait := func(when string, want time.Duration) {
 			start := time.Now()
-			o.await(&request{})
+			o.Await(nil)
 			if got := time.Since(start); got != want {
 				t.Errorf("%s, a change waited %v, want %v", when, got, want)
 			}
 		}
 		o.setFollowing(true)
-		wantWait("with a stuck replay", orderTimeout)
+		wantWait("with a stuck replay", RoundTimeout)
 		wantWait("after the timeout", 0)
 		o.setFollowing(true)
 		time.AfterFunc(time.Second, o.stop)

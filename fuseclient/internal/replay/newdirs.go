@@ -1,6 +1,6 @@
 //go:build linux
 
-package kernel
+package replay
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/fuseclient/internal/watchers"
 	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
@@ -22,7 +23,7 @@ const newDirGrace = 500 * time.Millisecond
 // it is usually in time for the file, but a replay has no pause between the two calls. Some programs, such as
 // uvicorn, do not read the new directory, and would never learn of a.py.
 type newDirs struct {
-	c *conn
+	r *Replayer
 	// deadlines has the directories that were lately created in a watched directory. It outlasts a batch of events.
 	deadlines map[meta.Ino]time.Time
 	// watched is the latest reading of the watches, or nil.
@@ -33,11 +34,7 @@ type newDirs struct {
 	unannounced map[meta.Ino]bool
 }
 
-// beginBatch is called with conn.replaying held, as are the other methods.
-func (n *newDirs) beginBatch(c *conn) {
-	if n.deadlines == nil {
-		n.c, n.deadlines, n.unannounced = c, map[meta.Ino]time.Time{}, map[meta.Ino]bool{}
-	}
+func (n *newDirs) beginBatch() {
 	maps.DeleteFunc(n.deadlines, func(_ meta.Ino, deadline time.Time) bool { return time.Now().After(deadline) })
 	n.watched, n.gaveUp = nil, false
 }
@@ -50,14 +47,14 @@ func (n *newDirs) noteRaised(e *fsevents.Event) {
 	if n.watched == nil {
 		n.reread()
 	}
-	if n.isWatched(n.c.parentOf(e.Path)) {
+	if n.isWatched(n.r.parentOf(e.Path)) {
 		n.deadlines[e.File.Ino] = time.Now().Add(newDirGrace)
 	}
 }
 
 // awaitWatch waits if path is in a new directory that is not watched yet.
 func (n *newDirs) awaitWatch(path fsevents.Path) {
-	dir := n.c.parentOf(path)
+	dir := n.r.parentOf(path)
 	deadline, isNew := n.deadlines[dir]
 	if !isNew {
 		return
@@ -70,32 +67,32 @@ func (n *newDirs) awaitWatch(path fsevents.Path) {
 	}
 }
 
-func (c *conn) parentOf(path fsevents.Path) meta.Ino {
+func (r *Replayer) parentOf(path fsevents.Path) meta.Ino {
 	if len(path) < 2 {
-		return c.root()
+		return r.Entries.Root()
 	}
 	return path[len(path)-2].Ino
 }
 
-func (n *newDirs) reread() { runUnisolated(func() { n.watched = n.c.watches.Watches().Reread() }) }
+func (n *newDirs) reread() { isolated.Outside(func() { n.watched = n.r.Watches.Watches().Reread() }) }
 
 // isWatched falls back on whether the kernel has the directory if the watches cannot be read.
 func (n *newDirs) isWatched(dir meta.Ino) bool {
-	if n.c.watches.Watches().Hidden {
-		return n.c.knows(dir)
+	if n.r.Watches.Watches().Hidden {
+		return n.r.knows(dir)
 	}
 	return n.watched[uint64(dir)] != 0
 }
 
 // announceDirs raises IN_CREATE for the unannounced directories that are no longer in use, under their current names.
 func (f *follower) announceDirs(ctx context.Context) error {
-	dirs, start := f.c.newDirs.unannounced, time.Now()
+	dirs, start := f.newDirs.unannounced, time.Now()
 	if len(dirs) == 0 || start.Before(f.nextAnnounce) {
 		return nil
 	}
 	var unused []meta.Ino
-	err := f.c.onReplayThread(func(int) {
-		unused = slices.DeleteFunc(slices.Sorted(maps.Keys(dirs)), (&replay{c: f.c}).isDirInUse)
+	err := f.OnThread(func(int) {
+		unused = slices.DeleteFunc(slices.Sorted(maps.Keys(dirs)), f.isDirInUse)
 	})
 	f.nextAnnounce = start.Add(max(time.Second, 20*time.Since(start))) // limits the scans of /proc
 	if err != nil {
@@ -109,7 +106,7 @@ func (f *follower) announceDirs(ctx context.Context) error {
 		delete(dirs, dir)
 		for _, found := range reply.Found {
 			created := fsevents.Event{Kind: fsevents.Created, Path: found.Path, File: fsevents.File{Ino: dir, Mode: found.Self.Mode}}
-			if done, err := f.c.replayEvents([]fsevents.Event{created}); len(done) == 0 {
+			if done, err := f.replayEvents(ctx, []fsevents.Event{created}); len(done) == 0 {
 				dirs[dir] = true
 				return err
 			}
