@@ -11,9 +11,6 @@
 //   - delay and bandwidth put off the arrival of bytes; order is kept;
 //   - Cut breaks connections at once, as a reset does: both ends get an
 //     error, bytes on the way are lost.
-//
-// Messages is something else: a network of messages, without goroutines or
-// time of its own, for simulators that must replay exactly from a seed.
 package memnet
 
 import (
@@ -32,7 +29,7 @@ import (
 
 // Net is a set of hosts and the links between them. Safe for concurrent use.
 type Net struct {
-	mu        sync.Mutex // guards everything of this package but Messages; leaf
+	mu        sync.Mutex // guards everything of this package; leaf
 	links     map[pair]*link
 	listeners map[string]*listener // by key, see endpoint
 	refusing  map[string]bool      // hosts that refuse dials
