@@ -211,10 +211,10 @@ func excuseCounts(items []*item) []*item {
 	})
 }
 
-// placeRecords tells each append of a log where its record stands in the
-// longest content that was read: it must have been done at that length. This
-// spares the search all other orders of appends. Records that a later read
-// lacks are violations, the first alone is told.
+// placeRecords finds the offset of each appended record in the longest content
+// that was read. The log had that length when the append ran, so the search need
+// not try other orders of appends. A record that is missing from a later read is a
+// violation; only the first such record is reported.
 func placeRecords(items []*item) []Violation {
 	var longest *item
 	for _, it := range items {

@@ -21,7 +21,7 @@ func (h *Handler) own(f *os.File) error {
 	return f.Chown(int(h.user.UID), int(h.user.GID))
 }
 
-// makeDirs makes a directory, and those above that lack.
+// makeDirs creates a directory and its missing parents, and gives the new directories to the sandbox's user.
 func (h *Handler) makeDirs(dir string) error {
 	var made []string // innermost first
 	for at := dir; h.user != nil; at = filepath.Dir(at) {

@@ -22,12 +22,12 @@ const (
 	maxDevices    = 5000 // against clients with many addresses
 )
 
-// Device is a program that asks to be let in by a person, who sees its code.
+// Device is a program whose login a person must approve by entering its code.
 type Device struct {
 	Secret  string    `json:"secret"` // fingerprint of what the program keeps
 	Expires time.Time `json:"expires"`
 	Client  string    `json:"client,omitempty"` // see StartDeviceFor
-	// Who let it in; empty while it waits.
+	// Who approved the login; empty while the login is pending.
 	Account   string `json:"account,omitempty"`
 	Holder    string `json:"holder,omitempty"`
 	Workspace string `json:"workspace,omitempty"`
@@ -36,7 +36,7 @@ type Device struct {
 
 type deviceRecord = kernel.Resource[Device, struct{}]
 
-// StartDevice begins a login. The person who lets the device in needs code, such
+// StartDevice begins a login. The person who approves the login needs code, such
 // as ABCD-EFGH, and the program keeps secret. errs.Busy: too many wait.
 func (d *Directory) StartDevice(ctx context.Context) (code, secret string, err error) {
 	return d.StartDeviceFor(ctx, "")
@@ -71,9 +71,16 @@ func (d *Directory) StartDeviceFor(ctx context.Context, client string) (code, se
 	return name[:4] + "-" + name[4:], secret, err
 }
 
-// LetIn gives the device with a code the identity of whoever has credential, and
-// returns the name of that. errs.NotExist: no such device waits. errs.Refused.
+// LetIn is the released name of ApproveDevice.
+//
+// Deprecated: use ApproveDevice.
 func (d *Directory) LetIn(ctx context.Context, code, credential string) (string, error) {
+	return d.ApproveDevice(ctx, code, credential)
+}
+
+// ApproveDevice approves the pending login that has this code, as the account that owns credential. It returns
+// the account's name. It fails with errs.NotExist for an unknown code, and with errs.Refused for a wrong credential.
+func (d *Directory) ApproveDevice(ctx context.Context, code, credential string) (string, error) {
 	b, err := d.bearerOf(ctx, credential)
 	if err != nil {
 		return "", err
@@ -96,10 +103,10 @@ func (d *Directory) LetIn(ctx context.Context, code, credential string) (string,
 	return b.account.Spec.Name, err
 }
 
-// ErrWaiting says that nobody has let the device in yet.
+// ErrWaiting says that nobody has approved the login yet.
 var ErrWaiting = errors.New("the login has not been approved yet")
 
-// LoginDevice gives tokens to a device that was let in, once. ErrWaiting;
+// LoginDevice gives tokens to an approved device, once. ErrWaiting;
 // errs.Refused.
 func (d *Directory) LoginDevice(ctx context.Context, issuer, secret string) (Tokens, error) {
 	name, _, _ := strings.Cut(secret, ".")

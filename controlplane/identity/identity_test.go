@@ -332,16 +332,16 @@ func TestDevices(t *testing.T) {
 	if _, err := d.LoginDevice(ctx, "here", secret); !errors.Is(err, identity.ErrWaiting) {
 		t.Errorf("before anybody let it in: %v", err)
 	}
-	if _, err := d.LetIn(ctx, code, "adk_wrong"); !errs.Is(err, errs.Refused) {
+	if _, err := d.ApproveDevice(ctx, code, "adk_wrong"); !errs.Is(err, errs.Refused) {
 		t.Errorf("let in by nobody: %v", err)
 	}
-	if _, err := d.LetIn(ctx, "AAAA-AAAA", devKey); !errs.Is(err, errs.NotExist) {
+	if _, err := d.ApproveDevice(ctx, "AAAA-AAAA", devKey); !errs.Is(err, errs.NotExist) {
 		t.Errorf("wrong code: %v", err)
 	}
-	if _, err := d.LetIn(ctx, strings.ToLower(code), devKey); err != nil {
+	if _, err := d.ApproveDevice(ctx, strings.ToLower(code), devKey); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := d.LetIn(ctx, code, devKey); !errs.Is(err, errs.NotExist) {
+	if _, err := d.ApproveDevice(ctx, code, devKey); !errs.Is(err, errs.NotExist) {
 		t.Errorf("let in twice: %v", err)
 	}
 	if _, err := d.LoginDevice(ctx, "here", secret+"x"); !errs.Is(err, errs.Refused) {

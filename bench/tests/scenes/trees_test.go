@@ -1,10 +1,13 @@
 package scenes
 
 import (
+	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"sync"
@@ -78,13 +81,13 @@ func glance(s *scene, dir string, complete map[string]bool) error {
 // ended the other sees everything.
 func TestUntarWatched(t *testing.T) {
 	s := play(t, 1, "tar", "diff")
-	untarWatched(s, 400, func() {})
+	untarWatched(s, 400, func() {}, func() {})
 }
 
 // The same while the metadata leader dies.
 func TestUntarLeaderKilled(t *testing.T) {
 	s := play(t, 3, "tar", "diff")
-	untarWatched(s, 250, func() { s.Signal(s.Leader(), syscall.SIGKILL) })
+	untarWatched(s, 250, func() { s.Signal(s.Leader(), syscall.SIGKILL) }, func() {})
 	s.WaitFor("healthy")
 }
 
@@ -92,11 +95,12 @@ func TestUntarLeaderKilled(t *testing.T) {
 // and wait, and go on.
 func TestUntarCutOff(t *testing.T) {
 	s := play(t, 3, "tar", "diff")
+	all := s.Status().ByRole("metaserver")
 	untarWatched(s, 250, func() {
-		all := s.Status().ByRole("metaserver")
 		for _, m := range all {
 			s.Signal(m, syscall.SIGSTOP)
 		}
+	}, func() {
 		time.Sleep(4 * time.Second) // the partition is shorter than the session TTL
 		for _, m := range all {
 			s.Signal(m, syscall.SIGCONT)
@@ -105,13 +109,25 @@ func TestUntarCutOff(t *testing.T) {
 	s.WaitFor("healthy")
 }
 
-// untarWatched runs fault when the other mount has seen some files.
-func untarWatched(s *scene, n int, fault func()) {
+// untarWatched calls fault when the other mount has seen some files, and then heal. tar gets the
+// second half of its archive only after the fault, so it cannot end before.
+func untarWatched(s *scene, n int, fault, heal func()) {
 	s.Helper()
 	tree, tar := tarball(s.T, n)
 	stop := s.probe()
 	done := make(chan error, 1)
-	go func() { done <- s.bulk("untar of all", func() error { return command(s.a, "tar", "-xf", tar) }) }()
+	archive, err := os.ReadFile(tar)
+	if err != nil {
+		s.Fatal(err)
+	}
+	secondHalf, feed := io.Pipe()
+	defer feed.Close()
+	untar := exec.Command("tar", "-xf", "-", "-C", s.a)
+	untar.Stdin, untar.Stderr = io.MultiReader(bytes.NewReader(archive[:len(archive)/2]), secondHalf), os.Stderr
+	go func() {
+		defer secondHalf.Close()
+		done <- s.bulk("untar of all", untar.Run)
+	}()
 	complete, glances, faulty := map[string]bool{}, 0, false
 	var faults sync.WaitGroup
 	for ended := false; !ended; glances++ {
@@ -131,7 +147,12 @@ func untarWatched(s *scene, n int, fault func()) {
 		}
 		if !faulty && len(complete) > 0 {
 			faulty = true
-			faults.Go(fault)
+			faults.Go(func() {
+				defer feed.Close()
+				fault()
+				faults.Go(heal)
+				_, _ = feed.Write(archive[len(archive)/2:]) // tar reports a short archive
+			})
 		}
 	}
 	faults.Wait()

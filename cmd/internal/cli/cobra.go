@@ -70,6 +70,8 @@ func (inv *invocation) root() *cobra.Command {
 			addCommand(root, strings.Fields(c.Name), inv.leaf(c)).GroupID = section.title
 		}
 	}
+	drive, _, _ := root.Find([]string{"drive"}) // just added
+	arrangeDriveHelp(drive)
 	topic := &cobra.Command{Use: "environment", Short: "Environment variables"}
 	if inv.needs(topic) {
 		topic.Long = environmentHelp()

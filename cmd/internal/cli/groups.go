@@ -1,5 +1,11 @@
 package cli
 
+import (
+	"slices"
+
+	"github.com/spf13/cobra"
+)
+
 // group describes a command that only has subcommands.
 type group struct {
 	summary string
@@ -9,7 +15,7 @@ type group struct {
 // groups has an entry for each word that begins the name of a subcommand. Releases
 // have accepted all of these aliases, including "policys".
 var groups = map[string]group{
-	"drive":      {"Create, list, limit and delete drives", []string{"drives"}},
+	"drive":      {"Create, fork and merge drives, and undo changes", []string{"drives"}},
 	"token":      {"Create and revoke tokens for mounting drives", []string{"tokens"}},
 	"volume":     {"Create, attach, resize and delete volumes", []string{"volumes"}},
 	"template":   {"Store directories from which volumes can be created", []string{"templates"}},
@@ -25,4 +31,32 @@ var groups = map[string]group{
 	"trace":      {"Show the traces of workloads", []string{"traces"}},
 	"server":     {"List, drain and remove servers", []string{"servers"}},
 	"cluster":    {"Change the cluster's settings and resolve incidents", []string{"clusters"}},
+}
+
+// driveTopics groups the subcommands in the help of `drive`.
+var driveTopics = []struct {
+	title    string
+	commands []string
+}{
+	{"Forks", []string{"fork", "diff", "merge", "update"}},
+	{"History", []string{"log", "undo", "redo", "restore"}},
+	{"Snapshots", []string{"snapshot", "snapshots", "rollback"}},
+	{"Drives", []string{"create", "list", "get", "set", "delete", "move"}},
+	{"S3", []string{"import", "refresh", "detach", "push", "s3-key"}},
+}
+
+// arrangeDriveHelp leaves out a topic that has no command on this system.
+func arrangeDriveHelp(drive *cobra.Command) {
+	drive.Example = everydayLoop
+	for _, topic := range driveTopics {
+		for _, cmd := range drive.Commands() {
+			if !slices.Contains(topic.commands, cmd.Name()) {
+				continue
+			}
+			if !drive.ContainsGroup(topic.title) {
+				drive.AddGroup(&cobra.Group{ID: topic.title, Title: topic.title + ":"})
+			}
+			cmd.GroupID = topic.title
+		}
+	}
 }

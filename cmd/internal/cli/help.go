@@ -10,13 +10,20 @@ import (
 
 const helpWidth = 88 // columns of wrapped help
 
-const overview = `Agent Drive is a distributed POSIX filesystem for AI-agent sandboxes.
+const overview = `Agent Drive is a distributed POSIX filesystem for AI-agent sandboxes. Keep a project on a drive, and give each agent a fork of it. Then review the agent's changes, and merge or undo them.
 
 Commands use the local cluster in --data DIR (AGENTDRIVE_DATA, default ./data), or the remote cluster at --servers HOST:PORT,... (AGENTDRIVE_SERVERS). Without either, they use the account of "agentdrive login", or of BL_API_URL and BL_API_KEY.`
 
-const overviewExample = `  agentdrive up --detach
-  agentdrive drive create demo
-  agentdrive mount demo ./mnt`
+const overviewExample = "  agentdrive up --detach                   # start a cluster on this machine\n" + everydayLoop
+
+const everydayLoop = `  agentdrive drive create app
+  agentdrive drive set app --history 7d    # record who changes what
+  agentdrive drive fork app try            # a private copy for an agent
+  agentdrive mount try ./try               # the agent works here
+  agentdrive drive diff try --patch        # review the changes
+  agentdrive drive merge try               # keep them
+  agentdrive drive log app                 # list changes and their authors
+  agentdrive drive undo app --by AUTHOR    # take back one author's changes`
 
 func (c *Command) title() string { return strings.ToUpper(c.Summary[:1]) + c.Summary[1:] }
 

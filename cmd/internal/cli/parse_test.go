@@ -133,6 +133,18 @@ func TestHelp(t *testing.T) {
 	}
 }
 
+func TestHelpLeadsWithTheEverydayLoop(t *testing.T) {
+	firstScreen := strings.Join(strings.Split(runApp(fakeDeps(), nil, "--help").out, "\n")[:24], "\n")
+	for _, want := range []string{"drive fork", "drive merge", "drive undo"} {
+		if !strings.Contains(firstScreen, want) {
+			t.Errorf("the first screen lacks %q:\n%s", want, firstScreen)
+		}
+	}
+	if drive, _, _ := Tree().Find([]string{"drive"}); !drive.AllChildCommandsHaveGroup() {
+		t.Errorf("a subcommand is missing from driveTopics:\n%s", drive.UsageString())
+	}
+}
+
 // What the parser and the documentation take for granted about the table.
 func TestTable(t *testing.T) {
 	types := map[string]Type{}

@@ -116,8 +116,8 @@ func (s *Stored) check() error {
 	if len(s.Ports) > maxPorts {
 		return errs.Invalidf("spec.runtime.ports has %d ports; the limit is %d", len(s.Ports), maxPorts)
 	}
-	// Clients also name ports that the platform uses in every sandbox. They stay the
-	// platform's: what is listed here is said of a sandbox, and opens nothing.
+	// Clients also list the ports that the platform itself uses in every sandbox. Accepting those is
+	// safe, because the list only describes the sandbox and opens no port.
 	for i, p := range s.Ports {
 		if p.Target < 1 || p.Target > 65535 {
 			return errs.Invalidf("spec.runtime.ports[%d].target is %d, but ports are from 1 to 65535", i, p.Target)

@@ -94,10 +94,22 @@ func TestReceiveAndQuery(t *testing.T) {
 	c := apitest.New(t, apitest.Admin, s)
 	var trace Trace
 	answer := c.Do(http.MethodGet, "/v0/observability/traces/"+strings.ToUpper(traceID), nil)
-	if json.Unmarshal(answer.Body, &trace) != nil || len(trace.Spans) != 1 || len(trace.Logs) != 1 ||
-		trace.Workload != (Workload{"agents", "a"}) || trace.DurationMs != 1000 ||
-		trace.Spans[0].SpanID != "eee19b7ec3c1b174" || trace.Spans[0].Attributes["list"] != `[1,"NaN"]` || trace.Logs[0].Message != "<b>\n" {
-		t.Errorf("%s", answer.Body)
+	if err := json.Unmarshal(answer.Body, &trace); err != nil {
+		t.Fatalf("%v in %s", err, answer.Body)
+	}
+	if len(trace.Spans) != 1 || len(trace.Logs) != 1 {
+		t.Fatalf("the trace has %d spans and %d log records, want one of each", len(trace.Spans), len(trace.Logs))
+	}
+	for _, field := range []struct{ name, got, want string }{
+		{"workload", fmt.Sprint(trace.Workload), fmt.Sprint(Workload{"agents", "a"})},
+		{"duration", fmt.Sprint(trace.DurationMs), "1000"},
+		{"span ID", trace.Spans[0].SpanID, "eee19b7ec3c1b174"},
+		{"list attribute", trace.Spans[0].Attributes["list"], `[1,"NaN"]`},
+		{"log message", trace.Logs[0].Message, "<b>\n"},
+	} {
+		if field.got != field.want {
+			t.Errorf("the %s is %q, want %q", field.name, field.got, field.want)
+		}
 	}
 	for query, want := range map[string]string{
 		"traces?workloadId=a": traceID, "traces?resourceType=models": "[]", "traces?workspace=v": "[]", "traces/" + traceID + "?workspace=v": "not found",

@@ -34,7 +34,7 @@ type DeviceLogin struct {
 	Interval   int    `json:"interval" doc:"Seconds between questions for tokens"`
 }
 
-// LetIn is what the page sends.
+// LetIn is the form with which a person approves a login.
 type LetIn struct {
 	UserCode string `json:"user_code"`
 	Key      string `json:"key"`
@@ -46,11 +46,11 @@ func (s *Service) deviceRoutes() []api.Route {
 			Method: http.MethodPost, Path: devicePath, ID: "StartDeviceLogin", Doc: "Begin a login that a person confirms in a browser.",
 			Access: api.Public, Root: true, Body: DeviceRequest{}, Reply: DeviceLogin{}, Do: s.startDevice,
 		},
-		{Method: http.MethodGet, Path: devicePath, ID: "ShowDeviceLogin", Doc: "The page on which a person lets a program in.",
+		{Method: http.MethodGet, Path: devicePath, ID: "ShowDeviceLogin", Doc: "The page on which a person approves a program's login.",
 			Access: api.Public, Root: true, Reply: api.HTML(""), Do: s.showDevice,
 			Query: []api.Param{{Name: "user_code", Doc: "The code that the program shows"}}},
 		{
-			Method: http.MethodPost, Path: letInPath, ID: "ConfirmDeviceLogin", Doc: "Let a program in.",
+			Method: http.MethodPost, Path: letInPath, ID: "ConfirmDeviceLogin", Doc: "Approve a program's login.",
 			Access: api.Public, Root: true, Body: LetIn{}, Reply: api.HTML(""), Do: s.letIn,
 		},
 	}
@@ -111,7 +111,7 @@ func (s *Service) showDevice(_ context.Context, r *api.Request) (any, error) {
 
 func (s *Service) letIn(ctx context.Context, r *api.Request) (any, error) {
 	in := r.Body.(*LetIn)
-	name, err := s.Directory.LetIn(ctx, in.UserCode, strings.TrimSpace(in.Key))
+	name, err := s.Directory.ApproveDevice(ctx, in.UserCode, strings.TrimSpace(in.Key))
 	view := deviceView{Code: in.UserCode, Action: issuer(r) + letInPath}
 	switch {
 	case errs.Is(err, errs.Refused):
