@@ -13,14 +13,25 @@ import (
 // The other attributes of its *meta.AttrResult may be stale, and get no cache timeout then.
 type GetAccess struct{ Ino meta.Ino }
 
-// grantsAccessOnly reports whether the reply to o has an access lease.
-func (o *op) grantsAccessOnly() bool {
-	return len(o.grants) == 2 && o.grants[1].Kind == meta.LeaseNone && (o.body.Kind() == meta.KindGetAttr || o.body.Kind() == meta.KindFindAbsent)
-}
+// grantForm is what the grants of a reply mean. Two forms use meta.LeaseNone as a marker.
+type grantForm int
 
-// reportsContendedFile reports whether the reply to o says that many mounts change its file.
-func (o *op) reportsContendedFile() bool {
-	return o.body.Kind() == meta.KindGetAttr && len(o.grants) == 1 && o.grants[0].Kind == meta.LeaseNone
+const (
+	plainGrants   grantForm = iota // leases; LeaseNone says that the inode's cached attributes are stale
+	accessLease                    // a read lease and LeaseNone, for a contended directory
+	contendedFile                  // LeaseNone alone: many mounts change the file
+)
+
+func (o *op) grantForm() grantForm {
+	n, kind := len(o.grants), o.body.Kind()
+	switch {
+	case n == 0 || o.grants[n-1].Kind != meta.LeaseNone:
+	case n == 2 && (kind == meta.KindGetAttr || kind == meta.KindFindAbsent):
+		return accessLease
+	case n == 1 && kind == meta.KindGetAttr:
+		return contendedFile
+	}
+	return plainGrants
 }
 
 // expectRefusal saves the next change of a contended file an Acquire, which the servers would refuse.

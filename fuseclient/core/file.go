@@ -42,7 +42,6 @@ type file struct {
 	serverWrites []*serverWrite
 
 	reads          int           // ReadMaps in flight
-	mapPrefetch    *mapPrefetch  // the prefetch among them, or nil
 	minMapVersion  uint64        // extent maps with an older data version are stale
 	unversionedSeq uint64        // last Write record of unknown version; maps must be requested after it
 	loggedVersion  uint64        // data version after the last log record

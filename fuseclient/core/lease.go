@@ -216,11 +216,11 @@ func (lt *leases) downgrade(n *node, to meta.LeaseKind) {
 // LeaseNone marks an inode that the mutation changed without naming it.
 func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 	o.grants = grants
-	if o.grantsAccessOnly() {
+	switch o.grantForm() {
+	case accessLease:
 		lt.applyAccessGrant(o)
 		return
-	}
-	if o.reportsContendedFile() {
+	case contendedFile:
 		lt.expectRefusal(grants[0].Ino)
 		return
 	}
@@ -242,7 +242,7 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 		lt.c.cache.dropAccess(n)
 		if g.Kind > n.lease {
 			n.lease, n.grantedAt = g.Kind, lt.c.now
-			lt.c.slicer.noteGrant(g.Ino, g.Kind)
+			lt.c.slicer.noteGrant(g.Ino)
 			if g.Kind == meta.LeaseWrite {
 				if n.extra != nil {
 					n.extra.refusedUntil = 0

@@ -21,7 +21,7 @@ func TestLeaseGoesBackWithTheLock(t *testing.T) {
 	h.wantResult(lock)
 
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallDowngrade}}})
-	h.advance(maxWriteSlice - 1)
+	h.advance(maxHold - 1)
 	h.wantData(h.read(10, 0, 8), pattern(0, 8), nil)
 	h.write(10, 0, 8)
 	h.wantNoRecallStarted()

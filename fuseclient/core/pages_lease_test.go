@@ -65,7 +65,7 @@ func TestPagesReadDuringRecallAreInvalidated(t *testing.T) {
 	h.request(ReadFile{Ino: sharedFile, Len: 4096})
 	h.step(Invalidated{Token: second.Token})
 	h.wantAck()
-	h.advance(retryPause)
+	h.advance(sliceIdle)
 	if op := h.op().Op; op.Kind() != meta.KindReadMap {
 		t.Errorf("sent %+v, want a ReadMap", op)
 	}

@@ -18,9 +18,8 @@ const wholeMapBlocks = mapLimit
 
 // readPlanner answers a read with a FilePlan, which says where its bytes are.
 type readPlanner struct {
-	c        *Client
-	maps     *extentmap.Cache
-	lastMiss meta.Ino // the last file that missed the map cache
+	c    *Client
+	maps *extentmap.Cache
 
 	mapsExpiredAt Time
 }
@@ -86,7 +85,7 @@ func (rp *readPlanner) planRead(r *request, o ReadFile) {
 		})
 		return
 	}
-	if rp.waitForMapPrefetch(o.Ino, func() { rp.planRead(r, o) }) || rp.c.prefetch.onMapMiss(r, o) {
+	if rp.c.prefetch.onMapMiss(r, o) {
 		return
 	}
 	rp.readFromServer(r, o)
@@ -126,9 +125,6 @@ func (rp *readPlanner) readFromServer(r *request, o ReadFile) {
 	rd := &pendingRead{req: r, args: o, file: f, pos: o.Off, end: o.Off + uint64(o.Len), cacheable: true}
 	rd.whole = rp.wantsWholeMap(o)
 	rp.requestMap(rd)
-	if rd.whole {
-		rp.prefetchNeighbourMaps(o.Ino)
-	}
 }
 
 // wantsWholeMap reports whether to request the map from the start of the file.

@@ -251,7 +251,7 @@ func (c *Client) callServerV3(r *request, body meta.Op) {
 
 func (c *Client) onServerReply(r *request, o *op, res meta.Result, err error) {
 	body := o.body
-	r.contendedFile = o.reportsContendedFile()
+	r.contendedFile = o.grantForm() == contendedFile
 	c.cache.recent.update(body, res, err)
 	if body.Kind().IsRead() {
 		c.cache.cacheReadResult(o, res, err)

@@ -15,9 +15,7 @@ import (
 
 const (
 	// sliceLogDelay replaces logDelay while a recall is postponed.
-	sliceLogDelay = Time(8e6)
-	// retryPause is how long a read waits for a lease to move.
-	retryPause = Time(3e6)
+	sliceLogDelay = timeSlice / 3
 	// sharedWindow is how long an inode counts as shared after a recall.
 	sharedWindow = Time(500e6)
 	// writerWindow is how long after a change the mount expects to make another.
@@ -86,9 +84,6 @@ func (ts *timeSlicer) isBusy(ino meta.Ino) bool {
 // noteRequest is called when a request arrives.
 func (ts *timeSlicer) noteRequest(r *request) {
 	ts.noteUse(r, func(s *sharedInode, changes bool) {
-		if _, ok := r.args.(*meta.GetAttr); ok && s.answers > 0 {
-			s.nextCall = true
-		}
 		// A read without a lease waits for another mount, which may be waiting for this one.
 		if !changes && !r.readsShared && s.grantedAt >= s.recalledAt {
 			r.readsShared = true
@@ -103,14 +98,10 @@ func (ts *timeSlicer) noteAnswer(r *request) {
 		ts.openReads--
 	}
 	ts.noteUse(r, func(s *sharedInode, changes bool) {
-		if r.waited && r.readsShared && r.arrivedAt >= s.grantedAt && s.grantedAt >= s.recalledAt {
-			s.noteLatency(ts.c.now - r.arrivedAt)
-		}
-		if r.waited {
-			s.resume(ts.c.now)
-		}
 		s.answers++
-		s.hasChanged = s.hasChanged || changes
+		if changes && s.firstChange == 0 {
+			s.firstChange = ts.c.now
+		}
 	})
 }
 
@@ -128,7 +119,6 @@ func (ts *timeSlicer) onReadFinished(ino meta.Ino) {
 	if s := ts.find(ino); s != nil && s.fetches > 0 {
 		s.fetches--
 		s.usedAt = ts.c.now
-		s.resume(ts.c.now)
 	}
 }
 
@@ -139,7 +129,7 @@ func (ts *timeSlicer) noteUse(r *request, visit func(s *sharedInode, changes boo
 	}
 	note := func(ino meta.Ino, changes bool) {
 		if s := ts.find(ino); s != nil {
-			s.usedAt, s.idleAt = ts.c.now, ts.c.now+sliceIdle
+			s.usedAt = ts.c.now
 			if changes {
 				s.changedAt = ts.c.now
 			}
@@ -165,7 +155,7 @@ func (ts *timeSlicer) noteUse(r *request, visit func(s *sharedInode, changes boo
 // noteLock starts the time slice of a file whose write lease came with its lock.
 func (ts *timeSlicer) noteLock(ino meta.Ino) {
 	ts.noteRecall(ino, ts.c.now)
-	ts.noteGrant(ino, meta.LeaseWrite)
+	ts.noteGrant(ino)
 	ts.find(ino).locked = true
 }
 
@@ -177,9 +167,9 @@ func (ts *timeSlicer) noteUnlock(ino meta.Ino) {
 }
 
 // noteGrant starts a time slice.
-func (ts *timeSlicer) noteGrant(ino meta.Ino, kind meta.LeaseKind) {
+func (ts *timeSlicer) noteGrant(ino meta.Ino) {
 	if s := ts.find(ino); s != nil {
-		s.startSlice(ts.c.now, kind)
+		s.startSlice(ts.c.now)
 	}
 }
 
@@ -205,9 +195,9 @@ func (ts *timeSlicer) onRecall(f *meta.Recall) {
 // the path walk that got the lease may still need it.
 func (ts *timeSlicer) shareIfJustEntered(ino meta.Ino) {
 	n := ts.c.leases.nodeOf(ino)
-	if n != nil && n.attr.IsDir() && n.lease == meta.LeaseRead && ts.c.now-n.grantedAt < resumeIdle && ts.find(ino) == nil {
+	if n != nil && n.attr.IsDir() && n.lease == meta.LeaseRead && ts.c.now-n.grantedAt < sliceIdle && ts.find(ino) == nil {
 		ts.noteRecall(ino, ts.c.now)
-		ts.noteGrant(ino, meta.LeaseRead)
+		ts.noteGrant(ino)
 	}
 }
 
@@ -243,7 +233,6 @@ func (ts *timeSlicer) start(p postponedRecall) {
 	if ts.mayPostpone(p.frame) {
 		for _, it := range p.frame.Items {
 			ts.noteRecall(it.Ino, p.since)
-			ts.find(it.Ino).downgraded = it.Mode == meta.RecallDowngrade
 		}
 	}
 	ts.c.onRecall(p.frame)
@@ -325,9 +314,9 @@ func (ts *timeSlicer) afterRecalls(ino meta.Ino, retry func()) {
 	ts.blocked = append(ts.blocked, blockedOperation{ino: ino, retry: retry})
 }
 
-// pause calls retry after retryPause.
+// pause calls retry after an idle holder would have given up its lease.
 func (ts *timeSlicer) pause(retry func()) {
-	ts.blocked = append(ts.blocked, blockedOperation{until: ts.c.now + retryPause, retry: retry})
+	ts.blocked = append(ts.blocked, blockedOperation{until: ts.c.now + sliceIdle, retry: retry})
 }
 
 // retryBlocked continues the operations whose waits have ended, and reports whether

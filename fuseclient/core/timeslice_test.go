@@ -8,13 +8,10 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-const (
-	sharedDir  = meta.Ino(1)
-	firstSlice = dirSlice/2 + dirSlice/8
-)
+const sharedDir = meta.Ino(1)
 
 // sharing returns a client that has lost the write lease on sharedDir once, and has just
-// got it back, for a time slice of firstSlice.
+// got it back.
 func sharing(t *testing.T, version meta.ClusterVersion) *harness {
 	h := withLeases(t)
 	h.step(ClusterVersion{version})
@@ -91,7 +88,7 @@ func TestTimeSlicesAreAnnounced(t *testing.T) {
 // C10: a busy holder keeps working locally, but only until its time slice ends.
 func TestBusyHolderPostponesRecall(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
-	end := h.now + firstSlice
+	end := h.now + timeSlice
 	h.recallDir(2, meta.RecallRelease)
 	for h.now < end {
 		h.wantNoRecallStarted()
@@ -103,22 +100,6 @@ func TestBusyHolderPostponesRecall(t *testing.T) {
 	if op := one(h, h.wantAck(), "operations"); op.Op.Kind() != meta.KindAcquire {
 		t.Fatalf("sent %+v, want an Acquire", op.Op)
 	}
-}
-
-// A writer that was busy in its last time slice does not lose the next one by waking up late.
-func TestBusyWriterMayWakeUpLate(t *testing.T) {
-	h := sharing(t, meta.ClusterV3)
-	for range 5 * requestsPerCall {
-		h.wantResult(h.request(&meta.SetAttr{Ino: sharedDir}))
-	}
-	h.recallDir(2, meta.RecallRelease)
-	h.wantSliceEnd(sliceIdle)
-	id := h.request(&meta.GetAttr{Ino: sharedDir})
-	h.replyWithGrants(h.op().ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(sharedDir)}},
-		[]meta.Grant{{Ino: sharedDir, Kind: meta.LeaseWrite}})
-	h.wantResult(id)
-	h.recallDir(3, meta.RecallRelease)
-	h.wantSliceEnd(minWriteSlice)
 }
 
 func TestIdleHolderEndsItsTimeSlice(t *testing.T) {
@@ -160,7 +141,7 @@ func TestUnusedTimeSlicesAreSkipped(t *testing.T) {
 	for i := range uint64(maxUnusedSlices) {
 		h.recallDir(2+i, meta.RecallRelease)
 		h.wantNoRecallStarted()
-		h.advance(resumeIdle)
+		h.advance(sliceIdle)
 		h.wantAck()
 		h.ownDir(sharedDir)
 	}
@@ -173,7 +154,7 @@ func TestPostponedRecallEndsWithItsStream(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
 	h.recallDir(2, meta.RecallRelease)
 	h.streamDown()
-	h.advance(dirSlice)
+	h.advance(timeSlice)
 	h.wantNoRecallStarted()
 }
 
@@ -215,61 +196,20 @@ func TestLogIsSentDuringTimeSlice(t *testing.T) {
 	h.record()
 }
 
-// A mount that has waited long for its turn takes a shorter one.
-func TestTimeSliceShrinksAfterLongWait(t *testing.T) {
-	h := sharing(t, meta.ClusterV3)
-	h.recallDir(2, meta.RecallRelease)
-	h.advance(resumeIdle)
-	h.wantAck()
-	id := h.request(&meta.SetAttr{Ino: sharedDir})
-	acquire := h.op()
-	h.advance(2 * maxRound)
-	h.replyWithGrants(acquire.ID, &meta.AcquireResult{Attrs: []meta.Attr{dirAttr(sharedDir)}},
-		[]meta.Grant{{Ino: sharedDir, Kind: meta.LeaseWrite}})
-	h.wantResult(id)
-	end := h.now + minWriteSlice
-	h.recallDir(3, meta.RecallRelease)
-	for h.now < end {
-		h.wantNoRecallStarted()
-		h.wantResult(h.request(&meta.GetAttr{Ino: sharedDir}))
-		h.advance(sliceIdle / 2)
-	}
-	h.wantAck()
-}
-
-// Writers that start with unequal time slices end up with equal ones, however slowly the lease moves.
-func TestTimeSlicesConverge(t *testing.T) {
-	for handOver := Time(1e6); handOver < 30e6; handOver += 1e6 {
-		writers := []*sharedInode{newSharedInode(0, false), newSharedInode(0, false)}
-		writers[0].writeSlice, writers[1].writeSlice = fileSlice, minWriteSlice
-		var now Time
-		var held [2]Time
-		for turn := range 200 {
-			w := writers[turn%2]
-			w.startSlice(now+handOver, meta.LeaseWrite)
-			now, w.usedAt = w.writeSliceEnd, w.writeSliceEnd
-			held[turn%2] += w.writeSlice
-		}
-		if 2*max(held[0], held[1]) > 3*min(held[0], held[1]) {
-			t.Errorf("with hand-overs of %d ms, the writers had %d and %d ms", handOver/1e6, held[0]/1e6, held[1]/1e6)
-		}
-	}
-}
-
 // A slow reply does not use up the time slice before the first change.
 func TestTimeSliceOutlastsSlowListing(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
 	h.recallDir(2, meta.RecallRelease)
-	h.advance(resumeIdle)
+	h.advance(sliceIdle)
 	h.wantAck()
 	h.hold(meta.LeaseWrite, dirAttr(sharedDir))
 	id := h.request(createIn(sharedDir, "first"))
 	listing := h.op()
 	h.recallDir(3, meta.RecallRelease)
-	h.advance(dirSlice + sliceIdle)
+	h.advance(timeSlice + sliceIdle)
 	h.reply(listing.ID, &meta.DirResult{EOF: true})
 	h.wantResult(id)
-	for end := h.now + minWriteSlice; h.now < end; h.advance(sliceIdle / 2) {
+	for end := h.now + maxHold - timeSlice - sliceIdle; h.now < end; h.advance(sliceIdle / 2) {
 		h.wantNoRecallStarted()
 		h.wantResult(h.request(createIn(sharedDir, fmt.Sprint(h.now))))
 	}
@@ -313,12 +253,12 @@ func TestReaderFinishesItsCall(t *testing.T) {
 		if a := one(h, take[Answer](h), "answers"); !a.ReportRead || !a.Result.(*FilePlan).Keep {
 			t.Fatalf("answered %+v, want a read under the lease whose end is reported", a)
 		}
-		h.advance(maxReadSlice / 2)
+		h.advance(maxHold / 2)
 		if finishes {
 			h.step(ReadFinished{sharedFile})
-			h.wantSliceEnd(resumeIdle)
+			h.wantSliceEnd(sliceIdle)
 		} else {
-			h.wantSliceEnd(maxReadSlice / 2)
+			h.wantSliceEnd(maxHold / 2)
 		}
 	}
 }
@@ -332,7 +272,7 @@ func TestReaderKeepsLeaseForEarlierRead(t *testing.T) {
 	h.replyWithGrants(h.op().ID, &meta.AcquireResult{Attrs: []meta.Attr{content.Attr}}, readGrants(sharedFile))
 	readMap := h.op()
 	h.recallFile(2)
-	h.advance(maxReadSlice / 2)
+	h.advance(maxHold / 2)
 	h.wantNoRecallStarted()
 	h.reply(readMap.ID, content)
 	if !h.wantResult(id).(*FilePlan).Keep {
@@ -348,7 +288,7 @@ func TestBusyReaderGetsShortTimeSlice(t *testing.T) {
 	for range requestsPerCall {
 		h.wantNoRecallStarted()
 		h.wantResult(h.request(&meta.GetAttr{Ino: sharedFile}))
-		h.advance(readSlice / requestsPerCall)
+		h.advance(sliceIdle / requestsPerCall)
 	}
 	h.wantAck()
 }
@@ -358,11 +298,11 @@ func TestReaderWithoutLeaseEndsItsTimeSlices(t *testing.T) {
 	h, content := following(t)
 	h.hold(meta.LeaseRead, dirAttr(sharedDir))
 	h.recallDir(2, meta.RecallRelease)
-	h.wantSliceEnd(resumeIdle) // although it is the first recall
+	h.wantSliceEnd(sliceIdle) // although it is the first recall
 	h.hold(meta.LeaseRead, content.Attr)
 	h.request(&meta.GetAttr{Ino: sharedDir})
 	h.recallFile(3)
-	h.wantSliceEnd(resumeIdle)
+	h.wantSliceEnd(sliceIdle)
 }
 
 // A read that gets no lease on a shared file tries again after a pause.
@@ -371,7 +311,7 @@ func TestReadPausesWithoutLease(t *testing.T) {
 	id := h.request(ReadFile{Ino: sharedFile, Len: 100})
 	h.reply(h.op().ID, content)
 	h.reply(h.op().ID, &meta.AcquireResult{Attrs: []meta.Attr{content.Attr}})
-	h.advance(retryPause - 1)
+	h.advance(sliceIdle - 1)
 	if ops := sentOps(h); len(ops) > 0 {
 		t.Fatalf("sent %+v during the pause", ops[0].Op)
 	}
@@ -379,48 +319,5 @@ func TestReadPausesWithoutLease(t *testing.T) {
 	h.replyWithGrants(h.op().ID, content, readGrants(sharedFile))
 	if !h.wantResult(id).(*FilePlan).Keep {
 		t.Error("the read has no lease")
-	}
-}
-
-// A caller that gets no processor for a moment must not lose every time slice after one change.
-func TestInterruptedWriterKeepsItsNextTimeSlice(t *testing.T) {
-	for pause, want := range map[Time]Time{sliceIdle / 2: minWriteSlice, 2 * sliceIdle: sliceIdle} {
-		s := newSharedInode(0, true)
-		s.hasChanged, s.answers, s.usedAt = true, 1, pause
-		s.startSlice(dirSlice, meta.LeaseWrite)
-		s.hasChanged, s.idleAt = true, dirSlice+sliceIdle
-		if got := s.sliceEnd(meta.LeaseWrite, false, dirSlice) - dirSlice; got != want {
-			t.Errorf("a writer that came back after %d ns may idle for %d ns, want %d", pause, got, want)
-		}
-	}
-}
-
-// Among many readers, one keeps a file until its next call shows that the last has returned.
-func TestCrowdedReaderKeepsLeaseUntilItsNextCall(t *testing.T) {
-	h, content := following(t)
-	h.c.slicer.find(sharedFile).slack = 2 * crowdSlack
-	h.hold(meta.LeaseRead, content.Attr)
-	h.recallFile(2)
-	h.advance(maxReadSlice)
-	h.wantNoRecallStarted()
-	h.wantResult(h.request(&meta.GetAttr{Ino: sharedFile}))
-	h.advance(1)
-	h.wantAck()
-}
-
-func TestSlowReadersShortenTheWritersTimeSlice(t *testing.T) {
-	settled := func(readers bool, wait Time) Time {
-		s := newSharedInode(0, false)
-		s.downgraded = readers
-		for range 50 {
-			s.startSlice(s.usedAt+wait, meta.LeaseWrite)
-		}
-		return s.writeSlice
-	}
-	if got := settled(true, crowdWait); got != fileSlice {
-		t.Errorf("%d ns beside quick readers, want %d", got, fileSlice)
-	}
-	if readers, writer := settled(true, 2*crowdWait), settled(false, 2*crowdWait); readers > writer*4/5 {
-		t.Errorf("%d ns beside slow readers, and %d beside a writer", readers, writer)
 	}
 }
