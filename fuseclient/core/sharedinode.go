@@ -3,9 +3,10 @@ package core
 import "agentdrive/metaserver/meta"
 
 const (
-	// timeSlice is long enough for hundreds of changes, which one commit then covers. A writer's time slice
-	// begins with its first change, because that change may have to wait for the servers.
-	timeSlice = Time(22e6)
+	// A writer's time slice is long enough for hundreds of changes, which one commit then covers. It
+	// begins with the first change, because that change may have to wait for the servers.
+	fileSlice = Time(26e6)
+	dirSlice  = Time(16e6) // shorter, because a call may wait to read the directory and again to change it
 	// maxHold limits the time from the grant to the end of any time slice.
 	maxHold = Time(36e6)
 	// sliceIdle ends a time slice early, when the inode has not been used for this long.
@@ -13,6 +14,8 @@ const (
 	// A reader's time slice lasts for the requests of one system call, which would otherwise wait for
 	// the writer a second time.
 	requestsPerCall = 8
+	// readSlice applies after that call.
+	readSlice = Time(4e6)
 
 	// After maxUnusedSlices in a row, the next skippedSlices recalls start at once. Mounts
 	// that strictly take turns would otherwise wait sliceIdle for each other every time.
@@ -58,9 +61,11 @@ func (s *sharedInode) sliceEnd(lease meta.LeaseKind, waiting bool, since Time) T
 	case s.locked:
 		return end
 	case lease == meta.LeaseRead && s.answers >= requestsPerCall:
-		end = s.grantedAt + sliceIdle
+		end = s.grantedAt + readSlice
+	case s.firstChange != 0 && s.isDir:
+		end = min(end, s.firstChange+dirSlice)
 	case s.firstChange != 0:
-		end = min(end, s.firstChange+timeSlice)
+		end = min(end, s.firstChange+fileSlice)
 	}
 	switch {
 	case waiting || s.fetches > 0:

@@ -15,7 +15,7 @@ import (
 
 const (
 	// sliceLogDelay replaces logDelay while a recall is postponed.
-	sliceLogDelay = timeSlice / 3
+	sliceLogDelay = dirSlice / 2
 	// sharedWindow is how long an inode counts as shared after a recall.
 	sharedWindow = Time(500e6)
 	// writerWindow is how long after a change the mount expects to make another.

@@ -88,7 +88,7 @@ func TestTimeSlicesAreAnnounced(t *testing.T) {
 // C10: a busy holder keeps working locally, but only until its time slice ends.
 func TestBusyHolderPostponesRecall(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
-	end := h.now + timeSlice
+	end := h.now + dirSlice
 	h.recallDir(2, meta.RecallRelease)
 	for h.now < end {
 		h.wantNoRecallStarted()
@@ -154,7 +154,7 @@ func TestPostponedRecallEndsWithItsStream(t *testing.T) {
 	h := sharing(t, meta.ClusterV3)
 	h.recallDir(2, meta.RecallRelease)
 	h.streamDown()
-	h.advance(timeSlice)
+	h.advance(dirSlice)
 	h.wantNoRecallStarted()
 }
 
@@ -206,10 +206,10 @@ func TestTimeSliceOutlastsSlowListing(t *testing.T) {
 	id := h.request(createIn(sharedDir, "first"))
 	listing := h.op()
 	h.recallDir(3, meta.RecallRelease)
-	h.advance(timeSlice + sliceIdle)
+	h.advance(dirSlice + sliceIdle)
 	h.reply(listing.ID, &meta.DirResult{EOF: true})
 	h.wantResult(id)
-	for end := h.now + maxHold - timeSlice - sliceIdle; h.now < end; h.advance(sliceIdle / 2) {
+	for end := h.now + dirSlice; h.now < end; h.advance(sliceIdle / 2) {
 		h.wantNoRecallStarted()
 		h.wantResult(h.request(createIn(sharedDir, fmt.Sprint(h.now))))
 	}
@@ -288,7 +288,7 @@ func TestBusyReaderGetsShortTimeSlice(t *testing.T) {
 	for range requestsPerCall {
 		h.wantNoRecallStarted()
 		h.wantResult(h.request(&meta.GetAttr{Ino: sharedFile}))
-		h.advance(sliceIdle / requestsPerCall)
+		h.advance(readSlice / requestsPerCall)
 	}
 	h.wantAck()
 }

@@ -54,7 +54,7 @@ func (m *Mount) startEvents() {
 	}
 	e.watches = watchers.Follow(m.dev, e.inherited.since)
 	e.replayer = replay.New(replay.Config{
-		Source: source, Entries: cachedEntries{c}, Users: entryUsers{c}, Journal: replayJournal{c.saved},
+		Root: c.root, Source: source, Entries: cachedEntries{c}, Users: entryUsers{c}, Journal: replayJournal{c.saved},
 		Watches: e.watches, Gaps: &e.gaps, OnThread: e.onReplayThread,
 	})
 	e.order = newEventOrder(c, e.replayer.Rounds())

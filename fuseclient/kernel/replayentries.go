@@ -18,7 +18,6 @@ type cachedEntries struct{ c *conn }
 
 func keyOf(at replay.Entry) entryKey { return entryKey{at.Dir, at.Name} }
 
-func (k cachedEntries) Root() meta.Ino                         { return k.c.root() }
 func (k cachedEntries) ID(at replay.Entry) uint64              { return keyOf(at).id() }
 func (k cachedEntries) NodeAt(at replay.Entry) uint64          { return k.c.nodes.entryAt(k.ID(at)) }
 func (k cachedEntries) Nodes() []uint64                        { return k.c.nodes.ids() }

@@ -19,7 +19,7 @@ const overviewExample = "  agentdrive up --detach                   # start a cl
 const everydayLoop = `  agentdrive drive create app
   agentdrive drive set app --history 7d    # record who changes what
   agentdrive drive fork app try            # a private copy for an agent
-  agentdrive mount try ./try               # the agent works here
+  mkdir try && agentdrive mount try try    # the agent works here
   agentdrive drive diff try --patch        # review the changes
   agentdrive drive merge try               # keep them
   agentdrive drive log app                 # list changes and their authors

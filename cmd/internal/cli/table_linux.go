@@ -6,6 +6,8 @@ import "slices"
 // makes a subcommand. The flags are bound to in and to new options structs.
 func buildSections(in *Input) []section {
 	return []section{
+		{"Account", loginCommands(in)},
+		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), topCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
 		{"Storage", slices.Concat(driveCommands(in), driveSnapshotCommands(in), driveImportCommands(in), []*Command{drivePushCommand(in), s3KeyCommand(in)},
 			tokenCommands(in), volumeCommands(in), volumeTemplateCommands(in))},
 		{
@@ -16,8 +18,6 @@ func buildSections(in *Input) []section {
 		},
 		{"Files", []*Command{lsCommand(in), cpCommand(in), catCommand(in), mvCommand(in), rmCommand(in), warmCommand(in), mcpCommand(in)}},
 		{"Sandboxes", slices.Concat(sandboxCommands(in), sandboxSnapshotCommands(in), imageCommands(in), []*Command{deployCommand(in), envCommand(in)})},
-		{"Account", loginCommands(in)},
-		{"Cluster", []*Command{upCommand(in), downCommand(in), statusCommand(in), topCommand(in), logsCommand(in), doctorCommand(in), versionCommand()}},
 		{"Agents and functions", slices.Concat(servedKind("agent").commands(in), servedKind("function").commands(in))},
 		{"Jobs", jobCommands(in)},
 		{"Models and policies", modelCommands(in)},

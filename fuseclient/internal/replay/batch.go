@@ -79,13 +79,13 @@ func (r *Replayer) concernsKernel(e *fsevents.Event) bool {
 
 // knows reports whether the kernel has an inode.
 func (r *Replayer) knows(ino meta.Ino) bool {
-	return ino == r.Entries.Root() || r.Entries.Node(uint64(ino)).Known
+	return ino == r.Root() || r.Entries.Node(uint64(ino)).Known
 }
 
 // raise replays one change, and reports whether it succeeded.
 func (b *batch) raise(e *fsevents.Event) bool {
 	b.event = e
-	if e.File.Ino == b.Entries.Root() {
+	if e.File.Ino == b.Root() {
 		if isRefused(raiseAttrib(b.root.fd)) {
 			b.warnIfWatched(gapInode, nil, e.File.Ino)
 		}

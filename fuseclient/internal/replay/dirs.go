@@ -28,7 +28,7 @@ type directory struct {
 
 func (b *batch) inoOf(dir directory) meta.Ino {
 	if dir.node == rootNode {
-		return b.Entries.Root()
+		return b.Root()
 	}
 	return meta.Ino(dir.node)
 }

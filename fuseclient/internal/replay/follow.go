@@ -129,7 +129,7 @@ func (f *follower) step(ctx context.Context, flush bool) error {
 			}
 			events, missed = done, missed || len(done) < len(events) // the comparison then finds the others
 		}
-		f.seen.Apply(f.Entries.Root(), events)
+		f.seen.Apply(f.Root(), events)
 		if missed && f.behind.IsZero() {
 			f.behind = f.since
 		}
@@ -200,7 +200,7 @@ func (f *follower) watched() []meta.Ino {
 	if w.Hidden {
 		var dirs []uint64
 		dirs, f.dirAdded = f.Entries.Dirs()
-		nodes = append(append(nodes, dirs...), uint64(f.Entries.Root()))
+		nodes = append(append(nodes, dirs...), uint64(f.Root()))
 	}
 	return inodesOf(nodes)
 }
@@ -240,7 +240,7 @@ func (f *follower) listWatched(ctx context.Context) error {
 // catchUp reads all that may be watched, and replays the differences.
 func (f *follower) catchUp(ctx context.Context) error {
 	f.Watches.Refresh(ctx) // a watch that is found later would miss these differences
-	missed := watchset.Missed{Since: f.behind, Root: f.Entries.Root(), Watched: f.watched()}
+	missed := watchset.Missed{Since: f.behind, Root: f.Root(), Watched: f.watched()}
 	if f.Watches.Watches().Hidden {
 		missed.MaybeWatched = inodesOf(f.Entries.Nodes())
 	}

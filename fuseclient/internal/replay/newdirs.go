@@ -69,7 +69,7 @@ func (n *newDirs) awaitWatch(path fsevents.Path) {
 
 func (r *Replayer) parentOf(path fsevents.Path) meta.Ino {
 	if len(path) < 2 {
-		return r.Entries.Root()
+		return r.Root()
 	}
 	return path[len(path)-2].Ino
 }

@@ -43,7 +43,6 @@ type Node struct {
 
 // Entries is the daemon's record of the kernel's inodes and entries. Its methods work on an isolated thread.
 type Entries interface {
-	Root() meta.Ino
 	ID(Entry) uint64
 	Node(id uint64) Node
 	// NodeAt returns the node that the kernel last saw at a name, or 0.
@@ -94,6 +93,7 @@ type Journal interface {
 
 // Config is the mount that a Replayer works on.
 type Config struct {
+	Root    func() meta.Ino
 	Source  Source
 	Entries Entries
 	Users   Users
