@@ -104,10 +104,6 @@ func (c *Config) validate() error {
 	if c.growth() && (len(names) != 1 || len(c.Dirs) > 0 || !strings.HasPrefix(names[0], "drive")) {
 		return usage("use --targets drive or --targets drive3", "growth is measured on one built-in drive")
 	}
-	if len(c.Targets) > 0 && os.Geteuid() != 0 {
-		return errs.E("", errs.Permission, "the built-in targets require root", nil).
-			WithHint("run as root, or measure existing directories with --dir NAME=PATH")
-	}
 	return nil
 }
 
@@ -156,6 +152,10 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 	selected, err := selectWorkloads(&cfg, r.report)
 	if err != nil {
 		return nil, err
+	}
+	if len(cfg.Targets) > 0 && os.Geteuid() != 0 {
+		return nil, errs.E("", errs.Permission, "the built-in targets require root", nil).
+			WithHint("run as root, or measure existing directories with --dir NAME=PATH")
 	}
 	env, err := newEnvironment(&cfg)
 	if err != nil {
