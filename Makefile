@@ -19,12 +19,13 @@ TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 ma
 	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity csi-snapshotter iptables openssl pgrep minio
 
-.PHONY: all build console package image up down check test test-race test-race-storage test-quick test-long test-vm test-kubernetes test-kubernetes-v2 chaos fuzz bench figures generate clean help
+.PHONY: all build console package image up down lint check test test-all test-rest test-tools test-slow test-clusters test-race test-race-storage test-race-controlplane \
+	test-quick test-long test-vm test-vm-mounts test-kubernetes test-kubernetes-v2 chaos fuzz bench figures generate clean help
 
 all: build
 
 help: ## list the targets
-	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-18s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
+	@awk -F':.*## ' '/^[a-z-]+:.*## /{printf "  make %-23s %s\n", $$1, $$2}' $(MAKEFILE_LIST)
 
 build: ## one static binary, bin/agentdrive
 	@scripts/console-libraries || echo "warning: this binary will have no console" >&2
@@ -41,39 +42,61 @@ image: console build ## the container image, as dist/agentdrive-image.tar; VM=1 
 	@scripts/image bin/agentdrive dist/agentdrive-image.tar
 
 up: ## start the demo cluster in $(DATA), mount it below $(MNT)
-	@scripts/install fusermount3 $$([ $$(id -u) != 0 ] || echo runc mmdebstrap buildah mkfs.erofs mkfs.ext4)
+	@scripts/install fusermount3 $$([ $$(id -u) != 0 ] || echo runc mmdebstrap buildah mkfs.erofs mkfs.ext4) || echo "warning: going on without those programs" >&2
 	@$(MAKE) --no-print-directory build
 	@DATA="$(DATA)" MNT="$(MNT)" scripts/up
 
 down: ## stop the demo cluster and remove it (KEEP=1 keeps $(DATA))
 	@DATA="$(DATA)" MNT="$(MNT)" scripts/down
 
-check: ## formatting, vet, staticcheck, modules, generated files, alert rules, compatibility, macOS
+lint: ## formatting, vet, staticcheck, modules, generated files, alert rules
 	@scripts/install promtool
 	@scripts/check
 
-test: console build ## install what the tests need and run them
+check: lint ## make lint, and the tests of import rules, compatibility and macOS
+	CGO_ENABLED=0 $(GO) test -count=1 -run . ./internal/testing/arch
+	CGO_ENABLED=0 $(GO) test -count=1 -run '^TestReleasedCommandLine$$' ./cmd/internal/cli
+
+test: ## unit tests and one real cluster, as far as this host allows; needs only Go
+	@scripts/test quick
+
+test-quick: test
+
+test-all: test-tools ## make test, test-slow and test-clusters; fails if a test ran in none; needs root
+	@scripts/test quick slow clusters complete
+
+test-rest: test-tools ## what test-all adds to a finished make test
+	@scripts/test slow clusters complete
+
+test-tools: console ## install what test-all needs
 	@scripts/install $(TEST_PROGRAMS)
-	@scripts/test
 
-test-race: ## make test, with the race detector wherever there are goroutines
-	@RACE=all $(MAKE) --no-print-directory test
+test-slow: test-tools ## the slow unit tests, and more seeds
+	@scripts/test slow
 
-test-race-storage: ## the unit tests of the storage core, with the race detector
-	@scripts/install $(TEST_PROGRAMS)
-	@RACE=storage scripts/test
+test-clusters: test-tools ## whole clusters: faults, upgrades, POSIX, SDKs, the console
+	@scripts/test clusters
 
-test-quick: console ## unit tests in short mode, without the race detector or whole clusters
-	@scripts/install fusermount3 runc busybox rg mkfs.ext4 mkfs.erofs node
-	CGO_ENABLED=0 $(GO) test -short $$($(GO) list ./... | grep -v '^agentdrive/bench/')
+test-race: test-tools ## the tests of every package that has goroutines, with the race detector
+	@RACE=1 scripts/test units clusters
 
-test-long: console ## the tests that are too slow for `make test`, then make test-race and the TLA+ model
+test-race-storage: test-tools ## the unit tests of the storage components, with the race detector
+	@RACE=1 PACKAGES='^(chunkserver|fuseclient|internal|metaserver|replication|volumes)' scripts/test units
+
+test-race-controlplane: test-tools ## the unit tests of the control plane, with the race detector
+	@RACE=1 PACKAGES='^controlplane' scripts/test units
+
+test-long: console ## the tests that are too slow for `make test-all`, then make test-race and the TLA+ model
 	@scripts/install $(TEST_PROGRAMS) pgbench pip3 podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
-	@$(MAKE) --no-print-directory test-race
+	@$(MAKE) --no-print-directory test-vm-mounts test-race
 	@if [ -n "$$TLC_JAR" ]; then scripts/install java && scripts/model; else echo "test-long: the TLA+ model was NOT checked; set TLC_JAR (bench/tla/README.md)"; fi
 
-test-vm: console ## QEMU guests with Debian's kernel: proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
+test-vm-mounts: ## the unit tests of mounts, in a QEMU guest with Linux 6.1
+	@scripts/install fusermount3 busybox setfacl qemu-system-x86_64 guest-kernel
+	@PACKAGES='^fuseclient/(kernel|mountd|mounter|nsmount)' scripts/test guest
+
+test-vm: console test-vm-mounts ## also QEMU guests for proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
 	@scripts/install $(TEST_PROGRAMS) standard-kernel
 	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 2h -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/tests/clients ./bench/tests/e2e ./controlplane/node/oci
 

@@ -13,6 +13,7 @@ import (
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/memnet"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -245,6 +246,7 @@ func TestTwoSessionsSeeOneDrive(t *testing.T) {
 // With three drive groups on three servers, losing one group's leader blocks no
 // client for long, and every operation is executed once.
 func TestThreeGroupsLoseALeader(t *testing.T) {
+	need.Time(t)
 	c := newCluster(t, 3, 3)
 	var clients []*fuseclient.Client
 	for g := uint32(1); g <= 3; g++ {

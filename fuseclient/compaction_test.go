@@ -11,6 +11,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -37,6 +38,7 @@ func cacheMap(t *testing.T, c *fuseclient.Client, ino meta.Ino) {
 // Data written at cluster version 1 is compacted after the upgrade, under a subtree
 // mount that keeps its write lease and its extent maps.
 func TestCompactionUnderAWriter(t *testing.T) {
+	need.Time(t)
 	const size, page = 1 << 20, 4096
 	check := func(err error) {
 		t.Helper()

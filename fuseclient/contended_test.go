@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -88,6 +89,7 @@ func (d *crowdedDir) inodeAt(name string) meta.Ino {
 }
 
 func TestNewNamesInAContendedDirectory(t *testing.T) {
+	need.Time(t)
 	d := newCrowdedDir(t)
 	const file, dir, link = meta.ModeRegular | 0o666, meta.ModeDir | 0o755, meta.ModeSymlink | 0o777
 

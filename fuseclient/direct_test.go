@@ -13,10 +13,12 @@ import (
 
 	"agentdrive/fuseclient/direct"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 func TestDirect(t *testing.T) {
+	need.Time(t)
 	c := newCluster(t, 1, 1)
 	c.createDrive("demo", 0)
 	store, ctx := c.addChunkServer(time.Now), c.ctx()

@@ -11,6 +11,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -24,6 +25,7 @@ func (c *testCluster) limitDir(path string, bytes uint64) {
 // Mounts at, above and below a quota fill it together, across a restart of the leader. Every write
 // that succeeded is kept, and they add up to the limit.
 func TestMountsFillADirQuotaExactly(t *testing.T) {
+	need.Time(t)
 	const limit, piece = 16 << 20, 64 << 10
 	c := newCluster(t, 1, 1)
 	c.createDrive("demo", 0)

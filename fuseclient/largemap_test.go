@@ -5,11 +5,13 @@ import (
 	"testing"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 // The inline extents of this file add up to more than one message can carry.
 func TestExtentMapLargerThanAMessage(t *testing.T) {
+	need.Time(t)
 	const pieces = 600
 	c := newCluster(t, 1, 1)
 	c.createDrive("demo", 0)

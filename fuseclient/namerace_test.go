@@ -124,6 +124,7 @@ func (r *racedMount) stat(fd int) unix.Stat_t {
 // kernel then takes the link from the wrong inode, and must learn of the right one before
 // the call returns.
 func TestRemovalHitsAnotherInode(t *testing.T) {
+	need.Time(t)
 	need.Linux(t, 6, 16)
 	c := newCluster(t, 1, 1)
 	for name, tt := range map[string]struct {

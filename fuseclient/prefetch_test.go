@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -107,6 +108,7 @@ func (m *modelTree) walk(c *fuseclient.Client, dir meta.Ino, enter func(meta.Ino
 }
 
 func TestWalkSeesChangesAheadOfIt(t *testing.T) {
+	need.Time(t)
 	for _, version := range []meta.ClusterVersion{meta.ClusterV1, meta.ClusterV2, meta.ClusterV5} {
 		t.Run(fmt.Sprint("version ", version), func(t *testing.T) {
 			c, m := newModelTree(t, version)
@@ -141,6 +143,7 @@ func TestWalkPrefetchesWithoutRecalling(t *testing.T) {
 }
 
 func TestRandomLookupsPrefetchLittle(t *testing.T) {
+	need.Time(t)
 	const dirs, files, lookups = 60, 400, 200
 	c, m := newModelTree(t, meta.ClusterV5)
 	maker := c.open("filler", "demo", "/large")
@@ -205,6 +208,7 @@ func TestOnlyMountHardlyWaits(t *testing.T) {
 // pnpm's node_modules consists of hard links. A subtree mount cannot know whether a file's other names
 // are inside its subtree, but removes them without waiting all the same.
 func TestSubtreeMountRemovesHardLinksLocally(t *testing.T) {
+	need.Time(t)
 	c, m := newModelTree(t, meta.ClusterV5)
 	agent := c.open("agent", "demo", "/sub")
 	m.walk(agent, m.dirs[0], func(meta.Ino) bool { return true })
@@ -230,6 +234,7 @@ func TestSubtreeMountRemovesHardLinksLocally(t *testing.T) {
 // Git stores an object by writing a temporary file, linking it to its name and removing the first name.
 // All names of a file that the mount has created are inside its subtree, until another session uses the file.
 func TestSubtreeMountLinksItsOwnFilesLocally(t *testing.T) {
+	need.Time(t)
 	c, m := newModelTree(t, meta.ClusterV5)
 	agent, root := c.open("agent", "demo", "/sub"), m.dirs[0]
 	m.walk(agent, root, func(dir meta.Ino) bool { return dir == root })

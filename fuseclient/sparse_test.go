@@ -11,6 +11,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -24,6 +25,7 @@ func awaitFallocate(t *testing.T, c *fuseclient.Client, ino meta.Ino) {
 // One client sees fallocate refused, then the upgrade, then punches a huge range of
 // more extents than one operation removes.
 func TestPunchHoleAcrossAnUpgrade(t *testing.T) {
+	need.Time(t)
 	const extents, stride = 2500, 1 << 30
 	c := newClusterAt(t, 1, 1, meta.ClusterV1)
 	c.createDrive("demo", 0)
@@ -76,6 +78,7 @@ func TestPunchKeepsTheRestOfTheMap(t *testing.T) {
 
 // A block device server has no kernel that serializes its calls on one file.
 func TestConcurrentWritesAndPunches(t *testing.T) {
+	need.Time(t)
 	const region = 64 << 10
 	c := newCluster(t, 1, 1)
 	c.createDrive("demo", 0)

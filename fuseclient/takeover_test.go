@@ -14,6 +14,7 @@ import (
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -45,6 +46,7 @@ func (a *crashing) crash(inodes ...core.KernelInode) {
 }
 
 func TestTakeOverKeepsAcknowledgedChanges(t *testing.T) {
+	need.Time(t)
 	c := newCluster(t, 1, 1)
 	c.createDrive("d", 1)
 	store := c.addChunkServer(c.clock.Now)

@@ -10,6 +10,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
@@ -69,6 +70,7 @@ func TestIDsOfATokensBlocksNameItsGroup(t *testing.T) {
 
 // Two guests work locally, and keep their leases and unsent changes when the leader restarts.
 func TestGuestsWorkLocallyAcrossARestart(t *testing.T) {
+	need.Time(t)
 	const files = 300
 	c := newCluster(t, 1, 1)
 	d := c.createDrive("d", 1)
@@ -101,6 +103,7 @@ func TestGuestsWorkLocallyAcrossARestart(t *testing.T) {
 
 // What a guest has buffered is kept when an operator sets or lowers a quota that it exceeds.
 func TestGuestKeepsItsWritesUnderALoweredQuota(t *testing.T) {
+	need.Time(t)
 	for name, first := range map[string]uint64{"set": 0, "lowered": 1 << 30} {
 		c := newCluster(t, 1, 1)
 		d := c.createDrive("demo", 1)

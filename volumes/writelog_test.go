@@ -13,6 +13,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunk/memstore"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/fsck"
 	"agentdrive/metaserver/meta"
@@ -190,6 +191,7 @@ func TestRecoveryWaitsForAServer(t *testing.T) {
 }
 
 func TestLostLogNeedsAnOperator(t *testing.T) {
+	need.Time(t)
 	f := newFixture(t)
 	old := f.open(OpenOptions{Holder: "a"})
 	f.logOnly(old, 'a')
@@ -211,6 +213,7 @@ func TestLostLogNeedsAnOperator(t *testing.T) {
 }
 
 func TestDiscardKeepsTheRecordsBeforeAGap(t *testing.T) {
+	need.Time(t)
 	f := newFixture(t)
 	old := f.open(OpenOptions{Holder: "a"})
 	f.logOnly(old, 'a')
@@ -227,6 +230,7 @@ func TestDiscardKeepsTheRecordsBeforeAGap(t *testing.T) {
 }
 
 func TestBackupHasLoggedFlushes(t *testing.T) {
+	need.Time(t)
 	f := newFixture(t)
 	d := f.open(OpenOptions{Holder: "a"})
 	repository, err := backup.Open(t.Context(), t.TempDir())

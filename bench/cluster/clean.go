@@ -25,7 +25,7 @@ cat >/dev/null
 [ -z "$2" ] || timeout 60 "$2" down --force --data "$1/data" >/dev/null
 for i in 1 2 3; do
   while read -r _ dir _; do
-    case "$dir" in "$1"/*) umount -f "$dir"; umount -l "$dir" ;; esac
+    case "$dir" in "$1"/*) umount -f "$dir"; umount -l "$dir" || fusermount3 -uz "$dir" ;; esac
   done </proc/self/mounts
   for p in /proc/[0-9]*; do
     case "$(tr '\0' ' ' <"$p/cmdline" 2>/dev/null)" in
@@ -75,7 +75,11 @@ func (c *Cluster) clean() {
 			continue
 		}
 		// EINVAL: its daemon has just taken it away; see the last look below.
-		if err := syscall.Unmount(dir, syscall.MNT_DETACH); err != nil && !errors.Is(err, syscall.EINVAL) {
+		err := syscall.Unmount(dir, syscall.MNT_DETACH)
+		if errors.Is(err, syscall.EPERM) {
+			err = exec.Command("fusermount3", "-uz", dir).Run()
+		}
+		if err != nil && !errors.Is(err, syscall.EINVAL) {
 			c.t.Errorf("umount -l %s: %v", dir, err)
 		}
 	}

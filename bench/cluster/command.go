@@ -58,6 +58,16 @@ func Need(t testing.TB, programs ...string) {
 	need.Programs(t, programs...)
 }
 
+// Unfit says why this host cannot run real mounts, or "".
+//
+// Deprecated: Use Need.
+func Unfit() string {
+	if err := need.MountsAsRoot(); err != nil {
+		return err.Error()
+	}
+	return ""
+}
+
 // Result is how a command ended.
 type Result struct {
 	Args   []string

@@ -4,6 +4,8 @@ import (
 	"flag"
 	"math/rand/v2"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 var pointsFlag = flag.Int("sim.points", 0, "strike a client at so many points of each plan instead of the usual number")
@@ -87,6 +89,7 @@ func strikeAll(t *testing.T, points int, kind Kind, d int64) (sum Result) {
 // file a prefix of its writes, no name without its data, and no more than half a
 // second lost.
 func TestClientDiesAnywhere(t *testing.T) {
+	need.Time(t)
 	if sum := strikeAll(t, everyPoint, Kill, 300*ms); sum.Stats.Kills == 0 || !raceEnabled && sum.Lost == 0 {
 		t.Errorf("nothing was at risk: %+v", sum)
 	}
@@ -96,6 +99,7 @@ func TestClientDiesAnywhere(t *testing.T) {
 // serves nothing stale, its late operations are refused, and the applications whose
 // files or directories lost something get an error.
 func TestClientSleepsAnywhere(t *testing.T) {
+	need.Time(t)
 	if sum := strikeAll(t, 60, PauseClient, 3*s); sum.Stats.Evictions == 0 || !raceEnabled && (sum.Lost == 0 || sum.Told == 0) {
 		t.Errorf("nothing was at risk: %+v", sum)
 	}

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 )
@@ -28,6 +29,7 @@ const (
 
 // TestFleetCounts runs the fleet workload of `agentdrive bench`.
 func TestFleetCounts(t *testing.T) {
+	need.Time(t)
 	fleets := []fleetConfig{{mounts: 16}, {mounts: 128}, {mounts: 16, guests: true}, {mounts: 128, guests: true}, {mounts: 1000}}
 	for _, cfg := range fleets[:testsize.Of(3, len(fleets))] {
 		t.Run(fmt.Sprintf("mounts=%d,guests=%v", cfg.mounts, cfg.guests), func(t *testing.T) {
@@ -39,6 +41,7 @@ func TestFleetCounts(t *testing.T) {
 }
 
 func TestFleetCountsNeedContentionRule(t *testing.T) {
+	need.Time(t)
 	cfg := fleetConfig{mounts: 16, broken: "S4-grant-contended"}
 	if runFleet(t, cfg).check() == nil {
 		t.Error("a step stays within the limits although contended inodes get leases")
@@ -46,6 +49,7 @@ func TestFleetCountsNeedContentionRule(t *testing.T) {
 }
 
 func TestFleetIsDeterministic(t *testing.T) {
+	need.Time(t)
 	cfg := fleetConfig{mounts: 16}
 	if a, b := runFleet(t, cfg), runFleet(t, cfg); a != b {
 		t.Errorf("two runs count %+v and %+v", a, b)
@@ -277,6 +281,7 @@ func pollForFiles(t *testing.T, broken string) (stale int, roundTrips float64) {
 }
 
 func TestPollingInAContendedDirectory(t *testing.T) {
+	need.Time(t)
 	if stale, roundTrips := pollForFiles(t, ""); stale > 0 || roundTrips > 0.25 {
 		t.Errorf("%d polls missed a file, and each took %.2f round trips", stale, roundTrips)
 	}

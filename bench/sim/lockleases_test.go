@@ -3,6 +3,8 @@ package sim
 import (
 	"math/rand/v2"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // crowdWithLocks is a plan in which six mounts contend for a file, and often change it under a lock.
@@ -41,6 +43,7 @@ func crowdWithLocks(seed uint64) *Plan {
 }
 
 func TestLocksBringLeases(t *testing.T) {
+	need.Time(t)
 	plan := func(i int) *Plan { return crowdWithLocks(*firstFlag + uint64(i)) }
 	rule := theRule(t)
 	var sum Stats

@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 )
 
@@ -117,6 +118,7 @@ func tail(text string, n int, f *Failure) string {
 // TestSeeds runs the cores through the usual seeds, or through the one asked
 // for.
 func TestSeeds(t *testing.T) {
+	need.Time(t)
 	rule := theRule(t)
 	if *seedFlag != 0 {
 		var trace bytes.Buffer
@@ -166,6 +168,16 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
+// TestFewSeeds gives a quick run some random plans, which TestSeeds does not repeat.
+func TestFewSeeds(t *testing.T) {
+	plan := func(i int) *Plan { return NewPlan(10_000 + uint64(i)) }
+	for i, res := range runAll(40, NoRule, plan) {
+		if res.Failure != nil {
+			report(t, plan(i), NoRule, res.Failure)
+		}
+	}
+}
+
 // TestRareSeeds runs plans with cases that the seeds of a short run do not reach.
 func TestRareSeeds(t *testing.T) {
 	for name, seed := range map[string]uint64{
@@ -187,6 +199,7 @@ func TestRareSeeds(t *testing.T) {
 
 // TestSameSeedSameTrace: a seed replays exactly.
 func TestSameSeedSameTrace(t *testing.T) {
+	need.Time(t)
 	for seed := uint64(1); seed <= 20; seed++ {
 		var a, b bytes.Buffer
 		first, second := Run(NewPlan(seed), NoRule, &a), Run(NewPlan(seed), NoRule, &b)
@@ -201,6 +214,7 @@ func TestSameSeedSameTrace(t *testing.T) {
 
 // TestRulesAreNoticed breaks every rule: some seed of CI must catch it, soon.
 func TestRulesAreNoticed(t *testing.T) {
+	need.Time(t)
 	if raceEnabled {
 		t.Skip("the same runs as without the race detector")
 	}
@@ -307,6 +321,7 @@ func TestShrink(t *testing.T) {
 
 // TestNoFaultNoEviction: without faults nobody loses a session.
 func TestNoFaultNoEviction(t *testing.T) {
+	need.Time(t)
 	for seed := uint64(1); seed <= 20; seed++ {
 		p := NewPlan(seed)
 		var calm []Step

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -55,6 +56,7 @@ func (f *fleet) storeTree(dir meta.Ino, width, depth int) {
 
 // TestOneFileOfAHugeDrive has the same limits for all sizes. Under the tag long, two drives have a million files.
 func TestOneFileOfAHugeDrive(t *testing.T) {
+	need.Time(t)
 	const maxInodes = 400
 	for _, shape := range []struct{ width, depth int }{
 		{testsize.Of(10_000, 1_000_000), 1}, {testsize.Of(22, 100), 3}, {3, 7},
@@ -160,6 +162,7 @@ func movingPlan(i int) *Plan {
 // TestDirectoryMoves runs local moves of directories (rule C15) beside other clients, merges and faults.
 // The oracle fails a run in which a log record is refused, as one that closes a cycle would be.
 func TestDirectoryMoves(t *testing.T) {
+	need.Time(t)
 	moved := 0
 	for i, res := range runAll(seedsUsual()/20, NoRule, movingPlan) {
 		moved += res.Stats.movedDirs

@@ -15,6 +15,7 @@ import (
 	"agentdrive/chunkserver/chunktest"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/fakedisk"
+	"agentdrive/internal/testing/need"
 )
 
 var (
@@ -259,6 +260,7 @@ const crashSteps = 60
 // TestCrash cuts the power at calls spread over a run of random operations,
 // cuts it again during recovery, and once more while work goes on.
 func TestCrash(t *testing.T) {
+	need.Time(t)
 	count := func(seed uint64) int64 {
 		w, c := newWorld(t, seed), &cutter{}
 		w.fs.SetHook(c.hook)

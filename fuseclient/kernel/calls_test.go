@@ -64,7 +64,8 @@ func TestAttributes(t *testing.T) {
 	}
 	var sx unix.Statx_t
 	must(t, unix.Statx(unix.AT_FDCWD, f, 0, unix.STATX_BTIME|unix.STATX_BASIC_STATS, &sx))
-	if sx.Mask&unix.STATX_BTIME == 0 || sx.Btime.Sec == 0 || sx.Size != 3 || sx.Uid != 7 {
+	born := sx.Mask&unix.STATX_BTIME != 0 && sx.Btime.Sec != 0 // needs FUSE_STATX
+	if kernelAtLeast(6, 6) && !born || sx.Size != 3 || sx.Uid != 7 {
 		t.Errorf("statx %+v", sx)
 	}
 	var sf unix.Statfs_t
@@ -188,6 +189,7 @@ func asUser(uid, gid int, f func() error) error {
 // Another mount creates the file between this kernel's lookup and its CREATE.
 // Access must still be checked and O_TRUNC honoured.
 func TestCreateRace(t *testing.T) {
+	need.Users(t)
 	for _, c := range []struct {
 		name string
 		mode uint32 // of the existing file, which root owns

@@ -177,7 +177,7 @@ func TestInvalidateDuringWrite(t *testing.T) {
 // afterwards, including those that read in between.
 func TestWriteIsNotSeenEarly(t *testing.T) {
 	s := newFixture(t, nil)
-	need.Linux(t, 6, 6)
+	need.Linux(t, 6, 7)
 	ino := s.file("f", strings.Repeat("a", 8192))
 	rd, fd := s.open("f", unix.O_RDONLY), s.open("f", unix.O_RDWR)
 	p := startDirty(t, s.path("f"))
@@ -221,7 +221,7 @@ func TestWriteIsNotSeenEarly(t *testing.T) {
 // could be loaded afterwards.
 func TestInvalidateDuringDirectWrite(t *testing.T) {
 	s := newFixture(t, nil)
-	need.Linux(t, 6, 6)
+	need.Linux(t, 6, 7)
 	ino := s.file("f", strings.Repeat("a", 8192))
 	fd := s.open("f", unix.O_RDWR)
 	p := startDirty(t, s.path("f"))
@@ -256,7 +256,7 @@ func TestInvalidateDuringDirectWrite(t *testing.T) {
 // does. The Backend must be able to tell, because pages need a lease.
 func TestFaultThroughDirectHandle(t *testing.T) {
 	s := newFixture(t, nil)
-	need.Linux(t, 6, 6)
+	need.Linux(t, 6, 7)
 	s.file("f", strings.Repeat("a", 8192))
 	var direct, faults atomic.Int32
 	s.fs.hang(isOp(func(r core.ReadFile) bool {

@@ -169,6 +169,9 @@ func TestAppliedLate(t *testing.T) {
 		name := fmt.Sprint("f", i)
 		ino := s.file(name, "old")
 		how := rnd.IntN(4)
+		if how == 3 && !HasIncEpoch() {
+			how = 2 // each epoch would be a wait for the entry timeouts
+		}
 		delay := time.Duration(rnd.IntN(150)) * time.Microsecond
 		done := make(chan error, 1)
 		go func() {
@@ -218,6 +221,9 @@ func TestAppliedVeryLate(t *testing.T) {
 	hogFirstCPU(t)
 	for i := range 8 {
 		for _, what := range []string{"lookup", "listing", "listing, epoch"} {
+			if what == "listing, epoch" && !HasIncEpoch() {
+				continue
+			}
 			name := fmt.Sprint("f", i, what)
 			ino := s.file(name, "old")
 			ask, item := s.stat(name), core.Inval{Ino: ino}
@@ -410,6 +416,8 @@ func TestManyInvalidations(t *testing.T) {
 // not that of the request. This shows only in the root, because an epoch drops
 // any other directory's entry together with those below it.
 func TestEpochDuringListing(t *testing.T) {
+	need.Time(t)
+	need.Linux(t, 6, 16)
 	s := newFixture(t, nil)
 	s.dir = meta.RootIno
 	const files = 200

@@ -199,7 +199,7 @@ func TestMmap(t *testing.T) {
 			fs := newMemFS()
 			m := mount(t, fs, nil)
 			if mode == "append" {
-				need.Linux(t, 6, 6) // FUSE_DIRECT_IO_ALLOW_MMAP
+				need.Linux(t, 6, 7) // FUSE_DIRECT_IO_ALLOW_MMAP
 			}
 			f := filepath.Join(m.Dir(), "f")
 			must(t, os.WriteFile(f, bytes.Repeat([]byte("r"), 8192), 0o644))

@@ -141,7 +141,7 @@ func TestGrowthDuringWrite(t *testing.T) {
 // depend on the kernel's size.
 func TestOpenAfterTruncation(t *testing.T) {
 	s := newFixture(t, nil)
-	need.Linux(t, 6, 6)
+	need.Linux(t, 6, 7)
 	ino, old := s.cachedFile("f", "a long text")
 	s.fs.hang(anyOp[*meta.SetAttr]()) // no reply changes the kernel's size meanwhile
 	done := s.start(func() error { return unix.Truncate(s.path("f"), 1) })

@@ -198,6 +198,7 @@ func TestLazy(t *testing.T) {
 }
 
 func TestUmountWhileMountedElsewhere(t *testing.T) {
+	need.Time(t)
 	need.Admin(t)
 	f, elsewhere := setup(t), t.TempDir()
 	f.mustStart(t)
@@ -218,6 +219,7 @@ func TestUmountWhileMountedElsewhere(t *testing.T) {
 }
 
 func TestForceSaysWhatItDiscards(t *testing.T) {
+	need.Admin(t)
 	f := setup(t)
 	f.mustStart(t)
 	open, err := os.Create(filepath.Join(f.dir, "open"))
@@ -270,6 +272,7 @@ func TestDeadDaemon(t *testing.T) {
 }
 
 func TestStopAllCutsOff(t *testing.T) {
+	need.Admin(t)
 	f := setup(t)
 	f.mustStart(t)
 	open, err := os.Create(filepath.Join(f.dir, "open"))
@@ -315,6 +318,7 @@ func TestUnmountedByHand(t *testing.T) {
 
 // A connection cut by somebody else leaves no dead mount behind.
 func TestAborted(t *testing.T) {
+	need.Admin(t)
 	f := setup(t)
 	f.mustStart(t)
 	var st syscall.Stat_t
@@ -398,6 +402,7 @@ func TestSyncAndUmountReportEarlierLoss(t *testing.T) {
 // After umount(8) during an outage the daemon keeps its buffered writes until the
 // servers return or the operator discards them.
 func TestFinalFlushWaitsForTheServers(t *testing.T) {
+	need.Admin(t)
 	for _, force := range []bool{false, true} {
 		f := setup(t)
 		f.mustStart(t)

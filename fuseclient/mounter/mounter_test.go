@@ -17,6 +17,7 @@ import (
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 )
@@ -45,6 +46,7 @@ func mustMount(t testing.TB, d *mounter.Client, r mounter.Request) {
 // Two sandboxes each see their subtree of one drive. The writes of one are
 // still there for the other after the first is deleted.
 func TestTwoSandboxes(t *testing.T) {
+	need.Time(t)
 	for _, way := range []string{"idmap", "inside"} {
 		t.Run(way, func(t *testing.T) {
 			a, b := nstest.Start(t), nstest.Start(t)

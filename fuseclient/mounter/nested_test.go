@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -52,6 +53,7 @@ func TestInside(t *testing.T) {
 // Another sandbox's changes to the directories on the path do not detach a
 // nested drive, and no write to it reaches the outer drive.
 func TestInsideStays(t *testing.T) {
+	need.Time(t)
 	box, other := nstest.Start(t), nstest.Start(t)
 	c := newCluster(t)
 	d := c.daemon("idmap")
@@ -116,6 +118,7 @@ func TestInsideOldKernel(t *testing.T) {
 // A dead daemon's nested mounts fail every call, and are mounted again from the
 // outermost. An inner path whose drive cannot be mounted keeps failing too.
 func TestInsideAfterDeath(t *testing.T) {
+	need.Time(t)
 	box := nstest.Start(t)
 	c := newCluster(t)
 	d := c.daemon("idmap")
@@ -159,6 +162,7 @@ func TestInsideAfterDeath(t *testing.T) {
 // While the servers are unreachable, nothing can be mounted inside a drive. The
 // daemon reports a timeout, serves other requests, and can be killed.
 func TestInsideServersAway(t *testing.T) {
+	need.Time(t)
 	box := nstest.Start(t)
 	c := newCluster(t)
 	d := c.daemon("idmap")

@@ -10,9 +10,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/nsmount/nstest"
+	"agentdrive/internal/testing/need"
 )
 
 func TestACLAndInotify(t *testing.T) {
+	need.Time(t)
 	a, b := nstest.Start(t), nstest.Start(t)
 	c := newCluster(t)
 	d := c.daemon("idmap")

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 )
@@ -274,6 +275,7 @@ func (c *chaos) verdict() error {
 }
 
 func TestRandomLeases(t *testing.T) {
+	need.Time(t)
 	if *seedFlag != 0 {
 		c := newChaos(t, *seedFlag, *breakFlag, *boundFlag)
 		c.run(6000)
@@ -304,6 +306,7 @@ func TestRandomLeases(t *testing.T) {
 
 // The test fails when any rule that guards coherence is broken.
 func TestRandomLeasesNoticeBrokenRules(t *testing.T) {
+	need.Time(t)
 	for _, brk := range []string{"S1-no-wait", "S1-no-recheck", "S5-no-wait", "S7-grant-despite-holder", "G-stale-grant", "R-no-query"} {
 		t.Run(brk, func(t *testing.T) {
 			for seed := uint64(1); seed <= 400; seed++ {

@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -334,6 +335,7 @@ func TestLabelNeedsVersion4AndProofsToWorkLocally(t *testing.T) {
 }
 
 func TestLocksAreBounded(t *testing.T) {
+	need.Time(t)
 	w := withLiar(t, "", trusted)
 	var files []meta.Ino
 	for i := range 256 {

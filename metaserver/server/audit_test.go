@@ -5,11 +5,13 @@ import (
 	"sync"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
 func TestGroupReportIsPaged(t *testing.T) {
+	need.Time(t)
 	w := newWorld(t)
 	const drives, nameBytes = 300, 40 << 10 // more than a gRPC message holds
 	var wg sync.WaitGroup

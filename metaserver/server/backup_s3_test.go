@@ -15,6 +15,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/backup"
 )
 
@@ -113,6 +114,7 @@ func (w *world) publishBlocks(n byte) {
 }
 
 func TestBackupReplacesArchivedBlocks(t *testing.T) {
+	need.Time(t)
 	w := newWorld(t)
 	w.publishBlocks(4)
 	r, bucket := openLifecycleBucket(w)
@@ -161,6 +163,7 @@ func TestBackupReplacesExpiringBlocks(t *testing.T) {
 }
 
 func TestBackupHintFitsTheFailure(t *testing.T) {
+	need.Time(t)
 	w := newWorld(t)
 	w.publishBlocks(1)
 	r, _ := w.repository()

@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/meta"
 )
@@ -129,6 +130,7 @@ func TestBackupIsIncrementalAndDetectsDamage(t *testing.T) {
 }
 
 func TestRestoreResumesAfterDamage(t *testing.T) {
+	need.Time(t)
 	w := newWorld(t)
 	drive := w.drive("demo")
 	se := w.open(drive)
@@ -215,6 +217,7 @@ func (w *cold) wantInBackup(drive string, want map[meta.Ino][]byte) {
 
 // The extents that a large truncation has left for later stay in a snapshot for good.
 func TestBackupReadsASnapshotWithAPendingTrim(t *testing.T) {
+	need.Time(t)
 	w := newSharedBlock(t)
 	w.confine()
 	ino, size := w.se.file("fragments"), uint64(0)

@@ -9,11 +9,13 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 // Another replica can answer a read that meets a damaged table, so the mount must get no error for it.
 func TestDamagedLeaderSendsItsReadersAway(t *testing.T) {
+	need.Time(t)
 	w := newWorld(t)
 	se := w.open(w.drive("d"))
 	var files []meta.Ino

@@ -15,6 +15,7 @@ import (
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/internal/compactor"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/internal/snapshot"
@@ -422,6 +423,7 @@ func (g hookedCompaction) Submit(ctx context.Context, op state.Internal) error {
 
 // The blocks that a compaction has stored in vain are deleted, whenever the drive leaves.
 func TestMoveDuringCompactionLeaksNothing(t *testing.T) {
+	need.Time(t)
 	for _, when := range []string{"before the reservation", "before the relocation", "after a needless relocation"} {
 		t.Run(when, func(t *testing.T) {
 			w := newMovingWorld(t)

@@ -7,10 +7,12 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 func TestOldEpochsArePruned(t *testing.T) {
+	need.Time(t)
 	w := newCold(t)
 	w.set(fourTwo, "")
 	w.settle()

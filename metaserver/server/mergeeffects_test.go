@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -115,6 +116,7 @@ func checkEvents(t *testing.T, before, after map[string]meta.Attr, events []meta
 }
 
 func TestRollbackDisturbsWhatItChanges(t *testing.T) {
+	need.Time(t)
 	limited := 0
 	for seed := range uint64(testsize.Of(150, 3000)) {
 		g, random := newMemGroup(t), rand.New(rand.NewPCG(seed, 0))

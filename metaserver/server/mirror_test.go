@@ -11,6 +11,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -92,6 +93,7 @@ func (w mirrorWorld) refused(what string, err error, kind errs.Kind) {
 }
 
 func TestImportedFilesAreListedInKeyOrder(t *testing.T) {
+	need.Time(t)
 	w := newMirrorWorld(t)
 	want := []string{"a.txt", "a/", "a/deep/", "a0/", "flat/"}
 	changes := []meta.ObjectChange{putObject("a.txt", "e", 1), {Path: "a0", Dir: true}}

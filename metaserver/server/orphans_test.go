@@ -4,6 +4,7 @@ import (
 	"slices"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -36,6 +37,7 @@ func TestOrphansAreFoundUntilResolved(t *testing.T) {
 }
 
 func TestManyOrphansAreFoundInParts(t *testing.T) {
+	need.Time(t)
 	g := newMemGroup(t)
 	finder := &orphanFinder{group: g, oldest: map[meta.LayerID]uint64{}}
 	for _, search := range []string{"first", "later"} {

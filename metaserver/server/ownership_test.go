@@ -13,6 +13,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/formation"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/fsck"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
@@ -111,6 +112,7 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 var testOwnerDir = fmt.Sprintf("%s/%x/owner-1/", testBucket, testCluster)
 
 func TestOnlyTheOwnerChangesABucket(t *testing.T) {
+	need.Time(t)
 	putToken := func(w *cold, id formation.ID) {
 		w.must(w.objects.Put(w.ctx, testOwnerDir+id.String()+"-OTHER", []byte("x")))
 	}

@@ -11,12 +11,14 @@ import (
 
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/internal/compactor"
 	"agentdrive/metaserver/meta"
 )
 
 // Two tenants' files share a pack, which goes through every form and a restore.
 func TestPackedFiles(t *testing.T) {
+	need.Time(t)
 	w := newSharedBlock(t)
 	w.confine()
 	w.call(1, meta.CallSetPacking, &meta.PackingCall{Group: 1, Drive: w.demo.ID, After: time.Nanosecond}, &meta.Empty{})

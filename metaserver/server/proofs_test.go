@@ -10,6 +10,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -71,6 +72,7 @@ func (w *sharedBlock) wantKind(what string, want errs.Kind, g chunk.Grant, ref m
 }
 
 func TestSubtreeReadsOnlyItsRanges(t *testing.T) {
+	need.Time(t)
 	for name, convert := range map[string]func(*cold){
 		"copies": func(*cold) {},
 		"shards": func(w *cold) { w.set(fourTwo, ""); w.settle() },

@@ -8,12 +8,14 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
 func TestScheduleAtTheLimitOfSnapshots(t *testing.T) {
+	need.Time(t)
 	g, failures := newMemGroup(t), new(maintenance.Failures)
 	for i := range meta.MaxSnapshots - 2 {
 		g.commit(&state.CreateSnapshot{Drive: memDrive, Name: fmt.Sprint("named", i)})

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -42,6 +43,7 @@ func (se *session) toggleNames(rng *rand.Rand) {
 }
 
 func TestSortedListingFollowsChanges(t *testing.T) {
+	need.Time(t)
 	w, rng := newCold(t), rand.New(rand.NewPCG(1, 1))
 	w.se.toggleNames(rng)
 	w.se.wantSorted()

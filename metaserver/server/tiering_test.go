@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -250,6 +251,7 @@ func (w *cold) loseShard(block, shard int) {
 }
 
 func TestEveryFormOfABlock(t *testing.T) {
+	need.Time(t)
 	w := newCold(t)
 	n, total := len(w.blocks), uint64(len(bytes.Join(w.content, nil)))
 	w.must(w.trySet(meta.TiersCall{Erasure: &fourTwo}))
@@ -313,6 +315,7 @@ func TestColdBlocksAreDeleted(t *testing.T) {
 }
 
 func TestDegradedReadsAndShardRepair(t *testing.T) {
+	need.Time(t)
 	w := newCold(t)
 	w.set(fourTwo, "")
 	w.settle()
@@ -517,6 +520,7 @@ func TestInterruptedConversionLeaksNothing(t *testing.T) {
 }
 
 func TestBackupOfColdBlocks(t *testing.T) {
+	need.Time(t)
 	for _, form := range []meta.Form{{Scheme: fourTwo}, {Bucket: testBucket}} {
 		w := newCold(t)
 		w.set(form.Scheme, form.Bucket)

@@ -12,6 +12,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/backup"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -77,6 +78,7 @@ func TestSpaceOfSnapshotsAndForks(t *testing.T) {
 }
 
 func TestLostBlockThatOnlyAForkKeeps(t *testing.T) {
+	need.Time(t)
 	w, se := newFamilyWorld(t)
 	file := se.file("f")
 	lost := se.publish(file, chunk.BlockID{1}, 1, 2, 3)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 )
@@ -101,6 +102,7 @@ func (r *logReplica) drawRecords(w *writer, first uint64) (records []meta.LogRec
 
 // The records of one item share a tree.Batch, which defers writes. Items of one record each do not.
 func TestDeferredWritesGiveTheSameState(t *testing.T) {
+	need.Time(t)
 	plain := []Internal{&InitDrive{Drive: 2, Name: "d"}}
 	fork := []Internal{&InitDrive{Drive: 1, Name: "parent"}, &InitFork{Drive: 2, Name: "d", From: meta.Version{Drive: 1}}}
 	history := &SetHistory{Drive: 2, Keep: int64(time.Hour)}

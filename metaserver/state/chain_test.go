@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
@@ -14,6 +15,7 @@ import (
 // This is TestMovedFamilyHistories with a long chain of forks. The chain starts with the 32 generations of an earlier
 // release. Shortcuts are built a few names at a time, between all other steps and the entries of merges and moves.
 func TestChainHistories(t *testing.T) {
+	need.Time(t)
 	counts := map[string]int{}
 	for seed := range uint64(testsize.Of(1, 12)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

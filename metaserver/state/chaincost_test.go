@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
@@ -106,6 +107,7 @@ func (c *forkChain) firstFind(t *testing.T, log bool) int {
 
 // The lookups of a find, and the keys that each generation adds, hardly grow with the depth of a chain.
 func TestChainCost(t *testing.T) {
+	need.Time(t)
 	depth := testsize.Of(200, 1000)
 	for name, deleting := range map[string]bool{"kept": false, "deleted": true} {
 		t.Run(name, func(t *testing.T) {

@@ -14,6 +14,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -33,6 +34,7 @@ const closedDigest = "2c4ec73d29d252ec2f647a984b30e78dd3731871551558c143fcd61eb2
 // the log: processors, time zone, environment and start. Outcomes and final
 // bytes must be equal.
 func TestSameLogSameBytes(t *testing.T) {
+	need.Time(t)
 	if os.Getenv(logHelper) != "" {
 		fmt.Printf("HASH %s\n", writeAndApply(t))
 		return

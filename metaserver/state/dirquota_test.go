@@ -10,12 +10,14 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
 // The histories of TestFamilyHistories, in which directory quotas also begin, change and end, and
 // are counted late. Their counters agree with a walk of the model, and no operation exceeds one.
 func TestDirQuotaHistories(t *testing.T) {
+	need.Time(t)
 	counts := map[string]int{}
 	for seed := range uint64(*familySeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -10,6 +10,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -20,6 +21,7 @@ var moveSeeds = flag.Int("move.seeds", 3, "histories of TestMovedFamilyHistories
 // moves are cut off at each step. One group has the family at a time, with its sessions, and the
 // others keep nothing of it.
 func TestMovedFamilyHistories(t *testing.T) {
+	need.Time(t)
 	counts := map[string]int{}
 	for seed := range uint64(*moveSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

@@ -12,6 +12,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/meta"
@@ -24,6 +25,7 @@ var familySeeds = flag.Int("family.seeds", 4, "histories of TestFamilyHistories"
 // that copies directories. Garbage collection and compaction run in small steps between them,
 // sessions end abruptly, and merges lose their leader. At the end no block and no record is left.
 func TestFamilyHistories(t *testing.T) {
+	need.Time(t)
 	counts := map[string]int{}
 	for seed := range uint64(*familySeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

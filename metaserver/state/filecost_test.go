@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -192,6 +193,7 @@ func filledProject(tb testing.TB, history, fork bool) *project {
 
 // A file needs no scan, and only a small share of a search in Badger, even if it is inherited.
 func TestFileCost(t *testing.T) {
+	need.Time(t)
 	for _, w := range fileWorkloads {
 		t.Run(w.name, func(t *testing.T) {
 			got, _ := filledProject(t, w.history, w.fork).measure(w.work)

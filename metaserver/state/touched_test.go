@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -29,6 +30,7 @@ func (w *world) namespace(v kv.View) map[string]string {
 // TestTouchesCoversEveryChange runs random operations: each name and inode
 // that one changes was announced, but for inodes that it makes.
 func TestTouchesCoversEveryChange(t *testing.T) {
+	need.Time(t)
 	done := map[string]int{}
 	// untested returns a kind of mutation that has not changed anything yet.
 	untested := func() meta.Op {

@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 )
 
 // crashDir, in the environment, makes the test binary propose until killed.
@@ -73,6 +74,7 @@ func crashWriter(dir string) error {
 // acknowledged, and at most what was in flight: an entry applied twice would
 // show as well.
 func TestKillLosesNothingAcknowledged(t *testing.T) {
+	need.Time(t)
 	t.Parallel()
 	const seed = 3
 	t.Logf("seed %d", seed)

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 // leadTermTwice lets server 1 commit entries with server 2, and then has older copies
@@ -44,6 +45,7 @@ func leadTermTwice(t *testing.T) *cluster {
 }
 
 func TestSecondLeaderOfATermIsNotFollowed(t *testing.T) {
+	need.Time(t)
 	for name, entries := range map[string]int{"shorter log": 0, "longer log": 30} {
 		t.Run(name, func(t *testing.T) {
 			c := leadTermTwice(t)

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func TestSingle(t *testing.T) {
@@ -198,6 +199,7 @@ func TestFailover(t *testing.T) {
 // TestFarBehindFollowerGetsSnapshot also restarts that follower twice: its
 // own log begins behind the snapshot.
 func TestFarBehindFollowerGetsSnapshot(t *testing.T) {
+	need.Time(t)
 	c := newCluster(t)
 	l, _ := c.propose("add k")
 	behind := l.cfg.ID%3 + 1

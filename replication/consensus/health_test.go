@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 // awaitFollower waits until the leader's view of a follower meets cond.
@@ -86,6 +87,7 @@ func TestEmptyMemberDoesNotVote(t *testing.T) {
 }
 
 func TestContradictedReplicaStops(t *testing.T) {
+	need.Time(t)
 	for name, entries := range map[string]int{"short log": 0, "long log": 30} {
 		t.Run(name, func(t *testing.T) {
 			c, lastTerm := loseMajority(t)

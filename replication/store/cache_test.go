@@ -7,10 +7,13 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // Views of several ages read few keys that keep changing, so that most reads come from the buffer or the cache.
 func TestCacheAgainstModel(t *testing.T) {
+	need.Time(t)
 	t.Run("few keys", func(t *testing.T) { checkCache(t, 20, 4, 1500) })
 	t.Run("many spans", func(t *testing.T) { checkCache(t, 300, 100, 400) })
 }

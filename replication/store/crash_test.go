@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // crashDir, in the environment, makes the test binary write until it is
@@ -84,6 +86,7 @@ func crashWriter(dir string) error {
 // of commits, over and over on the same directory, and compares what is left
 // with a replay of the commits up to applied.
 func TestKillKeepsExactPrefix(t *testing.T) {
+	need.Time(t)
 	const seed = 1
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))

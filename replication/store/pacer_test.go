@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func TestPacerRestsUntilUrgentOrStopped(t *testing.T) {
@@ -61,6 +62,7 @@ func storeWithGarbage(t *testing.T, keys int) *Store {
 
 // The pacer depends on the text and the arguments of a message, which a new version of Badger may change.
 func TestCompactionsReachThePacer(t *testing.T) {
+	need.Time(t)
 	s := storeWithGarbage(t, 32<<10) // Badger rounds the time to milliseconds
 	var asked atomic.Bool
 	s.gen.pacer.start(func() bool {

@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/wire"
 )
 
@@ -69,6 +70,7 @@ func readAll(t *testing.T, s *Store, through func(*View) kv.View) error {
 }
 
 func TestLiveDamageIsFoundAndRemembered(t *testing.T) {
+	need.Time(t)
 	for name, find := range map[string]func(*testing.T, *Store, string) error{
 		"behind the block cache": func(t *testing.T, s *Store, file string) error {
 			check(t, s.Verify())

@@ -14,6 +14,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 // smallDisk is a store on a filesystem of its own, on which writing too much is SIGBUS.
@@ -75,6 +76,7 @@ func (d *smallDisk) deletePairs(from, to int) {
 }
 
 func TestCompactionTakesOnlyTheSpaceThatIsFree(t *testing.T) {
+	need.Time(t)
 	d := newSmallDisk(t)
 	other := filepath.Join(d.root, "other")
 	d.fill(other, smallFloor+12<<20)
@@ -131,6 +133,7 @@ func (d *smallDisk) growLevel0(tables int) {
 // While the compactor waits for another borrower, level 0 grows too large for the free space.
 // Close then adds no table, because Badger could wait for ever. The Raft log has the last commit.
 func TestLevel0OutgrowsTheFreeSpace(t *testing.T) {
+	need.Time(t)
 	d := newSmallDisk(t)
 	giveBack, err := d.opts.Reserve.Borrow(0)
 	check(t, err)
@@ -162,6 +165,7 @@ func TestLevel0OutgrowsTheFreeSpace(t *testing.T) {
 }
 
 func TestOpenAfterACompactionFilledTheDisk(t *testing.T) {
+	need.Time(t)
 	d := newSmallDisk(t)
 	check(t, d.Close())
 	d.fill(filepath.Join(d.gen.dir, "999999.sst"), 0)

@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 )
 
 func quiet() *slog.Logger { return slog.New(slog.DiscardHandler) }
@@ -84,6 +85,7 @@ func mustView(t *testing.T, s *Store) *View {
 }
 
 func TestAgainstModel(t *testing.T) {
+	need.Time(t)
 	const seed = 42
 	t.Logf("seed %d", seed)
 	r := rand.New(rand.NewPCG(seed, 0))

@@ -6,9 +6,11 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func TestReadOnlyAttachWritesNothing(t *testing.T) {
+	need.Time(t)
 	f := newFixture(t)
 	readOnly := Request{Dir: f.dir, ReadOnly: true}
 	f.attach(readOnly)
@@ -72,6 +74,7 @@ func TestFailedResizeIsFinishedByTheNextAttach(t *testing.T) {
 
 // A filesystem that the user has made grows too, or the attach says why not.
 func TestUsersFilesystem(t *testing.T) {
+	need.Time(t)
 	f := newFixture(t)
 	format := func(script string) {
 		f.sh(`mkfs.ext4 -qF -b 4096 "$0" 16M;`+script, f.attach(Request{}).Device)

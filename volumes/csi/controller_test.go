@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc/memnet"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -207,6 +208,7 @@ func TestDeleteNeedsEveryPersistentVolume(t *testing.T) {
 }
 
 func TestReadySnapshotsCanBeRestored(t *testing.T) {
+	need.Time(t)
 	f := newFixture(t)
 	for _, kind := range []string{"drive", "volume"} {
 		var generations []string

@@ -5,7 +5,7 @@
 // test waits for that. Each test logs the longest wait of each kind of step. A step of
 // a few calls fails if it takes half the session TTL, unless a session has to expire.
 //
-//	go test ./bench/tests/scenes -v                                # every scene
+//	go test ./bench/tests/scenes -v -run .                         # every scene
 //	go test ./bench/tests/scenes -v -run LeaderFails -failures 10  # time without service
 //	go test ./bench/tests/scenes -run RemoveMany -many 100000
 //

@@ -125,6 +125,7 @@ func selects(selector map[string]string, pod corev1.PodTemplateSpec) bool {
 }
 
 func TestChart(t *testing.T) {
+	need.Time(t)
 	for name, tt := range map[string]struct{ values, wantCopies, wantPrivileged string }{
 		"defaults": {"", "--copies=3", "agent csi launcher"},
 		"smallest": {

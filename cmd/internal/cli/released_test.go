@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // parseOnly parses a command line without running the command.
@@ -27,6 +29,7 @@ var recordRelease = flag.String("record", "", "record the command line under thi
 
 // Every command, flag, shorthand, variable and default of each release still works.
 func TestReleasedCommandLine(t *testing.T) {
+	need.Time(t)
 	if *recordRelease != "" {
 		text := describeCommandLine(*recordRelease)
 		if err := os.WriteFile("testdata/release-"+*recordRelease+".txt", []byte(text), 0o644); err != nil {

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 )
 
@@ -35,6 +36,7 @@ func (c *cluster) loseNode(b *Backend, id string) {
 }
 
 func TestConnectionsEndWithTheirPod(t *testing.T) {
+	need.Network(t) // some kernels require CAP_NET_ADMIN for testnet.Vanish
 	for name, remove := range map[string]func(*apiServer, string){"watched": (*apiServer).remove, "listed": (*apiServer).removeUnseen} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t)

@@ -16,6 +16,7 @@ import (
 	"agentdrive/controlplane/node/disks"
 	"agentdrive/controlplane/node/podhost"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 	"agentdrive/volumes"
 )
 
@@ -167,6 +168,7 @@ func (c *cluster) runFreePod(b *Backend) (key string) {
 }
 
 func TestPoolLendsEachPodOnce(t *testing.T) {
+	need.Time(t)
 	c := newCluster(t)
 	c.config.KubeletDir, c.config.Pools = "/var/lib/kubelet", []Pool{{Image: "base", MemoryMiB: 256, Size: 1}}
 	b, stop := c.elect()

@@ -10,6 +10,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"agentdrive/internal/testing/need"
 )
 
 func (h *host) eventually(what string, done func() bool) {
@@ -32,6 +34,7 @@ func (h *host) control(id, files string) int {
 }
 
 func TestLimitsAndUsage(t *testing.T) {
+	need.Time(t)
 	h := newHost(t)
 	h.start("limited")
 	large := spec("roomy")

@@ -10,6 +10,7 @@ import (
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/network"
+	"agentdrive/internal/testing/need"
 )
 
 // attack runs one of testdata/inside's attempts in a sandbox.
@@ -49,6 +50,7 @@ func TestNoWayOut(t *testing.T) {
 }
 
 func TestHostIsOutOfReach(t *testing.T) {
+	need.Time(t)
 	h := newHost(t)
 	h.start("one")
 	h.start("two")

@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -233,6 +234,7 @@ func TestGuestTokens(t *testing.T) {
 }
 
 func TestGuestFlushesBeforeItsEnd(t *testing.T) {
+	need.Time(t)
 	drives := newGuestDrives(t)
 	release := func(g *guest) error { return g.mounter.Release(t.Context(), fakeID, g.process.Process.Pid) }
 	for name, c := range map[string]struct {

@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/fuseclient/cache"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 const runBlock = cache.PageSize + 1000
@@ -37,6 +38,7 @@ func fill(t *testing.T, path string, size int64, from, to int, during func()) (i
 }
 
 func TestFillKeepsEverything(t *testing.T) {
+	need.Time(t)
 	const size, fits = 64 << 20, 250 // nearly the whole ring, and far more pages than the queue holds
 	path := filepath.Join(t.TempDir(), "blocks")
 	// The later fills start with the blocks that the ring would overwrite next.

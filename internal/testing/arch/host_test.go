@@ -13,7 +13,7 @@ import (
 )
 
 // Tests run side by side, and beside whatever else the host does. So the tests of
-// `make test` name a host-wide kernel parameter only to read it.
+// `make test-all` name a host-wide kernel parameter only to read it.
 func TestTestsChangeNoKernelParameter(t *testing.T) {
 	parameter := regexp.MustCompile(`/proc/sys/(vm|fs|kernel|dev|user)/|/sys/(module|kernel)/|\b(sysctl|modprobe)\b`)
 	const onlyOpens = "controlplane/node/oci/escape_test.go" // from a sandbox, which must be refused

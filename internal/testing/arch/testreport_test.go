@@ -84,9 +84,37 @@ func TestUnlistedSkipFails(t *testing.T) {
 		report := exec.Command("../../../scripts/test-report", "skips", file)
 		report.Stdin = strings.NewReader(log)
 		out, err := report.CombinedOutput()
-		named := strings.Contains(string(out), "a/b TestA/sub    a_test.go:1: needs root")
+		named := strings.Contains(string(out), "a/b TestA/sub: needs root")
 		if (err == nil) != allowed || named == allowed {
 			t.Errorf("with the list %q: %v\n%s", list, err, out)
 		}
+	}
+}
+
+func TestSkipsAcrossParts(t *testing.T) {
+	skip := func(pkg, reason string) string {
+		return "=== RUN   TestA\n    a_test.go:1: " + reason + "\n--- SKIP: TestA (0.00s)\nok  \tm/" + pkg + "\t1s\n"
+	}
+	report := func(log string, args ...string) (string, error) {
+		cmd := exec.Command("../../../scripts/test-report", args...)
+		cmd.Stdin = strings.NewReader(log)
+		out, err := cmd.CombinedOutput()
+		return string(out), err
+	}
+	quick := skip("a", "needs time")
+	for later, complete := range map[string]bool{
+		"": false,
+		"--- PASS: TestA (0.00s)\nok  \tm/a\t1s\n": true,
+		"--- PASS: TestA (0.00s)\nok  \tm/b\t1s\n": false,
+		skip("a", "needs Linux 6.16"):              true,
+		skip("a", "needs FUSE"):                    false,
+	} {
+		if out, err := report(quick+later, "skips", os.DevNull); (err == nil) != complete {
+			t.Errorf("with the later part %q: %v\n%s", later, err, out)
+		}
+	}
+	const want = "2 skipped, needs time\n  a (TestA)\n  c (TestA)\n1 skipped, needs FUSE\n  b (TestA)\n"
+	if out, err := report(quick+skip("b", "needs FUSE")+skip("c", "needs time"), "summary"); err != nil || !strings.HasSuffix(out, want) {
+		t.Errorf("skips are not grouped by reason: %v\n%s", err, out)
 	}
 }

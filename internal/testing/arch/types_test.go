@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 // typedPackage is a package of the module, without its tests.
@@ -73,6 +75,7 @@ var typeChecked = sync.OnceValues(func() (all []typedPackage, err error) {
 // Go evaluates all arguments of cmp.Or, so a step there runs although an earlier one has failed.
 // Changing that where the result is replicated would change applied bytes.
 func TestNoStepsInCmpOr(t *testing.T) {
+	need.Time(t)
 	var found []string
 	for _, p := range typedPackages(t) {
 		for _, file := range p.files {

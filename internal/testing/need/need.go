@@ -7,6 +7,7 @@
 package need
 
 import (
+	"errors"
 	"flag"
 	"fmt"
 	"os/exec"
@@ -98,6 +99,9 @@ func Admin(t testing.TB) {
 	t.Helper()
 	Check(t, "root with CAP_SYS_ADMIN", probeAdmin())
 }
+
+// MountsAsRoot returns the reason why FUSE or Admin would skip a test, or nil.
+func MountsAsRoot() error { return errors.Join(probeFUSE(), probeAdmin()) }
 
 // Network needs to create and configure network namespaces.
 func Network(t testing.TB) {

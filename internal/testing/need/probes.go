@@ -23,6 +23,11 @@ var probeFUSE = onceInTempDir(func(dir string) error {
 	if tryMount(dir, "fuse", fmt.Sprintf("fd=%d,rootmode=40000,user_id=0,group_id=0", device.Fd())) == nil {
 		return nil
 	}
+	const fusectlMagic = 0x65735543
+	var control unix.Statfs_t
+	if unix.Statfs("/sys/fs/fuse/connections", &control) != nil || control.Type != fusectlMagic {
+		return errors.New("mount(2) is refused, and without fusectl a mount of fusermount3 cannot be aborted")
+	}
 	pair, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return err

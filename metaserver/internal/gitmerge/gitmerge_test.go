@@ -97,6 +97,7 @@ func mergeOnDisk(t *testing.T, root, dir string, theirsWins, crossed, restore bo
 }
 
 func TestMerge(t *testing.T) {
+	need.Time(t)
 	const (
 		tips    = `git for-each-ref --format='%(refname:short)=%(subject)'; `
 		staged  = `git diff --cached --name-status; `
@@ -228,6 +229,7 @@ func TestTakenIndexHidesNoChange(t *testing.T) {
 }
 
 func TestReadsPackedObjects(t *testing.T) {
+	need.Time(t)
 	root := t.TempDir()
 	sh(t, root, `git init -q; for i in $(seq 12); do seq ${i}0000 >large; git add large; c n "$(seq -s- 150)-$i"; done`)
 	for _, offsets := range []string{"true", "false"} {

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/meta"
 )
@@ -41,6 +42,7 @@ const modelPrefixes = "EI"
 func modelKey(id meta.LayerID, n byte) []byte { return headKey(id, []byte{modelPrefixes[n%2], n + 1}) }
 
 func TestLayersAgreeWithCopies(t *testing.T) {
+	need.Time(t)
 	for seed := range uint64(30) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m := newModel(t, seed)
@@ -56,6 +58,7 @@ func TestLayersAgreeWithCopies(t *testing.T) {
 // Chains grow and branch while shortcuts are built one or two names at a time, so that writes, deletions, pruning
 // and moves meet them at every step. The shortcuts are those that the leader would plan, and arbitrary ones.
 func TestChainsAgreeWithCopies(t *testing.T) {
+	need.Time(t)
 	for seed := range uint64(testsize.Of(10, 100)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			m, used := newModel(t, seed), 0

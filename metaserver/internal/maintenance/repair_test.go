@@ -7,6 +7,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -110,6 +111,7 @@ func TestFailingTargetHoldsUpNoOtherRepair(t *testing.T) {
 }
 
 func TestAuditAndRepairCoverEveryPage(t *testing.T) {
+	need.Time(t)
 	w := newWorld(t, 3)
 	files := w.writeMany(chunk.MaxPerCall + 1)
 	for _, f := range files {

@@ -24,6 +24,7 @@ import (
 // where git's is not, and it must still have every new line of the files that remain.
 // Git also leaves a new subdirectory behind when its parent is renamed; here it goes along.
 func TestMergeAgreesWithGit(t *testing.T) {
+	need.Time(t)
 	need.Programs(t, "git")
 	repo := t.TempDir()
 	git := func(stdin string, args ...string) (string, error) {

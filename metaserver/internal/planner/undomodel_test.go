@@ -10,6 +10,7 @@ import (
 	"strings"
 	"testing"
 
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -164,6 +165,7 @@ func (u *undoModel) files() map[string]string {
 // An undo reports a conflict and changes nothing, or it keeps every line of the other authors. If
 // their operations are possible without those that are undone, it gives the result of that replay.
 func TestUndoAgreesWithReplay(t *testing.T) {
+	need.Time(t)
 	counts := map[string]int{}
 	for seed := range uint64(*undoSeeds) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

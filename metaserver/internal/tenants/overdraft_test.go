@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
 )
 
@@ -33,6 +34,7 @@ func (w *world) records() (n int) {
 }
 
 func TestExemptionsAreBounded(t *testing.T) {
+	need.Time(t)
 	const batch, rounds = 20_000, 10
 	for name, exempt := range map[string]func(*world, *client){
 		"draining": func(w *world, c *client) { w.receive(c, &meta.Draining{}) },

@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/rpc/memnet"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -39,6 +40,7 @@ const ruledSpec = `"spec":{"region":"lab","size":2,"permissions":[` +
 	`{"labels":{"blaxel-name":"subtree"},"mode":"read-write","path":"/sub"}]}`
 
 func TestForks(t *testing.T) {
+	need.Time(t)
 	network, key, records := memnet.New(), trust.New(), kernel.NewMemory()
 	servertest.Serve(t, network.Host("meta"), "meta:1", [16]byte{1}, key)
 	client, clientErr := metaclient.New(metaclient.Config{Servers: []string{"meta:1"}, Network: network.Host("plane"), Key: key})

@@ -16,6 +16,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func TestCreateUseDelete(t *testing.T) {
@@ -340,6 +341,7 @@ func TestLongestLifetime(t *testing.T) {
 
 // A process that keeps its sandbox is use of it, until it ends.
 func TestProcessKeepsAlive(t *testing.T) {
+	need.Time(t)
 	h := newHost()
 	ended := time.Now().Add(3 * time.Second)
 	h.kept = ended

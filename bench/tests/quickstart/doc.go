@@ -1,0 +1,3 @@
+// Package quickstart takes a real cluster through the README's fork, merge and undo,
+// and through the death of its leader. It needs only Go, so `make test` runs it on every host.
+package quickstart
