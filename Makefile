@@ -3,7 +3,7 @@
 
 SHELL    := /bin/bash
 GO       ?= go
-VERSION  ?= $(shell git describe --tags --always --dirty 2>/dev/null || echo dev)
+VERSION  ?= $(shell cat cmd/internal/release/NUMBER)$(addprefix +,$(shell git describe --exclude '*' --always --dirty 2>/dev/null))
 FUZZTIME ?= 60s
 DURATION ?= 20m
 SEED     ?= 1

@@ -4,39 +4,36 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"log"
 	"os"
 	"os/signal"
 	"path/filepath"
-	"runtime/debug"
-	"strings"
 	"syscall"
 
 	"golang.org/x/term"
 
 	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/release"
 	"agentdrive/internal/obs"
 )
 
-// version is set by the build: -ldflags "-X main.version=...".
-var version = "dev"
+// version can be set by the build: -ldflags "-X main.version=...".
+var version string
 
 func main() { os.Exit(run()) }
 
 func run() int {
 	markFlusher()
 	log.SetOutput(obs.LogWriter(os.Stderr)) // also that of slog.Default
-	if info, ok := debug.ReadBuildInfo(); ok && version == "dev" && strings.HasPrefix(info.Main.Version, "v") {
-		version = info.Main.Version // stamped by `go install` in a clone
-	}
 	// The first signal asks for an orderly end; a second one ends at once.
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
 	context.AfterFunc(ctx, stop)
 
 	app := cli.App{
-		Deps: deps(version), Stdout: os.Stdout, Stderr: os.Stderr,
+		Deps: deps(cmp.Or(version, release.Version())), Stdout: os.Stdout, Stderr: os.Stderr,
 		Env: os.Environ(), Terminal: term.IsTerminal(int(os.Stderr.Fd())),
 	}
 	// Reading a terminal would stop a background job, and nohup leaves an unreadable /dev/null.
