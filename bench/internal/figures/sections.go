@@ -48,6 +48,10 @@ func treeColumns(c *command) []column {
 
 var largeTrees = section{
 	name: "large-tree", commands: []*command{smallTreeRun},
+	readme: &table{"20,000 changed files", []row{
+		{"merge a fork", "merge"},
+		{"for comparison: `git merge` on the local disk", "git merge, for comparison"},
+	}, []column{values("Seconds", series{smallTreeRun, treeTime})}},
 	tables: []table{{"20,000 files", treeSteps, treeColumns(smallTreeRun)}},
 }
 
@@ -333,15 +337,18 @@ func floodTable(label, flood, unit string) table {
 
 var snapshotRun = goBench("snapshots", "-bench Snapshots/sizes -benchtime 1x ./bench/harness -snapshots.files 100000 -report.json", "", "")
 
+var snapshotColumns = []column{values("10", on(snapshotRun, "10")), values("10,000", on(snapshotRun, "10000")), values("100,000", on(snapshotRun, "100000"))}
+
 var snapshots = section{
 	name: "snapshots", commands: []*command{snapshotRun},
+	readme: &table{"Files in the drive", []row{{"fork, ms", "fork"}, {"diff of 10 changed files, ms", "diff of 10 files"}}, snapshotColumns},
 	tables: []table{{"Files in the drive", []row{
 		{"snapshot, ms", "snapshot"},
 		{"fork, ms", "fork"},
 		{"diff of 10 changed files, ms", "diff of 10 files"},
 		{"rollback of 10 changed files, s", "rollback of 10 files"},
 		{"for comparison: 4 KiB write + fsync, ms", "reference: 4 KiB write + fsync"},
-	}, []column{values("10", on(snapshotRun, "10")), values("10,000", on(snapshotRun, "10000")), values("100,000", on(snapshotRun, "100000"))}}},
+	}, snapshotColumns}},
 }
 
 var historyRun = goBench("history", "-bench HistoryCost ./metaserver/state", "-benchtime 1000x", "-benchtime 128x")
