@@ -93,7 +93,7 @@ test-long: console ## the tests that are too slow for `make test-all`, then make
 	@if [ -n "$$TLC_JAR" ]; then scripts/install java && scripts/model; else echo "test-long: the TLA+ model was NOT checked; set TLC_JAR (bench/tla/README.md)"; fi
 
 test-vm-mounts: ## the unit tests of mounts, in a QEMU guest with Linux 6.1
-	@scripts/install fusermount3 busybox setfacl qemu-system-x86_64 guest-kernel
+	@scripts/install fusermount3 busybox qemu-system-x86_64 guest-kernel
 	@PACKAGES='^fuseclient/(kernel|mountd|mounter|nsmount)' scripts/test guest
 
 test-vm: console test-vm-mounts ## also QEMU guests for proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs

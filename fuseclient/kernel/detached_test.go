@@ -104,9 +104,12 @@ func TestSandboxReadOnly(t *testing.T) {
 	for _, way := range idModes {
 		t.Run(way.name, func(t *testing.T) {
 			box, fs := nstest.Start(t), newMemFS()
-			intoSandbox(t, box, fs, way.inside, func(c *Config) { c.Mode = meta.ReadOnly })
-			for _, try := range []string{"touch /mnt/drive/f", "mount -o remount,rw /mnt/drive && touch /mnt/drive/f",
-				"mount -o remount,rw,bind /mnt/drive && touch /mnt/drive/f"} {
+			d := intoSandbox(t, box, fs, way.inside, func(c *Config) { c.Mode = meta.ReadOnly })
+			tries := []string{"touch /mnt/drive/f", "mount -i -o remount,rw,bind /mnt/drive && touch /mnt/drive/f"}
+			if d.idmap { // otherwise the sandbox owns the superblock, and the session refuses writes
+				tries = append(tries, "mount -i -o remount,rw /mnt/drive && touch /mnt/drive/f")
+			}
+			for _, try := range tries {
 				if out, code := box.Run(try); code == 0 {
 					t.Errorf("%s: %s", try, out)
 				}
@@ -132,6 +135,7 @@ func TestSandboxEnds(t *testing.T) {
 
 // Root in a virtual machine has the daemon's user namespace, and can mount inside a drive.
 func TestMountInsideADetachedMount(t *testing.T) {
+	need.Linux(t, 6, 12)
 	need.FUSE(t)
 	need.Admin(t)
 	fs, dir := newMemFS(), t.TempDir()

@@ -152,6 +152,7 @@ func TestHoldFollowsRename(t *testing.T) {
 // A mount that another program makes inside the drive is detected and kept. An
 // epoch would detach it, so the adapter waits for the entry timeouts instead.
 func TestNested(t *testing.T) {
+	need.Linux(t, 6, 12)
 	need.Admin(t)
 	for _, way := range []string{"host", "container"} {
 		t.Run(way, func(t *testing.T) {
@@ -186,6 +187,7 @@ func TestNested(t *testing.T) {
 
 // A mount on a file stays even if the file's name is invalidated before the next periodic scan.
 func TestNewMountOnAFile(t *testing.T) {
+	need.Linux(t, 6, 12)
 	need.Admin(t)
 	for _, way := range []string{"host", "container"} {
 		t.Run(way, func(t *testing.T) {

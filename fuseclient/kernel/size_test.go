@@ -283,6 +283,7 @@ func TestDirectReadDuringStuckDrop(t *testing.T) {
 // The experiment behind an exception in docs/reference/consistency.md: these calls report the
 // end of a file without any request, even though its attributes and pages are invalidated.
 func TestTransfersEndWithoutRequest(t *testing.T) {
+	need.Linux(t, 6, 5) // older kernels ask for the size
 	s := newFixture(t, nil)
 	ino, fd := s.cachedFile("f", "old")
 	s.file("out", "")

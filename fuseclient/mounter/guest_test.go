@@ -12,6 +12,7 @@ import (
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -60,6 +61,7 @@ func TestReplaceTokens(t *testing.T) {
 	reader.Must(`test "$(cat /mnt/demo/f /mnt/other/f | xargs)" = "before after before after"`)
 
 	// Events come again with the new token.
+	need.Linux(t, 6, 12)
 	fd, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
 	check(err)
 	defer unix.Close(fd)

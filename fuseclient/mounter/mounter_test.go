@@ -109,6 +109,25 @@ func TestReadingMakesItsSubtree(t *testing.T) {
 	}
 }
 
+// Root of a sandbox can remount a file system that was created in its user namespace.
+func TestReadOnlyOutlastsARemount(t *testing.T) {
+	box, c := nstest.Start(t), newCluster(t)
+	d := c.daemon("inside")
+	mustMount(t, d, c.request(box, "a", "demo", "/", "/mnt/write"))
+	r := c.request(box, "a", "demo", "/", "/mnt/read")
+	r.Mode = meta.ReadOnly
+	mustMount(t, d, r)
+	box.Must("echo old >/mnt/write/f; mount -i -o remount,rw /mnt/read")
+	for _, change := range []string{"touch new", "echo more >>f", "true >f", "chmod 0 f", "mv f g", "rm -f f"} {
+		if out, code := box.Run("(cd /mnt/read && " + change + ")"); code == 0 {
+			t.Errorf("%s succeeded: %s", change, out)
+		}
+	}
+	if got := box.Must("ls /mnt/write; cat /mnt/write/f"); got != "f\nold" {
+		t.Errorf("the drive has %q", got)
+	}
+}
+
 // A path that is not a directory is not mounted, and the attempt leaves nothing
 // behind.
 func TestOnlyDirectories(t *testing.T) {
@@ -193,6 +212,15 @@ func TestMountAgain(t *testing.T) {
 	}
 }
 
+// mountsAfterReplacing is the number of mounts at a path whose mount was replaced. Before
+// Linux 6.5, the new mount covers the old one.
+func mountsAfterReplacing(t *testing.T) string {
+	if need.HasLinux(t, 6, 5) {
+		return "1"
+	}
+	return "2"
+}
+
 // A mount whose token is revoked fails every call until it is mounted with a
 // new one, and the folder underneath is never exposed. A mount without a token
 // is refused.
@@ -213,7 +241,7 @@ func TestPermissionEnds(t *testing.T) {
 	box.Must("until ! ls /mnt/data 2>/dev/null; do sleep 0.01; done")
 	r.Token = c.token("demo", meta.TokenID{8})
 	mustMount(t, d, r)
-	if got := box.Must("cat /mnt/data/f; grep -c ' /mnt/data ' /proc/self/mounts"); got != "kept\n1" {
+	if got := box.Must("cat /mnt/data/f; grep -c ' /mnt/data ' /proc/self/mounts"); got != "kept\n"+mountsAfterReplacing(t) {
 		t.Errorf("mounted again: %q", got)
 	}
 	// Repeating the mount installs a fresh token.
@@ -244,7 +272,7 @@ func TestBlock(t *testing.T) {
 	if err := d.Block(within(t), "s", box.PID(), "/mnt/data"); err != nil {
 		t.Error(err)
 	}
-	if got := box.Must("touch /mnt/data/f; ls /mnt/data; grep -c ' /mnt/data ' /proc/self/mounts"); got != "f\n1" {
+	if got := box.Must("touch /mnt/data/f; ls /mnt/data; grep -c ' /mnt/data ' /proc/self/mounts"); got != "f\n"+mountsAfterReplacing(t) {
 		t.Errorf("mounted: %q", got)
 	}
 	if err := d.Block(within(t), "s", box.PID(), "/mnt/other"); err != nil {
@@ -320,7 +348,7 @@ func TestDaemonDies(t *testing.T) {
 	if got := box.Must("cat /mnt/data/f; ls /mnt/data"); got != "kept\nf" {
 		t.Errorf("made again: %q", got)
 	}
-	if got := box.Must("grep -c ' /mnt/data ' /proc/self/mounts"); got != "1" {
+	if got := box.Must("grep -c ' /mnt/data ' /proc/self/mounts"); got != mountsAfterReplacing(t) {
 		t.Errorf("%s mounts", got)
 	}
 	if err := d.Unmount(within(t), "s", box.PID(), "/mnt/data"); err != nil {
@@ -332,6 +360,7 @@ func TestDaemonDies(t *testing.T) {
 }
 
 func TestLogNamesAMountAfterATakeover(t *testing.T) {
+	need.Linux(t, 6, 9)
 	box := nstest.Start(t)
 	c := newCluster(t)
 	d, r, info := c.daemon("kept"), c.request(box, "id7", "demo", "/", "/mnt/data"), c.drives["demo"]
@@ -356,6 +385,9 @@ func TestLogNamesAMountAfterATakeover(t *testing.T) {
 }
 
 func TestTakeOverOnAFrozenDisk(t *testing.T) {
+	need.Linux(t, 6, 9)
+	need.Loop(t)
+	need.Programs(t, "mkfs.ext4", "fsfreeze")
 	box := nstest.Start(t)
 	c := newCluster(t)
 	run := func(script string) {

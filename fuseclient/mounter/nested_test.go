@@ -15,6 +15,7 @@ import (
 // the writes below its path, and the outer one cannot be unmounted before the
 // inner.
 func TestInside(t *testing.T) {
+	need.Linux(t, 6, 12)
 	box := nstest.Start(t)
 	c := newCluster(t)
 	d := c.daemon("idmap")
@@ -53,6 +54,7 @@ func TestInside(t *testing.T) {
 // Another sandbox's changes to the directories on the path do not detach a
 // nested drive, and no write to it reaches the outer drive.
 func TestInsideStays(t *testing.T) {
+	need.Linux(t, 6, 12)
 	need.Time(t)
 	box, other := nstest.Start(t), nstest.Start(t)
 	c := newCluster(t)
@@ -83,6 +85,7 @@ func TestInsideStays(t *testing.T) {
 
 // A missing mount point in a read-only drive gives an error that says so.
 func TestInsideReadOnly(t *testing.T) {
+	need.Linux(t, 6, 12)
 	box := nstest.Start(t)
 	c := newCluster(t)
 	d := c.daemon("idmap")
@@ -118,6 +121,7 @@ func TestInsideOldKernel(t *testing.T) {
 // A dead daemon's nested mounts fail every call, and are mounted again from the
 // outermost. An inner path whose drive cannot be mounted keeps failing too.
 func TestInsideAfterDeath(t *testing.T) {
+	need.Linux(t, 6, 12)
 	need.Time(t)
 	box := nstest.Start(t)
 	c := newCluster(t)
@@ -162,6 +166,7 @@ func TestInsideAfterDeath(t *testing.T) {
 // While the servers are unreachable, nothing can be mounted inside a drive. The
 // daemon reports a timeout, serves other requests, and can be killed.
 func TestInsideServersAway(t *testing.T) {
+	need.Linux(t, 6, 12)
 	need.Time(t)
 	box := nstest.Start(t)
 	c := newCluster(t)

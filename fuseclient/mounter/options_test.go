@@ -14,6 +14,8 @@ import (
 )
 
 func TestACLAndInotify(t *testing.T) {
+	need.Linux(t, 6, 12)
+	need.Programs(t, "setfacl")
 	need.Time(t)
 	a, b := nstest.Start(t), nstest.Start(t)
 	c := newCluster(t)

@@ -52,6 +52,14 @@ func HasTime() bool {
 // Linux needs at least this kernel version. An older kernel never fails a run.
 func Linux(t testing.TB, major, minor int) {
 	t.Helper()
+	if !HasLinux(t, major, minor) {
+		t.Skipf("needs Linux %d.%d", major, minor) // scripts/test-report matches this text
+	}
+}
+
+// HasLinux reports whether the kernel has at least this version.
+func HasLinux(t testing.TB, major, minor int) bool {
+	t.Helper()
 	var host unix.Utsname
 	if err := unix.Uname(&host); err != nil {
 		t.Fatal(err)
@@ -60,9 +68,7 @@ func Linux(t testing.TB, major, minor int) {
 	if _, err := fmt.Sscanf(unix.ByteSliceToString(host.Release[:]), "%d.%d", &hostMajor, &hostMinor); err != nil {
 		t.Fatal(err)
 	}
-	if hostMajor < major || hostMajor == major && hostMinor < minor {
-		t.Skipf("needs Linux %d.%d", major, minor) // scripts/test-report matches this text
-	}
+	return hostMajor > major || hostMajor == major && hostMinor >= minor
 }
 
 // Programs needs each program on PATH.
