@@ -292,14 +292,14 @@ func TestSubtree(t *testing.T) {
 func TestRaiseEventsChangesNothing(t *testing.T) {
 	s := newFixture(t, nil)
 	s.file("f", "")
-	path := s.m.cfg.Dir + "/f"
+	path := s.path("f")
 	before, err := os.Stat(path)
 	must(t, err)
 	watch, err := unix.InotifyInit1(unix.IN_NONBLOCK | unix.IN_CLOEXEC)
 	must(t, err)
 	_, err = unix.InotifyAddWatch(watch, path, unix.IN_MODIFY)
 	must(t, err)
-	must(t, s.m.RaiseEvents([]string{"f"}))
+	must(t, s.m.RaiseEvents([]string{"d/f"}))
 	if n, err := unix.Read(watch, make([]byte, 4096)); n != unix.SizeofInotifyEvent {
 		t.Errorf("read %d bytes of events (%v), want one IN_MODIFY", n, err)
 	}
