@@ -30,7 +30,7 @@ const ScanRest = 19
 var Background Budget
 
 // Budget bounds background work. After each piece of work, a task rests until the budget has repaid the
-// time of that piece. The budget repays one second per second, or a quarter of that while it is Busy,
+// time of that piece. The budget repays one second per second, or a quarter of that while the process is busy,
 // in equal parts to all resting tasks.
 //
 // So any number of tasks use about one processor together, and a single task works half of the time.
@@ -52,8 +52,8 @@ func (b *Budget) NoteCommit(took time.Duration) {
 	b.drained = now.Add(min(level, 2*busyMemory))
 }
 
-// Busy reports whether recent commits were so slow, or so many, that they took over a quarter of the time.
-func (b *Budget) Busy() bool {
+// isBusy reports whether recent commits were so slow, or so many, that they took over a quarter of the time.
+func (b *Budget) isBusy() bool {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return time.Until(b.drained) > busyMemory
@@ -70,7 +70,7 @@ func (b *Budget) Spend(ctx context.Context, worked time.Duration, urgent func() 
 	defer b.resting.Add(-1)
 	for debt := min(worked, maxPiece); debt > 0 && (urgent == nil || !urgent()); {
 		factor := time.Duration(b.resting.Load())
-		if b.Busy() {
+		if b.isBusy() {
 			factor *= busyFactor
 		}
 		repaid := min(debt, recheck/factor)

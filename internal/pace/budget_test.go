@@ -103,11 +103,11 @@ func TestBusyEndsSoonAfterAStall(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var b Budget
 		b.NoteCommit(time.Hour)
-		if !b.Busy() {
+		if !b.isBusy() {
 			t.Error("not busy after a slow commit")
 		}
 		time.Sleep(busyMemory)
-		if b.Busy() {
+		if b.isBusy() {
 			t.Error("still busy")
 		}
 	})

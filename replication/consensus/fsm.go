@@ -6,12 +6,14 @@ import (
 	"io"
 	"log/slog"
 	"sync"
+	"time"
 
 	"github.com/hashicorp/raft"
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/pace"
 	"agentdrive/internal/wire"
 	"agentdrive/replication/store"
 )
@@ -40,6 +42,7 @@ var _ raft.BatchingFSM = (*fsm)(nil)
 // ApplyBatch implements raft.BatchingFSM. A response is the Applier's []byte
 // or an error.
 func (f *fsm) ApplyBatch(logs []*raft.Log) []any {
+	defer func(begun time.Time) { pace.Background.NoteCommit(time.Since(begun)) }(time.Now())
 	out := make([]any, len(logs))
 	if err := f.apply(logs, out); err != nil {
 		f.stop(err)

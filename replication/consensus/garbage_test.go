@@ -2,7 +2,6 @@ package consensus
 
 import (
 	"testing"
-	"time"
 
 	"agentdrive/replication/store"
 )
@@ -25,27 +24,6 @@ func TestGarbageIsCompactedWhenQuiet(t *testing.T) {
 			if got := w.due(stats); got != (want && i == quietChecks) {
 				t.Errorf("%+v: due is %v after %d quiet checks", stats, got, i)
 			}
-		}
-	}
-}
-
-func TestDeletionOnAFullDiskEndsTheRest(t *testing.T) {
-	start := time.Unix(0, 0)
-	rest := compactionRest{until: start.Add(time.Hour), replaced: 30 << 20}
-	for _, c := range []struct {
-		name      string
-		after     time.Duration
-		replaced  int64
-		low, want bool
-	}{
-		{"only what the last compaction could not free", time.Minute, 30 << 20, true, false},
-		{"a small deletion", time.Minute, 32 << 20, true, false},
-		{"a large deletion", time.Minute, 60 << 20, true, true},
-		{"a large deletion with enough space", time.Minute, 60 << 20, false, false},
-		{"after the pause", time.Hour, 30 << 20, false, true},
-	} {
-		if got := rest.isOver(start.Add(c.after), store.Stats{Bytes: 100 << 20, Replaced: c.replaced}, c.low); got != c.want {
-			t.Errorf("%s: isOver is %v", c.name, got)
 		}
 	}
 }

@@ -3,24 +3,20 @@ package consensus
 import (
 	"fmt"
 	"slices"
-	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pace"
 	"agentdrive/replication/store"
 )
-
-// scrubRest is how many times longer the scrub rests than it works.
-const scrubRest = 19
 
 // scrub checks the state again and again, and stops the group on damage.
 func (g *Group) scrub() {
 	for {
-		resumed := time.Now()
+		task := pace.Background.Begin(nil)
 		err := g.state.Scrub(func() error {
-			if !g.sleep(min(scrubRest*time.Since(resumed), 2*time.Second)) {
+			if task.RestInScan(g.ctx) != nil {
 				return errs.E("consensus.scrub", errs.Unavailable, "the group has stopped", nil)
 			}
-			resumed = time.Now()
 			return nil
 		})
 		if errs.Is(err, errs.Corrupt) {

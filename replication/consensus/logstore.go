@@ -1,8 +1,6 @@
 package consensus
 
 import (
-	"time"
-
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -11,6 +9,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/hashicorp/raft"
 	wal "github.com/hashicorp/raft-wal"
@@ -20,6 +19,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pace"
 	"agentdrive/replication/store"
 )
 
@@ -175,6 +175,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	begun, end := time.Now(), l.watchdog.Begin()
 	err := l.WAL.StoreLogs(out)
 	end()
+	pace.Background.NoteCommit(time.Since(begun))
 	l.metrics.stored(len(logs), time.Since(begun))
 	if err != nil && !errors.Is(err, wal.ErrClosed) {
 		l.fail(errs.E("consensus.log", errs.IO, "append", err))

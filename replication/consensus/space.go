@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pace"
 	"agentdrive/replication/store"
 )
 
@@ -77,59 +78,35 @@ func (w *garbageWatch) due(now store.Stats) bool {
 	return w.quiet >= quietChecks && now.Replaced+now.Deleted*tombstoneCost >= max(minReplaced, now.Bytes/4)
 }
 
-// restFactor is how many times longer a replica rests than it has worked to free space.
-const restFactor = 4
-
-// compactionRest is the pause after a compaction.
-type compactionRest struct {
-	until    time.Time
-	replaced int64 // the part of store.Stats.Replaced that the compaction has failed to free
-}
-
-// isOver ends the pause early if space is low and much has been deleted since, because writers wait for that space.
-// For example, a disk fills up, and a compaction of five minutes frees nothing. The operator deletes a large drive
-// meanwhile. The next compaction then starts at once, and not twenty minutes later.
-func (r compactionRest) isOver(now time.Time, stats store.Stats, low bool) bool {
-	return !now.Before(r.until) || low && stats.Replaced-r.replaced > stats.Bytes/4
-}
-
 // reclaimSpace compacts the state and cuts the log while space is low, and after
 // large deletions. It also bounds the size of the log.
 func (g *Group) reclaimSpace() {
 	var garbage garbageWatch
-	var rest compactionRest
-	for pause := time.Duration(0); g.sleep(time.Second + pause); {
+	for g.sleep(time.Second) {
 		// The extra second lets a program that is filling the disk fast finish first.
 		low := g.cfg.Reserve.Low() && g.sleep(time.Second)
 		stats, err := g.state.Stats()
-		if (low || err == nil && garbage.due(stats)) && !g.cfg.Reserve.Full() && rest.isOver(time.Now(), stats, low) {
-			rest = g.compact(stats, low)
+		if (low || err == nil && garbage.due(stats)) && !g.cfg.Reserve.Full() {
+			g.compact(low)
 		}
-		begun := time.Now()
-		if err := errors.Join(boundReplay(g.state, stats, g.cfg.Reserve), g.boundLog()); err != nil && g.ctx.Err() == nil {
+		task := pace.Background.Begin(g.cfg.Reserve.Low)
+		if err := errors.Join(boundReplay(g.state, stats, g.cfg.Reserve), g.boundLog(), task.Rest(g.ctx)); err != nil && g.ctx.Err() == nil {
 			g.cfg.Log.Warn("cannot bound the size of the log", "err", err)
 		}
-		pause = restFactor * time.Since(begun)
 	}
 }
 
 // compact compacts the state and cuts the log. Unless space is low, it gives way to a burst of commits.
-func (g *Group) compact(before store.Stats, low bool) (rest compactionRest) {
-	begun, compact := time.Now(), g.state.CompactUntilBusy
+func (g *Group) compact(low bool) {
+	compact := g.state.CompactUntilBusy
 	if low {
 		compact = g.state.Compact
 	}
-	err := compact()
-	if err == nil || errs.Is(err, errs.NoSpace) {
+	if err := compact(); err == nil || errs.Is(err, errs.NoSpace) {
 		g.cutLog()
 	} else if !errs.Is(err, errs.Unavailable) {
 		g.failed(err)
 	}
-	if err != nil {
-		rest.replaced = before.Replaced
-	}
-	rest.until = time.Now().Add(restFactor * time.Since(begun))
-	return rest
 }
 
 // cutLog drops the entries that are kept for lagging followers only.

@@ -3,49 +3,25 @@ package store
 import (
 	"bytes"
 	"slices"
-	"sync"
-	"sync/atomic"
 
 	badger "github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/y"
-	"github.com/klauspost/compress/s2"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/replication/internal/badgerhooks"
 )
-
-// badBlocks counts the blocks of tables that this process has failed to read.
-//
-// Badger verifies each block that it reads, but its iterators drop the error: a read goes on
-// as if the block were empty, and so does a compaction. It does format the error first. So the
-// two errors that a damaged block causes are replaced by ones that count their uses.
-var badBlocks atomic.Uint64
-
-type countedError struct{ error }
-
-func (e countedError) Error() string {
-	badBlocks.Add(1)
-	return e.error.Error()
-}
-
-func (e countedError) Unwrap() error { return e.error }
-
-// countBadBlocks must precede any use of Badger.
-var countBadBlocks = sync.OnceFunc(func() {
-	y.ErrChecksumMismatch = countedError{y.ErrChecksumMismatch}
-	s2.ErrCorrupt = countedError{s2.ErrCorrupt}
-})
 
 // checkRead follows each read. After a bad block, which may be another store's, it
 // verifies this store, and fails from then on if that is damaged.
 func (v *View) checkRead() error {
 	s := v.s
-	if s == nil || badBlocks.Load() == s.cleared.Load() {
+	if s == nil || badgerhooks.BadBlocks() == s.cleared.Load() {
 		return nil
 	}
 	s.clearMu.Lock()
 	defer s.clearMu.Unlock()
-	seen := badBlocks.Load()
+	seen := badgerhooks.BadBlocks()
 	if seen == s.cleared.Load() {
 		return nil
 	}

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	badger "github.com/dgraph-io/badger/v4"
 	"github.com/dgraph-io/badger/v4/options"
@@ -20,6 +19,7 @@ import (
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/wire"
+	"agentdrive/replication/internal/badgerhooks"
 )
 
 // Prefixes of keys inside Badger.
@@ -52,11 +52,10 @@ type generation struct {
 	cache       cache
 	reserve     *disk.Reserve
 	compactor   *compactor
-	pacer       pacer
 	discardTs   atomic.Uint64          // as last told to Badger
 	searches    atomic.Int64           // see Stats.Searches
 	fullBuffers atomic.Uint64          // how often commits have filled the buffer
-	memLogs     int                    // logs of memory tables allocated so far; owned by the writer
+	memLogs     badgerhooks.MemLogs    // owned by the writer
 	openSum     uint64                 // digest of the last commit when it was opened
 	scrubbed    atomic.Pointer[uint64] // how many tables had been removed at the last check of the digest
 	verified    verifiedTables
@@ -81,9 +80,8 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 	if err := removeMemtables(g.dir, o.Log); err != nil {
 		return nil, Applied{}, err
 	}
-	g.compactor = newCompactor(g)
-	g.pacer.stop = g.compactor.stopped
-	opts := badgerOptions(o, g.dir).WithLogger(badgerLog{o.Log.With("dir", g.dir), g.compactor.beforeStep, g.pacer.afterTable})
+	g.compactor = newCompactor(g, o)
+	opts := badgerOptions(o, g.dir).WithLogger(&g.compactor.hooks)
 	size, err := verifyClosed(opts)
 	if err != nil {
 		return nil, Applied{}, err
@@ -95,10 +93,9 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 	if err != nil {
 		return nil, Applied{}, badgerError(opOpen, g.dir, err)
 	}
-	g.db = db
-	g.pacer.start(func() bool { return o.isStopped() || g.isCompactionUrgent() })
+	g.db, g.memLogs.DB = db, db
 	g.reserveFor(size)
-	go g.compactor.run()
+	g.compactor.start()
 	at, err := g.readApplied()
 	if err == nil {
 		g.openSum, err = g.loadSum(at)
@@ -116,7 +113,7 @@ func openGeneration(o Options, num uint64) (*generation, Applied, error) {
 // So tables have the same size at all levels. The first level below level 0 has room for the output of a
 // compaction of level 0, whose tables reach across the gaps between runs, and overlap most of the next level.
 const (
-	tableSize     = 2 << 20 // small, because a pacer can interrupt a compaction only between tables
+	tableSize     = 2 << 20 // small, because a compaction can rest only between tables
 	baseLevelSize = 32 << 20
 )
 
@@ -135,7 +132,7 @@ func badgerOptions(o Options, dir string) badger.Options {
 		WithMemTableSize(o.MemTable).
 		WithNumMemtables(3).
 		WithNumCompactors(2).
-		WithNumLevelZeroTablesStall(2 * maxWaitingTables).
+		WithNumLevelZeroTablesStall(2 * urgentTables).
 		WithValueThreshold(min(1<<20, o.MemTable*15/100)).
 		WithValueLogFileSize(1 << 20).                     // stays empty: all values are below the threshold
 		WithChecksumVerificationMode(options.OnBlockRead). // OnTableRead would open past damaged tables
@@ -154,9 +151,7 @@ func removeMemtables(dir string, log *slog.Logger) error {
 	}
 	var names []string
 	for _, e := range entries {
-		// A kill can leave a value log of length 0, which Badger refuses.
-		info, err := e.Info()
-		if ext := filepath.Ext(e.Name()); ext == ".mem" || ext == ".vlog" && err == nil && info.Size() == 0 {
+		if badgerhooks.IsLeftover(e) {
 			names = append(names, filepath.Join(dir, e.Name()))
 		}
 	}
@@ -317,33 +312,3 @@ const opOpen = "store.open"
 // Deprecated: use HintDamaged, which does not put the only copy at risk.
 const HintRebuild = "this server's copy is damaged: with a healthy majority, " +
 	"remove its group directory and let it join again; it fetches a snapshot from its peers"
-
-// badgerLog carries Badger's messages to slog, one level lower: what is news
-// inside Badger is detail here.
-type badgerLog struct {
-	log        *slog.Logger
-	beforeStep func()                   // of Flatten
-	afterTable func(took time.Duration) // of a compaction
-}
-
-func (l badgerLog) Infof(f string, a ...any) {
-	if f == flattenStepMessage {
-		l.beforeStep()
-	} else {
-		l.log.Debug(line(f, a))
-	}
-}
-
-func (l badgerLog) Debugf(f string, a ...any) {
-	if f == tableBuiltMessage {
-		took, _ := a[len(a)-1].(time.Duration)
-		l.afterTable(took)
-	}
-}
-
-func (l badgerLog) Errorf(f string, a ...any)   { l.log.Error(line(f, a)) }
-func (l badgerLog) Warningf(f string, a ...any) { l.log.Warn(line(f, a)) }
-
-func line(format string, args []any) string {
-	return "badger: " + strings.TrimSpace(fmt.Sprintf(format, args...))
-}

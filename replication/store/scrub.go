@@ -10,10 +10,10 @@ import (
 	"strings"
 
 	badger "github.com/dgraph-io/badger/v4"
-	"github.com/dgraph-io/badger/v4/options"
 	"github.com/dgraph-io/badger/v4/table"
 
 	"agentdrive/internal/errs"
+	"agentdrive/replication/internal/badgerhooks"
 )
 
 // damagedName is the file that records damage. A compaction can erase the evidence.
@@ -121,8 +121,7 @@ func (v *View) scrub(throttle func() error) error {
 	if err := v.verifyTables(throttle); err != nil {
 		return err
 	}
-	// Badger numbers tables from 1, and only a compaction removes any.
-	removed := slices.Max(append(ids, 0)) - uint64(len(ids))
+	removed := badgerhooks.RemovedTables(ids)
 	if last := v.g.scrubbed.Load(); last != nil && *last == removed {
 		return nil
 	}
@@ -238,26 +237,9 @@ func readTable(dir string, id uint64) ([]byte, error) {
 	return data, nil
 }
 
-func verifyContent(dir string, id uint64, data []byte) (err error) {
-	defer func() {
-		// Badger panics on a bad index, and while describing a bad block.
-		if recover() != nil || err != nil {
-			err = damaged(fmt.Sprintf("table %s is damaged: a checksum differs", table.NewFilename(id, dir)), nil)
-		}
-	}()
-	t, err := table.OpenInMemoryTable(data, id, &table.Options{Compression: compression, BlockSize: 4 << 10, ChkMode: options.OnBlockRead})
-	if err != nil {
-		return err
-	}
-	// Unlike Table.VerifyChecksum, an iterator holds one block at a time.
-	it := t.NewIterator(table.NOCACHE)
-	defer it.Close()
-	var keys uint32
-	for it.Rewind(); it.Valid(); it.Next() {
-		keys++
-	}
-	if keys != t.KeyCount() {
-		return errors.New("the table ends early")
+func verifyContent(dir string, id uint64, data []byte) error {
+	if !badgerhooks.IsIntact(data, compression) {
+		return damaged(fmt.Sprintf("table %s is damaged: a checksum differs", table.NewFilename(id, dir)), nil)
 	}
 	return nil
 }

@@ -1,14 +1,12 @@
 package store
 
 import (
-	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"time"
 
 	badger "github.com/dgraph-io/badger/v4"
-	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
@@ -22,10 +20,8 @@ const WorkingSpace = 4 * DefaultMemTable
 // minGarbage is the number of replaced bytes below which Compact does nothing.
 const minGarbage = 1 << 20
 
-// fillerKey lies outside all scans. Flush fills the memory table with fillerBytes at a time.
+// fillerKey lies outside all scans.
 var fillerKey = []byte{prefixReserved - 1}
-
-const fillerBytes = 16 << 10
 
 // flushPoll is how often Flush looks whether Badger has written the table.
 const flushPoll = 5 * time.Millisecond
@@ -70,21 +66,6 @@ func (g *generation) awaitLevel0(stop <-chan struct{}) error {
 
 // level0 counts the tables of that level.
 func (g *generation) level0() int { return g.db.Levels()[0].NumTables }
-
-// allocateMemLogs gives blocks to the logs of new memory tables, so that a disk
-// that fills between awaitSpace and the commit does no harm. Badger numbers them
-// from 1. Where that fails, awaitSpace alone protects the commit.
-func (g *generation) allocateMemLogs(memTable int64) {
-	for {
-		fd, err := unix.Open(filepath.Join(g.dir, fmt.Sprintf("%05d.mem", g.memLogs+1)), unix.O_WRONLY|unix.O_CLOEXEC, 0)
-		if err != nil {
-			return
-		}
-		_ = unix.Fallocate(fd, unix.FALLOC_FL_KEEP_SIZE, 0, memTable+g.db.MaxBatchSize())
-		_ = unix.Close(fd)
-		g.memLogs++
-	}
-}
 
 func (g *generation) tableBytes() (n int64) {
 	for _, t := range g.db.Tables() {
@@ -202,9 +183,7 @@ func (s *Store) Flush() error {
 
 func (g *generation) newestTable() uint64 { return slices.Max(append(g.tableIDs(), 0)) }
 
-// fillMemTable writes filler until Badger starts a new memory table, and returns the last commit
-// of the old one, or 0 if there is nothing to flush. Each piece replaces the one before, so the table
-// hardly grows. Badger's only explicit flush, DropPrefix, would stop all reads.
+// fillMemTable makes Badger start a new memory table. It returns the last commit of the old table, or 0 if there is nothing to flush.
 func (s *Store) fillMemTable(g *generation) (index uint64, err error) {
 	tx, err := s.Begin()
 	if err != nil {
@@ -220,18 +199,8 @@ func (s *Store) fillMemTable(g *generation) (index uint64, err error) {
 	if err := s.opts.Reserve.Ensure(); err != nil {
 		return 0, err
 	}
-	g.allocateMemLogs(s.opts.MemTable)
-	filler := make([]byte, fillerBytes)
-	for logs, n := g.memLogs, int64(0); g.memLogs == logs && n <= s.opts.MemTable; n += fillerBytes {
-		c := newCommit(g, index)
-		if err = c.put(fillerKey, filler, false); err == nil {
-			err = c.flush()
-		}
-		c.discard()
-		if err != nil {
-			return 0, badgerError("store.flush", g.dir, err)
-		}
-		g.allocateMemLogs(s.opts.MemTable)
+	if err := g.memLogs.Rotate(fillerKey, index); err != nil {
+		return 0, badgerError("store.flush", g.dir, err)
 	}
 	return index, nil
 }

@@ -10,8 +10,6 @@ import (
 	"testing"
 	"time"
 
-	badger "github.com/dgraph-io/badger/v4"
-
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/need"
@@ -84,6 +82,10 @@ func TestCompactionTakesOnlyTheSpaceThatIsFree(t *testing.T) {
 	d.set("z", "last") // so that the new table overlaps all others
 	if err := d.Compact(); !errs.Is(err, errs.NoSpace) {
 		t.Fatalf("rewriting 36 MiB with 12 MiB free: %v", err)
+	}
+
+	if !d.gen.isCompactionUrgent() {
+		t.Error("compactions are paced although space is short")
 	}
 
 	// More tables than level 0 may have.
@@ -219,29 +221,6 @@ func TestCompactionsResumeWhenThereIsWork(t *testing.T) {
 func fillBuffer(t *testing.T, s *Store) {
 	half := strings.Repeat("x", bufferBytes/2)
 	commit1(t, s, s.Applied().Index+1, "a", half, "b", half)
-}
-
-func TestCompactionsYieldToABurstWithinBounds(t *testing.T) {
-	s, err := Open(Options{Dir: t.TempDir(), MemTable: MinMemTable})
-	check(t, err)
-	defer s.Close()
-	watcher := newCompactor(s.gen) // is not running, so the test decides when it looks
-	fillBuffer(t, s)
-	if !watcher.yieldsToBurst() {
-		t.Error("does not yield after a full buffer")
-	}
-	commit1(t, s, s.Applied().Index+1, "a", "small")
-	if watcher.yieldsToBurst() {
-		t.Error("yields to a small commit")
-	}
-	for name, levels := range map[string][]badger.LevelInfo{
-		"many tables":  {{NumTables: maxWaitingTables}, {IsBaseLevel: true}},
-		"large tables": {{NumTables: 1, Size: disk.HeldScratch / 2}, {IsBaseLevel: true, Size: disk.HeldScratch / 2}},
-	} {
-		if canWait(levels) {
-			t.Errorf("a compaction of %s would wait", name)
-		}
-	}
 }
 
 func TestCompactionOfGarbageGivesUpWhenBusy(t *testing.T) {

@@ -13,6 +13,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/replication/internal/badgerhooks"
 )
 
 // Limits in bytes. A commit that exceeds them fails with errs.Invalid.
@@ -105,7 +106,7 @@ type Store struct {
 	scrubYielded  bool        // the last scrub ended early for that reason; guarded by scrubMu
 
 	clearMu sync.Mutex    // held by checkRead while it verifies; before durableMu
-	cleared atomic.Uint64 // badBlocks when the store was last found intact
+	cleared atomic.Uint64 // BadBlocks when the store was last found intact
 
 	durableMu sync.Mutex // rank 2: guards synced
 	synced    uint64     // highest version known to be in synced tables
@@ -139,8 +140,8 @@ func Open(o Options) (*Store, error) {
 		return nil, err
 	}
 	s := &Store{opts: o, lock: lock, overlay: kv.NewOverlay(nil), views: map[uint64]int{}}
-	countBadBlocks()
-	s.cleared.Store(badBlocks.Load())
+	badgerhooks.CountBadBlocks()
+	s.cleared.Store(badgerhooks.BadBlocks())
 	if err := s.openCurrent(); err != nil {
 		return nil, errors.Join(err, unlockDir(lock))
 	}

@@ -179,7 +179,7 @@ func (s *Store) emptyBuffer(g *generation, stop <-chan struct{}) error {
 // writeBuffer gives Badger the buffer, whose last commit is at, and returns the one that must replace it.
 // Precondition: s.writer held, and there is space.
 func (s *Store) writeBuffer(g *generation, at Applied, sum uint64, meta map[string][]byte) (*buffer, error) {
-	g.allocateMemLogs(s.opts.MemTable)
+	g.memLogs.Allocate()
 	writes, size := g.buffer.merged(), 0
 	for _, w := range writes {
 		size += len(w.key) + len(w.val)

@@ -21,6 +21,7 @@ import (
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/pace"
 	"agentdrive/internal/procs"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
@@ -108,6 +109,7 @@ func (r Runner) metaserver(ctx context.Context, c cluster.ServerConfig, log *slo
 		}
 	}
 	reg := r.registry(c.Role)
+	pace.Background.Register(reg)
 	mux, err := rpc.NewMux(rpc.MuxConfig{Network: network, Key: key, Cluster: c.Cluster, Server: c.ID, Advertise: addr, Log: log}, ln)
 	if err != nil {
 		return errors.Join(err, ln.Close())
@@ -197,6 +199,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		return err
 	}
 	reg := r.registry(c.Role)
+	pace.Background.Register(reg)
 	procs.AddSpare()
 	fs, watchdog := disk.Observed(disk.OS{}, diskObserver(reg)), new(disk.Watchdog)
 	store, err := engine.Open(engine.Config{

@@ -22,6 +22,7 @@ import (
 // roles are who has the metrics of a package, in the order of the page.
 var roles = []struct{ title, dirs string }{
 	{"Every process", "internal/obs"},
+	{"Metadata and chunk servers", "internal/pace"},
 	{"Metadata server", "metaserver/server metaserver/internal/compactor replication/consensus"},
 	{"Chunk server", "cmd/internal/roles"},
 	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel fuseclient/internal/diskcache"},

@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/obs"
+	"agentdrive/internal/pace"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -66,7 +67,7 @@ type Compactor struct {
 	cfg      Config
 	metrics  *metrics
 	copier   *copier
-	throttle throttle
+	task     *pace.Task
 	term     uint64
 	drives   map[meta.DriveID]*drive
 	confined bool // subtree mounts read only their own ranges of a block
@@ -78,7 +79,7 @@ type Compactor struct {
 
 // New makes a compactor, which Run starts.
 func New(cfg Config) (*Compactor, error) {
-	c := &Compactor{cfg: cfg, metrics: newMetrics(&cfg), throttle: throttle{clock: cfg.Clock}}
+	c := &Compactor{cfg: cfg, metrics: newMetrics(&cfg), task: pace.Background.Begin(nil)}
 	var err error
 	c.copier, err = newCopier(&c.cfg, c.metrics)
 	return c, err
@@ -87,7 +88,7 @@ func New(cfg Config) (*Compactor, error) {
 // Run works until ctx ends.
 func (c *Compactor) Run(ctx context.Context) {
 	defer c.copier.writer.Close()
-	for pause := c.cfg.Interval; c.throttle.sleep(ctx, pause) == nil; {
+	for pause := c.cfg.Interval; c.sleep(ctx, pause) == nil; {
 		began := c.cfg.Clock.Mono()
 		if err := c.round(ctx); err != nil {
 			c.term = 0 // visits were lost, so begin like a new leader
@@ -288,18 +289,15 @@ func (c *Compactor) flush(ctx context.Context, d *drive, b *batch) error {
 	// The originals stay for FreeGrace. Copies may take a quarter of the free space
 	// in that time, so that compaction does not fill a disk.
 	if free := c.cfg.Group.FreeBytes(); free > 0 {
-		return c.throttle.sleep(ctx, time.Duration(min(1, 4*float64(taken.bytes)/float64(free))*float64(c.cfg.FreeGrace)))
+		return c.sleep(ctx, time.Duration(min(1, 4*float64(taken.bytes)/float64(free))*float64(c.cfg.FreeGrace)))
 	}
 	return nil
 }
 
-// yield leaves half of the time to clients, and four fifths while they write.
+// yield keeps the work within the budget, and ends it with the leader term.
 func (c *Compactor) yield(ctx context.Context) error {
 	if term, ok := c.cfg.Group.Leading(); !ok || term != c.term {
 		return errs.E("compaction", errs.NotLeader, "the leader term has ended", nil)
 	}
-	if c.cfg.Writes.pending() > 0 {
-		return c.throttle.rest(ctx, 4)
-	}
-	return c.throttle.rest(ctx, 1)
+	return c.task.Rest(ctx)
 }

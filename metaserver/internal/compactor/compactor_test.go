@@ -13,12 +13,13 @@ import (
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/pace"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
 )
 
-// roundClock stands still during a round, so that nothing is throttled.
+// roundClock stands still during a round, so that no scan runs out of time.
 type roundClock struct {
 	clock.Real
 	now int64
@@ -103,7 +104,7 @@ func (w *world) check(err error) {
 func (w *world) rounds(n int) {
 	for range n {
 		w.clock.now += int64(time.Second)
-		w.throttle.woke = w.clock.now
+		w.task = pace.Background.Begin(nil)
 		w.check(w.round(w.t.Context()))
 	}
 }

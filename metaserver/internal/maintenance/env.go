@@ -111,17 +111,6 @@ func (e *Env) walkBlocks(ctx context.Context, after chunk.BlockID, pageSize int,
 	})
 }
 
-func (e *Env) sleep(ctx context.Context, d time.Duration) error {
-	timer := e.Clock.NewTimer(d)
-	defer timer.Stop()
-	select {
-	case <-timer.C():
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-}
-
 // EpochTracker records the oldest placement epoch of newly published blocks. A mount
 // with an outdated map thereby makes the rebalancer count again.
 type EpochTracker struct{ oldest atomic.Uint64 }

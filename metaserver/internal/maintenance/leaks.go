@@ -9,6 +9,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/pace"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -118,11 +119,11 @@ func (l *LeakCollector) search(ctx context.Context) error {
 	return nil
 }
 
-// eachPage lists what a server stores for the group, in a tenth of the time. It asks as for a
+// eachPage lists what a server stores for the group, as background work. It asks as for a
 // deletion, so that every server has vouched for the metadata before any deletes.
 func (l *LeakCollector) eachPage(ctx context.Context, server chunk.ServerID, fn func([]chunk.Info) error) error {
+	task := pace.Background.Begin(nil)
 	for after := (chunk.BlockID{}); ; {
-		began := l.m.Clock.Mono()
 		var page []chunk.Info
 		err := l.m.askToDelete(ctx, server, func(ctx context.Context, c *chunkclient.Client) (err error) {
 			page, err = c.List(ctx, l.m.Grant(chunk.RightRead), nil, after, chunk.MaxPerCall)
@@ -139,7 +140,7 @@ func (l *LeakCollector) eachPage(ctx context.Context, server chunk.ServerID, fn 
 		if err := fn(own); err != nil || len(page) < chunk.MaxPerCall {
 			return err
 		}
-		if err := l.m.sleep(ctx, countShare*time.Duration(l.m.Clock.Mono()-began)); err != nil {
+		if err := task.RestInScan(ctx); err != nil {
 			return err
 		}
 	}

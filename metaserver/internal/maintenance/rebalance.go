@@ -14,6 +14,7 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/pace"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -27,9 +28,7 @@ const (
 	rebalanceSlice = 30 * time.Second
 	// rebalanceRetry is the least delay before blocks that could not move are tried again.
 	rebalanceRetry = 2 * time.Second
-	// countShare bounds the time spent counting to a tenth, on large block tables.
-	countShare   = 10
-	maxClockSkew = time.Minute
+	maxClockSkew   = time.Minute
 
 	noReadableCopy = "some blocks have no readable copy"
 )
@@ -176,7 +175,7 @@ func (r *Rebalancer) rebalance(ctx context.Context, settled bool) error {
 		return nil
 	}
 	r.publish()
-	rest := countShare * (clock.Mono() - start)
+	rest := pace.ScanRest * (clock.Mono() - start)
 	r.due = clock.Mono() + max(rest, int64(rebalanceRetry))
 	if r.m.Group.ClusterVersion() < meta.ClusterV2 {
 		r.report.Blocked = "not all metaservers have been upgraded"
@@ -225,11 +224,9 @@ func (r *Rebalancer) moveRank(ctx context.Context, copies int, deadline int64) e
 				return err
 			}
 			page = page[n:]
-			// Blocks that are not in danger leave half of the time to applications.
-			if took := clock.Mono() - start; copies >= r.m.Map.Copies && took > 0 {
-				if err := r.m.sleep(ctx, time.Duration(took)); err != nil {
-					return err
-				}
+			inDanger := func() bool { return copies < r.m.Map.Copies }
+			if err := pace.Background.Spend(ctx, time.Duration(clock.Mono()-start), inDanger); err != nil {
+				return err
 			}
 			if moved, took := before-r.report.Bytes, time.Duration(clock.Mono()-start); moved > 0 && took > 0 {
 				r.report.BytesPerSecond = uint64(float64(moved) / took.Seconds())

@@ -17,6 +17,7 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/crypt"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/pace"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -228,8 +229,12 @@ func (t *Tierer) countAndConvert(ctx context.Context) error {
 	clock := t.m.Clock
 	start := clock.Mono()
 	due, err := t.count(ctx)
-	rest := countShare * (clock.Mono() - start)
+	took := clock.Mono() - start
+	rest := pace.ScanRest * took
 	t.notBefore = clock.Mono() + rest
+	if err == nil {
+		err = pace.Background.Spend(ctx, time.Duration(took), nil)
+	}
 	if err != nil || !due {
 		return err
 	}
@@ -252,8 +257,8 @@ func (t *Tierer) countAndConvert(ctx context.Context) error {
 			start := clock.Mono()
 			done, err := t.convert(ctx, page[:n])
 			t.after, page, converted = page[n-1].id, page[n:], converted+done
-			if took := clock.Mono() - start; err == nil && done > 0 && took > 0 {
-				err = t.m.sleep(ctx, time.Duration(took)) // half of the time is the applications'
+			if err == nil && done > 0 {
+				err = pace.Background.Spend(ctx, time.Duration(clock.Mono()-start), nil)
 			}
 			if err != nil {
 				return err

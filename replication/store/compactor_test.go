@@ -2,41 +2,12 @@ package store
 
 import (
 	"fmt"
-	"slices"
-	"sync/atomic"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pace"
 	"agentdrive/internal/testing/need"
 )
-
-func TestPacerRestsUntilUrgentOrStopped(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		const took = 2 * maxRest
-		stop := make(chan struct{})
-		p := &pacer{stop: stop}
-		var urgent atomic.Bool
-		var rests []time.Duration
-		rest := func() {
-			start := time.Now()
-			p.afterTable(took)
-			rests = append(rests, time.Since(start))
-		}
-		rest()
-		p.start(urgent.Load)
-		rest()
-		time.AfterFunc(spacePoll/2, func() { urgent.Store(true) })
-		rest()
-		urgent.Store(false)
-		close(stop)
-		rest()
-		if want := []time.Duration{0, maxRest, spacePoll, 0}; !slices.Equal(rests, want) {
-			t.Errorf("rested for %v, want %v", rests, want)
-		}
-	})
-}
 
 // storeWithGarbage returns a store in which so many keys were written to Badger, and then deleted.
 func storeWithGarbage(t *testing.T, keys int) *Store {
@@ -60,18 +31,13 @@ func storeWithGarbage(t *testing.T, keys int) *Store {
 	return s
 }
 
-// The pacer depends on the text and the arguments of a message, which a new version of Badger may change.
-func TestCompactionsReachThePacer(t *testing.T) {
+func TestCompactionsSpendTheBudget(t *testing.T) {
 	need.Time(t)
 	s := storeWithGarbage(t, 32<<10) // Badger rounds the time to milliseconds
-	var asked atomic.Bool
-	s.gen.pacer.start(func() bool {
-		asked.Store(true)
-		return false
-	})
+	before := pace.Background.Worked()
 	check(t, s.Compact())
-	if !asked.Load() {
-		t.Error("the compaction has not rested")
+	if pace.Background.Worked() == before || s.gen.isCompactionUrgent() {
+		t.Error("the compaction was not paced")
 	}
 }
 
