@@ -10,6 +10,7 @@ import (
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 // The test binary doubles as the helper.
@@ -84,7 +85,11 @@ func TestInside(t *testing.T) {
 	if err := s.Detach(t.Context(), "/mnt/ours/one/x/y", found.Device); err != nil {
 		t.Fatal(err)
 	}
-	if got := box.Must("ls /mnt/ours/one/x/y"); got != "" {
+	want := ""
+	if !need.HasLinux(t, 6, 5) {
+		want = "two" // the replaced mount was only covered
+	}
+	if got := box.Must("ls /mnt/ours/one/x/y"); got != want {
 		t.Errorf("detached: %q", got)
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/fuseclient/nsmount/nstest"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/need"
 )
 
 func open(t *testing.T, box *nstest.Sandbox) *nsmount.Space {
@@ -86,7 +87,11 @@ func TestAttachAndDetach(t *testing.T) {
 	if err := s.Detach(t.Context(), "/mnt/a/b", found.Device); err != nil {
 		t.Fatal(err)
 	}
-	if got := box.Must("ls /mnt/a/b"); got != "" {
+	want := ""
+	if !need.HasLinux(t, 6, 5) {
+		want = "one" // the replaced mount was only covered
+	}
+	if got := box.Must("ls /mnt/a/b"); got != want {
 		t.Errorf("detached: %q", got)
 	}
 }

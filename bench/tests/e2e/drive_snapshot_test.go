@@ -184,6 +184,7 @@ M /symlink
 // One thread appends through each mount in turn, without syncing. Every snapshot must cut
 // that sequence at one point, between the start and the end of the command.
 func TestSnapshotCutsAllMountsAtOnePoint(t *testing.T) {
+	cluster.Need(t)
 	c := start(t, 1)
 	var files []*os.File
 	for _, name := range []string{"a", "b", "c"} {
@@ -220,6 +221,7 @@ func TestSnapshotCutsAllMountsAtOnePoint(t *testing.T) {
 }
 
 func TestSnapshotSchedule(t *testing.T) {
+	cluster.Need(t)
 	c := start(t, 1)
 	dir := c.Mount("demo", "a")
 	c.Do("drive", "snapshot", "demo", "manual")
