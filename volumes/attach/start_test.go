@@ -80,7 +80,7 @@ func TestCanceledAttachLeavesNothing(t *testing.T) {
 	defer resume()
 	f.wantState(volumes.Attaching, "")
 	cancel()
-	f.wantError(<-result, errs.Timeout, "not ready in time")
+	f.wantError(<-result, errs.Timeout, "interrupted")
 	f.wantNothingLeft()
 }
 

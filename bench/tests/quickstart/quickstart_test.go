@@ -78,7 +78,7 @@ func runPrintedCommands(t *testing.T, bin string) {
 	c := cluster.Start(t, cluster.Options{Bin: bin})
 	c.Do("drive", "create", "demo")
 	c.Do("drive", "set", "demo", "--history", "7d")
-	r := cluster.Exec(t.Context(), c.Root, 2*time.Minute, []string{"AGENTDRIVE_DATA=" + c.Data}, "sh", "-ec", commands)
+	r := cluster.Exec(t.Context(), c.Root, 2*time.Minute, []string{"AGENTDRIVE_DATA=" + c.Data}, "sh", "-ec", commands+"\n"+commands)
 	if r.Code != 0 || !strings.Contains(r.Stdout, "\nidea\n") {
 		t.Fatal(r)
 	}
@@ -116,5 +116,16 @@ func inDirectory(t *testing.T, dir string) files {
 				t.Fatal(err)
 			}
 		},
+	}
+}
+
+// `make down` removes the data directory.
+func TestUpRefusesADirectoryWithOtherFiles(t *testing.T) {
+	need.Programs(t, "bash")
+	dir := t.TempDir()
+	inDirectory(t, dir).write("mine.txt", "work")
+	r := cluster.Exec(t.Context(), ".", time.Minute, []string{"DATA=" + dir}, "bash", "../../../scripts/up")
+	if r.Code != 2 || !strings.Contains(r.Stderr, "holds other files") {
+		t.Error(r)
 	}
 }

@@ -25,7 +25,7 @@ func (o *vmOptions) runDoctor(ctx context.Context, a *App, in *Input) error {
 		err = a.print(reportText(report))
 	}
 	if err == nil && report.Missing() > 0 {
-		err = errs.E("doctor", errs.Other, fmt.Sprintf("%d requirements are not met", report.Missing()), nil).
+		err = errs.E("doctor", errs.Other, "this host misses "+plural(uint64(report.Missing()), "requirement"), nil).
 			WithHint("see the report for fixes")
 	}
 	return err
@@ -42,7 +42,7 @@ func examineData(ctx context.Context, d cluster.Dir) doctor.Finding {
 	case err != nil:
 		f.State, f.Detail, f.Todo = doctor.Warn, err.Error(), errs.HintOf(err)
 	default:
-		f.Detail = fmt.Sprintf("%s: cluster of %d nodes", d, c.Nodes)
+		f.Detail = fmt.Sprintf("%s: cluster of %s", d, plural(uint64(c.Nodes), "node"))
 		if st, err := cluster.Ask(ctx, d); err == nil {
 			f.Detail += fmt.Sprintf(", running as process %d", st.Pid)
 		} else {

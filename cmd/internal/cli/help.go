@@ -23,7 +23,7 @@ const everydayLoop = `  agentdrive drive create app
   agentdrive drive diff try --patch        # review the changes
   agentdrive drive merge try               # keep them
   agentdrive drive log app                 # list changes and their authors
-  agentdrive drive undo app --by AUTHOR    # take back one author's changes`
+  agentdrive drive undo app --by merge/try # take back a merge, or one author's work`
 
 func (c *Command) title() string { return strings.ToUpper(c.Summary[:1]) + c.Summary[1:] }
 

@@ -64,6 +64,7 @@ func (r Report) Missing() int {
 type Host struct {
 	Release  string                                  // kernel release, like "6.1.0-30-amd64"
 	Root     bool                                    // running as root
+	NoAdmin  bool                                    // CAP_SYS_ADMIN is out of reach, even for a setuid program
 	Sys      fs.FS                                   // root of the filesystem, for /proc and /sys
 	OpenFUSE func() error                            // opens /dev/fuse and closes it
 	Find     func(name string) (path string, _ bool) // looks for a program
@@ -85,8 +86,9 @@ func ThisHost(data string) Host {
 	if err != nil {
 		conf = nil // no file: the defaults
 	}
+	admin, err := unix.PrctlRetInt(unix.PR_CAPBSET_READ, unix.CAP_SYS_ADMIN, 0, 0, 0)
 	return Host{
-		Release: release, Root: os.Geteuid() == 0, Sys: os.DirFS("/"), UserConf: string(conf),
+		Release: release, NoAdmin: err == nil && admin == 0, Root: os.Geteuid() == 0, Sys: os.DirFS("/"), UserConf: string(conf),
 		OpenFUSE: func() error {
 			f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0)
 			if err != nil {
@@ -160,6 +162,8 @@ type adder func(name, state, detail, todo string)
 func (h Host) fusermount(add adder) {
 	path, found := h.Find("fusermount3")
 	switch {
+	case h.NoAdmin:
+		add("user", Missing, "mounts need CAP_SYS_ADMIN", "start the container with --device /dev/fuse --cap-add SYS_ADMIN, or for sandboxes too with --privileged")
 	case h.Root:
 		add("user", OK, "root: mounts directly", "")
 	case found:

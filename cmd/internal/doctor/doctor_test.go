@@ -47,6 +47,7 @@ func TestFindings(t *testing.T) {
 	}{
 		{"old kernel", func(h *Host) { h.Release = "4.19.0-27-amd64" }, "kernel", Missing, 1},
 		{"no fuse", func(h *Host) { h.OpenFUSE = func() error { return errors.New("no such device") } }, "/dev/fuse", Missing, 1},
+		{"default container", func(h *Host) { h.NoAdmin = true }, "user", Missing, 1},
 		{"root without fusermount", func(h *Host) { h.Find = none }, "fusermount3", Note, 0},
 		{"user without fusermount", func(h *Host) { h.Find, h.Root = none, false }, "fusermount3", Missing, 1},
 		{"user may not allow others", func(h *Host) { h.Root, h.UserConf = false, "# user_allow_other" }, "allow-other", Note, 0},

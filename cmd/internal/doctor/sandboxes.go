@@ -11,8 +11,8 @@ import (
 
 // sandboxes reports nothing as Missing, because drives work without them.
 func (h Host) sandboxes(add adder) {
-	if !h.Root {
-		add("sandboxes", Note, "not checked; they need root", "")
+	if !h.Root || h.NoAdmin {
+		add("sandboxes", Note, "not checked; they need root with CAP_SYS_ADMIN", "")
 		return
 	}
 	if path, found := h.Find("runc"); found {

@@ -53,7 +53,9 @@ func mountHelper(cfg Options) (int, error) {
 	cmd.Stderr = &stderr
 	err = errors.Join(cmd.Run(), remote.Close())
 	if err != nil {
-		return -1, errors.Join(errs.E(op, errs.Permission, helperText(stderr), err), unix.Close(pair[0]))
+		refused := errs.E(op, errs.Permission, helperText(stderr), err).
+			WithHint("`agentdrive doctor` lists what this host lacks; a container needs --device /dev/fuse --cap-add SYS_ADMIN")
+		return -1, errors.Join(refused, unix.Close(pair[0]))
 	}
 	fd, err := receiveFD(pair[0])
 	return fd, errors.Join(err, unix.Close(pair[0]))

@@ -12,6 +12,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"os"
 	"os/exec"
 	"strconv"
@@ -95,6 +96,9 @@ func Start(ctx context.Context, s Spec) (pid int, err error) {
 	}
 	_ = cmd.Process.Kill() // a pipe closed without a word: dead or useless
 	_ = cmd.Wait()
+	if !stopped && errors.Is(ctx.Err(), context.Canceled) {
+		return 0, errs.E("background.start", errs.Timeout, "interrupted before it was ready", ctx.Err()) // the kind is the released exit code
+	}
 	if !stopped && ctx.Err() != nil {
 		return 0, errs.E("background.start", errs.Timeout, "not ready in time; its log ends:\n"+tail(s.Log, from), ctx.Err())
 	}
