@@ -12,7 +12,7 @@ import (
 // scrub checks the state again and again, and stops the group on damage.
 func (g *Group) scrub() {
 	for {
-		task := pace.Background.Begin(nil)
+		task := pace.Background.Begin(g.cfg.Reserve.Low) // a compaction may be waiting for this scrub
 		err := g.state.Scrub(func() error {
 			if task.RestInScan(g.ctx) != nil {
 				return errs.E("consensus.scrub", errs.Unavailable, "the group has stopped", nil)

@@ -102,10 +102,15 @@ func (g *Group) compact(low bool) {
 	if low {
 		compact = g.state.Compact
 	}
-	if err := compact(); err == nil || errs.Is(err, errs.NoSpace) {
+	began := time.Now()
+	err := compact()
+	if err == nil || errs.Is(err, errs.NoSpace) {
 		g.cutLog()
 	} else if !errs.Is(err, errs.Unavailable) {
 		g.failed(err)
+	}
+	if errs.Is(err, errs.NoSpace) { // the next attempt repeats the scans, and is unlikely to free more
+		g.sleep(4 * time.Since(began))
 	}
 }
 
