@@ -42,7 +42,7 @@ func coldRead(t *trial) {
 func (t *trial) warmedReads() {
 	const name = "fresh mount: 4 KiB random read, warmed"
 	switch c := t.target.cluster; {
-	case c != nil && isRemote(t.target.name) && t.target.name == kindOf(t.target.name): // other programs may lack the command
+	case c != nil && isRemote(t.target.name) && hasClusterKey(t.target.name) && t.target.name == kindOf(t.target.name): // other programs may lack the command
 		t.remount()
 		t.rate(Metric{Name: "warm", Unit: "MiB/s"}, int(t.cfg.FileSize>>20), func() error {
 			return c.run("warm", "bench:/"+filepath.Base(t.dir))

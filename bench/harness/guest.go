@@ -15,7 +15,9 @@ import (
 const (
 	// untrustedTarget is a drive that is mounted with an untrusted token.
 	untrustedTarget = "untrusted3"
-	// guestTarget also has a proxy, so it is mounted as a virtual machine mounts it, but on the host.
+	// remoteUntrustedTarget is such a drive with TLS, and without a disk cache.
+	remoteUntrustedTarget = "remoteuntrusted3"
+	// guestTarget is untrustedTarget with a proxy, so it is mounted as a virtual machine mounts it, but on the host.
 	guestTarget = "guest3"
 )
 

@@ -120,6 +120,8 @@ func (c *Config) validateTargets() error {
 		switch {
 		case !slices.Contains(TargetNames(), kind):
 			return usage("choose from "+strings.Join(TargetNames(), ", "), "unknown target %q", name)
+		case isFloor(name) && !slices.Contains(c.Workloads, bulkWorkload):
+			return usage("add --workloads bulk", "target %s runs only the workload bulk", name)
 		case other && kind == "ext4":
 			return usage("use --targets ext4", "target ext4 runs no program")
 		case other && c.Programs[program] == "":

@@ -32,6 +32,8 @@ func RunHelper(ctx context.Context, args []string, ready func()) error {
 		return roundtrip.Mount(ctx, args[1], args[2], server, ready)
 	case len(args) == 1 && args[0] == "roundtrip-server":
 		return roundtrip.Serve()
+	case len(args) >= 4 && (args[0] == floorServerRole || args[0] == floorMountRole):
+		return runFloorHelper(ctx, args[0], args[1], args[2], args[3:], ready)
 	case len(args) == 2 && args[0] == "relay":
 		delay, err := time.ParseDuration(args[1])
 		if err != nil {
@@ -61,7 +63,12 @@ func (e *environment) startHelper(cmd *exec.Cmd) error {
 	if _, err := bufio.NewReader(stdout).ReadString('\n'); err != nil {
 		return fmt.Errorf("%w: %s", cmp.Or(cmd.Wait(), err), &stderr)
 	}
-	e.undo = append(e.undo, func() error { return errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()) })
+	e.undo = append(e.undo, func() error {
+		if err := errors.Join(cmd.Process.Signal(syscall.SIGTERM), cmd.Wait()); err != nil {
+			return fmt.Errorf("%w: %s", err, &stderr)
+		}
+		return nil
+	})
 	return nil
 }
 

@@ -1,13 +1,13 @@
 package harness
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"net"
 	"os"
 	"runtime"
+	"sync"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -137,6 +137,7 @@ func relay(from, to *os.File, delay time.Duration) {
 	}
 	queue := make(chan packet, 1024)
 	defer close(queue)
+	buffers := sync.Pool{New: func() any { return new([linkMTU]byte) }}
 	go func() {
 		for p := range queue {
 			for time.Until(p.due) > 0 { // Go's timers round up to a millisecond
@@ -144,14 +145,16 @@ func relay(from, to *os.File, delay time.Duration) {
 				_ = unix.Nanosleep(&wait, nil)
 			}
 			_, _ = to.Write(p.data) // a lost packet
+			buffers.Put((*[linkMTU]byte)(p.data[:linkMTU]))
 		}
 	}()
-	for buffer := make([]byte, linkMTU); ; {
+	for {
+		buffer := buffers.Get().(*[linkMTU]byte)[:]
 		n, err := from.Read(buffer)
 		if err != nil {
 			return
 		}
-		queue <- packet{bytes.Clone(buffer[:n]), time.Now().Add(delay)}
+		queue <- packet{buffer[:n], time.Now().Add(delay)}
 	}
 }
 

@@ -55,7 +55,7 @@ func (t *Table) values() grid {
 func (t *Table) resources() grid {
 	g := grid{append([]string{"Measurement"}, t.Columns...)}
 	for _, row := range t.Rows {
-		if row.Unit == "MiB" || row.Unit == "waits" {
+		if row.detail || row.Unit == "MiB" || row.Unit == "waits" {
 			continue
 		}
 		cells := []string{row.Name}

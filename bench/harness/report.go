@@ -37,6 +37,7 @@ type Metric struct {
 	Unit          string `json:"unit"`
 	LowerIsBetter bool   `json:"lower_is_better"`
 	durable       bool   // meaningless without a working fsync
+	detail        bool   // it belongs to the measurement of an earlier row
 	mounts        int    // if not 0, the row is a point in the plot of step times
 }
 
@@ -85,13 +86,16 @@ func (r *Report) addTable(title string, columns []string) *Table {
 	return t
 }
 
-// chooseReferences compares a target with the same target under other programs, and every column
-// with ext4. Without either, the reference is the last column. All but volumes are also compared
+// chooseReferences compares a target with the same target under other programs and with its floor, and every column
+// with ext4. Without those, the reference is the last column. All but volumes are also compared
 // with the limit and the round trip.
 func (t *Table) chooseReferences() {
 	for _, column := range t.Columns {
 		if kind := kindOf(column); kind != column && slices.Contains(t.Columns, kind) {
 			t.Ratios = append(t.Ratios, Ratio{kind, column})
+		}
+		if !isFloor(column) && column != "ext4" && slices.Contains(t.Columns, floorOf(column)) {
+			t.Ratios = append(t.Ratios, Ratio{column, floorOf(column)})
 		}
 	}
 	reference := t.Columns[len(t.Columns)-1]

@@ -24,8 +24,8 @@ const historyTarget = "history3"
 // TargetNames lists the targets that the harness can set up by itself.
 func TargetNames() []string {
 	return []string{
-		"drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3",
-		"volume", "volume3", "remotevolume", "remotevolume3", roundTripTarget, "limit", "ext4",
+		"drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3", remoteUntrustedTarget,
+		"volume", "volume3", "remotevolume", "remotevolume3", floorTarget, remoteFloorTarget, floorVolumeTarget, roundTripTarget, "limit", "ext4",
 	}
 }
 
@@ -45,7 +45,7 @@ func hasClusterKey(name string) bool {
 
 // hasToken reports whether a built-in target is a drive that is mounted with an untrusted token.
 func hasToken(name string) bool {
-	return kindOf(name) == untrustedTarget || kindOf(name) == guestTarget
+	return slices.Contains([]string{untrustedTarget, remoteUntrustedTarget, guestTarget}, kindOf(name))
 }
 
 // programOf returns the binary that serves a built-in target.
@@ -62,14 +62,15 @@ func (c *Config) builtInPeers() int { return max(manyPeers, idleMounts, slices.M
 // target is a filesystem under measurement.
 type target struct {
 	name, dir   string
-	peers       []string     // further mounts; those of a built-in drive are mounted on demand
-	cluster     *cluster     // of a built-in drive
-	remount     func() error // nil if the caches cannot be emptied
-	caveat      string       // what a reader of the fresh-mount results should know
-	processMark string       // path that identifies the serving processes
-	volatile    bool         // fsync does nothing
-	temporary   bool         // removed as a whole at the end
-	idleLoad    float64      // see newTreeTrial
+	peers       []string      // further mounts; those of a built-in drive are mounted on demand
+	cluster     *cluster      // of a built-in drive
+	floor       *floorCluster // of a floor
+	remount     func() error  // nil if the caches cannot be emptied
+	caveat      string        // what a reader of the fresh-mount results should know
+	processMark string        // path that identifies the serving processes
+	volatile    bool          // fsync does nothing
+	temporary   bool          // removed as a whole at the end
+	idleLoad    float64       // see newTreeTrial
 }
 
 func (t *target) flush() error {
@@ -84,6 +85,9 @@ func (t *target) flush() error {
 
 // supports reports whether w means something on t.
 func (t *target) supports(w workload) bool {
+	if t.floor != nil {
+		return w.name == bulkWorkload
+	}
 	createsDrives := t.cluster != nil && hasClusterKey(t.name)
 	return w.peers <= len(t.peers) && (!w.durable || !t.volatile) && (!w.tenants || createsDrives)
 }
@@ -92,7 +96,7 @@ func (t *target) supports(w workload) bool {
 type environment struct {
 	cfg     *Config
 	dir     string
-	dataDir string // journaled ext4 for the clusters' data
+	dataDir string // holds the clusters' data
 	undo    []func() error
 }
 
@@ -116,12 +120,17 @@ func existingDir(path string) (string, error) {
 	return filepath.EvalSymlinks(abs)
 }
 
-func (e *environment) close() error {
-	var err error
+// unwind stops and unmounts everything, in reverse order.
+func (e *environment) unwind() (err error) {
 	for _, undo := range slices.Backward(e.undo) {
 		err = errors.Join(err, undo())
 	}
-	if err != nil {
+	e.undo = nil
+	return err
+}
+
+func (e *environment) close() error {
+	if err := e.unwind(); err != nil {
 		return fmt.Errorf("could not clean up %s: %w", e.dir, err)
 	}
 	return os.RemoveAll(e.dir)
@@ -139,10 +148,12 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 		e.cfg.Progress("setting up " + name)
 		t := &target{name: name, dir: filepath.Join(e.dir, name), temporary: true}
 		switch kindOf(name) {
-		case "drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3":
+		case "drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3", remoteUntrustedTarget:
 			err = e.setUpDrive(t)
 		case "volume", "volume3", "remotevolume", "remotevolume3":
 			err = e.setUpVolume(t)
+		case floorTarget, remoteFloorTarget, floorVolumeTarget:
+			err = e.setUpFloor(t)
 		case roundTripTarget:
 			err = e.setUpRoundTrip(t)
 		case "limit":
@@ -283,6 +294,9 @@ func (e *environment) mountDataDir() error {
 		return nil
 	}
 	e.dataDir = filepath.Join(e.dir, "data")
+	if slices.Equal(e.cfg.Workloads, []string{bulkWorkload}) { // a loop device would slow the floor down
+		return os.Mkdir(e.dataDir, 0o755)
+	}
 	_, err := e.mountExt4(e.dataDir)
 	return err
 }
@@ -341,6 +355,9 @@ func (e *environment) setUpDrive(t *target) error {
 		if err := c.useUntrustedToken(t.dir + ".token"); err != nil {
 			return err
 		}
+	}
+	if kindOf(t.name) == remoteUntrustedTarget {
+		c.mountFlags = append(c.mountFlags, "--cache-size", "0")
 	}
 	if kindOf(t.name) == guestTarget {
 		if err := e.useProxy(c, "unix:"+t.dir+".sock"); err != nil {

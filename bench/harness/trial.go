@@ -30,6 +30,9 @@ type trial struct {
 
 // run runs w in a new directory and removes the directory afterwards.
 func (t *trial) run(w workload) (err error) {
+	if t.target.floor != nil {
+		return t.target.floor.run(t, w)
+	}
 	if t.dir, err = os.MkdirTemp(t.target.dir, "agentdrive-bench-"); err != nil {
 		return err
 	}

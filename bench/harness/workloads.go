@@ -36,6 +36,7 @@ const manyPeers = 15
 
 var workloads = []workload{
 	{name: "fio", run: fioJobs, programs: []string{"fio"}},
+	{name: bulkWorkload, run: bulk, durable: true, ifNamed: true},
 	{name: "write64k", run: write64K, programs: []string{"fio"}, durable: true, ifNamed: true},
 	{name: "coldread", run: coldRead, programs: []string{"fio"}, ifNamed: true},
 	{name: "fsync4k", run: fsync4K, programs: []string{"fio"}, durable: true, ifNamed: true},

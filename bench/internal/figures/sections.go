@@ -2,7 +2,7 @@ package main
 
 // sections are in the order of their importance, because a run may be interrupted.
 var sections = []section{
-	largeTrees, largerTrees, buckets, workday, fleet, team, events, chains, oneMount,
+	bulk, bulkDelay, largeTrees, largerTrees, buckets, workday, fleet, team, events, chains, oneMount,
 	delay, guest, sharing, fairness, snapshots, historyCost,
 }
 
@@ -206,7 +206,6 @@ func on(c *command, target string) series { return series{c, "* on " + target} }
 // The rows that several tables have.
 var (
 	sequentialWrites = row{"sequential write in calls of 64 KiB + fsync, MiB/s", "sequential 64 KiB writes + fsync"}
-	sequentialRead   = row{"fresh mount: sequential read, MiB/s", "fresh mount: sequential read"}
 	randomRead       = row{"fresh mount: 4 KiB random read, ops/s", "fresh mount: 4 KiB random read"}
 	syncedWrite      = row{"4 KiB random write + fsync, ops/s", "4 KiB random write + fsync"}
 	untar            = row{"untar, s", "untar"}
@@ -219,9 +218,6 @@ var (
 var oneMount = section{
 	name: "one-mount", commands: []*command{oneMountRun},
 	tables: []table{{"Measurement", []row{
-		{"sequential write + fsync, MiB/s", "sequential write + fsync"},
-		sequentialRead, randomRead,
-		{"4 KiB random read, direct, depth 16, ops/s", "4 KiB random read, direct, depth 16"},
 		syncedWrite,
 		{"4 KiB random write, direct, depth 16, ops/s", "4 KiB random write, direct, depth 16"},
 		{"create + write 4 KiB, ops/s", "create + write 4 KiB"},
@@ -250,13 +246,13 @@ var oneMount = section{
 	}}},
 }
 
-var delayRun = bench("delay", "--workloads write64k,coldread,fsync4k,tree --targets remote3,remotevolume3,ext4 --delay 1ms",
+var delayRun = bench("delay", "--workloads coldread,fsync4k,tree --targets remote3,remotevolume3,ext4 --delay 1ms",
 	"--files 1000 --size 64MiB --duration 500ms --runs 3", tiny)
 
 var delay = section{
 	name: "delay", commands: []*command{delayRun},
 	tables: []table{{"Measurement", []row{
-		sequentialWrites, sequentialRead, randomRead,
+		randomRead,
 		{"the same after `agentdrive warm`, ops/s", "fresh mount: 4 KiB random read, warmed"},
 		syncedWrite, untar, coldGrep, removeOwn,
 	}, []column{

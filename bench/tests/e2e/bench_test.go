@@ -76,6 +76,21 @@ func TestBench(t *testing.T) {
 	}
 }
 
+func TestBenchBulk(t *testing.T) {
+	cluster.Need(t, "mkfs.ext4")
+	need.Loop(t)
+	targets := []string{"remoteuntrusted3", "floor", "remotefloor", "floorvolume"}
+	rows := runBench(t, "--targets", strings.Join(targets, ","), "--workloads", "bulk", "--size", "13MiB", "--duration", "100ms", "--delay", "1ms")
+	for i, step := range []string{"write + fsync", "cold sequential read", "cold 4 KiB read", "direct 4 KiB read, depth 16"} {
+		for _, detail := range []string{"", ", processor time", ", daemon's time", ", chunk servers' time"} {
+			checkMeasured(t, rows, "bulk: "+step+detail, targets...)
+		}
+		if i > 0 {
+			checkMeasured(t, rows, "bulk: "+step+", fetched", targets[0])
+		}
+	}
+}
+
 func TestBenchInterrupted(t *testing.T) {
 	cluster.Need(t, "mkfs.ext4", "fio")
 	need.Loop(t)

@@ -53,14 +53,14 @@ func benchCommands(in *Input) []*Command {
 		},
 		{
 			Name: "workloads", To: stringVar(&o.workloads), Given: &o.workloadsGiven, Value: "LIST",
-			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but write64k, coldread, fsync4k, workday, fleet, team, fairness, large-tree, chain and watch)",
+			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but bulk, write64k, coldread, fsync4k, workday, fleet, team, fairness, large-tree, chain and watch)",
 		},
 		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
 		{
 			Name: "files", To: intVar(&o.files), Given: &o.filesGiven, Value: "N", Default: "2000",
 			Help: "number of files in the metadata, large-tree, chain and watch workloads and the generated source tree; unless it is given, the tree and workday workloads have 11500",
 		},
-		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of fio's file (default: 256MiB)"},
+		{Name: "size", To: sizeVar(&o.size), Value: "SIZE", Help: "size of the file of fio and bulk (default: 256MiB)"},
 		{Name: "duration", To: durationVar(&o.duration), Given: &o.durationGiven, Value: "TIME", Default: "1s", Help: "length of each time-based measurement"},
 		{Name: "delay", To: durationVar(&o.delay), Value: "TIME", Help: "add this to each network round trip of the remote targets"},
 		{Name: "tree", To: stringVar(&o.tree), Given: &o.treeGiven, Value: "DIR", Help: "use this source tree instead of a generated one"},
