@@ -19,6 +19,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/blockbuf"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/daemon/keeper"
@@ -181,6 +182,8 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	if err != nil {
 		host = "unknown"
 	}
+	cfg.MaxDirty = cmp.Or(cfg.MaxDirty, defaultMaxDirty)
+	r.buffers = blockbuf.Pool{Limit: (cfg.MaxDirty + streamWindow) / blockbuf.Size, Reserve: r.reserveBufferLocked}
 	contents, err := r.openJournal(cfg.Holder)
 	if err != nil {
 		r.stop()
@@ -191,7 +194,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	}
 	r.core = core.New(core.Config{
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, MaxNodes: cfg.MaxFiles, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
-		PromptCloses: promptCloses, Journal: r.journal != nil, NoLeases: cfg.NoLeases, WriteLog: cfg.WriteLog && cfg.Mode == meta.ReadWrite,
+		PromptCloses: promptCloses, Journal: true, Copier: &r.buffers, NoLeases: cfg.NoLeases, WriteLog: cfg.WriteLog && cfg.Mode == meta.ReadWrite,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,
 			Client: meta.ClientInfo{Host: host, PID: uint32(os.Getpid()), Dir: cfg.Dir},
@@ -299,6 +302,9 @@ func (c *Client) Attach(n kernel.Notifier) { c.run.attach(n) }
 
 // Do implements kernel.Backend.
 func (c *Client) Do(call *kernel.Call, op any) core.Answer { return c.run.do(call, op) }
+
+// BorrowsWrites implements kernel.WriteBorrower.
+func (c *Client) BorrowsWrites() {}
 
 // Exec runs an operation that does not come from the kernel.
 func (c *Client) Exec(op any) (any, error) {

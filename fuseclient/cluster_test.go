@@ -178,6 +178,7 @@ func (c *testCluster) openWith(host, drive string, change func(*fuseclient.Confi
 	if err != nil {
 		c.t.Fatal(err)
 	}
+	cl.PoisonFreedBuffers()
 	c.t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
 		defer cancel()

@@ -86,7 +86,7 @@ func (d *dataPath) refresh(ctx context.Context) error {
 // put stores a block on a write quorum. The caller must then call
 // deliverLateAcks. A stuck write starts over when the cluster's chunk servers
 // change.
-func (d *dataPath) put(ctx context.Context, grants blockio.GrantSource, ef core.PutBlock) (blockio.Ack, error) {
+func (d *dataPath) put(ctx context.Context, grants blockio.GrantSource, ef core.PutBlock, sending *sync.WaitGroup) (blockio.Ack, error) {
 	b := chunk.Block{ID: ef.ID, Owner: ef.Owner, Sums: chunk.Sums(ef.Data), Data: ef.Data}
 	for began := time.Now(); ; {
 		b.Reserve = d.useReserve.Load()
@@ -99,7 +99,7 @@ func (d *dataPath) put(ctx context.Context, grants blockio.GrantSource, ef core.
 		d.mu.Unlock()
 		attempt, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(epoch, cancel)
-		ack, err := d.writer.PutRenewing(attempt, grants, p, b)
+		ack, err := d.writer.PutBorrowed(attempt, grants, p, b, sending)
 		stop()
 		cancel()
 		if err != nil && ctx.Err() == nil && d.currentMap().Epoch() != p.Epoch {

@@ -7,7 +7,6 @@ import (
 	"golang.org/x/sync/semaphore"
 
 	"agentdrive/fuseclient/core"
-	"agentdrive/fuseclient/internal/blockbuf"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -31,7 +30,6 @@ type File struct {
 	// change is in flight to the servers the core sends later ones there too, so
 	// overlapping writers would never get back to the buffer.
 	changeLock *semaphore.Weighted
-	copier     blockbuf.Copier
 }
 
 // RootFile opens a file in the session's root directory, creating it if needed.
@@ -111,8 +109,8 @@ func (f *File) Write(ctx context.Context, p []byte, off uint64) error {
 	}
 	defer f.changeLock.Release(1)
 	for len(p) > 0 {
-		n := min(len(p), filePiece, int(blockbuf.Size-off%blockbuf.Size))
-		if err := f.client.run.do(callOf(ctx), core.WriteFile{Ino: f.ino, Off: off, Data: f.copier.Copy(uint64(f.ino), off, p[:n])}).Err; err != nil {
+		n := min(len(p), filePiece)
+		if err := f.client.run.do(callOf(ctx), core.WriteFile{Ino: f.ino, Off: off, Data: p[:n], Borrowed: true}).Err; err != nil {
 			return err
 		}
 		p, off = p[n:], off+uint64(n)

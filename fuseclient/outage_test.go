@@ -3,6 +3,7 @@ package fuseclient_test
 import (
 	"context"
 	"fmt"
+	"net"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -35,6 +36,7 @@ type faultyStore struct {
 	chunk.Store
 	fault                   atomic.Pointer[errs.Error]
 	failedPuts, failedReads atomic.Int64
+	storedBytes             atomic.Int64
 }
 
 func (s *faultyStore) Put(ctx context.Context, g chunk.Grant, b chunk.Block) error {
@@ -42,7 +44,11 @@ func (s *faultyStore) Put(ctx context.Context, g chunk.Grant, b chunk.Block) err
 		s.failedPuts.Add(1)
 		return err
 	}
-	return s.Store.Put(ctx, g, b)
+	err := s.Store.Put(ctx, g, b)
+	if err == nil {
+		s.storedBytes.Add(int64(len(b.Data)))
+	}
+	return err
 }
 
 func (s *faultyStore) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off uint32, dst []byte) error {
@@ -56,14 +62,20 @@ func (s *faultyStore) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID,
 // addChunkServer starts and registers a chunk server that checks grants against now.
 func (c *testCluster) addChunkServer(now func() time.Time) *faultyStore {
 	c.t.Helper()
+	return c.addChunkServerAs(1, now, func(ln net.Listener) net.Listener { return ln })
+}
+
+func (c *testCluster) addChunkServerAs(id chunk.ServerID, now func() time.Time, wrapData func(net.Listener) net.Listener) *faultyStore {
+	c.t.Helper()
 	check := func(err error) {
 		c.t.Helper()
 		if err != nil {
 			c.t.Fatal(err)
 		}
 	}
-	store, host := &faultyStore{Store: memstore.New(clusterID)}, c.net.Host("c1")
-	ln, err := host.Listen("c1:1")
+	name := fmt.Sprint("c", id)
+	store, host := &faultyStore{Store: memstore.New(clusterID)}, c.net.Host(name)
+	ln, err := host.Listen(name + ":1")
 	check(err)
 	mux, err := rpc.NewMux(rpc.MuxConfig{Network: host, Key: testKey, Cluster: clusterID, Log: c.log}, ln)
 	check(err)
@@ -75,14 +87,14 @@ func (c *testCluster) addChunkServer(now func() time.Time) *faultyStore {
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv.Register(gs)
 	go gs.Serve(mux.GRPC())
-	go srv.ServeData(mux.Data())
+	go srv.ServeData(wrapData(mux.Data()))
 	go mux.Serve()
 	c.t.Cleanup(func() {
 		gs.Stop()
 		srv.Close()
 		mux.Close()
 	})
-	call := &meta.RegisterCall{Cluster: fmt.Sprintf("%x", clusterID), Server: meta.ServerInfo{ID: 1, Address: "c1:1", Host: "c1"}}
+	call := &meta.RegisterCall{Cluster: fmt.Sprintf("%x", clusterID), Server: meta.ServerInfo{ID: id, Address: name + ":1", Host: name}}
 	check(c.admin().Leader(c.ctx(), 0, meta.CallRegister, call, new(meta.MapReply)))
 	return store
 }

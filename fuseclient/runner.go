@@ -10,8 +10,8 @@ import (
 
 	"google.golang.org/grpc/metadata"
 
-	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/blockbuf"
 	"agentdrive/fuseclient/internal/journal"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/clock"
@@ -47,13 +47,15 @@ type runner struct {
 
 	sentMessages metaclient.History
 	sessionFile  *sessionFile
-	journal      *journal.Journal         // nil without a keeper; used under mu
+	journal      *journal.Journal         // used under mu
 	takeover     atomic.Pointer[takeover] // nil unless one is in progress
 
 	version atomic.Uint32 // a cluster version known to be committed; a later map may lag
 
 	mu      sync.Mutex // guards the fields below and every Step
 	core    protocol
+	buffers blockbuf.Pool
+	uploads uploads
 	lastReq core.ReqID
 	waiting map[core.ReqID]waiter
 	kernel  kernel.Notifier // nil until a mount is attached
@@ -133,21 +135,20 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 	}
 	ch := answerChans.Get().(chan core.Answer)
 	defer answerChans.Put(ch)
+	w := waiter{call: call, answer: ch}
 	r.mu.Lock()
+	if op, ok := op.(core.WriteFile); ok {
+		w.writeIno = op.Ino
+		r.paceLocked(call, op)
+	}
 	if r.ended {
 		r.mu.Unlock()
 		return core.Answer{Err: errs.E("mount", errs.Expired, "the mount is shut down", nil)}
 	}
 	r.lastReq++
 	id := r.lastReq
-	w := waiter{call: call, answer: ch}
-	if op, ok := op.(core.WriteFile); ok {
-		w.writeIno = op.Ino
-	}
-	if r.journal != nil {
-		if w.request = journal.NewRequest(call.Unique(), op); w.request != nil {
-			call.WhenWritten(func() { r.journal.Forget(w.request) })
-		}
+	if w.request = journal.NewRequest(call.Unique(), op); w.request != nil {
+		call.WhenWritten(func() { r.journal.Forget(w.request) })
 	}
 	r.waiting[id] = w
 	r.takesAppend = true
@@ -242,7 +243,8 @@ func (r *runner) stepLocked(ev core.Event) {
 		}
 	}
 	effects := r.core.Step(core.Time(r.clock.Mono()), ev)
-	if r.journal != nil && len(effects) > 0 {
+	if len(effects) > 0 {
+		r.holdBlocksLocked(effects)
 		r.journal.Step(r.core.Session(), effects, func(id core.ReqID) *journal.Request { return r.waiting[id].request })
 	}
 	for _, ef := range effects {
@@ -285,7 +287,7 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 			r.closeStreamLocked()
 		}
 	case core.PutBlock:
-		r.spawn(func() { r.putBlock(ef) })
+		r.startUploadLocked(ef)
 	case core.AppendWriteLog:
 		r.writeLog.noteSyncLocked()
 		if r.takesAppend {
@@ -494,36 +496,6 @@ func (r *runner) sendLoop(st *stream, s *metaclient.Stream) {
 	}
 }
 
-// putBlock stores a block. It keeps retrying while chunk servers are only
-// unreachable.
-func (r *runner) putBlock(ef core.PutBlock) {
-	grants := r.grants.current
-	if g, _ := grants(r.ctx); g.Rights&chunk.Provisional != 0 { // without a grant, put fails
-		ef.ID = ef.ID.ForGroup(ef.Owner.Group)
-	} else if g.Rights&chunk.ContentIDsOnly != 0 {
-		salt := ef.ID
-		ef.ID = chunk.ContentID(ef.Owner, salt, ef.Data)
-		grants = func(ctx context.Context) (chunk.Grant, error) {
-			g, err := r.grants.current(ctx)
-			g.Proof = salt[:]
-			return g, err
-		}
-	}
-	ack, err := r.data.put(r.ctx, grants, ef)
-	if err != nil {
-		r.data.deliverLateAcks(ef.ID, 0, nil)
-		r.step(core.BlockFailed{Token: ef.Token, Err: err})
-		return
-	}
-	r.step(core.BlockStored{
-		Token: ef.Token, ID: ef.ID, PG: ack.PG, Epoch: ack.Epoch,
-		Acked: ack.Acked, Missing: append(append([]chunk.ServerID(nil), ack.Pending...), ack.Failed...),
-	})
-	r.data.deliverLateAcks(ef.ID, len(ack.Pending), func(server chunk.ServerID) {
-		r.step(core.BlockLate{Token: ef.Token, Server: server})
-	})
-}
-
 func (r *runner) stats() core.Stats {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -547,10 +519,10 @@ func (r *runner) close() {
 	r.readAhead.close()
 	r.wg.Wait()
 	r.sessionFile.close(r.core.Session().Session == 0 || r.state.State == core.StateEnded)
-	if r.journal != nil {
-		if err := r.journal.Close(); err != nil {
-			r.log.Warn("cannot close the journal", "err", err)
-		}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := r.journal.Close(); err != nil {
+		r.log.Warn("cannot close the journal", "err", err)
 	}
 }
 

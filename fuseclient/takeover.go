@@ -65,10 +65,10 @@ type inheritedRequest struct {
 // openJournal returns what a previous client left, if anything.
 func (r *runner) openJournal(scope *keeper.Scope) (*journal.Contents, error) {
 	store, err := scope.Store(keptJournal, journal.Version, r.log)
-	if store == nil {
+	if err != nil {
 		return nil, err
 	}
-	j, contents, err := journal.Open(store)
+	j, contents, err := journal.Open(store, &r.buffers)
 	if err != nil {
 		return nil, errors.Join(err, store.Close())
 	}

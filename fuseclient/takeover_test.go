@@ -76,7 +76,7 @@ func TestTakeOverKeepsAcknowledgedChanges(t *testing.T) {
 			resize(random.IntN(len(f.data) + 100))
 			do[*meta.AttrResult](t, a.Client, &meta.SetAttr{Ino: f.ino, Set: meta.SetSize, Size: uint64(len(f.data))})
 		default:
-			w := core.WriteFile{Ino: f.ino, Off: uint64(len(f.data)), Append: op == 3}
+			w := core.WriteFile{Ino: f.ino, Off: uint64(len(f.data)), Append: op == 3, Borrowed: true}
 			if !w.Append {
 				w.Off = random.Uint64N(w.Off + 100)
 			}

@@ -38,6 +38,7 @@ type client struct {
 	rng  *rand.Rand
 
 	core     *client_core.Client
+	memory   writeMemory
 	kernel   *kernel
 	log      *mountLog // of the newest session, if the plan has write logs
 	conn     *conn     // newest
@@ -111,6 +112,7 @@ func (c *client) boot() {
 	c.incEpoch = c.rng.IntN(4) > 0
 	cfg.IncEpoch = c.incEpoch
 	cfg.Break = c.w.rule.client()
+	cfg.Journal, c.memory = true, writeMemory{lent: map[client_core.ReqID][]byte{}}
 	c.core = client_core.New(cfg)
 	c.kernel = newKernel(c, mounted)
 	c.later(0, c.kernel.findSubtrees)
@@ -213,7 +215,7 @@ func (c *client) inject(stream uint64, f meta.Frame) {
 func (c *client) step(ev client_core.Event) {
 	// Effects alias memory that the next Step reuses; none of them leads to a
 	// Step at once.
-	for _, ef := range c.core.Step(client_core.Time(c.w.now), ev) {
+	for _, ef := range c.memory.follow(c.core.Step(client_core.Time(c.w.now), c.memory.lend(ev))) {
 		c.do(ef)
 		c.points++
 		if c.struck() {

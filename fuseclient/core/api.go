@@ -35,7 +35,7 @@ type ReadFile struct {
 	Fresh  bool // the last plan named a deleted block: fetch the extent map again
 }
 
-// WriteFile writes file content. The core takes ownership of Data. Answer:
+// WriteFile writes file content. The core takes ownership of Data, unless it is Borrowed. Answer:
 // *meta.AttrResult, whose Off is where the data was written. A buffered write
 // is answered at once if the buffer has space. A write with Sync, or one that
 // the server executes, is answered when it is durable. If the inode's
@@ -52,6 +52,8 @@ type WriteFile struct {
 	// Writeback marks dirty pages of a memory mapping (FUSE_WRITE_CACHE). They
 	// are written at Off, and Append is ignored.
 	Writeback bool
+	// Borrowed says that Data is valid only until the answer, so the core copies what it keeps.
+	Borrowed bool
 }
 
 // Flush is sent for close(2). It does not wait for buffered data to be
@@ -379,4 +381,15 @@ type Config struct {
 	// NewBlockID makes random block ids; injected because a core has no
 	// randomness of its own. Required.
 	NewBlockID func() chunk.BlockID
+
+	// Copier copies borrowed writes into the buffer; by default they go to the heap.
+	Copier Copier
+}
+
+// Copier provides the memory of buffered writes.
+type Copier interface {
+	// Copy returns a copy of data, which is written at off of a file, within one block. With
+	// Config.Journal, a Buffered effect reports the copy, and the core uses it no longer than
+	// Placed says. The only other effect that refers to its memory is PutBlock.
+	Copy(file, off uint64, data []byte) []byte
 }

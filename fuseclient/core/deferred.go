@@ -23,7 +23,7 @@ import (
 
 // deferWrite answers a writeback request now and queues it as a server write.
 func (wb *writeBack) deferWrite(r *request) {
-	w := *r.write
+	w := r.write.owned()
 	wb.c.answer(r, &meta.AttrResult{Attr: meta.Attr{Ino: w.Ino, Mode: meta.ModeRegular}, Off: w.Off}, nil)
 	wb.c.journal.lastDeferred++
 	number := wb.c.journal.lastDeferred

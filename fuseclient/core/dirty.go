@@ -13,7 +13,7 @@ const (
 )
 
 // segment is a contiguous range of written bytes. The bytes are never modified
-// in place, so read plans and blocks may refer to data while the segment grows,
+// in place, so blocks may refer to data while the segment grows,
 // is truncated or is replaced. A segment never crosses a chunk boundary (a
 // multiple of the block size).
 type segment struct {
@@ -25,6 +25,16 @@ type segment struct {
 }
 
 func (s *segment) end() uint64 { return s.off + uint64(len(s.data)) }
+
+// extend appends data, without a copy if it follows the segment in memory.
+func (s *segment) extend(data []byte) {
+	if n := len(s.data) + len(data); cap(s.memory) >= n && &s.memory[:n][len(s.data)] == &data[0] {
+		s.data, s.backing = s.memory[:n:n], max(s.backing, n)
+		return
+	}
+	s.data = append(s.data, data...)
+	s.memory, s.backing = nil, cap(s.data)
+}
 
 // dirtySet is an ordered set of disjoint segments in which the newest write
 // wins. Adding a write costs O(log n), plus amortised O(1) for each segment
@@ -60,8 +70,7 @@ func (d *dirtySet) put(off uint64, data []byte, seq uint64) {
 		// prefix of the writes.
 		if p := d.segmentBefore(off); p != nil && p.end() == off && p.last == before &&
 			len(p.data)+len(data) <= mergeMax {
-			p.data = append(p.data, data...)
-			p.memory, p.backing = nil, cap(p.data)
+			p.extend(data)
 			p.last = seq
 			d.account(off, len(data))
 			return

@@ -17,6 +17,10 @@ const (
 	writeInline = 192 << 10 // inline bytes in one Write
 	partCost    = 256
 
+	// ownBlock is the length from which a range gets a block of its own, because
+	// copying it next to others would cost more.
+	ownBlock = 1 << 20
+
 	// lazyInline is the longest range that is sent inline if no caller waits
 	// for it. Above it a block costs the metadata servers less. Config.Inline
 	// applies when a caller waits.
@@ -152,7 +156,7 @@ func groupRuns(segs []*segment, chunk uint64) (out []run) {
 
 // packParts distributes segments, given in ascending order, over parts. Ranges
 // of up to maxInline bytes are sent inline unless there are too many; the
-// others share blocks.
+// others share blocks, unless they are long.
 func packParts(segs []*segment, blockSize, maxInline int) (parts []*part) {
 	all := groupRuns(segs, uint64(blockSize))
 	short := 0
@@ -167,10 +171,12 @@ func packParts(segs []*segment, blockSize, maxInline int) (parts []*part) {
 		p := &block
 		if r.n <= maxInline && short <= partInline {
 			p = &inline
+		} else if r.n >= ownBlock {
+			p = new(*part)
 		}
 		if *p == nil || len((*p).spans) == partExtents || p == &block && (*p).bytes+r.n > blockSize {
 			*p = &part{ready: p == &inline}
-			if p == &block {
+			if p != &inline {
 				(*p).upload = &upload{parts: []*part{*p}}
 			}
 			parts, runs = append(parts, *p), append(runs, nil)
@@ -220,7 +226,7 @@ func (p *part) assemble(runs []run) {
 	switch {
 	case p.upload == nil:
 		for i, r := range runs {
-			p.spans[i].data = r.join()
+			p.spans[i].data = r.appendTo(make([]byte, 0, r.n)) // a record may outlive the buffer
 		}
 	case len(runs) == 1:
 		p.spans[0].data = runs[0].join()

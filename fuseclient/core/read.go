@@ -378,7 +378,7 @@ func (rp *readPlanner) overlay(f *file, version uint64, server []Piece, lo, hi u
 	local.segs.Scan(func(off uint64, s *segment) bool {
 		out = cutPieces(out, &server, uint32(off-pos), true)
 		cutPieces(nil, &server, uint32(len(s.data)), false)
-		out = append(out, Piece{Len: uint32(len(s.data)), Data: s.data})
+		out = append(out, Piece{Len: uint32(len(s.data)), Data: slices.Clone(s.data)}) // a plan may outlive the buffer
 		pos = s.end()
 		return true
 	})

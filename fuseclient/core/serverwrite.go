@@ -22,7 +22,7 @@ type serverWrite struct {
 
 func (wb *writeBack) writeAtServer(r *request) {
 	f := wb.ensureFile(r.write.Ino)
-	a := &serverWrite{req: r, file: f, data: *r.write}
+	a := &serverWrite{req: r, file: f, data: r.write.owned()}
 	r.write, r.serverWrite = nil, a
 	f.serverWrites = append(f.serverWrites, a)
 	wb.startNextServerWrite(f)

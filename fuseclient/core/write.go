@@ -2,6 +2,7 @@ package core
 
 import (
 	"container/list"
+	"slices"
 
 	"github.com/tidwall/btree"
 
@@ -218,6 +219,9 @@ func (wb *writeBack) bufferWrite(r *request) {
 		n := int(min(f.dirty.chunk-off%f.dirty.chunk, uint64(len(data))))
 		f.seq++
 		piece := BufferedWrite{Ino: f.ino, Number: f.seq, Off: off, Data: data[:n], Cred: w.Cred, KillPriv: w.KillPriv}
+		if w.Borrowed {
+			piece.Data = wb.copyPiece(piece)
+		}
 		wb.c.journalWrite(piece, appendID)
 		wb.bufferPiece(f, piece)
 		off, data = off+uint64(n), data[n:]
@@ -232,6 +236,21 @@ func (wb *writeBack) bufferWrite(r *request) {
 			wb.c.answer(r, &meta.AttrResult{Attr: wb.attrAfterWrite(f), Off: w.Off}, wb.takeSyncError(w.Ino, err))
 		}
 	})
+}
+
+func (wb *writeBack) copyPiece(w BufferedWrite) []byte {
+	if c := wb.c.cfg.Copier; c != nil {
+		return c.Copy(uint64(w.Ino), w.Off, w.Data)
+	}
+	return slices.Clone(w.Data)
+}
+
+// owned returns the write with data that outlives its answer.
+func (w WriteFile) owned() WriteFile {
+	if w.Borrowed {
+		w.Data, w.Borrowed = slices.Clone(w.Data), false
+	}
+	return w
 }
 
 // bufferPiece adds a write within one chunk to the buffer, as number f.seq.

@@ -3,6 +3,7 @@
 package kernel
 
 import (
+	"slices"
 	"syscall"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -168,6 +169,9 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 		Sync:      in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0,
 		KillPriv:  in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
 		Writeback: writeback,
+	}
+	if _, op.Borrowed = f.conn.backend.(WriteBorrower); !op.Borrowed {
+		op.Data = slices.Clone(data)
 	}
 	call := f.conn.call(in.Unique)
 	call.direct = in.Fh&handleDirect != 0

@@ -45,6 +45,9 @@ type WriteOnlyOpener interface {
 	OpenWriteOnly(ino meta.Ino) (keep bool)
 }
 
+// WriteBorrower is a Backend that obeys core.WriteFile.Borrowed. Others get a copy of the data.
+type WriteBorrower interface{ BorrowsWrites() }
+
 // Config configures a mount. Zero values select the defaults.
 type Config struct {
 	Dir    string   // mount point, an existing directory. Required

@@ -17,7 +17,6 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/fuseclient/core"
-	"agentdrive/fuseclient/internal/blockbuf"
 	"agentdrive/fuseclient/internal/replay"
 	"agentdrive/internal/fusetransport"
 	"agentdrive/metaserver/meta"
@@ -37,7 +36,8 @@ type request struct {
 	dentry uint64      // that of a LOOKUP
 	start  time.Time
 
-	handleCounted bool // the previous daemon has counted the handle that it opens
+	freeData      func() // frees in[1], or is nil
+	handleCounted bool   // the previous daemon has counted the handle that it opens
 
 	// Guarded by conn.mu.
 	canceled  bool
@@ -83,7 +83,6 @@ type conn struct {
 	stats           *connStats
 	epochs          epochs
 	holds           *holdTable
-	copier          blockbuf.Copier
 	nested          nestedMounts
 	hasEpoch        bool                      // the kernel supports FUSE_NOTIFY_INC_EPOCH
 	noEntryCache    bool                      // entries get no cache timeout
@@ -216,8 +215,7 @@ func (r *request) Run() {
 }
 
 // newRequest copies a message out of the read buffer, so that a waiting request
-// holds no more memory than it needs. The data of a WRITE gets its own buffer,
-// which the Backend keeps.
+// holds no more memory than it needs. The data of a WRITE is valid until the reply.
 func (c *conn) newRequest(h header, to fusetransport.Replier, msg []byte) *request {
 	req := &request{header: h, to: to, cancel: make(chan struct{}), start: time.Now()}
 	req.call = Call{
@@ -233,7 +231,7 @@ func (c *conn) newRequest(h header, to fusetransport.Replier, msg []byte) *reque
 	head, data := msg, []byte(nil)
 	if h.op == opWrite && len(msg) >= writeInBytes {
 		head = msg[:writeInBytes]
-		data = c.copier.Copy(h.node, binary.NativeEndian.Uint64(msg[writeOffAt:]), msg[writeInBytes:])
+		data, req.freeData = to.Retain(msg[writeInBytes:])
 	}
 	if len(head) <= smallBuf {
 		req.pooled = smallBufs.Get().(*[smallBuf]byte)
@@ -394,6 +392,10 @@ func (c *conn) run(req *request) {
 // afterReply runs once a reply is written. It unblocks the invalidations that
 // waited for it, and schedules the drop of pages that it left without a lease.
 func (c *conn) afterReply(req *request) {
+	if req.freeData != nil {
+		req.freeData()
+		req.freeData = nil
+	}
 	if req.pooled != nil {
 		smallBufs.Put(req.pooled)
 		req.pooled = nil

@@ -2,6 +2,7 @@ package fusetransport
 
 import (
 	"sync"
+	"sync/atomic"
 
 	"agentdrive/internal/procs"
 )
@@ -14,9 +15,16 @@ const maxWrite = 1 << 20
 type buffers struct {
 	// readBufs are free, and hold a largest request. A sync.Pool would make one for each slot of the
 	// scheduler and again after collections, which takes as long as hundreds of requests.
-	readBufs  chan []byte
+	readBufs  chan *readBuffer
+	spare     sync.Pool // of the free buffers that readBufs has no space for
 	readSize  int
 	replyBufs [len(replyClasses)]sync.Pool
+}
+
+// readBuffer receives a request. Its reader uses it, and perhaps the job: see Replier.Retain.
+type readBuffer struct {
+	bytes []byte
+	users atomic.Int32
 }
 
 // replyBuffer is an element of replyBufs. It keeps its function, so that a request allocates none.
@@ -39,7 +47,7 @@ func buffersFor(write int) *buffers {
 }
 
 func newBuffers(write int) *buffers {
-	b := &buffers{readBufs: make(chan []byte, 2*procs.Available()+2), readSize: write + 8192}
+	b := &buffers{readBufs: make(chan *readBuffer, 2*procs.Available()+2), readSize: write + 8192}
 	for i, n := range replyClasses {
 		pool := &b.replyBufs[i]
 		pool.New = func() any {
@@ -51,11 +59,20 @@ func newBuffers(write int) *buffers {
 	return b
 }
 
-func (b *buffers) getReadBuf() []byte {
+func (b *buffers) getReadBuf() *readBuffer {
+	buf := b.unusedReadBuf()
+	buf.users.Store(1)
+	return buf
+}
+
+func (b *buffers) unusedReadBuf() *readBuffer {
 	select {
 	case buf := <-b.readBufs:
 		return buf
 	default:
+	}
+	if buf, ok := b.spare.Get().(*readBuffer); ok {
+		return buf
 	}
 	// A page fault in read(2) fails once the process is killed, and the kernel then
 	// answers the request with EIO instead of leaving it to the next daemon.
@@ -63,14 +80,30 @@ func (b *buffers) getReadBuf() []byte {
 	for i := 0; i < len(buf); i += 4096 {
 		buf[i] = 1
 	}
-	return buf
+	return &readBuffer{bytes: buf}
 }
 
-func (b *buffers) putReadBuf(buf []byte) {
+func (b *buffers) putReadBuf(buf *readBuffer) {
+	if buf.users.Add(-1) > 0 {
+		return
+	}
 	select {
 	case b.readBufs <- buf:
 	default:
+		b.spare.Put(buf)
 	}
+}
+
+// Retain returns the bytes of part, a part of the message, in memory that is valid until free
+// is called. Only Handler.Accept may call it. A short part is copied, so that a request that
+// waits does not hold a whole read buffer.
+func (r Replier) Retain(part []byte) (kept []byte, free func()) {
+	if len(part) < r.pool.readSize/4 {
+		kept, free = r.pool.replyBuf(len(part))
+		return kept[:copy(kept, part)], free
+	}
+	r.from.users.Add(1)
+	return part, func() { r.pool.putReadBuf(r.from) }
 }
 
 // replyBuf returns a buffer of at least n bytes and what gives it back.

@@ -136,7 +136,7 @@ func (p *readers) take(read func([]byte) (n, from int, err error)) (Job, error) 
 	if p.isStopped() {
 		return nil, unix.ENODEV
 	}
-	n, fd, err := read(buf)
+	n, fd, err := read(buf.bytes)
 	switch {
 	case err != nil:
 		return nil, err
@@ -145,7 +145,7 @@ func (p *readers) take(read func([]byte) (n, from int, err error)) (Job, error) 
 	case n == 0:
 		return nil, nil // another worker was faster
 	}
-	return p.handler.Accept(buf[:n], Replier{p, fd}), nil
+	return p.handler.Accept(buf.bytes[:n], Replier{p, fd, buf}), nil
 }
 
 // Replier is the way back to the kernel for one request: the descriptor that it was
@@ -153,6 +153,7 @@ func (p *readers) take(read func([]byte) (n, from int, err error)) (Job, error) 
 type Replier struct {
 	pool *readers
 	fd   int
+	from *readBuffer // has the message during Accept
 }
 
 // Buffer returns n bytes in which to build the reply, and a function that frees them.

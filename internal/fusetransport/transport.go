@@ -72,12 +72,14 @@ func (c *Conn) ReadInit() ([]byte, error) {
 	buf := c.readers.getReadBuf()
 	defer c.readers.putReadBuf(buf)
 	c.dev.await()
-	n, _, err := c.dev.read(buf)
-	return append([]byte(nil), buf[:n]...), err
+	n, _, err := c.dev.read(buf.bytes)
+	return append([]byte(nil), buf.bytes[:n]...), err
 }
 
 // WriteInit reports whether the kernel took the reply to its first message.
-func (c *Conn) WriteInit(reply []byte) bool { return Replier{&c.readers, c.dev.fd}.Send(reply) }
+func (c *Conn) WriteInit(reply []byte) bool {
+	return Replier{pool: &c.readers, fd: c.dev.fd}.Send(reply)
+}
 
 // Start begins to serve, after the INIT exchange.
 func (c *Conn) Start(h Handler) { c.readers.start(h) }

@@ -127,6 +127,7 @@ type put struct {
 	renew   GrantSource // nil: g is never replaced
 	p       Placement
 	b       chunk.Block
+	sending *sync.WaitGroup
 	results chan result // as many as members can be in flight
 	ctx     context.Context
 	cancel  context.CancelFunc
@@ -138,15 +139,16 @@ type put struct {
 }
 
 type result struct {
-	member chunk.ServerID
-	err    error
+	member  chunk.ServerID
+	err     error
+	refused bool // another attempt would fail too
 }
 
 // Put stores a block on the members of p and returns as soon as
 // max(Quorum, MinCopies) of them have it on stable storage. Members that are
 // down are tried again with back-off for as long as they are needed.
 //
-// Errors: errs.NoSpace, errs.Refused, errs.Exist, errs.Invalid when so many
+// Errors: errs.NoSpace, errs.Refused, errs.Exist, errs.Invalid, errs.Corrupt when so many
 // members refuse the block for that reason that it cannot be stored;
 // errs.Canceled or errs.Timeout when ctx ends first, with the last failure as
 // cause. After an error copies may exist.
@@ -154,21 +156,35 @@ type result struct {
 // b.Data and b.Sums must not be modified after the call, whatever its outcome:
 // a late member may still be read from them.
 func (w *Writer) Put(ctx context.Context, g chunk.Grant, p Placement, b chunk.Block) (Ack, error) {
-	return w.put(ctx, g, nil, p, b)
+	return w.checkAndPut(ctx, g, nil, p, b)
 }
 
 // PutRenewing is Put for writes that must outlast a grant: it takes a grant from
 // the source before each attempt, and retries a member that finds it expired.
 func (w *Writer) PutRenewing(ctx context.Context, grants GrantSource, p Placement, b chunk.Block) (Ack, error) {
-	return w.put(ctx, chunk.Grant{}, grants, p, b)
+	return w.checkAndPut(ctx, chunk.Grant{}, grants, p, b)
 }
 
-func (w *Writer) put(ctx context.Context, g chunk.Grant, renew GrantSource, p Placement, b chunk.Block) (Ack, error) {
+func (w *Writer) checkAndPut(ctx context.Context, g chunk.Grant, renew GrantSource, p Placement, b chunk.Block) (Ack, error) {
+	if err := b.Check("block.put"); err != nil {
+		return Ack{}, err
+	}
+	return w.put(ctx, g, renew, p, b, new(sync.WaitGroup))
+}
+
+// PutBorrowed is PutRenewing for memory that is used again. It counts the copies in flight in
+// sending: after the call and sending.Wait, the writer no longer reads b. The caller has just
+// computed b.Sums, so only the members verify them.
+func (w *Writer) PutBorrowed(ctx context.Context, grants GrantSource, p Placement, b chunk.Block, sending *sync.WaitGroup) (Ack, error) {
+	return w.put(ctx, chunk.Grant{}, grants, p, b, sending)
+}
+
+func (w *Writer) put(ctx context.Context, g chunk.Grant, renew GrantSource, p Placement, b chunk.Block, sending *sync.WaitGroup) (Ack, error) {
 	const op = "block.put"
 	if err := errors.Join(p.check(), chunk.Ended(op, ctx)); err != nil {
 		return Ack{}, err
 	}
-	if err := b.Check(op); err != nil {
+	if err := b.CheckForm(op); err != nil {
 		return Ack{}, err
 	}
 	w.mu.Lock()
@@ -178,7 +194,7 @@ func (w *Writer) put(ctx context.Context, g chunk.Grant, renew GrantSource, p Pl
 	}
 	w.wg.Add(1) // until nothing of this block is in flight
 	w.mu.Unlock()
-	u := &put{w: w, g: g, renew: renew, p: p, b: b, results: make(chan result, len(p.Members)), refused: map[chunk.ServerID]error{}}
+	u := &put{w: w, g: g, renew: renew, p: p, b: b, sending: sending, results: make(chan result, len(p.Members)), refused: map[chunk.ServerID]error{}}
 	u.ctx, u.cancel = context.WithCancel(w.ctx)
 	err := u.run(ctx)
 	if err != nil {
@@ -294,11 +310,16 @@ func (u *put) send() (again time.Time) {
 			continue
 		}
 		u.pending = append(u.pending, id)
-		go func() {
+		u.sending.Go(func() {
 			err := u.sendTo(id, g)
-			u.w.members.end(id, size, sendOutcome(err))
-			u.results <- result{id, err}
-		}()
+			// A block that fails its checksums here too is not the fault of the member.
+			r, health := result{id, err, isRefusal(err)}, sendOutcome(err)
+			if errs.Is(err, errs.Corrupt) && chunk.BadStride(u.b.Data, u.b.Sums) >= 0 {
+				r.refused, health = true, well
+			}
+			u.w.members.end(id, size, health)
+			u.results <- r
+		})
 	}
 	return again
 }
@@ -344,7 +365,7 @@ func (u *put) note(r result) {
 		return
 	}
 	u.lastErr = errs.E("block.put", errs.Other, fmt.Sprintf("chunk server %d", r.member), r.err)
-	if isRefusal(r.err) {
+	if r.refused {
 		u.refused[r.member] = u.lastErr
 	}
 }

@@ -3,6 +3,7 @@ package blockio
 import (
 	"context"
 	"slices"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -279,5 +280,27 @@ func TestClose(t *testing.T) {
 		}
 		_, err := w.Put(t.Context(), chunktest.Grant(), single, chunktest.Block(3, 10))
 		chunktest.WantKind(t, err, errs.Unavailable)
+	})
+}
+
+func TestPutBorrowed(t *testing.T) {
+	writing(t, WriterConfig{}, func(t *testing.T, w *Writer, c cluster, r *record) {
+		grants := func(context.Context) (chunk.Grant, error) { return chunktest.Grant(), nil }
+		var sending sync.WaitGroup
+		flipped := chunktest.Block(1, 1000)
+		flipped.Data[0] ^= 1
+		_, err := w.PutBorrowed(t.Context(), grants, three(), flipped, &sending)
+		chunktest.WantKind(t, err, errs.Corrupt)
+		sending.Wait()
+
+		c.node(1).set(func(n *node) { n.hung = true })
+		began := time.Now()
+		if ack, err := w.PutBorrowed(t.Context(), grants, three(), chunktest.Block(2, 1000), &sending); err != nil || len(ack.Pending) != 1 {
+			t.Fatal(ack, err)
+		}
+		sending.Wait()
+		if took := time.Since(began); took != w.cfg.SendLimit {
+			t.Errorf("the block was given back after %v, not when its late copy ended", took)
+		}
 	})
 }

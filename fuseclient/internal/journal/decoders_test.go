@@ -10,7 +10,7 @@ import (
 
 func FuzzDecoders(f *testing.F) {
 	unlink := &meta.Unlink{Parent: 1, Name: "x"}
-	for kind := kindSession; kind <= kindFailures; kind++ {
+	for kind := kindSession; kind <= kindWriteInBuffer; kind++ {
 		e := entry{
 			kind: kind, id: 1, seq: 2, inos: []meta.Ino{3}, record: meta.LogRecord{Op: unlink}, frame: meta.OpFrame{Op: unlink},
 			write: core.BufferedWrite{Ino: 4}, outcome: meta.Outcome{Result: &meta.EmptyResult{}}, locks: []meta.FileLock{{Ino: 5}},

@@ -24,6 +24,9 @@ const (
 	kindLocks
 	kindDir
 	kindFailures
+	// These need meta.ClusterV6: older daemons refuse a journal that has them.
+	kindBuffer        // has a shmstore.Memory
+	kindWriteInBuffer // a write whose data is in a buffer
 )
 
 // entry is one record of the store. Wire shows which fields each kind uses.
@@ -43,6 +46,9 @@ type entry struct {
 	opKind  meta.OpKind
 	outcome meta.Outcome
 	locks   []meta.FileLock
+
+	buffer     uint64 // its number
+	at, length uint32 // in the buffer
 }
 
 // Wire codes the fields of the entry's kind, without the data of a write.
@@ -57,6 +63,13 @@ func (e *entry) Wire(c *wire.Coder) {
 		c.U64(&e.seq)
 		wire.List(c, &e.inos, wire.Uint[meta.Ino])
 		e.record.Wire(c)
+	case kindBuffer:
+		c.U64(&e.buffer)
+	case kindWriteInBuffer:
+		c.U64(&e.buffer)
+		wire.Uint(c, &e.at)
+		wire.Uint(c, &e.length)
+		fallthrough
 	case kindWrite:
 		c.U64(&e.id)
 		wire.Uint(c, &e.write.Ino)

@@ -1,11 +1,15 @@
 // Package journal keeps what a client has acknowledged, but the servers have not yet
 // stored, in shared memory. After a crash the next daemon continues the session from it.
+//
+// The journal also decides how long the memory of a buffered write is in use: the core
+// needs a write no longer than its successor would.
 package journal
 
 import (
 	"math"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/blockbuf"
 	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/metaserver/meta"
 )
@@ -16,6 +20,10 @@ type Journal struct {
 	tx    *shmstore.Tx // during Step
 	buf   []byte
 	entry entry // being encoded; a field, so that it is not allocated each time
+
+	pool       *blockbuf.Pool
+	lastBuffer uint64
+	deleted    []write // by this transaction
 
 	session    meta.Resume
 	sessionRef shmstore.Ref
@@ -41,6 +49,7 @@ type stream struct {
 type write struct {
 	id, number uint64
 	ref        shmstore.Ref
+	buf        *blockbuf.Buffer // or nil
 }
 
 // placed is writes that wait for the log.
@@ -79,10 +88,9 @@ func KindOf(op any) (kind meta.OpKind, ok bool) {
 // Step records the effects of one step atomically. requests returns nil for one that
 // needs no record.
 func (j *Journal) Step(session meta.Resume, effects []core.Effect, requests func(core.ReqID) *Request) {
-	j.store.Update(func(tx *shmstore.Tx) {
-		j.tx = tx
+	j.update(func() {
 		for _, ref := range j.obsolete {
-			tx.Delete(ref)
+			j.tx.Delete(ref)
 		}
 		j.obsolete = nil
 		if session != j.session {
@@ -94,13 +102,40 @@ func (j *Journal) Step(session meta.Resume, effects []core.Effect, requests func
 	})
 }
 
+// update runs fn as one transaction.
+func (j *Journal) update(fn func()) {
+	if j.store == nil {
+		fn() // all refs are zero
+	} else {
+		j.store.Update(func(tx *shmstore.Tx) {
+			j.tx = tx
+			fn()
+		})
+	}
+	release(j.deleted) // not before the commit, or a successor could find writes without their buffer
+	j.deleted = nil
+}
+
 // Forget removes the answer to a request, once the kernel has the reply.
 func (j *Journal) Forget(r *Request) { j.store.Replace(&r.answer, kindAnswer, nil) }
 
-// Close unmaps the journal.
-func (j *Journal) Close() error { return j.store.Close() }
+// Close unmaps the journal, and leaves its records as they are.
+func (j *Journal) Close() error {
+	err := j.store.Close()
+	for _, writes := range j.unplaced {
+		release(writes)
+	}
+	for _, p := range j.placed {
+		release(p.writes)
+	}
+	j.unplaced, j.placed = nil, nil
+	return err
+}
 
 func (j *Journal) put(e entry) shmstore.Ref {
+	if j.store == nil {
+		return shmstore.Ref{}
+	}
 	j.entry = e
 	j.buf = j.entry.encode(j.buf[:0])
 	j.entry = entry{}
@@ -124,9 +159,8 @@ func (j *Journal) apply(ef core.Effect, requests func(core.ReqID) *Request) {
 	case core.LogGone:
 		j.logGone(ef.Seq)
 	case core.Buffered:
-		j.lastWrite++
 		s := stream{ef.Write.Ino, ef.Write.Aside}
-		j.unplaced[s] = append(j.unplaced[s], write{j.lastWrite, ef.Write.Number, j.put(entry{kind: kindWrite, id: j.lastWrite, write: ef.Write})})
+		j.unplaced[s] = append(j.unplaced[s], j.putWrite(ef.Write))
 		if ef.Append != 0 { // with O_SYNC the answer comes later
 			j.answer(requests(ef.Append), &meta.AttrResult{Attr: meta.Attr{Ino: s.ino, Mode: meta.ModeRegular}, Off: ef.Write.Off})
 		}
@@ -188,6 +222,9 @@ func (j *Journal) place(ef core.Placed) {
 func (j *Journal) deleteWrites(writes []write) {
 	for _, w := range writes {
 		j.tx.Delete(w.ref)
+		if w.buf != nil {
+			j.deleted = append(j.deleted, w)
+		}
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/blockbuf"
 	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/metaserver/meta"
 )
@@ -26,16 +27,23 @@ type Answer struct {
 	Result  meta.Result
 }
 
+type stored struct {
+	*entry
+	ref shmstore.Ref
+}
+
 // Open reads a store, which may be empty, and takes it over. Unless it is empty, the
-// first Step must be that of the Inherit event.
-func Open(store *shmstore.Store) (*Journal, *Contents, error) {
+// first Step must be that of the Inherit event. With a nil store the journal only releases buffers.
+func Open(store *shmstore.Store, pool *blockbuf.Pool) (*Journal, *Contents, error) {
 	j := &Journal{
-		store: store, records: map[uint64]shmstore.Ref{}, unplaced: map[stream][]write{},
+		store: store, pool: pool, records: map[uint64]shmstore.Ref{}, unplaced: map[stream][]write{},
 		ops: map[meta.OpID]shmstore.Ref{}, locks: map[meta.Ino]shmstore.Ref{}, dirs: map[meta.Ino]shmstore.Ref{},
 	}
-	type stored struct {
-		*entry
-		ref shmstore.Ref
+	if store == nil {
+		return j, new(Contents), nil
+	}
+	if err := j.dissolveBuffers(); err != nil {
+		return nil, nil, err
 	}
 	var all []stored
 	err := store.Scan(func(ref shmstore.Ref, _ shmstore.Kind, data []byte) error {
@@ -74,7 +82,7 @@ func (j *Journal) load(c *Contents, e *entry, ref shmstore.Ref, uncovered map[me
 			uncovered[s.ino] = append(uncovered[s.ino], len(in.Writes))
 		}
 		in.Writes = append(in.Writes, core.InheritedWrite{BufferedWrite: e.write})
-		j.lastWrite, j.unplaced[s] = e.id, append(j.unplaced[s], write{e.id, e.write.Number, ref})
+		j.lastWrite, j.unplaced[s] = e.id, append(j.unplaced[s], write{e.id, e.write.Number, ref, nil})
 	case kindPlaced:
 		for _, i := range uncovered[e.ino] {
 			in.Writes[i].Placed, in.Writes[i].Seq = true, e.seq

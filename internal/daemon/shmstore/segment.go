@@ -50,6 +50,8 @@ type segment struct {
 	free         []uint32 // offsets below end
 	live         int
 	recentlyUsed bool
+	reserved     bool // by a Memory
+	prepared     int  // see Memory.Prepare
 }
 
 func (s *segment) assign(class uint8) {

@@ -147,7 +147,9 @@ func (s *Store) Close() error {
 	defer s.mu.Unlock()
 	var err error
 	for _, seg := range s.segments {
-		err = errors.Join(err, unix.Munmap(seg.mem))
+		if !seg.reserved {
+			err = errors.Join(err, unix.Munmap(seg.mem))
+		}
 	}
 	if s.header != nil {
 		err = errors.Join(err, unix.Munmap(s.header))
@@ -207,22 +209,29 @@ func (s *Store) Update(fn func(*Tx)) {
 
 // Put adds a record that consists of head and tail.
 func (tx *Tx) Put(kind Kind, head, tail []byte) Ref {
+	ref, sl := tx.allocate(classOf(len(head) + len(tail)))
+	if sl != nil {
+		sl.fill(tx.number, kind, head, tail)
+	}
+	return ref
+}
+
+// allocate returns a free slot. If there is none, it marks the store as broken.
+func (tx *Tx) allocate(class uint8) (Ref, slot) {
 	s := tx.store
-	class := classOf(len(head) + len(tail))
 	seg, err := s.segmentFor(class)
 	if err != nil {
 		if load(s.header, brokenAt) == 0 {
 			store(s.header, brokenAt, 1)
 			s.onFailure(err)
 		}
-		return Ref{}
+		return Ref{}, nil
 	}
 	at := seg.allocate()
 	if seg.full() {
 		s.available[class] = s.available[class][:len(s.available[class])-1]
 	}
-	seg.slot(at).fill(tx.number, kind, head, tail)
-	return Ref{seg.index, at}
+	return Ref{seg.index, at}, seg.slot(at)
 }
 
 // Delete removes a record. It ignores the zero Ref.

@@ -8,7 +8,6 @@ import (
 	"log/slog"
 	"os"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -34,12 +33,13 @@ const (
 	opInterrupt   = 36
 	opBatchForget = 42
 
-	opcodeAt    = 4
-	uniqueAt    = 8
-	initFlags2  = 56 // fuse_init_in.flags2
-	sizeAt      = 56 // of a READ
-	writeDataAt = 80
-	replyHeader = 16
+	opcodeAt     = 4
+	uniqueAt     = 8
+	initFlags2   = 56 // fuse_init_in.flags2
+	sizeAt       = 56 // of a READ
+	writeFlagsAt = 72 // those of open(2)
+	writeDataAt  = 80
+	replyHeader  = 16
 )
 
 var native = binary.NativeEndian
@@ -48,6 +48,7 @@ var native = binary.NativeEndian
 type File struct {
 	conn   *fusetransport.Conn
 	server *fuse.ProtocolServer
+	writes writeQueue
 }
 
 func transportConfig(log *slog.Logger) fusetransport.Config {
@@ -143,21 +144,25 @@ func (f *File) handle(msg, out []byte) []byte {
 
 // request is a fusetransport.Job.
 type request struct {
-	file *File
-	to   fusetransport.Replier
-	msg  []byte
+	file   *File
+	to     fusetransport.Replier
+	msg    []byte
+	free   func() // of msg
+	queued bool   // in file.writes
 }
-
-// requests keeps the buffers of their messages.
-var requests = sync.Pool{New: func() any { return new(request) }}
 
 // Accept implements fusetransport.Handler. Block I/O cannot be interrupted.
 func (f *File) Accept(msg []byte, to fusetransport.Replier) fusetransport.Job {
 	if slices.Contains([]uint32{opForget, opBatchForget, opInterrupt}, native.Uint32(msg[opcodeAt:])) {
 		return nil
 	}
-	r := requests.Get().(*request)
-	r.file, r.to, r.msg = f, to, append(r.msg[:0], msg...)
+	r := &request{file: f, to: to}
+	r.msg, r.free = to.Retain(msg)
+	// Synchronous writes overlap, so that they share a flush.
+	r.queued = len(msg) > maxQuickWrite && native.Uint32(msg[writeFlagsAt:])&unix.O_DSYNC == 0
+	if r.queued && !f.writes.add(r) {
+		return nil
+	}
 	return r
 }
 
@@ -172,6 +177,16 @@ func (r *request) Origin() (thread uint32, quick bool) {
 
 // Run implements fusetransport.Job.
 func (r *request) Run() {
+	if !r.queued {
+		r.serve()
+		return
+	}
+	for next := r; next != nil; next = r.file.writes.next() {
+		next.serve()
+	}
+}
+
+func (r *request) serve() {
 	size := 512
 	if native.Uint32(r.msg[opcodeAt:]) == opRead {
 		size += int(native.Uint32(r.msg[sizeAt:]))
@@ -179,7 +194,7 @@ func (r *request) Run() {
 	out, free := r.to.Buffer(size)
 	r.to.Send(r.file.handle(r.msg, out))
 	free()
-	requests.Put(r)
+	r.free()
 }
 
 // Resized makes the kernel read the device's size again.
