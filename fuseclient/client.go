@@ -173,11 +173,11 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	r.ctx, r.stop = context.WithCancel(context.Background())
 	r.prefetcher.spawn = r.spawn
 	r.prefetcher.load = func(ctx context.Context, p *core.Piece) error { return data.prefetch(ctx, r.grants, p) }
-	r.readAhead.limit = uint64(min(maxReadAhead, max(link.cfg.Cache, 0)/(2*readAheadStreams)))
+	r.readAhead.limit = uint64(max(link.cfg.Cache, 0) / 2)
 	r.readAhead.plan = func(ctx context.Context, read core.ReadFile) (*core.FilePlan, error) {
 		return resultOf[*core.FilePlan](r.do(callOf(ctx), read))
 	}
-	r.readAhead.load = func(ctx context.Context, p *core.Piece) error { return data.prefetchAtOnce(ctx, r.grants, p) }
+	r.readAhead.reserve = func(p core.Piece) func(context.Context) error { return data.reserve(r.grants, p) }
 	host, err := os.Hostname()
 	if err != nil {
 		host = "unknown"
@@ -314,8 +314,8 @@ func (c *Client) Exec(op any) (any, error) {
 
 // ReadData implements kernel.Backend.
 func (c *Client) ReadData(call *kernel.Call, plan *core.FilePlan, dst []byte) (int, error) {
-	c.run.readAhead.observe(c.run.ctx, plan)
-	return c.run.data.readPlan(c.run.ctx, call, c.run.grants, plan, dst)
+	scattered := c.run.readAhead.observe(c.run.ctx, plan)
+	return c.run.data.readPlan(c.run.ctx, call, c.run.grants, plan, scattered, dst)
 }
 
 // Forget implements kernel.Backend.

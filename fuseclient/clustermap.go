@@ -16,10 +16,16 @@ const retireDelay = 2 * time.Second
 
 // clusterMap is the newest cluster map that a link knows. Safe for concurrent use.
 type clusterMap struct {
-	mu     sync.Mutex // guards the fields below
-	view   *meta.MapReply
-	epoch  context.Context // ends retireDelay after view's placement epoch does
-	retire context.CancelFunc
+	mu      sync.Mutex // guards the fields below
+	view    *meta.MapReply
+	epoch   context.Context // ends retireDelay after view's placement epoch does
+	retire  context.CancelFunc
+	holders map[placementGroup][]chunk.ServerID // by view
+}
+
+type placementGroup struct {
+	pg    uint32
+	epoch uint64
 }
 
 // current returns the map, and a context that ends when writes under its
@@ -39,7 +45,7 @@ func (c *clusterMap) update(m *meta.MapReply, servers *members.Registry) error {
 	if old != nil && m.Version < old.Version {
 		return nil
 	}
-	c.view = m
+	c.view, c.holders = m, map[placementGroup][]chunk.ServerID{}
 	if old != nil && m.Version == old.Version {
 		return nil
 	}
@@ -54,6 +60,21 @@ func (c *clusterMap) update(m *meta.MapReply, servers *members.Registry) error {
 		addrs[s.ID] = s.Address
 	}
 	return servers.Set(addrs)
+}
+
+// sources is replicas under the current map. It remembers the usual result, because placing a block ranks all
+// servers. The caller must not change the list.
+func (c *clusterMap) sources(b *meta.BlockRef, moved bool) []chunk.ServerID {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	group := placementGroup{b.PG, b.Epoch}
+	if c.holders[group] == nil {
+		c.holders[group] = c.view.Holders(b.PG, b.Epoch)
+	}
+	if holders := c.holders[group]; len(holders) > 0 && len(b.Missing) == 0 && !moved {
+		return holders
+	}
+	return replicas(c.view, b, moved)
 }
 
 // replicas lists the servers to read a block from. With moved, or if all that have it

@@ -205,7 +205,7 @@ func untilClosed(ctx context.Context, cancel <-chan struct{}) (context.Context, 
 
 // readPlan assembles the bytes of a read. It gives up when ctx ends or the call
 // is cancelled.
-func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *blockGrants, plan *core.FilePlan, dst []byte) (int, error) {
+func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *blockGrants, plan *core.FilePlan, scattered bool, dst []byte) (int, error) {
 	total := 0
 	for i := range plan.Pieces {
 		total += int(plan.Pieces[i].Len)
@@ -233,8 +233,15 @@ func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *bloc
 				fetching, stop = untilClosed(ctx, call.Cancel())
 				defer stop()
 			}
+			if !scattered && call.MayLend() {
+				p = d.lendToReply(fetching, call, *p, n-len(part))
+				part = part[len(part)-int(p.Len):]
+			}
+			if len(part) == 0 {
+				break
+			}
 			read := func() {
-				if err := d.readBlock(fetching, grants, p, plan.Cached, part); err != nil {
+				if err := d.readBlock(fetching, grants, p, plan.Cached, scattered, part); err != nil {
 					once.Do(func() { failed = err })
 				}
 			}
@@ -256,16 +263,30 @@ func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *bloc
 	return n, nil
 }
 
+// lendToReply lets the kernel copy the beginning of a piece straight from the cache, as far as that has been
+// fetched ahead. at is the piece's place in the reply. It returns the rest of the piece.
+func (d *dataPath) lendToReply(ctx context.Context, call *kernel.Call, p core.Piece, at int) *core.Piece {
+	for p.Len > 0 {
+		data, release := d.cache.Borrow(ctx, p.Block.ID, p.BlockOff, int(p.Len))
+		if data == nil {
+			break
+		}
+		call.ReplyFrom(at, data, release)
+		at, p.BlockOff, p.Len = at+len(data), p.BlockOff+uint32(len(data)), p.Len-uint32(len(data))
+	}
+	return &p
+}
+
 // readBlock reads a range of a block. It waits, instead of failing, while no
 // replica answers. A block from a cached map is not waited for if the replicas
 // that do answer have deleted it.
-func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.Piece, cached bool, dst []byte) error {
+func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.Piece, cached, scattered bool, dst []byte) error {
 	if d.readFromDisk(ctx, grants, p, dst) {
 		return nil
 	}
 	fetch := d.fetcher(grants, p.Block, cached, false)
 	for began, first := time.Now(), true; ; first = false {
-		err := d.readWithinLimit(ctx, p, dst, fetch)
+		err := d.readWithinLimit(ctx, p, scattered, dst, fetch)
 		if !cached && errors.Is(err, blockio.ErrLikelyDeleted) {
 			continue // shared the fetch of a read with a cached map
 		}
@@ -288,9 +309,13 @@ func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.P
 
 // readWithinLimit repeats a read while its drive is at its bandwidth limit. It waits outside
 // the cache, whose fetches other drives may share.
-func (d *dataPath) readWithinLimit(ctx context.Context, p *core.Piece, dst []byte, fetch cache.Fetch) error {
+func (d *dataPath) readWithinLimit(ctx context.Context, p *core.Piece, scattered bool, dst []byte, fetch cache.Fetch) error {
+	read := d.cache.Read
+	if scattered && (d.disk == nil || len(dst) < cache.PageSize) { // the disk cache stores only whole pages
+		read = d.cache.ReadScattered
+	}
 	for attempt := 0; ; attempt++ {
-		err := d.cache.Read(ctx, p.Block.ID, p.Block.Len, p.BlockOff, dst, fetch)
+		err := read(ctx, p.Block.ID, p.Block.Len, p.BlockOff, dst, fetch)
 		if !errors.Is(err, blockio.ErrLimited) {
 			return err
 		}
@@ -305,9 +330,13 @@ func (d *dataPath) prefetch(ctx context.Context, grants *blockGrants, p *core.Pi
 	return d.cache.Load(ctx, p.Block.ID, p.Block.Len, p.BlockOff, p.Len, d.fetcher(grants, p.Block, true, false))
 }
 
-// prefetchAtOnce is prefetch with one request for the whole range.
-func (d *dataPath) prefetchAtOnce(ctx context.Context, grants *blockGrants, p *core.Piece) error {
-	return d.cache.LoadAtOnce(ctx, p.Block.ID, p.Block.Len, p.BlockOff, p.Len, d.fetcher(grants, p.Block, true, false))
+// reserve returns the function that fetches a range ahead of a stream, or nil.
+func (d *dataPath) reserve(grants *blockGrants, p core.Piece) func(context.Context) error {
+	load := d.cache.Reserve(p.Block.ID, p.Block.Len, p.BlockOff, p.Len, p.Block.Cold())
+	if load == nil {
+		return nil
+	}
+	return func(ctx context.Context) error { return load(ctx, d.fetcher(grants, p.Block, true, false)) }
 }
 
 // fetcher returns the function that reads a block from the disk cache or the chunk
@@ -321,7 +350,7 @@ func (d *dataPath) fetcher(grants *blockGrants, b *meta.BlockRef, maybeDeleted, 
 		}
 		g.Proof = b.Proof
 		fetch := func(ctx context.Context, id chunk.BlockID, off uint32, dst []byte) error {
-			from := replicas(d.currentMap(), b, maybeMoved)
+			from := d.maps.sources(b, maybeMoved)
 			if len(from) == 0 {
 				// Written under an epoch newer than our map, which is fetched again.
 				return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", b.Epoch, id), nil)

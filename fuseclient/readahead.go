@@ -2,106 +2,130 @@ package fuseclient
 
 import (
 	"context"
+	"iter"
 	"slices"
 	"sync"
+	"time"
 
-	"golang.org/x/sync/errgroup"
-
-	"agentdrive/chunkserver/chunk"
+	"agentdrive/fuseclient/cache"
 	"agentdrive/fuseclient/core"
-	"agentdrive/metaserver/meta"
 )
 
 const (
 	// maxReadAhead is enough for 1.6 GB/s from a service that answers after 20 ms.
 	maxReadAhead = 32 << 20
 	// readAheadStreams is how many files of a session are followed at a time.
-	readAheadStreams = 4
-	// streamSlack is how far from the end of the last read the next may start. The kernel sends
-	// the reads of one stream concurrently, so they arrive out of order.
-	streamSlack = 2 << 20
+	readAheadStreams = 16
+	// minAheadExtent leaves the short extents of a fragmented file to the reads. Each would load a whole page of the cache.
+	minAheadExtent = cache.PageSize / 2
 )
 
-// readAhead fetches the cold blocks in front of sequential readers. The kernel's own window of 1 MiB
-// suits chunk servers, but gets only 50 MB/s from an S3 service that takes 20 ms for each request.
-//
-// A stream's window is as large as what the stream has read so far. So a program that reads a few
-// columns of a Parquet file causes at most twice the traffic that it needs. Safe for concurrent use.
+// readAhead fetches blocks in front of sequential readers. The kernel's own window of 1 MiB gets only 50 MB/s
+// over 20 ms of delay. A larger one would also multiply what each page fault of a mapping fetches. Safe for concurrent use.
 type readAhead struct {
-	limit uint64 // of the window of one stream
+	limit uint64 // of the windows of all streams together
 	plan  func(context.Context, core.ReadFile) (*core.FilePlan, error)
-	load  func(context.Context, *core.Piece) error
+	// reserve is cache.Cache.Reserve.
+	reserve func(core.Piece) (load func(context.Context) error)
 
-	mu      sync.Mutex    // guards the fields below; leaf
+	mu      sync.Mutex    // guards the fields below, and the streams; taken before the cache's lock
 	streams []*readStream // the last used one first
 	closed  bool
 	running sync.WaitGroup
 }
 
-// readStream is a run of sequential reads of one file.
-type readStream struct {
-	ino       meta.Ino
-	read      uint64 // bytes
-	end       uint64 // of the furthest read
-	requested uint64 // the end of what has been fetched ahead
-}
-
-// observe notes a read, and starts the fetches that are due. They end with ctx.
-func (a *readAhead) observe(ctx context.Context, read *core.FilePlan) {
-	if !slices.ContainsFunc(read.Pieces, isCold) || read.Attr.Ino == 0 {
-		return
+// observe notes a read, and starts the fetches that are due, which end with ctx. It reports whether
+// the read is a random access to a large file on the chunk servers.
+func (a *readAhead) observe(ctx context.Context, read *core.FilePlan) (scattered bool) {
+	cold := slices.ContainsFunc(read.Pieces, isCold)
+	if read.Attr.Ino == 0 || read.Attr.Size <= minWindow {
+		return false
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if from, to := a.advanceLocked(read); from < to && !a.closed {
-		a.running.Go(func() {
-			a.fetch(ctx, core.ReadFile{Ino: read.Attr.Ino, Off: from, Len: uint32(to - from), Direct: true})
-		})
+	s, sequential := a.followLocked(read)
+	// Without a cached map, a plan costs a round trip, and may recall another mount's lease.
+	if (read.Cached || cold) && !a.closed {
+		if from, to := s.due(read.Attr.Size, a.shareLocked(s), cold); from < to {
+			a.running.Go(func() { a.fetch(ctx, s, core.ReadFile{Ino: s.ino, Off: from, Len: uint32(to - from), Direct: true}) })
+		}
 	}
+	return !sequential && !cold
 }
 
 func isCold(p core.Piece) bool { return p.Block != nil && p.Block.Cold() }
 
-// advanceLocked moves a read's stream on, and returns the range of the file to fetch now.
-func (a *readAhead) advanceLocked(read *core.FilePlan) (from, to uint64) {
-	end := read.Off
+// followLocked adds a read to its stream.
+func (a *readAhead) followLocked(read *core.FilePlan) (s *readStream, sequential bool) {
+	var length uint64
 	for _, p := range read.Pieces {
-		end += uint64(p.Len)
+		length += uint64(p.Len)
 	}
-	s := &readStream{ino: read.Attr.Ino}
-	i := slices.IndexFunc(a.streams, func(old *readStream) bool {
-		return old.ino == s.ino && read.Off <= old.end+streamSlack && old.end <= end+streamSlack
-	})
-	if i >= 0 {
+	if i := slices.IndexFunc(a.streams, func(s *readStream) bool { return s.continuesWith(read.Attr.Ino, read.Off, length) }); i >= 0 {
 		s = a.streams[i]
 		a.streams = slices.Delete(a.streams, i, i+1)
+	} else {
+		s = &readStream{ino: read.Attr.Ino, start: read.Off}
 	}
 	a.streams = slices.Insert(a.streams[:min(len(a.streams), readAheadStreams-1)], 0, s)
-	s.end = max(s.end, end)
-	s.read += end - read.Off
-	from = max(s.requested, s.end)
-	to = min((s.end+min(s.read, a.limit))/chunk.MaxBlock*chunk.MaxBlock, read.Attr.Size) // whole blocks take the fewest requests
-	if s.read < streamSlack || to <= from {
-		return 0, 0
-	}
-	s.requested = to
-	return from, to
+	s.start, s.end, s.read = min(s.start, read.Off), max(s.end, read.Off+length), s.read+length
+	return s, s.isDense() && (s.start == 0 || s.read >= max(aheadPiece, reordering*length))
 }
 
-// fetch loads the cold blocks of a range. It ignores errors, which the reads will meet and report.
-func (a *readAhead) fetch(ctx context.Context, ahead core.ReadFile) {
+// shareLocked returns the largest window of a stream: an equal part among the streams that have unread data.
+func (a *readAhead) shareLocked(s *readStream) uint64 {
+	parts := uint64(1)
+	for _, other := range a.streams {
+		if other != s && other.requested > other.end {
+			parts++
+		}
+	}
+	return min(a.limit/parts, maxReadAhead)
+}
+
+// fetch loads the blocks of a range. It ignores errors, which the reads will meet and report.
+func (a *readAhead) fetch(ctx context.Context, s *readStream, ahead core.ReadFile) {
 	plan, err := a.plan(ctx, ahead)
 	if err != nil {
 		return
 	}
-	var loads errgroup.Group
-	loads.SetLimit(maxReadAhead / chunk.MaxBlock)
-	for _, p := range plan.Pieces {
-		if isCold(p) {
-			loads.Go(func() error { return a.load(ctx, &p) })
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	before, began := s.fetched, time.Now()
+	for p := range piecesFrom(plan, s.end) { // the reader may have gone on meanwhile
+		load := a.reserve(p)
+		if load == nil {
+			continue
+		}
+		a.running.Go(func() {
+			if load(ctx) == nil {
+				a.mu.Lock()
+				defer a.mu.Unlock()
+				s.noteFetch(uint64(p.Len), before, time.Since(began))
+			}
+		})
+	}
+}
+
+// piecesFrom yields the ranges of blocks from an offset of the file on, each of the size for one request.
+func piecesFrom(plan *core.FilePlan, from uint64) iter.Seq[core.Piece] {
+	return func(yield func(core.Piece) bool) {
+		off := plan.Off
+		for _, p := range plan.Pieces {
+			done := uint32(min(from-min(from, off), uint64(p.Len)))
+			for p.Block != nil && p.Len >= minAheadExtent && done < p.Len {
+				part := core.Piece{Block: p.Block, BlockOff: p.BlockOff + done, Len: p.Len - done}
+				if !isCold(p) {
+					part.Len = min(part.Len, aheadPiece)
+				}
+				if !yield(part) {
+					return
+				}
+				done += part.Len
+			}
+			off += uint64(p.Len)
 		}
 	}
-	_ = loads.Wait()
 }
 
 // close waits for the fetches, whose context must have ended.

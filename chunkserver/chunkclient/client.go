@@ -134,7 +134,14 @@ func (c *Client) read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off 
 	}
 	req := chunkrpc.GetRequest{Grant: g, ID: id, Off: off, Length: uint32(len(dst))}
 	var reply chunkrpc.GetReply
-	if err := c.data.do(ctx, &call{op: op, kind: chunkrpc.Get, cold: cold, req: &req, reply: &reply, dst: dst}); err != nil {
+	get := &call{op: op, kind: chunkrpc.Get, cold: cold, req: &req, reply: &reply, dst: dst}
+	var err error
+	if cold || len(dst) > maxBatchedRead {
+		err = c.data.do(ctx, get)
+	} else {
+		err = c.data.doInBatch(ctx, g.Owner, get, &reply)
+	}
+	if err != nil {
 		return err
 	}
 	if crc32.Checksum(dst, castagnoli) != reply.Sum {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -27,7 +28,7 @@ const pollLimit = time.Millisecond
 // thread, because several would use up the slots of Go's scheduler.
 var callsInFlight atomic.Int32
 
-// lanes are the data connections to one server. Each carries one call at a time.
+// lanes are the data connections to one server. Each carries one call, or one batch, at a time.
 type lanes struct {
 	addr  string
 	dial  Dialer
@@ -35,6 +36,8 @@ type lanes struct {
 	ctx   context.Context // ends with the client
 	stop  context.CancelFunc
 	gate  spin.Gate
+
+	batches batches
 
 	detachedInUse atomic.Bool
 
@@ -57,11 +60,12 @@ type call struct {
 	req     wire.Message
 	payload []byte
 	reply   wire.Message
-	dst     []byte // for the reply's payload, which must fill it; nil: it gets new memory
+	dst     []byte   // for the reply's payload, which must fill it; nil: it gets new memory
+	riders  []*rider // sent behind it
 }
 
 func newLanes(addr string, dial Dialer, most int) *lanes {
-	l := &lanes{addr: addr, dial: dial, slots: newSlots(most)}
+	l := &lanes{addr: addr, dial: dial, slots: newSlots(most), batches: batches{queues: map[chunk.Owner]*batchQueue{}}}
 	l.ctx, l.stop = context.WithCancel(context.Background())
 	return l
 }
@@ -168,7 +172,7 @@ func (l *lanes) do(ctx context.Context, c *call) error {
 	defer held.release()
 	alone := callsInFlight.Add(1) == 1
 	defer callsInFlight.Add(-1)
-	short := c.kind == chunkrpc.Get && len(c.dst) <= chunkrpc.ShortData
+	short := c.riders == nil && c.kind == chunkrpc.Get && len(c.dst) <= chunkrpc.ShortData
 	for {
 		x, err := l.take(inner, alone && short)
 		if err != nil {
@@ -220,15 +224,23 @@ func (l *lanes) exchange(ctx context.Context, x *lane, c *call, held *slot) (beg
 		return false, err
 	}
 	whole, err = l.receive(x, c)
+	for i := 0; i < len(c.riders) && whole; i++ {
+		r := c.riders[i]
+		whole, r.err = l.receive(x, &r.call)
+		r.answered = whole
+	}
 	return true, err
 }
 
 func (x *lane) send(c *call) error {
-	start := ""
+	out := chunkrpc.AppendFrame(make(net.Buffers, 0, 2+len(c.riders)), c.kind, chunkrpc.Encode(c.req), c.payload)
 	if !x.used {
-		start = rpc.DataStart
+		out[0] = append([]byte(rpc.DataStart), out[0]...)
 	}
-	return chunkrpc.WriteFrame(x.conn, start, c.kind, chunkrpc.Encode(c.req), c.payload)
+	for _, r := range c.riders {
+		out = chunkrpc.AppendFrame(out, r.kind, chunkrpc.Encode(r.req), nil)
+	}
+	return x.conn.WriteBuffers(out)
 }
 
 // receive takes a reply. Unless it has read the whole of it, the connection is of no more use.

@@ -23,6 +23,8 @@
 // in pieces of 16 KiB. Either end may close the connection at any time; a caller
 // whose connection ended before the reply began may ask again on another one.
 //
+// A client may send several Gets at once. Servers of every release answer them in order.
+//
 // Errors are packed by package rpcerr.
 package chunkrpc
 

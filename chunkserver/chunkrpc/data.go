@@ -47,21 +47,27 @@ const maxHeader = 16 << 10
 // WriteFrame sends one frame in one piece, after the bytes of prefix. It keeps
 // nothing.
 func WriteFrame(conn net.Conn, prefix string, kind Kind, header, payload []byte) error {
-	b := make([]byte, 0, len(prefix)+frameStart+len(header))
-	b = append(append(b, prefix...), byte(kind))
-	b = binary.BigEndian.AppendUint32(b, uint32(len(header)))
-	b = binary.BigEndian.AppendUint32(b, uint32(len(payload)))
-	b = append(b, header...)
-	if len(payload) == 0 {
-		_, err := conn.Write(b)
-		return err
+	out := AppendFrame(nil, kind, header, payload)
+	if prefix != "" {
+		out[0] = append([]byte(prefix), out[0]...)
 	}
-	out := net.Buffers{b, payload}
 	if vectored, ok := conn.(*dataconn.Conn); ok {
 		return vectored.WriteBuffers(out)
 	}
 	_, err := out.WriteTo(conn)
 	return err
+}
+
+// AppendFrame adds a frame to those that are sent together. It does not copy the payload.
+func AppendFrame(out net.Buffers, kind Kind, header, payload []byte) net.Buffers {
+	b := append(make([]byte, 0, frameStart+len(header)), byte(kind))
+	b = binary.BigEndian.AppendUint32(b, uint32(len(header)))
+	b = binary.BigEndian.AppendUint32(b, uint32(len(payload)))
+	out = append(out, append(b, header...))
+	if len(payload) > 0 {
+		out = append(out, payload)
+	}
+	return out
 }
 
 // ReadFrame reads the next frame up to its payload, whose length it returns.

@@ -122,7 +122,7 @@ func (b *batch) addBlock(r *request) (full bool, err error) {
 	rec := record{kind: kindBlock, id: id, owner: r.block.Owner, length: uint32(len(r.block.Data)), sums: r.block.Sums}
 	e := entry{kind: kindBlock, id: id, off: uint32(b.end / sector), length: rec.length, owner: rec.owner}
 	b.write(rec, r.block.Data)
-	pageSums{&b.s.sums, b.seg, item{at: location{off: e.off}, length: e.length}}.store(0, r.block.Data)
+	pageSums{&b.s.sums, b.seg, item{at: location{off: e.off}, length: e.length}}.store(0, r.pages)
 	b.entries = append(b.entries, e)
 	b.puts[id] = r
 	delete(b.dels, id)
@@ -203,7 +203,7 @@ func (b *batch) reserve(size int64, entries int, c claim) (full bool, err error)
 		b.seg = s.active
 		b.start = alignUp(b.seg.end, page)
 		b.end = b.start
-		b.out = writer{file: b.seg.file, off: b.start, buf: s.outBuf[:0]}
+		b.out = writer{align: s.align.get()}
 	} else if err := s.allows(c, b.end+size); err != nil {
 		return false, err
 	}
@@ -214,8 +214,7 @@ func (b *batch) reserve(size int64, entries int, c claim) (full bool, err error)
 	return !fits, nil
 }
 
-// write places a record at the end of the batch. A failing write shows in
-// finish.
+// write places a record at the end of the batch.
 func (b *batch) write(rec record, data []byte) {
 	rec.nonce, rec.offset, rec.batch = b.seg.nonce, b.end, b.start
 	b.out.add(rec.encode())
@@ -228,10 +227,9 @@ func (b *batch) write(rec record, data []byte) {
 func (b *batch) finish() {
 	var err error
 	if len(b.entries) > 0 {
-		err = b.out.flush(page)
-		b.s.outBuf = b.out.buf
+		err = b.out.writeTo(b.seg.file, b.start, &b.s.align)
 		if err == nil {
-			err = b.seg.zeroAhead(b.start, b.out.off)
+			err = b.seg.zeroAhead(b.start, b.start+b.out.size)
 		}
 		if err == nil {
 			err = b.seg.file.Sync()
@@ -299,62 +297,4 @@ func (s *Store) sealActive() error {
 	g.sealed = true
 	s.mu.Unlock()
 	return nil
-}
-
-// writer gathers small pieces into one write and passes large ones through
-// without a copy. The first error sticks.
-type writer struct {
-	file interface {
-		WriteAt(p []byte, off int64) (int, error)
-	}
-	off int64 // of the first byte of buf
-	buf []byte
-	err error
-}
-
-const (
-	copyBelow = 128 << 10 // pieces under this are copied together
-	flushAt   = 1 << 20
-)
-
-func (w *writer) add(p []byte) {
-	if len(p) < copyBelow {
-		w.buf = append(w.buf, p...)
-		if len(w.buf) >= flushAt {
-			w.spill()
-		}
-		return
-	}
-	w.spill()
-	w.put(p)
-}
-
-// pad adds zeros up to a multiple of n.
-func (w *writer) pad(n int64) {
-	at := w.off + int64(len(w.buf))
-	w.buf = append(w.buf, make([]byte, alignUp(at, n)-at)...)
-}
-
-// flush writes everything, padded to a multiple of n.
-func (w *writer) flush(n int64) error {
-	w.pad(n)
-	w.spill()
-	return w.err
-}
-
-func (w *writer) spill() {
-	w.put(w.buf)
-	w.buf = w.buf[:0]
-}
-
-func (w *writer) put(p []byte) {
-	if w.err != nil || len(p) == 0 {
-		return
-	}
-	n, err := w.file.WriteAt(p, w.off)
-	if err == nil && n < len(p) {
-		err = errs.E("segment.write", errs.IO, "short write", nil)
-	}
-	w.off += int64(len(p))
-	w.err = err
 }

@@ -220,6 +220,7 @@ func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) err
 			if first == nil {
 				first = err
 			}
+			r.buffer.Free()
 		}
 		wait = wait[:0]
 		if first == nil {
@@ -246,7 +247,7 @@ func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) err
 			continue
 		}
 		r := newRequest(reqMove)
-		r.block, r.from = b, it.at
+		r.block, r.pages, r.buffer, r.from = b.Block, b.pages, b.buffer, it.at
 		if !s.queue.push(r) {
 			return errors.Join(errClosed("engine.compact"), settle())
 		}
@@ -313,7 +314,7 @@ func (s *Store) free(g *segment, entries []entry) (bool, error) {
 		s.pool = append(s.pool, g)
 		return true, nil
 	}
-	return true, errors.Join(g.file.Close(), s.cfg.FS.Remove(g.path(s.cfg.Dir)))
+	return true, errors.Join(g.file.Close(), s.sums.removeWith(g))
 }
 
 // forgetDamage drops the reports about a file that is empty now. Caller holds

@@ -65,12 +65,15 @@ func (s *Store) noteUnreadable(it item) bool {
 
 // markReadable clears a transient read error after the whole block was verified.
 func (s *Store) markReadable(id chunk.BlockID) {
-	s.mu.RLock()
-	marked := s.unreadable[id]
-	s.mu.RUnlock()
-	if marked {
+	if s.isUnreadable(id) {
 		s.mu.Lock()
 		delete(s.unreadable, id)
 		s.mu.Unlock()
 	}
+}
+
+func (s *Store) isUnreadable(id chunk.BlockID) bool {
+	s.mu.RLock()
+	defer s.mu.RUnlock()
+	return s.unreadable[id]
 }

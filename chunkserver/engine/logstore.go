@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/internal/ranges"
 	"agentdrive/internal/errs"
 )
 
@@ -126,4 +127,11 @@ func (s *WithLogs) Health(ctx context.Context, g chunk.Grant) (chunk.Health, err
 		h.Failure = cmp.Or(h.Failure, logs.failure().Error())
 	}
 	return h, err
+}
+
+// ReadRanges implements ranges.Reader.
+func (s *WithLogs) ReadRanges(reads []*ranges.Read) {
+	if !slices.ContainsFunc(reads, func(r *ranges.Read) bool { return s.isRecord(r.ID) }) {
+		s.Store.ReadRanges(reads)
+	}
 }

@@ -13,7 +13,6 @@ import (
 	"github.com/tidwall/btree"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 )
 
@@ -43,7 +42,7 @@ func Open(cfg Config) (*Store, error) {
 
 		incarnation: rand.Uint64() | 1, unreadable: map[chunk.BlockID]bool{},
 	}
-	s.sums.cfg, s.sums.open = &s.cfg, map[uint32]disk.File{}
+	s.sums.cfg, s.sums.open = &s.cfg, map[uint32]*sideFiles{}
 	if err := s.recover(); err != nil {
 		return nil, errs.E(op, errs.Other, "", errors.Join(err, s.closeFiles()))
 	}

@@ -2,15 +2,8 @@ package engine
 
 import (
 	"encoding/binary"
-	"fmt"
-	"hash/crc32"
-	"os"
-	"path"
-	"sync"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/internal/disk"
-	"agentdrive/internal/errs"
 )
 
 // A record's checksums cover 64 KiB each and are in its header, so a read of one page needs two
@@ -21,65 +14,11 @@ import (
 // the page's position, so whatever is missing, old or damaged does not match, and the read
 // falls back to the record's checksums.
 
-const (
-	sumBytes = 4
-	// maxSumFiles are kept open, because opening one takes a tenth of a read.
-	maxSumFiles = 256
-)
-
-// sumFiles opens the files of page checksums. Safe for concurrent use.
-type sumFiles struct {
-	cfg *Config
-
-	mu   sync.Mutex // guards open; leaf
-	open map[uint32]disk.File
-}
-
-func (s *sumFiles) path(g *segment) string {
-	return path.Join(s.cfg.Dir, fmt.Sprintf("sums-%08d", g.num))
-}
-
-// get returns the file of a segment. It may be closed at any time, which fails its calls.
-func (s *sumFiles) get(g *segment) (f disk.File, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if f = s.open[g.num]; f != nil {
-		return f, nil
-	}
-	if len(s.open) >= maxSumFiles {
-		s.closeAllLocked()
-	}
-	if f, err = s.cfg.FS.OpenFile(s.path(g), os.O_RDWR|os.O_CREATE, 0o644); err == nil {
-		s.open[g.num] = f
-	}
-	return f, err
-}
-
-func (s *sumFiles) closeAll() {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.closeAllLocked()
-}
-
-func (s *sumFiles) closeAllLocked() {
-	for _, f := range s.open {
-		_ = f.Close() // it is only a cache
-	}
-	clear(s.open)
-}
-
-// removeWith deletes the files of a segment that holds nothing.
-func (s *sumFiles) removeWith(g *segment) error {
-	s.closeAll()
-	if err := s.cfg.FS.Remove(s.path(g)); err != nil && !errs.Is(err, errs.NotExist) {
-		return err
-	}
-	return s.cfg.FS.Remove(g.path(s.cfg.Dir))
-}
+const sumBytes = 4
 
 // pageSums reads and writes the page checksums of one block.
 type pageSums struct {
-	files *sumFiles
+	files *sideFileCache
 	seg   *segment
 	it    item
 }
@@ -90,9 +29,9 @@ func (p pageSums) start() int64 { return int64(p.it.at.off)*sector + sector }
 // offsetOf returns where the checksum of the page at off is. Whole pages of two blocks never share a place.
 func (p pageSums) offsetOf(off uint32) int64 { return (p.start() + int64(off)) / page * sumBytes }
 
-func (p pageSums) sum(off uint32, data []byte) uint32 {
-	seed := uint32(p.seg.nonce) ^ uint32((p.start()+int64(off))/sector)
-	return crc32.Update(seed, castagnoli, data[:page])
+// stored returns what the file has for the page at off, whose plain CRC is sum.
+func (p pageSums) stored(off, sum uint32) uint32 {
+	return joinPage(uint32(p.seg.nonce)^uint32((p.start()+int64(off))/sector), sum)
 }
 
 // worthKeeping reports whether the block is large enough to gain from page checksums.
@@ -100,41 +39,47 @@ func (p pageSums) worthKeeping() bool {
 	return p.it.length >= chunk.SumStride && !p.files.cfg.shortLived
 }
 
-// store notes the whole pages of verified data, which starts at the page boundary off. A failure only slows reads down.
-func (p pageSums) store(off uint32, data []byte) {
+// store notes the CRCs of verified pages, from the page at off on. A failure only slows reads down.
+func (p pageSums) store(off uint32, pages []uint32) {
 	if !p.worthKeeping() {
 		return
 	}
-	sums := make([]byte, 0, len(data)/page*sumBytes)
-	for at := 0; at+page <= len(data); at += page {
-		sums = binary.BigEndian.AppendUint32(sums, p.sum(off+uint32(at), data[at:]))
+	f := p.files.acquire(p.seg)
+	defer f.release()
+	if f.sums == nil {
+		return
 	}
-	f, err := p.files.get(p.seg)
-	if err == nil {
-		_, err = f.WriteAt(sums, p.offsetOf(off))
+	sums := make([]byte, 0, len(pages)*sumBytes)
+	for i, sum := range pages {
+		sums = binary.BigEndian.AppendUint32(sums, p.stored(off+uint32(i*page), sum))
 	}
-	if err != nil {
+	if _, err := f.sums.WriteAt(sums, p.offsetOf(off)); err != nil {
 		p.files.cfg.Log.Debug("cannot store page checksums", "segment", p.seg.name, "err", err)
 	}
 }
 
-// read fills data with the whole pages at off, and reports whether they match their checksums.
-func (p pageSums) read(off uint32, data []byte) bool {
-	if !p.worthKeeping() || off+uint32(len(data)) > p.it.length {
-		return false
+// load returns what the file has for the pages from lo to hi, or nil.
+func (p pageSums) load(lo, hi uint32) []byte {
+	if !p.worthKeeping() || hi > p.it.length {
+		return nil
 	}
-	f, err := p.files.get(p.seg)
-	if err != nil {
-		return false
+	f := p.files.acquire(p.seg)
+	defer f.release()
+	sums := make([]byte, (hi-lo)/page*sumBytes)
+	if f.sums == nil || readFull(f.sums, sums, p.offsetOf(lo)) != nil || allZero(sums) {
+		return nil
 	}
-	sums := make([]byte, len(data)/page*sumBytes)
-	if readFull(f, sums, p.offsetOf(off)) != nil || readFull(p.seg.file, data, p.start()+int64(off)) != nil {
-		return false
-	}
+	return sums
+}
+
+// verify checks the pages at off against the result of load, and returns the CRC of all of them together.
+func (p pageSums) verify(off uint32, data, sums []byte) (whole uint32, ok bool) {
 	for at := 0; at < len(data); at += page {
-		if p.sum(off+uint32(at), data[at:]) != binary.BigEndian.Uint32(sums[at/page*sumBytes:]) {
-			return false
+		sum := crc(data[at:][:page])
+		if p.stored(off+uint32(at), sum) != binary.BigEndian.Uint32(sums[at/page*sumBytes:]) {
+			return 0, false
 		}
+		whole = joinPage(whole, sum)
 	}
-	return true
+	return whole, true
 }

@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/iobuf"
 )
 
 type reqKind uint8
@@ -22,6 +23,8 @@ const (
 type request struct {
 	kind    reqKind
 	block   chunk.Block
+	pages   []uint32      // the CRCs of the block's whole pages
+	buffer  *iobuf.Buffer // of a moved block
 	ids     []chunk.BlockID
 	replace bool
 	from    location

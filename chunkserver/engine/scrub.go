@@ -91,7 +91,8 @@ func (s *Store) scrubOne(g *segment, e entry, r *ScrubReport) {
 	if e.kind != kindBlock || !ok || it.at != (location{g.num, e.off}) {
 		return
 	}
-	_, still, err := s.readBlock(it)
+	b, still, err := s.readBlock(it)
+	b.buffer.Free()
 	if !still {
 		return
 	}

@@ -12,6 +12,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/repeats"
 )
 
 // Store is an open store. Safe for concurrent use.
@@ -34,15 +35,16 @@ type Store struct {
 
 	torn []chunk.BlockID // see rememberTorn; constant after Open
 
-	sums sumFiles
+	sums   sideFileCache
+	align  alignment
+	recent repeats.Filter
 
 	queue queue // rank 3 inside
 
-	// commitMu makes its holder the committer, which owns the next three fields.
+	// commitMu makes its holder the committer, which owns the next two fields.
 	commitMu sync.Mutex // rank 0
 	active   *segment   // nil until the first record
 	nextSeq  uint64
-	outBuf   []byte // of the last batch, used again
 
 	mu      sync.RWMutex // rank 4, never held during I/O; guards everything below
 	index   *btree.BTreeG[item]
@@ -173,14 +175,18 @@ func (s *Store) Put(ctx context.Context, g chunk.Grant, b chunk.Block) error {
 	if err := s.admit(ctx, op, g, chunk.RightWrite); err != nil {
 		return err
 	}
-	if err := b.Check(op); err != nil {
+	if err := b.CheckForm(op); err != nil {
 		return err
+	}
+	pages, bad := verifyStrides(b.Data, b.Sums)
+	if bad >= 0 {
+		return errs.E(op, errs.Corrupt, fmt.Sprintf("block %s: bytes from %d on fail the sender's checksum", b.ID, bad*chunk.SumStride), nil)
 	}
 	if size := recordSize(uint32(len(b.Data))); size > maxRecord(s.cfg.SegmentBytes) {
 		return errs.E(op, errs.Invalid, fmt.Sprintf("block of %d bytes does not fit into a segment of %d", len(b.Data), s.cfg.SegmentBytes), nil)
 	}
 	r := newRequest(reqPut)
-	r.block = b
+	r.block, r.pages = b, pages
 	if it, ok := s.find(b.ID); ok {
 		same, err := s.compare(it, &b)
 		if err == nil && same {

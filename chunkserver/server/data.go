@@ -4,16 +4,15 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"hash/crc32"
 	"io"
 	"net"
-	"sync"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkrpc"
 	"agentdrive/chunkserver/internal/dataconn"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/iobuf"
 	"agentdrive/internal/rpc/rpcerr"
 	"agentdrive/internal/wire"
 )
@@ -78,56 +77,41 @@ func (s *Server) answer(conn *dataconn.Conn) (size int, _ error) {
 		}
 		reply, err = s.put(s.ctx, head, block, kind)
 	case chunkrpc.Get:
-		reply, payload, err = s.get(s.ctx, head, &memory)
+		return s.answerGets(conn, head)
 	case chunkrpc.Fetch:
 		reply, payload, err = s.fetch(s.ctx, head, &memory)
 	default:
 		return 0, errs.E("chunk.frame", errs.Corrupt, fmt.Sprintf("request of kind %d", kind), nil)
 	}
-	if derr := conn.SetWriteDeadline(time.Now().Add(writeTime)); derr != nil {
-		return 0, derr
-	}
-	if err != nil {
-		r := rpcerr.NewRecord(err)
-		return n, chunkrpc.WriteFrame(conn, "", chunkrpc.Failed, chunkrpc.Encode(&r), nil)
-	}
-	return n + len(payload), chunkrpc.WriteFrame(conn, "", chunkrpc.Done, chunkrpc.Encode(reply), payload)
+	return n + len(payload), send(conn, appendReply(nil, reply, payload, err))
 }
 
-// rooms are buffers of block data, by size: allocating them for each request
-// would clear them, and keep the garbage collector busy.
-var rooms = [...]struct {
-	size int
-	pool sync.Pool // of *[]byte
-}{{size: 256 << 10}, {size: 1 << 20}, {size: chunk.MaxBlock}}
+func appendReply(out net.Buffers, reply wire.Message, payload []byte, err error) net.Buffers {
+	if err != nil {
+		return chunkrpc.AppendFrame(out, chunkrpc.Failed, chunkrpc.Encode(new(rpcerr.NewRecord(err))), nil)
+	}
+	return chunkrpc.AppendFrame(out, chunkrpc.Done, chunkrpc.Encode(reply), payload)
+}
+
+func send(conn *dataconn.Conn, frames net.Buffers) error {
+	if err := conn.SetWriteDeadline(time.Now().Add(writeTime)); err != nil {
+		return err
+	}
+	return conn.WriteBuffers(frames)
+}
 
 // requestMemory holds the buffer of one request.
-type requestMemory struct {
-	pool *sync.Pool
-	buf  *[]byte
-}
+type requestMemory struct{ buffer *iobuf.Buffer }
 
-// take returns n bytes, at most chunk.MaxBlock. They hold anything: what is not
-// written must not be sent.
+// take returns n bytes. They hold anything: what is not written must not be sent.
 func (r *requestMemory) take(n int) []byte {
-	for i := range rooms {
-		if c := &rooms[i]; n <= c.size {
-			r.pool = &c.pool
-			if r.buf, _ = c.pool.Get().(*[]byte); r.buf == nil {
-				b := make([]byte, c.size)
-				r.buf = &b
-			}
-			return (*r.buf)[:n:n]
-		}
-	}
-	panic(fmt.Sprintf("chunkserver: room for %d bytes", n))
+	r.buffer = iobuf.Get(n)
+	return r.buffer.Bytes
 }
 
 func (r *requestMemory) free() {
-	if r.buf != nil {
-		r.pool.Put(r.buf)
-		r.buf = nil
-	}
+	r.buffer.Free()
+	r.buffer = nil
 }
 
 func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Kind) (wire.Message, error) {
@@ -161,34 +145,6 @@ func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Ki
 	}
 	s.cfg.Transferred(req.Grant.Owner.Drive, "write", len(payload))
 	return &chunkrpc.Empty{}, nil
-}
-
-var castagnoli = crc32.MakeTable(crc32.Castagnoli)
-
-func (s *Server) get(ctx context.Context, head []byte, to *requestMemory) (wire.Message, []byte, error) {
-	const op = "chunk.get"
-	var req chunkrpc.GetRequest
-	if err := chunkrpc.Decode(head, &req); err != nil {
-		return nil, nil, err
-	}
-	if err := s.allow(op, &req.Grant, chunk.RightRead); err != nil {
-		return nil, nil, err
-	}
-	if err := s.rosters.allow(op, &req.Grant); err != nil {
-		return nil, nil, err
-	}
-	if err := chunk.CheckRange(op, req.ID, req.Off, req.Length, chunk.MaxBlock); err != nil {
-		return nil, nil, err
-	}
-	if err := s.tenants.allowRead(req.Grant.Owner, req.Length); err != nil {
-		return nil, nil, err
-	}
-	data := to.take(int(req.Length))
-	if err := s.read(ctx, &req, data); err != nil {
-		return nil, nil, err
-	}
-	s.cfg.Transferred(req.Grant.Owner.Drive, "read", len(data))
-	return &chunkrpc.GetReply{Sum: crc32.Checksum(data, castagnoli)}, data, nil
 }
 
 func (s *Server) fetch(ctx context.Context, head []byte, to *requestMemory) (wire.Message, []byte, error) {

@@ -56,7 +56,7 @@ func absent(id chunk.BlockID) error { return errs.E(opGet, errs.NotExist, "block
 // that the block belongs to the grant's group.
 //
 // Even with a proof, the block must be of the grant's drive. (For a block that a fork has from a
-// relative, the proof names that relative, and readSlice has put it into the grant.) In an older
+// relative, the proof names that relative, and applyProof has put it into the grant.) In an older
 // cluster, a client can publish any id that its group does not know, including the id of another
 // group's block. The leader then puts a proof for that id into the client's extent map.
 func reachesOwner(g *chunk.Grant, o *chunk.Owner, proven bool) bool {

@@ -10,8 +10,10 @@
 // What is read so a second time, with less than the size of the cache between, is
 // kept like anything else.
 //
+// A stream's pages that were fetched ahead leave the cache as soon as they have been read.
+//
 // A short read of a large page fetches only its own range, until the page has missed
-// several times: random reads do not pay for bytes that nobody uses.
+// several times. ReadScattered is stricter: random reads do not pay for bytes that nobody uses.
 package cache
 
 import (
@@ -20,10 +22,12 @@ import (
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"sync"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/repeats"
 )
 
 // PageSize is the unit of caching in bytes.
@@ -45,36 +49,55 @@ type pageKey struct {
 	index uint32
 }
 
-type page struct {
-	key  pageKey
-	data []byte
+// entryKey names a page, or a range that starts in that page.
+type entryKey struct {
+	pageKey
+	off, length uint32 // zero for the page itself
 }
+
+type entry struct {
+	key  entryKey
+	data []byte
+	// A page that was fetched ahead is part of a lent buffer, and stays until so many bytes have been read.
+	lent   *lentBuffer
+	unread int
+}
+
+// entryOverhead is the memory for the records of an entry, which matters for a range of a few bytes.
+const entryOverhead = 256
 
 // flight is a fetch in flight.
 type flight struct {
-	done chan struct{} // closed when data and err are set
-	data []byte
-	err  error
+	done   chan struct{} // closed when its pages are in the cache, or it has failed
+	shared bool          // another stream wants its pages too; guarded by Cache.mu
+}
+
+// misses counts the reads of a page that is not loaded.
+type misses struct {
+	count int
+	first int64 // Cache.missCount at the first of them
 }
 
 // Cache is a bounded set of pages. Safe for concurrent use.
 type Cache struct {
-	max int64
+	max       int64
+	scattered repeats.Filter
 
-	mu      sync.Mutex // guards the fields below; leaf: no fetch under it
-	bytes   int64
-	pages   map[pageKey]*list.Element // of *page
-	lru     list.List                 // most recent first
-	passed  map[pageKey]int64         // pages of long reads that were not kept, and the value of passes then
-	passes  int64                     // such pages so far
-	flights map[pageKey]*flight
-	missed  map[pageKey]int // short reads of pages that are not loaded
+	mu        sync.Mutex // guards the fields below; leaf: no fetch under it
+	bytes     int64
+	pages     map[entryKey]*list.Element // of *entry
+	lru       list.List                  // most recent first
+	passed    map[pageKey]int64          // pages of long reads that were not kept, and the value of passes then
+	passes    int64                      // such pages so far
+	flights   map[pageKey]*flight
+	missed    map[pageKey]misses
+	missCount int64
 }
 
 // New makes a cache of at most max bytes. With a negative max, reads fetch exactly
 // their range and nothing is kept.
 func New(max int64) *Cache {
-	return &Cache{max: max, pages: map[pageKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{}, missed: map[pageKey]int{}}
+	return &Cache{max: max, pages: map[entryKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{}, missed: map[pageKey]misses{}}
 }
 
 // Read fills dst with the bytes at off of a block of blockLen bytes;
@@ -91,10 +114,14 @@ func (c *Cache) Read(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 	if c.max < 0 || c.bypass(id, blockLen, off, len(dst)) {
 		return fetch(ctx, id, off, dst)
 	}
+	return c.readPages(ctx, id, blockLen, off, dst, fetch)
+}
+
+func (c *Cache) readPages(ctx context.Context, id chunk.BlockID, blockLen, off uint32, dst []byte, fetch Fetch) error {
 	var wg sync.WaitGroup
 	var once sync.Once
 	var failed error
-	for len(dst) > 0 {
+	for dst, off = c.copyPrefix(id, off, dst); len(dst) > 0; dst, off = c.copyPrefix(id, off, dst) {
 		at := off
 		n, passes := c.pass(id, blockLen, at, len(dst))
 		if !passes {
@@ -113,11 +140,11 @@ func (c *Cache) Read(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 			}
 		}
 		dst, off = dst[n:], off+uint32(n)
-		if len(dst) == 0 {
-			read() // the last one needs no goroutine of its own
-			break
+		if len(dst) == 0 || c.flightAt(id, at) != nil && c.flightAt(id, off) != nil {
+			read() // no other fetch has to start meanwhile
+		} else {
+			wg.Go(read)
 		}
-		wg.Go(read)
 	}
 	wg.Wait()
 	return failed
@@ -130,20 +157,53 @@ func checkRange(id chunk.BlockID, blockLen, off uint32, n int) error {
 	return nil
 }
 
-// Copy fills dst if its range lies within one cached page, and reports whether it did.
+// Copy fills dst if its range lies within one cached page, or is cached by itself, and reports whether it did.
 func (c *Cache) Copy(id chunk.BlockID, off uint32, dst []byte) bool {
-	var data []byte
+	data, buffer := c.take(id, off, len(dst))
+	copy(dst, data)
+	buffer.release()
+	return data != nil
+}
+
+// take returns a cached range, or nil. The data is valid until the buffer, which may be nil, is released.
+func (c *Cache) take(id chunk.BlockID, off uint32, n int) ([]byte, *lentBuffer) {
+	k, skip := pageKey{id, off / PageSize}, int(off%PageSize)
 	c.mu.Lock()
-	if e := c.pages[pageKey{id, off / PageSize}]; e != nil {
-		c.lru.MoveToFront(e)
-		data = e.Value.(*page).data
+	defer c.mu.Unlock()
+	element := c.pages[entryKey{pageKey: k}]
+	if element == nil {
+		element, skip = c.pages[entryKey{k, off, uint32(n)}], 0
 	}
-	c.mu.Unlock()
-	if int(off%PageSize)+len(dst) > len(data) {
-		return false
+	if element == nil || skip+n > len(element.Value.(*entry).data) {
+		return nil, nil
 	}
-	copy(dst, data[off%PageSize:])
-	return true
+	c.lru.MoveToFront(element)
+	e := element.Value.(*entry)
+	if e.lent != nil {
+		e.lent.users.Add(1)
+		if e.unread -= n; e.unread <= 0 {
+			c.removeLocked(element)
+		}
+	}
+	return e.data[skip:][:n], e.lent
+}
+
+// copyPrefix fills dst up to the first missing page, and returns the rest of the range.
+func (c *Cache) copyPrefix(id chunk.BlockID, off uint32, dst []byte) ([]byte, uint32) {
+	for len(dst) > 0 {
+		n := min(len(dst), int(PageSize-off%PageSize))
+		if !c.Copy(id, off, dst[:n]) {
+			break
+		}
+		dst, off = dst[n:], off+uint32(n)
+	}
+	return dst, off
+}
+
+func (c *Cache) flightAt(id chunk.BlockID, off uint32) *flight {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.flights[pageKey{id, off / PageSize}]
 }
 
 // Load fetches the missing pages that hold n bytes at off of a block. Its errors are
@@ -153,67 +213,59 @@ func (c *Cache) Load(ctx context.Context, id chunk.BlockID, blockLen, off, n uin
 		return err
 	}
 	for index := off / PageSize; index*PageSize < off+n; index++ {
-		if _, err := c.page(ctx, pageKey{id, index}, min(PageSize, blockLen-index*PageSize), fetch); err != nil {
+		if err := c.copy(ctx, id, blockLen, index*PageSize, nil, fetch); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// LoadAtOnce is Load for an origin whose requests are slow. It makes one fetch, from the first
-// to the last of the pages that are neither here nor on their way, and does not wait for the others.
-func (c *Cache) LoadAtOnce(ctx context.Context, id chunk.BlockID, blockLen, off, n uint32, fetch Fetch) error {
-	if err := checkRange(id, blockLen, off, int(n)); err != nil || c.max <= 0 || blockLen > chunk.MaxBlock {
-		return err
-	}
-	var keys []pageKey
-	var flights []*flight
-	c.mu.Lock()
-	for k := (pageKey{id, off / PageSize}); k.index*PageSize < off+n; k.index++ {
-		if c.pages[k] == nil && c.flights[k] == nil {
-			c.flights[k] = &flight{done: make(chan struct{})}
-			keys, flights = append(keys, k), append(flights, c.flights[k])
-		}
-	}
-	c.mu.Unlock()
-	if len(keys) == 0 {
-		return nil
-	}
-	start, end := keys[0].index*PageSize, min((keys[len(keys)-1].index+1)*PageSize, blockLen)
-	buffer := blockBuffers.Get().(*[chunk.MaxBlock]byte)
-	defer blockBuffers.Put(buffer)
-	err := fetch(ctx, id, start, buffer[start:end])
-	for i, f := range flights {
-		f.err = err
-		if err == nil { // a copy, or one page would keep the whole buffer in memory
-			at := keys[i].index * PageSize
-			f.data = bytes.Clone(buffer[at:min(at+PageSize, end)])
-		}
-		c.landed(keys[i], f)
-	}
-	return err
-}
-
-var blockBuffers = sync.Pool{New: func() any { return new([chunk.MaxBlock]byte) }}
-
 // bypass reports whether a read is to be fetched without the rest of its page.
 func (c *Cache) bypass(id chunk.BlockID, blockLen, off uint32, n int) bool {
 	k := pageKey{id, off / PageSize}
-	if n > shortRead || blockLen-k.index*PageSize <= 4*shortRead {
-		return false
-	}
+	return n <= shortRead && blockLen-k.index*PageSize > 4*shortRead && !c.isWorthLoading(k, math.MaxInt64)
+}
+
+// isWorthLoading counts a miss, and reports whether the page has had several among the last horizon misses of all pages.
+func (c *Cache) isWorthLoading(k pageKey, horizon int64) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.pages[k] != nil || c.flights[k] != nil || c.missed[k] >= shortMisses {
+	c.missCount++
+	m := c.missed[k]
+	if m.count == 0 || c.missCount-m.first > horizon {
+		m = misses{first: c.missCount}
+	}
+	if c.hasLocked(k) || m.count >= shortMisses {
 		delete(c.missed, k)
-		return false
+		return true
 	}
 	// Pages that do not fit the cache together are not worth loading.
-	if c.missed[k] == 0 && int64(len(c.missed)) >= c.max/PageSize {
+	if m.count == 0 && int64(len(c.missed)) >= c.max/PageSize {
 		clear(c.missed)
 	}
-	c.missed[k]++
-	return true
+	m.count++
+	c.missed[k] = m
+	return false
+}
+
+// ReadScattered is Read for a random access to a large file. It fetches only its range, unless half of the
+// latest misses were in this page. It keeps a range that is read a second time, as a database's pages are.
+func (c *Cache) ReadScattered(ctx context.Context, id chunk.BlockID, blockLen, off uint32, dst []byte, fetch Fetch) error {
+	if err := checkRange(id, blockLen, off, len(dst)); err != nil || len(dst) == 0 {
+		return err
+	}
+	k := pageKey{id, off / PageSize}
+	if c.max > 0 && c.isWorthLoading(k, 2*shortMisses) {
+		return c.readPages(ctx, id, blockLen, off, dst, fetch)
+	}
+	if err := fetch(ctx, id, off, dst); err != nil || !c.scattered.Seen(id, off, len(dst)) {
+		return err
+	}
+	e := &entry{key: entryKey{k, off, uint32(len(dst))}, data: bytes.Clone(dst)}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.addLocked(e)
+	return nil
 }
 
 // pass finds out how many of the n bytes at off are to be fetched without keeping
@@ -225,13 +277,11 @@ func (c *Cache) pass(id chunk.BlockID, blockLen, off uint32, n int) (int, bool) 
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	most := c.max / PageSize
 	have, first := 0, pageKey{id, off / PageSize}
 	last := first
 	for ; off < blockLen; last.index++ {
 		length := int(min(PageSize, blockLen-off))
-		at, again := c.passed[last]
-		if length > n-have || c.pages[last] != nil || c.flights[last] != nil || again && c.passes-at < most {
+		if length > n-have || c.hasLocked(last) || c.passedLatelyLocked(last) {
 			break
 		}
 		have += length
@@ -241,76 +291,111 @@ func (c *Cache) pass(id chunk.BlockID, blockLen, off uint32, n int) (int, bool) 
 		return 0, false
 	}
 	for k := first; k != last; k.index++ {
-		c.passes++
-		c.passed[k] = c.passes
-	}
-	if int64(len(c.passed)) > 2*most {
-		maps.DeleteFunc(c.passed, func(_ pageKey, at int64) bool { return c.passes-at >= most })
+		c.notePassLocked(k)
 	}
 	return have, true
 }
 
-// copy fills dst from one page.
-func (c *Cache) copy(ctx context.Context, id chunk.BlockID, blockLen, off uint32, dst []byte, fetch Fetch) error {
-	index := off / PageSize
-	data, err := c.page(ctx, pageKey{id, index}, min(PageSize, blockLen-index*PageSize), fetch)
-	if err == nil {
-		copy(dst, data[off-index*PageSize:])
-	}
-	return err
+// hasLocked reports whether a page is here or on its way.
+func (c *Cache) hasLocked(k pageKey) bool {
+	return c.pages[entryKey{pageKey: k}] != nil || c.flights[k] != nil
 }
 
-// page returns a page, read-only.
-func (c *Cache) page(ctx context.Context, k pageKey, length uint32, fetch Fetch) ([]byte, error) {
-	for {
+func (c *Cache) passedLatelyLocked(k pageKey) bool {
+	at, passed := c.passed[k]
+	return passed && c.passes-at < c.max/PageSize
+}
+
+func (c *Cache) notePassLocked(k pageKey) {
+	c.passes++
+	c.passed[k] = c.passes
+	if int64(len(c.passed)) > 2*c.max/PageSize {
+		maps.DeleteFunc(c.passed, func(k pageKey, _ int64) bool { return !c.passedLatelyLocked(k) })
+	}
+}
+
+// copy fills dst from one page, which it loads if necessary.
+func (c *Cache) copy(ctx context.Context, id chunk.BlockID, blockLen, off uint32, dst []byte, fetch Fetch) error {
+	k := pageKey{id, off / PageSize}
+	for !c.Copy(id, off, dst) {
 		c.mu.Lock()
-		if e := c.pages[k]; e != nil {
-			c.lru.MoveToFront(e)
+		f, arrived := c.flights[k], c.pages[entryKey{pageKey: k}]
+		switch {
+		case arrived != nil && len(arrived.Value.(*entry).data) >= int(off%PageSize)+len(dst):
 			c.mu.Unlock()
-			return e.Value.(*page).data, nil
-		}
-		f := c.flights[k]
-		if f == nil {
+		case f == nil:
 			f = &flight{done: make(chan struct{})}
 			c.flights[k] = f
 			c.mu.Unlock()
-			f.data = make([]byte, length)
-			f.err = fetch(ctx, k.id, k.index*PageSize, f.data)
-			c.landed(k, f)
-			return f.data, f.err
-		}
-		c.mu.Unlock()
-		select {
-		case <-f.done:
-			if f.err == nil {
-				return f.data, nil
+			e := &entry{key: entryKey{pageKey: k}, data: make([]byte, min(PageSize, blockLen-k.index*PageSize))}
+			err := fetch(ctx, id, k.index*PageSize, e.data)
+			c.land(f, err, e)
+			copy(dst, e.data[off%PageSize:])
+			return err
+		default:
+			c.mu.Unlock()
+			select {
+			case <-f.done: // if that fetch has failed, this read tries for itself
+			case <-ctx.Done():
+				return chunk.Ended("cache.read", ctx)
 			}
-			// The fetch failed or its owner gave up; try on our own behalf.
-			if ctx.Err() != nil {
-				return nil, f.err
-			}
-		case <-ctx.Done():
-			return nil, chunk.Ended("cache.read", ctx)
 		}
+	}
+	return nil
+}
+
+// land ends a flight.
+func (c *Cache) land(f *flight, err error, pages ...*entry) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, e := range pages {
+		delete(c.flights, e.key.pageKey)
+		if f.shared {
+			e.unread = math.MaxInt
+		}
+		if err == nil {
+			c.addLocked(e)
+		}
+	}
+	close(f.done)
+}
+
+func (c *Cache) addLocked(e *entry) {
+	if old := c.pages[e.key]; old != nil {
+		c.removeLocked(old)
+	}
+	c.pages[e.key] = c.lru.PushFront(e)
+	if e.lent == nil {
+		c.bytes += e.size()
+	} else if e.lent.pages++; e.lent.pages == 1 {
+		c.bytes += e.size()
+		e.lent.users.Add(1)
+	}
+	for c.bytes > max(c.max, 0) {
+		c.removeLocked(c.lru.Back())
 	}
 }
 
-func (c *Cache) landed(k pageKey, f *flight) {
-	c.mu.Lock()
-	delete(c.flights, k)
-	if f.err == nil {
-		c.pages[k] = c.lru.PushFront(&page{k, f.data})
-		c.bytes += int64(len(f.data))
-		for c.bytes > c.max {
-			e := c.lru.Back()
-			p := e.Value.(*page)
-			c.lru.Remove(e)
-			delete(c.pages, p.key)
-			c.bytes -= int64(len(p.data))
-		}
+func (c *Cache) removeLocked(element *list.Element) {
+	e := c.lru.Remove(element).(*entry)
+	delete(c.pages, e.key)
+	if e.lent == nil {
+		c.bytes -= e.size()
+	} else if e.lent.pages--; e.lent.pages == 0 {
+		c.bytes -= e.size()
+		e.lent.release()
 	}
-	c.mu.Unlock()
-	close(f.done)
+}
+
+// size is the memory that the entry keeps in use, perhaps together with others.
+func (e *entry) size() int64 {
+	switch {
+	case e.lent != nil:
+		return int64(len(e.lent.Bytes))
+	case e.key.length > 0:
+		return int64(len(e.data)) + entryOverhead
+	}
+	return int64(len(e.data))
 }
 
 // Bytes returns the bytes held.

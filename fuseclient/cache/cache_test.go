@@ -250,7 +250,55 @@ func TestLoadAtOnceMakesOneFetch(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if !bytes.Equal(got, o.data[ids[0]]) || len(o.fetches) != 2 || c.Bytes() != size {
+	if !bytes.Equal(got, o.data[ids[0]]) || len(o.fetches) != 2 || c.Bytes() != size+PageSize { // the buffer has room for the page that was there
 		t.Errorf("wrong data, or %d bytes after the fetches %v", c.Bytes(), o.fetches)
+	}
+}
+
+func TestScatteredRangeIsKeptAtItsSecondRead(t *testing.T) {
+	o, ids := newOrigin(rand.New(rand.NewPCG(1, 12)), 2*PageSize)
+	c, dst := New(1<<30), make([]byte, 4096)
+	for _, want := range []bool{false, true} {
+		err := c.ReadScattered(t.Context(), ids[0], 2*PageSize, 8192, dst, o.fetch)
+		clear(dst)
+		if kept := c.Copy(ids[0], 8192, dst); err != nil || kept != want || kept && !bytes.HasPrefix(o.data[ids[0]][8192:], dst) {
+			t.Errorf("kept: %v, want %v; or wrong data, or %v", kept, want, err)
+		}
+	}
+}
+
+func TestBorrowedPageOutlivesItsEviction(t *testing.T) {
+	o, ids := newOrigin(rand.New(rand.NewPCG(1, 13)), PageSize, PageSize, PageSize)
+	c := New(PageSize)
+	var borrowed [][]byte
+	for _, id := range ids {
+		if err := c.Reserve(id, PageSize, 0, PageSize, false)(t.Context(), o.fetch); err != nil {
+			t.Fatal(err)
+		}
+		data, release := c.Borrow(t.Context(), id, 0, PageSize)
+		defer release()
+		borrowed = append(borrowed, data)
+	}
+	for i, id := range ids {
+		if !bytes.Equal(borrowed[i], o.data[id]) || c.Bytes() > 0 {
+			t.Errorf("page %d has changed, or %d bytes that were read are still cached", i, c.Bytes())
+		}
+	}
+}
+
+func TestPagesOfTwoStreamsStay(t *testing.T) {
+	o, ids := newOrigin(rand.New(rand.NewPCG(1, 14)), PageSize)
+	c, dst := New(1<<30), make([]byte, PageSize)
+	load := c.Reserve(ids[0], PageSize, 0, PageSize, false)
+	if c.Reserve(ids[0], PageSize, 0, PageSize, false) != nil {
+		t.Error("the second stream fetches the page too")
+	}
+	if err := load(t.Context(), o.fetch); err != nil {
+		t.Fatal(err)
+	}
+	for stream := range 2 {
+		if !c.Copy(ids[0], 0, dst) {
+			t.Errorf("stream %d misses the page", stream)
+		}
 	}
 }

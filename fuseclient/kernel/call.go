@@ -30,6 +30,8 @@ type Call struct {
 	forcesAttrs    atomic.Bool // it is answered, and the kernel will apply the reply unconditionally
 	result         any         // the result of op, once it has succeeded
 	walk           *walk       // what the thread's previous requests have shown, or nil
+	isRead         bool        // the request is a READ
+	lent           []lentData  // see ReplyFrom
 	counts         *opStats
 	onWritten      []func() // see WhenWritten
 

@@ -71,3 +71,9 @@ type (
 		Writers(files []meta.Ino) []meta.FileUse
 	}
 )
+
+// MayLend is false.
+func (*Call) MayLend() bool { return false }
+
+// ReplyFrom is never called.
+func (*Call) ReplyFrom(int, []byte, func()) {}

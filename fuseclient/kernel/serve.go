@@ -220,7 +220,7 @@ func (c *conn) newRequest(h header, to fusetransport.Replier, msg []byte) *reque
 	req := &request{header: h, to: to, cancel: make(chan struct{}), start: time.Now()}
 	req.call = Call{
 		cancel: req.cancel, unique: h.unique &^ resentBit, sequencer: c.sequencer, counts: c.stats.op(h.op),
-		unordered: h.op == opRead, thread: h.pid, conn: c, walk: c.newNames.takeWalk(h.pid),
+		unordered: h.op == opRead, isRead: h.op == opRead, thread: h.pid, conn: c, walk: c.newNames.takeWalk(h.pid),
 	}
 	if (h.op == opRename || h.op == opRename2) && len(msg) >= renameDirAt+8 {
 		req.dir = binary.NativeEndian.Uint64(msg[renameDirAt:])
@@ -383,7 +383,7 @@ func (c *conn) run(req *request) {
 		}
 	}
 	c.attrInvals.flush(c.invalAttrs)
-	if !req.to.Send(reply) {
+	if !req.send(reply) {
 		c.forgetHandle(handleOf(req.unique))
 		c.revokeRefs(refs)
 	}

@@ -19,6 +19,7 @@ const slowRead = time.Second
 // fetchData fills buf from a plan. overtaken reports that an invalidation has skipped the READ's
 // pages, so that the bytes may be out of date, and the caller must plan again.
 func (f *fileSystem) fetchData(call *Call, op core.ReadFile, plan *core.FilePlan, buf []byte) (n int, overtaken bool, err error) {
+	call.releaseLent() // from an earlier plan
 	if op.Direct || !slices.ContainsFunc(plan.Pieces, func(p core.Piece) bool { return p.Block != nil }) {
 		n, err = f.backend.ReadData(call, plan, buf)
 		return n, false, err

@@ -24,9 +24,7 @@ func (p *readers) becomeDispatcher() bool {
 
 // dispatch reads the device until the overload or the connection ends. It counts as idle throughout.
 func (p *readers) dispatch() error {
-	jobs := make(chan Job)
 	defer func() {
-		close(jobs)
 		p.mu.Lock()
 		defer p.mu.Unlock()
 		p.dispatching = false
@@ -34,7 +32,7 @@ func (p *readers) dispatch() error {
 	// The poller is woken for a descriptor as long as that is open, so it gets one of its own.
 	fd, err := unix.FcntlInt(uintptr(p.dev.poll), unix.F_DUPFD_CLOEXEC, 0)
 	if err != nil {
-		return p.dispatchOne(jobs)
+		return p.dispatchOne()
 	}
 	file := os.NewFile(uintptr(fd), devicePath)
 	defer file.Close()
@@ -53,7 +51,7 @@ func (p *readers) dispatch() error {
 				}
 				return n, p.dev.poll, err
 			})
-			p.startJob(jobs, job)
+			p.startJob(job)
 			if err != nil || job != nil && !p.overloaded() {
 				return true
 			}
@@ -61,31 +59,21 @@ func (p *readers) dispatch() error {
 		return false
 	})
 	if waitErr != nil { // the poller fails at the end of the connection, and a read says why
-		return p.dispatchOne(jobs)
+		return p.dispatchOne()
 	}
 	return err
 }
 
 // dispatchOne waits for one message without the poller.
-func (p *readers) dispatchOne(jobs chan Job) error {
+func (p *readers) dispatchOne() error {
 	job, err := p.take(p.dev.read)
-	p.startJob(jobs, job)
+	p.startJob(job)
 	return err
 }
 
-// startJob runs a job, if there is one. Its goroutine stays for others, because growing a stack costs more than most jobs.
-func (p *readers) startJob(jobs chan Job, job Job) {
-	if job == nil {
-		return
-	}
-	select {
-	case jobs <- job:
-	default:
-		p.workers.Go(func() {
-			job.Run()
-			for job := range jobs {
-				job.Run()
-			}
-		})
+// startJob runs a job, if there is one.
+func (p *readers) startJob(job Job) {
+	if job != nil {
+		goWork(p.workers, job.Run)
 	}
 }

@@ -23,6 +23,7 @@ type readers struct {
 
 	mu      sync.Mutex // guards the fields below; leaf
 	idle    int
+	busy    int // workers that run a job
 	solo    solo
 	stopped bool
 
@@ -51,7 +52,7 @@ func (p *readers) isStopped() bool {
 func (p *readers) ensureReaderLocked() {
 	if p.idle == 0 && !p.stopped {
 		p.idle++
-		p.workers.Go(p.work)
+		goWork(p.workers, p.work)
 	}
 }
 
@@ -86,6 +87,7 @@ func (p *readers) leaveIdle(job Job) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.idle--
+	p.busy++
 	if p.dev.spin > 0 {
 		p.solo.note(job.Origin())
 	}
@@ -99,6 +101,7 @@ func (p *readers) leaveIdle(job Job) {
 func (p *readers) becomeIdle() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	p.busy--
 	if p.idle >= p.maxIdle || p.idle > 0 && p.solo.active() {
 		return false
 	}
@@ -160,14 +163,17 @@ type Replier struct {
 func (r Replier) Buffer(n int) ([]byte, func()) { return r.pool.replyBuf(n) }
 
 // Send reports whether the kernel took the reply.
-func (r Replier) Send(reply []byte) bool {
+func (r Replier) Send(reply []byte) bool { return r.SendPieces([][]byte{reply}) }
+
+// SendPieces is Send for a reply that is not contiguous in memory.
+func (r Replier) SendPieces(reply [][]byte) bool {
 	for {
-		_, err := unix.Write(r.fd, reply)
+		_, err := unix.Writev(r.fd, reply)
 		if errors.Is(err, unix.EINTR) {
 			continue
 		}
 		if err != nil && !isEnd(err) {
-			r.pool.log.Error("fuse: reply refused by the kernel", "bytes", len(reply), "err", err)
+			r.pool.log.Error("fuse: reply refused by the kernel", "bytes", len(reply[0]), "err", err)
 		}
 		return err == nil
 	}

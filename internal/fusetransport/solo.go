@@ -82,9 +82,9 @@ func (p *readers) blocking() {
 	p.ensureReaderLocked()
 }
 
-// hasOneCaller reports whether the latest requests all came from one thread.
+// hasOneCaller reports whether the latest requests all came from one thread, which waits for each.
 func (p *readers) hasOneCaller() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return p.solo.repeats >= soloAfter
+	return p.solo.repeats >= soloAfter && p.busy <= 1
 }

@@ -144,3 +144,7 @@ func slowMonitor(slack time.Duration) {
 		_ = os.WriteFile("/proc/"+thread+"/timerslack_ns", value, 0)
 	}
 }
+
+// PollLess is for a process whose calls each wait for a disk or a server. The monitor thread would take an eighth of its
+// time. Call AddSpare too.
+func PollLess() { slowMonitor(monitorSlack / 2) }

@@ -86,3 +86,6 @@ func ChangeTime(st *syscall.Stat_t) int64 { return st.Ctimespec.Nano() }
 
 // AccessTime returns the time of a file's last access.
 func AccessTime(st *syscall.Stat_t) time.Time { return time.Unix(st.Atimespec.Unix()) }
+
+// AdviseHugePages does nothing.
+func AdviseHugePages([]byte) {}

@@ -101,3 +101,6 @@ func ChangeTime(st *syscall.Stat_t) int64 { return st.Ctim.Nano() }
 
 // AccessTime returns the time of a file's last access.
 func AccessTime(st *syscall.Stat_t) time.Time { return time.Unix(st.Atim.Unix()) }
+
+// AdviseHugePages asks for huge pages, which a kernel may refuse.
+func AdviseHugePages(memory []byte) { _ = unix.Madvise(memory, unix.MADV_HUGEPAGE) }

@@ -38,6 +38,7 @@ const ColdHedge = 2 * time.Second
 type Reader struct {
 	cfg     ReaderConfig
 	members *tracker
+	hedges  hedgeBudget
 }
 
 // NewReader makes a reader.
@@ -76,6 +77,7 @@ type get struct {
 	answers chan answer
 	failed  []answer
 
+	denied       bool // the budget has refused a hedge
 	maybeDeleted bool // see ReadUnlessDeleted
 }
 
@@ -123,13 +125,14 @@ func (r *Reader) read(ctx context.Context, members []chunk.ServerID, u *get) err
 	if len(members) == 0 {
 		return errs.E(op, errs.Invalid, fmt.Sprintf("block %s has no members", u.id), nil)
 	}
+	r.hedges.noteRead(len(u.dst))
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
-	u.r, u.ctx, u.waiting, u.answers = r, inner, r.order(members), make(chan answer, len(members))
+	u.r, u.ctx, u.waiting, u.answers = r, inner, r.order(members, len(u.dst)), make(chan answer, len(members))
 	// The first member is asked on the caller's goroutine, because waking another takes as long as a fast read.
 	first, _, patience := u.next()
 	hedged := make(chan error, 1)
-	hedge := time.AfterFunc(patience, func() { hedged <- u.await(ctx, cancel, u.ask()) })
+	hedge := time.AfterFunc(patience, func() { hedged <- u.await(ctx, cancel, u.hedge()) })
 	a := u.call(first, u.dst)
 	hedging := !hedge.Stop()
 	if !hedging && a.err == nil {
@@ -176,7 +179,7 @@ func (u *get) await(ctx context.Context, cancel func(), patience time.Duration) 
 			}
 			patience = u.ask()
 		case <-timer.C:
-			patience = u.ask()
+			patience = u.hedge()
 		case <-ctx.Done():
 			timer.Stop()
 			return chunk.Ended("block.get", ctx)
@@ -193,8 +196,18 @@ func (u *get) settle() {
 	}
 }
 
+// Loads count in steps, so that reads which belong together go to one member.
+const (
+	// largeStep keeps the pieces of a block on one disk, and in one server's cache.
+	largeStep = 4
+	// smallStep lets small reads share a batch, as long as the member answers within quickAnswer. Beyond that its disk is the limit.
+	smallStep   = 16
+	smallRead   = 16 << 10
+	quickAnswer = 2 * time.Millisecond
+)
+
 // order sorts members: usable ones first, then by proximity, then by load.
-func (r *Reader) order(members []chunk.ServerID) []chunk.ServerID {
+func (r *Reader) order(members []chunk.ServerID, size int) []chunk.ServerID {
 	type rank struct {
 		id       chunk.ServerID
 		putOff   int
@@ -203,7 +216,12 @@ func (r *Reader) order(members []chunk.ServerID) []chunk.ServerID {
 	}
 	ranks := make([]rank, len(members))
 	for i, id := range members {
-		putOff, calls := r.members.load(id)
+		putOff, calls, mean := r.members.load(id)
+		if size > smallRead {
+			calls /= largeStep
+		} else if calls < smallStep && mean > 0 && mean < quickAnswer {
+			calls = -calls
+		}
 		ranks[i] = rank{id: id, distance: r.cfg.Distance(id), calls: calls}
 		if putOff {
 			ranks[i].putOff = 1

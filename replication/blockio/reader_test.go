@@ -3,6 +3,7 @@ package blockio
 import (
 	"bytes"
 	"context"
+	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -101,7 +102,7 @@ func TestHedge(t *testing.T) {
 					t.Errorf("ten reads around the silent member took %v", took)
 				}
 				synctest.Wait()
-				if _, calls := r.members.load(1); calls != 0 {
+				if _, calls, _ := r.members.load(1); calls != 0 {
 					t.Errorf("%d calls still in flight", calls)
 				}
 			})
@@ -221,4 +222,32 @@ func TestDeletedBlockDoesNotWaitForAHungMember(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestOverloadIsNotDoubled(t *testing.T) {
+	reading(t, func(t *testing.T, r *Reader, c cluster, b chunk.Block, _ *record) {
+		const readers, rounds = 200, 10
+		run := func() {
+			var all sync.WaitGroup
+			for range readers {
+				all.Go(func() { wantRead(t, r, b) })
+			}
+			all.Wait()
+		}
+		for _, n := range c {
+			n.set(func(n *node) { n.delay = 300 * time.Millisecond })
+		}
+		for range rounds {
+			run()
+		}
+		if calls := c[0].called() + c[1].called() + c[2].called(); calls > readers*rounds*115/100 {
+			t.Errorf("%d calls for %d reads", calls, readers*rounds)
+		}
+		c[0].set(func(n *node) { n.hung = true })
+		began := time.Now()
+		run()
+		if took := time.Since(began); took > 2*stuckRead {
+			t.Errorf("without a budget, getting past a hung member took %v", took)
+		}
+	})
 }

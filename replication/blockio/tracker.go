@@ -14,7 +14,7 @@ type tracker struct {
 
 	mu      sync.Mutex // guards the fields below; leaf
 	members map[chunk.ServerID]*member
-	changed chan struct{} // closed and replaced when a member gets usable
+	changed chan struct{} // see watch; nil while nobody watches
 }
 
 type member struct {
@@ -29,8 +29,7 @@ type member struct {
 }
 
 func newTracker(probeMin, probeMax time.Duration) *tracker {
-	return &tracker{probeMin: probeMin, probeMax: probeMax,
-		members: map[chunk.ServerID]*member{}, changed: make(chan struct{})}
+	return &tracker{probeMin: probeMin, probeMax: probeMax, members: map[chunk.ServerID]*member{}}
 }
 
 // get returns a member's record. Caller holds mu.
@@ -89,8 +88,10 @@ func (t *tracker) end(id chunk.ServerID, n int64, o outcome) {
 	case failed:
 		t.mark(m)
 	}
-	close(t.changed)
-	t.changed = make(chan struct{})
+	if t.changed != nil {
+		close(t.changed)
+		t.changed = nil
+	}
 }
 
 // mark puts a member off. Failures of calls that began before it was put off
@@ -108,6 +109,9 @@ func (t *tracker) mark(m *member) {
 func (t *tracker) watch() <-chan struct{} {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	if t.changed == nil {
+		t.changed = make(chan struct{})
+	}
 	return t.changed
 }
 
@@ -147,9 +151,9 @@ func (t *tracker) patience(id chunk.ServerID) (d time.Duration, known bool) {
 }
 
 // load describes a member for the order of reads.
-func (t *tracker) load(id chunk.ServerID) (putOff bool, calls int) {
+func (t *tracker) load(id chunk.ServerID) (putOff bool, calls int, mean time.Duration) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	m := t.get(id)
-	return m.failures > 0 && time.Now().Before(m.retryAt), m.calls
+	return m.failures > 0 && time.Now().Before(m.retryAt), m.calls, m.mean
 }

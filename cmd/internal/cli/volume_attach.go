@@ -209,6 +209,8 @@ func (a *App) serveVolume(ctx context.Context, in *Input, r attach.Request, held
 		return err
 	}
 	procs.AddSpare()
+	procs.PollLess()
+	procs.PaceCollector()
 	defer runtime.KeepAlive(make([]byte, volumeHeadroom))
 	log = log.With("workspace", r.Workspace, "volume", r.Name)
 	h, err := volumeHost(in, nil)

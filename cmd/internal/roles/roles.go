@@ -201,6 +201,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	reg := r.registry(c.Role)
 	pace.Background.Register(reg)
 	procs.AddSpare()
+	procs.PollLess()
 	fs, watchdog := disk.Observed(disk.OS{}, diskObserver(reg)), new(disk.Watchdog)
 	store, err := engine.Open(engine.Config{
 		FS: fs, Watchdog: watchdog, Reserve: chunkReserve(c.Data), Dir: c.Data, Cluster: c.Cluster, Server: chunk.ServerID(c.ID), Log: log,

@@ -1,0 +1,74 @@
+package fuseclient
+
+import (
+	"time"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/metaserver/meta"
+)
+
+const (
+	// aheadPiece is the unit of reading ahead from chunk servers, and the largest READ of the kernel.
+	aheadPiece = 1 << 20
+	// minWindow lets one piece arrive while the reader takes another.
+	minWindow = 2 * aheadPiece
+	// windowGain times the product of bandwidth and delay is the window. More than 1 lets the measured bandwidth grow.
+	windowGain = 4
+	// jitter is added to the delay: any thread on the way may wait so long for a processor.
+	jitter = 3 * time.Millisecond
+	// A stream that starts inside a file may be one large random read. Until it has read provenStream,
+	// its window is so small a part of that as to waste less than a fifth.
+	provenStream, unprovenDivisor = 16 << 20, 6
+	// reordering is by how many of its own lengths a read may miss the end of its stream. The kernel
+	// sends the reads of one stream concurrently.
+	reordering = 4
+)
+
+// readStream is a run of sequential reads of one file.
+type readStream struct {
+	ino        meta.Ino
+	start, end uint64 // of the first and of the furthest read
+	read       uint64 // bytes
+	requested  uint64 // the end of what has been fetched ahead
+
+	fetched uint64        // bytes
+	delay   time.Duration // of the fastest fetch
+	window  uint64        // as measured
+}
+
+func (s *readStream) continuesWith(ino meta.Ino, off, length uint64) bool {
+	slack := reordering * length
+	return s.ino == ino && off <= s.end+slack && s.end <= off+slack
+}
+
+// isDense reports whether the reads have left few gaps, unlike those of every other row of a table.
+func (s *readStream) isDense() bool { return s.read >= (s.end-s.start)/8*7 }
+
+// due returns the range of a file to fetch now. limit bounds the window.
+func (s *readStream) due(size, limit uint64, cold bool) (from, to uint64) {
+	window, unit := min(max(s.window, minWindow), s.read), uint64(aheadPiece)
+	switch {
+	case s.read < aheadPiece || cold && s.read < minWindow || !s.isDense():
+		return 0, 0
+	case cold: // whole blocks take the fewest requests, and a bucket's bandwidth grows with their number
+		window, unit = s.read, chunk.MaxBlock
+	case s.start > 0 && s.read < provenStream:
+		window = min(window, s.read/unprovenDivisor)
+	}
+	from, to = max(s.requested, s.end), min((s.end+min(window, limit))/unit*unit, size)
+	if to <= from {
+		return 0, 0
+	}
+	s.requested = to
+	return from, to
+}
+
+// noteFetch measures the window. before is the value of fetched when the fetch of size bytes began.
+func (s *readStream) noteFetch(size, before uint64, took time.Duration) {
+	s.fetched += size
+	if s.delay == 0 || took < s.delay {
+		s.delay = max(took, 1)
+	}
+	sample := uint64(windowGain * float64(s.fetched-before) * float64(s.delay+jitter) / float64(max(took, 1)))
+	s.window = max(sample, s.window-s.window/16)
+}
