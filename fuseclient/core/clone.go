@@ -8,6 +8,15 @@ import (
 // clone has the servers execute x after the buffered writes of both files. The
 // adapter has checked the cluster version.
 func (c *Client) clone(r *request, x *meta.Clone) {
+	send := func() { c.afterWrites(x.Ino, r, func() { c.sendClone(r, x) }) }
+	if meta.SourceSessionOf(x) != nil {
+		send()
+		return
+	}
+	c.afterWrites(x.Source, r, send)
+}
+
+func (c *Client) sendClone(r *request, x *meta.Clone) {
 	if f, ok := c.wb.files.Get(x.Ino); ok && f.stickyErr != nil {
 		c.answer(r, nil, f.stickyErr)
 		return

@@ -181,7 +181,7 @@ func (c *Client) handleRequest(ev Request) {
 		c.afterWrites(o.Ino, r, func() { c.fallocate(r, o) })
 	case *meta.Clone:
 		c.mutationCount++
-		c.afterWrites(o.Source, r, func() { c.afterWrites(o.Ino, r, func() { c.clone(r, o) }) })
+		c.clone(r, o)
 	case SeekFile:
 		c.seekFile(r, o)
 	case ReadFile:

@@ -2,11 +2,15 @@ package transfer
 
 import (
 	"context"
+	"errors"
 	"net"
 	"os"
+	"strings"
+	"sync/atomic"
 	"syscall"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
 )
 
 func withinDrive(f *fixture) {
@@ -31,6 +35,29 @@ func betweenForks(f *fixture) {
 	f.fill("a/f=1 a/sub/g=2")
 	f.equal(f.cp(&Job{From: f.other, To: f.drive, Sides: TwoDrives, Delete: true, DryRun: true}, "/a/sub/ /a"), "copy g, delete f, delete sub/, delete sub/g")
 	f.equal(f.cp(&Job{From: f.other, To: f.drive, Sides: TwoDrives, DryRun: true}, "/a /a/sub"), "copy f, copy sub/, copy sub/g")
+}
+
+// sharingAChangingFile shares a file that has changed since it was opened.
+func sharingAChangingFile(f *fixture) {
+	ctx, s := f.Context(), f.drive.Tree()
+	defer s.Release()
+	for size, want := range map[uint64]error{5: nil, 2: errChanged} {
+		f.fill("log=one copy=")
+		var files [2]driveFile
+		for i, name := range []string{"log", "copy"} {
+			attr, err := s.Resolve(ctx, name)
+			f.ok(err)
+			files[i] = driveFile{s, s.Open(attr.Ino)}
+		}
+		opened, err := files[0].stat(ctx)
+		f.ok(err)
+		f.ok(f.other.Tree().Do(ctx, &meta.SetAttr{Ino: files[0].file.Ino(), Set: meta.SetSize, Size: size}))
+		c := &content{opened, files[0], new(Progress), new(atomic.Bool)}
+		if shared, err := c.shareWith(ctx, files[1]); !errors.Is(err, want) || shared != (want == nil) {
+			f.Errorf("resized to %d: %t, %v; want %v", size, shared, err, want)
+		}
+		f.equal(strings.Fields(f.remote("/"))[0], "copy="+"one"[:min(size, 3)])
+	}
 }
 
 func specialFiles(f *fixture) {

@@ -2,6 +2,7 @@ package transfer
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"io"
 	"time"
@@ -31,7 +32,7 @@ func timeIdentifies(e, old entry) bool {
 	return e.mtime%int64(time.Second) != 0 && e.ctime < old.ctime
 }
 
-// equalFiles reads all but the holes that both files have. If it cannot, the file is copied,
+// equalFiles reads all but the holes and blocks that both files have. If it cannot, the file is copied,
 // which reports an unreadable source and replaces an unreadable destination.
 func equalFiles(ctx context.Context, p *pair, f fileCopy) bool {
 	src, err := p.src.open(ctx, f.srcName)
@@ -44,14 +45,18 @@ func equalFiles(ctx context.Context, p *pair, f fileCopy) bool {
 		return false
 	}
 	defer dst.close()
-	a, b := content{entry: f.entry, from: src}, content{entry: *f.old, from: dst}
-	for off := uint64(0); off < f.size; {
+	return equalContents(ctx, &content{entry: f.entry, from: src}, &content{entry: *f.old, from: dst})
+}
+
+func equalContents(ctx context.Context, a, b *content) bool {
+	for off := uint64(0); off < a.size; {
 		start, end, errA := a.nextData(ctx, off)
 		startB, endB, errB := b.nextData(ctx, off)
 		if startB < start {
 			start, end = startB, endB
 		}
-		if errA != nil || errB != nil || !equalRanges(ctx, src, dst, start, end-start) {
+		start, end, err := nextUnshared(ctx, a.from, b.from, start, end)
+		if cmp.Or(errA, errB, err) != nil || !equalRanges(ctx, a.from, b.from, start, end-start) {
 			return false
 		}
 		off = end

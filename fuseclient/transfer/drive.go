@@ -245,10 +245,13 @@ func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) (err e
 }
 
 func fillDriveFile(ctx context.Context, s *pathfs.Tree, f *fuseclient.File, c *content) error {
-	err := c.copyTo(ctx, func(off uint64, r io.Reader) error {
-		_, err := pathfs.WriteFrom(ctx, f, off, r)
-		return err
-	})
+	shared, err := c.shareWith(ctx, driveFile{s, f})
+	if err == nil && !shared {
+		err = c.copyTo(ctx, func(off uint64, r io.Reader) error {
+			_, err := pathfs.WriteFrom(ctx, f, off, r)
+			return err
+		})
+	}
 	if err != nil {
 		return err
 	}

@@ -75,14 +75,15 @@ func (j *Job) copyContent(ctx context.Context, p *pair, srcName, name string, re
 		return errChanged
 	}
 	e.name = name
-	return p.dst.putFile(ctx, &content{entry: e, from: f, progress: &j.Progress}, replace)
+	return p.dst.putFile(ctx, &content{entry: e, from: f, progress: &j.Progress, cannotShare: &j.cannotShare}, replace)
 }
 
 // content is a file to be written.
 type content struct {
 	entry
-	from     source
-	progress *Progress
+	from        source
+	progress    *Progress
+	cannotShare *atomic.Bool // of the Job
 }
 
 // copyTo calls write for each range that is not a hole, up to the size that c was seen with.
@@ -99,7 +100,7 @@ func (c *content) copyTo(ctx context.Context, write func(off uint64, r io.Reader
 		return err
 	case unsized && now.size == 0:
 		return errs.E("", errs.Unsupported, "the file has content but no size, as in /proc", nil).WithHint("pipe it to `agentdrive cp - DRIVE:/PATH`")
-	case now.looksLike(c.entry) && now.ctime == c.ctime:
+	case now.isUnchanged(c.entry):
 		return nil
 	case now.size < c.size:
 		return errChanged

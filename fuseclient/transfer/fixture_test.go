@@ -49,7 +49,7 @@ func TestDrive(t *testing.T) {
 	for name, test := range map[string]func(*fixture){
 		"times": equalTimes, "checksum": checksum, "growth": growth, "sources": severalSources, "mirror": mirror,
 		"limits": deleteLimits, "owners": owners, "streams": streams, "removal": removal, "moves": moves, "acls": acls,
-		"within": withinDrive, "forks": betweenForks, "special": specialFiles, "similar": similarNamesInDownloads,
+		"sharing": sharingAChangingFile, "within": withinDrive, "forks": betweenForks, "special": specialFiles, "similar": similarNamesInDownloads,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())

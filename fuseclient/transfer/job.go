@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path"
+	"sync/atomic"
 
 	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
@@ -36,8 +37,9 @@ type Job struct {
 	Exclude   Patterns // neither copied nor deleted
 	Reporter
 
-	landmarks landmarks       // the sources
-	taken     map[string]bool // the files so far, if sources overlap in Dst
+	cannotShare atomic.Bool     // the servers have refused to share blocks between the sides
+	landmarks   landmarks       // the sources
+	taken       map[string]bool // the files so far, if sources overlap in Dst
 }
 
 // origin is a source that the user named.

@@ -13,7 +13,8 @@ import (
 // Progress can be read during a copy. Directories count only when they fail or are deleted.
 type Progress struct {
 	Copied, Skipped, Deleted, Failed atomic.Int64
-	Bytes                            atomic.Int64 // transferred
+	Bytes                            atomic.Int64 // transferred or shared
+	Shared                           atomic.Int64 // the part of Bytes that did not have to be transferred
 	Done                             atomic.Int64 // bytes, with holes and unchanged files
 }
 

@@ -93,6 +93,9 @@ func (e entry) looksLike(o entry) bool {
 	return e.kind() == o.kind() && e.size == o.size && e.mtime == o.mtime && e.target == o.target
 }
 
+// isUnchanged compares two states of one file.
+func (e entry) isUnchanged(before entry) bool { return e.looksLike(before) && e.ctime == before.ctime }
+
 // statIfExists returns nil for a name that is free.
 func statIfExists(ctx context.Context, d directory, name string) (*entry, error) {
 	e, err := d.stat(ctx, name)

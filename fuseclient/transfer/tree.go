@@ -17,6 +17,9 @@ import (
 // workers is the number of files in flight.
 const workers = 16
 
+// sharingWorkers is that number between drives. It includes the files that need no room, which take a round trip each.
+const sharingWorkers = 256
+
 // pair is a directory and its copy.
 type pair struct {
 	src, dst directory
@@ -48,6 +51,7 @@ type treeCopy struct {
 	top    *pair
 	target landmark // the top of the copy
 	tasks  chan func()
+	room   chan struct{}         // has an element for each file in flight that needs room
 	linked map[fileID]*firstLink // used only by the walk
 }
 
@@ -92,10 +96,14 @@ func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry)
 	}
 	t := &treeCopy{
 		Job: j, from: from, top: top, target: landmark{j.To, dst, made.id.inode},
-		tasks: make(chan func(), 4*workers), linked: map[fileID]*firstLink{},
+		tasks: make(chan func(), 4*workers), room: make(chan struct{}, workers), linked: map[fileID]*firstLink{},
 	}
 	var running sync.WaitGroup
-	for range workers {
+	count := workers
+	if j.Sides != LocalAndDrive {
+		count = sharingWorkers
+	}
+	for range count {
 		running.Go(func() {
 			for task := range t.tasks {
 				task()
@@ -214,7 +222,14 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 }
 
 func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) func() error {
-	copyFile := func() (bool, error) { return t.copyFile(ctx, p, fileCopy{entry: e, srcName: e.name, old: old}) }
+	copyFile := func() (bool, error) {
+		f := fileCopy{entry: e, srcName: e.name, old: old}
+		if !t.needsNoRoom(f) {
+			t.room <- struct{}{}
+			defer func() { <-t.room }()
+		}
+		return t.copyFile(ctx, p, f)
+	}
 	count := func(changed bool, err error) error {
 		if err == nil {
 			t.count(changed, t.nameOf(p, e.name), e)

@@ -19,23 +19,58 @@ type Clone struct {
 	Source    Ino
 	SourceOff uint64
 	KillPriv  bool // as in Write
+
+	// From, unless it is zero, is an open session that can read Source. Its drive has Source, and must be of
+	// the same family; otherwise the outcome is errs.Unsupported. No lease on Source is recalled, so
+	// that session must first get the file's attributes. The field needs ClusterV6.
+	From Resume
+}
+
+// kindCloneFrom and the session precede the other fields of a Clone that has From.
+const kindCloneFrom OpKind = 61
+
+// SourceSessionOf returns the From of a Clone that has one, or nil.
+func SourceSessionOf(op Op) *Resume {
+	if x, ok := op.(*Clone); ok && x.From != (Resume{}) {
+		return &x.From
+	}
+	return nil
+}
+
+// wireCloneFrom codes what follows kindCloneFrom.
+func wireCloneFrom(c *wire.Coder, p *Op) {
+	if c.Decoding() {
+		*p = new(Clone)
+	}
+	x := (*p).(*Clone)
+	x.From.Wire(c)
+	x.Wire(c)
+	if c.Decoding() && c.Err() == nil && x.From.Session == 0 {
+		c.Fail("a clone from session 0")
+	}
 }
 
 // Kind implements Op.
 func (*Clone) Kind() OpKind { return KindClone }
 
 func (x *Clone) inodes() []Ino {
-	if x.Source == x.Ino {
+	if x.Source == x.Ino || SourceSessionOf(x) != nil {
 		return []Ino{x.Ino}
 	}
 	return []Ino{x.Ino, x.Source}
 }
 
-func (x *Clone) names() []DirName           { return nil }
-func (x *Clone) access() Access             { return ChangesContent }
-func (x *Clone) minVersion() ClusterVersion { return ClusterV3 }
-func (x *Clone) addsData() bool             { return true }
-func (x *Clone) delegable() bool            { return false }
+func (x *Clone) names() []DirName { return nil }
+func (x *Clone) access() Access   { return ChangesContent }
+func (x *Clone) addsData() bool   { return true }
+func (x *Clone) delegable() bool  { return false }
+
+func (x *Clone) minVersion() ClusterVersion {
+	if SourceSessionOf(x) != nil {
+		return ClusterV6
+	}
+	return ClusterV3
+}
 
 // OnlyReads reports whether a mutation leaves one of its Description.Inodes unchanged.
 func OnlyReads(op Op, ino Ino) bool {
@@ -43,7 +78,7 @@ func OnlyReads(op Op, ino Ino) bool {
 	return ok && ino != x.Ino
 }
 
-// Wire codes the fields in order.
+// Wire codes the fields in order, except From, which WireOp codes.
 func (x *Clone) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)
 	wire.Uint(c, &x.Ino)

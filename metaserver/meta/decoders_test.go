@@ -41,6 +41,7 @@ func FuzzDecoders(f *testing.F) {
 		new(Greeting),
 		new(Fallocate),
 		new(Clone),
+		&OpFrame{Op: &Clone{From: Resume{Session: 1}}},
 		new(LateAck),
 		new(Link),
 		new(LastName),

@@ -150,12 +150,19 @@ func leadingKind(op Op) OpKind {
 	if ConditionOf(op) != nil {
 		return kindCondition
 	}
+	if SourceSessionOf(op) != nil {
+		return kindCloneFrom
+	}
 	return op.Kind()
 }
 
 // wireAfterKind codes the rest of an operation whose leadingKind is k.
 func wireAfterKind(c *wire.Coder, k OpKind, p *Op) {
-	if k == kindCondition {
+	switch k {
+	case kindCloneFrom:
+		wireCloneFrom(c, p)
+		return
+	case kindCondition:
 		wireConditional(c, p)
 		return
 	}

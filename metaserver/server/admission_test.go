@@ -117,6 +117,9 @@ func TestAdmissionOfEveryMutation(t *testing.T) {
 			t.Errorf("%T with a condition must need version 4, and stay out of logs", op)
 		}
 	}
+	if f := (&meta.OpFrame{Op: &meta.Clone{From: meta.Resume{Session: 1}}}); accepts(f, meta.ClusterV5) || !accepts(f, meta.ClusterV6) {
+		t.Error("a Clone with a source session must need version 6")
+	}
 	if addsData(&state.Item{Op: &meta.Fallocate{Punch: true}}) {
 		t.Error("punching a hole is refused on a full disk")
 	}

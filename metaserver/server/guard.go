@@ -82,6 +82,10 @@ func (g *guard) admit(st *clientStream, frames []meta.Frame) error {
 			g.bind(&f.Nonce)
 		case *meta.Resume:
 			g.bind(&f.Nonce)
+		case *meta.OpFrame:
+			if source := meta.SourceSessionOf(f.Op); source != nil {
+				g.bind(&source.Nonce)
+			}
 		case *meta.Renew:
 			if len(f.Token) == 0 {
 				continue

@@ -227,7 +227,7 @@ func ResumeInfo(v kv.View, id meta.SessionID, epoch uint64, nonce [16]byte) (Ses
 	if err != nil {
 		return s, nil, err
 	}
-	if !ok || s.Epoch != epoch || s.Nonce != nonce || s.Token.Expires == revokedExpiry {
+	if !ok || !s.admits(epoch, nonce) {
 		return s, nil, expired(id)
 	}
 	d, err := LoadDrive(v, s.Drive)
@@ -489,6 +489,9 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 	in := m.space(&d.DriveState)
 	in.AppendOnly, in.Batch = s.Mode == meta.AppendOnly, &d.batch
 	if in.Writer, err = confinedWriter(tx, s, op); err != nil {
+		return nil, err
+	}
+	if in.Source, err = m.lendSource(tx, &d.DriveState, op); err != nil {
 		return nil, err
 	}
 	replaced := m.replacedBy(tx, &d.DriveState, op)

@@ -13,7 +13,7 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// A fork that was merged and deleted leaves a stub and its tier policy, for the blocks that it
+// A deleted fork that was merged or copied from leaves a stub and its tier policy, for the blocks that it
 // wrote. A stub never gains a block, so one that a search finds unused stays unused.
 
 const stubSearchPage = 4096 // block records

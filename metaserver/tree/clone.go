@@ -18,7 +18,11 @@ func (u *unit) clone(x *meta.Clone) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	source, err := u.loadForClone(x.Source)
+	holder := u
+	if u.Source != nil {
+		holder = u.Source.newUnit(u.store, u.st) // only reads
+	}
+	source, err := holder.loadForClone(x.Source)
 	if err != nil {
 		return nil, err
 	}
@@ -31,7 +35,7 @@ func (u *unit) clone(x *meta.Clone) (meta.Result, error) {
 	case source == target && x.Off < x.SourceOff+length && x.SourceOff < x.Off+length:
 		return nil, fail(op, errs.Invalid, "the ranges overlap")
 	}
-	copied, length, err := u.cloneStep(source, x.SourceOff, length)
+	copied, length, err := holder.cloneStep(source, x.SourceOff, length)
 	if err != nil {
 		return nil, err
 	}

@@ -41,6 +41,9 @@ type Space struct {
 	// published itself. Otherwise it could read any block by putting it into a file.
 	Writer meta.SessionID
 
+	// Source, if set, is the drive of the same family that has the source of a Clone.
+	Source *Space
+
 	// Forgotten, if not 0, is an inode that no session pins. If it loses its last name, it
 	// is deleted at once instead of becoming an orphan.
 	Forgotten meta.Ino

@@ -218,6 +218,7 @@ agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set 
 	l.want("agentdrive drive snapshot app now; agentdrive drive get app@now | grep -c '^app@now  *[1-9]'", "created 1")
 	l.want("agentdrive drive list | cut -d' ' -f1; echo end", "DRIVE app app-agent end")
 	l.want("agentdrive cp -r app-agent:/repo/src app:/copy; agentdrive cp app:/copy/main app:/twin; agentdrive cat app:/twin", "1 2 3 4")
+	l.want("seq 20000 | agentdrive cp - app-agent:/repo/src/numbers; "+writer.exports()+"agentdrive cp app-agent:/repo/src/numbers app:/repo/src/; agentdrive rm app:/repo/src/numbers", "shared with the source")
 	l.want(`eval "$(agentdrive env)"; echo $BL_WORKSPACE $BL_RUN_URL; agentdrive sandbox list`, "laptop "+env["BL_RUN_URL"]+" SANDBOX STATUS IMAGE MEMORY agent")
 	l.want(`mkdir web; printf 'type = "sandbox"\nimage = "blaxel/base-image"\n[runtime]\nmemory = 256\n' >web/blaxel.toml
 agentdrive deploy web; agentdrive sandbox delete web`, "sandbox web deployed at "+env["BL_RUN_URL"]+"/laptop/")

@@ -60,9 +60,30 @@ func TestImportAndRefresh(t *testing.T) {
 	t.Run("failures", func(t *testing.T) { importThroughFailures(t, c, s3.newBucket(t, "failures", true), proxy) })
 	t.Run("outdated", func(t *testing.T) { refreshAfterAnother(t, c, s3.newBucket(t, "outdated", true)) })
 	t.Run("versions later", func(t *testing.T) { importBeforeVersioning(t, c, s3.newBucket(t, "later", false)) })
+	t.Run("copy", func(t *testing.T) { copyImported(t, c, s3.newBucket(t, "copied", true), proxy) })
 	c.Do("fsck") // before objects are lost, in the bucket without versions
 	t.Run("plain", func(t *testing.T) { importAndRefresh(t, c, s3.newBucket(t, "plain", false), proxy, false) })
 	proxy.wantNoWrites(t)
+}
+
+func copyImported(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy) {
+	content := strings.Repeat("0123456789", 500_000)
+	b.put(t, "a", content)
+	c.Do("drive", "import", b.name, b.url(""))
+	c.Do("drive", "fork", b.name, "copies")
+	proxy.takeRequests()
+	wantOutput(t, c.Run("cp", b.name+":/a", "copies:/b"), "4.8 MiB shared")
+	if requests := proxy.takeRequests(); len(requests) > 0 {
+		t.Errorf("the copy has sent %q", requests)
+	}
+	b.put(t, "a", "new")
+	c.Do("drive", "refresh", b.name)
+	c.Do("drive", "update", "copies")
+	if c.Do("cat", "copies:/b") != content {
+		t.Error("the copy differs")
+	}
+	c.Do("drive", "delete", "copies")
+	c.Do("drive", "delete", b.name)
 }
 
 // The fork's name is like those that a refresh deletes.

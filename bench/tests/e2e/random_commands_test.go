@@ -3,6 +3,7 @@ package e2e
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,6 +17,7 @@ var randomActions = []randomAction{
 	{"diff and delete a snapshot", (*randomRun).diffSnapshot},
 	{"merge and update", (*randomRun).mergeFork},
 	{"resolve a conflict", (*randomRun).resolveConflict},
+	{"copy between relatives", (*randomRun).copyBetweenRelatives},
 	{"go on in a fork", (*randomRun).switchToFork},
 	{"move", (*randomRun).moveDrive},
 	{"back up", (*randomRun).backUp},
@@ -204,6 +206,33 @@ func (r *randomRun) resolveConflict(d *randomDrive) {
 	r.discard(fork)
 	r.do("drive", "undo", d.name, "--by", "merge/"+fork.name)
 	r.expect(d, "/", before)
+}
+
+// copyBetweenRelatives copies the largest files of a fork, a snapshot and the drive itself. The copies outlive the fork.
+func (r *randomRun) copyBetweenRelatives(d *randomDrive) {
+	fork := r.forkOf(d)
+	s := r.anySnapshot(fork)
+	r.work(d)
+	r.copyLargest(d.name, d.plain, fork)
+	r.copyLargest(d.name, d.plain, d)
+	r.work(fork)
+	r.copyLargest(fork.name, fork.plain, d)
+	r.copyLargest(fork.name+"@"+s.name, s.plain, d)
+	r.check(fork)
+	r.discard(fork)
+}
+
+func (r *randomRun) copyLargest(version, plain string, to *randomDrive) {
+	tree := readTree(r.t, plain)
+	paths := shuffled(r, slices.Sorted(maps.Keys(tree)))
+	slices.SortStableFunc(paths, func(a, b string) int { return tree[b].Size - tree[a].Size })
+	for _, path := range paths[:2] {
+		if tree[path].Mode.IsRegular() {
+			name := filepath.Join(choose(r, zones), r.newName("copy"))
+			r.do("cp", version+":"+path, to.name+":"+name)
+			must(r.t, "", "cp", "--preserve=mode", plain+path, to.plain+name)
+		}
+	}
 }
 
 // switchToFork deletes the drive, so that the later actions work on a chain of forks.

@@ -52,6 +52,25 @@ func startChunkServers(t testing.TB, n int) *growing {
 
 func (g *growing) startInRack(id int) { g.start(cluster.Chunk, id, "--rack", fmt.Sprint("rack", id%3)) }
 
+func TestCopyOfColdFileOutlivesItsFork(t *testing.T) {
+	cluster.Need(t)
+	startMinIO(t)
+	g := startChunkServers(t, 3)
+	file, content := t.TempDir()+"/file", strings.Repeat("0123456789", 800_000)
+	write(t, file, content)
+	g.do("drive", "fork", "demo", "cold")
+	g.do("cp", file, "cold:/file")
+	g.c.Eventually("the servers report the file", func() bool { return g.storedBytes() > 0 })
+	g.do("drive", "set", "cold", "--tier", "s3://backups/cold/", "--tier-after", "1s")
+	g.c.Eventually("the file is in S3", func() bool { return g.storedBytes() == 0 })
+	wantOutput(t, g.c.Run(g.admin("cp", "cold:/file", "demo:/file")...), "7.6 MiB shared")
+	g.do("drive", "delete", "cold")
+	g.do("fsck")
+	if g.do("cat", "demo:/file") != content {
+		t.Error("the copy differs")
+	}
+}
+
 // The procedures of docs/operations/tiers.md, with a real S3 server. One mount is of the first
 // release, and no mount has S3 credentials.
 func TestColdTiers(t *testing.T) {

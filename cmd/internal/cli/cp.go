@@ -32,6 +32,7 @@ into DST if that is a directory or ends in a slash.
 
 Keeps modes, modification times, links and holes. A file that you name is copied, and unchanged files in a directory
 are skipped. Repeat the command to continue an interrupted copy. When it succeeds, the copy is durable.
+Within a drive, and between its forks and snapshots, copies share their data with the source.
 Sockets, named pipes and devices in a directory are left out with a warning.`,
 		Args: []Arg{
 			{Name: "SRC", Many: true, Help: "local path, DRIVE:/PATH, DRIVE@SNAPSHOT:/PATH, or - for standard input"},
@@ -62,6 +63,7 @@ type copyResult struct {
 	Skipped  int64    `json:"skipped"`
 	Failed   int64    `json:"failed"`
 	Bytes    int64    `json:"bytes"`
+	Shared   int64    `json:"shared_bytes,omitempty"`
 	Deleted  int64    `json:"deleted"`
 	Warnings []string `json:"warnings,omitempty"`
 	dryRunResult
@@ -88,6 +90,9 @@ func (r copyResult) print(a *App) error {
 	text := fmt.Sprintf("%d copied (%s), %d unchanged, %d failed", r.Copied, size(uint64(r.Bytes)), r.Skipped, r.Failed)
 	if r.Deleted > 0 {
 		text += fmt.Sprintf(", %d deleted", r.Deleted)
+	}
+	if r.Shared > 0 {
+		text += fmt.Sprintf("; %s shared with the source", size(uint64(r.Shared)))
 	}
 	return a.result(r, "%s", r.describe(text))
 }
@@ -192,6 +197,7 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 		to, toDrive := job.To.(transfer.Drive)
 		err := job.Run(ctx)
 		r.Copied, r.Skipped, r.Failed, r.Bytes, r.Deleted = job.Copied.Load(), job.Skipped.Load(), job.Failed.Load(), job.Bytes.Load(), job.Deleted.Load()
+		r.Shared = job.Shared.Load()
 		if toDrive {
 			r.checkOwner(a, to)
 		}

@@ -146,7 +146,7 @@ func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 			return next, err
 		}
 	}
-	if len(l.Merged) > 0 {
+	if len(l.Merged) > 0 || l.Lent {
 		(&Layer{ID: l.ID, Root: l.Root, Origin: l.Origin, Retired: true}).save(c.tx)
 		c.tx.Set(forkKey(Point{Layer: l.Root}, l.ID), []byte{})
 	} else {
@@ -160,7 +160,7 @@ func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 	return nil, Release(c.tx, l.Base)
 }
 
-// IsStub reports whether only the record of the layer is left: see Layer.Merged.
+// IsStub reports whether only the record of the layer is left: see Layer.Merged and Lend.
 func (x *Layer) IsStub() bool { return x.Depth == 0 && x.ID != x.Root }
 
 // DropStub deletes the record of a layer, if it is a stub.

@@ -140,6 +140,22 @@ func AddMerged(tx kv.Tx, p Point, needed map[Point]bool) error {
 	return l.addKept(tx, &l.Merged, p, needed)
 }
 
+// Lend notes that a relative may refer to the blocks of a layer and of its bases, so each of them
+// will leave a stub. The root outlives its family anyway, and a snapshot's reader has no blocks.
+func Lend(tx kv.Tx, id meta.LayerID) error {
+	for {
+		l, err := Find(tx, id)
+		if err != nil || l == nil || l.Depth == 0 || l.Lent {
+			return err
+		}
+		if !l.Drive.IsSnapshot() {
+			l.Lent = true
+			l.save(tx)
+		}
+		id = l.Base.Layer
+	}
+}
+
 // AddUpdated is AddMerged for Layer.Updated of a fork, and a pin of its parent.
 func AddUpdated(tx kv.Tx, fork *Layer, p Point, needed map[Point]bool) error {
 	return fork.addKept(tx, &fork.Updated, p, needed)

@@ -78,6 +78,7 @@ type Layer struct {
 	// Updated has the pins of its parent that the updates of this fork or its snapshots contain.
 	Updated []Pin
 	Retired bool // its drive was deleted, and only forks read it
+	Lent    bool // see Lend
 	Stamped bool // see StartStamping
 
 	Shortcut     Shortcut
@@ -123,6 +124,9 @@ func (x *Layer) Wire(c *wire.Coder) {
 		wire.Uint(c, &x.LastShortcut)
 		c.Bool(&x.Copied)
 	}
+	if c.Version() >= lentVersion {
+		c.Bool(&x.Lent)
+	}
 }
 
 type pinRecord struct{ Refs uint64 }
@@ -162,6 +166,7 @@ const (
 	updatedVersion  = 2     // of a Layer with Updated, which only meta.ClusterV4 writes
 	stampedVersion  = 3     // of a Layer with Stamped, likewise
 	shortcutVersion = 4     // of a Layer that has had a Shortcut or is Copied, which only meta.ClusterV5 writes
+	lentVersion     = 5     // of a Layer with Lent, from cluster version 6
 	layerEnd        = 1 + 8 // the length of a key up to and including its layer
 	undoSuffix      = 1 + 8
 )
@@ -231,7 +236,9 @@ func store(tx kv.Tx, key []byte, m wire.Message) { tx.Set(key, wire.Marshal(nil,
 
 func (x *Layer) save(tx kv.Tx) {
 	version := uint8(recordVersion)
-	if x.LastShortcut != 0 || x.Copied {
+	if x.Lent {
+		version = lentVersion
+	} else if x.LastShortcut != 0 || x.Copied {
 		version = shortcutVersion
 	} else if x.Stamped {
 		version = stampedVersion
@@ -248,7 +255,7 @@ func Find(v kv.View, id meta.LayerID) (*Layer, error) {
 		return nil, err
 	}
 	l := new(Layer)
-	return l, wire.Unmarshal(val, shortcutVersion, l)
+	return l, wire.Unmarshal(val, lentVersion, l)
 }
 
 // Get is Find for a layer that must have a record.
@@ -264,7 +271,7 @@ func Get(v kv.View, id meta.LayerID) (*Layer, error) {
 func All(v kv.View) (list []Layer, err error) {
 	err = Each(v, []byte{prefixLayer}, []byte{prefixLayer + 1}, func(_, val []byte) error {
 		list = append(list, Layer{})
-		return wire.Unmarshal(val, shortcutVersion, &list[len(list)-1])
+		return wire.Unmarshal(val, lentVersion, &list[len(list)-1])
 	})
 	return list, err
 }

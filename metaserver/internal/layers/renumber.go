@@ -55,7 +55,7 @@ func (r Renumbering) Pair(key, val []byte) (newKey, newVal []byte, err error) {
 
 func (r Renumbering) layerRecord(val []byte) ([]byte, error) {
 	var l Layer
-	if err := wire.Unmarshal(val, shortcutVersion, &l); err != nil {
+	if err := wire.Unmarshal(val, lentVersion, &l); err != nil {
 		return nil, err
 	}
 	l.ID, l.Root, l.Base.Layer = r.Layer(l.ID), r.Layer(l.Root), r.Layer(l.Base.Layer)
