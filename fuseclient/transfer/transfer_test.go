@@ -56,7 +56,7 @@ func TestSourceMayOnlyGrow(t *testing.T) {
 			e, err := f.stat(ctx)
 			check(err)
 			e.name = "dst"
-			err = put(ctx, &content{e, changingSource{f, c.change}, new(Progress)})
+			err = put(ctx, &content{entry: e, from: changingSource{f, c.change}, progress: new(Progress)})
 			f.close()
 			got, _ := os.ReadFile(dst)
 			names, _ := os.ReadDir(dir)

@@ -128,3 +128,20 @@ func TestCopySharesBlocks(t *testing.T) {
 		c.Do("fsck")
 	}
 }
+
+// Release 0.5 shares blocks only within a drive.
+func TestCopyInOldCluster(t *testing.T) {
+	cluster.Need(t)
+	c := cluster.Start(t, cluster.Options{Bin: buildRelease(t, releases[4])})
+	file, content := t.TempDir()+"/file", strings.Repeat("0123456789", 200_000)
+	write(t, file, content)
+	c.Do("drive", "create", "demo")
+	c.Do("drive", "fork", "demo", "try")
+	c.Do("cp", file, "try:/file")
+	for to, shares := range map[string]bool{"try:/copy": true, "demo:/copy": false} {
+		said := must(t, c.Root, binary, "cp", "try:/file", to, "--data", c.Data)
+		if equal := c.Do("cat", to) == content; !equal || strings.Contains(said, "shared") != shares {
+			t.Errorf("%s: equal: %t; %s", to, equal, said)
+		}
+	}
+}
