@@ -74,13 +74,14 @@ func (b *buffers) unusedReadBuf() *readBuffer {
 	if buf, ok := b.spare.Get().(*readBuffer); ok {
 		return buf
 	}
+	const page, writeHeader = 4096, 80
 	// A page fault in read(2) fails once the process is killed, and the kernel then
 	// answers the request with EIO instead of leaving it to the next daemon.
-	buf := make([]byte, b.readSize)
-	for i := 0; i < len(buf); i += 4096 {
+	buf := make([]byte, page-writeHeader+b.readSize)
+	for i := 0; i < len(buf); i += page {
 		buf[i] = 1
 	}
-	return &readBuffer{bytes: buf}
+	return &readBuffer{bytes: buf[page-writeHeader:]} // the data of a WRITE is aligned, and so faster to copy
 }
 
 func (b *buffers) putReadBuf(buf *readBuffer) {
