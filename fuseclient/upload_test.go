@@ -147,3 +147,23 @@ func TestIdleClientFreesBuffers(t *testing.T) {
 	})
 	wantStream(t, a.Client, ino, data)
 }
+
+// Uploads and copies write such files.
+func TestUnnamedFileIsBuffered(t *testing.T) {
+	c := newCluster(t, 1, 1)
+	c.createDrive("d", 1)
+	server := c.addChunkServer(c.clock.Now)
+	for _, path := range []string{"/", "/sub"} {
+		a, data := c.open("a", "d", path), bytes.Repeat([]byte("x"), 1<<20)
+		create(t, a, a.RootIno(), "credit")
+		f := a.File(do[*meta.EntryResult](t, a, &meta.Make{Parent: a.RootIno(), Mode: meta.ModeRegular | meta.MakeUnnamed | 0o600}).Attr.Ino)
+		server.fault.Store(errs.E("test", errs.Unavailable, "down", nil))
+		if err := f.Write(c.ctx(), data, 0); err != nil {
+			t.Fatal("the write has waited for the chunk server:", err)
+		}
+		server.fault.Store(nil)
+		do[*meta.EntryResult](t, a, &meta.Link{Ino: f.Ino(), Parent: a.RootIno(), Name: "f"})
+		b := c.open("b", "d", path)
+		wantStream(t, b, do[*meta.EntryResult](t, b, &meta.Lookup{Parent: b.RootIno(), Name: "f"}).Attr.Ino, data)
+	}
+}

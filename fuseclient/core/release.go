@@ -157,7 +157,8 @@ func (lt *leases) releaseQueued() {
 		var list []*node
 		for _, n := range lt.releaseQueue[:k] {
 			n.releaseQueued = false
-			if m := lt.nodeOf(n.ino); m == n && !lt.inUse(n) {
+			// A new unnamed file is queued before its answer pins it, and would never get a lease again.
+			if p, _ := lt.c.pins.table.Get(n.ino); p.kernel == 0 && lt.nodeOf(n.ino) == n && !lt.inUse(n) {
 				list = append(list, n)
 			}
 		}
