@@ -116,7 +116,7 @@ func piecesFrom(plan *core.FilePlan, from uint64) iter.Seq[core.Piece] {
 			for p.Block != nil && p.Len >= minAheadExtent && done < p.Len {
 				part := core.Piece{Block: p.Block, BlockOff: p.BlockOff + done, Len: p.Len - done}
 				if !isCold(p) {
-					part.Len = min(part.Len, aheadPiece)
+					part.Len = min(part.Len, largePiece)
 				}
 				if !yield(part) {
 					return

@@ -10,10 +10,12 @@ import (
 const (
 	// aheadPiece is the unit of reading ahead from chunk servers, and the largest READ of the kernel.
 	aheadPiece = 1 << 20
+	// largePiece replaces it in a window that has room for several. It fills a huge page at both ends.
+	largePiece = 2 << 20
 	// minWindow lets one piece arrive while the reader takes another.
 	minWindow = 2 * aheadPiece
 	// windowGain times the product of bandwidth and delay is the window. More than 1 lets the measured bandwidth grow.
-	windowGain = 4
+	windowGain = 3
 	// jitter is added to the delay: any thread on the way may wait so long for a processor.
 	jitter = 3 * time.Millisecond
 	// A stream that starts inside a file may be one large random read. Until it has read provenStream,
@@ -55,7 +57,11 @@ func (s *readStream) due(size, limit uint64, cold bool) (from, to uint64) {
 	case s.start > 0 && s.read < provenStream:
 		window = min(window, s.read/unprovenDivisor)
 	}
-	from, to = max(s.requested, s.end), min((s.end+min(window, limit))/unit*unit, size)
+	window = min(window, limit)
+	if window >= 2*largePiece {
+		unit = max(unit, largePiece)
+	}
+	from, to = max(s.requested, s.end), min((s.end+window)/unit*unit, size)
 	if to <= from {
 		return 0, 0
 	}

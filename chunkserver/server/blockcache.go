@@ -35,3 +35,21 @@ func (c *blockCache[V]) remove(id chunk.BlockID) {
 	defer c.mu.Unlock()
 	delete(c.values, id)
 }
+
+// blockFlights lets one caller at a time do the work for a block. The zero value is ready.
+type blockFlights struct {
+	running sync.Map // from a block to a channel that is closed after its work
+}
+
+// leads calls work and returns true, or waits for another caller's work.
+func (f *blockFlights) leads(id chunk.BlockID, work func()) bool {
+	done := make(chan struct{})
+	if other, running := f.running.LoadOrStore(id, done); running {
+		<-other.(chan struct{})
+		return false
+	}
+	defer close(done)
+	defer f.running.Delete(id)
+	work()
+	return true
+}

@@ -34,6 +34,7 @@ type provisional struct {
 	puts [1 << 12]sync.Mutex // by id; nothing is stored between the removal of a copy and its replacement
 
 	listed  blockCache[bool]        // the leader's approvals
+	lookups blockFlights            // for approvals
 	digests blockCache[keyedDigest] // of what put has stored
 }
 
@@ -133,8 +134,17 @@ func (p *provisional) isListed(ctx context.Context, g *chunk.Grant, c *storedCop
 	if p.listed.get(c.ID) {
 		return true, nil
 	}
-	if listed, err = p.askLeader(ctx, cmp.Or(g.Owner.Group, c.Owner.Group), c.Owner.Drive, c.ID); listed {
-		p.listed.add(c.ID, true)
+	ask := func() {
+		if listed, err = p.askLeader(ctx, cmp.Or(g.Owner.Group, c.Owner.Group), c.Owner.Drive, c.ID); listed {
+			p.listed.add(c.ID, true)
+		}
+	}
+	// The reads of a stream arrive together. They share only an approval: a refusal may be older than this read.
+	if p.lookups.leads(c.ID, ask) {
+		return listed, err
+	}
+	if listed = p.listed.get(c.ID); !listed {
+		ask()
 	}
 	return listed, err
 }

@@ -14,6 +14,8 @@ const (
 	hedgeRefill = 10 * time.Second
 	// minHedgeCost is what a small read counts as.
 	minHedgeCost = 64 << 10
+	// patiencePerByte is added to the least patience. It allows for 25 MB/s, because a large read queues behind its neighbours.
+	patiencePerByte = 40 * time.Nanosecond
 	// stuckRead is the least time after which a read asks another member although the budget is used up.
 	stuckRead = time.Second
 )

@@ -199,7 +199,7 @@ func (u *get) settle() {
 // Loads count in steps, so that reads which belong together go to one member.
 const (
 	// largeStep keeps the pieces of a block on one disk, and in one server's cache.
-	largeStep = 4
+	largeStep = 8
 	// smallStep lets small reads share a batch, as long as the member answers within quickAnswer. Beyond that its disk is the limit.
 	smallStep   = 16
 	smallRead   = 16 << 10
@@ -269,7 +269,7 @@ func (u *get) next() (id chunk.ServerID, dst []byte, patience time.Duration) {
 	case !known:
 		return id, dst, u.r.cfg.HedgeMax
 	}
-	return id, dst, min(max(patience, u.r.cfg.HedgeMin), u.r.cfg.HedgeMax)
+	return id, dst, min(max(patience, u.r.cfg.HedgeMin+time.Duration(len(dst))*patiencePerByte), u.r.cfg.HedgeMax)
 }
 
 func (u *get) call(id chunk.ServerID, dst []byte) answer {
