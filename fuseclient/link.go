@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync/atomic"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/cache"
@@ -198,7 +199,9 @@ func newDataPath(ctx context.Context, cfg LinkConfig, mc *metaclient.Client) (*d
 		return nil, err
 	}
 	d.reader, err = blockio.NewReader(blockio.ReaderConfig{
-		Stores: d.servers,
+		// The loser of a hedged read closes its connection, and a new one costs a handshake and TCP's slow start.
+		// So a read outwaits a busy processor, and the slow start over a long link.
+		Stores: d.servers, HedgeMin: 30 * time.Millisecond, HedgeMax: 500 * time.Millisecond,
 		OnCorrupt: func(c blockio.Corrupt) {
 			d.log.Error("a copy of a block is corrupt; another is read", "block", c.Block.String(), "server", c.Member, "err", c.Err)
 		},

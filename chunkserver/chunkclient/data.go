@@ -21,7 +21,7 @@ import (
 	"agentdrive/internal/wire"
 )
 
-// pollLimit covers a read or a sync on a fast disk.
+// pollLimit covers a sync on a fast disk.
 const pollLimit = time.Millisecond
 
 // callsInFlight counts those of the whole process. Only a call that is alone waits on its
@@ -219,7 +219,6 @@ func (l *lanes) exchange(ctx context.Context, x *lane, c *call, held *slot) (beg
 	if err := x.send(c); err != nil {
 		return false, err
 	}
-	x.conn.Poll(&l.gate, pollLimit)
 	if err := held.awaitReply(x); err != nil {
 		return false, err
 	}

@@ -6,8 +6,6 @@ import (
 	"math/bits"
 	"sync"
 	"unsafe"
-
-	"agentdrive/internal/sys"
 )
 
 const (
@@ -15,10 +13,10 @@ const (
 	hugePage = 2 << 20
 )
 
-// pools has the free buffers by the logarithm of their size. The garbage collector empties an unused pool.
+// pools has the free buffers below hugePage, by the logarithm of their size. The garbage collector empties an unused pool.
 var pools [bits.UintSize]sync.Pool
 
-// Buffer is lent memory. A buffer that is never freed is only garbage.
+// Buffer is lent memory. Keep the Buffer reachable while Bytes is in use. A buffer that is never freed is only garbage.
 type Buffer struct {
 	Bytes []byte // may hold the data of an earlier user, so send only what you have written
 	whole []byte
@@ -29,9 +27,11 @@ func classOf(n int) int { return max(bits.Len(uint(max(n, 1)-1)), pageBits) }
 // Get returns a buffer of n bytes.
 func Get(n int) *Buffer {
 	class := classOf(n)
-	b, _ := pools[class].Get().(*Buffer)
-	if b == nil {
-		b = &Buffer{whole: allocate(1 << class)}
+	var b *Buffer
+	if 1<<class >= hugePage {
+		b = hugePools[class].get(1 << class)
+	} else if b, _ = pools[class].Get().(*Buffer); b == nil {
+		b = &Buffer{whole: make([]byte, 1<<class)} // Go aligns these sizes to a page
 	}
 	b.Bytes = b.whole[:n:n]
 	return b
@@ -39,20 +39,15 @@ func Get(n int) *Buffer {
 
 // Free gives the buffer back. It does nothing for nil.
 func (b *Buffer) Free() {
-	if b != nil {
-		b.Bytes = nil
-		pools[classOf(len(b.whole))].Put(b)
+	if b == nil {
+		return
 	}
-}
-
-func allocate(size int) []byte {
-	if size < hugePage {
-		return make([]byte, size) // Go aligns these sizes to a page
+	b.Bytes = nil
+	if class := classOf(len(b.whole)); 1<<class >= hugePage {
+		hugePools[class].put(b)
+	} else {
+		pools[class].Put(b)
 	}
-	memory := make([]byte, size+hugePage)
-	memory = memory[-address(memory)%hugePage:][:size]
-	sys.AdviseHugePages(memory)
-	return memory
 }
 
 // StartsAt reports whether the address of p is a multiple of align.

@@ -1,6 +1,9 @@
 package iobuf
 
-import "testing"
+import (
+	"testing"
+	"time"
+)
 
 func TestBuffersStartAtAPage(t *testing.T) {
 	for size := 1; size <= 8<<20; size *= 2 {
@@ -11,5 +14,22 @@ func TestBuffersStartAtAPage(t *testing.T) {
 			}
 			b.Free()
 		}
+	}
+}
+
+func TestUnusedMemoryGoesBack(t *testing.T) {
+	var p hugePool
+	idle, busy := p.get(hugePage), p.get(hugePage)
+	idle.whole[0], busy.whole[0] = 1, 1
+	p.put(idle)
+	for round := range time.Duration(3) {
+		p.put(busy)
+		p.trim(time.Now().Add(round * keepTime))
+		if p.get(hugePage) != busy || busy.whole[0] != 1 {
+			t.Fatal("a buffer in steady use was dropped")
+		}
+	}
+	if idle.whole[0] != 0 {
+		t.Error("an unused buffer still has its memory")
 	}
 }

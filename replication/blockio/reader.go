@@ -203,7 +203,7 @@ const (
 	// smallStep lets small reads share a batch, as long as the member answers within quickAnswer. Beyond that its disk is the limit.
 	smallStep   = 16
 	smallRead   = 16 << 10
-	quickAnswer = 2 * time.Millisecond
+	quickAnswer = 4 * time.Millisecond
 )
 
 // order sorts members: usable ones first, then by proximity, then by load.
