@@ -117,7 +117,7 @@ func TestStreamFillsItsLink(t *testing.T) {
 			if f.fetched > size*102/100 || f.cache.Bytes() > 16*mib {
 				t.Errorf("%+v: fetched %d MiB, and kept %d", c, f.fetched/mib, f.cache.Bytes()/mib)
 			}
-			if f.longestQueue > 6*(c.delay+c.perMiB+jitter) {
+			if f.longestQueue > 6*(c.delay+c.perMiB)+maxStall {
 				t.Errorf("%+v: a fetch queued for %v", c, f.longestQueue)
 			}
 		})

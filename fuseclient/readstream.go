@@ -16,8 +16,11 @@ const (
 	minWindow = 2 * aheadPiece
 	// windowGain times the product of bandwidth and delay is the window. More than 1 lets the measured bandwidth grow.
 	windowGain = 3
-	// jitter is added to the delay: any thread on the way may wait so long for a processor.
-	jitter = 3 * time.Millisecond
+	// A fetch may also stall, for example in the slow start of a new connection. The window covers a stall of so many delays, up to maxStall.
+	stallDelays, maxStall = 8, 500 * time.Millisecond
+	// What a stream has read bounds its window, because it may end at any time. Beyond longDelay, waiting
+	// costs more than wasted bytes, and the bound is longRamp times that.
+	longDelay, longRamp = 20 * time.Millisecond, 4
 	// A stream that starts inside a file may be one large random read. Until it has read provenStream,
 	// its window is so small a part of that as to waste less than a fifth.
 	provenStream, unprovenDivisor = 16 << 20, 6
@@ -40,6 +43,9 @@ type readStream struct {
 
 func (s *readStream) continuesWith(ino meta.Ino, off, length uint64) bool {
 	slack := reordering * length
+	if length >= minAheadExtent { // a block device has megabytes of such reads in flight
+		slack = max(slack, min(s.read, provenStream)/2)
+	}
 	return s.ino == ino && off <= s.end+slack && s.end <= off+slack
 }
 
@@ -48,7 +54,11 @@ func (s *readStream) isDense() bool { return s.read >= (s.end-s.start)/8*7 }
 
 // due returns the range of a file to fetch now. limit bounds the window.
 func (s *readStream) due(size, limit uint64, cold bool) (from, to uint64) {
-	window, unit := min(max(s.window, minWindow), s.read), uint64(aheadPiece)
+	bound := s.read
+	if s.delay > longDelay {
+		bound *= longRamp
+	}
+	window, unit := min(max(s.window, minWindow), bound), uint64(aheadPiece)
 	switch {
 	case s.read < aheadPiece || cold && s.read < minWindow || !s.isDense():
 		return 0, 0
@@ -75,6 +85,7 @@ func (s *readStream) noteFetch(size, before uint64, took time.Duration) {
 	if s.delay == 0 || took < s.delay {
 		s.delay = max(took, 1)
 	}
-	sample := uint64(windowGain * float64(s.fetched-before) * float64(s.delay+jitter) / float64(max(took, 1)))
+	covered := windowGain*s.delay + min(stallDelays*s.delay, maxStall)
+	sample := uint64(float64(s.fetched-before) * float64(covered) / float64(max(took, 1)))
 	s.window = max(sample, s.window-s.window/16)
 }

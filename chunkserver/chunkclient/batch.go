@@ -20,7 +20,7 @@ const (
 	// fewReads at a time never wait for each other.
 	fewReads = 4
 	// maxGather is how long a batch waits for more reads, because those on their way may be stuck.
-	maxGather = time.Millisecond
+	maxGather = 4 * time.Millisecond
 )
 
 // batch is a set of reads that another read's goroutine sends with its own.

@@ -37,13 +37,15 @@ type lanes struct {
 	stop  context.CancelFunc
 	gate  spin.Gate
 
-	batches batches
+	batches    batches
+	largeReads chan struct{} // see awaitWarmLane
 
 	detachedInUse atomic.Bool
 
-	mu       sync.Mutex // guards the fields below; leaf
-	idle     []*lane    // the one used last comes last, and is taken first
-	detached *lane      // idle too, for short calls
+	mu          sync.Mutex    // guards the fields below; leaf
+	idle        []*lane       // the one used last comes last, and is taken first
+	detached    *lane         // idle too, for short calls
+	fastestDial time.Duration // 0 before the first
 }
 
 // lane is one connection; it belongs to its call, or to nobody while idle.
@@ -66,6 +68,7 @@ type call struct {
 
 func newLanes(addr string, dial Dialer, most int) *lanes {
 	l := &lanes{addr: addr, dial: dial, slots: newSlots(most), batches: batches{queues: map[chunk.Owner]*batchQueue{}}}
+	l.largeReads = make(chan struct{}, eagerLargeReads)
 	l.ctx, l.stop = context.WithCancel(context.Background())
 	return l
 }
@@ -133,9 +136,15 @@ func (l *lanes) take(ctx context.Context, short bool) (*lane, error) {
 	if x := takeIdle(); x != nil {
 		return x, nil
 	}
+	began := time.Now()
 	conn, err := l.dial(ctx, l.addr)
 	if err != nil {
 		return nil, err
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if took := time.Since(began); l.fastestDial == 0 || took < l.fastestDial {
+		l.fastestDial = took
 	}
 	return &lane{conn: dataconn.New(conn, chunkrpc.ReadBuffer)}, nil
 }
@@ -165,6 +174,9 @@ func (l *lanes) do(ctx context.Context, c *call) error {
 	inner, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(l.ctx, cancel)()
+	if !c.cold && len(c.dst) >= largeRead {
+		defer l.awaitWarmLane(inner.Done())()
+	}
 	held := l.slots.acquire(c, inner.Done())
 	if held == nil {
 		return l.judge(ctx, op, inner.Err())

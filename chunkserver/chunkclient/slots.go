@@ -58,3 +58,35 @@ func (s *slot) awaitReply(x *lane) error {
 	_, err := x.conn.In.Peek(1)
 	return err
 }
+
+// Over a long link, a large read takes several times as long on a new connection: the handshake is followed
+// by TCP's slow start. So beyond a few such reads, one rather waits for a connection that is in use.
+const (
+	largeRead       = 512 << 10
+	eagerLargeReads = 3
+	// slowStartDials is what a new connection costs a large read, in handshakes.
+	slowStartDials = 8
+)
+
+// awaitWarmLane delays a large read for at most the cost of a new connection. Call done after the read.
+func (l *lanes) awaitWarmLane(cancel <-chan struct{}) (done func()) {
+	leave := func() { <-l.largeReads }
+	select {
+	case l.largeReads <- struct{}{}:
+		return leave
+	default:
+	}
+	l.mu.Lock()
+	hasIdle, patience := len(l.idle) > 0, min(slowStartDials*l.fastestDial, silentRead)
+	l.mu.Unlock()
+	if hasIdle {
+		return func() {}
+	}
+	select {
+	case l.largeReads <- struct{}{}:
+		return leave
+	case <-time.After(patience):
+	case <-cancel:
+	}
+	return func() {}
+}

@@ -39,3 +39,27 @@ func TestSilentReadsDelayNoOtherCall(t *testing.T) {
 		want("after the first reads have given up their slots", 5)
 	})
 }
+
+func TestLargeReadsPreferConnectionsInUse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		const handshake = 40 * time.Millisecond
+		var dials atomic.Int32
+		l := newLanes("far", func(context.Context, string) (net.Conn, error) {
+			dials.Add(1)
+			time.Sleep(handshake)
+			client, server := net.Pipe()
+			go io.Copy(io.Discard, server)
+			return client, nil
+		}, 32)
+		defer l.close()
+		for range eagerLargeReads + 1 {
+			go l.do(t.Context(), &call{kind: chunkrpc.Get, req: &chunkrpc.Empty{}, dst: make([]byte, largeRead)})
+			time.Sleep(2 * handshake)
+		}
+		early := dials.Load()
+		time.Sleep(slowStartDials * handshake)
+		if late := dials.Load(); early != eagerLargeReads || late != early+1 {
+			t.Errorf("%d connections at first, and %d after none became free", early, late)
+		}
+	})
+}
