@@ -107,7 +107,8 @@ func (t *trial) measureCost(step costedStep) {
 		if moved, err = step.run(f); err != nil {
 			return fmt.Errorf("%s: %w", step.name, err)
 		}
-		if elapsed = time.Since(start); writes {
+		elapsed = time.Since(start)
+		if writes {
 			time.Sleep(lastCopyTime)
 		}
 		after, err = path.cost()
