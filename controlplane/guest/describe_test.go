@@ -10,7 +10,7 @@ import (
 
 func TestEveryRouteForClientsIsDescribed(t *testing.T) {
 	// These are for the host, or speak another protocol.
-	others := []string{"/", "/entrypoint", "/entrypoint/output", node.MountedPath, node.EnvironmentPath, proxytrust.Path, "/terminal/ws"}
+	others := []string{"/", "/entrypoint", "/entrypoint/output", "/entrypoint/ready", node.MountedPath, node.EnvironmentPath, proxytrust.Path, "/terminal/ws"}
 	for _, r := range new(Handler).table() {
 		if _, ok := descriptions[r.method+" "+r.pattern]; !ok && r.method != "" && !slices.Contains(others, r.pattern) {
 			t.Errorf("add %s %s to descriptions", r.method, r.pattern)

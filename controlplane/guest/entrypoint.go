@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/controlplane/guest/process"
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/retry"
 )
 
 // entrypointState is what the host needs to supervise the image's command.
@@ -47,6 +48,16 @@ func (h *Handler) entrypointStatus(c *call) error {
 		status.ExitCode = p.Info().ExitCode
 	}
 	return c.reply(status)
+}
+
+// entrypointReady waits for the ready port of a command that could not start before its drives were mounted.
+func (h *Handler) entrypointReady(c *call) error {
+	if ctx := c.r.Context(); os.Getenv(readyPortVariable) != "" {
+		for h.entry.attempted.Load() == nil && retry.Sleep(ctx, portPoll) == nil {
+		}
+		h.awaitReadyPort(ctx)
+	}
+	return c.reply(struct{}{})
 }
 
 // entrypointOutput continues where its last call ended, so that a restarted

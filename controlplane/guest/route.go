@@ -33,6 +33,7 @@ func (h *Handler) table() []route {
 		{"GET", "/health", h.health},
 		{"POST", "/upgrade", h.upgrade},
 		{"GET", "/entrypoint", h.entrypointStatus},
+		{"GET", "/entrypoint/ready", h.entrypointReady},
 		{"GET", "/entrypoint/output", h.entrypointOutput},
 		{"POST", node.MountedPath, h.noteMounted},
 		{"POST", node.EnvironmentPath, h.reloadEnvironment},

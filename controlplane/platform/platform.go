@@ -139,12 +139,12 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	}
 	p.agent = host
 	p.runner = &workload.Runner{
-		Backend: &workload.Host{Agent: host}, Environment: p.environment,
+		Backend: &workload.Host{Agent: host}, Environment: p.environment, Forks: ownForks{drive.OwnForks{Drives: p.drives}},
 		Records: kernel.NewCollection[workload.Spec, struct{}](c.Records, "instance"),
 	}
 	p.sandboxes = sandbox.New(sandbox.Config{
 		Resources: kernel.NewCollection[sandbox.Stored, sandbox.State](c.Records, "sandbox"),
-		Agent:     host, Regions: c.Regions, Gateway: p.gatewayURL, Longest: c.MaxLifetime,
+		Agent:     host, Regions: c.Regions, Gateway: p.gatewayURL, Longest: c.MaxLifetime, Forks: p.runner.Forks,
 		Environment: func(r sandbox.Running) ([]node.Env, error) { return p.environment(sandboxIdentity(r)) },
 		Relabeled: func(ctx context.Context, r sandbox.Running, before map[string]string) error {
 			return p.drives.Relabeled(ctx, driveUser(sandboxIdentity(r)), before)

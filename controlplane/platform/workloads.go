@@ -3,6 +3,7 @@ package platform
 import (
 	"context"
 
+	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/internal/service/drive"
 	"agentdrive/controlplane/internal/service/sandbox"
 	"agentdrive/controlplane/internal/workload"
@@ -44,4 +45,15 @@ func (w workloads) Running(ctx context.Context, workspace string) (all []drive.W
 		all = append(all, driveUser(i.Identity))
 	}
 	return all, err
+}
+
+// ownForks implements workload.Forks.
+type ownForks struct{ drive.OwnForks }
+
+func (f ownForks) Check(ctx context.Context, owner workload.Identity, set ownfork.Set) error {
+	return f.OwnForks.Check(ctx, driveUser(owner), set)
+}
+
+func (f ownForks) Create(ctx context.Context, owner workload.Identity, set ownfork.Set, labels map[string]string) error {
+	return f.OwnForks.Create(ctx, driveUser(owner), set, labels)
 }

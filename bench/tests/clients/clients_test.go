@@ -110,6 +110,7 @@ func (p installation) commonCases(t *testing.T) {
 			"host-commands":    hostCommands,
 			"drive-fields":     driveFields,
 			"drive-forks":      driveForks,
+			"own-forks":        ownForks,
 			"sandbox-sdks":     savedBySDKs,
 			"sandbox-files":    savedFiles,
 			"sandbox-storage":  savedStorage,

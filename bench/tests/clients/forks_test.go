@@ -57,3 +57,63 @@ func driveForks(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "sandbox", "delete", "resident")
 	cases(t, c, withScript(javascript(t), "snapshots.mjs"))
 }
+
+// ownForks covers the forks that a label or variable asks for, and deleting by labels.
+func ownForks(t *testing.T, c *cluster.Cluster) {
+	create := func(args ...string) []string {
+		return append([]string{"sandbox", "create", "--memory", "256", "--label", "suite=own"}, args...)
+	}
+	wantForks := func(n int) {
+		t.Helper()
+		if list := do(t, c, "drive", "list"); strings.Count(list, "exam-") != n {
+			t.Fatalf("want %d forks of exam:\n%s", n, list)
+		}
+	}
+	do(t, c, "drive", "create", "exam")
+	graded := create("attempt", "--env", "AGENTDRIVE_FORK=exam=/work", "--env", "AGENTDRIVE_FORK_KEEP=1h")
+	kept := read[struct{ Forks []struct{ Name string } }](t, c, graded...).Forks[0].Name
+	do(t, c, "sandbox", "exec", "attempt", "mkdir /work/sub; echo one >/work/sub/f")
+	do(t, c, "sandbox", "delete", "attempt")
+	do(t, c, "drive", "merge", kept)
+
+	again := create("attempt", "--label", "agentdrive-fork=exam=/work,exam/sub=/sub", "--if-not-exists")
+	do(t, c, again...)
+	do(t, c, again...)
+	do(t, c, "sandbox", "exec", "attempt", "echo two >>/sub/f")
+	do(t, c, "sandbox", "fork", "attempt", "attempt-copy")
+	do(t, c, "sandbox", "delete", "attempt-copy")
+	b := bl{t: t, env: read[map[string]string](t, c, "env")}
+	b.ask("PUT", b.env["BL_API_URL"]+"/sandboxes/attempt", `{"spec": {"runtime": {"memory": 300}}}`, nil) // recreates it
+	wantOutput(t, c, "attempt", "cat /work/sub/f", "one two")
+
+	b.ask("POST", b.env["BL_API_URL"]+"/drives", `{"metadata": {"name": "answers"}, "spec": {"permissions": [{"labels": {"role": "grader"}, "mode": "read-write"}]}}`, nil)
+	for message, request := range map[string]string{
+		"permission denied": "answers=/x", "absent not found": "absent=/x", "no snapshot": "exam@absent=/x", "would hide": "exam=/proc", "such as": "exam",
+	} {
+		refuses(t, c, message, create("--label", "agentdrive-fork=exam=/work,"+request, "--label", "agentdrive-fork-keep=1h")...)
+	}
+	wantForks(2)
+	if got := do(t, c, "sandbox", "delete", "--label", "suite=own"); got != "sandbox attempt deleted\n" {
+		t.Error(got)
+	}
+	do(t, c, "drive", "fork", "exam", "exam-timed", "--ttl", "1h", "--label", "suite=own")
+	do(t, c, "drive", "delete", "--label", "suite=own", "--label", "unset=")
+	wantForks(2)
+	do(t, c, "drive", "delete", "--label", "suite=own")
+	refuses(t, c, "deleted only 2 of 3", "drive", "delete", "absent", "answers", "exam")
+	wantForks(0)
+}
+
+// taskForks needs the job "script". The second mkdir would fail if the tasks shared a drive.
+func taskForks(t *testing.T, c *cluster.Cluster) {
+	do(t, c, "drive", "create", "chores")
+	refuses(t, c, "such as", "run", "job", "script", "--data", `{"env": {"AGENTDRIVE_FORK": "chores"}}`)
+	for keep, want := range map[string]int{"0": 0, "1h": 2} {
+		do(t, c, "run", "job", "script", "--data",
+			`{"tasks": [{}, {}], "env": {"SCRIPT": "mkdir /work/own", "AGENTDRIVE_FORK": "chores=/work", "AGENTDRIVE_FORK_KEEP": "`+keep+`"}}`)
+		if got := read[struct{ Names []string }](t, c, "drive", "delete", "--label", "agentdrive-job=script"); len(got.Names) != want {
+			t.Errorf("kept for %s: %v", keep, got.Names)
+		}
+	}
+	do(t, c, "drive", "delete", "chores")
+}

@@ -16,7 +16,7 @@ type driveOptions struct {
 	tierOptions
 	scheduleOptions
 	limitOptions
-	ifNotExists, force bool
+	ifNotExists        bool
 	maxBytes, maxFiles *uint64
 	packAfter, history *time.Duration
 	historyBytes       *uint64
@@ -177,18 +177,18 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 	})
 }
 
-func (o *driveOptions) runDriveDelete(ctx context.Context, a *App, in *Input) error {
-	ctx, cancel := context.WithTimeout(ctx, in.timeout)
-	defer cancel()
+type driveDeleteOptions struct {
+	label pairs
+	force bool
+}
+
+func (o *driveDeleteOptions) runDriveDelete(ctx context.Context, a *App, in *Input) error {
+	names, err := a.selected(ctx, in, "drives", o.label)
+	if err != nil {
+		return err
+	}
 	return a.withDrives(in, func(c Cluster) error {
-		if err := c.DeleteDrive(ctx, in.Args[0], o.force); err != nil {
-			return err
-		}
-		kind := "drive"
-		if _, _, ok := meta.SplitSnapshot(in.Args[0]); ok {
-			kind = "snapshot"
-		}
-		return a.result(map[string]string{"deleted": in.Args[0]}, "%s %s deleted", kind, in.Args[0])
+		return a.deleteEach(ctx, in, "drive", names, func(ctx context.Context, name string) error { return c.DeleteDrive(ctx, name, o.force) })
 	})
 }
 

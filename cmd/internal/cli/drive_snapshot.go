@@ -6,11 +6,14 @@ import (
 	"fmt"
 	"io"
 	"math"
+	"net/http"
+	"net/url"
 	"strings"
 	"text/tabwriter"
 	"time"
 
 	"agentdrive/cmd/internal/admin"
+	"agentdrive/cmd/internal/plane"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
@@ -18,7 +21,8 @@ import (
 )
 
 type driveSnapshotOptions struct {
-	at             string
+	at, ttl        string
+	label          pairs
 	atGiven, force bool
 }
 
@@ -53,11 +57,16 @@ working. Use it as DRIVE@NAME with "mount", "drive diff", "drive fork" and "driv
 			Args: []Arg{drive}, Flags: in.adminFlags(timeout),
 		},
 		{
-			Name: "drive fork", Run: withMetadata(o.runFork), Summary: "create a drive that starts as a copy of another",
+			Name: "drive fork", Run: o.runFork, Summary: "create a drive that starts as a copy of another",
 			Help: `The fork shares its parent's data until either changes it. It starts with the parent's quotas and
 tier policy, but without its snapshots, schedule or tokens. The parent can be deleted while the fork lives.`,
-			Args:     []Arg{drive, {Name: "NAME", Help: "name of the fork"}},
-			Flags:    in.adminFlags(at("fork this snapshot instead of the present state"), timeout),
+			Args: []Arg{drive, {Name: "NAME", Help: "name of the fork"}},
+			Flags: in.adminFlags(
+				at("fork this snapshot instead of the present state"),
+				Flag{Name: "ttl", To: stringVar(&o.ttl), Value: "TIME", NoEnv: true, Help: "have the control plane delete the fork after this time, such as 30m or 2w, even if it is mounted"},
+				Flag{Name: "label", Short: "l", To: pairsVar(&o.label, "NAME=VALUE"), Value: "NAME=VALUE", NoEnv: true, Help: "set a label, by which to delete the fork (repeatable)"},
+				timeout,
+			),
 			Examples: []Example{{"agentdrive drive fork work try-1", ""}, {"agentdrive drive fork work old --at before-refactor", ""}},
 		},
 		driveDiffCommand(in), driveMergeCommand(in), driveUpdateCommand(in), driveMoveCommand(in),
@@ -172,7 +181,41 @@ func (o *driveSnapshotOptions) version(drive string) (string, error) {
 	return drive + "@" + strings.TrimPrefix(o.at, drive+"@"), nil
 }
 
-func (o *driveSnapshotOptions) runFork(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
+func (o *driveSnapshotOptions) runFork(ctx context.Context, a *App, in *Input) error {
+	if o.ttl == "" && len(o.label) == 0 {
+		return withMetadata(o.forkInCluster)(ctx, a, in)
+	}
+	if err := refuseServers(in, "--ttl or --label"); err != nil {
+		return err
+	}
+	from, err := o.version(in.Args[0])
+	if err != nil {
+		return err
+	}
+	drive, snapshot, atSnapshot := meta.SplitSnapshot(from)
+	if err := meta.CheckSnapshotName(snapshot); atSnapshot && err != nil {
+		return err
+	}
+	want := struct {
+		Name     string            `json:"targetName"`
+		Snapshot string            `json:"snapshotId,omitempty"`
+		TTL      string            `json:"ttl,omitempty"`
+		Labels   map[string]string `json:"labels,omitempty"`
+	}{in.Args[1], snapshot, o.ttl, o.label.asMap()}
+	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
+		var got struct{ ExpiresAt string }
+		if err := c.Call(ctx, http.MethodPost, "/drives/"+url.PathEscape(drive)+"/fork", want, &got); err != nil {
+			return err
+		}
+		result, until := map[string]string{"name": want.Name, "forked_from": from}, ""
+		if got.ExpiresAt != "" {
+			result["expires_at"], until = got.ExpiresAt, "; it expires at "+got.ExpiresAt
+		}
+		return a.result(result, "drive %s forked from %s%s", want.Name, from, until)
+	})
+}
+
+func (o *driveSnapshotOptions) forkInCluster(ctx context.Context, a *App, mc *metaclient.Client, args []string) error {
 	from, err := o.version(args[0])
 	if err != nil {
 		return err

@@ -9,10 +9,12 @@ import (
 	"slices"
 	"strings"
 	"text/tabwriter"
+	"time"
 
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 // sandbox is what the commands read and write of the API's sandboxes.
@@ -34,7 +36,8 @@ type sandbox struct {
 		Region  string        `json:"region,omitempty"`
 		Volumes []volumeMount `json:"volumes,omitempty"`
 	} `json:"spec"`
-	Status string `json:"status,omitempty"`
+	Status string      `json:"status,omitempty"`
+	Forks  []driveFork `json:"forks,omitempty"`
 }
 
 type variable struct {
@@ -116,6 +119,7 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *App, in *Input
 		if err != nil {
 			return err
 		}
+		forks = append(forks, slices.Compact(got.Forks)...)
 		for _, f := range forks {
 			a.note("drive %s is this sandbox's fork of %s", f.Name, f.From)
 			for _, m := range mounts {
@@ -205,23 +209,11 @@ func runSandboxList(ctx context.Context, a *App, in *Input) error {
 func (a *App) listWorkloads(ctx context.Context, in *Input, kind, plural string) error {
 	all := []sandboxInfo{}
 	err := a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
-		for cursor := ""; ; {
-			var page struct {
-				Data []sandbox `json:"data"`
-				Meta struct {
-					NextCursor string `json:"nextCursor"`
-				} `json:"meta"`
-			}
-			if err := c.Call(ctx, http.MethodGet, "/"+plural+"?limit=200&sort=name:asc&cursor="+url.QueryEscape(cursor), nil, &page); err != nil {
-				return err
-			}
-			for _, s := range page.Data {
-				all = append(all, s.info())
-			}
-			if cursor = page.Meta.NextCursor; cursor == "" {
-				return nil
-			}
+		list, err := listAll[sandbox](ctx, c, plural)
+		for _, s := range list {
+			all = append(all, s.info())
 		}
+		return err
 	})
 	if err != nil {
 		return err
@@ -240,14 +232,45 @@ func (a *App) listWorkloads(ctx context.Context, in *Input, kind, plural string)
 	return nil
 }
 
-func runSandboxDelete(ctx context.Context, a *App, in *Input) error {
-	if strings.Contains(in.Args[0], "@") {
-		return deleteSandboxSnapshot(ctx, a, in)
+func (o *sandboxOptions) runSandboxDelete(ctx context.Context, a *App, in *Input) error {
+	names, err := a.selected(ctx, in, "sandboxes", o.label)
+	if err != nil {
+		return err
 	}
-	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
-		if err := c.Call(ctx, http.MethodDelete, "/sandboxes/"+url.PathEscape(in.Args[0]), nil, nil); err != nil {
+	c, err := planeClient(ctx, in)
+	if err != nil {
+		return err
+	}
+	return a.deleteEach(ctx, in, "sandbox", names, func(ctx context.Context, name string) error {
+		if strings.Contains(name, "@") {
+			return deleteSandboxSnapshot(ctx, c, name)
+		}
+		return deleteSandbox(ctx, c, name)
+	})
+}
+
+// deleteSandbox returns when the sandbox is gone. The API also answers with success while it is still deleting.
+func deleteSandbox(ctx context.Context, c *plane.Client, name string) error {
+	path := "/sandboxes/" + url.PathEscape(name)
+	var deleted sandbox
+	if err := c.Call(ctx, http.MethodDelete, path, nil, &deleted); err != nil {
+		return err
+	}
+	for why := ""; ; _ = retry.Sleep(ctx, 250*time.Millisecond) {
+		var now struct {
+			Metadata object.Metadata
+			Events   []object.Event
+		}
+		switch err := c.Call(ctx, http.MethodGet, path, nil, &now); {
+		case errs.Is(err, errs.NotExist), err == nil && now.Metadata.CreatedAt != deleted.Metadata.CreatedAt:
+			return nil
+		case ctx.Err() != nil:
+			return errs.E("", errs.Timeout, "sandbox "+name+" is still being deleted"+why, nil).WithHint("the deletion continues; check `agentdrive sandbox list`")
+		case err != nil && !errs.Is(err, errs.Unavailable):
 			return err
 		}
-		return a.result(map[string]string{"deleted": in.Args[0]}, "sandbox %s deleted", in.Args[0])
-	})
+		if n := len(now.Events); n > 0 && now.Events[n-1].Type == "error" {
+			why = ": " + now.Events[n-1].Message
+		}
+	}
 }

@@ -188,21 +188,16 @@ func runSandboxSnapshots(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
-func deleteSandboxSnapshot(ctx context.Context, a *App, in *Input) error {
-	name, snapshot, _ := meta.SplitSnapshot(in.Args[0])
+func deleteSandboxSnapshot(ctx context.Context, c *plane.Client, version string) error {
+	name, snapshot, _ := meta.SplitSnapshot(version)
 	if err := errors.Join(object.CheckName("sandbox", name), meta.CheckSnapshotName(snapshot)); err != nil {
 		return err
 	}
-	return a.withPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
-		path, err := sandboxSnapshotPath(ctx, c, name, snapshot)
-		if err == nil {
-			err = c.Call(ctx, http.MethodDelete, path, nil, nil)
-		}
-		if err != nil {
-			return err
-		}
-		return a.result(map[string]string{"deleted": in.Args[0]}, "snapshot %s deleted", in.Args[0])
-	})
+	path, err := sandboxSnapshotPath(ctx, c, name, snapshot)
+	if err != nil {
+		return err
+	}
+	return c.Call(ctx, http.MethodDelete, path, nil, nil)
 }
 
 func (o *sandboxSnapshotOptions) runFork(ctx context.Context, a *App, in *Input) error {

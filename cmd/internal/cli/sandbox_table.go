@@ -57,6 +57,7 @@ func sandboxCommands(in *Input) []*Command {
 				{"agentdrive sandbox create s1 --memory 512 --label env=dev", ""},
 				{"agentdrive sandbox create s1 --drive demo=/mnt/demo --if-not-exists", "with the whole drive demo"},
 				{"agentdrive sandbox create s1 --drive-fork demo=/work", "with its own copy, the drive demo-s1"},
+				{"agentdrive sandbox create s1 --label agentdrive-fork=demo=/work", "with a copy that ends with the sandbox"},
 			},
 		},
 		{Name: "sandbox list", Run: runSandboxList, Summary: "list sandboxes", Flags: []Flag{in.dataFlag(), timeout}},
@@ -91,9 +92,11 @@ minutes, and --session reconnects to it.`,
 			Examples: []Example{{"agentdrive sandbox connect s1", ""}},
 		},
 		{
-			Name: "sandbox delete", Run: runSandboxDelete, Summary: "delete a sandbox and all its data", Args: name,
-			Help:  `Its drives and persistent volumes are flushed first and keep their data. Its snapshots stay; NAME@SNAPSHOT deletes one.`,
-			Flags: []Flag{in.dataFlag(), timeout},
+			Name: "sandbox delete", Run: o.runSandboxDelete, Summary: "delete sandboxes and all their data",
+			Args: []Arg{{Name: "NAME", Optional: true, Many: true, Help: "name of a sandbox"}},
+			Help: `A sandbox's drives and persistent volumes are flushed first and keep their data, but the forks of its label
+agentdrive-fork end with it. Its snapshots stay; NAME@SNAPSHOT deletes one.`,
+			Flags: []Flag{in.dataFlag(), selectorFlag(&o.label, "sandboxes"), timeout},
 		},
 	}
 }

@@ -76,6 +76,7 @@ func Commands() []*Command {
 
 func driveCommands(in *Input) []*Command {
 	o := new(driveOptions)
+	deletion := new(driveDeleteOptions)
 	name := []Arg{{Name: "NAME", Help: "name of the drive"}}
 	timeout := in.timeoutFlag("the servers")
 	return []*Command{
@@ -127,14 +128,14 @@ reach S3 with their own AWS environment variables.`,
 			},
 		},
 		{
-			Name: "drive delete", Run: o.runDriveDelete, Summary: "delete a drive and everything in it, or a snapshot",
-			Args: []Arg{{Name: "NAME", Help: "name of the drive, or DRIVE@SNAPSHOT"}},
+			Name: "drive delete", Run: deletion.runDriveDelete, Summary: "delete a drive and everything in it, or a snapshot",
+			Args: []Arg{{Name: "NAME", Optional: true, Many: true, Help: "name of the drive, or DRIVE@SNAPSHOT"}},
 			Help: "A drive's snapshots are deleted with it, but its forks stay. " +
 				"Fails if the drive or a snapshot is mounted anywhere. With --force it is deleted anyway, and its mounts return errors.",
 			Flags: []Flag{
 				in.dataFlag(), in.serversFlag(), in.keyFlag(), {
-					Name: "force", To: boolVar(&o.force), NoEnv: true, Help: "delete the drive even if it is mounted",
-				}, timeout,
+					Name: "force", To: boolVar(&deletion.force), NoEnv: true, Help: "delete the drive even if it is mounted",
+				}, selectorFlag(&deletion.label, "drives"), timeout,
 			},
 		},
 	}

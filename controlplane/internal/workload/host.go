@@ -28,8 +28,18 @@ func (h *Host) Start(ctx context.Context, s Spec) error {
 	if _, err := h.Agent.Start(ctx, s.NodeSpec()); err != nil {
 		return err
 	}
+	return h.Mount(ctx, s.ID, s.Drives)
+}
+
+// AwaitReadyPort waits for the SANDBOX_READY_PORT of a command that had to wait for its drives.
+func (h *Host) AwaitReadyPort(ctx context.Context, id string) error {
+	return h.call(ctx, id, http.MethodGet, "/entrypoint/ready", nil, &response{})
+}
+
+// Mount mounts drives into an instance. It can be repeated.
+func (h *Host) Mount(ctx context.Context, id string, drives []manifest.Drive) error {
 	parentsFirst := func(a, b manifest.Drive) int { return strings.Compare(a.MountPath, b.MountPath) }
-	for _, d := range slices.SortedFunc(slices.Values(s.Drives), parentsFirst) {
+	for _, d := range slices.SortedFunc(slices.Values(drives), parentsFirst) {
 		request := map[string]any{
 			"driveName": d.Name, "mountPath": d.MountPath, "drivePath": d.DrivePath, "readOnly": d.ReadOnly, "acl": d.ACL, "inotify": d.Inotify,
 		}
@@ -38,7 +48,7 @@ func (h *Host) Start(ctx context.Context, s Spec) error {
 		}
 		body, err := json.Marshal(request)
 		if err == nil {
-			err = h.call(ctx, s.ID, http.MethodPost, "/drives/mount", body, &response{})
+			err = h.call(ctx, id, http.MethodPost, "/drives/mount", body, &response{})
 		}
 		if err != nil {
 			return fmt.Errorf("drive %s: %w", d.Name, err)
@@ -118,6 +128,9 @@ func (h *Host) call(ctx context.Context, id, method, path string, body []byte, r
 	var failure struct{ Error string }
 	if json.Unmarshal(reply.body, &failure) != nil {
 		failure.Error = http.StatusText(reply.status)
+	}
+	if reply.status == http.StatusBadRequest {
+		return errs.E("", errs.Invalid, failure.Error, nil)
 	}
 	return errs.E("", errs.Unavailable, failure.Error, nil)
 }

@@ -19,6 +19,7 @@ type Runner struct {
 	Records *kernel.Collection[Spec, struct{}]
 	// Environment returns the platform's variables, including a credential.
 	Environment func(Identity) ([]node.Env, error)
+	Forks       Forks
 }
 
 type record = kernel.Resource[Spec, struct{}]
@@ -39,6 +40,12 @@ func (r *Runner) Start(ctx context.Context, s Spec) error {
 		env = slices.DeleteFunc(env, isOTLP) // the user's collector must not get the credential
 	}
 	s.Env = append(env, s.Env...)
+	if len(s.Forks.Mounts) > 0 {
+		if err := r.Forks.Create(ctx, s.Identity, s.Forks, s.ForkLabels); err != nil {
+			return err
+		}
+		s.Drives = slices.Concat(s.Drives, s.Forks.Drives())
+	}
 	return r.Backend.Start(ctx, s)
 }
 
@@ -54,6 +61,11 @@ func (r *Runner) Stop(ctx context.Context, id string, grace time.Duration) error
 		return nil
 	} else if err != nil {
 		return err
+	}
+	if len(rec.Spec.Forks.Mounts) > 0 {
+		if err := r.Forks.End(ctx, rec.Spec.Workspace, rec.Spec.Forks); err != nil {
+			return err
+		}
 	}
 	return r.Records.Remove(ctx, rec)
 }

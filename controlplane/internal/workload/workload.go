@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"time"
 
+	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/manifest"
 )
@@ -41,6 +42,18 @@ type Spec struct {
 	Volumes   []node.VolumeMount `json:"volumes,omitempty"`
 	Drives    []manifest.Drive   `json:"drives,omitempty"`
 	StdioMCP  bool               `json:"stdioMcp,omitempty"` // as in node.Spec
+	// Forks are created, mounted and ended by a Runner. They get ForkLabels besides those of the instance.
+	Forks      ownfork.Set       `json:"forks,omitzero"`
+	ForkLabels map[string]string `json:"-"`
+}
+
+// Forks manages the forks that belong to workloads. Each method can be repeated.
+type Forks interface {
+	// Check refuses sources that are missing, or that the owner may not change.
+	Check(ctx context.Context, owner Identity, set ownfork.Set) error
+	Create(ctx context.Context, owner Identity, set ownfork.Set, labels map[string]string) error
+	// End deletes the forks, or starts the time for which they are kept.
+	End(ctx context.Context, workspace string, set ownfork.Set) error
 }
 
 // StopGrace is the time between SIGTERM and SIGKILL for agents, functions and job tasks.

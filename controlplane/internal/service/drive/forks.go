@@ -3,6 +3,7 @@ package drive
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"net/http"
 	"slices"
@@ -17,8 +18,10 @@ import (
 
 // DriveFork asks for a fork, with the field names that Blaxel has for forks of sandboxes.
 type DriveFork struct {
-	TargetName string `json:"targetName" required:"true" doc:"Name of the new drive"`
-	SnapshotID string `json:"snapshotId,omitempty" doc:"Name of a snapshot; the default is the present state"`
+	TargetName string            `json:"targetName" required:"true" doc:"Name of the new drive"`
+	SnapshotID string            `json:"snapshotId,omitempty" doc:"Name of a snapshot; the default is the present state"`
+	TTL        string            `json:"ttl,omitempty" doc:"Delete the fork after this time, such as 30m, 24h or 2w, even if it is mounted"`
+	Labels     map[string]string `json:"labels,omitempty"`
 }
 
 // DriveMerge asks for a merge or an update. Ours is the drive that is changed.
@@ -140,6 +143,11 @@ func (s *Service) fork(ctx context.Context, req *api.Request) (any, error) {
 // ForkAs forks a drive of the caller's workspace, without checking its permissions. It is no
 // method, because those of Service are public API.
 func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta.DriveInfo, in DriveFork) (*resource, error) {
+	metadata := object.Metadata{Labels: in.Labels}
+	expires, err := expiryAfter(in.TTL)
+	if err := errors.Join(err, metadata.Check()); err != nil {
+		return nil, err
+	}
 	if err := s.checkFreeName(ctx, who.Workspace, in.TargetName); err != nil {
 		return nil, err
 	}
@@ -147,15 +155,15 @@ func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta
 	if in.SnapshotID != "" {
 		from += "@" + in.SnapshotID
 	}
-	if _, err := s.Meta.Fork(ctx, from, s.ClusterName(who.Workspace, in.TargetName)); err != nil {
+	d, err := s.Meta.Fork(ctx, from, s.ClusterName(who.Workspace, in.TargetName))
+	if err != nil {
 		return nil, err
 	}
-	if _, err := s.get(ctx, who.Workspace, in.TargetName); err != nil { // creates its record
-		return nil, err
-	}
-	return s.Drives.Update(ctx, who.Workspace, in.TargetName, func(r *resource) error {
-		new(object.Metadata).Apply(&r.Meta, who)
-		return nil
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit) // the fork gets its lifetime even if the caller has left
+	defer cancel()
+	return s.adoptWith(ctx, who.Workspace, in.TargetName, d, func(r *resource) {
+		metadata.Apply(&r.Meta, who)
+		r.Spec.Expires = expires
 	})
 }
 

@@ -41,7 +41,7 @@ const ruledSpec = `"spec":{"region":"lab","size":2,"permissions":[` +
 
 func TestForks(t *testing.T) {
 	need.Time(t)
-	network, key, records := memnet.New(), trust.New(), kernel.NewMemory()
+	network, key, records := memnet.New(), trust.New(), &countedLists{Records: kernel.NewMemory()}
 	servertest.Serve(t, network.Host("meta"), "meta:1", [16]byte{1}, key)
 	client, clientErr := metaclient.New(metaclient.Config{Servers: []string{"meta:1"}, Network: network.Host("plane"), Key: key})
 	regions, err := region.Parse("local,lab")
@@ -60,6 +60,7 @@ func TestForks(t *testing.T) {
 	}
 	t.Run("silent group", func(t *testing.T) { newFamily(t, s).silentGroup() })
 	t.Run("name race", func(t *testing.T) { newFamily(t, s).nameRace() })
+	t.Run("no listing", func(t *testing.T) { newFamily(t, s).withoutListing(records) })
 	reconcile(t, s)
 	t.Run("inheritance", func(t *testing.T) { newFamily(t, s).inheritance() })
 	t.Run("permissions", func(t *testing.T) { newFamily(t, s).permissions() })
@@ -67,6 +68,8 @@ func TestForks(t *testing.T) {
 	t.Run("relay", func(t *testing.T) { newFamily(t, s).relayedCalls() })
 	t.Run("list", func(t *testing.T) { newFamily(t, s).listedBelowParents() })
 	t.Run("requests", func(t *testing.T) { newFamily(t, s).requests() })
+	t.Run("lifetime", func(t *testing.T) { newFamily(t, s).lifetime() })
+	t.Run("own forks", func(t *testing.T) { newFamily(t, s).ownForks() })
 }
 
 // ask sends "METHOD PATH [BODY]", with the path below /drives, and expects text in the answer.

@@ -2,9 +2,12 @@ package drive
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"reflect"
 	"slices"
 	"strings"
+	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -15,7 +18,8 @@ import (
 type origin struct {
 	Drive    meta.DriveID `json:"drive"`
 	Snapshot string       `json:"snapshot,omitempty"`
-	Forked   int64        `json:"forked"` // Unix nanoseconds
+	Forked   int64        `json:"forked"`         // Unix nanoseconds
+	Name     string       `json:"name,omitempty"` // of the record from which the fork has inherited
 }
 
 // ancestors lists those of a drive of the cluster, the parent first.
@@ -38,7 +42,7 @@ func (s *Service) inherit(ctx context.Context, r *resource) error {
 	if err != nil || len(ancestors) == 0 {
 		return err
 	}
-	r.Status.Origin = origin{ancestors[0].ID, ancestors[0].Snapshot, ancestors[0].Forked}
+	r.Status.Origin = origin{Drive: ancestors[0].ID, Snapshot: ancestors[0].Snapshot, Forked: ancestors[0].Forked}
 	for _, a := range ancestors {
 		from, err := s.recordOf(ctx, a)
 		if errs.Is(err, errs.NotExist) {
@@ -46,7 +50,8 @@ func (s *Service) inherit(ctx context.Context, r *resource) error {
 		} else if err != nil {
 			return err
 		}
-		r.Spec = from.Spec
+		r.Spec, r.Status.Origin.Name = from.Spec, from.Name
+		r.Spec.Expires = time.Time{}
 		if from.Workspace != r.Workspace { // labels mean something else here, so admit no workload
 			r.Spec.Permissions = []Permission{{Labels: map[string]string{"blaxel-workspace": from.Workspace}, Mode: modeRead, Path: "/"}}
 		}
@@ -64,12 +69,19 @@ func (s *Service) recordOf(ctx context.Context, a meta.Ancestor) (found *resourc
 		}
 		return nil
 	}
-	if strings.Contains(a.Drive, between) {
+	lookUp := func(workspace, name string) error {
+		r, err := s.Drives.Get(ctx, workspace, name)
+		if gone, err := absent(err); gone || err != nil {
+			return err
+		}
+		return match(r)
+	}
+	if shortenedForm.MatchString(a.Drive) {
 		err = s.Drives.Each(ctx, "", match)
-	} else if r, getErr := s.Drives.Get(ctx, s.Workspace, a.Drive); getErr == nil {
-		err = match(r)
-	} else if !errs.Is(getErr, errs.NotExist) {
-		err = getErr
+	} else if workspace, name, ambiguous := strings.Cut(a.Drive, between); ambiguous {
+		err = errors.Join(lookUp(workspace, name), lookUp(s.Workspace, a.Drive))
+	} else {
+		err = lookUp(s.Workspace, a.Drive)
 	}
 	if found == nil && err == nil {
 		err = s.DeletedParents.Each(ctx, "", match)
@@ -92,11 +104,23 @@ func (s *Service) forget(ctx context.Context, r *resource) error {
 	return s.Drives.Remove(ctx, r)
 }
 
+// sameInherited compares the settings that forks inherit.
+func sameInherited(a, b Stored) bool {
+	a.Expires = b.Expires
+	return reflect.DeepEqual(a, b)
+}
+
+// hasParentSettings reports whether the forks of r would inherit the same from its parent, and so need no record of r.
+func (s *Service) hasParentSettings(ctx context.Context, r *resource) bool {
+	parent, err := s.Drives.Get(ctx, r.Workspace, r.Status.Origin.Name)
+	return err == nil && parent.Status.Drive == r.Status.Origin.Drive && sameInherited(parent.Spec, r.Spec)
+}
+
 // hasUnseenFork reports whether a drive without a record may descend from r. That includes
 // hidden ones, such as a CSI snapshot, whose forks inherit through it.
 func (s *Service) hasUnseenFork(ctx context.Context, r *resource) (bool, error) {
 	hasDefaults := r.Workspace == s.Workspace && r.Spec.Region == s.Regions.Default() && r.Spec.Size == 0 && len(r.Spec.Permissions) == 0
-	if s.Meta == nil || hasDefaults {
+	if s.Meta == nil || hasDefaults || s.hasParentSettings(ctx, r) {
 		return false, nil
 	}
 	info, err := s.located(ctx, r)

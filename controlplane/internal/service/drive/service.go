@@ -55,6 +55,7 @@ type Stored struct {
 	Region      string       `json:"region"`
 	Size        uint64       `json:"size,omitempty"` // GiB
 	Permissions []Permission `json:"permissions,omitempty"`
+	Expires     time.Time    `json:"expires,omitzero"` // when a fork is deleted; its own forks do not inherit that
 }
 
 // State is what a drive is.
@@ -127,15 +128,24 @@ func missing(name string) error {
 
 // adopt makes the resource of a drive that the cluster has.
 func (s *Service) adopt(ctx context.Context, workspace, name string, d meta.DriveInfo) (*resource, error) {
+	return s.adoptWith(ctx, workspace, name, d, func(*resource) {})
+}
+
+// adoptWith is adopt with settings for the resource.
+func (s *Service) adoptWith(ctx context.Context, workspace, name string, d meta.DriveInfo, set func(*resource)) (*resource, error) {
 	r := &resource{Workspace: workspace, Name: name, Phase: deployed}
 	r.Spec.Region = s.Regions.Default()
 	r.Status = State{Drive: d.ID, Group: d.Group}
 	if err := s.inherit(ctx, r); err != nil {
 		return nil, err
 	}
+	set(r)
 	err := s.Drives.Create(ctx, r)
 	if errs.Is(err, errs.Exist) { // somebody was faster
-		return s.Drives.Get(ctx, workspace, name)
+		return s.Drives.Update(ctx, workspace, name, func(r *resource) error {
+			set(r)
+			return nil
+		})
 	}
 	return r, err
 }
@@ -231,7 +241,7 @@ func (s *Service) apply(in *Drive, r *resource, req *api.Request) (err error) {
 		}
 	}
 	in.Metadata.Apply(&r.Meta, req.Principal)
-	return nil
+	return applyTTL(in.Spec.TTL, r)
 }
 
 func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
@@ -240,8 +250,14 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := s.sync(ctx, req.Workspace, before.Status.Drive); err != nil { // earlier forks inherit the earlier settings
+	after := *before
+	if err := s.apply(req.Body.(*Drive), &after, req); err != nil {
 		return nil, err
+	}
+	if !sameInherited(before.Spec, after.Spec) {
+		if err := s.sync(ctx, req.Workspace, before.Status.Drive); err != nil { // earlier forks inherit the earlier settings
+			return nil, err
+		}
 	}
 	changed, err := s.Drives.Update(ctx, req.Workspace, name, func(r *resource) error {
 		return s.apply(req.Body.(*Drive), r, req)
@@ -263,34 +279,43 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 // revokeLimit bounds how long a change of permissions waits to be in force.
 const revokeLimit = 30 * time.Second
 
-// Reconcile implements kernel.Reconciler: it finishes creations, and brings new
-// permissions into force.
+// Reconcile implements kernel.Reconciler: it finishes creations, brings new
+// permissions into force, and deletes forks that have expired.
 func (s *Service) Reconcile(ctx context.Context, r *resource) (time.Time, error) {
 	if r.Status.Drive == 0 {
 		_, err := s.build(ctx, r)
 		return time.Time{}, err
 	}
+	if hasExpired(r) {
+		return time.Time{}, s.expire(ctx, r)
+	}
 	if err := s.withdraw(ctx, r); err != nil {
 		return time.Time{}, err
 	}
 	r.Status.Permissions = r.Spec.Permissions
-	return time.Time{}, s.applySize(ctx, r)
+	return r.Spec.Expires, s.applySize(ctx, r)
 }
 
 func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 	name := req.Path["driveName"]
-	r, err := s.get(ctx, req.Workspace, name)
-	if err != nil && !isLost(err) {
+	if err := s.remove(ctx, req.Workspace, name); err != nil {
 		return nil, err
-	}
-	err = s.Cluster.Delete(ctx, s.ClusterName(req.Workspace, name))
-	if err != nil && !errs.Is(err, errs.NotExist) {
-		return nil, err
-	}
-	if r != nil { // otherwise the next get or listing forgets it
-		if err := s.forget(ctx, r); err != nil {
-			return nil, err
-		}
 	}
 	return Deleted{Message: "Drive deleted successfully", Name: name}, nil
+}
+
+// remove deletes a drive, also while it is mounted.
+func (s *Service) remove(ctx context.Context, workspace, name string) error {
+	r, err := s.get(ctx, workspace, name)
+	if err != nil && !isLost(err) {
+		return err
+	}
+	err = s.Cluster.Delete(ctx, s.ClusterName(workspace, name))
+	if err != nil && !errs.Is(err, errs.NotExist) {
+		return err
+	}
+	if r == nil { // the next get or listing forgets it
+		return nil
+	}
+	return s.forget(ctx, r)
 }

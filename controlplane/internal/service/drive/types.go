@@ -12,18 +12,20 @@ import (
 
 // Drive is the public form of a drive.
 type Drive struct {
-	Metadata object.Metadata `json:"metadata" required:"true"`
-	Spec     Spec            `json:"spec"`
-	Status   string          `json:"status,omitempty" readOnly:"true"`
-	State    PublicState     `json:"state,omitzero" readOnly:"true"`
-	Events   []object.Event  `json:"events,omitempty" readOnly:"true"`
-	ForkOf   string          `json:"forkOf,omitempty" readOnly:"true" doc:"In lists: the drive of this workspace from which it was forked"`
+	Metadata  object.Metadata `json:"metadata" required:"true"`
+	Spec      Spec            `json:"spec"`
+	Status    string          `json:"status,omitempty" readOnly:"true"`
+	State     PublicState     `json:"state,omitzero" readOnly:"true"`
+	Events    []object.Event  `json:"events,omitempty" readOnly:"true"`
+	ForkOf    string          `json:"forkOf,omitempty" readOnly:"true" doc:"In lists: the drive of this workspace from which it was forked"`
+	ExpiresAt string          `json:"expiresAt,omitempty" readOnly:"true" doc:"When this fork will be deleted"`
 }
 
 // Spec is what a user wants of a drive.
 type Spec struct {
 	Region string `json:"region,omitempty" doc:"Where it is; workloads that mount it must be there too"`
 	Size   uint64 `json:"size,omitempty" maximum:"1073741824" doc:"Quota in GiB; unlimited by default"`
+	TTL    string `json:"ttl,omitempty" doc:"In an update of a fork: delete it so long from now, such as 24h, or never"`
 	// Permissions are told apart as absent (keep them) and empty (none).
 	Permissions []Permission `json:"permissions,omitempty" doc:"Who may use it, at most 3 rules, the first that fits decides; none: every workload of the workspace"`
 }
@@ -52,11 +54,12 @@ func (s *Service) render(req *api.Request, r *resource) Drive {
 		status = deploying
 	}
 	return Drive{
-		State:    s.S3.stateOf(req, r),
-		Metadata: object.MetadataOf(r.Workspace, r.Name, r.Meta),
-		Spec:     Spec{Region: r.Spec.Region, Size: r.Spec.Size, Permissions: r.Spec.Permissions},
-		Status:   status,
-		Events:   object.Events(r.Events),
+		State:     s.S3.stateOf(req, r),
+		Metadata:  object.MetadataOf(r.Workspace, r.Name, r.Meta),
+		Spec:      Spec{Region: r.Spec.Region, Size: r.Spec.Size, Permissions: r.Spec.Permissions},
+		Status:    status,
+		ExpiresAt: object.Time(r.Spec.Expires),
+		Events:    object.Events(r.Events),
 	}
 }
 

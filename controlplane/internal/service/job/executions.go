@@ -105,6 +105,9 @@ func (s *Service) newExecution(r *resource, in ExecutionRequest) (e *execution, 
 	if err == nil {
 		err = errors.Join(checkInputs(b.Inputs), checkSize("the variables", b.Envs, maxOverrideBytes))
 	}
+	if err == nil {
+		_, err = s.planForks(&b, 0)
+	}
 	return &execution{Workspace: r.UID, Name: id, Spec: b, Phase: pending}, err
 }
 

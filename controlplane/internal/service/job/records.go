@@ -3,6 +3,7 @@ package job
 import (
 	"time"
 
+	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
@@ -94,4 +95,6 @@ type taskState struct {
 	Fetched  bool      `json:"fetched,omitempty"` // it has read its input
 	Outcome  string    `json:"outcome,omitempty"`
 	Message  string    `json:"message,omitempty"`
+
+	Forks []ownfork.ForkMount `json:"forks,omitempty"`
 }

@@ -3,6 +3,8 @@ package job
 import (
 	"strconv"
 	"time"
+
+	"agentdrive/controlplane/internal/ownfork"
 )
 
 // JobExecution is the public form of an execution.
@@ -53,9 +55,10 @@ type ExecutionStats struct {
 
 // JobTask is the public form of a task.
 type JobTask struct {
-	Metadata   ExecutionMetadata `json:"metadata"`
-	Status     string            `json:"status"`
-	Conditions []TaskCondition   `json:"conditions,omitempty"`
+	Metadata   ExecutionMetadata   `json:"metadata"`
+	Status     string              `json:"status"`
+	Conditions []TaskCondition     `json:"conditions,omitempty"`
+	Forks      []ownfork.ForkMount `json:"forks,omitempty" doc:"The forks of drives of the latest attempt"`
 }
 
 // TaskCondition says why the latest attempt did not succeed.
@@ -86,7 +89,7 @@ func renderExecution(e *execution, tasks []taskState) JobExecution {
 	}
 	for i, t := range tasks {
 		shown := JobTask{
-			Status: t.Phase, Metadata: ExecutionMetadata{
+			Status: t.Phase, Forks: t.Forks, Metadata: ExecutionMetadata{
 				Name: out.Spec.Tasks[i].Metadata.Name, CreatedAt: e.Meta.CreatedAt, StartedAt: t.Started, CompletedAt: t.Completed,
 			},
 		}

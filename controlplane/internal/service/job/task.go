@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
@@ -99,10 +100,15 @@ func (t *supervisor) attempt(ctx context.Context) {
 	if !adopted {
 		t.taskState = taskState{Phase: running, Retries: t.Retries, Instance: "task-" + kernel.NewUID(), Started: time.Now().UTC()}
 		t.run.fetched[t.index].Store(false)
+		forks, err := t.run.svc.planForks(&t.run.execution.Spec, t.index)
+		t.Forks = forks.Mounts
 		if !t.save(ctx) {
 			return
 		}
-		if err := t.start(ctx); err != nil {
+		if err == nil {
+			err = t.start(ctx, forks)
+		}
+		if err != nil {
 			t.Outcome, t.Message = failed, fmt.Sprintf("cannot start: %.600v", err)
 		}
 	}
@@ -126,20 +132,38 @@ func (t *supervisor) attempt(ctx context.Context) {
 	t.save(ctx)
 }
 
-func (t *supervisor) start(ctx context.Context) error {
+// variables decrypts those of the job and of the execution, which come last.
+func (s *Service) variables(b *batch) (env []node.Env, _ error) {
+	for _, v := range slices.Concat(b.Template.Envs, b.Envs) {
+		value, err := s.Secrets.Open(b.Job.Workspace, v)
+		if err != nil {
+			return nil, err
+		}
+		env = append(env, node.Env{Name: v.Name, Value: value})
+	}
+	return env, nil
+}
+
+// planForks names the forks of drives for an attempt of a task.
+func (s *Service) planForks(b *batch, index int) (ownfork.Set, error) {
+	env, err := s.variables(b)
+	if err != nil {
+		return ownfork.Set{}, err
+	}
+	return ownfork.Parse(b.Job.Name+"-"+strconv.Itoa(index), b.Job.Labels, env)
+}
+
+func (t *supervisor) start(ctx context.Context, forks ownfork.Set) (err error) {
 	e, b := &t.run.execution, &t.run.execution.Spec
 	spec := workload.Spec{
 		Identity: b.Job, Image: b.Template.Image, MemoryMiB: cmp.Or(b.Memory, b.Template.Memory),
 		Volumes: b.Template.Volumes, Drives: b.Template.Drives,
 	}
 	spec.ID = t.Instance
-	for _, v := range slices.Concat(b.Template.Envs, b.Envs) {
-		value, err := t.run.svc.Secrets.Open(b.Job.Workspace, v)
-		if err != nil {
-			return err
-		}
-		spec.Env = append(spec.Env, node.Env{Name: v.Name, Value: value})
+	if spec.Env, err = t.run.svc.variables(b); err != nil {
+		return err
 	}
+	spec.Forks, spec.ForkLabels = forks, map[string]string{"agentdrive-execution": e.Name, "agentdrive-task": strconv.Itoa(t.index)}
 	spec.Env = append(spec.Env, []node.Env{
 		{Name: "BL_EXECUTION_ID", Value: e.Name}, {Name: "BL_TASK_KEY", Value: "TASK_INDEX"}, {Name: "TASK_INDEX", Value: strconv.Itoa(t.index)},
 		{Name: "AGENTDRIVE_ACTOR", Value: kind + "/" + b.Job.Name + ":" + t.Instance},
@@ -198,7 +222,7 @@ func (t *supervisor) watch(ctx context.Context, adopted bool) (outcome, message 
 			return failed, fmt.Sprintf("the command did not start within %v", startTimeout) + silence(err)
 		case !starting && time.Since(t.Launched) > timeout:
 			return failed, fmt.Sprintf("timed out after %v", timeout) + silence(err)
-		case t.taskState != before:
+		case t.Fetched != before.Fetched || !t.Launched.Equal(before.Launched):
 			t.save(ctx)
 		}
 		pause := time.Second

@@ -99,6 +99,10 @@ func (s *Service) updateFromSource(ctx context.Context, req *api.Request, in *Sa
 	if err := next.Spec.apply(&in.Spec, s.Regions); err != nil {
 		return nil, err
 	}
+	in.Metadata.Apply(&next.Meta, req.Principal)
+	if err := updateForks(next); err != nil {
+		return nil, err
+	}
 	if err := s.applyNetwork(next, in.Spec.Network, false); err != nil {
 		return nil, err
 	}
@@ -151,6 +155,13 @@ func (s *Service) followBuild(ctx context.Context, r *resource) (changed bool, e
 	}
 	if err := checkStorage(build.StorageMiB); err != nil {
 		build = deploy.Status{Phase: deploy.Failed, Reason: err.Error()}
+	}
+	if build.Phase == deploy.Built {
+		if err := s.planBuiltForks(ctx, r, d.Next, build.Image); hopeless(err) || errs.Is(err, errs.Access) {
+			build = deploy.Status{Phase: deploy.Failed, Reason: err.Error()}
+		} else if err != nil {
+			return false, err
+		}
 	}
 	if awaitsFirstImage(r) {
 		r.Phase = Deploying

@@ -51,6 +51,8 @@ func sandboxError(r *resource, err error) error {
 		switch errs.KindOf(err) {
 		case errs.Invalid:
 			p.Status, p.Code = http.StatusBadRequest, codeInvalid
+		case errs.Access:
+			p.Status = http.StatusForbidden
 		case errs.Busy:
 			p.Status, p.Code = http.StatusConflict, codeVolumeBusy
 		case errs.Unsupported:

@@ -105,6 +105,7 @@ func (s *Snapshots) describeFork(ctx context.Context, req *api.Request, snap *sn
 	}
 	r := &resource{Workspace: req.Workspace, Name: in.TargetName, Phase: Deploying, Spec: snap.Spec.Sandbox}
 	(&object.Metadata{Labels: snap.Meta.Labels}).Apply(&r.Meta, req.Principal)
+	disownForks(r)
 	spec := &r.Spec
 	spec.startFrom(snap)
 	spec.IsFork = true
@@ -121,7 +122,7 @@ func (s *Snapshots) describeFork(ctx context.Context, req *api.Request, snap *sn
 			spec.Volumes[i].Name = snap.Spec.forkName(m.Name, r.Name)
 		}
 	}
-	if err := spec.check(); err != nil {
+	if err := errors.Join(spec.check(), updateForks(r)); err != nil {
 		return r, err
 	}
 	if err := spec.checkUnexpired(); err != nil {

@@ -134,9 +134,12 @@ func (s *Service) stop(ctx context.Context, r *resource, end func(context.Contex
 	return nil
 }
 
-// erase deletes r's instances, and the saved state that only r needs.
+// erase deletes r's instances, its forks of drives, and the saved state that only r needs.
 func (s *Service) erase(ctx context.Context, r *resource) error {
-	if err := s.stop(ctx, r, s.Agent.Delete); err != nil || !awaitsRestore(r) {
+	if err := s.stop(ctx, r, s.Agent.Delete); err != nil {
+		return err
+	}
+	if err := s.endForks(ctx, r); err != nil || !awaitsRestore(r) {
 		return err
 	}
 	if err := s.snapshots.discardStorage(ctx, r); err != nil {
@@ -168,6 +171,12 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 	}
 	if r.Phase == Failed && r.Status.Build == r.Spec.Build {
 		return nil // trying the same again changes nothing
+	}
+	if r.Status.Instance == 0 && r.Phase == Failed { // only a deploying sandbox may mount its forks
+		r.Phase = Deploying
+		if err := s.Resources.Save(ctx, r); err != nil {
+			return err
+		}
 	}
 	if r.Status.Instance > 0 {
 		r.Phase = Deploying
@@ -224,7 +233,7 @@ func (s *Service) start(ctx context.Context, r *resource, n int) error {
 	}
 	var st node.State
 	if err = s.confirmSource(sctx, r); err == nil {
-		st, err = s.Agent.Start(sctx, spec)
+		st, err = s.startWithForks(sctx, r, spec)
 	}
 	switch {
 	case err == nil:
@@ -285,7 +294,7 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 		return node.Spec{}, err
 	}
 	spec := workload.Spec{
-		Identity: workload.Identity{ID: instance(r, n), Workspace: r.Workspace, Kind: "sandbox", Name: r.Name, Region: r.Spec.Region, Labels: r.Meta.Labels},
+		Identity: identityOf(r, n),
 		Image:    r.Spec.Image, MemoryMiB: r.Spec.Memory, Env: env, Volumes: r.Spec.mounts(),
 	}.NodeSpec()
 	spec.Grace = time.Duration(r.Spec.GraceSeconds) * time.Second
@@ -300,8 +309,6 @@ func (s *Service) nodeSpec(r *resource, n int) (node.Spec, error) {
 	if r.Spec.Network.TrustsProxy || r.Spec.Network.hasRoutes() {
 		spec.Env = append(spec.Env, proxytrust.Env()...)
 	}
-	for _, e := range r.Spec.Envs {
-		spec.Env = append(spec.Env, node.Env{Name: e.Name, Value: e.Value})
-	}
+	spec.Env = append(spec.Env, r.Spec.variables()...)
 	return spec, nil
 }

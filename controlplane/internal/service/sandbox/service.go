@@ -44,6 +44,8 @@ type Config struct {
 	Secrets Secrets
 	// Gateways assigns egress addresses; nil refuses them.
 	Gateways Gateways
+	// Forks makes the forks of drives that sandboxes ask for; nil refuses them.
+	Forks workload.Forks
 	// Ended are called, perhaps repeatedly, with the UID of a sandbox that was deleted
 	// or has expired. They remove what belongs to it.
 	Ended []func(ctx context.Context, uid string) error
@@ -186,10 +188,19 @@ func (s *Service) fill(ctx context.Context, in *Sandbox, r *resource, req *api.R
 		return err
 	}
 	in.Metadata.Apply(&r.Meta, req.Principal)
-	if err := s.checkVolumes(ctx, r); err != nil || upload.Requested(req) {
+	if err := s.checkVolumes(ctx, r); err != nil {
 		return err
 	}
-	return s.checkImage(ctx, r.Workspace, r.Spec.Image)
+	if upload.Requested(req) {
+		return s.planForks(ctx, r, node.Image{})
+	}
+	image, known, err := s.findImage(ctx, r.Workspace, r.Spec.Image)
+	if errs.Is(err, errs.NotExist) {
+		return noImage(r.Spec.Image, known)
+	} else if err != nil {
+		return err
+	}
+	return s.planForks(ctx, r, image)
 }
 
 func (s *Stored) checkUnexpired() error {
@@ -201,23 +212,21 @@ func (s *Stored) checkUnexpired() error {
 	return err
 }
 
-// checkImage refuses an image that the node does not have, before anything is
-// made.
-func (s *Service) checkImage(ctx context.Context, workspace, name string) error {
+// findImage returns an image of the node, or errs.NotExist and the names of those that the workspace can use.
+func (s *Service) findImage(ctx context.Context, workspace, name string) (_ node.Image, known []string, _ error) {
 	images, err := s.Agent.Images(ctx)
 	if err != nil {
-		return err
+		return node.Image{}, nil, err
 	}
 	for _, ref := range node.ImageCandidates(workspace, name) {
-		if slices.ContainsFunc(images, func(i node.Image) bool { return i.Reference == ref || i.Reference == ref+":latest" }) {
-			return nil
+		if at := slices.IndexFunc(images, func(i node.Image) bool { return i.Reference == ref || i.Reference == ref+":latest" }); at >= 0 {
+			return images[at], nil, nil
 		}
 	}
-	var known []string
 	for _, i := range node.VisibleImages(images, workspace) {
 		known = append(known, i.Reference)
 	}
-	return noImage(name, known)
+	return node.Image{}, known, errs.E("", errs.NotExist, "no image "+name, nil)
 }
 
 // place tries once to make r, or with reuse to find the sandbox that has its
@@ -387,6 +396,9 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		}
 		before, irreplaceable := r.Spec, checkReplaceable(r)
 		if err := r.Spec.apply(&in.Spec, s.Regions); err != nil {
+			return err
+		}
+		if err := updateForks(r); err != nil {
 			return err
 		}
 		if err := s.updateNetwork(r, req); err != nil || r.Spec.Build == before.Build {

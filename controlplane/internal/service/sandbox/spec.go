@@ -148,7 +148,7 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 			Image: r.Spec.Image, Memory: r.Spec.Memory, Envs: slices.Clone(r.Spec.Envs), Ports: r.Spec.Ports,
 			TTL: r.Spec.TTL, Expires: r.Spec.Expires, ExtraArgs: r.Spec.Extra, Generation: generation,
 		}},
-		Status: publicStatus(r), Events: object.Events(r.Events), Archive: r.Spec.Archive.public(),
+		Status: publicStatus(r), Events: object.Events(r.Events), Archive: r.Spec.Archive.public(), Forks: r.Spec.Forks.Mounts,
 	}
 	out.Spec.Enabled = new(true) // bl sends a missing one back as false
 	if len(r.Spec.Policies) > 0 || r.Spec.Retention != "" {

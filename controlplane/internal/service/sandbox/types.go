@@ -3,6 +3,7 @@ package sandbox
 import (
 	"time"
 
+	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/object"
@@ -46,6 +47,7 @@ type Stored struct {
 	From    origin       `json:"from,omitzero"`
 	Archive archiveState `json:"archive,omitzero"`
 	IsFork  bool         `json:"isFork,omitempty"`
+	Forks   ownfork.Set  `json:"forks,omitzero"` // of drives
 	// Build counts the changes that need the sandbox to be made anew.
 	Build int `json:"build"`
 }
@@ -80,14 +82,15 @@ type resource = kernel.Resource[Stored, State]
 
 // Sandbox is the public form of a sandbox.
 type Sandbox struct {
-	Metadata   object.Metadata `json:"metadata"`
-	Spec       Spec            `json:"spec"`
-	Status     string          `json:"status,omitempty" readOnly:"true"`
-	State      string          `json:"state,omitempty" readOnly:"true" doc:"RUNNING or STANDBY while it is deployed"`
-	LastUsedAt string          `json:"lastUsedAt,omitempty" readOnly:"true"`
-	ExpiresIn  *int            `json:"expiresIn,omitempty" readOnly:"true" doc:"Seconds until a policy ends it"`
-	Archive    *SandboxArchive `json:"archive,omitempty" readOnly:"true"`
-	Events     []object.Event  `json:"events,omitempty" readOnly:"true"`
+	Metadata   object.Metadata     `json:"metadata"`
+	Spec       Spec                `json:"spec"`
+	Status     string              `json:"status,omitempty" readOnly:"true"`
+	State      string              `json:"state,omitempty" readOnly:"true" doc:"RUNNING or STANDBY while it is deployed"`
+	LastUsedAt string              `json:"lastUsedAt,omitempty" readOnly:"true"`
+	ExpiresIn  *int                `json:"expiresIn,omitempty" readOnly:"true" doc:"Seconds until a policy ends it"`
+	Archive    *SandboxArchive     `json:"archive,omitempty" readOnly:"true"`
+	Forks      []ownfork.ForkMount `json:"forks,omitempty" readOnly:"true" doc:"The forks of drives that the label agentdrive-fork has asked for"`
+	Events     []object.Event      `json:"events,omitempty" readOnly:"true"`
 }
 
 // Spec is what a user wants of a sandbox.

@@ -1,0 +1,174 @@
+// Package ownfork describes the forks of drives that belong to one sandbox or job task.
+//
+// The owner stores a Set before any fork exists, and each name has a random part. So whatever a
+// crash interrupts, the owner can find its forks by name, and never takes another drive for its own.
+package ownfork
+
+import (
+	"cmp"
+	"errors"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/manifest"
+	"agentdrive/internal/units"
+	"agentdrive/metaserver/meta"
+)
+
+// The labels that ask for forks. The variables AGENTDRIVE_FORK and AGENTDRIVE_FORK_KEEP mean the same.
+const (
+	forkLabel = "agentdrive-fork"
+	keepLabel = "agentdrive-fork-keep"
+)
+
+const (
+	maxMounts    = 16
+	suffixLength = 8
+)
+
+// ForkMount is a mount of a fork. Mounts with the same source share a fork.
+type ForkMount struct {
+	Name      string `json:"name" doc:"Name of the fork"`
+	From      string `json:"from" doc:"DRIVE or DRIVE@SNAPSHOT"`
+	DrivePath string `json:"drivePath"`
+	MountPath string `json:"mountPath"`
+}
+
+// Set has the forks of one owner.
+type Set struct {
+	Mounts []ForkMount   `json:"mounts,omitempty"`
+	Keep   time.Duration `json:"keep,omitempty"` // after the owner's end
+}
+
+// Parse reads what a new workload asks for, and names the forks after the owner.
+func Parse(owner string, labels map[string]string, env []node.Env) (s Set, err error) {
+	if s.Mounts, err = parseMounts(labels, env); err != nil {
+		return s, err
+	}
+	names := map[string]string{}
+	for i, m := range s.Mounts {
+		names[m.From] = cmp.Or(names[m.From], newName(m.From, owner))
+		s.Mounts[i].Name = names[m.From]
+	}
+	return s.withKeep(labels, env)
+}
+
+// ImageDefaults returns the variables of an image that apply to a workload: those that none of its labels replaces.
+func ImageDefaults(image []node.Env, labels map[string]string) (env []node.Env) {
+	for _, label := range []string{forkLabel, keepLabel} {
+		if _, replaced := labels[label]; !replaced {
+			value, _ := setting(label, nil, image) // nothing can contradict it
+			env = append(env, node.Env{Name: variable(label), Value: value})
+		}
+	}
+	return env
+}
+
+// Updated returns s after a change of the owner's labels or variables. Only Keep can change, and what is left out stays.
+func (s Set) Updated(labels map[string]string, env []node.Env) (Set, error) {
+	mounts, err := parseMounts(labels, env)
+	if err != nil {
+		return s, err
+	}
+	same := func(asked, has ForkMount) bool {
+		asked.Name = has.Name
+		return asked == has
+	}
+	if len(mounts) > 0 && !slices.EqualFunc(mounts, s.Mounts, same) {
+		return s, errs.Invalidf("%s can only be set when a sandbox is created; create another sandbox, or fork the drive and mount the fork", forkLabel)
+	}
+	return s.withKeep(labels, env)
+}
+
+func (s Set) withKeep(labels map[string]string, env []node.Env) (Set, error) {
+	text, err := setting(keepLabel, labels, env)
+	switch {
+	case err != nil || text == "":
+		return s, err
+	case len(s.Mounts) == 0:
+		return s, errs.Invalidf("%s needs %s, such as project=/work", keepLabel, forkLabel)
+	case text == "0":
+		s.Keep = 0
+		return s, nil
+	}
+	if s.Keep, err = units.ParseDuration(text); err != nil {
+		return s, errs.Invalidf("%s: %v", keepLabel, err)
+	}
+	return s, nil
+}
+
+// Drives lists the mounts.
+func (s Set) Drives() (drives []manifest.Drive) {
+	for _, m := range s.Mounts {
+		drives = append(drives, manifest.Drive{Name: m.Name, DrivePath: m.DrivePath, MountPath: m.MountPath})
+	}
+	return drives
+}
+
+// IsSetting reports whether a label or variable is one that this package reads.
+func IsSetting(name string) bool {
+	return slices.Contains([]string{forkLabel, keepLabel, variable(forkLabel), variable(keepLabel)}, name)
+}
+
+func variable(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
+
+// setting returns the value of a label or of its variable.
+func setting(label string, labels map[string]string, env []node.Env) (value string, _ error) {
+	for _, e := range env {
+		if e.Name == variable(label) {
+			value = e.Value
+		}
+	}
+	if value != "" && labels[label] != "" && value != labels[label] {
+		return "", errs.Invalidf("the label %s and the variable %s differ; remove one of them", label, variable(label))
+	}
+	return cmp.Or(value, labels[label]), nil
+}
+
+func parseMounts(labels map[string]string, env []node.Env) (mounts []ForkMount, _ error) {
+	text, err := setting(forkLabel, labels, env)
+	if err != nil || text == "" {
+		return nil, err
+	}
+	for entry := range strings.SplitSeq(text, ",") {
+		m, err := parseMount(strings.TrimSpace(entry))
+		switch {
+		case err != nil:
+			return nil, errs.Invalidf("%s has %.80q: %v", forkLabel, entry, err)
+		case slices.ContainsFunc(mounts, func(other ForkMount) bool { return other.MountPath == m.MountPath }):
+			return nil, errs.Invalidf("%s has two mounts at %s", forkLabel, m.MountPath)
+		case len(mounts) == maxMounts:
+			return nil, errs.Invalidf("%s has more than %d mounts", forkLabel, maxMounts)
+		}
+		mounts = append(mounts, m)
+	}
+	return mounts, nil
+}
+
+func parseMount(entry string) (ForkMount, error) {
+	source, dir, _ := strings.Cut(entry, "=")
+	from, subtree, _ := strings.Cut(source, "/")
+	m := ForkMount{From: from, DrivePath: path.Clean("/" + subtree), MountPath: path.Clean(dir)}
+	if !path.IsAbs(dir) || m.MountPath == "/" || strings.Contains(dir, "=") {
+		return m, errors.New("write DRIVE[@SNAPSHOT][/PATH]=/DIR, such as project=/work, with commas between several")
+	}
+	drive, snapshot, atSnapshot := meta.SplitSnapshot(from)
+	if err := meta.CheckDriveName(drive); err != nil || !atSnapshot {
+		return m, err
+	}
+	return m, meta.CheckSnapshotName(snapshot)
+}
+
+// newName returns DRIVE-OWNER-RANDOM, shortened to a name that the API accepts.
+func newName(from, owner string) string {
+	drive, _, _ := meta.SplitSnapshot(from)
+	stem := drive + "-" + owner
+	stem = stem[:min(len(stem), meta.MaxDriveName-suffixLength-1)]
+	words := strings.FieldsFunc(stem, func(r rune) bool { return r == '-' })
+	return strings.Join(append(words, kernel.NewUID()[:suffixLength]), "-")
+}

@@ -1,0 +1,97 @@
+package drive
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"time"
+
+	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/ownfork"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// forkLimit bounds the creation of a workload's forks.
+const forkLimit = time.Minute
+
+// OwnForks creates and ends the forks that belong to workloads. Each method can be repeated.
+type OwnForks struct{ Drives *Service }
+
+// Check refuses forks unless the workload could mount their sources for writing.
+func (f OwnForks) Check(ctx context.Context, w Workload, set ownfork.Set) error {
+	for _, m := range set.Mounts {
+		if f.Drives.Meta == nil {
+			return errs.E("", errs.Unsupported, "this control plane has no forks of drives", nil)
+		}
+		name, _, _ := meta.SplitSnapshot(m.From)
+		parent, err := f.Drives.get(ctx, w.Workspace, name)
+		if err == nil {
+			_, err = f.Drives.accessOf(w, parent, access{path: m.DrivePath, mode: meta.ReadWrite})
+		}
+		if err != nil {
+			return cannotFork(m, err)
+		}
+	}
+	return nil
+}
+
+// cannotFork treats a missing source as a mistake in the request. Callers would take errs.NotExist for a missing image or workload.
+func cannotFork(m ownfork.ForkMount, err error) error {
+	kind := errs.KindOf(err)
+	if kind == errs.NotExist {
+		kind = errs.Invalid
+	}
+	return errs.E("", kind, "cannot fork "+m.From+": "+api.PublicText(err), nil)
+}
+
+// Create makes the forks that are missing. They get the workload's labels, and those in more.
+func (f OwnForks) Create(ctx context.Context, w Workload, set ownfork.Set, more map[string]string) error {
+	if err := f.Check(ctx, w, set); err != nil {
+		return err
+	}
+	labels := map[string]string{}
+	maps.Copy(labels, w.Labels)
+	maps.DeleteFunc(labels, func(name, _ string) bool { return ownfork.IsSetting(name) })
+	maps.Copy(labels, more)
+	labels["agentdrive-"+w.Type] = w.Name
+	// A canceled call could still create its fork after End has looked for it.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit)
+	defer cancel()
+	s := f.Drives
+	for _, m := range set.Mounts {
+		parent, _, _ := meta.SplitSnapshot(m.From)
+		name := s.ClusterName(w.Workspace, m.Name)
+		d, err := s.Meta.Fork(ctx, s.ClusterName(w.Workspace, parent)+m.From[len(parent):], name)
+		if errs.Is(err, errs.Exist) {
+			d, err = s.Cluster.Find(ctx, name)
+		}
+		if err == nil {
+			_, err = s.adoptWith(ctx, w.Workspace, m.Name, d, func(r *resource) { r.Meta.Labels, r.Meta.CreatedBy = labels, w.Type+"/"+w.Name })
+		}
+		if err != nil {
+			return cannotFork(m, err)
+		}
+	}
+	return nil
+}
+
+// End deletes the forks, or starts the time for which they are kept. A fork that has a lifetime already keeps that.
+func (f OwnForks) End(ctx context.Context, workspace string, set ownfork.Set) error {
+	for _, m := range set.Mounts {
+		r, err := f.Drives.get(ctx, workspace, m.Name)
+		switch {
+		case isLost(err), err == nil && r.Spec.Expires.IsZero() && set.Keep == 0:
+			err = f.Drives.remove(ctx, workspace, m.Name)
+		case err == nil:
+			_, err = f.Drives.Drives.Update(ctx, workspace, m.Name, func(r *resource) error {
+				r.Spec.Expires = cmp.Or(r.Spec.Expires, time.Now().UTC().Add(set.Keep))
+				return nil
+			})
+		}
+		if err != nil && !errs.Is(err, errs.NotExist) {
+			return err
+		}
+	}
+	return nil
+}
