@@ -52,7 +52,8 @@ func (h *Handler) entrypointStatus(c *call) error {
 
 // entrypointReady waits for the ready port of a command that could not start before its drives were mounted.
 func (h *Handler) entrypointReady(c *call) error {
-	if ctx := c.r.Context(); os.Getenv(readyPortVariable) != "" {
+	ctx := c.r.Context()
+	if os.Getenv(readyPortVariable) != "" {
 		for h.entry.attempted.Load() == nil && retry.Sleep(ctx, portPoll) == nil {
 		}
 		h.awaitReadyPort(ctx)

@@ -41,7 +41,7 @@ type Config struct {
 	Handover *Handover
 
 	Grace         time.Duration // between SIGTERM and the end, for the processes; default 10 s
-	MaxWait       time.Duration // longest silent wait of a request; default 60 s
+	MaxWait       time.Duration // longest silent wait of a request without a timeout; default 60 s
 	Keepalive     time.Duration // of log and watch streams; default 30 s
 	ExecKeepalive time.Duration // of streaming execution; default 5 s
 }
@@ -62,6 +62,12 @@ func (c Config) withDefaults() (Config, error) {
 	}
 	if c.Log == nil {
 		c.Log = slog.New(slog.DiscardHandler)
+	}
+	if text := os.Getenv(node.CommandWaitVariable); text != "" && c.MaxWait == 0 {
+		var err error
+		if c.MaxWait, err = time.ParseDuration(text); err != nil || c.MaxWait <= 0 {
+			return c, errs.Invalidf("%s is %.40q, but must be a time such as 90s or 10m", node.CommandWaitVariable, text)
+		}
 	}
 	for _, d := range []struct {
 		field *time.Duration

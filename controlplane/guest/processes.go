@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"math"
 	"net/http"
 	"slices"
 	"strconv"
@@ -54,7 +55,7 @@ func (h *Handler) spec(r processRequest) (process.Spec, error) {
 	if seconds < 0 {
 		return s, errs.E("process.start", errs.Invalid, "the timeout is negative", nil)
 	}
-	s.Timeout = time.Duration(seconds) * time.Second
+	s.Timeout = time.Duration(min(seconds, math.MaxInt32)) * time.Second
 	for name, value := range r.Env {
 		if name == "" || strings.ContainsAny(name, "=\x00") || strings.Contains(value, "\x00") {
 			return s, errs.E("process.start", errs.Invalid, fmt.Sprintf("invalid environment variable '%s'", name), nil)
@@ -84,6 +85,7 @@ type processResponse struct {
 	RestartCount     int     `json:"restartCount"`
 	KeepAlive        bool    `json:"keepAlive"`
 	Stdin            bool    `json:"stdin"`
+	OutOfMemory      bool    `json:"outOfMemory,omitempty" doc:"It failed after a process of the sandbox was killed for lack of memory"`
 }
 
 // present describes p with at most limit bytes of each stream.
@@ -94,6 +96,7 @@ func present(p *process.Process, limit int) processResponse {
 		StartedAt: i.StartedAt.UTC().Format(http.TimeFormat), CompletedAt: new(string), ExitCode: i.ExitCode, WorkingDir: i.Dir,
 		Stdout: p.Log().Tail(process.Stdout, limit), Stderr: p.Log().Tail(process.Stderr, limit), Logs: p.Log().Merged(2 * limit),
 		RestartOnFailure: i.Restart, MaxRestarts: i.MaxRestarts, RestartCount: i.Restarts, KeepAlive: i.KeepAlive, Stdin: i.Stdin,
+		OutOfMemory: i.OutOfMemory,
 	}
 	if !i.EndedAt.IsZero() {
 		*r.CompletedAt = i.EndedAt.UTC().Format(http.TimeFormat)
@@ -145,7 +148,11 @@ func (h *Handler) execute(c *call) error {
 
 // await waits for the ports and the completion that req asks for.
 func (h *Handler) await(ctx context.Context, p *process.Process, req processRequest) error {
-	ctx, cancel := context.WithTimeout(ctx, h.cfg.MaxWait)
+	limit := h.cfg.MaxWait
+	if req.WaitForCompletion && req.Timeout != nil && *req.Timeout > 0 {
+		limit = p.Info().Timeout + h.cfg.Grace + endingWait // by then the timeout has ended the process
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	if err := h.waitForPorts(ctx, p, req.WaitForPorts); err != nil || !req.WaitForCompletion {
 		return err
@@ -158,8 +165,8 @@ func (h *Handler) await(ctx context.Context, p *process.Process, req processRequ
 		return nil
 	case <-ctx.Done():
 		return errs.E("process.wait", errs.Timeout,
-			fmt.Sprintf("process '%s' (pid %d) is still running after %v", p.Info().Name, p.Info().Pid, h.cfg.MaxWait), nil).
-			WithHint("poll it by name, or stream its output")
+			fmt.Sprintf("process '%s' (pid %d) is still running after %v", p.Info().Name, p.Info().Pid, limit), nil).
+			WithHint("poll it by name, or stream its output; a request with a timeout waits that long")
 	}
 }
 

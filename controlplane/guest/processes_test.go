@@ -90,6 +90,7 @@ func TestExecuteRefuses(t *testing.T) {
 		{"POST", "/process", `{"command":"true","env":{"A=B":"x"}}`, 400, "A=B"},
 		{"POST", "/process", `{"command":"true","waitForPorts":[0]}`, 400, "port"},
 		{"POST", "/process", `{"command":"sleep 100","name":"slow","waitForCompletion":true}`, 422, "still running"},
+		{"POST", "/process", `{"command":"sleep 0.2; echo $((6*7)) passed","waitForCompletion":true,"timeout":99999999999}`, 200, "42 passed"},
 		{"GET", "/process/slow", "", 200, `"completedAt":""`},
 		{"GET", "/process", "", 200, `"completedAt":null`},
 		{"GET", "/process/nobody", "", 404, "nobody"},

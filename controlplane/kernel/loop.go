@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/controlplane/internal/worker"
 	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
@@ -23,7 +24,7 @@ const (
 type Loop[S, T any] struct {
 	Resources  *Collection[S, T]
 	Reconciler Reconciler[S, T]
-	Workers    int         // resources worked on at once; 0: 8
+	Workers    int         // resources worked on at once, besides those that only wait; 0: 8
 	Clock      clock.Clock // nil: the host's
 	Log        *slog.Logger
 
@@ -87,9 +88,7 @@ func (l *Loop[S, T]) Run(ctx context.Context) {
 	l.ready, l.done = nil, false
 
 	var workers sync.WaitGroup
-	for range l.Workers {
-		workers.Go(func() { l.work(ctx) })
-	}
+	workers.Go(func() { l.work(ctx) })
 	l.watch(ctx)
 	l.stop()
 	workers.Wait()
@@ -234,7 +233,11 @@ func (it *item) stopTimer() {
 
 // work takes resources from the queue until the loop ends.
 func (l *Loop[S, T]) work(ctx context.Context) {
+	var calls sync.WaitGroup
+	defer calls.Wait()
+	busy := make(chan struct{}, l.Workers)
 	for {
+		busy <- struct{}{}
 		l.mu.Lock()
 		for len(l.ready) == 0 && !l.done {
 			l.some.Wait()
@@ -250,15 +253,19 @@ func (l *Loop[S, T]) work(ctx context.Context) {
 		seen := it.seen
 		l.mu.Unlock()
 
-		end := l.reconcile(ctx, key)
-		if end.gone {
-			end.known = seen // changes that came meanwhile may be of another resource
-		}
+		calls.Go(func() {
+			release := sync.OnceFunc(func() { <-busy })
+			defer release()
+			end := l.reconcile(worker.WithRelease(ctx, release), key)
+			if end.gone {
+				end.known = seen // changes that came meanwhile may be of another resource
+			}
 
-		l.mu.Lock()
-		it.running = false
-		l.finish(key, it, end)
-		l.mu.Unlock()
+			l.mu.Lock()
+			it.running = false
+			l.finish(key, it, end)
+			l.mu.Unlock()
+		})
 	}
 }
 

@@ -2,6 +2,9 @@ package node
 
 import "fmt"
 
+// CommandWaitVariable says how long a sandbox waits for a command whose request has no timeout.
+const CommandWaitVariable = "SANDBOX_COMMAND_WAIT"
+
 // CommandStatus describes the image's command in a sandbox.
 type CommandStatus struct {
 	// Absent means that the image has no command, or that it could not be started.

@@ -106,6 +106,8 @@ type State struct {
 	// people: "memory limit not enforced: no cgroup controller".
 	Weaker  []string
 	Started time.Time
+	// OOMKills counts its processes that the kernel has killed for lack of memory. Only List sets it, if the runtime knows.
+	OOMKills int `json:",omitempty"`
 }
 
 // Runtime runs sandboxes on this host.

@@ -25,6 +25,10 @@ func (p *Platform) environment(r workload.Identity) ([]node.Env, error) {
 	if err != nil {
 		return nil, err
 	}
+	optional := p.telemetryEnvironment(r, token)
+	if p.CommandWait > 0 {
+		optional = append(optional, node.Env{Name: node.CommandWaitVariable, Value: p.CommandWait.String()})
+	}
 	return append([]node.Env{
 		{Name: "BL_WORKSPACE", Value: r.Workspace}, {Name: "BL_WORKSPACE_ID", Value: r.Workspace},
 		{Name: "BL_TYPE", Value: r.Kind}, {Name: "BL_NAME", Value: r.Name},
@@ -34,7 +38,7 @@ func (p *Platform) environment(r workload.Identity) ([]node.Env, error) {
 		{Name: "BL_CLIENT_CREDENTIALS", Value: base64.StdEncoding.EncodeToString([]byte(r.ID + ":" + token))},
 		// As in the environment of clients outside: see package plane.
 		{Name: "BL_DISABLE_H2", Value: "1"},
-	}, p.telemetryEnvironment(r, token)...), nil
+	}, optional...), nil
 }
 
 // identities tells the directory which workloads there are.

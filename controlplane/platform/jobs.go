@@ -17,7 +17,7 @@ func (p *Platform) jobServices() []api.Service {
 	}
 	s := job.New(job.Config{
 		Records: p.Records, Runner: p.runner, Builds: p.builds, Regions: p.Regions, Secrets: p.vault,
-		LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, PinImage: p.pinImage, Drives: driveFeeds{p},
+		LogDir: p.WorkloadLogs, Log: p.Log, Gateway: p.gatewayURL, PinImage: p.pinImage, Drives: driveFeeds{p}, Memory: p.memory,
 	})
 	p.builds.RuntimeLogs["job"], p.builds.ImageUsers = s.Logs, append(p.builds.ImageUsers, s.Images)
 	p.loops, p.jobs = append(p.loops, s.Run), s

@@ -20,6 +20,7 @@ import (
 	"agentdrive/controlplane/gateway"
 	"agentdrive/controlplane/guest"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/capacity"
 	"agentdrive/controlplane/internal/secrets"
 	"agentdrive/controlplane/internal/service/build"
 	"agentdrive/controlplane/internal/service/drive"
@@ -86,6 +87,10 @@ type Config struct {
 	Version                    string
 	Log                        *slog.Logger
 	Metrics                    *obs.Registry
+	// CommandWait is how long new sandboxes wait for a command without a timeout; 0: a minute.
+	CommandWait time.Duration
+	// LocalWorkloads means that workloads use this host's memory, so that starts wait while it is short.
+	LocalWorkloads bool
 	// SandboxWorkers is kernel.Loop.Workers for sandboxes.
 	SandboxWorkers int
 	// Mounts tells the metrics of the drives in this host's sandboxes.
@@ -106,6 +111,7 @@ type Platform struct {
 	run          *gateway.Gateway
 	front        http.Handler // of the gateway's listeners
 	agent        node.Agent
+	memory       capacity.Gauge
 	runner       *workload.Runner
 	builds       *build.Service
 	served       []*serving.Service
@@ -138,13 +144,16 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 		return nil, err
 	}
 	p.agent = host
+	if c.LocalWorkloads {
+		p.memory = capacity.ThisHost
+	}
 	p.runner = &workload.Runner{
 		Backend: &workload.Host{Agent: host}, Environment: p.environment, Forks: ownForks{drive.OwnForks{Drives: p.drives}},
 		Records: kernel.NewCollection[workload.Spec, struct{}](c.Records, "instance"),
 	}
 	p.sandboxes = sandbox.New(sandbox.Config{
 		Resources: kernel.NewCollection[sandbox.Stored, sandbox.State](c.Records, "sandbox"),
-		Agent:     host, Regions: c.Regions, Gateway: p.gatewayURL, Longest: c.MaxLifetime, Forks: p.runner.Forks,
+		Agent:     host, Regions: c.Regions, Gateway: p.gatewayURL, Longest: c.MaxLifetime, Forks: p.runner.Forks, Memory: p.memory,
 		Environment: func(r sandbox.Running) ([]node.Env, error) { return p.environment(sandboxIdentity(r)) },
 		Relabeled: func(ctx context.Context, r sandbox.Running, before map[string]string) error {
 			return p.drives.Relabeled(ctx, driveUser(sandboxIdentity(r)), before)

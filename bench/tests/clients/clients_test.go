@@ -30,7 +30,7 @@ func TestClients(t *testing.T) {
 	}
 	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{
 		"--api", "0.0.0.0:0", "--gateway", "0.0.0.0:0", // so that only the rules keep sandboxes off
-		"--regions", region.DefaultWithAliases + ",lab",
+		"--regions", region.DefaultWithAliases + ",lab", "--command-wait", "61s",
 	}})
 	images(t, bin, c.Data)
 	c.Up()
@@ -40,6 +40,7 @@ func TestClients(t *testing.T) {
 		crash:  func(t *testing.T) { killControlPlane(t, c) },
 		tasks:  100,
 	}.commonCases(t)
+	t.Run("limits", func(t *testing.T) { hostLimits(t, c) })
 	t.Run("laptop", func(t *testing.T) { fromLaptop(t, c) })
 	t.Run("tutorial", func(t *testing.T) { followTutorial(t, c) })
 }

@@ -144,3 +144,12 @@ func readAddresses(flag, list string, to *[]netip.Addr) error {
 	}
 	return nil
 }
+
+func (o *platformOptions) readCommandWait(c *plane.Config) (err error) {
+	if o.commandWait != "" {
+		if c.CommandWait, err = units.ParseDuration(o.commandWait); err != nil || c.CommandWait <= 0 {
+			return usage("--command-wait is %.40q, but must be a time such as 90s or 10m", o.commandWait)
+		}
+	}
+	return nil
+}

@@ -45,6 +45,9 @@ func (o *sandboxOptions) runSandboxExec(ctx context.Context, a *App, in *Input) 
 	if err := a.result(p, ""); err != nil {
 		return err
 	}
+	if p.OutOfMemory {
+		a.note("agentdrive: the sandbox ran out of memory, and a process was killed; create it with more --memory")
+	}
 	if p.ExitCode != 0 {
 		return exited(p.ExitCode)
 	}

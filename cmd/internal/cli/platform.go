@@ -40,6 +40,7 @@ type platformOptions struct {
 	egressAddresses, publicIPs string
 	previewDomains             string
 	maxLifetime, standbyAfter  string
+	commandWait                string
 	sandboxRuntime             string
 	telemetrySize              string
 	vm                         vmOptions
@@ -77,7 +78,7 @@ func (o *platformOptions) platformConfig(in *Input) (c plane.Config, err error) 
 		return c, usage("--max-lifetime: %v", err)
 	}
 	_, err = builder.LoadSettings(in.data)
-	err = errors.Join(err, o.readTLSFlags(&c), o.readPreviewDomains(&c), o.readStandby(&c),
+	err = errors.Join(err, o.readTLSFlags(&c), o.readPreviewDomains(&c), o.readStandby(&c), o.readCommandWait(&c),
 		o.readRuntime(&c), o.readLocations(&c), o.readTelemetrySize(&c),
 		readAddresses("egress-addresses", o.egressAddresses, &c.EgressAddresses), readAddresses("public-ips", o.publicIPs, &c.PublicIPs))
 	return c, err

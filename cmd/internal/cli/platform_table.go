@@ -81,6 +81,10 @@ func (o *platformOptions) edgeFlags() []Flag {
 			Help: "disk space for traces, log records and request metrics (default: 256MiB)",
 		},
 		{
+			Name: "command-wait", To: stringVar(&o.commandWait), Value: "TIME",
+			Help: "how long new sandboxes wait for the end of a command whose request has no timeout (default: 60s)",
+		},
+		{
 			Name: "standby-after", To: stringVar(&o.standbyAfter), Value: "TIME",
 			Help: `freeze sandboxes after this time without requests, or "off" (default: 15s if "up" creates the cluster, otherwise off)`,
 		},

@@ -36,8 +36,9 @@ type sandbox struct {
 		Region  string        `json:"region,omitempty"`
 		Volumes []volumeMount `json:"volumes,omitempty"`
 	} `json:"spec"`
-	Status string      `json:"status,omitempty"`
-	Forks  []driveFork `json:"forks,omitempty"`
+	Status string         `json:"status,omitempty"`
+	Forks  []driveFork    `json:"forks,omitempty"`
+	Events []object.Event `json:"events,omitempty"`
 }
 
 type variable struct {
@@ -118,6 +119,11 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *App, in *Input
 		}
 		if err != nil {
 			return err
+		}
+		for _, e := range got.Events {
+			if e.Type == "warning" {
+				a.note("warning: %s", e.Message)
+			}
 		}
 		forks = append(forks, slices.Compact(got.Forks)...)
 		for _, f := range forks {

@@ -141,7 +141,7 @@ func (a *App) look(ctx context.Context, in *Input) (*admin.Status, error) {
 		p := health.Problem{Cause: "no metaserver answers", Remedy: "run `agentdrive logs` to see why, and `agentdrive up` to start the cluster"}
 		st.Degraded, st.Problems = append(st.Degraded, p.Cause), append(st.Problems, p)
 	}
-	for _, p := range []*health.Problem{st.NoNetwork, st.HungDisk} {
+	for _, p := range []*health.Problem{st.NoNetwork, st.NoRuntime, st.HungDisk} {
 		if p != nil {
 			st.Healthy, st.Degraded, st.Problems = false, append(st.Degraded, p.Cause), append(st.Problems, *p)
 		}

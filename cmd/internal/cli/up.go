@@ -22,6 +22,7 @@ import (
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/health"
 	"agentdrive/metaserver/meta"
 )
 
@@ -156,8 +157,11 @@ func (a *App) warnIfDegraded(d cluster.Dir) {
 	}
 	defer client.Close()
 	st, _ := client.Status(ctx) // without an answer, there is nothing to tell
-	if p := plane.In(d).Look(ctx).NoNetwork; p != nil {
-		st.Problems = append(st.Problems, *p)
+	host := plane.In(d).Look(ctx)
+	for _, p := range []*health.Problem{host.NoNetwork, host.NoRuntime} {
+		if p != nil {
+			st.Problems = append(st.Problems, *p)
+		}
 	}
 	for _, p := range st.Problems {
 		a.note("warning: %s; %s", p.Cause, p.Remedy)

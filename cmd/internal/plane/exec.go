@@ -27,11 +27,12 @@ type Command struct {
 
 // Process is how a command ended.
 type Process struct {
-	Name     string `json:"name"`
-	Status   string `json:"status"`
-	ExitCode int    `json:"exitCode"`
-	Stdout   string `json:"stdout"`
-	Stderr   string `json:"stderr"`
+	Name        string `json:"name"`
+	Status      string `json:"status"`
+	ExitCode    int    `json:"exitCode"`
+	OutOfMemory bool   `json:"outOfMemory,omitempty"`
+	Stdout      string `json:"stdout"`
+	Stderr      string `json:"stderr"`
 	// The exact output, when it is not valid UTF-8.
 	StdoutBase64 []byte `json:"stdoutBase64,omitempty"`
 	StderrBase64 []byte `json:"stderrBase64,omitempty"`

@@ -138,6 +138,7 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
 		EgressAddresses: c.Config.EgressAddresses, PublicIPs: c.Config.PublicIPs, MirrorLogs: c.Kubernetes != nil,
 		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS), Console: console, SandboxWorkers: workers,
+		CommandWait: c.Config.CommandWait, LocalWorkloads: c.Kubernetes == nil,
 		Feed: func(ctx context.Context, call meta.FeedCall) (reply meta.FeedReply, err error) {
 			err = mc.Leader(ctx, call.Group, meta.CallFeed, &call, &reply)
 			return reply, err
@@ -206,7 +207,7 @@ func (c control) state(ctx context.Context) (plane.State, error) {
 		return st, nil
 	}
 	if c.h.off != "" {
-		st.Node = plane.Part{State: plane.Off, Why: c.h.off}
+		st.Node, st.NoRuntime = plane.Part{State: plane.Off, Why: c.h.off}, c.h.noRuntime
 		return st, nil
 	}
 	st.NoNetwork = c.h.networkProblem()

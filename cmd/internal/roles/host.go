@@ -50,6 +50,7 @@ type host struct {
 
 	stopWatch func() // stops watching the firewall
 	noNetwork error  // why network is nil
+	noRuntime *health.Problem
 }
 
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
@@ -117,6 +118,9 @@ func openHost(
 		log.Warn("sandboxes are unavailable on this host", "why", err)
 		h.SavingAgent = agent.New(nil, nil, images) // refuses to save, but releases images
 		h.Agent, h.off = platform.Off{Why: err.Error(), Hint: errs.HintOf(err)}, err.Error()
+		if cfg.GVisor || cfg.VM != nil { // with the default runtime, the host may be meant only for drives
+			h.noRuntime = &health.Problem{Cause: "no sandbox can start: " + h.off, Remedy: cmp.Or(errs.HintOf(err), "choose another --sandbox-runtime")}
+		}
 		return h, nil
 	}
 	if err != nil {

@@ -52,4 +52,6 @@ type Info struct {
 	TimedOut  bool // killed because Timeout was over
 	StartedAt time.Time
 	EndedAt   time.Time // zero while it runs
+	// OutOfMemory means that it failed after the kernel had killed a process of the sandbox for lack of memory.
+	OutOfMemory bool `json:",omitempty"`
 }

@@ -5,6 +5,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/internal/oom"
 )
 
 // Saved is a process as one version of this program hands it to the next across
@@ -97,7 +99,7 @@ func (m *Manager) Resume(all []Saved) {
 		if s.Verdict != "" {
 			close(p.unwanted)
 		}
-		r := &run{}
+		r := &run{oomKills: oom.Kills("/")}
 		for fd, stream := range s.Outputs {
 			r.outputs = append(r.outputs, &output{stream: stream, file: Inherited(fd), drained: make(chan struct{})})
 		}

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/guest/children"
+	"agentdrive/controlplane/internal/oom"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 )
@@ -73,8 +74,9 @@ func (p *Process) hadPid(pid int) bool {
 
 // run is one start of the command.
 type run struct {
-	child   *children.Child
-	outputs []*output
+	child    *children.Child
+	outputs  []*output
+	oomKills int // in the sandbox before this run
 }
 
 // start launches the command and everything that watches over it.
@@ -118,7 +120,7 @@ func (p *Process) launch() (*run, error) {
 	}
 	cmd.SysProcAttr.Setpgid = true
 
-	r := &run{}
+	r := &run{oomKills: oom.Kills("/")}
 	var theirs []*os.File // our copies of the child's ends
 	defer func() {
 		for _, f := range theirs {
@@ -247,10 +249,22 @@ func (p *Process) reap(r *run) int {
 	p.manager.changing.RLock()
 	defer p.manager.changing.RUnlock()
 	code := exitCode(r.child.Wait())
+	p.noteOOM(code != 0 && oom.Kills("/") > r.oomKills)
 	if !p.again(code) {
 		p.finish(code)
 	}
 	return code
+}
+
+// noteOOM explains a failure during which the kernel has killed a process. The kernel does not say which process.
+func (p *Process) noteOOM(killed bool) {
+	p.mu.Lock()
+	killed = killed && p.verdict == ""
+	p.info.OutOfMemory = killed
+	p.mu.Unlock()
+	if killed {
+		p.note("The sandbox ran out of memory, and a process was killed. Its files in /tmp and /dev/shm count as memory")
+	}
 }
 
 // again decides whether a command that ended with code starts once more, and

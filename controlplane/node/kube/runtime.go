@@ -15,6 +15,7 @@ import (
 
 	corev1 "k8s.io/api/core/v1"
 
+	"agentdrive/controlplane/internal/worker"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/podhost"
 	"agentdrive/controlplane/node/podinit"
@@ -120,6 +121,7 @@ func (r podRuntime) startPod(ctx context.Context, s node.Spec, avoided []string)
 	if p.vm { // its node has waited for the API
 		return state, nil
 	}
+	worker.Release(ctx)
 	return state, r.awaitAPI(ctx, p)
 }
 
@@ -130,6 +132,7 @@ func (r podRuntime) awaitContainer(ctx context.Context, p *pod, s node.Spec, ref
 		ctx, cancel = context.WithTimeout(ctx, time.Minute)
 		defer cancel()
 	}
+	defer worker.ReleaseAfter(ctx, 5*time.Second)() // the pod may be waiting for a node or an image
 	return r.pods.await(ctx, p, func(p *pod) bool {
 		return p.container != "" || p.ended != "" || p.stuck || refused && p.isUnschedulable()
 	})

@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/internal/oom"
 	"agentdrive/internal/errs"
 )
 
@@ -114,19 +115,4 @@ func removeParents() {
 
 // oomKills counts processes of a sandbox that the kernel killed for lack of
 // memory.
-func oomKills(id string) int {
-	for _, file := range []string{"memory/" + cgroupParent + "/" + id + "/memory.oom_control", cgroupParent + "/" + id + "/memory.events"} {
-		text, err := os.ReadFile(filepath.Join(cgroupRoot, file))
-		if err != nil {
-			continue
-		}
-		for line := range strings.Lines(string(text)) {
-			if n, ok := strings.CutPrefix(line, "oom_kill "); ok {
-				if kills, err := strconv.Atoi(strings.TrimSpace(n)); err == nil {
-					return kills
-				}
-			}
-		}
-	}
-	return 0
-}
+func oomKills(id string) int { return oom.Kills(cgroupParent + "/" + id) }

@@ -134,7 +134,7 @@ func (l *launch) mounts() []specs.Mount {
 		{Destination: "/proc", Type: "proc", Source: "proc", Options: []string{"nosuid", "noexec", "nodev"}},
 		{Destination: "/dev", Type: "tmpfs", Source: "tmpfs", Options: []string{"nosuid", "strictatime", "mode=755", "size=64k"}},
 		{Destination: "/dev/pts", Type: "devpts", Source: "devpts",
-			Options: []string{"nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"}},
+			Options: []string{"nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5", "max=256"}}, // all sandboxes share kernel.pty.max
 		{
 			Destination: "/dev/shm", Type: "tmpfs", Source: "shm", Options: []string{
 				"nosuid", "noexec", "nodev", "mode=1777", fmt.Sprintf("size=%dm", l.spec.MemoryMiB/2),

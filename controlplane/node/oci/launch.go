@@ -257,7 +257,7 @@ func newNamespaces(first int, more ...syscall.SysProcIDMap) (*namespaces, error)
 		Cloneflags: unix.CLONE_NEWUSER | unix.CLONE_NEWNET, Ptrace: true, Pdeathsig: unix.SIGKILL,
 		UidMappings: ids, GidMappings: ids, GidMappingsEnableSetgroups: true,
 	}
-	if err := n.keeper.Start(); err != nil {
+	if err := startAs(first, n.keeper); err != nil {
 		return nil, err
 	}
 	var err error
@@ -269,6 +269,34 @@ func newNamespaces(first int, more ...syscall.SysProcIDMap) (*namespaces, error)
 		return nil, err
 	}
 	return n, nil
+}
+
+// startAs starts cmd with another effective user, who then owns its new user namespace. Linux charges a
+// namespace's inotify instances and watches, queued signals and message queues to its owner as well, so
+// namespaces of root would share those allowances with each other and with the host.
+//
+// It needs a thread of thread.Run, which keeps its capabilities and accesses files as root.
+func startAs(uid int, cmd *exec.Cmd) error {
+	const noSetuidFixup = 1 << 2 // SECBIT_NO_SETUID_FIXUP
+	bits, err := unix.PrctlRetInt(unix.PR_GET_SECUREBITS, 0, 0, 0, 0)
+	if err != nil {
+		return err
+	}
+	become := func(uid, bits int) error {
+		const unchanged = ^uintptr(0)
+		if err := unix.Prctl(unix.PR_SET_SECUREBITS, uintptr(bits), 0, 0, 0); err != nil {
+			return err
+		}
+		// unix.Setresuid would change all threads.
+		if _, _, errno := unix.RawSyscall(unix.SYS_SETRESUID, unchanged, uintptr(uid), unchanged); errno != 0 {
+			return errno
+		}
+		return unix.Setfsuid(0)
+	}
+	if err := become(uid, bits|noSetuidFixup); err != nil {
+		return err
+	}
+	return errors.Join(cmd.Start(), become(0, bits))
 }
 
 // close lets the namespaces go, unless a sandbox lives in them.

@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/internal/worker"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/internal/thread"
@@ -306,6 +307,7 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 		rec.Weaker = append(rec.Weaker, gvisorNote)
 	}
 	rec.Phase = node.Running
+	defer worker.ReleaseAfter(ctx, 200*time.Millisecond)() // it may be waiting for its ready port
 	if err := r.healthy(ctx, *rec); err != nil {
 		return l.failure("its API server is not responding", err)
 	}
@@ -411,7 +413,9 @@ func (r *Runtime) List(ctx context.Context) ([]node.State, error) {
 		if err != nil {
 			return nil, err
 		}
-		states = append(states, r.state(rec))
+		state := r.state(rec)
+		state.OOMKills = oomKills(id)
+		states = append(states, state)
 	}
 	return states, nil
 }

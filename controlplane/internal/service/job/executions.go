@@ -93,7 +93,7 @@ func (s *Service) newExecution(r *resource, in ExecutionRequest) (e *execution, 
 	case len(in.Tasks) == 0:
 		return nil, errs.Invalidf("tasks is empty; send [{}] for one task without arguments")
 	}
-	t.Triggers, t.Concurrency = nil, min(cmp.Or(t.Concurrency, defaultConcurrency), maxRunningTasks)
+	t.Triggers, t.Concurrency = nil, min(cmp.Or(t.Concurrency, defaultConcurrency), cap(s.slots))
 	b := batch{
 		Job:      workload.Identity{Workspace: r.Workspace, Kind: kind, Name: r.Name, Region: r.Spec.Region, Labels: r.Meta.Labels},
 		Template: t, Memory: in.Memory, Inputs: in.Tasks, InputKey: rand.Text(),
@@ -131,7 +131,7 @@ func (s *Service) submit(ctx context.Context, workspace, name string, in Executi
 			Status:  http.StatusTooManyRequests,
 			Message: fmt.Sprintf("job %s has %d unfinished executions; wait, or cancel some", name, maxUnfinished),
 		}
-	case in.AllowQueue != nil && !*in.AllowQueue && len(s.slots) == cap(s.slots):
+	case in.AllowQueue != nil && !*in.AllowQueue && (len(s.slots) == cap(s.slots) || s.Memory.Read().Short()):
 		return nil, &api.Problem{Status: http.StatusTooManyRequests, Message: "no task can start now; try again, or set allowQueue"}
 	}
 	return e, s.executions.Create(ctx, e)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/capacity"
 	"agentdrive/controlplane/internal/crontab"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/workload"
@@ -196,6 +197,23 @@ func TestRefusals(t *testing.T) {
 		}
 		if _, err := f.inputs(f.t.Context(), &api.Request{Path: map[string]string{"job": f.job.UID, "id": "e"}}); !errs.Is(err, errs.NotExist) {
 			f.t.Errorf("inputs without the key: %v", err)
+		}
+	})
+}
+
+func TestTasksFollowTheHostsMemory(t *testing.T) {
+	withJob(t, template{Timeout: 60, Concurrency: 1000}, func(f *fixture) {
+		memory := capacity.Memory{TotalMiB: 70 * hostMiBPerTask}
+		f.Memory = func() capacity.Memory { return memory }
+		f.Service = New(f.Config)
+		f.start(80)
+		f.runFor(5 * time.Second)
+		f.want(pending, ExecutionStats{}, 0)
+		memory.AvailableMiB = memory.TotalMiB
+		f.runFor(time.Minute)
+		f.want(succeeded, ExecutionStats{Success: 80}, 80)
+		if f.host.peak != 70 {
+			f.t.Errorf("%d tasks ran at once", f.host.peak)
 		}
 	})
 }

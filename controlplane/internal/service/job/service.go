@@ -4,11 +4,13 @@
 package job
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"path/filepath"
 	"sync"
 
+	"agentdrive/controlplane/internal/capacity"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
@@ -18,8 +20,10 @@ import (
 )
 
 const (
-	kind            = "job"
-	maxRunningTasks = 64 // of all jobs
+	kind = "job"
+	// Of all jobs together, one task runs for each hostMiBPerTask, or defaultSlots if the host's memory is unknown.
+	hostMiBPerTask = 256
+	defaultSlots   = 64
 )
 
 // Secrets encrypts variables.
@@ -37,6 +41,7 @@ type Config struct {
 	Regions region.Regions
 	Secrets Secrets
 	Drives  Drives
+	Memory  capacity.Gauge // of the host
 	LogDir  string
 	Log     *slog.Logger
 	// Gateway returns the gateway's URL for a client that reached the API at base.
@@ -76,7 +81,8 @@ func New(c Config) *Service {
 		positions:  kernel.NewCollection[meta.FeedCall, struct{}](c.Records, "job-feed"),
 		revisions:  kernel.NewCollection[template, struct{}](c.Records, "job-revision"),
 		watches:    map[string]map[string]func(){},
-		slots:      make(chan struct{}, maxRunningTasks), runs: map[string]*run{}, logs: map[string]*workload.Log{},
+		slots:      make(chan struct{}, cmp.Or(c.Memory.Read().TotalMiB/hostMiBPerTask, defaultSlots)),
+		runs:       map[string]*run{}, logs: map[string]*workload.Log{},
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"time"
 
+	"agentdrive/controlplane/internal/capacity"
 	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
@@ -83,11 +84,26 @@ func (t *supervisor) supervise(ctx context.Context) {
 	for !finished(t.Phase) && retry.Sleep(t.run.wanted, time.Duration(t.Retries)*time.Second) == nil {
 		select {
 		case slots <- struct{}{}:
-			t.attempt(ctx)
+			if t.awaitMemory() {
+				t.attempt(ctx)
+			}
 			<-slots
 		case <-t.run.wanted.Done():
 		}
 	}
+}
+
+// awaitMemory waits while the host is short of memory. It returns false if the task is no longer wanted.
+func (t *supervisor) awaitMemory() bool {
+	for waits := 0; t.run.svc.Memory.Read().Short(); waits++ {
+		if waits == 0 {
+			t.log("agentdrive: waiting, because the host is short of memory")
+		}
+		if retry.Sleep(t.run.wanted, capacity.Poll) != nil {
+			return false
+		}
+	}
+	return true
 }
 
 // attempt starts or adopts an instance, and returns when it is removed or on shutdown.

@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/ownfork"
+	"agentdrive/controlplane/internal/worker"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
 )
@@ -82,6 +83,7 @@ func (s *Service) startWithForks(ctx context.Context, r *resource, spec node.Spe
 	if err := host.Mount(ctx, spec.ID, forks.Drives()); err != nil {
 		return st, err
 	}
+	worker.Release(ctx)
 	return st, host.AwaitReadyPort(ctx, spec.ID)
 }
 

@@ -7,7 +7,9 @@ import (
 	"maps"
 	"time"
 
+	"agentdrive/controlplane/internal/capacity"
 	"agentdrive/controlplane/internal/proxytrust"
+	"agentdrive/controlplane/internal/worker"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
@@ -65,6 +67,9 @@ func (s *Service) Reconcile(ctx context.Context, r *resource) (next time.Time, e
 		return now.Add(drainPoll), nil
 	}
 	r.Status.Signaled = time.Time{}
+	if s.awaitsMemory(r) {
+		return now.Add(capacity.Poll), nil
+	}
 	if err := s.run(ctx, r); err != nil {
 		return time.Time{}, err
 	}
@@ -124,6 +129,7 @@ func instance(r *resource, n int) string { return fmt.Sprintf("%s-%d", r.UID, n)
 // stop ends what runs for r by Delete or Suspend of the agent: the instance that
 // is known, and the next, whose start may have been interrupted.
 func (s *Service) stop(ctx context.Context, r *resource, end func(context.Context, string) error) error {
+	defer worker.ReleaseAfter(ctx, time.Second)() // a flush may be waiting for the servers
 	s.live.remove(r)
 	for n := max(r.Status.Instance, 1); n <= r.Status.Instance+1; n++ {
 		if err := end(ctx, instance(r, n)); err != nil {
@@ -213,6 +219,7 @@ func (s *Service) lacks(ctx context.Context, r *resource) (why string, again boo
 		return "", false, err
 	}
 	st, ok := there[instance(r, r.Status.Instance)]
+	noteOOMKills(r, st.OOMKills)
 	switch {
 	case !ok:
 		return "it was no longer running, for example after a host restart", true, nil
@@ -244,6 +251,7 @@ func (s *Service) start(ctx context.Context, r *resource, n int) error {
 	default:
 		return err
 	}
+	s.warnIfOversized(r)
 	markStarted(r, n, st)
 	s.live.add(r)
 	return nil

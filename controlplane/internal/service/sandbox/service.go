@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/capacity"
 	"agentdrive/controlplane/internal/deploy"
 	"agentdrive/controlplane/internal/upload"
 	"agentdrive/controlplane/internal/workload"
@@ -45,7 +46,8 @@ type Config struct {
 	// Gateways assigns egress addresses; nil refuses them.
 	Gateways Gateways
 	// Forks makes the forks of drives that sandboxes ask for; nil refuses them.
-	Forks workload.Forks
+	Forks  workload.Forks
+	Memory capacity.Gauge // of the host
 	// Ended are called, perhaps repeatedly, with the UID of a sandbox that was deleted
 	// or has expired. They remove what belongs to it.
 	Ended []func(ctx context.Context, uid string) error
@@ -160,6 +162,9 @@ func (s *Service) giveUp(r *resource, limit time.Duration) error {
 	defer cancel()
 	if err := s.end(ctx, r); err != nil {
 		return err
+	}
+	if s.Memory.Read().Short() {
+		return hostFull(limit)
 	}
 	return &api.Problem{
 		Status: http.StatusRequestTimeout, Code: codeTimeout,

@@ -65,8 +65,9 @@ type State struct {
 	// Started is when that instance answered.
 	Started   time.Time      `json:"started,omitzero"`
 	Isolation node.Isolation `json:"isolation,omitempty"`
-	LastUsed  time.Time      `json:"lastUsed,omitzero"` // some seconds old
-	Signaled  time.Time      `json:"signaled,omitzero"` // when its grace period began
+	LastUsed  time.Time      `json:"lastUsed,omitzero"`  // some seconds old
+	Signaled  time.Time      `json:"signaled,omitzero"`  // when its grace period began
+	OOMKills  int            `json:"oomKills,omitempty"` // of that instance, as far as events have told
 	// Network is the last version of the rules that was applied, or failed with NetworkError.
 	Network      int    `json:"network,omitempty"`
 	NetworkError string `json:"networkError,omitempty"`

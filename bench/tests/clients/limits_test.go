@@ -1,0 +1,42 @@
+package clients
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"agentdrive/bench/cluster"
+)
+
+// hostLimits covers what a sandbox may take from its host.
+func hostLimits(t *testing.T, c *cluster.Cluster) {
+	if r := c.Run("sandbox", "create", "vast", "--memory", "1048576"); r.Code != 0 || !strings.Contains(r.Stderr, "the host has only") {
+		t.Error(r)
+	}
+	do(t, c, "sandbox", "create", "tight", "--memory", "128")
+	refuses(t, c, "ran out of memory", "sandbox", "exec", "tight", "dd if=/dev/zero of=/dev/null bs=200M count=1")
+	if r := c.Run("sandbox", "exec", "tight", "kill -9 $$"); r.Code != 137 || strings.Contains(r.Stderr, "memory") {
+		t.Error(r)
+	}
+	wantOutput(t, c, "tight", "echo $SANDBOX_COMMAND_WAIT; grep -c devpts.*max=256 /proc/mounts", "1m1s 1")
+	// NS_GET_OWNER_UID gives the sandbox's own root. The host's root, whose allowances all would share, appears as 65534.
+	wantOutput(t, c, "tight", `python3 -c 'import fcntl; print(fcntl.ioctl(open("/proc/self/ns/user"), 0xb704, b"xxxx").hex())'`, "00000000")
+	do(t, c, "sandbox", "delete", "vast", "tight")
+}
+
+func TestUnusableRuntime(t *testing.T) {
+	cluster.Need(t, "runc")
+	bin, err := cluster.Build(t.TempDir())
+	programs := t.TempDir()
+	if err := errors.Join(err, os.WriteFile(filepath.Join(programs, "runsc"), []byte("#!/bin/sh\n"), 0o755)); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", programs+":"+os.Getenv("PATH"))
+	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0", "--sandbox-runtime", "runsc"}})
+	c.Up()
+	if r := c.Run("status"); r.Code != 7 || !strings.Contains(r.Stdout, "no sandbox can start") {
+		t.Error(r)
+	}
+}
