@@ -35,6 +35,8 @@ func ImageCandidates(workspace, ref string) []string {
 		return nil
 	case workspace == "":
 		return []string{ref}
+	case strings.TrimSuffix(ref, ":latest") == "blaxel/ts-app": // an alias, unless the operator has added such an image
+		return []string{ref, "blaxel/node:latest"}
 	}
 	return []string{PrivateImage(workspace, ref), ref, PrivateImage(workspace, "sandbox/"+ref)}
 }

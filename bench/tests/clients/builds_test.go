@@ -137,7 +137,7 @@ func (s *buildSite) pushBusybox() {
 	s.must(w.WriteHeader(&tar.Header{Name: "bin/busybox", Mode: 0o755, Size: int64(len(program))}))
 	_, err = w.Write(program)
 	s.must(err)
-	for applet := range strings.FieldsSeq("sh cat grep sleep wget timeout ls dd tail") {
+	for applet := range strings.FieldsSeq("sh cat grep sleep wget timeout ls dd tail rm") {
 		s.must(w.WriteHeader(&tar.Header{Name: "bin/" + applet, Typeflag: tar.TypeLink, Linkname: "bin/busybox", Mode: 0o755}))
 	}
 	s.must(w.Close())
@@ -231,6 +231,26 @@ func (s *buildSite) await(api bl, path, want string) string {
 	return string(text)
 }
 
+// buildHeredocs also has the image ask for a fork.
+func (s *buildSite) buildHeredocs(t *testing.T) {
+	s.Do("drive", "create", "source")
+	s.Do("deploy", projectDir(t, map[string]string{"blaxel.toml": "type = 'sandbox'\nname = 'task'", "Dockerfile": `FROM tiny
+ENV AGENTDRIVE_FORK=source=/work WORD=two
+COPY --link <<'EOF' /tmp/text
+$one
+EOF
+RUN cat >>/tmp/text << EOF
+$WORD
+EOF
+RUN <<EOF
+#!/bin/sh -e
+echo "three" >>/tmp/text
+EOF
+`}))
+	wantOutput(t, s.Cluster, "task", "cat /tmp/text; ls -A /tmp; grep -c ' /work ' /proc/mounts", "$one two three text 1")
+	s.Do("sandbox", "delete", "task")
+}
+
 const appLogs = "/observability/logs?resourceType=sandboxes&workloadIds=app"
 
 func TestBuilds(t *testing.T) {
@@ -286,6 +306,7 @@ func TestBuilds(t *testing.T) {
 	// A build survives kill -9 of the control plane.
 	s.upload(s.api, cached+"RUN echo waiting; wget -O /passed "+s.gate)
 	s.await(s.api, appLogs, `"message":"waiting"`)
+	s.buildHeredocs(t) // beside that build
 	pid := s.Status().Node.Pid
 	s.must(syscall.Kill(pid, syscall.SIGKILL))
 	s.Gone(pid)

@@ -154,7 +154,7 @@ func anotherModule(t *testing.T, c *cluster.Cluster, mount string) {
 	}
 	r := cluster.Exec(t.Context(), dir, installLimit, env, "sh", "-ec", examples(t, "docs/guide/go.md", "## Calls")+`
 		cp "$AGENTDRIVE_SOURCE/go.sum" .
-		sed -n '/^require (/,/^)/p' "$AGENTDRIVE_SOURCE/go.mod" >>go.mod
+		sed -n '/^require (/,/^)/p; /^exclude (/,/^)/p' "$AGENTDRIVE_SOURCE/go.mod" >>go.mod
 		go run .`)
 	if r.Code != 0 || r.Stdout != "closed: <nil>\nthe draft is gone\nhello from Go\n" {
 		t.Fatal(r)

@@ -59,7 +59,9 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 	}
 	refuses(t, c, "1 failed", "run", "job", "script")
 	awaitJobLog(t, c, "script", "exited with code 3", 2)
-	do(t, c, "run", "job", "script", "--data", `{"tasks": [{}, {}], "env": {"SCRIPT": "mkdir /scratch/private"}}`)
+	batches := projectDir(t, map[string]string{"good": `{"tasks": [{}, {}], "env": {"SCRIPT": "mkdir /scratch/private"}}`, "bad": "{\"tasks\": [\n{},]}"})
+	do(t, c, "run", "job", "script", "--file", batches+"/good")
+	refuses(t, c, "line 2, column", "run", "job", "script", "--file", batches+"/bad")
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	b.ask("POST", read[resource](t, c, "job", "get", "script").Metadata.URL+"/executions", `{"id": "slow", "env": {"SCRIPT": "echo asleep; sleep 600"}}`, nil)
 	awaitJobLog(t, c, "script", "[slow/0] asleep", 1)

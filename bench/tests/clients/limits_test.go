@@ -15,7 +15,7 @@ func hostLimits(t *testing.T, c *cluster.Cluster) {
 	if r := c.Run("sandbox", "create", "vast", "--memory", "1048576"); r.Code != 0 || !strings.Contains(r.Stderr, "the host has only") {
 		t.Error(r)
 	}
-	do(t, c, "sandbox", "create", "tight", "--memory", "128")
+	do(t, c, "sandbox", "create", "tight", "--memory", "128", "--image", "blaxel/ts-app")
 	refuses(t, c, "ran out of memory", "sandbox", "exec", "tight", "dd if=/dev/zero of=/dev/null bs=200M count=1")
 	if r := c.Run("sandbox", "exec", "tight", "kill -9 $$"); r.Code != 137 || strings.Contains(r.Stderr, "memory") {
 		t.Error(r)

@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 	"time"
@@ -19,8 +21,8 @@ import (
 const jobKind = servedKind("job")
 
 type jobOptions struct {
-	body, dataDir string
-	detach        bool
+	body, file, dataDir string
+	detach              bool
 }
 
 func jobCommands(in *Input) []*Command {
@@ -39,6 +41,7 @@ func jobCommands(in *Input) []*Command {
 			Help: "Waits for the execution, and fails unless every task succeeds. Unlike in other commands, --data is the request body.",
 			Flags: []Flag{
 				{Name: "data", Short: "d", To: stringVar(&o.body), Value: "JSON", NoEnv: true, Help: `request body, such as {"tasks": [{"n": 1}]}`},
+				{Name: "file", Short: "f", To: stringVar(&o.file), Value: "FILE", NoEnv: true, Help: "read the request body from this JSON file"},
 				{Name: "detach", To: boolVar(&o.detach), NoEnv: true, Help: "print the execution's ID without waiting"},
 				{Name: "data-dir", To: stringVar(&o.dataDir), Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
 				timeout,
@@ -104,7 +107,38 @@ func cancelExecution(ctx context.Context, a *App, in *Input) error {
 	})
 }
 
+func (o *jobOptions) readFile() error {
+	if o.file == "" {
+		return nil
+	}
+	if o.body != "" {
+		return usage("give either --data or --file, not both")
+	}
+	text, err := os.ReadFile(o.file)
+	if err != nil {
+		return usage("--file: %v", err)
+	}
+	o.body = strings.TrimPrefix(string(text), "\ufeff")
+	if err := checkJSON(o.body); err != nil {
+		return usage("%s is not valid JSON: %v", o.file, err)
+	}
+	return nil
+}
+
+// checkJSON says where a text is not JSON.
+func checkJSON(text string) error {
+	err := json.Unmarshal([]byte(text), new(json.RawMessage))
+	if syntax, ok := errors.AsType[*json.SyntaxError](err); ok {
+		before := text[:max(syntax.Offset-1, 0)]
+		return fmt.Errorf("line %d, column %d: %w", 1+strings.Count(before, "\n"), len(before)-strings.LastIndex(before, "\n"), err)
+	}
+	return err
+}
+
 func (o *jobOptions) runJob(ctx context.Context, a *App, in *Input) error {
+	if err := o.readFile(); err != nil {
+		return err
+	}
 	if err := a.checkRequest(in, o.body, o.dataDir); err != nil {
 		return err
 	}

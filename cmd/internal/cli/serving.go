@@ -122,8 +122,8 @@ func (k servedKind) logs(o *servingOptions) runFunc {
 // checkRequest is for the commands whose --data is the request body. It also finds their
 // data directory.
 func (a *App) checkRequest(in *Input, body, dataDir string) error {
-	if body != "" && !json.Valid([]byte(body)) {
-		return usage("--data is not valid JSON").WithHint("name the data directory with --data-dir")
+	if err := checkJSON(body); body != "" && err != nil {
+		return usage("--data is not valid JSON: %v", err).WithHint("name the data directory with --data-dir")
 	}
 	in.data = cmp.Or(dataDir, lookupEnv(a.Env, dataVariable), defaultData)
 	return nil

@@ -14,6 +14,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -33,6 +34,8 @@ type Builder struct {
 	Settings *Settings
 	// Fetch, if set, brings a base image into Images, or returns errs.NotExist.
 	Fetch func(ctx context.Context, ref string) error
+
+	cachesInUse sync.Map // by directory
 }
 
 const (
@@ -48,7 +51,8 @@ func (b *Builder) Build(ctx context.Context, in node.Build) error {
 			return fmt.Errorf("%s is not installed on the server; run apt-get install buildah erofs-utils e2fsprogs there", program)
 		}
 	}
-	dir := filepath.Join(b.Dir, in.Workspace)
+	dir := b.takeCache(in.Workspace)
+	defer b.cachesInUse.Delete(dir)
 	disk, err := prepareCache(ctx, dir, b.Settings.disk)
 	if err != nil {
 		return fmt.Errorf("prepare the layer cache: %w", err)
@@ -171,7 +175,8 @@ func (j *job) build(ctx context.Context) (err error) {
 		return fmt.Errorf("open the layer cache: %w", err)
 	}
 	j.cached = strings.Fields(string(names))
-	dockerfile, err := rewriteDockerfile(j.project.dockerfile, j.project.args, j.settings.Env, func(ref string) (string, error) {
+	heredocs := heredocFiles{}
+	dockerfile, err := rewriteDockerfile(j.project.dockerfile, j.project.args, j.settings.Env, heredocs, func(ref string) (string, error) {
 		return j.loadBase(ctx, ref)
 	})
 	if err != nil {
@@ -184,6 +189,12 @@ func (j *job) build(ctx context.Context) (err error) {
 		"buildah", "build", "--layers", "--force-rm", "--pull=never", "--format=docker", "--tag=" + resultName,
 		"--security-opt=seccomp=" + oci.ToolboxSeccomp, "--cap-drop=CAP_SYS_CHROOT",
 		"--volume=/etc/platform:" + node.InsideDir + ":ro", "--file=/input/Dockerfile",
+	}
+	if len(heredocs) > 0 {
+		if err := heredocs.write(filepath.Join(j.box.Input, "heredocs")); err != nil {
+			return projectError{err}
+		}
+		args = append(args, "--build-context="+heredocContext+"=/input/heredocs")
 	}
 	for name, value := range j.project.args {
 		args = append(args, "--build-arg="+name+"="+value)

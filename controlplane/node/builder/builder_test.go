@@ -8,6 +8,8 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"github.com/moby/buildkit/frontend/dockerfile/parser"
 )
 
 func bracket(ref string) (string, error) { return "<" + ref + ">", nil }
@@ -19,11 +21,25 @@ var rewrites = map[string]string{
 	"FROM a\nCOPY --from=0 x y\nCOPY --chown=1 --from=c from=d y": "FROM <a>\nCOPY --from=0 x y\nCOPY --chown=1 --from=<c> from=d y",
 	"FROM a\nRUN --mount=from=c,target=/c ls":                     "FROM <a>\nRUN --mount=from=<c>,target=/c ls",
 	"FROM a\nRUN echo select \\\nfrom table":                      "FROM <a>\nRUN echo select \\\nfrom table",
+
+	"FROM a\nCOPY --link --from=c x y\nADD --link=true x y": "FROM <a>\nCOPY --from=<c> x y\nADD x y",
+	"FROM a\nRUN python3 << 'E'\nfrom os\nE":                "FROM <a>\n" + `RUN ["/bin/sh","-c","python3 << 'E'\nfrom os\nE\n"]`,
+	"FROM a\nSHELL [\"bash\",\"-c\"]\nRUN <<-E\n\tls\nE":    "FROM <a>\nSHELL [\"bash\",\"-c\"]\n" + `RUN ["bash","-c","ls\n"]`,
+}
+
+func TestRefusedHeredocs(t *testing.T) {
+	for step, want := range map[string]string{
+		"RUN <<E\nls": "unterminated", "COPY <<E /f\n$HOME\nE": "line 2", "COPY x <<E /d/\nE": "only heredocs", "COPY <<../E /f\n../E": "not a file name",
+	} {
+		if _, err := rewriteDockerfile("FROM a\n"+step, nil, nil, heredocFiles{}, bracket); !strings.Contains(fmt.Sprint(err), want) {
+			t.Errorf("%q: %v", step, err)
+		}
+	}
 }
 
 func TestRewriteDockerfile(t *testing.T) {
 	for text, want := range rewrites {
-		if got, err := rewriteDockerfile(text, map[string]string{"V": "2"}, nil, bracket); err != nil || got != want+"\n" {
+		if got, err := rewriteDockerfile(text, map[string]string{"V": "2"}, nil, heredocFiles{}, bracket); err != nil || got != want+"\n" {
 			t.Errorf("%q: got %q, %v", text, got, err)
 		}
 	}
@@ -34,9 +50,13 @@ func FuzzRewriteDockerfile(f *testing.F) {
 		f.Add(text)
 	}
 	f.Fuzz(func(t *testing.T, text string) {
-		got, err := rewriteDockerfile("FROM a\n"+text, nil, nil, bracket)
-		plain := !strings.Contains(strings.ToLower(text), "from") && !strings.ContainsAny(text, `\-`)
-		if err != nil || plain && got != "FROM <a>\n"+text+"\n" {
+		got, err := rewriteDockerfile("FROM a\n"+text, nil, nil, heredocFiles{}, bracket)
+		plain := !strings.Contains(strings.ToLower(text), "from") && !strings.ContainsAny(text, `\-<`)
+		if _, invalid := parser.Parse(strings.NewReader("FROM a\n" + text)); invalid != nil {
+			if err == nil {
+				t.Errorf("accepted despite %v", invalid)
+			}
+		} else if err != nil && !strings.Contains(text, "<") || plain && got != "FROM <a>\n"+text+"\n" {
 			t.Errorf("got %q, %v", got, err)
 		}
 	})

@@ -12,6 +12,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
+// takeCache returns the workspace's first cache directory that no other build uses.
+func (b *Builder) takeCache(workspace string) string {
+	dir := filepath.Join(b.Dir, workspace)
+	for n := 2; ; n++ {
+		if _, taken := b.cachesInUse.LoadOrStore(dir, true); !taken {
+			return dir
+		}
+		dir = filepath.Join(b.Dir, fmt.Sprintf("%s@%d", workspace, n))
+	}
+}
+
 // prepareCache returns the sparse ext4 image in dir that holds one workspace's
 // layers. It has no journal and is never synced, so it is valid for one boot only.
 func prepareCache(ctx context.Context, dir string, size uint64) (string, error) {

@@ -3,12 +3,14 @@ package oci
 import (
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -29,8 +31,9 @@ type lowers struct {
 	ns *os.File
 
 	mu    sync.Mutex
-	users map[string]string // sandbox -> digest; guarded by mu
-	loop  bool              // images need loop devices; guarded by mu
+	users map[string]string      // sandbox -> digest; guarded by mu
+	idle  map[string]*time.Timer // by digest, to unmount images without users; guarded by mu
+	loop  bool                   // images need loop devices; guarded by mu
 }
 
 // newLowers makes the namespace. needs are paths that must be visible in it, and programs are the
@@ -39,7 +42,7 @@ func newLowers(needs, programs []string) (*lowers, error) {
 	if err := os.MkdirAll(stage, 0o755); err != nil {
 		return nil, errs.E("sandbox.mounts", errs.IO, "", err)
 	}
-	l := &lowers{users: map[string]string{}}
+	l := &lowers{users: map[string]string{}, idle: map[string]*time.Timer{}}
 	err := thread.Run(func() error {
 		if err := unshareMounts(); err != nil {
 			return err
@@ -126,7 +129,10 @@ func (l *lowers) use(sandbox, digest, file string) (path string, weaker []string
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	path = lowerPath(digest)
-	if !l.used(digest) {
+	if timer := l.idle[digest]; timer != nil {
+		timer.Stop()
+		delete(l.idle, digest)
+	} else if !l.used(digest) {
 		err := thread.Run(func() error {
 			if err := l.enter(); err != nil {
 				return err
@@ -160,32 +166,48 @@ func (l *lowers) used(digest string) bool {
 	return false
 }
 
-// release ends use. The mount goes with its last sandbox, so that the space of a
-// removed image is free again.
-func (l *lowers) release(sandbox string) error {
+// idleImageLife is how long an image stays mounted, and so cached, for the next sandbox. Only then is the space of a removed image free.
+const idleImageLife = 2 * time.Minute
+
+// release ends use.
+func (l *lowers) release(sandbox string, log *slog.Logger) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	digest, ok := l.users[sandbox]
-	if !ok {
-		return nil // started by an earlier process: its mounts went with it
-	}
+	digest, ok := l.users[sandbox] // not if an earlier process has started it
 	delete(l.users, sandbox)
-	if l.used(digest) {
-		return nil
+	if !ok || l.used(digest) {
+		return
 	}
-	err := thread.Run(func() error {
+	var timer *time.Timer
+	timer = time.AfterFunc(idleImageLife, func() {
+		l.mu.Lock()
+		defer l.mu.Unlock()
+		if l.idle[digest] != timer {
+			return
+		}
+		delete(l.idle, digest)
+		if err := l.unmount(digest); err != nil {
+			log.Warn("cannot unmount an unused image", "digest", digest, "err", err)
+		}
+	})
+	l.idle[digest] = timer
+}
+
+func (l *lowers) unmount(digest string) error {
+	return thread.Run(func() error {
 		if err := l.enter(); err != nil {
 			return err
 		}
 		return unix.Unmount(lowerPath(digest), unix.MNT_DETACH)
 	})
-	if err != nil {
-		return errs.E("sandbox.image", errs.IO, "unmount", err)
-	}
-	return nil
 }
 
-func (l *lowers) close() error { return l.ns.Close() }
+func (l *lowers) close() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	clear(l.idle) // their mounts go with the namespace
+	return l.ns.Close()
+}
 
 // mountErofs mounts an image file; kernels before 6.12 need a loop device for
 // it, which goes away with the mount.

@@ -382,9 +382,7 @@ func (r *Runtime) erase(ctx context.Context, id string, rec record) error {
 			return err
 		}
 	}
-	if err := r.lowers.release(id); err != nil {
-		return err
-	}
+	r.lowers.release(id, r.cfg.Log)
 	if err := r.cfg.Images.Release(id); err != nil {
 		return err
 	}

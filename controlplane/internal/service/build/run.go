@@ -131,7 +131,7 @@ func (s runner) build(ctx context.Context, r *resource) error {
 	return err
 }
 
-// slots admits builds in order of arrival, one per workspace at a time.
+// slots admits builds in order of arrival, but first those of the workspace that runs the fewest.
 type slots struct {
 	mu    sync.Mutex
 	queue []slot
@@ -150,16 +150,22 @@ func (s *slots) acquire(uid, workspace string, limit int) bool {
 	if at < 0 {
 		at, s.queue = len(s.queue), append(s.queue, slot{uid: uid, workspace: workspace})
 	}
-	busy := map[string]bool{}
+	total, running := 0, map[string]int{}
 	for _, q := range s.queue {
 		if q.admitted {
-			busy[q.workspace] = true
+			total++
+			running[q.workspace]++
 		}
 	}
-	for i, q := range s.queue {
-		if len(busy) < limit && !busy[q.workspace] {
-			s.queue[i].admitted, busy[q.workspace] = true, true
+	for ; total < min(limit, len(s.queue)); total++ {
+		var next *slot
+		for i, q := range s.queue {
+			if !q.admitted && (next == nil || running[q.workspace] < running[next.workspace]) {
+				next = &s.queue[i]
+			}
 		}
+		next.admitted = true
+		running[next.workspace]++
 	}
 	return s.queue[at].admitted
 }

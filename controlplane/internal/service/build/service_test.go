@@ -76,12 +76,14 @@ func TestScheduling(t *testing.T) {
 			}
 		}
 		restart()
-		names := []string{"a1", "a2", "b1", "c1"}
-		for _, name := range names {
-			begin(name)("10s")
+		names := []string{"a1", "a2", "a3", "b1", "c1"}
+		for i, source := range []string{"10s", "40s", "10s", "10s", "10s"} {
+			begin(names[i])(source)
 		}
-		after(12*time.Second, map[string]string{"a1": "BUILT", "a2": "BUILDING", "b1": "BUILT", "c1": "BUILDING"})
-		after(12*time.Second, map[string]string{"a2": "BUILT", "c1": "BUILT"})
+		// Workspace a has had both slots, and the others get the first that is free.
+		after(12*time.Second, map[string]string{"a1": "BUILT", "b1": "BUILDING"})
+		after(22*time.Second, map[string]string{"a3": "BUILDING", "b1": "BUILT", "c1": "BUILT"})
+		after(10*time.Second, map[string]string{"a2": "BUILT", "a3": "BUILT"})
 
 		begin("a1")("1h")
 		replaced := begin("a1")
