@@ -6,11 +6,13 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"os"
 	"slices"
 	"strings"
 
 	"golang.org/x/sync/errgroup"
 
+	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
@@ -43,12 +45,14 @@ func listAll[T any](ctx context.Context, c *plane.Client, plural string) (all []
 	}
 }
 
-// refuseServers is for flags that need the control plane. That of this host may belong to another cluster than --servers.
+// refuseServers is for flags that need the control plane. If the data directory has a cluster of its own, its
+// control plane is not that of --servers.
 func refuseServers(in *Input, flags string) error {
-	if len(in.servers) == 0 {
+	if _, err := os.Stat(cluster.Dir(in.data).ConfigFile()); len(in.servers) == 0 || err != nil {
 		return nil
 	}
-	return usage("%s needs the control plane, which --servers does not name", flags).WithHint("use --data, or `agentdrive login`")
+	return usage("%s needs the control plane, but that in %s may belong to another cluster than --servers", flags, in.data).
+		WithHint("remove --servers, or name that cluster's control plane with --data")
 }
 
 // selected returns the names among the arguments, or those of the resources that have all the labels.
