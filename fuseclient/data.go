@@ -282,6 +282,7 @@ func (d *dataPath) lendToReply(ctx context.Context, call *kernel.Call, p core.Pi
 // that do answer have deleted it.
 func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.Piece, cached, scattered bool, dst []byte) error {
 	if d.readFromDisk(ctx, grants, p, dst) {
+		d.cache.NoteHit(len(dst))
 		return nil
 	}
 	fetch := d.fetcher(grants, p.Block, cached, false)
@@ -311,7 +312,7 @@ func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.P
 // the cache, whose fetches other drives may share.
 func (d *dataPath) readWithinLimit(ctx context.Context, p *core.Piece, scattered bool, dst []byte, fetch cache.Fetch) error {
 	read := d.cache.Read
-	if scattered && (d.disk == nil || len(dst) < cache.PageSize) { // the disk cache stores only whole pages
+	if scattered {
 		read = d.cache.ReadScattered
 	}
 	for attempt := 0; ; attempt++ {

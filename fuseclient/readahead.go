@@ -67,16 +67,31 @@ func (a *readAhead) followLocked(read *core.FilePlan) (s *readStream, sequential
 	} else {
 		s = &readStream{ino: read.Attr.Ino, start: read.Off}
 	}
-	a.streams = slices.Insert(a.streams[:min(len(a.streams), readAheadStreams-1)], 0, s)
+	a.streams = slices.Insert(a.streams, 0, s)
+	if len(a.streams) > readAheadStreams {
+		a.evictLocked()
+	}
+	s.usedAt = time.Now()
 	s.start, s.end, s.read = min(s.start, read.Off), max(s.end, read.Off+length), s.read+length
 	return s, s.isDense() && (s.start == 0 || s.read >= max(aheadPiece, reordering*length))
 }
 
-// shareLocked returns the largest window of a stream: an equal part among the streams that have unread data.
+// evictLocked drops a stream of the older half. It prefers one that has not read ahead, so that random reads do not displace real streams.
+func (a *readAhead) evictLocked() {
+	victim := len(a.streams) - 1
+	for i := len(a.streams) / 2; i < len(a.streams); i++ {
+		if a.streams[i].requested == 0 {
+			victim = i
+		}
+	}
+	a.streams = slices.Delete(a.streams, victim, victim+1)
+}
+
+// shareLocked returns the largest window of a stream: an equal part among the streams that are being read.
 func (a *readAhead) shareLocked(s *readStream) uint64 {
 	parts := uint64(1)
 	for _, other := range a.streams {
-		if other != s && other.requested > other.end {
+		if other != s && other.requested > other.end && time.Since(other.usedAt) < time.Second {
 			parts++
 		}
 	}

@@ -165,3 +165,15 @@ func TestColdStreamFetchesWholeBlocks(t *testing.T) {
 		t.Errorf("fetched ahead up to %d of %d", fetched, f.size)
 	}
 }
+
+func TestRandomReadsDisplaceNoStream(t *testing.T) {
+	f := &remoteFile{size: 1000 * mib}
+	stream, _ := f.ahead.followLocked(f.plan(0, mib))
+	stream.due(f.size, maxReadAhead, false)
+	for i := range uint64(10 * readAheadStreams) {
+		f.ahead.followLocked(f.plan((100+i)*mib, 4096))
+	}
+	if again, _ := f.ahead.followLocked(f.plan(mib, mib)); again != stream {
+		t.Error("the stream has started over")
+	}
+}

@@ -35,6 +35,7 @@ type readStream struct {
 	start, end uint64 // of the first and of the furthest read
 	read       uint64 // bytes
 	requested  uint64 // the end of what has been fetched ahead
+	usedAt     time.Time
 
 	fetched uint64        // bytes
 	delay   time.Duration // of the fastest fetch

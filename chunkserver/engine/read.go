@@ -35,7 +35,7 @@ func (s *Store) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off u
 	sums, strides := pageSums{&s.sums, seg, it}, widen(dst, off, chunk.SumStride, it.length)
 	defer strides.finish(dst, off)
 	// An intact copy in the page cache must not clear the damage that the scrub has found on the disk.
-	direct := sums.worthKeeping() && (!s.recent.Seen(id, strides.lo, len(strides.data)) || s.isUnreadable(id))
+	direct := sums.worthKeeping() && (!s.recent.repeats(id, strides.lo, len(strides.data)) || s.isUnreadable(id))
 	_, pages, err := s.readRecord(seg, it, strides.lo, strides.data, direct)
 	if err != nil {
 		return errs.E(op, errs.Other, "", err)

@@ -17,7 +17,7 @@ func (s *Store) ReadRanges(reads []*ranges.Read) {
 		if r, ok := s.planPages(read); ok {
 			off := r.start() + int64(r.lo)
 			planned = append(planned, r)
-			calls = append(calls, segmentRead{seg: r.seg, off: off, dst: r.data, direct: !s.recent.Seen(r.ID, r.lo, len(r.data))})
+			calls = append(calls, segmentRead{seg: r.seg, off: off, dst: r.data, direct: !s.recent.repeats(r.ID, r.lo, len(r.data))})
 		}
 	}
 	s.readSegments(calls)

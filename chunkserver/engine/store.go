@@ -12,7 +12,6 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/repeats"
 )
 
 // Store is an open store. Safe for concurrent use.
@@ -37,7 +36,7 @@ type Store struct {
 
 	sums   sideFileCache
 	align  alignment
-	recent repeats.Filter
+	recent recentReads
 
 	queue queue // rank 3 inside
 

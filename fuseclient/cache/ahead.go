@@ -52,7 +52,7 @@ func (c *Cache) Reserve(id chunk.BlockID, blockLen, off, n uint32, keep bool) (l
 			}
 			continue
 		}
-		e := &entry{key: entryKey{pageKey: k}, unread: int(min(start+PageSize, blockLen) - max(start, off))}
+		e := &entry{key: k, unread: int(min(start+PageSize, blockLen) - max(start, off))}
 		if keep || c.passedLatelyLocked(k) {
 			e.unread = math.MaxInt
 		}
@@ -82,7 +82,7 @@ func (c *Cache) keepLocked(k pageKey) {
 	if f := c.flights[k]; f != nil {
 		f.shared = true
 	} else {
-		c.pages[entryKey{pageKey: k}].Value.(*entry).unread = math.MaxInt
+		c.pages[k].Value.(*entry).unread = math.MaxInt
 	}
 }
 

@@ -13,11 +13,10 @@
 // A stream's pages that were fetched ahead leave the cache as soon as they have been read.
 //
 // A short read of a large page fetches only its own range, until the page has missed
-// several times. ReadScattered is stricter: random reads do not pay for bytes that nobody uses.
+// several times. ReadScattered also limits the bytes that random reads fetch in vain.
 package cache
 
 import (
-	"bytes"
 	"container/list"
 	"context"
 	"fmt"
@@ -27,7 +26,6 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/repeats"
 )
 
 // PageSize is the unit of caching in bytes.
@@ -49,22 +47,13 @@ type pageKey struct {
 	index uint32
 }
 
-// entryKey names a page, or a range that starts in that page.
-type entryKey struct {
-	pageKey
-	off, length uint32 // zero for the page itself
-}
-
 type entry struct {
-	key  entryKey
+	key  pageKey
 	data []byte
 	// A page that was fetched ahead is part of a lent buffer, and stays until so many bytes have been read.
 	lent   *lentBuffer
 	unread int
 }
-
-// entryOverhead is the memory for the records of an entry, which matters for a range of a few bytes.
-const entryOverhead = 256
 
 // flight is a fetch in flight.
 type flight struct {
@@ -72,32 +61,25 @@ type flight struct {
 	shared bool          // another stream wants its pages too; guarded by Cache.mu
 }
 
-// misses counts the reads of a page that is not loaded.
-type misses struct {
-	count int
-	first int64 // Cache.missCount at the first of them
-}
-
 // Cache is a bounded set of pages. Safe for concurrent use.
 type Cache struct {
-	max       int64
-	scattered repeats.Filter
+	max int64
 
-	mu        sync.Mutex // guards the fields below; leaf: no fetch under it
-	bytes     int64
-	pages     map[entryKey]*list.Element // of *entry
-	lru       list.List                  // most recent first
-	passed    map[pageKey]int64          // pages of long reads that were not kept, and the value of passes then
-	passes    int64                      // such pages so far
-	flights   map[pageKey]*flight
-	missed    map[pageKey]misses
-	missCount int64
+	mu      sync.Mutex // guards the fields below; leaf: no fetch under it
+	bytes   int64
+	pages   map[pageKey]*list.Element // of *entry
+	lru     list.List                 // most recent first
+	passed  map[pageKey]int64         // pages of long reads that were not kept, and the value of passes then
+	passes  int64                     // such pages so far
+	flights map[pageKey]*flight
+	missed  map[pageKey]int // short reads of pages that are not loaded
+	debt    int             // see ReadScattered
 }
 
 // New makes a cache of at most max bytes. With a negative max, reads fetch exactly
 // their range and nothing is kept.
 func New(max int64) *Cache {
-	return &Cache{max: max, pages: map[entryKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{}, missed: map[pageKey]misses{}}
+	return &Cache{max: max, pages: map[pageKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{}, missed: map[pageKey]int{}}
 }
 
 // Read fills dst with the bytes at off of a block of blockLen bytes;
@@ -157,7 +139,7 @@ func checkRange(id chunk.BlockID, blockLen, off uint32, n int) error {
 	return nil
 }
 
-// Copy fills dst if its range lies within one cached page, or is cached by itself, and reports whether it did.
+// Copy fills dst if its range lies within one cached page, and reports whether it did.
 func (c *Cache) Copy(id chunk.BlockID, off uint32, dst []byte) bool {
 	data, buffer := c.take(id, off, len(dst))
 	copy(dst, data)
@@ -170,14 +152,12 @@ func (c *Cache) take(id chunk.BlockID, off uint32, n int) ([]byte, *lentBuffer) 
 	k, skip := pageKey{id, off / PageSize}, int(off%PageSize)
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	element := c.pages[entryKey{pageKey: k}]
-	if element == nil {
-		element, skip = c.pages[entryKey{k, off, uint32(n)}], 0
-	}
+	element := c.pages[k]
 	if element == nil || skip+n > len(element.Value.(*entry).data) {
 		return nil, nil
 	}
 	c.lru.MoveToFront(element)
+	c.repayLocked(n + n/extraDivisor)
 	e := element.Value.(*entry)
 	if e.lent != nil {
 		e.lent.users.Add(1)
@@ -223,49 +203,22 @@ func (c *Cache) Load(ctx context.Context, id chunk.BlockID, blockLen, off, n uin
 // bypass reports whether a read is to be fetched without the rest of its page.
 func (c *Cache) bypass(id chunk.BlockID, blockLen, off uint32, n int) bool {
 	k := pageKey{id, off / PageSize}
-	return n <= shortRead && blockLen-k.index*PageSize > 4*shortRead && !c.isWorthLoading(k, math.MaxInt64)
+	return n <= shortRead && blockLen-k.index*PageSize > 4*shortRead && !c.isWorthLoading(k)
 }
 
-// isWorthLoading counts a miss, and reports whether the page has had several among the last horizon misses of all pages.
-func (c *Cache) isWorthLoading(k pageKey, horizon int64) bool {
+// isWorthLoading counts the miss of a short read, and reports whether the page has had several.
+func (c *Cache) isWorthLoading(k pageKey) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.missCount++
-	m := c.missed[k]
-	if m.count == 0 || c.missCount-m.first > horizon {
-		m = misses{first: c.missCount}
-	}
-	if c.hasLocked(k) || m.count >= shortMisses {
-		delete(c.missed, k)
+	if c.hasLocked(k) || c.missed[k] >= shortMisses {
 		return true
 	}
 	// Pages that do not fit the cache together are not worth loading.
-	if m.count == 0 && int64(len(c.missed)) >= c.max/PageSize {
+	if c.missed[k] == 0 && int64(len(c.missed)) >= c.max/PageSize {
 		clear(c.missed)
 	}
-	m.count++
-	c.missed[k] = m
+	c.missed[k]++
 	return false
-}
-
-// ReadScattered is Read for a random access to a large file. It fetches only its range, unless half of the
-// latest misses were in this page. It keeps a range that is read a second time, as a database's pages are.
-func (c *Cache) ReadScattered(ctx context.Context, id chunk.BlockID, blockLen, off uint32, dst []byte, fetch Fetch) error {
-	if err := checkRange(id, blockLen, off, len(dst)); err != nil || len(dst) == 0 {
-		return err
-	}
-	k := pageKey{id, off / PageSize}
-	if c.max > 0 && c.isWorthLoading(k, 2*shortMisses) {
-		return c.readPages(ctx, id, blockLen, off, dst, fetch)
-	}
-	if err := fetch(ctx, id, off, dst); err != nil || !c.scattered.Seen(id, off, len(dst)) {
-		return err
-	}
-	e := &entry{key: entryKey{k, off, uint32(len(dst))}, data: bytes.Clone(dst)}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	c.addLocked(e)
-	return nil
 }
 
 // pass finds out how many of the n bytes at off are to be fetched without keeping
@@ -298,7 +251,7 @@ func (c *Cache) pass(id chunk.BlockID, blockLen, off uint32, n int) (int, bool) 
 
 // hasLocked reports whether a page is here or on its way.
 func (c *Cache) hasLocked(k pageKey) bool {
-	return c.pages[entryKey{pageKey: k}] != nil || c.flights[k] != nil
+	return c.pages[k] != nil || c.flights[k] != nil
 }
 
 func (c *Cache) passedLatelyLocked(k pageKey) bool {
@@ -319,7 +272,7 @@ func (c *Cache) copy(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 	k := pageKey{id, off / PageSize}
 	for !c.Copy(id, off, dst) {
 		c.mu.Lock()
-		f, arrived := c.flights[k], c.pages[entryKey{pageKey: k}]
+		f, arrived := c.flights[k], c.pages[k]
 		switch {
 		case arrived != nil && len(arrived.Value.(*entry).data) >= int(off%PageSize)+len(dst):
 			c.mu.Unlock()
@@ -327,7 +280,7 @@ func (c *Cache) copy(ctx context.Context, id chunk.BlockID, blockLen, off uint32
 			f = &flight{done: make(chan struct{})}
 			c.flights[k] = f
 			c.mu.Unlock()
-			e := &entry{key: entryKey{pageKey: k}, data: make([]byte, min(PageSize, blockLen-k.index*PageSize))}
+			e := &entry{key: k, data: make([]byte, min(PageSize, blockLen-k.index*PageSize))}
 			err := fetch(ctx, id, k.index*PageSize, e.data)
 			c.land(f, err, e)
 			copy(dst, e.data[off%PageSize:])
@@ -349,7 +302,7 @@ func (c *Cache) land(f *flight, err error, pages ...*entry) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	for _, e := range pages {
-		delete(c.flights, e.key.pageKey)
+		delete(c.flights, e.key)
 		if f.shared {
 			e.unread = math.MaxInt
 		}
@@ -364,6 +317,7 @@ func (c *Cache) addLocked(e *entry) {
 	if old := c.pages[e.key]; old != nil {
 		c.removeLocked(old)
 	}
+	delete(c.missed, e.key)
 	c.pages[e.key] = c.lru.PushFront(e)
 	if e.lent == nil {
 		c.bytes += e.size()
@@ -389,11 +343,8 @@ func (c *Cache) removeLocked(element *list.Element) {
 
 // size is the memory that the entry keeps in use, perhaps together with others.
 func (e *entry) size() int64 {
-	switch {
-	case e.lent != nil:
-		return int64(len(e.lent.Bytes))
-	case e.key.length > 0:
-		return int64(len(e.data)) + entryOverhead
+	if e.lent != nil {
+		return int64(e.lent.Size())
 	}
 	return int64(len(e.data))
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
@@ -250,19 +251,31 @@ func TestLoadAtOnceMakesOneFetch(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	if !bytes.Equal(got, o.data[ids[0]]) || len(o.fetches) != 2 || c.Bytes() != size+PageSize { // the buffer has room for the page that was there
+	if !bytes.Equal(got, o.data[ids[0]]) || len(o.fetches) != 2 || c.Bytes() != 5*PageSize { // the buffer has room for the page that was there
 		t.Errorf("wrong data, or %d bytes after the fetches %v", c.Bytes(), o.fetches)
 	}
 }
 
-func TestScatteredRangeIsKeptAtItsSecondRead(t *testing.T) {
-	o, ids := newOrigin(rand.New(rand.NewPCG(1, 12)), 2*PageSize)
-	c, dst := New(1<<30), make([]byte, 4096)
-	for _, want := range []bool{false, true} {
-		err := c.ReadScattered(t.Context(), ids[0], 2*PageSize, 8192, dst, o.fetch)
-		clear(dst)
-		if kept := c.Copy(ids[0], 8192, dst); err != nil || kept != want || kept && !bytes.HasPrefix(o.data[ids[0]][8192:], dst) {
-			t.Errorf("kept: %v, want %v; or wrong data, or %v", kept, want, err)
+func TestScatteredReadsWasteLittleAndLoadAHotFile(t *testing.T) {
+	const blocks = 8
+	for _, p := range []struct{ length, count, stride uint32 }{{4096, 1, 0}, {110 << 10, 1, 0}, {PageSize, 1, 0}, {4096, 4, 4096}, {4096, 64, 32 << 10}} {
+		c, rng, dst := New(1<<30), rand.New(rand.NewPCG(1, 12)), make([]byte, p.length)
+		var fetched atomic.Int64
+		fetch := func(_ context.Context, _ chunk.BlockID, _ uint32, dst []byte) error {
+			fetched.Add(int64(len(dst)))
+			return nil
+		}
+		for asked := int64(0); asked < 8*blocks*chunk.MaxBlock; {
+			id, off := chunk.BlockID{byte(rng.IntN(blocks))}, rng.Uint32N(chunk.MaxBlock-p.length-p.count*p.stride)
+			for i := range p.count {
+				if err := c.ReadScattered(t.Context(), id, chunk.MaxBlock, off+i*p.stride, dst, fetch); err != nil {
+					t.Fatal(err)
+				}
+				asked += int64(p.length)
+			}
+			if got := fetched.Load(); got > asked*9/8+maxDebt || got > 3*blocks*chunk.MaxBlock {
+				t.Fatalf("%+v: fetched %d KiB for reads of %d KiB", p, got>>10, asked>>10)
+			}
 		}
 	}
 }

@@ -37,10 +37,16 @@ func Get(n int) *Buffer {
 	return b
 }
 
+// Size returns the memory that the buffer takes.
+func (b *Buffer) Size() int { return len(b.whole) }
+
 // Free gives the buffer back. It does nothing for nil.
 func (b *Buffer) Free() {
 	if b == nil {
 		return
+	}
+	if b.Bytes == nil {
+		panic("iobuf: a buffer was freed twice") // two users would get the same memory
 	}
 	b.Bytes = nil
 	if class := classOf(len(b.whole)); 1<<class >= hugePage {
