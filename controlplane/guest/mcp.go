@@ -44,7 +44,7 @@ type executeArgs struct {
 	Name              string            `json:"name,omitempty" jsonschema:"Name by which to find the process later"`
 	WorkingDir        string            `json:"workingDir,omitempty"`
 	Env               map[string]string `json:"env,omitempty"`
-	WaitForCompletion bool              `json:"waitForCompletion,omitempty" jsonschema:"Wait up to 60 seconds for the exit code and output"`
+	WaitForCompletion bool              `json:"waitForCompletion,omitempty" jsonschema:"Wait for the exit code and output, until the timeout or by default 60 seconds"`
 	Timeout           *int              `json:"timeout,omitempty" jsonschema:"Seconds after which the process is killed; 0 means never"`
 	WaitForPorts      []int             `json:"waitForPorts,omitempty" jsonschema:"Wait until these ports are open"`
 	RestartOnFailure  bool              `json:"restartOnFailure,omitempty"`

@@ -70,9 +70,21 @@ func (c Client) CreateDrive(ctx context.Context, name string) error {
 
 // CreateSandbox creates a sandbox with memory MiB, and returns the URL of its API.
 func (c Client) CreateSandbox(ctx context.Context, name, image string, memory int) (string, error) {
+	return c.CreateLabeled(ctx, name, image, memory, nil)
+}
+
+// InStandby reports whether a sandbox is frozen.
+func (c Client) InStandby(ctx context.Context, name string) (bool, error) {
+	var answer struct{ State string }
+	err := c.call(ctx, http.MethodGet, c.api+"/sandboxes/"+name, nil, &answer)
+	return answer.State == "STANDBY", err
+}
+
+// CreateLabeled is CreateSandbox with labels.
+func (c Client) CreateLabeled(ctx context.Context, name, image string, memory int, labels map[string]string) (string, error) {
 	var answer struct{ Metadata struct{ URL string } }
 	in := map[string]any{
-		"metadata": map[string]string{"name": name},
+		"metadata": map[string]any{"name": name, "labels": labels},
 		"spec":     map[string]any{"runtime": map[string]any{"image": image, "memory": memory}},
 	}
 	err := c.call(ctx, http.MethodPost, c.api+"/sandboxes", in, &answer)

@@ -1,0 +1,131 @@
+//go:build long
+
+package clients
+
+import (
+	"errors"
+	"fmt"
+	"net/http"
+	"os"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/bench/internal/platform"
+	"agentdrive/internal/testing/need"
+)
+
+func evaluationCluster(t *testing.T) *cluster.Cluster {
+	cluster.Need(t, "buildah", "mkfs.erofs", "busybox")
+	bin, err := cluster.Build(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
+	c.Up()
+	c.WaitFor("healthy")
+	// Twenty copies of a base image would take 5 GiB.
+	const smallImage = `mkdir -p root/bin root/tmp; cp "$(command -v busybox)" root/bin; root/bin/busybox --install root/bin; rm root/bin/tar
+		mkdir root/etc; echo root:x:0:0::/:/bin/bash >root/etc/passwd; echo root:x:0: >root/etc/group
+		cp -L --parents /bin/{bash,tar} $(ldd /bin/{bash,tar} | grep -o '/lib[^ ]*' | sort -u) root; tar -C root -cf layer.tar .
+		echo '{"os":"linux","rootfs":{"type":"layers","diff_ids":["sha256:'$(sha256sum <layer.tar | cut -c-64)'"]}}' >config.json
+		echo '[{"Config":"config.json","Layers":["layer.tar"]}]' >manifest.json; tar -cf image.tar *.json layer.tar
+		"$0" image import small image.tar --data "$1"`
+	if r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, nil, "bash", "-ec", smallImage, bin, c.Data); r.Code != 0 {
+		t.Fatal(r)
+	}
+	return c
+}
+
+func wantNoAttemptsLeft(t *testing.T, c *cluster.Cluster) {
+	t.Helper()
+	if sandboxes, drives := do(t, c, "sandbox", "list"), do(t, c, "drive", "list"); strings.Count(sandboxes, "\n") != 1 || strings.Contains(drives, "project-") {
+		t.Errorf("left behind:\n%s%s", sandboxes, drives)
+	}
+}
+
+func TestHarborGuide(t *testing.T) {
+	need.Programs(t, "micromamba")
+	c := evaluationCluster(t)
+	harbor := installed(t, "testdata/harbor/requirements.txt", func(dir string) [][]string {
+		return [][]string{
+			{"micromamba", "create", "--quiet", "--yes", "--no-pyc", "--prefix", dir + "/env", "--channel", "conda-forge", "python=3.12", "pip"},
+			{dir + "/env/bin/pip", "install", "--quiet", "--no-compile", "--no-deps", "-r", "requirements.txt"},
+		}
+	})
+	dir := t.TempDir()
+	if err := os.Symlink(c.Bin(), dir+"/agentdrive"); err != nil {
+		t.Fatal(err)
+	}
+	env := []string{
+		"AGENTDRIVE_DATA=" + c.Data, "BASE=small", "HOME=" + dir, "PATH=" + dir + ":" + harbor + "/env/bin:" + os.Getenv("PATH"),
+		"HARBOR_TELEMETRY=0", "LITELLM_LOCAL_MODEL_COST_MAP=True", "PYTHONDONTWRITEBYTECODE=",
+	}
+	const results = `cat jobs/*/*/exception.txt | tail -30; echo passed: $(cat jobs/*/*/verifier/reward.txt | grep -cx 1)`
+	r := cluster.Exec(t.Context(), dir, 30*time.Minute, env, "bash", "-ec", examples(t, "docs/guide/evaluations.md", "## Jobs")+results)
+	if r.Code != 0 || !strings.Contains(r.Stdout, "passed: 100\n") {
+		t.Error(r)
+	}
+	wantNoAttemptsLeft(t, c)
+}
+
+func TestThousandCycles(t *testing.T) {
+	c := evaluationCluster(t)
+	do(t, c, "drive", "create", "project")
+	for name, value := range read[map[string]string](t, c, "env") {
+		t.Setenv(name, value)
+	}
+	client, err := platform.FromEnvironment()
+	if err != nil {
+		t.Fatal(err)
+	}
+	create := func(i int) (string, error) {
+		return client.CreateLabeled(t.Context(), fmt.Sprint("s", i), "small", 256, map[string]string{"agentdrive-fork": "project=/work"})
+	}
+	t.Run("killed control plane", func(t *testing.T) {
+		pid := c.Status().ControlPlane.Pid
+		var burst sync.WaitGroup
+		first := make(chan error, 30)
+		for i := range cap(first) {
+			burst.Go(func() {
+				_, err := create(i) // the kill fails most requests, but their sandboxes go on
+				first <- err
+			})
+		}
+		if err := <-first; err != nil {
+			t.Fatal(err)
+		}
+		if err := syscall.Kill(pid, syscall.SIGKILL); err != nil {
+			t.Fatal(err)
+		}
+		burst.Wait()
+		http.DefaultClient.CloseIdleConnections()
+		c.Eventually("the starts", func() bool { return !strings.Contains(do(t, c, "sandbox", "list"), "DEPLOYING") })
+		for _, s := range read[struct{ Sandboxes []struct{ Name string } }](t, c, "sandbox", "list").Sandboxes {
+			do(t, c, "sandbox", "exec", s.Name, "grep -q ' /work ' /proc/mounts && mkdir /work/own")
+		}
+		do(t, c, "sandbox", "delete", "--label", "agentdrive-fork=project=/work")
+		wantNoAttemptsLeft(t, c)
+	})
+	var cycles errgroup.Group
+	cycles.SetLimit(50)
+	for i := range 1000 {
+		cycles.Go(func() error {
+			url, err := create(i)
+			if err != nil {
+				return err
+			}
+			err = client.Run(t.Context(), url, "mkdir /work/own && echo result >/work/own/file")
+			return errors.Join(err, client.Delete(t.Context(), fmt.Sprint("/sandboxes/s", i)))
+		})
+	}
+	if err := cycles.Wait(); err != nil {
+		t.Error(err)
+	}
+	wantNoAttemptsLeft(t, c)
+}
