@@ -207,6 +207,9 @@ func (o *driveSnapshotOptions) runFork(ctx context.Context, a *App, in *Input) e
 		if err := c.Call(ctx, http.MethodPost, "/drives/"+url.PathEscape(drive)+"/fork", want, &got); err != nil {
 			return err
 		}
+		if got.ExpiresAt == "" && o.ttl != "" && o.ttl != "never" {
+			return errs.E("", errs.Version, "drive "+want.Name+" was forked, but the control plane has ignored --ttl", nil).WithHint("upgrade the control plane, or delete the fork yourself")
+		}
 		result, until := map[string]string{"name": want.Name, "forked_from": from}, ""
 		if got.ExpiresAt != "" {
 			result["expires_at"], until = got.ExpiresAt, "; it expires at "+got.ExpiresAt

@@ -117,17 +117,17 @@ func IsSetting(name string) bool {
 
 func variable(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
 
-// setting returns the value of a label or of its variable.
+// setting returns the value of a label or of its variable. keepLabel overrides its variable, because only a label can change without a restart.
 func setting(label string, labels map[string]string, env []node.Env) (value string, _ error) {
 	for _, e := range env {
 		if e.Name == variable(label) {
 			value = e.Value
 		}
 	}
-	if value != "" && labels[label] != "" && value != labels[label] {
+	if label == forkLabel && value != "" && labels[label] != "" && value != labels[label] {
 		return "", errs.Invalidf("the label %s and the variable %s differ; remove one of them", label, variable(label))
 	}
-	return cmp.Or(value, labels[label]), nil
+	return cmp.Or(labels[label], value), nil
 }
 
 func parseMounts(labels map[string]string, env []node.Env) (mounts []ForkMount, _ error) {

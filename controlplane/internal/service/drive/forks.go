@@ -148,6 +148,11 @@ func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta
 	if err := errors.Join(err, metadata.Check()); err != nil {
 		return nil, err
 	}
+	if !expires.IsZero() {
+		if err := s.checkLifetimesKnown(ctx); err != nil {
+			return nil, err
+		}
+	}
 	if err := s.checkFreeName(ctx, who.Workspace, in.TargetName); err != nil {
 		return nil, err
 	}
@@ -155,12 +160,12 @@ func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta
 	if in.SnapshotID != "" {
 		from += "@" + in.SnapshotID
 	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit) // the fork gets its lifetime even if the caller has left
+	defer cancel()
 	d, err := s.Meta.Fork(ctx, from, s.ClusterName(who.Workspace, in.TargetName))
 	if err != nil {
 		return nil, err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit) // the fork gets its lifetime even if the caller has left
-	defer cancel()
 	return s.adoptWith(ctx, who.Workspace, in.TargetName, d, func(r *resource) {
 		metadata.Apply(&r.Meta, who)
 		r.Spec.Expires = expires

@@ -51,7 +51,7 @@ func (s *Service) inherit(ctx context.Context, r *resource) error {
 			return err
 		}
 		r.Spec, r.Status.Origin.Name = from.Spec, from.Name
-		r.Spec.Expires = time.Time{}
+		r.Spec.Expires, r.Spec.Kept = time.Time{}, false
 		if from.Workspace != r.Workspace { // labels mean something else here, so admit no workload
 			r.Spec.Permissions = []Permission{{Labels: map[string]string{"blaxel-workspace": from.Workspace}, Mode: modeRead, Path: "/"}}
 		}
@@ -106,7 +106,7 @@ func (s *Service) forget(ctx context.Context, r *resource) error {
 
 // sameInherited compares the settings that forks inherit.
 func sameInherited(a, b Stored) bool {
-	a.Expires = b.Expires
+	a.Expires, a.Kept = b.Expires, b.Kept
 	return reflect.DeepEqual(a, b)
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
+	"agentdrive/metaserver/meta"
 )
 
 // never is the ttl that removes a fork's lifetime.
@@ -30,6 +31,7 @@ func applyTTL(ttl string, r *resource) (err error) {
 	if r.Status.Origin.Drive == 0 {
 		return errs.Invalidf("only a fork can have a lifetime; remove spec.ttl")
 	}
+	r.Spec.Kept = ttl == never
 	r.Spec.Expires, err = expiryAfter(ttl)
 	return err
 }
@@ -45,4 +47,16 @@ func (s *Service) expire(ctx context.Context, r *resource) error {
 		return err
 	}
 	return s.remove(ctx, r.Workspace, r.Name)
+}
+
+// checkLifetimesKnown fails while a control plane of an earlier release may still lead. That would drop the lifetimes from the records.
+func (s *Service) checkLifetimesKnown(ctx context.Context) error {
+	if s.Meta == nil {
+		return errs.E("", errs.Unsupported, "this control plane has no forks of drives", nil)
+	}
+	m, err := s.Meta.Map(ctx)
+	if err == nil && m.ClusterVersion < meta.ClusterV6 {
+		return errs.Invalidf("a fork with a lifetime needs cluster version 6; finish the upgrade first")
+	}
+	return err
 }

@@ -105,4 +105,11 @@ func (f family) ownForks() {
 	if again := f.expires("own"); first.IsZero() || !again.Equal(first) {
 		f.Errorf("the fork expires at %v, and then at %v", first, again)
 	}
+	f.ok(`PUT /own {"metadata":{},"spec":{"ttl":"never"}}`, "")
+	for _, set.Keep = range []time.Duration{time.Hour, 0} {
+		f.must(forks.End(ctx, "w", set))
+		if at := f.expires("own"); !at.IsZero() {
+			f.Errorf("a fork whose ttl is never expires at %v", at)
+		}
+	}
 }

@@ -21,8 +21,8 @@ type OwnForks struct{ Drives *Service }
 // Check refuses forks unless the workload could mount their sources for writing.
 func (f OwnForks) Check(ctx context.Context, w Workload, set ownfork.Set) error {
 	for _, m := range set.Mounts {
-		if f.Drives.Meta == nil {
-			return errs.E("", errs.Unsupported, "this control plane has no forks of drives", nil)
+		if err := f.Drives.checkLifetimesKnown(ctx); err != nil {
+			return err
 		}
 		name, _, _ := meta.SplitSnapshot(m.From)
 		parent, err := f.Drives.get(ctx, w.Workspace, name)
@@ -81,6 +81,7 @@ func (f OwnForks) End(ctx context.Context, workspace string, set ownfork.Set) er
 	for _, m := range set.Mounts {
 		r, err := f.Drives.get(ctx, workspace, m.Name)
 		switch {
+		case err == nil && r.Spec.Kept:
 		case isLost(err), err == nil && r.Spec.Expires.IsZero() && set.Keep == 0:
 			err = f.Drives.remove(ctx, workspace, m.Name)
 		case err == nil:

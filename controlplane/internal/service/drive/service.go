@@ -56,6 +56,7 @@ type Stored struct {
 	Size        uint64       `json:"size,omitempty"` // GiB
 	Permissions []Permission `json:"permissions,omitempty"`
 	Expires     time.Time    `json:"expires,omitzero"` // when a fork is deleted; its own forks do not inherit that
+	Kept        bool         `json:"kept,omitempty"`   // its ttl is never, so it outlives its sandbox; not inherited either
 }
 
 // State is what a drive is.
@@ -253,6 +254,11 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 	after := *before
 	if err := s.apply(req.Body.(*Drive), &after, req); err != nil {
 		return nil, err
+	}
+	if req.Body.(*Drive).Spec.TTL != "" {
+		if err := s.checkLifetimesKnown(ctx); err != nil {
+			return nil, err
+		}
 	}
 	if !sameInherited(before.Spec, after.Spec) {
 		if err := s.sync(ctx, req.Workspace, before.Status.Drive); err != nil { // earlier forks inherit the earlier settings

@@ -4,7 +4,6 @@
 package job
 
 import (
-	"cmp"
 	"context"
 	"log/slog"
 	"path/filepath"
@@ -21,7 +20,7 @@ import (
 
 const (
 	kind = "job"
-	// Of all jobs together, one task runs for each hostMiBPerTask, or defaultSlots if the host's memory is unknown.
+	// Of all jobs together, one task runs for each hostMiBPerTask, but at least defaultSlots.
 	hostMiBPerTask = 256
 	defaultSlots   = 64
 )
@@ -81,7 +80,7 @@ func New(c Config) *Service {
 		positions:  kernel.NewCollection[meta.FeedCall, struct{}](c.Records, "job-feed"),
 		revisions:  kernel.NewCollection[template, struct{}](c.Records, "job-revision"),
 		watches:    map[string]map[string]func(){},
-		slots:      make(chan struct{}, cmp.Or(c.Memory.Read().TotalMiB/hostMiBPerTask, defaultSlots)),
+		slots:      make(chan struct{}, max(c.Memory.Read().TotalMiB/hostMiBPerTask, defaultSlots)),
 		runs:       map[string]*run{}, logs: map[string]*workload.Log{},
 	}
 }

@@ -118,6 +118,7 @@ func (s *Service) updateFromSource(ctx context.Context, req *api.Request, in *Sa
 			return missing(name)
 		}
 		in.Metadata.Apply(&r.Meta, req.Principal)
+		r.Spec.Forks.Keep = next.Spec.Forks.Keep // like its label, it does not wait for the build
 		r.Spec.Deployment = d
 		return checkReplaceable(r)
 	})

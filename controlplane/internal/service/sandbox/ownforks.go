@@ -38,7 +38,7 @@ func (s *Service) planForks(ctx context.Context, r *resource, image node.Image) 
 
 // planBuiltForks is planForks for a sandbox whose first image has just been built. It changes next.
 func (s *Service) planBuiltForks(ctx context.Context, r *resource, next *Stored, imageName string) error {
-	if r.Status.Instance > 0 || len(next.Forks.Mounts) > 0 {
+	if r.Status.Instance > 0 {
 		return nil
 	}
 	image, _, err := s.findImage(ctx, r.Workspace, imageName)
@@ -48,7 +48,10 @@ func (s *Service) planBuiltForks(ctx context.Context, r *resource, next *Stored,
 	built := *r
 	built.Spec = *next
 	err = s.planForks(ctx, &built, image)
-	next.Forks = built.Spec.Forks
+	next.Forks.Keep = built.Spec.Forks.Keep
+	if len(next.Forks.Mounts) == 0 { // otherwise the client knows their names already
+		next.Forks.Mounts = built.Spec.Forks.Mounts
+	}
 	return err
 }
 
