@@ -30,6 +30,7 @@ type node struct {
 	incarnation int // grows with each crash; events of an older one are dropped
 	isolated    bool
 	paused      bool
+	behind      int64        // time spent on applying since the replica was last up to date
 	deaf        bool         // does not hear that it is deposed
 	inbox       []core.Event // while paused
 	core        *core.Server
@@ -309,7 +310,7 @@ func (n *node) wake() {
 		return
 	}
 	n.applying = true
-	n.later(100*us+n.work(), func() {
+	n.later(100*us+n.applyTime(), func() {
 		n.applying = false
 		if !n.isolated {
 			n.applyNext()
@@ -318,8 +319,22 @@ func (n *node) wake() {
 	})
 }
 
+// applyTime is work for one entry. Stalls that add up to most of a session's lifetime are an outage, which
+// a plan without faults must not have: the leader could renew no session meanwhile.
+func (n *node) applyTime() int64 {
+	d := n.work()
+	if n.w.calm && n.behind+d > int64(serverTTL)/2 {
+		d = min(d, 4*ms)
+	}
+	n.behind += d
+	return d
+}
+
 func (n *node) applyNext() {
 	n.applied++
+	if n.applied == uint64(len(n.w.raft.log)) {
+		n.behind = 0
+	}
 	list := n.w.rule.apply(&n.machine, n.mem, n.applied, n.w.raft.log[n.applied-1])
 	n.w.note("%s applies %d", n.name, n.applied)
 	if want := n.w.oracle.outcomes[n.applied-1]; !bytes.Equal(list, want) {
