@@ -41,7 +41,7 @@ func jobCommands(in *Input) []*Command {
 			Help: "Waits for the execution, and fails unless every task succeeds. Unlike in other commands, --data is the request body.",
 			Flags: []Flag{
 				{Name: "data", Short: "d", To: stringVar(&o.body), Value: "JSON", NoEnv: true, Help: `request body, such as {"tasks": [{"n": 1}]}`},
-				{Name: "file", Short: "f", To: stringVar(&o.file), Value: "FILE", NoEnv: true, Help: "read the request body from this JSON file"},
+				{Name: "file", To: stringVar(&o.file), Value: "FILE", NoEnv: true, Help: "read the request body from this JSON file"},
 				{Name: "detach", To: boolVar(&o.detach), NoEnv: true, Help: "print the execution's ID without waiting"},
 				{Name: "data-dir", To: stringVar(&o.dataDir), Value: "DIR", NoEnv: true, Help: "data directory (default: $AGENTDRIVE_DATA, or ./data)"},
 				timeout,
