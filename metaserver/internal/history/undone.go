@@ -72,7 +72,10 @@ func (u *Undone) form() uint8 {
 func (u *Undone) Wire(c *wire.Coder) {
 	form := u.form()
 	c.U8(&form)
-	if u.isUndo = form != noUndo; u.isUndo {
+	if c.Decoding() {
+		u.isUndo = form != noUndo
+	}
+	if form != noUndo {
 		c.Bool(&u.complete)
 		c.I64(&u.since)
 		c.String(&u.path)
