@@ -26,7 +26,7 @@ func answerInOrder(conn net.Conn, exchanges *atomic.Int32) {
 	go func() {
 		for r := range requests {
 			exchanges.Add(1)
-			time.Sleep(maxGather / 4)
+			time.Sleep(maxGather / 4) // the round trip, on the fake clock of synctest
 			for left := len(requests); ; r, left = <-requests, left-1 {
 				if r.Off == stuckOffset {
 					return
@@ -69,7 +69,7 @@ func TestSmallReadsShareExchanges(t *testing.T) {
 				}()
 				synctest.Wait()
 			}
-			time.Sleep(2 * silentRead)
+			time.Sleep(2 * silentRead) // advances the fake clock past the timeout of a stuck read
 			return answered.Swap(0), exchanges.Swap(0)
 		}
 		if reads, batches := read(100, fewReads, 50); reads != 200 || batches != 200 {

@@ -46,7 +46,7 @@ func TestLargeReadsPreferConnectionsInUse(t *testing.T) {
 		var dials atomic.Int32
 		l := newLanes("far", func(context.Context, string) (net.Conn, error) {
 			dials.Add(1)
-			time.Sleep(handshake)
+			time.Sleep(handshake) // a distant server, on the fake clock of synctest
 			client, server := net.Pipe()
 			go io.Copy(io.Discard, server)
 			return client, nil
@@ -54,10 +54,10 @@ func TestLargeReadsPreferConnectionsInUse(t *testing.T) {
 		defer l.close()
 		for range eagerLargeReads + 1 {
 			go l.do(t.Context(), &call{kind: chunkrpc.Get, req: &chunkrpc.Empty{}, dst: make([]byte, largeRead)})
-			time.Sleep(2 * handshake)
+			time.Sleep(2 * handshake) // lets a dial finish before the next read
 		}
 		early := dials.Load()
-		time.Sleep(slowStartDials * handshake)
+		time.Sleep(slowStartDials * handshake) // the last read stops waiting for a free connection
 		if late := dials.Load(); early != eagerLargeReads || late != early+1 {
 			t.Errorf("%d connections at first, and %d after none became free", early, late)
 		}
