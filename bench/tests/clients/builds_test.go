@@ -63,7 +63,7 @@ func (s *buildSite) must(err error) {
 }
 
 // newBuildSite returns a site whose cluster is not yet started.
-func newBuildSite(t *testing.T, limits string) *buildSite {
+func newBuildSite(t *testing.T, limits string, flags ...string) *buildSite {
 	cluster.Need(t, "buildah", "mkfs.erofs", "busybox", "ip")
 	s := &buildSite{api: bl{t: t}, packages: t.TempDir(), open: make(chan struct{})}
 	bin, err := cluster.Build(t.TempDir())
@@ -103,7 +103,7 @@ func newBuildSite(t *testing.T, limits string) *buildSite {
 	mirror.StartTLS()
 	s.mirror, s.gate = mirror.URL, "http://"+gate
 	s.pushBusybox()
-	s.Cluster = cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
+	s.Cluster = cluster.New(t, cluster.Options{Bin: bin, Platform: append(flags, "--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0")})
 	s.write(s.Data, map[string]string{
 		"ca.pem": string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: mirror.Certificate().Raw})),
 		"builds.json": fmt.Sprintf(`{%s, "ca_file": "ca.pem", "pip_index": %q, "npm_registry": %q, "conda_channel": %q, "allow": [%q, %q, %q]}`,

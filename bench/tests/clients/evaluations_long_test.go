@@ -29,7 +29,6 @@ func evaluationCluster(t *testing.T) *cluster.Cluster {
 	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
 	c.Up()
 	c.WaitFor("healthy")
-	// Twenty copies of a base image would take 5 GiB.
 	const smallImage = `mkdir -p root/bin root/tmp; cp "$(command -v busybox)" root/bin; root/bin/busybox --install root/bin; rm root/bin/tar
 		mkdir root/etc; echo root:x:0:0::/:/bin/bash >root/etc/passwd; echo root:x:0: >root/etc/group
 		cp -L --parents /bin/{bash,tar} $(ldd /bin/{bash,tar} | grep -o '/lib[^ ]*' | sort -u) root; tar -C root -cf layer.tar .

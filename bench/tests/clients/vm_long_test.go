@@ -431,3 +431,7 @@ func TestVMSleepsAndForks(t *testing.T) {
 	h.wantCounting("third", "work-third")
 	c.Do("fsck")
 }
+
+func TestVMImagesShareBases(t *testing.T) {
+	newBuildSite(t, `"disk": "256MiB"`, vmFlags(t)...).shareBases(t)
+}

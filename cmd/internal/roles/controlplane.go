@@ -149,7 +149,7 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 				Records: records, Term: l.term.Number, CheckTerm: l.term.Check, Catalog: catalog, Regions: regions, Granter: to, Event: to.Tell, Log: log,
 			})
 		} else {
-			h, err = openHost(ctx, c, catalog, to, to.Tell, log)
+			h, err = openHost(ctx, c, mc, catalog, to, to.Tell, log)
 		}
 		if err != nil {
 			return nil, err

@@ -29,6 +29,8 @@ import (
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/health"
+	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 	"agentdrive/volumes"
 )
 
@@ -56,7 +58,8 @@ type host struct {
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
 // says so, and drives work all the same.
 func openHost(
-	ctx context.Context, c ControlPlane, catalog *volumes.Catalog, granter node.Granter, event func(s node.Spec, text string), log *slog.Logger,
+	ctx context.Context, c ControlPlane, mc *metaclient.Client, catalog *volumes.Catalog,
+	granter node.Granter, event func(s node.Spec, text string), log *slog.Logger,
 ) (*host, error) {
 	images, err := image.Open(c.Data.Images())
 	if err != nil {
@@ -152,7 +155,13 @@ func openHost(
 		log.Warn("standby is unavailable because this host has no cgroup v2; sandboxes keep running")
 	}
 	h.Agent, h.SavingAgent, h.local = a, a, a
-	h.builds.Builder = &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}
+	h.builds.Builder = &builder.Builder{
+		Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings,
+		ShareBases: func(ctx context.Context) bool {
+			m, err := mc.Map(ctx)
+			return err == nil && m.ClusterVersion >= meta.ClusterV6
+		},
+	}
 	return h, nil
 }
 
@@ -309,7 +318,7 @@ func (r Runner) EndSandboxes(ctx context.Context, d cluster.Dir) (err error) {
 		return err
 	}
 	c := ControlPlane{Data: d, Dir: plane.In(d), Servers: config.Metaservers()}
-	h, err := openHost(ctx, c, nil, nobody{}, func(node.Spec, string) {}, slog.New(slog.DiscardHandler))
+	h, err := openHost(ctx, c, nil, nil, nobody{}, func(node.Spec, string) {}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}

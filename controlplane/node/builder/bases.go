@@ -59,6 +59,7 @@ func (j *job) loadBase(ctx context.Context, ref string) (string, error) {
 		for _, e := range img.Env {
 			config.Env = append(config.Env, e.Name+"="+e.Value)
 		}
+		j.stored[cacheName(fmt.Sprint(img))] = file
 		return j.load(ctx, ref, fmt.Sprint(img), func(l layout.Path) error {
 			return appendFlatImage(l, config, func(w io.Writer) error { return image.Export(ctx, file, w) })
 		})
@@ -83,9 +84,30 @@ func (j *job) loadBase(ctx context.Context, ref string) (string, error) {
 	return j.load(ctx, ref, digest.String(), func(l layout.Path) error { return l.AppendImage(img) })
 }
 
+const cachePrefix = "localhost/base:"
+
+func cacheName(version string) string {
+	return fmt.Sprintf("%s%.12x", cachePrefix, sha256.Sum256([]byte(version)))
+}
+
+// baseFile returns the result's base as a complete EROFS file. If the store has none, it writes newFile.
+func (j *job) baseFile(ctx context.Context, newFile string) (file, key string, err error) {
+	key = node.PrivateImage(j.Workspace, j.base)
+	if file = j.stored[j.base]; file != "" {
+		if below, err := image.BaseFile(file); below == "" {
+			return file, key, err
+		}
+	}
+	if file, err = j.images.FindBase(key); file != "" || err != nil {
+		return file, key, err
+	}
+	_, err = j.export(ctx, j.base, newFile)
+	return newFile, key, err
+}
+
 // load has buildah unpack the layout that write fills, unless that version is cached.
 func (j *job) load(ctx context.Context, ref, version string, write func(layout.Path) error) (string, error) {
-	name := fmt.Sprintf("localhost/base:%.12x", sha256.Sum256([]byte(version)))
+	name := cacheName(version)
 	fmt.Fprintf(j.Log, "Using %s as %s\n", ref, name)
 	if slices.Contains(j.cached, name) {
 		return name, nil

@@ -8,6 +8,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"os/exec"
 	"path"
@@ -34,6 +35,9 @@ type Builder struct {
 	Settings *Settings
 	// Fetch, if set, brings a base image into Images, or returns errs.NotExist.
 	Fetch func(ctx context.Context, ref string) error
+	// ShareBases reports whether an image may be stored as its differences from its base,
+	// which earlier releases cannot read. nil means never.
+	ShareBases func(ctx context.Context) bool
 
 	cachesInUse sync.Map // by directory
 }
@@ -58,13 +62,18 @@ func (b *Builder) Build(ctx context.Context, in node.Build) error {
 		return fmt.Errorf("prepare the layer cache: %w", err)
 	}
 	defer evictCache(disk)
-	output := filepath.Join(dir, "image.erofs")
-	defer os.Remove(output)
-	var config *v1.ConfigFile
+	out := output{file: filepath.Join(dir, "image.erofs")}
+	newBase := filepath.Join(dir, "base.erofs")
+	defer os.Remove(out.file)
+	defer os.Remove(newBase)
 	err = b.Runtime.WithToolbox(ctx, b.toolbox(disk), func(box *oci.Toolbox) (err error) {
-		j := &job{Build: in, box: box, images: b.Images, settings: b.Settings, fetch: b.Fetch}
+		j := &job{Build: in, box: box, images: b.Images, settings: b.Settings, fetch: b.Fetch, stored: map[string]string{}}
 		if err = j.build(ctx); err == nil {
-			config, err = j.export(ctx, output)
+			fmt.Fprintln(j.Log, "Writing image", j.Image)
+			out.config, err = j.export(ctx, resultName, out.file)
+		}
+		if err == nil && j.base != "" && b.ShareBases != nil && b.ShareBases(ctx) {
+			out.base, out.baseKey, err = j.baseFile(ctx, newBase)
 		}
 		return err
 	})
@@ -74,7 +83,27 @@ func (b *Builder) Build(ctx context.Context, in node.Build) error {
 	if err := errors.Join(err, ctx.Err()); err != nil {
 		return err
 	}
-	return b.publish(ctx, in, config, output)
+	return b.publish(ctx, in, out)
+}
+
+// output is a finished image, as a complete EROFS file.
+type output struct {
+	config        *v1.ConfigFile
+	file          string
+	base, baseKey string // see image.Store.AddOnBase; "" if it is to share nothing
+}
+
+// store falls back to the complete file, for example if the base was removed during the build.
+func (b *Builder) store(ctx context.Context, ref string, out output, log io.Writer) error {
+	if out.base != "" {
+		_, err := b.Images.AddOnBase(ctx, ref, out.config, out.file, out.base, out.baseKey)
+		if err == nil || ctx.Err() != nil {
+			return err
+		}
+		fmt.Fprintln(log, "Warning: the image cannot share its base, so it is stored in full:", err)
+	}
+	_, err := b.Images.Add(ref, out.config, out.file)
+	return err
 }
 
 // projectError is a failure caused by the project rather than the builder.
@@ -108,9 +137,9 @@ func (b *Builder) toolbox(disk string) oci.ToolboxConfig {
 }
 
 // publish stores the image, moves the tag latest to it and removes old tags.
-func (b *Builder) publish(ctx context.Context, in node.Build, config *v1.ConfigFile, file string) error {
+func (b *Builder) publish(ctx context.Context, in node.Build, out output) error {
 	ref := node.PrivateImage(in.Workspace, in.Image)
-	if _, err := b.Images.Add(ref, config, file); err != nil {
+	if err := b.store(ctx, ref, out, in.Log); err != nil {
 		return err
 	}
 	name, _, _ := strings.Cut(ref, ":")
@@ -144,7 +173,9 @@ type job struct {
 	settings *Settings
 	fetch    func(context.Context, string) error
 	project  *project
-	cached   []string // names of the images in the layer cache
+	cached   []string          // names of the images in the layer cache
+	base     string            // the name among those from which the result descends, or ""
+	stored   map[string]string // by such names, the files of the images that came from the store
 }
 
 // buildahEnv tells buildah that it already is root of a user namespace.
@@ -182,6 +213,7 @@ func (j *job) build(ctx context.Context) (err error) {
 	if err != nil {
 		return projectError{err}
 	}
+	j.base = finalBase(dockerfile)
 	if err := os.WriteFile(filepath.Join(j.box.Input, "Dockerfile"), []byte(dockerfile), 0o644); err != nil {
 		return err
 	}
@@ -205,10 +237,9 @@ func (j *job) build(ctx context.Context) (err error) {
 	return nil
 }
 
-// export writes the result to file as EROFS. The kernel will mount that file, so
+// export writes a cached image to file as EROFS. The kernel will mount that file, so
 // it is written in a new container, in which no build step has run.
-func (j *job) export(ctx context.Context, file string) (*v1.ConfigFile, error) {
-	fmt.Fprintln(j.Log, "Writing image", j.Image)
+func (j *job) export(ctx context.Context, name, file string) (*v1.ConfigFile, error) {
 	out, err := os.Create(file)
 	if err != nil {
 		return nil, err
@@ -222,7 +253,7 @@ func (j *job) export(ctx context.Context, file string) (*v1.ConfigFile, error) {
 		root=$(buildah mount "$container" 3>&-)
 		ulimit -f "$2"
 		mkfs.erofs --quiet /proc/self/fd/3 "$root" >&2
-		buildah inspect --type=image --format='{{.Config}}' "$1" 3>&-`, resultName, fmt.Sprint(j.settings.disk/512))
+		buildah inspect --type=image --format='{{.Config}}' "$1" 3>&-`, name, fmt.Sprint(j.settings.disk/512))
 	var config v1.ConfigFile
 	if err == nil {
 		err = json.Unmarshal(text, &config)

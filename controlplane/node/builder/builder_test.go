@@ -130,3 +130,13 @@ func TestInvalidSettings(t *testing.T) {
 		}
 	}
 }
+
+func TestFinalBase(t *testing.T) {
+	for text, want := range map[string]string{
+		"FROM @a\nFROM @b": "@b", "FROM @a AS One\nFROM @b\nFROM one AS two\nFROM two": "@a", "FROM @a\nFROM scratch": "",
+	} {
+		if got := finalBase(strings.ReplaceAll(text, "@", cachePrefix)); got != strings.ReplaceAll(want, "@", cachePrefix) {
+			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+}

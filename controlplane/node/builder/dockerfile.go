@@ -82,6 +82,20 @@ func rewriteDockerfile(text string, args map[string]string, env []node.Env, file
 	return out.String() + strings.Join(lines[done:], ""), failed
 }
 
+// finalBase returns the image from which the last stage of a rewritten Dockerfile descends, or "" for scratch.
+func finalBase(dockerfile string) (base string) {
+	stages := map[string]string{}
+	for line := range strings.Lines(dockerfile) {
+		if m := fromLine.FindStringSubmatch(strings.TrimSpace(line)); m != nil {
+			if base = m[1]; !strings.HasPrefix(base, cachePrefix) {
+				base = stages[strings.ToLower(base)]
+			}
+			stages[strings.ToLower(m[3])] = base
+		}
+	}
+	return base
+}
+
 // expand substitutes $NAME, ${NAME} and ${NAME:-default}.
 func expand(word string, variables map[string]string) string {
 	left := maxExpansion

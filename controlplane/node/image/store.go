@@ -22,13 +22,15 @@ import (
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/keylock"
 	"agentdrive/internal/lazyregexp"
 )
 
 // Store keeps images in a directory. Several processes may use one directory
 // at the same time; what changes references or users holds a lock on it.
 type Store struct {
-	dir string
+	dir      string
+	newBases keylock.Locks[string]
 }
 
 // Progress is told what long work is doing, one line for people at a time.
@@ -109,7 +111,7 @@ func readImage(path string) (node.Image, error) {
 	return img, err
 }
 
-// Find returns an image and its EROFS file. errs.NotExist.
+// Find returns an image and its EROFS file, which may need a BaseFile. errs.NotExist.
 func (s *Store) Find(ref string) (node.Image, string, error) {
 	ref, err := Canonical(ref)
 	if err != nil {
@@ -212,9 +214,7 @@ func (s *Store) remove(ref string, keepAliases bool) error {
 		return errs.E("image.remove", errs.IO, "", err)
 	}
 	if last {
-		if err := os.Remove(path); err != nil {
-			return errs.E("image.remove", errs.IO, "", err)
-		}
+		return s.removeFile(path)
 	}
 	return nil
 }
@@ -248,18 +248,23 @@ func (s *Store) publish(img node.Image, tmp string) (node.Image, error) {
 		return img, errs.E("image.publish", errs.IO, "", err)
 	}
 	img.Digest, img.Size = digest, size
-	if img.Created.IsZero() {
-		img.Created = time.Now().UTC().Truncate(time.Second)
-	}
 	unlock, err := s.lock()
 	if err != nil {
 		return img, err
 	}
 	defer unlock()
-	if err := os.Rename(tmp, s.blobPath(digest)); err != nil {
+	return s.install(img, tmp)
+}
+
+// install moves the synced file of img into place, and sets its reference. The caller holds the lock.
+func (s *Store) install(img node.Image, tmp string) (node.Image, error) {
+	if img.Created.IsZero() {
+		img.Created = time.Now().UTC().Truncate(time.Second)
+	}
+	if err := os.Rename(tmp, s.blobPath(img.Digest)); err != nil {
 		return img, errs.E("image.publish", errs.IO, "", err)
 	}
-	if err := (disk.OS{}).SyncDir(filepath.Dir(s.blobPath(digest))); err != nil {
+	if err := (disk.OS{}).SyncDir(filepath.Dir(s.blobPath(img.Digest))); err != nil {
 		return img, errs.E("image.publish", errs.IO, "", err)
 	}
 	return img, s.setReference(img)
@@ -322,10 +327,7 @@ func (s *Store) drop(digest string) error {
 	if user, err := s.user(digest); user != "" || err != nil {
 		return err
 	}
-	if err := os.Remove(s.blobPath(digest)); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return errs.E("image.drop", errs.IO, "", err)
-	}
-	return nil
+	return s.removeFile(s.blobPath(digest))
 }
 
 func syncAndHash(path string) (digest string, size int64, err error) {

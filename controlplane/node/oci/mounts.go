@@ -14,6 +14,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/internal/layer"
 	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/internal/daemon/procfs"
@@ -123,9 +124,24 @@ func lowerPath(digest string) string {
 	return filepath.Join(stage, strings.TrimPrefix(digest, "sha256:"))
 }
 
-// use returns where the image in file is mounted, for a sandbox, and what is
-// weaker about it here.
-func (l *lowers) use(sandbox, digest, file string) (path string, weaker []string, err error) {
+// baseUser follows a sandbox's id in its use of its image's base.
+const baseUser = "/base"
+
+// use returns where the image in file is mounted for a sandbox, and after a colon
+// its base, if it has one. It also says what is weaker about the mounts here.
+func (l *lowers) use(sandbox, digest, file string) (paths string, weaker []string, err error) {
+	base, err := image.BaseFile(file)
+	if err != nil {
+		return "", nil, err
+	}
+	if paths, weaker, err = l.useFile(sandbox, digest, file); err != nil || base == "" {
+		return paths, weaker, err
+	}
+	below, _, err := l.useFile(sandbox+baseUser, "sha256:"+strings.TrimSuffix(filepath.Base(base), ".erofs"), base)
+	return paths + ":" + below, weaker, err
+}
+
+func (l *lowers) useFile(sandbox, digest, file string) (path string, weaker []string, err error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	path = lowerPath(digest)
@@ -171,6 +187,11 @@ const idleImageLife = 2 * time.Minute
 
 // release ends use.
 func (l *lowers) release(sandbox string, log *slog.Logger) {
+	l.releaseFile(sandbox, log)
+	l.releaseFile(sandbox+baseUser, log)
+}
+
+func (l *lowers) releaseFile(sandbox string, log *slog.Logger) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	digest, ok := l.users[sandbox] // not if an earlier process has started it
@@ -278,7 +299,7 @@ func mountRoot(lower string, userns *os.File, firstID, memoryMiB int, volumes vo
 		return "", fmt.Errorf("mount memory: %w", err)
 	}
 	at := func(name string) string { return filepath.Join(base, name) }
-	for _, dir := range []string{"image", "own", "root"} {
+	for _, dir := range []string{"own", "root"} {
 		if err := os.Mkdir(at(dir), 0o755); err != nil {
 			return "", err
 		}
@@ -293,19 +314,33 @@ func mountRoot(lower string, userns *os.File, firstID, memoryMiB int, volumes vo
 	if err := fill(upper); err != nil {
 		return "", err
 	}
+	var mapped []string
+	for i, dir := range strings.Split(lower, ":") {
+		mapped = append(mapped, at(fmt.Sprint("image", i)))
+		if err := mountMappedImage(dir, mapped[i], userns); err != nil {
+			return "", err
+		}
+	}
+	return at("root"), layer.Mount(strings.Join(mapped, ":"), upper, work, at("root"))
+}
+
+func mountMappedImage(lower, point string, userns *os.File) error {
+	if err := os.Mkdir(point, 0o755); err != nil {
+		return err
+	}
 	tree, err := unix.OpenTree(unix.AT_FDCWD, lower, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
-		return "", fmt.Errorf("open the image: %w", err)
+		return fmt.Errorf("open the image: %w", err)
 	}
 	defer unix.Close(tree)
 	mapped := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(userns.Fd())}
 	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &mapped); err != nil {
-		return "", fmt.Errorf("map the image's ids (kernel 5.19 or newer): %w", err)
+		return fmt.Errorf("map the image's ids (kernel 5.19 or newer): %w", err)
 	}
-	if err := unix.MoveMount(tree, "", unix.AT_FDCWD, at("image"), unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
-		return "", fmt.Errorf("attach the image: %w", err)
+	if err := unix.MoveMount(tree, "", unix.AT_FDCWD, point, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
+		return fmt.Errorf("attach the image: %w", err)
 	}
-	return at("root"), layer.Mount(at("image"), upper, work, at("root"))
+	return nil
 }
 
 // inodesPerMiB of the sandbox's memory bound files that hold nothing: they take

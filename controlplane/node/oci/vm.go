@@ -48,6 +48,7 @@ type machine struct {
 	Spec      node.Spec // without secrets; outer volumes first
 	Hardware  qemu.Hardware
 	ImageFile string
+	BaseFile  string   `json:",omitempty"` // see image.BaseFile
 	Devices   []device // of Spec.Volumes
 	HasEgress bool
 	Frozen    bool // it needs Thaw

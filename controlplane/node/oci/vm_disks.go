@@ -20,7 +20,7 @@ type device struct {
 	Size int64 // as the guest knows it
 }
 
-// openDisks opens the image and the volumes. The caller closes them, also after an error.
+// openDisks opens the image, the volumes and the image's base. The caller closes them, also after an error.
 func (m *machine) openDisks() ([]*os.File, error) {
 	image, err := os.Open(m.ImageFile)
 	disks := []*os.File{image}
@@ -32,6 +32,10 @@ func (m *machine) openDisks() ([]*os.File, error) {
 		}
 		f, openErr := os.OpenFile(v.Source, mode|unix.O_DIRECT|unix.O_EXCL, 0)
 		disks, m.Devices, err = append(disks, f), append(m.Devices, device{Path: v.Source}), cmp.Or(err, openErr)
+	}
+	if m.BaseFile != "" {
+		base, openErr := os.Open(m.BaseFile)
+		disks, err = append(disks, base), cmp.Or(err, openErr)
 	}
 	return disks, err
 }

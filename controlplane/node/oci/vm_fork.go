@@ -43,7 +43,7 @@ func (l *launch) adopt(ctx context.Context, rec *record) error {
 	if l.spec.From.Own {
 		return l.r.tell(ctx, rec.ID, vminit.OpDisown, vminit.Request{Boot: vminit.Boot{Cluster: l.r.cfg.VM.Cluster}})
 	}
-	return l.r.tell(ctx, rec.ID, vminit.OpAdopt, l.bootRequest())
+	return l.r.tell(ctx, rec.ID, vminit.OpAdopt, l.bootRequest(rec.VM))
 }
 
 // AwaitsDrives reports whether a guest has started from saved memory, and has not run since.

@@ -20,6 +20,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/internal/qemu"
 	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/controlplane/node/internal/vminit"
@@ -71,6 +72,12 @@ func (r *Runtime) newMachine(s node.Spec, imageFile string) *machine {
 
 func (r *Runtime) startVM(ctx context.Context, s node.Spec, rec *record, img node.Image, file string) error {
 	rec.VM, rec.Image, rec.Weaker = r.newMachine(s, file), img, slices.Clone(r.weaker)
+	if base, err := image.BaseFile(file); err != nil {
+		return err
+	} else if base != "" {
+		rec.VM.BaseFile, rec.VM.Hardware.HasBase = base, true
+		rec.VM.Hardware.ReadOnly = append(rec.VM.Hardware.ReadOnly, true)
+	}
 	if r.cfg.VM.Emulated {
 		rec.Weaker = append(rec.Weaker, emulationNote)
 	}
@@ -101,7 +108,7 @@ func (l *launch) boot(ctx context.Context, rec *record) error {
 		}
 		time.Sleep(20 * time.Millisecond)
 	}
-	if err := l.r.tell(ctx, rec.ID, vminit.OpBoot, l.bootRequest()); err != nil {
+	if err := l.r.tell(ctx, rec.ID, vminit.OpBoot, l.bootRequest(rec.VM)); err != nil {
 		return err
 	}
 	if err := l.r.healthy(ctx, *rec); err != nil {
@@ -118,11 +125,12 @@ func awaitExit(rec *record) {
 	}
 }
 
-func (l *launch) bootRequest() vminit.Request {
+func (l *launch) bootRequest(m *machine) vminit.Request {
 	b := vminit.Boot{
 		Name: l.spec.Name, MemoryMiB: l.spec.MemoryMiB, Args: append([]string{programPath}, l.r.cfg.Args...), Env: l.environment(),
 		Work: node.Work{Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP, VM: true},
 		Dir:  cmp.Or(l.image.WorkingDir, "/"), Files: l.hostFiles(), Volumes: outerFirst(l.spec.Volumes), Cluster: l.r.cfg.VM.Cluster,
+		HasBase: m.Hardware.HasBase,
 	}
 	if text := l.envFileText(); len(text) >= largeEnv {
 		name := envDir + "/" + envFile

@@ -41,6 +41,7 @@ type Hardware struct {
 	CPUs      int
 	MemoryMiB int
 	ReadOnly  []bool // for each disk; the first is the image file, the others are devices
+	HasBase   bool   `json:",omitempty"` // the last disk is a file too: the base of the image
 }
 
 // Find returns the path of QEMU.
@@ -100,7 +101,7 @@ func (h Hardware) Args(kernel, initramfs, initArgs string, incoming bool) []stri
 		"-netdev", fmt.Sprintf("tap,id=net,fd=%d", TapFD), "-device", netDevice)
 	for i, readOnly := range h.ReadOnly {
 		driver := "host_device,cache.direct=on,discard=unmap"
-		if i == 0 {
+		if i == 0 || h.HasBase && i == len(h.ReadOnly)-1 {
 			driver = "file"
 		}
 		if readOnly {

@@ -90,5 +90,6 @@ type Boot struct {
 	Dir       string
 	Files     map[string]string  // content by path relative to the root
 	Volumes   []node.VolumeMount // the disks after the image, outer mounts first
+	HasBase   bool               // the disk after the volumes is the base of the image
 	Cluster   ed25519.PublicKey
 }

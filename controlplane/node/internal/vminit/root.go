@@ -53,9 +53,13 @@ func mountRoot(b Boot) error {
 	if len(b.Volumes) > 0 && b.Volumes[0].MountPath == "/" {
 		own = volumeMount(0, b.Volumes[0], own.dir)
 	}
-	const layers = "lowerdir=/image,upperdir=/own/upper,workdir=/own/work,redirect_dir=on,index=off"
+	disks, lower := []mount{{"/dev/vda", "/image", "erofs", unix.MS_RDONLY, ""}, own}, "/image"
+	if b.HasBase {
+		disks, lower = append(disks, mount{volumeDevice(len(b.Volumes)), "/base", "erofs", unix.MS_RDONLY, ""}), "/image:/base"
+	}
+	layers := "lowerdir=" + lower + ",upperdir=/own/upper,workdir=/own/work,redirect_dir=on,index=off"
 	return inOrder(
-		func() error { return mountAll([]mount{{"/dev/vda", "/image", "erofs", unix.MS_RDONLY, ""}, own}) },
+		func() error { return mountAll(disks) },
 		making("/own/upper"), making("/own/work"),
 		func() error { return mountAll([]mount{{"sandbox", rootDir, "overlay", unix.MS_NODEV, layers}}) })
 }

@@ -1,0 +1,53 @@
+package clients
+
+import (
+	"fmt"
+	"os"
+	"path/filepath"
+	"testing"
+)
+
+// buildOnBase deploys a sandbox, and expects so many stored copies of busybox afterwards.
+func (s *buildSite) buildOnBase(t *testing.T, name, base string, copies int) {
+	t.Helper()
+	dir := t.TempDir()
+	s.write(dir, map[string]string{
+		"blaxel.toml":         fmt.Sprintf("type = 'sandbox'\nname = %q\n[runtime]\nmemory = 256", name),
+		"Dockerfile":          fmt.Sprintf("FROM %s\nRUN rm -f /*.own; echo %s >/%[2]s.own; echo %[2]s >>/all", base, name),
+		".docker/config.json": fmt.Sprintf(`{"auths": {%q: {"username": "ci", "password": "secret"}}}`, s.registry),
+	})
+	do(t, s.Cluster, "deploy", dir)
+	files, err := filepath.Glob(s.Data + "/images/blobs/*")
+	s.must(err)
+	large := 0
+	for _, file := range files {
+		info, err := os.Stat(file)
+		s.must(err)
+		if info.Size() > 256<<10 {
+			large++
+		}
+	}
+	if large != copies {
+		t.Errorf("after the build of %s there are %d complete images, want %d", name, large, copies)
+	}
+}
+
+func (s *buildSite) shareBases(t *testing.T) {
+	s.start()
+	s.buildOnBase(t, "one", "tiny", 1)
+	s.buildOnBase(t, "two", "sandbox/one", 2)
+	s.Do("image", "rm", "tiny")
+	wantOutput(t, s.Cluster, "one", "cat /*.own /all", "one one")
+	s.Do("sandbox", "delete", "one")
+	s.api.ask("DELETE", s.api.env["BL_API_URL"]+"/images/sandbox/one", "", nil)
+	wantOutput(t, s.Cluster, "two", "cat /*.own /all; echo saved >>/all; rm /bin/wget", "two one two")
+	do(t, s.Cluster, "sandbox", "fork", "two", "copy")
+	wantOutput(t, s.Cluster, "copy", "cat /*.own /all; ls /bin | grep -e wget -e tail", "two one two saved tail")
+}
+
+func TestImagesShareBases(t *testing.T) {
+	s := newBuildSite(t, `"disk": "256MiB"`)
+	s.shareBases(t)
+	s.buildOnBase(t, "three", s.registry+"/tiny", 2)
+	s.buildOnBase(t, "four", s.registry+"/tiny", 2)
+}
