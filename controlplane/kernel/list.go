@@ -104,10 +104,15 @@ func (c *Collection[S, T]) List(ctx context.Context, workspace string, q Query, 
 // Each calls f for every resource of a workspace, "" for all workspaces, by
 // name. An error of f ends it.
 func (c *Collection[S, T]) Each(ctx context.Context, workspace string, f func(*Resource[S, T]) error) error {
-	prefix := c.kind + "/"
 	if workspace != "" {
-		prefix += workspace + "/"
+		workspace += "/"
 	}
+	return c.EachWithPrefix(ctx, workspace, f)
+}
+
+// EachWithPrefix is Each for the resources whose WORKSPACE/NAME starts with prefix.
+func (c *Collection[S, T]) EachWithPrefix(ctx context.Context, prefix string, f func(*Resource[S, T]) error) error {
+	prefix = c.kind + "/" + prefix
 	after := ""
 	for {
 		records, err := c.records.List(ctx, prefix, after, 0)

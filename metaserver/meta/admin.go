@@ -162,6 +162,8 @@ type GroupDriveCall struct {
 // GroupCall names a group.
 type GroupCall struct {
 	Group uint32
+	// Drive asks only for that drive's entry in GroupReply.Drives. An older server answers in full.
+	Drive DriveID `json:",omitempty"`
 	// Audit asks for GroupReply.Audit, and starts a pending audit at once.
 	Audit bool `json:",omitempty"`
 	// AwaitCopies waits up to CopyPatience for the missing copies of new blocks. If all

@@ -17,6 +17,7 @@ const (
 	CallDeleteSnapshot = "DeleteSnapshot" // SnapshotCall -> Empty
 	CallFindSnapshot   = "FindSnapshot"   // SnapshotCall -> DriveInfo
 	CallRollbackDrive  = "RollbackDrive"  // SnapshotCall -> MergeReply
+	CallDescendants    = "Descendants"    // GroupDriveCall -> DescendantsReply
 	CallDriveHistory   = "DriveHistory"   // HistoryCall -> DriveHistory
 	CallSetSchedule    = "SetSchedule"    // ScheduleCall -> Empty
 	CallFork           = "Fork"           // ForkCall -> DriveInfo; leader of group 0
@@ -103,6 +104,11 @@ type HistoryCall struct {
 	Drive DriveID
 	// Usage asks for OwnBytes and the fields after it, which reads the extents of the drive's family.
 	Usage bool `json:",omitempty"`
+}
+
+// DescendantsReply has the living forks of a drive, their forks and so on. The drive itself, and those in between, may be deleted.
+type DescendantsReply struct {
+	Drives map[string]DriveID // by name
 }
 
 // DriveHistory answers HistoryCall.

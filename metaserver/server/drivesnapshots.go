@@ -122,3 +122,11 @@ func addUsage(v kv.View, id meta.DriveID, reply *meta.DriveHistory) error {
 	}
 	return nil
 }
+
+func (s *snapshotService) descendants(ctx context.Context, q *meta.GroupDriveCall) (*meta.DescendantsReply, error) {
+	reply := new(meta.DescendantsReply)
+	return reply, s.replicas.confirmed(ctx, q.Group)(func(v kv.View) (err error) {
+		reply.Drives, err = state.Descendants(v, q.Drive)
+		return err
+	})
+}

@@ -50,6 +50,21 @@ func firstPage[T meta.DriveInfo | meta.DriveUse | meta.DriveActivity | meta.Sess
 
 func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*meta.GroupReply, error) {
 	r := &meta.GroupReply{Group: q.Group, Drives: []meta.DriveUse{}, Sessions: []meta.SessionInfo{}}
+	if q.Drive != 0 {
+		return r, s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) error {
+			d, err := state.LoadDrive(v, q.Drive)
+			if errs.Is(err, errs.NotExist) {
+				return nil
+			} else if err != nil {
+				return err
+			}
+			if err := fillDrives(r, v, []state.DriveState{d}); err != nil {
+				return err
+			}
+			h.usage.describe(r.Drives)
+			return h.loops.Tierer.Describe(v, r.Drives)
+		})
+	}
 	// The audit report is read before the state, so that the repair list has
 	// everything that the audit found.
 	if h := s.replicas.get(q.Group); h != nil && h.loops != nil && q.Audit {
@@ -182,24 +197,9 @@ func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
 	if err != nil {
 		return err
 	}
-	packAges, err := state.PackAges(v)
-	if err != nil {
-		return err
-	}
-	limits, err := state.AllLimits(v)
-	if err != nil {
-		return err
-	}
 	drives = slices.DeleteFunc(drives, func(d state.DriveState) bool { return d.ID <= q.AfterDrive })
-	for _, d := range drives {
-		bytes, files, err := d.Space().Stats(v)
-		if err != nil {
-			return err
-		}
-		r.Drives = append(r.Drives, meta.DriveUse{
-			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, PackAfter: (*time.Duration)(packAges[d.ID]),
-			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped, Limits: limits[d.ID],
-		})
+	if err := fillDrives(r, v, drives); err != nil {
+		return err
 	}
 	sessions, err := state.Sessions(v)
 	if err != nil {
@@ -315,4 +315,26 @@ func (s *statusService) activity(ctx context.Context, q *meta.ActivityCall) (*me
 	}
 	r.Drives, r.More, err = firstPage(r.Drives)
 	return r, err
+}
+
+func fillDrives(r *meta.GroupReply, v kv.View, drives []state.DriveState) error {
+	packAges, err := state.PackAges(v)
+	if err != nil {
+		return err
+	}
+	limits, err := state.AllLimits(v)
+	if err != nil {
+		return err
+	}
+	for _, d := range drives {
+		bytes, files, err := d.Space().Stats(v)
+		if err != nil {
+			return err
+		}
+		r.Drives = append(r.Drives, meta.DriveUse{
+			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, PackAfter: (*time.Duration)(packAges[d.ID]),
+			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped, Limits: limits[d.ID],
+		})
+	}
+	return nil
 }

@@ -76,6 +76,44 @@ func forkNames(v kv.View, id meta.LayerID) (names []string, err error) {
 	return names, err
 }
 
+// Descendants answers meta.CallDescendants.
+func Descendants(v kv.View, drive meta.DriveID) (map[string]meta.DriveID, error) {
+	found := map[string]meta.DriveID{}
+	first, err := layerOfAnyDrive(v, drive)
+	if err != nil || first == 0 {
+		return found, err
+	}
+	for queue := []meta.LayerID{first}; len(queue) > 0; queue = queue[1:] {
+		forks, err := layers.Forks(v, queue[0])
+		if err != nil {
+			return nil, err
+		}
+		for _, fork := range forks {
+			queue = append(queue, fork.ID)
+			if deleted, err := isDeleted(v, fork.Drive); err != nil {
+				return nil, err
+			} else if !deleted && !fork.Drive.IsSnapshot() {
+				found[fork.Name] = fork.Drive
+			}
+		}
+	}
+	return found, nil
+}
+
+// layerOfAnyDrive also finds the layer of a drive whose record is gone. It returns 0 if the layer is gone too.
+func layerOfAnyDrive(v kv.View, drive meta.DriveID) (meta.LayerID, error) {
+	if d, err := LoadDrive(v, drive); !errs.Is(err, errs.NotExist) {
+		return d.Layer, err
+	}
+	all, err := layers.All(v)
+	for _, l := range all {
+		if l.Drive == drive {
+			return l.ID, err
+		}
+	}
+	return 0, err
+}
+
 // ForkMerge returns the merge of a fork, as it is now, into its parent.
 func ForkMerge(v kv.View, fork meta.DriveID) (m tree.Merge, parent DriveState, err error) {
 	d, driveErr := LiveDrive(v, fork)

@@ -201,7 +201,7 @@ func (d *driver) driveContext(ctx context.Context, name string, req *spec.Create
 }
 
 func (d *driver) quota(ctx context.Context, info meta.DriveInfo) (uint64, error) {
-	group, err := d.Meta.Group(ctx, meta.GroupCall{Group: info.Group})
+	group, err := d.Meta.Group(ctx, meta.GroupCall{Group: info.Group, Drive: info.ID})
 	if err != nil {
 		return 0, err
 	}

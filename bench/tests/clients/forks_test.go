@@ -1,6 +1,7 @@
 package clients
 
 import (
+	"regexp"
 	"strings"
 	"testing"
 
@@ -93,9 +94,18 @@ func ownForks(t *testing.T, c *cluster.Cluster) {
 		refuses(t, c, message, create("--label", "agentdrive-fork=exam=/work,"+request, "--label", "agentdrive-fork-keep=1h")...)
 	}
 	wantForks(2)
+	do(t, c, "sandbox", "snapshot", "attempt", "solved", "--drives")
 	if got := do(t, c, "sandbox", "delete", "--label", "suite=own"); got != "sandbox attempt deleted\n" {
 		t.Error(got)
 	}
+	wantForks(2) // the snapshot holds its sandbox's fork
+	const review = "a-copy-with-a-name-too-long-for-its-fork-review"
+	do(t, c, "sandbox", "fork", "attempt@solved", review)
+	do(t, c, "sandbox", "delete", "attempt@solved")
+	c.Eventually("the end of the held fork", func() bool { return strings.Count(do(t, c, "drive", "list"), "exam-") == 2 })
+	wantOutput(t, c, review, "cat /work/sub/f", "one two")
+	do(t, c, "sandbox", "delete", review)
+	do(t, c, "drive", "delete", regexp.MustCompile(`exam-\S+-review`).FindString(do(t, c, "drive", "list")))
 	do(t, c, "drive", "fork", "exam", "exam-timed", "--ttl", "1h", "--label", "suite=own")
 	do(t, c, "drive", "delete", "--label", "suite=own", "--label", "unset=")
 	wantForks(2)

@@ -5,6 +5,7 @@ package admin
 import (
 	"context"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
@@ -63,10 +64,6 @@ func (c *Client) Drives(ctx context.Context) ([]Drive, error) {
 	return list, err
 }
 
-func (c *Client) group(ctx context.Context, id uint32) (*meta.GroupReply, error) {
-	return c.mc.Group(ctx, meta.GroupCall{Group: id})
-}
-
 func withUse(d meta.DriveInfo, g *meta.GroupReply) Drive {
 	out := Drive{Name: d.Name, ID: uint64(d.ID), Group: d.Group, UsageUnknown: g == nil}
 	if g == nil {
@@ -91,7 +88,10 @@ func (c *Client) Drive(ctx context.Context, name string) (Drive, error) {
 	if err := c.mc.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &d); err != nil {
 		return Drive{}, err
 	}
-	g, err := c.group(ctx, d.Group)
+	g, err := c.mc.Group(ctx, meta.GroupCall{Group: d.Group, Drive: d.ID})
+	if errs.Is(err, errs.Version) { // an older control plane relays no call with an unknown field
+		g, err = c.mc.Group(ctx, meta.GroupCall{Group: d.Group})
+	}
 	if err != nil {
 		return Drive{}, err
 	}

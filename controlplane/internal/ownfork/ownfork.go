@@ -15,6 +15,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/manifest"
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
@@ -172,3 +173,20 @@ func newName(from, owner string) string {
 	words := strings.FieldsFunc(stem, func(r rune) bool { return r == '-' })
 	return strings.Join(append(words, kernel.NewUID()[:suffixLength]), "-")
 }
+
+// Shorten cuts the middle out of a drive's name if it is a fork of s, to leave room for so many more bytes.
+func (s Set) Shorten(name string, room int) string {
+	stem := meta.MaxDriveName - room - suffixLength - 1
+	if len(name)+room <= meta.MaxDriveName || stem < 1 || !slices.ContainsFunc(s.Mounts, func(m ForkMount) bool { return m.Name == name }) {
+		return name
+	}
+	return strings.TrimSuffix(name[:stem], "-") + name[len(name)-suffixLength-1:]
+}
+
+// SnapshotTag names the snapshots of drives and volumes that belong to a snapshot of a sandbox. id is a kernel.NewUID.
+func SnapshotTag(id string) string { return "sandbox-" + id }
+
+var snapshotTagForm = lazyregexp.New(`^sandbox-[a-z2-7]{16}$`)
+
+// IsSnapshotTag reports whether name is a SnapshotTag. A fork does not end while it has such a snapshot.
+func IsSnapshotTag(name string) bool { return snapshotTagForm().MatchString(name) }

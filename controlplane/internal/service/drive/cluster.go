@@ -51,8 +51,9 @@ func (s Servers) Delete(ctx context.Context, name string) error {
 const (
 	// between stands in cluster names between workspace and drive. The API
 	// creates no name that contains it; for those of the command line, see owns.
-	between = "--"
-	longest = 63 // bytes of a cluster name
+	between   = "--"
+	longest   = 63 // bytes of a cluster name
+	shortPart = 20 // bytes that a shortened name keeps of the workspace, and of the drive
 )
 
 // ClusterName is the name that a drive has in the cluster: its own in the
@@ -67,6 +68,14 @@ func (s *Service) ClusterName(workspace, name string) string {
 		return full
 	}
 	sum := sha256.Sum256([]byte(full))
-	short := func(s string) string { return strings.TrimRight(s[:min(len(s), 20)], "-") }
+	short := func(s string) string { return strings.TrimRight(s[:min(len(s), shortPart)], "-") }
 	return short(workspace) + between + short(name) + between + hex.EncodeToString(sum[:8])
+}
+
+// nameIn is the reverse of ClusterName. It reports false if no name in the workspace gives clusterName.
+func (s *Service) nameIn(workspace, clusterName string) (string, bool) {
+	if workspace == s.Workspace {
+		return clusterName, true
+	}
+	return strings.CutPrefix(clusterName, workspace+between)
 }

@@ -160,16 +160,19 @@ func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta
 	if in.SnapshotID != "" {
 		from += "@" + in.SnapshotID
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit) // the fork gets its lifetime even if the caller has left
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit) // the fork gets its record even if the caller has left
 	defer cancel()
+	if !expires.IsZero() {
+		planned := &resource{Workspace: who.Workspace, Name: in.TargetName, Phase: deploying}
+		planned.Spec.Expires, planned.Status.ForkFrom, planned.Status.Origin.Drive = expires, from, parent.ID
+		metadata.Apply(&planned.Meta, who)
+		return s.forkAsPlanned(ctx, planned)
+	}
 	d, err := s.Meta.Fork(ctx, from, s.ClusterName(who.Workspace, in.TargetName))
 	if err != nil {
 		return nil, err
 	}
-	return s.adoptWith(ctx, who.Workspace, in.TargetName, d, func(r *resource) {
-		metadata.Apply(&r.Meta, who)
-		r.Spec.Expires = expires
-	})
+	return s.adoptWith(ctx, who.Workspace, in.TargetName, d, func(r *resource) { metadata.Apply(&r.Meta, who) })
 }
 
 // mergeHandler answers a merge of a fork into its parent, or an update, which is the reverse.
@@ -270,16 +273,15 @@ func (s *Service) visibleAncestors(ctx context.Context, workspace string, all []
 }
 
 func (s *Service) visibleForks(ctx context.Context, parent *resource) ([]DriveRelative, error) {
-	if err := s.sync(ctx, parent.Workspace, parent.Status.Drive); err != nil {
-		return nil, err
-	}
+	records, err := s.adoptDescendants(ctx, parent)
 	list := []DriveRelative{}
-	err := s.Drives.Each(ctx, parent.Workspace, func(r *resource) error {
-		if o := r.Status.Origin; o.Drive == parent.Status.Drive {
+	for _, r := range records {
+		if o := r.Status.Origin; o.Drive == parent.Status.Drive && r.Workspace == parent.Workspace {
 			list = append(list, DriveRelative{Name: r.Name, Snapshot: o.Snapshot, ForkedAt: timestamp(o.Forked)})
 		}
-		return nil
+	}
+	slices.SortFunc(list, func(a, b DriveRelative) int {
+		return cmp.Or(cmp.Compare(a.ForkedAt, b.ForkedAt), cmp.Compare(a.Name, b.Name))
 	})
-	slices.SortStableFunc(list, func(a, b DriveRelative) int { return cmp.Compare(a.ForkedAt, b.ForkedAt) })
 	return list, err
 }

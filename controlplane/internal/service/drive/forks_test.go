@@ -61,6 +61,7 @@ func TestForks(t *testing.T) {
 	t.Run("silent group", func(t *testing.T) { newFamily(t, s).silentGroup() })
 	t.Run("name race", func(t *testing.T) { newFamily(t, s).nameRace() })
 	t.Run("no listing", func(t *testing.T) { newFamily(t, s).withoutListing(records) })
+	t.Run("interrupted fork", func(t *testing.T) { newFamily(t, s).interruptedFork(records) })
 	reconcile(t, s)
 	t.Run("inheritance", func(t *testing.T) { newFamily(t, s).inheritance() })
 	t.Run("permissions", func(t *testing.T) { newFamily(t, s).permissions() })
@@ -69,6 +70,7 @@ func TestForks(t *testing.T) {
 	t.Run("list", func(t *testing.T) { newFamily(t, s).listedBelowParents() })
 	t.Run("requests", func(t *testing.T) { newFamily(t, s).requests() })
 	t.Run("lifetime", func(t *testing.T) { newFamily(t, s).lifetime() })
+	t.Run("held", func(t *testing.T) { newFamily(t, s).heldBySnapshots() })
 	t.Run("own forks", func(t *testing.T) { newFamily(t, s).ownForks() })
 }
 

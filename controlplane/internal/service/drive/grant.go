@@ -5,6 +5,7 @@ import (
 	"context"
 	"maps"
 	"reflect"
+	"time"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
@@ -64,7 +65,8 @@ func (s *Service) Grant(ctx context.Context, spec node.Spec, m node.DriveMount) 
 			return node.Grant{}, err
 		}
 		if same.Generation == r.Generation && same.UID == r.UID && maps.Equal(now.Labels, w.Labels) {
-			if s.PruneOnGrant {
+			// A new fork has few revocations, and each sandbox may have its own.
+			if isNewFork := r.Status.Origin.Drive != 0 && time.Since(r.Meta.CreatedAt) < pruneInterval; s.PruneOnGrant && !isNewFork {
 				s.pruneRevocations(ctx, r)
 			}
 			return g, nil
@@ -140,8 +142,12 @@ func (s *Service) withdraw(ctx context.Context, r *resource) error {
 func (s *Service) Relabeled(ctx context.Context, w Workload, before map[string]string) error {
 	old := w
 	old.Labels = before
+	allowLess := func(rules []Permission) bool { return decide(rules, w.labels()).narrower(decide(rules, old.labels())) }
+	if some, err := s.mayHaveRules(ctx, w.Workspace, allowLess); !some {
+		return err
+	}
 	return s.Drives.Each(ctx, w.Workspace, func(r *resource) error {
-		if decide(r.Spec.Permissions, w.labels()).narrower(decide(r.Spec.Permissions, old.labels())) {
+		if allowLess(r.Spec.Permissions) {
 			defer s.pruneRevocations(ctx, r)
 			return s.Tokens.Revoke(ctx, s.info(r), w.ID)
 		}

@@ -2,10 +2,8 @@ package drive
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"reflect"
-	"slices"
 	"strings"
 	"time"
 
@@ -56,6 +54,7 @@ func (s *Service) inherit(ctx context.Context, r *resource) error {
 			r.Spec.Permissions = []Permission{{Labels: map[string]string{"blaxel-workspace": from.Workspace}, Mode: modeRead, Path: "/"}}
 		}
 		r.Status.Size, r.Status.Permissions = r.Spec.Size, r.Spec.Permissions // the cluster has copied the quota
+		s.rules.note(r)
 		break
 	}
 	return nil
@@ -69,21 +68,13 @@ func (s *Service) recordOf(ctx context.Context, a meta.Ancestor) (found *resourc
 		}
 		return nil
 	}
-	lookUp := func(workspace, name string) error {
-		r, err := s.Drives.Get(ctx, workspace, name)
-		if gone, err := absent(err); gone || err != nil {
-			return err
+	records, err := s.recordsOf(ctx, a.Drive)
+	for _, r := range records {
+		if r.Status.Drive == a.ID {
+			return r, err
 		}
-		return match(r)
 	}
-	if shortenedForm.MatchString(a.Drive) {
-		err = s.Drives.Each(ctx, "", match)
-	} else if workspace, name, ambiguous := strings.Cut(a.Drive, between); ambiguous {
-		err = errors.Join(lookUp(workspace, name), lookUp(s.Workspace, a.Drive))
-	} else {
-		err = lookUp(s.Workspace, a.Drive)
-	}
-	if found == nil && err == nil {
+	if err == nil {
 		err = s.DeletedParents.Each(ctx, "", match)
 	}
 	if found == nil && err == nil {
@@ -116,36 +107,17 @@ func (s *Service) hasParentSettings(ctx context.Context, r *resource) bool {
 	return err == nil && parent.Status.Drive == r.Status.Origin.Drive && sameInherited(parent.Spec, r.Spec)
 }
 
-// hasUnseenFork reports whether a drive without a record may descend from r. That includes
-// hidden ones, such as a CSI snapshot, whose forks inherit through it.
+// hasUnseenFork reports whether a drive without a record may descend from r.
 func (s *Service) hasUnseenFork(ctx context.Context, r *resource) (bool, error) {
 	hasDefaults := r.Workspace == s.Workspace && r.Spec.Region == s.Regions.Default() && r.Spec.Size == 0 && len(r.Spec.Permissions) == 0
 	if s.Meta == nil || hasDefaults || s.hasParentSettings(ctx, r) {
 		return false, nil
 	}
-	info, err := s.located(ctx, r)
-	if err != nil {
-		return false, err
+	_, unseen, err := s.descendants(ctx, r)
+	if errs.Is(err, errs.Unsupported) {
+		return true, nil // a needless copy is harmless
 	}
-	group, err := s.Meta.Group(ctx, meta.GroupCall{Group: info.Group})
-	if err != nil {
-		return false, err
-	}
-	seen := map[meta.DriveID]bool{}
-	err = s.Drives.Each(ctx, "", func(r *resource) error {
-		seen[r.Status.Drive] = true
-		return nil
-	})
-	for _, d := range group.Drives {
-		if err != nil || seen[d.ID] || d.Dropping || d.ID.IsSnapshot() {
-			continue
-		}
-		ancestors, err := s.ancestors(ctx, d.Name)
-		if err != nil || slices.ContainsFunc(ancestors, func(a meta.Ancestor) bool { return a.ID == r.Status.Drive }) {
-			return true, nil // after an error, a needless copy is harmless
-		}
-	}
-	return false, err
+	return len(unseen) > 0, err
 }
 
 // ancestorIn returns a living ancestor as a drive of the workspace, or errs.NotExist.

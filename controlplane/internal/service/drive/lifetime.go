@@ -2,8 +2,10 @@ package drive
 
 import (
 	"context"
+	"slices"
 	"time"
 
+	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
@@ -40,13 +42,29 @@ func hasExpired(r *resource) bool {
 	return !r.Spec.Expires.IsZero() && !time.Now().Before(r.Spec.Expires)
 }
 
-// expire deletes a fork, unless its name now belongs to another drive or its lifetime was extended.
-func (s *Service) expire(ctx context.Context, r *resource) error {
-	now, err := s.get(ctx, r.Workspace, r.Name)
+// expire deletes a fork, unless its name now belongs to another drive, its lifetime was extended, or it is held.
+func (s *Service) expire(ctx context.Context, workspace, name string) (held bool, _ error) {
+	now, err := s.get(ctx, workspace, name)
 	if gone, err := absent(err); gone || err != nil || !hasExpired(now) {
-		return err
+		return false, err
 	}
-	return s.remove(ctx, r.Workspace, r.Name)
+	return s.removeUnlessHeld(ctx, now)
+}
+
+// heldPoll is how often an expired fork is checked while it is held. Its snapshots can be deleted without the control plane.
+const heldPoll = 5 * time.Minute
+
+// removeUnlessHeld deletes a fork, unless the snapshot of a sandbox includes it.
+func (s *Service) removeUnlessHeld(ctx context.Context, r *resource) (held bool, _ error) {
+	var h meta.DriveHistory
+	call := &meta.HistoryCall{Group: r.Status.Group, Drive: r.Status.Drive}
+	if err := s.Meta.Leader(ctx, call.Group, meta.CallDriveHistory, call, &h); err != nil && !errs.Is(err, errs.NotExist) {
+		return false, err
+	}
+	if slices.ContainsFunc(h.Snapshots, func(s meta.SnapshotInfo) bool { return ownfork.IsSnapshotTag(s.Name) }) {
+		return true, nil
+	}
+	return false, s.remove(ctx, r.Workspace, r.Name)
 }
 
 // checkLifetimesKnown fails while a control plane of an earlier release may still lead. That would drop the lifetimes from the records.

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/kernel"
@@ -120,11 +119,7 @@ func (s *Service) sync(ctx context.Context, workspace string, needed meta.DriveI
 		return err
 	}
 	for _, d := range drives {
-		name := d.Name
-		if workspace != s.Workspace {
-			name = strings.TrimPrefix(name, workspace+between)
-		}
-		if !known[d.Name] && s.ClusterName(workspace, name) == d.Name {
+		if name, ours := s.nameIn(workspace, d.Name); ours && !known[d.Name] {
 			odd = append(odd, name)
 		}
 	}

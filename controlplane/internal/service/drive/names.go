@@ -3,6 +3,7 @@ package drive
 import (
 	"context"
 	"regexp"
+	"slices"
 	"strings"
 
 	"agentdrive/controlplane/object"
@@ -46,12 +47,8 @@ func (s *Service) owns(ctx context.Context, workspace, name string) (bool, error
 			return false, err
 		}
 	}
-	free := true // unless it is a shortened name, which only its record identifies
-	err := s.Drives.Each(ctx, "", func(r *resource) error {
-		free = free && (r.Workspace == s.Workspace || s.ClusterName(r.Workspace, r.Name) != name)
-		return nil
-	})
-	return free && err == nil, err
+	records, err := s.recordsOf(ctx, name) // only its record identifies a shortened name
+	return err == nil && !slices.ContainsFunc(records, func(r *resource) bool { return r.Workspace != s.Workspace }), err
 }
 
 func absent(err error) (bool, error) {

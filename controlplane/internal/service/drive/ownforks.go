@@ -80,19 +80,27 @@ func (f OwnForks) Create(ctx context.Context, w Workload, set ownfork.Set, more 
 func (f OwnForks) End(ctx context.Context, workspace string, set ownfork.Set) error {
 	for _, m := range set.Mounts {
 		r, err := f.Drives.get(ctx, workspace, m.Name)
-		switch {
-		case err == nil && r.Spec.Kept:
-		case isLost(err), err == nil && r.Spec.Expires.IsZero() && set.Keep == 0:
+		if isLost(err) {
 			err = f.Drives.remove(ctx, workspace, m.Name)
-		case err == nil:
-			_, err = f.Drives.Drives.Update(ctx, workspace, m.Name, func(r *resource) error {
-				r.Spec.Expires = cmp.Or(r.Spec.Expires, time.Now().UTC().Add(set.Keep))
-				return nil
-			})
+		} else if err == nil && !r.Spec.Kept && r.Spec.Expires.IsZero() {
+			err = f.endAfter(ctx, r, set.Keep)
 		}
 		if err != nil && !errs.Is(err, errs.NotExist) {
 			return err
 		}
 	}
 	return nil
+}
+
+func (f OwnForks) endAfter(ctx context.Context, r *resource, keep time.Duration) error {
+	if keep == 0 {
+		if held, err := f.Drives.removeUnlessHeld(ctx, r); !held {
+			return err
+		}
+	}
+	_, err := f.Drives.Drives.Update(ctx, r.Workspace, r.Name, func(r *resource) error {
+		r.Spec.Expires = cmp.Or(r.Spec.Expires, time.Now().UTC().Add(keep))
+		return nil
+	})
+	return err
 }

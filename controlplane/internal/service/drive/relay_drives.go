@@ -51,6 +51,9 @@ func (c relay) listDrives(ctx context.Context, _ *meta.DrivesCall) (reply meta.D
 
 // groupUsage returns only the sizes and limits of the workspace's drives in a group, and of the snapshots that the request names.
 func (c relay) groupUsage(ctx context.Context, call *meta.GroupCall) (reply meta.GroupReply, _ error) {
+	if call.Drive != 0 {
+		return c.driveUsage(ctx, call)
+	}
 	own, err := c.ownDrives(ctx)
 	if err != nil || !slices.ContainsFunc(own, func(d meta.DriveInfo) bool { return d.Group == call.Group }) {
 		return reply, err
@@ -71,12 +74,27 @@ func (c relay) groupUsage(ctx context.Context, call *meta.GroupCall) (reply meta
 			ids[id] = true
 		}
 	}
-	for _, u := range group.Drives {
+	return publicUsage(group.Drives, ids), nil
+}
+
+func (c relay) driveUsage(ctx context.Context, call *meta.GroupCall) (reply meta.GroupReply, _ error) {
+	if _, err := c.byID(ctx, call.Drive, readSome); err != nil {
+		return reply, err
+	}
+	group, err := c.Meta.Group(ctx, meta.GroupCall{Group: call.Group, Drive: call.Drive})
+	if err != nil {
+		return reply, err
+	}
+	return publicUsage(group.Drives, map[meta.DriveID]bool{call.Drive: true}), nil
+}
+
+func publicUsage(all []meta.DriveUse, ids map[meta.DriveID]bool) (reply meta.GroupReply) {
+	for _, u := range all {
 		if ids[u.ID] {
 			reply.Drives = append(reply.Drives, meta.DriveUse{ID: u.ID, Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Limits: u.Limits})
 		}
 	}
-	return reply, nil
+	return reply
 }
 
 // dirQuotas leaves out the directories that the account may not read.

@@ -13,6 +13,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/keylock"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 )
@@ -41,7 +42,9 @@ type Service struct {
 	// PruneOnGrant is for hosts that revoke the tokens of every workload that ends.
 	PruneOnGrant bool
 
-	pruned recentDrives
+	pruned  recentDrives
+	rules   knownRules
+	forking keylock.Locks[string] // by cluster name, the planned forks that are being made
 }
 
 // Issuer signs tokens that name a drive; identity.Directory does.
@@ -71,6 +74,8 @@ type State struct {
 	Origin      origin       `json:"origin,omitzero"`
 	// Awaited is the id of a drive of the command line whose group has not yet said what it inherits. Drive is 0 until then.
 	Awaited meta.DriveID `json:"awaited,omitempty"`
+	// ForkFrom is the source, in the cluster, of a fork that is only planned.
+	ForkFrom string `json:"forkFrom,omitempty"`
 }
 
 type resource = kernel.Resource[Stored, State]
@@ -143,6 +148,11 @@ func (s *Service) adoptWith(ctx context.Context, workspace, name string, d meta.
 	set(r)
 	err := s.Drives.Create(ctx, r)
 	if errs.Is(err, errs.Exist) { // somebody was faster
+		if other, err := s.Drives.Get(ctx, workspace, name); err == nil && other.Status.ForkFrom != "" {
+			if _, err := s.resumeFork(ctx, other); err != nil { // a plan has no permissions yet
+				return nil, err
+			}
+		}
 		return s.Drives.Update(ctx, workspace, name, func(r *resource) error {
 			set(r)
 			return nil
@@ -154,6 +164,9 @@ func (s *Service) adoptWith(ctx context.Context, workspace, name string, d meta.
 // build makes the drive that a resource stands for. If a fork has taken the name meanwhile,
 // it returns a new resource, so that the fork does not get the permissions of r.
 func (s *Service) build(ctx context.Context, r *resource) (*resource, error) {
+	if r.Status.ForkFrom != "" {
+		return s.resumeFork(ctx, r)
+	}
 	find := s.Cluster.Ensure
 	if r.Status.Awaited != 0 { // it must not come back after a deletion
 		find = s.Cluster.Find
@@ -241,6 +254,7 @@ func (s *Service) apply(in *Drive, r *resource, req *api.Request) (err error) {
 			r.Spec.Region = chosen
 		}
 	}
+	s.rules.note(r)
 	in.Metadata.Apply(&r.Meta, req.Principal)
 	return applyTTL(in.Spec.TTL, r)
 }
@@ -261,7 +275,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		}
 	}
 	if !sameInherited(before.Spec, after.Spec) {
-		if err := s.sync(ctx, req.Workspace, before.Status.Drive); err != nil { // earlier forks inherit the earlier settings
+		if _, err := s.adoptDescendants(ctx, before); err != nil { // earlier forks inherit the earlier settings
 			return nil, err
 		}
 	}
@@ -288,18 +302,23 @@ const revokeLimit = 30 * time.Second
 // Reconcile implements kernel.Reconciler: it finishes creations, brings new
 // permissions into force, and deletes forks that have expired.
 func (s *Service) Reconcile(ctx context.Context, r *resource) (time.Time, error) {
+	s.rules.note(r) // they may be a late write of the previous leader
 	if r.Status.Drive == 0 {
 		_, err := s.build(ctx, r)
 		return time.Time{}, err
 	}
+	next := r.Spec.Expires
 	if hasExpired(r) {
-		return time.Time{}, s.expire(ctx, r)
+		if held, err := s.expire(ctx, r.Workspace, r.Name); !held {
+			return time.Time{}, err
+		}
+		next = time.Now().Add(heldPoll)
 	}
 	if err := s.withdraw(ctx, r); err != nil {
 		return time.Time{}, err
 	}
 	r.Status.Permissions = r.Spec.Permissions
-	return r.Spec.Expires, s.applySize(ctx, r)
+	return next, s.applySize(ctx, r)
 }
 
 func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {

@@ -32,11 +32,14 @@ func (v Versions) CheckSnapshot(ctx context.Context, workspace, drive, snapshot 
 	return err
 }
 
-// DeleteSnapshot deletes a snapshot and ends its mounts.
+// DeleteSnapshot deletes a snapshot and ends its mounts. An expired fork goes with the last snapshot that holds it.
 func (v Versions) DeleteSnapshot(ctx context.Context, workspace, drive, snapshot string) error {
 	d, err := v.s.Find(ctx, workspace, drive)
 	if err == nil {
 		err = v.s.Meta.DeleteSnapshot(ctx, d.Name, snapshot, true)
+	}
+	if err == nil {
+		_, err = v.s.expire(ctx, workspace, drive)
 	}
 	return err
 }

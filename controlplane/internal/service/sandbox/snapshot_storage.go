@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/internal/statestore"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
@@ -32,7 +33,7 @@ type DriveVersions interface {
 }
 
 // tag names the snapshots of drives and persistent volumes that belong to this one.
-func (s *snapshotSpec) tag() string { return "sandbox-" + s.ID }
+func (s *snapshotSpec) tag() string { return ownfork.SnapshotTag(s.ID) }
 
 // volumeCopy is the fork of the sandbox's ith volume, which outlives that volume.
 func (s *snapshotSpec) volumeCopy(i int) volumes.Ref {
@@ -69,7 +70,7 @@ func (s *snapshotSpec) forkName(name, sandbox string) string {
 	if s.Sandbox.IsFork && !slices.Contains(all.Volumes, stem) && !slices.Contains(all.Drives, stem) {
 		name = stem
 	}
-	return name + "-" + sandbox
+	return s.Sandbox.Forks.Shorten(name, 1+len(sandbox)) + "-" + sandbox
 }
 
 // forkCreator marks the volumes that were made for r.
