@@ -48,7 +48,8 @@ func wantNoAttemptsLeft(t *testing.T, c *cluster.Cluster) {
 	}
 }
 
-func TestHarborGuide(t *testing.T) {
+// runHarbor runs a script that has Harbor and a new cluster.
+func runHarbor(t *testing.T, limit time.Duration, script string) (*cluster.Cluster, cluster.Result) {
 	need.Programs(t, "micromamba")
 	c := evaluationCluster(t)
 	harbor := installed(t, "testdata/harbor/requirements.txt", func(dir string) [][]string {
@@ -65,8 +66,26 @@ func TestHarborGuide(t *testing.T) {
 		"AGENTDRIVE_DATA=" + c.Data, "BASE=small", "HOME=" + dir, "PATH=" + dir + ":" + harbor + "/env/bin:" + os.Getenv("PATH"),
 		"HARBOR_TELEMETRY=0", "LITELLM_LOCAL_MODEL_COST_MAP=True", "PYTHONDONTWRITEBYTECODE=",
 	}
+	return c, cluster.Exec(t.Context(), dir, limit, env, "bash", "-ec", script)
+}
+
+// Without --force-build, Harbor would wait for longer than this test's limit.
+func TestHarborReportsFailedBuild(t *testing.T) {
+	_, r := runHarbor(t, 5*time.Minute, `for step in true false; do
+			mkdir -p tasks/$step/{environment,tests}; touch tasks/$step/{instruction.md,task.toml,tests/test.sh}
+			printf 'FROM small\nRUN %s\nWORKDIR /tmp\n' $step >tasks/$step/environment/Dockerfile
+		done
+		eval "$(agentdrive env)"
+		harbor run --path tasks --env blaxel --agent nop --disable-verification --force-build
+		test ! -e jobs/*/true*/exception.txt; cat jobs/*/false*/exception.txt`)
+	if r.Code != 0 || !strings.Contains(r.Stdout, "Deployment failed") {
+		t.Error(r)
+	}
+}
+
+func TestHarborGuide(t *testing.T) {
 	const results = `cat jobs/*/*/exception.txt | tail -30; echo passed: $(cat jobs/*/*/verifier/reward.txt | grep -cx 1)`
-	r := cluster.Exec(t.Context(), dir, 30*time.Minute, env, "bash", "-ec", examples(t, "docs/guide/evaluations.md", "## Jobs")+results)
+	c, r := runHarbor(t, 30*time.Minute, examples(t, "docs/guide/evaluations.md", "## Jobs")+results)
 	if r.Code != 0 || !strings.Contains(r.Stdout, "passed: 100\n") {
 		t.Error(r)
 	}

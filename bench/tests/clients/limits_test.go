@@ -40,3 +40,22 @@ func TestUnusableRuntime(t *testing.T) {
 		t.Error(r)
 	}
 }
+
+func TestMissingRunc(t *testing.T) {
+	cluster.Need(t)
+	bin, err := cluster.Build(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	const script = `mkdir bin; ln -s "$0" bin/agentdrive; PATH=$PWD/bin:$PATH; data="$PWD/it's a \$dir"
+		trap 'agentdrive down --force --data "$data"' EXIT
+		PATH=$PWD/bin agentdrive up --detach --nodes 1 --api 127.0.0.1:0 --gateway 127.0.0.1:0 --data "$data" 2>notes || cat notes
+		(unset BL_API_KEY; eval "$(sed -n 's/.*clients need: //p' notes)"; test -n "$BL_API_KEY")
+		agentdrive status --wait --data "$data" >&2
+		echo '{"os":"linux","rootfs":{"type":"layers"}}' >config.json; echo '[{"Config":"config.json"}]' >manifest.json; tar -cf image.tar *.json
+		agentdrive image import empty image.tar --data "$data"
+		agentdrive status --data "$data"`
+	if r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, nil, "bash", "-ec", script, bin); r.Code != 7 || !strings.Contains(r.Stdout, "no sandbox can start") {
+		t.Error(r)
+	}
+}

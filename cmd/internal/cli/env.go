@@ -47,7 +47,7 @@ func runEnv(ctx context.Context, a *App, in *Input) error {
 	}
 	var b strings.Builder
 	for _, v := range list {
-		fmt.Fprintf(&b, "export %s='%s'\n", v.Name, strings.ReplaceAll(v.Value, "'", `'\''`))
+		fmt.Fprintf(&b, "export %s=%s\n", v.Name, shellQuote(v.Value))
 	}
 	return a.print(b.String())
 }
@@ -65,3 +65,5 @@ URLs from these variables.`,
 		Examples: []Example{{`eval "$(agentdrive env)"`, "configure the current shell"}},
 	}
 }
+
+func shellQuote(word string) string { return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'" }

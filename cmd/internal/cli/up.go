@@ -137,7 +137,7 @@ func (a *App) sayReady(d cluster.Dir, nodes, pid int) error {
 	out := map[string]any{"ready": true, "data": d, "nodes": nodes, "copies": min(nodes, 3), "pid": pid}
 	if c, err := plane.In(d).Load(); err == nil {
 		out["api"], out["gateway"] = c.API, c.Gateway
-		a.note("platform: API on %s, sandboxes on %s; clients need: eval \"$(agentdrive env --data %s)\"", c.API, c.Gateway, d)
+		a.note("platform: API on %s, sandboxes on %s; clients need: eval \"$(agentdrive env --data %s)\"", c.API, c.Gateway, shellQuote(string(d)))
 		a.note("console: http://%s/console/", c.API)
 	}
 	return a.result(out, "ready")

@@ -16,7 +16,7 @@ type State struct {
 	Sandboxes    []Sandbox `json:"sandboxes"`
 	// NoNetwork is set if this host runs sandboxes, but cannot connect them.
 	NoNetwork *health.Problem `json:"no_network,omitempty"`
-	// NoRuntime is set if the operator has chosen a runtime that cannot start sandboxes.
+	// NoRuntime is set if no sandbox can start, although the operator has chosen a runtime or added an image.
 	NoRuntime *health.Problem `json:"no_runtime,omitempty"`
 	// HungDisk is set while the control plane's data directory hangs. Sandboxes is empty then.
 	HungDisk *health.Problem `json:"hung_disk,omitempty"`

@@ -207,7 +207,7 @@ func (c control) state(ctx context.Context) (plane.State, error) {
 		return st, nil
 	}
 	if c.h.off != "" {
-		st.Node, st.NoRuntime = plane.Part{State: plane.Off, Why: c.h.off}, c.h.noRuntime
+		st.Node, st.NoRuntime = plane.Part{State: plane.Off, Why: c.h.off}, c.h.noRuntime(ctx)
 		return st, nil
 	}
 	st.NoNetwork = c.h.networkProblem()

@@ -50,9 +50,9 @@ type host struct {
 	work    sync.WaitGroup
 	unsaved sync.Map // sandboxes whose last Shelve failed
 
-	stopWatch func() // stops watching the firewall
-	noNetwork error  // why network is nil
-	noRuntime *health.Problem
+	stopWatch func()                                // stops watching the firewall
+	noNetwork error                                 // why network is nil
+	noRuntime func(context.Context) *health.Problem // set with off
 }
 
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
@@ -121,8 +121,16 @@ func openHost(
 		log.Warn("sandboxes are unavailable on this host", "why", err)
 		h.SavingAgent = agent.New(nil, nil, images) // refuses to save, but releases images
 		h.Agent, h.off = platform.Off{Why: err.Error(), Hint: errs.HintOf(err)}, err.Error()
-		if cfg.GVisor || cfg.VM != nil { // with the default runtime, the host may be meant only for drives
-			h.noRuntime = &health.Problem{Cause: "no sandbox can start: " + h.off, Remedy: cmp.Or(errs.HintOf(err), "choose another --sandbox-runtime")}
+		h.noRuntime = func(ctx context.Context) *health.Problem {
+			p := &health.Problem{Cause: "no sandbox can start: " + h.off, Remedy: cmp.Or(errs.HintOf(err), "choose another --sandbox-runtime")}
+			if cfg.GVisor || cfg.VM != nil {
+				return p
+			}
+			if have, err := images.Images(ctx); err == nil && len(have) == 0 {
+				return nil // the host is meant only for drives
+			}
+			p.Remedy += "; if this host needs no sandboxes, remove its images with `agentdrive image rm`"
+			return p
 		}
 		return h, nil
 	}

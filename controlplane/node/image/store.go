@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -31,7 +32,17 @@ import (
 type Store struct {
 	dir      string
 	newBases keylock.Locks[string]
+	listed   atomic.Pointer[listing]
 }
+
+// listing has the images at one modification time of the directory of references.
+type listing struct {
+	modified time.Time
+	images   []node.Image
+}
+
+// timeGranularity bounds how long after a change another change can get the same modification time.
+const timeGranularity = 2 * time.Second
 
 // Progress is told what long work is doing, one line for people at a time.
 type Progress func(line string)
@@ -78,8 +89,24 @@ func (s *Store) lock() (unlock func(), err error) {
 	return func() { f.Close() }, nil
 }
 
-// Images returns all images by reference.
+// Images returns all images by reference. Each start and end of a sandbox asks, so it reads them only after a change.
 func (s *Store) Images(ctx context.Context) ([]node.Image, error) {
+	info, err := os.Stat(filepath.Join(s.dir, "refs"))
+	if err != nil || time.Since(info.ModTime()) < timeGranularity {
+		return s.readImages(ctx)
+	}
+	last := s.listed.Load()
+	if last == nil || !last.modified.Equal(info.ModTime()) {
+		last = &listing{modified: info.ModTime()}
+		if last.images, err = s.readImages(ctx); err != nil {
+			return nil, err
+		}
+		s.listed.Store(last)
+	}
+	return slices.Clone(last.images), nil
+}
+
+func (s *Store) readImages(ctx context.Context) ([]node.Image, error) {
 	entries, err := os.ReadDir(filepath.Join(s.dir, "refs"))
 	if err != nil {
 		return nil, errs.E("image.list", errs.IO, "", err)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"time"
 
 	"github.com/erofs/go-erofs"
 	"github.com/google/go-containerregistry/pkg/name"
@@ -273,5 +274,21 @@ func TestReplacedImageGoesWithItsLastUser(t *testing.T) {
 	must(s.Release("fork"))
 	if _, err := s.Retain(old.Digest, "late"); !errs.Is(err, errs.NotExist) {
 		t.Errorf("the unused image is still there: %v", err)
+	}
+}
+
+func TestImagesAreReadOnlyAfterAChange(t *testing.T) {
+	s := must(Open(t.TempDir()))
+	must(s.Import(t.Context(), "first", layoutOf(t, imageOf(t, "file")), nil))
+	for i, alias := range []string{"second", "third"} {
+		must(0, must(Open(s.dir)).Tag("first", alias)) // as another process
+		must(0, os.Chtimes(filepath.Join(s.dir, "refs"), time.Time{}, time.Unix(int64(1000+i), 0)))
+		if got := must(s.Images(t.Context())); len(got) != 2+i {
+			t.Errorf("after the tag %s: %v", alias, got)
+		}
+	}
+	must(0, os.Truncate(s.refPath("first:latest"), 0))
+	if got := must(s.Images(t.Context())); len(got) != 3 {
+		t.Errorf("the references were read again: %v", got)
 	}
 }
