@@ -148,8 +148,8 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 			h, err = openPods(ctx, c, settings, kube.Config{
 				Records: records, Term: l.term.Number, CheckTerm: l.term.Check, Catalog: catalog, Regions: regions, Granter: to, Event: to.Tell, Log: log,
 			})
-		} else {
-			h, err = openHost(ctx, c, mc, catalog, to, to.Tell, log)
+		} else if h, err = openHost(ctx, c, catalog, to, to.Tell, log); err == nil {
+			h.shareBases(mc)
 		}
 		if err != nil {
 			return nil, err

@@ -58,8 +58,7 @@ type host struct {
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
 // says so, and drives work all the same.
 func openHost(
-	ctx context.Context, c ControlPlane, mc *metaclient.Client, catalog *volumes.Catalog,
-	granter node.Granter, event func(s node.Spec, text string), log *slog.Logger,
+	ctx context.Context, c ControlPlane, catalog *volumes.Catalog, granter node.Granter, event func(s node.Spec, text string), log *slog.Logger,
 ) (*host, error) {
 	images, err := image.Open(c.Data.Images())
 	if err != nil {
@@ -122,15 +121,7 @@ func openHost(
 		h.SavingAgent = agent.New(nil, nil, images) // refuses to save, but releases images
 		h.Agent, h.off = platform.Off{Why: err.Error(), Hint: errs.HintOf(err)}, err.Error()
 		h.noRuntime = func(ctx context.Context) *health.Problem {
-			p := &health.Problem{Cause: "no sandbox can start: " + h.off, Remedy: cmp.Or(errs.HintOf(err), "choose another --sandbox-runtime")}
-			if cfg.GVisor || cfg.VM != nil {
-				return p
-			}
-			if have, err := images.Images(ctx); err == nil && len(have) == 0 {
-				return nil // the host is meant only for drives
-			}
-			p.Remedy += "; if this host needs no sandboxes, remove its images with `agentdrive image rm`"
-			return p
+			return runtimeProblem(ctx, err, cfg.GVisor || cfg.VM != nil, images)
 		}
 		return h, nil
 	}
@@ -163,14 +154,31 @@ func openHost(
 		log.Warn("standby is unavailable because this host has no cgroup v2; sandboxes keep running")
 	}
 	h.Agent, h.SavingAgent, h.local = a, a, a
-	h.builds.Builder = &builder.Builder{
-		Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings,
-		ShareBases: func(ctx context.Context) bool {
+	h.builds.Builder = &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}
+	return h, nil
+}
+
+// runtimeProblem returns nil for a host that is meant only for drives: its operator has neither chosen a runtime nor added an image.
+func runtimeProblem(ctx context.Context, why error, chosen bool, images *image.Store) *health.Problem {
+	p := &health.Problem{Cause: "no sandbox can start: " + why.Error(), Remedy: cmp.Or(errs.HintOf(why), "choose another --sandbox-runtime")}
+	if chosen {
+		return p
+	}
+	if have, err := images.Images(ctx); err == nil && len(have) == 0 {
+		return nil
+	}
+	p.Remedy += "; if this host needs no sandboxes, remove its images with `agentdrive image rm`"
+	return p
+}
+
+// shareBases lets built images share their base, once no earlier release can return to this host.
+func (h *host) shareBases(mc *metaclient.Client) {
+	if b, ok := h.builds.Builder.(*builder.Builder); ok {
+		b.ShareBases = func(ctx context.Context) bool {
 			m, err := mc.Map(ctx)
 			return err == nil && m.ClusterVersion >= meta.ClusterV6
-		},
+		}
 	}
-	return h, nil
 }
 
 // openEgress also publishes the proxy's certificate in the directory that sandboxes see.
@@ -326,7 +334,7 @@ func (r Runner) EndSandboxes(ctx context.Context, d cluster.Dir) (err error) {
 		return err
 	}
 	c := ControlPlane{Data: d, Dir: plane.In(d), Servers: config.Metaservers()}
-	h, err := openHost(ctx, c, nil, nil, nobody{}, func(node.Spec, string) {}, slog.New(slog.DiscardHandler))
+	h, err := openHost(ctx, c, nil, nobody{}, func(node.Spec, string) {}, slog.New(slog.DiscardHandler))
 	if err != nil {
 		return err
 	}

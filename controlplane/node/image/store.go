@@ -31,7 +31,7 @@ import (
 // at the same time; what changes references or users holds a lock on it.
 type Store struct {
 	dir      string
-	newBases keylock.Locks[string]
+	newBases *keylock.Locks[string]
 	listed   atomic.Pointer[listing]
 }
 
@@ -54,7 +54,7 @@ func Open(dir string) (*Store, error) {
 			return nil, errs.E("image.open", errs.IO, "", err)
 		}
 	}
-	return &Store{dir: dir}, nil
+	return &Store{dir: dir, newBases: new(keylock.Locks[string])}, nil
 }
 
 // reference is [WORKSPACE@][HOST:PORT/]NAME[:TAG]; see node.PrivateImage.

@@ -58,7 +58,10 @@ func (s *Service) settleFork(ctx context.Context, planned *resource) (*resource,
 		err = s.inherit(ctx, r)
 	}
 	if errs.Is(err, errs.NotExist) || err == nil && r.Status.Origin.Drive != planned.Status.Origin.Drive {
-		return nil, cmp.Or(s.Drives.Remove(ctx, planned), missing(planned.Name))
+		if err := s.Drives.Remove(ctx, planned); err != nil {
+			return nil, err
+		}
+		return nil, missing(planned.Name)
 	} else if err != nil {
 		return nil, err
 	}
