@@ -219,7 +219,9 @@ func TestSilentSessionsEnd(t *testing.T) {
 	sc.until(110)
 	sc.want("Notice", "propose CloseSession")
 	sc.apply()
-	sc.want("evict 1: expired", "close 1", "propose Reclaim")
+	sc.want("evict 1: expired", "close 1")
+	sc.until(111)
+	sc.want("propose Reclaim")
 }
 
 func TestNewLeaderGivesEverySessionAFullTTL(t *testing.T) {

@@ -294,7 +294,7 @@ func (l *sessionLifecycle) driveDropped(id meta.DriveID) {
 			l.endSession(se.ID, errs.E("session", errs.Expired, "the drive was deleted", nil))
 		}
 	}
-	l.collector.schedule()
+	l.collector.deferExtents()
 }
 
 // endSession is called when the end of a session has been applied. It releases everything
@@ -324,5 +324,5 @@ func (l *sessionLifecycle) endSession(id meta.SessionID, reason error) {
 	se.log.wakeAll(&l.ready)
 	d.reclaims.arrive(se)
 	l.orphans.dropSession(id)
-	l.collector.schedule()
+	l.collector.deferExtents()
 }

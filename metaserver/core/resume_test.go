@@ -148,7 +148,7 @@ func TestEndIsToldWhenItIsCertain(t *testing.T) {
 	sc.want()
 	sc.last = proposed
 	sc.apply()
-	sc.want("evict 1: expired", "close 1", "propose Reclaim")
+	sc.want("evict 1: expired", "close 1")
 }
 
 // A CloseSession whose proposal failed is proposed again, because the client may keep

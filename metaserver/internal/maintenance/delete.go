@@ -146,6 +146,7 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 	}
 	owner := chunk.Owner{Group: m.ID, Drive: uint64(se.Drive), Session: uint64(se.ID), Epoch: se.Epoch}
 	var failed []error
+	var swept []chunk.ServerID
 	for _, srv := range m.Map.ChunkServers {
 		var done bool
 		err := m.Read(func(v kv.View) (err error) {
@@ -163,11 +164,16 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 		})
 		if err != nil {
 			failed = append(failed, err)
-		} else if err := m.Group.Submit(ctx, &state.Swept{Session: se.ID, Server: srv.ID}); err != nil {
-			return err
+		} else {
+			swept = append(swept, srv.ID)
 		}
 	}
 	if len(failed) > 0 {
+		for _, id := range swept { // so that the next pass asks only the others
+			if err := m.Group.Submit(ctx, &state.Swept{Session: se.ID, Server: id}); err != nil {
+				return err
+			}
+		}
 		return ignoring(errors.Join(failed...), Away)
 	}
 	return m.Group.Submit(ctx, &state.Swept{Session: se.ID})
