@@ -29,14 +29,21 @@ func NewCollection[S, T any](records Records, kind string) *Collection[S, T] {
 // it is known already, Status and Phase are given, and fills in the rest.
 // errs.Exist: the name is taken, perhaps by a resource that is being deleted.
 func (c *Collection[S, T]) Create(ctx context.Context, r *Resource[S, T]) error {
-	r.Revision = 0
+	r.Revision, r.Observed = 0, 0
+	return c.create(ctx, r)
+}
+
+// CreateObserved is Create for a resource whose Status already matches its Spec, so that its
+// reconciler has nothing to store.
+func (c *Collection[S, T]) CreateObserved(ctx context.Context, r *Resource[S, T]) error {
+	r.Revision, r.Observed = 0, 1
 	return c.create(ctx, r)
 }
 
 // Replace stores a new resource, as Create does, in the place of one that has
 // ended but is still kept. errs.Again: old was changed since it was read.
 func (c *Collection[S, T]) Replace(ctx context.Context, old, r *Resource[S, T]) error {
-	r.Revision = old.Revision
+	r.Revision, r.Observed = old.Revision, 0
 	return c.create(ctx, r)
 }
 
@@ -56,7 +63,7 @@ func (c *Collection[S, T]) create(ctx context.Context, r *Resource[S, T]) error 
 	now := time.Now().UTC()
 	r.UID = NewUID()
 	r.Meta.CreatedAt, r.Meta.UpdatedAt = now, now
-	r.Generation, r.Observed, r.Deleted = 1, 0, nil
+	r.Generation, r.Deleted = 1, nil
 	err := c.put(ctx, r)
 	if errs.Is(err, errs.Exist) {
 		return errs.E(c.kind+".create", errs.Exist, c.kind+" "+r.Name+" already exists", nil)
@@ -83,7 +90,7 @@ func (c *Collection[S, T]) put(ctx context.Context, r *Resource[S, T]) error {
 	if err != nil {
 		return errs.E(c.kind+".put", errs.Other, "", err)
 	}
-	r.Revision = revision
+	r.Revision, r.record = revision, Record{Key: c.key(r.Workspace, r.Name), Value: value, Revision: revision}
 	return nil
 }
 
@@ -93,25 +100,28 @@ func (c *Collection[S, T]) decode(rec Record) (*Resource[S, T], error) {
 	if err := json.Unmarshal(rec.Value, r); err != nil {
 		return nil, errs.E(c.kind+".get", errs.Corrupt, "record "+rec.Key, err)
 	}
-	r.Revision = rec.Revision
+	r.Revision, r.record = rec.Revision, rec
 	return r, nil
 }
 
 // Get returns errs.NotExist for an unknown name. A resource that is being
 // deleted is returned, with Deleted set.
 func (c *Collection[S, T]) Get(ctx context.Context, workspace, name string) (*Resource[S, T], error) {
-	missing := errs.E(c.kind+".get", errs.NotExist, c.kind+" "+name+" not found", nil)
 	if !segment(workspace) || !segment(name) {
-		return nil, missing
+		return nil, c.missing(name)
 	}
 	rec, err := c.records.Get(ctx, c.key(workspace, name))
 	if errs.Is(err, errs.NotExist) {
-		return nil, missing
+		return nil, c.missing(name)
 	}
 	if err != nil {
 		return nil, errs.E(c.kind+".get", errs.Other, "", err)
 	}
 	return c.decode(rec)
+}
+
+func (c *Collection[S, T]) missing(name string) error {
+	return errs.E(c.kind+".get", errs.NotExist, c.kind+" "+name+" not found", nil)
 }
 
 // Update changes a resource by compare-and-set: change is called with its
@@ -132,6 +142,18 @@ func (c *Collection[S, T]) Update(ctx context.Context, workspace, name string, c
 			return nil, errs.E(c.kind+".update", errs.Canceled, name, ctx.Err())
 		}
 	}
+}
+
+// updateFrom is Update without its read, unless the record has changed since r was read or there is nothing to write.
+func (c *Collection[S, T]) updateFrom(ctx context.Context, r *Resource[S, T], change func(*Resource[S, T]) error) (*Resource[S, T], error) {
+	if known, err := c.decode(r.record); err == nil {
+		switch err := c.change(ctx, known, change); {
+		case errs.Is(err, errs.Again), errs.Is(err, errs.NotExist):
+		case err != nil, known.Revision != r.record.Revision:
+			return known, err
+		}
+	}
+	return c.Update(ctx, r.Workspace, r.Name, change)
 }
 
 // change applies one change to r, which was just read.
@@ -207,7 +229,7 @@ func (c *Collection[S, T]) Remove(ctx context.Context, r *Resource[S, T]) error 
 // Save stores Status, Phase and Events of r as those of its generation, and
 // keeps what others changed meanwhile. errs.NotExist: the resource is gone.
 func (c *Collection[S, T]) Save(ctx context.Context, r *Resource[S, T]) error {
-	stored, err := c.Update(ctx, r.Workspace, r.Name, func(now *Resource[S, T]) error {
+	stored, err := c.updateFrom(ctx, r, func(now *Resource[S, T]) error {
 		if now.UID != r.UID {
 			return errs.E(c.kind+".save", errs.NotExist, r.Name+" was replaced", nil)
 		}
@@ -219,7 +241,7 @@ func (c *Collection[S, T]) Save(ctx context.Context, r *Resource[S, T]) error {
 	if err != nil {
 		return err
 	}
-	r.Revision = stored.Revision
+	r.Revision, r.record = stored.Revision, stored.record
 	return nil
 }
 
@@ -245,12 +267,45 @@ func (c *Collection[S, T]) Wait(ctx context.Context, workspace, name string, unt
 			return nil, err
 		}
 		r, err := c.Get(ctx, workspace, name)
-		if err != nil || until(r) {
-			return r, err
-		}
-		_, _, err = c.records.Watch(ctx, c.key(workspace, name), since)
-		if err != nil && !errs.Is(err, errs.Range) {
+		if err != nil {
 			return nil, err
 		}
+		if r, err = c.follow(ctx, r, max(since, r.Revision), until); !errs.Is(err, errs.Range) {
+			return r, err
+		}
 	}
+}
+
+// WaitFrom is Wait for a resource that the caller has just read or written. It starts from that state instead of a new read.
+func (c *Collection[S, T]) WaitFrom(ctx context.Context, r *Resource[S, T], until func(*Resource[S, T]) bool) (*Resource[S, T], error) {
+	if known, err := c.decode(r.record); err == nil {
+		if now, err := c.follow(ctx, known, known.Revision, until); !errs.Is(err, errs.Range) {
+			return now, err
+		}
+	}
+	return c.Wait(ctx, r.Workspace, r.Name, until)
+}
+
+// follow watches r, which was current at the revision since. errs.Range: that is too long ago.
+func (c *Collection[S, T]) follow(ctx context.Context, r *Resource[S, T], since uint64, until func(*Resource[S, T]) bool) (*Resource[S, T], error) {
+	for !until(r) {
+		latest := r.record
+		changes, now, err := c.records.Watch(ctx, latest.Key, since)
+		if err != nil {
+			return nil, err
+		}
+		for _, change := range changes {
+			if change.Key == latest.Key { // and not a longer name
+				latest = change
+			}
+		}
+		if latest.Value == nil {
+			return nil, c.missing(r.Name)
+		}
+		if r, err = c.decode(latest); err != nil {
+			return nil, err
+		}
+		since = now
+	}
+	return r, nil
 }

@@ -336,3 +336,48 @@ func TestLoopUnderChange(t *testing.T) {
 	}
 	all.Wait()
 }
+
+// countedReads counts the calls for which a cluster has to confirm its leader.
+type countedReads struct {
+	kernel.Records
+	reads int
+}
+
+func (c *countedReads) Get(ctx context.Context, key string) (kernel.Record, error) {
+	c.reads++
+	return c.Records.Get(ctx, key)
+}
+
+func (c *countedReads) Now(ctx context.Context) (uint64, error) {
+	c.reads++
+	return c.Records.Now(ctx)
+}
+
+func TestKnownResourceIsNotReadAgain(t *testing.T) {
+	ctx, records := t.Context(), &countedReads{Records: kernel.NewMemory()}
+	c := kernel.NewCollection[spec, status](records, "box")
+	r := create(t, c, "a", nil)
+	created := *r
+	r.Status.Made = 1
+	if err := c.Save(ctx, r); err != nil {
+		t.Fatal(err)
+	}
+	create(t, c, "ab", func(r *box) { r.Status.Made = 2 })
+	now, err := c.WaitFrom(ctx, &created, func(r *box) bool { return r.Status.Made > 0 })
+	if err != nil || now.Status.Made != 1 || records.reads != 0 {
+		t.Errorf("got %+v, %v after %d reads", now, err, records.reads)
+	}
+	if err := c.Remove(ctx, r); err != nil {
+		t.Fatal(err)
+	}
+	if _, err := c.WaitFrom(ctx, r, func(*box) bool { return false }); !errs.Is(err, errs.NotExist) {
+		t.Errorf("after the removal: %v", err)
+	}
+}
+
+func TestObservedResourceIsWrittenOnce(t *testing.T) {
+	c, r := kernel.NewCollection[spec, status](kernel.NewMemory(), "box"), &box{Workspace: "w", Name: "a"}
+	if err := errors.Join(c.CreateObserved(t.Context(), r), c.Save(t.Context(), r)); err != nil || r.Revision != 1 {
+		t.Errorf("%d writes, %v", r.Revision, err)
+	}
+}

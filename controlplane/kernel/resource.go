@@ -31,6 +31,8 @@ type Resource[S, T any] struct {
 
 	// Revision is that of the record that was read.
 	Revision uint64 `json:"-"`
+	// record is the resource as it was last read or written, which saves reading it again.
+	record Record
 	// superseded is set if somebody else changed the record since it was read.
 	superseded bool
 }

@@ -146,7 +146,7 @@ func (s *Service) adoptWith(ctx context.Context, workspace, name string, d meta.
 		return nil, err
 	}
 	set(r)
-	err := s.Drives.Create(ctx, r)
+	err := s.Drives.CreateObserved(ctx, r)
 	if errs.Is(err, errs.Exist) { // somebody was faster
 		if other, err := s.Drives.Get(ctx, workspace, name); err == nil && other.Status.ForkFrom != "" {
 			if _, err := s.resumeFork(ctx, other); err != nil { // a plan has no permissions yet

@@ -233,7 +233,7 @@ func (s *Service) lacks(ctx context.Context, r *resource) (why string, again boo
 func (s *Service) start(ctx context.Context, r *resource, n int) error {
 	sctx, cancel := context.WithTimeout(ctx, startLimit)
 	defer cancel()
-	go s.unwanted(sctx, r, cancel)
+	go s.unwanted(sctx, *r, cancel)
 	spec, err := s.nodeSpec(r, n)
 	if err != nil {
 		return err
@@ -271,8 +271,8 @@ func markStarted(r *resource, n int, st node.State) {
 }
 
 // unwanted calls stop when r is deleted, unless ctx ends before.
-func (s *Service) unwanted(ctx context.Context, r *resource, stop func()) {
-	_, err := s.Resources.Wait(ctx, r.Workspace, r.Name, func(now *resource) bool { return now.UID != r.UID || now.Deleted != nil })
+func (s *Service) unwanted(ctx context.Context, r resource, stop func()) {
+	_, err := s.Resources.WaitFrom(ctx, &r, func(now *resource) bool { return now.UID != r.UID || now.Deleted != nil })
 	if err == nil || errs.Is(err, errs.NotExist) {
 		stop()
 	}

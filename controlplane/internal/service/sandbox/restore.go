@@ -132,7 +132,7 @@ func (s *Snapshots) startRestored(ctx context.Context, r *resource) error {
 	}
 	limited, cancel := context.WithTimeout(ctx, copyLimit)
 	defer cancel()
-	go s.sandboxes.unwanted(limited, r, cancel)
+	go s.sandboxes.unwanted(limited, *r, cancel)
 	st, err := s.launch(limited, r)
 	if err != nil {
 		if errors.Is(limited.Err(), context.Canceled) {

@@ -271,7 +271,7 @@ func (s *Service) place(ctx context.Context, r *resource, reuse bool) (*resource
 // ready waits until r runs, has failed or has ended by itself. With reuse, a sandbox that fails or
 // goes away is nobody's error but a reason to try again.
 func (s *Service) ready(ctx context.Context, r *resource, reuse bool) (*resource, error) {
-	now, err := s.Resources.Wait(ctx, r.Workspace, r.Name, func(now *resource) bool {
+	now, err := s.Resources.WaitFrom(ctx, r, func(now *resource) bool {
 		done := now.Status.Build >= r.Spec.Build && maps.Equal(now.Status.Labels, now.Meta.Labels) &&
 			(now.Phase != Deployed || now.Status.Network >= r.Spec.Network.Version)
 		return now.UID != r.UID || now.Deleted != nil || now.Phase == Terminated || archiveStatus(now) == Archived || now.Phase != Deploying && done
@@ -303,7 +303,7 @@ func (s *Service) discard(r *resource) error {
 
 // end deletes r and waits until it is gone.
 func (s *Service) end(ctx context.Context, r *resource) error {
-	_, err := s.Resources.Update(ctx, r.Workspace, r.Name, func(now *resource) error {
+	marked, err := s.Resources.Update(ctx, r.Workspace, r.Name, func(now *resource) error {
 		if now.UID != r.UID {
 			return errs.E("sandbox.delete", errs.NotExist, r.Name, nil)
 		}
@@ -319,12 +319,12 @@ func (s *Service) end(ctx context.Context, r *resource) error {
 	if err != nil {
 		return err
 	}
-	return s.gone(ctx, r)
+	return s.gone(ctx, marked)
 }
 
 // gone waits until the name of r does not stand for r any more.
 func (s *Service) gone(ctx context.Context, r *resource) error {
-	_, err := s.Resources.Wait(ctx, r.Workspace, r.Name, func(now *resource) bool { return now.UID != r.UID })
+	_, err := s.Resources.WaitFrom(ctx, r, func(now *resource) bool { return now.UID != r.UID })
 	if errs.Is(err, errs.NotExist) {
 		return nil
 	}
