@@ -2,11 +2,13 @@ package node
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"agentdrive/internal/errs"
 )
@@ -15,6 +17,9 @@ import (
 // with AGENTDRIVE_ are settings of users; the program refuses those that it does not
 // know.
 const workVariable = "_AGENTDRIVE_WORK"
+
+// ListenFD is the descriptor of the API's listening socket in a sandbox.
+const ListenFD = 3
 
 // Work is what the first process of a sandbox starts beside the API.
 type Work struct {
@@ -30,6 +35,8 @@ type Work struct {
 	GVisor bool `json:",omitempty"`
 	// VM means that the platform is at VMAPI and VMGateway.
 	VM bool `json:",omitempty"`
+	// Spare means that the sandbox waits in a Pool: see TakeWork.
+	Spare bool `json:",omitempty"`
 }
 
 // MountedPath is the route of the sandbox API that takes a Mounted.
@@ -51,6 +58,8 @@ func (w Work) Variable() (string, error) {
 
 // TakeWork reads what Variable made and takes it out of this process's environment,
 // which commands inherit. Without it there is nothing to do.
+//
+// In a spare sandbox it waits until that is taken, and then executes the program again. So call it before using ListenFD.
 func TakeWork() (w Work, err error) {
 	text := os.Getenv(workVariable)
 	if text == "" {
@@ -59,10 +68,28 @@ func TakeWork() (w Work, err error) {
 	if err := json.Unmarshal([]byte(text), &w); err != nil {
 		return w, errs.E("sandbox.work", errs.Invalid, workVariable, err)
 	}
+	if w.Spare {
+		return w, errs.E("sandbox.work", errs.IO, "start from a pool", restartWhenTaken())
+	}
 	if err := os.Unsetenv(workVariable); err != nil {
 		return w, errs.E("sandbox.work", errs.IO, workVariable, err)
 	}
 	return w, nil
+}
+
+// restartWhenTaken reads an environment, as a JSON list, from the first connection. A new execution
+// leaves the process just as a start without a pool does, including its /proc/1/environ.
+func restartWhenTaken() error {
+	fd, _, err := syscall.Accept(ListenFD)
+	if err != nil {
+		return err
+	}
+	conn := os.NewFile(uintptr(fd), "environment")
+	var env []string
+	if err := errors.Join(json.NewDecoder(conn).Decode(&env), conn.Close()); err != nil {
+		return err
+	}
+	return syscall.Exec(os.Args[0], os.Args, env)
 }
 
 // refusalMark begins the line by which the first process of a sandbox refuses.

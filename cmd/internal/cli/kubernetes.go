@@ -79,6 +79,8 @@ func (o *controlplaneOptions) kubernetesSettings(c plane.Config) (*kube.Settings
 		return nil, nil
 	case o.peerListen == "":
 		return nil, usage("--kubernetes needs --peer-listen")
+	case len(c.Pools) > 0:
+		return nil, usage("--pools does not work with --kubernetes").WithHint("set workloads.pools in the chart")
 	case c.GVisor || c.VM != nil || len(c.EgressAddresses) > 0:
 		return nil, usage("--sandbox-runtime and --egress-addresses do not work with --kubernetes")
 	}

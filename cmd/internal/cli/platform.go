@@ -40,7 +40,7 @@ type platformOptions struct {
 	egressAddresses, publicIPs string
 	previewDomains             string
 	maxLifetime, standbyAfter  string
-	commandWait                string
+	commandWait, pools         string
 	sandboxRuntime             string
 	telemetrySize              string
 	vm                         vmOptions
@@ -79,7 +79,7 @@ func (o *platformOptions) platformConfig(in *Input) (c plane.Config, err error) 
 	}
 	_, err = builder.LoadSettings(in.data)
 	err = errors.Join(err, o.readTLSFlags(&c), o.readPreviewDomains(&c), o.readStandby(&c), o.readCommandWait(&c),
-		o.readRuntime(&c), o.readLocations(&c), o.readTelemetrySize(&c),
+		o.readRuntime(&c), o.readPools(&c), o.readLocations(&c), o.readTelemetrySize(&c),
 		readAddresses("egress-addresses", o.egressAddresses, &c.EgressAddresses), readAddresses("public-ips", o.publicIPs, &c.PublicIPs))
 	return c, err
 }

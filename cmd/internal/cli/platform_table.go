@@ -56,6 +56,10 @@ func (o *platformOptions) edgeFlags() []Flag {
 			Help: "IPv4 addresses that the API reports for other outbound traffic (default: this host's public addresses)",
 		},
 		{
+			Name: "pools", To: stringVar(&o.pools), Value: "[WORKSPACE@]IMAGE=COUNT[xMIB],...",
+			Help: "keep sandboxes ready for faster starts, such as blaxel/base-image=8x512; the default memory is 4096 MiB",
+		},
+		{
 			Name: "sandbox-runtime", To: stringVar(&o.sandboxRuntime), Value: "NAME", Default: "runc",
 			Help: `runtime of new sandboxes, agents, functions and tasks: "runc", "runsc" for gVisor, or "vm" for QEMU`,
 		},

@@ -60,6 +60,8 @@ type Config struct {
 	TLSKey  string `json:"tls_key,omitempty"`
 	// StandbyAfter is the idle time before a sandbox is frozen; 0 disables standby.
 	StandbyAfter time.Duration `json:"standby_after,omitempty"`
+	// Pools keep sandboxes ready on this host.
+	Pools []node.Pool `json:"pools,omitempty"`
 	// CommandWait is for platform.Config.
 	CommandWait time.Duration `json:"command_wait,omitempty"`
 	// RegionLocations is for region.Regions.WithLocations.

@@ -49,6 +49,8 @@ type host struct {
 	builds  build.Config
 	work    sync.WaitGroup
 	unsaved sync.Map // sandboxes whose last Shelve failed
+	pools   []node.Pool
+	log     *slog.Logger
 
 	stopWatch func()                                // stops watching the firewall
 	noNetwork error                                 // why network is nil
@@ -113,7 +115,7 @@ func openHost(
 		}
 		cfg.Egress.Resolvers, cfg.Egress.Dial, cfg.Egress.DialFrom = cfg.Network.Resolvers(), cfg.Network.Dial, cfg.Network.DialFrom
 	}
-	h := &host{network: cfg.Network, noNetwork: noNetwork, stopWatch: func() {}}
+	h := &host{pools: c.Config.Pools, log: log, network: cfg.Network, noNetwork: noNetwork, stopWatch: func() {}}
 	h.builds = build.Config{Dir: filepath.Join(string(c.Dir), "builds"), Concurrency: settings.Concurrency, Timeout: settings.Timeout}
 	h.runtime, err = oci.New(ctx, cfg)
 	if errs.Is(err, errs.Unsupported) {
@@ -244,13 +246,20 @@ func (h *host) follow(f agent.Feeds) {
 	}
 }
 
-// keep brings the drives of sandboxes back that ended with a mount daemon, until
+// keep brings the drives of sandboxes back that ended with a mount daemon, and fills the pools, until
 // ctx ends. The granter must work.
 func (h *host) keep(ctx context.Context) {
 	if h.pods != nil {
 		h.work.Go(func() { h.pods.Run(ctx) })
 	} else if h.drives != nil {
 		h.work.Go(func() { h.drives.Run(ctx) })
+	}
+	if h.runtime != nil && len(h.pools) > 0 {
+		h.work.Go(func() {
+			if err := h.runtime.KeepPools(ctx, h.pools); err != nil {
+				h.log.Warn("the pools have ended with an error", "err", err)
+			}
+		})
 	}
 }
 

@@ -15,6 +15,7 @@ import (
 	"agentdrive/controlplane/node/agent"
 	"agentdrive/controlplane/node/drives"
 	"agentdrive/controlplane/node/image"
+	"agentdrive/controlplane/node/internal/pool"
 	"agentdrive/controlplane/node/podhost"
 	"agentdrive/controlplane/node/podinit"
 	"agentdrive/controlplane/region"
@@ -137,7 +138,8 @@ func (b *Backend) Run(ctx context.Context) {
 	defer work.Wait()
 	work.Go(func() { b.pods.follow(ctx, b.version, b.Log) })
 	work.Go(func() { b.catalog.share(ctx, b.Settings.Images, b.prePull, b.Log) })
-	work.Go(func() { b.pools.keep(ctx) })
+	work.Go(func() { pool.Keep(ctx, b.pools, b.Pools, superviseEvery, b.Log) })
+	work.Go(func() { b.pools.watchBlocked(ctx) })
 	var busy sync.Map
 	unlessBusy := func(key string, f func()) {
 		if _, taken := busy.LoadOrStore(key, true); !taken {

@@ -108,8 +108,8 @@ func (s *Settings) check() error {
 		return fmt.Errorf("registry: %w", err)
 	}
 	for _, p := range s.Pools {
-		if p.Image == "" || p.MemoryMiB < minMemoryMiB || p.Size < 0 {
-			return fmt.Errorf("a pool needs an image, a memory of at least %d (MiB), and a size that is not negative", minMemoryMiB)
+		if err := p.Check(); err != nil {
+			return err
 		} else if !s.hasOwnRoots() {
 			return errors.New("pools need kubeletDir, and do not work with gvisor or userNamespaces")
 		}

@@ -5,17 +5,15 @@ import (
 	"crypto/rand"
 	"crypto/sha256"
 	"encoding/json"
-	"errors"
 	"fmt"
-	"slices"
 	"strings"
-	"time"
 
 	corev1 "k8s.io/api/core/v1"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/internal/pool"
 	"agentdrive/controlplane/node/podinit"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
@@ -25,13 +23,7 @@ import (
 const poolLabel = "agentdrive/pool"
 
 // Pool keeps pods running that have not booted, so that sandboxes start without waiting for one.
-type Pool struct {
-	Image     string `json:"image"`
-	Workspace string `json:"workspace"` // of a built image
-	MemoryMiB int    `json:"memory"`
-	Region    string `json:"region"`
-	Size      int    `json:"size"`
-}
+type Pool = node.Pool
 
 // claim is the record of a workload that has taken a pod from a pool. It stays until that pod is gone.
 // A label would not do, because a deposed leader can still set one.
@@ -109,7 +101,7 @@ func (w pools) unreserve(id string) {
 		delete(w.pods.byID, id)
 		delete(w.pods.owners, w.pods.keys[id])
 		delete(w.pods.keys, id)
-		if p != nil && w.pods.withdrawn[p.uid] { // for fill to delete it, or the watch to forget it
+		if p != nil && w.pods.withdrawn[p.uid] { // for pool.Fill to delete it, or the watch to forget it
 			w.pods.store(new(*p))
 		}
 	})
@@ -131,15 +123,10 @@ func (w pools) release(ctx context.Context, id string) error {
 	return nil
 }
 
-// keep fills the pools until ctx ends.
-func (w pools) keep(ctx context.Context) {
-	var reported map[string]bool
-	for pause := superviseEvery; retry.Sleep(ctx, pause) == nil; {
-		pause, reported = superviseEvery, w.reportBlocked(reported)
-		if err := w.fill(ctx); err != nil && ctx.Err() == nil {
-			w.Log.Warn("cannot fill the pools of pods; will retry", "err", err)
-			pause = 10 * time.Second
-		}
+// watchBlocked calls reportBlocked until ctx ends.
+func (w pools) watchBlocked(ctx context.Context) {
+	for reported := map[string]bool(nil); retry.Sleep(ctx, superviseEvery) == nil; {
+		reported = w.reportBlocked(reported)
 	}
 }
 
@@ -155,31 +142,26 @@ func (w pools) reportBlocked(reported map[string]bool) map[string]bool {
 	return blocked
 }
 
-// fill also deletes the free pods that no pool needs.
-func (w pools) fill(ctx context.Context) (err error) {
-	free := w.pods.matching((*pod).isFree)
-	for _, pool := range w.Pools {
-		img, findErr := w.catalog.find(ctx, pool.Workspace, pool.Image)
-		if errs.Is(findErr, errs.NotExist) {
-			err = errors.Join(err, findErr)
-			continue
-		} else if findErr != nil {
-			return findErr
+// Spares implements pool.Runtime.
+func (w pools) Spares() (spares []pool.Spare[*pod]) {
+	for _, p := range w.pods.matching((*pod).isFree) {
+		spare := pool.Spare[*pod]{Value: p}
+		if p.ended == "" && !w.isWithdrawn(p) {
+			spare.Kind = p.pool
 		}
-		wanted := fingerprint(w.freePod(pool, img))
-		for range pool.Size {
-			if i := slices.IndexFunc(free, func(p *pod) bool { return p.pool == wanted && p.ended == "" && !w.isWithdrawn(p) }); i >= 0 {
-				free = slices.Delete(free, i, i+1)
-			} else if createErr := w.add(ctx, w.freePod(pool, img)); createErr != nil {
-				err = errors.Join(err, createErr)
-				break
-			}
-		}
+		spares = append(spares, spare)
 	}
-	for _, p := range free {
-		err = errors.Join(err, w.remove(ctx, p))
+	return spares
+}
+
+// Template implements pool.Runtime.
+func (w pools) Template(ctx context.Context, p Pool) (pool.Template, error) {
+	img, err := w.catalog.find(ctx, p.Workspace, p.Image)
+	if err != nil {
+		return pool.Template{}, err
 	}
-	return err
+	add := func(ctx context.Context) error { return w.add(ctx, w.freePod(p, img)) }
+	return pool.Template{Kind: fingerprint(w.freePod(p, img)), Add: add}, nil
 }
 
 func (w pools) freePod(pool Pool, img stored) *corev1.Pod {
@@ -204,8 +186,8 @@ func (w pools) add(ctx context.Context, spec *corev1.Pod) error {
 	return err
 }
 
-// remove deletes a pod, unless a workload has taken it meanwhile. It fails for one that has ended by itself, which may happen again.
-func (w pools) remove(ctx context.Context, p *pod) error {
+// Discard implements pool.Runtime. It fails for a pod that has ended by itself, which may happen again.
+func (w pools) Discard(ctx context.Context, p *pod) error {
 	if p.deleted || !w.withdraw(p) {
 		return nil
 	}

@@ -71,8 +71,9 @@ type Network struct {
 	forwards  bool // see Forwards
 	cfg       Config
 
-	mu         sync.Mutex     // guards ruleCounts and serializes changes to the table
+	mu         sync.Mutex     // guards the two fields below, and serializes changes to the table
 	ruleCounts map[string]int // installed rules by chain; nil after Close
+	checked    uint32         // the generation of the host's rules in which ours were last found complete
 
 	probing  sync.Mutex  // held during a probe; guards probeErr
 	probed   atomic.Bool // probeErr is recent
@@ -184,8 +185,8 @@ func (n *Network) Attach(slot int, ns *os.File) error {
 }
 
 func (n *Network) attach(slot int, ns *os.File) error {
-	if _, err := n.ensureRules(); err != nil {
-		return fmt.Errorf("reinstall firewall: %w", err)
+	if err := n.EnsureFirewall(); err != nil {
+		return err
 	}
 	if err := n.Detach(slot); err != nil { // of a sandbox that has just ended
 		return err

@@ -2,7 +2,9 @@ package network
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
+	"fmt"
 	"log/slog"
 	"os"
 	"time"
@@ -57,10 +59,22 @@ func (n *Network) watch(ctx context.Context, log *slog.Logger) error {
 	}
 }
 
+// EnsureFirewall reinstalls the rules if another program has just removed any. Attach includes it.
+func (n *Network) EnsureFirewall() error {
+	if _, err := n.ensureRules(); err != nil {
+		return fmt.Errorf("reinstall firewall: %w", err)
+	}
+	return nil
+}
+
 // ensureRules reinstalls the table unless every chain has as many rules as were installed.
 func (n *Network) ensureRules() (reinstalled bool, err error) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
+	generation, err := rulesGeneration()
+	if err != nil || generation == n.checked {
+		return false, err
+	}
 	c, err := nftables.New(nftables.AsLasting())
 	if err != nil {
 		return false, err
@@ -71,5 +85,29 @@ func (n *Network) ensureRules() (reinstalled bool, err error) {
 			return true, n.install(n.cfg)
 		}
 	}
+	n.checked = generation
 	return false, nil
+}
+
+// rulesGeneration returns the kernel's count of changes to any table. It is never 0.
+func rulesGeneration() (uint32, error) {
+	c, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+	const headerSize = 4 // struct nfgenmsg
+	replies, err := c.Execute(netlink.Message{
+		Header: netlink.Header{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_GETGEN, Flags: netlink.Request}, Data: make([]byte, headerSize),
+	})
+	if err != nil {
+		return 0, err
+	}
+	attributes, err := netlink.UnmarshalAttributes(replies[0].Data[headerSize:])
+	for _, a := range attributes {
+		if a.Type == unix.NFTA_GEN_ID {
+			return binary.BigEndian.Uint32(a.Data), nil
+		}
+	}
+	return 0, errors.Join(errors.New("nftables has reported no generation"), err)
 }

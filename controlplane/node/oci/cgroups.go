@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/internal/oom"
+	"agentdrive/controlplane/node/internal/freezer"
 	"agentdrive/internal/errs"
 )
 
@@ -103,6 +104,16 @@ func emptyCgroups(ctx context.Context, path string) error {
 		}
 	}
 	return nil
+}
+
+// prepareCgroupMove shortens runc's move of a process into its cgroups. The first move after a pause waits
+// 10 to 20 ms for a grace period of RCU, and those right after it do not. So while runc loads, this moves
+// a child of ours to the group in which it already is. A failure only costs that time.
+func prepareCgroupMove(child int) {
+	own, _ := os.ReadFile("/proc/self/cgroup")
+	if _, group, ok := strings.Cut("\n"+string(own), "\n0::"); ok {
+		_ = setControl(filepath.Join(freezer.Hierarchy(cgroupRoot), strings.TrimSpace(group)), "cgroup.procs", strconv.Itoa(child))
+	}
 }
 
 // removeParents takes the parents of all groups away; those that still hold a

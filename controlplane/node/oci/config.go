@@ -55,7 +55,7 @@ func pointer[T any](v T) *T { return &v }
 func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 	first := uint32(l.firstID())
 	ids := []specs.LinuxIDMapping{{ContainerID: 0, HostID: first, Size: idsEach}}
-	work, err := node.Work{Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP, GVisor: l.gvisor}.Variable()
+	env, err := l.processEnv()
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,7 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 		Hostname: l.spec.Name,
 		Process: &specs.Process{
 			Args: append([]string{programPath}, l.r.cfg.Args...),
-			Env:  append(l.environment(), work),
+			Env:  env,
 			Cwd:  cwd,
 			Capabilities: &specs.LinuxCapabilities{
 				Bounding: caps, Effective: caps, Permitted: caps,
@@ -107,6 +107,14 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 	profile.Architectures = nil
 	s.Linux.Seccomp = profile
 	return s, nil
+}
+
+// processEnv is the environment of the first process.
+func (l *launch) processEnv() ([]string, error) {
+	work, err := node.Work{
+		Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP, GVisor: l.gvisor, Spare: l.spare,
+	}.Variable()
+	return append(l.environment(), work), err
 }
 
 // environment gives what is named last the last word: the sandbox's own.

@@ -42,7 +42,7 @@ func (r *Runtime) Frozen(id string) (bool, error) {
 	if rec, err := r.read(id); err == nil && rec.VM != nil {
 		return rec.VM.Frozen, nil
 	}
-	return freezerOf(id).Frozen()
+	return freezerOf(r.containerOf(id)).Frozen()
 }
 
 // Thaw implements node.Freezer.
@@ -50,8 +50,9 @@ func (r *Runtime) Thaw(id string) error {
 	if r.IsVM(id) {
 		return r.withVM(context.Background(), id, r.unpause)
 	}
-	_ = setControl(unifiedGroup(id), "memory.swap.max", "0") // absent without swap accounting
-	return freezerOf(id).Thaw()
+	container := r.containerOf(id)
+	_ = setControl(unifiedGroup(container), "memory.swap.max", "0") // absent without swap accounting
+	return freezerOf(container).Thaw()
 }
 
 // Freeze implements node.Freezer.
@@ -67,9 +68,9 @@ func (r *Runtime) Freeze(id string) (bool, error) {
 	if rec.Gofer != 0 { // gVisor's locks never reach a drive
 		initPID = 0
 	}
-	frozen, err := freezerOf(id).Freeze(initPID)
+	frozen, err := freezerOf(rec.container()).Freeze(initPID)
 	if frozen {
-		swapOut(id)
+		swapOut(rec.container())
 	}
 	return frozen, err
 }

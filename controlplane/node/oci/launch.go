@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -30,6 +31,7 @@ type launch struct {
 	slot   int
 	lower  string // the image, mounted
 	gvisor bool
+	spare  bool // it is made for a pool
 
 	gofer int      // see findGofer
 	log   *os.File // output of the OCI runtime and the first process
@@ -121,9 +123,13 @@ func (l *launch) runc(ctx context.Context, config *specs.Spec, spaces *namespace
 		return errs.E("sandbox.start", errs.IO, "open its socket", err)
 	}
 	defer listener.Close()
+	var moving sync.WaitGroup
+	defer moving.Wait()
+	moving.Go(func() { prepareCgroupMove(spaces.keeper.Process.Pid) })
 	cmd := exec.CommandContext(ctx, l.r.runc, "--root", l.r.runcRoot(),
 		"run", "--detach", "--bundle", dir, "--pid-file", filepath.Join(dir, "pid"), "--preserve-fds", "1", l.spec.ID)
-	cmd.ExtraFiles = []*os.File{listener} // ListenFD
+	cmd.Env = append(os.Environ(), "GOMAXPROCS=1", "GOGC=off") // runc is short-lived, and works in sequence
+	cmd.ExtraFiles = []*os.File{listener}                      // ListenFD
 	return l.start(cmd, config)
 }
 
@@ -254,14 +260,17 @@ func newNamespaces(first int, more ...syscall.SysProcIDMap) (*namespaces, error)
 	ids := append([]syscall.SysProcIDMap{{ContainerID: 0, HostID: first, Size: idsEach}}, more...)
 	n := &namespaces{keeper: exec.Command("/proc/self/exe")}
 	n.keeper.SysProcAttr = &syscall.SysProcAttr{
-		Cloneflags: unix.CLONE_NEWUSER | unix.CLONE_NEWNET, Ptrace: true, Pdeathsig: unix.SIGKILL,
-		UidMappings: ids, GidMappings: ids, GidMappingsEnableSetgroups: true,
+		// With UidMappings, Go would have to copy this process's address space.
+		Cloneflags: unix.CLONE_NEWUSER | unix.CLONE_NEWNET | unix.CLONE_VM | unix.CLONE_VFORK, Ptrace: true, Pdeathsig: unix.SIGKILL,
 	}
 	if err := startAs(first, n.keeper); err != nil {
 		return nil, err
 	}
-	var err error
-	if n.user, err = os.Open(n.path("user")); err == nil {
+	err := n.mapIDs(ids)
+	if err == nil {
+		n.user, err = os.Open(n.path("user"))
+	}
+	if err == nil {
 		n.net, err = os.Open(n.path("net"))
 	}
 	if err != nil {
@@ -269,6 +278,15 @@ func newNamespaces(first int, more ...syscall.SysProcIDMap) (*namespaces, error)
 		return nil, err
 	}
 	return n, nil
+}
+
+func (n *namespaces) mapIDs(ids []syscall.SysProcIDMap) error {
+	var text []byte
+	for _, m := range ids {
+		text = fmt.Appendln(text, m.ContainerID, m.HostID, m.Size)
+	}
+	dir := fmt.Sprint("/proc/", n.keeper.Process.Pid)
+	return errors.Join(os.WriteFile(dir+"/uid_map", text, 0), os.WriteFile(dir+"/gid_map", text, 0))
 }
 
 // startAs starts cmd with another effective user, who then owns its new user namespace. Linux charges a

@@ -1,6 +1,7 @@
 package oci
 
 import (
+	"cmp"
 	"encoding/json"
 	"os"
 	"path/filepath"
@@ -25,9 +26,19 @@ type record struct {
 	VM      *machine `json:",omitempty"`
 	Weaker  []string
 	Started time.Time
+	// Spare is the ID under which a pool has started the sandbox. Its cgroup keeps that name.
+	Spare string `json:",omitempty"`
 
 	Image node.Image  `json:",omitzero"`
 	Upper upperHandle `json:",omitzero"`
+}
+
+// container is the sandbox's name for runc and in the cgroups.
+func (rec record) container() string { return cmp.Or(rec.Spare, rec.ID) }
+
+func (r *Runtime) containerOf(id string) string {
+	rec, _ := r.read(id) // a sandbox without a record has not come from a pool
+	return cmp.Or(rec.Spare, id)
 }
 
 func (r *Runtime) path(id string) string { return filepath.Join(r.cfg.Dir, "sandboxes", id) }
@@ -92,7 +103,7 @@ func (r *Runtime) state(rec record) node.State {
 		s.PID = 0
 	} else if s.Phase == node.Running && born(rec.PID) != rec.Born {
 		s.Phase, s.PID, s.Reason = node.Failed, 0, "its init process exited"
-		if killed := oomKills(rec.ID); killed > 0 {
+		if killed := oomKills(rec.container()); killed > 0 {
 			s.Reason += "; processes were killed for lack of memory: " + strconv.Itoa(killed)
 		}
 	}

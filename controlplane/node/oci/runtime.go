@@ -73,7 +73,7 @@ type Config struct {
 }
 
 // ListenFD is the descriptor of the API's listening socket in a sandbox.
-const ListenFD = 3
+const ListenFD = node.ListenFD
 
 // Runtime implements node.Runtime.
 type Runtime struct {
@@ -86,6 +86,7 @@ type Runtime struct {
 	lock        *os.File
 	lowers      *lowers
 	tokens      *guestTokens
+	spares      spares
 	rules       sync.Map // virtual machine to its *node.Egress, for Revive
 	clocks      sync.Map // virtual machine to the time of its last SyncClock
 	machineType string   // of new virtual machines
@@ -123,6 +124,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
 	}
 	r := &Runtime{cfg: cfg, runc: runc, controllers: controllers, weaker: weaker}
+	r.spares.Runtime = r
 	r.cfg.Log, r.tokens = cmp.Or(cfg.Log, slog.Default()), newGuestTokens(r)
 	if cfg.GVisor {
 		if r.runsc, r.runscFlags, err = findRunsc(ctx); err != nil {
@@ -269,15 +271,19 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	if err := os.MkdirAll(r.path(s.ID), 0o700); err != nil {
 		return errs.E("sandbox.start", errs.IO, "", err)
 	}
-	var err error
-	if rec.Slot, err = claimSlot(r.path(s.ID)); err != nil {
+	img, file, err := r.useImage(s)
+	if err != nil {
+		return err
+	}
+	l := launch{r: r, spec: s, image: img, gvisor: r.cfg.GVisor, spare: rec.Spare != ""}
+	pooled, err := l.takeSpare(rec)
+	if err == nil && !pooled {
+		rec.Slot, err = claimSlot(r.path(s.ID))
+	}
+	if err != nil {
 		return err
 	}
 	if err := r.write(*rec); err != nil { // tells the next agent what to erase
-		return err
-	}
-	img, file, err := r.useImage(s)
-	if err != nil {
 		return err
 	}
 	if r.cfg.VM != nil {
@@ -287,13 +293,19 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	if err != nil {
 		return err
 	}
-	l := launch{r: r, spec: s, image: img, slot: rec.Slot, lower: lower, gvisor: r.cfg.GVisor}
+	l.slot, l.lower = rec.Slot, lower
 	defer func() {
 		if l.log != nil {
 			l.log.Close()
 		}
 	}()
-	if err := thread.Run(func() error { return l.run(ctx) }); err != nil {
+	err = thread.Run(func() error {
+		if pooled {
+			return l.resume(ctx, *rec)
+		}
+		return l.run(ctx)
+	})
+	if err != nil {
 		return err
 	}
 	rec.PID, rec.Born, rec.Started = l.pid, l.born, time.Now().UTC()
@@ -305,6 +317,9 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	rec.Image, rec.Upper = img, l.upper
 	if l.gvisor {
 		rec.Weaker = append(rec.Weaker, gvisorNote)
+	}
+	if l.spare {
+		return nil
 	}
 	rec.Phase = node.Running
 	defer worker.ReleaseAfter(ctx, 200*time.Millisecond)() // it may be waiting for its ready port
@@ -324,7 +339,11 @@ func (r *Runtime) useImage(s node.Spec) (node.Image, string, error) {
 			return img, file, err
 		}
 	}
-	return node.Image{}, "", errs.E("sandbox.start", errs.NotExist, "no image "+s.Image+" on this host", nil).
+	return node.Image{}, "", errNoImage(s.Image)
+}
+
+func errNoImage(name string) error {
+	return errs.E("sandbox.start", errs.NotExist, "no image "+name+" on this host", nil).
 		WithHint("add it with `agentdrive image build-base`, `image pull` or `image import`")
 }
 
@@ -348,11 +367,12 @@ func (r *Runtime) Delete(ctx context.Context, id string) error {
 
 // vacate ends a sandbox's processes and frees its network and slot.
 func (r *Runtime) vacate(ctx context.Context, id string, slot int) error {
+	container := r.containerOf(id)
 	// This is all that `runc delete` does here, without its process and its 100 ms polls.
-	if err := emptyCgroups(ctx, r.cfg.cgroupOf(id)); err != nil {
+	if err := emptyCgroups(ctx, r.cfg.cgroupOf(container)); err != nil {
 		return err
 	}
-	if err := os.RemoveAll(filepath.Join(r.runcRoot(), id)); err != nil {
+	if err := os.RemoveAll(filepath.Join(r.runcRoot(), container)); err != nil {
 		return errs.E("sandbox.delete", errs.IO, "", err)
 	}
 	if r.cfg.Egress != nil {
@@ -405,14 +425,14 @@ func (r *Runtime) List(ctx context.Context) ([]node.State, error) {
 			return nil, errs.E("sandbox.list", errs.Canceled, "", ctx.Err())
 		}
 		rec, err := r.read(id)
-		if errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(id, toolboxPrefix) {
+		if errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(id, toolboxPrefix) || strings.HasPrefix(rec.ID, sparePrefix) {
 			continue // being made or deleted, or not a sandbox
 		}
 		if err != nil {
 			return nil, err
 		}
 		state := r.state(rec)
-		state.OOMKills = oomKills(id)
+		state.OOMKills = oomKills(rec.container())
 		states = append(states, state)
 	}
 	return states, nil

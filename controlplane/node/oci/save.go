@@ -125,7 +125,7 @@ func (r *Runtime) beginPause(ctx context.Context, id string) error {
 	if err := os.WriteFile(r.pauseMarker(id), nil, 0o600); err != nil {
 		return err
 	}
-	return freezerOf(id).Pause(ctx)
+	return freezerOf(r.containerOf(id)).Pause(ctx)
 }
 
 func (r *Runtime) endPause(id string) error {

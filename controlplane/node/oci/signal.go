@@ -24,7 +24,7 @@ func (r *Runtime) Signal(id string, sig syscall.Signal) (n int, err error) {
 	if rec.Gofer != 0 {
 		return r.signalGVisor(rec, sig)
 	}
-	for _, dir := range groups(filepath.Join(cgroupParent, id)) {
+	for _, dir := range groups(filepath.Join(cgroupParent, rec.container())) {
 		procs, err := os.ReadFile(filepath.Join(dir, "cgroup.procs"))
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return n, err

@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"strconv"
+	"syscall"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/network"
@@ -62,6 +63,24 @@ func claimSlot(dir string) (int, error) {
 		return n, nil
 	}
 	return -1, errs.E("sandbox.slot", errs.NoSpace, "this host has reached its sandbox limit", nil)
+}
+
+// moveSlot renames the directory of the sandbox in slot n. The new name may be that of an empty directory.
+func moveSlot(n int, from, to string) error {
+	unlock, err := lockSlots()
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	next := filepath.Join(slotDir, "next")
+	_ = os.Remove(next) // left by a crash
+	if err := os.Symlink(to, next); err != nil {
+		return err
+	}
+	if err := syscall.Rename(from, to); err != nil {
+		return err
+	}
+	return os.Rename(next, slotPath(n))
 }
 
 // slotOf finds the slot of the sandbox in dir when there is no record, or -1.

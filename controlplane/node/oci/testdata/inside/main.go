@@ -17,10 +17,10 @@ func main() {
 		attack(os.Args[1], os.Args[2:])
 		return
 	}
-	l, err := net.FileListener(os.NewFile(3, "api"))
-	var work node.Work
+	work, err := node.TakeWork()
+	var l net.Listener
 	if err == nil {
-		work, err = node.TakeWork()
+		l, err = net.FileListener(os.NewFile(node.ListenFD, "api"))
 	}
 	if err == nil {
 		err = guest.Run(context.Background(), guest.Config{Listener: l, Work: work, Refusals: os.Stderr})

@@ -1,0 +1,44 @@
+//go:build linux
+
+package cli
+
+import (
+	"cmp"
+	"errors"
+	"strconv"
+	"strings"
+
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/image"
+	"agentdrive/controlplane/node/network"
+	"agentdrive/internal/lazyregexp"
+)
+
+var poolForm = lazyregexp.New(`^(?:([a-z0-9-]+)@)?([^\s=@]+)=(\d{1,7})(?:x(\d{1,7}))?$`)
+
+// readPools comes after readRuntime.
+func (o *platformOptions) readPools(c *plane.Config) error {
+	total := 0
+	for text := range strings.FieldsSeq(strings.ReplaceAll(o.pools, ",", " ")) {
+		parts := poolForm().FindStringSubmatch(text)
+		if parts == nil {
+			return usage("--pools has %q; use a form like blaxel/base-image=8, or blaxel/base-image=8x512 for sandboxes of 512 MiB", text)
+		}
+		p := node.Pool{Workspace: cmp.Or(parts[1], plane.Workspace), Image: parts[2]}
+		p.Size, _ = strconv.Atoi(parts[3]) // both are digits
+		p.MemoryMiB, _ = strconv.Atoi(cmp.Or(parts[4], "4096"))
+		_, err := image.Canonical(p.Image)
+		if err := errors.Join(err, p.Check()); err != nil {
+			return usage("--pools has %q: %v", text, err)
+		}
+		c.Pools, total = append(c.Pools, p), total+p.Size
+	}
+	switch {
+	case total > network.Slots/2:
+		return usage("--pools asks for %d sandboxes; the limit is %d, half of those that a host can run", total, network.Slots/2)
+	case len(c.Pools) > 0 && (c.GVisor || c.VM != nil):
+		return usage("--pools works only with --sandbox-runtime runc").WithHint(`pass --pools ""`)
+	}
+	return nil
+}

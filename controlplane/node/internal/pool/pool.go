@@ -1,0 +1,87 @@
+// Package pool keeps the pools of a runtime at their sizes. A spare is a sandbox or pod that waits in a pool.
+package pool
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"slices"
+	"time"
+
+	"agentdrive/controlplane/node"
+	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
+)
+
+// Spare is a runtime's spare, of type T.
+type Spare[T any] struct {
+	Value T
+	// Kind is equal for spares that can stand in for each other. It is empty for a spare that nobody can use.
+	Kind string
+}
+
+// Template makes the spares that a pool needs now. Its kind changes with the pool's image.
+type Template struct {
+	Kind string
+	Add  func(ctx context.Context) error
+}
+
+// Runtime has the spares, and hands each to at most one workload.
+type Runtime[T any] interface {
+	// Spares lists those that no workload has taken.
+	Spares() []Spare[T]
+	// Template returns errs.NotExist if the pool's image is missing.
+	Template(ctx context.Context, p node.Pool) (Template, error)
+	// Discard ends a spare, unless a workload has taken it meanwhile.
+	Discard(ctx context.Context, spare T) error
+}
+
+const pauseAfterError = 10 * time.Second
+
+// Keep calls Fill at an interval until ctx ends.
+func Keep[T any](ctx context.Context, r Runtime[T], pools []node.Pool, interval time.Duration, log *slog.Logger) {
+	var quietUntil time.Time
+	for pause := interval; retry.Sleep(ctx, pause) == nil; {
+		err := Fill(ctx, r, pools)
+		pause = interval
+		if err == nil || ctx.Err() != nil {
+			continue
+		}
+		if !errs.Is(err, errs.NotExist) { // a missing image must not slow the other pools down
+			pause = pauseAfterError
+		}
+		if time.Now().After(quietUntil) {
+			log.Warn("cannot fill the pools; will retry", "err", err)
+			quietUntil = time.Now().Add(pauseAfterError)
+		}
+	}
+}
+
+// Fill adds the spares that are missing, and discards those that no pool needs. It reports missing
+// images only if nothing else has failed.
+func Fill[T any](ctx context.Context, r Runtime[T], pools []node.Pool) error {
+	var failed, missing error
+	surplus := r.Spares()
+	for _, p := range pools {
+		template, err := r.Template(ctx, p)
+		if errs.Is(err, errs.NotExist) {
+			missing = errors.Join(missing, err)
+			continue
+		} else if err != nil {
+			return err
+		}
+		for range p.Size {
+			if i := slices.IndexFunc(surplus, func(s Spare[T]) bool { return s.Kind == template.Kind }); i >= 0 {
+				surplus = slices.Delete(surplus, i, i+1)
+			} else if err := template.Add(ctx); err != nil {
+				failed = errors.Join(failed, err)
+				break
+			}
+		}
+	}
+	for _, s := range surplus {
+		failed = errors.Join(failed, r.Discard(ctx, s.Value))
+	}
+	return cmp.Or(failed, missing)
+}
