@@ -22,7 +22,10 @@ import (
 // version can be set by the build: -ldflags "-X main.version=...".
 var version string
 
-func main() { os.Exit(run()) }
+func main() {
+	runIfGuest()
+	os.Exit(run())
+}
 
 func run() int {
 	markFlusher()

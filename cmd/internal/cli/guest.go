@@ -7,22 +7,14 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path"
-	"runtime"
 	"strings"
 
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
-	"agentdrive/controlplane/guest"
+	"agentdrive/cmd/internal/guestmain"
 	"agentdrive/controlplane/guest/codemode"
 	"agentdrive/controlplane/guest/mcpbridge"
-	"agentdrive/controlplane/node"
-	"agentdrive/controlplane/node/oci"
-	"agentdrive/internal/errs"
 )
-
-// guestPort is where a sandbox's own processes find its API.
-const guestPort = ":8080"
 
 // guestCommand is the first process of each sandbox of this program.
 func guestCommand() *Command {
@@ -30,59 +22,13 @@ func guestCommand() *Command {
 }
 
 func runGuest(ctx context.Context, a *App, _ *Input) error {
-	runtime.MemProfileRate = 0 // guests are not profiled, and sampling costs memory in every sandbox
-	work, err := node.TakeWork()
-	if err != nil {
-		return err
-	}
-	handover, err := guest.TakeHandover()
-	if err != nil {
-		return err
-	}
-	fd := oci.ListenFD
-	if handover != nil {
-		fd = handover.Listener
-	}
-	var l net.Listener
-	if !work.GVisor {
-		if l, err = inheritedListener(fd); err != nil {
-			return err
-		}
-	}
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	cfg := guest.Config{
-		MCPBridge: []string{self, mcpBridgeCommand().Name, "--"},
-		Listener:  l, Listen: guestPort, Version: a.Version, Work: work, Refusals: a.Stderr,
-		Upgrade: path.Join(node.InsideDir, node.CurrentProgram), Handover: handover,
-		Doors: []guest.Door{
-			{Listen: node.InsideAPI, Socket: path.Join(node.InsideDir, node.APISocket)},
-			{Listen: node.InsideGateway, Socket: path.Join(node.InsideDir, node.GatewaySocket)},
-		},
-	}
-	if work.VM { // it has only the copy of the program that it booted with
-		cfg.Upgrade, cfg.Doors[0].Address, cfg.Doors[1].Address = "", node.VMAPI, node.VMGateway
-	}
-	return guest.Run(ctx, cfg)
-}
-
-func inheritedListener(fd int) (net.Listener, error) {
-	file := os.NewFile(uintptr(fd), "api")
-	defer file.Close()
-	l, err := net.FileListener(file) // a copy
-	if err != nil {
-		return nil, errs.E("guest", errs.Usage, "no listening socket was inherited", err).
-			WithHint("this internal command runs only inside a sandbox")
-	}
-	return l, nil
+	return guestmain.Run(ctx, a.Version, a.Stderr)
 }
 
 // mcpBridgeCommand runs in the instances of functions with the stdio transport.
 func mcpBridgeCommand() *Command {
 	return &Command{
-		Name: "mcp-bridge", Hidden: true, Summary: "serve a stdio MCP server on $PORT",
+		Name: guestmain.MCPBridge, Hidden: true, Summary: "serve a stdio MCP server on $PORT",
 		Args: []Arg{{Name: "COMMAND", Many: true, Help: "the server and its arguments"}},
 		Run: func(ctx context.Context, a *App, in *Input) error {
 			server := exec.Command(in.Args[0], in.Args[1:]...)

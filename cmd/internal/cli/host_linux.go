@@ -42,7 +42,7 @@ const unknownCommandHint = "see `agentdrive help`"
 func (a *App) runInternal(ctx context.Context, args []string) (bool, error) {
 	switch {
 	case len(args) == 1 && args[0] == guestCommand().Name:
-		return true, runGuest(ctx, a, nil) // every sandbox would pay for building the command tree
+		return true, runGuest(ctx, a, nil) // it takes any variables
 	case len(args) > 0 && args[0] == oci.VMCommand:
 		return true, oci.RunVM(args[1:])
 	case len(args) > 0 && args[0] == keeper.Command:

@@ -11,6 +11,7 @@ import (
 	"runtime"
 	"syscall"
 
+	"agentdrive/cmd/internal/guestmain"
 	"agentdrive/controlplane/guest"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/oci"
@@ -54,7 +55,7 @@ func runPodInit(ctx context.Context, a *App, _ *Input) error {
 	}
 	return guest.Run(ctx, guest.Config{
 		MCPBridge: []string{podinit.Command[0], mcpBridgeCommand().Name, "--"},
-		Listener:  api, Listen: "127.0.0.1" + guestPort, Version: a.Version, Work: boot.Work, Refusals: a.Stderr, Grace: boot.Grace,
+		Listener:  api, Listen: "127.0.0.1" + guestmain.Port, Version: a.Version, Work: boot.Work, Refusals: a.Stderr, Grace: boot.Grace,
 		Doors: []guest.Door{{Listen: node.InsideAPI, Address: boot.API}, {Listen: node.InsideGateway, Address: boot.Gateway}},
 	})
 }
