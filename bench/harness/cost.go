@@ -1,10 +1,8 @@
 package harness
 
 import (
-	"context"
 	"errors"
 	"fmt"
-	"net"
 	"net/http"
 	"os"
 	"runtime"
@@ -168,13 +166,7 @@ func scrape(server procfs.Proc) (map[string]*dto.MetricFamily, error) {
 		return nil, err
 	}
 	defer namespace.Close()
-	dial := func(ctx context.Context, network, address string) (conn net.Conn, err error) {
-		err = (&linkEnd{namespace: namespace}).do(func() (err error) {
-			conn, err = new(net.Dialer).DialContext(ctx, network, address)
-			return err
-		})
-		return conn, err
-	}
+	dial := (&linkEnd{namespace: namespace}).dial
 	client := http.Client{Transport: &http.Transport{DialContext: dial, DisableKeepAlives: true, DisableCompression: true}, Timeout: time.Minute}
 	reply, err := client.Get("http://" + args[flag+1] + "/metrics")
 	if err != nil {

@@ -55,6 +55,8 @@ type Config struct {
 
 	// Sandboxes measures the scenes instead, on the platform that BL_API_URL names.
 	Sandboxes bool
+	// Starts, unless empty, measures short-lived sandboxes instead, with the images of this data directory.
+	Starts string
 
 	Progress func(message string)
 }
@@ -76,6 +78,11 @@ func usage(hint, format string, args ...any) error {
 func (c *Config) validate() error {
 	if c.Runs < 1 || c.Files < 10 || c.FileSize < 1<<20 || c.Duration < 10*time.Millisecond {
 		return usage("use at least --runs 1, --files 10, --size 1MiB and --duration 10ms", "the benchmark is too small")
+	}
+	if c.Starts != "" {
+		if err := c.validateStarts(); err != nil {
+			return err
+		}
 	}
 	if c.Sandboxes && (c.growth() || len(c.Dirs)+len(c.Targets)+len(c.Workloads) > 0 || c.Tree != "") {
 		return usage("run the other measurements with a separate command",
@@ -168,6 +175,9 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 		cfg.Progress("cleaning up")
 		err = errors.Join(err, env.close())
 	}()
+	if cfg.Starts != "" {
+		return r.report, r.measureStarts(ctx, env)
+	}
 	targets, err := env.setUp(ctx)
 	if err != nil {
 		return nil, err

@@ -90,6 +90,14 @@ func (l *linkEnd) do(f func() error) error {
 	})
 }
 
+func (l *linkEnd) dial(ctx context.Context, network, address string) (conn net.Conn, err error) {
+	err = l.do(func() (err error) {
+		conn, err = new(net.Dialer).DialContext(ctx, network, address)
+		return err
+	})
+	return conn, err
+}
+
 // enter returns the command that runs another in the namespace.
 func (l *linkEnd) enter() []string {
 	return []string{"nsenter", fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), int(l.namespace))}

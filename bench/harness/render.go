@@ -94,7 +94,10 @@ func (r *Report) summary() string {
 func (r *Report) Markdown() string {
 	text := markdownEscaper.Replace(r.summary()) + "\n" + legend + "\n"
 	for _, t := range r.Tables {
-		text += fmt.Sprintf("\n### %s\n\n%s\n%s\n\n%s", t.Title, t.values().markdown(), resourceLegend, t.resources().markdown())
+		text += fmt.Sprintf("\n### %s\n\n%s", t.Title, t.values().markdown())
+		if resources := t.resources(); len(resources) > 1 {
+			text += fmt.Sprintf("\n%s\n\n%s", resourceLegend, resources.markdown())
+		}
 	}
 	for _, note := range r.Notes {
 		text += "\n" + markdownEscaper.Replace(note) + "\n"

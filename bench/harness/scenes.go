@@ -93,7 +93,7 @@ func runScenes(ctx context.Context, cfg *Config) (report *Report, err error) {
 			}
 		}
 	}
-	return r.report, f.measureStarts(ctx, r)
+	return r.report, nil
 }
 
 // each calls do for the first n sandboxes at once, and waits for all of them.

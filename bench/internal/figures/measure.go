@@ -23,6 +23,7 @@ const commandLimit = 90 * time.Minute
 // command is "agentdrive bench" or "go test -bench". Its arguments must not need quotes in a shell.
 type command struct {
 	name        string // of the file with its raw result
+	setUp       string // a command that runs first; optional
 	line        string
 	full, quick string // further arguments of a real run, and of a quick run
 	repeats     int    // how often a real run starts the command again, each time with a new cluster
@@ -38,6 +39,11 @@ func (j *job) resultPath(c *command) string { return filepath.Join(j.results, c.
 
 // measure runs a command and stores its raw result. A failure keeps the previous result.
 func (j *job) measure(ctx context.Context, c *command) error {
+	if c.setUp != "" {
+		if _, err := j.output(ctx, strings.Fields(c.setUp)); err != nil {
+			return fmt.Errorf("%s: %w", c.setUp, err)
+		}
+	}
 	sizes, times := c.full, 1+c.repeats
 	if j.quick {
 		sizes, times = c.quick, 1

@@ -2,7 +2,7 @@ package main
 
 // sections are in the order of their importance, because a run may be interrupted.
 var sections = []section{
-	bulk, bulkDelay, largeTrees, largerTrees, buckets, workday, fleet, team, events, chains, oneMount,
+	bulk, bulkDelay, largeTrees, largerTrees, buckets, workday, starts, fleet, team, events, chains, oneMount,
 	delay, guest, sharing, fairness, snapshots, historyCost,
 }
 
@@ -262,6 +262,25 @@ var delay = section{
 		speed("Drive's speed, of ext4's", on(delayRun, "remote3"), on(delayRun, "ext4")),
 		speed("Volume's, of ext4's", on(delayRun, "remotevolume3"), on(delayRun, "ext4")),
 	}}},
+}
+
+var startsRun = &command{
+	name: "starts", setUp: "agentdrive image build-base --data bin/figures-data",
+	line: "agentdrive bench --starts bin/figures-data", full: "--runs 3", quick: "--runs 1",
+}
+
+var starts = section{
+	name: "starts", commands: []*command{startsRun},
+	tables: []table{{"Measurement", []row{
+		{"From the creation to the result of the first command, ms", "create to first command"},
+		{"The same with a fork, ms", "create to first command, with a fork"},
+		{"From a pool, ms", "from a pool to first command"},
+		{"From a pool, with a fork, ms", "from a pool to first command, with a fork"},
+		{"A command that resumes from standby, ms", "a command that resumes from standby"},
+		{"Processor time for each of a burst of 50 with forks, ms", "processor time for each of a burst of 50"},
+		{"Memory of an idle sandbox with a fork, MiB", "memory of an idle sandbox"},
+		{"Raft entries to create a sandbox and a fork, write 20 files and delete both", "Raft entries for create, work and delete"},
+	}, []column{values("Result", on(startsRun, "drive3"))}}},
 }
 
 var guestRun = bench("guest", "--workloads write64k,tree --targets drive3,untrusted3,guest3", "--files 1000 --size 64MiB --duration 500ms --runs 3", tiny)

@@ -16,11 +16,19 @@ import (
 )
 
 // Client speaks to the platform that `agentdrive env` names.
-type Client struct{ api, key, workspace string }
+type Client struct {
+	api, key, workspace string
+	http                http.Client
+}
+
+// New returns a client for the variables that `agentdrive env` has printed.
+func New(env map[string]string, transport http.RoundTripper) Client {
+	return Client{env["BL_API_URL"], env["BL_API_KEY"], env["BL_WORKSPACE"], http.Client{Transport: transport}}
+}
 
 // FromEnvironment returns a client for the platform in BL_API_URL.
 func FromEnvironment() (Client, error) {
-	c := Client{os.Getenv("BL_API_URL"), os.Getenv("BL_API_KEY"), os.Getenv("BL_WORKSPACE")}
+	c := Client{os.Getenv("BL_API_URL"), os.Getenv("BL_API_KEY"), os.Getenv("BL_WORKSPACE"), http.Client{}}
 	if c.api == "" || c.key == "" {
 		return c, errors.New(`no platform is named: run eval "$(agentdrive env)" first`)
 	}
@@ -44,7 +52,7 @@ func (c Client) call(ctx context.Context, method, url string, in, out any) error
 	req.Header.Set("Content-Type", "application/json")
 	req.Header.Set("X-Blaxel-Authorization", "Bearer "+c.key)
 	req.Header.Set("X-Blaxel-Workspace", c.workspace)
-	res, err := http.DefaultClient.Do(req)
+	res, err := c.http.Do(req)
 	if err != nil {
 		return err
 	}
@@ -66,6 +74,11 @@ func (c Client) call(ctx context.Context, method, url string, in, out any) error
 func (c Client) CreateDrive(ctx context.Context, name string) error {
 	in := map[string]any{"metadata": map[string]string{"name": name}, "spec": struct{}{}}
 	return c.call(ctx, http.MethodPost, c.api+"/drives", in, nil)
+}
+
+// Fork forks a drive.
+func (c Client) Fork(ctx context.Context, drive, name string) error {
+	return c.call(ctx, http.MethodPost, c.api+"/drives/"+drive+"/fork", map[string]string{"targetName": name}, nil)
 }
 
 // CreateSandbox creates a sandbox with memory MiB, and returns the URL of its API.

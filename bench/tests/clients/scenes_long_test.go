@@ -35,9 +35,6 @@ func TestBenchScenes(t *testing.T) {
 			t.Errorf("%s has no reference: %v", row.Name, row.Results)
 		}
 	}
-	if rows := report.Tables[1].Rows; len(rows) != 4 {
-		t.Errorf("got %d rows for starts, want 4", len(rows))
-	}
 	t.Log(report.Markdown())
 	if left := do(t, c, "sandbox", "list") + do(t, c, "drive", "list"); strings.Contains(left, "bench-") {
 		t.Errorf("left behind:\n%s", left)

@@ -24,6 +24,7 @@ type benchOptions struct {
 	dir, peer, remount, program             pairs
 	targets, workloads, tree, growthMounts  string
 	growthFiles, fleetMounts, scratch, html string
+	starts                                  string
 	runs, files                             int
 	size                                    *uint64
 	duration, delay                         time.Duration
@@ -69,6 +70,7 @@ func benchCommands(in *Input) []*Command {
 		{Name: "growth-mounts", To: stringVar(&o.growthMounts), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of mounts"},
 		{Name: "growth-files", To: stringVar(&o.growthFiles), Value: "LIST", Help: "instead of the workloads, measure a drive with these numbers of files"},
 		{Name: "sandboxes", To: boolVar(&o.sandboxes), Help: "instead of the workloads, measure sandboxes that share a drive, on the platform of \"agentdrive env\""},
+		{Name: "starts", To: stringVar(&o.starts), Value: "DIR", Help: "instead of the workloads, measure short-lived sandboxes on a new cluster, with the images of this data directory"},
 		{Name: "scratch", To: stringVar(&o.scratch), Value: "DIR", Help: "where to put disk images and other temporary files (default: $TMPDIR or /tmp)"},
 		{Name: "html", To: stringVar(&o.html), Value: "FILE", Help: "also write a report with charts"},
 	}
@@ -150,7 +152,7 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 		}
 	}
 	cfg = harness.Config{
-		Scratch: o.scratch, Tree: o.tree,
+		Scratch: o.scratch, Starts: o.starts, Tree: o.tree,
 		Targets: commaList(o.targets), Workloads: commaList(o.workloads),
 		Runs: o.runs, Files: o.files, FileSize: *cmp.Or(o.size, &size), Duration: o.duration, Sandboxes: o.sandboxes, Delay: o.delay,
 	}
@@ -175,6 +177,9 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 				return cfg, usage("--%s does not apply to a growth measurement", name).WithHint("run the workloads with a separate command")
 			}
 		}
+	}
+	if cfg.Starts != "" {
+		defaults = []string{"drive3"}
 	}
 	if len(cfg.Dirs)+len(cfg.Targets) == 0 && !cfg.Sandboxes {
 		cfg.Targets = defaults
