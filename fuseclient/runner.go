@@ -80,6 +80,7 @@ type runner struct {
 type protocol interface {
 	Step(core.Time, core.Event) []core.Effect
 	KeepPages(meta.Ino) bool
+	HasUnpublished(meta.Ino) bool
 	Session() meta.Resume
 	Nonce() [16]byte
 	Lost() error

@@ -1,6 +1,7 @@
 package coherence
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
 	"strings"
@@ -25,8 +26,12 @@ const regFileSize = 8192
 // descriptor opens a file of the arena at its first use.
 func (w *worker) descriptor(fd *int, file string, flags int) int {
 	if *fd < 0 {
+		path := w.path(file)
+		if w.View != "" && flags == unix.O_RDONLY && w.readers[file] != nil {
+			path = w.View + "/" + file
+		}
 		err := w.call("open "+file, func() (err error) {
-			*fd, err = unix.Open(w.path(file), flags|unix.O_CLOEXEC, 0)
+			*fd, err = unix.Open(path, flags|unix.O_CLOEXEC, 0)
 			return err
 		}, noError)
 		if err != nil {
@@ -119,6 +124,10 @@ func (w *worker) regRead() {
 func (w *worker) regMapped() {
 	if w.page == nil {
 		fd := w.descriptor(&w.reg, "r", unix.O_RDWR)
+		if w.View != "" {
+			w.readers["r"] = cmp.Or(w.readers["r"], new(-1))
+			fd = w.descriptor(w.readers["r"], "r", unix.O_RDONLY)
+		}
 		err := w.call("mmap r", func() (err error) {
 			w.page, err = unix.Mmap(fd, 0, regFileSize, unix.PROT_READ, unix.MAP_SHARED)
 			return err

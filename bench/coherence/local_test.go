@@ -13,6 +13,7 @@ import (
 
 func TestMain(m *testing.M) {
 	WorkerMain()
+	mounterMain()
 	testnet.Isolate()
 	flag.Parse()
 	os.Exit(run(m))

@@ -53,6 +53,9 @@ func history(t *testing.T, c *cluster.Cluster, n int, p Plan) Report {
 	for i := 1; i < n; i += 2 {
 		defer watch(t, p.Mounts[i])()
 	}
+	if *sharedPages || p.views != nil {
+		p.views = sharedViews(t, c, n)
+	}
 	if p.Groups == nil {
 		p.Groups = allGroups
 	}

@@ -29,7 +29,9 @@ type Plan struct {
 	Limit   time.Duration // of one arena, default 2 min: what is not done then hangs
 	Pages   string        // directory for pages that draw violations; "": none
 	Most    int           // stop after this many violations, default 1
-	apart   bool          // for tests of this package: the mounts show different drives
+	// views, unless nil, have a read-only mount for each of Mounts, which serves the mappings and the O_RDONLY reads of data.
+	views []string
+	apart bool // for tests of this package: the mounts show different drives
 }
 
 // Report is what Run saw.
@@ -224,6 +226,9 @@ func (c *crew) arena(n int) ([]Call, error) {
 	errs := make([]error, len(c.all))
 	for i, m := range c.all {
 		a := arena{ID: n, Dir: filepath.Join(p.Mounts[m.mount], dir), Seed: rng.Uint64(), Worker: i, Mount: m.mount, Groups: groups, Calls: 30}
+		if p.views != nil {
+			a.View = filepath.Join(p.views[m.mount], dir)
+		}
 		switch {
 		case owner == m.mount:
 			a.Calls, a.Think = 60, time.Millisecond

@@ -29,6 +29,7 @@ const stuckAfter = 5 * time.Second
 type arena struct {
 	ID     int
 	Dir    string // as this worker's mount shows it
+	View   string // the same in a read-only mount, or empty
 	Seed   uint64
 	Worker int
 	Mount  int

@@ -34,10 +34,15 @@ type bulkFile struct {
 	queue           *aio.Queue
 }
 
-func bulk(t *trial) {
+func newBulkFile(t *trial) *bulkFile {
 	b := &bulkFile{trial: t, size: int64(t.cfg.bulkSize()), pattern: make([]byte, bulkPeriod+bulkCall), buffer: make([]byte, bulkCall)}
 	cryptorand.Read(b.pattern[:bulkPeriod])
 	copy(b.pattern[bulkPeriod:], b.pattern)
+	return b
+}
+
+func bulk(t *trial) {
+	b := newBulkFile(t)
 	t.do(func() (err error) {
 		b.queue, err = aio.New(bulkDepth)
 		return err

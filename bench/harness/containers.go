@@ -57,7 +57,9 @@ func (m *containerMounts) metrics(ctx context.Context) ([]mountd.Metric, error) 
 	return mountd.Metrics(samples), m.checkDaemon()
 }
 
-func (m *containerMounts) mount(link string) error {
+func (m *containerMounts) mount(link string) error { return m.mountDrive(link, "bench", m.token) }
+
+func (m *containerMounts) mountDrive(link, drive, token string) error {
 	if err := m.checkDaemon(); err != nil {
 		return err
 	}
@@ -69,8 +71,8 @@ func (m *containerMounts) mount(link string) error {
 	m.mu.Lock()
 	m.namespaces[link] = holder
 	m.mu.Unlock()
-	mount := mounter.Mount{Sandbox: link, At: link + ".mount", Drive: "bench", Path: "/", Mode: meta.ReadWrite}
-	err := m.daemon.Mount(context.Background(), mounter.Request{Mount: mount, PID: holder.Process.Pid, Token: m.token})
+	mount := mounter.Mount{Sandbox: link, At: link + ".mount", Drive: drive, Path: "/", Mode: meta.ReadWrite}
+	err := m.daemon.Mount(context.Background(), mounter.Request{Mount: mount, PID: holder.Process.Pid, Token: token, Workspace: "default"})
 	if err == nil {
 		err = os.Symlink(fmt.Sprint("/proc/", holder.Process.Pid, "/root", mount.At), link)
 	}

@@ -88,6 +88,9 @@ func (t *target) supports(w workload) bool {
 	if t.floor != nil {
 		return w.name == bulkWorkload
 	}
+	if w.containers {
+		return t.cluster != nil && t.cluster.containers != nil
+	}
 	createsDrives := t.cluster != nil && hasClusterKey(t.name)
 	return w.peers <= len(t.peers) && (!w.durable || !t.volatile) && (!w.tenants || createsDrives)
 }

@@ -30,6 +30,8 @@ type workload struct {
 	tenants  bool // it creates drives and leaves much data in them
 	grows    bool // it adds mounts by itself, up to the largest of Config.FleetMounts
 	ifNamed  bool // it is not in the default set
+
+	containers bool // it needs the mount daemon of sandboxes
 }
 
 const manyPeers = 15
@@ -37,6 +39,7 @@ const manyPeers = 15
 var workloads = []workload{
 	{name: "fio", run: fioJobs, programs: []string{"fio"}},
 	{name: bulkWorkload, run: bulk, durable: true, ifNamed: true},
+	{name: "shared-pages", run: sharedPages, containers: true, ifNamed: true},
 	{name: "write64k", run: write64K, programs: []string{"fio"}, durable: true, ifNamed: true},
 	{name: "coldread", run: coldRead, programs: []string{"fio"}, ifNamed: true},
 	{name: "fsync4k", run: fsync4K, programs: []string{"fio"}, durable: true, ifNamed: true},
@@ -92,6 +95,9 @@ func selectWorkloads(cfg *Config, report *Report) (selected []workload, err erro
 		}
 		if w.grows {
 			w.peers = slices.Max(cfg.fleetMounts()) - 1
+		}
+		if w.containers && !slices.ContainsFunc(cfg.Targets, hasContainers) {
+			return nil, usage("add --targets containers or --targets containers3", "workload %s needs the mount daemon of sandboxes", w.name)
 		}
 		if w.tenants && !builtIn {
 			return nil, usage("add --targets drive or --targets drive3", "workload %s needs a cluster of its own", w.name)

@@ -88,7 +88,7 @@ func (fl *fileLocks) setLock(r *request, x *meta.SetLock) {
 		return
 	}
 	n := fl.c.leases.nodeOf(x.Lock.Ino)
-	if !fl.decidesLocally(n) {
+	if !fl.decidesLocally(n) || x.Lock.SharesPages() {
 		if x.Lock.Kind == meta.Unlocked {
 			fl.unlockAtServer(r, x, n)
 		} else {
@@ -171,7 +171,7 @@ func (fl *fileLocks) wakeLocks(n *node, woken []locks.Ticket) {
 // getLock serves GetLock.
 func (fl *fileLocks) getLock(r *request, x *meta.GetLock) {
 	n := fl.c.leases.nodeOf(x.Lock.Ino)
-	if !fl.decidesLocally(n) {
+	if !fl.decidesLocally(n) || x.Lock.SharesPages() {
 		fl.handOverLocks(n)
 		fl.c.callServer(r, x)
 		return

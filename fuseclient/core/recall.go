@@ -88,7 +88,7 @@ func (c *Client) recallInvals(items []Inval, rc *recall, n *node, it *recallItem
 		if n.dir != nil && c.inval.perEntryOnly() {
 			return c.inval.invalDir(items, n) // entries are cached under a write lease only: see mayCacheEntries
 		}
-		if f, ok := c.wb.files.Get(n.ino); ok && f.handles > 0 && n.lease == meta.LeaseWrite {
+		if f, ok := c.wb.files.Get(n.ino); ok && f.handles > 0 && n.lease == meta.LeaseWrite && !c.locks.sharesPages(n.ino) {
 			items = c.inval.invalFile(items, n.ino) // makes the kernel write back dirty mapped pages
 		}
 	case meta.RecallRelease:

@@ -32,6 +32,7 @@ type Call struct {
 	walk           *walk       // what the thread's previous requests have shown, or nil
 	isRead         bool        // the request is a READ
 	lent           []lentData  // see ReplyFrom
+	source         Backend     // of the plan of a READ in the content mount
 	counts         *opStats
 	onWritten      []func() // see WhenWritten
 

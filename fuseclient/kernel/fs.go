@@ -4,6 +4,7 @@ package kernel
 
 import (
 	"math"
+	"syscall"
 	"time"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
@@ -359,6 +360,11 @@ func (f *fileSystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 		st := f.doAttr(&in.InHeader, &meta.GetAttr{Ino: f.ino(in.NodeId)}, answerAttr, out)
 		out.SetTimeout(0)
 		return st
+	}
+	if in.Valid&fuse.FATTR_SIZE != 0 {
+		if _, st := f.conn.sharer.admit(&in.InHeader, syscall.O_WRONLY); !st.Ok() {
+			return st
+		}
 	}
 	if in.Valid&(fuse.FATTR_SIZE|fuse.FATTR_FH) == fuse.FATTR_SIZE { // truncate(2), which no OPEN precedes
 		if st := f.checkNotRunning(&in.InHeader); !st.Ok() {

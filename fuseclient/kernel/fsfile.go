@@ -58,12 +58,19 @@ func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fus
 // Open implements fuse.RawFileSystem. Access was checked by the kernel,
 // O_TRUNC arrives as SETATTR.
 func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	backingID, st := f.conn.sharer.admit(&in.InHeader, in.Flags)
+	if !st.Ok() {
+		return st
+	}
 	if in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
 		if st := f.checkNotRunning(&in.InHeader); !st.Ok() {
 			return st
 		}
 	}
 	f.open(&in.InHeader, f.ino(in.NodeId), in.Flags, out)
+	if backingID != 0 {
+		*out = fuse.OpenOut{Fh: handleOf(in.Unique), OpenFlags: fuse.FOPEN_PASSTHROUGH, BackingID: backingID}
+	}
 	f.markRunning(in, out.Fh)
 	return fuse.OK
 }

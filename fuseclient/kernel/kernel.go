@@ -99,6 +99,11 @@ type Config struct {
 	// connection open for the next daemon: see TakeOver. It may be nil.
 	Holder *keeper.Scope
 
+	// SharedPages, unless it is nil, holds the pages of large files for all mounts with the same
+	// Workspace. A mount without a Workspace shares nothing.
+	SharedPages *SharedPages
+	Workspace   string
+
 	// Helper mounts through fusermount3 even where mount(2) is allowed.
 	Helper bool
 	Logger *slog.Logger // default slog.Default()

@@ -90,6 +90,10 @@ func (m *Mount) newConn(dev *fusetransport.Conn, b Backend) *fileSystem {
 	m.conn = newConn(dev, b, m.cfg)
 	m.conn.noDevices = m.detached
 	m.conn.self = selfAccess{dev: m.dev, denied: m.inside}
+	m.conn.sharer = m.newSharer(b)
+	if content, ok := b.(contentBackend); ok {
+		m.conn.self.content = content.pages
+	}
 	if !m.detached {
 		m.conn.self.dir = m.cfg.Dir
 	}
@@ -182,12 +186,17 @@ func (m *Mount) negotiate(fs *fileSystem, buf []byte) ([]byte, error) {
 		Flags: uint64(uint32At(buf, inHeaderBytes+12)) | uint64(uint32At(buf, inHeaderBytes+16))<<32,
 	}
 	options := m.protocolOptions()
+	if m.conn.sharer != nil {
+		options.DisabledCapabilities, options.MaxStackDepth = 0, 1
+	}
 	if m.cfg.IOUring {
 		m.log.Warn("fuse: io_uring is no longer supported; using /dev/fuse")
 	}
 	var served fuse.RawFileSystem = fs
 	if isSnapshot(fs.backend) {
-		served = snapshotFS{fs, m.proto.Flags&fuse.CAP_NO_OPENDIR_SUPPORT != 0}
+		served = snapshotFS{fs, m.proto.Flags&fuse.CAP_NO_OPENDIR_SUPPORT != 0, new(openBudget)}
+	} else if pages := m.conn.self.content; pages != nil {
+		served = contentFS{fs, pages}
 	}
 	m.conn.ps = fuse.NewProtocolServer(served, options)
 	out := make([]byte, maxReplySize(h.op, buf))

@@ -39,7 +39,7 @@ const nestedScanInterval = time.Second
 
 // usersCanMount reports whether programs can mount inside this file system without a Hold. They can on a host and in a
 // virtual machine. A sandbox with a user namespace is a container, whose seccomp filter forbids that.
-func (m *Mount) usersCanMount() bool { return !m.idmap && !m.inside }
+func (m *Mount) usersCanMount() bool { return !m.idmap && !m.inside && m.conn.self.content == nil }
 
 // watchNestedMounts starts the periodic scan.
 func (c *conn) watchNestedMounts(dev string) {

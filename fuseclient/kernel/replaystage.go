@@ -24,18 +24,21 @@ import (
 // kernel is made to discard the attributes of real inodes.
 
 // replayHandle is the handle of a file that the replay opens. Its RELEASE comes from no particular thread.
-const replayHandle = math.MaxUint64
+// A file with shared pages gets another handle with replayBit.
+const replayHandle, replayBit = math.MaxUint64, 1 << 63
 
 // acceptReplay sees each request first. It answers those of a replay, and reports whether this is one.
 func (e *events) acceptReplay(h header, msg []byte, to fusetransport.Replier) bool {
 	switch {
 	case h.op == opForget || h.op == opBatchForget || h.op == opInterrupt:
 		return false
-	case h.op == opRelease && len(msg) >= flushHandleAt+8 && binary.NativeEndian.Uint64(msg[flushHandleAt:]) == replayHandle:
+	case h.op == opRelease && len(msg) >= flushHandleAt+8 && binary.NativeEndian.Uint64(msg[flushHandleAt:])&replayBit != 0:
+		e.c.sharer.release(binary.NativeEndian.Uint64(msg[flushHandleAt:]))
 		to.Send(errorReply(h.unique, 0))
 	case h.pid != 0 && h.pid == e.replayThread.Load() && h.op != opRelease:
 		e.answerReplay(h, msg[inHeaderBytes:], to)
 	case e.deadReplayers.made(h):
+		e.c.sharer.release(handleOf(h.unique) | replayBit)
 		e.c.log.Info("fuse: refused a request that the previous daemon made to raise an inotify event", "opcode", h.op)
 		to.Send(errorReply(h.unique, syscall.EIO))
 	default:
@@ -101,6 +104,9 @@ func (e *events) stageReply(h header, in []byte) (body []byte, node uint64, errn
 		}
 		return encodeReply(&fuse.AttrOut{Attr: e.stageAttr(h.node, s.Mode(h.node))}), 0, 0
 	case opOpen:
+		if out := e.c.sharer.admitReplay(h); out != nil {
+			return encodeReply(out), 0, 0
+		}
 		return encodeReply(&fuse.OpenOut{Fh: replayHandle, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_KEEP_CACHE}), 0, 0
 	case opGetXattr:
 		// The kernel would cache "no ACL". With EACCES it goes on to the thread's capabilities.

@@ -22,7 +22,9 @@ func (c *conn) Resize(a meta.Attr, done func()) {
 			}
 		}
 		if known || c.recordPushedAttr(&a) {
-			c.applySize(c.refetchIfOlder(&a))
+			current := c.refetchIfOlder(&a)
+			c.applySize(current)
+			c.sharer.syncSize(current)
 		}
 	}) {
 		go done()

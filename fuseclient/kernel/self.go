@@ -23,11 +23,16 @@ type selfAccess struct {
 	dev    string // as in mountinfo
 	dir    string // the mount point; "" if there is none in this namespace
 	denied bool   // the mount admits only the users of another user namespace
+
+	content *SharedPages // set for its content mount
 }
 
 // open returns an O_PATH descriptor of the inode that a thread's request is
 // about.
 func (s selfAccess) open(t caller, ino meta.Ino, node uint64) (fd int, err error) {
+	if s.content != nil {
+		return s.content.openPath(ino)
+	}
 	if call, ok := t.systemCall(); ok { // read(2) and similar calls have the descriptor as first argument
 		if fd, ok := s.reopen(t, call.args[0], ino); ok {
 			return fd, nil

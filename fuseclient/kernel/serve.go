@@ -88,6 +88,7 @@ type conn struct {
 	noEntryCache    bool                      // entries get no cache timeout
 	entriesExpireAt atomic.Pointer[time.Time] // see noteOverlay; nil without overlayfs
 	events          *events
+	sharer          *sharer
 
 	revalidations revalidations
 	// listingWait is the constant of that name; tests that starve a thread
@@ -351,6 +352,11 @@ func (c *conn) run(req *request) {
 		c.newNames.addCaution(caution{thread: req.pid})
 		c.events.order.noteRestart(req.pid)
 	}
+	if c.sharer != nil {
+		for a := range replyAttrs(req.call.op, &core.Answer{Result: req.call.result}) {
+			c.sharer.syncSize(a)
+		}
+	}
 	c.events.order.trimTimeouts(req, reply)
 	c.sequencer.trimTimeouts(&req.call, req.header, req.in[0], reply, c.ino)
 	if r, ok := req.call.op.(core.ReadFile); ok && req.op == opRead {
@@ -483,6 +489,7 @@ func (c *conn) cancelLocked(req *request) {
 // references that the kernel still held.
 func (c *conn) teardown() error {
 	c.dev.Wait()
+	c.sharer.end()
 	c.watchers.Wait()
 	c.notifiers.Wait()
 	for id, n := range c.nodes.drain() {

@@ -3,6 +3,8 @@
 package kernel
 
 import (
+	"sync/atomic"
+
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/metaserver/meta"
@@ -36,10 +38,50 @@ func (c Config) forBackend(b Backend) Config {
 type snapshotFS struct {
 	*fileSystem
 	noOpenDir bool // the kernel can do so for directories (Linux 5.1)
+	budget    *openBudget
+}
+
+// openBudget is how many small files a snapshot opens before it answers ENOSYS, which also ends shared pages.
+// An open costs about as much as reading bytesPerOpen, so the opens never cost more than sharing can save.
+type openBudget struct {
+	known atomic.Bool
+	left  atomic.Int64
+}
+
+const (
+	bytesPerOpen    = 64 << 10
+	sourceFileBytes = 16 << 10 // this much of each file earns nothing, so a source tree has no budget
+)
+
+// needsHandle reports whether an OPEN is answered, for the sake of shared pages.
+func (f snapshotFS) needsHandle(h *fuse.InHeader) bool {
+	m := f.conn.sharer
+	if m == nil {
+		return false
+	}
+	if !f.budget.known.Load() && m.pages.available.Value() == 1 {
+		call := f.conn.call(h.Unique)
+		call.Blocks()
+		usage, ok := f.backend.Do(NewCall(call.cancel, 0), &meta.StatFS{}).Result.(*meta.StatFSResult)
+		if !ok {
+			return true
+		}
+		if usage.Bytes >= m.pages.cfg.MinSize {
+			f.budget.left.Store((int64(usage.Bytes) - int64(usage.Files)*sourceFileBytes) / bytesPerOpen)
+		}
+		f.budget.known.Store(true)
+	}
+	return f.conn.nodes.get(h.NodeId).view.size >= m.pages.cfg.MinSize || f.budget.left.Add(-1) >= 0 || !m.closeIfIdle()
 }
 
 // Open implements fuse.RawFileSystem.
-func (snapshotFS) Open(<-chan struct{}, *fuse.OpenIn, *fuse.OpenOut) fuse.Status { return fuse.ENOSYS }
+func (f snapshotFS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
+	if !f.needsHandle(&in.InHeader) {
+		return fuse.ENOSYS
+	}
+	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
+	return f.fileSystem.Open(cancel, in, out)
+}
 
 // Flush implements fuse.RawFileSystem.
 func (snapshotFS) Flush(<-chan struct{}, *fuse.FlushIn) fuse.Status { return fuse.ENOSYS }

@@ -51,6 +51,10 @@ func TestMain(m *testing.M) {
 		}
 		os.Exit(0)
 	}
+	if len(os.Args) > 3 && os.Args[1] == "read-file" {
+		holderMain(os.Args[2], os.Args[3])
+		return
+	}
 	os.Exit(m.Run())
 }
 

@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/daemon/lockfile"
@@ -42,6 +43,8 @@ type Config struct {
 	// daemon and may have the previous daemon's. It may be nil.
 	Holder *keeper.Link
 	Guest  Guest // zero on a host
+	// MinSharedSize is the size from which files use shared pages; default meta.MinSharedSize.
+	MinSharedSize *uint64
 }
 
 // abortWait bounds the wait for mounts to end once their buffered writes are
@@ -53,7 +56,8 @@ type server struct {
 	cfg           Config
 	link          *fuseclient.Link
 	meter         *fuseclient.Meter // of all mounts together
-	flushCtx      context.Context   // ends when unpublished writes are discarded
+	pages         *kernel.SharedPages
+	flushCtx      context.Context // ends when unpublished writes are discarded
 	discardWrites context.CancelFunc
 	ended         chan struct{} // closed to end the daemon
 	end           sync.Once
@@ -138,7 +142,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	}
 	d.discardWrites()
 	<-warm
-	return errors.Join(process.StopListening(), link.Close())
+	return errors.Join(process.StopListening(), d.pages.Close(), link.Close())
 }
 
 func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (any, error) {

@@ -46,6 +46,8 @@ type Request struct {
 	// mount replaces a dead one, those paths keep failing every call until
 	// then.
 	Inside []string `json:"inside,omitempty"`
+	// Workspace is that of the sandbox. Only mounts of one workspace share pages, and those without one share none.
+	Workspace string `json:"workspace,omitempty"`
 }
 
 // States of a mount.

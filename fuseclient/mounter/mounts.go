@@ -33,6 +33,7 @@ type mount struct {
 	events bool   // false with NoInotify, and if an earlier release has mounted it without Inotify
 	name   string // see meta.MountName; the label if the token names no workload
 
+	workspace    string      // see Request
 	lossReported bool        // guarded by the sandbox's lock
 	disowned     atomic.Bool // see Client.Disown
 }
@@ -139,6 +140,7 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 	}
 	m := &mount{
 		Mount: r.Mount, events: !r.NoInotify, name: r.label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text()),
+		workspace: r.Workspace,
 	}
 	defer func() {
 		if err != nil {
@@ -170,6 +172,7 @@ func (d *server) kernelConfig(m *mount) kernel.Config {
 		Dir: m.name, Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
 		Locks: true, ACL: m.ACL, Events: m.events, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
+		SharedPages: d.pages, Workspace: m.workspace,
 	}
 }
 
@@ -318,6 +321,7 @@ func (d *server) flushAndDetach(ctx context.Context, b *sandboxMounts, p mountRe
 	if err := d.detach(ctx, b, m, p); err != nil {
 		return err
 	}
+	m.tree.StopSharing(ctx)
 	// Flush the writes that arrived between the first flush and the detach.
 	return m.flush(ctx)
 }

@@ -24,21 +24,25 @@ type savedMount struct {
 	Leaving      bool
 	Name         string // empty from a daemon of an earlier release
 	RaisesEvents bool   // likewise
+	Workspace    string // likewise
 }
 
 func (d *server) save(m *mount, leaving bool) {
-	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name, m.events}); err != nil {
+	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name, m.events, m.workspace}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.name, "err", err)
 	}
 }
 
 // takeOver continues the mounts of the previous daemon. After an error the process
 // must exit, and leave them to the next one.
-func (d *server) takeOver(ctx context.Context) error {
+func (d *server) takeOver(ctx context.Context) (err error) {
+	if d.pages, err = openSharedPages(d.cfg); err != nil {
+		return err
+	}
 	var all []*mount
 	leaving := map[*mount]bool{}
 	for _, name := range d.cfg.Holder.Scopes() {
-		if !strings.HasPrefix(name, mountScope) {
+		if !strings.HasPrefix(name, mountScope) || name == sharedPagesScope {
 			continue
 		}
 		scope := d.cfg.Holder.Scope(name)
@@ -50,12 +54,13 @@ func (d *server) takeOver(ctx context.Context) error {
 			continue
 		}
 		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope, name: cmp.Or(s.Name, s.Mount.label())}
-		m.events = s.RaisesEvents || s.Mount.Inotify
+		m.events, m.workspace = s.RaisesEvents || s.Mount.Inotify, s.Workspace
 		all, leaving[m] = append(all, m), s.Leaving
 	}
 	if err := forEachMount(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {
 		return err
 	}
+	d.pages.Resume()
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for _, m := range all {

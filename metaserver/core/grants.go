@@ -29,7 +29,7 @@ func (se *session) mayGetWriteLease(ino meta.Ino) bool {
 func (se *session) mayHoldWriteLease(ino meta.Ino) bool {
 	d := se.drive
 	return se.mayWriteLocally() && !d.barrier.withholds(meta.LeaseWrite) && !se.couldLoseClaims() &&
-		d.reclaims.allowsGrant(se, ino, meta.LeaseWrite)
+		d.reclaims.allowsGrant(se, ino, meta.LeaseWrite) && !d.locks.table.SharedByOthers(ino, se.ID)
 }
 
 // isOnlyUser reports whether no other session has a lease on an inode (rule S7).

@@ -118,7 +118,7 @@ func (ls *lockServer) check(r *lockRequest) {
 	switch d := r.se.drive; {
 	case r.stream.closed:
 	case d.reclaims.awaitsLocks() && d.reclaims.delaysLock(r.lock.Ino, retry):
-	case !r.needsSubtreeCheck():
+	case !r.needsSubtreeCheck() && !r.lock.SharesPages():
 		ls.startInOrder(r)
 	case r.awaitsOwnLog(): // which may create the inode
 		r.se.afterLogApplied(r.afterSeq, retry)
@@ -259,7 +259,7 @@ func (ls *lockServer) answer(r *lockRequest, err error) {
 		return
 	}
 	var grants []meta.Grant
-	if !r.noGrant {
+	if !r.noGrant && !r.lock.SharesPages() {
 		grants = r.se.delegateLocks(r.lock.Ino)
 	}
 	ls.reads.answer(r.request, meta.Outcome{Result: &meta.EmptyResult{}}, grants)

@@ -34,6 +34,8 @@ type mutation struct {
 	// awaitsMoves is set if it opens a session that takes leases in a subtree: see directorymoves.go.
 	awaitsMoves bool
 
+	ignoresSharedPages bool // the drive does not have that setting
+
 	// readToken is the token of the last ReadTouched, or 0 if there was none. With
 	// subtreeCheckOnly, that read only confirmed that the operation stays in the session's
 	// subtree, and touched comes from the description.
@@ -195,6 +197,7 @@ type mutator struct {
 	quota     *quotaRetrier
 	recalls   *recaller
 
+	stateReader      *stateReader
 	awaitingTouchSet map[Token]*mutation
 }
 
@@ -337,6 +340,9 @@ func (mu *mutator) recallAndPropose(m *mutation) {
 	}
 	if m.touchSetIsStale() {
 		mu.readTouchSet(m)
+		return
+	}
+	if mu.awaitsSharedPages(m) {
 		return
 	}
 	m.blockGrants()

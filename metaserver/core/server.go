@@ -69,7 +69,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 	c.mutations = &mutator{
 		env: e, proposals: c.proposals, sessions: c.sessions, watchers: c.watchers, streams: c.streams,
 		collector: c.collector, credits: c.credits, quota: c.quota, recalls: c.recalls,
-		awaitingTouchSet: map[Token]*mutation{},
+		stateReader: c.stateReader, awaitingTouchSet: map[Token]*mutation{},
 	}
 	c.relocations = &relocator{e, c.proposals, c.sessions, c.recalls}
 	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}

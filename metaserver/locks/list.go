@@ -32,3 +32,11 @@ func (t *Table) All() iter.Seq[Entry] {
 		}
 	}
 }
+
+// SharedByOthers reports whether another session than s has a meta.SharedPagesLock on an inode.
+func (t *Table) SharedByOthers(ino meta.Ino, s meta.SessionID) bool {
+	f := t.files[ino]
+	return f != nil && slices.ContainsFunc(*f.list(false), func(h heldLock) bool {
+		return h.owner.Session != s && h.toFileLock(ino).SharesPages()
+	})
+}

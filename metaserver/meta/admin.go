@@ -302,8 +302,9 @@ type DriveUse struct {
 	Tiers    *TierUse  `json:",omitempty"` // nil if it never had a policy
 	Space    *SpaceUse `json:",omitempty"` // as last measured; nil if it has never had a snapshot or a relative
 
-	PackAfter *time.Duration `json:",omitempty"` // see PackingCall; nil if it was never set
-	Limits    Limits         `json:",omitzero"`
+	PackAfter   *time.Duration `json:",omitempty"` // see PackingCall; nil if it was never set
+	SharedPages bool           `json:",omitempty"` // see SharedPagesCall
+	Limits      Limits         `json:",omitzero"`
 }
 
 // SessionInfo describes a mount.

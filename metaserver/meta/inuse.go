@@ -38,7 +38,7 @@ type ReplacedFile struct {
 // UseKind says how a mount uses a file.
 type UseKind uint8
 
-// The kinds of use. Clients report only the first three.
+// The kinds of use. Clients report only the first three, and UseShared.
 const (
 	UseLocked  UseKind = 1
 	UseWriting UseKind = 2 // open or mapped for writing; of a directory: open, or a working directory
@@ -46,6 +46,7 @@ const (
 	UseOpen    UseKind = 4 // by an older mount, which does not say how
 	UseSilent  UseKind = 5 // the mount does not answer
 	UseUnknown UseKind = 6 // an older mount has looked the file up
+	UseShared  UseKind = 7 // see SharedPagesLock
 )
 
 // FileUse is one use of a file.
@@ -57,6 +58,9 @@ type FileUse struct {
 
 // Use returns the use that a lock stands for.
 func (x *FileLock) Use() FileUse {
+	if x.SharesPages() {
+		return FileUse{Ino: x.Ino, Kind: UseShared}
+	}
 	if x.Start == ExecLockByte {
 		return FileUse{Ino: x.Ino, Kind: UseRunning}
 	}
@@ -103,7 +107,7 @@ func (x *UseReport) Wire(c *wire.Coder) {
 		wire.Uint(c, &u.Ino)
 		wire.Uint(c, &u.Kind)
 		c.U32(&u.PID)
-		if c.Decoding() && c.Err() == nil && (u.Kind < UseLocked || u.Kind > UseRunning) {
+		if c.Decoding() && c.Err() == nil && (u.Kind < UseLocked || u.Kind > UseRunning) && u.Kind != UseShared {
 			c.Fail("use of kind %d", u.Kind)
 		}
 	})

@@ -316,6 +316,7 @@ const (
 
 var useWords = map[meta.UseKind]string{
 	meta.UseLocked: "locked", meta.UseWriting: "open for writing", meta.UseRunning: "being run", meta.UseOpen: "open",
+	meta.UseShared: "being read through shared pages",
 }
 
 // checkUnused returns errs.Busy if replacing the files would harm a program that uses one of them.
@@ -357,7 +358,7 @@ func describeUses(users []core.FileUser, files map[meta.Ino]meta.ReplacedFile) (
 			unchecked = append(unchecked, mount)
 		case u.Kind == meta.UseSilent:
 			uses = append(uses, mount+" does not say which files it uses")
-		case u.Kind == meta.UseRunning && !files[u.Ino].InPlace, described[key]:
+		case (u.Kind == meta.UseRunning || u.Kind == meta.UseShared) && !files[u.Ino].InPlace, described[key]:
 		default:
 			described[key] = true
 			if u.PID != 0 {

@@ -331,9 +331,13 @@ func fillDrives(r *meta.GroupReply, v kv.View, drives []state.DriveState) error 
 		if err != nil {
 			return err
 		}
+		shared, err := state.HasSharedPages(v, d.ID)
+		if err != nil {
+			return err
+		}
 		r.Drives = append(r.Drives, meta.DriveUse{
 			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, PackAfter: (*time.Duration)(packAges[d.ID]),
-			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped, Limits: limits[d.ID],
+			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped, Limits: limits[d.ID], SharedPages: shared,
 		})
 	}
 	return nil

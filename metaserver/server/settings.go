@@ -135,3 +135,7 @@ func checkChunkServersLimit(ctx context.Context, h *host) error {
 	}
 	return nil
 }
+
+func (s *settingService) setSharedPages(ctx context.Context, q *meta.SharedPagesCall) (*meta.Empty, error) {
+	return s.replicas.inGroup(ctx, q.Group, &state.SetSharedPages{Drive: q.Drive, On: q.On})
+}

@@ -118,6 +118,7 @@ var commands = map[uint8]command{
 	212: {new(FinishImport), meta.ClusterV5, duringRestore, noBarrier},
 	213: {new(Detach), meta.ClusterV5, duringRestore, noBarrier},
 	220: {new(SetLimits), meta.ClusterV3, duringRestore, noBarrier},
+	229: {new(SetSharedPages), meta.ClusterV6, duringRestore, noBarrier},
 	230: {new(SetPacking), meta.ClusterV3, duringRestore, noBarrier},
 	231: {new(SetDirQuota), meta.ClusterV3, duringRestore, untilApplied},
 	232: {new(CompleteDirQuota), meta.ClusterV3, duringRestore, untilApplied},

@@ -63,7 +63,7 @@ func FuzzDecoders(f *testing.F) {
 		new(MoveBlocks),
 		new(ForgetSurplus),
 		new(SetTiers),
-		new(SetPacking),
+		new(SetPacking), new(SetSharedPages),
 		new(SetDirQuota), new(CompleteDirQuota), new(ReserveCredit), new(CreditChange),
 		new(PruneEpochs), new(RevokeSerials), new(RetireBearers), new(bearerCutoffs), new(SkipDriveIDs), new(RelistDrive), new(Recovered),
 		new(ConvertBlocks),

@@ -152,6 +152,7 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&GiveUp{LastDrive: 1})
 	w.apply(&RaiseVersion{Version: meta.ClusterV6})
 	w.apply(&SealHistory{Drive: 1})
+	w.apply(&SetSharedPages{Drive: 1, On: true})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

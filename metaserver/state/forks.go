@@ -98,7 +98,7 @@ func (x *InitFork) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, erro
 	d := DriveState{ID: x.Drive, Name: x.Name, Layer: meta.LayerID(last + 1)}
 	if !d.ID.IsSnapshot() {
 		d.MaxBytes, d.MaxFiles = parent.MaxBytes, parent.MaxFiles
-		err = cmp.Or(copyTiers(tx, parent.ID, d.ID), copyPacking(tx, parent.ID, d.ID), copySource(tx, parent.ID, d.ID))
+		err = cmp.Or(copyTiers(tx, parent.ID, d.ID), copyPacking(tx, parent.ID, d.ID), copySharedPages(tx, parent.ID, d.ID), copySource(tx, parent.ID, d.ID))
 	}
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)

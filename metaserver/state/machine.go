@@ -280,7 +280,7 @@ func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 	if err := dropTiers(tx, &d); err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(wipe(tx, keyWriteLogs(d.ID)), wipe(tx, keyPacking(d.ID)), wipe(tx, keySource(d.ID))); err != nil {
+	if err := cmp.Or(wipe(tx, keyWriteLogs(d.ID)), wipe(tx, keyPacking(d.ID)), wipe(tx, keySharedPages(d.ID)), wipe(tx, keySource(d.ID))); err != nil {
 		return nil, err
 	}
 	d.Dropped = true
@@ -404,6 +404,12 @@ func Read(v kv.View, drive meta.DriveID, op meta.Op) (meta.Result, error) {
 	}
 	if d.Dropped {
 		return nil, errs.E("drive", errs.Stale, fmt.Sprintf("drive %q was deleted", d.Name), nil)
+	}
+	switch op := op.(type) {
+	case *meta.SetLock:
+		return checkLock(v, drive, op.Lock)
+	case *meta.GetLock:
+		return checkLock(v, drive, op.Lock)
 	}
 	res, err := d.Space().Read(v, op)
 	if st, ok := res.(*meta.StatFSResult); ok && err == nil {

@@ -181,6 +181,8 @@ func driveOffset(key []byte) int {
 		return 2 + 8 + 2
 	case key[0] == spaceCounter && bytes.HasPrefix(key, keyPackings()):
 		return len(keyPackings())
+	case key[0] == spaceCounter && bytes.HasPrefix(key, keyAllSharedPages()):
+		return len(keyAllSharedPages())
 	}
 	return 0
 }

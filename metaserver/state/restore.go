@@ -112,7 +112,7 @@ func (x *Import) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) 
 func Restorable(group uint32, key []byte) bool {
 	prefixes := [][]byte{
 		prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer(),
-		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), prefix(spaceLimits), {history.Prefix}, prefix(spaceResidence),
+		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), keyAllSharedPages(), prefix(spaceLimits), {history.Prefix}, prefix(spaceResidence),
 		keyGivenUp(), keySources(), keyDetaches(),
 	}
 	if group == 0 {

@@ -42,13 +42,8 @@ func ReadIn(v kv.View, drive meta.DriveID, subtree meta.Ino, op meta.Op) (meta.R
 	if err := d.checkWithin(v, subtree, op); err != nil {
 		return nil, err
 	}
-	switch op := op.(type) {
-	case *meta.SetLock, *meta.GetLock:
-		return &meta.EmptyResult{}, nil
-	case *meta.FindInode:
-		if op.Parent && op.Ino == subtree {
-			return nil, errs.E("session.op", errs.Access, "the parent of the session's root is outside of its subtree", nil)
-		}
+	if find, ok := op.(*meta.FindInode); ok && find.Parent && find.Ino == subtree {
+		return nil, errs.E("session.op", errs.Access, "the parent of the session's root is outside of its subtree", nil)
 	}
 	res, err := Read(v, drive, op)
 	// Half a patch may have a ring of parents.

@@ -2,7 +2,7 @@ package main
 
 // sections are in the order of their importance, because a run may be interrupted.
 var sections = []section{
-	bulk, bulkDelay, largeTrees, largerTrees, buckets, workday, starts, fleet, team, events, chains, oneMount,
+	bulk, bulkDelay, sharedPages, largeTrees, largerTrees, buckets, workday, starts, fleet, team, events, chains, oneMount,
 	delay, guest, sharing, fairness, snapshots, historyCost,
 }
 

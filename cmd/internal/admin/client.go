@@ -74,6 +74,7 @@ func withUse(d meta.DriveInfo, g *meta.GroupReply) Drive {
 			out.Bytes, out.Files = u.Bytes, u.Files
 			out.MaxBytes, out.MaxFiles, out.Limits = u.MaxBytes, u.MaxFiles, u.Limits
 			out.Tiers = NewTiers(u.Tiers)
+			out.SharedPages = u.SharedPages
 			if u.PackAfter != nil {
 				out.PackAfterSeconds = new(uint64(u.PackAfter.Seconds()))
 			}

@@ -54,7 +54,7 @@ func benchCommands(in *Input) []*Command {
 		},
 		{
 			Name: "workloads", To: stringVar(&o.workloads), Given: &o.workloadsGiven, Value: "LIST",
-			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but bulk, write64k, coldread, fsync4k, workday, fleet, team, fairness, large-tree, chain and watch)",
+			Help: "workloads to run, from " + strings.Join(harness.WorkloadNames(), ", ") + " (default: all but bulk, shared-pages, write64k, coldread, fsync4k, workday, fleet, team, fairness, large-tree, chain and watch)",
 		},
 		{Name: "runs", To: intVar(&o.runs), Given: &o.runsGiven, Value: "N", Default: "3", Help: "runs of each workload"},
 		{

@@ -22,6 +22,8 @@ type driveOptions struct {
 	historyBytes       *uint64
 	quotaPath          string
 	quotaPathGiven     bool
+	sharedPages        bool
+	setsSharedPages    bool
 }
 
 func checkNewDriveName(name string) error {
@@ -114,8 +116,8 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 	if o.history != nil && *o.history == 0 && o.historyBytes != nil {
 		return usage("--history none deletes the history with its limit").WithHint("leave out --history-max-bytes")
 	}
-	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && !setsHistory && !o.setsLimits() {
-		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --history, --pack-after, --erasure or --tier").
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && !setsHistory && !o.setsLimits() && !o.setsSharedPages {
+		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --history, --shared-pages, --pack-after, --erasure or --tier").
 			WithHint(seeHelp(find("drive set")))
 	}
 	connect := a.withDrives
@@ -155,7 +157,11 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if err == nil && o.historyBytes != nil {
 			err = c.Metadata().Timeline(in.Args[0]).SetMaxBytes(ctx, *o.historyBytes)
 		}
-		if err == nil && (scheduled || setsHistory) {
+		if err == nil && o.setsSharedPages {
+			err = c.Metadata().SetSharedPages(ctx, in.Args[0], o.sharedPages)
+			policy += "; " + describeSharedPages(o.sharedPages)
+		}
+		if err == nil && (scheduled || setsHistory || o.setsSharedPages) {
 			d, err = driveWithFamily(ctx, c, in.Args[0])
 		}
 		if err != nil {
@@ -175,6 +181,13 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		}
 		return a.result(d, "drive %s: %s in %s files%s", d.Name, outOf(d.Bytes, d.MaxBytes, size), outOf(d.Files, d.MaxFiles, count), policy)
 	})
+}
+
+func describeSharedPages(on bool) string {
+	if on {
+		return "shared pages: all mounts in sandboxes"
+	}
+	return "shared pages: only read-only mounts and snapshots"
 }
 
 type driveDeleteOptions struct {
@@ -210,6 +223,9 @@ func (a *App) printDrives(drives []admin.Drive) error {
 		if d.Family != nil {
 			printHistory(w, d.Family.History)
 			printSource(w, d.Family.Source)
+		}
+		if d.Family != nil && d.SharedPages {
+			fmt.Fprintf(w, "\n%s\n", describeSharedPages(true))
 		}
 		if d.Family != nil && d.PackAfterSeconds != nil {
 			fmt.Fprintf(w, "\n%s\n", describePacking(*d.PackAfterSeconds))

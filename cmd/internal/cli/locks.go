@@ -17,7 +17,8 @@ func locksCommand(in *Input) *Command {
 		Name: "locks", Run: runLocks, Summary: "list the locked files of a drive, with holders and waiters",
 		Help: `Lists the flock and fcntl locks on all mounts, and the calls that wait for them. Files with waiters come first.
 A "database" lock says that a mount has a SQLite WAL or LMDB database open, which keeps out all other mounts.
-A "program" lock says that the file is being run. PID is the process as the mount's daemon sees it.
+A "program" lock says that the file is being run, and a "shared-pages" lock that a sandbox reads it through shared pages.
+PID is the process as the mount's daemon sees it.
 
 With a token or an account, it shows only the subtree that these may read.`,
 		Args:     []Arg{{Name: "DRIVE", Help: "name of the drive"}, {Name: "PATH", Optional: true, Help: "file or directory, from the root of the drive"}},
@@ -96,7 +97,7 @@ func lockTable(reply meta.LocksReply) string {
 }
 
 func describeLock(u meta.LockUser) string {
-	if u.Type == meta.LockTypeDatabase || u.Type == meta.LockTypeProgram {
+	if u.Type == meta.LockTypeDatabase || u.Type == meta.LockTypeProgram || u.Type == meta.LockTypeSharedPages {
 		return u.Type
 	}
 	text := u.Type + " shared"

@@ -79,6 +79,9 @@ func (o *statsOptions) runStats(ctx context.Context, a *App, in *Input) error {
 	if err := w.Flush(); err != nil {
 		return err
 	}
+	if slices.ContainsFunc(list, func(m mountd.Metric) bool { return m.Name == "agentdrive_shared_pages_available" && m.Value == 0 }) {
+		b.WriteString("\nShared pages are unavailable, so each sandbox keeps its own copy of large files in memory. See `agentdrive doctor` and the mount daemon's log.\n")
+	}
 	return a.print(b.String())
 }
 

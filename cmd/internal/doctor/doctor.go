@@ -16,6 +16,7 @@ import (
 
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/oci"
+	"agentdrive/fuseclient/kernel"
 )
 
 // States of a Finding.
@@ -72,6 +73,7 @@ type Host struct {
 	UserConf string                                  // content of /etc/fuse.conf
 	Connect  func() error                            // opens a connection through this host, as a sandbox does
 	Execute  func() error                            // runs a program from where the data is, as a sandbox does
+	Share    func() error                            // asks the kernel for FUSE passthrough
 }
 
 // ThisHost describes the machine we run on; data is the data directory, which
@@ -101,6 +103,7 @@ func ThisHost(data string) Host {
 			return p, err == nil
 		},
 		Free:    func() (uint64, uint64, error) { return freeAt(nearestExisting(data)) },
+		Share:   kernel.CheckSharedPages,
 		Connect: network.CheckHost,
 		Execute: func() error { return oci.CheckExec(nearestExisting(data)) },
 	}

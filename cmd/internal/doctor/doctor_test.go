@@ -17,6 +17,7 @@ func healthy() Host {
 		},
 		Connect:  func() error { return nil },
 		Execute:  func() error { return nil },
+		Share:    func() error { return nil },
 		OpenFUSE: func() error { return nil },
 		Find:     func(string) (string, bool) { return "/usr/bin/fusermount3", true },
 		Free:     func() (uint64, uint64, error) { return 100 << 30, 200 << 30, nil },

@@ -21,6 +21,12 @@ func (h Host) sandboxes(add adder) {
 		add("runc", Warn, "not found; sandboxes cannot run", "apt-get install runc")
 	}
 	h.cgroups(add)
+	if err := h.Share(); err != nil {
+		add("shared pages", Note, "each sandbox keeps its own copy of large files in memory: "+err.Error(),
+			"use Linux 6.12 or newer with CONFIG_FUSE_PASSTHROUGH, outside a user namespace")
+	} else {
+		add("shared pages", OK, "the kernel offers FUSE passthrough", "")
+	}
 	if err := h.Execute(); err != nil {
 		add("programs", Warn, "sandboxes cannot start from the data directory: "+err.Error(), cmp.Or(errs.HintOf(err), "choose another directory with --data"))
 	} else {

@@ -76,3 +76,10 @@ func TestProgramsAreProbed(t *testing.T) {
 	wantFinding(t, probe(unix.MS_NOEXEC), "programs", OK, "with noexec")
 	wantFinding(t, probe(unix.MS_RDONLY), "programs", Warn, "on a read-only disk")
 }
+
+func TestSharedPagesAreProbed(t *testing.T) {
+	h := healthy()
+	wantFinding(t, h, "shared pages", OK, "with passthrough")
+	h.Share = func() error { return unix.EPERM }
+	wantFinding(t, h, "shared pages", Note, "without it")
+}

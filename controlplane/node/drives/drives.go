@@ -269,7 +269,7 @@ func (d *Drives) request(ctx context.Context, b *box, m node.DriveMount, pid int
 		return mounter.Request{}, errs.E("drive.mount", errs.Access,
 			fmt.Sprintf("this sandbox may use %s of drive %s, not %s", g.Path, m.Drive, m.DrivePath), nil)
 	}
-	r := mounter.Request{PID: pid, Token: g.Token, Mount: mounter.Mount{
+	r := mounter.Request{PID: pid, Token: g.Token, Workspace: b.rec.Sandbox.spec().Workspace, Mount: mounter.Mount{
 		Sandbox: b.rec.Sandbox.ID, At: m.MountPath, Drive: m.Drive, Path: m.DrivePath, Mode: max(m.Mode, g.Mode),
 	}}
 	r.ACL, r.Inotify, r.NoInotify = m.ACL, m.Inotify, m.NoInotify

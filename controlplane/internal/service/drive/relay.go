@@ -44,6 +44,7 @@ var relayed = map[string]relayHandler{
 	meta.CallDeleteSnapshot: typed(relay.dropSnapshot),
 	meta.CallSetSchedule:    typed(relay.scheduleSnapshots),
 	meta.CallSetHistory:     typed(relay.keepHistory),
+	meta.CallSetSharedPages: typed(relay.sharePages),
 	meta.CallLimitHistory:   typed(relay.limitHistory),
 	meta.CallRollbackDrive:  typed(relay.rollBack),
 	meta.CallMerge:          typed(relay.merge),

@@ -207,3 +207,7 @@ func (c relay) keepHistory(ctx context.Context, call *meta.SetHistoryCall) (meta
 func (c relay) limitHistory(ctx context.Context, call *meta.LimitHistoryCall) (meta.Empty, error) {
 	return forwardIf[meta.Empty](ctx, c, writeFiles, call.Drive, &call.Group, call)
 }
+
+func (c relay) sharePages(ctx context.Context, call *meta.SharedPagesCall) (meta.Empty, error) {
+	return forwardIf[meta.Empty](ctx, c, writeAll, call.Drive, &call.Group, call)
+}

@@ -1,0 +1,353 @@
+//go:build linux
+
+package kernel
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"agentdrive/fuseclient/core"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// contentKey is equal for the files that may use one content file.
+type contentKey [sha256.Size]byte
+
+// fileVersion identifies the content of one inode. The time is needed because a rollback reuses data versions.
+type fileVersion struct {
+	Data, Size uint64
+	Mtime      int64
+}
+
+func versionOf(a *meta.Attr) fileVersion { return fileVersion{a.DataVersion, a.Size, a.Mtime} }
+
+// contentFile is a file of the content mount. It has no session, and reads through those of its shares.
+type contentFile struct {
+	pages *SharedPages
+	ino   meta.Ino
+	key   contentKey
+	// A live file follows the changes of one inode. Any other has fixed content, which many drives can have.
+	live    bool
+	first   meta.Attr   // of the inode for which it was created
+	resized fileVersion // the last one whose size the kernel was given
+	shares  []*share
+	lookups uint64
+
+	invalidating  int    // invalidations of its pages in progress
+	invalidated   uint64 // how often that number has returned to 0
+	unleasedReads uint64
+	inherited     bool // it may have pages from the previous daemon
+}
+
+// attr returns the attributes of the content file, given those of a share's inode.
+func (f *contentFile) attr(of *meta.Attr) meta.Attr {
+	a := meta.Attr{Ino: f.ino, Mode: meta.ModeRegular | 0o444, Nlink: 1, Size: of.Size}
+	if f.live {
+		a.Mtime, a.Ctime = of.Mtime, of.Ctime
+	}
+	return a
+}
+
+// dropPages invalidates the file, and repeats that if pages were read meanwhile (C6). The caller holds mu.
+func (f *contentFile) dropPages(repeats int, done func()) {
+	f.invalidating++
+	reads := f.unleasedReads
+	f.pages.mount.conn.Invalidate([]core.Inval{{Ino: f.ino}}, func() {
+		f.pages.mu.Lock()
+		again := f.unleasedReads != reads && repeats > 0
+		if again {
+			f.dropPages(repeats-1, done)
+		}
+		if f.invalidating--; f.invalidating == 0 {
+			f.invalidated, f.inherited = f.invalidated+1, false
+		}
+		f.pages.mu.Unlock()
+		if !again {
+			done()
+		}
+	})
+}
+
+// removeIfUnused forgets a file that the kernel has evicted. The caller holds mu.
+func (f *contentFile) removeIfUnused() {
+	if f.lookups == 0 && len(f.shares) == 0 {
+		delete(f.pages.files, f.ino)
+		f.unlist()
+	}
+}
+
+// unlist keeps further shares from using the file. The caller holds mu.
+func (f *contentFile) unlist() {
+	if f.pages.byKey[f.key] == f {
+		delete(f.pages.byKey, f.key)
+	}
+}
+
+const (
+	maxDropRepeats = 16
+	contentPause   = 2 * time.Millisecond // between the attempts of a request
+	maxLeaseWait   = 100 * contentPause
+)
+
+// serve answers a *meta.GetAttr or a core.ReadFile.
+func (f *contentFile) serve(call *Call, op any) core.Answer {
+	call.Blocks()
+	for began := time.Now(); ; {
+		r := f.newRound(op, time.Since(began))
+		var asking sync.WaitGroup
+		for _, v := range r.votes {
+			asking.Go(func() { v.ask(call.cancel, op) })
+		}
+		asking.Wait()
+		if a, ok := r.decide(call); ok {
+			return a
+		}
+		select {
+		case <-time.After(contentPause + time.Since(began)/10):
+		case <-call.cancel:
+			return core.Answer{Err: errs.E("kernel.content", errs.Interrupted, "", nil)}
+		}
+	}
+}
+
+// round is one attempt to find an answer that is right for every share of a content file.
+type round struct {
+	file        *contentFile
+	votes       []*vote
+	began       time.Time
+	waited      time.Duration // in earlier rounds
+	inRecall    bool          // an invalidation was in progress at the start
+	invalidated uint64
+	direct      bool // the answer fills no pages
+}
+
+// newRound asks all shares for attributes. For data, one of those with a lease is enough.
+func (f *contentFile) newRound(op any, waited time.Duration) *round {
+	f.pages.mu.Lock()
+	defer f.pages.mu.Unlock()
+	read, isRead := op.(core.ReadFile)
+	r := &round{file: f, began: time.Now(), waited: waited, inRecall: f.invalidating > 0, invalidated: f.invalidated, direct: !isRead || read.Direct}
+	hasSource := false
+	for _, s := range f.shares {
+		if !isRead || !s.leased || !hasSource || waited >= contentPause {
+			r.votes = append(r.votes, s.newVote())
+			hasSource = hasSource || s.leased
+		}
+	}
+	return r
+}
+
+// count records the votes. It returns the one with the oldest version, which all sessions were allowed to read,
+// and the shortest timeout. ok is false if the round has to be repeated.
+func (r *round) count() (source *vote, timeout core.Time, ok bool, err error) {
+	f, timeout := r.file, core.Time(maxCacheTimeout)
+	for _, v := range r.votes {
+		s := v.share
+		if !slices.Contains(f.shares, s) || v.backend != s.sharer.backend {
+			return nil, 0, false, nil
+		}
+		v.record()
+		switch {
+		case v.Err != nil && !s.denied:
+			return nil, 0, true, v.Err
+		case v.Err != nil || v.changed:
+			err = cmp.Or(err, v.Err)
+			continue
+		case source == nil || f.live && v.attr.DataVersion < source.attr.DataVersion:
+			source = v
+		}
+		if !s.unlinked {
+			timeout = min(timeout, v.Cache.Attr)
+		}
+	}
+	return source, timeout, source != nil || len(r.votes) == len(f.shares), cmp.Or(err, errContentChanged)
+}
+
+var errContentChanged error = errs.E("kernel.content", errs.Stale, "a file with shared pages has changed", nil)
+
+// decide answers the call, unless another round is needed.
+func (r *round) decide(call *Call) (a core.Answer, ok bool) {
+	f := r.file
+	f.pages.mu.Lock()
+	defer f.pages.mu.Unlock()
+	source, timeout, ok, err := r.count()
+	if source == nil {
+		return core.Answer{Err: err}, ok
+	}
+	version := versionOf(source.attr)
+	var excluded []*share
+	leases, needed := 0, 0
+	for _, s := range f.shares {
+		differs := f.live && s.Version != version
+		switch asked := slices.ContainsFunc(r.votes, func(v *vote) bool { return v.share == s }); {
+		case s.changed || differs && (s.denied || s.Unmounted):
+			excluded = append(excluded, s)
+		case s.leased && differs, !asked && (!s.leased || source.plan == nil):
+			return a, false
+		case s.leased:
+			leases++
+		case !s.denied && !s.unlinked:
+			needed++
+		}
+	}
+	if len(excluded) > 0 {
+		return core.Answer{Err: errContentChanged}, !f.evict(excluded)
+	}
+	keep := needed == 0 || f.live && leases > 0
+	// Nothing changes before a recall is acknowledged, and the recall may be waiting for the pages of this READ.
+	recalled := r.inRecall && r.invalidated == f.invalidated && r.waited >= contentPause
+	if r.direct && f.inherited || !r.direct && !keep && !recalled && source.attr.Nlink > 0 && r.waited < maxLeaseWait {
+		return a, false
+	}
+	if source.plan == nil {
+		a = core.Answer{Result: &meta.AttrResult{Attr: f.attr(source.attr)}, Cache: core.Cache{Attr: timeout - core.Time(time.Since(r.began))}}
+	} else {
+		a.Result, source.plan.Keep, call.source = source.plan, keep, source.backend
+	}
+	if !keep && !r.direct {
+		f.unleasedReads++
+	}
+	call.Answered(&a, false)
+	return a, true
+}
+
+// vote is the answer of one share's session.
+type vote struct {
+	share   *share
+	backend SharingBackend // nil if the mount has ended
+	before  shareState
+
+	core.Answer
+	attr    *meta.Attr
+	plan    *core.FilePlan
+	changed bool // the inode no longer has the fixed content
+}
+
+// newVote is called with mu held.
+func (s *share) newVote() *vote {
+	return &vote{share: s, backend: s.sharer.backend, before: s.shareState}
+}
+
+func (v *vote) ask(cancel <-chan struct{}, op any) {
+	s := v.share
+	if v.backend == nil {
+		v.Err = errs.E("kernel.content", errs.Stale, "the mount has ended", nil)
+		return
+	}
+	if read, ok := op.(core.ReadFile); ok {
+		// Unless it is direct, a read may queue behind a writer, whose recall of another share waits for this READ.
+		read.Ino, read.Direct = s.Ino, true
+		op = read
+	} else {
+		op = &meta.GetAttr{Ino: s.Ino}
+	}
+	call := NewCall(cancel, 0)
+	v.Answer = v.backend.Do(call, op)
+	for _, finished := range call.onWritten {
+		finished()
+	}
+	switch r := v.Result.(type) {
+	case *meta.AttrResult:
+		v.attr = &r.Attr
+	case *core.FilePlan:
+		v.attr, v.plan = &r.Attr, r
+	}
+	if v.Err == nil && !s.Live && versionOf(v.attr) != v.before.Version { // perhaps only its time was set
+		key, err := s.sharer.keyOf(v.backend, cancel, v.attr, false)
+		v.changed, v.Err = err == nil && key != s.Key, err
+	}
+}
+
+// record updates the share. The caller holds mu.
+func (v *vote) record() {
+	s := v.share
+	s.denied = slices.ContainsFunc([]errs.Kind{errs.Access, errs.Refused, errs.Stale, errs.NotExist}, func(k errs.Kind) bool { return errs.Is(v.Err, k) })
+	current := s.invalidations == v.before.invalidations
+	if !current {
+		v.Cache.Attr = 0
+	}
+	if v.Err != nil {
+		s.leased = s.leased && !s.denied
+		return
+	}
+	v.changed = v.changed && !(current && v.before.leased) // under a lease, only compaction changes the key
+	leased := !v.changed && (v.Cache.Attr > 0 || current && v.plan != nil && v.plan.Keep)
+	if version := versionOf(v.attr); version != s.Version && (leased || !s.leased) && !v.changed && !s.Unmounted {
+		s.Version = version
+		s.save()
+	}
+	if leased && !s.leased && s.Locked {
+		go s.renewLock()
+	}
+	if v.changed && !s.changed {
+		s.file.dropPages(0, func() {}) // they were kept without a lease if it was unlinked or denied
+	}
+	s.changed, s.leased, s.unlinked = v.changed, s.leased || leased, !s.Live && v.attr.Nlink == 0
+}
+
+// contentBackend is the Backend of the content mount. A file's name is its inode number.
+type contentBackend struct{ pages *SharedPages }
+
+func (b contentBackend) Do(call *Call, op any) core.Answer {
+	const forever = core.Time(10 * 365 * 24 * time.Hour)
+	p := b.pages
+	<-p.resumed
+	var ino meta.Ino
+	switch op := op.(type) {
+	case *meta.GetAttr:
+		ino = op.Ino
+	case core.ReadFile:
+		ino = op.Ino
+	case *meta.Lookup:
+		n, _ := strconv.ParseUint(op.Name, 10, 64)
+		ino = meta.Ino(n)
+	default:
+		return core.Answer{Err: errs.E("kernel.content", errs.Unsupported, "", nil)}
+	}
+	p.mu.Lock()
+	a, f := core.Answer{Err: errContentChanged}, p.files[ino]
+	switch _, isLookup := op.(*meta.Lookup); {
+	case ino == meta.RootIno:
+		a = core.Answer{Result: &meta.AttrResult{Attr: meta.Attr{Ino: ino, Mode: meta.ModeDir | 0o500, Nlink: 2}}, Cache: core.Cache{Attr: forever}}
+	case f != nil && isLookup:
+		f.lookups++
+		a = core.Answer{Result: &meta.EntryResult{Attr: f.attr(&f.first)}, Cache: core.Cache{Entry: forever}}
+	case f != nil:
+		p.mu.Unlock()
+		return f.serve(call, op)
+	}
+	call.Answered(&a, false)
+	p.mu.Unlock()
+	return a
+}
+
+func (contentBackend) ReadData(call *Call, plan *core.FilePlan, dst []byte) (int, error) {
+	n, err := call.source.ReadData(call, plan, dst)
+	select {
+	case <-call.cancel:
+	default:
+		if err != nil { // the source's session may have ended; this kind makes the caller plan again
+			err = errs.E("kernel.content", errs.NotExist, "", err)
+		}
+	}
+	return n, err
+}
+
+func (b contentBackend) Forget(ino meta.Ino, n uint64) {
+	b.pages.mu.Lock()
+	defer b.pages.mu.Unlock()
+	if f := b.pages.files[ino]; f != nil {
+		f.lookups -= min(n, f.lookups)
+		f.removeIfUnused()
+	}
+}
+
+func (contentBackend) Attach(Notifier)             {}
+func (contentBackend) OpenFile(meta.Ino) bool      { return true }
+func (contentBackend) CloseFile(meta.Ino)          {}
+func (contentBackend) TakeOver([]core.KernelInode) {}

@@ -1,0 +1,27 @@
+package meta
+
+// CallSetSharedPages takes a SharedPagesCall to the leader of the group, and returns Empty. It needs ClusterV6.
+const CallSetSharedPages = "SetSharedPages"
+
+// SharedPagesCall sets whether the readers of a drive's large files may take a SharedPagesLock.
+type SharedPagesCall struct {
+	Group uint32
+	Drive DriveID
+	On    bool
+}
+
+// MinSharedSize is the size from which the sandboxes of a host share the pages of a file.
+const MinSharedSize = 16 << 20
+
+// sharedPagesOwner is no handle, which the other owners of ExecLockByte are.
+const sharedPagesOwner = 1
+
+// SharedPagesLock is held by a mount that shares a file's pages with other drives. Meanwhile the leader refuses other
+// sessions' changes of the content with errs.Busy. Only the leader decides about this lock. Taking or
+// testing it fails with errs.Unsupported unless the drive is set to shared pages. It needs ClusterV6.
+func SharedPagesLock(ino Ino, kind LockKind) FileLock {
+	return FileLock{Ino: ino, Owner: sharedPagesOwner, Kind: kind, Start: ExecLockByte, End: ExecLockByte}
+}
+
+// SharesPages reports whether x is a SharedPagesLock.
+func (x FileLock) SharesPages() bool { return x.Owner == sharedPagesOwner && x.Start == ExecLockByte }
