@@ -19,6 +19,13 @@ func (h *Handler) reloadEnvironment(c *call) error {
 	if err != nil {
 		return refused("guest.environment", err)
 	}
+	if err := replaceEnvironment(env); err != nil {
+		return err
+	}
+	return c.reply(struct{}{})
+}
+
+func replaceEnvironment(env []string) error {
 	os.Clearenv()
 	for _, pair := range env {
 		name, value, _ := strings.Cut(pair, "=")
@@ -26,5 +33,5 @@ func (h *Handler) reloadEnvironment(c *call) error {
 			return err
 		}
 	}
-	return c.reply(struct{}{})
+	return nil
 }

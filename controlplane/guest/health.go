@@ -3,6 +3,7 @@ package guest
 import (
 	"runtime"
 	"runtime/debug"
+	"sync"
 	"time"
 
 	"agentdrive/controlplane/guest/process"
@@ -21,7 +22,7 @@ func (h *Handler) welcome(c *call) error {
 // fields of node.Health what else it must know.
 func (h *Handler) health(c *call) error {
 	commit, built := "unknown", "unknown"
-	if info, ok := debug.ReadBuildInfo(); ok {
+	if info, ok := buildInfo(); ok {
 		for _, s := range info.Settings {
 			switch s.Key {
 			case "vcs.revision":
@@ -83,3 +84,6 @@ func (h *Handler) kept() node.Health {
 	}
 	return out
 }
+
+// buildInfo parses a list of all modules.
+var buildInfo = sync.OnceValues(debug.ReadBuildInfo)

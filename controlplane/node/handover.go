@@ -2,13 +2,11 @@ package node
 
 import (
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"agentdrive/internal/errs"
 )
@@ -35,7 +33,7 @@ type Work struct {
 	GVisor bool `json:",omitempty"`
 	// VM means that the platform is at VMAPI and VMGateway.
 	VM bool `json:",omitempty"`
-	// Spare means that the sandbox waits in a Pool: see TakeWork.
+	// Spare means that the sandbox waits in a Pool: see guest.AwaitWork.
 	Spare bool `json:",omitempty"`
 }
 
@@ -58,8 +56,6 @@ func (w Work) Variable() (string, error) {
 
 // TakeWork reads what Variable made and takes it out of this process's environment,
 // which commands inherit. Without it there is nothing to do.
-//
-// In a spare sandbox it waits until that is taken, and then executes the program again. So call it before using ListenFD.
 func TakeWork() (w Work, err error) {
 	text := os.Getenv(workVariable)
 	if text == "" {
@@ -68,28 +64,10 @@ func TakeWork() (w Work, err error) {
 	if err := json.Unmarshal([]byte(text), &w); err != nil {
 		return w, errs.E("sandbox.work", errs.Invalid, workVariable, err)
 	}
-	if w.Spare {
-		return w, errs.E("sandbox.work", errs.IO, "start from a pool", restartWhenTaken())
-	}
 	if err := os.Unsetenv(workVariable); err != nil {
 		return w, errs.E("sandbox.work", errs.IO, workVariable, err)
 	}
 	return w, nil
-}
-
-// restartWhenTaken reads an environment, as a JSON list, from the first connection. A new execution
-// leaves the process just as a start without a pool does, including its /proc/1/environ.
-func restartWhenTaken() error {
-	fd, _, err := syscall.Accept(ListenFD)
-	if err != nil {
-		return err
-	}
-	conn := os.NewFile(uintptr(fd), "environment")
-	var env []string
-	if err := errors.Join(json.NewDecoder(conn).Decode(&env), conn.Close()); err != nil {
-		return err
-	}
-	return syscall.Exec(os.Args[0], os.Args, env)
 }
 
 // refusalMark begins the line by which the first process of a sandbox refuses.

@@ -45,7 +45,7 @@ func Main(version string) int {
 
 // Run serves the API of the sandbox.
 func Run(ctx context.Context, version string, stderr io.Writer) error {
-	work, err := node.TakeWork()
+	work, err := guest.AwaitWork()
 	if err != nil {
 		return err
 	}

@@ -185,5 +185,5 @@ func (l *launch) resume(ctx context.Context, rec record) (err error) {
 		return err
 	}
 	defer conn.Close()
-	return json.NewEncoder(conn).Encode(env) // for node.TakeWork
+	return json.NewEncoder(conn).Encode(env) // for guest.AwaitWork
 }

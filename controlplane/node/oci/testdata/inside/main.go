@@ -17,7 +17,7 @@ func main() {
 		attack(os.Args[1], os.Args[2:])
 		return
 	}
-	work, err := node.TakeWork()
+	work, err := guest.AwaitWork()
 	var l net.Listener
 	if err == nil {
 		l, err = net.FileListener(os.NewFile(node.ListenFD, "api"))
