@@ -183,6 +183,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		host = "unknown"
 	}
 	cfg.MaxDirty = cmp.Or(cfg.MaxDirty, defaultMaxDirty)
+	r.memory.maxDirty = cfg.MaxDirty
 	r.buffers = blockbuf.Pool{Limit: (cfg.MaxDirty + streamWindow) / blockbuf.Size, Reserve: r.reserveBufferLocked}
 	contents, err := r.openJournal(cfg.Holder)
 	if err != nil {
@@ -195,6 +196,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	r.core = core.New(core.Config{
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, MaxNodes: cfg.MaxFiles, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
 		PromptCloses: promptCloses, Journal: true, Copier: &r.buffers, NoLeases: cfg.NoLeases, WriteLog: cfg.WriteLog && cfg.Mode == meta.ReadWrite,
+		SharedFiles: link.files,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,
 			Client: meta.ClientInfo{Host: host, PID: uint32(os.Getpid()), Dir: cfg.Dir},

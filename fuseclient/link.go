@@ -10,7 +10,9 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/cache"
+	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/diskcache"
+	"agentdrive/fuseclient/internal/sharedfiles"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
@@ -32,6 +34,8 @@ type LinkConfig struct {
 	Cache   int64             // bytes of block data in memory; default 256 MiB
 	Disk    DiskCache
 	Log     *slog.Logger
+	// SharedFiles is the bytes of small files that are kept once for all sessions; 0 for none.
+	SharedFiles int
 }
 
 // Link holds the state that the sessions of a process can share: connections to
@@ -43,6 +47,7 @@ type Link struct {
 	closed atomic.Bool
 	disk   *diskcache.Cache // or nil
 	lock   chan struct{}    // a cancellable mutex that guards data; receive to lock
+	files  core.SharedFiles // or nil; set with data
 	data   *dataPath        // nil until the cluster map is known
 }
 
@@ -115,6 +120,9 @@ func (l *Link) getDataPath(ctx context.Context) (*dataPath, error) {
 	}
 	data.disk = l.disk
 	l.data = data
+	if l.cfg.SharedFiles > 0 {
+		l.files = sharedfiles.New(l.cfg.SharedFiles, data.cache.Peek)
+	}
 	return data, nil
 }
 

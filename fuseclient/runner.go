@@ -56,6 +56,7 @@ type runner struct {
 	core    protocol
 	buffers blockbuf.Pool
 	uploads uploads
+	memory  memoryWatch
 	lastReq core.ReqID
 	waiting map[core.ReqID]waiter
 	kernel  kernel.Notifier // nil until a mount is attached
@@ -85,6 +86,7 @@ type protocol interface {
 	Nonce() [16]byte
 	Lost() error
 	Stats() core.Stats
+	Memory() core.Memory
 }
 
 // stream is the newest stream the core asked for.
@@ -251,6 +253,7 @@ func (r *runner) stepLocked(ev core.Event) {
 	for _, ef := range effects {
 		r.applyEffectLocked(ef)
 	}
+	r.memory.observe(r.core.Memory())
 }
 
 func (r *runner) applyEffectLocked(ef core.Effect) {
@@ -274,6 +277,10 @@ func (r *runner) applyEffectLocked(ef core.Effect) {
 	case core.Moved:
 		if u, ok := r.kernel.(kernel.Updater); ok {
 			u.Moved(ef.Dir)
+		}
+	case core.Prune:
+		if p, ok := r.kernel.(kernel.Pruner); ok {
+			p.Prune(ef.Inos)
 		}
 	case core.ReportUse:
 		r.reportUseLocked(ef)

@@ -103,6 +103,9 @@ func (c *client) boot() {
 	c.leases = c.takesLeases()
 	cfg.NoLeases, cfg.WriteLog = !c.leases, c.writeLog()
 	if c.w.plan.prefetch {
+		if c.w.plan.Seed%2 == 1 {
+			c.joinHost(&cfg)
+		}
 		cfg.PromptCloses = 2 * (c.id % 2)
 		cfg.MissEarns = 32 << c.rng.IntN(8) // the trees are too small for the default to fetch much
 		if c.rng.IntN(4) == 0 {

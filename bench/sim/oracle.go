@@ -495,7 +495,7 @@ func withoutGrants(res *meta.TreeResult) *meta.TreeResult {
 	for i := range pages {
 		pages[i].Granted = false
 	}
-	return &meta.TreeResult{Pages: pages}
+	return &meta.TreeResult{Pages: pages, HasFileIDs: res.HasFileIDs}
 }
 
 // readDone finds the first state, not older than anything answered before the

@@ -158,7 +158,7 @@ func TestSeeds(t *testing.T) {
 	for what, n := range map[string]int{
 		"elections": sum.Elections, "crashes": sum.Crashes, "evictions": sum.Evictions, "resumed sessions": sum.Resumes,
 		"repeated operations": sum.Resent, "orphans": sum.Orphans, "blocks": sum.Blocks, "sessions over the lease limit": sum.Crowded,
-		"prefetches": sum.Prefetches, "maps in listings": sum.ListedMaps, "maps in trees": sum.treeMaps,
+		"prefetches": sum.Prefetches, "maps in listings": sum.ListedMaps, "maps in trees": sum.treeMaps, "hits in shared files": sum.sharedHits,
 		"replayed write logs": sum.replayed, "postponed recalls": sum.Postponed, "drive leases": sum.driveLeases,
 		"removals in one step": sum.forgotten, "moves out of subtrees": sum.departures, "rollbacks of cached files": sum.rolledBack,
 	} {

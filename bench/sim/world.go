@@ -77,6 +77,8 @@ type world struct {
 	ending   bool   // everything heals: locks are given back
 	leases   bool   // the cores speak leases
 	calm     bool   // the plan has no faults
+
+	sharedFiles fileContents
 }
 
 // Failure is a broken promise.
@@ -129,6 +131,7 @@ type Stats struct {
 	movedDirs                  int // to another parent, by log records
 	departures                 int // of inodes from mounted subtrees
 	rolledBack                 int // contents that a kernel had cached
+	sharedHits                 int
 	treePages, treeMaps        int
 	Crowded                    int // leases asked back from sessions that had too many
 	Postponed                  int // recalls that waited for the end of a time slice
@@ -290,6 +293,7 @@ func (a *Stats) add(b Stats) {
 	a.departures += b.departures
 	a.rolledBack += b.rolledBack
 	a.Postponed += b.Postponed
+	a.sharedHits += b.sharedHits
 	a.treeMaps += b.treeMaps
 	a.Crowded += b.Crowded
 	a.Prefetches += b.Prefetches

@@ -147,6 +147,20 @@ func (c *Cache) Copy(id chunk.BlockID, off uint32, dst []byte) bool {
 	return data != nil
 }
 
+// Peek returns the rest of the page that holds the byte at off, or nil. The bytes never change,
+// so it leaves out the pages of streams, whose memory is reused.
+func (c *Cache) Peek(id chunk.BlockID, off uint32) []byte {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	element := c.pages[pageKey{id, off / PageSize}]
+	if element == nil || element.Value.(*entry).lent != nil {
+		return nil
+	}
+	c.lru.MoveToFront(element)
+	data := element.Value.(*entry).data
+	return data[min(int(off%PageSize), len(data)):]
+}
+
 // take returns a cached range, or nil. The data is valid until the buffer, which may be nil, is released.
 func (c *Cache) take(id chunk.BlockID, off uint32, n int) ([]byte, *lentBuffer) {
 	k, skip := pageKey{id, off / PageSize}, int(off%PageSize)

@@ -384,6 +384,8 @@ type Config struct {
 
 	// Copier copies borrowed writes into the buffer; by default they go to the heap.
 	Copier Copier
+	// SharedFiles may be nil. Its answers are an input of the core, like events.
+	SharedFiles SharedFiles
 }
 
 // Copier provides the memory of buffered writes.

@@ -1,6 +1,8 @@
 package core
 
 import (
+	"math"
+
 	"github.com/tidwall/btree"
 
 	"agentdrive/chunkserver/chunk"
@@ -38,6 +40,7 @@ type Client struct {
 	reqs          btree.Map[ReqID, *request]
 	mutationCount uint64 // mutations requested so far
 	stats         leaseStats
+	limit         Memory
 
 	// The components own their state. Each refers back to the Client for the clock,
 	// the configuration, effects and the other components.
@@ -81,7 +84,7 @@ func New(cfg Config) *Client {
 	setDefault(&cfg.MissEarns, missEarns)
 	cfg.Open.Leases = !cfg.NoLeases
 	cfg.Strict = cfg.Strict || cfg.Open.Capability.Mode == meta.AppendOnly // only the servers can enforce append-only
-	c := &Client{cfg: cfg}
+	c := &Client{cfg: cfg, limit: Memory{math.MaxInt, math.MaxInt}}
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
 	c.cache.c, c.cache.absent.c, c.prefetch.c, c.inval.c, c.watch.c, c.slicer.c = c, c, c, c, c, c
 	c.reads = readPlanner{c: c, maps: newMapCache(c)}
@@ -200,6 +203,10 @@ func (c *Client) handleEvent(ev Event) {
 		c.slicer.enabled = ev.Version >= meta.ClusterV3
 		c.drive.enabled = ev.Version >= meta.ClusterV5
 		c.pins.reportsForgotten = ev.Version >= meta.ClusterV5
+	case LimitMemory:
+		c.limit = Memory(ev)
+	case DropCaches:
+		c.dropCaches()
 	case Tick:
 		if now := c.now; now >= c.timerAt {
 			c.timerAt = 0
@@ -219,6 +226,7 @@ func (c *Client) runTimers() {
 	c.ses.runTimers()
 	c.slicer.runTimers()
 	c.leases.runTimers()
+	c.reads.maps.SetLimit(c.maxMapBytes())
 	c.ops.runTimers()
 	c.wb.flushLateCopies()
 	c.wb.publishAged()

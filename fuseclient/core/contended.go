@@ -127,9 +127,9 @@ func (lt *leases) shareWhenClosed(ino meta.Ino) {
 	if n == nil || !n.forOthers || n.localLocks || lt.usableLease(n) != meta.LeaseWrite || lt.c.ses.phase != phaseReady {
 		return
 	}
-	name := n.heldName
+	name := n.readExtra().heldName
 	lt.c.onRecall(&meta.Recall{ID: ownRecall, Items: []meta.RecallItem{{Ino: ino, Mode: meta.RecallDowngrade}}})
-	n.forOthers, n.heldName = false, name
+	n.forOthers, n.editExtra().heldName = false, name
 }
 
 // dropAccess is called before an inode's mode or owner may change, and when its lease ends.

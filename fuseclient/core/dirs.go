@@ -309,7 +309,7 @@ func (ic *inodeCache) lookupHeld(r *request, o *meta.Lookup) (done bool) {
 	ino := ic.recent.byName[k]
 	n := ic.c.leases.nodeOf(ino)
 	pn, _ := ic.c.pins.table.Get(ino)
-	if ino == 0 || !ic.c.leases.canRead(n) || !n.heldName.matches(k, ic.c.now) || n.recalls > 0 ||
+	if ino == 0 || !ic.c.leases.canRead(n) || !n.readExtra().heldName.matches(k, ic.c.now) || n.recalls > 0 ||
 		!n.attrValid || pn.replies == 0 {
 		return false
 	}
@@ -327,9 +327,9 @@ func (ic *inodeCache) noteHeldName(o *op, parent meta.Ino, name string, ino meta
 	if n == nil || n.mutating > 0 || n.recalls > 0 || o.body.Kind().IsRead() && o.id <= n.changedAfter {
 		return
 	}
-	n.heldName = nil
+	n.dropHeldName()
 	if ic.c.leases.grantedNode(o, parent) == nil {
-		n.heldName = &heldName{nameKey{parent, name}, ic.c.now + heldNameTimeout}
+		n.editExtra().heldName = &heldName{nameKey{parent, name}, ic.c.now + heldNameTimeout}
 	}
 }
 

@@ -15,6 +15,7 @@ type fetch struct {
 func (p *prefetcher) start(f *frontier, misses []miss) {
 	p.send(&fetch{mode: f.mode, payer: f.payer, misses: misses, body: &meta.ListTree{
 		Dirs: f.dirs, Budget: uint32(f.budget), Maps: f.mode.covers(listMaps), Write: f.mode.covers(listWrite), Recall: f.recall,
+		FileIDs: p.c.cfg.SharedFiles != nil && p.version >= meta.ClusterV6,
 	}})
 }
 
@@ -159,6 +160,7 @@ func (p *prefetcher) cachePage(f *fetch, page *meta.TreePage, granted map[meta.I
 			n.editExtra().target = l.Target
 		}
 	}
+	c.reads.cacheFileIDs(o, page)
 	for i := range page.Maps {
 		m := &page.Maps[i]
 		if n := c.leases.nodeOf(m.Attr.Ino); n != nil && n.grantedBy == o.id && c.reads.cacheListedMap(o, n, m) {
@@ -166,6 +168,7 @@ func (p *prefetcher) cachePage(f *fetch, page *meta.TreePage, granted map[meta.I
 			blocks.add(m)
 		}
 	}
+	c.reads.shareMaps(page)
 	return denied
 }
 

@@ -184,7 +184,8 @@ func (lt *leases) downgrade(n *node, to meta.LeaseKind) {
 	was := n.lease
 	n.lease, n.localLocks, n.private = to, false, false
 	if to == meta.LeaseNone {
-		n.attrValid, n.heldName, n.outsideSubtree = false, nil, false
+		n.attrValid, n.outsideSubtree = false, false
+		n.dropHeldName()
 		n.attr, n.accessOnly = meta.Attr{}, false
 		lt.c.cache.dropAccess(n)
 		if n.extra != nil {
@@ -386,7 +387,7 @@ func (lt *leases) timers(want func(Time)) {
 	if n := lt.lru.active; n != nil {
 		want(max(n.idleCheckAt(), lt.c.now+1))
 	}
-	if lt.table.Len() > lt.c.cfg.MaxNodes && !lt.evicting {
+	if lt.table.Len() > lt.c.maxNodes() && !lt.evicting {
 		want(max(lt.nextEvictAt, lt.c.now+1))
 	}
 }

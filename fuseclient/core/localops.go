@@ -91,7 +91,8 @@ func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string
 	c.cache.noteStale(r, n)
 	r.local = true
 	c.answer(r, &meta.AttrResult{Attr: c.wb.withLocalWrites(n.attr)}, nil)
-	n.unlinked, n.heldName = n.attr.Nlink == 0, nil
+	n.unlinked = n.attr.Nlink == 0
+	n.dropHeldName()
 }
 
 // inoIfNameless returns n's number if it has no name left, and otherwise 0. n may be nil.
@@ -148,9 +149,11 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node, ancestor
 	if moved.attr.IsDir() && !moved.private {
 		c.log.flushTo = c.log.last // another mount may have a working directory there
 	}
-	moved.heldName, moved.parent = nil, m.Op.NewParent
+	moved.parent = m.Op.NewParent
+	moved.dropHeldName()
 	if over != nil {
-		over.unlinked, over.heldName = over.attr.Nlink == 0, nil
+		over.unlinked = over.attr.Nlink == 0
+		over.dropHeldName()
 	}
 	res := &meta.AttrResult{Attr: c.wb.withLocalWrites(moved.attr)}
 	c.cache.recent.applyRename(m.Op, res, nil)

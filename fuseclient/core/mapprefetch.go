@@ -42,13 +42,19 @@ func (rp *readPlanner) mayPrefetchMap(n *node) bool {
 		return false
 	}
 	f, used := rp.c.wb.files.Get(n.ino)
-	return !rp.maps.Has(n.ino) && (!used || f.isUnchanged())
+	return !rp.maps.Has(n.ino) && (!used || f.isUnchanged()) && !rp.isShared(n)
 }
 
-// cacheListedMap caches a map from the reply to o, unless it may be stale. n is the node that
-// the reply grants, or nil.
+// isListedAsCached reports whether the reply to o shows the content that a leased file has now. n is the
+// node that the reply grants, or nil.
+func (rp *readPlanner) isListedAsCached(o *op, n *node, listed *meta.Attr) bool {
+	return n != nil && n.lastSeq <= o.afterSeq && o.id > n.changedAfter && n.recalls == 0 &&
+		rp.c.leases.usableLease(n) >= meta.LeaseRead && n.attrValid && n.attr.DataVersion == listed.DataVersion
+}
+
+// cacheListedMap caches a map from the reply to o, unless it may be stale or is not needed.
 func (rp *readPlanner) cacheListedMap(o *op, n *node, m *meta.MapResult) bool {
-	current := n != nil && n.lastSeq <= o.afterSeq && o.id > n.changedAfter && rp.mayPrefetchMap(n) && n.attr.DataVersion == m.Attr.DataVersion
+	current := rp.isListedAsCached(o, n, &m.Attr) && rp.mayPrefetchMap(n)
 	if current {
 		rp.cacheMap(n.ino, m, 0, meta.MaxSize)
 	}

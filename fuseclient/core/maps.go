@@ -15,12 +15,7 @@ const (
 	mapMinExtents = 16      // fewest extents requested from the offset of a read
 )
 
-// newMapCache returns an empty cache of maps. Maps contain the data of small files, and the prefetcher
-// needs room for a whole node_modules, so the limit grows with the number of cached files.
-func newMapCache(c *Client) *extentmap.Cache {
-	const bytesPerFile, least = 512, 32 << 20
-	return extentmap.New(max(c.cfg.MaxNodes*bytesPerFile, least), c.log.durable)
-}
+func newMapCache(c *Client) *extentmap.Cache { return extentmap.New(c.maxMapBytes(), c.log.durable) }
 
 // cacheMap caches a reply that covers the file from offset lo. Content from
 // offset cut on has been truncated since.
@@ -43,6 +38,7 @@ func (rp *readPlanner) dropMap(ino meta.Ino) {
 	}
 	if n := rp.c.leases.nodeOf(ino); n != nil {
 		n.prefetched &^= listMaps
+		n.fileID = nil
 	}
 	rp.maps.Drop(ino)
 }

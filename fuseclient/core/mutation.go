@@ -161,7 +161,8 @@ func (ic *inodeCache) onMutationDone(o *op, res meta.Result, err error) {
 	}
 	for _, ino := range o.touched.inos {
 		if n := ic.c.leases.nodeOf(ino); n != nil {
-			n.changedAfter, n.heldName = ic.c.ops.lastID, nil
+			n.changedAfter = ic.c.ops.lastID
+			n.dropHeldName()
 		}
 	}
 	t := o.touched
@@ -299,7 +300,8 @@ func (ic *inodeCache) dropStaleAttr(ino meta.Ino) {
 	if n.lease == meta.LeaseWrite {
 		ic.c.wb.logBufferedData(ino) // so that the next reply, ordered after the log, includes the data
 	}
-	n.attrValid, n.heldName = false, nil
+	n.attrValid = false
+	n.dropHeldName()
 	ic.dropAccess(n)
 	n.changedAfter = ic.c.ops.lastID
 	if items := ic.c.inval.invalAttr(nil, n); len(items) > 0 {

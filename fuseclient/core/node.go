@@ -9,13 +9,13 @@ import "agentdrive/metaserver/meta"
 // There may be a million nodes, so small fields are grouped to avoid padding,
 // and fields that a plain file does not need belong in nodeExtra.
 type node struct {
-	ino      meta.Ino
-	parent   meta.Ino         // a directory in which it was seen, as a hint for the prefetcher
-	attr     meta.Attr        // valid if attrValid; authoritative under LeaseWrite
-	dir      *directory       // cached entries of a directory, or nil
-	heldName *heldName        // may be nil
-	extra    *nodeExtra       // may be nil; use readExtra and editExtra
-	proof    *meta.LeaseProof // of the last grant to an untrusted session
+	ino    meta.Ino
+	parent meta.Ino         // a directory in which it was seen, as a hint for the prefetcher
+	attr   meta.Attr        // valid if attrValid; authoritative under LeaseWrite
+	dir    *directory       // cached entries of a directory, or nil
+	extra  *nodeExtra       // may be nil; use readExtra and editExtra
+	proof  *meta.LeaseProof // of the last grant to an untrusted session
+	fileID *meta.FileID     // from a listing under the present lease, or nil
 
 	lease          meta.LeaseKind // the lease that the servers may have on record
 	recallLimit    meta.LeaseKind // caps the usable lease while recalls are pending
@@ -61,6 +61,7 @@ func (h *heldName) matches(k nameKey, now Time) bool { return h != nil && h.key 
 type nodeExtra struct {
 	target            []byte     // target of a symbolic link, if cached
 	access            *meta.Attr // of a directory; only its mode and owner are current
+	heldName          *heldName  // may be nil
 	locks             nodeLocks
 	namesChangedAfter meta.OpID // like node.changedAfter, for synchronous changes of entries
 	refusedUntil      Time      // do not request a write lease before this time
@@ -74,6 +75,12 @@ func (n *node) readExtra() nodeExtra {
 		return nodeExtra{}
 	}
 	return *n.extra
+}
+
+func (n *node) dropHeldName() {
+	if n.extra != nil {
+		n.extra.heldName = nil
+	}
 }
 
 // editExtra returns n.extra for writing, allocating it if necessary.

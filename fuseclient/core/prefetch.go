@@ -122,10 +122,10 @@ func (p *prefetcher) earn(mode listMode, entries int) {
 }
 
 // largestFetch is small enough that a fetch does not evict the one before it.
-func (p *prefetcher) largestFetch() int { return min(maxFetch, max(p.c.cfg.MaxNodes/4, 1)) }
+func (p *prefetcher) largestFetch() int { return min(maxFetch, max(p.c.maxNodes()/4, 1)) }
 
 // fitsCache reports whether all entries of a directory can be fetched without evicting each other.
-func (p *prefetcher) fitsCache(dir *node) bool { return dir.attr.Size <= uint64(p.c.cfg.MaxNodes/4) }
+func (p *prefetcher) fitsCache(dir *node) bool { return dir.attr.Size <= uint64(p.c.maxNodes()/4) }
 
 func (p *prefetcher) recalls(mode listMode) bool { return p.contested || mode.covers(listWrite) }
 

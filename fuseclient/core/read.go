@@ -96,11 +96,14 @@ func (rp *readPlanner) planRead(r *request, o ReadFile) {
 func (rp *readPlanner) readFromCache(r *request, o ReadFile) bool {
 	m := rp.maps.Get(o.Ino)
 	n := rp.c.leases.nodeOf(o.Ino)
-	if m == nil || !rp.c.leases.canRead(n) || !n.attrValid {
+	if !rp.c.leases.canRead(n) || !n.attrValid {
 		return false
 	}
 	end := min(o.Off+uint64(o.Len), n.attr.Size)
 	pos := min(o.Off, end)
+	if m == nil {
+		return rp.readShared(r, n, pos, end)
+	}
 	ranges, ok := m.Lookup(pos, end)
 	if !ok {
 		return false

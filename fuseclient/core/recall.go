@@ -48,7 +48,7 @@ func (c *Client) onRecall(f *meta.Recall) {
 		it.remaining, it.hasNode = leaseAfterRecall(it.Mode, n.lease), true
 		if it.Mode != meta.RecallQuery && it.Mode != meta.RecallDrain {
 			rc.pendingLocks += c.locks.handOverLocksThen(n, func() { rc.pendingLocks-- })
-			n.heldName = nil
+			n.dropHeldName()
 			c.cache.dropAccess(n)
 		}
 		n.recallLimit = min(n.recallLimit, it.remaining)
@@ -102,7 +102,7 @@ func (c *Client) recallInvals(items []Inval, rc *recall, n *node, it *recallItem
 		items = c.inval.invalAttr(c.inval.invalNames(items, n, it.Names), n)
 		for _, name := range it.Names {
 			if m := c.leases.nodeOf(c.cache.recent.byName[nameKey{n.ino, name}]); m != nil {
-				m.heldName = nil
+				m.dropHeldName()
 			}
 			e := c.cache.ensureDir(n).ensureEntry(name)
 			e.recalls++

@@ -24,7 +24,7 @@ type nameKey struct {
 	name   string
 }
 
-func (n *recentNames) init() { n.byName = make(map[nameKey]meta.Ino, maxRecentNames) }
+func (n *recentNames) init() { n.byName = map[nameKey]meta.Ino{} }
 
 func (n *recentNames) set(parent meta.Ino, name string, ino meta.Ino) {
 	k := nameKey{parent, name}

@@ -65,11 +65,11 @@ func (lt *leases) releaseIdle() {
 // caches a file's attributes, evict invalidates them first, and releases the file in its next scan. A
 // directory stays until its cache timeouts have expired, because invalidating entries can block.
 func (lt *leases) evict() {
-	over := lt.table.Len() - lt.c.cfg.MaxNodes
+	over := lt.table.Len() - lt.c.maxNodes()
 	if over <= 0 || lt.evicting || lt.c.now < lt.nextEvictAt {
 		return
 	}
-	want := min(over+lt.c.cfg.MaxNodes/64, releaseBatch) // more than necessary, to fill the frames
+	want := min(over+lt.c.maxNodes()/64, releaseBatch) // more than necessary, to fill the frames
 	var oldest []*node
 	var cached []Inval
 	next, last := lt.lru.first, lt.lru.last
@@ -91,6 +91,7 @@ func (lt *leases) evict() {
 	}
 	before := lt.table.Len()
 	lt.release(oldest)
+	lt.c.pruneEvicted(oldest)
 	if len(cached) > 0 {
 		lt.evicting = true
 		lt.c.inval.invalidate(cached, func() { lt.evicting = false })

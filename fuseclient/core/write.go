@@ -1,7 +1,9 @@
 package core
 
 import (
+	"cmp"
 	"container/list"
+	"math"
 	"slices"
 
 	"github.com/tidwall/btree"
@@ -163,10 +165,7 @@ func (wb *writeBack) fits(n int) bool {
 }
 
 func (wb *writeBack) maxDirty() int {
-	if wb.buf.window > 0 {
-		return min(wb.buf.window, wb.c.cfg.MaxDirty)
-	}
-	return wb.c.cfg.MaxDirty
+	return min(wb.c.cfg.MaxDirty, wb.c.limit.Writes, cmp.Or(wb.buf.window, math.MaxInt))
 }
 
 // stalled reports whether the oldest publication has exceeded stallAge.

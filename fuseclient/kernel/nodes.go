@@ -122,7 +122,7 @@ func (t *nodeTable) followDirs() (dirs []uint64, added <-chan struct{}) {
 
 // shrinkFrom is the peak size from which the map is reallocated once three
 // quarters of its entries are gone.
-const shrinkFrom = 1 << 14
+const shrinkFrom = 1 << 8
 
 // remove deletes a node. The caller holds mu. A Go map never shrinks, so it may
 // be reallocated.

@@ -77,3 +77,6 @@ func (*Call) MayLend() bool { return false }
 
 // ReplyFrom is never called.
 func (*Call) ReplyFrom(int, []byte, func()) {}
+
+// Pruner is a Notifier that carries out core.Prune, without blocking.
+type Pruner interface{ Prune([]meta.Ino) }

@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/budget"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/daemon"
 	"agentdrive/internal/daemon/keeper"
@@ -45,6 +46,8 @@ type Config struct {
 	Guest  Guest // zero on a host
 	// MinSharedSize is the size from which files use shared pages; default meta.MinSharedSize.
 	MinSharedSize *uint64
+	// Memory is the budget in bytes for all caches and buffered writes. With 0, each mount has only its own limits.
+	Memory int
 }
 
 // abortWait bounds the wait for mounts to end once their buffered writes are
@@ -57,6 +60,7 @@ type server struct {
 	link          *fuseclient.Link
 	meter         *fuseclient.Meter // of all mounts together
 	pages         *kernel.SharedPages
+	budget        *budget.Budget  // may be nil
 	flushCtx      context.Context // ends when unpublished writes are discarded
 	discardWrites context.CancelFunc
 	ended         chan struct{} // closed to end the daemon
@@ -85,7 +89,8 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	}
 	defer process.Unlock()
 	link, err := fuseclient.NewLink(fuseclient.LinkConfig{
-		Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Disk: cfg.Disk, Log: cfg.Log, Server: cfg.Guest.Cluster, Cache: int64(cfg.Guest.Buffer),
+		Servers: cfg.Servers, Network: cfg.Network, Key: cfg.Key, Disk: cfg.Disk, Log: cfg.Log, Server: cfg.Guest.Cluster,
+		Cache: int64(cmp.Or(cfg.Guest.Buffer, budget.Blocks(cfg.Memory))), SharedFiles: budget.SharedFiles(cfg.Memory),
 	})
 	if err != nil {
 		return err
@@ -99,6 +104,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	}
 	d.flushCtx, d.discardWrites = context.WithCancel(context.Background())
 	defer d.discardWrites()
+	d.startBudget()
 	if err := d.takeOver(ctx); err != nil {
 		return errors.Join(err, link.Close())
 	}

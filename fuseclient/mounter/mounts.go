@@ -14,6 +14,7 @@ import (
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
@@ -25,7 +26,8 @@ const fsType = "fuse.agentdrive"
 // mount is a served mount.
 type mount struct {
 	Mount
-	space  uint64 // mount namespace
+	space  uint64        // mount namespace
+	cgroup procfs.Cgroup // of the sandbox
 	client *fuseclient.Client
 	tree   *kernel.Detached
 	closed chan struct{} // closed when the session has ended
@@ -141,6 +143,7 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 	m := &mount{
 		Mount: r.Mount, events: !r.NoInotify, name: r.label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text()),
 		workspace: r.Workspace,
+		cgroup:    procfs.CgroupOf(r.PID),
 	}
 	defer func() {
 		if err != nil {
@@ -277,6 +280,7 @@ func (m *mount) flush(ctx context.Context) error {
 // closeWhenUnmounted waits for a connection to end, publishes the remaining
 // writes however long the servers are unreachable, and forgets the mount.
 func (d *server) closeWhenUnmounted(b *sandboxMounts, m *mount) {
+	defer d.limitMemory(m)()
 	m.tree.Wait()
 	d.markLeaving(b, m) // the sandbox has ended, or has unmounted it itself
 	d.releaseNested(canceledContext(), b, m.At, m)

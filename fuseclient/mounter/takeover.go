@@ -9,6 +9,7 @@ import (
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/kernel"
 	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 )
 
@@ -22,13 +23,14 @@ type savedMount struct {
 	Mount        Mount
 	Space        uint64
 	Leaving      bool
-	Name         string // empty from a daemon of an earlier release
-	RaisesEvents bool   // likewise
-	Workspace    string // likewise
+	Name         string        // empty from a daemon of an earlier release
+	RaisesEvents bool          // likewise
+	Workspace    string        // likewise
+	Cgroup       procfs.Cgroup // likewise
 }
 
 func (d *server) save(m *mount, leaving bool) {
-	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name, m.events, m.workspace}); err != nil {
+	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name, m.events, m.workspace, m.cgroup}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.name, "err", err)
 	}
 }
@@ -53,7 +55,7 @@ func (d *server) takeOver(ctx context.Context) (err error) {
 			scope.Drop("")
 			continue
 		}
-		m := &mount{Mount: s.Mount, space: s.Space, closed: make(chan struct{}), scope: scope, name: cmp.Or(s.Name, s.Mount.label())}
+		m := &mount{Mount: s.Mount, space: s.Space, cgroup: s.Cgroup, closed: make(chan struct{}), scope: scope, name: cmp.Or(s.Name, s.Mount.label())}
 		m.events, m.workspace = s.RaisesEvents || s.Mount.Inotify, s.Workspace
 		all, leaving[m] = append(all, m), s.Leaving
 	}

@@ -34,8 +34,10 @@ type device struct {
 	gate  spin.Gate
 	yield bool // see Config.Yield
 
-	file *os.File        // owner of fd, if sparing
-	raw  syscall.RawConn // of file
+	// A sparing device is in an epoll instance of its own while readers wait without a thread. In the
+	// runtime's poller, every request would also wake the thread that waits for the network.
+	epoll *os.File
+	raw   syscall.RawConn // of epoll
 }
 
 // newSparing makes a sparing device; it takes fd over, also on error.
@@ -44,10 +46,13 @@ func newSparing(fd int, spin time.Duration) (*device, error) {
 	if err := unix.SetNonblock(fd, true); err != nil {
 		return nil, errs.E(op, errs.IO, devicePath, errors.Join(err, unix.Close(fd)))
 	}
-	d := &device{fd: fd, poll: -1, spin: spin, file: os.NewFile(uintptr(fd), devicePath)}
-	var err error
-	if d.raw, err = d.file.SyscallConn(); err != nil {
-		return nil, errs.E(op, errs.IO, devicePath, errors.Join(err, d.file.Close()))
+	epoll, err := newEpoll()
+	if err != nil {
+		return nil, errs.E(op, errs.IO, devicePath, errors.Join(err, unix.Close(fd)))
+	}
+	d := &device{fd: fd, poll: -1, spin: spin, epoll: epoll}
+	if d.raw, err = epoll.SyscallConn(); err != nil {
+		return nil, errs.E(op, errs.IO, devicePath, errors.Join(err, d.close()))
 	}
 	return d, nil
 }
@@ -66,7 +71,28 @@ func (d *device) await() {
 		return
 	}
 	// An error means that the device was closed: read says so, too.
-	_ = d.raw.Read(func(uintptr) bool { return d.readable(0) })
+	_ = d.raw.Read(func(epoll uintptr) bool { return !d.watchUnlessReadable(int(epoll)) })
+}
+
+func newEpoll() (*os.File, error) {
+	fd, err := unix.EpollCreate1(unix.EPOLL_CLOEXEC)
+	if err != nil {
+		return nil, err
+	}
+	if err := unix.SetNonblock(fd, true); err != nil {
+		return nil, errors.Join(err, unix.Close(fd))
+	}
+	return os.NewFile(uintptr(fd), "epoll"), nil
+}
+
+// watchUnlessReadable reports whether the caller can wait for the epoll instance.
+func (d *device) watchUnlessReadable(epoll int) bool {
+	if d.readable(0) {
+		_ = unix.EpollCtl(epoll, unix.EPOLL_CTL_DEL, d.fd, nil) // it may not have been added
+		return false
+	}
+	err := unix.EpollCtl(epoll, unix.EPOLL_CTL_ADD, d.fd, &unix.EpollEvent{Events: unix.EPOLLIN})
+	return err == nil || err == unix.EEXIST
 }
 
 // readable reports whether a read would return within some milliseconds.
@@ -185,10 +211,10 @@ func (d *device) sever() error {
 // close closes the descriptors; no reader may be left. The last close of a
 // live connection aborts it.
 func (d *device) close() error {
-	if d.file != nil {
-		return d.file.Close()
-	}
 	err := unix.Close(d.fd)
+	if d.epoll != nil {
+		err = errors.Join(err, d.epoll.Close())
+	}
 	if d.poll >= 0 {
 		err = errors.Join(err, unix.Close(d.poll))
 	}

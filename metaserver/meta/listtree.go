@@ -19,7 +19,16 @@ type ListTree struct {
 	// Recall asks the leader to take the leases in the way from other sessions. It leaves out the
 	// directories that those are using, except for the first.
 	Recall bool
+	// FileIDs adds the FileID of each entry. It needs ClusterV6.
+	FileIDs bool
 }
+
+// kindTreeWithIDs stands for KindListTree in the encoding of a ListTree with FileIDs.
+const kindTreeWithIDs OpKind = 127
+
+// FileID names one state of a regular file. It is the same in all forks and snapshots that have
+// inherited that state, and never occurs outside their family. The zero value names no file.
+type FileID [16]byte
 
 // TreeDir is a directory that a ListTree lists.
 type TreeDir struct {
@@ -51,8 +60,14 @@ func (x *ListTree) inodes() []Ino {
 	return inos
 }
 
-func (x *ListTree) access() Access             { return ReadsEntries }
-func (x *ListTree) minVersion() ClusterVersion { return ClusterV5 }
+func (x *ListTree) access() Access { return ReadsEntries }
+
+func (x *ListTree) minVersion() ClusterVersion {
+	if x.FileIDs {
+		return ClusterV6
+	}
+	return ClusterV5
+}
 
 // Wire codes the fields in order.
 func (x *ListTree) Wire(c *wire.Coder) {
@@ -72,7 +87,10 @@ func (x *ListTree) Wire(c *wire.Coder) {
 
 // TreeResult answers ListTree. Every entry of its pages is pinned. Only the last page may end
 // before its directory does.
-type TreeResult struct{ Pages []TreePage }
+type TreeResult struct {
+	Pages      []TreePage
+	HasFileIDs bool
+}
 
 // TreePage is a page of one directory.
 type TreePage struct {
@@ -82,7 +100,8 @@ type TreePage struct {
 	// it may be for the directory's entry in another page.
 	Granted bool
 	ListResult
-	Links []LinkTarget // of the symbolic links in the page
+	Links   []LinkTarget // of the symbolic links in the page
+	FileIDs []FileID     // one for each entry, if the result has them
 }
 
 // LinkTarget is the target of a symbolic link.
@@ -92,7 +111,12 @@ type LinkTarget struct {
 }
 
 // ResultKind implements Result.
-func (*TreeResult) ResultKind() ResultKind { return ResultTree }
+func (x *TreeResult) ResultKind() ResultKind {
+	if x.HasFileIDs {
+		return resultTreeWithIDs
+	}
+	return ResultTree
+}
 
 // Wire codes the pages.
 func (x *TreeResult) Wire(c *wire.Coder) {
@@ -105,5 +129,12 @@ func (x *TreeResult) Wire(c *wire.Coder) {
 			wire.Uint(c, &l.Ino)
 			c.Bytes(&l.Target)
 		})
+		if !x.HasFileIDs {
+			return
+		}
+		wire.List(c, &p.FileIDs, func(c *wire.Coder, id *FileID) { c.Fixed(id[:]) })
+		if c.Decoding() && c.Err() == nil && len(p.FileIDs) != len(p.Page.Entries) {
+			c.Fail("%d file ids for %d entries", len(p.FileIDs), len(p.Page.Entries))
+		}
 	})
 }

@@ -153,6 +153,9 @@ func leadingKind(op Op) OpKind {
 	if SourceSessionOf(op) != nil {
 		return kindCloneFrom
 	}
+	if x, ok := op.(*ListTree); ok && x.FileIDs {
+		return kindTreeWithIDs
+	}
 	return op.Kind()
 }
 
@@ -161,6 +164,12 @@ func wireAfterKind(c *wire.Coder, k OpKind, p *Op) {
 	switch k {
 	case kindCloneFrom:
 		wireCloneFrom(c, p)
+		return
+	case kindTreeWithIDs:
+		if c.Decoding() {
+			*p = &ListTree{FileIDs: true}
+		}
+		(*p).Wire(c)
 		return
 	case kindCondition:
 		wireConditional(c, p)

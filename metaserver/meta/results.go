@@ -25,6 +25,8 @@ const (
 	ResultList    ResultKind = 12
 	ResultSorted  ResultKind = 13
 	ResultTree    ResultKind = 14
+
+	resultTreeWithIDs ResultKind = 15
 )
 
 // Result answers an operation.
@@ -61,6 +63,8 @@ func newResult(k ResultKind) Result {
 		return new(SortedResult)
 	case ResultTree:
 		return new(TreeResult)
+	case resultTreeWithIDs:
+		return &TreeResult{HasFileIDs: true}
 	case ResultList:
 		return new(ListResult)
 	}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"math/rand/v2"
 	"reflect"
+	"slices"
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
@@ -78,7 +79,9 @@ func (f *filler) fill(v reflect.Value) {
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			f.fill(v.Field(i))
+			if v.Type().Field(i).Name != "HasFileIDs" { // follows from the kind
+				f.fill(v.Field(i))
+			}
 		}
 		if fs, ok := v.Addr().Interface().(*StatFSResult); ok {
 			fs.DirQuotas = false // not sent
@@ -154,7 +157,13 @@ func normal(f Frame) {
 func normalOutcome(o *Outcome) {
 	if tree, ok := o.Result.(*TreeResult); ok {
 		for i := range tree.Pages {
-			normalOutcome(&Outcome{Result: &tree.Pages[i].ListResult})
+			page := &tree.Pages[i]
+			normalOutcome(&Outcome{Result: &page.ListResult})
+			if tree.HasFileIDs {
+				page.FileIDs = slices.Repeat(page.FileIDs[:1], len(page.Page.Entries))
+			} else {
+				page.FileIDs = nil
+			}
 		}
 	}
 	d, ok := o.Result.(*DirResult)

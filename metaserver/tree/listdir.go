@@ -14,8 +14,8 @@ const (
 )
 
 // listDir executes ListDir.
-func (s Space) listDir(v kv.View, x *meta.ListDir) (meta.Result, error) {
-	page, err := s.readDir(v, x.ReadDir())
+func (s Space) listDir(v kv.View, x *meta.ListDir, ids *fileIDs) (meta.Result, error) {
+	page, err := s.readDir(v, x.ReadDir(), ids)
 	if err != nil {
 		return nil, err
 	}

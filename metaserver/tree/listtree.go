@@ -11,7 +11,14 @@ const treePage = 1024
 // listTree executes ListTree. It stops when the budget is spent, when the maps and link targets
 // fill a reply, and after a page that ends before its directory does.
 func (s Space) listTree(v kv.View, x *meta.ListTree) (meta.Result, error) {
-	res := &meta.TreeResult{}
+	res := &meta.TreeResult{HasFileIDs: x.FileIDs}
+	var ids *fileIDs
+	if x.FileIDs {
+		var err error
+		if ids, err = s.newFileIDs(v); err != nil {
+			return nil, err
+		}
+	}
 	budget, bytes := int(min(x.Budget, meta.MaxTreeCost)), 0
 	for _, top := range x.Dirs {
 		queue := []meta.Attr{{Ino: top.Ino}}
@@ -19,7 +26,7 @@ func (s Space) listTree(v kv.View, x *meta.ListTree) (meta.Result, error) {
 			if queue[0].Size > uint64(budget) {
 				continue // a large directory below top is left until somebody uses it
 			}
-			page, err := s.treePage(v, &meta.ListDir{Dir: queue[0].Ino, Cookie: cookie, Limit: treePage, Maps: x.Maps})
+			page, err := s.treePage(v, &meta.ListDir{Dir: queue[0].Ino, Cookie: cookie, Limit: treePage, Maps: x.Maps}, ids)
 			if err != nil && len(res.Pages) == 0 {
 				return nil, err
 			} else if err != nil {
@@ -43,12 +50,16 @@ func (s Space) listTree(v kv.View, x *meta.ListTree) (meta.Result, error) {
 }
 
 // treePage lists one page with the targets of its symbolic links.
-func (s Space) treePage(v kv.View, x *meta.ListDir) (meta.TreePage, error) {
-	list, err := s.listDir(v, x)
+func (s Space) treePage(v kv.View, x *meta.ListDir, ids *fileIDs) (meta.TreePage, error) {
+	list, err := s.listDir(v, x, ids)
+	listed := ids.take()
 	if err != nil {
 		return meta.TreePage{}, err
 	}
 	page := meta.TreePage{Dir: x.Dir, Cookie: x.Cookie, ListResult: *list.(*meta.ListResult)}
+	if ids != nil {
+		page.FileIDs = listed[:len(page.Page.Entries)] // large maps shorten a page
+	}
 	bytes := 0
 	for i := range page.Page.Entries {
 		a := &page.Page.Entries[i].Attr

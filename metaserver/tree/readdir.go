@@ -3,6 +3,7 @@ package tree
 import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
 )
 
@@ -13,7 +14,7 @@ const maxPage = 4096
 // readDir executes ReadDir. A page costs one scan of its entries and one key
 // more; with attributes, a second scan where the inodes lie together, else one
 // read an entry.
-func (s Space) readDir(v kv.View, x *meta.ReadDir) (meta.Result, error) {
+func (s Space) readDir(v kv.View, x *meta.ReadDir, ids *fileIDs) (meta.Result, error) {
 	dir, err := s.dir(v, x.Dir)
 	if err != nil {
 		return nil, err
@@ -40,21 +41,22 @@ func (s Space) readDir(v kv.View, x *meta.ReadDir) (meta.Result, error) {
 		return true
 	})
 	if err == nil && x.Plus {
-		err = s.fillAttrs(v, dir, res)
+		err = s.fillAttrs(v, dir, res, ids)
 	}
 	return res, err
 }
 
-// fillAttrs puts attributes to the entries of a page.
-func (s Space) fillAttrs(v kv.View, dir *inode, res *meta.DirResult) error {
+// fillAttrs puts attributes to the entries of a page, and adds their ids to ids.
+func (s Space) fillAttrs(v kv.View, dir *inode, res *meta.DirResult, ids *fileIDs) error {
 	siblings, err := s.siblings(v, dir, res)
 	if err != nil {
 		return err
 	}
 	for i := range res.Entries {
 		e := &res.Entries[i]
-		if attr, ok := siblings[e.Attr.Ino]; ok {
-			e.Attr = attr
+		if found, ok := siblings[e.Attr.Ino]; ok {
+			e.Attr = found.attr
+			ids.add(&e.Attr, found.stamp)
 			continue
 		}
 		n, err := s.inode(v, e.Attr.Ino)
@@ -65,14 +67,20 @@ func (s Space) fillAttrs(v kv.View, dir *inode, res *meta.DirResult) error {
 			return err
 		}
 		e.Attr = n.Attr
+		ids.add(&e.Attr, n.Stamp())
 	}
 	return nil
+}
+
+type sibling struct {
+	attr  meta.Attr
+	stamp record.ContentStamp
 }
 
 // siblings scans the inodes of a small directory that fits the page: those in
 // its locality group between the lowest and the highest number in the page.
 // It gives up when they turn out to lie far apart.
-func (s Space) siblings(v kv.View, dir *inode, res *meta.DirResult) (map[meta.Ino]meta.Attr, error) {
+func (s Space) siblings(v kv.View, dir *inode, res *meta.DirResult) (map[meta.Ino]sibling, error) {
 	if len(res.Entries) < 2 || uint64(len(res.Entries)) != dir.Size {
 		return nil, nil
 	}
@@ -91,11 +99,11 @@ func (s Space) siblings(v kv.View, dir *inode, res *meta.DirResult) (map[meta.In
 	if wanted*2 < len(res.Entries) || wanted < 2 {
 		return nil, nil
 	}
-	found := make(map[meta.Ino]meta.Attr, wanted)
+	found := make(map[meta.Ino]sibling, wanted)
 	budget := 2*wanted + 16
 	err := scanRecords(v, s.inodeKey(lo), s.inodeKey(hi+1), func(k []byte, n *inode) bool {
 		n.Ino = meta.Ino(keyInt(k, 1))
-		found[n.Ino] = n.Attr
+		found[n.Ino] = sibling{n.Attr, n.Stamp()}
 		budget--
 		return budget > 0
 	})

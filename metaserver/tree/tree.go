@@ -199,9 +199,9 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 	case *meta.Readlink:
 		return s.readlink(v, x)
 	case *meta.ReadDir:
-		return s.readDir(v, x)
+		return s.readDir(v, x, nil)
 	case *meta.ListDir:
-		return s.listDir(v, x)
+		return s.listDir(v, x, nil)
 	case *meta.ListTree:
 		return s.listTree(v, x)
 	case *meta.LookupFile:

@@ -52,6 +52,8 @@ node:
   tolerations: [{operator: Exists}]
   # The disk cache is deleted when less of node.data's disk is free. Keep it above the kubelet's eviction thresholds; 100 means no cache.
   cacheKeepFreePercent: 20
+  # Memory for the drives of all sandboxes on a node, such as 2GiB. The default is an eighth of the node's, and at least 1GiB.
+  mountMemory: ""
   # Of the pod that serves all mounts of a node. It has no limit on purpose.
   mounterResources: {requests: {cpu: 100m, memory: 256Mi}}
 

@@ -3,21 +3,26 @@
 package cli
 
 import (
+	"cmp"
 	"context"
+	"math"
 	"os"
 
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/roles"
+	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
 )
 
 type mounterOptions struct {
 	cacheSize *uint64
 	keepFree  int
+	memory    string
 }
 
 func mounterCommand(in *Input) *Command {
@@ -26,7 +31,7 @@ func mounterCommand(in *Input) *Command {
 		Name: "mounter", Run: o.runMounter, Daemon: true, Summary: "serve the drives that are mounted in this host's sandboxes",
 		Help: `Started automatically when a sandbox mounts a drive, and stopped by "agentdrive down".`,
 		Flags: []Flag{
-			in.dataFlag(), in.serversFlag(), in.keyFlag(), cacheSizeFlag(&o.cacheSize),
+			in.dataFlag(), in.serversFlag(), in.keyFlag(), cacheSizeFlag(&o.cacheSize), mountMemoryFlag(&o.memory),
 			{
 				Name: "cache-keep-free", To: percentVar(&o.keepFree), Value: "PERCENT",
 				Help: "delete a cache that has no --cache-size when less than this share of its disk is free (at least: 10% or 10GiB, whichever is less)",
@@ -36,6 +41,22 @@ func mounterCommand(in *Input) *Command {
 	}
 }
 
+func mountMemoryFlag(p *string) Flag {
+	return Flag{
+		Name: "mount-memory", To: stringVar(p), Value: "SIZE",
+		Help: "memory for the caches and buffered writes of all drives in this host's sandboxes (default: an eighth of the host's, at least 1GiB)",
+	}
+}
+
+// parseMountMemory returns 0 for the default.
+func parseMountMemory(text string) (int, error) {
+	bytes, err := units.ParseSize(cmp.Or(text, "0"))
+	if err != nil || bytes != 0 && bytes < mounter.MinMemory || bytes > math.MaxInt {
+		return 0, usage("--mount-memory is %.40q, but must be a size of at least %dMiB, such as 2GiB", text, mounter.MinMemory>>20)
+	}
+	return int(bytes), nil
+}
+
 func (o *mounterOptions) runMounter(ctx context.Context, a *App, in *Input) error {
 	notify := background.NewNotifier(in.readyFD)
 	d, err := dataDir(in)
@@ -43,6 +64,9 @@ func (o *mounterOptions) runMounter(ctx context.Context, a *App, in *Input) erro
 		err = d.Make()
 	}
 	c := roles.MounterConfig{Dir: d.Mounter(), CacheFile: d.BlockCache(), CacheSize: cacheBytes(o.cacheSize), KeepFree: o.keepFree, Log: a.Stderr, LogLevel: in.logLevel}
+	if err == nil {
+		c.Memory, err = parseMountMemory(o.memory)
+	}
 	if err == nil {
 		c.Servers, err = servers(in)
 	}

@@ -41,6 +41,7 @@ type platformOptions struct {
 	previewDomains             string
 	maxLifetime, standbyAfter  string
 	commandWait, pools         string
+	mountMemory                string
 	sandboxRuntime             string
 	telemetrySize              string
 	vm                         vmOptions
@@ -76,6 +77,9 @@ func (o *platformOptions) platformConfig(in *Input) (c plane.Config, err error) 
 	c.MaxLifetime, c.NoNetAdmin = o.maxLifetime, o.noNetAdmin
 	if _, err := sandboxes.Lifetime(c.MaxLifetime); err != nil {
 		return c, usage("--max-lifetime: %v", err)
+	}
+	if c.MountMemory, err = parseMountMemory(o.mountMemory); err != nil {
+		return c, err
 	}
 	_, err = builder.LoadSettings(in.data)
 	err = errors.Join(err, o.readTLSFlags(&c), o.readPreviewDomains(&c), o.readStandby(&c), o.readCommandWait(&c),

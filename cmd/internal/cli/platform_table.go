@@ -84,6 +84,7 @@ func (o *platformOptions) edgeFlags() []Flag {
 			Name: "telemetry-size", To: stringVar(&o.telemetrySize), Value: "SIZE",
 			Help: "disk space for traces, log records and request metrics (default: 256MiB)",
 		},
+		mountMemoryFlag(&o.mountMemory),
 		{
 			Name: "command-wait", To: stringVar(&o.commandWait), Value: "TIME",
 			Help: "how long new sandboxes wait for the end of a command whose request has no timeout (default: 60s)",

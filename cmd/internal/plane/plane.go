@@ -62,6 +62,8 @@ type Config struct {
 	StandbyAfter time.Duration `json:"standby_after,omitempty"`
 	// Pools keep sandboxes ready on this host.
 	Pools []node.Pool `json:"pools,omitempty"`
+	// MountMemory is the budget of the mount daemon in bytes, or 0.
+	MountMemory int `json:"mount_memory,omitempty"`
 	// CommandWait is for platform.Config.
 	CommandWait time.Duration `json:"command_wait,omitempty"`
 	// RegionLocations is for region.Regions.WithLocations.

@@ -44,6 +44,7 @@ type MounterConfig struct {
 	CacheFile string // of the block cache on disk
 	CacheSize int64  // see fuseclient.DiskCache
 	KeepFree  int    // likewise
+	Memory    int    // 0: derived from the host
 	Log       io.Writer
 	LogLevel  string
 	Keeper    *keeper.Link

@@ -129,7 +129,7 @@ func (r Runner) Mounter(ctx context.Context, c MounterConfig, ready func()) erro
 	return mounter.Serve(ctx, mounter.Config{
 		Dir: c.Dir, Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log, Metrics: reg,
 		Disk:   fuseclient.DiskCache{Path: c.CacheFile, Size: c.CacheSize, KeepFree: c.KeepFree, Metrics: reg},
-		Helper: []string{MountHelper}, Holder: c.Keeper,
+		Helper: []string{MountHelper}, Holder: c.Keeper, Memory: cmp.Or(c.Memory, mounter.DefaultMemory()),
 	}, func() {
 		if err := serveGuests(guests, c, log); err != nil {
 			log.Error("virtual machines cannot reach their drives", "err", err)

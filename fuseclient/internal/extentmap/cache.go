@@ -71,6 +71,22 @@ func (c *Cache) update(m *Map, ranges []Range, apply func(Range)) {
 		}
 	}
 	c.cost += m.cost()
+	c.evict(m)
+}
+
+// Bytes returns the memory in use.
+func (c *Cache) Bytes() int { return c.cost }
+
+// SetLimit changes the limit.
+func (c *Cache) SetLimit(limit int) {
+	c.limit = limit
+	if newest := c.lru.Front(); newest != nil {
+		c.evict(newest.Value.(*Map))
+	}
+}
+
+// evict drops maps that are older than m while the cache exceeds its limit.
+func (c *Cache) evict(m *Map) {
 	for c.cost > c.limit {
 		oldest := c.lru.Back().Value.(*Map)
 		if oldest == m || oldest.Born > c.durable() {

@@ -20,6 +20,9 @@ volumes:
   {{- with .keepFree }}
   - {name: AGENTDRIVE_CACHE_KEEP_FREE, value: {{ quote . }}}
   {{- end }}
+  {{- with .memory }}
+  - {name: AGENTDRIVE_MOUNT_MEMORY, value: {{ quote . }}}
+  {{- end }}
 securityContext: {privileged: true}
 volumeMounts:
   {{- include "keyMount" . | nindent 2 }}
@@ -54,7 +57,7 @@ spec:
       terminationGracePeriodSeconds: 120 # to flush
       containers:
         - name: launcher
-          {{- include "nodeContainer" (dict "Release" .Release "Values" .Values "keepFree" $keepFree) | nindent 10 }}
+          {{- include "nodeContainer" (dict "Release" .Release "Values" .Values "keepFree" $keepFree "memory" .Values.node.mountMemory) | nindent 10 }}
           args: [launcher]
           resources: {{ toJson .Values.node.mounterResources }}
 ---
