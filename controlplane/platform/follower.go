@@ -26,6 +26,7 @@ import (
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/clock"
 	"agentdrive/internal/retry"
 )
 
@@ -154,14 +155,14 @@ func (f *Follower) Run(ctx context.Context) {
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	watching.Go(func() {
-		for retry.Sleep(ctx, slots.RenewInterval) == nil {
+		for retry.Sleep(ctx, clock.UntilTick(time.Now(), slots.RenewInterval)) == nil {
 			if f.open.Load() > 0 { // a change may revoke an open connection
 				f.view.Sync(0)
 			}
 		}
 	})
 	for running := true; running; {
-		running = retry.Sleep(ctx, slots.RenewInterval) == nil
+		running = retry.Sleep(ctx, clock.UntilTick(time.Now(), slots.RenewInterval)) == nil
 		if err := f.slots.Renew(); err != nil {
 			f.p.Log.Warn("cannot report to the control plane's leader", "err", err)
 		}

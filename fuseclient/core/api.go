@@ -357,6 +357,9 @@ type Config struct {
 	DirtyAge   Time // age at which buffered data is published; default 0.5 s
 	RenewEvery Time // default 5 s
 	RetryAfter Time // first reconnect back-off; default 50 ms, doubles to 250 ms
+	// RenewTogether renews at the same moments as other clients with this clock, so that they share
+	// a packet and the leader's confirmation.
+	RenewTogether bool
 	// Strict disables write leases, so that changes are answered only when they
 	// are durable. Otherwise ("ordered" mode) a crash may lose the most recent
 	// changes (P2).

@@ -36,5 +36,8 @@ func (ses *session) renew() {
 	ses.renewSeq++
 	ses.renewals = append(ses.renewals, renewal{ses.renewSeq, ses.c.now})
 	ses.renewAt = ses.c.now + ses.renewEvery()
+	if ses.c.cfg.RenewTogether {
+		ses.renewAt -= ses.renewAt % (ses.renewEvery() / 2)
+	}
 	ses.c.send(&meta.Renew{Seq: ses.renewSeq, Progress: ses.c.recallsWithProgress(), Token: ses.token.text})
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"agentdrive/internal/clock"
 	"agentdrive/internal/sys"
 )
 
@@ -16,7 +17,7 @@ const (
 	// HangTime is how long a read or write may take before its disk counts as hung.
 	HangTime = 4 * time.Second
 
-	watchInterval = 100 * time.Millisecond
+	watchInterval = 250 * time.Millisecond
 	probeInterval = time.Second
 )
 
@@ -77,11 +78,9 @@ func (w *Watchdog) Hung() bool { return w != nil && w.hung.Load() }
 // is written, it writes to the filesystem of dir itself. It does not wait for such a write to end.
 func (w *Watchdog) Run(ctx context.Context, dir string, log *slog.Logger) {
 	go w.probe(ctx, dir)
-	ticker := time.NewTicker(watchInterval)
-	defer ticker.Stop()
 	for {
 		select {
-		case <-ticker.C:
+		case <-time.After(clock.UntilTick(time.Now(), watchInterval)):
 		case <-ctx.Done():
 			return
 		}
@@ -110,7 +109,7 @@ func (w *Watchdog) probe(ctx context.Context, dir string) {
 	var f *os.File
 	for {
 		select {
-		case <-time.After(probeInterval):
+		case <-time.After(clock.UntilTick(time.Now(), probeInterval)):
 		case <-ctx.Done():
 			_ = f.Close()
 			return

@@ -40,6 +40,11 @@ func (b *background) pause(ctx context.Context, d time.Duration) error {
 	return b.pauseUntil(ctx, d, nil)
 }
 
+// untilTick is the pause of a loop with this period.
+func (b *background) untilTick(period time.Duration) time.Duration {
+	return clock.UntilTick(b.clock.Now(), period)
+}
+
 // pauseUntil is pause, which a signal on wake ends early.
 func (b *background) pauseUntil(ctx context.Context, d time.Duration, wake <-chan struct{}) error {
 	t := b.clock.NewTimer(d)
@@ -112,7 +117,7 @@ func (s *Server) startTasks(h *host) error {
 	s.background.Go(func() { s.floods.report(h) })
 	s.background.Go(func() {
 		ctx := h.tasks
-		for s.background.pause(ctx, m.NextPause()) == nil {
+		for s.background.pause(ctx, s.background.untilTick(m.NextPause())) == nil {
 			// A replica that was rebuilt learns the version from the log.
 			if err := s.dir.markVersion(h.clusterVersion()); err != nil {
 				s.cfg.Log.Warn("cannot record the cluster version", "err", err)
@@ -147,7 +152,7 @@ func (s *Server) whileLeading(h *host, name string, pass func() error) {
 // whileLeadingOn is whileLeading, and also calls pass after each signal on wake.
 func (s *Server) whileLeadingOn(h *host, wake <-chan struct{}, name string, pass func() error) {
 	s.background.Go(func() {
-		for s.background.pauseUntil(h.tasks, maintenancePause, wake) == nil {
+		for s.background.pauseUntil(h.tasks, s.background.untilTick(maintenancePause), wake) == nil {
 			var err error
 			if h.isLeading() && !h.isRestoring() {
 				err = pass()
@@ -167,7 +172,7 @@ func (s *Server) layoutLoop(pass func(context.Context) error) {
 		if l := s.replicas.layout(); l != nil && len(l.BalancedFor) == 0 {
 			return movePause
 		}
-		return maintenancePause
+		return s.background.untilTick(maintenancePause)
 	}
 	for since := s.cfg.Clock.Now(); s.background.pause(s.background.ctx, pause()) == nil; {
 		err := pass(s.background.ctx)

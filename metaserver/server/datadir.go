@@ -16,6 +16,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/clock"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -224,8 +225,6 @@ const spaceInterval = 250 * time.Millisecond
 
 // watchSpace keeps the reserve up to date and logs its changes.
 func (d *dataDir) watchSpace(ctx context.Context, log *slog.Logger) {
-	t := time.NewTicker(spaceInterval)
-	defer t.Stop()
 	var wasLow, wasFull, failing bool
 	for {
 		err := d.reserve.Refresh()
@@ -244,7 +243,7 @@ func (d *dataDir) watchSpace(ctx context.Context, log *slog.Logger) {
 		}
 		wasLow, wasFull, failing = low, full, err != nil
 		select {
-		case <-t.C:
+		case <-time.After(clock.UntilTick(time.Now(), spaceInterval)):
 		case <-ctx.Done():
 			return
 		}

@@ -72,7 +72,7 @@ func (f *formationKeeper) store() error {
 // It can have a leader only over a connection that was made before it knew its own.
 func (f *formationKeeper) watch() {
 	for confirmed := false; ; {
-		wait := maintenancePause
+		wait := f.background.untilTick(maintenancePause)
 		if f.cfg.Mux.Formation().IsZero() {
 			wait = retryPause // it cannot be elected until it has the others' formation
 		}

@@ -207,7 +207,7 @@ func (m *metaMembers) dropRemoved(ctx context.Context, h *host) error {
 func (m *metaMembers) watchRemoval() {
 	self := meta.ServerRef{Role: meta.MetaServer, ID: m.cfg.ID}
 	isSelf := func(info meta.ServerInfo) bool { return uint32(info.ID) == m.cfg.ID }
-	for m.background.pause(m.background.ctx, maintenancePause) == nil {
+	for m.background.pause(m.background.ctx, m.background.untilTick(maintenancePause)) == nil {
 		if leader, _ := m.replicas.root.group.Leader(); leader != 0 {
 			continue
 		}

@@ -17,6 +17,7 @@ import (
 	"github.com/hashicorp/raft-wal/segment"
 	"github.com/hashicorp/raft-wal/types"
 
+	"agentdrive/internal/broadcast"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/pace"
@@ -35,7 +36,8 @@ type durableStore interface {
 // a CRC32C of its own (raft-wal checks only the last append, and only when it
 // opens the log).
 type logStore struct {
-	pins logPins
+	pins     logPins
+	appended broadcast.Signal
 
 	*wal.WAL
 	meta    types.MetaStore
@@ -175,6 +177,7 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 	begun, end := time.Now(), l.watchdog.Begin()
 	err := l.WAL.StoreLogs(out)
 	end()
+	l.appended.Notify()
 	pace.Background.NoteCommit(time.Since(begun))
 	l.metrics.stored(len(logs), time.Since(begun))
 	if err != nil && !errors.Is(err, wal.ErrClosed) {

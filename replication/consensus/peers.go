@@ -66,7 +66,7 @@ type peerFindings struct {
 func (g *Group) watchPeers() {
 	source, ok := g.cfg.Terms.(ReportPeers)
 	var shortLeader leaderTerm
-	for ok && g.sleep(2*g.cfg.Tuning.Heartbeat) {
+	for ok && g.awaitTick(2*g.cfg.Tuning.Heartbeat) {
 		shortLeader = g.checkAhead(shortLeader)
 		voters := g.voters()
 		reports := askAll(g, g.others(voters), source.AskReport)

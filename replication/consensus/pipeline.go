@@ -39,6 +39,9 @@ func (p *pipeline) AppendEntries(req *raft.AppendEntriesRequest, resp *raft.Appe
 		return nil, err
 	}
 	if len(req.Entries) == 0 && req.LeaderCommitIndex == p.commitIndex && time.Since(p.sentAt) < p.g.cfg.Tuning.Heartbeat {
+		if req.PrevLogEntry == p.commitIndex {
+			p.awaitEntries()
+		}
 		return nil, nil
 	}
 	p.commitIndex, p.sentAt = req.LeaderCommitIndex, time.Now()

@@ -39,7 +39,7 @@ func (c *Config) checkDisk() error {
 // cannot: its main loop may be waiting for the disk. To the owner the pause is then
 // an outage, in which no session expires. Leadership resumes in a new term.
 func (g *Group) resignWithoutDisk() {
-	for resigned := false; g.sleep(250 * time.Millisecond); {
+	for resigned := false; g.awaitTick(250 * time.Millisecond); {
 		unusable := g.cfg.checkDisk() != nil
 		if unusable {
 			g.lead.lost()
@@ -82,7 +82,7 @@ func (w *garbageWatch) due(now store.Stats) bool {
 // large deletions. It also bounds the size of the log.
 func (g *Group) reclaimSpace() {
 	var garbage garbageWatch
-	for g.sleep(time.Second) {
+	for g.awaitTick(time.Second) {
 		// The extra second lets a program that is filling the disk fast finish first.
 		low := g.cfg.Reserve.Low() && g.sleep(time.Second)
 		stats, err := g.state.Stats()

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -23,6 +24,8 @@ type transport struct {
 	raft.Transport
 	g        *Group
 	incoming chan raft.RPC
+
+	heartbeatDue sync.Map // time.Time by raft.ServerID
 }
 
 var (
@@ -123,6 +126,9 @@ func (t *transport) mayVote() error {
 // AppendEntries implements raft.Transport.
 func (t *transport) AppendEntries(id raft.ServerID, addr raft.ServerAddress, req *raft.AppendEntriesRequest, resp *raft.AppendEntriesResponse) error {
 	<-t.g.started
+	if isHeartbeat(req) {
+		t.awaitHeartbeat(id)
+	}
 	err := t.g.cfg.checkDisk() // without heartbeats the others elect a leader that can write
 	if err == nil {
 		err = t.Transport.AppendEntries(id, t.g.cfg.resolve(id, addr), req, resp)

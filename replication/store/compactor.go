@@ -8,6 +8,7 @@ import (
 
 	badger "github.com/dgraph-io/badger/v4"
 
+	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/pace"
 	"agentdrive/replication/internal/badgerhooks"
@@ -153,7 +154,7 @@ func (c *compactor) beforeStep() badgerhooks.Decision {
 				return badgerhooks.Halt // without space, the background compactions must not resume before the database is closed
 			}
 		case c.isIdle():
-			c.wait(idlePoll)
+			c.wait(clock.UntilTick(time.Now(), idlePoll))
 			if c.closing {
 				return badgerhooks.Resume
 			}

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/clock"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/trust"
@@ -73,7 +74,7 @@ func KeepKeyCopy(ctx context.Context, c ServerConfig) {
 		return // there is only the copy, or the server does not start
 	}
 	for changed, running := key.Changed(), true; running; {
-		running = retry.Sleep(ctx, time.Second) == nil
+		running = retry.Sleep(ctx, clock.UntilTick(time.Now(), time.Second)) == nil
 		next := key.Changed()
 		if changed() {
 			if _, err := ServerKey(c); err == nil {

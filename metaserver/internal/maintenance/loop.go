@@ -5,6 +5,7 @@ import (
 	"sync"
 	"time"
 
+	"agentdrive/internal/clock"
 	"agentdrive/metaserver/meta"
 )
 
@@ -73,7 +74,7 @@ func (t trigger) fire() {
 // runWhileLeading calls pass about once a second while this server leads the group.
 func (m *Worker) runWhileLeading(ctx context.Context, name string, wake trigger, pass func(context.Context) error) {
 	for ctx.Err() == nil {
-		timer := m.Clock.NewTimer(m.NextPause())
+		timer := m.Clock.NewTimer(clock.UntilTick(m.Clock.Now(), m.NextPause()))
 		select {
 		case <-timer.C():
 		case <-wake:
