@@ -41,6 +41,7 @@ type mountLog struct {
 	syncs      int // since countedAt
 	countedAt  time.Time
 	maintained bool
+	unreported meta.Syncs
 }
 
 // noteSyncLocked counts a sync that a log could serve.
@@ -65,12 +66,11 @@ func (l *mountLog) maintainLocked(inherited bool) {
 // append carries out an effect.
 func (l *mountLog) append(ef core.AppendWriteLog) {
 	l.appendMu.Lock()
-	stored := false
+	stored, began := false, time.Now()
 	if l.session == ef.Session && l.writer.Phase() == writelog.Open {
 		frame := meta.EncodeFrame(nil, ef.Log)
 		l.writer.Add(writelog.Change{Len: uint64(len(frame)), Data: frame})
 		if record, ok := l.writer.BeginAppend(); ok {
-			began := time.Now()
 			err := l.c.StartAppend(l.session, l.id, record)()
 			l.c.run.meter.observeAppend(began)
 			stored = err == nil
@@ -81,7 +81,22 @@ func (l *mountLog) append(ef core.AppendWriteLog) {
 		l.writer.EndAppend(stored)
 	}
 	l.appendMu.Unlock()
-	l.c.run.step(core.WriteLogAppended{Session: ef.Session, Stored: stored})
+	r := l.c.run
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if stored && r.coreVersion >= meta.ClusterV6 {
+		l.unreported.Appends++
+		l.unreported.Micros += uint32(time.Since(began).Microseconds())
+	}
+	r.stepLocked(core.WriteLogAppended{Session: ef.Session, Stored: stored})
+}
+
+// reportLocked is called before a Log frame is sent.
+func (l *mountLog) reportLocked(st *stream) {
+	if l.unreported.Appends > 0 {
+		st.out = append(st.out, meta.EncodeFrame(nil, &l.unreported))
+		l.unreported = meta.Syncs{}
+	}
 }
 
 func (l *mountLog) maintain(ctx context.Context, inherited bool) {

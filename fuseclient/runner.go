@@ -342,6 +342,7 @@ func (r *runner) sendLocked(ef core.Send) {
 	case *meta.Log:
 		st.hasChanges = true
 		r.meter.observeLogFrame(f)
+		r.writeLog.reportLocked(st)
 	case *meta.Ack:
 		st.hasChanges = true
 	}

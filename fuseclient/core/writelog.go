@@ -73,6 +73,9 @@ func (w *writeLog) takes(seq uint64) bool {
 	if !w.enabled || w.c.log.refused || !w.c.ses.leasesValid() {
 		return false
 	}
+	if lg := &w.c.log; lg.window > 0 && seq > lg.acked+lg.window {
+		return false // the leader is pacing this mount
+	}
 	size := 0
 	return !slices.ContainsFunc(w.missing(seq), func(r *record) bool {
 		size += r.bytes

@@ -35,6 +35,7 @@ const (
 	FrameSizeSeen   FrameKind = 15 // ClusterV3
 	FrameTimeSlices FrameKind = 16 // ClusterV3
 	FrameDraining   FrameKind = 17 // after a LogWindow
+	FrameSyncs      FrameKind = 18 // ClusterV6
 	FrameUseReport  FrameKind = 20 // after an AskUse
 	FrameUpgraded   FrameKind = 22 // ClusterV5
 	FrameLockReport FrameKind = 30 // after an AskLocks
@@ -121,6 +122,8 @@ func newFrame(k FrameKind) Frame {
 		return new(TimeSlices)
 	case FrameLogWindow:
 		return new(LogWindow)
+	case FrameSyncs:
+		return new(Syncs)
 	case FrameDraining:
 		return new(Draining)
 	case FrameSizeSeen:

@@ -28,3 +28,19 @@ func (*Draining) FrameKind() FrameKind { return FrameDraining }
 
 // Wire codes nothing.
 func (*Draining) Wire(*wire.Coder) {}
+
+// Syncs precedes a Log frame, and reports the appends to the mount's write log since the last one. The
+// leader's scheduler does not see them otherwise. It needs ClusterV6.
+type Syncs struct {
+	Appends uint32
+	Micros  uint32 // that they took together
+}
+
+// FrameKind implements Frame.
+func (*Syncs) FrameKind() FrameKind { return FrameSyncs }
+
+// Wire codes the fields in order.
+func (x *Syncs) Wire(c *wire.Coder) {
+	c.U32(&x.Appends)
+	c.U32(&x.Micros)
+}

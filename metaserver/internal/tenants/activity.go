@@ -92,7 +92,7 @@ func (m *mount) forgetUnanswered(now time.Duration) {
 	for id, r := range m.ops {
 		if now > max(r.at, m.limitedUntil)+time.Minute {
 			delete(m.ops, id)
-			m.depth -= r.cost.weight()
+			m.depth -= r.depth
 		}
 	}
 }

@@ -46,6 +46,7 @@ type behaviour struct {
 	yields     bool // it is paced by its drive's share
 	bounded    bool // it has a window of queueRecords
 	lightUntil time.Duration
+	appends    appends
 
 	// In this period:
 	work     uint64 // weight admitted
@@ -53,8 +54,8 @@ type behaviour struct {
 	waitTime time.Duration // for those commits
 }
 
-func (m *mount) begin(now time.Duration, c cost) {
-	if m.depth += c.weight(); m.depth > lightDepth {
+func (m *mount) begin(now time.Duration, r request) {
+	if m.depth += r.depth; m.depth > lightDepth {
 		m.heavyUntil = now + heavyMemory
 	}
 }
@@ -63,15 +64,19 @@ func (s *Scheduler) finish(now time.Duration, m *mount, r request) {
 	if m.depth > lightDepth {
 		m.heavyUntil = now + heavyMemory
 	}
-	m.depth -= r.cost.weight()
-	m.count(Counters{Answered: r.cost.ops, Seconds: float64(r.cost.ops) * (now - r.at).Seconds()})
+	m.depth -= r.depth
+	m.count(Counters{Answered: r.ops, Seconds: float64(r.ops) * (now - r.at).Seconds()})
 	if r.commit {
 		m.commits++
 		m.waitTime += now - r.at
-		if m.isLight(now) {
-			m.lightUntil = now + lightMemory
-			s.governor.run.add(r.at, now)
-		}
+		s.noteCommit(r.at, now, m)
+	}
+}
+
+func (s *Scheduler) noteCommit(start, now time.Duration, m *mount) {
+	if m.isLight(now) {
+		m.lightUntil = now + lightMemory
+		s.governor.run.add(start, now)
 	}
 }
 
@@ -79,7 +84,7 @@ func (m *mount) isHeavy(now time.Duration) bool { return now < m.heavyUntil || m
 
 // isLight reports whether the mount waits for small commits, and not because of its drive's limits.
 func (m *mount) isLight(now time.Duration) bool {
-	return m.commits > 0 && !m.isHeavy(now) && now >= m.limitedUntil+heavyMemory
+	return m.commits+m.appends.load.Commits > 0 && !m.isHeavy(now) && now >= m.limitedUntil+heavyMemory
 }
 
 // commitRun is the latest series of light commits, of any mounts, without a pause above maxPause.
@@ -103,6 +108,7 @@ func (r *commitRun) add(start, end time.Duration) {
 // observation sums up a period. Rates are weight per second.
 type observation struct {
 	light     LightLoad // without Usual
+	appends   LightLoad // to the write logs of light mounts
 	heavyRate float64   // of the drive whose heavy mounts did most
 	anyHeavy  bool
 	anyLight  bool // within lightMemory
@@ -126,13 +132,16 @@ func (s *Scheduler) govern(now time.Duration) {
 		s.out.Flood = &Flood{AtFloor: atFloor}
 	}
 	for _, m := range s.mounts {
-		if yields := g.share > 0 && (heavy[m] || m.yields && o.light.Commits+o.lightElsewhere.Commits == 0); yields != m.yields {
+		if yields := g.share > 0 && (heavy[m] || m.yields && g.last.Commits+o.lightElsewhere.Commits == 0); yields != m.yields {
 			m.yields, s.due = yields, 0
 		}
 		m.bounded = heavy[m] && o.anyLight
 		s.updateWindow(m)
 		m.drive.share.Rate = g.share
-		m.work, m.commits, m.waitTime = 0, 0, 0
+		if m.isLight(now) {
+			m.appends.usual.learn(m.appends.load, o, atFloor)
+		}
+		m.work, m.commits, m.waitTime, m.appends.load = 0, 0, 0, LightLoad{}
 	}
 }
 
@@ -164,6 +173,7 @@ func (s *Scheduler) observe(now, elapsed time.Duration) (o observation, heavy ma
 			o.anyLight = true
 			if m.isLight(now) && now < s.governor.run.steadyUntil {
 				o.light = o.light.Plus(LightLoad{Commits: m.commits, Seconds: m.waitTime.Seconds(), Rate: rate})
+				o.appends = o.appends.Plus(m.appends.load)
 			}
 		}
 	}
@@ -173,7 +183,7 @@ func (s *Scheduler) observe(now, elapsed time.Duration) (o observation, heavy ma
 // governor finds the largest share that keeps light mounts near their usual latency.
 type governor struct {
 	periodStart time.Duration
-	usual       float64   // seconds of a light commit without heavy mounts; 0 if unknown
+	usual       usualLatency
 	share       float64   // weight per second for the heavy mounts of each drive; 0 is unlimited
 	unpaced     float64   // what they did without pacing
 	idle, calm  int       // periods in a row
@@ -189,11 +199,9 @@ func (g *governor) update(o observation) (atFloor bool) {
 	g.unpaced = max(g.unpaced, o.heavyRate)
 	floor := max(g.unpaced*minShare, o.light.Rate, o.lightElsewhere.Rate)
 	atFloor = g.share > 0 && g.share <= floor
-	g.last = o.light
-	if commits := float64(o.light.Commits); commits > 0 {
-		g.learn(o.light.Seconds/commits, commits, !o.anyHeavy && !o.floodElsewhere, atFloor || o.floorElsewhere)
-		g.last.Usual = g.usual * commits
-	}
+	g.usual.learn(o.light, o, atFloor)
+	o.light.Usual = float64(g.usual) * float64(o.light.Commits)
+	g.last = o.light.Plus(o.appends)
 	light := g.last.Plus(o.lightElsewhere)
 	if light.Commits == 0 || o.heavyRate == 0 {
 		if g.idle++; g.idle >= idlePeriods {
@@ -217,16 +225,24 @@ func (g *governor) update(o observation) (atFloor bool) {
 	return atFloor
 }
 
+// usualLatency is the seconds of a light commit without heavy mounts; 0 if unknown.
+type usualLatency float64
+
 // learn updates the usual latency. What remains at the smallest share is not the heavy mounts' doing.
-func (g *governor) learn(latency, commits float64, quiet, atFloor bool) {
+func (u *usualLatency) learn(l LightLoad, o observation, atFloor bool) {
+	if l.Commits == 0 {
+		return
+	}
+	latency := usualLatency(l.Seconds / float64(l.Commits))
+	quiet, atFloor := !o.anyHeavy && !o.floodElsewhere, atFloor || o.floorElsewhere
 	switch {
-	case g.usual == 0 && (quiet || atFloor):
-		g.usual = latency
-	case latency < g.usual:
-		g.usual += (latency - g.usual) / 4
+	case *u == 0 && (quiet || atFloor):
+		*u = latency
+	case latency < *u:
+		*u += (latency - *u) / 4
 	case quiet: // rare commits find the processors asleep, and must not set the standard for frequent ones
-		g.usual += (min(latency, 2*g.usual) - g.usual) * min(commits/512, 0.25)
+		*u += (min(latency, *u*2) - *u) * min(usualLatency(l.Commits)/512, 0.25)
 	case atFloor:
-		g.usual += (min(latency, 2*g.usual) - g.usual) / 64
+		*u += (min(latency, *u*2) - *u) / 64
 	}
 }

@@ -107,7 +107,8 @@ type mount struct {
 type request struct {
 	id     uint64 // of a recall, or the last record of a log frame
 	at     time.Duration
-	cost   cost
+	ops    uint64
+	depth  uint64 // what it adds to behaviour.depth
 	commit bool
 }
 
@@ -230,12 +231,14 @@ func (s *Scheduler) Receive(now time.Duration, stream core.StreamID, f meta.Fram
 	case *meta.Close:
 		m.queue.closing, s.due = true, 0
 	case *meta.Log:
-		m.logs = append(m.logs, request{f.First + c.ops - 1, now, c, true})
-		m.begin(now, c)
+		s.beginLog(now, m, f.First+c.ops-1, c)
+	case *meta.Syncs:
+		m.appends.reported = *f
+		return false
 	case *meta.OpFrame:
 		if _, repeated := m.ops[f.ID]; !repeated && f.Op.Kind() != meta.KindSetLock { // which may wait for ever
-			m.ops[f.ID] = request{0, now, c, !f.Op.Kind().IsRead()}
-			m.begin(now, c)
+			m.ops[f.ID] = request{at: now, ops: c.ops, depth: c.weight(), commit: !f.Op.Kind().IsRead()}
+			m.begin(now, m.ops[f.ID])
 		}
 	}
 	d := m.drive

@@ -230,7 +230,7 @@ func TestUsualLatencyFollowsMostCommits(t *testing.T) {
 		for range 15 {
 			g.update(observation{light: LightLoad{Commits: int(step.commits), Seconds: 2 * step.commits}})
 		}
-		near(t, "usual latency", g.usual, step.want)
+		near(t, "usual latency", float64(g.usual), step.want)
 	}
 }
 
