@@ -16,14 +16,24 @@ func (g *Group) awaitTick(period time.Duration) bool {
 	return g.sleep(clock.UntilTick(time.Now(), period))
 }
 
-// awaitHeartbeat makes the heartbeats for all followers and groups leave together. Their
-// period is the library's longest, so a follower's patience with a paused leader stays the same.
+// heartbeatPeriod is the library's longest, so a follower's patience with a paused leader stays the same.
+func (g *Group) heartbeatPeriod() time.Duration { return g.cfg.Tuning.Heartbeat / 5 }
+
+// untilHeartbeatWithin shortens a wait to the last heartbeat that is due in it, if there is one.
+func (g *Group) untilHeartbeatWithin(wait time.Duration) time.Duration {
+	if shorter := time.Until(time.Now().Add(wait).Truncate(g.heartbeatPeriod())); shorter > 0 {
+		return shorter
+	}
+	return wait
+}
+
+// awaitHeartbeat makes the heartbeats for all followers and groups leave together.
 func (t *transport) awaitHeartbeat(follower raft.ServerID) {
 	if due, ok := t.heartbeatDue.Load(follower); ok {
 		t.g.sleep(time.Until(due.(time.Time)))
 	}
 	now := time.Now()
-	t.heartbeatDue.Store(follower, now.Add(clock.UntilTick(now, t.g.cfg.Tuning.Heartbeat/5)))
+	t.heartbeatDue.Store(follower, now.Add(clock.UntilTick(now, t.g.heartbeatPeriod())))
 }
 
 // awaitEntries waits while a follower knows that the whole log is committed, but for at most a heartbeat timeout.

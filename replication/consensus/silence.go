@@ -31,7 +31,7 @@ func (g *Group) watchLeader() {
 		silent := g.silence()
 		if silent < early {
 			asked = false
-			t.Reset(early - silent)
+			t.Reset(g.untilHeartbeatWithin(early - silent))
 			continue
 		}
 		if !asked {
