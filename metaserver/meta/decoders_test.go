@@ -55,6 +55,7 @@ func FuzzDecoders(f *testing.F) {
 		new(LeaseProof),
 		new(LeaseProofs),
 		new(LogWindow),
+		new(Syncs),
 		new(Lookup),
 		new(Make),
 		new(MapResult),

@@ -31,6 +31,14 @@ func MounterWithKey(d cluster.Dir, servers []string, keyFile string) *mounter.Cl
 	}}
 }
 
+// withMemory sets the budget of the daemon that c starts, unless bytes is 0.
+func withMemory(c *mounter.Client, bytes int) *mounter.Client {
+	if bytes != 0 {
+		c.Daemon.Args = append(c.Daemon.Args, "--mount-memory", strconv.Itoa(bytes))
+	}
+	return c
+}
+
 // MountHelper is the command of the process that the mount daemon sends into drives
 // which it serves itself.
 const MountHelper = "mount-helper"

@@ -9,7 +9,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"sync"
 	"syscall"
 
@@ -135,10 +134,7 @@ func openHost(
 	if err != nil {
 		return nil, errors.Join(err, h.runtime.Close())
 	}
-	h.mounter = &oci.Mounter{Client: MounterWithKey(c.Data, c.Servers, keyFile), Runtime: h.runtime, Servers: c.Servers, Key: c.Key, Log: log}
-	if c.Config.MountMemory != 0 {
-		h.mounter.Daemon.Args = append(h.mounter.Daemon.Args, "--mount-memory", strconv.Itoa(c.Config.MountMemory))
-	}
+	h.mounter = &oci.Mounter{Client: withMemory(MounterWithKey(c.Data, c.Servers, keyFile), c.Config.MountMemory), Runtime: h.runtime, Servers: c.Servers, Key: c.Key, Log: log}
 	h.drives, err = nodedrives.New(nodedrives.Config{
 		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: h.mounter, Sandboxes: h.runtime,
 		Granter: granter, Log: log, Event: event,
