@@ -57,6 +57,8 @@ type Config struct {
 	Sandboxes bool
 	// Starts, unless empty, measures short-lived sandboxes instead, with the images of this data directory.
 	Starts string
+	// Forks, with Starts, measures so many sandboxes that read their forks instead.
+	Forks int
 
 	Progress func(message string)
 }
@@ -78,6 +80,9 @@ func usage(hint, format string, args ...any) error {
 func (c *Config) validate() error {
 	if c.Runs < 1 || c.Files < 10 || c.FileSize < 1<<20 || c.Duration < 10*time.Millisecond {
 		return usage("use at least --runs 1, --files 10, --size 1MiB and --duration 10ms", "the benchmark is too small")
+	}
+	if c.Forks != 0 && (c.Starts == "" || c.Forks < 2) {
+		return usage("use for example --starts DIR --forks 20", "--forks needs --starts, and at least 2 sandboxes")
 	}
 	if c.Starts != "" {
 		if err := c.validateStarts(); err != nil {

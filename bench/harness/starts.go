@@ -71,24 +71,32 @@ func (r *runner) measureStarts(ctx context.Context, e *environment) error {
 		r.cfg.Progress("setting up " + name)
 		s := &starts{trial: &trial{runner: r, ctx: ctx, target: &target{name: name}, table: table, column: name}}
 		s.do(func() error { return s.startCluster(e) })
-		s.do(s.createProject)
-		for run := range r.cfg.Runs {
-			r.cfg.Progress(fmt.Sprintf("starts, run %d of %d, on %s", run+1, r.cfg.Runs, name))
-			s.firstCommands("create to first command", freshMiB)
-			if s.hasPool {
-				s.firstCommands("from a pool to first command", pooledMiB)
-			}
-			s.cycles()
-			if run == 0 { // later, the daemons would reuse the memory that they have
-				s.idle()
-			}
-			s.burst()
+		if r.cfg.Forks > 0 {
+			s.measureForks(e.dir)
+		} else {
+			s.measure()
 		}
 		if err := errors.Join(s.err, e.unwind()); err != nil {
 			return fmt.Errorf("starts on %s: %w", name, err)
 		}
 	}
 	return nil
+}
+
+func (s *starts) measure() {
+	s.do(s.createProject)
+	for run := range s.cfg.Runs {
+		s.cfg.Progress(fmt.Sprintf("starts, run %d of %d, on %s", run+1, s.cfg.Runs, s.column))
+		s.firstCommands("create to first command", freshMiB)
+		if s.hasPool {
+			s.firstCommands("from a pool to first command", pooledMiB)
+		}
+		s.cycles()
+		if run == 0 { // later, the daemons would reuse the memory that they have
+			s.idle()
+		}
+		s.burst()
+	}
 }
 
 func (s *starts) startCluster(e *environment) error {
@@ -103,8 +111,11 @@ func (s *starts) startCluster(e *environment) error {
 		return err
 	}
 	up := []string{"up", "--detach", "--nodes", "3", "--standby-after", "3s"}
-	if s.hasPool = bytes.Contains(help, []byte("--pools")); s.hasPool {
+	if s.hasPool = s.cfg.Forks == 0 && bytes.Contains(help, []byte("--pools")); s.hasPool {
 		up = append(up, "--pools", fmt.Sprintf("%s=%dx%d", startsImage, singleStarts, pooledMiB))
+	}
+	if bytes.Contains(help, []byte("--mount-memory")) {
+		up = append(up, "--mount-memory", forksBudget)
 	}
 	e.undo = append(e.undo, func() error { return c.run("down", "--force") })
 	if err := c.run(up...); err != nil {

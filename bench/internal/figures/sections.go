@@ -2,7 +2,7 @@ package main
 
 // sections are in the order of their importance, because a run may be interrupted.
 var sections = []section{
-	bulk, bulkDelay, sharedPages, largeTrees, largerTrees, buckets, workday, starts, fleet, team, events, chains, oneMount,
+	bulk, bulkDelay, sharedPages, largeTrees, largerTrees, buckets, workday, starts, forks, fleet, team, events, chains, oneMount,
 	delay, guest, sharing, fairness, snapshots, historyCost,
 }
 
@@ -281,6 +281,21 @@ var starts = section{
 		{"Memory of an idle sandbox with a fork, MiB", "memory of an idle sandbox"},
 		{"Raft entries to create a sandbox and a fork, write 20 files and delete both", "Raft entries for create, work and delete"},
 	}, []column{values("Result", on(startsRun, "drive3"))}}},
+}
+
+var forksRun = &command{name: "forks", setUp: startsRun.setUp, line: startsRun.line, full: "--forks 200", quick: "--forks 3"}
+
+var forks = section{
+	name: "forks", commands: []*command{forksRun},
+	tables: []table{{"Measurement", []row{
+		{"Each further sandbox: memory in the mount daemon, MiB", "memory in the daemon"},
+		{"The same after two minutes of standby, MiB", "memory in the daemon after long standby"},
+		{"Each further sandbox: bytes from the metadata servers, MiB", "bytes from the metadata servers"},
+		{"Each further sandbox: processor time of the daemon and the servers, s", "processor time outside the sandbox"},
+		{"Peak memory of the daemon for all sandboxes, MiB", "peak memory of the daemon"},
+		{"The idle cluster of three nodes, % of a core", "processor time of an idle cluster"},
+		{"The same with all sandboxes in standby, % of a core", "processor time with all sandboxes in standby"},
+	}, []column{values("Result", on(forksRun, "drive3"))}}},
 }
 
 var guestRun = bench("guest", "--workloads write64k,tree --targets drive3,untrusted3,guest3", "--files 1000 --size 64MiB --duration 500ms --runs 3", tiny)
