@@ -120,6 +120,7 @@ func (m *movingScenario) work(steps int) {
 			m.do(&Follow{Drive: d.id, Keep: 20})
 			m.do(&SetLimits{Drive: d.id, Limits: meta.Limits{MaxOps: 1}})
 			m.do(&SetPacking{Drive: d.id, After: 1})
+			m.do(&SetSharedPages{Drive: d.id, On: true})
 			m.do(&SetTiers{Drive: d.id})
 			m.do(&SetSchedule{Drive: d.id, Schedule: meta.Schedule{Every: 1, Keep: 1}})
 			m.do(&AllocGroups{Session: d.session.Session, N: 1})
