@@ -90,6 +90,27 @@ func cacheName(version string) string {
 	return fmt.Sprintf("%s%.12x", cachePrefix, sha256.Sum256([]byte(version)))
 }
 
+// shareBase writes out.diff and sets its base. The changed files are the tenant's, so they
+// are unpacked on the build's disk, and packed in its container.
+func (j *job) shareBase(ctx context.Context, out *output, newBase string) error {
+	base, key, err := j.baseFile(ctx, newBase)
+	if err != nil {
+		return err
+	}
+	dir := filepath.Join(j.box.Input, "diff")
+	if err := os.Mkdir(dir, 0o700); err != nil {
+		return err
+	}
+	if err := image.UnpackDiff(ctx, out.file, base, filepath.Join(dir, "root")); err != nil {
+		return err
+	}
+	if _, err := j.pack(ctx, out.diff, `ulimit -f "$2"; mkfs.erofs --quiet /proc/self/fd/3 "$1" >&2`, "/input/diff/root"); err != nil {
+		return err
+	}
+	out.base, out.baseKey = base, key
+	return nil
+}
+
 // baseFile returns the result's base as a complete EROFS file. If the store has none, it writes newFile.
 func (j *job) baseFile(ctx context.Context, newFile string) (file, key string, err error) {
 	key = node.PrivateImage(j.Workspace, j.base)

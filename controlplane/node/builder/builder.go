@@ -62,9 +62,10 @@ func (b *Builder) Build(ctx context.Context, in node.Build) error {
 		return fmt.Errorf("prepare the layer cache: %w", err)
 	}
 	defer evictCache(disk)
-	out := output{file: filepath.Join(dir, "image.erofs")}
+	out := output{file: filepath.Join(dir, "image.erofs"), diff: filepath.Join(dir, "diff.erofs")}
 	newBase := filepath.Join(dir, "base.erofs")
 	defer os.Remove(out.file)
+	defer os.Remove(out.diff)
 	defer os.Remove(newBase)
 	err = b.Runtime.WithToolbox(ctx, b.toolbox(disk), func(box *oci.Toolbox) (err error) {
 		j := &job{Build: in, box: box, images: b.Images, settings: b.Settings, fetch: b.Fetch, stored: map[string]string{}}
@@ -73,7 +74,9 @@ func (b *Builder) Build(ctx context.Context, in node.Build) error {
 			out.config, err = j.export(ctx, resultName, out.file)
 		}
 		if err == nil && j.base != "" && b.ShareBases != nil && b.ShareBases(ctx) {
-			out.base, out.baseKey, err = j.baseFile(ctx, newBase)
+			if err := j.shareBase(ctx, &out, newBase); err != nil && ctx.Err() == nil {
+				fmt.Fprintln(j.Log, unsharedWarning, err)
+			}
 		}
 		return err
 	})
@@ -90,17 +93,20 @@ func (b *Builder) Build(ctx context.Context, in node.Build) error {
 type output struct {
 	config        *v1.ConfigFile
 	file          string
+	diff          string // the differences of file from base
 	base, baseKey string // see image.Store.AddOnBase; "" if it is to share nothing
 }
+
+const unsharedWarning = "Warning: the image cannot share its base, so it is stored in full:"
 
 // store falls back to the complete file, for example if the base was removed during the build.
 func (b *Builder) store(ctx context.Context, ref string, out output, log io.Writer) error {
 	if out.base != "" {
-		_, err := b.Images.AddOnBase(ctx, ref, out.config, out.file, out.base, out.baseKey)
+		_, err := b.Images.AddOnBase(ctx, ref, out.config, out.diff, out.base, out.baseKey)
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		fmt.Fprintln(log, "Warning: the image cannot share its base, so it is stored in full:", err)
+		fmt.Fprintln(log, unsharedWarning, err)
 	}
 	_, err := b.Images.Add(ref, out.config, out.file)
 	return err
@@ -176,6 +182,7 @@ type job struct {
 	cached   []string          // names of the images in the layer cache
 	base     string            // the name among those from which the result descends, or ""
 	stored   map[string]string // by such names, the files of the images that came from the store
+	written  uint64            // bytes of the EROFS files, which are outside the build's disk
 }
 
 // buildahEnv tells buildah that it already is root of a user namespace.
@@ -237,9 +244,9 @@ func (j *job) build(ctx context.Context) (err error) {
 	return nil
 }
 
-// export writes a cached image to file as EROFS. The kernel will mount that file, so
-// it is written in a new container, in which no build step has run.
-func (j *job) export(ctx context.Context, name, file string) (*v1.ConfigFile, error) {
+// pack runs a script that writes file through descriptor 3, with its limit for ulimit -f in $2. The files of a build share
+// one limit. The kernel will mount them, so each is written in a new container, in which no build step has run.
+func (j *job) pack(ctx context.Context, file, script, source string) ([]byte, error) {
 	out, err := os.Create(file)
 	if err != nil {
 		return nil, err
@@ -248,18 +255,32 @@ func (j *job) export(ctx context.Context, name, file string) (*v1.ConfigFile, er
 	if err := out.Chmod(0o666); err != nil { // mkfs.erofs reopens it; its directory is private
 		return nil, err
 	}
-	text, err := j.script(ctx, []*os.File{out}, `
+	text, err := j.script(ctx, []*os.File{out}, script, source, fmt.Sprint((j.settings.disk-j.written)/512))
+	if err != nil {
+		return nil, fmt.Errorf("write the image (limit %d MiB): %w; see the build log", j.settings.disk>>20, err)
+	}
+	info, err := out.Stat()
+	if err != nil {
+		return nil, err
+	}
+	j.written = min(j.written+uint64(info.Size()), j.settings.disk)
+	return text, out.Chmod(0o600)
+}
+
+// export writes a cached image to file as EROFS.
+func (j *job) export(ctx context.Context, name, file string) (*v1.ConfigFile, error) {
+	text, err := j.pack(ctx, file, `
 		container=$(buildah from --pull=never "$1" 3>&-)
 		root=$(buildah mount "$container" 3>&-)
 		ulimit -f "$2"
 		mkfs.erofs --quiet /proc/self/fd/3 "$root" >&2
-		buildah inspect --type=image --format='{{.Config}}' "$1" 3>&-`, name, fmt.Sprint(j.settings.disk/512))
-	var config v1.ConfigFile
-	if err == nil {
-		err = json.Unmarshal(text, &config)
-	}
+		buildah inspect --type=image --format='{{.Config}}' "$1" 3>&-`, name)
 	if err != nil {
-		return nil, fmt.Errorf("write the image (limit %d MiB): %w; see the build log", j.settings.disk>>20, err)
+		return nil, err
+	}
+	var config v1.ConfigFile
+	if err := json.Unmarshal(text, &config); err != nil {
+		return nil, fmt.Errorf("read the image's configuration: %w", err)
 	}
 	config.Created.Time = time.Now().UTC()
 	config.Config.Env = slices.DeleteFunc(config.Config.Env, func(e string) bool {
@@ -269,5 +290,5 @@ func (j *job) export(ctx context.Context, name, file string) (*v1.ConfigFile, er
 	if j.project.command != "" {
 		config.Config.Entrypoint, config.Config.Cmd = nil, []string{"/bin/sh", "-c", j.project.command}
 	}
-	return &config, out.Chmod(0o600)
+	return &config, nil
 }

@@ -6,33 +6,27 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"io"
 	"maps"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"time"
 
 	"github.com/moby/go-archive"
 )
 
-// writeDiff writes the EROFS file diff, which in an overlay above base gives the files of full. It needs root.
-// The files pass through a directory beside diff, because only mkfs.erofs can write hard links.
-func writeDiff(ctx context.Context, full, base, diff string) error {
-	dir := diff + ".files"
-	defer os.RemoveAll(dir)
-	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
-		return err
-	}
+// UnpackDiff creates the directory root, which in an overlay above the EROFS file base gives the files of full. It needs privileges.
+// The files pass through a directory because only mkfs.erofs can write hard links. They can take far more space and inodes
+// than full does. The parent of root must be a private directory, and nothing is written outside that parent.
+func UnpackDiff(ctx context.Context, full, base, root string) error {
 	r, w := io.Pipe()
 	unpacked := make(chan error)
 	go func() {
-		err := archive.Unpack(r, dir, nil)
+		err := archive.Unpack(r, filepath.Dir(root), nil)
 		r.CloseWithError(err)
 		unpacked <- err
 	}()
-	d := differ{tarWriter: newTarWriter(w, "root")} // Unpack ignores the attributes of "."
+	d := differ{tarWriter: newTarWriter(w, filepath.Base(root))} // Unpack ignores the attributes of "."
 	err := withRoots(full, base, func(now, before *entry) error { return d.compare(ctx, now, before) })
 	if err == nil {
 		err = d.out.Close()
@@ -42,12 +36,9 @@ func writeDiff(ctx context.Context, full, base, diff string) error {
 		return err
 	}
 	for _, name := range d.whiteouts {
-		if _, err := os.Lstat(filepath.Join(dir, d.dir, name)); err != nil { // Unpack skips devices that it may not create
+		if _, err := os.Lstat(filepath.Join(root, name)); err != nil { // Unpack skips devices that it may not create
 			return err
 		}
-	}
-	if out, err := exec.CommandContext(ctx, "mkfs.erofs", "--quiet", diff, filepath.Join(dir, d.dir)).CombinedOutput(); err != nil {
-		return fmt.Errorf("mkfs.erofs: %w: %s", err, out)
 	}
 	return nil
 }

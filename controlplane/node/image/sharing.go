@@ -67,9 +67,9 @@ func (s *Store) findBase(matches func(baseLink) bool) (string, error) {
 	return "", err
 }
 
-// AddOnBase is like Add, but stores only what differs from base, and leaves file in place. It needs root and mkfs.erofs.
+// AddOnBase is like Add for an EROFS file of the result of UnpackDiff. All bases of one key must have the same files.
 // base is a complete image: a file of the store, or a trusted file that moves into the store unless key has a base already.
-func (s *Store) AddOnBase(ctx context.Context, ref string, config *v1.ConfigFile, file, base, key string) (node.Image, error) {
+func (s *Store) AddOnBase(ctx context.Context, ref string, config *v1.ConfigFile, diff, base, key string) (node.Image, error) {
 	ref, err := Canonical(ref)
 	if err != nil {
 		return node.Image{}, err
@@ -84,11 +84,6 @@ func (s *Store) AddOnBase(ctx context.Context, ref string, config *v1.ConfigFile
 		if base, stored, err = s.placeBase(base, key); err != nil {
 			return node.Image{}, err
 		}
-	}
-	diff := file + ".diff"
-	defer os.Remove(diff)
-	if err := writeDiff(ctx, file, base, diff); err != nil {
-		return node.Image{}, err
 	}
 	img := describe(ref, config)
 	if img.Digest, img.Size, err = syncAndHash(diff); err != nil {

@@ -29,6 +29,13 @@ func packed(t *testing.T, change string) string {
 	return filepath.Join(cmd.Dir, "image")
 }
 
+func packedDiff(t *testing.T, full string) string {
+	root := filepath.Join(t.TempDir(), "root")
+	must(0, UnpackDiff(t.Context(), full, packed(t, "true"), root))
+	must(exec.Command("mkfs.erofs", "--quiet", root+".erofs", root).Output())
+	return root + ".erofs"
+}
+
 func wantFilesOf(t *testing.T, s *Store, ref, full string) {
 	t.Helper()
 	var got, want bytes.Buffer
@@ -54,7 +61,7 @@ func TestImageOnBaseHasTheSameFiles(t *testing.T) {
 	} {
 		t.Run(change, func(t *testing.T) {
 			full := packed(t, change)
-			if img := must(s.AddOnBase(t.Context(), "task", &v1.ConfigFile{}, full, packed(t, "true"), "key")); img.Size > 256<<10 {
+			if img := must(s.AddOnBase(t.Context(), "task", &v1.ConfigFile{}, packedDiff(t, full), packed(t, "true"), "key")); img.Size > 256<<10 {
 				t.Errorf("the image takes %d bytes", img.Size)
 			}
 			wantFilesOf(t, s, "task", full)
@@ -67,8 +74,8 @@ func TestBaseLastsAsLongAsItsImages(t *testing.T) {
 	s, config, full := must(Open(t.TempDir())), &v1.ConfigFile{}, packed(t, "rm file")
 	for _, replaced := range []bool{false, true} {
 		base := s.blobPath(must(s.Add("base", config, packed(t, "true"))).Digest)
-		must(s.AddOnBase(t.Context(), "first", config, packed(t, "rm a"), base, "key"))
-		second := must(s.AddOnBase(t.Context(), "second", config, full, base, "key"))
+		must(s.AddOnBase(t.Context(), "first", config, packedDiff(t, packed(t, "rm a")), base, "key"))
+		second := must(s.AddOnBase(t.Context(), "second", config, packedDiff(t, full), base, "key"))
 		if replaced {
 			must(s.Add("base", config, packed(t, "rm -r d")))
 		}
@@ -80,7 +87,7 @@ func TestBaseLastsAsLongAsItsImages(t *testing.T) {
 		must(0, s.Remove("second"))
 		wantBlobs(t, s, 3)
 		must(0, s.Release("snapshot"))
-		if _, err := s.AddOnBase(t.Context(), "late", config, full, base, "key"); err == nil {
+		if _, err := s.AddOnBase(t.Context(), "late", config, packedDiff(t, full), base, "key"); err == nil {
 			t.Error("an image was stored on a base that is gone")
 		}
 		wantBlobs(t, s, 0)
