@@ -62,7 +62,7 @@ func TestGuestInitializesOnlyItsImports(t *testing.T) {
 func TestPoolSurvivesAKillAndEndsWithTheCluster(t *testing.T) {
 	cluster.Need(t, "runc")
 	need.Cgroups(t)
-	c := startVMCluster(t, []string{"--pools", "blaxel/base-image=2x256"})
+	c := startVMCluster(t, []string{"--pools", "blaxel/base-image=2x256,misspelled=1"})
 	records := filepath.Join(c.Data, "sandboxes", "sandboxes")
 	var seen []string
 	awaitNewSpares := func(want int) {
@@ -79,6 +79,10 @@ func TestPoolSurvivesAKillAndEndsWithTheCluster(t *testing.T) {
 		})
 	}
 	awaitNewSpares(2)
+	c.Eventually("status shows both pools", func() bool {
+		status := do(t, c, "status")
+		return strings.Contains(status, "256 MiB: 2 of 2 ready") && strings.Contains(status, "no image misspelled")
+	})
 	do(t, c, "drive", "create", "project")
 	do(t, c, "sandbox", "create", "pooled", "--memory", "256", "--drive-fork", "project=/work")
 	awaitNewSpares(1)

@@ -315,6 +315,12 @@ func printPlane(b *strings.Builder, st plane.State) {
 	b.WriteString("\n")
 	part("control plane", st.ControlPlane)
 	part("node", st.Node)
+	for _, p := range st.Pools {
+		fmt.Fprintf(b, "pool %s@%s, %d MiB: %d of %d ready\n", p.Workspace, p.Image, p.MemoryMiB, p.Ready, p.Size)
+		if p.Why != "" {
+			fmt.Fprintf(b, "  warning: the pool cannot be filled: %s\n", p.Why)
+		}
+	}
 	if len(st.Sandboxes) == 0 {
 		return
 	}

@@ -14,6 +14,7 @@ type State struct {
 	ControlPlane Part      `json:"controlplane"`
 	Node         Part      `json:"node"`
 	Sandboxes    []Sandbox `json:"sandboxes"`
+	Pools        []Pool    `json:"pools,omitempty"`
 	// NoNetwork is set if this host runs sandboxes, but cannot connect them.
 	NoNetwork *health.Problem `json:"no_network,omitempty"`
 	// NoRuntime is set if no sandbox can start, although the operator has chosen a runtime or added an image.
@@ -48,6 +49,16 @@ type Sandbox struct {
 	// Weaker says what this host cannot give it.
 	Weaker []string `json:"weaker,omitempty"`
 	Drives []Drive  `json:"drives"`
+}
+
+// Pool is the state of an entry of --pools.
+type Pool struct {
+	Image     string `json:"image"`
+	Workspace string `json:"workspace"`
+	MemoryMiB int    `json:"memory"`
+	Size      int    `json:"size"`
+	Ready     int    `json:"ready"`
+	Why       string `json:"why,omitempty"` // it cannot be filled
 }
 
 // Drive is a drive that is mounted in a sandbox.

@@ -210,7 +210,7 @@ func (c control) state(ctx context.Context) (plane.State, error) {
 		st.Node, st.NoRuntime = plane.Part{State: plane.Off, Why: c.h.off}, c.h.noRuntime(ctx)
 		return st, nil
 	}
-	st.NoNetwork = c.h.networkProblem()
+	st.NoNetwork, st.Pools = c.h.networkProblem(), c.h.poolStates(ctx)
 	running, err := c.p.Running(ctx)
 	if err != nil {
 		return st, err

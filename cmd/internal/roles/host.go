@@ -210,6 +210,18 @@ func (h *host) networkProblem() *health.Problem {
 	return &health.Problem{Cause: "sandboxes have no network: " + err.Error(), Remedy: cmp.Or(errs.HintOf(err), "run `agentdrive doctor`")}
 }
 
+func (h *host) poolStates(ctx context.Context) (states []plane.Pool) {
+	for _, p := range h.pools {
+		ready, err := h.runtime.ReadyIn(ctx, p)
+		state := plane.Pool{Image: p.Image, Workspace: p.Workspace, MemoryMiB: p.MemoryMiB, Size: p.Size, Ready: ready}
+		if err != nil {
+			state.Why = err.Error()
+		}
+		states = append(states, state)
+	}
+	return states
+}
+
 // SetEgress implements node.EgressSetter.
 func (h *host) SetEgress(id string, rules *node.Egress) error {
 	if h.runtime == nil {

@@ -29,6 +29,7 @@ const fillInterval = 250 * time.Millisecond
 // spares implements pool.Runtime.
 type spares struct {
 	*Runtime
+	failures sync.Map // node.Pool to the result of its latest add
 
 	mu      sync.Mutex
 	waiting []pool.Spare[record]
@@ -46,6 +47,23 @@ func (r *Runtime) KeepPools(ctx context.Context, pools []node.Pool) error {
 	}
 	pool.Keep(ctx, &r.spares, pools, fillInterval, r.cfg.Log)
 	return pool.Fill(context.WithoutCancel(ctx), &r.spares, nil)
+}
+
+// ReadyIn counts the spares that fit a pool of KeepPools. The error says why the pool cannot be filled.
+func (r *Runtime) ReadyIn(ctx context.Context, p node.Pool) (ready int, _ error) {
+	template, err := r.spares.Template(ctx, p)
+	if err != nil {
+		return 0, err
+	}
+	for _, spare := range r.spares.Spares() {
+		if spare.Kind == template.Kind && ready < p.Size {
+			ready++
+		}
+	}
+	if failure, _ := r.spares.failures.Load(p); failure != nil && ready < p.Size {
+		return ready, failure.(error)
+	}
+	return ready, nil
 }
 
 // spareKind has all that a spare cannot change once it runs.
@@ -76,13 +94,14 @@ func (s *spares) Template(_ context.Context, p node.Pool) (pool.Template, error)
 	return pool.Template{}, errNoImage(p.Image)
 }
 
-func (s *spares) add(ctx context.Context, p node.Pool) error {
+func (s *spares) add(ctx context.Context, p node.Pool) (err error) {
+	defer func() { s.failures.Store(p, err) }()
 	if capacity.ThisHost().Short() {
 		return errs.E("sandbox.pool", errs.NoSpace, "the host is short of memory", nil)
 	}
 	id := sparePrefix + strings.ToLower(rand.Text())
 	rec := record{ID: id, Spare: id, Phase: node.Starting, Slot: -1}
-	err := s.start(ctx, node.Spec{ID: id, Name: "spare", Workspace: p.Workspace, Image: p.Image, MemoryMiB: p.MemoryMiB}, &rec)
+	err = s.start(ctx, node.Spec{ID: id, Name: "spare", Workspace: p.Workspace, Image: p.Image, MemoryMiB: p.MemoryMiB}, &rec)
 	if err == nil { // a pool must not keep anybody from removing the image
 		err = s.cfg.Images.Release(id)
 	}

@@ -39,8 +39,31 @@ type Runtime[T any] interface {
 
 const pauseAfterError = 10 * time.Second
 
+// pausing adds no spares to a pool for a while after a failure, which it only logs, so that the other pools stay full.
+type pausing[T any] struct {
+	Runtime[T]
+	until map[node.Pool]time.Time
+	log   *slog.Logger
+}
+
+// Template implements Runtime.
+func (r pausing[T]) Template(ctx context.Context, p node.Pool) (Template, error) {
+	template, err := r.Runtime.Template(ctx, p)
+	return Template{Kind: template.Kind, Add: func(ctx context.Context) error {
+		if time.Now().Before(r.until[p]) {
+			return nil
+		}
+		if err := template.Add(ctx); err != nil && ctx.Err() == nil {
+			r.log.Warn("cannot fill the pools; will retry", "image", p.Image, "err", err)
+			r.until[p] = time.Now().Add(pauseAfterError)
+		}
+		return ctx.Err()
+	}}, err
+}
+
 // Keep calls Fill at an interval until ctx ends.
 func Keep[T any](ctx context.Context, r Runtime[T], pools []node.Pool, interval time.Duration, log *slog.Logger) {
+	r = pausing[T]{r, map[node.Pool]time.Time{}, log}
 	var quietUntil time.Time
 	for pause := interval; retry.Sleep(ctx, pause) == nil; {
 		err := Fill(ctx, r, pools)
