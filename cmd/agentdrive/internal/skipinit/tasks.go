@@ -11,9 +11,9 @@ import (
 // task is runtime.initTask, the initialization of one package. Before you raise the Go release
 // above, compare task and moduleData with the runtime, and run TestGuestInitializesOnlyItsImports.
 type task struct {
-	state uint32
-	_     uint32  // number of functions
-	first uintptr // address of the first function
+	state     uint32
+	functions uint32
+	first     uintptr // address of the first function
 }
 
 const done = 2 // a task's state
