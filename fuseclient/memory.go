@@ -13,6 +13,7 @@ type memoryWatch struct {
 	maxDirty int    // of the Config
 	onGrowth func() // may be nil
 	reported int
+	requests uint64 // of the kernel
 }
 
 func (w *memoryWatch) observe(m core.Memory) {
@@ -30,14 +31,15 @@ func (c *Client) OnGrowth(fn func()) {
 	c.run.memory.onGrowth = fn
 }
 
-// Memory estimates what the session holds, and counts its requests so far.
+// Memory estimates what the session holds, and counts the kernel's requests so far. Those that shared
+// pages make for other mounts are no sign that this mount is in use.
 func (c *Client) Memory() (held core.Memory, requests uint64) {
 	r := c.run
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	held = r.core.Memory()
 	r.memory.reported = held.Cache + held.Writes
-	return held, uint64(r.lastReq)
+	return held, r.memory.requests
 }
 
 // LimitMemory makes the session evict its caches, and its writes wait, beyond a limit.

@@ -148,6 +148,9 @@ func (r *runner) execute(call *kernel.Call, op any) core.Answer {
 		r.mu.Unlock()
 		return core.Answer{Err: errs.E("mount", errs.Expired, "the mount is shut down", nil)}
 	}
+	if call.Unique() != 0 {
+		r.memory.requests++
+	}
 	r.lastReq++
 	id := r.lastReq
 	if w.request = journal.NewRequest(call.Unique(), op); w.request != nil {
