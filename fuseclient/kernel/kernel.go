@@ -103,6 +103,8 @@ type Config struct {
 	// Workspace. A mount without a Workspace shares nothing.
 	SharedPages *SharedPages
 	Workspace   string
+	// Sandbox has the only processes that may be killed for holding shared pages. It may be nil.
+	Sandbox ProcessSet
 
 	// Helper mounts through fusermount3 even where mount(2) is allowed.
 	Helper bool
@@ -177,3 +179,6 @@ func (c Config) mountOptions() fusemount.Options {
 		AllowOther: c.AllowOther, Helper: c.Helper, Replayed: c.Events,
 	}
 }
+
+// ProcessSet is a set of processes of this host.
+type ProcessSet interface{ Contains(pid int) bool }

@@ -38,7 +38,7 @@ func (f *contentFile) evict(excluded []*share) (wait bool) {
 
 // killHolders scans the processes until the share has ended, because a holder can fork during a scan.
 func (s *share) killHolders() {
-	p := s.sharer.pages
+	p, sandbox := s.sharer.pages, s.sharer.sandbox
 	// While the share has a handle, the kernel cannot give the mount's device number to another file system.
 	isExcluded := func() bool {
 		p.mu.Lock()
@@ -48,7 +48,7 @@ func (s *share) killHolders() {
 		}
 		return s.handles > 0 && !s.evictedAt.IsZero() && !p.mount.hasEnded()
 	}
-	killed := map[int]bool{os.Getpid(): true}
+	handled := map[int]bool{os.Getpid(): true}
 	for pause := 50 * time.Millisecond; isExcluded(); pause = min(2*pause, time.Minute) {
 		dirs, _ := filepath.Glob("/proc/[0-9]*") // the pattern is valid
 		for _, dir := range dirs {
@@ -57,8 +57,14 @@ func (s *share) killHolders() {
 			if err != nil {
 				continue
 			}
-			if !killed[pid] && holdsFile(dir, s.Device, s.Ino) && isExcluded() && unix.PidfdSendSignal(process, unix.SIGKILL, nil, 0) == nil {
-				killed[pid] = true
+			switch {
+			case handled[pid] || !holdsFile(dir, s.Device, s.Ino) || !isExcluded():
+			case sandbox == nil || !sandbox.Contains(pid):
+				handled[pid] = true
+				p.cfg.Logger.Error("a process outside the sandbox holds the shared pages of a file which was overwritten; "+
+					"other sandboxes cannot read the file until that process closes it", "pid", pid, "device", s.Device, "inode", uint64(s.Ino))
+			case unix.PidfdSendSignal(process, unix.SIGKILL, nil, 0) == nil:
+				handled[pid] = true
 				p.kills.Inc()
 				p.cfg.Logger.Warn("killed a process that held the shared pages of a file which was overwritten after an unmount, "+
 					"a revocation or the loss of its lock", "pid", pid, "device", s.Device, "inode", uint64(s.Ino))

@@ -38,6 +38,7 @@ type sharer struct {
 	conn      *conn
 	workspace string
 	readOnly  bool
+	sandbox   ProcessSet // see Config
 
 	// Guarded by pages.mu.
 	backend    SharingBackend // nil unless the mount is served
@@ -70,6 +71,7 @@ func (m *Mount) newSharer(b Backend) *sharer {
 	s := p.sharerOf(m.dev)
 	delete(p.sharers, m.dev) // device numbers are reused
 	s.conn, s.backend, s.workspace, s.readOnly = m.conn, backend, m.cfg.Workspace, m.cfg.Mode == meta.ReadOnly
+	s.sandbox = m.cfg.Sandbox
 	return s
 }
 
@@ -218,7 +220,11 @@ func (m *sharer) invalidate(items []core.Inval, done func()) func() {
 	var pending sync.WaitGroup
 	for _, it := range items {
 		s := m.shares[it.Ino]
-		if s == nil || it.Attr && !s.Live {
+		if s == nil {
+			continue
+		}
+		if it.Attr && !s.Live {
+			s.followTime()
 			continue
 		}
 		s.invalidations++
@@ -239,6 +245,18 @@ func (m *sharer) invalidate(items []core.Inval, done func()) func() {
 	return func() {
 		pending.Wait()
 		done()
+	}
+}
+
+// noteTime is called for the attributes in a reply, because the mount's own changes cause no invalidation.
+func (m *sharer) noteTime(a *meta.Attr) {
+	if a.Size < m.pages.cfg.MinSize {
+		return
+	}
+	m.pages.mu.Lock()
+	defer m.pages.mu.Unlock()
+	if s := m.shares[a.Ino]; s != nil && !s.Live && s.leased && s.Version.Mtime != a.Mtime {
+		s.followTime()
 	}
 }
 

@@ -35,7 +35,8 @@ type mount struct {
 	events bool   // false with NoInotify, and if an earlier release has mounted it without Inotify
 	name   string // see meta.MountName; the label if the token names no workload
 
-	workspace    string      // see Request
+	workspace    string // see Request
+	container    container
 	lossReported bool        // guarded by the sandbox's lock
 	disowned     atomic.Bool // see Client.Disown
 }
@@ -144,6 +145,7 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 		Mount: r.Mount, events: !r.NoInotify, name: r.label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text()),
 		workspace: r.Workspace,
 		cgroup:    procfs.CgroupOf(r.PID),
+		container: containerOf(r.PID),
 	}
 	defer func() {
 		if err != nil {
@@ -175,7 +177,7 @@ func (d *server) kernelConfig(m *mount) kernel.Config {
 		Dir: m.name, Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
 		Locks: true, ACL: m.ACL, Events: m.events, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
-		SharedPages: d.pages, Workspace: m.workspace,
+		SharedPages: d.pages, Workspace: m.workspace, Sandbox: m.container,
 	}
 }
 

@@ -154,11 +154,18 @@ type holder struct {
 }
 
 // hold starts two processes for each mount: one with a handle, and one with only a mapping.
-func (s *sharing) hold(mounts ...string) (all []holder) {
+func (s *sharing) hold(mounts ...string) []holder {
+	s.t.Helper()
+	return s.holdWith(fmt.Sprint("nsenter --pid --target ", s.box.PID()), mounts...)
+}
+
+// holdWith is hold with the command that starts each process.
+func (s *sharing) holdWith(launcher string, mounts ...string) (all []holder) {
 	s.t.Helper()
 	for _, mount := range mounts {
 		for _, how := range []string{"read", "map"} {
-			h := holder{cmd: exec.Command(os.Args[0], "read-file", how, s.path(mount+"/f"))}
+			args := append(strings.Fields(launcher), os.Args[0], "read-file", how, s.path(mount+"/f"))
+			h := holder{cmd: exec.Command(args[0], args[1:]...)}
 			h.in, _ = h.cmd.StdinPipe()
 			h.out, _ = h.cmd.StdoutPipe()
 			s.check(h.cmd.Start())
@@ -182,7 +189,7 @@ func (s *sharing) see(holders []holder, want string) {
 		fmt.Fprintln(h.in)
 		_, _ = fmt.Fscanln(h.out, &got)
 		if got != want {
-			s.t.Fatalf("%v sees %q, want %q", h.cmd.Args[2:], got, want)
+			s.t.Fatalf("%v sees %q, want %q", h.cmd.Args, got, want)
 		}
 	}
 }
@@ -268,6 +275,23 @@ func TestSharedPagesHideWritesAfterAccessEnds(t *testing.T) {
 		other[1].end()
 		s.box.Must(overwrite("writer", "a"))
 	}
+}
+
+func TestSharedPagesKillOnlyInTheSandbox(t *testing.T) {
+	s := newSharing(t)
+	s.readers("ended", "other")
+	outside, other := s.holdWith("", "ended"), s.hold("other")
+	s.box.Must(`unshare --pid --fork sh -c 'exec <ended/f >ready; exec sleep 1000' >/dev/null 2>&1 &
+		timeout 60 sh -c 'until [ -e ready ]; do sleep 0.1; done'`)
+	s.check(syscall.Kill(s.d.PID(), syscall.SIGKILL)) // the next daemon must know the sandbox too
+	s.box.Must("cmp ended/f writer/f")
+	s.revoke("demo", s.tokens["ended"])
+	s.box.Must(overwrite("writer", "b"))
+	s.see(outside, "error")
+	outside[0].end()
+	outside[1].end()
+	s.box.Must("timeout 60 sh -c 'until cmp other/f writer/f; do sleep 0.1; done'") // once the nested holder is dead
+	s.see(other, "b")
 }
 
 func TestSharedPagesOfForks(t *testing.T) {

@@ -27,10 +27,11 @@ type savedMount struct {
 	RaisesEvents bool          // likewise
 	Workspace    string        // likewise
 	Cgroup       procfs.Cgroup // likewise
+	Container    container     // likewise
 }
 
 func (d *server) save(m *mount, leaving bool) {
-	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name, m.events, m.workspace, m.cgroup}); err != nil {
+	if err := keeper.Save(m.scope, keptMount, savedMount{m.Mount, m.space, leaving, m.name, m.events, m.workspace, m.cgroup, m.container}); err != nil {
 		d.cfg.Log.Error("cannot record a mount for the next daemon", "mount", m.name, "err", err)
 	}
 }
@@ -56,7 +57,7 @@ func (d *server) takeOver(ctx context.Context) (err error) {
 			continue
 		}
 		m := &mount{Mount: s.Mount, space: s.Space, cgroup: s.Cgroup, closed: make(chan struct{}), scope: scope, name: cmp.Or(s.Name, s.Mount.label())}
-		m.events, m.workspace = s.RaisesEvents || s.Mount.Inotify, s.Workspace
+		m.events, m.workspace, m.container = s.RaisesEvents || s.Mount.Inotify, s.Workspace, s.Container
 		all, leaving[m] = append(all, m), s.Leaving
 	}
 	if err := forEachMount(all, func(m *mount) error { return d.resume(ctx, m) }); err != nil {
