@@ -161,9 +161,22 @@ type Submit struct {
 	Only *TouchSet
 }
 
+// SubmitAll is Submit for one or more commands without barriers, which share an entry if they fit.
+// Answer: Submitted, with the outcome of the last.
+type SubmitAll struct {
+	Token Token
+	Ops   []state.Internal
+}
+
+// HoldProposals keeps new items queued while On, so that the items of several events share a Raft
+// entry. The adapter must turn it off before it waits for more events.
+type HoldProposals struct{ On bool }
+
 // Tick advances the time when there is no other event; see Timer.
 type Tick struct{}
 
+func (SubmitAll) event()        {}
+func (HoldProposals) event()    {}
 func (StreamOpened) event()     {}
 func (StreamFrame) event()      {}
 func (StreamClosed) event()     {}

@@ -45,6 +45,7 @@ type proposer struct {
 	queue    []proposal           // not proposed yet
 	inFlight map[Token][]proposal // proposed, not applied yet
 	delayed  []proposal           // submitted, and waiting for recalls
+	held     bool                 // see HoldProposals
 }
 
 func (p *proposer) add(item proposal) { p.queue = append(p.queue, item) }
@@ -65,7 +66,7 @@ func (p *proposer) delay(token Token, op state.Internal) (propose func()) {
 // flush proposes the queued items in as few entries as possible. It calls prepare for each
 // item, in log order, just before the item is proposed.
 func (p *proposer) flush(term uint64, prepare func(*proposal)) {
-	for len(p.queue) > 0 && len(p.inFlight) < p.cfg.MaxInFlight {
+	for !p.held && len(p.queue) > 0 && len(p.inFlight) < p.cfg.MaxInFlight {
 		batch := p.takeBatch()
 		entry := &state.Entry{Term: term, Items: make([]state.Item, len(batch))}
 		for i := range batch {

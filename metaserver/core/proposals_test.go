@@ -29,3 +29,22 @@ func TestLargeCommandsDoNotShareAnEntry(t *testing.T) {
 		}
 	}
 }
+
+func TestHeldProposalsShareAnEntry(t *testing.T) {
+	sc := newScript(t)
+	sc.lead(BecameLeader{})
+	sc.step(HoldProposals{On: true})
+	sc.step(SubmitAll{Token: 1, Ops: []state.Internal{&state.ForgetFreed{}, &state.Swept{}}})
+	sc.want()
+	sc.step(Submit{Token: 2, Op: &state.RemoveRecord{}})
+	sc.want()
+	sc.step(HoldProposals{})
+	sc.want("propose ForgetFreed, Swept, RemoveRecord")
+	sc.apply()
+	sc.want("submitted", "submitted")
+
+	sc.step(HoldProposals{On: true})
+	sc.step(Submit{Token: 3, Op: &state.Swept{}})
+	sc.step(LostLeadership{})
+	sc.want("submitted: not_leader")
+}

@@ -222,6 +222,8 @@ func (s *Server) dispatch(ev Event) {
 		s.orphans.onFound(ev.Orphans)
 	case Submit:
 		s.onSubmit(ev)
+	case SubmitAll:
+		s.onSubmitAll(ev)
 	case GiveUp:
 		if s.leadsIn(s.term, ev.Token) {
 			s.handover.giveUp(ev)
@@ -252,6 +254,8 @@ func (s *Server) dispatch(ev Event) {
 		s.barriers.endTurn(ev)
 	case Relocated:
 		s.relocations.onRelocated(ev)
+	case HoldProposals:
+		s.proposals.held = ev.On
 	case Tick:
 		s.timer.nextTick = 0
 	}
@@ -310,6 +314,17 @@ func (s *Server) onSubmit(ev Submit) {
 		return
 	}
 	s.barriers.submit(ev)
+}
+
+func (s *Server) onSubmitAll(ev SubmitAll) {
+	if !s.leadsIn(s.term, ev.Token) {
+		return
+	}
+	last := len(ev.Ops) - 1
+	for _, op := range ev.Ops[:last] {
+		s.proposals.addInternal(op)
+	}
+	s.onSubmit(Submit{Token: ev.Token, Op: ev.Ops[last]})
 }
 
 // onFrame routes one frame from a client.

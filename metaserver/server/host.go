@@ -147,29 +147,49 @@ func (h *host) run() {
 			h.version = v
 			h.step(core.VersionCommitted{Version: v})
 		}
-		for _, ev := range events {
-			switch e := ev.(type) {
-			case core.BecameLeader:
-				h.term = e.Term
-			case core.LostLeadership:
-				h.env.Publications.Clear()
-			case core.StreamClosed:
-				delete(h.credited, e.Stream)
-			case batchEnd:
-				ev = e.StreamFrame
-				<-e.slots
-			case inspection:
-				e.read(h.core)
-				continue
-			}
-			if h.gate.admits(ev) {
-				h.step(ev)
-			}
-		}
+		shareCreditEntries(events, h.receive)
 		h.keepEndedTerm()
 		h.gate.advance(h.step)
 		h.recallCredit()
 		h.metrics.publish(h.core, h.clock.Mono())
+	}
+}
+
+// shareCreditEntries passes events on in order. A mount asks for credit together with the change
+// that needs it, so a Credit frame shares its Raft entry with the next frame, if that is here already.
+func shareCreditEntries(events []core.Event, receive func(core.Event)) {
+	for i := 0; i < len(events); i++ {
+		frame, _ := events[i].(core.StreamFrame) // the last frame of a message is a batchEnd
+		if _, credit := frame.Frame.(*meta.Credit); !credit || i+1 == len(events) {
+			receive(events[i])
+			continue
+		}
+		receive(core.HoldProposals{On: true})
+		receive(events[i])
+		i++
+		receive(events[i])
+		receive(core.HoldProposals{})
+	}
+}
+
+// receive handles one event from the mailbox.
+func (h *host) receive(ev core.Event) {
+	switch e := ev.(type) {
+	case core.BecameLeader:
+		h.term = e.Term
+	case core.LostLeadership:
+		h.env.Publications.Clear()
+	case core.StreamClosed:
+		delete(h.credited, e.Stream)
+	case batchEnd:
+		ev = e.StreamFrame
+		<-e.slots
+	case inspection:
+		e.read(h.core)
+		return
+	}
+	if h.gate.admits(ev) {
+		h.step(ev)
 	}
 }
 

@@ -18,10 +18,10 @@ func newMailbox[T any]() *mailbox[T] {
 }
 
 // put appends v; after close it is dropped.
-func (m *mailbox[T]) put(v T) {
+func (m *mailbox[T]) put(v ...T) {
 	m.mu.Lock()
 	if !m.closed {
-		m.items = append(m.items, v)
+		m.items = append(m.items, v...)
 	}
 	m.mu.Unlock()
 	m.ready.Signal()

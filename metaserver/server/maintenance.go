@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"agentdrive/internal/kv"
+	"agentdrive/metaserver/core"
 	"agentdrive/metaserver/internal/maintenance"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -30,6 +31,11 @@ func (g maintenanceGroup) View(fn func(kv.View, uint64) error) error { return g.
 
 func (g maintenanceGroup) Submit(ctx context.Context, op state.Internal) error {
 	_, err := g.h.submit(ctx, op)
+	return err
+}
+
+func (g maintenanceGroup) SubmitAll(ctx context.Context, ops []state.Internal) error {
+	_, err := g.h.submitEvent(ctx, func(token core.Token) core.Event { return core.SubmitAll{Token: token, Ops: ops} })
 	return err
 }
 

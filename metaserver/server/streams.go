@@ -262,10 +262,11 @@ func (s *streamSet) deliver(ctx context.Context, st *clientStream, frames []meta
 		return false
 	}
 	last := len(frames) - 1
+	events := make([]core.Event, 0, len(frames))
 	for _, f := range frames[:last] {
-		s.mail.put(core.StreamFrame{Stream: st.id, Frame: f})
+		events = append(events, core.StreamFrame{Stream: st.id, Frame: f})
 	}
-	s.mail.put(batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.slots})
+	s.mail.put(append(events, batchEnd{core.StreamFrame{Stream: st.id, Frame: frames[last]}, st.slots})...)
 	return true
 }
 

@@ -357,3 +357,33 @@ func TestEntryOfAnotherTermChangesNothing(t *testing.T) {
 		}
 	}
 }
+
+func TestDeletedDrivesShareAReclaimStep(t *testing.T) {
+	for _, c := range []struct {
+		version       meta.ClusterVersion
+		drives, steps int
+	}{{meta.ClusterV5, 4, 5}, {meta.ClusterV6, 4, 1}, {meta.ClusterV6, 20, 3}} {
+		w := newWorld(t, 1)
+		do := func(op Internal) meta.Result {
+			o := w.internal(op)
+			if o.Err != nil {
+				t.Fatal(o.Err)
+			}
+			return o.Result
+		}
+		do(&RaiseVersion{Version: c.version})
+		for i := range meta.DriveID(c.drives) {
+			do(&InitDrive{Drive: i + 1, Name: "d"})
+			do(&DropDrive{Drive: i + 1})
+		}
+		steps := 1
+		for do(&Reclaim{Budget: 512}).(*meta.BytesResult).Data[0] == 0 {
+			steps++
+		}
+		v := w.view()
+		if left, err := GroupDrives(v); err != nil || len(left) > 0 || steps != c.steps {
+			t.Errorf("%+v: %d steps left the drives %v, %v", c, steps, left, err)
+		}
+		v.Release()
+	}
+}

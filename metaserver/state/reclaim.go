@@ -9,6 +9,9 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
+// dropCost is the budget that the end of a deleted drive takes, for retiring its layer.
+const dropCost = 64
+
 // Reclaim does a bounded piece of queued work. Result: *meta.BytesResult, one
 // byte: 1 when the queue is empty.
 type Reclaim struct {
@@ -45,7 +48,7 @@ func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool,
 		return true, err
 	}
 	drives, err := GroupDrives(tx)
-	left := budget
+	left, dropped := budget, false
 	for _, d := range drives {
 		if !queued[d.Layer] {
 			continue
@@ -66,8 +69,15 @@ func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool,
 		}
 		if d.Dropped {
 			tx.Delete(keyDrive(d.ID))
-			return false, nil
+			if m.version < meta.ClusterV6 {
+				return false, nil
+			}
+			left, dropped = left-dropCost, true
 		}
 	}
-	return true, err
+	if !dropped {
+		return true, err
+	}
+	_, more, err := tree.Queued(tx, 0)
+	return !more, err
 }

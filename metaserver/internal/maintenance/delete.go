@@ -128,13 +128,19 @@ func (m *Worker) deleteFreed(ctx context.Context, list []tree.FreedBlock) error 
 // any more: what has no record then never will.
 func (m *Worker) sweep(ctx context.Context, closed []state.Session) error {
 	var all []error
+	var progress []state.Internal
 	for i := range closed {
-		all = append(all, m.sweepSession(ctx, &closed[i]))
+		swept, err := m.sweepSession(ctx, &closed[i])
+		progress, all = append(progress, swept...), append(all, err)
+	}
+	if len(progress) > 0 { // if this is lost, a later pass sweeps the sessions again
+		all = append(all, m.Group.SubmitAll(ctx, progress))
 	}
 	return errors.Join(all...)
 }
 
-func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
+// sweepSession returns the commands that record its progress, which may come with an error.
+func (m *Worker) sweepSession(ctx context.Context, se *state.Session) (swept []state.Internal, _ error) {
 	m.Publications.forget(se.ID)
 	var log state.WriteLogState
 	err := m.Read(func(v kv.View) (err error) {
@@ -142,11 +148,10 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 		return err
 	})
 	if err != nil || log.Session == se.ID { // its recovery needs the records
-		return err
+		return nil, err
 	}
 	owner := chunk.Owner{Group: m.ID, Drive: uint64(se.Drive), Session: uint64(se.ID), Epoch: se.Epoch}
 	var failed []error
-	var swept []chunk.ServerID
 	for _, srv := range m.Map.ChunkServers {
 		var done bool
 		err := m.Read(func(v kv.View) (err error) {
@@ -154,7 +159,7 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 			return err
 		})
 		if err != nil {
-			return err
+			return nil, err
 		}
 		if done {
 			continue
@@ -165,18 +170,13 @@ func (m *Worker) sweepSession(ctx context.Context, se *state.Session) error {
 		if err != nil {
 			failed = append(failed, err)
 		} else {
-			swept = append(swept, srv.ID)
+			swept = append(swept, &state.Swept{Session: se.ID, Server: srv.ID})
 		}
 	}
-	if len(failed) > 0 {
-		for _, id := range swept { // so that the next pass asks only the others
-			if err := m.Group.Submit(ctx, &state.Swept{Session: se.ID, Server: id}); err != nil {
-				return err
-			}
-		}
-		return ignoring(errors.Join(failed...), Away)
+	if len(failed) > 0 { // the next pass asks only these servers
+		return swept, ignoring(errors.Join(failed...), Away)
 	}
-	return m.Group.Submit(ctx, &state.Swept{Session: se.ID})
+	return []state.Internal{&state.Swept{Session: se.ID}}, nil
 }
 
 // isPublished reports whether a stored block has a record. Data of another length under its id is no copy.

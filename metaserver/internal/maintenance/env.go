@@ -39,6 +39,8 @@ type Group interface {
 	View(fn func(v kv.View, index uint64) error) error
 	// Submit commits op and waits until it is applied.
 	Submit(ctx context.Context, op state.Internal) error
+	// SubmitAll commits one or more commands in as few entries as possible. It reports only the outcome of the last.
+	SubmitAll(ctx context.Context, ops []state.Internal) error
 	// Confirm asks a majority whether this server still leads, in term unless that is 0.
 	// It then waits until all committed entries are applied.
 	Confirm(ctx context.Context, term uint64) error

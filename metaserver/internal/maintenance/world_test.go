@@ -301,6 +301,13 @@ func (g *fakeGroup) Submit(ctx context.Context, op state.Internal) error {
 	return err
 }
 
+func (g *fakeGroup) SubmitAll(ctx context.Context, ops []state.Internal) (last error) {
+	for _, op := range ops {
+		last = g.Submit(ctx, op)
+	}
+	return last
+}
+
 func (g *fakeGroup) IsLeading() (uint64, bool) { return g.term, g.term != 0 }
 
 func (g *fakeGroup) Confirm(_ context.Context, term uint64) error {
