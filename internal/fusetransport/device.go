@@ -3,6 +3,7 @@ package fusetransport
 import (
 	"errors"
 	"os"
+	"sync/atomic"
 	"syscall"
 	"time"
 	"unsafe"
@@ -10,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/procs"
 	"agentdrive/internal/spin"
 )
 
@@ -159,13 +161,30 @@ func again(err error) bool {
 	return err == syscall.EAGAIN || err == syscall.EINTR || err == syscall.ENOENT
 }
 
+// crowdedFor is how long no sparing device polls after too many wanted to.
+const crowdedFor = 100 * time.Millisecond
+
+var crowdedAt atomic.Pointer[time.Time]
+
+// isCrowded reports whether so many mounts of this process are busy that polling for one of
+// them would take a processor from the others.
+func isCrowded() bool {
+	if at := crowdedAt.Load(); at != nil && time.Since(*at) < crowdedFor {
+		return true
+	}
+	if spin.Active() >= procs.Available()/2 {
+		crowdedAt.Store(new(time.Now()))
+	}
+	return false
+}
+
 // pollRead is read that tries for at most d.spin, and returns 0 when nothing came.
 func (d *device) pollRead(buf []byte) (n, from int, err error) {
 	if d.yield {
 		d.gate.AwaitReadable(d.fd, d.spin)
 		return 0, 0, nil // the caller's next read finds the request, or waits
 	}
-	if !d.gate.Enter() {
+	if d.raw != nil && isCrowded() || !d.gate.Enter() {
 		return 0, 0, nil
 	}
 	defer func() { d.gate.Leave(n > 0) }()
