@@ -333,6 +333,14 @@ func (c *Client) OpenWriteOnly(ino meta.Ino) (keep bool) {
 	return c.run.openFile(ino, core.OpenWriteOnly{Ino: ino})
 }
 
+// OpenDatabase implements kernel.DatabaseBackend.
+func (c *Client) OpenDatabase(d core.Database) (takesTurns bool) {
+	c.run.mu.Lock()
+	defer c.run.mu.Unlock()
+	c.run.stepLocked(d)
+	return c.run.core.CanTakeTurns()
+}
+
 // CloseFile implements kernel.Backend.
 func (c *Client) CloseFile(ino meta.Ino) { c.run.step(core.CloseFile{Ino: ino}) }
 

@@ -87,6 +87,7 @@ type protocol interface {
 	Lost() error
 	Stats() core.Stats
 	Memory() core.Memory
+	CanTakeTurns() bool
 }
 
 // stream is the newest stream the core asked for.

@@ -61,6 +61,9 @@ type Client struct {
 	watch    watcher
 	slicer   timeSlicer
 
+	databases databases
+	own       ownRequests
+
 	shutdown    *request // the Shutdown in progress
 	shutdownErr error    // first data loss during the Shutdown
 
@@ -90,6 +93,7 @@ func New(cfg Config) *Client {
 	c.reads = readPlanner{c: c, maps: newMapCache(c)}
 	c.wb, c.writeLog.c, c.drive.c = newWriteBack(c), c, c
 	c.locks = fileLocks{c: c, table: locks.New()}
+	c.databases.c = c
 	c.ses.nonce = cfg.Open.Nonce
 	if c.ses.nonce == ([16]byte{}) {
 		c.ses.nonce = [16]byte(cfg.NewBlockID())
@@ -119,12 +123,13 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 	}
 	c.handleEvent(ev)
 	c.runTimers()
+	c.continueOwnRequests()
 	c.advanceQuiesce()
 	c.wb.admitBlocked()
 	c.wb.startUploads()
 	c.pins.flushUnpins(false)
 	c.sendPending()
-	for c.slicer.retryBlocked() {
+	for c.slicer.retryBlocked() || c.continueOwnRequests() {
 		c.wb.startUploads()
 		c.sendPending()
 	}
@@ -169,6 +174,9 @@ func (c *Client) handleEvent(ev Event) {
 		c.watch.onResized(ev)
 	case CloseFile:
 		c.wb.closeFile(ev.Ino)
+		c.databases.forgetIfClosed(c.databases.of(ev.Ino))
+	case Database:
+		c.databases.open(ev)
 	case ReadFinished:
 		c.slicer.onReadFinished(ev.Ino)
 	case StreamUp:
@@ -243,6 +251,7 @@ func (c *Client) setTimer() {
 	c.ses.timers(want)
 	if c.ses.phase != phaseEnded {
 		c.slicer.timers(want)
+		c.databases.timers(want)
 		c.leases.timers(want)
 		c.inval.timers(want)
 		c.log.timers(want)

@@ -80,3 +80,16 @@ func (wb *writeBack) afterAllDeferredWrites(r *request, fn func()) {
 	}
 	step()
 }
+
+// dropDeferredWrites withdraws a file's deferred writes, newest first so that none starts.
+func (wb *writeBack) dropDeferredWrites(f *file, err error) {
+	for _, w := range slices.Backward(slices.Clone(f.serverWrites)) {
+		if !w.req.deferred {
+			continue
+		}
+		if wb.c.cfg.Journal {
+			wb.c.emit(Placed{Ino: f.ino, Through: w.req.deferredNumber, Aside: true})
+		}
+		wb.c.abort(w.req, err)
+	}
+}

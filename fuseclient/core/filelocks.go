@@ -297,7 +297,7 @@ func (fl *fileLocks) handOverLocksThen(n *node, fn func()) (sent int) {
 		report(meta.FileLock{Ino: n.ino, Flock: o.Flock, Owner: o.ID, End: meta.LockEOF})
 	}
 	for _, l := range fl.table.OwnedOn(n.ino, 0) {
-		if slices.Contains(unsynced, locks.Owner{Flock: l.Flock, ID: l.Owner}) {
+		if slices.Contains(unsynced, locks.Owner{Flock: l.Flock, ID: l.Owner}) && !isTransactionLock(l) {
 			report(l)
 		}
 	}
@@ -353,7 +353,7 @@ func (fl *fileLocks) cancelLock(r *request) bool {
 
 // reclaimLocks declares the locks held.
 func (fl *fileLocks) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
-	for _, l := range fl.table.Owned(0) {
+	for _, l := range slices.DeleteFunc(fl.table.Owned(0), isTransactionLock) {
 		if len(frame.Locks) >= pinsPerReclaim {
 			fl.c.send(frame)
 			frame = &meta.Reclaim{}

@@ -45,10 +45,11 @@ type InheritedOp struct {
 
 // KernelInode describes the kernel's references to an inode.
 type KernelInode struct {
-	Ino     meta.Ino
-	Lookups uint64
-	Handles int
-	Paged   bool // it may have cached pages
+	Ino      meta.Ino
+	Lookups  uint64
+	Handles  int
+	Paged    bool      // it may have cached pages
+	Database *Database // of which it is the index, or nil
 }
 
 // generationShift leaves each client 2^40 operation ids.
@@ -84,6 +85,7 @@ func (c *Client) inherit(in Inherit) {
 			c.wb.removeIfUnused(f)
 		}
 	}
+	c.databases.inherit(in.Kernel)
 }
 
 // inheritKernel takes over the kernel's references. Leases on files are not

@@ -11,7 +11,7 @@ func (fl *fileLocks) onAskLocks(f *meta.AskLocks) {
 			list = &report.Waiting
 		}
 		if len(*list) < meta.MaxReportedLocks {
-			*list = append(*list, e.Lock)
+			*list = append(*list, asRequested(e.Lock))
 		}
 	}
 	fl.c.send(report)

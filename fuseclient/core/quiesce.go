@@ -46,7 +46,7 @@ func (c *Client) holdBack(r *request) bool {
 		}
 		return true
 	}
-	if !q.on {
+	if !q.on || r.then != nil {
 		return false
 	}
 	// While data is being published, reads and the writeback of dirty pages

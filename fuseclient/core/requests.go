@@ -20,8 +20,9 @@ type request struct {
 	lock       *lockWait // set for a SetLock that is blocked locally
 	leaseTries int       // leases that a ReadFile or WriteFile has requested so far
 
-	args       any        // Request.Op
-	lockedDirs []meta.Ino // directories whose kernel lock it holds
+	then       func(Answer) // see newOwnRequest
+	args       any          // Request.Op
+	lockedDirs []meta.Ino   // directories whose kernel lock it holds
 
 	stale []meta.Ino // see Answer
 	local bool       // see Answer
@@ -59,6 +60,11 @@ func (c *Client) answerCached(r *request, result any, err error, cache Cache, ti
 	c.reqs.Delete(r.id)
 	if err != nil {
 		result = nil
+	}
+	if r.then != nil {
+		c.own.answered = append(c.own.answered, func() { r.then(Answer{Result: result, Err: err}) })
+		c.unlockDirs(r)
+		return
 	}
 	if c.cachesForever() {
 		cache, timeouts = c.snapshotTimeouts(result)
@@ -141,6 +147,10 @@ func (c *Client) handleRequest(ev Request) {
 	if _, reused := c.reqs.Set(ev.ID, r); reused {
 		panic("core: request id in use")
 	}
+	c.dispatch(r)
+}
+
+func (c *Client) dispatch(r *request) {
 	if c.ses.phase == phaseEnded {
 		c.answer(r, nil, c.ses.err)
 		return
@@ -149,11 +159,11 @@ func (c *Client) handleRequest(ev Request) {
 		c.answer(r, nil, errs.E("request", errs.Expired, "the mount is shutting down", nil))
 		return
 	}
-	if c.holdBack(r) {
+	if c.holdBack(r) || c.databases.intercept(r) {
 		return
 	}
 	c.slicer.noteRequest(r)
-	switch o := ev.Op.(type) {
+	switch o := r.args.(type) {
 	case *meta.Lookup, *meta.GetAttr, *meta.Readlink, *meta.ReadDir, *meta.GetXattr, *meta.ListXattr, *meta.StatFS:
 		read := func() { c.readMetadata(r, o.(meta.Op)) }
 		if !c.slicer.acquireBeforeRead(r, o.(meta.Op), read) {
@@ -394,9 +404,12 @@ func (c *Client) cancel(id ReqID) {
 	c.interrupt(r)
 }
 
-func (c *Client) interrupt(r *request) {
+func (c *Client) interrupt(r *request) { c.abort(r, errs.E("request", errs.Interrupted, "", nil)) }
+
+// abort fails a request, and withdraws what it has not sent yet.
+func (c *Client) abort(r *request, err error) {
 	o := r.op
-	c.answer(r, nil, errs.E("request", errs.Interrupted, "", nil))
+	c.answer(r, nil, err)
 	if o != nil && o.id == 0 {
 		c.ops.withdraw(o)
 	}

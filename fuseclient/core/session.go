@@ -167,6 +167,8 @@ func (c *Client) handleFrame(ev FrameIn) {
 		c.log.setWindow(f.Records)
 	case *meta.Announcing:
 		c.watch.onAnnouncing(f)
+	case *meta.TurnWanted:
+		c.databases.onWanted(c.databases.of(f.Index))
 	case *meta.AskLocks:
 		c.locks.onAskLocks(f)
 	case *meta.AskUse:
@@ -204,6 +206,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 	ses.renewAt = ses.helloAt + ses.renewEvery()
 	ses.resetBackoff()
 	ses.c.reads.expireMaps()
+	ses.c.databases.streamUp()
 	ses.c.log.refused, ses.c.wb.buf.window = false, 0
 	ses.c.watch.streamUp() // before Reclaim, which unblocks other sessions' changes
 	switch {
@@ -383,6 +386,7 @@ func (ses *session) newNonce() {
 func (c *Client) loseSession(cause *errs.Error) {
 	err := errs.E("session", errs.IO, "session expired; unpublished data is lost", cause)
 	c.journal.failuresChanged = true
+	c.databases.onSessionLost(err)
 	lostOps := c.leases.onSessionLost(err)
 	c.wb.abandonAllUploads()
 	c.wb.late = lateCopies{}

@@ -101,6 +101,7 @@ func (c *Client) dropEverything(err error) {
 	clear(c.wb.uploads.byToken)
 	c.wb.late = lateCopies{}
 	c.prefetch = prefetcher{c: c}
+	c.databases, c.own.answered = databases{c: c}, nil
 	c.cache.recent.init()
 	c.cache.recent.ring, c.cache.recent.next = nil, 0
 }

@@ -16,8 +16,8 @@ import (
 
 // SQLite in WAL mode and LMDB coordinate their processes through a shared mapping,
 // which is coherent only within one mount. Every user of such a file first locks
-// one well-known byte. The mount grants that lock only while it holds a guard: an
-// exclusive flock on the file, in the name of the whole mount.
+// one well-known byte. The mount grants that lock only while it holds a guard: a
+// flock on the file, in the name of the whole mount. It is exclusive unless the mount takes turns (sqlite.go).
 
 // dbKind is the database to which a file belongs, judging by its name.
 type dbKind uint8
@@ -59,7 +59,7 @@ func (k dbKind) usageByte() uint64 {
 func (c *conn) markDatabases(call *Call) {
 	mark := func(name string, ino meta.Ino) {
 		if kind := dbKindOf(name); kind != dbNone {
-			c.nodes.update(uint64(ino), func(n *node) { n.db = kind })
+			c.nodes.update(uint64(ino), func(n *node) { n.db, c.nodes.indexNames[uint64(ino)] = kind, name })
 		}
 	}
 	var name string
@@ -98,6 +98,8 @@ type dbGuards struct {
 	mu     sync.Mutex // a leaf
 	files  map[meta.Ino]*dbGuard
 	warned time.Time
+
+	inherited map[meta.Ino]*core.Database // by index; constant once requests are served
 }
 
 // withGuard runs fn with exclusive access to a file's guard.
@@ -169,8 +171,8 @@ func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) er
 			continue
 		}
 		if f.conn.guards.shouldWarn() {
-			f.conn.log.Warn("lock refused: another mount has this database open. SQLite in WAL mode and LMDB use shared memory, "+
-				"so only one mount can use them at a time; to share SQLite, set journal_mode=DELETE. `agentdrive locks DRIVE` names the other mount",
+			f.conn.log.Warn("lock refused: another mount has this database open. LMDB works from one mount at a time, and so does SQLite in WAL mode "+
+				"if a mount is read-only, strict or older than release 0.6. `agentdrive locks DRIVE` names the other mount",
 				"inode", uint64(l.Ino), "pid", in.Pid)
 		}
 		return err
@@ -181,7 +183,7 @@ func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) er
 // the Backend refuses all locks on the file until they have closed it.
 func (f *fileSystem) takeGuard(in *fuse.LkIn, g *dbGuard) error {
 	if len(g.users) == 0 {
-		if err := f.setGuard(&in.InHeader, meta.LockExcl); err != nil {
+		if err := f.setGuard(&in.InHeader, f.guardKind(&in.InHeader)); err != nil {
 			g.refused[in.Fh] = true
 			return err
 		}
@@ -203,6 +205,9 @@ func (f *fileSystem) releaseGuard(h *fuse.InHeader, fh uint64) error {
 		last := g.users[fh] && len(g.users) == 1
 		delete(g.users, fh)
 		delete(g.refused, fh)
+		if len(g.users) == 0 {
+			defer f.conn.saved.remove(databaseKey(f.ino(h.NodeId)))
+		}
 		if !last {
 			return nil
 		}

@@ -50,6 +50,8 @@ type nodeTable struct {
 	dirs     map[uint64]bool
 	dirAdded chan struct{}
 
+	indexNames map[uint64]string // of the nodes with a dbKind
+
 	saved *savedStore
 }
 
@@ -130,6 +132,7 @@ func (t *nodeTable) remove(id uint64) {
 	t.peak = max(t.peak, len(t.m))
 	delete(t.m, id)
 	delete(t.dirs, id)
+	delete(t.indexNames, id)
 	if t.peak >= shrinkFrom && len(t.m) < t.peak/4 {
 		t.m, t.entries, t.peak = maps.Collect(maps.All(t.m)), maps.Collect(maps.All(t.entries)), 0
 	}

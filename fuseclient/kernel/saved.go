@@ -26,7 +26,7 @@ const (
 	savedOwner                                  // lockOwner.key, handle
 	savedGuard                                  // guardKey
 	savedOverlay                                // see noteOverlay
-	savedHolds                                  // JSON: a list of savedHold
+	savedHolds                                  // JSON: a list of savedHold; or a databaseRecord
 	savedReplayer                               // replayerKey, process
 	savedReplayedUntil                          // no key, Unix nanoseconds
 	savedWatchedName                            // watchedNameKey, inode, mode, and then the name, or without one the path as JSON

@@ -45,10 +45,10 @@ type request struct {
 	watchDone chan struct{} // made by watchSignals; closed when the request ends
 }
 
-// takesSlot reports whether the request counts against MaxRunning. A blocking
+// takesSlot reports whether the request counts against MaxRunning. A
 // lock request does not, because enough of them would keep out the unlock that
 // they wait for.
-func (r *request) takesSlot() bool { return r.op != opSetLockWait }
+func (r *request) takesSlot() bool { return r.op != opSetLock && r.op != opSetLockWait }
 
 // Origin implements fusetransport.Job. Large requests run in parallel.
 func (r *request) Origin() (thread uint32, quick bool) {
@@ -124,7 +124,7 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 		ids:          idMap{cfg.RootUID, cfg.RootGID},
 		log:          cfg.Logger,
 		maxRunning:   cfg.MaxRunning,
-		nodes:        nodeTable{m: map[uint64]*node{}, entries: map[uint64]uint64{}, open: map[uint64]bool{}},
+		nodes:        nodeTable{m: map[uint64]*node{}, entries: map[uint64]uint64{}, open: map[uint64]bool{}, indexNames: map[uint64]string{}},
 		sequencer:    newSequencer(),
 		holds:        newHolds(),
 		stats:        newConnStats(cfg.Metrics),
@@ -132,7 +132,7 @@ func newConn(dev *fusetransport.Conn, b Backend, cfg Config) *conn {
 		listingWait:  listingWait,
 		calls:        make(map[uint64]*request),
 		aliases:      newAliasTable(),
-		guards:       dbGuards{files: map[meta.Ino]*dbGuard{}},
+		guards:       dbGuards{files: map[meta.Ino]*dbGuard{}, inherited: map[meta.Ino]*core.Database{}},
 		probeThreads: map[uint32]bool{},
 		probeSlots:   make(chan struct{}, maxProbes),
 		resizes:      resizeTable{m: map[meta.Ino]resize{}},

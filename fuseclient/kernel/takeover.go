@@ -168,6 +168,10 @@ func (m *Mount) restore() error {
 			c.saved.refs[openFilesKey] = ref
 			return json.Unmarshal(data, &c.events.inherited.open)
 		case savedHolds:
+			if index := meta.Ino(w[1]); index != 0 && key == databaseKey(index) {
+				c.saved.refs[key] = ref
+				return c.guards.restoreDatabase(data)
+			}
 			c.saved.refs[savedKey{kind: kind}] = ref
 			return json.Unmarshal(data, &holds)
 		}
@@ -208,7 +212,7 @@ func (c *conn) expireInherited() []core.KernelInode {
 			c.verifyLater(id)
 		}
 		inodes = append(inodes, core.KernelInode{
-			Ino: c.ino(id), Lookups: n.lookups, Handles: int(n.opens), Paged: known && n.paged,
+			Ino: c.ino(id), Lookups: n.lookups, Handles: int(n.opens), Paged: known && n.paged, Database: c.guards.inherited[c.ino(id)],
 		})
 	}
 	return inodes

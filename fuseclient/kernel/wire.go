@@ -45,6 +45,7 @@ const (
 	opInit        = 26
 	opOpenDir     = 27
 	opReadDir     = 28
+	opSetLock     = 32
 	opSetLockWait = 33
 	opCreate      = 35
 	opInterrupt   = 36

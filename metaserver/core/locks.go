@@ -208,6 +208,9 @@ func (ls *lockServer) setLock(r *lockRequest, wait bool) {
 		f.queued[res.Ticket] = r
 		ls.stats.LockWaits++
 	}
+	if r.lock.Kind != meta.Unlocked {
+		ls.askForTurn(r)
+	}
 	ls.answerWoken(f, res.Woken)
 	if r.se.holdsTooManyLocks() {
 		ls.recalls.sessions.evict(r.se, "it holds too many file locks")
@@ -287,6 +290,20 @@ func (ls *lockServer) answerWoken(f *fileLocks, woken []locks.Ticket) {
 		if r := f.queued[ticket]; r != nil {
 			delete(f.queued, ticket)
 			ls.answer(r, nil)
+			ls.askForTurn(r)
+		}
+	}
+}
+
+// askForTurn is called when a request has been queued or granted.
+func (ls *lockServer) askForTurn(r *lockRequest) {
+	if !r.lock.IsTurn() {
+		return
+	}
+	holder := r.se.drive.locks.table.WantedTurn(r.lock.Ino)
+	for _, se := range r.se.drive.sessions {
+		if se.ID == holder && se.stream != nil && se.reclaimed {
+			ls.send(se.stream, &meta.TurnWanted{Index: r.lock.Ino})
 		}
 	}
 }

@@ -40,3 +40,17 @@ func (t *Table) SharedByOthers(ino meta.Ino, s meta.SessionID) bool {
 		return h.owner.Session != s && h.toFileLock(ino).SharesPages()
 	})
 }
+
+// WantedTurn returns the session that has an inode's meta.TurnLock while another waits for it, or 0.
+func (t *Table) WantedTurn(ino meta.Ino) meta.SessionID {
+	f := t.files[ino]
+	if f == nil || !slices.ContainsFunc(f.waiters, func(w waiter) bool { return w.lock.IsTurn() }) {
+		return 0
+	}
+	for _, h := range f.posix {
+		if h.toFileLock(ino).IsTurn() {
+			return h.owner.Session
+		}
+	}
+	return 0
+}

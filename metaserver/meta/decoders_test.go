@@ -56,6 +56,7 @@ func FuzzDecoders(f *testing.F) {
 		new(LeaseProofs),
 		new(LogWindow),
 		new(Syncs),
+		new(TurnWanted),
 		new(Lookup),
 		new(Make),
 		new(MapResult),

@@ -61,6 +61,7 @@ const (
 	FrameAskUse      FrameKind = 82 // with HeaderReportsUse
 	FramePosition    FrameKind = 90 // with HeaderPosition
 	FrameAskLocks    FrameKind = 91 // with HeaderReportsLocks
+	FrameTurnWanted  FrameKind = 92 // to the holder of a TurnLock
 )
 
 // In both directions.
@@ -122,6 +123,8 @@ func newFrame(k FrameKind) Frame {
 		return new(TimeSlices)
 	case FrameLogWindow:
 		return new(LogWindow)
+	case FrameTurnWanted:
+		return new(TurnWanted)
 	case FrameSyncs:
 		return new(Syncs)
 	case FrameDraining:

@@ -48,7 +48,7 @@ type LockUser struct {
 	Mount     string `json:"mount" doc:"Such as sandbox/NAME:/work or HOST:/mnt/work. The same as author if the caller may not see where the mount is"`
 	Author    string `json:"author" doc:"The name of the mount's changes in the drive's history"`
 	PID       uint32 `json:"pid,omitempty" doc:"The process, as the mount's daemon sees it"`
-	Type      string `json:"type" enum:"flock,fcntl,database,program,shared-pages" doc:"database: the mount has a SQLite WAL or LMDB database open, which keeps out all other mounts. program: the file is being run. shared-pages: a sandbox reads the file through shared pages."`
+	Type      string `json:"type" enum:"flock,fcntl,database,turn,program,shared-pages" doc:"database: the mount has a SQLite WAL or LMDB database open; if exclusive, that keeps out all other mounts. turn: the mount may run transactions on a SQLite WAL database. program: the file is being run. shared-pages: a sandbox reads the file through shared pages."`
 	Exclusive bool   `json:"exclusive"`
 	Start     uint64 `json:"start,omitempty" doc:"For fcntl: the first byte"`
 	Length    uint64 `json:"length,omitempty" doc:"For fcntl: absent if the lock reaches to the end of the file"`
@@ -59,6 +59,7 @@ const (
 	LockTypeFlock       = "flock"
 	LockTypeFcntl       = "fcntl"
 	LockTypeDatabase    = "database"
+	LockTypeTurn        = "turn" // see TurnLock
 	LockTypeProgram     = "program"
 	LockTypeSharedPages = "shared-pages" // see SharedPagesLock
 )

@@ -183,6 +183,8 @@ func (r *lockReport) describe(se *state.Session, l meta.FileLock) meta.LockUser 
 		u.Type = meta.LockTypeDatabase
 	case l.Flock:
 		u.Type = meta.LockTypeFlock
+	case l.IsTurn():
+		u.Type = meta.LockTypeTurn
 	case l.SharesPages():
 		u.Type = meta.LockTypeSharedPages
 	case l.Start == meta.ExecLockByte:

@@ -53,8 +53,7 @@ func TestSharedMemoryDatabases(t *testing.T) {
 	}
 }
 
-// Two processes on each mount commit at once. One may get a lock error, but every
-// commit that was confirmed must be in the database.
+// Two processes on each mount commit at once.
 func sqliteWALWriters(s *scene) {
 	const rows = 100
 	s.check(command(s.a, "sqlite3", "db", "pragma journal_mode=wal; create table t(v)"))
@@ -65,7 +64,7 @@ func sqliteWALWriters(s *scene) {
 		wg.Go(func() {
 			out, err := output(dir, "sqlite3", "-cmd", ".timeout 60000", "db", script)
 			confirmed.Add(int64(strings.Count(out, "committed")))
-			if err != nil && !strings.Contains(err.Error(), "locking protocol") {
+			if err != nil {
 				s.Error(err)
 			}
 		})
@@ -73,7 +72,7 @@ func sqliteWALWriters(s *scene) {
 	wg.Wait()
 	for _, dir := range []string{s.a, s.b} {
 		out, err := output(dir, "sqlite3", "db", "pragma integrity_check; select count(*) from t")
-		if err != nil || out != fmt.Sprintf("ok\n%d\n", confirmed.Load()) || confirmed.Load() < 2*rows {
+		if err != nil || out != fmt.Sprintf("ok\n%d\n", confirmed.Load()) || confirmed.Load() != 4*rows {
 			s.Errorf("%d rows confirmed, the database says %q, %v", confirmed.Load(), out, err)
 		}
 	}

@@ -16,7 +16,7 @@ func locksCommand(in *Input) *Command {
 	return &Command{
 		Name: "locks", Run: runLocks, Summary: "list the locked files of a drive, with holders and waiters",
 		Help: `Lists the flock and fcntl locks on all mounts, and the calls that wait for them. Files with waiters come first.
-A "database" lock says that a mount has a SQLite WAL or LMDB database open, which keeps out all other mounts.
+A "database" lock says that a mount has a SQLite WAL or LMDB database open. Only the mount with the "turn" can run SQLite transactions.
 A "program" lock says that the file is being run, and a "shared-pages" lock that a sandbox reads it through shared pages.
 PID is the process as the mount's daemon sees it.
 
@@ -79,13 +79,13 @@ func lockTable(reply meta.LocksReply) string {
 			if i >= len(f.Holders) {
 				state = "waiting"
 			}
-			hasDatabase = hasDatabase || u.Type == meta.LockTypeDatabase
+			hasDatabase = hasDatabase || u.Type == meta.LockTypeDatabase && u.Exclusive
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\n", name, state, describeLock(u), quotePath(u.Mount), pid)
 		}
 	}
 	_ = w.Flush() // to memory
 	if hasDatabase {
-		b.WriteString("\nOnly one mount at a time can open a SQLite WAL or LMDB database. Close it there, or give SQLite journal_mode=DELETE.\n")
+		b.WriteString("\nOnly one mount at a time can open an LMDB database. The same holds for SQLite WAL on a read-only, strict or older mount. Close the database there.\n")
 	}
 	if reply.Truncated {
 		b.WriteString("\nThere are more locks than are listed. Name a path to see others.\n")
@@ -97,7 +97,7 @@ func lockTable(reply meta.LocksReply) string {
 }
 
 func describeLock(u meta.LockUser) string {
-	if u.Type == meta.LockTypeDatabase || u.Type == meta.LockTypeProgram || u.Type == meta.LockTypeSharedPages {
+	if u.Type == meta.LockTypeDatabase || u.Type == meta.LockTypeTurn || u.Type == meta.LockTypeProgram || u.Type == meta.LockTypeSharedPages {
 		return u.Type
 	}
 	text := u.Type + " shared"

@@ -7,7 +7,7 @@ import { Alert, Card, Empty, Loaded, LongTable, html } from "../ui.js";
 
 function describe({ type, exclusive, start = 0, length }) {
   const range = length ? ` ${start}–${start + length - 1}` : start ? ` ${start}–end` : "";
-  return { database: "has the database open", program: "runs the file" }[type] ?? `${type} ${exclusive ? "exclusive" : "shared"}${range}`;
+  return { database: "has the database open", turn: "the turn for transactions", program: "runs the file" }[type] ?? `${type} ${exclusive ? "exclusive" : "shared"}${range}`;
 }
 
 const users = (list) => list.length === 0 ? "–" : list.map((user) => html`
@@ -25,7 +25,7 @@ export const Locks = ({ drive }) => html`
       ${unchecked && html`<${Alert} tone="busy">Locks of these mounts may be missing or out of date, because they did not answer, are too old to be asked, or have too many: ${unchecked.map(visible).join(", ")}<//>`}
       ${truncated && html`<${Alert} tone="busy">There are more locks than are listed.<//>`}
       <${LongTable} columns=${columns} rows=${files} empty=${html`<${Empty} title="No file is locked" />`} />
-      ${files.some((f) => f.holders.some((user) => user.type === "database")) && html`
-        <p class="padded muted">Only one mount at a time can open a SQLite WAL or LMDB database. Close it there, or give SQLite <code>journal_mode=DELETE</code>.</p>`}`}
+      ${files.some((f) => f.holders.some((user) => user.type === "database" && user.exclusive)) && html`
+        <p class="padded muted">Only one mount at a time can open an LMDB database. The same holds for SQLite WAL on a read-only, strict or older mount. Close the database there.</p>`}`}
     <//>
   <//>`;

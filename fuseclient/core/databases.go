@@ -1,0 +1,209 @@
+package core
+
+import (
+	"slices"
+
+	"github.com/tidwall/btree"
+
+	"agentdrive/metaserver/meta"
+)
+
+// Database reports that a process is opening a SQLite database in WAL mode. The adapter then takes a
+// flock on Index for MountLockOwner. While that lock is shared, the mount takes turns with others (SQLITE.md).
+type Database struct {
+	Dir, Main, Log, Index meta.Ino
+	LogName, IndexName    uint64 // see meta.NameCookie
+}
+
+func (Database) event() {}
+
+func (d *Database) files() []meta.Ino { return []meta.Ino{d.Main, d.Log, d.Index} }
+
+// CanTakeTurns reports whether the mount may share a Database. It must be able to repair the index.
+func (c *Client) CanTakeTurns() bool {
+	return c.prefetch.version >= meta.ClusterV6 && c.cfg.Open.Capability.Mode == meta.ReadWrite && !c.cfg.Strict && !c.cfg.NoLeases
+}
+
+// databases are those that this mount has open.
+type databases struct {
+	c      *Client
+	byFile btree.Map[meta.Ino, *database]
+	active []*database // those whose turn is awaited, wanted or moving
+	lost   []*database
+}
+
+type database struct {
+	Database
+	c *Client
+	turn
+	lostErr error // it was in use when a session ended
+}
+
+func (ds *databases) of(ino meta.Ino) *database {
+	d, _ := ds.byFile.Get(ino)
+	return d
+}
+
+// all returns each database once.
+func (ds *databases) all() (list []*database) {
+	ds.byFile.Scan(func(ino meta.Ino, d *database) bool {
+		if ino == d.Index {
+			list = append(list, d)
+		}
+		return true
+	})
+	return list
+}
+
+func (ds *databases) open(files Database) *database {
+	d, previous := ds.of(files.Index), ds.of(files.Main)
+	if d == nil {
+		d = &database{c: ds.c}
+	}
+	ds.unlist(d)
+	d.Database = files
+	for _, ino := range d.files() {
+		ds.byFile.Set(ino, d)
+	}
+	ds.forgetIfClosed(previous)
+	for _, ino := range []meta.Ino{d.Main, d.Index} { // the connection may have lost its locks already
+		if f, ok := ds.c.wb.files.Get(ino); ok && f.stickyErr != nil && d.lostErr == nil && !d.holds(meta.FileLock.IsTurn) {
+			ds.fence(d, f.stickyErr)
+		}
+	}
+	return d
+}
+
+func (ds *databases) unlist(d *database) {
+	for _, ino := range d.files() {
+		if ds.of(ino) == d {
+			ds.byFile.Delete(ino)
+		}
+	}
+}
+
+// forgetIfClosed accepts nil.
+func (ds *databases) forgetIfClosed(d *database) {
+	isOpen := func(ino meta.Ino) bool {
+		f, ok := ds.c.wb.files.Get(ino)
+		return ok && f.handles > 0 && ds.of(ino) == d
+	}
+	if d != nil && d.phase == turnFree && !slices.ContainsFunc(d.files(), isOpen) {
+		ds.unlist(d)
+		ds.lost = slices.DeleteFunc(ds.lost, func(o *database) bool { return o == d })
+	}
+}
+
+// inherit continues a turn only if a transaction shows that the previous client had checked the index.
+func (ds *databases) inherit(inodes []KernelInode) {
+	for _, k := range inodes {
+		if k.Database == nil {
+			continue
+		}
+		if d := ds.open(*k.Database); d.holds(meta.FileLock.IsTurn) {
+			d.phase, d.checked = turnHeld, d.holds(isTransactionLock)
+		}
+	}
+}
+
+// intercept reports whether it has taken over a request.
+func (ds *databases) intercept(r *request) bool {
+	for _, d := range ds.lost {
+		if d.isUsedBy(r) {
+			ds.c.answer(r, nil, d.lostErr)
+			return true
+		}
+	}
+	x, ok := r.args.(*meta.SetLock)
+	if !ok || r.then != nil {
+		return false
+	}
+	d := ds.of(x.Lock.Ino)
+	return d != nil && d.takesTurns() && d.setLock(r, x)
+}
+
+// isUsedBy reports whether a request could damage the database, or show a transaction wrong data. A
+// connection reads the index before it locks, and an error there would be a SIGBUS.
+func (d *database) isUsedBy(r *request) bool {
+	switch o := r.args.(type) {
+	case ReadFile:
+		return o.Ino == d.Main || o.Ino == d.Log
+	case WriteFile:
+		return slices.Contains(d.files(), o.Ino)
+	case Fsync:
+		return slices.Contains(d.files(), o.Ino)
+	case *meta.SetAttr:
+		return slices.Contains(d.files(), o.Ino)
+	case *meta.SetLock:
+		return slices.Contains(d.files(), o.Lock.Ino) && o.Lock.Kind != meta.Unlocked
+	case *meta.Unlink: // as the last connection does
+		return o.Parent == d.Dir && slices.Contains([]uint64{d.LogName, d.IndexName}, meta.NameCookie(o.Name))
+	}
+	return false
+}
+
+// onSessionLost runs before the session's locks are dropped.
+func (ds *databases) onSessionLost(err error) {
+	for _, d := range ds.all() {
+		if d.lostErr == nil {
+			ds.fence(d, err)
+		}
+	}
+}
+
+// fence fails all use of a database until its files are closed. Nothing of it continues in the next session.
+func (ds *databases) fence(d *database, err error) {
+	c, step := ds.c, d.step
+	d.lostErr, d.turn, ds.lost = err, turn{}, append(ds.lost, d)
+	for _, r := range c.reqs.Values() {
+		if r == step || d.isUsedBy(r) {
+			c.locks.cancelLock(r)
+			c.abort(r, err)
+		}
+	}
+	for _, ino := range d.files() {
+		if f, ok := c.wb.files.Get(ino); ok {
+			c.wb.dropDeferredWrites(f, err)
+		}
+	}
+	ds.forgetIfClosed(d)
+}
+
+// onWanted accepts nil.
+func (ds *databases) onWanted(d *database) {
+	if d != nil && d.phase != turnFree {
+		d.wanted = true
+		ds.activate(d)
+	}
+}
+
+// streamUp gives up all turns, because a meta.TurnWanted may have been lost.
+func (ds *databases) streamUp() {
+	for _, d := range ds.all() {
+		ds.onWanted(d)
+	}
+}
+
+func (ds *databases) activate(d *database) {
+	if !slices.Contains(ds.active, d) {
+		ds.active = append(ds.active, d)
+	}
+}
+
+func (ds *databases) advance() {
+	ds.active = slices.DeleteFunc(ds.active, func(d *database) bool {
+		d.advance()
+		ds.forgetIfClosed(d)
+		return d.isAtRest()
+	})
+}
+
+func (ds *databases) timers(want func(Time)) {
+	for _, d := range ds.active {
+		d.timers(func(t Time) {
+			if t > ds.c.now {
+				want(t)
+			}
+		})
+	}
+}

@@ -1,0 +1,142 @@
+package core
+
+import (
+	"slices"
+
+	"agentdrive/fuseclient/internal/walindex"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/locks"
+	"agentdrive/metaserver/meta"
+)
+
+// Only the mount that has a database's turn has transaction locks on its index, so the servers
+// never hear of them. They are in the mount's table, and thus in its journal, at a higher offset.
+const (
+	transactionOffset = meta.ExecLockByte + 1024
+	// exclusiveByte stands for the exclusive lock of the main file.
+	exclusiveByte = transactionOffset
+)
+
+// A wait for the turn ends with errs.WouldBlock after these times, and SQLite gives up 10 s later.
+const (
+	turnPatience = Time(60e9)
+	// nestedPatience is for a process that has a transaction on another database, and so may be in a deadlock.
+	nestedPatience = Time(15e9)
+)
+
+func isTransactionLock(l meta.FileLock) bool { return l.Start >= transactionOffset }
+
+// asRequested undoes transactionOffset.
+func asRequested(l meta.FileLock) meta.FileLock {
+	if isTransactionLock(l) {
+		l.Start, l.End = l.Start-transactionOffset, l.End-transactionOffset
+	}
+	return l
+}
+
+// turnWaiter is a request for a transaction lock.
+type turnWaiter struct {
+	req    *request
+	lock   meta.FileLock
+	blocks bool // F_SETLKW
+	nested bool
+}
+
+func (d *database) holds(match func(meta.FileLock) bool) bool {
+	return slices.ContainsFunc(d.c.locks.table.OwnedOn(d.Index, 0), match)
+}
+
+func (d *database) takesTurns() bool {
+	return d.holds(func(l meta.FileLock) bool { return l.Flock && l.Owner == MountLockOwner && l.Kind == meta.LockShared })
+}
+
+func (d *database) hasTransactionOf(owner uint64) bool {
+	return d.holds(func(l meta.FileLock) bool { return isTransactionLock(l) && l.Owner == owner })
+}
+
+// setLock reports whether it has taken over a request. Closing the index unlocks all offsets the usual way.
+func (d *database) setLock(r *request, x *meta.SetLock) bool {
+	c, l := d.c, x.Lock
+	c.databases.activate(d)
+	switch {
+	case l.Flock:
+		d.wanted = d.wanted || l.Owner == MountLockOwner // the last connection is closing
+	case l.Ino == d.Index && l.Start >= walindex.FirstLock && l.End <= walindex.LastLock:
+		l.Start, l.End = l.Start+transactionOffset, l.End+transactionOffset
+		if l.Kind != meta.Unlocked {
+			d.enqueue(r, l, x.Wait)
+			return true
+		}
+		c.locks.set(l, false)
+		d.noteUnlock()
+		c.answer(r, &meta.EmptyResult{}, nil)
+		return true
+	case l.Ino == d.Main && l.Start <= walindex.SharedByte && walindex.SharedByte <= l.End:
+		l.Ino, l.Start, l.End = d.Index, exclusiveByte, exclusiveByte
+		if l.Kind == meta.LockExcl && !x.Wait { // SQLite never blocks for it
+			d.lockMain(r, x, l)
+			return true
+		}
+		l.Kind = meta.Unlocked
+		c.locks.set(l, false)
+	}
+	return false
+}
+
+// lockMain asks for the turn only once it has the exclusive lock, which every connection tries when it closes.
+func (d *database) lockMain(r *request, x *meta.SetLock, standIn meta.FileLock) {
+	d.c.dispatch(d.c.newOwnRequest(x, func(a Answer) {
+		if a.Err != nil || r.done {
+			d.c.answer(r, nil, a.Err)
+		} else {
+			d.enqueue(r, standIn, false)
+		}
+	}))
+}
+
+func (d *database) enqueue(r *request, l meta.FileLock, blocks bool) {
+	w := turnWaiter{req: r, lock: l, blocks: blocks}
+	if len(d.waiters) == 0 && d.admit(w) {
+		return
+	}
+	w.nested = slices.ContainsFunc(d.c.databases.all(), func(o *database) bool { return o != d && o.hasTransactionOf(l.Owner) })
+	d.waiters = append(d.waiters, w)
+	d.c.databases.activate(d)
+}
+
+// admit reports whether it has answered a request.
+func (d *database) admit(w turnWaiter) bool {
+	c := d.c
+	if d.phase != turnHeld || !d.checked || !c.ses.leasesValid() || d.isDraining() && !d.hasTransactionOf(w.lock.Owner) {
+		return false
+	}
+	d.usedAt = c.now
+	if c.locks.set(w.lock, false).Verdict == locks.Granted {
+		c.answer(w.req, &meta.EmptyResult{}, nil)
+	} else if !w.blocks {
+		c.answer(w.req, nil, errs.E("lock.set", errs.WouldBlock, "", nil))
+	}
+	return w.req.done
+}
+
+func (d *database) deadlineOf(w turnWaiter) Time {
+	if w.nested {
+		return d.requestedAt + nestedPatience
+	}
+	return d.requestedAt + turnPatience
+}
+
+// answerWaiters also ends waits for another mount. SQLite repeats a lock that has failed, so
+// a process that was interrupted does not wait again.
+func (d *database) answerWaiters() {
+	d.waiters = slices.DeleteFunc(d.waiters, func(w turnWaiter) bool {
+		switch {
+		case d.phase != turnRequested || w.blocks:
+		case w.req.done:
+			d.interrupted = append(d.interrupted, w.lock.Owner)
+		case d.c.now >= d.deadlineOf(w), slices.Contains(d.interrupted, w.lock.Owner):
+			d.c.answer(w.req, nil, errs.E("lock.set", errs.WouldBlock, "another mount has a transaction", nil))
+		}
+		return w.req.done || d.admit(w)
+	})
+}

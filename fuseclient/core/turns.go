@@ -1,0 +1,197 @@
+package core
+
+import (
+	"slices"
+
+	"agentdrive/fuseclient/internal/walindex"
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// These times apply only while another mount waits.
+const (
+	// turnSlice is several times as long as moving the turn takes.
+	turnSlice = Time(100e6)
+	// turnIdle covers the gaps between the locks with which SQLite begins a transaction.
+	turnIdle = Time(10e6)
+	// turnDrain is how long new transactions wait for the running ones to end, which may depend on them.
+	turnDrain = Time(1e9)
+)
+
+type turnPhase uint8
+
+const (
+	turnFree turnPhase = iota
+	turnRequested
+	turnMoving // the mount has the lock, and checks or publishes the files
+	turnHeld
+)
+
+// turn is a mount's part in sharing one database.
+type turn struct {
+	phase   turnPhase
+	step    *request // of a turn that is requested or moving
+	checked bool     // the index agrees with the log
+	losses  int      // of the mount, at that check
+	wanted  bool
+
+	requestedAt, usedAt Time
+	sliceEnd            Time // 0 before the first unlock, so that a slow start cannot use the slice up
+
+	waiters     []turnWaiter
+	interrupted []uint64 // lock owners, since the request
+}
+
+func (d *database) isAtRest() bool {
+	return len(d.waiters) == 0 && (d.phase == turnFree || d.phase == turnHeld && !d.wanted)
+}
+
+func (d *database) isDraining() bool { return d.wanted && d.sliceEnd != 0 && d.c.now >= d.sliceEnd }
+
+func (d *database) noteUnlock() {
+	d.usedAt = d.c.now
+	if d.sliceEnd == 0 || !d.wanted {
+		d.sliceEnd = d.c.now + turnSlice
+	}
+}
+
+func (d *database) timers(want func(Time)) {
+	for _, w := range d.waiters {
+		want(d.deadlineOf(w))
+	}
+	if d.phase == turnHeld && d.wanted {
+		want(d.usedAt + turnIdle)
+		want(d.sliceEnd + turnDrain)
+	}
+}
+
+func (d *database) advance() {
+	now := d.c.now
+	if d.isDraining() && now >= d.sliceEnd+turnDrain && d.holds(isTransactionLock) {
+		d.sliceEnd = now + turnSlice
+	}
+	d.answerWaiters()
+	switch {
+	case d.phase == turnFree && len(d.waiters) > 0:
+		d.request()
+	case d.phase == turnRequested && !d.step.canceled && !d.takesTurns():
+		d.c.cancel(d.step.id)
+	case d.phase != turnHeld || !d.wanted || d.holds(isTransactionLock):
+	case d.isDraining(), now >= d.usedAt+turnIdle, !d.takesTurns():
+		d.handOver()
+	}
+}
+
+// newStep returns the next step of a move. After an error the mount gives the turn up, and the index stays unsealed.
+func (d *database) newStep(args any, then func(Answer)) *request {
+	d.step = d.c.newOwnRequest(args, func(a Answer) {
+		switch {
+		case d.lostErr != nil:
+		case a.Err == nil:
+			then(a)
+		default:
+			for _, w := range d.waiters {
+				if !d.checked && !errs.Is(a.Err, errs.Interrupted) { // otherwise the next turn can serve it
+					d.c.answer(w.req, nil, a.Err)
+				}
+			}
+			d.release()
+		}
+	})
+	return d.step
+}
+
+func (d *database) request() {
+	d.turn = turn{phase: turnRequested, requestedAt: d.c.now, waiters: d.waiters}
+	d.c.dispatch(d.newStep(&meta.SetLock{Lock: meta.TurnLock(d.Index, meta.LockExcl), Wait: true}, d.takeOver))
+}
+
+// takeOver resets the index unless the previous holder has sealed it.
+func (d *database) takeOver(Answer) {
+	c := d.c
+	d.phase = turnMoving
+	begin := func(Answer) { d.phase, d.checked, d.losses, d.usedAt = turnHeld, true, c.wb.losses.count, c.now }
+	if c.leases.isAuthoritative(d.Index) && c.leases.nodeOf(d.Index).attr.Size < walindex.HeaderSize {
+		begin(Answer{}) // this is the first connection, which builds the index
+		return
+	}
+	check := func(index, log meta.Attr) {
+		if index.Atime == sealOf(index, log) || index.Size < walindex.HeaderSize {
+			begin(Answer{})
+			return
+		}
+		random := c.cfg.NewBlockID()
+		reset := WriteFile{Ino: d.Index, Data: walindex.Reset(log.Size, [8]byte(random[8:]))}
+		c.dispatch(d.newStep(reset, func(Answer) { d.dropPages(begin) }))
+	}
+	r := d.newStep(nil, func(Answer) { d.dropPages(func(Answer) { d.stat(check) }) })
+	c.leases.acquire(r, []meta.Grant{{Ino: d.Index, Kind: meta.LeaseWrite}, {Ino: d.Log, Kind: meta.LeaseWrite}}, func(err error) { c.answer(r, nil, err) })
+}
+
+// handOver publishes the files, and seals the index. A mount that was the only user leaves that out,
+// because the next connection to open the database empties the index.
+func (d *database) handOver() {
+	c := d.c
+	d.phase = turnMoving
+	if n := c.leases.nodeOf(d.Index); !d.checked || !d.takesTurns() && n != nil && (n.unlinked || n.localLocks) {
+		d.release()
+		return
+	}
+	d.dropPages(func(Answer) {
+		r := d.newStep(nil, func(Answer) { d.stat(d.seal) })
+		c.wb.afterPublishAll(d.files(), r, func(err error) { c.answer(r, nil, err) })
+	})
+}
+
+// sealOf returns the access time of an index that agrees with its log. A change of either file breaks the seal.
+func sealOf(index, log meta.Attr) int64 {
+	return int64((log.DataVersion<<30 + index.DataVersion + uint64(log.Ino)) % (1 << 60))
+}
+
+func (d *database) seal(index, log meta.Attr) {
+	hasError := func(ino meta.Ino) bool {
+		f, ok := d.c.wb.files.Get(ino)
+		return ok && f.hasError()
+	}
+	if index.Atime == sealOf(index, log) || d.losses != d.c.wb.losses.count || slices.ContainsFunc(d.files(), hasError) {
+		d.returnLeases(Answer{})
+		return
+	}
+	d.c.dispatch(d.newStep(&meta.SetAttr{Ino: d.Index, Set: meta.SetAtime, Atime: sealOf(index, log)}, d.returnLeases))
+}
+
+// returnLeases saves the next holder the recalls.
+func (d *database) returnLeases(Answer) {
+	c := d.c
+	if c.ses.phase != phaseReady {
+		d.release()
+		return
+	}
+	c.slicer.endSlice(d.Index)
+	c.slicer.endSlice(d.Log)
+	c.onRecall(&meta.Recall{ID: ownRecall, Items: []meta.RecallItem{{Ino: d.Index, Mode: meta.RecallRelease}, {Ino: d.Log, Mode: meta.RecallRelease}}})
+	r := d.newStep(nil, func(Answer) { d.release() })
+	c.slicer.afterRecalls(d.Index, func() { c.answer(r, nil, nil) })
+}
+
+func (d *database) release() {
+	d.phase = turnMoving
+	d.step = d.c.newOwnRequest(&meta.SetLock{Lock: meta.TurnLock(d.Index, meta.Unlocked)}, func(Answer) { d.turn = turn{waiters: d.waiters} })
+	d.c.dispatch(d.step)
+}
+
+// dropPages has the kernel write back and drop its pages of the index.
+func (d *database) dropPages(then func(Answer)) {
+	c, r := d.c, d.newStep(nil, then)
+	c.inval.invalidate(c.inval.invalFile(nil, d.Index), func() {
+		c.wb.afterDeferredWrites(d.Index, r, func() { c.answer(r, nil, nil) })
+	})
+}
+
+func (d *database) stat(then func(index, log meta.Attr)) {
+	d.c.dispatch(d.newStep(&meta.GetAttr{Ino: d.Index}, func(index Answer) {
+		d.c.dispatch(d.newStep(&meta.GetAttr{Ino: d.Log}, func(log Answer) {
+			then(index.Result.(*meta.AttrResult).Attr, log.Result.(*meta.AttrResult).Attr)
+		}))
+	}))
+}
