@@ -47,6 +47,7 @@ var workloads = []workload{
 	{name: "tree", run: sourceTree, programs: []string{"tar", "grep", "find"}, prepare: (*sources).makeLargeArchive},
 	{name: "git", run: git, programs: []string{"tar", "git"}, prepare: (*sources).makeRepository},
 	{name: "sqlite", run: sqlite, programs: []string{"sqlite3"}, durable: true},
+	{name: "sqlite-wal", run: sqliteWAL, programs: []string{"sqlite3"}, peers: 3, ifNamed: true},
 	{name: "pgbench", run: pgbench, optional: findPostgres, durable: true},
 	{name: "npm", run: npm, programs: []string{"tar", "npm"}, prepare: (*sources).makeNPMPackage},
 	{name: "pip", run: pip, programs: []string{"tar", "pip3"}, prepare: (*sources).makeWheel},

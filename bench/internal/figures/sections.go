@@ -3,7 +3,7 @@ package main
 // sections are in the order of their importance, because a run may be interrupted.
 var sections = []section{
 	bulk, bulkDelay, sharedPages, largeTrees, largerTrees, buckets, workday, starts, forks, fleet, team, events, chains, oneMount,
-	delay, guest, sharing, fairness, snapshots, historyCost,
+	delay, guest, sharing, sqliteWAL, fairness, snapshots, historyCost,
 }
 
 // tiny has the sizes of a quick run of most workloads.
@@ -271,6 +271,11 @@ var startsRun = &command{
 
 var starts = section{
 	name: "starts", commands: []*command{startsRun},
+	readme: &table{"Until the result of a first command", []row{
+		{"a new sandbox with a fork", "create to first command, with a fork"},
+		{"the same from a pool", "from a pool to first command, with a fork"},
+		{"a sandbox in standby", "a command that resumes from standby"},
+	}, []column{values("ms", on(startsRun, "drive3"))}},
 	tables: []table{{"Measurement", []row{
 		{"From the creation to the result of the first command, ms", "create to first command"},
 		{"The same with a fork, ms", "create to first command, with a fork"},
@@ -287,6 +292,11 @@ var forksRun = &command{name: "forks", setUp: startsRun.setUp, line: startsRun.l
 
 var forks = section{
 	name: "forks", commands: []*command{forksRun},
+	readme: &table{"Outside the sandbox", []row{
+		{"memory in the host's mount daemon", "memory in the daemon"},
+		{"the same after two minutes of standby", "memory in the daemon after long standby"},
+		{"bytes from the metadata servers", "bytes from the metadata servers"},
+	}, []column{values("MiB", on(forksRun, "drive3"))}},
 	tables: []table{{"Measurement", []row{
 		{"Each further sandbox: memory in the mount daemon, MiB", "memory in the daemon"},
 		{"The same after two minutes of standby, MiB", "memory in the daemon after long standby"},
@@ -296,6 +306,18 @@ var forks = section{
 		{"The idle cluster of three nodes, % of a core", "processor time of an idle cluster"},
 		{"The same with all sandboxes in standby, % of a core", "processor time with all sandboxes in standby"},
 	}, []column{values("Result", on(forksRun, "drive3"))}}},
+}
+
+var walRun = bench("sqlite-wal", "--workloads sqlite-wal --targets drive3", "--files 1000 --runs 3", tiny)
+
+var sqliteWAL = section{
+	name: "sqlite-wal", commands: []*command{walRun},
+	tables: []table{{"Commits a second", []row{
+		{"`synchronous=FULL`, one mount", "WAL commits, synchronous=FULL, mounts: 1"},
+		{"`synchronous=FULL`, four mounts together", "WAL commits, synchronous=FULL, mounts: 4"},
+		{"`synchronous=NORMAL`, one mount", "WAL commits, synchronous=NORMAL, mounts: 1"},
+		{"`synchronous=NORMAL`, four mounts together", "WAL commits, synchronous=NORMAL, mounts: 4"},
+	}, []column{values("Drive", on(walRun, "drive3"))}}},
 }
 
 var guestRun = bench("guest", "--workloads write64k,tree --targets drive3,untrusted3,guest3", "--files 1000 --size 64MiB --duration 500ms --runs 3", tiny)
