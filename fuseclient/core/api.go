@@ -54,6 +54,8 @@ type WriteFile struct {
 	Writeback bool
 	// Borrowed says that Data is valid only until the answer, so the core copies what it keeps.
 	Borrowed bool
+	// Following is how many more bytes the same system call will append, at most.
+	Following uint64
 }
 
 // Flush is sent for close(2). It does not wait for buffered data to be

@@ -126,6 +126,7 @@ func (c *Client) Step(now Time, ev Event) []Effect {
 	c.continueOwnRequests()
 	c.advanceQuiesce()
 	c.wb.admitBlocked()
+	c.wb.appends.advance()
 	c.wb.startUploads()
 	c.pins.flushUnpins(false)
 	c.sendPending()
@@ -205,6 +206,7 @@ func (c *Client) handleEvent(ev Event) {
 		c.ses.setToken(ev.Token)
 	case ClusterVersion:
 		c.prefetch.version = ev.Version
+		c.wb.appends.announces = ev.Version >= meta.ClusterV6
 		c.watch.enable(ev.Version >= meta.ClusterV3)
 		c.cache.looksUpFiles = ev.Version >= meta.ClusterV4
 		c.writeLog.enabled = c.cfg.WriteLog && ev.Version >= meta.ClusterV4
@@ -261,6 +263,7 @@ func (c *Client) setTimer() {
 			want(e.Value.(*file).dirtySince + c.cfg.DirtyAge)
 		}
 		want(c.wb.open.closeAt)
+		c.wb.appends.timers(want)
 		if len(c.ops.delayed) > 0 {
 			want(c.ops.delayed[0].at)
 		}

@@ -141,6 +141,8 @@ func (cr *credit) spend(n *node, w *WriteFile, bytes uint64) bool {
 		return true
 	case cr.noQuota && w.Writeback && cr.c.wb.blocksInvalidation(n, w):
 		return true // a recall need not wait for the credit of a new stream
+	case cr.noQuota && w.Append && cr.c.wb.appends.isBuffering(w.Ino):
+		return true // nor does the rest of a long append
 	case cr.bytes < bytes:
 		return false
 	case cr.c.ses.root != meta.RootIno && (!n.attrValid || n.attr.Nlink > 1):

@@ -220,6 +220,7 @@ func (c *Client) ackRecall(rc *recall) {
 // recalls that it still needs on the next stream.
 func (c *Client) abandonRecalls() {
 	c.slicer.streamDown()
+	c.wb.appends.held = nil
 	c.drive.streamDown()
 	old := c.leases.recalls
 	c.leases.recalls = nil
@@ -293,5 +294,5 @@ func (c *Client) recallsWithProgress() (ids []uint64) {
 			ids = append(ids, rc.id)
 		}
 	}
-	return ids
+	return append(ids, c.wb.appends.recallsWithProgress()...)
 }

@@ -21,6 +21,7 @@ type serverWrite struct {
 }
 
 func (wb *writeBack) writeAtServer(r *request) {
+	wb.appends.noteServerWrite(r)
 	f := wb.ensureFile(r.write.Ino)
 	a := &serverWrite{req: r, file: f, data: r.write.owned()}
 	r.write, r.serverWrite = nil, a
@@ -104,6 +105,7 @@ func (wb *writeBack) sendServerWrite(a *serverWrite) {
 	}
 	o.done = func(res meta.Result, err error) { wb.finishServerWrite(a, res, err) }
 	a.op, a.req.op = o, o
+	wb.appends.announce(wb.appends.find(w.Ino), false)
 	wb.c.submitMutation(o)
 }
 

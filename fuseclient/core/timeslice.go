@@ -235,7 +235,7 @@ func (ts *timeSlicer) start(p postponedRecall) {
 			ts.noteRecall(it.Ino, p.since)
 		}
 	}
-	ts.c.onRecall(p.frame)
+	ts.c.wb.appends.startRecall(p.frame)
 }
 
 // noteRecall marks an inode as shared. The recall has been waiting since the given time.

@@ -21,6 +21,7 @@ type writeBack struct {
 	open    openBlock
 	late    lateCopies
 	losses  losses
+	appends longAppends
 
 	closedAt Time // when a changed file was last closed
 	closes   int  // of such files, in the same period of Config.DirtyAge
@@ -32,6 +33,7 @@ type writeBack struct {
 func newWriteBack(c *Client) writeBack {
 	return writeBack{
 		c: c, buf: buffers{aged: list.New(), queue: list.New()}, uploads: uploadQueue{byToken: map[uint64]*upload{}},
+		appends: longAppends{c: c},
 	}
 }
 
@@ -92,6 +94,9 @@ func (wb *writeBack) dispatchWrite(r *request) {
 	case wb.canBuffer(w):
 		wb.bufferOrWait(r)
 		return
+	case w.Append && wb.appends.find(w.Ino) != nil: // an Acquire would wait for the end of this append
+		wb.writeAtServer(r)
+		return
 	case w.Writeback && (wb.c.leases.hasPendingRecall(w.Ino) || wb.c.inval.isInvalidatingPages(w.Ino)):
 		wb.deferWrite(r)
 		return
@@ -149,6 +154,8 @@ func (wb *writeBack) bufferOrWait(r *request) {
 	b := &wb.buf
 	n := wb.c.leases.nodeOf(r.write.Ino)
 	switch {
+	case !wb.appends.mayBuffer(r):
+		wb.writeAtServer(r)
 	case wb.blocksInvalidation(n, r.write):
 		wb.bufferWrite(r)
 	case len(b.blocked) > 0 || !wb.fits(len(r.write.Data)) || wb.stalled():

@@ -115,3 +115,11 @@ func readProcFile(path string) ([]byte, error) {
 	defer file.Close()
 	return io.ReadAll(file)
 }
+
+// readMemory reports whether it could fill buf from the thread's memory.
+func (t caller) readMemory(address uintptr, buf []byte) bool {
+	local := []unix.Iovec{{Base: &buf[0]}}
+	local[0].SetLen(len(buf))
+	got, err := unix.ProcessVMReadv(int(t), local, []unix.RemoteIovec{{Base: address, Len: len(buf)}}, 0)
+	return err == nil && got == len(buf)
+}

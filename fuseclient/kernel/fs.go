@@ -31,6 +31,7 @@ type fileSystem struct {
 	acl, locks         bool // as in Config
 	contended          contendedDirs
 	contendedFiles     contendedInodes
+	appends            splitAppends
 }
 
 var _ fuse.RawFileSystem = (*fileSystem)(nil)

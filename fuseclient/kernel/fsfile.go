@@ -79,6 +79,7 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 func (f *fileSystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.unlockFile(&in.InHeader, in.Fh)
 	f.conn.forgetHandle(in.Fh)
+	f.appends.byHandle.Delete(in.Fh)
 	f.conn.nodes.closeHandle(in.NodeId)
 	f.backend.CloseFile(f.ino(in.NodeId))
 }
@@ -176,6 +177,9 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 		Sync:      in.Flags&(syscall.O_SYNC|syscall.O_DSYNC) != 0,
 		KillPriv:  in.WriteFlags&fuse.WRITE_KILL_SUIDGID != 0,
 		Writeback: writeback,
+	}
+	if op.Append {
+		op.Following = f.appends.following(in)
 	}
 	if _, op.Borrowed = f.conn.backend.(WriteBorrower); !op.Borrowed {
 		op.Data = slices.Clone(data)

@@ -98,6 +98,7 @@ func (m *Mount) newConn(dev *fusetransport.Conn, b Backend) *fileSystem {
 		m.conn.self.dir = m.cfg.Dir
 	}
 	return &fileSystem{
+		appends:       splitAppends{maxWrite: m.cfg.MaxWrite},
 		RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn, acl: m.cfg.ACL, locks: m.cfg.Locks,
 	}
 }

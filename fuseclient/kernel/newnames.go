@@ -188,9 +188,7 @@ func (t caller) readPath(address uint64) string {
 	for n := 0; n < len(buf); {
 		next := uintptr(address) + uintptr(n)
 		part := buf[n:min(len(buf), n+maxReadPath-int(next%maxReadPath))]
-		local := []unix.Iovec{{Base: &part[0]}}
-		local[0].SetLen(len(part))
-		if got, err := unix.ProcessVMReadv(int(t), local, []unix.RemoteIovec{{Base: next, Len: len(part)}}, 0); err != nil || got < len(part) {
+		if !t.readMemory(next, part) {
 			break
 		}
 		n += len(part)

@@ -96,7 +96,7 @@ func (ac *acquirer) latchAndExecute(a *acquireRequest, wants []meta.Grant) {
 	se := a.se
 	var specs []latchSpec
 	for _, w := range wants {
-		a.refused = a.refused || se.recalls.isRevoking(w.Ino)
+		a.refused = a.refused || se.recalls.isRevoking(w.Ino) || se.isAppendingTo(w.Ino)
 		// It would wait for all changes of a contended inode, and block them, only to be refused.
 		a.refused = a.refused || w.Kind == meta.LeaseWrite && se.drive.contention.isContended(w.Ino)
 		// Synchronous writes keep a contended file latched, so a reader has to queue with them.

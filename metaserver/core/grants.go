@@ -202,8 +202,10 @@ func (g *grantBuilder) inodeIsCurrent(ino meta.Ino) bool {
 
 // joinsReaders reports whether a read of content gets a lease although a writer is recalling
 // the others. It cannot finish without one, and would wait for a whole time slice (rule S9).
+// The same holds during its own session's long append.
 func (g *grantBuilder) joinsReaders(op meta.Op, ino meta.Ino) bool {
-	return op.Kind() == meta.KindReadMap && g.se.drive.latches.admitsReaders(ino) && !g.se.mayHaveChanged(ino, g.asOf)
+	admitted := g.se.drive.latches.admitsReaders(ino) || g.se.isAppendingTo(ino)
+	return op.Kind() == meta.KindReadMap && admitted && !g.se.mayHaveChanged(ino, g.asOf)
 }
 
 // mayHaveChanged reports whether the attributes that a read of the session returned for an

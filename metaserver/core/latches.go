@@ -102,7 +102,8 @@ type latch struct {
 	session *session    // the session of all of them, or nil if there have been several
 	queue   []*latchSet // first come, first served
 
-	admitsReaders bool // see admitReaders
+	admitsReaders bool        // see admitReaders
+	appender      *longAppend // one of its holders, or nil
 }
 
 func (l *latch) isHeld() bool { return l.count != [3]int{} }

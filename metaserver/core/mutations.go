@@ -199,6 +199,7 @@ type mutator struct {
 
 	stateReader      *stateReader
 	awaitingTouchSet map[Token]*mutation
+	longAppends      []*longAppend
 }
 
 func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {
@@ -261,6 +262,10 @@ func (mu *mutator) restart(m *mutation) {
 }
 
 func (mu *mutator) takeLatches(m *mutation, specs []latchSpec) {
+	if len(specs) == 1 && m.isPiece() {
+		mu.latchPiece(m, specs[0].latchKey)
+		return
+	}
 	m.latches = latchSet{owner: m.se, specs: specs, onAcquired: func() { mu.recallAndPropose(m) }}
 	m.se.drive.latches.acquire(&m.latches)
 }

@@ -141,6 +141,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.sessions.closeOverdue()
 		s.watchers.expireNotices()
 		s.reads.endTreeWaits()
+		s.mutations.endLongAppends()
 		s.recalls.enforceLeaseLimit()
 		s.credits.writeOffOverdue()
 		s.continueWaiting()
@@ -389,6 +390,8 @@ func (s *Server) onSessionFrame(st *stream, f meta.Frame) {
 		s.orphans.onUnpin(st.session, f)
 	case *meta.Watch:
 		s.watchers.onWatch(st, f)
+	case *meta.LongAppend:
+		s.mutations.onLongAppend(st.session, f)
 	case *meta.TimeSlices:
 		st.timeSlices = f
 	case *meta.Upgraded:

@@ -58,6 +58,8 @@ type session struct {
 	creditDue Time              // when its recalled credit is overdue, or 0
 	lockCalls int               // see holdsTooManyLocks
 	overQuota map[latchKey]Time // when each operation was first refused; see quotaRetrier
+
+	appending []meta.Ino // see meta.LongAppend
 }
 
 func newSession(record state.Session, d *drive, deadline Time) *session {

@@ -36,6 +36,7 @@ const (
 	FrameTimeSlices FrameKind = 16 // ClusterV3
 	FrameDraining   FrameKind = 17 // after a LogWindow
 	FrameSyncs      FrameKind = 18 // ClusterV6
+	FrameLongAppend FrameKind = 19 // ClusterV6
 	FrameUseReport  FrameKind = 20 // after an AskUse
 	FrameUpgraded   FrameKind = 22 // ClusterV5
 	FrameLockReport FrameKind = 30 // after an AskLocks
@@ -127,6 +128,8 @@ func newFrame(k FrameKind) Frame {
 		return new(TurnWanted)
 	case FrameSyncs:
 		return new(Syncs)
+	case FrameLongAppend:
+		return new(LongAppend)
 	case FrameDraining:
 		return new(Draining)
 	case FrameSizeSeen:
