@@ -97,12 +97,19 @@ func (ds *databases) forgetIfClosed(d *database) {
 // inherit continues a turn only if a transaction shows that the previous client had checked the index.
 func (ds *databases) inherit(inodes []KernelInode) {
 	for _, k := range inodes {
-		if k.Database == nil {
+		if k.Database != nil {
+			ds.open(*k.Database)
+		}
+	}
+	for _, l := range ds.c.locks.table.Owned(0) {
+		if !l.IsTurn() {
 			continue
 		}
-		if d := ds.open(*k.Database); d.holds(meta.FileLock.IsTurn) {
-			d.phase, d.checked = turnHeld, d.holds(isTransactionLock)
+		d := ds.of(l.Ino)
+		if d == nil { // the last connection has closed, and the previous client was still publishing
+			d = ds.open(Database{Main: l.Ino, Log: l.Ino, Index: l.Ino})
 		}
+		d.phase, d.checked = turnHeld, d.holds(isTransactionLock)
 	}
 }
 

@@ -54,6 +54,13 @@ func (d *database) hasTransactionOf(owner uint64) bool {
 	return d.holds(func(l meta.FileLock) bool { return isTransactionLock(l) && l.Owner == owner })
 }
 
+// beginsTransaction reports whether l is a read lock, other than one that a writer takes to restart the log.
+func (d *database) beginsTransaction(l meta.FileLock) bool {
+	return l.Kind == meta.LockShared && !d.holds(func(held meta.FileLock) bool {
+		return isTransactionLock(held) && held.Owner == l.Owner && held.Kind == meta.LockExcl
+	})
+}
+
 // setLock reports whether it has taken over a request. Closing the index unlocks all offsets the usual way.
 func (d *database) setLock(r *request, x *meta.SetLock) bool {
 	c, l := d.c, x.Lock
@@ -111,7 +118,10 @@ func (d *database) admit(w turnWaiter) bool {
 		return false
 	}
 	d.usedAt = c.now
-	if c.locks.set(w.lock, false).Verdict == locks.Granted {
+	// Another thread of the process has a transaction. It could not unlock while this call waits,
+	// because SQLite holds a mutex. So the call fails, and SQLite repeats it.
+	postponed := d.isDraining() && d.beginsTransaction(w.lock)
+	if !postponed && c.locks.set(w.lock, false).Verdict == locks.Granted {
 		c.answer(w.req, &meta.EmptyResult{}, nil)
 	} else if !w.blocks {
 		c.answer(w.req, nil, errs.E("lock.set", errs.WouldBlock, "", nil))

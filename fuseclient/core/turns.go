@@ -15,6 +15,7 @@ const (
 	// turnIdle covers the gaps between the locks with which SQLite begins a transaction.
 	turnIdle = Time(10e6)
 	// turnDrain is how long new transactions wait for the running ones to end, which may depend on them.
+	// They are then admitted for as long, which exceeds SQLite's longest pause between two attempts.
 	turnDrain = Time(1e9)
 )
 
@@ -68,7 +69,7 @@ func (d *database) timers(want func(Time)) {
 func (d *database) advance() {
 	now := d.c.now
 	if d.isDraining() && now >= d.sliceEnd+turnDrain && d.holds(isTransactionLock) {
-		d.sliceEnd = now + turnSlice
+		d.sliceEnd = now + turnDrain
 	}
 	d.answerWaiters()
 	switch {
@@ -133,11 +134,15 @@ func (d *database) takeOver(Answer) {
 func (d *database) handOver() {
 	c := d.c
 	d.phase = turnMoving
-	if n := c.leases.nodeOf(d.Index); !d.checked || !d.takesTurns() && n != nil && (n.unlinked || n.localLocks) {
+	if n := c.leases.nodeOf(d.Index); !d.takesTurns() && n != nil && (n.unlinked || n.localLocks) {
 		d.release()
 		return
 	}
 	d.dropPages(func(Answer) {
+		if !d.checked { // an inherited turn cannot seal, but its pages must not arrive in the next turn
+			d.release()
+			return
+		}
 		r := d.newStep(nil, func(Answer) { d.stat(d.seal) })
 		c.wb.afterPublishAll(d.files(), r, func(err error) { c.answer(r, nil, err) })
 	})

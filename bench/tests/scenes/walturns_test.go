@@ -134,6 +134,30 @@ func TestWALHolderLosesItsSession(t *testing.T) {
 	b.want(sumAndCheck, "8.0\nok")
 }
 
+// Two connections of one process overlap their transactions, as a pool of threads does.
+func TestWALThreadsGiveUpTheTurn(t *testing.T) {
+	s := play(t, 1, "sqlite3", "python3")
+	s.sharedDatabase("db")
+	s.check(command(s.a, "python3", "-c", `
+import sqlite3, subprocess, sys, threading
+def connect(): return sqlite3.connect('db', isolation_level=None, check_same_thread=False)
+def write_then_read(db): db.executescript('insert into t values (0); begin; select count(*) from t')
+old, new = connect(), connect()
+write_then_read(old)
+other = subprocess.Popen(['sqlite3', '-cmd', '.timeout 60000', sys.argv[1], 'insert into t values (2)'])
+for _ in range(300): # a transaction that depends on later ones must not make them fail
+    new.execute('insert into t values (0)')
+while other.poll() is None:
+    thread = threading.Thread(target=write_then_read, args=[new])
+    thread.start()
+    thread.join(.7)
+    old.execute('commit')
+    thread.join()
+    old, new = new, old
+sys.exit(other.returncode)`, s.b+"/db"))
+	s.connect(s.b+"/db").want(sumAndCheck, "3.0\nok")
+}
+
 func TestWALOppositeOrders(t *testing.T) {
 	t.Parallel()
 	s := play(t, 1, "sqlite3")

@@ -1,0 +1,33 @@
+package core
+
+import (
+	"testing"
+
+	"agentdrive/metaserver/meta"
+)
+
+// A page of the index that arrived after the release would overwrite the next holder's commits.
+func TestInheritedTurnIsReleasedAfterItsPages(t *testing.T) {
+	const index = 12
+	for name, database := range map[string]*Database{"open": {Main: 10, Log: 11, Index: index}, "closed": nil} {
+		t.Run(name, func(t *testing.T) {
+			h := newHarness(t)
+			h.c, h.out = New(h.c.cfg), nil
+			h.step(Inherit{
+				Session: meta.Resume{Session: 77, Epoch: 4}, Root: 1, Generation: 1,
+				Locks:  []meta.FileLock{meta.TurnLock(index, meta.LockExcl)},
+				Kernel: []KernelInode{{Ino: index, Lookups: 1, Handles: 1, Paged: true, Database: database}},
+			})
+			h.streamUp()
+			h.welcome(77)
+			h.wantQuiet("while the kernel has pages")
+			for _, v := range take[Invalidate](h) {
+				h.step(Invalidated{Token: v.Token})
+			}
+			sent := h.op().Op
+			if x, ok := sent.(*meta.SetLock); !ok || x.Lock != meta.TurnLock(index, meta.Unlocked) {
+				t.Fatalf("sent %+v, want the release of the turn", sent)
+			}
+		})
+	}
+}
