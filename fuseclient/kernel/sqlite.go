@@ -67,7 +67,8 @@ type databaseRecord struct {
 }
 
 func (s *savedStore) database(d core.Database) {
-	if key := databaseKey(d.Index); s != nil {
+	if s != nil {
+		key := databaseKey(d.Index)
 		data, _ := binary.Append(nil, binary.NativeEndian, databaseRecord{key.words, d}) // it has a fixed size
 		s.replace(key, data)
 	}
