@@ -43,7 +43,8 @@ func (s *splitAppends) following(in *fuse.WriteIn) uint64 {
 			return 0
 		}
 	}
-	if a.next = next; next < a.end {
+	a.next = next
+	if next < a.end {
 		s.byHandle.Store(in.Fh, a)
 	}
 	return a.end - next
