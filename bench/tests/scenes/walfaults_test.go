@@ -79,6 +79,19 @@ func (s *walScene) pause(pid int, d time.Duration) {
 	s.check(syscall.Kill(pid, syscall.SIGCONT))
 }
 
+// crash kills a daemon with its keeper, and aborts the connection as the death of the host would.
+// A daemon that waits for the kernel to write back pages cannot exit before that.
+func (s *walScene) crash(mount string) {
+	daemon := s.pid(mount)
+	group, err := syscall.Getpgid(daemon)
+	if err != nil || group == syscall.Getpgrp() {
+		s.Fatalf("process %d has no group of its own: %v", daemon, err)
+	}
+	s.check(syscall.Kill(-group, syscall.SIGKILL))
+	_ = syscall.Unmount(mount, syscall.MNT_FORCE) // it aborts, although open files keep the mount busy
+	s.Gone(daemon)
+}
+
 func (s *walScene) strike(number int) (what string) {
 	i := s.rng.IntN(len(s.workers))
 	mount, brief := s.mounts[i/2], time.Duration(s.rng.IntN(800))*time.Millisecond
@@ -105,7 +118,7 @@ func (s *walScene) strike(number int) (what string) {
 		s.pause(s.Leader().Pid, time.Second+brief)
 		return "paused the leader"
 	}
-	s.KillWithHolder(s.pid(mount))
+	s.crash(mount)
 	s.endWorker(i, true)
 	s.endWorker(i^1, true)
 	s.Cluster.Run("umount", "--force", mount)
