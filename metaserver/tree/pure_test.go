@@ -17,7 +17,7 @@ var allowed = []string{
 	"agentdrive/chunkserver/chunk", "agentdrive/internal/errs", "agentdrive/metaserver/internal/layers",
 	"agentdrive/internal/kv", "agentdrive/internal/wire", "agentdrive/metaserver/meta", "agentdrive/metaserver/rules",
 	"agentdrive/metaserver/internal/inomap", "agentdrive/metaserver/internal/planner", "agentdrive/metaserver/internal/record", "github.com/tidwall/btree",
-	"bytes", "cmp", "encoding/binary", "fmt", "iter", "maps", "math", "path", "slices", "strings",
+	"bytes", "cmp", "crypto/sha256", "encoding/binary", "fmt", "iter", "maps", "math", "path", "slices", "strings",
 }
 
 // TestPure keeps apply deterministic: no other imports, no goroutines, and no
