@@ -37,6 +37,26 @@ func (h *harness) loggedWrite() *meta.Write {
 	return h.record().Op.(*meta.Write)
 }
 
+func TestWindowAppliesToDataThatWasBufferedBefore(t *testing.T) {
+	const blocks, atOnce = 12, 4
+	h := withWriteLeases(t, func(c *Config) { c.MaxPuts = atOnce })
+	for i := range uint64(blocks) {
+		h.write(10, i*testBlock, testBlock)
+	}
+	h.frame(&meta.LogWindow{Bytes: testBlock})
+	for _, p := range take[PutBlock](h) {
+		h.stored(p)
+	}
+	for range blocks - atOnce {
+		h.advance(logDelay)
+		if early := take[PutBlock](h); len(early) > 0 {
+			t.Fatalf("%d uploads have started while the window is full", len(early))
+		}
+		h.ackLog()
+		h.stored(h.put())
+	}
+}
+
 func TestFsyncDoesNotWaitForLaterData(t *testing.T) {
 	for _, op := range []any{Fsync{Ino: 10}, SyncAll{}} {
 		h := withWriteLeases(t)

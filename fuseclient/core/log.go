@@ -128,6 +128,11 @@ func (lg *opLog) setWindow(records uint32) {
 	lg.resumeStalled()
 }
 
+// advancesTo reports whether a record has been sent, or the next record to send waits for no upload.
+func (lg *opLog) advancesTo(seq uint64) bool {
+	return seq <= lg.sent || seq <= lg.last && lg.recs[lg.sent-lg.acked].ready
+}
+
 // isBatchFull reports whether the unsent records should not wait for more.
 func (lg *opLog) isBatchFull() bool {
 	return lg.unsent >= logFrameBytes || lg.window > 0 && 2*(lg.last-lg.sent) >= lg.window

@@ -41,7 +41,7 @@ func (wb *writeBack) enqueueUpload(p *upload) { wb.uploads.queue = append(wb.upl
 func (wb *writeBack) startUploads() {
 	wb.closeBlockIfDue()
 	q := &wb.uploads
-	for len(q.queue) > 0 && q.running < wb.c.cfg.MaxPuts && wb.c.ses.id != 0 && wb.c.ses.phase != phaseEnded {
+	for len(q.queue) > 0 && q.running < wb.c.cfg.MaxPuts && wb.c.ses.id != 0 && wb.c.ses.phase != phaseEnded && wb.windowAllows(q.queue[0]) {
 		p := shift(&q.queue)
 		if p.done == nil {
 			continue
@@ -55,6 +55,28 @@ func (wb *writeBack) startUploads() {
 		q.byToken[p.token] = p
 		wb.c.emit(PutBlock{Token: p.token, ID: p.block.ID, Owner: wb.c.ses.owner(), Data: p.data})
 	}
+}
+
+// windowAllows applies the leader's window to data that was buffered before the window arrived. Otherwise
+// a mount that is told to yield would first upload all its buffers at full speed. An upload waits only
+// for what ends without it: running uploads, and publications on their way to the leader.
+func (wb *writeBack) windowAllows(next *upload) bool {
+	if wb.buf.window == 0 || wb.buf.total <= wb.buf.window {
+		return true
+	}
+	inFlight := 0
+	for e := wb.buf.queue.Front(); e != nil; e = e.Next() {
+		p := e.Value.(*part)
+		if p.upload == nil || !p.upload.started {
+			continue
+		}
+		if p.upload.done != nil || p.rec != nil && wb.c.log.advancesTo(p.rec.seq) {
+			if inFlight += p.bytes; inFlight+len(next.data) > wb.buf.window {
+				return false
+			}
+		}
+	}
+	return true
 }
 
 // finishUpload accounts for an upload that succeeded or failed, and returns it.
