@@ -43,5 +43,9 @@ func usedMemory() float64 {
 
 // limitMemory puts a mount under the budget until remove is called.
 func (d *server) limitMemory(m *mount) (remove func()) {
-	return d.budget.Add(m.client, budget.Sandbox{ID: m.Sandbox, Bytes: m.cgroup.MemoryLimit(), InStandby: m.cgroup.Frozen})
+	size := m.cgroup.MemoryLimit()
+	if d.budget != nil {
+		d.cfg.Log.Info("limited the memory of a mount", "mount", m.name, "budget_bytes", min(size, d.cfg.Memory))
+	}
+	return d.budget.Add(m.client, budget.Sandbox{ID: m.Sandbox, Bytes: size, InStandby: m.cgroup.Frozen})
 }

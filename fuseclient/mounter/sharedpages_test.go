@@ -35,10 +35,14 @@ type sharing struct {
 }
 
 func newSharing(t *testing.T) *sharing {
-	need.Time(t)
-	s := &sharing{box: nstest.Start(t), cluster: newCluster(t), tokens: map[string]meta.TokenID{}}
+	s := newSharingOnAnyKernel(t)
 	need.Linux(t, 6, 12)
 	need.Check(t, "FUSE passthrough", kernel.CheckSharedPages())
+	return s
+}
+
+func newSharingOnAnyKernel(t *testing.T) *sharing {
+	s := &sharing{box: nstest.Start(t), cluster: newCluster(t), tokens: map[string]meta.TokenID{}}
 	s.d, s.mc = s.daemon("kept"), s.dial()
 	t.Cleanup(func() { s.mc.Close() })
 	s.mountIn("", "demo", "writer", meta.ReadWrite)
@@ -194,7 +198,23 @@ func (s *sharing) see(holders []holder, want string) {
 	}
 }
 
+// `make test-vm-mounts` runs this test on a kernel without FUSE passthrough.
+func TestLargeFilesOnAnyKernel(t *testing.T) {
+	need.Time(t)
+	s := newSharingOnAnyKernel(t)
+	s.readers("r1", "r2")
+	s.forks("fork")
+	s.isCached("r1")
+	want := kernel.CheckSharedPages() == nil
+	if shared, reported := s.isCached("r2"), s.metric("shared_pages_available", "") == 1; shared != want || reported != want {
+		t.Errorf("pages are shared: %t, and reported as shared: %t; want %t", shared, reported, want)
+	}
+	s.box.Must(overwrite("writer", "b") + "; " + overwrite("fork", "c"))
+	s.box.Must(`test "$(head -qc 1 r1/f r2/f fork/f)" = bbc`)
+}
+
 func TestSharedPagesStayInTheirWorkspace(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	_, err := s.mc.CreateSnapshot(within(t), "demo", "one", "")
 	s.check(err)
@@ -214,6 +234,7 @@ func TestSharedPagesStayInTheirWorkspace(t *testing.T) {
 }
 
 func TestSharedPagesFollowWrites(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.readers("r1", "r2")
 	s.isCached("r1")
@@ -235,6 +256,7 @@ func TestSharedPagesFollowWrites(t *testing.T) {
 }
 
 func TestSharedPagesRaiseEvents(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.readers("r")
 	s.hold("r")
@@ -251,6 +273,7 @@ func TestSharedPagesRaiseEvents(t *testing.T) {
 }
 
 func TestSharedPagesHideWritesAfterAccessEnds(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	for name, end := range map[string]func(mount string){
 		"unmounted": func(mount string) { s.check(s.d.Unmount(within(t), "s", s.box.PID(), "/mnt/"+mount)) },
@@ -278,6 +301,7 @@ func TestSharedPagesHideWritesAfterAccessEnds(t *testing.T) {
 }
 
 func TestSharedPagesKillOnlyInTheSandbox(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.readers("ended", "other")
 	outside, other := s.holdWith("", "ended"), s.hold("other")
@@ -295,6 +319,7 @@ func TestSharedPagesKillOnlyInTheSandbox(t *testing.T) {
 }
 
 func TestSharedPagesOfForks(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.forks("f1", "f2", "f3")
 	s.mountIn("", "f1", "old", meta.ReadWrite)
@@ -331,6 +356,7 @@ func TestSharedPagesOfForks(t *testing.T) {
 }
 
 func TestSharedPagesCannotBeChanged(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.forks("f1", "f2")
 	held := s.hold("f2")
@@ -355,6 +381,7 @@ func TestSharedPagesCannotBeChanged(t *testing.T) {
 }
 
 func TestSharedPagesAndForcedChanges(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.box.Must(overwrite("writer", "z"))
 	_, err := s.mc.CreateSnapshot(within(t), "demo", "one", "")
@@ -396,6 +423,7 @@ func TestSharedPagesAndForcedChanges(t *testing.T) {
 }
 
 func TestSharedPagesSurviveTheDaemon(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.readers("r1", "r2")
 	live := s.hold("r1", "r2")
@@ -419,6 +447,7 @@ func TestSharedPagesSurviveTheDaemon(t *testing.T) {
 }
 
 func TestSharedPagesAddNoOpensToSourceTrees(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.box.Must("for i in $(seq 1200); do echo $i >writer/$i.c; done")
 	_, err := s.mc.CreateSnapshot(within(t), "demo", "one", "")
@@ -433,6 +462,7 @@ func TestSharedPagesAddNoOpensToSourceTrees(t *testing.T) {
 }
 
 func TestSharedPagesOfAFileThatComesBack(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.forks()
 	s.box.Must(overwrite("writer", "z"))
@@ -453,6 +483,7 @@ func TestSharedPagesOfAFileThatComesBack(t *testing.T) {
 }
 
 func TestSharedPagesAfterALostSession(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.forks("f1", "f2")
 	first, second, paused := s.hold("f1"), s.hold("f2"), s.d.PID()
@@ -469,6 +500,7 @@ func TestSharedPagesAfterALostSession(t *testing.T) {
 }
 
 func TestSharedPagesAreOpenedDuringTakeovers(t *testing.T) {
+	need.Time(t)
 	s := newSharing(t)
 	s.readers("r1", "r2")
 	s.forks("f1", "f2")

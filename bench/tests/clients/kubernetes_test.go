@@ -45,6 +45,7 @@ func TestKubernetes(t *testing.T) {
 	t.Run("s3", func(t *testing.T) { s3Credentials(t, k, c) })
 	t.Run("csi-events", func(t *testing.T) { csiEvents(t, k) })
 	t.Run("sandbox-events", func(t *testing.T) { sandboxEvents(t, k, c) })
+	t.Run("mount-memory", func(t *testing.T) { mountMemory(t, k, c) })
 	t.Run("csi-drive", func(t *testing.T) { csiDrive(t, k) })
 	t.Run("csi-volume", func(t *testing.T) { csiVolume(t, k) })
 	t.Run("csi-block", func(t *testing.T) { csiBlock(t, k) })

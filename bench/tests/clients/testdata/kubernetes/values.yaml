@@ -3,7 +3,7 @@ spreadServers: false
 metaserver: {groups: 1, storage: 1Gi, nodeSelector: &first {kubernetes.io/hostname: node1}, resources: &small {requests: {cpu: 10m, memory: 64Mi}}}
 chunkserver: {storage: 1Gi, nodeSelector: *first, resources: *small, envFrom: [&s3 {secretRef: {name: s3-endpoint}}], credentialsSecret: s3-file}
 controlplane: {regions: "local=us-was-1=us-pdx-1,lab", nodeSelector: *first, resources: *small, envFrom: [*s3, {secretRef: {name: s3-keys}}]}
-node: {data: /var/lib/kubernetes-test}
+node: {data: /var/lib/kubernetes-test, mountMemory: 768MiB}
 csi:
   replicas: 1
   nodeSelector: *first
