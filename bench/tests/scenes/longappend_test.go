@@ -46,7 +46,7 @@ func TestLongAppend(t *testing.T) {
 			}
 			repeat := func(step func()) {
 				others.Go(func() {
-					for ; !done.Load(); time.Sleep(time.Millisecond) {
+					for ; !done.Load(); time.Sleep(time.Millisecond) { // keeps the number of records small
 						step()
 					}
 				})

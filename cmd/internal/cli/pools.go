@@ -5,6 +5,7 @@ package cli
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"strconv"
 	"strings"
 
@@ -19,7 +20,7 @@ var poolForm = lazyregexp.New(`^(?:([a-z0-9-]+)@)?([^\s=@]+)=(\d{1,7})(?:x(\d{1,
 
 // readPools comes after readRuntime.
 func (o *platformOptions) readPools(c *plane.Config) error {
-	total := 0
+	total, seen := 0, map[string]bool{}
 	for text := range strings.FieldsSeq(strings.ReplaceAll(o.pools, ",", " ")) {
 		parts := poolForm().FindStringSubmatch(text)
 		if parts == nil {
@@ -28,10 +29,15 @@ func (o *platformOptions) readPools(c *plane.Config) error {
 		p := node.Pool{Workspace: cmp.Or(parts[1], plane.Workspace), Image: parts[2]}
 		p.Size, _ = strconv.Atoi(parts[3]) // both are digits
 		p.MemoryMiB, _ = strconv.Atoi(cmp.Or(parts[4], "4096"))
-		_, err := image.Canonical(p.Image)
+		canonical, err := image.Canonical(p.Image)
 		if err := errors.Join(err, p.Check()); err != nil {
 			return usage("--pools has %q: %v", text, err)
 		}
+		kind := fmt.Sprintln(p.Workspace, canonical, p.MemoryMiB)
+		if seen[kind] {
+			return usage("--pools has two entries for %s with %d MiB; keep one", p.Image, p.MemoryMiB)
+		}
+		seen[kind] = true
 		c.Pools, total = append(c.Pools, p), total+p.Size
 	}
 	switch {

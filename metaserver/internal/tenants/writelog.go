@@ -30,7 +30,7 @@ func (s *Scheduler) beginLog(now time.Duration, m *mount, last uint64, c cost) {
 	}
 	a.load = a.load.Plus(LightLoad{Commits: int(count), Seconds: took.Seconds(), Usual: float64(a.usual) * float64(count)})
 	if m.Untrusted { // its word must not slow others down
-		a.load.Seconds, a.load.Usual = 0, 0
+		a.load.Seconds, a.load.Usual, took = 0, 0, 0
 	}
-	s.noteCommit(now-maxPause, now, m)
+	s.noteCommit(now-took-maxPause, now, m) // the time of a slow append is no pause
 }

@@ -35,3 +35,22 @@ func TestSlowAppendsPaceAFlood(t *testing.T) {
 		}
 	}
 }
+
+func TestAppendsThatOutlastAPeriodPaceAFlood(t *testing.T) {
+	w := newWorld()
+	victim, flood := w.mount(1, 0), w.mount(2, 0)
+	syncFor := func(each time.Duration) {
+		for range 20 {
+			w.run(each + 10*time.Millisecond)
+			w.receive(victim, &meta.Syncs{Appends: 1, Micros: uint32(each.Microseconds())})
+			w.log(victim, 2)
+		}
+	}
+	syncFor(time.Millisecond)
+	w.run(time.Second)
+	flood.depth = 1000
+	syncFor(3 * period / 2)
+	if !w.mounts[flood.id].yields {
+		t.Error("the flood is not paced")
+	}
+}
