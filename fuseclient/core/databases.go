@@ -5,6 +5,7 @@ import (
 
 	"github.com/tidwall/btree"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -117,7 +118,7 @@ func (ds *databases) inherit(inodes []KernelInode) {
 func (ds *databases) intercept(r *request) bool {
 	for _, d := range ds.lost {
 		if d.isUsedBy(r) {
-			ds.c.answer(r, nil, d.lostErr)
+			ds.c.answer(r, nil, d.refusal(r))
 			return true
 		}
 	}
@@ -149,6 +150,15 @@ func (d *database) isUsedBy(r *request) bool {
 	return false
 }
 
+// refusal is the error of a request for a fenced database. SQLite reports EIO from a read as
+// "database disk image is malformed", and applications delete such a database.
+func (d *database) refusal(r *request) error {
+	if _, isRead := r.args.(ReadFile); isRead {
+		return errs.E("read", errs.Stale, "the database was open when its session ended", d.lostErr)
+	}
+	return d.lostErr
+}
+
 // onSessionLost runs before the session's locks are dropped.
 func (ds *databases) onSessionLost(err error) {
 	for _, d := range ds.all() {
@@ -165,7 +175,7 @@ func (ds *databases) fence(d *database, err error) {
 	for _, r := range c.reqs.Values() {
 		if r == step || d.isUsedBy(r) {
 			c.locks.cancelLock(r)
-			c.abort(r, err)
+			c.abort(r, d.refusal(r))
 		}
 	}
 	for _, ino := range d.files() {

@@ -105,12 +105,15 @@ func TestWALTurns(t *testing.T) {
 	s.connect("file:"+s.b+"/db?immutable=1").want(sumAndCheck, "8.0\nok")
 }
 
-// The paused mount has one database in a transaction, and one whose log it has filled and emptied.
+// The paused mount has one database in a write transaction, one in a read transaction, and one whose log it has filled and emptied.
 func TestWALHolderLosesItsSession(t *testing.T) {
 	t.Parallel()
 	s := play(t, 1, "sqlite3")
 	a, b := s.sharedDatabase("open")
 	emptiedA, emptiedB := s.sharedDatabase("emptied")
+	s.sharedDatabase("read")
+	reader := s.connect(s.a + "/read")
+	reader.want("begin; select count(*) from sqlite_schema", "1")
 	a.want("insert into t values (2); begin; insert into t values (100)", "")
 	emptiedA.want("insert into t values (2); pragma wal_checkpoint(truncate)", "0.0.0")
 	s.check(command(s.a, "sync", "emptied-wal"))
@@ -131,6 +134,7 @@ func TestWALHolderLosesItsSession(t *testing.T) {
 	}
 	a.close()
 	s.connect(s.a+"/open").want("insert into t values (1); "+sumAndCheck, "8.0\nok")
+	reader.want("select v from t", ".*disk I/O error.*") // not "malformed"
 	b.want(sumAndCheck, "8.0\nok")
 }
 
