@@ -79,16 +79,19 @@ func (s *walScene) pause(pid int, d time.Duration) {
 	s.check(syscall.Kill(pid, syscall.SIGCONT))
 }
 
-// crash kills a daemon with its keeper, and aborts the connection as the death of the host would.
+// crash kills a daemon with its keeper and its workers, and aborts the connection as the death of the host would.
 // A daemon that waits for the kernel to write back pages cannot exit before that.
-func (s *walScene) crash(mount string) {
+func (s *walScene) crash(mount string, workers ...*walWorker) {
 	daemon := s.pid(mount)
 	group, err := syscall.Getpgid(daemon)
 	if err != nil || group == syscall.Getpgrp() {
 		s.Fatalf("process %d has no group of its own: %v", daemon, err)
 	}
 	s.check(syscall.Kill(-group, syscall.SIGKILL))
-	_ = syscall.Unmount(mount, syscall.MNT_FORCE) // it aborts, although open files keep the mount busy
+	for _, w := range workers { // otherwise one could create a database in the bare directory
+		s.check(w.cmd.Process.Kill())
+	}
+	_ = syscall.Unmount(mount, syscall.MNT_FORCE) // it aborts, even if open files keep the mount busy
 	s.Gone(daemon)
 }
 
@@ -118,7 +121,7 @@ func (s *walScene) strike(number int) (what string) {
 		s.pause(s.Leader().Pid, time.Second+brief)
 		return "paused the leader"
 	}
-	s.crash(mount)
+	s.crash(mount, s.workers[i], s.workers[i^1])
 	s.endWorker(i, true)
 	s.endWorker(i^1, true)
 	s.Cluster.Run("umount", "--force", mount)
