@@ -41,6 +41,8 @@ type Config struct {
 	Programs map[string]string
 
 	Delay time.Duration // added to each round trip of the remote targets
+	// LinkRate, unless 0, measures cp and a mount with an API key instead, over a link of so many Mbit/s.
+	LinkRate int
 
 	FleetMounts []int // numbers of mounts in the workloads fleet and team; empty for 4, 16, 64 and 128
 
@@ -83,6 +85,11 @@ func (c *Config) validate() error {
 	}
 	if c.Forks != 0 && (c.Starts == "" || c.Forks < 2) {
 		return usage("use for example --starts DIR --forks 20", "--forks needs --starts, and at least 2 sandboxes")
+	}
+	if c.LinkRate != 0 {
+		if err := c.validateLinkRate(); err != nil {
+			return err
+		}
 	}
 	if c.Starts != "" {
 		if err := c.validateStarts(); err != nil {
@@ -183,6 +190,10 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 	if cfg.Starts != "" {
 		return r.report, r.measureStarts(ctx, env)
 	}
+	r.sources = &sources{dir: filepath.Join(env.dir, "sources"), cfg: &cfg, files: cfg.Files}
+	if cfg.LinkRate != 0 {
+		return r.report, r.measureLaptop(ctx, env)
+	}
 	targets, err := env.setUp(ctx)
 	if err != nil {
 		return nil, err
@@ -190,7 +201,6 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 	if cfg.growth() {
 		return r.report, r.measureGrowth(ctx, targets[0])
 	}
-	r.sources = &sources{dir: filepath.Join(env.dir, "sources"), cfg: &cfg, files: cfg.Files}
 	return r.report, r.compare(ctx, selected, targets)
 }
 

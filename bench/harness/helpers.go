@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strconv"
 	"syscall"
 	"time"
 
@@ -34,14 +35,18 @@ func RunHelper(ctx context.Context, args []string, ready func()) error {
 		return roundtrip.Serve()
 	case len(args) >= 4 && (args[0] == floorServerRole || args[0] == floorMountRole):
 		return runFloorHelper(ctx, args[0], args[1], args[2], args[3:], ready)
-	case len(args) == 2 && args[0] == "relay":
-		delay, err := time.ParseDuration(args[1])
+	case len(args) >= 2 && args[0] == "relay":
+		var s shape
+		var err error
+		if s.delay, err = time.ParseDuration(args[1]); err == nil && len(args) > 2 {
+			s.megabits, err = strconv.Atoi(args[2])
+		}
 		if err != nil {
 			return err
 		}
 		near, far := os.NewFile(3, "near"), os.NewFile(4, "far")
-		go relay(near, far, delay)
-		go relay(far, near, delay)
+		go s.relay(near, far)
+		go s.relay(far, near)
 		ready()
 		<-ctx.Done()
 		return nil

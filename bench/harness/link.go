@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"runtime"
-	"sync"
 	"time"
 
 	"github.com/vishvananda/netlink"
@@ -21,6 +20,9 @@ const (
 	linkDevice = "bench"
 	// linkMTU is large to keep the relay cheap, as segmentation offload does for a network card.
 	linkMTU = 65000
+	// A link with a rate is like a home connection.
+	homeMTU    = 1500
+	homeBuffer = time.Second
 )
 
 // linkEnd is a new network namespace whose only way out is the link to another one.
@@ -39,7 +41,7 @@ func (e *environment) newLink() (servers, clients *linkEnd, err error) {
 		}
 		e.undo = append(e.undo, end.namespace.Close)
 	}
-	if e.cfg.Delay > 0 {
+	if e.cfg.Delay > 0 || e.cfg.LinkRate > 0 {
 		err = e.startRelay(servers, clients)
 	} else {
 		veth := &netlink.Veth{LinkAttrs: netlink.NewLinkAttrs(), PeerName: linkDevice, PeerNamespace: netlink.NsFd(clients.namespace)}
@@ -50,7 +52,7 @@ func (e *environment) newLink() (servers, clients *linkEnd, err error) {
 		return nil, nil, fmt.Errorf("create a network device: %w", err)
 	}
 	for _, end := range []*linkEnd{servers, clients} {
-		if err := end.do(end.configure); err != nil {
+		if err := end.do(func() error { return end.configure(shape{megabits: e.cfg.LinkRate}.mtu()) }); err != nil {
 			return nil, nil, fmt.Errorf("configure a network device: %w", err)
 		}
 		e.undo = append(e.undo, end.probe.Close)
@@ -103,14 +105,15 @@ func (l *linkEnd) enter() []string {
 	return []string{"nsenter", fmt.Sprintf("--net=/proc/%d/fd/%d", os.Getpid(), int(l.namespace))}
 }
 
-func (l *linkEnd) configure() error {
+func (l *linkEnd) configure(mtu int) error {
 	loopback, loopbackErr := netlink.LinkByName("lo")
 	device, err := netlink.LinkByName(linkDevice)
 	if err := errors.Join(loopbackErr, err); err != nil {
 		return err
 	}
 	address := &netlink.Addr{IPNet: &net.IPNet{IP: l.address, Mask: net.CIDRMask(30, 32)}}
-	err = errors.Join(netlink.LinkSetMTU(device, linkMTU), netlink.LinkSetUp(loopback), netlink.LinkSetUp(device), netlink.AddrAdd(device, address))
+	err = errors.Join(netlink.LinkSetMTU(device, mtu), netlink.LinkSetTxQLen(device, 10_000),
+		netlink.LinkSetUp(loopback), netlink.LinkSetUp(device), netlink.AddrAdd(device, address))
 	if err != nil {
 		return err
 	}
@@ -123,7 +126,7 @@ func (l *linkEnd) configure() error {
 // The relay is another process. This one cannot collect garbage while it starts a
 // command in a mount, so it would deadlock if that mount waited for it.
 func (e *environment) startRelay(ends ...*linkEnd) error {
-	cmd := command(context.Background(), e.cfg.Program, HelperCommand, "relay", (e.cfg.Delay / 2).String())
+	cmd := command(context.Background(), e.cfg.Program, HelperCommand, "relay", (e.cfg.Delay / 2).String(), fmt.Sprint(e.cfg.LinkRate))
 	cmd.Env = append(cmd.Env, "GOMAXPROCS=8") // its goroutines block in system calls
 	for _, end := range ends {
 		tun := &netlink.Tuntap{
@@ -137,37 +140,75 @@ func (e *environment) startRelay(ends ...*linkEnd) error {
 	return e.startHelper(cmd)
 }
 
+// shape describes one direction of a link.
+type shape struct {
+	delay    time.Duration
+	megabits int // a second; 0 is unlimited
+}
+
+func (s shape) mtu() int {
+	if s.megabits > 0 {
+		return homeMTU
+	}
+	return linkMTU
+}
+
 // relay delays each packet from one device to another, until from is closed.
-func relay(from, to *os.File, delay time.Duration) {
+func (s shape) relay(from, to *os.File) {
 	type packet struct {
 		data []byte
 		due  time.Time
 	}
-	queue := make(chan packet, 1024)
+	queue := make(chan packet, 64<<20/s.mtu())
 	defer close(queue)
-	buffers := sync.Pool{New: func() any { return new([linkMTU]byte) }}
+	free := make(chan []byte, cap(queue)+2)
 	go func() {
 		for p := range queue {
 			for time.Until(p.due) > 0 { // Go's timers round up to a millisecond
-				wait := unix.NsecToTimespec(time.Until(p.due).Nanoseconds())
-				_ = unix.Nanosleep(&wait, nil)
+				wait := time.Until(p.due)
+				if s.megabits > 0 { // it is cheaper to send several small packets at once
+					wait = max(wait, time.Millisecond)
+				}
+				_ = unix.Nanosleep(new(unix.NsecToTimespec(wait.Nanoseconds())), nil)
 			}
 			_, _ = to.Write(p.data) // a lost packet
-			buffers.Put((*[linkMTU]byte)(p.data[:linkMTU]))
+			free <- p.data[:s.mtu()]
 		}
 	}()
-	for {
-		buffer := buffers.Get().(*[linkMTU]byte)[:]
+	for sent := time.Now(); ; {
+		if len(free) == 0 {
+			free <- make([]byte, s.mtu())
+		}
+		buffer := <-free
 		n, err := from.Read(buffer)
 		if err != nil {
 			return
 		}
-		queue <- packet{buffer[:n], time.Now().Add(delay)}
+		if time.Until(sent) > homeBuffer {
+			continue
+		}
+		sent = sent.Add(max(time.Since(sent), 0))
+		if s.megabits > 0 {
+			sent = sent.Add(time.Duration(8*n) * time.Microsecond / time.Duration(s.megabits))
+		}
+		queue <- packet{buffer[:n], sent.Add(s.delay)}
 	}
 }
 
 // roundTrip returns the median of 201, in milliseconds.
 func roundTrip(near, far *linkEnd) (float64, error) {
+	var times []float64
+	for range 201 {
+		start := time.Now()
+		if err := ping(near, far); err != nil {
+			return 0, err
+		}
+		times = append(times, time.Since(start).Seconds()*1000)
+	}
+	return benchtext.Median(times), nil
+}
+
+func ping(near, far *linkEnd) error {
 	send := func(from, to *net.UDPConn) error {
 		_, err := from.WriteTo([]byte{0}, to.LocalAddr())
 		if err := errors.Join(err, to.SetDeadline(time.Now().Add(time.Minute))); err != nil {
@@ -176,13 +217,5 @@ func roundTrip(near, far *linkEnd) (float64, error) {
 		_, err = to.Read([]byte{0})
 		return err
 	}
-	var times []float64
-	for range 201 {
-		start := time.Now()
-		if err := errors.Join(send(near.probe, far.probe), send(far.probe, near.probe)); err != nil {
-			return 0, err
-		}
-		times = append(times, time.Since(start).Seconds()*1000)
-	}
-	return benchtext.Median(times), nil
+	return errors.Join(send(near.probe, far.probe), send(far.probe, near.probe))
 }

@@ -3,7 +3,7 @@ package main
 // sections are in the order of their importance, because a run may be interrupted.
 var sections = []section{
 	bulk, bulkDelay, sharedPages, largeTrees, largerTrees, buckets, workday, starts, forks, fleet, team, events, chains, oneMount,
-	delay, guest, sharing, sqliteWAL, fairness, snapshots, historyCost,
+	delay, slowLinks, guest, sharing, sqliteWAL, fairness, snapshots, historyCost,
 }
 
 // tiny has the sizes of a quick run of most workloads.

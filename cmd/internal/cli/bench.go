@@ -25,7 +25,7 @@ type benchOptions struct {
 	targets, workloads, tree, growthMounts  string
 	growthFiles, fleetMounts, scratch, html string
 	starts                                  string
-	runs, files, forks                      int
+	runs, files, forks, linkRate            int
 	size                                    *uint64
 	duration, delay                         time.Duration
 	quick, sandboxes                        bool
@@ -72,6 +72,7 @@ func benchCommands(in *Input) []*Command {
 		{Name: "sandboxes", To: boolVar(&o.sandboxes), Help: "instead of the workloads, measure sandboxes that share a drive, on the platform of \"agentdrive env\""},
 		{Name: "starts", To: stringVar(&o.starts), Value: "DIR", Help: "instead of the workloads, measure short-lived sandboxes on a new cluster, with the images of this data directory"},
 		{Name: "forks", To: intVar(&o.forks), Value: "N", Help: "with --starts, measure instead what it costs that N sandboxes each read a fork of one project"},
+		{Name: "link-rate", To: intVar(&o.linkRate), Value: "MBIT", Help: "measure cp and a mount with an API key over a link of so many Mbit/s; takes --delay, --size, --files and the workloads bulk and tree"},
 		{Name: "scratch", To: stringVar(&o.scratch), Value: "DIR", Help: "where to put disk images and other temporary files (default: $TMPDIR or /tmp)"},
 		{Name: "html", To: stringVar(&o.html), Value: "FILE", Help: "also write a report with charts"},
 	}
@@ -153,7 +154,7 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 		}
 	}
 	cfg = harness.Config{
-		Scratch: o.scratch, Starts: o.starts, Forks: o.forks, Tree: o.tree,
+		Scratch: o.scratch, Starts: o.starts, Forks: o.forks, LinkRate: o.linkRate, Tree: o.tree,
 		Targets: commaList(o.targets), Workloads: commaList(o.workloads),
 		Runs: o.runs, Files: o.files, FileSize: *cmp.Or(o.size, &size), Duration: o.duration, Sandboxes: o.sandboxes, Delay: o.delay,
 	}
@@ -181,6 +182,9 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 	}
 	if cfg.Starts != "" {
 		defaults = []string{"drive3"}
+	}
+	if cfg.LinkRate != 0 {
+		defaults = []string{"remote3"}
 	}
 	if len(cfg.Dirs)+len(cfg.Targets) == 0 && !cfg.Sandboxes {
 		cfg.Targets = defaults
