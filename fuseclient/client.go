@@ -183,6 +183,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		host = "unknown"
 	}
 	cfg.MaxDirty = cmp.Or(cfg.MaxDirty, defaultMaxDirty)
+	cfg.WriteLog = cfg.WriteLog && data.relay.tunnel == nil // each record would cross the link once for each copy, and save no round trip
 	r.memory.maxDirty = cfg.MaxDirty
 	r.buffers = blockbuf.Pool{Limit: (cfg.MaxDirty + streamWindow) / blockbuf.Size, Reserve: r.reserveBufferLocked}
 	contents, err := r.openJournal(cfg.Holder)
@@ -196,7 +197,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	r.core = core.New(core.Config{
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, MaxNodes: cfg.MaxFiles, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
 		PromptCloses: promptCloses, Journal: true, Copier: &r.buffers, NoLeases: cfg.NoLeases, WriteLog: cfg.WriteLog && cfg.Mode == meta.ReadWrite,
-		SharedFiles: link.files, RenewTogether: cfg.Link != nil,
+		SharedFiles: link.files, RenewTogether: cfg.Link != nil, Tunnel: data.relay.tunnel != nil,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,
 			Client: meta.ClientInfo{Host: host, PID: uint32(os.Getpid()), Dir: cfg.Dir},

@@ -19,6 +19,7 @@ import (
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	"agentdrive/replication/blockio"
+	"agentdrive/replication/blockrelay"
 	"agentdrive/replication/members"
 )
 
@@ -35,8 +36,8 @@ type dataPath struct {
 	client     *metaclient.Client
 	cluster    [16]byte
 	servers    *members.Registry
-	reader     *blockio.Reader
-	coldReader *blockio.Reader // hedges later
+	readers    *blockio.Readers
+	relay      relay
 	writer     *blockio.Writer
 	cache      *cache.Cache
 	disk       *diskcache.Cache // or nil
@@ -45,17 +46,6 @@ type dataPath struct {
 
 	mu   sync.Mutex // guards the fields below; leaf
 	late map[chunk.BlockID]*lateAcks
-}
-
-// coldStores are the chunk servers as relays for cold blocks.
-type coldStores struct{ servers *members.Registry }
-
-func (s coldStores) Store(id chunk.ServerID) (chunk.Store, error) {
-	c, err := s.servers.Client(id)
-	if err != nil {
-		return nil, err
-	}
-	return c.Cold(), nil
 }
 
 // lateAcks are the copies of one block that became durable after the quorum.
@@ -99,10 +89,15 @@ func (d *dataPath) put(ctx context.Context, grants blockio.GrantSource, ef core.
 		d.mu.Unlock()
 		attempt, cancel := context.WithCancel(ctx)
 		stop := context.AfterFunc(epoch, cancel)
-		ack, err := d.writer.PutBorrowed(attempt, grants, p, b, sending)
+		var ack blockio.Ack
+		if d.relaysWrites() {
+			ack, err = d.relay.Put(attempt, grants, p, b)
+		} else {
+			ack, err = d.writer.PutBorrowed(attempt, grants, p, b, sending)
+		}
 		stop()
 		cancel()
-		if err != nil && ctx.Err() == nil && d.currentMap().Epoch() != p.Epoch {
+		if err != nil && ctx.Err() == nil && (d.currentMap().Epoch() != p.Epoch || errors.Is(err, blockrelay.ErrUnsupported)) {
 			continue
 		}
 		if b.Reserve && errs.Is(err, errs.NoSpace) && awaitReserve(ctx, began) {
@@ -356,14 +351,7 @@ func (d *dataPath) fetcher(grants *blockGrants, b *meta.BlockRef, maybeDeleted, 
 				// Written under an epoch newer than our map, which is fetched again.
 				return errs.E("mount.read", errs.Unavailable, fmt.Sprintf("the cluster map does not know placement epoch %d of block %s", b.Epoch, id), nil)
 			}
-			reader := d.reader
-			if b.Cold() {
-				reader = d.coldReader
-			}
-			if maybeDeleted {
-				return reader.ReadUnlessDeleted(ctx, g, from, id, off, dst)
-			}
-			return reader.Read(ctx, g, from, id, off, dst)
+			return d.chooseReader(b.Cold(), maybeDeleted)(ctx, g, from, id, off, dst)
 		}
 		if d.disk != nil {
 			fetch = d.disk.Through(d.diskKey(g, b), b.Len, b.Cold(), fetch)
@@ -373,10 +361,9 @@ func (d *dataPath) fetcher(grants *blockGrants, b *meta.BlockRef, maybeDeleted, 
 }
 
 func (d *dataPath) close() error {
-	err := d.writer.Close()
-	cerr := d.servers.Close()
-	if err == nil {
-		err = cerr
+	err := errors.Join(d.writer.Close(), d.servers.Close())
+	if d.relay.Client != nil {
+		err = errors.Join(err, d.relay.Close())
 	}
 	return err
 }

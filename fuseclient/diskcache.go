@@ -46,7 +46,7 @@ func (c DiskCache) open(log *slog.Logger) (*diskcache.Cache, error) {
 // store their blocks twice. Through a proxy, the addresses are those that the proxy dials.
 func (cfg *LinkConfig) serversOnHost(ctx context.Context, m *meta.MapReply) bool {
 	addresses := slices.Clone(cfg.Servers)
-	if proxy, ok := cfg.Network.(interface{ ProxyAddress() string }); ok {
+	if proxy, ok := cfg.Network.(proxiedNetwork); ok {
 		addresses = slices.Insert(addresses, 0, proxy.ProxyAddress())
 	}
 	for _, s := range m.ChunkServers {

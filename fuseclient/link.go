@@ -6,7 +6,6 @@ import (
 	"errors"
 	"log/slog"
 	"sync/atomic"
-	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/fuseclient/cache"
@@ -198,26 +197,16 @@ func newDataPath(ctx context.Context, cfg LinkConfig, mc *metaclient.Client) (*d
 	if d.cluster, err = metaclient.Cluster(d.currentMap().Cluster); err != nil {
 		return nil, err
 	}
-	if d.writer, err = blockio.NewWriter(blockio.WriterConfig{
-		Stores: d.servers, OnLate: d.onLate,
-		OnWaiting: func(w blockio.Waiting) {
-			d.log.Warn("a write waits for chunk servers", "block", w.Block.String(), "durable", w.Durable, "need", w.Need, "err", w.Err)
-		},
-	}); err != nil {
+	onWaiting := func(w blockio.Waiting) {
+		d.log.Warn("a write waits for chunk servers", "block", w.Block.String(), "durable", w.Durable, "need", w.Need, "err", w.Err)
+	}
+	if d.writer, err = blockio.NewWriter(blockio.WriterConfig{Stores: d.servers, OnLate: d.onLate, OnWaiting: onWaiting}); err != nil {
 		return nil, err
 	}
-	d.reader, err = blockio.NewReader(blockio.ReaderConfig{
-		// The loser of a hedged read closes its connection, and a new one costs a handshake and TCP's slow start.
-		// So a read outwaits a busy processor, and the slow start over a long link.
-		Stores: d.servers, HedgeMin: 30 * time.Millisecond, HedgeMax: 500 * time.Millisecond,
-		OnCorrupt: func(c blockio.Corrupt) {
-			d.log.Error("a copy of a block is corrupt; another is read", "block", c.Block.String(), "server", c.Member, "err", c.Err)
-		},
-	})
-	if err != nil {
+	if d.readers, err = blockio.NewReaders(d.servers, d.servers.Cold(), 0, d.log); err != nil {
 		return nil, err
 	}
-	if d.coldReader, err = blockio.NewReader(blockio.ReaderConfig{Stores: coldStores{d.servers}, HedgeMin: blockio.ColdHedge, HedgeMax: blockio.ColdHedge}); err != nil {
+	if err := d.startRelay(cfg, blockio.Reports{OnLate: d.onLate, OnWaiting: onWaiting}); err != nil {
 		return nil, err
 	}
 	mc.WatchMap(func(_ context.Context, m *meta.MapReply) {

@@ -36,6 +36,11 @@ func (c *Client) dialChunkServers(deadline time.Time) error {
 	if len(servers) == 0 {
 		return errors.New("none has joined the cluster")
 	}
+	if c.run.data.relaysAll() {
+		ctx, cancel := context.WithDeadline(c.run.ctx, deadline)
+		defer cancel()
+		return c.run.data.relay.Reach(ctx)
+	}
 	network := rpc.Secured{Network: c.link.cfg.Network, Server: c.link.cfg.Server}
 	results := make(chan error, len(servers))
 	for _, s := range servers {

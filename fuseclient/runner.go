@@ -447,6 +447,11 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 	}
 	r.step(core.StreamUp{Stream: st.number})
 	r.spawn(func() { r.sendLoop(st, s) })
+	if r.data.relay.tunnel != nil {
+		watching, stop := context.WithCancel(ctx)
+		defer stop()
+		r.spawn(func() { r.watchTunnel(watching, st.number, s.Addr()) })
+	}
 	for {
 		frames, err := s.Recv()
 		if err != nil {

@@ -115,6 +115,9 @@ func (r *runner) putBlock(ef core.PutBlock, sending *sync.WaitGroup) {
 		r.step(core.BlockFailed{Token: ef.Token, Err: err})
 		return
 	}
+	if r.data.relaysAll() {
+		r.step(core.TunnelWindow{Bytes: r.data.relay.Window()})
+	}
 	r.step(core.BlockStored{
 		Token: ef.Token, ID: ef.ID, PG: ack.PG, Epoch: ack.Epoch,
 		Acked: ack.Acked, Missing: append(append([]chunk.ServerID(nil), ack.Pending...), ack.Failed...),

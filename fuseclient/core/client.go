@@ -215,6 +215,10 @@ func (c *Client) handleEvent(ev Event) {
 		c.pins.reportsForgotten = ev.Version >= meta.ClusterV5
 	case LimitMemory:
 		c.limit = Memory(ev)
+	case TunnelWindow:
+		c.wb.buf.tunnelWindow = ev.Bytes
+	case StreamProgress:
+		c.ses.onProgress(ev)
 	case DropCaches:
 		c.dropCaches()
 	case Tick:

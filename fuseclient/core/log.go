@@ -4,6 +4,7 @@ import (
 	"math"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/flight"
 	"agentdrive/metaserver/meta"
 )
 
@@ -50,6 +51,8 @@ type opLog struct {
 	flushAt Time   // when to send the unsent records; 0 if there are none
 	flushTo uint64 // send up to here without delay
 	window  uint64 // see meta.LogWindow
+
+	flight  flight.Window // only with Config.Tunnel
 	copies  logCopies
 	waiters []logWaiter
 	stalled []*request // local operations waiting for the log to drain
@@ -120,7 +123,7 @@ func (lg *opLog) mayAppend() bool {
 		return false
 	}
 	return len(lg.recs) == 0 ||
-		lg.bytes < logMaxBytes && lg.recs[0].appendedAt+logStallAge > lg.c.now && !lg.c.breaksRule("C9-wait-for-log")
+		lg.bytes < lg.c.bufferLimit(logMaxBytes) && lg.recs[0].appendedAt+lg.c.ageLimit(logStallAge) > lg.c.now && !lg.c.breaksRule("C9-wait-for-log")
 }
 
 func (lg *opLog) setWindow(records uint32) {
@@ -135,7 +138,7 @@ func (lg *opLog) advancesTo(seq uint64) bool {
 
 // isBatchFull reports whether the unsent records should not wait for more.
 func (lg *opLog) isBatchFull() bool {
-	return lg.unsent >= logFrameBytes || lg.window > 0 && 2*(lg.last-lg.sent) >= lg.window
+	return lg.unsent >= lg.frameLimit() || lg.window > 0 && 2*(lg.last-lg.sent) >= lg.window
 }
 
 // stall makes a local operation wait until mayAppend allows it.
@@ -176,7 +179,7 @@ func (lg *opLog) sendReady() {
 	if unsent := lg.recs[lg.sent-lg.acked:]; unsent[0].ready {
 		lg.c.wb.publishNewFiles(unsent)
 	}
-	for lg.sendFrame() {
+	for !lg.flight.IsFull() && lg.sendFrame() {
 	}
 	if lg.sent >= lg.last {
 		lg.flushAt = 0
@@ -210,9 +213,10 @@ func (lg *opLog) sendFrame() bool {
 	size, settledBefore := 0, lg.c.oldestServerRequest()
 	for ; i < len(lg.recs) && lg.recs[i].ready && len(f.Records) < logFrameRecords; i++ {
 		r := lg.recs[i]
-		if size += r.bytes; size > logFrameBytes && len(f.Records) > 0 {
+		if size+r.bytes > lg.frameLimit() && len(f.Records) > 0 {
 			break
 		}
+		size += r.bytes
 		logged := meta.LogRecord{Now: r.timestamp, Op: r.op}
 		if r.appendedAt < settledBefore && lg.c.pins.isForgotten(r) {
 			logged.Forgotten = r.removed
@@ -223,6 +227,7 @@ func (lg *opLog) sendFrame() bool {
 	if len(f.Records) == 0 {
 		return false
 	}
+	lg.noteFlight(size)
 	lg.c.send(f)
 	return true
 }
@@ -261,6 +266,7 @@ func (lg *opLog) onDurable(seq uint64) {
 		return
 	}
 	lg.c.leases.progress++
+	lg.flight.Acked(flight.Time(lg.c.now), seq)
 	for len(lg.recs) > 0 && lg.recs[0].seq <= seq {
 		r := shift(&lg.recs)
 		lg.acked = r.seq
@@ -335,7 +341,7 @@ func (lg *opLog) onRolledBack(lastSeq uint64) {
 // resumeAt continues the log on a new stream of the same session.
 func (lg *opLog) resumeAt(lastSeq uint64) {
 	lg.onDurable(min(lastSeq, lg.last))
-	lg.sent, lg.unsent, lg.window = lg.acked, lg.bytes, 0
+	lg.sent, lg.unsent, lg.window, lg.flight = lg.acked, lg.bytes, 0, flight.Window{}
 	if len(lg.recs) > 0 {
 		lg.flushAt = lg.c.now // at once
 	}

@@ -265,7 +265,7 @@ func (ses *session) runTimers() {
 	}
 	switch {
 	case welcomeOverdue,
-		ses.phase == phaseReady && ses.c.now >= ses.renewAt && len(ses.renewals) > 0,
+		ses.phase == phaseReady && ses.isRenewOverdue(),
 		ses.phase == phaseReady && ses.silence() >= ses.silenceLimit()+ses.silenceLimit()/2:
 		ses.c.emit(Disconnect{Stream: ses.stream})
 		ses.dropStream(errs.E("stream", errs.Timeout, "server does not answer", nil), "")
@@ -284,7 +284,12 @@ func (ses *session) runTimers() {
 // before it is probed with a Renew. After half as long again it is abandoned,
 // so that a paused leader does not block a client that a new leader could
 // serve.
-func (ses *session) silenceLimit() Time { return min(silenceTimeout, ses.renewEvery()) }
+func (ses *session) silenceLimit() Time {
+	if ses.c.cfg.Tunnel {
+		return tunnelSilence
+	}
+	return min(silenceTimeout, ses.renewEvery())
+}
 
 // silence returns how long the stream has been silent while a reply was
 // outstanding.

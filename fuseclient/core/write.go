@@ -46,6 +46,8 @@ type buffers struct {
 	aged    *list.List // *file with dirty data, oldest first
 	queue   *list.List // *part being published, oldest first
 	blocked []*request // writes that wait for memory, in order
+
+	tunnelWindow int // see TunnelWindow
 }
 
 // stallAge is how long a publication may take before new writes wait for it.
@@ -172,13 +174,13 @@ func (wb *writeBack) fits(n int) bool {
 }
 
 func (wb *writeBack) maxDirty() int {
-	return min(wb.c.cfg.MaxDirty, wb.c.limit.Writes, cmp.Or(wb.buf.window, math.MaxInt))
+	return min(wb.c.bufferLimit(wb.c.cfg.MaxDirty), wb.c.limit.Writes, cmp.Or(wb.buf.window, math.MaxInt))
 }
 
 // stalled reports whether the oldest publication has exceeded stallAge.
 func (wb *writeBack) stalled() bool {
 	e := wb.buf.queue.Front()
-	return e != nil && e.Value.(*part).takenAt+stallAge < wb.c.now
+	return e != nil && e.Value.(*part).takenAt+wb.c.ageLimit(stallAge) < wb.c.now
 }
 
 // admitBlocked buffers waiting writes in FIFO order, and starts publications to

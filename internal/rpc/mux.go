@@ -78,6 +78,7 @@ type Mux struct {
 	grpc      *subListener
 	http      *subListener
 	data      *subListener
+	relay     *subListener
 	done      chan struct{}  // closed by Close
 	conns     sync.WaitGroup // decide goroutines; Add under mu while not closed
 
@@ -112,6 +113,7 @@ func NewMux(cfg MuxConfig, listeners ...net.Listener) (*Mux, error) {
 	m.grpc = newSubListener(Addr(cfg.Advertise), func() {})
 	m.http = newSubListener(Addr(cfg.Advertise), func() {})
 	m.data = newSubListener(Addr(cfg.Advertise), func() {})
+	m.relay = newSubListener(Addr(cfg.Advertise), func() {})
 	return m, nil
 }
 
@@ -127,6 +129,9 @@ func (m *Mux) HTTP() net.Listener { return m.http }
 // Data is the listener for connections that begin with DataStart, which is read
 // already. Without anybody who accepts from it they are closed after HelloTimeout.
 func (m *Mux) Data() net.Listener { return m.data }
+
+// Relay is like Data, for RelayStart.
+func (m *Mux) Relay() net.Listener { return m.relay }
 
 // SetFormation refuses the Raft connections of other formations from now on.
 func (m *Mux) SetFormation(id formation.ID) {
@@ -196,7 +201,7 @@ func (m *Mux) Close() error {
 	}
 	m.closed = true
 	close(m.done)
-	subs := []*subListener{m.grpc, m.http, m.data}
+	subs := []*subListener{m.grpc, m.http, m.data, m.relay}
 	for _, l := range m.groups {
 		subs = append(subs, l)
 	}
@@ -313,6 +318,8 @@ func (m *Mux) decide(conn net.Conn) (*subListener, net.Conn, error) {
 		to = m.http
 	case DataStart:
 		to, decided = m.data, c.Conn
+	case RelayStart:
+		to, decided = m.relay, c.Conn
 	case preambleMagic:
 		if to, err = m.preamble(c); err != nil {
 			return nil, nil, err

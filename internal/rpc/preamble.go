@@ -43,6 +43,9 @@ type Preamble struct {
 // its own protocol on, rather than gRPC.
 const DataStart = "\xadBLK"
 
+// RelayStart is like DataStart, for a client whose blocks the server passes on.
+const RelayStart = "\xadRLY"
+
 const (
 	preambleMagic   = "\xadRFT"
 	preambleVersion = 2

@@ -77,6 +77,12 @@ type WriterConfig struct {
 	ProbeMax   time.Duration // longest such pause; default 5 s
 }
 
+// Reports are the callbacks of WriterConfig.
+type Reports struct {
+	OnLate    func(Late)
+	OnWaiting func(Waiting)
+}
+
 // Writer writes blocks. Safe for concurrent use.
 type Writer struct {
 	cfg     WriterConfig
@@ -127,6 +133,7 @@ type put struct {
 	renew   GrantSource // nil: g is never replaced
 	p       Placement
 	b       chunk.Block
+	reports Reports
 	sending *sync.WaitGroup
 	results chan result // as many as members can be in flight
 	ctx     context.Context
@@ -169,22 +176,29 @@ func (w *Writer) checkAndPut(ctx context.Context, g chunk.Grant, renew GrantSour
 	if err := b.Check("block.put"); err != nil {
 		return Ack{}, err
 	}
-	return w.put(ctx, g, renew, p, b, new(sync.WaitGroup))
+	return w.put(ctx, &put{g: g, renew: renew, p: p, b: b, reports: w.reports(), sending: new(sync.WaitGroup)})
 }
 
 // PutBorrowed is PutRenewing for memory that is used again. It counts the copies in flight in
 // sending: after the call and sending.Wait, the writer no longer reads b. The caller has just
 // computed b.Sums, so only the members verify them.
 func (w *Writer) PutBorrowed(ctx context.Context, grants GrantSource, p Placement, b chunk.Block, sending *sync.WaitGroup) (Ack, error) {
-	return w.put(ctx, chunk.Grant{}, grants, p, b, sending)
+	return w.put(ctx, &put{renew: grants, p: p, b: b, reports: w.reports(), sending: sending})
 }
 
-func (w *Writer) put(ctx context.Context, g chunk.Grant, renew GrantSource, p Placement, b chunk.Block, sending *sync.WaitGroup) (Ack, error) {
+// PutReporting is PutRenewing with callbacks of its own. Only the members verify b.Sums.
+func (w *Writer) PutReporting(ctx context.Context, grants GrantSource, p Placement, b chunk.Block, reports Reports) (Ack, error) {
+	return w.put(ctx, &put{renew: grants, p: p, b: b, reports: reports, sending: new(sync.WaitGroup)})
+}
+
+func (w *Writer) reports() Reports { return Reports{w.cfg.OnLate, w.cfg.OnWaiting} }
+
+func (w *Writer) put(ctx context.Context, u *put) (Ack, error) {
 	const op = "block.put"
-	if err := errors.Join(p.check(), chunk.Ended(op, ctx)); err != nil {
+	if err := errors.Join(u.p.check(), chunk.Ended(op, ctx)); err != nil {
 		return Ack{}, err
 	}
-	if err := b.CheckForm(op); err != nil {
+	if err := u.b.CheckForm(op); err != nil {
 		return Ack{}, err
 	}
 	w.mu.Lock()
@@ -194,7 +208,7 @@ func (w *Writer) put(ctx context.Context, g chunk.Grant, renew GrantSource, p Pl
 	}
 	w.wg.Add(1) // until nothing of this block is in flight
 	w.mu.Unlock()
-	u := &put{w: w, g: g, renew: renew, p: p, b: b, sending: sending, results: make(chan result, len(p.Members)), refused: map[chunk.ServerID]error{}}
+	u.w, u.results, u.refused = w, make(chan result, len(u.p.Members)), map[chunk.ServerID]error{}
 	u.ctx, u.cancel = context.WithCancel(w.ctx)
 	err := u.run(ctx)
 	if err != nil {
@@ -281,7 +295,7 @@ func (u *put) hopeless() error {
 }
 
 func (u *put) tellWaiting(attempt int) {
-	if f := u.w.cfg.OnWaiting; f != nil {
+	if f := u.reports.OnWaiting; f != nil {
 		f(Waiting{Block: u.b.ID, PG: u.p.PG, Durable: len(u.acked), Need: u.p.need(), Attempt: attempt, Err: u.lastErr})
 	}
 }
@@ -395,7 +409,7 @@ func (u *put) drain(report bool) {
 	defer u.cancel()
 	for range len(u.pending) {
 		r := <-u.results
-		if f := u.w.cfg.OnLate; f != nil && report {
+		if f := u.reports.OnLate; f != nil && report {
 			f(Late{Block: u.b.ID, PG: u.p.PG, Epoch: u.p.Epoch, Member: r.member, Err: r.err})
 		}
 	}

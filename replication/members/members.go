@@ -95,3 +95,18 @@ func (r *Registry) Close() error {
 	}
 	return errors.Join(all...)
 }
+
+// ColdStores are the chunk servers as relays for cold blocks.
+type ColdStores struct{ servers *Registry }
+
+// Cold returns the servers for reading cold blocks.
+func (r *Registry) Cold() ColdStores { return ColdStores{r} }
+
+// Store is like Registry.Store.
+func (s ColdStores) Store(id chunk.ServerID) (chunk.Store, error) {
+	c, err := s.servers.Client(id)
+	if err != nil {
+		return nil, err
+	}
+	return c.Cold(), nil
+}

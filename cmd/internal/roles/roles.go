@@ -27,6 +27,7 @@ import (
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	metaserver "agentdrive/metaserver/server"
+	"agentdrive/replication/blockrelay"
 	"agentdrive/replication/consensus"
 )
 
@@ -241,7 +242,11 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	}
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv.Register(gs)
-	served := make(chan error, 3)
+	relay := blockrelay.NewServer(blockrelay.ServerConfig{
+		Self: chunk.ServerID(c.ID), Key: key, Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial, Addresses: (&chunkAddresses{mc: mc}).get, Log: log,
+	})
+	served := make(chan error, 4)
+	go func() { served <- relay.Serve(mux.Relay()) }()
 	go func() { served <- gs.Serve(mux.GRPC()) }()
 	go func() { served <- srv.ServeData(mux.Data()) }()
 	go func() { served <- mux.Serve() }()
@@ -267,6 +272,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	cancel()
 	background.Wait()
 	gs.Stop()
+	relay.Close()
 	err = errors.Join(err, srv.Close(), mux.Close())
 	log.Info("chunk server stopped", "err", err)
 	return err

@@ -21,6 +21,7 @@ import (
 type accountNetwork struct {
 	account *plane.Client
 	drive   string
+	traffic
 
 	client  atomic.Pointer[fuseclient.Client] // nil while the session is being opened
 	renewAt atomic.Int64                      // Unix nanoseconds; the wall clock, unlike the monotonic one, runs while a laptop sleeps
@@ -29,6 +30,8 @@ type accountNetwork struct {
 	end     context.CancelCauseFunc
 	closing sync.Once
 }
+
+var _ fuseclient.TunnelNetwork = (*accountNetwork)(nil)
 
 // open is Target.Open.
 func (n *accountNetwork) open(ctx context.Context, cfg fuseclient.Config) (*fuseclient.Client, error) {
@@ -147,7 +150,10 @@ func (n *accountNetwork) Dial(ctx context.Context, address string) (net.Conn, er
 		return nil, errs.E("", errs.Unavailable, "", err)
 	}
 	conn, err := n.account.DialServer(ctx, address)
-	return conn, n.noteRefusal(err)
+	if err != nil {
+		return nil, n.noteRefusal(err)
+	}
+	return countedConn{conn, n.counter(address)}, nil
 }
 
 // Listen implements rpc.Network.

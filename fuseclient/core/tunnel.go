@@ -1,0 +1,64 @@
+package core
+
+import "agentdrive/internal/flight"
+
+// Behind a tunnel, half a second of writes can take minutes to send. So a client with Config.Tunnel
+// bounds its buffers by the rate of the link, and has so little of its log in flight that a Renew gets through.
+const (
+	// tunnelWindows of the link's windows are buffered. They take about two seconds.
+	tunnelWindows = 8
+	// minTunnelBuffer holds two of the kernel's largest writes.
+	minTunnelBuffer = 5 << 19
+	tunnelStallAge  = Time(5e9)
+	tunnelSilence   = Time(4e9)
+)
+
+// TunnelWindow reports the flight.Window of the blocks.
+type TunnelWindow struct{ Bytes int }
+
+// StreamProgress reports that bytes have arrived from a stream's server, perhaps of a long frame.
+type StreamProgress struct{ Stream uint64 }
+
+func (TunnelWindow) event()   {}
+func (StreamProgress) event() {}
+
+// bufferLimit lowers a limit in bytes to what a tunnel can take.
+func (c *Client) bufferLimit(usual int) int {
+	if !c.cfg.Tunnel {
+		return usual
+	}
+	return min(usual, max(tunnelWindows*max(c.wb.buf.tunnelWindow, c.log.flight.Limit()), minTunnelBuffer))
+}
+
+// ageLimit replaces the age from which unacknowledged changes stall new ones.
+func (c *Client) ageLimit(usual Time) Time {
+	if c.cfg.Tunnel {
+		return tunnelStallAge
+	}
+	return usual
+}
+
+func (lg *opLog) frameLimit() int {
+	if lg.c.cfg.Tunnel {
+		return min(logFrameBytes, lg.flight.FrameSize())
+	}
+	return logFrameBytes
+}
+
+func (lg *opLog) noteFlight(bytes int) {
+	if lg.c.cfg.Tunnel {
+		lg.flight.Sent(flight.Time(lg.c.now), lg.sent, bytes)
+	}
+}
+
+func (ses *session) onProgress(ev StreamProgress) {
+	if ev.Stream == ses.stream {
+		ses.lastFrameAt = ses.c.now
+	}
+}
+
+// isRenewOverdue gives a tunnel longer, because Renewed may be behind long replies. The server still gets each Renew.
+func (ses *session) isRenewOverdue() bool {
+	const tunnelRenewals = 24
+	return ses.c.now >= ses.renewAt && len(ses.renewals) > 0 && (!ses.c.cfg.Tunnel || len(ses.renewals) > tunnelRenewals)
+}

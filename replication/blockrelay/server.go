@@ -1,0 +1,205 @@
+package blockrelay
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/semaphore"
+	"google.golang.org/grpc"
+	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/peer"
+
+	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/pacedconn"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/rpc/rpcerr"
+	"agentdrive/internal/trust"
+	"agentdrive/replication/blockio"
+	"agentdrive/replication/members"
+)
+
+const (
+	serverPatience = 30 * time.Second
+	// readMemory bounds the reads of one client, and again its cold reads, which may wait for a bucket.
+	readMemory = 32 << 20
+	// A write asks for a new grant if its own expires within grantMargin.
+	grantMargin = 5 * time.Second
+)
+
+// ServerConfig describes a Server. All fields are required.
+type ServerConfig struct {
+	Self chunk.ServerID
+	Key  *trust.Key         // only checks grants
+	Dial chunkclient.Dialer // to chunk servers, without the cluster key
+	// Addresses returns the chunk servers of the cluster map. It tries to get at least that version.
+	Addresses func(ctx context.Context, mapVersion uint64) (map[chunk.ServerID]string, uint64)
+	Log       *slog.Logger
+}
+
+// Server reads and writes blocks for clients.
+type Server struct {
+	cfg  ServerConfig
+	grpc *grpc.Server
+}
+
+// NewServer returns a server that waits for Serve.
+func NewServer(cfg ServerConfig) *Server {
+	s := &Server{cfg, grpc.NewServer(append(rpc.ServerOptions(), grpc.Creds(insecure.NewCredentials()), grpc.WaitForHandlers(true),
+		grpc.MaxConcurrentStreams(maxCalls), grpc.InitialWindowSize(streamWindow))...)}
+	rpc.RegisterFrames(s.grpc, rpc.ErrorCodec{}, func(stream rpc.FrameStream) error {
+		from, _ := peer.FromContext(stream.Context())
+		return from.Addr.(callerAddr).caller.serve(stream)
+	})
+	return s
+}
+
+// Serve takes the connections of rpc.Mux.Relay until Close.
+func (s *Server) Serve(l net.Listener) error { return s.grpc.Serve(listener{l, &s.cfg}) }
+
+// Close ends all calls.
+func (s *Server) Close() { s.grpc.Stop() }
+
+type listener struct {
+	net.Listener
+	cfg *ServerConfig
+}
+
+func (l listener) Accept() (net.Conn, error) {
+	conn, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	_, _ = io.WriteString(conn, rpc.RelayStart) // it fits the socket's buffer, and the next write fails too
+	return newCaller(l.cfg, conn)
+}
+
+// caller is the connection of one client. It has its own view of the members, because a member may refuse only this client.
+type caller struct {
+	net.Conn
+	cfg     *ServerConfig
+	servers *members.Registry
+	writer  *blockio.Writer
+	readers *blockio.Readers
+	memory  map[bool]*semaphore.Weighted // by request.cold
+	queue   dataQueue
+
+	mu         sync.Mutex // guards mapVersion; held while the map is fetched
+	mapVersion uint64
+}
+
+// callerAddr takes a caller through gRPC to its streams.
+type callerAddr struct {
+	net.Addr
+	caller *caller
+}
+
+func newCaller(cfg *ServerConfig, conn net.Conn) (*caller, error) {
+	c := &caller{
+		Conn: pacedconn.New(conn, serverPatience), cfg: cfg, servers: members.New(cfg.Dial), queue: make(dataQueue, 1),
+		memory: map[bool]*semaphore.Weighted{false: semaphore.NewWeighted(readMemory), true: semaphore.NewWeighted(readMemory)},
+	}
+	var err error
+	if c.writer, err = blockio.NewWriter(blockio.WriterConfig{Stores: c.servers}); err == nil {
+		c.readers, err = blockio.NewReaders(c.servers, c.servers.Cold(), cfg.Self, cfg.Log)
+	}
+	return c, err
+}
+
+func (c *caller) RemoteAddr() net.Addr { return callerAddr{c.Conn.RemoteAddr(), c} }
+
+func (c *caller) Close() error {
+	return errors.Join(c.Conn.Close(), c.writer.Close(), c.servers.Close())
+}
+
+// serve returns an error only if the stream is broken.
+func (c *caller) serve(s rpc.FrameStream) error {
+	var req request
+	if err := receive(s, &req); err != nil {
+		return err
+	}
+	if err := req.grant.CheckSigned("block.relay", c.cfg.Key); err != nil { // the members check the rest
+		return send(s, failure(err))
+	}
+	c.learnMap(s.Context(), req.mapVersion)
+	if req.isWrite {
+		return c.write(s, &req)
+	}
+	return c.read(s, &req)
+}
+
+func failure(err error) *reply {
+	switch {
+	case errors.Is(err, blockio.ErrLikelyDeleted):
+		return &reply{kind: replyLikelyDeleted}
+	case errors.Is(err, blockio.ErrLimited):
+		return &reply{kind: replyLimited}
+	}
+	return &reply{kind: replyFailed, err: rpcerr.NewRecord(err)}
+}
+
+func (c *caller) learnMap(ctx context.Context, version uint64) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if version > c.mapVersion {
+		var addresses map[chunk.ServerID]string
+		addresses, c.mapVersion = c.cfg.Addresses(ctx, version)
+		_ = c.servers.Set(addresses) // it fails only to close a client
+	}
+}
+
+func (c *caller) read(s rpc.FrameStream, req *request) error {
+	if err := chunk.CheckRange("block.relay", req.id, 0, req.length, chunk.MaxBlock); err != nil {
+		return send(s, failure(err))
+	}
+	if err := c.memory[req.cold].Acquire(s.Context(), int64(req.length)); err != nil {
+		return err
+	}
+	defer c.memory[req.cold].Release(int64(req.length))
+	data := make([]byte, req.length)
+	if err := c.readers.Choose(req.cold, req.maybeDeleted)(s.Context(), req.grant, req.members, req.id, req.off, data); err != nil {
+		return send(s, failure(err))
+	}
+	if err := send(s, &reply{kind: replyDone}); err != nil {
+		return err
+	}
+	return c.queue.send(s, data)
+}
+
+func (c *caller) write(s rpc.FrameStream, req *request) error {
+	data, err := receiveData(s)
+	if err != nil {
+		return err
+	}
+	stale := false // a member may have refused the grant by a clock that is ahead
+	grants := func(context.Context) (_ chunk.Grant, err error) {
+		if stale || req.grant.Expires != 0 && time.Until(time.Unix(req.grant.Expires, 0)) < grantMargin {
+			c.learnMap(s.Context(), req.mapVersion)
+			stale, err = false, errors.Join(send(s, &reply{kind: replyNeedGrant}), receive(s, &req.grant))
+		}
+		return req.grant, err
+	}
+	late := make(chan blockio.Late, len(req.members))
+	ack, err := c.writer.PutReporting(s.Context(), grants, blockio.Placement{PG: req.pg, Members: req.members, Quorum: int(req.copies)},
+		chunk.Block{ID: req.id, Owner: req.owner, Sums: req.sums, Data: data, Reserve: req.reserve}, blockio.Reports{
+			OnLate: func(l blockio.Late) { late <- l },
+			OnWaiting: func(w blockio.Waiting) {
+				stale = true
+				_ = send(s, &reply{kind: replyWaiting, durable: uint32(w.Durable), err: rpcerr.NewRecord(w.Err)}) // a broken stream ends the context
+			},
+		})
+	if err != nil {
+		return send(s, failure(err))
+	}
+	err = send(s, &reply{kind: replyDone, acked: ack.Acked, pending: ack.Pending, failed: ack.Failed})
+	for i := 0; i < len(ack.Pending) && err == nil; i++ {
+		l := <-late
+		err = send(s, &reply{kind: replyLate, member: l.Member, err: rpcerr.NewRecord(l.Err)})
+	}
+	return err
+}
