@@ -68,6 +68,9 @@ func NewLink(cfg LinkConfig) (*Link, error) {
 	if err != nil {
 		return nil, err
 	}
+	if _, ok := cfg.Network.(TunnelNetwork); ok {
+		mc.ConnectAll()
+	}
 	l := &Link{cfg: cfg, client: mc, lock: make(chan struct{}, 1)}
 	if cfg.Disk.Size != AutomaticCacheSize { // that one waits for the cluster map
 		if l.disk, err = cfg.Disk.open(cfg.Log); err != nil {

@@ -40,8 +40,7 @@ type Conn struct {
 	heard    atomic.Bool // since the last heartbeat
 	ackDue   chan struct{}
 
-	writing sync.Mutex // guards frame, and the order of writes
-	frame   []byte
+	buffer chan []byte // whoever has taken it may write a frame
 
 	mu      sync.Mutex // guards the fields below; leaf
 	changed sync.Cond
@@ -54,7 +53,8 @@ type Conn struct {
 // New takes over conn, and closes it once the peer has been silent for longer than patience.
 func New(conn net.Conn, patience time.Duration) *Conn {
 	c := &Conn{Conn: conn, start: time.Now(), patience: patience, in: bufio.NewReader(conn), ackDue: make(chan struct{}, 1), closed: make(chan struct{})}
-	c.changed.L = &c.mu
+	c.changed.L, c.buffer = &c.mu, make(chan []byte, 1)
+	c.buffer <- nil
 	go c.acknowledge()
 	go c.watch()
 	return c
@@ -124,11 +124,10 @@ func (c *Conn) awaitWindow(most int) (int, error) {
 }
 
 func (c *Conn) writeFrame(data []byte) error {
-	c.writing.Lock()
-	defer c.writing.Unlock()
-	c.frame = binary.BigEndian.AppendUint32(c.frame[:0], uint32(len(data)))
-	c.frame = append(binary.BigEndian.AppendUint64(c.frame, c.received.Load()), data...)
-	if _, err := c.Conn.Write(c.frame); err != nil {
+	frame := binary.BigEndian.AppendUint32(<-c.buffer, uint32(len(data)))
+	frame = append(binary.BigEndian.AppendUint64(frame, c.received.Load()), data...)
+	defer func() { c.buffer <- frame[:0] }()
+	if _, err := c.Conn.Write(frame); err != nil {
 		return c.fail(err)
 	}
 	return nil

@@ -94,6 +94,15 @@ func (c *Client) Servers() []string {
 	return append([]string(nil), c.servers...)
 }
 
+// ConnectAll begins to connect to every server. Over a long link, that saves the round trips of trying them in turn.
+func (c *Client) ConnectAll() {
+	for _, addr := range c.Servers() {
+		if conn, err := c.conns.Get(addr); err == nil { // the first call reports the error
+			conn.Connect()
+		}
+	}
+}
+
 // presumed returns whom to ask about a group.
 func (c *Client) presumed(group uint32) string {
 	c.mu.Lock()

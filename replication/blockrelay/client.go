@@ -10,6 +10,7 @@ import (
 
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
+	"google.golang.org/grpc/keepalive"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
@@ -43,6 +44,7 @@ type Client struct {
 func NewClient(cfg ClientConfig) (_ *Client, err error) {
 	c := &Client{cfg: cfg, dialer: newDialer(cfg), queue: make(dataQueue, 1)}
 	c.conn, err = grpc.NewClient("passthrough:///relay", append(rpc.DialOptions(nil), grpc.WithContextDialer(c.dialer.dial),
+		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: noPings}),
 		grpc.WithInitialWindowSize(streamWindow), grpc.WithIdleTimeout(idleTime), grpc.WithConnectParams(grpc.ConnectParams{
 			Backoff: backoff.Config{BaseDelay: 50 * time.Millisecond, Multiplier: 2, MaxDelay: time.Second}, MinConnectTimeout: dialTimeout,
 		}))...)

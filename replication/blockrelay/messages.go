@@ -4,6 +4,7 @@ package blockrelay
 
 import (
 	"context"
+	"time"
 
 	"google.golang.org/grpc/status"
 
@@ -20,6 +21,8 @@ const (
 	maxCalls = 256
 	// streamWindow lets a whole block pass without an update of gRPC's own window.
 	streamWindow = 2 * chunk.MaxBlock
+	// noPings turns gRPC's pings off. They would wait behind data, and the connection has its own heartbeats.
+	noPings = 365 * 24 * time.Hour
 )
 
 // request begins a call.

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/credentials/insecure"
+	"google.golang.org/grpc/keepalive"
 	"google.golang.org/grpc/peer"
 
 	"agentdrive/chunkserver/chunk"
@@ -51,7 +52,7 @@ type Server struct {
 // NewServer returns a server that waits for Serve.
 func NewServer(cfg ServerConfig) *Server {
 	s := &Server{cfg, grpc.NewServer(append(rpc.ServerOptions(), grpc.Creds(insecure.NewCredentials()), grpc.WaitForHandlers(true),
-		grpc.MaxConcurrentStreams(maxCalls), grpc.InitialWindowSize(streamWindow))...)}
+		grpc.MaxConcurrentStreams(maxCalls), grpc.InitialWindowSize(streamWindow), grpc.KeepaliveParams(keepalive.ServerParameters{Time: noPings}))...)}
 	rpc.RegisterFrames(s.grpc, rpc.ErrorCodec{}, func(stream rpc.FrameStream) error {
 		from, _ := peer.FromContext(stream.Context())
 		return from.Addr.(callerAddr).caller.serve(stream)

@@ -1,6 +1,7 @@
 package session
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net"
@@ -40,9 +41,15 @@ func (n *accountNetwork) open(ctx context.Context, cfg fuseclient.Config) (*fuse
 		return nil, err
 	}
 	// A session whose first tunnel fails would wait until ctx ends, and then not know why.
-	if err := n.probe(ctx, grant.Servers); err != nil {
-		return nil, err
-	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	probed := make(chan error, 1)
+	go func() {
+		err := n.probe(ctx, grant.Servers)
+		if probed <- err; err != nil {
+			cancel()
+		}
+	}()
 	n.living, n.end = context.WithCancelCause(context.Background())
 	cfg.Network, cfg.Servers, cfg.Token = n, grant.Servers, grant.Token
 	cfg.NewToken = func(ctx context.Context) (string, error) {
@@ -55,7 +62,7 @@ func (n *accountNetwork) open(ctx context.Context, cfg fuseclient.Config) (*fuse
 	client, err := fuseclient.Open(ctx, cfg)
 	if err != nil {
 		n.stop()
-		return nil, err
+		return nil, cmp.Or(<-probed, err)
 	}
 	if !client.Inherited() { // otherwise it has the token of the previous daemon
 		n.schedule(grant)

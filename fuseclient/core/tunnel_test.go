@@ -1,0 +1,43 @@
+package core
+
+import (
+	"testing"
+
+	"agentdrive/internal/flight"
+	"agentdrive/metaserver/meta"
+)
+
+func behindTunnel(c *Config) { c.Tunnel = true }
+
+func TestTunnelLimitsTheLogInFlight(t *testing.T) {
+	const files = 200
+	h := withWriteLeases(t, behindTunnel)
+	for i := range meta.Ino(files) {
+		h.hold(meta.LeaseWrite, regular(100+i, 0, 1))
+		h.write(100+i, 0, 4000)
+	}
+	id := h.request(SyncAll{})
+	if sent := h.c.log.bytes - h.c.log.unsent; sent == 0 || sent > new(flight.Window).Limit()+flight.MinWindow {
+		t.Fatalf("%d of %d bytes are in flight", sent, h.c.log.bytes)
+	}
+	for range files {
+		h.ackLog()
+	}
+	h.wantResult(id)
+}
+
+func TestTunnelKeepsAStreamOnlyWhileBytesArrive(t *testing.T) {
+	h := withLeases(t, behindTunnel)
+	stream := h.c.ses.stream
+	h.request(&meta.GetAttr{Ino: 10})
+	for range 30 {
+		h.advance(1e9)
+		h.step(StreamProgress{stream})
+	}
+	if h.c.ses.stream != stream || len(h.c.ses.renewals) < 5 {
+		t.Fatalf("behind a long reply: stream %d, and %d renewals", h.c.ses.stream, len(h.c.ses.renewals))
+	}
+	if h.advance(2 * tunnelSilence); h.c.ses.stream == stream {
+		t.Error("a silent stream is kept")
+	}
+}
