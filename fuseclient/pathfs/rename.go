@@ -28,8 +28,13 @@ const (
 	Replace   Existing = true  // replace it atomically; errs.IsDir for a directory
 )
 
+var ownTempPrefix = TempPrefix + rand.Text()[:12]
+
 // TempName returns a name that no other file has.
-func TempName() string { return TempPrefix + rand.Text() }
+func TempName() string { return ownTempPrefix + rand.Text()[:14] }
+
+// IsOwnTempName reports whether a name comes from TempName in this process.
+func IsOwnTempName(name string) bool { return strings.HasPrefix(name, ownTempPrefix) }
 
 // renaming returns the operation that moves a name of dir to a place.
 func renaming(dir meta.Ino, name string, to Place, existing Existing) *meta.Rename {

@@ -47,12 +47,12 @@ func sharingAChangingFile(f *fixture) {
 		for i, name := range []string{"log", "copy"} {
 			attr, err := s.Resolve(ctx, name)
 			f.ok(err)
-			files[i] = driveFile{s, s.Open(attr.Ino)}
+			files[i] = driveFile{s, s.Open(attr.Ino), f.drive}
 		}
 		opened, err := files[0].stat(ctx)
 		f.ok(err)
 		f.ok(f.other.Tree().Do(ctx, &meta.SetAttr{Ino: files[0].file.Ino(), Set: meta.SetSize, Size: size}))
-		c := &content{opened, files[0], new(Progress), new(atomic.Bool)}
+		c := &content{entry: opened, from: files[0], progress: new(Progress), cannotShare: new(atomic.Bool)}
 		if shared, err := c.shareWith(ctx, files[1]); !errors.Is(err, want) || shared != (want == nil) {
 			f.Errorf("resized to %d: %t, %v; want %v", size, shared, err, want)
 		}

@@ -15,14 +15,35 @@ func (j *Job) hasContent(ctx context.Context, p *pair, f fileCopy) bool {
 	switch {
 	case f.old == nil || f.old.kind() != f.kind() || f.old.size != f.size:
 		return false
-	case !j.Checksum && (f.named || !f.looksLike(*f.old)):
+	case !j.Checksum && !f.looksLike(*f.old):
 		return false
 	case f.kind() == meta.ModeSymlink:
-		return f.target == f.old.target
-	case !j.Checksum && timeIdentifies(f.entry, *f.old):
-		return true
+		return f.target == f.old.target && (j.Checksum || !f.named)
+	case !j.Checksum:
+		known, unchanged := j.equal.lookup(j.CacheFile, f.entry, *f.old)
+		if unchanged || f.named {
+			return unchanged
+		} else if !known && timeIdentifies(f.entry, *f.old) {
+			return true
+		}
 	}
-	return equalFiles(ctx, p, f)
+	awaitNextTick(f.entry)
+	awaitNextTick(*f.old)
+	equal := equalFiles(ctx, p, f)
+	if equal {
+		j.equal.add(f.entry, *f.old)
+	}
+	return equal
+}
+
+// rememberCopy records that the file of e's name in dir has just got the content of e.
+func (j *Job) rememberCopy(ctx context.Context, dir directory, e entry) {
+	if j.DryRun || j.Shared.Load() > 0 { // shared blocks are compared without reading them
+		return
+	}
+	if now, err := dir.stat(ctx, e.name); err == nil && now.looksLike(e) {
+		j.equal.add(e, now)
+	}
 }
 
 // timeIdentifies reports whether an equal modification time shows that old is a copy of e.
@@ -45,7 +66,12 @@ func equalFiles(ctx context.Context, p *pair, f fileCopy) bool {
 		return false
 	}
 	defer dst.close()
-	return equalContents(ctx, &content{entry: f.entry, from: src}, &content{entry: *f.old, from: dst})
+	isListed := func(file source, listed entry) bool {
+		now, err := file.stat(ctx)
+		return err == nil && now.id == listed.id
+	}
+	return isListed(src, f.entry) && isListed(dst, *f.old) &&
+		equalContents(ctx, &content{entry: f.entry, from: src}, &content{entry: *f.old, from: dst})
 }
 
 func equalContents(ctx context.Context, a, b *content) bool {

@@ -27,6 +27,8 @@ type Drive struct {
 	// User owns what is written, unless that is root. Then a new file gets the owner of its
 	// directory, and a replacement that of the old file.
 	User meta.Cred
+
+	unfinished *unfinished // set for the destination of a Job
 }
 
 // Tree returns the drive's files with the options of `cp`. The caller releases it.
@@ -106,7 +108,7 @@ func (d Drive) sync(ctx context.Context) error {
 func driveEntry(ctx context.Context, s *pathfs.Tree, name string, a meta.Attr) (e entry, err error) {
 	e = entry{
 		name: name, id: fileID{inode: uint64(a.Ino)}, mode: a.Mode, size: a.Size, links: uint64(a.Nlink),
-		mtime: a.Mtime, ctime: a.Ctime, sparse: a.Bytes < a.Size,
+		mtime: a.Mtime, ctime: a.Ctime, born: a.Btime, sparse: a.Bytes < a.Size,
 	}
 	e.target, err = s.Target(ctx, a)
 	return e, err
@@ -131,6 +133,11 @@ func (d *driveDir) list(ctx context.Context) (entries []entry, err error) {
 		if err := rules.CheckName(found.Name); err != nil {
 			return nil, err
 		}
+		if u := d.drive.unfinished; u != nil && strings.HasPrefix(found.Name, partialPrefix) {
+			if _, own := u.partialAt(path.Join(d.path, found.Name)); own { // --delete must keep it
+				continue
+			}
+		}
 		e, err := driveEntry(ctx, d.held, found.Name, found.Attr)
 		if err != nil {
 			return nil, err
@@ -143,7 +150,9 @@ func (d *driveDir) list(ctx context.Context) (entries []entry, err error) {
 }
 
 func (d *driveDir) stat(ctx context.Context, name string) (entry, error) {
-	attr, err := d.held.Lookup(ctx, d.attr.Ino, name)
+	s := d.held.Sub()
+	defer s.Release()
+	attr, err := s.Lookup(ctx, d.attr.Ino, name)
 	if err != nil {
 		return entry{}, err
 	}
@@ -165,7 +174,7 @@ func (d *driveDir) open(ctx context.Context, name string) (source, error) {
 	if err != nil {
 		return nil, err
 	}
-	return driveFile{s, s.Open(attr.Ino)}, nil
+	return driveFile{s, s.Open(attr.Ino), d.drive}, nil
 }
 
 func (d *driveDir) prepareDir(ctx context.Context, e entry, old *entry) (err error) {
@@ -216,12 +225,22 @@ func (d *driveDir) remove(ctx context.Context, e entry) error {
 }
 
 func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) (err error) {
+	d.drive.unfinished.addDir(d.path)
+	if c.size > maxInPlace {
+		if err := d.putResumable(ctx, c); !pathfs.IsGone(err) && !errs.Is(err, errs.Exist) || d.drive.sessionChanged() {
+			return err
+		}
+		c.resumeAt = 0 // another client has removed or taken the partial name
+	}
 	s, p := d.held.Sub(), d.place(c.name)
 	defer s.Release()
 	s.FileMode = c.perm()
 	if !replace && !c.sparse && c.size <= maxInPlace {
 		if attr, err := s.Add(ctx, p, meta.ModeRegular|c.perm(), ""); err == nil {
-			if err = fillDriveFile(ctx, s, s.Open(attr.Ino), c); err != nil {
+			if c.size > 0 {
+				d.drive.unfinished.inPlace.add(path.Join(d.path, c.name), uint64(attr.Ino))
+			}
+			if err = d.fill(ctx, s, s.Open(attr.Ino), c); err != nil && !d.drive.sessionChanged() {
 				s.Discard(ctx, p)
 			}
 			return err
@@ -236,7 +255,7 @@ func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) (err e
 		draft, err = s.NewDraft(ctx, d.attr, meta.Attr{})
 	}
 	if err == nil {
-		err = fillDriveFile(ctx, s, draft.File, c)
+		err = d.fill(ctx, s, draft.File, c)
 	}
 	if err == nil {
 		_, err = s.Commit(ctx, draft, p, pathfs.Replace)
@@ -244,8 +263,8 @@ func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) (err e
 	return err
 }
 
-func fillDriveFile(ctx context.Context, s *pathfs.Tree, f *fuseclient.File, c *content) error {
-	shared, err := c.shareWith(ctx, driveFile{s, f})
+func (d *driveDir) fill(ctx context.Context, s *pathfs.Tree, f *fuseclient.File, c *content) error {
+	shared, err := c.shareWith(ctx, driveFile{s, f, d.drive})
 	if err == nil && !shared {
 		err = c.copyTo(ctx, func(off uint64, r io.Reader) error {
 			_, err := pathfs.WriteFrom(ctx, f, off, r)
@@ -263,6 +282,7 @@ func fillDriveFile(ctx context.Context, s *pathfs.Tree, f *fuseclient.File, c *c
 }
 
 func (d *driveDir) putSymlink(ctx context.Context, e entry) error {
+	d.drive.unfinished.addDir(d.path)
 	s := d.held.Sub()
 	defer s.Release()
 	return s.AddOrReplace(ctx, d.place(e.name), func(p pathfs.Place) (meta.Ino, error) {
@@ -275,6 +295,7 @@ func (d *driveDir) putSymlink(ctx context.Context, e entry) error {
 }
 
 func (d *driveDir) link(ctx context.Context, from, to string) (bool, error) {
+	d.drive.unfinished.addDir(path.Join(d.path, path.Dir(to)))
 	s := d.held.Sub()
 	defer s.Release()
 	file, fileErr := d.drive.Resolve(ctx, s, path.Join(d.path, from))
@@ -296,8 +317,9 @@ func (d *driveDir) link(ctx context.Context, from, to string) (bool, error) {
 }
 
 type driveFile struct {
-	held *pathfs.Tree
-	file *fuseclient.File
+	held  *pathfs.Tree
+	file  *fuseclient.File
+	drive Drive
 }
 
 func (f driveFile) close() { f.held.Release() }
@@ -315,5 +337,5 @@ func (f driveFile) find(ctx context.Context, off, end uint64, hole bool) (uint64
 }
 
 func (f driveFile) section(ctx context.Context, off, length uint64) io.ReadCloser {
-	return pathfs.NewReader(ctx, f.file, off, length)
+	return &driveReader{ctx: ctx, from: f, off: off, end: off + length}
 }

@@ -22,6 +22,8 @@ func (f dryRun) openDir(ctx context.Context, path string) (directory, error) {
 	return dryDir{d}, err
 }
 
+func (f dryRun) sessionLost(ctx context.Context, err error) bool { return f.real.sessionLost(ctx, err) }
+
 func (f dryRun) broken() error                                { return f.real.broken() }
 func (dryRun) mkdirAll(context.Context, string, uint32) error { return nil }
 func (dryRun) sync(context.Context) error                     { return nil }

@@ -54,7 +54,9 @@ func (j *Job) copyFile(ctx context.Context, p *pair, f fileCopy) (changed bool, 
 	case f.kind() == meta.ModeSymlink:
 		err = p.dst.putSymlink(ctx, f.entry)
 	case same && f.old.links == 1:
-		err = p.dst.setAttrs(ctx, f.entry)
+		if err = p.dst.setAttrs(ctx, f.entry); err == nil {
+			j.rememberCopy(ctx, p.dst, f.entry)
+		}
 	default:
 		return true, j.copyContent(ctx, p, f.srcName, f.name, f.old != nil)
 	}
@@ -75,7 +77,11 @@ func (j *Job) copyContent(ctx context.Context, p *pair, srcName, name string, re
 		return errChanged
 	}
 	e.name = name
-	return p.dst.putFile(ctx, &content{entry: e, from: f, progress: &j.Progress, cannotShare: &j.cannotShare}, replace)
+	awaitNextTick(e)
+	if err = p.dst.putFile(ctx, &content{entry: e, from: f, progress: &j.Progress, cannotShare: &j.cannotShare}, replace); err == nil {
+		j.rememberCopy(ctx, p.dst, e)
+	}
+	return err
 }
 
 // content is a file to be written.
@@ -84,6 +90,7 @@ type content struct {
 	from        source
 	progress    *Progress
 	cannotShare *atomic.Bool // of the Job
+	resumeAt    uint64       // the destination has the bytes before it
 }
 
 // copyTo calls write for each range that is not a hole, up to the size that c was seen with.
@@ -102,7 +109,7 @@ func (c *content) copyTo(ctx context.Context, write func(off uint64, r io.Reader
 		return errs.E("", errs.Unsupported, "the file has content but no size, as in /proc", nil).WithHint("pipe it to `agentdrive cp - DRIVE:/PATH`")
 	case now.isUnchanged(c.entry):
 		return nil
-	case now.size < c.size:
+	case now.size < c.size, c.resumeAt > 0:
 		return errChanged
 	}
 	// Only a second reading can tell an append from a rewrite.
@@ -126,7 +133,8 @@ func hasData(ctx context.Context, f source) bool {
 // read passes the data to write, and returns a checksum of it and its offsets.
 func (c *content) read(ctx context.Context, progress *Progress, write func(off uint64, r io.Reader) error) (uint32, error) {
 	sum := crc32.New(crc32.MakeTable(crc32.Castagnoli))
-	for off := uint64(0); off < c.size; {
+	progress.Done.Add(int64(c.resumeAt))
+	for off := c.resumeAt; off < c.size; {
 		start, end, err := c.nextData(ctx, off)
 		if err != nil {
 			return 0, err

@@ -29,6 +29,8 @@ import (
 type fixture struct {
 	*testing.T
 	drive, other Drive // two sessions
+	cfg          fuseclient.Config
+	admin        *metaclient.Client
 }
 
 func TestDrive(t *testing.T) {
@@ -50,21 +52,30 @@ func TestDrive(t *testing.T) {
 		"times": equalTimes, "checksum": checksum, "growth": growth, "sources": severalSources, "mirror": mirror,
 		"limits": deleteLimits, "owners": owners, "streams": streams, "removal": removal, "moves": moves, "acls": acls,
 		"sharing": sharingAChangingFile, "within": withinDrive, "forks": betweenForks, "special": specialFiles, "similar": similarNamesInDownloads,
+		"resumed-upload": resumedUpload, "resumed-tree": resumedTree, "resumed-download": resumedDownload, "rivals": rivalUploads, "repeated": repeatedCopies,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
-			f := &fixture{T: t}
+			f := &fixture{T: t, cfg: cfg, admin: admin}
 			f.ok(admin.Leader(t.Context(), 0, meta.CallCreate, &meta.DriveCall{Name: name}, new(meta.DriveInfo)))
-			cfg.Drive = name
-			for _, d := range []*Drive{&f.drive, &f.other} {
-				client, err := fuseclient.Open(t.Context(), cfg)
-				f.ok(err)
-				t.Cleanup(func() { f.ok(client.Close(context.Background())) })
-				*d = Drive{Client: client, Subtree: "/"}
-			}
+			f.cfg.Drive = name
+			f.drive, f.other = f.open(), f.open()
 			test(f)
 		})
 	}
+}
+
+func (f *fixture) open() Drive {
+	client, err := fuseclient.Open(f.Context(), f.cfg)
+	f.ok(err)
+	d := Drive{Client: client, Subtree: "/"}
+	f.Cleanup(func() {
+		expired := d.sessionChanged()
+		if err := client.Close(context.Background()); !expired {
+			f.ok(err)
+		}
+	})
+	return d
 }
 
 func (f *fixture) ok(err error) {

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"path"
@@ -35,8 +36,12 @@ type Job struct {
 	Delete    bool     // from the copied directories, what the source lacks
 	DryRun    bool     // report the changes without making them
 	Exclude   Patterns // neither copied nor deleted
+	CacheFile string   // remembers which files are equal; optional
 	Reporter
 
+	equal       equalCache
+	unfinished  unfinished
+	drives      [2]meta.DriveID // of the first Run
 	cannotShare atomic.Bool     // the servers have refused to share blocks between the sides
 	landmarks   landmarks       // the sources
 	taken       map[string]bool // the files so far, if sources overlap in Dst
@@ -59,6 +64,28 @@ func meansInside(name string) bool {
 // into Dst. A file goes into Dst if that is a directory or ends in a slash. Several sources go
 // into Dst under their names, except that a final slash stands for a directory's contents.
 func (j *Job) Run(ctx context.Context) error {
+	for i, side := range []Filesystem{j.From, j.To} {
+		if d, ok := side.(Drive); ok {
+			if j.drives[i] = cmp.Or(j.drives[i], d.Client.DriveID()); j.drives[i] != d.Client.DriveID() {
+				return errs.E("", errs.Stale, "another drive has taken the name of the drive during the copy", nil).WithHint("repeat the command to use the new drive")
+			}
+		}
+	}
+	work := j.copySources
+	if d, ok := j.To.(Drive); j.DryRun {
+		j.To = dryRun{j.To}
+	} else if ok {
+		d.unfinished = &j.unfinished
+		j.To = d
+		work = func(ctx context.Context) error { return j.unfinished.track(ctx, d, j.copySources) }
+	}
+	err := j.run(ctx, j.From, j.To, work)
+	_ = j.equal.save(j.CacheFile) // the home directory may be read-only
+	return err
+}
+
+func (j *Job) copySources(ctx context.Context) error {
+	j.landmarks = nil
 	origins, err := j.origins(ctx)
 	if err != nil {
 		return err
@@ -74,10 +101,7 @@ func (j *Job) Run(ctx context.Context) error {
 			j.landmarks = append(j.landmarks, landmark{j.From, o.path, o.id.inode})
 		}
 	}
-	if j.DryRun {
-		j.To = dryRun{j.To}
-	}
-	return j.run(ctx, j.From, j.To, func(ctx context.Context) error { return j.copyAll(ctx, origins) })
+	return j.copyAll(ctx, origins)
 }
 
 // origins finds the sources that are not excluded.

@@ -82,8 +82,9 @@ func (l Local) mkdirAll(ctx context.Context, name string, perm uint32) error {
 	return pathError(parent, err)
 }
 
-func (Local) broken() error              { return nil }
-func (Local) sync(context.Context) error { return nil } // each file and directory was synced
+func (Local) sessionLost(context.Context, error) bool { return false }
+func (Local) broken() error                           { return nil }
+func (Local) sync(context.Context) error              { return nil } // each file and directory was synced
 
 func localEntry(info fs.FileInfo) entry {
 	st := info.Sys().(*syscall.Stat_t)

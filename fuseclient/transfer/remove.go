@@ -38,7 +38,6 @@ func (r remover) remove(ctx context.Context, dir directory, name string, e entry
 	}
 	if err == nil && empty {
 		if err = dir.remove(ctx, e); err == nil {
-			r.Deleted.Add(1)
 			r.changed(Delete, name, e)
 			return true
 		}

@@ -47,6 +47,8 @@ type Reporter struct {
 	Progress
 
 	from, to Filesystem
+	reported digestSet   // so that nothing is reported again in a later session
+	again    atomic.Bool // a file has failed after the source lost its session
 	stop     context.CancelCauseFunc
 	calling  sync.Mutex // held during the functions above; leaf
 }
@@ -54,6 +56,10 @@ type Reporter struct {
 // run calls work, and makes its changes durable.
 func (r *Reporter) run(ctx context.Context, from, to Filesystem, work func(context.Context) error) error {
 	r.from, r.to = from, to
+	r.again.Store(false)
+	for _, recounted := range []*atomic.Int64{&r.Copied, &r.Skipped, &r.Failed, &r.Done} {
+		recounted.Store(0)
+	}
 	ctx, r.stop = context.WithCancelCause(ctx)
 	defer r.stop(nil)
 	err := work(ctx)
@@ -62,6 +68,9 @@ func (r *Reporter) run(ctx context.Context, from, to Filesystem, work func(conte
 	}
 	if err == nil {
 		err = to.sync(ctx)
+	}
+	if r.again.Load() || err != nil && (to.sessionLost(ctx, err) || from.sessionLost(ctx, err)) {
+		return ErrSessionLost
 	}
 	if err == nil && r.Failed.Load() > 0 {
 		return ErrIncomplete
@@ -74,6 +83,10 @@ func (r *Reporter) report(ctx context.Context, name string, err error) {
 	if err == nil || ctx.Err() != nil {
 		return
 	}
+	if r.to.sessionLost(ctx, err) {
+		r.stop(ErrSessionLost)
+		return
+	}
 	if broken := errors.Join(r.from.broken(), r.to.broken()); broken != nil {
 		r.stop(broken)
 		return
@@ -82,7 +95,13 @@ func (r *Reporter) report(ctx context.Context, name string, err error) {
 	case errs.Quota, errs.NoSpace, errs.ReadOnly:
 		r.stop(errs.E("", errs.Other, fmt.Sprintf("stopped at %q", name), err))
 	default:
-		r.Failed.Add(1)
+		if r.from.sessionLost(ctx, err) { // the other downloads go on, or they would have to start again
+			r.again.Store(true)
+			return
+		}
+		if r.Failed.Add(1); !r.reported.add("error" + name) {
+			return
+		}
 		r.calling.Lock()
 		defer r.calling.Unlock()
 		r.OnError(name, err)
@@ -90,7 +109,7 @@ func (r *Reporter) report(ctx context.Context, name string, err error) {
 }
 
 func (r *Reporter) skipSpecial(name string) {
-	if r.OnSpecial != nil {
+	if r.OnSpecial != nil && r.reported.add("special"+name) {
 		r.calling.Lock()
 		defer r.calling.Unlock()
 		r.OnSpecial(name)
@@ -98,7 +117,7 @@ func (r *Reporter) skipSpecial(name string) {
 }
 
 func (r *Reporter) count(copied bool, name string, e entry) {
-	if copied {
+	if copied || r.reported.has(string(Copy)+name) {
 		r.Copied.Add(1)
 		r.changed(Copy, name, e)
 	} else {
@@ -107,11 +126,17 @@ func (r *Reporter) count(copied bool, name string, e entry) {
 }
 
 func (r *Reporter) changed(action Action, name string, e entry) {
-	if r.OnChange == nil {
-		return
-	}
 	if e.isDir() {
 		name += "/"
+	}
+	if !r.reported.add(string(action) + name) {
+		return
+	}
+	if action == Delete {
+		r.Deleted.Add(1)
+	}
+	if r.OnChange == nil {
+		return
 	}
 	r.calling.Lock()
 	defer r.calling.Unlock()

@@ -16,7 +16,7 @@ func (j *Job) needsNoRoom(f fileCopy) bool {
 // shareWith gives an empty file the blocks of c. If that is impossible, it returns false and leaves the file empty.
 func (c *content) shareWith(ctx context.Context, to driveFile) (bool, error) {
 	from, onDrive := c.from.(driveFile)
-	if !onDrive || c.size == 0 || c.cannotShare.Load() {
+	if !onDrive || c.size == 0 || c.resumeAt > 0 || c.cannotShare.Load() {
 		return false, nil
 	}
 	var done meta.AttrResult

@@ -36,7 +36,7 @@ func (d Drive) Cat(ctx context.Context, name string, w io.Writer) error {
 	}
 	e, _ := driveEntry(ctx, s, path.Base(name), attr) // only a link can make it fail
 	e.sparse = false                                  // a stream has zeros for holes
-	c := content{entry: e, from: driveFile{s, s.Open(attr.Ino)}, progress: new(Progress)}
+	c := content{entry: e, from: driveFile{s, s.Open(attr.Ino), d}, progress: new(Progress)}
 	err = c.copyTo(ctx, func(_ uint64, r io.Reader) error {
 		_, err := io.Copy(w, r)
 		return err

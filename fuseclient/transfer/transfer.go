@@ -21,6 +21,8 @@ type Filesystem interface {
 	mkdirAll(ctx context.Context, path string, perm uint32) error
 	// broken returns an error once there is no point in trying further files.
 	broken() error
+	// sessionLost reports whether a failure may be due to the end of a session.
+	sessionLost(ctx context.Context, failure error) bool
 	sync(ctx context.Context) error
 }
 
@@ -68,6 +70,7 @@ type entry struct {
 	mode         uint32 // as in stat(2)
 	size, links  uint64
 	mtime, ctime int64 // nanoseconds
+	born         int64 // 0 for a local file
 	sparse       bool
 	mountPoint   bool
 	target       string

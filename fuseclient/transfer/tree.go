@@ -57,6 +57,8 @@ type treeCopy struct {
 
 // firstLink is the first name found of a file that has several.
 type firstLink struct {
+	linking sync.Mutex // held while another name is added
+
 	path string
 	done chan struct{} // closed when the fields below are set
 	kept *entry        // the old file, if it was left as it is
@@ -85,10 +87,11 @@ func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry)
 	// An existing Dst, such as /tmp, keeps its mode. One that is read-only like the
 	// source is an earlier copy.
 	e.name = "."
-	if old == nil {
+	if old == nil || j.reported.has(string(Copy)+from.as+"/") { // or created in an earlier session
 		top.attrs = &e
 		j.changed(Copy, from.as, e)
-	} else if from.as != "." || old.perm() == e.perm() && e.perm()&0o200 == 0 {
+	}
+	if old != nil && (from.as != "." || old.perm() == e.perm() && e.perm()&0o200 == 0) {
 		if top.attrs, err = &e, top.dst.prepareDir(ctx, e, old); err != nil {
 			top.close()
 			return err
@@ -148,7 +151,7 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 			return
 		}
 		name, old := t.nameOf(p, e.name), olds[e.name]
-		if t.Exclude.match(name, e) {
+		if t.Exclude.match(name, e) || strings.HasPrefix(e.name, partialPrefix) {
 			continue
 		} else if e.isSpecial() {
 			t.skipSpecial(name)
@@ -262,7 +265,13 @@ func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) f
 		if first.kept != nil && old != nil && old.id == first.kept.id {
 			return count(false, nil)
 		}
-		return count(t.top.dst.link(ctx, first.path, name))
+		first.linking.Lock()
+		defer first.linking.Unlock()
+		changed, err := t.top.dst.link(ctx, first.path, name)
+		if changed && err == nil { // the copy has a new change time
+			t.rememberCopy(ctx, p.dst, e)
+		}
+		return count(changed, err)
 	}
 }
 

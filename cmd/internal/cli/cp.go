@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -71,9 +72,7 @@ type copyResult struct {
 
 func (r *copyResult) warn(a *App, text string) {
 	r.Warnings = append(r.Warnings, text)
-	if a.Terminal && !a.json {
-		fmt.Fprint(a.Stderr, eraseLine)
-	}
+	a.eraseProgress()
 	a.note("agentdrive: warning: %s", text)
 }
 
@@ -181,8 +180,10 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 		return err
 	}
 	job := &transfer.Job{
-		From: transfer.Local{}, To: transfer.Local{}, Sources: sources, Dst: dst,
 		Recursive: o.recursive, Checksum: o.checksum, Delete: o.delete, DryRun: o.dryRun, Exclude: exclude,
+	}
+	if dir, err := in.userDir("XDG_CACHE_HOME", ".cache"); err == nil {
+		job.CacheFile = filepath.Join(dir, "equal-files")
 	}
 	job.OnError = a.reportFile
 	var r copyResult
@@ -190,7 +191,9 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 	if o.dryRun {
 		r.record(&job.Reporter)
 	}
-	err = o.withSides(ctx, a, in, job, func() error {
+	onWait := a.waitNotice()
+	run := func() error {
+		onWait(false)
 		if a.Terminal && !a.json {
 			defer a.showCopy(ctx, job)()
 		}
@@ -198,11 +201,15 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 		err := job.Run(ctx)
 		r.Copied, r.Skipped, r.Failed, r.Bytes, r.Deleted = job.Copied.Load(), job.Skipped.Load(), job.Failed.Load(), job.Bytes.Load(), job.Deleted.Load()
 		r.Shared = job.Shared.Load()
-		if toDrive {
+		if toDrive && !errors.Is(err, transfer.ErrSessionLost) {
 			r.checkOwner(a, to)
 		}
 		return err
-	})
+	}
+	err = acrossSessions(ctx, func() error {
+		job.From, job.To, job.Sources, job.Dst = transfer.Local{}, transfer.Local{}, sources, dst
+		return o.withSides(ctx, a, in, job, onWait, run)
+	}, onWait)
 	if err != nil && !errors.Is(err, transfer.ErrIncomplete) {
 		return err
 	}
@@ -210,13 +217,13 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 }
 
 // withSides calls run once the sides of the job that are on drives have their sessions.
-func (o *cpOptions) withSides(ctx context.Context, a *App, in *Input, job *transfer.Job, run func() error) error {
+func (o *cpOptions) withSides(ctx context.Context, a *App, in *Input, job *transfer.Job, onWait func(bool), run func() error) error {
 	open := func(args []string, mode meta.MountMode, use func(d transfer.Drive, names []string) error) error {
 		c, names, err := a.drivePaths(ctx, in, args, mode)
 		if err != nil {
 			return err
 		}
-		c.Dir, c.NeedsData = "(cp)", true
+		c.Dir, c.NeedsData, c.OnWait = "(cp)", true, onWait
 		if o.dryRun {
 			c.Mode = meta.ReadOnly
 		}
@@ -253,10 +260,14 @@ func (o *cpOptions) withSides(ctx context.Context, a *App, in *Input, job *trans
 
 const eraseLine = "\r\x1b[K"
 
-func (a *App) reportFile(path string, err error) {
+func (a *App) eraseProgress() {
 	if a.Terminal && !a.json {
 		fmt.Fprint(a.Stderr, eraseLine)
 	}
+}
+
+func (a *App) reportFile(path string, err error) {
+	a.eraseProgress()
 	printError(a.Stderr, errs.E("", errs.Other, quotePath(path), err), a.json)
 }
 

@@ -6,12 +6,16 @@ import (
 	"cmp"
 	"context"
 	"io"
+	"log/slog"
 	"os"
+	"sync"
 	"time"
 
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/core"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/procs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -21,6 +25,8 @@ type Config struct {
 	Timeout   time.Duration // for opening it
 	NeedsData bool          // fail if no chunk server is reachable
 	Brief     bool          // for one small request: take no leases
+	// OnWait, if set, is told when the servers become unreachable and reachable. It replaces the log's lines about that.
+	OnWait func(waiting bool)
 }
 
 // With opens a session for the duration of use, which must sync its own changes.
@@ -33,6 +39,9 @@ func With(ctx context.Context, c Config, use func(*fuseclient.Client) error) (er
 	log, err := obs.NewLogger(cmp.Or[io.Writer](c.Log, os.Stderr), "text", "warn")
 	if err != nil {
 		return err
+	}
+	if c.OnWait != nil {
+		log = slog.New(withoutOutages{log.Handler()})
 	}
 	client, err := c.Open(opening, fuseclient.Config{
 		Drive: c.Drive, ExactName: true,
@@ -55,5 +64,37 @@ func With(ctx context.Context, c Config, use func(*fuseclient.Client) error) (er
 			return err
 		}
 	}
+	if c.OnWait != nil {
+		var watching sync.WaitGroup
+		defer watching.Wait()
+		ctx, stop := context.WithCancel(ctx)
+		defer stop()
+		watching.Go(func() { reportWaits(ctx, client.Client, c.OnWait) })
+	}
 	return use(client.Client)
+}
+
+func reportWaits(ctx context.Context, client *fuseclient.Client, onWait func(bool)) {
+	for waiting := false; retry.Sleep(ctx, time.Second) == nil; {
+		if state, _ := client.State(); state != core.StateEnded && waiting != (state == core.StateConnecting) {
+			waiting = !waiting
+			onWait(waiting)
+		}
+	}
+}
+
+// withoutOutages drops a session's notices of lost connections, and of the data that was lost with them.
+type withoutOutages struct{ slog.Handler }
+
+func (h withoutOutages) WithAttrs(attrs []slog.Attr) slog.Handler {
+	return withoutOutages{h.Handler.WithAttrs(attrs)}
+}
+
+func (h withoutOutages) Handle(ctx context.Context, r slog.Record) error {
+	for a := range r.Attrs {
+		if a.Equal(slog.String("state", string(core.StateConnecting))) {
+			return nil
+		}
+	}
+	return h.Handler.Handle(ctx, r)
 }
