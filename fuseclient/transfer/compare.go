@@ -21,9 +21,9 @@ func (j *Job) hasContent(ctx context.Context, p *pair, f fileCopy) bool {
 		return f.target == f.old.target && (j.Checksum || !f.named)
 	case !j.Checksum:
 		known, unchanged := j.equal.lookup(j.CacheFile, f.entry, *f.old)
-		if unchanged || f.named {
-			return unchanged
-		} else if !known && timeIdentifies(f.entry, *f.old) {
+		if f.named { // is copied again if that costs little, unless an earlier session of this Job has copied it
+			return unchanged && (f.size > maxInPlace || j.reported.has(string(Copy)+f.name))
+		} else if unchanged || !known && timeIdentifies(f.entry, *f.old) {
 			return true
 		}
 	}

@@ -28,12 +28,13 @@ type Drive struct {
 	// directory, and a replacement that of the old file.
 	User meta.Cred
 
-	unfinished *unfinished // set for the destination of a Job
+	unfinished  *unfinished // set for the destination of a Job
+	followLinks bool
 }
 
 // Tree returns the drive's files with the options of `cp`. The caller releases it.
 func (d Drive) Tree() *pathfs.Tree {
-	o := pathfs.Options{Inherit: pathfs.InheritACL}
+	o := pathfs.Options{Inherit: pathfs.InheritACL, FollowLinks: d.followLinks, Subtree: d.Subtree}
 	if d.User.UID != 0 {
 		o.Owner = &d.User
 	}
@@ -76,6 +77,23 @@ func (d Drive) openDir(ctx context.Context, name string) (directory, error) {
 	return &driveDir{d, s, attr, name}, nil
 }
 
+func (d Drive) openFile(ctx context.Context, name string) (source, error) {
+	s := d.Tree()
+	attr, err := d.Resolve(ctx, s, name)
+	if err == nil && !attr.IsRegular() {
+		err = errs.E("", errs.NotExist, fmt.Sprintf("%q is not a regular file", name), nil)
+	}
+	if err != nil {
+		s.Release()
+		return nil, err
+	}
+	return driveFile{s, s.Open(attr.Ino), d}, nil
+}
+
+func (d Drive) absolute(name string) (abs, top string, err error) {
+	return path.Clean(name), path.Clean("/" + d.Subtree), nil
+}
+
 func (d Drive) mkdirAll(ctx context.Context, name string, perm uint32) error {
 	s := d.Tree()
 	defer s.Release()
@@ -98,7 +116,7 @@ func (d Drive) broken() error {
 	return d.Client.Lost()
 }
 
-func (d Drive) sync(ctx context.Context) error {
+func (d Drive) sync(ctx context.Context, _ string) error {
 	if err := d.Tree().Sync(ctx); err != nil {
 		return err
 	}

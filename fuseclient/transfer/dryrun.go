@@ -22,11 +22,17 @@ func (f dryRun) openDir(ctx context.Context, path string) (directory, error) {
 	return dryDir{d}, err
 }
 
+func (f dryRun) openFile(ctx context.Context, path string) (source, error) {
+	return f.real.openFile(ctx, path)
+}
+
+func (f dryRun) absolute(path string) (abs, top string, err error) { return f.real.absolute(path) }
+
 func (f dryRun) sessionLost(ctx context.Context, err error) bool { return f.real.sessionLost(ctx, err) }
 
 func (f dryRun) broken() error                                { return f.real.broken() }
 func (dryRun) mkdirAll(context.Context, string, uint32) error { return nil }
-func (dryRun) sync(context.Context) error                     { return nil }
+func (dryRun) sync(context.Context, string) error             { return nil }
 
 type dryDir struct {
 	real directory // nil if it does not exist

@@ -17,6 +17,8 @@ var errChanged = errs.E("", errs.Busy, "the file changed while it was being copi
 // checkKinds refuses what cannot be copied or replaced. old is nil for a new name.
 func checkKinds(e entry, old *entry) error {
 	switch {
+	case e.unreachable != nil:
+		return e.unreachable
 	case e.isSpecial():
 		return errs.E("", errs.Unsupported, "devices, sockets and named pipes are not copied", nil)
 	case old == nil:

@@ -27,18 +27,22 @@ const (
 
 // Job is one copy.
 type Job struct {
-	From, To  Filesystem
-	Sides     Sides
-	Sources   []string
-	Dst       string
-	Recursive bool
-	Checksum  bool     // compare the contents of all files of equal size
-	Delete    bool     // from the copied directories, what the source lacks
-	DryRun    bool     // report the changes without making them
-	Exclude   Patterns // neither copied nor deleted
-	CacheFile string   // remembers which files are equal; optional
+	From, To     Filesystem
+	Sides        Sides
+	Sources      []string
+	Dst          string
+	Recursive    bool
+	Checksum     bool     // compare the contents of all files of equal size
+	Delete       bool     // from the copied directories, what the source lacks
+	DryRun       bool     // report the changes without making them
+	Exclude      Patterns // neither copied nor deleted
+	Gitignore    bool     // also exclude what git ignores
+	GlobalIgnore string   // the text of git's core.excludesFile
+	FollowLinks  bool     // copy the targets of symbolic links
+	CacheFile    string   // remembers which files are equal; optional
 	Reporter
 
+	surprises   surprises
 	equal       equalCache
 	unfinished  unfinished
 	drives      [2]meta.DriveID // of the first Run
@@ -79,14 +83,14 @@ func (j *Job) Run(ctx context.Context) error {
 		j.To = d
 		work = func(ctx context.Context) error { return j.unfinished.track(ctx, d, j.copySources) }
 	}
-	err := j.run(ctx, j.From, j.To, work)
+	err := j.run(ctx, j.From, j.To, j.Dst, work)
 	_ = j.equal.save(j.CacheFile) // the home directory may be read-only
 	return err
 }
 
 func (j *Job) copySources(ctx context.Context) error {
-	j.landmarks = nil
-	origins, err := j.origins(ctx)
+	j.landmarks, j.surprises = nil, surprises{}
+	origins, err := j.origins(ctx, &j.surprises.ignored)
 	if err != nil {
 		return err
 	}
@@ -98,23 +102,42 @@ func (j *Job) copySources(ctx context.Context) error {
 	}
 	for _, o := range origins {
 		if j.Sides != TwoDrives {
-			j.landmarks = append(j.landmarks, landmark{j.From, o.path, o.id.inode})
+			j.landmarks = append(j.landmarks, landmark{j.source(), o.path, o.id.inode})
 		}
 	}
 	return j.copyAll(ctx, origins)
 }
 
+func (j *Job) source() Filesystem {
+	if j.FollowLinks {
+		return followLinks(j.From)
+	}
+	return j.From
+}
+
 // origins finds the sources that are not excluded.
-func (j *Job) origins(ctx context.Context) (origins []origin, err error) {
+func (j *Job) origins(ctx context.Context, ignored *examples) (origins []origin, err error) {
+	parents := map[string]*gitRules{}
 	for _, given := range j.Sources {
 		o := origin{given: given, as: path.Base(given)}
-		if o.path, o.entry, err = j.From.locate(ctx, given); err != nil {
+		if o.path, o.entry, err = j.source().locate(ctx, given); err != nil {
 			return nil, err
 		}
 		if o.isDir() && (len(j.Sources) == 1 || meansInside(given)) {
 			o.as = "."
 		} else if j.Exclude.match(o.as, o.entry) {
 			continue
+		}
+		if dir := path.Dir(path.Clean(given)); o.as != "." && j.Gitignore {
+			if parents[dir] == nil {
+				if parents[dir], err = j.gitRulesAt(ctx, j.source(), dir); err != nil {
+					return nil, err
+				}
+			}
+			if parents[dir].ignores(o.entry) {
+				ignored.add(given)
+				continue
+			}
 		}
 		if o.isDir() && !j.Recursive {
 			return nil, errs.E("", errs.Usage, fmt.Sprintf("%q is a directory", given), nil).WithHint("copy its contents with -r")
@@ -265,29 +288,31 @@ func (j *Job) copySingle(ctx context.Context, from origin, dst string) error {
 
 // Size returns what Done will reach. It leaves errors for Run to report.
 func (j *Job) Size(ctx context.Context) (size int64) {
-	origins, _ := j.origins(ctx)
+	origins, _ := j.origins(ctx, new(examples))
 	for _, o := range origins {
 		if !o.isDir() {
 			size += int64(o.size)
-		} else if d, err := j.From.openDir(ctx, o.path); err == nil {
-			size += j.treeSize(ctx, d, o.as)
+		} else if d, err := j.source().openDir(ctx, o.path); err == nil {
+			git, _ := j.gitRulesAt(ctx, j.source(), o.path)
+			size += j.treeSize(ctx, d, o.as, git)
 		}
 	}
 	return size
 }
 
-func (j *Job) treeSize(ctx context.Context, d directory, dir string) (size int64) {
+func (j *Job) treeSize(ctx context.Context, d directory, dir string, git *gitRules) (size int64) {
 	defer d.close()
 	entries, _ := d.list(ctx)
 	for _, e := range entries {
 		name := path.Join(dir, e.name)
-		if j.Exclude.match(name, e) {
+		if j.Exclude.match(name, e) || git.ignores(e) {
 			continue
 		}
 		if !e.isDir() {
 			size += int64(e.size)
 		} else if sub, err := d.enter(ctx, e.name); err == nil {
-			size += j.treeSize(ctx, sub, name)
+			below, _ := git.enter(ctx, e.name)
+			size += j.treeSize(ctx, sub, name, below)
 		}
 	}
 	return size

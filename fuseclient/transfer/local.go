@@ -77,14 +77,37 @@ func (l Local) mkdirAll(ctx context.Context, name string, perm uint32) error {
 	}
 	f, err := os.Open(parent)
 	if err == nil {
-		err = errors.Join(f.Sync(), f.Close())
+		err = errors.Join(syncFile(f), f.Close())
 	}
 	return pathError(parent, err)
 }
 
 func (Local) sessionLost(context.Context, error) bool { return false }
 func (Local) broken() error                           { return nil }
-func (Local) sync(context.Context) error              { return nil } // each file and directory was synced
+
+// sync relies on each file and directory having been synced.
+func (l Local) sync(ctx context.Context, name string) error {
+	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_DIRECTORY, 0)
+	if parent := filepath.Dir(name); err != nil && parent != name { // the copy is a file or unreadable, or all sources were excluded
+		return l.sync(ctx, parent)
+	} else if err != nil {
+		return pathError(name, err)
+	}
+	return pathError(name, errors.Join(flushDisk(f), f.Close()))
+}
+
+func (Local) openFile(_ context.Context, name string) (source, error) {
+	f, err := os.OpenFile(name, os.O_RDONLY|unix.O_NONBLOCK, 0) // it may be a pipe
+	return localFile{f}, pathError(name, err)
+}
+
+func (Local) absolute(name string) (abs, top string, err error) {
+	if filepath.IsAbs(name) {
+		return filepath.Clean(name), "/", nil
+	}
+	dir, err := unix.Getwd() // unlike $PWD, it has no symbolic links
+	return filepath.Join(dir, name), "/", err
+}
 
 func localEntry(info fs.FileInfo) entry {
 	st := info.Sys().(*syscall.Stat_t)
@@ -193,7 +216,7 @@ func (d *localDir) finish(ctx context.Context, e *entry) error {
 			err = d.file.Chmod(fileMode(e.perm()))
 		}
 	}
-	return localError(errors.Join(err, d.file.Sync()))
+	return localError(errors.Join(err, syncFile(d.file)))
 }
 
 func (d *localDir) setAttrs(_ context.Context, e entry) error {
@@ -202,7 +225,7 @@ func (d *localDir) setAttrs(_ context.Context, e entry) error {
 	}
 	f, err := d.root.Open(e.name)
 	if err == nil {
-		err = errors.Join(f.Chmod(fileMode(e.perm())), d.setTime(e.name, e.mtime), f.Sync(), f.Close())
+		err = errors.Join(f.Chmod(fileMode(e.perm())), d.setTime(e.name, e.mtime), syncFile(f), f.Close())
 	}
 	return localError(err)
 }
@@ -231,7 +254,7 @@ func (d *localDir) putFile(ctx context.Context, c *content, _ bool) error {
 	if err = d.fill(ctx, f, c); err == nil {
 		err = os.Chtimes(f.Name(), time.Time{}, time.Unix(0, c.mtime))
 		if err == nil {
-			err = f.Sync()
+			err = syncFile(f)
 		}
 	}
 	if err != nil {
@@ -252,7 +275,7 @@ func (d *localDir) putNamed(ctx context.Context, c *content) error {
 		if err = d.fill(ctx, f, c); err == nil {
 			err = d.setTime(temp, c.mtime)
 			if err == nil {
-				err = f.Sync()
+				err = syncFile(f)
 			}
 		}
 		return errors.Join(err, f.Close())

@@ -48,8 +48,8 @@ func (d Drive) Move(ctx context.Context, sources []string, dst string) error {
 	defer t.Release()
 	for _, m := range moves {
 		if err := t.Rename(ctx, d.inSession(m[0]), d.inSession(m[1]), pathfs.Replace); err != nil {
-			return errors.Join(errs.E("", errs.Other, fmt.Sprintf("%q to %q", m[0], m[1]), err), d.sync(ctx))
+			return errors.Join(errs.E("", errs.Other, fmt.Sprintf("%q to %q", m[0], m[1]), err), d.sync(ctx, "/"))
 		}
 	}
-	return d.sync(ctx)
+	return d.sync(ctx, "/")
 }

@@ -18,12 +18,13 @@ var (
 type remover struct {
 	*Reporter
 	exclude Patterns
+	git     gitSides // of the directory that is being cleared
 	sources landmarks
 }
 
 // remove reports whether e is gone. A directory stays if something in it does.
 func (r remover) remove(ctx context.Context, dir directory, name string, e entry) bool {
-	if ctx.Err() != nil || r.exclude.match(name, e) {
+	if ctx.Err() != nil || r.exclude.match(name, e) || r.git.protects(e) {
 		return false
 	}
 	var err error
@@ -50,6 +51,9 @@ func (r remover) remove(ctx context.Context, dir directory, name string, e entry
 }
 
 func (r remover) clear(ctx context.Context, parent directory, name string, e entry) (empty bool, err error) {
+	if r.git, err = r.git.enter(ctx, e.name); err != nil {
+		return false, err
+	}
 	if err := parent.prepareDir(ctx, e, &e); err != nil {
 		return false, err
 	}
@@ -95,7 +99,7 @@ func (r *Removal) Run(ctx context.Context, d Drive) error {
 	if r.DryRun {
 		fs = dryRun{d}
 	}
-	return r.run(ctx, fs, fs, func(ctx context.Context) error {
+	err := r.run(ctx, fs, fs, "/", func(ctx context.Context) error {
 		for _, name := range outermost(found) {
 			dir, err := fs.openDir(ctx, path.Dir(name))
 			if err != nil {
@@ -106,6 +110,10 @@ func (r *Removal) Run(ctx context.Context, d Drive) error {
 		}
 		return nil
 	})
+	if err != nil && d.Client.Over() {
+		return d.broken()
+	}
+	return err
 }
 
 // outermost returns the paths that are not inside another, in order.

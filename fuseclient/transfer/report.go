@@ -53,8 +53,8 @@ type Reporter struct {
 	calling  sync.Mutex // held during the functions above; leaf
 }
 
-// run calls work, and makes its changes durable.
-func (r *Reporter) run(ctx context.Context, from, to Filesystem, work func(context.Context) error) error {
+// run calls work, and makes its changes at dst durable.
+func (r *Reporter) run(ctx context.Context, from, to Filesystem, dst string, work func(context.Context) error) error {
 	r.from, r.to = from, to
 	r.again.Store(false)
 	for _, recounted := range []*atomic.Int64{&r.Copied, &r.Skipped, &r.Failed, &r.Done} {
@@ -67,7 +67,7 @@ func (r *Reporter) run(ctx context.Context, from, to Filesystem, work func(conte
 		return context.Cause(ctx)
 	}
 	if err == nil {
-		err = to.sync(ctx)
+		err = to.sync(ctx, dst)
 	}
 	if r.again.Load() || err != nil && (to.sessionLost(ctx, err) || from.sessionLost(ctx, err)) {
 		return ErrSessionLost

@@ -115,7 +115,7 @@ func resumedUpload(f *fixture) {
 		first := f.open()
 		j := &Job{Delete: true, To: first, From: watched{Local{}, func(_ string, off uint64) {
 			if off == durable {
-				f.ok(first.sync(ctx))
+				f.ok(first.sync(ctx, "/"))
 			} else if off == durable+1<<20 {
 				f.expire(first)
 			}
@@ -141,7 +141,7 @@ func resumedTree(f *fixture) {
 	var started atomic.Int64
 	j := &Job{To: first, From: watched{Local{}, func(name string, off uint64) {
 		if off == 0 && started.Add(1) == 50 { // only the name of this file arrives
-			f.ok(first.sync(f.Context()))
+			f.ok(first.sync(f.Context(), "/"))
 			f.expire(first)
 			f.ok(os.Remove("src/" + name))
 			first.Client.Close(f.Context())

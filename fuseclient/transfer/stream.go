@@ -69,7 +69,7 @@ func (d Drive) Put(ctx context.Context, name string, r io.Reader) (uint64, error
 	if err != nil {
 		return 0, err
 	}
-	return file.Size, d.sync(ctx)
+	return file.Size, d.sync(ctx, "/")
 }
 
 // interruptible returns a reader that fails when ctx ends, even while r blocks.

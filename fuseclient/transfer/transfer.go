@@ -18,12 +18,16 @@ type Filesystem interface {
 	// locate finds a path that the user gave, and returns its real name.
 	locate(ctx context.Context, path string) (string, entry, error)
 	openDir(ctx context.Context, path string) (directory, error)
+	openFile(ctx context.Context, path string) (source, error)
+	// absolute returns a path from the root, and the highest directory that may be read.
+	absolute(path string) (abs, top string, err error)
 	mkdirAll(ctx context.Context, path string, perm uint32) error
 	// broken returns an error once there is no point in trying further files.
 	broken() error
 	// sessionLost reports whether a failure may be due to the end of a session.
 	sessionLost(ctx context.Context, failure error) bool
-	sync(ctx context.Context) error
+	// sync makes the changes at and below a path durable.
+	sync(ctx context.Context, path string) error
 }
 
 // directory is an open directory. No method follows a symbolic link.
@@ -74,6 +78,7 @@ type entry struct {
 	sparse       bool
 	mountPoint   bool
 	target       string
+	unreachable  error // why a link cannot be followed
 }
 
 func (e entry) kind() uint32 { return e.mode & meta.ModeType }

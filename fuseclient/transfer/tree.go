@@ -23,6 +23,7 @@ const sharingWorkers = 256
 // pair is a directory and its copy.
 type pair struct {
 	src, dst directory
+	git      gitSides
 	path     string       // below the top
 	attrs    *entry       // for dst once it is full; nil keeps its own
 	users    atomic.Int64 // the walk and unfinished files
@@ -35,7 +36,7 @@ func (p *pair) close() {
 
 func (j *Job) openPair(ctx context.Context, src, dst string) (p *pair, err error) {
 	p = &pair{path: "."}
-	if p.src, err = j.From.openDir(ctx, src); err != nil {
+	if p.src, err = j.source().openDir(ctx, src); err != nil {
 		return nil, err
 	}
 	if p.dst, err = j.To.openDir(ctx, dst); err != nil {
@@ -73,6 +74,12 @@ func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry)
 	if j.Sides == OneDrive && strings.HasPrefix(path.Clean(dst)+"/", strings.TrimSuffix(from.path, "/")+"/") {
 		return errs.E("", errs.Invalid, fmt.Sprintf("cannot copy the directory %q into itself", from.given), nil)
 	}
+	git, err := j.gitSidesAt(ctx, from.path, dst)
+	if err != nil {
+		return err
+	} else if git.src != nil && git.src.ignored && !git.src.tracksBelow(git.src.inRepo) {
+		return errs.E("", errs.Usage, fmt.Sprintf("git ignores all of %q", from.given), nil).WithHint("copy it without --gitignore")
+	}
 	if err := j.To.mkdirAll(ctx, dst, e.perm()|0o700); err != nil {
 		return err
 	}
@@ -84,6 +91,7 @@ func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry)
 	if err != nil {
 		return err
 	}
+	top.git = git
 	// An existing Dst, such as /tmp, keeps its mode. One that is read-only like the
 	// source is an earlier copy.
 	e.name = "."
@@ -151,12 +159,13 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 			return
 		}
 		name, old := t.nameOf(p, e.name), olds[e.name]
-		if t.Exclude.match(name, e) || strings.HasPrefix(e.name, partialPrefix) {
+		if t.Exclude.match(name, e) || p.git.src.ignores(e) || strings.HasPrefix(e.name, partialPrefix) {
 			continue
 		} else if e.isSpecial() {
 			t.skipSpecial(name)
 			continue
 		}
+		t.inspect(ctx, p, name, e)
 		err, hasTwin := t.admit(name, e, old), similar.hasTwin(e.name)
 		if err == nil && hasTwin && old == nil {
 			err = checkDistinct(ctx, p.dst, e.name)
@@ -185,11 +194,11 @@ func (t *treeCopy) prune(ctx context.Context, p *pair, entries, present []entry)
 	for _, e := range entries {
 		wanted[e.name] = e
 	}
-	r := remover{Reporter: &t.Reporter, exclude: t.Exclude, sources: t.landmarks}
+	r := remover{Reporter: &t.Reporter, exclude: t.Exclude, git: p.git, sources: t.landmarks}
 	return slices.DeleteFunc(present, func(old entry) bool {
 		name := t.nameOf(p, old.name)
 		e, found := wanted[old.name]
-		if found && (e.isDir() == old.isDir() || e.isSpecial() || t.Exclude.match(name, e)) {
+		if found && (e.isDir() == old.isDir() || e.isSpecial() || e.unreachable != nil || t.Exclude.match(name, e) || p.git.src.ignores(e)) {
 			return false
 		}
 		return r.remove(ctx, p.dst, name, old)
@@ -206,6 +215,9 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 	}
 	if t.Delete && old != nil && t.landmarks.has(ctx, parent.dst, *old) {
 		return errIsSource
+	}
+	if p.git, err = parent.git.enter(ctx, e.name); err != nil {
+		return err
 	}
 	if p.src, err = parent.src.enter(ctx, e.name); err != nil {
 		return err

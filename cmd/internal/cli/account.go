@@ -3,7 +3,6 @@ package cli
 import (
 	"cmp"
 	"context"
-	"errors"
 	"os"
 	"path/filepath"
 	"slices"
@@ -62,13 +61,18 @@ func (in *Input) userAccount() (c *plane.Client, err error) {
 	return c, err
 }
 
-// hasCluster reports whether servers or a control plane were ever started in a data directory.
+// hasCluster reports whether servers or a control plane were ever started in a data directory that the user
+// can enter. Other programs have a ./data too, so one familiar name is not enough.
 func hasCluster(dir string) bool {
+	hasAny := func(names ...string) bool {
+		return slices.ContainsFunc(names, func(name string) bool {
+			_, err := os.Stat(name)
+			return err == nil
+		})
+	}
 	d := cluster.Dir(dir)
-	return slices.ContainsFunc([]string{d.ConfigFile(), string(plane.In(d))}, func(name string) bool {
-		_, err := os.Stat(name)
-		return err == nil || errors.Is(err, os.ErrPermission)
-	})
+	control := string(plane.In(d))
+	return hasAny(d.ConfigFile(), control) && hasAny(d.KeyFile(), d.Mounter(), filepath.Join(control, "key"), filepath.Join(control, "plane.json"))
 }
 
 // account returns the account that a command acts for. It is nil if there is none, or if the command has

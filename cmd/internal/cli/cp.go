@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,6 +21,7 @@ import (
 
 type cpOptions struct {
 	recursive, checksum, delete, dryRun, inheritOwner bool
+	gitignore, dereference                            bool
 	exclude                                           []string
 }
 
@@ -31,8 +34,8 @@ With -r, the contents of a single SRC go into DST, whether or
 not that exists. Of several sources, DIR becomes DST/DIR and DIR/ stands for its contents, as in rsync. A file goes
 into DST if that is a directory or ends in a slash.
 
-Keeps modes, modification times, links and holes. A file that you name is copied, and unchanged files in a directory
-are skipped. Repeat the command to continue an interrupted copy. When it succeeds, the copy is durable.
+Keeps modes, modification times, links and holes. Unchanged files are skipped, except for small files that you name.
+The copy waits through outages. Repeat the command to continue after an interrupt. When it succeeds, the copy is durable.
 Within a drive, and between its forks and snapshots, copies share their data with the source.
 Sockets, named pipes and devices in a directory are left out with a warning.`,
 		Args: []Arg{
@@ -43,12 +46,14 @@ Sockets, named pipes and devices in a directory are left out with a warning.`,
 			Flag{Name: "recursive", Short: "r", To: boolVar(&o.recursive), NoEnv: true, Help: "copy a directory"},
 			Flag{Name: "checksum", Short: "c", To: boolVar(&o.checksum), NoEnv: true, Help: "skip a file if and only if its contents are equal"},
 			Flag{Name: "exclude", To: listVar(&o.exclude), Value: "PATTERN", NoEnv: true, Help: "neither copy nor delete what matches an rsync pattern (repeatable)"},
+			Flag{Name: "gitignore", To: boolVar(&o.gitignore), NoEnv: true, Help: "neither copy nor delete what git ignores"},
+			Flag{Name: "dereference", Short: "L", To: boolVar(&o.dereference), NoEnv: true, Help: "copy the files and directories that symbolic links lead to"},
 			Flag{Name: "delete", To: boolVar(&o.delete), NoEnv: true, Help: "delete from the copied directories what the source lacks"},
 			dryRunFlag(&o.dryRun),
 			Flag{Name: "inherit-owner", To: boolVar(&o.inheritOwner), NoEnv: true, Help: "give uploads the owner of their directory or of the old file, as root and API keys do"}),
 		Examples: []Example{
 			{"agentdrive cp -r ./dataset demo:/dataset", ""}, {"agentdrive cp demo@monday:/out/report.pdf .", ""},
-			{"agentdrive cp -r try-1:/dist demo:/dist", ""},
+			{"agentdrive cp -r try-1:/dist demo:/dist", ""}, {"agentdrive cp -r --gitignore . demo:/", ""},
 			{"agentdrive cp -r --delete --exclude .git ./app/ demo:/app", ""}, {"tar c src | agentdrive cp - demo:/src.tar", ""},
 		},
 	}
@@ -128,8 +133,8 @@ func (o *cpOptions) run(ctx context.Context, a *App, in *Input) error {
 	switch {
 	case !slices.Contains(in.Args, "-"):
 		err = o.copyFiles(ctx, a, in, sources, dst)
-	case o.recursive || o.checksum || o.delete || o.dryRun || o.exclude != nil:
-		return usage("- cannot be used with -r, --checksum, --exclude, --delete or --dry-run").WithHint("write a file of that name as ./-")
+	case o.recursive || o.checksum || o.delete || o.dryRun || o.gitignore || o.dereference || o.exclude != nil:
+		return usage("- cannot be used with -r, -L, --checksum, --exclude, --gitignore, --delete or --dry-run").WithHint("write a file of that name as ./-")
 	case dst == "-":
 		return a.catFiles(ctx, in, sources)
 	case len(sources) > 1:
@@ -181,6 +186,12 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 	}
 	job := &transfer.Job{
 		Recursive: o.recursive, Checksum: o.checksum, Delete: o.delete, DryRun: o.dryRun, Exclude: exclude,
+		Gitignore: o.gitignore, FollowLinks: o.dereference,
+	}
+	if o.gitignore {
+		if job.GlobalIgnore, err = globalGitIgnore(ctx, a, in, sources[0]); err != nil {
+			return err
+		}
 	}
 	if dir, err := in.userDir("XDG_CACHE_HOME", ".cache"); err == nil {
 		job.CacheFile = filepath.Join(dir, "equal-files")
@@ -213,7 +224,31 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 	if err != nil && !errors.Is(err, transfer.ErrIncomplete) {
 		return err
 	}
+	for _, text := range job.Warnings() {
+		r.warn(a, text)
+	}
 	return errors.Join(err, r.print(a))
+}
+
+// globalGitIgnore returns the text of core.excludesFile. `git config` runs no program that a repository names.
+func globalGitIgnore(ctx context.Context, a *App, in *Input, source string) (string, error) {
+	git := exec.CommandContext(ctx, "git", "config", "--path", "core.excludesFile")
+	git.Env = a.Env
+	if info, err := os.Stat(source); err == nil && info.IsDir() {
+		git.Dir = source
+	}
+	out, unset := git.Output()
+	name := strings.TrimSuffix(string(out), "\n")
+	if dir, err := in.userDir("XDG_CONFIG_HOME", ".config"); unset != nil && err == nil {
+		name = filepath.Join(filepath.Dir(dir), "git", "ignore")
+	} else if name != "" && !filepath.IsAbs(name) {
+		name = filepath.Join(git.Dir, name)
+	}
+	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() { // git goes on too
+		return "", nil
+	}
+	text, err := os.ReadFile(name)
+	return string(text), err
 }
 
 // withSides calls run once the sides of the job that are on drives have their sessions.

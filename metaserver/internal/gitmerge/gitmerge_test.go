@@ -265,11 +265,9 @@ func FuzzParsers(f *testing.F) {
 		f.Add(data)
 	}
 	f.Fuzz(func(t *testing.T, data []byte) {
-		if x := parseIndex(data, sha1.Size); x.link != nil {
-			newVersion(oneFile(data), func(string, ...string) {}).joinSharedIndex(x, "")
-		} else if x.complete {
+		if x := parseIndex(data, sha1.Size, func(string) []byte { return data }); x.link == nil && x.complete {
 			treeName(x.entries, "", sha1.New())
-			if !sameEntries(x, parseIndex(formatIndex(x.entries, sha1.New()), sha1.Size)) {
+			if !sameEntries(x, parseIndex(formatIndex(x.entries, sha1.New()), sha1.Size, func(string) []byte { return data })) {
 				t.Error("the index changes when it is written")
 			}
 		}
@@ -286,7 +284,6 @@ func FuzzParsers(f *testing.F) {
 		v.object(strings.Repeat("0", 40), 0)
 		parseCommit(data)
 		parseTree(data, sha1.Size)
-		parseBitmap(data, 1000)
 		if len(v.unpack("", 12, sha1.Size, 0)) > 2*maxObject || len(applyDelta([]byte("base"), data)) > 2*maxObject {
 			t.Error("an object exceeds the limit")
 		}

@@ -1,7 +1,6 @@
 package gitmerge
 
 import (
-	"bytes"
 	"encoding/binary"
 	"encoding/hex"
 	"fmt"
@@ -9,6 +8,8 @@ import (
 	"path"
 	"slices"
 	"strings"
+
+	"agentdrive/internal/gitindex"
 )
 
 // indexFile is a file in the format of gitformat-index(5), versions 2 to 4.
@@ -17,7 +18,7 @@ type indexFile struct {
 	// complete is false if the file is damaged, or needs an unknown extension.
 	complete bool
 	sparse   bool   // some entries are directories
-	link     []byte // the extension of a split index; see splitindex.go
+	link     []byte // the extension of a split index
 }
 
 type indexEntry struct {
@@ -32,16 +33,7 @@ type staged struct {
 	flags, extended uint16
 }
 
-const (
-	flagExtended = 0x4000
-	flagsStage   = 0x3000
-	flagsLength  = 0x0fff
-
-	extendedSkipWorktree = 0x4000
-)
-
-// isNameless is true for the entries of a split index that replace shared ones.
-func (e indexEntry) isNameless() bool { return e.name == "" }
+const extendedSkipWorktree = 0x4000
 
 // seconds returns the modification time that git has recorded for the working file.
 func (e indexEntry) seconds() int64 { return int64(binary.BigEndian.Uint32(e.stat[8:])) }
@@ -58,10 +50,7 @@ func (v *version) index(p string) *indexFile {
 	if v.indexes[p] == nil {
 		v.indexes[p] = &indexFile{complete: true}
 		if v.has(p) {
-			v.indexes[p] = parseIndex(v.read(p), v.hash().Size())
-		}
-		if v.indexes[p].link != nil {
-			v.joinSharedIndex(v.indexes[p], path.Dir(p))
+			v.indexes[p] = parseIndex(v.read(p), v.hash().Size(), func(name string) []byte { return v.read(path.Join(path.Dir(p), name)) })
 		}
 	}
 	return v.indexes[p]
@@ -69,7 +58,7 @@ func (v *version) index(p string) *indexFile {
 
 // isPlain reports whether the index can be merged by entries: it is complete, is not sparse, and has no unmerged paths, which would have several entries.
 func (x *indexFile) isPlain() bool {
-	return x.complete && !x.sparse && !slices.ContainsFunc(x.entries, func(e indexEntry) bool { return e.flags&flagsStage != 0 })
+	return x.complete && !x.sparse && !slices.ContainsFunc(x.entries, func(e indexEntry) bool { return e.flags&gitindex.FlagsStage != 0 })
 }
 
 func (x *indexFile) byName() map[string]indexEntry {
@@ -84,81 +73,26 @@ func sameEntries(a, b *indexFile) bool {
 	return a.complete && b.complete && slices.EqualFunc(a.entries, b.entries, func(a, b indexEntry) bool { return a.staged == b.staged })
 }
 
-// parseIndex returns an index that is not complete if it cannot parse data.
-func parseIndex(data []byte, hashSize int) *indexFile {
-	if len(data) < 12+hashSize || string(data[:7]) != "DIRC\x00\x00\x00" || data[7] < 2 || data[7] > 4 {
-		return &indexFile{}
+func parseIndex(data []byte, hashSize int, readShared func(name string) []byte) *indexFile {
+	parsed := gitindex.Parse(data, hashSize, readShared)
+	x := &indexFile{complete: parsed.Complete, sparse: parsed.Sparse, link: parsed.Link}
+	for _, e := range parsed.Entries {
+		x.entries = append(x.entries, indexEntry{staged{e.Name, e.Object, e.Mode, e.Flags, e.Extended}, e.Stat})
 	}
-	x, rest, previous, nameBytes := &indexFile{}, data[12:len(data)-hashSize], "", 0
-	for range binary.BigEndian.Uint32(data[8:]) {
-		e, n := parseEntry(rest, hashSize, data[7] == 4, previous)
-		if nameBytes += len(e.name); n == 0 || nameBytes > maxFile {
-			return &indexFile{}
-		}
-		x.entries, rest, previous = append(x.entries, e), rest[n:], e.name
-	}
-	for len(rest) >= 8 {
-		size := uint64(binary.BigEndian.Uint32(rest[4:])) + 8
-		switch name := string(rest[:4]); {
-		case size > uint64(len(rest)):
-			return x
-		case name == "link":
-			x.link = rest[8:size]
-		case name == "sdir":
-			x.sparse = true
-		case name[0] < 'A' || name[0] > 'Z': // the extension is not optional
-			return x
-		}
-		rest = rest[size:]
-	}
-	x.complete = len(rest) == 0 && (x.link != nil || !slices.ContainsFunc(x.entries, indexEntry.isNameless))
 	return x
-}
-
-// parseEntry returns the entry at the start of data and its length, which is 0 if the entry is damaged.
-// In version 4, names are compressed: each is the start of the previous name, and a suffix.
-func parseEntry(data []byte, hashSize int, compressed bool, previous string) (e indexEntry, n int) {
-	if n = len(e.stat) + hashSize + 2; len(data) < n+2 {
-		return e, 0
-	}
-	copy(e.stat[:], data)
-	e.mode, e.object = binary.BigEndian.Uint32(data[24:]), string(data[len(e.stat):n-2])
-	flags := binary.BigEndian.Uint16(data[n-2:])
-	e.flags = flags &^ (flagsLength | flagExtended)
-	if flags&flagExtended != 0 {
-		e.extended = binary.BigEndian.Uint16(data[n:])
-		n += 2
-	}
-	if compressed {
-		drop, length := offsetNumber(data[n:])
-		if length == 0 || drop > uint64(len(previous)) {
-			return e, 0
-		}
-		e.name, n = previous[:len(previous)-int(drop)], n+length
-	}
-	name, _, ended := bytes.Cut(data[n:], []byte{0})
-	e.name += string(name)
-	n += len(name) + 1
-	if !compressed {
-		n = (n + 7) &^ 7
-	}
-	if !ended || n > len(data) || len(e.name) > 4096 {
-		return e, 0
-	}
-	return e, n
 }
 
 // formatIndex writes version 2, or 3 if an entry has extended flags. It writes no extensions: they are caches, which git rebuilds.
 func formatIndex(entries []indexEntry, h hash.Hash) []byte {
 	data := binary.BigEndian.AppendUint32([]byte("DIRC\x00\x00\x00\x02"), uint32(len(entries)))
 	for _, e := range entries {
-		start, flags := len(data), e.flags|uint16(min(len(e.name), flagsLength))
+		start, flags := len(data), e.flags|uint16(min(len(e.name), gitindex.FlagsLength))
 		data = append(append(data, e.stat[:]...), e.object...)
 		if e.extended == 0 {
 			data = binary.BigEndian.AppendUint16(data, flags)
 		} else {
 			data[7] = 3
-			data = binary.BigEndian.AppendUint32(data, uint32(flags|flagExtended)<<16|uint32(e.extended))
+			data = binary.BigEndian.AppendUint32(data, uint32(flags|gitindex.FlagExtended)<<16|uint32(e.extended))
 		}
 		data = append(data, e.name...)
 		data = append(data, make([]byte, 8-(len(data)-start)%8)...)

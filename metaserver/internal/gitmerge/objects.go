@@ -9,6 +9,8 @@ import (
 	"io"
 	"sort"
 	"strings"
+
+	"agentdrive/internal/gitindex"
 )
 
 // This file reads objects. It has just enough of gitformat-pack(5) for that, and reads only small ranges of a pack.
@@ -108,7 +110,7 @@ func (v *version) unpack(pack string, offset uint64, hashSize, depth int) (conte
 	}
 	switch kind, data := header>>4&7, data[min(n, len(data)):]; {
 	case kind == offsetDelta:
-		back, n := offsetNumber(data)
+		back, n := gitindex.OffsetNumber(data)
 		return applyDelta(v.unpack(pack, offset-back, hashSize, depth+1), inflate(data[n:]))
 	case kind == nameDelta && len(data) > hashSize:
 		return applyDelta(v.object(hex.EncodeToString(data[:hashSize]), depth+1), inflate(data[hashSize:]))
@@ -127,18 +129,6 @@ func inflate(data []byte) []byte {
 		return nil
 	}
 	return data
-}
-
-// offsetNumber decodes a number in git's "offset encoding". n is its length in bytes, or 0 if it is damaged.
-func offsetNumber(data []byte) (value uint64, n int) {
-	for i, b := range data[:min(len(data), 9)] {
-		value |= uint64(b & 0x7f)
-		if b < 0x80 {
-			return value, i + 1
-		}
-		value = (value + 1) << 7
-	}
-	return 0, 0
 }
 
 // applyDelta returns the object that a delta makes from base, or nil if the delta is damaged.

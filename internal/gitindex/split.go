@@ -1,10 +1,9 @@
-package gitmerge
+package gitindex
 
 import (
 	"cmp"
 	"encoding/binary"
 	"encoding/hex"
-	"path"
 	"slices"
 )
 
@@ -12,32 +11,31 @@ import (
 // the name of that file, a bitmap of the shared entries that are deleted, and a bitmap of those that are
 // replaced. The replacements are the first entries of the split index, and have no names.
 
-// joinSharedIndex gives the split index x in the directory dir all its entries, or marks it as not complete.
-func (v *version) joinSharedIndex(x *indexFile, dir string) {
-	size := v.hash().Size()
-	if x.complete = x.complete && len(x.link) >= size; !x.complete {
+// joinShared gives a split index all its entries, or marks it as not complete.
+func (x *Index) joinShared(size int, read func(name string) []byte) {
+	if x.Complete = x.Complete && len(x.Link) >= size; !x.Complete {
 		return
 	}
-	shared := parseIndex(v.read(path.Join(dir, "sharedindex."+hex.EncodeToString(x.link[:size]))), size)
-	deleted, rest, deletedOK := parseBitmap(x.link[size:], len(shared.entries))
-	replaced, _, replacedOK := parseBitmap(rest, len(shared.entries))
-	var entries []indexEntry
-	own := x.entries
-	for i, e := range shared.entries {
+	shared := parse(read("sharedindex."+hex.EncodeToString(x.Link[:size])), size)
+	deleted, rest, deletedOK := parseBitmap(x.Link[size:], len(shared.Entries))
+	replaced, _, replacedOK := parseBitmap(rest, len(shared.Entries))
+	var entries []Entry
+	own := x.Entries
+	for i, e := range shared.Entries {
 		if replaced[i] && len(own) > 0 {
-			name := e.name
+			name := e.Name
 			e, own = own[0], own[1:]
-			e.name = name
+			e.Name = name
 		}
 		if !deleted[i] {
 			entries = append(entries, e)
 		}
 	}
-	x.entries = append(entries, own...)
-	slices.SortFunc(x.entries, func(a, b indexEntry) int {
-		return cmp.Or(cmp.Compare(a.name, b.name), cmp.Compare(a.flags&flagsStage, b.flags&flagsStage))
+	x.Entries = append(entries, own...)
+	slices.SortFunc(x.Entries, func(a, b Entry) int {
+		return cmp.Or(cmp.Compare(a.Name, b.Name), cmp.Compare(a.Flags&FlagsStage, b.Flags&FlagsStage))
 	})
-	x.complete = shared.complete && deletedOK && replacedOK && !slices.ContainsFunc(x.entries, indexEntry.isNameless)
+	x.Complete = shared.Complete && deletedOK && replacedOK && !slices.ContainsFunc(x.Entries, Entry.isNameless)
 }
 
 // parseBitmap returns the first n bits of the EWAH bitmap at the start of data, and the rest of data. No data is an
