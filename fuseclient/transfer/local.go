@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"syscall"
 	"time"
@@ -169,6 +170,8 @@ func (d *localDir) list(ctx context.Context) ([]entry, error) {
 			return nil, pathError(name, err)
 		}
 	}
+	// Files come before directories, as on a drive. A download then reads shared blocks in the order of the upload.
+	slices.SortStableFunc(entries, func(a, b entry) int { return cmp.Compare(b.kind(), a.kind()) })
 	return entries, nil
 }
 

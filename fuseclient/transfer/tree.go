@@ -10,15 +10,18 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"golang.org/x/sync/semaphore"
+
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
-// workers is the number of files in flight.
-const workers = 16
-
-// sharingWorkers is that number between drives. It includes the files that need no room, which take a round trip each.
-const sharingWorkers = 256
+const (
+	// workers is the number of files in flight. Small files need so many to fill a link with a long round trip.
+	workers = 256
+	// roomBytes bounds the buffers of those files, and the space for second versions. A file counts with at most maxInPlace.
+	roomBytes = 16 * maxInPlace
+)
 
 // pair is a directory and its copy.
 type pair struct {
@@ -52,7 +55,7 @@ type treeCopy struct {
 	top    *pair
 	target landmark // the top of the copy
 	tasks  chan func()
-	room   chan struct{}         // has an element for each file in flight that needs room
+	room   *semaphore.Weighted
 	linked map[fileID]*firstLink // used only by the walk
 }
 
@@ -107,14 +110,10 @@ func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry)
 	}
 	t := &treeCopy{
 		Job: j, from: from, top: top, target: landmark{j.To, dst, made.id.inode},
-		tasks: make(chan func(), 4*workers), room: make(chan struct{}, workers), linked: map[fileID]*firstLink{},
+		tasks: make(chan func(), workers/4), room: semaphore.NewWeighted(roomBytes), linked: map[fileID]*firstLink{},
 	}
 	var running sync.WaitGroup
-	count := workers
-	if j.Sides != LocalAndDrive {
-		count = sharingWorkers
-	}
-	for range count {
+	for range workers {
 		running.Go(func() {
 			for task := range t.tasks {
 				task()
@@ -239,11 +238,12 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) func() error {
 	copyFile := func() (bool, error) {
 		f := fileCopy{entry: e, srcName: e.name, old: old}
-		if !t.needsNoRoom(f) {
-			t.room <- struct{}{}
-			defer func() { <-t.room }()
+		room := t.roomFor(f)
+		changed, err := t.copyInRoom(ctx, p, f, room)
+		if old != nil && room < maxInPlace && (errs.Is(err, errs.Quota) || errs.Is(err, errs.NoSpace)) {
+			return t.copyInRoom(ctx, p, f, roomBytes) // the other files' second versions may have taken the space
 		}
-		return t.copyFile(ctx, p, f)
+		return changed, err
 	}
 	count := func(changed bool, err error) error {
 		if err == nil {
@@ -285,6 +285,27 @@ func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) f
 		}
 		return count(changed, err)
 	}
+}
+
+func (t *treeCopy) roomFor(f fileCopy) int64 {
+	_, toDrive := t.To.(Drive)
+	switch {
+	case t.needsNoRoom(f):
+		return 0
+	case t.Sides != LocalAndDrive, toDrive && f.old == nil: // a new upload waits for no server
+		return maxInPlace
+	}
+	return int64(min(f.size, maxInPlace))
+}
+
+func (t *treeCopy) copyInRoom(ctx context.Context, p *pair, f fileCopy, room int64) (changed bool, err error) {
+	if room > 0 {
+		if err := t.room.Acquire(ctx, room); err != nil {
+			return false, err
+		}
+		defer t.room.Release(room)
+	}
+	return t.copyFile(ctx, p, f)
 }
 
 func (t *treeCopy) release(ctx context.Context, p *pair) {
