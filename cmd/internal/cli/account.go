@@ -62,17 +62,14 @@ func (in *Input) userAccount() (c *plane.Client, err error) {
 }
 
 // hasCluster reports whether servers or a control plane were ever started in a data directory that the user
-// can enter. Other programs have a ./data too, so one familiar name is not enough.
+// can enter. Other programs have a data/cluster.json too, so that name is not enough.
 func hasCluster(dir string) bool {
-	hasAny := func(names ...string) bool {
-		return slices.ContainsFunc(names, func(name string) bool {
-			_, err := os.Stat(name)
-			return err == nil
-		})
+	exists := func(name string) bool {
+		_, err := os.Stat(name)
+		return err == nil
 	}
 	d := cluster.Dir(dir)
-	control := string(plane.In(d))
-	return hasAny(d.ConfigFile(), control) && hasAny(d.KeyFile(), d.Mounter(), filepath.Join(control, "key"), filepath.Join(control, "plane.json"))
+	return exists(string(plane.In(d))+"/") || exists(d.ConfigFile()) && (exists(d.KeyFile()) || exists(d.Run()))
 }
 
 // account returns the account that a command acts for. It is nil if there is none, or if the command has
