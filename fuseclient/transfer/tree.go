@@ -63,10 +63,11 @@ type treeCopy struct {
 type firstLink struct {
 	linking sync.Mutex // held while another name is added
 
-	path string
-	done chan struct{} // closed when the fields below are set
-	kept *entry        // the old file, if it was left as it is
-	err  error
+	path   string
+	source entry
+	done   chan struct{} // closed when the fields below are set
+	kept   *entry        // the old file, if it was left as it is
+	err    error
 }
 
 func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry) error {
@@ -256,7 +257,7 @@ func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) f
 	}
 	name, first := path.Join(p.path, e.name), t.linked[e.id]
 	if first == nil {
-		first = &firstLink{path: name, done: make(chan struct{})}
+		first = &firstLink{path: name, source: e, done: make(chan struct{})}
 		t.linked[e.id] = first
 		return func() error {
 			defer close(first.done)
@@ -280,7 +281,7 @@ func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) f
 		first.linking.Lock()
 		defer first.linking.Unlock()
 		changed, err := t.top.dst.link(ctx, first.path, name)
-		if changed && err == nil { // the copy has a new change time
+		if changed && err == nil && e.isUnchanged(first.source) { // the copy has a new change time
 			t.rememberCopy(ctx, p.dst, e)
 		}
 		return count(changed, err)

@@ -69,6 +69,14 @@ chown 7:8 $M/home; chown 9:10 $M/home/f
 ad cp -r src demo:/home; ad cp src/f demo:/home/x/y/
 cd $M/home; test "$(stat -c %u:%g f d d/g l x x/y x/y/f | uniq | xargs)" = '9:10 7:8'`},
 
+	{"project", `
+export HOME=$PWD XDG_CONFIG_HOME= XDG_CACHE_HOME=; mkdir -p src .config/git; echo '*.swp' >.config/git/ignore
+echo .env >src/.gitignore; touch src/{.env,f.swp}; head -c 2M /dev/urandom >blob; ln -s ../blob src/model
+says 'leads out of the copy*-L*2 copied' cp -r --gitignore src demo:/project
+says '1 copied' cp -rL --gitignore src demo:/project; cmp blob $M/project/model
+test "$(ls -A $M/project | xargs)" = '.gitignore model'
+says '0 copied' cp demo:/project/model blob`},
+
 	{"into itself", `
 mkdir -p $M/{up,down}/d; touch $M/{up,down}/{f,d/g}
 fails 1 'into itself*2 copied' cp -r $M/up demo:/up/d/copy

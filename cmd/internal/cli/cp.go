@@ -258,7 +258,7 @@ func (o *cpOptions) withSides(ctx context.Context, a *App, in *Input, job *trans
 		if err != nil {
 			return err
 		}
-		c.Dir, c.NeedsData, c.OnWait = "(cp)", true, onWait
+		c.Dir, c.NeedsData, c.Copies, c.OnWait = "(cp)", true, true, onWait
 		if o.dryRun {
 			c.Mode = meta.ReadOnly
 		}

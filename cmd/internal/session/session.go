@@ -25,6 +25,7 @@ type Config struct {
 	Timeout   time.Duration // for opening it
 	NeedsData bool          // fail if no chunk server is reachable
 	Brief     bool          // for one small request: take no leases
+	Copies    bool          // reads each byte once, and many files at a time
 	// OnWait, if set, is told when the servers become unreachable and reachable. It replaces the log's lines about that.
 	OnWait func(waiting bool)
 }
@@ -43,10 +44,14 @@ func With(ctx context.Context, c Config, use func(*fuseclient.Client) error) (er
 	if c.OnWait != nil {
 		log = slog.New(withoutOutages{log.Handler()})
 	}
+	cache := int64(64 << 20)
+	if c.Copies && c.Account != nil { // a cache would fetch the unchanged neighbours of each file over the user's link
+		cache = -1
+	}
 	client, err := c.Open(opening, fuseclient.Config{
 		Drive: c.Drive, ExactName: true,
 		Path: c.Path, CreatePath: c.Mode == meta.ReadWrite, Mode: c.Mode, Dir: c.Dir, Actor: c.Actor, Log: log, NoLeases: c.Brief,
-		Cache: 64 << 20, MaxDirty: 128 << 20,
+		Cache: cache, MaxDirty: 128 << 20,
 	})
 	if err != nil {
 		return err
