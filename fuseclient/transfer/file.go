@@ -93,6 +93,7 @@ type content struct {
 	progress    *Progress
 	cannotShare *atomic.Bool // of the Job
 	resumeAt    uint64       // the destination has the bytes before it
+	counted     int64        // in progress.Bytes
 }
 
 // copyTo calls write for each range that is not a hole, up to the size that c was seen with.
@@ -151,6 +152,9 @@ func (c *content) read(ctx context.Context, progress *Progress, write func(off u
 			return 0, errChanged
 		}
 		progress.Bytes.Add(int64(r.count))
+		if progress == c.progress {
+			c.counted += int64(r.count)
+		}
 		off = end
 	}
 	return sum.Sum32(), nil

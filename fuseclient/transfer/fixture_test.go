@@ -72,7 +72,8 @@ func (f *fixture) open() Drive {
 	d := Drive{Client: client, Subtree: "/"}
 	f.Cleanup(func() {
 		expired := d.sessionChanged()
-		if err := client.Close(context.Background()); !expired {
+		err := client.Close(context.Background())
+		if !expired {
 			f.ok(err)
 		}
 	})

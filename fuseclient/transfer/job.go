@@ -76,7 +76,8 @@ func (j *Job) Run(ctx context.Context) error {
 		}
 	}
 	work := j.copySources
-	if d, ok := j.To.(Drive); j.DryRun {
+	d, ok := j.To.(Drive)
+	if j.DryRun {
 		j.To = dryRun{j.To}
 	} else if ok {
 		d.unfinished = &j.unfinished
@@ -128,7 +129,8 @@ func (j *Job) origins(ctx context.Context, ignored *examples) (origins []origin,
 		} else if j.Exclude.match(o.as, o.entry) {
 			continue
 		}
-		if dir := path.Dir(path.Clean(given)); o.as != "." && j.Gitignore {
+		dir := path.Dir(path.Clean(given))
+		if o.as != "." && j.Gitignore {
 			if parents[dir] == nil {
 				if parents[dir], err = j.gitRulesAt(ctx, j.source(), dir); err != nil {
 					return nil, err

@@ -99,7 +99,8 @@ func (r *Reporter) report(ctx context.Context, name string, err error) {
 			r.again.Store(true)
 			return
 		}
-		if r.Failed.Add(1); !r.reported.add("error" + name) {
+		r.Failed.Add(1)
+		if !r.reported.add("error" + name) {
 			return
 		}
 		r.calling.Lock()

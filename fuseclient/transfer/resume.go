@@ -137,6 +137,9 @@ func (d *driveDir) putResumable(ctx context.Context, c *content) error {
 	if err = d.fill(ctx, s, draft.File, c); err == nil {
 		_, err = s.Commit(ctx, draft, d.place(c.name), pathfs.Replace)
 	}
+	if err != nil { // the next attempt counts the whole file
+		c.progress.Bytes.Add(-c.counted)
+	}
 	if err != nil && d.drive.sessionLost(ctx, err) {
 		return err
 	}
@@ -156,6 +159,9 @@ func (d *driveDir) putResumable(ctx context.Context, c *content) error {
 	return cmp.Or(err, removeErr)
 }
 
+// checkedTail is how much of the end of a partial file is compared, in case another program has appended to it.
+const checkedTail = 4 << 10
+
 // openPartial continues the partial file of a lost session, and sets c.resumeAt, or else starts a new file.
 func (d *driveDir) openPartial(ctx context.Context, s *pathfs.Tree, temp pathfs.Place, c *content) (*pathfs.Draft, error) {
 	u, name, probe := d.drive.unfinished, path.Join(d.path, temp.Name), s.Sub()
@@ -164,9 +170,10 @@ func (d *driveDir) openPartial(ctx context.Context, s *pathfs.Tree, temp pathfs.
 	if err == nil {
 		p, _ := u.partialAt(name)
 		if p.is(found) && c.id == p.source.id && c.isUnchanged(p.source) && found.Size <= c.size {
-			tail := min(found.Size, 4<<10) // differs if another program has appended to the file
+			tail := min(found.Size, checkedTail)
 			if equalRanges(ctx, c.from, driveFile{probe, probe.Open(found.Ino), d.drive}, found.Size-tail, tail) {
-				c.resumeAt = found.Size
+				c.resumeAt, c.counted = found.Size, int64(min(found.Bytes, found.Size))
+				c.progress.Bytes.Add(c.counted)
 				return s.ReopenDraft(ctx, temp, found.Ino)
 			}
 		}

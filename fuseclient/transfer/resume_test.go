@@ -124,10 +124,12 @@ func resumedUpload(f *fixture) {
 		f.fails(err, errs.Expired)
 		f.equal(f.remote("/dst"), "big=other")
 		c.meanwhile()
-		j.From, j.To = Local{}, f.drive
+		start := uint64(size)
+		j.From, j.To = watched{Local{}, func(_ string, off uint64) { start = min(start, off) }}, f.drive
 		f.cp(j, "src /dst")
 		f.sameOnDrive("src", "/dst")
-		if sent := j.Bytes.Load(); sent > c.maxBytes {
+		f.equal(fmt.Sprint(j.Bytes.Load()), fmt.Sprint(size*j.Copied.Load()))
+		if sent := int64(size - start); sent > c.maxBytes+checkedTail {
 			f.Errorf("%s: sent %d bytes, want at most %d", name, sent, c.maxBytes)
 		}
 	}

@@ -24,7 +24,8 @@ func acrossSessions(ctx context.Context, attempt func() error, onWait func(waiti
 		began := time.Now().Round(0) // the monotonic clock stops while a laptop sleeps
 		switch err := attempt(); {
 		case errors.Is(err, transfer.ErrSessionLost):
-			if brief++; time.Since(began) > briefSession {
+			brief++
+			if time.Since(began) > briefSession {
 				brief = 0
 			} else if brief == maxBriefSessions {
 				return err

@@ -42,7 +42,7 @@ func With(ctx context.Context, c Config, use func(*fuseclient.Client) error) (er
 		return err
 	}
 	if c.OnWait != nil {
-		log = slog.New(withoutOutages{log.Handler()})
+		log = slog.New(withoutOutages{log.Handler(), new(sync.Map)})
 	}
 	cache := int64(64 << 20)
 	if c.Copies && c.Account != nil { // a cache would fetch the unchanged neighbours of each file over the user's link
@@ -89,10 +89,14 @@ func reportWaits(ctx context.Context, client *fuseclient.Client, onWait func(boo
 }
 
 // withoutOutages drops a session's notices of lost connections, and of the data that was lost with them.
-type withoutOutages struct{ slog.Handler }
+// It passes on other messages once, because each block in flight repeats them.
+type withoutOutages struct {
+	slog.Handler
+	seen *sync.Map
+}
 
 func (h withoutOutages) WithAttrs(attrs []slog.Attr) slog.Handler {
-	return withoutOutages{h.Handler.WithAttrs(attrs)}
+	return withoutOutages{h.Handler.WithAttrs(attrs), h.seen}
 }
 
 func (h withoutOutages) Handle(ctx context.Context, r slog.Record) error {
@@ -100,6 +104,9 @@ func (h withoutOutages) Handle(ctx context.Context, r slog.Record) error {
 		if a.Equal(slog.String("state", string(core.StateConnecting))) {
 			return nil
 		}
+	}
+	if _, repeated := h.seen.LoadOrStore(r.Message, true); repeated {
+		return nil
 	}
 	return h.Handler.Handle(ctx, r)
 }
