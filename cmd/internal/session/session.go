@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"strings"
 	"sync"
 	"time"
 
@@ -100,6 +101,9 @@ func (h withoutOutages) WithAttrs(attrs []slog.Attr) slog.Handler {
 }
 
 func (h withoutOutages) Handle(ctx context.Context, r slog.Record) error {
+	if strings.HasPrefix(r.Message, "session not renewed") { // after a sleep, while the connection still looks good
+		return nil
+	}
 	for a := range r.Attrs {
 		if a.Equal(slog.String("state", string(core.StateConnecting))) {
 			return nil
