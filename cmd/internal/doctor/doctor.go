@@ -63,17 +63,18 @@ func (r Report) Missing() int {
 
 // Host is what Examine looks at; tests supply their own.
 type Host struct {
-	Release  string                                  // kernel release, like "6.1.0-30-amd64"
-	Root     bool                                    // running as root
-	NoAdmin  bool                                    // CAP_SYS_ADMIN is out of reach, even for a setuid program
-	Sys      fs.FS                                   // root of the filesystem, for /proc and /sys
-	OpenFUSE func() error                            // opens /dev/fuse and closes it
-	Find     func(name string) (path string, _ bool) // looks for a program
-	Free     func() (free, total uint64, _ error)    // bytes where the data is
-	UserConf string                                  // content of /etc/fuse.conf
-	Connect  func() error                            // opens a connection through this host, as a sandbox does
-	Execute  func() error                            // runs a program from where the data is, as a sandbox does
-	Share    func() error                            // asks the kernel for FUSE passthrough
+	Release  string                                   // kernel release, like "6.1.0-30-amd64"
+	Root     bool                                     // running as root
+	NoAdmin  bool                                     // CAP_SYS_ADMIN is out of reach, even for a setuid program
+	Sys      fs.FS                                    // root of the filesystem, for /proc and /sys
+	OpenFUSE func() error                             // opens /dev/fuse and closes it
+	Find     func(name string) (path string, _ bool)  // looks for a program
+	Free     func() (free, total uint64, _ error)     // bytes where the data is
+	UserConf string                                   // content of /etc/fuse.conf
+	Connect  func() error                             // opens a connection through this host, as a sandbox does
+	Execute  func() error                             // runs a program from where the data is, as a sandbox does
+	Share    func() error                             // asks the kernel for FUSE passthrough
+	Resolve  func() (how string, asked bool, _ error) // checks the name servers of sandboxes
 }
 
 // ThisHost describes the machine we run on; data is the data directory, which
@@ -104,6 +105,7 @@ func ThisHost(data string) Host {
 		},
 		Free:    func() (uint64, uint64, error) { return freeAt(nearestExisting(data)) },
 		Share:   kernel.CheckSharedPages,
+		Resolve: network.CheckNameServers,
 		Connect: network.CheckHost,
 		Execute: func() error { return oci.CheckExec(nearestExisting(data)) },
 	}
@@ -155,6 +157,7 @@ func Examine(h Host) Report {
 	h.fusermount(add)
 	h.pages(add)
 	h.disk(add)
+	h.mappings(add)
 	h.sandboxes(add)
 	r.Features = h.features(major, minor)
 	return r
@@ -219,6 +222,26 @@ func (h Host) disk(add adder) {
 		state = Warn
 	}
 	add("free disk", state, fmt.Sprintf("%d MiB of %d MiB", free>>20, total>>20), "free some space, or choose another disk with --data")
+}
+
+// mappings checks that the metadata could fill the disk. A metadata server keeps each of its tables mapped.
+func (h Host) mappings(add adder) {
+	const tableSize, linuxDefault, ample = 2 << 20, 65530, 1 << 20
+	text, _ := fs.ReadFile(h.Sys, "proc/sys/vm/max_map_count") // a missing file is no number either
+	limit, err := strconv.ParseUint(strings.TrimSpace(string(text)), 10, 32)
+	if err != nil {
+		add("memory maps", Note, "cannot read vm.max_map_count", "")
+		return
+	}
+	state := OK
+	_, total, _ := h.Free() // disk reports its error
+	if limit < linuxDefault {
+		state = Warn
+	} else if limit < min(ample, total/tableSize) {
+		state = Note
+	}
+	add("memory maps", state, fmt.Sprintf("vm.max_map_count %d: a metadata server can store up to %d GiB", limit, limit*tableSize>>30),
+		fmt.Sprintf("sysctl vm.max_map_count=%d", ample))
 }
 
 // features is the kernel table of docs/reference/consistency.md, for this host.

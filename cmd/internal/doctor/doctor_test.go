@@ -13,8 +13,10 @@ func healthy() Host {
 		Release: "6.18.4-test", Root: true, UserConf: "#x\nuser_allow_other\n",
 		Sys: fstest.MapFS{
 			"proc/sys/fs/fuse/max_pages_limit": {Data: []byte("256\n")},
+			"proc/sys/vm/max_map_count":        {Data: []byte("1048576\n")},
 			"sys/fs/cgroup/cgroup.controllers": {Data: []byte("cpu memory pids\n")},
 		},
+		Resolve:  func() (string, bool, error) { return "relayed", true, nil },
 		Connect:  func() error { return nil },
 		Execute:  func() error { return nil },
 		Share:    func() error { return nil },
@@ -56,6 +58,11 @@ func TestFindings(t *testing.T) {
 			h.Sys = fstest.MapFS{"proc/sys/fs/fuse/max_pages_limit": {Data: []byte("32")}}
 		}, "request size", Warn, 0},
 		{"no limit file", func(h *Host) { h.Sys = fstest.MapFS{} }, "request size", Note, 0},
+		{"few mappings", func(h *Host) { h.Sys = fstest.MapFS{"proc/sys/vm/max_map_count": {Data: []byte("1000")}} }, "memory maps", Warn, 0},
+		{"fewer mappings than disk", func(h *Host) { h.Sys = fstest.MapFS{"proc/sys/vm/max_map_count": {Data: []byte("65530")}} }, "memory maps", Note, 0},
+		{"dead name server", func(h *Host) {
+			h.Resolve = func() (string, bool, error) { return "", true, errors.New("refused") }
+		}, "name servers", Warn, 0},
 		{"no runc", func(h *Host) { h.Find = none }, "runc", Warn, 0},
 		{"no cgroups", func(h *Host) { h.Sys = fstest.MapFS{} }, "cgroups", Warn, 0},
 		{"no memory controller", func(h *Host) {

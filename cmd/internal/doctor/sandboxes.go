@@ -37,6 +37,14 @@ func (h Host) sandboxes(add adder) {
 	} else {
 		add("forwarding", OK, "a connection passed through this host, as that of a sandbox does", "")
 	}
+	switch how, asked, err := h.Resolve(); {
+	case err != nil:
+		add("name servers", Warn, "sandboxes resolve no names: "+err.Error(), "start the host's name server, or correct /etc/resolv.conf and restart the control plane")
+	case asked:
+		add("name servers", OK, how, "")
+	default:
+		add("name servers", Note, how+"; no query was sent", "")
+	}
 }
 
 func (h Host) cgroups(add adder) {

@@ -114,6 +114,7 @@ func openHost(
 			return nil, err
 		}
 		cfg.Egress.Resolvers, cfg.Egress.Dial, cfg.Egress.DialFrom = cfg.Network.Resolvers(), cfg.Network.Dial, cfg.Network.DialFrom
+		cfg.Egress.Relayed = cfg.Network.Relayed()
 	}
 	h := &host{pools: c.Config.Pools, log: log, network: cfg.Network, noNetwork: noNetwork, stopWatch: func() {}}
 	h.builds = build.Config{Dir: filepath.Join(string(c.Dir), "builds"), Concurrency: settings.Concurrency, Timeout: settings.Timeout}

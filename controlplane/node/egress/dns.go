@@ -1,19 +1,17 @@
 package egress
 
 import (
-	"encoding/binary"
-	"io"
 	"net"
 	"net/netip"
-	"time"
 
 	"golang.org/x/net/dns/dnsmessage"
+
+	"agentdrive/controlplane/node/internal/dnswire"
 )
 
 const (
-	answerTTL    = 5 // seconds; short, because rules can change
-	queryTimeout = 5 * time.Second
-	maxQueries   = 64 // in flight on one address
+	answerTTL  = 5  // seconds; short, because rules can change
+	maxQueries = 64 // in flight on one address
 )
 
 // answer responds to a query itself, or returns nil if it should be forwarded. No
@@ -52,26 +50,10 @@ func (g *gate) resolve(network string, server netip.Addr, query []byte) ([]byte,
 	if reply, err := g.answer(query); reply != nil || err != nil {
 		return reply, err
 	}
-	conn, err := net.DialTimeout(network, netip.AddrPortFrom(server, 53).String(), queryTimeout)
-	if err != nil {
-		return nil, err
+	if len(g.Relayed) > 0 {
+		return dnswire.Exchange(network, query, g.Relayed...)
 	}
-	defer conn.Close()
-	if err := conn.SetDeadline(time.Now().Add(queryTimeout)); err != nil {
-		return nil, err
-	}
-	if network == "tcp" {
-		if err := writeFramed(conn, query); err != nil {
-			return nil, err
-		}
-		return readFramed(conn)
-	}
-	if _, err := conn.Write(query); err != nil {
-		return nil, err
-	}
-	reply := make([]byte, 4096)
-	n, err := conn.Read(reply)
-	return reply[:n], err
+	return dnswire.Exchange(network, query, netip.AddrPortFrom(server, 53))
 }
 
 func (g *gate) serveUDP(conn net.PacketConn, server netip.Addr) {
@@ -92,28 +74,5 @@ func (g *gate) serveUDP(conn net.PacketConn, server netip.Addr) {
 }
 
 func (g *gate) serveTCPQueries(conn net.Conn, server netip.Addr) {
-	for conn.SetDeadline(time.Now().Add(2*queryTimeout)) == nil {
-		message, err := readFramed(conn)
-		if err == nil {
-			message, err = g.resolve("tcp", server, message)
-		}
-		if err != nil || writeFramed(conn, message) != nil {
-			return
-		}
-	}
-}
-
-func readFramed(r io.Reader) ([]byte, error) {
-	var size uint16
-	if err := binary.Read(r, binary.BigEndian, &size); err != nil {
-		return nil, err
-	}
-	message := make([]byte, size)
-	_, err := io.ReadFull(r, message)
-	return message, err
-}
-
-func writeFramed(w io.Writer, message []byte) error {
-	_, err := w.Write(append(binary.BigEndian.AppendUint16(nil, uint16(len(message))), message...))
-	return err
+	dnswire.ServeStream(conn, func(query []byte) ([]byte, error) { return g.resolve("tcp", server, query) })
 }

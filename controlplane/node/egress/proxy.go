@@ -38,6 +38,8 @@ type Proxy struct {
 	Roots     *x509.CertPool // of destinations
 	// Resolvers are the name servers in the sandboxes' resolv.conf.
 	Resolvers []netip.Addr
+	// Relayed, unless empty, are the name servers that the host asks in place of Resolvers.
+	Relayed []netip.AddrPort
 	// Dial connects to a HOST:PORT, unless its address is closed to sandboxes.
 	Dial func(ctx context.Context, network, address string) (net.Conn, error)
 	// DialFrom replaces Dial for rules with a source address.
@@ -162,8 +164,8 @@ func (g *gate) listen() error {
 		return err
 	}
 	servers := slices.Compact(slices.SortedFunc(slices.Values(g.Resolvers), netip.Addr.Compare))
-	if len(servers) == 0 { // where resolvers then look
-		servers = []netip.Addr{netip.MustParseAddr("127.0.0.1")}
+	if len(servers) == 0 || len(g.Relayed) > 0 { // for an empty resolv.conf, which earlier releases wrote on such a host
+		servers = append(servers, netip.MustParseAddr("127.0.0.1"))
 	}
 	for _, addr := range servers {
 		conn, err := net.ListenPacket("udp4", netip.AddrPortFrom(addr, 53).String())

@@ -68,7 +68,8 @@ const Slots = 4096
 type Network struct {
 	prefix    string // of the names of our devices in the host
 	resolvers []netip.Addr
-	forwards  bool // see Forwards
+	relay     *nameRelay // nil if sandboxes reach the name servers themselves
+	forwards  bool       // see Forwards
 	cfg       Config
 
 	mu         sync.Mutex     // guards the two fields below, and serializes changes to the table
@@ -83,6 +84,14 @@ type Network struct {
 // Open installs the rules of cfg, in place of those that an earlier process of
 // the same owner left. errs.Unsupported says what the host lacks.
 func Open(cfg Config) (*Network, error) {
+	servers, err := nameServers(os.DirFS("/"))
+	if err != nil {
+		return nil, err
+	}
+	return open(cfg, servers)
+}
+
+func open(cfg Config, servers []netip.AddrPort) (*Network, error) {
 	for _, a := range cfg.Allow {
 		if a.Addr().IsLoopback() || !a.Addr().Is4() {
 			return nil, errs.E("network.open", errs.Invalid, "sandboxes cannot reach "+a.String(), nil).
@@ -92,12 +101,12 @@ func Open(cfg Config) (*Network, error) {
 	if cfg.Deny == nil {
 		cfg.Deny = Private()
 	}
-	resolvers, err := nameServers()
-	if err != nil {
+	n := &Network{prefix: fmt.Sprintf("%s%04x", devices, crc32.ChecksumIEEE([]byte(cfg.Owner))&0xffff), cfg: cfg}
+	if err := n.useNameServers(servers); err != nil {
 		return nil, err
 	}
-	n := &Network{prefix: fmt.Sprintf("%s%04x", devices, crc32.ChecksumIEEE([]byte(cfg.Owner))&0xffff), resolvers: resolvers, cfg: cfg}
 	if err := n.install(cfg); err != nil {
+		n.relay.close()
 		return nil, errNoFirewall(err)
 	}
 	_ = n.setDockerException(true) // Check shows whether the host needs it
@@ -123,42 +132,6 @@ func (n *Network) Forwards() bool { return n.forwards }
 
 // devices begins the names of all sandboxes' devices on a host, of any agent.
 const devices = "adsb"
-
-// Resolvers are the name servers that sandboxes use: those of the host. Empty
-// where the host has only one on its loopback.
-func (n *Network) Resolvers() []netip.Addr { return n.resolvers }
-
-// nameServers reads the host's name servers; systemd's stub on loopback keeps
-// the real ones in a file of its own.
-func nameServers() ([]netip.Addr, error) {
-	for _, file := range []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"} {
-		text, err := os.ReadFile(file)
-		if errors.Is(err, os.ErrNotExist) {
-			continue
-		}
-		if err != nil {
-			return nil, errs.E("network.resolvers", errs.IO, "", err)
-		}
-		if found := NameServersIn(string(text)); len(found) > 0 {
-			return found, nil
-		}
-	}
-	return nil, nil
-}
-
-// NameServersIn returns the IPv4 addresses in a resolv.conf, other than those on loopback.
-func NameServersIn(text string) (found []netip.Addr) {
-	for line := range strings.Lines(text) {
-		f := strings.Fields(line)
-		if len(f) < 2 || f[0] != "nameserver" {
-			continue
-		}
-		if a, err := netip.ParseAddr(f[1]); err == nil && a.Is4() && !a.IsLoopback() {
-			found = append(found, a)
-		}
-	}
-	return found
-}
 
 func (n *Network) device(slot int) string { return fmt.Sprintf("%s%04x", n.prefix, slot) }
 
@@ -191,11 +164,11 @@ func (n *Network) attach(slot int, ns *os.File) error {
 	if err := n.Detach(slot); err != nil { // of a sandbox that has just ended
 		return err
 	}
-	return connect(n.device(slot), slot, ns)
+	return n.connect(n.device(slot), slot, ns)
 }
 
 // connect gives a namespace a link to the host, with the addresses of a slot.
-func connect(name string, slot int, ns *os.File) error {
+func (n *Network) connect(name string, slot int, ns *os.File) error {
 	host, sandbox := Addresses(slot)
 	inside, err := netlink.NewHandleAt(netns.NsHandle(ns.Fd()), unix.NETLINK_ROUTE)
 	if err != nil {
@@ -216,6 +189,11 @@ func connect(name string, slot int, ns *os.File) error {
 	}
 	if err := up(&netlink.Handle{}, name, host); err != nil {
 		return err
+	}
+	if n.relay != nil {
+		if err := netlink.AddrAdd(veth, &netlink.Addr{IPNet: netlink.NewIPNet(relayAddr.AsSlice()), Scope: unix.RT_SCOPE_LINK}); err != nil {
+			return fmt.Errorf("address of the DNS relay: %w", err)
+		}
 	}
 	if err := up(inside, "lo", netip.Addr{}); err != nil {
 		return err

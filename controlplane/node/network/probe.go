@@ -46,6 +46,14 @@ func CheckHost() error {
 	}
 	_ = n.setDockerException(true) // the probe shows whether the host needs it
 	defer n.setDockerException(false)
+	servers, err := nameServers(os.DirFS("/"))
+	if err == nil {
+		err = n.useNameServers(servers)
+	}
+	if err != nil {
+		return err
+	}
+	defer n.relay.close()
 	return n.probe(true)
 }
 
@@ -59,7 +67,7 @@ func (n *Network) probe(forward bool) (err error) {
 		if ends[i], err = emptyNamespace(); err == nil {
 			defer ends[i].Close()
 			defer netlink.LinkDel(&netlink.Veth{LinkAttrs: netlink.LinkAttrs{Name: name}}) // or it goes with the namespace, a moment later
-			err = connect(name, slot+i, ends[i])
+			err = n.connect(name, slot+i, ends[i])
 		}
 		if err == nil && forward {
 			err = os.WriteFile("/proc/sys/net/ipv4/conf/"+name+"/forwarding", []byte("1"), 0)
@@ -75,15 +83,27 @@ func (n *Network) probe(forward bool) (err error) {
 		return err
 	}
 	defer l.Close()
+	if !connects(ends[0], server) {
+		return errs.E("", errs.Unavailable, "this host does not forward their connections", nil).
+			WithHint("keep net.ipv4.ip_forward on, and let the firewall forward both directions: " +
+				"`iptables -I FORWARD -i " + devices + "+ -j ACCEPT; iptables -I FORWARD -o " + devices + "+ -j ACCEPT`")
+	}
+	if n.relay != nil && !connects(ends[0], n.relay.tcp.Addr().String()) {
+		return errs.E("", errs.Unavailable, "this host's firewall drops their DNS queries", nil).
+			WithHint("`iptables -I INPUT -i " + devices + "+ -d " + relayAddr.String() + " -j ACCEPT`")
+	}
+	return nil
+}
+
+func connects(ns *os.File, server string) bool {
 	for range probeAttempts {
 		var conn net.Conn
-		if err = thread.InNetwork(ends[0], func() (err error) { conn, err = net.DialTimeout("tcp4", server, time.Second); return err }); err == nil {
-			return conn.Close()
+		if thread.InNetwork(ns, func() (err error) { conn, err = net.DialTimeout("tcp4", server, time.Second); return err }) == nil {
+			conn.Close()
+			return true
 		}
 	}
-	return errs.E("", errs.Unavailable, "this host does not forward their connections", nil).
-		WithHint("keep net.ipv4.ip_forward on, and let the firewall forward both directions: " +
-			"`iptables -I FORWARD -i " + devices + "+ -j ACCEPT; iptables -I FORWARD -o " + devices + "+ -j ACCEPT`")
+	return false
 }
 
 // emptyNamespace returns an empty network namespace.

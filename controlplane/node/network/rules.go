@@ -75,6 +75,19 @@ func (n *Network) install(cfg Config) error {
 			}
 		}
 	}
+	if n.relay != nil {
+		redirect := chain("dns", nftables.ChainHookPrerouting, nftables.ChainTypeNAT, nftables.ChainPriorityNATDest)
+		toRelay := destination(netip.PrefixFrom(relayAddr, 32))
+		for proto, number := range n.relay.ports() {
+			add(redirect, from, toRelay, port(proto, 53), []expr.Any{
+				&expr.Immediate{Register: 1, Data: relayAddr.AsSlice()},
+				&expr.Immediate{Register: 2, Data: binary.BigEndian.AppendUint16(nil, number)},
+				&expr.NAT{Type: expr.NATTypeDestNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1, RegProtoMin: 2},
+			})
+			add(input, from, toRelay, port(proto, number), verdict(expr.VerdictAccept))
+			add(input, toRelay, port(proto, number), verdict(expr.VerdictDrop)) // the host's neighbours
+		}
+	}
 	add(input, from, verdict(expr.VerdictDrop))
 	add(forward, from, device(expr.MetaKeyOIFNAME, devices, true), verdict(expr.VerdictDrop))
 	for _, p := range append(always(), cfg.Deny...) {
@@ -103,6 +116,7 @@ func (n *Network) Close() error {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	n.ruleCounts = nil
+	n.relay.close()
 	c, err := nftables.New()
 	if err != nil {
 		return err

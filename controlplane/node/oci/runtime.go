@@ -117,8 +117,6 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	case cfg.VM != nil && cfg.VM.Pod != nil: // each has its own network
 	case cfg.Network == nil:
 		weaker = append(weaker, "no network: "+cfg.NoNetwork)
-	case len(cfg.Network.Resolvers()) == 0:
-		weaker = append(weaker, "no DNS: the host's resolver listens only on loopback")
 	}
 	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
