@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/guest/internal/terminal"
 	"agentdrive/controlplane/guest/process"
 	"agentdrive/controlplane/guest/search"
+	"agentdrive/controlplane/internal/keepalive"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -42,7 +43,7 @@ type Config struct {
 
 	Grace         time.Duration // between SIGTERM and the end, for the processes; default 10 s
 	MaxWait       time.Duration // longest silent wait of a request without a timeout; default 60 s
-	Keepalive     time.Duration // of log and watch streams; default 30 s
+	Keepalive     time.Duration // of log and watch streams; default 15 s
 	ExecKeepalive time.Duration // of streaming execution; default 5 s
 }
 
@@ -72,7 +73,7 @@ func (c Config) withDefaults() (Config, error) {
 	for _, d := range []struct {
 		field *time.Duration
 		value time.Duration
-	}{{&c.Grace, 10 * time.Second}, {&c.MaxWait, time.Minute}, {&c.Keepalive, 30 * time.Second}, {&c.ExecKeepalive, 5 * time.Second}} {
+	}{{&c.Grace, 10 * time.Second}, {&c.MaxWait, time.Minute}, {&c.Keepalive, keepalive.Interval}, {&c.ExecKeepalive, 5 * time.Second}} {
 		if *d.field == 0 {
 			*d.field = d.value
 		}

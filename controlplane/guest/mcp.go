@@ -9,6 +9,7 @@ import (
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 
 	"agentdrive/controlplane/guest/process"
+	"agentdrive/controlplane/internal/keepalive"
 	"agentdrive/internal/errs"
 )
 
@@ -24,7 +25,7 @@ func (h *Handler) newMCP() http.Handler {
 }
 
 func (h *Handler) serveMCP(c *call) error {
-	h.mcp().ServeHTTP(c.w, c.r)
+	keepalive.JSON(h.mcp()).ServeHTTP(c.w, c.r)
 	return nil
 }
 

@@ -16,6 +16,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/drivemcp"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/keepalive"
 	"agentdrive/controlplane/internal/service/drive"
 	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
@@ -58,7 +59,7 @@ func (p *Platform) withMCP(next http.Handler) http.Handler {
 		}
 		config.Schemas = schemas
 		server := drivemcp.NewServer(config)
-		mcp.NewStreamableHTTPHandler(func(*http.Request) *mcp.Server { return server }, options).ServeHTTP(w, r)
+		keepalive.JSON(mcp.NewStreamableHTTPHandler(func(*http.Request) *mcp.Server { return server }, options)).ServeHTTP(w, r)
 	})
 }
 

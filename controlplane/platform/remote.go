@@ -15,6 +15,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/keepalive"
 	"agentdrive/controlplane/internal/service/drive"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/remote"
@@ -52,7 +53,7 @@ func (p *Platform) withRemote(next http.Handler) http.Handler {
 		}
 		who, err := p.account(r)
 		if err == nil && isCall {
-			err = p.serveCall(w, r, who, method)
+			p.callHandler(who, method).ServeHTTP(w, r)
 		} else if err == nil {
 			err = p.serveTunnel(w, r)
 		}
@@ -69,6 +70,19 @@ func (p *Platform) account(r *http.Request) (identity.Principal, error) {
 		err = errs.E("", errs.Access, "a program in "+who.Place+" needs an API key for this operation: set BL_API_KEY in its environment", nil)
 	}
 	return who, err
+}
+
+// callHandler keeps a slow call alive, also for command lines that do not know remote.LateHeader.
+func (p *Platform) callHandler(who identity.Principal, method string) http.Handler {
+	h := http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if err := p.serveCall(w, r, who, method); err != nil {
+			api.WriteError(w, err)
+		}
+	})
+	if method == meta.CallFeed { // its wait is short, and may end with a refusal of the key
+		return h
+	}
+	return keepalive.JSON(h)
 }
 
 func (p *Platform) serveCall(w http.ResponseWriter, r *http.Request, who identity.Principal, method string) error {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/api"
+	"agentdrive/controlplane/internal/keepalive"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/relay"
 	"agentdrive/internal/remote"
@@ -121,10 +122,12 @@ func (c leaderConn) Close() error {
 }
 
 // API is the handler of the REST API's listeners.
-func (r *Router) API() http.Handler { return r.public("api") }
+func (r *Router) API() http.Handler { return keepalive.Handler(remote.OriginHeader, r.public("api")) }
 
 // Gateway is the handler of the gateway's listeners.
-func (r *Router) Gateway() http.Handler { return r.public("gateway") }
+func (r *Router) Gateway() http.Handler {
+	return keepalive.Handler(remote.GatewayHeader, r.public("gateway"))
+}
 
 func (r *Router) public(listener string) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) {

@@ -15,6 +15,9 @@ import (
 // OriginHeader is in every response of the API, and so tells the answers of a proxy from ours.
 const OriginHeader = "X-Agentdrive-Api"
 
+// GatewayHeader is the same for the gateway, including the responses of workloads.
+const GatewayHeader = "X-Agentdrive-Gateway"
+
 // Paths below /v0.
 const (
 	Prefix = "/cli/"
@@ -29,6 +32,7 @@ const (
 const (
 	CallAccount = "account" // takes an empty object, and returns Account
 	CallGrant   = "grant"   // takes a GrantCall, and returns Grant
+	CallCancel  = "cancel"  // takes and returns an empty object, and stops the call with the same Request.Key
 )
 
 // Request is one call.
@@ -37,6 +41,8 @@ type Request struct {
 	// Drives has the names under which the client found the drive IDs that Call may contain.
 	// The control plane checks permissions by name, and then that the ID is still that drive's.
 	Drives map[uint64]string `json:",omitempty"`
+	// Key lets a merge, undo or rollback outlast its connection. A repeated request gets the result of the first.
+	Key string `json:",omitempty"`
 }
 
 // Response has the reply to a call, or its error.

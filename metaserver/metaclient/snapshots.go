@@ -1,6 +1,7 @@
 package metaclient
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"math/rand/v2"
@@ -70,11 +71,11 @@ func (c *Client) Rollback(ctx context.Context, drive, snapshot string) (meta.Mer
 	return c.RollbackWith(ctx, drive, meta.SnapshotCall{Name: snapshot})
 }
 
-// RollbackWith is Rollback with the Name and Force of call.
+// RollbackWith is Rollback with the Name, Force and Request of call.
 func (c *Client) RollbackWith(ctx context.Context, drive string, call meta.SnapshotCall) (r meta.MergeReply, err error) {
 	d, err := c.findLiveDrive(ctx, drive)
 	if err == nil {
-		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, rand.Uint64(), Author(ctx), Actor(ctx)
+		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, cmp.Or(call.Request, rand.Uint64()), Author(ctx), Actor(ctx)
 		err = c.Leader(ctx, d.Group, meta.CallRollbackDrive, &call, &r)
 	}
 	return r, err
@@ -86,7 +87,7 @@ func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, 
 	return c.MergeWith(ctx, fork, meta.MergeCall{Prefer: prefer, DryRun: dryRun})
 }
 
-// MergeWith is Merge with the Prefer, DryRun, Force and Options of call.
+// MergeWith is Merge with the Prefer, DryRun, Force, Options and Request of call.
 func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall) (r meta.MergeReply, err error) {
 	if call.Options != nil && call.Options.NeedsV4() { // an older leader would ignore them, and merge everything
 		if err := c.needVersion(ctx, meta.ClusterV4, "this option of a merge"); err != nil {
@@ -100,7 +101,7 @@ func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall
 	}
 	d, err := c.findLiveDrive(ctx, fork)
 	if err == nil {
-		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, rand.Uint64(), Author(ctx), Actor(ctx)
+		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, cmp.Or(call.Request, rand.Uint64()), Author(ctx), Actor(ctx)
 		err = c.Leader(ctx, d.Group, meta.CallMerge, &call, &r)
 	}
 	return r, err

@@ -1,6 +1,7 @@
 package metaclient
 
 import (
+	"cmp"
 	"context"
 	"math/rand/v2"
 	"os"
@@ -113,7 +114,7 @@ func (h Timeline) Revert(ctx context.Context, call meta.RevertCall) (r meta.Merg
 		err = h.c.needVersion(ctx, meta.ClusterV5, "this option of an undo or a restore")
 	}
 	if err == nil {
-		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, rand.Uint64(), Author(ctx), Actor(ctx)
+		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, cmp.Or(call.Request, rand.Uint64()), Author(ctx), Actor(ctx)
 		err = h.c.Leader(ctx, d.Group, meta.CallRevert, &call, &r)
 	}
 	return r, err

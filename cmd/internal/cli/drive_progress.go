@@ -2,10 +2,12 @@ package cli
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
 
+	"agentdrive/cmd/internal/plane"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
@@ -103,7 +105,7 @@ func (a *App) followWith(limit *idleLimit, ask func(context.Context) (meta.Progr
 	cancel()
 	wg.Wait()
 	switch {
-	case err == nil || limit.Err() != context.DeadlineExceeded:
+	case err == nil || limit.Err() != context.DeadlineExceeded || errors.Is(err, plane.ErrOutcomeUnknown):
 		return err
 	case last.Obstacle != "":
 		return errs.E("", errs.Busy, "the drive is busy; "+last.Obstacle, nil).WithHint("repeat this when those programs have finished, or with a longer --timeout")

@@ -60,7 +60,9 @@ func (c *Client) Call(ctx context.Context, method, path string, in, out any) err
 	if out == nil {
 		return nil
 	}
-	if err := json.NewDecoder(res.Body).Decode(out); err != nil {
+	if err := json.NewDecoder(res.Body).Decode(out); err != nil && ctx.Err() != nil {
+		return c.noResponse(ctx, err)
+	} else if err != nil {
 		return errs.E("controlplane", errs.Corrupt, "the response to "+path+" is malformed", err)
 	}
 	return nil
@@ -137,7 +139,7 @@ func (c *Client) send(ctx context.Context, method, url string, body io.Reader, c
 	req.Header.Set("Accept", accept)
 	req.Header.Set("Content-Type", contentType)
 	req.Header.Set("Blaxel-Version", version)
-	res, err := httpClient.Do(req)
+	res, err := do(req)
 	if err != nil {
 		return nil, c.noResponse(ctx, err)
 	}

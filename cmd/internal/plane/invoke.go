@@ -22,7 +22,7 @@ func (c *Client) Invoke(ctx context.Context, method, path, body string, out io.W
 	}
 	req.Header.Set("Accept", "application/json, text/event-stream")
 	req.Header.Set("Content-Type", "application/json")
-	res, err := httpClient.Do(req)
+	res, err := do(req)
 	if err != nil {
 		return errs.E("gateway", errs.Unavailable, "no response", err).WithHint(c.gatewayHint() + ", or raise --timeout")
 	}
@@ -30,6 +30,9 @@ func (c *Client) Invoke(ctx context.Context, method, path, body string, out io.W
 	if res.Header.Get("X-Blaxel-Source") == "platform" {
 		text, _ := io.ReadAll(io.LimitReader(res.Body, 1<<20)) // a partial message still helps
 		return failure(res.StatusCode, text)
+	}
+	if c.isProxyOfWorkload(res) {
+		return proxyError(res)
 	}
 	if _, err := io.Copy(out, res.Body); err != nil {
 		return errs.E("gateway", errs.Unavailable, "the response was interrupted", err)

@@ -39,6 +39,8 @@ type Config struct {
 	API     string `json:"api"`     // host:port of the REST API, as clients reach it
 	Gateway string `json:"gateway"` // the same of the run plane
 	Regions string `json:"regions"` // see region.Parse
+	// APIURL is where clients elsewhere reach the API, without /v0; "": at API.
+	APIURL string `json:"api_url,omitempty"`
 	// GatewayURL is where clients elsewhere reach the run plane; "": at Gateway.
 	GatewayURL string `json:"gateway_url,omitempty"`
 	// MaxLifetime of sandboxes: see sandbox.Lifetime.

@@ -1,16 +1,21 @@
 package plane
 
 import (
+	"context"
+	"encoding/json"
 	"errors"
+	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"path"
 	"strings"
 	"sync/atomic"
 	"testing"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/remote"
+	"agentdrive/metaserver/meta"
 )
 
 type answer struct {
@@ -95,5 +100,64 @@ func TestKeyStaysWithItsLogin(t *testing.T) {
 				t.Errorf("%s through %s has succeeded", request, c.API)
 			}
 		}
+	}
+}
+
+func TestProxyErrorsNameTheSetting(t *testing.T) {
+	nginx := http.Header{"Server": {"nginx"}}
+	for setting, a := range map[string]answer{
+		"client_max_body_size": {413, "<html>", nginx},
+		"proxy_pass":           {502, "<html>", nginx},
+		"proxy_read_timeout":   {504, "<html>", nginx},
+		"proxy_set_header":     {426, "", nginx},
+		"auth_request":         {302, "<html>", http.Header{"Server": {"nginx"}, "Location": {"/sso"}}},
+		"reverse_proxy":        {502, "", http.Header{"Server": {"Caddy"}}},
+	} {
+		server := httptest.NewServer(&a)
+		defer server.Close()
+		c := &Client{API: server.URL + "/v0", Gateway: server.URL, Remote: true}
+		c.hasAnswered.Store(true)
+		c.marksResponses.Store(true)
+		_, call := c.Account(t.Context())
+		_, tunnel := c.DialServer(t.Context(), "server")
+		_, terminal := c.OpenTerminal(t.Context(), "box", nil)
+		_, exec := c.Exec(t.Context(), "box", Command{})
+		upload, invoke := c.Upload(t.Context(), c.API+"/uploads/a", "", nil), c.Invoke(t.Context(), "POST", "/agents/a", "", io.Discard)
+		for i, err := range []error{call, tunnel, terminal, exec, upload, invoke} {
+			if !strings.Contains(fmt.Sprint(err), a.header.Get("Server")) || !strings.Contains(errs.HintOf(err), setting) {
+				t.Errorf("%s, request %d: %v (%s)", setting, i, err, errs.HintOf(err))
+			}
+		}
+	}
+}
+
+func TestLateStatus(t *testing.T) {
+	server := httptest.NewServer(&answer{200, "\n\n" + `{"Status":409,"Header":{}}` + "\ntaken", http.Header{"Content-Type": {remote.LateType}}})
+	defer server.Close()
+	if err := (&Client{API: server.URL}).Call(t.Context(), "POST", "/sandboxes", nil, nil); !errs.Is(err, errs.Exist) || err.Error() != "taken" {
+		t.Error(err)
+	}
+}
+
+func TestMergeIsRepeatedUntilItIsStopped(t *testing.T) {
+	ctx, interrupt := context.WithCancel(t.Context())
+	defer interrupt()
+	seen := make(chan string, 10)
+	server := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		var in remote.Request
+		json.NewDecoder(r.Body).Decode(&in)
+		seen <- path.Base(r.URL.Path) + " " + in.Key
+		if len(seen) == 2 {
+			interrupt()
+		}
+		w.WriteHeader(http.StatusGatewayTimeout)
+	}))
+	defer server.Close()
+	if _, err := (&Client{API: server.URL, Remote: true}).relay(ctx, meta.CallMerge, nil, nil); !errors.Is(err, ErrOutcomeUnknown) || len(seen) != 3 {
+		t.Fatalf("%v after %d requests", err, len(seen))
+	}
+	first, second, third := <-seen, <-seen, <-seen
+	if key := strings.TrimPrefix(first, "Merge "); key == "" || second != first || third != "cancel "+key {
+		t.Error(first, second, third)
 	}
 }

@@ -36,19 +36,31 @@ func (c *Client) explainStatus(err error) error {
 
 // relay makes a call of package remote.
 func (c *Client) relay(ctx context.Context, method string, drives map[uint64]string, call json.RawMessage) (json.RawMessage, error) {
-	var out remote.Response
-	err := c.Call(ctx, http.MethodPost, remote.CallPath+method, remote.Request{Call: call, Drives: drives}, &out)
+	in := remote.Request{Call: call, Drives: drives}
+	if method == meta.CallMerge || method == meta.CallRevert || method == meta.CallRollbackDrive {
+		return c.relayChange(ctx, method, in)
+	}
+	out, err := c.exchange(ctx, method, in)
+	if err != nil {
+		return nil, err
+	}
+	return out.Reply, out.Error.Err()
+}
+
+// exchange fails only if the call has got no Response.
+func (c *Client) exchange(ctx context.Context, method string, in remote.Request) (out remote.Response, _ error) {
+	err := c.Call(ctx, http.MethodPost, remote.CallPath+method, in, &out)
 	unknown := errs.Is(err, errs.NotExist) || errs.Is(err, errs.Corrupt) || err == nil && out.Reply == nil && out.Error.Err() == nil
 	switch {
 	case unknown && c.hasAnswered.Load():
-		return nil, errs.E("", errs.Unavailable, "the response from "+c.API+" is incomplete, or is not from Agent Drive", err)
+		return out, errs.E("", errs.Unavailable, "the response from "+c.API+" is incomplete, or is not from Agent Drive", err)
 	case unknown:
-		return nil, c.errNotAPI()
+		return out, c.errNotAPI()
 	case err != nil:
-		return nil, c.explainStatus(err)
+		return out, c.explainStatus(err)
 	}
 	c.hasAnswered.Store(true)
-	return out.Reply, out.Error.Err()
+	return out, nil
 }
 
 func ask[R, C any](ctx context.Context, c *Client, method string, call C) (reply R, _ error) {
@@ -123,7 +135,7 @@ func (c *Client) DialServer(ctx context.Context, address string) (net.Conn, erro
 	if err = c.explainStatus(c.failureOf(res, text)); errors.Is(err, ErrKeyRefused) {
 		return nil, err
 	}
-	return nil, errs.E("", errs.Unavailable, "no tunnel to the storage servers", err).WithHint("a proxy in front of the API must pass WebSockets")
+	return nil, errs.E("", errs.Unavailable, "no tunnel to the storage servers", err).WithHint(errs.HintOf(err))
 }
 
 // tunnel is a connection to a storage server.

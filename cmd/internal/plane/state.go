@@ -38,6 +38,9 @@ type Part struct {
 	// Addresses of the control plane.
 	API     string `json:"api,omitempty"`
 	Gateway string `json:"gateway,omitempty"`
+	// Its public URLs, if they are set.
+	APIURL     string `json:"api_url,omitempty"`
+	GatewayURL string `json:"gateway_url,omitempty"`
 }
 
 // Sandbox is a sandbox that this host runs.
@@ -117,6 +120,7 @@ func (d Dir) Look(ctx context.Context) State {
 		var st State
 		if st, err = d.Ask(ctx); err == nil {
 			st.ControlPlane.API, st.ControlPlane.Gateway = c.API, c.Gateway
+			st.ControlPlane.APIURL, st.ControlPlane.GatewayURL = c.APIURL, c.GatewayURL
 			if st.Sandboxes == nil {
 				st.Sandboxes = []Sandbox{}
 			}

@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"time"
 
+	"agentdrive/controlplane/internal/keepalive"
 	"github.com/modelcontextprotocol/go-sdk/mcp"
 )
 
@@ -117,8 +118,8 @@ func handler(upstream *mcp.ClientSession) http.Handler {
 		}
 	})
 	mux := http.NewServeMux()
-	mux.Handle("/mcp", mcp.NewStreamableHTTPHandler(func(*http.Request) *mcp.Server { return server },
-		&mcp.StreamableHTTPOptions{Stateless: true, JSONResponse: true}))
+	mux.Handle("/mcp", keepalive.JSON(mcp.NewStreamableHTTPHandler(func(*http.Request) *mcp.Server { return server },
+		&mcp.StreamableHTTPOptions{Stateless: true, JSONResponse: true})))
 	return mux
 }
 

@@ -72,6 +72,9 @@ func newProxy(dial func(ctx context.Context, id string) (net.Conn, error)) *prox
 			r.Out.URL.Scheme, r.Out.URL.Host = "http", r.In.Context().Value(sandboxKey{}).(string)
 			r.Out.Host, r.Out.URL.RawQuery = r.In.Host, r.In.URL.RawQuery
 			r.SetXForwarded()
+			if r.In.Header.Get("X-Forwarded-Proto") == "https" { // a proxy has ended TLS
+				r.Out.Header.Set("X-Forwarded-Proto", "https")
+			}
 		},
 		Transport: &http.Transport{
 			DialContext: func(ctx context.Context, _, addr string) (net.Conn, error) {

@@ -196,7 +196,10 @@ func (s *Service) mergeHandler(update bool) func(context.Context, *api.Request) 
 			Update: update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
 			Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore, StrategyOption: meta.MergeSide(in.StrategyOption),
 		}}
-		reply, err := s.Meta.MergeWith(asCaller(ctx, req), s.info(fork).Name, call)
+		reply, err := s.mergeOnce(ctx, req, fork, func(ctx context.Context, request uint64) (meta.MergeReply, error) {
+			call.Request = request
+			return s.Meta.MergeWith(asCaller(ctx, req), s.info(fork).Name, call)
+		})
 		result := renderMerge(ours, reply)
 		if err != nil || !reply.Stopped(call.Prefer) {
 			return result, err

@@ -284,7 +284,10 @@ func (s *Service) revert(ctx context.Context, req *api.Request, r *resource, o R
 	if err := s.authorizeRevert(ctx, req, r, &call); err != nil {
 		return nil, err
 	}
-	reply, err := s.Meta.Timeline(s.info(r).Name).Revert(asCaller(ctx, req), call)
+	reply, err := s.mergeOnce(ctx, req, r, func(ctx context.Context, request uint64) (meta.MergeReply, error) {
+		call.Request = request
+		return s.Meta.Timeline(s.info(r).Name).Revert(asCaller(ctx, req), call)
+	})
 	result, kind := RevertResult{MergeResult: renderMerge(r.Name, reply)}, "undo"
 	switch {
 	case call.Redo:

@@ -55,7 +55,7 @@ func (f family) withoutListing(records *countedLists) {
 		direct, err := f.Meta.Group(ctx, *call)
 		f.must(err)
 		req := &api.Request{Principal: identity.Principal(who), Workspace: workspace}
-		relayed, err := relay{f.Service, req, meta.CallGroup, map[uint64]string{uint64(d.ID): "cheap"}}.groupUsage(ctx, call)
+		relayed, err := relay{f.Service, req, meta.CallGroup, map[uint64]string{uint64(d.ID): "cheap"}, mergeKey{}}.groupUsage(ctx, call)
 		if err != nil || len(direct.Drives) != 1 || len(relayed.Drives) != 1 || relayed.Drives[0].MaxBytes != 2<<30 {
 			f.Errorf("the usage of one drive is %v, and relayed %v, %v", direct.Drives, relayed.Drives, err)
 		}

@@ -23,6 +23,7 @@ type relay struct {
 	req    *api.Request
 	method string
 	names  map[uint64]string // see remote.Request
+	key    mergeKey
 }
 
 type relayHandler func(c relay, ctx context.Context, call json.RawMessage) (json.RawMessage, error)
@@ -30,6 +31,7 @@ type relayHandler func(c relay, ctx context.Context, call json.RawMessage) (json
 // relayed lists what an account may call. Everything else needs the cluster key.
 var relayed = map[string]relayHandler{
 	remote.CallGrant:        typed(relay.grantFiles),
+	remote.CallCancel:       typed(relay.cancelChange),
 	meta.CallMap:            typed(relay.clusterVersion),
 	meta.CallFindDrive:      typed(relay.findDrive),
 	meta.CallDrives:         typed(relay.listDrives),
@@ -81,7 +83,7 @@ func Relay(ctx context.Context, s *Service, who identity.Principal, method strin
 	if !ok {
 		return nil, errs.E("", errs.Refused, "this operation needs the cluster key; an API key is not enough", nil).WithHint("ask an operator")
 	}
-	reply, err := handle(relay{s, &api.Request{Principal: who, Workspace: who.Workspace}, method, in.Drives}, ctx, in.Call)
+	reply, err := handle(relay{s, &api.Request{Principal: who, Workspace: who.Workspace}, method, in.Drives, newMergeKey(who, in.Key)}, ctx, in.Call)
 	if err == nil {
 		return reply, nil
 	}

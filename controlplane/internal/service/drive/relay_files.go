@@ -13,12 +13,19 @@ import (
 // change forwards a call that changes the files of target. Like the REST routes, it
 // says how many mounts could not be checked, but not which.
 func change[C any](ctx context.Context, c relay, target *resource, group *uint32, call *C) (meta.MergeReply, error) {
-	reply, err := forward[meta.MergeReply](ctx, c, target, group, call)
-	reply.Target = target.Name
-	for i := range reply.Unchecked {
-		reply.Unchecked[i] = "a mount"
-	}
-	return reply, err
+	return c.merges.runOnce(ctx, c.key, c.method+" "+target.Name, func(ctx context.Context, _ uint64) (meta.MergeReply, error) {
+		reply, err := forward[meta.MergeReply](ctx, c, target, group, call) // the client has set Request
+		reply.Target = target.Name
+		for i := range reply.Unchecked {
+			reply.Unchecked[i] = "a mount"
+		}
+		return reply, err
+	})
+}
+
+func (c relay) cancelChange(context.Context, *meta.Empty) (meta.Empty, error) {
+	c.merges.forget(c.key, nil)
+	return meta.Empty{}, nil
 }
 
 func (c relay) rollBack(ctx context.Context, call *meta.SnapshotCall) (meta.MergeReply, error) {

@@ -45,6 +45,8 @@ type Service struct {
 	pruned  recentDrives
 	rules   knownRules
 	forking keylock.Locks[string] // by cluster name, the planned forks that are being made
+
+	merges keyedMerges
 }
 
 // Issuer signs tokens that name a drive; identity.Directory does.

@@ -108,7 +108,10 @@ func (s *Service) rollback(ctx context.Context, req *api.Request) (any, error) {
 		return nil, err
 	}
 	call := meta.SnapshotCall{Name: req.Path["snapshotName"], Force: strings.EqualFold(req.Query.Get("force"), "true")}
-	reply, err := s.Meta.RollbackWith(asCaller(ctx, req), s.info(r).Name, call)
+	reply, err := s.mergeOnce(ctx, req, r, func(ctx context.Context, request uint64) (meta.MergeReply, error) {
+		call.Request = request
+		return s.Meta.RollbackWith(asCaller(ctx, req), s.info(r).Name, call)
+	})
 	return renderMerge(r.Name, reply), err
 }
 
