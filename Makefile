@@ -16,7 +16,7 @@ MNT      ?= ./mnt
 export GOFLAGS ?= $(file < scripts/goflags)
 
 TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 make gcc rg runc busybox mmdebstrap \
-	node npm python3-venv ip curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
+	node npm python3-venv ip tc nginx openssl curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity csi-snapshotter iptables openssl pgrep minio
 
 .PHONY: all build console package image up down lint check test test-all test-rest test-tools test-slow test-clusters test-race test-race-storage test-race-controlplane \
@@ -87,7 +87,7 @@ test-race-controlplane: test-tools ## the unit tests of the control plane, with 
 	@RACE=1 PACKAGES='^controlplane' scripts/test units
 
 test-long: console ## the tests that are too slow for `make test-all`, then make test-race and the TLA+ model
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 caddy podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 	@$(MAKE) --no-print-directory test-vm-mounts test-race
 	@if [ -n "$$TLC_JAR" ]; then scripts/install java && scripts/model; else echo "test-long: the TLA+ model was NOT checked; set TLC_JAR (bench/tla/README.md)"; fi

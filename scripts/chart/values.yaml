@@ -43,6 +43,16 @@ controlplane:
   resources: {requests: {cpu: 250m, memory: 256Mi}}
   nodeSelector: {}
 
+# Publishes the control plane over HTTPS, and sets its --api-url, --gateway-url and --preview-domains.
+ingress:
+  enabled: false
+  className: ""
+  apiHost: ""       # such as drive.example.org
+  gatewayHost: ""   # such as run.example.org
+  previewDomain: "" # such as preview.example.org; optional
+  tlsSecret: ""     # a certificate for all these names; without it, the controller must have one
+  annotations: {}   # added to those for ingress-nginx, or in their place
+
 node:
   data: /var/lib/agentdrive
   kubelet: /var/lib/kubelet

@@ -42,7 +42,6 @@ func TestClients(t *testing.T) {
 	}.commonCases(t)
 	t.Run("limits", func(t *testing.T) { hostLimits(t, c) })
 	t.Run("laptop", func(t *testing.T) { fromLaptop(t, c) })
-	t.Run("tutorial", func(t *testing.T) { followTutorial(t, c) })
 }
 
 // killControlPlane also checks, at the end of the test, that another process has taken its place.

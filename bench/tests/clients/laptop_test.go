@@ -32,6 +32,13 @@ type laptop struct {
 }
 
 func newLaptop(t *testing.T, c *cluster.Cluster, env map[string]string) laptop {
+	l := newOfflineLaptop(t, c, env["BL_APP_URL"])
+	l.forward(env["BL_API_URL"])
+	l.forward(env["BL_RUN_URL"])
+	return l
+}
+
+func newOfflineLaptop(t *testing.T, c *cluster.Cluster, url string) laptop {
 	home, err := os.MkdirTemp("", "laptop") // the user cannot enter t.TempDir
 	if err != nil {
 		t.Fatal(err)
@@ -54,10 +61,7 @@ mount --bind "$0" bin/agentdrive; mount -t tmpfs none dev; mknod -m 666 dev/fuse
 	if _, err := output.Read(make([]byte, 1)); err != nil {
 		t.Fatal("no namespaces for the laptop:", err)
 	}
-	l := laptop{t, home, holder.Process.Pid, env["BL_APP_URL"]}
-	l.forward(env["BL_API_URL"])
-	l.forward(env["BL_RUN_URL"])
-	return l
+	return laptop{t, home, holder.Process.Pid, url}
 }
 
 // forward makes the port of a URL reachable from the laptop.

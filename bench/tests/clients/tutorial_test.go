@@ -6,8 +6,10 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // tutorialStep is a command of the tutorial, with the output that the page shows.
@@ -30,18 +32,19 @@ func tutorialSteps(t *testing.T) (steps []tutorialStep) {
 	return steps
 }
 
-// followTutorial runs the tutorial's commands in one shell of a laptop, and compares their output with the page.
-func followTutorial(t *testing.T, c *cluster.Cluster) {
-	env := read[map[string]string](t, c, "env")
-	admin := bl{t: t, env: env}
-	admin.ask("POST", env["BL_API_URL"]+"/workspaces", `{"name":"tutorial"}`, nil)
-	env["BL_WORKSPACE"] = "tutorial"
-	l := newLaptop(t, c, env)
+// TestTutorial runs the tutorial's commands in one shell of a laptop, and compares their output with the page.
+// The laptop reaches nginx over a slow link, which fails for 30 s during the upload.
+func TestTutorial(t *testing.T) {
+	need.Time(t)
+	s := newProxiedSite(t)
+	s.startNginx(t)
+	s.admin.ask("POST", s.admin.env["BL_API_URL"]+"/workspaces", `{"name":"tutorial"}`, nil)
+	s.admin.env["BL_WORKSPACE"] = "tutorial"
+	l := s.newLaptop(t)
 	const copyDocs = `mkdir "$0/clone"; cp -r README.md docs "$0/clone"; chown -R "$1" "$0/clone"`
 	if r := cluster.Exec(t.Context(), "../../..", casesLimit, nil, "sh", "-ec", copyDocs, l.home, fmt.Sprint(laptopUser)); r.Code != 0 {
 		t.Fatal(r)
 	}
-	l.want("echo "+newAccount(admin, "learner").key+" | agentdrive login $URL", "learner")
 
 	const separator = "--- next step"
 	script := "cd clone; git init -q; git add .; git -c user.name=me -c user.email=me@localhost commit -qm first; exec 2>&1; set +e\n"
@@ -52,8 +55,11 @@ func followTutorial(t *testing.T, c *cluster.Cluster) {
 		}
 		script += fmt.Sprintf("%s\necho \"exit $?\"; echo '%s'\n", step.command, separator)
 	}
+	awaitOutage := failLinkAfter(t, 256<<10, 30*time.Second)
 	r := l.run(script)
-	outputs := strings.Split(r.Stdout, separator+"\n")
+	awaitOutage()
+	outageNotes := regexp.MustCompile(`(?m)^(time=.* level=WARN .*\n|agentdrive: the servers are unreachable.*\n)+agentdrive: connected again.*\n`)
+	outputs := strings.Split(outageNotes.ReplaceAllString(r.Stdout, ""), separator+"\n")
 	if len(outputs) != len(steps)+1 {
 		t.Fatal(r)
 	}

@@ -292,6 +292,7 @@ func TestChartRefusesBadValues(t *testing.T) {
 		"workloads.namespace=storage": "must not be the namespace of the release",
 		"workloads.standbyAfter=30":   "a time such as 15s",
 		"workloads.standbyAfter=true": "a time such as 15s",
+		"ingress.enabled=true":        "must be host names",
 		"workloads.pools.image=x":     "must be a list",
 
 		"workloads.pools[0].image=x,workloads.pools[0].memory=4Gi,workloads.pools[0].size=1": "each of workloads.pools",
@@ -350,6 +351,30 @@ func TestChartProcessorModel(t *testing.T) {
 		}
 		if settings, err := kube.LoadSettings(file); err != nil || settings.VM.CPU != want {
 			t.Errorf("%q gives %+v, %v", values, settings.VM, err)
+		}
+	}
+}
+
+func TestChartIngress(t *testing.T) {
+	need.Time(t)
+	if got := objectsOf[*networkingv1.Ingress](renderChart(t, "ingress=null")); len(got) != 0 { // as after --reuse-values
+		t.Errorf("without its values, the chart has %v", got)
+	}
+	const hosts = "ingress.enabled=true,ingress.apiHost=drive.invalid,ingress.gatewayHost=run.invalid,"
+	for values, want := range map[string]string{
+		"ingress.annotations=null,ingress.className=null,ingress.tlsSecret=null,ingress.previewDomain=null": "drive.invalid=api run.invalid=gateway",
+		"ingress.annotations.a=1,ingress.className=c,ingress.tlsSecret=s,ingress.previewDomain=p.invalid":   "*.p.invalid=gateway drive.invalid=api run.invalid=gateway",
+	} {
+		r := renderChart(t, hosts+values)
+		var routes []string
+		for _, rule := range named[*networkingv1.Ingress](t, r, "ad").Spec.Rules {
+			to := rule.HTTP.Paths[0].Backend.Service
+			named[*corev1.Service](t, r, to.Name)
+			routes = append(routes, rule.Host+"="+to.Port.Name)
+		}
+		env := r.pods(t)["ad-controlplane"].Spec.Containers[0].Env
+		if strings.Join(routes, " ") != want || !slices.Contains(env, corev1.EnvVar{Name: "AGENTDRIVE_API_URL", Value: "https://drive.invalid"}) {
+			t.Errorf("%s: routes %v, environment %v", values, routes, env)
 		}
 	}
 }

@@ -43,6 +43,22 @@ func (o *platformOptions) readTLSFlags(c *plane.Config) (err error) {
 	return err
 }
 
+func (o *platformOptions) readAPIURL(c *plane.Config) error {
+	if o.apiURL == "" {
+		return nil
+	}
+	c.APIURL = strings.TrimSuffix(strings.TrimRight(o.apiURL, "/"), "/v0")
+	switch u, err := url.Parse(c.APIURL); {
+	case err != nil || u.Scheme != "http" && u.Scheme != "https" || u.Hostname() == "" || c.APIURL != u.Scheme+"://"+u.Host:
+		return usage("--api-url %s is not a URL without a path; use a form like https://drive.example.org", o.apiURL)
+	case c.APIURL == c.GatewayURL:
+		return usage("--api-url and --gateway-url are the same; give the gateway another host name or port")
+	case u.Scheme == "https" && !strings.HasPrefix(c.GatewayURL, "https:") && (c.GatewayURL != "" || o.gatewayTLS == ""):
+		return usage("--api-url uses HTTPS, so clients refuse a gateway without it; set --gateway-url to a form like https://run.example.org")
+	}
+	return nil
+}
+
 var domainForm = lazyregexp.New(`^([a-z0-9-]{1,63}\.)*[a-z][a-z0-9-]{0,62}$`)
 
 func (o *platformOptions) readPreviewDomains(c *plane.Config) error {

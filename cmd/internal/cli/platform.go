@@ -33,7 +33,8 @@ type controlplaneOptions struct {
 
 // platformOptions are shared by up and controlplane.
 type platformOptions struct {
-	api, gateway, gatewayURL   string
+	api, gateway               string
+	apiURL, gatewayURL         string
 	apiTLS, gatewayTLS         string
 	tlsCert, tlsKey            string
 	regions, regionLocations   string
@@ -82,7 +83,7 @@ func (o *platformOptions) platformConfig(in *Input) (c plane.Config, err error) 
 		return c, err
 	}
 	_, err = builder.LoadSettings(in.data)
-	err = errors.Join(err, o.readTLSFlags(&c), o.readPreviewDomains(&c), o.readStandby(&c), o.readCommandWait(&c),
+	err = errors.Join(err, o.readTLSFlags(&c), o.readAPIURL(&c), o.readPreviewDomains(&c), o.readStandby(&c), o.readCommandWait(&c),
 		o.readRuntime(&c), o.readPools(&c), o.readLocations(&c), o.readTelemetrySize(&c),
 		readAddresses("egress-addresses", o.egressAddresses, &c.EgressAddresses), readAddresses("public-ips", o.publicIPs, &c.PublicIPs))
 	return c, err

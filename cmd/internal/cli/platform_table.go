@@ -39,6 +39,7 @@ func (o *platformOptions) apiFlags() []Flag {
 // edgeFlags are shared by up and controlplane, and saved by up.
 func (o *platformOptions) edgeFlags() []Flag {
 	return []Flag{
+		{Name: "api-url", To: stringVar(&o.apiURL), Value: "URL", Help: "public URL of the API and the console, such as https://drive.example.org"},
 		{Name: "api-tls", To: addressVar(&o.apiTLS), Value: "HOST:PORT", Help: "also serve the REST API over TLS at this address"},
 		{Name: "gateway-tls", To: addressVar(&o.gatewayTLS), Value: "HOST:PORT", Help: "also serve the gateway and previews over TLS at this address"},
 		{Name: "tls-cert", To: stringVar(&o.tlsCert), Value: "FILE", Help: "PEM certificate chain for --api-tls and --gateway-tls; reloaded when it changes"},

@@ -310,6 +310,12 @@ func printPlane(b *strings.Builder, st plane.State) {
 		if p.API != "" {
 			fmt.Fprintf(b, ", API on %s, sandboxes on %s", p.API, p.Gateway)
 		}
+		if p.APIURL != "" {
+			fmt.Fprintf(b, "\npublic API: %s", p.APIURL)
+		}
+		if p.GatewayURL != "" {
+			fmt.Fprintf(b, "\npublic gateway: %s", p.GatewayURL)
+		}
 		b.WriteString("\n")
 	}
 	b.WriteString("\n")

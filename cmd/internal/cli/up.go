@@ -3,6 +3,7 @@
 package cli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -138,7 +139,15 @@ func (a *App) sayReady(d cluster.Dir, nodes, pid int) error {
 	if c, err := plane.In(d).Load(); err == nil {
 		out["api"], out["gateway"] = c.API, c.Gateway
 		a.note("platform: API on %s, sandboxes on %s; clients need: eval \"$(agentdrive env --data %s)\"", c.API, c.Gateway, shellQuote(string(d)))
-		a.note("console: http://%s/console/", c.API)
+		if c.APIURL != "" {
+			out["api_url"] = c.APIURL
+			a.note("public API: %s; users run: agentdrive login %[1]s", c.APIURL)
+		}
+		if c.GatewayURL != "" {
+			out["gateway_url"] = c.GatewayURL
+			a.note("public gateway: %s", c.GatewayURL)
+		}
+		a.note("console: %s/console/", cmp.Or(c.APIURL, "http://"+c.API))
 	}
 	return a.result(out, "ready")
 }

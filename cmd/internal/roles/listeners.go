@@ -6,7 +6,10 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
+	"net/http"
+	"net/url"
 	"path/filepath"
+	"strings"
 	"sync"
 
 	"golang.org/x/sys/unix"
@@ -53,6 +56,22 @@ func listeners(c ControlPlane, log *slog.Logger) (on platform.Listeners, err err
 	on.API = append(on.API, &fairListener{Listener: api})
 	on.Gateway = append(on.Gateway, &fairListener{Listener: gateway})
 	return on, nil
+}
+
+// atPublicURL restores the scheme and port that a proxy has dropped from requests for the public host name,
+// since the API makes its upload and OAuth URLs from them.
+func atPublicURL(public string, next http.Handler) http.Handler {
+	u, err := url.Parse(public)
+	if err != nil || u.Host == "" {
+		return next
+	}
+	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if strings.EqualFold(r.Host, u.Host) || strings.EqualFold(r.Host, u.Hostname()) {
+			r.Host = u.Host
+			r.Header.Set("X-Forwarded-Proto", u.Scheme)
+		}
+		next.ServeHTTP(w, r)
+	})
 }
 
 func addressOf(l net.Listener) string {

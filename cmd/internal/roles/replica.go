@@ -100,7 +100,7 @@ func runReplica(ctx context.Context, c ControlPlane, e *replica.Election, asFoll
 		}
 		serve(router.Peer(), peer)
 	}
-	serve(router.API(), on.API...)
+	serve(atPublicURL(c.Config.APIURL, router.API()), on.API...)
 	serve(router.Gateway(), on.Gateway...)
 
 	control, err := ctl.Listen(c.Dir.Socket(), follower{e}.answer)

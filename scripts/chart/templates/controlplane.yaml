@@ -77,6 +77,13 @@ spec:
             - {name: AGENTDRIVE_DATA, value: /data}
             - {name: DOCKER_CONFIG, value: /etc/agentdrive/registry}
             - {name: IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
+            {{- with .Values.ingress }}{{ if .enabled }}{{/* as variables, so that extraArgs override them */}}
+            - {name: AGENTDRIVE_API_URL, value: "https://{{ .apiHost }}"}
+            - {name: AGENTDRIVE_GATEWAY_URL, value: "https://{{ .gatewayHost }}"}
+            {{- with .previewDomain }}
+            - {name: AGENTDRIVE_PREVIEW_DOMAINS, value: {{ quote . }}}
+            {{- end }}
+            {{- end }}{{ end }}
             - {name: TMPDIR, value: /data} # for backup and fsck; the root is read-only
             - {name: AGENTDRIVE_GENERATED_KEY, value: "{{ not .Values.existingSecret }}"} # for backup
           envFrom: {{ toJson .Values.controlplane.envFrom }}

@@ -11,7 +11,8 @@ export const previews = (one) => [
   ["previews/public", async () => {
     const spec = { port: 3000, public: true, prefixUrl: "my-prefix", responseHeaders: { "Access-Control-Allow-Origin": "https://app.test" } };
     const preview = await one.red.previews.createIfNotExists({ metadata: { name: "app" }, spec });
-    assert(/^http:\/\/my-prefix-default-\w+\.preview\.localhost:/.test(preview.spec.url), preview.spec.url);
+    const [url, gateway] = [new URL(preview.spec.url), new URL(process.env.BL_RUN_URL)];
+    assert(/^my-prefix-default-\w+\.preview\.localhost$/.test(url.hostname) && url.protocol === gateway.protocol && url.port === gateway.port, url.href);
     const answer = await fetch(`${preview.spec.url}/src/main.js`);
     equal([await answer.text(), answer.headers.get("Access-Control-Allow-Origin")], ["run();", "https://app.test"], "response");
     await one.red.previews.delete("app");
