@@ -45,13 +45,16 @@ func (j *Job) gitRulesAt(ctx context.Context, fs Filesystem, dir string) (*gitRu
 		return nil, err
 	}
 	root := dir
-	for ; ; root = path.Dir(root) {
-		if _, _, err := fs.locate(ctx, path.Join(root, ".git")); err == nil {
-			break
+	for at := dir; ; at = path.Dir(at) {
+		if _, _, err := fs.locate(ctx, path.Join(at, ".git")); err == nil {
+			root = at // also for a working tree that was copied without its repository
+			if _, err := findGitDir(ctx, fs, at); !isMissing(err) {
+				break
+			}
 		} else if !isMissing(err) && !errs.Is(err, errs.Access) {
 			return nil, err
-		} else if len(root) <= len(top) {
-			root = dir
+		}
+		if len(at) <= len(top) {
 			break
 		}
 	}
@@ -105,12 +108,21 @@ func (g *gitRules) fold(text string) string {
 	return text
 }
 
-func (g *gitRules) load(ctx context.Context) error {
-	gitDir := path.Join(g.dir, ".git")
-	_, e, err := g.fs.locate(ctx, gitDir)
+// findGitDir returns the repository of the working tree dir. As in git, a .git without HEAD counts as missing.
+func findGitDir(ctx context.Context, fs Filesystem, dir string) (string, error) {
+	gitDir := path.Join(dir, ".git")
+	_, e, err := fs.locate(ctx, gitDir)
 	if err == nil && e.kind() == meta.ModeRegular { // a submodule or a linked working tree
-		gitDir, err = g.readPath(ctx, g.dir, ".git")
+		gitDir, err = readPath(ctx, fs, dir, ".git")
 	}
+	if err == nil {
+		_, _, err = fs.locate(ctx, path.Join(gitDir, "HEAD"))
+	}
+	return gitDir, err
+}
+
+func (g *gitRules) load(ctx context.Context) error {
+	gitDir, err := findGitDir(ctx, g.fs, g.dir)
 	if err == nil {
 		err = g.loadRepository(ctx, gitDir)
 	}
@@ -121,8 +133,8 @@ func (g *gitRules) load(ctx context.Context) error {
 }
 
 // readPath returns the path that a file in dir contains, or dir if the file is missing.
-func (g *gitRules) readPath(ctx context.Context, dir, name string) (string, error) {
-	data, err := readIfExists(ctx, g.fs, path.Join(dir, name))
+func readPath(ctx context.Context, fs Filesystem, dir, name string) (string, error) {
+	data, err := readIfExists(ctx, fs, path.Join(dir, name))
 	target := strings.TrimSpace(strings.TrimPrefix(string(data), "gitdir:"))
 	if path.IsAbs(target) {
 		return path.Clean(target), err
@@ -132,7 +144,7 @@ func (g *gitRules) readPath(ctx context.Context, dir, name string) (string, erro
 
 // loadRepository replaces the rules of any outer repository.
 func (g *gitRules) loadRepository(ctx context.Context, gitDir string) error {
-	common, err := g.readPath(ctx, gitDir, "commondir")
+	common, err := readPath(ctx, g.fs, gitDir, "commondir")
 	if err != nil {
 		return err
 	}

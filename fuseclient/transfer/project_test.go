@@ -33,9 +33,10 @@ func gitignore(f *fixture) {
 		f.shell(`rm -rf p; mkdir -p p/sub/deep p/build/in p/logs; cd p; git init -q --template= ` + c.init + `
 			touch .env a.log B.LOG keep.log tracked.log private top sub/top sub/.env sub/a.log sub/deep/b.log sub/deep/x build/keep.log build/in/t build/in/u n1 nx
 			printf '%s\n' .env '*.log' '!keep.log' /top build/ HEAD 'n[[:digit:]]' >.gitignore; printf '!a.log\r\ndeep/x\r\n' >sub/.gitignore
+			mkdir -p stray/.git/hooks moved; echo gitdir: ../gone >moved/.git; touch stray/.env stray/f moved/.env moved/f
 			info=$(git rev-parse --git-path info); mkdir $info; echo private >$info/exclude; git add -f tracked.log build/in/t
 			` + c.then)
-		for _, dir := range []string{"", "/sub", "/build"} {
+		for _, dir := range []string{"", "/sub", "/build", "/stray"} {
 			want := f.shell("cd p" + dir + "; git ls-files -co --exclude-standard | sort")
 			const list = "cd out; find . -name .git -prune -o -type f -print | cut -c3- | sort; rm -rf ../out"
 			f.cp(&Job{Gitignore: true, From: Local{}, To: Local{}}, "p"+dir+" out")
@@ -47,9 +48,9 @@ func gitignore(f *fixture) {
 			}
 		}
 	}
-	f.write("q/.git/HEAD=1 q/.gitignore=[Hdx]* q/x=1 q/dist/f=1 q/mine=1 q/nested/.git/ q/nested/x=1")
+	f.write("q/.git/HEAD=1 q/.gitignore=[Hdx]* q/x=1 q/dist/f=1 q/mine=1 q/nested/.git/HEAD=1 q/nested/x=1")
 	f.cp(&Job{Gitignore: true, GlobalIgnore: "mine"}, "q /q")
-	f.equal(f.remote("/q"), ".git/HEAD=1 .gitignore=[Hdx]* nested/.git/ nested/x=1")
+	f.equal(f.remote("/q"), ".git/HEAD=1 .gitignore=[Hdx]* nested/.git/HEAD=1 nested/x=1")
 	j := &Job{Gitignore: true}
 	f.equal(f.cp(j, "q/x q/dist q/mine /named"), "copy mine")
 	f.warns(j, `"q/x" (and 1 more) is ignored`)
