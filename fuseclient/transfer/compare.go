@@ -66,6 +66,8 @@ func equalFiles(ctx context.Context, p *pair, f fileCopy) bool {
 		return false
 	}
 	defer dst.close()
+	watchMappedWrites(src, f.entry)
+	watchMappedWrites(dst, *f.old)
 	isListed := func(file source, listed entry) bool {
 		now, err := file.stat(ctx)
 		return err == nil && now.id == listed.id

@@ -40,6 +40,14 @@ func awaitNextTick(e entry) {
 	}
 }
 
+// watchMappedWrites makes the next write through a memory mapping change the times of a large local file.
+// The kernel updates them only when a clean page becomes dirty.
+func watchMappedWrites(f source, e entry) {
+	if local, ok := f.(localFile); ok && e.size > maxInPlace {
+		_ = syncFile(local.file) // a read-only filesystem may refuse
+	}
+}
+
 // lookup reports whether two files were equal once, and whether neither has changed since.
 func (c *equalCache) lookup(file string, a, b entry) (known, unchanged bool) {
 	files, states := pairDigests(a, b)

@@ -80,6 +80,7 @@ func (j *Job) copyContent(ctx context.Context, p *pair, srcName, name string, re
 	}
 	e.name = name
 	awaitNextTick(e)
+	watchMappedWrites(f, e)
 	if err = p.dst.putFile(ctx, &content{entry: e, from: f, progress: &j.Progress, cannotShare: &j.cannotShare}, replace); err == nil {
 		j.rememberCopy(ctx, p.dst, e)
 	}

@@ -12,6 +12,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -227,4 +229,20 @@ func repeatedCopies(f *fixture) {
 		f.equal(f.cp(&Job{CacheFile: "cache"}, args), "copy big")
 	}
 	f.equal(f.cp(&Job{CacheFile: "cache"}, "/dst src"), "copy big")
+}
+
+func mappedWrites(f *fixture) {
+	f.writeRandom("src/db", 2<<20)
+	file, err := os.OpenFile("src/db", os.O_RDWR, 0)
+	f.ok(err)
+	defer file.Close()
+	var fs unix.Statfs_t
+	f.ok(unix.Statfs("src", &fs))
+	page, err := unix.Mmap(int(file.Fd()), 0, 1, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_SHARED)
+	f.ok(err)
+	for range 2 {
+		page[0]++
+		f.equal(f.cp(&Job{CacheFile: "cache", Checksum: fs.Type == unix.TMPFS_MAGIC}, "src/db /db"), "copy db")
+	}
+	f.ok(unix.Munmap(page))
 }
