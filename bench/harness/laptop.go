@@ -194,7 +194,8 @@ func (l *laptop) copyBothWays(p payload) {
 func (l *laptop) mountBothWays(p payload) {
 	drive, dir := l.newDrive(), filepath.Join(l.home, "mount")
 	mounted := func(how string, step func() error) {
-		if l.do(l.agentdrive("mount", drive, dir, "--cache-size", "0")); l.err != nil {
+		l.do(l.agentdrive("mount", drive, dir, "--cache-size", "0"))
+		if l.err != nil {
 			return
 		}
 		l.transfer(p, how, step)

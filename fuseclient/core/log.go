@@ -169,6 +169,10 @@ func (lg *opLog) sendReady() {
 		lg.checked = lg.last - newFileRecords
 		lg.c.wb.publishNewFiles(lg.recs[from-lg.acked : lg.checked-lg.acked])
 	}
+	if lg.flight.IsFull() { // the next LogAck continues
+		lg.flushAt, lg.flushTo = lg.c.now+lg.batchDelay(), lg.last
+		return
+	}
 	if lg.c.now < lg.flushAt && !lg.isBatchFull() && lg.flushTo <= lg.sent {
 		return
 	}

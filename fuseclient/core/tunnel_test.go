@@ -37,7 +37,8 @@ func TestTunnelKeepsAStreamOnlyWhileBytesArrive(t *testing.T) {
 	if h.c.ses.stream != stream || len(h.c.ses.renewals) < 5 {
 		t.Fatalf("behind a long reply: stream %d, and %d renewals", h.c.ses.stream, len(h.c.ses.renewals))
 	}
-	if h.advance(2 * tunnelSilence); h.c.ses.stream == stream {
+	h.advance(2 * tunnelSilence)
+	if h.c.ses.stream == stream {
 		t.Error("a silent stream is kept")
 	}
 }

@@ -70,6 +70,7 @@ func (c *Conn) Window() int {
 // Age returns the time since New.
 func (c *Conn) Age() time.Duration { return time.Since(c.start) }
 
+// Read also takes the peer's acknowledgements.
 func (c *Conn) Read(p []byte) (int, error) {
 	for c.unread == 0 {
 		var header [headerSize]byte
@@ -162,7 +163,8 @@ func (c *Conn) watch() {
 			return
 		}
 		c.requestAck()
-		if silent += heartbeat; c.heard.Swap(false) {
+		silent += heartbeat
+		if c.heard.Swap(false) {
 			silent = 0
 		}
 		c.mu.Lock()

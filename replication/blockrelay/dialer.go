@@ -73,7 +73,8 @@ func (d *dialer) dial(ctx context.Context, _ string) (net.Conn, error) {
 				d.current.Store(conn)
 				return conn, nil
 			}
-			if failed++; !errors.Is(failure, ErrUnsupported) {
+			failed++
+			if !errors.Is(failure, ErrUnsupported) {
 				failure = r.err
 			}
 		case <-time.After(dialPatience):

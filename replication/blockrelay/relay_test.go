@@ -189,7 +189,8 @@ func TestWriteWaitsForItsQuorumBehindTheLink(t *testing.T) {
 		setDown(true)
 		start := time.Now()
 		time.AfterFunc(outage, func() { setDown(false) })
-		if w.roundTrip(1 << 20); time.Since(start) < outage || w.waits.Load() == 0 {
+		w.roundTrip(1 << 20)
+		if time.Since(start) < outage || w.waits.Load() == 0 {
 			w.Errorf("returned after %v, with %d warnings", time.Since(start), w.waits.Load())
 		}
 		w.wantOnLink(2 << 20)
@@ -209,7 +210,8 @@ func TestClientLeavesABadRelay(t *testing.T) {
 				w.roundTrip(100)
 				w.net.Isolate(*w.relay.Load(), c.cutOff...)
 				start := time.Now()
-				if w.roundTrip(1 << 20); time.Since(start) > c.within {
+				w.roundTrip(1 << 20)
+				if time.Since(start) > c.within {
 					w.Errorf("it took %v", time.Since(start))
 				}
 			})

@@ -2,12 +2,21 @@ package roles
 
 import (
 	"context"
+	"log/slog"
 	"sync"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/rpc"
+	"agentdrive/internal/trust"
 	"agentdrive/metaserver/metaclient"
+	"agentdrive/replication/blockrelay"
 )
+
+func newRelay(self chunk.ServerID, key *trust.Key, mc *metaclient.Client, log *slog.Logger) *blockrelay.Server {
+	withoutKey := rpc.Secured{Network: rpc.TCP{}, Server: key.Public()}
+	return blockrelay.NewServer(blockrelay.ServerConfig{Self: self, Key: key, Dial: withoutKey.Dial, Addresses: (&chunkAddresses{mc: mc}).get, Log: log})
+}
 
 // chunkAddresses caches the addresses of the chunk servers for the relay.
 type chunkAddresses struct {

@@ -27,7 +27,6 @@ import (
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
 	metaserver "agentdrive/metaserver/server"
-	"agentdrive/replication/blockrelay"
 	"agentdrive/replication/consensus"
 )
 
@@ -242,9 +241,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	}
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv.Register(gs)
-	relay := blockrelay.NewServer(blockrelay.ServerConfig{
-		Self: chunk.ServerID(c.ID), Key: key, Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial, Addresses: (&chunkAddresses{mc: mc}).get, Log: log,
-	})
+	relay := newRelay(chunk.ServerID(c.ID), key, mc, log)
 	served := make(chan error, 4)
 	go func() { served <- relay.Serve(mux.Relay()) }()
 	go func() { served <- gs.Serve(mux.GRPC()) }()

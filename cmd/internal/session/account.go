@@ -46,7 +46,8 @@ func (n *accountNetwork) open(ctx context.Context, cfg fuseclient.Config) (*fuse
 	probed := make(chan error, 1)
 	go func() {
 		err := n.probe(ctx, grant.Servers)
-		if probed <- err; err != nil {
+		probed <- err
+		if err != nil {
 			cancel()
 		}
 	}()
