@@ -239,6 +239,28 @@ func TestRelayAddsNoRights(t *testing.T) {
 	})
 }
 
+func TestListsOfMembersAreBounded(t *testing.T) {
+	play(t, 1<<20, func(w *world) {
+		b, _, err := w.put(1, chunk.RightWrite)
+		w.check(err)
+		readWith := func(extra ...chunk.ServerID) error {
+			return w.client.Choose(false, false)(w.Context(), w.grant(chunk.RightRead), append(extra, allMembers...), b.ID, 0, make([]byte, 1))
+		}
+		if readWith(make([]chunk.ServerID, maxStrangers+1)...) == nil {
+			w.Error("a long list was accepted")
+		}
+		var strangers []chunk.ServerID
+		for id := range chunk.ServerID(maxStrangers) {
+			strangers = append(strangers, 100+id)
+		}
+		w.check(readWith(strangers...))
+		if readWith(99) == nil {
+			w.Error("one more unknown member was accepted")
+		}
+		w.check(readWith())
+	})
+}
+
 func TestDeletedBlockKeepsItsError(t *testing.T) {
 	play(t, 1e6, func(w *world) {
 		err := w.client.Choose(false, true)(w.Context(), w.grant(chunk.RightRead), allMembers, chunk.BlockID{15: 1}, 0, make([]byte, 1))

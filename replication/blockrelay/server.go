@@ -17,6 +17,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunkclient"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/pacedconn"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
@@ -31,6 +32,8 @@ const (
 	readMemory = 32 << 20
 	// A write asks for a new grant if its own expires within grantMargin.
 	grantMargin = 5 * time.Second
+	// maxStrangers bounds the members outside the cluster map that one connection may name. Old blocks can have a few.
+	maxStrangers = 256
 )
 
 // ServerConfig describes a Server. All fields are required.
@@ -90,8 +93,10 @@ type caller struct {
 	memory  map[bool]*semaphore.Weighted // by request.cold
 	queue   dataQueue
 
-	mu         sync.Mutex // guards mapVersion; held while the map is fetched
+	mu         sync.Mutex // guards the fields below; held while the map is fetched
 	mapVersion uint64
+	addresses  map[chunk.ServerID]string
+	strangers  map[chunk.ServerID]bool
 }
 
 // callerAddr takes a caller through gRPC to its streams.
@@ -102,7 +107,7 @@ type callerAddr struct {
 
 func newCaller(cfg *ServerConfig, conn net.Conn) (*caller, error) {
 	c := &caller{
-		Conn: pacedconn.New(conn, serverPatience), cfg: cfg, servers: members.New(cfg.Dial), queue: make(dataQueue, 1),
+		Conn: pacedconn.New(conn, serverPatience), cfg: cfg, servers: members.New(cfg.Dial), queue: make(dataQueue, 1), strangers: map[chunk.ServerID]bool{},
 		memory: map[bool]*semaphore.Weighted{false: semaphore.NewWeighted(readMemory), true: semaphore.NewWeighted(readMemory)},
 	}
 	var err error
@@ -128,10 +133,31 @@ func (c *caller) serve(s rpc.FrameStream) error {
 		return send(s, failure(err))
 	}
 	c.learnMap(s.Context(), req.mapVersion)
+	if !c.admits(req.members) {
+		return send(s, failure(errs.E("block.relay", errs.Unavailable, "too many members are not in the cluster map", nil)))
+	}
 	if req.isWrite {
 		return c.write(s, &req)
 	}
 	return c.read(s, &req)
+}
+
+// admits bounds the time and memory that a client's lists of members cost.
+func (c *caller) admits(ids []chunk.ServerID) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if len(ids) > len(c.addresses)+maxStrangers {
+		return false
+	}
+	for _, id := range ids {
+		if c.addresses[id] == "" && !c.strangers[id] {
+			if len(c.strangers) == maxStrangers {
+				return false
+			}
+			c.strangers[id] = true
+		}
+	}
+	return true
 }
 
 func failure(err error) *reply {
@@ -148,9 +174,8 @@ func (c *caller) learnMap(ctx context.Context, version uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if version > c.mapVersion {
-		var addresses map[chunk.ServerID]string
-		addresses, c.mapVersion = c.cfg.Addresses(ctx, version)
-		_ = c.servers.Set(addresses) // it fails only to close a client
+		c.addresses, c.mapVersion = c.cfg.Addresses(ctx, version)
+		_ = c.servers.Set(c.addresses) // it fails only to close a client
 	}
 }
 
