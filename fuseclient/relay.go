@@ -21,6 +21,8 @@ type TunnelNetwork interface {
 	ProxyAddress() string
 	// Received counts the bytes that have arrived from a server.
 	Received(address string) uint64
+	// Disconnect closes the connections to some servers.
+	Disconnect(addresses []string)
 }
 
 const (
@@ -81,18 +83,26 @@ func (d *dataPath) chooseReader(cold, maybeDeleted bool) blockio.ReadFunc {
 	}
 }
 
-// watchTunnel reports the progress of a stream until ctx ends.
+// deadTunnelSeconds is shorter than any silence for which the core abandons an established stream.
+const deadTunnelSeconds = 3
+
+// watchTunnel reports the progress of a stream until ctx ends. After a silent stream, the next gets new connections:
+// the old ones are dead if a laptop has changed networks, and gRPC's pings would notice only after the session has expired.
 func (r *runner) watchTunnel(ctx context.Context, stream uint64, server string) {
 	ticker := time.NewTicker(time.Second)
 	defer ticker.Stop()
-	for received := r.data.relay.tunnel.Received(server); ; {
+	for received, silent := r.data.relay.tunnel.Received(server), 0; ; {
 		select {
 		case <-ticker.C:
+			silent++
 		case <-ctx.Done():
+			if silent >= deadTunnelSeconds {
+				r.data.relay.tunnel.Disconnect(r.client.Servers())
+			}
 			return
 		}
 		if now := r.data.relay.tunnel.Received(server); now != received {
-			received = now
+			received, silent = now, 0
 			r.step(core.StreamProgress{Stream: stream})
 		}
 	}

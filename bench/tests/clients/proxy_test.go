@@ -16,6 +16,7 @@ import (
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/retry"
+	"agentdrive/internal/testing/need"
 )
 
 // The URLs of the shipped configurations. Clients find their names in an /etc/hosts of their own.
@@ -98,9 +99,9 @@ func (s proxiedSite) newLaptop(t *testing.T) laptop {
 		echo 192.0.2.129 drive.example.org run.example.org >$home/.hosts
 		echo 'connect-to "::192.0.2.129:"' >$home/.curlrc # /etc/hosts has no wildcards for previews
 		ip link add $link type veth peer name eth0 netns $pid
-		ip address add 192.0.2.129/30 dev $link; ip link set $link up; tc qdisc add dev $link $shape
+		ip address add 192.0.2.129/29 dev $link; ip link set $link up; tc qdisc add dev $link $shape
 		nsenter --target $pid --net --mount sh -ec "
-			ip address add 192.0.2.130/30 dev eth0; ip link set eth0 up; tc qdisc add dev eth0 $shape
+			ip address add 192.0.2.130/29 dev eth0; ip link set eth0 up; tc qdisc add dev eth0 $shape
 			mount --bind $home/.hosts /etc/hosts; mount --bind $home/.certificate /etc/ssl/certs/ca-certificates.crt"`, laptopLink, l.pid, l.home))
 	t.Cleanup(func() { s.shell(t, "ip link delete "+laptopLink) })
 	l.want("echo "+newAccount(s.admin, "learner").key+" | agentdrive login $URL", "learner")
@@ -128,4 +129,16 @@ func failLinkAfter(t *testing.T, sent uint64, outage time.Duration) (await func(
 			t.Error(err)
 		}
 	}
+}
+
+// A change of address leaves all connections open and silent.
+func TestMountSurvivesAChangeOfNetwork(t *testing.T) {
+	need.Time(t)
+	s := newProxiedSite(t)
+	s.startNginx(t)
+	l := s.newLaptop(t)
+	l.want("agentdrive drive create work; mkdir m; agentdrive mount work m; echo before >m/f; sync m/f", "mounted")
+	defer l.run("agentdrive umount --force m")
+	s.shell(t, fmt.Sprintf("nsenter --target %d --net sh -ec 'ip address flush dev eth0; ip address add 192.0.2.131/29 dev eth0'", l.pid))
+	l.want("echo after >>m/f; sync m/f; agentdrive umount m; agentdrive cat work:/f", "before after")
 }

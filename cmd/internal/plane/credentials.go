@@ -48,5 +48,8 @@ var transport = func() *http.Transport {
 	return t
 }()
 
+// CloseIdleConnections makes later requests connect again.
+func CloseIdleConnections() { httpClient.CloseIdleConnections() }
+
 // httpClient follows no redirect, which would send the key wherever it points.
 var httpClient = &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}

@@ -161,7 +161,13 @@ func (n *accountNetwork) Dial(ctx context.Context, address string) (net.Conn, er
 	if err != nil {
 		return nil, n.noteRefusal(err)
 	}
-	return countedConn{conn, n.counter(address)}, nil
+	return n.track(conn, address), nil
+}
+
+// Disconnect implements fuseclient.TunnelNetwork.
+func (n *accountNetwork) Disconnect(addresses []string) {
+	plane.CloseIdleConnections() // the next tunnel would use one
+	n.closeConns(addresses)
 }
 
 // Listen implements rpc.Network.
