@@ -203,3 +203,10 @@ func cases(t *testing.T, c *cluster.Cluster, program []string) map[string]time.D
 	}
 	return took
 }
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}

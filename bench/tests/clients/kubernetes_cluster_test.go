@@ -47,13 +47,6 @@ type kube struct {
 	guestKernel string // if set, node2 runs under emulation, with cgroup v2 alone
 }
 
-func must(t testing.TB, err error) {
-	t.Helper()
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 func (k *kube) env() []string {
 	path := []string{k.tools + "/kubernetes-env/bin", k.tools + "/containerd-debian/usr/bin", os.Getenv("PATH"), "/usr/sbin", k.tools}
 	return []string{"PATH=" + strings.Join(path, ":"), "KUBECONFIG=" + k.dir + "/kubeconfig", "HOME=" + k.dir, "CLUSTER=" + k.name()}
