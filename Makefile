@@ -121,7 +121,7 @@ bench: build ## compare a drive, a volume, the FUSE limit and ext4 (flags in BEN
 	bin/agentdrive bench --duration 2s --html bin/bench.html $(BENCH)
 
 figures: build ## measure this build on an idle machine, and write the tables of the manual; FIGURES (a regular expression) selects sections
-	@scripts/install fusermount3 mkfs.ext4 fio git sqlite3 pgbench rg node npm python3-venv ip rclone minio runc mmdebstrap mkfs.erofs
+	@scripts/install fusermount3 mkfs.ext4 fio git sqlite3 pgbench rg node npm python3-venv ip rclone minio weed runc mmdebstrap mkfs.erofs
 	CGO_ENABLED=0 $(GO) run ./bench/internal/figures -build '$(VERSION)' -only '$(FIGURES)' $(FIGURES_FLAGS)
 
 generate: ## docs/reference/cli.md from the command table, docs/reference/metrics.md from the source

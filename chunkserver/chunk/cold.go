@@ -57,6 +57,23 @@ func (s *Source) Wire(c *wire.Coder) {
 	c.U64(&s.Offset)
 }
 
+// Service says where a user's bucket is, and names its credentials. It holds no secret.
+// The zero value stands for the AWS variables of each process, as before cluster version 6.
+type Service struct {
+	Endpoint string `json:"endpoint,omitempty"`
+	Region   string `json:"region,omitempty"`
+	Profile  string `json:"profile,omitempty"` // of the AWS credentials and config files; empty: the default credentials
+	Unsigned bool   `json:"unsigned,omitempty"`
+}
+
+// Wire codes the fields in order.
+func (s *Service) Wire(c *wire.Coder) {
+	c.String(&s.Endpoint)
+	c.String(&s.Region)
+	c.String(&s.Profile)
+	c.Bool(&s.Unsigned)
+}
+
 // Encryption describes an object that has one frame of package crypt for each stride.
 type Encryption struct {
 	Key    crypt.Key // random, and stored nowhere else
@@ -128,6 +145,9 @@ type ColdBlock struct {
 	Len    uint32
 	Layout Layout
 	Addrs  []string // of Layout.Servers; "" for one that has been removed
+
+	// Service, of Layout.Source, is only in the leader's answer to a lookup. Wire leaves it out.
+	Service Service `json:",omitzero"`
 }
 
 // Wire codes the fields in order.

@@ -71,3 +71,14 @@ func (c *Client) ListObjects(ctx context.Context, g chunk.Grant, bucket string, 
 	err := c.call(ctx, chunkrpc.ListObjects, &chunkrpc.BucketRequest{Grant: g, Bucket: bucket, After: after}, &reply)
 	return reply.Infos, err
 }
+
+// ServiceRequest is the argument of CheckService.
+type ServiceRequest = chunkrpc.ServiceRequest
+
+// CheckService is CheckSource for a bucket at a given service. errs.Unsupported: the server is too old for that service.
+func (c *Client) CheckService(ctx context.Context, r chunkrpc.ServiceRequest) error {
+	if r.Service == (chunk.Service{}) {
+		return c.CheckSource(ctx, r.Grant, chunk.ColdBlock{Len: 1, Layout: chunk.Layout{Source: &r.Source}})
+	}
+	return c.call(ctx, chunkrpc.CheckService, &r, &chunkrpc.Empty{})
+}

@@ -33,6 +33,7 @@ func samples() []wire.Message {
 		&StatusReply{chunk.Status{Blocks: 1, Live: 2, Used: 3, Free: 4, ReadOnly: true}},
 		&HealthRequest{Grant: g},
 		&HealthReply{chunk.Health{Incarnation: 7, Damaged: ids, Failure: "EIO"}},
+		&ServiceRequest{Grant: g, Source: chunk.Source{Location: "s3://user"}, Service: chunk.Service{Profile: "p"}, Implied: true},
 		&ColdRequest{Grant: g, Block: chunk.ColdBlock{ID: ids[0], Len: 9, Layout: chunk.Layout{Tag: 1, Bucket: "s3://cold"}}, Shard: 2},
 		&BucketRequest{Grant: g, Bucket: "s3://cold", IDs: ids, After: ids[0]},
 		&ReportRequest{Grant: g, Position: chunk.Position{Epoch: 1, Index: 2}, Noted: ids},

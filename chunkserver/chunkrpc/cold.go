@@ -21,6 +21,26 @@ const Decrypts = "Decrypts"
 // CheckSource (ColdRequest -> Empty) exists on servers that support chunk.Source.
 const CheckSource = "CheckSource"
 
+// CheckService (ServiceRequest -> Empty) exists on servers that support chunk.Service.
+const CheckService = "CheckService"
+
+// ServiceRequest names an object in a user's bucket, or without Source.Name only the location.
+type ServiceRequest struct {
+	Grant   chunk.Grant
+	Source  chunk.Source
+	Service chunk.Service
+	// Implied makes the check fail with errs.Invalid unless the server's own AWS variables name the same endpoint.
+	Implied bool
+}
+
+// Wire codes the fields in order.
+func (r *ServiceRequest) Wire(c *wire.Coder) {
+	r.Grant.Wire(c)
+	r.Source.Wire(c)
+	r.Service.Wire(c)
+	c.Bool(&r.Implied)
+}
+
 // ColdRequest names a cold block.
 type ColdRequest struct {
 	Grant chunk.Grant

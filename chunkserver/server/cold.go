@@ -84,7 +84,7 @@ func (s *Server) orCold(ctx context.Context, g *chunk.Grant, id chunk.BlockID, l
 		case current == nil:
 			return local
 		case reflect.DeepEqual(current, b):
-			return failure
+			return failureFor(g, failure)
 		}
 		b = current
 		s.layouts.put(key, b)
@@ -94,7 +94,7 @@ func (s *Server) orCold(ctx context.Context, g *chunk.Grant, id chunk.BlockID, l
 // readCold reads a range of a cold block and verifies it.
 func (s *Server) readCold(ctx context.Context, b *chunk.ColdBlock, off int, dst []byte) (err error) {
 	if b.Layout.Source != nil {
-		return s.stalls.run(b.Layout.Source.Location, func() error { return s.readSource(ctx, b, off, dst) })
+		return s.stalls.run(b.Service.Endpoint, b.Layout.Source.Location, func() error { return s.readSource(ctx, b, off, dst) })
 	}
 	from := off / chunk.SumStride * chunk.SumStride
 	to := min(chunk.Strides(uint32(off+len(dst)))*chunk.SumStride, int(b.Len))
@@ -105,7 +105,7 @@ func (s *Server) readCold(ctx context.Context, b *chunk.ColdBlock, off int, dst 
 		data = aligned.take(to - from)
 	}
 	if b.Layout.InS3() {
-		err = s.stalls.run(b.Layout.Bucket, func() error { return s.readObject(ctx, b, from, data) })
+		err = s.stalls.run("", b.Layout.Bucket, func() error { return s.readObject(ctx, b, from, data) })
 	} else {
 		if !s.readDataShards(ctx, b, from, data) {
 			err = s.reconstruct(ctx, b, from, data)

@@ -20,7 +20,6 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/chunkserver/chunkrpc"
 	"agentdrive/chunkserver/internal/dataconn"
-	"agentdrive/internal/bucket"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
@@ -40,7 +39,9 @@ type Config struct {
 	ID      chunk.ServerID // of this server; 0 reaches its own shards over the network
 	Locate  Locator        // nil: cold blocks are not served
 	Objects ObjectStore    // default: S3, as the environment describes it
-	Sources SourceReader   // likewise
+	Sources SourceReader   // default: S3, at the service of each drive
+	// SourceRefused is called when a user's bucket has refused a read, with the service's error code. It may be nil.
+	SourceRefused func(location, code string)
 
 	// Listed asks the group that has a drive whether it lists this server's copy of a block. Without it,
 	// chunk.Provisional is ignored.
@@ -77,6 +78,7 @@ type Server struct {
 	suspects    suspects
 	stalls      stalls
 	failedReads failedReads
+	sources     sync.Map // of *bucket.Reader, by sourceKey
 
 	ctx   context.Context // of calls on data connections; ends with the server
 	stop  context.CancelFunc
@@ -102,8 +104,8 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	if cfg.Log == nil {
 		cfg.Log = slog.Default()
 	}
-	if cfg.Sources == nil {
-		cfg.Sources = new(bucket.Reader)
+	if cfg.SourceRefused == nil {
+		cfg.SourceRefused = func(string, string) {}
 	}
 	if cfg.Objects == nil {
 		cfg.Objects = &s3.Objects{Log: cfg.Log}
@@ -136,7 +138,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard), chunkrpc.Decrypts: method(s.decrypts),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects), chunkrpc.CheckSource: method(s.checkSource),
-		chunkrpc.Slices: method(s.slices), chunkrpc.Report: method(s.report), chunkrpc.Owners: method(s.owners),
+		chunkrpc.CheckService: method(s.checkService),
+		chunkrpc.Slices:       method(s.slices), chunkrpc.Report: method(s.report), chunkrpc.Owners: method(s.owners),
 	})
 }
 

@@ -33,8 +33,9 @@ type bucketReads struct {
 }
 
 // run calls read, unless the bucket of an s3:// location is stalled.
-func (s *stalls) run(location string, read func() error) error {
+func (s *stalls) run(endpoint, location string, read func() error) error {
 	name, _ := bucket.Split(location)
+	name = endpoint + "/" + name
 	if !s.begin(name) {
 		return errs.E(opGet, errs.Unavailable, location, errStalled)
 	}

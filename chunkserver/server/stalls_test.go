@@ -13,12 +13,12 @@ func TestStalledBucketGetsOnlyProbes(t *testing.T) {
 		end := make(chan struct{})
 		defer close(end)
 		hang := func() {
-			go s.run("s3://hung/a", func() error { <-end; return nil })
+			go s.run("", "s3://hung/a", func() error { <-end; return nil })
 			synctest.Wait()
 		}
 		want := func(when, location string, want error) {
 			t.Helper()
-			if err := s.run(location, func() error { return nil }); !errors.Is(err, want) {
+			if err := s.run("", location, func() error { return nil }); !errors.Is(err, want) {
 				t.Errorf("%s: %v, want %v", when, err, want)
 			}
 		}

@@ -48,6 +48,11 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "Blocks of group {{ $labels.group }} have no intact copy. Run agentdrive status."
+      - alert: AgentDriveBucketRefusesReads
+        expr: increase(agentdrive_bucket_refusals_total[10m]) > 0 or (agentdrive_bucket_refusals_total unless agentdrive_bucket_refusals_total offset 10m)
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.bucket }} refuses the reads of {{ $labels.instance }} with {{ $labels.error }}. Check that server's credentials."
       - alert: AgentDriveMetadataOutdated
         expr: max by (job, group) (agentdrive_meta_rolled_back) == 1
         labels: {severity: critical}

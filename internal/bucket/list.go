@@ -1,6 +1,7 @@
 package bucket
 
 import (
+	"bytes"
 	"cmp"
 	"context"
 	"encoding/xml"
@@ -10,6 +11,8 @@ import (
 	"iter"
 	"net"
 	"net/http"
+	"path"
+	"slices"
 	"strings"
 	"time"
 
@@ -23,6 +26,12 @@ import (
 // NullVersion is the version of an object that was written while its bucket kept no versions.
 const NullVersion = "null"
 
+// FolderSuffix ends the empty object with which EMR and Hadoop mark a directory.
+const FolderSuffix = "_$folder$"
+
+// ProbeName starts the name of the empty object on which a push tries a store's conditions.
+const ProbeName = ".agentdrive-push-probe-"
+
 // Listed is the current version of an object.
 type Listed struct {
 	Key      string // the whole key
@@ -35,29 +44,39 @@ type Listed struct {
 
 // Lister lists the objects below a location. It cannot change the bucket, and is not safe for concurrent use.
 type Lister struct {
-	// OnRetry, if set, learns of each failure after which a listing continues.
+	// OnListed learns of each entry that arrives, with the number of objects so far.
+	OnListed func(objects uint64)
+	// OnRetry learns of each failure after which a listing continues.
 	OnRetry func(error)
 
 	bucket, prefix string
 	client         *minio.Client
-	region         string
+	service        s3.Service
 	attempts       int // of the library at each request; 0 is its default
 	backoff        retry.Backoff
+	hasVersions    bool // set by Probe
+	started        bool // a listing has had its first entry
 }
 
-// NewLister takes a location from s3.CleanLocation, and the endpoint and the credentials from the environment.
-func NewLister(location string) (*Lister, error) {
-	l := &Lister{backoff: retry.Backoff{Min: time.Second, Max: 20 * time.Second}}
+// NewLister takes a location from s3.CleanLocation.
+func NewLister(service s3.Service, location string) (_ *Lister, err error) {
+	l := &Lister{OnListed: func(uint64) {}, OnRetry: func(error) {}, backoff: retry.Backoff{Min: time.Second / 4, Max: 20 * time.Second}}
 	l.bucket, l.prefix = Split(location)
+	if l.service, err = service.Resolve(); err != nil {
+		return nil, err
+	}
 	// A wrong guess costs one request, as asking for the region would: the refusal names the right region.
-	return l, l.connect(cmp.Or(s3.Region(), "us-east-1"))
+	return l, l.connect(cmp.Or(l.service.Region, "us-east-1"))
 }
 
 func (l *Lister) connect(region string) (err error) {
-	l.region = region
-	l.client, err = s3.NewClientIn(region, l.attempts)
+	l.service.Region = region
+	l.client, err = l.service.Client(l.attempts, func(next http.RoundTripper) http.RoundTripper { return pageRetrier{l, next} })
 	return err
 }
+
+// Service returns the service with its endpoint, and after Probe with the bucket's region.
+func (l *Lister) Service() s3.Service { return l.service }
 
 // Versioning says whether the objects of a listing stay readable after they are replaced.
 type Versioning int
@@ -66,7 +85,7 @@ type Versioning int
 const (
 	VersionsOff    Versioning = iota // also if versioning is suspended, or the service has none
 	VersionsKept                     // the bucket keeps versions, and the credentials may list them
-	VersionsDenied                   // the credentials may not ask for versioning, or not list versions
+	VersionsDenied                   // the credentials may not ask for versioning, or the versions cannot be listed
 )
 
 // Probe checks that the location can be listed, and asks whether the bucket keeps versions.
@@ -75,16 +94,18 @@ func (l *Lister) Probe(ctx context.Context) (Versioning, error) {
 		return VersionsOff, l.explain(err)
 	}
 	state, err := l.client.GetBucketVersioning(ctx, l.bucket)
-	if err == nil && state.Enabled() {
-		if err = l.listFirst(ctx, true); err == nil {
-			return VersionsKept, nil
-		}
+	denied := minio.ToErrorResponse(err).StatusCode == http.StatusForbidden
+	if denied || state.Enabled() || state.Suspended() { // a suspension keeps the earlier versions
+		err = l.listFirst(ctx, true)
+		l.hasVersions, denied = err == nil, denied || err != nil
 	}
 	switch {
-	case minio.ToErrorResponse(err).StatusCode == http.StatusForbidden:
-		return VersionsDenied, nil
-	case isTemporary(err):
+	case IsTemporary(err):
 		return VersionsOff, l.explain(err)
+	case denied:
+		return VersionsDenied, ctx.Err()
+	case state.Enabled():
+		return VersionsKept, nil
 	}
 	return VersionsOff, ctx.Err()
 }
@@ -103,7 +124,7 @@ func (l *Lister) objects(ctx context.Context, options minio.ListObjectsOptions) 
 		for mayRedirect, again := true, true; again; mayRedirect = false {
 			again = false
 			for object := range l.client.ListObjectsIter(ctx, l.bucket, options) {
-				if region := minio.ToErrorResponse(object.Err).Region; mayRedirect && region != "" && region != l.region {
+				if region := minio.ToErrorResponse(object.Err).Region; mayRedirect && region != "" && region != l.service.Region {
 					if object.Err = l.connect(region); object.Err == nil {
 						again = true
 						break
@@ -121,64 +142,123 @@ func (l *Lister) objects(ctx context.Context, options minio.ListObjectsOptions) 
 	}
 }
 
-// List yields the current objects in the bytewise order of their keys. An incomplete listing always ends with an error.
+// List yields the current objects in the bytewise order of their keys, whatever the order of the service. It yields
+// nothing but an error unless the listing is complete. Folder markers have the form "a/", and the probes of pushes are left out.
 //
-// The objects have versions unless the service refuses to list them, which is an error if needVersions is set.
-// Once the service has answered, List outlasts throttling and outages until ctx ends, and continues after the last key.
+// The objects have versions if Probe has found some, or if needVersions is set.
+// Once the service has answered, List outlasts throttling and outages until ctx ends.
 func (l *Lister) List(ctx context.Context, needVersions bool) iter.Seq2[Listed, error] {
+	l.hasVersions = l.hasVersions || needVersions
 	return func(yield func(Listed, error) bool) {
-		at := listPosition{versions: true}
-		for {
-			err := l.listFrom(ctx, &at, func(object Listed) bool { return yield(object, nil) })
-			switch started := at.lastKey != ""; {
-			case err == nil:
-				return
-			case ctx.Err() != nil:
-				err = ctx.Err()
-			case started && isTemporary(err):
-				if l.OnRetry != nil {
-					l.OnRetry(l.explain(err))
-				}
-				err = l.backoff.Sleep(ctx, at.failures)
-				at.failures++
-			case !started && !isTemporary(err) && at.versions && !needVersions:
-				at.versions, err = false, nil
-			default:
-				err = l.explain(err)
+		for entries, err := range groupByKey(ctx, l.listUnsorted) {
+			var object *Listed
+			if err == nil {
+				object, err = l.reconcile(ctx, entries)
 			}
 			if err != nil {
-				yield(Listed{}, err)
+				yield(Listed{}, cmp.Or(ctx.Err(), err))
+				return
+			} else if object != nil && !yield(*object, nil) {
 				return
 			}
 		}
 	}
 }
 
-// listPosition is where a listing continues after a failure.
-type listPosition struct {
-	versions bool
-	lastKey  string
-	failures int // since lastKey
-}
-
-// listFrom returns nil at the end of the listing, or if yield returns false.
-func (l *Lister) listFrom(ctx context.Context, at *listPosition, yield func(Listed) bool) error {
-	for object := range l.objects(ctx, minio.ListObjectsOptions{WithVersions: at.versions, StartAfter: at.lastKey}) {
-		switch {
-		case object.Err != nil:
-			return object.Err
-		case at.versions && !object.IsLatest, object.Key == at.lastKey:
-			continue
-		case object.Key < at.lastKey || !strings.HasPrefix(object.Key, l.prefix):
-			return errs.E("", errs.Unsupported, fmt.Sprintf("the service lists %q after %q", object.Key, at.lastKey), nil).
-				WithHint("an import needs a bucket that lists its keys in order, which S3's directory buckets do not")
-		}
-		at.lastKey, at.failures = object.Key, 0
-		if !object.IsDeleteMarker && !yield(newListed(object)) {
-			break
+// listUnsorted adds the plain listing, and then the listing of versions. The second alone is not enough: SeaweedFS skips keys in it.
+func (l *Lister) listUnsorted(ctx context.Context, add func(Listed) error) error {
+	var count uint64
+	for _, versions := range slices.Compact([]bool{false, l.hasVersions}) {
+		for object := range l.objects(ctx, minio.ListObjectsOptions{WithVersions: versions}) {
+			if object.Err != nil {
+				return l.explain(object.Err)
+			} else if !strings.HasPrefix(object.Key, l.prefix) {
+				return l.explain(fmt.Errorf("the service lists %q, which is outside the prefix", object.Key))
+			}
+			l.started = true
+			if !versions {
+				count++
+			}
+			l.OnListed(count)
+			isProbe := object.Size == 0 && strings.HasPrefix(path.Base(object.Key), ProbeName)
+			if isProbe || versions && (!object.IsLatest || object.IsDeleteMarker || object.Size == 0) { // an empty file needs no version
+				continue
+			}
+			if dir, ok := strings.CutSuffix(object.Key, FolderSuffix); ok && object.Size == 0 {
+				object.Key = dir
+				if dir != "" && !strings.HasSuffix(dir, "/") {
+					object.Key += "/"
+				}
+			}
+			if versions {
+				object.VersionID = cmp.Or(object.VersionID, NullVersion)
+			}
+			if err := add(newListed(object)); err != nil {
+				return err
+			}
 		}
 	}
 	return nil
+}
+
+// reconcile returns the object for the entries of one key, or nil if there is none. If the listings disagree, it asks for the object.
+func (l *Lister) reconcile(ctx context.Context, entries []Listed) (*Listed, error) {
+	plain, versioned := entries[0], entries[len(entries)-1]
+	switch {
+	case !l.hasVersions || plain.Size == 0 && versioned.Size == 0:
+		return &plain, nil
+	case len(entries) == 2 && plain.Version == "" && versioned.Version != "" && plain.ETag == versioned.ETag:
+		return &versioned, nil
+	}
+	info, err := l.client.StatObject(ctx, l.bucket, plain.Key, minio.StatObjectOptions{})
+	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+		return nil, nil
+	} else if err != nil {
+		return nil, l.explain(err)
+	}
+	info.StorageClass, info.VersionID = info.Metadata.Get("X-Amz-Storage-Class"), cmp.Or(info.VersionID, NullVersion)
+	return new(newListed(info)), nil
+}
+
+// pageRetrier repeats the request for a page until the whole page has arrived. The library cannot
+// continue a failed listing from its token, and continuing after the last key would rely on the order.
+type pageRetrier struct {
+	lister *Lister
+	next   http.RoundTripper
+}
+
+func (t pageRetrier) RoundTrip(r *http.Request) (*http.Response, error) {
+	for failures := 0; t.lister.started && r.Method == http.MethodGet; failures++ {
+		reply, err := t.fetch(r)
+		if err == nil || r.Context().Err() != nil {
+			return reply, err
+		}
+		t.lister.OnRetry(t.lister.explain(err))
+		if err := t.lister.backoff.Sleep(r.Context(), failures); err != nil {
+			return nil, err
+		}
+	}
+	return t.next.RoundTrip(r)
+}
+
+func (t pageRetrier) fetch(r *http.Request) (*http.Response, error) {
+	reply, err := t.next.RoundTrip(r)
+	if err != nil {
+		return nil, err
+	}
+	defer reply.Body.Close()
+	if refusal := (minio.ErrorResponse{StatusCode: reply.StatusCode, Message: reply.Status}); IsTemporary(refusal) {
+		return nil, refusal
+	}
+	page, err := io.ReadAll(reply.Body)
+	if err == nil && reply.StatusCode == http.StatusOK {
+		err = xml.Unmarshal(page, new(struct{}))
+	}
+	if err != nil {
+		return nil, err
+	}
+	reply.Body = io.NopCloser(bytes.NewReader(page))
+	return reply, nil
 }
 
 func newListed(object minio.ObjectInfo) Listed {
@@ -189,27 +269,27 @@ func newListed(object minio.ObjectInfo) Listed {
 	}
 }
 
-// isTemporary recognizes failures of the network, replies that were cut short, server errors and throttling.
-func isTemporary(err error) bool {
+// IsTemporary recognizes failures of the network, replies that were cut short, server errors and throttling.
+func IsTemporary(err error) bool {
 	_, network := errors.AsType[net.Error](err)
 	_, truncated := errors.AsType[*xml.SyntaxError](err)
 	response := minio.ToErrorResponse(err)
 	return network || truncated || errors.Is(err, io.ErrUnexpectedEOF) || errors.Is(err, io.EOF) ||
 		response.StatusCode >= http.StatusInternalServerError && response.StatusCode != http.StatusNotImplemented ||
-		response.StatusCode == http.StatusTooManyRequests || response.Code == "RequestTimeout"
+		response.StatusCode == http.StatusTooManyRequests || response.StatusCode == http.StatusRequestTimeout || response.Code == "RequestTimeout"
 }
 
 func (l *Lister) explain(err error) error {
-	what := "cannot list s3://" + l.bucket + "/" + l.prefix
+	what := "cannot list s3://" + l.bucket + "/" + l.prefix + " at " + l.service.Endpoint
 	switch response := minio.ToErrorResponse(err); {
 	case errs.HintOf(err) != "":
 		return errs.E("", errs.KindOf(err), what, err)
 	case response.Code == minio.NoSuchBucket:
-		return errs.E("", errs.NotExist, what, err).WithHint("check the bucket's name, and AWS_ENDPOINT_URL")
+		return errs.E("", errs.NotExist, what, err).WithHint("check the bucket's name, and the endpoint")
 	case response.StatusCode == http.StatusForbidden:
 		return errs.E("", errs.Refused, what, err).WithHint("check the S3 credentials; they need s3:ListBucket, and for a bucket with versions s3:ListBucketVersions")
-	case isTemporary(err):
-		return errs.E("", errs.Unavailable, what, err).WithHint("check AWS_ENDPOINT_URL, and that the service is running")
+	case IsTemporary(err):
+		return errs.E("", errs.Unavailable, what, err).WithHint("check the endpoint, and that the service is running")
 	}
-	return errs.E("", errs.Other, what, err).WithHint("check AWS_ENDPOINT_URL, AWS_REGION and the S3 credentials")
+	return errs.E("", errs.Other, what, err).WithHint("check the endpoint, the region and the S3 credentials")
 }

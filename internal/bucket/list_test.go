@@ -9,9 +9,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
+	"agentdrive/internal/s3"
 )
 
 // scriptedReply is the answer to a request whose query and Authorization header together contain want.
@@ -34,6 +36,7 @@ func scriptedLister(t *testing.T, script ...scriptedReply) *Lister {
 			t.Errorf("want a request with %q, got %s", reply.want, request)
 			reply.status = http.StatusBadRequest
 		}
+		w.Header().Set("X-Amz-Version-Id", "asked")
 		w.WriteHeader(reply.status)
 		fmt.Fprint(w, reply.body)
 	}))
@@ -46,10 +49,10 @@ func scriptedLister(t *testing.T, script ...scriptedReply) *Lister {
 	for name, value := range map[string]string{"AWS_ENDPOINT_URL_S3": server.URL, "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret", "AWS_REGION": "", "AWS_DEFAULT_REGION": ""} {
 		t.Setenv(name, value)
 	}
-	l, err := NewLister("s3://bucket/p")
+	l, err := NewLister(s3.Service{Endpoint: server.URL}, "s3://bucket/p")
 	if err == nil {
 		l.attempts, l.backoff = 1, retry.Backoff{}
-		err = l.connect(l.region)
+		err = l.connect(l.service.Region)
 	}
 	if err != nil {
 		t.Fatal(err)
@@ -63,14 +66,26 @@ func versionsPage(want, nextKey string, versions ...string) scriptedReply {
 }
 
 func versionXML(key, id string, latest bool, more string) string {
-	return fmt.Sprintf("<Version><Key>%s</Key><VersionId>%s</VersionId><IsLatest>%v</IsLatest>%s</Version>", key, id, latest, more)
+	return fmt.Sprintf("<Version><Key>%s</Key><VersionId>%s</VersionId><IsLatest>%v</IsLatest><Size>1</Size>%s</Version>", key, id, latest, more)
 }
 
 func refusal(want string, status int, code string) scriptedReply {
 	return scriptedReply{want, status, "<Error><Code>" + code + "</Code></Error>"}
 }
 
-var plainPage = scriptedReply{"list-type=2", http.StatusOK, "<ListBucketResult><Contents><Key>p/a</Key></Contents></ListBucketResult>"}
+func keysPage(want, token string, keys ...string) scriptedReply {
+	body := fmt.Sprintf("<ListBucketResult><IsTruncated>%v</IsTruncated><NextContinuationToken>%s</NextContinuationToken>", token != "", token)
+	for _, key := range keys {
+		size := 1
+		if strings.HasSuffix(key, FolderSuffix) || strings.Contains(key, ProbeName) {
+			size = 0
+		}
+		body += fmt.Sprintf("<Contents><Key>%s</Key><Size>%d</Size></Contents>", key, size)
+	}
+	return scriptedReply{want, http.StatusOK, body + "</ListBucketResult>"}
+}
+
+var plainPage = keysPage("list-type=2", "", "p/a")
 
 func TestList(t *testing.T) {
 	const glacier = "<StorageClass>GLACIER</StorageClass>"
@@ -81,25 +96,29 @@ func TestList(t *testing.T) {
 		want         []string
 		kind         errs.Kind // Other for success
 	}{
-		"only current versions": {want: []string{"p/a@2", "p/c@1 archived", "p/d@1"}, script: []scriptedReply{
+		"only current versions": {needVersions: true, want: []string{"p/a@2", "p/c@1 archived", "p/d@1"}, script: []scriptedReply{
+			keysPage("", "", "p/a", "p/c", "p/d"),
 			versionsPage("versions", "p/a", a),
 			versionsPage("key-marker=p%2Fa", "", versionXML("p/a", "1", false, ""),
 				"<DeleteMarker><Key>p/b</Key><IsLatest>true</IsLatest></DeleteMarker>", versionXML("p/b", "1", false, ""), versionXML("p/c", "1", true, glacier),
 				versionXML("p/d", "1", true, glacier+"<RestoreStatus><IsRestoreInProgress>false</IsRestoreInProgress></RestoreStatus>")),
 		}},
-		"throttling and a reply that is cut short": {want: []string{"p/a@2", "p/b@1"}, script: []scriptedReply{
-			versionsPage("versions", "p/a", a), refusal("key-marker=p%2Fa", 503, "SlowDown"),
-			{"key-marker=p%2Fa", http.StatusOK, "<ListVersionsResult><Version><Key>p/"}, versionsPage("key-marker=p%2Fa", "", a, b),
+		"throttling and a reply that is cut short": {want: []string{"p/a@", "p/b@"}, script: []scriptedReply{
+			keysPage("", "next", "p/b"), refusal("token=next", 503, "SlowDown"),
+			{"token=next", http.StatusOK, "<ListBucketResult><Contents><Key>p/"}, keysPage("token=next", "", "p/a"),
 		}},
-		"another region": {want: []string{"p/a@2"}, script: []scriptedReply{
-			{"/us-east-1/", 400, "<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-west-1</Region></Error>"}, versionsPage("/eu-west-1/", "", a),
+		"another region": {want: []string{"p/a@"}, script: []scriptedReply{
+			{"/us-east-1/", 400, "<Error><Code>AuthorizationHeaderMalformed</Code><Region>eu-west-1</Region></Error>"}, keysPage("/eu-west-1/", "", "p/a"),
 		}},
-		"a service without versions": {want: []string{"p/a@"}, script: []scriptedReply{refusal("versions", 501, "NotImplemented"), plainPage}},
-		"versions are denied":        {want: []string{"p/a@"}, script: []scriptedReply{refusal("versions", 403, "AccessDenied"), plainPage}},
-		"needed versions are denied": {needVersions: true, kind: errs.Refused, script: []scriptedReply{refusal("versions", 403, "AccessDenied")}},
-		"down from the start":        {kind: errs.Unavailable, script: []scriptedReply{refusal("versions", 503, "ServiceUnavailable")}},
-		"denied in the middle":       {want: []string{"p/a@2"}, kind: errs.Refused, script: []scriptedReply{versionsPage("", "p/a", a), refusal("", 403, "AccessDenied")}},
-		"keys out of order":          {want: []string{"p/b@1"}, kind: errs.Unsupported, script: []scriptedReply{versionsPage("", "", b, a)}},
+		"the two listings disagree": {needVersions: true, want: []string{"p/a@asked"}, script: []scriptedReply{
+			plainPage, versionsPage("versions", "", b), {"", http.StatusOK, ""}, {"", http.StatusNotFound, ""},
+		}},
+		"markers and probes":         {want: []string{"p/@", "p/a/@", "p/a/b@"}, script: []scriptedReply{keysPage("", "", "p/a/b", "p/a_$folder$", "p/_$folder$", "p/"+ProbeName+"1")}},
+		"an empty bucket":            {script: []scriptedReply{keysPage("list-type=2", "")}},
+		"needed versions are denied": {needVersions: true, kind: errs.Refused, script: []scriptedReply{plainPage, refusal("versions", 403, "AccessDenied")}},
+		"down from the start":        {kind: errs.Unavailable, script: []scriptedReply{refusal("", 503, "ServiceUnavailable")}},
+		"denied in the middle":       {kind: errs.Refused, script: []scriptedReply{keysPage("", "next", "p/a"), refusal("", 403, "AccessDenied")}},
+		"keys out of order":          {want: []string{"p/a.csv@", "p/a/1@"}, script: []scriptedReply{keysPage("", "", "p/a/1", "p/a.csv", "p/a/1")}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var got []string
@@ -122,8 +141,10 @@ func TestCanceledListFails(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
 	var last error
-	for _, last = range scriptedLister(t, versionsPage("", "p/a", versionXML("p/a", "1", true, ""))).List(ctx, true) {
-		cancel()
+	l := scriptedLister(t, keysPage("", "next", "p/a"))
+	l.OnListed = func(uint64) { cancel() }
+	for _, err := range l.List(ctx, false) {
+		last = err
 	}
 	if !errors.Is(last, context.Canceled) {
 		t.Errorf("the listing ends with %v", last)
@@ -139,9 +160,9 @@ func TestProbe(t *testing.T) {
 		want   Versioning
 	}{
 		"enabled":         {[]scriptedReply{plainPage, state("Enabled"), versionsPage("versions", "")}, VersionsKept},
-		"suspended":       {[]scriptedReply{plainPage, state("Suspended")}, VersionsOff},
+		"suspended":       {[]scriptedReply{plainPage, state("Suspended"), versionsPage("versions", "")}, VersionsOff},
 		"not implemented": {[]scriptedReply{plainPage, refusal("versioning", 501, "NotImplemented")}, VersionsOff},
-		"state denied":    {[]scriptedReply{plainPage, refusal("versioning", 403, "AccessDenied")}, VersionsDenied},
+		"state denied":    {[]scriptedReply{plainPage, refusal("versioning", 403, "AccessDenied"), versionsPage("versions", "")}, VersionsDenied},
 		"listing denied":  {[]scriptedReply{plainPage, state("Enabled"), refusal("versions", 403, "AccessDenied")}, VersionsDenied},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -149,5 +170,27 @@ func TestProbe(t *testing.T) {
 				t.Errorf("got %v, %v", got, err)
 			}
 		})
+	}
+}
+
+func TestLongListingIsSortedOnDisk(t *testing.T) {
+	const keys = sortRun + 10
+	t.Setenv("TMPDIR", t.TempDir())
+	object := func(i int) Listed {
+		return Listed{Key: fmt.Sprintf("%07d", i), ETag: "e", Size: 1, Modified: time.Unix(1, 0)}
+	}
+	seen := 0
+	for group, err := range groupByKey(t.Context(), func(_ context.Context, add func(Listed) error) (err error) {
+		for i := keys; i > 0 && err == nil; i-- {
+			err = add(object(i))
+		}
+		return err
+	}) {
+		if seen++; err != nil || len(group) != 1 || group[0] != object(seen) {
+			t.Fatalf("entry %d is %v, %v", seen, group, err)
+		}
+	}
+	if seen != keys {
+		t.Errorf("got %d keys", seen)
 	}
 }

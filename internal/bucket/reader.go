@@ -3,12 +3,15 @@
 package bucket
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"strings"
 	"sync"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 
@@ -29,47 +32,78 @@ func Split(location string) (bucket, prefix string) {
 	return bucket, prefix
 }
 
-// Reader reads ranges of objects from the service that the AWS environment variables describe.
-// The zero value is ready for concurrent use.
+// refusalGrace is how long refused credentials count as an outage, so that reads outlast the rotation of a key.
+const refusalGrace = 10 * time.Second
+
+// Reader reads ranges of the objects of one bucket. It is safe for concurrent use.
 type Reader struct {
-	mu     sync.Mutex // leaf
-	client *minio.Client
+	Service s3.Service
+
+	mu           sync.Mutex // leaf
+	client       *minio.Client
+	refusedSince time.Time // zero while the service accepts the credentials
 }
 
-// Read fills dst from the offset off of s3://BUCKET/KEY, if the object has the given ETag. version
-// may be empty, and then selects the current version.
+// Object is the version of an object that a read must get.
+type Object struct {
+	URL     string // s3://BUCKET/KEY
+	Version string // empty for the current version
+	ETag    string
+	Size    uint64
+}
+
+// Read fills dst from the offset off of an object.
 //
-// errs.NotExist means that the object was changed, deleted or archived, and errs.Access that the service
-// refuses the request for another reason. errs.Unavailable means that a later attempt may succeed.
-func (r *Reader) Read(ctx context.Context, url, version, etag string, off uint64, dst []byte) error {
+// errs.NotExist means that the object was changed, deleted or archived, and errs.Access that the service refuses this
+// request. errs.Refused means that it keeps refusing the credentials, and errs.Unavailable that a later attempt may succeed.
+func (r *Reader) Read(ctx context.Context, o Object, off uint64, dst []byte) error {
 	if len(dst) == 0 {
 		return nil
 	}
+	err := r.read(ctx, o, off, dst)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if errs.Is(err, errs.Refused) {
+		r.client = nil // temporary credentials can be revoked before they expire
+		r.refusedSince = cmp.Or(r.refusedSince, time.Now())
+		if time.Since(r.refusedSince) < refusalGrace {
+			return errs.E("", errs.Unavailable, "", err)
+		}
+	} else if !errs.Is(err, errs.Unavailable) {
+		r.refusedSince = time.Time{}
+	}
+	return err
+}
+
+func (r *Reader) read(ctx context.Context, o Object, off uint64, dst []byte) error {
 	client, err := r.connect()
 	if err != nil {
-		return errs.E("", errs.Unavailable, url, err)
+		return classify(o.URL, err)
 	}
-	options := minio.GetObjectOptions{VersionID: version}
-	if err := options.SetMatchETag(etag); err != nil {
-		return errs.E("", errs.Invalid, url, err)
+	options := minio.GetObjectOptions{VersionID: o.Version}
+	if err := options.SetMatchETag(o.ETag); err != nil {
+		return errs.E("", errs.Invalid, o.URL, err)
 	}
 	wanted := fmt.Sprintf("%d-%d", off, off+uint64(len(dst))-1)
 	options.Set("Range", "bytes="+wanted)
-	bucket, key, _ := strings.Cut(strings.TrimPrefix(url, "s3://"), "/")
+	options.Set("Accept-Encoding", "gzip") // otherwise Google and R2 expand an object that is stored with that encoding
+	bucket, key, _ := strings.Cut(strings.TrimPrefix(o.URL, "s3://"), "/")
 	body, info, header, err := minio.Core{Client: client}.GetObject(ctx, bucket, key, options)
 	if err != nil {
-		return r.classify(url, err)
+		return classify(o.URL, err)
 	}
 	defer body.Close()
-	// Some services ignore If-Match or Range, so the answer must show that both were honored.
-	if info.ETag != etag {
-		return errs.E("", errs.NotExist, url+" has changed", nil)
+	// Some services ignore If-Match or Range, or convert the content, so the answer must show that it has the listed bytes.
+	if info.ETag != o.ETag {
+		return errs.E("", errs.NotExist, o.URL+" has changed", nil)
 	}
-	if got := header.Get("Content-Range"); !strings.HasPrefix(got, "bytes "+wanted+"/") && (got != "" || off != 0) {
-		return errs.E("", errs.Access, fmt.Sprintf("%s: the service answers a request for the bytes %s with the range %q", url, wanted, got), nil)
+	got := header.Get("Content-Range")
+	isRange := got == fmt.Sprintf("bytes %s/%d", wanted, o.Size) || got == "bytes "+wanted+"/*"
+	if isWhole := got == "" && off == 0 && info.Size == int64(o.Size); !isRange && !isWhole {
+		return errs.E("", errs.Access, fmt.Sprintf("%s: the service answers a request for the bytes %s/%d with the range %q of length %d", o.URL, wanted, o.Size, got, info.Size), nil)
 	}
 	if _, err := io.ReadFull(body, dst); err != nil {
-		return errs.E("", errs.Unavailable, url, err)
+		return errs.E("", errs.Unavailable, o.URL, err)
 	}
 	return nil
 }
@@ -78,14 +112,14 @@ func (r *Reader) connect() (_ *minio.Client, err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.client == nil {
-		r.client, err = s3.NewClient(readAttempts)
+		r.client, err = r.Service.Client(readAttempts, nil)
 	}
 	return r.client, err
 }
 
 // classify gives the error of a request its kind.
-func (r *Reader) classify(url string, err error) error {
-	response := minio.ToErrorResponse(err)
+func classify(url string, err error) error {
+	response, kind := minio.ToErrorResponse(err), errs.Unavailable
 	switch response.Code {
 	case minio.PreconditionFailed, minio.InvalidRange:
 		return errs.E("", errs.NotExist, url+" has changed", nil)
@@ -93,14 +127,25 @@ func (r *Reader) classify(url string, err error) error {
 		return errs.E("", errs.NotExist, url+" was deleted", nil)
 	case "InvalidObjectState":
 		return errs.E("", errs.NotExist, url+" has been archived", nil)
-	case minio.InvalidAccessKeyID, minio.SignatureDoesNotMatch, "ExpiredToken", "RequestTimeTooSkewed", "RequestTimeout":
-		r.mu.Lock()
-		r.client = nil // the credentials file may have been renewed
-		r.mu.Unlock()
-		return errs.E("", errs.Unavailable, url, err)
+	case minio.InvalidAccessKeyID, minio.SignatureDoesNotMatch, minio.AuthorizationHeaderMalformed, minio.AllAccessDisabled,
+		"ExpiredToken", "InvalidToken", "InvalidTokenId", "TokenRefreshRequired", "RequestTimeTooSkewed":
+		return errs.E("", errs.Refused, url, err)
 	}
-	if status := response.StatusCode; status/100 == 4 && status != http.StatusRequestTimeout && status != http.StatusTooManyRequests {
-		return errs.E("", errs.Access, url, err)
+	switch status := response.StatusCode; {
+	case errs.Is(err, errs.Usage), status/100 == 3, status == http.StatusUnauthorized:
+		kind = errs.Refused
+	case status != 0 && !IsTemporary(err):
+		kind = errs.Access
 	}
-	return errs.E("", errs.Unavailable, url, err)
+	return errs.E("", kind, url, err)
+}
+
+// ErrorCode returns the service's name for the refusal that Read has returned.
+func ErrorCode(err error) string {
+	if response, ok := errors.AsType[minio.ErrorResponse](err); ok {
+		return response.Code
+	} else if errs.Is(err, errs.Refused) {
+		return "NoCredentials"
+	}
+	return "InvalidReply"
 }

@@ -1,5 +1,5 @@
-// Package s3 connects to an S3-compatible service, which the usual AWS environment
-// variables describe.
+// Package s3 connects to an S3-compatible service, with the credentials of the usual AWS
+// variables and files.
 package s3
 
 import (
@@ -19,45 +19,90 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// NewClient returns a client that makes up to attempts attempts at a throttled or
-// failed request; 0 is the library's default.
-func NewClient(attempts int) (*minio.Client, error) { return NewClientIn(Region(), attempts) }
-
-// Region returns the region that the environment names, if any.
-func Region() string { return cmp.Or(os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION")) }
-
-// NewClientIn is NewClient for a given region. Without a region, the client asks each bucket for its own.
-func NewClientIn(region string, attempts int) (*minio.Client, error) {
-	return newClient(region, attempts, func(t http.RoundTripper) http.RoundTripper { return t })
+// Service says where a bucket is, and names its credentials. It holds no secret.
+type Service struct {
+	Endpoint string // empty: from the profile or the environment
+	Region   string // likewise; if they have none, a client asks each bucket
+	Profile  string // of the AWS credentials and config files; empty: the default credentials
+	Unsigned bool   // for a public bucket
 }
 
-// NewClientWith is NewClient, but sends the signed requests through the transport that wrap returns.
-func NewClientWith(attempts int, wrap func(http.RoundTripper) http.RoundTripper) (*minio.Client, error) {
-	return newClient(Region(), attempts, wrap)
-}
+// NewClient returns a client for the service that the environment describes.
+func NewClient(attempts int) (*minio.Client, error) { return Service{}.Client(attempts, nil) }
 
-func newClient(region string, attempts int, wrap func(http.RoundTripper) http.RoundTripper) (*minio.Client, error) {
-	address := cmp.Or(os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
+// Resolve fills in the endpoint and the region, and gives the endpoint its canonical form.
+func (s Service) Resolve() (Service, error) {
+	if s.Profile != "" {
+		settings, err := readProfile(s.Profile)
+		if err != nil {
+			return s, err
+		}
+		s.Endpoint, s.Region = cmp.Or(s.Endpoint, settings["endpoint_url"]), cmp.Or(s.Region, settings["region"])
+	}
+	s.Region = cmp.Or(s.Region, os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
+	address := cmp.Or(s.Endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
 	if !strings.Contains(address, "://") {
 		address = "https://" + address
 	}
 	endpoint, err := url.Parse(address)
 	if err != nil || endpoint.Scheme != "http" && endpoint.Scheme != "https" || strings.Trim(endpoint.Path, "/") != "" {
-		return nil, errs.E("", errs.Usage, fmt.Sprintf("invalid S3 endpoint %q", address), nil).WithHint("set AWS_ENDPOINT_URL to https://HOST[:PORT]")
+		withoutPassword := address[strings.LastIndex(address, "@")+1:]
+		return s, errs.E("", errs.Usage, fmt.Sprintf("invalid S3 endpoint %q", withoutPassword), nil).WithHint("set AWS_ENDPOINT_URL or --endpoint to https://HOST[:PORT]")
 	}
-	// No instance metadata provider: credentials are never fetched from the network.
-	keys := credentials.NewChainCredentials([]credentials.Provider{&credentials.EnvAWS{}, &credentials.FileAWSCredentials{}})
-	if value, err := keys.GetWithContext(nil); err != nil || value.AccessKeyID == "" {
-		return nil, errs.E("", errs.Usage, "no S3 credentials", err).
-			WithHint("set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or put them in ~/.aws/credentials (for a service, in $AWS_SHARED_CREDENTIALS_FILE)")
-	}
-	transport, err := Transport(endpoint.Scheme == "https", time.Minute)
+	s.Endpoint = endpoint.Scheme + "://" + strings.ToLower(endpoint.Host)
+	return s, nil
+}
+
+// Client returns a client that makes up to attempts attempts at a throttled or failed request; 0 is the
+// library's default. If wrap is not nil, the signed requests go through the transport that wrap returns.
+func (s Service) Client(attempts int, wrap func(http.RoundTripper) http.RoundTripper) (*minio.Client, error) {
+	s, err := s.Resolve()
 	if err != nil {
 		return nil, err
 	}
-	return minio.New(endpoint.Host, &minio.Options{
-		Creds: keys, Secure: endpoint.Scheme == "https", MaxRetries: attempts, Transport: wrap(transport), Region: region,
-	})
+	keys := credentials.NewStatic("", "", "", credentials.SignatureAnonymous)
+	if !s.Unsigned {
+		keys = credentials.New(&provider{service: s})
+	}
+	if _, err := keys.GetWithContext(nil); err != nil {
+		return nil, err
+	}
+	scheme, host, _ := strings.Cut(s.Endpoint, "://")
+	base, err := Transport(scheme == "https", time.Minute)
+	if err != nil {
+		return nil, err
+	}
+	var transport http.RoundTripper = lenientHeaders{base}
+	if wrap != nil {
+		transport = wrap(transport)
+	}
+	return minio.New(host, &minio.Options{Creds: keys, Secure: scheme == "https", MaxRetries: attempts, Transport: transport, Region: s.Region})
+}
+
+// UnparsedPrefix starts the new name of a reply's header that the library cannot parse.
+const UnparsedPrefix = "Unparsed-"
+
+// lenientHeaders renames the headers for which the library would reject a whole reply, such as "Expires: 0".
+type lenientHeaders struct{ next http.RoundTripper }
+
+func (t lenientHeaders) RoundTrip(r *http.Request) (*http.Response, error) {
+	reply, err := t.next.RoundTrip(r)
+	if err != nil {
+		return nil, err
+	}
+	const modified, epoch = "Last-Modified", "Thu, 01 Jan 1970 00:00:00 GMT"
+	for _, name := range []string{"Expires", modified, "X-Amz-Restore", "X-Amz-Tagging", "X-Amz-Tagging-Count", "X-Minio-Source-Mtime"} {
+		if values := reply.Header[name]; values != nil {
+			alone := http.Header{modified: {epoch}}
+			alone[name] = values
+			if _, err := minio.ToObjectInfo("", "", alone); err != nil {
+				reply.Header[UnparsedPrefix+name] = values
+				delete(reply.Header, name)
+			}
+		}
+	}
+	reply.Header.Set(modified, cmp.Or(reply.Header.Get(modified), epoch))
+	return reply, nil
 }
 
 // maxLocation keeps block records, which name their location, small.

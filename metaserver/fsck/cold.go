@@ -223,7 +223,7 @@ func (g *groupChecker) reportLeakedObjects(ctx context.Context, bucket string, a
 // rebuildShard does nothing if the shard is no longer the server's.
 func rebuildShard(ctx context.Context, cluster *snapshot.Cluster, c *chunkclient.Client, a action) error {
 	var reply meta.LocateReply
-	err := cluster.Call(ctx, a.Group, meta.CallLocate, &meta.LocateCall{Group: a.Group, Block: a.Block, Decrypts: true, ReadsSources: true}, &reply)
+	err := cluster.Call(ctx, a.Group, meta.CallLocate, &meta.LocateCall{Group: a.Group, Block: a.Block, Decrypts: true, ReadsSources: true, KnowsServices: true}, &reply)
 	if err != nil || reply.Cold == nil || reply.Cold.Layout.ShardOn(a.Server) < 0 {
 		return err
 	}

@@ -22,14 +22,28 @@ import (
 const bucketTimeout = 4 * time.Second
 
 // imports lists one location in each of the users' buckets from which a group reads.
-func (v *View) imports() (list []string) {
+func (v *View) imports() (list []meta.ImportedBucket) {
 	for _, g := range v.Groups {
 		if g.Reply != nil {
-			list = append(list, g.Reply.Imports...)
+			list = append(list, g.Reply.Services...)
+			for _, location := range g.Reply.Imports {
+				list = append(list, meta.ImportedBucket{Location: location})
+			}
 		}
 	}
-	slices.Sort(list)
+	slices.SortFunc(list, func(a, b meta.ImportedBucket) int { return strings.Compare(describeImport(a), describeImport(b)) })
 	return slices.Compact(list)
+}
+
+func describeImport(b meta.ImportedBucket) string {
+	text := b.Location
+	if b.Service.Endpoint != "" {
+		text += " at " + b.Service.Endpoint
+	}
+	if b.Service.Profile != "" {
+		text += " with the profile " + b.Service.Profile
+	}
+	return text
 }
 
 // buckets lists those that hold blocks or are to receive some.
@@ -77,9 +91,9 @@ func (v *View) checkBuckets(ctx context.Context, cluster [16]byte, key *trust.Ke
 		for j, bucket := range buckets {
 			wg.Go(func() { s.BucketErrs[j] = c.CheckBucket(ctx, grant, bucket) })
 		}
-		for j, location := range imports {
+		for j, b := range imports {
 			wg.Go(func() {
-				err := c.CheckSource(ctx, grant, chunk.ColdBlock{Len: 1, Layout: chunk.Layout{Source: &chunk.Source{Location: location}}})
+				err := c.CheckService(ctx, chunkclient.ServiceRequest{Grant: grant, Source: chunk.Source{Location: b.Location}, Service: b.Service})
 				if !errs.Is(err, errs.Refused) { // the answer of a server that is too old for this check
 					s.BucketErrs[len(buckets)+j] = err
 				}
@@ -99,7 +113,11 @@ func (p *problems) addBuckets(v *View) {
 			break
 		}
 	}
-	for j, bucket := range append(v.buckets(), v.imports()...) {
+	names := v.buckets()
+	for _, b := range v.imports() {
+		names = append(names, describeImport(b))
+	}
+	for j, bucket := range names {
 		var servers []uint32
 		var cause error
 		for _, s := range v.Chunks {
@@ -114,7 +132,7 @@ func (p *problems) addBuckets(v *View) {
 		}
 		if cause != nil {
 			p.add(fmt.Sprintf("chunkservers %v cannot read %s: %v", servers, bucket, cause),
-				"check the S3 service and these servers' AWS variables; reads of its blocks wait while no server reaches it")
+				"check the S3 service and these servers' credentials; reads wait while no server reaches the bucket, and fail if an imported bucket keeps refusing the credentials")
 		}
 	}
 }

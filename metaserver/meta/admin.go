@@ -269,6 +269,8 @@ type GroupReply struct {
 	Operations []Operation  `json:",omitempty"` // with Audit
 	Failing    []FailingJob `json:",omitempty"` // with Audit
 	Imports    []string     `json:",omitempty"` // with Audit: one location in each bucket from which drives read
+	// Services, with Audit, has the buckets whose service is recorded. Imports leaves those out.
+	Services []ImportedBucket `json:",omitempty"`
 	// CutHistories has, with Audit, a warning for each drive whose history has lost changes early, by the drive's name.
 	CutHistories map[string]string `json:",omitempty"`
 

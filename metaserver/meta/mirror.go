@@ -1,5 +1,7 @@
 package meta
 
+import "agentdrive/chunkserver/chunk"
+
 // A mirror is a drive whose files are the objects of a user's bucket. Its blocks are not copied:
 // chunk servers read them from the bucket. Only an import changes a mirror, and users work in its forks.
 //
@@ -12,6 +14,14 @@ const (
 	CallPutObjects   = "PutObjects"   // PutObjectsCall -> Empty
 	CallListObjects  = "ListObjects"  // ListObjectsCall -> ObjectsReply
 	CallStatObjects  = "StatObjects"  // StatObjectsCall -> ObjectsReply
+)
+
+// These calls need ClusterV6.
+const (
+	CallSetService   = "SetService"   // SourceCall -> Empty
+	CallSetCopying   = "SetCopying"   // SourceCall -> Empty
+	CallListPushed   = "ListPushed"   // ListObjectsCall -> PushedReply
+	CallRecordPushed = "RecordPushed" // PushedCall -> Empty
 )
 
 // MaxObjectsPerCall bounds the changes, paths or files of one call.
@@ -52,6 +62,16 @@ type DriveSource struct {
 	Detached bool `json:",omitempty"`
 	// Run is the SourceCall.Run that is filling the drive, or 0 once that run has finished.
 	Run uint64 `json:"-"`
+	// Service is the same for the whole family. It is zero until a command records it, which needs ClusterV6.
+	Service chunk.Service `json:",omitzero"`
+	// Copying says that the data is being copied into the cluster for a detach, which can still be canceled.
+	Copying bool `json:",omitempty"`
+}
+
+// ImportedBucket is a location in a user's bucket, with its service.
+type ImportedBucket struct {
+	Location string
+	Service  chunk.Service
 }
 
 // SourceCall names a drive, and for CallBeginImport its bucket.
@@ -64,6 +84,11 @@ type SourceCall struct {
 	Run       uint64 `json:",omitempty"`
 	Versioned bool   `json:",omitempty"` // CallFinishImport
 	Usage     bool   `json:",omitempty"` // CallDriveSource: count SourceReply.Bytes, which reads the group's block table
+
+	Service chunk.Service `json:",omitzero"` // CallSetService
+	// Implied, for CallSetService, says that only the caller's environment names the endpoint. The chunk servers' must then agree.
+	Implied bool `json:",omitempty"`
+	Copying bool `json:",omitempty"` // CallSetCopying
 }
 
 // SourceReply answers CallDriveSource.

@@ -97,6 +97,8 @@ type LocateCall struct {
 	Decrypts bool `json:",omitempty"`
 	// ReadsSources says that the caller knows chunk.Source.
 	ReadsSources bool `json:",omitempty"`
+	// KnowsServices says that the caller knows chunk.Service. Others would read from the service of their environment.
+	KnowsServices bool `json:",omitempty"`
 }
 
 // LocateReply answers LocateCall.

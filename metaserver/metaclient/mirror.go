@@ -5,6 +5,7 @@ import (
 	"iter"
 	"slices"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/metaserver/meta"
 )
 
@@ -107,4 +108,39 @@ func (c *Client) StatObjects(ctx context.Context, name string, mergeBase bool, p
 		files = append(files, reply.Files...)
 	}
 	return files, nil
+}
+
+// SetService records the service of a drive's family, if the chunk servers can use it. For implied, see meta.SourceCall.
+// errs.Version: the cluster or a chunk server is too old.
+func (c *Client) SetService(ctx context.Context, drive string, service chunk.Service, implied bool) error {
+	if err := c.needVersion(ctx, meta.ClusterV6, "a drive's own S3 service"); err != nil {
+		return err
+	}
+	return c.changeSource(ctx, drive, meta.CallSetService, meta.SourceCall{Service: service, Implied: implied})
+}
+
+// SetCopying starts the copy of Detach without detaching the family, or cancels that copy. errs.Again: see Detach.
+func (c *Client) SetCopying(ctx context.Context, drive string, copying bool) error {
+	if err := c.needVersion(ctx, meta.ClusterV6, "canceling a detach"); err != nil {
+		return err
+	}
+	return c.changeSource(ctx, drive, meta.CallSetCopying, meta.SourceCall{Copying: copying})
+}
+
+// Pushed returns the records of a fork's pushes, by path.
+func (c *Client) Pushed(ctx context.Context, fork string) (map[string]meta.PushedPath, error) {
+	if err := c.needVersion(ctx, meta.ClusterV6, "a push"); err != nil {
+		return nil, err
+	}
+	d, err := c.findLiveDrive(ctx, fork)
+	records, call := map[string]meta.PushedPath{}, meta.ListObjectsCall{Group: d.Group, Drive: d.ID}
+	for more := true; more && err == nil; {
+		var page meta.PushedReply
+		err = c.Leader(ctx, d.Group, meta.CallListPushed, &call, &page)
+		for _, r := range page.Paths {
+			records[r.Path], call.After = r, meta.RawPath(r.Path)
+		}
+		more = len(page.Paths) > 0
+	}
+	return records, err
 }

@@ -24,8 +24,10 @@ import (
 type Job struct {
 	Client *metaclient.Client
 	Drive  string
+	Access Access
 
-	OnListed  func(objects uint64)     // after each object, with the number so far
+	OnWarning func(text string)
+	OnListed  func(objects uint64)     // whenever the job advances, with the number of objects so far
 	OnLeftOut func(key, reason string) // for each object that the drive cannot show
 	OnRetry   func(error)              // for each failure after which the listing continues
 	// Follow runs a merge of fork, which may take long.
@@ -46,14 +48,21 @@ type Result struct {
 // Import creates the drive as a mirror of location, which is from s3.CleanLocation. It continues an unfinished import of that location.
 func (j *Job) Import(ctx context.Context, location string) (r Result, err error) {
 	r.Location, j.run = location, rand.Uint64()|1
-	lister, err := bucket.NewLister(location)
+	source := &meta.DriveSource{Location: location}
+	if reply, err := j.Client.Source(ctx, j.Drive, false); err != nil && !errs.Is(err, errs.NotExist) {
+		return r, err
+	} else if old := reply.Source; old != nil && old.Role == meta.SourceImporting && old.Location == location {
+		source = old
+	}
+	lister, versioning, err := j.connect(ctx, source)
 	if err != nil {
 		return r, err
 	}
-	if r.Versioning, err = lister.Probe(ctx); err != nil {
+	r.Versioning = versioning
+	if err := j.beginImport(ctx, location); err != nil {
 		return r, err
 	}
-	if err := j.beginImport(ctx, location); err != nil {
+	if err := j.recordService(ctx, source, lister); err != nil {
 		return r, err
 	}
 	if err := j.fill(ctx, j.Drive, lister, &r); err != nil {
@@ -101,24 +110,22 @@ func (j *Job) unfinished(source *meta.DriveSource) error {
 }
 
 // Refresh brings the bucket's changes into a mirror. It collects them in a fork and merges that fork, so mounts see all changes at once.
-// With checkVersioning, it first asks whether the bucket keeps versions by now.
-func (j *Job) Refresh(ctx context.Context, checkVersioning bool) (r Result, err error) {
+func (j *Job) Refresh(ctx context.Context) (r Result, err error) {
 	source, err := j.mirrorSource(ctx)
 	if err != nil {
 		return r, err
 	}
 	r.Location, j.run = source.Location, rand.Uint64()|1
-	if source.Versioned {
-		r.Versioning = bucket.VersionsKept
-	}
-	lister, err := bucket.NewLister(source.Location)
+	lister, versioning, err := j.connect(ctx, source)
 	if err != nil {
 		return r, err
 	}
-	if checkVersioning {
-		if r.Versioning, err = lister.Probe(ctx); err != nil {
-			return r, err
-		}
+	r.Versioning = versioning
+	if versioning == bucket.VersionsDenied && source.Versioned {
+		r.Versioning = bucket.VersionsKept // weaker credentials must not untie the files from their versions
+	}
+	if err := j.recordService(ctx, source, lister); err != nil {
+		return r, err
 	}
 	staging, resumed, err := j.openStagingFork(ctx, r.Location)
 	if err != nil {
@@ -147,10 +154,6 @@ func (j *Job) refreshThrough(ctx context.Context, staging string, resumed bool, 
 			return err
 		}
 	}
-	// The bucket's owner may have turned versioning on or off. A refresh without changes does not spend a request on asking.
-	if versioning, err := lister.Probe(ctx); err == nil && versioning != bucket.VersionsDenied {
-		r.Versioning = versioning
-	}
 	return j.Follow(staging, func() error {
 		// Programs that have a replaced file open keep reading the old object, so they are no reason to wait.
 		_, err := j.Client.MergeWith(ctx, staging, meta.MergeCall{Prefer: meta.MergeTheirs, Force: true, Options: &meta.MergeOptions{WholeFiles: true}})
@@ -169,6 +172,9 @@ func (j *Job) mirrorSource(ctx context.Context) (*meta.DriveSource, error) {
 	case source.Detached:
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("drive %s was detached from %s", j.Drive, source.Location), nil).
 			WithHint("import the bucket again, under another name")
+	case source.Copying:
+		return nil, errs.E("", errs.Busy, fmt.Sprintf("drive %s is being detached", j.Drive), nil).
+			WithHint("to keep its bucket, run: agentdrive drive detach --cancel " + j.Drive)
 	case source.Role == meta.SourceImporting:
 		return nil, j.unfinished(source)
 	case source.Role != meta.SourceMirror:
@@ -178,7 +184,7 @@ func (j *Job) mirrorSource(ctx context.Context) (*meta.DriveSource, error) {
 	return reply.Source, nil
 }
 
-// fill makes drive match the bucket, and sets r.Counts and r.Stored. The servers store one batch of changes while the next is listed.
+// fill makes drive match the bucket, and sets r.Counts and r.Stored. The servers store one batch of changes while the next is compared.
 func (j *Job) fill(ctx context.Context, drive string, lister *bucket.Lister, r *Result) error {
 	group, ctx := errgroup.WithContext(ctx)
 	changes := make(chan meta.ObjectChange, meta.MaxObjectsPerCall)
@@ -207,9 +213,12 @@ func (j *Job) list(ctx context.Context, lister *bucket.Lister, versioned bool) i
 	lister.OnRetry = j.OnRetry
 	return func(yield func(bucket.Listed, error) bool) {
 		var listed uint64
+		lister.OnListed = func(objects uint64) {
+			listed = objects
+			j.OnListed(listed)
+		}
 		for object, err := range lister.List(ctx, versioned) {
 			if err == nil {
-				listed++
 				j.OnListed(listed)
 			}
 			// Reading by version needs a permission of its own, and gains nothing if the bucket keeps no versions.

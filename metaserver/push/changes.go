@@ -1,13 +1,16 @@
 package push
 
 import (
+	"cmp"
 	"context"
 	"maps"
+	"net/http"
 	"path"
 	"reflect"
 	"slices"
 	"strings"
 
+	"agentdrive/internal/bucket"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
@@ -21,25 +24,28 @@ type entry struct {
 	// exists says that the fork has a regular file at the path, with this size.
 	exists bool
 	size   uint64
-	// changed says that the file differs from the fork's base. Otherwise the file differs only from
-	// the snapshot listedBy of an earlier push: the fork has taken back a change, or an update has brought one.
-	changed  bool
-	listedBy string
-	// wasDeleted says that an earlier push may have deleted the object, because its snapshot lacks the file.
-	wasDeleted bool
-	// wasPushed says that the last complete push had the path in its present state.
-	wasPushed bool
-	base      meta.ObjectFile
+	// changed says that the file differs from the fork's base. Otherwise an earlier push has
+	// written the path, and the fork has taken that change back, or an update has brought another.
+	changed bool
+	// differsFrom has the snapshots of earlier pushes that have another file at the path, or none.
+	differsFrom []string
+	renamedFrom string
+	file, base  meta.ObjectFile // in the push's snapshot, and in the fork's base
+	record      meta.PushedPath
 
 	// The comparison sets the fields below.
-	digest *digest // of the file
-	object *object // nil if the bucket has none
-	action Action
-	reason string
-	done   bool
+	digest  *digest // of the file
+	object  *object // nil if the bucket has none
+	action  Action
+	reason  string
+	headers http.Header // of the upload
+	dropped []string    // says which settings the upload does not keep
+	done    bool
 }
 
-func (e *entry) isFolderMarker() bool { return strings.HasSuffix(e.path, "/") }
+func (e *entry) isFolderMarker() bool {
+	return strings.HasSuffix(e.path, "/") || !e.exists && strings.HasSuffix(e.path, bucket.FolderSuffix)
+}
 
 func (p *pusher) entriesWith(actions ...Action) []*entry {
 	return slices.DeleteFunc(slices.Clone(p.entries), func(e *entry) bool { return !slices.Contains(actions, e.action) })
@@ -55,7 +61,6 @@ func (p *pusher) listChanges(ctx context.Context) error {
 		return err
 	}
 	list := newChangeList()
-	list.lastComplete = p.snapshots.lastComplete().Name
 	// The filter's path is a mistake only if no version has it.
 	missing := p.addChanges(ctx, list, meta.SnapshotInfo{})
 	if missing != nil && !errs.Is(missing, errs.NotExist) {
@@ -69,19 +74,18 @@ func (p *pusher) listChanges(ctx context.Context) error {
 	if missing != nil && (p.Filter.Path == "" || len(list.entries) == 0) {
 		return missing
 	}
+	if p.Filter == (meta.DiffCall{}) { // otherwise only the diffs can tell which paths the filter selects
+		for name := range p.records {
+			list.entry(name)
+		}
+	}
 	p.entries, p.skipped = list.finish()
-	var paths []meta.RawPath
-	for _, e := range p.entries {
-		e.key = p.bucket.prefix + e.path
-		e.wasPushed = list.lastComplete != "" && !list.changedSince[strings.TrimSuffix(e.path, "/")]
-		paths = append(paths, meta.RawPath(strings.TrimSuffix(e.path, "/")))
-	}
-	bases, err := p.Meta.StatObjects(ctx, p.Fork, true, paths)
-	if err != nil {
+	p.entries = slices.DeleteFunc(p.entries, func(e *entry) bool {
+		_, recorded := p.records[e.path]
+		return !e.changed && !recorded && p.snapshots.lastUnrecorded.Name == ""
+	})
+	if err := p.describeEntries(ctx, before.refreshed); err != nil {
 		return err
-	}
-	for i, base := range bases {
-		p.entries[i].base = base
 	}
 	// After an update, the base is newer than the snapshot. The snapshot's old files would then look like changes, and replace newer objects.
 	after, err := p.pendingUpdate(ctx)
@@ -89,6 +93,32 @@ func (p *pusher) listChanges(ctx context.Context) error {
 		return errs.E("", errs.Busy, "a refresh or an update ran while the push was starting", nil).WithHint("repeat the command")
 	}
 	return err
+}
+
+// describeEntries gives each entry its file, its base and its record. refreshed is the time of the mirror's last refresh.
+func (p *pusher) describeEntries(ctx context.Context, refreshed int64) error {
+	var paths []meta.RawPath
+	for _, e := range p.entries {
+		paths = append(paths, meta.RawPath(strings.TrimSuffix(e.path, "/")))
+	}
+	files, filesErr := p.Meta.StatObjects(ctx, p.snapshots.currentVersion(), false, paths)
+	bases, basesErr := p.Meta.StatObjects(ctx, p.Fork, true, paths)
+	mirrored, err := p.Meta.StatObjects(ctx, p.parent, false, paths)
+	if err := cmp.Or(filesErr, basesErr, err); err != nil {
+		return err
+	}
+	for i, e := range p.entries {
+		e.key, e.file, e.base, e.record = p.bucket.prefix+e.path, files[i], bases[i], p.records[e.path]
+		if e.file.Mode&meta.ModeType == meta.ModeRegular && !strings.HasSuffix(e.path, "/") {
+			e.exists, e.size = true, e.file.Size
+		}
+		// A record is spent once the fork has the path as a later refresh has found it.
+		if !e.changed && refreshed > e.record.Recorded && e.record.Planned.Snapshot == "" && etagOf(&mirrored[i]) == etagOf(&e.base) {
+			e.record = meta.PushedPath{}
+		}
+		e.record.Path = e.path
+	}
+	return nil
 }
 
 // addChanges adds the changes since the snapshot from, or since the fork's base if from is zero.
@@ -133,13 +163,17 @@ type changeList struct {
 	skipped []Change
 	// newDirectories tells for each added directory whether it has an entry.
 	newDirectories map[string]bool
-	// changedSince has the paths whose content or type differs from the snapshot lastComplete.
-	lastComplete string
-	changedSince map[string]bool
 }
 
 func newChangeList() *changeList {
-	return &changeList{entries: map[string]*entry{}, newDirectories: map[string]bool{}, changedSince: map[string]bool{}}
+	return &changeList{entries: map[string]*entry{}, newDirectories: map[string]bool{}}
+}
+
+func (l *changeList) entry(name string) *entry {
+	if l.entries[name] == nil {
+		l.entries[name] = &entry{path: name}
+	}
+	return l.entries[name]
 }
 
 // add takes a change since the snapshot from, or since the fork's base if from is zero. The changes since the base must come first.
@@ -152,11 +186,12 @@ func (l *changeList) add(c meta.PathChange, from meta.SnapshotInfo) {
 	oldType, newType := c.Old.Mode&meta.ModeType, c.New.Mode&meta.ModeType
 	if from.Name == "" {
 		l.noteUnsupported(name, c)
-	} else if from.Name == l.lastComplete && (oldType != newType || c.Written) {
-		l.changedSince[name] = true
 	}
 	if oldType == meta.ModeDir && newType != meta.ModeDir && from.Name == "" {
-		l.entries[name+"/"] = &entry{path: name + "/", changed: true}
+		l.entry(name + "/").changed = true
+		if len(path.Base(name)+bucket.FolderSuffix) <= meta.MaxName {
+			l.entry(name + bucket.FolderSuffix).changed = true
+		}
 	}
 	written := newType == meta.ModeRegular && (oldType != meta.ModeRegular || c.Written)
 	// The object of a file that became a link stays, because the fork still has something under its name.
@@ -165,14 +200,14 @@ func (l *changeList) add(c meta.PathChange, from meta.SnapshotInfo) {
 	if !written && !removed {
 		return
 	}
-	e := l.entries[name]
-	if e == nil {
-		e = &entry{path: name, exists: written, changed: from.Name == "", listedBy: from.Name}
-		l.entries[name] = e
+	e := l.entry(name)
+	if from.Name == "" {
+		e.changed = true
+	} else {
+		e.differsFrom = append(e.differsFrom, from.Name)
 	}
-	if written {
-		e.size = c.New.Size
-		e.wasDeleted = e.wasDeleted || oldType != meta.ModeRegular && hadDeletions(from)
+	if c.Kind == meta.DiffRenamed {
+		e.renamedFrom = strings.TrimPrefix(string(c.OldPath), "/")
 	}
 }
 

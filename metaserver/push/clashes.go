@@ -3,10 +3,14 @@ package push
 import (
 	"context"
 	"fmt"
+	"path"
+	"strings"
 	"sync"
 	"sync/atomic"
 
 	"github.com/minio/minio-go/v7"
+
+	"agentdrive/internal/bucket"
 )
 
 // findForeignClashes makes a conflict of each upload that would give the bucket a file and a directory of
@@ -40,7 +44,7 @@ func (p *pusher) findForeignClashes(ctx context.Context) error {
 		for found := range p.bucket.client.ListObjectsIter(ctx, p.bucket.bucket, minio.ListObjectsOptions{Prefix: e.key + "/", Recursive: true}) {
 			if found.Err != nil {
 				return p.bucket.explain(found.Err)
-			} else if !deleted[found.Key] {
+			} else if !deleted[found.Key] && !strings.HasPrefix(path.Base(found.Key), bucket.ProbeName) {
 				e.action, e.reason = Conflict, "a directory in the bucket, and a file in the fork"
 				break
 			}

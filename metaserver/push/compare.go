@@ -5,8 +5,10 @@ import (
 	"fmt"
 	"iter"
 	"path"
+	"strings"
 	"unicode/utf8"
 
+	"agentdrive/internal/bucket"
 	"agentdrive/metaserver/drivediff"
 	"agentdrive/metaserver/meta"
 )
@@ -28,15 +30,21 @@ func (p *pusher) compare(ctx context.Context, e *entry) (err error) {
 	if e.object, err = p.bucket.stat(ctx, e.key); err != nil {
 		return err
 	}
+	if err := p.completeRecord(ctx, e); err != nil {
+		return err
+	}
 	if e.object == nil {
 		e.action, e.reason = actionWithoutObject(e)
 	} else if e.action, e.reason, err = p.actionWithObject(ctx, e); err != nil {
 		return err
 	}
-	switch {
-	case e.action == Create && e.wasPushed:
+	// A push does not repeat a write that somebody has taken back in the bucket.
+	switch takenBack := p.isAsPushed(e) && e.record.Done.Base == etagOf(&e.base) && !e.objectIsOurs(); {
+	case e.action == Replace && takenBack:
+		e.action, e.reason = Skip, "changed back in the bucket since the last push; to upload the file, write it again"
+	case e.action == Create && takenBack:
 		e.action, e.reason = Skip, "deleted in the bucket since the last push; to upload the file, write it again"
-	case e.action == Delete && e.wasPushed && hasDeleted(p.snapshots.lastComplete()):
+	case e.action == Delete && takenBack:
 		e.action, e.reason = Skip, "the last push deleted the object, and somebody has put it back"
 	case e.action == Delete && !p.Delete:
 		e.action = Keep
@@ -45,7 +53,7 @@ func (p *pusher) compare(ctx context.Context, e *entry) (err error) {
 	case e.action == Conflict && e.changed && e.exists && e.base.Object != nil && e.base.Size == e.size:
 		// A file that was written with the bytes of its base has no change to conflict with. That is
 		// the state of every pushed file after a refresh and an update.
-		if err = p.digestFile(ctx, e); err == nil && e.digest.etag == e.base.Object.ETag {
+		if err = p.digestFile(ctx, e); err == nil && e.digest.etag == e.baseDigest() {
 			e.action, e.reason = unchanged, ""
 		}
 	}
@@ -68,11 +76,11 @@ func actionWithoutObject(e *entry) (_ Action, reason string) {
 	switch {
 	case !e.exists:
 		return unchanged, ""
-	case e.changed && (!e.hasBaseObject() || e.wasDeleted):
+	case e.changed && (!e.hasBaseObject() || e.record.Done.Deleted):
 		return Create, ""
 	case e.changed:
 		return Conflict, "deleted in the bucket, changed in the fork"
-	case e.wasDeleted:
+	case e.record.Done.Deleted:
 		// Either the fork has restored a file whose object it had deleted, or an update has brought a file whose
 		// object somebody else has deleted since. An upload would be wrong in the second case.
 		return Conflict, "deleted in the bucket, and back in the fork; to upload the file, write it again"
@@ -81,14 +89,12 @@ func actionWithoutObject(e *entry) (_ Action, reason string) {
 }
 
 func (p *pusher) actionWithObject(ctx context.Context, e *entry) (_ Action, reason string, err error) {
-	isBase, isOurs := e.objectIsBase(), false
-	if !isBase {
-		if isOurs, err = p.wasPushedByFork(ctx, e); err != nil {
-			return unchanged, "", err
-		}
-	}
+	isBase, isOurs := e.objectIsBase(), e.objectIsOurs()
 	if !e.changed && !isOurs {
 		return unchanged, "", nil
+	}
+	if o := e.file.Object; o != nil && o.Key == e.key && o.Version == "" && o.ETag != e.object.etag {
+		return Conflict, "the fork has gone back to content that the bucket no longer has", nil
 	}
 	if e.exists {
 		if same, err := p.objectHasFile(ctx, e, isBase, isOurs); same || err != nil {
@@ -96,14 +102,14 @@ func (p *pusher) actionWithObject(ctx context.Context, e *entry) (_ Action, reas
 		}
 	}
 	switch {
-	case isOurs && e.object.mark.snapshotTime > p.snapshots.current.Created:
-		return Conflict, "a later push of this fork has uploaded it", nil
 	case e.exists && (isBase || isOurs):
 		return Replace, "", nil
 	case isBase || isOurs:
 		return Delete, "", nil
-	case e.base.Size > 0 && e.base.Object == nil: // a restore from a backup has copied the file in
+	case e.base.Size > 0 && e.base.Object == nil: // a restore or a canceled detach has copied the file in
 		return Conflict, "the drive does not know which version of the object it has", nil
+	case e.object.mark.owner == ownerOf(p.forkID, e.key):
+		return Conflict, "changed in the bucket since the last recorded push, perhaps by a push that a restored backup lacks", nil
 	case !e.exists:
 		return Conflict, "changed in the bucket, removed in the fork", nil
 	case e.hasBaseObject():
@@ -121,15 +127,6 @@ func (e *entry) objectIsBase() bool {
 	}
 	// A drive records no ETag for an empty object.
 	return (e.hasBaseObject() || e.isFolderMarker()) && e.base.Size == 0 && e.object.size == 0
-}
-
-// wasPushedByFork reports whether the object is as an earlier push has left it. The mark alone does
-// not show that, because some programs keep an object's metadata when they change its content.
-func (p *pusher) wasPushedByFork(ctx context.Context, e *entry) (bool, error) {
-	if e.object.mark.owner != ownerOf(p.forkID, e.key) {
-		return false, nil
-	}
-	return p.bucket.hasContent(ctx, e.key, e.object, e.object.mark.etag)
 }
 
 // objectHasFile reports whether the object already has the bytes of the fork's file.
@@ -162,6 +159,9 @@ func refuseClashes(entries []*entry) {
 	for _, e := range entries {
 		if e.action == Keep {
 			keptFiles[e.path] = true
+			if dir, ok := strings.CutSuffix(e.path, bucket.FolderSuffix); ok {
+				keptDirectories[dir] = true
+			}
 			for dir := range parentsOf(e.path) {
 				keptDirectories[dir] = true
 			}

@@ -7,6 +7,7 @@ import (
 	"encoding/hex"
 	"fmt"
 	"io"
+	"net/http"
 	"sync/atomic"
 )
 
@@ -93,15 +94,15 @@ func parseMark(text string) (m mark) {
 
 // content is what an upload sends.
 type content struct {
-	size   int64
-	digest *digest
-	mark   mark
-	open   func(ctx context.Context, offset, size int64) (io.ReadCloser, error)
+	size    int64
+	digest  *digest
+	headers http.Header
+	open    func(ctx context.Context, offset, size int64) (io.ReadCloser, error)
 }
 
 func (p *pusher) contentOf(e *entry) content {
 	return content{
-		size: int64(e.size), digest: e.digest, mark: mark{ownerOf(p.forkID, e.key), p.snapshots.current.Created, e.digest.etag},
+		size: int64(e.size), digest: e.digest, headers: e.headers,
 		open: func(ctx context.Context, offset, size int64) (io.ReadCloser, error) {
 			return p.files.Open(ctx, e.path, offset, size)
 		},

@@ -4,21 +4,22 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
+	"path"
+	"slices"
 	"strings"
 
 	"github.com/minio/minio-go/v7"
 
+	"agentdrive/internal/bucket"
 	"agentdrive/internal/errs"
 )
 
 const (
-	// probeName starts the name of the object on which a push tries the conditions. The rest depends
-	// only on the fork, so the next push removes the probe of a killed push.
-	probeName = ".agentdrive-push-probe-"
 	// wrongETag is not the ETag of the probe.
 	wrongETag = "00000000000000000000000000000000"
 
-	copyYourselfHint = "upgrade the store, or fetch the files with `agentdrive cp` and upload them yourself"
+	unconditionalHint = "if nobody else writes these objects during the push, add --risk-lost-updates"
 )
 
 // requests says which kinds of request a push needs besides PUT. A store can check the conditions of one kind and ignore those of another.
@@ -28,25 +29,41 @@ type requests struct{ multipart, deletions bool }
 type probe struct {
 	*writer
 	key       string
+	headers   http.Header
 	versioned bool // the bucket keeps versions
 }
 
+// checkStore puts the probe beside one of the writes, with that write's encryption, so a policy that allows the push allows the
+// probe. The probe's name depends only on the fork, so the repetition of a killed push removes what that push has left.
+func (p *pusher) checkStore(ctx context.Context, writes []*entry, needs requests) error {
+	if p.Unconditional {
+		return nil
+	}
+	e := slices.MinFunc(writes, func(a, b *entry) int { return strings.Count(a.key, "/") - strings.Count(b.key, "/") })
+	headers := e.headers
+	if e.action == Delete {
+		headers = p.chooseEncryption(writes[0].headers, e.object.headers)
+	}
+	dir, _ := path.Split(e.key)
+	return p.bucket.checkConditions(ctx, dir+bucket.ProbeName+ownerOf(p.forkID, ""), encryptionOf(headers), needs)
+}
+
 // checkConditions fails if the store ignores a condition, because a push could then overwrite the changes of others.
-func (w *writer) checkConditions(ctx context.Context, forkID string, needs requests) error {
-	p := &probe{writer: w, key: w.prefix + probeName + ownerOf(forkID, "")}
+func (w *writer) checkConditions(ctx context.Context, key string, headers http.Header, needs requests) error {
+	p := &probe{writer: w, key: key, headers: headers}
 	if err := p.put(ctx, minio.PutObjectOptions{}); err != nil {
-		return err
+		return errs.E("", errs.Other, fmt.Sprintf("cannot write the empty object %q, which tests the store's conditions", key), err)
 	}
 	defer p.remove(ctx)
-	writes := []func(context.Context, minio.PutObjectOptions) error{p.put}
+	writes := []func(context.Context, *object) error{func(ctx context.Context, old *object) error { return p.put(ctx, conditionOn(old)) }}
 	if needs.multipart {
 		writes = append(writes, p.putInParts)
 	}
 	for _, write := range writes {
 		for _, old := range []*object{nil, {etag: wrongETag}} {
-			if err := write(ctx, conditionOn(old)); err == nil {
+			if err := write(ctx, old); err == nil {
 				return errs.E("", errs.Unsupported, "the store of bucket "+w.bucket+" ignores the conditions of uploads, so a push could overwrite the changes of others", nil).
-					WithHint(copyYourselfHint)
+					WithHint(unconditionalHint)
 			} else if !errors.Is(err, errConditionFailed) {
 				return err
 			}
@@ -67,7 +84,7 @@ func (p *probe) checkDeletion(ctx context.Context) error {
 		return err
 	case !p.versioned:
 		return errs.E("", errs.Unsupported, "the store of bucket "+p.bucket+" ignores the conditions of deletions, so --delete could destroy the changes of others", nil).
-			WithHint("turn on the bucket's versioning, or push without --delete")
+			WithHint("turn on the bucket's versioning, or push without --delete; or, " + unconditionalHint)
 	}
 	p.ignoresDeleteConditions = true
 	p.warnings = append(p.warnings, "the store ignores the conditions of deletions; an object that was written during its deletion remains only as an old version")
@@ -75,6 +92,7 @@ func (p *probe) checkDeletion(ctx context.Context) error {
 }
 
 func (p *probe) put(ctx context.Context, condition minio.PutObjectOptions) error {
+	condition.ServerSideEncryption = rawHeaders(p.headers)
 	info, err := p.client.PutObject(ctx, p.bucket, p.key, strings.NewReader(""), 0, emptyMD5, "", condition)
 	p.versioned = p.versioned || info.VersionID != "" && info.VersionID != "null"
 	return p.explain(err)
@@ -83,11 +101,12 @@ func (p *probe) put(ctx context.Context, condition minio.PutObjectOptions) error
 // emptyMD5 is the Content-MD5 of the probe. Buckets with Object Lock require that header.
 const emptyMD5 = "1B2M2Y8AsgTpgAmY7PhCfg=="
 
-func (p *probe) putInParts(ctx context.Context, condition minio.PutObjectOptions) error {
-	return p.multipart(ctx, p.key, minio.PutObjectOptions{}, condition, func(id string) ([]minio.CompletePart, error) {
+func (p *probe) putInParts(ctx context.Context, old *object) error {
+	_, err := p.multipart(ctx, p.key, p.headers, old, func(id string) ([]minio.CompletePart, error) {
 		part, err := p.client.PutObjectPart(ctx, p.bucket, p.key, id, 1, strings.NewReader(""), 0, minio.PutObjectPartOptions{Md5Base64: emptyMD5})
 		return []minio.CompletePart{{PartNumber: 1, ETag: part.ETag}}, p.explain(err)
 	})
+	return err
 }
 
 // remove deletes the probe, and then, as far as the credentials allow, its versions and delete markers.

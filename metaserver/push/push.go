@@ -6,12 +6,8 @@
 // comparison saw, so a change that somebody makes in between is a conflict too.
 //
 // A fork's base moves only with an update, so a second push lists the first push's changes again.
-// Two records tell it what the earlier pushes did:
-//
-//   - Each uploaded object carries a mark of the fork (content.go). A later push may replace such an object.
-//   - The snapshot of a push stays. The difference from that snapshot shows the changes that the fork has
-//     taken back since, such as a new file that was pushed and then removed. If that push was complete, a change that
-//     the snapshot has too is not made a second time: somebody else must have taken it back in the bucket.
+// The cluster records what the earlier pushes did to each path (records.go). A push replaces or deletes
+// only an object that is the fork's base, or that such a record names.
 //
 // This package is not a supported API: any release may change it.
 package push
@@ -22,16 +18,20 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strings"
 	"sync/atomic"
 
+	"github.com/minio/minio-go/v7"
 	"golang.org/x/sync/errgroup"
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
+	"agentdrive/metaserver/mirror"
 )
 
-// parallelFiles is how many files are compared or uploaded at once.
+// parallelFiles is how many files are compared at once, and with Job.AnyOrder written.
 const parallelFiles = 16
 
 // Files reads the files of a snapshot.
@@ -48,6 +48,14 @@ type Job struct {
 	Filter meta.DiffCall
 	Delete bool
 	DryRun bool
+	// Profile names other credentials than the drive's.
+	Profile string
+	// Encryption and KMSKey are the server-side encryption of the uploads; see chooseEncryption.
+	Encryption, KMSKey string
+	// AnyOrder writes several objects at once.
+	AnyOrder bool
+	// Unconditional compares each object just before its write, instead of sending a condition.
+	Unconditional bool
 	// WithFiles calls use with the files of DRIVE@SNAPSHOT.
 	WithFiles func(ctx context.Context, snapshot string, use func(Files) error) error
 	// Progress is updated while the push runs.
@@ -57,7 +65,7 @@ type Job struct {
 // Progress counts the work of a push. Safe for concurrent use.
 type Progress struct {
 	Paths, Compared    atomic.Int64
-	Checked            atomic.Int64 // new keys, for clashes
+	Checked            atomic.Int64 // other steps: checks for clashes, reads of settings, batches of records
 	BytesRead          atomic.Int64 // for comparisons
 	Writes, Written    atomic.Int64 // uploads and deletions
 	Bytes, BytesStored atomic.Int64
@@ -109,8 +117,8 @@ type pusher struct {
 	forkID    string // unique among all clusters
 	entries   []*entry
 	skipped   []Change
-	// hasWritten is set before the first write to one of the entries' objects.
-	hasWritten bool
+	drive     meta.DriveInfo
+	records   map[string]meta.PushedPath // as the cluster has them
 }
 
 // Run pushes the fork. Conflicts and refused files are in the result, and are no error.
@@ -127,13 +135,20 @@ func (j *Job) Run(ctx context.Context) (Result, error) {
 			return p.compareAndWrite(ctx)
 		})
 	}
+	complete := err == nil && !p.DryRun && !p.isStopped()
+	if recordErr := p.recordResults(ctx, complete); recordErr != nil && err == nil {
+		complete, err = false, errs.E("", errs.Other, "cannot record the push", recordErr).WithHint("repeat the command")
+	}
 	r := Result{Location: p.source.Location, Changes: []Change{}, Warnings: p.bucket.warnings}
-	if cleanErr := p.deleteUnneededSnapshots(ctx, err == nil); cleanErr != nil {
+	if cleanErr := p.deleteUnneededSnapshots(ctx, complete); cleanErr != nil {
 		r.Warnings = append(r.Warnings, fmt.Sprintf("cannot delete a snapshot that the push no longer needs: %v", cleanErr))
 	}
 	for _, e := range p.entries {
 		if e.action != unchanged && (err == nil || e.done) {
 			r.Changes = append(r.Changes, Change{e.action, "/" + e.path, e.size, e.reason, e.done})
+			for _, reason := range e.dropped {
+				r.Changes = append(r.Changes, Change{Action: Skip, Path: "/" + e.path, Reason: reason})
+			}
 		}
 	}
 	if err == nil {
@@ -160,6 +175,8 @@ func (p *pusher) open(ctx context.Context) error {
 		return refuse("has no bucket behind it", "push a fork of a drive that `agentdrive drive import` has made")
 	case source.Detached:
 		return refuse("was detached from "+source.Location, "import the bucket again, and copy the files to a fork of the new drive")
+	case source.Copying:
+		return refuse("is being detached from "+source.Location, "to keep the bucket, run `agentdrive drive detach --cancel` for the imported drive")
 	case source.Role != meta.SourceFork || len(history.Ancestors) == 0:
 		return refuse("mirrors "+source.Location+", and has no changes of its own", "push one of its forks")
 	case history.Ancestors[0].ID != source.Mirror:
@@ -168,13 +185,23 @@ func (p *pusher) open(ctx context.Context) error {
 		return refuse("has lost its parent "+history.Ancestors[0].Drive, "import the bucket again, and copy the files to a fork of the new drive")
 	}
 	p.source, p.parent = *reply.Source, history.Ancestors[0].Drive
-	p.snapshots = findSnapshots(p.Job, history.Snapshots)
-	var drive meta.DriveInfo
-	if err := p.Meta.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: p.Fork}, &drive); err != nil {
+	p.snapshots = findSnapshots(p.Fork, history.Snapshots)
+	if err := p.Meta.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: p.Fork}, &p.drive); err != nil {
 		return err
 	}
-	p.forkID = fmt.Sprintf("%d-%d", drive.ID, drive.Created)
-	p.bucket, err = newWriter(p.source.Location, &p.Progress)
+	p.forkID = fmt.Sprintf("%d-%d", p.drive.ID, p.drive.Created)
+	// The records are read before the snapshot is taken, so they name no object that is newer than the snapshot.
+	if p.records, err = p.Meta.Pushed(ctx, p.Fork); err != nil {
+		return err
+	}
+	var warnings []string
+	service, err := mirror.ServiceOf(ctx, p.Meta, p.Fork, &p.source, func(text string) { warnings = append(warnings, text) })
+	if err != nil {
+		return err
+	}
+	service.Profile, service.Unsigned = cmp.Or(p.Profile, service.Profile), false
+	p.bucket, err = newWriter(service, p.source.Location, &p.Progress)
+	p.bucket.warnings, p.bucket.unconditional = warnings, p.Unconditional
 	return err
 }
 
@@ -191,7 +218,10 @@ func (p *pusher) compareAndWrite(ctx context.Context) error {
 		return err
 	}
 	uploads, deletions := p.entriesWith(Create, Replace), p.entriesWith(Delete)
-	if p.DryRun && len(deletions) > 0 && !p.source.Versioned {
+	if err := forEach(ctx, uploads, &p.Progress.Checked, p.chooseSettings); err != nil {
+		return err
+	}
+	if p.DryRun && !p.Unconditional && len(deletions) > 0 && !p.source.Versioned {
 		p.bucket.warnings = append(p.bucket.warnings, "the bucket keeps no versions, so the push will be refused if the store ignores the conditions of deletions; a dry run cannot test that")
 	}
 	if p.DryRun || p.isStopped() {
@@ -204,19 +234,48 @@ func (p *pusher) compareAndWrite(ctx context.Context) error {
 		p.Progress.Bytes.Add(int64(e.size))
 		needs.multipart = needs.multipart || len(e.digest.parts) > 1
 	}
-	if err := p.bucket.checkConditions(ctx, p.forkID, needs); err != nil {
+	// A program writes what refers to data after that data. So uploads follow the order of writing, and deletions reverse it.
+	slices.SortStableFunc(uploads, func(a, b *entry) int { return compareWritten(&a.file, &b.file) })
+	slices.SortStableFunc(deletions, compareDeletions)
+	writes := slices.Concat(uploads, deletions)
+	if err := p.checkStore(ctx, writes, needs); err != nil {
 		return err
 	}
-	p.hasWritten = true
-	p.Progress.Writes.Store(int64(len(uploads) + len(deletions)))
+	if err := p.recordPlans(ctx, writes); err != nil {
+		return err
+	}
+	p.Progress.Writes.Store(int64(len(writes)))
 	// Deletions come last, so that the bucket has a renamed file under one of its names at all times.
-	if err := forEach(ctx, uploads, &p.Progress.Written, p.write); err != nil || p.isStopped() {
-		return err
+	steps := slices.Chunk(writes, 1)
+	if p.AnyOrder {
+		steps = slices.Values([][]*entry{uploads, deletions})
 	}
-	if err := forEach(ctx, deletions, &p.Progress.Written, p.write); err != nil {
-		return err
+	for step := range steps {
+		if err := forEach(ctx, step, &p.Progress.Written, p.write); err != nil || slices.ContainsFunc(step, (*entry).stopsPush) {
+			return err
+		}
 	}
 	return p.warnOfHiddenObjects(ctx)
+}
+
+// compareDeletions puts the newest file first, and each folder marker after what is in its folder.
+func compareDeletions(a, b *entry) int {
+	switch {
+	case a.isFolderMarker() && b.isFolderMarker():
+		return strings.Compare(b.path, a.path)
+	case a.isFolderMarker():
+		return 1
+	case b.isFolderMarker():
+		return -1
+	}
+	return compareWritten(&b.base, &a.base)
+}
+
+// compareWritten orders files by their modification times. Archives and listings have whole seconds, so times
+// can be equal. Names such as _SUCCESS and _delta_log, which by Hadoop's convention are not data, then come last.
+func compareWritten(a, b *meta.ObjectFile) int {
+	rank := func(f *meta.ObjectFile) int { return strings.Count("/"+string(f.Path), "/_") }
+	return cmp.Or(cmp.Compare(a.Modified, b.Modified), cmp.Compare(rank(a), rank(b)))
 }
 
 // warnOfHiddenObjects looks at the directories that have replaced files. MinIO stores the key "a/b",
@@ -242,7 +301,9 @@ func (p *pusher) warnOfHiddenObjects(ctx context.Context) error {
 	return nil
 }
 
-func (p *pusher) isStopped() bool { return len(p.entriesWith(Conflict, Refuse)) > 0 }
+func (p *pusher) isStopped() bool { return slices.ContainsFunc(p.entries, (*entry).stopsPush) }
+
+func (e *entry) stopsPush() bool { return e.action == Conflict || e.action == Refuse }
 
 // writeAttempts bounds the writes of one object whose condition fails although a comparison finds no conflict.
 const writeAttempts = 4
@@ -252,13 +313,16 @@ const writeAttempts = 4
 func (p *pusher) write(ctx context.Context, e *entry) (err error) {
 	planned := e.action
 	for range writeAttempts {
+		var stored minio.UploadInfo
 		if e.action == Delete {
 			err = p.bucket.delete(ctx, e.key, e.object.etag)
 		} else {
-			err = p.bucket.upload(ctx, e.key, e.object, p.contentOf(e))
+			stored, err = p.bucket.upload(ctx, e.key, e.object, p.contentOf(e))
 		}
 		if !errors.Is(err, errConditionFailed) {
-			e.done = err == nil
+			if e.done = err == nil; e.done {
+				e.confirm(e.record.Planned, stored.ETag, stored.VersionID)
+			}
 			return err
 		}
 		if err := p.compare(ctx, e); err != nil {
@@ -267,6 +331,9 @@ func (p *pusher) write(ctx context.Context, e *entry) (err error) {
 		if e.action == unchanged {
 			return p.finishUnchanged(ctx, e, planned)
 		} else if !e.action.writes() {
+			if !e.stopsPush() {
+				e.action, e.reason = Conflict, "changed in the bucket during the push"
+			}
 			return nil
 		}
 	}

@@ -3,9 +3,7 @@ package push
 import (
 	"context"
 	"crypto/rand"
-	"crypto/sha256"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 	"time"
@@ -14,48 +12,42 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The note of a push's snapshot is meta.PushNotePrefix, and then those of the parts below that apply. Later pushes read them.
 const (
-	noteDeletes    = "; with deletions" // this push or an earlier push had Job.Delete
-	noteOwnDeletes = "; deleting"       // this push had Job.Delete
-	noteFilter     = "; filter "        // followed by a hash of Job.Filter
+	pushPrefix = "push-"
+	// pushNote is the note of a push's snapshot. Release 0.5, which kept no records, wrote others with the same start. To that
+	// release, this note names a filter of another push, so it does not take the snapshot's files for uploaded.
+	pushNote = meta.PushNotePrefix + "; filter in its records"
+	// markerNote is the note of a second snapshot, with which release 0.5 marked a push as unfinished.
+	markerNote = "marks an unfinished drive push"
 )
 
-// A note cannot be changed, so a second snapshot marks a push as unfinished. It is taken first, and its name is
-// unfinishedPrefix and the name of the push's snapshot without pushPrefix.
-const (
-	pushPrefix       = "push-"
-	unfinishedPrefix = "pushing-"
-	noteUnfinished   = "marks an unfinished drive push"
-)
-
-func markerOf(s meta.SnapshotInfo) string {
-	return unfinishedPrefix + strings.TrimPrefix(s.Name, pushPrefix)
-}
+func markerOf(s meta.SnapshotInfo) string { return "pushing-" + strings.TrimPrefix(s.Name, pushPrefix) }
 
 // cleanUpTimeout bounds the requests that remove what a push has left, which also run after an interruption.
 const cleanUpTimeout = 15 * time.Second
 
-// snapshots are those that pushes have taken of a fork.
+// snapshots are those that pushes have taken of a fork. An update takes the pushed files from them, as the base of its merge.
 type snapshots struct {
 	fork    string
-	filter  string // the end of the current snapshot's note; empty without a filter
 	current meta.SnapshotInfo
 	earlier []meta.SnapshotInfo // oldest first
-	markers []string            // of unfinished pushes
+
+	// These two are from release 0.5.
+	lastUnrecorded meta.SnapshotInfo
+	markers        []string
 }
 
-func findSnapshots(j *Job, all []meta.SnapshotInfo) snapshots {
-	s := snapshots{fork: j.Fork}
+func findSnapshots(fork string, all []meta.SnapshotInfo) snapshots {
+	s := snapshots{fork: fork}
 	for _, snapshot := range all {
-		if snapshot.Note == noteUnfinished {
+		if snapshot.Note == markerNote {
 			s.markers = append(s.markers, snapshot.Name)
+		} else if strings.HasPrefix(snapshot.Note, meta.PushNotePrefix) {
+			s.earlier = append(s.earlier, snapshot)
+			if snapshot.Note != pushNote {
+				s.lastUnrecorded = snapshot
+			}
 		}
-	}
-	s.earlier = slices.DeleteFunc(all, func(s meta.SnapshotInfo) bool { return !strings.HasPrefix(s.Note, meta.PushNotePrefix) })
-	if j.Filter != (meta.DiffCall{}) {
-		sum := sha256.Sum256(fmt.Appendf(nil, "%q %q %t", j.Filter.Path, j.Filter.Exclude, j.Filter.Gitignore))
-		s.filter = fmt.Sprintf("%s%x", noteFilter, sum[:8])
 	}
 	return s
 }
@@ -64,60 +56,20 @@ func (s *snapshots) version(snapshot meta.SnapshotInfo) string { return s.fork +
 
 func (s *snapshots) currentVersion() string { return s.version(s.current) }
 
-func hadDeletions(s meta.SnapshotInfo) bool { return strings.Contains(s.Note, noteDeletes) }
-
-func hasDeleted(s meta.SnapshotInfo) bool { return strings.Contains(s.Note, noteOwnDeletes) }
-
-// lastComplete returns the snapshot of the last finished push that compared all paths which this push compares, or the zero value.
-func (s *snapshots) lastComplete() meta.SnapshotInfo {
-	for _, earlier := range slices.Backward(s.earlier) {
-		covers := !strings.Contains(earlier.Note, noteFilter) || s.filter != "" && strings.HasSuffix(earlier.Note, s.filter)
-		if covers && !slices.Contains(s.markers, markerOf(earlier)) {
-			return earlier
-		}
-	}
-	return meta.SnapshotInfo{}
-}
-
 func (p *pusher) takeSnapshot(ctx context.Context) (err error) {
-	note := meta.PushNotePrefix
-	if p.Delete && !p.DryRun || slices.ContainsFunc(p.snapshots.earlier, hadDeletions) {
-		note += noteDeletes
-	}
-	if p.Delete {
-		note += noteOwnDeletes
-	}
 	name := pushPrefix + time.Now().UTC().Format("20060102-150405-") + strings.ToLower(rand.Text()[:4])
-	if _, err := p.Meta.CreateSnapshot(ctx, p.Fork, markerOf(meta.SnapshotInfo{Name: name}), noteUnfinished); err != nil {
-		return err
-	}
-	p.snapshots.current, err = p.Meta.CreateSnapshot(ctx, p.Fork, name, note+p.snapshots.filter)
+	p.snapshots.current, err = p.Meta.CreateSnapshot(ctx, p.Fork, name, pushNote)
 	return err
 }
 
-// deleteUnneededSnapshots runs at the end. The snapshot of a complete push replaces the earlier snapshots, except those
-// that alone show a change that is still to be pushed. Any other push keeps its snapshot only if it has changed the bucket.
-func (p *pusher) deleteUnneededSnapshots(ctx context.Context, succeeded bool) error {
-	var unneeded []meta.SnapshotInfo
-	complete := succeeded && !p.DryRun && !p.isStopped()
-	switch s := &p.snapshots; {
-	case s.current.Name == "":
-	case complete && len(s.earlier) > 0:
-		needed := map[string]bool{}
-		for _, e := range p.entriesWith(Keep) {
-			needed[e.listedBy] = true
-		}
-		for _, earlier := range s.earlier {
-			// A push with another filter may have uploaded paths that this push has not compared.
-			if !needed[earlier.Name] && strings.HasSuffix(earlier.Note, s.filter) {
-				unneeded = append(unneeded, earlier)
-			}
-		}
-	case !p.hasWritten:
-		unneeded = append(unneeded, s.current)
-	}
+// deleteUnneededSnapshots deletes the snapshots that no record names. Those of release 0.5 stay until a push has recorded all paths.
+func (p *pusher) deleteUnneededSnapshots(ctx context.Context, complete bool) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 	defer cancel()
+	needed := map[string]bool{"": true}
+	for _, r := range p.records {
+		needed[r.Done.Snapshot], needed[r.Planned.Snapshot] = true, true
+	}
 	var failures []error
 	isDeleted := func(name string) bool {
 		// A snapshot is busy while another push reads it, or until the session of a killed push expires. The next push deletes it.
@@ -127,13 +79,11 @@ func (p *pusher) deleteUnneededSnapshots(ctx context.Context, succeeded bool) er
 		}
 		return err == nil || errs.Is(err, errs.NotExist)
 	}
-	for _, snapshot := range unneeded {
-		if isDeleted(snapshot.Name) {
-			isDeleted(markerOf(snapshot))
+	for _, s := range append(p.snapshots.earlier, p.snapshots.current) {
+		mayGo := s == p.snapshots.current || complete && (s.Note == pushNote || p.Filter == meta.DiffCall{})
+		if mayGo && !needed[s.Name] && isDeleted(s.Name) && slices.Contains(p.snapshots.markers, markerOf(s)) {
+			isDeleted(markerOf(s))
 		}
-	}
-	if complete && p.snapshots.current.Name != "" {
-		isDeleted(markerOf(p.snapshots.current))
 	}
 	return errors.Join(failures...)
 }

@@ -2,17 +2,14 @@ package push
 
 import (
 	"bytes"
-	"cmp"
 	"context"
 	"encoding/base64"
 	"errors"
 	"io"
-	"mime"
 	"net/http"
-	"path"
+	"strings"
 
 	"github.com/minio/minio-go/v7"
-	"github.com/minio/minio-go/v7/pkg/encrypt"
 	"golang.org/x/sync/errgroup"
 	"golang.org/x/sync/semaphore"
 
@@ -29,7 +26,7 @@ const (
 // errConditionFailed means that an object is no longer as the request expected.
 var errConditionFailed = errors.New("the object keeps changing")
 
-// writer changes the objects of a user's bucket, always under a condition.
+// writer changes the objects of a user's bucket, each only if it is as expected.
 type writer struct {
 	client         minio.Core
 	bucket, prefix string
@@ -38,37 +35,53 @@ type writer struct {
 	warnings       []string
 	// ignoresDeleteConditions is set by checkConditions.
 	ignoresDeleteConditions bool
+	unconditional           bool // see Job
 }
 
-func newWriter(location string, progress *Progress) (*writer, error) {
-	client, err := s3.NewClientWith(0, func(next http.RoundTripper) http.RoundTripper { return conditionalDeletes{next} })
+func newWriter(service s3.Service, location string, progress *Progress) (*writer, error) {
+	client, err := service.Client(0, func(next http.RoundTripper) http.RoundTripper { return conditionalDeletes{next} })
 	w := &writer{client: minio.Core{Client: client}, buffers: semaphore.NewWeighted(maxBuffered), progress: progress}
 	w.bucket, w.prefix = bucket.Split(location)
 	return w, err
 }
 
-// object is the current version of a key.
+// object is a version of a key.
 type object struct {
-	etag string
-	size int64
-	mark mark
-	// The settings below pass to the object that replaces this one.
-	contentType, contentEncoding, cacheControl, storageClass, kmsKey string
+	etag, version string
+	askedVersion  string // empty for the current version, which needs fewer permissions
+	size          int64
+	mark          mark
+	headers       http.Header
 }
 
-// stat returns nil if the bucket has no such object.
+// stat returns the current version, or nil if the bucket has no such object.
 func (w *writer) stat(ctx context.Context, key string) (*object, error) {
-	info, err := w.client.StatObject(ctx, w.bucket, key, minio.StatObjectOptions{})
-	if minio.ToErrorResponse(err).Code == minio.NoSuchKey {
+	o, err := w.statVersion(ctx, key, "")
+	if o == nil || !strings.HasSuffix(key, "/") {
+		return o, err
+	}
+	// SeaweedFS answers for every directory, so only a listing shows whether there is a folder marker.
+	for found := range w.client.ListObjectsIter(ctx, w.bucket, minio.ListObjectsOptions{Prefix: key}) {
+		if found.Err != nil || found.Key == key {
+			return o, w.explain(found.Err)
+		}
+	}
+	return nil, ctx.Err()
+}
+
+func (w *writer) statVersion(ctx context.Context, key, version string) (*object, error) {
+	options := minio.StatObjectOptions{VersionID: version}
+	info, err := w.client.StatObject(ctx, w.bucket, key, options)
+	if err == nil && (info.Size < 0 || strings.HasPrefix(info.ETag, "W/")) { // the reply describes the expanded form of a compressed object
+		options.Set("Accept-Encoding", "gzip")
+		info, err = w.client.StatObject(ctx, w.bucket, key, options)
+	}
+	if code := minio.ToErrorResponse(err).Code; code == minio.NoSuchKey || code == minio.NoSuchVersion {
 		return nil, nil
 	} else if err != nil {
 		return nil, w.explain(err)
 	}
-	return &object{
-		etag: info.ETag, size: info.Size, mark: parseMark(info.Metadata.Get(markHeader)),
-		contentType: info.ContentType, contentEncoding: info.Metadata.Get("Content-Encoding"), cacheControl: info.Metadata.Get("Cache-Control"),
-		storageClass: info.Metadata.Get("X-Amz-Storage-Class"), kmsKey: info.Metadata.Get(encrypt.SseKmsKeyID),
-	}, nil
+	return &object{etag: info.ETag, version: info.VersionID, askedVersion: version, size: info.Size, mark: parseMark(info.Metadata.Get(markHeader)), headers: info.Headers}, nil
 }
 
 // listsKeysBelow reports whether the listing of a key's parent directory shows the key as a directory.
@@ -91,6 +104,9 @@ func (w *writer) hasContent(ctx context.Context, key string, o *object, etag str
 	if err := options.SetMatchETag(o.etag); err != nil {
 		return false, err
 	}
+	if stored := o.headers.Get("Content-Encoding"); stored != "" {
+		options.Set("Accept-Encoding", stored)
+	}
 	body, _, _, err := w.client.GetObject(ctx, w.bucket, key, options)
 	if isConditionFailure(err) || minio.ToErrorResponse(err).Code == "InvalidObjectState" { // changed meanwhile, or archived
 		return false, nil
@@ -112,40 +128,42 @@ func conditionOn(old *object) (options minio.PutObjectOptions) {
 	return options
 }
 
-// describe sets what a new object has besides its content.
-func describe(options *minio.PutObjectOptions, key string, old *object, m mark) (err error) {
-	options.UserMetadata, options.ContentType = map[string]string{markHeader: m.String()}, mime.TypeByExtension(path.Ext(key))
-	if old != nil {
-		options.ContentType, options.CacheControl, options.StorageClass = old.contentType, old.cacheControl, old.storageClass
-		options.ContentEncoding = old.contentEncoding
-		if old.kmsKey != "" {
-			options.ServerSideEncryption, err = encrypt.NewSSEKMS(old.kmsKey, nil)
-		}
+// expect stands in for a condition that the store lacks. It only shortens the time in which a change would go unnoticed.
+func (w *writer) expect(ctx context.Context, key string, old *object) error {
+	now, err := w.stat(ctx, key)
+	if err == nil && ((now == nil) != (old == nil) || now != nil && now.etag != old.etag) {
+		return errConditionFailed
 	}
 	return err
 }
 
+// guard returns the options of the request that replaces the object old. Call it just before that request.
+func (w *writer) guard(ctx context.Context, key string, old *object) (minio.PutObjectOptions, error) {
+	if w.unconditional {
+		return minio.PutObjectOptions{}, w.expect(ctx, key, old)
+	}
+	return conditionOn(old), nil
+}
+
 // upload replaces the object old, or for nil creates an object.
-func (w *writer) upload(ctx context.Context, key string, old *object, c content) error {
+func (w *writer) upload(ctx context.Context, key string, old *object, c content) (stored minio.UploadInfo, err error) {
 	if len(c.digest.parts) > 1 {
 		return w.uploadInParts(ctx, key, old, c)
 	}
-	options := conditionOn(old)
-	if err := describe(&options, key, old, c.mark); err != nil {
-		return err
-	}
-	return w.sendPart(ctx, c, 0, func(data *bytes.Reader, md5 string) error {
-		_, err := w.client.PutObject(ctx, w.bucket, key, data, data.Size(), md5, "", options)
-		return err
+	err = w.sendPart(ctx, c, 0, func(data *bytes.Reader, md5 string) error {
+		options, err := w.guard(ctx, key, old)
+		if err != nil {
+			return err
+		}
+		options.ServerSideEncryption = rawHeaders(c.headers)
+		stored, err = w.client.PutObject(ctx, w.bucket, key, data, data.Size(), md5, "", options)
+		return w.explain(err)
 	})
+	return stored, err
 }
 
-func (w *writer) uploadInParts(ctx context.Context, key string, old *object, c content) error {
-	var options minio.PutObjectOptions
-	if err := describe(&options, key, old, c.mark); err != nil {
-		return err
-	}
-	return w.multipart(ctx, key, options, conditionOn(old), func(id string) ([]minio.CompletePart, error) {
+func (w *writer) uploadInParts(ctx context.Context, key string, old *object, c content) (minio.UploadInfo, error) {
+	return w.multipart(ctx, key, c.headers, old, func(id string) ([]minio.CompletePart, error) {
 		parts := make([]minio.CompletePart, len(c.digest.parts))
 		group, ctx := errgroup.WithContext(ctx)
 		group.SetLimit(parallelParts)
@@ -154,7 +172,7 @@ func (w *writer) uploadInParts(ctx context.Context, key string, old *object, c c
 				return w.sendPart(ctx, c, i, func(data *bytes.Reader, md5 string) error {
 					part, err := w.client.PutObjectPart(ctx, w.bucket, key, id, i+1, data, data.Size(), minio.PutObjectPartOptions{Md5Base64: md5})
 					parts[i] = minio.CompletePart{PartNumber: i + 1, ETag: part.ETag}
-					return err
+					return w.explain(err)
 				})
 			})
 		}
@@ -163,14 +181,18 @@ func (w *writer) uploadInParts(ctx context.Context, key string, old *object, c c
 }
 
 // multipart runs an upload in parts, and aborts it after a failure. S3 takes the condition with the last request.
-func (w *writer) multipart(ctx context.Context, key string, options, condition minio.PutObjectOptions, sendParts func(id string) ([]minio.CompletePart, error)) error {
-	id, err := w.client.NewMultipartUpload(ctx, w.bucket, key, options)
+func (w *writer) multipart(ctx context.Context, key string, headers http.Header, old *object, sendParts func(id string) ([]minio.CompletePart, error)) (stored minio.UploadInfo, _ error) {
+	id, err := w.client.NewMultipartUpload(ctx, w.bucket, key, minio.PutObjectOptions{ServerSideEncryption: rawHeaders(headers)})
 	if err != nil {
-		return w.explain(err)
+		return stored, w.explain(err)
 	}
+	var condition minio.PutObjectOptions
 	parts, err := sendParts(id)
 	if err == nil {
-		_, err = w.client.CompleteMultipartUpload(ctx, w.bucket, key, id, parts, condition)
+		condition, err = w.guard(ctx, key, old)
+	}
+	if err == nil {
+		stored, err = w.client.CompleteMultipartUpload(ctx, w.bucket, key, id, parts, condition)
 		err = w.explain(err)
 	}
 	if err != nil {
@@ -178,7 +200,7 @@ func (w *writer) multipart(ctx context.Context, key string, options, condition m
 		defer cancel()
 		_ = w.client.AbortMultipartUpload(ctx, w.bucket, key, id) // the first error is the cause
 	}
-	return err
+	return stored, err
 }
 
 // sendPart reads one part into memory, so that the client can repeat the request that send makes.
@@ -199,7 +221,7 @@ func (w *writer) sendPart(ctx context.Context, c content, index int, send func(d
 		return err
 	}
 	if err := send(bytes.NewReader(data), base64.StdEncoding.EncodeToString(c.digest.parts[index])); err != nil {
-		return w.explain(err)
+		return err
 	}
 	w.progress.BytesStored.Add(size)
 	return nil
@@ -207,12 +229,13 @@ func (w *writer) sendPart(ctx context.Context, c content, index int, send func(d
 
 // delete deletes the object that has this ETag. A bucket with versions keeps the object behind a delete marker.
 func (w *writer) delete(ctx context.Context, key, etag string) error {
-	if w.ignoresDeleteConditions { // shorten the time in which a change would go unnoticed
-		if o, err := w.stat(ctx, key); err != nil || o == nil || o.etag != etag {
-			return cmp.Or(err, errConditionFailed)
-		}
+	// A folder marker has no data to lose, and SeaweedFS matches no condition on it.
+	if !w.ignoresDeleteConditions && !w.unconditional && !strings.HasSuffix(key, "/") {
+		ctx = context.WithValue(ctx, deleteETagKey{}, etag)
+	} else if err := w.expect(ctx, key, &object{etag: etag}); err != nil {
+		return err
 	}
-	return w.explain(w.client.RemoveObject(context.WithValue(ctx, deleteETagKey{}, etag), w.bucket, key, minio.RemoveObjectOptions{}))
+	return w.explain(w.client.RemoveObject(ctx, w.bucket, key, minio.RemoveObjectOptions{}))
 }
 
 type deleteETagKey struct{}
@@ -244,9 +267,10 @@ func (w *writer) explain(err error) error {
 		return errConditionFailed
 	case response.StatusCode == http.StatusForbidden:
 		return errs.E("", errs.Refused, "bucket "+w.bucket, err).
-			WithHint("a push needs credentials with s3:ListBucket, s3:GetObject and s3:PutObject, and for --delete s3:DeleteObject")
+			WithHint("a push needs credentials with s3:ListBucket, s3:GetObject and s3:PutObject, for tags s3:PutObjectTagging, and for --delete s3:DeleteObject; " +
+				"--profile selects other credentials, and --sse satisfies a policy that demands encryption")
 	case response.StatusCode == http.StatusNotImplemented:
-		return errs.E("", errs.Unsupported, "the store of bucket "+w.bucket+" does not support conditional writes", err).WithHint(copyYourselfHint)
+		return errs.E("", errs.Unsupported, "the store of bucket "+w.bucket+" does not support a header of the request, such as its condition", err).WithHint(unconditionalHint)
 	case response.StatusCode/100 == 4:
 		return errs.E("", errs.Other, "bucket "+w.bucket, err)
 	}

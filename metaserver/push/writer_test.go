@@ -9,6 +9,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"agentdrive/internal/s3"
 )
 
 // These tests cover what Amazon's S3 does, and the MinIO of bench/tests/e2e does not.
@@ -21,7 +23,7 @@ func writerFor(t *testing.T, store http.HandlerFunc) *writer {
 	} {
 		t.Setenv(name, value)
 	}
-	w, err := newWriter("s3://bucket/set", new(Progress))
+	w, err := newWriter(s3.Service{Endpoint: server.URL}, "s3://bucket/set", new(Progress))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,7 +39,7 @@ func TestStoreThatChecksDeletions(t *testing.T) {
 			w.WriteHeader(http.StatusNoContent)
 		}
 	})
-	if err := w.checkConditions(t.Context(), "fork", requests{deletions: true}); err != nil || len(w.warnings) > 0 {
+	if err := w.checkConditions(t.Context(), "set/probe", nil, requests{deletions: true}); err != nil || len(w.warnings) > 0 {
 		t.Fatalf("a bucket without versions must do: %v, warnings %q", err, w.warnings)
 	}
 	if err := w.delete(t.Context(), "set/a", "older"); !errors.Is(err, errConditionFailed) {
@@ -53,6 +55,7 @@ func TestObjectEncryptedWithKMS(t *testing.T) {
 	const text, keyHeader = "content", "X-Amz-Server-Side-Encryption-Aws-Kms-Key-Id"
 	w := writerFor(t, func(w http.ResponseWriter, r *http.Request) {
 		w.Header().Set("ETag", `"opaque"`)
+		w.Header().Set(encryptionHeader, "aws:kms")
 		w.Header().Set(keyHeader, "the-key")
 		http.ServeContent(w, r, "", time.Now(), strings.NewReader(text))
 	})
@@ -69,8 +72,9 @@ func TestObjectEncryptedWithKMS(t *testing.T) {
 			t.Errorf("the object has %q: %t, %v", file, same, err)
 		}
 	}
-	options := conditionOn(o)
-	if err := describe(&options, "set/a", o, mark{}); err != nil || options.Header().Get(keyHeader) != "the-key" {
-		t.Errorf("a replacement would have the headers %q, %v", options.Header(), err)
+	for _, least := range []string{"", "AES256", "aws:kms"} {
+		if got := (&Job{Encryption: least}).chooseEncryption(http.Header{encryptionHeader: {"AES256"}}, o.headers); got.Get(keyHeader) != "the-key" {
+			t.Errorf("with --sse %q, a replacement would have the headers %q", least, got)
+		}
 	}
 }

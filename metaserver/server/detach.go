@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
@@ -33,10 +34,21 @@ type detachCheck struct {
 	at    time.Time
 }
 
-// detach first checks that the bucket still serves every block that a file needs. A detach cannot be
-// undone, and it rules out the refresh that would replace such a file. Each call checks a page of
-// blocks, and returns errs.Again if more are left.
 func (s *mirrorService) detach(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {
+	return s.startCopy(ctx, q, &state.Detach{Drive: q.Drive})
+}
+
+func (s *mirrorService) setCopying(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {
+	op := &state.SetCopying{Drive: q.Drive, Copying: q.Copying}
+	if q.Copying {
+		return s.startCopy(ctx, q, op)
+	}
+	return s.replicas.inGroup(ctx, q.Group, op)
+}
+
+// startCopy first checks that the data fits, and that the bucket still serves every block that a file
+// needs. Each call checks a page of blocks, and returns errs.Again if more are left.
+func (s *mirrorService) startCopy(ctx context.Context, q *meta.SourceCall, op state.Internal) (*meta.Empty, error) {
 	h, err := s.replicas.leadingHost(ctx, q.Group)
 	if err != nil {
 		return nil, err
@@ -45,12 +57,12 @@ func (s *mirrorService) detach(ctx context.Context, q *meta.SourceCall) (*meta.E
 	if err != nil {
 		return nil, err
 	}
-	if !source.Detached && (source.Role == meta.SourceMirror || source.Role == meta.SourceFork) {
+	if !source.Detached && !source.Copying && (source.Role == meta.SourceMirror || source.Role == meta.SourceFork) {
 		if err := s.checkNextBlocks(ctx, h, q.Drive, source.Mirror); err != nil {
 			return nil, err
 		}
 	}
-	_, err = h.submit(ctx, &state.Detach{Drive: q.Drive})
+	_, err = h.submit(ctx, op)
 	h.env.Epochs.Note(0) // makes the rebalancer count
 	return &meta.Empty{}, err
 }
@@ -59,6 +71,8 @@ func (s *mirrorService) checkNextBlocks(ctx context.Context, h *host, drive, mir
 	var after chunk.BlockID
 	if last, ok := s.detachChecks.LoadAndDelete(drive); ok && h.clock.Now().Sub(last.(detachCheck).at) < detachCheckPause {
 		after = last.(detachCheck).after
+	} else if err := checkSpace(ctx, h, mirror); err != nil {
+		return err
 	}
 	var page []tree.LiveBlock
 	err := h.view(func(v kv.View) error {
@@ -81,6 +95,45 @@ func (s *mirrorService) checkNextBlocks(ctx context.Context, h *host, drive, mir
 	}
 	s.detachChecks.Store(drive, detachCheck{page[len(page)-1].ID, h.clock.Now()})
 	return errs.E("", errs.Again, "the bucket is being checked", nil)
+}
+
+// checkSpace fails if a chunk server would be nearly full with its copies of a mirror's blocks, and those of the group's other detaches.
+func checkSpace(ctx context.Context, h *host, mirror meta.DriveID) error {
+	w, err := h.workerWithMap(ctx, true)
+	if err != nil {
+		return err
+	}
+	needed := map[chunk.ServerID]uint64{}
+	err = h.view(func(v kv.View) error {
+		copied, err := state.DetachedMirrors(v)
+		if err != nil {
+			return err
+		}
+		copied[mirror] = true
+		return tree.ScanBlocks(v, chunk.BlockID{}, func(_ chunk.BlockID, rec tree.BlockRec) bool {
+			if object := rec.Source(); object != nil && copied[meta.DriveID(object.Mirror)] && rec.State == tree.BlockLive {
+				for _, server := range w.Map.Members(rec.PG, w.Map.Epoch()) {
+					needed[server] += uint64(rec.Len)
+				}
+			}
+			return true
+		})
+	})
+	if err != nil {
+		return err
+	}
+	statuses := w.Probe(ctx)
+	for _, server := range slices.Sorted(maps.Keys(needed)) {
+		now, answers := statuses[server]
+		if !answers {
+			return errs.E("", errs.Refused, fmt.Sprintf("the drive was not detached, because %s does not report its free space", meta.ChunkRef(server)), nil).WithHint("start it first")
+		}
+		if n := needed[server]; n > now.Free || (chunk.Status{Used: now.Used + n, Free: now.Free - n}).NearlyFull() {
+			return errs.E("", errs.NoSpace, fmt.Sprintf("the drive was not detached, because its data does not fit: %s would get %d MiB, has %d MiB free, and must keep a tenth of its space free",
+				meta.ChunkRef(server), n>>20, now.Free>>20), nil).WithHint("add space, or copy only the files that you need to another drive")
+		}
+	}
+	return nil
 }
 
 // findVanished reads one byte of each block, and returns the blocks whose versions the bucket no longer serves.

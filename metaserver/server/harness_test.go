@@ -142,7 +142,7 @@ func (w *world) serveChunk(id chunk.ServerID, port string) (addr string) {
 		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Objects: &w.objects, Sources: &w.sources, Dir: dir,
 		Locate: func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
 			var reply meta.LocateReply
-			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id, Decrypts: true, ReadsSources: true}, &reply)
+			err := w.mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id, Decrypts: true, ReadsSources: true, KnowsServices: true}, &reply)
 			return reply.Cold, err
 		},
 		Listed: func(ctx context.Context, group uint32, drive uint64, block chunk.BlockID) (bool, error) {

@@ -4,11 +4,13 @@ import (
 	"context"
 	"fmt"
 	"io/fs"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/bucket"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -41,7 +43,7 @@ func (s *mirrorService) source(ctx context.Context, q *meta.SourceCall) (*meta.S
 		if !q.Usage {
 			return nil
 		}
-		if source.Detached {
+		if source.Detached || source.Copying {
 			reply.Blocked = h.loops.Rebalancer.Progress().Blocked
 		}
 		return tree.ScanBlocks(v, chunk.BlockID{}, func(id chunk.BlockID, rec tree.BlockRec) bool {
@@ -64,6 +66,56 @@ func (s *mirrorService) beginImport(ctx context.Context, q *meta.SourceCall) (*m
 
 func (s *mirrorService) finishImport(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {
 	return s.replicas.inGroup(ctx, q.Group, &state.FinishImport{Drive: q.Drive, Versioned: q.Versioned, Run: q.Run})
+}
+
+func (s *mirrorService) setService(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {
+	if v := q.Service; v.Endpoint == "" || strings.Contains(v.Endpoint, "@") || len(v.Endpoint)+len(v.Region)+len(v.Profile) > maxObjectName {
+		return nil, errs.Invalidf("a service needs an endpoint without a password, and at most %d bytes", maxObjectName)
+	}
+	h, err := s.replicas.leadingHost(ctx, q.Group)
+	if err != nil {
+		return nil, err
+	}
+	source, err := readBy(h.view, state.SourceOf, q.Drive)
+	if err != nil {
+		return nil, err
+	}
+	w, err := h.workerWithMap(ctx, false)
+	if err == nil && source.Role != 0 {
+		err = w.CheckSource(ctx, chunkclient.ServiceRequest{Source: chunk.Source{Location: source.Location}, Service: q.Service, Implied: q.Implied})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return s.replicas.inGroup(ctx, q.Group, &state.SetService{Drive: q.Drive, Service: q.Service})
+}
+
+func (s *mirrorService) listPushed(ctx context.Context, q *meta.ListObjectsCall) (*meta.PushedReply, error) {
+	reply := new(meta.PushedReply)
+	return reply, s.replicas.confirmed(ctx, q.Group)(func(v kv.View) (err error) {
+		reply.Paths, err = state.PushedPaths(v, q.Drive, string(q.After), meta.MaxPushedPerCall)
+		return err
+	})
+}
+
+func (s *mirrorService) recordPushed(ctx context.Context, q *meta.PushedCall) (*meta.Empty, error) {
+	if len(q.Paths) > meta.MaxPushedPerCall || slices.ContainsFunc(q.Paths, func(r meta.PushedPath) bool { return r.Path == "" || len(r.Path) > maxObjectName }) {
+		return nil, errs.Invalidf("a call takes at most %d paths, of 1 to %d bytes", meta.MaxPushedPerCall, maxObjectName)
+	}
+	return s.replicas.inGroup(ctx, q.Group, &state.RecordPushed{Drive: q.Drive, Push: q.Push, Paths: q.Paths})
+}
+
+// fillImports adds the buckets from which the group's drives read.
+func fillImports(r *meta.GroupReply, v kv.View) error {
+	buckets, err := state.ImportedBuckets(v)
+	for _, b := range buckets {
+		if b.Service == (chunk.Service{}) {
+			r.Imports = append(r.Imports, b.Location)
+		} else {
+			r.Services = append(r.Services, b)
+		}
+	}
+	return err
 }
 
 // One Raft entry has at most this many bytes of names, and makes about this many blocks.
@@ -94,7 +146,7 @@ func (s *mirrorService) putObjects(ctx context.Context, q *meta.PutObjectsCall) 
 	}
 	for i := 0; i < len(edits) && s.checked.Load() != uint64(q.Drive); i++ {
 		if edits[i].Len > 0 {
-			if err := w.CheckSource(ctx, edits[i].Source); err != nil {
+			if err := w.CheckSource(ctx, chunkclient.ServiceRequest{Source: edits[i].Source, Service: source.Service}); err != nil {
 				return nil, err
 			}
 			s.checked.Store(uint64(q.Drive))

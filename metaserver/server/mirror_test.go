@@ -254,3 +254,33 @@ func TestDetachChecksTheBucketFirst(t *testing.T) {
 	w.refused("the first page again", w.mc.Detach(w.ctx, "data"), errs.Again)
 	w.must(w.mc.Detach(w.ctx, "data"))
 }
+
+func TestServiceAndCanceledDetach(t *testing.T) {
+	w := newMirrorWorld(t)
+	service := chunk.Service{Endpoint: "http://127.0.0.1:1", Region: "r", Profile: "lake"}
+	w.refused("an endpoint that only the shell has", w.mc.SetService(w.ctx, "data", service, true), errs.Invalid)
+	w.must(w.mc.SetService(w.ctx, "data", service, false))
+	w.put("data", putObject("a", "1", 10))
+	w.must(w.mc.FinishImport(w.ctx, "data", true, testRun))
+
+	call, reply := meta.LocateCall{Group: w.data.Group, ReadsSources: true}, meta.LocateReply{}
+	w.must(w.maintainer.Read(func(v kv.View) error {
+		return tree.ScanBlocks(v, chunk.BlockID{}, func(id chunk.BlockID, rec tree.BlockRec) bool {
+			call.Block = id
+			return rec.Source() == nil
+		})
+	}))
+	w.refused("a chunk server of release 0.5", w.mc.Leader(w.ctx, call.Group, meta.CallLocate, &call, &reply), errs.Version)
+	call.KnowsServices = true
+	w.must(w.mc.Leader(w.ctx, call.Group, meta.CallLocate, &call, &reply))
+	if reply.Cold.Service != service {
+		t.Errorf("the block is at %+v", reply.Cold.Service)
+	}
+
+	w.must(w.mc.SetCopying(w.ctx, "data", true))
+	w.must(w.mc.SetCopying(w.ctx, "data", false))
+	w.settle()
+	if r, err := w.mc.Source(w.ctx, "data", true); err != nil || r.Bytes != 10 || r.Source.Copying || r.Source.Service != service {
+		t.Errorf("after a canceled detach: %+v, %v", r, err)
+	}
+}

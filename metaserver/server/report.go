@@ -98,7 +98,7 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 			if r.Operations, err = operations(v); err != nil {
 				return err
 			}
-			if r.Imports, err = state.ImportedLocations(v); err != nil {
+			if err = fillImports(r, v); err != nil {
 				return err
 			}
 			if r.CutHistories, err = cutHistories(v, h.clock.Now().UnixNano()); err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -101,8 +102,11 @@ func changePolicy(p meta.TierPolicy, q *meta.TiersCall) (_ meta.TierPolicy, err 
 // locate also answers for a freed block, which readers may need until it is deleted.
 func (s *tierService) locate(ctx context.Context, q *meta.LocateCall) (*meta.LocateReply, error) {
 	var rec tree.BlockRec
+	var service chunk.Service
 	err := s.replicas.confirmed(ctx, q.Group)(func(v kv.View) (err error) {
-		rec, _, err = tree.Block(v, q.Block)
+		if rec, _, err = tree.Block(v, q.Block); err == nil && rec.Source() != nil {
+			service, err = state.ServiceOf(v, meta.DriveID(rec.Source().Mirror))
+		}
 		return err
 	})
 	if err != nil || rec.Cold == nil {
@@ -111,7 +115,7 @@ func (s *tierService) locate(ctx context.Context, q *meta.LocateCall) (*meta.Loc
 	if rec.Cold.Encryption != nil && !q.Decrypts {
 		return nil, errs.E("block.locate", errs.Version, "the block is encrypted; upgrade this chunk server", nil)
 	}
-	if rec.Cold.Source != nil && !q.ReadsSources {
+	if rec.Cold.Source != nil && !q.ReadsSources || service != (chunk.Service{}) && !q.KnowsServices {
 		return nil, errs.E("block.locate", errs.Version, "the block is in an imported bucket; upgrade this chunk server", nil)
 	}
 	view, err := s.replicas.clusterMap(ctx, &meta.MapCall{})
@@ -122,6 +126,7 @@ func (s *tierService) locate(ctx context.Context, q *meta.LocateCall) (*meta.Loc
 		return nil, errs.E("block.locate", errs.Unavailable, "this server's cluster map is behind", nil)
 	}
 	b := view.ColdBlock(q.Group, q.Block, rec.Len, *rec.Cold)
+	b.Service = service
 	return &meta.LocateReply{Cold: &b}, nil
 }
 

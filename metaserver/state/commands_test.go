@@ -34,7 +34,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 	`),
 	meta.ClusterV4: {"AdvanceMove", "BeginMove", "CarryTokens", "ExpireHistory", "FreezeMove", "ListMoved", "NoteDepartures", "PurgeMove", "ReceiveMove", "RevokeAll", "SetHistory"},
 	meta.ClusterV5: {"BeginImport", "Detach", "DropShortcut", "FinishImport", "Flatten", "GiveUp", "LimitHistory", "PutObjects", "ReserveForDrive"},
-	meta.ClusterV6: {"SealHistory", "SetSharedPages"},
+	meta.ClusterV6: {"RecordPushed", "SealHistory", "SetCopying", "SetService", "SetSharedPages"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }
@@ -85,7 +85,7 @@ func TestEveryCommandHasItsVersion(t *testing.T) {
 }
 
 func TestCommandsThatAddData(t *testing.T) {
-	wantCommands(t, []string{"CreateDrive", "CreateFork", "CreateSnapshot", "Flatten", "PutObjects", "ReceiveMove", "StagePatch"}, func(op Internal) bool { return Describe(op).AddsData })
+	wantCommands(t, []string{"CreateDrive", "CreateFork", "CreateSnapshot", "Flatten", "PutObjects", "ReceiveMove", "RecordPushed", "StagePatch"}, func(op Internal) bool { return Describe(op).AddsData })
 }
 
 func TestCommandsRefusedDuringARestore(t *testing.T) {
@@ -93,7 +93,7 @@ func TestCommandsRefusedDuringARestore(t *testing.T) {
 		AdvanceMerge BeginMerge CarryTokens CompleteDirQuota CreateDrive CreateFork CreateSnapshot DeleteSnapshot
 		DropShortcut DropStubs ExpireHistory Flatten FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
 		RevokeSerials SetDirQuota SetHistory LimitHistory SetLimits SetPacking SetSchedule StagePatch BeginMove ReceiveMove
-		BeginImport PutObjects FinishImport Detach SealHistory SetSharedPages
+		BeginImport PutObjects FinishImport Detach SetService SetCopying RecordPushed SealHistory SetSharedPages
 	`)
 	wantCommands(t, want, func(op Internal) bool {
 		w := newWorld(t, 1)

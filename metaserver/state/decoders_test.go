@@ -98,5 +98,6 @@ func FuzzDecoders(f *testing.F) {
 		new(DriveMove), new(BeginMove), new(ReceiveMove), new(FreezeMove), new(AdvanceMove), new(PurgeMove), new(ListMoved), new(Residence), new(Handover),
 		new(NoteDepartures),
 		new(sourceRecord), new(BeginImport), new(PutObjects), new(FinishImport), new(Detach),
+		new(serviceRecord), new(SetService), new(SetCopying), new(RecordPushed),
 	)
 }

@@ -153,6 +153,12 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&RaiseVersion{Version: meta.ClusterV6})
 	w.apply(&SealHistory{Drive: 1})
 	w.apply(&SetSharedPages{Drive: 1, On: true})
+	w.apply(&InitDrive{Drive: 201, Name: "served"})
+	w.apply(&BeginImport{201, "s3://user", 1})
+	w.apply(&SetService{201, chunk.Service{Endpoint: "https://s3.test"}})
+	w.apply(&FinishImport{201, true, 1})
+	w.apply(&SetCopying{201, true})
+	w.apply(&RecordPushed{201, 1, []meta.PushedPath{{Path: "a", Done: meta.PushedWrite{Snapshot: "s"}}}})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)

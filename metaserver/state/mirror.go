@@ -5,6 +5,8 @@ import (
 	"crypto/sha256"
 	"encoding/binary"
 	"fmt"
+	"maps"
+	"slices"
 	"strings"
 
 	"agentdrive/chunkserver/chunk"
@@ -16,11 +18,11 @@ import (
 	"agentdrive/replication/placement"
 )
 
-// sourceRecord is the stored form of a meta.DriveSource. Detached has a record of its own, which
-// the whole family shares, and which outlives the mirror as its blocks do.
+// sourceRecord is the stored form of a meta.DriveSource. Detached, Service and Copying have other records, which
+// the whole family shares, and which outlive the mirror as its blocks do.
 type sourceRecord meta.DriveSource
 
-// Wire codes the fields but Detached.
+// Wire codes the fields that belong to one drive.
 func (x *sourceRecord) Wire(c *wire.Coder) {
 	c.String(&x.Location)
 	wire.Uint(c, &x.Role)
@@ -45,33 +47,47 @@ func SourceOf(v kv.View, drive meta.DriveID) (source meta.DriveSource, err error
 		return source, err
 	}
 	_, source.Detached, err = v.Get(keyDetached(source.Mirror))
-	return source, err
+	shared, sharedErr := loadService(v, source.Mirror)
+	source.Service, source.Copying = shared.Service, shared.Copying && !source.Detached
+	return source, cmp.Or(err, sharedErr)
 }
 
 // DetachedMirrors returns the mirrors whose blocks are to be copied into the cluster.
 func DetachedMirrors(v kv.View) (map[meta.DriveID]bool, error) {
 	mirrors := map[meta.DriveID]bool{}
+	err := scanRecords(v, keyServices(), func(r *serviceRecord) bool {
+		if r.Copying {
+			mirrors[r.Mirror] = true
+		}
+		return true
+	})
+	if err != nil {
+		return nil, err
+	}
 	return mirrors, scanRecords(v, keyDetaches(), func(mirror *counter) bool {
 		mirrors[meta.DriveID(mirror.n)] = true
 		return true
 	})
 }
 
-// ImportedLocations returns one location in each bucket that has a drive which is not detached.
-func ImportedLocations(v kv.View) (locations []string, _ error) {
-	detached, err := DetachedMirrors(v)
-	if err != nil {
-		return nil, err
-	}
-	seen := map[string]bool{}
-	err = scanRecords(v, keySources(), func(source *sourceRecord) bool {
-		bucket, _, _ := strings.Cut(strings.TrimPrefix(source.Location, "s3://"), "/")
-		if !detached[source.Mirror] && !seen[bucket] {
-			seen[bucket], locations = true, append(locations, source.Location)
-		}
+// ImportedBuckets returns one location for each bucket and service that has a drive which is not detached.
+func ImportedBuckets(v kv.View) (buckets []meta.ImportedBucket, _ error) {
+	locations := map[meta.DriveID]string{}
+	err := scanRecords(v, keySources(), func(source *sourceRecord) bool {
+		locations[source.Mirror] = source.Location
 		return true
 	})
-	return locations, err
+	seen := map[meta.ImportedBucket]bool{}
+	for _, mirror := range slices.Sorted(maps.Keys(locations)) {
+		_, detached, detachedErr := v.Get(keyDetached(mirror))
+		service, serviceErr := ServiceOf(v, mirror)
+		err = cmp.Or(err, detachedErr, serviceErr)
+		name, _, _ := strings.Cut(strings.TrimPrefix(locations[mirror], "s3://"), "/")
+		if key := (meta.ImportedBucket{Location: name, Service: service}); !detached && !seen[key] {
+			seen[key], buckets = true, append(buckets, meta.ImportedBucket{Location: locations[mirror], Service: service})
+		}
+	}
+	return buckets, err
 }
 
 // activeRole returns a drive's role, or 0 if the drive has no bucket or was detached from it.

@@ -179,10 +179,12 @@ func driveOffset(key []byte) int {
 		return 2
 	case key[0] == spaceRevokedEnd:
 		return 2 + 8 + 2
-	case key[0] == spaceCounter && bytes.HasPrefix(key, keyPackings()):
-		return len(keyPackings())
-	case key[0] == spaceCounter && bytes.HasPrefix(key, keyAllSharedPages()):
-		return len(keyAllSharedPages())
+	case key[0] == spaceCounter:
+		for _, start := range [][]byte{keyPackings(), keyAllSharedPages(), keyServices(), keyAllPushed()} {
+			if bytes.HasPrefix(key, start) {
+				return len(start)
+			}
+		}
 	}
 	return 0
 }

@@ -63,6 +63,11 @@ func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool,
 		if m.version < meta.ClusterV3 { // each drive had its own budget
 			left = budget
 		}
+		if d.Dropped {
+			if more, err := dropPushed(tx, d.ID); err != nil || more {
+				return false, err
+			}
+		}
 		done, err := d.Space().ReclaimWithin(tx, st, &left)
 		if err != nil || !done {
 			return false, err

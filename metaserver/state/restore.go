@@ -113,7 +113,7 @@ func Restorable(group uint32, key []byte) bool {
 	prefixes := [][]byte{
 		prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer(),
 		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), keyAllSharedPages(), prefix(spaceLimits), {history.Prefix}, prefix(spaceResidence),
-		keyGivenUp(), keySources(), keyDetaches(),
+		keyGivenUp(), keySources(), keyDetaches(), keyServices(), keyAllPushed(),
 	}
 	if group == 0 {
 		prefixes = [][]byte{

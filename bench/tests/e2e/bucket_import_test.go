@@ -127,7 +127,7 @@ func importAndRefresh(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3P
 
 	proxy.takeRequests()
 	wantOutput(t, c.Run("drive", "refresh", drive), "0 added, 0 modified, 0 removed")
-	if requests := proxy.takeRequests(); len(requests) != 1 || !strings.Contains(requests[0], "prefix=set") {
+	if requests := proxy.takeRequests(); len(requests) != map[bool]int{false: 3, true: 5}[versioned] {
 		t.Errorf("a refresh without changes has sent %q", requests)
 	}
 
@@ -234,6 +234,9 @@ func importThroughFailures(t *testing.T, c *cluster.Cluster, b userBucket, proxy
 	for i := range objects {
 		b.put(t, fmt.Sprintf("%d/%d", i%7, i), "data")
 	}
+	// The quota ends the import after its first batch.
+	c.Do("drive", "create", drive)
+	stopAtQuota(t, c, drive, "drive", "import", drive, b.url(""))
 	hasFiles := func() bool { return !strings.Contains(c.Do("drive", "get", drive, "--json"), `"files":0,`) }
 	killAtSecondPage(t, c, proxy, hasFiles, "drive", "import", drive, b.url(""))
 	wantFailure(t, c.Run("drive", "fork", drive, "early"), "import")
@@ -267,19 +270,22 @@ func importThroughFailures(t *testing.T, c *cluster.Cluster, b userBucket, proxy
 	}
 }
 
+// stopAtQuota runs a command with a quota that has room for 1,000 objects of four bytes.
+func stopAtQuota(t *testing.T, c *cluster.Cluster, drive string, args ...string) {
+	c.Do("drive", "set", drive, "--max-bytes", "4000")
+	wantFailure(t, c.Run(args...), "raise the quota")
+	c.Do("drive", "set", drive, "--max-bytes", "1M")
+}
+
 func stagingForks(t *testing.T, c *cluster.Cluster, mirror string) []string {
 	t.Helper()
 	return regexp.MustCompile(`agentdrive-refresh-\w+`).FindAllString(c.Do("drive", "get", mirror), -1)
 }
 
-// refreshContinues kills the refresh of an empty mirror after its first batch of 1,000 changes, and then changes staged objects.
+// refreshContinues stops the refresh of an empty mirror part of the way, and then changes staged objects.
 func refreshContinues(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3Proxy, drive string, objects int) {
 	mirror := c.Mount(drive, drive)
-	killAtSecondPage(t, c, proxy, func() bool {
-		var staged struct{ Files int }
-		noError(t, json.Unmarshal([]byte(c.Do("drive", "get", stagingForks(t, c, drive)[0], "--json")), &staged))
-		return staged.Files >= 1000
-	}, "drive", "refresh", drive)
+	stopAtQuota(t, c, drive, "drive", "refresh", drive)
 	wantTree(t, mirror, nil)
 	wantFailure(t, c.Run("drive", "merge", stagingForks(t, c, drive)[0]), "refresh")
 
@@ -293,8 +299,8 @@ func refreshContinues(t *testing.T, c *cluster.Cluster, b userBucket, proxy *s3P
 	})
 	var resumed struct{ Added, Modified, Removed, Stored int }
 	noError(t, json.Unmarshal([]byte(c.Do("drive", "refresh", drive, "--json")), &resumed))
-	const directories, changedSince = 7, 3
-	if resumed.Added != objects || resumed.Modified+resumed.Removed != 0 || resumed.Stored != objects+directories-1000+changedSince {
+	const stagedFiles, changedSince = 999, 3 // the quota ends there, because 0/new has five bytes
+	if resumed.Added != objects || resumed.Modified+resumed.Removed != 0 || resumed.Stored != objects-stagedFiles+changedSince {
 		t.Errorf("the continued refresh: %+v", resumed)
 	}
 	wantText(t, "the changed files", must(t, mirror, "sh", "-ec", "test ! -e 0/0; cat 0/7 0/added 0/14"), "replacedaddeddata")

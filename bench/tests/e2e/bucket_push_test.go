@@ -17,6 +17,7 @@ import (
 	"testing"
 
 	"github.com/minio/minio-go/v7"
+	"github.com/minio/minio-go/v7/pkg/encrypt"
 	"github.com/minio/minio-go/v7/pkg/signer"
 
 	"agentdrive/bench/cluster"
@@ -62,6 +63,9 @@ func TestPush(t *testing.T) {
 	run("progress", true, pushShowsProgress)
 	run("losses", false, pushLosesNothing)
 	run("unsupported", true, pushUnsupported)
+	run("settings", true, pushKeepsSettings)
+	run("encrypted", true, pushWithKMS)
+	run("restored", true, pushAfterRestore)
 	run("careless", false, pushToCarelessStore)
 	wantFailure(t, c.Run("drive", "push", "demo"), "has no bucket behind it")
 	wantFailure(t, c.Run("drive", "push", "renames"), "push one of its forks")
@@ -407,4 +411,75 @@ func pushToCarelessStore(p *pushCase) {
 		p.fails("ignores the conditions of uploads")
 		p.wantObjects(nil)
 	}
+	p.proxy.intercept(func(r *http.Request) {
+		if r.Method != "GET" && r.Header.Get("If-Match")+r.Header.Get("If-None-Match") != "" {
+			p.t.Errorf("%s %s has a condition", r.Method, r.URL)
+		}
+	})
+	p.push("M /a\nA /large\n", "--risk-lost-updates", "--any-order")
+	p.sh(`printf 1 >x; printf 2 >y`)
+	p.once("PUT", "/set/x", func() { p.b.put(p.t, "set/y", "theirs") })
+	p.fails("conflict: /y", "--risk-lost-updates")
+	p.wantObjects(map[string]string{"a": "new", "large": twoParts, "x": "1", "y": "theirs"})
+}
+
+func pushKeepsSettings(p *pushCase) {
+	ctx := p.t.Context()
+	for _, name := range []string{"edited", "grown", "moved", "rewritten", "unpacked"} {
+		_, err := p.b.PutObject(ctx, p.b.name, "set/"+name, strings.NewReader("\x1f\x8b"), 2, minio.PutObjectOptions{
+			ServerSideEncryption: encrypt.NewSSE(), ContentType: "text/csv", ContentEncoding: "gzip", ContentDisposition: "attachment",
+			UserMetadata: map[string]string{"Owner": "ann"}, UserTags: map[string]string{"class": "personal data"},
+		})
+		noError(p.t, err)
+	}
+	p.refreshAndUpdate()
+	p.sh(`echo >>edited; truncate -s 17M grown; mv moved moved2; mv rewritten rewritten2; cat edited >rewritten2; echo text >t; mv t unpacked`)
+	p.push("M /edited\nM /grown\nD /moved\nA /moved2\nD /rewritten\nA /rewritten2\nM /unpacked\n"+
+		"not stored: /unpacked (Content-Encoding, because the file is not in the format gzip)\n", "--delete")
+	for _, name := range []string{"edited", "grown", "moved2", "rewritten2", "unpacked"} {
+		info, err := p.b.StatObject(ctx, p.b.name, "set/"+name, minio.StatObjectOptions{})
+		noError(p.t, err)
+		tags, err := p.b.GetObjectTagging(ctx, p.b.name, "set/"+name, minio.GetObjectTaggingOptions{})
+		noError(p.t, err)
+		got := fmt.Sprintln(info.Metadata.Get(encrypt.SseGenericHeader), info.ContentType, info.Metadata.Get("Content-Disposition"), info.UserMetadata["Owner"], tags.ToMap())
+		wantText(p.t, name, got, "AES256 text/csv attachment ann map[class:personal data]\n")
+		if (info.ContentEncoding == "gzip") == (name == "unpacked") {
+			p.t.Errorf("%s has the encoding %q", name, info.ContentEncoding)
+		}
+	}
+}
+
+// The requests are those that a policy for one prefix and for KMS allows. With KMS, an ETag is not the MD5.
+func pushWithKMS(p *pushCase) {
+	p.proxy.intercept(func(r *http.Request) {
+		if r.Method == "PUT" && (r.Header.Get(encrypt.SseGenericHeader) != "aws:kms" || !strings.Contains(r.URL.Path, "/set/dir/")) {
+			p.t.Errorf("the policy would deny PUT %s", r.URL)
+		}
+	})
+	p.sh(`printf ours >dir/c`)
+	p.push("M /dir/c\n", "--sse-kms-key-id", "test")
+	p.sh(`printf again >dir/c`)
+	p.push("M /dir/c\n")
+	p.refreshAndUpdate()
+	p.b.put(p.t, "set/dir/c", "theirs")
+	p.push("")
+	p.push("")
+	p.wantObjects(map[string]string{"dir/c": "theirs"})
+}
+
+func pushAfterRestore(p *pushCase) {
+	p.sh(`printf monday >result; printf monday >notes`)
+	p.push("A /notes\nA /result\n")
+	backup := p.t.TempDir()
+	p.c.Do("backup", backup)
+	p.sh(`printf tuesday >result`)
+	p.push("M /result\n")
+	p.t.Setenv("AWS_ENDPOINT_URL_S3", "http://127.0.0.1:1")
+	p.c = cluster.Start(p.t, cluster.Options{Bin: binary, Groups: 2})
+	p.c.Do("restore", backup)
+	p.dir = p.c.Mount(p.fork, p.fork)
+	p.sh(`cat a >notes`)
+	p.fails("conflict: /result")
+	p.push("M /notes\n", "--exclude", "result")
+	p.wantObjects(map[string]string{"result": "tuesday", "notes": "first"})
 }

@@ -124,6 +124,7 @@ func tokenHasNoBucket(t *testing.T, c *cluster.Cluster, b userBucket) {
 	defer client.Close()
 	for _, method := range []string{
 		meta.CallDriveSource, meta.CallBeginImport, meta.CallPutObjects, meta.CallFinishImport, meta.CallDetach, meta.CallListObjects, meta.CallStatObjects,
+		meta.CallSetService, meta.CallSetCopying, meta.CallListPushed, meta.CallRecordPushed,
 	} {
 		call := &meta.SourceCall{Group: claims.Group, Drive: claims.Drive, Location: b.url("")}
 		if err := client.Leader(ctx, claims.Group, method, call, &meta.Empty{}); !errs.Is(err, errs.Refused) || !strings.Contains(err.Error(), "needs the cluster's key") {

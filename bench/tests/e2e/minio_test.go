@@ -50,6 +50,7 @@ func startMinIO(t testing.TB) *minioServer {
 func (s *minioServer) start() {
 	server := exec.Command("minio", "server", "--quiet", "--address", minioAddress, "--certs-dir", s.dir+"/certs", s.dir+"/data")
 	server.Env = []string{"HOME=" + s.dir, "MINIO_ROOT_USER=" + minioUser, "MINIO_ROOT_PASSWORD=" + minioPassword, "MINIO_BROWSER=off", "MINIO_UPDATE=off"}
+	server.Env = append(server.Env, "MINIO_KMS_SECRET_KEY=test:"+strings.Repeat("A", 43)+"=")
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	if err := server.Start(); err != nil {
 		s.t.Fatalf("%v; `make test-long` installs it", err)

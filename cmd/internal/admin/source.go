@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -27,6 +28,9 @@ type Source struct {
 	Listed    time.Time   `json:"listed,omitzero"` // of a mirror: its last import or refresh
 	// Bytes is the data of the drive, its snapshots and its relatives that is only in the bucket.
 	Bytes uint64 `json:"family_bytes"`
+	// Service is zero for an API key, and for a drive that has not recorded one yet.
+	Service   chunk.Service `json:"service,omitzero"`
+	Detaching bool          `json:"detaching,omitempty"`
 }
 
 // source returns nil for a drive without a bucket behind it.
@@ -37,7 +41,7 @@ func (c *Client) source(ctx context.Context, drive string) (*Source, error) {
 	} else if err != nil || r.Source == nil {
 		return nil, err
 	}
-	s := &Source{Location: r.Source.Location, State: SourceImporting, Versioned: r.Source.Versioned, Bytes: r.Bytes}
+	s := &Source{Location: r.Source.Location, State: SourceImporting, Versioned: r.Source.Versioned, Bytes: r.Bytes, Service: r.Source.Service, Detaching: r.Source.Copying}
 	switch {
 	case r.Source.Detached:
 		s.State = SourceDetached

@@ -18,17 +18,21 @@ import (
 func driveDetachCommand(in *Input) *Command {
 	timeout := in.progressTimeoutFlag()
 	timeout.Help = "how long to wait for the copy without progress"
+	var cancel bool
+	run := func(ctx context.Context, a *App, in *Input) error { return runDriveDetach(ctx, a, in, cancel) }
 	return &Command{
-		Name: "drive detach", Run: runDriveDetach, Summary: "copy an imported drive's data into the cluster, and stop using its bucket",
+		Name: "drive detach", Run: run, Summary: "copy an imported drive's data into the cluster, and stop using its bucket",
 		Help: `Copies the data of the imported drive, of its snapshots and of all its forks, which stay in use meanwhile.
 The imported drive becomes an ordinary drive, and neither "drive refresh" nor "drive push" works any more.
-The bucket is not changed. If you interrupt the command, the servers go on copying.`,
-		Args:  []Arg{{Name: "DRIVE", Help: "name of the imported drive, or of a fork if that drive was deleted"}},
-		Flags: in.adminFlags(timeout), Examples: []Example{{"agentdrive drive detach data", ""}},
+The command first checks that the data fits, and does not change the bucket. If you interrupt it, the servers
+go on copying: repeat it to finish, or add --cancel.`,
+		Args:     []Arg{{Name: "DRIVE", Help: "name of the imported drive, or of a fork if that drive was deleted"}},
+		Flags:    in.adminFlags(Flag{Name: "cancel", To: boolVar(&cancel), NoEnv: true, Help: "stop an unfinished detach, and keep using the bucket"}, timeout),
+		Examples: []Example{{"agentdrive drive detach data", ""}},
 	}
 }
 
-func runDriveDetach(ctx context.Context, a *App, in *Input) error {
+func runDriveDetach(ctx context.Context, a *App, in *Input, cancel bool) error {
 	drive := in.Args[0]
 	if err := refuseHidden(drive); err != nil {
 		return err
@@ -39,12 +43,15 @@ func runDriveDetach(ctx context.Context, a *App, in *Input) error {
 		if err := checkDetachable(limit, c.Metadata(), drive); err != nil {
 			return err
 		}
+		if cancel {
+			return cancelDetach(limit, a, c.Metadata(), drive)
+		}
 		// No refresh could continue, and the staged files would be checked and copied for nothing.
 		if err := mirror.AbandonRefresh(limit, c.Metadata(), drive); err != nil {
 			return err
 		}
-		err := c.Metadata().Detach(limit, drive)
-		for shown := time.Now(); errs.Is(err, errs.Again); err = c.Metadata().Detach(limit, drive) { // each call checks more objects
+		err := startCopy(limit, c.Metadata(), drive)
+		for shown := time.Now(); errs.Is(err, errs.Again); err = startCopy(limit, c.Metadata(), drive) { // each call checks more objects
 			limit.extend()
 			if time.Since(shown) >= 5*time.Second {
 				shown = time.Now()
@@ -55,11 +62,40 @@ func runDriveDetach(ctx context.Context, a *App, in *Input) error {
 			return err
 		}
 		location, err := awaitDetached(limit, c.Metadata(), drive, a.byteProgress("still to copy:"))
+		if err == nil {
+			err = c.Metadata().Detach(limit, drive)
+		}
 		if err != nil {
 			return err
 		}
 		return a.result(map[string]string{"drive": drive, "location": location}, "drive %s and its relatives no longer read from %s", drive, quotePath(location))
 	})
+}
+
+// startCopy starts a copy that can be canceled. An older cluster can only detach at once, and a detached drive is already being copied.
+func startCopy(ctx context.Context, c *metaclient.Client, drive string) error {
+	r, err := c.Source(ctx, drive, false)
+	if err != nil || r.Source != nil && r.Source.Detached {
+		return err
+	}
+	if err = c.SetCopying(ctx, drive, true); errs.Is(err, errs.Version) {
+		return c.Detach(ctx, drive)
+	}
+	return err
+}
+
+func cancelDetach(ctx context.Context, a *App, c *metaclient.Client, drive string) error {
+	r, err := c.Source(ctx, drive, false)
+	if err != nil {
+		return err
+	} else if r.Source == nil || !r.Source.Copying {
+		return errs.E("", errs.Invalid, fmt.Sprintf("drive %q has no detach that can be canceled", drive), nil).WithHint("`agentdrive drive get " + drive + "` shows its state")
+	}
+	if err := c.SetCopying(ctx, drive, false); err != nil {
+		return err
+	}
+	return a.result(map[string]string{"drive": drive, "location": r.Source.Location},
+		"canceled the detach of drive %s; to give up the copies made so far, refresh it and update its forks", drive)
 }
 
 // checkDetachable refuses a fork whose mirror exists, because its user may expect that only the fork is detached.
@@ -86,6 +122,8 @@ func awaitDetached(limit *idleLimit, c *metaclient.Client, drive string, progres
 		r, err := c.Source(limit, drive, true)
 		if err == nil && r.Source == nil {
 			return "", errs.E("", errs.NotExist, fmt.Sprintf("drive %q was replaced meanwhile", drive), nil)
+		} else if err == nil && !r.Source.Copying && !r.Source.Detached {
+			return "", errs.E("", errs.Other, "another command has canceled the detach", nil)
 		} else if err == nil && r.Bytes == 0 {
 			return r.Source.Location, nil
 		} else if err == nil {
@@ -102,13 +140,13 @@ func awaitDetached(limit *idleLimit, c *metaclient.Client, drive string, progres
 		case limit.Err() == nil || left == math.MaxUint64:
 			return "", err
 		case limit.Err() == context.Canceled:
-			return "", errs.E("", errs.Canceled, "interrupted; the servers go on copying", nil).WithHint("repeat the command to wait for them")
+			return "", errs.E("", errs.Canceled, "interrupted; the servers go on copying", nil).WithHint("repeat the command to finish the detach, or add --cancel")
 		default:
 			if blocked != "" {
 				blocked = ": " + blocked
 			}
 			return "", errs.E("", errs.Timeout, fmt.Sprintf("the copy makes no progress, and %s are still only in the bucket%s", size(left), blocked), nil).
-				WithHint("the servers keep trying; if the bucket has lost a version, delete the files, snapshots and forks that `agentdrive fsck` names, and repeat the command")
+				WithHint("the servers keep trying until you add --cancel; if the bucket has lost a version, delete the files, snapshots and forks that `agentdrive fsck` names, and repeat the command")
 		}
 	}
 }

@@ -16,35 +16,45 @@ import (
 // maxLeftOutInJSON bounds the keys in the JSON output. Without --json, each is printed as it is found.
 const maxLeftOutInJSON = 1000
 
+// importOptions are the flags of an import or a refresh.
+type importOptions struct {
+	access     mirror.Access
+	profile    string
+	hasProfile bool
+}
+
 func driveImportCommands(in *Input) []*Command {
-	var checkVersioning bool
+	o := new(importOptions)
 	flags := func(more ...Flag) []Flag {
 		timeout := in.progressTimeoutFlag()
 		timeout.Help = "how long to wait for the bucket or the servers without progress"
-		return in.adminFlags(append(more, timeout)...)
+		return in.adminFlags(append(more,
+			Flag{Name: "endpoint", To: stringVar(&o.access.Endpoint), Value: "URL", NoEnv: true, Help: "S3 service to record for the drive"},
+			Flag{Name: "region", To: stringVar(&o.access.Region), Value: "NAME", NoEnv: true, Help: "region to record, if the service does not name it"},
+			Flag{Name: "profile", To: stringVar(&o.profile), Given: &o.hasProfile, Value: "NAME", NoEnv: true, Help: "AWS profile with the drive's credentials, here and on the chunk servers"},
+			Flag{Name: "no-sign-request", To: boolVar(&o.access.Unsigned), NoEnv: true, Help: "read a public bucket without credentials"},
+			timeout)...)
 	}
 	return []*Command{
 		{
-			Name: "drive import", Run: runDriveImport, Summary: "create a drive that shows the objects of an S3 bucket",
+			Name: "drive import", Run: o.runImport, Summary: "create a drive that shows the objects of an S3 bucket",
 			Help: `Lists the bucket, and copies nothing: files are read from the bucket when they are used. The drive is
 read-only, so work in its forks. Keys that cannot be paths and archived objects are reported and left out.
 If the import is interrupted, repeat the command to continue.
 
-This command and the chunk servers need AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and for another
-service than Amazon's AWS_ENDPOINT_URL. Read-only credentials are enough.`,
+The drive records its endpoint, from --endpoint, the profile or AWS_ENDPOINT_URL. This command and the chunk
+servers need credentials that can read: in the profile that --profile names, or else in their AWS variables.`,
 			Args:  []Arg{{Name: "NAME", Help: "name of the new drive"}, {Name: "LOCATION", Help: "s3://BUCKET or s3://BUCKET/PREFIX"}},
 			Flags: flags(), Examples: []Example{{"agentdrive drive import data s3://datasets/reviews", ""}},
 		},
 		{
 			Name: "drive refresh", Summary: "bring the changes of its bucket into an imported drive",
-			Run: func(ctx context.Context, a *App, in *Input) error {
-				return runDriveRefresh(ctx, a, in, checkVersioning)
-			},
+			Run: o.runRefresh,
 			Help: `Lists the bucket again, and applies all differences at once or not at all. Forks do not change
 until "drive update". If the refresh is interrupted, repeat the command to continue.
-The command needs the same S3 credentials as "drive import".`,
+The command uses the endpoint and the profile that the drive has recorded. Its flags change that record.`,
 			Args:     []Arg{{Name: "DRIVE", Help: "name of the imported drive"}},
-			Flags:    flags(Flag{Name: "check-versioning", To: boolVar(&checkVersioning), NoEnv: true, Help: "if the bucket keeps versions by now, tie every file to its version"}),
+			Flags:    flags(Flag{Name: "check-versioning", To: boolVar(new(bool)), NoEnv: true, Help: "if the bucket keeps versions by now, tie every file to its version (always on)"}),
 			Examples: []Example{{"agentdrive drive refresh data", ""}},
 		},
 		driveDetachCommand(in),
@@ -75,7 +85,7 @@ func (r *importResult) leftOutText() string {
 	return "; " + plural(r.LeftOutCount, "object") + " left out"
 }
 
-func runDriveImport(ctx context.Context, a *App, in *Input) error {
+func (o *importOptions) runImport(ctx context.Context, a *App, in *Input) error {
 	if err := checkNewDriveName(in.Args[0]); err != nil {
 		return err
 	}
@@ -83,7 +93,7 @@ func runDriveImport(ctx context.Context, a *App, in *Input) error {
 	if err != nil {
 		return err
 	}
-	run := &importRun{app: a}
+	run := &importRun{app: a, importOptions: *o}
 	err = run.do(ctx, in, "repeat the command to continue", func(ctx context.Context, job *mirror.Job) (mirror.Result, error) { return job.Import(ctx, location) })
 	if err != nil {
 		return err
@@ -91,7 +101,7 @@ func runDriveImport(ctx context.Context, a *App, in *Input) error {
 	const consequence = "a file becomes unreadable, in forks and snapshots too, when its object is replaced or deleted"
 	switch run.versioning {
 	case bucket.VersionsOff:
-		run.warn("the bucket keeps no versions, so " + consequence + "; turn on its versioning, and run: agentdrive drive refresh --check-versioning " + in.Args[0])
+		run.warn("the bucket keeps no versions, so " + consequence + "; turn on its versioning, and run: agentdrive drive refresh " + in.Args[0])
 	case bucket.VersionsDenied:
 		run.warn("cannot tell whether the bucket keeps versions; without them, " + consequence + "; allow s3:GetBucketVersioning and s3:ListBucketVersions")
 	}
@@ -102,13 +112,13 @@ func runDriveImport(ctx context.Context, a *App, in *Input) error {
 	return a.result(r, "drive %s imported from %s: %s, %s%s", r.Drive, quotePath(location), plural(r.Files, "file"), size(r.Bytes), r.leftOutText())
 }
 
-func runDriveRefresh(ctx context.Context, a *App, in *Input, checkVersioning bool) error {
+func (o *importOptions) runRefresh(ctx context.Context, a *App, in *Input) error {
 	if err := refuseHidden(in.Args[0]); err != nil {
 		return err
 	}
-	run := &importRun{app: a}
+	run := &importRun{app: a, importOptions: *o}
 	err := run.do(ctx, in, "a refresh is applied completely or not at all; repeat the command to continue", func(ctx context.Context, job *mirror.Job) (mirror.Result, error) {
-		return job.Refresh(ctx, checkVersioning)
+		return job.Refresh(ctx)
 	})
 	if err != nil {
 		return err
@@ -119,6 +129,7 @@ func runDriveRefresh(ctx context.Context, a *App, in *Input, checkVersioning boo
 
 // importRun shows the progress and the warnings of an import or a refresh, and collects its result.
 type importRun struct {
+	importOptions
 	app        *App
 	result     importResult
 	versioning bucket.Versioning
@@ -128,6 +139,11 @@ type importRun struct {
 
 // do runs work with the cluster's key, never with an API key. nextStep is the hint after an interrupt or a timeout.
 func (r *importRun) do(ctx context.Context, in *Input, nextStep string, work func(context.Context, *mirror.Job) (mirror.Result, error)) error {
+	if r.hasProfile && r.access.Unsigned {
+		return errs.E("", errs.Usage, "--no-sign-request uses no profile", nil).WithHint("leave out one of the two flags")
+	} else if r.hasProfile {
+		r.access.Profile = &r.profile
+	}
 	limit := newIdleLimit(ctx, in.timeout)
 	defer limit.stop()
 	ctx = context.WithValue(limit, idleLimitKey{}, limit)
@@ -136,7 +152,7 @@ func (r *importRun) do(ctx context.Context, in *Input, nextStep string, work fun
 	return r.app.withCluster(in, func(c Cluster) error {
 		var outage error // of the bucket, since the last object
 		done, err := work(ctx, &mirror.Job{
-			Client: c.Metadata(), Drive: in.Args[0], OnLeftOut: r.leaveOut,
+			Client: c.Metadata(), Drive: in.Args[0], Access: r.access, OnLeftOut: r.leaveOut, OnWarning: r.warn,
 			OnListed: func(objects uint64) {
 				outage = nil
 				limit.extend()

@@ -25,6 +25,8 @@ type pushOptions struct {
 	path                      string
 	exclude                   []string
 	gitignore, delete, dryRun bool
+	profile, sse, kmsKey      string
+	anyOrder, unconditional   bool
 }
 
 func drivePushCommand(in *Input) *Command {
@@ -33,7 +35,7 @@ func drivePushCommand(in *Input) *Command {
 		Name: "drive push", Run: withProgress(o.run), Summary: "upload the changes of a fork to the bucket that its parent mirrors",
 		Help: `Uploads the files that the fork has added (A) or modified (M), as they were when the command started.
 Only --delete deletes (D) the objects of removed and renamed files. The command names what S3 cannot hold,
-such as symbolic links. It takes the endpoint and the credentials from the AWS variables.
+such as symbolic links. Files arrive in the order in which they were written, and deletions come last.
 
 An object that somebody else has changed since the fork was made or last updated is a conflict. The command
 then uploads nothing, and exits with 1. A push is not atomic: after an interruption, repeat it to continue.`,
@@ -44,6 +46,11 @@ then uploads nothing, and exits with 1. A push is not atomic: after an interrupt
 			Flag{Name: "path", To: stringVar(&o.path), Value: "PATH", NoEnv: true, Help: "push only this file or directory"},
 			excludeFlag(&o.exclude),
 			Flag{Name: "gitignore", To: boolVar(&o.gitignore), NoEnv: true, Help: "leave out what the fork's .gitignore files match"},
+			Flag{Name: "profile", To: stringVar(&o.profile), Value: "NAME", NoEnv: true, Help: "AWS profile to write with, instead of the drive's credentials"},
+			Flag{Name: "sse", To: choiceVar(&o.sse, "AES256", "aws:kms", "aws:kms:dsse"), Value: "KIND", NoEnv: true, Help: "least server-side encryption of the uploads: AES256, aws:kms or aws:kms:dsse"},
+			Flag{Name: "sse-kms-key-id", To: stringVar(&o.kmsKey), Value: "KEY", NoEnv: true, Help: "encrypt all uploads with this KMS key"},
+			Flag{Name: "any-order", To: boolVar(&o.anyOrder), NoEnv: true, Help: "upload 16 files at once; a marker such as _SUCCESS can then arrive before its data"},
+			Flag{Name: "risk-lost-updates", To: boolVar(&o.unconditional), NoEnv: true, Help: "write without conditions, for stores that lack them; can overwrite a change made at the same moment"},
 			in.progressTimeoutFlag(),
 		),
 		Examples: []Example{
@@ -58,8 +65,12 @@ func (o *pushOptions) run(ctx context.Context, a *App, mc *metaclient.Client, ar
 	if _, err := servers(o.in); err != nil { // refuses an API key
 		return err
 	}
+	if o.sse == "AES256" && o.kmsKey != "" {
+		return errs.E("", errs.Usage, "--sse AES256 takes no KMS key", nil).WithHint("use --sse aws:kms")
+	}
 	job := &push.Job{
 		Meta: mc, Fork: args[0], Delete: o.delete, DryRun: o.dryRun,
+		Profile: o.profile, Encryption: o.sse, KMSKey: o.kmsKey, AnyOrder: o.anyOrder, Unconditional: o.unconditional,
 		Filter: meta.DiffCall{Path: meta.RawPath(o.path), Exclude: meta.PatternsOf(o.exclude), Gitignore: o.gitignore},
 		WithFiles: func(ctx context.Context, snapshot string, use func(push.Files) error) error {
 			session, _, err := a.drivePath(ctx, o.in, snapshot+":/", meta.ReadOnly)

@@ -345,6 +345,18 @@ func printSource(w io.Writer, s *admin.Source) {
 	default:
 		fmt.Fprintf(w, "\nForked from a mirror of %s.\n", location)
 	}
+	if v := s.Service; v.Endpoint != "" && s.State != admin.SourceDetached {
+		access := "the default credentials"
+		if v.Unsigned {
+			access = "no credentials"
+		} else if v.Profile != "" {
+			access = "the profile " + quotePath(v.Profile)
+		}
+		fmt.Fprintf(w, "The bucket is at %s in %s, and is read with %s.\n", v.Endpoint, v.Region, access)
+	}
+	if s.Detaching {
+		fmt.Fprintln(w, "A detach has not finished: repeat `agentdrive drive detach`, or add --cancel.")
+	}
 	if s.Bytes > 0 {
 		fmt.Fprintf(w, "%s of the drive and its relatives are only in that bucket.\n", size(s.Bytes))
 	}

@@ -137,7 +137,7 @@ func (m *chunkMember) followFormation(ctx context.Context) error {
 func locator(mc *metaclient.Client) chunkserver.Locator {
 	return func(ctx context.Context, group uint32, id chunk.BlockID) (*chunk.ColdBlock, error) {
 		var reply meta.LocateReply
-		err := mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id, Decrypts: true, ReadsSources: true}, &reply)
+		err := mc.Leader(ctx, group, meta.CallLocate, &meta.LocateCall{Group: group, Block: id, Decrypts: true, ReadsSources: true, KnowsServices: true}, &reply)
 		if errs.Is(err, errs.Unsupported) { // a leader of the first release has no cold blocks
 			return nil, nil
 		}

@@ -94,3 +94,11 @@ func registerStore(reg *obs.Registry, store *engine.Store, watchdog *disk.Watchd
 		return 0
 	})
 }
+
+// countRefusals returns the function that counts the reads which users' buckets refuse.
+func countRefusals(reg *obs.Registry) func(location, code string) {
+	return func(location, code string) {
+		reg.Counter("agentdrive_bucket_refusals_total", "Reads of imported files that failed because the bucket refused them, by location and error code",
+			obs.Label{Key: "bucket", Value: location}, obs.Label{Key: "error", Value: code}).Add(1)
+	}
+}

@@ -234,7 +234,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 	srv, err := chunkserver.New(withLogs, chunkserver.Config{
 		ID: chunk.ServerID(c.ID), Cluster: c.Cluster, Key: key, Locate: locator(mc), Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial,
 		Transferred: newDriveTraffic(reg).add, Dir: c.Data, Version: r.Version, Log: log, Listed: lister(mc, chunk.ServerID(c.ID)),
-		Residence: residenceFinder(mc),
+		Residence: residenceFinder(mc), SourceRefused: countRefusals(reg),
 	})
 	if err != nil {
 		return errors.Join(err, mux.Close())

@@ -53,19 +53,24 @@ func (m *Worker) checkBucket(ctx context.Context, servers []chunk.ServerID, buck
 	return results
 }
 
-// CheckSource makes sure that the chunk servers which answer can read an object in a user's bucket.
-func (m *Worker) CheckSource(ctx context.Context, source chunk.Source) error {
-	block := chunk.ColdBlock{Group: m.ID, Len: 1, Layout: chunk.Layout{Source: &source}}
-	for id := range m.Probe(ctx) {
-		err := m.call(ctx, id, callTimeout/2, func(ctx context.Context, c *chunkclient.Client) error {
-			return c.CheckSource(ctx, m.Grant(chunk.RightRead), block)
-		})
-		if errs.Is(err, errs.Unsupported) {
-			return errs.E("", errs.Version, meta.ChunkRef(id).String()+" is too old for imported buckets", nil).WithHint("upgrade all chunk servers first")
-		} else if err != nil {
-			return errs.E("", errs.Refused, fmt.Sprintf("%s cannot read %s", meta.ChunkRef(id), source.Location), err).
-				WithHint("start every chunk server with an AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_REGION and AWS_ENDPOINT_URL " +
-					"that allow s3:GetObject and s3:GetObjectVersion there")
+// CheckSource makes sure that the chunk servers which answer can read from a user's bucket. It adds the request's grant.
+func (m *Worker) CheckSource(ctx context.Context, request chunkclient.ServiceRequest) error {
+	request.Grant = m.Grant(chunk.RightRead)
+	servers := m.Probe(ctx)
+	if len(servers) == 0 {
+		return errs.E("", errs.Refused, "no chunk server answers", nil).WithHint("check `agentdrive status`")
+	}
+	for id := range servers {
+		err := m.call(ctx, id, callTimeout/2, func(ctx context.Context, c *chunkclient.Client) error { return c.CheckService(ctx, request) })
+		switch {
+		case errs.Is(err, errs.Unsupported):
+			return errs.E("", errs.Version, meta.ChunkRef(id).String()+" is too old for this bucket", nil).WithHint("upgrade all chunk servers first")
+		case errs.Is(err, errs.Invalid):
+			return errs.E("", errs.Invalid, meta.ChunkRef(id).String(), err).WithHint("name the drive's service once, with `agentdrive drive refresh DRIVE --endpoint URL`")
+		case err != nil:
+			return errs.E("", errs.Refused, fmt.Sprintf("%s cannot read %s", meta.ChunkRef(id), request.Source.Location), err).
+				WithHint("every chunk server must reach the endpoint, and have credentials that allow s3:GetObject and s3:GetObjectVersion: " +
+					"in the profile that --profile names, or else in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY")
 		}
 	}
 	return nil

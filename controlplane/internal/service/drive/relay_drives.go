@@ -181,7 +181,7 @@ func (c relay) driveFamily(ctx context.Context, call *meta.HistoryCall) (h meta.
 func (c relay) driveSource(ctx context.Context, call *meta.SourceCall) (meta.SourceReply, error) {
 	reply, err := forwardIf[meta.SourceReply](ctx, c, readSome, call.Drive, &call.Group, call)
 	if reply.Source != nil {
-		reply.Source.Location, reply.Source.Mirror = "", 0
+		reply.Source.Location, reply.Source.Mirror, reply.Source.Service = "", 0, meta.DriveSource{}.Service
 	}
 	reply.Blocked = ""
 	return reply, err

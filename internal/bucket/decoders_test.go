@@ -1,0 +1,12 @@
+package bucket
+
+import (
+	"testing"
+
+	"agentdrive/internal/wire/wiretest"
+)
+
+// Every layout of this package; internal/testing/arch checks that none is missing.
+func FuzzDecoders(f *testing.F) {
+	wiretest.Fuzz(f, 1, new(Listed))
+}
