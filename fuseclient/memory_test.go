@@ -47,6 +47,8 @@ func TestMountGivesMemoryBack(t *testing.T) {
 					lines[i] = fmt.Sprintln(text, i)
 					do[*meta.AttrResult](t, writer, core.WriteFile{Ino: inos[i], Data: []byte(lines[i])})
 				}
+				do[*meta.EmptyResult](t, writer, core.SyncAll{})
+				writer.DropCaches() // or each read would wait for a recall
 				if got, err := exec.Command("sh", "-c", `cat "$0"/n*`, dir).CombinedOutput(); err != nil || string(got) != strings.Join(lines, "") {
 					t.Fatalf("wrong content after writing %q: %v", text, err)
 				}
