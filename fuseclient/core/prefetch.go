@@ -89,7 +89,7 @@ type miss struct {
 // ready reports whether prefetching is possible, and forgets the applications' earlier behaviour.
 func (p *prefetcher) ready() bool {
 	c := p.c
-	if c.now-p.usedAt > prefetchIdle || len(p.history) > maxHistory {
+	if c.now-p.usedAt > p.idleLimit() || len(p.history) > maxHistory {
 		p.contested, p.history = false, nil
 		clear(p.usesOwed[:])
 	}

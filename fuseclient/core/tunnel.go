@@ -11,6 +11,8 @@ const (
 	minTunnelBuffer = 5 << 19
 	tunnelStallAge  = Time(5e9)
 	tunnelSilence   = Time(4e9)
+
+	tunnelPrefetchIdle = Time(60e9)
 )
 
 // TunnelWindow reports the flight.Window of the blocks.
@@ -36,6 +38,14 @@ func (c *Client) ageLimit(usual Time) Time {
 		return tunnelStallAge
 	}
 	return usual
+}
+
+// idleLimit is longer behind a tunnel, where one fetch can outlast prefetchIdle. Without its history, the prefetcher would repeat that fetch.
+func (p *prefetcher) idleLimit() Time {
+	if p.c.cfg.Tunnel {
+		return tunnelPrefetchIdle
+	}
+	return prefetchIdle
 }
 
 func (lg *opLog) frameLimit() int {
