@@ -109,6 +109,28 @@ func (p *pusher) chooseSettings(ctx context.Context, e *entry) error {
 	return p.dropFalseEncoding(ctx, e)
 }
 
+// warnOfLostEncryption covers the renames that leave no trace, such as `mv a b; sed -i s/x/y/ b`: the fork has
+// removed an encrypted object from which no upload descends, and some upload has no encryption.
+func (p *pusher) warnOfLostEncryption(uploads []*entry) {
+	plain := slices.IndexFunc(uploads, func(e *entry) bool { return e.headers.Get(encryptionHeader) == "" })
+	if plain < 0 {
+		return
+	}
+	origins := map[string]bool{}
+	for _, e := range uploads {
+		key, _ := p.originOf(e)
+		origins[key] = true
+	}
+	for _, e := range p.entriesWith(Delete, Keep) {
+		if !origins[e.key] && e.object.size > 0 && e.object.headers.Get(encryptionHeader) != "" {
+			p.bucket.warnings = append(p.bucket.warnings, fmt.Sprintf(
+				"the removed file %q was encrypted, but uploads such as %q get only the bucket's default encryption unless the push has --sse",
+				"/"+e.path, "/"+uploads[plain].path))
+			return
+		}
+	}
+}
+
 // originOf returns the object from which a file descends.
 func (p *pusher) originOf(e *entry) (key, version string) {
 	switch {

@@ -15,7 +15,7 @@ import (
 const (
 	pushPrefix = "push-"
 	// pushNote is the note of a push's snapshot. Release 0.5, which kept no records, wrote others with the same start. To that
-	// release, this note names a filter of another push, so it does not take the snapshot's files for uploaded.
+	// release, this note names a filter of another push, so it does not take the snapshot's files for uploaded. Package state has the same text.
 	pushNote = meta.PushNotePrefix + "; filter in its records"
 	// markerNote is the note of a second snapshot, with which release 0.5 marked a push as unfinished.
 	markerNote = "marks an unfinished drive push"

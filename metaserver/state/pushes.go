@@ -3,6 +3,7 @@ package state
 import (
 	"encoding/binary"
 	"fmt"
+	"path"
 	"strings"
 
 	"agentdrive/internal/errs"
@@ -12,18 +13,46 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// withPushes returns the options of a merge into target. For an update, it adds the snapshots of the target's pushes.
+// recordedPushNote is the note that package push gives a snapshot whose writes it records.
+const recordedPushNote = meta.PushNotePrefix + "; filter in its records"
+
+// withPushes returns the options of a merge into target. For an update, it adds the snapshots and paths of the target's pushes.
 func withPushes(v kv.View, target meta.DriveID, o tree.MergeOptions) (*tree.MergeOptions, error) {
 	if !o.Update {
 		return &o, nil
 	}
 	snapshots, err := Snapshots(v, target)
+	if err != nil {
+		return nil, err
+	}
+	o.PushedPaths = map[tree.Space]map[string]bool{}
+	byName := map[string]map[string]bool{}
 	for _, s := range snapshots {
 		if strings.HasPrefix(s.Note, meta.PushNotePrefix) {
 			o.Pushes = append(o.Pushes, s.Space())
 		}
+		if s.Note == recordedPushNote {
+			byName[s.Name] = map[string]bool{}
+			o.PushedPaths[s.Space()] = byName[s.Name]
+		}
 	}
-	return &o, err
+	first := keyPushed(target, "")
+	return &o, scanRange(v, first, kv.PrefixEnd(first), func(r *meta.PushedPath) bool {
+		addPushedPath(byName[r.Done.Snapshot], r.Path)
+		addPushedPath(byName[r.Planned.Snapshot], r.Path)
+		return true
+	})
+}
+
+// addPushedPath adds a record's path and its directories to paths, unless paths is nil.
+func addPushedPath(paths map[string]bool, recorded string) {
+	if paths == nil {
+		return
+	}
+	paths["/"+strings.TrimSuffix(recorded, "_$folder$")] = true // the directory of a folder marker
+	for name := path.Clean("/" + recorded); name != "/"; name = path.Dir(name) {
+		paths[name] = true
+	}
 }
 
 func keyAllPushed() []byte { return append(prefix(spaceCounter), "pushed"...) }

@@ -31,6 +31,8 @@ type MergeOptions struct {
 	Contents *MergeContents // without it, no file's bytes can be read
 	Last     *LastPlan      // may be nil
 	Pushes   []Space        // for an update: the snapshots that pushes have taken of Ours, oldest first
+	// PushedPaths has the planner.Push.Paths of each of those snapshots.
+	PushedPaths map[Space]map[string]bool
 
 	// The planner ignores the remaining fields, which are for package state.
 
@@ -74,7 +76,7 @@ func (m Merge) Plan(v kv.View) (*MergePlan, error) {
 		return nil, err
 	}
 	o, family := cmp.Or(m.Options, &MergeOptions{MergeOptions: meta.MergeOptions{WholeFiles: true}}), newFamily(v)
-	if base.Pushes, err = m.pushes(v, o.Pushes); err != nil {
+	if base.Pushes, err = m.pushes(v, o); err != nil {
 		return nil, err
 	}
 	if again := o.Last.reuse(v, m, base); again != nil {

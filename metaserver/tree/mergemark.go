@@ -68,8 +68,8 @@ func (m Merge) base(v kv.View) (planner.Base, error) {
 }
 
 // pushes pairs each snapshot of Ours with the base that an update had then. The snapshot's mark keeps that base pinned.
-func (m Merge) pushes(v kv.View, snapshots []Space) (pushes []planner.Push, _ error) {
-	for _, snapshot := range snapshots {
+func (m Merge) pushes(v kv.View, o *MergeOptions) (pushes []planner.Push, _ error) {
+	for _, snapshot := range o.Pushes {
 		fork, err := layers.Get(v, snapshot.Layer)
 		if err != nil {
 			return nil, err
@@ -82,7 +82,7 @@ func (m Merge) pushes(v kv.View, snapshots []Space) (pushes []planner.Push, _ er
 		if err != nil {
 			return nil, err
 		}
-		pushes = append(pushes, planner.Push{Snapshot: snapshot.point(), Base: base})
+		pushes = append(pushes, planner.Push{Snapshot: snapshot.point(), Base: base, Paths: o.PushedPaths[snapshot]})
 	}
 	return pushes, nil
 }

@@ -1,6 +1,7 @@
 package tree
 
 import (
+	"maps"
 	"slices"
 
 	"agentdrive/internal/kv"
@@ -77,7 +78,7 @@ func (m Merge) continues(earlier Merge) bool {
 }
 
 func sameBase(a, b planner.Base) bool {
-	samePush := func(x, y planner.Push) bool { return x.Snapshot == y.Snapshot }
+	samePush := func(x, y planner.Push) bool { return x.Snapshot == y.Snapshot && maps.Equal(x.Paths, y.Paths) }
 	return slices.EqualFunc(a.Pushes, b.Pushes, samePush) && a.SpentPushes == b.SpentPushes &&
 		a.Point == b.Point && a.Crossed == b.Crossed && a.Origin == b.Origin && slices.Equal(a.LeftOut, b.LeftOut)
 }

@@ -60,6 +60,7 @@ func TestPush(t *testing.T) {
 	run("renames", true, pushRenames)
 	run("colleagues", true, pushBesideColleagues)
 	run("recreated", true, pushAndRecreate)
+	run("left-out", true, pushLeavesOutWhatColleagueWrites)
 	run("progress", true, pushShowsProgress)
 	run("losses", false, pushLosesNothing)
 	run("unsupported", true, pushUnsupported)
@@ -263,9 +264,21 @@ func pushAndRecreate(p *pushCase) {
 	p.wantObjects(map[string]string{"new": "mine"})
 }
 
+// A colleague makes changes that the fork has left out of a push, and has since taken back.
+func pushLeavesOutWhatColleagueWrites(p *pushCase) {
+	p.sh(`printf 1 >dir/result; printf same >dir/new; printf same >a`)
+	p.push("A /dir/result\n", "--path", "/dir/result")
+	p.sh(`rm dir/new dir/result; printf first >a`)
+	p.b.put(p.t, "set/dir/new", "same")
+	p.b.put(p.t, "set/a", "same")
+	p.refreshAndUpdate()
+	p.push("D /dir/result\n", "--delete")
+	p.wantObjects(map[string]string{"dir/new": "same", "a": "same"})
+}
+
 // The upload waits until the push has printed its progress.
 func pushShowsProgress(p *pushCase) {
-	p.sh(`printf mine >new`)
+	p.sh(`printf mine >new; printf mine >next`)
 	shown, screen := make(chan struct{}), p.t.TempDir()+"/stderr"
 	p.once("PUT", "/set/new", func() { <-shown })
 	stderr, err := os.Create(screen)
@@ -276,10 +289,12 @@ func pushShowsProgress(p *pushCase) {
 	noError(p.t, push.Start())
 	func() {
 		defer close(shown)
-		p.c.Eventually("the push's progress", func() bool { return strings.Contains(read(p.t, screen), "pushed 0 of 1 changes") })
+		p.c.Eventually("the push's progress", func() bool {
+			return strings.Contains(read(p.t, screen), "pushed 0 of 2 changes, 0 B of 8 B, one by one (see --any-order)")
+		})
 	}()
 	noError(p.t, push.Wait())
-	p.wantObjects(map[string]string{"new": "mine"})
+	p.wantObjects(map[string]string{"new": "mine", "next": "mine"})
 }
 
 func pushThroughFailures(p *pushCase) {
@@ -447,6 +462,14 @@ func pushKeepsSettings(p *pushCase) {
 			p.t.Errorf("%s has the encoding %q", name, info.ContentEncoding)
 		}
 	}
+	p.sh(`mv edited copied; sed -i s/x/y/ copied`)
+	if r := p.run("--dry-run"); !strings.Contains(r.Stderr, `"/edited" was encrypted, but uploads such as "/copied"`) {
+		p.t.Errorf("want a warning about the encryption: %v", r)
+	}
+	p.push("A /copied\nD /edited\n", "--delete", "--sse", "AES256")
+	info, err := p.b.StatObject(ctx, p.b.name, "set/copied", minio.StatObjectOptions{})
+	noError(p.t, err)
+	wantText(p.t, "the encryption", info.Metadata.Get(encrypt.SseGenericHeader), "AES256")
 }
 
 // The requests are those that a policy for one prefix and for KMS allows. With KMS, an ETag is not the MD5.

@@ -81,7 +81,7 @@ func (o *pushOptions) run(ctx context.Context, a *App, mc *metaclient.Client, ar
 			return a.withDrive(ctx, o.in, session, func(d transfer.Drive) error { return use(pushedFiles{d}) })
 		},
 	}
-	stop := a.showPushProgress(ctx, &job.Progress)
+	stop := a.showPushProgress(ctx, &job.Progress, o.anyOrder)
 	r, err := job.Run(ctx)
 	stop()
 	for _, warning := range r.Warnings {
@@ -140,7 +140,7 @@ func (o *pushOptions) describe(r push.Result, fork string, finished bool) (lines
 }
 
 // showPushProgress reports the progress until stop is called, and starts --timeout again while the push advances.
-func (a *App) showPushProgress(ctx context.Context, p *push.Progress) (stop func()) {
+func (a *App) showPushProgress(ctx context.Context, p *push.Progress, anyOrder bool) (stop func()) {
 	const logPause = 5 * time.Second // between lines, if the output is not a terminal
 	limit := limitOf(ctx)
 	ctx, cancel := context.WithCancel(ctx)
@@ -156,6 +156,9 @@ func (a *App) showPushProgress(ctx context.Context, p *push.Progress) (stop func
 			if writes := p.Writes.Load(); writes > 0 {
 				total := p.Bytes.Load()
 				text = fmt.Sprintf("pushed %d of %d changes, %s of %s", p.Written.Load(), writes, size(uint64(min(p.BytesStored.Load(), total))), size(uint64(total)))
+				if writes > 1 && !anyOrder {
+					text += ", one by one (see --any-order)"
+				}
 			}
 			if a.Terminal && !a.json && time.Since(began) >= progressDelay {
 				fmt.Fprint(a.Stderr, eraseLine+text)

@@ -168,11 +168,13 @@ func addressesVar(p *[]string) Value {
 
 func choiceVar(p *string, choices ...string) Value {
 	v := newStringValue(Choice, p, func(where, text string) (string, error) {
-		if text = strings.ToLower(text); !slices.Contains(choices, text) {
+		text = strings.ToLower(text)
+		i := slices.IndexFunc(choices, func(choice string) bool { return strings.EqualFold(choice, text) })
+		if i < 0 {
 			return "", usage("%s is %q, but must be one of: %s", where, text, strings.Join(choices, ", ")).
 				WithHint(suggest(text, choices, "", ""))
 		}
-		return text, nil
+		return choices[i], nil
 	})
 	v.Choices = choices
 	return v

@@ -10,8 +10,8 @@ import (
 // A push uploads a fork's changes to a bucket, and a refresh brings them into the parent, which mirrors that bucket.
 // Neither leaves a merge mark, so the next update would take the fork's own changes for the parent's. For example, the
 // fork creates /n, pushes, and removes /n. Against the old base, the parent has added /n, and the update would bring it back.
-// So the base gets the pushed changes. The snapshot of a push does not tell which paths were uploaded, because a push can
-// have a filter or be interrupted. For a path that the fork had changed in the snapshot:
+// So the base gets the pushed changes. A push counts only for the paths that it has recorded: at any other path, the same
+// change is a colleague's. An interrupted push has also recorded writes that it never sent. For a path of a push:
 //
 //   - If theirs has the snapshot's content, the change has arrived. The base gets their file, so ours stays as it is.
 //   - Otherwise somebody else has changed the path, perhaps after the push. If the fork has taken its change back, the
@@ -26,12 +26,17 @@ import (
 type Push struct {
 	Snapshot layers.Point
 	Base     Base
+	// Paths has the recorded paths and their directories, each with a leading slash.
+	// It is nil for a push of release 0.5, which may have written any path.
+	Paths map[string]bool
 }
 
 // pushedPath is one path in the two versions of a Push.
 type pushedPath struct {
 	snapshot, base side
 	pushed, before *File
+	path           string
+	recorded       map[string]bool // Push.Paths
 }
 
 // alignPushes aligns their changes, which start at the root.
@@ -42,7 +47,7 @@ func (a *baseAligner) alignPushes(theirs *pathDiff) {
 			continue
 		}
 		snapshot, base := a.in.store.side(push.Snapshot), push.Base.side(a.in.store)
-		roots = append(roots, pushedPath{snapshot, base, snapshot.root(), base.root()})
+		roots = append(roots, pushedPath{snapshot, base, snapshot.root(), base.root(), "", push.Paths})
 	}
 	a.alignPushedChildren(meta.RootIno, theirs, a.in.ours.root(), roots)
 }
@@ -56,7 +61,9 @@ func (a *baseAligner) alignPushedChildren(dir meta.Ino, d *pathDiff, ours *File,
 			p.pushed, p.before = p.snapshot.find(p.pushed, child.name), p.base.find(p.before, child.name)
 			// Once an update has brought a change of the path, the base is newer than the push. Files in a directory may still be older.
 			if SameState(p.before, child.old) || child.old.isDir() && (p.before.isDir() || p.pushed.isDir()) {
-				pushes = append(pushes, p)
+				if p.path += "/" + child.name; p.recorded == nil || p.recorded[p.path] {
+					pushes = append(pushes, p)
+				}
 			} else if SameState(p.before, child.new) && !SameState(p.before, p.pushed) {
 				a.spentPushes = max(a.spentPushes, p.base.Pin)
 			}
