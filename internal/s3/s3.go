@@ -40,7 +40,12 @@ func (s Service) Resolve() (Service, error) {
 		s.Endpoint, s.Region = cmp.Or(s.Endpoint, settings["endpoint_url"]), cmp.Or(s.Region, settings["region"])
 	}
 	s.Region = cmp.Or(s.Region, os.Getenv("AWS_REGION"), os.Getenv("AWS_DEFAULT_REGION"))
-	address := cmp.Or(s.Endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"), "https://s3.amazonaws.com")
+	address := cmp.Or(s.Endpoint, os.Getenv("AWS_ENDPOINT_URL_S3"), os.Getenv("AWS_ENDPOINT_URL"))
+	if address == "" && s.Profile == "" && !s.Unsigned && os.Getenv("AWS_ACCESS_KEY_ID") == "" { // the default profile's keys belong to its endpoint
+		settings, _ := readProfile(cmp.Or(os.Getenv("AWS_PROFILE"), "default")) // the credentials report the error
+		address = settings["endpoint_url"]
+	}
+	address = cmp.Or(address, "https://s3.amazonaws.com")
 	if !strings.Contains(address, "://") {
 		address = "https://" + address
 	}

@@ -89,6 +89,8 @@ type SourceCall struct {
 	// Implied, for CallSetService, says that only the caller's environment names the endpoint. The chunk servers' must then agree.
 	Implied bool `json:",omitempty"`
 	Copying bool `json:",omitempty"` // CallSetCopying
+	// KnowsServices, for CallBeginImport, says that the caller uses DriveSource.Service rather than its environment.
+	KnowsServices bool `json:",omitempty"`
 }
 
 // SourceReply answers CallDriveSource.
@@ -170,6 +172,8 @@ type StatObjectsCall struct {
 	// MergeBase selects the state that a DiffCall without From compares the fork with.
 	MergeBase bool `json:",omitempty"`
 	Paths     []RawPath
+	// KnowsServices says that the caller uses DriveSource.Service rather than its environment.
+	KnowsServices bool `json:",omitempty"`
 }
 
 // ObjectsReply has a page of a listing, or one file for each path of a StatObjectsCall.

@@ -25,7 +25,7 @@ func (c *Client) Source(ctx context.Context, drive string, usage bool) (r meta.S
 // of the location's mirror becomes meta.SourceStaging. For a drive that has one of those roles and
 // the same location, BeginImport only changes the run (see meta.SourceCall). errs.Exist: the drive has files or another source.
 func (c *Client) BeginImport(ctx context.Context, drive, location string, run uint64) error {
-	return c.changeSource(ctx, drive, meta.CallBeginImport, meta.SourceCall{Location: location, Run: run})
+	return c.changeSource(ctx, drive, meta.CallBeginImport, meta.SourceCall{Location: location, Run: run, KnowsServices: true})
 }
 
 // FinishImport makes a meta.SourceImporting drive a mirror, and allows the merge of a meta.SourceStaging fork.
@@ -101,7 +101,7 @@ func (c *Client) StatObjects(ctx context.Context, name string, mergeBase bool, p
 	var files []meta.ObjectFile
 	for batch := range slices.Chunk(paths, meta.MaxObjectsPerCall) {
 		var reply meta.ObjectsReply
-		call := meta.StatObjectsCall{Group: group, Drive: v.Drive, Snapshot: v.Snapshot, MergeBase: mergeBase, Paths: batch}
+		call := meta.StatObjectsCall{Group: group, Drive: v.Drive, Snapshot: v.Snapshot, MergeBase: mergeBase, Paths: batch, KnowsServices: true}
 		if err := c.Leader(ctx, group, meta.CallStatObjects, &call, &reply); err != nil {
 			return nil, err
 		}

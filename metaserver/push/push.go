@@ -221,7 +221,7 @@ func (p *pusher) compareAndWrite(ctx context.Context) error {
 	if err := forEach(ctx, uploads, &p.Progress.Checked, p.chooseSettings); err != nil {
 		return err
 	}
-	p.warnOfLostEncryption(uploads)
+	p.warnOfLostSettings(uploads)
 	if p.DryRun && !p.Unconditional && len(deletions) > 0 && !p.source.Versioned {
 		p.bucket.warnings = append(p.bucket.warnings, "the bucket keeps no versions, so the push will be refused if the store ignores the conditions of deletions; a dry run cannot test that")
 	}

@@ -109,26 +109,38 @@ func (p *pusher) chooseSettings(ctx context.Context, e *entry) error {
 	return p.dropFalseEncoding(ctx, e)
 }
 
-// warnOfLostEncryption covers the renames that leave no trace, such as `mv a b; sed -i s/x/y/ b`: the fork has
-// removed an encrypted object from which no upload descends, and some upload has no encryption.
-func (p *pusher) warnOfLostEncryption(uploads []*entry) {
-	plain := slices.IndexFunc(uploads, func(e *entry) bool { return e.headers.Get(encryptionHeader) == "" })
-	if plain < 0 {
-		return
-	}
+// warnOfLostSettings covers the renames that leave no trace, such as `mv a b; sed -i s/x/y/ b`: the fork has
+// removed an object from which no upload descends, and some upload lacks its settings.
+func (p *pusher) warnOfLostSettings(uploads []*entry) {
 	origins := map[string]bool{}
 	for _, e := range uploads {
 		key, _ := p.originOf(e)
 		origins[key] = true
 	}
-	for _, e := range p.entriesWith(Delete, Keep) {
-		if !origins[e.key] && e.object.size > 0 && e.object.headers.Get(encryptionHeader) != "" {
-			p.bucket.warnings = append(p.bucket.warnings, fmt.Sprintf(
-				"the removed file %q was encrypted, but uploads such as %q get only the bucket's default encryption unless the push has --sse",
-				"/"+e.path, "/"+uploads[plain].path))
-			return
+	removed := slices.DeleteFunc(p.entriesWith(Delete, Keep), func(e *entry) bool { return origins[e.key] || e.object.size == 0 })
+	warn := func(had, lacks func(*entry) bool, format string) {
+		if i, j := slices.IndexFunc(removed, had), slices.IndexFunc(uploads, lacks); i >= 0 && j >= 0 {
+			p.bucket.warnings = append(p.bucket.warnings, fmt.Sprintf(format, "/"+removed[i].path, "/"+uploads[j].path))
 		}
 	}
+	wasEncrypted := func(e *entry) bool { return e.object.headers.Get(encryptionHeader) != "" }
+	isPlain := func(e *entry) bool { return e.headers.Get(encryptionHeader) == "" }
+	warn(wasEncrypted, isPlain, "the removed file %q was encrypted, but uploads such as %q get only the bucket's default encryption unless the push has --sse")
+	isNew := func(e *entry) bool {
+		key, _ := p.originOf(e)
+		return e.object == nil && key == e.key
+	}
+	warn((*entry).hadSettings, isNew, "the removed file %q had tags, metadata or headers, which new files such as %q do not get")
+}
+
+// hadSettings ignores the content type, which every object has.
+func (e *entry) hadSettings() bool {
+	for name := range e.object.headers {
+		if name == taggingHeader+"-Count" || strings.HasPrefix(name, metadataPrefix) && name != markHeader || name != "Content-Type" && slices.Contains(keptHeaders, name) {
+			return true
+		}
+	}
+	return false
 }
 
 // originOf returns the object from which a file descends.

@@ -58,10 +58,35 @@ func (s *mirrorService) source(ctx context.Context, q *meta.SourceCall) (*meta.S
 
 func (s *mirrorService) beginImport(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {
 	location, err := s3.CleanLocation(q.Location)
+	if err == nil && !q.KnowsServices {
+		err = s.admitOldCommand(ctx, q.Group, q.Drive)
+	}
 	if err != nil {
 		return nil, err
 	}
 	return s.replicas.inGroup(ctx, q.Group, &state.BeginImport{Drive: q.Drive, Location: location, Run: q.Run})
+}
+
+// admitOldCommand checks a refresh or push of release 0.5, which takes its endpoint from its variables. That release
+// needs the same variables on the chunk servers, so it would use the wrong service for a drive that is elsewhere.
+func (s *mirrorService) admitOldCommand(ctx context.Context, group uint32, drive meta.DriveID) error {
+	h, err := s.replicas.leadingHost(ctx, group)
+	if err != nil {
+		return err
+	}
+	source, err := readBy(h.view, state.SourceOf, drive)
+	if err != nil || source.Service == (chunk.Service{}) {
+		return err
+	}
+	w, err := h.workerWithMap(ctx, false)
+	if err != nil {
+		return err
+	}
+	if w.CheckSource(ctx, chunkclient.ServiceRequest{Source: chunk.Source{Location: source.Location}, Service: source.Service, Implied: true}) != nil {
+		return errs.E("", errs.Version, "the drive's bucket is at "+source.Service.Endpoint+", and this command may use another service", nil).
+			WithHint("use agentdrive 0.6 or later")
+	}
+	return nil
 }
 
 func (s *mirrorService) finishImport(ctx context.Context, q *meta.SourceCall) (*meta.Empty, error) {

@@ -20,6 +20,11 @@ func (s *mirrorService) statObjects(ctx context.Context, q *meta.StatObjectsCall
 	if len(q.Paths) > meta.MaxObjectsPerCall {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("a call takes at most %d paths", meta.MaxObjectsPerCall), nil)
 	}
+	if !q.KnowsServices {
+		if err := s.admitOldCommand(ctx, q.Group, q.Drive); err != nil {
+			return nil, err
+		}
+	}
 	reply := new(meta.ObjectsReply)
 	return reply, s.replicas.confirmed(ctx, q.Group)(func(v kv.View) error {
 		find, err := state.FileFinder(v, q)

@@ -463,8 +463,8 @@ func pushKeepsSettings(p *pushCase) {
 		}
 	}
 	p.sh(`mv edited copied; sed -i s/x/y/ copied`)
-	if r := p.run("--dry-run"); !strings.Contains(r.Stderr, `"/edited" was encrypted, but uploads such as "/copied"`) {
-		p.t.Errorf("want a warning about the encryption: %v", r)
+	if r := p.run("--dry-run"); !strings.Contains(r.Stderr, `"/edited" was encrypted, but uploads such as "/copied"`) || !strings.Contains(r.Stderr, `"/edited" had tags`) {
+		p.t.Errorf("want warnings about the encryption and the tags: %v", r)
 	}
 	p.push("A /copied\nD /edited\n", "--delete", "--sse", "AES256")
 	info, err := p.b.StatObject(ctx, p.b.name, "set/copied", minio.StatObjectOptions{})

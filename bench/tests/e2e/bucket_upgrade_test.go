@@ -3,8 +3,10 @@
 package e2e
 
 import (
+	"os/exec"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -17,7 +19,8 @@ func TestReleasedImportsAndPushesContinue(t *testing.T) {
 	for _, commit := range releases[slices.Index(releases, "16c3437c"):] {
 		t.Run(commit, func(t *testing.T) {
 			program := filepath.Join(t.TempDir(), "agentdrive")
-			must(t, "/", "cp", buildRelease(t, commit), program)
+			old := buildRelease(t, commit)
+			must(t, "/", "cp", old, program)
 			c := cluster.Start(t, cluster.Options{Bin: program, Nodes: 1})
 			p := &pushCase{t: t, c: c, b: s3.newBucket(t, "release-"+commit, true), fork: "try"}
 			for key, content := range importedObjects() {
@@ -47,6 +50,25 @@ func TestReleasedImportsAndPushesContinue(t *testing.T) {
 			p.refreshAndUpdate()
 			p.push("")
 			c.Do("fsck")
+
+			released := func(args ...string) (string, error) {
+				out, err := exec.Command(old, append(args, "--data", c.Data)...).CombinedOutput()
+				return string(out), err
+			}
+			p.sh("printf new >latest")
+			commands := [][]string{{"drive", "refresh", p.b.name}, {"drive", "push", p.fork, "--dry-run"}}
+			for _, args := range commands {
+				if out, err := released(args...); err != nil {
+					t.Errorf("the release's %v: %v: %s", args, err, out)
+				}
+			}
+			c.Do("drive", "refresh", p.b.name, "--endpoint", newS3Relay(t, minioAddress).URL)
+			for _, args := range commands {
+				if out, err := released(args...); err == nil || !strings.Contains(out, "another service") {
+					t.Errorf("the release's %v for a drive at another service: %v: %s", args, err, out)
+				}
+			}
+			c.Do("drive", "refresh", p.b.name)
 		})
 	}
 }
