@@ -198,6 +198,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 		Group: a.claims.Group, MaxDirty: cfg.MaxDirty, MaxNodes: cfg.MaxFiles, NewBlockID: newBlockID, Strict: cfg.Strict, IncEpoch: kernel.HasIncEpoch(),
 		PromptCloses: promptCloses, Journal: true, Copier: &r.buffers, NoLeases: cfg.NoLeases, WriteLog: cfg.WriteLog && cfg.Mode == meta.ReadWrite,
 		SharedFiles: link.files, RenewTogether: cfg.Link != nil, Tunnel: data.relay.tunnel != nil,
+		NoMapPrefetch: data.relay.tunnel != nil && cfg.Cache < 0,
 		Open: meta.Open{
 			Nonce: newBlockID(), Capability: capa, CreatePath: cfg.CreatePath,
 			Client: meta.ClientInfo{Host: host, PID: uint32(os.Getpid()), Dir: cfg.Dir},

@@ -380,6 +380,8 @@ type Config struct {
 	WriteLog bool
 	// Tunnel says that the link to the servers may be slow. The adapter then reports TunnelWindow and StreamProgress.
 	Tunnel bool
+	// NoMapPrefetch fetches the data of a small file only when that file is read.
+	NoMapPrefetch bool
 	// Break names one rule to violate, so that tests can prove that they detect
 	// the violation: C2-attr-in-create, C3-long, C4-no-inval, C5-no-entry,
 	// C7-flush-first, C8-append-offset, C9-wait-for-log, C14-no-report, D4-no-self-recall,

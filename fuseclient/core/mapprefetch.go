@@ -26,11 +26,11 @@ func (b *blockPrefetch) add(m *meta.MapResult) {
 	}
 }
 
-// lowBandwidth reports whether the drive is limited to less than 1 MiB/s, of which the leader's
+// lowBandwidth is true with Config.NoMapPrefetch, or if the drive is limited to less than 1 MiB/s, of which the leader's
 // window is a quarter. Maps carry the data of small files. Prefetched ones would delay the
 // application's requests for so long that their leases become idle, and they are fetched again.
 func (rp *readPlanner) lowBandwidth() bool {
-	return rp.c.wb.buf.window > 0 && rp.c.wb.buf.window < 256<<10
+	return rp.c.cfg.NoMapPrefetch || rp.c.wb.buf.window > 0 && rp.c.wb.buf.window < 256<<10
 }
 
 // mayPrefetchMap reports whether n is a leased, non-empty file that has no cached map and no

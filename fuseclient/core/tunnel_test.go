@@ -42,3 +42,18 @@ func TestTunnelKeepsAStreamOnlyWhileBytesArrive(t *testing.T) {
 		t.Error("a silent stream is kept")
 	}
 }
+
+func TestNoMapPrefetch(t *testing.T) {
+	const files = 32
+	h := withLeases(t, func(c *Config) { c.NoMapPrefetch = true })
+	h.step(ClusterVersion{meta.ClusterV2})
+	h.hold(meta.LeaseRead, dirAttr(1))
+	for i := range meta.Ino(files) {
+		h.hold(meta.LeaseRead, regular(10+i, 100, 3))
+		h.c.leases.nodeOf(10 + i).parent = 1
+	}
+	for i := range meta.Ino(files) {
+		h.readVia(10+i, mapOf(regular(10+i, 100, 3), pattern(0, 100))) // with one request
+	}
+	h.wantQuiet("after the reads")
+}
