@@ -116,7 +116,7 @@ func failLinkAfter(t *testing.T, sent uint64, outage time.Duration) (await func(
 		for retry.Sleep(ctx, 20*time.Millisecond) == nil {
 			if link, err := netlink.LinkByName(laptopLink); err == nil && link.Attrs().Statistics.RxBytes >= sent {
 				err = netlink.LinkSetDown(link)
-				time.Sleep(outage)
+				time.Sleep(outage) // the length of the fault
 				result <- errors.Join(err, netlink.LinkSetUp(link))
 				return
 			}
