@@ -59,6 +59,28 @@ func (g *Group) checkEntry(leaderTerm uint64, entry *raft.Log) error {
 	return g.Err()
 }
 
+// noteMatch counts a request that has passed the checks, if it reaches the last applied entry.
+func (g *Group) noteMatch(req *raft.AppendEntriesRequest) {
+	if req.PrevLogEntry > 0 && req.PrevLogEntry+uint64(len(req.Entries)) >= g.state.Applied().Index {
+		g.matches.Add(1)
+	}
+}
+
+// outvoted follows a state whose digest the majority contradicts. Either the state is damaged, or it
+// has the only copy of writes that the others have lost. The leader's entries tell these two apart.
+type outvoted struct {
+	seen    bool
+	matches uint64 // Group.matches when the difference was first seen
+}
+
+// isDamage reports whether the replica leads, or has agreed with the leader's log since the first call.
+func (o *outvoted) isDamage(g *Group) bool {
+	if !o.seen {
+		o.seen, o.matches = true, g.matches.Load()
+	}
+	return g.matches.Load() > o.matches || g.raft.State() == raft.Leader
+}
+
 // leaderTerm names a leader.
 type leaderTerm struct {
 	id   uint32

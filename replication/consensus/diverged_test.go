@@ -63,6 +63,21 @@ func TestSecondLeaderOfATermIsNotFollowed(t *testing.T) {
 	}
 }
 
+// A leader waits longer and longer before it sends entries to a server that was away, so the digests can arrive first.
+func TestOnlyCopyIsNotCalledDamaged(t *testing.T) {
+	need.Time(t)
+	c := leadTermTwice(t)
+	for range 30 {
+		c.propose("add other")
+	}
+	back := c.open(1, false)
+	eventually(t, "three comparisons with both others", func() bool { return c.reportsFor[1].Load() > 6 || back.Err() != nil })
+	c.heal(1)
+	if err := awaitStop(t, back); !errs.Is(err, errs.Mismatch) || !strings.HasPrefix(errs.HintOf(err), "keep") {
+		t.Fatal(err)
+	}
+}
+
 func TestDivergedReplicaDoesNotStartAgain(t *testing.T) {
 	c := newCluster(t)
 	cfg := c.groups[2].cfg

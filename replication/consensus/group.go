@@ -37,7 +37,8 @@ type Group struct {
 	catchUp   catchUp
 	peers     atomic.Pointer[peerFindings]
 	reloadMu  sync.Mutex
-	transfers atomic.Int32 // leadership transfers in flight
+	matches   atomic.Uint64 // see noteMatch
+	transfers atomic.Int32  // leadership transfers in flight
 
 	started chan struct{}   // closed once raft is set
 	ctx     context.Context // ends when the group begins to stop

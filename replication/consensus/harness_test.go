@@ -169,8 +169,9 @@ func mustPropose(t *testing.T, g *Group, format string, args ...any) (index uint
 
 // cluster is three members in one process with links that can be cut.
 type cluster struct {
-	t    *testing.T
-	dirs map[uint32]string
+	t          *testing.T
+	dirs       map[uint32]string
+	reportsFor [8]atomic.Int32 // how many each member has fetched since its start
 
 	mu        sync.Mutex // guards the fields below
 	groups    map[uint32]*Group
@@ -205,13 +206,22 @@ func addr(id uint32) raft.ServerAddress { return raft.ServerAddress(fmt.Sprintf(
 
 func (c *cluster) start(id uint32) *Group {
 	c.t.Helper()
+	return c.open(id, true)
+}
+
+// open starts a member, with or without Raft's links.
+func (c *cluster) open(id uint32, linked bool) *Group {
+	c.t.Helper()
 	_, trans := raft.NewInmemTransportWithTimeout(addr(id), 500*time.Millisecond)
 	app := &counters{}
 	c.mu.Lock()
 	for other, ot := range c.trans {
-		trans.Connect(addr(other), ot)
-		ot.Connect(addr(id), trans)
+		if linked {
+			trans.Connect(addr(other), ot)
+			ot.Connect(addr(id), trans)
+		}
 	}
+	c.reportsFor[id].Store(0)
 	c.trans[id], c.appliers[id] = trans, app
 	c.mu.Unlock()
 	tuning := fastTuning()
@@ -365,6 +375,7 @@ func (t terms) AskReport(_ context.Context, p Peer) (Report, error) {
 	if err != nil {
 		return Report{}, err
 	}
+	t.c.reportsFor[t.self].Add(1)
 	return g.Report(), nil
 }
 

@@ -66,12 +66,13 @@ type peerFindings struct {
 func (g *Group) watchPeers() {
 	source, ok := g.cfg.Terms.(ReportPeers)
 	var shortLeader leaderTerm
+	var difference outvoted
 	for ok && g.awaitTick(2*g.cfg.Tuning.Heartbeat) {
 		shortLeader = g.checkAhead(shortLeader)
 		voters := g.voters()
 		reports := askAll(g, g.others(voters), source.AskReport)
 		equal, err := compareDigests(g.state.Digests(), reports, len(voters))
-		if err != nil {
+		if err != nil && difference.isDamage(g) {
 			g.failed(g.state.MarkDamaged(errs.E("consensus.compare", errs.Corrupt, g.cfg.Dir, err).WithHint(store.HintDamaged)))
 			return
 		}

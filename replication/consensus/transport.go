@@ -78,6 +78,9 @@ func (t *transport) admit(rpc raft.RPC) bool {
 				err = t.g.checkEntry(req.Term, entry)
 			}
 		}
+		if err == nil {
+			t.g.noteMatch(req)
+		}
 	case *raft.InstallSnapshotRequest:
 		if err = t.mayFollow(req.Term, req.LastLogIndex, req.LastLogTerm); err != nil {
 			// Unread bytes would be parsed as the next request.
