@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"agentdrive/fuseclient"
 	"agentdrive/fuseclient/core"
@@ -75,17 +74,10 @@ func TestSharedPagesOfATouchedAndCompactedFile(t *testing.T) {
 		"here":      func() { check(exec.Command("touch", "-h", dir+"/f0").Run()) },
 		"elsewhere": func() { do[*meta.AttrResult](t, other, &meta.SetAttr{Ino: ino, Set: meta.SetMtime, Mtime: 1}) },
 	} {
-		before := client.calls.Load()
-		touch()
-		for deadline := time.Now().Add(20 * time.Second); client.calls.Load() == before; time.Sleep(10 * time.Millisecond) {
-			if time.Now().After(deadline) {
-				t.Fatalf("the share has not noticed a touch %s", where)
-			}
-		}
-		check(exec.Command("head", "-c1", dir+"/f0").Run())
 		leaseEnded := make(chan struct{})
 		client.notifier.Invalidate([]core.Inval{{Ino: ino}}, func() { close(leaseEnded) })
-		<-leaseEnded
+		<-leaseEnded // as after a restart of the daemon
+		touch()
 		if out, err := exec.Command("head", "-c1", dir+"/f0").CombinedOutput(); err != nil || string(out) != tree.files[tree.dirs[0]]["f0"][:1] {
 			t.Fatalf("after a touch %s: %q, %v", where, out, err)
 		}

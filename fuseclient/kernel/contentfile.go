@@ -18,13 +18,10 @@ import (
 // contentKey is equal for the files that may use one content file.
 type contentKey [sha256.Size]byte
 
-// fileVersion identifies the content of one inode. The time is needed because a rollback reuses data versions.
-type fileVersion struct {
-	Data, Size uint64
-	Mtime      int64
-}
+// fileVersion identifies the content of one inode. Compaction and a new mtime keep it, and a rollback advances it.
+type fileVersion struct{ Data, Size uint64 }
 
-func versionOf(a *meta.Attr) fileVersion { return fileVersion{a.DataVersion, a.Size, a.Mtime} }
+func versionOf(a *meta.Attr) fileVersion { return fileVersion{a.DataVersion, a.Size} }
 
 // contentFile is a file of the content mount. It has no session, and reads through those of its shares.
 type contentFile struct {
@@ -257,7 +254,7 @@ func (v *vote) ask(cancel <-chan struct{}, op any) {
 	case *core.FilePlan:
 		v.attr, v.plan = &r.Attr, r
 	}
-	if v.Err == nil && !s.Live && versionOf(v.attr) != v.before.Version { // perhaps only its time was set
+	if v.Err == nil && !s.Live && versionOf(v.attr) != v.before.Version { // a rollback may have brought the content back
 		key, err := s.sharer.keyOf(v.backend, cancel, v.attr, false)
 		v.changed, v.Err = err == nil && key != s.Key, err
 	}

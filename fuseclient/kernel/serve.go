@@ -355,7 +355,6 @@ func (c *conn) run(req *request) {
 	if c.sharer != nil {
 		for a := range replyAttrs(req.call.op, &core.Answer{Result: req.call.result}) {
 			c.sharer.syncSize(a)
-			c.sharer.noteTime(a)
 		}
 	}
 	c.events.order.trimTimeouts(req, reply)

@@ -38,7 +38,6 @@ type share struct {
 	denied    bool          // the session can no longer read the inode
 	changed   bool          // see vote
 	unlinked  bool          // a fixed share's inode has no name, and so gets no new lease
-	touches   int           // calls of followTime that no refresh has covered yet
 	evictedAt time.Time
 	saved     shmstore.Ref
 
@@ -161,30 +160,6 @@ func (s *share) refresh(cancel <-chan struct{}) bool {
 		v.record()
 	}
 	return exists
-}
-
-// followTime records a fixed share's new mtime in the background, while its lease still proves that the content is the
-// same. Later only the key could prove that, and compaction changes the key. The caller holds mu.
-func (s *share) followTime() {
-	if s.touches++; s.touches > 1 {
-		return
-	}
-	go func() {
-		p := s.sharer.pages
-		p.mu.Lock()
-		defer p.mu.Unlock()
-		for s.touches > 0 && s.leased && s.sharer.shares[s.Ino] == s {
-			covered := s.touches
-			p.mu.Unlock()
-			time.Sleep(maxLeaseWait) // a recall precedes its change
-			p.mu.Lock()
-			if s.leased && s.busy == nil {
-				s.refresh(s.sharer.conn.ended)
-			}
-			s.touches -= covered
-		}
-		s.touches = 0
-	}()
 }
 
 // renewLock takes the lock again, which may have been lost with a session.

@@ -220,11 +220,7 @@ func (m *sharer) invalidate(items []core.Inval, done func()) func() {
 	var pending sync.WaitGroup
 	for _, it := range items {
 		s := m.shares[it.Ino]
-		if s == nil {
-			continue
-		}
-		if it.Attr && !s.Live {
-			s.followTime()
+		if s == nil || it.Attr && !s.Live {
 			continue
 		}
 		s.invalidations++
@@ -245,18 +241,6 @@ func (m *sharer) invalidate(items []core.Inval, done func()) func() {
 	return func() {
 		pending.Wait()
 		done()
-	}
-}
-
-// noteTime is called for the attributes in a reply, because the mount's own changes cause no invalidation.
-func (m *sharer) noteTime(a *meta.Attr) {
-	if a.Size < m.pages.cfg.MinSize {
-		return
-	}
-	m.pages.mu.Lock()
-	defer m.pages.mu.Unlock()
-	if s := m.shares[a.Ino]; s != nil && !s.Live && s.leased && s.Version.Mtime != a.Mtime {
-		s.followTime()
 	}
 }
 

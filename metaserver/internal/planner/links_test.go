@@ -129,3 +129,17 @@ func TestRevertKeepsCopiesApart(t *testing.T) {
 		}
 	}
 }
+
+// Shared pages take an inode's number and DataVersion for the identity of its content.
+func TestRollbackRepeatsNoDataVersion(t *testing.T) {
+	w, seen := newMergeWorld(t), map[[2]uint64]bool{}
+	for _, steps := range []string{"P put a 1; P snapshot", "P put a 2", "P rollback", "P put a 3", "P rm a; P rollback", "P put a 4"} {
+		w.play(steps)
+		f := w.read(w.drives["P"])["/a"]
+		version := [2]uint64{uint64(f.Ino), f.DataVersion}
+		if seen[version] {
+			t.Errorf("after %q, inode %d has version %d again", steps, f.Ino, f.DataVersion)
+		}
+		seen[version] = true
+	}
+}
