@@ -87,7 +87,7 @@ test-race-controlplane: test-tools ## the unit tests of the control plane, with 
 	@RACE=1 PACKAGES='^controlplane' scripts/test units
 
 test-long: console ## the tests that are too slow for `make test-all`, then make test-race and the TLA+ model
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 caddy podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 weed caddy podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
 	@scripts/test-long
 	@$(MAKE) --no-print-directory test-vm-mounts test-race
 	@if [ -n "$$TLC_JAR" ]; then scripts/install java && scripts/model; else echo "test-long: the TLA+ model was NOT checked; set TLC_JAR (bench/tla/README.md)"; fi

@@ -220,6 +220,15 @@ func (l *Lister) reconcile(ctx context.Context, entries []Listed) (*Listed, erro
 	return new(newListed(info)), nil
 }
 
+// Has reports whether the bucket has an object with this ETag. An empty version stands for the current version.
+func (l *Lister) Has(ctx context.Context, key, version, etag string) (bool, error) {
+	info, err := l.client.StatObject(ctx, l.bucket, key, minio.StatObjectOptions{VersionID: version})
+	if IsTemporary(err) {
+		return false, l.explain(err)
+	}
+	return err == nil && info.ETag == etag, ctx.Err()
+}
+
 // pageRetrier repeats the request for a page until the whole page has arrived. The library cannot
 // continue a failed listing from its token, and continuing after the last key would rely on the order.
 type pageRetrier struct {

@@ -10,8 +10,10 @@ type PushedPath struct {
 	Path string // as in ObjectChange; a folder marker has a final slash
 	// Done is the last write that is known to have happened.
 	Done PushedWrite `json:",omitzero"`
-	// Planned is recorded before a write is sent. After an interruption, the object shows whether the write has happened.
+	// Planned is recorded just before a write is sent. After an interruption, the object shows whether the write has happened.
 	Planned PushedWrite `json:",omitzero"`
+	// Mirrored is the snapshot of the last write before the mirror's refresh, until an update has brought that write.
+	Mirrored string `json:",omitempty"`
 
 	// The servers set these two.
 	Push     int64 `json:",omitempty"` // PushedCall.Push
@@ -23,8 +25,14 @@ func (x *PushedPath) Wire(c *wire.Coder) {
 	c.String(&x.Path)
 	x.Done.Wire(c)
 	x.Planned.Wire(c)
+	c.String(&x.Mirrored)
 	c.I64(&x.Push)
 	c.I64(&x.Recorded)
+}
+
+// Snapshots returns the names of the snapshots that the record needs. Some may be empty.
+func (x *PushedPath) Snapshots() []string {
+	return []string{x.Done.Snapshot, x.Planned.Snapshot, x.Mirrored}
 }
 
 // PushedWrite is the upload or the deletion of an object. The zero value is no write.

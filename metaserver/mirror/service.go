@@ -50,12 +50,41 @@ func (j *Job) recordService(ctx context.Context, source *meta.DriveSource, liste
 		return nil
 	}
 	hasData := source.Role == meta.SourceMirror || source.Role == meta.SourceFork
+	if hasData && j.Access.Endpoint != "" && service.Endpoint != source.Service.Endpoint {
+		if err := j.checkSameBucket(ctx, lister); err != nil {
+			return err
+		}
+	}
 	err := j.Client.SetService(ctx, j.Drive, service, isFirst && hasData && j.Access.Endpoint == "")
 	if errs.Is(err, errs.Version) && isFirst && j.Access == (Access{}) {
 		j.OnWarning(fmt.Sprintf("the AWS variables choose the drive's service until the upgrade is complete: %v", err))
 		return nil
 	}
 	return err
+}
+
+// checkSameBucket refuses an endpoint that has none of a sample of the drive's objects, because forks and
+// snapshots would become unreadable. The sample thins out, to about 100 of a million files.
+func (j *Job) checkSameBucket(ctx context.Context, lister *bucket.Lister) (refusal error) {
+	var seen, next uint64
+	for file, err := range j.Client.ListObjects(ctx, j.Drive) {
+		if err != nil {
+			return err
+		} else if file.Object == nil {
+			continue
+		}
+		if seen++; seen < next {
+			continue
+		}
+		next = seen + seen/8
+		j.OnListed(0)
+		if found, err := lister.Has(ctx, file.Object.Key, file.Object.Version, file.Object.ETag); found || err != nil {
+			return err
+		}
+		refusal = errs.E("", errs.Invalid, fmt.Sprintf("%s does not serve the objects of drive %s, such as %q", j.Access.Endpoint, j.Drive, file.Object.Key), nil).
+			WithHint("check the endpoint and the credentials; if this is another bucket or a copy, import it as a new drive")
+	}
+	return refusal
 }
 
 // ServiceOf returns the service of a drive. If the drive has none yet, it records the service as a refresh does.

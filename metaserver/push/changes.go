@@ -112,9 +112,13 @@ func (p *pusher) describeEntries(ctx context.Context, refreshed int64) error {
 		if e.file.Mode&meta.ModeType == meta.ModeRegular && !strings.HasSuffix(e.path, "/") {
 			e.exists, e.size = true, e.file.Size
 		}
-		// A record is spent once the fork has the path as a later refresh has found it.
-		if !e.changed && refreshed > e.record.Recorded && e.record.Planned.Snapshot == "" && etagOf(&mirrored[i]) == etagOf(&e.base) {
-			e.record = meta.PushedPath{}
+		switch r, isUpdated := &e.record, etagOf(&mirrored[i]) == etagOf(&e.base); {
+		case isUpdated && !e.changed && refreshed > r.Recorded && r.Planned.Snapshot == "":
+			*r = meta.PushedPath{} // spent: the fork has the path as a later refresh has found it
+		case isUpdated:
+			r.Mirrored = ""
+		case refreshed > r.Recorded || r.Mirrored == "":
+			r.Mirrored = cmp.Or(r.Planned.Snapshot, r.Done.Snapshot)
 		}
 		e.record.Path = e.path
 	}

@@ -96,8 +96,10 @@ func (p *pusher) actionWithObject(ctx context.Context, e *entry) (_ Action, reas
 	if o := e.file.Object; o != nil && o.Key == e.key && o.Version == "" && o.ETag != e.object.etag {
 		return Conflict, "the fork has gone back to content that the bucket no longer has", nil
 	}
+	// An earlier push may have uploaded the file without the encryption that this push asks for.
+	lacksEncryption := isOurs && e.changed && p.chooseEncryption(e.object.headers).Get(encryptionHeader) != e.object.headers.Get(encryptionHeader)
 	if e.exists {
-		if same, err := p.objectHasFile(ctx, e, isBase, isOurs); same || err != nil {
+		if same, err := p.objectHasFile(ctx, e, isBase, isOurs); same && !lacksEncryption || err != nil {
 			return unchanged, "", err
 		}
 	}

@@ -20,6 +20,7 @@ import (
 	"io"
 	"slices"
 	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/minio/minio-go/v7"
@@ -118,7 +119,10 @@ type pusher struct {
 	entries   []*entry
 	skipped   []Change
 	drive     meta.DriveInfo
-	records   map[string]meta.PushedPath // as the cluster has them
+
+	recordsMu  sync.Mutex
+	records    map[string]meta.PushedPath // as the cluster has them
+	unrecorded []*entry                   // writes that have ended, but are still recorded as planned
 }
 
 // Run pushes the fork. Conflicts and refused files are in the result, and are no error.
@@ -242,9 +246,6 @@ func (p *pusher) compareAndWrite(ctx context.Context) error {
 	if err := p.checkStore(ctx, writes, needs); err != nil {
 		return err
 	}
-	if err := p.recordPlans(ctx, writes); err != nil {
-		return err
-	}
 	p.Progress.Writes.Store(int64(len(writes)))
 	// Deletions come last, so that the bucket has a renamed file under one of its names at all times.
 	steps := slices.Chunk(writes, 1)
@@ -252,7 +253,7 @@ func (p *pusher) compareAndWrite(ctx context.Context) error {
 		steps = slices.Values([][]*entry{uploads, deletions})
 	}
 	for step := range steps {
-		if err := forEach(ctx, step, &p.Progress.Written, p.write); err != nil || slices.ContainsFunc(step, (*entry).stopsPush) {
+		if err := forEach(ctx, step, &p.Progress.Written, p.writeRecorded); err != nil || slices.ContainsFunc(step, (*entry).stopsPush) {
 			return err
 		}
 	}

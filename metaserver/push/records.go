@@ -9,8 +9,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// A push records each write as planned before it sends the first, and as done at its end. If it is killed in between, the
-// next push finds out from the object which planned writes have happened: each upload carries a mark that no other has.
+// A push records each write as planned just before it sends the write, and as done together with the next plan. So a kill leaves
+// only the last writes uncertain. The next push finds out whether those have happened: each upload carries a mark that no other has.
 
 // etagOf identifies the content that a mirror, or the base of a fork, has at a path.
 func etagOf(f *meta.ObjectFile) string {
@@ -91,11 +91,26 @@ func (p *pusher) convertUnrecorded(e *entry) {
 	}
 }
 
-func (p *pusher) recordPlans(ctx context.Context, writes []*entry) error {
-	for _, e := range writes {
-		e.record.Planned = meta.PushedWrite{Snapshot: p.snapshots.current.Name, Base: etagOf(&e.base), Deleted: e.action == Delete, Mark: e.headers.Get(markHeader)}
+// writeRecorded is write between its two records.
+func (p *pusher) writeRecorded(ctx context.Context, e *entry) error {
+	e.record.Planned = meta.PushedWrite{Snapshot: p.snapshots.current.Name, Base: etagOf(&e.base), Deleted: e.action == Delete, Mark: e.headers.Get(markHeader)}
+	p.recordsMu.Lock()
+	batch := append(p.unrecorded, e)
+	p.unrecorded = nil
+	p.recordsMu.Unlock()
+	if err := p.storeRecords(ctx, batch); err != nil {
+		return err
 	}
-	return p.storeRecords(ctx, writes)
+	if err := p.write(ctx, e); err != nil {
+		return err
+	}
+	if e.stopsPush() {
+		e.record.Planned = meta.PushedWrite{}
+	}
+	p.recordsMu.Lock()
+	defer p.recordsMu.Unlock()
+	p.unrecorded = append(p.unrecorded, e)
+	return nil
 }
 
 // recordResults records the writes that have happened. A complete push also moves the other
@@ -104,7 +119,7 @@ func (p *pusher) recordResults(ctx context.Context, complete bool) error {
 	if !complete {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanUpTimeout)
 		defer cancel()
-		return p.storeRecords(ctx, slices.DeleteFunc(slices.Clone(p.entries), func(e *entry) bool { return !e.done }))
+		return p.storeRecords(ctx, p.unrecorded)
 	}
 	for _, e := range p.entries {
 		e.record.Planned = meta.PushedWrite{}
@@ -113,7 +128,7 @@ func (p *pusher) recordResults(ctx context.Context, complete bool) error {
 		case p.isAsPushed(e), e.digest != nil && e.digest.etag == parseMark(w.Mark).etag:
 			w.Snapshot = p.snapshots.current.Name
 		default:
-			*w = meta.PushedWrite{}
+			e.record = meta.PushedPath{Path: e.path}
 		}
 	}
 	return p.storeRecords(ctx, p.entries)
@@ -122,11 +137,13 @@ func (p *pusher) recordResults(ctx context.Context, complete bool) error {
 // storeRecords sends the records that have changed.
 func (p *pusher) storeRecords(ctx context.Context, entries []*entry) error {
 	var changed []meta.PushedPath
+	p.recordsMu.Lock()
 	for _, e := range entries {
-		if old := p.records[e.path]; old.Done != e.record.Done || old.Planned != e.record.Planned {
+		if old := p.records[e.path]; old.Done != e.record.Done || old.Planned != e.record.Planned || old.Mirrored != e.record.Mirrored {
 			changed, p.records[e.path] = append(changed, e.record), e.record
 		}
 	}
+	p.recordsMu.Unlock()
 	for batch := range slices.Chunk(changed, meta.MaxPushedPerCall) {
 		call := meta.PushedCall{Group: p.drive.Group, Drive: p.drive.ID, Push: p.snapshots.current.Created, Paths: batch}
 		if err := p.Meta.Leader(ctx, call.Group, meta.CallRecordPushed, &call, &meta.Empty{}); err != nil {

@@ -176,6 +176,10 @@ func (p *pusher) settingsOf(ctx context.Context, e *entry, key string, o *object
 	if o.headers.Get("X-Amz-Missing-Meta") != "" {
 		e.dropped = append(e.dropped, "metadata that the store cannot send as headers")
 	}
+	// Most buckets have no ACLs, and most policies do not allow this request, so a failure is not reported.
+	if acl, err := p.bucket.client.GetObjectACL(ctx, p.bucket.bucket, key); err == nil && len(acl.Grant) > 1 {
+		e.dropped = append(e.dropped, "the ACL, which gives access to others than the owner")
+	}
 	// S3 counts an object's tags only for those who may read them, so a missing count proves nothing.
 	tagSet, err := p.bucket.client.GetObjectTagging(ctx, p.bucket.bucket, key, minio.GetObjectTaggingOptions{VersionID: o.askedVersion})
 	switch {

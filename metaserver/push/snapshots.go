@@ -68,7 +68,9 @@ func (p *pusher) deleteUnneededSnapshots(ctx context.Context, complete bool) err
 	defer cancel()
 	needed := map[string]bool{"": true}
 	for _, r := range p.records {
-		needed[r.Done.Snapshot], needed[r.Planned.Snapshot] = true, true
+		for _, name := range r.Snapshots() {
+			needed[name] = true
+		}
 	}
 	var failures []error
 	isDeleted := func(name string) bool {

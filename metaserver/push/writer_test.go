@@ -78,3 +78,20 @@ func TestObjectEncryptedWithKMS(t *testing.T) {
 		}
 	}
 }
+
+func TestLostACLIsReported(t *testing.T) {
+	const grant = "<Grant><Grantee><ID>somebody</ID></Grantee><Permission>READ</Permission></Grant>"
+	for others := range 2 {
+		p := pusher{bucket: writerFor(t, func(w http.ResponseWriter, r *http.Request) {
+			reply := "<Tagging><TagSet/></Tagging>"
+			if r.URL.Query().Has("acl") {
+				reply = "<AccessControlPolicy><AccessControlList>" + strings.Repeat(grant, 1+others) + "</AccessControlList></AccessControlPolicy>"
+			}
+			http.ServeContent(w, r, "", time.Now(), strings.NewReader(reply))
+		})}
+		var e entry
+		if _, err := p.settingsOf(t.Context(), &e, "set/a", new(object)); err != nil || len(e.dropped) != others {
+			t.Errorf("with %d grants to others, the push reports %q, %v", others, e.dropped, err)
+		}
+	}
+}

@@ -38,8 +38,9 @@ func withPushes(v kv.View, target meta.DriveID, o tree.MergeOptions) (*tree.Merg
 	}
 	first := keyPushed(target, "")
 	return &o, scanRange(v, first, kv.PrefixEnd(first), func(r *meta.PushedPath) bool {
-		addPushedPath(byName[r.Done.Snapshot], r.Path)
-		addPushedPath(byName[r.Planned.Snapshot], r.Path)
+		for _, name := range r.Snapshots() {
+			addPushedPath(byName[name], r.Path)
+		}
 		return true
 	})
 }

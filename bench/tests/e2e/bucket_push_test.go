@@ -7,6 +7,7 @@ import (
 	"io"
 	"maps"
 	"net/http"
+	"net/http/httptest"
 	"os"
 	"os/exec"
 	"slices"
@@ -61,6 +62,9 @@ func TestPush(t *testing.T) {
 	run("colleagues", true, pushBesideColleagues)
 	run("recreated", true, pushAndRecreate)
 	run("left-out", true, pushLeavesOutWhatColleagueWrites)
+	run("killed", true, pushKilledBesideColleague)
+	run("outdated", true, pushBetweenRefreshAndUpdate)
+	run("elsewhere", false, refreshFromAnotherBucket)
 	run("progress", true, pushShowsProgress)
 	run("losses", false, pushLosesNothing)
 	run("unsupported", true, pushUnsupported)
@@ -276,6 +280,55 @@ func pushLeavesOutWhatColleagueWrites(p *pushCase) {
 	p.wantObjects(map[string]string{"dir/new": "same", "a": "same"})
 }
 
+// A killed push has recorded its finished writes, and none of those that it had not begun.
+func pushKilledBesideColleague(p *pushCase) {
+	p.sh(`for f in sent sending unsent; do printf same >$f; sleep 0.02; done`)
+	pid, killed := make(chan int, 1), make(chan int)
+	p.once("PUT", "/set/sending", func() {
+		pid := <-pid
+		_ = syscall.Kill(pid, syscall.SIGKILL)
+		killed <- pid
+	})
+	pid <- p.c.Spawn(p.fork, "drive", "push", p.fork, "--data", p.c.Data)
+	p.c.Gone(<-killed)
+	p.sh(`rm unsent`)
+	p.b.put(p.t, "set/unsent", "same")
+	p.b.remove(p.t, "set/sent")
+	p.refreshAndUpdate()
+	p.c.Do("drive", "push", p.fork, "--delete")
+	p.wantObjects(map[string]string{"sending": "same", "unsent": "same"})
+}
+
+// The mirror has the first push, which later pushes have outdated.
+func pushBetweenRefreshAndUpdate(p *pushCase) {
+	p.sh(`printf 1 >a; printf 1 >b; printf 1 >new`)
+	p.push("M /a\nM /b\nA /new\n")
+	p.c.Do("drive", "refresh", p.b.name)
+	p.sh(`printf first >a; printf 2 >b; rm new`)
+	p.push("M /a\nM /b\nD /new\n", "--delete")
+	p.push("")
+	p.c.Do("drive", "update", p.fork)
+	for range 2 {
+		p.sh(`test "$(cat a b)" = first2; test ! -e new`)
+		p.push("", "--delete")
+		p.wantObjects(map[string]string{"b": "2"})
+		p.refreshAndUpdate()
+	}
+}
+
+func refreshFromAnotherBucket(p *pushCase) {
+	other := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		if r.URL.Query().Has("list-type") {
+			fmt.Fprint(w, "<ListBucketResult/>")
+		} else {
+			http.NotFound(w, r)
+		}
+	}))
+	defer other.Close()
+	wantFailure(p.t, p.c.Run("drive", "refresh", p.b.name, "--endpoint", other.URL), "does not serve the objects")
+	p.sh(`test "$(cat a)" = first`)
+}
+
 // The upload waits until the push has printed its progress.
 func pushShowsProgress(p *pushCase) {
 	p.sh(`printf mine >new; printf mine >next`)
@@ -466,7 +519,9 @@ func pushKeepsSettings(p *pushCase) {
 	if r := p.run("--dry-run"); !strings.Contains(r.Stderr, `"/edited" was encrypted, but uploads such as "/copied"`) || !strings.Contains(r.Stderr, `"/edited" had tags`) {
 		p.t.Errorf("want warnings about the encryption and the tags: %v", r)
 	}
-	p.push("A /copied\nD /edited\n", "--delete", "--sse", "AES256")
+	p.push("A /copied\nD /edited\n", "--delete")
+	p.push("M /copied\n", "--sse", "AES256")
+	p.push("", "--sse", "AES256")
 	info, err := p.b.StatObject(ctx, p.b.name, "set/copied", minio.StatObjectOptions{})
 	noError(p.t, err)
 	wantText(p.t, "the encryption", info.Metadata.Get(encrypt.SseGenericHeader), "AES256")

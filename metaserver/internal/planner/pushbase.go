@@ -11,7 +11,7 @@ import (
 // Neither leaves a merge mark, so the next update would take the fork's own changes for the parent's. For example, the
 // fork creates /n, pushes, and removes /n. Against the old base, the parent has added /n, and the update would bring it back.
 // So the base gets the pushed changes. A push counts only for the paths that it has recorded: at any other path, the same
-// change is a colleague's. An interrupted push has also recorded writes that it never sent. For a path of a push:
+// change is a colleague's. A write that was under way when its push was killed counts as made. For a path of a push:
 //
 //   - If theirs has the snapshot's content, the change has arrived. The base gets their file, so ours stays as it is.
 //   - Otherwise somebody else has changed the path, perhaps after the push. If the fork has taken its change back, the
