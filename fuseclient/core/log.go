@@ -169,8 +169,7 @@ func (lg *opLog) sendReady() {
 		lg.checked = lg.last - newFileRecords
 		lg.c.wb.publishNewFiles(lg.recs[from-lg.acked : lg.checked-lg.acked])
 	}
-	if lg.flight.IsFull() { // the next LogAck continues
-		lg.flushAt, lg.flushTo = lg.c.now+lg.batchDelay(), lg.last
+	if lg.isFlightFull() { // the next LogAck continues
 		return
 	}
 	if lg.c.now < lg.flushAt && !lg.isBatchFull() && lg.flushTo <= lg.sent {
@@ -183,7 +182,7 @@ func (lg *opLog) sendReady() {
 	if unsent := lg.recs[lg.sent-lg.acked:]; unsent[0].ready {
 		lg.c.wb.publishNewFiles(unsent)
 	}
-	for !lg.flight.IsFull() && lg.sendFrame() {
+	for !lg.isFlightFull() && lg.sendFrame() {
 	}
 	if lg.sent >= lg.last {
 		lg.flushAt = 0
@@ -390,7 +389,7 @@ func (lg *opLog) onSessionLost(err *errs.Error) (lost lostLog) {
 }
 
 func (lg *opLog) timers(want func(Time)) {
-	if lg.c.ses.phase == phaseReady && !lg.refused && lg.sent < lg.last && lg.recs[lg.sent-lg.acked].ready {
+	if lg.c.ses.phase == phaseReady && !lg.refused && lg.sent < lg.last && lg.recs[lg.sent-lg.acked].ready && !lg.isFlightFull() {
 		want(max(lg.flushAt, lg.c.now+1))
 	}
 }

@@ -55,6 +55,12 @@ func (lg *opLog) frameLimit() int {
 	return logFrameBytes
 }
 
+// isFlightFull leaves the log a share of the blocks' window. Its own window shrinks while blocks fill the link's queue.
+func (lg *opLog) isFlightFull() bool {
+	const logShare = 4
+	return lg.flight.IsFull() && lg.bytes-lg.unsent >= lg.c.wb.buf.tunnelWindow/logShare
+}
+
 func (lg *opLog) noteFlight(bytes int) {
 	if lg.c.cfg.Tunnel {
 		lg.flight.Sent(flight.Time(lg.c.now), lg.sent, bytes)

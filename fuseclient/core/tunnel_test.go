@@ -26,6 +26,31 @@ func TestTunnelLimitsTheLogInFlight(t *testing.T) {
 	h.wantResult(id)
 }
 
+// With a block for each file, a round trip would carry only MaxPuts files.
+func TestSmallFilesShareABlockWhileTheLogWaits(t *testing.T) {
+	h := withCredit(t, behindTunnel, func(c *Config) { c.BlockSize = 1 << 20 })
+	ino := meta.Ino(100)
+	copyFile := func(size int) {
+		ino++
+		h.hold(meta.LeaseWrite, regular(ino, 0, 1))
+		h.write(ino, 0, size)
+		h.wantResult(h.request(&meta.SetAttr{Ino: ino, Set: meta.SetMtime, Mtime: 1}))
+	}
+	for range 50 {
+		copyFile(4000)
+	}
+	if !h.c.log.isFlightFull() {
+		t.Fatal("the log does not wait")
+	}
+	for range 5 {
+		copyFile(30_000)
+	}
+	h.advance(h.c.cfg.DirtyAge)
+	if p := h.put(); len(p.Data) != 5*30_000 {
+		t.Errorf("a block of %d bytes", len(p.Data))
+	}
+}
+
 func TestTunnelKeepsAStreamOnlyWhileBytesArrive(t *testing.T) {
 	h := withLeases(t, behindTunnel)
 	stream := h.c.ses.stream
