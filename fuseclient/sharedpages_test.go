@@ -1,7 +1,7 @@
 package fuseclient_test
 
 import (
-	"fmt"
+	"crypto/rand"
 	"log/slog"
 	"os"
 	"os/exec"
@@ -20,7 +20,7 @@ import (
 type compactedClient struct {
 	*fuseclient.Client
 	notifier kernel.Notifier
-	calls    atomic.Int32
+	reads    atomic.Int32
 }
 
 func (c *compactedClient) Attach(n kernel.Notifier) {
@@ -29,7 +29,12 @@ func (c *compactedClient) Attach(n kernel.Notifier) {
 }
 
 func (c *compactedClient) ContentID(<-chan struct{}, *meta.Attr) (string, error) {
-	return fmt.Sprint(c.calls.Add(1)), nil
+	return rand.Text(), nil
+}
+
+func (c *compactedClient) ReadData(call *kernel.Call, plan *core.FilePlan, dst []byte) (int, error) {
+	c.reads.Add(1)
+	return c.Client.ReadData(call, plan, dst)
 }
 
 // Such a file has another time and other blocks, like one that was overwritten.
@@ -56,10 +61,16 @@ func TestSharedPagesOfATouchedAndCompactedFile(t *testing.T) {
 	check(err)
 	defer pages.Close()
 	pages.Resume()
-	client, dir := &compactedClient{Client: c.open("a", "demo", "/sub")}, t.TempDir()
-	mount, err := kernel.New(client, kernel.Config{Dir: dir, Root: client.RootIno(), AllowOther: true, SharedPages: pages, Workspace: "team"})
-	check(err)
-	defer mount.Abort()
+	mount := func(name string) (*compactedClient, string, func()) {
+		client, dir := &compactedClient{Client: c.open(name, "demo", "/sub")}, t.TempDir()
+		m, err := kernel.New(client, kernel.Config{Dir: dir, Root: client.RootIno(), AllowOther: true, SharedPages: pages, Workspace: "team"})
+		check(err)
+		return client, dir, func() { m.Abort() }
+	}
+	client, dir, abort := mount("a")
+	defer abort()
+	later, laterDir, abortLater := mount("b")
+	defer abortLater()
 
 	holder := exec.Command("sh", "-c", `exec 3<"$0/f0"; echo; exec sleep 1000`, dir)
 	holder.Stderr = os.Stderr
@@ -70,6 +81,11 @@ func TestSharedPagesOfATouchedAndCompactedFile(t *testing.T) {
 	defer holder.Process.Kill()
 	_, err = opened.Read(make([]byte, 1))
 	check(err)
+	check(exec.Command("cat", dir+"/f0").Run())
+	check(exec.Command("cat", laterDir+"/f0").Run())
+	if first, second := client.reads.Load(), later.reads.Load(); first == 0 || second > 0 {
+		t.Errorf("the mounts have made %d and %d reads, but the second should use the pages of the first", first, second)
+	}
 	for where, touch := range map[string]func(){
 		"here":      func() { check(exec.Command("touch", "-h", dir+"/f0").Run()) },
 		"elsewhere": func() { do[*meta.AttrResult](t, other, &meta.SetAttr{Ino: ino, Set: meta.SetMtime, Mtime: 1}) },

@@ -177,8 +177,8 @@ func (c *Client) dispatch(r *request) {
 		}
 	case *meta.PathOf, *meta.ListSorted:
 		c.callServerV3(r, o.(meta.Op))
-	case *meta.FindInode: // the adapter has checked the cluster version
-		c.callServer(r, o)
+	case *meta.FindInode, *meta.GetFileID: // the adapter has checked the cluster version
+		c.callServer(r, o.(meta.Op))
 	case *meta.SetLock:
 		c.locks.setLock(r, o)
 	case *meta.GetLock:

@@ -27,7 +27,7 @@ func versionOf(a *meta.Attr) fileVersion { return fileVersion{a.DataVersion, a.S
 type contentFile struct {
 	pages *SharedPages
 	ino   meta.Ino
-	key   contentKey
+	keys  []contentKey
 	// A live file follows the changes of one inode. Any other has fixed content, which many drives can have.
 	live    bool
 	first   meta.Attr   // of the inode for which it was created
@@ -78,10 +78,22 @@ func (f *contentFile) removeIfUnused() {
 	}
 }
 
+// maxKeys bounds the keys of a content file, because each fork that touches the file adds a key.
+const maxKeys = 64
+
+// list lets further shares find the file by a key. The caller holds mu.
+func (f *contentFile) list(key contentKey) {
+	if f.pages.byKey[key] != f && len(f.keys) < maxKeys {
+		f.pages.byKey[key], f.keys = f, append(f.keys, key)
+	}
+}
+
 // unlist keeps further shares from using the file. The caller holds mu.
 func (f *contentFile) unlist() {
-	if f.pages.byKey[f.key] == f {
-		delete(f.pages.byKey, f.key)
+	for _, key := range f.keys {
+		if f.pages.byKey[key] == f {
+			delete(f.pages.byKey, key)
+		}
 	}
 }
 

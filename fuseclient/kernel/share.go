@@ -25,6 +25,7 @@ type share struct {
 	Ino       meta.Ino
 	Content   meta.Ino
 	Key       contentKey
+	IDKey     contentKey // see fileIDKey
 	BackingID int32
 	Live      bool // see contentFile
 	Locked    bool // it has a meta.SharedPagesLock
@@ -70,7 +71,14 @@ func (s *share) begin(backend SharingBackend, cancel <-chan struct{}) bool {
 		return false
 	}
 	key, err := m.keyOf(backend, cancel, &plan.Attr, s.Live)
-	if err != nil || key == (contentKey{}) || !s.join(key, &plan.Attr, before) {
+	if err != nil || key == (contentKey{}) {
+		return false
+	}
+	idKey := key
+	if !s.Live {
+		idKey = cmp.Or(m.fileIDKey(backend, cancel, &plan.Attr), key)
+	}
+	if !s.join(key, idKey, &plan.Attr, before) {
 		return false
 	}
 	id, err := p.register(m.conn, s.Content)
@@ -112,17 +120,18 @@ func (s *share) chooseKind(backend SharingBackend, cancel <-chan struct{}) bool 
 	return ok && (s.Live || s.setLock(backend, cancel, meta.LockShared) == nil)
 }
 
-// join adds the share to the content file with a key, unless the inode was invalidated since a was read.
-func (s *share) join(key contentKey, a *meta.Attr, invalidations uint64) bool {
+// join adds the share to the content file with either key, unless the inode was invalidated since a was read.
+func (s *share) join(key, idKey contentKey, a *meta.Attr, invalidations uint64) bool {
 	p := s.sharer.pages
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if s.invalidations != invalidations || s.sharer.closed {
 		return false
 	}
-	s.Key, s.Version, s.leased, s.Content = key, versionOf(a), true, meta.Ino(1<<60|rand.Uint64()>>4)
+	s.Key, s.IDKey = key, idKey
+	s.Version, s.leased, s.Content = versionOf(a), true, meta.Ino(1<<60|rand.Uint64()>>4)
 	// No lease has covered the pages of a file without shares.
-	if f := p.byKey[key]; f != nil && (!f.live || len(f.shares) > 0 || versionOf(&f.first) == s.Version) {
+	if f := cmp.Or(p.byKey[idKey], p.byKey[key]); f != nil && (!f.live || len(f.shares) > 0 || versionOf(&f.first) == s.Version) {
 		s.Content = f.ino
 	}
 	s.attach(a)
@@ -133,9 +142,11 @@ func (s *share) join(key contentKey, a *meta.Attr, invalidations uint64) bool {
 func (s *share) attach(a *meta.Attr) {
 	p := s.sharer.pages
 	if s.file = p.files[s.Content]; s.file == nil {
-		s.file = &contentFile{pages: p, ino: s.Content, key: s.Key, live: s.Live, first: *a, resized: s.Version}
-		p.files[s.Content], p.byKey[s.Key] = s.file, s.file
+		s.file = &contentFile{pages: p, ino: s.Content, live: s.Live, first: *a, resized: s.Version}
+		p.files[s.Content] = s.file
 	}
+	s.file.list(s.Key)
+	s.file.list(s.IDKey)
 	s.file.shares = append(s.file.shares, s)
 }
 

@@ -86,6 +86,15 @@ func (m *sharer) keyOf(backend SharingBackend, cancel <-chan struct{}, a *meta.A
 	return sha256.Sum256(fmt.Appendf(nil, "%q %t %q", m.workspace, live, id)), nil
 }
 
+// fileIDKey returns a second key of fixed content, or the zero key. Compaction changes the first key but not this one, and chmod does the reverse.
+func (m *sharer) fileIDKey(backend SharingBackend, cancel <-chan struct{}, a *meta.Attr) (key contentKey) {
+	id, ok := backend.Do(NewCall(cancel, 0), &meta.GetFileID{Ino: a.Ino, DataVersion: a.DataVersion}).Result.(*meta.BytesResult)
+	if !ok || len(id.Data) == 0 {
+		return key
+	}
+	return sha256.Sum256(fmt.Appendf(nil, "%q file %x %d", m.workspace, id.Data, a.Size))
+}
+
 func (m *sharer) mayBeEnabled() bool { return time.Since(m.disabledAt) > settingAge }
 
 // mayBegin reports whether an inode is worth sharing, and has no ordinary handle. The caller holds mu.

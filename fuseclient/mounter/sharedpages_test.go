@@ -46,7 +46,6 @@ func newSharingOnAnyKernel(t *testing.T) *sharing {
 	s.d, s.mc = s.daemon("kept"), s.dial()
 	t.Cleanup(func() { s.mc.Close() })
 	s.mountIn("", "demo", "writer", meta.ReadWrite)
-	// Many slow writes would leave short extents. Their compaction gives the file new blocks, which share no pages with the old ones.
 	s.box.Must(fmt.Sprintf(`cd /mnt; tr '\0' a </dev/zero | dd of=writer/f bs=%d count=1 iflag=fullblock conv=fsync status=none`, meta.MinSharedSize))
 	return s
 }

@@ -90,7 +90,7 @@ func grantsOfRead(se *session, op meta.Op, o *meta.Outcome, token Token) []meta.
 		if absent, ok := o.Result.(*meta.NamesResult); ok {
 			g.grantAbsence(op.Dir, absent)
 		}
-	case *meta.ListSorted, *meta.FindInode: // no client caches them
+	case *meta.ListSorted, *meta.FindInode, *meta.GetFileID: // no client caches them
 	case *meta.ListDir:
 		if o.Err == nil {
 			g.grantListing(op, o)

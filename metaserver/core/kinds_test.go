@@ -59,6 +59,7 @@ func (x sampleTree) samples() []sample {
 		read(&meta.ReadMap{Ino: x.file, Len: 1, Limit: 1}, "file downgrade"),
 		read(&meta.FindAbsent{Dir: x.dir, Names: []string{"none"}}, "dir downgrade"),
 		read(&meta.FindInode{Ino: x.file}, "file query"),
+		read(&meta.GetFileID{Ino: x.file}, "file query"),
 		read(&meta.PathOf{Top: x.dir, Dir: x.sub}, ""),
 		read(&meta.SetLock{Lock: lock}, "file downgrade"),
 		read(&meta.GetLock{Lock: lock}, "file downgrade"),

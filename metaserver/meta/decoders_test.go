@@ -70,6 +70,7 @@ func FuzzDecoders(f *testing.F) {
 		new(OpFrame),
 		new(Outcome),
 		new(FindInode),
+		new(GetFileID),
 		new(LookupFile),
 		&FindAbsent{Dir: 1, Names: []string{"a"}},
 		new(PathOf),

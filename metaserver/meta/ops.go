@@ -42,6 +42,7 @@ const (
 	KindLookupFile OpKind = 79
 	KindFindAbsent OpKind = 80
 	KindListTree   OpKind = 81
+	KindGetFileID  OpKind = 82
 )
 
 // Op is one operation. Mutations are executed exactly once per (session, id);
@@ -129,6 +130,8 @@ func newRead(k OpKind) describedOp {
 		return new(LookupFile)
 	case KindFindInode:
 		return new(FindInode)
+	case KindGetFileID:
+		return new(GetFileID)
 	case KindPathOf:
 		return new(PathOf)
 	}

@@ -1,5 +1,7 @@
 package meta
 
+import "agentdrive/internal/wire"
+
 // CallSetSharedPages takes a SharedPagesCall to the leader of the group, and returns Empty. It needs ClusterV6.
 const CallSetSharedPages = "SetSharedPages"
 
@@ -25,3 +27,22 @@ func SharedPagesLock(ino Ino, kind LockKind) FileLock {
 
 // SharesPages reports whether x is a SharedPagesLock.
 func (x FileLock) SharesPages() bool { return x.Owner == sharedPagesOwner && x.Start == ExecLockByte }
+
+// GetFileID reads the FileID of a file. Result: *BytesResult, which is empty unless the file has data and this DataVersion.
+type GetFileID struct {
+	Ino         Ino
+	DataVersion uint64
+}
+
+// Kind implements Op.
+func (*GetFileID) Kind() OpKind { return KindGetFileID }
+
+func (x *GetFileID) inodes() []Ino              { return []Ino{x.Ino} }
+func (x *GetFileID) access() Access             { return ReadsInode }
+func (x *GetFileID) minVersion() ClusterVersion { return ClusterV6 }
+
+// Wire codes the fields in order.
+func (x *GetFileID) Wire(c *wire.Coder) {
+	wire.Uint(c, &x.Ino)
+	c.U64(&x.DataVersion)
+}

@@ -58,3 +58,19 @@ func (f *fileIDs) take() (list []meta.FileID) {
 	}
 	return list
 }
+
+// getFileID executes GetFileID.
+func (s Space) getFileID(v kv.View, x *meta.GetFileID) (meta.Result, error) {
+	n, err := s.inode(v, x.Ino)
+	if err != nil {
+		return nil, err
+	} else if !n.IsRegular() || n.Size == 0 || n.DataVersion != x.DataVersion {
+		return &meta.BytesResult{}, nil
+	}
+	ids, err := s.newFileIDs(v)
+	if err != nil {
+		return nil, err
+	}
+	ids.add(&n.Attr, n.Stamp())
+	return &meta.BytesResult{Data: ids.list[0][:]}, nil
+}

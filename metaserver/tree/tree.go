@@ -210,6 +210,8 @@ func (s Space) Read(v kv.View, op meta.Op) (meta.Result, error) {
 		return s.listSorted(v, x)
 	case *meta.FindAbsent:
 		return s.findAbsent(v, x)
+	case *meta.GetFileID:
+		return s.getFileID(v, x)
 	case *meta.FindInode:
 		return s.findInode(v, x)
 	case *meta.PathOf:
