@@ -125,8 +125,8 @@ func checkSpace(ctx context.Context, h *host, mirror meta.DriveID) error {
 	statuses := w.Probe(ctx)
 	for _, server := range slices.Sorted(maps.Keys(needed)) {
 		now, answers := statuses[server]
-		if !answers {
-			return errs.E("", errs.Refused, fmt.Sprintf("the drive was not detached, because %s does not report its free space", meta.ChunkRef(server)), nil).WithHint("start it first")
+		if !answers { // the client repeats the call, because the server may only be restarting
+			return errs.E("", errs.Unavailable, fmt.Sprintf("the drive was not detached, because %s does not report its free space", meta.ChunkRef(server)), nil).WithHint("start it first")
 		}
 		if n := needed[server]; n > now.Free || (chunk.Status{Used: now.Used + n, Free: now.Free - n}).NearlyFull() {
 			return errs.E("", errs.NoSpace, fmt.Sprintf("the drive was not detached, because its data does not fit: %s would get %d MiB, has %d MiB free, and must keep a tenth of its space free",
