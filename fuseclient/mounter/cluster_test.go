@@ -242,6 +242,10 @@ func (c *cluster) daemon(way string) *mounter.Client {
 		defer cancel()
 		if err := d.Stop(ctx, true); err != nil {
 			c.t.Error(err)
+			if pid := d.PID(); pid != 0 {
+				_ = syscall.Kill(pid, syscall.SIGQUIT) // the daemon logs its stacks and ends
+				time.Sleep(5 * time.Second)
+			}
 		}
 		if b, err := os.ReadFile(filepath.Join(dir, "log")); err == nil && c.t.Failed() {
 			c.t.Logf("log of the daemon:\n%s", b)

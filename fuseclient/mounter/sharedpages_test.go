@@ -35,10 +35,10 @@ type sharing struct {
 }
 
 func newSharing(t *testing.T) *sharing {
-	s := newSharingOnAnyKernel(t)
+	need.Admin(t)
 	need.Linux(t, 6, 12)
 	need.Check(t, "FUSE passthrough", kernel.CheckSharedPages())
-	return s
+	return newSharingOnAnyKernel(t)
 }
 
 func newSharingOnAnyKernel(t *testing.T) *sharing {
@@ -204,9 +204,15 @@ func TestLargeFilesOnAnyKernel(t *testing.T) {
 	s := newSharingOnAnyKernel(t)
 	s.readers("r1", "r2")
 	s.forks("fork")
-	s.isCached("r1")
+	// On an older kernel, only the sandbox can open its mounts.
+	reads := func(mount string) float64 {
+		before := s.metric("fuse_requests_total", "read")
+		s.box.Must("dd of=/dev/null bs=1M status=none if=" + mount + "/f")
+		return s.metric("fuse_requests_total", "read") - before
+	}
+	reads("r1")
 	want := kernel.CheckSharedPages() == nil
-	if shared, reported := s.isCached("r2"), s.metric("shared_pages_available", "") == 1; shared != want || reported != want {
+	if shared, reported := reads("r2") <= 2, s.metric("shared_pages_available", "") == 1; shared != want || reported != want {
 		t.Errorf("pages are shared: %t, and reported as shared: %t; want %t", shared, reported, want)
 	}
 	s.box.Must(overwrite("writer", "b") + "; " + overwrite("fork", "c"))

@@ -19,10 +19,8 @@ func Abort(minor string) error {
 	if !errors.Is(err, unix.ENOENT) || os.Geteuid() != 0 {
 		return err
 	}
-	switch merr := unix.Mount("fusectl", fusectl, "fusectl", 0, ""); {
-	case errors.Is(merr, unix.EBUSY): // it was there
-		return nil
-	case merr != nil:
+	// After EBUSY the write is repeated too, because another call may have mounted fusectl just now.
+	if merr := unix.Mount("fusectl", fusectl, "fusectl", 0, ""); merr != nil && !errors.Is(merr, unix.EBUSY) {
 		return errors.Join(err, merr)
 	}
 	if err = os.WriteFile(name, []byte("1"), 0); errors.Is(err, unix.ENOENT) {
