@@ -14,6 +14,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/internal/usage"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -97,6 +98,9 @@ func (s *mirrorService) checkNextBlocks(ctx context.Context, h *host, drive, mir
 	return errs.E("", errs.Again, "the bucket is being checked", nil)
 }
 
+// restartPatience is how long checkSpace waits for a chunk server.
+const restartPatience = 15 * time.Second
+
 // checkSpace fails if a chunk server would be nearly full with its copies of a mirror's blocks, and those of the group's other detaches.
 func checkSpace(ctx context.Context, h *host, mirror meta.DriveID) error {
 	w, err := h.workerWithMap(ctx, true)
@@ -122,11 +126,14 @@ func checkSpace(ctx context.Context, h *host, mirror meta.DriveID) error {
 	if err != nil {
 		return err
 	}
-	statuses := w.Probe(ctx)
+	statuses, began := w.Probe(ctx), h.clock.Now()
 	for _, server := range slices.Sorted(maps.Keys(needed)) {
 		now, answers := statuses[server]
-		if !answers { // the client repeats the call, because the server may only be restarting
-			return errs.E("", errs.Unavailable, fmt.Sprintf("the drive was not detached, because %s does not report its free space", meta.ChunkRef(server)), nil).WithHint("start it first")
+		for !answers && h.clock.Now().Sub(began) < restartPatience && retry.Sleep(ctx, time.Second/2) == nil {
+			now, answers = w.Probe(ctx)[server]
+		}
+		if !answers {
+			return errs.E("", errs.Refused, fmt.Sprintf("the drive was not detached, because %s does not report its free space", meta.ChunkRef(server)), nil).WithHint("start it first")
 		}
 		if n := needed[server]; n > now.Free || (chunk.Status{Used: now.Used + n, Free: now.Free - n}).NearlyFull() {
 			return errs.E("", errs.NoSpace, fmt.Sprintf("the drive was not detached, because its data does not fit: %s would get %d MiB, has %d MiB free, and must keep a tenth of its space free",
