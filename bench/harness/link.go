@@ -211,7 +211,7 @@ func roundTrip(near, far *linkEnd) (float64, error) {
 func ping(near, far *linkEnd) error {
 	send := func(from, to *net.UDPConn) error {
 		_, err := from.WriteTo([]byte{0}, to.LocalAddr())
-		if err := errors.Join(err, to.SetDeadline(time.Now().Add(time.Minute))); err != nil {
+		if err := errors.Join(err, to.SetReadDeadline(time.Now().Add(time.Minute))); err != nil {
 			return err
 		}
 		_, err = to.Read([]byte{0})
