@@ -402,7 +402,7 @@ func TestSharedPagesAndForcedChanges(t *testing.T) {
 	s.see(parent, "a")
 	s.check(s.rollBack("demo", true))
 	s.see(first, "a")
-	s.see(parent, "error") // only forks and snapshots name their blocks alike
+	s.see(parent, "killed")
 	parent[0].end()
 	parent[1].end()
 	s.box.Must("test $(head -c1 r/f) = z")
@@ -426,6 +426,12 @@ func TestSharedPagesAndForcedChanges(t *testing.T) {
 	s.box.Must(overwrite("old", "b"))
 	s.see(second, "a")
 	s.see(first, "killed")
+
+	// Holders are spared if nobody else needs their pages.
+	s.check(s.mc.SetSharedPages(within(t), "f2", false))
+	s.mountIn("", "f2", "old2", meta.ReadWrite)
+	s.box.Must(overwrite("old2", "b"))
+	s.see(second, "error")
 }
 
 func TestSharedPagesSurviveTheDaemon(t *testing.T) {
