@@ -25,7 +25,9 @@ func (x *Listed) Wire(c *wire.Coder) {
 	c.U64(&x.Size)
 	modified := x.Modified.UnixNano()
 	c.I64(&modified)
-	x.Modified = time.Unix(0, modified)
+	if c.Decoding() {
+		x.Modified = time.Unix(0, modified)
+	}
 	c.Bool(&x.Archived)
 }
 
