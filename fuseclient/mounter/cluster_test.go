@@ -244,7 +244,9 @@ func (c *cluster) daemon(way string) *mounter.Client {
 			c.t.Error(err)
 			if pid := d.PID(); pid != 0 {
 				_ = syscall.Kill(pid, syscall.SIGQUIT) // the daemon logs its stacks and ends
-				time.Sleep(5 * time.Second)
+				for end := time.Now().Add(5 * time.Second); d.PID() == pid && time.Now().Before(end); {
+					time.Sleep(10 * time.Millisecond) // until the daemon has exited
+				}
 			}
 		}
 		if b, err := os.ReadFile(filepath.Join(dir, "log")); err == nil && c.t.Failed() {
