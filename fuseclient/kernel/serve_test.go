@@ -17,7 +17,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
@@ -219,12 +218,17 @@ func TestUnmountBusy(t *testing.T) {
 	checkBalance(t, fs)
 }
 
-// A connection may end just before it is aborted.
+// A connection may end just before it is aborted. Its device number is then free, or belongs to a newer mount.
 func TestAbortAfterEnd(t *testing.T) {
-	need.FUSE(t)
-	need.Admin(t)
-	if err := fusemount.Abort("999999"); err != nil {
-		t.Error(err)
+	ended, newer := mount(t, newMemFS(), nil), mount(t, newMemFS(), nil)
+	ended.conn.notifiers.Add(1) // delays the teardown
+	defer ended.conn.notifiers.Done()
+	must(t, ended.abort())
+	must(t, ended.UnmountLazy())
+	for _, device := range []string{"0:999999", newer.dev} {
+		stale := &Mount{conn: ended.conn, dev: device, detached: true}
+		must(t, stale.abort())
+		must(t, os.WriteFile(filepath.Join(newer.Dir(), "f"), nil, 0o644))
 	}
 }
 

@@ -137,7 +137,7 @@ func (m *Mount) abort() error {
 		return nil
 	}
 	_, minor, _ := strings.Cut(m.dev, ":")
-	err := fusemount.Abort(minor)
+	err := fusemount.Abort(minor, m.conn.dev.Aborted)
 	if err == nil {
 		return nil
 	}

@@ -63,7 +63,7 @@ func (r *memRoot) Create(ctx context.Context, name string, _, _ uint32, _ *fuse.
 type fakeFS struct {
 	*fuse.Server
 	backing string
-	conn    string // number of the connection
+	abort   *os.File
 	once    sync.Once
 	closed  chan struct{}
 }
@@ -82,7 +82,11 @@ func serveFake(backing string) mountd.ServeFunc {
 		if err := syscall.Stat(c.Dir, &st); err != nil {
 			return nil, err
 		}
-		return &fakeFS{Server: server, closed: make(chan struct{}), backing: backing, conn: fmt.Sprint(unix.Minor(st.Dev))}, nil
+		abort, err := openAbortSwitch(backing, unix.Minor(st.Dev))
+		if err != nil {
+			fmt.Fprintln(os.Stderr, err) // only root can abort the connection
+		}
+		return &fakeFS{Server: server, closed: make(chan struct{}), backing: backing, abort: abort}, nil
 	}
 }
 
@@ -146,28 +150,26 @@ func (m *fakeFS) Close() error {
 		if err := m.note("close"); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 		}
-		if err := abort(m.backing, m.conn); err != nil {
+		if _, err := m.abort.WriteString("1"); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 		}
 	})
 	return nil
 }
 
-// abort cuts the connection, by way of a fusectl filesystem of its own.
-func abort(backing, conn string) error {
-	dir := backing + ".fusectl"
-	if err := os.MkdirAll(dir, 0o700); err != nil {
-		return err
+// openAbortSwitch opens the file that aborts a connection, in a fusectl filesystem of its own. The
+// file is opened while the mount exists, because the number later belongs to another test's mount.
+func openAbortSwitch(backing string, connection uint32) (*os.File, error) {
+	dir, err := os.MkdirTemp(filepath.Dir(backing), "fusectl")
+	if err != nil {
+		return nil, err
 	}
+	defer os.Remove(dir)
 	if err := syscall.Mount("fusectl", dir, "fusectl", 0, ""); err != nil {
-		return err
+		return nil, err
 	}
-	defer syscall.Unmount(dir, 2)
-	err := os.WriteFile(filepath.Join(dir, conn, "abort"), []byte("1"), 0)
-	if errors.Is(err, os.ErrNotExist) {
-		return nil // it has ended already
-	}
-	return err
+	defer syscall.Unmount(dir, syscall.MNT_DETACH)
+	return os.OpenFile(filepath.Join(dir, fmt.Sprint(connection), "abort"), os.O_WRONLY, 0)
 }
 
 // fixture is a registry, a backing directory and a mount point.

@@ -325,7 +325,12 @@ func TestAborted(t *testing.T) {
 	if err := syscall.Stat(f.dir, &st); err != nil {
 		t.Fatal(err)
 	}
-	if err := abort(f.backing+".test", fmt.Sprint(unix.Minor(st.Dev))); err != nil {
+	abort, err := openAbortSwitch(f.backing+".test", unix.Minor(st.Dev))
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer abort.Close()
+	if _, err := abort.WriteString("1"); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, "daemon has ended", func() bool { return len(f.list(t)) == 0 && !f.mounted(t) })

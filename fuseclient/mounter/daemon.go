@@ -68,7 +68,7 @@ type server struct {
 
 	mu        sync.Mutex // guards the fields below; leaf
 	sandboxes map[string]*sandboxMounts
-	serving   map[string]bool // devices, "major:minor"
+	serving   map[string]*mount // by device, "major:minor"
 	stopping  bool
 }
 
@@ -100,7 +100,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 	}
 	d := &server{
 		cfg: cfg, link: link, meter: fuseclient.NewMeter(cfg.Metrics), ended: make(chan struct{}),
-		sandboxes: map[string]*sandboxMounts{}, serving: map[string]bool{},
+		sandboxes: map[string]*sandboxMounts{}, serving: map[string]*mount{},
 	}
 	d.flushCtx, d.discardWrites = context.WithCancel(context.Background())
 	defer d.discardWrites()

@@ -46,7 +46,7 @@ func (m *Mount) label() string { return m.Sandbox + ":" + m.At }
 func (d *server) serves(device string) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.serving[device]
+	return d.serving[device] != nil
 }
 
 func (d *server) sandboxLocked(sandbox string) *sandboxMounts {
@@ -247,7 +247,7 @@ func (d *server) add(b *sandboxMounts, m *mount) error {
 	}
 	d.save(m, false)
 	b.mounts[m.At] = m
-	d.serving[m.tree.Device()] = true
+	d.serving[m.tree.Device()] = m
 	return nil
 }
 
@@ -287,7 +287,9 @@ func (d *server) closeWhenUnmounted(b *sandboxMounts, m *mount) {
 	d.markLeaving(b, m) // the sandbox has ended, or has unmounted it itself
 	d.releaseNested(canceledContext(), b, m.At, m)
 	d.mu.Lock()
-	delete(d.serving, m.tree.Device())
+	if d.serving[m.tree.Device()] == m { // a newer mount may have the device number by now
+		delete(d.serving, m.tree.Device())
+	}
 	d.mu.Unlock()
 	if err := m.client.Close(d.flushCtx); err != nil {
 		files, bytes := m.client.Unpublished()

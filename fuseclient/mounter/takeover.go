@@ -76,7 +76,7 @@ func (d *server) takeOver(ctx context.Context) (err error) {
 		} else {
 			b.mounts[m.At] = m
 		}
-		d.serving[m.tree.Device()] = true
+		d.serving[m.tree.Device()] = m
 	}
 	for _, m := range all {
 		if m.tree == nil {

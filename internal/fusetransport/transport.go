@@ -6,6 +6,7 @@ import (
 	"errors"
 	"log/slog"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
@@ -48,6 +49,7 @@ type Conn struct {
 	readers readers
 	workers sync.WaitGroup
 	held    *keeper.Scope // that has copies of the descriptors, or nil
+	closed  atomic.Bool
 }
 
 // New takes over fd, a mounted descriptor of /dev/fuse, also on error.
@@ -99,8 +101,10 @@ func (c *Conn) BlockingBriefly() {
 func (c *Conn) FD() int { return c.dev.fd }
 
 // Aborted reports whether the kernel has ended the connection, which Handler.Ended
-// may not have reported yet.
-func (c *Conn) Aborted() bool { return c.dev.ended() }
+// may not have reported yet. After Close it reports true.
+func (c *Conn) Aborted() bool {
+	return c.dev.ended() || c.closed.Load() // in this order, because Close frees the descriptor's number
+}
 
 // Stop makes workers leave as soon as they are idle. It returns how many may still
 // be in read(2), which returns only with a request or the end of the connection.
@@ -121,6 +125,7 @@ func (c *Conn) Close() error {
 	c.Stop()
 	c.Wait()
 	c.held.Drop(heldDevice)
+	c.closed.Store(true)
 	return c.dev.close()
 }
 
