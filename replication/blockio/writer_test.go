@@ -207,6 +207,7 @@ func TestHungIsBounded(t *testing.T) {
 				t.Fatalf("put %d: %+v", i, a)
 			}
 		}
+		synctest.Wait()
 		if n := c.node(1).called(); n != 5 {
 			t.Errorf("%d blocks in flight to the hung member, want 5", n)
 		}
