@@ -63,7 +63,7 @@ type s3Store struct {
 }
 
 // startWithProfiles starts a cluster whose variables name no usable service.
-func startWithProfiles(t *testing.T) *cluster.Cluster {
+func startWithProfiles(t *testing.T, nodes int) *cluster.Cluster {
 	dir := t.TempDir()
 	write(t, dir+"/credentials", "")
 	for name, value := range map[string]string{
@@ -72,7 +72,7 @@ func startWithProfiles(t *testing.T) *cluster.Cluster {
 	} {
 		t.Setenv(name, value)
 	}
-	return start(t, 1)
+	return start(t, nodes)
 }
 
 func newS3Store(t *testing.T, address, bucket, key, secret string) s3Store {
@@ -125,7 +125,7 @@ func (s s3Store) importAndFork(c *cluster.Cluster, name string) (dir string) {
 
 func TestPushesBesideAColleague(t *testing.T) {
 	cluster.Need(t)
-	c := startWithProfiles(t)
+	c := startWithProfiles(t, 1)
 	pushAtRandom(t, c, startOwnStore(t, c), 1, 40)
 }
 

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"github.com/minio/minio-go/v7"
 
@@ -26,7 +27,7 @@ import (
 func TestStores(t *testing.T) {
 	cluster.Need(t)
 	server := startMinIO(t)
-	c := startWithProfiles(t)
+	c := startWithProfiles(t, 1)
 	for name, open := range map[string]func(*testing.T) s3Store{
 		"minio": func(t *testing.T) s3Store {
 			return newS3Store(t, minioAddress, server.newBucket(t, "on-minio", true).name, minioUser, minioPassword)
@@ -118,7 +119,7 @@ func pushJobOutput(t *testing.T, c *cluster.Cluster, s s3Store) {
 func TestBucketAccess(t *testing.T) {
 	cluster.Need(t)
 	b := startMinIO(t).newBucket(t, "lake", false)
-	c := startWithProfiles(t)
+	c := startWithProfiles(t, 1)
 	s := newS3Store(t, minioAddress, b.name, minioUser, minioPassword)
 	b.put(t, "data/a", "text")
 	dir, file := s.importAndFork(c, "data"), os.Getenv("AWS_SHARED_CREDENTIALS_FILE")
@@ -164,7 +165,7 @@ func TestBucketAccess(t *testing.T) {
 
 func TestDetachThatDoesNotFit(t *testing.T) {
 	cluster.Need(t)
-	c := startWithProfiles(t)
+	c := startWithProfiles(t, 3)
 	var disk syscall.Statfs_t
 	noError(t, syscall.Statfs(c.Data, &disk))
 	store := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
@@ -174,4 +175,15 @@ func TestDetachThatDoesNotFit(t *testing.T) {
 	c.Do("drive", "import", "huge", "s3://huge", "--endpoint", store.URL, "--no-sign-request")
 	wantFailure(t, c.Run("drive", "detach", "huge"), "does not fit")
 	c.Do("drive", "refresh", "huge")
+
+	// The check names a chunk server that hangs, and waits for a server that restarts.
+	server := c.Server(cluster.Chunk, 1)
+	c.Signal(server, syscall.SIGSTOP)
+	wantFailure(t, c.Run("drive", "detach", "huge"), "does not report its free space")
+	restart := c.Kill(server)
+	detached := make(chan cluster.Result)
+	go func() { detached <- c.Run("drive", "detach", "huge") }()
+	time.Sleep(2 * time.Second)
+	restart()
+	wantFailure(t, <-detached, "does not fit")
 }
