@@ -355,7 +355,7 @@ type MergeReply struct {
 
 	Unchecked []string `json:",omitempty"` // see CheckUnusedReply
 	Moment    int64    `json:",omitempty"` // see RevertCall
-	Warning   string   `json:",omitempty"` // the history was cut, a time is not met exactly, or the last merge was undone
+	Warning   string   `json:",omitempty"` // the history was cut, a time is not met exactly, the last merge was undone, or a push left no record
 	Redone    string   `json:",omitempty"` // of a redo: the TimelineEntry.Via of what it takes back
 }
 

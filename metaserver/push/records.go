@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"agentdrive/metaserver/internal/pushnote"
 	"agentdrive/metaserver/meta"
 )
 
@@ -84,7 +85,7 @@ func (p *pusher) convertUnrecorded(e *entry) {
 		e.record.Planned = w
 		return
 	}
-	pushedAll := !strings.Contains(last.Note, "; filter ") && !slices.Contains(p.snapshots.markers, markerOf(last))
+	pushedAll := !pushnote.IsUncertain(last, p.snapshots.all)
 	if pushedAll && e.changed && !slices.Contains(e.differsFrom, last.Name) && (e.exists || strings.Contains(last.Note, "; deleting")) {
 		w.Deleted = !e.exists
 		e.record.Done = w

@@ -4,24 +4,13 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"slices"
 	"strings"
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/internal/pushnote"
 	"agentdrive/metaserver/meta"
 )
-
-const (
-	pushPrefix = "push-"
-	// pushNote is the note of a push's snapshot. Release 0.5, which kept no records, wrote others with the same start. To that
-	// release, this note names a filter of another push, so it does not take the snapshot's files for uploaded. Package state has the same text.
-	pushNote = meta.PushNotePrefix + "; filter in its records"
-	// markerNote is the note of a second snapshot, with which release 0.5 marked a push as unfinished.
-	markerNote = "marks an unfinished drive push"
-)
-
-func markerOf(s meta.SnapshotInfo) string { return "pushing-" + strings.TrimPrefix(s.Name, pushPrefix) }
 
 // cleanUpTimeout bounds the requests that remove what a push has left, which also run after an interruption.
 const cleanUpTimeout = 15 * time.Second
@@ -31,20 +20,17 @@ type snapshots struct {
 	fork    string
 	current meta.SnapshotInfo
 	earlier []meta.SnapshotInfo // oldest first
+	all     []meta.SnapshotInfo // of the fork, before this push
 
-	// These two are from release 0.5.
-	lastUnrecorded meta.SnapshotInfo
-	markers        []string
+	lastUnrecorded meta.SnapshotInfo // from release 0.5
 }
 
 func findSnapshots(fork string, all []meta.SnapshotInfo) snapshots {
-	s := snapshots{fork: fork}
+	s := snapshots{fork: fork, all: all}
 	for _, snapshot := range all {
-		if snapshot.Note == markerNote {
-			s.markers = append(s.markers, snapshot.Name)
-		} else if strings.HasPrefix(snapshot.Note, meta.PushNotePrefix) {
+		if pushnote.IsPush(snapshot) {
 			s.earlier = append(s.earlier, snapshot)
-			if snapshot.Note != pushNote {
+			if snapshot.Note != pushnote.Recorded {
 				s.lastUnrecorded = snapshot
 			}
 		}
@@ -57,8 +43,8 @@ func (s *snapshots) version(snapshot meta.SnapshotInfo) string { return s.fork +
 func (s *snapshots) currentVersion() string { return s.version(s.current) }
 
 func (p *pusher) takeSnapshot(ctx context.Context) (err error) {
-	name := pushPrefix + time.Now().UTC().Format("20060102-150405-") + strings.ToLower(rand.Text()[:4])
-	p.snapshots.current, err = p.Meta.CreateSnapshot(ctx, p.Fork, name, pushNote)
+	name := pushnote.NamePrefix + time.Now().UTC().Format("20060102-150405-") + strings.ToLower(rand.Text()[:4])
+	p.snapshots.current, err = p.Meta.CreateSnapshot(ctx, p.Fork, name, pushnote.Recorded)
 	return err
 }
 
@@ -82,9 +68,9 @@ func (p *pusher) deleteUnneededSnapshots(ctx context.Context, complete bool) err
 		return err == nil || errs.Is(err, errs.NotExist)
 	}
 	for _, s := range append(p.snapshots.earlier, p.snapshots.current) {
-		mayGo := s == p.snapshots.current || complete && (s.Note == pushNote || p.Filter == meta.DiffCall{})
-		if mayGo && !needed[s.Name] && isDeleted(s.Name) && slices.Contains(p.snapshots.markers, markerOf(s)) {
-			isDeleted(markerOf(s))
+		mayGo := s == p.snapshots.current || complete && (s.Note == pushnote.Recorded || p.Filter == meta.DiffCall{})
+		if marker := pushnote.Marker(s, p.snapshots.all); mayGo && !needed[s.Name] && isDeleted(s.Name) && marker != "" {
+			isDeleted(marker)
 		}
 	}
 	return errors.Join(failures...)

@@ -295,7 +295,7 @@ func revertOf(v kv.View, q *meta.RevertCall) (history.Reversal, error) {
 	return undo, t.SubtractUndos(v, q.Selection, undo.Revert)
 }
 
-// warnOfUndoneMerge returns the meta.MergeReply.Warning for a merge into a drive.
+// warnOfUndoneMerge returns a meta.MergeReply.Warning for a merge into a drive.
 func warnOfUndoneMerge(v kv.View, target meta.DriveID, via string, merge tree.Merge) (string, error) {
 	t, err := history.Find(v, target)
 	if !t.IsOn() || via == "" {

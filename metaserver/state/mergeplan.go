@@ -2,6 +2,7 @@ package state
 
 import (
 	"cmp"
+	"strings"
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/history"
@@ -109,7 +110,7 @@ func (x *Merge) plan(v kv.View, o *tree.MergeOptions) (_ *tree.MergePlan, quota 
 		reversal, err = revertOf(v, o.Revert)
 		merge.Revert, quota = reversal.Revert, d.available(Reserved{})
 	} else if !x.IsRollback() {
-		reversal.Warning, err = warnOfUndoneMerge(v, x.Drive, o.Via, merge)
+		reversal.Warning, err = warnOfMerge(v, x.Drive, o, merge)
 	}
 	if err != nil {
 		return nil, quota, reply, err
@@ -126,6 +127,16 @@ func (x *Merge) plan(v kv.View, o *tree.MergeOptions) (_ *tree.MergePlan, quota 
 		return nil, quota, plan.Summary, nil
 	}
 	return plan, quota, reply, nil
+}
+
+// warnOfMerge returns the meta.MergeReply.Warning of a merge or an update.
+func warnOfMerge(v kv.View, target meta.DriveID, o *tree.MergeOptions, merge tree.Merge) (string, error) {
+	undone, err := warnOfUndoneMerge(v, target, o.Via, merge)
+	if err != nil || !o.Update {
+		return undone, err
+	}
+	pushed, err := warnOfUncertainPush(v, target)
+	return strings.Trim(undone+"; "+pushed, "; "), err
 }
 
 // PreviewMerge returns what a merge of a fork into its parent would do now, with whole files. It changes nothing.
@@ -147,7 +158,7 @@ func PreviewMergeWith(v kv.View, fork meta.DriveID, o tree.MergeOptions) (meta.M
 		return meta.MergeReply{}, err
 	}
 	plan.Summary.Target = target.Name
-	plan.Summary.Warning, err = warnOfUndoneMerge(v, target.ID, o.Via, merge)
+	plan.Summary.Warning, err = warnOfMerge(v, target.ID, &o, merge)
 	if !plan.Summary.Stopped(o.Prefer) && err == nil { // the real merge would go on, and could still exceed a quota
 		err = plan.Patch(tree.PatchOptions{Quota: target.available(Reserved{})}, nil)
 	}

@@ -9,12 +9,10 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/pushnote"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
-
-// recordedPushNote is the note that package push gives a snapshot whose writes it records.
-const recordedPushNote = meta.PushNotePrefix + "; filter in its records"
 
 // withPushes returns the options of a merge into target. For an update, it adds the snapshots and paths of the target's pushes.
 func withPushes(v kv.View, target meta.DriveID, o tree.MergeOptions) (*tree.MergeOptions, error) {
@@ -28,10 +26,10 @@ func withPushes(v kv.View, target meta.DriveID, o tree.MergeOptions) (*tree.Merg
 	o.PushedPaths = map[tree.Space]map[string]bool{}
 	byName := map[string]map[string]bool{}
 	for _, s := range snapshots {
-		if strings.HasPrefix(s.Note, meta.PushNotePrefix) {
+		if pushnote.IsPush(s.SnapshotInfo) {
 			o.Pushes = append(o.Pushes, s.Space())
 		}
-		if s.Note == recordedPushNote {
+		if s.Note == pushnote.Recorded {
 			byName[s.Name] = map[string]bool{}
 			o.PushedPaths[s.Space()] = byName[s.Name]
 		}
@@ -43,6 +41,22 @@ func withPushes(v kv.View, target meta.DriveID, o tree.MergeOptions) (*tree.Merg
 		}
 		return true
 	})
+}
+
+// warnOfUncertainPush returns a meta.MergeReply.Warning for an update that has to guess what a push wrote.
+func warnOfUncertainPush(v kv.View, fork meta.DriveID) (string, error) {
+	snapshots, err := Snapshots(v, fork)
+	var all []meta.SnapshotInfo
+	for _, s := range snapshots {
+		all = append(all, s.SnapshotInfo)
+	}
+	for _, s := range all {
+		if pushnote.IsUncertain(s, all) {
+			return fmt.Sprintf("release 0.5 did not record what the filtered or interrupted push %s left out, so the update takes "+
+				"a colleague's equal change for that push's; check `agentdrive drive push --dry-run` before you push", s.Name), nil
+		}
+	}
+	return "", err
 }
 
 // addPushedPath adds a record's path and its directories to paths, unless paths is nil.

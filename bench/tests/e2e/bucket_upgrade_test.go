@@ -72,3 +72,35 @@ func TestReleasedImportsAndPushesContinue(t *testing.T) {
 		})
 	}
 }
+
+func TestUpdateWarnsOfAPushWithoutRecords(t *testing.T) {
+	cluster.Need(t, "git")
+	program := filepath.Join(t.TempDir(), "agentdrive")
+	must(t, "/", "cp", buildRelease(t, "16c3437c"), program)
+	b := startMinIO(t).newBucket(t, "unrecorded", true)
+	c := cluster.Start(t, cluster.Options{Bin: program, Nodes: 1})
+	b.put(t, "set/a", "first")
+	c.Do("drive", "import", b.name, b.url("set"))
+	for fork, flags := range map[string][]string{"whole": nil, "filtered": {"--path", "/filtered-1"}} {
+		c.Do("drive", "fork", b.name, fork)
+		must(t, c.Mount(fork, fork), "touch", fork+"-1", fork+"-2")
+		c.Do(append([]string{"drive", "push", fork}, flags...)...)
+	}
+	c.Do("down")
+	must(t, "/", "cp", "--remove-destination", binary, program)
+	c.Up()
+
+	wantWarning := func(want bool, args ...string) {
+		t.Helper()
+		r := c.Run(append([]string{"drive", "update"}, args...)...)
+		if r.Code != 0 || strings.Contains(r.Stderr, "did not record") != want {
+			t.Errorf("want a warning: %v; got %v", want, r)
+		}
+	}
+	c.Do("drive", "refresh", b.name)
+	wantWarning(false, "whole")
+	wantWarning(true, "filtered", "--dry-run")
+	wantWarning(true, "filtered")
+	c.Do("drive", "push", "filtered")
+	wantWarning(false, "filtered")
+}
