@@ -27,8 +27,8 @@ var releases = []string{"d18f4d7", "da1075a", "5fe0fb56", "7a75a471", "16c3437c"
 func buildRelease(t *testing.T, commit string) string {
 	cache, err := os.UserCacheDir()
 	noError(t, err)
-	cache = filepath.Join(cache, "agentdrive-releases")
-	kept := filepath.Join(cache, commit+"-"+runtime.Version())
+	cache = filepath.Join(cache, "agentdrive-releases", runtime.Version(), commit)
+	kept := filepath.Join(cache, "agentdrive") // a cluster finds its processes by this name
 	if _, err := os.Stat(kept); err == nil {
 		return kept
 	}
