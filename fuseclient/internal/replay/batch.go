@@ -37,9 +37,9 @@ type batch struct {
 // outside is where a rename across the border of a subtree comes from or goes to.
 var outside = fsevents.Path{{Name: ".outside of this mount"}, {Name: "file"}}
 
-// replayEvents raises the events, and returns them without those that it could not raise. That happens
+// replayEvents raises the events, and returns separately those that it could not raise. That happens
 // if the kernel's entries already show later changes.
-func (r *Replayer) replayEvents(ctx context.Context, events []fsevents.Event) (done []fsevents.Event, err error) {
+func (r *Replayer) replayEvents(ctx context.Context, events []fsevents.Event) (done, failed []fsevents.Event, err error) {
 	watched := sync.OnceValue(func() (inodes watchers.Masks) {
 		isolated.Outside(func() { inodes = r.Watches.Watches().Reread() })
 		return inodes
@@ -55,6 +55,7 @@ func (r *Replayer) replayEvents(ctx context.Context, events []fsevents.Event) (d
 			r.newDirs.awaitWatch(e.To)
 			if r.concernsKernel(e) && ctx.Err() == nil {
 				if !b.raise(e) {
+					failed = append(failed, *e)
 					continue
 				}
 				r.newDirs.noteRaised(e)
@@ -68,7 +69,7 @@ func (r *Replayer) replayEvents(ctx context.Context, events []fsevents.Event) (d
 			r.Users.RefreshWorkDirs(0)
 		}
 	})
-	return done, err
+	return done, failed, err
 }
 
 // concernsKernel reports whether the kernel has an inode on which an event could be watched.

@@ -123,11 +123,12 @@ func (f *follower) step(ctx context.Context, flush bool) error {
 		events, open := f.open.Follow(reply)
 		if slices.ContainsFunc(events, func(e fsevents.Event) bool { return f.concernsKernel(&e) }) {
 			f.Watches.NoteRequest(uint32(os.Getpid())) // so that the end of the last watch is noticed
-			done, err := f.replayEvents(ctx, events)
+			done, failed, err := f.replayEvents(ctx, events)
 			if err != nil {
 				return err
 			}
-			events, missed = done, missed || len(done) < len(events) // the comparison then finds the others
+			f.seen.Postpone(failed)
+			events, missed = done, missed || len(failed) > 0 // the comparison then finds those
 		}
 		f.seen.Apply(f.Root(), events)
 		if missed && f.behind.IsZero() {
@@ -267,7 +268,7 @@ func (f *follower) replayMissed(ctx context.Context, events []fsevents.Event) er
 		return reply.Open, nil
 	})
 	if err == nil {
-		_, err = f.replayEvents(ctx, events)
+		_, _, err = f.replayEvents(ctx, events)
 	}
 	if err == nil {
 		f.open = open

@@ -106,7 +106,7 @@ func (f *follower) announceDirs(ctx context.Context) error {
 		delete(dirs, dir)
 		for _, found := range reply.Found {
 			created := fsevents.Event{Kind: fsevents.Created, Path: found.Path, File: fsevents.File{Ino: dir, Mode: found.Self.Mode}}
-			if done, err := f.replayEvents(ctx, []fsevents.Event{created}); len(done) == 0 {
+			if done, _, err := f.replayEvents(ctx, []fsevents.Event{created}); len(done) == 0 {
 				dirs[dir] = true
 				return err
 			}

@@ -63,6 +63,15 @@ func (d *difference) addNew(path fsevents.Path, entry fsevents.InspectedEntry) {
 	}
 }
 
+// addRemoval adds a known removal under the present path of its directory, unless the file is back.
+func (d *difference) addRemoval(e *fsevents.Event, root meta.Ino) {
+	key := keyOf(e.Kind, e.Path)
+	entry := fsevents.InspectedEntry{PathStep: fsevents.PathStep{Name: key.step.Name, Ino: e.File.Ino}, Mode: e.File.Mode}
+	if dir := d.current[cmp.Or(key.dir, root)]; dir != nil && dir.entries[entry.Name].Ino != entry.Ino {
+		d.add(fsevents.Removed, dir.pathOf(entry), entry)
+	}
+}
+
 func (n *inode) pathOf(entry fsevents.InspectedEntry) fsevents.Path {
 	return append(slices.Clip(n.path), entry.PathStep)
 }

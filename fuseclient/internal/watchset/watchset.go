@@ -21,6 +21,8 @@ type Set struct {
 	// inodes has nil for an inode that the servers did not find.
 	inodes  map[meta.Ino]*inode
 	journal Journal
+	// unraised are the removals that the next CatchUp has to report; see Postpone.
+	unraised []fsevents.Event
 }
 
 // Name is an entry of a watched directory. If the field Name is empty, it is the watched inode Dir itself, which may be a file.
@@ -46,7 +48,7 @@ type inode struct {
 
 // New returns a set that holds the names that an earlier process has left in the journal.
 func New(journal Journal, inherited []Name) *Set {
-	s := &Set{map[meta.Ino]*inode{}, journal}
+	s := &Set{inodes: map[meta.Ino]*inode{}, journal: journal}
 	for _, n := range inherited {
 		if s.inodes[n.Dir] == nil {
 			s.inodes[n.Dir] = &inode{entries: map[meta.RawPath]fsevents.InspectedEntry{}, inherited: true}
@@ -204,6 +206,16 @@ func (s *Set) put(root meta.Ino, path fsevents.Path, file fsevents.File) {
 	s.journal.Record(Name{Dir: root, Name: step.Name, File: file})
 }
 
+// Postpone leaves events that could not be raised to the next CatchUp. A comparison alone would
+// not find a removal from a directory that the set has read only afterwards, or not yet.
+func (s *Set) Postpone(events []fsevents.Event) {
+	for _, e := range events {
+		if e.Kind == fsevents.Removed && len(e.Path) > 0 {
+			s.unraised = append(s.unraised, e)
+		}
+	}
+}
+
 // maxNewEvents ends the descent into new directories. It is many times what an inotify queue holds.
 const maxNewEvents = 1 << 17
 
@@ -235,6 +247,9 @@ func (s *Set) CatchUp(m Missed, read Reader, raise func([]fsevents.Event) error)
 			d.compare(s.inodes[ino], found[ino])
 		}
 	}
+	for i := range s.unraised {
+		d.addRemoval(&s.unraised[i], m.Root)
+	}
 	// A recursive watcher will watch a new directory, but may not read it.
 	for len(d.newDirs) > 0 && len(d.others) < maxNewEvents {
 		dirs, _, err := inspect(d.newDirs, read)
@@ -257,6 +272,7 @@ func (s *Set) CatchUp(m Missed, read Reader, raise func([]fsevents.Event) error)
 		}
 	}
 	s.replace(kept)
+	s.unraised = nil
 	isNew := func(dir fsevents.Path) bool { return d.told[keyOf(fsevents.Created, dir)] }
 	return slices.DeleteFunc(d.unlisted, isNew), nil
 }

@@ -101,6 +101,27 @@ func TestCatchUp(t *testing.T) {
 	}
 }
 
+func TestPostponedRemovalIsReportedOnce(t *testing.T) {
+	before, after := tree{".": 1, "lib": 2, "lib/c": 100, "lib/back": 101}, tree{".": 1, "old": 2, "old/back": 101}
+	removal := func(name string) fsevents.Event {
+		return fsevents.Event{Kind: fsevents.Removed, Path: before.path(name), File: fsevents.File{Ino: before[name], Mode: meta.ModeRegular}}
+	}
+	for name, listed := range map[string]tree{"listed before": before, "listed afterwards": after, "not listed": nil} {
+		s, watched := New(journal{}, nil), []meta.Ino{2}
+		if listed != nil {
+			if err := s.Watch(watched, listed.read); err != nil {
+				t.Fatal(err)
+			}
+		}
+		s.Postpone([]fsevents.Event{removal("lib/c"), removal("lib/back")})
+		for _, want := range [][]string{{"remove old/c"}, nil} {
+			if events, err := catchUp(s, watched, after); err != nil || !slices.Equal(describe(events), want) {
+				t.Errorf("%s: got %q, %v; want %q", name, describe(events), err, want)
+			}
+		}
+	}
+}
+
 func TestCatchUpOnFilesThatMayBeWatched(t *testing.T) {
 	drive, saved := tree{".": 1, "removed": 100, "same": 101}, journal{}
 	s := New(saved, nil)
