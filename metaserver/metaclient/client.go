@@ -253,7 +253,7 @@ func (c *Client) Leader(ctx context.Context, group uint32, method string, call, 
 		return c.callRelay(ctx, method, call, reply)
 	}
 	var unconfirmed error // the last answer, if it says more than that no leader answers
-	for followed := false; ; {
+	for followedHint, followedMove := false, false; ; {
 		addr := c.presumed(group)
 		err := c.alive(ctx, addr)
 		if err == nil {
@@ -272,10 +272,14 @@ func (c *Client) Leader(ctx context.Context, group uint32, method string, call, 
 			return unconfirmed
 		case errs.Is(err, errs.NotLeader):
 			c.learn(group, addr, errs.HintOf(err))
+			if !followedHint && c.presumed(group) == errs.HintOf(err) { // two servers can name each other during an election
+				followedHint = true
+				continue
+			}
 		case group != 0 && meta.MovedTo(err) != 0 && setGroup(call, meta.MovedTo(err)):
 			group = meta.MovedTo(err)
-			if !followed { // two groups name each other during a handover
-				followed = true
+			if !followedMove { // two groups name each other during a handover
+				followedMove = true
 				continue
 			}
 		case errs.Is(err, errs.Unavailable):

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"google.golang.org/grpc"
@@ -131,6 +132,29 @@ func TestLeaderFollowsHints(t *testing.T) {
 	if n := a.calls.Load(); n != 1 {
 		t.Errorf("the follower was asked %d times, want once: the leader is remembered", n)
 	}
+}
+
+// Every command starts without a known leader, and most ask a follower first.
+func TestOnlyTheFirstHintIsFollowedWithoutAPause(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFakes(t)
+		f.serve("a", &fake{lead: follows("b:1")})
+		f.serve("b", &fake{lead: leads})
+		began := time.Now()
+		if got := f.leader(f.client("a:1")); got != "b" || time.Since(began) != 0 {
+			t.Errorf("%q answered after %v, want b without a pause", got, time.Since(began))
+		}
+
+		x, y := &fake{lead: follows("y:1")}, &fake{lead: follows("x:1")}
+		f.serve("x", x)
+		f.serve("y", y)
+		ctx, cancel := context.WithTimeout(f.ctx, 10*retryPause-time.Millisecond)
+		defer cancel()
+		err := f.client("x:1").Leader(ctx, 0, meta.CallDrives, &meta.Empty{}, new(meta.DrivesReply))
+		if calls := x.calls.Load() + y.calls.Load(); calls != 11 || !errs.Is(err, errs.Unavailable) {
+			t.Errorf("servers that name each other got %d calls, want 11; error: %v", calls, err)
+		}
+	})
 }
 
 // lateContext ends some time after its deadline, as a context does on a busy machine.
