@@ -53,6 +53,8 @@ type entry struct {
 	// A page that was fetched ahead is part of a lent buffer, and stays until so many bytes have been read.
 	lent   *lentBuffer
 	unread int
+	// Hits earn credit for ReadScattered until Cache.asked exceeds this value.
+	earnsUntil int64
 }
 
 // flight is a fetch in flight.
@@ -73,7 +75,8 @@ type Cache struct {
 	passes  int64                     // such pages so far
 	flights map[pageKey]*flight
 	missed  map[pageKey]int // short reads of pages that are not loaded
-	debt    int             // see ReadScattered
+	debt    int             // see ReadScattered; negative for credit
+	asked   int64           // bytes of all hits and scattered reads
 }
 
 // New makes a cache of at most max bytes. With a negative max, reads fetch exactly
@@ -171,8 +174,8 @@ func (c *Cache) take(id chunk.BlockID, off uint32, n int) ([]byte, *lentBuffer) 
 		return nil, nil
 	}
 	c.lru.MoveToFront(element)
-	c.repayLocked(n + n/extraDivisor)
 	e := element.Value.(*entry)
+	c.noteHitLocked(e, n)
 	if e.lent != nil {
 		e.lent.users.Add(1)
 		if e.unread -= n; e.unread <= 0 {

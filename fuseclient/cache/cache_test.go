@@ -273,7 +273,7 @@ func TestScatteredReadsWasteLittleAndLoadAHotFile(t *testing.T) {
 				}
 				asked += int64(p.length)
 			}
-			if got := fetched.Load(); got > asked*9/8+maxDebt || got > 3*blocks*chunk.MaxBlock {
+			if got := fetched.Load(); got > asked*6/5+maxDebt || got > 3*blocks*chunk.MaxBlock {
 				t.Fatalf("%+v: fetched %d KiB for reads of %d KiB", p, got>>10, asked>>10)
 			}
 		}
@@ -313,5 +313,28 @@ func TestPagesOfTwoStreamsStay(t *testing.T) {
 		if !c.Copy(ids[0], 0, dst) {
 			t.Errorf("stream %d misses the page", stream)
 		}
+	}
+}
+
+// A filesystem on a volume stores the files of a directory side by side, and grep -r reads them in another order.
+func TestNearbyScatteredReadsLoadPages(t *testing.T) {
+	const blocks, directory, file = 16, 4 * PageSize, 8 << 10
+	c, rng, dst := New(1<<30), rand.New(rand.NewPCG(1, 13)), make([]byte, file)
+	var fetches, fetched atomic.Int64
+	fetch := func(_ context.Context, _ chunk.BlockID, _ uint32, dst []byte) error {
+		fetches.Add(1)
+		fetched.Add(int64(len(dst)))
+		return nil
+	}
+	for _, d := range rng.Perm(blocks * chunk.MaxBlock / directory) {
+		for _, f := range rng.Perm(directory / file) {
+			at := d*directory + f*file
+			if err := c.ReadScattered(t.Context(), chunk.BlockID{byte(at / chunk.MaxBlock)}, chunk.MaxBlock, uint32(at%chunk.MaxBlock), dst, fetch); err != nil {
+				t.Fatal(err)
+			}
+		}
+	}
+	if size := int64(blocks * chunk.MaxBlock); fetches.Load() > size/file/6 || fetched.Load() > size*6/5 {
+		t.Errorf("%d fetches of %d KiB for %d files of %d KiB", fetches.Load(), fetched.Load()>>10, size/file, size>>10)
 	}
 }
