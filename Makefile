@@ -19,8 +19,13 @@ TEST_PROGRAMS := fusermount3 git fio sqlite3 rsync setfattr setfacl mkfs.ext4 ma
 	node npm python3-venv ip tc nginx openssl curl xz nbdcopy qemu-io buildah mkfs.erofs helm chromium rclone qemu-system-x86_64 guest-kernel
 KUBERNETES_PROGRAMS := kubernetes containerd-debian csi-sanity csi-snapshotter iptables openssl pgrep minio
 
+# Emulated guests and Kubernetes need the processors to themselves, so these long tests have their own targets.
+VM_TESTS            := Test(VirtualMachine|CgroupV2|VM.*)
+KUBERNETES_TESTS    := Test(CSISanity|Kubernetes)
+KUBERNETES_V2_TESTS := TestPodsUnderCgroupV2
+
 .PHONY: all build console package image up down lint check test test-all test-rest test-tools test-slow test-clusters test-race test-race-storage test-race-controlplane \
-	test-quick test-long test-vm test-vm-mounts test-kubernetes test-kubernetes-v2 chaos fuzz bench figures generate clean help
+	test-quick test-long test-long-local test-vm test-vm-mounts test-kubernetes test-kubernetes-v2 chaos fuzz bench figures generate clean help
 
 all: build
 
@@ -86,11 +91,13 @@ test-race-storage: test-tools ## the unit tests of the storage components, with 
 test-race-controlplane: test-tools ## the unit tests of the control plane, with the race detector
 	@RACE=1 PACKAGES='^controlplane' scripts/test units
 
-test-long: console ## the tests that are too slow for `make test-all`, then make test-race and the TLA+ model
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 weed caddy podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
-	@scripts/test-long
-	@$(MAKE) --no-print-directory test-vm-mounts test-race
+test-long: ## test-long-local, test-vm, test-kubernetes, test-kubernetes-v2, test-race and the TLA+ model
+	@$(MAKE) --no-print-directory --keep-going --jobs 1 test-long-local test-vm test-kubernetes test-kubernetes-v2 test-race
 	@if [ -n "$$TLC_JAR" ]; then scripts/install java && scripts/model; else echo "test-long: the TLA+ model was NOT checked; set TLC_JAR (bench/tla/README.md)"; fi
+
+test-long-local: console ## the tests that are too slow for `make test-all`, except those of test-vm and test-kubernetes
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 weed caddy podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
+	@EXCEPT='$(VM_TESTS)|$(KUBERNETES_TESTS)|$(KUBERNETES_V2_TESTS)' scripts/test-long
 
 test-vm-mounts: ## the unit tests of mounts, in a QEMU guest with Linux 6.1
 	@scripts/install fusermount3 busybox qemu-system-x86_64 guest-kernel
@@ -98,15 +105,15 @@ test-vm-mounts: ## the unit tests of mounts, in a QEMU guest with Linux 6.1
 
 test-vm: console test-vm-mounts ## also QEMU guests for proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
 	@scripts/install $(TEST_PROGRAMS) standard-kernel
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 2h -run '^Test(VirtualMachine|CgroupV2|VM.*)$$' ./bench/tests/clients ./bench/tests/e2e ./controlplane/node/oci
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 2h -run '^$(VM_TESTS)$$' ./bench/tests/clients ./bench/tests/e2e ./controlplane/node/oci
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -parallel 2 -timeout 60m -run '^Test(CSISanity|Kubernetes)$$' ./bench/tests/e2e ./bench/tests/clients
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -parallel 2 -timeout 60m -run '^$(KUBERNETES_TESTS)$$' ./bench/tests/e2e ./bench/tests/clients
 
 test-kubernetes-v2: ## sandboxes and builds on an emulated node that has only cgroup v2
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS) standard-kernel
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 40m -run '^TestPodsUnderCgroupV2$$' ./bench/tests/clients
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 40m -run '^$(KUBERNETES_V2_TESTS)$$' ./bench/tests/clients
 
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them, FAULTS (a regular expression) limits them
 	@scripts/install fusermount3 git fio sqlite3 mkfs.ext4 minio
