@@ -353,6 +353,7 @@ func (fl *fileLocks) cancelLock(r *request) bool {
 
 // reclaimLocks declares the locks held.
 func (fl *fileLocks) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
+	fl.repeatConversions()
 	for _, l := range slices.DeleteFunc(fl.table.Owned(0), isTransactionLock) {
 		if len(frame.Locks) >= pinsPerReclaim {
 			fl.c.send(frame)

@@ -129,6 +129,16 @@ func TestGrantOfAFlockThatIsConverted(t *testing.T) {
 			t.Fatalf("%+v", l)
 		}
 	})
+	t.Run("granted while an earlier request is blocked", func(t *testing.T) {
+		h := withLeases(t)
+		h.request(flock(1, meta.LockExcl))
+		h.op()
+		h.request(flock(1, meta.LockShared))
+		h.reply(h.op().ID, &meta.EmptyResult{})
+		if l := declared(h); len(l) != 0 {
+			t.Fatalf("declared %+v, which the repeated request releases", l)
+		}
+	})
 	t.Run("never asked for", func(t *testing.T) {
 		h := withLeases(t)
 		h.request(flock(1, meta.LockShared))

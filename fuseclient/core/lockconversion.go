@@ -28,20 +28,37 @@ func (fl *fileLocks) beginConversion(n *node, o *op) (undo func()) {
 	v := &conversion{o: o}
 	nl := &n.editExtra().locks
 	nl.conversions = append(nl.conversions, v)
-	for _, l := range fl.table.OwnedOn(x.Lock.Ino, 0) {
-		if l.Flock && l.Owner == x.Lock.Owner && l.Kind != x.Lock.Kind {
-			had, unlock := l, l
-			unlock.Kind = meta.Unlocked
-			fl.set(unlock, false)
-			v.previous = &had
-		}
-	}
+	v.previous = fl.releaseOtherMode(&x.Lock)
 	return func() {
 		fl.endConversion(o)
 		if v.previous != nil {
 			fl.set(*v.previous, false)
 		}
 	}
+}
+
+// releaseOtherMode removes the flock that want's owner holds in the other mode from the table, and returns it or nil.
+func (fl *fileLocks) releaseOtherMode(want *meta.FileLock) *meta.FileLock {
+	for _, l := range fl.table.OwnedOn(want.Ino, 0) {
+		if l.Flock && l.Owner == want.Owner && l.Kind != want.Kind {
+			unlock := l
+			unlock.Kind = meta.Unlocked
+			fl.set(unlock, false)
+			return &l
+		}
+	}
+	return nil
+}
+
+// repeatConversions prepares for sending the unanswered flock requests on a new stream. While a request was
+// blocked, another thread may have locked the same open file in the other mode. The servers will release that lock.
+func (fl *fileLocks) repeatConversions() {
+	fl.c.ops.inFlight.Scan(func(_ meta.OpID, o *op) bool {
+		if x, ok := o.body.(*meta.SetLock); ok && x.Lock.Flock && x.Lock.Kind != meta.Unlocked && !o.canceled {
+			fl.releaseOtherMode(&x.Lock)
+		}
+		return true
+	})
 }
 
 // releaseEarly removes what an unlock or a downgrade gives up from the table
