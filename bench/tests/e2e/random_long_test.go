@@ -5,6 +5,7 @@ package e2e
 import (
 	"flag"
 	"fmt"
+	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"slices"
@@ -47,15 +48,23 @@ func (r *randomRun) pushToBucket(s3 *minioServer) {
 	}
 	r.do("drive", "import", mirror, bucket.url("set"))
 	dir := r.c.Mount(mirror, mirror)
+	imported := checksumsOf(readTree(r.t, dir))
 	r.do("drive", "fork", mirror, name)
 	fork := r.open(name, dir)
 	for _, zone := range zones {
 		r.turn(fork, r.IntN(2), zone)
 	}
 	r.do("drive", "push", name, "--delete")
+	pushed := readTree(r.t, fork.plain)
+	want := checksumsOf(pushed)
+	for path, sum := range imported {
+		if pushed[path].Mode.Type() == fs.ModeSymlink { // a link is not stored, and does not delete the object of its name
+			want[path] = sum
+		}
+	}
 	for _, command := range []string{"refresh", "detach"} {
 		r.do("drive", command, mirror)
-		if got, want := checksumsOf(readTree(r.t, dir)), checksumsOf(readTree(r.t, fork.plain)); !maps.Equal(got, want) {
+		if got := checksumsOf(readTree(r.t, dir)); !maps.Equal(got, want) {
 			r.t.Fatalf("after the %s, the imported drive has\n%v, want\n%v", command, got, want)
 		}
 	}
