@@ -488,6 +488,24 @@ func TestUnlinkedFileIsForgotten(t *testing.T) {
 	}
 }
 
+// Another mount may have opened the file before this one wrote to it.
+func TestUnlinkedFileThatOthersKnowIsPublished(t *testing.T) {
+	h := withCredit(t)
+	ino := h.createFile("f")
+	h.advance(logDelay)
+	h.ackLog()
+	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: ino, Mode: meta.RecallQuery}}})
+	h.write(ino, 0, 5000)
+	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
+	h.step(Forget{Ino: ino, N: 1})
+	h.advance(6e8)
+	h.stored(h.put())
+	h.advance(logDelay)
+	if r := h.records(); len(r) != 3 || r[1].Op.Kind() != meta.KindWrite {
+		t.Fatalf("the records are %+v, want the creation, the data and the unlink", r)
+	}
+}
+
 // A copy that becomes durable while the block's record is in flight does not
 // change the record, and is reported afterwards.
 func TestLateCopyOfARecord(t *testing.T) {

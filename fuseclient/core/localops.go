@@ -80,7 +80,7 @@ func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
 // removeLocal executes an Unlink or Rmdir.
 func (c *Client) removeLocal(r *request, body meta.Op, dir, n *node, name string) {
 	if n.attr.IsRegular() {
-		c.wb.beforeUnlink(n.ino, n.attr.Nlink <= 1)
+		c.wb.beforeUnlink(n)
 	}
 	n.outsideSubtree = c.mayLeaveSubtree(n)
 	now := c.leases.nextTimestamp(dir, n)
@@ -127,7 +127,7 @@ func (c *Client) renameLocal(r *request, m *rules.Move, nodes [4]*node, ancestor
 	}
 	c.wb.logBufferedData(moved.ino) // the new name must not appear before the content
 	if over != nil && over.attr.IsRegular() {
-		c.wb.beforeUnlink(over.ino, over.attr.Nlink <= 1)
+		c.wb.beforeUnlink(over)
 	}
 	now := c.leases.nextTimestamp(from, to, moved, over)
 	stampAt(now).Renamed(m)

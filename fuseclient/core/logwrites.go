@@ -278,18 +278,20 @@ func (wb *writeBack) logLastVersion(f *file) {
 }
 
 // beforeUnlink is called before the record that removes one of a file's names.
-// If that is the last name and the file is closed, data that logLastVersion leaves is not
-// published, and is dropped when the kernel forgets the inode.
-func (wb *writeBack) beforeUnlink(ino meta.Ino, last bool) {
-	f, ok := wb.files.Get(ino)
-	switch {
-	case !ok:
-	case last && f.handles == 0:
-		wb.logLastVersion(f)
-		f.unlinked = true
-	default:
-		wb.logBufferedData(ino)
+// If that is the last name of a closed, private file, data that logLastVersion leaves is not
+// published, and is dropped when the kernel forgets the inode. Any other file may be open on another mount.
+func (wb *writeBack) beforeUnlink(n *node) {
+	f, ok := wb.files.Get(n.ino)
+	if !ok {
+		return
 	}
+	unlinked := n.attr.Nlink <= 1 && f.handles == 0
+	if unlinked && n.private {
+		wb.logLastVersion(f)
+	} else {
+		wb.logBufferedData(n.ino)
+	}
+	f.unlinked = unlinked
 }
 
 // unlinkedAndClosed reports whether the file has no name and no handle, so that

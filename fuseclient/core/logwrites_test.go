@@ -16,7 +16,9 @@ func TestFirstShortLivedVersionsAreLogged(t *testing.T) {
 		if i == 0 {
 			h.c.wb.beforeTruncate(ino, 0)
 		} else {
-			h.c.wb.beforeUnlink(ino, true)
+			n := h.c.leases.nodeOf(ino)
+			n.private = true
+			h.c.wb.beforeUnlink(n)
 		}
 		if h.c.log.last != want {
 			t.Fatalf("after file %d the log has %d records, want %d", i, h.c.log.last, want)

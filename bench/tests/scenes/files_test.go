@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"strings"
 	"sync"
@@ -251,4 +252,37 @@ func TestRemovedElsewhere(t *testing.T) {
 		s.must("unlink", func() error { return os.Remove(fmt.Sprintf("%s/d/%d", s.a, i)) })
 	}
 	s.Eventually("end of the removed files", func() bool { return s.Status().Drives[0].Files <= before })
+}
+
+// Mount b has files open that mount a overwrites, closes and removes. Only the first few are published at their close.
+func TestLastWritesOfFilesThatAreOpenElsewhere(t *testing.T) {
+	s := play(t, 1)
+	want := strings.Repeat("new", 7000)
+	for dir, remove := range map[string]func(path string) error{
+		"/unlinked": os.Remove,
+		"/replaced": func(path string) error { return errors.Join(write(path+".new", ""), os.Rename(path+".new", path)) },
+	} {
+		s.check(os.Mkdir(s.a+dir, 0o755))
+		readers := make([]*os.File, 100)
+		for i := range readers {
+			s.check(write(fmt.Sprint(s.a, dir, "/", i), strings.Repeat("old", 7000)))
+		}
+		for i := range readers {
+			readers[i] = s.openRW(fmt.Sprint(s.b, dir, "/", i))
+		}
+		for i := range readers {
+			f := s.openRW(fmt.Sprint(s.a, dir, "/", i))
+			_, err := f.WriteString(want)
+			s.check(errors.Join(err, f.Close()))
+		}
+		for i := range readers {
+			s.check(remove(fmt.Sprint(s.a, dir, "/", i)))
+		}
+		for _, r := range readers {
+			if got, err := io.ReadAll(r); err != nil || string(got) != want {
+				t.Errorf("%s has %.9q, want %.9q; %v", r.Name(), got, want, err)
+				break
+			}
+		}
+	}
 }
