@@ -377,13 +377,13 @@ func (m *mutation) uncertain() bool {
 }
 
 // phantom reports whether a look may tell of mutations that were lost: only
-// the client that made them saw them, until it learned of the loss.
+// the client that made them saw them, until it learned of the loss. A call that began earlier may end later.
 func (h *history) phantom(l *look) bool {
 	for _, m := range h.all {
 		if !m.ok || m.index != 0 && !m.nowhere || m.k != l.k || m.inv > l.resp {
 			continue
 		}
-		if !m.nowhere && !m.k.dead && m.lost < len(m.k.c.losses) && l.at > m.k.c.losses[m.lost]+lossGrace {
+		if !m.nowhere && !m.k.dead && m.lost < len(m.k.c.losses) && h.w.timeOf(l.inv) > m.k.c.losses[m.lost]+lossGrace {
 			continue
 		}
 		for _, key := range m.keys {

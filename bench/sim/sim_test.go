@@ -187,6 +187,7 @@ func TestRareSeeds(t *testing.T) {
 		"an invalidation waits behind many readers of a page":  3038175,
 		"an expired session resumes after a liar's claim":      3039695,
 		"the liar has also asked for its claimed lease again":  3041669,
+		"a stat of a lost chmod returns long after the loss":   700017129,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

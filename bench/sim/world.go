@@ -54,6 +54,7 @@ type world struct {
 	queue eventQueue
 
 	last    stamp
+	stampAt []int64 // the times of the stamps from 1 to last
 	hash    hash.Hash64
 	out     io.Writer // trace for people, nil if nobody reads it
 	failure *Failure
@@ -226,8 +227,12 @@ const maxEvents = 400_000
 // observe gives the next stamp.
 func (w *world) observe() stamp {
 	w.last++
+	w.stampAt = append(w.stampAt, w.now)
 	return w.last
 }
+
+// timeOf returns when a stamp was given.
+func (w *world) timeOf(s stamp) int64 { return w.stampAt[s-1] }
 
 // note puts a line into the trace.
 func (w *world) note(format string, args ...any) {
