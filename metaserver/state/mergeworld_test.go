@@ -1,6 +1,7 @@
 package state
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"path"
@@ -9,6 +10,7 @@ import (
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/kvtest"
 	"agentdrive/internal/testing/testsize"
 	"agentdrive/metaserver/internal/layers"
@@ -24,6 +26,7 @@ type mergeWorld struct {
 	request uint64 // of the next merges
 
 	meanwhile func(target *modelDrive) // runs between the prediction and the beginning of a merge
+	mayRefuse bool                     // a merge with exclusions may ask for a further exclusion instead
 }
 
 func newMergeWorld(t *testing.T) *mergeWorld { return newMergeWorldAt(t, meta.MaxClusterVersion) }
@@ -92,6 +95,9 @@ func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOpti
 	last, before := new(tree.LastPlan), w.view()
 	o.Last = last
 	_, err := PredictMerge(before, begin, o, w.now(), nil)
+	if w.isRefusal(o, err) {
+		return meta.MergeReply{}
+	}
 	w.must(err)
 	if w.meanwhile != nil {
 		w.meanwhile(d)
@@ -101,17 +107,22 @@ func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOpti
 	m, _, err := MergeInto(w.view(), d.id)
 	w.must(err)
 	now := w.now()
-	stage := func(last *tree.LastPlan) (pages []*StagePatch, reply meta.MergeReply) {
+	stage := func(last *tree.LastPlan) (pages []*StagePatch, reply meta.MergeReply, err error) {
 		o.Last = last
-		reply, err := m.StageIf(w.view(), o, now, nil, func(page *StagePatch) error {
+		reply, err = m.StageIf(w.view(), o, now, nil, func(page *StagePatch) error {
 			pages = append(pages, page)
 			return nil
 		})
-		w.must(err)
-		return pages, reply
+		return pages, reply, err
 	}
-	pages, reply := stage(last)
-	if newPages, newReply := stage(nil); !reflect.DeepEqual(pages, newPages) || !reflect.DeepEqual(reply, newReply) {
+	pages, reply, err := stage(last)
+	newPages, newReply, newErr := stage(nil)
+	if w.isRefusal(o, err) && w.isRefusal(o, newErr) && len(pages)+len(newPages) == 0 {
+		w.finishMerge(d)
+		return meta.MergeReply{}
+	}
+	w.must(errors.Join(err, newErr))
+	if !reflect.DeepEqual(pages, newPages) || !reflect.DeepEqual(reply, newReply) {
 		w.t.Fatalf("with the prediction the reply is %+v, and the patch is not that of a new plan, which gives %+v", reply, newReply)
 	}
 	for _, page := range pages {
@@ -119,6 +130,11 @@ func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOpti
 	}
 	w.finishMerge(d)
 	return reply
+}
+
+// isRefusal reports whether a merge was rightly refused because a change would follow a rename to an excluded path.
+func (w *mergeWorld) isRefusal(o tree.MergeOptions, err error) bool {
+	return w.mayRefuse && len(o.Exclude) > 0 && errs.Is(err, errs.Invalid) && strings.HasPrefix(errs.HintOf(err), "exclude ")
 }
 
 // finishMerge applies or discards the staged pages, and checks the result's records.
@@ -218,10 +234,10 @@ func (w *mergeWorld) deleteDrives() {
 // Both drives change at random, with hard links, attributes and directory quotas, and merge in both
 // directions. The records stay valid, and an update and a merge together make the drives equal.
 func TestMergesInBothDirections(t *testing.T) {
-	for seed := range uint64(testsize.Of(10, 500)) {
+	for seed := range uint64(testsize.Of(30, 500)) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			w := newMergeWorldAt(t, meta.ClusterV4+meta.ClusterVersion(min(seed%3, 1)))
-			w.r = rand.New(rand.NewPCG(seed, 3))
+			w.r, w.mayRefuse = rand.New(rand.NewPCG(seed, 3)), true
 			read := func(name string) *modelDrive {
 				d := w.drives[name]
 				d.files, _ = w.read(w.space(d))
