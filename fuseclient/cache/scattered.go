@@ -8,7 +8,7 @@ import (
 
 // Loading the whole page for a random read is a bet that later reads will hit the page. Its extra bytes are a debt.
 // Each read repays an eighth of its length, and a hit also repays the bytes that it has saved. So random reads
-// fetch at most an eighth more than they ask for, and a file that fits the cache is loaded ever faster as hits grow.
+// fetch about an eighth more than they ask for, and a file that fits the cache is loaded ever faster as hits grow.
 //
 // Some reads are out of order but close together, such as those of grep -r in the small files of a volume. They need
 // more open bets than maxDebt allows. So a hit soon after a bet repays its bytes again, and can earn credit.
