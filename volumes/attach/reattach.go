@@ -24,6 +24,8 @@ func (h *Host) Present(a Attachment) bool {
 func (h *Host) reattach(ctx context.Context, a Attachment) (attached bool, err error) {
 	if err := h.Check(ctx, a.Ref); errors.Is(err, errDied) {
 		return false, nil
+	} else if errs.Is(err, errs.IO) && h.isTakenOver(ctx, a) { // the daemon learns of lost writes before it learns why
+		return true, errFailed(a, takenOver)
 	} else if err != nil {
 		return true, err
 	}
@@ -65,11 +67,26 @@ func (h *Host) checkUsable(ctx context.Context, a Attachment) error {
 		if holder := v.Status.Holder; holder != nil && holder.Token == a.Token {
 			why = holder.Failure
 		} else {
-			why = "it was taken over, or the cluster has forgotten this holder"
+			why = takenOver
 		}
 	}
 	if why == "" {
 		return nil
 	}
+	return errFailed(a, why)
+}
+
+const takenOver = "it was taken over, or the cluster has forgotten this holder"
+
+// isTakenOver reports whether the volume's record can be read, and does not name this holder.
+func (h *Host) isTakenOver(ctx context.Context, a Attachment) bool {
+	if h.Catalog == nil {
+		return false
+	}
+	v, err := h.Catalog.Get(ctx, a.Ref)
+	return err == nil && (v.Status.Holder == nil || v.Status.Holder.Token != a.Token)
+}
+
+func errFailed(a Attachment, why string) error {
 	return errs.E("", errs.IO, "volume "+a.Name+" has failed: "+why, nil).WithHint("detach it and attach it again")
 }
