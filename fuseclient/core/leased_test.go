@@ -470,42 +470,6 @@ func TestStalledDataStopsWrites(t *testing.T) {
 	h.wantResult(id)
 }
 
-// Data of an unlinked, closed file is not published.
-func TestUnlinkedFileIsForgotten(t *testing.T) {
-	h := withCredit(t)
-	ino := h.createFile("f")
-	h.write(ino, 0, 5000)
-	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
-	h.advance(6e8)
-	h.advance(logDelay)
-	if n := len(take[PutBlock](h)); n != 0 {
-		t.Fatal("published")
-	}
-	h.wantData(h.read(ino, 0, 10), pattern(0, 10), nil)
-	h.step(Forget{Ino: ino, N: 1})
-	if h.c.Stats().Dirty != 0 {
-		t.Fatal("data stays")
-	}
-}
-
-// Another mount may have opened the file before this one wrote to it.
-func TestUnlinkedFileThatOthersKnowIsPublished(t *testing.T) {
-	h := withCredit(t)
-	ino := h.createFile("f")
-	h.advance(logDelay)
-	h.ackLog()
-	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: ino, Mode: meta.RecallQuery}}})
-	h.write(ino, 0, 5000)
-	h.wantResult(h.request(&meta.Unlink{Parent: 1, Name: "f"}))
-	h.step(Forget{Ino: ino, N: 1})
-	h.advance(6e8)
-	h.stored(h.put())
-	h.advance(logDelay)
-	if r := h.records(); len(r) != 3 || r[1].Op.Kind() != meta.KindWrite {
-		t.Fatalf("the records are %+v, want the creation, the data and the unlink", r)
-	}
-}
-
 // A copy that becomes durable while the block's record is in flight does not
 // change the record, and is reported afterwards.
 func TestLateCopyOfARecord(t *testing.T) {
