@@ -58,8 +58,8 @@ type peerFindings struct {
 	differs    []uint32
 	catchingUp []uint32
 	lowSpace   bool // no majority is left without the members that are low on space
-	// othersSuffice: the other members that have space are a majority.
-	othersSuffice bool
+	// cannotHandOver: this leader is low on space, and the other members that have space are no majority.
+	cannotHandOver bool
 }
 
 // watchPeers fetches the other members' reports and acts on them.
@@ -70,6 +70,10 @@ func (g *Group) watchPeers() {
 	for ok && g.awaitTick(2*g.cfg.Tuning.Heartbeat) {
 		shortLeader = g.checkAhead(shortLeader)
 		voters := g.voters()
+		// A refusal needs reports that are newer than its cause. For example, a follower
+		// may have got space again, or started, just before the leader ran low.
+		_, leading := g.IsLeading()
+		low := g.cfg.Reserve.Low()
 		reports := askAll(g, g.others(voters), source.AskReport)
 		equal, err := compareDigests(g.state.Digests(), reports, len(voters))
 		if err != nil && difference.isDamage(g) {
@@ -97,8 +101,8 @@ func (g *Group) watchPeers() {
 				withSpace = append(withSpace, f.Peer)
 			}
 		}
-		found.lowSpace = anyLow && len(withSpace) < len(voters)/2
-		found.othersSuffice = roomy > len(voters)/2
+		found.lowSpace = leading && anyLow && len(withSpace) < len(voters)/2
+		found.cannotHandOver = leading && low && roomy <= len(voters)/2
 		g.peers.Store(&found)
 		if g.cfg.Reserve.Low() && len(withSpace) > len(voters)/2 && len(reports) >= len(withSpace) {
 			g.handOver(withSpace[0])

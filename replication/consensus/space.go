@@ -21,7 +21,13 @@ const lowSpaceTrailingLogs = 64
 // that it depends on are.
 func (g *Group) OutOfSpace() bool {
 	peers := g.peers.Load()
-	return g.cfg.Reserve.Low() && !peers.othersSuffice || peers.lowSpace
+	return peers.lowSpace || g.cfg.Reserve.Low() && (peers.cannotHandOver || !g.hearsOfOthers())
+}
+
+// hearsOfOthers reports whether there are other voters whose reports can be fetched.
+func (g *Group) hearsOfOthers() bool {
+	_, ok := g.cfg.Terms.(ReportPeers)
+	return ok && len(g.voters()) > 1
 }
 
 // checkDisk fails while the replica cannot write, because its disk is full or hangs.
