@@ -42,6 +42,19 @@ func (p *problems) addMembership(v *View) {
 	}
 }
 
+// VersionRising reports whether all metadata servers support a cluster version that some have yet to apply.
+// That lasts about a second in a new cluster, and after the last server has been upgraded.
+func (v *View) VersionRising() bool {
+	applied, supported := meta.MaxClusterVersion, meta.MaxClusterVersion
+	for _, s := range v.Meta {
+		if s.Reply == nil {
+			return false
+		}
+		applied, supported = min(applied, s.Reply.ClusterVersion), min(supported, s.Reply.MaxClusterVersion)
+	}
+	return applied < supported
+}
+
 // GroupsBalanced reports whether no replica or leadership of a drive group is left to move.
 func (v *View) GroupsBalanced() bool {
 	l := v.Map.Layout

@@ -116,3 +116,24 @@ func TestLargeClusterIsNotBalancedBeforeItsLayout(t *testing.T) {
 		t.Error("balanced just before the cluster version is raised")
 	}
 }
+
+func TestVersionRisesOnlyOnceAllServersSupportIt(t *testing.T) {
+	server := func(applied, supported meta.ClusterVersion) MetaState {
+		return MetaState{Reply: &meta.ServerReply{ClusterVersion: applied, MaxClusterVersion: supported}}
+	}
+	for name, tt := range map[string]struct {
+		servers []MetaState
+		rising  bool
+	}{
+		"a new cluster":         {[]MetaState{server(1, 6), server(1, 6)}, true},
+		"a follower is behind":  {[]MetaState{server(6, 6), server(5, 6)}, true},
+		"all have applied it":   {[]MetaState{server(6, 6), server(6, 6)}, false},
+		"a server supports 5":   {[]MetaState{server(5, 6), server(5, 5)}, false},
+		"a server does not say": {[]MetaState{server(5, 6), server(0, 0)}, false},
+		"a server is down":      {[]MetaState{server(5, 6), {}}, false},
+	} {
+		if got := (&View{Meta: tt.servers}).VersionRising(); got != tt.rising {
+			t.Errorf("%s: %v", name, got)
+		}
+	}
+}

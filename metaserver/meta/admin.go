@@ -220,6 +220,10 @@ type ServerReply struct {
 	Groups  []GroupState
 	Disk    *DiskUse `json:",omitempty"`
 	Domain  string   `json:",omitempty"` // zone/rack/host
+
+	// The version that the server has applied in all its groups, and the newest that it supports. Both are 0 before release 0.6.
+	ClusterVersion    ClusterVersion `json:",omitempty"`
+	MaxClusterVersion ClusterVersion `json:",omitempty"`
 }
 
 // GroupState is a replica of a group as its server sees it.

@@ -230,7 +230,7 @@ func (s *statusService) serverState(context.Context, *meta.Empty) (*meta.ServerR
 	if err != nil {
 		return nil, err
 	}
-	r.Disk = use
+	r.Disk, r.ClusterVersion, r.MaxClusterVersion = use, s.replicas.clusterVersion(), s.cfg.MaxClusterVersion
 	for _, h := range s.replicas.all() {
 		st, err := h.group.Stats()
 		if s.replicas.get(h.id) != h {

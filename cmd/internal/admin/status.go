@@ -24,7 +24,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	}
 	st := Status{
 		Version: c.version, Cluster: v.Map.Cluster, ClusterVersion: uint32(max(v.Map.ClusterVersion, meta.ClusterV1)),
-		Problems: v.Problems(), Serving: v.Serving(), OutOfSpace: v.OutOfSpace(),
+		Problems: v.Problems(), Serving: v.Serving(), OutOfSpace: v.OutOfSpace(), VersionRising: v.VersionRising(),
 		Servers: servers(v), Drives: drives(v), Mounts: mounts(v),
 		Copies: v.Map.Copies, DownAfterSeconds: uint64(v.Map.DownAfter.Seconds()), Rebalance: rebalance(v),
 	}

@@ -48,6 +48,8 @@ type Status struct {
 	HoldingsErr error             `json:"-"`
 	// VolumesConverting is set while a volume has blocks that are not stored as its policy asks.
 	VolumesConverting bool `json:"-"`
+	// VersionRising is set while features that all servers support would still be refused.
+	VersionRising bool `json:"-"`
 
 	plane.State
 }

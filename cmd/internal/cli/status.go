@@ -87,6 +87,8 @@ func (a *App) waitStatus(ctx context.Context, in *Input, o *statusOptions) error
 		}
 		if st != nil && len(st.Degraded) > 0 {
 			msg += ": " + strings.Join(st.Degraded, "; ")
+		} else if st != nil && st.VersionRising {
+			msg += ": the cluster version has yet to rise"
 		}
 		if st != nil && st.Rebalance.Pending() {
 			msg += " (" + rebalanceText(st.Rebalance) + ")"
@@ -104,7 +106,7 @@ func reached(st *admin.Status, want string) bool {
 		return st.Serving
 	}
 	converting := st.VolumesConverting || slices.ContainsFunc(st.Drives, func(d admin.Drive) bool { return !d.Tiers.Settled() })
-	return st.Healthy && (want != "balanced" || !st.Rebalance.Pending() && !converting)
+	return st.Healthy && !st.VersionRising && (want != "balanced" || !st.Rebalance.Pending() && !converting)
 }
 
 // look asks the servers and adds what this host knows. With an error there
