@@ -70,27 +70,39 @@ func (c *chaos) nearlyFullMetadata() {
 	}
 }
 
+// awaitBytesInS3 waits until a drive shows bytes in S3. Its blocks take turns with the backlog of the
+// busy drive, and conversion yields to commits, so on a loaded machine this can take over a minute.
+func (c *chaos) awaitBytesInS3(drive string) {
+	for start := time.Now(); ; time.Sleep(time.Second) {
+		var d struct{ Tiers tierBytes }
+		noError(c.t, json.Unmarshal([]byte(c.do("drive", "get", drive, "--json")), &d))
+		if d.Tiers.S3 > 0 {
+			c.t.Logf("\t%s has bytes in S3 after %v; demo has %+v", drive, time.Since(start).Round(time.Second), c.tiers())
+			return
+		}
+		if time.Since(start) > 5*time.Minute {
+			c.t.Fatal(c.do("drive", "get", drive), c.do("drive", "get", "demo"))
+		}
+	}
+}
+
 // tieredMerge merges a fork whose data is only in S3, while a server is killed. The parent
 // has no tier, and must show those bytes and keep them through a rollback.
 func (c *chaos) tieredMerge(tier string) {
 	data, content := c.c.Root+"/tiered", strings.Repeat(fmt.Sprintln(c.random.Uint64()), 100_000)
 	write(c.t, data, content)
-	inS3 := func(drive string) bool {
-		var d struct{ Tiers tierBytes }
-		return json.Unmarshal([]byte(c.do("drive", "get", drive, "--json")), &d) == nil && d.Tiers.S3 > 0
-	}
 	c.do("drive", "create", "parent")
 	c.do("drive", "fork", "parent", "child")
 	c.do("drive", "set", "child", "--tier", tier, "--tier-after", "1s")
 	c.do("cp", data, "child:/file")
-	c.c.Eventually("the fork's data is in S3", func() bool { return inS3("child") })
+	c.awaitBytesInS3("child")
 	role, id := c.pick()
 	c.signal(role, id, syscall.SIGKILL)
 	c.slowly("drive", "merge", "child")
 	c.slowly("drive", "delete", "child")
 	c.slowly("drive", "snapshot", "parent", "merged")
 	c.restart(role, id)
-	c.c.Eventually("the parent shows its bytes in S3", func() bool { return inS3("parent") })
+	c.awaitBytesInS3("parent")
 	c.slowly("cp", c.key, "parent:/file")
 	c.slowly("drive", "rollback", "parent@merged")
 	c.slowly("cp", "parent:/file", data+".back")
