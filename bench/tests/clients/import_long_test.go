@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strings"
 	"syscall"
@@ -26,6 +27,7 @@ func startDatasetBucket(t *testing.T, c *cluster.Cluster, password string) *mini
 	server := exec.Command("minio", "server", "--quiet", "--address", address, "--certs-dir", dir+"/certs", dir+"/data")
 	server.Env = []string{"HOME=" + dir, "MINIO_ROOT_USER=" + user, "MINIO_ROOT_PASSWORD=" + password, "MINIO_BROWSER=off", "MINIO_UPDATE=off"}
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	runtime.LockOSThread() // the signal comes when this thread ends
 	must(t, server.Start())
 	t.Cleanup(func() { _, _ = server.Process.Kill(), server.Wait() })
 	s3, err := minio.New(address, &minio.Options{Creds: credentials.NewStaticV4(user, password, "")})

@@ -7,6 +7,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"syscall"
 	"testing"
@@ -23,6 +24,7 @@ func (k *kube) startS3(t *testing.T) {
 	server := exec.Command("sh", "-c", `exec minio "$@"`, "sh", "server", "--quiet", "--address", testS3, dir+"/data")
 	server.Env = append(k.env(), "MINIO_ROOT_USER=test", "MINIO_ROOT_PASSWORD="+password, "MINIO_BROWSER=off", "MINIO_UPDATE=off")
 	server.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	runtime.LockOSThread() // the signal comes when this thread ends
 	must(t, server.Start())
 	t.Cleanup(func() { server.Process.Kill(); server.Wait() })
 	k.until(t, `curl -sf "$1/minio/health/cluster"`, testS3)
