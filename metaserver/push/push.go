@@ -297,7 +297,8 @@ func (p *pusher) warnOfHiddenObjects(ctx context.Context) error {
 			return err
 		} else if !listed {
 			p.bucket.warnings = append(p.bucket.warnings, fmt.Sprintf(
-				"the store does not list the objects below %q, so a refresh will not find them; delete the old versions of that key", e.key))
+				"the store does not list the objects below %q, so a refresh will not find them; delete the old versions of that key, "+
+					"but first replace each file that still reads from them, such as a renamed file, with a copy", e.key))
 		}
 	}
 	return nil
