@@ -5,10 +5,12 @@ package e2e
 import (
 	"flag"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"maps"
 	"math/rand/v2"
 	"slices"
+	"strings"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -54,12 +56,26 @@ func (r *randomRun) pushToBucket(s3 *minioServer) {
 	for _, zone := range zones {
 		r.turn(fork, r.IntN(2), zone)
 	}
-	r.do("drive", "push", name, "--delete")
+	push := r.c.Run("drive", "push", name, "--delete")
+	if push.Code != 0 {
+		r.t.Fatal(push)
+	}
 	pushed := readTree(r.t, fork.plain)
 	want := checksumsOf(pushed)
 	for path, sum := range imported {
 		if pushed[path].Mode.Type() == fs.ModeSymlink { // a link is not stored, and does not delete the object of its name
 			want[path] = sum
+		}
+		// MinIO does not list the files of a directory that has replaced an object. They must be stored all the same.
+		if strings.Contains(push.Stderr, fmt.Sprintf("does not list the objects below %q", "set"+path)) {
+			for hidden, sum := range want {
+				if strings.HasPrefix(hidden, path+"/") {
+					if got := crc32.ChecksumIEEE([]byte(bucket.get(r.t, "set"+hidden))); got != sum {
+						r.t.Fatalf("the object of %s has the checksum %d, want %d", hidden, got, sum)
+					}
+					delete(want, hidden)
+				}
+			}
 		}
 	}
 	for _, command := range []string{"refresh", "detach"} {
