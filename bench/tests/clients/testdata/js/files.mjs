@@ -3,17 +3,20 @@ import { assert, equal, refused, until } from "./cases.mjs";
 
 const bytes = Buffer.from(Array.from({ length: 70_000 }, (_, i) => (i * 7) % 256));
 
-// watched returns events of changes that touch makes, again until one comes that
-// is wanted: the client does not tell from when on it watches.
+// watched returns the events of a watch, once touch("last") has caused a wanted event.
+// The client does not tell when the watch starts, so touch runs until any event comes.
+// The watch can start in the middle of such a call, and report WRITE without CREATE.
 async function watched(one, where, options, touch, wanted = () => true) {
   const events = [];
   const handle = one.red.fs.watch(where, (e) => events.push(e), options);
   try {
     let n = 0;
-    await until("an event", async () => {
+    await until("the start of the watch", async () => {
       if (!events.length) await touch(n++);
-      return events.some(wanted);
+      return events.length > 0;
     });
+    await touch("last");
+    await until("an event", async () => events.some((e) => e.name.endsWith("last") && wanted(e)));
   } finally {
     handle.close();
   }
@@ -68,8 +71,9 @@ export const files = (one) => [
   }],
   ["fs/watch", async () => {
     const touch = (n) => one.red.fs.write(`/srv/app/seen${n}`, "text");
-    const [e] = await watched(one, "/srv/app", { withContent: true }, touch, (e) => e.content === "text");
-    assert(e.op === "CREATE" && e.path === "/srv/app" && e.name.startsWith("seen"), JSON.stringify(e));
+    const events = await watched(one, "/srv/app", { withContent: true }, touch, (e) => e.content === "text");
+    const e = events.find((e) => e.name === "seenlast");
+    assert(e.op === "CREATE" && e.path === "/srv/app", JSON.stringify(e));
   }],
   ["fs/watch-subdirectories", async () => {
     const [e] = await watched(one, "/srv/app/**", {}, (n) => one.red.fs.write(`/srv/app/src/deep${n}`, ""));

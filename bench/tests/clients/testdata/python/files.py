@@ -8,25 +8,31 @@ BYTES = bytes(i * 7 % 256 for i in range(70_000))
 
 def files(one):
     async def watched(where, options, touch, wanted=lambda event: True):
-        """Return events of changes that touch makes, again until one comes that is wanted.
+        """Return the events of a watch, once touch("last") has caused a wanted event.
 
-        The client does not tell from when on it watches.
+        The client does not tell when the watch starts, so touch runs until any event comes.
+        The watch can start in the middle of such a call, and report WRITE without CREATE.
         """
         events, tries = [], 0
 
         def seen(event):
             events.append(event)
 
-        async def look():
+        async def has_started():
             nonlocal tries
             if not events:
                 await touch(tries)
                 tries += 1
-            return any(wanted(e) for e in events)
+            return events
+
+        async def has_wanted():
+            return any(e.name.endswith("last") and wanted(e) for e in events)
 
         handle = one["red"].fs.watch(where, seen, options)
         try:
-            await until("an event", look)
+            await until("the start of the watch", has_started)
+            await touch("last")
+            await until("an event", has_wanted)
         finally:
             handle["close"]()
         return events
@@ -92,8 +98,9 @@ def files(one):
         async def touch(n):
             await one["red"].fs.write(f"/srv/app/seen{n}", "text")
 
-        event = (await watched("/srv/app", {"with_content": True}, touch, lambda e: e.content == "text"))[0]
-        equal((event.op, event.path, event.name[:4]), ("CREATE", "/srv/app", "seen"), "the event")
+        events = await watched("/srv/app", {"with_content": True}, touch, lambda e: e.content == "text")
+        event = next(e for e in events if e.name == "seenlast")
+        equal((event.op, event.path), ("CREATE", "/srv/app"), "the event")
 
     async def watch_subdirectories():
         async def touch(n):
