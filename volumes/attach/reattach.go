@@ -24,8 +24,12 @@ func (h *Host) Present(a Attachment) bool {
 func (h *Host) reattach(ctx context.Context, a Attachment) (attached bool, err error) {
 	if err := h.Check(ctx, a.Ref); errors.Is(err, errDied) {
 		return false, nil
-	} else if errs.Is(err, errs.IO) && h.isTakenOver(ctx, a) { // the daemon learns of lost writes before it learns why
-		return true, errFailed(a, takenOver)
+	} else if errs.Is(err, errs.IO) {
+		// The daemon learns of lost writes before it learns why. Without the record, the daemon's error stands.
+		if why, _ := h.recordedFailure(ctx, a); why == takenOver {
+			err = errFailed(a, why)
+		}
+		return true, err
 	} else if err != nil {
 		return true, err
 	}
@@ -58,33 +62,31 @@ func (h *Host) checkUsable(ctx context.Context, a Attachment) error {
 	if a.Tenant != "" {
 		return nil
 	}
-	why := h.kernelFailure(a)
-	if why == "" && h.Catalog != nil {
-		v, err := h.Catalog.Get(ctx, a.Ref)
-		if err != nil {
-			return err
-		}
-		if holder := v.Status.Holder; holder != nil && holder.Token == a.Token {
-			why = holder.Failure
-		} else {
-			why = takenOver
-		}
+	if why := h.kernelFailure(a); why != "" {
+		return errFailed(a, why)
 	}
-	if why == "" {
-		return nil
+	why, err := h.recordedFailure(ctx, a)
+	if why != "" {
+		return errFailed(a, why)
 	}
-	return errFailed(a, why)
+	return err
 }
 
 const takenOver = "it was taken over, or the cluster has forgotten this holder"
 
-// isTakenOver reports whether the volume's record can be read, and does not name this holder.
-func (h *Host) isTakenOver(ctx context.Context, a Attachment) bool {
+// recordedFailure returns the failure of this holder that the volume's record shows, or "".
+func (h *Host) recordedFailure(ctx context.Context, a Attachment) (string, error) {
 	if h.Catalog == nil {
-		return false
+		return "", nil
 	}
 	v, err := h.Catalog.Get(ctx, a.Ref)
-	return err == nil && (v.Status.Holder == nil || v.Status.Holder.Token != a.Token)
+	if err != nil {
+		return "", err
+	}
+	if holder := v.Status.Holder; holder != nil && holder.Token == a.Token {
+		return holder.Failure, nil
+	}
+	return takenOver, nil
 }
 
 func errFailed(a Attachment, why string) error {
