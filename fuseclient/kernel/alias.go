@@ -105,7 +105,13 @@ func (f *fileSystem) aliasIfRenameRaced(h *fuse.InHeader, name string, a *meta.A
 	c.sequencer.markUnanswered(c.call(h.Unique)) // invalidations must not wait while /proc is read
 	f.fillEntry(out, a, core.Cache{})
 	call, seen := thread.systemCall()
-	if !seen || !call.isReplacingRename() || !a.IsRegular() && c.aliases.wasRestarted(thread, call) {
+	if !seen {
+		return
+	}
+	if !call.isReplacingRename() || !a.IsRegular() && c.aliases.wasRestarted(thread, call) {
+		if a.IsDir() {
+			c.events.order.noteMove(thread, call, h.NodeId)
+		}
 		return
 	}
 	c.scanNestedMounts()

@@ -79,6 +79,13 @@ func (t caller) mayBeOpening() bool {
 	return bytes.HasPrefix(text, []byte("running"))
 }
 
+// mayBeIn reports whether the thread is runnable, or waits in a call.
+func (t caller) mayBeIn(call systemCall) bool {
+	text, _ := readProcFile(t.path("syscall")) // a thread that has exited is in no call
+	current, ok := parseSystemCall(string(text))
+	return ok && current == call || bytes.HasPrefix(text, []byte("running"))
+}
+
 // awaitWhile is awaitProgress for another sign that the thread has not finished.
 func (t caller) awaitWhile(unfinished func() bool, deadline time.Time) bool {
 	start := t.processorTime()

@@ -65,6 +65,7 @@ type entryUsers struct{ c *conn }
 func (u entryUsers) ScanMounts()                       { isolated.Outside(u.c.scanNestedMounts) }
 func (u entryUsers) HeldAt(at replay.Entry) *meta.Attr { return u.c.heldAt(keyOf(at)) }
 func (u entryUsers) HoldsDir(dir meta.Ino) bool        { return u.c.holdsDir(dir) }
+func (u entryUsers) BeginEvent() (end func())          { return u.c.events.order.beginEvent() }
 func (u entryUsers) RefreshWorkDirs(below meta.Ino)    { u.c.Moved(below) }
 
 func (u entryUsers) Observe(id uint64, at replay.Entry) (usedSince func() bool) {

@@ -29,19 +29,26 @@ type eventOrder struct {
 	mu        sync.Mutex            // guards the fields below; a leaf
 	checks    map[uint32]dirCheck   // by thread
 	restarted map[uint32]systemCall // the kernel restarts a call only once
-	waiting   map[uint32]bool       // threads
+	waiting   map[uint32]eventEnd   // by thread
+	raising   eventEnd              // nil between events
+	movers    map[caller]movingCall // see replaymoves.go
 }
+
+// eventEnd is closed when the replay has raised an event. A thread that waits for nil waits for a whole round.
+type eventEnd chan struct{}
 
 // dirCheck is the permission check in which a restarted call is to wait.
 type dirCheck struct {
 	dir   uint64
 	since coarseTime
+	until eventEnd
 }
 
 func newEventOrder(c *conn, rounds *replay.Rounds) *eventOrder {
 	return &eventOrder{
 		c: c, rounds: rounds,
-		checks: map[uint32]dirCheck{}, restarted: map[uint32]systemCall{}, waiting: map[uint32]bool{},
+		checks: map[uint32]dirCheck{}, restarted: map[uint32]systemCall{}, waiting: map[uint32]eventEnd{},
+		movers: map[caller]movingCall{},
 	}
 }
 
@@ -56,11 +63,11 @@ func (o *eventOrder) admit(req *request) bool {
 	case opOpen:
 		writes := uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE != syscall.O_RDONLY
 		if writes && o.isOrdered(req, o.c.nodes.get(req.node).parent) {
-			o.await(req)
+			o.await(req, nil)
 		}
 	case opGetAttr, opStatx:
-		if o.awaited.Load() > 0 && o.takeCheck(req) {
-			o.await(req)
+		if check, found := o.takeCheck(req); found {
+			o.await(req, check.until)
 		}
 	}
 	return true
@@ -84,7 +91,7 @@ func (o *eventOrder) restart(req *request) bool {
 	restart := following && !again
 	delete(o.restarted, req.pid)
 	if restart {
-		o.checks[req.pid] = dirCheck{req.node, coarseNow()}
+		o.checks[req.pid] = dirCheck{dir: req.node, since: coarseNow()}
 		o.awaited.Store(int32(len(o.checks)))
 	}
 	o.mu.Unlock()
@@ -107,15 +114,19 @@ func (o *eventOrder) noteRestart(thread uint32) {
 }
 
 // takeCheck reports whether a GETATTR is the permission check of a restarted call.
-func (o *eventOrder) takeCheck(req *request) (found bool) {
+func (o *eventOrder) takeCheck(req *request) (check dirCheck, found bool) {
+	if o.awaited.Load() == 0 {
+		return check, false
+	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	if found = o.checks[req.pid].dir == req.node; found {
+	check = o.checks[req.pid]
+	if found = check.dir == req.node; found {
 		delete(o.checks, req.pid)
 	}
 	maps.DeleteFunc(o.checks, func(_ uint32, check dirCheck) bool { return !check.since.within(replay.RoundTimeout) }) // the call has failed
 	o.awaited.Store(int32(len(o.checks)))
-	return found
+	return check, found
 }
 
 // trimTimeouts keeps a reply from caching the attributes that a restarted call must ask for.
@@ -134,14 +145,18 @@ func (o *eventOrder) trimTimeouts(req *request, reply []byte) {
 	})
 }
 
-// await waits for a round of the follower that begins after this call.
-func (o *eventOrder) await(req *request) {
+// await waits for the end of an event, or with nil for a round of the follower that begins after this call.
+func (o *eventOrder) await(req *request, until eventEnd) {
 	o.mu.Lock()
-	o.waiting[req.pid] = true
+	o.waiting[req.pid] = until
 	o.mu.Unlock()
 
 	req.call.Waits()
-	o.rounds.Await(req.cancel)
+	if until == nil {
+		o.rounds.Await(req.cancel)
+	} else {
+		until.await(req.cancel)
+	}
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	delete(o.waiting, req.pid)
@@ -151,5 +166,6 @@ func (o *eventOrder) await(req *request) {
 func (o *eventOrder) isWaiting(thread uint32) bool {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	return o.waiting[thread]
+	until, found := o.waiting[thread]
+	return found && (until == nil || until == o.raising)
 }

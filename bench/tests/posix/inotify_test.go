@@ -272,6 +272,21 @@ func TestInotify(t *testing.T) {
 			}
 		}
 	})
+	t.Run("the replay does not fail the lookup of a moved directory", func(t *testing.T) {
+		_, writer, w := setUp(t)
+		check(t, os.Mkdir(writer+"/moved", 0o755))
+		w.eventsSoFar(writer)
+		places := []string{"/moved", "/src/lib/moved"}
+		for i := range testsize.Of(1000, 3000) { // the pauses vary how the lookup meets the replay
+			from, to := places[i%2], places[1-i%2]
+			check(t, os.Rename(writer+from, writer+to))
+			time.Sleep(time.Duration(i%40) * 50 * time.Microsecond)
+			if _, err := os.Stat(w.dir + to); err != nil {
+				t.Errorf("rename %d: %v", i, err)
+			}
+		}
+		wantEvents(t, w.eventsSoFar(writer), "src/lib MOVED_TO moved/ from moved/", ". MOVED_TO moved/ from moved/")
+	})
 	t.Run("a file that something is mounted on", func(t *testing.T) {
 		_, writer, w := setUp(t)
 		check(t, unix.Mount("/dev/null", w.dir+"/src/a", "", unix.MS_BIND, ""))

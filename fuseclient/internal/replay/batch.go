@@ -54,7 +54,10 @@ func (r *Replayer) replayEvents(ctx context.Context, events []fsevents.Event) (d
 			r.newDirs.awaitWatch(e.Path)
 			r.newDirs.awaitWatch(e.To)
 			if r.concernsKernel(e) && ctx.Err() == nil {
-				if !b.raise(e) {
+				end := r.Users.BeginEvent()
+				raised := b.raise(e)
+				end()
+				if !raised {
 					failed = append(failed, *e)
 					continue
 				}

@@ -63,6 +63,8 @@ type Entries interface {
 
 // Users tells which entries programs depend on. Its methods work on an isolated thread.
 type Users interface {
+	// BeginEvent waits for the system calls that the locks of a replayed call would fail.
+	BeginEvent() (end func())
 	// Observe returns a function that reports whether a program has asked for a node or its entry since.
 	Observe(id uint64, at Entry) (usedSince func() bool)
 	// IsOpening reports whether the thread that last found a node may still be about to open the node. It may wait.
