@@ -127,13 +127,17 @@ func (s *sharing) mustFail(command, message string) {
 }
 
 // holderMain keeps a file open, or with "map" only mapped, and prints its first byte for each line of input.
+// "pin" maps all pages and locks them in memory.
 func holderMain(how, path string) {
 	debug.SetPanicOnFault(true)
 	first := make([]byte, 1)
 	fd, err := unix.Open(path, unix.O_RDONLY, 0)
-	if how == "map" {
+	switch how {
+	case "map":
 		first, err = unix.Mmap(fd, 0, 1, unix.PROT_READ, unix.MAP_SHARED)
 		unix.Close(fd)
+	case "pin":
+		first, err = unix.Mmap(fd, 0, meta.MinSharedSize, unix.PROT_READ, unix.MAP_SHARED|unix.MAP_LOCKED)
 	}
 	read := func() (text string) {
 		defer func() {
@@ -141,7 +145,7 @@ func holderMain(how, path string) {
 				text = "error"
 			}
 		}()
-		if how != "map" {
+		if how == "read" {
 			_, err = unix.Pread(fd, first, 0)
 		}
 		return string(rune(first[0]))
@@ -168,17 +172,22 @@ func (s *sharing) holdWith(launcher string, mounts ...string) (all []holder) {
 	s.t.Helper()
 	for _, mount := range mounts {
 		for _, how := range []string{"read", "map"} {
-			args := append(strings.Fields(launcher), os.Args[0], "read-file", how, s.path(mount+"/f"))
-			h := holder{cmd: exec.Command(args[0], args[1:]...)}
-			h.in, _ = h.cmd.StdinPipe()
-			h.out, _ = h.cmd.StdoutPipe()
-			s.check(h.cmd.Start())
-			s.t.Cleanup(h.end)
-			all = append(all, h)
+			all = append(all, s.startHolder(launcher, how, mount))
 		}
 	}
-	s.see(all, "a")
 	return all
+}
+
+func (s *sharing) startHolder(launcher, how, mount string) holder {
+	s.t.Helper()
+	args := append(strings.Fields(launcher), os.Args[0], "read-file", how, s.path(mount+"/f"))
+	h := holder{cmd: exec.Command(args[0], args[1:]...)}
+	h.in, _ = h.cmd.StdinPipe()
+	h.out, _ = h.cmd.StdoutPipe()
+	s.check(h.cmd.Start())
+	s.t.Cleanup(h.end)
+	s.see([]holder{h}, "a")
+	return h
 }
 
 func (h holder) end() {
@@ -335,6 +344,8 @@ func TestSharedPagesOfForks(t *testing.T) {
 	s.box.Must(overwrite("f3", "c") + "; sync f3/f; test $(head -c1 f3/f) = c")
 	first, second := s.hold("f1"), s.hold("f2")
 	first[0].end() // the mapping remains
+	// A host may reclaim idle pages at any time. An invalidation drops locked pages too.
+	pin := s.startHolder("", "pin", "f2")
 	s.mustFail(overwrite("f1", "b"), "Text file busy")
 	if err := os.Truncate(s.path("f1/f"), 1); !errors.Is(err, syscall.ETXTBSY) {
 		t.Errorf("truncate: %v", err)
@@ -346,6 +357,7 @@ func TestSharedPagesOfForks(t *testing.T) {
 	if !s.isCached("f2") {
 		t.Error("refused writes have dropped the pages")
 	}
+	pin.end()
 	s.stop()
 	s.startMeta()
 	s.mustFail(overwrite("old", "b"), "busy")
