@@ -85,6 +85,12 @@ func (d *testDB) addTable(prefix string, keys int) {
 	d.await("the flush", func() bool {
 		return slices.ContainsFunc(d.Tables(), func(t badger.TableInfo) bool { return t.MaxVersion == d.version })
 	})
+	// Badger lists the table first. Until it removes the old memtable and its log, reads do not reach the table.
+	d.await("the removal of the memtable", func() bool {
+		logs, err := filepath.Glob(filepath.Join(d.Opts().Dir, "*.mem"))
+		check(d.t, err)
+		return len(logs) == 1
+	})
 }
 
 func (d *testDB) ids() (ids []uint64) {
