@@ -256,6 +256,9 @@ type Inval struct {
 	Ino      meta.Ino // the inode's attributes and, unless Attr is set, its pages
 	Attr     bool
 	Off, Len uint64 // byte range of the pages; Len 0 means to the end
+	// Drain forbids the adapter to postpone pages that an open request has locked. Invalidated then means that
+	// the writeback of every page has been answered. A recall must not set it, because a write may wait for the Ack.
+	Drain bool
 
 	Dir  meta.Ino // the entry Name in directory Dir
 	Name string

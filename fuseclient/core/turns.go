@@ -185,10 +185,11 @@ func (d *database) release() {
 	d.c.dispatch(d.step)
 }
 
-// dropPages has the kernel write back and drop its pages of the index.
+// dropPages has the kernel write back and drop all its pages of the index. A page that arrived
+// later would be missing from the sealed index, and would overwrite the next holder's commits.
 func (d *database) dropPages(then func(Answer)) {
 	c, r := d.c, d.newStep(nil, then)
-	c.inval.invalidate(c.inval.invalFile(nil, d.Index), func() {
+	c.inval.invalidate([]Inval{{Ino: d.Index, Drain: true}}, func() {
 		c.wb.afterDeferredWrites(d.Index, r, func() { c.answer(r, nil, nil) })
 	})
 }

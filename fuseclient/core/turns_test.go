@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 
 	"agentdrive/metaserver/meta"
@@ -21,8 +22,13 @@ func TestInheritedTurnIsReleasedAfterItsPages(t *testing.T) {
 			h.streamUp()
 			h.welcome(77)
 			h.wantQuiet("while the kernel has pages")
+			drained := false
 			for _, v := range take[Invalidate](h) {
+				drained = drained || slices.Contains(v.Items, Inval{Ino: index, Drain: true})
 				h.step(Invalidated{Token: v.Token})
+			}
+			if !drained {
+				t.Error("the adapter was allowed to postpone pages of the index")
 			}
 			sent := h.op().Op
 			if x, ok := sent.(*meta.SetLock); !ok || x.Lock != meta.TurnLock(index, meta.Unlocked) {

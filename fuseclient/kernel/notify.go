@@ -158,9 +158,12 @@ func (c *conn) runInval(o *pendingInval, nextEpoch <-chan struct{}) {
 		c.newEpoch()
 	}
 	for _, it := range inodes {
-		if it.Attr {
+		switch {
+		case it.Attr:
 			c.invalInode(it.Ino, nil)
-		} else {
+		case it.Drain:
+			c.drainPages(it.Ino, rangeOf(it))
+		default:
 			c.dropPages(it.Ino, []span{rangeOf(it)}, nil)
 		}
 	}

@@ -171,6 +171,8 @@ func (c *conn) Accept(msg []byte, to fusetransport.Replier) fusetransport.Job {
 	case opForget, opBatchForget:
 		c.ps.HandleRequest([][]byte{msg}, nil)
 		return nil
+	case opNotifyReply: // see awaitWriteback
+		return nil
 	case opInterrupt:
 		if len(msg) >= interruptedAt+8 && !c.interrupt(binary.NativeEndian.Uint64(msg[interruptedAt:])) {
 			// The request is not registered yet: another worker has just read

@@ -50,6 +50,7 @@ const (
 	opCreate      = 35
 	opInterrupt   = 36
 	opIoctl       = 39
+	opNotifyReply = 41
 	opBatchForget = 42
 	opFallocate   = 43
 	opReadDirPlus = 44
@@ -65,6 +66,7 @@ const (
 	notifyInvalInode = 2
 	notifyInvalEntry = 3
 	notifyStore      = 4
+	notifyRetrieve   = 5
 	notifyIncEpoch   = 8
 	notifyPrune      = 9
 )
@@ -351,6 +353,13 @@ func storeMessage(node, off uint64, n uint32) []byte {
 	msg := notification(notifyStore, b)
 	e.PutUint32(msg, uint32(len(msg))+n)
 	return msg
+}
+
+// emptyRetrieveMessage asks for no bytes of a file. Its only effect is that the kernel sends NOTIFY_REPLY.
+func emptyRetrieveMessage(node uint64) []byte {
+	b := make([]byte, 32)
+	binary.NativeEndian.PutUint64(b[8:], node)
+	return notification(notifyRetrieve, b)
 }
 
 // invalEntryMessage drops an entry of a directory.

@@ -25,6 +25,7 @@ type readers struct {
 	idle    int
 	busy    int // workers that run a job
 	solo    solo
+	reads   openReads
 	stopped bool
 
 	overloaded  func() bool // procs.Overloaded, except in tests
@@ -136,6 +137,8 @@ func (p *readers) next() (Job, error) {
 func (p *readers) take(read func([]byte) (n, from int, err error)) (Job, error) {
 	buf := p.getReadBuf()
 	defer p.putReadBuf(buf)
+	round := p.beginRead()
+	defer p.endRead(round)
 	if p.isStopped() {
 		return nil, unix.ENODEV
 	}

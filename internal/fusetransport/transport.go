@@ -50,6 +50,8 @@ type Conn struct {
 	workers sync.WaitGroup
 	held    *keeper.Scope // that has copies of the descriptors, or nil
 	closed  atomic.Bool
+
+	catchUpMu sync.Mutex // otherwise calls of CatchUp could prolong each other forever
 }
 
 // New takes over fd, a mounted descriptor of /dev/fuse, also on error.
