@@ -89,6 +89,8 @@ func (se *session) dropUnverifiedClaims(c *claimCheck) {
 			// under a lease that lets it manage the inode's locks.
 			return (lease == nil || !lease.managesLocks) && len(d.locks.table.OwnedOn(l.Ino, se.ID)) == 0
 		}
-		return !owned && place != state.Inside
+		// A session of the whole drive can also lock an inode that no longer exists, such as an open
+		// file that was deleted while its mount had no session.
+		return se.confined() && !owned && place != state.Inside
 	})
 }
