@@ -59,7 +59,10 @@ func (o *eventOrder) admit(req *request) bool {
 	}
 	switch req.op {
 	case opCreate, opMkdir, opSymlink, opLink, opUnlink, opRmdir, opRename, opRename2: // bind(2) would not repeat its MKNOD
-		return !o.isOrdered(req, req.dir) || !o.restart(req)
+		if o.isOrdered(req, req.dir) {
+			return !o.restart(req)
+		}
+		o.forgetRestart(req.pid) // the watches may have changed since the call's first attempt
 	case opOpen:
 		writes := uint32At(req.in[0], inHeaderBytes)&syscall.O_ACCMODE != syscall.O_RDONLY
 		if writes && o.isOrdered(req, o.c.nodes.get(req.node).parent) {
@@ -73,11 +76,11 @@ func (o *eventOrder) admit(req *request) bool {
 	return true
 }
 
-// isOrdered reports whether a watching program has made a request whose inode or other directory is watched.
+// isOrdered reports whether a watching program has made a request whose inode or other directory may be watched.
 // An earlier daemon may have executed or restarted a request that is sent again, and overlayfs makes several changes in one call.
 func (o *eventOrder) isOrdered(req *request, dir uint64) bool {
 	w := o.c.events.watches.Watches()
-	return w.Any() && (w.Inodes[uint64(o.c.ino(req.node))] || w.Inodes[uint64(o.c.ino(dir))]) && w.HeldBy(req.pid) &&
+	return w.Any() && (w.MayInclude(uint64(o.c.ino(req.node))) || w.MayInclude(uint64(o.c.ino(dir)))) && w.HeldBy(req.pid) &&
 		req.unique&resentBit == 0 && o.c.entriesExpireAt.Load() == nil
 }
 
@@ -111,6 +114,12 @@ func (o *eventOrder) noteRestart(thread uint32) {
 	defer o.mu.Unlock()
 	maps.DeleteFunc(o.restarted, func(other uint32, _ systemCall) bool { return unix.Kill(int(other), 0) == unix.ESRCH })
 	o.restarted[thread] = call
+}
+
+func (o *eventOrder) forgetRestart(thread uint32) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	delete(o.restarted, thread)
 }
 
 // takeCheck reports whether a GETATTR is the permission check of a restarted call.

@@ -31,7 +31,12 @@ type Watches struct {
 
 	device    string
 	processes []uint32
+	growing   bool // the last scan has found a new watch
 }
+
+// MayInclude reports whether an inode is watched, or a program may still be adding its watches. For example,
+// a scan during a recursive watcher's walk finds only the first directories.
+func (w Watches) MayInclude(ino uint64) bool { return w.growing || w.Inodes[ino] }
 
 // Reread returns the watches as they are now, of the processes that had watches. It returns nil if Hidden is set.
 func (w Watches) Reread() Masks {
@@ -163,8 +168,11 @@ func (m *Mount) update(found Watches) {
 	defer m.mu.Unlock()
 	old := m.watches
 	if found.Hidden = found.Hidden || old.Hidden; found.Hidden == old.Hidden && maps.Equal(found.Inodes, old.Inodes) {
-		m.watches.processes = found.processes
+		m.watches.processes, m.watches.growing = found.processes, false
 		return
+	}
+	for ino := range found.Inodes {
+		found.growing = found.growing || !old.Inodes[ino]
 	}
 	if old.Any() {
 		found.Since = old.Since
