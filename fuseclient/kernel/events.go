@@ -58,6 +58,9 @@ func (m *Mount) startEvents() {
 		Watches: e.watches, Gaps: &e.gaps, OnThread: e.onReplayThread,
 	})
 	e.order = newEventOrder(c, e.replayer.Rounds())
+	if !e.inherited.since.IsZero() {
+		e.order.tookOverAt = coarseNow()
+	}
 	// A hidden program may wait for an event before it makes a request. Only its sandbox can reach a detached mount.
 	if e.inherited.hidden || !m.detached && watchers.ServesHiddenUsers(m.dev, m.cfg.AllowOther) {
 		e.watches.NoteRequest(0)

@@ -26,6 +26,8 @@ type eventOrder struct {
 	rounds  *replay.Rounds
 	awaited atomic.Int32 // the length of checks
 
+	tookOverAt coarseTime // from a daemon that knew of watches; otherwise 0
+
 	mu        sync.Mutex            // guards the fields below; a leaf
 	checks    map[uint32]dirCheck   // by thread
 	restarted map[uint32]systemCall // the kernel restarts a call only once
@@ -57,6 +59,7 @@ func (o *eventOrder) admit(req *request) bool {
 	if o == nil {
 		return true
 	}
+	o.inheritRestart(req)
 	switch req.op {
 	case opCreate, opMkdir, opSymlink, opLink, opUnlink, opRmdir, opRename, opRename2: // bind(2) would not repeat its MKNOD
 		if o.isOrdered(req, req.dir) {
@@ -114,6 +117,23 @@ func (o *eventOrder) noteRestart(thread uint32) {
 	defer o.mu.Unlock()
 	maps.DeleteFunc(o.restarted, func(other uint32, _ systemCall) bool { return unix.Kill(int(other), 0) == unix.ESRCH })
 	o.restarted[thread] = call
+}
+
+// inheritRestart counts a call as restarted if it may have begun under the previous daemon. A second ESTALE would reach the program.
+func (o *eventOrder) inheritRestart(req *request) {
+	if !o.tookOverAt.within(applyTime) || req.pid == 0 || req.op == opRead || req.op == opWrite { // no thread need wait for those
+		return
+	}
+	o.mu.Lock()
+	_, noted := o.restarted[req.pid]
+	o.mu.Unlock()
+	if noted {
+		return
+	}
+	call, _ := caller(req.pid).systemCall()
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.restarted[req.pid] = call
 }
 
 func (o *eventOrder) forgetRestart(thread uint32) {

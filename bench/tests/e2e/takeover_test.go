@@ -243,6 +243,7 @@ func TestDaemonKills(t *testing.T) {
 	w.appends(a+"/own/synced", b+"/own/synced", os.O_SYNC)
 	w.workDir(a + "/idle")
 	w.replayedNames(b+"/replayed", a+"/replayed")
+	w.names(a + "/replayed/watcher-") // the daemon restarts these calls, to order their events
 	w.repeat("git", func(n int) error {
 		return try(a+"/git", "sh", "-c", fmt.Sprintf("date +%%N >f%d && git add . && git -c user.name=a -c user.email=a@example.com commit -qm x", n%20))
 	}, func(n int) error {
