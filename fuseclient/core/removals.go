@@ -50,9 +50,11 @@ func (ic *inodeCache) mayBeRemoved(body meta.Op) bool {
 
 // noteStale adds an inode that a removal has changed to the answer, if the kernel may cache its
 // attributes (C11). The kernel updates only the inode that it looked up, and its request does
-// not say which that was. No other mount can have renamed a private inode. n may be nil.
+// not say which that was. No other mount can have renamed a private inode, but the adapter may have
+// shown a rename an alias in its place. n may be nil.
 func (ic *inodeCache) noteStale(r *request, n *node) {
-	if n != nil && !n.private && n.attrUntil > ic.c.now {
+	_, isRename := r.args.(*meta.Rename)
+	if n != nil && (!n.private || isRename) && n.attrUntil > ic.c.now {
 		r.stale = append(r.stale, n.ino)
 	}
 }

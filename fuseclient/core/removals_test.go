@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 
 	"agentdrive/internal/errs"
@@ -28,4 +29,17 @@ func TestChangeDuringRemovalAtServer(t *testing.T) {
 	h.replyErr(removal.ID, errs.NotExist)
 	h.wantErr(rename, errs.NotExist)
 	h.wantResult(h.request(chmod(fresh)))
+}
+
+// If the kernel was shown an alias of a rename's target, it takes the link from the alias.
+func TestRenameInvalidatesThePrivateFileThatItReplaces(t *testing.T) {
+	h := withLeases(t)
+	h.ownDir(1)
+	h.make(1, "new", meta.ModeRegular|0o644)
+	replaced := h.make(1, "old", meta.ModeRegular|0o644).Ino
+	h.wantResult(h.request(&meta.GetAttr{Ino: replaced}))
+	a := h.answer(h.request(&meta.Rename{OldParent: 1, OldName: "new", NewParent: 1, NewName: "old"}))
+	if a.Err != nil || !slices.Contains(a.Stale, replaced) {
+		t.Fatalf("answer %+v, want inode %d to be stale", a, replaced)
+	}
 }
