@@ -31,6 +31,10 @@ const (
 // It also suspends them while no level needs a compaction, because they look for work 40 times a second,
 // and those wake-ups would be a third of an idle server's processor time.
 //
+// It runs the first compaction as a step, too. While one of Badger's workers compacts level 0, the other may merge
+// the newer tables within that level. That merge drops tombstones unless a lower level overlaps it, and
+// so would revive the deleted keys that the first compaction is moving down.
+//
 // Every compaction rests after each table, within the budget for background work. Badger splits a large
 // compaction among five goroutines, which would otherwise take the processors from the applier.
 type compactor struct {
@@ -93,7 +97,7 @@ func (c *compactor) stop() {
 func (c *compactor) run() {
 	defer close(c.stopped)
 	for !c.closing {
-		if c.request == nil && !c.mustSuspend() && !c.isIdle() {
+		if c.request == nil && !c.mustSuspend() && !c.isIdle() && c.g.hasLowerLevels() {
 			c.wait(spacePoll)
 			continue
 		}
@@ -108,8 +112,11 @@ func (c *compactor) run() {
 	}
 }
 
-// isIdle reports whether Badger's own compactions would find nothing to do.
+// isIdle reports whether no level needs a compaction.
 func (c *compactor) isIdle() bool {
+	if !c.g.hasLowerLevels() {
+		return !c.g.isLevel0Overfull()
+	}
 	return !slices.ContainsFunc(c.g.db.Levels(), func(l badger.LevelInfo) bool { return l.Score >= 1 })
 }
 
@@ -139,7 +146,7 @@ func (c *compactor) beforeStep() badgerhooks.Decision {
 				c.answer(err)
 			}
 		}
-		if c.request != nil || c.mustSuspend() && c.g.level0() > c.g.db.Opts().NumLevelZeroTables {
+		if c.request != nil || c.mustSuspend() && c.g.isLevel0Overfull() {
 			err := c.borrow()
 			if err == nil {
 				return badgerhooks.Step
@@ -158,6 +165,8 @@ func (c *compactor) beforeStep() badgerhooks.Decision {
 			if c.closing {
 				return badgerhooks.Resume
 			}
+		case !c.g.hasLowerLevels():
+			return badgerhooks.Step
 		default:
 			return badgerhooks.Resume
 		}

@@ -2,7 +2,9 @@ package store
 
 import (
 	"fmt"
+	"sync"
 	"testing"
+	"time"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/pace"
@@ -39,6 +41,54 @@ func TestCompactionsSpendTheBudget(t *testing.T) {
 	if pace.Background.Worked() == before || s.gen.isCompactionUrgent() {
 		t.Error("the compaction was not paced")
 	}
+}
+
+// Badger merges tables within level 0 once they are 10 s old, if a compaction of older tables is still running.
+// Only one of its two workers does that, and either may start the first compaction, so the test has several stores.
+func TestSlowFirstCompactionRevivesNoKey(t *testing.T) {
+	need.Time(t)
+	var stores sync.WaitGroup
+	for i := range 8 {
+		stores.Go(func() { t.Run(fmt.Sprint(i), deleteDuringFirstCompaction) })
+	}
+	stores.Wait()
+}
+
+func deleteDuringFirstCompaction(t *testing.T) {
+	s := open(t, t.TempDir())
+	started, released := make(chan struct{}), make(chan struct{})
+	release := sync.OnceFunc(func() { close(released) })
+	defer release()
+	var first sync.Once
+	s.gen.compactor.hooks.AfterTable = func(time.Duration) {
+		isFirst := false
+		if first.Do(func() { isFirst = true }); isFirst {
+			close(started)
+			<-released
+		}
+	}
+	addTables := func(change func(tx *Tx)) {
+		for range s.gen.db.Opts().NumLevelZeroTables + 1 {
+			tx, err := s.Begin()
+			check(t, err)
+			change(tx)
+			check(t, tx.Commit(s.Applied().Index+1, 1))
+			check(t, s.Flush())
+		}
+	}
+	addTables(func(tx *Tx) { tx.Set([]byte("key"), []byte("old")) })
+	<-started
+	addTables(func(tx *Tx) { tx.Delete([]byte("key")) })
+	time.Sleep(12 * time.Second)
+	release()
+	check(t, s.gen.compactor.flatten(unthrottled))
+
+	v := mustView(t, s)
+	defer v.Release()
+	if pairs := contents(t, v); len(pairs) > 0 {
+		t.Errorf("the deleted key is back: %v", pairs)
+	}
+	check(t, s.Verify())
 }
 
 func TestScrubRestsAmongDeletedKeysAndYieldsOnlyOnce(t *testing.T) {

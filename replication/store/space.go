@@ -67,6 +67,9 @@ func (g *generation) awaitLevel0(stop <-chan struct{}) error {
 // level0 counts the tables of that level.
 func (g *generation) level0() int { return g.db.Levels()[0].NumTables }
 
+// isLevel0Overfull reports whether Flatten compacts that level even while it is the only one.
+func (g *generation) isLevel0Overfull() bool { return g.level0() > g.db.Opts().NumLevelZeroTables }
+
 func (g *generation) tableBytes() (n int64) {
 	for _, t := range g.db.Tables() {
 		n += int64(t.OnDiskSize)
@@ -141,7 +144,7 @@ func (s *Store) compact(mayContinue func() error) error {
 	defer s.unref(g)
 	// Badger leaves a small level 0 alone while it is the only level. Commits stop
 	// if level 0 grows much larger than that, so a large one gets no more tables.
-	for g.level0() <= g.db.Opts().NumLevelZeroTables {
+	for !g.isLevel0Overfull() {
 		if err := s.Flush(); err != nil {
 			return err
 		}

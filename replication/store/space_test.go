@@ -201,19 +201,20 @@ func TestCompactFlushesWhatWasOnlyRewrittenInMemory(t *testing.T) {
 	}
 }
 
+// The store runs the first compaction itself, which takes one more table. Badger's workers run the second.
 func TestCompactionsResumeWhenThereIsWork(t *testing.T) {
-	s, err := Open(Options{Dir: t.TempDir(), MemTable: MinMemTable})
-	check(t, err)
-	defer s.Close()
-	for index := range uint64(s.gen.db.Opts().NumLevelZeroTables) {
-		tx, err := s.Begin()
-		check(t, err)
-		tx.Set([]byte{byte(index)}, nil)
-		check(t, tx.Commit(index+1, 1))
-		check(t, s.Flush())
-	}
-	for !s.gen.hasLowerLevels() {
-		time.Sleep(spacePoll)
+	s := open(t, t.TempDir())
+	usual := s.gen.db.Opts().NumLevelZeroTables
+	for _, tables := range []int{usual + 1, usual} {
+		for range tables {
+			commit1(t, s, s.Applied().Index+1, "key", "value")
+			check(t, s.Flush())
+		}
+		for deadline := time.Now().Add(time.Minute); s.gen.level0() > 0; time.Sleep(spacePoll) {
+			if time.Now().After(deadline) {
+				t.Fatalf("%d of %d tables are still in level 0", s.gen.level0(), tables)
+			}
+		}
 	}
 }
 
