@@ -3,6 +3,7 @@ package store
 import (
 	"fmt"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -59,10 +60,9 @@ func deleteDuringFirstCompaction(t *testing.T) {
 	started, released := make(chan struct{}), make(chan struct{})
 	release := sync.OnceFunc(func() { close(released) })
 	defer release()
-	var first sync.Once
+	var held atomic.Bool
 	s.gen.compactor.hooks.AfterTable = func(time.Duration) {
-		isFirst := false
-		if first.Do(func() { isFirst = true }); isFirst {
+		if !held.Swap(true) {
 			close(started)
 			<-released
 		}
