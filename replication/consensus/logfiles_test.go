@@ -95,6 +95,13 @@ func TestPowerCutLeavesNoEntriesInTheSpare(t *testing.T) {
 		fs := fakedisk.NewMem()
 		v := newLogFiles(t, fs)
 		appendSynced(t, createSegment(t, v, "1.wal"), []byte("entry"), testLogSize-10)
+		// The spare is made in the background, before or after that append syncs the directory. Half of the seeds make sure of its name.
+		v.spare <- <-v.spare
+		if seed < 30 {
+			if err := fs.SyncDir(testLogDir); err != nil {
+				t.Fatal(err)
+			}
+		}
 		f := createSegment(t, v, "2.wal")
 		if _, err := f.WriteAt([]byte("torn"), 0); err != nil {
 			t.Fatal(err)
