@@ -4,18 +4,15 @@ package kernel
 
 import (
 	"errors"
-	"maps"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
 
 	"golang.org/x/sys/unix"
 
-	"agentdrive/fuseclient/internal/fusemount"
 	"agentdrive/fuseclient/internal/isolated"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -61,54 +58,17 @@ func (c *conn) Moved(dir meta.Ino) {
 	}
 	c.goNotify(func() {
 		for dirs := c.moves.take(); dirs != nil; dirs = c.moves.take() {
-			start := time.Now()
-			found := workDirs(c.self.dev)
-			searched := time.Since(start)
-			for _, w := range found {
+			scan := hostWorkDirs.scanInTurn(c.ended)
+			for _, w := range scan.byDevice[c.self.dev] {
 				c.refreshWorkDir(w, dirs)
 			}
 			select { // limit the scans to a tenth of a CPU
-			case <-time.After(10 * searched):
+			case <-time.After(10 * scan.took):
 			case <-c.ended:
 				return
 			}
 		}
 	})
-}
-
-// workDir is a working directory in one mount, and the processes that use it.
-type workDir struct {
-	ino   meta.Ino
-	users []caller
-}
-
-// procScanMu lets only one of a daemon's mounts scan /proc at a time.
-var procScanMu sync.Mutex
-
-// workDirs lists the working directories on a device. It causes no request.
-func workDirs(dev string) []*workDir {
-	procScanMu.Lock()
-	defer procScanMu.Unlock()
-	found := map[[2]uint64]*workDir{}
-	all, _ := os.ReadDir("/proc") // use whatever could be read
-	for _, e := range all {
-		pid, err := strconv.ParseUint(e.Name(), 10, 32)
-		if err != nil {
-			continue
-		}
-		var st unix.Statx_t
-		err = unix.Statx(unix.AT_FDCWD, caller(pid).path("cwd"), unix.AT_STATX_DONT_SYNC,
-			unix.STATX_INO|unix.STATX_MNT_ID, &st)
-		if err != nil || fusemount.DeviceName(&st) != dev {
-			continue
-		}
-		key := [2]uint64{st.Mnt_id, st.Ino}
-		if found[key] == nil {
-			found[key] = &workDir{ino: meta.Ino(st.Ino)}
-		}
-		found[key].users = append(found[key].users, caller(pid))
-	}
-	return slices.Collect(maps.Values(found))
 }
 
 // refreshTries bounds the attempts at one working directory. The kernel refuses to move a
