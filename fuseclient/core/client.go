@@ -19,7 +19,7 @@ const (
 	againDelay        = Time(20e6)  // first back-off after errs.Again; doubles up to maxDelay
 	maxDelay          = Time(1e9)   // longest back-off before an operation is retried
 	quotaDelay        = Time(640e6) // time for the servers to free the quota of unpinned inodes
-	maxReconnectDelay = Time(250e6) // longest reconnect back-off; short, to find a new leader quickly
+	maxReconnectDelay = Time(250e6) // longest reconnect back-off, except for outageDelay; short, to find a new leader quickly
 	silenceTimeout    = Time(1e9)   // silence before a stream with unanswered frames is probed
 	welcomeTimeout    = Time(1e9)   // first wait for Welcome; doubles with each attempt
 	welcomePeriods    = 2           // longest wait for Welcome, in RenewEvery periods

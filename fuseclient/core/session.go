@@ -91,8 +91,20 @@ func (ses *session) reconnect(hint string) {
 	ses.backoff = min(2*d, maxReconnectDelay)
 	if hint != "" {
 		d /= 4
+	} else {
+		d = max(d, ses.outageDelay())
 	}
 	ses.connect(hint, ses.c.now+d)
+}
+
+// outageDelay is the pause between attempts in a long outage, when hundreds of mounts must leave the
+// processors to servers that are starting. The pause grows only after validUntil, so it cannot cost a session
+// that a quick attempt would save. A later leader keeps the session for a whole TTL.
+func (ses *session) outageDelay() Time {
+	if ses.id == 0 || ses.validUntil == 0 {
+		return 0
+	}
+	return min(ses.c.now-ses.validUntil, ses.renewEvery()) / 4
 }
 
 // resetBackoff forgets earlier attempts to reach a leader.

@@ -45,6 +45,34 @@ func TestBackOffDoublesAndWelcomeResetsIt(t *testing.T) {
 	}
 }
 
+func TestPauseGrowsOnlyAfterTheSessionMayHaveExpired(t *testing.T) {
+	h := ready(t)
+	pause := func() Time {
+		take[Connect](h)
+		h.streamDown()
+		return one(h, take[Connect](h), "connects").After - h.now
+	}
+	for range 3 {
+		pause()
+	}
+	for _, step := range []struct{ wait, want Time }{{15e9, 250e6}, {2e9, 500e6}, {3e9, 1250e6}, {3600e9, 1250e6}} {
+		h.advance(step.wait)
+		if got := pause(); got != step.want {
+			t.Fatalf("pause of %d at %d after the session's end, want %d", got, h.now-h.c.ses.validUntil, step.want)
+		}
+	}
+	h.streamUp()
+	h.frame(&meta.NotLeader{Leader: 2, Address: "b:1"})
+	if got := one(h, take[Connect](h), "connects").After - h.now; got != maxReconnectDelay/4 {
+		t.Fatalf("pause of %d after a hint", got)
+	}
+	h.streamUp()
+	h.welcome(1)
+	if got := pause(); got != 50e6 {
+		t.Fatalf("pause of %d after Welcome", got)
+	}
+}
+
 func TestNotLeaderGivesHint(t *testing.T) {
 	h := ready(t)
 	h.frame(&meta.NotLeader{Leader: 2, Address: "b:1"})
