@@ -211,7 +211,7 @@ func (c *chaos) work() (stop func()) {
 					"ADMIN="+strings.Join(c.admin(), " "))
 				if r := cluster.Exec(c.t.Context(), c.mount("a"), 10*time.Minute, env, "sh", "-ec",
 					chaosFunctions+script, name, fmt.Sprint(round)); r.Code != 0 && c.t.Context().Err() == nil {
-					c.t.Errorf("%s: %v", name, r)
+					c.t.Errorf("%s %s: %v", time.Now().UTC().Format("15:04:05.000"), name, r)
 					return
 				} else if r.Code != 0 {
 					return
