@@ -46,7 +46,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	c.logLocalOp(rec, dir, n)
 	n.createSeq = rec.seq
 	if n.attr.IsRegular() {
-		c.wb.cacheEmptyMap(ino, rec.seq)
+		c.wb.cacheEmptyMap(ino)
 	}
 	c.cache.recent.set(o.Parent, o.Name, ino)
 	r.local = true

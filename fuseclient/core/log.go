@@ -113,9 +113,6 @@ func (lg *opLog) afterDurable(seq uint64, r *request, fn func(err error)) {
 	lg.waiters = append(lg.waiters, logWaiter{seq: seq, req: r, fn: fn})
 }
 
-// durable is the seq up to which the log is durable.
-func (lg *opLog) durable() uint64 { return lg.acked }
-
 // mayAppend reports whether a new local operation may start. It bounds the age
 // and size of what a crash can lose.
 func (lg *opLog) mayAppend() bool {
@@ -188,6 +185,12 @@ func (lg *opLog) sendReady() {
 		lg.flushAt = 0
 	} else {
 		lg.flushAt = lg.c.now + lg.batchDelay()
+	}
+}
+
+// resendThrough sends records up to seq that an earlier stream has carried, even if a tunnel's window is full.
+func (lg *opLog) resendThrough(seq uint64) {
+	for lg.sent < seq && lg.sendFrame() {
 	}
 }
 

@@ -192,10 +192,10 @@ func (wb *writeBack) onWriteDurable(f *file, r *record, err error) {
 	wb.removeIfUnused(f)
 }
 
-// cacheEmptyMap caches an empty extent map for a file that log record seq
-// creates, so that reading it needs no round trip.
-func (wb *writeBack) cacheEmptyMap(ino meta.Ino, seq uint64) {
-	wb.c.reads.maps.Fill(ino, wb.c.leases.nodeOf(ino).attr.DataVersion, extentmap.Range{End: meta.MaxSize}).Born = seq
+// cacheEmptyMap caches an empty extent map for a file that was just
+// created, so that reading it needs no round trip.
+func (wb *writeBack) cacheEmptyMap(ino meta.Ino) {
+	wb.c.reads.maps.Fill(ino, wb.c.leases.nodeOf(ino).attr.DataVersion, extentmap.Range{End: meta.MaxSize})
 }
 
 // beforeTruncate is logBufferedData for a truncation. It first drops the data

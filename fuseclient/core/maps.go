@@ -15,7 +15,7 @@ const (
 	mapMinExtents = 16      // fewest extents requested from the offset of a read
 )
 
-func newMapCache(c *Client) *extentmap.Cache { return extentmap.New(c.maxMapBytes(), c.log.durable) }
+func newMapCache(c *Client) *extentmap.Cache { return extentmap.New(c.maxMapBytes()) }
 
 // cacheMap caches a reply that covers the file from offset lo. Content from
 // offset cut on has been truncated since.

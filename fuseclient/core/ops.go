@@ -66,9 +66,21 @@ func (oq *ops) submit(o *op) {
 	o.afterSeq = min(o.afterSeq, oq.c.log.last) // afterSeq may refer to a lost session's log
 	o.read = o.body.Kind().IsRead()
 	if o.read {
+		oq.orderAfterCreation(o)
 		oq.queuedReads = append(oq.queuedReads, o)
 	} else {
 		oq.queuedMutations = append(oq.queuedMutations, o)
+	}
+}
+
+// orderAfterCreation makes a read or a lock follow the records that create its inodes, because the
+// servers would answer errs.Stale before. A mutation follows the whole log anyway.
+func (oq *ops) orderAfterCreation(o *op) {
+	lg := &oq.c.log
+	for _, ino := range meta.Describe(o.body).Inodes {
+		if n := oq.c.leases.nodeOf(ino); n != nil && n.createSeq > lg.acked {
+			o.afterSeq, lg.flushTo = max(o.afterSeq, n.createSeq), max(lg.flushTo, n.createSeq)
+		}
 	}
 }
 
@@ -178,6 +190,7 @@ func (oq *ops) resend() {
 			oq.inFlight.Delete(o.id)
 			o.done(nil, errs.E("lock.set", errs.Interrupted, "", nil))
 		} else {
+			oq.c.log.resendThrough(o.afterSeq)
 			oq.sendOp(o)
 		}
 	}

@@ -68,21 +68,9 @@ func (rp *readPlanner) readFile(r *request, o ReadFile) {
 	rp.planRead(r, o)
 }
 
-// planRead answers a read from the cached map, or fetches the map. If the
-// file's creation is still in the log, it waits for that first, because the
-// servers do not know the file yet.
+// planRead answers a read from the cached map, or fetches the map.
 func (rp *readPlanner) planRead(r *request, o ReadFile) {
 	if r.done || rp.readFromCache(r, o) {
-		return
-	}
-	if m := rp.maps.Get(o.Ino); m != nil && m.Born > rp.c.log.durable() {
-		rp.c.log.afterDurable(m.Born, r, func(err error) {
-			if err != nil {
-				rp.c.answer(r, nil, err)
-			} else if !r.done {
-				rp.readFromServer(r, o)
-			}
-		})
 		return
 	}
 	if rp.c.prefetch.onMapMiss(r, o) {

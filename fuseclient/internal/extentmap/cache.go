@@ -12,18 +12,14 @@ import (
 // Cache holds maps within a memory limit, and evicts the least recently used. It is
 // not safe for concurrent use.
 type Cache struct {
-	limit   int
-	durable func() uint64
-	table   btree.Map[meta.Ino, *Map]
-	lru     list.List // of *Map, newest first
-	cost    int
+	limit int
+	table btree.Map[meta.Ino, *Map]
+	lru   list.List // of *Map, newest first
+	cost  int
 }
 
-// New returns a cache of about limit bytes. It does not evict a map whose Born is
-// after durable(), because the servers cannot be asked about that file yet.
-func New(limit int, durable func() uint64) *Cache {
-	return &Cache{limit: limit, durable: durable}
-}
+// New returns a cache of about limit bytes.
+func New(limit int) *Cache { return &Cache{limit: limit} }
 
 // Has reports whether a file has a map, without counting as a use.
 func (c *Cache) Has(ino meta.Ino) bool {
@@ -89,7 +85,7 @@ func (c *Cache) SetLimit(limit int) {
 func (c *Cache) evict(m *Map) {
 	for c.cost > c.limit {
 		oldest := c.lru.Back().Value.(*Map)
-		if oldest == m || oldest.Born > c.durable() {
+		if oldest == m {
 			return
 		}
 		c.Drop(oldest.ino)
@@ -98,7 +94,7 @@ func (c *Cache) evict(m *Map) {
 
 // Release says that a map will probably not be used again. It is dropped, unless the cache is mostly empty.
 func (c *Cache) Release(m *Map) {
-	if c.cost > c.limit/4 && m.Born <= c.durable() {
+	if c.cost > c.limit/4 {
 		c.Drop(m.ino)
 	}
 }

@@ -10,8 +10,6 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-func allDurable() uint64 { return meta.MaxSize }
-
 // content returns bytes that identify where each byte of the ranges comes from.
 func content(ranges ...Range) (out []byte) {
 	for _, r := range ranges {
@@ -33,7 +31,7 @@ func TestMapAgreesWithAnArray(t *testing.T) {
 	const size = 200
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		c := New(1<<20, allDurable)
+		c := New(1 << 20)
 		m := c.Fill(1, 1)
 		want, known := make([]byte, size), make([]byte, size)
 		for range 40 {
@@ -72,7 +70,7 @@ func TestMapAgreesWithAnArray(t *testing.T) {
 
 func TestMemoryIsBounded(t *testing.T) {
 	const limit = 8 << 20
-	c := New(limit, allDurable)
+	c := New(limit)
 	c.Fill(1, 1, Range{End: 10})
 	large := c.Fill(2, 1)
 	page := make([]byte, 4096)
@@ -91,18 +89,13 @@ func TestMemoryIsBounded(t *testing.T) {
 	}
 }
 
-func TestEvictionWaitsUntilAFileIsDurable(t *testing.T) {
-	durable := uint64(4)
-	c := New(2*mapCost, func() uint64 { return durable })
-	c.Fill(1, 1).Born = 5
+func TestEvictsTheLeastRecentlyUsed(t *testing.T) {
+	c := New(2 * mapCost)
+	c.Fill(1, 1)
 	c.Fill(2, 1)
+	c.Get(1)
 	c.Fill(3, 1)
-	if !c.Has(1) {
-		t.Fatal("evicted a file that the servers do not know")
-	}
-	durable = 5
-	c.Fill(4, 1)
-	if len(c.Files()) != 2 || !c.Has(3) || !c.Has(4) {
+	if len(c.Files()) != 2 || !c.Has(1) || !c.Has(3) {
 		t.Fatalf("cached: %v", c.Files())
 	}
 }
@@ -125,7 +118,7 @@ func TestMalformedReply(t *testing.T) {
 }
 
 func TestReleaseDropsAMapOnlyWhenRoomIsNeeded(t *testing.T) {
-	c := New(8*mapCost, allDurable)
+	c := New(8 * mapCost)
 	c.Release(c.Fill(1, 1))
 	c.Fill(2, 1)
 	c.Release(c.Fill(3, 1))

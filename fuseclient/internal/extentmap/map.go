@@ -21,9 +21,6 @@ const (
 type Map struct {
 	// Version is a content version that no range is older than.
 	Version uint64
-	// Born is the log position at which the file is created, or 0 if the servers
-	// already knew it.
-	Born uint64
 
 	ino    meta.Ino
 	elem   *list.Element
