@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 )
 
@@ -176,7 +177,7 @@ func awaitStopped(pid int) {
 				stopped = 0
 			}
 		}
-		if stopped > 0 && len(threads) <= 1 {
+		if !procfs.Runs(pid) {
 			return
 		}
 	}

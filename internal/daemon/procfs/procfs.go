@@ -2,6 +2,7 @@
 package procfs
 
 import (
+	"bytes"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -98,15 +99,16 @@ func MountAt(dir string) (Mount, bool, error) {
 // killed process can be a zombie while another, blocked in I/O, still holds the
 // process's sockets and locks.
 func Runs(pid int) bool {
-	threads, _ := filepath.Glob(fmt.Sprintf("/proc/%d/task/*/stat", pid))
-	for _, stat := range threads {
-		b, _ := os.ReadFile(stat)
-		// The state follows the name, which stands in parentheses and may hold any.
-		if i := strings.LastIndex(string(b), ") "); i >= 0 && i+2 < len(b) && b[i+2] != 'Z' && b[i+2] != 'X' {
-			return true
-		}
+	// A listing of the threads could skip one while others exit, so this reads their number.
+	const state, threads = 0, 17
+	b, _ := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
+	// The fields follow the name, which stands in parentheses and may hold any.
+	fields := strings.Fields(string(b[bytes.LastIndexByte(b, ')')+1:]))
+	if len(fields) <= threads {
+		return false
 	}
-	return false
+	count, _ := strconv.Atoi(fields[threads])
+	return count > 1 || fields[state] != "Z" && fields[state] != "X"
 }
 
 // User is a process that uses a file or directory.
