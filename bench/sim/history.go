@@ -159,6 +159,12 @@ func (h *history) begins(k *kernel, op meta.Op) *mutation {
 	return m
 }
 
+// replaces notes the inode at a rename's new name. Its link count changes, but neither the request nor the answer names it.
+func (h *history) replaces(op *meta.Rename, ino meta.Ino) {
+	m := h.byOp[op]
+	m.keys = append(m.keys, histKey{'a', ino, ""})
+}
+
 // answered notes that the client has decided: what it did by itself it did in
 // the session of this moment.
 func (h *history) answered(op any, err error) {

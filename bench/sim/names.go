@@ -234,6 +234,9 @@ func (a *app) renameLocked(from, to, r, over *ref, op *meta.Rename) {
 		}
 		a.end()
 	}, from, to)
+	if over != nil {
+		k.c.w.history.replaces(op, over.ino)
+	}
 }
 
 func (k *kernel) moveDents(src, dst dentry, swap bool) {
