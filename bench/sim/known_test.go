@@ -68,6 +68,7 @@ var knownSeeds = map[string]uint64{
 	"wait-for-own-write":      153,
 	"attr-beside-change":      80,
 	"attr-beside-setattr":     9,
+	"log-before-reply":        10663,
 	"notify-alone":            22,
 	"S11-no-replay":           8,
 	"S11-no-seal":             182,
