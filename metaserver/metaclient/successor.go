@@ -162,7 +162,8 @@ func (c *Client) after(ctx context.Context, group uint32, last leaderTerm, addr 
 		return leaderTerm{}
 	case r.Here:
 		return leaderTerm{r.Term, addr}
-	case r.Term > last.term:
+	case r.Term > last.term || r.Address != last.addr:
+		// last can be wrong: a candidate that gets a late heartbeat reports its new term with the old leader.
 		return leaderTerm{r.Term, r.Address}
 	}
 	return leaderTerm{}

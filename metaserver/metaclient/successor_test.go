@@ -111,6 +111,27 @@ func TestTheLeaderLeadsStill(t *testing.T) {
 	}
 }
 
+// Server a was reported as the leader of term 3, which b has won.
+func TestWrongLeaderOfATermIsCorrected(t *testing.T) {
+	f := newFakes(t)
+	for _, name := range []string{"a", "b"} {
+		f.serve(name, &fake{lead: leads, elected: func(ctx context.Context, q *meta.LeaderCall) (*meta.LeaderReply, error) {
+			if q.After < 3 {
+				return &meta.LeaderReply{Term: 3, Address: "b:1", Here: name == "b"}, nil
+			}
+			<-ctx.Done()
+			return nil, ctx.Err()
+		}})
+	}
+	c := f.client("a:1", "b:1")
+	c.noteLeader(1, leaderTerm{3, "a:1"})
+	for attempt := range 2 {
+		if got := c.elected(f.ctx, 1); got != "b:1" {
+			t.Errorf("attempt %d goes to %q", attempt, got)
+		}
+	}
+}
+
 // welcome serves a stream that is welcomed and then hears nothing.
 func welcome(fs rpc.FrameStream) error {
 	if _, err := fs.Recv(); err != nil {
