@@ -228,8 +228,8 @@ func (o *oracle) ofData(s meta.SessionID, op meta.Op) bool {
 	case *meta.Write:
 		return true
 	case *meta.SetAttr:
-		c := o.w.history.clients[s]
-		return x.Set&^(meta.SetSize|meta.KillPriv) == 0 && c != nil && c.kernel.failed
+		k := o.w.history.incarnations[s].k // the client may have restarted since it sent the record
+		return x.Set&^(meta.SetSize|meta.KillPriv) == 0 && k != nil && k.failed
 	}
 	return false
 }

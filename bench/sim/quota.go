@@ -50,9 +50,9 @@ func (o *oracle) overQuota(index uint64, it *state.Item, got meta.Outcome) bool 
 		for i := range op.Extents {
 			bytes += uint64(op.Extents[i].Len)
 		}
-		if c := o.w.history.clients[it.Session]; c != nil {
-			c.kernel.failed = true
-			o.w.data.blockFailed(c)
+		if k := o.w.history.incarnations[it.Session].k; k != nil {
+			k.failed = true
+			o.w.data.blockFailed(k.c)
 		}
 	}
 	if (p.Files == 0 || files == 0 || u.Files+files+it.Reserved.Files <= p.Files) &&
