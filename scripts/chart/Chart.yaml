@@ -1,5 +1,5 @@
 apiVersion: v2
 name: agentdrive
 description: Agent Drive's storage servers, CSI driver and control plane
-version: 0.6.0-dev
+version: 0.7.0-dev
 kubeVersion: ">=1.30.0-0"
