@@ -69,7 +69,10 @@ func (j *Job) gitRulesAt(ctx context.Context, fs Filesystem, dir string) (*gitRu
 
 // gitRulesFrom returns the rules of a directory without those of its parents.
 func (j *Job) gitRulesFrom(ctx context.Context, fs Filesystem, dir string) (*gitRules, error) {
-	g := &gitRules{fs: fs, dir: dir, global: posixClasses.Replace(j.GlobalIgnore)}
+	if err := ignore.CheckFile("core.excludesFile", j.GlobalIgnore); err != nil {
+		return nil, err
+	}
+	g := &gitRules{fs: fs, dir: dir, global: j.GlobalIgnore}
 	g.patterns = g.patterns.With("", g.global)
 	return g, g.load(ctx)
 }
@@ -106,6 +109,13 @@ func (g *gitRules) fold(text string) string {
 		return strings.ToLower(norm.NFC.String(text))
 	}
 	return text
+}
+
+func (g *gitRules) foldPatterns(text string) string {
+	if g.foldCase {
+		text = strings.ReplaceAll(text, "[:upper:]", "[:lower:]")
+	}
+	return g.fold(text)
 }
 
 // findGitDir returns the repository of the working tree dir. As in git, a .git without HEAD counts as missing.
@@ -154,7 +164,7 @@ func (g *gitRules) loadRepository(ctx context.Context, gitDir string) error {
 		return err
 	}
 	*g = gitRules{fs: g.fs, dir: g.dir, global: g.global, foldCase: hasSetting(config, "ignorecase=true")}
-	g.patterns = g.patterns.With("", g.fold(g.global))
+	g.patterns = g.patterns.With("", g.foldPatterns(g.global))
 	hashSize := sha1.Size
 	if hasSetting(config, "objectformat=sha256") {
 		hashSize = sha256.Size
@@ -174,22 +184,10 @@ func (g *gitRules) loadRepository(ctx context.Context, gitDir string) error {
 	return g.addPatterns(ctx, path.Join(common, "info/exclude"))
 }
 
-// posixClasses spells out the classes that git has and package ignore lacks. Replicas apply merges with
-// that package, so its rules cannot change.
-var posixClasses = strings.NewReplacer("[:digit:]", "0-9", "[:xdigit:]", "0-9a-fA-F", "[:lower:]", "a-z", "[:upper:]", "A-Z",
-	"[:alpha:]", "a-zA-Z", "[:alnum:]", "0-9a-zA-Z", "[:blank:]", " \t", "[:space:]", " \t-\r", "[:cntrl:]", "\x01-\x1f\x7f",
-	"[:print:]", " -~", "[:graph:]", `"-~!`, "[:punct:]", ":-@!-/[-`{-~")
-
 func (g *gitRules) addPatterns(ctx context.Context, file string) error {
 	data, err := readIfExists(ctx, g.fs, file)
-	text := string(data)
-	// Git would match nothing, and the copy would have the files that the author meant to leave out.
-	if strings.Contains(text, "\x00") || !strings.Contains(text, "\n") && strings.Contains(strings.TrimSpace(text), "\r") {
-		return errs.E("", errs.Invalid, fmt.Sprintf("%q has an encoding or line ends that git cannot read", file), nil).
-			WithHint("save it as UTF-8, with LF or CRLF")
-	}
-	g.patterns = g.patterns.With(g.inRepo, g.fold(posixClasses.Replace(text)))
-	return err
+	g.patterns = g.patterns.With(g.inRepo, g.foldPatterns(string(data)))
+	return cmp.Or(err, ignore.CheckFile(file, string(data)))
 }
 
 // hasSetting looks for KEY=VALUE in the text of a git configuration.

@@ -1,63 +1,78 @@
-// Package ignore matches paths against patterns in the syntax of .gitignore.
+// Package ignore matches paths against patterns in the syntax of .gitignore. Every command that reads
+// such patterns uses this package, and a test compares it with git.
 package ignore
 
 import (
+	"fmt"
+	"path"
 	"slices"
 	"strings"
 
-	"github.com/bmatcuk/doublestar/v4"
+	"agentdrive/internal/errs"
 )
 
 // Rules is a list of patterns, of which the last that matches decides.
 type Rules []rule
 
 type rule struct {
-	dir, glob        string
+	dir              string
+	glob             glob
 	negated, dirOnly bool
+	anchored         bool // the glob is for the path below dir, not for the last name
 }
 
 // With returns r followed by the lines of a file in the directory dir, which is "" for the root.
+// As in git, a malformed pattern matches nothing.
 func (r Rules) With(dir, text string) Rules {
-	r = slices.Clip(r)
+	r, dir = slices.Clip(r), dir+"/"
 	for line := range strings.Lines(strings.TrimPrefix(text, "\ufeff")) {
-		line = strings.TrimRight(line, "\r\n")
-		for strings.HasSuffix(line, " ") && !strings.HasSuffix(line, `\ `) {
-			line = line[:len(line)-1]
+		line = trimSpaces(strings.TrimSuffix(strings.TrimSuffix(line, "\n"), "\r"))
+		if line == "" || line[0] == '#' {
+			continue
 		}
-		if line != "" && line[0] != '#' {
-			r = append(r, parse(dir, line))
+		x := rule{dir: dir}
+		line, x.negated = strings.CutPrefix(line, "!")
+		line, x.dirOnly = strings.CutSuffix(line, "/")
+		x.anchored = strings.Contains(line, "/")
+		var ok bool
+		if x.glob, ok = parseGlob(strings.TrimPrefix(line, "/")); ok {
+			r = append(r, x)
 		}
 	}
 	return r
+}
+
+// trimSpaces removes the trailing spaces that no backslash escapes.
+func trimSpaces(line string) string {
+	trimmed := strings.TrimRight(line, " ")
+	if backslashes := len(trimmed) - len(strings.TrimRight(trimmed, `\`)); backslashes%2 == 1 && trimmed != line {
+		return trimmed + " "
+	}
+	return trimmed
 }
 
 // Valid reports whether pattern is one well-formed line that is no comment.
-func Valid(pattern string) bool {
-	r := Rules{}.With("", pattern)
-	return len(r) == 1 && doublestar.ValidatePattern(r[0].glob)
-}
+func Valid(pattern string) bool { return len(Rules{}.With("", pattern)) == 1 }
 
-// noBraces turns off the alternatives, which git does not have.
-var noBraces = strings.NewReplacer(`\\`, `\\`, `\{`, `\{`, `\}`, `\}`, "{", `\{`, "}", `\}`)
-
-func parse(dir, line string) rule {
-	r := rule{dir: dir + "/"}
-	line, r.negated = strings.CutPrefix(line, "!")
-	line, r.dirOnly = strings.CutSuffix(line, "/")
-	if strings.HasSuffix(line, "/**") { // which leaves out the directory itself
-		line += "/*"
+// CheckFile refuses a file in UTF-16, or with CR as its line end. Its patterns would match nothing,
+// and the command would take the files that the author meant to leave out.
+func CheckFile(name, text string) error {
+	if strings.Contains(text, "\x00") || !strings.Contains(text, "\n") && strings.Contains(strings.TrimSpace(text), "\r") {
+		return errs.E("", errs.Invalid, fmt.Sprintf("%q has an encoding or line ends that git cannot read", name), nil).
+			WithHint("save it as UTF-8, with LF or CRLF")
 	}
-	if !strings.Contains(line, "/") {
-		line = "**/" + line
-	}
-	r.glob = noBraces.Replace(strings.TrimPrefix(line, "/"))
-	return r
+	return nil
 }
 
 // Match reports whether an absolute path is ignored, given that no directory above it is.
-func (r Rules) Match(path string, isDir bool) bool {
+func (r Rules) Match(file string, isDir bool) bool {
+	name := path.Base(file)
 	for _, x := range slices.Backward(r) {
-		if rest, below := strings.CutPrefix(path, x.dir); below && (isDir || !x.dirOnly) && doublestar.MatchUnvalidated(x.glob, rest) {
+		rest, below := strings.CutPrefix(file, x.dir)
+		if !x.anchored {
+			rest = name
+		}
+		if below && (isDir || !x.dirOnly) && x.glob.match(rest) {
 			return !x.negated
 		}
 	}

@@ -47,7 +47,13 @@ func (x *excluder) readGitignore(path string, dir versions, above ignore.Rules) 
 	if x.in.undo != nil && dir.ours.isDir() {
 		s, f = x.in.ours, dir.ours
 	}
-	text, _ := x.in.options.Contents.bytes(s, s.find(f, ".gitignore"))
+	file, name := s.find(f, ".gitignore"), strings.TrimPrefix(path, x.root)+"/.gitignore"
+	text, ok := x.in.options.Contents.bytes(s, file)
+	if !ok && file.isRegular() {
+		x.in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q has more than %d bytes, or cannot be read", name, maxMergedFile), nil).
+			WithHint("correct or remove the file, or exclude paths by pattern"))
+	}
+	x.in.store.fail(ignore.CheckFile(name, string(text)))
 	return above.With(path, string(text))
 }
 

@@ -35,6 +35,8 @@ func TestMergeLeavesOut(t *testing.T) {
 		{"F db n/x.db 1; F put n/x.db-wal 2; merge exclude=*-wal exclude=!/n/x.db-wal", "", "a=12345 d/b=678 n/x.db=1 n/x.db-wal=2"},
 		{"F put x 1; merge exclude=x; update; has F a=12345 d/b=678 x=1; merge", "", "a=12345 d/b=678 x=1"},
 		{"F line .gitignore .*; F put .git/x 1; merge gitignore", "", ".git/x=1 a=12345 d/b=678"},
+		{"F line .gitignore k[[:digit:]]; F put k1 1; F put kx 2; merge gitignore", "", ".gitignore=k[[:digit:]] a=12345 d/b=678 kx=2"},
+		{"F put k1 1; F put kx 2; merge exclude=k[[:digit:]]", "", "a=12345 d/b=678 kx=2"},
 		// Units.
 		{"F db x.db 1; F put x.db-wal 2; merge exclude=*.db", "", "a=12345 d/b=678"},
 		{"P db x.db p; F db x.db 1; F put x.db-wal 2; merge exclude=*.db theirs", "", "a=12345 d/b=678 x.db=p"},
@@ -186,6 +188,23 @@ func TestMergeRefusesBadOptions(t *testing.T) {
 		}
 		if err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%+v: %v, want %q", o, err, want)
+		}
+	}
+}
+
+// Such a file would match nothing, so a merge or a push would take the secrets that it names.
+func TestUnreadableGitignoreIsRefused(t *testing.T) {
+	for _, text := range []string{"\xff\xfek\x00\n\x00", "a\rk\r"} {
+		w := newMergeWorld(t)
+		w.play("fork; F put k 1")
+		w.put(w.drives["F"], "/.gitignore", text)
+		fork, contents := w.drives["F"].id, tree.NewMergeContents(w)
+		_, diffErr := state.DiffWith(w.view(), &meta.DiffCall{To: meta.Version{Drive: fork}, Gitignore: true}, contents)
+		_, mergeErr := state.PreviewMergeWith(w.view(), fork, tree.MergeOptions{MergeOptions: meta.MergeOptions{Gitignore: true}, Contents: contents})
+		for _, err := range []error{diffErr, mergeErr} {
+			if err == nil || !strings.Contains(err.Error(), `"/.gitignore" has an encoding or line ends`) {
+				t.Errorf("%q: %v", text, err)
+			}
 		}
 	}
 }
