@@ -37,8 +37,13 @@ func TestReleasedImportsAndPushesContinue(t *testing.T) {
 			c.Up()
 			p.dir = c.Mount(p.fork, "new")
 			t.Setenv("AWS_ENDPOINT_URL_S3", newS3Relay(t, minioAddress).URL)
-			wantFailure(t, c.Run("drive", "refresh", p.b.name), "--endpoint")
-			p.fails("--endpoint")
+			knowsServices := commit != "16c3437c" // later releases record the endpoint, and then ignore the variable
+			if knowsServices {
+				p.push("")
+			} else {
+				wantFailure(t, c.Run("drive", "refresh", p.b.name), "--endpoint")
+				p.fails("--endpoint")
+			}
 			t.Setenv("AWS_ENDPOINT_URL_S3", "http://"+minioAddress)
 			p.sh("cat b >>result; rm undone")
 			p.push("M /result\n", "--path", "/result")
@@ -64,7 +69,7 @@ func TestReleasedImportsAndPushesContinue(t *testing.T) {
 			}
 			c.Do("drive", "refresh", p.b.name, "--endpoint", newS3Relay(t, minioAddress).URL)
 			for _, args := range commands {
-				if out, err := released(args...); err == nil || !strings.Contains(out, "another service") {
+				if out, err := released(args...); (err == nil) != knowsServices || err != nil && !strings.Contains(out, "another service") {
 					t.Errorf("the release's %v for a drive at another service: %v: %s", args, err, out)
 				}
 			}

@@ -43,6 +43,7 @@ var manuals = map[string][]manualPage{
 	},
 	"7a75a471": recentPages,
 	"16c3437c": recentPages,
+	"1ec00e03": recentPages,
 }
 
 var recentPages = []manualPage{
@@ -62,7 +63,7 @@ const (
 	saveKey   = "install -D data/cluster.key saved/cluster.key"
 	fillDemo  = `mkdir dataset mnt/a/out mnt/a/src; echo a | tee dataset/report mnt/a/out/report.pdf mnt/a/src/main.go
 		agentdrive drive snapshot demo monday`
-	moreFiles      = "; mkdir app src mnt/try-1/dist; echo a | tee mnt/try-1/dist/app.js app/main.go src/main.go mnt/a/out/data.csv mnt/a/run.log"
+	moreFiles      = "; mkdir app src model mnt/try-1/dist; echo a | tee mnt/try-1/dist/app.js app/main.go src/main.go mnt/a/out/data.csv mnt/a/run.log"
 	snapshotVolume = "; agentdrive volume snapshot db monday"
 )
 
@@ -73,7 +74,7 @@ var (
 	skippedBlock = regexp.MustCompile(`npm install|--nbd|discard-log`)
 	needsMore    = regexp.MustCompile(`(?m)^.*(\bmake |\bsandbox |\bimage |s3://|--erasure|kill -9|mnt/b\b|agentdrive (up|top) *(#.*)?$).*\n`)
 	inTestDir    = strings.NewReplacer("bin/agentdrive mount work /mnt/alpha", "mkdir -p mnt/work/projects/alpha; agentdrive mount work mnt/alpha",
-		"bin/agentdrive", "agentdrive", " /mnt/", " mnt/", " /srv/", " srv/", " [--backup ID]", "")
+		"bin/agentdrive", "agentdrive", " /mnt/", " mnt/", " /srv/", " srv/", " [--backup ID]", "", "--gitignore . ", "--gitignore app ")
 )
 
 // commandsOf returns the commands of a page that one host can run.

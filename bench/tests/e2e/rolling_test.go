@@ -21,7 +21,7 @@ import (
 )
 
 // releases are the commits of all releases, oldest first.
-var releases = []string{"d18f4d7", "da1075a", "5fe0fb56", "7a75a471", "16c3437c"}
+var releases = []string{"d18f4d7", "da1075a", "5fe0fb56", "7a75a471", "16c3437c", "1ec00e03"}
 
 // buildRelease needs a clone with history. The binary stays in the user's cache.
 func buildRelease(t *testing.T, commit string) string {
@@ -112,7 +112,7 @@ func upgradeFrom(t *testing.T, commit string) {
 		t.Fatalf("format %q while a released server is a member", format())
 	}
 	restartWith(binary, cluster.Meta, 3)
-	c.Eventually("new directory format", func() bool { return format() != releasedFormat })
+	c.Eventually("new directory format", func() bool { return format() == currentFormat })
 	for id := uint32(1); id <= 3; id++ {
 		restartWith(binary, cluster.Chunk, id)
 	}
@@ -138,6 +138,10 @@ func upgradeFrom(t *testing.T, commit string) {
 	restart := c.Kill(c.Server(cluster.Meta, 1))
 	install(released)
 	restart()
+	if releasedFormat == currentFormat { // no cluster version has been added since the release
+		c.WaitFor("healthy")
+		return
+	}
 	c.Eventually("refusal of the upgraded directory", func() bool {
 		log, _ := os.ReadFile(c.Root + "/metaserver-1-again.log")
 		return strings.Contains(string(log), "upgrade this program")

@@ -25,7 +25,7 @@ import (
 
 // eachFixture runs a test on each archive that scripts/record-release wrote.
 func eachFixture(t *testing.T, test func(*testing.T, *fixture)) {
-	cluster.Need(t, "xz", "getfattr", "curl")
+	cluster.Need(t, "xz", "getfattr", "curl", "runc")
 	testdata, err := filepath.Abs("testdata")
 	if err != nil {
 		t.Fatal(err)
@@ -61,6 +61,12 @@ func (f *fixture) hasForks() bool { return f.has("forked.txt") }
 // hasHistory is true from the fourth release on, which also has an updated fork and a mount's write log.
 func (f *fixture) hasHistory() bool { return f.has("history.json") }
 
+// hasImages is true from the sixth release on, which also has page checksums, a fork with a lifetime and an unfinished upload.
+func (f *fixture) hasImages() bool { return f.has("images") }
+
+// currentFormat is the content of a metadata directory's FORMAT once the cluster has the newest version.
+var currentFormat = fmt.Sprintln(meta.MaxClusterVersion + 1)
+
 func (f *fixture) has(name string) bool {
 	_, err := os.Stat(f.path(name))
 	return err == nil
@@ -71,7 +77,9 @@ func TestReleasedDataOpens(t *testing.T) {
 	eachFixture(t, func(t *testing.T, f *fixture) {
 		servers, _ := filepath.Glob(f.path("data/metaserver-*"))
 		c := cluster.New(t, cluster.Options{Bin: binary, Nodes: len(servers), Platform: []string{}})
-		format := read(t, f.path("data/metaserver-1/FORMAT"))
+		if sums, _ := filepath.Glob(f.path("data/chunkserver-*/sums-*")); f.hasImages() && len(sums) == 0 {
+			t.Error("the fixture has no page checksums")
+		}
 		must(t, f.dir, "mv", "data", c.Data)
 		if f.hasBackup() {
 			f.verifyRestore(c)
@@ -88,7 +96,10 @@ func TestReleasedDataOpens(t *testing.T) {
 				f.verifyHistory(c, author)
 			}
 			write(t, c.Mount("by-api", "new")+"/file", strings.Repeat("new data", 10_000))
-			c.Eventually("new directory format", func() bool { return read(t, c.Data+"/metaserver-1/FORMAT") != format })
+			c.Eventually("new directory format", func() bool { return read(t, c.Data+"/metaserver-1/FORMAT") == currentFormat })
+			if f.hasImages() {
+				f.verifyUploadEnds(c)
+			}
 			f.verifyFork(c)
 			c.Do("fsck")
 			c.Do("down")
@@ -154,7 +165,29 @@ func (f *fixture) verifyRestore(original *cluster.Cluster) {
 	if f.hasHistory() {
 		f.verifyHistory(c, "red")
 	}
+	if f.hasImages() {
+		f.verifyLayeredImage(c)
+	}
 	c.Do("down")
+}
+
+// verifyLayeredImage runs a built image, whose shell is in its shared base.
+func (f *fixture) verifyLayeredImage(c *cluster.Cluster) {
+	if links, _ := filepath.Glob(f.path("images/blobs/*.base")); len(links) == 0 {
+		f.t.Error("no image of the fixture shares its base")
+	}
+	must(f.t, f.dir, "cp", "-a", "images", c.Data)
+	c.Do("sandbox", "create", "layered", "--image", "agent/web", "--memory", "128")
+	wantText(f.t, "the image's own file", c.Do("sandbox", "exec", "layered", "read name </layer; echo $name"), "web\n")
+	c.Do("sandbox", "delete", "layered")
+}
+
+// verifyUploadEnds repeats an upload that was killed. No partial file may remain.
+func (f *fixture) verifyUploadEnds(c *cluster.Cluster) {
+	c.Do("cp", f.path("upload.txt"), "uploaded:/")
+	dir := c.Mount("uploaded", "uploaded")
+	must(f.t, dir, "cmp", "upload.txt", f.path("upload.txt"))
+	wantText(f.t, "the files after the upload", must(f.t, dir, "ls", "-A"), "upload.txt\n")
 }
 
 // verifyHistory checks that the log has all entries that the release listed, and undoes one author's
