@@ -95,6 +95,13 @@ func (la *longAppends) announce(a *longAppend, done bool) {
 	}
 }
 
+// declare announces the open appends on a new stream, before their pieces are sent again.
+func (la *longAppends) declare() {
+	for _, a := range la.open {
+		la.announce(a, false)
+	}
+}
+
 // startRecall starts a recall, unless it must wait for an append, or for an earlier recall of one of its inodes.
 func (la *longAppends) startRecall(f *meta.Recall) {
 	waits := func(it meta.RecallItem) bool {

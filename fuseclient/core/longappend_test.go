@@ -1,6 +1,7 @@
 package core
 
 import (
+	"slices"
 	"testing"
 
 	"agentdrive/metaserver/meta"
@@ -33,5 +34,22 @@ func TestLongAppendHoldsBackRecalls(t *testing.T) {
 				t.Fatal("the recall has not started")
 			}
 		})
+	}
+}
+
+// C16: the leader of a group to which the drive has moved must know that a repeated write is a first piece.
+func TestLongAppendIsAnnouncedOnANewStream(t *testing.T) {
+	h := withLeases(t)
+	h.step(ClusterVersion{Version: meta.ClusterV6})
+	h.c.cfg.Strict = true
+	h.step(OpenFile{Ino: 7})
+	h.request(WriteFile{Ino: 7, Data: []byte("x"), Append: true, Following: 1})
+	h.out = nil
+	h.reconnect()
+	sent := frames[meta.Frame](h)
+	announced := slices.IndexFunc(sent, func(f meta.Frame) bool { return f.FrameKind() == meta.FrameLongAppend })
+	repeated := slices.IndexFunc(sent, func(f meta.Frame) bool { return f.FrameKind() == meta.FrameOp })
+	if announced < 0 || announced > repeated {
+		t.Fatalf("the announcement is frame %d, and the piece frame %d", announced, repeated)
 	}
 }

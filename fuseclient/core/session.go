@@ -237,6 +237,7 @@ func (ses *session) onWelcome(w *meta.Welcome) {
 	ses.c.slicer.declare()
 	ses.c.drive.declare()
 	ses.c.log.sendReady() // first, because operations refer to log records
+	ses.c.wb.appends.declare()
 	ses.c.ops.resend()
 	ses.c.credit.onWelcome()
 }

@@ -73,6 +73,7 @@ type barrierKeeper struct {
 	sessions  *sessionTable
 	collector *garbageCollector
 	recalls   *recaller
+	mutations *mutator
 }
 
 // submit proposes an operation once its barriers hold, which is at once if it has none.
@@ -139,7 +140,13 @@ func (k *barrierKeeper) await(barriers []barrier, then func()) {
 		}
 		return
 	}
-	then()
+	var drives []meta.DriveID
+	for _, b := range barriers {
+		drives = append(drives, b.drive)
+	}
+	if !k.mutations.awaitsLongAppends(drives, retry) {
+		then()
+	}
 }
 
 // takeLeasesOn returns the recalls for a set, and empties it. One round is enough, because nothing is granted.

@@ -45,6 +45,7 @@ type handover struct {
 	orphans   *orphanTracker
 	collector *garbageCollector
 	lifecycle *sessionLifecycle
+	mutations *mutator
 
 	pending map[Token]func(applied bool)
 }
@@ -60,6 +61,14 @@ func (h *handover) giveUp(ev GiveUp) {
 			outcome = meta.Failed(err)
 		}
 		h.emit(Submitted{ev.Token, outcome})
+		return
+	}
+	retry := func() {
+		h.proposals.withdraw(ev.Token)
+		h.giveUp(ev)
+	}
+	if h.mutations.awaitsLongAppends(ev.Drives, retry) { // their latches cannot move
+		h.proposals.delay(ev.Token, ev.Op) // so that the end of the term answers it
 		return
 	}
 	// The streams are closed before Op is proposed. A read that runs after Op finds no drive, and its

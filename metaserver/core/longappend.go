@@ -7,7 +7,8 @@ import (
 )
 
 // The kernel splits a long append into pieces. If those are synchronous, the first piece leaves the
-// file latched for its session until the last has been applied (rule C16).
+// file latched for its session until the last has been applied (rule C16). A snapshot or a move between two
+// pieces would divide the record too, so those wait at an appendGate.
 
 // maxAppendPieces is enough for 64 MiB. After that many, the waiting operations go first.
 const maxAppendPieces = 256
@@ -20,6 +21,53 @@ type longAppend struct {
 	latchSet
 	pieces   int
 	activeAt Time
+}
+
+// appendGate waits until no long append is in progress on some drives, and holds back those that would start.
+type appendGate struct {
+	drives   []meta.DriveID
+	deadline Time   // at which the appends in progress lose their latches
+	then     func() // nil once it is about to run
+	held     []*mutation
+}
+
+func (mu *mutator) hasLongAppend(drives []meta.DriveID) bool {
+	return slices.ContainsFunc(mu.longAppends, func(a *longAppend) bool { return slices.Contains(drives, a.owner.Drive) })
+}
+
+// gateOf returns the oldest gate of a drive, or nil.
+func (mu *mutator) gateOf(drive meta.DriveID) *appendGate {
+	if i := slices.IndexFunc(mu.gates, func(g *appendGate) bool { return slices.Contains(g.drives, drive) }); i >= 0 {
+		return mu.gates[i]
+	}
+	return nil
+}
+
+// awaitsLongAppends reports whether one of the drives has a long append in progress. If so, it calls retry once they have none.
+func (mu *mutator) awaitsLongAppends(drives []meta.DriveID, retry func()) bool {
+	if !mu.hasLongAppend(drives) {
+		return false
+	}
+	mu.gates = append(mu.gates, &appendGate{drives: drives, deadline: mu.now + 2*mu.cfg.TTL, then: retry})
+	return true
+}
+
+// openGates removes a gate only when its waiter runs, so that no append starts before that.
+func (mu *mutator) openGates() {
+	for _, g := range mu.gates {
+		then := g.then
+		if then == nil || mu.hasLongAppend(g.drives) {
+			continue
+		}
+		g.then = nil
+		mu.ready.push(func() {
+			mu.gates = slices.DeleteFunc(mu.gates, func(other *appendGate) bool { return other == g })
+			then()
+			for _, m := range g.held {
+				mu.start(m)
+			}
+		})
+	}
 }
 
 func (mu *mutator) onLongAppend(se *session, f *meta.LongAppend) {
@@ -48,6 +96,11 @@ func (mu *mutator) latchPiece(m *mutation, file latchKey) {
 	m.latches = latchSet{owner: m.se, specs: specs, onAcquired: func() {
 		l := table.byKey[file]
 		if l.appender == nil {
+			if g := mu.gateOf(m.se.Drive); g != nil {
+				m.release(false)
+				g.held = append(g.held, m)
+				return
+			}
 			l.appender = &longAppend{latchSet: latchSet{owner: m.se, specs: specs}}
 			l.grantTo(&l.appender.latchSet)
 			mu.longAppends = append(mu.longAppends, l.appender)
@@ -74,7 +127,8 @@ func (mu *mutator) endLongAppends() {
 		}
 		i := slices.Index(se.appending, file.ino)
 		if i >= 0 {
-			if !se.ended && a.pieces < maxAppendPieces && mu.now-a.activeAt < mu.appendPatience() {
+			g := mu.gateOf(se.Drive)
+			if !se.ended && a.pieces < maxAppendPieces && mu.now-a.activeAt < mu.appendPatience() && (g == nil || mu.now < g.deadline) {
 				return false
 			}
 			se.appending = slices.Delete(se.appending, i, i+1)
@@ -83,4 +137,5 @@ func (mu *mutator) endLongAppends() {
 		se.drive.latches.release(&a.latchSet, false)
 		return true
 	})
+	mu.openGates()
 }

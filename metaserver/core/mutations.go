@@ -200,6 +200,7 @@ type mutator struct {
 	stateReader      *stateReader
 	awaitingTouchSet map[Token]*mutation
 	longAppends      []*longAppend
+	gates            []*appendGate
 }
 
 func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {

@@ -58,9 +58,14 @@ func (p *proposer) delay(token Token, op state.Internal) (propose func()) {
 	item := proposal{item: state.Item{Internal: op}, submit: token}
 	p.delayed = append(p.delayed, item)
 	return func() {
-		p.delayed = slices.DeleteFunc(p.delayed, func(x proposal) bool { return x.submit == token })
+		p.withdraw(token)
 		p.add(item)
 	}
+}
+
+// withdraw forgets a delayed operation.
+func (p *proposer) withdraw(token Token) {
+	p.delayed = slices.DeleteFunc(p.delayed, func(x proposal) bool { return x.submit == token })
 }
 
 // flush proposes the queued items in as few entries as possible. It calls prepare for each

@@ -72,7 +72,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 		stateReader: c.stateReader, awaitingTouchSet: map[Token]*mutation{},
 	}
 	c.relocations = &relocator{e, c.proposals, c.sessions, c.recalls}
-	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls}
+	c.barriers = &barrierKeeper{e, c.proposals, c.sessions, c.collector, c.recalls, c.mutations}
 	c.inquiries = &inquirer{env: e, proposals: c.proposals, sessions: c.sessions, recalls: c.recalls}
 	c.lockLists = &lockLister{env: e, sessions: c.sessions}
 	flow := logFlow{env: e, busyAt: map[meta.DriveID]map[meta.SessionID]Time{}}
@@ -87,7 +87,7 @@ func newComponents(e *env, streams map[StreamID]*stream) (c components) {
 		streams: c.streams, orphans: c.orphans, collector: c.collector, replyAcks: c.replyAcks,
 		recalls: c.recalls, locks: c.locks, mutations: c.mutations,
 	}
-	c.handover = &handover{e, c.proposals, c.sessions, c.streams, c.orphans, c.collector, c.lifecycle, map[Token]func(bool){}}
+	c.handover = &handover{e, c.proposals, c.sessions, c.streams, c.orphans, c.collector, c.lifecycle, c.mutations, map[Token]func(bool){}}
 	return c
 }
 
