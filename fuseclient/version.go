@@ -14,11 +14,11 @@ import (
 const versionProbe = 2 * time.Second
 
 // trackVersionLocked tells the core the cluster version. While that is below
-// the last one that matters to the core or the journal, each call also fetches the cluster map in
+// the last one that matters to the core, the journal or an upload, each call also fetches the cluster map in
 // the background.
 func (r *runner) trackVersionLocked() {
 	r.passVersionLocked()
-	if r.coreVersion >= meta.ClusterV6 || r.refreshing {
+	if r.coreVersion >= meta.ClusterV7 || r.refreshing {
 		return
 	}
 	r.refreshing = true

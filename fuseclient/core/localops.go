@@ -36,8 +36,13 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	case n.attr.Mode&meta.ModeType == meta.ModeSymlink:
 		n.editExtra().target = []byte(o.Target)
 	}
-	stampAt(now).Made(&dir.attr, &n.attr)
-	dir.dir.set(o.Name, ino, n.attr.Mode)
+	var cache Cache
+	if n.draft = o.Unnamed(); n.draft {
+		n.attr.Nlink = 0
+	} else {
+		stampAt(now).Made(&dir.attr, &n.attr)
+		dir.dir.set(o.Name, ino, n.attr.Mode)
+	}
 
 	op := *o
 	op.Ino = ino
@@ -48,9 +53,11 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	if n.attr.IsRegular() {
 		c.wb.cacheEmptyMap(ino)
 	}
-	c.cache.recent.set(o.Parent, o.Name, ino)
+	if !n.draft {
+		c.cache.recent.set(o.Parent, o.Name, ino)
+		cache.Entry = c.inval.issueNameTimeout(dir, o.Name)
+	}
 	r.local = true
-	cache := Cache{Entry: c.inval.issueNameTimeout(dir, o.Name)}
 	if c.breaksRule("C2-attr-in-create") {
 		cache.Attr = c.inval.issueAttrTimeout(n)
 	}
@@ -69,7 +76,10 @@ func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
 	now := c.leases.nextTimestamp(dir, n)
 	stampAt(now).Linked(&dir.attr, &n.attr)
 	dir.dir.set(o.Name, n.ino, n.attr.Mode)
-	c.logLocalOp(&record{timestamp: now, op: o, movedBytes: movedBytes}, dir, n)
+	n.draft, n.unlinked = false, false
+	op := *o
+	op.Replace = false // the name is free
+	c.logLocalOp(&record{timestamp: now, op: &op, movedBytes: movedBytes}, dir, n)
 	c.cache.recent.set(o.Parent, o.Name, n.ino)
 	c.pins.pinLocal(n.ino)
 	r.local = true

@@ -103,6 +103,7 @@ func (ic *inodeCache) selfRecall(o *op, t *touched) (items []Inval) {
 			ic.c.wb.logBufferedData(ino) // so that the reply's attributes include the data
 		}
 		n.mutating++
+		n.draft = n.draft && o.body.Kind() != meta.KindLink
 		ic.absent.drop(ino)
 		if !slices.ContainsFunc(t.names, func(k nameKey) bool { return k.parent == ino }) {
 			ic.dropAccess(n)
@@ -265,6 +266,9 @@ func (ic *inodeCache) dropUnexpectedInode(t *touched, res meta.Result) {
 // servers decide what their open handles may do.
 func (ic *inodeCache) releaseOutsideSubtree(body meta.Op, t *touched, res meta.Result) {
 	a, ok := res.(*meta.AttrResult)
+	if e, linked := res.(*meta.EntryResult); linked && meta.IsReplacement(body) {
+		a, ok = &meta.AttrResult{Attr: e.Attr}, true
+	}
 	if !ok || ic.c.ses.root == meta.RootIno {
 		return
 	}
@@ -274,7 +278,7 @@ func (ic *inodeCache) releaseOutsideSubtree(body meta.Op, t *touched, res meta.R
 		if a.Attr.Nlink == 0 {
 			return
 		}
-	case *meta.Rename: // the reply describes the moved inode; the one that it replaced may have left
+	case *meta.Rename, *meta.Link: // the reply describes the moved inode; the one that it replaced may have left
 		stays = func(ino meta.Ino) bool {
 			return ino == a.Attr.Ino || slices.ContainsFunc(t.names, func(k nameKey) bool { return k.parent == ino })
 		}

@@ -27,6 +27,7 @@ type node struct {
 	upgraded       bool           // its write lease was taken under the drive lease; the leader may not know
 	accessOnly     bool           // the read lease covers only nodeExtra.access
 	private        bool           // created by this client and never recalled
+	draft          bool           // created locally without a name, and not linked since: see isOwnDraft
 	draining       bool           // release the directory when its cache timeouts have expired
 	unlinked       bool           // its last name was removed
 	releaseQueued  bool           // it is in leases.releaseQueue

@@ -69,7 +69,8 @@ func (c *Client) planLocal(body meta.Op) *plan {
 }
 
 func (c *Client) planMake(p *plan, o *meta.Make) {
-	if p.atServer = o.Unnamed(); p.atServer {
+	if o.Unnamed() {
+		c.planDraft(p, o)
 		return
 	}
 	mode, err := rules.CheckMake(o)
@@ -102,6 +103,9 @@ func (c *Client) planLink(p *plan, o *meta.Link) {
 	if p.err = rules.CheckName(o.Name); p.err != nil {
 		return
 	}
+	if p.atServer = o.Replace && !c.isOwnDraft(o.Ino); p.atServer {
+		return
+	}
 	dir, n := p.needWriteLease(c, o.Parent), p.needWriteLease(c, o.Ino)
 	if dir == nil || n == nil {
 		return
@@ -117,8 +121,9 @@ func (c *Client) planLink(p *plan, o *meta.Link) {
 		p.atServer = true // the answer would create a kernel reference without a pin
 		return
 	}
-	if p.atServer = n.attr.Nlink == 0; p.atServer {
-		return // only the servers know whether it has ever had a name
+	if n.attr.Nlink == 0 {
+		c.planDraftLink(p, o, dir, ino != 0)
+		return
 	}
 	p.err = rules.CheckLink(o, &dir.attr, &n.attr, ino != 0)
 	p.run = func(r *request) { c.linkLocal(r, o, dir, n) }

@@ -31,7 +31,7 @@ type Match struct {
 type Rematch func() (Match, error)
 
 // CommitIf is Commit with Replace, provided that the old file is still as m describes it. The servers
-// check that in the same step as the rename, and also see the writes that mounts still buffer. If the
+// check that in the same step as the replacement, and also see the writes that mounts still buffer. If the
 // file has changed, CommitIf tries the result of again, or without again fails with ErrChanged.
 // Unlike Commit, it waits for the locks on the old file: see LockShared.
 func (t *Tree) CommitIf(ctx context.Context, d *Draft, m Match, again Rematch) (a meta.Attr, _ error) {
@@ -40,6 +40,13 @@ func (t *Tree) CommitIf(ctx context.Context, d *Draft, m Match, again Rematch) (
 	}
 	if err := d.Sync(ctx); err != nil {
 		return a, explain(ctx, err)
+	}
+	if d.replacesAtOnce() {
+		err := t.ifUnchanged(ctx, m, again, func(m Match) (err error) {
+			a, err = d.replace(ctx, m.Place, meta.IfUnchanged(m.File))
+			return err
+		})
+		return a, err
 	}
 	dir := m.Dir.Ino
 	err := d.Stage(ctx, dir, func(temp string) error {

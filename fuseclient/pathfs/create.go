@@ -48,29 +48,6 @@ func (t *Tree) NewDraft(ctx context.Context, dir, old meta.Attr) (*Draft, error)
 	return t.draftAs(ctx, t.ownerLike(dir), dir.Ino, ModeIn(dir, t.FileMode))
 }
 
-// NewNamedDraft is NewDraft for a draft that outlives its session under the name temp, which the caller removes.
-// Only its owner can read it until the caller sets its mode.
-func (t *Tree) NewNamedDraft(ctx context.Context, temp Place, old meta.Attr) (*Draft, meta.Attr, error) {
-	if !old.IsRegular() {
-		old = temp.Dir
-	}
-	a, err := t.makeAs(ctx, t.ownerLike(old), meta.Make{Parent: temp.Dir.Ino, Name: temp.Name, Mode: meta.ModeRegular | 0o600})
-	if err != nil {
-		return nil, a, err
-	}
-	return &Draft{File: t.Open(a.Ino), scope: t.Scope}, a, nil
-}
-
-// ReopenDraft continues the named draft ino. It fails with errs.NotExist if that has lost its name.
-func (t *Tree) ReopenDraft(ctx context.Context, temp Place, ino meta.Ino) (*Draft, error) {
-	if a, err := t.At(ctx, temp); err != nil {
-		return nil, err
-	} else if a.Ino != ino {
-		return nil, temp.explain(errNowhere)
-	}
-	return &Draft{File: t.Open(ino), scope: t.Scope}, nil
-}
-
 // Create is NewDraft for a place. It refuses a name that Commit would refuse, so that no content is sent in vain.
 func (t *Tree) Create(ctx context.Context, p Place, existing Existing) (*Draft, error) {
 	probe := t.Sub()
@@ -91,12 +68,21 @@ func (t *Tree) Create(ctx context.Context, p Place, existing Existing) (*Draft, 
 // Commit gives a complete draft its name, and returns when the content and the name are durable.
 // Like a rename on a mount, it does not wait for locks on the old file.
 func (t *Tree) Commit(ctx context.Context, d *Draft, p Place, existing Existing) (meta.Attr, error) {
+	a, err := t.CommitBuffered(ctx, d, p, existing)
+	if err == nil {
+		err = explain(ctx, d.Sync(ctx))
+	}
+	return a, err
+}
+
+// CommitBuffered is Commit for a caller that syncs later. The content is durable first, so a crash can lose only the whole file.
+func (t *Tree) CommitBuffered(ctx context.Context, d *Draft, p Place, existing Existing) (meta.Attr, error) {
 	if existing == Replace && t.client.Mode() == meta.ReadWrite {
 		if err := t.InheritAccess(ctx, p, d.Ino()); err != nil {
 			return meta.Attr{}, err
 		}
 	}
-	a, err := d.Commit(ctx, p.Dir.Ino, p.Name, existing)
+	a, err := d.commitBuffered(ctx, p.Dir.Ino, p.Name, existing)
 	return a, p.explain(err)
 }
 

@@ -55,11 +55,23 @@ func (s *Scope) draftAs(ctx context.Context, owner meta.Cred, dir meta.Ino, perm
 }
 
 // Commit gives the draft a name in any directory, and returns when the content and the name
-// are durable. A replacement is a link and a rename: a crash between them leaves the old
-// file, and the complete new one under TempPrefix.
+// are durable. Before meta.ClusterV7, a replacement is a link and a rename: a crash between them
+// leaves the old file, and the complete new one under TempPrefix.
 func (d *Draft) Commit(ctx context.Context, dir meta.Ino, name string, existing Existing) (meta.Attr, error) {
+	attr, err := d.commitBuffered(ctx, dir, name, existing)
+	if err == nil {
+		err = explain(ctx, d.Sync(ctx))
+	}
+	return attr, err
+}
+
+// commitBuffered is Commit, but does not wait until the name is durable.
+func (d *Draft) commitBuffered(ctx context.Context, dir meta.Ino, name string, existing Existing) (meta.Attr, error) {
 	if err := d.Sync(ctx); err != nil {
 		return meta.Attr{}, explain(ctx, err)
+	}
+	if existing == Replace && d.replacesAtOnce() {
+		return d.replace(ctx, placeIn(dir, name), meta.Condition{})
 	}
 	attr, err := d.link(ctx, dir, name)
 	if existing == Replace && errs.Is(err, errs.Exist) {
@@ -70,10 +82,18 @@ func (d *Draft) Commit(ctx context.Context, dir meta.Ino, name string, existing 
 			return err
 		})
 	}
-	if err == nil {
-		err = explain(ctx, d.Sync(ctx))
-	}
 	return attr, err
+}
+
+// replacesAtOnce reports whether the servers accept replace.
+func (d *Draft) replacesAtOnce() bool {
+	c := d.scope.client
+	return c.Mode() == meta.ReadWrite && c.ClusterVersion() >= meta.ClusterV7
+}
+
+// replace gives the draft a name, whether or not that is taken, in one step.
+func (d *Draft) replace(ctx context.Context, p Place, condition meta.Condition) (meta.Attr, error) {
+	return d.scope.entry(ctx, &meta.Link{Cred: d.scope.cred, Ino: d.Ino(), Parent: p.Dir.Ino, Name: p.Name, Replace: true, If: condition})
 }
 
 func (d *Draft) link(ctx context.Context, dir meta.Ino, name string) (meta.Attr, error) {

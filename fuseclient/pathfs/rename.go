@@ -14,7 +14,7 @@ import (
 )
 
 // TempPrefix starts the name that a file has just before it replaces another.
-const TempPrefix = ".agentdrive-tmp-"
+const TempPrefix = meta.TempPrefix
 
 // cleanupTimeout bounds the removal of an unfinished file after a failure.
 const cleanupTimeout = 5 * time.Second

@@ -9,8 +9,8 @@
 //   - Writing or renaming to a path creates its missing parent directories.
 //   - A new file belongs to the owner of its directory, so that tools which check ownership, such as
 //     git, accept it. Its mode is 0644, or 0755 for a directory, less what a default ACL forbids.
-//   - A file gets its name only when it is complete. It replaces an old file by a rename, and keeps
-//     the old file's owner, mode and ACL.
+//   - A file gets its name only when it is complete. Until then it is a Draft, which no listing or version
+//     of the drive shows. It replaces an old file in one step, and keeps that file's owner, mode and ACL.
 //
 // Where a release has promised something else for one front end, Options has a name for the difference.
 //

@@ -22,7 +22,7 @@ func (j *Job) hasContent(ctx context.Context, p *pair, f fileCopy) bool {
 	case !j.Checksum:
 		known, unchanged := j.equal.lookup(j.CacheFile, f.entry, *f.old)
 		if f.named { // is copied again if that costs little, unless an earlier session of this Job has copied it
-			return unchanged && (f.size > maxInPlace || j.reported.has(string(Copy)+f.name))
+			return unchanged && (f.size > largeFile || j.reported.has(string(Copy)+f.name))
 		} else if unchanged || !known && timeIdentifies(f.entry, *f.old) {
 			return true
 		}

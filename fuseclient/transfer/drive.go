@@ -16,9 +16,8 @@ import (
 	"agentdrive/metaserver/rules"
 )
 
-// maxInPlace is the size up to which a new file is written under its own name. That needs no
-// round trip, and a draft needs three. Its time is set last, so a part never looks unchanged.
-const maxInPlace = 1 << 20
+// largeFile is the size above which an upload can be continued, and an unchanged file is never copied again.
+const largeFile = 1 << 20
 
 // Drive is a session as a Filesystem. Its paths start at the drive's root, and must be within Subtree.
 type Drive struct {
@@ -151,11 +150,6 @@ func (d *driveDir) list(ctx context.Context) (entries []entry, err error) {
 		if err := rules.CheckName(found.Name); err != nil {
 			return nil, err
 		}
-		if u := d.drive.unfinished; u != nil && strings.HasPrefix(found.Name, partialPrefix) {
-			if _, own := u.partialAt(path.Join(d.path, found.Name)); own { // --delete must keep it
-				continue
-			}
-		}
 		e, err := driveEntry(ctx, d.held, found.Name, found.Attr)
 		if err != nil {
 			return nil, err
@@ -244,39 +238,28 @@ func (d *driveDir) remove(ctx context.Context, e entry) error {
 
 func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) (err error) {
 	d.drive.unfinished.addDir(d.path)
-	if c.size > maxInPlace {
-		if err := d.putResumable(ctx, c); !pathfs.IsGone(err) && !errs.Is(err, errs.Exist) || d.drive.sessionChanged() {
-			return err
-		}
-		c.resumeAt = 0 // another client has removed or taken the partial name
-	}
 	s, p := d.held.Sub(), d.place(c.name)
 	defer s.Release()
 	s.FileMode = c.perm()
-	if !replace && !c.sparse && c.size <= maxInPlace {
-		if attr, err := s.Add(ctx, p, meta.ModeRegular|c.perm(), ""); err == nil {
-			if c.size > 0 {
-				d.drive.unfinished.inPlace.add(path.Join(d.path, c.name), uint64(attr.Ino))
-			}
-			if err = d.fill(ctx, s, s.Open(attr.Ino), c); err != nil && !d.drive.sessionChanged() {
-				s.Discard(ctx, p)
-			}
-			return err
-		} else if !errs.Is(err, errs.Exist) {
-			return err
-		}
-	}
 	var draft *pathfs.Draft
 	if replace {
 		draft, err = s.Create(ctx, p, pathfs.Replace)
 	} else { // the listing has shown that the name is free
 		draft, err = s.NewDraft(ctx, d.attr, meta.Attr{})
 	}
-	if err == nil {
-		err = d.fill(ctx, s, draft.File, c)
+	if err != nil {
+		return err
+	}
+	if c.size > largeFile {
+		err = d.fillResumably(ctx, s, draft.File, c)
+	} else if err = d.fill(ctx, s, draft.File, c); err == nil {
+		err = d.drive.unfinished.syncs.await(ctx, s)
 	}
 	if err == nil {
-		_, err = s.Commit(ctx, draft, p, pathfs.Replace)
+		_, err = s.CommitBuffered(ctx, draft, p, pathfs.Replace)
+	}
+	if err != nil { // the next attempt counts the whole file
+		c.progress.Bytes.Add(-c.counted)
 	}
 	return err
 }

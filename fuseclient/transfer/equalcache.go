@@ -43,7 +43,7 @@ func awaitNextTick(e entry) {
 // watchMappedWrites makes the next write through a memory mapping change the times of a large local file.
 // The kernel updates them only when a clean page becomes dirty.
 func watchMappedWrites(f source, e entry) {
-	if local, ok := f.(localFile); ok && e.size > maxInPlace {
+	if local, ok := f.(localFile); ok && e.size > largeFile {
 		_ = syncFile(local.file) // a read-only filesystem may refuse
 	}
 }

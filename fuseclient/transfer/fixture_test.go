@@ -53,6 +53,7 @@ func TestDrive(t *testing.T) {
 		"limits": deleteLimits, "owners": owners, "streams": streams, "removal": removal, "moves": moves, "acls": acls,
 		"sharing": sharingAChangingFile, "within": withinDrive, "forks": betweenForks, "special": specialFiles, "similar": similarNamesInDownloads,
 		"resumed-upload": resumedUpload, "resumed-tree": resumedTree, "resumed-download": resumedDownload, "rivals": rivalUploads, "repeated": repeatedCopies,
+		"versions": uploadsInVersions, "rollback": rollbackDuringUpload, "killed": killedUploads,
 		"gitignore": gitignore, "gitignore-delete": gitignoreWithDelete, "links": followedLinks, "mac": macWarnings, "mapped": mappedWrites,
 	} {
 		t.Run(name, func(t *testing.T) {

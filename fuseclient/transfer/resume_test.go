@@ -99,19 +99,15 @@ func resumedUpload(f *fixture) {
 		meanwhile func()
 		maxBytes  int64
 	}{
-		"nothing":          {func() {}, size - durable},
-		"new destination":  {func() { put("/dst/big") }, size - durable},
-		"new source":       {func() { f.writeRandom("src/big", size) }, size},
-		"no source":        {func() { f.ok(os.Remove("src/big")) }, 0},
-		"new partial file": {func() { put("/dst/" + partialName("big")) }, size},
-		"longer partial file": {func() {
-			s := f.other.Tree()
-			defer s.Release()
-			a, err := s.Resolve(ctx, "/dst/"+partialName("big"))
-			f.ok(err)
-			f.ok(s.Open(a.Ino).Write(ctx, []byte("appended"), a.Size))
-		}, size},
+		"nothing":         {func() {}, size - durable},
+		"new destination": {func() { put("/dst/big") }, size - durable},
+		"new source":      {func() { f.writeRandom("src/big", size) }, size},
+		"no source":       {func() { f.ok(os.Remove("src/big")) }, 0},
+		"rival":           {func() { f.cp(&Job{}, "src /dst"); put("/dst/big") }, size},
+		"rollback":        {func() { f.rollBack(f.snapshot()) }, size - durable},
+		"no room for two": {func() { f.limit(size + size/4) }, size - durable},
 	} {
+		f.limit(0)
 		put("/dst/big")
 		f.writeRandom("src/big", size)
 		first := f.open()
@@ -130,8 +126,9 @@ func resumedUpload(f *fixture) {
 		j.From, j.To = watched{Local{}, func(_ string, off uint64) { start = min(start, off) }}, f.drive
 		f.cp(j, "src /dst")
 		f.sameOnDrive("src", "/dst")
+		f.wantPartials(0)
 		f.equal(fmt.Sprint(j.Bytes.Load()), fmt.Sprint(size*j.Copied.Load()))
-		if sent := int64(size - start); sent > c.maxBytes+checkedTail {
+		if sent := int64(size - start); sent > c.maxBytes {
 			f.Errorf("%s: sent %d bytes, want at most %d", name, sent, c.maxBytes)
 		}
 	}
@@ -144,7 +141,7 @@ func resumedTree(f *fixture) {
 	first := f.open()
 	var started atomic.Int64
 	j := &Job{To: first, From: watched{Local{}, func(name string, off uint64) {
-		if off == 0 && started.Add(1) == 50 { // only the name of this file arrives
+		if off == 0 && started.Add(1) == 50 {
 			f.ok(first.sync(f.Context(), "/"))
 			f.expire(first)
 			f.ok(os.Remove("src/" + name))
@@ -196,7 +193,7 @@ func (f *fixture) inode(name string) meta.Ino {
 	return meta.Ino(e.id.inode)
 }
 
-// rivalUploads has a second copy take the partial name of the first.
+// rivalUploads has a second copy release the partial file of the first.
 func rivalUploads(f *fixture) {
 	f.writeRandom("a/big", 2<<20)
 	f.writeRandom("b/big", 2<<20)

@@ -10,7 +10,7 @@ import (
 // needsNoRoom reports whether a file is small, new and likely to be shared. Its copy then only waits
 // for the servers, and needs neither buffers nor quota for two versions.
 func (j *Job) needsNoRoom(f fileCopy) bool {
-	return f.old == nil && f.size <= maxInPlace && j.Shared.Load() > 0 && !j.cannotShare.Load()
+	return f.old == nil && f.size <= largeFile && j.Shared.Load() > 0 && !j.cannotShare.Load()
 }
 
 // shareWith gives an empty file the blocks of c. If that is impossible, it returns false and leaves the file empty.

@@ -19,8 +19,8 @@ import (
 const (
 	// workers is the number of files in flight. Small files need so many to fill a link with a long round trip.
 	workers = 256
-	// roomBytes bounds the buffers of those files, and the space for second versions. A file counts with at most maxInPlace.
-	roomBytes = 16 * maxInPlace
+	// roomBytes bounds the buffers of those files, and the space for second versions. A file counts with at most largeFile.
+	roomBytes = 16 * largeFile
 )
 
 // pair is a directory and its copy.
@@ -159,7 +159,7 @@ func (t *treeCopy) walk(ctx context.Context, p *pair) {
 			return
 		}
 		name, old := t.nameOf(p, e.name), olds[e.name]
-		if t.Exclude.match(name, e) || p.git.src.ignores(e) || strings.HasPrefix(e.name, partialPrefix) {
+		if t.Exclude.match(name, e) || p.git.src.ignores(e) || strings.HasPrefix(e.name, namedPartialPrefix) {
 			continue
 		} else if e.isSpecial() {
 			t.skipSpecial(name)
@@ -241,7 +241,7 @@ func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) f
 		f := fileCopy{entry: e, srcName: e.name, old: old}
 		room := t.roomFor(f)
 		changed, err := t.copyInRoom(ctx, p, f, room)
-		if old != nil && room < maxInPlace && (errs.Is(err, errs.Quota) || errs.Is(err, errs.NoSpace)) {
+		if old != nil && room < largeFile && (errs.Is(err, errs.Quota) || errs.Is(err, errs.NoSpace)) {
 			return t.copyInRoom(ctx, p, f, roomBytes) // the other files' second versions may have taken the space
 		}
 		return changed, err
@@ -289,14 +289,13 @@ func (t *treeCopy) fileTask(ctx context.Context, p *pair, e entry, old *entry) f
 }
 
 func (t *treeCopy) roomFor(f fileCopy) int64 {
-	_, toDrive := t.To.(Drive)
 	switch {
 	case t.needsNoRoom(f):
 		return 0
-	case t.Sides != LocalAndDrive, toDrive && f.old == nil: // a new upload waits for no server
-		return maxInPlace
+	case t.Sides != LocalAndDrive:
+		return largeFile
 	}
-	return int64(min(f.size, maxInPlace))
+	return int64(min(f.size, largeFile))
 }
 
 func (t *treeCopy) copyInRoom(ctx context.Context, p *pair, f fileCopy, room int64) (changed bool, err error) {

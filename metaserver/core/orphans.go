@@ -52,7 +52,7 @@ type orphanTracker struct {
 	scanNeeded   bool // an operation may have made an orphan
 	scanInFlight bool
 	scanWasFull  bool               // the last scan may have left orphans out
-	linked       []inodeKey         // got a name while the scan was in flight
+	linked       map[inodeKey]bool  // got a name while the scan was in flight
 	unresolved   []unresolvedOrphan // in order of discovery
 	discovered   map[inodeKey]bool  // unresolved, or being resolved
 
@@ -69,7 +69,7 @@ type orphanTracker struct {
 func newOrphanTracker(e *env, proposals *proposer, reader *stateReader, sessions *sessionTable) *orphanTracker {
 	return &orphanTracker{
 		env: e, proposals: proposals, stateReader: reader, sessions: sessions, scanNeeded: true,
-		discovered: map[inodeKey]bool{}, pins: map[inodeKey][]meta.SessionID{}, lastNames: map[inodeKey]lastName{},
+		discovered: map[inodeKey]bool{}, linked: map[inodeKey]bool{}, pins: map[inodeKey][]meta.SessionID{}, lastNames: map[inodeKey]lastName{},
 	}
 }
 
@@ -88,7 +88,7 @@ func (t *orphanTracker) onFound(orphans []Orphan) {
 	t.scanInFlight, t.scanWasFull = false, len(orphans) >= MaxFoundOrphans
 	for _, o := range orphans {
 		key := inodeKey{o.Drive, o.Ino}
-		if o.Name == "" && slices.Contains(t.linked, key) {
+		if o.Name == "" && t.linked[key] {
 			continue
 		}
 		if !t.discovered[key] {
@@ -100,13 +100,13 @@ func (t *orphanTracker) onFound(orphans []Orphan) {
 			}
 		}
 	}
-	t.linked = nil
+	clear(t.linked)
 }
 
 // onLinked forgets a file from O_TMPFILE that has got a name, and so can gain pins again.
 func (t *orphanTracker) onLinked(key inodeKey) {
 	if t.scanInFlight {
-		t.linked = append(t.linked, key)
+		t.linked[key] = true
 	}
 	if !t.discovered[key] {
 		return

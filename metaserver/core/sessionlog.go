@@ -269,6 +269,11 @@ func (lr *logReceiver) logApplied(p *proposal, o meta.Outcome) {
 	} else if res, ok := o.Result.(*meta.SessionResult); ok {
 		ack.Seq = res.LastLogSeq
 		se.recordLogChanges(records)
+		for i, record := range records {
+			if link, ok := record.Op.(*meta.Link); ok && p.item.First+uint64(i) > se.LastLogSeq {
+				lr.collector.orphans.onLinked(inodeKey{se.Drive, link.Ino})
+			}
+		}
 		lr.watchers.announceLog(se, records)
 		se.logAppliedTo(res.LastLogSeq)
 	}

@@ -5,7 +5,7 @@ import "agentdrive/internal/wire"
 // kindCondition precedes the kind of an operation that has a Condition.
 const kindCondition OpKind = 63
 
-// Condition makes an Unlink or Rename fail with errs.Exist unless the name that it removes or
+// Condition makes an Unlink, Rename or Link fail with errs.Exist unless the name that it removes or
 // replaces refers to a file in this state. Like any such operation it first recalls the file's
 // leases, so writes that a mount has buffered count. It needs ClusterV4 and is never part of a
 // session's log. Without Ino there is no condition.
@@ -18,7 +18,13 @@ type Condition struct {
 // IfUnchanged returns the condition that a file is still as a describes it.
 func IfUnchanged(a Attr) Condition { return Condition{a.Ino, a.DataVersion, a.Mtime} }
 
-// ConditionOf returns an operation's condition, or nil.
+func (x *Condition) wire(c *wire.Coder) {
+	wire.Uint(c, &x.Ino)
+	c.U64(&x.DataVersion)
+	c.I64(&x.Mtime)
+}
+
+// ConditionOf returns the condition of an Unlink or Rename, or nil.
 func ConditionOf(op Op) *Condition {
 	if x := conditionField(op); x != nil && x.Ino != 0 {
 		return x
@@ -43,9 +49,7 @@ func wireConditional(c *wire.Coder, p *Op) {
 	if !c.Decoding() {
 		x, k = *ConditionOf(*p), (*p).Kind()
 	}
-	wire.Uint(c, &x.Ino)
-	c.U64(&x.DataVersion)
-	c.I64(&x.Mtime)
+	x.wire(c)
 	wire.Uint(c, &k)
 	if c.Decoding() {
 		if c.Err() != nil {

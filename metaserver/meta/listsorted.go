@@ -14,7 +14,7 @@ type ListSorted struct {
 	Limit uint32 // 0 means MaxSortedPage
 	Xattr string // an extended attribute to return with each entry; optional
 	// Retained lists the files with XattrRetain that were created in Dir, instead of its entries.
-	// Each page scans the drive's orphans.
+	// If From starts with a slash, it also lists those from the directories below Dir. Each page scans the drive's orphans.
 	Retained bool
 }
 

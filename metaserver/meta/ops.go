@@ -156,6 +156,9 @@ func leadingKind(op Op) OpKind {
 	if SourceSessionOf(op) != nil {
 		return kindCloneFrom
 	}
+	if IsReplacement(op) {
+		return kindReplacement
+	}
 	if x, ok := op.(*ListTree); ok && x.FileIDs {
 		return kindTreeWithIDs
 	}
@@ -167,6 +170,9 @@ func wireAfterKind(c *wire.Coder, k OpKind, p *Op) {
 	switch k {
 	case kindCloneFrom:
 		wireCloneFrom(c, p)
+		return
+	case kindReplacement:
+		wireReplacement(c, p)
 		return
 	case kindTreeWithIDs:
 		if c.Decoding() {
@@ -248,17 +254,33 @@ type Link struct {
 	Ino    Ino
 	Parent Ino
 	Name   string
+	// Replace lets a file that has never had a name take the place of a non-directory, as a Rename would.
+	// So an upload needs no temporary name, which a snapshot could keep. It needs ClusterV7.
+	Replace bool      // coded by WireOp
+	If      Condition // on the name, with Replace; coded by WireOp
 }
 
 // Kind implements Op.
 func (*Link) Kind() OpKind { return KindLink }
 
-func (x *Link) inodes() []Ino              { return []Ino{x.Ino} }
-func (x *Link) names() []DirName           { return []DirName{{x.Parent, x.Name}} }
-func (x *Link) access() Access             { return ChangesAttributes }
-func (x *Link) minVersion() ClusterVersion { return ClusterV1 }
-func (x *Link) addsData() bool             { return true }
-func (x *Link) delegable() bool            { return true }
+func (x *Link) inodes() []Ino    { return []Ino{x.Ino} }
+func (x *Link) names() []DirName { return []DirName{{x.Parent, x.Name}} }
+func (x *Link) addsData() bool   { return true }
+func (x *Link) delegable() bool  { return !x.Replace }
+
+func (x *Link) access() Access {
+	if x.Replace {
+		return RemovesNames
+	}
+	return ChangesAttributes
+}
+
+func (x *Link) minVersion() ClusterVersion {
+	if x.Replace {
+		return ClusterV7
+	}
+	return ClusterV1
+}
 
 // Wire codes the fields in order.
 func (x *Link) Wire(c *wire.Coder) {

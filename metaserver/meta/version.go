@@ -16,9 +16,10 @@ const (
 	ClusterV4 ClusterVersion = 4
 	ClusterV5 ClusterVersion = 5
 	ClusterV6 ClusterVersion = 6
+	ClusterV7 ClusterVersion = 7
 
 	// MaxClusterVersion is the newest version that this program supports.
-	MaxClusterVersion = ClusterV6
+	MaxClusterVersion = ClusterV7
 )
 
 // HeaderRefreshesMaps is a gRPC header of a client's stream. It says that the client

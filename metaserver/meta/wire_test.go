@@ -86,6 +86,9 @@ func (f *filler) fill(v reflect.Value) {
 		if fs, ok := v.Addr().Interface().(*StatFSResult); ok {
 			fs.DirQuotas = false // not sent
 		}
+		if link, ok := v.Addr().Interface().(*Link); ok && !link.Replace {
+			link.If = Condition{} // not sent
+		}
 	case reflect.Interface: // Op
 		v.Set(reflect.ValueOf(f.op()))
 	default:

@@ -297,9 +297,9 @@ func checkOpVersion(op meta.Op, current func() meta.ClusterVersion) error {
 	if op.Kind().IsRead() || meta.Describe(op).MinVersion == meta.ClusterV1 {
 		return nil
 	}
-	// Older servers can decode a newer flag of a known kind, but not a condition or a source session.
+	// Older servers can decode a newer flag of a known kind, but not a condition, a source session or a replacement.
 	need := meta.Describe(meta.NewOp(op.Kind())).MinVersion
-	if meta.ConditionOf(op) != nil || meta.SourceSessionOf(op) != nil {
+	if meta.ConditionOf(op) != nil || meta.SourceSessionOf(op) != nil || meta.IsReplacement(op) {
 		need = meta.Describe(op).MinVersion
 	}
 	if current() < need {

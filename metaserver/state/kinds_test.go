@@ -33,7 +33,7 @@ func TestSubtreeCheckCoversEveryInodeOfEveryKind(t *testing.T) {
 		named := referencedInodes(meta.Describe(op))
 		for ino, field := range fields {
 			// Make has a new number: see checkOwnGroup. A condition is only compared with what a checked name refers to.
-			if !slices.Contains(named, ino) && !slices.Contains([]string{"Make.Ino", "Unlink.If.Ino", "Rename.If.Ino"}, field) {
+			if !slices.Contains(named, ino) && !slices.Contains([]string{"Make.Ino", "Link.If.Ino", "Unlink.If.Ino", "Rename.If.Ino"}, field) {
 				t.Errorf("%s is not checked", field)
 			}
 		}

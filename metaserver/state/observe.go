@@ -105,7 +105,7 @@ func isDirMode(mode uint32) bool { return mode&meta.ModeType == meta.ModeDir }
 func (o *observation) eventsOfChange(c *recent.Change) (events []fsevents.Event, err error) {
 	names := []place{place(c.At)}
 	switch {
-	case c.At.Dir != 0:
+	case c.At.Dir != 0 || c.To.Dir != 0:
 	case c.Session == o.session:
 		return nil, nil
 	case c.File.Ino == o.root:

@@ -24,6 +24,9 @@ func (m *Machine) replacedBy(v kv.View, d *DriveState, op meta.Op) fsevents.File
 	if move, ok := op.(*meta.Rename); ok && m.recent != nil {
 		return fileAt(v, d.Space(), move.NewParent, move.NewName)
 	}
+	if link, ok := op.(*meta.Link); ok && link.Replace && m.recent != nil {
+		return fileAt(v, d.Space(), link.Parent, link.Name)
+	}
 	return fsevents.File{}
 }
 
@@ -44,14 +47,22 @@ func (m *Machine) noteChange(s *Session, op meta.Op, res meta.Result, replaced f
 	}
 	c := changeOf(&e)
 	c.Session, c.Replaced = s.ID, replaced
+	links := uint32(0)
 	switch res := res.(type) {
 	case *meta.EntryResult:
-		c.File.Mode = res.Attr.Mode
+		c.File.Mode, links = res.Attr.Mode, res.Attr.Nlink
 	case *meta.AttrResult:
 		c.File.Mode = res.Attr.Mode
 	}
-	if op.Kind() == meta.KindLink {
+	switch {
+	case op.Kind() != meta.KindLink:
+	case links > 1:
 		c.Kind = fsevents.Linked
+	case replaced.Ino != 0: // watchers see an upload as a file that is moved in from elsewhere
+		c.Kind, c.At, c.To = fsevents.Renamed, recent.Name{}, c.At
+	default: // or that is created and written
+		m.recent.Add(s.Drive, c)
+		c.Kind, c.At = fsevents.Written, recent.Name{}
 	}
 	m.recent.Add(s.Drive, c)
 }

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"math"
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
@@ -150,6 +151,10 @@ func Quiesce(tx kv.Tx, st tree.Stamp, named map[meta.DriveID]bool) (done bool, e
 		if err := m.closeSession(tx, st, s.ID); err != nil {
 			return false, err
 		}
+	}
+	// The pins of unfinished uploads are not restored, so nothing would ever delete those files.
+	if ended, err := endRetentions(tx, st, math.MaxInt64); err != nil || ended > 0 {
+		return false, err
 	}
 	for _, d := range drives {
 		if d.Dropped {

@@ -23,15 +23,22 @@ func (*ExpireRetained) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, 
 	if m.version < meta.ClusterV3 {
 		return nil, errs.E("", errs.Invalid, "retained files need cluster version 3", nil)
 	}
-	expired, listErr := tree.ExpiredRetentions(tx, st.Now, expireBatch)
+	_, err := endRetentions(tx, st, st.Now)
+	return nil, err
+}
+
+// endRetentions ends some of the retentions that expire before a time, and returns their number.
+func endRetentions(tx kv.Tx, st tree.Stamp, before int64) (ended int, _ error) {
+	expired, listErr := tree.ExpiredRetentions(tx, before, expireBatch)
 	drives, err := GroupDrives(tx)
 	err = cmp.Or(listErr, err)
 	for _, d := range drives {
 		for _, r := range expired {
 			if err == nil && r.Layer == d.Layer && !d.ID.IsSnapshot() {
 				err = d.Space().EndRetention(tx, st, r)
+				ended++
 			}
 		}
 	}
-	return nil, err
+	return ended, err
 }

@@ -18,7 +18,9 @@ func (u *unit) onlyAdds(op meta.Op) error {
 	case *meta.Make:
 		return nil // changes nothing if the name is taken
 	case *meta.Link:
-		return u.onlyUnnamed(x.Ino)
+		if !x.Replace {
+			return u.onlyUnnamed(x.Ino)
+		}
 	case *meta.SetXattr:
 		return u.onlyUnnamed(x.Ino)
 	case *meta.RemoveXattr:

@@ -30,10 +30,8 @@ func (u *unit) create(x *meta.Make) (meta.Result, error) {
 	if err := rules.CheckLive(&dir.Attr); err != nil {
 		return nil, err
 	}
-	ino := x.Ino
-	if ino == 0 {
-		ino = u.newIno(dir)
-	} else if err := u.checkIno(ino, dir); err != nil {
+	ino, err := u.inoFor(x, dir)
+	if err != nil {
 		return nil, err
 	}
 	n := u.addInode(dir, x, mode, ino)
@@ -44,6 +42,14 @@ func (u *unit) create(x *meta.Make) (meta.Result, error) {
 	u.stamp().Made(&dir.Attr, &n.Attr)
 	changed(dir, n)
 	return &meta.EntryResult{Attr: n.Attr, Created: true}, nil
+}
+
+// inoFor returns the number that the client has chosen, or else a new one.
+func (u *unit) inoFor(x *meta.Make, dir *node) (meta.Ino, error) {
+	if x.Ino == 0 {
+		return u.newIno(dir), nil
+	}
+	return x.Ino, u.checkIno(x.Ino, dir)
 }
 
 // addInode creates the inode of x in dir, without an entry.
@@ -136,7 +142,10 @@ func (u *unit) link(x *meta.Link) (meta.Result, error) {
 	if err != nil {
 		return nil, err
 	}
-	_, taken, err := u.entry(u.tx, x.Parent, x.Name)
+	old, taken, err := u.entry(u.tx, x.Parent, x.Name)
+	if err == nil && x.Replace {
+		taken, err = false, u.vacate(x, dir, n, old)
+	}
 	if err != nil {
 		return nil, err
 	}

@@ -18,7 +18,7 @@ type NameChange struct {
 	Ino           meta.Ino
 	Linked        bool // it changes a file that has other names too
 	Deleted       bool // it has removed the last name of an inode
-	Discards      bool // it empties a file, or is a rename that replaces a file
+	Discards      bool // it empties a file, or replaces a file
 
 	opens bool // it may find the name in use, and change nothing
 }
@@ -96,8 +96,7 @@ func (f *PathFinder) describe(op meta.Op) (*NameChange, error) {
 		c.opens = true
 		return c, err
 	case *meta.Link:
-		f.forgetFile(op.Ino)
-		return f.at(meta.Created, op.Parent, op.Name)
+		return f.describeLink(op)
 	case *meta.Unlink, *meta.Rmdir:
 		_, entryErr := f.release(desc.Names[0].Dir, desc.Names[0].Name)
 		c, err := f.at(meta.Removed, desc.Names[0].Dir, desc.Names[0].Name)
@@ -149,6 +148,20 @@ func (f *PathFinder) release(dir meta.Ino, name string) (entry, error) {
 	e, _, err := f.head.entry(f.head.v, dir, name)
 	f.forgetFile(e.Ino)
 	return e, err
+}
+
+// describeLink describes a replacement as a write that discards the old content.
+func (f *PathFinder) describeLink(op *meta.Link) (*NameChange, error) {
+	f.forgetFile(op.Ino)
+	c, err := f.at(meta.Created, op.Parent, op.Name)
+	if err != nil || !op.Replace {
+		return c, err
+	}
+	old, err := f.release(op.Parent, op.Name)
+	if old.Ino != 0 {
+		c.Op, c.Ino, c.Discards = meta.Written, old.Ino, true
+	}
+	return c, err
 }
 
 func (f *PathFinder) describeRename(op *meta.Rename) (*NameChange, error) {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/internal/layers"
@@ -80,7 +81,8 @@ func (s Space) listRetained(v kv.View, x *meta.ListSorted) (meta.Result, error) 
 	res, size := &meta.SortedResult{EOF: true}, 0
 	inodes := map[meta.Ino]*inode{}
 	for _, o := range orphans {
-		if o.Dir != x.Dir || o.retention == 0 || s.Pin != 0 {
+		below := strings.HasPrefix(x.From, "/") && (x.Dir == meta.RootIno || slices.Contains(o.Above, x.Dir))
+		if o.Dir != x.Dir && !below || o.retention == 0 || s.Pin != 0 {
 			continue
 		}
 		if sharing, err := layered(v).SharingOf(s.orphanKey(o.Ino)); err != nil {

@@ -68,6 +68,9 @@ func compareSides(in *input) (c changes) {
 		in.store.fail(err)
 	}
 	compare()
+	if c.theirs != nil && hideUnfinished(in, c.theirs, in.ours.root) {
+		compare()
+	}
 	aligned := alignBase(in, c.theirs)
 	c.spentPushes = aligned.spentPushes
 	if len(aligned.original) > 0 {

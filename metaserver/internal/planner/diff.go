@@ -67,6 +67,7 @@ func diffSides(from, to side, q DiffQuery) ([]meta.PathChange, error) {
 	if root == nil || in.store.failed() {
 		return nil, in.store.err
 	}
+	dropUnfinished(root)
 	changes := listChanges(strings.Join(append([]string{""}, q.Path...), "/"), root)
 	if q.Folding != nil {
 		changes = q.fold(from, to, changes)

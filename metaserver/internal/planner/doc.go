@@ -25,7 +25,7 @@
 // the base only when a later stage asks for that.
 //
 //	stage            function      result     files
-//	1. compare       compareSides  changes    compare.go, gitbase.go, pushbase.go, filter.go
+//	1. compare       compareSides  changes    compare.go, gitbase.go, pushbase.go, filter.go, unfinished.go
 //	2. pair renames  pairRenames   renames    renames.go, similar.go
 //	3. decide        decide        decisions  decide.go, and the files that it lists
 //	4. build         buildPatch    Patch      patch.go, times.go
