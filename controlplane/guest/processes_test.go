@@ -55,6 +55,7 @@ func TestExecute(t *testing.T) {
 		{"output", `"command":"echo 'test'"`, "completed", 0, "test\n", "", "test\n"},
 		{"both streams", `"command":"echo a; echo b >&2; exit 3"`, "failed", 3, "a\n", "b\n", "b\n"},
 		{"environment", `"command":"echo $X $HOME","env":{"X":"1 2","HOME":"/h"}`, "completed", 0, "1 2 /h\n", "", ""},
+		{"the SDK's hook", `"command":"echo $PYTHONPATH","env":{"BL_API_URL":"","PYTHONPATH":"/app"}`, "completed", 0, node.InsideDir + "/python:/app\n", "", ""},
 		{"directory", `"command":"pwd","workingDir":"sub"`, "completed", 0, s.dir + "/sub\n", "", ""},
 		{"signal", `"command":"kill -9 $$"`, "failed", 137, "", "", ""},
 		{"empty input", `"command":"cat"`, "completed", 0, "", "", ""},

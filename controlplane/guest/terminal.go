@@ -16,6 +16,7 @@ import (
 
 	"agentdrive/controlplane/guest/internal/terminal"
 	"agentdrive/controlplane/guest/process"
+	"agentdrive/controlplane/internal/sdkenv"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/remote"
 )
@@ -41,7 +42,7 @@ func (h *Handler) terminalShell(q query) (*exec.Cmd, error) {
 		return nil, process.ErrNoShell
 	}
 	shell := h.user.Command(cmp.Or(path, h.cfg.Shell))
-	shell.Dir, shell.Env = h.local(q.Get("workingDir")), append(shell.Env, "TERM=xterm-256color")
+	shell.Dir, shell.Env = h.local(q.Get("workingDir")), append(sdkenv.Guard(shell.Env), "TERM=xterm-256color")
 	if os.Getenv("LANG") == "" { // otherwise line editors treat each byte as a character
 		shell.Env = append(shell.Env, "LANG=C.UTF-8")
 	}

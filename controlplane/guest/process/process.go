@@ -11,6 +11,7 @@ import (
 
 	"agentdrive/controlplane/guest/children"
 	"agentdrive/controlplane/internal/oom"
+	"agentdrive/controlplane/internal/sdkenv"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 )
@@ -118,6 +119,7 @@ func (p *Process) launch() (*run, error) {
 	for k, v := range spec.Env {
 		cmd.Env = append(cmd.Env, k+"="+v) // the last one counts
 	}
+	cmd.Env = sdkenv.Guard(cmd.Env)
 	cmd.SysProcAttr.Setpgid = true
 
 	r := &run{oomKills: oom.Kills("/")}

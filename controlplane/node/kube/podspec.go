@@ -10,6 +10,7 @@ import (
 	"k8s.io/apimachinery/pkg/api/resource"
 	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
 
+	"agentdrive/controlplane/internal/sdkenv"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/controlplane/node/podhost"
@@ -61,6 +62,7 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 		AutomountServiceAccountToken: new(false), EnableServiceLinks: new(false),
 		TerminationGracePeriodSeconds: new(max(minGraceSeconds, int64(grace.Seconds()))),
 		NodeSelector:                  map[string]string{}, Tolerations: b.Tolerations,
+		HostAliases: []corev1.HostAlias{{IP: sdkenv.PlatformIP, Hostnames: sdkenv.VendorHosts}},
 	}
 	hostPath := func(name, from, to string, kind corev1.HostPathType) {
 		spec.Volumes = append(spec.Volumes, corev1.Volume{

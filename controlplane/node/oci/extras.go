@@ -8,6 +8,8 @@ import (
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/internal/sdkenv"
 )
 
 // Where the platform's clients expect a large environment once more, as
@@ -40,7 +42,7 @@ func (l *launch) addEnvFile(s *specs.Spec, dir string) error {
 
 func (l *launch) envFileText() []byte {
 	var text []byte
-	for _, e := range l.environment() {
+	for _, e := range sdkenv.Guard(l.environment()) {
 		text = append(append(text, strings.Replace(e, "=", "\x00", 1)...), 0)
 	}
 	return text

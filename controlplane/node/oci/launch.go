@@ -19,6 +19,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/internal/sdkenv"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -224,7 +225,7 @@ func (l *launch) writeHostFiles(root string) error {
 func (l *launch) hostFiles() map[string]string {
 	files := map[string]string{
 		"etc/hostname": l.spec.Name + "\n",
-		"etc/hosts":    "127.0.0.1 localhost\n::1 localhost\n127.0.1.1 " + l.spec.Name + "\n",
+		"etc/hosts":    "127.0.0.1 localhost\n::1 localhost\n127.0.1.1 " + l.spec.Name + "\n" + sdkenv.PlatformIP + " " + strings.Join(sdkenv.VendorHosts, " ") + "\n",
 	}
 	if p := l.r.cfg.podOf(l.spec.ID); p != nil {
 		files["etc/resolv.conf"] = resolvConf(p.Resolvers)

@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+
+	"agentdrive/controlplane/internal/sdkenv"
 )
 
 // As in package oci, a large environment is also in a file of NAME\0VALUE\0 pairs.
@@ -20,7 +22,7 @@ func (b *Boot) SetEnvironment() (err error) {
 		err = errors.Join(err, os.Setenv(e.Name, e.Value))
 	}
 	var text []byte
-	for _, e := range os.Environ() {
+	for _, e := range sdkenv.Guard(os.Environ()) {
 		text = append(append(text, strings.Replace(e, "=", "\x00", 1)...), 0)
 	}
 	if len(text) < largeEnv {
