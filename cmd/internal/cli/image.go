@@ -123,7 +123,7 @@ func buildImages(ctx context.Context, s *image.Store, in *Input, progress image.
 	if err != nil {
 		return nil, err
 	}
-	mirrors := image.Mirrors{Env: settings.Env, CABundle: settings.CABundle()}
+	mirrors := image.Mirrors{Env: settings.Env, CABundle: settings.CABundle(), Apt: settings.AptMirror}
 	if len(in.Args) == 0 {
 		return s.BuildBaseFrom(ctx, mirrors, progress)
 	}

@@ -31,6 +31,8 @@ type Settings struct {
 	Timeout     time.Duration
 	// Env points package managers at the mirrors and certificates.
 	Env []node.Env
+	// AptMirror replaces the public archive in the apt sources of the base images.
+	AptMirror string
 
 	allow        []netip.AddrPort
 	memory, disk uint64            // bytes
@@ -43,6 +45,7 @@ type settingsFile struct {
 	CondaChannel string   `json:"conda_channel"`
 	GoProxy      string   `json:"go_proxy"`
 	AptProxy     string   `json:"apt_proxy"`
+	AptMirror    string   `json:"apt_mirror"`
 	CAFile       string   `json:"ca_file"`
 	Allow        []string `json:"allow"`
 	Concurrency  int      `json:"concurrency"`
@@ -134,7 +137,7 @@ func (s *Settings) setCA(file string) error {
 }
 
 func (s *Settings) setMirrors(f settingsFile) error {
-	for _, mirror := range []string{f.PipIndex, f.NPMRegistry, f.CondaChannel, f.GoProxy, f.AptProxy} {
+	for _, mirror := range []string{f.PipIndex, f.NPMRegistry, f.CondaChannel, f.GoProxy, f.AptProxy, f.AptMirror} {
 		if mirror == "" {
 			continue
 		}
@@ -142,10 +145,14 @@ func (s *Settings) setMirrors(f settingsFile) error {
 		if err != nil || u.Host == "" || u.Scheme != "http" && u.Scheme != "https" || strings.ContainsAny(mirror, " \"'$\\") {
 			return fmt.Errorf("mirror %q must be a percent-encoded http or https URL", mirror)
 		}
+		if mirror == f.AptMirror && u.User != nil {
+			return errors.New("apt_mirror becomes part of images, so it must have no user name or password")
+		}
 		if mirror == f.PipIndex && u.Scheme == "http" {
 			s.setEnv(u.Host, "PIP_TRUSTED_HOST")
 		}
 	}
+	s.AptMirror = f.AptMirror
 	s.setEnv(f.PipIndex, "PIP_INDEX_URL", "UV_DEFAULT_INDEX")
 	s.setEnv(f.NPMRegistry, "NPM_CONFIG_REGISTRY")
 	s.setEnv(f.CondaChannel, "CONDA_CHANNELS")

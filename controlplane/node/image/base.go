@@ -8,13 +8,13 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/internal/sdkenv"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
@@ -34,6 +34,7 @@ var recipes = []recipe{
 		refs: []string{"blaxel/py-app:latest"}, packages: []string{
 			"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv", "python-is-python3",
 		},
+		hook: findPlatform,
 	},
 	{refs: []string{"blaxel/base-image:latest", "blaxel/node:latest"}, hook: installNode},
 }
@@ -42,7 +43,17 @@ var recipes = []recipe{
 // A host that reaches only Debian's archive still gets images.
 const installNode = setupHook + `python3 /tmp/interpreter.py default-node >&2 || { ` +
 	`echo "I: warning: PyPI or conda-forge is unavailable, so the image gets the older Node.js of Debian; ` +
-	`set pip_index and conda_channel in builds.json" >&2; chroot "$1" apt-get install --yes --no-install-recommends nodejs npm; }`
+	`set pip_index and conda_channel in builds.json" >&2; ` + aptInstall + `nodejs npm; }`
+
+// findPlatform lets the image's Python, also in a virtual environment, run the platform's hook when PYTHONPATH lacks it.
+var findPlatform = `tee -a "$1"/etc/python3.*/sitecustomize.py >/dev/null <<EOF
+import os, sys
+hook = "` + sdkenv.PythonHookDir + `/sitecustomize.py"
+if os.path.dirname(hook) not in sys.path and os.access(hook, os.R_OK):
+    sys.path.append(os.path.dirname(hook))
+    with open(hook) as source:
+        exec(source.read(), {"__file__": hook, "__name__": __name__})
+EOF`
 
 // pip lets pip install into the system's own Python: the sandbox is the
 // environment.
@@ -148,27 +159,21 @@ func debootstrap(ctx context.Context, work string, all []recipe, mirrors Mirrors
 	if err != nil {
 		return errs.E("image.base", errs.Unsupported, "mmdebstrap is not installed", nil).WithHint("apt-get install mmdebstrap")
 	}
-	suite, sources, err := hostSources("/etc")
+	apt, err := readHostApt(ctx, "/etc")
 	if err != nil {
 		return err
 	}
-	if err := mirrors.writeSetup(work); err != nil {
+	options := filepath.Join(work, "download.conf") // a file, because other users can read arguments
+	if err := errors.Join(mirrors.writeSetup(work), apt.writeImageFiles(work, mirrors.Apt), os.WriteFile(options, []byte(apt.downloadOptions()), 0o600)); err != nil {
 		return errs.E("image.base", errs.IO, "", err)
 	}
-	args := []string{"--variant=minbase", "--format=null", "--include=" + strings.Join(all[0].packages, ",")}
+	args := []string{"--variant=minbase", "--format=null", "--aptopt=" + options, "--include=" + strings.Join(all[0].packages, ",")}
 	for _, o := range unneeded {
 		args = append(args, "--dpkgopt="+o)
 	}
-	options, err := hostAcquire(ctx)
-	if err != nil {
-		return err
-	}
-	for _, o := range options {
-		args = append(args, "--aptopt="+o)
-	}
 	for i, r := range all {
 		if i > 0 && len(r.packages) > 0 {
-			args = append(args, `--customize-hook=chroot "$1" apt-get install --yes --no-install-recommends `+strings.Join(r.packages, " "))
+			args = append(args, "--customize-hook="+aptInstall+strings.Join(r.packages, " "))
 		}
 		if r.hook != "" {
 			args = append(args, "--customize-hook="+r.hook)
@@ -176,9 +181,7 @@ func debootstrap(ctx context.Context, work string, all []recipe, mirrors Mirrors
 		if len(r.refs) == 0 {
 			continue
 		}
-		args = append(args, fmt.Sprintf(`--customize-hook=tar --one-file-system --numeric-owner --xattrs -C "$1" `+
-			`--exclude=./proc --exclude=./sys --exclude=./dev `+ // the host's; a sandbox gets its own
-			`--exclude='./var/lib/apt/lists/*' --exclude='./var/cache/apt/*' --exclude='./tmp/*' -cf "$AGENTDRIVE_OUT/%s" .`, tree(i)))
+		args = append(args, "--customize-hook="+archiveHook(tree(i)))
 	}
 	root, err := os.MkdirTemp("", "agentdrive-base-")
 	if err != nil {
@@ -190,12 +193,19 @@ func debootstrap(ctx context.Context, work string, all []recipe, mirrors Mirrors
 	// alone and goes with it.
 	const start = `[ "$(awk '/^MemAvailable/ {print int($2/1048576)}' /proc/meminfo)" -lt 4 ] || ` +
 		`mount -t tmpfs -o mode=0755 tmpfs "$TMPDIR"; chmod 0755 "$TMPDIR"; exec "$@"`
-	args = append([]string{"-c", start, "sh", program}, append(append(args, suite, "-"), sources...)...)
+	args = append([]string{"-c", start, "sh", program}, append(append(args, apt.suite, "-"), apt.sources...)...)
 	cmd := exec.CommandContext(ctx, "sh", args...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: unix.CLONE_NEWNS}
 	cmd.Cancel = func() error { return cmd.Process.Signal(unix.SIGTERM) } // it cleans up
 	cmd.Env = append(os.Environ(), "AGENTDRIVE_OUT="+work, "TMPDIR="+root, "DEBIAN_FRONTEND=noninteractive", "LC_ALL=C")
 	return follow(cmd, progress)
+}
+
+// archiveHook writes the root to a file in the work directory.
+func archiveHook(name string) string {
+	return `tar --one-file-system --numeric-owner --xattrs -cf "$AGENTDRIVE_OUT/` + name + `" -C "$1" ` +
+		`--exclude=./proc --exclude=./sys --exclude=./dev ` + // the host's; a sandbox gets its own
+		`--exclude='./var/lib/apt/lists/*' --exclude='./var/cache/apt/*' --exclude='./tmp/*' ` + swapAptFiles
 }
 
 // keptLines of a program's output explain its failure.
@@ -224,62 +234,4 @@ func follow(cmd *exec.Cmd, progress Progress) error {
 			WithHint("the host's own apt must work: try apt-get update")
 	}
 	return nil
-}
-
-// hostSources finds, below etc, the release of this host and the files that say
-// where its packages are. Other people's archives, which have names of their own
-// for releases or components, are left out.
-func hostSources(etc string) (suite string, files []string, err error) {
-	release, err := os.ReadFile(filepath.Join(etc, "os-release"))
-	if err != nil {
-		return "", nil, errs.E("image.base", errs.Unsupported, "unknown system", err)
-	}
-	for line := range strings.Lines(string(release)) {
-		if name, ok := strings.CutPrefix(line, "VERSION_CODENAME="); ok {
-			suite = strings.Trim(strings.TrimSpace(name), `"`)
-		}
-	}
-	for _, pattern := range []string{"apt/sources.list", "apt/sources.list.d/*.list", "apt/sources.list.d/*.sources"} {
-		found, err := filepath.Glob(filepath.Join(etc, pattern))
-		if err != nil {
-			return "", nil, errs.E("image.base", errs.IO, "", err)
-		}
-		for _, file := range found {
-			text, err := os.ReadFile(file)
-			if err != nil {
-				return "", nil, errs.E("image.base", errs.IO, "", err)
-			}
-			words := strings.Fields(string(text))
-			if slices.Contains(words, suite) && slices.Contains(words, "main") {
-				files = append(files, file)
-			}
-		}
-	}
-	if suite == "" || len(files) == 0 {
-		return "", nil, errs.E("image.base", errs.Unsupported, "apt has no sources for this host's release", nil).
-			WithHint("build on Debian, or import an image")
-	}
-	return suite, files, nil
-}
-
-// hostAcquire returns how this host's apt reaches its archives: proxies and the
-// like.
-func hostAcquire(ctx context.Context) ([]string, error) {
-	out, err := exec.CommandContext(ctx, "apt-config", "dump").Output()
-	if err != nil {
-		return nil, errs.E("image.base", errs.Unsupported, "apt-config", err)
-	}
-	var options []string
-	for line := range strings.Lines(string(out)) {
-		line = strings.TrimSpace(line)
-		if strings.HasSuffix(line, ` "";`) {
-			continue
-		}
-		for _, prefix := range []string{"Acquire::http::", "Acquire::https::", "Acquire::Check-", "Acquire::Retries"} {
-			if strings.HasPrefix(line, prefix) {
-				options = append(options, line)
-			}
-		}
-	}
-	return options, nil
 }

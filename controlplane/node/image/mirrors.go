@@ -15,6 +15,7 @@ import (
 type Mirrors struct {
 	Env      []node.Env
 	CABundle string // PEM; "" is the host's
+	Apt      string // the archive in the image's apt sources; "" is the distribution's
 }
 
 // setupHook starts a hook. It runs the command that follows it in the root, with the

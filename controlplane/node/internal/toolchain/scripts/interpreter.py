@@ -9,6 +9,7 @@ import asyncio
 import os
 import platform
 import re
+import shutil
 import subprocess
 import sys
 import tempfile
@@ -62,6 +63,7 @@ async def download(package, select, cache):
     records = await rattler.solve([CHANNEL], [f"{package} =={version}"], gateway=gateway, virtual_packages=rattler.VirtualPackage.detect())
     prefix = Path(f"/usr/local/lib/{package}-{version}")
     await rattler.install(records, prefix, cache_dir=cache, show_progress=False)
+    shutil.rmtree(prefix / "conda-meta")  # its records have the channel's URL, with any password
     link(prefix / "ssl/cacert.pem", "/etc/ssl/certs/ca-certificates.crt")
     return prefix
 
