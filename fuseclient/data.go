@@ -236,7 +236,7 @@ func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *bloc
 				break
 			}
 			read := func() {
-				if err := d.readBlock(fetching, grants, p, plan.Cached, scattered, part); err != nil {
+				if err := d.readBlock(fetching, call, grants, p, plan.Cached, scattered, part); err != nil {
 					once.Do(func() { failed = err })
 				}
 			}
@@ -275,14 +275,14 @@ func (d *dataPath) lendToReply(ctx context.Context, call *kernel.Call, p core.Pi
 // readBlock reads a range of a block. It waits, instead of failing, while no
 // replica answers. A block from a cached map is not waited for if the replicas
 // that do answer have deleted it.
-func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.Piece, cached, scattered bool, dst []byte) error {
+func (d *dataPath) readBlock(ctx context.Context, call *kernel.Call, grants *blockGrants, p *core.Piece, cached, scattered bool, dst []byte) error {
 	if d.readFromDisk(ctx, grants, p, dst) {
 		d.cache.NoteHit(len(dst))
 		return nil
 	}
 	fetch := d.fetcher(grants, p.Block, cached, false)
 	for began, first := time.Now(), true; ; first = false {
-		err := d.readWithinLimit(ctx, p, scattered, dst, fetch)
+		err := d.readWithinLimit(ctx, call, p, scattered, dst, fetch)
 		if !cached && errors.Is(err, blockio.ErrLikelyDeleted) {
 			continue // shared the fetch of a read with a cached map
 		}
@@ -305,7 +305,7 @@ func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.P
 
 // readWithinLimit repeats a read while its drive is at its bandwidth limit. It waits outside
 // the cache, whose fetches other drives may share.
-func (d *dataPath) readWithinLimit(ctx context.Context, p *core.Piece, scattered bool, dst []byte, fetch cache.Fetch) error {
+func (d *dataPath) readWithinLimit(ctx context.Context, call *kernel.Call, p *core.Piece, scattered bool, dst []byte, fetch cache.Fetch) error {
 	read := d.cache.Read
 	if scattered {
 		read = d.cache.ReadScattered
@@ -313,6 +313,9 @@ func (d *dataPath) readWithinLimit(ctx context.Context, p *core.Piece, scattered
 	for attempt := 0; ; attempt++ {
 		err := read(ctx, p.Block.ID, p.Block.Len, p.BlockOff, dst, fetch)
 		if !errors.Is(err, blockio.ErrLimited) {
+			return err
+		}
+		if err := call.AtLimit(); err != nil {
 			return err
 		}
 		if retry.Sleep(ctx, retry.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}.Delay(attempt)) != nil {

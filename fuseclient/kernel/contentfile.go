@@ -141,11 +141,10 @@ func (f *contentFile) newRound(op any, waited time.Duration) *round {
 	defer f.pages.mu.Unlock()
 	read, isRead := op.(core.ReadFile)
 	r := &round{file: f, began: time.Now(), waited: waited, inRecall: f.invalidating > 0, invalidated: f.invalidated, direct: !isRead || read.Direct}
-	hasSource := false
+	source := f.leastLimited()
 	for _, s := range f.shares {
-		if !isRead || !s.leased || !hasSource || waited >= contentPause {
+		if !isRead || !s.leased || s == source || waited >= contentPause {
 			r.votes = append(r.votes, s.newVote())
-			hasSource = hasSource || s.leased
 		}
 	}
 	return r
@@ -216,7 +215,7 @@ func (r *round) decide(call *Call) (a core.Answer, ok bool) {
 	if source.plan == nil {
 		a = core.Answer{Result: &meta.AttrResult{Attr: f.attr(source.attr)}, Cache: core.Cache{Attr: timeout - core.Time(time.Since(r.began))}}
 	} else {
-		a.Result, source.plan.Keep, call.source = source.plan, keep, source.backend
+		a.Result, source.plan.Keep, call.source = source.plan, keep, readSource{source.backend, source.share}
 	}
 	if !keep && !r.direct {
 		f.unleasedReads++
@@ -336,7 +335,7 @@ func (b contentBackend) Do(call *Call, op any) core.Answer {
 }
 
 func (contentBackend) ReadData(call *Call, plan *core.FilePlan, dst []byte) (int, error) {
-	n, err := call.source.ReadData(call, plan, dst)
+	n, err := call.source.(readSource).read(call, plan, dst)
 	select {
 	case <-call.cancel:
 	default:

@@ -40,6 +40,7 @@ type share struct {
 	changed   bool          // see vote
 	unlinked  bool          // a fixed share's inode has no name, and so gets no new lease
 	evictedAt time.Time
+	limitedAt time.Time // when a READ through it last met its drive's bandwidth limit
 	saved     shmstore.Ref
 
 	lockMu   sync.Mutex // orders the requests for the lock, and guards unlocked

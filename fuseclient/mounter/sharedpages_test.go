@@ -373,6 +373,18 @@ func TestSharedPagesOfForks(t *testing.T) {
 	s.see(first[1:], "a")
 }
 
+// With the limit, the file would take more than four hours.
+func TestSharedPagesAvoidTheLimitOfAnotherFork(t *testing.T) {
+	need.Time(t)
+	s := newSharing(t)
+	s.forks("slow", "fast")
+	s.check(s.mc.SetLimits(within(t), "slow", nil, new(uint64(1<<10))))
+	held, err := os.Open(s.path("slow/f"))
+	s.check(err)
+	defer held.Close()
+	s.isCached("fast")
+}
+
 func TestSharedPagesCannotBeChanged(t *testing.T) {
 	need.Time(t)
 	s := newSharing(t)
