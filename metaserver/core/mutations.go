@@ -35,6 +35,7 @@ type mutation struct {
 	awaitsMoves bool
 
 	ignoresSharedPages bool // the drive does not have that setting
+	readersDeadline    Time // see readersWait; 0 before the first wait
 
 	// readToken is the token of the last ReadTouched, or 0 if there was none. With
 	// subtreeCheckOnly, that read only confirmed that the operation stays in the session's
@@ -201,6 +202,7 @@ type mutator struct {
 	awaitingTouchSet map[Token]*mutation
 	longAppends      []*longAppend
 	gates            []*appendGate
+	awaitingReaders  []*mutation // see sharedpages.go
 }
 
 func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {

@@ -142,6 +142,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.watchers.expireNotices()
 		s.reads.endTreeWaits()
 		s.mutations.endLongAppends()
+		s.mutations.endReaderWaits()
 		s.recalls.enforceLeaseLimit()
 		s.credits.writeOffOverdue()
 		s.continueWaiting()
@@ -158,6 +159,7 @@ func (s *Server) Step(now Time, ev Event) []Effect {
 		s.collector.proposeStep()
 		s.proposals.flush(s.term, s.credits.stampReserved)
 		s.timer.schedule(earliest(s.sessions.nextDeadline, earliest(s.collector.deferred.due, s.orphans.pauseEnd())))
+		s.timer.schedule(s.mutations.readerWaitEnd())
 	}
 	return s.effects
 }

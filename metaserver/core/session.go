@@ -23,6 +23,8 @@ type session struct {
 	untrusted   bool
 	keepsProofs bool // of its last stream
 
+	refusedForReaders refusal
+
 	closing     bool      // a CloseSession has been queued
 	replaying   bool      // that has been refused, because of its write log
 	ended       bool      // that has been applied
