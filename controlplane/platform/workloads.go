@@ -57,3 +57,7 @@ func (f ownForks) Check(ctx context.Context, owner workload.Identity, set ownfor
 func (f ownForks) Create(ctx context.Context, owner workload.Identity, set ownfork.Set, labels map[string]string) error {
 	return f.OwnForks.Create(ctx, driveUser(owner), set, labels)
 }
+
+func (f ownForks) End(ctx context.Context, owner workload.Identity, set ownfork.Set) error {
+	return f.OwnForks.End(ctx, driveUser(owner), set)
+}

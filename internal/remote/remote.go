@@ -33,7 +33,12 @@ const (
 	CallAccount = "account" // takes an empty object, and returns Account
 	CallGrant   = "grant"   // takes a GrantCall, and returns Grant
 	CallCancel  = "cancel"  // takes and returns an empty object, and stops the call with the same Request.Key
+
+	CallLifetimes = "lifetimes" // takes a LifetimesCall, and returns lifetime.Lifetime by drive ID
 )
+
+// LifetimesCall asks about the drives whose names start with Prefix.
+type LifetimesCall struct{ Prefix string }
 
 // Request is one call.
 type Request struct {

@@ -149,6 +149,8 @@ type DriveCall struct {
 	Group       uint32 `json:",omitempty"` // Create: 0 = choose
 	IfNotExists bool   `json:",omitempty"` // Create
 	Force       bool   `json:",omitempty"` // Delete
+	// Only makes Delete leave a later drive of the name alone. Servers before release 0.7 ignore it.
+	Only DriveID `json:",omitempty"`
 }
 
 // GroupDriveCall names a drive inside its group.

@@ -172,7 +172,7 @@ func (s *driveService) delete(ctx context.Context, q *meta.DriveCall) (*meta.Emp
 	if len(q.Name) > state.MaxDriveName {
 		return nil, errs.E("drive.delete", errs.NotExist, fmt.Sprintf("no drive has a name of %d bytes", len(q.Name)), nil)
 	}
-	return &meta.Empty{}, s.runDeletion(ctx, q.Name, deletion{force: q.Force})
+	return &meta.Empty{}, s.runDeletion(ctx, q.Name, deletion{only: q.Only, force: q.Force})
 }
 
 // finishDelete completes an interrupted deletion, if d is still the record of its name.

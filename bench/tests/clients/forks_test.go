@@ -4,6 +4,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 )
@@ -107,6 +108,14 @@ func ownForks(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "sandbox", "delete", review)
 	do(t, c, "drive", "delete", regexp.MustCompile(`exam-\S+-review`).FindString(do(t, c, "drive", "list")))
 	do(t, c, "drive", "fork", "exam", "exam-timed", "--ttl", "1h", "--label", "suite=own")
+	expiry := read[struct {
+		At time.Time `json:"expires_at"`
+	}](t, c, "drive", "set", "exam-timed", "--ttl", "2w").At
+	for _, shown := range []string{do(t, c, "drive", "get", "exam-timed"), do(t, c, "drive", "list")} {
+		if time.Until(expiry) < 24*time.Hour || !strings.Contains(shown, expiry.Format(time.RFC3339)) {
+			t.Errorf("the fork expires at %v:\n%s", expiry, shown)
+		}
+	}
 	do(t, c, "drive", "delete", "--label", "suite=own", "--label", "unset=")
 	wantForks(2)
 	do(t, c, "drive", "delete", "--label", "suite=own")

@@ -187,6 +187,13 @@ func fromLaptop(t *testing.T, c *cluster.Cluster) {
 git -c user.name=me -c user.email=me@localhost commit -qm first
 agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set app --history 1d; agentdrive ls app:/repo`, "notes src")
 	permit(readOnly + `,{"labels":{"blaxel-name":"writer"},"path":"/repo/src"}`)
+	l.want("agentdrive drive fork app brief --ttl 1h; agentdrive drive set brief --ttl 2w --shared-pages", "expires: 20")
+	do(t, c, "drive", "set", "laptop--brief", "--pack-after", "1h", "--max-ops", "500")
+	operator := strings.ReplaceAll(do(t, c, "drive", "get", "laptop--brief", "--json"), "laptop--", "")
+	if user := l.run("agentdrive drive get brief --json").Stdout; user != operator {
+		t.Errorf("with an API key: %s\nwith the cluster key: %s", user, operator)
+	}
+	l.want("agentdrive drive delete brief", "deleted")
 	l.want("agentdrive drive snapshot app first; agentdrive sandbox create agent --memory 256 --drive-fork app=/work", "agent")
 	defer l.run("agentdrive sandbox delete agent")
 	l.want(`agentdrive sandbox exec agent 'cd /work/repo; echo 4 >>src/main; git status --short'`, "M src/main")

@@ -17,6 +17,8 @@ type Client struct {
 	version string
 	mc      *metaclient.Client
 	key     *trust.Key
+
+	isRelayed bool // see ForAccount
 }
 
 // Connect returns a client of the cluster whose metadata servers listen on
@@ -31,7 +33,7 @@ func Connect(version string, servers []string, key *trust.Key) (*Client, error) 
 
 // New returns a client that uses mc.
 func New(version string, mc *metaclient.Client, key *trust.Key) *Client {
-	return &Client{version, mc, key}
+	return &Client{version: version, mc: mc, key: key}
 }
 
 // Close implements cli.Cluster.

@@ -2,6 +2,7 @@ package admin
 
 import (
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/lifetime"
 	"agentdrive/metaserver/health"
 	"agentdrive/metaserver/meta"
 	"agentdrive/volumes"
@@ -104,6 +105,7 @@ type Drive struct {
 	MaxBytes uint64 `json:"max_bytes"`
 	MaxFiles uint64 `json:"max_files"`
 	meta.Limits
+	lifetime.Lifetime // see Client.AddLifetimes
 
 	// PackAfterSeconds is the age at which small files are packed, if it was set; 0: never.
 	PackAfterSeconds *uint64 `json:"pack_after_seconds,omitempty"`

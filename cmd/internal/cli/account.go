@@ -92,7 +92,7 @@ func (a *App) withDrives(in *Input, f func(Cluster) error) error {
 	} else if account == nil {
 		return a.withCluster(in, f)
 	}
-	c := admin.New(a.Version, account.Metadata(), nil)
+	c := admin.ForAccount(a.Version, account)
 	defer c.Close() // it has no connections of its own
 	return f(c)
 }

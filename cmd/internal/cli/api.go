@@ -46,6 +46,8 @@ type DriveAdmin interface {
 	Drives(ctx context.Context) ([]admin.Drive, error)
 	// Drive returns one drive. errs.NotExist.
 	Drive(ctx context.Context, name string) (admin.Drive, error)
+	// AddLifetimes fills in when the control plane will delete these drives.
+	AddLifetimes(ctx context.Context, drives []admin.Drive) error
 	// SetQuota changes the limits of a drive. errs.NotExist.
 	SetQuota(ctx context.Context, name string, q admin.Quota) (admin.Drive, error)
 	// SetTiers changes a drive's policy for cold blocks. It fills in the drive of call.

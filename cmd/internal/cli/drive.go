@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"agentdrive/cmd/internal/admin"
+	"agentdrive/controlplane/lifetime"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -24,6 +25,8 @@ type driveOptions struct {
 	quotaPathGiven     bool
 	sharedPages        bool
 	setsSharedPages    bool
+	ttl                string
+	setsTTL            bool
 }
 
 func checkNewDriveName(name string) error {
@@ -70,7 +73,7 @@ func runDriveList(ctx context.Context, a *App, in *Input) error {
 		if err != nil && len(drives) == 0 {
 			return err
 		}
-		if a.json {
+		if drives = a.withLifetimes(ctx, c, drives...); a.json {
 			return cmp.Or(a.result(map[string][]admin.Drive{"drives": list(drives)}, ""), err)
 		}
 		return cmp.Or(a.printDrives(drives), err)
@@ -85,7 +88,7 @@ func runDriveGet(ctx context.Context, a *App, in *Input) error {
 		if err != nil {
 			return err
 		}
-		if a.json {
+		if d = a.withLifetimes(ctx, c, d)[0]; a.json {
 			return a.result(d, "")
 		}
 		return a.printDrives([]admin.Drive{d})
@@ -116,9 +119,12 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 	if o.history != nil && *o.history == 0 && o.historyBytes != nil {
 		return usage("--history none deletes the history with its limit").WithHint("leave out --history-max-bytes")
 	}
-	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && !setsHistory && !o.setsLimits() && !o.setsSharedPages {
-		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --history, --shared-pages, --pack-after, --erasure or --tier").
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && !setsHistory && !o.setsLimits() && !o.setsSharedPages && !o.setsTTL {
+		return usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --history, --shared-pages, --ttl, --pack-after, --erasure or --tier").
 			WithHint(seeHelp(find("drive set")))
+	}
+	if o.setsTTL && o.ttl == "" {
+		return usage("--ttl needs a time such as 24h, or never")
 	}
 	connect := a.withDrives
 	if q != (admin.Quota{}) || tiers != (meta.TiersCall{}) || o.packAfter != nil || o.setsLimits() { // the operator's settings
@@ -138,6 +144,9 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if tiers != (meta.TiersCall{}) { // first, since it may be refused
 			d, err = c.SetTiers(ctx, in.Args[0], tiers)
 			policy = "; cold blocks: " + tierPolicy(d.Tiers)
+		}
+		if err == nil && o.setsTTL {
+			err = a.setLifetime(ctx, in, in.Args[0], o.ttl)
 		}
 		if err == nil && o.packAfter != nil {
 			d, err = setPacking(ctx, c, in.Args[0], *o.packAfter)
@@ -161,11 +170,14 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 			err = c.Metadata().SetSharedPages(ctx, in.Args[0], o.sharedPages)
 			policy += "; " + describeSharedPages(o.sharedPages)
 		}
-		if err == nil && (scheduled || setsHistory || o.setsSharedPages) {
+		if err == nil && (scheduled || setsHistory || o.setsSharedPages || o.setsTTL) {
 			d, err = driveWithFamily(ctx, c, in.Args[0])
 		}
 		if err != nil {
 			return err
+		}
+		if d = a.withLifetimes(ctx, c, d)[0]; o.setsTTL {
+			policy += "; expires: " + describeLifetime(d.Lifetime)
 		}
 		if o.setsLimits() || d.Limits != (meta.Limits{}) {
 			policy += "; rate limit: " + describeLimits(d.Limits)
@@ -207,13 +219,14 @@ func (o *driveDeleteOptions) runDriveDelete(ctx context.Context, a *App, in *Inp
 
 func (a *App) printDrives(drives []admin.Drive) error {
 	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, "DRIVE\tFILES\tSIZE\tGROUP")
+	heading, expires := expiresColumn(drives, func(d admin.Drive) lifetime.Lifetime { return d.Lifetime })
+	fmt.Fprintln(w, "DRIVE\tFILES\tSIZE\tGROUP"+heading)
 	for _, d := range drives {
 		files, bytes := outOf(d.Files, d.MaxFiles, count), outOf(d.Bytes, d.MaxBytes, size)
 		if d.UsageUnknown {
 			files, bytes = "-", "-"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d\n", d.Name, files, bytes, d.Group)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d%s\n", d.Name, files, bytes, d.Group, expires(d))
 	}
 	printLimits(w, drives)
 	printTiers(w, "DRIVE", drives)

@@ -119,6 +119,7 @@ func (l listening) CreateDrive(context.Context, string) (admin.Drive, error) {
 }
 func (l listening) Drives(context.Context) ([]admin.Drive, error)         { return nil, nil }
 func (l listening) Drive(context.Context, string) (admin.Drive, error)    { return admin.Drive{}, nil }
+func (l listening) AddLifetimes(context.Context, []admin.Drive) error     { return nil }
 func (l listening) Metadata() *metaclient.Client                          { return nil }
 func (l listening) Family(context.Context, string) (*admin.Family, error) { return nil, nil }
 func (l listening) DeleteDrive(context.Context, string, bool) error       { return nil }
@@ -210,6 +211,7 @@ func (m *memory) SetQuota(ctx context.Context, name string, q admin.Quota) (admi
 	return d, nil
 }
 
+func (m *memory) AddLifetimes(context.Context, []admin.Drive) error     { return nil }
 func (m *memory) Metadata() *metaclient.Client                          { return nil }
 func (m *memory) Family(context.Context, string) (*admin.Family, error) { return nil, nil }
 

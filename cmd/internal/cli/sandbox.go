@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/lifetime"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
@@ -36,9 +37,10 @@ type sandbox struct {
 		Region  string        `json:"region,omitempty"`
 		Volumes []volumeMount `json:"volumes,omitempty"`
 	} `json:"spec"`
-	Status string         `json:"status,omitempty"`
-	Forks  []driveFork    `json:"forks,omitempty"`
-	Events []object.Event `json:"events,omitempty"`
+	Status    string         `json:"status,omitempty"`
+	ExpiresIn *int           `json:"expiresIn,omitempty"` // seconds
+	Forks     []driveFork    `json:"forks,omitempty"`
+	Events    []object.Event `json:"events,omitempty"`
 }
 
 type variable struct {
@@ -54,6 +56,8 @@ type sandboxInfo struct {
 	Memory int               `json:"memory"` // MiB
 	Labels map[string]string `json:"labels"`
 	URL    string            `json:"url"`
+
+	ExpiresAt time.Time `json:"expires_at,omitzero"`
 }
 
 type sandboxOptions struct {
@@ -72,7 +76,11 @@ func (s *sandbox) info() sandboxInfo {
 	if labels == nil {
 		labels = map[string]string{}
 	}
-	return sandboxInfo{s.Metadata.Name, s.Status, s.Spec.Runtime.Image, s.Spec.Runtime.Memory, labels, s.Metadata.URL}
+	var expires time.Time
+	if s.ExpiresIn != nil {
+		expires = time.Now().UTC().Add(time.Duration(*s.ExpiresIn) * time.Second).Round(time.Second)
+	}
+	return sandboxInfo{s.Metadata.Name, s.Status, s.Spec.Runtime.Image, s.Spec.Runtime.Memory, labels, s.Metadata.URL, expires}
 }
 
 // withPlane calls f with a client of the control plane, within --timeout.
@@ -228,9 +236,10 @@ func (a *App) listWorkloads(ctx context.Context, in *Input, kind, plural string)
 		return a.result(map[string][]sandboxInfo{plural: all}, "")
 	}
 	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
-	fmt.Fprintln(w, strings.ToUpper(kind)+"\tSTATUS\tIMAGE\tMEMORY")
+	heading, expires := expiresColumn(all, func(s sandboxInfo) lifetime.Lifetime { return lifetime.Lifetime{ExpiresAt: s.ExpiresAt} })
+	fmt.Fprintln(w, strings.ToUpper(kind)+"\tSTATUS\tIMAGE\tMEMORY"+heading)
 	for _, s := range all {
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d MiB\n", s.Name, s.Status, s.Image, s.Memory)
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d MiB%s\n", s.Name, s.Status, s.Image, s.Memory, expires(s))
 	}
 	if err := w.Flush(); err != nil {
 		return errs.E("", errs.IO, "standard output", err)

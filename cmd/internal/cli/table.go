@@ -116,6 +116,7 @@ reach S3 with their own AWS environment variables.`,
 					Name: "shared-pages", To: boolVar(&o.sharedPages), Given: &o.setsSharedPages, NoEnv: true,
 					Help: "keep one copy of a large file in memory for the sandboxes of a host, also across later forks; such a file cannot be written in place while it is being read; =false to stop",
 				},
+				{Name: "ttl", To: stringVar(&o.ttl), Given: &o.setsTTL, Value: "TIME", NoEnv: true, Help: "have the control plane delete this fork so long from now, even if it is mounted; never keeps it"},
 				{Name: "history", To: intervalVar(&o.history), Value: "TIME", NoEnv: true, Help: "record who changes what, and keep earlier versions for this long; none deletes the history"},
 				{Name: "history-max-bytes", To: sizeVar(&o.historyBytes), Value: "SIZE", NoEnv: true, Help: "cut the history's oldest changes while it takes more space than this; 0 or none for no limit"},
 

@@ -1,7 +1,8 @@
 // Package ownfork describes the forks of drives that belong to one sandbox or job task.
 //
 // The owner stores a Set before any fork exists, and each name has a random part. So whatever a
-// crash interrupts, the owner can find its forks by name, and never takes another drive for its own.
+// crash interrupts, the owner can find its forks by name. A fork's record names its owner, so the owner never
+// takes a later drive of that name for its own.
 package ownfork
 
 import (

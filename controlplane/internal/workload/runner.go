@@ -63,7 +63,7 @@ func (r *Runner) Stop(ctx context.Context, id string, grace time.Duration) error
 		return err
 	}
 	if len(rec.Spec.Forks.Mounts) > 0 {
-		if err := r.Forks.End(ctx, rec.Spec.Workspace, rec.Spec.Forks); err != nil {
+		if err := r.Forks.End(ctx, rec.Spec.Identity, rec.Spec.Forks); err != nil {
 			return err
 		}
 	}

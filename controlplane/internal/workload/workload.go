@@ -53,7 +53,7 @@ type Forks interface {
 	Check(ctx context.Context, owner Identity, set ownfork.Set) error
 	Create(ctx context.Context, owner Identity, set ownfork.Set, labels map[string]string) error
 	// End deletes the forks, or starts the time for which they are kept.
-	End(ctx context.Context, workspace string, set ownfork.Set) error
+	End(ctx context.Context, owner Identity, set ownfork.Set) error
 }
 
 // StopGrace is the time between SIGTERM and SIGKILL for agents, functions and job tasks.

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/internal/ownfork"
+	"agentdrive/controlplane/lifetime"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
@@ -31,11 +32,15 @@ func applyTTL(ttl string, r *resource) (err error) {
 		return nil
 	}
 	if r.Status.Origin.Drive == 0 {
-		return errs.Invalidf("only a fork can have a lifetime; remove spec.ttl")
+		return errs.Invalidf("only a fork can have a lifetime; remove ttl")
 	}
 	r.Spec.Kept = ttl == never
 	r.Spec.Expires, err = expiryAfter(ttl)
 	return err
+}
+
+func lifetimeOf(r *resource) lifetime.Lifetime {
+	return lifetime.Of(r.Meta, r.Spec.Expires, r.Spec.Kept)
 }
 
 func hasExpired(r *resource) bool {
@@ -64,7 +69,16 @@ func (s *Service) removeUnlessHeld(ctx context.Context, r *resource) (held bool,
 	if slices.ContainsFunc(h.Snapshots, func(s meta.SnapshotInfo) bool { return ownfork.IsSnapshotTag(s.Name) }) {
 		return true, nil
 	}
-	return false, s.remove(ctx, r.Workspace, r.Name)
+	return false, s.removeExactly(ctx, r)
+}
+
+// removeExactly deletes the drive of r, but not another that has taken its name since r was read.
+func (s *Service) removeExactly(ctx context.Context, r *resource) error {
+	call := &meta.DriveCall{Name: s.info(r).Name, Force: true, Only: r.Status.Drive}
+	if err := s.Meta.Leader(ctx, 0, meta.CallDelete, call, &meta.Empty{}); err != nil && !errs.Is(err, errs.NotExist) {
+		return err
+	}
+	return s.forget(ctx, r)
 }
 
 // checkLifetimesKnown fails while a control plane of an earlier release may still lead. That would drop the lifetimes from the records.

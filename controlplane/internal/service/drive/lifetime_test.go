@@ -91,6 +91,15 @@ func (f family) interruptedFork(records *countedLists) {
 	f.ask(apitest.Admin, `POST /planned/fork {"targetName":"failed","ttl":"1h","snapshotId":"absent"}`, 404, "absent")
 	f.ok(`POST / {"metadata":{"name":"failed"}}`, "")
 
+	owner := Workload{Workspace: "w", Type: "sandbox", Name: "writer", Region: "lab"}
+	own := ownfork.Set{Mounts: []ownfork.ForkMount{{Name: "halfway", From: "planned", DrivePath: "/"}}}
+	records.putsLeft.Store(2)
+	if err := (OwnForks{f.Service}).Create(f.Context(), owner, own, nil); !errs.Is(err, errs.Unavailable) {
+		f.Errorf("a workload's interrupted fork: %v", err)
+	}
+	f.must(OwnForks{f.Service}.End(f.Context(), owner, own))
+	f.ask(apitest.Admin, "GET /halfway", 404, "")
+
 	parent, err := f.Find(f.Context(), "w", "planned")
 	f.must(err)
 	for name, from := range map[string]string{"early": "planned", "hopeless": "planned@absent", "overtaken": "planned"} {
@@ -110,12 +119,14 @@ func (f family) heldBySnapshots() {
 	f.createRuled("held")
 	ctx, versions := f.Context(), f.Versions()
 	for _, keep := range []time.Duration{0, time.Nanosecond} {
-		f.forkInCluster("held", "attempt")
+		owner, set := Workload{Workspace: "w", Type: "sandbox", Name: "writer", Region: "lab"}, ownfork.Set{Keep: keep}
+		set.Mounts = []ownfork.ForkMount{{Name: "attempt", From: "held", DrivePath: "/"}}
+		f.must(OwnForks{f.Service}.Create(ctx, owner, set, nil))
 		tags := []string{ownfork.SnapshotTag(kernel.NewUID()), ownfork.SnapshotTag(kernel.NewUID())}
 		for _, tag := range append(tags, "sandbox-notes") {
 			f.must(versions.Snapshot(ctx, "w", "attempt", tag))
 		}
-		f.must(OwnForks{f.Service}.End(ctx, "w", ownfork.Set{Mounts: []ownfork.ForkMount{{Name: "attempt"}}, Keep: keep}))
+		f.must(OwnForks{f.Service}.End(ctx, owner, set))
 		f.ok(`PUT /attempt {"metadata":{},"spec":{"size":3}}`, "expiresAt") // waits for the reconciler
 		for _, tag := range tags {
 			f.must(versions.DeleteSnapshot(ctx, "w", "attempt", tag))
@@ -174,27 +185,40 @@ func (f family) ownForks() {
 			f.Errorf("%s: %v", name, err)
 		}
 	}
-	f.forkInCluster("source", "own") // as after a crash before the fork got its record
+	f.must(forks.Create(ctx, as("writer"), set, nil))
 	for range 2 {
-		f.must(forks.End(ctx, "w", set))
+		f.must(forks.End(ctx, as("writer"), set))
 		f.ask(apitest.Admin, "GET /own", 404, "")
 	}
-	f.forkInCluster("source", "own")
+
+	f.must(forks.Create(ctx, as("writer"), set, nil))
+	deleted, err := f.get(ctx, "w", "own")
+	f.must(err)
+	f.must(f.Cluster.Delete(ctx, "own"))
+	f.forkInCluster("source", "own") // somebody else takes the name
+	f.must(f.removeExactly(ctx, deleted))
+	f.must(forks.End(ctx, as("writer"), set))
+	if err := forks.Create(ctx, as("writer"), set, nil); !errs.Is(err, errs.Exist) {
+		f.Errorf("the workload has taken another drive for its fork: %v", err)
+	}
+	f.ok("DELETE /own", "")
+
 	for range 2 {
 		f.must(forks.Create(ctx, as("writer"), set, nil))
+		f.ok("GET /own", `"endsWith":"sandbox/writer"`)
 		f.ok("GET /own", `"agentdrive-sandbox":"writer"`)
 		f.ok("GET /own", ruledSpec)
 	}
 	set.Keep = time.Hour
-	f.must(forks.End(ctx, "w", set))
+	f.must(forks.End(ctx, as("writer"), set))
 	first := f.expires("own")
-	f.must(forks.End(ctx, "w", set))
+	f.must(forks.End(ctx, as("writer"), set))
 	if again := f.expires("own"); first.IsZero() || !again.Equal(first) {
 		f.Errorf("the fork expires at %v, and then at %v", first, again)
 	}
 	f.ok(`PUT /own {"metadata":{},"spec":{"ttl":"never"}}`, "")
 	for _, set.Keep = range []time.Duration{time.Hour, 0} {
-		f.must(forks.End(ctx, "w", set))
+		f.must(forks.End(ctx, as("writer"), set))
 		if at := f.expires("own"); !at.IsZero() {
 			f.Errorf("a fork whose ttl is never expires at %v", at)
 		}

@@ -58,31 +58,52 @@ func (f OwnForks) Create(ctx context.Context, w Workload, set ownfork.Set, more 
 	// A canceled call could still create its fork after End has looked for it.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit)
 	defer cancel()
-	s := f.Drives
 	for _, m := range set.Mounts {
-		parent, _, _ := meta.SplitSnapshot(m.From)
-		name := s.ClusterName(w.Workspace, m.Name)
-		d, err := s.Meta.Fork(ctx, s.ClusterName(w.Workspace, parent)+m.From[len(parent):], name)
-		if errs.Is(err, errs.Exist) {
-			d, err = s.Cluster.Find(ctx, name)
-		}
-		if err == nil {
-			_, err = s.adoptWith(ctx, w.Workspace, m.Name, d, func(r *resource) { r.Meta.Labels, r.Meta.CreatedBy = labels, w.Type+"/"+w.Name })
-		}
-		if err != nil {
+		if err := f.create(ctx, w, m, labels); err != nil {
 			return cannotFork(m, err)
 		}
 	}
 	return nil
 }
 
-// End deletes the forks, or starts the time for which they are kept. A fork that has a lifetime already keeps that.
-func (f OwnForks) End(ctx context.Context, workspace string, set ownfork.Set) error {
+// creator is the CreatedBy of a workload's own forks.
+func creator(w Workload) string { return w.Type + "/" + w.Name }
+
+// create records the owner before the fork exists, so that End recognizes the fork after any crash.
+func (f OwnForks) create(ctx context.Context, w Workload, m ownfork.ForkMount, labels map[string]string) error {
+	s := f.Drives
+	r, err := s.get(ctx, w.Workspace, m.Name)
+	if err == nil && r.Meta.CreatedBy != creator(w) {
+		return errs.E("", errs.Exist, "another drive has the name "+m.Name, nil)
+	} else if !errs.Is(err, errs.NotExist) {
+		return err
+	}
+	name, _, _ := meta.SplitSnapshot(m.From)
+	parent, err := s.get(ctx, w.Workspace, name)
+	if err != nil {
+		return err
+	}
+	planned := &resource{Workspace: w.Workspace, Name: m.Name, Phase: deploying}
+	planned.Meta.Labels, planned.Meta.CreatedBy = labels, creator(w)
+	planned.Status.ForkFrom, planned.Status.Origin.Drive = s.info(parent).Name+m.From[len(name):], parent.Status.Drive
+	_, err = s.forkAsPlanned(ctx, planned)
+	return err
+}
+
+// End deletes the forks, or starts the time for which they are kept. A fork that has a lifetime already keeps that,
+// and another drive that has taken a fork's name stays.
+func (f OwnForks) End(ctx context.Context, w Workload, set ownfork.Set) error {
 	for _, m := range set.Mounts {
-		r, err := f.Drives.get(ctx, workspace, m.Name)
-		if isLost(err) {
-			err = f.Drives.remove(ctx, workspace, m.Name)
-		} else if err == nil && !r.Spec.Kept && r.Spec.Expires.IsZero() {
+		r, err := f.Drives.get(ctx, w.Workspace, m.Name)
+		lost := isLost(err)
+		if lost {
+			r, err = f.Drives.Drives.Get(ctx, w.Workspace, m.Name)
+		}
+		switch {
+		case err != nil || r.Meta.CreatedBy != creator(w):
+		case lost:
+			err = f.Drives.removeExactly(ctx, r)
+		case !r.Spec.Kept && r.Spec.Expires.IsZero():
 			err = f.endAfter(ctx, r, set.Keep)
 		}
 		if err != nil && !errs.Is(err, errs.NotExist) {
@@ -98,8 +119,10 @@ func (f OwnForks) endAfter(ctx context.Context, r *resource, keep time.Duration)
 			return err
 		}
 	}
-	_, err := f.Drives.Drives.Update(ctx, r.Workspace, r.Name, func(r *resource) error {
-		r.Spec.Expires = cmp.Or(r.Spec.Expires, time.Now().UTC().Add(keep))
+	_, err := f.Drives.Drives.Update(ctx, r.Workspace, r.Name, func(now *resource) error {
+		if now.UID == r.UID && !now.Spec.Kept {
+			now.Spec.Expires = cmp.Or(now.Spec.Expires, time.Now().UTC().Add(keep))
+		}
 		return nil
 	})
 	return err

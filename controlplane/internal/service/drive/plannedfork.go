@@ -19,7 +19,8 @@ func (s *Service) forkAsPlanned(ctx context.Context, planned *resource) (*resour
 		return nil, err
 	}
 	_, forkErr := s.Meta.Fork(ctx, planned.Status.ForkFrom, name)
-	if errs.Is(forkErr, errs.Exist) { // somebody else's drive must not get the lifetime
+	// Somebody else's drive must not get the lifetime. A workload's fork has a random name, so only an earlier attempt has made it.
+	if errs.Is(forkErr, errs.Exist) && lifetimeOf(planned).EndsWith == "" {
 		return nil, cmp.Or(s.Drives.Remove(ctx, planned), forkErr)
 	}
 	r, err := s.settleFork(ctx, planned)

@@ -32,6 +32,7 @@ type relayHandler func(c relay, ctx context.Context, call json.RawMessage) (json
 var relayed = map[string]relayHandler{
 	remote.CallGrant:        typed(relay.grantFiles),
 	remote.CallCancel:       typed(relay.cancelChange),
+	remote.CallLifetimes:    typed(relay.lifetimes),
 	meta.CallMap:            typed(relay.clusterVersion),
 	meta.CallFindDrive:      typed(relay.findDrive),
 	meta.CallDrives:         typed(relay.listDrives),

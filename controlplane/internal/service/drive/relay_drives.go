@@ -4,8 +4,10 @@ import (
 	"context"
 	"slices"
 
+	"agentdrive/controlplane/lifetime"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/remote"
 	"agentdrive/metaserver/meta"
 )
 
@@ -49,7 +51,7 @@ func (c relay) listDrives(ctx context.Context, _ *meta.DrivesCall) (reply meta.D
 	return reply, err
 }
 
-// groupUsage returns only the sizes and limits of the workspace's drives in a group, and of the snapshots that the request names.
+// groupUsage returns the sizes and settings of the workspace's drives in a group, and of the snapshots that the request names.
 func (c relay) groupUsage(ctx context.Context, call *meta.GroupCall) (reply meta.GroupReply, _ error) {
 	if call.Drive != 0 {
 		return c.driveUsage(ctx, call)
@@ -88,13 +90,30 @@ func (c relay) driveUsage(ctx context.Context, call *meta.GroupCall) (reply meta
 	return publicUsage(group.Drives, map[meta.DriveID]bool{call.Drive: true}), nil
 }
 
+// publicUsage hides only the drive's name in the cluster, and the names of the operator's buckets.
 func publicUsage(all []meta.DriveUse, ids map[meta.DriveID]bool) (reply meta.GroupReply) {
 	for _, u := range all {
-		if ids[u.ID] {
-			reply.Drives = append(reply.Drives, meta.DriveUse{ID: u.ID, Bytes: u.Bytes, Files: u.Files, MaxBytes: u.MaxBytes, MaxFiles: u.MaxFiles, Limits: u.Limits})
+		if !ids[u.ID] {
+			continue
 		}
+		u.Name = ""
+		if t := u.Tiers; t != nil {
+			t.Buckets, t.Blocked = nil, ""
+			if t.Policy.Bucket != "" {
+				t.Policy.Bucket = "s3://(hidden)"
+			}
+		}
+		reply.Drives = append(reply.Drives, u)
 	}
 	return reply
+}
+
+func (c relay) lifetimes(ctx context.Context, call *remote.LifetimesCall) (map[meta.DriveID]lifetime.Lifetime, error) {
+	all := map[meta.DriveID]lifetime.Lifetime{}
+	return all, c.Drives.EachWithPrefix(ctx, c.req.Workspace+"/"+call.Prefix, func(r *resource) error {
+		all[r.Status.Drive] = lifetimeOf(r)
+		return nil
+	})
 }
 
 // dirQuotas leaves out the directories that the account may not read.
@@ -129,7 +148,10 @@ func (c relay) deleteDrive(ctx context.Context, call *meta.DriveCall) (reply met
 	if err != nil {
 		return reply, err
 	}
-	if err := c.Meta.Leader(ctx, 0, c.method, &meta.DriveCall{Name: c.info(r).Name, Force: call.Force}, &reply); err != nil {
+	if call.Only != 0 && call.Only != r.Status.Drive {
+		return reply, nil
+	}
+	if err := c.Meta.Leader(ctx, 0, c.method, &meta.DriveCall{Name: c.info(r).Name, Force: call.Force, Only: r.Status.Drive}, &reply); err != nil {
 		return reply, err
 	}
 	return reply, c.forget(ctx, r)

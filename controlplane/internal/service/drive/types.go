@@ -19,6 +19,7 @@ type Drive struct {
 	Events    []object.Event  `json:"events,omitempty" readOnly:"true"`
 	ForkOf    string          `json:"forkOf,omitempty" readOnly:"true" doc:"In lists: the drive of this workspace from which it was forked"`
 	ExpiresAt string          `json:"expiresAt,omitempty" readOnly:"true" doc:"When this fork will be deleted"`
+	EndsWith  string          `json:"endsWith,omitempty" readOnly:"true" doc:"The workload whose end also ends this fork, such as sandbox/coder"`
 }
 
 // Spec is what a user wants of a drive.
@@ -59,6 +60,7 @@ func (s *Service) render(req *api.Request, r *resource) Drive {
 		Spec:      Spec{Region: r.Spec.Region, Size: r.Spec.Size, Permissions: r.Spec.Permissions},
 		Status:    status,
 		ExpiresAt: object.Time(r.Spec.Expires),
+		EndsWith:  lifetimeOf(r).EndsWith,
 		Events:    object.Events(r.Events),
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 
-	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -108,8 +107,5 @@ func (v Versions) DeleteFork(ctx context.Context, workspace, fork, snapshot stri
 	if err != nil || r.Status.Origin.Snapshot != snapshot {
 		return err
 	}
-	if err := v.s.Cluster.Delete(ctx, v.s.info(r).Name); err != nil && !errs.Is(err, errs.NotExist) {
-		return err
-	}
-	return v.s.forget(ctx, r)
+	return v.s.removeExactly(ctx, r)
 }

@@ -99,5 +99,5 @@ func (s *Service) endForks(ctx context.Context, r *resource) error {
 	if r.Status.Instance == 0 { // nothing has run, so there is nothing to grade
 		forks.Keep = 0
 	}
-	return s.Forks.End(ctx, r.Workspace, forks)
+	return s.Forks.End(ctx, identityOf(r, 1), forks)
 }

@@ -40,6 +40,9 @@ function withDepths(drives) {
   });
 }
 
+// expiry says when the control plane will delete a fork.
+const expiry = ({ expiresAt, endsWith }) => (expiresAt ? html`<${Time} value=${expiresAt} />` : endsWith && `with ${endsWith}`);
+
 const nameColumn = {
   title: "Name",
   cell: ({ metadata, forkOf, depth }) => forkOf
@@ -76,6 +79,7 @@ function DriveTable({ rows, ...table }) {
     figure("Operations", (u) => perSecond(u.activity.ops), "minor"),
     figure("Read", (u) => rate(u.throughput[0]?.read), "minor"),
     figure("Write", (u) => rate(u.throughput[0]?.write), "minor"),
+    ...(rows.some(expiry) ? [{ title: "Expires", cell: (d) => expiry(d) || "–" }] : []),
     column.labels, column.created,
   ];
   return html`${usage.error && html`<${Alert}>${usage.error.message}<//>`}<${Table} ...${table} rows=${withDepths(rows)} columns=${columns} />`;
@@ -117,7 +121,7 @@ const Activity = ({ name }) => html`
   <//>`;
 
 const Settings = ({ drive }) => html`
-  <${Details} of=${drive} facts=${{ Region: drive.spec.region, "External ID": drive.metadata.externalId }} />
+  <${Details} of=${drive} facts=${{ Region: drive.spec.region, Expires: expiry(drive), "External ID": drive.metadata.externalId }} />
   <${Card} title="Permissions">
     <${Table} rows=${drive.spec.permissions ?? []} empty=${html`<${Empty} title="No rules">Every workload of the workspace can read and write.<//>`} columns=${[
       { title: "Workloads with labels", cell: (p) => labels(p.labels) || "All" },
@@ -134,7 +138,7 @@ export const Drives = ({ name, tab, params }) => name
   ? html`
     <${Detail} kind="drive" kinds="drives" name=${name} tab=${renamedTabs.get(tab) ?? tab} about=${html`<${Origin} name=${name} />`}
       deletion=${{ typed: true, text: "All its files and snapshots are deleted, and its mounts stop working. Its forks stay. This cannot be undone." }}
-      actions=${(drive) => html`<button onClick=${() => setQuota(drive)}>Set quota</button>`}
+      actions=${(drive) => html`${expiry(drive) && html`<span class="muted">Expires ${expiry(drive)}</span>`}<button onClick=${() => setQuota(drive)}>Set quota</button>`}
       tabs=${(drive) => ({
         Activity: () => html`<${Activity} name=${name} />`,
         Files: () => html`<${Files} drive=${name} params=${params} />`,
