@@ -21,6 +21,7 @@ import (
 	"agentdrive/controlplane/internal/call"
 	"agentdrive/controlplane/internal/reach"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pathprobe"
 )
 
 // Backend answers requests to one kind of workload.
@@ -81,10 +82,17 @@ type Gateway struct {
 	Log      *slog.Logger
 	// Observe, if set, is given each admitted request and must call serve once.
 	Observe func(c *call.Call, w http.ResponseWriter, r *http.Request, serve http.HandlerFunc)
+	// PublicURL is where clients reach the gateway, if the operator has set that.
+	PublicURL string
+
+	paths proxyPaths
 }
 
 // ServeHTTP implements http.Handler.
 func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	if pathprobe.Answer(w, r) {
+		return
+	}
 	parts, err := g.split(r)
 	if err != nil {
 		g.Fail(w, err)
@@ -142,6 +150,9 @@ func (g *Gateway) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if err != nil {
 		refuse(w, badRequest, "invalid path: "+err.Error())
 		return
+	}
+	if parts[1] == "sandboxes" {
+		g.markPaths(inner)
 	}
 	inner.Header.Set("X-Blaxel-Subject-Id", who.ID)
 	inner.Header.Set("X-Blaxel-Subject-Type", string(who.Kind))

@@ -14,6 +14,7 @@ import (
 	"testing"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/internal/pathprobe"
 	"agentdrive/internal/testing/need"
 )
 
@@ -337,6 +338,27 @@ func TestUnknownOptionsAreRejected(t *testing.T) {
 	} {
 		if status, text := s.do(r[0], r[1], r[2]); status != 400 || !strings.Contains(text, "unknown") || s.content("f") != "kept" {
 			t.Errorf("%v: %d %s", r, status, text)
+		}
+	}
+}
+
+func TestAmbiguousPathsBehindAProxy(t *testing.T) {
+	s := newSandbox(t)
+	for _, c := range []struct {
+		proxy  pathprobe.Result
+		path   string
+		status int
+	}{
+		{pathprobe.Rewritten, "/filesystem{D}/a", 400},
+		{pathprobe.Rewritten, "/filesystem/new-name/a", 400},
+		{pathprobe.Rewritten, "/filesystem/{E}%2Fa", 200},
+		{pathprobe.Unchecked, "/filesystem{D}/a", 400},
+		{pathprobe.Unchecked, "/filesystem/{D}/a", 200},
+		{pathprobe.Unchecked, "/filesystem/new-name/a", 200},
+		{"", "/filesystem{D}/a", 200},
+	} {
+		if status, text := s.do("PUT", c.path, `{"content":"text"}`, pathprobe.Header, string(c.proxy)); status != c.status {
+			t.Errorf("%s behind a proxy that is %q: %d %s", c.path, c.proxy, status, text)
 		}
 	}
 }

@@ -1,17 +1,42 @@
 package guest
 
 import (
+	"fmt"
 	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pathprobe"
 )
 
-// path is the file that a call is about.
+// path is the file that a call is about. A relative path is refused behind a proxy that rewrites paths.
+// Behind a proxy that nobody has checked, it is refused if it fits only the root, as mnt/a does.
 func (h *Handler) path(c *call) (string, error) {
-	return resolve(c.rest, h.cfg.Dir, home())
+	p, err := resolve(c.rest, h.cfg.Dir, home())
+	proxy := pathprobe.Result(c.r.Header.Get(pathprobe.Header))
+	if err != nil || proxy == "" {
+		return p, err
+	}
+	fromRoot, _ := resolve(c.rest, "/", home()) // what the client has meant, if a proxy has removed a slash
+	switch {
+	case p == fromRoot:
+		return p, nil
+	case proxy == pathprobe.Rewritten:
+		return "", errs.E("guest", errs.Invalid, fmt.Sprintf("a proxy rewrites paths, so this may mean %s or %s; %s", fromRoot, p, pathprobe.Remedy), nil)
+	case startsIn("/", fromRoot) && !startsIn(h.cfg.Dir, fromRoot):
+		return "", errs.E("guest", errs.Invalid, fmt.Sprintf("a proxy may have changed %s into a path below %s; if you mean %s, write that in full, and otherwise %s",
+			fromRoot, h.cfg.Dir, p, pathprobe.Remedy), nil)
+	}
+	return p, nil
+}
+
+// startsIn reports whether dir has an entry with the first name of the absolute path p.
+func startsIn(dir, p string) bool {
+	first, _, _ := strings.Cut(p[1:], "/")
+	_, err := os.Lstat(filepath.Join(dir, first))
+	return err == nil
 }
 
 // home is where "~" leads.

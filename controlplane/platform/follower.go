@@ -66,7 +66,7 @@ func NewFollower(c Config, leader Leader, remote node.Remote) (*Follower, error)
 	f.p, c.Directory.Workloads = p, identities{workloads{p}}
 	sandboxes := sandbox.Follower{Service: p.sandboxes, Slots: f.slots}
 	p.run = &gateway.Gateway{
-		Who: c.Directory, Backends: map[string]gateway.Backend{"sandboxes": sandboxes}, Log: c.Log,
+		Who: c.Directory, Backends: map[string]gateway.Backend{"sandboxes": sandboxes}, Log: c.Log, PublicURL: c.GatewayURL,
 		Observe: func(c *call.Call, w http.ResponseWriter, r *http.Request, serve http.HandlerFunc) {
 			telemetry.Measure(c, w, r, serve, f.slots.Record)
 		},

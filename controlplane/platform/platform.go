@@ -191,7 +191,7 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	services = append(services, p.jobServices()...)
 	services = append(services, p.scheduleServices()...)
 
-	p.run = &gateway.Gateway{Who: c.Directory, Backends: reachable, Log: c.Log}
+	p.run = &gateway.Gateway{Who: c.Directory, Backends: reachable, Log: c.Log, PublicURL: c.GatewayURL}
 	models, err := p.modelServices(reachable)
 	if err != nil {
 		return nil, err

@@ -13,6 +13,8 @@ import (
 
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pathprobe"
+	"agentdrive/metaserver/health"
 )
 
 func loginCommands(in *Input) []*Command {
@@ -64,6 +66,9 @@ func runLogin(ctx context.Context, a *App, in *Input) error {
 	}
 	if used, err := in.userAccount(); err != nil || used != nil && (used.API != c.API || used.Key != c.Key || cmp.Or(used.Workspace, c.Workspace) != c.Workspace) {
 		a.note("agentdrive: warning: BL_API_URL, BL_API_KEY or BL_WORKSPACE overrides this login; unset them to use it")
+	}
+	if p := probeProxy(ctx, &plane.Part{GatewayURL: cmp.Or(c.Gateway, account.Gateway)}); p != nil {
+		a.note("agentdrive: warning: %s; %s", p.Cause, p.Remedy)
 	}
 	if dir := cmp.Or(lookupEnv(a.Env, dataVariable), defaultData); hasCluster(dir) {
 		a.note("agentdrive: warning: commands that you run here use the cluster in %s instead of this account", dir)
@@ -144,4 +149,15 @@ func runLogout(_ context.Context, a *App, in *Input) error {
 		a.note("agentdrive: warning: commands still use BL_API_URL and BL_API_KEY; unset them")
 	}
 	return a.result(map[string]bool{"logged_out": removed}, "%s", map[bool]string{true: "logged out", false: "not logged in"}[removed])
+}
+
+// probeProxy fills in p.GatewayPaths, and returns a problem if a proxy rewrites them.
+func probeProxy(ctx context.Context, p *plane.Part) *health.Problem {
+	if p.GatewayURL != "" {
+		p.GatewayPaths = pathprobe.Probe(ctx, p.GatewayURL)
+	}
+	if p.GatewayPaths != pathprobe.Rewritten {
+		return nil
+	}
+	return &health.Problem{Cause: "the proxy at " + p.GatewayURL + " rewrites paths, so sandboxes refuse the SDKs' calls for files", Remedy: pathprobe.Remedy}
 }

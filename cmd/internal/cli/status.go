@@ -17,6 +17,7 @@ import (
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pathprobe"
 	"agentdrive/metaserver/health"
 )
 
@@ -143,7 +144,7 @@ func (a *App) look(ctx context.Context, in *Input) (*admin.Status, error) {
 		p := health.Problem{Cause: "no metaserver answers", Remedy: "run `agentdrive logs` to see why, and `agentdrive up` to start the cluster"}
 		st.Degraded, st.Problems = append(st.Degraded, p.Cause), append(st.Problems, p)
 	}
-	for _, p := range []*health.Problem{st.NoNetwork, st.NoRuntime, st.HungDisk} {
+	for _, p := range []*health.Problem{st.NoNetwork, st.NoRuntime, st.HungDisk, probeProxy(ctx, &st.ControlPlane)} {
 		if p != nil {
 			st.Healthy, st.Degraded, st.Problems = false, append(st.Degraded, p.Cause), append(st.Problems, *p)
 		}
@@ -317,6 +318,9 @@ func printPlane(b *strings.Builder, st plane.State) {
 		}
 		if p.GatewayURL != "" {
 			fmt.Fprintf(b, "\npublic gateway: %s", p.GatewayURL)
+		}
+		if p.GatewayPaths == pathprobe.Unchecked {
+			b.WriteString("\n  it does not answer this host; `agentdrive login` on a client checks that its proxy leaves paths unchanged")
 		}
 		b.WriteString("\n")
 	}

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/pathprobe"
 	"agentdrive/metaserver/health"
 )
 
@@ -41,6 +42,8 @@ type Part struct {
 	// Its public URLs, if they are set.
 	APIURL     string `json:"api_url,omitempty"`
 	GatewayURL string `json:"gateway_url,omitempty"`
+	// GatewayPaths says whether a proxy at GatewayURL rewrites paths. Look does not check that.
+	GatewayPaths pathprobe.Result `json:"gateway_paths,omitempty"`
 }
 
 // Sandbox is a sandbox that this host runs.
