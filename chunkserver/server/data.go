@@ -71,11 +71,27 @@ func (s *Server) answer(conn *dataconn.Conn) (size int, _ error) {
 	var payload []byte
 	switch kind {
 	case chunkrpc.Put, chunkrpc.PutReserve, chunkrpc.Append:
+		var req chunkrpc.PutRequest
+		if err = chunkrpc.Decode(head, &req); err == nil {
+			err = s.allow("chunk.put", &req.Grant, chunk.RightWrite)
+		}
+		if err != nil { // without a grant, a client gets no memory
+			if _, err := conn.In.Discard(n); err != nil {
+				return 0, err
+			}
+			break
+		}
+		if n > chunkrpc.ShortData {
+			if err := s.reserve(n); err != nil {
+				return 0, err
+			}
+			defer s.receiving.Release(int64(n))
+		}
 		block := memory.take(n)
 		if _, err := io.ReadFull(conn.In, block); err != nil {
 			return 0, err
 		}
-		reply, err = s.put(s.ctx, head, block, kind)
+		reply, err = s.put(s.ctx, &req, block, kind)
 	case chunkrpc.Get:
 		return s.answerGets(conn, head)
 	case chunkrpc.Fetch:
@@ -84,6 +100,19 @@ func (s *Server) answer(conn *dataconn.Conn) (size int, _ error) {
 		return 0, errs.E("chunk.frame", errs.Corrupt, fmt.Sprintf("request of kind %d", kind), nil)
 	}
 	return n + len(payload), send(conn, appendReply(nil, reply, payload, err))
+}
+
+// receiveMemory bounds the large blocks that all connections are receiving or storing.
+const receiveMemory = 1 << 30
+
+// reserve takes n bytes of receiveMemory. While it waits, the block stays with its sender.
+func (s *Server) reserve(n int) error {
+	if s.receiving.TryAcquire(int64(n)) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(s.ctx, idleTime)
+	defer cancel()
+	return s.receiving.Acquire(ctx, int64(n))
 }
 
 func appendReply(out net.Buffers, reply wire.Message, payload []byte, err error) net.Buffers {
@@ -114,13 +143,9 @@ func (r *requestMemory) free() {
 	r.buffer = nil
 }
 
-func (s *Server) put(ctx context.Context, head, payload []byte, kind chunkrpc.Kind) (wire.Message, error) {
+func (s *Server) put(ctx context.Context, req *chunkrpc.PutRequest, payload []byte, kind chunkrpc.Kind) (wire.Message, error) {
 	const op = "chunk.put"
-	var req chunkrpc.PutRequest
-	if err := chunkrpc.Decode(head, &req); err != nil {
-		return nil, err
-	}
-	if err := s.allow(op, &req.Grant, chunk.RightWrite); err != nil {
+	if err := req.Grant.Check(op, s.cfg.Cluster, chunk.RightWrite, s.cfg.Now()); err != nil { // it may have expired while the block arrived
 		return nil, err
 	}
 	if err := s.adoptions.checkOwner(ctx, op, &req.Grant, req.Owner); err != nil {

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 
 	"agentdrive/chunkserver/chunk"
@@ -63,8 +64,9 @@ type Config struct {
 type Server struct {
 	store       chunk.Store
 	cfg         Config
-	pulls       chan struct{} // one token for each block in memory
-	conversions chan struct{} // likewise; separate from repairs, because a conversion may wait for a bucket
+	pulls       chan struct{}       // one token for each block in memory
+	conversions chan struct{}       // likewise; separate from repairs, because a conversion may wait for a bucket
+	receiving   *semaphore.Weighted // receiveMemory
 	fences      fences
 	witness     *witness
 	tenants     tenants
@@ -120,7 +122,7 @@ func New(store chunk.Store, cfg Config) (*Server, error) {
 	s := &Server{store: store, cfg: cfg, witness: witness, pulls: make(chan struct{}, cfg.PullBytes/chunk.MaxBlock),
 		peers: map[string]*chunkclient.Client{}, conns: connSet{open: map[*dataconn.Conn]bool{}}}
 	s.uploads, s.provisional.s, s.adoptions.cfg = newUploads(s), s, &s.cfg
-	s.conversions = make(chan struct{}, cap(s.pulls))
+	s.conversions, s.receiving = make(chan struct{}, cap(s.pulls)), semaphore.NewWeighted(receiveMemory)
 	s.fences.latest = map[uint32]chunk.FencingToken{}
 	s.ctx, s.stop = context.WithCancel(context.Background())
 	s.talks.Go(s.savePositions)

@@ -8,6 +8,7 @@ import (
 	"sync"
 	"time"
 
+	"golang.org/x/sync/semaphore"
 	"google.golang.org/grpc"
 	"google.golang.org/grpc/backoff"
 	"google.golang.org/grpc/keepalive"
@@ -37,12 +38,13 @@ type Client struct {
 	dialer  *dialer
 	conn    *grpc.ClientConn
 	queue   dataQueue
-	pending sync.WaitGroup // writes that wait for late copies
+	writing *semaphore.Weighted // the server refuses more than writeMemory
+	pending sync.WaitGroup      // writes that wait for late copies
 }
 
 // NewClient sends nothing.
 func NewClient(cfg ClientConfig) (_ *Client, err error) {
-	c := &Client{cfg: cfg, dialer: newDialer(cfg), queue: make(dataQueue, 1)}
+	c := &Client{cfg: cfg, dialer: newDialer(cfg), queue: make(dataQueue, 1), writing: semaphore.NewWeighted(writeMemory)}
 	c.conn, err = grpc.NewClient("passthrough:///relay", append(rpc.DialOptions(nil), grpc.WithContextDialer(c.dialer.dial),
 		grpc.WithKeepaliveParams(keepalive.ClientParameters{Time: noPings}),
 		grpc.WithInitialWindowSize(streamWindow), grpc.WithIdleTimeout(idleTime), grpc.WithConnectParams(grpc.ConnectParams{
@@ -137,8 +139,12 @@ func (r *reply) failure() error {
 	return errs.E("block.relay", errs.Corrupt, fmt.Sprintf("a reply of kind %d", r.kind), nil)
 }
 
-// Put is blockio.Writer.PutRenewing on the server. It sends the block again only if the connection breaks, and does not keep b.Data.
+// Put is blockio.Writer.PutRenewing on the server. It sends the block again only if the call breaks or the server lacks memory, and does not keep b.Data.
 func (c *Client) Put(ctx context.Context, grants blockio.GrantSource, p blockio.Placement, b chunk.Block) (blockio.Ack, error) {
+	if c.writing.Acquire(ctx, memoryFor(b.Sums)) != nil {
+		return blockio.Ack{}, chunk.Ended("block.relay", ctx)
+	}
+	defer c.writing.Release(memoryFor(b.Sums))
 	b.Data = bytes.Clone(b.Data) // gRPC keeps it
 	w := write{Client: c, grants: grants, placement: p, block: b}
 	for attempt := 0; ; attempt++ {

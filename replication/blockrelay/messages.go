@@ -19,6 +19,8 @@ const (
 	version = 2 // the first with the whole of chunk.Grant
 	// maxCalls bounds the calls of one connection.
 	maxCalls = 256
+	// writeMemory bounds the blocks of one connection that wait for their quorum.
+	writeMemory = 64 << 20
 	// streamWindow lets a whole block pass without an update of gRPC's own window.
 	streamWindow = 2 * chunk.MaxBlock
 	// noPings turns gRPC's pings off. They would wait behind data, and the connection has its own heartbeats.
@@ -60,6 +62,9 @@ func (r *request) Wire(c *wire.Coder) {
 	wire.List(c, &r.sums, wire.Uint[uint32])
 	r.owner.Wire(c)
 }
+
+// memoryFor returns the most bytes that a block with these checksums has.
+func memoryFor(sums []uint32) int64 { return int64(min(len(sums)*chunk.SumStride, chunk.MaxBlock)) }
 
 type replyKind uint8
 

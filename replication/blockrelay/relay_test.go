@@ -219,6 +219,39 @@ func TestClientLeavesABadRelay(t *testing.T) {
 	}
 }
 
+// The writes have an expired grant, and never send another.
+func TestWritesHoldBoundedMemoryForABoundedTime(t *testing.T) {
+	play(t, 1e9, func(w *world) {
+		data := make([]byte, chunk.MaxBlock)
+		req := request{isWrite: true, members: allMembers, copies: 2, owner: testOwner, id: chunk.BlockID{15: 1}, sums: chunk.Sums(data), grant: w.grant(chunk.RightWrite)}
+		time.Sleep(time.Hour)
+		ctx, cancel := context.WithTimeout(w.Context(), time.Hour)
+		defer cancel()
+		var held []rpc.FrameStream
+		for range writeMemory/chunk.MaxBlock + 2 {
+			s, err := w.client.begin(ctx, &req)
+			w.check(err)
+			_ = w.client.queue.send(s, data) // a refusal ends the stream
+			var r reply
+			if w.check(receive(s, &r)); r.kind == replyNeedGrant {
+				held = append(held, s)
+			} else if !errs.Is(r.failure(), errs.Unavailable) {
+				w.Errorf("the client will not repeat a write after %v", r.failure())
+			}
+		}
+		if len(held)*chunk.MaxBlock != writeMemory {
+			w.Errorf("the relay holds %d blocks", len(held))
+		}
+		start := time.Now()
+		for _, s := range held {
+			if _, err := s.Recv(); err == nil || time.Since(start) > 2*messageTime {
+				w.Fatalf("after %v: %v", time.Since(start), err)
+			}
+		}
+		w.roundTrip(1 << 20)
+	})
+}
+
 func TestRelayAddsNoRights(t *testing.T) {
 	play(t, 1e6, func(w *world) {
 		if _, _, err := w.put(100, chunk.RightRead); !errs.Is(err, errs.Refused) {

@@ -22,12 +22,17 @@ import (
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
 	"agentdrive/internal/trust"
+	"agentdrive/internal/wire"
 	"agentdrive/replication/blockio"
 	"agentdrive/replication/members"
 )
 
 const (
 	serverPatience = 30 * time.Second
+	// serverMemory bounds the data of all clients.
+	serverMemory = 512 << 20
+	// callTime bounds how long a call holds memory; it lets a block cross a link of 60 kbit/s. messageTime bounds the wait for a request or a grant.
+	callTime, messageTime = 10 * time.Minute, time.Minute
 	// readMemory bounds the reads of one client, and again its cold reads, which may wait for a bucket.
 	readMemory = 32 << 20
 	// A write asks for a new grant if its own expires within grantMargin.
@@ -48,30 +53,59 @@ type ServerConfig struct {
 
 // Server reads and writes blocks for clients.
 type Server struct {
-	cfg  ServerConfig
-	grpc *grpc.Server
+	cfg    ServerConfig
+	grpc   *grpc.Server
+	budget *semaphore.Weighted // serverMemory
+	calls  sync.WaitGroup
 }
 
 // NewServer returns a server that waits for Serve.
 func NewServer(cfg ServerConfig) *Server {
-	s := &Server{cfg, grpc.NewServer(append(rpc.ServerOptions(), grpc.Creds(insecure.NewCredentials()), grpc.WaitForHandlers(true),
+	s := &Server{cfg: cfg, budget: semaphore.NewWeighted(serverMemory), grpc: grpc.NewServer(append(rpc.ServerOptions(), grpc.Creds(insecure.NewCredentials()), grpc.WaitForHandlers(true),
 		grpc.MaxConcurrentStreams(maxCalls), grpc.InitialWindowSize(streamWindow), grpc.KeepaliveParams(keepalive.ServerParameters{Time: noPings}))...)}
 	rpc.RegisterFrames(s.grpc, rpc.ErrorCodec{}, func(stream rpc.FrameStream) error {
 		from, _ := peer.FromContext(stream.Context())
-		return from.Addr.(callerAddr).caller.serve(stream)
+		// gRPC interrupts a send or receive only when the handler returns, so the call has a goroutine of its own.
+		ended := make(chan error, 1)
+		call := timedStream{stream, time.NewTimer(callTime), time.Now().Add(callTime)}
+		defer call.timer.Stop()
+		s.calls.Go(func() { ended <- from.Addr.(callerAddr).caller.serve(call) })
+		select {
+		case err := <-ended:
+			return err
+		case <-call.timer.C:
+			return errors.New("the call has taken too long")
+		}
 	})
 	return s
 }
 
+// timedStream is the stream of a call, which ends when the timer fires.
+type timedStream struct {
+	rpc.FrameStream
+	timer    *time.Timer
+	deadline time.Time
+}
+
+// receive waits only for messageTime.
+func (s timedStream) receive(m wire.Message) error {
+	s.timer.Reset(min(messageTime, time.Until(s.deadline)))
+	defer func() { s.timer.Reset(time.Until(s.deadline)) }()
+	return receive(s, m)
+}
+
 // Serve takes the connections of rpc.Mux.Relay until Close.
-func (s *Server) Serve(l net.Listener) error { return s.grpc.Serve(listener{l, &s.cfg}) }
+func (s *Server) Serve(l net.Listener) error { return s.grpc.Serve(listener{l, s}) }
 
 // Close ends all calls.
-func (s *Server) Close() { s.grpc.Stop() }
+func (s *Server) Close() {
+	s.grpc.Stop()
+	s.calls.Wait()
+}
 
 type listener struct {
 	net.Listener
-	cfg *ServerConfig
+	server *Server
 }
 
 func (l listener) Accept() (net.Conn, error) {
@@ -80,7 +114,7 @@ func (l listener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	_, _ = io.WriteString(conn, rpc.RelayStart) // it fits the socket's buffer, and the next write fails too
-	return newCaller(l.cfg, conn)
+	return newCaller(&l.server.cfg, l.server.budget, conn)
 }
 
 // caller is the connection of one client. It has its own view of the members, because a member may refuse only this client.
@@ -90,7 +124,9 @@ type caller struct {
 	servers *members.Registry
 	writer  *blockio.Writer
 	readers *blockio.Readers
-	memory  map[bool]*semaphore.Weighted // by request.cold
+	memory  map[bool]*semaphore.Weighted // of reads, by request.cold
+	writing *semaphore.Weighted          // writeMemory
+	budget  *semaphore.Weighted          // the server's
 	queue   dataQueue
 
 	mu         sync.Mutex // guards the fields below; held while the map is fetched
@@ -105,10 +141,11 @@ type callerAddr struct {
 	caller *caller
 }
 
-func newCaller(cfg *ServerConfig, conn net.Conn) (*caller, error) {
+func newCaller(cfg *ServerConfig, budget *semaphore.Weighted, conn net.Conn) (*caller, error) {
 	c := &caller{
 		Conn: pacedconn.New(conn, serverPatience), cfg: cfg, servers: members.New(cfg.Dial), queue: make(dataQueue, 1), strangers: map[chunk.ServerID]bool{},
-		memory: map[bool]*semaphore.Weighted{false: semaphore.NewWeighted(readMemory), true: semaphore.NewWeighted(readMemory)},
+		memory:  map[bool]*semaphore.Weighted{false: semaphore.NewWeighted(readMemory), true: semaphore.NewWeighted(readMemory)},
+		writing: semaphore.NewWeighted(writeMemory), budget: budget,
 	}
 	var err error
 	if c.writer, err = blockio.NewWriter(blockio.WriterConfig{Stores: c.servers}); err == nil {
@@ -124,9 +161,9 @@ func (c *caller) Close() error {
 }
 
 // serve returns an error only if the stream is broken.
-func (c *caller) serve(s rpc.FrameStream) error {
+func (c *caller) serve(s timedStream) error {
 	var req request
-	if err := receive(s, &req); err != nil {
+	if err := s.receive(&req); err != nil {
 		return err
 	}
 	if err := req.grant.CheckSigned("block.relay", c.cfg.Key); err != nil { // the members check the rest
@@ -183,10 +220,12 @@ func (c *caller) read(s rpc.FrameStream, req *request) error {
 	if err := chunk.CheckRange("block.relay", req.id, 0, req.length, chunk.MaxBlock); err != nil {
 		return send(s, failure(err))
 	}
-	if err := c.memory[req.cold].Acquire(s.Context(), int64(req.length)); err != nil {
-		return err
+	for _, memory := range []*semaphore.Weighted{c.memory[req.cold], c.budget} {
+		if err := memory.Acquire(s.Context(), int64(req.length)); err != nil {
+			return err
+		}
+		defer memory.Release(int64(req.length))
 	}
-	defer c.memory[req.cold].Release(int64(req.length))
 	data := make([]byte, req.length)
 	if err := c.readers.Choose(req.cold, req.maybeDeleted)(s.Context(), req.grant, req.members, req.id, req.off, data); err != nil {
 		return send(s, failure(err))
@@ -197,7 +236,20 @@ func (c *caller) read(s rpc.FrameStream, req *request) error {
 	return c.queue.send(s, data)
 }
 
-func (c *caller) write(s rpc.FrameStream, req *request) error {
+var errNoMemory error = errs.E("block.relay", errs.Unavailable, "the chunk server holds too many blocks of clients", nil)
+
+// write does not wait for memory, because gRPC would buffer the block meanwhile. The client repeats a refused write.
+func (c *caller) write(s timedStream, req *request) error {
+	size := memoryFor(req.sums)
+	if !c.writing.TryAcquire(size) {
+		return send(s, failure(errNoMemory))
+	}
+	endWriting := sync.OnceFunc(func() { c.writing.Release(size) })
+	defer endWriting()
+	if !c.budget.TryAcquire(size) {
+		return send(s, failure(errNoMemory))
+	}
+	defer c.budget.Release(size)
 	data, err := receiveData(s)
 	if err != nil {
 		return err
@@ -206,7 +258,7 @@ func (c *caller) write(s rpc.FrameStream, req *request) error {
 	grants := func(context.Context) (_ chunk.Grant, err error) {
 		if stale || req.grant.Expires != 0 && time.Until(time.Unix(req.grant.Expires, 0)) < grantMargin {
 			c.learnMap(s.Context(), req.mapVersion)
-			stale, err = false, errors.Join(send(s, &reply{kind: replyNeedGrant}), receive(s, &req.grant))
+			stale, err = false, errors.Join(send(s, &reply{kind: replyNeedGrant}), s.receive(&req.grant))
 		}
 		return req.grant, err
 	}
@@ -219,6 +271,7 @@ func (c *caller) write(s rpc.FrameStream, req *request) error {
 				_ = send(s, &reply{kind: replyWaiting, durable: uint32(w.Durable), err: rpcerr.NewRecord(w.Err)}) // a broken stream ends the context
 			},
 		})
+	endWriting() // a member that hangs must not hold up the client's next blocks
 	if err != nil {
 		return send(s, failure(err))
 	}
