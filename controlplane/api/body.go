@@ -3,7 +3,6 @@ package api
 import (
 	"encoding/json"
 	"errors"
-	"io"
 	"mime"
 	"net/http"
 	"net/url"
@@ -13,6 +12,7 @@ import (
 
 	"github.com/danielgtaylor/huma/v2"
 
+	"agentdrive/controlplane/internal/requestbody"
 	"agentdrive/internal/errs"
 )
 
@@ -30,11 +30,13 @@ type bodyChecks struct {
 // read returns a pointer to the type of the body.
 func (c bodyChecks) read(req *Request) (any, error) {
 	r := req.HTTP
-	text, err := io.ReadAll(http.MaxBytesReader(nil, r.Body, maxBody))
+	text, err := requestbody.Read(req.writer, r, http.MaxBytesReader(nil, r.Body, maxBody))
 	var large *http.MaxBytesError
 	switch {
 	case errors.As(err, &large):
 		return nil, &Problem{Status: http.StatusRequestEntityTooLarge, Message: "the request body exceeds 4 MiB"}
+	case errors.Is(err, requestbody.ErrNoMemory):
+		return nil, err
 	case err != nil:
 		return nil, errs.E("api.body", errs.Canceled, "the request body is incomplete", err)
 	}

@@ -107,7 +107,8 @@ type Request struct {
 	Base      string        // scheme and host under which the client reached us
 	HTTP      *http.Request // as it came; its body is consumed, unless that is Bytes
 
-	sent json.RawMessage
+	sent   json.RawMessage
+	writer http.ResponseWriter
 }
 
 // List is a part of a list, ready to be answered.

@@ -129,7 +129,7 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // serve answers a request to an endpoint.
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *endpoint, params map[string]string, log *slog.Logger) {
 	start, status := time.Now(), http.StatusOK
-	answer, err := s.answer(r, w.Header(), e, params)
+	answer, err := s.answer(w, r, e, params)
 	if err != nil {
 		p := problemOf(err)
 		status = p.Status
@@ -152,7 +152,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *endpoint, para
 
 // answer does what the endpoint does and returns its JSON. A panic in a service
 // ends the request only.
-func (s *Server) answer(r *http.Request, h http.Header, e *endpoint, params map[string]string) (text []byte, err error) {
+func (s *Server) answer(w http.ResponseWriter, r *http.Request, e *endpoint, params map[string]string) (text []byte, err error) {
 	defer func() {
 		if p := recover(); p != nil {
 			err = errs.E("api."+e.ID, errs.Other, fmt.Sprintf("panic: %v\n%s", p, debug.Stack()), nil)
@@ -162,7 +162,8 @@ func (s *Server) answer(r *http.Request, h http.Header, e *endpoint, params map[
 	if err != nil {
 		return nil, err
 	}
-	req := &Request{Path: params, Query: r.URL.Query(), Header: h, Base: base(r), HTTP: r}
+	h := w.Header()
+	req := &Request{Path: params, Query: r.URL.Query(), Header: h, Base: base(r), HTTP: r, writer: w}
 	if e.Access != Public {
 		if err := s.identify(req, e.Route); err != nil {
 			return nil, err

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"encoding/json"
+	"errors"
 	"io"
 	"net"
 	"net/http"
@@ -16,6 +17,7 @@ import (
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/keepalive"
+	"agentdrive/controlplane/internal/requestbody"
 	"agentdrive/controlplane/internal/service/drive"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/remote"
@@ -86,7 +88,10 @@ func (p *Platform) callHandler(who identity.Principal, method string) http.Handl
 }
 
 func (p *Platform) serveCall(w http.ResponseWriter, r *http.Request, who identity.Principal, method string) error {
-	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxRemoteCall))
+	body, err := requestbody.Read(w, r, http.MaxBytesReader(w, r.Body, maxRemoteCall))
+	if errors.Is(err, requestbody.ErrNoMemory) {
+		return err
+	}
 	var in remote.Request
 	if err == nil {
 		err = json.Unmarshal(body, &in)

@@ -15,6 +15,7 @@ import (
 	"strings"
 
 	"agentdrive/controlplane/internal/call"
+	"agentdrive/controlplane/internal/requestbody"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/lazyregexp"
 )
@@ -75,13 +76,15 @@ func readRequest(w http.ResponseWriter, in *http.Request) (r *request, err error
 		return nil, err
 	}
 	if in.ContentLength <= maxRequest {
-		r.body, err = io.ReadAll(http.MaxBytesReader(w, in.Body, maxRequest))
+		r.body, err = requestbody.Read(w, in, http.MaxBytesReader(w, in.Body, maxRequest))
 	}
 	if _, large := errors.AsType[*http.MaxBytesError](err); large || in.ContentLength > maxRequest {
 		return nil, &call.Refusal{
 			Status: http.StatusRequestEntityTooLarge, Code: "REQUEST_ENTITY_TOO_LARGE",
 			Message: "the request body exceeds 32 MiB", Action: "send less",
 		}
+	} else if errors.Is(err, requestbody.ErrNoMemory) {
+		return nil, errs.E("", errs.Busy, "", err) // status 429, which clients repeat
 	} else if err != nil {
 		return nil, errs.Invalidf("the request body is incomplete")
 	}

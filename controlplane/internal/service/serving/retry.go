@@ -2,11 +2,13 @@ package serving
 
 import (
 	"bytes"
+	"errors"
 	"io"
 	"maps"
 	"net/http"
 	"time"
 
+	"agentdrive/controlplane/internal/requestbody"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 )
@@ -22,8 +24,10 @@ func withRetries(retries int, w http.ResponseWriter, r *http.Request, send func(
 	if retries == 0 || r.ContentLength < 0 || r.ContentLength > maxRetriedBody || r.Header.Get("Upgrade") != "" {
 		return send(w, r)
 	}
-	body, err := io.ReadAll(r.Body)
-	if err != nil {
+	body, err := requestbody.Read(w, r, r.Body)
+	if errors.Is(err, requestbody.ErrNoMemory) {
+		return errs.E("", errs.Busy, "", err)
+	} else if err != nil {
 		return errs.Invalidf("the request body is incomplete")
 	}
 	for ; ; retries-- {

@@ -6,6 +6,7 @@ import (
 	"encoding/base64"
 	"encoding/hex"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"mime"
@@ -25,6 +26,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/requestbody"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/lazyregexp"
 )
@@ -109,9 +111,11 @@ func readBody(w http.ResponseWriter, r *http.Request) (data []byte, err error) {
 		return nil, &api.Problem{Status: http.StatusUnsupportedMediaType, Message: "the only supported Content-Encoding is gzip"}
 	}
 	if err == nil {
-		data, err = io.ReadAll(io.LimitReader(body, maxBody+1))
+		data, err = requestbody.Read(w, r, io.LimitReader(body, maxBody+1))
 	}
-	if err != nil {
+	if errors.Is(err, requestbody.ErrNoMemory) {
+		return nil, err
+	} else if err != nil {
 		return nil, errs.Invalidf("cannot read the body: %v", err)
 	} else if len(data) > maxBody {
 		return nil, errTooLarge
