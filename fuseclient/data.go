@@ -236,7 +236,7 @@ func (d *dataPath) readPlan(ctx context.Context, call *kernel.Call, grants *bloc
 				break
 			}
 			read := func() {
-				if err := d.readBlock(fetching, call, grants, p, plan.Cached, scattered, part); err != nil {
+				if err := d.readBlock(fetching, grants, p, readOptions{plan.Cached, scattered, call.AtLimit()}, part); err != nil {
 					once.Do(func() { failed = err })
 				}
 			}
@@ -272,25 +272,32 @@ func (d *dataPath) lendToReply(ctx context.Context, call *kernel.Call, p core.Pi
 	return &p
 }
 
+// readOptions describe a read of a block.
+type readOptions struct {
+	cached    bool // see core.FilePlan.Cached
+	scattered bool
+	atLimit   error // if set, the result at the drive's bandwidth limit, instead of a wait
+}
+
 // readBlock reads a range of a block. It waits, instead of failing, while no
 // replica answers. A block from a cached map is not waited for if the replicas
 // that do answer have deleted it.
-func (d *dataPath) readBlock(ctx context.Context, call *kernel.Call, grants *blockGrants, p *core.Piece, cached, scattered bool, dst []byte) error {
+func (d *dataPath) readBlock(ctx context.Context, grants *blockGrants, p *core.Piece, o readOptions, dst []byte) error {
 	if d.readFromDisk(ctx, grants, p, dst) {
 		d.cache.NoteHit(len(dst))
 		return nil
 	}
-	fetch := d.fetcher(grants, p.Block, cached, false)
+	fetch := d.fetcher(grants, p.Block, o.cached, false)
 	for began, first := time.Now(), true; ; first = false {
-		err := d.readWithinLimit(ctx, call, p, scattered, dst, fetch)
-		if !cached && errors.Is(err, blockio.ErrLikelyDeleted) {
+		err := d.readWithinLimit(ctx, p, o, dst, fetch)
+		if !o.cached && errors.Is(err, blockio.ErrLikelyDeleted) {
 			continue // shared the fetch of a read with a cached map
 		}
 		if err == nil || !errs.Is(err, errs.Unavailable) && !errs.Is(err, errs.Timeout) {
 			return err
 		}
 		if first {
-			fetch = d.fetcher(grants, p.Block, cached, true)
+			fetch = d.fetcher(grants, p.Block, o.cached, true)
 			d.log.Warn("a read waits for chunk servers", "block", p.Block.ID.String(), "err", err)
 		}
 		// The pause grows with the outage, or thousands of waiting reads would keep the servers busy.
@@ -305,9 +312,9 @@ func (d *dataPath) readBlock(ctx context.Context, call *kernel.Call, grants *blo
 
 // readWithinLimit repeats a read while its drive is at its bandwidth limit. It waits outside
 // the cache, whose fetches other drives may share.
-func (d *dataPath) readWithinLimit(ctx context.Context, call *kernel.Call, p *core.Piece, scattered bool, dst []byte, fetch cache.Fetch) error {
+func (d *dataPath) readWithinLimit(ctx context.Context, p *core.Piece, o readOptions, dst []byte, fetch cache.Fetch) error {
 	read := d.cache.Read
-	if scattered {
+	if o.scattered {
 		read = d.cache.ReadScattered
 	}
 	for attempt := 0; ; attempt++ {
@@ -315,8 +322,8 @@ func (d *dataPath) readWithinLimit(ctx context.Context, call *kernel.Call, p *co
 		if !errors.Is(err, blockio.ErrLimited) {
 			return err
 		}
-		if err := call.AtLimit(); err != nil {
-			return err
+		if o.atLimit != nil {
+			return o.atLimit
 		}
 		if retry.Sleep(ctx, retry.Backoff{Min: 10 * time.Millisecond, Max: 100 * time.Millisecond}.Delay(attempt)) != nil {
 			return errs.E("mount.read", errs.Interrupted, "", err)

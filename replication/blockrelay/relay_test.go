@@ -233,7 +233,8 @@ func TestWritesHoldBoundedMemoryForABoundedTime(t *testing.T) {
 			w.check(err)
 			_ = w.client.queue.send(s, data) // a refusal ends the stream
 			var r reply
-			if w.check(receive(s, &r)); r.kind == replyNeedGrant {
+			w.check(receive(s, &r))
+			if r.kind == replyNeedGrant {
 				held = append(held, s)
 			} else if !errs.Is(r.failure(), errs.Unavailable) {
 				w.Errorf("the client will not repeat a write after %v", r.failure())

@@ -73,7 +73,8 @@ func runDriveList(ctx context.Context, a *App, in *Input) error {
 		if err != nil && len(drives) == 0 {
 			return err
 		}
-		if drives = a.withLifetimes(ctx, c, drives...); a.json {
+		drives = a.withLifetimes(ctx, c, drives...)
+		if a.json {
 			return cmp.Or(a.result(map[string][]admin.Drive{"drives": list(drives)}, ""), err)
 		}
 		return cmp.Or(a.printDrives(drives), err)
@@ -88,7 +89,8 @@ func runDriveGet(ctx context.Context, a *App, in *Input) error {
 		if err != nil {
 			return err
 		}
-		if d = a.withLifetimes(ctx, c, d)[0]; a.json {
+		d = a.withLifetimes(ctx, c, d)[0]
+		if a.json {
 			return a.result(d, "")
 		}
 		return a.printDrives([]admin.Drive{d})
@@ -176,7 +178,8 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *App, in *Input) error
 		if err != nil {
 			return err
 		}
-		if d = a.withLifetimes(ctx, c, d)[0]; o.setsTTL {
+		d = a.withLifetimes(ctx, c, d)[0]
+		if o.setsTTL {
 			policy += "; expires: " + describeLifetime(d.Lifetime)
 		}
 		if o.setsLimits() || d.Limits != (meta.Limits{}) {
