@@ -55,6 +55,7 @@ func TestDrive(t *testing.T) {
 		"resumed-upload": resumedUpload, "resumed-tree": resumedTree, "resumed-download": resumedDownload, "rivals": rivalUploads, "repeated": repeatedCopies,
 		"versions": uploadsInVersions, "rollback": rollbackDuringUpload, "killed": killedUploads,
 		"gitignore": gitignore, "gitignore-delete": gitignoreWithDelete, "links": followedLinks, "mac": macWarnings, "mapped": mappedWrites,
+		"data-directories": dataDirectories,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())
@@ -138,7 +139,7 @@ func (f *fixture) local(dir string) string {
 func (f *fixture) remote(dir string) string {
 	f.Helper()
 	out := f.TempDir()
-	_, err := f.copy(&Job{From: f.other, To: Local{}}, dir+" "+out)
+	_, err := f.copy(&Job{From: f.other, To: Local{}, DataDirs: true}, dir+" "+out)
 	f.ok(err)
 	return f.local(out)
 }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"agentdrive/fuseclient/pathfs"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -39,6 +40,7 @@ type Job struct {
 	Gitignore    bool     // also exclude what git ignores
 	GlobalIgnore string   // the text of git's core.excludesFile
 	FollowLinks  bool     // copy the targets of symbolic links
+	DataDirs     bool     // also copy and delete the data directories of Agent Drive
 	CacheFile    string   // remembers which files are equal; optional
 	Reporter
 
@@ -91,7 +93,7 @@ func (j *Job) Run(ctx context.Context) error {
 
 func (j *Job) copySources(ctx context.Context) error {
 	j.landmarks, j.surprises = nil, surprises{}
-	origins, err := j.origins(ctx, &j.surprises.ignored)
+	origins, err := j.origins(ctx, &j.surprises)
 	if err != nil {
 		return err
 	}
@@ -117,7 +119,7 @@ func (j *Job) source() Filesystem {
 }
 
 // origins finds the sources that are not excluded.
-func (j *Job) origins(ctx context.Context, ignored *examples) (origins []origin, err error) {
+func (j *Job) origins(ctx context.Context, found *surprises) (origins []origin, err error) {
 	parents := map[string]*gitRules{}
 	for _, given := range j.Sources {
 		o := origin{given: given, as: path.Base(given)}
@@ -137,14 +139,20 @@ func (j *Job) origins(ctx context.Context, ignored *examples) (origins []origin,
 				}
 			}
 			if parents[dir].ignores(o.entry) {
-				ignored.add(given)
+				found.ignored.add(given)
 				continue
 			}
 		}
 		if o.isDir() && !j.Recursive {
 			return nil, errs.E("", errs.Usage, fmt.Sprintf("%q is a directory", given), nil).WithHint("copy its contents with -r")
 		}
-		origins = append(origins, o)
+		if !o.isDir() || j.DataDirs || !isDataDirAt(ctx, j.source(), o.path) {
+			origins = append(origins, o)
+		} else if len(j.Sources) > 1 {
+			found.dataDirs.add(given)
+		} else {
+			return nil, errs.E("", errs.Usage, fmt.Sprintf("%q %s", given, datadir.LeftOut), nil).WithHint(dataDirHint)
+		}
 	}
 	return origins, nil
 }
@@ -290,7 +298,7 @@ func (j *Job) copySingle(ctx context.Context, from origin, dst string) error {
 
 // Size returns what Done will reach. It leaves errors for Run to report.
 func (j *Job) Size(ctx context.Context) (size int64) {
-	origins, _ := j.origins(ctx, new(examples))
+	origins, _ := j.origins(ctx, new(surprises))
 	for _, o := range origins {
 		if !o.isDir() {
 			size += int64(o.size)
@@ -305,6 +313,9 @@ func (j *Job) Size(ctx context.Context) (size int64) {
 func (j *Job) treeSize(ctx context.Context, d directory, dir string, git *gitRules) (size int64) {
 	defer d.close()
 	entries, _ := d.list(ctx)
+	if j.skipsDataDir(entries) {
+		return 0
+	}
 	for _, e := range entries {
 		name := path.Join(dir, e.name)
 		if j.Exclude.match(name, e) || git.ignores(e) {

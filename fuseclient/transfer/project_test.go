@@ -104,3 +104,33 @@ func macWarnings(f *fixture) {
 	f.cp(down, "/p out")
 	f.warns(down)
 }
+
+func dataDirectories(f *fixture) {
+	const cluster = "data/cluster.json=1 data/cluster.key=1 data/metaserver-1/FORMAT=1"
+	const project = "k8s/cluster.json=1 k8s/cluster.key=1 main=1"
+	f.write("p/" + strings.ReplaceAll(cluster+" "+project, " ", " p/"))
+	j := &Job{}
+	f.cp(j, "p /whole")
+	f.equal(f.remote("/whole"), project)
+	f.warns(j, `"data" is a data directory`)
+	j = &Job{}
+	f.cp(j, "p/data p/k8s p/main /named") // as from the shell's *
+	f.equal(f.remote("/named"), project)
+	f.warns(j, `"p/data" is a data directory`)
+	_, err := f.copy(&Job{}, "p/data /alone")
+	f.fails(err, errs.Usage)
+
+	for _, dir := range []string{"absent", "present"} { // in the source of a mirror
+		j = &Job{Delete: true}
+		f.cp(j, "/whole p")
+		f.equal(dir+": "+f.local("p/data"), dir+": "+strings.ReplaceAll(cluster, "data/", ""))
+		f.warns(j, `"data" is a data directory of Agent Drive, so nothing in it was deleted`)
+		f.write("empty/data/")
+		f.cp(&Job{}, "empty /whole")
+	}
+
+	f.cp(&Job{DataDirs: true}, "p /all")
+	f.equal(f.remote("/all"), cluster+" "+project)
+	f.cp(&Job{}, "/all out")
+	f.equal(f.local("out"), project)
+}

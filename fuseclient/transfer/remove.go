@@ -20,6 +20,7 @@ type remover struct {
 	exclude Patterns
 	git     gitSides // of the directory that is being cleared
 	sources landmarks
+	keeps   func(name string, entries []entry) bool // spares a whole directory; optional
 }
 
 // remove reports whether e is gone. A directory stays if something in it does.
@@ -65,6 +66,9 @@ func (r remover) clear(ctx context.Context, parent directory, name string, e ent
 	entries, err := dir.list(ctx)
 	if err != nil {
 		return false, err
+	}
+	if r.keeps != nil && r.keeps(name, entries) {
+		return false, dir.finish(ctx, &e)
 	}
 	left := slices.DeleteFunc(entries, func(e entry) bool { return r.remove(ctx, dir, path.Join(name, e.name), e) })
 	if len(left) > 0 {

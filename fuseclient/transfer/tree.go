@@ -122,7 +122,8 @@ func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry)
 		})
 	}
 	top.users.Add(1) // hard links are made through it
-	t.walk(ctx, top)
+	entries, err := top.src.list(ctx)
+	t.walk(ctx, top, entries, err)
 	close(t.tasks)
 	running.Wait()
 	t.release(ctx, top)
@@ -132,17 +133,17 @@ func (j *Job) copyTree(ctx context.Context, from origin, dst string, old *entry)
 // nameOf returns the path below Dst of a name in p.
 func (t *treeCopy) nameOf(p *pair, name string) string { return path.Join(t.from.as, p.path, name) }
 
-func (t *treeCopy) walk(ctx context.Context, p *pair) {
+// walk copies a directory. entries and srcErr are the result of listing its source.
+func (t *treeCopy) walk(ctx context.Context, p *pair, entries []entry, srcErr error) {
 	p.users.Add(1)
 	defer t.release(ctx, p)
-	entries, srcErr := p.src.list(ctx)
 	present, err := p.dst.list(ctx)
 	broken := t.To.broken()
 	if err := cmp.Or(srcErr, err, broken); err != nil {
 		t.report(ctx, t.nameOf(p, "."), err)
 		return
 	}
-	if t.Delete {
+	if t.Delete && !t.keepsDataDir(t.nameOf(p, "."), present) {
 		present = t.prune(ctx, p, entries, present)
 	}
 	olds := make(map[string]*entry, len(present))
@@ -194,7 +195,7 @@ func (t *treeCopy) prune(ctx context.Context, p *pair, entries, present []entry)
 	for _, e := range entries {
 		wanted[e.name] = e
 	}
-	r := remover{Reporter: &t.Reporter, exclude: t.Exclude, git: p.git, sources: t.landmarks}
+	r := remover{Reporter: &t.Reporter, exclude: t.Exclude, git: p.git, sources: t.landmarks, keeps: t.keepsDataDir}
 	return slices.DeleteFunc(present, func(old entry) bool {
 		name := t.nameOf(p, old.name)
 		e, found := wanted[old.name]
@@ -222,6 +223,12 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 	if p.src, err = parent.src.enter(ctx, e.name); err != nil {
 		return err
 	}
+	entries, listErr := p.src.list(ctx)
+	if t.skipsDataDir(entries) {
+		t.surprises.dataDirs.add(t.nameOf(p, "."))
+		p.src.close()
+		return nil
+	}
 	if err = parent.dst.prepareDir(ctx, e, old); err == nil {
 		p.dst, err = parent.dst.enter(ctx, e.name)
 	}
@@ -232,7 +239,7 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 	if old == nil {
 		t.changed(Copy, t.nameOf(p, "."), e)
 	}
-	t.walk(ctx, p)
+	t.walk(ctx, p, entries, listErr)
 	return nil
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/text/unicode/norm"
 
+	"agentdrive/internal/datadir"
 	"agentdrive/metaserver/meta"
 )
 
@@ -22,7 +23,7 @@ type examples struct {
 func (x *examples) add(name string) { x.first, x.count = cmp.Or(x.first, name), x.count+1 }
 
 // surprises are the paths that are handled as asked, but probably not as the user expects. Used only by the walk.
-type surprises struct{ ignored, outside, decomposed, macConfig examples }
+type surprises struct{ ignored, outside, decomposed, macConfig, dataDirs, keptDataDirs examples }
 
 // inspect looks at a source's entry, which has the path name in the copy.
 func (t *treeCopy) inspect(ctx context.Context, p *pair, name string, e entry) {
@@ -53,6 +54,8 @@ func (j *Job) Warnings() (warnings []string) {
 		}
 	}
 	add(j.surprises.ignored, "is ignored by git, and was left out; to copy it, drop --gitignore")
+	add(j.surprises.dataDirs, datadir.LeftOut+"; "+dataDirHint)
+	add(j.surprises.keptDataDirs, "is a data directory of Agent Drive, so nothing in it was deleted; to delete there too, add --include-data-dirs")
 	add(j.surprises.outside, "is a symbolic link that leads out of the copy; to copy the files behind links, add -L")
 	add(j.surprises.decomposed, "has decomposed accents, as from a Mac, so git on Linux may show it as deleted and untracked; "+
 		"compose the names with `convmv -r -f utf8 -t utf8 --nfc --notest DIR`, or upload a fresh clone")

@@ -16,6 +16,7 @@ import (
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
@@ -25,7 +26,7 @@ import (
 
 // eachFixture runs a test on each archive that scripts/record-release wrote.
 func eachFixture(t *testing.T, test func(*testing.T, *fixture)) {
-	cluster.Need(t, "xz", "getfattr", "curl", "runc")
+	cluster.Need(t, "xz", "getfattr", "curl", "runc", "git")
 	testdata, err := filepath.Abs("testdata")
 	if err != nil {
 		t.Fatal(err)
@@ -80,6 +81,9 @@ func TestReleasedDataOpens(t *testing.T) {
 		if sums, _ := filepath.Glob(f.path("data/chunkserver-*/sums-*")); f.hasImages() && len(sums) == 0 {
 			t.Error("the fixture has no page checksums")
 		}
+		if !datadir.Is(f.path("data")) || !datadir.Is(servers[0]) {
+			t.Error("a copy or a build would not recognize the data directory")
+		}
 		must(t, f.dir, "mv", "data", c.Data)
 		if f.hasBackup() {
 			f.verifyRestore(c)
@@ -104,6 +108,7 @@ func TestReleasedDataOpens(t *testing.T) {
 			c.Do("fsck")
 			c.Do("down")
 		}
+		wantText(t, "what git takes of the data directory", must(t, c.Root, "sh", "-c", "git init -q && git ls-files -o --exclude-standard data"), "")
 	})
 }
 

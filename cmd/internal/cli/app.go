@@ -15,6 +15,7 @@ import (
 	"golang.org/x/term"
 
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 	"agentdrive/internal/trust"
@@ -123,7 +124,7 @@ func (a *App) note(format string, args ...any) {
 	}
 }
 
-// dataDir is the absolute path of --data, free of symlinks if it exists.
+// dataDir is the absolute path of --data, free of symlinks if it exists. It also hides the directory of an earlier release from git.
 func dataDir(in *Input) (cluster.Dir, error) {
 	abs, err := filepath.Abs(in.data)
 	if err != nil {
@@ -131,6 +132,9 @@ func dataDir(in *Input) (cluster.Dir, error) {
 	}
 	if real, err := filepath.EvalSymlinks(abs); err == nil {
 		abs = real
+	}
+	if datadir.Is(abs) {
+		_ = datadir.HideFromGit(abs) // the directory may be read-only for this user
 	}
 	return cluster.Dir(abs), nil
 }

@@ -21,7 +21,7 @@ import (
 
 type cpOptions struct {
 	recursive, checksum, delete, dryRun, inheritOwner bool
-	gitignore, dereference                            bool
+	gitignore, dereference, dataDirs                  bool
 	exclude                                           []string
 }
 
@@ -37,7 +37,7 @@ into DST if that is a directory or ends in a slash.
 Keeps modes, modification times, links and holes. Unchanged files are skipped, except for small files that you name.
 The copy waits through outages. Repeat the command to continue after an interrupt. When it succeeds, the copy is durable.
 Within a drive, and between its forks and snapshots, copies share their data with the source.
-Sockets, named pipes and devices in a directory are left out with a warning.`,
+Sockets, named pipes and devices in a directory are left out with a warning, and so are Agent Drive's data directories.`,
 		Args: []Arg{
 			{Name: "SRC", Many: true, Help: "local path, DRIVE:/PATH, DRIVE@SNAPSHOT:/PATH, or - for standard input"},
 			{Name: "DST", Help: "DRIVE:/PATH, local path, or - for standard output; missing directories are created"},
@@ -47,6 +47,7 @@ Sockets, named pipes and devices in a directory are left out with a warning.`,
 			Flag{Name: "checksum", Short: "c", To: boolVar(&o.checksum), NoEnv: true, Help: "skip a file if and only if its contents are equal"},
 			Flag{Name: "exclude", To: listVar(&o.exclude), Value: "PATTERN", NoEnv: true, Help: "neither copy nor delete what matches an rsync pattern (repeatable)"},
 			Flag{Name: "gitignore", To: boolVar(&o.gitignore), NoEnv: true, Help: "neither copy nor delete what git ignores"},
+			Flag{Name: "include-data-dirs", To: boolVar(&o.dataDirs), NoEnv: true, Help: "also copy or delete Agent Drive's data directories, which hold keys"},
 			Flag{Name: "dereference", Short: "L", To: boolVar(&o.dereference), NoEnv: true, Help: "copy the files and directories that symbolic links lead to"},
 			Flag{Name: "delete", To: boolVar(&o.delete), NoEnv: true, Help: "delete from the copied directories what the source lacks"},
 			dryRunFlag(&o.dryRun),
@@ -186,7 +187,7 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *App, in *Input, sources []
 	}
 	job := &transfer.Job{
 		Recursive: o.recursive, Checksum: o.checksum, Delete: o.delete, DryRun: o.dryRun, Exclude: exclude,
-		Gitignore: o.gitignore, FollowLinks: o.dereference,
+		Gitignore: o.gitignore, FollowLinks: o.dereference, DataDirs: o.dataDirs,
 	}
 	if o.gitignore {
 		if job.GlobalIgnore, err = globalGitIgnore(ctx, a, in, sources[0]); err != nil {

@@ -74,7 +74,7 @@ func (o *templateOptions) runTemplatePush(ctx context.Context, a *App, in *Input
 	if err != nil {
 		return err
 	}
-	source, err := openTemplateSource(in.Args[1])
+	source, err := a.openTemplateSource(in.Args[1])
 	if err != nil {
 		return usage("%v", err).WithHint("name a directory or a tar archive")
 	}
@@ -92,9 +92,9 @@ func (o *templateOptions) runTemplatePush(ctx context.Context, a *App, in *Input
 	})
 }
 
-func openTemplateSource(path string) (io.ReadCloser, error) {
+func (a *App) openTemplateSource(path string) (io.ReadCloser, error) {
 	if info, err := os.Stat(path); err == nil && info.IsDir() {
-		return deploy.Tar(path, ""), nil
+		return deploy.Tar(path, "", func(line string) { a.note("%s", line) }), nil
 	}
 	return os.Open(path)
 }

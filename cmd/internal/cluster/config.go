@@ -12,6 +12,7 @@ import (
 	"strconv"
 
 	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
@@ -140,6 +141,7 @@ func (d Dir) Make() error {
 			return errs.E("cluster", errs.IO, "", err)
 		}
 	}
+	_ = datadir.HideFromGit(string(d)) // a cluster must also start on a full disk; `up` warns of the failure
 	return nil
 }
 

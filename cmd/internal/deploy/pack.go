@@ -17,6 +17,7 @@ import (
 	"github.com/moby/patternmatcher/ignorefile"
 
 	"agentdrive/internal/archive"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/manifest"
 )
@@ -24,7 +25,7 @@ import (
 const ignoreFile = ".blaxelignore"
 
 // Tar streams a directory as a volume template, without the file at the path secret.
-func Tar(dir, secret string) io.ReadCloser {
+func Tar(dir, secret string, note func(string)) io.ReadCloser {
 	return stream(func(out io.Writer) error {
 		w := archive.NewWriter(out)
 		top, err := os.Stat(dir)
@@ -34,7 +35,7 @@ func Tar(dir, secret string) io.ReadCloser {
 		if err := w.Add(dir+"/.", ".", top); err != nil {
 			return err
 		}
-		err = walk(dir, secret, []string{manifest.FileName}, w.Add)
+		err = walk(dir, secret, []string{manifest.FileName}, note, w.Add)
 		if errors.Is(err, archive.ErrDevice) {
 			return fmt.Errorf("%w; list it in %s", err, ignoreFile)
 		}
@@ -46,7 +47,7 @@ func Tar(dir, secret string) io.ReadCloser {
 }
 
 // zipSource streams a directory as the source of a build.
-func zipSource(dir, secret string, ignored ...string) io.ReadCloser {
+func zipSource(dir, secret string, note func(string), ignored ...string) io.ReadCloser {
 	ignored = append([]string{"!.env.build", ".git", ".blaxel", "**/node_modules", "**/.venv", "**/__pycache__"}, ignored...)
 	return stream(func(out io.Writer) error {
 		w := zip.NewWriter(out)
@@ -59,7 +60,7 @@ func zipSource(dir, secret string, ignored ...string) io.ReadCloser {
 			}
 			return content, err
 		}
-		err := walk(dir, secret, ignored, func(path, name string, info fs.FileInfo) error { return addEntry(path, name, info, add) })
+		err := walk(dir, secret, ignored, note, func(path, name string, info fs.FileInfo) error { return addEntry(path, name, info, add) })
 		if err != nil {
 			return err
 		}
@@ -101,7 +102,11 @@ func spool(in io.ReadCloser) (*os.File, error) {
 // addFunc starts an archive entry. target is that of a symbolic link.
 type addFunc func(name, target string, info fs.FileInfo) (content io.Writer, err error)
 
-func walk(dir, secret string, ignored []string, visit func(path, name string, info fs.FileInfo) error) error {
+// walk visits the files to upload. It calls note for each data directory, which no pattern can include.
+func walk(dir, secret string, ignored []string, note func(string), visit func(path, name string, info fs.FileInfo) error) error {
+	if datadir.Is(dir) {
+		return fmt.Errorf("%q %s; keep the project and --data apart", dir, datadir.LeftOut)
+	}
 	matcher, err := readIgnoreFile(dir, ignored)
 	if err != nil {
 		return errs.E(ignoreFile, errs.Invalid, "", err)
@@ -117,6 +122,9 @@ func walk(dir, secret string, ignored []string, visit func(path, name string, in
 			return err
 		}
 		if skip, err := matcher.MatchesOrParentMatches(name); skip && entry.IsDir() && !mayIncludeBelow(matcher, name) {
+			return fs.SkipDir
+		} else if entry.IsDir() && datadir.Is(path) {
+			note(fmt.Sprintf("agentdrive: warning: %q %s", name, datadir.LeftOut))
 			return fs.SkipDir
 		} else if skip || err != nil {
 			return err

@@ -17,13 +17,14 @@ import (
 func TestSourceOmitsSecretsAndIgnoredFiles(t *testing.T) {
 	dir := t.TempDir()
 	files := fstest.MapFS{ignoreFile: {Data: []byte("*.log\r\n/top\r\n!keep.log\r\n")}}
-	for name := range strings.FieldsSeq(".env .env.prod .env.build secrets top keep.log src/top src/a.log src/node_modules/x .git/HEAD") {
+	for name := range strings.FieldsSeq(".env .env.prod .env.build secrets top keep.log src/top src/a.log src/node_modules/x .git/HEAD src/data/cluster.key src/data/identity.json") {
 		files[name] = &fstest.MapFile{}
 	}
 	if err := os.CopyFS(dir, files); err != nil {
 		t.Fatal(err)
 	}
-	data, err := io.ReadAll(zipSource(dir, filepath.Join(dir, "secrets")))
+	var notes string
+	data, err := io.ReadAll(zipSource(dir, filepath.Join(dir, "secrets"), func(line string) { notes += line }))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -37,6 +38,12 @@ func TestSourceOmitsSecretsAndIgnoredFiles(t *testing.T) {
 	}
 	if got, want := strings.Join(names, " "), ".env.build keep.log src/ src/top"; got != want {
 		t.Errorf("got %q, want %q", got, want)
+	}
+	if !strings.Contains(notes, `"src/data" is a data directory`) {
+		t.Errorf("the notes are %q", notes)
+	}
+	if _, err := io.ReadAll(Tar(dir+"/src/data", "", nil)); err == nil || !strings.Contains(err.Error(), "is a data directory") {
+		t.Errorf("an archive of a data directory: %v", err)
 	}
 }
 

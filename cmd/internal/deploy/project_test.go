@@ -38,7 +38,7 @@ func TestSeveralResources(t *testing.T) {
 		got := ""
 		for _, p := range all {
 			got += fmt.Sprintf("%s %s %v; ", p.Type, p.Name, p.vars)
-			if archive, err := io.ReadAll(zipSource(p.source, p.envFile, p.ignored...)); err != nil || bytes.Contains(archive, []byte(".env")) {
+			if archive, err := io.ReadAll(zipSource(p.source, p.envFile, p.note, p.ignored...)); err != nil || bytes.Contains(archive, []byte(".env")) {
 				t.Errorf("the source of %s has secrets: %v", p.Name, err)
 			}
 		}

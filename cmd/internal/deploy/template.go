@@ -37,7 +37,7 @@ func (p *Project) deployTemplate(ctx context.Context, c *plane.Client) (version 
 		return "", err
 	}
 	p.note("uploading " + p.source)
-	archive := Tar(p.source, p.envFile)
+	archive := Tar(p.source, p.envFile, p.note)
 	defer archive.Close()
 	if err := c.Upload(ctx, to, "application/x-tar", archive); err != nil {
 		return "", err

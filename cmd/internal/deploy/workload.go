@@ -56,7 +56,7 @@ func (p *Project) deployWorkload(ctx context.Context, c *plane.Client) (address 
 	var source *os.File
 	if p.image == "" {
 		// An unreadable file must not leave the resource waiting for its upload.
-		if source, err = spool(zipSource(p.source, p.envFile, p.ignored...)); err != nil {
+		if source, err = spool(zipSource(p.source, p.envFile, p.note, p.ignored...)); err != nil {
 			return "", err
 		}
 		defer source.Close()

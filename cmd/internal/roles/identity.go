@@ -12,6 +12,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/metaclient"
 )
@@ -35,6 +36,7 @@ func claim(c *cluster.ServerConfig, found func() ([16]byte, error)) error {
 	if err := os.MkdirAll(c.Data, 0o755); err != nil {
 		return errs.E("server.claim", errs.IO, c.Data, err)
 	}
+	_ = datadir.HideFromGit(c.Data) // a server must also start on a full disk
 	name := filepath.Join(c.Data, identityName)
 	b, err := os.ReadFile(name)
 	if os.IsNotExist(err) {

@@ -205,7 +205,7 @@ func (b *boundedBuffer) Write(p []byte) (int, error) {
 }
 
 func (j *job) build(ctx context.Context) (err error) {
-	if j.project, err = unpackProject(ctx, j.Source, filepath.Join(j.box.Input, "context")); err != nil {
+	if j.project, err = unpackProject(ctx, j.Source, filepath.Join(j.box.Input, "context"), j.Log); err != nil {
 		return projectError{err}
 	}
 	names, err := j.script(ctx, nil, `buildah rm --all >/dev/null; buildah images --format '{{.Name}}:{{.Tag}}'`)

@@ -1,6 +1,9 @@
 package builder
 
 import (
+	"archive/zip"
+	"bytes"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -138,5 +141,20 @@ func TestFinalBase(t *testing.T) {
 		if got := finalBase(strings.ReplaceAll(text, "@", cachePrefix)); got != strings.ReplaceAll(want, "@", cachePrefix) {
 			t.Errorf("%q: got %q, want %q", text, got, want)
 		}
+	}
+}
+
+func TestBuildLeavesOutDataDirectories(t *testing.T) {
+	var source, log bytes.Buffer
+	z := zip.NewWriter(&source)
+	files := fstest.MapFS{"Dockerfile": {Data: []byte("FROM a")}, "a/data/cluster.key": {}, "a/data/identity.json": {}, "a/main": {}}
+	dir := t.TempDir()
+	if err := errors.Join(z.AddFS(files), z.Close(), os.WriteFile(dir+"/zip", source.Bytes(), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	_, err := unpackProject(t.Context(), dir+"/zip", dir+"/context", &log)
+	left, _ := filepath.Glob(dir + "/context/a/*")
+	if err != nil || len(left) != 1 || filepath.Base(left[0]) != "main" || !strings.Contains(log.String(), `"a/data" is a data directory`) {
+		t.Errorf("%v; left: %q; log: %s", err, left, &log)
 	}
 }

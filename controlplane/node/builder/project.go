@@ -10,6 +10,7 @@ import (
 	"io/fs"
 	"maps"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 
@@ -19,6 +20,7 @@ import (
 	"golang.org/x/text/transform"
 
 	"agentdrive/internal/archive"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/manifest"
 )
 
@@ -40,7 +42,7 @@ type project struct {
 
 // unpackProject extracts source into the new directory dir. It removes the files
 // with credentials, so that COPY cannot put them into the image.
-func unpackProject(ctx context.Context, source, dir string) (*project, error) {
+func unpackProject(ctx context.Context, source, dir string, log io.Writer) (*project, error) {
 	f, err := os.Open(source)
 	if err != nil {
 		return nil, err
@@ -53,6 +55,9 @@ func unpackProject(ctx context.Context, source, dir string) (*project, error) {
 	if err := archive.ExtractZip(ctx, dir, f, info.Size(), sourceLimits); err != nil {
 		return nil, err
 	}
+	if err := removeDataDirs(dir, log); err != nil {
+		return nil, err
+	}
 	root, err := os.OpenRoot(dir)
 	if err != nil {
 		return nil, err
@@ -60,6 +65,19 @@ func unpackProject(ctx context.Context, source, dir string) (*project, error) {
 	defer root.Close()
 	p, err := readProject(root.FS())
 	return p, errors.Join(err, root.RemoveAll(loginsFile), root.RemoveAll(argsFile))
+}
+
+// removeDataDirs is for the sources of clients that upload a data directory, such as bl.
+func removeDataDirs(top string, log io.Writer) error {
+	return filepath.WalkDir(top, func(dir string, e fs.DirEntry, err error) error {
+		if err != nil || !e.IsDir() || !datadir.Is(dir) {
+			return err
+		} else if dir == top {
+			return errors.New("the source " + datadir.LeftOut)
+		}
+		fmt.Fprintf(log, "Warning: %q %s\n", dir[len(top)+1:], datadir.LeftOut)
+		return cmp.Or(os.RemoveAll(dir), fs.SkipDir)
+	})
 }
 
 func readProject(root fs.FS) (*project, error) {
