@@ -52,7 +52,7 @@ func TestTools(t *testing.T) {
 		"ranges": ranges, "encodings": encodings, "huge": hugeFiles, "stale": staleVersions, "editors": concurrentEditors,
 		"clients": commonClients, "legacy": legacyText, "utf16": utf16Text, "line-ends": lineEnds, "pictures": pictures, "links": links, "ignored": ignoredFiles, "open": openFile,
 		"attributes": attributes, "private": privateDirectories, "locked": lockedFile, "names": names, "searches": searches, "bounds": bounds,
-		"subtree": subtree, "modes": modes, "forks": forks, "history": history, "actors": actors, "history-bounds": historyBounds, "history-moves": historyMoves,
+		"subtree": subtree, "modes": modes, "forks": forks, "hooks": gitHooks, "history": history, "actors": actors, "history-bounds": historyBounds, "history-moves": historyMoves,
 	} {
 		t.Run(drive, func(t *testing.T) {
 			t.Parallel()

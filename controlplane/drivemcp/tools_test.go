@@ -299,6 +299,23 @@ func modes(f *fixture) {
 	f.has("/d/new", "b")
 }
 
+func gitHooks(f *fixture) {
+	f.put("/app/src/a", "a")
+	f.want(`fork {"name":"hooks-try"}`, "")
+	f.want(`write {"fork":"hooks-try","path":"/app/.git/hooks/pre-commit","content":"x"}`, "")
+	const named = `can make git run a program, as a hook does: \"/app/.git/hooks/pre-commit\"`
+	for _, filter := range []string{``, `,"exclude":[".git"]`, `,"path":"/app/src"`} {
+		f.want(`diff {"fork":"hooks-try"`+filter+`}`, named)
+	}
+	f.with("/app", meta.ReadOnly).want(`diff {"fork":"hooks-try","path":"/src"}`, `\"/.git/hooks/pre-commit\"`)
+	if got := f.with("/app/src", meta.ReadOnly).call(`diff {"fork":"hooks-try"}`); got != `{"changes":[]}` {
+		f.Errorf("the diff of a subtree without the hook: %s", got)
+	}
+	f.want(`merge {"fork":"hooks-try","excludeGitPrograms":true}`, "leaves out changes that "+named)
+	f.refuses(`read {"path":"/app/.git/hooks/pre-commit"}`, "does not exist")
+	f.want(`merge {"fork":"hooks-try","gitignore":true}`, "includes changes that "+named)
+}
+
 func forks(f *fixture) {
 	f.put("/a", "one\n")
 	f.want(`snapshot {"name":"s"}`, "")

@@ -105,6 +105,8 @@ type mergeArgs struct {
 	Markers    bool     `json:"markers,omitempty" jsonschema:"With update: write conflict markers into the fork. Edit them away, then merge"`
 
 	StrategyOption string `json:"strategyOption,omitempty" jsonschema:"ours or theirs, as git's -X: that side wins only the conflicting lines"`
+
+	ExcludeGitPrograms bool `json:"excludeGitPrograms,omitempty" jsonschema:"Leave out hooks and other changes that can make git run a program"`
 }
 
 type mergeResult struct {
@@ -139,6 +141,7 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 	r, err := s.Meta.MergeWith(ctx, fork.Info.Name, meta.MergeCall{Prefer: prefer, DryRun: in.DryRun, Options: &meta.MergeOptions{
 		Update: in.Update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
 		Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore, StrategyOption: meta.MergeSide(in.StrategyOption),
+		ExcludeGitPrograms: in.ExcludeGitPrograms,
 	}})
 	out = newMergeResult(r)
 	if err == nil && r.Stopped(prefer) {
@@ -213,6 +216,7 @@ type change struct {
 
 type changes struct {
 	Changes   []change `json:"changes"`
+	Warning   string   `json:"warning,omitempty"`
 	Truncated string   `json:"truncated,omitempty"`
 }
 
@@ -230,8 +234,16 @@ func (s *server) diff(ctx context.Context, in diffArgs) (out changes, _ error) {
 	if in.Snapshot != "" {
 		diff.From = s.Drive.Info.Name + "@" + in.Snapshot
 	}
-	out.Changes = []change{}
+	programs, err := diff.GitPrograms(ctx, nil, nil)
+	if err != nil {
+		return out, err
+	}
+	for i := range programs {
+		programs[i], _ = within(d.Path, programs[i])
+	}
+	out.Changes, out.Warning = []change{}, drivediff.WarnOfGitPrograms(programs)
 	var room budget
+	room.take(len(out.Warning))
 	for c, err := range diff.Changes(ctx) {
 		if err != nil {
 			return out, err

@@ -28,6 +28,8 @@ type MergeOptions struct {
 	Path      RawPath  `json:",omitempty"` // merge only this file or directory
 	Exclude   []string `json:",omitempty"` // patterns as in a .gitignore at the root
 	Gitignore bool     `json:",omitempty"` // also leave out what their .gitignore files name
+	// ExcludeGitPrograms also leaves out the changes that can make git run a program. It needs ClusterV7.
+	ExcludeGitPrograms bool `json:",omitempty"`
 }
 
 // MergeMarkers is the Conflict.Resolution of a file that got conflict markers.
@@ -111,4 +113,20 @@ func (r *MergeReply) HasContentConflict() bool {
 	return slices.ContainsFunc(r.Conflicts, func(c Conflict) bool {
 		return c.Resolution == "" && c.Reason == "" && c.Ours != DiffRemoved && c.Theirs != DiffRemoved && (c.Ours != DiffRenamed || c.Theirs != DiffRenamed)
 	})
+}
+
+// DescribeGitPrograms returns a warning about changes that can make git run a program, or "" if there are none.
+// subject starts the sentence.
+func DescribeGitPrograms(paths []RawPath, subject string) string {
+	const most = 20
+	var names []string
+	for _, p := range paths[:min(len(paths), most)] {
+		names = append(names, fmt.Sprintf("%.300q", p))
+	}
+	if len(paths) == 0 {
+		return ""
+	} else if len(paths) > most {
+		names = append(names, "and more")
+	}
+	return subject + " can make git run a program, as a hook does: " + strings.Join(names, ", ")
 }

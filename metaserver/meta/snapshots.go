@@ -208,6 +208,8 @@ type DiffCall struct {
 	// FoldRoot, if set, folds each .git and each ignored directory below Path into one change; see
 	// PathChange.Folded. The .gitignore files are read from this directory down. Older servers do not fold.
 	FoldRoot RawPath `json:",omitempty"`
+	// OnlyGitPrograms omits the changes without PathChange.GitProgram. Older servers list all changes, and mark none.
+	OnlyGitPrograms bool `json:",omitempty"`
 }
 
 // Selection returns the changes that a call with By compares.
@@ -285,6 +287,8 @@ type PathChange struct {
 	// Folded, with DiffCall.FoldRoot, is the number of changes at and below Path for which this one stands.
 	// Folded changes follow all others.
 	Folded uint64 `json:",omitempty"`
+	// GitProgram says that the change can make git run a program, as a hook does. Such a change is never folded.
+	GitProgram bool `json:",omitempty"`
 }
 
 // FileInfo is one side of a PathChange. It is zero if the path does not exist there.
@@ -349,6 +353,10 @@ type MergeReply struct {
 	// that was only opened, or a cache in a directory that the other side has removed.
 	Skipped      []RawPath `json:",omitempty"` // likewise
 	SkippedCount uint64    `json:",omitempty"`
+
+	// GitPrograms are the changes of a merge or an update that can make git run a program, and LeftOutGitPrograms
+	// are such changes that the options exclude. Each has the first MaxListedConflicts. Warning names them too.
+	GitPrograms, LeftOutGitPrograms []RawPath `json:",omitempty"`
 
 	Resolved uint64 `json:",omitempty"` // conflicts that have a Resolution
 	LeftOut  uint64 `json:",omitempty"` // changed files and directories that the options exclude

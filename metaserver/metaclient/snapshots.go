@@ -99,6 +99,11 @@ func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall
 			return r, err
 		}
 	}
+	if call.Options != nil && call.Options.ExcludeGitPrograms {
+		if err := c.needVersion(ctx, meta.ClusterV7, "leaving out git's hooks and settings"); err != nil {
+			return r, err
+		}
+	}
 	d, err := c.findLiveDrive(ctx, fork)
 	if err == nil {
 		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, cmp.Or(call.Request, rand.Uint64()), Author(ctx), Actor(ctx)

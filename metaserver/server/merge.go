@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -99,12 +100,24 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	o.Fork, o.Target = source.Name, target.Name
 	from := meta.Version{Drive: source.ID}
 	if !q.DryRun {
-		return h.merger.runInTurn(ctx, state.BeginMerge{Drive: target.ID, From: from, Request: q.Request}, o, q.Force)
+		return warnOfGitPrograms(h.merger.runInTurn(ctx, state.BeginMerge{Drive: target.ID, From: from, Request: q.Request}, o, q.Force))
 	}
 	reply, err := read(h.merger.progress.counting(ctx, q.Drive, s.replicas.flushed(ctx, q.Group, from, meta.Version{Drive: target.ID})), func(v kv.View) (meta.MergeReply, error) {
 		return state.PreviewMergeWith(v, q.Drive, o)
 	})
-	return &reply, err
+	return warnOfGitPrograms(&reply, err)
+}
+
+// warnOfGitPrograms adds to the warning of a reply, which the clients of earlier releases show too.
+func warnOfGitPrograms(r *meta.MergeReply, err error) (*meta.MergeReply, error) {
+	if err == nil {
+		warnings := []string{
+			r.Warning, meta.DescribeGitPrograms(r.GitPrograms, "the merge includes changes that"),
+			meta.DescribeGitPrograms(r.LeftOutGitPrograms, "the merge leaves out changes that"),
+		}
+		r.Warning = strings.Join(slices.DeleteFunc(warnings, func(w string) bool { return w == "" }), "; ")
+	}
+	return r, err
 }
 
 // checkRollback returns errs.Busy if a rollback would replace files that are in use, except by the tokens in q.Except.

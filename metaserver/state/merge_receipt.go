@@ -80,6 +80,9 @@ type mergeDetails meta.MergeReply
 
 const maxDetailsBytes = 256 << 10
 
+// detailsVersion is the version of the records that name git's programs, from meta.ClusterV7 on.
+const detailsVersion = recordVersion + 1
+
 // Wire codes the fields that a receipt lacks.
 func (x *mergeDetails) Wire(c *wire.Coder) {
 	c.U64(&x.Resolved)
@@ -96,6 +99,11 @@ func (x *mergeDetails) Wire(c *wire.Coder) {
 		c.String((*string)(&k.Resolution))
 		c.String(&k.Reason)
 	})
+	if c.Version() >= detailsVersion {
+		for _, paths := range []*[]meta.RawPath{&x.GitPrograms, &x.LeftOutGitPrograms} {
+			wire.List(c, paths, func(c *wire.Coder, p *meta.RawPath) { c.String((*string)(p)) })
+		}
+	}
 }
 
 func keyMergeDetails(source meta.DriveID, request uint64) []byte {
@@ -105,12 +113,19 @@ func keyMergeDetails(source meta.DriveID, request uint64) []byte {
 // addDetails appends the details of a reply to the last page, if there are any. It halves their lists until they fit.
 func (x *Merge) addDetails(v kv.View, page *StagePatch, r meta.MergeReply) error {
 	version, err := ClusterVersion(v)
-	for version >= meta.ClusterV4 && x.Request != 0 && (len(r.Conflicts)+len(r.KeptRefs) > 0 || r.LeftOut > 0) {
-		if value := wire.Marshal(nil, recordVersion, (*mergeDetails)(&r)); len(value) <= maxDetailsBytes {
+	layout := uint8(recordVersion)
+	if version >= meta.ClusterV7 && len(r.GitPrograms)+len(r.LeftOutGitPrograms) > 0 {
+		layout = detailsVersion
+	}
+	for version >= meta.ClusterV4 && x.Request != 0 && (len(r.Conflicts)+len(r.KeptRefs) > 0 || r.LeftOut > 0 || layout == detailsVersion) {
+		if value := wire.Marshal(nil, layout, (*mergeDetails)(&r)); len(value) <= maxDetailsBytes {
 			page.Records = append(page.Records, Pair{keyMergeDetails(x.From.Drive, x.Request), value})
 			break
 		}
 		r.Conflicts, r.KeptRefs = r.Conflicts[:len(r.Conflicts)/2], r.KeptRefs[:len(r.KeptRefs)/2]
+		if len(r.Conflicts)+len(r.KeptRefs) == 0 {
+			r.GitPrograms, r.LeftOutGitPrograms = r.GitPrograms[:len(r.GitPrograms)/2], r.LeftOutGitPrograms[:len(r.LeftOutGitPrograms)/2]
+		}
 	}
 	return err
 }
@@ -141,6 +156,9 @@ func (x *Merge) earlierReply(v kv.View, target string) (meta.MergeReply, error) 
 	}
 	r := rec.list[i]
 	reply := meta.MergeReply{Target: target, Applied: true, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.Conflicts}
-	_, err = load(v, keyMergeDetails(x.From.Drive, x.Request), (*mergeDetails)(&reply))
+	details, found, err := v.Get(keyMergeDetails(x.From.Drive, x.Request))
+	if found && err == nil {
+		err = wire.Unmarshal(bytes.Clone(details), detailsVersion, (*mergeDetails)(&reply))
+	}
 	return reply, err
 }

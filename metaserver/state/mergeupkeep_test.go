@@ -63,11 +63,11 @@ func TestRepeatedRollbackAfterAnotherChangesNothing(t *testing.T) {
 func TestRepeatedMergeHasTheSameReply(t *testing.T) {
 	w := newMergeWorld(t)
 	w.play("P line .git/HEAD " + strings.Repeat("0", 40) + "; P put .git/objects/x 1; P put .git/packed-refs #; P put a 1; fork")
-	w.play("P line .git/refs/tags/v " + strings.Repeat("1", 40) + "; F line .git/refs/tags/v " + strings.Repeat("2", 40) + "; P put a 2; F put a 3; P put x 1")
+	w.play("P line .git/refs/tags/v " + strings.Repeat("1", 40) + "; F line .git/refs/tags/v " + strings.Repeat("2", 40) + "; P put a 2; F put a 3; P put x 1; P put .git/hooks/a 1")
 	w.request = 7
 	options := strings.Fields("update markers exclude=x")
 	first := w.playMerge(options)
-	if len(first.KeptRefs) != 1 || len(first.Conflicts) != 1 || first.LeftOut != 1 {
+	if len(first.KeptRefs) != 1 || len(first.Conflicts) != 1 || first.LeftOut != 1 || len(first.GitPrograms) != 1 {
 		t.Fatalf("the first reply: %+v", first)
 	}
 	if again := w.playMerge(options); !reflect.DeepEqual(again, first) {

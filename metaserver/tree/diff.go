@@ -46,7 +46,7 @@ func diff(v kv.View, from planner.Base, to Space, q *meta.DiffCall, contents *Me
 func diffQuery(names []string, q *meta.DiffCall, contents *MergeContents) planner.DiffQuery {
 	filters := meta.MergeOptions{Exclude: q.Exclude.List(), Gitignore: q.Gitignore}
 	query := planner.DiffQuery{Path: names, Root: path.Clean("/" + string(q.Root)), Options: planner.Options{MergeOptions: filters, Contents: contents}}
-	query.WholeUnits = q.WholeUnits
+	query.WholeUnits, query.OnlyGitPrograms = q.WholeUnits, q.OnlyGitPrograms
 	if q.FoldRoot != "" {
 		query.Folding = &planner.Folding{Root: path.Clean("/" + string(q.FoldRoot)), Below: path.Clean("/" + string(q.Path))}
 	}

@@ -36,7 +36,9 @@ Paths are marked A (added), D (deleted), M (modified) or R (renamed). A file is 
 with the same bytes, or if its mode, owner or extended attributes differ. Times are ignored.
 
 On a terminal, each .git and each directory that a .gitignore matches is folded into one line, after the other changes.
-Folding does not affect a merge. Other output, and --json, always have all changes.`,
+Folding does not affect a merge. Other output, and --json, always have all changes.
+
+Under any filter, a warning names the hooks and other changes that can make git run a program.`,
 		Args: []Arg{{Name: "FROM", Help: "the old side"}, {Name: "TO", Optional: true, Help: "the new side"}},
 		Flags: in.adminFlags(append(selectionFlags(&o.Selection),
 			Flag{Name: "path", To: stringVar(&o.path), Value: "/SUB", NoEnv: true, Help: "compare only this file or directory"},
@@ -53,6 +55,12 @@ Folding does not affect a merge. Other output, and --json, always have all chang
 			{"agentdrive drive diff work --by sandbox/red --patch", ""},
 		},
 	}
+}
+
+// diffResult is the JSON output.
+type diffResult struct {
+	Changes     []pathChange `json:"changes"`
+	GitPrograms []string     `json:"git_programs,omitempty"`
 }
 
 // pathChange is one change in the JSON output.
@@ -96,8 +104,9 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 		diff.Call.FoldRoot = "/"
 	}
 	// All pages are fetched first, because a cursor would expire while a pager waits.
-	var changes []meta.PathChange
-	err := a.follow(ctx, mc, diff.To, func() error {
+	changes := []meta.PathChange{}
+	var result diffResult
+	err := a.follow(ctx, mc, diff.To, func() (err error) {
 		for c, err := range diff.Changes(ctx) {
 			if err != nil {
 				return err
@@ -105,12 +114,13 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 			changes = append(changes, c)
 			noteProgress(ctx)
 		}
-		return nil
+		result.GitPrograms, err = diff.GitPrograms(ctx, changes, nil)
+		return err
 	})
 	if err != nil {
 		return explainTimeout(ctx, mc, diff.To, err, "the diff is not ready")
 	}
-	list := []pathChange{}
+	result.Changes = []pathChange{}
 	for i := 0; i < len(changes) && err == nil; i++ {
 		c := changes[i]
 		out := pathChange{c.Kind, string(c.Path), string(c.OldPath), c.Written, newFileState(c.Old), newFileState(c.New), ""}
@@ -121,7 +131,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 			noteProgress(ctx)
 		}
 		if a.json {
-			list = append(list, out)
+			result.Changes = append(result.Changes, out)
 		} else if err == nil {
 			err = a.print(text)
 		}
@@ -132,7 +142,8 @@ func (o *diffOptions) runDiff(ctx context.Context, a *App, mc *metaclient.Client
 	if err != nil {
 		return err
 	}
-	return a.result(map[string][]pathChange{"changes": list}, "")
+	a.warnOfMerge(drivediff.WarnOfGitPrograms(result.GitPrograms))
+	return a.result(result, "")
 }
 
 func patchOf(ctx context.Context, diff drivediff.Diff, c meta.PathChange) (string, error) {

@@ -29,7 +29,8 @@ changes nothing and exits with 1. -X ours and -X theirs decide only the conflict
 --ours and --theirs take one side's whole file in all conflicts. Followed by a path that
 starts with a slash, or as --ours=PATH, they choose for that file or directory, and can be repeated.
 
-The command does not replace or remove files that programs have locked or open for writing.`,
+The command does not replace or remove files that programs have locked or open for writing.
+It warns of hooks and other changes that can make git run a program.`,
 		Args: []Arg{{Name: "FORK", Help: "name of the fork"}},
 		Flags: in.adminFlags(append(o.flags(in, "parent", "fork"),
 			Flag{Name: "path", Value: "PATH", To: stringVar(&o.path), NoEnv: true, Help: "merge only this file or directory"},
@@ -65,6 +66,7 @@ func (o *mergeOptions) flags(in *Input, ours, theirs string) []Flag {
 		{Name: "theirs", To: sideVar(&o.theirs, &o.Theirs), NoEnv: true, Help: "in a conflict, take the " + theirs + "'s version; with =PATH, only there"},
 		excludeFlag(&o.Exclude),
 		{Name: "gitignore", To: boolVar(&o.Gitignore), NoEnv: true, Help: "leave out what the " + theirs + "'s .gitignore files match"},
+		{Name: "exclude-git-programs", To: boolVar(&o.ExcludeGitPrograms), NoEnv: true, Help: "leave out hooks and other changes that can make git run a program"},
 		{Name: "whole-files", To: boolVar(&o.WholeFiles), NoEnv: true, Help: "look into no file: any path that both sides have changed is a conflict"},
 		{Name: "dry-run", To: boolVar(&o.dryRun), NoEnv: true, Help: "report the result without changing anything"},
 		forceInUseFlag(&o.force), in.progressTimeoutFlag(),
@@ -149,6 +151,9 @@ type mergeResult struct {
 	Warning       string          `json:"warning,omitempty"`
 	LeftOut       uint64          `json:"left_out,omitempty"`
 	Update        *mergeResult    `json:"update,omitempty"` // what --markers did to the fork
+
+	GitPrograms        []string `json:"git_programs,omitempty"`
+	LeftOutGitPrograms []string `json:"left_out_git_programs,omitempty"`
 }
 
 type keptRef struct {
@@ -170,6 +175,7 @@ func newMergeResult(reply meta.MergeReply) mergeResult {
 		Drive: reply.Target, Applied: reply.Applied, Added: reply.Added, Modified: reply.Modified, Removed: reply.Removed,
 		ConflictCount: reply.ConflictCount, Conflicts: []mergeConflict{}, KeptCaches: meta.PathStrings(reply.KeptCaches), Warning: reply.Warning, LeftOut: reply.LeftOut,
 		Skipped: meta.PathStrings(reply.Skipped), SkippedCount: reply.SkippedCount,
+		GitPrograms: meta.PathStrings(reply.GitPrograms), LeftOutGitPrograms: meta.PathStrings(reply.LeftOutGitPrograms),
 	}
 	for _, c := range reply.Conflicts {
 		r.Conflicts = append(r.Conflicts, mergeConflict{string(c.Path), c.Ours, c.Theirs, c.Reason, c.Resolution})
@@ -275,6 +281,11 @@ func (a *App) callMerge(ctx context.Context, mc *metaclient.Client, fork string,
 	}
 	a.warnUnchecked(reply.Unchecked...)
 	a.warnOfMerge(reply.Warning)
+	if len(reply.GitPrograms) > 0 && reply.Applied {
+		a.note("  hint: review those files before you run git in %s; --exclude-git-programs leaves such changes out", reply.Target)
+	} else if len(reply.GitPrograms) > 0 {
+		a.note("  hint: --exclude-git-programs leaves such changes out")
+	}
 	return reply, nil
 }
 

@@ -76,7 +76,7 @@ func compareSides(in *input) (c changes) {
 	if len(aligned.original) > 0 {
 		compare()
 	}
-	if o := &in.options; o.Path != "" || len(o.Exclude) > 0 || o.Gitignore {
+	if o := &in.options; o.Path != "" || len(o.Exclude) > 0 || o.Gitignore || o.ExcludeGitPrograms {
 		c.leftOut = leaveOut(in, c.theirs, aligned)
 		compare()
 	}

@@ -26,6 +26,9 @@ type decisions struct {
 	summary                   meta.MergeReply // the counts of paths, KeptRefs, KeptCaches and Skipped
 	gitLocks, removedGitLocks []meta.ReplacedFile
 	budget                    pathBudget
+
+	programs []string // the paths whose new state can make git run a program
+	finder   *programFinder
 }
 
 func newDecisions() *decisions {
@@ -77,6 +80,17 @@ func (out *decisions) skip(paths ...string) {
 	out.summary.Skipped = append(out.summary.Skipped, meta.RawPaths(paths[:min(len(paths), room)])...)
 }
 
+// notePrograms looks at d, which is a difference from ours that the merge applies at path.
+func (out *decisions) notePrograms(in *input, path string, d *pathDiff) {
+	if !in.namesPrograms() {
+		return
+	}
+	if out.finder == nil {
+		out.finder = newProgramFinder(in.ours, in.theirs, in.options.Contents)
+	}
+	out.programs = append(out.programs, out.finder.find(path, d)...)
+}
+
 // replace gives the name to their file, or removes the name. It counts each path that changes below it.
 func (out *decisions) replace(in *input, c change) {
 	out.replacements = append(out.replacements, replacement{c.dir, c.name, c.path, versions{c.old, c.ours, keepingOurTime(in, c)}})
@@ -85,6 +99,7 @@ func (out *decisions) replace(in *input, c change) {
 	if c.old.isDir() && !in.rollback || !SameState(c.old, c.ours) {
 		d = compareFiles(in.ours, in.theirs, c.name, c.ours, c.new)
 	}
+	out.notePrograms(in, c.path, d)
 	if d = out.arrive(d); d != nil {
 		taken.children = d.children
 	}
@@ -101,6 +116,7 @@ func (out *decisions) replace(in *input, c change) {
 func (out *decisions) rewrite(in *input, c change, result *File) {
 	out.replacements = append(out.replacements, replacement{c.dir, c.name, c.path, versions{c.old, c.ours, result}})
 	out.counterparts[result.Ino], out.matched[c.ours.Ino] = counterpart{ours: c.ours}, true
+	out.notePrograms(in, c.path, &pathDiff{old: c.ours, new: result})
 	out.summary.Modified++
 	in.store.fail(out.budget.spend())
 }

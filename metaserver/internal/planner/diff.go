@@ -19,7 +19,8 @@ type DiffQuery struct {
 	Options Options  // Exclude, Gitignore and Contents apply
 	Folding *Folding // may be nil
 	// WholeUnits makes a Path that stands for a unit select all files of that unit.
-	WholeUnits bool
+	WholeUnits      bool
+	OnlyGitPrograms bool
 }
 
 // Diff lists the differences between two versions of a family, each directory before its files.
@@ -68,7 +69,16 @@ func diffSides(from, to side, q DiffQuery) ([]meta.PathChange, error) {
 		return nil, in.store.err
 	}
 	dropUnfinished(root)
-	changes := listChanges(strings.Join(append([]string{""}, q.Path...), "/"), root)
+	at := strings.Join(append([]string{""}, q.Path...), "/")
+	programs := newProgramFinder(from, to, q.Options.Contents).find(at, root)
+	if q.OnlyGitPrograms && len(programs) == 0 {
+		return nil, in.store.err
+	}
+	slices.Sort(programs)
+	changes := listChanges(at, root, programs)
+	if q.OnlyGitPrograms {
+		changes = slices.DeleteFunc(changes, func(c meta.PathChange) bool { return !c.GitProgram })
+	}
 	if q.Folding != nil {
 		changes = q.fold(from, to, changes)
 	}
@@ -133,8 +143,8 @@ func (x *excluder) prune(path string, d *pathDiff, gitignore ignore.Rules) {
 }
 
 // listChanges flattens the difference root, which is at path. It joins the removal and the addition
-// of one file into a rename, which takes the position of the addition.
-func listChanges(path string, root *pathDiff) (changes []meta.PathChange) {
+// of one file into a rename, which takes the position of the addition. It marks the paths in programs, which is sorted.
+func listChanges(path string, root *pathDiff, programs []string) (changes []meta.PathChange) {
 	type listed struct {
 		file  *File
 		index int // in changes
@@ -146,6 +156,7 @@ func listChanges(path string, root *pathDiff) (changes []meta.PathChange) {
 			return
 		}
 		change := meta.PathChange{Kind: kindOf(d.old, d.new), Path: []byte(cmp.Or(path, "/")), Old: d.old.info(), New: d.new.info()}
+		_, change.GitProgram = slices.BinarySearch(programs, path)
 		switch change.Kind {
 		case meta.DiffAdded:
 			added = append(added, listed{d.new, len(changes)})
@@ -162,6 +173,7 @@ func listChanges(path string, root *pathDiff) (changes []meta.PathChange) {
 			removal, change := &changes[from.index], &changes[to.index]
 			change.Kind, change.OldPath, change.Old = meta.DiffRenamed, removal.Path, removal.Old
 			change.Written = !SameContent(from.file, to.file)
+			change.GitProgram = change.GitProgram || removal.GitProgram
 			removal.Path = nil
 		}
 	}

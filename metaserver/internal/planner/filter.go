@@ -14,8 +14,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The options Path, Exclude and Gitignore leave changes out of a merge. The filter hides such a
-// name both in the base and in theirs, so the later stages see no change there.
+// The options Path, Exclude, Gitignore and ExcludeGitPrograms leave changes out of a merge. The filter hides
+// such a name both in the base and in theirs, so the later stages see no change there.
 //
 // A change that is left out must stay pending. But the source of a merge becomes the base of the
 // next merge, which would then see no change either. So the merge's mark lists each hidden name
@@ -37,6 +37,8 @@ const maxLeftOutBytes = 256 << 10
 type leftOut struct {
 	names []record.LeftOutName // for the mark; a directory precedes the names inside it
 	count uint64               // of the hidden names with a change that a diff would show
+	// programs are the hidden changes that can make git run a program.
+	programs []string
 }
 
 // checkOptions refuses a mistyped path or pattern, which would silently select nothing.
@@ -76,7 +78,16 @@ func leaveOut(in *input, theirs *pathDiff, aligned *alignment) leftOut {
 			}
 		}
 	}
+	var programs []string
+	if in.namesPrograms() {
+		programs = newProgramFinder(in.base, in.theirs, in.options.Contents).find("", theirs)
+		slices.Sort(programs)
+	}
 	f.visit("", theirs, in.ours.root(), nil)
+	if in.options.ExcludeGitPrograms && len(programs) > 0 {
+		f.leaveOutPrograms("", theirs, programs)
+	}
+	f.result.programs = slices.DeleteFunc(programs, func(p string) bool { return !f.isHidden(p) })
 	f.keepNested()
 	f.checkAligned()
 	mark := &record.MergeMark{Point: in.theirs.Point, LeftOut: f.result.names}
@@ -172,21 +183,23 @@ func (f *mergeFilter) hide(path string, dir, child *pathDiff) {
 	f.result.names = append(f.result.names, n)
 }
 
+// isHidden reports whether the filter has hidden a path, or a directory above that path.
+func (f *mergeFilter) isHidden(p string) bool {
+	for ; p != "/"; p = path.Dir(p) {
+		if f.in.hidden[p] {
+			return true
+		}
+	}
+	return false
+}
+
 // checkAligned refuses to leave out a change to a file whose base alignBase has changed, unless the repository is
 // left out too. The mark cannot record the aligned file, and the next merge would not align that file again.
 // For example, both sides have pulled a commit that adds /z, and theirs has then removed /z. Against the
 // old base, which has no /z either, the next merge would see no change.
 func (f *mergeFilter) checkAligned() {
-	isHidden := func(p string) bool {
-		for ; p != "/"; p = path.Dir(p) {
-			if f.in.hidden[p] {
-				return true
-			}
-		}
-		return false
-	}
 	for _, a := range f.aligned.files {
-		if !f.in.isPartial() && isHidden(a.path) && !isHidden(a.repository) {
+		if !f.in.isPartial() && f.isHidden(a.path) && !f.isHidden(a.repository) {
 			f.in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q cannot be left out while %q is merged, because git has changed the file, by a pull on both sides or a sparse checkout", a.path, a.repository), nil).
 				WithHint("exclude .git too, or do not exclude that file"))
 			return

@@ -62,22 +62,16 @@ func (f *folder) foldOf(at string, file meta.FileInfo) string {
 	return f.dir(at).fold
 }
 
-// runsCommands reports whether a path in a folded directory is git's configuration or a hook. Those
-// make git run programs on the reviewer's machine, so the reviewer must see them.
-func runsCommands(fold, at string) bool {
-	isHook := path.Dir(at) == fold+"/hooks" && path.Ext(at) != ".sample"
-	return path.Base(fold) == ".git" && (at == fold+"/config" || isHook)
-}
-
 // fold replaces the changes in folded directories with one entry for each of these, after all other changes.
 // A change stays if one of its sides is outside, such as a source file that was moved into node_modules.
+// A change that can make git run a program stays too.
 func (q DiffQuery) fold(from, to side, changes []meta.PathChange) (kept []meta.PathChange) {
 	f := &folder{*q.Folding, newPathCache(to), q.Options.Contents, map[string]foldedDir{}}
 	var order []string
 	counts := map[string]uint64{}
 	for _, c := range changes {
 		newFold := f.foldOf(string(c.Path), cmp.Or(c.New, c.Old))
-		if newFold == "" || runsCommands(newFold, string(c.Path)) || f.foldOf(cmp.Or(string(c.OldPath), string(c.Path)), cmp.Or(c.Old, c.New)) == "" {
+		if newFold == "" || c.GitProgram || f.foldOf(cmp.Or(string(c.OldPath), string(c.Path)), cmp.Or(c.Old, c.New)) == "" {
 			kept = append(kept, c)
 		} else if counts[newFold]++; counts[newFold] == 1 {
 			order = append(order, newFold)

@@ -14,7 +14,7 @@ func TestFoldedDiff(t *testing.T) {
 	w := newMergeWorld(t)
 	w.put(w.drives["P"], "/app/.gitignore", "deps/\n.env\nout\n!/keep/out\n")
 	w.play("P put app/.git/HEAD 1; P put app/src/a 1; P put app/src/gone 2; P put app/out/old 3; P put app/keep/out/k 1; fork; " +
-		"F put app/.git/HEAD 2; F put app/.git/hooks/pre-commit 1; F put app/.git/hooks/update.sample 1; F put app/.env 1; F put app/deps/x/.git/y 1; F put app/src/a 2; F put app/src/deps/z 1; F put app/keep/out/k 2; " +
+		"F put app/.git/HEAD 2; F put app/.git/hooks/pre-commit 1; F put app/.git/hooks/update.sample 1; F put app/.env 1; F put app/deps/x/.git/HEAD 1; F put app/src/a 2; F put app/src/deps/z 1; F put app/keep/out/k 2; " +
 		"F mv app/src/gone app/deps/gone; F rm app/out/old; F rm app/out; F put deps/outside 1")
 	for _, c := range []struct {
 		call meta.DiffCall

@@ -84,6 +84,7 @@ func (u *unitMerger) writeFile(path string, data []byte, like *File) {
 	} else {
 		u.out.summary.Modified++
 	}
+	u.out.notePrograms(u.in, path, &pathDiff{new: file})
 	u.out.written = append(u.out.written, writtenFile{path, file})
 	u.in.store.fail(u.out.budget.spend())
 }

@@ -1,6 +1,9 @@
 package planner
 
 import (
+	"fmt"
+
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/internal/record"
 	"agentdrive/metaserver/meta"
@@ -79,6 +82,9 @@ type input struct {
 // Otherwise each path gets the whole file of one side.
 func (in *input) mergesContents() bool { return !in.options.WholeFiles && !in.rollback }
 
+// namesPrograms is true for a merge and an update. The other operations only bring back what the drive has had.
+func (in *input) namesPrograms() bool { return in.undo == nil && !in.rollback }
+
 // isPartial reports whether the merge is limited to a path.
 func (in *input) isPartial() bool { return in.options.Path != "" && in.options.Path != "/" }
 
@@ -127,6 +133,10 @@ func planSides(in *input, earlier *conflictLog) (*Plan, error) {
 	changes := compareSides(in)
 	renames := pairRenames(in, changes)
 	decisions, conflicts := decide(in, changes.theirs, renames, earlier)
+	if in.options.ExcludeGitPrograms && len(decisions.programs) > 0 { // for example, theirs has won a conflict with its whole repository
+		in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q can make git run a program, but cannot be left out alone", decisions.programs[0]), nil).
+			WithHint("exclude its whole repository"))
+	}
 	if in.store.failed() {
 		return nil, in.store.err
 	}
@@ -136,6 +146,7 @@ func planSides(in *input, earlier *conflictLog) (*Plan, error) {
 	}
 	p.Summary.Conflicts, p.Summary.ConflictCount, p.Summary.Resolved = conflicts.listed, conflicts.count, conflicts.resolved
 	p.Summary.LeftOut = changes.leftOut.count
+	p.Summary.GitPrograms, p.Summary.LeftOutGitPrograms = listedPaths(decisions.programs), listedPaths(changes.leftOut.programs)
 	if !in.isPartial() && in.undo == nil {
 		p.Mark = &record.MergeMark{Point: in.theirs.Point, LeftOut: changes.leftOut.names, SpentPushes: changes.spentPushes}
 	}

@@ -151,6 +151,8 @@ func (w *mergeWorld) read(d *modelDrive) map[string]*storedFile {
 			for _, e := range ask(&meta.ReadDir{Dir: a.Ino, Plus: true}).(*meta.DirResult).Entries {
 				visit(path.Join(p, e.Name), e.Attr)
 			}
+		}
+		if a.Mode&meta.ModeType != meta.ModeRegular {
 			return
 		}
 		data := make([]byte, a.Size)
@@ -309,6 +311,8 @@ func (w *mergeWorld) playMerge(words []string) meta.MergeReply {
 			o.Markers = true
 		case "gitignore":
 			o.Gitignore = true
+		case "programs":
+			o.ExcludeGitPrograms = true
 		case "X":
 			o.StrategyOption = meta.MergeSide(value)
 		case "exclude":

@@ -21,6 +21,8 @@ import (
 type DriveDiff struct {
 	Changes    []DriveChange `json:"changes"`
 	NextCursor string        `json:"nextCursor,omitempty" doc:"Valid for a minute"`
+
+	GitPrograms []string `json:"gitPrograms,omitempty" doc:"On the first page: hooks and other changes that can make git run a program, even if path, exclude or gitignore leave them out; the first 500"`
 }
 
 // DriveChange is one difference.
@@ -162,6 +164,12 @@ func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	page, err := c.Page(ctx)
 	page.Changes = slices.DeleteFunc(page.Changes, func(change meta.PathChange) bool { return movedOut(c, change) })
 	out := DriveDiff{Changes: make([]DriveChange, len(page.Changes)), NextCursor: page.Cursor}
+	if all := page.Changes; err == nil && c.Call.Cursor == "" {
+		if page.Cursor != "" {
+			all = nil
+		}
+		out.GitPrograms, err = s.gitPrograms(ctx, req, c, all)
+	}
 	for i, change := range page.Changes {
 		name := string(change.Path)
 		out.Changes[i] = DriveChange{
@@ -170,6 +178,14 @@ func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 		}
 	}
 	return out, err
+}
+
+// gitPrograms searches only the directories that the caller may read.
+func (s *Service) gitPrograms(ctx context.Context, req *api.Request, d drivediff.Diff, all []meta.PathChange) ([]string, error) {
+	return d.GitPrograms(ctx, all, func(dir string) error {
+		_, err := s.openComparison(ctx, req, dir)
+		return err
+	})
 }
 
 func renderFile(name string, f meta.FileInfo) *ChangedFile {

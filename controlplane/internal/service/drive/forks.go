@@ -39,6 +39,8 @@ type DriveMerge struct {
 	Markers    bool     `json:"markers,omitempty" doc:"For an update: write both versions of conflicting lines into the fork"`
 
 	StrategyOption string `json:"strategyOption,omitempty" doc:"ours or theirs, as git's -X: that side wins conflicting lines, and all other edits are merged"`
+
+	ExcludeGitPrograms bool `json:"excludeGitPrograms,omitempty" doc:"Leave out hooks and other changes that can make git run a program"`
 }
 
 // MergeResult is the result of a merge or a rollback.
@@ -54,9 +56,12 @@ type MergeResult struct {
 	KeptCaches      []string        `json:"keptCaches,omitempty" doc:"Caches that both sides have changed, of which the target keeps its version; the first 500"`
 	Skipped         []string        `json:"skipped,omitempty" doc:"Lock files, logs and caches whose changes were not taken; the first 500"`
 	SkippedCount    uint64          `json:"skippedCount,omitempty"`
-	Warning         string          `json:"warning,omitempty" doc:"The last merge was undone, the history was cut, or a time was not met exactly"`
+	Warning         string          `json:"warning,omitempty" doc:"Changes can make git run a program, the last merge was undone, the history was cut, or a time was not met exactly"`
 	LeftOut         uint64          `json:"leftOut,omitempty" doc:"Changed files and directories that were excluded"`
 	UncheckedMounts int             `json:"uncheckedMounts,omitempty" doc:"How many mounts were too old to say whether they were writing the changed files"`
+
+	GitPrograms        []string `json:"gitPrograms,omitempty" doc:"Hooks and other merged changes that can make git run a program; the first 500"`
+	LeftOutGitPrograms []string `json:"leftOutGitPrograms,omitempty" doc:"Such changes that were excluded; the first 500"`
 }
 
 // MergeFailure is the body of status 409 for a merge, an update, an undo or a redo.
@@ -195,6 +200,7 @@ func (s *Service) mergeHandler(update bool) func(context.Context, *api.Request) 
 		call := meta.MergeCall{Prefer: meta.MergeSide(in.Prefer), DryRun: in.DryRun, Force: in.Force, Options: &meta.MergeOptions{
 			Update: update, Markers: in.Markers, WholeFiles: in.WholeFiles, Ours: meta.RawPaths(in.Ours), Theirs: meta.RawPaths(in.Theirs),
 			Path: meta.RawPath(in.Path), Exclude: in.Exclude, Gitignore: in.Gitignore, StrategyOption: meta.MergeSide(in.StrategyOption),
+			ExcludeGitPrograms: in.ExcludeGitPrograms,
 		}}
 		reply, err := s.mergeOnce(ctx, req, fork, func(ctx context.Context, request uint64) (meta.MergeReply, error) {
 			call.Request = request
@@ -228,6 +234,7 @@ func renderMerge(target string, r meta.MergeReply) MergeResult {
 	out := MergeResult{Target: target, Applied: r.Applied, Added: r.Added, Modified: r.Modified, Removed: r.Removed, ConflictCount: r.ConflictCount}
 	out.UncheckedMounts, out.LeftOut, out.KeptCaches, out.Warning = len(r.Unchecked), r.LeftOut, meta.PathStrings(r.KeptCaches), r.Warning
 	out.Skipped, out.SkippedCount = meta.PathStrings(r.Skipped), r.SkippedCount
+	out.GitPrograms, out.LeftOutGitPrograms = meta.PathStrings(r.GitPrograms), meta.PathStrings(r.LeftOutGitPrograms)
 	for _, c := range r.Conflicts {
 		out.Conflicts = append(out.Conflicts, MergeConflict{string(c.Path), string(c.Ours), string(c.Theirs), c.Reason, string(c.Resolution)})
 	}

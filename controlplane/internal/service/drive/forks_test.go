@@ -13,6 +13,7 @@ import (
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/region"
+	"agentdrive/fuseclient"
 	"agentdrive/internal/rpc/memnet"
 	"agentdrive/internal/testing/need"
 	"agentdrive/internal/trust"
@@ -72,6 +73,9 @@ func TestForks(t *testing.T) {
 	t.Run("lifetime", func(t *testing.T) { newFamily(t, s).lifetime() })
 	t.Run("held", func(t *testing.T) { newFamily(t, s).heldBySnapshots() })
 	t.Run("own forks", func(t *testing.T) { newFamily(t, s).ownForks() })
+	t.Run("git hooks", func(t *testing.T) {
+		newFamily(t, s).gitHooks(fuseclient.Config{Servers: []string{"meta:1"}, Network: network.Host("client"), Key: key})
+	})
 }
 
 // ask sends "METHOD PATH [BODY]", with the path below /drives, and expects text in the answer.

@@ -43,7 +43,14 @@ func (s *Service) wholePatch(ctx context.Context, req *api.Request) (any, error)
 			changes = append(changes, c)
 		}
 	}
+	programs, err := s.gitPrograms(ctx, req, d, changes)
+	if err != nil {
+		return nil, err
+	}
 	var patch strings.Builder
+	if len(programs) > 0 { // git apply skips the text before the first file
+		fmt.Fprintf(&patch, "# warning: %s\n", drivediff.WarnOfGitPrograms(programs))
+	}
 	for batch := range slices.Chunk(changes, patchReaders) {
 		text, err := formatPatches(ctx, d, batch)
 		if err != nil {

@@ -414,11 +414,14 @@ const storage = [
     await see("+new", ".patch");
     await shot("log-path");
 
+    await sh(`touch ${fork}/app/.git/hooks/post-rewrite`);
     await cli("umount", fork);
     await click("Changes");
+    await see("as a hook does: /app/.git/hooks/post-rewrite");
     await click("Merge");
     await submit();
     await see("In work:", "dialog");
+    await see("/app/.git/hooks/post-rewrite", "dialog");
     await click("Done");
     await closed();
     await sh(`cd app; test -d 'node_modules/${markup}'; git log --format=%s | grep -qx work`); // the folded directories were merged

@@ -11,12 +11,13 @@ const maxLines = 5000;
 
 // loadDiff reads the pages at once, because a cursor lasts only for a minute.
 export async function loadDiff(route, options) {
-  let changes = [], cursor = "";
+  let changes = [], cursor = "", gitPrograms;
   do {
     const page = await api(route + path`&cursor=${cursor}`, options);
     [changes, cursor] = [changes.concat(page.changes), page.nextCursor];
+    gitPrograms ??= page.gitPrograms;
   } while (cursor && changes.length < maxChanges);
-  return { changes, cut: Boolean(cursor) };
+  return { changes, gitPrograms, cut: Boolean(cursor) };
 }
 
 const lineTones = { "+": "good", "-": "bad", "@": "muted", "\\": "muted" };
@@ -77,6 +78,10 @@ function Folder({ change, routeOf, patchRoute }) {
 
 const Cut = ({ changes }) => html`<${Alert} tone="busy">These are the first ${count(changes.length)} changes. Enter a path to see others.<//>`;
 
+const GitPrograms = ({ paths }) => html`
+  <${Alert} tone="busy">Whatever the filter shows, these changes can make git run a program, as a hook does:
+    ${paths.map((p) => html` <code><bdi>${visible(p)}</bdi></code>`)}<//>`;
+
 const FolderList = ({ rows, ...routes }) => rows.map((change) => html`<${Folder} key=${(change.new ?? change.old).escapedPath} change=${change} ...${routes} />`);
 
 // Review shows a diff like a pull request: first the sources, and then one row for each folded
@@ -84,9 +89,10 @@ const FolderList = ({ rows, ...routes }) => rows.map((change) => html`<${Folder}
 export function Review({ route, below, patchRoute }) {
   const routeOf = (escapedPath) => `${route}&path=${escapedPath}`;
   return html`
-    <${Loaded} query=${useQuery(`${routeOf(path`${below}`)}&fold=true`, 0, loadDiff)}>${({ changes, cut }) => {
+    <${Loaded} query=${useQuery(`${routeOf(path`${below}`)}&fold=true`, 0, loadDiff)}>${({ changes, gitPrograms, cut }) => {
       const sources = changes.filter((c) => !c.folded), folders = changes.filter((c) => c.folded);
       return html`
+        ${gitPrograms && html`<${GitPrograms} paths=${gitPrograms} />`}
         ${cut && html`<${Cut} changes=${changes} />`}
         ${folders.length > 0 && html`<h3 class="group">${plural(sources.length, "change")} in the sources</h3>`}
         ${(sources.length > 0 || folders.length === 0) && html`<${LongTable} body=${ChangeList} rows=${sources} patchRoute=${patchRoute} />`}

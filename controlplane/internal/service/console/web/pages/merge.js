@@ -92,6 +92,7 @@ export function merge(fork, parent, verb = "merge", filter = {}) {
       update ? check("markers", "Write both versions of conflicting lines into the fork") : { name: "path", label: "Only this file or directory" },
       { name: "exclude", label: "Leave out", rows: 2, value: filter.exclude, hint: "One pattern on each line, as in .gitignore" },
       { ...check("gitignore", `Leave out what the .gitignore files of ${theirs} match`), defaultChecked: filter.gitignore },
+      check("excludeGitPrograms", "Leave out hooks and other changes that can make git run a program"),
       check("wholeFiles", "Do not merge by lines"),
       check("force", "Also replace files that are in use"),
       check("dryRun", "Only preview the result"),
