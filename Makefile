@@ -25,7 +25,7 @@ KUBERNETES_TESTS    := Test(CSISanity|Kubernetes)
 KUBERNETES_V2_TESTS := TestPodsUnderCgroupV2
 
 .PHONY: all build console package image up down lint check test test-all test-rest test-tools test-slow test-clusters test-race test-race-storage test-race-controlplane \
-	test-quick test-long test-long-local test-vm test-vm-mounts test-kubernetes test-kubernetes-v2 chaos fuzz bench figures generate clean help
+	test-quick test-flakes test-long test-long-local test-vm test-vm-mounts test-kubernetes test-kubernetes-v2 chaos fuzz bench figures generate clean help
 
 all: build
 
@@ -66,6 +66,10 @@ test: ## unit tests and one real cluster, as far as this host allows; needs only
 	@scripts/test quick
 
 test-quick: test
+
+# $(value) keeps make from expanding the $ of a regular expression.
+test-flakes: ## repeat the tests of make test, to find those that fail rarely; PACKAGES, TESTS, PART, RUNS and QUICK_RUNS shorten it
+	@PACKAGES='$(value PACKAGES)' TESTS='$(value TESTS)' scripts/test flakes
 
 test-all: test-tools ## make test, test-slow and test-clusters; fails if a test ran in none; needs root
 	@scripts/test quick slow clusters complete

@@ -1,0 +1,166 @@
+package main
+
+import (
+	"context"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"runtime"
+	"slices"
+	"strconv"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// oneProcessor is the load of a job that never waits. The least load is 1, so at most that many jobs share a processor.
+const oneProcessor = 8
+
+// suite is the test program of one package.
+type suite struct {
+	dir, program  string
+	all           []string           // the names of its tests
+	seconds       map[string]float64 // of each selected test that this host does not skip
+	load          int64
+	hasGoroutines bool
+}
+
+// startsGoroutines also matches the servers of httptest and of the project's own test packages.
+var startsGoroutines = regexp.MustCompile(`\bgo [\w.]+\(|\.Go\(|AfterFunc\(|\b\w+test\.(New|Serve|Start)`)
+
+// build returns nil for a package without tests.
+func build(ctx context.Context, dir, work string) (*suite, error) {
+	s := &suite{dir: dir, program: filepath.Join(work, strings.ReplaceAll(dir, "/", "-")+".test")}
+	if out, err := exec.CommandContext(ctx, "go", "test", "-vet=off", "-c", "-ldflags=-s -w", "-o", s.program, "./"+dir).CombinedOutput(); err != nil {
+		return nil, fmt.Errorf("%s does not build: %w\n%s", dir, err, out)
+	}
+	if _, err := os.Stat(s.program); os.IsNotExist(err) {
+		return nil, nil
+	}
+	list := exec.CommandContext(ctx, s.program, "-test.list", "^(Test|Fuzz|Example)")
+	list.Dir = dir
+	out, err := list.Output()
+	if err != nil {
+		return nil, fmt.Errorf("listing the tests of %s: %w", dir, err)
+	}
+	s.all = strings.Fields(string(out))
+	files, _ := filepath.Glob(dir + "/*.go") // the pattern is well-formed
+	for _, file := range files {
+		source, err := os.ReadFile(file)
+		if err != nil {
+			return nil, err
+		}
+		s.hasGoroutines = s.hasGoroutines || startsGoroutines.Match(source)
+	}
+	return s, nil
+}
+
+// unknown is the time of a test that the survey has not reached, because another test has crashed.
+const unknown = math.MaxFloat64
+
+var resultLine = regexp.MustCompile(`(?m)^--- (PASS|FAIL|SKIP): (\S+) \(([\d.]+)s\)`)
+
+// survey runs the selected tests once, and reports whether there is one to repeat.
+func (s *suite) survey(ctx context.Context, selected *regexp.Regexp, results *results) bool {
+	s.seconds = map[string]float64{}
+	tests := slices.DeleteFunc(slices.Clone(s.all), func(name string) bool { return !selected.MatchString(name) })
+	if len(tests) == 0 {
+		return false
+	}
+	for _, name := range tests {
+		s.seconds[name] = unknown
+	}
+	output, load := job{suite: s, tests: tests, count: 1, condition: condition{procs: runtime.NumCPU()}, verbose: true}.run(ctx, results)
+	for _, m := range resultLine.FindAllStringSubmatch(output, -1) {
+		if s.seconds[m[2]], _ = strconv.ParseFloat(m[3], 64); m[1] == "SKIP" {
+			delete(s.seconds, m[2])
+		}
+	}
+	s.load = load
+	return len(s.seconds) > 0
+}
+
+// taking returns the tests that took from least to most seconds, which go test gives in hundredths.
+func (s *suite) taking(least, most float64) []string {
+	return slices.DeleteFunc(slices.Clone(s.all), func(name string) bool {
+		seconds, runs := s.seconds[name]
+		return !runs || seconds < least || seconds > most
+	})
+}
+
+// job is one process, which runs each of its tests count times.
+type job struct {
+	condition
+	suite   *suite
+	tests   []string
+	count   int
+	verbose bool
+	load    int64
+}
+
+// batch is how often one process repeats quick tests.
+const batch = 100
+
+// condition is how a job runs.
+type condition struct {
+	procs int // GOMAXPROCS
+	busy  bool
+}
+
+// Rounds take turns at these. A rare order of goroutines needs a thread that the kernel holds up. With
+// only two threads, no third takes over the work, so most quick runs have that condition.
+var (
+	conditions      = []condition{{1, false}, {8, false}, {1, true}, {8, true}}
+	quickConditions = slices.Concat(conditions, slices.Repeat([]condition{{2, true}}, 6))
+)
+
+// plan returns the jobs in rounds, so that an interrupted phase has covered all packages alike.
+func plan(suites []*suite, runs, quickRuns int) (idle, busy []job) {
+	add := func(j job) {
+		switch {
+		case len(j.tests) == 0 || j.count <= 0:
+		case j.busy:
+			busy = append(busy, j)
+		default:
+			idle = append(idle, j)
+		}
+	}
+	for round := range max(runs, (quickRuns+batch-1)/batch) {
+		usual, quick := conditions[round%len(conditions)], quickConditions[round%len(quickConditions)]
+		for _, s := range suites {
+			add(job{suite: s, tests: s.taking(0, unknown), count: min(1, runs-round), condition: usual, load: s.load})
+			if count := min(batch, quickRuns-round*batch); s.hasGoroutines {
+				add(job{suite: s, tests: s.taking(0, 0.01), count: count, condition: quick, load: oneProcessor})
+				add(job{suite: s, tests: s.taking(0.02, 0.1), count: count / 10, condition: quick, load: oneProcessor})
+			}
+		}
+	}
+	return idle, busy
+}
+
+// run returns the job's output, and the share of a processor that the job has used.
+func (j job) run(ctx context.Context, results *results) (output string, load int64) {
+	seed := rand.Int64()
+	// -test.run would also start the tests that call need.Time.
+	others := slices.DeleteFunc(slices.Clone(j.suite.all), func(name string) bool { return slices.Contains(j.tests, name) })
+	cmd := exec.CommandContext(ctx, j.suite.program, "-test.paniconexit0", "-test.timeout=10m", "-test.skip=^("+strings.Join(others, "|")+")$",
+		fmt.Sprint("-test.shuffle=", seed), fmt.Sprint("-test.count=", j.count), fmt.Sprint("-test.v=", j.verbose), fmt.Sprint("-test.parallel=", runtime.NumCPU()))
+	cmd.Dir, cmd.WaitDelay = j.suite.dir, time.Minute
+	cmd.Env = append(cmd.Environ(), fmt.Sprint("GOMAXPROCS=", j.procs))
+	// In a group of its own, the process is interrupted only after ctx has ended, so that does not count as a crash.
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
+	began := time.Now()
+	out, err := cmd.CombinedOutput()
+	if ctx.Err() == nil {
+		results.add(j, seed, string(out), err)
+	}
+	if used := cmd.ProcessState; used != nil {
+		load = int64(oneProcessor * (used.UserTime() + used.SystemTime()) / time.Since(began))
+	}
+	return string(out), min(load+1, oneProcessor)
+}
