@@ -186,8 +186,11 @@ func (g *gitRules) loadRepository(ctx context.Context, gitDir string) error {
 
 func (g *gitRules) addPatterns(ctx context.Context, file string) error {
 	data, err := readIfExists(ctx, g.fs, file)
+	if err != nil {
+		return err
+	}
 	g.patterns = g.patterns.With(g.inRepo, g.foldPatterns(string(data)))
-	return cmp.Or(err, ignore.CheckFile(file, string(data)))
+	return ignore.CheckFile(file, string(data))
 }
 
 // hasSetting looks for KEY=VALUE in the text of a git configuration.

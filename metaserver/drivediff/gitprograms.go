@@ -30,7 +30,8 @@ func (d Diff) GitPrograms(ctx context.Context, all []meta.PathChange, authorize 
 		if dir != selected && authorize != nil && authorize(dir) != nil {
 			continue
 		}
-		if d.Call.Path = meta.RawPath(dir); dir == root {
+		d.Call.Path = meta.RawPath(dir)
+		if dir == root {
 			d.Call.Path = d.Call.Root // which may be empty, and then stands for all that an account may read
 		}
 		var page meta.DiffReply

@@ -80,7 +80,8 @@ func (s side) isGitDir(dir *File) bool {
 
 func (g *programFinder) enter(above programDir, at string, old, new *File) programDir {
 	dir, oldSide := above, g.old.side
-	if dir.was = old; old == nil {
+	dir.was = old
+	if old == nil {
 		dir.was = oldSide.find(above.was, path.Base(at))
 	}
 	if dir.was == nil && new.isDir() && !above.inGitDir && !isDotGit(at) { // a renamed project keeps its hooks

@@ -164,7 +164,8 @@ func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	page, err := c.Page(ctx)
 	page.Changes = slices.DeleteFunc(page.Changes, func(change meta.PathChange) bool { return movedOut(c, change) })
 	out := DriveDiff{Changes: make([]DriveChange, len(page.Changes)), NextCursor: page.Cursor}
-	if all := page.Changes; err == nil && c.Call.Cursor == "" {
+	if err == nil && c.Call.Cursor == "" {
+		all := page.Changes
 		if page.Cursor != "" {
 			all = nil
 		}
