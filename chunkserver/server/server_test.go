@@ -223,7 +223,7 @@ func TestDamagedReply(t *testing.T) {
 		chunkrpc.Has: reply(&chunkrpc.HasReply{}), chunkrpc.Pull: reply(&chunkrpc.PullReply{}),
 	})
 	ended := make(chan error, 3)
-	go func() { ended <- gs.Serve(mux.GRPC()) }()
+	go func() { ended <- rpc.Serve(gs, mux.GRPC()) }()
 	go func() { ended <- mux.Serve() }()
 	go func() { ended <- answerWrongly(mux.Data()) }()
 	t.Cleanup(func() {

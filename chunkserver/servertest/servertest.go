@@ -31,13 +31,7 @@ func Serve(t testing.TB, network rpc.Network, addr string, store chunk.Store, cf
 	gs := grpc.NewServer(rpc.ServerOptions()...)
 	srv.Register(gs)
 	ended := make(chan error, 3)
-	go func() {
-		err := gs.Serve(mux.GRPC())
-		if errors.Is(err, grpc.ErrServerStopped) { // the test ended before this goroutine ran
-			err = nil
-		}
-		ended <- err
-	}()
+	go func() { ended <- rpc.Serve(gs, mux.GRPC()) }()
 	go func() { ended <- srv.ServeData(mux.Data()) }()
 	go func() { ended <- mux.Serve() }()
 	t.Cleanup(func() {

@@ -13,7 +13,6 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/api/apitest"
@@ -275,6 +274,17 @@ func TestMistakesInRoutes(t *testing.T) {
 	}
 }
 
+// closeReporter closes a channel when its listener is closed.
+type closeReporter struct {
+	net.Listener
+	closed chan struct{}
+}
+
+func (l closeReporter) Close() error {
+	close(l.closed)
+	return l.Listener.Close()
+}
+
 // A server that ends answers the requests that it has.
 func TestServe(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
@@ -282,14 +292,13 @@ func TestServe(t *testing.T) {
 		t.Fatal(err)
 	}
 	ctx, end := context.WithCancel(t.Context())
-	arrived, ended := make(chan struct{}), make(chan error, 1)
+	arrived, closed, ended := make(chan struct{}), make(chan struct{}), make(chan error, 1)
 	h := http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		close(arrived)
-		<-ctx.Done()
-		time.Sleep(10 * time.Millisecond) // the end has begun
+		<-closed // the shutdown has begun
 		fmt.Fprint(w, "done")
 	})
-	go func() { ended <- api.Serve(ctx, l, h, discard) }()
+	go func() { ended <- api.Serve(ctx, closeReporter{l, closed}, h, discard) }()
 	go func() { <-arrived; end() }()
 	r, err := http.Get("http://" + l.Addr().String())
 	if err != nil {

@@ -49,7 +49,7 @@ func serve(t *testing.T, network rpc.Network, addr string, register func(s *grpc
 	register(s)
 	ended := make(chan error, 2)
 	go func() { ended <- m.Serve() }()
-	go func() { ended <- s.Serve(m.GRPC()) }()
+	go func() { ended <- rpc.Serve(s, m.GRPC()) }()
 	cc, err := rpc.NewClient(network, lis.Addr().String())
 	if err != nil {
 		t.Fatal(err)
@@ -307,5 +307,17 @@ func TestRawCodec(t *testing.T) {
 func TestNewClientBadAddress(t *testing.T) {
 	if _, err := rpc.NewClient(rpc.TCP{}, "nonsense"); !errs.Is(err, errs.Usage) {
 		t.Errorf("NewClient: %v", err)
+	}
+}
+
+func TestServeAfterStop(t *testing.T) {
+	l, err := memnet.New().Host("a").Listen("a:1")
+	if err != nil {
+		t.Fatal(err)
+	}
+	s := grpc.NewServer()
+	s.Stop()
+	if err := rpc.Serve(s, l); err != nil {
+		t.Error(err)
 	}
 }

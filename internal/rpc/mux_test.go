@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/raft"
@@ -323,14 +324,16 @@ func TestMuxMaxPending(t *testing.T) {
 
 // TestMuxNotAccepted: a connection that nobody accepts does not stay forever.
 func TestMuxNotAccepted(t *testing.T) {
-	n := memnet.New()
-	m := startMux(t, n, 1, func(c *rpc.MuxConfig) { c.HelloTimeout = 20 * time.Millisecond })
-	conn := dial(t, n.Host("x"), m.addr)
-	io.WriteString(conn, "PRI * HTTP/2.0")
-	if _, err := conn.Read(make([]byte, 1)); err == nil {
-		t.Error("it stays open")
-	}
-	m.log.await(t, "peer=x:", "was not accepted")
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New()
+		m := startMux(t, n, 1, func(c *rpc.MuxConfig) { c.HelloTimeout = 20 * time.Millisecond })
+		conn := dial(t, n.Host("x"), m.addr)
+		io.WriteString(conn, "PRI * HTTP/2.0")
+		if _, err := conn.Read(make([]byte, 1)); err == nil {
+			t.Error("it stays open")
+		}
+		m.log.await(t, "peer=x:", "was not accepted")
+	})
 }
 
 // TestMuxDialSlow: the answer is awaited no longer than the timeout.

@@ -2,6 +2,7 @@ package rpc
 
 import (
 	"context"
+	"errors"
 	"net"
 	"time"
 
@@ -35,6 +36,15 @@ const (
 	connWindow   = 16 << 20
 	ioBuffer     = 128 << 10
 )
+
+// Serve is s.Serve, but also returns nil if s was stopped before the call. That happens
+// whenever a server is stopped soon after the start of the goroutine that serves.
+func Serve(s *grpc.Server, l net.Listener) error {
+	if err := s.Serve(l); !errors.Is(err, grpc.ErrServerStopped) {
+		return err
+	}
+	return nil
+}
 
 // ServerOptions are the options of every gRPC server of Agent Drive. The
 // connections come from Mux.GRPC; TLS, where it is used, is below it.

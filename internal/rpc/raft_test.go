@@ -5,6 +5,7 @@ import (
 	"io"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/hashicorp/go-hclog"
@@ -129,57 +130,64 @@ func observeAny(nodes []raftNode) {
 // TestRaftOverMux: three servers elect a leader, survive its partition and the
 // loss of their connections.
 func TestRaftOverMux(t *testing.T) {
-	n := memnet.New()
-	const group = 5
-	var nodes []raftNode
-	var servers []raft.Server
-	for id := uint32(1); id <= 3; id++ {
-		nodes = append(nodes, startRaftNode(t, n, id, group))
-		servers = append(servers, raft.Server{ID: raft.ServerID(fmt.Sprint(id)), Address: raft.ServerAddress(fmt.Sprintf("m%d:7000", id))})
-	}
-	if err := nodes[0].raft.BootstrapCluster(raft.Configuration{Servers: servers}).Error(); err != nil {
-		t.Fatal(err)
-	}
-	old := leaderOf(t, nodes, "one")
-	for _, node := range nodes {
-		node.fsm.await(t, "one")
-	}
-
-	n.Isolate(old.host, "m1", "m2", "m3")
-	var rest []raftNode
-	for _, node := range nodes {
-		if node.host != old.host {
-			rest = append(rest, node)
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New()
+		t.Cleanup(func() { // the transports leave their connections open, and calls wait for their timeouts
+			n.CutHost("m1")
+			n.CutHost("m2")
+			time.Sleep(time.Minute)
+		})
+		const group = 5
+		var nodes []raftNode
+		var servers []raft.Server
+		for id := uint32(1); id <= 3; id++ {
+			nodes = append(nodes, startRaftNode(t, n, id, group))
+			servers = append(servers, raft.Server{ID: raft.ServerID(fmt.Sprint(id)), Address: raft.ServerAddress(fmt.Sprintf("m%d:7000", id))})
 		}
-	}
-	leaderOf(t, rest, "two")
-	for _, node := range rest {
-		node.fsm.await(t, "two")
-	}
-	if err := old.raft.Apply([]byte("lost"), 100*time.Millisecond).Error(); err == nil {
-		t.Error("a leader without a majority committed an entry")
-	}
+		if err := nodes[0].raft.BootstrapCluster(raft.Configuration{Servers: servers}).Error(); err != nil {
+			t.Fatal(err)
+		}
+		old := leaderOf(t, nodes, "one")
+		for _, node := range nodes {
+			node.fsm.await(t, "one")
+		}
 
-	n.HealAll()
-	old.fsm.await(t, "two")
-	leaderOf(t, nodes, "three")
-	for _, node := range nodes {
-		node.fsm.await(t, "three")
-	}
-
-	// Connections that break are made again.
-	if n.CutHost("m1")+n.CutHost("m2") == 0 {
-		t.Error("no connection to cut")
-	}
-	leaderOf(t, nodes, "four")
-	for _, node := range nodes {
-		node.fsm.await(t, "four")
-		node.fsm.mu.Lock()
-		for _, e := range node.fsm.entries {
-			if e == "lost" {
-				t.Errorf("%s applied an entry that was refused", node.host)
+		n.Isolate(old.host, "m1", "m2", "m3")
+		var rest []raftNode
+		for _, node := range nodes {
+			if node.host != old.host {
+				rest = append(rest, node)
 			}
 		}
-		node.fsm.mu.Unlock()
-	}
+		leaderOf(t, rest, "two")
+		for _, node := range rest {
+			node.fsm.await(t, "two")
+		}
+		if err := old.raft.Apply([]byte("lost"), 100*time.Millisecond).Error(); err == nil {
+			t.Error("a leader without a majority committed an entry")
+		}
+
+		n.HealAll()
+		old.fsm.await(t, "two")
+		leaderOf(t, nodes, "three")
+		for _, node := range nodes {
+			node.fsm.await(t, "three")
+		}
+
+		// Connections that break are made again.
+		if n.CutHost("m1")+n.CutHost("m2") == 0 {
+			t.Error("no connection to cut")
+		}
+		leaderOf(t, nodes, "four")
+		for _, node := range nodes {
+			node.fsm.await(t, "four")
+			node.fsm.mu.Lock()
+			for _, e := range node.fsm.entries {
+				if e == "lost" {
+					t.Errorf("%s applied an entry that was refused", node.host)
+				}
+			}
+			node.fsm.mu.Unlock()
+		}
+	})
 }

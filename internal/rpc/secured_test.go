@@ -65,7 +65,7 @@ func secureServer(t *testing.T, n rpc.Network, key *trust.Key) (addr string, m *
 	}})
 	ended := make(chan error, 2)
 	go func() { ended <- m.Serve() }()
-	go func() { ended <- s.Serve(m.GRPC()) }()
+	go func() { ended <- rpc.Serve(s, m.GRPC()) }()
 	t.Cleanup(func() {
 		s.Stop()
 		m.Close()

@@ -167,14 +167,16 @@ func (c lateContext) Deadline() (time.Time, bool) { return c.deadline, true }
 
 // Listings leave out a group that is unavailable, but fail as a whole for any other error.
 func TestGroupWithoutLeaderIsUnavailableAtTheDeadline(t *testing.T) {
-	f := newFakes(t)
-	f.serve("a", &fake{lead: follows("")})
-	ctx, cancel := context.WithTimeout(f.ctx, 400*time.Millisecond)
-	defer cancel()
-	late := lateContext{ctx, time.Now().Add(200 * time.Millisecond)}
-	if err := f.client("a:1").Leader(late, 0, meta.CallDrives, &meta.Empty{}, new(meta.DrivesReply)); !errs.Is(err, errs.Unavailable) {
-		t.Error(err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFakes(t)
+		f.serve("a", &fake{lead: follows("")})
+		ctx, cancel := context.WithTimeout(f.ctx, 400*time.Millisecond)
+		defer cancel()
+		late := lateContext{ctx, time.Now().Add(200 * time.Millisecond)}
+		if err := f.client("a:1").Leader(late, 0, meta.CallDrives, &meta.Empty{}, new(meta.DrivesReply)); !errs.Is(err, errs.Unavailable) {
+			t.Error(err)
+		}
+	})
 }
 
 // Followers name a dead leader until they have another.
@@ -210,19 +212,21 @@ func TestAServerThatHangs(t *testing.T) {
 }
 
 func TestAllServersHang(t *testing.T) {
-	f := newFakes(t)
-	a := &fake{lead: leads}
-	a.hangs.Store(true)
-	f.serve("a", a)
-	c := f.client("a:1")
-	ctx, cancel := context.WithTimeout(f.ctx, 50*time.Millisecond)
-	defer cancel()
-	if err := c.Any(ctx, meta.CallHello, &meta.Empty{}, new(meta.HelloReply)); !errs.Is(err, errs.Unavailable) || errs.HintOf(err) == "" {
-		t.Errorf("Any: %v", err)
-	}
-	if err := c.Leader(ctx, 0, meta.CallDrives, &meta.Empty{}, new(meta.DrivesReply)); !errs.Is(err, errs.Unavailable) || errs.HintOf(err) == "" {
-		t.Errorf("Leader: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		f := newFakes(t)
+		a := &fake{lead: leads}
+		a.hangs.Store(true)
+		f.serve("a", a)
+		c := f.client("a:1")
+		ctx, cancel := context.WithTimeout(f.ctx, 50*time.Millisecond)
+		defer cancel()
+		if err := c.Any(ctx, meta.CallHello, &meta.Empty{}, new(meta.HelloReply)); !errs.Is(err, errs.Unavailable) || errs.HintOf(err) == "" {
+			t.Errorf("Any: %v", err)
+		}
+		if err := c.Leader(ctx, 0, meta.CallDrives, &meta.Empty{}, new(meta.DrivesReply)); !errs.Is(err, errs.Unavailable) || errs.HintOf(err) == "" {
+			t.Errorf("Leader: %v", err)
+		}
+	})
 }
 
 // An answer that is no leadership matter is given to the caller at once.

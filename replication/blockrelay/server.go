@@ -95,7 +95,7 @@ func (s timedStream) receive(m wire.Message) error {
 }
 
 // Serve takes the connections of rpc.Mux.Relay until Close.
-func (s *Server) Serve(l net.Listener) error { return s.grpc.Serve(listener{l, s}) }
+func (s *Server) Serve(l net.Listener) error { return rpc.Serve(s.grpc, listener{l, s}) }
 
 // Close ends all calls.
 func (s *Server) Close() {

@@ -21,6 +21,7 @@ import (
 	"google.golang.org/grpc/status"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/rpc"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -71,7 +72,7 @@ func Serve(ctx context.Context, l net.Listener, c Config) (err error) {
 	spec.RegisterControllerServer(server, d)
 	spec.RegisterNodeServer(server, d)
 	defer context.AfterFunc(ctx, server.Stop)()
-	return server.Serve(l)
+	return rpc.Serve(server, l)
 }
 
 // intercept checks the volume ID, allows one change at a time to a volume or target

@@ -11,6 +11,7 @@ import (
 	registration "k8s.io/kubelet/pkg/apis/pluginregistration/v1"
 
 	"agentdrive/internal/daemon/ctl"
+	"agentdrive/internal/rpc"
 )
 
 // registrar tells the kubelet where the driver listens.
@@ -31,7 +32,7 @@ func Register(dir, endpoint string, log *slog.Logger) (stop func() error, err er
 	server := grpc.NewServer()
 	registration.RegisterRegistrationServer(server, registrar{endpoint: endpoint, log: log})
 	served := make(chan error, 1)
-	go func() { served <- server.Serve(l) }()
+	go func() { served <- rpc.Serve(server, l) }()
 	return func() error {
 		server.Stop()
 		return errors.Join(<-served, os.Remove(socket))

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -116,37 +117,39 @@ func TestPartitionWakesWriter(t *testing.T) {
 }
 
 func TestDialPartition(t *testing.T) {
-	n := New()
-	lis, err := n.Host("b").Listen("b:1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer lis.Close()
-	for _, cut := range []func(){func() { n.PartitionOneWay("a", "b") }, func() { n.PartitionOneWay("b", "a") }} {
-		cut()
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
-		if _, err := n.Host("a").Dial(ctx, "b:1"); !errs.Is(err, errs.Timeout) {
-			t.Errorf("Dial over a partition: %v", err)
+	synctest.Test(t, func(t *testing.T) {
+		n := New()
+		lis, err := n.Host("b").Listen("b:1")
+		if err != nil {
+			t.Fatal(err)
 		}
-		cancel()
-		dialed := make(chan error, 1)
-		go func() {
-			c, err := n.Host("a").Dial(t.Context(), "b:1")
-			if err == nil {
-				c.Close()
+		defer lis.Close()
+		for _, cut := range []func(){func() { n.PartitionOneWay("a", "b") }, func() { n.PartitionOneWay("b", "a") }} {
+			cut()
+			ctx, cancel := context.WithTimeout(t.Context(), 5*time.Millisecond)
+			if _, err := n.Host("a").Dial(ctx, "b:1"); !errs.Is(err, errs.Timeout) {
+				t.Errorf("Dial over a partition: %v", err)
 			}
-			dialed <- err
-		}()
-		n.Heal("a", "b")
-		if err := <-dialed; err != nil {
-			t.Errorf("Dial after Heal: %v", err)
+			cancel()
+			dialed := make(chan error, 1)
+			go func() {
+				c, err := n.Host("a").Dial(t.Context(), "b:1")
+				if err == nil {
+					c.Close()
+				}
+				dialed <- err
+			}()
+			n.Heal("a", "b")
+			if err := <-dialed; err != nil {
+				t.Errorf("Dial after Heal: %v", err)
+			}
 		}
-	}
-	if c, err := n.Host("b").Dial(t.Context(), ":1"); err != nil {
-		t.Errorf("a host cannot reach itself: %v", err)
-	} else {
-		c.Close()
-	}
+		if c, err := n.Host("b").Dial(t.Context(), ":1"); err != nil {
+			t.Errorf("a host cannot reach itself: %v", err)
+		} else {
+			c.Close()
+		}
+	})
 }
 
 func TestRefuseDials(t *testing.T) {
@@ -204,66 +207,70 @@ func TestCut(t *testing.T) {
 
 // TestDelay checks lower bounds only: a busy machine may be late, never early.
 func TestDelay(t *testing.T) {
-	n := New()
-	ab, ba := join(t, n, "a", "b")
-	const delay = 20 * time.Millisecond
-	n.SetDelay("a", "b", delay)
-	begin := time.Now()
-	write(t, ab, "1")
-	n.SetDelay("a", "b", 0)
-	write(t, ab, "2") // sent with less delay, must not overtake
-	expect(t, ba, "12")
-	if took := time.Since(begin); took < delay {
-		t.Errorf("arrived after %v", took)
-	}
-	n.SetDelay("a", "b", delay)
-	begin = time.Now()
-	ab.Close()
-	if _, err := ba.Read(make([]byte, 1)); err != io.EOF {
-		t.Errorf("read %v", err)
-	}
-	if took := time.Since(begin); took < delay {
-		t.Errorf("the end arrived after %v", took)
-	}
-	// A dial takes a round trip.
-	lis, err := n.Host("b").Listen("b:9")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer lis.Close()
-	n.SetDelay("b", "a", delay)
-	begin = time.Now()
-	c, err := n.Host("a").Dial(t.Context(), "b:9")
-	if err != nil {
-		t.Fatal(err)
-	}
-	c.Close()
-	if took := time.Since(begin); took < 2*delay {
-		t.Errorf("dialed in %v", took)
-	}
-	n.SetDelay("b", "a", time.Hour)
-	ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
-	defer cancel()
-	if _, err := n.Host("a").Dial(ctx, "b:9"); !errs.Is(err, errs.Timeout) {
-		t.Errorf("Dial with too little time: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := New()
+		ab, ba := join(t, n, "a", "b")
+		const delay = 20 * time.Millisecond
+		n.SetDelay("a", "b", delay)
+		begin := time.Now()
+		write(t, ab, "1")
+		n.SetDelay("a", "b", 0)
+		write(t, ab, "2") // sent with less delay, must not overtake
+		expect(t, ba, "12")
+		if took := time.Since(begin); took < delay {
+			t.Errorf("arrived after %v", took)
+		}
+		n.SetDelay("a", "b", delay)
+		begin = time.Now()
+		ab.Close()
+		if _, err := ba.Read(make([]byte, 1)); err != io.EOF {
+			t.Errorf("read %v", err)
+		}
+		if took := time.Since(begin); took < delay {
+			t.Errorf("the end arrived after %v", took)
+		}
+		// A dial takes a round trip.
+		lis, err := n.Host("b").Listen("b:9")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer lis.Close()
+		n.SetDelay("b", "a", delay)
+		begin = time.Now()
+		c, err := n.Host("a").Dial(t.Context(), "b:9")
+		if err != nil {
+			t.Fatal(err)
+		}
+		c.Close()
+		if took := time.Since(begin); took < 2*delay {
+			t.Errorf("dialed in %v", took)
+		}
+		n.SetDelay("b", "a", time.Hour)
+		ctx, cancel := context.WithTimeout(t.Context(), time.Millisecond)
+		defer cancel()
+		if _, err := n.Host("a").Dial(ctx, "b:9"); !errs.Is(err, errs.Timeout) {
+			t.Errorf("Dial with too little time: %v", err)
+		}
+	})
 }
 
 // TestBandwidth: two connections of a link share what it carries.
 func TestBandwidth(t *testing.T) {
-	n := New()
-	ab1, ba1 := join(t, n, "a", "b")
-	ab2, ba2 := join(t, n, "a", "b")
-	n.SetBandwidth("a", "b", 2_000_000)
-	begin := time.Now()
-	data := strings.Repeat("x", 50_000)
-	write(t, ab1, data)
-	write(t, ab2, data)
-	expect(t, ba1, data)
-	expect(t, ba2, data)
-	if took := time.Since(begin); took < 50*time.Millisecond {
-		t.Errorf("100 kB at 2 MB/s took %v", took)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := New()
+		ab1, ba1 := join(t, n, "a", "b")
+		ab2, ba2 := join(t, n, "a", "b")
+		n.SetBandwidth("a", "b", 2_000_000)
+		begin := time.Now()
+		data := strings.Repeat("x", 50_000)
+		write(t, ab1, data)
+		write(t, ab2, data)
+		expect(t, ba1, data)
+		expect(t, ba2, data)
+		if took := time.Since(begin); took < 50*time.Millisecond {
+			t.Errorf("100 kB at 2 MB/s took %v", took)
+		}
+	})
 }
 
 func TestListener(t *testing.T) {

@@ -45,7 +45,8 @@ func TestReportNamesFailuresAndCrashes(t *testing.T) {
 	r := &results{logs: t.TempDir(), failures: map[failedTest]*failure{}}
 	j := job{suite: &suite{dir: "a/b"}, tests: []string{"TestX"}, count: 10, condition: condition{8, true}}
 	var summary strings.Builder
-	if r.add(j, 1, "PASS\n", nil); r.report(&summary) != nil {
+	r.add(j, 1, "PASS\n", nil)
+	if r.report(&summary) != nil {
 		t.Error("a clean run fails")
 	}
 	r.add(j, 2, strings.Repeat("--- FAIL: TestX (0.00s)\n    --- FAIL: TestX/sub (0.00s)\n", 2), errors.New("exit status 1"))

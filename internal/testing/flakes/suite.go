@@ -76,7 +76,8 @@ func (s *suite) survey(ctx context.Context, selected *regexp.Regexp, results *re
 	}
 	output, load := job{suite: s, tests: tests, count: 1, condition: condition{procs: runtime.NumCPU()}, verbose: true}.run(ctx, results)
 	for _, m := range resultLine.FindAllStringSubmatch(output, -1) {
-		if s.seconds[m[2]], _ = strconv.ParseFloat(m[3], 64); m[1] == "SKIP" {
+		s.seconds[m[2]], _ = strconv.ParseFloat(m[3], 64) // resultLine has matched a number
+		if m[1] == "SKIP" {
 			delete(s.seconds, m[2])
 		}
 	}
@@ -133,7 +134,8 @@ func plan(suites []*suite, runs, quickRuns int) (idle, busy []job) {
 		usual, quick := conditions[round%len(conditions)], quickConditions[round%len(quickConditions)]
 		for _, s := range suites {
 			add(job{suite: s, tests: s.taking(0, unknown), count: min(1, runs-round), condition: usual, load: s.load})
-			if count := min(batch, quickRuns-round*batch); s.hasGoroutines {
+			if s.hasGoroutines {
+				count := min(batch, quickRuns-round*batch)
 				add(job{suite: s, tests: s.taking(0, 0.01), count: count, condition: quick, load: oneProcessor})
 				add(job{suite: s, tests: s.taking(0.02, 0.1), count: count / 10, condition: quick, load: oneProcessor})
 			}

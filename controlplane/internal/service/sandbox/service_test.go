@@ -10,13 +10,13 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/testing/need"
 )
 
 func TestCreateUseDelete(t *testing.T) {
@@ -254,31 +254,33 @@ func TestMadeAnewWithItsDrives(t *testing.T) {
 }
 
 func TestExpiry(t *testing.T) {
-	h := newHost()
-	p := newPlane(t, h)
-	policy := func(kind, value string) Spec {
-		return Spec{Lifecycle: &Lifecycle{ExpirationPolicies: []Policy{{Type: maxAge, Value: "1d"}, {Type: kind, Value: value, Action: "delete"}}}}
-	}
-	for name, spec := range map[string]Spec{
-		"ttl":     {Runtime: &Runtime{TTL: "1s"}},
-		"expires": {Runtime: &Runtime{Expires: time.Now().Add(time.Second).Format(time.RFC3339Nano)}},
-		"age":     policy(maxAge, "1s"),
-		"idle":    policy(idle, "1s"),
-		"date":    policy(date, time.Now().Add(time.Second).Format(time.RFC3339Nano)),
-	} {
-		p.make(with(name, spec))
-	}
-	for _, name := range []string{"ttl", "expires", "age", "idle", "date"} {
-		until(t, name+" ends", func() bool { return p.see(name).Status == Terminated })
-		if out := p.see(name); out.ExpiresIn != nil || out.Events[len(out.Events)-1].Type != "expiration" {
-			t.Errorf("%+v", out)
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost()
+		p := newPlane(t, h)
+		policy := func(kind, value string) Spec {
+			return Spec{Lifecycle: &Lifecycle{ExpirationPolicies: []Policy{{Type: maxAge, Value: "1d"}, {Type: kind, Value: value, Action: "delete"}}}}
 		}
-	}
-	if h.count() != 0 {
-		t.Errorf("%d run still", h.count())
-	}
-	p.make(with("ttl", Spec{Lifecycle: &Lifecycle{TerminatedRetention: "1s", ExpirationPolicies: []Policy{{Type: maxAge, Value: "1s"}}}}))
-	until(t, "the record goes", func() bool { _, err := p.call(p.read, "ttl", nil, ""); return kindOf(err) == errs.NotExist })
+		for name, spec := range map[string]Spec{
+			"ttl":     {Runtime: &Runtime{TTL: "1s"}},
+			"expires": {Runtime: &Runtime{Expires: time.Now().Add(time.Second).Format(time.RFC3339Nano)}},
+			"age":     policy(maxAge, "1s"),
+			"idle":    policy(idle, "1s"),
+			"date":    policy(date, time.Now().Add(time.Second).Format(time.RFC3339Nano)),
+		} {
+			p.make(with(name, spec))
+		}
+		for _, name := range []string{"ttl", "expires", "age", "idle", "date"} {
+			until(t, name+" ends", func() bool { return p.see(name).Status == Terminated })
+			if out := p.see(name); out.ExpiresIn != nil || out.Events[len(out.Events)-1].Type != "expiration" {
+				t.Errorf("%+v", out)
+			}
+		}
+		if h.count() != 0 {
+			t.Errorf("%d run still", h.count())
+		}
+		p.make(with("ttl", Spec{Lifecycle: &Lifecycle{TerminatedRetention: "1s", ExpirationPolicies: []Policy{{Type: maxAge, Value: "1s"}}}}))
+		until(t, "the record goes", func() bool { _, err := p.call(p.read, "ttl", nil, ""); return kindOf(err) == errs.NotExist })
+	})
 }
 
 // An update may end a sandbox; nobody waits for the rest of it.
@@ -314,18 +316,20 @@ func TestExtraArgsAreFixed(t *testing.T) {
 
 // Who asks while an expired sandbox is being ended is not told that it runs.
 func TestOverdueIsNotShownRunning(t *testing.T) {
-	h := newHost()
-	begun := make(chan struct{})
-	h.deleting = sync.OnceFunc(func() {
-		close(begun)
-		time.Sleep(200 * time.Millisecond) // the fault: a busy host
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost()
+		begun := make(chan struct{})
+		h.deleting = sync.OnceFunc(func() {
+			close(begun)
+			time.Sleep(200 * time.Millisecond) // the fault: a busy host
+		})
+		p := newPlane(t, h)
+		p.make(with("a", Spec{Runtime: &Runtime{TTL: "1s"}}))
+		<-begun
+		if got := p.see("a").Status; got != Terminated {
+			t.Errorf("status %s", got)
+		}
 	})
-	p := newPlane(t, h)
-	p.make(with("a", Spec{Runtime: &Runtime{TTL: "1s"}}))
-	<-begun
-	if got := p.see("a").Status; got != Terminated {
-		t.Errorf("status %s", got)
-	}
 }
 
 func TestLongestLifetime(t *testing.T) {
@@ -341,30 +345,33 @@ func TestLongestLifetime(t *testing.T) {
 
 // A process that keeps its sandbox is use of it, until it ends.
 func TestProcessKeepsAlive(t *testing.T) {
-	need.Time(t)
-	h := newHost()
-	ended := time.Now().Add(3 * time.Second)
-	h.kept = ended
-	p := newPlane(t, h)
-	p.make(with("s1", Spec{Lifecycle: &Lifecycle{ExpirationPolicies: []Policy{{Type: idle, Value: "1s"}}}}))
-	until(t, "it ends", func() bool { return p.see("s1").Status == Terminated })
-	if now := time.Now(); now.Before(ended.Add(time.Second)) {
-		t.Errorf("it ended %v too early", ended.Add(time.Second).Sub(now))
-	}
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost()
+		ended := time.Now().Add(3 * time.Second)
+		h.kept = ended
+		p := newPlane(t, h)
+		p.make(with("s1", Spec{Lifecycle: &Lifecycle{ExpirationPolicies: []Policy{{Type: idle, Value: "1s"}}}}))
+		until(t, "it ends", func() bool { return p.see("s1").Status == Terminated })
+		if now := time.Now(); now.Before(ended.Add(time.Second)) {
+			t.Errorf("it ended %v too early", ended.Add(time.Second).Sub(now))
+		}
+	})
 }
 
 // A sandbox that does not say whether it is in use lives no longer than the other
 // policies allow.
 func TestNonsenseKeepsNothingAlive(t *testing.T) {
-	h := newHost()
-	h.mad = true
-	p := newPlane(t, h)
-	begin := time.Now()
-	p.make(with("s1", Spec{Runtime: &Runtime{TTL: "2s"}, Lifecycle: &Lifecycle{ExpirationPolicies: []Policy{{Type: idle, Value: "1s"}}}}))
-	until(t, "end by its age", func() bool { return p.see("s1").Status == Terminated })
-	if lived := time.Since(begin); lived < 2*time.Second {
-		t.Errorf("it ended after %v, though it may have been in use", lived)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		h := newHost()
+		h.mad = true
+		p := newPlane(t, h)
+		begin := time.Now()
+		p.make(with("s1", Spec{Runtime: &Runtime{TTL: "2s"}, Lifecycle: &Lifecycle{ExpirationPolicies: []Policy{{Type: idle, Value: "1s"}}}}))
+		until(t, "end by its age", func() bool { return p.see("s1").Status == Terminated })
+		if lived := time.Since(begin); lived < 2*time.Second {
+			t.Errorf("it ended after %v, though it may have been in use", lived)
+		}
+	})
 }
 
 func TestUseKeepsAlive(t *testing.T) {
