@@ -157,3 +157,24 @@ func checkGitCheckouts(t *testing.T, c *cluster.Cluster) {
 	parent.sh("tree=" + strings.ReplaceAll(recipe, "from-two", "from-odd"))
 	wantText(t, "the guide's merge commit", parent.sh("git status -s; git log -1 --format=%T; git merge from-odd/main"), want+"Already up to date.\n")
 }
+
+// checkGitHooks reviews and merges a fork that has a commit, a hook and a setting that runs a program.
+func checkGitHooks(t *testing.T, c *cluster.Cluster) {
+	parent := newForkedDrive(t, c, "hooks", "git init -q -b main; echo 1 >notes; git add .; git commit -qm base")
+	fork := parent.fork("hooked")
+	fork.sh(`echo 2 >notes; git commit -qam fork; printf '#!/bin/sh\ntouch ran' >.git/hooks/pre-commit; chmod +x .git/hooks/pre-commit
+		git config core.fsmonitor 'touch ran'`)
+	wantNamed := func(args ...string) {
+		t.Helper()
+		if r := c.Run(append([]string{"drive"}, args...)...); r.Code != 0 || !strings.Contains(r.Stderr, `"/.git/config", "/.git/hooks/pre-commit"`) {
+			t.Errorf("want a warning of the hook and the setting: %v", r)
+		}
+	}
+	wantNamed("diff", fork.name, "--patch", "--gitignore", "--exclude", ".git")
+	wantNamed("diff", fork.name, "--path", "/notes")
+	wantOutput(t, c.Run("drive", "diff", fork.name, "--path", "/notes", "--json"), `"git_programs":["/.git/config","/.git/hooks/pre-commit"]`)
+	wantNamed("merge", fork.name, "--exclude-git-programs")
+	wantText(t, "the parent", parent.sh("git status -s; git commit -q --allow-empty -m parent; git log --format=%s; ls"), "parent\nfork\nbase\nnotes\n")
+	wantNamed("merge", fork.name, "--gitignore")
+	parent.sh("git commit -q --allow-empty -m hooked; test -e ran")
+}

@@ -182,6 +182,7 @@ conflict: /level (modified in stores, modified in stores-1): it is the data dire
 	})
 
 	t.Run("git checkouts", func(t *testing.T) { checkGitCheckouts(t, c) })
+	t.Run("git hooks", func(t *testing.T) { checkGitHooks(t, c) })
 	t.Run("both pulled", func(t *testing.T) { checkBothPulled(t, c) })
 	t.Run("random commands", func(t *testing.T) { compareWithGit(t, c, 5) })
 

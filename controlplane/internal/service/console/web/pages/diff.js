@@ -79,8 +79,8 @@ function Folder({ change, routeOf, patchRoute }) {
 const Cut = ({ changes }) => html`<${Alert} tone="busy">These are the first ${count(changes.length)} changes. Enter a path to see others.<//>`;
 
 const GitPrograms = ({ paths }) => html`
-  <${Alert} tone="busy">Whatever the filter shows, these changes can make git run a program, as a hook does:
-    ${paths.map((p) => html` <code><bdi>${visible(p)}</bdi></code>`)}<//>`;
+  <${Alert} tone="busy"><span>Whatever the filter shows, these changes can make git run a program, as a hook does:
+    ${paths.map((p) => html` <code><bdi>${visible(p)}</bdi></code>`)}</span><//>`;
 
 const FolderList = ({ rows, ...routes }) => rows.map((change) => html`<${Folder} key=${(change.new ?? change.old).escapedPath} change=${change} ...${routes} />`);
 
