@@ -71,6 +71,7 @@ func (f *fileSystem) removeEntry(h *fuse.InHeader, name string, op meta.Op) fuse
 	r, _, err := do[*meta.AttrResult](f, h, op)
 	if err == nil {
 		f.conn.nodes.noteRemoved(uint64(r.Attr.Ino), entryKey{h.NodeId, name})
+		f.conn.holds.onRemove(entryKey{h.NodeId, name})
 	}
 	return status(err)
 }

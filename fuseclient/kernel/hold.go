@@ -67,6 +67,7 @@ type holdTable struct {
 	lock            chan struct{} // a cancellable mutex that guards backendNotified; receive to lock
 	backendNotified bool          // the last LoneNames.On sent to the Backend
 	nonEmpty        atomic.Bool   // names is not empty
+	removals        atomic.Uint64 // counts this mount's removals and renames
 
 	inherited []*Hold // from the previous daemon; constant once requests are served
 
@@ -161,27 +162,38 @@ func (h *Hold) holdPath(call *Call, names []string, dir meta.Ino) error {
 	const op = "kernel.hold"
 	at := h.c.root()
 	for _, name := range names {
-		if a := h.c.holds.find(h.c.node(at), name); a != nil {
-			h.path = append(h.path, h.c.holds.add(entryKey{h.c.node(at), name}, *a))
-			at = a.Ino
-			continue
+		x, err := h.c.holdEntry(call, entryKey{h.c.node(at), name})
+		if err != nil {
+			return err
 		}
-		a := h.c.backend.Do(call, &meta.Lookup{Parent: at, Name: name})
-		if a.Err != nil {
-			return a.Err
-		}
-		r, ok := a.Result.(*meta.EntryResult)
-		if !ok {
-			return errs.E(op, errs.IO, "backend answered with another type of result", nil)
-		}
-		h.path = append(h.path, h.c.holds.add(entryKey{h.c.node(at), name}, r.Attr))
-		at = r.Attr.Ino
-		h.c.backend.Forget(at, 1) // the kernel has references of its own
+		h.path, at = append(h.path, x), x.attr.Ino
 	}
 	if at != dir && dir != 0 || len(names) == 0 {
 		return errs.E(op, errs.Stale, "/"+strings.Join(names, "/")+" is another directory now", nil)
 	}
 	return nil
+}
+
+// holdEntry looks a name up and holds it. It starts over if this mount may have removed the name meanwhile.
+func (c *conn) holdEntry(call *Call, at entryKey) (*heldEntry, error) {
+	for {
+		removals, attr := c.holds.removals.Load(), c.holds.find(at.dir, at.name)
+		if attr == nil {
+			a := c.backend.Do(call, &meta.Lookup{Parent: c.ino(at.dir), Name: at.name})
+			if a.Err != nil {
+				return nil, a.Err
+			}
+			r, ok := a.Result.(*meta.EntryResult)
+			if !ok {
+				return nil, errs.E("kernel.hold", errs.IO, "backend answered with another type of result", nil)
+			}
+			attr = &r.Attr
+			c.backend.Forget(attr.Ino, 1) // the kernel has references of its own
+		}
+		if x := c.holds.addUnlessRemoved(at, *attr, removals); x != nil {
+			return x, nil
+		}
+	}
 }
 
 // Release ends the Hold, so that its entries follow the drive again. The
@@ -280,6 +292,20 @@ func (t *holdTable) beginEpoch() bool {
 func (t *holdTable) add(at entryKey, a meta.Attr) *heldEntry {
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	return t.addLocked(at, a)
+}
+
+// addUnlessRemoved is add, but returns nil if the count of removals has changed.
+func (t *holdTable) addUnlessRemoved(at entryKey, a meta.Attr, removals uint64) *heldEntry {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.removals.Load() != removals {
+		return nil
+	}
+	return t.addLocked(at, a)
+}
+
+func (t *holdTable) addLocked(at entryKey, a meta.Attr) *heldEntry {
 	x := t.names[at]
 	if x == nil {
 		x = &heldEntry{key: at, attr: a}
@@ -337,7 +363,7 @@ func (c *conn) heldAt(at entryKey) *meta.Attr {
 		return a
 	}
 	dir := meta.Ino(cmp.Or(c.nodes.dirAt(at.id()), c.holds.dirThatLeft(at.id())))
-	if dir == 0 || !c.holdsDir(dir) {
+	if dir == 0 || !c.holdsDir(dir) || c.nodes.get(uint64(dir)).removed {
 		return nil
 	}
 	access := c.viewOf(dir).access
@@ -381,13 +407,12 @@ func (t *holdTable) dirThatLeft(dentry uint64) uint64 {
 // nested mounts below the entry too. The kernel refuses to rename a mount point
 // itself.
 func (t *holdTable) onRename(from, to entryKey, exchange bool) {
-	if !t.nonEmpty.Load() {
-		return
-	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
+	t.removals.Add(1)
 	a, b := t.names[from], t.names[to]
 	delete(t.left, from.id())
+	delete(t.left, to.id())
 	delete(t.names, from)
 	delete(t.names, to)
 	if a != nil {
@@ -399,6 +424,19 @@ func (t *holdTable) onRename(from, to entryKey, exchange bool) {
 		t.names[from] = b
 	}
 	if a != nil || b != nil {
+		t.saveLocked()
+	}
+}
+
+// onRemove frees a name that this mount has removed. The kernel refuses that while something is mounted
+// there, or else detaches the mount, but only the next scan ends its Hold.
+func (t *holdTable) onRemove(at entryKey) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.removals.Add(1)
+	delete(t.left, at.id())
+	if t.names[at] != nil {
+		delete(t.names, at)
 		t.saveLocked()
 	}
 }

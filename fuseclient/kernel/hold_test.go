@@ -227,3 +227,13 @@ func container(t *testing.T) func(command string) {
 		shell(t, fmt.Sprintf("nsenter -t %d -m -- sh -c '%s'", cmd.Process.Pid, command))
 	}
 }
+
+// The Hold of a mount that a scan has found lasts until the next scan.
+func TestRemovalEndsAHold(t *testing.T) {
+	s := newFixture(t, nil)
+	h, _, _ := nest(t, s)
+	shell(t, "cd "+s.path("sub")+" && umount point && rmdir point && ! test -e point && mkdir point && touch point/file")
+	<-h.Release()
+	must(t, s.stat("sub/point/file")())
+	s.end()
+}
