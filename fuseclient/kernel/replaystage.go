@@ -32,6 +32,8 @@ func (e *events) acceptReplay(h header, msg []byte, to fusetransport.Replier) bo
 	switch {
 	case h.op == opForget || h.op == opBatchForget || h.op == opInterrupt:
 		return false
+	case h.op == opWrite && uint32At(msg, writeFlagsAt)&fuse.WRITE_CACHE != 0: // a replayed close(2) writes back other programs' mappings
+		return false
 	case h.op == opRelease && len(msg) >= flushHandleAt+8 && binary.NativeEndian.Uint64(msg[flushHandleAt:])&replayBit != 0:
 		e.c.sharer.release(binary.NativeEndian.Uint64(msg[flushHandleAt:]))
 		to.Send(errorReply(h.unique, 0))
