@@ -6,9 +6,9 @@ import "agentdrive/internal/wire"
 const kindCondition OpKind = 63
 
 // Condition makes an Unlink, Rename or Link fail with errs.Exist unless the name that it removes or
-// replaces refers to a file in this state. Like any such operation it first recalls the file's
-// leases, so writes that a mount has buffered count. It needs ClusterV4 and is never part of a
-// session's log. Without Ino there is no condition.
+// replaces refers to a file in this state, and a Write unless its file is. Like any such operation it first
+// recalls the file's leases, so writes that a mount has buffered count. It needs ClusterV4 and is never
+// part of a session's log. Without Ino there is no condition.
 type Condition struct {
 	Ino         Ino
 	DataVersion uint64
@@ -24,7 +24,7 @@ func (x *Condition) wire(c *wire.Coder) {
 	c.I64(&x.Mtime)
 }
 
-// ConditionOf returns the condition of an Unlink or Rename, or nil.
+// ConditionOf returns the condition of an Unlink, Rename or Write, or nil.
 func ConditionOf(op Op) *Condition {
 	if x := conditionField(op); x != nil && x.Ino != 0 {
 		return x
@@ -37,6 +37,8 @@ func conditionField(op Op) *Condition {
 	case *Unlink:
 		return &x.If
 	case *Rename:
+		return &x.If
+	case *Write:
 		return &x.If
 	}
 	return nil

@@ -504,17 +504,24 @@ type Write struct {
 	KillPriv bool // clear setuid and setgid
 	Extents  []Extent
 	Blocks   []NewBlock // every block named by Extents that is not yet published
+	If       Condition  // on the file itself; it needs ClusterV7, and is coded by WireOp
 }
 
 // Kind implements Op.
 func (*Write) Kind() OpKind { return KindWrite }
 
-func (x *Write) inodes() []Ino              { return []Ino{x.Ino} }
-func (x *Write) names() []DirName           { return nil }
-func (x *Write) access() Access             { return ChangesContent }
-func (x *Write) minVersion() ClusterVersion { return ClusterV1 }
-func (x *Write) addsData() bool             { return true }
-func (x *Write) delegable() bool            { return true }
+func (x *Write) inodes() []Ino    { return []Ino{x.Ino} }
+func (x *Write) names() []DirName { return nil }
+func (x *Write) access() Access   { return ChangesContent }
+func (x *Write) addsData() bool   { return true }
+func (x *Write) delegable() bool  { return true }
+
+func (x *Write) minVersion() ClusterVersion {
+	if x.If.Ino != 0 {
+		return ClusterV7
+	}
+	return ClusterV1
+}
 
 // Wire codes the fields in order.
 func (x *Write) Wire(c *wire.Coder) {

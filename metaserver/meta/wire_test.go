@@ -89,6 +89,9 @@ func (f *filler) fill(v reflect.Value) {
 		if link, ok := v.Addr().Interface().(*Link); ok && !link.Replace {
 			link.If = Condition{} // not sent
 		}
+		if clone, ok := v.Addr().Interface().(*Clone); ok && clone.From.Session == 0 {
+			clone.From = Resume{} // no session has this number
+		}
 	case reflect.Interface: // Op
 		v.Set(reflect.ValueOf(f.op()))
 	default:

@@ -20,6 +20,9 @@ func (u *unit) write(x *meta.Write) (meta.Result, error) {
 	if err := rules.CheckWrite(&n.Attr); err != nil {
 		return nil, err
 	}
+	if err := checkCondition(x.If, n); err != nil {
+		return nil, err
+	}
 	fresh, err := u.publish(x.Blocks)
 	if err != nil {
 		return nil, err
