@@ -86,6 +86,9 @@ func (c *Client) save() error {
 // The client then does nothing until TakeOver.
 func (c *Client) Inherited() bool { return c.generation > 0 }
 
+// Generation returns how many daemons have had the session before this one.
+func (c *Client) Generation() uint64 { return c.generation }
+
 // TakeOver continues the inherited session. It implements kernel.Successor. Without a
 // connection to take over, inodes is nil, and the session's file locks are released.
 // Operations wait until the previous daemon's buffered changes are durable.

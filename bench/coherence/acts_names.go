@@ -37,6 +37,11 @@ var groups = map[string][]act{
 	"mapped": {
 		(*worker).regWrite, (*worker).regRead, (*worker).regMapped,
 	},
+	// Every way of writing, to different bytes of one page.
+	"stores": {
+		(*worker).slotStore, (*worker).slotStore, (*worker).slotStore, (*worker).slotWrite, (*worker).slotSplice, (*worker).slotPunch,
+		(*worker).slotCopy, (*worker).slotAppend, (*worker).slotsRead, (*worker).slotsRead,
+	},
 	"registers": {
 		(*worker).regWrite, (*worker).regWrite, (*worker).regRead, (*worker).regRead, (*worker).regStat,
 	},

@@ -60,7 +60,7 @@ func (r Report) String() string {
 }
 
 // defaultGroups are in a fixed order: a seed means the same plan.
-var defaultGroups = []string{"names", "claims", "tree", "registers", "mapped", "text", "log", "access", "locks"}
+var defaultGroups = []string{"names", "claims", "tree", "registers", "mapped", "text", "log", "access", "locks", "stores"}
 
 // crew is the running workers.
 type crew struct {
@@ -262,7 +262,7 @@ func prepare(dir string) error {
 			return err
 		}
 	}
-	for name, size := range map[string]int{"r": regFileSize, "s": 0, "l": 0, "k": 0, "q": 0, "p/f": 0} {
+	for name, size := range map[string]int{"r": regFileSize, "w": slotsSize, "s": 0, "l": 0, "k": 0, "q": 0, "p/f": 0} {
 		if err := os.WriteFile(filepath.Join(dir, name), make([]byte, size), 0o644); err != nil {
 			return err
 		}

@@ -90,6 +90,8 @@ type worker struct {
 	held     []held // files of the names part that are open
 	reg      int    // descriptors of the data group, -1: not open
 	page     []byte // mapping of the registers
+	slotFile int
+	slots    []byte // writable mapping of that file
 	logFile  int
 	textFile int
 	readers  map[string]*int // descriptors of the same files that cannot write
@@ -118,7 +120,7 @@ func (w *worker) work(a arena) {
 	w.arena, w.calls, w.serial, w.held = a, nil, 0, nil
 	w.rng = rand.New(rand.NewPCG(a.Seed, uint64(a.Worker)))
 	w.reg, w.logFile, w.textFile, w.page = -1, -1, -1, nil
-	w.root, w.listed = -1, -1
+	w.root, w.listed, w.slotFile, w.slots = -1, -1, -1, nil
 	w.readers = map[string]*int{}
 	w.locks = lockState{flock: -1, record: -1}
 	var acts []act
@@ -139,6 +141,9 @@ func (w *worker) work(a arena) {
 	if w.logFile >= 0 {
 		w.logRead() // all of it, once more
 	}
+	if w.slotFile >= 0 {
+		w.slotsRead()
+	}
 	if slices.Contains(a.Groups, "permissions") {
 		deny(w, 0) // so that the arena can be removed
 	}
@@ -151,10 +156,12 @@ func (w *worker) close() {
 	for _, h := range w.held {
 		unix.Close(h.fd)
 	}
-	if w.page != nil {
-		unix.Munmap(w.page)
+	for _, mapping := range [][]byte{w.page, w.slots} {
+		if mapping != nil {
+			unix.Munmap(mapping)
+		}
 	}
-	fds := []int{w.reg, w.logFile, w.textFile, w.locks.flock, w.locks.record, w.root, w.listed}
+	fds := []int{w.reg, w.slotFile, w.logFile, w.textFile, w.locks.flock, w.locks.record, w.root, w.listed}
 	for _, fd := range w.readers {
 		fds = append(fds, *fd)
 	}

@@ -3,6 +3,7 @@ package core
 import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/rangeset"
 	"agentdrive/metaserver/meta"
 )
 
@@ -20,7 +21,7 @@ type Event interface{ event() }
 // each, even after a failure. Op is either an operation of package meta
 // (Lookup, GetAttr, SetAttr, Make and so on, but not Write or ReadMap), passed
 // as a pointer, or an operation of this package (ReadFile, WriteFile, SeekFile,
-// Flush, Fsync, SyncAll, SyncLog, LoneNames, Quiesce, Shutdown), passed as a value.
+// Flush, Fsync, SyncAll, SyncLog, LostPages, GuardMapping, LoneNames, Quiesce, Shutdown), passed as a value.
 type Request struct {
 	ID ReqID
 	Op any
@@ -33,6 +34,8 @@ type ReadFile struct {
 	Len    uint32
 	Direct bool // the read bypasses the kernel's page cache
 	Fresh  bool // the last plan named a deleted block: fetch the extent map again
+	// BeforeWrite asks for the write lease first, because the plan's Attr will be a WriteFile's Base.
+	BeforeWrite bool
 }
 
 // WriteFile writes file content. The core takes ownership of Data, unless it is Borrowed. Answer:
@@ -56,6 +59,12 @@ type WriteFile struct {
 	Borrowed bool
 	// Following is how many more bytes the same system call will append, at most.
 	Following uint64
+	// Base, unless it is nil, makes the write fail with errs.Exist if the file has changed since a plan had these
+	// attributes. Before meta.ClusterV7, such a write fails with errs.Unsupported unless it can be buffered.
+	Base *meta.Attr
+	// Only, unless it is nil, selects the ranges of Data that are written: at most meta.MaxExtents, with meta.MaxInline
+	// bytes in all. The servers write them in one step.
+	Only []rangeset.Range
 }
 
 // Flush is sent for close(2). It does not wait for buffered data to be

@@ -175,7 +175,7 @@ func (c *Client) handleEvent(ev Event) {
 		c.watch.onResized(ev)
 	case CloseFile:
 		c.wb.closeFile(ev.Ino)
-		c.databases.forgetIfClosed(c.databases.of(ev.Ino))
+		c.databases.onFileClosed(ev.Ino)
 	case Database:
 		c.databases.open(ev)
 	case ReadFinished:

@@ -30,14 +30,16 @@ type databases struct {
 	c      *Client
 	byFile btree.Map[meta.Ino, *database]
 	active []*database // those whose turn is awaited, wanted or moving
-	lost   []*database
+	lost   []*database // those that are fenced, or have been damaged
 }
 
 type database struct {
 	Database
 	c *Client
 	turn
-	lostErr error // it was in use when a session ended
+	lostErr   error // it was in use when a session ended
+	damage    error // the last loss of its data, until the index is reset
+	exclusive bool  // see GuardMapping
 }
 
 func (ds *databases) of(ino meta.Ino) *database {
@@ -83,13 +85,23 @@ func (ds *databases) unlist(d *database) {
 	}
 }
 
+func (d *database) isOpen() bool {
+	return slices.ContainsFunc(d.files(), func(ino meta.Ino) bool {
+		f, ok := d.c.wb.files.Get(ino)
+		return ok && f.handles > 0 && d.c.databases.of(ino) == d
+	})
+}
+
+func (ds *databases) onFileClosed(ino meta.Ino) {
+	if d := ds.of(ino); d != nil && !d.isOpen() {
+		ds.onWanted(d)
+		ds.forgetIfClosed(d)
+	}
+}
+
 // forgetIfClosed accepts nil.
 func (ds *databases) forgetIfClosed(d *database) {
-	isOpen := func(ino meta.Ino) bool {
-		f, ok := ds.c.wb.files.Get(ino)
-		return ok && f.handles > 0 && ds.of(ino) == d
-	}
-	if d != nil && d.phase == turnFree && !slices.ContainsFunc(d.files(), isOpen) {
+	if d != nil && d.phase == turnFree && !d.isOpen() {
 		ds.unlist(d)
 		ds.lost = slices.DeleteFunc(ds.lost, func(o *database) bool { return o == d })
 	}
@@ -107,17 +119,20 @@ func (ds *databases) inherit(inodes []KernelInode) {
 			continue
 		}
 		d := ds.of(l.Ino)
-		if d == nil { // the last connection has closed, and the previous client was still publishing
+		if d == nil { // a locked mapping, or a closed database that the previous client was still publishing
 			d = ds.open(Database{Main: l.Ino, Log: l.Ino, Index: l.Ino})
 		}
-		d.phase, d.checked = turnHeld, d.holds(isTransactionLock)
+		d.phase, d.checked = turnHeld, d.inTransaction()
+		if f, ok := ds.c.wb.files.Get(d.Index); ok && f.stickyErr != nil {
+			ds.onLoss(d.Index, f.stickyErr)
+		}
 	}
 }
 
 // intercept reports whether it has taken over a request.
 func (ds *databases) intercept(r *request) bool {
 	for _, d := range ds.lost {
-		if d.isUsedBy(r) {
+		if d.failure() != nil && d.isUsedBy(r) {
 			ds.c.answer(r, nil, d.refusal(r))
 			return true
 		}
@@ -135,7 +150,7 @@ func (ds *databases) intercept(r *request) bool {
 func (d *database) isUsedBy(r *request) bool {
 	switch o := r.args.(type) {
 	case ReadFile:
-		return o.Ino == d.Main || o.Ino == d.Log
+		return o.Ino != d.Index && (o.Ino == d.Main || o.Ino == d.Log)
 	case WriteFile:
 		return slices.Contains(d.files(), o.Ino)
 	case Fsync:
@@ -150,19 +165,19 @@ func (d *database) isUsedBy(r *request) bool {
 	return false
 }
 
-// refusal is the error of a request for a fenced database. SQLite reports EIO from a read as
+// refusal is the error of a request after a failure. SQLite reports EIO from a read as
 // "database disk image is malformed", and applications delete such a database.
 func (d *database) refusal(r *request) error {
 	if _, isRead := r.args.(ReadFile); isRead {
-		return errs.E("read", errs.Stale, "the database was open when its session ended", d.lostErr)
+		return errs.E("read", errs.Stale, "the database has lost its session or data", d.failure())
 	}
-	return d.lostErr
+	return d.failure()
 }
 
 // onSessionLost runs before the session's locks are dropped.
 func (ds *databases) onSessionLost(err error) {
 	for _, d := range ds.all() {
-		if d.lostErr == nil {
+		if d.lostErr == nil && !d.dropIdleTurn() {
 			ds.fence(d, err)
 		}
 	}

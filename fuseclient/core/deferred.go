@@ -21,6 +21,10 @@ import (
 // cannot arrive before that reply. Later changes by this mount wait for the
 // deferred writes.
 
+// isDeferrable excludes a conditional write, whose caller needs the outcome, and the ranges that
+// replace one. The adapter postpones an invalidation that such a write blocks (C6).
+func (w *WriteFile) isDeferrable() bool { return w.Writeback && w.Base == nil && w.Only == nil }
+
 // deferWrite answers a writeback request now and queues it as a server write.
 func (wb *writeBack) deferWrite(r *request) {
 	w := r.write.owned()
@@ -35,7 +39,7 @@ func (wb *writeBack) deferWrite(r *request) {
 
 // writeWithoutCredit lets the servers decide a write to a file whose write lease is held.
 func (wb *writeBack) writeWithoutCredit(n *node, r *request) {
-	if r.write.Writeback && wb.blocksInvalidation(n, r.write) {
+	if r.write.isDeferrable() && wb.blocksInvalidation(n, r.write) {
 		wb.deferWrite(r)
 	} else {
 		wb.writeAtServer(r)

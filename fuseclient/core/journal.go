@@ -129,7 +129,7 @@ func (c *Client) flushJournal() {
 	if j.failuresChanged {
 		failures := Failures{Count: c.wb.losses.count}
 		c.wb.files.Scan(func(ino meta.Ino, f *file) bool {
-			if f.hasError() {
+			if f.hasError() || c.databases.isDamaged(ino) {
 				failures.Inos = append(failures.Inos, ino)
 			}
 			return true

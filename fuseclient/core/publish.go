@@ -352,7 +352,12 @@ func (wb *writeBack) recordLoss(f *file, err error) *errs.Error {
 		return nil
 	}
 	e := errs.E("publish", k, "buffered data could not be written", err)
-	f.pendingErr, wb.c.journal.failuresChanged = e, true
+	isRepeat := f.pendingErr != nil || wb.c.databases.isDamaged(f.ino)
+	if !wb.c.databases.isRebuilt(f.ino) {
+		f.pendingErr = e
+	}
+	wb.c.journal.failuresChanged = true
+	wb.c.databases.onLoss(f.ino, e)
 	if !f.unlinkedAndClosed() {
 		wb.losses.add(1, e)
 	}
@@ -362,7 +367,9 @@ func (wb *writeBack) recordLoss(f *file, err error) *errs.Error {
 	if wb.c.shutdown != nil && wb.c.shutdownErr == nil {
 		wb.c.shutdownErr = e
 	}
-	wb.c.emitNotice(wb.c.ses.state(), e, fmt.Sprintf("buffered data could not be written (inode %d)", f.ino))
+	if !isRepeat { // the kernel may write a large mapping back page by page
+		wb.c.emitNotice(wb.c.ses.state(), e, fmt.Sprintf("buffered data could not be written (inode %d)", f.ino))
+	}
 	return e
 }
 

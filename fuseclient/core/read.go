@@ -32,6 +32,7 @@ type pendingRead struct {
 	end    uint64 // end offset of the request
 	pieces []Piece
 	args   ReadFile
+	first  meta.Attr // as of the first piece
 
 	whole     bool   // the map was requested from offset 0
 	from      uint64 // offset from which the map was requested
@@ -54,8 +55,8 @@ func (rp *readPlanner) readFile(r *request, o ReadFile) {
 		rp.dropMap(o.Ino)
 	}
 	f, ok := rp.c.wb.files.Get(o.Ino)
-	if ok && f.mapped && f.handles > 0 && rp.c.leases.usableLeaseOf(o.Ino) != meta.LeaseWrite &&
-		!rp.c.leases.hasPendingRecall(o.Ino) {
+	if o.BeforeWrite && !rp.c.leases.canBuffer(o.Ino) ||
+		ok && f.mapped && f.handles > 0 && rp.c.leases.usableLeaseOf(o.Ino) != meta.LeaseWrite && !rp.c.leases.hasPendingRecall(o.Ino) {
 		// A mapping can dirty these pages without a request, so read them under
 		// a write lease (C8).
 		rp.c.leases.acquire(r, []meta.Grant{{Ino: o.Ino, Kind: meta.LeaseWrite}}, func(error) { rp.planRead(r, o) })
@@ -210,6 +211,12 @@ func (rp *readPlanner) onMapReply(rd *pendingRead, o *op, res meta.Result, err e
 	if err != nil {
 		rp.finishRead(rd, nil, err)
 		return
+	}
+	if len(rd.pieces) == 0 {
+		rd.first = attr
+	}
+	if rd.args.BeforeWrite { // a change between two maps must fail the write
+		attr = rd.first
 	}
 	rd.pieces = append(rd.pieces, rp.overlay(rd.file, m.Attr.DataVersion, server, rd.pos, upTo)...)
 	rd.pos = upTo

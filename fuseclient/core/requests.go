@@ -199,6 +199,12 @@ func (c *Client) dispatch(r *request) {
 	case WriteFile:
 		c.mutationCount++
 		c.wb.writeFile(r, o)
+	case LostPages:
+		c.wb.losePages(o)
+		c.answer(r, &meta.EmptyResult{}, nil)
+	case GuardMapping:
+		c.databases.guardMapping(o)
+		c.answer(r, &meta.EmptyResult{}, nil)
 	case Flush:
 		c.wb.flushFile(r, o.Ino)
 	case Fsync:

@@ -31,10 +31,24 @@ func (c *Client) Lost() error {
 		c.wb.losses.first)
 }
 
+// LostPages reports that the adapter fails the writeback of mapped pages, and drops those pages. The
+// program may never ask for that error. Answer: *meta.EmptyResult.
+type LostPages struct {
+	Ino meta.Ino
+	Err error
+}
+
+func (wb *writeBack) losePages(l LostPages) {
+	f := wb.ensureFile(l.Ino)
+	wb.recordLoss(f, l.Err)
+	wb.removeIfUnused(f)
+}
+
 // rollBack handles a part whose block can never be stored, under a write lease.
 // It drops that part and all later writes to the file, so that the file keeps a
 // prefix of its writes and its size does not cover the lost data. Open handles
-// fail from now on: their next write would leave a hole.
+// fail from now on: their next write would leave a hole. An index that will be reset needs neither
+// rule, and must keep its size, because its mappings would raise SIGBUS.
 func (wb *writeBack) rollBack(f *file, failed int, cause error) {
 	from := f.rollbackPoint(failed)
 	lost := slices.Clone(f.parts[from:])
@@ -43,7 +57,8 @@ func (wb *writeBack) rollBack(f *file, failed int, cause error) {
 		wb.shrinkDirty(f, f.dirty.cost(), func() { f.dirty.takeAll() })
 		f.killPriv = false
 	}
-	if f.handles > 0 {
+	isIndex := wb.c.databases.isRebuilt(f.ino)
+	if f.handles > 0 && !isIndex {
 		f.stickyErr = errs.E("write", errs.KindOf(cause),
 			"earlier writes were lost; close the file and open it again", cause)
 	}
@@ -54,6 +69,9 @@ func (wb *writeBack) rollBack(f *file, failed int, cause error) {
 	if wb.c.leases.isAuthoritative(f.ino) {
 		wb.logBufferedData(f.ino)
 		n := wb.c.leases.nodeOf(f.ino)
+		if isIndex {
+			f.logSize = n.attr.Size
+		}
 		now := wb.c.leases.nextTimestamp(n)
 		n.attr.DataVersion++
 		n.attr.Size, n.attr.Bytes = f.logSize, min(n.attr.Bytes, f.logSize)

@@ -2,6 +2,7 @@ package core
 
 import (
 	"agentdrive/internal/errs"
+	"agentdrive/internal/rangeset"
 	"agentdrive/metaserver/meta"
 )
 
@@ -21,6 +22,10 @@ type serverWrite struct {
 }
 
 func (wb *writeBack) writeAtServer(r *request) {
+	if r.write.Base != nil && wb.c.prefetch.version < meta.ClusterV7 {
+		wb.c.answer(r, nil, errs.E("write", errs.Unsupported, "a conditional write needs cluster version 7", nil))
+		return
+	}
 	wb.appends.noteServerWrite(r)
 	f := wb.ensureFile(r.write.Ino)
 	a := &serverWrite{req: r, file: f, data: r.write.owned()}
@@ -54,7 +59,7 @@ func (wb *writeBack) uploadServerWrite(a *serverWrite) {
 		wb.finishServerWrite(a, nil, a.file.stickyErr)
 		return
 	}
-	if len(a.data.Data) <= wb.c.cfg.Inline {
+	if len(a.data.Data) <= wb.c.cfg.Inline || a.data.Only != nil {
 		wb.sendServerWrite(a)
 		return
 	}
@@ -90,13 +95,20 @@ func (wb *writeBack) sendServerWrite(a *serverWrite) {
 		return
 	}
 	w := &meta.Write{Cred: a.data.Cred, Ino: a.file.ino, Append: a.data.Append, KillPriv: a.data.KillPriv}
+	if base := a.data.Base; base != nil {
+		w.If = meta.IfUnchanged(*base)
+	}
 	o := &op{body: w, awaited: true, req: a.req.id}
 	var off uint64
 	if !w.Append {
 		off = a.data.Off
 	}
-	if len(a.uploads) == 0 {
-		w.Extents = []meta.Extent{{Off: off, Len: uint32(len(a.data.Data)), Kind: meta.ExtentInline, Inline: a.data.Data}}
+	inline := a.data.Only
+	if len(a.uploads) == 0 && inline == nil {
+		inline = []rangeset.Range{{End: uint64(len(a.data.Data))}}
+	}
+	for _, s := range inline {
+		w.Extents = append(w.Extents, meta.Extent{Off: off + s.Off, Len: uint32(s.End - s.Off), Kind: meta.ExtentInline, Inline: a.data.Data[s.Off:s.End]})
 	}
 	for _, p := range a.uploads {
 		w.Extents = append(w.Extents, meta.Extent{Off: off, Len: p.block.Len, Kind: meta.ExtentBlock, Block: p.block.ID})
@@ -130,6 +142,7 @@ func (wb *writeBack) finishServerWrite(a *serverWrite, res meta.Result, err erro
 		wb.abandonServerUploads(a)
 		if a.req.deferred {
 			wb.recordLoss(f, err)
+			wb.c.inval.invalidate([]Inval{{Ino: f.ino, Off: a.data.Off, Len: uint64(len(a.data.Data))}}, nil)
 		}
 		wb.c.answer(a.req, nil, err)
 	}

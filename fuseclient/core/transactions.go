@@ -47,11 +47,27 @@ func (d *database) holds(match func(meta.FileLock) bool) bool {
 }
 
 func (d *database) takesTurns() bool {
-	return d.holds(func(l meta.FileLock) bool { return l.Flock && l.Owner == MountLockOwner && l.Kind == meta.LockShared })
+	if !d.isSQLite() {
+		return d.isOpen()
+	}
+	return d.holdsGuard(meta.LockShared)
+}
+
+func (d *database) holdsGuard(kind meta.LockKind) bool {
+	return d.holds(func(l meta.FileLock) bool { return l.Flock && l.Owner == MountLockOwner && l.Kind == kind })
+}
+
+// needsTurn reports whether a lock in the mount's table keeps the turn from moving.
+func (d *database) needsTurn(l meta.FileLock) bool {
+	return isTransactionLock(l) || !d.isSQLite() && l.Start < meta.ExecLockByte
+}
+
+func (d *database) inTransaction() bool {
+	return d.holds(d.needsTurn) || slices.ContainsFunc(d.locking, func(r *request) bool { return !r.done })
 }
 
 func (d *database) hasTransactionOf(owner uint64) bool {
-	return d.holds(func(l meta.FileLock) bool { return isTransactionLock(l) && l.Owner == owner })
+	return d.holds(func(l meta.FileLock) bool { return d.needsTurn(l) && l.Owner == owner })
 }
 
 // beginsTransaction reports whether l is a read lock, other than one that a writer takes to restart the log.
@@ -66,6 +82,8 @@ func (d *database) setLock(r *request, x *meta.SetLock) bool {
 	c, l := d.c, x.Lock
 	c.databases.activate(d)
 	switch {
+	case !d.isSQLite():
+		return d.setMappingLock(r, x)
 	case l.Flock:
 		d.wanted = d.wanted || l.Owner == MountLockOwner // the last connection is closing
 	case l.Ino == d.Index && l.Start >= walindex.FirstLock && l.End <= walindex.LastLock:
@@ -111,13 +129,17 @@ func (d *database) enqueue(r *request, l meta.FileLock, blocks bool) {
 	d.c.databases.activate(d)
 }
 
-// admit reports whether it has answered a request.
+// admit reports whether a request no longer waits for the turn.
 func (d *database) admit(w turnWaiter) bool {
 	c := d.c
 	if d.phase != turnHeld || !d.checked || !c.ses.leasesValid() || d.isDraining() && !d.hasTransactionOf(w.lock.Owner) {
 		return false
 	}
 	d.usedAt = c.now
+	if !d.isSQLite() {
+		d.startLock(w.req)
+		return true
+	}
 	// Another thread of the process has a transaction. It could not unlock while this call waits,
 	// because SQLite holds a mutex. So the call fails, and SQLite repeats it.
 	postponed := d.isDraining() && d.beginsTransaction(w.lock)
@@ -130,7 +152,10 @@ func (d *database) admit(w turnWaiter) bool {
 }
 
 func (d *database) deadlineOf(w turnWaiter) Time {
-	if w.nested {
+	switch {
+	case d.contested:
+		return d.requestedAt + mappingPatience
+	case w.nested:
 		return d.requestedAt + nestedPatience
 	}
 	return d.requestedAt + turnPatience
@@ -141,7 +166,7 @@ func (d *database) deadlineOf(w turnWaiter) Time {
 func (d *database) answerWaiters() {
 	d.waiters = slices.DeleteFunc(d.waiters, func(w turnWaiter) bool {
 		switch {
-		case d.phase != turnRequested || w.blocks:
+		case d.phase != turnRequested || w.blocks || !d.isSQLite() && !d.contested:
 		case w.req.done:
 			d.interrupted = append(d.interrupted, w.lock.Owner)
 		case d.c.now >= d.deadlineOf(w), slices.Contains(d.interrupted, w.lock.Owner):

@@ -33,8 +33,10 @@ type turn struct {
 	phase   turnPhase
 	step    *request // of a turn that is requested or moving
 	checked bool     // the index agrees with the log
-	losses  int      // of the mount, at that check
 	wanted  bool
+
+	contested bool       // see onContested
+	locking   []*request // see startLock
 
 	requestedAt, usedAt Time
 	sliceEnd            Time // 0 before the first unlock, so that a slow start cannot use the slice up
@@ -68,7 +70,7 @@ func (d *database) timers(want func(Time)) {
 
 func (d *database) advance() {
 	now := d.c.now
-	if d.isDraining() && now >= d.sliceEnd+turnDrain && d.holds(isTransactionLock) {
+	if d.isDraining() && now >= d.sliceEnd+turnDrain && d.inTransaction() {
 		d.sliceEnd = now + turnDrain
 	}
 	d.answerWaiters()
@@ -77,8 +79,8 @@ func (d *database) advance() {
 		d.request()
 	case d.phase == turnRequested && !d.step.canceled && !d.takesTurns():
 		d.c.cancel(d.step.id)
-	case d.phase != turnHeld || !d.wanted || d.holds(isTransactionLock):
-	case d.isDraining(), now >= d.usedAt+turnIdle, !d.takesTurns():
+	case d.phase != turnHeld || !d.wanted || d.inTransaction():
+	case d.isDraining(), now >= d.usedAt+turnIdle, !d.takesTurns(), d.damage != nil:
 		d.handOver()
 	}
 }
@@ -90,6 +92,8 @@ func (d *database) newStep(args any, then func(Answer)) *request {
 		case d.lostErr != nil:
 		case a.Err == nil:
 			then(a)
+		case d.phase == turnRequested && errs.Is(a.Err, errs.WouldBlock):
+			d.onContested()
 		default:
 			for _, w := range d.waiters {
 				if !d.checked && !errs.Is(a.Err, errs.Interrupted) { // otherwise the next turn can serve it
@@ -104,20 +108,29 @@ func (d *database) newStep(args any, then func(Answer)) *request {
 
 func (d *database) request() {
 	d.turn = turn{phase: turnRequested, requestedAt: d.c.now, waiters: d.waiters}
-	d.c.dispatch(d.newStep(&meta.SetLock{Lock: meta.TurnLock(d.Index, meta.LockExcl), Wait: true}, d.takeOver))
+	d.askForTurn(d.isSQLite())
+}
+
+func (d *database) askForTurn(wait bool) {
+	d.c.dispatch(d.newStep(&meta.SetLock{Lock: meta.TurnLock(d.Index, meta.LockExcl), Wait: wait}, d.takeOver))
 }
 
 // takeOver resets the index unless the previous holder has sealed it.
 func (d *database) takeOver(Answer) {
 	c := d.c
 	d.phase = turnMoving
-	begin := func(Answer) { d.phase, d.checked, d.losses, d.usedAt = turnHeld, true, c.wb.losses.count, c.now }
+	if !d.isSQLite() {
+		d.dropPages(func(Answer) { d.begin(nil) })
+		return
+	}
+	damage := d.damage
+	begin := func(Answer) { d.begin(damage) }
 	if c.leases.isAuthoritative(d.Index) && c.leases.nodeOf(d.Index).attr.Size < walindex.HeaderSize {
 		begin(Answer{}) // this is the first connection, which builds the index
 		return
 	}
 	check := func(index, log meta.Attr) {
-		if index.Atime == sealOf(index, log) || index.Size < walindex.HeaderSize {
+		if damage == nil && index.Atime == sealOf(index, log) || index.Size < walindex.HeaderSize {
 			begin(Answer{})
 			return
 		}
@@ -127,6 +140,15 @@ func (d *database) takeOver(Answer) {
 	}
 	r := d.newStep(nil, func(Answer) { d.dropPages(func(Answer) { d.stat(check) }) })
 	c.leases.acquire(r, []meta.Grant{{Ino: d.Index, Kind: meta.LeaseWrite}, {Ino: d.Log, Kind: meta.LeaseWrite}}, func(err error) { c.answer(r, nil, err) })
+}
+
+// begin admits transactions, unless the database has suffered another damage than the repaired one.
+func (d *database) begin(repaired error) {
+	if d.damage == repaired {
+		d.damage, d.c.journal.failuresChanged = nil, d.c.journal.failuresChanged || repaired != nil
+	}
+	d.phase, d.checked, d.usedAt = turnHeld, d.damage == nil, d.c.now
+	d.wanted = d.wanted || !d.checked
 }
 
 // handOver publishes the files, and seals the index. A mount that was the only user leaves that out,
@@ -139,11 +161,13 @@ func (d *database) handOver() {
 		return
 	}
 	d.dropPages(func(Answer) {
-		if !d.checked { // an inherited turn cannot seal, but its pages must not arrive in the next turn
-			d.release()
-			return
-		}
-		r := d.newStep(nil, func(Answer) { d.stat(d.seal) })
+		r := d.newStep(nil, func(Answer) {
+			if d.checked && d.isSQLite() {
+				d.stat(d.seal)
+			} else { // an inherited or damaged turn cannot seal, but its pages must not arrive in the next turn
+				d.release()
+			}
+		})
 		c.wb.afterPublishAll(d.files(), r, func(err error) { c.answer(r, nil, err) })
 	})
 }
@@ -158,7 +182,7 @@ func (d *database) seal(index, log meta.Attr) {
 		f, ok := d.c.wb.files.Get(ino)
 		return ok && f.hasError()
 	}
-	if index.Atime == sealOf(index, log) || d.losses != d.c.wb.losses.count || slices.ContainsFunc(d.files(), hasError) {
+	if index.Atime == sealOf(index, log) || !d.checked || slices.ContainsFunc(d.files(), hasError) {
 		d.returnLeases(Answer{})
 		return
 	}

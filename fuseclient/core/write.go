@@ -87,11 +87,14 @@ func (wb *writeBack) dispatchWrite(r *request) {
 	case ok && f.stickyErr != nil:
 		wb.c.answer(r, nil, f.stickyErr)
 		return
-	case ok && f.hasDeferredWrites() && w.Writeback:
+	case ok && f.hasDeferredWrites() && w.isDeferrable():
 		wb.deferWrite(r)
 		return
 	case ok && f.hasDeferredWrites():
 		wb.afterDeferredWrites(w.Ino, r, func() { wb.dispatchWrite(r) })
+		return
+	case w.Only != nil:
+		wb.writeAtServer(r)
 		return
 	case wb.canBuffer(w):
 		wb.bufferOrWait(r)
@@ -99,7 +102,7 @@ func (wb *writeBack) dispatchWrite(r *request) {
 	case w.Append && wb.appends.find(w.Ino) != nil: // an Acquire would wait for the end of this append
 		wb.writeAtServer(r)
 		return
-	case w.Writeback && (wb.c.leases.hasPendingRecall(w.Ino) || wb.c.inval.isInvalidatingPages(w.Ino)):
+	case w.isDeferrable() && (wb.c.leases.hasPendingRecall(w.Ino) || wb.c.inval.isInvalidatingPages(w.Ino)):
 		wb.deferWrite(r)
 		return
 	}
@@ -135,7 +138,7 @@ func (wb *writeBack) dispatchWrite(r *request) {
 // (C7).
 func (wb *writeBack) canBuffer(w *WriteFile) bool {
 	n := wb.c.leases.nodeOf(w.Ino)
-	if n == nil || n.lease != meta.LeaseWrite || n.outsideSubtree {
+	if n == nil || n.lease != meta.LeaseWrite || n.outsideSubtree || w.Base != nil && !n.attrValid {
 		return false
 	}
 	return n.attrValid && wb.c.leases.canBuffer(w.Ino) || !w.Append && wb.blocksInvalidation(n, w)
@@ -212,6 +215,10 @@ func (wb *writeBack) bufferWrite(r *request) {
 	f := wb.ensureFile(w.Ino)
 	if f.stickyErr != nil {
 		wb.c.answer(r, nil, f.stickyErr)
+		return
+	}
+	if w.Base != nil && w.Base.Ctime != wb.c.leases.nodeOf(w.Ino).attr.Ctime { // DataVersion omits buffered writes
+		wb.c.answer(r, nil, errs.E("write", errs.Exist, "the file has changed", nil))
 		return
 	}
 	first, ok := wb.applyWriteToAttr(f, r)

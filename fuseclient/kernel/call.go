@@ -30,6 +30,7 @@ type Call struct {
 	forcesAttrs    atomic.Bool // it is answered, and the kernel will apply the reply unconditionally
 	result         any         // the result of op, once it has succeeded
 	walk           *walk       // what the thread's previous requests have shown, or nil
+	mappable       bool        // op is a read into pages that a mapping can change
 	isRead         bool        // the request is a READ
 	lent           []lentData  // see ReplyFrom
 	source         Backend     // of the plan of a READ in the content mount

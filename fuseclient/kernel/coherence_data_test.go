@@ -361,10 +361,8 @@ func TestInvalidateDuringTruncate(t *testing.T) {
 	<-s.fs.invalidate(s.changeDataOnly(ino, strings.Repeat("b", 8192)), core.Inval{Ino: ino})
 	s.fs.releaseHeld()
 	must(t, <-done)
-	// The page that was dirty is written back as a whole: the mapping had it
-	// before the other mount wrote.
 	got := s.pread(fd, 0, 9000)
-	if want := "x" + strings.Repeat("a", 4095) + strings.Repeat("b", 904); got != want {
+	if want := "x" + strings.Repeat("b", 4999); got != want {
 		t.Errorf("%d bytes beginning with %q, ending with %q", len(got), got[:2], got[len(got)-1:])
 	}
 	p.end()

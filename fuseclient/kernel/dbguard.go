@@ -26,6 +26,7 @@ const (
 	dbNone dbKind = iota
 	dbSQLite
 	dbLMDB
+	dbExclusive // Turso, libmdbx or Realm, which lock the file before they map it: see guardMapping
 )
 
 const (
@@ -42,6 +43,8 @@ func dbKindOf(name string) dbKind {
 		return dbSQLite
 	case name == "lock.mdb", strings.HasSuffix(name, "-lock"):
 		return dbLMDB
+	case strings.HasSuffix(name, "-tshm"), name == "mdbx.lck", strings.HasSuffix(name, "-lck"), strings.HasSuffix(name, ".realm.lock"):
+		return dbExclusive
 	}
 	return dbNone
 }
@@ -142,7 +145,7 @@ func (t *dbGuards) shouldWarn() bool {
 // errs.WouldBlock if the request opens a database that another mount uses.
 func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) error {
 	kind := f.conn.nodes.get(in.NodeId).db
-	if kind == dbNone || l.Flock || l.Kind == meta.Unlocked || l.Start != kind.usageByte() || l.End != l.Start {
+	if kind == dbNone || kind == dbExclusive || l.Flock || l.Kind == meta.Unlocked || l.Start != kind.usageByte() || l.End != l.Start {
 		return nil
 	}
 	// Both databases first try for the exclusive lock, to learn whether they must

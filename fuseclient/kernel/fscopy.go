@@ -20,7 +20,9 @@ const minClone = 1 << 20
 // of the source, and written back the dirty pages of both ranges. After EOPNOTSUPP,
 // which older servers also cause, it copies the bytes itself.
 func (f *fileSystem) CopyFileRange(_ <-chan struct{}, in *fuse.CopyFileRangeIn) (uint32, fuse.Status) {
-	if in.Len < minClone {
+	// Afterwards the kernel discards the first and last page as a whole, with any new stores beside the range.
+	sharesPages := (in.OffOut|in.Len)%uint64(pageSize) != 0 && f.conn.nodes.get(in.NodeIdOut).mapping != mappingUnknown
+	if in.Len < minClone || sharesPages {
 		return 0, fuse.Status(syscall.EOPNOTSUPP)
 	}
 	op := &meta.Clone{

@@ -39,7 +39,9 @@ func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fus
 	if b, ok := f.backend.(WriteOnlyOpener); ok && flags&syscall.O_ACCMODE == syscall.O_WRONLY {
 		open = b.OpenWriteOnly
 	}
-	if open(ino) {
+	// Pages that a writable mapping can reach need twins.
+	needsTwins := flags&syscall.O_ACCMODE == syscall.O_RDWR && !f.conn.directWrites && !f.conn.nodes.get(f.conn.node(ino)).mappable
+	if open(ino) && !needsTwins {
 		out.OpenFlags |= fuse.FOPEN_KEEP_CACHE
 	}
 	out.Fh = handleOf(h.Unique) | uint64(flags&syscall.O_ACCMODE)
@@ -81,6 +83,7 @@ func (f *fileSystem) Release(_ <-chan struct{}, in *fuse.ReleaseIn) {
 	f.conn.forgetHandle(in.Fh)
 	f.appends.byHandle.Delete(in.Fh)
 	f.conn.nodes.closeHandle(in.NodeId)
+	f.conn.releaseTwins(in.NodeId)
 	f.backend.CloseFile(f.ino(in.NodeId))
 }
 
@@ -111,6 +114,11 @@ func (r inPlaceResult) Readv(dst [][]byte) (int, fuse.Status) {
 // planAttempts bounds how often a read is planned.
 const planAttempts = 5
 
+// isOfOldPlan reports whether a failed read should be planned again. An old plan (after a process pause or a
+// long wait for servers) may name blocks that have since been overwritten and deleted. A subtree mount
+// gets errs.Refused for such a block instead of errs.NotExist.
+func isOfOldPlan(err error) bool { return errs.Is(err, errs.NotExist) || errs.Is(err, errs.Refused) }
+
 // isDirectRead reports whether a READ bypasses the page cache. A direct read(2)
 // carries a lock owner; a page fault through the same handle does not.
 func isDirectRead(in *fuse.ReadIn) bool { return in.ReadFlags&fuse.READ_LOCKOWNER != 0 }
@@ -119,14 +127,16 @@ func isDirectRead(in *fuse.ReadIn) bool { return in.ReadFlags&fuse.READ_LOCKOWNE
 func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.ReadResult, fuse.Status) {
 	buf = buf[:min(len(buf), int(in.Size))]
 	op := core.ReadFile{Ino: f.ino(in.NodeId), Off: in.Offset, Len: uint32(len(buf)), Direct: isDirectRead(in)}
+	call := f.conn.call(in.Unique)
 	var n int
+	var plan *core.FilePlan
 	for failures := 0; ; {
-		plan, _, err := do[*core.FilePlan](f, &in.InHeader, op)
-		if err != nil {
+		var err error
+		if plan, _, err = do[*core.FilePlan](f, &in.InHeader, op); err != nil {
 			return nil, status(err)
 		}
 		var overtaken bool
-		if n, overtaken, err = f.fetchData(f.conn.call(in.Unique), op, plan, buf); err == nil && overtaken {
+		if n, overtaken, err = f.fetchData(call, op, plan, buf); err == nil && overtaken {
 			continue
 		} else if err == nil {
 			break
@@ -134,11 +144,7 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 		if status(err) == fuse.EINTR {
 			return nil, fuse.EINTR
 		}
-		// An old plan (after a process pause or a long wait for servers) may
-		// name blocks that have since been overwritten and deleted, so plan
-		// again. A subtree mount gets errs.Refused for such a block instead of
-		// errs.NotExist.
-		if failures++; failures == planAttempts || !errs.Is(err, errs.NotExist) && !errs.Is(err, errs.Refused) {
+		if failures++; failures == planAttempts || !isOfOldPlan(err) {
 			f.conn.log.Error("file data is unreadable; see `agentdrive status`", "inode",
 				uint64(op.Ino), "offset", op.Off, "err", err)
 			return nil, fuse.EIO
@@ -148,8 +154,11 @@ func (f *fileSystem) Read(_ <-chan struct{}, in *fuse.ReadIn, buf []byte) (fuse.
 	if n < 0 || n > len(buf) {
 		return nil, status(errs.E("kernel.read", errs.IO, "backend returned more data than requested", nil))
 	}
-	if size := f.conn.call(in.Unique).raiseTo; size > 0 {
-		f.conn.raiseDuringRead(op.Ino, size)
+	if call.raiseTo > 0 {
+		f.conn.raiseDuringRead(op.Ino, call.raiseTo)
+	}
+	if call.mappable {
+		f.conn.twinRead(call, op, plan, buf[:n])
 	}
 	switch {
 	case op.Direct: // a caller that has read these bytes must not see older ones in a mapping
@@ -189,8 +198,14 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 	if call.direct && !writeback {
 		f.conn.resizes.await(op.Ino) // a busy writer would make the kernel discard every probe
 	}
-	if _, _, err := do[*meta.AttrResult](f, &in.InHeader, op); err != nil {
+	result, err := f.write(&in.InHeader, call, op)
+	if err != nil {
 		return 0, status(err)
+	} else if writeback {
+		return in.Size, fuse.OK
+	}
+	if call.direct {
+		f.conn.dropTwinnedPages(call, op.Ino, pageSpan(writeOffset(op, result), uint64(in.Size)))
 	}
 	switch {
 	case call.raiseTo > 0:
@@ -198,7 +213,30 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 	case call.exposesPadding:
 		f.conn.dropBeforeReply(call)
 	}
+	if result.Attr.Xattrs {
+		f.removeCapabilities(&in.InHeader)
+	}
 	return in.Size, fuse.OK
+}
+
+// write runs a WRITE at the Backend, and keeps the file's twins up to date. A writeback has no result.
+func (f *fileSystem) write(h *fuse.InHeader, call *Call, op core.WriteFile) (*meta.AttrResult, error) {
+	n := f.conn.nodes.get(h.NodeId)
+	if op.Writeback || n.mapping != mappingUnknown {
+		unlock, err := f.conn.twins.lock(call, op.Ino)
+		if err != nil {
+			return nil, err
+		}
+		defer unlock()
+	}
+	if op.Writeback {
+		return nil, f.writeMapped(h, op)
+	}
+	result, _, err := do[*meta.AttrResult](f, h, op)
+	if err == nil && n.mappable && !call.direct {
+		f.twinCachedWrite(call, op.Ino, op.Off, op.Data)
+	}
+	return result, err
 }
 
 // Flush implements fuse.RawFileSystem for close(2). A read-only handle has no

@@ -103,7 +103,8 @@ func (f *fileSystem) lockOf(in *fuse.LkIn) (meta.FileLock, error) {
 	if l.Flock {
 		l.Start, l.End = 0, meta.LockEOF
 	}
-	if l.End >= math.MaxInt64 {
+	// The mount's own locks lie beyond the kernel's offsets. An unlock covers those too, because release 0.6 locked that far.
+	if l.End >= math.MaxInt64 && in.Lk.Typ == syscall.F_UNLCK {
 		l.End = meta.LockEOF
 	}
 	switch in.Lk.Typ {
@@ -170,6 +171,7 @@ func (f *fileSystem) setLock(in *fuse.LkIn, wait bool) fuse.Status {
 	if err := f.guardDatabase(in, l, wait); err != nil {
 		return status(err)
 	}
+	f.guardMapping(in, l)
 	if l.Kind != meta.Unlocked {
 		// Register the owner first, so that a lock granted to an abandoned
 		// request is still released when the file is closed.

@@ -25,7 +25,12 @@ func (f *fileSystem) Fallocate(_ <-chan struct{}, in *fuse.FallocateIn) fuse.Sta
 		return fuse.Status(unix.EOPNOTSUPP)
 	}
 	_, _, err := do[*meta.AttrResult](f, &in.InHeader, op)
-	if call := f.conn.call(in.Unique); call.raiseTo > 0 {
+	call := f.conn.call(in.Unique)
+	if op.Punch && err == nil { // the kernel only zeroes a part of these pages
+		f.conn.dropTwinnedPages(call, op.Ino, pageSpan(op.Off, 1))
+		f.conn.dropTwinnedPages(call, op.Ino, pageSpan(op.Off+op.Len-1, 1))
+	}
+	if call.raiseTo > 0 {
 		f.conn.raiseBeforeReply(call, op.Ino)
 	}
 	return status(err)

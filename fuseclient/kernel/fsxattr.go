@@ -63,6 +63,7 @@ func (f *fileSystem) SetXAttr(_ <-chan struct{}, in *fuse.SetXAttrIn, name strin
 		Cred: f.credOn(&in.InHeader, in.NodeId), Ino: f.ino(in.NodeId), Name: name,
 		Value: slices.Clone(data[:in.Size]), Flags: in.Flags,
 	})
+	f.conn.nodes.update(in.NodeId, func(n *node) { n.noCapabilitiesAt = 0 })
 	return status(err)
 }
 
@@ -73,4 +74,27 @@ func (f *fileSystem) RemoveXAttr(_ <-chan struct{}, h *fuse.InHeader, name strin
 	}
 	_, _, err := do[*meta.EmptyResult](f, h, &meta.RemoveXattr{Cred: f.cred(h), Ino: f.ino(h.NodeId), Name: name})
 	return status(err)
+}
+
+const xattrCapabilities = "security.capability"
+
+// removeCapabilities follows a write to a file that has extended attributes. Linux does this itself, except for
+// direct I/O. The question costs a round trip, so a run of writes repeats it only about once a second.
+func (f *fileSystem) removeCapabilities(h *fuse.InHeader) {
+	var isKnown bool
+	f.conn.nodes.update(h.NodeId, func(n *node) {
+		if isKnown = n.noCapabilitiesAt.within(0); !isKnown {
+			n.noCapabilitiesAt = coarseNow()
+		}
+	})
+	if isKnown {
+		return
+	}
+	ino := f.ino(h.NodeId)
+	if _, _, err := do[*meta.BytesResult](f, h, &meta.GetXattr{Ino: ino, Name: xattrCapabilities}); err != nil {
+		return
+	}
+	if _, _, err := do[*meta.EmptyResult](f, h, &meta.RemoveXattr{Ino: ino, Name: xattrCapabilities}); err != nil {
+		f.conn.log.Warn("fuse: a written file keeps its capabilities", "inode", uint64(ino), "err", err)
+	}
 }

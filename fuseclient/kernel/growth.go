@@ -16,6 +16,9 @@ import (
 // Neither mmap(2) nor a page fault refreshes the kernel's size of a file, and
 // writeback drops what lies beyond that size. So when a READ is the first to learn
 // that another mount has extended the file, the size is raised before its reply.
+//
+// Writeback also zeroes what lies beyond that size in the last page, and those zeros would later look like
+// stores. So the size is raised too if a READ has data there, as it has while an append is being answered.
 
 // observeGrowth sets call.raiseTo if the answer to a page cache READ shows a
 // larger size than any before, and the file may have a writable mapping.
@@ -27,7 +30,14 @@ func (c *conn) observeGrowth(call *Call, op core.ReadFile, a *core.Answer) {
 	stalePages := c.sequencer.hasDrops(op.Ino)
 	c.nodes.update(c.node(op.Ino), func(n *node) {
 		v := &n.view
-		if !n.mappable || plan.Attr.Size <= v.size || plan.Attr.Ctime < v.ctime {
+		if !n.mappable {
+			return
+		}
+		isOwnWrite := func(end uint64) bool { return call.thread == v.changer && end <= v.writtenTo }
+		if end := dataEnd(op.Off, plan.Pieces); end > v.minSize && !isOwnWrite(end) && v.sizeAfterPending(end) == end {
+			call.raiseTo = end
+		}
+		if plan.Attr.Size <= v.size || plan.Attr.Ctime < v.ctime {
 			return
 		}
 		if stalePages && op.Off+uint64(op.Len) < v.size {
@@ -40,6 +50,17 @@ func (c *conn) observeGrowth(call *Call, op core.ReadFile, a *core.Answer) {
 			v.stale.attr.Size = v.size
 		}
 	})
+}
+
+// dataEnd returns the end of the last piece that is no hole, or 0. The pieces begin at the offset at.
+func dataEnd(at uint64, pieces []core.Piece) (end uint64) {
+	for _, p := range pieces {
+		at += uint64(p.Len)
+		if p.Block != nil || p.Data != nil {
+			end = at
+		}
+	}
+	return end
 }
 
 // raiseDuringRead returns when the kernel has the size. It cannot wait for the

@@ -34,10 +34,15 @@ func (r *request) send(reply []byte) bool {
 	if len(r.call.lent) == 0 || len(reply) == outHeaderBytes {
 		return r.to.Send(reply)
 	}
-	pieces, next := make([][]byte, 0, 2*len(r.call.lent)+1), 0
-	for _, l := range r.call.lent {
-		at := outHeaderBytes + l.at
+	return r.to.SendPieces(r.call.withLent(reply, outHeaderBytes))
+}
+
+// withLent returns the parts of a reply whose data begins at the offset start.
+func (c *Call) withLent(reply []byte, start int) [][]byte {
+	pieces, next := make([][]byte, 0, 2*len(c.lent)+1), 0
+	for _, l := range c.lent {
+		at := start + l.at
 		pieces, next = append(pieces, reply[next:at], l.data), at+len(l.data)
 	}
-	return r.to.SendPieces(append(pieces, reply[next:]))
+	return append(pieces, reply[next:])
 }

@@ -24,6 +24,7 @@ type memFS struct {
 	pins         map[meta.Ino]int64
 	opens        map[meta.Ino]int64
 	counts       map[string]int    // requests by name of their type
+	refusal      errs.Kind         // of every write, unless it is 0
 	hanging      func(op any) bool // requests to hold before they are executed
 	delayed      func(op any) bool // answers to hold before they are given
 	held         chan any          // each op held back is announced here
@@ -261,6 +262,9 @@ func (f *memFS) execFile(op any) (any, error) {
 		return f.read(x)
 	case core.WriteFile:
 		return f.write(x)
+	case core.LostPages:
+		f.counts["lost pages"]++
+		return &meta.EmptyResult{}, nil
 	case *meta.GetXattr:
 		n, err := f.get(x.Ino)
 		if err != nil {
@@ -404,6 +408,12 @@ func (f *memFS) write(x core.WriteFile) (any, error) {
 	if err != nil {
 		return nil, err
 	}
+	if x.Base != nil && x.Base.Ctime != n.attr.Ctime {
+		return nil, memErr(errs.Exist)
+	}
+	if f.refusal != 0 {
+		return nil, memErr(f.refusal)
+	}
 	f.counts["write"]++
 	if x.Writeback {
 		f.counts["writeback"]++
@@ -421,7 +431,12 @@ func (f *memFS) write(x core.WriteFile) (any, error) {
 	if end := off + uint64(len(x.Data)); end > uint64(len(n.data)) {
 		n.data = append(n.data, make([]byte, end-uint64(len(n.data)))...)
 	}
-	copy(n.data[off:], x.Data)
+	if x.Only == nil {
+		copy(n.data[off:], x.Data)
+	}
+	for _, s := range x.Only {
+		copy(n.data[off+s.Off:], x.Data[s.Off:s.End])
+	}
 	f.touch(n)
 	return &meta.AttrResult{Attr: n.attr, Off: off}, nil
 }

@@ -27,10 +27,13 @@ type node struct {
 	dir         bool
 	removed     bool // the name at dentry has been removed since
 	mappable    bool // it was opened with O_RDWR, which a writable mapping needs
+	mapping     mappingState
 	db          dbKind
 	attrReaders attrReaders
 	view        attrView
 	listing     *dirCache // nil unless it is a directory
+
+	noCapabilitiesAt coarseTime // see removeCapabilities
 
 	saved       shmstore.Ref
 	lastReplyAt coarseTime // time of the last entry reply
@@ -189,7 +192,7 @@ func (t *nodeTable) addRefs(g replyRefs) {
 	}
 	if g.opened != 0 {
 		t.modify(g.opened, func(n *node) {
-			n.opens++
+			n.opens, n.noCapabilitiesAt = n.opens+1, 0
 			t.noteUse(n)
 		})
 	}
@@ -257,7 +260,9 @@ func (t *nodeTable) forget(id, n uint64) (pins uint64) {
 func (t *nodeTable) closeHandle(id uint64) {
 	t.modify(id, func(x *node) {
 		x.opens -= min(1, x.opens)
-		x.mappable = x.mappable && x.opens > 0
+		if x.opens == 0 {
+			x.mappable, x.mapping = false, mappingUnknown
+		}
 	})
 }
 

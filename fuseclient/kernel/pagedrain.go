@@ -12,14 +12,15 @@ import (
 // Unlike dropPages, it waits for locked pages however long that takes.
 func (c *conn) drainPages(ino meta.Ino, pages span) {
 	c.invalInode(ino, &pages)
-	if !c.hasEpoch {
-		c.awaitWriteback(ino)
-	}
+	c.awaitWriteback(ino)
 }
 
 // awaitWriteback is for kernels before Linux 6.16. They write back a copy of a page, so an invalidation
 // does not wait for a writeback that munmap(2) or close(2) has begun. Its WRITE may not have been read yet.
 func (c *conn) awaitWriteback(ino meta.Ino) {
+	if c.hasEpoch {
+		return
+	}
 	pauses := 0
 	pause := func() {
 		time.Sleep(retryBackoff.Delay(pauses))

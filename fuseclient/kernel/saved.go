@@ -21,17 +21,19 @@ import (
 const savedVersion = 1
 
 const (
-	savedNode          shmstore.Kind = iota + 1 // node id, lookups, flags
-	savedHandle                                 // handleKey, node id, opener or readOnlyHandle
-	savedOwner                                  // lockOwner.key, handle
-	savedGuard                                  // guardKey
-	savedOverlay                                // see noteOverlay
-	savedHolds                                  // JSON: a list of savedHold; or a databaseRecord
-	savedReplayer                               // replayerKey, process
-	savedReplayedUntil                          // no key, Unix nanoseconds
-	savedWatchedName                            // watchedNameKey, inode, mode, and then the name, or without one the path as JSON
-	savedOpenFiles                              // JSON: watchset.OpenFiles
-	savedHiddenUser                             // no key; see watchers.Watches.Hidden
+	savedNode            shmstore.Kind = iota + 1 // node id, lookups, flags
+	savedHandle                                   // handleKey, node id, opener or readOnlyHandle
+	savedOwner                                    // lockOwner.key, handle
+	savedGuard                                    // guardKey
+	savedOverlay                                  // see noteOverlay
+	savedHolds                                    // JSON: a list of savedHold; or a databaseRecord
+	savedReplayer                                 // replayerKey, process
+	savedReplayedUntil                            // no key, Unix nanoseconds
+	savedWatchedName                              // watchedNameKey, inode, mode, and then the name, or without one the path as JSON
+	savedOpenFiles                                // JSON: watchset.OpenFiles
+	savedHiddenUser                               // no key; see watchers.Watches.Hidden
+	savedTwins                                    // see package twins
+	savedTwinsGeneration                          // no key, the generation of the daemon that keeps savedTwins up to date
 )
 
 // Flags of a savedNode. The dbKind is above them.
@@ -178,7 +180,9 @@ func (t *holdTable) saveLocked() {
 	for h := range t.active {
 		s := savedHold{Label: h.label}
 		for _, x := range h.path {
-			s.Way = append(s.Way, savedName{x.key.dir, []byte(x.key.name), x.attr})
+			if t.names[x.key] == x { // otherwise this mount has removed or replaced it
+				s.Way = append(s.Way, savedName{x.key.dir, []byte(x.key.name), x.attr})
+			}
 		}
 		all = append(all, s)
 	}

@@ -79,6 +79,7 @@ type conn struct {
 	writers         writeHandles
 	openDirs        openDirs
 	guards          dbGuards
+	twins           pageTwins
 	saved           *savedStore
 	stats           *connStats
 	epochs          epochs

@@ -23,7 +23,10 @@ func (c *conn) observeData(call *Call, a *core.Answer) {
 		if !op.Direct {
 			c.observeGrowth(call, op, a)
 			c.nodes.update(c.node(op.Ino), func(n *node) {
-				n.paged = true
+				n.paged, call.mappable = true, n.mappable
+				if n.mappable && n.mapping == mappingUnknown {
+					n.mapping = mappingFaulted
+				}
 				n.view.padded = n.view.padded || op.Off+uint64(op.Len) > n.view.minSize
 			})
 		}

@@ -54,6 +54,9 @@ func (m *Mount) handToKeeper(init []byte) error {
 	if err := m.openSaved(); err != nil {
 		return err
 	}
+	if err := c.saveTwins(0); err != nil {
+		return err
+	}
 	if err := c.dev.Keep(scope); err != nil {
 		return err
 	}
@@ -124,6 +127,7 @@ func (m *Mount) restore() error {
 	c.nodes.root.listing = inheritedDirCache()
 	c.events.inherited.since = time.Now().Add(-maxCacheTimeout) // a watch may have been added, and not noticed yet
 	var holds []savedHold
+	var twinsGeneration uint64
 	node := func(id uint64) *node {
 		if c.nodes.m[id] == nil {
 			c.nodes.m[id] = &node{inherited: true}
@@ -162,6 +166,10 @@ func (m *Mount) restore() error {
 			c.events.inherited.since = time.Unix(0, int64(w[3]))
 		case savedHiddenUser:
 			c.events.inherited.hidden = true
+		case savedTwins:
+			return nil
+		case savedTwinsGeneration:
+			twinsGeneration = w[3]
 		case savedWatchedName:
 			c.events.inherited.restoreName(data)
 		case savedOpenFiles:
@@ -178,6 +186,9 @@ func (m *Mount) restore() error {
 		c.saved.refs[key] = ref
 		return nil
 	})
+	if err == nil {
+		err = c.saveTwins(twinsGeneration)
+	}
 	c.holds.saved = nil // do not save until all Holds are restored
 	defer func() { c.holds.saved = c.saved }()
 	for _, s := range holds {

@@ -1,13 +1,16 @@
 package e2e
 
 import (
+	"bufio"
 	"bytes"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 
@@ -178,4 +181,56 @@ func TestFullDisk(t *testing.T) {
 	c.Run("down")
 	c.Up()
 	must(t, c.Mount("demo", "d"), "rm", "blocks")
+}
+
+// Small commits fit into the metadata, but the index of the log needs a block.
+func TestWALOnAFullDisk(t *testing.T) {
+	cluster.Need(t, "python3")
+	c, small := upOnSmallDisk(t, "1G")
+	m := c.Mount("demo", "a")
+	const script = `
+import sqlite3, subprocess, sys
+db = sqlite3.connect("db", isolation_level=None)
+db.executescript("pragma journal_mode=wal; create table t(x); pragma wal_checkpoint(truncate); pragma synchronous=full")
+print("ready", flush=True)
+for row in sys.stdin:
+    db.execute("insert into t values (?)", (int(row),))
+    subprocess.run([sys.executable, "-c", "import sqlite3; sqlite3.connect('db').execute('select * from t')"], check=True)
+    print("committed", flush=True)
+`
+	server := exec.Command("python3", "-c", script)
+	server.Dir, server.Stderr = m, os.Stderr
+	in, inErr := server.StdinPipe()
+	out, outErr := server.StdoutPipe()
+	if err := errors.Join(inErr, outErr, server.Start()); err != nil {
+		t.Fatal(err)
+	}
+	stop := sync.OnceValue(func() error { return errors.Join(in.Close(), server.Wait()) })
+	defer stop()
+	lines := bufio.NewScanner(out)
+	commit := func(row int) {
+		fmt.Fprintln(in, row)
+		if !lines.Scan() {
+			t.Fatalf("row %d was not committed", row)
+		}
+	}
+	lines.Scan()
+	c.Do("sync", m)
+	undo := fillDisk(t, small, 200<<20)
+	if _, err := appendSynced(c.Mount("demo", "b")+"/filler", 100_000, 10_000); !errors.Is(err, syscall.ENOSPC) {
+		t.Fatalf("the disk does not fill: %v", err)
+	}
+	for _, row := range []int{1, 2, 4} {
+		commit(row)
+		if c.Run("sync", m).Code == 0 {
+			t.Fatalf("the index was stored after row %d", row)
+		}
+	}
+	undo()
+	commit(8)
+	if err := stop(); err != nil {
+		t.Fatal(err)
+	}
+	const check = "import sqlite3; assert sqlite3.connect('db').execute('select sum(x) from t').fetchone() == (15,)"
+	must(t, m, "python3", "-c", check)
 }

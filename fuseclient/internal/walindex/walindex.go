@@ -11,6 +11,9 @@ const FirstLock, LastLock = 120, 127
 // that holds them exclusively uses the index without locking it.
 const SharedByte = 1<<30 + 2
 
+// IsMainLock reports whether a lock that starts at this offset is one of SQLite's on a database, in any journal mode.
+func IsMainLock(start uint64) bool { return start >= SharedByte-2 && start <= SharedByte }
+
 // Sizes of the headers.
 const (
 	HeaderSize    = 136

@@ -63,7 +63,7 @@ const (
 
 var databases = []database{
 	{ // SQLCipher encrypts the header of the main file, but not those of the other files
-		Unit{{"*", Data}, {"*-wal", Journal}, {"*-journal", Journal}, {"*-shm", Scratch}},
+		Unit{{"*", Data}, {"*-wal", Journal}, {"*-journal", Journal}, {"*-shm", Scratch}, {"*-tshm", Scratch}},
 		[]string{sqliteMagic, "\x37\x7f\x06\x82", "\x37\x7f\x06\x83", "\xd9\xd5\x05\xf9\x20\xa1\x63\xd7", "\x18\xe2\x2d\x00"},
 	},
 	{Unit{{"*", Data}, {"*.wal", Journal}}, []string{"DUCK"}},

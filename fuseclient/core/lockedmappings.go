@@ -1,0 +1,75 @@
+package core
+
+import (
+	"slices"
+
+	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
+)
+
+// A program that locks a file which it has mapped for shared writing may coordinate its processes through that
+// memory, which is coherent only within one mount. So the file counts as a database that consists of only
+// an index. Every lock on the file needs the turn, and the mount keeps the turn while any lock is held.
+
+// GuardMapping precedes each lock of such a file. Answer: *meta.EmptyResult.
+type GuardMapping struct {
+	Ino meta.Ino
+	// Exclusive is for a store that keeps a lock for as long as it is open. Even
+	// a blocking request fails then, instead of waiting for the other mount to close the store.
+	Exclusive bool
+}
+
+// mappingPatience is how long a request that does not block waits for another mount to give up the turn.
+const mappingPatience = Time(1e9)
+
+func (d *database) isSQLite() bool { return d.Main != d.Index }
+
+func (ds *databases) guardMapping(g GuardMapping) {
+	d := ds.of(g.Ino)
+	if d == nil && ds.c.prefetch.version >= meta.ClusterV6 && ds.c.cfg.Open.Capability.Mode == meta.ReadWrite {
+		d = ds.open(Database{Main: g.Ino, Log: g.Ino, Index: g.Ino})
+	}
+	if d != nil {
+		d.exclusive = g.Exclusive
+	}
+}
+
+// setMappingLock reports whether it has taken over a request.
+func (d *database) setMappingLock(r *request, x *meta.SetLock) bool {
+	switch {
+	case x.Lock.Start >= meta.ExecLockByte:
+		return false
+	case x.Lock.Kind == meta.Unlocked:
+		d.noteUnlock()
+		return false
+	}
+	d.enqueue(r, x.Lock, x.Wait && !d.exclusive)
+	return true
+}
+
+// startLock lets a request that has the turn compete with the file's other locks.
+func (d *database) startLock(r *request) {
+	d.locking = append(slices.DeleteFunc(d.locking, func(o *request) bool { return o.done }), r)
+	d.c.locks.setLock(r, r.args.(*meta.SetLock))
+}
+
+// onContested queues for a turn that another mount has. Only that wait counts against mappingPatience, so
+// that slow servers do not make a lock fail.
+func (d *database) onContested() {
+	d.contested, d.requestedAt = true, d.c.now
+	if d.exclusive {
+		d.c.emitNotice(d.c.ses.state(), errs.E("lock.set", errs.WouldBlock, "this database works from one mount at a time", nil),
+			"another mount has the database open; `agentdrive locks DRIVE` names that mount")
+	}
+	d.askForTurn(true)
+}
+
+// dropIdleTurn reports whether the end of the session harms nobody, because no program holds a lock.
+func (d *database) dropIdleTurn() bool {
+	if d.isSQLite() || d.inTransaction() || d.phase != turnFree && d.phase != turnHeld {
+		return false
+	}
+	d.c.locks.set(meta.TurnLock(d.Index, meta.Unlocked), false)
+	d.turn = turn{waiters: d.waiters}
+	return true
+}
