@@ -36,10 +36,11 @@ var (
 // world has three members and two relays, in virtual time. The client's link has 80 ms of delay.
 type world struct {
 	*testing.T
-	net    *memnet.Net
-	key    *trust.Key
-	client *Client
-	relays []string
+	net     *memnet.Net
+	key     *trust.Key
+	client  *Client
+	relays  []string
+	servers []*Server
 
 	onLink, lateCopies, waits atomic.Int64
 	relay                     atomic.Pointer[string] // the host that was dialled last
@@ -108,7 +109,7 @@ func (w *world) startRelay(host string, addresses map[chunk.ServerID]string) {
 		s.Close()
 		mux.Close()
 	})
-	w.relays = append(w.relays, host+":1")
+	w.relays, w.servers = append(w.relays, host+":1"), append(w.servers, s)
 }
 
 func (w *world) dial(ctx context.Context, address string) (net.Conn, error) {
@@ -250,6 +251,19 @@ func TestWritesHoldBoundedMemoryForABoundedTime(t *testing.T) {
 			}
 		}
 		w.roundTrip(1 << 20)
+
+		// The end of the connection ends such a write too.
+		s, err := w.client.begin(w.Context(), &req)
+		w.check(err)
+		w.check(w.client.queue.send(s, data))
+		w.check(receive(s, new(reply)))
+		w.client.dialer.current.Load().Close()
+		time.Sleep(time.Second)
+		for _, server := range w.servers {
+			if !server.budget.TryAcquire(serverMemory) {
+				w.Error("a relay holds memory for a closed connection")
+			}
+		}
 	})
 }
 

@@ -114,7 +114,7 @@ func (l listener) Accept() (net.Conn, error) {
 		return nil, err
 	}
 	_, _ = io.WriteString(conn, rpc.RelayStart) // it fits the socket's buffer, and the next write fails too
-	return newCaller(&l.server.cfg, l.server.budget, conn)
+	return newCaller(l.server, conn)
 }
 
 // caller is the connection of one client. It has its own view of the members, because a member may refuse only this client.
@@ -126,7 +126,8 @@ type caller struct {
 	readers *blockio.Readers
 	memory  map[bool]*semaphore.Weighted // of reads, by request.cold
 	writing *semaphore.Weighted          // writeMemory
-	budget  *semaphore.Weighted          // the server's
+	server  *Server
+	closing sync.Once
 	queue   dataQueue
 
 	mu         sync.Mutex // guards the fields below; held while the map is fetched
@@ -141,11 +142,12 @@ type callerAddr struct {
 	caller *caller
 }
 
-func newCaller(cfg *ServerConfig, budget *semaphore.Weighted, conn net.Conn) (*caller, error) {
+func newCaller(server *Server, conn net.Conn) (*caller, error) {
+	cfg := &server.cfg
 	c := &caller{
 		Conn: pacedconn.New(conn, serverPatience), cfg: cfg, servers: members.New(cfg.Dial), queue: make(dataQueue, 1), strangers: map[chunk.ServerID]bool{},
 		memory:  map[bool]*semaphore.Weighted{false: semaphore.NewWeighted(readMemory), true: semaphore.NewWeighted(readMemory)},
-		writing: semaphore.NewWeighted(writeMemory), budget: budget,
+		writing: semaphore.NewWeighted(writeMemory), server: server,
 	}
 	var err error
 	if c.writer, err = blockio.NewWriter(blockio.WriterConfig{Stores: c.servers}); err == nil {
@@ -156,8 +158,12 @@ func newCaller(cfg *ServerConfig, budget *semaphore.Weighted, conn net.Conn) (*c
 
 func (c *caller) RemoteAddr() net.Addr { return callerAddr{c.Conn.RemoteAddr(), c} }
 
+// Close does not wait for the writer: a write may be waiting for a grant, and gRPC ends its stream only after Close has returned.
 func (c *caller) Close() error {
-	return errors.Join(c.Conn.Close(), c.writer.Close(), c.servers.Close())
+	c.closing.Do(func() {
+		c.server.calls.Go(func() { _ = errors.Join(c.writer.Close(), c.servers.Close()) }) // they fail only to close a client
+	})
+	return c.Conn.Close()
 }
 
 // serve returns an error only if the stream is broken.
@@ -220,7 +226,7 @@ func (c *caller) read(s rpc.FrameStream, req *request) error {
 	if err := chunk.CheckRange("block.relay", req.id, 0, req.length, chunk.MaxBlock); err != nil {
 		return send(s, failure(err))
 	}
-	for _, memory := range []*semaphore.Weighted{c.memory[req.cold], c.budget} {
+	for _, memory := range []*semaphore.Weighted{c.memory[req.cold], c.server.budget} {
 		if err := memory.Acquire(s.Context(), int64(req.length)); err != nil {
 			return err
 		}
@@ -246,10 +252,10 @@ func (c *caller) write(s timedStream, req *request) error {
 	}
 	endWriting := sync.OnceFunc(func() { c.writing.Release(size) })
 	defer endWriting()
-	if !c.budget.TryAcquire(size) {
+	if !c.server.budget.TryAcquire(size) {
 		return send(s, failure(errNoMemory))
 	}
-	defer c.budget.Release(size)
+	defer c.server.budget.Release(size)
 	data, err := receiveData(s)
 	if err != nil {
 		return err
