@@ -30,6 +30,8 @@
 //	3. decide        decide        decisions  decide.go, and the files that it lists
 //	4. build         buildPatch    Patch      patch.go, times.go
 //
+// Stages 1 and 3 also note the changes that can make git run a program (gitprograms.go).
+//
 // An undo first replays the history to build its base and theirs (undo.go), and a restore lays a
 // past path over theirs (restore.go). Both then run the same stages, so a rule for contents,
 // renames, databases or git repositories holds for every operation that merges contents. A

@@ -18,6 +18,7 @@ import (
 // programFinder finds such changes between two sides.
 type programFinder struct {
 	old, new *pathCache
+	base     side // from which new stems; it may be old
 	contents *Contents
 	dirs     map[string]programDir // by path; the root is ""
 }
@@ -34,8 +35,8 @@ type programDir struct {
 	wasOrdinary bool // so its hooks or settings, which no diff has named, now take effect
 }
 
-func newProgramFinder(old, new side, contents *Contents) *programFinder {
-	return &programFinder{newPathCache(old), newPathCache(new), contents, map[string]programDir{}}
+func newProgramFinder(base, old, new side, contents *Contents) *programFinder {
+	return &programFinder{newPathCache(old), newPathCache(new), base, contents, map[string]programDir{}}
 }
 
 // find returns the paths of the changes in d that can make git run a program. d is at the path at, and may be nil.
@@ -85,9 +86,7 @@ func (g *programFinder) enter(above programDir, at string, old, new *File) progr
 		dir.was = oldSide.find(above.was, path.Base(at))
 	}
 	if dir.was == nil && new.isDir() && !above.inGitDir && !isDotGit(at) { // a renamed project keeps its hooks
-		if moved := oldSide.fileIfExists(g.new.side.ref(new.Ino).Ino); sameFile(moved, new) {
-			dir.was = moved
-		}
+		dir.was = g.renamedFrom(new)
 	}
 	if !isDotGit(at) && !g.new.side.isGitDir(new) && !oldSide.isGitDir(dir.was) {
 		return dir
@@ -96,6 +95,19 @@ func (g *programFinder) enter(above programDir, at string, old, new *File) progr
 	dir.isWorktree = above.inGitDir && path.Dir(at) == above.gitDir+"/worktrees"
 	dir.wasOrdinary = !isDotGit(at) && !oldSide.isGitDir(dir.was) && slices.ContainsFunc([]string{"config", "hooks", "commondir"}, oldSide.has(dir.was))
 	return dir
+}
+
+// renamedFrom returns the old side's version of a directory that has a new path, or nil. It asks the base first:
+// the target gives the number of a new directory to its own new files, and a plan that has read those does not last.
+func (g *programFinder) renamedFrom(dir *File) *File {
+	ino := g.new.side.ref(dir.Ino).Ino
+	if !sameFile(g.base.fileIfExists(ino), dir) {
+		return nil
+	}
+	if old := g.old.side.fileIfExists(ino); sameFile(old, dir) {
+		return old
+	}
+	return nil
 }
 
 // runsProgram judges the file f at the path at, which is in dir. f is nil if the path was removed.
