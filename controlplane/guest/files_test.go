@@ -168,6 +168,9 @@ func TestMultipartUpload(t *testing.T) {
 		}
 		parts = append(parts, text)
 	}
+	if _, err := os.Stat(filepath.Join(s.dir, "real", ".agentdrive-tmp-"+u.ID)); err != nil {
+		t.Errorf("merges would take the parts: %v", err)
+	}
 	all := strings.Join(parts, ",")
 	s.run([]step{
 		{"GET", "/filesystem-multipart", "", 200, u.ID},
@@ -194,7 +197,7 @@ func TestMultipartUpload(t *testing.T) {
 		{"POST", "/filesystem-multipart/initiate/real", "", 422, "not a regular file"},
 	})
 	for _, dir := range []string{"real", "new"} {
-		left, err := filepath.Glob(filepath.Join(s.dir, dir, ".upload-*"))
+		left, err := filepath.Glob(filepath.Join(s.dir, dir, ".*"))
 		if err != nil || len(left) > 0 {
 			t.Errorf("left behind: %q, %v", left, err)
 		}

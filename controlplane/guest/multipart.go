@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"agentdrive/internal/errs"
+	"agentdrive/metaserver/meta"
 )
 
 // uploadIdle is how long an upload without a new part is kept.
@@ -24,7 +25,8 @@ const uploadIdle = 24 * time.Hour
 
 // uploads are the files that arrive in parts. Parts wait in a hidden directory
 // beside their target: on the same filesystem, so that large files never pass
-// through the sandbox's memory or its scratch space.
+// through the sandbox's memory or its scratch space. On a drive, its name keeps
+// the directory out of diffs and merges, and a rollback from changing a part.
 type uploads struct {
 	mu  sync.Mutex // guards all, and the fields of every upload
 	all map[string]*upload
@@ -81,7 +83,7 @@ func (h *Handler) initiateUpload(c *call) error {
 	id := strings.ToLower(rand.Text())
 	u := &upload{
 		ID: id, Path: path, Permissions: mode, InitiatedAt: time.Now(), touched: time.Now(),
-		Parts: map[int]*uploadedPart{}, dir: filepath.Join(filepath.Dir(path), ".upload-"+id),
+		Parts: map[int]*uploadedPart{}, dir: filepath.Join(filepath.Dir(path), meta.TempPrefix+id),
 	}
 	if err := h.makeDirs(filepath.Dir(path)); err != nil {
 		return refused("upload", err)
