@@ -21,6 +21,8 @@ var randomActions = []randomAction{
 	{"go on in a fork", (*randomRun).switchToFork},
 	{"move", (*randomRun).moveDrive},
 	{"back up", (*randomRun).backUp},
+	{"interrupt an upload", func(r *randomRun, d *randomDrive) { r.interrupt(d, true, startUpload) }},
+	{"interrupt a database", func(r *randomRun, d *randomDrive) { r.interrupt(d, true, startDatabase) }},
 }
 
 // answerOf runs a command with --json.
@@ -39,7 +41,7 @@ func (r *randomRun) newestEntry(d *randomDrive, path string) logEntry {
 
 // undoFrom undoes what one mount has done since the start of a turn.
 func (r *randomRun) undoFrom(d *randomDrive, start logEntry, flags ...string) {
-	r.do(append([]string{"drive", "undo", d.name, "--by", start.Actor, "--since", start.ID}, flags...)...)
+	r.doUnderFault(d, append([]string{"drive", "undo", d.name, "--by", start.Actor, "--since", start.ID}, flags...)...)
 }
 
 // noteEntry saves the present state under the newest ID, as a program does after each turn of an agent.
@@ -63,7 +65,7 @@ func (r *randomRun) undoTurn(d *randomDrive) {
 	r.undoFrom(d, start, "--path", choose(r, []string{"/", zone[0]}))
 	r.expect(d, zone[0], before.plain)
 	r.turn(d, 1-mount, zone[1])
-	r.do("drive", "redo", d.name)
+	r.doUnderFault(d, "drive", "redo", d.name)
 	r.expect(d, zone[0], after)
 }
 
@@ -82,7 +84,7 @@ func (r *randomRun) undoTurns(d *randomDrive) {
 		r.expect(d, "/", states[i].plain)
 	}
 	for _, s := range states[1 : 2+r.IntN(len(starts))] {
-		r.do("drive", "redo", d.name)
+		r.doUnderFault(d, "drive", "redo", d.name)
 		r.expect(d, "/", s.plain)
 	}
 }
@@ -95,9 +97,9 @@ func (r *randomRun) restoreEntry(d *randomDrive) {
 	before := r.copyOf(d.plain)
 	for _, s := range []savedState{last, choose(r, d.entries)} {
 		path := choose(r, []string{"/", zone})
-		r.do("drive", "restore", d.name, path, "--at", s.name)
+		r.doUnderFault(d, "drive", "restore", d.name, path, "--at", s.name)
 		r.expect(d, path, s.plain)
-		r.do("drive", "redo", d.name)
+		r.doUnderFault(d, "drive", "redo", d.name)
 		r.expect(d, "/", before)
 	}
 }
@@ -106,7 +108,7 @@ func (r *randomRun) restoreEntry(d *randomDrive) {
 func (r *randomRun) anySnapshot(d *randomDrive) savedState {
 	r.work(d)
 	s := savedState{r.newName("snapshot"), r.copyOf(d.plain)}
-	r.do("drive", "snapshot", d.name, s.name)
+	r.doUnderFault(d, "drive", "snapshot", d.name, s.name)
 	d.snapshots = append(d.snapshots, s)
 	r.work(d)
 	return choose(r, d.snapshots)
@@ -115,7 +117,7 @@ func (r *randomRun) anySnapshot(d *randomDrive) savedState {
 func (r *randomRun) rollBack(d *randomDrive) {
 	s := r.anySnapshot(d)
 	before := r.copyOf(d.plain)
-	r.do("drive", "rollback", d.name, "--at", s.name)
+	r.doUnderFault(d, "drive", "rollback", d.name, "--at", s.name)
 	r.expect(d, "/", s.plain)
 	if r.IntN(2) == 0 {
 		r.do("drive", "undo", d.name, "--by", "rollback/"+s.name, "--since", r.newestEntry(d, "/").ID)
@@ -156,7 +158,7 @@ func (r *randomRun) wantDiff(version, from, to string) {
 func (r *randomRun) forkOf(d *randomDrive) *randomDrive {
 	r.work(d)
 	name := r.newName("fork")
-	r.do("drive", "fork", d.name, name)
+	r.doUnderFault(d, "drive", "fork", d.name, name)
 	return r.open(name, d.plain)
 }
 
@@ -173,7 +175,7 @@ func (r *randomRun) mergeFork(d *randomDrive) {
 			r.check(d)
 		}
 		for _, command := range shuffled(r, []string{"merge", "update"}) {
-			r.do("drive", command, fork.name)
+			r.doUnderFault(d, "drive", command, fork.name)
 			if command == "merge" {
 				r.expect(d, zone[0], fork.plain)
 			} else {
@@ -229,7 +231,7 @@ func (r *randomRun) copyLargest(version, plain string, to *randomDrive) {
 	for _, path := range paths[:2] {
 		if tree[path].Mode.IsRegular() {
 			name := filepath.Join(choose(r, zones), r.newName("copy"))
-			r.do("cp", version+":"+path, to.name+":"+name)
+			r.doUnderFault(to, "cp", version+":"+path, to.name+":"+name)
 			must(r.t, "", "cp", "--preserve=mode", plain+path, to.plain+name)
 		}
 	}
@@ -238,7 +240,7 @@ func (r *randomRun) copyLargest(version, plain string, to *randomDrive) {
 // switchToFork deletes the drive, so that the later actions work on a chain of forks.
 func (r *randomRun) switchToFork(d *randomDrive) {
 	s, name := r.anySnapshot(d), r.newName("fork")
-	r.do("drive", "fork", d.name, name, "--at", s.name)
+	r.doUnderFault(d, "drive", "fork", d.name, name, "--at", s.name)
 	r.discard(d)
 	r.drive = r.open(name, s.plain)
 	if listed := answerOf[struct{ Drives []struct{ Name string } }](r, "drive", "list"); len(listed.Drives) != 1 || listed.Drives[0].Name != name {
@@ -247,8 +249,12 @@ func (r *randomRun) switchToFork(d *randomDrive) {
 }
 
 func (r *randomRun) moveDrive(d *randomDrive) {
-	other := 3 - r.groupOf(d)
 	r.work(d)
+	r.moveFamily(d)
+}
+
+func (r *randomRun) moveFamily(d *randomDrive) {
+	other := 3 - r.groupOf(d)
 	r.c.WaitFor("healthy") // a move is refused while a server is down
 	r.do("drive", "move", d.name, "--group", fmt.Sprint(other))
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"io"
 	"io/fs"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -139,4 +140,15 @@ func (r *randomRun) changeArgs(plain, zone string, names []string) changeArgs {
 // newData returns lines that no other write has. Most files are small enough to be stored in the metadata.
 func (r *randomRun) newData() []byte {
 	return bytes.Repeat([]byte(r.newName("the line ")+"\n"), choose(r, []int{1, 1, 1, 3, 500, 20000}))
+}
+
+// newBytes returns data that does not compress.
+func (r *randomRun) newBytes(size int) []byte {
+	var seed [32]byte
+	for i := range seed {
+		seed[i] = byte(r.Uint32())
+	}
+	data := make([]byte, size)
+	_, _ = rand.NewChaCha8(seed).Read(data) // never fails
+	return data
 }

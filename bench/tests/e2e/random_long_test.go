@@ -9,27 +9,43 @@ import (
 	"io/fs"
 	"maps"
 	"math/rand/v2"
+	"os"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 var (
 	randomSeed   = flag.Uint64("random.seed", 0, "repeat this seed of TestRandomWorkWithNewSeeds")
 	randomSeeds  = flag.Int("random.seeds", 10, "how many new seeds TestRandomWorkWithNewSeeds takes")
 	randomRounds = flag.Int("random.rounds", 3, "how often a seed runs each action and fault")
+	randomOnly   = flag.String("random.only", "", "run only the actions whose names contain this text")
 )
 
 func TestRandomWorkWithNewSeeds(t *testing.T) {
-	cluster.Need(t)
+	cluster.Need(t, "sqlite3")
+	need.Admin(t)
 	s3 := startMinIO(t)
-	actions := append(slices.Clone(randomActions), randomAction{"push to a bucket", func(r *randomRun, _ *randomDrive) { r.pushToBucket(s3) }})
+	actions := append(slices.Clone(randomActions),
+		randomAction{"push to a bucket", func(r *randomRun, _ *randomDrive) { r.pushToBucket(s3) }},
+		// A change of the leader may divide a record.
+		randomAction{"interrupt long appends", func(r *randomRun, d *randomDrive) { r.interrupt(d, false, startAppends) }})
+	actions = slices.DeleteFunc(actions, func(a randomAction) bool { return !strings.Contains(a.name, *randomOnly) })
 	run := func(seed uint64) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			t.Logf("repeat with -random.seed=%d", seed)
-			newRandomRun(t, seed).run(actions, *randomRounds)
+			c := cluster.New(t, randomCluster())
+			for _, dir := range chunkDirs(c) {
+				noError(t, os.MkdirAll(dir, 0o700))
+				must(t, "/", "mount", "-t", "tmpfs", "-o", "mode=700,"+roomyDisk, "disk", dir)
+			}
+			r := newRandomRun(t, c, seed)
+			r.interruptions, r.shortages = interruptions, append(r.shortages, (*randomRun).fullDisks)
+			r.run(actions, *randomRounds)
 		})
 	}
 	if *randomSeed != 0 {
@@ -38,6 +54,49 @@ func TestRandomWorkWithNewSeeds(t *testing.T) {
 	}
 	for range *randomSeeds {
 		run(1 + rand.Uint64N(1<<32))
+	}
+}
+
+const roomyDisk = "size=4G"
+
+func chunkDirs(c *cluster.Cluster) (dirs []string) {
+	for id := range 3 {
+		dirs = append(dirs, fmt.Sprint(c.Data, "/chunkserver-", id+1))
+	}
+	return dirs
+}
+
+// fullDisks shrinks the disks of the chunk servers, and then fills the segments that those have allocated.
+func (r *randomRun) fullDisks(d *randomDrive) func() {
+	for _, dir := range d.mounts {
+		r.do("sync", dir)
+	}
+	r.c.WaitFor("healthy")
+	for _, dir := range chunkDirs(r.c) {
+		var st syscall.Statfs_t
+		noError(r.t, syscall.Statfs(dir, &st))
+		must(r.t, "/", "mount", "-o", fmt.Sprint("remount,size=", int64(st.Blocks-st.Bfree)*st.Bsize+8<<20), dir)
+	}
+	ballast, file := r.newName("ballast"), r.t.TempDir()+"/file"
+	r.do("drive", "create", ballast)
+	for _, size := range []int{16 << 20, 1 << 20, 20 << 10} {
+		noError(r.t, os.WriteFile(file, r.newBytes(size), 0o644))
+		for i := 0; ; i++ {
+			if result := r.c.Run("cp", file, fmt.Sprintf("%s:/%d-%d", ballast, size, i)); result.Code != 0 {
+				wantFailure(r.t, result, "space")
+				break
+			} else if i == 100 {
+				r.t.Fatal("the disks do not fill")
+			}
+		}
+	}
+	r.drive.entries = nil // histories give way to a full disk
+	return func() {
+		for _, dir := range chunkDirs(r.c) {
+			must(r.t, "/", "mount", "-o", "remount,"+roomyDisk, dir)
+		}
+		r.c.WaitFor("healthy")
+		r.do("drive", "delete", ballast)
 	}
 }
 

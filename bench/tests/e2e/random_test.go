@@ -21,10 +21,11 @@ import (
 //	randomActions  random_commands_test.go  commands
 //	fileChanges    random_files_test.go     system calls; specialNames has the names
 //	randomFaults   random_faults_test.go    faults
+//	interruptions  random_programs_test.go  commands that strike while an upload or a database is at work
 
 func TestRandomWork(t *testing.T) {
-	cluster.Need(t)
-	newRandomRun(t, 1).run(randomActions, 1)
+	cluster.Need(t, "sqlite3")
+	newRandomRun(t, cluster.New(t, randomCluster()), 3).run(randomActions, 1)
 }
 
 // randomAction is a few commands and file changes, after which the drive must equal its plain directory.
@@ -42,6 +43,11 @@ type randomRun struct {
 	drive  *randomDrive // of the next action
 	serial int
 	faults []randomFault // those that are still to come in this round
+	spared bool          // no fault strikes now
+
+	// The fixed seed has only a part of these.
+	interruptions []interruption
+	shortages     []shortage
 }
 
 // randomDrive is a drive with a history, and the plain directory that it must equal.
@@ -50,14 +56,21 @@ type randomDrive struct {
 	mounts      [2]string    // each is an actor of its own
 	snapshots   []savedState // by name
 	entries     []savedState // by the ID that was the newest in the log
+	hadLosses   bool         // its mounts may have lost writes to a shortage
 }
 
 // savedState is a copy of a plain directory, with the name by which the drive knows that state.
 type savedState struct{ name, plain string }
 
-func newRandomRun(t *testing.T, seed uint64) *randomRun {
-	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3, Groups: 2})
+func randomCluster() cluster.Options { return cluster.Options{Bin: binary, Nodes: 3, Groups: 2} }
+
+// newRandomRun starts the cluster c.
+func newRandomRun(t *testing.T, c *cluster.Cluster, seed uint64) *randomRun {
+	c.Up()
+	c.WaitFor("healthy")
 	r := &randomRun{Rand: rand.New(rand.NewPCG(seed, 0)), t: t, c: c, plain: t.TempDir()}
+	r.interruptions = interruptions[:2]
+	r.shortages = slices.Repeat([]shortage{(*randomRun).tightQuota}, 3) // each hits another write
 	r.do("drive", "create", "first")
 	r.drive = r.open("first", t.TempDir())
 	for _, zone := range zones {
@@ -78,6 +91,7 @@ func (r *randomRun) run(actions []randomAction, rounds int) {
 		}
 		for len(r.faults) > 0 {
 			r.work(r.drive)
+			r.aimNextFault(r.drive, false)()
 		}
 	}
 	r.checkNewMount(r.drive.name, r.drive.plain)
@@ -118,7 +132,9 @@ func (r *randomRun) open(name, plain string) *randomDrive {
 
 func (r *randomRun) discard(d *randomDrive) {
 	for _, dir := range d.mounts {
-		r.do("umount", dir)
+		if result := r.c.Run("umount", dir); result.Code != 0 && !(d.hadLosses && strings.Contains(result.Stderr, "lost")) {
+			r.t.Fatal(result)
+		}
 	}
 	r.do("drive", "delete", d.name)
 }
