@@ -44,13 +44,6 @@ func wantTree(t *testing.T, dir string, want map[string]string) {
 	}
 }
 
-func wantOutput(t *testing.T, r cluster.Result, stdout string) {
-	t.Helper()
-	if r.Code != 0 || !strings.Contains(r.Stdout, stdout) {
-		t.Fatalf("want success with %q: %v", stdout, r)
-	}
-}
-
 func TestImportAndRefresh(t *testing.T) {
 	cluster.Need(t)
 	s3, proxy := startMinIO(t), startS3Proxy(t)

@@ -126,6 +126,13 @@ func wantFailure(t *testing.T, r cluster.Result, text string) {
 	}
 }
 
+func wantOutput(t *testing.T, r cluster.Result, stdout string) {
+	t.Helper()
+	if r.Code != 0 || !strings.Contains(r.Stdout, stdout) {
+		t.Fatalf("want success with %q: %v", stdout, r)
+	}
+}
+
 func noError(t testing.TB, err error) {
 	t.Helper()
 	if err != nil {
