@@ -263,7 +263,7 @@ func (fl *fileLocks) onLockReply(o *op, abandoned bool, err error) {
 
 // sendLock sends a locally decided lock to the servers.
 func (fl *fileLocks) sendLock(n *node, l meta.FileLock, fn func()) {
-	u := &op{body: &meta.SetLock{Lock: l}}
+	u := &op{body: &meta.SetLock{Lock: l}, handsOver: fn != nil, onWithdrawn: fn}
 	u.done = func(_ meta.Result, err error) {
 		if fn == nil {
 			fl.onLockReply(u, false, err)
@@ -374,6 +374,7 @@ func (fl *fileLocks) onSessionLost(err *errs.Error) {
 			f.mountLockLost = f.mountLockLost || l.Owner == MountLockOwner
 		}
 	}
+	fl.dropHandOvers()
 	var waits []*lockWait
 	fl.c.leases.table.Scan(func(_ meta.Ino, n *node) bool {
 		_, blocked := n.endLocalLocks()
@@ -389,6 +390,21 @@ func (fl *fileLocks) onSessionLost(err *errs.Error) {
 		w.req.lock = nil
 		if !w.req.done {
 			fl.lockAtServer(w.req, w.op)
+		}
+	}
+}
+
+// dropHandOvers ends the unanswered reports of an ended session's locks. The next session would take those locks, and nobody would release them.
+func (fl *fileLocks) dropHandOvers() {
+	oq := &fl.c.ops
+	unanswered := slices.Concat(oq.inFlight.Values(), oq.queuedReads)
+	for _, d := range oq.delayed {
+		unanswered = append(unanswered, d.op)
+	}
+	for _, o := range unanswered {
+		if o.handsOver && !o.dropped {
+			oq.inFlight.Delete(o.id)
+			oq.withdraw(o)
 		}
 	}
 }

@@ -14,6 +14,7 @@ type op struct {
 	read       bool
 	dropped    bool         // withdrawn before it was sent
 	canceled   bool         // a cancelled SetLock, which is not sent again
+	handsOver  bool         // a SetLock that reports a locally decided lock
 	awaited    bool         // a request waits for the reply; for Stats.Waits
 	accessOnly bool         // its reply has granted an access lease
 	ownsDir    bool         // it reads entries, and the directory was write-leased when it was sent
