@@ -3,6 +3,7 @@ package core
 import (
 	"slices"
 
+	"agentdrive/fuseclient/internal/walindex"
 	"agentdrive/metaserver/meta"
 )
 
@@ -17,8 +18,8 @@ func (ds *databases) onLoss(ino meta.Ino, err error) {
 	if d == nil || d.lostErr != nil {
 		return
 	}
-	if d.damage == nil && d.isSQLite() && d.inTransaction() { // with mmap_size, a transaction reads without requests
-		c.inval.invalidate(c.inval.invalFile(nil, d.Main), nil)
+	if d.damage == nil && d.isSQLite() && d.isBeingRead() {
+		d.dropCachedData()
 	}
 	d.damage, d.checked = err, false
 	if !slices.Contains(ds.lost, d) {
@@ -27,7 +28,54 @@ func (ds *databases) onLoss(ino meta.Ino, err error) {
 	for _, w := range d.waiters {
 		c.answer(w.req, nil, err)
 	}
+	if d.failure() != nil {
+		d.abortReaders()
+	}
 	ds.onWanted(d) // the next turn resets the index
+}
+
+// isBeingRead is inTransaction, also for a mount that does not take turns and so has ordinary locks.
+func (d *database) isBeingRead() bool {
+	return d.inTransaction() || d.holds(func(l meta.FileLock) bool {
+		return !l.Flock && l.Start <= walindex.LastLock && l.End >= walindex.FirstLock
+	})
+}
+
+// dropCachedData makes running transactions ask for the log and the main file, and thus fail.
+// Until then, an older page of the index would lead them to wrong pages in the kernel's cache.
+func (d *database) dropCachedData() {
+	c := d.c
+	d.dropping++
+	c.inval.invalidate(c.inval.invalFile(c.inval.invalFile(nil, d.Main), d.Log), func() {
+		for d.dropping--; d.dropping == 0 && len(d.faults) > 0; {
+			if r := shift(&d.faults); !r.done {
+				c.dispatch(r)
+			}
+		}
+	})
+}
+
+// postponeFault reports whether a request must wait for dropCachedData.
+func (d *database) postponeFault(r *request) bool {
+	read, ok := r.args.(ReadFile)
+	if !ok || d.dropping == 0 || read.Ino != d.Index || read.Direct {
+		return false
+	}
+	d.faults = append(d.faults, r)
+	return true
+}
+
+// abortReaders fails the open requests after which a process would trust the index.
+func (d *database) abortReaders() {
+	for _, r := range d.c.reqs.Values() {
+		switch r.args.(type) {
+		case *meta.SetLock, *meta.GetAttr, ReadFile:
+			if r.then == nil && d.isUsedBy(r) {
+				d.c.locks.cancelLock(r)
+				d.c.abort(r, d.refusal(r))
+			}
+		}
+	}
 }
 
 // failure returns why the database must not be used now, or nil. Only a mount that takes

@@ -40,6 +40,10 @@ type database struct {
 	lostErr   error // it was in use when a session ended
 	damage    error // the last loss of its data, until the index is reset
 	exclusive bool  // see GuardMapping
+
+	dropping int        // see dropCachedData
+	faults   []*request // on the index, which wait for that
+	staleErr error      // see dropIdleTurn
 }
 
 func (ds *databases) of(ino meta.Ino) *database {
@@ -136,6 +140,15 @@ func (ds *databases) intercept(r *request) bool {
 			ds.c.answer(r, nil, d.refusal(r))
 			return true
 		}
+		if d.postponeFault(r) {
+			return true
+		}
+	}
+	if w, ok := r.args.(WriteFile); ok && w.Writeback {
+		if d := ds.of(w.Ino); d != nil && d.staleErr != nil {
+			ds.c.answer(r, nil, d.staleErr)
+			return true
+		}
 	}
 	x, ok := r.args.(*meta.SetLock)
 	if !ok || r.then != nil {
@@ -151,6 +164,8 @@ func (d *database) isUsedBy(r *request) bool {
 	switch o := r.args.(type) {
 	case ReadFile:
 		return o.Ino != d.Index && (o.Ino == d.Main || o.Ino == d.Log)
+	case *meta.GetAttr: // a read beyond the end of a file sends no other request
+		return d.damage != nil && o.Ino != d.Index && (o.Ino == d.Main || o.Ino == d.Log) && d.isBeingRead()
 	case WriteFile:
 		return slices.Contains(d.files(), o.Ino)
 	case Fsync:
@@ -168,7 +183,8 @@ func (d *database) isUsedBy(r *request) bool {
 // refusal is the error of a request after a failure. SQLite reports EIO from a read as
 // "database disk image is malformed", and applications delete such a database.
 func (d *database) refusal(r *request) error {
-	if _, isRead := r.args.(ReadFile); isRead {
+	switch r.args.(type) {
+	case ReadFile, *meta.GetAttr:
 		return errs.E("read", errs.Stale, "the database has lost its session or data", d.failure())
 	}
 	return d.failure()
@@ -177,7 +193,7 @@ func (d *database) refusal(r *request) error {
 // onSessionLost runs before the session's locks are dropped.
 func (ds *databases) onSessionLost(err error) {
 	for _, d := range ds.all() {
-		if d.lostErr == nil && !d.dropIdleTurn() {
+		if d.lostErr == nil && !d.dropIdleTurn(err) {
 			ds.fence(d, err)
 		}
 	}

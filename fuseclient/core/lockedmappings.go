@@ -65,11 +65,24 @@ func (d *database) onContested() {
 }
 
 // dropIdleTurn reports whether the end of the session harms nobody, because no program holds a lock.
-func (d *database) dropIdleTurn() bool {
-	if d.isSQLite() || d.inTransaction() || d.phase != turnFree && d.phase != turnHeld {
+// Pages that the turn has left dirty would overwrite the next holder's stores, so their writeback fails.
+func (d *database) dropIdleTurn(err error) bool {
+	if d.isSQLite() || d.inTransaction() || d.phase != turnFree && (d.phase != turnHeld || d.isWritingBack()) {
 		return false
+	}
+	if d.phase == turnHeld {
+		d.staleErr = err
+		d.c.inval.invalidate([]Inval{{Ino: d.Index, Drain: true}}, func() { d.staleErr = nil })
 	}
 	d.c.locks.set(meta.TurnLock(d.Index, meta.Unlocked), false)
 	d.turn = turn{waiters: d.waiters}
 	return true
+}
+
+func (d *database) isWritingBack() bool {
+	f, ok := d.c.wb.files.Get(d.Index)
+	return ok && f.hasDeferredWrites() || slices.ContainsFunc(d.c.reqs.Values(), func(r *request) bool {
+		w, ok := r.args.(WriteFile)
+		return ok && w.Writeback && w.Ino == d.Index
+	})
 }
