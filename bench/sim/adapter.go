@@ -24,15 +24,16 @@ type adapter struct {
 	lastOrder uint64 // of the last invalidation of something
 	unwritten []*reply
 	orders    []*order
-	telling   map[uint64][]client_core.Inval // by token, until the core knows that it is done
-	lookups   map[meta.Ino]uint64            // as counted by the daemon; look-up only
-	files     map[meta.Ino]*filePages        // look-up only
-	changed   map[meta.Ino]uint64            // by own changes of names: seq of the answer; look-up only
-	setting   map[meta.Ino]int               // own SETATTRs open; look-up only
-	invals    int                            // invalidations in flight
-	applying  []*reply                       // written, and not applied by the kernel
-	listings  []*reply                       // of them, of READDIRPLUS
-	out       []outFrame                     // to the servers
+	telling   map[uint64][]client_core.Inval                 // by token, until the core knows that it is done
+	lookups   map[meta.Ino]uint64                            // as counted by the daemon; look-up only
+	files     map[meta.Ino]*filePages                        // look-up only
+	changed   map[meta.Ino]uint64                            // by own changes of names: seq of the answer; look-up only
+	setting   map[meta.Ino]int                               // own SETATTRs open; look-up only
+	asked     map[client_core.ReqID]func(client_core.Answer) // own requests; look-up only
+	invals    int                                            // invalidations in flight
+	applying  []*reply                                       // written, and not applied by the kernel
+	listings  []*reply                                       // of them, of READDIRPLUS
+	out       []outFrame                                     // to the servers
 	sending   bool
 }
 
@@ -57,7 +58,7 @@ type order struct {
 func newAdapter(k *kernel) *adapter {
 	return &adapter{
 		k: k, rng: k.c.w.rand(k.c.name + " adapter"),
-		telling: map[uint64][]client_core.Inval{},
+		telling: map[uint64][]client_core.Inval{}, asked: map[client_core.ReqID]func(client_core.Answer){},
 		lookups: map[meta.Ino]uint64{}, files: map[meta.Ino]*filePages{}, changed: map[meta.Ino]uint64{}, setting: map[meta.Ino]int{},
 	}
 }
@@ -128,6 +129,10 @@ func (ad *adapter) request(x *call) {
 	if op, ok := x.op.(*meta.SetAttr); ok {
 		ad.setting[op.Ino]++
 	}
+	if op, ok := x.op.(client_core.WriteFile); ok && op.Writeback && ad.k.c.w.plan.twins {
+		(&writeback{ad, x, op}).attempt()
+		return
+	}
 	x.sent = true
 	ad.k.c.post(client_core.Request{ID: x.id, Op: x.op})
 }
@@ -143,6 +148,10 @@ func (ad *adapter) answered(x *call, a client_core.Answer) {
 	ad.unwritten = append(ad.unwritten, r)
 	ad.leaves(r)
 	ad.changes(r)
+	if op, ok := x.op.(client_core.WriteFile); ok && op.Writeback && a.Err != nil {
+		ad.losePages(r, op)
+		return
+	}
 	ad.soon(ad.delay(), func() { ad.write(r) })
 }
 
@@ -394,6 +403,8 @@ func (ad *adapter) carryOut(items []client_core.Inval, token uint64) {
 				k.invalEntry(dentry{it.Dir, it.Name}, one)
 			})
 			ad.untilEpoch(epoch, k.c.w.now+hangsAfter, &over, one)
+		case it.Drain && ad.rule() != turnWithoutDrain:
+			ad.soon(ad.apply(), func() { ad.invalInode(it.Ino, false, 0, ^uint32(0), t.one) })
 		case it.Attr:
 			ad.soon(ad.apply(), func() { ad.invalInode(it.Ino, true, 0, 0, t.one) })
 		default:

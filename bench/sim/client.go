@@ -285,7 +285,7 @@ func (c *client) do(ef client_core.Effect) {
 	case client_core.AppendWriteLog:
 		c.appendToLog(ef)
 	case client_core.Answer:
-		c.kernel.answered(ef)
+		c.kernel.ad.route(ef)
 		if ef.ReportRead {
 			finished := client_core.ReadFinished{Ino: ef.Result.(*client_core.FilePlan).Attr.Ino}
 			w.after(2*ms, func() { c.post(finished) })

@@ -18,6 +18,8 @@ type features struct {
 	subtrees    bool                // most daemons mount a subtree
 	readOnly    bool                // the last client's mount is read-only
 	rollbacks   bool                // leaders take snapshots, and commit rollbacks to them (rule S8)
+	twins       bool                // adapters write mapped pages back with a condition
+	lazyPages   bool                // kernels write the pages of a database back only when they must
 }
 
 // feature is a switch of a plan.
@@ -41,6 +43,8 @@ func (p *Plan) switches() []feature {
 		{"large-blocks", &p.largeBlocks, 8, meta.ClusterV1},
 		{"subtrees", &p.subtrees, 3, meta.ClusterV1},
 		{"read-only", &p.readOnly, 5, meta.ClusterV1},
+		{"lazy-pages", &p.lazyPages, 2, meta.ClusterV1},
+		{"twins", &p.twins, 2, meta.ClusterV1},
 	}
 }
 

@@ -443,6 +443,9 @@ func (o *fsOp) setAttr(x *meta.SetAttr) (meta.Result, errs.Kind) {
 		n.resize(x.Size)
 		o.modify(n)
 	}
+	if x.Set&meta.SetAtime != 0 {
+		n.attr.Atime = x.Atime
+	}
 	if x.Set&meta.SetMode != 0 {
 		n.attr.Mode = n.attr.Mode&meta.ModeType | x.Mode&meta.ModePerm
 	}
@@ -492,6 +495,8 @@ func (o *fsOp) write(x *meta.Write) (meta.Result, errs.Kind) {
 		return nil, errs.IsDir
 	case !n.attr.IsRegular():
 		return nil, errs.Invalid
+	case x.If.Ino != 0 && x.If != meta.IfUnchanged(n.attr):
+		return nil, errs.Exist
 	}
 	var base uint64
 	if x.Append {

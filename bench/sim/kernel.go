@@ -57,6 +57,7 @@ type ref struct {
 	locked  map[uint32]int // pages that an open READ or WRITE holds
 	stuck   []func()       // wait for pages to be unlocked
 	maps    mappings
+	guard   guard
 }
 
 type handle struct {
@@ -80,6 +81,7 @@ type call struct {
 	epoch    uint64         // of names when it was sent
 	canceled bool
 	sent     bool // the core has it
+	uncached bool // no lease may cover the pages of this WRITE
 	lock     *lockCall
 	done     func(client_core.Answer)
 }
@@ -211,7 +213,7 @@ func (k *kernel) finish(x *call, a client_core.Answer) {
 
 // checkStale is rule S6 as applications see it.
 func (k *kernel) checkStale(x *call, err error) {
-	if !errs.Is(err, errs.Stale) || x.lost != k.c.lost || x.session == 0 || len(x.uses) == 0 || k.usesDeparted(x) {
+	if !errs.Is(err, errs.Stale) || x.lost != k.c.lost || x.session == 0 || len(x.uses) == 0 || k.usesDeparted(x) || k.mayFailDatabase() {
 		return
 	}
 	if op, ok := x.op.(meta.Op); ok {
@@ -244,6 +246,7 @@ func (k *kernel) checkPassed(x *call, a client_core.Answer) {
 		if sent != nil && sent.reply != nil && sent.reply.Err != nil {
 			explained = explained || sent.reply.Err.Kind == kind
 		}
+		explained = explained || k.mayFailDatabase() && (published(kind) || kind == errs.Quota)
 		if !explained && !(kind == errs.Access && k.usesDeparted(x)) {
 			k.c.w.fail("%s: nothing explains the answer to request %d %T: %v", k.c.name, x.id, x.op, a.Err)
 		}

@@ -65,6 +65,8 @@ type app struct {
 	uses  []*ref
 	excl  []*ref // held exclusively
 	share []*ref // held shared
+	ended bool
+	then  func() // see whenEnded
 }
 
 // begin starts a system call that works on some inodes.
@@ -98,6 +100,17 @@ func (a *app) end() {
 		r.lock.unlock(true)
 	}
 	a.k.retryMulti()
+	a.ended = true
+	if a.then != nil {
+		a.then()
+	}
+}
+
+func (a *app) whenEnded(fn func()) {
+	a.then = fn
+	if a.ended {
+		fn()
+	}
 }
 
 // lockExcl takes the locks of inodes that the call does not hold yet.

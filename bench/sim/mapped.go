@@ -92,15 +92,23 @@ func (k *kernel) store(h *handle, u uint32) {
 		x := k.c.w.data.begin(k.c, r.ino, u, 1)
 		x.known, x.mapped = true, true
 		r.pages[u] = x.content()
-		if r.maps.dirty == nil {
-			r.maps.dirty, r.maps.writing, r.maps.doomed = map[uint32]bool{}, map[uint32]bool{}, map[uint32]bool{}
-		}
-		r.maps.dirty[u] = true
+		r.markDirty(u)
 		x.resp = k.c.w.observe()
 		k.c.w.note("%s stores write %d in unit %d of inode %d", k.c.name, x.id, u, r.ino)
-		k.c.w.after(span(k.c.rng, 5*ms, 300*ms), func() { k.writeBack(r, 0, ^uint32(0)) })
+		k.writeBackLater(r)
 		end()
 	})
+}
+
+func (r *ref) markDirty(u uint32) {
+	if r.maps.dirty == nil {
+		r.maps.dirty, r.maps.writing, r.maps.doomed = map[uint32]bool{}, map[uint32]bool{}, map[uint32]bool{}
+	}
+	r.maps.dirty[u] = true
+}
+
+func (k *kernel) writeBackLater(r *ref) {
+	k.c.w.after(span(k.c.rng, 5*ms, 300*ms), func() { k.writeBack(r, 0, ^uint32(0)) })
 }
 
 // faults bounds how often a page that vanishes is read again.

@@ -27,6 +27,8 @@ func (k *kernel) run(x Step) {
 		k.attributes(x)
 	case x.Kind <= StatFS:
 		k.reads(x)
+	case x.Kind.isOfDatabase():
+		k.c.w.db.step(k, x)
 	default:
 		k.files(x)
 	}
@@ -101,7 +103,7 @@ func (a *app) change(op meta.Op, done func(client_core.Answer), uses ...*ref) *c
 }
 
 // make is open(2) with O_CREAT, mkdir(2), symlink(2).
-func (k *kernel) make(dir *ref, op *meta.Make) {
+func (k *kernel) make(dir *ref, op *meta.Make) *app {
 	a := k.begin(dir)
 	key := dentry{op.Parent, op.Name}
 	a.lockExcl(func() {
@@ -128,10 +130,11 @@ func (k *kernel) make(dir *ref, op *meta.Make) {
 			}, dir)
 		})
 	}, dir)
+	return a
 }
 
 // remove is unlink(2) and rmdir(2).
-func (k *kernel) remove(dir *ref, name string, op meta.Op) {
+func (k *kernel) remove(dir *ref, name string, op meta.Op) *app {
 	a := k.begin(dir)
 	key := dentry{dir.ino, name}
 	_, file := op.(*meta.Unlink)
@@ -163,6 +166,7 @@ func (k *kernel) remove(dir *ref, name string, op meta.Op) {
 			}, r)
 		})
 	}, dir)
+	return a
 }
 
 // unlinked notes that the kernel took a name from an inode.

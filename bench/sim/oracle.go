@@ -222,14 +222,14 @@ func changesInode(op meta.Op) bool {
 	return false
 }
 
-// ofData reports whether a record publishes data, or says that blocks are lost.
+// ofData reports whether a record publishes data, seals an index, or says that blocks are lost.
 func (o *oracle) ofData(s meta.SessionID, op meta.Op) bool {
 	switch x := op.(type) {
 	case *meta.Write:
 		return true
 	case *meta.SetAttr:
 		k := o.w.history.incarnations[s].k // the client may have restarted since it sent the record
-		return x.Set&^(meta.SetSize|meta.KillPriv) == 0 && k != nil && k.failed
+		return x.Set == meta.SetAtime && o.w.db != nil || x.Set&^(meta.SetSize|meta.KillPriv) == 0 && k != nil && k.failed
 	}
 	return false
 }

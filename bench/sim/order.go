@@ -28,6 +28,9 @@ type move struct {
 // published takes a Write of the log whose first byte went to off.
 func (o *orderOracle) published(index uint64, x *meta.Write, off uint64) {
 	d := o.data
+	if d.w.db != nil {
+		return // its content has no numbers of writes
+	}
 	var newest *dataWrite
 	for i := range x.Extents {
 		e := &x.Extents[i]

@@ -101,7 +101,7 @@ func (ad *adapter) leaves(r *reply) {
 			r.drop = ad.promise(op.Ino, pageSpan{off, off + op.Len/unit})
 		}
 	case client_core.WriteFile:
-		if res, ok := r.a.Result.(*meta.AttrResult); ok && !ad.k.c.core.KeepPages(op.Ino) {
+		if res, ok := r.a.Result.(*meta.AttrResult); ok && (r.x.uncached || !ad.k.c.core.KeepPages(op.Ino)) {
 			off := uint32(op.Off / unit)
 			if op.Append {
 				off = uint32(res.Off / unit)

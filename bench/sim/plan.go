@@ -47,6 +47,11 @@ const (
 	Load
 	Store
 	Msync
+	// Of a database's connection A (databases.go).
+	queryStep
+	commitStep
+	checkpointStep
+	disconnectStep
 	// Faults.
 	Crash       // node A, for D
 	Isolate     // node A from the other nodes, for D
@@ -71,6 +76,7 @@ var kindNames = [kinds]string{
 	"setxattr", "removexattr", "getattr", "readlink", "readdir", "getxattr", "listxattr", "statfs", "open",
 	"write", "writesync", "append", "read", "fsync", "close", "syncall", "forget", "cancel", "unmount",
 	"lock", "unlock", "getlock", "load", "store", "msync",
+	"query", "commit", "checkpoint", "disconnect",
 	"CRASH", "ISOLATE", "PAUSE-NODE", "ELECT", "SPLIT", "RELAPSE", "LOSE-ENTRY", "PARTITION",
 	"BREAK", "PAUSE-CLIENT", "BLOCKS-DOWN", "BLOCKS-FULL", "END-SESSION", "KILL", "DISKS-FULL",
 }
@@ -144,7 +150,7 @@ const planTime = 6 * s
 // workloads draw the steps of a plan, and turn on the features without which those steps would be pointless.
 var workloads = map[string]func(*Plan, *rand.Rand){
 	"mixed": mixedPlan, "hot": hotPlan, "wide": widePlan, "focused": focusPlan, "logged": loggedPlan,
-	"archive": archivePlan, "readers": readersPlan, "crossing": crossingPlan,
+	"archive": archivePlan, "readers": readersPlan, "crossing": crossingPlan, "databases": databasePlan,
 }
 
 // workloadShares has each workload as often as its share of the random plans.
@@ -160,6 +166,9 @@ func NewPlan(seed uint64) *Plan {
 	rng := p.rand("steps")
 	p.Clients = 2 + rng.IntN(3)
 	p.workload = workloadShares[rng.IntN(len(workloadShares))]
+	if seed >= firstDatabaseSeed {
+		p.workload = "databases"
+	}
 	workloads[p.workload](p, rng)
 	if p.readOnly {
 		p.addReadOnlyMount(rng)

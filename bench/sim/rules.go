@@ -81,6 +81,10 @@ const (
 	replayWithoutSeal
 	// mergeWithoutRecall: a merge leaves the read leases on what it changes (S8).
 	mergeWithoutRecall
+	// hideLostPages: the adapter drops the pages of a refused writeback without telling the core.
+	hideLostPages
+	// turnWithoutDrain: the adapter may postpone pages of an index when the turn moves.
+	turnWithoutDrain
 	rules
 )
 
@@ -90,7 +94,7 @@ var ruleNames = [rules]string{
 	"ack-before-durable", "hide-loss", "reorder-streams",
 	"lie-lifetimes", "full-lifetimes", "no-barrier", "no-retry", "keep-pages", "early-attr",
 	"wait-for-own-write", "epoch-beside-listing", "attr-beside-change", "attr-beside-setattr", "ahead-of-change", "log-before-reply",
-	"notify-alone", "S11-no-replay", "S11-no-seal", "S8-no-recall",
+	"notify-alone", "S11-no-replay", "S11-no-seal", "S8-no-recall", "hide-lost-pages", "turn-without-drain",
 }
 
 // clientBreaks are the words of fuseclient/core.Config.Break.

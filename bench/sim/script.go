@@ -38,11 +38,15 @@ func (w *world) script() {
 		}
 	}
 	w.finish("every request is answered", w.quiet)
-	for _, c := range w.clients {
-		c.kernel.closeAll()
+	if w.db != nil {
+		w.db.finish()
+	} else {
+		for _, c := range w.clients {
+			c.kernel.closeAll()
+		}
+		w.finish("every handle is closed", w.quiet)
+		w.readEverything()
 	}
-	w.finish("every handle is closed", w.quiet)
-	w.readEverything()
 	w.finish("every mount is connected", w.connected)
 	w.rest(3 * s)
 	w.runUntil(w.now+2*s, w.pinsAgree) // the limit on leases may have recalled some just now

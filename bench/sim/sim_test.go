@@ -135,25 +135,7 @@ func TestSeeds(t *testing.T) {
 		}
 		return
 	}
-	const batch = 1000
-	var sum Stats
-	failed := 0
-	for done, n := 0, seedsUsual(); done < n; done += batch {
-		plan := func(i int) *Plan { return NewPlan(*firstFlag + uint64(done+i)) }
-		for i, res := range runAll(min(batch, n-done), rule, plan) {
-			sum.add(res.Stats)
-			if res.Failure == nil {
-				continue
-			}
-			if failed++; failed > *shrinkFlag {
-				t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
-			} else {
-				report(t, plan(i), rule, res.Failure)
-			}
-		}
-		t.Logf("%d of %d seeds from %d, %d failed", min(done+batch, n), n, *firstFlag, failed)
-	}
-	t.Logf("%+v", sum)
+	sum := runSeeds(t, *firstFlag, seedsUsual())
 	// A run in which nothing happens proves nothing.
 	for what, n := range map[string]int{
 		"elections": sum.Elections, "crashes": sum.Crashes, "evictions": sum.Evictions, "resumed sessions": sum.Resumes,
@@ -168,10 +150,34 @@ func TestSeeds(t *testing.T) {
 	}
 }
 
+// runSeeds runs n seeds, and reports those that fail.
+func runSeeds(t *testing.T, first uint64, n int) (sum Stats) {
+	t.Helper()
+	const batch = 1000
+	rule, failed := theRule(t), 0
+	for done := 0; done < n; done += batch {
+		plan := func(i int) *Plan { return NewPlan(first + uint64(done+i)) }
+		for i, res := range runAll(min(batch, n-done), rule, plan) {
+			sum.add(res.Stats)
+			if res.Failure == nil {
+				continue
+			}
+			if failed++; failed > *shrinkFlag {
+				t.Errorf("seed %d: %v", plan(i).Seed, res.Failure)
+			} else {
+				report(t, plan(i), rule, res.Failure)
+			}
+		}
+		t.Logf("%d of %d seeds from %d, %d failed", min(done+batch, n), n, first, failed)
+	}
+	t.Logf("%+v", sum)
+	return sum
+}
+
 // TestFewSeeds gives a quick run some random plans, which TestSeeds does not repeat.
 func TestFewSeeds(t *testing.T) {
-	plan := func(i int) *Plan { return NewPlan(10_000 + uint64(i)) }
-	for i, res := range runAll(40, NoRule, plan) {
+	plan := func(i int) *Plan { return NewPlan(10_000 + uint64(i) + uint64(i/40)*firstDatabaseSeed) }
+	for i, res := range runAll(44, NoRule, plan) {
 		if res.Failure != nil {
 			report(t, plan(i), NoRule, res.Failure)
 		}
@@ -201,7 +207,8 @@ func TestRareSeeds(t *testing.T) {
 // TestSameSeedSameTrace: a seed replays exactly.
 func TestSameSeedSameTrace(t *testing.T) {
 	need.Time(t)
-	for seed := uint64(1); seed <= 20; seed++ {
+	for i := range uint64(22) {
+		seed := 1 + i%20 + i/20*firstDatabaseSeed
 		var a, b bytes.Buffer
 		first, second := Run(NewPlan(seed), NoRule, &a), Run(NewPlan(seed), NoRule, &b)
 		if first.Hash != second.Hash || !bytes.Equal(a.Bytes(), b.Bytes()) {

@@ -65,7 +65,11 @@ func notice(t *testing.T, rule Rule) (*Plan, *Failure) {
 			return p, f
 		}
 	}
-	for seed, left := *firstFlag, cmp.Or(*countFlag, 600); left > 0; seed++ {
+	first := *firstFlag
+	if slices.Contains(strings.Fields(likelyPlans["# databases"]), rule.String()) {
+		first += firstDatabaseSeed
+	}
+	for seed, left := first, cmp.Or(*countFlag, 600); left > 0; seed++ {
 		if p := NewPlan(seed); mayNotice(p, rule) {
 			if f := Run(p, rule, nil).Failure; f != nil {
 				return p, f

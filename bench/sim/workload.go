@@ -236,16 +236,29 @@ func (k *kernel) write(h *handle, kind Kind, off, n uint32) {
 			return
 		}
 		k.lockPages(r, off, off+n, func() {
-			a.send(h, kind, off, n, func(data []byte, err error) {
-				if err == nil {
-					r.put(off, data)
-				} else {
-					k.dropPages(r, off, off+n)
-				}
-				k.unlockPages(r, off, off+n)
-			})
+			a.send(h, kind, off, n, func(data []byte, err error) { k.fillPages(r, off, data, err) })
 		})
 	}, r)
+}
+
+// fillPages unlocks the pages of a WRITE, which keep its data unless it has failed.
+func (k *kernel) fillPages(r *ref, off uint32, data []byte, err error) {
+	end := off + uint32(len(data)/unit)
+	if err == nil {
+		r.put(off, data)
+	} else {
+		k.dropPages(r, off, end)
+	}
+	k.unlockPages(r, off, end)
+}
+
+// wrote updates the attributes after a WRITE up to a unit.
+func (k *kernel) wrote(r *ref, end uint32) {
+	k.version++
+	r.version = k.version
+	r.attr.Size = max(r.attr.Size, uint64(end)*unit)
+	r.attr.Mtime = -1 // its own guess
+	k.changed(r)
 }
 
 // send issues a WRITE.
@@ -264,11 +277,7 @@ func (a *app) send(h *handle, kind Kind, off, n uint32, fill func(data []byte, e
 			d.synced(k.c, r.ino, x.inv, ans.Err, allWritten)
 		}
 		if ans.Err == nil {
-			k.version++
-			r.version = k.version
-			r.attr.Size = max(r.attr.Size, uint64(off+n)*unit)
-			r.attr.Mtime = -1 // its own guess
-			k.changed(r)
+			k.wrote(r, off+n)
 			if kind == Append {
 				k.dropPages(r, off, off+n)
 			}

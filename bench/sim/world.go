@@ -72,12 +72,13 @@ type world struct {
 	data     *dataOracle
 	history  *history
 	advisory *advisory
-	opened   uint64 // handles
-	driven   uint64 // bytes that a recall may take without credit: mapped pages, writes that the kernel waits for
-	points   int    // effects of the first client's core during the plan
-	ending   bool   // everything heals: locks are given back
-	leases   bool   // the cores speak leases
-	calm     bool   // the plan has no faults
+	db       *database // nil unless the plan has one
+	opened   uint64    // handles
+	driven   uint64    // bytes that a recall may take without credit: mapped pages, writes that the kernel waits for
+	points   int       // effects of the first client's core during the plan
+	ending   bool      // everything heals: locks are given back
+	leases   bool      // the cores speak leases
+	calm     bool      // the plan has no faults
 
 	sharedFiles fileContents
 }
@@ -132,6 +133,9 @@ type Stats struct {
 	movedDirs                  int // to another parent, by log records
 	departures                 int // of inodes from mounted subtrees
 	rolledBack                 int // contents that a kernel had cached
+	commits, recoveries        int // of databases
+	refusedWritebacks          int
+	repeatedWritebacks         int
 	sharedHits                 int
 	treePages, treeMaps        int
 	Crowded                    int // leases asked back from sessions that had too many
@@ -146,6 +150,7 @@ func Run(p *Plan, rule Rule, out io.Writer) (res Result) {
 		if r := recover(); r != nil {
 			w.fail("panic: %v\n%s", r, debug.Stack())
 		}
+		w.db.stop()
 		res = w.result()
 	}()
 	w.script()
@@ -164,6 +169,7 @@ func newWorld(p *Plan, rule Rule, out io.Writer) *world {
 	w.advisory = newAdvisory(w)
 	w.oracle = newOracle(w)
 	w.data = newDataOracle(w)
+	w.db = newDatabase(w)
 	w.raft = newRaft(w)
 	for i := range nodeCount {
 		w.nodes = append(w.nodes, newNode(w, i))
@@ -298,6 +304,10 @@ func (a *Stats) add(b Stats) {
 	a.departures += b.departures
 	a.rolledBack += b.rolledBack
 	a.Postponed += b.Postponed
+	a.commits += b.commits
+	a.recoveries += b.recoveries
+	a.refusedWritebacks += b.refusedWritebacks
+	a.repeatedWritebacks += b.repeatedWritebacks
 	a.sharedHits += b.sharedHits
 	a.treeMaps += b.treeMaps
 	a.Crowded += b.Crowded
