@@ -14,6 +14,7 @@ type randomAppends struct {
 	*randomRun
 	drive      *randomDrive
 	appendOnly string
+	files      []*os.File // they stay open, so that no rollback may take records back
 	writers    []*backgroundLoop
 	reported   atomic.Int64
 }
@@ -27,8 +28,11 @@ func startAppends(r *randomRun, d *randomDrive) randomProgram {
 		record := bytes.Repeat([]byte{byte('a' + i)}, 1<<20+r.IntN(2<<20))
 		copy(record, fmt.Sprint(len(record), " "))
 		record[len(record)-1] = '\n'
+		f, err := os.OpenFile(dir+programDir+appendsFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+		noError(r.t, err)
+		a.files = append(a.files, f)
 		a.writers = append(a.writers, r.repeat(func() error {
-			err := writeWith(dir+programDir+appendsFile, os.O_CREATE|os.O_APPEND, 0, record)
+			_, err := f.Write(record)
 			if err == nil {
 				a.reported.Add(1)
 			}
@@ -58,8 +62,9 @@ func (a *randomAppends) expectation() func(string) {
 
 func (a *randomAppends) finish() {
 	a.do("drive", "set", a.drive.name, "--max-bandwidth", "none")
-	for _, w := range a.writers {
+	for i, w := range a.writers {
 		w.stop()
+		noError(a.t, a.files[i].Close())
 	}
 	a.expectation()(a.drive.mounts[0] + programDir)
 	a.do("umount", a.appendOnly)

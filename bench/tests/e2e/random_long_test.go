@@ -79,15 +79,16 @@ func (r *randomRun) fullDisks(d *randomDrive) func() {
 	}
 	ballast, file := r.newName("ballast"), r.t.TempDir()+"/file"
 	r.do("drive", "create", ballast)
-	for _, size := range []int{16 << 20, 1 << 20, 20 << 10} {
-		noError(r.t, os.WriteFile(file, r.newBytes(size), 0o644))
-		for i := 0; ; i++ {
-			if result := r.c.Run("cp", file, fmt.Sprintf("%s:/%d-%d", ballast, size, i)); result.Code != 0 {
-				wantFailure(r.t, result, "space")
-				break
-			} else if i == 100 {
-				r.t.Fatal("the disks do not fill")
-			}
+	const smallest, largest = 20 << 10, 16 << 20
+	data := r.newBytes(largest)
+	// The servers free space meanwhile, so the size grows again after a success.
+	for i, size, full := 0, largest, false; !full; i++ {
+		noError(r.t, os.WriteFile(file, data[:size], 0o644))
+		if result := r.c.Run("cp", file, fmt.Sprint(ballast, ":/", i)); result.Code == 0 {
+			size = min(2*size, largest)
+		} else {
+			wantFailure(r.t, result, "space")
+			full, size = size == smallest, max(size/16, smallest)
 		}
 	}
 	r.drive.entries = nil // histories give way to a full disk

@@ -80,8 +80,9 @@ func (s *programScene) rollBack() {
 	name, check := s.newName("snapshot"), s.program.expectation()
 	s.doUnderFault(s.fork, "drive", "snapshot", s.fork.name, name)
 	s.program.advance()
-	s.t.Log("drive rollback", s.fork.name, "--at", name)
-	if result := s.c.Run("drive", "rollback", s.fork.name, "--at", name); result.Code != 0 && !strings.Contains(result.Stderr, "in use") {
+	result := s.c.Run("drive", "rollback", s.fork.name, "--at", name)
+	s.t.Log(result)
+	if result.Code != 0 && !strings.Contains(result.Stderr, "in use") {
 		s.t.Fatal(result)
 	}
 	s.checkVersion(fmt.Sprint(s.fork.name, "@", name), check)
