@@ -15,6 +15,7 @@ func TestSeedsOfDatabases(t *testing.T) {
 	sum := runSeeds(t, firstDatabaseSeed+*firstFlag, max(seedsUsual()/10, 40))
 	for what, n := range map[string]int{
 		"commits": sum.commits, "recoveries": sum.recoveries, "refused writebacks": sum.refusedWritebacks, "evictions": sum.Evictions,
+		"repeated writebacks": sum.repeatedWritebacks,
 	} {
 		if n == 0 {
 			t.Errorf("the seeds have no %s", what)
