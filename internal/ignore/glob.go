@@ -34,12 +34,15 @@ var namedClasses = map[string]string{
 }
 
 // parseGlob reports false for an unclosed class, an unknown class name or a final backslash.
-func parseGlob(pattern string) (g glob, ok bool) {
+//
+// Before 2.52, git lets a "**" after the literal start of a pattern match slashes, so that "foo**/b" matches foo/a/b.
+// broad selects that reading, which matches all that the newer reading does.
+func parseGlob(pattern string, broad bool) (g glob, ok bool) {
 	for rest := pattern; rest != ""; {
 		var t token
 		switch before := pattern[:len(pattern)-len(rest)]; rest[0] {
 		case '*':
-			t.count, rest = parseStars(rest, before == "" || strings.HasSuffix(before, "/"))
+			t.count, rest = parseStars(rest, before == "" || strings.HasSuffix(before, "/") || broad && !strings.ContainsAny(before, `*?[\`))
 		case '?':
 			t.negated, rest = true, rest[1:]
 		case '[':

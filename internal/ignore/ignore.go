@@ -35,7 +35,7 @@ func (r Rules) With(dir, text string) Rules {
 		line, x.dirOnly = strings.CutSuffix(line, "/")
 		x.anchored = strings.Contains(line, "/")
 		var ok bool
-		if x.glob, ok = parseGlob(strings.TrimPrefix(line, "/")); ok {
+		if x.glob, ok = parseGlob(strings.TrimPrefix(line, "/"), !x.negated); ok { // where git's versions differ, ignoring is safer
 			r = append(r, x)
 		}
 	}

@@ -134,6 +134,21 @@ func TestGeneratedPatternsAgreeWithGit(t *testing.T) {
 	}
 }
 
+// Where the versions of git differ, a path that either version ignores is ignored.
+func TestStarsAfterLiteralStart(t *testing.T) {
+	for _, c := range []struct {
+		text, file string
+		want       bool
+	}{
+		{"foo**/ab", "/foo/bar/ab", true}, {"foo**/ab", "/fooab", true}, {"foo**/ab", "/food/ab", true},
+		{"f?o**/ab", "/foo/bar/ab", false}, {"ab\n!foo**/ab", "/foo/bar/ab", true}, {"ab\n!foo**/ab", "/food/ab", false},
+	} {
+		if ignores(Rules{}.With("", c.text), c.file) != c.want {
+			t.Errorf("%q ignores %s: want %v", c.text, c.file, c.want)
+		}
+	}
+}
+
 // A matcher that backtracks would not end.
 func TestManyStars(t *testing.T) {
 	if (Rules{}).With("", strings.Repeat("**/*a*/", 40)+"b").Match(strings.Repeat("/aaaa", 200), false) {
