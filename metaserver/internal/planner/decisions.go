@@ -86,7 +86,7 @@ func (out *decisions) notePrograms(in *input, path string, d *pathDiff) {
 		return
 	}
 	if out.finder == nil {
-		out.finder = newProgramFinder(in.base, in.ours, in.theirs, in.options.Contents)
+		out.finder = newProgramFinder(in.base, in.ours, in.theirs, in.ours, in.options.Contents)
 	}
 	out.programs = append(out.programs, out.finder.find(path, d)...)
 }

@@ -70,7 +70,7 @@ func diffSides(from, to side, q DiffQuery) ([]meta.PathChange, error) {
 	}
 	dropUnfinished(root)
 	at := strings.Join(append([]string{""}, q.Path...), "/")
-	programs := newProgramFinder(from, from, to, q.Options.Contents).find(at, root)
+	programs := newProgramFinder(from, from, to, from, q.Options.Contents).find(at, root)
 	if q.OnlyGitPrograms && len(programs) == 0 {
 		return nil, in.store.err
 	}

@@ -80,7 +80,7 @@ func leaveOut(in *input, theirs *pathDiff, aligned *alignment) leftOut {
 	}
 	var programs []string
 	if in.namesPrograms() {
-		programs = newProgramFinder(in.base, in.base, in.theirs, in.options.Contents).find("", theirs)
+		programs = newProgramFinder(in.base, in.base, in.theirs, in.ours, in.options.Contents).find("", theirs)
 		slices.Sort(programs)
 	}
 	f.visit("", theirs, in.ours.root(), nil)

@@ -13,19 +13,21 @@ import (
 // Reviews usually leave out .git, but a hook or a setting there runs at the reviewer's next git command.
 // So diffs and merges name each change that can make git run a program. Package gitmerge says which
 // files of a git directory are harmless. A .git that is a file or a symbolic link always counts, because
-// git then takes its hooks and settings from elsewhere.
+// git then takes its hooks and settings from elsewhere. So does a source file that a hook is linked to (see hooklinks.go).
 
 // programFinder finds such changes between two sides.
 type programFinder struct {
 	old, new *pathCache
-	base     side // from which new stems; it may be old
+	target   *pathCache // in which the changes would take effect; it may be old
+	base     side       // from which new stems; it may be old
 	contents *Contents
 	dirs     map[string]programDir // by path; the root is ""
 }
 
 // programDir is what the finder knows about a directory.
 type programDir struct {
-	was *File // the directory on the old side, also if it was renamed
+	was         *File    // the directory on the old side, also if it was renamed
+	hookTargets []string // the paths to which the hooks of the repositories here and above lead
 
 	// These describe the innermost git directory that the directory is or lies in.
 	inGitDir    bool
@@ -35,8 +37,8 @@ type programDir struct {
 	wasOrdinary bool // so its hooks or settings, which no diff has named, now take effect
 }
 
-func newProgramFinder(base, old, new side, contents *Contents) *programFinder {
-	return &programFinder{newPathCache(old), newPathCache(new), base, contents, map[string]programDir{}}
+func newProgramFinder(base, old, new, target side, contents *Contents) *programFinder {
+	return &programFinder{newPathCache(old), newPathCache(new), newPathCache(target), base, contents, map[string]programDir{}}
 }
 
 // find returns the paths of the changes in d that can make git run a program. d is at the path at, and may be nil.
@@ -88,6 +90,7 @@ func (g *programFinder) enter(above programDir, at string, old, new *File) progr
 	if dir.was == nil && new.isDir() && !above.inGitDir && !isDotGit(at) { // a renamed project keeps its hooks
 		dir.was = g.renamedFrom(new)
 	}
+	dir.hookTargets = append(g.hookTargets(at, dir.was), above.hookTargets...)
 	if !isDotGit(at) && !g.new.side.isGitDir(new) && !oldSide.isGitDir(dir.was) {
 		return dir
 	}
@@ -112,8 +115,10 @@ func (g *programFinder) renamedFrom(dir *File) *File {
 
 // runsProgram judges the file f at the path at, which is in dir. f is nil if the path was removed.
 func (g *programFinder) runsProgram(dir programDir, at string, f *File) bool {
-	if f.isDir() || !dir.inGitDir && !isDotGit(at) {
+	if f.isDir() {
 		return false
+	} else if !dir.inGitDir && !isDotGit(at) {
+		return f != nil && g.changesLinkedHook(dir, at, f)
 	}
 	name := strings.TrimPrefix(at, dir.gitDir+"/")
 	if f.isRegular() && !isDotGit(at) && !dir.wasOrdinary && gitmerge.IsData(name) {

@@ -101,6 +101,38 @@ func TestGitProgramsByRenamesAndLinks(t *testing.T) {
 	}
 }
 
+func TestSourcesThatAreHooks(t *testing.T) {
+	const script = bareMinimum + "P put r/bin/check 1; P put r/other 1; "
+	t.Run("hard link", func(t *testing.T) {
+		w := newMergeWorld(t)
+		w.play(script + "P ln r/bin/check r/.git/hooks/a; fork; F put r/bin/check 2; F put r/other 2")
+		w.wantPrograms("/r/.git/hooks/a /r/bin/check")
+	})
+	for link, target := range map[string]string{"/r/.git/hooks/a": "../../bin/check", "/r/.git/hooks": "../bin"} {
+		t.Run(link, func(t *testing.T) {
+			w := newMergeWorld(t)
+			w.play("P put r/.git/HEAD 1; P put r/bin/check 1; P put r/other 1")
+			p := w.drives["P"]
+			w.call(p, &meta.Make{Parent: w.mkdirAll(p, path.Dir(link)), Name: path.Base(link), Mode: meta.ModeSymlink | 0o777, Target: target})
+			w.play("fork; F put r/bin/check 2; F put r/other 2")
+			w.wantPrograms("/r/bin/check")
+		})
+	}
+	for steps, want := range map[string]string{"F put r/bin/check 2": "/r/bin/check", "F mv r/bin/check r/moved; F put r/moved 2": "/r/moved"} {
+		t.Run("linked after the fork; "+steps, func(t *testing.T) {
+			w := newMergeWorld(t)
+			w.play(script + "fork; P ln r/bin/check r/.git/hooks/a; " + steps)
+			o := tree.MergeOptions{MergeOptions: meta.MergeOptions{ExcludeGitPrograms: true}, Contents: tree.NewMergeContents(w)}
+			if r, err := state.PreviewMergeWith(w.view(), w.drives["F"].id, o); joined(r.LeftOutGitPrograms) != want && (err == nil || !strings.Contains(err.Error(), want)) {
+				t.Errorf("the option neither leaves out %s nor refuses: %+v, %v", want, r, err)
+			}
+			if got := joined(w.playMerge([]string{"merge"}).GitPrograms); got != want {
+				t.Errorf("the merge names %q", got)
+			}
+		})
+	}
+}
+
 func TestMergeNamesGitProgramsUnderAnyFilter(t *testing.T) {
 	const hook = "/r/.git/hooks/new"
 	for options, isMerged := range map[string]bool{"gitignore": true, "whole": true, "path=r": true, "exclude=.git": false, "path=a": false} {

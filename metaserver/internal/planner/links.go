@@ -119,6 +119,9 @@ func (m *linkMatcher) mergeFile(path string, ours, theirs *File) {
 		}
 		if !c.oursWins {
 			m.out.summary.Modified += uint64(keptNames)
+			if finder := m.out.finder; finder != nil && finder.isHardLinkedHook(ours) { // also if theirs has renamed the file
+				m.out.programs = append(m.out.programs, path)
+			}
 		}
 	}
 	m.out.counterparts[theirs.Ino], m.out.matched[ours.Ino] = c, true

@@ -135,7 +135,7 @@ func planSides(in *input, earlier *conflictLog) (*Plan, error) {
 	decisions, conflicts := decide(in, changes.theirs, renames, earlier)
 	if in.options.ExcludeGitPrograms && len(decisions.programs) > 0 { // for example, theirs has won a conflict with its whole repository
 		in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q can make git run a program, but cannot be left out alone", decisions.programs[0]), nil).
-			WithHint("exclude its whole repository"))
+			WithHint("exclude its whole repository, or review the change and merge it"))
 	}
 	if in.store.failed() {
 		return nil, in.store.err
