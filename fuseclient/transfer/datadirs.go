@@ -8,7 +8,7 @@ import (
 	"agentdrive/internal/datadir"
 )
 
-const dataDirHint = "to copy it with its keys, add --include-data-dirs"
+const dataDirHint = "to copy it all the same, add --include-data-dirs"
 
 // skipsDataDir reports whether the job leaves the directory with these entries alone, on either side.
 func (j *Job) skipsDataDir(entries []entry) bool {
@@ -17,14 +17,20 @@ func (j *Job) skipsDataDir(entries []entry) bool {
 	})
 }
 
-func isDataDirAt(ctx context.Context, fs Filesystem, dir string) bool {
-	return datadir.Matches(func(name string) bool {
-		_, _, err := fs.locate(ctx, path.Join(dir, name))
+// skipsSource is skipsDataDir for a source that the user named. A local source may also lie inside a data directory.
+func (j *Job) skipsSource(ctx context.Context, o origin) bool {
+	return !j.DataDirs && (inLocalDataDir(j.From, o.path) || o.isDir() && datadir.Matches(func(name string) bool {
+		_, _, err := j.source().locate(ctx, path.Join(o.path, name))
 		return err == nil
-	})
+	}))
 }
 
-// keepsDataDir is skipsDataDir for the directory name in the destination of a copy that deletes.
+func inLocalDataDir(fs Filesystem, name string) bool {
+	_, isLocal := fs.(Local)
+	return isLocal && datadir.Contains(name)
+}
+
+// keepsDataDir is skipsDataDir for the directory name in the destination.
 func (j *Job) keepsDataDir(name string, entries []entry) bool {
 	keeps := j.skipsDataDir(entries)
 	if keeps {

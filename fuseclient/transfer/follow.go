@@ -42,6 +42,7 @@ func (d followingDir) list(ctx context.Context) ([]entry, error) {
 			continue
 		}
 		if target, err := d.stat(ctx, e.name); err == nil {
+			target.inDataDir = inLocalDataDir(d.fs, path.Join(d.path, e.name))
 			entries[i] = target
 		} else {
 			entries[i].unreachable = errs.E("", errs.Other, fmt.Sprintf("cannot follow the symbolic link to %q", e.target), err).WithHint(errs.HintOf(errLoop))

@@ -77,6 +77,10 @@ func (j *Job) Run(ctx context.Context) error {
 			}
 		}
 	}
+	if !j.DataDirs && inLocalDataDir(j.To, j.Dst) {
+		return errs.E("", errs.Usage, fmt.Sprintf("%q belongs to a data directory of Agent Drive, so nothing was copied", j.Dst), nil).
+			WithHint("to write there all the same, add --include-data-dirs")
+	}
 	work := j.copySources
 	d, ok := j.To.(Drive)
 	if j.DryRun {
@@ -146,13 +150,15 @@ func (j *Job) origins(ctx context.Context, found *surprises) (origins []origin, 
 		if o.isDir() && !j.Recursive {
 			return nil, errs.E("", errs.Usage, fmt.Sprintf("%q is a directory", given), nil).WithHint("copy its contents with -r")
 		}
-		if !o.isDir() || j.DataDirs || !isDataDirAt(ctx, j.source(), o.path) {
-			origins = append(origins, o)
-		} else if len(j.Sources) > 1 {
+		if j.skipsSource(ctx, o) {
 			found.dataDirs.add(given)
 		} else {
-			return nil, errs.E("", errs.Usage, fmt.Sprintf("%q %s", given, datadir.LeftOut), nil).WithHint(dataDirHint)
+			origins = append(origins, o)
 		}
+	}
+	if first := found.dataDirs.first; first != "" && len(origins) == 0 {
+		found.dataDirs = examples{} // the error replaces the warning
+		return nil, errs.E("", errs.Usage, fmt.Sprintf("%q %s", first, datadir.LeftOut), nil).WithHint(dataDirHint)
 	}
 	return origins, nil
 }
@@ -318,7 +324,7 @@ func (j *Job) treeSize(ctx context.Context, d directory, dir string, git *gitRul
 	}
 	for _, e := range entries {
 		name := path.Join(dir, e.name)
-		if j.Exclude.match(name, e) || git.ignores(e) {
+		if j.Exclude.match(name, e) || git.ignores(e) || e.inDataDir && !j.DataDirs {
 			continue
 		}
 		if !e.isDir() {

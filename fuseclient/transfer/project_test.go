@@ -112,11 +112,11 @@ func dataDirectories(f *fixture) {
 	j := &Job{}
 	f.cp(j, "p /whole")
 	f.equal(f.remote("/whole"), project)
-	f.warns(j, `"data" is a data directory`)
+	f.warns(j, `"data" belongs to a data directory`)
 	j = &Job{}
 	f.cp(j, "p/data p/k8s p/main /named") // as from the shell's *
 	f.equal(f.remote("/named"), project)
-	f.warns(j, `"p/data" is a data directory`)
+	f.warns(j, `"p/data" belongs to a data directory`)
 	_, err := f.copy(&Job{}, "p/data /alone")
 	f.fails(err, errs.Usage)
 
@@ -133,4 +133,26 @@ func dataDirectories(f *fixture) {
 	f.equal(f.remote("/all"), cluster+" "+project)
 	f.cp(&Job{}, "/all out")
 	f.equal(f.local("out"), project)
+
+	f.write("p/data/logs/up.log=1 links/dir>../p/data/logs links/file>../p/data/cluster.key links/main>../p/main")
+	for _, args := range []string{"p/data/cluster.key p/data/logs /x", "links/file /x", "links/dir/ /x", "/whole p/data/logs", "/whole/main links/file", "/whole links/dir/new/dir"} {
+		_, err = f.copy(&Job{}, args)
+		f.fails(err, errs.Usage)
+	}
+	for link, other := range map[string]string{"dir": "file", "file": "dir"} {
+		j = &Job{FollowLinks: true, Exclude: f.patterns(other)}
+		f.cp(j, "links /followed")
+		f.equal(f.remote("/followed"), "main=1")
+		f.warns(j, `"`+link+`" belongs to a data directory`)
+	}
+
+	before := f.local("p/data")
+	f.write("q/data/cluster.key=other q/data/logs/train.log=1 q/main=1")
+	f.cp(&Job{}, "q /q")
+	for _, args := range []string{"/q p", "/q/data /q/main p"} {
+		for _, deletes := range []bool{false, true} {
+			f.cp(&Job{Delete: deletes}, args)
+			f.equal(f.local("p/data"), before)
+		}
+	}
 }

@@ -77,6 +77,7 @@ type entry struct {
 	born         int64 // 0 for a local file
 	sparse       bool
 	mountPoint   bool
+	inDataDir    bool // for the target of a followed link
 	target       string
 	unreachable  error // why a link cannot be followed
 }

@@ -143,7 +143,11 @@ func (t *treeCopy) walk(ctx context.Context, p *pair, entries []entry, srcErr er
 		t.report(ctx, t.nameOf(p, "."), err)
 		return
 	}
-	if t.Delete && !t.keepsDataDir(t.nameOf(p, "."), present) {
+	if t.keepsDataDir(t.nameOf(p, "."), present) {
+		p.attrs = nil
+		return
+	}
+	if t.Delete {
 		present = t.prune(ctx, p, entries, present)
 	}
 	olds := make(map[string]*entry, len(present))
@@ -164,6 +168,9 @@ func (t *treeCopy) walk(ctx context.Context, p *pair, entries []entry, srcErr er
 			continue
 		} else if e.isSpecial() {
 			t.skipSpecial(name)
+			continue
+		} else if e.inDataDir && !t.DataDirs {
+			t.surprises.dataDirs.add(name)
 			continue
 		}
 		t.inspect(ctx, p, name, e)

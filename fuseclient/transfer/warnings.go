@@ -55,7 +55,7 @@ func (j *Job) Warnings() (warnings []string) {
 	}
 	add(j.surprises.ignored, "is ignored by git, and was left out; to copy it, drop --gitignore")
 	add(j.surprises.dataDirs, datadir.LeftOut+"; "+dataDirHint)
-	add(j.surprises.keptDataDirs, "is a data directory of Agent Drive, so nothing in it was deleted; to delete there too, add --include-data-dirs")
+	add(j.surprises.keptDataDirs, "is a data directory of Agent Drive, so nothing in it was deleted or written; to change it all the same, add --include-data-dirs")
 	add(j.surprises.outside, "is a symbolic link that leads out of the copy; to copy the files behind links, add -L")
 	add(j.surprises.decomposed, "has decomposed accents, as from a Mac, so git on Linux may show it as deleted and untracked; "+
 		"compose the names with `convmv -r -f utf8 -t utf8 --nfc --notest DIR`, or upload a fresh clone")

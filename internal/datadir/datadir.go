@@ -3,18 +3,14 @@
 package datadir
 
 import (
-	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
-
-	"agentdrive/internal/ignore"
 )
 
-// LeftOut follows the path of a data directory in a warning.
-const LeftOut = "is a data directory of Agent Drive, which holds keys, and was left out"
+// LeftOut follows a path in a warning.
+const LeftOut = "belongs to a data directory of Agent Drive, which holds keys, and was left out"
 
 // signatures has the names that each kind of data directory has had since the first release.
 var signatures = [][]string{
@@ -31,45 +27,29 @@ func Matches(has func(name string) bool) bool {
 }
 
 // Is is Matches for a local directory.
-func Is(dir string) bool {
-	return Matches(func(name string) bool {
-		_, err := os.Lstat(filepath.Join(dir, name))
-		return err == nil
-	})
+func Is(dir string) bool { return Matches(func(name string) bool { return has(dir, name) }) }
+
+func has(dir, name string) bool {
+	_, err := os.Lstat(filepath.Join(dir, name))
+	return err == nil
 }
 
-const header = "# Agent Drive's data directory holds keys, which must stay out of git.\n"
-
-// ownNames match what the product puts at the top of a data directory.
-var ownNames = "/" + strings.Join(strings.Fields(`.gitignore cluster.* .cluster.* identity.json join.json settings.json builds.json supervisor.lock
-	metaserver-*/ chunkserver-*/ cache/ controlplane/ csi/ images/ logs/ machines/ mounter/ mounts/ run/ sandboxes/ volumes/`), "\n/") + "\n"
-
-// HideFromGit makes git ignore a data directory, through the .gitignore in that directory. If a user has other files
-// there, as after "--data ." or in a project's own ./data, git ignores only the product's names.
-func HideFromGit(dir string) error {
-	file := filepath.Join(dir, ".gitignore")
-	old, err := os.ReadFile(file)
-	if strings.Contains(string(old), strings.TrimSpace(header)) {
-		return nil
-	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+// Contains reports whether a local path is a data directory or lies inside one, once its symbolic links are followed.
+// The path need not exist.
+func Contains(name string) bool {
+	if !filepath.IsAbs(name) {
+		dir, _ := os.Getwd()
+		name = dir + "/" + name // Join would resolve ".." before the links
 	}
-	entries, err := os.ReadDir(dir)
+	real, err := filepath.EvalSymlinks(name)
 	if err != nil {
-		return err
+		parent, _ := filepath.Split(strings.TrimRight(name, "/"))
+		return parent != "" && Contains(parent)
 	}
-	own, text := ignore.Rules{}.With("", ownNames), header+"*\n"
-	isUsers := func(e fs.DirEntry) bool { return !own.Match("/"+e.Name(), true) }
-	isServer := slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return e.Name() == "identity.json" })
-	if len(old) > 0 {
-		text = "\n" + header + strings.TrimPrefix(ownNames, "/.gitignore\n")
-	} else if !isServer && slices.ContainsFunc(entries, isUsers) {
-		text = header + ownNames
-	}
-	f, err := os.OpenFile(file, os.O_WRONLY|os.O_APPEND|os.O_CREATE, 0o644)
-	if err != nil {
-		return err
-	}
-	_, err = f.WriteString(text)
-	return errors.Join(err, f.Close())
+	return atOrAbove(real, Is)
+}
+
+// atOrAbove reports whether match holds for an absolute path, or for a directory above that path.
+func atOrAbove(name string, match func(string) bool) bool {
+	return match(name) || name != filepath.Dir(name) && atOrAbove(filepath.Dir(name), match)
 }

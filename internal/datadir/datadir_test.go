@@ -1,6 +1,7 @@
 package datadir
 
 import (
+	"errors"
 	"os"
 	"os/exec"
 	"path"
@@ -37,26 +38,37 @@ func TestIs(t *testing.T) {
 
 func TestHideFromGit(t *testing.T) {
 	need.Programs(t, "git")
-	for _, c := range []struct{ dir, names, want string }{
-		{"data", ofUp, ""},
-		{"data", "cluster.key identity.json seg-1", ""},
-		{"data", ofUp + " train.csv", "data/train.csv"},
-		{"data", ofUp + " .gitignore a.o a.c", "data/.gitignore data/a.c"},
-		{".", ofUp + " main.go", "main.go"},
+	const own = "cache/a cluster.csv images/cat.jpg settings.json volumes/a"
+	for _, c := range []struct{ before, after, want string }{
+		{"", ofUp + " train.csv", "train.csv"},
+		{own, ofUp, own},
+		{"cluster.key", ofUp, ""},
+		{ofUp + " train.csv", "", "train.csv"},
+		{ofUp + " .gitignore a.o a.c", "", ".gitignore a.c"},
+		{"cluster.key identity.json seg-1", "", ""},
 	} {
-		top := directory(t, c.dir+"/"+strings.ReplaceAll(c.names, " ", " "+c.dir+"/"))
-		var texts [2][]byte
-		for i := range texts {
-			if err := HideFromGit(top + "/" + c.dir); err != nil {
+		dir := directory(t, c.before)
+		git := func(args ...string) string {
+			out, err := exec.Command("git", append([]string{"-C", dir}, args...)...).Output()
+			if err != nil {
 				t.Fatal(err)
 			}
-			texts[i], _ = os.ReadFile(top + "/" + c.dir + "/.gitignore")
+			return strings.Join(strings.Fields(string(out)), " ")
 		}
-		git := exec.Command("sh", "-c", "git init -q && git ls-files --others --exclude-per-directory=.gitignore")
-		git.Dir = top
-		out, err := git.Output()
-		if got := strings.Join(strings.Fields(string(out)), " "); err != nil || got != c.want || string(texts[0]) != string(texts[1]) {
-			t.Errorf("%s: git takes %q, want %q; %v; .gitignore: %q", c.names, got, c.want, err, texts)
+		git("init", "-q")
+		if notice, err := HideFromGit(dir); notice == "" || err != nil {
+			t.Errorf("%s: no notice; %v", c.before, err)
+		}
+		for name := range strings.FieldsSeq(c.after) {
+			if err := errors.Join(os.MkdirAll(path.Dir(dir+"/"+name), 0o700), os.WriteFile(dir+"/"+name, nil, 0o600)); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if notice, err := HideFromGit(dir); notice != "" || err != nil {
+			t.Errorf("%s: the second call returns %q, %v", c.before, notice, err)
+		}
+		if got := git("ls-files", "--others", "--exclude-per-directory=.gitignore"); got != c.want {
+			t.Errorf("%s: git takes %q, want %q", c.before, got, c.want)
 		}
 	}
 }

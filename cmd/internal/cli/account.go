@@ -133,7 +133,7 @@ func mountsDir(in *Input) (cluster.Dir, error) {
 	if err != nil {
 		return "", err
 	}
-	return dataDir(&Input{data: dir})
+	return dataDir(&Input{data: dir, stderr: in.stderr})
 }
 
 // operatorDir is dataDir for a command that needs the files of a cluster's host, such as its key.

@@ -134,9 +134,18 @@ func dataDir(in *Input) (cluster.Dir, error) {
 		abs = real
 	}
 	if datadir.Is(abs) {
-		_ = datadir.HideFromGit(abs) // the directory may be read-only for this user
+		_ = in.hideFromGit(abs) // the directory may be read-only for this user
 	}
 	return cluster.Dir(abs), nil
+}
+
+// hideFromGit is datadir.HideFromGit, and prints its notice, also under --json: the notice comes only once.
+func (in *Input) hideFromGit(dir string) error {
+	notice, err := datadir.HideFromGit(dir)
+	if notice != "" {
+		fmt.Fprintln(in.stderr, "agentdrive:", notice)
+	}
+	return err
 }
 
 // servers are the metaservers' addresses: those of --servers, or of the local

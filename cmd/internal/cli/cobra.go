@@ -30,7 +30,7 @@ type invocation struct {
 // parse finds the command that args name and its input. The command is nil if
 // the request was for help or completion and has been answered.
 func (a *App) parse(args []string) (*Command, *Input, error) {
-	inv := invocation{env: a.Env, words: strings.Fields(strings.Join(args, " ")), input: new(Input)}
+	inv := invocation{env: a.Env, words: strings.Fields(strings.Join(args, " ")), input: &Input{stderr: a.Stderr}}
 	root := inv.root()
 	root.Version = a.Version
 	root.SetOut(a.Stdout)

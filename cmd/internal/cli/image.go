@@ -14,6 +14,7 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/authn"
 
+	"agentdrive/cmd/internal/cluster"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/builder"
 	"agentdrive/controlplane/node/image"
@@ -91,6 +92,12 @@ func images(in *Input) (*image.Store, error) {
 	if err != nil {
 		return nil, err
 	}
+	return openImages(in, d)
+}
+
+// openImages may be the first use of the data directory.
+func openImages(in *Input, d cluster.Dir) (*image.Store, error) {
+	_ = in.hideFromGit(string(d)) // image.Open reports a directory that cannot be written
 	return image.Open(d.Images())
 }
 
@@ -163,7 +170,7 @@ func (o *imageOptions) runImagePull(ctx context.Context, a *App, in *Input) erro
 	if err != nil {
 		return err
 	}
-	s, err := image.Open(d.Images())
+	s, err := openImages(in, d)
 	if err != nil {
 		return err
 	}

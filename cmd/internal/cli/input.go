@@ -1,6 +1,9 @@
 package cli
 
-import "time"
+import (
+	"io"
+	"time"
+)
 
 // Input is a parsed command line: its arguments, and the flags that many commands share.
 // A command's own flags are in an options struct beside it.
@@ -23,8 +26,9 @@ type Input struct {
 
 	daemonAccount string // mountd.Config.Owner of a mount's daemon, which uses its account even though it has --data
 
-	flags []*flagValue // all flags of the command
-	env   []string     // "K=V"
+	flags  []*flagValue // all flags of the command
+	env    []string     // "K=V"
+	stderr io.Writer
 }
 
 const (

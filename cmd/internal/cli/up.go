@@ -21,7 +21,6 @@ import (
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/background"
 	"agentdrive/internal/daemon/lockfile"
-	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/health"
@@ -79,7 +78,7 @@ func (o *upOptions) runUp(ctx context.Context, a *App, in *Input) error {
 		return err
 	}
 	a.warnAboutRuntime(in, d, config)
-	if err := datadir.HideFromGit(string(d)); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := in.hideFromGit(string(d)); err != nil {
 		a.note("agentdrive: warning: git may take the keys in %s, because its .gitignore cannot be written: %v", d, err)
 	}
 	notify := background.NewNotifier(in.readyFD)

@@ -136,12 +136,12 @@ func (d Dir) pidFile(name string) string { return d.join("run", name+".pid") }
 
 // Make creates the directories of the layout.
 func (d Dir) Make() error {
+	_, _ = datadir.HideFromGit(string(d)) // a cluster must also start on a full disk; `up` warns of the failure
 	for _, p := range []string{string(d), d.Run(), d.Logs(), d.Mounts(), d.Mounter()} {
 		if err := os.MkdirAll(p, 0o700); err != nil {
 			return errs.E("cluster", errs.IO, "", err)
 		}
 	}
-	_ = datadir.HideFromGit(string(d)) // a cluster must also start on a full disk; `up` warns of the failure
 	return nil
 }
 

@@ -104,7 +104,7 @@ type addFunc func(name, target string, info fs.FileInfo) (content io.Writer, err
 
 // walk visits the files to upload. It calls note for each data directory, which no pattern can include.
 func walk(dir, secret string, ignored []string, note func(string), visit func(path, name string, info fs.FileInfo) error) error {
-	if datadir.Is(dir) {
+	if datadir.Contains(dir) {
 		return fmt.Errorf("%q %s; keep the project and --data apart", dir, datadir.LeftOut)
 	}
 	matcher, err := readIgnoreFile(dir, ignored)

@@ -39,10 +39,10 @@ func TestSourceOmitsSecretsAndIgnoredFiles(t *testing.T) {
 	if got, want := strings.Join(names, " "), ".env.build keep.log src/ src/top"; got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
-	if !strings.Contains(notes, `"src/data" is a data directory`) {
+	if !strings.Contains(notes, `"src/data" belongs to a data directory`) {
 		t.Errorf("the notes are %q", notes)
 	}
-	if _, err := io.ReadAll(Tar(dir+"/src/data", "", nil)); err == nil || !strings.Contains(err.Error(), "is a data directory") {
+	if _, err := io.ReadAll(Tar(dir+"/src/data", "", nil)); err == nil || !strings.Contains(err.Error(), "belongs to a data directory") {
 		t.Errorf("an archive of a data directory: %v", err)
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"encoding/hex"
 	"encoding/json"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"slices"
@@ -36,7 +37,9 @@ func claim(c *cluster.ServerConfig, found func() ([16]byte, error)) error {
 	if err := os.MkdirAll(c.Data, 0o755); err != nil {
 		return errs.E("server.claim", errs.IO, c.Data, err)
 	}
-	_ = datadir.HideFromGit(c.Data) // a server must also start on a full disk
+	if notice, _ := datadir.HideServerFromGit(c.Data); notice != "" { // a server must also start on a full disk
+		slog.Info(notice)
+	}
 	name := filepath.Join(c.Data, identityName)
 	b, err := os.ReadFile(name)
 	if os.IsNotExist(err) {

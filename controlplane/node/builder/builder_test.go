@@ -154,7 +154,7 @@ func TestBuildLeavesOutDataDirectories(t *testing.T) {
 	}
 	_, err := unpackProject(t.Context(), dir+"/zip", dir+"/context", &log)
 	left, _ := filepath.Glob(dir + "/context/a/*")
-	if err != nil || len(left) != 1 || filepath.Base(left[0]) != "main" || !strings.Contains(log.String(), `"a/data" is a data directory`) {
+	if err != nil || len(left) != 1 || filepath.Base(left[0]) != "main" || !strings.Contains(log.String(), `"a/data" belongs to a data directory`) {
 		t.Errorf("%v; left: %q; log: %s", err, left, &log)
 	}
 }
