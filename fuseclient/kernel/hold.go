@@ -200,10 +200,8 @@ func (c *conn) holdEntry(call *Call, at entryKey) (*heldEntry, error) {
 // returned channel is closed once the kernel has expired them.
 func (h *Hold) Release() (done <-chan struct{}) {
 	h.once.Do(func() {
-		<-h.c.holds.lock
 		free := h.unholdPath()
-		h.c.syncLoneNames()
-		h.c.holds.lock <- struct{}{}
+		defer h.c.lockAndSyncLoneNames() // last, because an earlier call may take 10 s
 		// Only expire the entries: they may be unchanged, and may be a
 		// process's working directory.
 		if !h.c.goNotify(func() {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os/exec"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -235,5 +236,24 @@ func TestRemovalEndsAHold(t *testing.T) {
 	shell(t, "cd "+s.path("sub")+" && umount point && rmdir point && ! test -e point && mkdir point && touch point/file")
 	<-h.Release()
 	must(t, s.stat("sub/point/file")())
+	s.end()
+}
+
+// The Backend takes up to 10 s to confirm a mount that a scan has found. That mount may be gone much earlier.
+func TestReleaseDoesNotWaitForTheBackend(t *testing.T) {
+	s := newFixture(t, nil)
+	s.remoteMake(&meta.Make{Parent: s.dir, Name: "point", Mode: meta.ModeDir | 0o755})
+	must(t, s.stat("point")())
+	s.fs.hang(anyOp[core.LoneNames]())
+	h, err := s.m.conn.holdExisting(nil, []string{"d", "point"})
+	must(t, err)
+	<-s.fs.held
+	_, err = s.fs.execRemote(&meta.Rmdir{Parent: s.dir, Name: "point"})
+	must(t, err)
+	var releasing sync.WaitGroup
+	releasing.Go(func() { <-h.Release() })
+	until(t, "the name is free", func() bool { return s.stat("point")() == unix.ENOENT })
+	s.fs.releaseHeld()
+	releasing.Wait()
 	s.end()
 }
