@@ -76,6 +76,7 @@ type pageState struct {
 	working bool          // dropLoop is running
 	wake    chan struct{} // closed when a request waits for drops
 	urgent  bool
+	blocked int // invalidations that tryInvalPages has left to finish in the background
 }
 
 func (l *sequencer) ensureFile(ino meta.Ino) *pageState {
@@ -88,7 +89,7 @@ func (l *sequencer) ensureFile(ino meta.Ino) *pageState {
 }
 
 func (l *sequencer) removeIfUnused(ino meta.Ino, f *pageState) {
-	if len(f.lockers) == 0 && len(f.drops) == 0 && !f.working {
+	if len(f.lockers) == 0 && len(f.drops) == 0 && !f.working && f.blocked == 0 {
 		delete(l.files, ino)
 	}
 }
@@ -327,6 +328,14 @@ func (c *conn) dropLoop(ino meta.Ino) {
 // dropPages reports whether it postponed anything. If so, d or a new drop
 // covers it.
 func (c *conn) dropPages(ino meta.Ino, spans []span, d *pageDrop) (postponed bool) {
+	for c.sequencer.isCongested(ino) && !c.isDead() {
+		if d == nil {
+			c.scheduleDrops(ino, c.sequencer.newDrop(ino, spans))
+			c.invalInode(ino, nil) // as below
+			return true
+		}
+		time.Sleep(slowPoll)
+	}
 	for hung := 0; ; hung++ {
 		free := spans
 		if hung > 0 {
@@ -378,6 +387,7 @@ func (c *conn) tryInvalPages(ino meta.Ino, spans []span) bool {
 		default:
 		}
 		if c.sequencer.hasLockers(ino) && sleepsInKernel(thread.Load()) {
+			c.countBlocked(ino, done)
 			return false
 		}
 	}
