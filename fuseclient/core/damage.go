@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"agentdrive/fuseclient/internal/walindex"
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -13,8 +14,12 @@ import (
 // transaction starts until the index has been reset (SQLITE.md).
 
 // onLoss is called before any request can see that data of a file is missing.
-func (ds *databases) onLoss(ino meta.Ino, err error) {
-	c, d := ds.c, ds.of(ino)
+func (ds *databases) onLoss(f *file, err *errs.Error) {
+	c, d := ds.c, ds.of(f.ino)
+	isGuard := func(l meta.FileLock) bool { return l.Owner == MountLockOwner }
+	if d == nil && slices.ContainsFunc(c.locks.table.OwnedOn(f.ino, 0), isGuard) { // another store's index, which the mount cannot reset
+		f.stickyErr, f.mountLockLost = err, true
+	}
 	if d == nil || d.lostErr != nil {
 		return
 	}

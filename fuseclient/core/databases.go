@@ -37,9 +37,8 @@ type database struct {
 	Database
 	c *Client
 	turn
-	lostErr   error // it was in use when a session ended
-	damage    error // the last loss of its data, until the index is reset
-	exclusive bool  // see GuardMapping
+	lostErr error // it was in use when a session ended
+	damage  error // the last loss of its data, until the index is reset
 
 	dropping int        // see dropCachedData
 	faults   []*request // on the index, which wait for that
@@ -128,7 +127,7 @@ func (ds *databases) inherit(inodes []KernelInode) {
 		}
 		d.phase, d.checked = turnHeld, d.inTransaction()
 		if f, ok := ds.c.wb.files.Get(d.Index); ok && f.stickyErr != nil {
-			ds.onLoss(d.Index, f.stickyErr)
+			ds.onLoss(f, f.stickyErr)
 		}
 	}
 }

@@ -3,7 +3,6 @@ package core
 import (
 	"slices"
 
-	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -12,12 +11,7 @@ import (
 // an index. Every lock on the file needs the turn, and the mount keeps the turn while any lock is held.
 
 // GuardMapping precedes each lock of such a file. Answer: *meta.EmptyResult.
-type GuardMapping struct {
-	Ino meta.Ino
-	// Exclusive is for a store that keeps a lock for as long as it is open. Even
-	// a blocking request fails then, instead of waiting for the other mount to close the store.
-	Exclusive bool
-}
+type GuardMapping struct{ Ino meta.Ino }
 
 // mappingPatience is how long a request that does not block waits for another mount to give up the turn.
 const mappingPatience = Time(1e9)
@@ -25,12 +19,8 @@ const mappingPatience = Time(1e9)
 func (d *database) isSQLite() bool { return d.Main != d.Index }
 
 func (ds *databases) guardMapping(g GuardMapping) {
-	d := ds.of(g.Ino)
-	if d == nil && ds.c.prefetch.version >= meta.ClusterV6 && ds.c.cfg.Open.Capability.Mode == meta.ReadWrite {
-		d = ds.open(Database{Main: g.Ino, Log: g.Ino, Index: g.Ino})
-	}
-	if d != nil {
-		d.exclusive = g.Exclusive
+	if ds.of(g.Ino) == nil && ds.c.prefetch.version >= meta.ClusterV6 && ds.c.cfg.Open.Capability.Mode == meta.ReadWrite {
+		ds.open(Database{Main: g.Ino, Log: g.Ino, Index: g.Ino})
 	}
 }
 
@@ -43,7 +33,7 @@ func (d *database) setMappingLock(r *request, x *meta.SetLock) bool {
 		d.noteUnlock()
 		return false
 	}
-	d.enqueue(r, x.Lock, x.Wait && !d.exclusive)
+	d.enqueue(r, x.Lock, x.Wait)
 	return true
 }
 
@@ -57,10 +47,6 @@ func (d *database) startLock(r *request) {
 // that slow servers do not make a lock fail.
 func (d *database) onContested() {
 	d.contested, d.requestedAt = true, d.c.now
-	if d.exclusive {
-		d.c.emitNotice(d.c.ses.state(), errs.E("lock.set", errs.WouldBlock, "this database works from one mount at a time", nil),
-			"another mount has the database open; `agentdrive locks DRIVE` names that mount")
-	}
 	d.askForTurn(true)
 }
 

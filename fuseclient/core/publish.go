@@ -357,7 +357,7 @@ func (wb *writeBack) recordLoss(f *file, err error) *errs.Error {
 		f.pendingErr = e
 	}
 	wb.c.journal.failuresChanged = true
-	wb.c.databases.onLoss(f.ino, e)
+	wb.c.databases.onLoss(f, e)
 	if !f.unlinkedAndClosed() {
 		wb.losses.add(1, e)
 	}

@@ -31,6 +31,7 @@ type Call struct {
 	result         any         // the result of op, once it has succeeded
 	walk           *walk       // what the thread's previous requests have shown, or nil
 	mappable       bool        // op is a read into pages that a mapping can change
+	leased         bool        // op is a write, and a lease covers the file
 	isRead         bool        // the request is a READ
 	lent           []lentData  // see ReplyFrom
 	source         Backend     // of the plan of a READ in the content mount
@@ -106,6 +107,7 @@ func (c *Call) Answered(a *core.Answer, keep bool) {
 	if c == nil || c.sequencer == nil {
 		return
 	}
+	c.leased = keep
 	c.sequencer.onAnswered(c, a, keep)
 	if c.conn != nil {
 		c.conn.observe(c, a)

@@ -26,7 +26,7 @@ const (
 	dbNone dbKind = iota
 	dbSQLite
 	dbLMDB
-	dbExclusive // Turso, libmdbx or Realm, which lock the file before they map it: see guardMapping
+	dbExclusive // Turso, libmdbx or Realm: every lock needs the guard, which lasts until the handle is closed
 )
 
 const (
@@ -35,15 +35,18 @@ const (
 	lmdbWait      = time.Second
 	guardPoll     = 20 * time.Millisecond
 	guardLogEvery = 10 * time.Second
+
+	// exclusiveGuardByte is the guard of dbExclusive, because Realm uses flock itself.
+	exclusiveGuardByte = meta.ExecLockByte + 3
 )
 
 func dbKindOf(name string) dbKind {
 	switch {
 	case strings.HasSuffix(name, "-shm"):
 		return dbSQLite
-	case name == "lock.mdb", strings.HasSuffix(name, "-lock"):
+	case name == "lock.mdb", strings.HasSuffix(name, "-lock"), strings.HasSuffix(name, "-lck"):
 		return dbLMDB
-	case strings.HasSuffix(name, "-tshm"), name == "mdbx.lck", strings.HasSuffix(name, "-lck"), strings.HasSuffix(name, ".realm.lock"):
+	case strings.HasSuffix(name, "-tshm"), name == "mdbx.lck", strings.HasSuffix(name, ".realm.lock"):
 		return dbExclusive
 	}
 	return dbNone
@@ -145,7 +148,10 @@ func (t *dbGuards) shouldWarn() bool {
 // errs.WouldBlock if the request opens a database that another mount uses.
 func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) error {
 	kind := f.conn.nodes.get(in.NodeId).db
-	if kind == dbNone || kind == dbExclusive || l.Flock || l.Kind == meta.Unlocked || l.Start != kind.usageByte() || l.End != l.Start {
+	if kind == dbExclusive && l.Kind != meta.Unlocked {
+		return f.guardExclusively(in)
+	}
+	if kind == dbNone || l.Flock || l.Kind == meta.Unlocked || l.Start != kind.usageByte() || l.End != l.Start {
 		return nil
 	}
 	// Both databases first try for the exclusive lock, to learn whether they must
@@ -173,13 +179,54 @@ func (f *fileSystem) guardDatabase(in *fuse.LkIn, l meta.FileLock, wait bool) er
 			f.conn.sequencer.markUnanswered(f.conn.call(in.Unique)) // invalidations must not wait for this reply
 			continue
 		}
-		if f.conn.guards.shouldWarn() {
-			f.conn.log.Warn("lock refused: another mount has this database open. LMDB works from one mount at a time, and so does SQLite in WAL mode "+
-				"if a mount is read-only, strict or older than release 0.6. `agentdrive locks DRIVE` names the other mount",
-				"inode", uint64(l.Ino), "pid", in.Pid)
-		}
+		f.warnOfGuard(in)
 		return err
 	}
+}
+
+func (f *fileSystem) warnOfGuard(in *fuse.LkIn) {
+	if f.conn.guards.shouldWarn() {
+		f.conn.log.Warn("lock refused: another mount has this database open. LMDB, libmdbx, Realm and Turso work from one mount at a time, and so does "+
+			"SQLite in WAL mode if a mount is read-only, strict or older than release 0.6. `agentdrive locks DRIVE` names the other mount",
+			"inode", uint64(f.ino(in.NodeId)), "pid", in.Pid)
+	}
+}
+
+// guardExclusively waits only for a mount that is closing the database, and refuses a handle for good. Turso looks at
+// the database before its first lock, and would overwrite what another mount has committed during a longer wait.
+func (f *fileSystem) guardExclusively(in *fuse.LkIn) error {
+	h, call := &in.InHeader, f.conn.call(in.Unique)
+	refusal := errs.E("kernel.lock", errs.WouldBlock, "", nil)
+	modifiedAt := func() int64 {
+		r, _, err := do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: f.ino(in.NodeId)})
+		f.conn.sequencer.markUnanswered(call) // invalidations must not wait for this reply
+		if err != nil {
+			return 0
+		}
+		return r.Attr.Mtime
+	}
+	return f.conn.guards.withGuard(f.ino(in.NodeId), call.Cancel(), func(g *dbGuard) error {
+		if g.users[in.Fh] {
+			return nil
+		} else if g.refused[in.Fh] {
+			return refusal
+		}
+		before, err := modifiedAt(), f.takeGuard(in, g)
+		for start := time.Now(); errs.Is(err, errs.WouldBlock) && time.Since(start) < lmdbWait && modifiedAt() == before; {
+			time.Sleep(guardPoll)
+			if err = f.takeGuard(in, g); err == nil && modifiedAt() != before {
+				if err = f.dropGuard(h, g, in.Fh); err == nil {
+					err = refusal
+				}
+			}
+		}
+		if errs.Is(err, errs.WouldBlock) {
+			g.refused[in.Fh] = true
+			f.warnOfGuard(in)
+			return refusal
+		}
+		return err
+	})
 }
 
 // takeGuard adds a handle to the users. If their guard was lost with its session,
@@ -203,31 +250,36 @@ func (f *fileSystem) releaseGuard(h *fuse.InHeader, fh uint64) error {
 		return nil
 	}
 	f.conn.sequencer.markUnanswered(f.conn.call(h.Unique)) // invalidations must not wait for this reply
-	return f.conn.guards.withGuard(f.ino(h.NodeId), nil, func(g *dbGuard) error {
-		defer f.conn.saved.remove(guardKey(f.ino(h.NodeId), fh))
-		last := g.users[fh] && len(g.users) == 1
-		delete(g.users, fh)
-		delete(g.refused, fh)
-		if len(g.users) == 0 {
-			defer f.conn.saved.remove(databaseKey(f.ino(h.NodeId)))
-		}
-		if !last {
-			return nil
-		}
-		return f.setGuard(h, meta.Unlocked)
-	})
+	return f.conn.guards.withGuard(f.ino(h.NodeId), nil, func(g *dbGuard) error { return f.dropGuard(h, g, fh) })
+}
+
+func (f *fileSystem) dropGuard(h *fuse.InHeader, g *dbGuard, fh uint64) error {
+	defer f.conn.saved.remove(guardKey(f.ino(h.NodeId), fh))
+	last := g.users[fh] && len(g.users) == 1
+	delete(g.users, fh)
+	delete(g.refused, fh)
+	if len(g.users) == 0 {
+		defer f.conn.saved.remove(databaseKey(f.ino(h.NodeId)))
+	}
+	if !last {
+		return nil
+	}
+	return f.setGuard(h, meta.Unlocked)
 }
 
 // unlocksDatabase reports whether l releases the usage byte. Programs that only
 // have a similarly named lock file do that.
 func (f *fileSystem) unlocksDatabase(node uint64, l meta.FileLock) bool {
-	at := f.conn.nodes.get(node).db.usageByte()
-	return l.Kind == meta.Unlocked && !l.Flock && l.Start <= at && at <= l.End
+	kind := f.conn.nodes.get(node).db
+	at := kind.usageByte()
+	return kind != dbExclusive && l.Kind == meta.Unlocked && !l.Flock && l.Start <= at && at <= l.End
 }
 
 func (f *fileSystem) setGuard(h *fuse.InHeader, kind meta.LockKind) error {
-	_, _, err := do[*meta.EmptyResult](f, h, &meta.SetLock{Lock: meta.FileLock{
-		Ino: f.ino(h.NodeId), Flock: true, Owner: core.MountLockOwner, Kind: kind, End: meta.LockEOF,
-	}})
+	l := meta.FileLock{Ino: f.ino(h.NodeId), Flock: true, Owner: core.MountLockOwner, Kind: kind, End: meta.LockEOF}
+	if f.conn.nodes.get(h.NodeId).db == dbExclusive {
+		l.Flock, l.Start, l.End = false, exclusiveGuardByte, exclusiveGuardByte
+	}
+	_, _, err := do[*meta.EmptyResult](f, h, &meta.SetLock{Lock: l})
 	return err
 }

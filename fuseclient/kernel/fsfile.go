@@ -214,7 +214,7 @@ func (f *fileSystem) Write(_ <-chan struct{}, in *fuse.WriteIn, data []byte) (ui
 		f.conn.dropBeforeReply(call)
 	}
 	if result.Attr.Xattrs {
-		f.removeCapabilities(&in.InHeader)
+		f.removeCapabilities(&in.InHeader, call)
 	}
 	return in.Size, fuse.OK
 }

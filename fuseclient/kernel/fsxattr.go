@@ -76,25 +76,19 @@ func (f *fileSystem) RemoveXAttr(_ <-chan struct{}, h *fuse.InHeader, name strin
 	return status(err)
 }
 
-const xattrCapabilities = "security.capability"
-
-// removeCapabilities follows a write to a file that has extended attributes. Linux does this itself, except for
-// direct I/O. The question costs a round trip, so a run of writes repeats it only about once a second.
-func (f *fileSystem) removeCapabilities(h *fuse.InHeader) {
-	var isKnown bool
-	f.conn.nodes.update(h.NodeId, func(n *node) {
-		if isKnown = n.noCapabilitiesAt.within(0); !isKnown {
-			n.noCapabilitiesAt = coarseNow()
-		}
-	})
-	if isKnown {
+// removeCapabilities follows a write to a file that has extended attributes. Linux does this itself, except for direct I/O.
+// The question costs a round trip. Under a lease its answer holds until the next invalidation, which every recall has.
+func (f *fileSystem) removeCapabilities(h *fuse.InHeader, call *Call) {
+	now, isKnown := f.conn.invalidations.Load()+1, false
+	f.conn.nodes.update(h.NodeId, func(n *node) { isKnown, n.noCapabilitiesAt = n.noCapabilitiesAt == now, now })
+	if isKnown && call.leased {
 		return
 	}
 	ino := f.ino(h.NodeId)
-	if _, _, err := do[*meta.BytesResult](f, h, &meta.GetXattr{Ino: ino, Name: xattrCapabilities}); err != nil {
+	if _, _, err := do[*meta.BytesResult](f, h, &meta.GetXattr{Ino: ino, Name: meta.XattrCapabilities}); err != nil {
 		return
 	}
-	if _, _, err := do[*meta.EmptyResult](f, h, &meta.RemoveXattr{Ino: ino, Name: xattrCapabilities}); err != nil {
+	if _, _, err := do[*meta.EmptyResult](f, h, &meta.RemoveXattr{Ino: ino, Name: meta.XattrCapabilities}); err != nil {
 		f.conn.log.Warn("fuse: a written file keeps its capabilities", "inode", uint64(ino), "err", err)
 	}
 }

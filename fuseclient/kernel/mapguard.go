@@ -30,7 +30,6 @@ func (f *fileSystem) guardMapping(in *fuse.LkIn, l meta.FileLock) {
 	c := f.conn
 	n := c.nodes.get(in.NodeId)
 	switch {
-	case n.db == dbExclusive:
 	case n.db != dbNone, !n.mappable, walindex.IsMainLock(l.Start):
 		return
 	case n.mapping == mappingWritable:
@@ -41,7 +40,7 @@ func (f *fileSystem) guardMapping(in *fuse.LkIn, l meta.FileLock) {
 	case l.Kind == meta.Unlocked: // the lock has had no turn, whose end would write the stores back
 		c.drainPages(l.Ino, allPages)
 	}
-	_, _, _ = do[*meta.EmptyResult](f, &in.InHeader, core.GuardMapping{Ino: l.Ino, Exclusive: n.db == dbExclusive}) // the lock fails too
+	_, _, _ = do[*meta.EmptyResult](f, &in.InHeader, core.GuardMapping{Ino: l.Ino}) // the lock fails too
 }
 
 // findWritableMapping examines the caller, and records the result.

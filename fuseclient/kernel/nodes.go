@@ -33,7 +33,7 @@ type node struct {
 	view        attrView
 	listing     *dirCache // nil unless it is a directory
 
-	noCapabilitiesAt coarseTime // see removeCapabilities
+	noCapabilitiesAt uint32 // conn.invalidations + 1 at the last check: see removeCapabilities
 
 	saved       shmstore.Ref
 	lastReplyAt coarseTime // time of the last entry reply

@@ -71,6 +71,7 @@ func (c *conn) Invalidate(items []core.Inval, done func()) {
 	o := c.sequencer.addInval(items)
 	nextEpoch := c.epochs.started.Next()
 	c.stats.invalidations.Inc()
+	c.invalidations.Add(1)
 	if !c.goNotify(func() {
 		c.runInval(o, nextEpoch)
 		done()

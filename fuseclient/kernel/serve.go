@@ -79,6 +79,7 @@ type conn struct {
 	writers         writeHandles
 	openDirs        openDirs
 	guards          dbGuards
+	invalidations   atomic.Uint32 // calls of Invalidate
 	twins           pageTwins
 	saved           *savedStore
 	stats           *connStats

@@ -145,20 +145,44 @@ func TestWriteRemovesCapabilities(t *testing.T) {
 	ino := s.file("f", "old")
 	capabilities := append([]byte{1, 0, 0, 2, 1}, make([]byte, 15)...)
 	for _, flags := range []int{unix.O_WRONLY | unix.O_APPEND, unix.O_RDWR} {
-		for name, value := range map[string][]byte{xattrCapabilities: capabilities, "user.kept": {1}} {
-			_, err := s.fs.execRemote(&meta.SetXattr{Ino: ino, Name: name, Value: value})
-			must(t, err)
-		}
-		s.drain(ino, func() { s.fs.inodes[ino].attr.Xattrs = true })
 		fd := s.open("f", flags)
-		_, err := unix.Write(fd, []byte("new"))
-		must(t, err)
-		must(t, unix.Close(fd))
-		s.set(func(fs *memFS) {
-			if got := fs.inodes[ino].xattrs; len(got) != 1 || got["user.kept"] == nil {
-				t.Errorf("after a write with flags %#o, the file has %q", flags, got)
+		for range 2 { // another mount sets them again while the file is open
+			for name, value := range map[string][]byte{meta.XattrCapabilities: capabilities, "user.kept": {1}} {
+				_, err := s.fs.execRemote(&meta.SetXattr{Ino: ino, Name: name, Value: value})
+				must(t, err)
 			}
-		})
+			s.drain(ino, func() { s.fs.inodes[ino].attr.Xattrs = true })
+			_, err := unix.Write(fd, []byte("new"))
+			must(t, err)
+			s.set(func(fs *memFS) {
+				if got := fs.inodes[ino].xattrs; len(got) != 1 || got["user.kept"] == nil {
+					t.Errorf("after a write with flags %#o, the file has %q", flags, got)
+				}
+			})
+		}
+		must(t, unix.Close(fd))
 	}
+	s.end()
+}
+
+// Each invalidation would block a thread behind the page that is being written back.
+func TestBlockedInvalidationsAreBounded(t *testing.T) {
+	s := newFixture(t, nil)
+	ino := s.file("f", "aaaa")
+	p := startDirty(t, s.path("f"))
+	p.ask("x")
+	s.fs.hang(anyOp[core.WriteFile]())
+	for range 10 * maxBlocked {
+		<-s.fs.invalidate(nil, core.Inval{Ino: ino})
+	}
+	l := s.m.conn.sequencer
+	l.mu.Lock()
+	if n := l.files[ino].blocked; n > 2*maxBlocked {
+		t.Errorf("%d invalidations are blocked", n)
+	}
+	l.mu.Unlock()
+	s.fs.releaseHeld()
+	p.end()
+	s.wantStored(ino, "xaaa")
 	s.end()
 }

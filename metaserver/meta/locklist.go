@@ -11,7 +11,7 @@ const HeaderReportsLocks = "agentdrive-reports-locks"
 // CallLocks takes a LocksCall to the leader of the drive's group, and returns a LocksReply.
 const CallLocks = "Locks"
 
-// MountLockOwner owns the flock with which a mount reserves a database, such as SQLite's in WAL mode.
+// MountLockOwner owns the lock with which a mount reserves a database, such as SQLite's in WAL mode.
 const MountLockOwner = ^uint64(0)
 
 // LocksCall asks for the locks on the files at and below Path.

@@ -36,6 +36,9 @@ const (
 	XattrDefaultACL = "system.posix_acl_default"
 )
 
+// XattrCapabilities is the extended attribute with a program's capabilities. A mount removes it after a write.
+const XattrCapabilities = "security.capability"
+
 // IsACL reports whether an extended attribute holds an ACL.
 func IsACL(name string) bool { return name == XattrAccessACL || name == XattrDefaultACL }
 

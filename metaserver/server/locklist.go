@@ -179,7 +179,7 @@ func (r *lockReport) describe(se *state.Session, l meta.FileLock) meta.LockUser 
 		u.Mount, u.Author, u.PID = nameOfMount(se), history.FullName(author), l.PID
 	}
 	switch {
-	case l.Flock && l.Owner == meta.MountLockOwner:
+	case l.Owner == meta.MountLockOwner:
 		u.Type = meta.LockTypeDatabase
 	case l.Flock:
 		u.Type = meta.LockTypeFlock

@@ -126,3 +126,17 @@ func TestLateAckByMode(t *testing.T) {
 		}
 	}
 }
+
+func TestAppendOnlyMountRemovesCapabilities(t *testing.T) {
+	for version, refused := range map[meta.ClusterVersion]bool{meta.ClusterV6: true, meta.ClusterV7: false} {
+		w := newWorld(t, 1)
+		w.apply(Item{Internal: &RaiseVersion{Version: version}})
+		all := w.session(1, meta.Capability{Path: "/"})
+		f := w.op(all, 1, &meta.Make{Parent: meta.RootIno, Name: "f", Mode: meta.ModeRegular}).Result.(*meta.EntryResult).Attr.Ino
+		w.op(all, 2, &meta.SetXattr{Ino: f, Name: meta.XattrCapabilities, Value: []byte("x")})
+		appender := w.session(2, meta.Capability{Path: "/", Mode: meta.AppendOnly})
+		if o := w.op(appender, 1, &meta.RemoveXattr{Ino: f, Name: meta.XattrCapabilities}); (o.Err != nil) != refused {
+			t.Errorf("version %d: %+v", version, o)
+		}
+	}
+}

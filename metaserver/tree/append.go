@@ -24,6 +24,9 @@ func (u *unit) onlyAdds(op meta.Op) error {
 	case *meta.SetXattr:
 		return u.onlyUnnamed(x.Ino)
 	case *meta.RemoveXattr:
+		if x.Name == meta.XattrCapabilities && u.Version >= meta.ClusterV7 { // appended code must not get them
+			return nil
+		}
 		return u.onlyUnnamed(x.Ino)
 	case *meta.Write:
 		if x.Append {

@@ -136,6 +136,11 @@ func TestLockedMappings(t *testing.T) {
 		if err := (mapped{File: second}).lock(unix.F_OFD_SETLKW, unix.F_RDLCK, 0, 1); !errors.Is(err, unix.EAGAIN) {
 			t.Errorf("%s on a second mount: %v, want EAGAIN", name, err)
 		}
+		s.check(first.Close())
+		if err := (mapped{File: second}).lock(unix.F_OFD_SETLKW, unix.F_RDLCK, 0, 1); !errors.Is(err, unix.EAGAIN) {
+			t.Errorf("%s through the refused handle, whose program has an old view of the database: %v, want EAGAIN", name, err)
+		}
+		s.Eventually("a new handle gets the lock", func() bool { return unix.Flock(int(s.openRW(s.b+"/"+name).Fd()), unix.LOCK_SH) == nil })
 	}
 }
 
