@@ -50,6 +50,18 @@ func (d *database) onContested() {
 	d.askForTurn(true)
 }
 
+// returnIdleTurns gives up the turns that no lock needs, which writes their pages back. It reports whether none is left.
+func (ds *databases) returnIdleTurns() (done bool) {
+	done = true
+	for _, d := range ds.all() {
+		if !d.isSQLite() && !d.inTransaction() && len(d.waiters) == 0 && d.phase != turnFree {
+			ds.onWanted(d)
+			done = false
+		}
+	}
+	return done
+}
+
 // dropIdleTurn reports whether the end of the session harms nobody, because no program holds a lock.
 // Pages that the turn has left dirty would overwrite the next holder's stores, so their writeback fails.
 func (d *database) dropIdleTurn(err error) bool {

@@ -87,7 +87,7 @@ func (c *Client) advanceQuiesce() {
 			c.answer(q.req, &meta.EmptyResult{}, nil)
 			q.req = nil
 		}
-	case c.flushEverything() && s.phase == phaseReady:
+	case c.databases.returnIdleTurns() && c.flushEverything() && s.phase == phaseReady:
 		if err := c.checkSessionIdle(); err != nil && !q.force {
 			c.answer(q.req, nil, err)
 			c.wake()
@@ -108,7 +108,7 @@ func (c *Client) checkSessionIdle() error {
 		return true
 	})
 	locks := len(slices.DeleteFunc(c.locks.table.Owned(0), func(l meta.FileLock) bool {
-		return l.Start == meta.ExecLockByte || l.IsTurn() // a turn in use comes with other locks
+		return l.Start == meta.ExecLockByte
 	}))
 	if locks+unlinked > 0 {
 		msg := fmt.Sprintf("file locks (%d) and deleted files that are still open (%d) would be lost", locks, unlinked)

@@ -167,6 +167,13 @@ func countUnderALock(s *scene) {
 			s.Errorf("%s has counted to %d, %v; want %d", dir, sum, err, 2*rounds)
 		}
 	}
+	_, err := add(files[s.a], 1)
+	s.check(err)
+	s.Do("quiesce", s.a) // it ends the session, while the mount has the turn and a dirty page
+	if sum, err := add(files[s.b], 0); sum != 2*rounds+1 || err != nil {
+		s.Errorf("beside a quiesced mount the count is %d, %v; want %d", sum, err, 2*rounds+1)
+	}
+	s.Do("resume", s.a)
 }
 
 // A store of no known name locks one byte while it is open, and maps the file afterwards. Each transaction locks another byte.
