@@ -34,19 +34,34 @@ func has(dir, name string) bool {
 	return err == nil
 }
 
-// Contains reports whether a local path is a data directory or lies inside one, once its symbolic links are followed.
-// The path need not exist.
+// Contains reports whether a local path is a data directory or lies among the product's files in one, once its symbolic
+// links are followed. For example, data/controlplane/key does, and data/train.csv does not. The path need not exist.
 func Contains(name string) bool {
 	if !filepath.IsAbs(name) {
 		dir, _ := os.Getwd()
 		name = dir + "/" + name // Join would resolve ".." before the links
 	}
+	real := resolve(name)
+	return Is(real) || atOrAbove(real, func(path string) bool {
+		dir := filepath.Dir(path)
+		return Is(dir) && (has(dir, "identity.json") || isOwnName(filepath.Base(path)))
+	})
+}
+
+// resolve follows the links in the part of an absolute path that exists.
+func resolve(name string) string {
 	real, err := filepath.EvalSymlinks(name)
-	if err != nil {
-		parent, _ := filepath.Split(strings.TrimRight(name, "/"))
-		return parent != "" && Contains(parent)
+	if parent, base := filepath.Split(strings.TrimRight(name, "/")); err != nil && parent != "" {
+		return filepath.Join(resolve(parent), base)
 	}
-	return atOrAbove(real, Is)
+	return real
+}
+
+func isOwnName(name string) bool {
+	return slices.ContainsFunc(slices.Concat(privateNames, commonNames), func(pattern string) bool {
+		matches, _ := filepath.Match(strings.TrimSuffix(pattern, "/"), name) // the patterns are well-formed
+		return matches
+	})
 }
 
 // atOrAbove reports whether match holds for an absolute path, or for a directory above that path.

@@ -72,3 +72,23 @@ func TestHideFromGit(t *testing.T) {
 		}
 	}
 }
+
+func TestContains(t *testing.T) {
+	t.Chdir(t.TempDir())
+	for _, dir := range []string{"mounter", "mounts", "run", "logs", "controlplane"} {
+		if err := os.MkdirAll("data/"+dir, 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if err := os.Symlink("data/controlplane", "link"); err != nil {
+		t.Fatal(err)
+	}
+	for name, want := range map[string]bool{
+		"data": true, "data/cluster.key": true, "data/controlplane/new/key": true, "link/key": true, "link/../logs": true,
+		".": false, "logs": false, "data/train.csv": false, "data/mine/logs": false, "link/../train.csv": false,
+	} {
+		if got := Contains(name); got != want {
+			t.Errorf("Contains(%q) is %v", name, got)
+		}
+	}
+}
