@@ -32,8 +32,8 @@ func TestSubtreeCheckCoversEveryInodeOfEveryKind(t *testing.T) {
 		numberInodes(v, v.Type().Name(), fields)
 		named := referencedInodes(meta.Describe(op))
 		for ino, field := range fields {
-			// Make has a new number: see checkOwnGroup. A condition is only compared with what a checked name refers to.
-			if !slices.Contains(named, ino) && !slices.Contains([]string{"Make.Ino", "Link.If.Ino", "Unlink.If.Ino", "Rename.If.Ino"}, field) {
+			// Make has a new number: see checkOwnGroup. A condition is only compared with a checked inode, or with what a checked name refers to.
+			if !slices.Contains(named, ino) && !slices.Contains([]string{"Make.Ino", "Link.If.Ino", "Unlink.If.Ino", "Rename.If.Ino", "Write.If.Ino"}, field) {
 				t.Errorf("%s is not checked", field)
 			}
 		}
