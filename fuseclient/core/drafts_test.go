@@ -38,3 +38,20 @@ func TestDraftsAreLocal(t *testing.T) {
 		t.Error("a file without a name was local before version 7, or for O_TMPFILE")
 	}
 }
+
+// A long-lived session, such as the S3 gateway's, must not keep the space of an upload that failed.
+func TestAbandonedDraftIsReleased(t *testing.T) {
+	h := withLeases(t)
+	h.step(ClusterVersion{Version: meta.ClusterV7})
+	h.ownDir(sharedDir)
+	draft := &meta.Make{Parent: sharedDir, Mode: meta.ModeRegular | meta.MakeUnnamed | 0o644, Excl: true}
+	ino := h.wantResult(h.request(draft)).(*meta.EntryResult).Attr.Ino
+	h.step(Forget{Ino: ino, N: 1})
+	h.advance(unpinDelay)
+	h.log()
+	h.frame(&meta.LogAck{Seq: 1})
+	h.advance(unpinDelay)
+	if u := one(h, frames[*meta.Unpin](h), "unpins"); u.Pins[0] != (meta.Pin{Ino: ino, Count: 1}) {
+		t.Errorf("unpin %+v", u)
+	}
+}

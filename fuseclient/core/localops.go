@@ -38,7 +38,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	}
 	var cache Cache
 	if n.draft = o.Unnamed(); n.draft {
-		n.attr.Nlink = 0
+		n.attr.Nlink, n.unlinked = 0, true // a draft that is given up must lose its lease and its pin
 	} else {
 		stampAt(now).Made(&dir.attr, &n.attr)
 		dir.dir.set(o.Name, ino, n.attr.Mode)

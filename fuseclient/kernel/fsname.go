@@ -13,7 +13,8 @@ import (
 
 // makeEntry runs a Make that fails if the name exists.
 func (f *fileSystem) makeEntry(h *fuse.InHeader, op *meta.Make, out *fuse.EntryOut) fuse.Status {
-	op.Cred, op.Parent, op.Excl = f.creatorCred(h, op.Mode), f.ino(h.NodeId), true
+	op.Cred, op.Parent = f.creatorCred(h, op.Mode), f.ino(h.NodeId)
+	op.Excl = !op.Unnamed() // without a name, Excl marks the draft of an upload
 	_, _, err := f.doEntry(h, op, answerNew, out)
 	return status(err)
 }
