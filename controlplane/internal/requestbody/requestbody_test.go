@@ -2,12 +2,19 @@ package requestbody
 
 import (
 	"context"
+	"errors"
+	"io"
+	"net/http"
 	"net/http/httptest"
+	"os"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"golang.org/x/sync/semaphore"
+
+	"agentdrive/internal/rpc/memnet"
 )
 
 func TestBodiesShareOneBudget(t *testing.T) {
@@ -29,5 +36,34 @@ func TestBodiesShareOneBudget(t *testing.T) {
 		synctest.Wait()
 		read(10_000, nil)()
 		synctest.Wait()
+	})
+}
+
+func TestUnfinishedBodyHasADeadline(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		host := memnet.New().Host("api")
+		lis, err := host.Listen("api:0")
+		if err != nil {
+			t.Fatal(err)
+		}
+		ended := make(chan error)
+		server := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+			_, err := Read(w, r, r.Body)
+			ended <- err
+		})}
+		go func() { _ = server.Serve(lis) }()
+		defer server.Close()
+		conn, err := host.Dial(t.Context(), lis.Addr().String())
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer conn.Close()
+		start := time.Now()
+		if _, err := io.WriteString(conn, "POST / HTTP/1.1\r\nHost: api\r\nContent-Length: 100\r\n\r\nten bytes."); err != nil {
+			t.Fatal(err)
+		}
+		if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != receiveTime {
+			t.Errorf("after %v: %v", time.Since(start), err)
+		}
 	})
 }

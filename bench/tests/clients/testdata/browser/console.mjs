@@ -378,12 +378,13 @@ const storage = [
     await sh(`mkdir -p app/src; cd app; echo node_modules/ >.gitignore; seq 3 >src/main.js; git init -qb main; ${commit} base`);
     await cli("drive", "fork", "work", "feature");
     await cli("drive", "create", "unrelated");
-    await cli("drive", "fork", "feature", "experiment");
+    await cli("drive", "fork", "feature", "experiment", "--ttl", "60h");
     await cli("drive", "set", "feature", "--history", "1d");
     await cli("mount", "feature", fork);
     await sh(`cd ${fork}/app; echo 4 >>src/main.js; echo new >src/util.js; ${commit} work; cp -r '${packages}' node_modules; mkdir 'node_modules/${markup}'`);
     await open("/drives");
     await see("fork of feature");
+    await see(/Expires[^]*experiment[^]*in [23] days/, "table");
     equal((await texts("tbody td:first-child a")).join(" "), "unrelated work feature experiment", "forks below their parents");
     await shot("drives-forks");
     await click("feature", "table");
