@@ -84,7 +84,7 @@ func (l *mountLog) append(ef core.AppendWriteLog) {
 	r := l.c.run
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if stored && r.coreVersion >= meta.ClusterV6 {
+	if stored && r.coreVersion >= meta.GateSyncReports {
 		l.unreported.Appends++
 		l.unreported.Micros += uint32(time.Since(began).Microseconds())
 	}

@@ -61,7 +61,7 @@ func (d *dataPath) startRelay(cfg LinkConfig, reports blockio.Reports) (err erro
 }
 
 func (d *dataPath) relaysWrites() bool {
-	return d.relay.Client != nil && d.currentMap().ClusterVersion >= meta.ClusterV6 && d.relay.Supported()
+	return d.relay.Client != nil && d.currentMap().ClusterVersion >= meta.GateBlockRelay && d.relay.Supported()
 }
 
 func (d *dataPath) relaysAll() bool { return d.relay.tunnel != nil && d.relaysWrites() }

@@ -14,7 +14,7 @@ import (
 func (c *Client) MayShare(ino meta.Ino) bool {
 	c.run.mu.Lock()
 	defer c.run.mu.Unlock()
-	return c.run.data.currentMap().ClusterVersion >= meta.ClusterV6 && !c.run.core.HasUnpublished(ino)
+	return c.run.data.currentMap().ClusterVersion >= meta.GateSharedPages && !c.run.core.HasUnpublished(ino)
 }
 
 // DriveID implements kernel.SharingBackend.

@@ -134,7 +134,7 @@ func (r *runner) finishTakeover(t *takeover) {
 	drained := r.drain()
 	r.execute(nil, core.SyncAll{}) // a loss is reported to the files' users, and by Lost
 	drained()
-	if r.writeLog.c != nil && r.data.currentMap().ClusterVersion >= meta.ClusterV4 {
+	if r.writeLog.c != nil && r.data.currentMap().ClusterVersion >= meta.GateMountWriteLogs {
 		r.mu.Lock()
 		r.writeLog.maintainLocked(true)
 		r.mu.Unlock()

@@ -107,7 +107,7 @@ func checkActor(ctx context.Context, mc *metaclient.Client, name string) error {
 		return err
 	}
 	m, err := mc.Map(ctx)
-	if err == nil && m.ClusterVersion < meta.ClusterV5 {
+	if err == nil && m.ClusterVersion < meta.GateActors {
 		return errs.E("", errs.Version, "naming an actor needs cluster version 5", nil).WithHint("upgrade and start all metadata servers")
 	}
 	return err

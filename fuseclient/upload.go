@@ -30,7 +30,7 @@ type uploads struct {
 }
 
 func (r *runner) reserveBufferLocked() blockbuf.Memory {
-	if r.coreVersion < meta.ClusterV6 { // an older daemon may still take over
+	if r.coreVersion < meta.GateJournalBuffers { // an older daemon may still take over
 		return nil
 	}
 	return r.journal.Reserve()

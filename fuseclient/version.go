@@ -13,12 +13,11 @@ import (
 // versionProbe bounds one attempt to fetch the cluster version.
 const versionProbe = 2 * time.Second
 
-// trackVersionLocked tells the core the cluster version. While that is below
-// the last one that matters to the core, the journal or an upload, each call also fetches the cluster map in
-// the background.
+// trackVersionLocked tells the core the cluster version. While that is below the newest version,
+// each call also fetches the cluster map in the background.
 func (r *runner) trackVersionLocked() {
 	r.passVersionLocked()
-	if r.coreVersion >= meta.ClusterV7 || r.refreshing {
+	if r.coreVersion >= meta.MaxClusterVersion || r.refreshing {
 		return
 	}
 	r.refreshing = true

@@ -113,7 +113,7 @@ func (c *Catalog) create(ctx context.Context, ref Ref, m Meta, spec Spec, provis
 func (c *Catalog) checkVersion(ctx context.Context) error {
 	for deadline := time.Now().Add(versionWait); time.Now().Before(deadline); time.Sleep(100 * time.Millisecond) {
 		var m meta.MapReply
-		if err := c.meta.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &m); err != nil || m.ClusterVersion >= meta.ClusterV2 {
+		if err := c.meta.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &m); err != nil || m.ClusterVersion >= meta.GateVolumes {
 			return err
 		}
 	}

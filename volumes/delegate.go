@@ -13,7 +13,7 @@ import (
 func (c *Catalog) CanDelegate(ctx context.Context) (bool, error) {
 	var m meta.MapReply
 	err := c.meta.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &m)
-	return m.ClusterVersion >= meta.ClusterV3, err
+	return m.ClusterVersion >= meta.GateVolumeTokens, err
 }
 
 // Delegate makes another process the volume's holder, and returns its Config.Token.

@@ -89,7 +89,7 @@ func newDatabase(w *world) *database {
 	}
 	rng, empty := w.rand("database"), &commit{}
 	return &database{
-		w: w, commits: []*commit{empty}, certain: empty, lockedMapping: rng.IntN(5) == 0 && w.plan.version() >= meta.ClusterV6 && !w.plan.oldClients,
+		w: w, commits: []*commit{empty}, certain: empty, lockedMapping: rng.IntN(5) == 0 && w.plan.version() >= meta.GateDatabaseLeases && !w.plan.oldClients,
 		pageUnits: [...]uint32{1, 1, 1, 26}[rng.IntN(4)], indexUnits: [...]uint32{2, 28}[rng.IntN(2)],
 	}
 }

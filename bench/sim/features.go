@@ -32,13 +32,13 @@ type feature struct {
 
 func (p *Plan) switches() []feature {
 	return []feature{
-		{"untrusted", &p.Untrusted, 3, meta.ClusterV4},
-		{"liar", &p.Liar, 8, meta.ClusterV4},
-		{"barriers", &p.Barriers, 8, meta.ClusterV3},
-		{"rollbacks", &p.rollbacks, 4, meta.ClusterV3},
-		{"old-clients", &p.oldClients, 8, meta.ClusterV2},
+		{"untrusted", &p.Untrusted, 3, meta.GateCheckedLogs},
+		{"liar", &p.Liar, 8, meta.GateCheckedLogs},
+		{"barriers", &p.Barriers, 8, meta.GateFlushDrive},
+		{"rollbacks", &p.rollbacks, 4, meta.GateForks},
+		{"old-clients", &p.oldClients, 8, meta.ClusterV1 + 1},
 		{"solo", &p.solo, 4, meta.ClusterV1},
-		{"write-logs", &p.writeLogs, 2, meta.ClusterV4},
+		{"write-logs", &p.writeLogs, 2, meta.GateMountWriteLogs},
 		{"prefetch", &p.prefetch, 2, meta.ClusterV1},
 		{"large-blocks", &p.largeBlocks, 8, meta.ClusterV1},
 		{"subtrees", &p.subtrees, 3, meta.ClusterV1},

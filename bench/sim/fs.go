@@ -113,7 +113,7 @@ func (o *fsOp) touch(n *fsNode) {
 func (o *fsOp) modify(n *fsNode) {
 	o.touch(n)
 	n.attr.DataVersion++
-	if o.version >= meta.ClusterV2 {
+	if o.version >= meta.GatePresentTimes {
 		n.attr.Mtime = n.attr.Ctime
 	} else {
 		n.attr.Mtime = o.later(n.attr.Mtime)

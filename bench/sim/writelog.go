@@ -17,7 +17,7 @@ import (
 
 // loggedPlan lets clients sync what their stream no longer carries, and then ends their sessions.
 func loggedPlan(p *Plan, rng *rand.Rand) {
-	p.Leases, p.writeLogs = true, p.version() >= meta.ClusterV4
+	p.Leases, p.writeLogs = true, p.version() >= meta.GateMountWriteLogs
 	if rng.IntN(3) == 0 {
 		fillPlan(p, rng, mixes[rng.IntN(3)])
 	}

@@ -206,13 +206,13 @@ func (c *Client) handleEvent(ev Event) {
 		c.ses.setToken(ev.Token)
 	case ClusterVersion:
 		c.prefetch.version = ev.Version
-		c.wb.appends.announces = ev.Version >= meta.ClusterV6
-		c.watch.enable(ev.Version >= meta.ClusterV3)
-		c.cache.looksUpFiles = ev.Version >= meta.ClusterV4
-		c.writeLog.enabled = c.cfg.WriteLog && ev.Version >= meta.ClusterV4
-		c.slicer.enabled = ev.Version >= meta.ClusterV3
-		c.drive.enabled = ev.Version >= meta.ClusterV5
-		c.pins.reportsForgotten = ev.Version >= meta.ClusterV5
+		c.wb.appends.announces = ev.Version >= meta.GateLongAppends
+		c.watch.enable(ev.Version >= meta.GateWatch)
+		c.cache.looksUpFiles = ev.Version >= meta.GateLookupFile
+		c.writeLog.enabled = c.cfg.WriteLog && ev.Version >= meta.GateMountWriteLogs
+		c.slicer.enabled = ev.Version >= meta.GateTimeSlices
+		c.drive.enabled = ev.Version >= meta.GateDriveLease
+		c.pins.reportsForgotten = ev.Version >= meta.GateForgottenPins
 	case LimitMemory:
 		c.limit = Memory(ev)
 	case TunnelWindow:

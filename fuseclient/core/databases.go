@@ -22,7 +22,7 @@ func (d *Database) files() []meta.Ino { return []meta.Ino{d.Main, d.Log, d.Index
 
 // CanTakeTurns reports whether the mount may share a Database. It must be able to repair the index.
 func (c *Client) CanTakeTurns() bool {
-	return c.prefetch.version >= meta.ClusterV6 && c.cfg.Open.Capability.Mode == meta.ReadWrite && !c.cfg.Strict && !c.cfg.NoLeases
+	return c.prefetch.version >= meta.GateDatabaseLeases && c.cfg.Open.Capability.Mode == meta.ReadWrite && !c.cfg.Strict && !c.cfg.NoLeases
 }
 
 // databases are those that this mount has open.

@@ -12,7 +12,7 @@ import (
 // planDraft plans a Make of a file without a name.
 func (c *Client) planDraft(p *plan, o *meta.Make) {
 	mode := o.Mode & (meta.ModeType | meta.ModePerm)
-	if p.atServer = !o.Excl || o.Name != "" || mode&meta.ModeType != meta.ModeRegular || c.prefetch.version < meta.ClusterV7; p.atServer {
+	if p.atServer = !o.Excl || o.Name != "" || mode&meta.ModeType != meta.ModeRegular || c.prefetch.version < meta.GateDrafts; p.atServer {
 		return
 	}
 	dir := p.needWriteLease(c, o.Parent)

@@ -15,7 +15,7 @@ type fetch struct {
 func (p *prefetcher) start(f *frontier, misses []miss) {
 	p.send(&fetch{mode: f.mode, payer: f.payer, misses: misses, body: &meta.ListTree{
 		Dirs: f.dirs, Budget: uint32(f.budget), Maps: f.mode.covers(listMaps), Write: f.mode.covers(listWrite), Recall: f.recall,
-		FileIDs: p.c.cfg.SharedFiles != nil && p.version >= meta.ClusterV6,
+		FileIDs: p.c.cfg.SharedFiles != nil && p.version >= meta.GateFileIDs,
 	}})
 }
 
@@ -24,7 +24,7 @@ func (p *prefetcher) start(f *frontier, misses []miss) {
 func (p *prefetcher) send(f *fetch) {
 	c, first := p.c, f.body.Dirs[0]
 	f.op = &op{body: f.body, afterSeq: max(c.log.lastSeq(first.Ino), c.log.acked), awaited: len(f.misses) > 0}
-	if p.version < meta.ClusterV5 { // older servers list one directory at a time
+	if p.version < meta.GateListTree { // older servers list one directory at a time
 		f.op.body = &meta.ListDir{
 			Dir: first.Ino, Cookie: first.Cookie, Limit: namesPerPage, Maps: f.body.Maps, Write: f.body.Write, Speculative: !f.body.Recall,
 		}

@@ -307,7 +307,7 @@ func (ses *session) setWallClock(now int64) {
 
 // stampAt returns the rules for a local operation. Servers at ClusterV1 compute the
 // same times, except that they keep one that lies in the future.
-func stampAt(now int64) rules.Stamp { return rules.Stamp{Now: now, Version: meta.ClusterV2} }
+func stampAt(now int64) rules.Stamp { return rules.Stamp{Now: now, Version: meta.GatePresentTimes} }
 
 // nextTimestamp returns the time of a local operation that changes these nodes.
 // It is later than their last change.

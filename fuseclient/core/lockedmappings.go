@@ -19,7 +19,7 @@ const mappingPatience = Time(1e9)
 func (d *database) isSQLite() bool { return d.Main != d.Index }
 
 func (ds *databases) guardMapping(g GuardMapping) {
-	if ds.of(g.Ino) == nil && ds.c.prefetch.version >= meta.ClusterV6 && ds.c.cfg.Open.Capability.Mode == meta.ReadWrite {
+	if ds.of(g.Ino) == nil && ds.c.prefetch.version >= meta.GateDatabaseLeases && ds.c.cfg.Open.Capability.Mode == meta.ReadWrite {
 		ds.open(Database{Main: g.Ino, Log: g.Ino, Index: g.Ino})
 	}
 }

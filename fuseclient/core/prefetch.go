@@ -104,7 +104,7 @@ func (p *prefetcher) ready() bool {
 }
 
 func (p *prefetcher) isPossible() bool {
-	return p.version >= meta.ClusterV2 && !p.c.cfg.NoLeases && p.c.ses.leasesValid() && p.c.shutdown == nil
+	return p.version >= meta.GatePrefetch && !p.c.cfg.NoLeases && p.c.ses.leasesValid() && p.c.shutdown == nil
 }
 
 func (p *prefetcher) historyOf(dir meta.Ino) *dirHistory {

@@ -22,7 +22,7 @@ type serverWrite struct {
 }
 
 func (wb *writeBack) writeAtServer(r *request) {
-	if r.write.Base != nil && wb.c.prefetch.version < meta.ClusterV7 {
+	if r.write.Base != nil && wb.c.prefetch.version < meta.GateConditionalWrites {
 		wb.c.answer(r, nil, errs.E("write", errs.Unsupported, "a conditional write needs cluster version 7", nil))
 		return
 	}

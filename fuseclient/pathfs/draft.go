@@ -88,7 +88,7 @@ func (d *Draft) commitBuffered(ctx context.Context, dir meta.Ino, name string, e
 // replacesAtOnce reports whether the servers accept replace.
 func (d *Draft) replacesAtOnce() bool {
 	c := d.scope.client
-	return c.Mode() == meta.ReadWrite && c.ClusterVersion() >= meta.ClusterV7
+	return c.Mode() == meta.ReadWrite && c.ClusterVersion() >= meta.GateDrafts
 }
 
 // replace gives the draft a name, whether or not that is taken, in one step.

@@ -181,7 +181,7 @@ func (p *pool) open(claims capability.Claims) (*fuseclient.Client, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := client.RequireVersion(ctx, meta.ClusterV3); err != nil {
+	if err := client.RequireVersion(ctx, meta.GateS3Endpoint); err != nil {
 		return nil, errors.Join(err, client.Close(ctx))
 	}
 	return client, nil

@@ -61,7 +61,7 @@ func (p *partials) swapSource(ino meta.Ino, source entry) entry {
 func (p *partials) list(ctx context.Context, d Drive) ([]meta.SortedEntry, error) {
 	p.listing.Lock()
 	defer p.listing.Unlock()
-	if p.listed || d.Client.ClusterVersion() < meta.ClusterV3 {
+	if p.listed || d.Client.ClusterVersion() < meta.GateSortedLists {
 		return p.earlier, nil
 	}
 	p.earlier = nil

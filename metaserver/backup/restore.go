@@ -122,7 +122,7 @@ type restorer struct {
 func (x *restorer) send(ctx context.Context, group uint32, pairs []state.Pair, done bool) (progress snapshot.ImportReply, err error) {
 	call := &snapshot.ImportCall{Group: group, Import: state.Import{Backup: x.manifest.ID, Pairs: pairs, Done: done}}
 	err = x.cluster.Call(ctx, group, snapshot.CallImport, call, &progress)
-	if have := max(progress.Version, meta.ClusterV2); err == nil && have < x.manifest.ClusterVersion {
+	if have := max(progress.Version, meta.GateRestore); err == nil && have < x.manifest.ClusterVersion {
 		err = errs.E("", errs.Version, fmt.Sprintf("the backup needs cluster version %d, but the cluster has version %d", x.manifest.ClusterVersion, have), nil).
 			WithHint("upgrade and start all metadata servers, then run the restore again")
 	}

@@ -26,7 +26,7 @@ func (e *env) send(st *stream, f meta.Frame) {
 }
 
 // checksLogs reports whether the group can apply a state.LogCheck.
-func (e *env) checksLogs() bool { return e.version >= meta.ClusterV4 }
+func (e *env) checksLogs() bool { return e.version >= meta.GateCheckedLogs }
 
 // readyQueue holds continuations whose wait is over. They run at the end of the step, so
 // that they never see a component in the middle of an update.

@@ -22,7 +22,7 @@ func (st *stream) confirmForgotten(records []meta.LogRecord) []meta.LogRecord {
 	}
 	se := st.session
 	others := slices.DeleteFunc(slices.Clone(se.drive.sessions), func(other *session) bool { return other == se })
-	pinsAreFinal := se.drive.version >= meta.ClusterV5 && !st.replays && se.leasesKnown && !slices.ContainsFunc(others, (*session).mayGainPins)
+	pinsAreFinal := se.drive.version >= meta.GateForgottenPins && !st.replays && se.leasesKnown && !slices.ContainsFunc(others, (*session).mayGainPins)
 	records = slices.Clone(records)
 	for i := range records {
 		r := &records[i]

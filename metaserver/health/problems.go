@@ -263,7 +263,7 @@ func (p *problems) addCopies(v *View, g *meta.GroupReply) {
 		return
 	}
 	remedy := waitForRepair
-	if v.Map.ClusterVersion < meta.ClusterV2 {
+	if v.Map.ClusterVersion < meta.GateRepair {
 		remedy = "wait; lost copies are repaired only after all metaservers have been upgraded"
 	}
 	for _, s := range v.Chunks {

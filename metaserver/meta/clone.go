@@ -67,9 +67,9 @@ func (x *Clone) delegable() bool  { return false }
 
 func (x *Clone) minVersion() ClusterVersion {
 	if SourceSessionOf(x) != nil {
-		return ClusterV6
+		return GateCloneAcrossForks
 	}
-	return ClusterV3
+	return GateClone
 }
 
 // OnlyReads reports whether a mutation leaves one of its Description.Inodes unchanged.

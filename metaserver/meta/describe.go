@@ -78,7 +78,7 @@ func Describe(op Op) Description {
 		d.Names, d.AddsData, d.Delegable = m.names(), m.addsData(), m.delegable()
 	}
 	if ConditionOf(op) != nil {
-		d.MinVersion, d.Delegable = max(d.MinVersion, ClusterV4), false
+		d.MinVersion, d.Delegable = max(d.MinVersion, GateConditions), false
 	}
 	return d
 }

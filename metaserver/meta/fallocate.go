@@ -22,7 +22,7 @@ func (*Fallocate) Kind() OpKind { return KindFallocate }
 func (x *Fallocate) inodes() []Ino              { return []Ino{x.Ino} }
 func (x *Fallocate) names() []DirName           { return nil }
 func (x *Fallocate) access() Access             { return ChangesContent }
-func (x *Fallocate) minVersion() ClusterVersion { return ClusterV2 }
+func (x *Fallocate) minVersion() ClusterVersion { return GateFallocate }
 func (x *Fallocate) addsData() bool             { return !x.Punch }
 func (x *Fallocate) delegable() bool            { return false }
 

@@ -18,7 +18,7 @@ func (*FindAbsent) Kind() OpKind { return KindFindAbsent }
 
 func (x *FindAbsent) inodes() []Ino              { return []Ino{x.Dir} }
 func (x *FindAbsent) access() Access             { return ReadsEntries }
-func (x *FindAbsent) minVersion() ClusterVersion { return ClusterV4 }
+func (x *FindAbsent) minVersion() ClusterVersion { return GateFindAbsent }
 
 // Wire codes the fields in order.
 func (x *FindAbsent) Wire(c *wire.Coder) {

@@ -14,7 +14,7 @@ func (*FindInode) Kind() OpKind { return KindFindInode }
 
 func (x *FindInode) inodes() []Ino              { return []Ino{x.Ino} }
 func (x *FindInode) access() Access             { return ReadsInode }
-func (x *FindInode) minVersion() ClusterVersion { return ClusterV4 }
+func (x *FindInode) minVersion() ClusterVersion { return GateFileHandles }
 
 // Wire codes the fields in order.
 func (x *FindInode) Wire(c *wire.Coder) {

@@ -20,7 +20,7 @@ func (*ListDir) Kind() OpKind { return KindListDir }
 
 func (x *ListDir) inodes() []Ino              { return []Ino{x.Dir} }
 func (x *ListDir) access() Access             { return ReadsEntries }
-func (x *ListDir) minVersion() ClusterVersion { return ClusterV2 }
+func (x *ListDir) minVersion() ClusterVersion { return GatePrefetch }
 
 // Wire codes the fields in order.
 func (x *ListDir) Wire(c *wire.Coder) {
@@ -44,7 +44,7 @@ type LookupFile struct{ Lookup }
 // Kind implements Op.
 func (*LookupFile) Kind() OpKind { return KindLookupFile }
 
-func (x *LookupFile) minVersion() ClusterVersion { return ClusterV4 }
+func (x *LookupFile) minVersion() ClusterVersion { return GateLookupFile }
 
 // ListResult answers ListDir. Every entry of the page is pinned.
 type ListResult struct {

@@ -32,7 +32,7 @@ func (*ListSorted) Kind() OpKind { return KindListSorted }
 
 func (x *ListSorted) inodes() []Ino              { return []Ino{x.Dir} }
 func (x *ListSorted) access() Access             { return ReadsEntries }
-func (x *ListSorted) minVersion() ClusterVersion { return ClusterV3 }
+func (x *ListSorted) minVersion() ClusterVersion { return GateSortedLists }
 
 // Wire codes the fields in order.
 func (x *ListSorted) Wire(c *wire.Coder) {

@@ -64,9 +64,9 @@ func (x *ListTree) access() Access { return ReadsEntries }
 
 func (x *ListTree) minVersion() ClusterVersion {
 	if x.FileIDs {
-		return ClusterV6
+		return GateFileIDs
 	}
-	return ClusterV5
+	return GateListTree
 }
 
 // Wire codes the fields in order.

@@ -231,7 +231,7 @@ func (x *Make) delegable() bool  { return true }
 
 func (x *Make) minVersion() ClusterVersion {
 	if x.Unnamed() {
-		return ClusterV2
+		return GateTmpfile
 	}
 	return ClusterV1
 }
@@ -277,7 +277,7 @@ func (x *Link) access() Access {
 
 func (x *Link) minVersion() ClusterVersion {
 	if x.Replace {
-		return ClusterV7
+		return GateDrafts
 	}
 	return ClusterV1
 }
@@ -518,7 +518,7 @@ func (x *Write) delegable() bool  { return true }
 
 func (x *Write) minVersion() ClusterVersion {
 	if x.If.Ino != 0 {
-		return ClusterV7
+		return GateConditionalWrites
 	}
 	return ClusterV1
 }

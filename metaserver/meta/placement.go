@@ -47,7 +47,7 @@ func (m *MapReply) Pruned(epoch uint64) bool {
 // Obsolete returns the last epoch that blocks should leave so that it can be pruned, or 0. It
 // advances in steps, since each may rewrite all block records.
 func (m *MapReply) Obsolete() uint64 {
-	if m.ClusterVersion < ClusterV3 || m.Epoch() < keptEpochs {
+	if m.ClusterVersion < GateEpochPruning || m.Epoch() < keptEpochs {
 		return 0
 	}
 	return (m.Epoch()/keptEpochs - 1) * keptEpochs

@@ -39,7 +39,7 @@ func (*GetFileID) Kind() OpKind { return KindGetFileID }
 
 func (x *GetFileID) inodes() []Ino              { return []Ino{x.Ino} }
 func (x *GetFileID) access() Access             { return ReadsInode }
-func (x *GetFileID) minVersion() ClusterVersion { return ClusterV6 }
+func (x *GetFileID) minVersion() ClusterVersion { return GateFileIDs }
 
 // Wire codes the fields in order.
 func (x *GetFileID) Wire(c *wire.Coder) {

@@ -40,7 +40,7 @@ const (
 
 // ForkDepthLimit returns how many generations of forks can be below a drive that is not a fork.
 func ForkDepthLimit(version ClusterVersion) int {
-	if version < ClusterV5 {
+	if version < GateDeepForks {
 		return MaxForkDepth
 	}
 	return 10_000 // each generation keeps a record, and DriveHistory lists them all

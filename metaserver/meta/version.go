@@ -10,7 +10,7 @@ type ClusterVersion uint32
 const (
 	// ClusterV1 is the first release, which did not store a version.
 	ClusterV1 ClusterVersion = 1
-	// The later ones are described in docs/operations/upgrades.md.
+	// The features of the later versions are in gates.go.
 	ClusterV2 ClusterVersion = 2
 	ClusterV3 ClusterVersion = 3
 	ClusterV4 ClusterVersion = 4

@@ -90,7 +90,7 @@ func (*PathOf) Kind() OpKind { return KindPathOf }
 
 func (x *PathOf) inodes() []Ino              { return []Ino{x.Top, x.Dir} }
 func (x *PathOf) access() Access             { return IgnoresLeases }
-func (x *PathOf) minVersion() ClusterVersion { return ClusterV3 }
+func (x *PathOf) minVersion() ClusterVersion { return GateWatch }
 
 // Wire codes the fields in order.
 func (x *PathOf) Wire(c *wire.Coder) {

@@ -11,7 +11,7 @@ import (
 
 // Source returns the bucket behind a drive. For usage, see meta.SourceCall.
 func (c *Client) Source(ctx context.Context, drive string, usage bool) (r meta.SourceReply, err error) {
-	if m, err := c.Map(ctx); err != nil || m.ClusterVersion < meta.ClusterV5 { // older servers lack the call
+	if m, err := c.Map(ctx); err != nil || m.ClusterVersion < meta.GateImports { // older servers lack the call
 		return r, err
 	}
 	d, err := c.findLiveDrive(ctx, drive)
@@ -41,7 +41,7 @@ func (c *Client) Detach(ctx context.Context, drive string) error {
 }
 
 func (c *Client) changeSource(ctx context.Context, drive, method string, call meta.SourceCall) error {
-	if err := c.needVersion(ctx, meta.ClusterV5, "a drive with a bucket behind it"); err != nil {
+	if err := c.needVersion(ctx, meta.GateImports, "a drive with a bucket behind it"); err != nil {
 		return err
 	}
 	d, err := c.findLiveDrive(ctx, drive)
@@ -113,7 +113,7 @@ func (c *Client) StatObjects(ctx context.Context, name string, mergeBase bool, p
 // SetService records the service of a drive's family, if the chunk servers can use it. For implied, see meta.SourceCall.
 // errs.Version: the cluster or a chunk server is too old.
 func (c *Client) SetService(ctx context.Context, drive string, service chunk.Service, implied bool) error {
-	if err := c.needVersion(ctx, meta.ClusterV6, "a drive's own S3 service"); err != nil {
+	if err := c.needVersion(ctx, meta.GateBucketServices, "a drive's own S3 service"); err != nil {
 		return err
 	}
 	return c.changeSource(ctx, drive, meta.CallSetService, meta.SourceCall{Service: service, Implied: implied})
@@ -121,7 +121,7 @@ func (c *Client) SetService(ctx context.Context, drive string, service chunk.Ser
 
 // SetCopying starts the copy of Detach without detaching the family, or cancels that copy. errs.Again: see Detach.
 func (c *Client) SetCopying(ctx context.Context, drive string, copying bool) error {
-	if err := c.needVersion(ctx, meta.ClusterV6, "canceling a detach"); err != nil {
+	if err := c.needVersion(ctx, meta.GateBucketServices, "canceling a detach"); err != nil {
 		return err
 	}
 	return c.changeSource(ctx, drive, meta.CallSetCopying, meta.SourceCall{Copying: copying})
@@ -129,7 +129,7 @@ func (c *Client) SetCopying(ctx context.Context, drive string, copying bool) err
 
 // Pushed returns the records of a fork's pushes, by path.
 func (c *Client) Pushed(ctx context.Context, fork string) (map[string]meta.PushedPath, error) {
-	if err := c.needVersion(ctx, meta.ClusterV6, "a push"); err != nil {
+	if err := c.needVersion(ctx, meta.GatePushRecords, "a push"); err != nil {
 		return nil, err
 	}
 	d, err := c.findLiveDrive(ctx, fork)

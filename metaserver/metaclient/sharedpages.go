@@ -8,7 +8,7 @@ import (
 
 // SetSharedPages sets whether the writable mounts of a drive, and of its later forks, share the pages of large files.
 func (c *Client) SetSharedPages(ctx context.Context, drive string, on bool) error {
-	if err := c.needVersion(ctx, meta.ClusterV6, "sharing pages"); err != nil {
+	if err := c.needVersion(ctx, meta.GateSharedPages, "sharing pages"); err != nil {
 		return err
 	}
 	d, err := c.findLiveDrive(ctx, drive)

@@ -90,17 +90,17 @@ func (c *Client) Merge(ctx context.Context, fork string, prefer meta.MergeSide, 
 // MergeWith is Merge with the Prefer, DryRun, Force, Options and Request of call.
 func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall) (r meta.MergeReply, err error) {
 	if call.Options != nil && call.Options.NeedsV4() { // an older leader would ignore them, and merge everything
-		if err := c.needVersion(ctx, meta.ClusterV4, "this option of a merge"); err != nil {
+		if err := c.needVersion(ctx, meta.GateMergeOptions, "this option of a merge"); err != nil {
 			return r, err
 		}
 	}
 	if call.Options != nil && call.Options.StrategyOption != "" {
-		if err := c.needVersion(ctx, meta.ClusterV5, "a strategy option"); err != nil {
+		if err := c.needVersion(ctx, meta.GateStrategyOption, "a strategy option"); err != nil {
 			return r, err
 		}
 	}
 	if call.Options != nil && call.Options.ExcludeGitPrograms {
-		if err := c.needVersion(ctx, meta.ClusterV7, "leaving out git's hooks and settings"); err != nil {
+		if err := c.needVersion(ctx, meta.GateGitPrograms, "leaving out git's hooks and settings"); err != nil {
 			return r, err
 		}
 	}
@@ -143,7 +143,7 @@ func DiffWith(ctx context.Context, c *Client, from, to string, call meta.DiffCal
 // DiffWith is Diff with the Path, Cursor and options of call.
 func (c *Client) DiffWith(ctx context.Context, from, to string, call meta.DiffCall) (r meta.DiffReply, err error) {
 	if call.Parent || call.Gitignore || call.Exclude != "" || call.By != "" { // an older leader would ignore them
-		if err := c.needVersion(ctx, meta.ClusterV4, "this option of a diff"); err != nil {
+		if err := c.needVersion(ctx, meta.GateMergeOptions, "this option of a diff"); err != nil {
 			return r, err
 		}
 	}

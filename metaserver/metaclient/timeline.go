@@ -54,7 +54,7 @@ func (c *Client) Timeline(drive string) Timeline { return Timeline{c, drive} }
 func TimelineOf(c *Client, drive string) Timeline { return c.Timeline(drive) }
 
 func (h Timeline) findDrive(ctx context.Context) (meta.DriveInfo, error) {
-	if err := h.c.needVersion(ctx, meta.ClusterV4, "a drive's history"); err != nil {
+	if err := h.c.needVersion(ctx, meta.GateHistory, "a drive's history"); err != nil {
 		return meta.DriveInfo{}, err
 	}
 	return h.c.findLiveDrive(ctx, h.drive)
@@ -86,7 +86,7 @@ func (c *Client) checkBounds(ctx context.Context, s meta.Selection) error {
 	if !s.NeedsV5() {
 		return nil
 	}
-	return c.needVersion(ctx, meta.ClusterV5, "a selection with an end or with the ID of an entry")
+	return c.needVersion(ctx, meta.GateHistoryStates, "a selection with an end or with the ID of an entry")
 }
 
 // Log returns a page of a drive's history. A call with a Token must have its Group and Drive.
@@ -109,9 +109,9 @@ func (h Timeline) Log(ctx context.Context, call meta.TimelineCall) (r meta.Timel
 func (h Timeline) Revert(ctx context.Context, call meta.RevertCall) (r meta.MergeReply, err error) {
 	d, err := h.findDrive(ctx)
 	if call.Redo && err == nil {
-		err = h.c.needVersion(ctx, meta.ClusterV5, "a redo")
+		err = h.c.needVersion(ctx, meta.GateHistoryStates, "a redo")
 	} else if call.NeedsV5() && err == nil { // a leader of an earlier release would ignore the option
-		err = h.c.needVersion(ctx, meta.ClusterV5, "this option of an undo or a restore")
+		err = h.c.needVersion(ctx, meta.GateHistoryStates, "this option of an undo or a restore")
 	}
 	if err == nil {
 		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, cmp.Or(call.Request, rand.Uint64()), Author(ctx), Actor(ctx)

@@ -15,7 +15,7 @@ type Stamp struct {
 
 // NextCtime returns the ctime that follows old.
 func (s Stamp) NextCtime(old int64) int64 {
-	if s.Version >= meta.ClusterV2 && old > s.Now && uint64(old-s.Now) > maxSkew {
+	if s.Version >= meta.GatePresentTimes && old > s.Now && uint64(old-s.Now) > maxSkew {
 		return s.Now
 	}
 	return Later(old, s.Now)
@@ -24,7 +24,7 @@ func (s Stamp) NextCtime(old int64) int64 {
 // nextMtime returns the mtime after a change of content. Call it before Touch.
 // From ClusterV2 on it ignores the old mtime, which users can set to anything.
 func (s Stamp) nextMtime(a *meta.Attr) int64 {
-	if s.Version >= meta.ClusterV2 {
+	if s.Version >= meta.GatePresentTimes {
 		return s.NextCtime(a.Ctime)
 	}
 	return Later(a.Mtime, s.Now)

@@ -131,7 +131,7 @@ func (s *backupService) openSnapshot(ctx context.Context, q *snapshot.OpenCall) 
 	if err != nil {
 		return nil, err
 	}
-	if version := replica.clusterVersion(); version > max(q.Reads, meta.ClusterV4) { // fsck would take new records for damage
+	if version := replica.clusterVersion(); version >= meta.GateReaderVersions && version > q.Reads { // fsck would take new records for damage
 		return nil, errs.E("", errs.Version, fmt.Sprintf("this program is too old to read the metadata of cluster version %d", version), nil).
 			WithHint("install the servers' release of agentdrive on this host, and run the command again")
 	}
@@ -225,8 +225,8 @@ func (s *backupService) importBackup(ctx context.Context, q *snapshot.ImportCall
 	if err := s.upgrader.raise(ctx, h); err != nil {
 		return nil, err
 	}
-	if h.clusterVersion() < meta.ClusterV2 {
-		return nil, errOldCluster("a restore needs", meta.ClusterV2)
+	if h.clusterVersion() < meta.GateRestore {
+		return nil, errOldCluster("a restore needs", meta.GateRestore)
 	}
 	if h.group.OutOfSpace() {
 		return nil, errs.E("", errs.NoSpace, "the metadata servers are out of space", nil).WithHint("free some space, then run the restore again")

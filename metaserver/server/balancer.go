@@ -34,7 +34,7 @@ type balancer struct {
 }
 
 func (b *balancer) pass(ctx context.Context) error {
-	if !b.replicas.root.isLeading() || b.replicas.clusterVersion() < meta.ClusterV3 {
+	if !b.replicas.root.isLeading() || b.replicas.clusterVersion() < meta.GateGroupLayout {
 		b.downSince = nil
 		b.surveyed.Store(nil)
 		return nil
@@ -151,8 +151,8 @@ func (b *balancer) layoutOf(ctx context.Context, view *meta.MapReply) (meta.Grou
 // checkLayoutSettings validates the settings of the layout in q.
 func checkLayoutSettings(q *meta.PolicyCall, view *meta.MapReply) error {
 	switch {
-	case view.ClusterVersion < meta.ClusterV3:
-		return errOldCluster("placing drive groups needs", meta.ClusterV3)
+	case view.ClusterVersion < meta.GateGroupLayout:
+		return errOldCluster("placing drive groups needs", meta.GateGroupLayout)
 	case q.MetadataReplicas != 0 && q.MetadataReplicas != defaultReplicas && q.MetadataReplicas != largeReplicas:
 		return errs.E("", errs.Invalid, fmt.Sprintf("a drive group has 3 or 5 replicas, not %d", q.MetadataReplicas), nil)
 	case q.MetadataReplicas > len(view.MetaServers):
@@ -184,7 +184,7 @@ func (b *balancer) setPolicy(ctx context.Context, q *meta.PolicyCall) (*meta.Emp
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("invalid settings: %d copies, down after %v", q.Copies, q.DownAfter), nil)
 	}
 	if q.ChangesLayout() {
-		b.awaitVersion(ctx, meta.ClusterV3)
+		b.awaitVersion(ctx, meta.GateGroupLayout)
 	}
 	view, err := b.replicas.membershipView(ctx)
 	if err == nil && q.ChangesLayout() {

@@ -35,7 +35,7 @@ type usesIDsReply struct{ Used bool }
 // The caller has already registered the blocks as about to be published. So if two leaders check the
 // same id at the same time, at least one of them hears from the other that the id is used.
 func (c *blockChecker) checkIDs(ctx context.Context, groups uint32, drive meta.DriveID, blocks []*meta.NewBlock) error {
-	if c.env.Group.ClusterVersion() < meta.ClusterV4 {
+	if c.env.Group.ClusterVersion() < meta.GateCheckedBlocks {
 		return nil
 	}
 	refused := func(group uint64) error {

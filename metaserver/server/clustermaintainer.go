@@ -77,7 +77,7 @@ func (m *clusterMaintainer) pass(ctx context.Context) error {
 // addGroups puts spare groups to use, once every metadata server has been restarted
 // with them and they have reached the cluster's version. Under a layout, the balancer adds groups.
 func (m *clusterMaintainer) addGroups(ctx context.Context, inUse uint32) error {
-	if m.cfg.Groups <= inUse || m.replicas.clusterVersion() < meta.ClusterV2 || m.replicas.layout() != nil {
+	if m.cfg.Groups <= inUse || m.replicas.clusterVersion() < meta.GateMembership || m.replicas.layout() != nil {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, statusTimeout)

@@ -80,13 +80,13 @@ func (r *replicaSet) mapFrom(v kv.View) (*meta.MapReply, error) {
 // cluster. It fails except on the leader of group 0.
 func (r *replicaSet) membershipView(ctx context.Context) (*meta.MapReply, error) {
 	view, err := r.clusterMap(ctx, &meta.MapCall{Fresh: true})
-	if err == nil && view.ClusterVersion < meta.ClusterV2 {
+	if err == nil && view.ClusterVersion < meta.GateMembership {
 		return nil, errNotUpgraded
 	}
 	return view, err
 }
 
-var errNotUpgraded = errOldCluster("changing servers needs", meta.ClusterV2)
+var errNotUpgraded = errOldCluster("changing servers needs", meta.GateMembership)
 
 // layout reads this server's copy of the layout. It returns nil if there is none, or if
 // group 0 cannot be read.

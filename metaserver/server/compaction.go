@@ -74,7 +74,7 @@ type compactionGroup struct {
 
 func (g compactionGroup) Leading() (uint64, bool) {
 	term, ok := g.h.group.IsLeading()
-	return term, ok && g.h.clusterVersion() >= meta.ClusterV2 && !g.h.isRestoring()
+	return term, ok && g.h.clusterVersion() >= meta.GateCompaction && !g.h.isRestoring()
 }
 
 func (g compactionGroup) Submit(ctx context.Context, op state.Internal) error {

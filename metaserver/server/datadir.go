@@ -68,7 +68,7 @@ func (d *dataDir) markPlaced() error {
 	if d.placed.Load() {
 		return nil
 	}
-	if err := d.markVersion(meta.ClusterV3); err != nil {
+	if err := d.markVersion(meta.GateGroupLayout); err != nil {
 		return err
 	}
 	err := store.WriteFileAtomic(filepath.Join(d.path, placedName), []byte("the cluster decides which drive groups this server holds\n"))

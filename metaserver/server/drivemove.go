@@ -70,8 +70,8 @@ func (s *moveService) move(ctx context.Context, q *meta.MoveDriveCall) (*meta.Mo
 	h, err := s.replicas.leadingHost(ctx, q.Group)
 	if err != nil {
 		return nil, err
-	} else if h.clusterVersion() < meta.ClusterV4 {
-		return nil, errOldCluster("moving a drive needs", meta.ClusterV4)
+	} else if h.clusterVersion() < meta.GateDriveMoves {
+		return nil, errOldCluster("moving a drive needs", meta.GateDriveMoves)
 	}
 	select {
 	case h.moves.turn <- struct{}{}:

@@ -33,7 +33,7 @@ func (f *flattener) pass() error {
 	index, began := f.surveyed, f.background.clock.Mono()
 	err := f.group.viewAt(func(v kv.View, applied uint64) error {
 		version, err := state.ClusterVersion(v)
-		if err == nil && applied != f.surveyed && version >= meta.ClusterV5 {
+		if err == nil && applied != f.surveyed && version >= meta.GateDeepForks {
 			index = applied
 			candidates, unused, err = layers.SurveyShortcuts(v)
 		}

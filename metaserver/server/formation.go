@@ -42,7 +42,7 @@ func (f *formationKeeper) committed() (formation.ID, error) {
 // that. It runs on the leader of group 0.
 func (f *formationKeeper) adopt(ctx context.Context, existed bool) error {
 	id, err := f.committed()
-	if err != nil || !id.IsZero() || f.replicas.root.clusterVersion() < meta.ClusterV3 {
+	if err != nil || !id.IsZero() || f.replicas.root.clusterVersion() < meta.GateOwnership {
 		return err
 	}
 	_, err = f.replicas.root.submit(ctx, &state.SetFormation{ID: formation.New(f.cfg.Clock.Now()), Adopted: existed})

@@ -49,7 +49,7 @@ func (g *guard) sign(grant *chunk.Grant, now int64, trusted bool) {
 	}
 	if !trusted {
 		grant.Rights |= chunk.Metered
-		if version, err := read(g.group.view, state.ClusterVersion); err == nil && version >= meta.ClusterV4 {
+		if version, err := read(g.group.view, state.ClusterVersion); err == nil && version >= meta.GateCheckedBlocks {
 			grant.Rights = grant.Rights&^chunk.ContentIDsOnly | chunk.Provisional // every leader compares the copies
 		}
 	}

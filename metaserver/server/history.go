@@ -24,8 +24,8 @@ type historyService struct{ replicas *replicaSet }
 
 func (s *historyService) host(group uint32) (*host, error) {
 	h, err := s.replicas.led(group)
-	if err == nil && h.clusterVersion() < meta.ClusterV4 {
-		return nil, errOldCluster("a drive's history needs", meta.ClusterV4)
+	if err == nil && h.clusterVersion() < meta.GateHistory {
+		return nil, errOldCluster("a drive's history needs", meta.GateHistory)
 	}
 	return h, err
 }
@@ -40,8 +40,8 @@ func (s *historyService) setHistory(ctx context.Context, q *meta.SetHistoryCall)
 func (s *historyService) limitHistory(ctx context.Context, q *meta.LimitHistoryCall) (*meta.Empty, error) {
 	if h, err := s.host(q.Group); err != nil {
 		return nil, err
-	} else if h.clusterVersion() < meta.ClusterV5 {
-		return nil, errOldCluster("a limit of a history needs", meta.ClusterV5)
+	} else if h.clusterVersion() < meta.GateHistoryLimit {
+		return nil, errOldCluster("a limit of a history needs", meta.GateHistoryLimit)
 	}
 	return s.replicas.inGroup(ctx, q.Group, &state.LimitHistory{Drive: q.Drive, MaxBytes: q.MaxBytes})
 }
@@ -80,7 +80,7 @@ func (s *historyService) read(ctx context.Context, q *meta.TimelineCall) (*meta.
 		}
 		return state.TimelineOf(v, q.Drive)
 	})
-	canSeal := h.clusterVersion() >= meta.ClusterV6
+	canSeal := h.clusterVersion() >= meta.GateStableEntryIDs
 	if err == nil && canSeal && q.Cursor == "" && t.IsOpen() {
 		_, err = h.submit(ctx, &state.SealHistory{Drive: q.Drive})
 	}
@@ -110,8 +110,8 @@ func (s *historyService) revert(ctx context.Context, q *meta.RevertCall) (*meta.
 		Prefer:       q.Prefer, Fork: "undo", Revert: q,
 		Author: h.authorWith(q.Author, q.Actor), Via: q.Via(), Contents: tree.NewMergeContents(&blockReader{ctx: ctx, host: h}),
 	}
-	if q.NeedsV5() && h.clusterVersion() < meta.ClusterV5 {
-		return nil, errOldCluster("a redo, and this option of an undo or a restore, need", meta.ClusterV5)
+	if q.NeedsV5() && h.clusterVersion() < meta.GateHistoryStates {
+		return nil, errOldCluster("a redo, and this option of an undo or a restore, need", meta.GateHistoryStates)
 	}
 	if err := checkRevert(q, h.clock.Now()); err != nil {
 		return nil, err
@@ -181,7 +181,7 @@ func checkRevert(q *meta.RevertCall, now time.Time) error {
 // authorWith returns the author to record for an actor. Before meta.ClusterV5 it omits the actor,
 // because replicas of older releases would index such a record differently.
 func (h *host) authorWith(author, actor string) string {
-	if h.clusterVersion() < meta.ClusterV5 {
+	if h.clusterVersion() < meta.GateActors {
 		return author
 	}
 	return history.AuthorWith(author, actor)

@@ -55,7 +55,7 @@ func (s *lockService) list(ctx context.Context, q *meta.LocksCall) (*meta.LocksR
 	reply, err := read(h.view, report.render)
 	// A mount may not have sent the creation of a locked file, or of the listed path, yet.
 	// A token must not make others flush at will.
-	if report.hasUnknownFiles && !withToken && h.clusterVersion() >= meta.ClusterV3 {
+	if report.hasUnknownFiles && !withToken && h.clusterVersion() >= meta.GateFlushDrive {
 		return read(s.replicas.flushed(ctx, q.Group, meta.Version{Drive: q.Drive}), report.render)
 	}
 	return reply, err

@@ -60,7 +60,7 @@ func (c *driveChecker) recheck(context.Context, *meta.Empty) (*meta.Empty, error
 // check returns errLostDrive if no group has a drive, although the drive has left some group or its group was
 // given up. It returns errs.Again while the drive is between two groups.
 func (c *driveChecker) check(ctx context.Context, d meta.DriveInfo) error {
-	if c.replicas.root.clusterVersion() < meta.ClusterV4 {
+	if c.replicas.root.clusterVersion() < meta.GateDriveMoves {
 		return nil
 	}
 	lost, err := c.search(ctx, d)

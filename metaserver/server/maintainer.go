@@ -61,7 +61,7 @@ func (m *maintainer) endOutlived(ctx context.Context) error {
 // confineBlocks switches the group to slices once every chunk server serves them.
 // Only servers decide this: what a client says about its version plays no part.
 func (m *maintainer) confineBlocks(ctx context.Context) error {
-	if m.h.blocksConfined() || m.h.clusterVersion() < meta.ClusterV3 {
+	if m.h.blocksConfined() || m.h.clusterVersion() < meta.GateConfinement {
 		return nil
 	}
 	err := m.checkSlices(ctx)

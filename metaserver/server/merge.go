@@ -74,11 +74,11 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if err := o.Normalize(); err != nil {
 		return nil, err
 	}
-	if o.NeedsV4() && h.clusterVersion() < meta.ClusterV4 {
-		return nil, errOldCluster("this option of a merge needs", meta.ClusterV4)
+	if o.NeedsV4() && h.clusterVersion() < meta.GateMergeOptions {
+		return nil, errOldCluster("this option of a merge needs", meta.GateMergeOptions)
 	}
-	if o.StrategyOption != "" && h.clusterVersion() < meta.ClusterV5 {
-		return nil, errOldCluster("a strategy option needs", meta.ClusterV5)
+	if o.StrategyOption != "" && h.clusterVersion() < meta.GateStrategyOption {
+		return nil, errOldCluster("a strategy option needs", meta.GateStrategyOption)
 	}
 	var source, target state.DriveState
 	err = h.view(func(v kv.View) (err error) {

@@ -36,7 +36,7 @@ func (m *metaMembers) join(ctx context.Context, q *meta.JoinCall) (*meta.JoinRep
 	if err != nil {
 		return nil, err
 	}
-	if m.replicas.clusterVersion() < meta.ClusterV2 {
+	if m.replicas.clusterVersion() < meta.GateMembership {
 		return nil, errs.E("server.join", errs.Again, "", errNotUpgraded)
 	}
 	if removed, err := m.replicas.isRemoved(peer.ID); err != nil {
@@ -51,7 +51,7 @@ func (m *metaMembers) join(ctx context.Context, q *meta.JoinCall) (*meta.JoinRep
 	case err != nil:
 	case view.Layout != nil && q.Group != 0:
 		return &meta.JoinReply{Voter: true}, nil // the balancer decides which groups it gets
-	case view.Layout == nil && q.Group == 0 && view.ClusterVersion >= meta.ClusterV3 && len(view.MetaServers) > defaultReplicas:
+	case view.Layout == nil && q.Group == 0 && view.ClusterVersion >= meta.GateGroupLayout && len(view.MetaServers) > defaultReplicas:
 		err = m.balancer.changeLayout(ctx, &meta.PolicyCall{}) // before the new server copies every group
 	}
 	if err != nil {

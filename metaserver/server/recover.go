@@ -211,11 +211,11 @@ func (r recovery) continueAlone(s *consensus.Survivor, plan *meta.RecoverCall) e
 	var commands [][]byte
 	now := r.cfg.Clock.Now()
 	add := func(op state.Internal) { commands = append(commands, encodeInternal(now, op)) }
-	if version >= meta.ClusterV4 || version >= meta.ClusterV3 && s.Group != 0 {
+	if version >= meta.GateIncarnations || version >= meta.GateRollbackCheck && s.Group != 0 {
 		// First, so that no new entry passes for a lost one with the same index.
 		add(&state.StartRun{ID: rand.Uint64(), Term: lineage.RunAt(s.Index).Term + 1})
 	}
-	if version >= meta.ClusterV4 || version >= meta.ClusterV3 && s.Group == 0 {
+	if version >= meta.GateIncarnations || version >= meta.GateRollbackCheck && s.Group == 0 {
 		add(&state.Recovered{})
 	}
 	var witnessed chunk.Position
@@ -224,13 +224,13 @@ func (r recovery) continueAlone(s *consensus.Survivor, plan *meta.RecoverCall) e
 		witnessed = plan.Continue[s.Group]
 		rollback = rollback.Accepting(witnessed)
 	}
-	if version >= meta.ClusterV4 {
+	if version >= meta.GateIncarnations {
 		rollback = rollback.Reincarnated(witnessed, now.UnixNano())
 		if plan != nil && !plan.KeepTokens && s.Group != 0 {
 			add(&state.RevokeAll{})
 		}
 	}
-	if version >= meta.ClusterV3 {
+	if version >= meta.GateRollbackCheck {
 		add(&rollback)
 	}
 	return s.ContinueAlone(commands...)

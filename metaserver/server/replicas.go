@@ -141,8 +141,8 @@ func (r *replicaSet) inGroup(ctx context.Context, group uint32, op state.Interna
 // familyHost returns a group that this server leads, if its version has snapshots.
 func (r *replicaSet) familyHost(group uint32) (*host, error) {
 	h, err := r.led(group)
-	if err == nil && h.clusterVersion() < meta.ClusterV3 {
-		return nil, errOldCluster("snapshots and forks need", meta.ClusterV3)
+	if err == nil && h.clusterVersion() < meta.GateForks {
+		return nil, errOldCluster("snapshots and forks need", meta.GateForks)
 	}
 	return h, err
 }
@@ -150,7 +150,7 @@ func (r *replicaSet) familyHost(group uint32) (*host, error) {
 // clusterVersion returns a version that every group in use has.
 func (r *replicaSet) clusterVersion() meta.ClusterVersion {
 	if r.dir.placed.Load() {
-		return max(meta.ClusterV3, r.root.clusterVersion()) // see lowestPlacedVersion
+		return max(meta.GateGroupLayout, r.root.clusterVersion()) // see lowestPlacedVersion
 	}
 	version := meta.MaxClusterVersion
 	for _, h := range r.all() {

@@ -84,7 +84,7 @@ const revokedIDLife = 30 * 24 * time.Hour
 // tokens must be remembered.
 func (s *sessionService) prepareRevocation(ctx context.Context, q *meta.RevokeCall) (until int64, err error) {
 	h, err := s.replicas.host(q.Group)
-	if err != nil || !q.Workload && !meta.IsSerial(q.Serial) || h.clusterVersion() < meta.ClusterV3 || h.isRestoring() {
+	if err != nil || !q.Workload && !meta.IsSerial(q.Serial) || h.clusterVersion() < meta.GateBearerRevocation || h.isRestoring() {
 		return min(q.Until, state.UntilRetired-1), err
 	}
 	if q.Workload {
@@ -107,7 +107,7 @@ func (s *sessionService) nextSerial(ctx context.Context, q *meta.GroupDriveCall)
 // retireBearers covers the drive's snapshots, as revoke does.
 func (s *sessionService) retireBearers(ctx context.Context, q *meta.RetireBearersCall) (*meta.Empty, error) {
 	h, err := s.replicas.host(q.Group)
-	if err != nil || h.clusterVersion() < meta.ClusterV3 { // no revocation is state.UntilRetired yet
+	if err != nil || h.clusterVersion() < meta.GateBearerRevocation { // no revocation is state.UntilRetired yet
 		return &meta.Empty{}, err
 	}
 	readers, err := s.snapshots.readers(ctx, q.Group, q.Drive)

@@ -34,8 +34,8 @@ func (s *tierService) setTiers(ctx context.Context, q *meta.TiersCall) (*meta.Em
 	if err != nil {
 		return nil, err
 	}
-	if h.clusterVersion() < meta.ClusterV2 {
-		return nil, errOldCluster("erasure coding and the S3 tier need", meta.ClusterV2)
+	if h.clusterVersion() < meta.GateTiers {
+		return nil, errOldCluster("erasure coding and the S3 tier need", meta.GateTiers)
 	}
 	if policy, err = changePolicy(policy, q); err != nil {
 		return nil, err

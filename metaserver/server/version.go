@@ -82,9 +82,9 @@ func (u *upgrader) tryRaise(ctx context.Context, h *host) {
 // last, because it speaks for the groups that a server does not hold.
 func (u *upgrader) lowestPlacedVersion(ctx context.Context) meta.ClusterVersion {
 	lowest, l := meta.MaxClusterVersion, u.replicas.layout()
-	for group := uint32(1); l != nil && int(group) <= len(l.Groups) && lowest > meta.ClusterV3; group++ {
+	for group := uint32(1); l != nil && int(group) <= len(l.Groups) && lowest > meta.GateGroupLayout; group++ {
 		members, _ := u.router.members(ctx, group) // status reports it
-		lowest = min(lowest, max(members.Version, meta.ClusterV3))
+		lowest = min(lowest, max(members.Version, meta.GateGroupLayout))
 	}
 	return lowest
 }

@@ -92,7 +92,7 @@ func (s *writeLogService) writeLogOf(ctx context.Context, q *meta.WriteLogCall) 
 		return log, errs.E(op, errs.Invalid, fmt.Sprintf("position %v", q.Folded), nil)
 	}
 	err := s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) error {
-		if h.clusterVersion() < meta.ClusterV3 {
+		if h.clusterVersion() < meta.GateVolumeWriteLogs {
 			return errs.E(op, errs.Unsupported, "write logs need cluster version 3", nil)
 		}
 		h.guard.bind(&q.Session.Nonce)
@@ -102,7 +102,7 @@ func (s *writeLogService) writeLogOf(ctx context.Context, q *meta.WriteLogCall) 
 		}
 		d, err := state.LoadDrive(v, session.Drive)
 		ofVolume := meta.IsHiddenDrive(d.Name) && session.Subtree() == 0 && !q.OpenForMount
-		ofMount := !meta.IsHiddenDrive(d.Name) && session.Leases && q.Open == 0 && h.clusterVersion() >= meta.ClusterV4
+		ofMount := !meta.IsHiddenDrive(d.Name) && session.Leases && q.Open == 0 && h.clusterVersion() >= meta.GateMountWriteLogs
 		if err == nil && (session.Mode != meta.ReadWrite || !ofVolume && !ofMount) {
 			return errs.E(op, errs.Refused, "the session cannot have such a write log", nil)
 		}

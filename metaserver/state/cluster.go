@@ -162,7 +162,7 @@ func (x *RemoveDrive) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, er
 		return nil, errs.E("drive.remove", errs.Busy, fmt.Sprintf("drive %q is not being deleted", d.Name), nil)
 	}
 	tx.Delete(keyDriveName(d.Name))
-	if m.version >= meta.ClusterV3 {
+	if m.version >= meta.GateForks {
 		tx.Delete(keyOrigin(d.Name))
 	}
 	return nil, nil

@@ -27,7 +27,7 @@ func BlocksConfined(v kv.View) (bool, error) {
 }
 
 func (*ConfineBlocks) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
-	if m.version < meta.ClusterV3 {
+	if m.version < meta.GateConfinement {
 		return nil, errs.E("", errs.Invalid, "confining blocks needs cluster version 3", nil)
 	}
 	confined, err := BlocksConfined(tx)

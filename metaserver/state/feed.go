@@ -139,7 +139,7 @@ func (m *Machine) tell(tx kv.Tx, d *DriveState, s *Session, op meta.Op, res meta
 	if !ok {
 		return nil
 	}
-	if m.version >= meta.ClusterV4 {
+	if m.version >= meta.GateHistory {
 		e.Author = s.Token.Author()
 	}
 	return appendEvent(tx, d, &e)

@@ -117,7 +117,7 @@ func (x *InitFork) check(v kv.View, parent *DriveState, version meta.ClusterVers
 	l, err := layers.Find(v, parent.Layer)
 	if err == nil && l != nil && int(l.Depth) >= meta.ForkDepthLimit(version) {
 		hint := "merge it into its parent and fork that, or copy its files to a new drive"
-		if version < meta.ClusterV5 {
+		if version < meta.GateDeepForks {
 			hint = "upgrade all metadata servers, or " + hint
 		}
 		err = errs.E("", errs.TooBig, fmt.Sprintf("drive %q is %d forks deep, which is the limit", parent.Name, l.Depth), nil).WithHint(hint)

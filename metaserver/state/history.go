@@ -104,7 +104,7 @@ func (x *ExpireHistory) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result,
 	if err != nil {
 		return nil, err
 	}
-	return nil, x.expire(tx, st, m.version >= meta.ClusterV6 && exists && !d.Dropped)
+	return nil, x.expire(tx, st, m.version >= meta.GateStableEntryIDs && exists && !d.Dropped)
 }
 
 // expire does the work of apply. With keepsIDs, a history that is off keeps its head record, which has the next ID.
@@ -124,7 +124,7 @@ func (x *ExpireHistory) expire(tx kv.Tx, st tree.Stamp, keepsIDs bool) error {
 
 // dropHistory turns off the history of a drive that is deleted, and starts to delete it. The leader's expiry does the rest.
 func (m *Machine) dropHistory(tx kv.Tx, st tree.Stamp, d *DriveState) error {
-	if m.version < meta.ClusterV4 {
+	if m.version < meta.GateHistory {
 		return nil
 	}
 	if err := history.SetKeep(tx, d.Layer, layers.Origin{Drive: d.ID}, 0, st.Now); err != nil {
@@ -159,7 +159,7 @@ func (r *recording) flush() (err error) {
 // recorded calls apply, which executes op for the session s, and records the change if the drive keeps a history.
 // apply gets the Recorder's view of the drive, or nil.
 func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, batch *tree.Batch, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
-	if m.version < meta.ClusterV4 {
+	if m.version < meta.GateHistory {
 		return apply(nil)
 	}
 	r, known := m.recording.byDrive[s.Drive]
@@ -175,13 +175,13 @@ func (m *Machine) recorded(tx kv.Tx, s *Session, op meta.Op, batch *tree.Batch, 
 	if r == nil {
 		return apply(nil)
 	}
-	if m.version < meta.ClusterV5 {
+	if m.version < meta.GateHistoryStates {
 		return r.Execute(s.Token.Author(), op, batch, apply)
 	}
 	if s.author == "" {
 		s.author = history.AuthorOf(&s.Token, s.Client)
 	}
-	r.KeepsWritesOfDeleted, r.KeepsVersions, r.ListsAllNames = true, true, m.version >= meta.ClusterV6
+	r.KeepsWritesOfDeleted, r.KeepsVersions, r.ListsAllNames = true, true, m.version >= meta.GateLinkHistory
 	return r.Execute(s.author, op, batch, apply)
 }
 
@@ -209,7 +209,7 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 	}
 	undone := history.UndoneBy(o.Revert, result)
 	version, err := ClusterVersion(v)
-	if err == nil && version >= meta.ClusterV6 && o.Revert != nil && o.Revert.By != "" {
+	if err == nil && version >= meta.GateUndoRanges && o.Revert != nil && o.Revert.By != "" {
 		err = undone.SetRange(v, t, o.Revert.Selection)
 	}
 	return func(all []tree.NameChange) error {
@@ -231,7 +231,7 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 // beginRecording returns the Recorder for a page of the patch, or nil if the drive keeps no history.
 // Until the first page has been applied, it also takes the moment before the merge, unless the history has that moment.
 func (x *Merge) beginRecording(tx kv.Tx, st tree.Stamp) (*history.Recorder, error) {
-	if st.Version < meta.ClusterV4 {
+	if st.Version < meta.GateHistory {
 		return nil, nil
 	}
 	t, err := history.Find(tx, x.Drive)

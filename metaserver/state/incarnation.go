@@ -70,7 +70,7 @@ func (*RevokeAll) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error
 		if err != nil {
 			return nil, err
 		}
-		if log.IsOpenForMount() && m.version >= meta.ClusterV5 {
+		if log.IsOpenForMount() && m.version >= meta.GateRecoveredLogs {
 			s.Token.Expires = revokedExpiry
 			store(tx, keySession(s.ID), &s)
 		} else if err := m.closeSession(tx, st, s.ID); err != nil {

@@ -27,7 +27,7 @@ func (m *Machine) lendSource(tx kv.Tx, target *DriveState, op meta.Op) (*tree.Sp
 	}
 	var reader Session
 	open, err := load(tx, keySession(from.Session), &reader)
-	if err != nil || !open || !reader.admits(from.Epoch, from.Nonce) || m.version < meta.ClusterV6 {
+	if err != nil || !open || !reader.admits(from.Epoch, from.Nonce) || m.version < meta.GateCloneAcrossForks {
 		return nil, cmp.Or[error](err, errCannotShare)
 	}
 	var source sessionDrive

@@ -143,7 +143,7 @@ func (c *logChecker) execute(tx kv.Tx, st tree.Stamp, d *DriveState, in tree.Spa
 // recalls: it could leave the subtree of a session that has leases, or carry a tree into or out of a quota.
 func checkDirectoryMove(v kv.View, st tree.Stamp, d *DriveState, in tree.Space) error {
 	refused := errs.E("", errs.Refused, "only the servers can move a directory to another parent", nil)
-	if st.Version < meta.ClusterV5 {
+	if st.Version < meta.GateDriveLease {
 		return refused
 	}
 	if quotas, err := in.DirQuotas(v); err != nil {

@@ -48,7 +48,7 @@ func (*Recovered) Wire(*wire.Coder) {}
 func keyRecoveredDrive() []byte { return append(prefix(spaceCounter), "recovered-drive"...) }
 
 func (*Recovered) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
-	if m.version >= meta.ClusterV4 {
+	if m.version >= meta.GateIncarnations {
 		if err := m.skipLostIDs(tx, st.Now); err != nil || m.Group != 0 {
 			return nil, err
 		}

@@ -239,7 +239,7 @@ func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 		if _, err := load(tx, keySession(id), &s); err != nil {
 			return nil, err
 		}
-		if m.version < meta.ClusterV3 || s.Client.Dir != meta.GatewayDir {
+		if m.version < meta.GateS3Endpoint || s.Client.Dir != meta.GatewayDir {
 			mounts++
 		}
 	}
@@ -274,7 +274,7 @@ func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 	if err := dropFeed(tx, &d); err != nil {
 		return nil, err
 	}
-	if m.version >= meta.ClusterV3 {
+	if m.version >= meta.GateRateLimits {
 		tx.Delete(keyLimits(d.ID))
 	}
 	if err := dropTiers(tx, &d); err != nil {
@@ -346,7 +346,7 @@ func (x *DriveState) withHead(tx kv.Tx, st tree.Stamp, fn func(tree.Space) error
 	if in.Head, err = layers.Open(tx, layers.Point{Layer: x.Layer, Pin: layers.Head}); err != nil {
 		return err
 	}
-	if in.Head == nil || st.Version < meta.ClusterV5 {
+	if in.Head == nil || st.Version < meta.GateDeferredIndex {
 		return fn(in)
 	}
 	in.Head.Defer() // fills the index with fewer and larger pages

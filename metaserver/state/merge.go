@@ -179,7 +179,7 @@ func (x *StagePatch) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, er
 	if !ok || m.ID != x.ID || m.Committed || m.Advanced > 0 {
 		return nil, errs.E("", errs.Unavailable, fmt.Sprintf("merge %x was abandoned after a change of leader", x.ID), nil)
 	}
-	if st.Version >= meta.ClusterV5 {
+	if st.Version >= meta.GateEarlyMergeWrites {
 		x, err = m.writeNewFiles(tx, st, *x)
 	}
 	if x.Commit && err == nil {
@@ -252,12 +252,12 @@ func (x *AdvanceMerge) apply(machine *Machine, tx kv.Tx, st tree.Stamp) (meta.Re
 	for left := patchPageBytes / 2; ; {
 		size, err := m.advance(machine, tx, st)
 		if err != nil {
-			if st.Version >= meta.ClusterV5 { // the earlier pages of this entry stay applied
+			if st.Version >= meta.GateEarlyMergeWrites { // the earlier pages of this entry stay applied
 				store(tx, keyMerge(m.Drive), &m)
 			}
 			return nil, err
 		}
-		if left -= size; left <= 0 || m.Advanced >= m.Staged || st.Version < meta.ClusterV5 {
+		if left -= size; left <= 0 || m.Advanced >= m.Staged || st.Version < meta.GateEarlyMergeWrites {
 			break
 		}
 	}

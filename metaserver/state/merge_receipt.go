@@ -114,10 +114,10 @@ func keyMergeDetails(source meta.DriveID, request uint64) []byte {
 func (x *Merge) addDetails(v kv.View, page *StagePatch, r meta.MergeReply) error {
 	version, err := ClusterVersion(v)
 	layout := uint8(recordVersion)
-	if version >= meta.ClusterV7 && len(r.GitPrograms)+len(r.LeftOutGitPrograms) > 0 {
+	if version >= meta.GateGitPrograms && len(r.GitPrograms)+len(r.LeftOutGitPrograms) > 0 {
 		layout = detailsVersion
 	}
-	for version >= meta.ClusterV4 && x.Request != 0 && (len(r.Conflicts)+len(r.KeptRefs) > 0 || r.LeftOut > 0 || layout == detailsVersion) {
+	for version >= meta.GateMergeDetails && x.Request != 0 && (len(r.Conflicts)+len(r.KeptRefs) > 0 || r.LeftOut > 0 || layout == detailsVersion) {
 		if value := wire.Marshal(nil, layout, (*mergeDetails)(&r)); len(value) <= maxDetailsBytes {
 			page.Records = append(page.Records, Pair{keyMergeDetails(x.From.Drive, x.Request), value})
 			break

@@ -67,7 +67,7 @@ func (x *Merge) keepSource(tx kv.Tx, version meta.ClusterVersion) error {
 	if err := cmp.Or(driveErr, ownErr, sourceErr, err); err != nil {
 		return err
 	}
-	update := version >= meta.ClusterV4 && own.Base.Layer == source.ID
+	update := version >= meta.GateMergeOptions && own.Base.Layer == source.ID
 	markOf := func(s tree.Space) (layers.Point, error) {
 		if update {
 			return tree.UpdateBase(tx, s, own)
@@ -76,7 +76,7 @@ func (x *Merge) keepSource(tx kv.Tx, version meta.ClusterVersion) error {
 	}
 	if mark, err := markOf(d.Space()); err != nil {
 		return err
-	} else if version >= meta.ClusterV4 && mark != x.Source { // the merge was limited to a path, and wrote no mark
+	} else if version >= meta.GateMergeOptions && mark != x.Source { // the merge was limited to a path, and wrote no mark
 		return layers.Release(tx, x.Source)
 	}
 	needed := map[layers.Point]bool{}
@@ -87,7 +87,7 @@ func (x *Merge) keepSource(tx kv.Tx, version meta.ClusterVersion) error {
 		}
 		needed[mark] = true
 	}
-	if version >= meta.ClusterV4 {
+	if version >= meta.GateMergeOptions {
 		if err := addEarlierBases(tx, x.Drive, source.ID, needed); err != nil {
 			return err
 		}

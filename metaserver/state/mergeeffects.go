@@ -177,7 +177,7 @@ func (e *MergeEffects) AddEvents(page *StagePatch) {
 	for i := range events {
 		events[i].Author = e.Author
 	}
-	if value := wire.Marshal(nil, recordVersion, &events); e.version >= meta.ClusterV4 && !e.tooLarge && len(value) <= maxMergeEventsBytes {
+	if value := wire.Marshal(nil, recordVersion, &events); e.version >= meta.GateMergeEvents && !e.tooLarge && len(value) <= maxMergeEventsBytes {
 		page.Records = append(page.Records, Pair{keyPatchEvents(e.drive), value})
 	}
 }

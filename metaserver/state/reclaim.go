@@ -60,7 +60,7 @@ func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool,
 		if merging {
 			continue
 		}
-		if m.version < meta.ClusterV3 { // each drive had its own budget
+		if m.version < meta.GateSharedReclaim { // each drive had its own budget
 			left = budget
 		}
 		if d.Dropped {
@@ -74,7 +74,7 @@ func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool,
 		}
 		if d.Dropped {
 			tx.Delete(keyDrive(d.ID))
-			if m.version < meta.ClusterV6 {
+			if m.version < meta.GateBatchedDrops {
 				return false, nil
 			}
 			left, dropped = left-dropCost, true

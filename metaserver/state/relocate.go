@@ -70,7 +70,7 @@ func (x *Relocate) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, erro
 	if err == nil {
 		err = checkNoMergeInFamily(tx, d.Layer)
 	}
-	if err == nil && m.version >= meta.ClusterV3 { // undo records may be missing
+	if err == nil && m.version >= meta.GateForks { // undo records may be missing
 		err = CheckNotRestoring(tx)
 	}
 	if err != nil {

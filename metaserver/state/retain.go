@@ -20,7 +20,7 @@ type ExpireRetained struct{}
 func (*ExpireRetained) Wire(*wire.Coder) {}
 
 func (*ExpireRetained) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
-	if m.version < meta.ClusterV3 {
+	if m.version < meta.GateRetainedFiles {
 		return nil, errs.E("", errs.Invalid, "retained files need cluster version 3", nil)
 	}
 	_, err := endRetentions(tx, st, st.Now)

@@ -46,7 +46,7 @@ func (x *RevokeSerials) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, 
 // revokeEarlierSerials fences the earlier holders of a volume when a later one opens a session,
 // even those that group 0 has forgotten.
 func (m *Machine) revokeEarlierSerials(tx kv.Tx, st tree.Stamp, s *Session) error {
-	if m.version < meta.ClusterV4 || !meta.IsSerial(s.Token.Issued) {
+	if m.version < meta.GateIncarnations || !meta.IsSerial(s.Token.Issued) {
 		return nil
 	}
 	_, err := (&RevokeSerials{Drive: s.Drive, Last: s.Token.Issued - 1}).apply(m, tx, st)

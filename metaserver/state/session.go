@@ -357,7 +357,7 @@ func (m *Machine) closeSession(tx kv.Tx, st tree.Stamp, id meta.SessionID) error
 			return err
 		}
 	}
-	if m.version >= meta.ClusterV4 {
+	if m.version >= meta.GateCheckedLogs {
 		tx.Delete(keyOverdraft(id))
 	}
 	if log, err := WriteLogOf(tx, s.Drive, id); err != nil {
@@ -459,7 +459,7 @@ func (m *Machine) applyOp(tx kv.Tx, st tree.Stamp, it *Item) meta.Outcome {
 // the space as the session may change it.
 func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, apply func(*DriveState, tree.Space) (meta.Result, error)) (meta.Result, error) {
 	if late, ok := op.(*meta.LateAck); ok {
-		if s.Mode != meta.ReadWrite || m.version == meta.ClusterV3 && s.Token.Untrusted() {
+		if s.Mode != meta.ReadWrite || m.version == meta.GateUntrustedSessions && s.Token.Untrusted() {
 			return &meta.EmptyResult{}, nil // a lie would cost what exists a copy: repair looks for itself
 		}
 		return &meta.EmptyResult{}, tree.LateAck(tx, late.Copies)
@@ -481,7 +481,7 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 			return nil, err
 		}
 	}
-	if rm, ok := op.(*meta.Rmdir); ok && m.version >= meta.ClusterV3 && s.Client.Dir == meta.GatewayDir {
+	if rm, ok := op.(*meta.Rmdir); ok && m.version >= meta.GateS3Endpoint && s.Client.Dir == meta.GatewayDir {
 		if err := d.checkUnused(tx, rm); err != nil {
 			return nil, err
 		}
@@ -564,7 +564,7 @@ func (m *Machine) applyLog(tx kv.Tx, st tree.Stamp, it *Item) (meta.Result, erro
 	}
 	var refused error
 	var drive sessionDrive
-	drive.batch.Defers = m.version >= meta.ClusterV5 && len(it.Records) > 1
+	drive.batch.Defers = m.version >= meta.GateDeferredIndex && len(it.Records) > 1
 	for i := range it.Records {
 		rec := &it.Records[i]
 		seq := it.First + uint64(i)

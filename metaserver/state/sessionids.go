@@ -14,7 +14,7 @@ const sessionPosBits = 12
 // starts at another position, and passes over an id that a session has brought.
 func (m *Machine) newSessionID(v kv.View, index uint64) (meta.SessionID, error) {
 	const positions = 1 << sessionPosBits
-	if m.version < meta.ClusterV4 {
+	if m.version < meta.GateDriveMoves {
 		return meta.SessionID(index<<sessionPosBits | uint64(m.item)), nil
 	}
 	first := uint64(m.item) + uint64(max(m.Group, 1)-1)*(positions/meta.MaxGroups)

@@ -201,7 +201,7 @@ func (x *DeleteSnapshot) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result
 
 // dropSnapshots deletes the snapshots and the schedule of a drive, or nothing if one is mounted.
 func (m *Machine) dropSnapshots(tx kv.Tx, st tree.Stamp, d *DriveState) error {
-	if m.version < meta.ClusterV3 || d.ID.IsSnapshot() {
+	if m.version < meta.GateForks || d.ID.IsSnapshot() {
 		return nil
 	}
 	list, listErr := Snapshots(tx, d.ID)

@@ -9,7 +9,7 @@ import (
 	"agentdrive/metaserver/rules"
 )
 
-func (u *unit) isACL(name string) bool { return u.Version >= meta.ClusterV2 && meta.IsACL(name) }
+func (u *unit) isACL(name string) bool { return u.Version >= meta.GateACLs && meta.IsACL(name) }
 
 // acl returns an ACL of n, or nil.
 func (s Space) acl(v kv.View, n *inode, name string) (rules.ACL, error) {

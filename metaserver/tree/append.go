@@ -24,7 +24,7 @@ func (u *unit) onlyAdds(op meta.Op) error {
 	case *meta.SetXattr:
 		return u.onlyUnnamed(x.Ino)
 	case *meta.RemoveXattr:
-		if x.Name == meta.XattrCapabilities && u.Version >= meta.ClusterV7 { // appended code must not get them
+		if x.Name == meta.XattrCapabilities && u.Version >= meta.GateAppendDropsCaps { // appended code must not get them
 			return nil
 		}
 		return u.onlyUnnamed(x.Ino)

@@ -158,7 +158,7 @@ func (u *unit) publish(list []meta.NewBlock) ([]newBlock, error) {
 		if ok {
 			// Small files share blocks, so several Writes can bring the same block. The rebalancer may
 			// have moved it to a later epoch in between, which the writer does not know.
-			moved := u.Version >= meta.ClusterV2 && rec.Epoch > b.Epoch
+			moved := u.Version >= meta.GateRebalancing && rec.Epoch > b.Epoch
 			if rec.State != BlockLive || rec.PG != b.PG || rec.Epoch != b.Epoch && !moved || rec.Len != b.Len || rec.Layer != u.Layer {
 				return nil, fail("tree.publish", errs.Exist, "block %v was published with other facts", b.ID)
 			}
@@ -166,7 +166,7 @@ func (u *unit) publish(list []meta.NewBlock) ([]newBlock, error) {
 		}
 		missing := slices.Compact(slices.Sorted(slices.Values(b.Missing)))
 		rec = BlockRec{PG: b.PG, Epoch: b.Epoch, Len: b.Len, Layer: u.Layer, State: BlockLive, Missing: missing, Writer: u.Writer}
-		if u.Version >= meta.ClusterV2 {
+		if u.Version >= meta.GateTiers {
 			rec.Born = u.st.Now / 1e9
 		}
 		fresh = append(fresh, newBlock{b.ID, rec})
@@ -237,7 +237,7 @@ func (u *unit) bookBlocks(fresh []newBlock, deltas []delta) error {
 			}
 			less.add(len(rec.Missing), rec.Len)
 			rec.State = BlockFreed
-			if u.Version < meta.ClusterV4 { // from version 4, Missing goes on saying which copies must not be served
+			if u.Version < meta.GateCheckedBlocks { // from version 4, Missing goes on saying which copies must not be served
 				rec.Missing = nil
 			}
 			u.set(freedKey(u.st.Index, d.id), encode(&freed{u.st.Now, rec.PG, rec.Epoch, rec.Len}))

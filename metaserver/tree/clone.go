@@ -11,8 +11,8 @@ import (
 // clone executes Clone.
 func (u *unit) clone(x *meta.Clone) (meta.Result, error) {
 	const op = "tree.clone"
-	if u.Version < meta.ClusterV3 {
-		return nil, fail(op, errs.Unsupported, "needs cluster version %d", meta.ClusterV3)
+	if u.Version < meta.GateClone {
+		return nil, fail(op, errs.Unsupported, "needs cluster version %d", meta.GateClone)
 	}
 	target, err := u.loadForClone(x.Ino)
 	if err != nil {

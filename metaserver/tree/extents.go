@@ -53,7 +53,7 @@ func (s Space) collectUpTo(v kv.View, n *inode, from, to uint64, limit int, want
 // most maxCut tombstones, and returns its end and their number. For example, a fork that has truncated an
 // inherited file of a million extents has a million tombstones behind the file's end.
 func (u *unit) reach(content, from, to uint64, limit int) (end uint64, tombstones int, err error) {
-	if u.layered == nil || u.st.Version < meta.ClusterV5 || limit == math.MaxInt || from >= to {
+	if u.layered == nil || u.st.Version < meta.GateBoundedScans || limit == math.MaxInt || from >= to {
 		return to, 0, nil
 	}
 	tombstones, last, err := u.layered.CountHidden(u.extentKey(content, from), u.extentKey(content, to), limit, maxCut)
@@ -65,7 +65,7 @@ func (u *unit) reach(content, from, to uint64, limit int) (end uint64, tombstone
 
 // upTo is the bound of collectUpTo in a scan that had none before meta.ClusterV5.
 func (u *unit) upTo(to uint64) uint64 {
-	if u.st.Version < meta.ClusterV5 {
+	if u.st.Version < meta.GateBoundedScans {
 		return meta.MaxSize
 	}
 	return to

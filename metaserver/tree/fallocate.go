@@ -10,8 +10,8 @@ import (
 func (u *unit) fallocate(x *meta.Fallocate) (meta.Result, error) {
 	const op = "tree.fallocate"
 	switch {
-	case u.Version < meta.ClusterV2:
-		return nil, fail(op, errs.Unsupported, "needs cluster version %d", meta.ClusterV2)
+	case u.Version < meta.GateFallocate:
+		return nil, fail(op, errs.Unsupported, "needs cluster version %d", meta.GateFallocate)
 	case x.Len == 0:
 		return nil, fail(op, errs.Invalid, "empty range")
 	case x.Off > meta.MaxSize || x.Len > meta.MaxSize-x.Off:

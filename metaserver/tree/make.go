@@ -9,7 +9,7 @@ import (
 
 // create executes Make.
 func (u *unit) create(x *meta.Make) (meta.Result, error) {
-	if x.Unnamed() && u.Version >= meta.ClusterV2 {
+	if x.Unnamed() && u.Version >= meta.GateTmpfile {
 		return u.createUnnamed(x)
 	}
 	mode, err := rules.CheckMake(x)

@@ -103,7 +103,7 @@ func MoveBlock(tx kv.Tx, st Stamp, epoch uint64, m BlockMove) error {
 			tx.Set(repairKey(server, m.ID), encode(&repair{rec.PG, epoch, rec.Len}))
 			return false
 		}
-		if i := slices.Index(m.Dropped, server); i >= 0 && st.Version >= meta.ClusterV4 {
+		if i := slices.Index(m.Dropped, server); i >= 0 && st.Version >= meta.GateCheckedBlocks {
 			tx.Set(surplusKey(server, m.piece(i)), encode(&surplus{}))
 		}
 		tx.Delete(repairKey(server, m.ID))

@@ -110,7 +110,7 @@ func (s Space) ApplyPatch(tx kv.Tx, st Stamp, records iter.Seq2[[]byte, []byte])
 	if err := u.loadCounters(); err != nil {
 		return err
 	}
-	if u.layered == nil || st.Version < meta.ClusterV5 {
+	if u.layered == nil || st.Version < meta.GateDeferredIndex {
 		return u.applyPatch(records)
 	}
 	u.layered.Defer() // fills the index with fewer and larger pages

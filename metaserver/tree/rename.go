@@ -16,7 +16,7 @@ type move struct {
 
 // rename executes Rename. The order of its checks is that of Linux.
 func (u *unit) rename(x *meta.Rename) (meta.Result, error) {
-	whiteout := x.Flags&(meta.RenameWhiteout|meta.RenameExchange) == meta.RenameWhiteout && u.Version >= meta.ClusterV2
+	whiteout := x.Flags&(meta.RenameWhiteout|meta.RenameExchange) == meta.RenameWhiteout && u.Version >= meta.GateWhiteouts
 	if whiteout {
 		plain := *x
 		plain.Flags &^= meta.RenameWhiteout

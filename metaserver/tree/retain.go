@@ -20,7 +20,7 @@ func isRetention(pin meta.SessionID) bool { return pin >= retentionPins }
 // neverNamed returns the orphan record of a file that was created without a name in this
 // drive, rather than in the base of a fork, and still has none. It is false before ClusterV3.
 func (u *unit) neverNamed(ino meta.Ino) (o orphan, ok bool, err error) {
-	if u.Version < meta.ClusterV3 {
+	if u.Version < meta.GateRetainedFiles {
 		return o, false, nil
 	}
 	val, _, err := u.store.Get(u.orphanKey(ino))

@@ -203,7 +203,7 @@ func changed(nodes ...*node) {
 // addEntry names n in dir. The caller has checked that the name is free.
 func (u *unit) addEntry(dir *node, name string, n *node) {
 	n.relinked = true
-	if u.Version >= meta.ClusterV3 {
+	if u.Version >= meta.GateNameHints {
 		n.NameHint = nameHint(name)
 	}
 	u.set(u.entryKey(dir.Ino, name), encode(&entry{Ino: n.Ino, Type: n.Mode & meta.ModeType}))

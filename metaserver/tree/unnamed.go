@@ -9,7 +9,7 @@ import (
 // createUnnamed executes a Make with MakeUnnamed. The file starts as an orphan
 // whose last name is empty.
 func (u *unit) createUnnamed(x *meta.Make) (meta.Result, error) {
-	if x.Name != "" || x.Ino != 0 && u.Version < meta.ClusterV7 || x.Mode&meta.ModeType != meta.ModeRegular {
+	if x.Name != "" || x.Ino != 0 && u.Version < meta.GateDrafts || x.Mode&meta.ModeType != meta.ModeRegular {
 		return nil, fail("tree.make", errs.Invalid, "an unnamed file is regular, and has neither a name nor a chosen number")
 	}
 	dir, err := u.loadDir(x.Parent)
@@ -33,7 +33,7 @@ func (u *unit) createUnnamed(x *meta.Make) (meta.Result, error) {
 
 // adopt ends the orphanhood of n if it has never had a name, and reports whether it did.
 func (u *unit) adopt(n *node) (bool, error) {
-	if n.Nlink != 0 || u.Version < meta.ClusterV2 {
+	if n.Nlink != 0 || u.Version < meta.GateTmpfile {
 		return false, nil
 	}
 	var o orphan

@@ -63,7 +63,7 @@ func (u *unit) setXattr(x *meta.SetXattr) (meta.Result, error) {
 		total -= was.Size()
 	}
 	limit := meta.MaxXattrs
-	if u.Version >= meta.ClusterV2 {
+	if u.Version >= meta.GateLargeXattrs {
 		limit = meta.MaxXattrsV2
 	}
 	switch {

@@ -28,7 +28,7 @@ func (c *Client) Remove(ctx context.Context, call meta.RemoveCall) error {
 func (c *Client) SetPolicy(ctx context.Context, call meta.PolicyCall) error {
 	if m, err := c.freshMap(ctx); err != nil {
 		return err
-	} else if call.ChangesLayout() && m.ClusterVersion < meta.ClusterV3 {
+	} else if call.ChangesLayout() && m.ClusterVersion < meta.GateGroupLayout {
 		return errs.E("", errs.Version, "placing drive groups needs cluster version 3", nil).WithHint("upgrade and start all metadata servers")
 	}
 	return c.mc.Leader(ctx, 0, meta.CallSetPolicy, &call, &meta.Empty{})
@@ -60,7 +60,7 @@ func (c *Client) Resign(ctx context.Context, id uint32) error {
 	case err != nil:
 	case !slices.Contains(m.MetaServerIDs(), id):
 		err = errs.E("", errs.NotExist, fmt.Sprintf("there is no metaserver-%d", id), nil).WithHint("see `agentdrive server list`")
-	case m.ClusterVersion < meta.ClusterV3:
+	case m.ClusterVersion < meta.GateResign:
 		err = errs.E("", errs.Version, "this needs cluster version 3", nil).WithHint("run `agentdrive server lead` for another server")
 	}
 	for group := uint32(0); err == nil && group <= uint32(m.Groups); group++ {

@@ -157,7 +157,7 @@ func inventory(ctx context.Context, mc *metaclient.Client, v *health.View) ([]*v
 	if slices.ContainsFunc(v.Groups, func(g health.GroupView) bool { return g.Reply == nil }) {
 		return nil, nil, errs.E("", errs.Unavailable, "a group has no leader", nil)
 	}
-	if v.Map.ClusterVersion < meta.ClusterV2 || v.Map.Unconfirmed { // it cannot have volumes
+	if v.Map.ClusterVersion < meta.GateVolumes || v.Map.Unconfirmed { // it cannot have volumes
 		return nil, nil, nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, holdingsTimeout)

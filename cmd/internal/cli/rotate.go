@@ -86,7 +86,7 @@ func (r *rotation) advance(ctx context.Context) error {
 	if err := r.meta.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &m); err != nil {
 		return err
 	}
-	if m.ClusterVersion < meta.ClusterV4 {
+	if m.ClusterVersion < meta.GateKeyRotation {
 		return errs.E("", errs.Version, "rotating the key while the cluster runs needs cluster version 4", nil).WithHint("upgrade all servers, and run `agentdrive reload`")
 	}
 	goal := trust.Switched

@@ -144,8 +144,8 @@ func (s *Survey) checkGiveUp(group, root uint32) error {
 	case holder != 0:
 		return errs.E("", errs.Refused, fmt.Sprintf("group %d cannot be given up, because metaserver-%d has a replica of it", group, holder), nil).
 			WithHint("leave it out of --give-up, also if an earlier run has given it up")
-	case m.ClusterVersion < meta.ClusterV5:
-		return errs.E("", errs.Version, fmt.Sprintf("giving up a group needs cluster version %d", meta.ClusterV5), nil).
+	case m.ClusterVersion < meta.GateGiveUp:
+		return errs.E("", errs.Version, fmt.Sprintf("giving up a group needs cluster version %d", meta.GateGiveUp), nil).
 			WithHint("upgrade all metadata servers, and start the lost ones on empty directories; or restore a backup into a new cluster")
 	}
 	return nil
@@ -196,7 +196,7 @@ func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
 				g.noteWriteLogs(replica)
 			}
 			p.Groups = append(p.Groups, g)
-			p.EndsTokens = p.EndsTokens || group != 0 && !keepTokens && root.Map.ClusterVersion >= meta.ClusterV4
+			p.EndsTokens = p.EndsTokens || group != 0 && !keepTokens && root.Map.ClusterVersion >= meta.GateIncarnations
 		}
 		for id, server := range s.Servers {
 			// The layout deals with an empty replica of a working drive group.
@@ -212,7 +212,7 @@ func NewPlan(s *Survey, keepTokens bool) (*Plan, error) {
 // noteWriteLogs records what ending the replica's sessions does to their write logs: see state.RevokeAll.
 func (g *Group) noteWriteLogs(r meta.Replica) {
 	g.WriteLogs = slices.Sorted(maps.Values(r.WriteLogs))
-	if r.Version >= meta.ClusterV5 {
+	if r.Version >= meta.GateRecoveredLogs {
 		g.replayed = r.WriteLogs
 	} else {
 		g.LostWrites = g.WriteLogs

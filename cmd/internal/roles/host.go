@@ -179,7 +179,7 @@ func (h *host) shareBases(mc *metaclient.Client) {
 	if b, ok := h.builds.Builder.(*builder.Builder); ok {
 		b.ShareBases = func(ctx context.Context) bool {
 			m, err := mc.Map(ctx)
-			return err == nil && m.ClusterVersion >= meta.ClusterV6
+			return err == nil && m.ClusterVersion >= meta.GateSharedBases
 		}
 	}
 }

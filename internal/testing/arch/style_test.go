@@ -4,6 +4,7 @@ import (
 	"go/ast"
 	"go/token"
 	"go/types"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -146,5 +147,21 @@ func receiverName(f *ast.FuncDecl) string {
 		default:
 			return types.ExprString(e)
 		}
+	}
+}
+
+// A gate's name says which feature the code waits for. ClusterV1 stands for no gate.
+func TestGatesHaveNames(t *testing.T) {
+	numbered := regexp.MustCompile(`^ClusterV([2-9]|\d\d+)$`)
+	for _, s := range sources(t) {
+		if s.test || s.path == "metaserver/meta/version.go" || s.path == "metaserver/meta/gates.go" {
+			continue
+		}
+		ast.Inspect(s.ast, func(n ast.Node) bool {
+			if id, ok := n.(*ast.Ident); ok && numbered.MatchString(id.Name) {
+				t.Errorf("%s: use a gate of metaserver/meta/gates.go instead of %s", s.line(id), id.Name)
+			}
+			return true
+		})
 	}
 }

@@ -67,7 +67,7 @@ func (c *copier) reserve(ctx context.Context, drive meta.DriveID, r tree.Reserva
 	})
 	if err != nil {
 		return err
-	} else if version < meta.ClusterV5 {
+	} else if version < meta.GateDriveReservation {
 		return c.submit(ctx, &state.ReserveBlocks{Reservation: r})
 	}
 	return c.submit(ctx, &state.ReserveForDrive{Drive: drive, Reservation: r})

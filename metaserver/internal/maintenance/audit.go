@@ -250,7 +250,7 @@ func (a *Auditor) listForRepair(ctx context.Context, copies []meta.BlockCopy, ca
 		return nil
 	}
 	server := copies[0].Server
-	if a.m.Group.ClusterVersion() < meta.ClusterV2 {
+	if a.m.Group.ClusterVersion() < meta.GateRepair {
 		return errs.E("block.audit", errs.Version,
 			fmt.Sprintf("%d %s blocks on chunk server %d cannot be repaired until all metadata servers are upgraded",
 				len(copies), cause, server), nil)

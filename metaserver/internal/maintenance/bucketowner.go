@@ -44,7 +44,7 @@ type bucketState struct {
 }
 
 func (o *bucketOwner) read(ctx context.Context, via *relays, bucket string) (b bucketState, err error) {
-	if via.m.Map.Formation.IsZero() || o.group.ClusterVersion() < meta.ClusterV3 {
+	if via.m.Map.Formation.IsZero() || o.group.ClusterVersion() < meta.GateOwnership {
 		return b, errs.E("", errs.Version, "the S3 tier needs cluster version 3", nil).WithHint("upgrade and start all metadata servers")
 	}
 	if b.tokens, err = via.owners(ctx, bucket, "", nil); err != nil {
@@ -113,7 +113,7 @@ func (o *bucketOwner) replaceToken(ctx context.Context, via *relays, b bucketSta
 	}
 	b.claim.Tokens, b.claim.Directories = append(kept, token), nil
 	for _, d := range via.m.Cluster.Directories(ctx) {
-		if o.group.ClusterVersion() >= meta.ClusterV4 { // an older leader does not know the device
+		if o.group.ClusterVersion() >= meta.GateOwnerDevices { // an older leader does not know the device
 			d.ID ^= d.Device
 		}
 		b.claim.Directories = append(b.claim.Directories, d.ID)

@@ -74,7 +74,7 @@ func (l *LeakCollector) Pass(ctx context.Context) error {
 	// Without a formation and a lineage, nothing proves that this metadata owns the blocks.
 	err := l.m.BeginPass(ctx, true)
 	pause := LeakGrace
-	if err == nil && !l.m.Map.Formation.IsZero() && l.m.Group.ClusterVersion() >= meta.ClusterV3 {
+	if err == nil && !l.m.Map.Formation.IsZero() && l.m.Group.ClusterVersion() >= meta.GateOwnership {
 		if len(l.found) == 0 {
 			err = l.search(ctx)
 		} else if !l.m.Cluster.OldestHold(l.m.Clock.Now()).Before(l.foundAt) {

@@ -25,7 +25,7 @@ func (l *Liveness) Pass(ctx context.Context) error {
 	if term, _ := m.Group.IsLeading(); term != l.term {
 		l.term, l.downSince = term, map[chunk.ServerID]int64{}
 	}
-	if err := m.RefreshMap(ctx, false); err != nil || len(view.ChunkServers) < 2 || view.ClusterVersion < meta.ClusterV2 {
+	if err := m.RefreshMap(ctx, false); err != nil || len(view.ChunkServers) < 2 || view.ClusterVersion < meta.GateRepair {
 		clear(l.downSince)
 		return err
 	}

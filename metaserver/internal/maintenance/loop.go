@@ -51,7 +51,7 @@ func (l *Loops) Report(r *meta.GroupReply) {
 	a := l.Auditor
 	r.Audit = a.Current()
 	a.wake.fire()
-	if a.m.Group.ClusterVersion() >= meta.ClusterV3 {
+	if a.m.Group.ClusterVersion() >= meta.GateObjectAudit {
 		r.Objects = &meta.ObjectReport{Audited: a.Objects.Audited(), Owners: l.Collector.Owners()}
 		a.Objects.wake.fire()
 	}

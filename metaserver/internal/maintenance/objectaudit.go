@@ -64,7 +64,7 @@ func (a *ObjectAuditor) Audited() bool {
 
 // Pass reads the suspect objects, lists the buckets if that is due, and commits any change.
 func (a *ObjectAuditor) Pass(ctx context.Context) error {
-	if a.m.Group.ClusterVersion() < meta.ClusterV3 {
+	if a.m.Group.ClusterVersion() < meta.GateObjectAudit {
 		return nil
 	}
 	if err := a.m.RefreshMap(ctx, false); err != nil {

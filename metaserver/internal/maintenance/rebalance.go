@@ -177,7 +177,7 @@ func (r *Rebalancer) rebalance(ctx context.Context, settled bool) error {
 	r.publish()
 	rest := pace.ScanRest * (clock.Mono() - start)
 	r.due = clock.Mono() + max(rest, int64(rebalanceRetry))
-	if r.m.Group.ClusterVersion() < meta.ClusterV2 {
+	if r.m.Group.ClusterVersion() < meta.GateRebalancing {
 		r.report.Blocked = "not all metaservers have been upgraded"
 		return nil
 	}

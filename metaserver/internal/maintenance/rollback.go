@@ -74,7 +74,7 @@ func agreesWithWitnesses(ctx context.Context, m *Worker) bool {
 func Announce(ctx context.Context, env *Env) {
 	m := NewWorker(env)
 	m.runWhileLeading(ctx, "announcing the position", nil, func(ctx context.Context) error {
-		if err := m.BeginPass(ctx, false); err != nil || m.Group.ClusterVersion() < meta.ClusterV4 {
+		if err := m.BeginPass(ctx, false); err != nil || m.Group.ClusterVersion() < meta.GateRootPosition {
 			return err
 		}
 		var failed []error
@@ -103,7 +103,7 @@ func (e *Env) lineage() (l state.Lineage, applied uint64, err error) {
 func (e *Env) startRun(ctx context.Context) error {
 	term, _ := e.Group.IsLeading()
 	l, applied, err := e.lineage()
-	if err == nil && l.RunAt(applied).Term < term && e.Group.ClusterVersion() >= meta.ClusterV3 {
+	if err == nil && l.RunAt(applied).Term < term && e.Group.ClusterVersion() >= meta.GateRollbackCheck {
 		err = e.Group.Submit(ctx, &state.StartRun{ID: rand.Uint64(), Term: term})
 	}
 	return err
@@ -162,12 +162,12 @@ func (m *Worker) checkWitness(ctx context.Context, term uint64, witnessed chunk.
 
 func (m *Worker) commitRollback(ctx context.Context, at, witnessed chunk.Position) error {
 	version := m.Group.ClusterVersion()
-	if version < meta.ClusterV3 {
+	if version < meta.GateRollbackCheck {
 		return errRolledBack(m.ID)
 	}
 	m.Log.Error("the metadata is older than the data on the chunk servers; deletion is suspended",
 		"group", m.ID, "position", at, "witnessed", witnessed, "hint", "see `agentdrive status`")
-	if version >= meta.ClusterV4 {
+	if version >= meta.GateIncarnations {
 		if err := m.Group.Submit(ctx, &state.Recovered{}); err != nil {
 			return err
 		}
@@ -210,7 +210,7 @@ func (m *Worker) mayDelete(ctx context.Context, id chunk.ServerID, c *chunkclien
 
 // HasLearned reports whether the group knows which drives have left it, although it went back as r says.
 func (e *Env) HasLearned(r state.SetRollback) bool {
-	if e.Learned == nil || r == (state.SetRollback{}) || e.Group.ClusterVersion() < meta.ClusterV4 {
+	if e.Learned == nil || r == (state.SetRollback{}) || e.Group.ClusterVersion() < meta.GateDriveMoves {
 		return true
 	}
 	learned := e.Learned.Load()

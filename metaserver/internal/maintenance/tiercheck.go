@@ -114,7 +114,7 @@ func (m *Worker) CheckServers(ctx context.Context, bucket string) error {
 
 // checkEncryption fails if the group or one of the chunk servers is too old for encrypted objects.
 func (m *Worker) checkEncryption(ctx context.Context, servers []chunk.ServerID) error {
-	if m.Group.ClusterVersion() < meta.ClusterV3 {
+	if m.Group.ClusterVersion() < meta.GateEncryptedObjects {
 		return errs.E("", errs.Version, "encrypted objects need cluster version 3; upgrade all metadata servers", nil)
 	}
 	for _, id := range servers {

@@ -128,7 +128,7 @@ func (f *File) Lost() error {
 }
 
 // upgraded reports whether the cluster is past the point where its daemons can be downgraded.
-func (f *File) upgraded() bool { return f.cfg.Client.ClusterVersion() >= meta.ClusterV3 }
+func (f *File) upgraded() bool { return f.cfg.Client.ClusterVersion() >= meta.GateVolumeWriteLogs }
 
 // Read fills p.
 func (f *File) Read(ctx context.Context, p []byte, off uint64) error {

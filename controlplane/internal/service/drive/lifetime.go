@@ -87,7 +87,7 @@ func (s *Service) checkLifetimesKnown(ctx context.Context) error {
 		return errs.E("", errs.Unsupported, "this control plane has no forks of drives", nil)
 	}
 	m, err := s.Meta.Map(ctx)
-	if err == nil && m.ClusterVersion < meta.ClusterV6 {
+	if err == nil && m.ClusterVersion < meta.GateLifetimes {
 		return errs.Invalidf("a fork with a lifetime needs cluster version 6; finish the upgrade first")
 	}
 	return err
