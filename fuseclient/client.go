@@ -4,6 +4,8 @@
 // A Client is one session with a drive; Mount shows it as a directory. One
 // process may hold several, each with a session of its own. No process may
 // open files on a mount that it serves itself.
+//
+// This package is not a supported API.
 package fuseclient
 
 import (

@@ -4,6 +4,8 @@
 // Catalog manages the records. Catalog.Open makes its caller the holder and returns
 // a Disk, which reads and writes the file with the client that mounts use. Package
 // attach exposes a Disk as a loop device, an ext4 mount or an NBD export.
+//
+// This package is not a supported API.
 package volumes
 
 import (

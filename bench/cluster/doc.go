@@ -23,4 +23,6 @@
 //
 // No call waits without a bound: commands end with their context, waiting is
 // done by `status --wait --timeout`, and Eventually has a limit.
+//
+// This package is not a supported API.
 package cluster

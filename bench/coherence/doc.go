@@ -32,4 +32,6 @@
 //
 // A Violation holds the shortest failing prefix of the part's history, the
 // window around its last call, and the path of a page that draws it.
+//
+// This package is not a supported API.
 package coherence

@@ -1,6 +1,8 @@
 // Package harness implements "agentdrive bench". It runs the same workloads on
 // several filesystems in turn and reports the results side by side.
 // DESIGN.md describes the method.
+//
+// This package is not a supported API.
 package harness
 
 import (

@@ -7,6 +7,8 @@
 // example of how to do anything else.
 //
 // Deprecated: it hides the cost of our FUSE adapter. The benchmarks use package memfs.
+//
+// This package is not a supported API.
 package limit
 
 import (

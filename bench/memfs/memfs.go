@@ -4,6 +4,8 @@
 //
 // The kernel may cache everything for an hour, but still checks permissions and
 // sends FLUSH and GETXATTR, as it does for any filesystem with full POSIX behaviour.
+//
+// This package is not a supported API.
 package memfs
 
 import (

@@ -18,4 +18,6 @@
 //
 // A Rule breaks one promise on purpose (rules.go); the tests show that the
 // oracle notices. A failing plan is made small by Shrink.
+//
+// This package is not a supported API.
 package sim

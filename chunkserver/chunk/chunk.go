@@ -6,6 +6,8 @@
 // 64 KiB of it carry a CRC32C (Castagnoli) made by the writer, stored beside
 // the data and verified by the server on receipt and by the reader on
 // arrival.
+//
+// This package is not a supported API.
 package chunk
 
 import (

@@ -3,6 +3,8 @@
 // Errors of the server arrive with their kind and name the peer; a server
 // that cannot be reached is errs.Unavailable at once, not after a timeout. A
 // peer that hangs costs the caller its context; other clients are not affected.
+//
+// This package is not a supported API.
 package chunkclient
 
 import (

@@ -26,6 +26,8 @@
 // A client may send several Gets at once. Servers of every release answer them in order.
 //
 // Errors are packed by package rpcerr.
+//
+// This package is not a supported API.
 package chunkrpc
 
 import (

@@ -1,5 +1,7 @@
 // Package chunktest is the conformance suite of chunk.Store. Every
 // implementation runs it: in memory, on disk, across the network.
+//
+// This package is not a supported API.
 package chunktest
 
 import (

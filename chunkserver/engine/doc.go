@@ -66,4 +66,6 @@
 //	damageMu the file DAMAGE; held during I/O
 //	queue.mu the request queue
 //	mu       index, segment table, counters; never held during I/O
+//
+// This package is not a supported API.
 package engine

@@ -5,6 +5,8 @@
 // decode, counts and sizes must be within bounds, data must match its
 // checksums, and the grant must be signed in this cluster, unexpired, and reach
 // the block (grants.go).
+//
+// This package is not a supported API.
 package server
 
 import (

@@ -1,4 +1,6 @@
 // Package servertest runs chunk servers in tests of those who use them.
+//
+// This package is not a supported API.
 package servertest
 
 import (

@@ -2,6 +2,8 @@
 // services declare into an HTTP server and into the OpenAPI document, and does
 // for all of them what is the same: identity, versions, validation, pages and
 // errors.
+//
+// This package is not a supported API.
 package api
 
 import (

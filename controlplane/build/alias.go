@@ -1,5 +1,7 @@
 // Package build exports the build service, which is implemented and documented in
 // controlplane/internal/service/build.
+//
+// This package is not a supported API.
 package build
 
 import (

@@ -1,5 +1,7 @@
 // Package drive exports the drive service, which is implemented and documented in
 // controlplane/internal/service/drive.
+//
+// This package is not a supported API.
 package drive
 
 import (

@@ -6,6 +6,8 @@
 // forks, diffs, merges and the history use the cluster key instead, so those tools check the caller's access themselves.
 //
 // A change of a file is a new file that is renamed over the old one, under a meta.Condition.
+//
+// This package is not a supported API.
 package drivemcp
 
 import (

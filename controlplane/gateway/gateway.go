@@ -1,5 +1,7 @@
 // Package gateway is the run plane: it takes requests for what runs in the
 // platform and hands them to the service that runs it. See DESIGN.md.
+//
+// This package is not a supported API.
 package gateway
 
 import (

@@ -8,4 +8,6 @@
 //
 // Paths are decided on the escaped request path: %2F and // carry meaning, so
 // nothing may clean a path before it is read (see resolve).
+//
+// This package is not a supported API.
 package guest

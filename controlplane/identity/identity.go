@@ -1,5 +1,7 @@
 // Package identity knows who asks: people, service accounts and workloads, by
 // API key, OAuth client or token.
+//
+// This package is not a supported API.
 package identity
 
 import "context"

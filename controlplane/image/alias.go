@@ -1,5 +1,7 @@
 // Package image exports the image service, which is implemented and documented in
 // controlplane/internal/service/image.
+//
+// This package is not a supported API.
 package image
 
 import (

@@ -1,6 +1,8 @@
 // Package kernel is what every service of the control plane stands on:
 // durable records, resources with desired and observed state, and loops that
 // bring the one to the other.
+//
+// This package is not a supported API.
 package kernel
 
 import (

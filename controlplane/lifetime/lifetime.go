@@ -1,5 +1,7 @@
 // Package lifetime tells when the control plane will delete a fork. It reads the control plane's records, so that
-// an operator's command line gets the answer also while no control plane runs. This package is not a supported API.
+// an operator's command line gets the answer also while no control plane runs.
+//
+// This package is not a supported API.
 package lifetime
 
 import (

@@ -2,6 +2,8 @@
 // host: what a sandbox shall be, what it is, and what the agent does for it.
 // Implementations are in the packages below; everything here is safe for
 // concurrent use.
+//
+// This package is not a supported API.
 package node
 
 import (

@@ -1,5 +1,7 @@
 // Package object holds what the JSON objects of all kinds have in common in the
 // public protocol: metadata, events, names.
+//
+// This package is not a supported API.
 package object
 
 import (

@@ -1,6 +1,8 @@
 // Package platform puts the control plane together: which services there are,
 // and how one process is made of them. See controlplane/DESIGN.md for how to add
 // a kind of resource.
+//
+// This package is not a supported API.
 package platform
 
 import (

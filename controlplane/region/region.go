@@ -1,6 +1,8 @@
 // Package region knows the names of the places where things run. A region has
 // a name and perhaps others that mean the same place, so that programs written
 // for another installation find theirs.
+//
+// This package is not a supported API.
 package region
 
 import (

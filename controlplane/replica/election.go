@@ -4,6 +4,8 @@
 //
 // Timeouts only decide when an election starts. Safety comes from Term.Check: a
 // leader confirms its term before each write and each change to a workload.
+//
+// This package is not a supported API.
 package replica
 
 import (

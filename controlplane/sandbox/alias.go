@@ -1,5 +1,7 @@
 // Package sandbox exports the sandbox service, which is implemented and documented in
 // controlplane/internal/service/sandbox.
+//
+// This package is not a supported API.
 package sandbox
 
 import (

@@ -1,5 +1,7 @@
 // Package workspace exports the workspace service, which is implemented and documented in
 // controlplane/internal/service/workspace.
+//
+// This package is not a supported API.
 package workspace
 
 import (

@@ -14,6 +14,8 @@
 //
 // A short read of a large page fetches only its own range, until the page has missed
 // several times. ReadScattered also limits the bytes that random reads fetch in vain.
+//
+// This package is not a supported API.
 package cache
 
 import (

@@ -81,4 +81,6 @@
 //     kernel's cache timeouts end even earlier.
 //
 // DESIGN.md describes the other mechanisms, and lists the files.
+//
+// This package is not a supported API.
 package core

@@ -6,6 +6,8 @@
 // Draft.Commit, they are durable after Scope.Sync.
 //
 // The types and their methods are documented in fuseclient/pathfs.
+//
+// This package is not a supported API.
 package direct
 
 import (

@@ -1,7 +1,7 @@
 // Package filerestore copies files from a backup to a drive that is in use. It is a client
 // like any other, so leases and quotas apply. docs/operations/backup.md has the guarantees.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package filerestore
 
 import (

@@ -2,7 +2,7 @@
 // environment and a git worktree store the path at which they were made. If a fork is mounted
 // beside its parent, an install or a commit in the fork then changes the parent.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package forkpaths
 
 import (

@@ -43,4 +43,6 @@
 // Comments call a mutex a leaf if no other lock is taken while it is held.
 //
 // DESIGN.md gives the reasons for the design.
+//
+// This package is not a supported API.
 package kernel

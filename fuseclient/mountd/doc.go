@@ -39,6 +39,8 @@
 //	servers away           a flush waits until its context ends: errs.Timeout,
 //	                       and the mount stays
 //	unmounted by hand      the daemon notices, flushes, ends
+//
+// This package is not a supported API.
 package mountd
 
 import (

@@ -16,6 +16,8 @@
 // over. Where that is impossible, the mounts stay in the sandboxes and answer
 // ENOTCONN, so nothing is written to the folders underneath. A Mount at the same
 // path then replaces the dead mount without exposing the folder.
+//
+// This package is not a supported API.
 package mounter
 
 import "agentdrive/metaserver/meta"

@@ -10,6 +10,8 @@
 // made.
 //
 // It needs root. Safe for concurrent use.
+//
+// This package is not a supported API.
 package nsmount
 
 import (

@@ -1,4 +1,3 @@
-// This package is not a supported API: any release may change it.
 package pathfs
 
 import (

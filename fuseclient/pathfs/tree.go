@@ -16,7 +16,7 @@
 //
 // There is no kernel to check mode bits, so access is limited only by the session's token.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package pathfs
 
 import (

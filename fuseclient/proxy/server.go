@@ -3,6 +3,8 @@
 // The protocol is HTTP/1.1. GET /v1/servers lists the metadata servers, and CONNECT
 // opens a tunnel to a server in the cluster map. A tunnel carries only TLS, which the
 // client and the server terminate, so the proxy holds no authority.
+//
+// This package is not a supported API.
 package proxy
 
 import (

@@ -8,6 +8,8 @@
 // same answer and is not executed twice.
 //
 // Deprecated: mounts no longer use it; see fuseclient.Config.Holder.
+//
+// This package is not a supported API.
 package ring
 
 import (

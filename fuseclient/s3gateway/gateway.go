@@ -3,6 +3,8 @@
 // The controllers and signature checks of versitygw implement the protocol, and a request is
 // their back end. It works through a session whose token has only the caller's subtree and mode,
 // so the servers enforce both. A gateway keeps only caches: see docs/design/decisions/0024-s3-endpoint.md.
+//
+// This package is not a supported API.
 package s3gateway
 
 import (

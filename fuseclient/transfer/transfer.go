@@ -2,7 +2,7 @@
 // and moves and removes them on a drive.
 // docs/reference/copying.md has the guarantees.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package transfer
 
 import (

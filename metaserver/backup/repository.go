@@ -1,6 +1,8 @@
 // Package backup copies a running cluster to a directory or an S3 bucket, and
 // restores it into a new cluster or reads single drives from it.
 // DESIGN.md describes the stored format.
+//
+// This package is not a supported API.
 package backup
 
 import (

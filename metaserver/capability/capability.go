@@ -10,6 +10,8 @@
 //
 // The record begins with its version and holds the identity of the cluster that
 // signed it: the bearer knows by it which servers to trust.
+//
+// This package is not a supported API.
 package capability
 
 import (

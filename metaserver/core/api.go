@@ -16,6 +16,8 @@
 // so. The rules (S and M) are listed in docs/design/protocol.md.
 // DESIGN.md describes the components. To follow a lease recall, read mutations.go and then
 // recalls.go.
+//
+// This package is not a supported API.
 package core
 
 import (

@@ -1,7 +1,7 @@
 // Package drivediff fetches the changes between two versions of a drive, and compares the lines of
 // changed files. The command line, the REST routes and the MCP tools share it.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package drivediff
 
 import (

@@ -1,5 +1,7 @@
 // Package fsck checks a running cluster: a snapshot of its metadata for
 // consistency, and the chunk servers against that snapshot.
+//
+// This package is not a supported API.
 package fsck
 
 import (

@@ -1,6 +1,6 @@
 // Package fsevents has the calls with which a mount learns of the changes that it must raise inotify events for.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package fsevents
 
 import (

@@ -1,6 +1,6 @@
 // Package gitpatch formats the changes of a drive as git does, so that `git apply` accepts them.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package gitpatch
 
 import (

@@ -1,5 +1,7 @@
 // Package health asks every server of a cluster for its state, and lists what keeps
 // the cluster from being healthy. A missing answer counts as a problem.
+//
+// This package is not a supported API.
 package health
 
 import (

@@ -5,6 +5,8 @@
 // A Table is a deterministic data structure without goroutines, clocks or I/O. The leader
 // of a metadata group keeps one for each drive. A client keeps its own for the files whose
 // locks the leader has delegated to it.
+//
+// This package is not a supported API.
 package locks
 
 import (

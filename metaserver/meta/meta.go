@@ -6,6 +6,8 @@
 // Operations that change the namespace (ops.go) carry an id and are executed
 // exactly once; reads (reads.go) are linearizable. Results (results.go) and
 // errors answer them.
+//
+// This package is not a supported API.
 package meta
 
 import (

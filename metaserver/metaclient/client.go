@@ -1,6 +1,8 @@
 // Package metaclient finds the metadata servers and speaks to them: calls of
 // the service Admin, the cluster map, and streams of frames to the leader of a
 // group.
+//
+// This package is not a supported API.
 package metaclient
 
 import (

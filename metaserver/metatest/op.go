@@ -14,6 +14,8 @@
 // Truncate are for regular files: EISDIR on a directory, EINVAL on others.
 // Chmod of a symbolic link is EOPNOTSUPP. An operation on a handle that is not
 // open is EBADF; Open of one that is, closes it first.
+//
+// This package is not a supported API.
 package metatest
 
 import (

@@ -3,7 +3,7 @@
 // Both compare the bucket's listing with the drive's, and send only the differences. What a killed command
 // has stored stays in that drive, so repeating the command continues its work.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package mirror
 
 import (

@@ -1,6 +1,8 @@
 // Package model is a filesystem in memory, as simple as it can be: the oracle
 // that the real ones are compared with (package metatest). A file is a byte
 // slice, a directory a map; nothing is shared with the namespace code.
+//
+// This package is not a supported API.
 package model
 
 import (

@@ -6,6 +6,8 @@
 // answer that it must get. Every case starts with an empty directory. Steps
 // of several users work in directories that everyone may write, so that only
 // the rule under test decides.
+//
+// This package is not a supported API.
 package posixtest
 
 import (

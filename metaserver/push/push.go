@@ -9,7 +9,7 @@
 // The cluster records what the earlier pushes did to each path (records.go). A push replaces or deletes
 // only an object that is the fork's base, or that such a record names.
 //
-// This package is not a supported API: any release may change it.
+// This package is not a supported API.
 package push
 
 import (

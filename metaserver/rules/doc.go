@@ -33,4 +33,6 @@
 //
 // Attr.Bytes follows from the extents. The caller's kernel checks permission bits and
 // supplementary groups.
+//
+// This package is not a supported API.
 package rules

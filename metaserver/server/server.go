@@ -4,6 +4,8 @@
 // A Server is one process's part in the cluster: a replica of group 0 and of the drive groups
 // that are placed on it. It only connects the parts that DESIGN.md lists (server.go), routes
 // calls to them (admin.go), and runs their background work (background.go).
+//
+// This package is not a supported API.
 package server
 
 import (

@@ -1,4 +1,6 @@
 // Package servertest runs a metadata server in tests of those who use one.
+//
+// This package is not a supported API.
 package servertest
 
 import (

@@ -6,6 +6,8 @@
 // keeps the cluster's records (cluster.go), the other groups drives: sessions,
 // the two exactly-once channels (session.go), and the namespace, whose rules
 // are in metaserver/tree.
+//
+// This package is not a supported API.
 package state
 
 import (

@@ -34,4 +34,6 @@
 // records that every replica applies (patch.go).
 //
 // Keys and records are described in keys.go, records.go and DESIGN.md.
+//
+// This package is not a supported API.
 package tree

@@ -16,6 +16,8 @@
 //
 // Locks: tracker.mu and Writer.mu, both leaves, never held during calls or
 // callbacks.
+//
+// This package is not a supported API.
 package blockio
 
 import (

@@ -1,5 +1,7 @@
 // Package blockrelay moves blocks over a tunnel or a guest's proxy once. The client keeps one connection, to
 // any chunk server, and that server runs package blockio for it with the client's own grant. See DESIGN.md.
+//
+// This package is not a supported API.
 package blockrelay
 
 import (

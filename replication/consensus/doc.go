@@ -31,4 +31,6 @@
 // pending.mu. None is held while taking another, none across I/O except
 // snapStore.mu (files of snap/), and none while calling the Applier, which
 // runs on Raft's own goroutine.
+//
+// This package is not a supported API.
 package consensus

@@ -1,5 +1,7 @@
 // Package members finds chunk servers by id: it keeps one client for each
 // server of the cluster map.
+//
+// This package is not a supported API.
 package members
 
 import (

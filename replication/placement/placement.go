@@ -6,6 +6,8 @@
 // over failure domains. An epoch begins whenever the set of servers changes;
 // earlier sets are kept, because blocks written under them stay where they
 // are until they are moved on purpose.
+//
+// This package is not a supported API.
 package placement
 
 import (

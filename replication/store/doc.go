@@ -31,4 +31,6 @@
 //	Store.clearMu one verification after a bad block; held across I/O
 //	Store.durableMu computing the durable index; held across an fsync
 //	Store.mu      fields of Store and the count of open views; never across I/O
+//
+// This package is not a supported API.
 package store

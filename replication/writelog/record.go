@@ -1,6 +1,8 @@
 // Package writelog is the protocol core of the write log of a volume or mount, which makes a flush
 // durable with one append on the chunk servers instead of a Raft commit. It has no clock,
 // goroutine or I/O. volumes/DESIGN.md describes the protocol.
+//
+// This package is not a supported API.
 package writelog
 
 import (

@@ -12,6 +12,8 @@
 //
 // A .json file whose lock is free was left by a crash. The next attach or detach
 // removes the remains and releases the volume with the token in that file.
+//
+// This package is not a supported API.
 package attach
 
 import (

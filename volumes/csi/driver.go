@@ -4,6 +4,8 @@
 //
 // A volume ID is drive/NAME, optionally followed by #ANYTHING so that several
 // PersistentVolumes can name one drive, or volume/WORKSPACE/NAME.
+//
+// This package is not a supported API.
 package csi
 
 import (

@@ -6,6 +6,8 @@
 //
 // A process that may not mount has mkfs.ext4 copy the files from a scratch
 // directory, which keeps less and takes quadratic time in the size of a directory.
+//
+// This package is not a supported API.
 package template
 
 import (

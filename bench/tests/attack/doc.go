@@ -10,4 +10,6 @@
 //
 // The tests need root and /dev/fuse, and are skipped, saying so, where either
 // lacks.
+//
+// This package is not a supported API.
 package attack

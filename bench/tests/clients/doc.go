@@ -5,4 +5,6 @@
 // One cluster serves all cases. A program for each client (testdata) does what
 // the clients' documentation shows, and tells each case as one line of JSON,
 // which becomes a subtest. See DESIGN.md.
+//
+// This package is not a supported API.
 package clients

@@ -8,4 +8,6 @@
 // The tests need root and /dev/fuse, and are skipped, saying so, where either
 // lacks. A test fails if a program that it needs is missing. With -short one
 // kill is tested, and no programs on two mounts.
+//
+// This package is not a supported API.
 package e2e

@@ -12,4 +12,6 @@
 //	POSIX_SEED   the only seed to run, as a failure prints it
 //	POSIX_KEEP   any value: data and logs of the real cluster are
 //	                        kept, and their directory is printed
+//
+// This package is not a supported API.
 package posix

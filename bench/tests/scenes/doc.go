@@ -12,4 +12,6 @@
 // The tests need root and /dev/fuse, and are skipped, saying so, where either
 // lacks. Those that hold files while a mount's daemon stands still do it in a
 // process of their own (hand): the test's own children would wait for it.
+//
+// This package is not a supported API.
 package scenes

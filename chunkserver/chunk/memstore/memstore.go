@@ -1,5 +1,7 @@
 // Package memstore keeps blocks in memory: the reference implementation of
 // chunk.Store, for tests of everything that uses one.
+//
+// This package is not a supported API.
 package memstore
 
 import (

@@ -1,5 +1,7 @@
 // Package apitest lets services be tested through the API: every answer is
 // checked against the OpenAPI document that the routes make.
+//
+// This package is not a supported API.
 package apitest
 
 import (

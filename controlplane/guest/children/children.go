@@ -6,6 +6,8 @@
 // child" would also take the exit status away from whoever waits for a child of
 // its own. So all children are started through a Set, which remembers them, and
 // Reap takes only those that nobody here started.
+//
+// This package is not a supported API.
 package children
 
 import (

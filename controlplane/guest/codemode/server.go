@@ -2,6 +2,8 @@
 // OpenAPI document, and execute runs one that calls its API. It runs in a function's
 // sandbox. Each script gets a Node.js process that has neither the credentials
 // nor a network; the server sends its requests for it.
+//
+// This package is not a supported API.
 package codemode
 
 import (

@@ -1,5 +1,7 @@
 // Package mcpbridge serves an MCP server that speaks stdio over streamable HTTP.
 // All clients share one process of the server.
+//
+// This package is not a supported API.
 package mcpbridge
 
 import (

@@ -6,6 +6,8 @@
 //
 // Lock order: Manager.changing, Manager.mu, Process.mu, Log.mu. Only the first is held while the kernel
 // starts or ends anything.
+//
+// This package is not a supported API.
 package process
 
 import (

@@ -5,4 +5,6 @@
 // image has it, otherwise by a walk that gives the same answers in the same
 // order, slower. Results come in the order of a sorted walk, so that a limit
 // cuts at the same place every time.
+//
+// This package is not a supported API.
 package search

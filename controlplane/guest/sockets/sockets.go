@@ -1,5 +1,7 @@
 // Package sockets tells which ports the processes of a sandbox listen on, from
 // sock_diag and the tables in /proc.
+//
+// This package is not a supported API.
 package sockets
 
 import (

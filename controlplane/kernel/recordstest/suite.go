@@ -1,5 +1,7 @@
 // Package recordstest holds what every implementation of kernel.Records must
 // do.
+//
+// This package is not a supported API.
 package recordstest
 
 import (

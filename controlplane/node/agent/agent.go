@@ -1,5 +1,7 @@
 // Package agent is the agent of a host: it joins the runtime of sandboxes with
 // the drives in them, and answers for both.
+//
+// This package is not a supported API.
 package agent
 
 import (

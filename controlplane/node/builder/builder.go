@@ -1,5 +1,7 @@
 // Package builder builds images with buildah inside an oci.Toolbox. See
 // controlplane/internal/service/build/DESIGN.md.
+//
+// This package is not a supported API.
 package builder
 
 import (

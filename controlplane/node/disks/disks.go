@@ -7,6 +7,8 @@
 //
 // An ephemeral volume is an ordinary volume in the workspace "tmp-WORKLOAD-ID",
 // which no user is a member of.
+//
+// This package is not a supported API.
 package disks
 
 import (

@@ -6,6 +6,8 @@
 // In the directory of its Config stands one file for each sandbox, ID.json: who
 // the sandbox is and what is mounted in it. It is written beside the mount and
 // before the answer.
+//
+// This package is not a supported API.
 package drives
 
 import (

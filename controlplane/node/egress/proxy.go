@@ -3,6 +3,8 @@
 // resolves domains to one local address, and on ports 80 and 443 of that address.
 // The host's firewall drops the rest of a filtered sandbox's traffic, so a program
 // that avoids these listeners reaches nothing.
+//
+// This package is not a supported API.
 package egress
 
 import (

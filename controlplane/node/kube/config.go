@@ -7,6 +7,8 @@
 //
 // Only the leader uses it. A workload is one pod that is never restarted, and is
 // gone only when Kubernetes says so; nothing is force-deleted.
+//
+// This package is not a supported API.
 package kube
 
 import (

@@ -5,4 +5,6 @@
 //
 // The rules stand in the host's namespace, where no sandbox can change them.
 // Sandboxes have no IPv6 beyond their own loopback.
+//
+// This package is not a supported API.
 package network

@@ -4,4 +4,6 @@
 //
 // A sandbox belongs to no process of the host: it goes on while the agent is
 // away, and is found again from the records on disk.
+//
+// This package is not a supported API.
 package oci

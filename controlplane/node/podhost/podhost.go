@@ -1,6 +1,8 @@
 // Package podhost is the agent of a Kubernetes node. As the control plane's leader asks, it mounts
 // drives and volumes into the running pods of workloads, filters their traffic, freezes them, saves their files
 // and runs their virtual machines.
+//
+// This package is not a supported API.
 package podhost
 
 import (

@@ -5,6 +5,8 @@
 //
 // Both ports of a pod use TLS. The client proves the cluster key, and the pod a
 // key of its own, so that another pod with the same address cannot pass for it.
+//
+// This package is not a supported API.
 package podinit
 
 import (

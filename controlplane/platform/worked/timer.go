@@ -1,5 +1,7 @@
 // Package worked is the example of docs/design/adding-a-service.md: timers, a kind of
 // resource with a life of its own. No program has it.
+//
+// This package is not a supported API.
 package worked
 
 import (

@@ -1,5 +1,7 @@
 // Package nstest makes small sandboxes for tests: a shell in user, mount and
 // process namespaces of its own.
+//
+// This package is not a supported API.
 package nstest
 
 import (
