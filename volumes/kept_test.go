@@ -17,6 +17,9 @@ func TestOlderDaemonCannotTakeOverAWriteLog(t *testing.T) {
 	if _, err := keeper.Load[Volume](scope, heldVolume); err == nil {
 		t.Error("an older daemon would continue")
 	}
+	if !scope.Has("requires/volume-buffers") {
+		t.Error("the saved state does not list its feature")
+	}
 	if v, err := (&keptVolume{scope: scope}).load(); err != nil || v.UID != d.Volume().UID {
 		t.Errorf("the next daemon finds %v, %v", v, err)
 	}

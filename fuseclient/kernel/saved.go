@@ -7,6 +7,7 @@ import (
 	"encoding/json"
 	"sync"
 
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/metaserver/meta"
 )
@@ -53,6 +54,7 @@ type savedKey struct {
 // savedStore holds the records of one connection. A nil savedStore records
 // nothing.
 type savedStore struct {
+	scope *keeper.Scope
 	store *shmstore.Store
 	mu    sync.Mutex // guards refs; taken before the store's lock only
 	refs  map[savedKey]shmstore.Ref

@@ -3,12 +3,13 @@
 package kernel
 
 import (
-	"encoding/binary"
 	"strings"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/internal/daemon/keeper"
+	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/metaserver/meta"
 )
 
@@ -57,26 +58,16 @@ func (f *fileSystem) openFileAt(h *fuse.InHeader, at entryKey) meta.Ino {
 	return f.ino(id)
 }
 
-func databaseKey(index meta.Ino) savedKey { return savedKey{savedHolds, [3]uint64{0, uint64(index)}} }
-
-// databaseRecord looks like malformed savedHolds to a daemon of an earlier release. So that daemon
-// refuses to take over, instead of using the database without turns.
-type databaseRecord struct {
-	Key      [3]uint64
-	Database core.Database
-}
-
 func (s *savedStore) database(d core.Database) {
 	if s != nil {
-		key := databaseKey(d.Index)
-		data, _ := binary.Append(nil, binary.NativeEndian, databaseRecord{key.words, d}) // it has a fixed size
-		s.replace(key, data)
+		s.scope.Require(keeper.DatabaseLeases)
+		s.replace(databaseKey(d.Index), encodeDatabase(d))
 	}
 }
 
-func (t *dbGuards) restoreDatabase(data []byte) error {
-	var r databaseRecord
-	_, err := binary.Decode(data, binary.NativeEndian, &r)
-	t.inherited[r.Database.Index] = &r.Database
+func (c *conn) restoreDatabase(key savedKey, ref shmstore.Ref, data []byte) error {
+	c.saved.refs[key] = ref
+	d, err := decodeDatabase(data)
+	c.guards.inherited[d.Index] = d
 	return err
 }

@@ -67,7 +67,7 @@ func (m *Mount) openSaved() error {
 	store, err := m.cfg.Holder.Store(keptState, savedVersion, m.log)
 	if err == nil {
 		c := m.conn
-		c.saved = &savedStore{store: store, refs: map[savedKey]shmstore.Ref{}}
+		c.saved = &savedStore{scope: m.cfg.Holder, store: store, refs: map[savedKey]shmstore.Ref{}}
 		c.nodes.saved, c.holds.saved = c.saved, c.saved
 	}
 	return err
@@ -176,9 +176,8 @@ func (m *Mount) restore() error {
 			c.saved.refs[openFilesKey] = ref
 			return json.Unmarshal(data, &c.events.inherited.open)
 		case savedHolds:
-			if index := meta.Ino(w[1]); index != 0 && key == databaseKey(index) {
-				c.saved.refs[key] = ref
-				return c.guards.restoreDatabase(data)
+			if key.isDatabase() {
+				return c.restoreDatabase(key, ref, data)
 			}
 			c.saved.refs[savedKey{kind: kind}] = ref
 			return json.Unmarshal(data, &holds)

@@ -9,10 +9,6 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// sharedPagesScope looks to a daemon of an earlier release like a mount that it cannot decode. So that daemon
-// refuses to take over, instead of leaving the content mount unserved.
-const sharedPagesScope = mountScope + "shared-pages"
-
 // openSharedPages returns nil in a virtual machine, which has only one sandbox.
 func openSharedPages(cfg Config) (*kernel.SharedPages, error) {
 	if cfg.Guest.Cluster != nil {
@@ -23,7 +19,8 @@ func openSharedPages(cfg Config) (*kernel.SharedPages, error) {
 		MinSize: *cmp.Or(cfg.MinSharedSize, new(uint64(meta.MinSharedSize))), Holder: scope, Metrics: cfg.Metrics, Logger: cfg.Log,
 		BeforeUse: func() error {
 			scope.UpgradeKeeper()
-			return keeper.Save(scope, keptMount, "shared pages need a newer daemon")
+			scope.Require(keeper.SharedPages)
+			return excludeDaemonsWithoutSharedPages(scope)
 		},
 	}
 	pages, err := kernel.NewSharedPages(shared)

@@ -50,6 +50,7 @@ type report struct {
 }
 
 // runDaemon fails before it is ready if the file "fail" exists, and hangs there if "hang" does.
+// Its state requires the feature that the file "feature" names.
 func runDaemon() error {
 	fmt.Println("daemon started")
 	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGTERM)
@@ -79,10 +80,14 @@ func runDaemon() error {
 		if err := keeper.Save(link.Scope("dropped"), "value", 1); err != nil {
 			return err
 		}
+		link.Scope("dropped").Require("of-a-later-release")
 		link.Scope("dropped").Drop("")
 	}
 	if err := keeper.Save(scope, "starts", *starts+1); err != nil {
 		return err
+	}
+	if feature, err := os.ReadFile("feature"); err == nil {
+		scope.Require(keeper.Feature(feature))
 	}
 	process.Ready()
 	err = process.Listen("socket", Service{
@@ -250,6 +255,20 @@ func TestGivesUpAfterFailuresInARow(t *testing.T) {
 	s.check(syscall.Kill(d.Pid, syscall.SIGKILL))
 	if out := s.wantEnd(1 + keeper.MaxFailures); !strings.Contains(out, "giving up") {
 		t.Errorf("the log does not say why:\n%s", out)
+	}
+}
+
+func TestDaemonRefusesStateThatNeedsAnUnknownFeature(t *testing.T) {
+	s := startService(t)
+	d := s.daemonAfter(0)
+	for _, feature := range []keeper.Feature{keeper.SharedPages, "of-a-later-release"} { // the second start accepts the first
+		s.check(os.WriteFile(s.path("feature"), []byte(feature), 0o600))
+		s.check(syscall.Kill(d.Pid, syscall.SIGKILL))
+		d = s.daemonAfter(d.Pid)
+	}
+	s.check(syscall.Kill(d.Pid, syscall.SIGKILL))
+	if out := s.wantEnd(3 + keeper.MaxFailures); !strings.Contains(out, `the feature "of-a-later-release"`) {
+		t.Errorf("the log does not name the feature:\n%s", out)
 	}
 }
 

@@ -9,6 +9,7 @@ package keeper
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -56,6 +57,7 @@ func Started(pid int) bool {
 }
 
 // Attach receives the previous daemon's items, or starts a keeper if there was none.
+// It fails if the items require a Feature that this program lacks.
 // args is the daemon's command line without the program's name. Once ctx ends, which
 // means that the daemon was told to stop, it is no longer restarted.
 func Attach(ctx context.Context, args []string, log *slog.Logger) (*Link, error) {
@@ -89,11 +91,15 @@ func (l *Link) inherit() error {
 			return err
 		}
 		if m.Op != opKeep {
-			l.connect(socket)
-			return nil
+			break
 		}
 		l.items[m.Name] = item{m.Data, fd}
 	}
+	if err := checkFeatures(l.items); err != nil {
+		return errors.Join(err, socket.Close())
+	}
+	l.connect(socket)
+	return nil
 }
 
 func (l *Link) startKeeper() error {
