@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"agentdrive/fuseclient/core"
+	"agentdrive/fuseclient/internal/sharedpages"
 	"agentdrive/metaserver/meta"
 )
 
@@ -17,24 +18,24 @@ import (
 type Call struct {
 	cancel         <-chan struct{}
 	unique         uint64
-	thread         uint32      // the calling thread; 0 if it is in another pid namespace
-	conn           *conn       // observes the answer; may be nil
-	sequencer      *sequencer  // nil if no reply is written (see NewCall)
-	op             any         // the operation running at the Backend
-	isProbe        bool        // the calling thread is this process's probe: see probe.go
-	direct         bool        // op is a write that bypasses the page cache
-	exposesPadding bool        // the write extends the file within a page that may be cached
-	raiseTo        uint64      // size that the kernel must have before the reply, or 0
-	outOfOrder     bool        // the answer's attributes are older than another answer's
-	retried        bool        // the call was repeated because of that
-	forcesAttrs    atomic.Bool // it is answered, and the kernel will apply the reply unconditionally
-	result         any         // the result of op, once it has succeeded
-	walk           *walk       // what the thread's previous requests have shown, or nil
-	mappable       bool        // op is a read into pages that a mapping can change
-	leased         bool        // op is a write, and a lease covers the file
-	isRead         bool        // the request is a READ
-	lent           []lentData  // see ReplyFrom
-	source         Backend     // of the plan of a READ in the content mount
+	thread         uint32             // the calling thread; 0 if it is in another pid namespace
+	conn           *conn              // observes the answer; may be nil
+	sequencer      *sequencer         // nil if no reply is written (see NewCall)
+	op             any                // the operation running at the Backend
+	isProbe        bool               // the calling thread is this process's probe: see probe.go
+	direct         bool               // op is a write that bypasses the page cache
+	exposesPadding bool               // the write extends the file within a page that may be cached
+	raiseTo        uint64             // size that the kernel must have before the reply, or 0
+	outOfOrder     bool               // the answer's attributes are older than another answer's
+	retried        bool               // the call was repeated because of that
+	forcesAttrs    atomic.Bool        // it is answered, and the kernel will apply the reply unconditionally
+	result         any                // the result of op, once it has succeeded
+	walk           *walk              // what the thread's previous requests have shown, or nil
+	mappable       bool               // op is a read into pages that a mapping can change
+	leased         bool               // op is a write, and a lease covers the file
+	isRead         bool               // the request is a READ
+	lent           []lentData         // see ReplyFrom
+	source         sharedpages.Source // of the plan of a READ in the content mount
 	counts         *opStats
 	onWritten      []func() // see WhenWritten
 

@@ -363,7 +363,7 @@ func (f *fileSystem) SetAttr(_ <-chan struct{}, in *fuse.SetAttrIn, out *fuse.At
 		return st
 	}
 	if in.Valid&fuse.FATTR_SIZE != 0 {
-		if _, st := f.conn.sharer.admit(&in.InHeader, syscall.O_WRONLY); !st.Ok() {
+		if _, st := f.conn.admitOpen(&in.InHeader, syscall.O_WRONLY); !st.Ok() {
 			return st
 		}
 	}

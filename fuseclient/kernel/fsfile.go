@@ -60,7 +60,7 @@ func (f *fileSystem) open(h *fuse.InHeader, ino meta.Ino, flags uint32, out *fus
 // Open implements fuse.RawFileSystem. Access was checked by the kernel,
 // O_TRUNC arrives as SETATTR.
 func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut) fuse.Status {
-	backingID, st := f.conn.sharer.admit(&in.InHeader, in.Flags)
+	backingID, st := f.conn.admitOpen(&in.InHeader, in.Flags)
 	if !st.Ok() {
 		return st
 	}

@@ -134,7 +134,7 @@ func (f *fileSystem) Create(_ <-chan struct{}, in *fuse.CreateIn, name string, o
 		shown := r.Attr
 		shown.UID, shown.GID = f.conn.ids.toMount(&r.Attr)
 		// Only OPEN checks ACLs and whether the file is a running program or has shared pages.
-		if f.acl && shown.Xattrs || f.locks && shown.Mode&0o111 != 0 || !f.conn.sharer.admitOrdinary(f.conn.call(h.Unique), ino) ||
+		if f.acl && shown.Xattrs || f.locks && shown.Mode&0o111 != 0 || !f.conn.sharer.AdmitOrdinary(f.conn.call(h.Unique), ino) ||
 			!mayOpen(&shown, meta.Cred{UID: h.Uid, GID: h.Gid}, in.Flags) {
 			f.backend.Forget(ino, 1)
 			return fuse.Status(syscall.ESTALE)

@@ -179,6 +179,3 @@ func (c Config) mountOptions() fusemount.Options {
 		AllowOther: c.AllowOther, Helper: c.Helper, Replayed: c.Events,
 	}
 }
-
-// ProcessSet is a set of processes of this host.
-type ProcessSet interface{ Contains(pid int) bool }

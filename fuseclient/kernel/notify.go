@@ -67,7 +67,7 @@ func (c *conn) goNotify(f func()) bool {
 
 // Invalidate implements Notifier.
 func (c *conn) Invalidate(items []core.Inval, done func()) {
-	done = c.sharer.invalidate(items, done)
+	done = c.sharer.Invalidate(items, done)
 	o := c.sequencer.addInval(items)
 	nextEpoch := c.epochs.started.Next()
 	c.stats.invalidations.Inc()

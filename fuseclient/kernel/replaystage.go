@@ -12,6 +12,7 @@ import (
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/fuseclient/internal/replay"
+	"agentdrive/fuseclient/internal/sharedpages"
 	"agentdrive/internal/fusetransport"
 	"agentdrive/metaserver/fsevents"
 	"agentdrive/metaserver/meta"
@@ -35,12 +36,12 @@ func (e *events) acceptReplay(h header, msg []byte, to fusetransport.Replier) bo
 	case h.op == opWrite && uint32At(msg, writeFlagsAt)&fuse.WRITE_CACHE != 0: // a replayed close(2) writes back other programs' mappings
 		return false
 	case h.op == opRelease && len(msg) >= flushHandleAt+8 && binary.NativeEndian.Uint64(msg[flushHandleAt:])&replayBit != 0:
-		e.c.sharer.release(binary.NativeEndian.Uint64(msg[flushHandleAt:]))
+		e.c.sharer.Release(binary.NativeEndian.Uint64(msg[flushHandleAt:]))
 		to.Send(errorReply(h.unique, 0))
 	case h.pid != 0 && h.pid == e.replayThread.Load() && h.op != opRelease:
 		e.answerReplay(h, msg[inHeaderBytes:], to)
 	case e.deadReplayers.made(h):
-		e.c.sharer.release(handleOf(h.unique) | replayBit)
+		e.c.sharer.Release(handleOf(h.unique) | replayBit)
 		e.c.log.Info("fuse: refused a request that the previous daemon made to raise an inotify event", "opcode", h.op)
 		to.Send(errorReply(h.unique, syscall.EIO))
 	default:
@@ -106,8 +107,9 @@ func (e *events) stageReply(h header, in []byte) (body []byte, node uint64, errn
 		}
 		return encodeReply(&fuse.AttrOut{Attr: e.stageAttr(h.node, s.Mode(h.node))}), 0, 0
 	case opOpen:
-		if out := e.c.sharer.admitReplay(h); out != nil {
-			return encodeReply(out), 0, 0
+		open := sharedpages.Open{Ino: meta.Ino(h.node), Handle: handleOf(h.unique) | replayBit, Thread: h.pid}
+		if id := e.c.sharer.AdmitReplay(open); id != 0 {
+			return encodeReply(&fuse.OpenOut{Fh: open.Handle, OpenFlags: fuse.FOPEN_PASSTHROUGH | fuse.FOPEN_DIRECT_IO, BackingID: id}), 0, 0
 		}
 		return encodeReply(&fuse.OpenOut{Fh: replayHandle, OpenFlags: fuse.FOPEN_DIRECT_IO | fuse.FOPEN_KEEP_CACHE}), 0, 0
 	case opGetXattr:

@@ -24,7 +24,7 @@ func (c *conn) Resize(a meta.Attr, done func()) {
 		if known || c.recordPushedAttr(&a) {
 			current := c.refetchIfOlder(&a)
 			c.applySize(current)
-			c.sharer.syncSize(current)
+			c.sharer.SyncSize(current)
 		}
 	}) {
 		go done()

@@ -31,7 +31,7 @@ type selfAccess struct {
 // about.
 func (s selfAccess) open(t caller, ino meta.Ino, node uint64) (fd int, err error) {
 	if s.content != nil {
-		return s.content.openPath(ino)
+		return s.content.OpenPath(ino)
 	}
 	if call, ok := t.systemCall(); ok { // read(2) and similar calls have the descriptor as first argument
 		if fd, ok := s.reopen(t, call.args[0], ino); ok {

@@ -18,6 +18,7 @@ import (
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/replay"
+	"agentdrive/fuseclient/internal/sharedpages"
 	"agentdrive/internal/fusetransport"
 	"agentdrive/metaserver/meta"
 )
@@ -90,7 +91,7 @@ type conn struct {
 	noEntryCache    bool                      // entries get no cache timeout
 	entriesExpireAt atomic.Pointer[time.Time] // see noteOverlay; nil without overlayfs
 	events          *events
-	sharer          *sharer
+	sharer          *sharedpages.Sharer
 
 	revalidations revalidations
 	// listingWait is the constant of that name; tests that starve a thread
@@ -358,7 +359,7 @@ func (c *conn) run(req *request) {
 	}
 	if c.sharer != nil {
 		for a := range replyAttrs(req.call.op, &core.Answer{Result: req.call.result}) {
-			c.sharer.syncSize(a)
+			c.sharer.SyncSize(a)
 		}
 	}
 	c.events.order.trimTimeouts(req, reply)
@@ -493,7 +494,7 @@ func (c *conn) cancelLocked(req *request) {
 // references that the kernel still held.
 func (c *conn) teardown() error {
 	c.dev.Wait()
-	c.sharer.end()
+	c.sharer.End()
 	c.watchers.Wait()
 	c.notifiers.Wait()
 	for id, n := range c.nodes.drain() {

@@ -59,19 +59,19 @@ func (f snapshotFS) needsHandle(h *fuse.InHeader) bool {
 	if m == nil {
 		return false
 	}
-	if !f.budget.known.Load() && m.pages.available.Value() == 1 {
+	if !f.budget.known.Load() && m.Available() {
 		call := f.conn.call(h.Unique)
 		call.Blocks()
 		usage, ok := f.backend.Do(NewCall(call.cancel, 0), &meta.StatFS{}).Result.(*meta.StatFSResult)
 		if !ok {
 			return true
 		}
-		if usage.Bytes >= m.pages.cfg.MinSize {
+		if usage.Bytes >= m.MinSize() {
 			f.budget.left.Store((int64(usage.Bytes) - int64(usage.Files)*sourceFileBytes) / bytesPerOpen)
 		}
 		f.budget.known.Store(true)
 	}
-	return f.conn.nodes.get(h.NodeId).view.size >= m.pages.cfg.MinSize || f.budget.left.Add(-1) >= 0 || !m.closeIfIdle()
+	return f.conn.nodes.get(h.NodeId).view.size >= m.MinSize() || f.budget.left.Add(-1) >= 0 || !m.CloseIfIdle()
 }
 
 // Open implements fuse.RawFileSystem.

@@ -101,7 +101,7 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 		err = m.restore()
 	}
 	if err != nil {
-		m.conn.sharer.end()
+		m.conn.sharer.End()
 		return nil, errors.Join(err, dev.Close())
 	}
 	c := m.conn

@@ -46,7 +46,7 @@ func (m *Mount) UnmountLazy() error { return m.detach(true) }
 // of open files with ENOTCONN. Dirty pages that the kernel has not written back
 // are lost.
 func (m *Mount) Abort() error {
-	m.conn.sharer.dropAll()
+	m.conn.sharer.DropAll()
 	m.conn.expireSnapshot()
 	if err := m.abort(); err != nil {
 		return err

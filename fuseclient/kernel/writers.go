@@ -61,7 +61,7 @@ func (c *conn) noteHandle(fh, node uint64, writes bool, pid uint32) {
 }
 
 func (c *conn) forgetHandle(fh uint64) {
-	c.sharer.release(fh)
+	c.sharer.Release(fh)
 	c.writers.remove(fh)
 	c.saved.remove(handleKey(fh))
 }

@@ -1,6 +1,6 @@
 //go:build linux
 
-package kernel
+package sharedpages
 
 import (
 	"errors"
@@ -14,21 +14,19 @@ import (
 // The shares of a fixed content file belong to different drives, and all their readers wait for the same pages.
 // So a READ never waits for the bandwidth limit of one drive, but tries the session of the next share.
 
-// readSource is the session that has planned a READ of the content mount.
-type readSource struct {
-	Backend
-	share *share
+// Source is the share whose session has planned a READ of the content mount. The zero Source stands for any other request.
+type Source struct {
+	session Session
+	share   *share
 }
 
-var errLimited error = errs.E("kernel.content", errs.Again, "the drive is at its bandwidth limit", nil)
+// ErrLimited is the result of AtLimit.
+var ErrLimited error = errs.E("kernel.content", errs.Again, "the drive is at its bandwidth limit", nil)
 
-// AtLimit returns the error with which ReadData fails at its drive's bandwidth limit, or nil if ReadData should wait.
-func (c *Call) AtLimit() error {
-	if c == nil {
-		return nil
-	}
-	if source, ok := c.source.(readSource); ok && !source.share.Live {
-		return errLimited
+// AtLimit returns the error with which Session.ReadData fails at its drive's bandwidth limit, or nil if it should wait.
+func (source Source) AtLimit() error {
+	if source.share != nil && !source.share.Live {
+		return ErrLimited
 	}
 	return nil
 }
@@ -46,15 +44,27 @@ func (f *contentFile) leastLimited() (best *share) {
 // maxLimitPause is the longest pause after every share has met its limit.
 const maxLimitPause = 100 * time.Millisecond
 
-// read fetches the bytes of a plan through any share that is not at its limit.
-func (source readSource) read(call *Call, plan *core.FilePlan, dst []byte) (int, error) {
+// ReadData fetches the bytes of a plan. After errs.NotExist the caller plans again, because the session may have ended.
+func (source Source) ReadData(call Call, plan *core.FilePlan, dst []byte) (int, error) {
+	n, err := source.read(call, plan, dst)
+	select {
+	case <-call.Cancel():
+	default:
+		if err != nil {
+			err = errs.E("kernel.content", errs.NotExist, "", err)
+		}
+	}
+	return n, err
+}
+
+// read tries the shares until it finds one that is not at its limit.
+func (source Source) read(call Call, plan *core.FilePlan, dst []byte) (int, error) {
 	p, tried := source.share.sharer.pages, []*share{}
 	for began, current, currentPlan := time.Now(), source, plan; ; {
-		n, err := current.ReadData(call, currentPlan, dst)
-		if !errors.Is(err, errLimited) {
+		n, err := current.session.ReadData(call, currentPlan, dst)
+		if !errors.Is(err, ErrLimited) {
 			return n, err
 		}
-		call.releaseLent()
 		p.mu.Lock()
 		current.share.limitedAt, tried = time.Now(), append(tried, current.share)
 		var next *vote
@@ -66,15 +76,15 @@ func (source readSource) read(call *Call, plan *core.FilePlan, dst []byte) (int,
 			tried = tried[:0]
 			select {
 			case <-time.After(min(10*time.Millisecond+time.Since(began), maxLimitPause)):
-			case <-call.cancel:
+			case <-call.Cancel():
 				return 0, errs.E("kernel.content", errs.Interrupted, "", nil)
 			}
 			continue
 		}
 		// A share's version is one that has the fixed content, so its bytes are those of the first plan.
-		next.ask(call.cancel, core.ReadFile{Off: plan.Off, Len: uint32(len(dst))})
+		next.ask(call.Cancel(), core.ReadFile{Off: plan.Off, Len: uint32(len(dst))})
 		if next.plan != nil && versionOf(next.attr) == next.before.Version {
-			current, currentPlan = readSource{next.backend, next.share}, next.plan
+			current, currentPlan = Source{next.session, next.share}, next.plan
 			continue
 		}
 		p.mu.Lock()

@@ -1,8 +1,9 @@
 //go:build linux
 
-package kernel
+package sharedpages
 
 import (
+	"encoding/binary"
 	"encoding/json"
 	"errors"
 	"os"
@@ -13,20 +14,26 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// The items that SharedPages has at the keeper, besides those of the content mount's connection.
+// The items that Pages has at the keeper, besides those of the content mount's connection.
 const (
 	keptShares      = "shares"
 	keptProcesses   = "process-namespace"
 	keptContentTree = "content-tree" // kept last
 )
 
+// savedVersion is the format version of keptShares.
+const savedVersion = 1
+
 // The records in keptShares.
 const (
 	savedShare        shmstore.Kind = iota + 1 // JSON: share
-	savedSharedHandle                          // share.ID, front, backing, thread
+	savedSharedHandle                          // handleRecord, in native byte order
 )
 
-func (p *SharedPages) saveRecord(ref *shmstore.Ref, kind shmstore.Kind, data []byte) {
+// handleRecord is the saved form of a sharedHandle.
+type handleRecord struct{ Share, Front, Backing, Thread uint64 }
+
+func (p *Pages) saveRecord(ref *shmstore.Ref, kind shmstore.Kind, data []byte) {
 	if p.store != nil {
 		p.store.Replace(ref, kind, data)
 	}
@@ -40,7 +47,7 @@ func (s *share) save() {
 func (h *sharedHandle) save() {
 	var data []byte
 	if h.front != 0 || h.backing != 0 {
-		data = appendWords(nil, h.share.ID, h.front, h.backing, uint64(h.thread))
+		data, _ = binary.Append(nil, binary.NativeEndian, handleRecord{h.share.ID, h.front, h.backing, uint64(h.thread)}) // plain data
 	}
 	h.share.sharer.pages.saveRecord(&h.saved, savedSharedHandle, data)
 }
@@ -50,7 +57,7 @@ func processNamespace() string {
 	return name
 }
 
-func (p *SharedPages) handToKeeper() (err error) {
+func (p *Pages) handToKeeper() (err error) {
 	scope := p.cfg.Holder
 	if p.store, err = scope.Store(keptShares, savedVersion, p.cfg.Logger); p.store == nil {
 		return err
@@ -58,11 +65,11 @@ func (p *SharedPages) handToKeeper() (err error) {
 	if err := keeper.Save(scope, keptProcesses, processNamespace()); err != nil {
 		return err
 	}
-	return scope.KeepFD(keptContentTree, p.mount.tree)
+	return scope.KeepFD(keptContentTree, p.mount.Tree())
 }
 
 // takeOver restores the shares, and serves the content mount. Its requests wait for Resume.
-func (p *SharedPages) takeOver() (err error) {
+func (p *Pages) takeOver() (err error) {
 	scope := p.cfg.Holder
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -75,18 +82,19 @@ func (p *SharedPages) takeOver() (err error) {
 	if before, err := keeper.Load[string](scope, keptProcesses); before == nil || *before != processNamespace() {
 		_ = p.disableOn(errs.E("", errs.Unsupported, "the previous daemon was in another process namespace", err))
 	}
-	if p.mount, err = TakeOver(contentBackend{p}, p.mountConfig()); err != nil {
+	if p.mount, err = p.kernel.TakeOver(p); err != nil {
 		return err
 	}
-	p.mount.tree, err = scope.FD(keptContentTree)
+	tree, err := scope.FD(keptContentTree)
+	p.mount.SetTree(tree)
 	for _, f := range p.files { // the sessions do not reclaim the leases of files
-		f.inherited, f.lookups = true, p.mount.conn.nodes.lookups(uint64(f.ino))
+		f.inherited, f.lookups = true, p.mount.Lookups(f.ino)
 		f.dropPages(0, func() {})
 	}
 	return err
 }
 
-func (p *SharedPages) restore() error {
+func (p *Pages) restore() error {
 	shares := map[uint64]*share{}
 	sharesErr := p.store.Scan(func(ref shmstore.Ref, kind shmstore.Kind, data []byte) error {
 		if kind != savedShare {
@@ -102,8 +110,9 @@ func (p *SharedPages) restore() error {
 		return err
 	})
 	handlesErr := p.store.Scan(func(ref shmstore.Ref, kind shmstore.Kind, data []byte) error {
-		if w := wordsOf(data); kind == savedSharedHandle && shares[w[0]] != nil {
-			(&sharedHandle{shares[w[0]], w[1], w[2], uint32(w[3]), ref}).add()
+		var r handleRecord
+		if _, err := binary.Decode(data, binary.NativeEndian, &r); err == nil && kind == savedSharedHandle && shares[r.Share] != nil {
+			(&sharedHandle{shares[r.Share], r.Front, r.Backing, uint32(r.Thread), ref}).add()
 		}
 		return nil
 	})
@@ -118,16 +127,16 @@ func (p *SharedPages) restore() error {
 }
 
 // Resume is called once, when the mounts of the previous daemon are served again.
-func (p *SharedPages) Resume() {
+func (p *Pages) Resume() {
 	if p == nil {
 		return
 	}
 	for _, m := range p.sharers { // these were not taken over
-		m.end()
+		m.End()
 	}
 	for _, s := range p.inherited {
-		if c := s.sharer.conn; c != nil {
-			c.backend.OpenFile(s.Ino)
+		if session := s.sharer.cfg.Session; session != nil {
+			session.OpenFile(s.Ino)
 		}
 	}
 	p.mu.Lock()

@@ -1,6 +1,6 @@
 //go:build linux
 
-package kernel
+package sharedpages
 
 import (
 	"cmp"
@@ -9,8 +9,6 @@ import (
 	"sync"
 	"time"
 
-	"golang.org/x/sys/unix"
-
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/daemon/shmstore"
 	"agentdrive/internal/errs"
@@ -18,7 +16,7 @@ import (
 )
 
 // share is the use of a content file by one inode of one mount. It lasts while the inode has a handle or a mapping
-// that passes through, and keeps the inode open at the Backend. The next daemon gets the exported fields.
+// that passes through, and keeps the inode open at the Session. The next daemon gets the exported fields.
 type share struct {
 	ID        uint64
 	Device    string // of the mount
@@ -32,7 +30,7 @@ type share struct {
 	Unmounted bool // a live share must see nothing newer than Version
 	shareState
 
-	sharer    *sharer
+	sharer    *Sharer
 	file      *contentFile
 	handles   int
 	busy      chan struct{} // not nil while it begins or ends; closed then
@@ -58,36 +56,36 @@ type shareState struct {
 const settingAge = 5 * time.Second
 
 // begin connects a new share with a content file, and reports whether that was possible.
-func (s *share) begin(backend SharingBackend, cancel <-chan struct{}) bool {
+func (s *share) begin(session Session, cancel <-chan struct{}) bool {
 	m, p := s.sharer, s.sharer.pages
-	backend.OpenFile(s.Ino)
-	if !backend.MayShare(s.Ino) || !s.chooseKind(backend, cancel) {
+	session.OpenFile(s.Ino)
+	if !session.MayShare(s.Ino) || !s.chooseKind(session, cancel) {
 		return false
 	}
 	p.mu.Lock()
 	before := s.invalidations
 	p.mu.Unlock()
-	plan, ok := backend.Do(NewCall(cancel, 0), core.ReadFile{Ino: s.Ino, Len: 1}).Result.(*core.FilePlan)
+	plan, ok := session.Do(cancel, core.ReadFile{Ino: s.Ino, Len: 1}).Result.(*core.FilePlan)
 	if !ok || !plan.Keep {
 		return false
 	}
-	key, err := m.keyOf(backend, cancel, &plan.Attr, s.Live)
+	key, err := m.keyOf(session, cancel, &plan.Attr, s.Live)
 	if err != nil || key == (contentKey{}) {
 		return false
 	}
 	idKey := key
 	if !s.Live {
-		idKey = cmp.Or(m.fileIDKey(backend, cancel, &plan.Attr), key)
+		idKey = cmp.Or(m.fileIDKey(session, cancel, &plan.Attr), key)
 	}
 	if !s.join(key, idKey, &plan.Attr, before) {
 		return false
 	}
-	id, err := p.register(m.conn, s.Content)
+	id, err := p.register(m.cfg.Conn, s.Content)
 	if err != nil {
-		m.conn.log.Warn("fuse: cannot share the pages of a file", "inode", uint64(s.Ino), "err", err)
+		m.cfg.Logger.Warn("fuse: cannot share the pages of a file", "inode", uint64(s.Ino), "err", err)
 		return false
 	}
-	m.syncSize(&plan.Attr)
+	m.SyncSize(&plan.Attr)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	s.BackingID = id
@@ -96,9 +94,9 @@ func (s *share) begin(backend SharingBackend, cancel <-chan struct{}) bool {
 }
 
 // chooseKind makes the share fixed if its content cannot change, or else live if the mount is read-only.
-func (s *share) chooseKind(backend SharingBackend, cancel <-chan struct{}) bool {
+func (s *share) chooseKind(session Session, cancel <-chan struct{}) bool {
 	m, p := s.sharer, s.sharer.pages
-	if isSnapshot(backend) {
+	if m.cfg.Snapshot {
 		return p.start() == nil
 	}
 	p.mu.Lock()
@@ -107,10 +105,10 @@ func (s *share) chooseKind(backend SharingBackend, cancel <-chan struct{}) bool 
 	// The question comes first, so that a host on which nothing is shared has no content mount.
 	var err error
 	if enabled {
-		err = backend.Do(NewCall(cancel, 0), &meta.GetLock{Lock: meta.SharedPagesLock(s.Ino, meta.LockShared)}).Err
+		err = session.Do(cancel, &meta.GetLock{Lock: meta.SharedPagesLock(s.Ino, meta.LockShared)}).Err
 		enabled = err == nil
 	}
-	ok := (enabled || m.readOnly) && p.start() == nil
+	ok := (enabled || m.cfg.ReadOnly) && p.start() == nil
 	p.mu.Lock()
 	if errs.Is(err, errs.Unsupported) {
 		m.disabledAt = time.Now()
@@ -118,7 +116,7 @@ func (s *share) chooseKind(backend SharingBackend, cancel <-chan struct{}) bool 
 	s.Live, s.Locked = !enabled, enabled && ok
 	s.save() // the next daemon has to release the lock
 	p.mu.Unlock()
-	return ok && (s.Live || s.setLock(backend, cancel, meta.LockShared) == nil)
+	return ok && (s.Live || s.setLock(session, cancel, meta.LockShared) == nil)
 }
 
 // join adds the share to the content file with either key, unless the inode was invalidated since a was read.
@@ -151,14 +149,14 @@ func (s *share) attach(a *meta.Attr) {
 	s.file.shares = append(s.file.shares, s)
 }
 
-func (s *share) setLock(backend SharingBackend, cancel <-chan struct{}, kind meta.LockKind) error {
+func (s *share) setLock(session Session, cancel <-chan struct{}, kind meta.LockKind) error {
 	s.lockMu.Lock()
 	defer s.lockMu.Unlock()
 	if s.unlocked {
 		return nil
 	}
 	s.unlocked = kind == meta.Unlocked
-	return backend.Do(NewCall(cancel, 0), &meta.SetLock{Lock: meta.SharedPagesLock(s.Ino, kind)}).Err
+	return session.Do(cancel, &meta.SetLock{Lock: meta.SharedPagesLock(s.Ino, kind)}).Err
 }
 
 // refresh reads the inode's attributes, and unlocks mu meanwhile. It reports whether the share still exists.
@@ -176,9 +174,9 @@ func (s *share) refresh(cancel <-chan struct{}) bool {
 
 // renewLock takes the lock again, which may have been lost with a session.
 func (s *share) renewLock() {
-	c := s.sharer.conn
-	if err := s.setLock(c.backend.(SharingBackend), c.ended, meta.LockShared); err != nil {
-		c.log.Debug("fuse: cannot lock a file with shared pages again", "inode", uint64(s.Ino), "err", err)
+	cfg := &s.sharer.cfg
+	if err := s.setLock(cfg.Session, cfg.Conn.Ended(), meta.LockShared); err != nil {
+		cfg.Logger.Debug("fuse: cannot lock a file with shared pages again", "inode", uint64(s.Ino), "err", err)
 	}
 }
 
@@ -195,20 +193,20 @@ func (s *share) end() {
 		}
 		f.removeIfUnused()
 	}
-	backend := m.backend
+	session := m.session
 	go func() {
 		dropping.Wait()
-		if backend != nil && s.Locked {
-			_ = s.setLock(backend, m.conn.ended, meta.Unlocked) // it fails only with the session, which ends the lock
+		if session != nil && s.Locked {
+			_ = s.setLock(session, m.cfg.Conn.Ended(), meta.Unlocked) // it fails only with the session, which ends the lock
 		}
 		p.mu.Lock()
 		p.saveRecord(&s.saved, savedShare, nil)
 		delete(m.shares, s.Ino)
 		p.mu.Unlock()
 		close(s.busy)
-		if backend != nil {
-			backend.CloseFile(s.Ino)
-			m.conn.goNotify(func() { _ = unix.IoctlSetPointerInt(m.conn.dev.FD(), backingClose, int(s.BackingID)) }) // 0 is no id
+		if session != nil {
+			session.CloseFile(s.Ino)
+			m.cfg.Conn.CloseBacking(s.BackingID)
 		}
 	}()
 }

@@ -1,12 +1,11 @@
 //go:build linux
 
-package kernel
+package sharedpages
 
 import (
 	"cmp"
 	"crypto/sha256"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
@@ -25,7 +24,7 @@ func versionOf(a *meta.Attr) fileVersion { return fileVersion{a.DataVersion, a.S
 
 // contentFile is a file of the content mount. It has no session, and reads through those of its shares.
 type contentFile struct {
-	pages *SharedPages
+	pages *Pages
 	ino   meta.Ino
 	keys  []contentKey
 	// A live file follows the changes of one inode. Any other has fixed content, which many drives can have.
@@ -54,7 +53,7 @@ func (f *contentFile) attr(of *meta.Attr) meta.Attr {
 func (f *contentFile) dropPages(repeats int, done func()) {
 	f.invalidating++
 	reads := f.unleasedReads
-	f.pages.mount.conn.Invalidate([]core.Inval{{Ino: f.ino}}, func() {
+	f.pages.mount.Invalidate([]core.Inval{{Ino: f.ino}}, func() {
 		f.pages.mu.Lock()
 		again := f.unleasedReads != reads && repeats > 0
 		if again {
@@ -101,25 +100,26 @@ const (
 	maxDropRepeats = 16
 	contentPause   = 2 * time.Millisecond // between the attempts of a request
 	maxLeaseWait   = 100 * contentPause
+	maxAttrTimeout = 10 * time.Second // if no share has a shorter timeout
 )
 
 // serve answers a *meta.GetAttr or a core.ReadFile.
-func (f *contentFile) serve(call *Call, op any) core.Answer {
+func (f *contentFile) serve(call Call, op any) (core.Answer, Source) {
 	call.Blocks()
 	for began := time.Now(); ; {
 		r := f.newRound(op, time.Since(began))
 		var asking sync.WaitGroup
 		for _, v := range r.votes {
-			asking.Go(func() { v.ask(call.cancel, op) })
+			asking.Go(func() { v.ask(call.Cancel(), op) })
 		}
 		asking.Wait()
 		if a, ok := r.decide(call); ok {
-			return a
+			return a, r.source
 		}
 		select {
 		case <-time.After(contentPause + time.Since(began)/10):
-		case <-call.cancel:
-			return core.Answer{Err: errs.E("kernel.content", errs.Interrupted, "", nil)}
+		case <-call.Cancel():
+			return core.Answer{Err: errs.E("kernel.content", errs.Interrupted, "", nil)}, Source{}
 		}
 	}
 }
@@ -132,7 +132,8 @@ type round struct {
 	waited      time.Duration // in earlier rounds
 	inRecall    bool          // an invalidation was in progress at the start
 	invalidated uint64
-	direct      bool // the answer fills no pages
+	direct      bool   // the answer fills no pages
+	source      Source // of the answer, if that is a plan
 }
 
 // newRound asks all shares for attributes. For data, one of those with a lease is enough.
@@ -153,10 +154,10 @@ func (f *contentFile) newRound(op any, waited time.Duration) *round {
 // count records the votes. It returns the one with the oldest version, which all sessions were allowed to read,
 // and the shortest timeout. ok is false if the round has to be repeated.
 func (r *round) count() (source *vote, timeout core.Time, ok bool, err error) {
-	f, timeout := r.file, core.Time(maxCacheTimeout)
+	f, timeout := r.file, core.Time(maxAttrTimeout)
 	for _, v := range r.votes {
 		s := v.share
-		if !slices.Contains(f.shares, s) || v.backend != s.sharer.backend {
+		if !slices.Contains(f.shares, s) || v.session != s.sharer.session {
 			return nil, 0, false, nil
 		}
 		v.record()
@@ -179,7 +180,7 @@ func (r *round) count() (source *vote, timeout core.Time, ok bool, err error) {
 var errContentChanged error = errs.E("kernel.content", errs.Stale, "a file with shared pages has changed", nil)
 
 // decide answers the call, unless another round is needed.
-func (r *round) decide(call *Call) (a core.Answer, ok bool) {
+func (r *round) decide(call Call) (a core.Answer, ok bool) {
 	f := r.file
 	f.pages.mu.Lock()
 	defer f.pages.mu.Unlock()
@@ -215,7 +216,7 @@ func (r *round) decide(call *Call) (a core.Answer, ok bool) {
 	if source.plan == nil {
 		a = core.Answer{Result: &meta.AttrResult{Attr: f.attr(source.attr)}, Cache: core.Cache{Attr: timeout - core.Time(time.Since(r.began))}}
 	} else {
-		a.Result, source.plan.Keep, call.source = source.plan, keep, readSource{source.backend, source.share}
+		a.Result, source.plan.Keep, r.source = source.plan, keep, Source{source.session, source.share}
 	}
 	if !keep && !r.direct {
 		f.unleasedReads++
@@ -227,7 +228,7 @@ func (r *round) decide(call *Call) (a core.Answer, ok bool) {
 // vote is the answer of one share's session.
 type vote struct {
 	share   *share
-	backend SharingBackend // nil if the mount has ended
+	session Session // nil if the mount has ended
 	before  shareState
 
 	core.Answer
@@ -238,12 +239,12 @@ type vote struct {
 
 // newVote is called with mu held.
 func (s *share) newVote() *vote {
-	return &vote{share: s, backend: s.sharer.backend, before: s.shareState}
+	return &vote{share: s, session: s.sharer.session, before: s.shareState}
 }
 
 func (v *vote) ask(cancel <-chan struct{}, op any) {
 	s := v.share
-	if v.backend == nil {
+	if v.session == nil {
 		v.Err = errs.E("kernel.content", errs.Stale, "the mount has ended", nil)
 		return
 	}
@@ -254,11 +255,7 @@ func (v *vote) ask(cancel <-chan struct{}, op any) {
 	} else {
 		op = &meta.GetAttr{Ino: s.Ino}
 	}
-	call := NewCall(cancel, 0)
-	v.Answer = v.backend.Do(call, op)
-	for _, finished := range call.onWritten {
-		finished()
-	}
+	v.Answer = v.session.Do(cancel, op)
 	switch r := v.Result.(type) {
 	case *meta.AttrResult:
 		v.attr = &r.Attr
@@ -266,7 +263,7 @@ func (v *vote) ask(cancel <-chan struct{}, op any) {
 		v.attr, v.plan = &r.Attr, r
 	}
 	if v.Err == nil && !s.Live && versionOf(v.attr) != v.before.Version { // a rollback may have brought the content back
-		key, err := s.sharer.keyOf(v.backend, cancel, v.attr, false)
+		key, err := s.sharer.keyOf(v.session, cancel, v.attr, false)
 		v.changed, v.Err = err == nil && key != s.Key, err
 	}
 }
@@ -297,65 +294,3 @@ func (v *vote) record() {
 	}
 	s.changed, s.leased, s.unlinked = v.changed, s.leased || leased, !s.Live && v.attr.Nlink == 0
 }
-
-// contentBackend is the Backend of the content mount. A file's name is its inode number.
-type contentBackend struct{ pages *SharedPages }
-
-func (b contentBackend) Do(call *Call, op any) core.Answer {
-	const forever = core.Time(10 * 365 * 24 * time.Hour)
-	p := b.pages
-	<-p.resumed
-	var ino meta.Ino
-	switch op := op.(type) {
-	case *meta.GetAttr:
-		ino = op.Ino
-	case core.ReadFile:
-		ino = op.Ino
-	case *meta.Lookup:
-		n, _ := strconv.ParseUint(op.Name, 10, 64)
-		ino = meta.Ino(n)
-	default:
-		return core.Answer{Err: errs.E("kernel.content", errs.Unsupported, "", nil)}
-	}
-	p.mu.Lock()
-	a, f := core.Answer{Err: errContentChanged}, p.files[ino]
-	switch _, isLookup := op.(*meta.Lookup); {
-	case ino == meta.RootIno:
-		a = core.Answer{Result: &meta.AttrResult{Attr: meta.Attr{Ino: ino, Mode: meta.ModeDir | 0o500, Nlink: 2}}, Cache: core.Cache{Attr: forever}}
-	case f != nil && isLookup:
-		f.lookups++
-		a = core.Answer{Result: &meta.EntryResult{Attr: f.attr(&f.first)}, Cache: core.Cache{Entry: forever}}
-	case f != nil:
-		p.mu.Unlock()
-		return f.serve(call, op)
-	}
-	call.Answered(&a, false)
-	p.mu.Unlock()
-	return a
-}
-
-func (contentBackend) ReadData(call *Call, plan *core.FilePlan, dst []byte) (int, error) {
-	n, err := call.source.(readSource).read(call, plan, dst)
-	select {
-	case <-call.cancel:
-	default:
-		if err != nil { // the source's session may have ended; this kind makes the caller plan again
-			err = errs.E("kernel.content", errs.NotExist, "", err)
-		}
-	}
-	return n, err
-}
-
-func (b contentBackend) Forget(ino meta.Ino, n uint64) {
-	b.pages.mu.Lock()
-	defer b.pages.mu.Unlock()
-	if f := b.pages.files[ino]; f != nil {
-		f.lookups -= min(n, f.lookups)
-		f.removeIfUnused()
-	}
-}
-
-func (contentBackend) Attach(Notifier)             {}
-func (contentBackend) OpenFile(meta.Ino) bool      { return true }
-func (contentBackend) CloseFile(meta.Ino)          {}
-func (contentBackend) TakeOver([]core.KernelInode) {}

@@ -1,6 +1,6 @@
 //go:build linux
 
-package kernel
+package sharedpages
 
 import (
 	"fmt"
@@ -38,7 +38,7 @@ func (f *contentFile) evict(excluded []*share) (wait bool) {
 
 // killHolders scans the processes until the share has ended, because a holder can fork during a scan.
 func (s *share) killHolders() {
-	p, sandbox := s.sharer.pages, s.sharer.sandbox
+	p, sandbox := s.sharer.pages, s.sharer.cfg.Sandbox
 	// While the share has a handle, the kernel cannot give the mount's device number to another file system.
 	isExcluded := func() bool {
 		p.mu.Lock()
@@ -46,7 +46,7 @@ func (s *share) killHolders() {
 		if !s.changed && !s.denied && !s.Unmounted {
 			s.evictedAt = time.Time{}
 		}
-		return s.handles > 0 && !s.evictedAt.IsZero() && !p.mount.hasEnded()
+		return s.handles > 0 && !s.evictedAt.IsZero() && !p.mount.HasEnded()
 	}
 	handled := map[int]bool{os.Getpid(): true}
 	for pause := 50 * time.Millisecond; isExcluded(); pause = min(2*pause, time.Minute) {
