@@ -46,6 +46,7 @@ func TestOverloadEndsByTheProcessorsOfTheHost(t *testing.T) {
 }
 
 func TestExpectBlockingSuspendsAnOverload(t *testing.T) {
+	t.Setenv("GOMAXPROCS", "") // a process with that variable is never overloaded
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(0))
 	defer func(count func() int) { hostProcessors, blockingUntil = count, 0 }(hostProcessors)
 	hostProcessors = func() int { return 0 }
