@@ -310,9 +310,19 @@ type DriveUse struct {
 	Tiers    *TierUse  `json:",omitempty"` // nil if it never had a policy
 	Space    *SpaceUse `json:",omitempty"` // as last measured; nil if it has never had a snapshot or a relative
 
-	PackAfter   *time.Duration `json:",omitempty"` // see PackingCall; nil if it was never set
-	SharedPages bool           `json:",omitempty"` // see SharedPagesCall
-	Limits      Limits         `json:",omitzero"`
+	Limits   Limits   `json:",omitzero"`
+	Settings Settings `json:",omitzero"` // read them with AllSettings
+
+	// Programs up to release 0.6 have only these fields for the Settings.
+	PackAfter   *time.Duration `json:",omitempty"`
+	SharedPages bool           `json:",omitempty"`
+}
+
+// AllSettings returns the drive's settings, whichever release has sent or relayed u.
+func (u *DriveUse) AllSettings() Settings {
+	s := u.Settings
+	s.PackAfter, s.SharedPages = (*Seconds)(u.PackAfter), u.SharedPages
+	return s
 }
 
 // SessionInfo describes a mount.

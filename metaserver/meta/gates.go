@@ -106,4 +106,5 @@ const (
 	GateConditionalWrites = ClusterV7 // a Write with a Condition
 	GateGitPrograms       = ClusterV7 // merges name and leave out git's hooks
 	GateAppendDropsCaps   = ClusterV7 // an append-only mount may remove file capabilities
+	GateSettings          = ClusterV7 // one command for all Settings
 )

@@ -127,6 +127,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallSetQuota:         handle(settings.setQuota),
 		meta.CallSetDirQuota:      handle(settings.setDirQuota),
 		meta.CallDirQuotas:        handle(settings.dirQuotas),
+		meta.CallSetSettings:      handle(settings.setSettings),
 		meta.CallSetSharedPages:   handle(settings.setSharedPages),
 		meta.CallSetPacking:       handle(settings.setPacking),
 		meta.CallSetLimits:        handle(settings.setLimits),

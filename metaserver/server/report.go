@@ -318,10 +318,6 @@ func (s *statusService) activity(ctx context.Context, q *meta.ActivityCall) (*me
 }
 
 func fillDrives(r *meta.GroupReply, v kv.View, drives []state.DriveState) error {
-	packAges, err := state.PackAges(v)
-	if err != nil {
-		return err
-	}
 	limits, err := state.AllLimits(v)
 	if err != nil {
 		return err
@@ -331,13 +327,13 @@ func fillDrives(r *meta.GroupReply, v kv.View, drives []state.DriveState) error 
 		if err != nil {
 			return err
 		}
-		shared, err := state.HasSharedPages(v, d.ID)
+		settings, err := state.SettingsOf(v, d.ID)
 		if err != nil {
 			return err
 		}
 		r.Drives = append(r.Drives, meta.DriveUse{
-			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, PackAfter: (*time.Duration)(packAges[d.ID]),
-			MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped, Limits: limits[d.ID], SharedPages: shared,
+			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped,
+			Limits: limits[d.ID], Settings: settings, PackAfter: (*time.Duration)(settings.PackAfter), SharedPages: settings.SharedPages,
 		})
 	}
 	return nil

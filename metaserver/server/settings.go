@@ -13,7 +13,7 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// settingService changes the quotas, limits and packing of drives.
+// settingService changes the quotas, limits and settings of drives.
 type settingService struct{ replicas *replicaSet }
 
 func (s *settingService) setQuota(ctx context.Context, q *meta.QuotaCall) (*meta.Empty, error) {
@@ -134,6 +134,23 @@ func checkChunkServersLimit(ctx context.Context, h *host) error {
 		}
 	}
 	return nil
+}
+
+func (s *settingService) setSettings(ctx context.Context, q *meta.SettingsCall) (*meta.Empty, error) {
+	h, hostErr := s.replicas.led(q.Group)
+	changed, err := q.Changed()
+	if err := cmp.Or(hostErr, err); err != nil {
+		return nil, err
+	}
+	op := &state.SetSettings{Drive: q.Drive, SettingsChange: meta.SettingsChange{To: q.To}}
+	for _, setting := range changed {
+		if h.clusterVersion() < setting.Gate {
+			return nil, errOldCluster("the setting "+setting.Name+" needs", setting.Gate)
+		}
+		op.Names = append(op.Names, setting.Name)
+	}
+	_, err = h.submit(ctx, op)
+	return &meta.Empty{}, err
 }
 
 func (s *settingService) setSharedPages(ctx context.Context, q *meta.SharedPagesCall) (*meta.Empty, error) {

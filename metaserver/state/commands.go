@@ -121,6 +121,7 @@ var commands = map[uint8]command{
 	215: {new(SetCopying), meta.GateBucketServices, duringRestore, noBarrier},
 	216: {new(RecordPushed), meta.GatePushRecords, onFullDisk | duringRestore, noBarrier},
 	220: {new(SetLimits), meta.GateRateLimits, duringRestore, noBarrier},
+	228: {new(SetSettings), meta.GateSettings, duringRestore, noBarrier},
 	229: {new(SetSharedPages), meta.GateSharedPages, duringRestore, noBarrier},
 	230: {new(SetPacking), meta.GatePacking, duringRestore, noBarrier},
 	231: {new(SetDirQuota), meta.GateDirQuotas, duringRestore, untilApplied},

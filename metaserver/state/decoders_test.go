@@ -1,9 +1,12 @@
 package state
 
 import (
+	"bytes"
 	"testing"
 
+	"agentdrive/internal/wire"
 	"agentdrive/internal/wire/wiretest"
+	"agentdrive/metaserver/meta"
 )
 
 // Every layout of this package; internal/testing/arch checks that none is missing.
@@ -63,7 +66,7 @@ func FuzzDecoders(f *testing.F) {
 		new(MoveBlocks),
 		new(ForgetSurplus),
 		new(SetTiers),
-		new(SetPacking), new(SetSharedPages),
+		new(SetPacking), new(SetSharedPages), new(SetSettings),
 		new(SetDirQuota), new(CompleteDirQuota), new(ReserveCredit), new(CreditChange),
 		new(PruneEpochs), new(RevokeSerials), new(RetireBearers), new(bearerCutoffs), new(SkipDriveIDs), new(RelistDrive), new(Recovered),
 		new(ConvertBlocks),
@@ -100,4 +103,17 @@ func FuzzDecoders(f *testing.F) {
 		new(sourceRecord), new(BeginImport), new(PutObjects), new(FinishImport), new(Detach),
 		new(serviceRecord), new(SetService), new(SetCopying), new(RecordPushed),
 	)
+}
+
+// The layout of a settingRecord depends on its key.
+func FuzzSettingRecord(f *testing.F) {
+	f.Add([]byte{recordVersion, 7, 1})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		for _, s := range new(meta.Settings).List() {
+			rec := &settingRecord{value: s.Value}
+			if decode(bytes.Clone(b), rec) == nil && !bytes.Equal(wire.Marshal(nil, b[0], rec), b) {
+				t.Errorf("%s: %x is encoded differently", s.Name, b)
+			}
+		}
+	})
 }

@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/kv"
 	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metatest"
 	"agentdrive/metaserver/tree"
 )
 
@@ -25,9 +26,12 @@ const logHelper = "STATE_DETERMINISM_HELPER"
 // logOps is the number of operations in the log; all of them in every build.
 const logOps = 100_000
 
-// closedDigest is the digest of the log up to the end of the released cluster versions.
-// Record it again only for a change of the log itself, in a commit that changes nothing else.
-const closedDigest = "2c4ec73d29d252ec2f647a984b30e78dd3731871551558c143fcd61eb236a67e"
+// closedDigests has the digest of the log at the end of some released cluster versions.
+// Record them again only for a change of the log itself, in a commit that changes nothing else.
+var closedDigests = map[meta.ClusterVersion]string{
+	meta.ClusterV3: "2c4ec73d29d252ec2f647a984b30e78dd3731871551558c143fcd61eb236a67e",
+	meta.ClusterV6: "f89784f805fde6ff9900d9f2347d1d726408f9f676db6362d2db3792bd21224f",
+}
 
 // TestSameLogSameBytes applies one log of at least 100,000 operations, of every
 // kind that an entry can carry, in two processes that differ in everything but
@@ -122,9 +126,7 @@ func writeAndApply(t *testing.T) string {
 	}
 	w.recoverWriteLog()
 	w.forkAndRollBack()
-	if got := w.digest(); got != closedDigest {
-		t.Errorf("the closed cluster versions give %s, not %s: gate the change on a new version", got, closedDigest)
-	}
+	w.wantClosed(meta.ClusterV3)
 	w.apply(&RaiseVersion{Version: meta.ClusterV4})
 	for d := meta.DriveID(1); d <= 3; d++ {
 		w.apply(&SetHistory{Drive: d, Keep: 1})
@@ -159,11 +161,20 @@ func writeAndApply(t *testing.T) string {
 	w.apply(&FinishImport{201, true, 1})
 	w.apply(&SetCopying{201, true})
 	w.apply(&RecordPushed{201, 1, []meta.PushedPath{{Path: "a", Done: meta.PushedWrite{Snapshot: "s"}}}})
+	w.wantClosed(meta.ClusterV6)
+	w.apply(&RaiseVersion{Version: meta.ClusterV7})
+	w.apply(&SetSettings{1, metatest.ChangeAllSettings()})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {
 		t.Errorf("only %d of %d operations did anything", w.done, w.ops)
 	}
 	return fmt.Sprintf("%s of %d operations, %d done", w.digest(), w.ops, w.done)
+}
+
+func (w *writer) wantClosed(version meta.ClusterVersion) {
+	if got, want := w.digest(), closedDigests[version]; got != want {
+		w.t.Errorf("cluster version %d gives %s, not %s: gate the change on a new version", version, got, want)
+	}
 }
 
 // digest covers the outcomes so far and the state.

@@ -215,10 +215,3 @@ func interruptFeed(tx kv.Tx, d *DriveState) error {
 	store(tx, keyFeedState(d.ID), &f)
 	return nil
 }
-
-// dropFeed forgets the feed of a drive that goes.
-func dropFeed(tx kv.Tx, d *DriveState) error {
-	d.Feed = false
-	tx.Delete(keyFeedState(d.ID))
-	return wipe(tx, key64(spaceFeed, uint64(d.ID)))
-}

@@ -98,12 +98,11 @@ func (x *InitFork) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, erro
 	d := DriveState{ID: x.Drive, Name: x.Name, Layer: meta.LayerID(last + 1)}
 	if !d.ID.IsSnapshot() {
 		d.MaxBytes, d.MaxFiles = parent.MaxBytes, parent.MaxFiles
-		err = cmp.Or(copyTiers(tx, parent.ID, d.ID), copyPacking(tx, parent.ID, d.ID), copySharedPages(tx, parent.ID, d.ID), copySource(tx, parent.ID, d.ID))
 	}
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)
 	origin := layers.Origin{Drive: d.ID, Name: d.Name, Snapshot: x.From.Snapshot, Forked: st.Now}
-	return nil, cmp.Or(err, copyLimits(tx, parent.ID, d.ID), layers.Fork(tx, base, d.Layer, origin), d.Space().InitFork(tx, st))
+	return nil, cmp.Or(inheritRecords(tx, parent.ID, d.ID), layers.Fork(tx, base, d.Layer, origin), d.Space().InitFork(tx, st))
 }
 
 func (x *InitFork) check(v kv.View, parent *DriveState, version meta.ClusterVersion) error {

@@ -270,22 +270,10 @@ func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 	if err := d.Space().Drop(tx, st); err != nil {
 		return nil, err
 	}
-	if err := dropRevocations(tx, d.ID); err != nil {
+	if err := dropRecords(tx, &d); err != nil {
 		return nil, err
 	}
-	if err := dropFeed(tx, &d); err != nil {
-		return nil, err
-	}
-	if m.version >= meta.GateRateLimits {
-		tx.Delete(keyLimits(d.ID))
-	}
-	if err := dropTiers(tx, &d); err != nil {
-		return nil, err
-	}
-	if err := cmp.Or(wipe(tx, keyWriteLogs(d.ID)), wipe(tx, keyPacking(d.ID)), wipe(tx, keySharedPages(d.ID)), wipe(tx, keySource(d.ID))); err != nil {
-		return nil, err
-	}
-	d.Dropped = true
+	d.Dropped, d.Feed = true, false
 	store(tx, keyDrive(d.ID), &d)
 	return nil, nil
 }

@@ -53,13 +53,16 @@ func addReceipt(tx kv.Tx, source meta.DriveID, r MergeReceipt) error {
 	return nil
 }
 
-func deleteReceipts(tx kv.Tx, source meta.DriveID) error {
+func dropReceipts(tx kv.Tx, source *DriveState, key []byte) error {
+	if source.ID.IsSnapshot() {
+		return nil
+	}
 	var rec mergeReceipts
-	if _, err := load(tx, keyMergeReceipt(source), &rec); err != nil {
+	if _, err := load(tx, key, &rec); err != nil {
 		return err
 	}
-	tx.Delete(keyMergeReceipt(source))
-	return deleteDetails(tx, source, rec.list)
+	tx.Delete(key)
+	return deleteDetails(tx, source.ID, rec.list)
 }
 
 func deleteDetails(tx kv.Tx, source meta.DriveID, receipts []MergeReceipt) error {

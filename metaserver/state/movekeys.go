@@ -165,30 +165,6 @@ func (s memberSet) hasLayer(id meta.LayerID) bool {
 	return ok
 }
 
-// In these key spaces, a drive's id follows the prefix.
-const (
-	passiveSpaces = string(spaceSnapshot) + string(spaceTiers) + string(spaceLimits) + string(spaceFeed) + string(spaceFeedState) +
-		string(spaceRevoked) + string(spaceMergeReceipt)
-	activeSpaces = string(spaceDrive) + string(spaceSchedule) + string(spaceWriteLog)
-)
-
-// driveOffset returns the position of the drive's id in a passive key, or 0 if the key has none.
-func driveOffset(key []byte) int {
-	switch {
-	case strings.IndexByte(passiveSpaces, key[0]) >= 0, key[0] == history.Prefix && !bytes.HasPrefix(key, []byte(history.Heads)):
-		return 2
-	case key[0] == spaceRevokedEnd:
-		return 2 + 8 + 2
-	case key[0] == spaceCounter:
-		for _, start := range [][]byte{keyPackings(), keyAllSharedPages(), keyServices(), keyAllPushed()} {
-			if bytes.HasPrefix(key, start) {
-				return len(start)
-			}
-		}
-	}
-	return 0
-}
-
 // has reports whether a key is parked, or is a passive key of a member. A group has one move at a time, so
 // all parked keys belong to that move. If n is not 0, the answer is the same for all keys that share their
 // first n bytes with key, which lets walk skip the whole range of another drive.
@@ -196,8 +172,8 @@ func (s memberSet) has(key []byte) (ok bool, n int) {
 	if at := tree.LayerOffset(key); at > 0 && strings.IndexByte(layers.Catalog, key[0]) < 0 {
 		return s.hasLayer(meta.LayerID(binary.BigEndian.Uint64(key[at:]))), at + 8
 	}
-	if at := driveOffset(key); at > 0 && len(key) >= at+8 {
-		return s.drives[meta.DriveID(binary.BigEndian.Uint64(key[at:]))], at + 8
+	if k := driveKeyOf(key); k != nil && k.move == movedPassive && len(key) >= k.idAt+8 {
+		return s.drives[meta.DriveID(binary.BigEndian.Uint64(key[k.idAt:]))], k.idAt + 8
 	}
 	return key[0] == spaceParked, 0
 }
@@ -298,9 +274,10 @@ func (s memberSet) activeKeys(v kv.View) (keys [][]byte, open []meta.SessionID, 
 		err = cmp.Or(err, scanErr)
 	}
 	ofDrive := func(rest, _ []byte) bool { return s.drives[meta.DriveID(binary.BigEndian.Uint64(rest))] }
-	below([]byte(history.Heads), ofDrive)
-	for _, space := range []byte(activeSpaces) {
-		below(prefix(space), ofDrive)
+	for _, k := range driveKeys {
+		if k.move == movedActive {
+			below(k.prefix, ofDrive)
+		}
 	}
 	for _, first := range []byte(layers.Catalog) {
 		below([]byte{first}, func(rest, _ []byte) bool { return s.hasLayer(meta.LayerID(binary.BigEndian.Uint64(rest))) })

@@ -11,7 +11,6 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
-	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/tree"
 )
@@ -111,17 +110,13 @@ func (x *Import) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) 
 // Restorable reports whether a key holds users' data, which a restore copies.
 // The other keys describe the old cluster's servers, sessions and pending work.
 func Restorable(group uint32, key []byte) bool {
-	prefixes := [][]byte{
-		prefix(spaceDrive), prefix(spaceFeed), prefix(spaceFeedState), prefix(spaceRevoked), prefix(spaceRevokedEnd), keyLastLayer(),
-		prefix(spaceSnapshot), prefix(spaceSchedule), keyLastSnapshot(), keyPackings(), keyAllSharedPages(), prefix(spaceLimits), {history.Prefix}, prefix(spaceResidence),
-		keyGivenUp(), keySources(), keyDetaches(), keyServices(), keyAllPushed(),
-	}
+	prefixes := [][]byte{keyLastLayer(), keyLastSnapshot(), keyGivenUp()}
 	if group == 0 {
 		prefixes = [][]byte{
 			prefix(spaceDriveName), prefix(spaceOrigin), prefix(spaceRecord), prefix(spaceRecordChange),
 			keyLastDrive(), keyRecordRevision(), keyRecordForgot(),
 		}
-	} else if tree.Restorable(key) {
+	} else if k := driveKeyOf(key); tree.Restorable(key) || k != nil && k.restores == restored {
 		return true
 	}
 	return slices.ContainsFunc(prefixes, func(p []byte) bool { return bytes.HasPrefix(key, p) })

@@ -220,8 +220,7 @@ func (m *Machine) dropSnapshots(tx kv.Tx, st tree.Stamp, d *DriveState) error {
 			return err
 		}
 	}
-	tx.Delete(keySchedule(d.ID))
-	return deleteReceipts(tx, d.ID)
+	return nil
 }
 
 // SetSchedule replaces a drive's schedule. It is also the stored record.

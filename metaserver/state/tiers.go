@@ -92,8 +92,8 @@ func forgetTiers(tx kv.Tx, d meta.DriveID) { tx.Delete(keyTiers(d)) }
 // dropTiers deletes the policy of a deleted drive. That of a layered one stays as long as its
 // layer's record, for the blocks that relatives keep. A BlockOwner.Keeper may also have made
 // blocks of deleted relatives cold, so it leaves its policy to the family's root, if that has none.
-func dropTiers(tx kv.Tx, d *DriveState) error {
-	_, ok, getErr := tx.Get(keyTiers(d.ID))
+func dropTiers(tx kv.Tx, d *DriveState, key []byte) error {
+	_, ok, getErr := tx.Get(key)
 	l, err := layers.Find(tx, d.Layer)
 	if err := cmp.Or(getErr, err); err != nil || !ok {
 		return err

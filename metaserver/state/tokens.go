@@ -194,9 +194,6 @@ func sessionsThat(v kv.View, want func(*Session) bool) ([]meta.SessionID, error)
 	return list, err
 }
 
-// dropRevocations forgets those of a drive that goes. Their ends find nothing.
-func dropRevocations(tx kv.Tx, d meta.DriveID) error { return wipe(tx, key64(spaceRevoked, uint64(d))) }
-
 // FindSession reads an open session. errs.Expired: it has ended.
 func FindSession(v kv.View, id meta.SessionID) (Session, error) {
 	var s Session

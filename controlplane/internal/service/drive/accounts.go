@@ -42,11 +42,11 @@ func (c relay) grantFiles(ctx context.Context, call *remote.GrantCall) (g remote
 	g.Seconds = int(accountTokenLife.Seconds())
 	// As in Grant, the loop ends once the permissions are unchanged after the token was issued.
 	for issuedFor := (*resource)(nil); ; {
-		r, clusterName, err := c.openVersion(ctx, c.req, call.Drive, readSomeFiles)
+		r, clusterName, err := c.openVersion(ctx, c.req, call.Drive, toUseFiles)
 		if err != nil || issuedFor != nil && issuedFor.UID == r.UID && issuedFor.Generation == r.Generation {
 			return g, err
 		}
-		granted, err := c.allowed(ctx, c.req, r, readSomeFiles)
+		granted, err := c.allowed(ctx, c.req, r, toUseFiles)
 		if err != nil {
 			return g, err
 		}

@@ -13,16 +13,6 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// What a request may need of a drive.
-var (
-	readSome   = access{mode: meta.ReadOnly} // at any path
-	writeAll   = access{path: "/", mode: meta.ReadWrite}
-	readFiles  = access{path: "/", mode: meta.ReadOnly, files: true}
-	writeFiles = access{path: "/", mode: meta.ReadWrite, files: true}
-
-	readSomeFiles = access{mode: meta.ReadOnly, files: true}
-)
-
 // authorize refuses a caller that could not mount the drive with the needed access. Members manage
 // drives, so permissions bind them only where files are shown or changed, and administrators nowhere.
 func (s *Service) authorize(ctx context.Context, req *api.Request, r *resource, need access) error {
@@ -33,7 +23,7 @@ func (s *Service) authorize(ctx context.Context, req *api.Request, r *resource, 
 // allowed is authorize, and also returns all that the caller may do.
 func (s *Service) allowed(ctx context.Context, req *api.Request, r *resource, need access) (access, error) {
 	if role := req.Principal.Role; role == identity.RoleAdmin || role == identity.RoleMember && !need.files {
-		return writeAll, nil
+		return access{path: "/", mode: meta.ReadWrite}, nil
 	}
 	w, err := asWorkload(ctx, s.Workloads, req.Principal, r)
 	if err != nil {
@@ -52,14 +42,6 @@ func asWorkload(ctx context.Context, running Workloads, who identity.Principal, 
 
 func accountAsWorkload(who identity.Principal, r *resource) Workload {
 	return Workload{Workspace: who.Workspace, Type: strings.ReplaceAll(string(who.Kind), "_", "-"), Name: who.Name, Region: r.Spec.Region}
-}
-
-// mergeAccess returns what a merge needs of a fork and of its parent. An update is the reverse.
-func mergeAccess(update bool) (fork, parent access) {
-	if update {
-		return writeFiles, readFiles
-	}
-	return readFiles, writeFiles
 }
 
 // accessOf returns what a workload may do with a drive, or errs.Access if that is less than it needs.

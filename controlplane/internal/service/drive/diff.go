@@ -101,7 +101,7 @@ func (s *Service) openAuthor(ctx context.Context, req *api.Request, name string)
 	if q := req.Query; q.Get("by") == "" || q.Get("from") != "" || q.Get("side") == "parent" {
 		return d, errs.E("", errs.Invalid, "since and until need by, and by cannot be combined with from or side", nil)
 	}
-	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, selectionIn(req, name))
+	r, sel, err := s.openSelection(ctx, req, toRead, selectionIn(req, name))
 	if err != nil {
 		return d, err
 	}
@@ -120,7 +120,7 @@ func (s *Service) openComparison(ctx context.Context, req *api.Request, name str
 		return c, err
 	}
 	c.Meta, c.Call.Path = s.Meta, meta.RawPath(name)
-	need := access{path: name, mode: meta.ReadOnly, files: true}
+	need := toRead(name)
 	var r *resource
 	if r, c.To, err = s.openVersion(ctx, req, req.Path["driveName"], need); err != nil {
 		return c, err

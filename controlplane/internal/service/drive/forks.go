@@ -134,7 +134,7 @@ func (s *Service) forkRoutes() []api.Route {
 }
 
 func (s *Service) fork(ctx context.Context, req *api.Request) (any, error) {
-	parent, err := s.open(ctx, req, writeAll)
+	parent, err := s.open(ctx, req, toFork)
 	if err != nil {
 		return nil, err
 	}
@@ -182,7 +182,7 @@ func ForkAs(ctx context.Context, s *Service, who identity.Principal, parent meta
 
 // mergeHandler answers a merge of a fork into its parent, or an update, which is the reverse.
 func (s *Service) mergeHandler(update bool) func(context.Context, *api.Request) (any, error) {
-	forkAccess, parentAccess := mergeAccess(update)
+	forkAccess, parentAccess := toMerge(update)
 	return func(ctx context.Context, req *api.Request) (any, error) {
 		in := req.Body.(*DriveMerge)
 		fork, err := s.open(ctx, req, forkAccess)
@@ -245,7 +245,7 @@ func renderMerge(target string, r meta.MergeReply) MergeResult {
 }
 
 func (s *Service) family(ctx context.Context, req *api.Request) (any, error) {
-	r, err := s.open(ctx, req, readSome)
+	r, err := s.open(ctx, req, toDescribe)
 	if err != nil {
 		return nil, err
 	}

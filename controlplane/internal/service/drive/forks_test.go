@@ -68,6 +68,7 @@ func TestForks(t *testing.T) {
 	t.Run("permissions", func(t *testing.T) { newFamily(t, s).permissions() })
 	t.Run("workspaces", func(t *testing.T) { newFamily(t, s).workspaces() })
 	t.Run("relay", func(t *testing.T) { newFamily(t, s).relayedCalls() })
+	t.Run("settings", func(t *testing.T) { newFamily(t, s).everySetting() })
 	t.Run("list", func(t *testing.T) { newFamily(t, s).listedBelowParents() })
 	t.Run("requests", func(t *testing.T) { newFamily(t, s).requests() })
 	t.Run("lifetime", func(t *testing.T) { newFamily(t, s).lifetime() })

@@ -152,29 +152,23 @@ func selectionIn(req *api.Request, path string) selectionText {
 }
 
 // openSelection returns the request's drive, and a selection that is confined to the caller's subtree.
-func (s *Service) openSelection(ctx context.Context, req *api.Request, mode meta.MountMode, in selectionText) (*resource, meta.Selection, error) {
-	sel := meta.Selection{By: s.viaInCluster(req.Workspace, in.by)}
-	r, err := s.open(ctx, req, readSome)
+func (s *Service) openSelection(ctx context.Context, req *api.Request, need func(path string) access, in selectionText) (*resource, meta.Selection, error) {
+	sel := meta.Selection{By: s.viaInCluster(req.Workspace, in.by), Path: meta.RawPath(in.path)}
+	r, err := s.open(ctx, req, toDescribe)
+	if err == nil {
+		err = s.confine(ctx, req, r, need, &sel.Root, &sel.Path)
+	}
 	if err != nil {
 		return nil, sel, err
 	}
-	all, err := s.allowed(ctx, req, r, readSomeFiles)
-	if err != nil {
-		return nil, sel, err
-	}
-	name, pathErr := cleanPath(cmp.Or(in.path, all.path))
-	sel.Root, sel.Path = meta.RawPath(all.path), meta.RawPath(name)
 	var sinceErr error
 	sel.Since, sel.SinceID, sinceErr = parseTimeOrID("since", in.since)
 	sel.Until, sel.UntilID, err = parseTimeOrID("until", in.until)
-	if err := cmp.Or(pathErr, sinceErr, err); err != nil {
-		return nil, sel, err
-	}
-	return r, sel, s.authorize(ctx, req, r, access{path: name, mode: mode, files: true})
+	return r, sel, cmp.Or(sinceErr, err)
 }
 
 func (s *Service) retention(ctx context.Context, req *api.Request) (any, error) {
-	r, err := s.open(ctx, req, readSome)
+	r, err := s.open(ctx, req, toDescribe)
 	if err != nil {
 		return nil, err
 	}
@@ -200,7 +194,7 @@ func (s *Service) setRetention(ctx context.Context, req *api.Request) (any, erro
 	} else if keep == 0 && in.MaxBytes != nil && *in.MaxBytes > 0 {
 		return nil, errs.E("", errs.Invalid, "a keep of 0 deletes the history with its limit; leave out maxBytes", nil)
 	}
-	r, err := s.open(ctx, req, writeFiles)
+	r, err := s.open(ctx, req, toManageHistory)
 	if err == nil {
 		err = s.Meta.Timeline(s.info(r).Name).SetKeep(ctx, keep)
 	}
@@ -219,7 +213,7 @@ func (s *Service) log(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil || limit < 1 || limit > meta.MaxTimelinePage {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("limit must be an integer from 1 to %d", meta.MaxTimelinePage), nil)
 	}
-	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, selectionIn(req, q.Get("path")))
+	r, sel, err := s.openSelection(ctx, req, toRead, selectionIn(req, q.Get("path")))
 	if err != nil {
 		return nil, err
 	}
@@ -233,7 +227,7 @@ func (s *Service) log(ctx context.Context, req *api.Request) (any, error) {
 
 func (s *Service) undo(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*DriveUndo)
-	r, sel, err := s.openSelection(ctx, req, meta.ReadWrite, selectionText{in.By, in.Since, in.Until, in.Path})
+	r, sel, err := s.openSelection(ctx, req, toWrite, selectionText{in.By, in.Since, in.Until, in.Path})
 	if err != nil {
 		return nil, err
 	}
@@ -244,7 +238,7 @@ func (s *Service) undo(ctx context.Context, req *api.Request) (any, error) {
 
 func (s *Service) redo(ctx context.Context, req *api.Request) (any, error) {
 	in := req.Body.(*DriveRedo)
-	r, sel, err := s.openSelection(ctx, req, meta.ReadWrite, selectionText{})
+	r, sel, err := s.openSelection(ctx, req, toWrite, selectionText{})
 	if err != nil {
 		return nil, err
 	}
@@ -261,21 +255,11 @@ func (s *Service) restore(ctx context.Context, req *api.Request) (any, error) {
 	} else if in.At == "" || in.Path == "" {
 		return nil, errs.E("", errs.Invalid, "a restore needs path and at", nil)
 	}
-	r, sel, err := s.openSelection(ctx, req, meta.ReadWrite, selectionText{path: in.Path})
+	r, sel, err := s.openSelection(ctx, req, toWrite, selectionText{path: in.Path})
 	if err != nil {
 		return nil, err
 	}
 	return s.revert(ctx, req, r, in.RevertOptions, meta.RevertCall{Selection: sel, At: at, AtID: id, Exact: in.Exact, Prefer: meta.MergeTheirs, DryRun: in.DryRun, Force: in.Force})
-}
-
-// authorizeRevert checks the rights that a call needs besides write access to its path.
-func (s *Service) authorizeRevert(ctx context.Context, req *api.Request, r *resource, call *meta.RevertCall) error {
-	if !call.IsRestore() || call.By != "" || call.Redo { // an undo follows files that others have moved, also out of a subtree
-		return s.authorize(ctx, req, r, writeFiles)
-	} else if call.Gitignore { // which reads files above the path
-		return s.authorize(ctx, req, r, access{path: "/", mode: meta.ReadOnly, files: true})
-	}
-	return nil
 }
 
 // revert runs an undo, a restore or a redo.

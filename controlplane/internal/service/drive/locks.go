@@ -18,7 +18,7 @@ func (s *Service) lockRoutes() []api.Route {
 }
 
 func (s *Service) locks(ctx context.Context, req *api.Request) (any, error) {
-	r, sel, err := s.openSelection(ctx, req, meta.ReadOnly, selectionText{path: req.Query.Get("path")})
+	r, sel, err := s.openSelection(ctx, req, toRead, selectionText{path: req.Query.Get("path")})
 	if err != nil {
 		return nil, err
 	}
@@ -26,7 +26,7 @@ func (s *Service) locks(ctx context.Context, req *api.Request) (any, error) {
 }
 
 func (c relay) listLocks(ctx context.Context, call *meta.LocksCall) (meta.LocksReply, error) {
-	r, err := c.confine(ctx, call.Drive, meta.ReadOnly, &call.Root, &call.Path)
+	r, err := c.confined(ctx, call.Drive, toRead, &call.Root, &call.Path)
 	if err != nil {
 		return meta.LocksReply{}, err
 	}

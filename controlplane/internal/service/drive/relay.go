@@ -16,8 +16,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// relay makes the metadata calls of a command line on behalf of an account. Each handler checks what the
-// REST route for the same operation checks, and translates drive names between workspace and cluster.
+// relay makes the metadata calls of a command line on behalf of an account. Each handler checks the access that
+// operations.go declares, and translates drive names between workspace and cluster.
 type relay struct {
 	*Service
 	req    *api.Request
@@ -47,6 +47,7 @@ var relayed = map[string]relayHandler{
 	meta.CallDeleteSnapshot: typed(relay.dropSnapshot),
 	meta.CallSetSchedule:    typed(relay.scheduleSnapshots),
 	meta.CallSetHistory:     typed(relay.keepHistory),
+	meta.CallSetSettings:    typed(relay.changeSettings),
 	meta.CallSetSharedPages: typed(relay.sharePages),
 	meta.CallLimitHistory:   typed(relay.limitHistory),
 	meta.CallRollbackDrive:  typed(relay.rollBack),

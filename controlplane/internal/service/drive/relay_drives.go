@@ -21,7 +21,7 @@ func (c relay) clusterVersion(ctx context.Context, _ *meta.MapCall) (meta.MapRep
 }
 
 func (c relay) findDrive(ctx context.Context, call *meta.DriveCall) (d meta.DriveInfo, _ error) {
-	_, clusterName, err := c.openVersion(ctx, c.req, call.Name, readSome)
+	_, clusterName, err := c.openVersion(ctx, c.req, call.Name, toDescribe)
 	if err == nil {
 		d, err = c.Cluster.Find(ctx, clusterName)
 	}
@@ -70,7 +70,7 @@ func (c relay) groupUsage(ctx context.Context, call *meta.GroupCall) (reply meta
 	}
 	for id := range c.names { // a snapshot has its own ID
 		if id := meta.DriveID(id); id.IsSnapshot() {
-			if _, err := c.byID(ctx, id, readSome); err != nil {
+			if _, err := c.byID(ctx, id, toDescribe); err != nil {
 				return reply, err
 			}
 			ids[id] = true
@@ -80,7 +80,7 @@ func (c relay) groupUsage(ctx context.Context, call *meta.GroupCall) (reply meta
 }
 
 func (c relay) driveUsage(ctx context.Context, call *meta.GroupCall) (reply meta.GroupReply, _ error) {
-	if _, err := c.byID(ctx, call.Drive, readSome); err != nil {
+	if _, err := c.byID(ctx, call.Drive, toDescribe); err != nil {
 		return reply, err
 	}
 	group, err := c.Meta.Group(ctx, meta.GroupCall{Group: call.Group, Drive: call.Drive})
@@ -118,11 +118,11 @@ func (c relay) lifetimes(ctx context.Context, call *remote.LifetimesCall) (map[m
 
 // dirQuotas leaves out the directories that the account may not read.
 func (c relay) dirQuotas(ctx context.Context, call *meta.GroupDriveCall) (reply meta.DirQuotasReply, _ error) {
-	r, err := c.byID(ctx, call.Drive, readSome)
+	r, err := c.byID(ctx, call.Drive, toDescribe)
 	if err != nil {
 		return reply, err
 	}
-	granted, err := c.allowed(ctx, c.req, r, readSomeFiles)
+	granted, err := c.allowed(ctx, c.req, r, toUseFiles)
 	if errs.Is(err, errs.Access) {
 		return reply, nil
 	} else if err != nil {
@@ -144,7 +144,7 @@ func (c relay) createDrive(ctx context.Context, call *meta.DriveCall) (meta.Driv
 // deleteDrive refuses a mounted drive unless the call forces it, which the REST route always does.
 func (c relay) deleteDrive(ctx context.Context, call *meta.DriveCall) (reply meta.Empty, _ error) {
 	c.req.Path = map[string]string{"driveName": call.Name}
-	r, err := c.open(ctx, c.req, writeAll)
+	r, err := c.open(ctx, c.req, toDelete)
 	if err != nil {
 		return reply, err
 	}
@@ -162,7 +162,7 @@ func (c relay) forkDrive(ctx context.Context, call *meta.ForkCall) (meta.DriveIn
 	if err := meta.CheckSnapshotName(snapshot); atSnapshot && err != nil {
 		return meta.DriveInfo{}, err
 	}
-	parent, _, err := c.openVersion(ctx, c.req, call.From, writeAll)
+	parent, _, err := c.openVersion(ctx, c.req, call.From, toFork)
 	if err == nil {
 		_, err = ForkAs(ctx, c.Service, c.req.Principal, c.info(parent), DriveFork{TargetName: call.Name, SnapshotID: snapshot})
 	}
@@ -174,7 +174,7 @@ func (c relay) forkDrive(ctx context.Context, call *meta.ForkCall) (meta.DriveIn
 
 // driveFamily leaves out relatives in other workspaces, and the operator's buckets.
 func (c relay) driveFamily(ctx context.Context, call *meta.HistoryCall) (h meta.DriveHistory, _ error) {
-	r, err := c.byID(ctx, call.Drive, readSome)
+	r, err := c.byID(ctx, call.Drive, toDescribe)
 	if err != nil {
 		return h, err
 	}
@@ -201,7 +201,7 @@ func (c relay) driveFamily(ctx context.Context, call *meta.HistoryCall) (h meta.
 
 // driveSource tells whether a drive's data is in a bucket, but not in which: the bucket is the operator's.
 func (c relay) driveSource(ctx context.Context, call *meta.SourceCall) (meta.SourceReply, error) {
-	reply, err := forwardIf[meta.SourceReply](ctx, c, readSome, call.Drive, &call.Group, call)
+	reply, err := forwardIf[meta.SourceReply](ctx, c, toDescribe, call.Drive, &call.Group, call)
 	if reply.Source != nil {
 		reply.Source.Location, reply.Source.Mirror, reply.Source.Service = "", 0, meta.DriveSource{}.Service
 	}
@@ -211,25 +211,21 @@ func (c relay) driveSource(ctx context.Context, call *meta.SourceCall) (meta.Sou
 
 func (c relay) takeSnapshot(ctx context.Context, call *meta.SnapshotCall) (meta.SnapshotInfo, error) {
 	call.Note = ""
-	return forwardIf[meta.SnapshotInfo](ctx, c, writeAll, call.Drive, &call.Group, call)
+	return forwardIf[meta.SnapshotInfo](ctx, c, toManageSnapshots, call.Drive, &call.Group, call)
 }
 
 func (c relay) dropSnapshot(ctx context.Context, call *meta.SnapshotCall) (meta.Empty, error) {
-	return forwardIf[meta.Empty](ctx, c, writeAll, call.Drive, &call.Group, call)
+	return forwardIf[meta.Empty](ctx, c, toManageSnapshots, call.Drive, &call.Group, call)
 }
 
 func (c relay) scheduleSnapshots(ctx context.Context, call *meta.ScheduleCall) (meta.Empty, error) {
-	return forwardIf[meta.Empty](ctx, c, writeAll, call.Drive, &call.Group, call)
+	return forwardIf[meta.Empty](ctx, c, toManageSnapshots, call.Drive, &call.Group, call)
 }
 
 func (c relay) keepHistory(ctx context.Context, call *meta.SetHistoryCall) (meta.Empty, error) {
-	return forwardIf[meta.Empty](ctx, c, writeFiles, call.Drive, &call.Group, call)
+	return forwardIf[meta.Empty](ctx, c, toManageHistory, call.Drive, &call.Group, call)
 }
 
 func (c relay) limitHistory(ctx context.Context, call *meta.LimitHistoryCall) (meta.Empty, error) {
-	return forwardIf[meta.Empty](ctx, c, writeFiles, call.Drive, &call.Group, call)
-}
-
-func (c relay) sharePages(ctx context.Context, call *meta.SharedPagesCall) (meta.Empty, error) {
-	return forwardIf[meta.Empty](ctx, c, writeAll, call.Drive, &call.Group, call)
+	return forwardIf[meta.Empty](ctx, c, toManageHistory, call.Drive, &call.Group, call)
 }

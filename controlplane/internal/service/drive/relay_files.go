@@ -29,7 +29,7 @@ func (c relay) cancelChange(context.Context, *meta.Empty) (meta.Empty, error) {
 }
 
 func (c relay) rollBack(ctx context.Context, call *meta.SnapshotCall) (meta.MergeReply, error) {
-	r, err := c.byID(ctx, call.Drive, writeFiles)
+	r, err := c.byID(ctx, call.Drive, toRollBack)
 	if err != nil {
 		return meta.MergeReply{}, err
 	}
@@ -39,7 +39,7 @@ func (c relay) rollBack(ctx context.Context, call *meta.SnapshotCall) (meta.Merg
 
 func (c relay) merge(ctx context.Context, call *meta.MergeCall) (reply meta.MergeReply, _ error) {
 	update := call.Options != nil && call.Options.Update
-	forkAccess, parentAccess := mergeAccess(update)
+	forkAccess, parentAccess := toMerge(update)
 	fork, err := c.byID(ctx, call.Drive, forkAccess)
 	if err != nil {
 		return reply, err
@@ -56,39 +56,24 @@ func (c relay) merge(ctx context.Context, call *meta.MergeCall) (reply meta.Merg
 }
 
 func (c relay) progress(ctx context.Context, call *meta.ProgressCall) (meta.Progress, error) {
-	p, err := forwardIf[meta.Progress](ctx, c, readSome, call.Drive, &call.Group, call)
+	p, err := forwardIf[meta.Progress](ctx, c, toDescribe, call.Drive, &call.Group, call)
 	if p.Obstacle != "" { // it may name files and users that the account must not see
 		p.Obstacle = "programs use files that would change"
 	}
 	return p, err
 }
 
-// confine limits a selection to the account's subtree, which is also the default for its path. The
-// client may choose a narrower root, as `agentdrive mcp` does.
-func (c relay) confine(ctx context.Context, id meta.DriveID, mode meta.MountMode, root, name *meta.RawPath) (*resource, error) {
-	r, err := c.byID(ctx, id, readSome)
+// confined is byID for a call with a selection.
+func (c relay) confined(ctx context.Context, id meta.DriveID, need func(path string) access, root, name *meta.RawPath) (*resource, error) {
+	r, err := c.byID(ctx, id, toDescribe)
 	if err != nil {
 		return nil, err
 	}
-	granted, err := c.allowed(ctx, c.req, r, readSomeFiles)
-	if err != nil {
-		return nil, err
-	}
-	for _, p := range []*meta.RawPath{root, name} {
-		clean, err := cleanPath(cmp.Or(string(*p), string(*root), granted.path))
-		if err != nil {
-			return nil, err
-		}
-		if err := c.authorize(ctx, c.req, r, access{path: clean, mode: mode, files: true}); err != nil {
-			return nil, err
-		}
-		*p = meta.RawPath(clean)
-	}
-	return r, nil
+	return r, c.confine(ctx, c.req, r, need, root, name)
 }
 
 func (c relay) revert(ctx context.Context, call *meta.RevertCall) (meta.MergeReply, error) {
-	r, err := c.confine(ctx, call.Drive, meta.ReadWrite, &call.Root, &call.Path)
+	r, err := c.confined(ctx, call.Drive, toWrite, &call.Root, &call.Path)
 	if err == nil {
 		err = c.authorizeRevert(ctx, c.req, r, call)
 	}
@@ -102,7 +87,7 @@ func (c relay) revert(ctx context.Context, call *meta.RevertCall) (meta.MergeRep
 }
 
 func (c relay) timeline(ctx context.Context, call *meta.TimelineCall) (meta.TimelineReply, error) {
-	r, err := c.confine(ctx, call.Drive, meta.ReadOnly, &call.Root, &call.Path)
+	r, err := c.confined(ctx, call.Drive, toRead, &call.Root, &call.Path)
 	if err != nil {
 		return meta.TimelineReply{}, err
 	}
@@ -116,7 +101,7 @@ func (c relay) timeline(ctx context.Context, call *meta.TimelineCall) (meta.Time
 
 func (c relay) compare(ctx context.Context, call *meta.DiffCall) (page meta.DiffReply, _ error) {
 	root := call.Root
-	r, err := c.confine(ctx, call.To.Drive, meta.ReadOnly, &root, &call.Path)
+	r, err := c.confined(ctx, call.To.Drive, toRead, &root, &call.Path)
 	if err != nil {
 		return page, err
 	}
@@ -129,13 +114,13 @@ func (c relay) compare(ctx context.Context, call *meta.DiffCall) (page meta.Diff
 		paths = append(paths, cmp.Or(string(call.Root), "/"))
 	}
 	for _, name := range paths {
-		if err := c.authorizeSides(ctx, r, call, access{path: name, mode: meta.ReadOnly, files: true}); err != nil {
+		if err := c.authorizeSides(ctx, r, call, toRead(name)); err != nil {
 			return page, err
 		}
 	}
 	if call.FoldRoot != "" { // folding reads .gitignore files from there down
 		call.FoldRoot = root
-		if c.authorizeSides(ctx, r, call, access{path: string(root), mode: meta.ReadOnly, files: true}) != nil {
+		if c.authorizeSides(ctx, r, call, toRead(string(root))) != nil {
 			call.FoldRoot = call.Path
 		}
 	}
@@ -163,9 +148,9 @@ func (c relay) readFile(ctx context.Context, call *meta.ReadFileCall) (reply met
 		return reply, err
 	}
 	call.Path = []byte(name)
-	need := access{path: name, mode: meta.ReadOnly, files: true}
+	need := toRead(name)
 	if call.Past != nil { // it names an inode, which could be anywhere
-		need = readFiles
+		need = toRead("/")
 	}
 	r, err := c.byID(ctx, call.Version.Drive, need)
 	if err == nil && call.MergeBase {
@@ -180,7 +165,7 @@ func (c relay) readFile(ctx context.Context, call *meta.ReadFileCall) (reply met
 // feed follows the rules that the servers have for a token, since they trust the control plane's calls.
 func (c relay) feed(ctx context.Context, call *meta.FeedCall) (reply meta.FeedReply, _ error) {
 	root, name := meta.RawPath(""), meta.RawPath(call.Path)
-	r, err := c.confine(ctx, call.Drive, meta.ReadOnly, &root, &name)
+	r, err := c.confined(ctx, call.Drive, toRead, &root, &name)
 	if err != nil {
 		return reply, err
 	}
@@ -189,7 +174,7 @@ func (c relay) feed(ctx context.Context, call *meta.FeedCall) (reply meta.FeedRe
 		return reply, err
 	}
 	// The call may have waited while the permissions changed.
-	if _, err := c.byID(ctx, call.Drive, access{path: call.Path, mode: meta.ReadOnly, files: true}); err != nil {
+	if _, err := c.byID(ctx, call.Drive, toRead(call.Path)); err != nil {
 		return reply, err
 	}
 	// The client chooses Root, so it must still be what the path names.

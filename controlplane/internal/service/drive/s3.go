@@ -29,7 +29,7 @@ func (e *S3) stateOf(req *api.Request, r *resource) PublicState {
 }
 
 func (s *Service) bucketToken(ctx context.Context, req *api.Request, r *resource) (string, error) {
-	if err := s.authorize(ctx, req, r, readSome); err != nil {
+	if err := s.authorize(ctx, req, r, toDescribe); err != nil {
 		return "", err
 	}
 	if s.S3 == nil {
@@ -89,6 +89,6 @@ func (s *Service) bucketAccess(ctx context.Context, who S3Caller, r *resource) (
 	if err != nil {
 		return BucketAccess{}, err
 	}
-	a, err := s.accessOf(w, r, readSome)
+	a, err := s.accessOf(w, r, toDescribe)
 	return BucketAccess{Name: r.Name, Drive: s.info(r), Path: a.path, Mode: a.mode}, err
 }

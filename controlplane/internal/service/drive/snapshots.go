@@ -72,7 +72,7 @@ func renderSchedule(s meta.Schedule) SnapshotSchedule {
 }
 
 func (s *Service) createSnapshot(ctx context.Context, req *api.Request) (any, error) {
-	r, err := s.open(ctx, req, writeAll)
+	r, err := s.open(ctx, req, toManageSnapshots)
 	if err != nil {
 		return nil, err
 	}
@@ -81,7 +81,7 @@ func (s *Service) createSnapshot(ctx context.Context, req *api.Request) (any, er
 }
 
 func (s *Service) listSnapshots(ctx context.Context, req *api.Request) (any, error) {
-	r, err := s.open(ctx, req, readSome)
+	r, err := s.open(ctx, req, toDescribe)
 	if err != nil {
 		return nil, err
 	}
@@ -90,7 +90,7 @@ func (s *Service) listSnapshots(ctx context.Context, req *api.Request) (any, err
 }
 
 func (s *Service) deleteSnapshot(ctx context.Context, req *api.Request) (any, error) {
-	r, err := s.open(ctx, req, writeAll)
+	r, err := s.open(ctx, req, toManageSnapshots)
 	if err != nil {
 		return nil, err
 	}
@@ -103,7 +103,7 @@ func (s *Service) deleteSnapshot(ctx context.Context, req *api.Request) (any, er
 }
 
 func (s *Service) rollback(ctx context.Context, req *api.Request) (any, error) {
-	r, err := s.open(ctx, req, writeFiles)
+	r, err := s.open(ctx, req, toRollBack)
 	if err != nil {
 		return nil, err
 	}
@@ -127,7 +127,7 @@ func (s *Service) setSchedule(ctx context.Context, req *api.Request) (any, error
 	if every == 0 && in.Keep != nil {
 		return nil, errs.E("", errs.Invalid, "keep has no effect when every is 0; leave it out", nil)
 	}
-	r, err := s.open(ctx, req, writeAll)
+	r, err := s.open(ctx, req, toManageSnapshots)
 	if err != nil {
 		return nil, err
 	}

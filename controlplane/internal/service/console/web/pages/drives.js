@@ -120,8 +120,15 @@ const Activity = ({ name }) => html`
     <//>`}
   <//>`;
 
+// settingFacts shows {"shared_pages": true} as "Shared pages: on".
+const settingFacts = (settings) => Object.fromEntries(Object.entries(settings).map(([name, value]) => [
+  name[0].toUpperCase() + name.slice(1).replaceAll("_", " "), value === true ? "on" : value,
+]));
+
 const Settings = ({ drive }) => html`
-  <${Details} of=${drive} facts=${{ Region: drive.spec.region, Expires: expiry(drive), "External ID": drive.metadata.externalId }} />
+  <${Loaded} query=${useQuery(path`/drives/${drive.metadata.name}/settings`)}>${(settings) => html`
+    <${Details} of=${drive} facts=${{ Region: drive.spec.region, Expires: expiry(drive), "External ID": drive.metadata.externalId, ...settingFacts(settings) }} />`}
+  <//>
   <${Card} title="Permissions">
     <${Table} rows=${drive.spec.permissions ?? []} empty=${html`<${Empty} title="No rules">Every workload of the workspace can read and write.<//>`} columns=${[
       { title: "Workloads with labels", cell: (p) => labels(p.labels) || "All" },
