@@ -60,7 +60,7 @@ lint: ## formatting, vet, staticcheck, modules, generated files, alert rules
 
 check: lint ## make lint, and the tests of import rules, compatibility and macOS
 	CGO_ENABLED=0 $(GO) test -count=1 -run . ./internal/testing/arch
-	CGO_ENABLED=0 $(GO) test -count=1 -run '^TestReleasedCommandLine$$' ./cmd/internal/cli
+	CGO_ENABLED=0 $(GO) test -count=1 -run '^TestReleasedCommandLine$$' ./cmd/internal/cli/root
 
 test: ## unit tests and one real cluster, as far as this host allows; needs only Go
 	@scripts/test quick

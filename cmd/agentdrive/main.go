@@ -15,6 +15,7 @@ import (
 	"golang.org/x/term"
 
 	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/cli/root"
 	"agentdrive/cmd/internal/release"
 	"agentdrive/internal/obs"
 )
@@ -43,5 +44,5 @@ func run() int {
 	if info, err := os.Stdin.Stat(); err == nil && info.Mode()&os.ModeCharDevice == 0 {
 		app.Stdin = os.Stdin
 	}
-	return app.RunAs(ctx, filepath.Base(os.Args[0]), os.Args[1:])
+	return root.RunAs(ctx, &app, filepath.Base(os.Args[0]), os.Args[1:])
 }

@@ -1,5 +1,6 @@
-// Package cli is the command line of agentdrive: the command table, the cobra
-// tree and the reference that are built from it, and the commands.
+// Package cli is what all commands of agentdrive stand on: their description, flags and values,
+// output, exit codes, and the ways to a cluster or an account. The commands are in the packages
+// below, one for each group of `agentdrive --help`, and package root assembles them.
 //
 // # Rules that scripts rely on
 //
@@ -20,5 +21,3 @@
 // cluster.RunFunc, mountd.ServeFunc) and print. Package main supplies what
 // stands behind the interfaces.
 package cli
-
-//go:generate go run ./gen ../../../docs/reference/cli.md

@@ -21,8 +21,8 @@ const (
 	ExitDegraded    = 7 // status only
 )
 
-// exitMeanings is the table of the documentation.
-var exitMeanings = []string{
+// ExitMeanings is the table of the documentation.
+var ExitMeanings = []string{
 	"success", "failure", "usage error", "not found", "already exists, or in use",
 	"unavailable, or timed out", "refused", "degraded (`status` only)",
 }
@@ -61,9 +61,9 @@ func ExitCode(err error) int {
 	return ExitFailed
 }
 
-// hope tells whether a server that ended with code may do better when it is
+// Restartable tells whether a server that ended with code may do better when it is
 // started again, and if not, what kind of refusal that was.
-func hope(code int) (kind errs.Kind, ok bool) {
+func Restartable(code int) (kind errs.Kind, ok bool) {
 	switch code {
 	case ExitUsage:
 		return errs.Usage, false
@@ -75,13 +75,14 @@ func hope(code int) (kind errs.Kind, ok bool) {
 	return errs.Other, true
 }
 
-// degraded ends `status` with ExitDegraded; its report is printed already.
-type degraded struct{}
+// Degraded ends `status` with ExitDegraded; its report is printed already.
+type Degraded struct{}
 
-func (degraded) Error() string { return "degraded" }
+// Error implements error.
+func (Degraded) Error() string { return "degraded" }
 
-// errorJSON is the shape of errors under --json.
-type errorJSON struct {
+// ErrorJSON is the shape of errors under --json.
+type ErrorJSON struct {
 	Error string `json:"error"`
 	Kind  string `json:"kind"`
 	Hint  string `json:"hint"`
@@ -101,10 +102,11 @@ func errorText(err error) string {
 	return err.Error()
 }
 
-func printError(w io.Writer, err error, asJSON bool) {
+// PrintError writes an error and its hint.
+func PrintError(w io.Writer, err error, asJSON bool) {
 	hint := errs.HintOf(err)
 	if asJSON {
-		b, jerr := json.Marshal(errorJSON{Error: errorText(err), Kind: errs.KindOf(err).String(), Hint: hint})
+		b, jerr := json.Marshal(ErrorJSON{Error: errorText(err), Kind: errs.KindOf(err).String(), Hint: hint})
 		if jerr == nil {
 			fmt.Fprintln(w, string(b))
 			return
@@ -115,3 +117,10 @@ func printError(w io.Writer, err error, asJSON bool) {
 		fmt.Fprintln(w, "  hint:", hint)
 	}
 }
+
+// Exited ends the program with the exit code of a command in a sandbox, whose
+// output says the rest.
+type Exited int
+
+// Error implements error.
+func (e Exited) Error() string { return fmt.Sprintf("exit code %d", int(e)) }

@@ -22,36 +22,36 @@ type Flag struct {
 	Hidden  bool   // between our own processes
 }
 
-// envPrefix begins our environment variables.
-const envPrefix = "AGENTDRIVE_"
+// EnvPrefix begins our environment variables.
+const EnvPrefix = "AGENTDRIVE_"
 
 // Env is the flag's environment variable, or "".
 func (f Flag) Env() string {
 	if f.NoEnv || f.Hidden {
 		return ""
 	}
-	return envPrefix + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
+	return EnvPrefix + strings.ToUpper(strings.ReplaceAll(f.Name, "-", "_"))
 }
 
-// flagValue is a flag in one command line. It implements pflag.Value.
-type flagValue struct {
+// FlagValue is a flag in one command line. It implements pflag.Value.
+type FlagValue struct {
 	Flag
-	given   []string // on the command line
-	fromEnv bool
+	Texts   []string // on the command line
+	FromEnv bool
 }
 
 // Set implements pflag.Value. It leaves the parsing to complete, so that a bad value
 // does not get in the way of help and completion.
-func (v *flagValue) Set(text string) error {
-	v.given = append(v.given, text)
+func (v *FlagValue) Set(text string) error {
+	v.Texts = append(v.Texts, text)
 	return nil
 }
 
 // String implements pflag.Value.
-func (v *flagValue) String() string { return v.To.text() }
+func (v *FlagValue) String() string { return v.To.Text() }
 
 // Type implements pflag.Value. Help shows it as the placeholder.
-func (v *flagValue) Type() string {
+func (v *FlagValue) Type() string {
 	if v.To.Type == Bool {
 		return "bool"
 	}
@@ -60,26 +60,26 @@ func (v *flagValue) Type() string {
 
 // complete sets the variable from the default, from env ("K=V") and from the command
 // line. The last of these wins.
-func (v *flagValue) complete(env []string) (err error) {
+func (v *FlagValue) complete(env []string) (err error) {
 	if v.Given != nil {
-		*v.Given = len(v.given) > 0
+		*v.Given = len(v.Texts) > 0
 	}
-	if text := lookupEnv(env, v.Env()); text != "" {
-		v.fromEnv = true
-		err = v.To.set(v.Env(), text)
+	if text := LookupEnv(env, v.Env()); text != "" {
+		v.FromEnv = true
+		err = v.To.Set(v.Env(), text)
 	} else if v.Default != "" {
-		err = v.To.set("--"+v.Name, v.Default)
+		err = v.To.Set("--"+v.Name, v.Default)
 	}
-	for _, text := range v.given {
+	for _, text := range v.Texts {
 		if err == nil {
-			err = v.To.set("--"+v.Name, text)
+			err = v.To.Set("--"+v.Name, text)
 		}
 	}
 	return err
 }
 
-// lookupEnv returns the last value of a variable that is not empty.
-func lookupEnv(env []string, name string) (value string) {
+// LookupEnv returns the last value of a variable that is not empty.
+func LookupEnv(env []string, name string) (value string) {
 	for _, kv := range env {
 		if text, ok := strings.CutPrefix(kv, name+"="); ok && name != "" {
 			value = cmp.Or(text, value)
@@ -88,51 +88,30 @@ func lookupEnv(env []string, name string) (value string) {
 	return value
 }
 
-func usage(format string, args ...any) *errs.Error {
+// Usage returns an error of the kind errs.Usage.
+func Usage(format string, args ...any) *errs.Error {
 	return errs.E("", errs.Usage, fmt.Sprintf(format, args...), nil)
 }
 
-// seeHelp is the hint of a usage error when there is no better one.
-func seeHelp(c *Command) string { return "see `agentdrive " + c.Name + " --help`" }
+// SeeHelp is the hint of a usage error when there is no better one.
+func SeeHelp(command string) string { return "see `agentdrive " + command + " --help`" }
 
-// completeInput fills in the flags that were not given, and checks the command line.
-func (c *Command) completeInput(in *Input, env []string) error {
-	in.env = env
-	for _, f := range in.flags {
-		if len(f.given) > 1 && f.To.Type != Pairs && f.To.Type != List && !f.To.repeats {
-			return usage("--%s is given twice", f.Name).WithHint(seeHelp(c))
+// Complete fills in the flags that were not given, and checks the command line.
+func (c *Command) Complete(in *Input, env []string) error {
+	in.Env = env
+	for _, f := range in.Flags {
+		if len(f.Texts) > 1 && f.To.Type != Pair && f.To.Type != List && !f.To.Repeats {
+			return Usage("--%s is given twice", f.Name).WithHint(SeeHelp(c.Name))
 		}
 		if err := f.complete(env); err != nil {
 			return err
 		}
 	}
-	if err := c.checkArgs(in.Args); err != nil {
-		return err
-	}
-	return checkEnv(env)
+	return c.checkArgs(in.Args)
 }
 
-// checkEnv refuses variables with our prefix that no command knows.
-func checkEnv(env []string) error {
-	var known []string
-	for _, c := range Commands() {
-		for _, f := range c.allFlags() {
-			if f.Env() != "" {
-				known = append(known, f.Env())
-			}
-		}
-	}
-	for _, kv := range env {
-		name, _, _ := strings.Cut(kv, "=")
-		if strings.HasPrefix(name, envPrefix) && !slices.Contains(known, name) {
-			return usage("unknown environment variable %s", name).
-				WithHint(suggest(name, known, "", "unset it; `agentdrive help environment` lists the known ones"))
-		}
-	}
-	return nil
-}
-
-func (c *Command) takesMany() bool {
+// TakesMany reports whether the last argument can be repeated.
+func (c *Command) TakesMany() bool {
 	return slices.ContainsFunc(c.Args, func(a Arg) bool { return a.Many })
 }
 
@@ -145,9 +124,19 @@ func (c *Command) checkArgs(args []string) error {
 	}
 	switch {
 	case len(args) < need:
-		return usage("`agentdrive %s` needs %s", c.Name, c.Args[len(args)].Name).WithHint("usage: " + c.usageLine())
-	case len(args) > len(c.Args) && !c.takesMany():
-		return usage("`agentdrive %s` takes no argument %q", c.Name, args[len(c.Args)]).WithHint("usage: " + c.usageLine())
+		return Usage("`agentdrive %s` needs %s", c.Name, c.Args[len(args)].Name).WithHint("usage: " + c.UsageLine())
+	case len(args) > len(c.Args) && !c.TakesMany():
+		return Usage("`agentdrive %s` takes no argument %q", c.Name, args[len(c.Args)]).WithHint("usage: " + c.UsageLine())
 	}
 	return nil
+}
+
+// TextFlag is a string flag without an environment variable.
+func TextFlag(p *string, name, value, help string) Flag {
+	return Flag{Name: name, To: StringVar(p), Value: value, NoEnv: true, Help: help}
+}
+
+// RegionFlag is the --region of a new resource.
+func RegionFlag(p *string) Flag {
+	return Flag{Name: "region", To: StringVar(p), Value: "NAME", NoEnv: true, Help: "region (default: the first configured region)"}
 }

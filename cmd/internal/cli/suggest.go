@@ -2,9 +2,9 @@ package cli
 
 import "strings"
 
-// suggest returns a hint that names the candidate nearest to given, with
+// Suggest returns a hint that names the candidate nearest to given, with
 // prefix before it, or otherwise if none is near.
-func suggest(given string, candidates []string, prefix, otherwise string) string {
+func Suggest(given string, candidates []string, prefix, otherwise string) string {
 	best, bestDist := "", 1+len(given)/3
 	for _, c := range candidates {
 		d := distance(strings.ToLower(given), strings.ToLower(c))

@@ -23,7 +23,7 @@ const (
 	Choice                // one of Value.Choices
 	Size                  // bytes with a unit, or "none"
 	Count                 // integer >= 0, or "none"
-	Pairs                 // NAME=VALUE, can be given again and again
+	Pair                  // NAME=VALUE, can be given again and again
 	Mebibytes             // a size, in MiB if it has no unit
 	List                  // any string, can be given again and again
 )
@@ -33,17 +33,17 @@ const (
 type Value struct {
 	Type    Type
 	Choices []string
-	repeats bool // it can be given again and again, whatever its type
+	Repeats bool // it can be given again and again, whatever its type
 	// set parses text into the variable. where names the source of text in errors.
-	set func(where, text string) error
+	Set func(where, text string) error
 	// text returns the value in a form that set accepts, or "" if it was never set.
-	text func() string
+	Text func() string
 }
 
-// newValue makes a Value of a parser, which also returns the canonical form of its input.
-func newValue[T any](t Type, p *T, parse func(where, text string) (T, string, error)) Value {
+// NewValue makes a Value of a parser, which also returns the canonical form of its input.
+func NewValue[T any](t Type, p *T, parse func(where, text string) (T, string, error)) Value {
 	var canonical string
-	return Value{Type: t, text: func() string { return canonical }, set: func(where, text string) error {
+	return Value{Type: t, Text: func() string { return canonical }, Set: func(where, text string) error {
 		value, form, err := parse(where, text)
 		if err == nil {
 			*p, canonical = value, form
@@ -52,59 +52,66 @@ func newValue[T any](t Type, p *T, parse func(where, text string) (T, string, er
 	}}
 }
 
-// newStringValue is newValue for a variable that is its own canonical form.
+// newStringValue is NewValue for a variable that is its own canonical form.
 func newStringValue(t Type, p *string, parse func(where, text string) (string, error)) Value {
-	return Value{Type: t, text: func() string { return *p }, set: func(where, text string) (err error) {
+	return Value{Type: t, Text: func() string { return *p }, Set: func(where, text string) (err error) {
 		*p, err = parse(where, text)
 		return err
 	}}
 }
 
-func mustBe(where, text, want string) error {
-	return usage("%s is %q, but must be %s", where, text, want)
+// MustBe returns the usage error for a bad value. where names the flag or variable.
+func MustBe(where, text, want string) error {
+	return Usage("%s is %q, but must be %s", where, text, want)
 }
 
-func parseBool(where, text string) (bool, string, error) {
+// ParseBool returns the value of text and its canonical form.
+func ParseBool(where, text string) (bool, string, error) {
 	switch strings.ToLower(text) {
 	case "true", "1", "yes", "on":
 		return true, "true", nil
 	case "false", "0", "no", "off":
 		return false, "false", nil
 	}
-	return false, "", mustBe(where, text, "true or false")
+	return false, "", MustBe(where, text, "true or false")
 }
 
-func boolVar(p *bool) Value { return newValue(Bool, p, parseBool) }
+// BoolVar accepts true, yes, on and 1, and their opposites.
+func BoolVar(p *bool) Value { return NewValue(Bool, p, ParseBool) }
 
-func stringVar(p *string) Value {
+// StringVar accepts any text.
+func StringVar(p *string) Value {
 	return newStringValue(Text, p, func(_, text string) (string, error) { return text, nil })
 }
 
-func intVar(p *int) Value {
-	return newValue(Number, p, func(where, text string) (int, string, error) {
+// IntVar accepts a whole number that is not negative.
+func IntVar(p *int) Value {
+	return NewValue(Number, p, func(where, text string) (int, string, error) {
 		n, err := strconv.Atoi(text)
 		if err != nil || n < 0 {
-			return 0, "", mustBe(where, text, "a number that is whole and not negative")
+			return 0, "", MustBe(where, text, "a number that is whole and not negative")
 		}
 		return n, text, nil
 	})
 }
 
-func percentVar(p *int) Value {
-	return newValue(Number, p, func(where, text string) (int, string, error) {
+// PercentVar accepts a number from 0 to 100.
+func PercentVar(p *int) Value {
+	return NewValue(Number, p, func(where, text string) (int, string, error) {
 		n, err := strconv.Atoi(text)
 		if err != nil || n < 0 || n > 100 {
-			return 0, "", mustBe(where, text, "a number from 0 to 100")
+			return 0, "", MustBe(where, text, "a number from 0 to 100")
 		}
 		return n, text, nil
 	})
 }
 
-func durationVar(p *time.Duration) Value {
-	return newValue(Duration, p, func(where, text string) (time.Duration, string, error) {
+// DurationVar accepts a duration with a unit.
+func DurationVar(p *time.Duration) Value {
+	return NewValue(Duration, p, func(where, text string) (time.Duration, string, error) {
 		d, err := units.ParseDuration(text)
 		if err != nil {
-			return 0, "", usage("%s: %v", where, err)
+			return 0, "", Usage("%s: %v", where, err)
 		}
 		return d, text, nil
 	})
@@ -116,30 +123,32 @@ func parseSize(where, text string) (*uint64, string, error) {
 	}
 	n, err := units.ParseSize(text)
 	if err != nil {
-		return nil, "", usage("%s: %v", where, err)
+		return nil, "", Usage("%s: %v", where, err)
 	}
 	return &n, strconv.FormatUint(n, 10), nil
 }
 
-// sizeVar and countVar leave the variable nil if the flag is absent; "none" is 0.
-func sizeVar(p **uint64) Value { return newValue(Size, p, parseSize) }
+// SizeVar accepts a size, or "none" for 0. It leaves the variable nil if the flag is absent.
+func SizeVar(p **uint64) Value { return NewValue(Size, p, parseSize) }
 
-func countVar(p **uint64) Value {
-	return newValue(Count, p, func(where, text string) (*uint64, string, error) {
+// CountVar accepts a number, or "none" for 0. It leaves the variable nil if the flag is absent.
+func CountVar(p **uint64) Value {
+	return NewValue(Count, p, func(where, text string) (*uint64, string, error) {
 		if _, err := strconv.ParseUint(text, 10, 64); err != nil && !strings.EqualFold(text, "none") {
-			return nil, "", mustBe(where, text, `a number, or "none"`)
+			return nil, "", MustBe(where, text, `a number, or "none"`)
 		}
 		return parseSize(where, text)
 	})
 }
 
-func mebibytesVar(p *int) Value {
-	return newValue(Mebibytes, p, func(where, text string) (int, string, error) {
+// MebibytesVar accepts a number of MiB, or a size, which it rounds up.
+func MebibytesVar(p *int) Value {
+	return NewValue(Mebibytes, p, func(where, text string) (int, string, error) {
 		n, err := strconv.Atoi(strings.TrimSpace(text))
 		if err != nil || n < 0 {
 			bytes, err := units.ParseSize(text)
 			if err != nil {
-				return 0, "", mustBe(where, text, "a number of MiB, or a size like 512M or 2G")
+				return 0, "", MustBe(where, text, "a number of MiB, or a size like 512M or 2G")
 			}
 			n = int(bytes>>20 + min(bytes%(1<<20), 1))
 		}
@@ -147,18 +156,20 @@ func mebibytesVar(p *int) Value {
 	})
 }
 
-func addressVar(p *string) Value {
+// AddressVar accepts HOST:PORT.
+func AddressVar(p *string) Value {
 	return newStringValue(Address, p, func(where, text string) (string, error) {
 		if text = strings.TrimSpace(text); !validAddress(text) {
-			return "", mustBe(where, text, "HOST:PORT")
+			return "", MustBe(where, text, "HOST:PORT")
 		}
 		return text, nil
 	})
 }
 
-func addressesVar(p *[]string) Value {
-	return newValue(Addrs, p, func(where, text string) (addrs []string, _ string, _ error) {
-		peers, err := parseServerList(where, text)
+// AddressesVar accepts a list of servers, and drops their IDs.
+func AddressesVar(p *[]string) Value {
+	return NewValue(Addrs, p, func(where, text string) (addrs []string, _ string, _ error) {
+		peers, err := ParseServerList(where, text)
 		for _, peer := range peers {
 			addrs = append(addrs, peer.Address)
 		}
@@ -166,13 +177,14 @@ func addressesVar(p *[]string) Value {
 	})
 }
 
-func choiceVar(p *string, choices ...string) Value {
+// ChoiceVar accepts one of choices, in any letter case.
+func ChoiceVar(p *string, choices ...string) Value {
 	v := newStringValue(Choice, p, func(where, text string) (string, error) {
 		text = strings.ToLower(text)
 		i := slices.IndexFunc(choices, func(choice string) bool { return strings.EqualFold(choice, text) })
 		if i < 0 {
-			return "", usage("%s is %q, but must be one of: %s", where, text, strings.Join(choices, ", ")).
-				WithHint(suggest(text, choices, "", ""))
+			return "", Usage("%s is %q, but must be one of: %s", where, text, strings.Join(choices, ", ")).
+				WithHint(Suggest(text, choices, "", ""))
 		}
 		return choices[i], nil
 	})
@@ -180,28 +192,40 @@ func choiceVar(p *string, choices ...string) Value {
 	return v
 }
 
-// pairs are the values of a repeatable flag, in the order of the command line.
-type pairs []struct{ name, value string }
+// Pairs are the values of a repeatable flag, in the order of the command line.
+type Pairs []struct{ Name, Value string }
 
-func (p pairs) asMap() map[string]string {
+// AsMap returns the last value of each name.
+func (p Pairs) AsMap() map[string]string {
 	m := map[string]string{}
 	for _, pair := range p {
-		m[pair.name] = pair.value
+		m[pair.Name] = pair.Value
 	}
 	return m
 }
 
-func listVar(p *[]string) Value {
-	return newValue(List, p, func(_, text string) ([]string, string, error) { return append(*p, text), text, nil })
+// ListVar appends each value of a repeatable flag.
+func ListVar(p *[]string) Value {
+	return NewValue(List, p, func(_, text string) ([]string, string, error) { return append(*p, text), text, nil })
 }
 
-// pairsVar appends each NAME=VALUE. form describes a pair in errors.
-func pairsVar(p *pairs, form string) Value {
-	return newValue(Pairs, p, func(where, text string) (pairs, string, error) {
+// PairsVar appends each NAME=VALUE. form describes a pair in errors.
+func PairsVar(p *Pairs, form string) Value {
+	return NewValue(Pair, p, func(where, text string) (Pairs, string, error) {
 		name, value, ok := strings.Cut(text, "=")
 		if !ok || name == "" {
-			return nil, "", mustBe(where, text, form)
+			return nil, "", MustBe(where, text, form)
 		}
-		return append(*p, pairs{{name, value}}...), text, nil
+		return append(*p, Pairs{{name, value}}...), text, nil
 	})
+}
+
+// LowerWords splits a flag's value, ignoring spaces and letter case.
+func LowerWords(value string) []string {
+	return strings.Fields(strings.ReplaceAll(strings.ToLower(value), ",", " "))
+}
+
+// Words reads a list that is separated by commas. It is not nil.
+func Words(text string) []string {
+	return append([]string{}, strings.Fields(strings.ReplaceAll(text, ",", " "))...)
 }

@@ -127,8 +127,23 @@ func TestServersDoNotImportCommandLine(t *testing.T) {
 			continue
 		}
 		for _, imp := range s.imports() {
-			if imp == module+"/"+cli {
-				t.Errorf("%s imports %s", s.path, cli)
+			if within(imp, module+"/"+cli) {
+				t.Errorf("%s imports %s", s.path, imp)
+			}
+		}
+	}
+}
+
+// Only package root knows the groups of commands, and what they share knows none of them.
+func TestCommandGroupsNeverImportEachOther(t *testing.T) {
+	const cli = "cmd/internal/cli"
+	for _, s := range sources(t) {
+		if !within(s.dir, cli) || within(s.dir, cli+"/root") {
+			continue
+		}
+		for _, imp := range s.imports() {
+			if dir := strings.TrimPrefix(imp, module+"/"); path.Dir(dir) == cli {
+				t.Errorf("%s imports %s: move what both need to a package in %s/internal", s.path, dir, cli)
 			}
 		}
 	}
@@ -199,7 +214,7 @@ func TestPureCores(t *testing.T) {
 
 // Only package push can write to a user's bucket, so no server, and no other command, may reach that package.
 func TestOnlyPushCommandImportsPush(t *testing.T) {
-	const push, command = "metaserver/push", "cmd/internal/cli/drive_push.go"
+	const push, command = "metaserver/push", "cmd/internal/cli/drivecmd/push.go"
 	found := false
 	for _, s := range sources(t) {
 		for _, imp := range s.imports() {

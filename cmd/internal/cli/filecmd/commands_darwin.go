@@ -1,0 +1,5 @@
+package filecmd
+
+import "agentdrive/cmd/internal/cli"
+
+func hostCommands(*cli.Input) []*cli.Command { return nil }

@@ -1,0 +1,78 @@
+package sandboxcmd
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"unicode/utf8"
+
+	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/plane"
+)
+
+func (o *sandboxOptions) runSandboxExec(ctx context.Context, a *cli.App, in *cli.Input) error {
+	c, err := cli.PlaneClient(ctx, in)
+	if err != nil {
+		return err
+	}
+	cmd := plane.Command{
+		Line: shellLine(in.Args[1:]), Dir: o.dir, Stdout: a.Stdout, Stderr: a.Stderr,
+		Warn: func(message string) { fmt.Fprintln(a.Stderr, "agentdrive: warning:", message) },
+	}
+	if !o.noStdin {
+		cmd.Stdin = a.Stdin
+	}
+	var stdout, stderr capture
+	if a.JSON {
+		cmd.Stdout, cmd.Stderr = &stdout, &stderr
+	}
+	p, err := c.Exec(ctx, in.Args[0], cmd)
+	if err != nil {
+		return err
+	}
+	p.Stdout, p.Stderr = string(stdout), string(stderr)
+	if !utf8.Valid(stdout) {
+		p.StdoutBase64 = stdout
+	}
+	if !utf8.Valid(stderr) {
+		p.StderrBase64 = stderr
+	}
+	if err := a.Result(p, ""); err != nil {
+		return err
+	}
+	if p.OutOfMemory {
+		a.Note("agentdrive: the sandbox ran out of memory, and a process was killed; create it with more --memory")
+	}
+	if p.ExitCode != 0 {
+		return cli.Exited(p.ExitCode)
+	}
+	return nil
+}
+
+// shellLine makes one line for the shell: a single argument is one, several are
+// quoted.
+func shellLine(args []string) string {
+	if len(args) == 1 {
+		return args[0]
+	}
+	var quoted []string
+	for _, arg := range args {
+		quoted = append(quoted, "'"+strings.ReplaceAll(arg, "'", `'\''`)+"'")
+	}
+	return strings.Join(quoted, " ")
+}
+
+// maxCapture limits each output stream under --json, which holds it in memory.
+const maxCapture = 128 << 20
+
+// capture collects an output stream for the JSON result.
+type capture []byte
+
+// Write implements io.Writer.
+func (c *capture) Write(p []byte) (int, error) {
+	if len(*c)+len(p) > maxCapture {
+		return 0, fmt.Errorf("--json holds at most %d MiB per stream; omit it to stream the output", maxCapture>>20)
+	}
+	*c = append(*c, p...)
+	return len(p), nil
+}
