@@ -112,9 +112,9 @@ func TestInterruptKillsProcess(t *testing.T) {
 	cat := exec.Command("cat", filepath.Join(m.Dir(), "hang"))
 	must(t, cat.Start())
 	<-fs.held
-	must(t, cat.Process.Signal(syscall.SIGINT))
+	must(t, cat.Process.Signal(syscall.SIGTERM)) // a test that runs in the background may pass on that SIGINT is ignored
 	var exit *exec.ExitError
-	if err := cat.Wait(); !errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGINT {
+	if err := cat.Wait(); !errors.As(err, &exit) || exit.Sys().(syscall.WaitStatus).Signal() != syscall.SIGTERM {
 		t.Errorf("process ended with %v", err)
 	}
 	fs.mu.Lock()
