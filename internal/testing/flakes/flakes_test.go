@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"maps"
 	"slices"
 	"strings"
 	"testing"
@@ -61,5 +62,13 @@ func TestReportNamesFailuresAndCrashes(t *testing.T) {
 	}
 	if log, err := os.ReadFile(r.logs + "/a-b-3.log"); err != nil || !strings.Contains(string(log), "panic") {
 		t.Errorf("%q, %v", log, err)
+	}
+}
+
+func TestParallelSubtestsCountForTheirTest(t *testing.T) {
+	s := &suite{seconds: map[string]float64{"TestA": unknown, "TestB": unknown, "TestC": unknown}}
+	s.noteTimes("--- PASS: TestA (0.00s)\n    --- PASS: TestA/x (3.50s)\n    --- SKIP: TestA/y (0.00s)\n--- SKIP: TestB (0.00s)\n--- PASS: TestC (0.01s)\n")
+	if want := map[string]float64{"TestA": 3.5, "TestC": 0.01}; !maps.Equal(s.seconds, want) {
+		t.Errorf("got %v, want %v", s.seconds, want)
 	}
 }

@@ -45,7 +45,7 @@ func (r *results) add(j job, seed int64, output string, err error) {
 	}
 	var names []string
 	for _, m := range resultLine.FindAllStringSubmatch(output, -1) {
-		if m[1] == "FAIL" {
+		if m[1] == "FAIL" && !strings.Contains(m[2], "/") {
 			names = append(names, m[2])
 		}
 	}

@@ -62,7 +62,7 @@ func build(ctx context.Context, dir, work string) (*suite, error) {
 // unknown is the time of a test that the survey has not reached, because another test has crashed.
 const unknown = math.MaxFloat64
 
-var resultLine = regexp.MustCompile(`(?m)^--- (PASS|FAIL|SKIP): (\S+) \(([\d.]+)s\)`)
+var resultLine = regexp.MustCompile(`(?m)^ *--- (PASS|FAIL|SKIP): (\S+) \(([\d.]+)s\)`)
 
 // survey runs the selected tests once, and reports whether there is one to repeat.
 func (s *suite) survey(ctx context.Context, selected *regexp.Regexp, results *results) bool {
@@ -75,14 +75,26 @@ func (s *suite) survey(ctx context.Context, selected *regexp.Regexp, results *re
 		s.seconds[name] = unknown
 	}
 	output, load := job{suite: s, tests: tests, count: 1, condition: condition{procs: runtime.NumCPU()}, verbose: true}.run(ctx, results)
-	for _, m := range resultLine.FindAllStringSubmatch(output, -1) {
-		s.seconds[m[2]], _ = strconv.ParseFloat(m[3], 64) // resultLine has matched a number
-		if m[1] == "SKIP" {
-			delete(s.seconds, m[2])
-		}
-	}
+	s.noteTimes(output)
 	s.load = load
 	return len(s.seconds) > 0
+}
+
+// noteTimes reads the output of a verbose run. The time of a test there leaves out its parallel subtests, which follow it.
+func (s *suite) noteTimes(output string) {
+	for _, m := range resultLine.FindAllStringSubmatch(output, -1) {
+		seconds, _ := strconv.ParseFloat(m[3], 64) // resultLine has matched a number
+		name, _, isSubtest := strings.Cut(m[2], "/")
+		switch earlier, selected := s.seconds[name]; {
+		case !selected:
+		case isSubtest:
+			s.seconds[name] = max(earlier, seconds)
+		case m[1] == "SKIP":
+			delete(s.seconds, name)
+		default:
+			s.seconds[name] = seconds
+		}
+	}
 }
 
 // taking returns the tests that took from least to most seconds, which go test gives in hundredths.
