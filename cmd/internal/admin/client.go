@@ -75,11 +75,7 @@ func withUse(d meta.DriveInfo, g *meta.GroupReply) Drive {
 		if u.ID == d.ID {
 			out.Bytes, out.Files = u.Bytes, u.Files
 			out.MaxBytes, out.MaxFiles, out.Limits = u.MaxBytes, u.MaxFiles, u.Limits
-			out.Tiers = NewTiers(u.Tiers)
-			out.SharedPages = u.SharedPages
-			if u.PackAfter != nil {
-				out.PackAfterSeconds = new(uint64(u.PackAfter.Seconds()))
-			}
+			out.Tiers, out.Settings = NewTiers(u.Tiers), u.AllSettings()
 		}
 	}
 	return out

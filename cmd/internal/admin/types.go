@@ -106,11 +106,8 @@ type Drive struct {
 	MaxFiles uint64 `json:"max_files"`
 	meta.Limits
 	lifetime.Lifetime // see Client.AddLifetimes
+	meta.Settings
 
-	// PackAfterSeconds is the age at which small files are packed, if it was set; 0: never.
-	PackAfterSeconds *uint64 `json:"pack_after_seconds,omitempty"`
-	// SharedPages: writable mounts and forks share the pages of large files.
-	SharedPages bool `json:"shared_pages,omitempty"`
 	// DirQuotas is filled in only for a single drive.
 	DirQuotas []meta.DirQuota `json:"directory_quotas,omitempty"`
 

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cli/internal/selector"
+	"agentdrive/metaserver/meta"
 )
 
 // Commands returns the commands of this group, with their flags bound to in.
@@ -14,7 +15,7 @@ func Commands(in *cli.Input) []*cli.Command {
 }
 
 func driveCommands(in *cli.Input) []*cli.Command {
-	o := new(driveOptions)
+	o := &driveOptions{settings: new(meta.SettingsChange)}
 	deletion := new(driveDeleteOptions)
 	name := []cli.Arg{{Name: "NAME", Help: "name of the drive"}}
 	timeout := in.TimeoutFlag("the servers")
@@ -43,24 +44,21 @@ With --max-ops or --max-bandwidth, calls wait instead of failing. The limits app
 
 With --erasure or --tier, blocks are converted in the background once they are old enough. The chunk servers
 reach S3 with their own AWS environment variables.`,
-			Flags: append([]cli.Flag{
+			Flags: slices.Concat([]cli.Flag{
 				in.DataFlag(), in.ServersFlag(), in.KeyFlag(),
 				{
 					Name: "max-bytes", To: cli.SizeVar(&o.maxBytes), Value: "SIZE", NoEnv: true,
 					Help: "byte quota, such as 500M, 1.5G or 2TB (K = KiB = 1024, KB = 1000); 0 or none for no limit",
 				},
 				{Name: "max-files", To: cli.CountVar(&o.maxFiles), Value: "N", NoEnv: true, Help: "file quota; 0 or none for no limit"},
-				o.quotaPathFlag(), o.packingFlag(),
-				{
-					Name: "shared-pages", To: cli.BoolVar(&o.sharedPages), Given: &o.setsSharedPages, NoEnv: true,
-					Help: "keep one copy of a large file in memory for the sandboxes of a host, also across later forks; such a file cannot be written in place while it is being read; =false to stop",
-				},
+				o.quotaPathFlag(),
+			}, settingFlags(o.settings), []cli.Flag{
 				{Name: "ttl", To: cli.StringVar(&o.ttl), Given: &o.setsTTL, Value: "TIME", NoEnv: true, Help: "have the control plane delete this fork so long from now, even if it is mounted; never keeps it"},
 				{Name: "history", To: intervalVar(&o.history), Value: "TIME", NoEnv: true, Help: "record who changes what, and keep earlier versions for this long; none deletes the history"},
 				{Name: "history-max-bytes", To: cli.SizeVar(&o.historyBytes), Value: "SIZE", NoEnv: true, Help: "cut the history's oldest changes while it takes more space than this; 0 or none for no limit"},
 
 				timeout,
-			}, slices.Concat(o.limitFlags(), o.scheduleFlags(), o.Flags())...),
+			}, o.limitFlags(), o.scheduleFlags(), o.Flags()),
 			Examples: []cli.Example{
 				{Line: "agentdrive drive set demo --max-bytes 10GiB --max-files 1000000"},
 				{Line: "agentdrive drive set demo --max-bytes none", Does: "remove the byte quota"},

@@ -27,7 +27,7 @@ func (o *driveOptions) runSetDirQuota(ctx context.Context, a *cli.App, in *cli.I
 	switch {
 	case o.quotaPath == "":
 		return cli.Usage("--path is empty").WithHint("name a directory, such as /team/a")
-	case *o != driveOptions{quotaPath: o.quotaPath, quotaPathGiven: true, maxBytes: o.maxBytes, maxFiles: o.maxFiles}:
+	case len(o.settings.Names) > 0, *o != driveOptions{settings: o.settings, quotaPath: o.quotaPath, quotaPathGiven: true, maxBytes: o.maxBytes, maxFiles: o.maxFiles}:
 		return cli.Usage("--path applies only to --max-bytes and --max-files").WithHint("change the drive's other settings in a separate command")
 	case o.maxBytes == nil && o.maxFiles == nil:
 		return cli.Usage("--path needs --max-bytes or --max-files").WithHint(cli.SeeHelp("drive set"))

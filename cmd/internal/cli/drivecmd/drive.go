@@ -23,12 +23,11 @@ type driveOptions struct {
 	limitOptions
 	ifNotExists        bool
 	maxBytes, maxFiles *uint64
-	packAfter, history *time.Duration
+	history            *time.Duration
 	historyBytes       *uint64
 	quotaPath          string
 	quotaPathGiven     bool
-	sharedPages        bool
-	setsSharedPages    bool
+	settings           *meta.SettingsChange
 	ttl                string
 	setsTTL            bool
 }
@@ -121,19 +120,19 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *cli.App, in *cli.Inpu
 	if err != nil {
 		return err
 	}
-	setsHistory := o.history != nil || o.historyBytes != nil
+	setsHistory, setsSettings := o.history != nil || o.historyBytes != nil, len(o.settings.Names) > 0
 	if o.history != nil && *o.history == 0 && o.historyBytes != nil {
 		return cli.Usage("--history none deletes the history with its limit").WithHint("leave out --history-max-bytes")
 	}
-	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && o.packAfter == nil && !setsHistory && !o.setsLimits() && !o.setsSharedPages && !o.setsTTL {
-		return cli.Usage("`agentdrive drive set` needs --max-bytes or --max-files, or --max-ops, --max-bandwidth, --snapshot-every, --history, --shared-pages, --ttl, --pack-after, --erasure or --tier").
+	if q == (admin.Quota{}) && tiers == (meta.TiersCall{}) && o.scheduleOptions == (scheduleOptions{}) && !setsSettings && !setsHistory && !o.setsLimits() && !o.setsTTL {
+		return cli.Usage("`agentdrive drive set` needs --max-bytes or --max-files, or another setting, such as --max-ops, --snapshot-every, --history or --ttl").
 			WithHint(cli.SeeHelp("drive set"))
 	}
 	if o.setsTTL && o.ttl == "" {
 		return cli.Usage("--ttl needs a time such as 24h, or never")
 	}
 	connect := a.WithDrives
-	if q != (admin.Quota{}) || tiers != (meta.TiersCall{}) || o.packAfter != nil || o.setsLimits() { // the operator's settings
+	if q != (admin.Quota{}) || tiers != (meta.TiersCall{}) || needsClusterKey(o.settings) || o.setsLimits() { // the operator's settings
 		connect = a.WithCluster
 	}
 	ctx, cancel := context.WithTimeout(ctx, in.Timeout)
@@ -154,9 +153,6 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *cli.App, in *cli.Inpu
 		if err == nil && o.setsTTL {
 			err = setLifetime(ctx, a, in, in.Args[0], o.ttl)
 		}
-		if err == nil && o.packAfter != nil {
-			d, err = setPacking(ctx, c, in.Args[0], *o.packAfter)
-		}
 		if err == nil && o.setsLimits() {
 			d, err = o.setLimits(ctx, c, in.Args[0])
 		}
@@ -172,11 +168,10 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *cli.App, in *cli.Inpu
 		if err == nil && o.historyBytes != nil {
 			err = c.Metadata().Timeline(in.Args[0]).SetMaxBytes(ctx, *o.historyBytes)
 		}
-		if err == nil && o.setsSharedPages {
-			err = c.Metadata().SetSharedPages(ctx, in.Args[0], o.sharedPages)
-			policy += "; " + describeSharedPages(o.sharedPages)
+		if err == nil && setsSettings {
+			err = c.Metadata().SetSettings(ctx, in.Args[0], *o.settings)
 		}
-		if err == nil && (scheduled || setsHistory || o.setsSharedPages || o.setsTTL) {
+		if err == nil && (scheduled || setsHistory || setsSettings || o.setsTTL) {
 			d, err = driveWithFamily(ctx, c, in.Args[0])
 		}
 		if err != nil {
@@ -189,8 +184,8 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *cli.App, in *cli.Inpu
 		if o.setsLimits() || d.Limits != (meta.Limits{}) {
 			policy += "; rate limit: " + display.Limits(d.Limits)
 		}
-		if d.PackAfterSeconds != nil {
-			policy += "; " + describePacking(*d.PackAfterSeconds)
+		for _, phrase := range describeSettings(d.Settings, o.settings.Names...) {
+			policy += "; " + phrase
 		}
 		if d.Family != nil && scheduled {
 			policy += "; snapshots: " + describeSchedule(d.Family)
@@ -200,13 +195,6 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *cli.App, in *cli.Inpu
 		}
 		return a.Result(d, "drive %s: %s in %s files%s", d.Name, outOf(d.Bytes, d.MaxBytes, display.Size), outOf(d.Files, d.MaxFiles, display.Count), policy)
 	})
-}
-
-func describeSharedPages(on bool) string {
-	if on {
-		return "shared pages: all mounts in sandboxes"
-	}
-	return "shared pages: only read-only mounts and snapshots"
 }
 
 type driveDeleteOptions struct {
@@ -243,12 +231,9 @@ func printDrives(a *cli.App, drives []admin.Drive) error {
 		if d.Family != nil {
 			printHistory(w, d.Family.History)
 			printSource(w, d.Family.Source)
-		}
-		if d.Family != nil && d.SharedPages {
-			fmt.Fprintf(w, "\n%s\n", describeSharedPages(true))
-		}
-		if d.Family != nil && d.PackAfterSeconds != nil {
-			fmt.Fprintf(w, "\n%s\n", describePacking(*d.PackAfterSeconds))
+			for _, phrase := range describeSettings(d.Settings) {
+				fmt.Fprintf(w, "\n%s\n", phrase)
+			}
 		}
 	}
 	if err := w.Flush(); err != nil {
