@@ -171,14 +171,14 @@ func (s *sessionRecord) close(ctx context.Context, mc *metaclient.Client) bool {
 		return false
 	}
 	defer stream.Close()
-	err = stream.Send([][]byte{meta.EncodeFrame(nil, &s.Resume)})
+	err = stream.Send([][]byte{stream.Encode(&s.Resume)})
 	for err == nil {
 		var frames []meta.Frame
 		frames, err = stream.Recv()
 		for _, f := range frames {
 			switch f.(type) {
 			case *meta.Welcome:
-				err = stream.Send([][]byte{meta.EncodeFrame(nil, &meta.Close{})})
+				err = stream.Send([][]byte{stream.Encode(&meta.Close{})})
 			case *meta.Evicted:
 				return true
 			}

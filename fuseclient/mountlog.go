@@ -94,7 +94,7 @@ func (l *mountLog) append(ef core.AppendWriteLog) {
 // reportLocked is called before a Log frame is sent.
 func (l *mountLog) reportLocked(st *stream) {
 	if l.unreported.Appends > 0 {
-		st.out = append(st.out, meta.EncodeFrame(nil, &l.unreported))
+		st.out = append(st.out, st.encode(&l.unreported))
 		l.unreported = meta.Syncs{}
 	}
 }

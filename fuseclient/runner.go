@@ -94,9 +94,10 @@ type protocol interface {
 type stream struct {
 	number     uint64
 	cancel     context.CancelFunc
-	ready      sync.Cond // on the runner's mu: out or closed changed
-	out        [][]byte  // encoded frames; guarded by the runner's mu
-	hasChanges bool      // out contains a Log or Ack frame
+	encode     func(meta.Frame) []byte // in the negotiated frame version; guarded by the runner's mu
+	ready      sync.Cond               // on the runner's mu: out or closed changed
+	out        [][]byte                // encoded frames; guarded by the runner's mu
+	hasChanges bool                    // out contains a Log or Ack frame
 	closed     bool
 	hasWindow  bool // the leader has sent a LogWindow
 }
@@ -341,7 +342,7 @@ func (r *runner) sendLocked(ef core.Send) {
 	if st == nil || st.number != ef.Stream || st.closed {
 		return
 	}
-	frame := meta.EncodeFrame(nil, ef.Frame)
+	frame := st.encode(ef.Frame)
 	switch f := ef.Frame.(type) {
 	case *meta.Log:
 		st.hasChanges = true
@@ -405,6 +406,7 @@ func (r *runner) connectLocked(ef core.Connect) {
 	r.closeStreamLocked()
 	ctx, cancel := context.WithCancel(r.ctx)
 	st := &stream{number: ef.Stream, cancel: cancel}
+	st.encode = func(f meta.Frame) []byte { return meta.EncodeFrame(nil, f) }
 	st.ready.L = &r.mu
 	r.stream = st
 	r.spawn(func() {
@@ -445,7 +447,10 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 			return err
 		}
 	}
-	r.step(core.StreamUp{Stream: st.number})
+	r.mu.Lock()
+	st.encode = s.Encode
+	r.stepLocked(core.StreamUp{Stream: st.number})
+	r.mu.Unlock()
 	r.spawn(func() { r.sendLoop(st, s) })
 	if r.data.relay.tunnel != nil {
 		watching, stop := context.WithCancel(ctx)

@@ -266,7 +266,7 @@ func (c *client) do(ef client_core.Effect) {
 	case client_core.Send:
 		if k := c.conn; k != nil && k.stream == ef.Stream {
 			for _, f := range w.rule.toServer(c, ef.Frame) {
-				body := meta.EncodeFrame(nil, f) // before the core changes it
+				body := meta.EncodeFrameIn(nil, k.version, f) // before the core changes it
 				_, log := f.(*meta.Log)
 				_, ack := f.(*meta.Ack)
 				c.sent(f)

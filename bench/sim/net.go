@@ -31,6 +31,7 @@ type conn struct {
 	stream      uint64 // the client's number
 	server      core.StreamID
 	rng         *rand.Rand
+	version     uint8 // of its frames
 
 	clientOpen, serverOpen bool
 	toServer, toClient     lane
@@ -58,6 +59,10 @@ func (n *network) dial(c *client, stream uint64, to *node) {
 		}
 		n.lastID++
 		k := &conn{id: n.lastID, client: c, node: to, incarnation: to.incarnation, stream: stream, rng: c.rng, clientOpen: true, serverOpen: true}
+		k.version = meta.MaxFrameVersion
+		if k.id%2 == 0 { // as between peers of different releases
+			k.version = meta.FrameVersion
+		}
 		n.conns = append(n.conns, k)
 		c.conn = k
 		to.accept(k)
@@ -109,7 +114,7 @@ func (n *network) fromServer(k *conn, f meta.Frame) {
 	if !k.serverOpen {
 		return
 	}
-	body := meta.EncodeFrame(nil, f)
+	body := meta.EncodeFrameIn(nil, k.version, f)
 	n.move(k, &k.toClient, func() {
 		if !k.clientOpen {
 			return

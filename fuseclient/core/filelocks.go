@@ -369,7 +369,7 @@ func (fl *fileLocks) reclaimLocks(frame *meta.Reclaim) *meta.Reclaim {
 func (fl *fileLocks) onSessionLost(err *errs.Error) {
 	for _, l := range fl.table.Owned(0) {
 		fl.c.journalLocks(l.Ino)
-		if f, ok := fl.c.wb.files.Get(l.Ino); ok && f.handles > 0 && l.Start != meta.ExecLockByte {
+		if f, ok := fl.c.wb.files.Get(l.Ino); ok && f.handles > 0 && !l.MarksBusy() {
 			f.stickyErr = err
 			f.mountLockLost = f.mountLockLost || l.Owner == MountLockOwner
 		}

@@ -27,7 +27,7 @@ func (ds *databases) guardMapping(g GuardMapping) {
 // setMappingLock reports whether it has taken over a request.
 func (d *database) setMappingLock(r *request, x *meta.SetLock) bool {
 	switch {
-	case x.Lock.Start >= meta.ExecLockByte:
+	case x.Lock.IsReserved():
 		return false
 	case x.Lock.Kind == meta.Unlocked:
 		d.noteUnlock()

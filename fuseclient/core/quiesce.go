@@ -107,9 +107,7 @@ func (c *Client) checkSessionIdle() error {
 		}
 		return true
 	})
-	locks := len(slices.DeleteFunc(c.locks.table.Owned(0), func(l meta.FileLock) bool {
-		return l.Start == meta.ExecLockByte
-	}))
+	locks := len(slices.DeleteFunc(c.locks.table.Owned(0), meta.FileLock.MarksBusy))
 	if locks+unlinked > 0 {
 		msg := fmt.Sprintf("file locks (%d) and deleted files that are still open (%d) would be lost", locks, unlinked)
 		return errs.E("quiesce", errs.Busy, msg, nil).

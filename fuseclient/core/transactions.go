@@ -9,30 +9,12 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Only the mount that has a database's turn has transaction locks on its index, so the servers
-// never hear of them. They are in the mount's table, and thus in its journal, at a higher offset.
-const (
-	transactionOffset = meta.ExecLockByte + 1024
-	// exclusiveByte stands for the exclusive lock of the main file.
-	exclusiveByte = transactionOffset
-)
-
 // A wait for the turn ends with errs.WouldBlock after these times, and SQLite gives up 10 s later.
 const (
 	turnPatience = Time(60e9)
 	// nestedPatience is for a process that has a transaction on another database, and so may be in a deadlock.
 	nestedPatience = Time(15e9)
 )
-
-func isTransactionLock(l meta.FileLock) bool { return l.Start >= transactionOffset }
-
-// asRequested undoes transactionOffset.
-func asRequested(l meta.FileLock) meta.FileLock {
-	if isTransactionLock(l) {
-		l.Start, l.End = l.Start-transactionOffset, l.End-transactionOffset
-	}
-	return l
-}
 
 // turnWaiter is a request for a transaction lock.
 type turnWaiter struct {
@@ -59,7 +41,7 @@ func (d *database) holdsGuard(kind meta.LockKind) bool {
 
 // needsTurn reports whether a lock in the mount's table keeps the turn from moving.
 func (d *database) needsTurn(l meta.FileLock) bool {
-	return isTransactionLock(l) || !d.isSQLite() && l.Start < meta.ExecLockByte
+	return isTransactionLock(l) || !d.isSQLite() && !l.IsReserved()
 }
 
 func (d *database) inTransaction() bool {
@@ -87,7 +69,7 @@ func (d *database) setLock(r *request, x *meta.SetLock) bool {
 	case l.Flock:
 		d.wanted = d.wanted || l.Owner == MountLockOwner // the last connection is closing
 	case l.Ino == d.Index && l.Start >= walindex.FirstLock && l.End <= walindex.LastLock:
-		l.Start, l.End = l.Start+transactionOffset, l.End+transactionOffset
+		l = asTransactionLock(l)
 		if l.Kind != meta.Unlocked {
 			d.enqueue(r, l, x.Wait)
 			return true
@@ -97,7 +79,7 @@ func (d *database) setLock(r *request, x *meta.SetLock) bool {
 		c.answer(r, &meta.EmptyResult{}, nil)
 		return true
 	case l.Ino == d.Main && l.Start <= walindex.SharedByte && walindex.SharedByte <= l.End:
-		l.Ino, l.Start, l.End = d.Index, exclusiveByte, exclusiveByte
+		l = mainFileLock(l, d.Index)
 		if l.Kind == meta.LockExcl && !x.Wait { // SQLite never blocks for it
 			d.lockMain(r, x, l)
 			return true

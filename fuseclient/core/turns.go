@@ -130,7 +130,7 @@ func (d *database) takeOver(Answer) {
 		return
 	}
 	check := func(index, log meta.Attr) {
-		if damage == nil && index.Atime == sealOf(index, log) || index.Size < walindex.HeaderSize {
+		if damage == nil && isSealed(index, log) || index.Size < walindex.HeaderSize {
 			begin(Answer{})
 			return
 		}
@@ -172,21 +172,16 @@ func (d *database) handOver() {
 	})
 }
 
-// sealOf returns the access time of an index that agrees with its log. A change of either file breaks the seal.
-func sealOf(index, log meta.Attr) int64 {
-	return int64((log.DataVersion<<30 + index.DataVersion + uint64(log.Ino)) % (1 << 60))
-}
-
 func (d *database) seal(index, log meta.Attr) {
 	hasError := func(ino meta.Ino) bool {
 		f, ok := d.c.wb.files.Get(ino)
 		return ok && f.hasError()
 	}
-	if index.Atime == sealOf(index, log) || !d.checked || slices.ContainsFunc(d.files(), hasError) {
+	if isSealed(index, log) || !d.checked || slices.ContainsFunc(d.files(), hasError) {
 		d.returnLeases(Answer{})
 		return
 	}
-	d.c.dispatch(d.newStep(&meta.SetAttr{Ino: d.Index, Set: meta.SetAtime, Atime: sealOf(index, log)}, d.returnLeases))
+	d.c.dispatch(d.newStep(sealIndex(index, log), d.returnLeases))
 }
 
 // returnLeases saves the next holder the recalls.

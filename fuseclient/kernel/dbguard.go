@@ -35,9 +35,6 @@ const (
 	lmdbWait      = time.Second
 	guardPoll     = 20 * time.Millisecond
 	guardLogEvery = 10 * time.Second
-
-	// exclusiveGuardByte is the guard of dbExclusive, because Realm uses flock itself.
-	exclusiveGuardByte = meta.ExecLockByte + 3
 )
 
 func dbKindOf(name string) dbKind {
@@ -277,8 +274,8 @@ func (f *fileSystem) unlocksDatabase(node uint64, l meta.FileLock) bool {
 
 func (f *fileSystem) setGuard(h *fuse.InHeader, kind meta.LockKind) error {
 	l := meta.FileLock{Ino: f.ino(h.NodeId), Flock: true, Owner: core.MountLockOwner, Kind: kind, End: meta.LockEOF}
-	if f.conn.nodes.get(h.NodeId).db == dbExclusive {
-		l.Flock, l.Start, l.End = false, exclusiveGuardByte, exclusiveGuardByte
+	if f.conn.nodes.get(h.NodeId).db == dbExclusive { // Realm uses flock itself
+		l = meta.DatabaseGuardLock(l.Ino, kind)
 	}
 	_, _, err := do[*meta.EmptyResult](f, h, &meta.SetLock{Lock: l})
 	return err

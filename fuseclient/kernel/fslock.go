@@ -140,7 +140,7 @@ func (f *fileSystem) GetLk(_ <-chan struct{}, in *fuse.LkIn, out *fuse.LkOut) fu
 	if err != nil {
 		return status(err)
 	}
-	if r.Lock.Start >= meta.ExecLockByte { // not an application's lock
+	if r.Lock.IsReserved() {
 		out.Lk = fuse.FileLock{Typ: syscall.F_UNLCK}
 		return fuse.OK
 	}

@@ -12,7 +12,7 @@ import (
 )
 
 // A kernel refuses writes to a program that it is running, but does not know
-// about other mounts. So execve takes a shared lock on meta.ExecLockByte, which
+// about other mounts. So execve takes a meta.ProgramLock, which
 // ends with its handle, and opening an executable file for writing tests that
 // lock.
 
@@ -22,17 +22,13 @@ const (
 	exitWait = time.Second
 )
 
-func execLock(ino meta.Ino, owner uint64, kind meta.LockKind) meta.FileLock {
-	return meta.FileLock{Ino: ino, Owner: owner, Kind: kind, Start: meta.ExecLockByte, End: meta.ExecLockByte}
-}
-
 // markRunning takes the lock when a program is opened for execution. If that
 // fails, the program runs unprotected.
 func (f *fileSystem) markRunning(in *fuse.OpenIn, fh uint64) {
 	if !f.locks || in.Flags&openExec == 0 {
 		return
 	}
-	l := execLock(f.ino(in.NodeId), fh, meta.LockShared)
+	l := meta.ProgramLock(f.ino(in.NodeId), fh, meta.LockShared)
 	f.conn.addLockOwner(lockOwner{l.Ino, false, l.Owner}, fh)
 	_, _, _ = do[*meta.EmptyResult](f, &in.InHeader, &meta.SetLock{Lock: l})
 }
@@ -44,11 +40,11 @@ func (f *fileSystem) checkNotRunning(h *fuse.InHeader) fuse.Status {
 		return fuse.OK
 	}
 	for start := time.Now(); ; time.Sleep(guardPoll) {
-		r, _, err := do[*meta.LockResult](f, h, &meta.GetLock{Lock: execLock(f.ino(h.NodeId), 0, meta.LockExcl)})
+		r, _, err := do[*meta.LockResult](f, h, &meta.GetLock{Lock: meta.ProgramLock(f.ino(h.NodeId), 0, meta.LockExcl)})
 		switch {
 		case err != nil:
 			return status(err)
-		case r.Lock.Kind == meta.Unlocked || r.Lock.Start != meta.ExecLockByte:
+		case r.Lock.Kind == meta.Unlocked || !r.Lock.MarksBusy():
 			return fuse.OK
 		case time.Since(start) >= exitWait:
 			return fuse.Status(syscall.ETXTBSY)

@@ -109,7 +109,7 @@ func (t *Tree) AwaitUnused(ctx context.Context, m Match) error {
 // errs.WouldBlock if such a program keeps its lock for 2 s. Call unlock also after an error.
 func (s *Scope) LockShared(ctx context.Context, ino meta.Ino) (unlock func() error, _ error) {
 	owner := rand.Uint64()
-	locks := []meta.FileLock{{Ino: ino, Owner: owner, Flock: true, End: meta.LockEOF}, {Ino: ino, Owner: owner, End: meta.ExecLockByte - 1}}
+	locks := []meta.FileLock{{Ino: ino, Owner: owner, Flock: true, End: meta.LockEOF}, {Ino: ino, Owner: owner, End: meta.MaxLockOffset}}
 	unlock = func() error {
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), unlockTimeout)
 		defer cancel()

@@ -183,7 +183,7 @@ func opSize(op meta.Op) int {
 	case *meta.LateAck:
 		return 16 + 24*len(op.Copies)
 	}
-	return max(128, len(wire.Marshal(nil, meta.FrameVersion, op)))
+	return max(128, len(wire.Marshal(nil, meta.MaxFrameVersion, op)))
 }
 
 func itemTooLarge() error {

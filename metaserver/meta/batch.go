@@ -36,8 +36,16 @@ func DecodeBatch(b []byte) ([]Frame, error) {
 	return list, nil
 }
 
-// Greeting is the first message on a client's stream: which cluster and group
-// it is for. Batches of frames follow.
+// BatchVersion returns the version of the first frame in a message that DecodeBatch has accepted, or 0 if it is empty.
+func BatchVersion(b []byte) uint8 {
+	if _, w := binary.Uvarint(b); w > 0 {
+		return b[w]
+	}
+	return 0
+}
+
+// Greeting is the first message on a client's stream: which cluster and group it is for. It comes
+// with HeaderFrameVersion, and so has the oldest version itself. Batches of frames follow.
 type Greeting struct {
 	Cluster [16]byte
 	Group   uint32

@@ -26,28 +26,12 @@ type Clone struct {
 	From Resume
 }
 
-// kindCloneFrom and the session precede the other fields of a Clone that has From.
-const kindCloneFrom OpKind = 61
-
 // SourceSessionOf returns the From of a Clone that has one, or nil.
 func SourceSessionOf(op Op) *Resume {
 	if x, ok := op.(*Clone); ok && x.From != (Resume{}) {
 		return &x.From
 	}
 	return nil
-}
-
-// wireCloneFrom codes what follows kindCloneFrom.
-func wireCloneFrom(c *wire.Coder, p *Op) {
-	if c.Decoding() {
-		*p = new(Clone)
-	}
-	x := (*p).(*Clone)
-	x.From.Wire(c)
-	x.Wire(c)
-	if c.Decoding() && c.Err() == nil && x.From.Session == 0 {
-		c.Fail("a clone from session 0")
-	}
 }
 
 // Kind implements Op.
@@ -78,7 +62,7 @@ func OnlyReads(op Op, ino Ino) bool {
 	return ok && ino != x.Ino
 }
 
-// Wire codes the fields in order, except From, which WireOp codes.
+// Wire codes the fields in order.
 func (x *Clone) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)
 	wire.Uint(c, &x.Ino)
@@ -87,4 +71,18 @@ func (x *Clone) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Source)
 	c.U64(&x.SourceOff)
 	c.Bool(&x.KillPriv)
+	if has(c, GateNamedFields) {
+		hasFrom := SourceSessionOf(x) != nil
+		c.Bool(&hasFrom)
+		if hasFrom {
+			x.wireFrom(c)
+		}
+	}
+}
+
+func (x *Clone) wireFrom(c *wire.Coder) {
+	x.From.Wire(c)
+	if c.Decoding() && c.Err() == nil && x.From.Session == 0 {
+		c.Fail("a clone from session 0")
+	}
 }

@@ -2,9 +2,6 @@ package meta
 
 import "agentdrive/internal/wire"
 
-// kindCondition precedes the kind of an operation that has a Condition.
-const kindCondition OpKind = 63
-
 // Condition makes an Unlink, Rename or Link fail with errs.Exist unless the name that it removes or
 // replaces refers to a file in this state, and a Write unless its file is. Like any such operation it first
 // recalls the file's leases, so writes that a mount has buffered count. It needs ClusterV4 and is never
@@ -20,8 +17,10 @@ func IfUnchanged(a Attr) Condition { return Condition{a.Ino, a.DataVersion, a.Mt
 
 func (x *Condition) wire(c *wire.Coder) {
 	wire.Uint(c, &x.Ino)
-	c.U64(&x.DataVersion)
-	c.I64(&x.Mtime)
+	if x.Ino != 0 {
+		c.U64(&x.DataVersion)
+		c.I64(&x.Mtime)
+	}
 }
 
 // ConditionOf returns the condition of an Unlink, Rename or Write, or nil.
@@ -42,28 +41,4 @@ func conditionField(op Op) *Condition {
 		return &x.If
 	}
 	return nil
-}
-
-// wireConditional codes what follows kindCondition: the condition, a kind and an operation.
-func wireConditional(c *wire.Coder, p *Op) {
-	var x Condition
-	var k OpKind
-	if !c.Decoding() {
-		x, k = *ConditionOf(*p), (*p).Kind()
-	}
-	x.wire(c)
-	wire.Uint(c, &k)
-	if c.Decoding() {
-		if c.Err() != nil {
-			return
-		}
-		*p = NewOp(k)
-		field := conditionField(*p)
-		if field == nil || x.Ino == 0 {
-			c.Fail("operation %d with a condition on inode %d", k, x.Ino)
-			return
-		}
-		*field = x
-	}
-	(*p).Wire(c)
 }

@@ -8,9 +8,6 @@ import (
 	"agentdrive/internal/wire"
 )
 
-// FrameVersion is the version of the frame format.
-const FrameVersion = 3
-
 // FrameKind numbers the messages of the client stream. Append only. Those
 // marked reserved have their number and place, and are refused until they
 // exist.
@@ -178,15 +175,19 @@ func (x *envelope) Wire(c *wire.Coder) {
 	}
 }
 
-// EncodeFrame appends the record of f to dst.
-func EncodeFrame(dst []byte, f Frame) []byte {
-	return wire.Marshal(dst, FrameVersion, &envelope{f})
+// EncodeFrame is EncodeFrameIn for the oldest frame version.
+func EncodeFrame(dst []byte, f Frame) []byte { return EncodeFrameIn(dst, FrameVersion, f) }
+
+// EncodeFrameIn appends the record of f to dst, and leaves out the fields of later frame versions. But an
+// operation is never cut: the record has a later version if the operation needs that (FrameVersionOf).
+func EncodeFrameIn(dst []byte, version uint8, f Frame) []byte {
+	return wire.Marshal(dst, max(version, oldestVersionOf(f)), &envelope{f})
 }
 
-// DecodeFrame reads a record made by EncodeFrame; the frame aliases b.
+// DecodeFrame reads a record of any frame version; the frame aliases b.
 func DecodeFrame(b []byte) (Frame, error) {
 	var e envelope
-	if err := wire.UnmarshalFrom(b, FrameVersion, FrameVersion, &e); err != nil {
+	if err := wire.UnmarshalFrom(b, FrameVersion, MaxFrameVersion, &e); err != nil {
 		return nil, errs.E("frame.decode", errs.Other, fmt.Sprintf("frame of %d bytes", len(b)), err)
 	}
 	return e.frame, nil

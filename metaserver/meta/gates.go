@@ -102,6 +102,7 @@ const (
 	GatePushRecords      = ClusterV6 // records of pushes
 
 	// Release 0.7
+	GateNamedFields       = ClusterV7 // frames and entries have fields in place of the encodings in compat.go
 	GateDrafts            = ClusterV7 // uploads without a temporary name
 	GateConditionalWrites = ClusterV7 // a Write with a Condition
 	GateGitPrograms       = ClusterV7 // merges name and leave out git's hooks

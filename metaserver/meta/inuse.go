@@ -58,10 +58,10 @@ type FileUse struct {
 
 // Use returns the use that a lock stands for.
 func (x *FileLock) Use() FileUse {
-	if x.SharesPages() {
+	switch x.Purpose() {
+	case PurposeSharedPages:
 		return FileUse{Ino: x.Ino, Kind: UseShared}
-	}
-	if x.Start == ExecLockByte {
+	case PurposeProgram:
 		return FileUse{Ino: x.Ino, Kind: UseRunning}
 	}
 	return FileUse{x.Ino, UseLocked, x.PID}

@@ -98,7 +98,7 @@ const LockEOF = ^uint64(0)
 
 // FileLock is one advisory lock: of fcntl(2), on a range and owned by a
 // process (the kernel's lock owner), or of flock(2), on the whole file and
-// owned by an open file. The two kinds never meet.
+// owned by an open file. The two kinds never meet. Mounts also take locks for themselves: see Purpose.
 type FileLock struct {
 	Ino   Ino
 	Flock bool
@@ -115,12 +115,20 @@ func (x *FileLock) Wire(c *wire.Coder) {
 	c.Bool(&x.Flock)
 	c.U64(&x.Owner)
 	wire.Uint(c, &x.Kind)
-	c.U64(&x.Start)
-	c.U64(&x.End)
+	if has(c, GateNamedFields) {
+		x.wirePurposeOrRange(c)
+	} else {
+		x.wireRange(c)
+	}
 	c.U32(&x.PID)
 	if c.Decoding() && c.Err() == nil && (x.Kind > LockExcl || x.Start > x.End) {
 		c.Fail("lock of kind %d on [%d, %d]", x.Kind, x.Start, x.End)
 	}
+}
+
+func (x *FileLock) wireRange(c *wire.Coder) {
+	c.U64(&x.Start)
+	c.U64(&x.End)
 }
 
 // SetLock sets, changes or (Kind Unlocked) removes a lock. With Wait the reply
@@ -343,25 +351,14 @@ type LogRecord struct {
 	Forgotten Ino
 }
 
-// kindForgotten and the inode precede the operation of a LogRecord that has Forgotten.
-const kindForgotten OpKind = 62
-
-// Wire codes the time, Forgotten if it is set, and the operation.
+// Wire codes the time, Forgotten and the operation.
 func (x *LogRecord) Wire(c *wire.Coder) {
 	c.I64(&x.Now)
-	k := kindForgotten
-	if !c.Decoding() && x.Forgotten == 0 {
-		k = leadingKind(x.Op)
-	}
-	wire.Uint(c, &k)
-	if k != kindForgotten {
-		wireAfterKind(c, k, &x.Op)
+	if !has(c, GateNamedFields) {
+		x.wireLegacy(c)
 		return
 	}
 	wire.Uint(c, &x.Forgotten)
-	if x.Forgotten == 0 {
-		c.Fail("inode 0 is forgotten")
-	}
 	WireOp(c, &x.Op)
 }
 

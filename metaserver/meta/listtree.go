@@ -23,9 +23,6 @@ type ListTree struct {
 	FileIDs bool
 }
 
-// kindTreeWithIDs stands for KindListTree in the encoding of a ListTree with FileIDs.
-const kindTreeWithIDs OpKind = 127
-
 // FileID names one state of a regular file. It is the same in all forks and snapshots that have
 // inherited that state, and never occurs outside their family. The zero value names no file.
 type FileID [16]byte
@@ -80,6 +77,9 @@ func (x *ListTree) Wire(c *wire.Coder) {
 	c.Bool(&x.Maps)
 	c.Bool(&x.Write)
 	c.Bool(&x.Recall)
+	if has(c, GateNamedFields) {
+		c.Bool(&x.FileIDs)
+	}
 	if c.Decoding() && c.Err() == nil && (len(x.Dirs) == 0 || len(x.Dirs) > MaxTreeDirs) {
 		c.Fail("%d directories listed at once", len(x.Dirs))
 	}
@@ -111,15 +111,13 @@ type LinkTarget struct {
 }
 
 // ResultKind implements Result.
-func (x *TreeResult) ResultKind() ResultKind {
-	if x.HasFileIDs {
-		return resultTreeWithIDs
-	}
-	return ResultTree
-}
+func (*TreeResult) ResultKind() ResultKind { return ResultTree }
 
-// Wire codes the pages.
+// Wire codes HasFileIDs and the pages.
 func (x *TreeResult) Wire(c *wire.Coder) {
+	if has(c, GateNamedFields) {
+		c.Bool(&x.HasFileIDs)
+	}
 	wire.List(c, &x.Pages, func(c *wire.Coder, p *TreePage) {
 		wire.Uint(c, &p.Dir)
 		c.U64(&p.Cookie)

@@ -5,7 +5,7 @@ import (
 	"agentdrive/internal/wire"
 )
 
-// OpKind numbers the operations on the wire and in the log. Append only.
+// OpKind numbers the operations on the wire and in the log. Append only; compat.go takes 61 to 63 and 127.
 type OpKind uint8
 
 // Kinds of operations: 1-63 change the namespace, 64-127 read it, 128-191 are
@@ -140,50 +140,21 @@ func newRead(k OpKind) describedOp {
 
 // WireOp codes a kind byte and the operation behind it.
 func WireOp(c *wire.Coder, p *Op) {
+	if !has(c, GateNamedFields) {
+		wireLegacyOp(c, p)
+		return
+	}
 	var k OpKind
 	if !c.Decoding() {
-		k = leadingKind(*p)
+		k = (*p).Kind()
 	}
 	wire.Uint(c, &k)
 	wireAfterKind(c, k, p)
+	checkOpFits(c, *p)
 }
 
-// leadingKind returns the first byte of an operation's encoding.
-func leadingKind(op Op) OpKind {
-	if ConditionOf(op) != nil {
-		return kindCondition
-	}
-	if SourceSessionOf(op) != nil {
-		return kindCloneFrom
-	}
-	if IsReplacement(op) {
-		return kindReplacement
-	}
-	if x, ok := op.(*ListTree); ok && x.FileIDs {
-		return kindTreeWithIDs
-	}
-	return op.Kind()
-}
-
-// wireAfterKind codes the rest of an operation whose leadingKind is k.
+// wireAfterKind codes the fields of an operation of kind k.
 func wireAfterKind(c *wire.Coder, k OpKind, p *Op) {
-	switch k {
-	case kindCloneFrom:
-		wireCloneFrom(c, p)
-		return
-	case kindReplacement:
-		wireReplacement(c, p)
-		return
-	case kindTreeWithIDs:
-		if c.Decoding() {
-			*p = &ListTree{FileIDs: true}
-		}
-		(*p).Wire(c)
-		return
-	case kindCondition:
-		wireConditional(c, p)
-		return
-	}
 	if c.Decoding() {
 		if c.Err() != nil {
 			return
@@ -256,8 +227,8 @@ type Link struct {
 	Name   string
 	// Replace lets a file that has never had a name take the place of a non-directory, as a Rename would.
 	// So an upload needs no temporary name, which a snapshot could keep. It needs ClusterV7.
-	Replace bool      // coded by WireOp
-	If      Condition // on the name, with Replace; coded by WireOp
+	Replace bool
+	If      Condition // on the name, with Replace
 }
 
 // Kind implements Op.
@@ -288,6 +259,12 @@ func (x *Link) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.Ino)
 	wire.Uint(c, &x.Parent)
 	wireName(c, &x.Name)
+	if has(c, GateDrafts) {
+		c.Bool(&x.Replace)
+		if x.Replace {
+			x.If.wire(c)
+		}
+	}
 }
 
 // Unlink removes a name of a non-directory. Result: *AttrResult with the
@@ -296,7 +273,7 @@ type Unlink struct {
 	Cred   Cred
 	Parent Ino
 	Name   string
-	If     Condition // coded by WireOp
+	If     Condition
 }
 
 // Kind implements Op.
@@ -314,6 +291,9 @@ func (x *Unlink) Wire(c *wire.Coder) {
 	x.Cred.Wire(c)
 	wire.Uint(c, &x.Parent)
 	wireName(c, &x.Name)
+	if has(c, GateNamedFields) {
+		x.If.wire(c)
+	}
 }
 
 // Rmdir removes an empty directory. Result: *AttrResult as for Unlink.
@@ -354,7 +334,7 @@ type Rename struct {
 	NewParent Ino
 	NewName   string
 	Flags     uint32
-	If        Condition // on the new name; coded by WireOp
+	If        Condition // on the new name
 }
 
 // Kind implements Op.
@@ -378,6 +358,9 @@ func (x *Rename) Wire(c *wire.Coder) {
 	wire.Uint(c, &x.NewParent)
 	wireName(c, &x.NewName)
 	c.U32(&x.Flags)
+	if has(c, GateNamedFields) {
+		x.If.wire(c)
+	}
 }
 
 // Bits of SetAttr.Set.
@@ -504,7 +487,7 @@ type Write struct {
 	KillPriv bool // clear setuid and setgid
 	Extents  []Extent
 	Blocks   []NewBlock // every block named by Extents that is not yet published
-	If       Condition  // on the file itself; it needs ClusterV7, and is coded by WireOp
+	If       Condition  // on the file itself; it needs ClusterV7
 }
 
 // Kind implements Op.
@@ -531,6 +514,9 @@ func (x *Write) Wire(c *wire.Coder) {
 	c.Bool(&x.KillPriv)
 	wire.List(c, &x.Extents, func(c *wire.Coder, e *Extent) { e.Wire(c) })
 	wire.List(c, &x.Blocks, func(c *wire.Coder, b *NewBlock) { b.Wire(c) })
+	if has(c, GateConditionalWrites) {
+		x.If.wire(c)
+	}
 	if c.Decoding() && c.Err() == nil && (len(x.Extents) == 0 || len(x.Extents) > MaxExtents || len(x.Blocks) > MaxExtents) {
 		c.Fail("write of %d extents, %d blocks", len(x.Extents), len(x.Blocks))
 	}

@@ -41,7 +41,3 @@ const XattrCapabilities = "security.capability"
 
 // IsACL reports whether an extended attribute holds an ACL.
 func IsACL(name string) bool { return name == XattrAccessACL || name == XattrDefaultACL }
-
-// ExecLockByte is an offset beyond those of fcntl(2). A mount holds a shared lock on it
-// while it runs the file as a program.
-const ExecLockByte = uint64(1) << 63

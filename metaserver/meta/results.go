@@ -5,7 +5,7 @@ import (
 	"agentdrive/internal/wire"
 )
 
-// ResultKind numbers the results on the wire. Append only.
+// ResultKind numbers the results on the wire. Append only; compat.go takes 15.
 type ResultKind uint8
 
 // Kinds of results; ResultError stands for a failed operation.
@@ -25,8 +25,6 @@ const (
 	ResultList    ResultKind = 12
 	ResultSorted  ResultKind = 13
 	ResultTree    ResultKind = 14
-
-	resultTreeWithIDs ResultKind = 15
 )
 
 // Result answers an operation.
@@ -63,8 +61,6 @@ func newResult(k ResultKind) Result {
 		return new(SortedResult)
 	case ResultTree:
 		return new(TreeResult)
-	case resultTreeWithIDs:
-		return &TreeResult{HasFileIDs: true}
 	case ResultList:
 		return new(ListResult)
 	}
@@ -80,9 +76,13 @@ type Outcome struct {
 
 // Wire codes the kind and what it announces.
 func (x *Outcome) Wire(c *wire.Coder) {
+	kindOf, create := Result.ResultKind, newResult
+	if !has(c, GateNamedFields) {
+		kindOf, create = legacyResultKind, newLegacyResult
+	}
 	k := ResultError
 	if !c.Decoding() && x.Err == nil {
-		k = x.Result.ResultKind()
+		k = kindOf(x.Result)
 	}
 	wire.Uint(c, &k)
 	if c.Err() != nil {
@@ -96,7 +96,7 @@ func (x *Outcome) Wire(c *wire.Coder) {
 		return
 	}
 	if c.Decoding() {
-		if x.Result = newResult(k); x.Result == nil {
+		if x.Result = create(k); x.Result == nil {
 			c.Fail("unknown result %d", k)
 			return
 		}

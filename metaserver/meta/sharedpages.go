@@ -15,18 +15,15 @@ type SharedPagesCall struct {
 // MinSharedSize is the size from which the sandboxes of a host share the pages of a file.
 const MinSharedSize = 16 << 20
 
-// sharedPagesOwner is no handle, which the other owners of ExecLockByte are.
-const sharedPagesOwner = 1
-
 // SharedPagesLock is held by a mount that shares a file's pages with other drives. Meanwhile the leader refuses other
 // sessions' changes of the content with errs.Busy. Only the leader decides about this lock. Taking or
 // testing it fails with errs.Unsupported unless the drive is set to shared pages. It needs ClusterV6.
 func SharedPagesLock(ino Ino, kind LockKind) FileLock {
-	return FileLock{Ino: ino, Owner: sharedPagesOwner, Kind: kind, Start: ExecLockByte, End: ExecLockByte}
+	return reservedLock(PurposeSharedPages, ino, sharedPagesOwner, kind)
 }
 
 // SharesPages reports whether x is a SharedPagesLock.
-func (x FileLock) SharesPages() bool { return x.Owner == sharedPagesOwner && x.Start == ExecLockByte }
+func (x FileLock) SharesPages() bool { return x.Purpose() == PurposeSharedPages }
 
 // GetFileID reads the FileID of a file. Result: *BytesResult, which is empty unless the file has data and this DataVersion.
 type GetFileID struct {

@@ -2,18 +2,15 @@ package meta
 
 import "agentdrive/internal/wire"
 
-// turnByte is beyond the offsets of fcntl(2).
-const turnByte = ExecLockByte + 2
-
 // TurnLock is held by the one mount that may run transactions on a SQLite database in WAL mode. index is the
 // database's -shm file. Each database has another owner, because a mount that waits for one turn
 // can still give up another, so that is no deadlock. It needs ClusterV6.
 func TurnLock(index Ino, kind LockKind) FileLock {
-	return FileLock{Ino: index, Owner: MountLockOwner - uint64(index), Kind: kind, Start: turnByte, End: turnByte}
+	return reservedLock(PurposeDatabaseLease, index, MountLockOwner-uint64(index), kind)
 }
 
 // IsTurn reports whether x is a TurnLock.
-func (x FileLock) IsTurn() bool { return x.Start == turnByte }
+func (x FileLock) IsTurn() bool { return x.Purpose() == PurposeDatabaseLease }
 
 // TurnWanted tells the holder of a TurnLock that another mount waits for it. It may overtake the
 // reply that grants the lock, and is not repeated on a new stream.

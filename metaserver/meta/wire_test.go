@@ -45,6 +45,10 @@ func (f *filler) fill(v reflect.Value) {
 		v.SetUint(uint64(RecallQuery) + f.r.Uint64N(uint64(RecallDrain)))
 		return
 	case FileLock:
+		if p := LockPurpose(f.r.IntN(10)); p.reservedByte() != 0 {
+			v.Set(reflect.ValueOf(reservedLock(p, Ino(f.r.Uint64()), []uint64{sharedPagesOwner, MountLockOwner}[f.r.IntN(2)], LockExcl)))
+			return
+		}
 		start := f.r.Uint64() >> f.r.IntN(64)
 		v.Set(reflect.ValueOf(FileLock{Ino: Ino(f.r.Uint64()), Flock: f.r.IntN(2) == 0, Owner: f.r.Uint64(),
 			Kind: LockKind(f.r.Uint32N(uint32(LockExcl) + 1)), Start: start, End: start + f.r.Uint64N(LockEOF-start), PID: f.r.Uint32()}))
@@ -79,9 +83,7 @@ func (f *filler) fill(v reflect.Value) {
 		}
 	case reflect.Struct:
 		for i := range v.NumField() {
-			if v.Type().Field(i).Name != "HasFileIDs" { // follows from the kind
-				f.fill(v.Field(i))
-			}
+			f.fill(v.Field(i))
 		}
 		if fs, ok := v.Addr().Interface().(*StatFSResult); ok {
 			fs.DirQuotas = false // not sent
@@ -197,7 +199,7 @@ func TestRoundTrip(t *testing.T) {
 				if frame.FrameKind() != FrameKind(k) {
 					t.Fatalf("%T has kind %d, is made for %d", frame, frame.FrameKind(), k)
 				}
-				got, err := DecodeFrame(EncodeFrame(nil, frame))
+				got, err := DecodeFrame(EncodeFrameIn(nil, MaxFrameVersion, frame))
 				if err != nil || !reflect.DeepEqual(got, frame) {
 					t.Fatalf("seed %d: %v\n%+v\n%+v", seed, err, frame, got)
 				}
@@ -209,7 +211,7 @@ func TestRoundTrip(t *testing.T) {
 					t.Fatalf("%T has kind %d, is made for %d", op, op.Kind(), k)
 				}
 				got := &opRecord{}
-				if err := wire.Unmarshal(wire.Marshal(nil, FrameVersion, &opRecord{op}), FrameVersion, got); err != nil || !reflect.DeepEqual(got.op, op) {
+				if err := wire.Unmarshal(wire.Marshal(nil, MaxFrameVersion, &opRecord{op}), MaxFrameVersion, got); err != nil || !reflect.DeepEqual(got.op, op) {
 					t.Fatalf("seed %d: %v\n%+v\n%+v", seed, err, op, got.op)
 				}
 			}
@@ -222,7 +224,7 @@ func TestRoundTrip(t *testing.T) {
 					t.Fatalf("%T has kind %d, is made for %d", res, res.ResultKind(), k)
 				}
 				var got Outcome
-				if err := wire.Unmarshal(wire.Marshal(nil, FrameVersion, &out), FrameVersion, &got); err != nil || !reflect.DeepEqual(got, out) {
+				if err := wire.Unmarshal(wire.Marshal(nil, MaxFrameVersion, &out), MaxFrameVersion, &got); err != nil || !reflect.DeepEqual(got, out) {
 					t.Fatalf("seed %d: %v\n%+v\n%+v", seed, err, out, got)
 				}
 			}
@@ -244,7 +246,9 @@ func FuzzDecodeFrame(f *testing.F) {
 	for k := range 256 {
 		if frame := newFrame(FrameKind(k)); frame != nil {
 			fill.fill(reflect.ValueOf(frame).Elem())
+			normal(frame)
 			f.Add(EncodeFrame(nil, frame))
+			f.Add(EncodeFrameIn(nil, MaxFrameVersion, frame))
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -252,7 +256,7 @@ func FuzzDecodeFrame(f *testing.F) {
 		if err != nil {
 			return
 		}
-		if again := EncodeFrame(nil, frame); !bytes.Equal(again, b) {
+		if again := EncodeFrameIn(nil, b[0], frame); !bytes.Equal(again, b) {
 			t.Errorf("%T: %x became %x", frame, b, again)
 		}
 	})
@@ -264,6 +268,7 @@ func FuzzOutcome(f *testing.F) {
 	for range 30 {
 		out := fill.outcome()
 		f.Add(wire.Marshal(nil, FrameVersion, &out))
+		f.Add(wire.Marshal(nil, MaxFrameVersion, &out))
 	}
 	f.Fuzz(func(t *testing.T, b []byte) { law(t, b, &Outcome{}) })
 }
@@ -274,7 +279,8 @@ func FuzzOp(f *testing.F) {
 	for k := range 256 {
 		if op := NewOp(OpKind(k)); op != nil {
 			fill.fill(reflect.ValueOf(op).Elem())
-			f.Add(wire.Marshal(nil, FrameVersion, &opRecord{op}))
+			f.Add(wire.Marshal(nil, FrameVersionOf(op), &opRecord{op}))
+			f.Add(wire.Marshal(nil, MaxFrameVersion, &opRecord{op}))
 		}
 	}
 	f.Fuzz(func(t *testing.T, b []byte) { law(t, b, &opRecord{}) })
@@ -282,7 +288,7 @@ func FuzzOp(f *testing.F) {
 
 // FuzzDecodeBatch: what decodes, encodes to the same bytes.
 func FuzzDecodeBatch(f *testing.F) {
-	f.Add(EncodeBatch(nil, [][]byte{EncodeFrame(nil, &Renew{Seq: 5}), EncodeFrame(nil, &Close{})}))
+	f.Add(EncodeBatch(nil, [][]byte{EncodeFrame(nil, &Renew{Seq: 5}), EncodeFrameIn(nil, MaxFrameVersion, &Close{})}))
 	short := EncodeFrame(nil, &Close{})
 	f.Add(append([]byte{0x80 | byte(len(short)), 0}, short...)) // a length longer than it need be
 	f.Fuzz(func(t *testing.T, b []byte) {
@@ -290,11 +296,11 @@ func FuzzDecodeBatch(f *testing.F) {
 		if err != nil {
 			return
 		}
-		var frames [][]byte
+		var again []byte
 		for _, frame := range list {
-			frames = append(frames, EncodeFrame(nil, frame))
+			again = EncodeBatch(again, [][]byte{EncodeFrameIn(nil, BatchVersion(b[len(again):]), frame)})
 		}
-		if again := EncodeBatch(nil, frames); !bytes.Equal(again, b) {
+		if !bytes.Equal(again, b) {
 			t.Errorf("%x became %x", b, again)
 		}
 	})
@@ -312,7 +318,7 @@ func FuzzGreeting(f *testing.F) {
 
 // law: what decodes, encodes to the same bytes in the version that it was in.
 func law(t *testing.T, b []byte, x wire.Message) {
-	if wire.Unmarshal(b, FrameVersion, x) != nil {
+	if wire.Unmarshal(b, MaxFrameVersion, x) != nil {
 		return
 	}
 	if again := wire.Marshal(nil, b[0], x); !bytes.Equal(again, b) {

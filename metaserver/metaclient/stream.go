@@ -3,6 +3,7 @@ package metaclient
 import (
 	"context"
 	"encoding/binary"
+	"fmt"
 	"sync"
 	"sync/atomic"
 
@@ -23,6 +24,8 @@ type Stream struct {
 	group  uint32
 	addr   string
 	moved  bool // NotLeader or errs.Moved came; the receiver's own
+
+	version atomic.Uint32 // the newest frame version that the server is known to read
 
 	sent *History // or nil
 	id   [16]byte // in sent
@@ -65,7 +68,8 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 		ctx = metadata.AppendToOutgoingContext(ctx, clones.Header, string(claim), meta.HeaderPosition, h.Seen(group))
 	}
 	ctx, cancel := context.WithCancel(c.withFormation(ctx))
-	fs, err := rpc.OpenFrames(metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1"), cc, codecFor(addr))
+	offer := metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1", meta.HeaderFrameVersion, fmt.Sprint(meta.MaxFrameVersion))
+	fs, err := rpc.OpenFrames(offer, cc, codecFor(addr))
 	if err == nil {
 		err = fs.Send(meta.EncodeGreeting(meta.Greeting{Cluster: cluster, Group: group}))
 	}
@@ -76,11 +80,27 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 	}
 	s := &Stream{fs: fs, cancel: cancel, client: c, group: group, addr: addr, sent: h, id: id}
 	s.welcomed = sync.OnceFunc(func() { go s.watch(ctx) })
+	s.version.Store(uint32(c.commonFrameVersion()))
 	return s, nil
+}
+
+// commonFrameVersion returns a frame version that all servers read, for the frames that precede a server's answer.
+func (c *Client) commonFrameVersion() uint8 {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.last == nil {
+		return meta.FrameVersion
+	}
+	return meta.FrameVersionAt(c.last.ClusterVersion)
 }
 
 // Addr is the server's address.
 func (s *Stream) Addr() string { return s.addr }
+
+// Encode encodes a frame for Send, in the version that has been negotiated so far. Any goroutine may call it.
+func (s *Stream) Encode(f meta.Frame) []byte {
+	return meta.EncodeFrameIn(nil, uint8(s.version.Load()), f)
+}
 
 // Send sends encoded frames as one message.
 func (s *Stream) Send(frames [][]byte) error {
@@ -112,6 +132,7 @@ func (s *Stream) Recv() ([]meta.Frame, error) {
 	if err != nil {
 		return nil, errs.E("metaclient.recv", errs.Other, "from "+s.addr, err)
 	}
+	s.version.Store(max(s.version.Load(), uint32(meta.BatchVersion(b))))
 	if len(frames) > 0 && s.sent != nil {
 		if p, ok := frames[0].(*meta.Position); ok {
 			s.sent.Saw(s.group, *p)

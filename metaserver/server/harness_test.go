@@ -248,7 +248,7 @@ func (w *world) token(d meta.DriveInfo) []byte {
 
 func (se *session) send(f meta.Frame) {
 	se.w.t.Helper()
-	if err := se.s.Send([][]byte{meta.EncodeFrame(nil, f)}); err != nil {
+	if err := se.s.Send([][]byte{se.s.Encode(f)}); err != nil {
 		se.w.t.Fatal(err)
 	}
 }

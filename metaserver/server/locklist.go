@@ -171,6 +171,13 @@ func (r *lockReport) maySee(se *state.Session) bool {
 	return planner.Within(cmp.Or(se.Path, "/"), string(r.call.Root)) && !isOthersHost
 }
 
+var lockTypes = map[meta.LockPurpose]string{
+	meta.PurposeProgram:       meta.LockTypeProgram,
+	meta.PurposeSharedPages:   meta.LockTypeSharedPages,
+	meta.PurposeDatabaseLease: meta.LockTypeTurn,
+	meta.PurposeDatabaseGuard: meta.LockTypeDatabase,
+}
+
 func (r *lockReport) describe(se *state.Session, l meta.FileLock) meta.LockUser {
 	author := history.AuthorOf(&se.Token, se.Client)
 	public := history.PublicName(author)
@@ -178,20 +185,14 @@ func (r *lockReport) describe(se *state.Session, l meta.FileLock) meta.LockUser 
 	if r.maySee(se) {
 		u.Mount, u.Author, u.PID = nameOfMount(se), history.FullName(author), l.PID
 	}
-	switch {
-	case l.Owner == meta.MountLockOwner:
-		u.Type = meta.LockTypeDatabase
+	switch purpose := l.Purpose(); {
+	case purpose != meta.PurposeApplication:
+		u.Type = lockTypes[purpose]
 	case l.Flock:
 		u.Type = meta.LockTypeFlock
-	case l.IsTurn():
-		u.Type = meta.LockTypeTurn
-	case l.SharesPages():
-		u.Type = meta.LockTypeSharedPages
-	case l.Start == meta.ExecLockByte:
-		u.Type = meta.LockTypeProgram
 	default:
 		u.Type, u.Start = meta.LockTypeFcntl, l.Start
-		if l.End < meta.ExecLockByte-1 { // the kernel's largest offset means the end of the file
+		if l.End < meta.MaxLockOffset { // the kernel's largest offset means the end of the file
 			u.Length = l.End - l.Start + 1
 		}
 	}

@@ -76,7 +76,7 @@ func (p *positions) check(ctx context.Context, seen meta.Position) error {
 
 // announcer returns a function that makes the first frame of a stream's next message, or nil
 // if the client knows the position.
-func (p *positions) announcer() func() ([]byte, error) {
+func (p *positions) announcer(version uint8) func() ([]byte, error) {
 	var sent meta.Position
 	return func() ([]byte, error) {
 		now, err := p.current()
@@ -84,6 +84,6 @@ func (p *positions) announcer() func() ([]byte, error) {
 			return nil, err
 		}
 		sent = now
-		return meta.EncodeFrame(nil, &now), nil
+		return meta.EncodeFrameIn(nil, version, &now), nil
 	}
 }

@@ -31,6 +31,8 @@ type clientStream struct {
 	actor string           // from meta.HeaderActor
 	out   *mailbox[[]byte] // encoded frames; closed = end the stream after them
 
+	version uint8 // of the frames in out; the client's frames may have any
+
 	queued  atomic.Int64  // bytes in out and being sent
 	session atomic.Uint64 // its id, once it was welcomed
 	// trusted: it has proved the cluster's key, and was not welcomed with a token that has meta.LabelUntrusted.
@@ -54,7 +56,7 @@ type batchEnd struct {
 // send queues a frame. It reports false when the client is too far behind; the
 // queue is then closed.
 func (s *clientStream) send(f meta.Frame) bool {
-	b := encodeBounded(f)
+	b := encodeBounded(s.version, f)
 	if s.queued.Add(int64(len(b))) > maxQueued {
 		s.out.close()
 		return false
@@ -74,15 +76,15 @@ const maxFrame = rpc.MaxMessage - 1024
 
 // encodeBounded encodes a frame, replacing the outcome of an oversized reply with an
 // error. Sending it would end the stream, and the client would ask again forever.
-func encodeBounded(f meta.Frame) []byte {
-	b := meta.EncodeFrame(nil, f)
+func encodeBounded(version uint8, f meta.Frame) []byte {
+	b := meta.EncodeFrameIn(nil, version, f)
 	reply, ok := f.(*meta.Reply)
 	if !ok || len(b) <= maxFrame {
 		return b
 	}
 	failed := *reply
 	failed.Outcome = meta.Failed(errs.E("session.reply", errs.IO, fmt.Sprintf("reply of %d bytes, the limit is %d", len(b), maxFrame), nil))
-	return meta.EncodeFrame(nil, &failed)
+	return meta.EncodeFrameIn(nil, version, &failed)
 }
 
 // streamSet serves the clients' streams of one group.
@@ -148,6 +150,7 @@ func (s *streamSet) end(id core.StreamID) {
 
 // serve runs a client's stream until either side ends it.
 func (s *streamSet) serve(fs rpc.FrameStream) error {
+	version := frameVersion(fs.Context())
 	position := func() ([]byte, error) { return nil, nil }
 	if seen, ok := clientPosition(fs.Context()); ok {
 		switch err := s.positions.check(fs.Context(), seen); {
@@ -158,9 +161,9 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 		case err != nil:
 			return err
 		}
-		position = s.positions.announcer()
+		position = s.positions.announcer(version)
 	}
-	st := &clientStream{id: core.StreamID(s.last.Add(1)), peer: fs.Peer(), out: newMailbox[[]byte](), slots: make(chan struct{}, maxUnstepped)}
+	st := &clientStream{id: core.StreamID(s.last.Add(1)), peer: fs.Peer(), version: version, out: newMailbox[[]byte](), slots: make(chan struct{}, maxUnstepped)}
 	st.trusted.Store(rpc.HoldsKey(fs.Context()))
 	st.actor = strings.Join(metadata.ValueFromIncomingContext(fs.Context(), meta.HeaderActor), ":")
 	s.mu.Lock()
@@ -195,6 +198,15 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 		return *err
 	}
 	return nil // the core closed the stream
+}
+
+// frameVersion returns the newest frame version that both this server and a stream's client read.
+func frameVersion(ctx context.Context) uint8 {
+	var offer meta.ClusterVersion
+	for _, value := range metadata.ValueFromIncomingContext(ctx, meta.HeaderFrameVersion) {
+		_, _ = fmt.Sscan(value, &offer) // it stays 0
+	}
+	return meta.FrameVersionAt(offer)
 }
 
 // clientDrive reads meta.HeaderDrive, or returns 0.
@@ -294,13 +306,12 @@ func checkOpVersions(frames []meta.Frame, current func() meta.ClusterVersion) er
 }
 
 func checkOpVersion(op meta.Op, current func() meta.ClusterVersion) error {
-	if op.Kind().IsRead() || meta.Describe(op).MinVersion == meta.ClusterV1 {
+	if op.Kind().IsRead() {
 		return nil
 	}
-	// Older servers can decode a newer flag of a known kind, but not a condition, a source session or a replacement.
-	need := meta.Describe(meta.NewOp(op.Kind())).MinVersion
-	if meta.ConditionOf(op) != nil || meta.SourceSessionOf(op) != nil || meta.IsReplacement(op) {
-		need = meta.Describe(op).MinVersion
+	need := meta.Describe(op).MinVersion
+	if need == meta.ClusterV1 || op.Kind() == meta.KindMake && need == meta.GateTmpfile { // every server decodes a flag in the mode
+		return nil
 	}
 	if current() < need {
 		return errs.E("session.op", errs.Unsupported, fmt.Sprintf("%T needs cluster version %d", op, need), nil)
@@ -346,7 +357,7 @@ func refuse(fs rpc.FrameStream, answer meta.Frame) error {
 	if _, err := fs.Recv(); err != nil { // a client that cannot send its first frame reads no answer
 		return err
 	}
-	return fs.Send(meta.EncodeBatch(nil, [][]byte{meta.EncodeFrame(nil, answer)}))
+	return fs.Send(meta.EncodeBatch(nil, [][]byte{meta.EncodeFrameIn(nil, frameVersion(fs.Context()), answer)}))
 }
 
 func asError(err error) *errs.Error {

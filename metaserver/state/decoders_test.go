@@ -11,7 +11,7 @@ import (
 
 // Every layout of this package; internal/testing/arch checks that none is missing.
 func FuzzDecoders(f *testing.F) {
-	wiretest.Fuzz(f, recordVersion,
+	wiretest.Fuzz(f, meta.MaxFrameVersion,
 		new(AllocGroups),
 		new(Measure),
 		new(CloseSession),

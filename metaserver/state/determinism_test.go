@@ -15,6 +15,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/testing/need"
+	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metatest"
 	"agentdrive/metaserver/tree"
@@ -285,7 +286,7 @@ func (w *writer) run(items []Item) []meta.Outcome {
 		}
 	}
 	out := w.w.apply(items...)
-	w.sum.Write(EncodeOutcomes(nil, &Outcomes{List: out}))
+	w.sum.Write(wire.Marshal(nil, entryVersion, &Outcomes{List: out}))
 	for _, o := range out {
 		if o.Err == nil {
 			w.done++

@@ -5,8 +5,9 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// entryVersion is the version of Entry and Outcomes. A change of a layout raises
-// it and keeps decoding the older ones.
+// entryVersion is the version of an Entry, unless one of its operations needs a later
+// frame version. The leader admits such an operation only at that cluster version.
+// So a new field of an entry or a command takes the number of its gate, not 5.
 const entryVersion = 4
 
 // oldestEntry is the oldest version that is read: before tokens.
@@ -114,12 +115,18 @@ func (x *Item) Wire(c *wire.Coder) {
 }
 
 // EncodeEntry appends the record of e to dst.
-func EncodeEntry(dst []byte, e *Entry) []byte { return wire.Marshal(dst, entryVersion, e) }
+func EncodeEntry(dst []byte, e *Entry) []byte {
+	version := uint8(entryVersion)
+	for i := range e.Items {
+		version = max(version, meta.FrameVersionOf(e.Items[i].Op), meta.FrameVersionOfRecords(e.Items[i].Records))
+	}
+	return wire.Marshal(dst, version, e)
+}
 
 // DecodeEntry reads a record made by EncodeEntry; the entry aliases b.
 func DecodeEntry(b []byte) (*Entry, error) {
 	e := new(Entry)
-	if err := wire.UnmarshalFrom(b, oldestEntry, entryVersion, e); err != nil {
+	if err := wire.UnmarshalFrom(b, oldestEntry, meta.MaxFrameVersion, e); err != nil {
 		return nil, err
 	}
 	return e, nil
@@ -135,13 +142,15 @@ func (x *Outcomes) Wire(c *wire.Coder) {
 	wire.List(c, &x.List, func(c *wire.Coder, o *meta.Outcome) { o.Wire(c) })
 }
 
-// EncodeOutcomes appends the record of o to dst.
-func EncodeOutcomes(dst []byte, o *Outcomes) []byte { return wire.Marshal(dst, entryVersion, o) }
+// EncodeOutcomes appends the record of o to dst. The record stays in the process, so it has the newest version.
+func EncodeOutcomes(dst []byte, o *Outcomes) []byte {
+	return wire.Marshal(dst, meta.MaxFrameVersion, o)
+}
 
 // DecodeOutcomes reads a record made by EncodeOutcomes.
 func DecodeOutcomes(b []byte) (*Outcomes, error) {
 	o := new(Outcomes)
-	if err := wire.UnmarshalFrom(b, oldestEntry, entryVersion, o); err != nil {
+	if err := wire.UnmarshalFrom(b, oldestEntry, meta.MaxFrameVersion, o); err != nil {
 		return nil, err
 	}
 	return o, nil

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"testing"
 	"time"
 )
 
@@ -166,18 +167,22 @@ type sqliteConnection struct {
 }
 
 func (db *randomDatabase) connect() {
+	db.server = connectSQLite(db.t, db.drive.mounts[0]+programDir+databaseFile)
+	noError(db.t, db.read(db.server.run))
+}
+
+func connectSQLite(t *testing.T, path string) *sqliteConnection {
 	r, w, err := os.Pipe()
-	noError(db.t, err)
+	noError(t, err)
 	defer w.Close()
-	args := sqliteCommand(db.drive.mounts[0] + programDir + databaseFile)
-	c := &sqliteConnection{cmd: exec.CommandContext(db.t.Context(), args[0], args[1:]...), out: bufio.NewReader(r)}
-	db.t.Cleanup(func() { r.Close() })
+	args := sqliteCommand(path)
+	c := &sqliteConnection{cmd: exec.CommandContext(t.Context(), args[0], args[1:]...), out: bufio.NewReader(r)}
+	t.Cleanup(func() { r.Close() })
 	c.cmd.Stdout, c.cmd.Stderr = w, w
 	c.in, err = c.cmd.StdinPipe()
-	noError(db.t, err)
-	noError(db.t, c.cmd.Start())
-	db.server = c
-	noError(db.t, db.read(c.run))
+	noError(t, err)
+	noError(t, c.cmd.Start())
+	return c
 }
 
 // run returns what a statement prints, which includes its error.

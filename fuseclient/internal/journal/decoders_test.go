@@ -17,9 +17,11 @@ func FuzzDecoders(f *testing.F) {
 		}
 		f.Add(append(e.encode(nil), "data"...))
 	}
+	replace := entry{kind: kindOp, frame: meta.OpFrame{Op: &meta.Link{Replace: true}}} // needs a later frame version
+	f.Add(replace.encode(nil))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		e, err := decode(b)
-		if err != nil || b[4] != meta.FrameVersion {
+		if err != nil || b[4] < meta.FrameVersion {
 			return
 		}
 		first := append(e.encode(nil), e.write.Data...)

@@ -103,8 +103,10 @@ func (e *entry) Wire(c *wire.Coder) {
 }
 
 // encode appends the entry with its length in front. The data of a write follows it.
+// The version is the oldest that fits, so an older daemon refuses only operations that it lacks.
 func (e *entry) encode(dst []byte) []byte {
-	dst = wire.Marshal(append(dst, 0, 0, 0, 0), meta.FrameVersion, e)
+	version := max(meta.FrameVersionOf(e.record.Op), meta.FrameVersionOf(e.frame.Op))
+	dst = wire.Marshal(append(dst, 0, 0, 0, 0), version, e)
 	binary.LittleEndian.PutUint32(dst, uint32(len(dst)-4))
 	return dst
 }
@@ -116,5 +118,5 @@ func decode(b []byte) (*entry, error) {
 	}
 	e, end := new(entry), 4+binary.LittleEndian.Uint32(b)
 	e.write.Data = b[end:]
-	return e, wire.Unmarshal(b[4:end], meta.FrameVersion, e)
+	return e, wire.Unmarshal(b[4:end], meta.MaxFrameVersion, e)
 }
