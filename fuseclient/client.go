@@ -338,7 +338,7 @@ func (c *Client) OpenWriteOnly(ino meta.Ino) (keep bool) {
 }
 
 // OpenDatabase implements kernel.DatabaseBackend.
-func (c *Client) OpenDatabase(d core.Database) (takesTurns bool) {
+func (c *Client) OpenDatabase(d core.Database) (usesLease bool) {
 	c.run.mu.Lock()
 	defer c.run.mu.Unlock()
 	c.run.stepLocked(d)

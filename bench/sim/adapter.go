@@ -403,7 +403,7 @@ func (ad *adapter) carryOut(items []client_core.Inval, token uint64) {
 				k.invalEntry(dentry{it.Dir, it.Name}, one)
 			})
 			ad.untilEpoch(epoch, k.c.w.now+hangsAfter, &over, one)
-		case it.Drain && ad.rule() != turnWithoutDrain:
+		case it.Drain && ad.rule() != dbLeaseWithoutDrain:
 			ad.soon(ad.apply(), func() { ad.invalInode(it.Ino, false, 0, ^uint32(0), t.one) })
 		case it.Attr:
 			ad.soon(ad.apply(), func() { ad.invalInode(it.Ino, true, 0, 0, t.one) })

@@ -83,8 +83,8 @@ const (
 	mergeWithoutRecall
 	// hideLostPages: the adapter drops the pages of a refused writeback without telling the core.
 	hideLostPages
-	// turnWithoutDrain: the adapter may postpone pages of an index when the turn moves.
-	turnWithoutDrain
+	// dbLeaseWithoutDrain: the adapter may postpone pages of an index when the database lease moves.
+	dbLeaseWithoutDrain
 	rules
 )
 

@@ -17,7 +17,7 @@ func sealIndex(index, log meta.Attr) *meta.SetAttr {
 
 func isSealed(index, log meta.Attr) bool { return index.Atime == sealOf(index, log) }
 
-// Only the mount that has a database's lease has transaction locks on its index, so the servers
+// Only the mount that has a database lease has transaction locks on its index, so the servers
 // never hear of them. They are in the mount's table, and thus in its journal, at a higher offset.
 const transactionOffset = meta.ExecLockByte + 1024
 

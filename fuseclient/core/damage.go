@@ -36,10 +36,10 @@ func (ds *databases) onLoss(f *file, err *errs.Error) {
 	if d.failure() != nil {
 		d.abortReaders()
 	}
-	ds.onWanted(d) // the next turn resets the index
+	ds.onWanted(d) // the next database lease resets the index
 }
 
-// isBeingRead is inTransaction, also for a mount that does not take turns and so has ordinary locks.
+// isBeingRead is inTransaction, also for a mount that does not use the database lease and so has ordinary locks.
 func (d *database) isBeingRead() bool {
 	return d.inTransaction() || d.holds(func(l meta.FileLock) bool {
 		return !l.Flock && l.Start <= walindex.LastLock && l.End >= walindex.FirstLock
@@ -83,8 +83,8 @@ func (d *database) abortReaders() {
 	}
 }
 
-// failure returns why the database must not be used now, or nil. Only a mount that takes
-// turns can reset SQLite's index. Any other damage lasts until the files are closed.
+// failure returns why the database must not be used now, or nil. Only a mount that uses the
+// database lease can reset SQLite's index. Any other damage lasts until the files are closed.
 func (d *database) failure() error {
 	switch {
 	case d.lostErr != nil:
@@ -98,7 +98,7 @@ func (d *database) failure() error {
 // isRebuilt reports whether a file is an index whose losses no application needs to hear of.
 func (ds *databases) isRebuilt(ino meta.Ino) bool {
 	d := ds.of(ino)
-	return d != nil && d.Index == ino && d.isSQLite() && d.takesTurns()
+	return d != nil && d.Index == ino && d.isSQLite() && d.usesLease()
 }
 
 // isDamaged reports whether a file is the index of a damaged database.

@@ -9,7 +9,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// A mount without turns has ordinary locks, which may be on their way when it loses a page of the index.
+// A mount without the database lease has ordinary locks, which may be on their way when it loses a page of the index.
 func TestDamageReachesEveryReader(t *testing.T) {
 	const main, log, index = 10, 11, 12
 	h := contended(t)

@@ -10,7 +10,7 @@ import (
 )
 
 // Database reports that a process is opening a SQLite database in WAL mode. The adapter then takes a
-// flock on Index for MountLockOwner. While that lock is shared, the mount takes turns with others (SQLITE.md).
+// flock on Index for MountLockOwner. While that lock is shared, the mount shares the database lease with others (SQLITE.md).
 type Database struct {
 	Dir, Main, Log, Index meta.Ino
 	LogName, IndexName    uint64 // see meta.NameCookie
@@ -29,20 +29,20 @@ func (c *Client) CanTakeTurns() bool {
 type databases struct {
 	c      *Client
 	byFile btree.Map[meta.Ino, *database]
-	active []*database // those whose turn is awaited, wanted or moving
+	active []*database // those whose lease is awaited, wanted or moving
 	lost   []*database // those that are fenced, or have been damaged
 }
 
 type database struct {
 	Database
 	c *Client
-	turn
+	dbLease
 	lostErr error // it was in use when a session ended
 	damage  error // the last loss of its data, until the index is reset
 
 	dropping int        // see dropCachedData
 	faults   []*request // on the index, which wait for that
-	staleErr error      // see dropIdleTurn
+	staleErr error      // see dropIdleLease
 }
 
 func (ds *databases) of(ino meta.Ino) *database {
@@ -104,13 +104,13 @@ func (ds *databases) onFileClosed(ino meta.Ino) {
 
 // forgetIfClosed accepts nil.
 func (ds *databases) forgetIfClosed(d *database) {
-	if d != nil && d.phase == turnFree && !d.isOpen() {
+	if d != nil && d.phase == dbLeaseFree && !d.isOpen() {
 		ds.unlist(d)
 		ds.lost = slices.DeleteFunc(ds.lost, func(o *database) bool { return o == d })
 	}
 }
 
-// inherit continues a turn only if a transaction shows that the previous client had checked the index.
+// inherit continues a database lease only if a transaction shows that the previous client had checked the index.
 func (ds *databases) inherit(inodes []KernelInode) {
 	for _, k := range inodes {
 		if k.Database != nil {
@@ -125,7 +125,7 @@ func (ds *databases) inherit(inodes []KernelInode) {
 		if d == nil { // a locked mapping, or a closed database that the previous client was still publishing
 			d = ds.open(Database{Main: l.Ino, Log: l.Ino, Index: l.Ino})
 		}
-		d.phase, d.checked = turnHeld, d.inTransaction()
+		d.phase, d.checked = dbLeaseHeld, d.inTransaction()
 		if f, ok := ds.c.wb.files.Get(d.Index); ok && f.stickyErr != nil {
 			ds.onLoss(f, f.stickyErr)
 		}
@@ -154,7 +154,7 @@ func (ds *databases) intercept(r *request) bool {
 		return false
 	}
 	d := ds.of(x.Lock.Ino)
-	return d != nil && d.takesTurns() && d.setLock(r, x)
+	return d != nil && d.usesLease() && d.setLock(r, x)
 }
 
 // isUsedBy reports whether a request could damage the database, or show a transaction wrong data. A
@@ -192,7 +192,7 @@ func (d *database) refusal(r *request) error {
 // onSessionLost runs before the session's locks are dropped.
 func (ds *databases) onSessionLost(err error) {
 	for _, d := range ds.all() {
-		if d.lostErr == nil && !d.dropIdleTurn(err) {
+		if d.lostErr == nil && !d.dropIdleLease(err) {
 			ds.fence(d, err)
 		}
 	}
@@ -201,7 +201,7 @@ func (ds *databases) onSessionLost(err error) {
 // fence fails all use of a database until its files are closed. Nothing of it continues in the next session.
 func (ds *databases) fence(d *database, err error) {
 	c, step := ds.c, d.step
-	d.lostErr, d.turn, ds.lost = err, turn{}, append(ds.lost, d)
+	d.lostErr, d.dbLease, ds.lost = err, dbLease{}, append(ds.lost, d)
 	for _, r := range c.reqs.Values() {
 		if r == step || d.isUsedBy(r) {
 			c.locks.cancelLock(r)
@@ -218,13 +218,13 @@ func (ds *databases) fence(d *database, err error) {
 
 // onWanted accepts nil.
 func (ds *databases) onWanted(d *database) {
-	if d != nil && d.phase != turnFree {
+	if d != nil && d.phase != dbLeaseFree {
 		d.wanted = true
 		ds.activate(d)
 	}
 }
 
-// streamUp gives up all turns, because a meta.TurnWanted may have been lost.
+// streamUp gives up all database leases, because a meta.TurnWanted may have been lost.
 func (ds *databases) streamUp() {
 	for _, d := range ds.all() {
 		ds.onWanted(d)

@@ -8,12 +8,12 @@ import (
 
 // A program that locks a file which it has mapped for shared writing may coordinate its processes through that
 // memory, which is coherent only within one mount. So the file counts as a database that consists of only
-// an index. Every lock on the file needs the turn, and the mount keeps the turn while any lock is held.
+// an index. Every lock on the file needs the database lease, and the mount keeps that lease while any lock is held.
 
 // GuardMapping precedes each lock of such a file. Answer: *meta.EmptyResult.
 type GuardMapping struct{ Ino meta.Ino }
 
-// mappingPatience is how long a request that does not block waits for another mount to give up the turn.
+// mappingPatience is how long a request that does not block waits for another mount to give up the database lease.
 const mappingPatience = Time(1e9)
 
 func (d *database) isSQLite() bool { return d.Main != d.Index }
@@ -37,24 +37,24 @@ func (d *database) setMappingLock(r *request, x *meta.SetLock) bool {
 	return true
 }
 
-// startLock lets a request that has the turn compete with the file's other locks.
+// startLock lets a request that has the database lease compete with the file's other locks.
 func (d *database) startLock(r *request) {
 	d.locking = append(slices.DeleteFunc(d.locking, func(o *request) bool { return o.done }), r)
 	d.c.locks.setLock(r, r.args.(*meta.SetLock))
 }
 
-// onContested queues for a turn that another mount has. Only that wait counts against mappingPatience, so
+// onContested queues for a database lease that another mount has. Only that wait counts against mappingPatience, so
 // that slow servers do not make a lock fail.
 func (d *database) onContested() {
 	d.contested, d.requestedAt = true, d.c.now
-	d.askForTurn(true)
+	d.askForLease(true)
 }
 
-// returnIdleTurns gives up the turns that no lock needs, which writes their pages back. It reports whether none is left.
-func (ds *databases) returnIdleTurns() (done bool) {
+// returnIdleLeases gives up the database leases that no lock needs, which writes their pages back. It reports whether none is left.
+func (ds *databases) returnIdleLeases() (done bool) {
 	done = true
 	for _, d := range ds.all() {
-		if !d.isSQLite() && !d.inTransaction() && len(d.waiters) == 0 && d.phase != turnFree {
+		if !d.isSQLite() && !d.inTransaction() && len(d.waiters) == 0 && d.phase != dbLeaseFree {
 			ds.onWanted(d)
 			done = false
 		}
@@ -62,18 +62,18 @@ func (ds *databases) returnIdleTurns() (done bool) {
 	return done
 }
 
-// dropIdleTurn reports whether the end of the session harms nobody, because no program holds a lock.
-// Pages that the turn has left dirty would overwrite the next holder's stores, so their writeback fails.
-func (d *database) dropIdleTurn(err error) bool {
-	if d.isSQLite() || d.inTransaction() || d.phase != turnFree && (d.phase != turnHeld || d.isWritingBack()) {
+// dropIdleLease reports whether the end of the session harms nobody, because no program holds a lock.
+// Pages that are still dirty would overwrite the next holder's stores, so their writeback fails.
+func (d *database) dropIdleLease(err error) bool {
+	if d.isSQLite() || d.inTransaction() || d.phase != dbLeaseFree && (d.phase != dbLeaseHeld || d.isWritingBack()) {
 		return false
 	}
-	if d.phase == turnHeld {
+	if d.phase == dbLeaseHeld {
 		d.staleErr = err
 		d.c.inval.invalidate([]Inval{{Ino: d.Index, Drain: true}}, func() { d.staleErr = nil })
 	}
 	d.c.locks.set(meta.TurnLock(d.Index, meta.Unlocked), false)
-	d.turn = turn{waiters: d.waiters}
+	d.dbLease = dbLease{waiters: d.waiters}
 	return true
 }
 

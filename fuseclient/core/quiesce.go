@@ -87,7 +87,7 @@ func (c *Client) advanceQuiesce() {
 			c.answer(q.req, &meta.EmptyResult{}, nil)
 			q.req = nil
 		}
-	case c.databases.returnIdleTurns() && c.flushEverything() && s.phase == phaseReady:
+	case c.databases.returnIdleLeases() && c.flushEverything() && s.phase == phaseReady:
 		if err := c.checkSessionIdle(); err != nil && !q.force {
 			c.answer(q.req, nil, err)
 			c.wake()

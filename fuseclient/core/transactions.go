@@ -9,15 +9,15 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// A wait for the turn ends with errs.WouldBlock after these times, and SQLite gives up 10 s later.
+// A wait for the database lease ends with errs.WouldBlock after these times, and SQLite gives up 10 s later.
 const (
-	turnPatience = Time(60e9)
+	dbLeasePatience = Time(60e9)
 	// nestedPatience is for a process that has a transaction on another database, and so may be in a deadlock.
 	nestedPatience = Time(15e9)
 )
 
-// turnWaiter is a request for a transaction lock.
-type turnWaiter struct {
+// transactionWaiter is a request for a transaction lock.
+type transactionWaiter struct {
 	req    *request
 	lock   meta.FileLock
 	blocks bool // F_SETLKW
@@ -28,7 +28,7 @@ func (d *database) holds(match func(meta.FileLock) bool) bool {
 	return slices.ContainsFunc(d.c.locks.table.OwnedOn(d.Index, 0), match)
 }
 
-func (d *database) takesTurns() bool {
+func (d *database) usesLease() bool {
 	if !d.isSQLite() {
 		return d.isOpen()
 	}
@@ -39,17 +39,17 @@ func (d *database) holdsGuard(kind meta.LockKind) bool {
 	return d.holds(func(l meta.FileLock) bool { return l.Flock && l.Owner == MountLockOwner && l.Kind == kind })
 }
 
-// needsTurn reports whether a lock in the mount's table keeps the turn from moving.
-func (d *database) needsTurn(l meta.FileLock) bool {
+// needsLease reports whether a lock in the mount's table keeps the database lease from moving.
+func (d *database) needsLease(l meta.FileLock) bool {
 	return isTransactionLock(l) || !d.isSQLite() && !l.IsReserved()
 }
 
 func (d *database) inTransaction() bool {
-	return d.holds(d.needsTurn) || slices.ContainsFunc(d.locking, func(r *request) bool { return !r.done })
+	return d.holds(d.needsLease) || slices.ContainsFunc(d.locking, func(r *request) bool { return !r.done })
 }
 
 func (d *database) hasTransactionOf(owner uint64) bool {
-	return d.holds(func(l meta.FileLock) bool { return d.needsTurn(l) && l.Owner == owner })
+	return d.holds(func(l meta.FileLock) bool { return d.needsLease(l) && l.Owner == owner })
 }
 
 // beginsTransaction reports whether l is a read lock, other than one that a writer takes to restart the log.
@@ -90,7 +90,7 @@ func (d *database) setLock(r *request, x *meta.SetLock) bool {
 	return false
 }
 
-// lockMain asks for the turn only once it has the exclusive lock, which every connection tries when it closes.
+// lockMain asks for the database lease only once it has the exclusive lock, which every connection tries when it closes.
 func (d *database) lockMain(r *request, x *meta.SetLock, standIn meta.FileLock) {
 	d.c.dispatch(d.c.newOwnRequest(x, func(a Answer) {
 		if a.Err != nil || r.done {
@@ -102,7 +102,7 @@ func (d *database) lockMain(r *request, x *meta.SetLock, standIn meta.FileLock) 
 }
 
 func (d *database) enqueue(r *request, l meta.FileLock, blocks bool) {
-	w := turnWaiter{req: r, lock: l, blocks: blocks}
+	w := transactionWaiter{req: r, lock: l, blocks: blocks}
 	if len(d.waiters) == 0 && d.admit(w) {
 		return
 	}
@@ -111,10 +111,10 @@ func (d *database) enqueue(r *request, l meta.FileLock, blocks bool) {
 	d.c.databases.activate(d)
 }
 
-// admit reports whether a request no longer waits for the turn.
-func (d *database) admit(w turnWaiter) bool {
+// admit reports whether a request no longer waits for the database lease.
+func (d *database) admit(w transactionWaiter) bool {
 	c := d.c
-	if d.phase != turnHeld || !d.checked || !c.ses.leasesValid() || d.isDraining() && !d.hasTransactionOf(w.lock.Owner) {
+	if d.phase != dbLeaseHeld || !d.checked || !c.ses.leasesValid() || d.isDraining() && !d.hasTransactionOf(w.lock.Owner) {
 		return false
 	}
 	d.usedAt = c.now
@@ -133,22 +133,22 @@ func (d *database) admit(w turnWaiter) bool {
 	return w.req.done
 }
 
-func (d *database) deadlineOf(w turnWaiter) Time {
+func (d *database) deadlineOf(w transactionWaiter) Time {
 	switch {
 	case d.contested:
 		return d.requestedAt + mappingPatience
 	case w.nested:
 		return d.requestedAt + nestedPatience
 	}
-	return d.requestedAt + turnPatience
+	return d.requestedAt + dbLeasePatience
 }
 
 // answerWaiters also ends waits for another mount. SQLite repeats a lock that has failed, so
 // a process that was interrupted does not wait again.
 func (d *database) answerWaiters() {
-	d.waiters = slices.DeleteFunc(d.waiters, func(w turnWaiter) bool {
+	d.waiters = slices.DeleteFunc(d.waiters, func(w transactionWaiter) bool {
 		switch {
-		case d.phase != turnRequested || w.blocks || !d.isSQLite() && !d.contested:
+		case d.phase != dbLeaseRequested || w.blocks || !d.isSQLite() && !d.contested:
 		case w.req.done:
 			d.interrupted = append(d.interrupted, w.lock.Owner)
 		case d.c.now >= d.deadlineOf(w), slices.Contains(d.interrupted, w.lock.Owner):

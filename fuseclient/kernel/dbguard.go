@@ -17,7 +17,7 @@ import (
 // SQLite in WAL mode and LMDB coordinate their processes through a shared mapping,
 // which is coherent only within one mount. Every user of such a file first locks
 // one well-known byte. The mount grants that lock only while it holds a guard: a
-// flock on the file, in the name of the whole mount. It is exclusive unless the mount takes turns (sqlite.go).
+// flock on the file, in the name of the whole mount. It is exclusive unless the mount uses the database lease (sqlite.go).
 
 // dbKind is the database to which a file belongs, judging by its name.
 type dbKind uint8

@@ -37,7 +37,7 @@ func (f *fileSystem) guardMapping(in *fuse.LkIn, l meta.FileLock) {
 		return
 	case !c.findWritableMapping(in):
 		return
-	case l.Kind == meta.Unlocked: // the lock has had no turn, whose end would write the stores back
+	case l.Kind == meta.Unlocked: // the lock has had no database lease, whose end would write the stores back
 		c.drainPages(l.Ino, allPages)
 	}
 	_, _, _ = do[*meta.EmptyResult](f, &in.InHeader, core.GuardMapping{Ino: l.Ino}) // the lock fails too

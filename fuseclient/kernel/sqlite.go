@@ -15,11 +15,11 @@ import (
 
 // DatabaseBackend is a Backend that may share SQLite's databases with other mounts.
 type DatabaseBackend interface {
-	OpenDatabase(core.Database) (takesTurns bool)
+	OpenDatabase(core.Database) (usesLease bool)
 }
 
 // guardKind returns how to guard a database's coordination file. The guard is shared only if
-// the Backend knows all files of a SQLite database, and takes turns.
+// the Backend knows all files of a SQLite database, and uses the database lease.
 func (f *fileSystem) guardKind(h *fuse.InHeader) meta.LockKind {
 	b, ok := f.backend.(DatabaseBackend)
 	var index entryKey

@@ -209,7 +209,7 @@ func (ls *lockServer) setLock(r *lockRequest, wait bool) {
 		ls.stats.LockWaits++
 	}
 	if r.lock.Kind != meta.Unlocked {
-		ls.askForTurn(r)
+		ls.askForDatabaseLease(r)
 	}
 	ls.answerWoken(f, res.Woken)
 	if r.se.holdsTooManyLocks() {
@@ -290,13 +290,13 @@ func (ls *lockServer) answerWoken(f *fileLocks, woken []locks.Ticket) {
 		if r := f.queued[ticket]; r != nil {
 			delete(f.queued, ticket)
 			ls.answer(r, nil)
-			ls.askForTurn(r)
+			ls.askForDatabaseLease(r)
 		}
 	}
 }
 
-// askForTurn is called when a request has been queued or granted.
-func (ls *lockServer) askForTurn(r *lockRequest) {
+// askForDatabaseLease is called when a request has been queued or granted.
+func (ls *lockServer) askForDatabaseLease(r *lockRequest) {
 	if !r.lock.IsTurn() {
 		return
 	}

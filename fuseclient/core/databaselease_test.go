@@ -8,7 +8,7 @@ import (
 )
 
 // A page of the index that arrived after the release would overwrite the next holder's commits.
-func TestInheritedTurnIsReleasedAfterItsPages(t *testing.T) {
+func TestInheritedDatabaseLeaseIsReleasedAfterItsPages(t *testing.T) {
 	const index = 12
 	for name, database := range map[string]*Database{"open": {Main: 10, Log: 11, Index: index}, "closed": nil} {
 		t.Run(name, func(t *testing.T) {
@@ -32,7 +32,7 @@ func TestInheritedTurnIsReleasedAfterItsPages(t *testing.T) {
 			}
 			sent := h.op().Op
 			if x, ok := sent.(*meta.SetLock); !ok || x.Lock != meta.TurnLock(index, meta.Unlocked) {
-				t.Fatalf("sent %+v, want the release of the turn", sent)
+				t.Fatalf("sent %+v, want the release of the database lease", sent)
 			}
 		})
 	}

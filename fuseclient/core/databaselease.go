@@ -10,28 +10,28 @@ import (
 
 // These times apply only while another mount waits.
 const (
-	// turnSlice is several times as long as moving the turn takes.
-	turnSlice = Time(100e6)
-	// turnIdle covers the gaps between the locks with which SQLite begins a transaction.
-	turnIdle = Time(10e6)
-	// turnDrain is how long new transactions wait for the running ones to end, which may depend on them.
+	// dbLeaseSlice is several times as long as moving the database lease takes.
+	dbLeaseSlice = Time(100e6)
+	// dbLeaseIdle covers the gaps between the locks with which SQLite begins a transaction.
+	dbLeaseIdle = Time(10e6)
+	// dbLeaseDrain is how long new transactions wait for the running ones to end, which may depend on them.
 	// They are then admitted for as long, which exceeds SQLite's longest pause between two attempts.
-	turnDrain = Time(1e9)
+	dbLeaseDrain = Time(1e9)
 )
 
-type turnPhase uint8
+type dbLeasePhase uint8
 
 const (
-	turnFree turnPhase = iota
-	turnRequested
-	turnMoving // the mount has the lock, and checks or publishes the files
-	turnHeld
+	dbLeaseFree dbLeasePhase = iota
+	dbLeaseRequested
+	dbLeaseMoving // the mount has the lock, and checks or publishes the files
+	dbLeaseHeld
 )
 
-// turn is a mount's part in sharing one database.
-type turn struct {
-	phase   turnPhase
-	step    *request // of a turn that is requested or moving
+// dbLease is a mount's state of a database lease, the exclusive right to run transactions.
+type dbLease struct {
+	phase   dbLeasePhase
+	step    *request // of a lease that is requested or moving
 	checked bool     // the index agrees with the log
 	wanted  bool
 
@@ -41,12 +41,12 @@ type turn struct {
 	requestedAt, usedAt Time
 	sliceEnd            Time // 0 before the first unlock, so that a slow start cannot use the slice up
 
-	waiters     []turnWaiter
+	waiters     []transactionWaiter
 	interrupted []uint64 // lock owners, since the request
 }
 
 func (d *database) isAtRest() bool {
-	return len(d.waiters) == 0 && (d.phase == turnFree || d.phase == turnHeld && !d.wanted)
+	return len(d.waiters) == 0 && (d.phase == dbLeaseFree || d.phase == dbLeaseHeld && !d.wanted)
 }
 
 func (d *database) isDraining() bool { return d.wanted && d.sliceEnd != 0 && d.c.now >= d.sliceEnd }
@@ -54,7 +54,7 @@ func (d *database) isDraining() bool { return d.wanted && d.sliceEnd != 0 && d.c
 func (d *database) noteUnlock() {
 	d.usedAt = d.c.now
 	if d.sliceEnd == 0 || !d.wanted {
-		d.sliceEnd = d.c.now + turnSlice
+		d.sliceEnd = d.c.now + dbLeaseSlice
 	}
 }
 
@@ -62,41 +62,41 @@ func (d *database) timers(want func(Time)) {
 	for _, w := range d.waiters {
 		want(d.deadlineOf(w))
 	}
-	if d.phase == turnHeld && d.wanted {
-		want(d.usedAt + turnIdle)
-		want(d.sliceEnd + turnDrain)
+	if d.phase == dbLeaseHeld && d.wanted {
+		want(d.usedAt + dbLeaseIdle)
+		want(d.sliceEnd + dbLeaseDrain)
 	}
 }
 
 func (d *database) advance() {
 	now := d.c.now
-	if d.isDraining() && now >= d.sliceEnd+turnDrain && d.inTransaction() {
-		d.sliceEnd = now + turnDrain
+	if d.isDraining() && now >= d.sliceEnd+dbLeaseDrain && d.inTransaction() {
+		d.sliceEnd = now + dbLeaseDrain
 	}
 	d.answerWaiters()
 	switch {
-	case d.phase == turnFree && len(d.waiters) > 0:
+	case d.phase == dbLeaseFree && len(d.waiters) > 0:
 		d.request()
-	case d.phase == turnRequested && !d.step.canceled && !d.takesTurns():
+	case d.phase == dbLeaseRequested && !d.step.canceled && !d.usesLease():
 		d.c.cancel(d.step.id)
-	case d.phase != turnHeld || !d.wanted || d.inTransaction():
-	case d.isDraining(), now >= d.usedAt+turnIdle, !d.takesTurns(), d.damage != nil:
+	case d.phase != dbLeaseHeld || !d.wanted || d.inTransaction():
+	case d.isDraining(), now >= d.usedAt+dbLeaseIdle, !d.usesLease(), d.damage != nil:
 		d.handOver()
 	}
 }
 
-// newStep returns the next step of a move. After an error the mount gives the turn up, and the index stays unsealed.
+// newStep returns the next step of a move. After an error the mount gives the lease up, and the index stays unsealed.
 func (d *database) newStep(args any, then func(Answer)) *request {
 	d.step = d.c.newOwnRequest(args, func(a Answer) {
 		switch {
 		case d.lostErr != nil:
 		case a.Err == nil:
 			then(a)
-		case d.phase == turnRequested && errs.Is(a.Err, errs.WouldBlock):
+		case d.phase == dbLeaseRequested && errs.Is(a.Err, errs.WouldBlock):
 			d.onContested()
 		default:
 			for _, w := range d.waiters {
-				if !d.checked && !errs.Is(a.Err, errs.Interrupted) { // otherwise the next turn can serve it
+				if !d.checked && !errs.Is(a.Err, errs.Interrupted) { // otherwise the next lease can serve the request
 					d.c.answer(w.req, nil, a.Err)
 				}
 			}
@@ -107,18 +107,18 @@ func (d *database) newStep(args any, then func(Answer)) *request {
 }
 
 func (d *database) request() {
-	d.turn = turn{phase: turnRequested, requestedAt: d.c.now, waiters: d.waiters}
-	d.askForTurn(d.isSQLite())
+	d.dbLease = dbLease{phase: dbLeaseRequested, requestedAt: d.c.now, waiters: d.waiters}
+	d.askForLease(d.isSQLite())
 }
 
-func (d *database) askForTurn(wait bool) {
+func (d *database) askForLease(wait bool) {
 	d.c.dispatch(d.newStep(&meta.SetLock{Lock: meta.TurnLock(d.Index, meta.LockExcl), Wait: wait}, d.takeOver))
 }
 
 // takeOver resets the index unless the previous holder has sealed it.
 func (d *database) takeOver(Answer) {
 	c := d.c
-	d.phase = turnMoving
+	d.phase = dbLeaseMoving
 	if !d.isSQLite() {
 		d.dropPages(func(Answer) { d.begin(nil) })
 		return
@@ -147,7 +147,7 @@ func (d *database) begin(repaired error) {
 	if d.damage == repaired {
 		d.damage, d.c.journal.failuresChanged = nil, d.c.journal.failuresChanged || repaired != nil
 	}
-	d.phase, d.checked, d.usedAt = turnHeld, d.damage == nil, d.c.now
+	d.phase, d.checked, d.usedAt = dbLeaseHeld, d.damage == nil, d.c.now
 	d.wanted = d.wanted || !d.checked
 }
 
@@ -155,8 +155,8 @@ func (d *database) begin(repaired error) {
 // because the next connection to open the database empties the index.
 func (d *database) handOver() {
 	c := d.c
-	d.phase = turnMoving
-	if n := c.leases.nodeOf(d.Index); !d.takesTurns() && n != nil && (n.unlinked || n.localLocks) {
+	d.phase = dbLeaseMoving
+	if n := c.leases.nodeOf(d.Index); !d.usesLease() && n != nil && (n.unlinked || n.localLocks) {
 		d.release()
 		return
 	}
@@ -164,7 +164,7 @@ func (d *database) handOver() {
 		r := d.newStep(nil, func(Answer) {
 			if d.checked && d.isSQLite() {
 				d.stat(d.seal)
-			} else { // an inherited or damaged turn cannot seal, but its pages must not arrive in the next turn
+			} else { // an inherited or damaged lease cannot seal, but its pages must not arrive under the next lease
 				d.release()
 			}
 		})
@@ -178,14 +178,14 @@ func (d *database) seal(index, log meta.Attr) {
 		return ok && f.hasError()
 	}
 	if isSealed(index, log) || !d.checked || slices.ContainsFunc(d.files(), hasError) {
-		d.returnLeases(Answer{})
+		d.returnFileLeases(Answer{})
 		return
 	}
-	d.c.dispatch(d.newStep(sealIndex(index, log), d.returnLeases))
+	d.c.dispatch(d.newStep(sealIndex(index, log), d.returnFileLeases))
 }
 
-// returnLeases saves the next holder the recalls.
-func (d *database) returnLeases(Answer) {
+// returnFileLeases saves the next holder the recalls.
+func (d *database) returnFileLeases(Answer) {
 	c := d.c
 	if c.ses.phase != phaseReady {
 		d.release()
@@ -199,8 +199,8 @@ func (d *database) returnLeases(Answer) {
 }
 
 func (d *database) release() {
-	d.phase = turnMoving
-	d.step = d.c.newOwnRequest(&meta.SetLock{Lock: meta.TurnLock(d.Index, meta.Unlocked)}, func(Answer) { d.turn = turn{waiters: d.waiters} })
+	d.phase = dbLeaseMoving
+	d.step = d.c.newOwnRequest(&meta.SetLock{Lock: meta.TurnLock(d.Index, meta.Unlocked)}, func(Answer) { d.dbLease = dbLease{waiters: d.waiters} })
 	d.c.dispatch(d.step)
 }
 

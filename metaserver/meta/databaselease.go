@@ -2,9 +2,9 @@ package meta
 
 import "agentdrive/internal/wire"
 
-// TurnLock is held by the one mount that may run transactions on a SQLite database in WAL mode. index is the
-// database's -shm file. Each database has another owner, because a mount that waits for one turn
-// can still give up another, so that is no deadlock. It needs ClusterV6.
+// TurnLock is a database lease: its holder is the one mount that may run transactions on a SQLite database in WAL
+// mode. index is the database's -shm file. Each database has another owner, because a mount that waits for one
+// lease can still give up another, so that is no deadlock. It needs ClusterV6.
 func TurnLock(index Ino, kind LockKind) FileLock {
 	return reservedLock(PurposeDatabaseLease, index, MountLockOwner-uint64(index), kind)
 }
