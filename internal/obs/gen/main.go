@@ -25,7 +25,7 @@ var roles = []struct{ title, dirs string }{
 	{"Metadata and chunk servers", "internal/pace"},
 	{"Metadata server", "metaserver/server metaserver/internal/compactor replication/consensus"},
 	{"Chunk server", "cmd/internal/roles"},
-	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel fuseclient/mounter fuseclient/internal/diskcache"},
+	{"Mounts, including those in sandboxes", "fuseclient fuseclient/kernel fuseclient/mounter fuseclient/internal/diskcache fuseclient/internal/sharedpages"},
 	{"Control plane", "controlplane/api controlplane/internal/service/telemetry"},
 	{"Proxy", "fuseclient/proxy"},
 	{"S3 endpoint", "fuseclient/s3gateway"},
