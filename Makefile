@@ -34,7 +34,7 @@ help: ## list the targets
 
 build: ## one static binary, bin/agentdrive
 	@scripts/console-libraries || echo "warning: this binary will have no console" >&2
-	CGO_ENABLED=0 $(GO) build -trimpath -ldflags "-s -w -X main.version=$(VERSION)" -o bin/agentdrive ./cmd/agentdrive
+	GO="$(GO)" VERSION="$(VERSION)" scripts/build bin/agentdrive -trimpath
 
 package: ## a tarball and a .deb for Linux, and a tarball for macOS, for amd64 and arm64, in dist/
 	@VERSION="$(VERSION)" scripts/package

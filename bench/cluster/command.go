@@ -29,8 +29,8 @@ const buildLimit = 10 * time.Minute
 // the binary is linked once and not by each process of tests.
 const builtVariable = "CLUSTER_TEST_BINARY"
 
-// Build compiles the binary into dir, with more flags of `go build`, and
-// returns its path.
+// Build compiles the binary into dir as `make build` does, and returns its path. With flags
+// it runs a plain `go build` instead, which embeds no guest program.
 func Build(dir string, flags ...string) (string, error) {
 	bin := filepath.Join(dir, "agentdrive")
 	built := os.Getenv(builtVariable)
@@ -38,7 +38,13 @@ func Build(dir string, flags ...string) (string, error) {
 		return bin, nil
 	}
 	build := exec.Command("go", append(append([]string{"build", "-o", bin}, flags...), "agentdrive/cmd/agentdrive")...)
-	if !slices.Contains(flags, "-race") { // as it ships, and as `make build` has cached it
+	if len(flags) == 0 {
+		root, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "agentdrive").Output()
+		if err != nil {
+			return "", fmt.Errorf("go list: %w", err)
+		}
+		build = exec.Command(filepath.Join(strings.TrimSpace(string(root)), "scripts", "build"), bin)
+	} else if !slices.Contains(flags, "-race") { // as it ships, and as `make build` has cached it
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	}
 	out, err := build.CombinedOutput()

@@ -11,7 +11,7 @@ import (
 
 // hostDeps wires the commands to the servers and the filesystem.
 func hostDeps(version string) cli.HostDeps {
-	runner := roles.Runner{Version: version}
+	runner := roles.Runner{Version: version, Guest: guestProgram}
 	return cli.HostDeps{
 		Run:   runner.Run,
 		Serve: runner.Serve,

@@ -20,6 +20,7 @@ import (
 	"agentdrive/controlplane/guest/process"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/guestfile"
 )
 
 // handoverVariable names the descriptor from which an upgraded server reads its Handover.
@@ -62,11 +63,10 @@ func (h *Handler) upgrade(c *call) error {
 	if req.BaseURL != "" || !slices.Contains([]string{"", "latest", "main", "develop"}, strings.ToLower(req.Version)) {
 		return errs.E("upgrade", errs.Invalid, `a sandbox can only be upgraded to the version that its host runs; use version "latest" and no baseUrl`, nil)
 	}
-	next, err := os.Stat(h.cfg.Upgrade)
-	if err != nil {
+	if _, err := os.Stat(h.cfg.Upgrade); err != nil {
 		return errs.E("upgrade", errs.Unsupported, "the host offers no program to upgrade to", err)
 	}
-	if self, err := os.Stat("/proc/self/exe"); err == nil && os.SameFile(self, next) {
+	if small, ok := guestfile.Find(h.cfg.Upgrade); isRunning(h.cfg.Upgrade) || ok && isRunning(small) {
 		h.upToDate.Store(true)
 		return c.reply(map[string]string{"message": "The sandbox API is up to date"})
 	}
@@ -84,6 +84,13 @@ func (h *Handler) upgrade(c *call) error {
 	err = h.processes.Suspend(func(saved []process.Saved) error { return h.exec(client, saved) })
 	respond(client, http.StatusInternalServerError, "error", "the upgrade failed, and the sandbox is unchanged: "+err.Error())
 	return nil
+}
+
+// isRunning reports whether a file is the program of this process.
+func isRunning(program string) bool {
+	self, selfErr := os.Stat("/proc/self/exe")
+	file, err := os.Stat(program)
+	return selfErr == nil && err == nil && os.SameFile(self, file)
 }
 
 func (h *Handler) tryProgram() error {

@@ -67,7 +67,7 @@ const (
 	InsideDir     = "/run/agentdrive/platform"
 	APISocket     = "api.sock"
 	GatewaySocket = "gateway.sock"
-	// CurrentProgram, in InsideDir, is the first process of sandboxes that start now.
+	// CurrentProgram, in InsideDir, is the host's program. It or its guest is the first process of sandboxes that start now.
 	CurrentProgram = "agentdrive"
 	// PythonDir, in InsideDir, is for PYTHONPATH.
 	PythonDir = "python"

@@ -76,7 +76,7 @@ func newKube(t *testing.T) (k *kube, bin string) {
 	tools, err := filepath.Abs("../../../bin/tools")
 	must(t, err)
 	need.Programs(t, tools+"/kubernetes-env/bin/kubelet", tools+"/containerd-debian/usr/bin/containerd")
-	bin, err = cluster.Build(t.TempDir(), "-ldflags=-s -w")
+	bin, err = cluster.Build(t.TempDir())
 	must(t, err)
 	return &kube{dir: cmp.Or(*kubeDir, t.TempDir()), tools: tools}, bin
 }

@@ -1,7 +1,11 @@
 package clients
 
 import (
+	"bytes"
 	"errors"
+	"fmt"
+	"net/http"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"regexp"
@@ -17,46 +21,82 @@ import (
 	"agentdrive/internal/testing/need"
 )
 
-// initializers returns the bytes that each package allocates when the program starts with one argument.
-func initializers(bin, command string) (allocated map[string]int, output string) {
-	cmd := exec.Command(bin, command)
+// checkInitializers bounds the work that a guest program does before its main function, at each start of a sandbox.
+func checkInitializers(t *testing.T, program string) {
+	cmd := exec.Command(program, "guest")
 	cmd.Env = []string{"GODEBUG=inittrace=1"}
-	out, _ := cmd.CombinedOutput() // the caller checks the output
-	allocated = map[string]int{}
-	for _, m := range regexp.MustCompile(`(?m)^init (\S+) .* (\d+) bytes`).FindAllStringSubmatch(string(out), -1) {
-		allocated[strings.ReplaceAll(m[1], "%2e", ".")], _ = strconv.Atoi(m[2])
-	}
-	return allocated, string(out)
-}
-
-func TestGuestInitializesOnlyItsImports(t *testing.T) {
-	need.Time(t)
-	bin, err := cluster.Build(t.TempDir())
-	if err != nil {
-		t.Fatal(err)
-	}
-	imports, err := exec.Command("go", "list", "-deps", "agentdrive/cmd/internal/guestmain").Output()
-	if err != nil {
-		t.Fatal(err)
-	}
-	all, _ := initializers(bin, "version")
-	guest, output := initializers(bin, "guest")
-	if len(all) == 0 || !strings.Contains(output, "no listening socket") {
-		t.Fatalf("the guest has not run: %s", output)
-	}
-	for name := range strings.FieldsSeq(string(imports)) {
-		_, needed := all[name]
-		if _, ran := guest[name]; needed && !ran {
-			t.Errorf("the guest imports %s, but does not initialize it", name)
-		}
+	out, _ := cmd.CombinedOutput() // outside a sandbox it fails
+	packages := regexp.MustCompile(`(?m)^init \S+ .* (\d+) bytes`).FindAllSubmatch(out, -1)
+	if len(packages) == 0 || !bytes.Contains(out, []byte("no listening socket")) {
+		t.Fatalf("the guest has not run: %s", out)
 	}
 	total := 0
-	for _, size := range guest {
+	for _, match := range packages {
+		size, _ := strconv.Atoi(string(match[1]))
 		total += size
 	}
-	if len(guest) > 260 || total > 1300<<10 {
-		t.Errorf("the guest initializes %d of %d packages, which allocate %d KiB; want at most 260 and 1,300. See package skipinit", len(guest), len(all), total>>10)
+	if len(packages) > 260 || total > 1300<<10 {
+		t.Errorf("the guest initializes %d packages, which allocate %d KiB; want at most 260 and 1,300", len(packages), total>>10)
 	}
+}
+
+// Sandboxes run the embedded guest, or the whole program if it has none, and an upgrade leads from each to the other.
+func TestGuestProgram(t *testing.T) {
+	cluster.Need(t, "runc")
+	need.Cgroups(t)
+	c := startVMCluster(t, nil)
+	api := bl{t: t, env: read[map[string]string](t, c, "env")}
+	whole := filepath.Join(c.Data, "controlplane", "inside", "agentdrive")
+	small := whole + "-guest"
+	wantProgram := func(sandbox, file string) {
+		t.Helper()
+		info, err := os.Stat(file)
+		must(t, err)
+		wantOutput(t, c, sandbox, "stat -Lc %i /proc/1/exe", fmt.Sprint(info.Sys().(*syscall.Stat_t).Ino))
+	}
+	create := func(sandbox string) (url string) {
+		return read[struct{ URL string }](t, c, "sandbox", "create", sandbox, "--memory", "256").URL
+	}
+	upgrade := func(url string, answers ...string) {
+		t.Helper()
+		for _, want := range answers {
+			var got struct{ Message string }
+			api.ask(http.MethodPost, url+"/upgrade", "", &got)
+			if !strings.Contains(got.Message, want) {
+				t.Errorf("upgrade: %q, want %q", got.Message, want)
+			}
+		}
+	}
+	install := func(bin string) {
+		must(t, os.Rename(bin, c.Bin()))
+		killControlPlane(t, c)
+	}
+
+	first := create("first")
+	wantProgram("first", small)
+	checkInitializers(t, small)
+	wantOutput(t, c, "first", "/run/agentdrive/agentdrive version", strings.TrimSpace(do(t, c, "version")))
+	killControlPlane(t, c)
+	create("second")
+	wantProgram("first", small) // still the file that new sandboxes get
+	wantProgram("second", small)
+	upgrade(first, "up to date")
+
+	plain, err := cluster.Build(t.TempDir(), "-ldflags=-s -w")
+	must(t, err)
+	embedding := c.Bin() + ".kept"
+	must(t, os.Link(c.Bin(), embedding))
+	install(plain)
+	third := create("third")
+	wantProgram("third", whole)
+	upgrade(first, "was upgraded", "up to date")
+	wantProgram("first", whole)
+
+	install(embedding)
+	create("fourth")
+	wantProgram("fourth", small)
+	upgrade(third, "was upgraded", "up to date")
+	wantProgram("third", small)
 }
 
 func TestPoolSurvivesAKillAndEndsWithTheCluster(t *testing.T) {

@@ -3,8 +3,11 @@
 package packaging
 
 import (
+	"bytes"
+	"compress/gzip"
 	"debug/elf"
 	"debug/macho"
+	"encoding/binary"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -31,6 +34,27 @@ agentdrive mount demo b
 test ! -e a/file
 test "$(cat b/file)" = hello
 `
+
+// embeddedMachine returns the machine of the compressed program in a binary, or EM_NONE.
+func embeddedMachine(t *testing.T, file string) elf.Machine {
+	data, err := os.ReadFile(file)
+	if err != nil {
+		t.Fatal(err)
+	}
+	const gzipMagic = "\x1f\x8b\x08"
+	for {
+		start := bytes.Index(data, []byte(gzipMagic))
+		if start < 0 {
+			return elf.EM_NONE
+		}
+		var header elf.Header64
+		r, err := gzip.NewReader(bytes.NewReader(data[start:]))
+		if err == nil && binary.Read(r, binary.LittleEndian, &header) == nil && bytes.HasPrefix(header.Ident[:], []byte(elf.ELFMAG)) {
+			return elf.Machine(header.Machine)
+		}
+		data = data[start+1:]
+	}
+}
 
 func TestInstall(t *testing.T) {
 	cluster.Need(t)
@@ -60,6 +84,9 @@ func TestInstall(t *testing.T) {
 			binary.Close()
 			if binary.Machine != machine {
 				t.Errorf("%s: built for %v", prefix, binary.Machine)
+			}
+			if guest := embeddedMachine(t, filepath.Join(dist, prefix, "bin/agentdrive")); guest != machine {
+				t.Errorf("%s: its guest is built for %v", prefix, guest)
 			}
 			if arch == runtime.GOARCH {
 				prefixes = append(prefixes, prefix)

@@ -26,9 +26,8 @@ const (
 	MCPBridge = "mcp-bridge"
 )
 
-// Selected is set in a process that must call Main, because it has initialized only this package and its imports.
-// Package skipinit finds the end of their code by this initializer.
-var Selected = len(os.Args) == 2 && os.Args[1] == "guest"
+// Selected reports whether a process with this command line must call Main.
+func Selected(args []string) bool { return len(args) == 2 && args[1] == "guest" }
 
 // Main returns the exit code of the process. An empty version stands for that of the release.
 func Main(version string) int {

@@ -34,6 +34,8 @@ type ControlPlane struct {
 	LogLevel  string
 	LogFormat string
 	Log       io.Writer
+
+	guest string // Runner.Guest
 }
 
 // MounterConfig says what the mount daemon of this host's sandboxes needs.

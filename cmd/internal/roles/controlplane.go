@@ -40,6 +40,7 @@ func (r Runner) ControlPlane(ctx context.Context, c ControlPlane) (err error) {
 		return err
 	}
 	log = log.With("role", "controlplane")
+	c.guest = r.Guest
 	key, err := c.Dir.Key()
 	if err != nil {
 		return err

@@ -28,6 +28,7 @@ import (
 	"agentdrive/controlplane/platform"
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/guestfile"
 	"agentdrive/metaserver/health"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -66,17 +67,6 @@ func openHost(
 	if err != nil {
 		return nil, err
 	}
-	program, err := ownProgram(c.Dir)
-	if err != nil {
-		return nil, err
-	}
-	inside, err := c.Dir.Inside()
-	if err != nil {
-		return nil, err
-	}
-	if err := offerUpgrade(program, inside); err != nil {
-		return nil, err
-	}
 	attached, err := VolumeHost(c.Data, catalog, c.Servers, c.KeyFile)
 	if err != nil {
 		return nil, err
@@ -88,8 +78,15 @@ func openHost(
 	if err != nil {
 		return nil, err
 	}
-	if err := settings.WriteFiles(inside); err != nil {
+	inside, program, err := publishInside(c.Dir, settings)
+	if err != nil {
 		return nil, err
+	}
+	// A virtual machine has the whole program in its memory anyway, and its jail on the host needs that too.
+	if c.guest != "" && c.Config.VM == nil {
+		if program, err = guestfile.Publish(filepath.Join(inside, node.CurrentProgram), c.guest); err != nil {
+			return nil, errs.E("controlplane.program", errs.IO, "", err)
+		}
 	}
 	cfg := oci.Config{
 		Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"},
@@ -290,6 +287,17 @@ func (h *host) close() error {
 		err = h.network.Close()
 	}
 	return errors.Join(err, h.runtime.Close())
+}
+
+// publishInside fills the directory that workloads see.
+func publishInside(d plane.Dir, settings *builder.Settings) (inside, program string, err error) {
+	if inside, err = d.Inside(); err != nil {
+		return "", "", err
+	}
+	if program, err = ownProgram(d); err != nil {
+		return "", "", err
+	}
+	return inside, program, errors.Join(offerUpgrade(program, inside), settings.WriteFiles(inside))
 }
 
 // ownProgram keeps a copy of this program for sandboxes to run, so that a new

@@ -132,14 +132,3 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 	c.Log.Info("node agent started", "address", c.Listen)
 	return a.Serve(ctx, l)
 }
-
-// publishInside fills the directory that workloads see.
-func publishInside(d plane.Dir, settings *builder.Settings) (inside, program string, err error) {
-	if inside, err = d.Inside(); err != nil {
-		return "", "", err
-	}
-	if program, err = ownProgram(d); err != nil {
-		return "", "", err
-	}
-	return inside, program, errors.Join(offerUpgrade(program, inside), settings.WriteFiles(inside))
-}

@@ -33,6 +33,8 @@ import (
 // Runner runs servers. Version is shown by status.
 type Runner struct {
 	Version string
+	// Guest is the first process of sandboxes, compressed with gzip. If it is empty, they run this program.
+	Guest string
 }
 
 // Run is a cluster.RunFunc.

@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"time"
 
 	"github.com/erofs/go-erofs"
@@ -18,6 +19,7 @@ import (
 	"agentdrive/controlplane/node/internal/vminit"
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/guestfile"
 	"agentdrive/volumes/attach"
 )
 
@@ -86,7 +88,8 @@ func (r *Runtime) writeBootFiles(ctx context.Context) error {
 	}
 	inside := os.DirFS(r.cfg.Inside) // has vminit.Program
 	err = fs.WalkDir(inside, ".", func(name string, e fs.DirEntry, err error) error {
-		if err != nil || !e.Type().IsRegular() {
+		// Containers may have left their first process, which would only take memory.
+		if err != nil || !e.Type().IsRegular() || strings.HasPrefix(name, node.CurrentProgram+guestfile.Suffix) {
 			return err
 		}
 		data, err := fs.ReadFile(inside, name)

@@ -51,7 +51,7 @@ func TestFunctions(t *testing.T) {
 			if n := f.Type.Params.NumFields(); n > maxParameters {
 				t.Errorf("%s: %s has %d parameters, more than %d", s.line(f), f.Name.Name, n, maxParameters)
 			}
-			if f.Name.Name == "init" && f.Recv == nil && s.dir != "cmd/agentdrive/internal/skipinit" { // that package has to run before the others
+			if f.Name.Name == "init" && f.Recv == nil {
 				t.Errorf("%s: init function", s.line(f))
 			}
 			if n := s.fset.Position(f.End()).Line - s.fset.Position(f.Pos()).Line; n > maxFuncLines && !s.test {
