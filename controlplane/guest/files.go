@@ -76,7 +76,7 @@ func (n names) describe(path string, st fs.FileInfo) fileInfo {
 	return f
 }
 
-// name looks id up once; what has no name is told by number.
+// name returns the name of a user or group ID, or its number if it has no name. known caches the results.
 func name(known map[uint32]string, id uint32, lookup func(string) (string, error)) string {
 	if s, ok := known[id]; ok {
 		return s

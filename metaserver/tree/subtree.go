@@ -34,8 +34,8 @@ func (s Space) Above(v kv.View, dir meta.Ino) ([]meta.Ino, error) {
 // maxDepth ends walks to the root that a damaged store made endless.
 const maxDepth = 1 << 20
 
-// within reports whether dir is root or lies below it. known, if not nil, keeps
-// what was found of directories in this view.
+// within reports whether dir is root or lies below it. known, if not nil, caches
+// the result for each directory visited, and is valid only for this view and root.
 func (s Space) within(v kv.View, root, dir meta.Ino, known map[meta.Ino]bool) (bool, error) {
 	var way []meta.Ino
 	found := func(in bool) (bool, error) {
@@ -70,10 +70,10 @@ func (s Space) within(v kv.View, root, dir meta.Ino, known map[meta.Ino]bool) (b
 // looks at.
 const maxParents = 1024
 
-// InSubtree reports whether ino is root or lies below it, by stored parents.
-// A file with several links counts when one of the first maxParents
-// directories that hold it does. An orphan lies where its last name was, if the
-// space was Bound then, else nowhere.
+// InSubtree reports whether ino is root or lies below it, by following the stored parents.
+// A file with several links is in the subtree if any of its first maxParents directories is.
+// An orphan is in the subtrees that contained its last name. Those are recorded at the unlink only
+// if Space.Bound is set or the drive has directory quotas; any other orphan is in no subtree.
 func (s Space) InSubtree(v kv.View, root, ino meta.Ino) (bool, error) {
 	v = s.view(v)
 	if ino == root {
@@ -86,8 +86,8 @@ func (s Space) InSubtree(v kv.View, root, ino meta.Ino) (bool, error) {
 	return s.below(v, root, n, nil)
 }
 
-// below is InSubtree for an inode that was read and is not root; known is that of
-// within.
+// below is InSubtree for an inode other than root that has already been read.
+// known caches the results for directories, as in within.
 func (s Space) below(v kv.View, root meta.Ino, n *inode, known map[meta.Ino]bool) (bool, error) {
 	if n.Parent == 0 && (n.Nlink == 0 || n.IsDir()) {
 		var o orphan
@@ -129,7 +129,7 @@ const (
 	Inside
 )
 
-// Locate tells of many inodes at once what InSubtree tells of one. inos ascend.
+// Locate is InSubtree for many inodes at once. inos must be in ascending order.
 func (s Space) Locate(v kv.View, root meta.Ino, inos []meta.Ino) ([]Place, error) {
 	v = s.view(v)
 	places, known := make([]Place, len(inos)), map[meta.Ino]bool{}

@@ -11,8 +11,8 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// Operations for a pod with a virtual machine, which also takes those for drives, rules, freezing
-// and saving. errs.Mismatch means that another node may be able to run it.
+// Operations for a pod with a virtual machine. Such a pod also accepts an ordinary pod's operations for drives,
+// network rules, freezing and saving. errs.Mismatch means that another node may be able to run the machine.
 const (
 	OpImage     = "image"     // converts Machine.Image
 	OpStart     = "start"     // attaches Volumes, and reads any saved memory from a stream, to which it writes node.State.Weaker

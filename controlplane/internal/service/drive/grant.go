@@ -22,7 +22,7 @@ type Workload struct {
 	Labels    map[string]string
 }
 
-// labels are what permissions look at: those of the workload, and who it is.
+// labels returns the labels that permissions match: the workload's own, and its workspace, type and name.
 func (w Workload) labels() map[string]string {
 	all := map[string]string{}
 	maps.Copy(all, w.Labels)
@@ -30,11 +30,11 @@ func (w Workload) labels() map[string]string {
 	return all
 }
 
-// Workloads tells what runs.
+// Workloads looks up running workloads.
 type Workloads interface {
-	// Find tells what runs by a node.Spec, as it is now. errs.NotExist.
+	// Find returns the present state of the workload with a node.Spec, or errs.NotExist.
 	Find(ctx context.Context, s node.Spec) (Workload, error)
-	// Running lists what runs in a workspace.
+	// Running lists the running workloads of a workspace.
 	Running(ctx context.Context, workspace string) ([]Workload, error)
 }
 
@@ -42,8 +42,7 @@ type Workloads interface {
 type Tokens interface {
 	// Issue makes a token for the subtree path of a drive and remembers nothing.
 	Issue(d meta.DriveInfo, path string, mode meta.MountMode, bearer string) (string, error)
-	// Revoke ends what bearer does with tokens for the drive that were issued
-	// until now.
+	// Revoke invalidates all tokens for the drive that were issued to bearer until now.
 	Revoke(ctx context.Context, d meta.DriveInfo, bearer string) error
 }
 
@@ -58,8 +57,8 @@ func (s *Service) Grant(ctx context.Context, spec node.Spec, m node.DriveMount) 
 		if err != nil {
 			return g, err
 		}
-		// Who changes rules or labels stores them first and revokes then. What is
-		// as it was has not begun to revoke, and will find this token.
+		// A change of permissions or labels is stored first, and revokes tokens afterwards. If the drive
+		// and the labels are still unchanged, any such revocation is yet to come, and will cover this token.
 		now, same, err := s.parties(ctx, spec, m.Drive)
 		if err != nil {
 			return node.Grant{}, err
@@ -116,8 +115,8 @@ func (s *Service) issue(d meta.DriveInfo, a access, w Workload) (string, error) 
 	return s.Tokens.Issue(d, a.path, a.mode, w.ID)
 }
 
-// withdraw takes back what workloads have by permissions that are in force
-// still, as far as the new ones allow less.
+// withdraw revokes the tokens of each workload and account to which the drive's new permissions
+// (Spec.Permissions) allow less than the permissions still in force (Status.Permissions).
 func (s *Service) withdraw(ctx context.Context, r *resource) error {
 	if reflect.DeepEqual(r.Spec.Permissions, r.Status.Permissions) {
 		return nil
@@ -137,8 +136,8 @@ func (s *Service) withdraw(ctx context.Context, r *resource) error {
 	return s.withdrawFromAccounts(ctx, r)
 }
 
-// Relabeled takes back what a workload got by labels that it had before. w has
-// the present ones.
+// Relabeled revokes a workload's tokens for each drive on which its new labels allow less than
+// the labels in before. w has the new labels.
 func (s *Service) Relabeled(ctx context.Context, w Workload, before map[string]string) error {
 	old := w
 	old.Labels = before

@@ -7,7 +7,7 @@ import (
 	"agentdrive/controlplane/region"
 )
 
-// Location is a place where things run.
+// Location describes where the workloads of a region run.
 type Location struct {
 	Continent string   `json:"continent"`
 	Country   string   `json:"country"`
@@ -23,7 +23,7 @@ type Flavor struct {
 	Type string `json:"type" enum:"cpu,gpu"`
 }
 
-// Configuration is what an installation offers.
+// Configuration lists the regions and locations that an installation offers.
 type Configuration struct {
 	Continents       []Named  `json:"continents"`
 	Countries        []Named  `json:"countries"`
@@ -32,13 +32,13 @@ type Configuration struct {
 	DetectedRegion   string   `json:"detectedRegion"`
 }
 
-// Named is a thing of which only the name matters.
+// Named is a continent, country or private location in a Configuration.
 type Named struct {
 	Name        string `json:"name"`
 	DisplayName string `json:"displayName,omitempty"`
 }
 
-// Region is a place as it is named in drives and sandboxes.
+// Region describes a region, under the name that drives and sandboxes use.
 type Region struct {
 	Name            string `json:"name"`
 	Location        string `json:"location"`
