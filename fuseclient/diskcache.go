@@ -80,7 +80,7 @@ func onHost(ctx context.Context, address string) bool {
 // diskKey names the block that g, with the block's proof, reads.
 func (d *dataPath) diskKey(g chunk.Grant, b *meta.BlockRef) diskcache.Key {
 	g.Proof = b.Proof
-	return diskcache.Key{Cluster: d.cluster, Formation: d.currentMap().Formation, Drive: g.ClaimedWriter(), Block: b.ID}
+	return diskcache.Key{Cluster: d.cluster, Incarnation: d.currentMap().Formation, Drive: g.ClaimedWriter(), Block: b.ID}
 }
 
 // readFromDisk answers a short read from the disk cache, and reports whether it could. It goes

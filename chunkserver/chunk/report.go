@@ -1,13 +1,13 @@
 package chunk
 
 import (
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/wire"
 )
 
-// SetFormation names the issuer's formation in a server's grant, before it is signed.
+// SetFormation names the issuer's cluster incarnation in a server's grant, before it is signed.
 // It uses Root, which such a grant leaves empty and older chunk servers ignore.
-func (g *Grant) SetFormation(id formation.ID) { g.Root = id.Tag() }
+func (g *Grant) SetFormation(id incarnation.ID) { g.Root = id.Tag() }
 
 // FormationTag returns the tag of the ID given to SetFormation, or 0.
 func (g *Grant) FormationTag() uint64 {

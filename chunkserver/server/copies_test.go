@@ -150,7 +150,7 @@ func (cutStore) Read(context.Context, chunk.Grant, chunk.BlockID, uint32, []byte
 	return errs.E("", errs.Corrupt, "torn or damaged", nil)
 }
 
-// The recovery of a write log takes errs.NotExist for its end. A server's grant has its formation in Root.
+// The recovery of a write log takes errs.NotExist for its end. A server's grant has its cluster incarnation in Root.
 func TestServersHearOfTornBlocks(t *testing.T) {
 	n := memnet.New()
 	c := dial(t, n.Host("m1"), serve(t, n.Host("c"), "c:0", cutStore{memstore.New(chunktest.Cluster)}))

@@ -10,15 +10,15 @@ import (
 	"agentdrive/chunkserver/server"
 	"agentdrive/chunkserver/servertest"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/rpc/memnet"
 )
 
 // An accepted rollback takes a group back to earlier Raft terms, which must not stay
 // fenced off.
 func TestAcceptedRollbackResetsFencing(t *testing.T) {
-	id, dir := formation.New(time.Now()), t.TempDir()
-	if err := formation.Store(dir, id); err != nil {
+	id, dir := incarnation.New(time.Now()), t.TempDir()
+	if err := incarnation.Store(dir, id); err != nil {
 		t.Fatal(err)
 	}
 	n := memnet.New()

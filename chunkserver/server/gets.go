@@ -62,7 +62,7 @@ func (s *Server) readGets(ctx context.Context, gets []*get) {
 		}
 	}
 	if store, ok := s.store.(ranges.Reader); ok && len(local) > 0 {
-		_ = s.tenants.inTurn(gets[0].reader, size, func() error {
+		_ = s.tenants.inOrder(gets[0].reader, size, func() error {
 			store.ReadRanges(local)
 			return nil
 		})

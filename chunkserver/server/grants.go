@@ -26,7 +26,7 @@ func (s *Server) allowServer(op string, g *chunk.Grant, rights uint8) error {
 		return errs.E(op, errs.Refused, "the call is for servers, not for sessions", nil).
 			WithHint("a session reads and writes single blocks")
 	}
-	return s.checkFormation(op, g, rights)
+	return s.checkClusterIncarnation(op, g, rights)
 }
 
 // reaches returns this server's copy of a block if the grant may read it. proven says that the call

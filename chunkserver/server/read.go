@@ -110,7 +110,7 @@ func (g *get) publicError() error {
 func (s *Server) readAlone(ctx context.Context, g *get) {
 	grant := &g.req.Grant
 	if g.err == nil {
-		g.err = s.tenants.inTurn(g.reader, len(g.Dst), func() error { return copies{s}.read(ctx, grant, g.ID, g.found, g.Off, g.Dst) })
+		g.err = s.tenants.inOrder(g.reader, len(g.Dst), func() error { return copies{s}.read(ctx, grant, g.ID, g.found, g.Off, g.Dst) })
 	}
 	g.err = s.orCold(ctx, grant, g.ID, g.err, func(ctx context.Context, b *chunk.ColdBlock) error {
 		if !reachesOwner(grant, &b.Layout.Owner, g.proven) {

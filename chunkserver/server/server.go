@@ -53,7 +53,7 @@ type Config struct {
 	// Without it, drives cannot move.
 	Residence func(ctx context.Context, group uint32, drive uint64) (earlier []uint32, away bool, err error)
 
-	Dir     string       // keeps the server's formation; "": it is kept in memory
+	Dir     string       // keeps the server's cluster incarnation; "": it is kept in memory
 	Version string       // of the program
 	Log     *slog.Logger // default slog.Default()
 

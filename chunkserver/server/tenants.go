@@ -22,8 +22,8 @@ type tenants struct {
 
 func monotonic() time.Duration { return time.Duration(clock.Real{}.Mono()) }
 
-// inTurn runs a call of the store. It waits only for earlier calls of the same session.
-func (t *tenants) inTurn(o chunk.Owner, size int, call func() error) error {
+// inOrder runs a call of the store. It waits only for earlier calls of the same session.
+func (t *tenants) inOrder(o chunk.Owner, size int, call func() error) error {
 	if o.Drive == 0 {
 		return call()
 	}

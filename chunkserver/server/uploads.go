@@ -47,7 +47,7 @@ func (u *uploads) put(ctx context.Context, op string, g *chunk.Grant, b chunk.Bl
 	if err := u.s.provisional.allowPut(ctx, op, g, b.ID); err != nil {
 		return err
 	}
-	err := u.s.tenants.inTurn(g.Owner, len(b.Data), func() error { return u.s.provisional.put(ctx, g, b) })
+	err := u.s.tenants.inOrder(g.Owner, len(b.Data), func() error { return u.s.provisional.put(ctx, g, b) })
 	if metered { // a refused block has used bandwidth too
 		u.note(chunk.Info{ID: b.ID, Owner: g.Owner, Len: uint32(len(b.Data))})
 	}

@@ -12,7 +12,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 )
 
 const (
@@ -20,16 +20,16 @@ const (
 	saveInterval  = 5 * time.Second
 )
 
-// witness remembers which metadata the stored blocks belong to: its formation, and how
+// witness remembers which metadata the stored blocks belong to: its cluster incarnation, and how
 // far each group had come. Other metadata, or an older copy of it, would take blocks
 // that it does not know for unused.
 type witness struct {
 	dir string // "": nothing is stored
 
-	mu        sync.Mutex // guards the fields below; leaf
-	formation formation.ID
-	positions map[uint32]chunk.Position // by group
-	unsaved   bool
+	mu          sync.Mutex // guards the fields below; leaf
+	incarnation incarnation.ID
+	positions   map[uint32]chunk.Position // by group
+	unsaved     bool
 }
 
 func loadWitness(dir string) (w *witness, err error) {
@@ -37,7 +37,7 @@ func loadWitness(dir string) (w *witness, err error) {
 	if dir == "" {
 		return w, nil
 	}
-	if w.formation, err = formation.Load(dir); err != nil || w.formation.IsZero() {
+	if w.incarnation, err = incarnation.Load(dir); err != nil || w.incarnation.IsZero() {
 		return w, err
 	}
 	name := filepath.Join(dir, positionsName)
@@ -53,33 +53,33 @@ func loadWitness(dir string) (w *witness, err error) {
 	return w, nil
 }
 
-// Formation returns the formation that the server belongs to, or zero.
-func (s *Server) Formation() formation.ID {
+// Formation returns the cluster incarnation that the server belongs to, or zero.
+func (s *Server) Formation() incarnation.ID {
 	s.witness.mu.Lock()
 	defer s.witness.mu.Unlock()
-	return s.witness.formation
+	return s.witness.incarnation
 }
 
-// SetFormation binds the server to the formation that it has joined, for good.
-func (s *Server) SetFormation(id formation.ID) error {
+// SetFormation binds the server to the cluster incarnation that it has joined, for good.
+func (s *Server) SetFormation(id incarnation.ID) error {
 	w := s.witness
 	if id.IsZero() || id == s.Formation() {
 		return nil
 	}
 	if w.dir != "" {
-		if err := formation.Store(w.dir, id); err != nil {
+		if err := incarnation.Store(w.dir, id); err != nil {
 			return err
 		}
 	}
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.formation = id
+	w.incarnation = id
 	return nil
 }
 
-// checkFormation refuses the grants of another formation. A group that names none may
+// checkClusterIncarnation refuses the grants of another cluster incarnation. A group that names none may
 // do everything but delete.
-func (s *Server) checkFormation(op string, g *chunk.Grant, rights uint8) error {
+func (s *Server) checkClusterIncarnation(op string, g *chunk.Grant, rights uint8) error {
 	own := s.Formation()
 	switch tag := g.FormationTag(); {
 	case own.IsZero() || tag == own.Tag():
@@ -96,7 +96,7 @@ func (s *Server) checkFormation(op string, g *chunk.Grant, rights uint8) error {
 func (w *witness) advance(g *chunk.Grant, to chunk.Position) (before chunk.Position, advanced bool) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	if w.formation.IsZero() || g.FormationTag() != w.formation.Tag() {
+	if w.incarnation.IsZero() || g.FormationTag() != w.incarnation.Tag() {
 		return before, false
 	}
 	before = w.positions[g.Owner.Group]

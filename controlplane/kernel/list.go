@@ -63,7 +63,7 @@ func (c *Collection[S, T]) List(ctx context.Context, workspace string, q Query, 
 	order := q.compare()
 	if len(q.Parents) > 0 {
 		amongSiblings := order
-		order = func(a, b Position) int { return slices.CompareFunc(q.lineage(a), q.lineage(b), amongSiblings) }
+		order = func(a, b Position) int { return slices.CompareFunc(q.ancestry(a), q.ancestry(b), amongSiblings) }
 	}
 	if q.FromEnd {
 		forward := order
@@ -134,8 +134,8 @@ func (c *Collection[S, T]) EachWithPrefix(ctx context.Context, prefix string, f 
 
 func (r *Resource[S, T]) position() Position { return Position{r.Meta.CreatedAt, r.Name} }
 
-// lineage returns the ancestors of a position, oldest first, followed by the position.
-func (q Query) lineage(p Position) (line []Position) {
+// ancestry returns the ancestors of a position, oldest first, followed by the position.
+func (q Query) ancestry(p Position) (line []Position) {
 	for found := true; found; p, found = q.Parents[p.Name] {
 		line = append(line, p)
 	}

@@ -51,11 +51,11 @@ func (p *Platform) Empty(ctx context.Context) error {
 		end = agent.Shelve
 	}
 	var work sync.WaitGroup
-	turns, failed := make(chan struct{}, endAtOnce), make([]error, len(list))
+	slots, failed := make(chan struct{}, endAtOnce), make([]error, len(list))
 	for i, st := range list {
 		work.Go(func() {
-			turns <- struct{}{}
-			defer func() { <-turns }()
+			slots <- struct{}{}
+			defer func() { <-slots }()
 			failed[i] = end(ctx, st.ID)
 		})
 	}

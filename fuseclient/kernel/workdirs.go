@@ -58,7 +58,7 @@ func (c *conn) Moved(dir meta.Ino) {
 	}
 	c.goNotify(func() {
 		for dirs := c.moves.take(); dirs != nil; dirs = c.moves.take() {
-			scan := hostWorkDirs.scanInTurn(c.ended)
+			scan := hostWorkDirs.scanWithHostLock(c.ended)
 			for _, w := range scan.byDevice[c.self.dev] {
 				c.refreshWorkDir(w, dirs)
 			}

@@ -32,7 +32,7 @@ type workDirScan struct {
 // in a shared drive, hundreds of mounts need a scan at once. If each made its own, they would take the
 // processors from the servers and cause another election. So a daemon's mounts share scans, and daemons take turns.
 type workDirScanner struct {
-	turnFile string // the daemon whose turn it is has locked this file
+	lockFile string // the daemon that is scanning has locked this file
 	pass     func() map[string][]*workDir
 
 	mu    sync.Mutex // held during a scan; guards last
@@ -40,9 +40,9 @@ type workDirScanner struct {
 	last  workDirScan
 }
 
-var hostWorkDirs = workDirScanner{turnFile: "/proc", pass: listWorkDirs}
+var hostWorkDirs = workDirScanner{lockFile: "/proc", pass: listWorkDirs}
 
-// workDirs lists the working directories on a device, for a caller that cannot wait for a turn.
+// workDirs lists the working directories on a device, for a caller that cannot wait for other daemons.
 func workDirs(dev string) []*workDir { return hostWorkDirs.scan().byDevice[dev] }
 
 // scan returns a scan that began after the call. It does not wait for other daemons.
@@ -60,27 +60,27 @@ func (s *workDirScanner) scanAfter(n uint64) workDirScan {
 	return s.last
 }
 
-// A daemon that is stopped in its turn keeps the lock. The others scan anyway after these
+// A daemon that is stopped during its scan keeps the lock. The others scan anyway after these
 // attempts, which take at most 41 s.
 const (
-	turnAttempts   = 12
-	firstTurnPause = 10 * time.Millisecond
+	lockAttempts   = 12
+	firstLockPause = 10 * time.Millisecond
 )
 
-// scanInTurn is scan, but waits while another daemon scans. The result is empty if ended is closed meanwhile.
-func (s *workDirScanner) scanInTurn(ended <-chan struct{}) workDirScan {
+// scanWithHostLock is scan, but waits while another daemon scans. The result is empty if ended is closed meanwhile.
+func (s *workDirScanner) scanWithHostLock(ended <-chan struct{}) workDirScan {
 	n := s.begun.Load()
-	turn, err := os.Open(s.turnFile)
+	lock, err := os.Open(s.lockFile)
 	if err != nil {
 		return s.scanAfter(n)
 	}
-	defer turn.Close() // ends the turn
-	for attempt := range turnAttempts {
-		if s.begun.Load() != n || unix.Flock(int(turn.Fd()), unix.LOCK_EX|unix.LOCK_NB) != unix.EWOULDBLOCK {
+	defer lock.Close() // unlocks it
+	for attempt := range lockAttempts {
+		if s.begun.Load() != n || unix.Flock(int(lock.Fd()), unix.LOCK_EX|unix.LOCK_NB) != unix.EWOULDBLOCK {
 			break
 		}
 		select {
-		case <-time.After(rand.N(firstTurnPause << attempt)):
+		case <-time.After(rand.N(firstLockPause << attempt)):
 		case <-ended:
 			return workDirScan{}
 		}

@@ -12,11 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// blockedScanner returns a scanner that waits for another daemon, and a function that ends that daemon's turn.
-func blockedScanner(t *testing.T) (s *workDirScanner, endTurn func()) {
-	s = &workDirScanner{turnFile: t.TempDir()}
+// blockedScanner returns a scanner that waits for another daemon, and a function that ends that daemon's scan.
+func blockedScanner(t *testing.T) (s *workDirScanner, unlock func()) {
+	s = &workDirScanner{lockFile: t.TempDir()}
 	s.pass = func() map[string][]*workDir { return map[string][]*workDir{"0:1": make([]*workDir, s.begun.Load())} }
-	other, err := os.Open(s.turnFile)
+	other, err := os.Open(s.lockFile)
 	if err == nil {
 		err = unix.Flock(int(other.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 	}
@@ -30,25 +30,25 @@ func blockedScanner(t *testing.T) (s *workDirScanner, endTurn func()) {
 // scanNumber tells which scan of a blockedScanner gave a result.
 func scanNumber(scan workDirScan) int { return len(scan.byDevice["0:1"]) }
 
-func TestMountsWaitForTheirTurnAndShareOneScan(t *testing.T) {
+func TestMountsWaitForTheLockAndShareOneScan(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		s, endTurn := blockedScanner(t)
+		s, unlock := blockedScanner(t)
 		if n := scanNumber(s.scan()); n != 1 {
 			t.Fatalf("a caller that cannot wait got scan %d, want 1", n)
 		}
 		var mounts sync.WaitGroup
 		for range 100 {
 			mounts.Go(func() {
-				if n := scanNumber(s.scanInTurn(nil)); n != 2 {
+				if n := scanNumber(s.scanWithHostLock(nil)); n != 2 {
 					t.Errorf("a mount got scan %d, want 2", n)
 				}
 			})
 		}
 		synctest.Wait()
 		if n := s.begun.Load(); n != 1 {
-			t.Errorf("%d scans began during another daemon's turn", n-1)
+			t.Errorf("%d scans began during another daemon's scan", n-1)
 		}
-		endTurn()
+		unlock()
 		mounts.Wait()
 		if n := scanNumber(s.scan()); n != 3 {
 			t.Errorf("a later caller got scan %d, want 3", n)
@@ -61,11 +61,11 @@ func TestStoppedDaemonOnlyDelaysScans(t *testing.T) {
 		s, _ := blockedScanner(t)
 		ended := make(chan struct{})
 		close(ended)
-		if n := scanNumber(s.scanInTurn(ended)); n != 0 {
+		if n := scanNumber(s.scanWithHostLock(ended)); n != 0 {
 			t.Errorf("a mount that has ended got scan %d", n)
 		}
 		start := time.Now()
-		if n := scanNumber(s.scanInTurn(nil)); n != 1 || time.Since(start) > 41*time.Second {
+		if n := scanNumber(s.scanWithHostLock(nil)); n != 1 || time.Since(start) > 41*time.Second {
 			t.Errorf("got scan %d after %v, want scan 1 within 41 s", n, time.Since(start))
 		}
 	})

@@ -39,7 +39,7 @@ type umountArgs struct {
 
 // server serves one mount.
 //
-// Lock order: turn, then mu.
+// Lock order: unmountMu, then mu.
 type server struct {
 	reg Registry
 	cfg Config
@@ -51,7 +51,7 @@ type server struct {
 	detached     chan struct{} // receives when a lazy unmount was done
 	stopped      error         // result of the end; valid after ended
 
-	turn sync.Mutex // one unmount at a time; held while it flushes
+	unmountMu sync.Mutex // one unmount at a time; held while it flushes
 
 	mu       sync.Mutex // guards the fields below; leaf
 	rec      Record
@@ -260,8 +260,8 @@ func (d *server) status() Status {
 }
 
 func (d *server) umount(ctx context.Context, mode Mode) (Outcome, error) {
-	d.turn.Lock()
-	defer d.turn.Unlock()
+	d.unmountMu.Lock()
+	defer d.unmountMu.Unlock()
 	d.mu.Lock()
 	detached := d.rec.Detached
 	d.mu.Unlock()

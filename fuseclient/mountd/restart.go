@@ -25,8 +25,8 @@ func (d *server) restart(ctx context.Context, replace func() error) error {
 		return errs.E("restart", errs.Unsupported, "open files would fail, because this kernel is older than Linux 6.9, or an earlier release mounted the drive over io_uring", nil).
 			WithHint("unmount it and mount it again")
 	}
-	d.turn.Lock()
-	defer d.turn.Unlock()
+	d.unmountMu.Lock()
+	defer d.unmountMu.Unlock()
 	if err := d.fs.Flush(ctx); err != nil { // less is at stake if the new program fails
 		return err
 	}

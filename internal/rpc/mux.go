@@ -16,7 +16,7 @@ import (
 	"github.com/hashicorp/raft"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/trust"
 )
@@ -87,7 +87,7 @@ type Mux struct {
 	groups  map[uint32]*subListener
 	pending *list.List // of net.Conn, oldest first
 
-	formation formation.ID
+	incarnation incarnation.ID
 }
 
 // NewMux makes a Mux over listeners, of which there must be one at least. It
@@ -133,18 +133,18 @@ func (m *Mux) Data() net.Listener { return m.data }
 // Relay is like Data, for RelayStart.
 func (m *Mux) Relay() net.Listener { return m.relay }
 
-// SetFormation refuses the Raft connections of other formations from now on.
-func (m *Mux) SetFormation(id formation.ID) {
+// SetIncarnation refuses the Raft connections of other cluster incarnations from now on.
+func (m *Mux) SetIncarnation(id incarnation.ID) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	m.formation = id
+	m.incarnation = id
 }
 
-// Formation returns the argument of the last SetFormation.
-func (m *Mux) Formation() formation.ID {
+// Incarnation returns the argument of the last SetIncarnation.
+func (m *Mux) Incarnation() incarnation.ID {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	return m.formation
+	return m.incarnation
 }
 
 // Raft registers group and returns its stream layer, before or while Serve
@@ -409,10 +409,10 @@ func (m *Mux) admitRaft(b []byte) (*subListener, byte, error) {
 	if m.closed {
 		return nil, answerShutdown, net.ErrClosed
 	}
-	// A server without a formation may follow, as one that starts empty does, but not lead.
-	if !m.formation.IsZero() && p.Formation != m.formation {
-		return nil, answerFormation, errs.E("rpc.mux", errs.Mismatch,
-			fmt.Sprintf("server %d of %s reached a server of %s", p.Sender, p.Formation.Describe(), m.formation.Describe()), nil)
+	// A server without a cluster incarnation may follow, as one that starts empty does, but not lead.
+	if !m.incarnation.IsZero() && p.Incarnation != m.incarnation {
+		return nil, answerIncarnation, errs.E("rpc.mux", errs.Mismatch,
+			fmt.Sprintf("server %d of %s reached a server of %s", p.Sender, p.Incarnation.Describe(), m.incarnation.Describe()), nil)
 	}
 	l := m.groups[p.Group]
 	if l == nil {

@@ -219,13 +219,13 @@ func TestMuxMismatch(t *testing.T) {
 	a.log.await(t, "peer=x:", "version 3")
 }
 
-func TestMuxKeepsFormationsApart(t *testing.T) {
+func TestMuxKeepsIncarnationsApart(t *testing.T) {
 	n := memnet.New()
 	a, b := startMux(t, n, 1, nil), startMux(t, n, 2, nil)
 	from, to := a.Raft(0), b.Raft(0)
-	a.SetFormation([16]byte{1})
+	a.SetIncarnation([16]byte{1})
 	for _, id := range [][16]byte{{}, {1}} { // an empty server has none yet
-		b.SetFormation(id)
+		b.SetIncarnation(id)
 		conn, err := from.Dial(raft.ServerAddress(b.addr), time.Minute)
 		if err != nil {
 			t.Fatal(err)
@@ -233,11 +233,11 @@ func TestMuxKeepsFormationsApart(t *testing.T) {
 		exchange(t, conn, accept(t, to))
 		conn.Close()
 	}
-	b.SetFormation([16]byte{2})
+	b.SetIncarnation([16]byte{2})
 	for _, id := range [][16]byte{{1}, {}} {
-		a.SetFormation(id)
+		a.SetIncarnation(id)
 		if _, err := from.Dial(raft.ServerAddress(b.addr), time.Minute); !errs.Is(err, errs.Mismatch) {
-			t.Errorf("Dial from formation %x: %v", id, err)
+			t.Errorf("Dial from incarnation %x: %v", id, err)
 		}
 	}
 }

@@ -122,7 +122,7 @@ func (r *raftLayer) hello(conn net.Conn, addr string, deadline time.Time) error 
 	if err := conn.SetDeadline(deadline); err != nil {
 		return errs.E("rpc.raft.dial", errs.Unavailable, addr, err)
 	}
-	p := Preamble{Group: r.group, Cluster: r.mux.cfg.Cluster, Sender: r.mux.cfg.Server, Formation: r.mux.Formation()}
+	p := Preamble{Group: r.group, Cluster: r.mux.cfg.Cluster, Sender: r.mux.cfg.Server, Incarnation: r.mux.Incarnation()}
 	if _, err := conn.Write(AppendPreamble(nil, p)); err != nil {
 		return errs.E("rpc.raft.dial", errs.Unavailable, addr, err)
 	}

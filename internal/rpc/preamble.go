@@ -5,10 +5,10 @@ import (
 	"fmt"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 )
 
-// ClusterID identifies a cluster for good. See also package formation.
+// ClusterID identifies a cluster for good. See also package incarnation.
 type ClusterID [16]byte
 
 // String is the id in hexadecimal.
@@ -23,9 +23,9 @@ func (c ClusterID) String() string { return fmt.Sprintf("%x", c[:]) }
 //	     5     4  group
 //	     9    16  cluster id
 //	    25     4  sender's server id
-//	    29    16  sender's formation, in version 2 only
+//	    29    16  sender's cluster incarnation, in version 2 only
 //
-// Version 2 is sent once the cluster has a formation, which needs all its servers
+// Version 2 is sent once the cluster has an incarnation ID, which needs all its servers
 // to know that version.
 //
 // The accepting side answers with one byte: answerWelcome, or the reason for
@@ -36,7 +36,7 @@ type Preamble struct {
 	Cluster ClusterID
 	Sender  uint32
 
-	Formation formation.ID
+	Incarnation incarnation.ID
 }
 
 // DataStart is what the dialer of a connection says first that a service speaks
@@ -58,8 +58,8 @@ const (
 
 // AppendPreamble appends the wire form of p to dst.
 func AppendPreamble(dst []byte, p Preamble) []byte {
-	version, tail := byte(preambleVersion), p.Formation[:]
-	if p.Formation.IsZero() {
+	version, tail := byte(preambleVersion), p.Incarnation[:]
+	if p.Incarnation.IsZero() {
 		version, tail = 1, nil
 	}
 	dst = append(dst, preambleMagic...)
@@ -73,7 +73,7 @@ func AppendPreamble(dst []byte, p Preamble) []byte {
 // fullPreambleSize returns the size of the preamble that begins with b.
 func fullPreambleSize(b []byte) int {
 	if len(b) > 4 && b[4] == preambleVersion {
-		return preambleSize + len(formation.ID{})
+		return preambleSize + len(incarnation.ID{})
 	}
 	return preambleSize
 }
@@ -95,21 +95,21 @@ func DecodePreamble(b []byte) (Preamble, error) {
 	p.Group = binary.BigEndian.Uint32(b[5:])
 	copy(p.Cluster[:], b[9:25])
 	p.Sender = binary.BigEndian.Uint32(b[25:])
-	if copy(p.Formation[:], b[preambleSize:]) > 0 && p.Formation.IsZero() {
-		return p, errs.E("rpc.preamble", errs.Corrupt, "the formation is zero", nil)
+	if copy(p.Incarnation[:], b[preambleSize:]) > 0 && p.Incarnation.IsZero() {
+		return p, errs.E("rpc.preamble", errs.Corrupt, "the incarnation is zero", nil)
 	}
 	return p, nil
 }
 
 // The answers to a preamble. Append only.
 const (
-	answerWelcome   = 0
-	answerVersion   = 1
-	answerCluster   = 2
-	answerGroup     = 3
-	answerShutdown  = 4
-	answerKey       = 5
-	answerFormation = 6
+	answerWelcome     = 0
+	answerVersion     = 1
+	answerCluster     = 2
+	answerGroup       = 3
+	answerShutdown    = 4
+	answerKey         = 5
+	answerIncarnation = 6
 )
 
 // answerError turns an answer into what the dialer returns.
@@ -123,8 +123,8 @@ func answerError(answer byte, addr string, p Preamble) error {
 	case answerCluster:
 		return errs.E("rpc.raft.dial", errs.Mismatch, fmt.Sprintf("%s belongs to another cluster than %s", addr, p.Cluster), nil).
 			WithHint("compare the cluster ids of both data directories; one of the addresses is wrong")
-	case answerFormation:
-		return errs.E("rpc.raft.dial", errs.Mismatch, addr+" belongs to another formation of the cluster", nil).
+	case answerIncarnation:
+		return errs.E("rpc.raft.dial", errs.Mismatch, addr+" belongs to another incarnation of the cluster", nil).
 			WithHint("check that the disks of both servers are mounted")
 	case answerGroup:
 		return errs.E("rpc.raft.dial", errs.Unavailable, fmt.Sprintf("%s does not serve group %d now", addr, p.Group), nil)

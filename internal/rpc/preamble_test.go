@@ -29,7 +29,7 @@ func FuzzDecodePreamble(f *testing.F) {
 	f.Add([]byte("PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n....."))
 	newer := bytes.Clone(good)
 	newer[4] = preambleVersion + 1
-	f.Add(AppendPreamble(nil, Preamble{Formation: [16]byte{1}}))
+	f.Add(AppendPreamble(nil, Preamble{Incarnation: [16]byte{1}}))
 	f.Add(newer)
 	f.Fuzz(func(t *testing.T, b []byte) {
 		p, err := DecodePreamble(b)
@@ -48,7 +48,7 @@ func FuzzDecodePreamble(f *testing.F) {
 func TestAnswers(t *testing.T) {
 	for answer, want := range map[byte]errs.Kind{
 		answerVersion: errs.Version, answerCluster: errs.Mismatch, answerGroup: errs.Unavailable,
-		answerShutdown: errs.Unavailable, answerFormation: errs.Mismatch, 99: errs.Corrupt,
+		answerShutdown: errs.Unavailable, answerIncarnation: errs.Mismatch, 99: errs.Corrupt,
 	} {
 		if err := answerError(answer, "peer:1", Preamble{}); !errs.Is(err, want) || !bytes.Contains([]byte(err.Error()), []byte("peer:1")) {
 			t.Errorf("answer %d gives %v, want kind %v", answer, err, want)

@@ -28,7 +28,7 @@ var maxSpinners = procs.Available() / 2
 func Active() int { return int(spinners.Load()) }
 
 // Gate guards one kind of wait. At most half of the processors poll, and a gate at which
-// nothing arrived in time skips more and more turns. The zero value is ready.
+// nothing arrived in time skips more and more polls. The zero value is ready.
 type Gate struct {
 	skip, backoff atomic.Int32
 }
@@ -46,7 +46,7 @@ func (g *Gate) Enter() bool {
 	return true
 }
 
-// Leave ends a turn.
+// Leave ends a poll.
 func (g *Gate) Leave(found bool) {
 	spinners.Add(-1)
 	if found {
@@ -58,7 +58,7 @@ func (g *Gate) Leave(found bool) {
 	g.backoff.Store(min(2*n+1, maxSkips))
 }
 
-// AwaitReadable takes a turn at polling a descriptor, for at most limit. It yields the
+// AwaitReadable polls a descriptor if the gate allows that, for at most limit. It yields the
 // processor in between, because the thread that it waits for may need it.
 func (g *Gate) AwaitReadable(fd int, limit time.Duration) (readable bool) {
 	if !g.Enter() {

@@ -25,10 +25,10 @@ type driveBarrier struct {
 	// delays has how long untrusted sessions have taken for recalls since a barrier last held.
 	delays map[*session]Time
 
-	merge    uint64 // the merge that has closed the drive, or 0
-	openedAt Token  // reads up to this one may have seen a merge half applied
-	waiting  []func()
-	turns    []*turn // of the merges that wait for programs
+	merge        uint64 // the merge that has closed the drive, or 0
+	openedAt     Token  // reads up to this one may have seen a merge half applied
+	waiting      []func()
+	reservations []*reservation // of the merges that wait for programs
 }
 
 func (b *driveBarrier) isClosed() bool { return b.merge != 0 }

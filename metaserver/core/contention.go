@@ -7,16 +7,16 @@ import (
 )
 
 // A lease that is recalled before it was of use costs more than it saves. A few sessions can take
-// turns at an inode, and get much done in each turn (rule S9). An inode whose recent users need
-// more turns than that is contended, and gets no leases that a change would have to recall (rule S4).
+// turns at an inode, and get much done in each time slice (rule S9). An inode whose recent users need
+// more time slices than that is contended, and gets no leases that a change would have to recall (rule S4).
 
 const (
-	// maxTurns is how many sessions may take turns at writing one inode. More of them would
+	// maxTimeSlices is how many sessions may take turns at writing one inode. More of them would
 	// wait too long for each other.
-	maxTurns = 4
-	// readerTurns is what all readers of a file's content take together. They need a lease,
+	maxTimeSlices = 4
+	// readerTimeSlices is the number of time slices that all readers of a file's content count as. They need a lease,
 	// and get none while two writers hand theirs to each other.
-	readerTurns = maxTurns - 1
+	readerTimeSlices = maxTimeSlices - 1
 	// soleWriterRun is how many consecutive changes show that the other writers have stopped.
 	soleWriterRun = 8
 )
@@ -51,9 +51,9 @@ type inodeActivity struct {
 
 // inodeUser is a writer, or with session 0 the readers of a file's content.
 type inodeUser struct {
-	session meta.SessionID
-	turns   int
-	at      Time
+	session    meta.SessionID
+	timeSlices int
+	at         Time
 }
 
 // activity returns the record of an inode for an update, creating it if necessary.
@@ -86,20 +86,20 @@ func (c *contention) expireSome() {
 func (c *contention) addUser(ino meta.Ino, user inodeUser) {
 	a, was := c.activity(ino), c.isContended(ino)
 	a.users = slices.DeleteFunc(a.users, func(u inodeUser) bool { return u.session == user.session })
-	a.users = append(slices.Delete(a.users, 0, max(0, len(a.users)-maxTurns)), user)
+	a.users = append(slices.Delete(a.users, 0, max(0, len(a.users)-maxTimeSlices)), user)
 	if !was && c.isContended(ino) {
 		c.stats.Contended++
 	}
 }
 
-// recordWriter notes that a session changes an inode, or recalls it in order to. A client without
-// time slices for it takes all turns, so it can share the inode with nobody.
+// recordWriter notes that a session changes an inode, or recalls it in order to. A client that does
+// not use time slices for the inode counts as maxTimeSlices, so it can share the inode with nobody.
 func (c *contention) recordWriter(ino meta.Ino, isDir bool, se *session) {
-	turns := maxTurns
+	timeSlices := maxTimeSlices
 	if se.sharesDirectories() || !isDir && se.usesTimeSlices() {
-		turns = 1
+		timeSlices = 1
 	}
-	c.addUser(ino, inodeUser{se.ID, turns, c.now})
+	c.addUser(ino, inodeUser{se.ID, timeSlices, c.now})
 }
 
 // recordChange notes a synchronous change, or a logged one of a directory's entries.
@@ -126,26 +126,26 @@ func (c *contention) recordDirRead(dir meta.Ino, se *session) {
 }
 
 // recordContentRead notes that a session reads a file which another one holds for writing. A
-// writer reads in its own turn.
+// writer reads in its own time slice.
 func (c *contention) recordContentRead(ino meta.Ino, se *session) {
 	isWriter := func(u inodeUser) bool { return u.session == se.ID && c.now-u.at <= c.contentionWindow() }
 	if a := c.inodes[ino]; a != nil && !slices.ContainsFunc(a.users, isWriter) {
-		c.addUser(ino, inodeUser{0, readerTurns, c.now})
+		c.addUser(ino, inodeUser{0, readerTimeSlices, c.now})
 	}
 }
 
 // isContended reports whether the recent users of an inode cannot take turns at its lease.
 func (c *contention) isContended(ino meta.Ino) bool {
-	a, turns := c.inodes[ino], 0
+	a, timeSlices := c.inodes[ino], 0
 	if a == nil || c.breaks.grantContended {
 		return false
 	}
 	for _, u := range a.users {
 		if c.now-u.at <= c.contentionWindow() {
-			turns += u.turns
+			timeSlices += u.timeSlices
 		}
 	}
-	return turns > maxTurns
+	return timeSlices > maxTimeSlices
 }
 
 // isIdle reports whether the entries of a directory have not changed lately. A reader of an

@@ -8,7 +8,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-const crowd = maxTurns + 1
+const crowd = maxTimeSlices + 1
 
 // crowded returns a world in which the sessions 1 to crowd have just changed a directory and a
 // file, and hold no leases.

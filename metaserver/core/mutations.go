@@ -241,7 +241,7 @@ func (mu *mutator) onMutation(st *stream, f *meta.OpFrame) {
 		}
 		mu.proposals.add(proposal{item: m.item, mutation: m})
 	}
-	se.inTurn(f.Op, func() { mu.start(m) })
+	se.unlessReserved(f.Op, func() { mu.start(m) })
 }
 
 // start begins or restarts a mutation that holds no latches.

@@ -170,7 +170,7 @@ type reader struct {
 // prepare returns the function that starts a read once leadership is confirmed.
 func (rd *reader) prepare(r *request) (start func()) {
 	r.onResult = func(o meta.Outcome) { rd.onResult(r, o) }
-	return func() { r.se.inTurn(r.op, func() { rd.startRead(r) }) }
+	return func() { r.se.unlessReserved(r.op, func() { rd.startRead(r) }) }
 }
 
 // startRead begins or restarts a confirmed read.

@@ -251,10 +251,10 @@ func (s *Server) dispatch(ev Event) {
 		}
 	case AwaitTurn:
 		if s.leading {
-			s.barriers.awaitTurn(ev)
+			s.barriers.reserve(ev)
 		}
 	case EndTurn:
-		s.barriers.endTurn(ev)
+		s.barriers.endReservation(ev)
 	case Relocated:
 		s.relocations.onRelocated(ev)
 	case HoldProposals:

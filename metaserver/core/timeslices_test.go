@@ -32,7 +32,7 @@ func TestS9LeaseKeepsMoving(t *testing.T) {
 		id++
 		wantGrants(t, w.call(1, id, wantWrite(ino)), show64(ino)+"w")
 		holder := StreamID(1)
-		for range 3 * maxTurns {
+		for range 3 * maxTimeSlices {
 			id += 2
 			if ino == d {
 				entry := made(t, w.call(holder, id-1, mkdirIn(d, fmt.Sprint(id))))
@@ -60,7 +60,7 @@ func TestS9DirectoryNeedsBothSessions(t *testing.T) {
 // S9: one writer too many makes a file contended.
 func TestS9TooManyWriters(t *testing.T) {
 	w, _, f := two(t, "")
-	last := StreamID(maxTurns + 2)
+	last := StreamID(maxTimeSlices + 2)
 	for st := StreamID(3); st <= last; st++ {
 		w.open(st)
 	}
@@ -79,7 +79,7 @@ func TestS9TooManyWriters(t *testing.T) {
 // S9: writers count as soon as they wait, and for as long as they write synchronously.
 func TestS9CrowdOfWriters(t *testing.T) {
 	w, _, f := two(t, "")
-	last := StreamID(maxTurns + 2)
+	last := StreamID(maxTimeSlices + 2)
 	for st := StreamID(3); st <= last; st++ {
 		w.open(st)
 	}
@@ -95,7 +95,7 @@ func TestS9CrowdOfWriters(t *testing.T) {
 	wantGrants(t, take[*meta.Reply](w, 2), "")
 
 	d := w.s.sessions.byID[w.ids[1]].drive
-	for _, writers := range []StreamID{maxTurns + 1, maxTurns + 1, maxTurns} {
+	for _, writers := range []StreamID{maxTimeSlices + 1, maxTimeSlices + 1, maxTimeSlices} {
 		w.later(w.s.contentionWindow() * 3 / 4)
 		if !d.contention.isContended(f) {
 			t.Fatal("the write lease is available while the crowd writes")
@@ -130,7 +130,7 @@ func TestS9LateReaderJoins(t *testing.T) {
 }
 
 // S9: a writer that asks again right after a Downgrade does not get ahead of the reader.
-func TestS9ReaderGetsItsTurn(t *testing.T) {
+func TestS9ReaderGetsATimeSlice(t *testing.T) {
 	w, _, f := two(t, "")
 	w.useTimeSlices(true, 1, 2)
 	wantGrants(t, w.call(1, 1, wantWrite(f)), show64(f)+"w")
@@ -147,7 +147,7 @@ func TestS9ReaderGetsItsTurn(t *testing.T) {
 }
 
 // S9: nor of any of several readers, in whichever order their reads finish.
-func TestS9AllReadersGetTheirTurn(t *testing.T) {
+func TestS9AllReadersGetATimeSlice(t *testing.T) {
 	w, _, f := two(t, "")
 	w.open(3)
 	w.useTimeSlices(true, 1, 2, 3)
@@ -211,7 +211,7 @@ func TestS9CrowdedDirectory(t *testing.T) {
 	w.useTimeSlices(true, 1, 2)
 	wantGrants(t, w.call(2, 1, &meta.GetAttr{Ino: d}), show64(d)+"r")
 	contention := &w.s.sessions.byID[w.ids[1]].drive.contention
-	for id := range meta.SessionID(maxTurns + 1) {
+	for id := range meta.SessionID(maxTimeSlices + 1) {
 		writer := &session{}
 		writer.ID = id
 		contention.recordWriter(d, true, writer)
@@ -231,7 +231,7 @@ func TestS9CrowdedDirectory(t *testing.T) {
 // The directory is then not leased by any request, and an Acquire does not wait for its changes.
 func TestS9CrowdArrivesDuringRecall(t *testing.T) {
 	w, d, _ := two(t, "")
-	last := StreamID(maxTurns + 2)
+	last := StreamID(maxTimeSlices + 2)
 	for st := StreamID(3); st <= last; st++ {
 		w.open(st)
 	}

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 )
 
 // The calls of the service Admin, as JSON: they are few, seldom, and read by
@@ -47,8 +47,8 @@ type HelloReply struct {
 	// MaxClusterVersion is the newest that the server supports; 0 means ClusterV1.
 	MaxClusterVersion ClusterVersion `json:",omitempty"`
 
-	Formation formation.ID `json:",omitzero"`
-	Directory Directory    `json:",omitzero"`
+	Formation incarnation.ID `json:",omitzero"`
+	Directory Directory      `json:",omitzero"`
 	// Issuers are the identities that sign the cluster's tokens: two during a key rotation.
 	Issuers [][]byte `json:",omitempty"`
 }
@@ -95,8 +95,8 @@ type MapReply struct {
 	Placements []PlacementInfo
 	// ClusterVersion is committed in every group; 0 means ClusterV1.
 	ClusterVersion ClusterVersion `json:",omitempty"`
-	// Formation is zero before ClusterV3.
-	Formation formation.ID `json:",omitzero"`
+	// Formation is the cluster incarnation. It is zero before ClusterV3.
+	Formation incarnation.ID `json:",omitzero"`
 	// Unconfirmed: the cluster is new, and too few chunk servers have joined to show that it is not an
 	// old cluster whose metadata servers have started without their disks. It serves no drives or records.
 	Unconfirmed bool `json:",omitempty"`
@@ -137,8 +137,8 @@ type RegisterCall struct {
 	Server  ServerInfo
 	// Incarnation tells the caller from another server with its ID; see chunk.Health.
 	Incarnation uint64 `json:",omitempty"`
-	// Formation is the one that the caller has joined before, if any.
-	Formation formation.ID `json:",omitzero"`
+	// Formation is the cluster incarnation that the caller has joined before, if any.
+	Formation incarnation.ID `json:",omitzero"`
 	// StartedEmpty says that the caller had no blocks when it started, and has not joined since.
 	StartedEmpty bool `json:",omitempty"`
 }
@@ -293,7 +293,7 @@ type AuditReport struct {
 	Damaged      map[chunk.ServerID]int // copies that failed to read
 	Lost         uint64                 // blocks without an intact copy
 	Waiting      uint64                 `json:",omitempty"` // blocks that cannot be read until a server returns
-	// Blocks stands in for the incarnation of a server that is too old to have one. It
+	// Blocks stands in for the chunk.Health.Incarnation of a server that is too old to have one. It
 	// is the most blocks that the server has stored since it was audited.
 	Blocks map[chunk.ServerID]uint64 `json:",omitempty"`
 }

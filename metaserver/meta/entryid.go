@@ -31,7 +31,7 @@ func ParseTimeOrID(text string, now time.Time) (int64, EntryID, error) {
 			return 0, EntryID(id), nil
 		}
 	}
-	t, err := units.ParseMoment(text, now)
+	t, err := units.ParsePastTime(text, now)
 	if err != nil {
 		return 0, 0, fmt.Errorf("%w, nor an ID from the log such as c42", err)
 	}

@@ -5,7 +5,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 )
 
 // Calls about what a drive group may delete. They go to its leader, and need ClusterV3.
@@ -15,7 +15,7 @@ const (
 	CallCheckOwner     = "CheckOwner"     // BucketCall -> Empty; errs.Mismatch if the group is not the owner
 )
 
-// HeaderFormation is a gRPC header with the formation that a client has been using.
+// HeaderFormation is a gRPC header with the cluster incarnation that a client has been using.
 // Servers of another answer errs.Unavailable, so that a mount waits for its own cluster.
 const HeaderFormation = "agentdrive-formation"
 
@@ -63,17 +63,17 @@ type Directory struct {
 }
 
 // CheckJoin refuses a chunk server whose blocks were not written by this cluster. own is
-// the server's formation, and blocks counts what it stores.
-func (m *MapReply) CheckJoin(id chunk.ServerID, own formation.ID, blocks uint64) error {
+// the server's cluster incarnation, and blocks counts what it stores.
+func (m *MapReply) CheckJoin(id chunk.ServerID, own incarnation.ID, blocks uint64) error {
 	name := ChunkRef(id).String()
 	if !own.IsZero() && own != m.Formation {
-		return formation.Mismatch(name, own, m.Formation)
+		return incarnation.Mismatch(name, own, m.Formation)
 	}
 	if !own.IsZero() || blocks == 0 || m.HasChunkServer(id) || m.StateOf(ChunkRef(id)) == ServerRemoved {
 		return nil
 	}
 	return errs.E("", errs.Mismatch, name+" stores blocks, but the metadata servers have never seen it", nil).
-		WithHint(formation.HintEmptyMetadata)
+		WithHint(incarnation.HintEmptyMetadata)
 }
 
 // CheckConfirmed returns errs.Unavailable if Unconfirmed is set.

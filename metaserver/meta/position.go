@@ -3,7 +3,7 @@ package meta
 import "agentdrive/internal/wire"
 
 // HeaderPosition is a gRPC header of a client's stream, with the last Position that the client
-// has received, as "INDEX RUN TERM". A group whose lineage lacks it refuses the client for good:
+// has received, as "INDEX RUN TERM". A group whose term history lacks it refuses the client for good:
 // the inode numbers and contents that it has cached may mean something else now.
 const HeaderPosition = "agentdrive-position"
 

@@ -4,7 +4,7 @@ import (
 	"time"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 )
 
 // The calls of `agentdrive cluster recover`. Any server answers them, without a leader.
@@ -23,7 +23,7 @@ type SurvivorCall struct {
 type SurvivorReply struct {
 	Server    ServerInfo
 	Started   int64 // Unix nanoseconds
-	Formation formation.ID
+	Formation incarnation.ID
 	Replicas  map[uint32]Replica // by group
 
 	Map    *MapReply           // nil if its group 0 is empty
@@ -42,7 +42,7 @@ type Replica struct {
 	// Its last entry, and the time of that.
 	Term, Index uint64
 	Appended    time.Time
-	// The epoch of its chunk.Position there, and the runs of its lineage.
+	// The epoch of its chunk.Position there, and the runs of its term history.
 	Epoch uint64
 	Runs  []uint64
 

@@ -49,12 +49,12 @@ type Client struct {
 	stop     context.CancelFunc
 	watchers sync.WaitGroup
 
-	mu      sync.Mutex // guards the fields below; leaf
-	servers []string
-	leaders map[uint32]string     // presumed, by group
-	terms   map[uint32]leaderTerm // newest known, by group
-	turn    int                   // whom to ask next when nobody is presumed
-	failed  map[string]time.Time  // when an address last did not answer
+	mu         sync.Mutex // guards the fields below; leaf
+	servers    []string
+	leaders    map[uint32]string     // presumed, by group
+	terms      map[uint32]leaderTerm // newest known, by group
+	nextServer int                   // whom to ask next when nobody is presumed
+	failed     map[string]time.Time  // when an address last did not answer
 
 	answered map[string]time.Time // when an address last said hello
 	last     *meta.MapReply
@@ -116,7 +116,7 @@ func (c *Client) presumedLocked(group uint32) string {
 	if a := c.leaders[group]; a != "" {
 		return a
 	}
-	return c.servers[c.turn%len(c.servers)]
+	return c.servers[c.nextServer%len(c.servers)]
 }
 
 // distrust is how long a hint to a server that did not answer is ignored:
@@ -147,12 +147,12 @@ func (c *Client) learn(group uint32, asked, hint string) {
 // there is another: one that hangs costs more time than an election.
 func (c *Client) nextLocked() {
 	for i := 1; i <= len(c.servers); i++ {
-		if time.Since(c.failed[c.servers[(c.turn+i)%len(c.servers)]]) > distrust {
-			c.turn += i
+		if time.Since(c.failed[c.servers[(c.nextServer+i)%len(c.servers)]]) > distrust {
+			c.nextServer += i
 			return
 		}
 	}
-	c.turn++
+	c.nextServer++
 }
 
 // unanswered goes on to the next server after one did not answer.
@@ -184,8 +184,8 @@ func codecFor(addr string) rpc.ErrorCodec {
 	return rpc.ErrorCodec{FromWire: func(err error) error { return rpcerr.FromStatus("metaserver", addr, err) }}
 }
 
-// withFormation names the formation of the maps that the client has seen.
-func (c *Client) withFormation(ctx context.Context) context.Context {
+// withClusterIncarnation names the cluster incarnation of the maps that the client has seen.
+func (c *Client) withClusterIncarnation(ctx context.Context) context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.last == nil || c.last.Formation.IsZero() || c.last.Unconfirmed {
@@ -204,7 +204,7 @@ func (c *Client) At(ctx context.Context, addr, method string, call, reply any) e
 	if err != nil {
 		return err
 	}
-	b, err := rpc.CallUnary(c.withFormation(ctx), cc, codecFor(addr), rpc.Method{Service: meta.AdminService, Name: method}, req)
+	b, err := rpc.CallUnary(c.withClusterIncarnation(ctx), cc, codecFor(addr), rpc.Method{Service: meta.AdminService, Name: method}, req)
 	if err != nil {
 		return err
 	}
@@ -408,7 +408,7 @@ func (c *Client) Map(ctx context.Context) (*meta.MapReply, error) {
 		c.last = nil // the real disks are back
 	}
 	if c.last != nil && !c.last.Formation.IsZero() && r.Formation != c.last.Formation {
-		return c.last, nil // the server lags, or is of another formation
+		return c.last, nil // the server lags, or is of another cluster incarnation
 	}
 	if c.last == nil || r.Version >= c.last.Version {
 		c.last = r

@@ -67,7 +67,7 @@ func (c *Client) OpenStreamOf(ctx context.Context, h *History, cluster [16]byte,
 		id, claim = h.Begin()
 		ctx = metadata.AppendToOutgoingContext(ctx, clones.Header, string(claim), meta.HeaderPosition, h.Seen(group))
 	}
-	ctx, cancel := context.WithCancel(c.withFormation(ctx))
+	ctx, cancel := context.WithCancel(c.withClusterIncarnation(ctx))
 	offer := metadata.AppendToOutgoingContext(ctx, meta.HeaderRefreshesMaps, "1", meta.HeaderFrameVersion, fmt.Sprint(meta.MaxFrameVersion))
 	fs, err := rpc.OpenFrames(offer, cc, codecFor(addr))
 	if err == nil {

@@ -21,8 +21,8 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	rpc.RegisterFrames(gs, ec, s.serveStream)
 	rpc.RegisterUnary(gs, ec, peerService, requireClusterKey(map[string]rpc.UnaryHandler{
 		callTerm: s.replicas.answerTerm,
-		// The digests of another formation would make the caller replace its state.
-		callReport: s.formation.ownClients(s.replicas.answerReport),
+		// The digests of another cluster incarnation would make the caller replace its state.
+		callReport: s.incarnation.ownClients(s.replicas.answerReport),
 	}))
 	records := &recordService{replicas: s.replicas}
 	sessions := &sessionService{replicas: s.replicas, snapshots: s.snapshots, clock: s.cfg.Clock}
@@ -40,7 +40,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 	admin[meta.CallHeldVolume] = handle(volumes.heldVolume)
 	admin[meta.CallWriteLog] = handle(s.writeLogs.update)
 	for name, call := range admin {
-		admin[name] = checked(s.formation.checkConfirmed, call)
+		admin[name] = checked(s.incarnation.checkConfirmed, call)
 	}
 	// A cluster that is not confirmed answers the rest too.
 	maps.Copy(admin, requireClusterKey(s.clusterCalls()))
@@ -51,7 +51,7 @@ func (s *Server) register(gs grpc.ServiceRegistrar) {
 		switch name {
 		case meta.CallHello, meta.CallMap, meta.CallServer, meta.CallRegister: // they find out who is who
 		default:
-			admin[name] = s.formation.ownClients(call)
+			admin[name] = s.incarnation.ownClients(call)
 		}
 	}
 	rpc.RegisterUnary(gs, ec, meta.AdminService, admin)
@@ -187,10 +187,10 @@ func (s *Server) serveStream(fs rpc.FrameStream) error {
 		return errs.E("session.greeting", errs.Mismatch, fmt.Sprintf("this is cluster %s, the client wants another", s.cfg.clusterHex()), nil).
 			WithHint("check --servers or --data")
 	}
-	if err := s.formation.checkClient(fs.Context()); err != nil {
+	if err := s.incarnation.checkClient(fs.Context()); err != nil {
 		return err
 	}
-	if err := s.formation.checkConfirmed(fs.Context()); err != nil {
+	if err := s.incarnation.checkConfirmed(fs.Context()); err != nil {
 		return err
 	}
 	h, err := s.replicas.host(g.Group)

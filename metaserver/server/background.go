@@ -73,7 +73,7 @@ func (s *Server) startMaintenance() error {
 	s.placing.Go(func() { s.layoutLoop(s.placer.followLayout) })
 	s.background.Go(func() { s.layoutLoop(s.balancer.pass) })
 	s.background.Go(s.metaMembers.watchRemoval)
-	s.background.Go(s.formation.watch)
+	s.background.Go(s.incarnation.watch)
 	s.status.registerHealthMetrics(s.cfg.Metrics)
 	return nil
 }
@@ -140,7 +140,7 @@ func (s *Server) maintenanceCluster() maintenanceCluster {
 }
 
 func (s *Server) newClusterMaintainer() *clusterMaintainer {
-	return &clusterMaintainer{cfg: s.cfg, replicas: s.replicas, router: s.router, formation: s.formation, drives: s.drives}
+	return &clusterMaintainer{cfg: s.cfg, replicas: s.replicas, router: s.router, incarnation: s.incarnation, drives: s.drives}
 }
 
 // whileLeading starts a loop that calls pass after each maintenancePause, if this server leads

@@ -214,7 +214,7 @@ func (b *balancer) awaitVersion(ctx context.Context, version meta.ClusterVersion
 // survey asks all metadata servers for their replicas. The loads are bytes of metadata only.
 func (b *balancer) survey(ctx context.Context, view *meta.MapReply) layout.Cluster {
 	peers := slices.SortedFunc(slices.Values(view.MetaServers), func(x, y meta.ServerInfo) int { return cmp.Compare(x.ID, y.ID) })
-	replies := askEach[replicasReply](namingFormation(ctx, view.Formation), b.router, peers, callReplicas, &meta.Empty{})
+	replies := askEach[replicasReply](withClusterIncarnation(ctx, view.Formation), b.router, peers, callReplicas, &meta.Empty{})
 	c := layout.Cluster{Groups: map[uint32]layout.Group{}, InUse: uint32(view.Groups), Unlisted: map[uint32][]uint32{}}
 	voters, _ := b.replicas.root.members()
 	for i, r := range replies {

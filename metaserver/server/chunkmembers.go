@@ -11,7 +11,7 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/internal/maintenance"
@@ -182,7 +182,7 @@ func (m *chunkMembers) checkUnique(ctx context.Context, q *meta.RegisterCall) er
 		WithHint("give this server another --id and an empty --data directory, or stop the other one")
 }
 
-// checkJoin refuses a chunk server that holds the blocks of another formation.
+// checkJoin refuses a chunk server that holds the blocks of another cluster incarnation.
 func (m *chunkMembers) checkJoin(ctx context.Context, q *meta.RegisterCall) error {
 	view, err := m.replicas.clusterMap(ctx, &meta.MapCall{Fresh: true})
 	if err != nil {
@@ -200,13 +200,13 @@ func (m *chunkMembers) checkJoin(ctx context.Context, q *meta.RegisterCall) erro
 	err = view.CheckJoin(q.Server.ID, q.Formation, uint64(len(sample)))
 	if err == nil && member && len(sample) > 0 && !m.comesToKnowAny(ctx, q.Server, sample) {
 		text := fmt.Sprintf("%s stores blocks, but %s knows none of them", meta.ChunkRef(q.Server.ID), record.ID.Describe())
-		err = errs.E("", errs.Mismatch, text, nil).WithHint(formation.HintEmptyMetadata)
+		err = errs.E("", errs.Mismatch, text, nil).WithHint(incarnation.HintEmptyMetadata)
 	}
 	m.refusals.set(q.Server.ID, err)
 	return err
 }
 
-// sampleBlocks lists some blocks of a chunk server that has no formation. It returns
+// sampleBlocks lists some blocks of a chunk server that has no cluster incarnation. It returns
 // none for one that does not answer, which status reports once it has joined.
 func (m *chunkMembers) sampleBlocks(ctx context.Context, address string) []chunk.Info {
 	network := rpc.Secured{Network: m.cfg.Network, Server: m.cfg.Key.Public()}

@@ -13,11 +13,11 @@ import (
 
 // clusterMaintainer does the periodic work of the leader of group 0.
 type clusterMaintainer struct {
-	cfg       *Config
-	replicas  *replicaSet
-	router    *router
-	formation *formationKeeper
-	drives    *driveService
+	cfg         *Config
+	replicas    *replicaSet
+	router      *router
+	incarnation *incarnationKeeper
+	drives      *driveService
 
 	passes uint64
 }
@@ -36,8 +36,8 @@ func (m *clusterMaintainer) pass(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	// A new cluster gets its formation first, so that no chunk server joins without it.
-	if err := m.formation.adopt(ctx, formed); err != nil {
+	// A new cluster gets its incarnation ID first, so that no chunk server joins without it.
+	if err := m.incarnation.adopt(ctx, formed); err != nil {
 		return err
 	}
 	if !formed {

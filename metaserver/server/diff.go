@@ -123,7 +123,7 @@ func (p *pagedDiffs) removeLocked(q meta.DiffCall) {
 }
 
 // readFile returns the content of a small file, for a diff by lines. The leader reads it, because
-// no session can be opened on a merge base or on a moment of the history.
+// no session can be opened on a merge base or on a checkpoint of the history.
 func (s *snapshotService) readFile(ctx context.Context, q *meta.ReadFileCall) (*meta.ReadFileReply, error) {
 	h, err := s.replicas.leadingHost(ctx, q.Group)
 	if err != nil {

@@ -47,8 +47,8 @@ type handoverCall struct {
 
 // moveLocks order one group's work on moves.
 type moveLocks struct {
-	turn   chan struct{} // holds a value while a move runs or is being settled
-	taking sync.Mutex    // held by takeOver, so that two calls do not both give the core the same sessions
+	running chan struct{} // holds a value while a move runs or is being settled
+	taking  sync.Mutex    // held by takeOver, so that two calls do not both give the core the same sessions
 }
 
 // moveService moves drives between groups. metaserver/MOVES.md has the design and an example.
@@ -74,8 +74,8 @@ func (s *moveService) move(ctx context.Context, q *meta.MoveDriveCall) (*meta.Mo
 		return nil, errOldCluster("moving a drive needs", meta.GateDriveMoves)
 	}
 	select {
-	case h.moves.turn <- struct{}{}:
-		defer func() { <-h.moves.turn }()
+	case h.moves.running <- struct{}{}:
+		defer func() { <-h.moves.running }()
 	case <-ctx.Done():
 		return nil, contextError("drive.move", ctx)
 	}
@@ -110,8 +110,8 @@ func untilNotAgain(ctx context.Context, step func() error) error {
 // group that has gone back learn which drives have left it. It does nothing while a move is running here.
 func (s *moveService) finishAbandoned(h *host) error {
 	select {
-	case h.moves.turn <- struct{}{}:
-		defer func() { <-h.moves.turn }()
+	case h.moves.running <- struct{}{}:
+		defer func() { <-h.moves.running }()
 	default:
 		return nil
 	}

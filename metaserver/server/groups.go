@@ -30,8 +30,8 @@ func (s *Server) openReplicas() error {
 		}
 		s.replicas.add(h)
 		s.replicas.root = s.replicas.get(0)
-		// If the formation's file is lost, another formation could vote for this server until the file is back.
-		_ = s.formation.store() // watch tries again, and reports a failure
+		// If the file FORMATION is lost, servers of another cluster incarnation could vote for this server until the file is back.
+		_ = s.incarnation.store() // watch tries again, and reports a failure
 	}
 	return nil
 }

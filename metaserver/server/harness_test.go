@@ -15,7 +15,7 @@ import (
 	"agentdrive/chunkserver/chunk/memstore"
 	chunkserver "agentdrive/chunkserver/server"
 	"agentdrive/chunkserver/servertest"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/memnet"
 	"agentdrive/internal/testing/fakeclock"
@@ -134,8 +134,8 @@ func (w *world) startChunk(id chunk.ServerID) {
 
 func (w *world) serveChunk(id chunk.ServerID, port string) (addr string) {
 	host, dir := w.net.Host(chunkHost(id)), w.t.TempDir()
-	joined, err := w.srv.formation.committed()
-	if err = errors.Join(err, formation.Store(dir, joined)); err != nil {
+	joined, err := w.srv.incarnation.committed()
+	if err = errors.Join(err, incarnation.Store(dir, joined)); err != nil {
 		w.t.Fatal(err)
 	}
 	return servertest.Serve(w.t, host, chunkHost(id)+port, w.stores[id], chunkserver.Config{

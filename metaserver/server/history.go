@@ -149,7 +149,7 @@ const revertPatience = 5 * time.Second
 func (s *historyService) revertOnce(ctx context.Context, h *host, o tree.MergeOptions) (*meta.MergeReply, error) {
 	q, own := o.Revert, meta.Version{Drive: o.Revert.Drive}
 	if !q.DryRun {
-		return h.merger.runInTurn(ctx, state.BeginMerge{Drive: q.Drive, From: own, Request: q.Request}, o, q.Force)
+		return h.merger.runReserved(ctx, state.BeginMerge{Drive: q.Drive, From: own, Request: q.Request}, o, q.Force)
 	}
 	reply, err := readBy(h.merger.progress.counting(ctx, q.Drive, s.replicas.flushed(ctx, q.Group, own)), state.PreviewRevert, o)
 	return &reply, err

@@ -81,7 +81,7 @@ func (c maintenanceCluster) Directory() meta.Directory { return c.dir.identity }
 func (c maintenanceCluster) Directories(ctx context.Context) []meta.Directory {
 	list := []meta.Directory{c.dir.identity}
 	for _, hello := range c.router.greetMembers(ctx) {
-		if hello.Server != c.cfg.ID && !hello.Formation.Conflicts(c.cfg.Mux.Formation()) {
+		if hello.Server != c.cfg.ID && !hello.Formation.Conflicts(c.cfg.Mux.Incarnation()) {
 			list = append(list, hello.Directory)
 		}
 	}

@@ -100,7 +100,7 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	o.Fork, o.Target = source.Name, target.Name
 	from := meta.Version{Drive: source.ID}
 	if !q.DryRun {
-		return warnOfGitPrograms(h.merger.runInTurn(ctx, state.BeginMerge{Drive: target.ID, From: from, Request: q.Request}, o, q.Force))
+		return warnOfGitPrograms(h.merger.runReserved(ctx, state.BeginMerge{Drive: target.ID, From: from, Request: q.Request}, o, q.Force))
 	}
 	reply, err := read(h.merger.progress.counting(ctx, q.Drive, s.replicas.flushed(ctx, q.Group, from, meta.Version{Drive: target.ID})), func(v kv.View) (meta.MergeReply, error) {
 		return state.PreviewMergeWith(v, q.Drive, o)

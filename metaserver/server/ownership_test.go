@@ -11,7 +11,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/testing/need"
 	"agentdrive/metaserver/fsck"
@@ -20,14 +20,14 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-func TestChunkServersOfAnotherFormationAreRefused(t *testing.T) {
+func TestChunkServersOfAnotherClusterIncarnationAreRefused(t *testing.T) {
 	w := newWorld(t)
 	se := w.open(w.drive("demo"))
 	block := se.publish(se.file("a"), chunk.BlockID{1}, 1, 2, 3)
-	earlier := formation.New(time.Now().Add(-time.Hour))
+	earlier := incarnation.New(time.Now().Add(-time.Hour))
 	for name, call := range map[string]meta.RegisterCall{
 		"belongs to the cluster formed at": {Server: meta.ServerInfo{ID: 1, Address: "c1:1"}, Formation: earlier},
-		// A server of an earlier release has no formation.
+		// A server of an earlier release has no cluster incarnation.
 		"never seen it": {Server: meta.ServerInfo{ID: 4, Address: "c1:1"}},
 	} {
 		call.Cluster = hex.EncodeToString(testCluster[:])
@@ -35,7 +35,7 @@ func TestChunkServersOfAnotherFormationAreRefused(t *testing.T) {
 		wantError(t, err, errs.Mismatch, name)
 		var group meta.GroupReply
 		w.call(0, meta.CallGroup, &meta.GroupCall{}, &group)
-		if hint := group.Refused[call.Server.ID].Hint; hint != formation.HintEmptyMetadata || errs.HintOf(err) != hint {
+		if hint := group.Refused[call.Server.ID].Hint; hint != incarnation.HintEmptyMetadata || errs.HintOf(err) != hint {
 			t.Errorf("%s: hints %q and %q", name, hint, errs.HintOf(err))
 		}
 	}
@@ -57,7 +57,7 @@ func TestChunkServersOfAnotherFormationAreRefused(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, other := range []formation.ID{earlier, {}} {
+	for _, other := range []incarnation.ID{earlier, {}} {
 		w.maintainer.Map.Formation = other
 		if c.Delete(w.ctx, w.maintainer.Grant(chunk.RightDelete), []chunk.BlockID{block.ID}) == nil || w.has(block.ID) != "123" {
 			t.Errorf("%s deleted a block", other.Describe())
@@ -71,15 +71,15 @@ func TestOutdatedMetadataDeletesNothing(t *testing.T) {
 	c, err := w.srv.chunks.Client(1)
 	w.must(err)
 	w.must(maintenance.NewAuditor(w.env(1).Env).Pass(w.ctx)) // commits the run of this term
-	var lineage state.Lineage
+	var terms state.Lineage
 	var applied uint64
 	w.must(w.maintainer.Group.View(func(v kv.View, index uint64) (err error) {
 		applied = index
-		lineage, err = state.ReadLineage(v)
+		terms, err = state.ReadLineage(v)
 		return err
 	}))
 	// Another history, no longer than this one, has announced itself and has written.
-	at := lineage.Position(applied + 1)
+	at := terms.Position(applied + 1)
 	at.Run++
 	_, err = c.Report(w.ctx, w.maintainer.Grant(chunk.RightRead), at, nil)
 	w.must(err)
@@ -113,11 +113,11 @@ var testOwnerDir = fmt.Sprintf("%s/%x/owner-1/", testBucket, testCluster)
 
 func TestOnlyTheOwnerChangesABucket(t *testing.T) {
 	need.Time(t)
-	putToken := func(w *cold, id formation.ID) {
+	putToken := func(w *cold, id incarnation.ID) {
 		w.must(w.objects.Put(w.ctx, testOwnerDir+id.String()+"-OTHER", []byte("x")))
 	}
 	for why, dispossess := range map[string]func(*cold){
-		"the cluster formed at": func(w *cold) { putToken(w, formation.New(time.Now())) },
+		"the cluster formed at": func(w *cold) { putToken(w, incarnation.New(time.Now())) },
 		"another copy":          func(w *cold) { putToken(w, w.maintainer.Map.Formation) },
 		"directories are copies": func(w *cold) {
 			var claim state.ClaimBucket

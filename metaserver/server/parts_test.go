@@ -11,7 +11,7 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/metaserver/capability"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -25,7 +25,7 @@ func TestParts(t *testing.T) {
 		part string
 		run  func(*testing.T, *Server, meta.DriveInfo)
 	}{
-		{"replicaSet", testReplicaSet}, {"router", testRouter}, {"formationKeeper", testFormationKeeper}, {"upgrader", testUpgrader},
+		{"replicaSet", testReplicaSet}, {"router", testRouter}, {"incarnationKeeper", testIncarnationKeeper}, {"upgrader", testUpgrader},
 		{"chunkMembers", testChunkMembers}, {"driveService", testDriveService}, {"settingService", testSettingService},
 		{"snapshotService", testSnapshotService}, {"sessionService", testSessionService}, {"recordService", testRecordService},
 		{"volumeService", testVolumeService}, {"writeLogService", testWriteLogService}, {"recoveryService", testRecoveryService},
@@ -85,13 +85,13 @@ func testRouter(t *testing.T, s *Server, _ meta.DriveInfo) {
 	}
 }
 
-func testFormationKeeper(t *testing.T, s *Server, _ meta.DriveInfo) {
-	own := must(s.formation.committed())
-	if stored := must(formation.Load(s.cfg.Dir)); own.IsZero() || stored != own {
+func testIncarnationKeeper(t *testing.T, s *Server, _ meta.DriveInfo) {
+	own := must(s.incarnation.committed())
+	if stored := must(incarnation.Load(s.cfg.Dir)); own.IsZero() || stored != own {
 		t.Errorf("committed %v, stored %v", own, stored)
 	}
-	call := s.formation.ownClients(func(context.Context, []byte) ([]byte, error) { return nil, nil })
-	for named, refused := range map[formation.ID]bool{own: false, formation.New(time.Now()): true} {
+	call := s.incarnation.ownClients(func(context.Context, []byte) ([]byte, error) { return nil, nil })
+	for named, refused := range map[incarnation.ID]bool{own: false, incarnation.New(time.Now()): true} {
 		_, err := call(metadata.NewIncomingContext(t.Context(), metadata.Pairs(meta.HeaderFormation, named.String())), nil)
 		if errs.Is(err, errs.Unavailable) != refused {
 			t.Errorf("a client of %v: %v", named, err)
@@ -113,11 +113,11 @@ func testChunkMembers(t *testing.T, s *Server, _ meta.DriveInfo) {
 	wantError(t, m.remove(t.Context(), meta.ChunkRef(1), true), errs.Refused, "is running")
 	_, err := m.drain(t.Context(), &meta.DrainCall{Server: 1, Cancel: true})
 	wantError(t, err, errs.Refused, "not being drained")
-	call := &meta.RegisterCall{Server: meta.ServerInfo{ID: 9}, Formation: formation.New(time.Now())}
+	call := &meta.RegisterCall{Server: meta.ServerInfo{ID: 9}, Formation: incarnation.New(time.Now())}
 	if err := m.checkJoin(t.Context(), call); err == nil || m.refusals.all()[9].Cause != err.Error() {
-		t.Errorf("a server of another formation: %v, remembered as %+v", err, m.refusals.all())
+		t.Errorf("a server of another incarnation: %v, remembered as %+v", err, m.refusals.all())
 	}
-	call.Formation = must(s.formation.committed())
+	call.Formation = must(s.incarnation.committed())
 	if err := m.checkJoin(t.Context(), call); err != nil || len(m.refusals.all()) > 0 {
 		t.Errorf("with its own disk: %v, remembered as %+v", err, m.refusals.all())
 	}

@@ -71,7 +71,7 @@ func (p *peers) close() error { return p.conns.Close() }
 type groupPeers struct {
 	*peers
 	group uint32
-	mux   *rpc.Mux // knows this server's formation
+	mux   *rpc.Mux // knows this server's cluster incarnation
 }
 
 // AskTerm implements consensus.TermPeers.
@@ -130,7 +130,7 @@ func (x *reportReply) Wire(c *wire.Coder) {
 // AskReport implements consensus.ReportPeers. Older servers lack the call.
 func (p groupPeers) AskReport(ctx context.Context, peer consensus.Peer) (consensus.Report, error) {
 	var reply reportReply
-	err := p.call(namingFormation(ctx, p.mux.Formation()), peer, callReport, reportVersion, &reply)
+	err := p.call(withClusterIncarnation(ctx, p.mux.Incarnation()), peer, callReport, reportVersion, &reply)
 	return consensus.Report(reply), err
 }
 

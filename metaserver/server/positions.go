@@ -27,7 +27,7 @@ type positions struct {
 
 var errWentBack = errs.E("", errs.IO, "the metadata servers went back to an older state; unmount and mount again", nil)
 
-func (p *positions) lineage() (l state.Lineage, applied uint64, err error) {
+func (p *positions) termHistory() (l state.Lineage, applied uint64, err error) {
 	err = p.group.viewAt(func(v kv.View, index uint64) (err error) {
 		applied = index
 		l, err = state.ReadLineage(v)
@@ -41,7 +41,7 @@ func (p *positions) current() (meta.Position, error) {
 	run := p.run.Load() // first, so that it cannot begin after at
 	at := p.applied()
 	if run == nil || run.Term != at.Term {
-		l, _, err := p.lineage()
+		l, _, err := p.termHistory()
 		if err != nil {
 			return meta.Position{}, err
 		}
@@ -64,7 +64,7 @@ func clientPosition(ctx context.Context) (seen meta.Position, ok bool) {
 // leader can tell, because any other replica may be behind.
 func (p *positions) check(ctx context.Context, seen meta.Position) error {
 	found, err := maintenance.Recheck(ctx, p.group.confirmTerm, 0, func() (bool, error) {
-		l, applied, err := p.lineage()
+		l, applied, err := p.termHistory()
 		// A leader's first entries precede its run, so only their term tells them from lost ones.
 		return l.Contains(chunk.Position{Index: seen.Index, Run: seen.Run}, applied) && p.termAt(seen.Index) <= seen.Term, err
 	})

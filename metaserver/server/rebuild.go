@@ -11,7 +11,7 @@ import (
 
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
 	"agentdrive/replication/consensus"
@@ -29,7 +29,7 @@ func Rebuild(ctx context.Context, cfg Config, others []string) (rebuilt bool, er
 	if err := reserve.Ensure(); err != nil {
 		return false, err
 	}
-	own, err := formation.Load(cfg.Dir)
+	own, err := incarnation.Load(cfg.Dir)
 	if err != nil {
 		return false, err
 	}
@@ -51,7 +51,7 @@ func Rebuild(ctx context.Context, cfg Config, others []string) (rebuilt bool, er
 				return errs.E("metaserver.rebuild", errs.Mismatch, "the peers belong to cluster "+id, nil)
 			}
 			if !own.IsZero() && own != cluster.Map().Formation {
-				return formation.Mismatch(cfg.Dir, own, cluster.Map().Formation)
+				return incarnation.Mismatch(cfg.Dir, own, cluster.Map().Formation)
 			}
 			return snapshot.Export(ctx, cluster, group, w)
 		})

@@ -198,10 +198,10 @@ func ApplyRecovery(cfg Config, q *meta.RecoverCall) error {
 // nothing is given up then, so that a newer replica can still take this one's place.
 func (r recovery) continueAlone(s *consensus.Survivor, plan *meta.RecoverCall) error {
 	var version meta.ClusterVersion
-	var lineage state.Lineage
+	var terms state.Lineage
 	err := s.Preview(func(v kv.View) (err error) {
 		if version, err = state.ClusterVersion(v); err == nil {
-			lineage, err = state.ReadLineage(v)
+			terms, err = state.ReadLineage(v)
 		}
 		return err
 	})
@@ -213,13 +213,13 @@ func (r recovery) continueAlone(s *consensus.Survivor, plan *meta.RecoverCall) e
 	add := func(op state.Internal) { commands = append(commands, encodeInternal(now, op)) }
 	if version >= meta.GateIncarnations || version >= meta.GateRollbackCheck && s.Group != 0 {
 		// First, so that no new entry passes for a lost one with the same index.
-		add(&state.StartRun{ID: rand.Uint64(), Term: lineage.RunAt(s.Index).Term + 1})
+		add(&state.StartRun{ID: rand.Uint64(), Term: terms.RunAt(s.Index).Term + 1})
 	}
 	if version >= meta.GateIncarnations || version >= meta.GateRollbackCheck && s.Group == 0 {
 		add(&state.Recovered{})
 	}
 	var witnessed chunk.Position
-	rollback := lineage.Rollback
+	rollback := terms.Rollback
 	if plan != nil {
 		witnessed = plan.Continue[s.Group]
 		rollback = rollback.Accepting(witnessed)

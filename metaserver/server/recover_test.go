@@ -30,11 +30,11 @@ func TestRecoveryEntriesDoNotPassForLostOnes(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var lineage state.Lineage
+	var terms state.Lineage
 	err = withRecovery(cfg, false, func(r recovery, _ *consensus.Survivor) error {
 		return r.with(1, func(s *consensus.Survivor) error {
 			return s.Preview(func(v kv.View) (err error) {
-				lineage, err = state.ReadLineage(v)
+				terms, err = state.ReadLineage(v)
 				return err
 			})
 		})
@@ -43,7 +43,7 @@ func TestRecoveryEntriesDoNotPassForLostOnes(t *testing.T) {
 		t.Fatal(err)
 	}
 	for index, kept := range map[uint64]bool{end: true, end + 1: false, end + 2: false} {
-		if got := lineage.Contains(chunk.Position{Index: index, Run: 7}, end+10); got != kept {
+		if got := terms.Contains(chunk.Position{Index: index, Run: 7}, end+10); got != kept {
 			t.Errorf("the log ended at %d; contains %d: %v", end, index, got)
 		}
 	}

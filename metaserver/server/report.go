@@ -293,7 +293,7 @@ func operations(v kv.View) (list []meta.Operation, err error) {
 
 func (s *statusService) hello(context.Context, *meta.Empty) (*meta.HelloReply, error) {
 	r := &meta.HelloReply{Cluster: s.cfg.clusterHex(), Server: s.cfg.ID, Version: s.cfg.Version, MaxClusterVersion: s.cfg.MaxClusterVersion}
-	r.Formation, r.Directory = s.cfg.Mux.Formation(), s.dir.identity
+	r.Formation, r.Directory = s.cfg.Mux.Incarnation(), s.dir.identity
 	for _, identity := range s.cfg.Key.Identities() {
 		r.Issuers = append(r.Issuers, identity)
 	}

@@ -126,7 +126,7 @@ type Server struct {
 	replicas   *replicaSet
 	router     *router
 
-	formation    *formationKeeper
+	incarnation  *incarnationKeeper
 	upgrader     *upgrader
 	balancer     *balancer
 	placer       *placer
@@ -155,7 +155,7 @@ func newServer(cfg *Config) *Server {
 	router := &router{cfg: cfg, background: bg, replicas: replicas, peers: newPeers(rpc.Secured{Network: cfg.Network, Key: cfg.Key})}
 	s := &Server{cfg: cfg, dir: dir, background: bg, stop: stop, holds: new(holds), replicas: replicas, router: router, failed: make(chan struct{})}
 	s.chunks = members.New(rpc.Secured{Network: cfg.Network, Server: cfg.Key.Public()}.Dial)
-	s.formation = &formationKeeper{cfg: cfg, background: bg, replicas: replicas, router: router}
+	s.incarnation = &incarnationKeeper{cfg: cfg, background: bg, replicas: replicas, router: router}
 	s.upgrader = &upgrader{cfg: cfg, dir: dir, replicas: replicas, router: router}
 	s.balancer = &balancer{cfg: cfg, background: bg, replicas: replicas, router: router}
 	s.placer = &placer{cfg: cfg, dir: dir, replicas: replicas, router: router, holds: s.holds, startReplica: s.startReplica}
@@ -195,7 +195,7 @@ func Open(cfg Config, gs grpc.ServiceRegistrar) (*Server, error) {
 }
 
 func (s *Server) start(gs grpc.ServiceRegistrar) (err error) {
-	if err := s.formation.load(); err != nil {
+	if err := s.incarnation.load(); err != nil {
 		return err
 	}
 	if err := s.dir.reserve.Ensure(); err != nil {

@@ -30,7 +30,7 @@ const namedDrives = 8
 func (s *recoveryService) describe(ctx context.Context, q *meta.SurvivorCall) (*meta.SurvivorReply, error) {
 	r := &meta.SurvivorReply{
 		Server: meta.ServerInfo{ID: chunk.ServerID(s.cfg.ID), Address: s.cfg.Addr}, Started: s.started.UnixNano(),
-		Formation: s.cfg.Mux.Formation(), Replicas: map[uint32]meta.Replica{}, Drives: map[uint32][]string{},
+		Formation: s.cfg.Mux.Incarnation(), Replicas: map[uint32]meta.Replica{}, Drives: map[uint32][]string{},
 	}
 	for group := range uint32(meta.MaxGroups + 1) {
 		var err error

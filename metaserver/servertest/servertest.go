@@ -54,10 +54,10 @@ func Serve(t testing.TB, network rpc.Network, addr string, cluster [16]byte, key
 			t.Error(err)
 		}
 	})
-	awaitFormation(t, metaclient.Config{Servers: []string{addr}, Network: network, Key: key})
+	awaitClusterIncarnation(t, metaclient.Config{Servers: []string{addr}, Network: network, Key: key})
 }
 
-func awaitFormation(t testing.TB, cfg metaclient.Config) {
+func awaitClusterIncarnation(t testing.TB, cfg metaclient.Config) {
 	t.Helper()
 	client, err := metaclient.New(cfg)
 	if err != nil {

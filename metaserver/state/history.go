@@ -229,7 +229,7 @@ func emitChanges(v kv.View, drive meta.DriveID, o *tree.MergeOptions, result *me
 }
 
 // beginRecording returns the Recorder for a page of the patch, or nil if the drive keeps no history.
-// Until the first page has been applied, it also takes the moment before the merge, unless the history has that moment.
+// Until the first page has been applied, it also takes the checkpoint before the merge, unless the history has that checkpoint.
 func (x *Merge) beginRecording(tx kv.Tx, st tree.Stamp) (*history.Recorder, error) {
 	if st.Version < meta.GateHistory {
 		return nil, nil

@@ -165,7 +165,7 @@ func TestRestoreIsAtMostOneIntervalEarly(t *testing.T) {
 	call := meta.RevertCall{Selection: meta.Selection{Path: "/f"}, At: w.now() - 12e9 - 1}
 	reply := w.runPatch(w.drives["P"], meta.Version{Drive: 1}, w.options(call))
 	if reply.Moment > call.At || call.At-reply.Moment > int64(meta.HistoryInterval) {
-		t.Errorf("got the moment %d for %d", reply.Moment, call.At)
+		t.Errorf("got the state of %d for %d", reply.Moment, call.At)
 	}
 	w.wantListing(written[(reply.Moment-1)/1e9*1e9])
 }

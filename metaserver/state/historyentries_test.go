@@ -110,7 +110,7 @@ func TestRestoreIntoABurstKeepsLaterCommits(t *testing.T) {
 
 func TestVersionsHaveABoundedCost(t *testing.T) {
 	w := newHistoryWorld(t, "")
-	moments := func() uint64 {
+	checkpoints := func() uint64 {
 		line, err := TimelineOf(w.view(), 1)
 		w.must(err)
 		return line.Last
@@ -118,14 +118,14 @@ func TestVersionsHaveABoundedCost(t *testing.T) {
 	for i := range 50 {
 		w.write(fmt.Sprint("copied", i), "x")
 	}
-	if n := moments(); n != 1 {
-		t.Errorf("a copy takes %d moments", n)
+	if n := checkpoints(); n != 1 {
+		t.Errorf("a copy takes %d checkpoints", n)
 	}
 	for i := range 100 {
 		w.write("hot", fmt.Sprint(i))
 	}
-	if n := moments(); n > 34 {
-		t.Errorf("a file that is rewritten without pause takes %d moments", n)
+	if n := checkpoints(); n > 34 {
+		t.Errorf("a file that is rewritten without pause takes %d checkpoints", n)
 	}
 	w.write("brief", "x")
 	w.atOnce(&meta.Unlink{Parent: meta.RootIno, Name: "brief"})

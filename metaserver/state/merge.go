@@ -201,7 +201,7 @@ func keyPatchNewFiles() []byte { return prefix(spacePatch) }
 func (x *Merge) writeNewFiles(tx kv.Tx, st tree.Stamp, page StagePatch) (*StagePatch, error) {
 	d, err := LoadDrive(tx, x.Drive)
 	if err == nil {
-		_, err = x.beginRecording(tx, st) // no moment may have the new files before the merge
+		_, err = x.beginRecording(tx, st) // no checkpoint may have the new files before the merge
 	}
 	if err != nil {
 		return &page, err

@@ -2,7 +2,7 @@ package state
 
 import (
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
 	"agentdrive/metaserver/meta"
@@ -12,10 +12,10 @@ import (
 // The operations of this file record what the cluster owns and may delete. Each is also the stored
 // record. A restore copies none of them.
 
-// SetFormation gives the cluster its formation; later ones are ignored. Group 0.
+// SetFormation gives the cluster its incarnation ID; later ones are ignored. Group 0.
 type SetFormation struct {
-	ID formation.ID
-	// Adopted: the cluster existed before, so its chunk servers have blocks and no formation.
+	ID incarnation.ID
+	// Adopted: the cluster existed before, so its chunk servers have blocks and no cluster incarnation.
 	Adopted bool
 }
 
@@ -25,11 +25,11 @@ func (x *SetFormation) Wire(c *wire.Coder) {
 	c.Bool(&x.Adopted)
 }
 
-func keyFormation() []byte { return append(prefix(spaceCounter), "formation"...) }
+func keyClusterIncarnation() []byte { return append(prefix(spaceCounter), "formation"...) }
 
-// Formation reads the cluster's formation, whose ID is zero until it has one.
+// Formation reads the cluster's incarnation ID, which is zero until the cluster has one.
 func Formation(v kv.View) (stored SetFormation, err error) {
-	_, err = load(v, keyFormation(), &stored)
+	_, err = load(v, keyClusterIncarnation(), &stored)
 	return stored, err
 }
 
@@ -37,7 +37,7 @@ func (x *SetFormation) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, e
 	if current, err := Formation(tx); err != nil || !current.ID.IsZero() {
 		return nil, err
 	}
-	store(tx, keyFormation(), x)
+	store(tx, keyClusterIncarnation(), x)
 	return nil, bumpMapVersion(tx)
 }
 

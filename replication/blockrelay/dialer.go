@@ -29,14 +29,14 @@ var ErrUnsupported = errors.New("the chunk servers do not relay blocks")
 // dialer connects to the chunk servers in turn, from a random one on.
 type dialer struct {
 	cfg     ClientConfig
-	turn    atomic.Uint32
+	next    atomic.Uint32
 	current atomic.Pointer[pacedconn.Conn]
 	refused atomic.Int64 // Unix seconds at which all servers that answered were too old
 }
 
 func newDialer(cfg ClientConfig) *dialer {
 	d := &dialer{cfg: cfg}
-	d.turn.Store(rand.Uint32() / 2)
+	d.next.Store(rand.Uint32() / 2)
 	return d
 }
 
@@ -64,7 +64,7 @@ func (d *dialer) dial(ctx context.Context, _ string) (net.Conn, error) {
 	results, failure := make(chan dialResult), errors.New("no chunk server answers")
 	for started, failed := 0, 0; failed < len(servers) && ctx.Err() == nil; {
 		if started++; started <= len(servers) {
-			go d.dialOne(ctx, servers[int(d.turn.Add(1))%len(servers)], results)
+			go d.dialOne(ctx, servers[int(d.next.Add(1))%len(servers)], results)
 		}
 		select {
 		case r := <-results:

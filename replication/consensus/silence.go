@@ -21,7 +21,7 @@ func (g *Group) watchLeader() {
 	early := hb * 3 / 4 // time to ask the others
 	t := time.NewTimer(early)
 	defer t.Stop()
-	var turn time.Duration
+	var rank time.Duration
 	for asked := false; ; {
 		select {
 		case <-t.C:
@@ -36,10 +36,10 @@ func (g *Group) watchLeader() {
 		}
 		if !asked {
 			asked = true
-			turn = g.turn()
+			rank = g.rank()
 			silent = g.silence()
 		}
-		if left := hb + turn*hb/4 - silent; left > 0 {
+		if left := hb + rank*hb/4 - silent; left > 0 {
 			t.Reset(left)
 			continue
 		}
@@ -57,10 +57,10 @@ func (g *Group) silence() time.Duration {
 	return time.Since(g.raft.LastContact())
 }
 
-// turn counts the followers that would be refused where this server would not:
+// rank counts the followers that would be refused where this server would not:
 // those with a shorter log, and of equal ones those with a lower number. Who does
 // not answer has no say.
-func (g *Group) turn() (turn time.Duration) {
+func (g *Group) rank() (rank time.Duration) {
 	leader, _ := g.Leader()
 	own := g.LastIndex()
 	ctx, cancel := context.WithTimeout(context.Background(), g.cfg.Tuning.Heartbeat/8)
@@ -87,13 +87,13 @@ func (g *Group) turn() (turn time.Duration) {
 		select {
 		case a := <-answers:
 			if a.err == nil && (a.last < own || a.last == own && a.id < g.cfg.ID) {
-				turn++
+				rank++
 			}
 		case <-ctx.Done():
-			return turn
+			return rank
 		}
 	}
-	return turn
+	return rank
 }
 
 // look has Raft compare the time of the last word with the heartbeat timeout: it

@@ -7,7 +7,7 @@ import (
 
 // Members whose leader fell silent look at it one after the other, the one with the
 // longest log last.
-func TestTurns(t *testing.T) {
+func TestElectionRanks(t *testing.T) {
 	c := newCluster(t)
 	l, _ := c.propose("add a")
 	var rest []*Group // by number
@@ -17,20 +17,20 @@ func TestTurns(t *testing.T) {
 		}
 	}
 	first, second := rest[0], rest[1]
-	turns := func(what string, a, b time.Duration) {
+	wantRanks := func(what string, a, b time.Duration) {
 		t.Helper()
-		eventually(t, what, func() bool { return first.turn() == a && second.turn() == b })
+		eventually(t, what, func() bool { return first.rank() == a && second.rank() == b })
 	}
-	turns("equal logs: by number", 0, 1)
+	wantRanks("equal logs: by number", 0, 1)
 	c.isolate(second.cfg.ID, false)
 	for range 10 {
 		c.propose("add a")
 	}
-	turns("the second is behind", 1, 0)
+	wantRanks("the second is behind", 1, 0)
 	c.isolate(second.cfg.ID, true)
-	turns("neither answers", 0, 0)
+	wantRanks("neither answers", 0, 0)
 	c.heal(second.cfg.ID)
-	turns("it has caught up", 0, 1)
+	wantRanks("it has caught up", 0, 1)
 	for _, g := range rest {
 		g.look() // too soon: the leader was heard
 	}

@@ -110,9 +110,9 @@ var (
 
 const patience = 2 * time.Minute // bounds a failure
 
-// turn lets only the servers of the tests start in parallel. A child process of one test has,
+// mountMu lets only the servers of the tests start in parallel. A child process of one test has,
 // for a moment, the open files of all others, which would keep their filesystems busy.
-var turn sync.Mutex
+var mountMu sync.Mutex
 
 // fixture is one host with the volume disk, which has 64 MiB.
 type fixture struct {
@@ -148,8 +148,8 @@ func newFixture(t *testing.T) *fixture {
 	t.Cleanup(func() { f.catalog.Close() })
 	_, err = f.catalog.Create(ctx, disk, volumes.Meta{}, volumes.Spec{Size: 64 << 20}, nil)
 	f.check(err)
-	turn.Lock()
-	t.Cleanup(turn.Unlock)
+	mountMu.Lock()
+	t.Cleanup(mountMu.Unlock)
 	var cancel context.CancelFunc
 	f.ctx, cancel = context.WithTimeout(ctx, patience)
 	t.Cleanup(cancel)

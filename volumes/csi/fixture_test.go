@@ -121,9 +121,9 @@ func newPlugin(t *testing.T) *plugin {
 	return (&plugin{fixture: f, root: root}).on("controller")
 }
 
-// turn is held by a test that mounts. A child process of one test has, for a moment, the
+// mountMu is held by a test that mounts. A child process of one test has, for a moment, the
 // open files of all others, which would keep their filesystems busy.
-var turn sync.Mutex
+var mountMu sync.Mutex
 
 // newNode returns the node "a", and the volume diskID with 16 MiB.
 func newNode(t *testing.T) *plugin {
@@ -132,8 +132,8 @@ func newNode(t *testing.T) *plugin {
 	need.Programs(t, "mkfs.ext4")
 	p := newPlugin(t)
 	p.ok(p.CreateVolume(p.ctx, claim("disk", "volume")))
-	turn.Lock()
-	t.Cleanup(turn.Unlock)
+	mountMu.Lock()
+	t.Cleanup(mountMu.Unlock)
 	return p.on("a")
 }
 

@@ -105,27 +105,27 @@ func TestPoolSurvivesAKillAndEndsWithTheCluster(t *testing.T) {
 	c := startVMCluster(t, []string{"--pools", "blaxel/base-image=2x256,misspelled=1"})
 	records := filepath.Join(c.Data, "sandboxes", "sandboxes")
 	var seen []string
-	awaitNewSpares := func(want int) {
+	awaitNewWarm := func(want int) {
 		t.Helper()
 		c.Eventually("the pool is full", func() bool {
-			spares, _ := filepath.Glob(records + "/spare.*/pid")
+			waiting, _ := filepath.Glob(records + "/spare.*/pid")
 			starting, _ := filepath.Glob(records + "/spare.*/config.json")
-			fresh := slices.DeleteFunc(slices.Clone(spares), func(path string) bool { return slices.Contains(seen, path) })
-			if len(spares) != 2 || len(starting) > 0 || len(fresh) != want {
+			fresh := slices.DeleteFunc(slices.Clone(waiting), func(path string) bool { return slices.Contains(seen, path) })
+			if len(waiting) != 2 || len(starting) > 0 || len(fresh) != want {
 				return false
 			}
 			seen = append(seen, fresh...)
 			return true
 		})
 	}
-	awaitNewSpares(2)
+	awaitNewWarm(2)
 	c.Eventually("status shows both pools", func() bool {
 		status := do(t, c, "status")
 		return strings.Contains(status, "256 MiB: 2 of 2 ready") && strings.Contains(status, "no image misspelled")
 	})
 	do(t, c, "drive", "create", "project")
 	do(t, c, "sandbox", "create", "pooled", "--memory", "256", "--drive-fork", "project=/work")
-	awaitNewSpares(1)
+	awaitNewWarm(1)
 	wantOutput(t, c, "pooled", "echo $BL_WORKSPACE $BL_NAME $(hostname) | tee /tmp/mine /work/mine", "default pooled pooled")
 	wantOutput(t, c, "pooled", `curl -fsS -H "Authorization: Basic $BL_CLIENT_CREDENTIALS" -d grant_type=client_credentials $BL_API_URL/oauth/token | grep -o access_token`, "access_token")
 
@@ -138,7 +138,7 @@ func TestPoolSurvivesAKillAndEndsWithTheCluster(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	awaitNewSpares(2)
+	awaitNewWarm(2)
 	wantOutput(t, c, "pooled", "cmp /tmp/mine /work/mine && echo kept", "kept")
 
 	c.Do("down", "--force")

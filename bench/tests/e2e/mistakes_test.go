@@ -107,7 +107,7 @@ func TestMetadataOnAnEmptyDirectory(t *testing.T) {
 }
 
 // Two servers run on what an empty start has left behind, without the file that names
-// its formation. They must not change the third, which has the only real state.
+// its cluster incarnation. They must not change the third, which has the only real state.
 func TestLeftoverMetadataDirectories(t *testing.T) {
 	cluster.Need(t)
 	g := newEmpty(t)
@@ -134,7 +134,7 @@ func TestLeftoverMetadataDirectories(t *testing.T) {
 	}
 	restartAfter("true")
 	found("real", 1)
-	c.Eventually("the formation", func() bool { _, err := os.Stat(c.Root + "/metaserver1/FORMATION"); return err == nil })
+	c.Eventually("the incarnation", func() bool { _, err := os.Stat(c.Root + "/metaserver1/FORMATION"); return err == nil })
 	restartAfter("mkdir real; mv metaserver2 metaserver3 real")
 	g.statusSays("waiting does not help")
 	restartAfter("rm -r metaserver2 metaserver3; mv metaserver1 real")

@@ -76,7 +76,7 @@ func (m *chunkMember) register(ctx context.Context) (version uint64, err error) 
 		return 0, err
 	}
 	if err := m.server.SetFormation(joined.Formation); err != nil { // a full disk must not keep it out
-		m.log.Warn("cannot record the cluster's formation; will retry", "err", err)
+		m.log.Warn("cannot record the cluster incarnation; will retry", "err", err)
 	}
 	return joined.Version, nil
 }
@@ -96,11 +96,11 @@ func (m *chunkMember) checkOldCluster(ctx context.Context, call *meta.RegisterCa
 }
 
 // watch reports why a server that registered at a map version must stop: it has been
-// removed, another has taken over its ID, or the metadata is of another formation now.
+// removed, another has taken over its ID, or the metadata is of another cluster incarnation now.
 func (m *chunkMember) watch(registered uint64) <-chan error {
 	ended, ref := make(chan error, 1), meta.ChunkRef(chunk.ServerID(m.config.ID))
 	m.mc.WatchMap(func(ctx context.Context, view *meta.MapReply) {
-		err := m.followFormation(ctx)
+		err := m.followClusterIncarnation(ctx)
 		if view.StateOf(ref) == meta.ServerRemoved {
 			err = state.RemovedError(ref)
 		} else if err == nil && view.Version > registered && !view.HasChunkServer(chunk.ServerID(ref.ID)) {
@@ -120,9 +120,9 @@ func (m *chunkMember) watch(registered uint64) <-chan error {
 	return ended
 }
 
-// followFormation registers again if a metadata server names another formation than
+// followClusterIncarnation registers again if a metadata server names another cluster incarnation than
 // this server's. The leader then refuses it, or it adopts that of an upgraded cluster.
-func (m *chunkMember) followFormation(ctx context.Context) error {
+func (m *chunkMember) followClusterIncarnation(ctx context.Context) error {
 	var hello meta.HelloReply
 	if m.mc.Any(ctx, meta.CallHello, &meta.Empty{}, &hello) != nil || hello.Formation == m.server.Formation() {
 		return nil

@@ -17,7 +17,7 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
@@ -118,9 +118,9 @@ func applyRecovery(c *cluster.ServerConfig, q *meta.RecoverCall, log *slog.Logge
 var errDropped = errors.New("the cluster was recovered without this server")
 
 // dropped reports whether a former member is one no more, though it was not removed. Peers that
-// have started without their disks are another formation, and say nothing about this one.
+// have started without their disks are another cluster incarnation, and say nothing about this one.
 func dropped(c *cluster.ServerConfig, m *meta.MapReply) bool {
-	if own, err := formation.Load(c.Data); err != nil || own.Conflicts(m.Formation) {
+	if own, err := incarnation.Load(c.Data); err != nil || own.Conflicts(m.Formation) {
 		return false
 	}
 	isSelf := func(s meta.ServerInfo) bool { return uint32(s.ID) == c.ID }

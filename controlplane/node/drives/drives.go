@@ -70,19 +70,19 @@ type Config struct {
 
 // Drives implements node.Drives. Run keeps the mounts up.
 //
-// Lock order: turn of a sandbox, then mu.
+// Lock order: box.lock, then mu.
 type Drives struct {
 	cfg   Config
 	store store
 	used  chan struct{} // holds one: somebody has mounted, which may have started the daemon
 
-	mu    sync.Mutex // guards boxes, and rec of each against who has not its turn; leaf
+	mu    sync.Mutex // guards boxes, and box.rec for callers without box.lock; leaf
 	boxes map[string]*box
 }
 
 // box is a sandbox that may have drives.
 type box struct {
-	turn chan struct{} // holds one; who takes it may use what follows
+	lock chan struct{} // holds one value; its receiver may use the fields below
 	rec  record        // changed by keep, since others may look at it
 	gone bool          // released for good
 }
@@ -110,8 +110,8 @@ func New(cfg Config) (*Drives, error) {
 }
 
 func newBox(r record) *box {
-	b := &box{turn: make(chan struct{}, 1), rec: r}
-	b.turn <- struct{}{}
+	b := &box{lock: make(chan struct{}, 1), rec: r}
+	b.lock <- struct{}{}
 	return b
 }
 
@@ -137,7 +137,7 @@ func (d *Drives) Admit(s node.Spec) error {
 	return r.store(d.store)
 }
 
-// take waits for the turn to change a sandbox's drives; done gives it back.
+// take locks a sandbox's drives; done unlocks them.
 func (d *Drives) take(ctx context.Context, sandbox string) (b *box, done func(), err error) {
 	d.mu.Lock()
 	b = d.boxes[sandbox]
@@ -146,11 +146,11 @@ func (d *Drives) take(ctx context.Context, sandbox string) (b *box, done func(),
 		return nil, nil, unknown(sandbox)
 	}
 	select {
-	case <-b.turn:
+	case <-b.lock:
 	case <-ctx.Done():
 		return nil, nil, errs.E("drives", errs.Timeout, "waiting for another mount operation in sandbox "+sandbox, ctx.Err())
 	}
-	done = func() { b.turn <- struct{}{} }
+	done = func() { b.lock <- struct{}{} }
 	if b.gone {
 		done()
 		return nil, nil, unknown(sandbox)
@@ -158,7 +158,7 @@ func (d *Drives) take(ctx context.Context, sandbox string) (b *box, done func(),
 	return b, done, nil
 }
 
-// keep makes rec what is known of a sandbox whose turn the caller has.
+// keep stores the record of a sandbox whose lock the caller holds.
 func (d *Drives) keep(b *box, rec record) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -428,7 +428,7 @@ func (d *Drives) release(ctx context.Context, sandbox string, remember bool) err
 	return d.forget(b)
 }
 
-// forget ends what is known of a sandbox whose turn the caller has.
+// forget deletes the record of a sandbox whose lock the caller holds.
 func (d *Drives) forget(b *box) error {
 	b.gone = true
 	d.mu.Lock()

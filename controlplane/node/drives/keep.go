@@ -118,12 +118,12 @@ const restoreAtOnce = 32
 func (d *Drives) restore(ctx context.Context, lost map[string]bool) error {
 	ids := d.ids()
 	failed := make([]error, len(ids))
-	turns := make(chan struct{}, restoreAtOnce)
+	slots := make(chan struct{}, restoreAtOnce)
 	var work sync.WaitGroup
 	for i, id := range ids {
 		work.Go(func() {
-			turns <- struct{}{}
-			defer func() { <-turns }()
+			slots <- struct{}{}
+			defer func() { <-slots }()
 			failed[i] = d.restoreBox(ctx, id, lost[id])
 		})
 	}

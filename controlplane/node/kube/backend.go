@@ -59,11 +59,11 @@ type Backend struct {
 	starting     sync.Map // IDs whose Start is in flight
 	mounted      sync.Map // ID -> the *pod in which drives were last mounted
 	// These are by pod UID.
-	frozen  sync.Map // pods that may be frozen
-	turns   sync.Map // -> *sync.Mutex; see lockFreezer
-	saving  sync.Map // true during a Save; false after it, until the pod is thawed
-	rules   sync.Map // -> *podRules
-	flushed sync.Map // evicted machines whose last flush has begun
+	frozen       sync.Map // pods that may be frozen
+	freezerLocks sync.Map // -> *sync.Mutex; see lockFreezer
+	saving       sync.Map // true during a Save; false after it, until the pod is thawed
+	rules        sync.Map // -> *podRules
+	flushed      sync.Map // evicted machines whose last flush has begun
 
 	mu    sync.Mutex            // guards what follows; a leaf
 	nodes map[string]*nodeState // by IP address
@@ -178,7 +178,7 @@ func (b *Backend) forgetOthers(uids map[string]bool) {
 		if !uids[uid] && time.Since(boot.asked) > time.Minute {
 			delete(b.boots, uid)
 			b.frozen.Delete(uid)
-			b.turns.Delete(uid)
+			b.freezerLocks.Delete(uid)
 			b.saving.Delete(uid)
 			b.rules.Delete(uid)
 			b.flushed.Delete(uid)

@@ -142,16 +142,16 @@ func (w pools) reportBlocked(reported map[string]bool) map[string]bool {
 	return blocked
 }
 
-// Spares implements pool.Runtime.
-func (w pools) Spares() (spares []pool.Spare[*pod]) {
+// Waiting implements pool.Runtime.
+func (w pools) Waiting() (waiting []pool.Warm[*pod]) {
 	for _, p := range w.pods.matching((*pod).isFree) {
-		spare := pool.Spare[*pod]{Value: p}
+		warm := pool.Warm[*pod]{Value: p}
 		if p.ended == "" && !w.isWithdrawn(p) {
-			spare.Kind = p.pool
+			warm.Kind = p.pool
 		}
-		spares = append(spares, spare)
+		waiting = append(waiting, warm)
 	}
-	return spares
+	return waiting
 }
 
 // Template implements pool.Runtime.

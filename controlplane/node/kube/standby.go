@@ -29,9 +29,9 @@ func (r podRuntime) Frozen(id string) (bool, error) {
 
 // lockFreezer keeps what the leader knows of a pod's freezer in step with its calls to the node.
 func (b *Backend) lockFreezer(p *pod) (unlock func()) {
-	turn, _ := b.turns.LoadOrStore(p.uid, new(sync.Mutex))
-	turn.(*sync.Mutex).Lock()
-	return turn.(*sync.Mutex).Unlock
+	mu, _ := b.freezerLocks.LoadOrStore(p.uid, new(sync.Mutex))
+	mu.(*sync.Mutex).Lock()
+	return mu.(*sync.Mutex).Unlock
 }
 
 // callFreezing is for an operation after which a pod may be frozen, even if it fails.

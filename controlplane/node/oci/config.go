@@ -112,7 +112,7 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 // processEnv is the environment of the first process.
 func (l *launch) processEnv() ([]string, error) {
 	work, err := node.Work{
-		Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP, GVisor: l.gvisor, Spare: l.spare,
+		Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP, GVisor: l.gvisor, Spare: l.warm,
 	}.Variable()
 	return append(l.environment(), work), err
 }

@@ -26,7 +26,7 @@ const (
 // it in the sandbox's memory, outside its root.
 func (l *launch) addEnvFile(s *specs.Spec, dir string) error {
 	text := l.envFileText()
-	if l.spare || len(text) < largeEnv {
+	if l.warm || len(text) < largeEnv {
 		return nil
 	}
 	if err := os.Mkdir(dir, 0o755); err != nil {

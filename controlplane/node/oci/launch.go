@@ -32,7 +32,7 @@ type launch struct {
 	slot   int
 	lower  string // the image, mounted
 	gvisor bool
-	spare  bool // it is made for a pool
+	warm   bool // it is made for a pool
 
 	gofer int      // see findGofer
 	log   *os.File // output of the OCI runtime and the first process

@@ -20,19 +20,19 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// sparePrefix begins the IDs of spares, which are not valid for a sandbox. A spare's record stays in
-// the phase node.Starting, so the next process erases the spares that a crash has left.
-const sparePrefix = "spare."
+// warmPrefix begins the IDs of warm sandboxes, and makes them invalid for any other. Their records stay in
+// the phase node.Starting, so the next process erases the warm sandboxes that a crash has left.
+const warmPrefix = "spare."
 
 const fillInterval = 250 * time.Millisecond
 
-// spares implements pool.Runtime.
-type spares struct {
+// warmPools implements pool.Runtime.
+type warmPools struct {
 	*Runtime
 	failures sync.Map // node.Pool to the result of its latest add
 
 	mu      sync.Mutex
-	waiting []pool.Spare[record]
+	waiting []pool.Warm[record]
 }
 
 // imageFinder is Images that can describe an image without keeping it.
@@ -40,44 +40,44 @@ type imageFinder interface {
 	Find(ref string) (node.Image, string, error)
 }
 
-// KeepPools fills pools until ctx ends, and then erases their spares. It must return before Close.
+// KeepPools fills pools until ctx ends, and then erases their warm sandboxes. It must return before Close.
 func (r *Runtime) KeepPools(ctx context.Context, pools []node.Pool) error {
 	if _, ok := r.cfg.Images.(imageFinder); !ok || r.cfg.GVisor || r.cfg.VM != nil {
 		return errs.E("sandbox.pool", errs.Unsupported, "pools need runc and a store of images", nil)
 	}
-	pool.Keep(ctx, &r.spares, pools, fillInterval, r.cfg.Log)
-	return pool.Fill(context.WithoutCancel(ctx), &r.spares, nil)
+	pool.Keep(ctx, &r.warmPools, pools, fillInterval, r.cfg.Log)
+	return pool.Fill(context.WithoutCancel(ctx), &r.warmPools, nil)
 }
 
-// ReadyIn counts the spares that fit a pool of KeepPools. The error says why the pool cannot be filled.
+// ReadyIn counts the warm sandboxes that fit a pool of KeepPools. The error says why the pool cannot be filled.
 func (r *Runtime) ReadyIn(ctx context.Context, p node.Pool) (ready int, _ error) {
-	template, err := r.spares.Template(ctx, p)
+	template, err := r.warmPools.Template(ctx, p)
 	if err != nil {
 		return 0, err
 	}
-	for _, spare := range r.spares.Spares() {
-		if spare.Kind == template.Kind && ready < p.Size {
+	for _, warm := range r.warmPools.Waiting() {
+		if warm.Kind == template.Kind && ready < p.Size {
 			ready++
 		}
 	}
-	if failure, _ := r.spares.failures.Load(p); failure != nil && ready < p.Size {
+	if failure, _ := r.warmPools.failures.Load(p); failure != nil && ready < p.Size {
 		return ready, failure.(error)
 	}
 	return ready, nil
 }
 
-// spareKind has all that a spare cannot change once it runs.
-func spareKind(img node.Image, memoryMiB int) string {
+// warmKind has the properties that a warm sandbox cannot change once it runs.
+func warmKind(img node.Image, memoryMiB int) string {
 	return fmt.Sprint(img.Digest, " ", memoryMiB, " ", img.WorkingDir)
 }
 
-// Spares implements pool.Runtime.
-func (s *spares) Spares() []pool.Spare[record] {
+// Waiting implements pool.Runtime.
+func (s *warmPools) Waiting() []pool.Warm[record] {
 	s.mu.Lock()
 	list := slices.Clone(s.waiting)
 	s.mu.Unlock()
-	for i, spare := range list {
-		if !spare.Value.alive() {
+	for i, warm := range list {
+		if !warm.Value.alive() {
 			list[i].Kind = ""
 		}
 	}
@@ -85,21 +85,21 @@ func (s *spares) Spares() []pool.Spare[record] {
 }
 
 // Template implements pool.Runtime.
-func (s *spares) Template(_ context.Context, p node.Pool) (pool.Template, error) {
+func (s *warmPools) Template(_ context.Context, p node.Pool) (pool.Template, error) {
 	for _, ref := range node.ImageCandidates(p.Workspace, p.Image) {
 		if img, _, err := s.cfg.Images.(imageFinder).Find(ref); !errs.Is(err, errs.NotExist) {
-			return pool.Template{Kind: spareKind(img, p.MemoryMiB), Add: func(ctx context.Context) error { return s.add(ctx, p) }}, err
+			return pool.Template{Kind: warmKind(img, p.MemoryMiB), Add: func(ctx context.Context) error { return s.add(ctx, p) }}, err
 		}
 	}
 	return pool.Template{}, errNoImage(p.Image)
 }
 
-func (s *spares) add(ctx context.Context, p node.Pool) (err error) {
+func (s *warmPools) add(ctx context.Context, p node.Pool) (err error) {
 	defer func() { s.failures.Store(p, err) }()
 	if capacity.ThisHost().Short() {
 		return errs.E("sandbox.pool", errs.NoSpace, "the host is short of memory", nil)
 	}
-	id := sparePrefix + strings.ToLower(rand.Text())
+	id := warmPrefix + strings.ToLower(rand.Text())
 	rec := record{ID: id, Spare: id, Phase: node.Starting, Slot: -1}
 	err = s.start(ctx, node.Spec{ID: id, Name: "spare", Workspace: p.Workspace, Image: p.Image, MemoryMiB: p.MemoryMiB}, &rec)
 	if err == nil { // a pool must not keep anybody from removing the image
@@ -108,32 +108,32 @@ func (s *spares) add(ctx context.Context, p node.Pool) (err error) {
 	if err != nil {
 		return errors.Join(err, s.erase(context.WithoutCancel(ctx), id, rec))
 	}
-	s.put(pool.Spare[record]{Value: rec, Kind: spareKind(rec.Image, p.MemoryMiB)})
+	s.put(pool.Warm[record]{Value: rec, Kind: warmKind(rec.Image, p.MemoryMiB)})
 	return nil
 }
 
-// Discard implements pool.Runtime. It fails for a spare that has ended by itself, which may happen again.
-func (s *spares) Discard(ctx context.Context, rec record) (err error) {
-	if _, ok := s.take(func(spare pool.Spare[record]) bool { return spare.Value.ID == rec.ID }); !ok {
+// Discard implements pool.Runtime. It fails for a warm sandbox that has ended by itself, which may happen again.
+func (s *warmPools) Discard(ctx context.Context, rec record) (err error) {
+	if _, ok := s.take(func(warm pool.Warm[record]) bool { return warm.Value.ID == rec.ID }); !ok {
 		return nil
 	}
 	if !rec.alive() {
-		err = errs.E("sandbox.pool", errs.Unavailable, "a spare sandbox of "+rec.Image.Reference+" has ended", nil)
+		err = errs.E("sandbox.pool", errs.Unavailable, "a warm sandbox of "+rec.Image.Reference+" has ended", nil)
 	}
 	if err := s.erase(ctx, rec.ID, rec); err != nil {
-		s.put(pool.Spare[record]{Value: rec}) // for the next attempt
+		s.put(pool.Warm[record]{Value: rec}) // for the next attempt
 		return err
 	}
 	return err
 }
 
-func (s *spares) put(spare pool.Spare[record]) {
+func (s *warmPools) put(warm pool.Warm[record]) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.waiting = append(s.waiting, spare)
+	s.waiting = append(s.waiting, warm)
 }
 
-func (s *spares) take(matches func(pool.Spare[record]) bool) (rec record, ok bool) {
+func (s *warmPools) take(matches func(pool.Warm[record]) bool) (rec record, ok bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	i := slices.IndexFunc(s.waiting, matches)
@@ -144,29 +144,29 @@ func (s *spares) take(matches func(pool.Spare[record]) bool) (rec record, ok boo
 	return rec, i >= 0
 }
 
-// takeSpare moves a spare to the empty directory of a new sandbox, and fills in rec. It does nothing
-// if no spare fits.
-func (l *launch) takeSpare(rec *record) (taken bool, err error) {
+// takeWarm moves a warm sandbox to the empty directory of a new sandbox, and fills in rec. It does nothing
+// if no warm sandbox fits.
+func (l *launch) takeWarm(rec *record) (taken bool, err error) {
 	r, s := l.r, l.spec
-	if l.spare || len(s.Volumes) > 0 || s.From != nil || s.NetAdmin || s.Tun || len(l.envFileText()) >= largeEnv {
+	if l.warm || len(s.Volumes) > 0 || s.From != nil || s.NetAdmin || s.Tun || len(l.envFileText()) >= largeEnv {
 		return false, nil // runc sets up those mounts and capabilities
 	}
-	kind := spareKind(l.image, s.MemoryMiB)
-	spare, ok := r.spares.take(func(spare pool.Spare[record]) bool { return spare.Kind == kind && spare.Value.alive() })
+	kind := warmKind(l.image, s.MemoryMiB)
+	warm, ok := r.warmPools.take(func(warm pool.Warm[record]) bool { return warm.Kind == kind && warm.Value.alive() })
 	if !ok {
 		return false, nil
 	}
-	if err := moveSlot(spare.Slot, r.path(spare.ID), r.path(s.ID)); err != nil {
-		r.spares.put(pool.Spare[record]{Value: spare}) // to be discarded
+	if err := moveSlot(warm.Slot, r.path(warm.ID), r.path(s.ID)); err != nil {
+		r.warmPools.put(pool.Warm[record]{Value: warm}) // to be discarded
 		return false, errs.E("sandbox.start", errs.IO, "take a sandbox from the pool", err)
 	}
-	r.lowers.release(spare.ID, r.cfg.Log)
-	*rec = spare
+	r.lowers.release(warm.ID, r.cfg.Log)
+	*rec = warm
 	rec.ID = s.ID
 	return true, nil
 }
 
-// resume is run for a spare that was taken: it applies all that the spare could not know.
+// resume is run for a warm sandbox that was taken: it applies the settings that the pool could not know.
 func (l *launch) resume(ctx context.Context, rec record) (err error) {
 	l.pid, l.born, l.upper = rec.PID, rec.Born, rec.Upper
 	process, err := unix.PidfdOpen(rec.PID, 0)

@@ -16,21 +16,21 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// fill brings a pool to a size, and returns the records of its spares.
-func (h *host) fill(image string, size int) (spares []record) {
+// fill brings a pool to a size, and returns the records of its warm sandboxes.
+func (h *host) fill(image string, size int) (waiting []record) {
 	h.t.Helper()
 	h.t.Cleanup(func() {
-		if err := pool.Fill(context.Background(), &h.spares, nil); err != nil {
+		if err := pool.Fill(context.Background(), &h.warmPools, nil); err != nil {
 			h.t.Error(err)
 		}
 	})
-	if err := pool.Fill(testContext(h.t), &h.spares, []node.Pool{{Image: image, MemoryMiB: 128, Size: size}}); err != nil {
+	if err := pool.Fill(testContext(h.t), &h.warmPools, []node.Pool{{Image: image, MemoryMiB: 128, Size: size}}); err != nil {
 		h.t.Fatal(err)
 	}
-	for _, s := range h.spares.Spares() {
-		spares = append(spares, s.Value)
+	for _, s := range h.warmPools.Waiting() {
+		waiting = append(waiting, s.Value)
 	}
-	return spares
+	return waiting
 }
 
 func TestPooledSandboxEqualsAFreshOne(t *testing.T) {
@@ -43,10 +43,10 @@ func TestPooledSandboxEqualsAFreshOne(t *testing.T) {
 	s.Env, s.Egress = []node.Env{{Name: "TOKEN", Value: "secret"}}, &node.Egress{Allowed: []string{"example.invalid"}}
 	var views []string
 	for size := range 2 {
-		spares := h.fill(testImage, size)
+		waiting := h.fill(testImage, size)
 		st, err := h.Start(testContext(t), s)
-		if err != nil || size > 0 && st.PID != spares[0].PID {
-			t.Fatalf("started %+v, %v; the spares were %+v", st, err, spares)
+		if err != nil || size > 0 && st.PID != waiting[0].PID {
+			t.Fatalf("started %+v, %v; the warm sandboxes were %+v", st, err, waiting)
 		}
 		if caller := CallerOf(uint32(firstID + slotOf(h.path(s.ID))*idsEach)); caller.ID != s.ID {
 			t.Errorf("the platform takes the sandbox for %+v", caller)
@@ -65,7 +65,7 @@ func TestPooledSandboxEqualsAFreshOne(t *testing.T) {
 		if err := h.Delete(testContext(t), s.ID); err != nil {
 			t.Fatal(err)
 		}
-		for _, rec := range append(spares, record{ID: s.ID}) {
+		for _, rec := range append(waiting, record{ID: s.ID}) {
 			h.leavesNothing(rec.ID)
 		}
 	}
@@ -76,7 +76,7 @@ func TestPooledSandboxEqualsAFreshOne(t *testing.T) {
 
 func TestPoolServesOnlyWhatFits(t *testing.T) {
 	h := newHost(t)
-	spare := h.fill(testImage, 1)[0]
+	warm := h.fill(testImage, 1)[0]
 	for id, change := range map[string]func(*node.Spec){
 		"memory":    func(s *node.Spec) { s.MemoryMiB++ },
 		"image":     func(s *node.Spec) { s.Image = workImage },
@@ -85,7 +85,7 @@ func TestPoolServesOnlyWhatFits(t *testing.T) {
 	} {
 		s := spec(id)
 		change(&s)
-		if st, err := h.Start(testContext(t), s); err != nil || st.PID == spare.PID {
+		if st, err := h.Start(testContext(t), s); err != nil || st.PID == warm.PID {
 			t.Errorf("%s: %+v, %v", id, st, err)
 		}
 	}
@@ -98,11 +98,11 @@ func TestPoolServesOnlyWhatFits(t *testing.T) {
 	if _, err := h.Start(testContext(t), refused); !errs.Is(err, errs.Invalid) {
 		t.Errorf("an unknown user: %v", err)
 	}
-	h.leavesNothing(spare.ID)
+	h.leavesNothing(warm.ID)
 	h.leavesNothing(refused.ID)
 }
 
-func TestPoolReplacesUselessSpares(t *testing.T) {
+func TestPoolReplacesUselessSandboxes(t *testing.T) {
 	h := newHost(t)
 	outdated := h.fill(workImage, 1)[0]
 	killed := h.fill(testImage, 1)[0]
@@ -114,8 +114,8 @@ func TestPoolReplacesUselessSpares(t *testing.T) {
 		runtime.Gosched()
 	}
 	h.start("fresh")
-	if err := pool.Fill(testContext(t), &h.spares, nil); !errs.Is(err, errs.Unavailable) {
-		t.Errorf("the end of a spare is reported as %v", err)
+	if err := pool.Fill(testContext(t), &h.warmPools, nil); !errs.Is(err, errs.Unavailable) {
+		t.Errorf("the end of a warm sandbox is reported as %v", err)
 	}
 	h.leavesNothing(killed.ID)
 }

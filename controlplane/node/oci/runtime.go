@@ -86,7 +86,7 @@ type Runtime struct {
 	lock        *os.File
 	lowers      *lowers
 	tokens      *guestTokens
-	spares      spares
+	warmPools   warmPools
 	rules       sync.Map // virtual machine to its *node.Egress, for Revive
 	clocks      sync.Map // virtual machine to the time of its last SyncClock
 	machineType string   // of new virtual machines
@@ -122,7 +122,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
 	}
 	r := &Runtime{cfg: cfg, runc: runc, controllers: controllers, weaker: weaker}
-	r.spares.Runtime = r
+	r.warmPools.Runtime = r
 	r.cfg.Log, r.tokens = cmp.Or(cfg.Log, slog.Default()), newGuestTokens(r)
 	if cfg.GVisor {
 		if r.runsc, r.runscFlags, err = findRunsc(ctx); err != nil {
@@ -273,8 +273,8 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	if err != nil {
 		return err
 	}
-	l := launch{r: r, spec: s, image: img, gvisor: r.cfg.GVisor, spare: rec.Spare != ""}
-	pooled, err := l.takeSpare(rec)
+	l := launch{r: r, spec: s, image: img, gvisor: r.cfg.GVisor, warm: rec.Spare != ""}
+	pooled, err := l.takeWarm(rec)
 	if err == nil && !pooled {
 		rec.Slot, err = claimSlot(r.path(s.ID))
 	}
@@ -316,7 +316,7 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	if l.gvisor {
 		rec.Weaker = append(rec.Weaker, gvisorNote)
 	}
-	if l.spare {
+	if l.warm {
 		return nil
 	}
 	rec.Phase = node.Running
@@ -423,7 +423,7 @@ func (r *Runtime) List(ctx context.Context) ([]node.State, error) {
 			return nil, errs.E("sandbox.list", errs.Canceled, "", ctx.Err())
 		}
 		rec, err := r.read(id)
-		if errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(id, toolboxPrefix) || strings.HasPrefix(rec.ID, sparePrefix) {
+		if errors.Is(err, fs.ErrNotExist) || strings.HasPrefix(id, toolboxPrefix) || strings.HasPrefix(rec.ID, warmPrefix) {
 			continue // being made or deleted, or not a sandbox
 		}
 		if err != nil {

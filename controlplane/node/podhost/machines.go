@@ -42,7 +42,7 @@ type Machines struct {
 	drives  *oci.Mounter
 	images  *images
 	unfit   error          // why this node can run none
-	turns   [64]sync.Mutex // by workload ID; held while its tenancy changes
+	locks   [64]sync.Mutex // by workload ID; held while its tenancy changes
 }
 
 // tenancy is the file that ties a machine to its pod. It is written before the machine starts, and removed after it.
@@ -135,9 +135,9 @@ func (m *Machines) tenancyOf(id string) (t tenancy, err error) {
 }
 
 func (m *Machines) lock(id string) (unlock func()) {
-	turn := &m.turns[crc32.ChecksumIEEE([]byte(id))%uint32(len(m.turns))]
-	turn.Lock()
-	return turn.Unlock
+	mu := &m.locks[crc32.ChecksumIEEE([]byte(id))%uint32(len(m.locks))]
+	mu.Lock()
+	return mu.Unlock
 }
 
 // admit ties a workload to a pod, and erases the machine that an earlier pod has left.

@@ -142,7 +142,7 @@ func TestPagesNeedTheirWholeKey(t *testing.T) {
 	}
 	others := []Key{k, k, k}
 	others[0].Cluster[0]++
-	others[1].Formation[0]++
+	others[1].Incarnation[0]++
 	others[2].Drive++
 	use(t, path, testSize, func(c *Cache) {
 		for _, other := range others {

@@ -28,17 +28,17 @@ var (
 
 // Key names a page of a block. It has no Raft group, because a drive keeps its blocks when it moves.
 type Key struct {
-	Cluster   [16]byte
-	Formation [16]byte // a cluster that is formed again gives out the same drive ids
-	Drive     uint64   // that wrote the block
-	Block     chunk.BlockID
-	Page      uint32
+	Cluster     [16]byte
+	Incarnation [16]byte // a cluster that is formed again gives out the same drive ids
+	Drive       uint64   // that wrote the block
+	Block       chunk.BlockID
+	Page        uint32
 }
 
 // derive returns independent values for each purpose.
 func (k Key) derive(purpose string) [sha256.Size]byte {
 	b := append([]byte("agentdrive disk cache 3 "+purpose), k.Cluster[:]...)
-	b = le.AppendUint64(append(b, k.Formation[:]...), k.Drive)
+	b = le.AppendUint64(append(b, k.Incarnation[:]...), k.Drive)
 	return sha256.Sum256(le.AppendUint32(append(b, k.Block[:]...), k.Page))
 }
 

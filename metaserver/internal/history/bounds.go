@@ -15,7 +15,7 @@ import (
 // last record. As a bound it divides the log where a listing shows that entry, and a merge is never divided.
 //
 // A bound may lie inside an interval. That is exact as long as each path has its changes of that interval
-// on one side, because the moments around the interval then hold the path's states before and after them.
+// on one side, because the checkpoints around the interval then hold the path's states before and after them.
 
 // entrySpan is the part of a listing that an entry takes, from its oldest to its newest record.
 type entrySpan struct {
@@ -59,10 +59,10 @@ func (q *query) spanOf(id meta.EntryID) (*entrySpan, error) {
 	return s, err
 }
 
-// nextState returns the first moment after an interval that is no repetition, or Last+1 for the live drive.
+// nextState returns the first checkpoint after an interval that is no repetition, or Last+1 for the live drive.
 func (t *Timeline) nextState(v kv.View, interval uint64) (uint64, error) {
 	for interval++; interval <= t.Last; interval++ {
-		if m, err := t.moment(v, interval); err != nil || !m.Continues {
+		if cp, err := t.checkpoint(v, interval); err != nil || !cp.Continues {
 			return interval, err
 		}
 	}
@@ -133,8 +133,8 @@ func (q *query) dividedPath(records []*record) (path string, found bool, _ error
 		if r.First >= q.since && r.Time <= q.until || r.Time < q.since || r.First > q.until {
 			continue
 		}
-		m, err := q.moment(q.v, r.Interval) // First may be the time of a write in an earlier interval
-		if began := max(r.First, m.Taken); err != nil || began < q.since || began <= q.until && r.Time > q.until {
+		cp, err := q.checkpoint(q.v, r.Interval) // First may be the time of a write in an earlier interval
+		if began := max(r.First, cp.Taken); err != nil || began < q.since || began <= q.until && r.Time > q.until {
 			return r.path(), true, err
 		}
 	}
@@ -147,12 +147,12 @@ func notKept(path string) string {
 	return fmt.Sprintf("%.200q changed just before and just after that point, and the history has not kept its state in between", cmp.Or(path, "/"))
 }
 
-// errInexact refuses a bound that cannot be met. It names the times of the moments around the interval, which can.
+// errInexact refuses a bound that cannot be met. It names the times of the checkpoints around the interval, which can.
 func (t *Timeline) errInexact(v kv.View, interval uint64, path string) error {
-	before, err := t.moment(v, interval)
-	after := moment{Changed: t.Changed}
+	before, err := t.checkpoint(v, interval)
+	after := checkpoint{Changed: t.Changed}
 	if interval < t.Last && err == nil {
-		after, err = t.moment(v, interval+1)
+		after, err = t.checkpoint(v, interval+1)
 	}
 	format := func(t int64) string { return time.Unix(0, t+1).UTC().Format(time.RFC3339Nano) }
 	return cmp.Or[error](err, errs.E("", errs.Range, notKept(path)+"; nothing has changed", nil).

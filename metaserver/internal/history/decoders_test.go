@@ -8,5 +8,5 @@ import (
 
 // All but the index is tested through package state.
 func FuzzDecoders(f *testing.F) {
-	wiretest.Fuzz(f, limitedVersion, new(Timeline), new(moment), new(page), new(Patch))
+	wiretest.Fuzz(f, limitedVersion, new(Timeline), new(checkpoint), new(page), new(Patch))
 }

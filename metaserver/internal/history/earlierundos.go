@@ -72,9 +72,9 @@ func (q *query) laterSteps(prefix string) ([]tree.RevertStep, error) {
 
 // undoneAt returns the selection of an undo, with its oldest and newest record. oldest is nil if it is unknown or has expired.
 func (q *query) undoneAt(undo tree.RevertStep) (_ Undone, oldest, newest *record, _ error) {
-	n, searchErr := q.search(q.v, func(m moment) bool { return m.Pin >= undo.Before.Pin })
-	m, momentErr := q.moment(q.v, n)
-	oldest, oldestErr := q.recordAt(q.v, m.Undone.oldest)
-	newest, err := q.recordAt(q.v, m.Undone.newest)
-	return m.Undone, oldest, newest, cmp.Or(searchErr, momentErr, oldestErr, err)
+	n, searchErr := q.search(q.v, func(cp checkpoint) bool { return cp.Pin >= undo.Before.Pin })
+	cp, checkpointErr := q.checkpoint(q.v, n)
+	oldest, oldestErr := q.recordAt(q.v, cp.Undone.oldest)
+	newest, err := q.recordAt(q.v, cp.Undone.newest)
+	return cp.Undone, oldest, newest, cmp.Or(searchErr, checkpointErr, oldestErr, err)
 }

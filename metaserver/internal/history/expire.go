@@ -12,7 +12,7 @@ import (
 
 // Expiry has two phases, so that no entry does unbounded work. Expire first advances First, which
 // hides the old intervals from all queries at once. It then deletes them from Freed on, a budget of
-// records in each entry. Deleting an interval releases its moment, which frees the old file data.
+// records in each entry. Deleting an interval releases its checkpoint, which frees the old file data.
 
 // SetKeep turns a drive's history on, or changes how long it keeps changes. A keep of 0 turns the
 // history off, and expires all of it. Times are in nanoseconds.
@@ -32,7 +32,7 @@ func SetKeep(tx kv.Tx, layer meta.LayerID, drive layers.Origin, keep, now int64)
 		}
 		r := NewRecorder(tx, t, now, nil)
 		t.Changed, t.Expired, t.Shortened = r.now, 0, 0
-		r.addMoment(moment{Pin: at.Pin, Changed: r.now, Taken: r.now})
+		r.addCheckpoint(checkpoint{Pin: at.Pin, Changed: r.now, Taken: r.now})
 	}
 	t.Keep = time.Duration(keep)
 	if keep == 0 {
@@ -67,7 +67,7 @@ func (t *Timeline) firstKept(v kv.View, from int64) (uint64, error) {
 	if t.Records > 0 && t.Changed < from {
 		return t.Last + 1, nil
 	}
-	next, err := t.search(v, func(m moment) bool { return m.Changed >= from })
+	next, err := t.search(v, func(cp checkpoint) bool { return cp.Changed >= from })
 	return t.startOf(v, max(next-1, t.First), err)
 }
 
@@ -75,8 +75,8 @@ func (t *Timeline) firstKept(v kv.View, from int64) (uint64, error) {
 // A merge expires and is selected only as a whole. If err is not nil, startOf returns it.
 func (t *Timeline) startOf(v kv.View, n uint64, err error) (uint64, error) {
 	for ; err == nil && n > t.First; n-- {
-		var m moment
-		if m, err = t.moment(v, n); !m.Continues {
+		var cp checkpoint
+		if cp, err = t.checkpoint(v, n); !cp.Continues {
 			break
 		}
 	}
@@ -100,12 +100,12 @@ func (t *Timeline) Expire(tx kv.Tx, before, now int64, early bool, budget int) e
 		if first > t.Last && err == nil {
 			err = NewRecorder(tx, t, now, nil).beginInterval()
 		}
-		m, momentErr := t.moment(tx, first)
-		if err := cmp.Or(err, momentErr); err != nil {
+		cp, checkpointErr := t.checkpoint(tx, first)
+		if err := cmp.Or(err, checkpointErr); err != nil {
 			return err
 		}
 		if first > t.First {
-			t.First, t.Expired = first, m.Changed
+			t.First, t.Expired = first, cp.Changed
 			if early {
 				t.Shortened = now
 			}
@@ -128,25 +128,25 @@ func (t *Timeline) DeleteIfEmpty(tx kv.Tx) {
 	}
 }
 
-// free deletes the interval Freed with its moment, and subtracts its records from budget.
+// free deletes the interval Freed with its checkpoint, and subtracts its records from budget.
 // An interval has at most a few more than maxRecords.
 func (t *Timeline) free(tx kv.Tx, budget *int) error {
-	m, momentErr := t.moment(tx, t.Freed)
+	cp, checkpointErr := t.checkpoint(tx, t.Freed)
 	end, err := t.start(tx, t.Freed+1)
-	err = cmp.Or(momentErr, err)
-	for number := m.Start / pageRecords; number*pageRecords < end && err == nil; number++ {
+	err = cmp.Or(checkpointErr, err)
+	for number := cp.Start / pageRecords; number*pageRecords < end && err == nil; number++ {
 		err = t.freeRecords(tx, number, end)
 	}
-	for segment := m.Start / segmentRecords; segment < end/segmentRecords && err == nil; segment++ {
+	for segment := cp.Start / segmentRecords; segment < end/segmentRecords && err == nil; segment++ {
 		err = t.deleteIndex(tx, segment)
 	}
 	if err != nil {
 		return err
 	}
-	*budget -= int(end - m.Start)
-	tx.Delete(t.momentKey(t.Freed))
+	*budget -= int(end - cp.Start)
+	tx.Delete(t.checkpointKey(t.Freed))
 	t.Freed++
-	return layers.Release(tx, layers.Point{Layer: t.Layer, Pin: m.Pin})
+	return layers.Release(tx, layers.Point{Layer: t.Layer, Pin: cp.Pin})
 }
 
 // freeRecords deletes the records of a page whose position is below end.
@@ -171,8 +171,8 @@ func (t *Timeline) freeRecords(tx kv.Tx, number, end uint64) error {
 // The middle of the history's time span would not do, because its older half may have no change.
 func (t *Timeline) Middle(v kv.View) (int64, error) {
 	for n := (t.First+t.Last)/2 + 1; n <= t.Last; n++ {
-		if m, err := t.moment(v, n); err != nil || !m.Continues {
-			return m.Changed + 1, err
+		if cp, err := t.checkpoint(v, n); err != nil || !cp.Continues {
+			return cp.Changed + 1, err
 		}
 	}
 	return t.Changed + 1, nil

@@ -2,31 +2,31 @@
 // between the changes, so that they can be listed, undone and restored. Every replica runs it while
 // it applies an entry, so it is a pure function of the store. metaserver/SNAPSHOTS.md has the design.
 //
-// # Moments and intervals
+// # Checkpoints and intervals
 //
 // The history stores no file contents. It pins the drive from time to time, as a snapshot does;
-// such a pin is a moment. An interval is the changes from one moment to the next, and has the
-// number of the moment at its start. The central invariant is that in an interval, only one author
-// changes each path. The moments on both sides of an interval then hold exactly the state before
+// such a pin is an automatic checkpoint. An interval is the changes from one checkpoint to the next, and
+// has the number of the checkpoint at its start. The central invariant is that in an interval, only one author
+// changes each path. The checkpoints on both sides of an interval then hold exactly the state before
 // and after each author's change, which is what an undo needs.
 //
 // For example, A and B work within the same second:
 //
-//	moment 1
+//	checkpoint 1
 //	  interval 1: A writes /a, B writes /b, A writes /a again
-//	moment 2      (taken because B is about to write /a)
+//	checkpoint 2  (taken because B is about to write /a)
 //	  interval 2: B writes /a
 //
-// A's change of /a is the difference between moments 1 and 2 at that path. B's change of /a is the
-// difference between moment 2 and the live drive.
+// A's change of /a is the difference between checkpoints 1 and 2 at that path. B's change of /a is the
+// difference between checkpoint 2 and the live drive.
 //
 // # The log
 //
 // Each change is a record in the log, at a position that counts from 1. A page is the 16 records
 // that share a key. A segment is 64 pages, and is added to the index when it is complete.
 //
-//	record.go            decides when to take a moment, and makes the records
-//	versions.go          takes further moments, so that the result of each entry can be restored
+//	record.go            decides when to take a checkpoint, and makes the records
+//	versions.go          takes further checkpoints, so that the result of each entry can be restored
 //	log.go, page.go      append records, and store them
 //	index.go             finds the pages with the records of an author and a path
 //	walk.go, query.go    read the selected records, for a listing
@@ -58,11 +58,11 @@ import (
 const Prefix = '#'
 
 const (
-	kindHead   = 'h' // -> Timeline
-	kindMoment = 'm' // number -> moment
-	kindPage   = 'r' // number -> page
-	kindIndex  = 'x' // segment, level, digit -> node
-	kindWrite  = 'w' // hash of a path -> position of the path's last record, if that record is a write; but see KeepsWritesOfDeleted
+	kindHead       = 'h' // -> Timeline
+	kindCheckpoint = 'm' // number -> checkpoint
+	kindPage       = 'r' // number -> page
+	kindIndex      = 'x' // segment, level, digit -> node
+	kindWrite      = 'w' // hash of a path -> position of the path's last record, if that record is a write; but see KeepsWritesOfDeleted
 )
 
 const (
@@ -86,7 +86,7 @@ type Timeline struct {
 	Next               uint64 // the position of the next record in the log
 	Revision           uint64 // counts the writes of this record, so that it changes whenever a page does; see Cache
 
-	BudgetFull int64 // when the budget for the moments of versions.go has refilled; 0 if it was never used
+	BudgetFull int64 // when the budget for the checkpoints of versions.go has refilled; 0 if it was never used
 
 	// The remaining fields describe the newest interval, Last.
 	Began, Changed int64  // when the interval began, and the time of the drive's last change
@@ -123,25 +123,25 @@ func (t *Timeline) encode() []byte {
 	return wire.Marshal(nil, recordVersion, t)
 }
 
-// moment is a pinned state of the drive. The drive had that state from the time Changed until at least Taken.
-type moment struct {
+// checkpoint is a pinned state of the drive. The drive had that state from the time Changed until at least Taken.
+type checkpoint struct {
 	Pin            layers.Pin
 	Changed, Taken int64
-	Start          uint64 // the position of the first record after the moment
+	Start          uint64 // the position of the first record after the checkpoint
 	// Continues is set if a merge has more changes than fit one interval. No state in the middle of a
-	// merge may be restored, so each further interval repeats the moment from before the merge.
+	// merge may be restored, so each further interval repeats the checkpoint from before the merge.
 	Continues bool
-	Undone    Undone // set if the interval after the moment is an undo, a restore or a redo
+	Undone    Undone // set if the interval after the checkpoint is an undo, a restore or a redo
 }
 
 // Wire codes the fields in order.
-func (m *moment) Wire(c *wire.Coder) {
-	wire.Uint(c, &m.Pin)
-	c.I64(&m.Changed)
-	c.I64(&m.Taken)
-	c.U64(&m.Start)
-	c.Bool(&m.Continues)
-	m.Undone.Wire(c)
+func (cp *checkpoint) Wire(c *wire.Coder) {
+	wire.Uint(c, &cp.Pin)
+	c.I64(&cp.Changed)
+	c.I64(&cp.Taken)
+	c.U64(&cp.Start)
+	c.Bool(&cp.Continues)
+	cp.Undone.Wire(c)
 }
 
 func key(kind byte, drive meta.DriveID) []byte {
@@ -152,7 +152,7 @@ func (t *Timeline) numberedKey(kind byte, n uint64) []byte {
 	return binary.BigEndian.AppendUint64(key(kind, t.Drive), n)
 }
 
-func (t *Timeline) momentKey(n uint64) []byte { return t.numberedKey(kindMoment, n) }
+func (t *Timeline) checkpointKey(n uint64) []byte { return t.numberedKey(kindCheckpoint, n) }
 
 func load(v kv.View, key []byte, m wire.Message) (bool, error) {
 	val, ok, err := v.Get(key)
@@ -203,12 +203,12 @@ func All(v kv.View) (list []*Timeline, err error) {
 	return list, err
 }
 
-func (t *Timeline) moment(v kv.View, n uint64) (m moment, _ error) {
-	ok, err := load(v, t.momentKey(n), &m)
+func (t *Timeline) checkpoint(v kv.View, n uint64) (cp checkpoint, _ error) {
+	ok, err := load(v, t.checkpointKey(n), &cp)
 	if !ok && err == nil {
 		err = errs.E("history", errs.Corrupt, fmt.Sprintf("drive %d has no moment %d", t.Drive, n), nil)
 	}
-	return m, err
+	return cp, err
 }
 
 // start returns the position of an interval's first record. For the interval after the last, it returns Next.
@@ -216,27 +216,27 @@ func (t *Timeline) start(v kv.View, interval uint64) (uint64, error) {
 	if interval > t.Last {
 		return t.Next, nil
 	}
-	m, err := t.moment(v, interval)
-	return m.Start, err
+	cp, err := t.checkpoint(v, interval)
+	return cp.Start, err
 }
 
-// search returns the number of the first readable moment for which found holds, or Last+1.
-// It is a binary search, so found must also hold for all later moments.
-func (t *Timeline) search(v kv.View, found func(moment) bool) (n uint64, err error) {
+// search returns the number of the first readable checkpoint for which found holds, or Last+1.
+// It is a binary search, so found must also hold for all later checkpoints.
+func (t *Timeline) search(v kv.View, found func(checkpoint) bool) (n uint64, err error) {
 	i := sort.Search(int(t.Last+1-t.First), func(i int) bool {
-		m, readErr := t.moment(v, t.First+uint64(i))
+		cp, readErr := t.checkpoint(v, t.First+uint64(i))
 		err = cmp.Or(err, readErr)
-		return err != nil || found(m)
+		return err != nil || found(cp)
 	})
 	return t.First + uint64(i), err
 }
 
-// Pins returns the pin of each stored moment. A pin is listed once for each reference that the history holds.
+// Pins returns the pin of each stored checkpoint. A pin is listed once for each reference that the history holds.
 func (t *Timeline) Pins(v kv.View) (pins []layers.Point, err error) {
-	err = layers.Each(v, t.momentKey(t.Freed), t.momentKey(t.Last+1), func(_, val []byte) error {
-		var m moment
-		err := wire.Unmarshal(val, recordVersion, &m)
-		pins = append(pins, layers.Point{Layer: t.Layer, Pin: m.Pin})
+	err = layers.Each(v, t.checkpointKey(t.Freed), t.checkpointKey(t.Last+1), func(_, val []byte) error {
+		var cp checkpoint
+		err := wire.Unmarshal(val, recordVersion, &cp)
+		pins = append(pins, layers.Point{Layer: t.Layer, Pin: cp.Pin})
 		return err
 	})
 	return pins, err
@@ -244,7 +244,7 @@ func (t *Timeline) Pins(v kv.View) (pins []layers.Point, err error) {
 
 // Status describes a history that is on.
 func (t *Timeline) Status(v kv.View) (meta.TimelineStatus, error) {
-	first, err := t.moment(v, t.First)
+	first, err := t.checkpoint(v, t.First)
 	return meta.TimelineStatus{Keep: t.Keep, MaxBytes: t.MaxBytes, Start: first.Changed, Shortened: t.Shortened, Entries: t.Entries, LogBytes: t.Bytes}, err
 }
 

@@ -9,7 +9,7 @@ import (
 )
 
 // Contents and attributes belong to an inode, but records have paths. From meta.ClusterV6, a change of a file with
-// hard links has a record under each name. Older logs have it under any one name, even one that exists at no moment.
+// hard links has a record under each name. Older logs have it under any one name, even one that exists at no checkpoint.
 // So a step also tells the planner which inodes it has written.
 
 // addUnderOtherNames repeats the record of a change that has been added.

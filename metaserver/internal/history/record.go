@@ -17,7 +17,7 @@ const (
 	// and of an expiry, which deletes them in one entry.
 	maxRecords = 1024
 	// timePrecision is how old the time in a record may be before a further write to the file updates it.
-	// It applies only without Recorder.KeepsVersions: a restore needs the exact time to tell which moment it may use.
+	// It applies only without Recorder.KeepsVersions: a restore needs the exact time to tell which checkpoint it may use.
 	timePrecision = int64(time.Second)
 )
 
@@ -35,7 +35,7 @@ type Recorder struct {
 	log
 	now   int64
 	paths *tree.PathFinder
-	head  *layers.View // the live drive, opened after the newest moment; nil until an operation needs it
+	head  *layers.View // the live drive, opened after the newest checkpoint; nil until an operation needs it
 }
 
 // NewRecorder takes a history that is on. now is the leader's time; if a new leader's clock is behind,
@@ -47,23 +47,23 @@ func NewRecorder(tx kv.Tx, t *Timeline, now int64, names *tree.NameCache) *Recor
 	}
 }
 
-// beginInterval takes a moment: it pins the drive as it is now.
+// beginInterval takes a checkpoint: it pins the drive as it is now.
 func (r *Recorder) beginInterval() error {
 	if err := r.flushHead(); err != nil {
 		return err
 	}
 	l, err := layers.Get(r.tx, r.Layer)
 	if err == nil {
-		r.addMoment(moment{Pin: l.AddPin(r.tx).Pin, Changed: r.Changed, Taken: r.now})
+		r.addCheckpoint(checkpoint{Pin: l.AddPin(r.tx).Pin, Changed: r.Changed, Taken: r.now})
 	}
 	return err
 }
 
-func (r *Recorder) addMoment(m moment) {
+func (r *Recorder) addCheckpoint(cp checkpoint) {
 	r.Last++
-	r.Began, r.Records, r.Author, r.Exclusive, r.Sealed = m.Taken, 0, "", false, false
-	m.Start, r.positions, r.modified = r.Next, nil, true
-	store(r.tx, r.momentKey(r.Last), &m)
+	r.Began, r.Records, r.Author, r.Exclusive, r.Sealed = cp.Taken, 0, "", false, false
+	cp.Start, r.positions, r.modified = r.Next, nil, true
+	store(r.tx, r.checkpointKey(r.Last), &cp)
 }
 
 // flushHead writes what the view of the drive has deferred. That must precede a new pin.
@@ -81,8 +81,8 @@ func (r *Recorder) Flush() error {
 }
 
 // Execute calls apply, which executes op, and records what op has changed. It first takes a
-// moment if op could not be told apart from the other changes in the newest interval.
-// batch has what earlier operations have not written yet, which that moment must include.
+// checkpoint if op could not be told apart from the other changes in the newest interval.
+// batch has what earlier operations have not written yet, which that checkpoint must include.
 func (r *Recorder) Execute(author string, op meta.Op, batch *tree.Batch, apply func(head *layers.View) (meta.Result, error)) (meta.Result, error) {
 	change, err := r.paths.Before(op)
 	if err != nil {
@@ -260,7 +260,7 @@ func (p *Patch) Wire(c *wire.Coder) {
 	})
 }
 
-// BeginPatch takes the moment before a merge, unless the newest interval is still empty.
+// BeginPatch takes the checkpoint before a merge, unless the newest interval is still empty.
 // It must be called before the first page of the patch is applied.
 func (r *Recorder) BeginPatch() error {
 	if r.Records == 0 {
@@ -273,22 +273,22 @@ func (r *Recorder) BeginPatch() error {
 }
 
 // AddPatch records changes of the merge that has begun. If they fill an interval, the next interval
-// repeats the same moment, because no state in the middle of a merge may be restored.
+// repeats the same checkpoint, because no state in the middle of a merge may be restored.
 func (r *Recorder) AddPatch(p *Patch) error {
 	if err := r.noteUndone(p.Undone); err != nil {
 		return err
 	}
 	for i := range p.Changes {
 		if r.Records >= maxRecords {
-			m, err := r.moment(r.tx, r.Last)
+			cp, err := r.checkpoint(r.tx, r.Last)
 			if err == nil {
-				err = layers.Retain(r.tx, layers.Point{Layer: r.Layer, Pin: m.Pin})
+				err = layers.Retain(r.tx, layers.Point{Layer: r.Layer, Pin: cp.Pin})
 			}
 			if err != nil {
 				return err
 			}
-			m.Continues = true
-			r.addMoment(m)
+			cp.Continues = true
+			r.addCheckpoint(cp)
 		}
 		if err := r.add(p.Author, p.Via, &p.Changes[i], 0); err != nil {
 			return err

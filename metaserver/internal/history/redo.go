@@ -20,7 +20,7 @@ import (
 // standing is an undo or a restore that no redo has taken back.
 type standing struct {
 	*record            // its first
-	before  layers.Pin // of the moment before it
+	before  layers.Pin // of the checkpoint before it
 }
 
 // standingSince returns the part of the stack that was made from an interval on, oldest first.
@@ -29,12 +29,12 @@ func (t *Timeline) standingSince(v kv.View, interval uint64) (stack []standing, 
 	if err != nil {
 		return nil, err
 	}
-	var reversals []moment
-	err = layers.Each(v, t.momentKey(interval), t.momentKey(t.Last+1), func(_, val []byte) error {
-		var m moment
-		err := wire.Unmarshal(val, recordVersion, &m)
-		if (m.Undone.isUndo || restores[m.Start]) && !m.Continues {
-			reversals = append(reversals, moment{Pin: m.Pin, Start: m.Start})
+	var reversals []checkpoint
+	err = layers.Each(v, t.checkpointKey(interval), t.checkpointKey(t.Last+1), func(_, val []byte) error {
+		var cp checkpoint
+		err := wire.Unmarshal(val, recordVersion, &cp)
+		if (cp.Undone.isUndo || restores[cp.Start]) && !cp.Continues {
+			reversals = append(reversals, checkpoint{Pin: cp.Pin, Start: cp.Start})
 		}
 		return err
 	})
@@ -50,7 +50,7 @@ func (t *Timeline) standingSince(v kv.View, interval uint64) (stack []standing, 
 }
 
 // restoresSince returns the first position of each interval with a restore, from an interval on.
-// Leaders before meta.ClusterV5 did not mark the moment before a restore, so only the log shows those restores.
+// Leaders before meta.ClusterV5 did not mark the checkpoint before a restore, so only the log shows those restores.
 func (t *Timeline) restoresSince(v kv.View, interval uint64) (map[uint64]bool, error) {
 	starts := map[uint64]bool{}
 	q := query{Timeline: t, v: v, by: meta.ViaRestore, oldest: &cursor{interval: interval}}
@@ -92,7 +92,7 @@ func (t *Timeline) withoutRedone(v kv.View, undos []tree.RevertStep) ([]tree.Rev
 	if len(undos) == 0 {
 		return nil, nil
 	}
-	from, searchErr := t.search(v, func(m moment) bool { return m.Pin >= undos[0].Before.Pin })
+	from, searchErr := t.search(v, func(cp checkpoint) bool { return cp.Pin >= undos[0].Before.Pin })
 	stack, err := t.standingSince(v, from)
 	return slices.DeleteFunc(undos, func(undo tree.RevertStep) bool {
 		return !slices.ContainsFunc(stack, func(s standing) bool { return s.before == undo.Before.Pin })

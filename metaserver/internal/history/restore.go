@@ -39,13 +39,13 @@ func (t *Timeline) Restore(v kv.View, call *meta.RevertCall) (Reversal, error) {
 	return r, err
 }
 
-// restoreFrom returns the restore from a moment, or from the live drive for Last+1.
+// restoreFrom returns the restore from a checkpoint, or from the live drive for Last+1.
 func (q *query) restoreFrom(n uint64, had int64) (_ Reversal, err error) {
-	var m moment
+	var cp checkpoint
 	if n <= q.Last {
-		m, err = q.moment(q.v, n)
+		cp, err = q.checkpoint(q.v, n)
 	}
-	r := Reversal{Revert: &tree.Revert{Root: q.root, Path: q.path, From: &tree.Space{Layer: q.Layer, Pin: m.Pin}}, Moment: had}
+	r := Reversal{Revert: &tree.Revert{Root: q.root, Path: q.path, From: &tree.Space{Layer: q.Layer, Pin: cp.Pin}}, Moment: had}
 	if n <= q.Last && err == nil {
 		r.Warning, err = q.warnOfUnsentData(n, *r.From)
 	}
@@ -53,7 +53,7 @@ func (q *query) restoreFrom(n uint64, had int64) (_ Reversal, err error) {
 }
 
 // warnOfUnsentData returns a warning if a file is empty in the version at the start of an interval, and was removed
-// right afterwards. A mount holds data back for a moment, and drops all but the smallest if the file is removed meanwhile.
+// right afterwards. A mount holds data back briefly, and drops all but the smallest if the file is removed meanwhile.
 func (q *query) warnOfUnsentData(interval uint64, version tree.Space) (string, error) {
 	unbounded := *q
 	unbounded.newest = nil
@@ -80,20 +80,20 @@ func (q *query) recordsOf(interval uint64) (records []*record, _ error) {
 	return records, err
 }
 
-// restoreToTime uses the newest moment that has no change after the time at, or the live drive if nothing has
-// changed since. If the path had its last change of the following interval before that time, it uses the next moment.
+// restoreToTime uses the newest checkpoint that has no change after the time at, or the live drive if nothing has
+// changed since. If the path had its last change of the following interval before that time, it uses the next checkpoint.
 //
-// For example, a moment was taken at 10:00:00, and /f is written at 10:00:01 and at 10:00:04. A restore
+// For example, a checkpoint was taken at 10:00:00, and /f is written at 10:00:01 and at 10:00:04. A restore
 // of /f to 10:00:03 gets the state of 10:00:00, with a warning. If /g is written at 10:00:04 instead, the restore is exact.
 func (q *query) restoreToTime(at int64, exact bool) (Reversal, error) {
-	next, searchErr := q.search(q.v, func(m moment) bool { return m.Changed > at })
+	next, searchErr := q.search(q.v, func(cp checkpoint) bool { return cp.Changed > at })
 	interval := max(next-1, q.First)
-	m, err := q.moment(q.v, interval)
+	cp, err := q.checkpoint(q.v, interval)
 	switch err = cmp.Or(searchErr, err); {
 	case err != nil:
 		return Reversal{}, err
 	case next == q.First:
-		why := strings.TrimSuffix("the history starts at "+formatTime(m.Changed)+"; "+q.Warning(at), "; ")
+		why := strings.TrimSuffix("the history starts at "+formatTime(cp.Changed)+"; "+q.Warning(at), "; ")
 		return Reversal{}, errs.E("", errs.Range, why, nil).WithHint("give a later time, or use a snapshot")
 	case at >= q.Changed:
 		return q.restoreFrom(q.Last+1, at)
@@ -102,14 +102,14 @@ func (q *query) restoreToTime(at int64, exact bool) (Reversal, error) {
 	if err != nil {
 		return Reversal{}, err
 	}
-	missed := slices.IndexFunc(records, func(r *record) bool { return r.Via == "" && max(r.First, m.Taken) <= at })
+	missed := slices.IndexFunc(records, func(r *record) bool { return r.Via == "" && max(r.First, cp.Taken) <= at })
 	switch {
 	case missed < 0:
 		return q.restoreFrom(interval, at)
 	case !slices.ContainsFunc(records, func(r *record) bool { return r.Time > at }):
 		return q.restoreFrom(interval+1, at)
 	}
-	r, err := q.restoreFrom(interval, min(at, m.Taken))
+	r, err := q.restoreFrom(interval, min(at, cp.Taken))
 	if _, findErr := r.From.ResolvePath(q.v, cmp.Or(q.path, "/")); exact || errs.Is(findErr, errs.NotExist) { // then the older state is no substitute
 		return Reversal{}, q.errInexact(q.v, interval, q.path)
 	}
@@ -117,7 +117,7 @@ func (q *query) restoreToTime(at int64, exact bool) (Reversal, error) {
 	return r, err
 }
 
-// restoreToEntry returns the path to its state after the query's last entry. No moment has that state
+// restoreToEntry returns the path to its state after the query's last entry. No checkpoint has that state
 // if the entry's interval has changes below the path both before and after the entry. The restore is then
 // an undo of all later changes of the path, by any author.
 func (q *query) restoreToEntry() (Reversal, error) {

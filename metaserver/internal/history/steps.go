@@ -13,10 +13,10 @@ import (
 )
 
 // Steps returns the selected changes of an author, for an undo or a diff. Each interval with such
-// changes becomes a step: the changed paths, and the moments before and after them.
+// changes becomes a step: the changed paths, and the checkpoints before and after them.
 //
 // For example, A has written /a in interval 1, and /a and /b in interval 4, which is the newest. The
-// steps are /a from moment 1 to moment 2, and /a and /b from moment 4 to the live drive.
+// steps are /a from checkpoint 1 to checkpoint 2, and /a and /b from checkpoint 4 to the live drive.
 //
 // If a bound cannot be met exactly, the result has a warning. With exact, or with a bound by entry, that is an error.
 func (t *Timeline) Steps(v kv.View, s meta.Selection, exact bool) (Reversal, error) {
@@ -142,7 +142,7 @@ func (s *selection) addCreation(renamed uint64, rename *record) error {
 	return err
 }
 
-// revert orders the steps by time. The intervals of one large merge have the same moments, and become one step.
+// revert orders the steps by time. The intervals of one large merge have the same checkpoints, and become one step.
 func (s *selection) revert() (*tree.Revert, error) {
 	revert := &tree.Revert{Root: s.root, Path: s.path}
 	for _, interval := range slices.Sorted(maps.Keys(s.paths)) {
@@ -159,17 +159,17 @@ func (s *selection) revert() (*tree.Revert, error) {
 	return revert, nil
 }
 
-// step returns the step of one interval. It ends at the next moment that is not a repetition, or at the live drive.
+// step returns the step of one interval. It ends at the next checkpoint that is not a repetition, or at the live drive.
 func (s *selection) step(interval uint64) (tree.RevertStep, error) {
-	m, err := s.moment(s.v, interval)
+	cp, err := s.checkpoint(s.v, interval)
 	step := tree.RevertStep{
-		Before: tree.Space{Layer: s.Layer, Pin: m.Pin}, After: tree.Space{Layer: s.Layer}, Paths: s.paths[interval],
+		Before: tree.Space{Layer: s.Layer, Pin: cp.Pin}, After: tree.Space{Layer: s.Layer}, Paths: s.paths[interval],
 		Written: s.written[interval], IsMerge: s.merges[interval],
 	}
 	next, nextErr := s.nextState(s.v, interval)
 	if err = cmp.Or(err, nextErr); next <= s.Last && err == nil {
-		m, err = s.moment(s.v, next)
-		step.After.Pin = m.Pin
+		cp, err = s.checkpoint(s.v, next)
+		step.After.Pin = cp.Pin
 	}
 	return step, err
 }

@@ -10,7 +10,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Undone is the selection that an undo has taken back. It is stored with the moment before that undo,
+// Undone is the selection that an undo has taken back. It is stored with the checkpoint before that undo,
 // so that a later undo of the same author takes nothing back twice (see tree.Revert.AddUndos).
 // It is zero for a merge or a rollback. For a restore or a redo it has only isUndo, by which a redo finds them.
 type Undone struct {
@@ -102,15 +102,15 @@ func (u Undone) isPartOf(q *query) bool {
 	return u.isUndo && q.oldest == nil && q.newest == nil && q.until == math.MaxInt64 && q.since <= u.since && within(u.path, q.path)
 }
 
-// noteUndone stores u with the moment before the merge that has begun. It acts only before the merge's first record.
+// noteUndone stores u with the checkpoint before the merge that has begun. It acts only before the merge's first record.
 func (r *Recorder) noteUndone(u Undone) error {
 	if !u.isUndo || r.Records > 0 {
 		return nil
 	}
-	m, err := r.moment(r.tx, r.Last)
+	cp, err := r.checkpoint(r.tx, r.Last)
 	if err == nil {
-		m.Undone = u
-		store(r.tx, r.momentKey(r.Last), &m)
+		cp.Undone = u
+		store(r.tx, r.checkpointKey(r.Last), &cp)
 	}
 	return err
 }

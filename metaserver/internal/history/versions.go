@@ -8,19 +8,19 @@ import (
 )
 
 // From meta.ClusterV5, a history keeps the state after each entry of its log, as far as the cost allows.
-// It takes a moment before a path gets its second entry in an interval, for example before a file that
-// was just written is removed, replaced or written anew. Copying or installing a tree takes no such moment.
+// It takes a checkpoint before a path gets its second entry in an interval, for example before a file that
+// was just written is removed, replaced or written anew. Copying or installing a tree takes no such checkpoint.
 //
 // The servers do not see a file being closed. So a write counts as a new entry if it empties the file, or follows a pause.
 const (
-	// settleTime is the age from which a state is always kept. That takes at most one moment in each such time.
+	// settleTime is the age from which a state is always kept. That takes at most one checkpoint in each such time.
 	settleTime = int64(time.Second)
-	// A younger state takes a moment from a budget, which holds burstMoments and regains one in each refillTime.
-	burstMoments = 32
-	refillTime   = int64(time.Second)
+	// A younger state takes a checkpoint from a budget, which holds burstCheckpoints and regains one in each refillTime.
+	burstCheckpoints = 32
+	refillTime       = int64(time.Second)
 )
 
-// keepsVersion reports whether to take a moment before a change, so that the result of an earlier entry stays.
+// keepsVersion reports whether to take a checkpoint before a change, so that the result of an earlier entry stays.
 // temporary is the result of temporaryOf.
 func (r *Recorder) keepsVersion(c *tree.NameChange, temporary *record, batch *tree.Batch) (bool, error) {
 	last, err := r.lastInInterval(truncate(c.Path))
@@ -45,10 +45,10 @@ func (r *Recorder) keepsVersion(c *tree.NameChange, temporary *record, batch *tr
 	return r.now-last.Time >= settleTime || r.takeFromBudget(), nil
 }
 
-// takeFromBudget reports whether the budget had a moment left.
+// takeFromBudget reports whether the budget had a checkpoint left.
 func (r *Recorder) takeFromBudget() bool {
 	full := max(r.BudgetFull, r.now) + refillTime
-	if full > r.now+burstMoments*refillTime {
+	if full > r.now+burstCheckpoints*refillTime {
 		return false
 	}
 	r.BudgetFull = full

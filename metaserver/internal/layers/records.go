@@ -1,7 +1,7 @@
 // Package layers versions the records of drives, for snapshots and forks. It knows nothing
 // about files, and is a pure function of the store. metaserver/SNAPSHOTS.md has the design.
 //
-// A drive's records are the head of its layer. A pin is a moment of a layer that can still be
+// A drive's records are the head of its layer. A pin is a state of a layer that can still be
 // read: the first change of a key after the pin saves the old state in an undo record, unless the key is
 // new and gets a stamp. A fork
 // is a layer that reads what it lacks from a pin of its base. In a long chain of forks, shortcuts keep such reads short.
@@ -43,7 +43,7 @@ func Owns(key []byte) bool {
 	return slices.Contains([]byte{prefixLayer, prefixPin, prefixUndo, prefixIndex, prefixFork, prefixWork, prefixShortcut}, key[0])
 }
 
-// Pin numbers the moments of one layer, from 1.
+// Pin numbers the pinned states of one layer, from 1.
 type Pin uint64
 
 // Head stands for the present.

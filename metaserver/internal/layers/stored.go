@@ -5,7 +5,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Span is the moments of a layer that read a stored value: those above After, up to and
+// Span is the pins of a layer that read a stored value: those above After, up to and
 // including Until. Until is Head for a value in the head.
 type Span struct{ After, Until Pin }
 

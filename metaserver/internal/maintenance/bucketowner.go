@@ -10,7 +10,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
@@ -63,12 +63,12 @@ func (o *bucketOwner) read(ctx context.Context, via *relays, bucket string) (b b
 }
 
 // checkTokens fails with errs.Mismatch if the bucket has a token of another cluster.
-func (b bucketState) checkTokens(own formation.ID) error {
+func (b bucketState) checkTokens(own incarnation.ID) error {
 	for _, token := range b.tokens {
 		if slices.Contains(b.claim.Tokens, token) {
 			continue
 		}
-		var other formation.ID
+		var other incarnation.ID
 		if text, _, _ := strings.Cut(token, "-"); other.UnmarshalText([]byte(text)) == nil && other != own {
 			return notOwner(b.claim.Bucket, other.Describe()+" does")
 		}

@@ -71,7 +71,7 @@ func (l *LeakCollector) Pass(ctx context.Context) error {
 	if now < l.due || l.term == 0 {
 		return nil
 	}
-	// Without a formation and a lineage, nothing proves that this metadata owns the blocks.
+	// Without a cluster incarnation and a term history, nothing proves that this metadata owns the blocks.
 	err := l.m.BeginPass(ctx, true)
 	pause := LeakGrace
 	if err == nil && !l.m.Map.Formation.IsZero() && l.m.Group.ClusterVersion() >= meta.GateOwnership {

@@ -17,14 +17,14 @@ import (
 
 // Metadata that was put back from an older copy does not know the blocks written since,
 // and would delete them. So each leader announces its position to the chunk servers,
-// which remember the furthest. A leader whose lineage lacks that position commits the fact, and the
+// which remember the furthest. A leader whose term history lacks that position commits the fact, and the
 // group deletes nothing until an operator accepts the loss. A leader that finds the position
-// of a later incarnation stops, because the group has been recovered without it.
+// of a later group incarnation stops, because the group has been recovered without it.
 
 // witnessTimeout bounds how long chunk servers that hang delay a new leader.
 const witnessTimeout = 300 * time.Millisecond
 
-// MayServe compares a new leader's lineage with that of most chunk servers, before it serves a
+// MayServe compares a new leader's term history with that of most chunk servers, before it serves a
 // client. What it misses, because they do not answer, is found by the next announcement.
 // A drive group then starts its run, so that what clients see cannot pass for part of an earlier one.
 func MayServe(ctx context.Context, env *Env) bool {
@@ -89,8 +89,8 @@ func Announce(ctx context.Context, env *Env) {
 	})
 }
 
-// lineage returns the group's lineage and the index up to which it is applied.
-func (e *Env) lineage() (l state.Lineage, applied uint64, err error) {
+// termHistory returns the group's term history and the index up to which it is applied.
+func (e *Env) termHistory() (l state.Lineage, applied uint64, err error) {
 	err = e.Group.View(func(v kv.View, index uint64) (err error) {
 		applied = index
 		l, err = state.ReadLineage(v)
@@ -102,7 +102,7 @@ func (e *Env) lineage() (l state.Lineage, applied uint64, err error) {
 // startRun commits the run of this leader term, unless that has been done.
 func (e *Env) startRun(ctx context.Context) error {
 	term, _ := e.Group.IsLeading()
-	l, applied, err := e.lineage()
+	l, applied, err := e.termHistory()
 	if err == nil && l.RunAt(applied).Term < term && e.Group.ClusterVersion() >= meta.GateRollbackCheck {
 		err = e.Group.Submit(ctx, &state.StartRun{ID: rand.Uint64(), Term: term})
 	}
@@ -116,12 +116,12 @@ func (m *Worker) announce(ctx context.Context, id chunk.ServerID, c *chunkclient
 	if err := m.startRun(ctx); err != nil {
 		return chunk.Report{}, err
 	}
-	l, applied, err := m.lineage()
+	l, applied, err := m.termHistory()
 	if err != nil {
 		return chunk.Report{}, err
 	}
 	var at chunk.Position // at first it only asks, so that no evidence is overwritten
-	// An earlier incarnation must learn of this one even if it has more changes.
+	// An earlier group incarnation must learn of this one even if it has more changes.
 	if m.announced[id] == term && (!l.Rollback.Pending() || l.Rollback.Supersedes(l.Rollback.Witnessed)) && len(l.Runs) > 0 {
 		at = l.Position(applied)
 	}
@@ -132,7 +132,7 @@ func (m *Worker) announce(ctx context.Context, id chunk.ServerID, c *chunkclient
 	if err == nil {
 		err = m.checkWitness(ctx, term, report.Position)
 	}
-	// Without the formation, the server does not tell its position.
+	// Without the cluster incarnation, the server does not tell its position.
 	if err == nil && !m.Map.Formation.IsZero() {
 		m.announced[id] = term
 	}
@@ -146,7 +146,7 @@ func (m *Worker) checkWitness(ctx context.Context, term uint64, witnessed chunk.
 	var l state.Lineage
 	var applied uint64
 	known, err := Recheck(ctx, m.Group.Confirm, term, func() (_ bool, err error) {
-		l, applied, err = m.lineage()
+		l, applied, err = m.termHistory()
 		return !l.Rollback.SupersededBy(witnessed) && (l.Rollback.Pending() || l.Includes(witnessed, applied)), err
 	})
 	if err != nil || known {
@@ -199,7 +199,7 @@ func (m *Worker) mayDelete(ctx context.Context, id chunk.ServerID, c *chunkclien
 			return err
 		}
 	}
-	l, _, err := m.lineage()
+	l, _, err := m.termHistory()
 	if err != nil {
 		return err
 	} else if l.Rollback.Pending() {

@@ -10,7 +10,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/erasure"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -228,7 +228,7 @@ func TestUncommittedTokenIsNotUploaded(t *testing.T) {
 
 func TestBucketOfAnotherClusterIsLeftAlone(t *testing.T) {
 	w := newDiscarded(t)
-	w.must(w.objects.Put(w.ctx, tokenDir+formation.New(w.clock.Now()).String()+"-OTHER", []byte("x")))
+	w.must(w.objects.Put(w.ctx, tokenDir+incarnation.New(w.clock.Now()).String()+"-OTHER", []byte("x")))
 	w.file = w.write()
 	w.must(w.collect())
 	w.must(w.convert())

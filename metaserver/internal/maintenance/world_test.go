@@ -14,7 +14,7 @@ import (
 	chunkserver "agentdrive/chunkserver/server"
 	"agentdrive/chunkserver/servertest"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/memnet"
@@ -68,7 +68,7 @@ func newWorld(t *testing.T, servers int) *world {
 	}
 	t.Cleanup(func() { w.must(w.Chunks.Close()) })
 	w.submit(&state.RaiseVersion{Version: meta.MaxClusterVersion})
-	w.submit(&state.SetFormation{ID: formation.New(w.clock.Now())})
+	w.submit(&state.SetFormation{ID: incarnation.New(w.clock.Now())})
 	w.submit(&state.InitCluster{Cluster: state.Cluster{ID: testCluster, Copies: 3, Quorum: 2, MinCopies: 2, Groups: 1, PGs: 64}})
 	w.submit(&state.InitDrive{Drive: 1, Name: "demo"})
 	for range servers {
@@ -112,7 +112,7 @@ func (w *world) addServer() {
 	name, dir := fmt.Sprint("c", id), w.t.TempDir()
 	host := w.net.Host(name)
 	w.stores[id] = newFaultyStore()
-	w.must(formation.Store(dir, w.worker().Map.Formation))
+	w.must(incarnation.Store(dir, w.worker().Map.Formation))
 	servertest.Serve(w.t, host, name+":1", w.stores[id], chunkserver.Config{
 		ID: id, Cluster: testCluster, Key: testKey, Dial: host.Dial, Now: w.clock.Now, Dir: dir, Log: w.Log,
 		Objects: w.objects, Locate: w.locate,

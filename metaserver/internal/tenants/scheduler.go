@@ -62,7 +62,7 @@ type drive struct {
 	ops, bytes pace.Bucket // the rate limits
 	share      pace.Bucket // of its heavy mounts
 	mounts     []*mount
-	waiting    []*mount // those with delayed frames, in the order of their turns
+	waiting    []*mount // those with delayed frames, in round-robin order
 	usedAt     time.Duration
 	overdraft  overdraft
 
@@ -381,13 +381,13 @@ func (s *Scheduler) Advance(now time.Duration) Output {
 	return out
 }
 
-// release gives the waiting mounts of a drive turns, for as long as any may go on.
+// release serves the waiting mounts of a drive round-robin, for as long as any may go on.
 func (s *Scheduler) release(now time.Duration, d *drive) {
-	turn := uint64(yieldRecords)
+	quantum := uint64(yieldRecords)
 	if d.limits.MaxOps > 0 {
-		turn = max(d.limits.MaxOps/20, 1)
+		quantum = max(d.limits.MaxOps/20, 1)
 	} else if d.share.Rate == 0 {
-		turn = maxFrameRecords
+		quantum = maxFrameRecords
 	}
 	for i := 0; i < len(d.waiting); {
 		m := d.waiting[i]
@@ -396,7 +396,7 @@ func (s *Scheduler) release(now time.Duration, d *drive) {
 			i++
 			continue
 		}
-		f := m.queue.pop(min(turn, maxFrameRecords))
+		f := m.queue.pop(min(quantum, maxFrameRecords))
 		m.admit(now, f, costOf(f))
 		s.out.Frames = append(s.out.Frames, core.StreamFrame{Stream: m.stream, Frame: f})
 		d.waiting = slices.Delete(d.waiting, i, i+1)

@@ -1,4 +1,4 @@
-// Package pool keeps the pools of a runtime at their sizes. A spare is a sandbox or pod that waits in a pool.
+// Package pool keeps the pools of a runtime at their sizes. A warm sandbox is a container or pod that waits in a pool.
 package pool
 
 import (
@@ -14,32 +14,32 @@ import (
 	"agentdrive/internal/retry"
 )
 
-// Spare is a runtime's spare, of type T.
-type Spare[T any] struct {
+// Warm is a warm sandbox, which its runtime knows as a T.
+type Warm[T any] struct {
 	Value T
-	// Kind is equal for spares that can stand in for each other. It is empty for a spare that nobody can use.
+	// Kind is equal for warm sandboxes that can stand in for each other. It is empty for a warm sandbox that nobody can use.
 	Kind string
 }
 
-// Template makes the spares that a pool needs now. Its kind changes with the pool's image.
+// Template makes the warm sandboxes that a pool needs now. Its kind changes with the pool's image.
 type Template struct {
 	Kind string
 	Add  func(ctx context.Context) error
 }
 
-// Runtime has the spares, and hands each to at most one workload.
+// Runtime has the warm sandboxes, and hands each to at most one workload.
 type Runtime[T any] interface {
-	// Spares lists those that no workload has taken.
-	Spares() []Spare[T]
+	// Waiting lists the warm sandboxes that no workload has taken.
+	Waiting() []Warm[T]
 	// Template returns errs.NotExist if the pool's image is missing.
 	Template(ctx context.Context, p node.Pool) (Template, error)
-	// Discard ends a spare, unless a workload has taken it meanwhile.
-	Discard(ctx context.Context, spare T) error
+	// Discard ends a warm sandbox, unless a workload has taken it meanwhile.
+	Discard(ctx context.Context, warm T) error
 }
 
 const pauseAfterError = 10 * time.Second
 
-// pausing adds no spares to a pool for a while after a failure, which it only logs, so that the other pools stay full.
+// pausing adds no warm sandboxes to a pool for a while after a failure, which it only logs, so that the other pools stay full.
 type pausing[T any] struct {
 	Runtime[T]
 	until map[node.Pool]time.Time
@@ -81,11 +81,11 @@ func Keep[T any](ctx context.Context, r Runtime[T], pools []node.Pool, interval 
 	}
 }
 
-// Fill adds the spares that are missing, and discards those that no pool needs. It reports missing
+// Fill adds the warm sandboxes that are missing, and discards those that no pool needs. It reports missing
 // images only if nothing else has failed.
 func Fill[T any](ctx context.Context, r Runtime[T], pools []node.Pool) error {
 	var failed, missing error
-	surplus := r.Spares()
+	surplus := r.Waiting()
 	for _, p := range pools {
 		template, err := r.Template(ctx, p)
 		if errs.Is(err, errs.NotExist) {
@@ -95,7 +95,7 @@ func Fill[T any](ctx context.Context, r Runtime[T], pools []node.Pool) error {
 			return err
 		}
 		for range p.Size {
-			if i := slices.IndexFunc(surplus, func(s Spare[T]) bool { return s.Kind == template.Kind }); i >= 0 {
+			if i := slices.IndexFunc(surplus, func(s Warm[T]) bool { return s.Kind == template.Kind }); i >= 0 {
 				surplus = slices.Delete(surplus, i, i+1)
 			} else if err := template.Add(ctx); err != nil {
 				failed = errors.Join(failed, err)

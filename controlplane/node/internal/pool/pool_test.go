@@ -11,10 +11,10 @@ import (
 	"agentdrive/controlplane/node"
 )
 
-// drained counts the attempts to add a spare, by image. Each spare is taken at once.
+// drained counts the attempts to add a warm sandbox, by image. Each warm sandbox is taken at once.
 type drained map[string]int
 
-func (drained) Spares() []Spare[int] { return nil }
+func (drained) Waiting() []Warm[int] { return nil }
 
 func (drained) Discard(context.Context, int) error { return nil }
 

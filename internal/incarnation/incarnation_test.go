@@ -1,4 +1,4 @@
-package formation
+package incarnation
 
 import (
 	"os"

@@ -7,14 +7,14 @@ import (
 	"google.golang.org/grpc/metadata"
 
 	"agentdrive/internal/errs"
-	"agentdrive/internal/formation"
+	"agentdrive/internal/incarnation"
 	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
 
-// formationKeeper keeps a server and its clients to one formation of the cluster.
-type formationKeeper struct {
+// incarnationKeeper keeps a server and its clients to one incarnation of the cluster.
+type incarnationKeeper struct {
 	cfg        *Config
 	background *background
 	replicas   *replicaSet
@@ -24,37 +24,37 @@ type formationKeeper struct {
 }
 
 // load reads what store has written.
-func (f *formationKeeper) load() error {
-	known, err := formation.Load(f.cfg.Dir)
+func (f *incarnationKeeper) load() error {
+	known, err := incarnation.Load(f.cfg.Dir)
 	if err == nil {
-		f.cfg.Mux.SetFormation(known)
+		f.cfg.Mux.SetIncarnation(known)
 		f.stored.Store(!known.IsZero())
 	}
 	return err
 }
 
-func (f *formationKeeper) committed() (formation.ID, error) {
+func (f *incarnationKeeper) committed() (incarnation.ID, error) {
 	record, err := read(f.replicas.root.view, state.Formation)
 	return record.ID, err
 }
 
-// adopt gives the cluster a formation as soon as all metadata servers support
+// adopt gives the cluster an incarnation ID as soon as all metadata servers support
 // that. It runs on the leader of group 0.
-func (f *formationKeeper) adopt(ctx context.Context, existed bool) error {
+func (f *incarnationKeeper) adopt(ctx context.Context, existed bool) error {
 	id, err := f.committed()
 	if err != nil || !id.IsZero() || f.replicas.root.clusterVersion() < meta.GateOwnership {
 		return err
 	}
-	_, err = f.replicas.root.submit(ctx, &state.SetFormation{ID: formation.New(f.cfg.Clock.Now()), Adopted: existed})
+	_, err = f.replicas.root.submit(ctx, &state.SetFormation{ID: incarnation.New(f.cfg.Clock.Now()), Adopted: existed})
 	if err == nil {
 		_ = f.store() // watch tries again, and reports a failure
 	}
 	return err
 }
 
-// store copies the formation to a file, because it must be known before the
+// store copies the cluster incarnation to a file, because it must be known before the
 // first Raft message after a restart.
-func (f *formationKeeper) store() error {
+func (f *incarnationKeeper) store() error {
 	if f.stored.Load() {
 		return nil
 	}
@@ -62,37 +62,37 @@ func (f *formationKeeper) store() error {
 	if err != nil || id.IsZero() {
 		return err
 	}
-	f.cfg.Mux.SetFormation(id)
-	err = formation.Store(f.cfg.Dir, id)
+	f.cfg.Mux.SetIncarnation(id)
+	err = incarnation.Store(f.cfg.Dir, id)
 	f.stored.Store(err == nil)
 	return err
 }
 
-// watch stops this server if its leader or most members have another formation.
+// watch stops this server if its leader or most members have another cluster incarnation.
 // It can have a leader only over a connection that was made before it knew its own.
-func (f *formationKeeper) watch() {
+func (f *incarnationKeeper) watch() {
 	for confirmed := false; ; {
 		wait := f.background.untilTick(maintenancePause)
-		if f.cfg.Mux.Formation().IsZero() {
-			wait = retryPause // it cannot be elected until it has the others' formation
+		if f.cfg.Mux.Incarnation().IsZero() {
+			wait = retryPause // it cannot be elected until it has the others' cluster incarnation
 		}
 		if f.background.pause(f.background.ctx, wait) != nil {
 			return
 		}
 		if err := f.store(); err != nil && f.background.ctx.Err() == nil {
-			f.cfg.Log.Warn("cannot record the formation", "err", err)
+			f.cfg.Log.Warn("cannot record the cluster incarnation", "err", err)
 		}
-		own := f.cfg.Mux.Formation()
+		own := f.cfg.Mux.Incarnation()
 		leader, _ := f.replicas.root.group.Leader()
 		if own.IsZero() || confirmed && leader != 0 {
 			continue
 		}
-		members, half := map[formation.ID]int{}, len(f.replicas.metaServers())/2
+		members, half := map[incarnation.ID]int{}, len(f.replicas.metaServers())/2
 		for _, hello := range f.router.greetMembers(f.background.ctx) {
 			members[hello.Formation]++
 			if own.Conflicts(hello.Formation) && (hello.Server == leader || members[hello.Formation] > half) {
 				self := meta.ServerRef{Role: meta.MetaServer, ID: f.cfg.ID}
-				f.replicas.root.group.Fail(formation.Mismatch(self.String(), own, hello.Formation))
+				f.replicas.root.group.Fail(incarnation.Mismatch(self.String(), own, hello.Formation))
 				return
 			}
 		}
@@ -100,19 +100,19 @@ func (f *formationKeeper) watch() {
 	}
 }
 
-// namingFormation adds this server's formation to a call, if it has one.
-func namingFormation(ctx context.Context, own formation.ID) context.Context {
+// withClusterIncarnation adds this server's cluster incarnation to a call, if it has one.
+func withClusterIncarnation(ctx context.Context, own incarnation.ID) context.Context {
 	if own.IsZero() {
 		return ctx
 	}
 	return metadata.AppendToOutgoingContext(ctx, meta.HeaderFormation, own.String())
 }
 
-// checkClient refuses a client that has been using another formation. Its
+// checkClient refuses a client that has been using another cluster incarnation. Its
 // drives, sessions and records mean nothing here.
-func (f *formationKeeper) checkClient(ctx context.Context) error {
+func (f *incarnationKeeper) checkClient(ctx context.Context) error {
 	named := metadata.ValueFromIncomingContext(ctx, meta.HeaderFormation)
-	if len(named) == 0 || named[0] == f.cfg.Mux.Formation().String() {
+	if len(named) == 0 || named[0] == f.cfg.Mux.Incarnation().String() {
 		return nil
 	}
 	own, err := f.committed()
@@ -126,7 +126,7 @@ func (f *formationKeeper) checkClient(ctx context.Context) error {
 // checkConfirmed refuses all clients until chunk servers have joined. Metadata servers that start on
 // empty directories cannot tell that a cluster existed, and neither can a client that has just
 // started. Its chunk servers can, and do not join.
-func (f *formationKeeper) checkConfirmed(ctx context.Context) error {
+func (f *incarnationKeeper) checkConfirmed(ctx context.Context) error {
 	if !f.cfg.AwaitChunkServers || f.confirmed.Load() {
 		return nil
 	}
@@ -139,7 +139,7 @@ func (f *formationKeeper) checkConfirmed(ctx context.Context) error {
 }
 
 // ownClients adds checkClient to a call.
-func (f *formationKeeper) ownClients(call rpc.UnaryHandler) rpc.UnaryHandler {
+func (f *incarnationKeeper) ownClients(call rpc.UnaryHandler) rpc.UnaryHandler {
 	return checked(f.checkClient, call)
 }
 

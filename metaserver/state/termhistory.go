@@ -12,7 +12,7 @@ import (
 // unchecked.
 const keptRuns = 256
 
-// Lineage tells a drive group's log from other logs that began with a copy of it.
+// Lineage is a drive group's term history. It tells the group's log from other logs that began with a copy of it.
 // Raft's terms do not, because each log counts them on from the copy.
 type Lineage struct {
 	Rollback SetRollback
@@ -61,11 +61,11 @@ func (x *SetRollback) Wire(c *wire.Coder) {
 // Pending reports whether a rollback has been found and not accepted.
 func (x SetRollback) Pending() bool { return x.Witnessed != chunk.Position{} }
 
-func keyLineage() []byte { return append(prefix(spaceCounter), "lineage"...) }
+func keyTermHistory() []byte { return append(prefix(spaceCounter), "lineage"...) }
 
-// ReadLineage reads the group's lineage.
+// ReadLineage reads the group's term history.
 func ReadLineage(v kv.View) (l Lineage, err error) {
-	_, err = load(v, keyLineage(), &l)
+	_, err = load(v, keyTermHistory(), &l)
 	return l, err
 }
 
@@ -90,7 +90,7 @@ func (x *Lineage) Position(index uint64) chunk.Position {
 	return chunk.Position{Epoch: x.Rollback.Epoch, Index: index, Run: x.RunAt(index).ID}
 }
 
-// Includes reports whether p is in the lineage up to an index, or in a lineage whose loss
+// Includes reports whether p is in the term history up to an index, or in a term history whose loss
 // has been accepted.
 func (x *Lineage) Includes(p chunk.Position, index uint64) bool {
 	if own := accepted(x.Rollback.Epoch); accepted(p.Epoch) != own {
@@ -99,7 +99,7 @@ func (x *Lineage) Includes(p chunk.Position, index uint64) bool {
 	return x.Contains(p, index)
 }
 
-// Contains reports whether p is in the lineage up to an index, whatever its epoch.
+// Contains reports whether p is in the term history up to an index, whatever its epoch.
 func (x *Lineage) Contains(p chunk.Position, index uint64) bool {
 	run := x.RunAt(p.Index)
 	return p.Index <= index && (run == Run{} || run.ID == p.Run)
@@ -109,7 +109,7 @@ func (x *StartRun) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, erro
 	l, err := ReadLineage(tx)
 	if err == nil && x.Term > l.RunAt(st.Index).Term {
 		l.Runs = append(l.Runs[max(0, len(l.Runs)+1-keptRuns):], Run{*x, st.Index})
-		store(tx, keyLineage(), &l)
+		store(tx, keyTermHistory(), &l)
 	}
 	return nil, err
 }
@@ -119,7 +119,7 @@ func (x *SetRollback) apply(_ *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, er
 	l, err := ReadLineage(tx)
 	if err == nil && x.Epoch >= l.Rollback.Epoch {
 		l.Rollback = *x
-		store(tx, keyLineage(), &l)
+		store(tx, keyTermHistory(), &l)
 	}
 	return nil, err
 }

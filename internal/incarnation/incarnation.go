@@ -1,9 +1,12 @@
-// Package formation identifies one life of a cluster.
+// Package incarnation identifies a cluster incarnation: one life of a cluster, from the first write of its metadata.
 //
 // The cluster ID comes from the configuration, so metadata servers that start on
-// empty directories form a new cluster with the same ID. The formation is drawn at
+// empty directories form a new cluster with the same ID. The incarnation ID is drawn at
 // random and committed once, and every server keeps it in its data directory.
-package formation
+//
+// A recovery keeps the cluster incarnation, and begins a new group incarnation (state.SetRollback).
+// chunk.Health.Incarnation is unrelated to both: it changes whenever a chunk store is opened.
+package incarnation
 
 import (
 	"crypto/rand"
@@ -21,7 +24,7 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// ID is the time of a formation in Unix milliseconds, followed by 8 random bytes.
+// ID is the time at which a cluster was formed, in Unix milliseconds, followed by 8 random bytes.
 // The zero ID stands for a cluster or server that has none yet.
 type ID [16]byte
 
@@ -51,7 +54,7 @@ func (id ID) String() string { return hex.EncodeToString(id[:]) }
 // Describe names the cluster for an operator.
 func (id ID) Describe() string {
 	if id.IsZero() {
-		return "a cluster without a formation ID"
+		return "a cluster without an incarnation ID"
 	}
 	return "the cluster formed at " + id.Time().Format(time.RFC3339)
 }
@@ -63,7 +66,7 @@ func (id ID) MarshalText() ([]byte, error) { return []byte(id.String()), nil }
 func (id *ID) UnmarshalText(text []byte) error {
 	b, err := hex.DecodeString(string(text))
 	if err != nil || len(b) != len(id) {
-		return fmt.Errorf("%.40q is not a formation ID of 32 hex digits", text)
+		return fmt.Errorf("%.40q is not an incarnation ID of 32 hex digits", text)
 	}
 	copy(id[:], b)
 	return nil
@@ -74,7 +77,7 @@ const HintEmptyMetadata = "the metadata servers have probably started on empty d
 	"mount their disks or correct --data, and start all servers again; " +
 	`keep this server's directory, and see "Wrong directories" in docs/operations/cluster.md`
 
-// Mismatch explains why a server of formation own cannot join a cluster.
+// Mismatch explains why a server of the incarnation own cannot join a cluster.
 func Mismatch(server string, own, cluster ID) error {
 	hint := HintEmptyMetadata
 	if !cluster.IsZero() && cluster.Time().Before(own.Time()) {

@@ -6,7 +6,7 @@ import (
 	"agentdrive/chunkserver/chunk"
 )
 
-func TestLineageIncludesOnlyItsOwnHistory(t *testing.T) {
+func TestTermHistoryIncludesOnlyItsOwnPositions(t *testing.T) {
 	// This history began with a copy that was made at entry 19.
 	l := Lineage{Rollback: SetRollback{Epoch: 1}, Runs: []Run{{StartRun{ID: 7, Term: 2}, 10}, {StartRun{ID: 8, Term: 3}, 20}}}
 	for p, want := range map[chunk.Position]bool{

@@ -6,9 +6,9 @@ import (
 	"time"
 )
 
-// ParseMoment reads a time in the past: a duration before now, such as 90m, the last time that
+// ParsePastTime reads a time in the past: a duration before now, such as 90m, the last time that
 // the clock showed 10:42, or a date with an optional time. Without a zone it is in that of now.
-func ParseMoment(text string, now time.Time) (time.Time, error) {
+func ParsePastTime(text string, now time.Time) (time.Time, error) {
 	given := text
 	text = strings.ToUpper(strings.TrimSpace(text))
 	for _, layout := range []string{"15:04", "15:04:05"} {

@@ -16,31 +16,31 @@ import (
 // are the incarnation: 0, or from meta.ClusterV4 the time of a recovery in Unix milliseconds.
 const acceptedBits = 20
 
-func accepted(epoch uint64) uint64    { return epoch & (1<<acceptedBits - 1) }
-func incarnation(epoch uint64) uint64 { return epoch >> acceptedBits }
+func accepted(epoch uint64) uint64         { return epoch & (1<<acceptedBits - 1) }
+func groupIncarnation(epoch uint64) uint64 { return epoch >> acceptedBits }
 
 // SupersededBy reports whether p is of a later incarnation.
 func (x SetRollback) SupersededBy(p chunk.Position) bool {
-	return incarnation(p.Epoch) > incarnation(x.Epoch)
+	return groupIncarnation(p.Epoch) > groupIncarnation(x.Epoch)
 }
 
 // Supersedes reports whether p is of an earlier incarnation.
 func (x SetRollback) Supersedes(p chunk.Position) bool {
-	return incarnation(p.Epoch) < incarnation(x.Epoch)
+	return groupIncarnation(p.Epoch) < groupIncarnation(x.Epoch)
 }
 
 // Reincarnated begins an incarnation that is later than that of witnessed. It goes by the
 // time too, in Unix nanoseconds, because the survivor may have missed an earlier recovery.
 func (x SetRollback) Reincarnated(witnessed chunk.Position, now int64) SetRollback {
-	next := max(incarnation(x.Epoch)+1, incarnation(witnessed.Epoch)+1, uint64(max(now/1e6, 0)))
+	next := max(groupIncarnation(x.Epoch)+1, groupIncarnation(witnessed.Epoch)+1, uint64(max(now/1e6, 0)))
 	x.Epoch = next<<acceptedBits | accepted(x.Epoch)
 	return x
 }
 
-// Accepting gives up the lineages that chunk servers have seen so far.
+// Accepting gives up the term histories that chunk servers have seen so far.
 func (x SetRollback) Accepting(witnessed chunk.Position) SetRollback {
 	count := max(accepted(x.Epoch), accepted(x.Witnessed.Epoch), accepted(witnessed.Epoch)) + 1
-	return SetRollback{Epoch: incarnation(x.Epoch)<<acceptedBits | count}
+	return SetRollback{Epoch: groupIncarnation(x.Epoch)<<acceptedBits | count}
 }
 
 // RevokeAll ends all sessions of a drive group and refuses all earlier tokens, because the group

@@ -15,7 +15,7 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// AwaitWork is node.TakeWork that also serves a spare sandbox. That waits until the first connection to
+// AwaitWork is node.TakeWork that also serves a warm sandbox. Such a sandbox waits until the first connection to
 // node.ListenFD brings its environment as a JSON list. So call it before using the descriptor or any variable.
 func AwaitWork() (node.Work, error) {
 	work, err := node.TakeWork()

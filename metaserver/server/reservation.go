@@ -21,19 +21,19 @@ import (
 )
 
 // On a busy drive, some git command or open file may be in a merge's way at almost any time, so the merge
-// cannot just wait for a gap. It takes a turn instead: the leader holds back each request that would
+// cannot just wait for a gap. It reserves the drive instead: the leader holds back each request that would
 // start a new use, and lets the present uses end.
 //
-// For example, an agent runs "git commit" in a loop. The merge finds .git/index.lock, and asks for its
-// turn. The running commit finishes and removes the lock. The next commit tries to create the lock, and
+// For example, an agent runs "git commit" in a loop. The merge finds .git/index.lock, and reserves the
+// drive. The running commit finishes and removes the lock. The next commit tries to create the lock, and
 // is held back. The merge now finds no lock and runs, and the commit continues afterwards.
 
-// A merge waits for its turn until turnPatience has passed and it has also tried turnRounds times, which
+// A merge keeps its reservation until reservationPatience has passed and it has also tried reservationRounds times, which
 // matters on a slow machine. That is enough for a git command, which needs two rounds for each lock that it takes.
 const (
-	turnPatience = 10 * time.Second
-	turnRounds   = 16
-	turnPause    = 50 * time.Millisecond
+	reservationPatience = 10 * time.Second
+	reservationRounds   = 16
+	reservationPause    = 50 * time.Millisecond
 )
 
 // obstacle is an error of the kind errs.Busy that also says what the merge waits for: the sessions in its way, and the paths that they use.
@@ -57,16 +57,16 @@ func newObstacle(cause *errs.Error, users []core.FileUser, files map[meta.Ino]me
 func (o *obstacle) Error() string { return o.cause.Error() }
 func (o *obstacle) Unwrap() error { return o.cause }
 
-// runInTurn is run for a drive whose users keep working. It repeats run until the git commands and
+// runReserved is run for a drive whose users keep working. It repeats run until the git commands and
 // open files in its way have ended, while the leader lets no new ones start; see core.AwaitTurn.
-func (m *merger) runInTurn(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (*meta.MergeReply, error) {
+func (m *merger) runReserved(ctx context.Context, begin state.BeginMerge, o tree.MergeOptions, force bool) (*meta.MergeReply, error) {
 	if !force {
 		o.CheckGitLocks = func(kept, removed []meta.ReplacedFile) error {
 			return m.findLockHolders(ctx, begin.Drive, kept, removed)
 		}
 	}
-	turn, start := rand.Uint64(), m.clock.Mono()
-	defer m.tell(core.EndTurn{Drive: begin.Drive, Turn: turn})
+	reservation, start := rand.Uint64(), m.clock.Mono()
+	defer m.tell(core.EndTurn{Drive: begin.Drive, Turn: reservation})
 	progress, end := m.progress.track(namedDrive(begin, o))
 	defer end()
 	for round := 1; ; round++ {
@@ -76,10 +76,10 @@ func (m *merger) runInTurn(ctx context.Context, begin state.BeginMerge, o tree.M
 			return reply, err
 		}
 		progress.obstacle.Store(&inWay.cause.Msg)
-		m.tell(core.AwaitTurn{Drive: begin.Drive, Turn: turn, Names: m.namesOf(begin.Drive, inWay.paths), Holders: inWay.holders})
+		m.tell(core.AwaitTurn{Drive: begin.Drive, Turn: reservation, Names: m.namesOf(begin.Drive, inWay.paths), Holders: inWay.holders})
 		deadline, limited := ctx.Deadline()
-		if round >= turnRounds && m.clock.Mono()-start >= int64(turnPatience) ||
-			limited && time.Until(deadline) < 4*releaseWait || retry.Sleep(ctx, turnPause) != nil {
+		if round >= reservationRounds && m.clock.Mono()-start >= int64(reservationPatience) ||
+			limited && time.Until(deadline) < 4*releaseWait || retry.Sleep(ctx, reservationPause) != nil {
 			return nil, errs.E("", errs.Busy, "the drive is busy, and is unchanged; "+inWay.cause.Msg, nil).
 				WithHint("repeat this when those programs have finished; if a git command was killed, remove its lock file")
 		}

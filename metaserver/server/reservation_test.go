@@ -12,7 +12,7 @@ import (
 	"agentdrive/metaserver/state"
 )
 
-// agent is a session that takes leases, and so waits for a merge's turn like a mount. It caches nothing.
+// agent is a session that takes leases, and so waits for a merge's reservation like a mount. It caches nothing.
 type agent struct {
 	*session
 	mu      sync.Mutex // for sending
@@ -105,7 +105,7 @@ func lockedRepository(t *testing.T, inherited bool) (*world, *agent, func(contex
 	}
 }
 
-func TestMergeGetsItsTurnBesideEndlessCommits(t *testing.T) {
+func TestMergeRunsBesideEndlessCommits(t *testing.T) {
 	w, a, merge := lockedRepository(t, false)
 	merged, stopped := make(chan struct{}), make(chan struct{})
 	go func() {
