@@ -222,7 +222,7 @@ func changesInode(op meta.Op) bool {
 	return false
 }
 
-// ofData reports whether a record publishes data, seals an index, or says that blocks are lost.
+// ofData reports whether a record publishes data, sets a clean-handover marker, or says that blocks are lost.
 func (o *oracle) ofData(s meta.SessionID, op meta.Op) bool {
 	switch x := op.(type) {
 	case *meta.Write:

@@ -5,17 +5,17 @@ import "agentdrive/metaserver/meta"
 // This file has the forms in which release 0.6 stores the state of a shared SQLite database. Its mounts
 // use the same databases, and its daemons the same journals, so these forms cannot change.
 
-// sealOf returns the seal of an index that agrees with its log. A change of either file breaks the seal.
-func sealOf(index, log meta.Attr) int64 {
+// markerOf returns the clean-handover marker of an index that agrees with its log. A change of either file invalidates the marker.
+func markerOf(index, log meta.Attr) int64 {
 	return int64((log.DataVersion<<30 + index.DataVersion + uint64(log.Ino)) % (1 << 60))
 }
 
-// sealIndex returns the operation that stores the seal, which is the index's access time.
-func sealIndex(index, log meta.Attr) *meta.SetAttr {
-	return &meta.SetAttr{Ino: index.Ino, Set: meta.SetAtime, Atime: sealOf(index, log)}
+// setMarker returns the operation that stores the marker, which is the index's access time.
+func setMarker(index, log meta.Attr) *meta.SetAttr {
+	return &meta.SetAttr{Ino: index.Ino, Set: meta.SetAtime, Atime: markerOf(index, log)}
 }
 
-func isSealed(index, log meta.Attr) bool { return index.Atime == sealOf(index, log) }
+func hasMarker(index, log meta.Attr) bool { return index.Atime == markerOf(index, log) }
 
 // Only the mount that has a database lease has transaction locks on its index, so the servers
 // never hear of them. They are in the mount's table, and thus in its journal, at a higher offset.

@@ -85,7 +85,7 @@ func (d *database) advance() {
 	}
 }
 
-// newStep returns the next step of a move. After an error the mount gives the lease up, and the index stays unsealed.
+// newStep returns the next step of a move. After an error the mount gives the lease up, and the index gets no clean-handover marker.
 func (d *database) newStep(args any, then func(Answer)) *request {
 	d.step = d.c.newOwnRequest(args, func(a Answer) {
 		switch {
@@ -115,7 +115,7 @@ func (d *database) askForLease(wait bool) {
 	d.c.dispatch(d.newStep(&meta.SetLock{Lock: meta.TurnLock(d.Index, meta.LockExcl), Wait: wait}, d.takeOver))
 }
 
-// takeOver resets the index unless the previous holder has sealed it.
+// takeOver resets the index unless the previous holder has left a clean-handover marker.
 func (d *database) takeOver(Answer) {
 	c := d.c
 	d.phase = dbLeaseMoving
@@ -130,7 +130,7 @@ func (d *database) takeOver(Answer) {
 		return
 	}
 	check := func(index, log meta.Attr) {
-		if damage == nil && isSealed(index, log) || index.Size < walindex.HeaderSize {
+		if damage == nil && hasMarker(index, log) || index.Size < walindex.HeaderSize {
 			begin(Answer{})
 			return
 		}
@@ -151,7 +151,7 @@ func (d *database) begin(repaired error) {
 	d.wanted = d.wanted || !d.checked
 }
 
-// handOver publishes the files, and seals the index. A mount that was the only user leaves that out,
+// handOver publishes the files, and sets the marker. A mount that was the only user leaves that out,
 // because the next connection to open the database empties the index.
 func (d *database) handOver() {
 	c := d.c
@@ -163,8 +163,8 @@ func (d *database) handOver() {
 	d.dropPages(func(Answer) {
 		r := d.newStep(nil, func(Answer) {
 			if d.checked && d.isSQLite() {
-				d.stat(d.seal)
-			} else { // an inherited or damaged lease cannot seal, but its pages must not arrive under the next lease
+				d.stat(d.markClean)
+			} else { // an inherited or damaged lease sets no marker, but its pages must not arrive under the next lease
 				d.release()
 			}
 		})
@@ -172,16 +172,16 @@ func (d *database) handOver() {
 	})
 }
 
-func (d *database) seal(index, log meta.Attr) {
+func (d *database) markClean(index, log meta.Attr) {
 	hasError := func(ino meta.Ino) bool {
 		f, ok := d.c.wb.files.Get(ino)
 		return ok && f.hasError()
 	}
-	if isSealed(index, log) || !d.checked || slices.ContainsFunc(d.files(), hasError) {
+	if hasMarker(index, log) || !d.checked || slices.ContainsFunc(d.files(), hasError) {
 		d.returnFileLeases(Answer{})
 		return
 	}
-	d.c.dispatch(d.newStep(sealIndex(index, log), d.returnFileLeases))
+	d.c.dispatch(d.newStep(setMarker(index, log), d.returnFileLeases))
 }
 
 // returnFileLeases saves the next holder the recalls.
@@ -205,7 +205,7 @@ func (d *database) release() {
 }
 
 // dropPages has the kernel write back and drop all its pages of the index. A page that arrived
-// later would be missing from the sealed index, and would overwrite the next holder's commits.
+// later would be missing from the marked index, and would overwrite the next holder's commits.
 func (d *database) dropPages(then func(Answer)) {
 	c, r := d.c, d.newStep(nil, then)
 	c.inval.invalidate([]Inval{{Ino: d.Index, Drain: true}}, func() {

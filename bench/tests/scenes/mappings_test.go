@@ -169,7 +169,7 @@ func countUnderALock(s *scene) {
 	}
 	_, err := add(files[s.a], 1)
 	s.check(err)
-	s.Do("quiesce", s.a) // it ends the session, while the mount has the turn and a dirty page
+	s.Do("quiesce", s.a) // it ends the session, while the mount has the database lease and a dirty page
 	if sum, err := add(files[s.b], 0); sum != 2*rounds+1 || err != nil {
 		s.Errorf("beside a quiesced mount the count is %d, %v; want %d", sum, err, 2*rounds+1)
 	}
@@ -194,6 +194,6 @@ func storeKeepsItsLock(s *scene) {
 	s.check(firstLife.Close())
 	s.check(second.lock(unix.F_OFD_SETLKW, unix.F_WRLCK, 1, 1))
 	if second.bytes[0] != 7 {
-		s.Error("the second mount's turn began without the first mount's store")
+		s.Error("the second mount's database lease began without the first mount's store")
 	}
 }

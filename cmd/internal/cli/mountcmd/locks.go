@@ -18,7 +18,7 @@ func locksCommand(in *cli.Input) *cli.Command {
 	return &cli.Command{
 		Name: "locks", Run: runLocks, Summary: "list the locked files of a drive, with holders and waiters",
 		Help: `Lists the flock and fcntl locks on all mounts, and the calls that wait for them. Files with waiters come first.
-A "database" lock says that a mount has a SQLite WAL or LMDB database open. Only the mount with the "turn" can run SQLite transactions.
+A "database" lock says that a mount has a SQLite WAL or LMDB database open. A "turn" lock is the exclusive lease that a mount needs for SQLite transactions.
 A "program" lock says that the file is being run, and a "shared-pages" lock that a sandbox reads it through shared pages.
 PID is the process as the mount's daemon sees it.
 

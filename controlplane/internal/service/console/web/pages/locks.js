@@ -7,7 +7,7 @@ import { Alert, Card, Empty, Loaded, LongTable, html } from "../ui.js";
 
 function describe({ type, exclusive, start = 0, length }) {
   const range = length ? ` ${start}–${start + length - 1}` : start ? ` ${start}–end` : "";
-  return { database: "has the database open", turn: "the turn for transactions", program: "runs the file" }[type] ?? `${type} ${exclusive ? "exclusive" : "shared"}${range}`;
+  return { database: "has the database open", turn: "exclusive lease for transactions", program: "runs the file" }[type] ?? `${type} ${exclusive ? "exclusive" : "shared"}${range}`;
 }
 
 const users = (list) => list.length === 0 ? "–" : list.map((user) => html`

@@ -78,7 +78,7 @@ func (s *scene) sharedDatabase(name string) (a, b *connection) {
 	return a, b
 }
 
-func TestWALTurns(t *testing.T) {
+func TestWALDatabaseLease(t *testing.T) {
 	s := play(t, 1, "sqlite3")
 	a, b := s.sharedDatabase("db")
 
@@ -139,7 +139,7 @@ func TestWALHolderLosesItsSession(t *testing.T) {
 }
 
 // Two connections of one process overlap their transactions, as a pool of threads does.
-func TestWALThreadsGiveUpTheTurn(t *testing.T) {
+func TestWALThreadsGiveUpTheLease(t *testing.T) {
 	s := play(t, 1, "sqlite3", "python3")
 	s.sharedDatabase("db")
 	s.check(command(s.a, "python3", "-c", `
@@ -181,7 +181,7 @@ func TestWALOppositeOrders(t *testing.T) {
 	a.want(sumAndCheck, "1.0\nok")
 }
 
-func TestWALMountWithoutTurnsIsExcluded(t *testing.T) {
+func TestWALMountWithoutDatabaseLeasesIsExcluded(t *testing.T) {
 	t.Parallel()
 	s := play(t, 1, "sqlite3")
 	strict := s.Mount("demo", "strict", "--strict")
