@@ -17,6 +17,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/testing/need"
+	"agentdrive/internal/testing/powercut"
 )
 
 // crashDir, in the environment, makes the test binary propose until killed.
@@ -150,7 +151,7 @@ func withSnapshot(t *testing.T) (dir string, last uint64) {
 	if err != nil || first != 1 {
 		t.Fatalf("log was cut to %d (%v) while the state is durable to 0", first, err)
 	}
-	return copyDir(t, g.cfg.Dir), last
+	return powercut.Copy(t, g.cfg.Dir), last
 }
 
 func TestPowerCutReplaysUpToTheMarker(t *testing.T) {
@@ -160,7 +161,7 @@ func TestPowerCutReplaysUpToTheMarker(t *testing.T) {
 	if n := counter(t, g, "k"); n != 100 {
 		t.Fatalf("counter %d", n)
 	}
-	again := openSingle(t, copyDir(t, g.cfg.Dir)) // a crash during the replay
+	again := openSingle(t, powercut.Copy(t, g.cfg.Dir)) // a crash during the replay
 	if n := counter(t, again, "k"); n != 100 {
 		t.Fatalf("counter %d after a second cut", n)
 	}
@@ -186,7 +187,7 @@ func TestDiskFillsDuringReplay(t *testing.T) {
 	if _, err := Open(cfg); !errs.Is(err, errs.NoSpace) || errs.HintOf(err) == "" {
 		t.Fatalf("%v, with the hint %q", err, errs.HintOf(err))
 	}
-	if n := counter(t, openSingle(t, copyDir(t, dir)), "k"); n != 100 {
+	if n := counter(t, openSingle(t, powercut.Copy(t, dir)), "k"); n != 100 {
 		t.Fatalf("counter %d", n)
 	}
 }
@@ -249,7 +250,7 @@ func TestDamageIsNamedAndRefused(t *testing.T) {
 		}, []string{"CURRENT"}},
 	} {
 		t.Run(name, func(t *testing.T) {
-			dir := copyDir(t, base)
+			dir := powercut.Copy(t, base)
 			c.damage(t, dir)
 			cfg, _ := singleConfig(dir)
 			g, err := Open(cfg)
@@ -323,7 +324,7 @@ func TestReceivedSnapshotSurvivesACrash(t *testing.T) {
 	if err := sink.Close(); err != nil {
 		t.Fatal(err)
 	}
-	cut, bad := copyDir(t, base), copyDir(t, base)
+	cut, bad := powercut.Copy(t, base), powercut.Copy(t, base)
 
 	g := openSingle(t, cut)
 	if n := counter(t, g, "k"); n != 50 {

@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"github.com/hashicorp/raft-wal/types"
+
+	"agentdrive/internal/testing/powercut"
 )
 
 var errPower = errors.New("power is off")
@@ -240,7 +242,7 @@ func powerCut(t *testing.T, dir string, vfs *crashVFS, acked uint64, r *rand.Ran
 	if found < acked {
 		t.Fatalf("%d increments acknowledged, %d found", acked, found)
 	}
-	after := copyDir(t, dir) // the state as it is on disk
+	after := powercut.Copy(t, dir) // the state as it is on disk
 
 	var count atomic.Uint64
 	count.Store(found)

@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/need"
+	"agentdrive/internal/testing/powercut"
 )
 
 // leadTermTwice lets server 1 commit entries with server 2, and then has older copies
@@ -18,7 +19,7 @@ func leadTermTwice(t *testing.T) *cluster {
 	}
 	old := map[uint32]string{1: c.dirs[1], 2: c.dirs[2], 3: c.dirs[3]}
 	elect := func(a, b uint32) uint64 {
-		c.dirs[a], c.dirs[b] = copyDir(t, old[a]), copyDir(t, old[b])
+		c.dirs[a], c.dirs[b] = powercut.Copy(t, old[a]), powercut.Copy(t, old[b])
 		c.start(a)
 		c.start(b)
 		return c.leader(a, b).CurrentTerm()

@@ -8,6 +8,8 @@ import (
 	"testing"
 
 	"golang.org/x/sync/errgroup"
+
+	"agentdrive/internal/testing/powercut"
 )
 
 // Each commit moves a key and writes its own index, while the buffer is emptied several times.
@@ -65,8 +67,7 @@ func TestBufferedCommitsAreExportedAndFlushed(t *testing.T) {
 	check(t, restored.Restore(&stream))
 
 	check(t, s.Flush())
-	cut := t.TempDir()
-	copyStore(t, dir, cut)
+	cut := powercut.Copy(t, dir)
 	for name, s := range map[string]*Store{"a restore": restored, "a flush and a power cut": open(t, cut)} {
 		v := mustView(t, s)
 		if got := contents(t, v); !maps.Equal(got, want) || v.Applied().Index != 2 {

@@ -3,18 +3,16 @@ package store
 import (
 	"bufio"
 	"encoding/binary"
-	"errors"
 	"fmt"
-	"io/fs"
 	"math/rand/v2"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
 
 	"agentdrive/internal/testing/need"
+	"agentdrive/internal/testing/powercut"
 )
 
 // crashDir, in the environment, makes the test binary write until it is
@@ -189,38 +187,6 @@ func (m *crashModel) check(t *testing.T, s *Store) {
 	}
 }
 
-// copyStore copies dir as a power cut leaves it when nothing unsynced
-// survives: tables and MANIFEST, but no *.mem.
-func copyStore(t *testing.T, from, to string) {
-	t.Helper()
-	err := filepath.WalkDir(from, func(name string, d fs.DirEntry, err error) error {
-		if errors.Is(err, fs.ErrNotExist) {
-			return nil // a table compacted away meanwhile
-		}
-		if err != nil {
-			return err
-		}
-		rel, err := filepath.Rel(from, name)
-		if err != nil {
-			return err
-		}
-		if d.IsDir() {
-			return os.MkdirAll(filepath.Join(to, rel), 0o755)
-		}
-		if filepath.Ext(name) == ".mem" || d.Name() == "LOCK" {
-			return nil
-		}
-		b, err := os.ReadFile(name)
-		if err != nil {
-			return err
-		}
-		return os.WriteFile(filepath.Join(to, rel), b, 0o644)
-	})
-	if err != nil {
-		t.Fatal(err)
-	}
-}
-
 // TestHalfOfASplitCommitStaysInvisible makes tables that end in the middle of
 // a commit and checks that it is neither seen nor counted as durable, that
 // compaction does not drop what it shadows, and that replaying the log in
@@ -260,8 +226,7 @@ func TestHalfOfASplitCommitStaysInvisible(t *testing.T) {
 	if err := s.gen.compactor.flatten(unthrottled); err != nil {
 		t.Fatal(err)
 	}
-	cut := t.TempDir()
-	copyStore(t, dir, cut)
+	cut := powercut.Copy(t, dir)
 
 	s2 := open(t, cut)
 	if at := s2.Applied().Index; at != 10 {

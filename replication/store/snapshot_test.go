@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/errs"
+	"agentdrive/internal/testing/powercut"
 	"agentdrive/internal/wire"
 )
 
@@ -69,8 +70,7 @@ func TestExportRestore(t *testing.T) {
 	}
 	apply(t, dst, 36)
 
-	cut := t.TempDir()
-	copyStore(t, dir, cut)
+	cut := powercut.Copy(t, dir)
 	after := open(t, cut)
 	if at := after.Applied().Index; at != 35 {
 		t.Fatalf("after a power cut: applied %d", at)
@@ -136,8 +136,7 @@ func TestCrashDuringRestore(t *testing.T) {
 	if err := s.Close(); err != nil {
 		t.Fatal(err)
 	}
-	half := t.TempDir()
-	copyStore(t, dir, half)
+	half := powercut.Copy(t, dir)
 	if err := os.MkdirAll(generationDir(half, 2), 0o755); err != nil {
 		t.Fatal(err)
 	}
