@@ -19,9 +19,22 @@ func (r *Request) Sent(field string) json.RawMessage {
 		if json.Unmarshal(value, &fields) != nil {
 			return nil
 		}
-		value = fields[name]
+		value = fieldNamed(fields, name)
 	}
 	return value
+}
+
+// fieldNamed accepts any letter case, as the decoding of Body does.
+func fieldNamed(fields map[string]json.RawMessage, name string) json.RawMessage {
+	if value, ok := fields[name]; ok {
+		return value
+	}
+	for other, value := range fields {
+		if strings.EqualFold(other, name) {
+			return value
+		}
+	}
+	return nil
 }
 
 // IsZero reports whether a decoded JSON value is null, false, 0, empty, or an object

@@ -131,7 +131,7 @@ func ensureDrive(ctx context.Context, a *cli.App, in *cli.Input, name string, li
 		} else if err != nil {
 			return err
 		}
-		a.Note("created drive %s with the original's quota, but without its snapshots, other limits, tier policy or API permissions", name)
+		a.Note("created drive %s with the original's quota, but without its snapshots, other limits, settings, tier policy or API permissions", name)
 		_, err := c.SetQuota(ctx, name, admin.Quota{MaxBytes: &like.MaxBytes, MaxFiles: &like.MaxFiles})
 		return err
 	})

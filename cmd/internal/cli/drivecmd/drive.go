@@ -184,7 +184,7 @@ func (o *driveOptions) runDriveSet(ctx context.Context, a *cli.App, in *cli.Inpu
 		if o.setsLimits() || d.Limits != (meta.Limits{}) {
 			policy += "; rate limit: " + display.Limits(d.Limits)
 		}
-		for _, phrase := range describeSettings(d.Settings, o.settings.Names...) {
+		for _, phrase := range describeSettings(d.Settings, *o.settings) {
 			policy += "; " + phrase
 		}
 		if d.Family != nil && scheduled {
@@ -231,7 +231,7 @@ func printDrives(a *cli.App, drives []admin.Drive) error {
 		if d.Family != nil {
 			printHistory(w, d.Family.History)
 			printSource(w, d.Family.Source)
-			for _, phrase := range describeSettings(d.Settings) {
+			for _, phrase := range describeSettings(d.Settings, meta.SettingsChange{}) {
 				fmt.Fprintf(w, "\n%s\n", phrase)
 			}
 		}

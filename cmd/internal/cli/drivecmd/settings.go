@@ -55,10 +55,14 @@ func needsClusterKey(change *meta.SettingsChange) bool {
 	return slices.ContainsFunc(change.To.List(), func(s meta.Setting) bool { return s.NeedsClusterKey && slices.Contains(change.Names, s.Name) })
 }
 
-// describeSettings returns a phrase for each setting that is not at its default, or is named.
-func describeSettings(settings meta.Settings, named ...string) (phrases []string) {
-	for _, s := range settings.List() {
-		if !s.Value.IsDefault() || slices.Contains(named, s.Name) {
+// describeSettings returns a phrase for each setting that has been changed, or is not at its default.
+// The changed values are not taken from settings, because a control plane of release 0.6 reports none.
+func describeSettings(settings meta.Settings, change meta.SettingsChange) (phrases []string) {
+	changed := change.To.List()
+	for i, s := range settings.List() {
+		if slices.Contains(change.Names, s.Name) {
+			phrases = append(phrases, describeSetting(changed[i]))
+		} else if !s.Value.IsDefault() {
 			phrases = append(phrases, describeSetting(s))
 		}
 	}

@@ -43,3 +43,10 @@ func TestEverySettingIsShown(t *testing.T) {
 		}
 	}
 }
+
+func TestChangedSettingIsShownEvenIfNotReported(t *testing.T) {
+	got := describeSettings(meta.Settings{}, meta.SettingsChange{Names: []string{"shared-pages"}, To: meta.Settings{SharedPages: true}})
+	if want := []string{"shared pages: all mounts in sandboxes"}; !slices.Equal(got, want) {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -41,7 +41,7 @@ func (s *Service) setSettings(ctx context.Context, req *api.Request) (any, error
 	}
 	change := meta.SettingsChange{To: *req.Body.(*meta.Settings)}
 	for _, setting := range change.To.Differing(current) { // so a client can send back an operator's settings
-		if req.Sent(setting.JSON) != nil {
+		if sent := req.Sent(setting.JSON); sent != nil && string(sent) != "null" {
 			change.Names = append(change.Names, setting.Name)
 		}
 	}
@@ -71,7 +71,7 @@ func authorizeSettings(change meta.SettingsChange) error {
 	for _, s := range changed {
 		if s.NeedsClusterKey {
 			return errs.E("", errs.Access, "changing "+s.JSON+" needs the cluster key; an API key is not enough", nil).
-				WithHint("ask an operator to run `agentdrive drive set --" + s.Name + "`")
+				WithHint("use `agentdrive drive set NAME --" + s.Name + "`")
 		}
 	}
 	return err

@@ -43,7 +43,7 @@ func (f family) everySetting() {
 		f.must(err)
 		body := fmt.Sprintf("{%q:%s}", s.JSON, values[s.JSON])
 		if s.NeedsClusterKey {
-			f.ask(apitest.Admin, "PUT /tuned/settings "+body, 403, "needs the cluster key")
+			f.ask(apitest.Admin, "PUT /tuned/settings "+body, 403, "drive set NAME --"+s.Name)
 		} else {
 			f.ok("PUT /tuned/settings "+body, body)
 		}
@@ -55,6 +55,10 @@ func (f family) everySetting() {
 	f.must(f.Meta.SetSettings(f.Context(), "tuned", all))
 	f.ok("PUT /tuned/settings "+string(text), "")
 	f.ok("PUT /tuned/settings {}", "")
+	f.ok(`PUT /tuned/settings {"shared_pages":null,"pack_after_seconds":null}`, "")
+	wantEverywhere(all.To)
+	f.ok(`PUT /tuned/settings {"Shared_Pages":false}`, "")
+	all.To.SharedPages = false
 	wantEverywhere(all.To)
 	f.ask(apitest.Admin, `PUT /tuned/settings {"unknown":1}`, 400, "unknown")
 	f.ask(apitest.Admin, `PUT /tuned/settings {"pack_after_seconds":-1}`, 400, "")
