@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 		case "ready":
 			n.Ready()
 			n.Fail(fmt.Errorf("too late to matter"))
-			select {} // until killed
+			time.Sleep(time.Hour) // until killed; the runtime would end an empty select as a deadlock
 		case "fail":
 			n.Fail(errs.E("test", errs.NotEmpty, "the directory is not empty", nil).WithHint("take another"))
 			os.Exit(4)
