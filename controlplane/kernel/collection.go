@@ -63,6 +63,9 @@ func (c *Collection[S, T]) create(ctx context.Context, r *Resource[S, T]) error 
 	now := time.Now().UTC()
 	r.UID = NewUID()
 	r.Meta.CreatedAt, r.Meta.UpdatedAt = now, now
+	if !r.backdated.IsZero() {
+		r.Meta.CreatedAt = r.backdated
+	}
 	r.Generation, r.Deleted = 1, nil
 	err := c.put(ctx, r)
 	if errs.Is(err, errs.Exist) {

@@ -32,7 +32,8 @@ type Resource[S, T any] struct {
 	// Revision is that of the record that was read.
 	Revision uint64 `json:"-"`
 	// record is the resource as it was last read or written, which saves reading it again.
-	record Record
+	record    Record
+	backdated time.Time // see Backdate
 	// superseded is set if somebody else changed the record since it was read.
 	superseded bool
 }
@@ -96,3 +97,6 @@ type Reconciler[S, T any] interface {
 	// the record is removed.
 	Reconcile(ctx context.Context, r *Resource[S, T]) (next time.Time, err error)
 }
+
+// Backdate sets the time of creation for a new resource that stands for something older.
+func (r *Resource[S, T]) Backdate(created time.Time) { r.backdated = created.UTC() }

@@ -144,6 +144,7 @@ func (s *Service) adoptWith(ctx context.Context, workspace, name string, d meta.
 	r := &resource{Workspace: workspace, Name: name, Phase: deployed}
 	r.Spec.Region = s.Regions.Default()
 	r.Status = State{Drive: d.ID, Group: d.Group}
+	r.Backdate(time.Unix(0, d.Created))
 	if err := s.inherit(ctx, r); err != nil {
 		return nil, err
 	}
