@@ -36,8 +36,13 @@ func noImage(name string, known []string) error {
 		have = strings.Join(known, ", ")
 	}
 	fix := "build one with POST /v0/images, or have the operator import it with `agentdrive image import`"
-	if base := strings.TrimSuffix(name, ":latest"); base == "blaxel/jupyter-server" || base == "blaxel/nextjs" {
+	switch base := strings.TrimSuffix(name, ":latest"); {
+	case base == "blaxel/jupyter-server" || base == "blaxel/nextjs":
 		fix = "the operator builds it with `agentdrive image build-base " + base + "`"
+	case base == "blaxel/base-image" || base == "blaxel/py-app" || base == "blaxel/node":
+		fix = "the operator builds it with `agentdrive image build-base`"
+	case len(known) == 0:
+		fix += "; `agentdrive image build-base` builds the base images"
 	}
 	return &api.Problem{Status: http.StatusBadRequest, Code: codeImage, Message: fmt.Sprintf("image %.200q not found; available: %s; %s", name, have, fix)}
 }

@@ -409,3 +409,11 @@ func TestPolicies(t *testing.T) {
 		}
 	}
 }
+
+func TestMissingImageNamesBuildBase(t *testing.T) {
+	for name, known := range map[string][]string{"blaxel/base-image:latest": {"mine:1"}, "blaxel/py-app": nil, "mine:1": nil} {
+		if err := noImage(name, known); !strings.Contains(err.Error(), "`agentdrive image build-base`") {
+			t.Error(err)
+		}
+	}
+}
