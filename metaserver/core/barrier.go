@@ -66,6 +66,20 @@ func barriersFor(op state.Internal) []barrier {
 	return slices.DeleteFunc(all, func(b barrier) bool { return b.drive == 0 })
 }
 
+// BufferingDrives returns the drives whose mounts may hold changes that the state lacks. It returns nil unless this server leads.
+func (s *Server) BufferingDrives() map[meta.DriveID]bool {
+	if !s.leading {
+		return nil
+	}
+	buffering := map[meta.DriveID]bool{}
+	for id, d := range s.sessions.drives { // the order does not matter
+		if d.leases.writers > 0 || d.reclaims.awaitsWriters() {
+			buffering[id] = true
+		}
+	}
+	return buffering
+}
+
 // barrierKeeper proposes the operations that need barriers.
 type barrierKeeper struct {
 	*env

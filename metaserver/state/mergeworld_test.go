@@ -129,6 +129,7 @@ func (w *mergeWorld) runPatch(d *modelDrive, from meta.Version, o tree.MergeOpti
 		w.do(page)
 	}
 	w.finishMerge(d)
+	w.compareForkStateWithDiff()
 	return reply
 }
 
@@ -206,6 +207,8 @@ func (w *mergeWorld) playMerge(words []string) meta.MergeReply {
 		switch name, value, _ := strings.Cut(word, "="); name {
 		case "markers":
 			o.Markers = true
+		case "path":
+			o.Path = meta.RawPath(value)
 		case "exclude":
 			o.Exclude = append(o.Exclude, value)
 		default:
@@ -259,6 +262,7 @@ func TestMergesInBothDirections(t *testing.T) {
 			for range 8 {
 				change("P", w.r.IntN(10))
 				change("F", w.r.IntN(10))
+				w.compareForkStateWithDiff()
 				side := pick(w.r, []string{"ours", "theirs"})
 				w.meanwhile = func(target *modelDrive) {
 					target.files, _ = w.read(w.space(target))

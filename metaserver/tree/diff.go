@@ -28,6 +28,15 @@ func (m Merge) Diff(v kv.View, to Space, q *meta.DiffCall, contents *MergeConten
 	return diff(v, base, to, q, contents)
 }
 
+// HasChanges reports whether the Diff to Theirs would list anything.
+func (m Merge) HasChanges(v kv.View) (bool, error) {
+	base, err := m.base(v)
+	if err != nil {
+		return false, err
+	}
+	return planner.Differs(newFamily(v), base, m.Theirs.point())
+}
+
 // Diff lists the changes that an undo would take back. Where others have changed the same lines
 // in between, it lists only the selected changes after theirs. It ignores q.Path, by which the
 // steps were selected already, because a rename may lead out of that path.

@@ -3,7 +3,9 @@
 package admin
 
 import (
+	"cmp"
 	"context"
+	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
@@ -71,12 +73,12 @@ func withUse(d meta.DriveInfo, g *meta.GroupReply) Drive {
 	if g == nil {
 		return out
 	}
-	for _, u := range g.Drives {
-		if u.ID == d.ID {
-			out.Bytes, out.Files = u.Bytes, u.Files
-			out.MaxBytes, out.MaxFiles, out.Limits = u.MaxBytes, u.MaxFiles, u.Limits
-			out.Tiers, out.Settings = NewTiers(u.Tiers), u.AllSettings()
-		}
+	byID := func(u meta.DriveUse, id meta.DriveID) int { return cmp.Compare(u.ID, id) } // the order in which servers list them
+	if i, found := slices.BinarySearchFunc(g.Drives, d.ID, byID); found {
+		u := &g.Drives[i]
+		out.Bytes, out.Files = u.Bytes, u.Files
+		out.MaxBytes, out.MaxFiles, out.Limits = u.MaxBytes, u.MaxFiles, u.Limits
+		out.Tiers, out.Settings = NewTiers(u.Tiers), u.AllSettings()
 	}
 	return out
 }

@@ -108,6 +108,9 @@ type Drive struct {
 	lifetime.Lifetime // see Client.AddLifetimes
 	meta.Settings
 
+	// ForkState is filled in by Client.AddForkStates. It is empty for other drives than forks, and if the servers have not told it.
+	ForkState meta.ForkState `json:"fork_state,omitempty"`
+
 	// DirQuotas is filled in only for a single drive.
 	DirQuotas []meta.DirQuota `json:"directory_quotas,omitempty"`
 

@@ -48,6 +48,8 @@ type DriveAdmin interface {
 	Drive(ctx context.Context, name string) (admin.Drive, error)
 	// AddLifetimes fills in when the control plane will delete these drives.
 	AddLifetimes(ctx context.Context, drives []admin.Drive) error
+	// AddForkStates fills in the ForkState of the forks among these drives. After an error, some may lack it.
+	AddForkStates(ctx context.Context, drives []admin.Drive) error
 	// SetQuota changes the limits of a drive. errs.NotExist.
 	SetQuota(ctx context.Context, name string, q admin.Quota) (admin.Drive, error)
 	// SetTiers changes a drive's policy for cold blocks. It fills in the drive of call.

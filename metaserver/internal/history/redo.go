@@ -103,7 +103,54 @@ func (t *Timeline) withoutRedone(v kv.View, undos []tree.RevertStep) ([]tree.Rev
 // with the name via. As in git, the next merge does not bring these changes again, because its base has them.
 // next has the target and the source of that next merge.
 func (t *Timeline) WarnOfUndoneMerge(v kv.View, via string, next tree.Merge) (string, error) {
-	var merge *record
+	merge, err := t.lastMerge(v, via)
+	if merge == nil || err != nil {
+		return "", err
+	}
+	stack, err := t.standingSince(v, merge.Interval)
+	if err != nil {
+		return "", err
+	}
+	s, err := t.undoOf(v, merge, stack, next)
+	if s == nil || err != nil {
+		return "", err
+	}
+	kind, _, _ := strings.Cut(s.Via, "/")
+	return fmt.Sprintf("the %s of %s (entry %s of the log) took back changes of merged files, and merging again does not bring the same changes twice; "+
+		"to get them back, redo, or undo that %[1]s", kind, formatTime(s.Time), s.id()), nil
+}
+
+// Undos is a drive's whole stack, which is read once for the merges of many forks.
+type Undos struct {
+	timeline *Timeline
+	stack    []standing
+}
+
+// FindUndos returns an empty stack for a drive without a history.
+func FindUndos(v kv.View, drive meta.DriveID) (*Undos, error) {
+	t, err := Find(v, drive)
+	u := &Undos{timeline: t}
+	if err == nil && t.IsOn() {
+		u.stack, err = t.standingSince(v, t.First)
+	}
+	return u, err
+}
+
+// TookBack reports whether WarnOfUndoneMerge would warn.
+func (u *Undos) TookBack(v kv.View, via string, next tree.Merge) (bool, error) {
+	if len(u.stack) == 0 {
+		return false, nil
+	}
+	merge, err := u.timeline.lastMerge(v, via)
+	if merge == nil || err != nil {
+		return false, err
+	}
+	s, err := u.timeline.undoOf(v, merge, u.stack, next)
+	return s != nil, err
+}
+
+// lastMerge returns a record of the last merge with the name via, or nil.
+func (t *Timeline) lastMerge(v kv.View, via string) (merge *record, _ error) {
 	q, _ := t.newQuery(v, meta.Selection{By: via})
 	err := q.each(t.Last, func(_ uint64, records []*record) bool {
 		if len(records) > 0 {
@@ -111,11 +158,15 @@ func (t *Timeline) WarnOfUndoneMerge(v kv.View, via string, next tree.Merge) (st
 		}
 		return merge == nil
 	})
-	if merge == nil || merge.Via != via || err != nil {
-		return "", err
+	if merge == nil || merge.Via != via {
+		return nil, err
 	}
-	stack, err := t.standingSince(v, merge.Interval)
-	for i := len(stack) - 1; i >= 0 && err == nil; i-- {
+	return merge, err
+}
+
+// undoOf returns the last entry of the stack that has taken back changes of a merge, or nil.
+func (t *Timeline) undoOf(v kv.View, merge *record, stack []standing, next tree.Merge) (_ *standing, err error) {
+	for i := len(stack) - 1; i >= 0 && stack[i].Interval >= merge.Interval && err == nil; i-- {
 		s := stack[i]
 		by, isUndo := strings.CutPrefix(s.Via, "undo/")
 		takenBack := slices.ContainsFunc(stack[i+1:], func(later standing) bool { return later.Via == "undo/"+s.Via })
@@ -123,19 +174,17 @@ func (t *Timeline) WarnOfUndoneMerge(v kv.View, via string, next tree.Merge) (st
 			continue
 		}
 		if forgotten, err := isRolledBack(v, next, s.before); forgotten || err != nil {
-			return "", err
+			return nil, err
 		}
-		overlaps := by == via
+		overlaps := by == merge.Via
 		if !overlaps {
 			overlaps, err = t.haveCommonPath(v, merge, s.record)
 		}
 		if overlaps {
-			kind, _, _ := strings.Cut(s.Via, "/")
-			return fmt.Sprintf("the %s of %s (entry %s of the log) took back changes of merged files, and merging again does not bring the same changes twice; "+
-				"to get them back, redo, or undo that %[1]s", kind, formatTime(s.Time), s.id()), nil
+			return &s, nil
 		}
 	}
-	return "", err
+	return nil, err
 }
 
 // isRolledBack reports whether the target has since returned to a state from before the last merge that it had at a pin.

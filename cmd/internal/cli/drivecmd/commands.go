@@ -30,7 +30,12 @@ func driveCommands(in *cli.Input) []*cli.Command {
 			},
 			Examples: []cli.Example{{Line: "agentdrive drive create demo"}},
 		},
-		{Name: "drive list", Run: runDriveList, Summary: "list all drives", Flags: []cli.Flag{in.DataFlag(), in.ServersFlag(), in.KeyFlag(), timeout}},
+		{
+			Name: "drive list", Run: runDriveList, Summary: "list all drives",
+			Help: `The column FORK says whether a fork is unchanged, changed or merged. A fork is changed if "drive diff" lists
+anything, also after a merge. It can also be undone (its merge), orphaned (its parent was deleted) or unknown.`,
+			Flags: []cli.Flag{in.DataFlag(), in.ServersFlag(), in.KeyFlag(), timeout},
+		},
 		{Name: "drive get", Run: runDriveGet, Summary: "show one drive", Args: name, Flags: []cli.Flag{in.DataFlag(), in.ServersFlag(), in.KeyFlag(), timeout}},
 		{
 			Name: "drive set", Run: o.runDriveSet, Summary: "set a drive's quotas, rate limits, snapshot schedule, history and policy for cold blocks", Args: name,

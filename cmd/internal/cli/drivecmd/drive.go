@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"slices"
 	"text/tabwriter"
 	"time"
 
@@ -76,7 +77,7 @@ func runDriveList(ctx context.Context, a *cli.App, in *cli.Input) error {
 		if err != nil && len(drives) == 0 {
 			return err
 		}
-		drives = withLifetimes(ctx, a, c, drives...)
+		drives = withForkStates(ctx, a, c, withLifetimes(ctx, a, c, drives...))
 		if a.JSON {
 			return cmp.Or(a.Result(map[string][]admin.Drive{"drives": display.OrEmpty(drives)}, ""), err)
 		}
@@ -92,12 +93,20 @@ func runDriveGet(ctx context.Context, a *cli.App, in *cli.Input) error {
 		if err != nil {
 			return err
 		}
-		d = withLifetimes(ctx, a, c, d)[0]
+		d = withForkStates(ctx, a, c, withLifetimes(ctx, a, c, d))[0]
 		if a.JSON {
 			return a.Result(d, "")
 		}
 		return printDrives(a, []admin.Drive{d})
 	})
+}
+
+// withForkStates only warns of a failure, because the rest of a list is still right.
+func withForkStates(ctx context.Context, a *cli.App, c cli.Cluster, drives []admin.Drive) []admin.Drive {
+	if err := c.AddForkStates(ctx, drives); err != nil {
+		a.Note("agentdrive: warning: cannot tell the state of every fork: %v", err)
+	}
+	return drives
 }
 
 func driveWithFamily(ctx context.Context, c cli.Cluster, name string) (admin.Drive, error) {
@@ -215,13 +224,21 @@ func (o *driveDeleteOptions) runDriveDelete(ctx context.Context, a *cli.App, in 
 func printDrives(a *cli.App, drives []admin.Drive) error {
 	w := tabwriter.NewWriter(a.Stdout, 0, 8, 2, ' ', 0)
 	heading, expires := display.ExpiresColumn(drives, func(d admin.Drive) lifetime.Lifetime { return d.Lifetime })
+	hasForks := slices.ContainsFunc(drives, func(d admin.Drive) bool { return d.ForkState != "" })
+	if hasForks {
+		heading = "\tFORK" + heading
+	}
 	fmt.Fprintln(w, "DRIVE\tFILES\tSIZE\tGROUP"+heading)
 	for _, d := range drives {
 		files, bytes := outOf(d.Files, d.MaxFiles, display.Count), outOf(d.Bytes, d.MaxBytes, display.Size)
 		if d.UsageUnknown {
 			files, bytes = "-", "-"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\t%d%s\n", d.Name, files, bytes, d.Group, expires(d))
+		fmt.Fprintf(w, "%s\t%s\t%s\t%d", d.Name, files, bytes, d.Group)
+		if hasForks {
+			fmt.Fprintf(w, "\t%s", cmp.Or(d.ForkState, "-"))
+		}
+		fmt.Fprintln(w, expires(d))
 	}
 	display.PrintLimits(w, drives)
 	display.PrintTiers(w, "DRIVE", drives)

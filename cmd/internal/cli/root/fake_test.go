@@ -125,6 +125,8 @@ func (l listening) Drive(context.Context, string) (admin.Drive, error) { return 
 
 func (l listening) AddLifetimes(context.Context, []admin.Drive) error { return nil }
 
+func (l listening) AddForkStates(context.Context, []admin.Drive) error { return nil }
+
 func (l listening) Metadata() *metaclient.Client { return nil }
 
 func (l listening) Family(context.Context, string) (*admin.Family, error) { return nil, nil }
@@ -230,6 +232,8 @@ func (m *memory) SetQuota(ctx context.Context, name string, q admin.Quota) (admi
 }
 
 func (m *memory) AddLifetimes(context.Context, []admin.Drive) error { return nil }
+
+func (m *memory) AddForkStates(context.Context, []admin.Drive) error { return nil }
 
 func (m *memory) Metadata() *metaclient.Client { return nil }
 

@@ -74,9 +74,10 @@ func TestForks(t *testing.T) {
 	t.Run("lifetime", func(t *testing.T) { newFamily(t, s).lifetime() })
 	t.Run("held", func(t *testing.T) { newFamily(t, s).heldBySnapshots() })
 	t.Run("own forks", func(t *testing.T) { newFamily(t, s).ownForks() })
-	t.Run("git hooks", func(t *testing.T) {
-		newFamily(t, s).gitHooks(fuseclient.Config{Servers: []string{"meta:1"}, Network: network.Host("client"), Key: key})
-	})
+	files := fuseclient.Config{Servers: []string{"meta:1"}, Network: network.Host("client"), Key: key}
+	t.Run("git hooks", func(t *testing.T) { newFamily(t, s).gitHooks(files) })
+	t.Run("states", func(t *testing.T) { newFamily(t, s).listedStates(files) })
+	t.Run("age", func(t *testing.T) { newFamily(t, s).ageOfAdoptedDrive() })
 }
 
 // ask sends "METHOD PATH [BODY]", with the path below /drives, and expects text in the answer.

@@ -3,7 +3,9 @@ package drive
 import (
 	"cmp"
 	"context"
+	"maps"
 	"slices"
+	"time"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/kernel"
@@ -16,11 +18,14 @@ import (
 var listPatience = metaclient.GroupPatience
 
 func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
-	if err := s.sync(ctx, req.Workspace, 0); err != nil {
+	drives, err := s.Cluster.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := s.syncWith(ctx, req.Workspace, drives, 0); err != nil {
 		return nil, err
 	}
 	query := req.List
-	var err error
 	if req.Query.Get("group") != "" {
 		if query.Parents, err = s.parents(ctx, req.Workspace); err != nil {
 			return nil, err
@@ -36,11 +41,34 @@ func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 			return nil, err
 		}
 	}
+	states := s.forkStates(ctx, page.Items, drives)
 	return api.ListOf(page, func(r *resource) Drive {
 		d := s.render(req, r)
-		d.ForkOf = parents[r.Name].Name
+		d.ForkOf, d.ForkState = parents[r.Name].Name, string(states[r.Status.Drive])
 		return d
 	}), nil
+}
+
+// forkStatePatience is how long a listing waits for the states of its forks.
+const forkStatePatience = 5 * time.Second
+
+// forkStates returns a state for each fork of a page. It takes their groups from the cluster's drives, since a resource does not follow a move.
+func (s *Service) forkStates(ctx context.Context, page []*resource, drives []meta.DriveInfo) map[meta.DriveID]meta.ForkState {
+	states := map[meta.DriveID]meta.ForkState{}
+	for _, r := range page {
+		if r.Status.Drive != 0 && r.Status.Origin.Drive != 0 {
+			states[r.Status.Drive] = meta.ForkUnknown
+		}
+	}
+	if len(states) == 0 || s.Meta == nil {
+		return states
+	}
+	ctx, cancel := context.WithTimeout(ctx, forkStatePatience)
+	defer cancel()
+	forks := slices.DeleteFunc(slices.Clone(drives), func(d meta.DriveInfo) bool { return states[d.ID] == "" })
+	checked, _ := s.Meta.ForkStates(ctx, forks) // the others stay unknown
+	maps.Copy(states, checked)
+	return states
 }
 
 // parents returns the parent of each fork, by the fork's name, if that parent is in the workspace.
@@ -97,6 +125,11 @@ func (s *Service) sync(ctx context.Context, workspace string, needed meta.DriveI
 	if err != nil {
 		return err
 	}
+	return s.syncWith(ctx, workspace, drives, needed)
+}
+
+// syncWith is sync with the cluster's drives.
+func (s *Service) syncWith(ctx context.Context, workspace string, drives []meta.DriveInfo, needed meta.DriveID) error {
 	there := make(map[string]meta.DriveInfo, len(drives))
 	var neededGroup uint32
 	for _, d := range drives {
@@ -107,7 +140,7 @@ func (s *Service) sync(ctx context.Context, workspace string, needed meta.DriveI
 	}
 	known := map[string]bool{}
 	var odd []string // names whose resource does not fit the cluster
-	err = s.Drives.Each(ctx, workspace, func(r *resource) error {
+	err := s.Drives.Each(ctx, workspace, func(r *resource) error {
 		name := s.ClusterName(workspace, r.Name)
 		known[name] = true
 		if r.Status.Drive == 0 || there[name].ID != r.Status.Drive {
@@ -151,6 +184,7 @@ func (s *Service) await(ctx context.Context, workspace, name string, d meta.Driv
 	}
 	r := &resource{Workspace: workspace, Name: name, Phase: deploying, Status: State{Awaited: d.ID}}
 	r.Spec.Region = s.Regions.Default()
+	r.Backdate(time.Unix(0, d.Created))
 	if err := s.Drives.Create(ctx, r); !errs.Is(err, errs.Exist) {
 		return err
 	}

@@ -37,6 +37,7 @@ var relayed = map[string]relayHandler{
 	meta.CallFindDrive:      typed(relay.findDrive),
 	meta.CallDrives:         typed(relay.listDrives),
 	meta.CallGroup:          typed(relay.groupUsage),
+	meta.CallForkStates:     typed(relay.forkStates),
 	meta.CallDirQuotas:      typed(relay.dirQuotas),
 	meta.CallCreate:         typed(relay.createDrive),
 	meta.CallDelete:         typed(relay.deleteDrive),

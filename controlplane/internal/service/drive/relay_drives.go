@@ -108,6 +108,16 @@ func publicUsage(all []meta.DriveUse, ids map[meta.DriveID]bool) (reply meta.Gro
 	return reply
 }
 
+// forkStates leaves out the drives of other workspaces. Like a drive's size, its state is part of the workspace's list.
+func (c relay) forkStates(ctx context.Context, call *meta.ForkStatesCall) (reply meta.ForkStatesReply, _ error) {
+	names, err := c.namesByID(ctx, c.req.Workspace)
+	call.Drives = slices.DeleteFunc(call.Drives, func(id meta.DriveID) bool { return names[id] == "" })
+	if err == nil && len(call.Drives) > 0 {
+		err = c.Meta.Leader(ctx, call.Group, c.method, call, &reply)
+	}
+	return reply, err
+}
+
 func (c relay) lifetimes(ctx context.Context, call *remote.LifetimesCall) (map[meta.DriveID]lifetime.Lifetime, error) {
 	all := map[meta.DriveID]lifetime.Lifetime{}
 	return all, c.Drives.EachWithPrefix(ctx, c.req.Workspace+"/"+call.Prefix, func(r *resource) error {

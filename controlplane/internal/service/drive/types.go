@@ -18,6 +18,7 @@ type Drive struct {
 	State     PublicState     `json:"state,omitzero" readOnly:"true"`
 	Events    []object.Event  `json:"events,omitempty" readOnly:"true"`
 	ForkOf    string          `json:"forkOf,omitempty" readOnly:"true" doc:"In lists: the drive of this workspace from which it was forked"`
+	ForkState string          `json:"forkState,omitempty" readOnly:"true" enum:"unchanged,changed,merged,undone,orphaned,unknown" doc:"In lists, for a fork: changed if its diff lists anything, otherwise whether its parent has merged it"`
 	ExpiresAt string          `json:"expiresAt,omitempty" readOnly:"true" doc:"When this fork will be deleted"`
 	EndsWith  string          `json:"endsWith,omitempty" readOnly:"true" doc:"The workload whose end also ends this fork, such as sandbox/coder"`
 }

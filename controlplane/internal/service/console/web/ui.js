@@ -108,8 +108,8 @@ export const Search = ({ value, onInput, label }) =>
   html`<input type="search" placeholder="${label}  ( / )" aria-label=${label} maxlength="200" value=${value} onInput=${(e) => onInput(e.target.value)} />`;
 
 const tones = {
-  good: "deployed running ready healthy up succeeded completed active ok added",
-  busy: "deploying building uploading pending deleting cancelling degraded canary draining modified",
+  good: "deployed running ready healthy up succeeded completed active ok added merged",
+  busy: "deploying building uploading pending deleting cancelling degraded canary draining modified changed undone",
   bad: "failed down killed error expired not-serving removed",
 };
 

@@ -4,7 +4,7 @@ import { bytes, count, duration, rate, visible } from "../format.js";
 import { useQuery } from "../hooks.js";
 import { Throughput } from "../plot.js";
 import { Detail, Details, PagedList, column, driveLink, workloadLink } from "../resource.js";
-import { Alert, Card, Empty, Icon, Loaded, LongTable, Meter, Page, Stat, Stats, Table, Time, code, html, labels } from "../ui.js";
+import { Alert, Badge, Card, Empty, Icon, Loaded, LongTable, Meter, Page, Stat, Stats, Table, Time, code, html, labels } from "../ui.js";
 import { Changes } from "./changes.js";
 import { Files } from "./files.js";
 import { History } from "./history.js";
@@ -50,6 +50,13 @@ const nameColumn = {
     : driveLink(metadata.name),
 };
 
+const forkStateColumn = {
+  title: "Fork",
+  cell: ({ metadata, forkState }) => forkState === "changed"
+    ? html`<a href=${path`#/drives/${metadata.name}/changes`} title="Review its changes"><${Badge} status=${forkState} /></a>`
+    : forkState && html`<${Badge} status=${forkState} />`,
+};
+
 // Origin says in the heading of a fork where it comes from.
 function Origin({ name }) {
   const parent = useQuery(path`/drives/${name}/family`).data?.ancestors[0];
@@ -73,6 +80,7 @@ function DriveTable({ rows, ...table }) {
   });
   const columns = [
     nameColumn,
+    ...(rows.some((d) => d.forkState) ? [forkStateColumn] : []),
     figure("Size", (u) => bytes(u.bytes) + (u.maxBytes ? ` of ${bytes(u.maxBytes)}` : "")),
     figure("Files", (u) => count(u.files), "minor"),
     figure("Mounts", (u) => count(u.mountCount)),
