@@ -42,6 +42,10 @@ type Job struct {
 	FollowLinks  bool     // copy the targets of symbolic links
 	DataDirs     bool     // also copy and delete the data directories of Agent Drive
 	CacheFile    string   // remembers which files are equal; optional
+	// DeleteIgnored lets Delete remove what Gitignore leaves out, so that the copy is as if it were new.
+	DeleteIgnored bool
+	// Unchanged has the directories of a single source whose copies are known to be complete. They are not entered.
+	Unchanged Outline
 	Reporter
 
 	surprises   surprises

@@ -200,9 +200,14 @@ func (t *treeCopy) walk(ctx context.Context, p *pair, entries []entry, srcErr er
 func (t *treeCopy) prune(ctx context.Context, p *pair, entries, present []entry) []entry {
 	wanted := make(map[string]entry, len(entries))
 	for _, e := range entries {
-		wanted[e.name] = e
+		if !t.DeleteIgnored || !p.git.src.ignores(e) {
+			wanted[e.name] = e
+		}
 	}
 	r := remover{Reporter: &t.Reporter, exclude: t.Exclude, git: p.git, sources: t.landmarks, keeps: t.keepsDataDir}
+	if t.DeleteIgnored {
+		r.git = gitSides{}
+	}
 	return slices.DeleteFunc(present, func(old entry) bool {
 		name := t.nameOf(p, old.name)
 		e, found := wanted[old.name]
@@ -217,6 +222,10 @@ func (t *treeCopy) descend(ctx context.Context, parent *pair, e entry, old *entr
 	p := &pair{path: path.Join(parent.path, e.name), attrs: &e}
 	if len(p.path) > meta.MaxPath {
 		return errs.E("", errs.NameTooLong, "the path is too long; is the destination mounted inside the source?", nil)
+	}
+	if subtree, unchanged := t.Unchanged[p.path]; unchanged && old != nil {
+		t.Done.Add(subtree.Size)
+		return nil
 	}
 	if t.Sides != TwoDrives && t.target.is(ctx, parent.src, e) {
 		return errs.E("", errs.Invalid, "this is the destination, seen through a mount; it is not copied into itself", nil)

@@ -4,8 +4,6 @@ import (
 	"context"
 	"fmt"
 
-	"github.com/dustin/go-humanize/english"
-
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cli/internal/display"
 	"agentdrive/fuseclient/pathfs"
@@ -124,7 +122,7 @@ func (o *diffOptions) runDiff(ctx context.Context, a *cli.App, mc *metaclient.Cl
 	for i := 0; i < len(changes) && err == nil; i++ {
 		c := changes[i]
 		out := pathChange{c.Kind, string(c.Path), string(c.OldPath), c.Written, newFileState(c.Old), newFileState(c.New), ""}
-		text := changeLine(c)
+		text := display.ChangeLine(c)
 		if o.patch && c.Folded == 0 {
 			out.Patch, err = patchOf(ctx, diff, c)
 			text = out.Patch
@@ -152,27 +150,4 @@ func patchOf(ctx context.Context, diff drivediff.Diff, c meta.PathChange) (strin
 		err = errs.E("", errs.Other, display.QuotePath(string(c.Path))+" was removed during the diff", err).WithHint("take a snapshot, and compare that")
 	}
 	return text, err
-}
-
-func changeLine(c meta.PathChange) string {
-	name := func(path []byte, f meta.FileInfo) string {
-		if f.Mode&meta.ModeType == meta.ModeDir && len(path) > 1 {
-			return display.QuotePath(string(path) + "/")
-		}
-		return display.QuotePath(string(path))
-	}
-	switch {
-	case c.Folded > 0:
-		mark := map[meta.DiffKind]string{meta.DiffAdded: "A", meta.DiffRemoved: "D", meta.DiffModified: "M"}[c.Kind]
-		return fmt.Sprintf("%s %s (%s folded)\n", mark, display.QuotePath(string(c.Path)+"/"), english.Plural(int(c.Folded), "change", ""))
-	case c.Kind == meta.DiffAdded:
-		return "A " + name(c.Path, c.New) + "\n"
-	case c.Kind == meta.DiffRemoved:
-		return "D " + name(c.Path, c.Old) + "\n"
-	case c.Kind == meta.DiffModified:
-		return "M " + name(c.Path, c.New) + "\n"
-	case c.Written || c.Old != c.New:
-		return "R " + name(c.OldPath, c.Old) + " -> " + name(c.Path, c.New) + " (modified)\n"
-	}
-	return "R " + name(c.OldPath, c.Old) + " -> " + name(c.Path, c.New) + "\n"
 }

@@ -4,22 +4,16 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"slices"
 	"strings"
-	"sync"
-	"sync/atomic"
-	"time"
 
 	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/cli/internal/copying"
 	"agentdrive/cmd/internal/cli/internal/display"
 	"agentdrive/cmd/internal/cli/internal/drivepath"
 	"agentdrive/cmd/internal/cli/internal/meter"
 	"agentdrive/fuseclient/transfer"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -193,13 +187,8 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *cli.App, in *cli.Input, so
 		Recursive: o.recursive, Checksum: o.checksum, Delete: o.delete, DryRun: o.dryRun, Exclude: exclude,
 		Gitignore: o.gitignore, FollowLinks: o.dereference, DataDirs: o.dataDirs,
 	}
-	if o.gitignore {
-		if job.GlobalIgnore, err = globalGitIgnore(ctx, a, in, sources[0]); err != nil {
-			return err
-		}
-	}
-	if dir, err := in.UserDir("XDG_CACHE_HOME", ".cache"); err == nil {
-		job.CacheFile = filepath.Join(dir, "equal-files")
+	if err := copying.Prepare(ctx, a, in, job, sources[0]); err != nil {
+		return err
 	}
 	job.OnError = meter.FileErrors(a)
 	var r copyResult
@@ -209,11 +198,11 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *cli.App, in *cli.Input, so
 	if o.dryRun {
 		r.record(&job.Reporter)
 	}
-	onWait := waitNotice(a)
+	onWait := copying.WaitNotice(a)
 	run := func() error {
 		onWait(false)
 		if a.Terminal && !a.JSON {
-			defer showCopy(ctx, a, job)()
+			defer copying.ShowProgress(ctx, a, job)()
 		}
 		to, toDrive := job.To.(transfer.Drive)
 		err := job.Run(ctx)
@@ -224,7 +213,7 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *cli.App, in *cli.Input, so
 		}
 		return err
 	}
-	err = acrossSessions(ctx, func() error {
+	err = copying.AcrossSessions(ctx, func() error {
 		job.From, job.To, job.Sources, job.Dst = transfer.Local{}, transfer.Local{}, sources, dst
 		return o.withSides(ctx, a, in, job, onWait, run)
 	}, onWait)
@@ -235,27 +224,6 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *cli.App, in *cli.Input, so
 		r.warn(a, text)
 	}
 	return errors.Join(err, r.print(a))
-}
-
-// globalGitIgnore returns the text of core.excludesFile. `git config` runs no program that a repository names.
-func globalGitIgnore(ctx context.Context, a *cli.App, in *cli.Input, source string) (string, error) {
-	git := exec.CommandContext(ctx, "git", "config", "--path", "core.excludesFile")
-	git.Env = a.Env
-	if info, err := os.Stat(source); err == nil && info.IsDir() {
-		git.Dir = source
-	}
-	out, unset := git.Output()
-	name := strings.TrimSuffix(string(out), "\n")
-	if dir, err := in.UserDir("XDG_CONFIG_HOME", ".config"); unset != nil && err == nil {
-		name = filepath.Join(filepath.Dir(dir), "git", "ignore")
-	} else if name != "" && !filepath.IsAbs(name) {
-		name = filepath.Join(git.Dir, name)
-	}
-	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() { // git goes on too
-		return "", nil
-	}
-	text, err := os.ReadFile(name)
-	return string(text), err
 }
 
 // withSides calls run once the sides of the job that are on drives have their sessions.
@@ -298,22 +266,4 @@ func (o *cpOptions) withSides(ctx context.Context, a *cli.App, in *cli.Input, jo
 		}
 		return readThenRun()
 	})
-}
-
-// showCopy shows the progress until stop is called.
-func showCopy(ctx context.Context, a *cli.App, job *transfer.Job) (stop func()) {
-	ctx, cancel := context.WithCancel(ctx)
-	var total atomic.Int64
-	var running sync.WaitGroup
-	running.Go(func() { total.Store(job.Size(ctx)) })
-	running.Go(func() {
-		for began := time.Now(); retry.Sleep(ctx, 200*time.Millisecond) == nil; {
-			fmt.Fprint(a.Stderr, meter.EraseLine, meter.Text(job.Done.Load(), total.Load(), time.Since(began)))
-		}
-		fmt.Fprint(a.Stderr, meter.EraseLine)
-	})
-	return func() {
-		cancel()
-		running.Wait()
-	}
 }

@@ -1,4 +1,4 @@
-package filecmd
+package copying
 
 import (
 	"slices"
@@ -19,7 +19,7 @@ func TestCopyAcrossSessions(t *testing.T) {
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			calls := 0
-			err := acrossSessions(t.Context(), func() error { calls++; return results[calls-1] }, func(bool) {})
+			err := AcrossSessions(t.Context(), func() error { calls++; return results[calls-1] }, func(bool) {})
 			if calls != len(results) || err != results[calls-1] {
 				t.Errorf("%s: %v after %d attempts", name, err, calls)
 			}

@@ -1,4 +1,4 @@
-package filecmd
+package copying
 
 import (
 	"context"
@@ -20,8 +20,8 @@ const (
 	maxBriefSessions = 5
 )
 
-// acrossSessions repeats attempt while it loses its session. From then on it also waits for unreachable servers.
-func acrossSessions(ctx context.Context, attempt func() error, onWait func(waiting bool)) error {
+// AcrossSessions repeats attempt while it loses its session. From then on it also waits for unreachable servers.
+func AcrossSessions(ctx context.Context, attempt func() error, onWait func(waiting bool)) error {
 	for brief, resuming := 0, false; ; resuming = true {
 		began := time.Now().Round(0) // the monotonic clock stops while a laptop sleeps
 		switch err := attempt(); {
@@ -43,8 +43,8 @@ func acrossSessions(ctx context.Context, attempt func() error, onWait func(waiti
 	}
 }
 
-// waitNotice returns a function that tells the user when a copy starts or stops waiting.
-func waitNotice(a *cli.App) func(waiting bool) {
+// WaitNotice returns a function that tells the user when a copy starts or stops waiting.
+func WaitNotice(a *cli.App) func(waiting bool) {
 	var was atomic.Bool
 	return func(waiting bool) {
 		if was.Swap(waiting) == waiting {
