@@ -66,6 +66,14 @@ func TestForkStates(t *testing.T) {
 	}
 }
 
+func TestForkStateIgnoresOnlyTheIndexOfGit(t *testing.T) {
+	for file, want := range map[string]meta.ForkState{".git/index": meta.ForkUnchanged, ".git/objects/a": meta.ForkChanged, "index": meta.ForkChanged} {
+		w := newMergeWorld(t)
+		w.play("P put .git/HEAD 1; P put .git/index 1; P mkdir .git/objects; P mkdir .git/refs; fork; F put " + file + " 2")
+		w.wantForkState(want)
+	}
+}
+
 func TestForkStateWithoutADiff(t *testing.T) {
 	w := newMergeWorld(t)
 	w.play("fork; F put a 1")

@@ -28,7 +28,7 @@ func (m Merge) Diff(v kv.View, to Space, q *meta.DiffCall, contents *MergeConten
 	return diff(v, base, to, q, contents)
 }
 
-// HasChanges reports whether the Diff to Theirs would list anything.
+// HasChanges reports whether the Diff to Theirs would list anything but a git index.
 func (m Merge) HasChanges(v kv.View) (bool, error) {
 	base, err := m.base(v)
 	if err != nil {

@@ -9,8 +9,11 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Differs reports whether Diff would list anything. It follows only the first few changed records, and
-// more of them only if those make no difference. So a fork with a large new tree costs as much as one with a single edit.
+// Differs reports whether Diff would list anything but the index of a git repository. An update and `git status`
+// rewrite that file, and whatever is staged in it is also among the repository's objects.
+//
+// Differs follows only the first few changed records, and more of them only if those make no difference.
+// So a fork with a large new tree costs as much as one with a single edit.
 func Differs(family Family, from Base, to layers.Point) (bool, error) {
 	for limit := 8; ; limit *= 32 {
 		sample := &firstChanges{Family: family, left: limit}
@@ -45,9 +48,10 @@ func (f *firstChanges) EachChange(old, new layers.Point, fn func(meta.Ino, strin
 	return err
 }
 
-// differs is compare up to the first difference that a diff shows.
+// differs is compare up to the first difference that counts.
 func (c *comparison) differs(a, b *File) bool {
 	return !SameState(a, b) || slices.ContainsFunc(c.namesToCompare(a, b), func(name string) bool {
-		return !strings.HasPrefix(name, meta.TempPrefix) && c.differs(c.old.find(a, name), c.new.find(b, name))
+		isIgnored := strings.HasPrefix(name, meta.TempPrefix) || name == "index" && c.new.isRepository(b)
+		return !isIgnored && c.differs(c.old.find(a, name), c.new.find(b, name))
 	})
 }
