@@ -1,7 +1,7 @@
 package planner
 
 import (
-	"agentdrive/metaserver/internal/gitattributes"
+	"agentdrive/internal/gitattributes"
 	"agentdrive/metaserver/internal/textmerge"
 	"agentdrive/metaserver/meta"
 )

@@ -68,7 +68,7 @@ tier policy, but without its snapshots, schedule or tokens. The parent can be de
 			),
 			Examples: []cli.Example{{Line: "agentdrive drive fork work try-1"}, {Line: "agentdrive drive fork work old --at before-refactor"}},
 		},
-		driveDiffCommand(in), driveMergeCommand(in), driveUpdateCommand(in), driveMoveCommand(in),
+		driveDiffCommand(in), driveMergeCommand(in), driveUpdateCommand(in), driveBranchCommand(in), driveMoveCommand(in),
 		{
 			Name: "drive rollback", Run: withProgress(o.runRollback), Summary: "return a drive to a snapshot",
 			Help: `Discards all changes since the snapshot; take another snapshot first to keep them. Later snapshots
