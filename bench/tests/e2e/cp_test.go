@@ -2,6 +2,7 @@ package e2e
 
 import (
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -196,11 +197,11 @@ fails 6 'needs rw' cp -r src demo:/user --token-file ro`},
 
 // TestCopy runs `agentdrive cp`, `ls`, `cat`, `mv` and `rm`, and compares with a mount at $M.
 func TestCopy(t *testing.T) {
-	cluster.Need(t, "unshare", "setpriv")
+	cluster.Need(t, "unshare", "setpriv", "git")
 	c := start(t, 1)
 	mount, proxy := c.Mount("demo", "a"), freePorts(t, 1)[0]
 	startProxy(c, proxy)
-	for _, tc := range copyCases {
+	for _, tc := range slices.Concat(copyCases, gitCases) {
 		t.Run(tc.name, func(t *testing.T) {
 			script := filepath.Join(t.TempDir(), "script")
 			write(t, script, copyShell+tc.script)

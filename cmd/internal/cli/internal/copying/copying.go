@@ -24,13 +24,13 @@ func Prepare(ctx context.Context, a *cli.App, in *cli.Input, job *transfer.Job, 
 		job.CacheFile = filepath.Join(dir, "equal-files")
 	}
 	if job.Gitignore {
-		job.GlobalIgnore, err = globalGitIgnore(ctx, a, in, source)
+		job.GlobalIgnore, err = GlobalGitIgnore(ctx, a, in, source)
 	}
 	return err
 }
 
-// globalGitIgnore returns the text of core.excludesFile. `git config` runs no program that a repository names.
-func globalGitIgnore(ctx context.Context, a *cli.App, in *cli.Input, source string) (string, error) {
+// GlobalGitIgnore returns the text of core.excludesFile. `git config` runs no program that a repository names.
+func GlobalGitIgnore(ctx context.Context, a *cli.App, in *cli.Input, source string) (string, error) {
 	git := exec.CommandContext(ctx, "git", "config", "--path", "core.excludesFile")
 	git.Env = a.Env
 	if info, err := os.Stat(source); err == nil && info.IsDir() {

@@ -4,11 +4,8 @@ import (
 	"context"
 	"errors"
 	"io"
-	"os"
-	"path/filepath"
 	"strings"
 
-	"agentdrive/cmd/internal/cli"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/gitrepo"
 )
@@ -32,23 +29,6 @@ func (c clone) have(ctx context.Context, last record) ([]string, error) {
 		have = append(have, strings.Fields(out)...)
 	}
 	return have[:min(len(have), gitrepo.MaxHave)], nil
-}
-
-// excludes returns the text of core.excludesFile.
-func (c clone) excludes(ctx context.Context, in *cli.Input) (string, error) {
-	name, isSet, err := c.answer(ctx, "config", "--path", "core.excludesFile")
-	if err != nil {
-		return "", err
-	} else if dir, err := in.UserDir("XDG_CONFIG_HOME", ".config"); !isSet && err == nil {
-		name = filepath.Join(filepath.Dir(dir), "git", "ignore")
-	} else if !filepath.IsAbs(name) {
-		name = filepath.Join(c.dir, name)
-	}
-	if info, err := os.Stat(name); err != nil || !info.Mode().IsRegular() { // git goes on too
-		return "", nil
-	}
-	text, err := os.ReadFile(name)
-	return string(text), err
 }
 
 // receive stores the objects of an export. Unlike a fetch from a bundle, index-pack checks them in every version of git.

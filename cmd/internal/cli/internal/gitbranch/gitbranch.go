@@ -13,6 +13,7 @@ import (
 	"strings"
 
 	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/cli/internal/copying"
 	"agentdrive/cmd/internal/cli/internal/display"
 	"agentdrive/cmd/internal/cli/internal/drivepath"
 	"agentdrive/fuseclient/transfer"
@@ -88,7 +89,9 @@ func (u *update) refuse(kind errs.Kind, why, fix string) error {
 
 // inspect checks the clone and the branch.
 func (u *update) inspect(ctx context.Context) error {
-	format, err := u.run(ctx, "rev-parse", "--show-object-format")
+	out, err := u.run(ctx, "rev-parse", "--show-object-format", "--show-cdup")
+	format, toTop, _ := strings.Cut(out, "\n")
+	u.dir = path.Join(u.dir, toTop) // in a subdirectory, index-pack does not find the clone's objects
 	if err != nil && errs.KindOf(err) == errs.Other && ctx.Err() == nil {
 		return errs.E("", errs.Usage, "", err).WithHint("run the command in a clone of the drive's repository")
 	} else if err != nil {
@@ -126,7 +129,7 @@ func (u *update) fetch(ctx context.Context, a *cli.App, in *cli.Input) (source s
 	if req.Have, err = u.have(ctx, u.last); err != nil {
 		return "", found, err
 	}
-	if req.Exclude, err = u.excludes(ctx, in); err != nil {
+	if req.Exclude, err = copying.GlobalGitIgnore(ctx, a, in, u.dir); err != nil {
 		return "", found, err
 	}
 	err = drivepath.WithDrive(ctx, a, in, c, func(d transfer.Drive) error {
