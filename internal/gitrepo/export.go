@@ -227,7 +227,8 @@ func (x *Export) diff(ctx context.Context, e object.TreeEntry, bases []ID, depth
 	}
 	entries, err := x.entries(ctx, e.Hash)
 	for _, child := range entries {
-		if below := subtrees[child.Name]; err == nil && !same[child] {
+		if err == nil && !same[child] {
+			below := subtrees[child.Name]
 			child.Name = path.Join(e.Name, child.Name)
 			err = x.diff(ctx, child, below, depth+1, visit)
 		}

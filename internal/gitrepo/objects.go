@@ -265,7 +265,8 @@ func (o *objects) read(ctx context.Context, id ID, kind plumbing.ObjectType) (c 
 			return tooLarge("the object " + id.String())
 		}
 		data, err := io.ReadAll(io.LimitReader(s, s.size))
-		if c = (content{s.kind, data}); err != nil || plumbing.ComputeHash(s.kind, data) != id {
+		c = content{s.kind, data}
+		if err != nil || plumbing.ComputeHash(s.kind, data) != id {
 			return damaged("the object "+id.String(), err)
 		}
 		return nil

@@ -122,7 +122,8 @@ func (w *workTree) withContent(ctx context.Context, f workFile, use func(stream)
 		return err
 	}
 	defer file.Close()
-	if size := file.Stat().Size; !f.text && !f.ident {
+	if !f.text && !f.ident {
+		size := file.Stat().Size
 		r := file.Section(ctx, 0, size)
 		defer r.Close()
 		return use(stream{plumbing.BlobObject, int64(size), r})

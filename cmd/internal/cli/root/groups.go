@@ -38,7 +38,7 @@ var driveTopics = []struct {
 	title    string
 	commands []string
 }{
-	{"Forks", []string{"fork", "diff", "merge", "update"}},
+	{"Forks", []string{"fork", "diff", "merge", "update", "branch"}},
 	{"History", []string{"log", "undo", "redo", "restore"}},
 	{"Snapshots", []string{"snapshot", "snapshots", "rollback"}},
 	{"Drives", []string{"create", "list", "get", "set", "delete", "move"}},
