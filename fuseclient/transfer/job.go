@@ -41,6 +41,7 @@ type Job struct {
 	GlobalIgnore string   // the text of git's core.excludesFile
 	FollowLinks  bool     // copy the targets of symbolic links
 	DataDirs     bool     // also copy and delete the data directories of Agent Drive
+	KeepCommits  bool     // refuse to take a commit off a git branch
 	CacheFile    string   // remembers which files are equal; optional
 	// DeleteIgnored lets Delete remove what Gitignore leaves out, so that the copy is as if it were new.
 	DeleteIgnored bool
@@ -223,6 +224,9 @@ func (j *Job) copyAll(ctx context.Context, origins []origin) error {
 		return pathfs.LinkError(j.Dst, found.target)
 	default:
 		old = &found
+	}
+	if err := j.checkBranches(ctx, origins, dst, found.isDir()); err != nil {
+		return err
 	}
 	switch o := origins[0]; {
 	case len(j.Sources) > 1:

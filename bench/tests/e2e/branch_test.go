@@ -48,4 +48,33 @@ git fsck --strict; cd ..; fails 2 'in a clone' drive branch demo
 # A clone without commits or a known user gets the whole history.
 unset ${!GIT_AUTHOR*} ${!GIT_COMMITTER*}; git init -qb main empty; cd empty; git config user.useConfigOnly true
 refused 4 'is checked out' main; branch created; git fsck --strict; git show $B:d/f`},
+
+	{"commits stay on branches", gitShell + `
+G=$M/guard; git init -q --bare d/bare.git; git push -q d/bare.git main; git init -q d/sub; commit d/sub sub
+refused() { fails 4 "$1" cp -r "${@:2}"; }
+ad cp -r . demo:/guard
+
+# Fast-forwards go both ways.
+commit $G agent; ad cp -r --gitignore demo:/guard .; commit . mine; git gc -q; ad cp -r --delete . demo:/guard
+commit $G theirs; commit . ours; echo edit >>first; before=$(describe .; describe $G)
+for flags in '' --gitignore --delete --dry-run -L; do
+	refused "take the commit $(git rev-parse --short HEAD) off the branch \"main\" in \"$PWD/.git\"" $flags demo:/guard/ .
+	refused 'drive branch*--force' $flags . demo:/guard
+done
+refused main demo:/guard/{first,.git} .; refused main demo:/guard/.git/refs .git/refs; refused main demo:/guard/.git/refs/heads/main .git/refs/heads/
+(cd .git/refs; refused main demo:/guard/.git/refs/heads/main heads/main)
+test "$(describe .; describe $G)" = "$before"
+ad cp -r . demo:/guard2; refused main demo:/guard demo:/guard2; ad drive snapshot demo guarded; refused main demo@guarded:/guard demo:/guard2
+ad cp -r --exclude /.git . demo:/guard; ad cp -r --exclude heads/ . demo:/guard; git -C $G cat-file -e main:theirs
+ad cp -r --force . demo:/guard; git -C $G cat-file -e main:ours
+
+# Packed refs count, and so do the other repositories in the copy.
+git commit -q --amend -m amended; git gc -q; refused main --delete . demo:/guard; ad cp -r --delete --force . demo:/guard
+git commit -q --amend -m again; git gc -q; refused main . demo:/guard; ad cp -r --force . demo:/guard
+git branch merged main~; ad cp -r . demo:/guard; git branch -d merged; ad cp -r --delete . demo:/guard
+git -C $G switch -c side; commit $G side; refused side --delete . demo:/guard; ad cp -r . demo:/guard
+git -C $G switch --detach; commit $G detached; refused 'detached HEAD' . demo:/guard; ad cp -r --delete --force . demo:/guard
+git push -qf $G/d/bare.git main; refused bare.git . demo:/guard; rm -rf d/bare.git; refused bare.git --delete . demo:/guard; rm -rf $G/d/bare.git
+commit $G/d/sub deep; refused d/sub/.git . demo:/guard; echo sub >d/.gitignore; ad cp -r --gitignore --delete . demo:/guard
+ln -s .. d/loop; ln -s . d/self; fails 1 'leads back' cp -rL --exclude sub . demo:/guard`},
 }

@@ -19,7 +19,7 @@ import (
 
 type cpOptions struct {
 	recursive, checksum, delete, dryRun, inheritOwner bool
-	gitignore, dereference, dataDirs                  bool
+	gitignore, dereference, dataDirs, force           bool
 	exclude                                           []string
 }
 
@@ -35,7 +35,8 @@ into DST if that is a directory or ends in a slash.
 Keeps modes, modification times, links and holes. Unchanged files are skipped, except for small files that you name.
 The copy waits through outages. Repeat the command to continue after an interrupt. When it succeeds, the copy is durable.
 Within a drive, and between its forks and snapshots, copies share their data with the source.
-Sockets, named pipes and devices in a directory are left out with a warning, and so are Agent Drive's data directories.`,
+Sockets, named pipes and devices in a directory are left out with a warning, and so are Agent Drive's data directories.
+A copy that would take a commit off a git branch is refused; see ` + "`agentdrive drive branch`.",
 		Args: []cli.Arg{
 			{Name: "SRC", Many: true, Help: "local path, DRIVE:/PATH, DRIVE@SNAPSHOT:/PATH, or - for standard input"},
 			{Name: "DST", Help: "DRIVE:/PATH, local path, or - for standard output; missing directories are created"},
@@ -48,6 +49,7 @@ Sockets, named pipes and devices in a directory are left out with a warning, and
 			cli.Flag{Name: "include-data-dirs", To: cli.BoolVar(&o.dataDirs), NoEnv: true, Help: "also copy or delete Agent Drive's data directories, which hold keys"},
 			cli.Flag{Name: "dereference", Short: "L", To: cli.BoolVar(&o.dereference), NoEnv: true, Help: "copy the files and directories that symbolic links lead to"},
 			cli.Flag{Name: "delete", To: cli.BoolVar(&o.delete), NoEnv: true, Help: "delete from the copied directories what the source lacks"},
+			cli.Flag{Name: "force", To: cli.BoolVar(&o.force), NoEnv: true, Help: "copy even if that takes a commit off a git branch"},
 			dryRunFlag(&o.dryRun),
 			cli.Flag{Name: "inherit-owner", To: cli.BoolVar(&o.inheritOwner), NoEnv: true, Help: "give uploads the owner of their directory or of the old file, as root and API keys do"}),
 		Examples: []cli.Example{
@@ -185,7 +187,7 @@ func (o *cpOptions) copyFiles(ctx context.Context, a *cli.App, in *cli.Input, so
 	}
 	job := &transfer.Job{
 		Recursive: o.recursive, Checksum: o.checksum, Delete: o.delete, DryRun: o.dryRun, Exclude: exclude,
-		Gitignore: o.gitignore, FollowLinks: o.dereference, DataDirs: o.dataDirs,
+		Gitignore: o.gitignore, FollowLinks: o.dereference, DataDirs: o.dataDirs, KeepCommits: !o.force,
 	}
 	if err := copying.Prepare(ctx, a, in, job, sources[0]); err != nil {
 		return err
