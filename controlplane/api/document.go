@@ -109,6 +109,8 @@ func (s *schemas) content(r *Route) map[string]*huma.MediaType {
 		return map[string]*huma.MediaType{"text/html": text}
 	case Text:
 		return map[string]*huma.MediaType{"text/plain": text}
+	case Stream:
+		return map[string]*huma.MediaType{"application/octet-stream": {Schema: &huma.Schema{Type: huma.TypeString, Format: "binary"}}}
 	}
 	return jsonOf(s.reply(r))
 }

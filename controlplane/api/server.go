@@ -130,6 +130,11 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *endpoint, params map[string]string, log *slog.Logger) {
 	start, status := time.Now(), http.StatusOK
 	answer, err := s.answer(w, r, e, params)
+	if _, cut := err.(cutOff); cut {
+		e.metrics.done(status, time.Since(start))
+		log.Warn("the response was cut off", "operation", e.ID, "error", err)
+		panic(http.ErrAbortHandler) // the client must not take a cut response for a whole one
+	}
 	if err != nil {
 		p := problemOf(err)
 		status = p.Status
@@ -138,7 +143,7 @@ func (s *Server) serve(w http.ResponseWriter, r *http.Request, e *endpoint, para
 		status = http.StatusNoContent
 		w.Header().Del("Content-Type")
 		w.WriteHeader(status)
-	} else {
+	} else if _, sent := e.Reply.(Stream); !sent {
 		write(w, status, answer)
 	}
 	took := time.Since(start)
@@ -186,6 +191,9 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, e *endpoint, par
 		if reply, err = l.envelope(listOf(req.Workspace, req.Query), old); err != nil {
 			return nil, err
 		}
+	}
+	if stream, ok := reply.(Stream); ok {
+		return nil, stream.send(w)
 	}
 	if page, ok := reply.(HTML); ok {
 		h.Set("Content-Type", "text/html; charset=utf-8")
