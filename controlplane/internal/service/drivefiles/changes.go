@@ -148,8 +148,15 @@ func (s *Service) uploadFile(ctx context.Context, req *api.Request) (any, error)
 		}
 		return err
 	})
-	if err != nil && req.HTTP.Header.Get("Expect") == "" {
-		_, _ = io.Copy(io.Discard, req.HTTP.Body) // a browser reads no response while it is sending
+	if err != nil {
+		discardBody(req)
 	}
 	return api.NoContent{}, err
+}
+
+// discardBody is for clients that read no response while they are sending, such as browsers.
+func discardBody(req *api.Request) {
+	if req.HTTP.Header.Get("Expect") == "" {
+		_, _ = io.Copy(io.Discard, req.HTTP.Body) // the request's own error matters more
+	}
 }

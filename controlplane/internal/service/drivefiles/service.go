@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/internal/drivetar"
 	"agentdrive/fuseclient"
 	"agentdrive/metaserver/meta"
 )
@@ -46,6 +47,13 @@ func (s *Service) Routes() []api.Route {
 		Method: http.MethodPut, Path: "/drives/{driveName}/content", ID: "UploadDriveFile", Body: api.Bytes{}, Reply: api.NoContent{}, Do: s.uploadFile,
 		Doc:   "Store the raw request body as a file, which appears whole and durable. Missing directories are created.",
 		Query: []api.Param{target, {Name: "replace", Doc: "Replace an existing file; by default that is a conflict", Enum: []string{"true", "false"}}},
+	}, {
+		Method: http.MethodGet, Path: "/drives/{driveName}/archive", ID: "DownloadDriveArchive", Reply: api.Stream(nil), Do: s.downloadArchive,
+		Doc: `Read a directory as a tar stream. The last entry of a complete stream is "./".`, Query: []api.Param{path},
+	}, {
+		Method: http.MethodPut, Path: "/drives/{driveName}/archive", ID: "UploadDriveArchive", Body: api.Bytes{}, Reply: drivetar.Extracted{}, Do: s.uploadArchive,
+		Doc:   "Extract an uncompressed tar stream into a directory. Files of the same names are replaced, and other files stay.",
+		Query: []api.Param{path, {Name: "force", Doc: "Also write into an existing .git; by default that is a conflict", Enum: []string{"true", "false"}}},
 	}, {
 		Method: http.MethodPost, Path: "/drives/{driveName}/rename", ID: "RenameDriveFile", Reply: api.NoContent{}, Do: s.renameFile,
 		Doc: "Rename or move a file or directory.", Query: []api.Param{target, {Name: "to", Doc: "New path, which must not exist, in a directory that does", Required: true}},
