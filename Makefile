@@ -54,8 +54,8 @@ up: ## start the demo cluster in $(DATA), mount it below $(MNT)
 down: ## stop the demo cluster and remove it (KEEP=1 keeps $(DATA))
 	@DATA="$(DATA)" MNT="$(MNT)" scripts/down
 
-lint: ## formatting, vet, staticcheck, modules, generated files, alert rules
-	@scripts/install promtool
+lint: ## formatting, vet, staticcheck, modules, generated files, alert rules, the linters of sdk
+	@scripts/install promtool node npm python3-venv
 	@scripts/check
 
 check: lint ## make lint, and the tests of import rules, compatibility and macOS

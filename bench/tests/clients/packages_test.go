@@ -1,0 +1,108 @@
+package clients
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/testnet"
+)
+
+// TestPackages installs the packages in sdk as their guide says, and runs their own tests and the guide's programs.
+func TestPackages(t *testing.T) {
+	cluster.Need(t, "git")
+	bin, err := cluster.Build(t.TempDir())
+	must(t, err)
+	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
+	images(t, bin, c.Data)
+	c.Up()
+	c.WaitFor("healthy")
+
+	s := packageSite{Cluster: c, clone: t.TempDir()}
+	s.python = pythonWith(t, "testdata/sdk-python")[0]
+	s.modules = filepath.Dir(javascriptWith(t, "testdata/sdk-js")[1]) + "/node_modules"
+	shellIn(t, "../../..", `git ls-files -coz --exclude-standard .gitignore package.json sdk docs/examples/fork-and-merge |
+		tar --null --ignore-failed-read -cT - | tar -xC `+s.clone+"; cd "+s.clone+"; "+commitAll)
+	t.Run("python", s.pythonPackage)
+	t.Run("typescript", s.typescriptPackage)
+}
+
+const commitAll = "git init -qb main; git config user.name a; git config user.email a@example.org; git add .; git commit -qm first"
+
+type packageSite struct {
+	*cluster.Cluster
+	clone   string // a repository with the files of this one that the packages need
+	python  string // has the Python package's dependencies, but not the package
+	modules string // has TypeScript
+}
+
+func install(t *testing.T, dir string, command ...string) {
+	t.Helper()
+	if r := cluster.Exec(t.Context(), dir, installLimit, nil, testnet.Installer(command...)...); r.Code != 0 {
+		t.Fatal(r)
+	}
+}
+
+func (s packageSite) pythonPackage(t *testing.T) {
+	t.Parallel()
+	fromPath, fromGit := t.TempDir(), t.TempDir()
+	for target, source := range map[string]string{
+		fromPath: s.clone + "/sdk/python[deepagents]", fromGit: "agentdrive @ git+file://localhost" + s.clone + "#subdirectory=sdk/python",
+	} {
+		install(t, target, s.python, "-m", "pip", "install", "--no-index", "--no-deps", "--no-build-isolation", "--target", ".", source)
+	}
+	run := func(t *testing.T, dir, installed, script string) string {
+		return runWithEnv(t, s.Cluster, dir, filepath.Dir(s.python), "PYTHONPATH="+installed+"; "+script)
+	}
+	const pytest = "python -m pytest -q -p no:cacheprovider -p no:langsmith_plugin --basetemp $TMPDIR/pytest -k "
+	t.Log(run(t, s.clone+"/sdk/python", fromGit, pytest+"test_long_command --basetemp $TMPDIR/long & "+pytest+"'not test_long_command'; wait $!"))
+	t.Run("example", func(t *testing.T) {
+		checkExample(t, run(t, s.clone+"/docs/examples/fork-and-merge", fromPath, "python main.py"))
+	})
+}
+
+func (s packageSite) typescriptPackage(t *testing.T) {
+	t.Parallel()
+	project := func(source, files string) string {
+		dir := t.TempDir()
+		shellIn(t, dir, `echo '{"type": "module"}' >package.json; cp `+s.clone+files+" .")
+		install(t, dir, "npm", "install", "--prefer-offline", "--no-audit", "--no-fund", source)
+		return dir
+	}
+	compile := "tsc --strict --skipLibCheck --module nodenext --target es2022 --types node --typeRoots " + s.modules + "/@types *.ts; "
+	run := func(t *testing.T, dir, script string) string {
+		return runWithEnv(t, s.Cluster, dir, s.modules+"/.bin", compile+script)
+	}
+	t.Log(run(t, project("git+file://"+s.clone, "/sdk/typescript/test/*"), "node --test --test-concurrency 3 *.test.js"))
+	t.Run("example", func(t *testing.T) {
+		checkExample(t, run(t, project(s.clone+"/sdk/typescript", "/docs/examples/fork-and-merge/main.ts"), "node main.js"))
+	})
+}
+
+func checkExample(t *testing.T, output string) {
+	t.Helper()
+	rest := output
+	for _, want := range []string{
+		"diff --git a/price.txt b/price.txt\n", "-10\n+12\n", "+# Shop\n", "-10\n+8\n", "was not merged: /price.txt\n", "after the undo: 10\n# Shop\n",
+	} {
+		var found bool
+		if _, rest, found = strings.Cut(rest, want); !found {
+			t.Fatalf("want %q in the output:\n%s", want, output)
+		}
+	}
+}
+
+// runWithEnv runs a script with what `agentdrive env` prints, and with further directories in PATH.
+func runWithEnv(t *testing.T, c *cluster.Cluster, dir, path, script string) string {
+	t.Helper()
+	env := []string{
+		"AGENTDRIVE_DATA=" + c.Data, "HOME=" + t.TempDir(), "TMPDIR=" + t.TempDir(), "PATH=" + path + ":" + os.Getenv("PATH"), "PYTHONDONTWRITEBYTECODE=",
+	}
+	r := cluster.Exec(t.Context(), dir, casesLimit, env, "sh", "-ec", `eval "$("$0" env)"; `+script, c.Bin())
+	if r.Code != 0 {
+		t.Fatal(r)
+	}
+	return r.Stdout + r.Stderr
+}

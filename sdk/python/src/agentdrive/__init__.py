@@ -1,0 +1,37 @@
+"""Upload, fork, run, review and merge with Agent Drive. The manual is docs/guide/python-and-typescript.md."""
+
+from ._async import AsyncDrive, AsyncSandbox
+from ._client import Client
+from ._drive import Drive
+from ._errors import (
+    AgentDriveError,
+    APIError,
+    CommandError,
+    ConflictError,
+    MergeConflictError,
+    NotFoundError,
+    UnreachableError,
+)
+from ._results import Change, CommandResult, Conflict, LogEntry, MergeResult, Transfer
+from ._sandbox import Sandbox
+
+__all__ = [
+    "APIError",
+    "AgentDriveError",
+    "AsyncDrive",
+    "AsyncSandbox",
+    "Change",
+    "Client",
+    "CommandError",
+    "CommandResult",
+    "Conflict",
+    "ConflictError",
+    "Drive",
+    "LogEntry",
+    "MergeConflictError",
+    "MergeResult",
+    "NotFoundError",
+    "Sandbox",
+    "Transfer",
+    "UnreachableError",
+]

@@ -1,0 +1,12 @@
+// Upload, fork, run, review and merge with Agent Drive. The manual is docs/guide/python-and-typescript.md.
+
+/// <reference lib="esnext.disposable" preserve="true" />
+
+export { Client } from "./client.js";
+export { Drive } from "./drive.js";
+export type { DiffOptions, LogOptions, MergeOptions, UndoOptions } from "./drive.js";
+export * from "./errors.js";
+export type * from "./results.js";
+export { Sandbox } from "./sandbox.js";
+export type { RunOptions, SandboxOptions } from "./sandbox.js";
+export type { UploadOptions } from "./upload.js";
