@@ -39,7 +39,7 @@ func (f Finding) Warning(mountDir string) string {
 	if f.madeAt == "" {
 		return text + "; create it again"
 	}
-	return fmt.Sprintf("%s, so %s there can change the parent; mount the fork at the parent's path %q, in a sandbox or a mount namespace of its own, or create the %s again",
+	return fmt.Sprintf("%s, so %s there can change the parent; mount the fork at the parent's path %q, in a sandbox or as `agentdrive try` does, or create the %s again",
 		text, f.harm, f.madeAt, f.kind)
 }
 

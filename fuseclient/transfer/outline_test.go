@@ -2,7 +2,10 @@ package transfer
 
 import (
 	"errors"
+	"fmt"
+	"io/fs"
 	"maps"
+	"math/rand/v2"
 	"os"
 	"path/filepath"
 	"slices"
@@ -70,5 +73,60 @@ func TestUnchangedDirectoriesAreNotEntered(t *testing.T) {
 	}
 	if copied, _ := filepath.Glob(to + "/*/f"); !slices.Equal(copied, []string{to + "/b/f", to + "/c/f"}) {
 		t.Errorf("copied %v, want b, which the destination lacks, and c", copied)
+	}
+}
+
+func describeLocal(t *testing.T, root string) (lines []string) {
+	err := fs.WalkDir(os.DirFS(root), ".", func(name string, d fs.DirEntry, err error) error {
+		if err != nil {
+			return err
+		}
+		info, err := d.Info()
+		if err == nil && name != "." {
+			text, _ := os.ReadFile(filepath.Join(root, name)) // empty for a directory
+			lines = append(lines, fmt.Sprint(name, info.Mode(), text))
+		}
+		return err
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return lines
+}
+
+// TestCopyByOutlineMirrorsRandomChanges does not wait between a change and the outline, so times repeat.
+func TestCopyByOutlineMirrorsRandomChanges(t *testing.T) {
+	from, to, random := t.TempDir(), t.TempDir(), rand.New(rand.NewPCG(1, 2))
+	name := func() string {
+		parts := []string{from}
+		for range 1 + random.IntN(3) {
+			parts = append(parts, string(rune('a'+random.IntN(3))))
+		}
+		return filepath.Join(parts...)
+	}
+	changes := []func() error{
+		func() error { return os.MkdirAll(name(), 0o755) },
+		func() error {
+			file := name()
+			return errors.Join(os.WriteFile(file, []byte{byte(random.Int())}, 0o644), os.Chtimes(file, time.Unix(1, 0), time.Unix(1, 0)))
+		},
+		func() error { return os.Rename(name(), name()) },
+		func() error { return os.Remove(name()) },
+		func() error { return os.Chmod(name(), 0o700|fs.FileMode(random.IntN(0o100))) },
+	}
+	var earlier Outline
+	for round := range 60 {
+		for changes[random.IntN(len(changes))]() != nil { // many do not fit the tree
+		}
+		job := &Job{From: Local{}, To: Local{}, Sources: []string{from + "/"}, Dst: to, Recursive: true, Delete: true}
+		job.OnError = func(name string, err error) { t.Error(name, err) }
+		outline, err := job.Outline(t.Context())
+		job.Unchanged, earlier = outline.Common(earlier), outline
+		if err := errors.Join(err, job.Run(t.Context())); err != nil {
+			t.Fatal(err)
+		}
+		if got, want := describeLocal(t, to), describeLocal(t, from); !slices.Equal(got, want) {
+			t.Fatalf("round %d: got %v, want %v", round, got, want)
+		}
 	}
 }

@@ -7,7 +7,6 @@ import (
 	"net/http"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"agentdrive/cmd/internal/admin"
@@ -79,10 +78,7 @@ func HasCluster(dir string) bool {
 // Account returns the account that a command acts for. It is nil if there is none, or if the command has
 // another way to a cluster: scripts have always set BL_API_KEY for the SDKs while they used the cluster key.
 func (in *Input) Account() (*plane.Client, error) {
-	chosen := slices.ContainsFunc(in.Flags, func(f *FlagValue) bool {
-		return slices.Contains([]string{"data", "servers", "proxy", "key", "token-file"}, f.Name) && (f.FromEnv || len(f.Texts) > 0)
-	})
-	if in.DaemonAccount == "" && (chosen || HasCluster(in.Data)) {
+	if in.DaemonAccount == "" && in.selectsCluster() {
 		return nil, nil
 	}
 	return in.UserAccount()
@@ -90,6 +86,9 @@ func (in *Input) Account() (*plane.Client, error) {
 
 // WithDrives is WithCluster for the commands that an account may run too.
 func (a *App) WithDrives(in *Input, f func(Cluster) error) error {
+	if err := in.StartOwnNode(); err != nil {
+		return err
+	}
 	account, err := in.Account()
 	if err != nil {
 		return err

@@ -177,6 +177,8 @@ func (a *App) Explain(in *Input, err error) error {
 		hint = "try again, or tell the operator of " + account.API
 	} else if in.proxy != "" {
 		hint = "check the log of `agentdrive proxy` on the host"
+	} else if in.OwnNode {
+		hint = "start the node with `agentdrive up --detach --data " + in.Data + "`, or check `agentdrive logs`"
 	} else if in.Servers == nil {
 		hint = "start the cluster with `agentdrive up`, or check `agentdrive logs`"
 	}

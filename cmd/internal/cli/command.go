@@ -27,7 +27,11 @@ type Command struct {
 	Examples []Example
 	Hidden   bool
 	Daemon   bool // long-running: serves pprof
-	Run      RunFunc
+	// NewData is for a command that may be the first in a new ./data. It never falls back to the user's own node.
+	NewData bool
+	// RunsCommand ends the flags at the first argument, since the rest is another program's command line.
+	RunsCommand bool
+	Run         RunFunc
 }
 
 // RunFunc runs a command whose flags have been parsed.

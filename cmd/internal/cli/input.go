@@ -23,6 +23,7 @@ type Input struct {
 	JSON      bool
 
 	TimeoutGiven bool
+	OwnNode      bool // Data is that of the user's own node; see ChooseOwnNode
 
 	proxy                               string
 	dataGiven, serversGiven, proxyGiven bool

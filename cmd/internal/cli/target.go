@@ -32,6 +32,9 @@ func Reach(ctx context.Context, in *Input, t *session.Target) (err error) {
 // Route finds the metadata servers, or the proxy or the account that takes their place. A flag
 // overrides the other's environment variable.
 func Route(in *Input, t *session.Target) (err error) {
+	if err := in.StartOwnNode(); err != nil {
+		return err
+	}
 	if t.Account, err = in.Account(); t.Account != nil || err != nil {
 		return err
 	}

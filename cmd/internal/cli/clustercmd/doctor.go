@@ -22,7 +22,7 @@ type doctorOptions struct{ kernel string }
 func doctorCommand(in *cli.Input) *cli.Command {
 	o := new(doctorOptions)
 	return &cli.Command{
-		Name: "doctor", Run: o.runDoctor, Summary: "check that this host meets the requirements",
+		Name: "doctor", Run: o.runDoctor, NewData: true, Summary: "check that this host meets the requirements",
 		Help:  "Checks the kernel, FUSE, disk space and the data directory, and suggests a fix for each problem. Exits with 0 unless a requirement is not met.",
 		Flags: []cli.Flag{in.DataFlag(), planeflags.KernelFlag(&o.kernel)},
 	}

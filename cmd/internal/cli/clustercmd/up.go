@@ -66,7 +66,7 @@ func checkNodes(n int) error {
 func upCommand(in *cli.Input) *cli.Command {
 	o := new(upOptions)
 	return &cli.Command{
-		Name: "up", Run: o.runUp, Daemon: true, Summary: "start a cluster on this machine",
+		Name: "up", Run: o.runUp, Daemon: true, NewData: true, Summary: "start a cluster on this machine",
 		Help: `Starts the cluster in the data directory, creating it on first use, and prints "ready" once it
 is serving. Runs until SIGTERM or Ctrl-C, or in the background with --detach.
 

@@ -38,7 +38,7 @@ func Commands(in *cli.Input) []*cli.Command {
 	}
 	return []*cli.Command{
 		{
-			Name: "csi", Run: o.runCSI, Daemon: true, Summary: "run the CSI driver",
+			Name: "csi", Run: o.runCSI, Daemon: true, NewData: true, Summary: "run the CSI driver",
 			Help: "Serves the identity, controller and node services of the driver " +
 				csi.Name + ". Mounts keep working while it restarts. The Helm chart runs it.",
 			Flags: []cli.Flag{
@@ -54,7 +54,7 @@ func Commands(in *cli.Input) []*cli.Command {
 			Examples: []cli.Example{{Line: "agentdrive csi --endpoint unix:///run/csi.sock"}},
 		},
 		{
-			Name: "node-agent", Run: o.runNodeAgent, Daemon: true, Summary: "mount drives and volumes into the workloads of a Kubernetes node",
+			Name: "node-agent", Run: o.runNodeAgent, Daemon: true, NewData: true, Summary: "mount drives and volumes into the workloads of a Kubernetes node",
 			Help: "Needs the node's PID namespace. Mounts keep working while it restarts. The Helm chart runs it.",
 			Flags: []cli.Flag{
 				{
@@ -67,7 +67,7 @@ func Commands(in *cli.Input) []*cli.Command {
 		},
 		{Name: PodInitName, Hidden: true, Run: RunPodInit, Summary: "serve the API of the pod that this runs in"},
 		{
-			Name: "launcher", Run: runLauncher, Daemon: true, Summary: "start a node's mount daemons on behalf of other containers",
+			Name: "launcher", Run: runLauncher, Daemon: true, NewData: true, Summary: "start a node's mount daemons on behalf of other containers",
 			Help:  "A container's processes end with it. This command gives the daemons of drives and volumes a container that is rarely restarted.",
 			Flags: []cli.Flag{in.DataFlag()},
 		},

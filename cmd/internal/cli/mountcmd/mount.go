@@ -38,7 +38,7 @@ type mountOptions struct {
 	cachedFiles                              int
 	path, metrics, actor                     string
 	readOnly, appendOnly, strict, allowOther bool
-	acl, inotify, foreground                 bool
+	acl, inotify, foreground, checkPaths     bool
 }
 
 // mountConfig reads the mount's description from the command line.
@@ -121,6 +121,7 @@ chunk server answers within 10 s.`,
 			{Name: "foreground", To: cli.BoolVar(&o.foreground), NoEnv: true, Help: "serve in this process until unmounted or SIGTERM"},
 			{Name: "metrics", To: cli.AddressVar(&o.metrics), Value: "HOST:PORT", NoEnv: true, Help: "serve Prometheus metrics at this address"},
 			mountflags.CacheSizeFlag(&o.cacheSize), in.TimeoutFlag("the mount"), in.LogLevelFlag(), in.ReadyFlag(),
+			{Name: "check-paths", To: cli.BoolVar(&o.checkPaths), Default: "true", Hidden: true},
 			{Name: "account", To: cli.StringVar(&in.DaemonAccount), Value: "OWNER", Hidden: true},
 		},
 		Examples: []cli.Example{
@@ -146,7 +147,7 @@ func (o *mountOptions) runMount(ctx context.Context, a *cli.App, in *cli.Input) 
 		case o.foreground:
 			err = mountHere(ctx, a, r, c)
 		default:
-			return mountBehind(ctx, a, in, d, c)
+			return o.mountBehind(ctx, a, in, d, c)
 		}
 	}
 	if err != nil {
@@ -187,7 +188,7 @@ func readOnlyNote(drive string, imposed bool) string {
 }
 
 // mountBehind starts a daemon that serves the mount.
-func mountBehind(ctx context.Context, a *cli.App, in *cli.Input, d cluster.Dir, c session.Target) error {
+func (o *mountOptions) mountBehind(ctx context.Context, a *cli.App, in *cli.Input, d cluster.Dir, c session.Target) error {
 	ctx, cancel := context.WithTimeout(ctx, in.Timeout)
 	defer cancel()
 	args := []string{
@@ -250,7 +251,9 @@ func mountBehind(ctx context.Context, a *cli.App, in *cli.Input, d cluster.Dir, 
 	if st.Already {
 		return a.Result(out, "drive %s is already mounted on %s", c.Drive, c.Dir)
 	}
-	forkwarn.CheckMount(ctx, a, c)
+	if o.checkPaths {
+		forkwarn.CheckMount(ctx, a, c)
+	}
 	return a.Result(out, "drive %s is mounted on %s%s", c.Drive, c.Dir, readOnlyNote(c.Drive, st.ActualMode() != c.Mode))
 }
 

@@ -202,6 +202,7 @@ func (inv *invocation) leaf(c *cli.Command) *cobra.Command {
 	if inv.needs(cmd) {
 		cmd.Long, cmd.Example = description(c), examples(c, "  ")
 		cmd.Flags().SortFlags = false
+		cmd.Flags().SetInterspersed(!c.RunsCommand)
 		for _, f := range slices.Concat(c.Flags, []cli.Flag{inv.input.JSONFlag(), cli.HelpFlag()}) {
 			flags = append(flags, addFlag(cmd, f))
 		}

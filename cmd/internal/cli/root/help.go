@@ -14,9 +14,10 @@ const helpWidth = 88 // columns of wrapped help
 
 const overview = `Agent Drive is a distributed POSIX filesystem for AI-agent sandboxes. Keep a project on a drive, and give each agent a fork of it. Then review the agent's changes, and merge or undo them.
 
-Commands use the local cluster in --data DIR (AGENTDRIVE_DATA, default ./data), or the remote cluster at --servers HOST:PORT,... (AGENTDRIVE_SERVERS). Without either, they use the account of "agentdrive login", or of BL_API_URL and BL_API_KEY.`
+Commands use the local cluster in --data DIR (AGENTDRIVE_DATA, default ./data), or the remote cluster at --servers HOST:PORT,... (AGENTDRIVE_SERVERS). Without either, they use the account of "agentdrive login", or of BL_API_URL and BL_API_KEY, or else the node that "agentdrive try" has started.`
 
-const overviewExample = "  agentdrive up --detach                   # start a cluster on this machine\n" + everydayLoop
+const overviewExample = "  agentdrive try -- npm test               # run a command in a fork of this project\n" +
+	"  agentdrive up --detach                   # start a cluster on this machine\n" + everydayLoop
 
 const everydayLoop = `  agentdrive drive create app
   agentdrive drive set app --history 7d    # record who changes what

@@ -3,6 +3,7 @@ package root
 import (
 	"context"
 
+	"agentdrive/cmd/internal/bindexec"
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cli/kubecmd"
 	"agentdrive/cmd/internal/guestmain"
@@ -22,6 +23,8 @@ func runInternal(ctx context.Context, a *cli.App, args []string) (bool, error) {
 		return true, oci.RunVM(args[1:])
 	case len(args) > 0 && args[0] == keeper.Command:
 		return true, keeper.Run(args[1:], a.KeeperLog()) // it ignores signals, and ends with its daemon
+	case len(args) > 0 && args[0] == bindexec.HelperName:
+		return true, cli.Exited(bindexec.RunHelper(args[1:], a.Stderr))
 	case len(args) == 1 && args[0] == kubecmd.PodInitName:
 		return true, kubecmd.RunPodInit(ctx, a, nil)
 	}

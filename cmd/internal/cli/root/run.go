@@ -39,6 +39,11 @@ func run(ctx context.Context, a *cli.App, args []string) error {
 	}
 	a.JSON = in.JSON
 	a.WarnOfTwoClusters(in)
+	if !c.NewData {
+		if err := in.ChooseOwnNode(false); err != nil {
+			return err
+		}
+	}
 	if c.Daemon {
 		if stop, err := obs.ServeProfiles(); err != nil {
 			a.Note("agentdrive: warning: profiling is unavailable: %v", err)

@@ -20,6 +20,7 @@ import (
 	"agentdrive/cmd/internal/cli/servercmd"
 	"agentdrive/cmd/internal/cli/telemetrycmd"
 	"agentdrive/cmd/internal/cli/tokencmd"
+	"agentdrive/cmd/internal/cli/trycmd"
 	"agentdrive/cmd/internal/cli/volumecmd"
 )
 
@@ -27,6 +28,7 @@ import (
 // makes a subcommand. The flags are bound to in and to new options structs.
 func buildSections(in *cli.Input) []section {
 	return []section{
+		{"Your project", trycmd.Commands(in)},
 		{"Account", accountcmd.Commands(in)},
 		{"Cluster", append(clustercmd.Commands(in), versionCommand())},
 		{"Storage", slices.Concat(drivecmd.Commands(in), tokencmd.Commands(in), volumecmd.Commands(in))},

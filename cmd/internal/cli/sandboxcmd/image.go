@@ -31,7 +31,7 @@ func imageCommands(in *cli.Input) []*cli.Command {
 	o := new(imageOptions)
 	return []*cli.Command{
 		{
-			Name: "image build-base", Run: runImageBuildBase, Summary: "build the base images",
+			Name: "image build-base", Run: runImageBuildBase, NewData: true, Summary: "build the base images",
 			Help: `Builds blaxel/base-image, blaxel/py-app and blaxel/node from Debian packages, so no container
 registry is needed. Node.js 22 comes from conda-forge; if that or PyPI is unavailable, Debian's older one is used.
 With names, builds those images instead; blaxel/nextjs also needs an npm registry. ` +
@@ -40,7 +40,7 @@ With names, builds those images instead; blaxel/nextjs also needs an npm registr
 			Flags: []cli.Flag{in.DataFlag()},
 		},
 		{
-			Name: "image import", Run: runImageImport, Summary: "import an OCI image",
+			Name: "image import", Run: runImageImport, NewData: true, Summary: "import an OCI image",
 			Help: `Accepts an OCI layout, as a directory or tar archive, or the output of "docker save".
 Replaces an image of the same name; running sandboxes keep the old one.`,
 			Args: []cli.Arg{
@@ -50,7 +50,7 @@ Replaces an image of the same name; running sandboxes keep the old one.`,
 			Examples: []cli.Example{{Line: "docker save my-app | gzip >my-app.tar.gz && agentdrive image import my-app my-app.tar.gz"}},
 		},
 		{
-			Name: "image pull", Run: o.runImagePull, Summary: "pull an image from a registry",
+			Name: "image pull", Run: o.runImagePull, NewData: true, Summary: "pull an image from a registry",
 			Help: `Makes the image available to all workspaces. Without --username, uses the credentials saved by
 "docker login" or "buildah login".`,
 			Args: []cli.Arg{{Name: "IMAGE", Help: "[REGISTRY/]NAME[:TAG][@DIGEST]"}},
@@ -62,15 +62,15 @@ Replaces an image of the same name; running sandboxes keep the old one.`,
 			Examples: []cli.Example{{Line: "agentdrive image pull registry.example.org/team/app:v2 --as app --username ci <password.txt"}},
 		},
 		{
-			Name: "image push", Run: runImagePush, Summary: "push an image to a registry",
+			Name: "image push", Run: runImagePush, NewData: true, Summary: "push an image to a registry",
 			Help: `Uses the credentials saved by "docker login" or "buildah login". A Kubernetes cluster takes its
 images from a registry.`,
 			Args: []cli.Arg{{Name: "NAME", Help: "name of the image"}, {Name: "DESTINATION", Help: "REGISTRY/NAME[:TAG]"}}, Flags: []cli.Flag{in.DataFlag()},
 			Examples: []cli.Example{{Line: "agentdrive image push blaxel/base-image registry.example.org/agentdrive/base:1"}},
 		},
-		{Name: "image list", Run: runImageList, Summary: "list images", Flags: []cli.Flag{in.DataFlag()}},
+		{Name: "image list", Run: runImageList, NewData: true, Summary: "list images", Flags: []cli.Flag{in.DataFlag()}},
 		{
-			Name: "image rm", Run: runImageRemove, Summary: "remove an image",
+			Name: "image rm", Run: runImageRemove, NewData: true, Summary: "remove an image",
 			Help: "Its disk space is freed once no sandbox uses it.",
 			Args: []cli.Arg{{Name: "NAME", Help: "name of the image"}}, Flags: []cli.Flag{in.DataFlag()},
 		},

@@ -118,7 +118,7 @@ func inherit(flag, addr string, fd int) (net.Listener, error) {
 func controlplaneCommand(in *cli.Input) *cli.Command {
 	o := new(controlplaneOptions)
 	return &cli.Command{
-		Name: "controlplane", Run: o.runControlplane, Daemon: true, Summary: "run the control plane and this host's sandbox agent",
+		Name: "controlplane", Run: o.runControlplane, Daemon: true, NewData: true, Summary: "run the control plane and this host's sandbox agent",
 		Help: `"agentdrive up" starts this automatically. In a multi-host cluster, run it on the sandbox host
 and pass the metadata servers as --servers. Its state is stored in the cluster, and sandboxes and mounts keep
 running while it restarts.

@@ -20,7 +20,7 @@ type keyOptions struct {
 func keyCommand(in *cli.Input) *cli.Command {
 	o := new(keyOptions)
 	return &cli.Command{
-		Name: "key", Run: o.runKey, Summary: "generate the key file for a new multi-host cluster, or to rotate a key",
+		Name: "key", Run: o.runKey, NewData: true, Summary: "generate the key file for a new multi-host cluster, or to rotate a key",
 		Help: `Copy the file to every server and to the hosts from which you administer the cluster. Keep it
 secret: it grants full access to all data. "agentdrive up" generates its own key.
 

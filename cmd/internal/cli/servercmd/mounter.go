@@ -22,7 +22,7 @@ type mounterOptions struct {
 func mounterCommand(in *cli.Input) *cli.Command {
 	o := new(mounterOptions)
 	return &cli.Command{
-		Name: "mounter", Run: o.runMounter, Daemon: true, Summary: "serve the drives that are mounted in this host's sandboxes",
+		Name: "mounter", Run: o.runMounter, Daemon: true, NewData: true, Summary: "serve the drives that are mounted in this host's sandboxes",
 		Help: `Started automatically when a sandbox mounts a drive, and stopped by "agentdrive down".`,
 		Flags: []cli.Flag{
 			in.DataFlag(), in.ServersFlag(), in.KeyFlag(), mountflags.CacheSizeFlag(&o.cacheSize), mountflags.MemoryFlag(&o.memory),

@@ -30,7 +30,7 @@ type serverOptions struct {
 func metaserverCommand(in *cli.Input) *cli.Command {
 	o := new(serverOptions)
 	return &cli.Command{
-		Name: "metaserver", Run: o.runMetaserver, Daemon: true, Summary: "run a metadata server",
+		Name: "metaserver", Run: o.runMetaserver, Daemon: true, NewData: true, Summary: "run a metadata server",
 		Help: `Runs until SIGTERM. Give every metadata server the same --peers list, including itself; the list
 forms the cluster on first start. Three servers tolerate one failure, and five tolerate two. To add a server to
 a running cluster, start it with --join, a new --id and an empty directory; it votes once it has caught up.
@@ -97,7 +97,7 @@ func isUnlisted(list string, id uint32) bool {
 func chunkserverCommand(in *cli.Input) *cli.Command {
 	o := new(serverOptions)
 	return &cli.Command{
-		Name: "chunkserver", Run: o.runChunkserver, Daemon: true, Summary: "run a chunk server",
+		Name: "chunkserver", Run: o.runChunkserver, Daemon: true, NewData: true, Summary: "run a chunk server",
 		Help: "Joins the cluster of the metadata servers in --peers and runs until SIGTERM. " +
 			"A new server receives its share of the existing blocks. The copies of a block are spread over zones, then racks, then hosts.",
 		Flags: append([]cli.Flag{
