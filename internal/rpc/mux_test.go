@@ -338,20 +338,22 @@ func TestMuxNotAccepted(t *testing.T) {
 
 // TestMuxDialSlow: the answer is awaited no longer than the timeout.
 func TestMuxDialSlow(t *testing.T) {
-	n := memnet.New()
-	a := startMux(t, n, 1, nil)
-	lis, err := n.Host("deaf").Listen("deaf:1")
-	if err != nil {
-		t.Fatal(err)
-	}
-	defer lis.Close()
-	if _, err := a.Raft(0).Dial("deaf:1", 10*time.Millisecond); !errs.Is(err, errs.Timeout) || !strings.Contains(err.Error(), "deaf:1") {
-		t.Errorf("Dial of a peer that does not answer: %v", err)
-	}
-	n.Partition("m1", "m2")
-	if _, err := a.Raft(1).Dial("m2:7000", 10*time.Millisecond); !errs.Is(err, errs.Timeout) {
-		t.Errorf("Dial over a partition: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		n := memnet.New()
+		a := startMux(t, n, 1, nil)
+		lis, err := n.Host("deaf").Listen("deaf:1")
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer lis.Close()
+		if _, err := a.Raft(0).Dial("deaf:1", 10*time.Millisecond); !errs.Is(err, errs.Timeout) || !strings.Contains(err.Error(), "deaf:1") {
+			t.Errorf("Dial of a peer that does not answer: %v", err)
+		}
+		n.Partition("m1", "m2")
+		if _, err := a.Raft(1).Dial("m2:7000", 10*time.Millisecond); !errs.Is(err, errs.Timeout) {
+			t.Errorf("Dial over a partition: %v", err)
+		}
+	})
 }
 
 func TestMuxConfig(t *testing.T) {

@@ -123,14 +123,14 @@ func (r *raftLayer) hello(conn net.Conn, addr string, deadline time.Time) error 
 		return errs.E("rpc.raft.dial", errs.Unavailable, addr, err)
 	}
 	p := Preamble{Group: r.group, Cluster: r.mux.cfg.Cluster, Sender: r.mux.cfg.Server, Incarnation: r.mux.Incarnation()}
-	if _, err := conn.Write(AppendPreamble(nil, p)); err != nil {
-		return errs.E("rpc.raft.dial", errs.Unavailable, addr, err)
-	}
 	var answer [1]byte
-	if _, err := io.ReadFull(conn, answer[:]); err != nil {
-		if errors.Is(err, os.ErrDeadlineExceeded) {
-			return errs.E("rpc.raft.dial", errs.Timeout, addr+" did not answer the preamble in time", err)
-		}
+	_, err := conn.Write(AppendPreamble(nil, p))
+	if err == nil {
+		_, err = io.ReadFull(conn, answer[:])
+	}
+	if errors.Is(err, os.ErrDeadlineExceeded) {
+		return errs.E("rpc.raft.dial", errs.Timeout, addr+" did not answer the preamble in time", err)
+	} else if err != nil {
 		return errs.E("rpc.raft.dial", errs.Unavailable, addr+" did not answer the preamble", err)
 	}
 	if err := answerError(answer[0], addr, p); err != nil {

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"agentdrive/internal/daemon/procfs"
+	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/need"
 )
 
@@ -41,7 +42,7 @@ func TestEverywhere(t *testing.T) {
 	found := map[string]procfs.Placed{}
 	err = e.Each(func(space, id uint64) {
 		m, err := e.Stat(space, id)
-		if err != nil {
+		if err != nil && !errs.Is(err, errs.NotExist) { // other programs unmount meanwhile
 			t.Errorf("mount %d of %d: %v", id, space, err)
 		}
 		found[m.Dir] = m
