@@ -11,6 +11,7 @@ import (
 	"encoding/json"
 	"net/http"
 	"net/url"
+	"time"
 
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/kernel"
@@ -111,6 +112,11 @@ type Request struct {
 
 	sent   json.RawMessage
 	writer http.ResponseWriter
+}
+
+// SetWriteDeadline makes writes of the answer fail from a time on.
+func (r *Request) SetWriteDeadline(t time.Time) {
+	_ = http.NewResponseController(r.writer).SetWriteDeadline(t) // only test recorders lack deadlines
 }
 
 // List is a part of a list, ready to be answered.

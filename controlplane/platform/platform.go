@@ -226,6 +226,9 @@ func (p *Platform) newDrives(records kernel.Records) *drive.Service {
 	if servers, ok := p.Drives.(drive.Servers); ok {
 		s.Meta, s.DeletedParents = servers.Client, kernel.NewCollection[drive.Stored, drive.State](records, "deleted-drive")
 	}
+	if p.Console != nil {
+		s.Link = p.Console.Link
+	}
 	return s
 }
 

@@ -2,7 +2,9 @@ package transfer
 
 import (
 	"context"
+	"fmt"
 	"io"
+	"net/url"
 	"path"
 
 	"agentdrive/internal/errs"
@@ -10,9 +12,16 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// GitFS returns a Filesystem in the form that package gitrepo reads.
-func GitFS(fs Filesystem) gitrepo.FS { return gitFS{fs} }
+// ExportGit exports the repository of a working tree on the drive. Unless it fails, the caller closes the result.
+func (d Drive) ExportGit(ctx context.Context, req gitrepo.Request) (*gitrepo.Export, error) {
+	x, err := gitrepo.NewExport(ctx, gitFS{d}, req)
+	if err == nil {
+		x.Source = fmt.Sprintf("%d:%s", d.Client.DriveID(), url.PathEscape(req.Dir))
+	}
+	return x, err
+}
 
+// gitFS is a Filesystem in the form that package gitrepo reads.
 type gitFS struct{ fs Filesystem }
 
 func (e entry) forGit() gitrepo.Entry {

@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// MaxHave is the greatest length of Request.Have.
+	// MaxHave is the number of objects that a client puts into Request.Have at most.
 	MaxHave = 20_000
 	// fewCommits is the number of new commits above which the older history of the receiver is worth reading.
 	fewCommits  = 64
@@ -39,6 +39,7 @@ type Request struct {
 
 // Summary describes an export.
 type Summary struct {
+	Source  string   `json:"source"`  // one word that identifies the FS and the directory; the caller sets it
 	Head    string   `json:"head"`    // the commit of HEAD; empty before the first commit
 	Tree    string   `json:"tree"`    // the working tree, without ignored files
 	Objects int      `json:"objects"` // in the pack

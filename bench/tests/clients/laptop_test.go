@@ -220,6 +220,7 @@ agentdrive drive create app; agentdrive cp -r . app:/repo; agentdrive drive set 
 		l.refused("", 6, "needs the cluster key", "status", "token create app", "drive set app --max-bytes 1G", "drive move app --group 1", "volume list", "logs", "image list")
 	})
 
+	checkBranches(t, l, env["BL_API_URL"], reader, writer, stranger)
 	l.want("agentdrive drive list | grep ^app-agent", " changed")
 	l.want("agentdrive drive merge app-agent; agentdrive cat app:/repo/src/main", "removed 1 2 3 4")
 	l.want("agentdrive drive list --json | tr -d ' '", `"fork_state":"merged"`)

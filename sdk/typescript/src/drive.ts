@@ -2,6 +2,7 @@
 
 import { realpath } from "node:fs/promises";
 import { text } from "node:stream/consumers";
+import { type Branch, type BranchOptions, BranchUpdate } from "./branch.js";
 import { Client } from "./client.js";
 import { download } from "./download.js";
 import { ConflictError, NotFoundError } from "./errors.js";
@@ -146,6 +147,11 @@ export class Drive extends Resource {
   /** Applies a fork's changes to its parent. Throws MergeConflictError unless `prefer` decides. */
   merge({ gitPrograms = false, ...options }: MergeOptions = {}): Promise<MergeResult> {
     return this.#apply("merge", { ...options, excludeGitPrograms: !gitPrograms });
+  }
+
+  /** Creates or advances a branch of a local clone, with the drive's commits and its uncommitted work. */
+  branch(repository = ".", { name = `agentdrive/${this.name}`, path }: BranchOptions = {}): Promise<Branch> {
+    return new BranchUpdate(repository, name, this.name).run(this.client, `${this.url}/git-export`, path);
   }
 
   /** Takes back the merges of a fork, or the changes of an author or a `via` in the log. Other work stays. */

@@ -28,6 +28,9 @@ export class MergeConflictError extends ConflictError {
   }
 }
 
+/** A git branch was not made or moved. */
+export class BranchError extends AgentDriveError {}
+
 /** A command has failed, or was killed after its timeout. */
 export class CommandError extends AgentDriveError {
   constructor(command: string, readonly result: CommandResult) {

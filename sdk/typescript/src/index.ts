@@ -2,6 +2,7 @@
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
+export type { Branch, BranchOptions } from "./branch.js";
 export { Client } from "./client.js";
 export { Drive } from "./drive.js";
 export type { DiffOptions, LogOptions, MergeOptions, UndoOptions } from "./drive.js";

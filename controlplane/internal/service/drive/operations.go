@@ -24,7 +24,7 @@ var (
 	toUndo          = toWrite("/") // it follows files that others have moved, also out of a subtree
 )
 
-// toRead is for logs, diffs, locks, feeds and versions of files.
+// toRead is for logs, diffs, locks, feeds, exports to git and versions of files.
 func toRead(path string) access  { return access{path: path, mode: meta.ReadOnly, files: true} }
 func toWrite(path string) access { return access{path: path, mode: meta.ReadWrite, files: true} }
 

@@ -12,6 +12,7 @@ import (
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/region"
+	"agentdrive/fuseclient"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/keylock"
 	"agentdrive/metaserver/meta"
@@ -38,7 +39,8 @@ type Service struct {
 	// keeps the records of deleted drives for forks that had not inherited from them yet.
 	Meta           *metaclient.Client
 	DeletedParents *kernel.Collection[Stored, State]
-	S3             *S3 // nil if there is no endpoint
+	S3             *S3              // nil if there is no endpoint
+	Link           *fuseclient.Link // reads files for exports to git; nil turns them off
 	// PruneOnGrant is for hosts that revoke the tokens of every workload that ends.
 	PruneOnGrant bool
 

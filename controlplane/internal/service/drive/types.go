@@ -71,7 +71,7 @@ func (s *Service) Routes() []api.Route {
 	if s.Meta == nil {
 		return s.driveRoutes()
 	}
-	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes(), s.historyRoutes(), s.lockRoutes(), s.settingRoutes())
+	return slices.Concat(s.driveRoutes(), s.snapshotRoutes(), s.forkRoutes(), s.diffRoutes(), s.historyRoutes(), s.lockRoutes(), s.settingRoutes(), s.gitRoutes())
 }
 
 func (s *Service) driveRoutes() []api.Route {

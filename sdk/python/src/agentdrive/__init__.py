@@ -1,11 +1,13 @@
 """Upload, fork, run, review and merge with Agent Drive. The manual is docs/guide/python-and-typescript.md."""
 
 from ._async import AsyncDrive, AsyncSandbox
+from ._branch import Branch
 from ._client import Client
 from ._drive import Drive
 from ._errors import (
     AgentDriveError,
     APIError,
+    BranchError,
     CommandError,
     ConflictError,
     MergeConflictError,
@@ -20,6 +22,8 @@ __all__ = [
     "AgentDriveError",
     "AsyncDrive",
     "AsyncSandbox",
+    "Branch",
+    "BranchError",
     "Change",
     "Client",
     "CommandError",

@@ -98,5 +98,6 @@ class AsyncDrive(_Async[Drive]):
     diff = _threaded(Drive.diff)
     patch = _threaded(Drive.patch)
     merge = _threaded(Drive.merge)
+    branch = _threaded(Drive.branch)
     undo = _threaded(Drive.undo)
     log = _threaded(Drive.log)

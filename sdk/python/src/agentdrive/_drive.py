@@ -7,6 +7,7 @@ from itertools import islice
 from pathlib import Path
 from typing import Literal, Protocol, Self
 
+from ._branch import Branch, BranchUpdate
 from ._client import Client, Query
 from ._download import extract
 from ._errors import ConflictError, NotFoundError
@@ -163,6 +164,16 @@ class Drive(Resource):
             "dryRun": dry_run,
         }
         return MergeResult.parse(self.client.call("POST", f"{self._url}/merge", body=body))
+
+    def branch(
+        self, repository: str | os.PathLike[str] = ".", name: str | None = None, *, path: str | None = None
+    ) -> Branch:
+        """Creates or advances a branch of a local clone, with the drive's commits and its uncommitted work.
+
+        The default name is agentdrive/ and the drive's name. `path` is the repository's directory on the drive.
+        """
+        update = BranchUpdate(Path(repository), name or f"agentdrive/{self.name}", self.name)
+        return update.run(self.client, f"{self._url}/git-export", path)
 
     def undo(
         self,

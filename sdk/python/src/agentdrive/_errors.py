@@ -35,6 +35,10 @@ class MergeConflictError(ConflictError):
         self.conflicts = conflicts
 
 
+class BranchError(AgentDriveError):
+    """A git branch was not made or moved."""
+
+
 class CommandError(AgentDriveError):
     """A command has failed, or was killed after its timeout."""
 

@@ -6,7 +6,6 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"net/url"
 	"path"
 	"slices"
 	"strconv"
@@ -73,11 +72,11 @@ func Update(ctx context.Context, a *cli.App, in *cli.Input, r Request) (Result, 
 	if err := u.inspect(ctx); err != nil {
 		return Result{}, err
 	}
-	source, found, err := u.fetch(ctx, a, in)
+	found, err := u.fetch(ctx, a, in)
 	if err != nil {
 		return Result{}, err
 	}
-	result, err := u.advance(ctx, source, found)
+	result, err := u.advance(ctx, found)
 	result.Branch, result.LeftOut = r.Branch, found.LeftOut
 	return result, err
 }
@@ -119,37 +118,35 @@ func (u *update) inspect(ctx context.Context) error {
 }
 
 // fetch stores the objects that the clone lacks.
-func (u *update) fetch(ctx context.Context, a *cli.App, in *cli.Input) (source string, found gitrepo.Summary, _ error) {
+func (u *update) fetch(ctx context.Context, a *cli.App, in *cli.Input) (found gitrepo.Summary, _ error) {
 	c, dir, err := drivepath.Resolve(ctx, a, in, u.Drive, meta.ReadOnly)
 	if err != nil {
-		return "", found, err
+		return found, err
 	}
 	c.Dir, c.NeedsData = "(branch)", true
 	req := gitrepo.Request{Dir: path.Clean(dir)}
 	if req.Have, err = u.have(ctx, u.last); err != nil {
-		return "", found, err
+		return found, err
 	}
 	if req.Exclude, err = copying.GlobalGitIgnore(ctx, a, in, u.dir); err != nil {
-		return "", found, err
+		return found, err
 	}
 	err = drivepath.WithDrive(ctx, a, in, c, func(d transfer.Drive) error {
-		source = fmt.Sprintf("%d:%s", d.Client.DriveID(), url.PathEscape(req.Dir))
-		if u.tip != "" && source != u.last.source {
-			return u.refuse(errs.Exist, "was made for another drive or directory", "delete or rename it, or ")
-		}
-		x, err := gitrepo.NewExport(ctx, transfer.GitFS(d), req)
+		x, err := d.ExportGit(ctx, req)
 		if err != nil {
 			return err
 		}
 		defer x.Close()
-		found = x.Summary
+		if found = x.Summary; u.tip != "" && found.Source != u.last.source {
+			return u.refuse(errs.Exist, "was made for another drive or directory", "delete or rename it, or ")
+		}
 		return u.receive(ctx, x)
 	})
-	return source, found, err
+	return found, err
 }
 
-func (u *update) advance(ctx context.Context, source string, found gitrepo.Summary) (r Result, err error) {
-	next := record{source: source, head: cmp.Or(found.Head, noCommit)}
+func (u *update) advance(ctx context.Context, found gitrepo.Summary) (r Result, err error) {
+	next := record{source: found.Source, head: cmp.Or(found.Head, noCommit)}
 	if next.commit, err = u.commitOf(ctx, found); err != nil {
 		return r, err
 	}
