@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/binary"
 	"errors"
+	"fmt"
 	"io"
 	"path"
 	"strings"
@@ -73,7 +74,12 @@ func (o *objects) close() {
 }
 
 // with calls use for an object, or fails with errNoObject.
-func (o *objects) with(ctx context.Context, id ID, use func(stream) error) error {
+func (o *objects) with(ctx context.Context, id ID, use func(stream) error) (err error) {
+	defer func() { // on a goroutine of ours, a panic of a decoder would end a whole server
+		if p := recover(); p != nil {
+			err = damaged("the object "+id.String(), fmt.Errorf("%v", p))
+		}
+	}()
 	if err := ctx.Err(); err != nil {
 		return err
 	} else if id.IsZero() {

@@ -12,8 +12,9 @@ import (
 func checkBranches(t *testing.T, l laptop, api string, reader, writer, stranger testAccount) {
 	l.want(reader.exports()+"cd project; agentdrive drive branch app-agent:/repo; git show agentdrive/app-agent:src/main", "1 new commit 1 2 3 4")
 	l.refused(writer.exports()+"cd project; ", 6, "/repo/src", "drive branch app-agent:/repo other")
+	l.want("agentdrive drive snapshot app-agent earlier", "earlier")
 	l.want(`mkdir outside; echo 'gitdir: ../../.git' >outside/.git; agentdrive cp -r outside app-agent:/repo/src/outside`, "copied")
-	defer l.want("agentdrive rm -r app-agent:/repo/src/outside", "")
+	defer l.want("agentdrive rm -r app-agent:/repo/src/outside; agentdrive drive delete app-agent@earlier", "")
 	head := strings.TrimSpace(l.run("git -C project rev-parse HEAD").Stdout)
 	for _, c := range []struct {
 		testAccount
@@ -24,6 +25,7 @@ func checkBranches(t *testing.T, l laptop, api string, reader, writer, stranger 
 		{reader, "app-agent", `{"path":"/repo"}`, 200, "\nPACK"},
 		{reader, "app@first", `{"path":"/repo","have":["` + head + `"]}`, 200, `"objects":0`},
 		{reader, "app-agent", `{"path":"/repo/src/outside"}`, 200, head},
+		{reader, "app-agent@earlier", `{"path":"/repo/src/outside"}`, 404, "no git repository"},
 		{reader, "app", `{"path":"/repo/notes"}`, 404, "no git repository"},
 		{reader, "app", `{"path":"/repo","have":["main"]}`, 400, "SHA-1"},
 		{reader, "app@missing", `{"path":"/repo"}`, 404, "missing"},

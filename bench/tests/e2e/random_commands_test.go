@@ -18,6 +18,7 @@ var randomActions = []randomAction{
 	{"merge and update", (*randomRun).mergeFork},
 	{"resolve a conflict", (*randomRun).resolveConflict},
 	{"copy between relatives", (*randomRun).copyBetweenRelatives},
+	{"make a git branch", (*randomRun).branchFork},
 	{"go on in a fork", (*randomRun).switchToFork},
 	{"move", (*randomRun).moveDrive},
 	{"back up", (*randomRun).backUp},

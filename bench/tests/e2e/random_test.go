@@ -24,7 +24,7 @@ import (
 //	interruptions  random_programs_test.go  commands that strike while an upload or a database is at work
 
 func TestRandomWork(t *testing.T) {
-	cluster.Need(t, "sqlite3")
+	cluster.Need(t, "sqlite3", "git")
 	newRandomRun(t, cluster.New(t, randomCluster()), 3).run(randomActions, 1)
 }
 

@@ -54,7 +54,11 @@ func (s *Service) exportGit(ctx context.Context, req *api.Request, turns chan st
 	if err := s.confine(ctx, req, r, toRead, &subtree, &dir); err != nil {
 		return nil, err
 	}
-	token, err := IssueAs(s.Tokens, req.Principal, s.info(r), string(subtree), meta.ReadOnly, "git-export")
+	d, err := s.Cluster.Find(ctx, version) // a snapshot has its own ID, and the token decides what the session shows
+	if err != nil {
+		return nil, err
+	}
+	token, err := IssueAs(s.Tokens, req.Principal, d, string(subtree), meta.ReadOnly, "git-export")
 	if err != nil {
 		return nil, err
 	}
