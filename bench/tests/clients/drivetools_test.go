@@ -119,9 +119,12 @@ func driveTools(t *testing.T, c *cluster.Cluster) {
 	request(key.APIKey, "GET", "/content?path=/sub/f", "200 OK")
 	request(key.APIKey, "PUT", "/content?path=/sub/new", "204")
 	request(key.APIKey, "GET", "/content?path=/sub/up/secret", "400")
+	request(key.APIKey, "GET", "/archive?path=/sub", "200 OK")
+	request(key.APIKey, "GET", "/archive?path=/sub/up", "400")
 	for _, refused := range []string{
 		"GET /content?path=/secret", "GET /content?path=/sub/../secret", "GET /files?path=/subway", "PUT /content?path=/new", "DELETE /files?path=/secret",
 		"DELETE /folders?path=/sub", "POST /folders?path=/subway", "PUT /content?path=/other/new", "POST /rename?path=/secret&to=/sub/mine", "POST /rename?path=/sub/f&to=/f", "GET /diff?from=tools-try",
+		"GET /archive", "GET /archive?path=/sub/..", "PUT /archive", "PUT /archive?path=/subway",
 	} {
 		method, path, _ := strings.Cut(refused, " ")
 		request(key.APIKey, method, path, "403")
@@ -130,6 +133,7 @@ func driveTools(t *testing.T, c *cluster.Cluster) {
 	remote.want("read", `{"path":"/secret"}`, "hidden")
 	remote.want("delete", `{"path":"/secret"}`, "error: permission denied")
 	request(key.APIKey, "DELETE", "/files?path=/secret", "403")
+	request(key.APIKey, "PUT", "/archive", "403")
 	permit("")
 	request(key.APIKey, "POST", "/mcp", "403")
 	request(key.APIKey, "GET", "/files", "403")

@@ -61,6 +61,39 @@ func (s packageSite) pythonPackage(t *testing.T) {
 	t.Run("example", func(t *testing.T) {
 		checkExample(t, run(t, s.clone+"/docs/examples/fork-and-merge", fromPath, "python main.py"))
 	})
+	t.Run("three-attempts", func(t *testing.T) {
+		guide, err := os.ReadFile("../../../docs/guide/python-and-typescript.md")
+		must(t, err)
+		_, program, _ := strings.Cut(string(guide), "```python\n")
+		program, _, _ = strings.Cut(program, "```")
+		if lines := strings.Count(program, "\n"); lines > 15 {
+			t.Errorf("the program has %d lines", lines)
+		}
+		project := s.projectWithPackages(t)
+		must(t, os.WriteFile(project+"/../attempts.py", []byte(program), 0o644))
+		// The broken edit is the smallest, so it wins if the tests import anything but the fork's file.
+		run(t, project, fromPath, `python ../attempts.py 'sed -i s/10/9/ src/shop.py' 'sed -i s/10/12/ src/shop.py' 'sed -i s/10/12/ src/shop.py; seq 9 >notes'`)
+		const check = "cat src/shop.py; git status --short; git ls-files; .venv/bin/python -m pytest -q >/dev/null"
+		if got := strings.Join(strings.Fields(shellIn(t, project, check)), " "); got != "PRICE = 12 .gitignore package.json src/shop.py test_shop.py" {
+			t.Errorf("after the merge: %s", got)
+		}
+	})
+}
+
+// projectWithPackages returns a repository whose Python environment has an editable install, and an interpreter that no sandbox has.
+func (s packageSite) projectWithPackages(t *testing.T) string {
+	dir := t.TempDir()
+	shellIn(t, dir, `mkdir -p shop/src shop/node_modules; ln -s "$(realpath `+s.python+`)" python3; cd shop
+		../python3 -m venv --without-pip .venv; ln -sf "$PWD/../python3" .venv/bin/python3
+		packages=$(echo .venv/lib/*/site-packages); echo "$PWD/src" >$packages/shop.pth
+		for name in pytest _pytest pluggy iniconfig packaging pygments py.py; do cp -r `+filepath.Dir(s.python)+`/../lib/*/site-packages/$name $packages; done
+		cp -r `+s.modules+`/typescript node_modules; mkdir node_modules/.bin; ln -s ../typescript/bin/tsc node_modules/.bin
+		echo '{"scripts": {"test": "tsc --version"}}' >package.json
+		echo 'PRICE = 10' >src/shop.py
+		printf 'import shop\ndef test_price(): assert shop.PRICE >= 10\n' >test_shop.py
+		printf '.venv\nnode_modules\n__pycache__\n' >.gitignore
+		`+commitAll)
+	return dir + "/shop"
 }
 
 func (s packageSite) typescriptPackage(t *testing.T) {

@@ -4,7 +4,7 @@ from pathlib import Path
 import pytest
 from conftest import exists
 
-from agentdrive import AsyncDrive, AsyncSandbox, CommandError, Drive, MergeConflictError, NotFoundError, Sandbox
+from agentdrive import AsyncDrive, AsyncSandbox, Client, CommandError, Drive, MergeConflictError, NotFoundError, Sandbox
 
 
 def test_review_merge_and_undo(drive: Drive, repository: Path) -> None:
@@ -79,6 +79,21 @@ def test_async_form(repository: Path) -> None:
         return fork.name
 
     assert not exists("drives", asyncio.run(main()))
+
+
+def test_a_failed_attempt_ends_the_others() -> None:
+    async def main() -> None:
+        async def attempt(command: str) -> None:
+            await (await project.fork()).run(command)
+
+        async with await AsyncDrive.temporary("python-gather") as project:
+            await asyncio.gather(*map(attempt, ["false", *["sleep 600"] * 4]))
+
+    with pytest.raises(CommandError):
+        asyncio.run(main())
+    client = Client.from_environment()
+    with client.stream("GET", f"{client.url}/drives") as drives:
+        assert b"python-gather" not in drives.read()
 
 
 def test_long_command(drive: Drive) -> None:

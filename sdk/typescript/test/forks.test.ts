@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { describe, test } from "node:test";
-import { CommandError, Drive, NotFoundError } from "agentdrive";
+import { AgentDriveError, CommandError, Drive, NotFoundError } from "agentdrive";
 import { exists, repository } from "./helpers.js";
 
 describe("forks", { concurrency: true }, () => {
@@ -40,6 +40,14 @@ describe("forks", { concurrency: true }, () => {
     const result = await sandbox.run('pwd; echo "$WORD" >&2; exit 3', { cwd: "a dir", env: { WORD: "it's" }, check: false });
     assert.deepEqual([result.exitCode, result.stdout, result.stderr], [3, "/srv/app/a dir\n", "it's\n"]);
     await assert.rejects(sandbox.run("sleep 600", { timeout: 0.5 }), /killed after its timeout/);
+  });
+
+  test("closing ends a running command", async () => {
+    await using drive = await Drive.temporary();
+    const sandbox = await drive.sandbox(), running = assert.rejects(sandbox.run("touch /tmp/up; sleep 600"), AgentDriveError);
+    await sandbox.run("until test -e /tmp/up; do sleep 0.1; done");
+    await drive.close();
+    await running;
   });
 
   test("clean-up after an exception", async () => {

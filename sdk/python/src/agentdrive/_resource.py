@@ -2,6 +2,7 @@
 
 import re
 import secrets
+import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
 from typing import Self
@@ -32,6 +33,7 @@ class Resource:
         self._temporary = False
         self._owner: Resource | None = None
         self._owned: list[Resource] = []
+        self._changing = threading.RLock()  # gather fails, and so closes, while other creations are under way
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self.name}>"
@@ -44,7 +46,7 @@ class Resource:
 
     def close(self) -> None:
         """Deletes what is temporary. It goes on after an error, and can be repeated."""
-        with ExitStack() as steps:
+        with self._changing, ExitStack() as steps:
             steps.callback(self._delete_if_temporary)
             for resource in list(self._owned):
                 steps.callback(resource.close)
@@ -56,18 +58,19 @@ class Resource:
             self.client.call("DELETE", self._url)
         self._temporary = False
         if self._owner and not self._owned:
-            with suppress(ValueError):  # another thread has closed it too
-                self._owner._owned.remove(self)
+            self._owner._owned.remove(self)
+            self._owner = None
 
     @contextmanager
     def _creating(self, owner: "Resource | None") -> Iterator[None]:
         """Surrounds the creation of a temporary resource. Even a failed request may have created it."""
-        self._temporary, self._owner = True, owner
-        if owner:
-            owner._owned.append(self)
-        try:
-            yield
-        except BaseException:
-            with suppress(AgentDriveError):  # the first error matters more
-                self.close()
-            raise
+        with self._changing:
+            self._temporary, self._owner = True, owner
+            if owner:
+                owner._owned.append(self)
+            try:
+                yield
+            except BaseException:
+                with suppress(AgentDriveError):  # the first error matters more
+                    self.close()
+                raise
