@@ -86,7 +86,7 @@ func (s packageSite) projectWithPackages(t *testing.T) string {
 	shellIn(t, dir, `mkdir -p shop/src shop/node_modules; ln -s "$(realpath `+s.python+`)" python3; cd shop
 		../python3 -m venv --without-pip .venv; ln -sf "$PWD/../python3" .venv/bin/python3
 		packages=$(echo .venv/lib/*/site-packages); echo "$PWD/src" >$packages/shop.pth
-		for name in pytest _pytest pluggy iniconfig packaging pygments py.py; do cp -r `+filepath.Dir(s.python)+`/../lib/*/site-packages/$name $packages; done
+		for name in pytest _pytest 'pluggy*' iniconfig packaging pygments py.py; do cp -r `+filepath.Dir(s.python)+`/../lib/*/site-packages/$name $packages; done
 		cp -r `+s.modules+`/typescript node_modules; mkdir node_modules/.bin; ln -s ../typescript/bin/tsc node_modules/.bin
 		echo '{"scripts": {"test": "tsc --version"}}' >package.json
 		echo 'PRICE = 10' >src/shop.py
