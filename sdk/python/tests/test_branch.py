@@ -23,7 +23,8 @@ def test_branch(drive: Drive, repository: Path, tmp_path: Path) -> None:
         assert shell(repository, "git for-each-ref") == before
 
     work("echo 12 >price; git commit -qam two; head -c 3000000 /dev/urandom >new; echo >built; git init -q nested")
-    branch = fork.branch(repository / "sub")
+    with pytest.warns(UserWarning, match="lacks the nested repository"):
+        branch = fork.branch(repository / "sub")
     name = f"agentdrive/{fork.name}"
     assert (branch.name, branch.commits, branch.left_out) == (name, 2, ['the nested repository "/nested"'])
     assert (

@@ -98,6 +98,8 @@ export class BranchUpdate extends Clone {
       const record = `agentdrive: ${found.source} ${commit} ${found.head || noCommit}`;
       await this.git(["update-ref", "--no-deref", "--create-reflog", "-m", record, this.#ref, tip, old]);
     }
+    // The end of an `await using` scope is about to delete the only copy.
+    for (const what of found.leftOut) process.emitWarning(`the branch ${this.name} lacks ${what}`);
     return { name: this.name, commit: tip, moved: tip !== old, commits, leftOut: found.leftOut };
   }
 

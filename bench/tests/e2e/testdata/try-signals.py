@@ -22,11 +22,11 @@ print("done", flush=True)
 
 def check_each_signal_arrives_once() -> None:
     for send, name in (
-        (lambda: os.write(terminal, b"\x03"), "SIGINT"),
-        (lambda: os.write(terminal, b"\x1c"), "SIGQUIT"),
-        (lambda: os.kill(pid, signal.SIGINT), "SIGINT"),
-        (lambda: os.killpg(pid, signal.SIGTERM), "SIGTERM"),
-        (lambda: os.kill(pid, signal.SIGHUP), "SIGHUP"),
+        (lambda _, terminal: os.write(terminal, b"\x03"), "SIGINT"),
+        (lambda _, terminal: os.write(terminal, b"\x1c"), "SIGQUIT"),
+        (lambda pid, _: os.kill(pid, signal.SIGINT), "SIGINT"),
+        (lambda pid, _: os.killpg(pid, signal.SIGTERM), "SIGTERM"),
+        (lambda pid, _: os.kill(pid, signal.SIGHUP), "SIGHUP"),
     ):
         pid, terminal = pty.fork()
         if pid == 0:
@@ -34,7 +34,7 @@ def check_each_signal_arrives_once() -> None:
         with open(terminal, errors="replace") as screen:
             lines = (line.strip() for line in screen)
             assert next(line for line in lines if "ready" in line).endswith("ready True")
-            send()
+            send(pid, terminal)
             assert next(lines).endswith("got " + name)
             os.kill(pid, signal.SIGUSR2)
             assert (line := next(lines)) == "done", line
@@ -42,9 +42,9 @@ def check_each_signal_arrives_once() -> None:
 
 
 def check_endings() -> None:
-    assert subprocess.run([*TRY, "sh", "-c", "echo work >ended; kill -INT $$"], check=False).returncode == -signal.SIGINT
+    assert subprocess.call([*TRY, "sh", "-c", "echo work >ended; kill -INT $$"]) == -signal.SIGINT
     subprocess.run(["git", "cat-file", "-e", "agentdrive/shop-signals:ended"], check=True)
-    assert subprocess.run([*TRY, "sh", "-c", "ulimit -c 0; kill -SEGV $$"], check=False).returncode == 128 + signal.SIGSEGV
+    assert subprocess.call([*TRY, "sh", "-c", "ulimit -c 0; kill -SEGV $$"]) == 128 + signal.SIGSEGV
     subprocess.run(["nohup", *TRY, "sh", "-c", "kill -HUP $$"], check=True)
 
 

@@ -5,6 +5,7 @@ import os
 import re
 import subprocess
 import tempfile
+import warnings
 from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
@@ -94,6 +95,8 @@ class BranchUpdate(_Clone):
             self.check_unused(tip)
             record = f"agentdrive: {found.text('source')} {commit} {found.text('head') or _NO_COMMIT}"
             self.git("update-ref", "--no-deref", "--create-reflog", "-m", record, self.ref, tip, old)
+        for what in found.texts("leftOut"):  # a `with` block is about to delete the only copy
+            warnings.warn(f"the branch {self.name} lacks {what}", stacklevel=3)
         return Branch(self.name, tip, tip != old, count, found.texts("leftOut"))
 
     def have(self) -> list[str]:
