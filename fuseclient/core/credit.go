@@ -22,6 +22,8 @@ type credit struct {
 	returnPending bool // the servers want the credit back, once that request is answered
 	returning     bool // the credit was returned, and the changes that used it are being flushed
 	notBefore     Time // back-off after the servers had too little to give
+
+	waiting []func() // run when the request in flight is answered or lost
 }
 
 type groupRange struct{ next, end uint64 }
@@ -111,6 +113,20 @@ func (cr *credit) onWelcome() {
 		cr.unlimited, cr.bytes, cr.files = false, 0, 0
 		cr.refill()
 	}
+	cr.wake()
+}
+
+// awaitsFirstGroups reports whether the session's first inode numbers are on their way.
+func (cr *credit) awaitsFirstGroups() bool {
+	return cr.requested && cr.groupsAsked == minGroups && cr.groupsLeft() == 0
+}
+
+func (cr *credit) wake() {
+	waiting := cr.waiting
+	cr.waiting = nil
+	for _, fn := range waiting {
+		fn()
+	}
 }
 
 func (cr *credit) onCredited(f *meta.Credited) {
@@ -131,6 +147,7 @@ func (cr *credit) onCredited(f *meta.Credited) {
 	if cr.isLow() {
 		cr.notBefore = cr.c.now + refusalBackoff
 	}
+	cr.wake()
 }
 
 // spend pays for a write that may add bytes to n. It returns false if the servers must decide.
@@ -158,12 +175,16 @@ func (cr *credit) spendOnMove(n *node) (bytes uint64, ok bool) {
 	if cr.unlimited {
 		return 0, true
 	}
-	if cr.files == 0 || cr.bytes < n.attr.Bytes {
+	if !cr.coversMove(n) {
 		return 0, false
 	}
 	cr.bytes -= n.attr.Bytes
 	cr.files--
 	return n.attr.Bytes, true
+}
+
+func (cr *credit) coversMove(n *node) bool {
+	return cr.unlimited || cr.files > 0 && cr.bytes >= n.attr.Bytes
 }
 
 // newIno allocates an inode number for a child of dir. It returns 0 if there is

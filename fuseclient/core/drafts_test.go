@@ -3,10 +3,40 @@ package core
 import (
 	"testing"
 
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
-// Only the upload of a new name is local, and only if the servers accept its records.
+// openDraft writes a draft as cp does.
+func (h *harness) openDraft(size int) meta.Ino {
+	h.t.Helper()
+	create := &meta.Make{Parent: sharedDir, Mode: meta.ModeRegular | meta.MakeUnnamed | 0o644, Excl: true}
+	ino := h.wantResult(h.request(create)).(*meta.EntryResult).Attr.Ino
+	h.step(OpenFile{Ino: ino})
+	h.write(ino, 0, size)
+	h.wantResult(h.request(&meta.SetAttr{Ino: ino, Set: meta.SetMtime}))
+	return ino
+}
+
+func TestDraftWithLostDataGetsNoName(t *testing.T) {
+	for _, size := range []int{10, 2 * InlineFile} {
+		h := withLeases(t)
+		h.step(ClusterVersion{Version: meta.ClusterV7})
+		h.ownDir(sharedDir)
+		link := &meta.Link{Ino: h.openDraft(size), Parent: sharedDir, Name: "f", Replace: true}
+		var id ReqID
+		if size > InlineFile { // it waits for its block
+			id = h.request(link)
+		}
+		h.evict()
+		if size <= InlineFile {
+			id = h.request(link)
+		}
+		h.wantErr(id, errs.IO)
+	}
+}
+
+// An upload is local, but only if the servers accept its records.
 func TestDraftsAreLocal(t *testing.T) {
 	draft := meta.Make{Parent: sharedDir, Mode: meta.ModeRegular | meta.MakeUnnamed | 0o644, Excl: true}
 	start := func(version meta.ClusterVersion) *harness {
@@ -15,10 +45,9 @@ func TestDraftsAreLocal(t *testing.T) {
 		h.ownDir(sharedDir)
 		return h
 	}
-	create := func(h *harness) meta.Ino { return h.wantResult(h.request(new(draft))).(*meta.EntryResult).Attr.Ino }
 
 	h := start(meta.ClusterV7)
-	first, second := create(h), create(h)
+	first, second := h.openDraft(10), h.openDraft(10)
 	if size := h.attr(sharedDir).Size; size != 0 {
 		t.Errorf("the directory has %d entries before a link", size)
 	}
@@ -26,10 +55,9 @@ func TestDraftsAreLocal(t *testing.T) {
 	if found := h.wantResult(h.request(&meta.Lookup{Parent: sharedDir, Name: "f"})).(*meta.EntryResult).Attr; found.Ino != first || found.Nlink != 1 {
 		t.Errorf("the name has %+v", found)
 	}
-	h.request(&meta.Link{Ino: second, Parent: sharedDir, Name: "f", Replace: true})
-	h.completeInval()
-	if len(sentOps(h)) == 0 {
-		t.Error("a replacement was local")
+	h.wantResult(h.request(&meta.Link{Ino: second, Parent: sharedDir, Name: "f", Replace: true}))
+	if old, dir := h.attr(first), h.attr(sharedDir); old.Nlink != 0 || dir.Size != 1 || len(sentOps(h)) > 0 {
+		t.Errorf("after a replacement the old file has %d links, and the directory %d entries", old.Nlink, dir.Size)
 	}
 
 	tmpfile := draft

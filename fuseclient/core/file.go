@@ -285,11 +285,16 @@ func (wb *writeBack) flushFile(r *request, ino meta.Ino) {
 
 // syncFile serves Fsync.
 func (wb *writeBack) syncFile(r *request, ino meta.Ino) {
+	wb.afterSync(ino, r, func(err error) { wb.c.answer(r, &meta.EmptyResult{}, err) })
+}
+
+// afterSync calls fn with the result of an Fsync, unless r is cancelled first.
+func (wb *writeBack) afterSync(ino meta.Ino, r *request, fn func(error)) {
 	wb.afterDeferredWrites(ino, r, func() {
 		wb.c.writeLog.afterStored(ino, r, func(err error) {
 			wb.c.watch.afterAnnounced(func() {
 				if !r.done { // a cancelled request must not consume the error
-					wb.c.answer(r, &meta.EmptyResult{}, wb.takeSyncError(ino, err))
+					fn(wb.takeSyncError(ino, err))
 				}
 			})
 		})

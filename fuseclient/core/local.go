@@ -147,6 +147,10 @@ func (c *Client) mutate(r *request, body meta.Op) {
 		c.wb.afterDeferredWrites(o.Ino, r, func() { c.tryLocal(r, body, 0) })
 		return
 	}
+	if o, ok := body.(*meta.Link); ok && o.Replace {
+		c.wb.afterDeferredWrites(o.Ino, r, func() { c.commitDraft(r, o) })
+		return
+	}
 	c.tryLocal(r, body, 0)
 }
 
@@ -226,6 +230,9 @@ func (c *Client) tryLocal(r *request, body meta.Op, try int) {
 		c.answer(r, nil, p.err)
 	case c.cache.mayBeRemoved(body):
 		c.mutateAtServer(r, body)
+	case isDraft(body) && c.credit.awaitsFirstGroups():
+		// A draft at the servers would block its directory, and so send the other files of a copy there too.
+		c.credit.waiting = append(c.credit.waiting, func() { c.tryLocal(r, body, try+1) })
 	case !c.log.mayAppend():
 		c.log.stall(r, func() { c.tryLocal(r, body, try) })
 	default:

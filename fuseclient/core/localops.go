@@ -64,8 +64,8 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 	c.answerCached(r, &meta.EntryResult{Attr: n.attr, Created: true}, nil, cache, nil)
 }
 
-// linkLocal adds a name to an inode.
-func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
+// linkLocal adds a name to an inode. old is the file that loses that name, or nil.
+func (c *Client) linkLocal(r *request, o *meta.Link, dir, n, old *node) {
 	defer c.credit.refill()
 	movedBytes, paid := c.credit.spendOnMove(n)
 	if !paid {
@@ -73,13 +73,22 @@ func (c *Client) linkLocal(r *request, o *meta.Link, dir, n *node) {
 		return
 	}
 	c.wb.logBufferedData(o.Ino) // the new name must not appear before the content
-	now := c.leases.nextTimestamp(dir, n)
+	if old != nil && old.attr.IsRegular() {
+		c.wb.beforeUnlink(old)
+	}
+	now := c.leases.nextTimestamp(dir, n, old)
+	if old != nil {
+		stampAt(now).Unlinked(&dir.attr, &old.attr)
+		old.unlinked = old.attr.Nlink == 0
+		old.dropHeldName()
+		c.cache.noteStale(r, old)
+	}
 	stampAt(now).Linked(&dir.attr, &n.attr)
 	dir.dir.set(o.Name, n.ino, n.attr.Mode)
 	n.draft, n.unlinked = false, false
 	op := *o
-	op.Replace = false // the name is free
-	c.logLocalOp(&record{timestamp: now, op: &op, movedBytes: movedBytes}, dir, n)
+	op.Replace = old != nil
+	c.logLocalOp(&record{timestamp: now, op: &op, movedBytes: movedBytes, removed: inoIfNameless(old)}, dir, n, old)
 	c.cache.recent.set(o.Parent, o.Name, n.ino)
 	c.pins.pinLocal(n.ino)
 	r.local = true

@@ -85,8 +85,10 @@ func (wb *writeBack) closeBlockBefore(r *record) {
 	}
 	harmless := false
 	switch op := r.op.(type) {
-	case *meta.Make, *meta.Link, *meta.SetXattr:
+	case *meta.Make, *meta.SetXattr:
 		harmless = true
+	case *meta.Link:
+		harmless = r.removed == 0 || !slices.ContainsFunc(b.parts, func(p *part) bool { return p.f.ino == r.removed })
 	case *meta.SetAttr:
 		harmless = op.Set&meta.SetSize == 0
 	case *meta.Write:

@@ -122,11 +122,11 @@ func (c *Client) planLink(p *plan, o *meta.Link) {
 		return
 	}
 	if n.attr.Nlink == 0 {
-		c.planDraftLink(p, o, dir, ino != 0)
+		c.planDraftLink(p, o, dir, ino)
 		return
 	}
 	p.err = rules.CheckLink(o, &dir.attr, &n.attr, ino != 0)
-	p.run = func(r *request) { c.linkLocal(r, o, dir, n) }
+	p.run = func(r *request) { c.linkLocal(r, o, dir, n, nil) }
 }
 
 // planRemove plans Unlink and Rmdir.

@@ -25,6 +25,9 @@ const (
 	// for it. Above it a block costs the metadata servers less. Config.Inline
 	// applies when a caller waits.
 	lazyInline = 4 << 10
+
+	// InlineFile is the largest file that never needs a block.
+	InlineFile = lazyInline
 )
 
 // span is one range of a file inside a part.

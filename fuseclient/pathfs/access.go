@@ -52,7 +52,7 @@ func (t *Tree) InheritAccess(ctx context.Context, p Place, replacement meta.Ino)
 	case acl != nil:
 		err = t.Do(ctx, &meta.SetXattr{Ino: replacement, Name: meta.XattrAccessACL, Value: acl})
 	case t.Inherit != InheritACLIfAny:
-		err = t.RemoveXattr(ctx, replacement, meta.XattrAccessACL)
+		err = t.removeACL(ctx, replacement)
 	}
 	if err != nil || !t.InheritXattrs {
 		return err
@@ -60,4 +60,12 @@ func (t *Tree) InheritAccess(ctx context.Context, p Place, replacement meta.Ino)
 	return t.EachUserXattr(ctx, old, func(name string, value []byte) error {
 		return t.Do(ctx, &meta.SetXattr{Ino: replacement, Name: UserXattrPrefix + name, Value: value})
 	})
+}
+
+// removeACL asks the servers only if the file has extended attributes, which few have.
+func (t *Tree) removeACL(ctx context.Context, ino meta.Ino) error {
+	if attr, err := t.Stat(ctx, ino); err != nil || !attr.Xattrs {
+		return err
+	}
+	return t.RemoveXattr(ctx, ino, meta.XattrAccessACL)
 }

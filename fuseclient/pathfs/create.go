@@ -75,7 +75,7 @@ func (t *Tree) Commit(ctx context.Context, d *Draft, p Place, existing Existing)
 	return a, err
 }
 
-// CommitBuffered is Commit for a caller that syncs later. The content is durable first, so a crash can lose only the whole file.
+// CommitBuffered is Commit for a caller that syncs later. The name is never durable before the content, so a crash can lose only the whole file.
 func (t *Tree) CommitBuffered(ctx context.Context, d *Draft, p Place, existing Existing) (meta.Attr, error) {
 	if existing == Replace && t.client.Mode() == meta.ReadWrite {
 		if err := t.InheritAccess(ctx, p, d.Ino()); err != nil {

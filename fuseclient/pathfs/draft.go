@@ -67,11 +67,11 @@ func (d *Draft) Commit(ctx context.Context, dir meta.Ino, name string, existing 
 
 // commitBuffered is Commit, but does not wait until the name is durable.
 func (d *Draft) commitBuffered(ctx context.Context, dir meta.Ino, name string, existing Existing) (meta.Attr, error) {
+	if existing == Replace && d.replacesAtOnce() { // which orders the name after the content
+		return d.replace(ctx, placeIn(dir, name), meta.Condition{})
+	}
 	if err := d.Sync(ctx); err != nil {
 		return meta.Attr{}, explain(ctx, err)
-	}
-	if existing == Replace && d.replacesAtOnce() {
-		return d.replace(ctx, placeIn(dir, name), meta.Condition{})
 	}
 	attr, err := d.link(ctx, dir, name)
 	if existing == Replace && errs.Is(err, errs.Exist) {

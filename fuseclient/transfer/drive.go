@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"agentdrive/fuseclient"
+	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/pathfs"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -252,7 +253,7 @@ func (d *driveDir) putFile(ctx context.Context, c *content, replace bool) (err e
 	}
 	if c.size > largeFile {
 		err = d.fillResumably(ctx, s, draft.File, c)
-	} else if err = d.fill(ctx, s, draft.File, c); err == nil {
+	} else if err = d.fill(ctx, s, draft.File, c); err == nil && c.size > core.InlineFile {
 		err = d.drive.unfinished.syncs.await(ctx, s)
 	}
 	if err == nil {

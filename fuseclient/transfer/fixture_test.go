@@ -55,7 +55,7 @@ func TestDrive(t *testing.T) {
 		"resumed-upload": resumedUpload, "resumed-tree": resumedTree, "resumed-download": resumedDownload, "rivals": rivalUploads, "repeated": repeatedCopies,
 		"versions": uploadsInVersions, "rollback": rollbackDuringUpload, "killed": killedUploads,
 		"gitignore": gitignore, "gitignore-delete": gitignoreWithDelete, "links": followedLinks, "mac": macWarnings, "mapped": mappedWrites,
-		"data-directories": dataDirectories,
+		"data-directories": dataDirectories, "replacement-cost": replacementCost, "replacement-forks": forksDuringReplacement,
 	} {
 		t.Run(name, func(t *testing.T) {
 			t.Chdir(t.TempDir())

@@ -210,6 +210,21 @@ func TestLogNeedsTheLeasesOfRemovedInodes(t *testing.T) {
 	}
 }
 
+func TestLogReplacesOnlyFilesWithALease(t *testing.T) {
+	for _, leased := range []bool{true, false} {
+		w := withLiar(t, "", trusted)
+		w.apply(&state.Entry{Items: []state.Item{{Internal: &state.RaiseVersion{Version: meta.GateDrafts}}}})
+		old, own := made(t, w.ask(2, mk("old"))), groupOf(w.world, 2)
+		if !leased {
+			w.frame(2, &meta.Release{Leases: claim(meta.LeaseNone, old)})
+		}
+		w.log(2, &meta.Make{Ino: own, Parent: 1, Mode: meta.ModeRegular | meta.MakeUnnamed | 0o644, Excl: true}, &meta.Link{Ino: own, Parent: 1, Name: "old", Replace: true})
+		if se := w.s.sessions.byID[w.ids[2]]; (se != nil && se.LastLogSeq == 2) != leased {
+			t.Errorf("with a lease: %v; %+v: %q", leased, se, w.notices)
+		}
+	}
+}
+
 func TestNamesInFlightAreResolved(t *testing.T) {
 	w := withLiar(t, "", trusted)
 	w.ask(2, mk("old"))

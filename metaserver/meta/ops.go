@@ -237,7 +237,7 @@ func (*Link) Kind() OpKind { return KindLink }
 func (x *Link) inodes() []Ino    { return []Ino{x.Ino} }
 func (x *Link) names() []DirName { return []DirName{{x.Parent, x.Name}} }
 func (x *Link) addsData() bool   { return true }
-func (x *Link) delegable() bool  { return !x.Replace }
+func (x *Link) delegable() bool  { return x.If == Condition{} }
 
 func (x *Link) access() Access {
 	if x.Replace {

@@ -120,11 +120,14 @@ func TestAdmissionOfEveryMutation(t *testing.T) {
 	if f := (&meta.OpFrame{Op: &meta.Clone{From: meta.Resume{Session: 1}}}); accepts(f, meta.ClusterV5) || !accepts(f, meta.ClusterV6) {
 		t.Error("a Clone with a source session must need version 6")
 	}
-	for _, op := range []meta.Op{&meta.Link{Replace: true}, &meta.Write{If: meta.Condition{Ino: 2}}} {
+	for _, op := range []meta.Op{&meta.Link{Replace: true, If: meta.Condition{Ino: 2}}, &meta.Write{If: meta.Condition{Ino: 2}}} {
 		if accepts(&meta.OpFrame{Op: op}, meta.ClusterV6) || !accepts(&meta.OpFrame{Op: op}, meta.ClusterV7) ||
 			accepts(&meta.Log{Records: []meta.LogRecord{{Op: op}}}, meta.MaxClusterVersion) {
 			t.Errorf("%+v must need version 7, and stay out of logs", op)
 		}
+	}
+	if f := (&meta.Log{Records: []meta.LogRecord{{Op: &meta.Link{Replace: true}}}}); accepts(f, meta.ClusterV6) || !accepts(f, meta.ClusterV7) {
+		t.Error("a replacement in a log must need version 7")
 	}
 	if addsData(&state.Item{Op: &meta.Fallocate{Punch: true}}) {
 		t.Error("punching a hole is refused on a full disk")

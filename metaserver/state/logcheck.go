@@ -37,6 +37,10 @@ func (x *LogCheck) Wire(c *wire.Coder) {
 // old name, and then the new one.
 func RemovedNames(op meta.Op) []NameKey {
 	switch op := op.(type) {
+	case *meta.Link:
+		if op.Replace {
+			return []NameKey{{op.Parent, op.Name}}
+		}
 	case *meta.Unlink:
 		return []NameKey{{op.Parent, op.Name}}
 	case *meta.Rmdir:
