@@ -287,6 +287,8 @@ type PathChange struct {
 	// Folded, with DiffCall.FoldRoot, is the number of changes at and below Path for which this one stands.
 	// Folded changes follow all others.
 	Folded uint64 `json:",omitempty"`
+	// Ignored marks, in a diff that folds, a change that is no source but has its own entry: an ignored file, or a hook in .git.
+	Ignored bool `json:",omitempty"`
 	// GitProgram says that the change can make git run a program, as a hook does. Such a change is never folded.
 	GitProgram bool `json:",omitempty"`
 }

@@ -3,6 +3,7 @@ package planner
 import (
 	"cmp"
 	"path"
+	"strings"
 
 	"agentdrive/internal/ignore"
 	"agentdrive/metaserver/meta"
@@ -62,6 +63,12 @@ func (f *folder) foldOf(at string, file meta.FileInfo) string {
 	return f.dir(at).fold
 }
 
+// ignores reports whether one side of a change is in a folded directory, or is an ignored file.
+func (f *folder) ignores(at string, file meta.FileInfo) bool {
+	isFile := file.Mode&meta.ModeType != meta.ModeDir
+	return f.foldOf(at, file) != "" || isFile && f.dir(strings.TrimSuffix(path.Dir(at), "/")).rules.Match(at, false)
+}
+
 // fold replaces the changes in folded directories with one entry for each of these, after all other changes.
 // A change stays if one of its sides is outside, such as a source file that was moved into node_modules.
 // A change that can make git run a program stays too.
@@ -72,6 +79,7 @@ func (q DiffQuery) fold(from, to side, changes []meta.PathChange) (kept []meta.P
 	for _, c := range changes {
 		newFold := f.foldOf(string(c.Path), cmp.Or(c.New, c.Old))
 		if newFold == "" || c.GitProgram || f.foldOf(cmp.Or(string(c.OldPath), string(c.Path)), cmp.Or(c.Old, c.New)) == "" {
+			c.Ignored = f.ignores(string(c.Path), cmp.Or(c.New, c.Old)) && f.ignores(cmp.Or(string(c.OldPath), string(c.Path)), cmp.Or(c.Old, c.New))
 			kept = append(kept, c)
 		} else if counts[newFold]++; counts[newFold] == 1 {
 			order = append(order, newFold)

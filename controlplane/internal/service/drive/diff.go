@@ -33,6 +33,8 @@ type DriveChange struct {
 	Old     *ChangedFile `json:"old,omitempty"`
 	New     *ChangedFile `json:"new,omitempty"`
 	Folded  uint64       `json:"folded,omitempty" doc:"With fold: this directory stands for so many changes"`
+	Ignored bool         `json:"ignored,omitempty" doc:"With fold: a file that git ignores, or a change in a folded directory that can make git run a program"`
+	Lines   *FilePatch   `json:"lines,omitempty" doc:"With lines, as far as their limits allow"`
 }
 
 // ChangedFile is one side of a difference.
@@ -56,6 +58,7 @@ func (s *Service) diffRoutes() []api.Route {
 	from := api.Param{Name: "from", Doc: "The old side: NAME or NAME@SNAPSHOT. The default for a fork is its state when it was made or last merged"}
 	side := api.Param{Name: "side", Doc: "For a fork, without from: parent shows what its parent has changed since their common base", Enum: []string{"fork", "parent"}}
 	fold := api.Param{Name: "fold", Doc: "List each .git and each ignored directory below path as one change, after all others", Enum: []string{"true", "false"}}
+	lines := api.Param{Name: "lines", Doc: "Add the lines of the first changes that are neither folded nor ignored: about 300 files, 20,000 lines or 1 MiB", Enum: []string{"true", "false"}}
 	selection := []api.Param{
 		from, side, byParam, sinceParam, untilParam, {Name: "path", Doc: "Only this file or directory tree"},
 		{Name: "exclude", Doc: "Leave out what this line of a .gitignore would match", Repeated: true},
@@ -65,7 +68,7 @@ func (s *Service) diffRoutes() []api.Route {
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/diff", ID: "DiffDrive", Access: api.Workload,
 			Doc: "List the changes that lead to a drive, or to NAME@SNAPSHOT.", Reply: DriveDiff{}, Do: s.diff,
-			Query: append(slices.Clip(selection), fold, api.Param{Name: "cursor", Doc: "nextCursor of the previous page"}),
+			Query: append(slices.Clip(selection), fold, lines, api.Param{Name: "cursor", Doc: "nextCursor of the previous page"}),
 		},
 		{
 			Method: http.MethodGet, Path: "/drives/{driveName}/diff.patch", ID: "GetDrivePatch", Access: api.Workload,
@@ -174,9 +177,12 @@ func (s *Service) diff(ctx context.Context, req *api.Request) (any, error) {
 	for i, change := range page.Changes {
 		name := string(change.Path)
 		out.Changes[i] = DriveChange{
-			Kind: string(change.Kind), Path: name, Written: change.Written, Folded: change.Folded,
+			Kind: string(change.Kind), Path: name, Written: change.Written, Folded: change.Folded, Ignored: change.Ignored,
 			Old: renderFile(cmp.Or(string(change.OldPath), name), change.Old), New: renderFile(name, change.New),
 		}
+	}
+	if err == nil && c.Call.Cursor == "" && req.Query.Get("lines") == "true" {
+		addLines(ctx, c, page.Changes, out.Changes)
 	}
 	return out, err
 }

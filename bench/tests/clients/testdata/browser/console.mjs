@@ -222,7 +222,7 @@ const storage = [
     await click("Changes: attempt");
     await see("/src/old → /src/new");
     equal(await texts(".change .badge"), ["added", "added", "removed", "modified", "renamed"], "the changes");
-    await page.$$eval(".change summary", (all) => all.forEach((summary) => summary.click()));
+    await page.click(".change:not([open]) summary"); // the rename
     for (const text of [`+${markup}\\u202e`, "not a UTF-8 text file", "-gone", /-5\n\+five/, "No lines have changed"]) await see(text, ".change");
     await shot("changes");
     await click("Merge");
@@ -277,9 +277,9 @@ const storage = [
     await sh(`cd ${fork}/both; echo fork | tee a b base >run.log; echo N38Gggo= | base64 -d >db-wal; ${commit} fork`); // the first bytes of a WAL
     await open("/drives/rival/changes");
     const listed = (wanted) => until(`the changes ${wanted}`, async () => (await texts(".change code")).filter((p) => p !== "/both/.git/").join(" ") === wanted);
-    await listed("/both/a /both/b /both/base /both/db-wal /both/run.log");
+    await listed("/both/a /both/b /both/db-wal /both/run.log /both/base"); // the ignored file comes last
     await page.type("textarea[name=exclude]", "*.log\n/both/a");
-    await listed("/both/b /both/base /both/db-wal");
+    await listed("/both/b /both/db-wal /both/base");
     await page.click("[name=gitignore]");
     await listed("/both/b /both/db-wal");
     await shot("changes-excluded");
@@ -289,9 +289,20 @@ const storage = [
     await click("Close", "dialog");
     await closed();
     await open("/drives/rival/history"); // a link of an earlier release to the Snapshots tab
+    await page.setViewport({ width: 1280, height: 800 });
     await click("Merge: rival");
     await submit({ exclude: "*.log\n" });
     await see("3 conflicts", "dialog");
+    await see("+parent", ".conflict .patch");
+    await see("in a file that belongs to it", ".conflict");
+    await shot("conflict-800");
+    const covered = await page.$$eval("dialog :is(h2, .alert, .patch > div, button)", (all) => all.filter((e) => {
+      const { left, right, bottom } = e.getBoundingClientRect();
+      return !e.contains(document.elementFromPoint((left + right) / 2, bottom - 2));
+    }).map((e) => e.textContent));
+    equal(covered, [], "what needs scrolling");
+    await page.setViewport({ width: 1280, height: 860 });
+    await page.click(".options > summary");
     await see(/\/both\/db .* in rival: .*database/, ".conflict");
     await page.$$eval(".conflict > details", (all) => all.forEach((details) => (details.open = true)));
     for (const text of [/Changed in work[^]*both\/a[^]*-base\n\+parent/, /Changed in rival[^]*both\/a[^]*-base\n\+fork/]) await see(text, ".sides .card");
@@ -340,7 +351,6 @@ const storage = [
     await see(`Changes of ${author}`, "h2");
     await until("only that author", async () => [...new Set(await rows())].join() === author);
     equal(await texts(".change code"), [`/${markup}`, "/both"], "the author's diff");
-    await page.click(".change summary");
     await see(`+${markup}`, ".patch");
     await shot("history");
     await click("Undo");
@@ -375,25 +385,25 @@ const storage = [
   ["review", async () => {
     const fork = `${mount}-review`, commit = "git add -A; git -c user.name=t -c user.email=t@localhost commit -qm";
     const packages = process.env.CONSOLE_NODE_MODULES ?? `${import.meta.dirname}/node_modules/ws`; // the variable can name a whole node_modules
-    await sh(`mkdir -p app/src; cd app; echo node_modules/ >.gitignore; seq 3 >src/main.js; git init -qb main; ${commit} base`);
+    await sh(`mkdir -p app/src; cd app; printf 'node_modules/\\n*.log\\n' >.gitignore; seq 3 >src/main.js; git init -qb main; ${commit} base`);
     await cli("drive", "fork", "work", "feature");
     await cli("drive", "create", "unrelated");
     await cli("drive", "fork", "feature", "experiment", "--ttl", "60h");
     await cli("drive", "set", "feature", "--history", "1d");
     await cli("mount", "feature", fork);
-    await sh(`cd ${fork}/app; echo 4 >>src/main.js; echo new >src/util.js; ${commit} work; cp -r '${packages}' node_modules; mkdir 'node_modules/${markup}'`);
+    await sh(`cd ${fork}/app; echo 4 >>src/main.js; echo new >src/util.js; ${commit} work; echo noise >src/run.log; cp -r '${packages}' node_modules; mkdir 'node_modules/${markup}'`);
     await open("/drives");
     await see("fork of feature");
     await see(/Expires[^]*experiment[^]*in [23] days/, "table");
     equal((await texts("tbody td:first-child a")).join(" "), "unrelated work feature experiment", "forks below their parents");
+    equal(await texts("tbody .badge"), ["changed", "unchanged"], "the states of the forks");
     await shot("drives-forks");
     await click("feature", "table");
     await see("Fork of work", "header.page");
     await click("Review its changes");
     await see("2 changes in the sources");
-    equal(await texts(".change code"), ["/app/src/main.js", "/app/src/util.js", "/app/.git/", "/app/node_modules/"], "the rows");
-    await page.click(".change summary");
-    await see("+4", ".patch");
+    equal(await texts(".change code"), ["/app/src/main.js", "/app/src/util.js", "/app/src/run.log", "/app/.git/", "/app/node_modules/"], "the rows");
+    equal(await texts(".patch > .good"), ["+4", "+new"], "the lines without a click");
     await shot("review");
     await page.click(".folded:last-of-type > summary");
     await see(`/app/node_modules/`, ".inside .change");
@@ -405,26 +415,29 @@ const storage = [
     equal((await rows()).filter((p) => p !== "/app").sort(), ["/app/.git/", "/app/node_modules/", "/app/src/"], "the groups");
     await shot("log-grouped");
     await click("/app/src/", "table");
-    await until("the files of a group", async () => (await rows()).sort().join() === "/app/src/main.js,/app/src/util.js");
+    await until("the files of a group", async () => (await rows()).sort().join() === "/app/src/main.js,/app/src/run.log,/app/src/util.js");
     await click("/app/src/util.js", "table");
     await see("CREATE", "td");
     equal([...new Set(await texts("td code"))], ["/app/src/util.js"], "the log of one path");
     await page.click("td a");
     await see("in /app/src/util.js", "h2");
-    await (await page.waitForSelector(".change summary")).click();
     await see("+new", ".patch");
     await shot("log-path");
 
-    await sh(`touch ${fork}/app/.git/hooks/post-rewrite`);
+    await sh(`cd ${fork}/app; touch .git/hooks/post-rewrite; for i in $(seq 400); do echo $i >src/generated-$i; done`);
     await cli("umount", fork);
     await click("Changes");
     await see("as a hook does: /app/.git/hooks/post-rewrite");
+    await see("102 more changes", "h3");
+    equal((await texts(".sources .patch")).length, 300, "the files with lines in a large diff");
     await click("Merge");
     await submit();
     await see("In work:", "dialog");
     await see("/app/.git/hooks/post-rewrite", "dialog");
     await click("Done");
     await closed();
+    await open("/drives");
+    await see("Merged", "tbody .badge");
     await sh(`cd app; test -d 'node_modules/${markup}'; git log --format=%s | grep -qx work`); // the folded directories were merged
     for (const drive of ["experiment", "feature", "unrelated"]) await cli("drive", "delete", drive);
     await sh("rm -r app");

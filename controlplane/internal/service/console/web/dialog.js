@@ -31,7 +31,8 @@ export function useSubmit(action) {
   return { ...state, onSubmit };
 }
 
-function Dialog({ title, text, preview, fields = [], button, danger, submit, show, onClose }) {
+// Dialog folds the fields in options away when an error first has details, which need the room.
+function Dialog({ title, text, preview, fields = [], options, button, danger, submit, show, onClose }) {
   const dialog = useRef();
   useLayoutEffect(() => dialog.current.showModal(), []);
   const close = () => dialog.current?.close();
@@ -40,11 +41,17 @@ function Dialog({ title, text, preview, fields = [], button, danger, submit, sho
     refresh();
     return show ? show(reply) : close();
   });
+  const folded = useRef(false);
+  folded.current ||= Boolean(error?.details);
+  const controls = (list) => list.map((field) => html`<${Field} ...${field} />`);
   return html`
     <dialog ref=${dialog} onClose=${onClose} onCancel=${(e) => busy && e.preventDefault()} aria-label=${title}>
       <form class="stack" onSubmit=${onSubmit}>
         <h2>${title}</h2>
-        ${result ?? html`${text && html`<p>${text}</p>`}${preview}${fields.map((field) => html`<${Field} ...${field} />`)}`}
+        ${result ?? html`
+          ${text && html`<p>${text}</p>`}${preview}
+          ${fields.length > 0 && html`<div class="stack controls">${controls(fields)}</div>`}
+          ${options && html`<details class="options" open=${!folded.current}><summary class="muted">More options</summary><div class="stack">${controls(options)}</div></details>`}`}
         ${error && html`<${Alert}>${error.message}<//>${error.details}`}
         <div class="row end">
           <button type="button" disabled=${busy} onClick=${close}>${result ? "Done" : "Close"}</button>

@@ -41,10 +41,10 @@ function attributes({ old, new: now }) {
 }
 
 function Change({ change, patchRoute, expanded }) {
-  const [open, setOpen] = useState(expanded);
+  const [open, setOpen] = useState(expanded || Boolean(change.lines?.patch || change.lines?.omitted));
   const file = change.new ?? change.old;
   const hasContent = (change.old?.size || change.new?.size) && (change.written || !change.old || !change.new);
-  const patch = useQuery(open && hasContent && `${patchRoute}&path=${file.escapedPath}&oldPath=${change.old?.escapedPath ?? ""}`);
+  const patch = useQuery(open && hasContent && !change.lines && `${patchRoute}&path=${file.escapedPath}&oldPath=${change.old?.escapedPath ?? ""}`);
   return html`
     <details class="change" open=${open} onToggle=${(e) => setOpen(e.target.open)}>
       <summary>
@@ -52,7 +52,7 @@ function Change({ change, patchRoute, expanded }) {
         <span class="entry"><${Icon} name=${file.type} /><code>${change.kind === "renamed" && html`<bdi>${visible(change.old.path)}</bdi> → `}<bdi>${visible(change.path)}</bdi></code></span>
         <span class="muted">${attributes(change)}</span>
       </summary>
-      ${open && (hasContent ? html`<${Loaded} query=${patch}>${Lines}<//>` : html`<${Lines} />`)}
+      ${open && (hasContent && !change.lines ? html`<${Loaded} query=${patch}>${Lines}<//>` : html`<${Lines} ...${change.lines} />`)}
     </details>`;
 }
 
@@ -82,22 +82,34 @@ const GitPrograms = ({ paths }) => html`
   <${Alert} tone="busy"><span>Whatever the filter shows, these changes can make git run a program, as a hook does:
     ${paths.map((p) => html` <code><bdi>${visible(p)}</bdi></code>`)}</span><//>`;
 
-const FolderList = ({ rows, ...routes }) => rows.map((change) => html`<${Folder} key=${(change.new ?? change.old).escapedPath} change=${change} ...${routes} />`);
+const IgnoredList = ({ rows, ...routes }) => rows.map((change) => html`
+  <${change.folded ? Folder : Change} key=${(change.new ?? change.old).escapedPath} change=${change} ...${routes} />`);
 
-// Review shows a diff like a pull request: first the sources, and then one row for each folded
-// directory. route is that of the diff, with a query but without a path.
+// Sources shows all changes whose lines the API has sent. Those of a huge diff end early, and the other files open on a click.
+function Sources({ rows, patchRoute }) {
+  const shown = rows.findLastIndex((c) => c.lines) + 1;
+  return html`
+    ${(shown > 0 || rows.length === 0) && html`<div class="sources"><${ChangeList} rows=${rows.slice(0, shown)} patchRoute=${patchRoute} /></div>`}
+    ${shown < rows.length && html`
+      <h3 class="group">${plural(rows.length - shown, "more change")} <span class="muted">Click a file to see its lines.</span></h3>
+      <${LongTable} body=${ChangeList} rows=${rows.slice(shown)} patchRoute=${patchRoute} />`}`;
+}
+
+// Review shows a diff like a pull request: first the lines of the sources, and then one row for each
+// ignored file and each folded directory. route is that of the diff, with a query but without a path.
 export function Review({ route, below, patchRoute }) {
   const routeOf = (escapedPath) => `${route}&path=${escapedPath}`;
   return html`
-    <${Loaded} query=${useQuery(`${routeOf(path`${below}`)}&fold=true`, 0, loadDiff)}>${({ changes, gitPrograms, cut }) => {
-      const sources = changes.filter((c) => !c.folded), folders = changes.filter((c) => c.folded);
+    <${Loaded} query=${useQuery(`${routeOf(path`${below}`)}&fold=true&lines=true`, 0, loadDiff)}>${({ changes, gitPrograms, cut }) => {
+      const isSource = (c) => !c.folded && !c.ignored;
+      const sources = changes.filter(isSource), others = changes.filter((c) => !isSource(c));
       return html`
         ${gitPrograms && html`<${GitPrograms} paths=${gitPrograms} />`}
         ${cut && html`<${Cut} changes=${changes} />`}
-        ${folders.length > 0 && html`<h3 class="group">${plural(sources.length, "change")} in the sources</h3>`}
-        ${(sources.length > 0 || folders.length === 0) && html`<${LongTable} body=${ChangeList} rows=${sources} patchRoute=${patchRoute} />`}
-        ${folders.length > 0 && html`
-          <h3 class="group">Git data and ignored folders <span class="muted">Folding leaves nothing out of a merge or an undo.</span></h3>
-          <${LongTable} body=${FolderList} rows=${folders} routeOf=${routeOf} patchRoute=${patchRoute} />`}`;
+        ${others.length > 0 && html`<h3 class="group">${plural(sources.length, "change")} in the sources</h3>`}
+        ${(sources.length > 0 || others.length === 0) && html`<${Sources} rows=${sources} patchRoute=${patchRoute} />`}
+        ${others.length > 0 && html`
+          <h3 class="group">Git data and ignored files <span class="muted">A merge or an undo includes these too.</span></h3>
+          <${LongTable} body=${IgnoredList} rows=${others} routeOf=${routeOf} patchRoute=${patchRoute} />`}`;
     }}<//>`;
 }

@@ -89,6 +89,8 @@ export function merge(fork, parent, verb = "merge", filter = {}) {
     fields: [
       { name: "side", label: "If both have changed a path", options: ["Merge nothing", ...Object.keys(sides)] },
       lineSides.field,
+    ],
+    options: [
       update ? check("markers", "Write both versions of conflicting lines into the fork") : { name: "path", label: "Only this file or directory" },
       { name: "exclude", label: "Leave out", rows: 2, value: filter.exclude, hint: "One pattern on each line, as in .gitignore" },
       { ...check("gitignore", `Leave out what the .gitignore files of ${theirs} match`), defaultChecked: filter.gitignore },
