@@ -35,6 +35,8 @@ type Request struct {
 	Have []string
 	// Exclude has further patterns of files to ignore, as in core.excludesFile.
 	Exclude string
+	// AutoCRLF is the receiver's core.autocrlf, which applies unless the repository sets its own.
+	AutoCRLF string
 }
 
 // Summary describes an export.
@@ -73,6 +75,9 @@ func NewExport(ctx context.Context, fs FS, req Request) (_ *Export, err error) {
 	}
 	if x.repo, err = openWorkTree(ctx, fs, req.Dir); err != nil {
 		return nil, err
+	}
+	if core := x.repo.config.Section("core"); req.AutoCRLF != "" && !core.HasOption("autocrlf") {
+		core.SetOption("autocrlf", req.AutoCRLF)
 	}
 	if err := x.plan(ctx, req); err != nil {
 		x.Close()

@@ -30,7 +30,7 @@ chmod +x check agent; git add .; git commit -qm first
 
 const tryWithOwnNode = `
 : A broken edit fails in the fork, and only there.
-fails 1 'M /src/cart.py' try sh -c 'echo "total = 0" >src/cart.py; ./check'
+fails 1 'M src/cart.py' try sh -c 'echo "total = 0" >src/cart.py; ./check'
 ./check; test -z "$(git status --porcelain)"
 GUIDE
 grep -q 'with a test' notes; test "$(git log --format=%s | grep -c 'total\|cart')" = 1
@@ -69,6 +69,26 @@ says 'shop-killed*unsaved' try --list; agentdrive try --remove killed; git cat-f
 fails 4 'earlier fork' try --name killed true
 agentdrive try --name late sh -c '(read -r _ <~/go; echo late >late; echo >~/ready) >/dev/null 2>&1 &'
 echo >~/go; read -r _ <~/ready; test ! -e late; says late cat shop-late:/late
+
+: The report has what the branch has, and says what a merge will not do.
+says '1 change*A .env' try sh -c 'git add -f .env; echo >>check; git checkout check'
+says 'amended, reset or left' try git reset -q --hard HEAD~
+git config --global core.autocrlf input; agentdrive try --name crlf sh -c 'printf "x\r\n" >notes'; git config --global --unset core.autocrlf
+test "$(git cat-file -s agentdrive/shop-crlf:notes)" = 2
+
+: A fork stays while it has work that the repository lacks.
+git init -q ~/part; git -C ~/part commit -qm first --allow-empty; git -c protocol.file.allow=always submodule -q add ~/part; git commit -qm part
+agentdrive try --name submodule sh -c 'git -C part commit -qm second --allow-empty; git commit -qam bump'
+agentdrive try --name worktree git worktree add -q --detach node_modules/tree
+agentdrive try --name lfs install -D check .git/lfs/objects/ab/cd/abcd
+for name in submodule worktree lfs; do fails 6 "lacks*$name*stays" try --remove $name; done
+(mv ~/shop ~/moved; cd ~/elsewhere; fails 6 'shop-crlf stays' try --remove --all crlf; mv ~/moved ~/shop)
+
+: A node that dies is started again, and a mount that ends is reported.
+agentdrive try --name crash sh -c 'kill -9 $(cat ~/.local/state/agentdrive/data/supervisor.lock); echo >after; sync after'
+git cat-file -e agentdrive/shop-crash:after
+fails 1 'ended before the command' try --name down sh -c 'echo >before; cd /; echo >~/ready; read -r _ <~/go' &
+read -r _ <~/ready; agentdrive down; echo >~/go; wait $!; git cat-file -e agentdrive/shop-down:before
 
 : Only the drives that try has made are changed.
 agentdrive drive create shop-mine; fails 4 'no fork of this project' try --name mine true

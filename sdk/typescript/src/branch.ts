@@ -133,7 +133,8 @@ export class BranchUpdate extends Clone {
   }
 
   async #fetch(client: Client, url: string, path?: string): Promise<Export> {
-    const body = { path, have: await this.#have(), exclude: await this.excludes() };
+    const autocrlf = await this.attempt(["config", "core.autocrlf"]);
+    const body = { path, have: await this.#have(), exclude: await this.excludes(), autocrlf };
     const chunks = (await client.stream("POST", url, { body }))[Symbol.asyncIterator]();
     try {
       let start = Buffer.alloc(0);

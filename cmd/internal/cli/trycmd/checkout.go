@@ -87,12 +87,25 @@ func (c checkout) ignoresAll(ctx context.Context, paths []string) bool {
 	return err == nil && strings.Count(ignored, "\x00") == len(paths)
 }
 
+// resolve returns the commit that a revision names, or "" if the checkout lacks that commit or is gone.
+func (c checkout) resolve(ctx context.Context, revision string) string {
+	if !c.isGit {
+		return ""
+	}
+	commit, _ := c.git(ctx, "", "rev-parse", "--quiet", "--verify", revision+"^{commit}")
+	return strings.TrimSpace(commit)
+}
+
 func (c checkout) hasBranch(ctx context.Context, name string) bool {
-	_, err := c.git(ctx, "", "show-ref", "--verify", "--quiet", "refs/heads/"+name)
-	return c.isGit && err == nil
+	return c.resolve(ctx, "refs/heads/"+name) != ""
 }
 
 func (c checkout) hasUncommittedWork(ctx context.Context) bool {
 	changes, _ := c.git(ctx, "", "status", "--porcelain") // the answer only adds a note
 	return changes != ""
+}
+
+func (c checkout) isAncestor(ctx context.Context, old, commit string) bool {
+	_, err := c.git(ctx, "", "merge-base", "--is-ancestor", old, commit)
+	return err == nil
 }

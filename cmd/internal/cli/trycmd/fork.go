@@ -109,7 +109,14 @@ func (f fork) flush(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	return mounts.Sync(ctx, dir)
+	ctx, cancel := f.step(ctx)
+	defer cancel()
+	err = mounts.Sync(ctx, dir)
+	if errs.Is(err, errs.NotExist) {
+		return errs.E("", errs.IO, "the mount of fork "+f.name+" ended before the command did, so the last writes may be missing", nil).
+			WithHint("check the result, and continue with `agentdrive try --name " + f.name + " -- COMMAND`")
+	}
+	return err
 }
 
 // unmount needs the exclusive lock. Processes that a command has left behind keep the fork until they end.

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -19,14 +18,6 @@ import (
 	"agentdrive/cmd/internal/cli/internal/display"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
-)
-
-// The states of a fork in a list.
-const (
-	stateRunning   = "running"
-	stateUnchanged = "unchanged"
-	stateSaved     = "saved" // its branch has all the work
-	stateUnsaved   = "unsaved"
 )
 
 // unmountWait is how long the session of a mount that has just been detached may take to end.
@@ -125,7 +116,7 @@ func (p *project) forks(ctx context.Context) (forks []listedFork, _ error) {
 		state := stateRunning
 		if idle != nil {
 			_ = idle.Close()
-			state, err = f.state(ctx)
+			state, err = f.state(ctx, p.checkout())
 		}
 		if err != nil {
 			return nil, err
@@ -168,7 +159,7 @@ func (f fork) remove(ctx context.Context, force bool) error {
 		return err
 	}
 	if !force {
-		if err := f.saveBeforeRemoval(ctx); err != nil {
+		if err := f.saveBeforeRemoval(ctx, f.checkout()); err != nil {
 			return errs.E("", errs.Refused, "fork "+f.name+" stays", err).
 				WithHint("copy what you need with `agentdrive cp -r " + f.name + ":/PATH DIRECTORY`, and then add --force")
 		}
@@ -181,18 +172,4 @@ func (f fork) remove(ctx context.Context, force bool) error {
 			return errs.E("", errs.Busy, "fork "+f.name+" is still mounted", nil).WithHint("end the processes that its command has left behind, or add --force")
 		}
 	}
-}
-
-// saveBeforeRemoval brings the branch up to date, and fails if the fork then still has other work.
-func (f fork) saveBeforeRemoval(ctx context.Context) error {
-	state, err := f.state(ctx)
-	if _, noGit := os.Stat(filepath.Join(f.Path, ".git")); state == stateUnsaved && noGit == nil {
-		if err = f.saveBranch(ctx, checkout{top: f.Path, isGit: true, env: f.a.Env}, new(report)); err == nil {
-			state, err = f.state(ctx)
-		}
-	}
-	if err == nil && state == stateUnsaved {
-		return errors.New("it has work that is on no branch")
-	}
-	return err
 }

@@ -87,6 +87,12 @@ func (i *installation) projectDir(path string) string { return filepath.Join(i.d
 
 func (p *project) file() string { return filepath.Join(p.dir, "project.json") }
 
+// checkout returns the project's directory as it is now, which may be gone.
+func (p *project) checkout() checkout {
+	_, noGit := os.Stat(filepath.Join(p.Path, ".git"))
+	return checkout{top: p.Path, isGit: noGit == nil, env: p.a.Env}
+}
+
 func (p *project) save() error { return atomicfile.WriteJSON(p.file(), p) }
 
 // load reads the record in dir. Its Drive is empty if there is no record, or if the drive has been deleted.

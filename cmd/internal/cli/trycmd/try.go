@@ -15,10 +15,12 @@ import (
 
 	"agentdrive/cmd/internal/bindexec"
 	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/cluster"
 	"agentdrive/fuseclient/mountd"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 	"agentdrive/metaserver/meta"
 )
 
@@ -48,8 +50,11 @@ func (o *options) try(ctx context.Context, a *cli.App, in *cli.Input) error {
 	}
 	var status syscall.WaitStatus
 	err = withInstallation(a, in, func(i *installation) error {
+		defer restartOwnNode(in)()
 		f, used, err := o.prepare(ctx, i, c)
-		if err != nil {
+		if errs.Is(err, errs.NoSpace) && in.OwnNode {
+			return errs.E("", errs.NoSpace, "", err).WithHint("make room on the disk of " + in.Data + ", or choose another disk with XDG_STATE_HOME")
+		} else if err != nil {
 			return err
 		}
 		status, err = f.run(ctx, c, used)
@@ -61,6 +66,21 @@ func (o *options) try(ctx context.Context, a *cli.App, in *cli.Input) error {
 		cli.PrintError(a.Stderr, err, a.JSON)
 	}
 	return cli.Exited(bindexec.ExitCode(status))
+}
+
+// restartOwnNode starts the user's own node again if it ends, until stop is called. Without that, the command would wait for good.
+func restartOwnNode(in *cli.Input) (stop func()) {
+	ctx, stop := context.WithCancel(context.Background())
+	go func() {
+		for wasGone := false; in.OwnNode && retry.Sleep(ctx, time.Second) == nil; {
+			_, runs, _ := lockfile.Held(cluster.Dir(in.Data).Lock())
+			if !runs && wasGone && in.StartOwnNode() != nil { // the pause lets `down` see that the node has ended
+				return
+			}
+			wasGone = !runs
+		}
+	}()
+	return stop
 }
 
 // prepare finds or creates the fork, and marks it as used. One command at a time does that for a project.
@@ -133,6 +153,9 @@ func (f fork) create(ctx context.Context, c checkout, includeIgnored bool) error
 	}
 	ctx, cancel := f.step(ctx)
 	defer cancel()
+	if err := f.saveCommits(commits{Base: c.resolve(ctx, "HEAD")}); err != nil {
+		return err
+	}
 	if _, err := f.mc.Fork(ctx, f.Drive, f.name); err != nil {
 		return err
 	}

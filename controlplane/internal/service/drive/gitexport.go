@@ -26,9 +26,10 @@ const (
 
 // GitExport asks for the commits and the uncommitted work of a repository.
 type GitExport struct {
-	Path    string   `json:"path,omitempty" doc:"The top of the working tree; the default is the caller's subtree"`
-	Have    []string `json:"have,omitempty" maxItems:"20000" doc:"Objects that the caller has, with all that they refer to"`
-	Exclude string   `json:"exclude,omitempty" doc:"Further patterns to ignore, as the text of a .gitignore"`
+	Path     string   `json:"path,omitempty" doc:"The top of the working tree; the default is the caller's subtree"`
+	Have     []string `json:"have,omitempty" maxItems:"20000" doc:"Objects that the caller has, with all that they refer to"`
+	Exclude  string   `json:"exclude,omitempty" doc:"Further patterns to ignore, as the text of a .gitignore"`
+	AutoCRLF string   `json:"autocrlf,omitempty" doc:"The caller's core.autocrlf, which applies unless the repository sets its own"`
 }
 
 func (s *Service) gitRoutes() []api.Route {
@@ -75,7 +76,7 @@ func (s *Service) exportGit(ctx context.Context, req *api.Request, turns chan st
 		ctx, cancel := context.WithTimeout(ctx, maxExportTime)
 		defer cancel()
 		req.SetWriteDeadline(time.Now().Add(maxExportTime))
-		err := writeGitExport(ctx, session, gitrepo.Request{Dir: string(dir), Have: body.Have, Exclude: body.Exclude}, w)
+		err := writeGitExport(ctx, session, gitrepo.Request{Dir: string(dir), Have: body.Have, Exclude: body.Exclude, AutoCRLF: body.AutoCRLF}, w)
 		if errs.Is(err, errs.NotDir) { // has no HTTP status
 			return errs.E("", errs.Invalid, "", err)
 		}

@@ -110,7 +110,8 @@ class BranchUpdate(_Clone):
         return [name for command in lists for name in self.git(*command.split()).split()][:_MAX_HAVE]
 
     def fetch(self, client: Client, url: str, path: str | None) -> Fields:
-        body = {"path": path, "have": self.have(), "exclude": self.excludes()}
+        autocrlf = self.attempt("config", "core.autocrlf")
+        body = {"path": path, "have": self.have(), "exclude": self.excludes(), "autocrlf": autocrlf}
         with tempfile.TemporaryFile() as reply:
             with client.stream("POST", url, body=body) as response:
                 for chunk in response.iter_bytes():

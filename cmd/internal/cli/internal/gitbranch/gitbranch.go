@@ -34,6 +34,7 @@ type Request struct {
 type Result struct {
 	Branch  string `json:"branch"`
 	Commit  string `json:"commit"` // the branch's tip; empty if OnlyIfNew has left no branch
+	Head    string `json:"head"`   // the drive's HEAD; empty before its first commit
 	Created bool   `json:"created"`
 	Moved   bool   `json:"moved"` // also if it was created
 	// Commits is the number of commits of the branch that neither its previous tip nor the clone's HEAD has.
@@ -77,7 +78,7 @@ func Update(ctx context.Context, a *cli.App, in *cli.Input, r Request) (Result, 
 		return Result{}, err
 	}
 	result, err := u.advance(ctx, found)
-	result.Branch, result.LeftOut = r.Branch, found.LeftOut
+	result.Branch, result.Head, result.LeftOut = r.Branch, found.Head, found.LeftOut
 	return result, err
 }
 
@@ -126,6 +127,9 @@ func (u *update) fetch(ctx context.Context, a *cli.App, in *cli.Input) (found gi
 	c.Dir, c.NeedsData = "(branch)", true
 	req := gitrepo.Request{Dir: path.Clean(dir)}
 	if req.Have, err = u.have(ctx, u.last); err != nil {
+		return found, err
+	}
+	if req.AutoCRLF, _, err = u.answer(ctx, "config", "core.autocrlf"); err != nil {
 		return found, err
 	}
 	if req.Exclude, err = copying.GlobalGitIgnore(ctx, a, in, u.dir); err != nil {
