@@ -38,7 +38,8 @@ func replacementCost(f *fixture) {
 		f.cp(&Job{From: Local{}, To: to}, "src /")
 		entries, waits := f.raftEntries()-entries, to.Client.Stats().Waits
 		flushes := uint64(time.Since(start) / (50 * time.Millisecond)) // a slow machine sends the log more often
-		if f.Logf("%s: %d Raft entries, %d waits", text, entries, waits); entries > files/4+flushes || waits > files/2 {
+		f.Logf("%s: %d Raft entries, %d waits", text, entries, waits)
+		if entries > files/4+flushes || waits > files/2 {
 			f.Errorf("that is too many for %d files", files)
 		}
 		f.equal(f.remote("/"), f.local("src"))

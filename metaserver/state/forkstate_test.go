@@ -121,7 +121,8 @@ func TestForkStateCostsFewReads(t *testing.T) {
 		w.view(func(v kv.View) {
 			var spent cost
 			state, err := NewForkChecker(costView{v, &spent}).State(fork)
-			if t.Logf("%s: %d gets, %d scans", state, spent.gets, spent.scans); state != want || err != nil || spent.gets+spent.scans > 100 {
+			t.Logf("%s: %d gets, %d scans", state, spent.gets, spent.scans)
+			if state != want || err != nil || spent.gets+spent.scans > 100 {
 				t.Errorf("want %s with few reads; %v", want, err)
 			}
 		})

@@ -30,6 +30,7 @@ type Deps struct {
 type Cluster interface {
 	Membership
 	DriveAdmin
+	DriveDetails
 	// Status describes the cluster as far as it answers; servers that do not
 	// are listed as StateDown. errs.Unavailable: none answers. Pids and mounts
 	// of this host may be left out.
@@ -46,10 +47,6 @@ type DriveAdmin interface {
 	Drives(ctx context.Context) ([]admin.Drive, error)
 	// Drive returns one drive. errs.NotExist.
 	Drive(ctx context.Context, name string) (admin.Drive, error)
-	// AddLifetimes fills in when the control plane will delete these drives.
-	AddLifetimes(ctx context.Context, drives []admin.Drive) error
-	// AddForkStates fills in the ForkState of the forks among these drives. After an error, some may lack it.
-	AddForkStates(ctx context.Context, drives []admin.Drive) error
 	// SetQuota changes the limits of a drive. errs.NotExist.
 	SetQuota(ctx context.Context, name string, q admin.Quota) (admin.Drive, error)
 	// SetTiers changes a drive's policy for cold blocks. It fills in the drive of call.
@@ -66,6 +63,14 @@ type DriveAdmin interface {
 	Family(ctx context.Context, drive string) (*admin.Family, error)
 	// Metadata returns the client for snapshots, forks and merges.
 	Metadata() *metaclient.Client
+}
+
+// DriveDetails is the part of a Cluster that adds to listed drives what needs further calls.
+type DriveDetails interface {
+	// AddLifetimes fills in when the control plane will delete these drives.
+	AddLifetimes(ctx context.Context, drives []admin.Drive) error
+	// AddForkStates fills in the ForkState of the forks among these drives. After an error, some may lack it.
+	AddForkStates(ctx context.Context, drives []admin.Drive) error
 }
 
 // Membership changes the servers of a cluster; see the calls in package meta.

@@ -40,7 +40,8 @@ func (f family) listedStates(cfg fuseclient.Config) {
 		text, err := Relay(f.Context(), f.Service, who, meta.CallForkStates, call)
 		f.must(err)
 		var reply meta.ForkStatesReply
-		if f.must(json.Unmarshal(text, &reply)); reply.States[fork.ID] != want {
+		f.must(json.Unmarshal(text, &reply))
+		if reply.States[fork.ID] != want {
 			f.Errorf("workspace %s gets %s", workspace, text)
 		}
 	}
