@@ -35,7 +35,7 @@ func (u *randomUpload) command() []string {
 // rewrite gives new contents to one in oneIn files of the source.
 func (u *randomUpload) rewrite(largeSize, oneIn int) {
 	for i := range 20 {
-		size := u.IntN(50 << 10)
+		size := u.IntN(50<<10) >> (i % 2 * 4) // files of up to 4 KiB replace others without a sync
 		if i == 0 {
 			size = largeSize
 		}
