@@ -15,7 +15,7 @@ var (
 	envBlank     = regexp.MustCompile(`^(?:[\s\pZ]|#.*)*`)
 	envStatement = regexp.MustCompile(`^(?:export[ \t]+)?([\pL\pN_.][\pL\pN_.\- ]*?)[ \t]*[=:]` +
 		`(?:[ \t]*('(?:\\'|[^'])*'|"(?:\\(?s:.)|[^"\\])*")|([ \t]*(?:[^'" \t\n].*)?)\n)`)
-	envComment = regexp.MustCompile(`[ \t]#.*`)
+	envComment = regexp.MustCompile(`[\s\pZ]#.*`)
 	envSpecial = regexp.MustCompile(`\\.|\$\{[^}]*\}|\$[A-Z0-9_]+`)
 	envEscapes = map[string]string{`\n`: "\n", `\r`: "\r", `\"`: `"`, `\'`: `'`, `\\`: `\`}
 )

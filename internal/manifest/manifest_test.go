@@ -118,6 +118,8 @@ func TestEnvValues(t *testing.T) {
 		{`$(DATE)`, `$(DATE)`, false},
 		{`a # one # two`, `a`, false},
 		{` # nothing`, ``, false},
+		{"a\u00a0\u00a0# after no-break spaces", `a`, false},
+		{"'a'\u00a0# after a no-break space", `a`, false},
 		{`#fff`, `#fff`, false},
 		{`"say \"hi\"" # greeting`, `say "hi"`, false},
 		{`{"a": "b"}`, `{"a": "b"}`, false},

@@ -68,6 +68,12 @@ func (p *provider) choose() (credentials.Provider, error) {
 	switch {
 	case err != nil:
 		return nil, err
+	case settings["aws_access_key_id"] != "" && settings["aws_secret_access_key"] != "":
+		// minio-go would read these names only in lower case.
+		return &credentials.Static{Value: credentials.Value{
+			AccessKeyID: settings["aws_access_key_id"], SecretAccessKey: settings["aws_secret_access_key"],
+			SessionToken: settings["aws_session_token"], SignerType: credentials.SignatureV4,
+		}}, nil
 	case settings["aws_access_key_id"] != "" || settings["credential_process"] != "" || settings["sso_role_name"] != "":
 		return &credentials.FileAWSCredentials{Profile: name}, nil
 	case settings["web_identity_token_file"] != "":
@@ -106,7 +112,7 @@ func hostRole(source string) (credentials.Provider, error) {
 	return nil, fmt.Errorf("credential_source %q is unknown, disabled or not available on this host", source)
 }
 
-// readProfile returns the settings of a profile, or none if the files lack it.
+// readProfile returns the settings of a profile, or none if the files lack it. As in botocore, the case of a setting's name does not matter.
 func readProfile(name string) (map[string]string, error) {
 	settings := map[string]string{}
 	for _, f := range []struct{ variable, base string }{{"AWS_CONFIG_FILE", "config"}, {"AWS_SHARED_CREDENTIALS_FILE", "credentials"}} {
@@ -117,7 +123,7 @@ func readProfile(name string) (map[string]string, error) {
 		} else if err != nil {
 			return nil, errs.E("", errs.Usage, "", err)
 		}
-		parsed, err := ini.Load(text)
+		parsed, err := ini.LoadSources(ini.LoadOptions{InsensitiveKeys: true}, text)
 		if err != nil { // the parser's error quotes a line, which may be a secret
 			return nil, errs.E("", errs.Usage, file+" has a line that is neither [SECTION] nor NAME = VALUE", nil)
 		}

@@ -70,6 +70,9 @@ func TestSourcesOfCredentials(t *testing.T) {
 	want("lake", "")
 	write("credentials", "[lake]\naws_access_key_id = file\naws_secret_access_key = hunter2\n")
 	want("lake", "file")
+	write("credentials", "[Lake]\nAWS_ACCESS_KEY_ID = Capitals\nAws_Secret_Access_Key = hunter2\n")
+	want("Lake", "Capitals")
+	want("lake", "")
 	write("credentials", "[lake]\nhunter2\n")
 	want("lake", "")
 }
