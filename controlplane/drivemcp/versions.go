@@ -152,8 +152,11 @@ func (s *server) merge(ctx context.Context, in mergeArgs) (out mergeResult, _ er
 	return out, err
 }
 
-// suggestStrategy returns the start of a conflict's hint, if strategyOption can decide one of the conflicts.
+// suggestStrategy returns the start of a conflict's hint, if gitignore or strategyOption can decide the conflicts.
 func suggestStrategy(r meta.MergeReply, mergesLines bool) string {
+	if r.OnlyIgnored {
+		return "git ignores these files, so set gitignore to merge only the rest; or "
+	}
 	if !mergesLines || !r.HasContentConflict() {
 		return ""
 	}

@@ -360,6 +360,9 @@ type MergeReply struct {
 	// are such changes that the options exclude. Each has the first MaxListedConflicts. Warning names them too.
 	GitPrograms, LeftOutGitPrograms []RawPath `json:",omitempty"`
 
+	// OnlyIgnored is set if a merge has listed unresolved conflicts, and a .gitignore of the source matches each of them.
+	OnlyIgnored bool `json:",omitempty"`
+
 	Resolved uint64 `json:",omitempty"` // conflicts that have a Resolution
 	LeftOut  uint64 `json:",omitempty"` // changed files and directories that the options exclude
 

@@ -35,6 +35,8 @@ func TestCacheRuleFor(t *testing.T) {
 	for path, want := range map[string]CacheRule{
 		"/src/__pycache__": Always, "/a.o": Always, "/node_modules/.vite": Always, "/.venv/lib/site-packages/m/__pycache__": Always,
 		"/dist": IfIgnored, "/lib/a.so": IfIgnored, "/.env": IfMarked, "/conf.d/": IfMarked, "/app.db": IfMarked, "/node_modules": IfMarked,
+		"/node_modules/.package-lock.json": Always, "/node_modules/.pnpm-workspace-state-v1.json": Always, "/node_modules/.pnpm-store/": Always,
+		"/node_modules/.pnpm/lock.yaml": Always, "/node_modules/.pnpm/": Never, "/node_modules/.bin/": Never, "/node_modules/m/.env": Never,
 		"/node_modules/m/dist": Never, "/.venv/lib/site-packages/a.so": Never, "/.git/refs/heads/a.o": Never,
 	} {
 		if got := CacheRuleFor(strings.TrimSuffix(path, "/"), strings.HasSuffix(path, "/")); got != want {

@@ -41,7 +41,9 @@ func CacheRuleFor(p string, isDir bool) CacheRule {
 		return Never
 	case slices.Contains(cacheNames, name), !isDir && slices.Contains(cacheExtensions, path.Ext(name)):
 		return Always
-	case strings.HasSuffix(dir, "/node_modules/") && slices.Contains([]string{".cache", ".vite", ".vite-temp", ".tmp", ".package-lock.json"}, name):
+	case strings.HasSuffix(dir, "/node_modules/") && slices.Contains([]string{".cache", ".vite", ".vite-temp", ".tmp"}, name):
+		return Always
+	case isInstallRecord(p, isDir):
 		return Always
 	case strings.Contains(dir, "/node_modules/"), strings.Contains(dir, "/site-packages/"):
 		return Never // no build repairs an installed package, although it has a directory "dist"
@@ -49,6 +51,16 @@ func CacheRuleFor(p string, isDir bool) CacheRule {
 		return IfIgnored
 	}
 	return IfMarked
+}
+
+// isInstallRecord reports whether a path is a package manager's record of what it has installed. The next
+// install compares the record with the lock file. Examples are .package-lock.json, .modules.yaml and .yarn-integrity.
+func isInstallRecord(p string, isDir bool) bool {
+	dir, name := path.Split(p)
+	if strings.HasSuffix(dir, "/node_modules/") && strings.HasPrefix(name, ".") {
+		return !isDir || name == ".pnpm-store" // other directories, such as .bin and .pnpm, have installed files
+	}
+	return strings.HasSuffix(p, "/node_modules/.pnpm/lock.yaml") || strings.HasSuffix(p, "/.yarn/install-state.gz")
 }
 
 // HasCacheTag reports whether a directory declares itself a cache. has reports whether it has a name.

@@ -30,6 +30,18 @@ func (c *cacheFinder) isIgnored(path string, isDir bool) bool {
 	return c.ours.dirOf(path).Ignores(path, isDir) || c.theirs.dirOf(path).Ignores(path, isDir)
 }
 
+// onlyIgnored reports whether there are unresolved conflicts, and their .gitignore files match them all.
+func (c *cacheFinder) onlyIgnored(conflicts []meta.Conflict) (ignored bool) {
+	for _, conflict := range conflicts {
+		if path := string(conflict.Path); conflict.Resolution == "" {
+			if ignored = c.theirs.dirOf(path).Ignores(path, c.theirs.files.resolve(path).isDir()); !ignored {
+				break
+			}
+		}
+	}
+	return ignored
+}
+
 // isCache reports whether the file f of the side s is a cache at path.
 func (c *cacheFinder) isCache(path string, s side, f *File) bool {
 	switch buildoutput.CacheRuleFor(path, f.isDir()) {

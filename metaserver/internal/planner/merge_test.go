@@ -152,6 +152,21 @@ func TestCachesCauseNoConflict(t *testing.T) {
 	}
 }
 
+func TestMergeTellsOfIgnoredConflicts(t *testing.T) {
+	const ignoredConflict = "P put x.env p; F put x.env f; "
+	for changes, want := range map[string]bool{
+		ignoredConflict + "F put y f":            true,
+		ignoredConflict + "P put y p; F put y f": false,
+		"F put x.env f":                          false,
+	} {
+		w := newMergeWorld(t)
+		w.play("P line .gitignore *.env; fork; " + changes)
+		if got := w.playMerge([]string{"merge"}).OnlyIgnored; got != want {
+			t.Errorf("%s: got %v", changes, got)
+		}
+	}
+}
+
 func TestMergedFilesGetThePresentTime(t *testing.T) {
 	w := newMergeWorld(t)
 	w.play("P put lines 123; P put source 1; fork; F put lines 12y; F put source 2; F put object 2; P put lines x23; P put program 1; merge")

@@ -137,6 +137,7 @@ func planSides(in *input, earlier *conflictLog) (*Plan, error) {
 		in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q can make git run a program, but cannot be left out alone", decisions.programs[0]), nil).
 			WithHint("exclude its whole repository, or review the change and merge it"))
 	}
+	decisions.summary.OnlyIgnored = in.undo == nil && !in.options.Gitignore && in.caches.onlyIgnored(conflicts.listed)
 	if in.store.failed() {
 		return nil, in.store.err
 	}

@@ -92,8 +92,11 @@ func strategyOptionFlag(side *meta.MergeSide, sides string) cli.Flag {
 	return cli.Flag{Name: "strategy-option", Short: "X", Value: "ours|theirs", To: value, NoEnv: true, Help: "this side wins conflicting lines, and all other edits are merged; " + sides}
 }
 
-// conflictHint suggests -X before the other choices, if that can decide one of the conflicts.
+// conflictHint suggests --gitignore or -X before the other choices, if that can decide the conflicts.
 func conflictHint(reply meta.MergeReply, mergesLines bool, others string) string {
+	if reply.OnlyIgnored {
+		return "git ignores these files, so add --gitignore to merge only the rest; or " + others
+	}
 	if mergesLines && reply.HasContentConflict() {
 		return "add -X ours or -X theirs to decide only the conflicting lines; for whole files, " + others
 	}

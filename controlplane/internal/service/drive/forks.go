@@ -215,8 +215,11 @@ func (s *Service) mergeHandler(update bool) func(context.Context, *api.Request) 
 	}
 }
 
-// suggestStrategy returns the start of a conflict's hint, if strategyOption can decide one of the conflicts.
+// suggestStrategy returns the start of a conflict's hint, if gitignore or strategyOption can decide the conflicts.
 func suggestStrategy(reply meta.MergeReply, mergesLines bool) string {
+	if reply.OnlyIgnored {
+		return "git ignores these files, so set gitignore to merge only the rest; or "
+	}
 	if !mergesLines || !reply.HasContentConflict() {
 		return ""
 	}
