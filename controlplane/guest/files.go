@@ -244,6 +244,7 @@ func (h *Handler) writeForm(c *call, path string) error {
 	}
 	var mode fs.FileMode
 	written := false
+	_, missing := os.Stat(path)
 	for {
 		part, err := form.NextPart()
 		if errors.Is(err, io.EOF) {
@@ -266,6 +267,9 @@ func (h *Handler) writeForm(c *call, path string) error {
 	}
 	if !written {
 		return errs.E("write", errs.Invalid, "the form has no field 'file'", nil)
+	}
+	if missing == nil {
+		mode = modeOfReplaced(mode)
 	}
 	if err := setMode(path, mode); err != nil {
 		return err

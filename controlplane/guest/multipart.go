@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"crypto/md5"
 	"crypto/rand"
 	"encoding/hex"
@@ -235,7 +236,7 @@ func (h *Handler) completeUpload(c *call) error {
 }
 
 // assemble appends all parts to the first, which then takes the target's place. own
-// gives it to its owner.
+// gives a new file to its owner.
 func (u *upload) assemble(numbers []int, own func(*os.File) error) error {
 	first := u.part(numbers[0])
 	out, err := os.OpenFile(first, os.O_WRONLY, 0)
@@ -251,14 +252,13 @@ func (u *upload) assemble(numbers []int, own func(*os.File) error) error {
 			return err
 		}
 	}
+	if old, err := os.Stat(u.Path); err == nil && old.Mode().IsRegular() {
+		return refused("upload", replaceContent(u.Path, old, out, modeOfReplaced(u.Permissions)))
+	}
 	if err := own(out); err != nil {
 		return refused("upload", err)
 	}
-	mode := u.Permissions
-	if mode == 0 {
-		mode = 0o644
-	}
-	if err := out.Chmod(mode); err != nil {
+	if err := out.Chmod(cmp.Or(u.Permissions, defaultMode)); err != nil {
 		return refused("upload", err)
 	}
 	return refused("upload", os.Rename(first, u.Path))

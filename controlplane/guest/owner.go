@@ -44,7 +44,9 @@ func (h *Handler) makeDirs(dir string) error {
 // writeFile replaces the content of path, in place, so that links, mounts and
 // owners stay. Parents are made.
 func (h *Handler) writeFile(path string, content io.Reader, mode fs.FileMode) error {
-	if st, err := os.Stat(path); err == nil && !st.Mode().IsRegular() {
+	if st, err := os.Stat(path); err == nil && st.Mode().IsRegular() {
+		mode = modeOfReplaced(mode)
+	} else if err == nil {
 		kind := errs.Access
 		if st.IsDir() {
 			kind = errs.IsDir
