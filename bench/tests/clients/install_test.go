@@ -125,11 +125,15 @@ func pythonWith(t *testing.T, source string) []string {
 }
 
 // images puts the platform's own images into the data directory of a cluster.
-// They are built once and kept in the cache.
+// They are built once for each version of their recipes, and kept in the cache.
 func images(t testing.TB, bin, data string) {
 	t.Helper()
 	need.Programs(t, "mmdebstrap", "runc")
-	kept := filepath.Join(cache(t), "data")
+	recipes, err := os.ReadFile("../../../controlplane/node/image/base.go")
+	if err != nil {
+		t.Fatal(err)
+	}
+	kept := filepath.Join(cache(t), fmt.Sprintf("data-%.6x", sha256.Sum256(recipes)))
 	defer lock(t, kept).Close()
 	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, testnet.Installer(bin, "image", "build-base", "--data", kept)...)
 	if r.Code != 0 {

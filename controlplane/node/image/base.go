@@ -59,6 +59,9 @@ EOF`
 // environment.
 var pip = []node.Env{{Name: "PIP_BREAK_SYSTEM_PACKAGES", Value: "1"}}
 
+// baseEnvironment adds what commands of agents take for granted: "source", and text in UTF-8.
+var baseEnvironment = append([]node.Env{{Name: "SHELL", Value: "/bin/bash"}, {Name: "LANG", Value: "C.UTF-8"}}, pip...)
+
 // BuildBase makes the platform's own images (blaxel/base-image, blaxel/py-app,
 // blaxel/node) from the Debian packages that this host's apt can get. Those that
 // are there already are left as they are; remove one to have it made anew.
@@ -99,7 +102,7 @@ func (s *Store) BuildBaseFrom(ctx context.Context, mirrors Mirrors, progress Pro
 		return nil, err
 	}
 	for i, refs := range lacking {
-		made, err := s.fromTar(ctx, node.Image{Env: pip}, refs, work, tree(i))
+		made, err := s.fromTar(ctx, node.Image{Env: baseEnvironment}, refs, work, tree(i))
 		if err != nil {
 			return nil, err
 		}
@@ -144,9 +147,10 @@ func (s *Store) fromTar(ctx context.Context, config node.Image, refs []string, w
 }
 
 // unneeded is left out of what is installed: people read manuals elsewhere.
+// The directories of manual pages stay, because packages such as the JDK make links in them.
 var unneeded = []string{
 	"force-unsafe-io", "path-exclude=/usr/share/man/*", "path-exclude=/usr/share/info/*", "path-exclude=/usr/share/locale/*",
-	"path-exclude=/usr/share/doc/*", "path-include=/usr/share/doc/*/copyright",
+	"path-exclude=/usr/share/doc/*", "path-include=/usr/share/doc/*/copyright", "path-include=/usr/share/man/man[1-9]",
 }
 
 // debootstrap installs the packages of all recipes, one recipe after the other,
