@@ -13,6 +13,7 @@ import (
 
 	"agentdrive/controlplane/guest/process"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/retry"
 )
 
 const (
@@ -20,6 +21,7 @@ const (
 	fullLogs         = process.DefaultLogLimit // bytes of each stream where logs are what is asked for
 	briefLogs        = 64 << 10                // bytes of each stream elsewhere
 	endingWait       = 5 * time.Second         // for a process to end before stop and kill answer
+	endingPoll       = 5 * time.Millisecond    // for its children to close their output
 	portPoll         = 50 * time.Millisecond   // the kernel does not tell when a port opens
 	maxStdin         = 16 << 20                // bytes of one write
 )
@@ -37,13 +39,36 @@ type processRequest struct {
 	MaxRestarts       int               `json:"maxRestarts"`
 	KeepAlive         bool              `json:"keepAlive"`
 	Stdin             bool              `json:"stdin"`
+	User              string            `json:"user" doc:"A name or UID, optionally with :GROUP, as in a Dockerfile"`
+}
+
+// processUser returns who runs a command that asks for the named user.
+func (h *Handler) processUser(name string) (*process.User, error) {
+	if name == "" {
+		return h.user, nil
+	}
+	user, err := process.FindUser(name)
+	if err != nil || h.user == nil || h.user.UID == 0 {
+		return user, err
+	}
+	if user.UID != h.user.UID || user.GID != h.user.GID {
+		return nil, errs.E("process.start", errs.Access, fmt.Sprintf("%s confines this sandbox's commands to the UID %d", userVariable, h.user.UID), nil).
+			WithHint("to choose a user for each command, create the sandbox without that variable and " + enabledVariable)
+	}
+	return h.user, nil
 }
 
 // spec checks a request.
 func (h *Handler) spec(r processRequest) (process.Spec, error) {
 	s := process.Spec{
-		Name: r.Name, Command: r.Command, Dir: h.local(r.WorkingDir), Env: r.Env, User: h.user, KeepAlive: r.KeepAlive,
+		Name: r.Name, Command: r.Command, Dir: h.local(r.WorkingDir), Env: r.Env, KeepAlive: r.KeepAlive,
 		Restart: r.RestartOnFailure, MaxRestarts: r.MaxRestarts, Stdin: r.Stdin,
+	}
+	var err error
+	if s.User, err = h.processUser(r.User); errs.Is(err, errs.NotExist) { // 404 would mean that the route is missing
+		return s, &failure{status: http.StatusUnprocessableEntity, err: err}
+	} else if err != nil {
+		return s, err
 	}
 	seconds := 0
 	if r.KeepAlive {
@@ -300,10 +325,14 @@ func endAndWait(ctx context.Context, p *process.Process, end func(*process.Proce
 	defer cancel()
 	select {
 	case <-p.Ended():
-		return true, nil
 	case <-ctx.Done():
 		return false, nil
 	}
+	// The shell ends at once, while its children may still clean up.
+	for !p.Abandoned() && ctx.Err() == nil {
+		_ = retry.Sleep(ctx, endingPoll)
+	}
+	return true, nil
 }
 
 type processLogs struct {

@@ -86,7 +86,7 @@ func TestExecuteRefuses(t *testing.T) {
 		{"POST", "/process", `{"command":"true","name":"taken"}`, 400, "already exists and is running"},
 		{"POST", "/process", `{}`, 400, "empty"},
 		{"POST", "/process", `{"command":"true","workingDir":"/none"}`, 422, "/none"},
-		{"POST", "/process", `{"command":"echo ` + strings.Repeat("x", 200_000) + `"}`, 422, "too long"},
+		{"POST", "/process", `{"command":"true","env":{"A":"` + strings.Repeat("x", 200_000) + `"}}`, 422, "too long"},
 		{"POST", "/process", `{"command":"true","timeout":-1}`, 400, "timeout"},
 		{"POST", "/process", `{"command":"true","env":{"A=B":"x"}}`, 400, "A=B"},
 		{"POST", "/process", `{"command":"true","waitForPorts":[0]}`, 400, "port"},

@@ -39,6 +39,15 @@ func commands(t *testing.T, c *cluster.Cluster) {
 		t.Error(r)
 	}
 
+	wantOutput(t, c, "cmdline", `source /dev/null; [[ -d /usr/share/man/man1 ]] && echo ÉCOLE | grep -ci école`, "1")
+	if got := do(t, c, "sandbox", "exec", "cmdline", "--user", "nobody", "id -un"); strings.TrimSpace(got) != "nobody" {
+		t.Errorf("--user: %q", got)
+	}
+	const endClient = `"$0" sandbox exec cmdline --data "$1" 'timeout 999 sleep 998 & yes' | head -n 1
+		timeout --foreground 3 "$0" sandbox exec cmdline --data "$1" 'trap "" TERM; sleep 997'`
+	cluster.Exec(t.Context(), t.TempDir(), casesLimit, nil, "sh", "-c", endClient, c.Bin(), c.Data)
+	wantOutput(t, c, "cmdline", `pgrep -a '^(sleep|yes|timeout)$' || echo none`, "none")
+
 	do(t, c, "sandbox", "delete", "cmdline")
 	if list := sandboxes(); has(list, "cmdline") {
 		t.Errorf("still there: %v", list)

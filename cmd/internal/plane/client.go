@@ -52,7 +52,12 @@ const version = "2026-04-28"
 // Call sends in (nil: nothing) to a path of the REST API and decodes the answer
 // into out (nil: discarded).
 func (c *Client) Call(ctx context.Context, method, path string, in, out any) error {
-	res, err := c.open(ctx, method, c.API+path, in, "application/json")
+	return c.callURL(ctx, method, c.API+path, in, out)
+}
+
+// callURL is Call for any URL of the installation.
+func (c *Client) callURL(ctx context.Context, method, url string, in, out any) error {
+	res, err := c.open(ctx, method, url, in, "application/json")
 	if err != nil {
 		return err
 	}
@@ -63,7 +68,7 @@ func (c *Client) Call(ctx context.Context, method, path string, in, out any) err
 	if err := json.NewDecoder(res.Body).Decode(out); err != nil && ctx.Err() != nil {
 		return c.noResponse(ctx, err)
 	} else if err != nil {
-		return errs.E("controlplane", errs.Corrupt, "the response to "+path+" is malformed", err)
+		return errs.E("controlplane", errs.Corrupt, "the response to "+strings.TrimPrefix(url, c.API)+" is malformed", err)
 	}
 	return nil
 }

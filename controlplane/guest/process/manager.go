@@ -18,7 +18,7 @@ import (
 // What is remembered of processes that ended: the oldest go first.
 const (
 	maxEnded     = 1000
-	maxLogMemory = 64 << 20 // bytes of all logs together, running ones included
+	maxLogMemory = 64 << 20 // bytes of all logs and commands together, running ones included
 )
 
 // DefaultLogLimit is how much output of each stream of a process is kept.
@@ -106,7 +106,7 @@ func (m *Manager) forgetLocked() {
 	ended, memory := 0, 0
 	for i := len(m.order) - 1; i >= 0; i-- {
 		p := m.order[i]
-		memory += p.log.size()
+		memory += p.log.size() + len(p.Info().Command)
 		if !p.over() {
 			continue
 		}
@@ -143,7 +143,7 @@ func (m *Manager) List() []*Process {
 	return slices.Clone(m.order)
 }
 
-// Signal sends sig to the groups of all processes.
+// Signal sends sig to the sessions of all processes.
 func (m *Manager) Signal(sig syscall.Signal) {
 	for _, p := range m.List() {
 		p.signal(sig)

@@ -11,7 +11,6 @@ import (
 
 	"agentdrive/controlplane/guest/children"
 	"agentdrive/controlplane/internal/oom"
-	"agentdrive/controlplane/internal/sdkenv"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
 )
@@ -108,24 +107,14 @@ func (p *Process) watch(r *run) {
 // launch starts the command once.
 func (p *Process) launch() (*run, error) {
 	spec := p.Info().Spec
-	args := spec.Args
-	if p.manager.shell != "" {
-		args = []string{p.manager.shell, "-c", spec.Command}
-	} else if len(args) == 0 { // the shell was removed before an upgrade
-		return nil, ErrNoShell
+	cmd, err := spec.command(p.manager.shell)
+	if err != nil {
+		return nil, err
 	}
-	cmd := spec.User.Command(args[0], args[1:]...)
-	cmd.Dir = spec.Dir
-	for k, v := range spec.Env {
-		cmd.Env = append(cmd.Env, k+"="+v) // the last one counts
-	}
-	cmd.Env = sdkenv.Guard(cmd.Env)
-	cmd.SysProcAttr.Setpgid = true
-
 	r := &run{oomKills: oom.Kills("/")}
 	var theirs []*os.File // our copies of the child's ends
 	defer func() {
-		for _, f := range theirs {
+		for _, f := range slices.Concat(theirs, cmd.ExtraFiles) {
 			f.Close()
 		}
 	}()
@@ -196,7 +185,7 @@ func (p *Process) launched(r *run, input *os.File) {
 	p.readLocked(r.outputs)
 	// Stop or Kill may have come between two starts.
 	if p.verdict != "" {
-		signalGroup(p.info.Pid, syscall.SIGKILL)
+		signalSession(p.info.Pid, syscall.SIGKILL)
 	}
 }
 
@@ -325,11 +314,11 @@ func exitCode(state *os.ProcessState, err error) int {
 	return state.ExitCode()
 }
 
-// Stop asks the whole group to end (SIGTERM); errs.NotExist if nothing of it
+// Stop asks the whole session to end (SIGTERM); errs.NotExist if nothing of it
 // runs. It does not wait.
 func (p *Process) Stop() error { return p.end(Stopped, syscall.SIGTERM) }
 
-// Kill ends the whole group at once; errs.NotExist if nothing of it runs. It
+// Kill ends the whole session at once; errs.NotExist if nothing of it runs. It
 // does not wait.
 func (p *Process) Kill() error { return p.end(Killed, syscall.SIGKILL) }
 
@@ -350,7 +339,7 @@ func (p *Process) end(verdict Status, sig syscall.Signal) error {
 	return nil
 }
 
-// signal reaches the group of p and reports whether anybody was there. When the
+// signal reaches the session of p and reports whether anybody was there. When the
 // shell has ended, its number may belong to somebody else one day; while its
 // output is open, something that it started still lives.
 func (p *Process) signal(sig syscall.Signal) bool {
@@ -359,11 +348,7 @@ func (p *Process) signal(sig syscall.Signal) bool {
 	if p.info.Status != Running && len(p.open) == 0 {
 		return false
 	}
-	return signalGroup(p.info.Pid, sig)
-}
-
-func signalGroup(pgid int, sig syscall.Signal) bool {
-	return pgid > 0 && syscall.Kill(-pgid, sig) == nil
+	return signalSession(p.info.Pid, sig)
 }
 
 // WriteStdin passes data on; each call's data stays together. Without an open

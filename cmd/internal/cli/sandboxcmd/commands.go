@@ -10,7 +10,7 @@ import (
 
 // Commands returns the commands of this group, with their flags bound to in.
 func Commands(in *cli.Input) []*cli.Command {
-	return slices.Concat(sandboxCommands(in), sandboxSnapshotCommands(in), hostCommands(in), []*cli.Command{deployCommand(in), envCommand(in)})
+	return slices.Concat(sandboxCommands(in), processCommands(in), sandboxSnapshotCommands(in), hostCommands(in), []*cli.Command{deployCommand(in), envCommand(in)})
 }
 
 func sandboxCommands(in *cli.Input) []*cli.Command {
@@ -73,7 +73,10 @@ func sandboxCommands(in *cli.Input) []*cli.Command {
 		{
 			Name: "sandbox exec", Run: o.runSandboxExec, Summary: "run a command in a sandbox",
 			Help: `Streams the command's output byte for byte and exits with its exit code. A single argument is
-run by the shell; several are a program and its arguments. If the connection is lost, the command keeps running.
+run by the shell; several are a program and its arguments.
+
+Ctrl-C, SIGTERM or a closed output ends the command and its children: they get SIGTERM, and SIGKILL after
+5 seconds. If the connection is lost, the command keeps running.
 
 Standard input is forwarded if it is a pipe or a file. Use --no-stdin inside a loop that reads standard input
 itself.
@@ -85,6 +88,15 @@ as stdoutBase64 or stderrBase64.`,
 				in.DataFlag(), {
 					Name: "dir", To: cli.StringVar(&o.dir), Value: "DIR", NoEnv: true, Help: "working directory",
 				}, {Name: "no-stdin", To: cli.BoolVar(&o.noStdin), NoEnv: true, Help: "do not read standard input, as with ssh -n"},
+				{Name: "user", Short: "u", To: cli.StringVar(&o.user), Value: "USER[:GROUP]", NoEnv: true, Help: "run as this user of the image, by name or number"},
+				{
+					Name: "detach", To: cli.BoolVar(&o.detach), NoEnv: true,
+					Help: "start the command without input, and print its name for `sandbox logs` and `sandbox kill`",
+				},
+				{
+					Name: "keep-alive", To: cli.BoolVar(&o.keepAlive), NoEnv: true,
+					Help: "keep the sandbox out of standby until the command exits; use it with --detach instead of &",
+				},
 			},
 			Examples: []cli.Example{{Line: "agentdrive sandbox exec s1 -- ls -l /"}, {Line: "agentdrive sandbox exec s1 'echo $HOME | wc -c'"}},
 		},

@@ -2,12 +2,17 @@ package sandboxcmd
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"os"
+	"os/signal"
 	"strings"
+	"syscall"
 	"unicode/utf8"
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/internal/errs"
 )
 
 func (o *sandboxOptions) runSandboxExec(ctx context.Context, a *cli.App, in *cli.Input) error {
@@ -16,8 +21,15 @@ func (o *sandboxOptions) runSandboxExec(ctx context.Context, a *cli.App, in *cli
 		return err
 	}
 	cmd := plane.Command{
-		Line: shellLine(in.Args[1:]), Dir: o.dir, Stdout: a.Stdout, Stderr: a.Stderr,
+		Line: shellLine(in.Args[1:]), Dir: o.dir, User: o.user, KeepAlive: o.keepAlive, Stdout: a.Stdout, Stderr: a.Stderr,
 		Warn: func(message string) { fmt.Fprintln(a.Stderr, "agentdrive: warning:", message) },
+	}
+	if o.detach {
+		p, err := c.Start(ctx, in.Args[0], cmd)
+		if err != nil {
+			return err
+		}
+		return a.Result(p, "%s", p.Name)
 	}
 	if !o.noStdin {
 		cmd.Stdin = a.Stdin
@@ -26,8 +38,14 @@ func (o *sandboxOptions) runSandboxExec(ctx context.Context, a *cli.App, in *cli
 	if a.JSON {
 		cmd.Stdout, cmd.Stderr = &stdout, &stderr
 	}
+	// As in `sandbox exec box yes | head`: the signal would end this program and leave the command running.
+	pipe := make(chan os.Signal, 1)
+	signal.Notify(pipe, syscall.SIGPIPE)
+	defer signal.Stop(pipe)
 	p, err := c.Exec(ctx, in.Args[0], cmd)
-	if err != nil {
+	if errors.Is(err, syscall.EPIPE) && errs.Is(err, errs.IO) {
+		return cli.Exited(128 + int(syscall.SIGPIPE))
+	} else if err != nil {
 		return err
 	}
 	p.Stdout, p.Stderr = string(stdout), string(stderr)

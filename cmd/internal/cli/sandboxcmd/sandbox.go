@@ -22,11 +22,12 @@ import (
 
 type sandboxOptions struct {
 	region, image, ttl, dir   string
-	shell, session            string
+	shell, session, user      string
 	memory, storage           int
 	env, label, drive, volume cli.Pairs
 	driveFork                 cli.Pairs
 	ifNotExists, noStdin      bool
+	keepAlive, detach         bool
 	acl                       bool
 	inotify, inotifyGiven     bool
 }
