@@ -33,11 +33,14 @@ func (c *cacheFinder) isIgnored(path string, isDir bool) bool {
 // onlyIgnored reports whether there are unresolved conflicts, and their .gitignore files match them all.
 func (c *cacheFinder) onlyIgnored(conflicts []meta.Conflict) (ignored bool) {
 	for _, conflict := range conflicts {
-		if path := string(conflict.Path); conflict.Resolution == "" {
-			if ignored = c.theirs.dirOf(path).Ignores(path, c.theirs.files.resolve(path).isDir()); !ignored {
-				break
-			}
+		if conflict.Resolution != "" {
+			continue
 		}
+		path := string(conflict.Path)
+		if !c.theirs.dirOf(path).Ignores(path, c.theirs.files.resolve(path).isDir()) {
+			return false
+		}
+		ignored = true
 	}
 	return ignored
 }

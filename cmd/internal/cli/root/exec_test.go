@@ -82,7 +82,8 @@ func TestExecIsLossless(t *testing.T) {
 // sandboxCommand runs a subcommand on the sandbox "s".
 func sandboxCommand(ctx context.Context, data string, app cli.App, command string, args ...string) result {
 	var stdout, stderr bytes.Buffer
-	if app.Stderr = &stderr; app.Stdout == nil {
+	app.Stderr = &stderr
+	if app.Stdout == nil {
 		app.Stdout = &stdout
 	}
 	code := Run(ctx, &app, append([]string{"sandbox", command, "s", "--data", data}, args...))

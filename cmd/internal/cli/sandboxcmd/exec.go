@@ -15,6 +15,39 @@ import (
 	"agentdrive/internal/errs"
 )
 
+func (o *sandboxOptions) execCommand(in *cli.Input, sandbox cli.Arg) *cli.Command {
+	return &cli.Command{
+		Name: "sandbox exec", Run: o.runSandboxExec, Summary: "run a command in a sandbox",
+		Help: `Streams the command's output byte for byte and exits with its exit code. A single argument is
+run by the shell; several are a program and its arguments.
+
+Ctrl-C, SIGTERM or a closed output ends the command and its children: they get SIGTERM, and SIGKILL after
+5 seconds. If the connection is lost, the command keeps running.
+
+Standard input is forwarded if it is a pipe or a file. Use --no-stdin inside a loop that reads standard input
+itself.
+
+With --json, up to 128 MiB of each stream is returned in the result. Output that is not UTF-8 is also returned
+as stdoutBase64 or stderrBase64.`,
+		Args: []cli.Arg{sandbox, {Name: "COMMAND", Many: true, Help: "the command; put -- before it if it has flags"}},
+		Flags: []cli.Flag{
+			in.DataFlag(), {
+				Name: "dir", To: cli.StringVar(&o.dir), Value: "DIR", NoEnv: true, Help: "working directory",
+			}, {Name: "no-stdin", To: cli.BoolVar(&o.noStdin), NoEnv: true, Help: "do not read standard input, as with ssh -n"},
+			{Name: "user", Short: "u", To: cli.StringVar(&o.user), Value: "USER[:GROUP]", NoEnv: true, Help: "run as this user of the image, by name or number"},
+			{
+				Name: "detach", To: cli.BoolVar(&o.detach), NoEnv: true,
+				Help: "start the command without input, and print its name for `sandbox logs` and `sandbox kill`",
+			},
+			{
+				Name: "keep-alive", To: cli.BoolVar(&o.keepAlive), NoEnv: true,
+				Help: "keep the sandbox out of standby until the command exits; use it with --detach instead of &",
+			},
+		},
+		Examples: []cli.Example{{Line: "agentdrive sandbox exec s1 -- ls -l /"}, {Line: "agentdrive sandbox exec s1 'echo $HOME | wc -c'"}},
+	}
+}
+
 func (o *sandboxOptions) runSandboxExec(ctx context.Context, a *cli.App, in *cli.Input) error {
 	c, err := cli.PlaneClient(ctx, in)
 	if err != nil {
