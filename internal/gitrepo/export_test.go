@@ -50,8 +50,9 @@ func TestExportMatchesGit(t *testing.T) {
 			fork:    `git checkout -qb other; echo 1 >a; commit one; git checkout -q main; echo 2 >a; commit two; git merge other || true`,
 			leftOut: `the ref "refs/heads/other"; the rest of an unfinished merge, rebase or cherry-pick; files may have conflict markers`,
 		},
-		"stash":  {fork: `echo 1 >a; git stash -q`, leftOut: `the ref "refs/stash"`},
-		"nested": {fork: `git init -q n; echo 1 >n/f; mkdir .GIT; echo >.GIT/f`, undo: `rm -rf n .GIT`, leftOut: `"/fork/.GIT", a name that git forbids; the nested repository "/fork/n"`},
+		"stash":         {fork: `echo 1 >a; git stash -q`, leftOut: `the ref "refs/stash"`},
+		"nested":        {fork: `git init -q n; echo 1 >n/f; mkdir .GIT; echo >.GIT/f`, undo: `rm -rf n .GIT`, leftOut: `"/fork/.GIT", a name that git forbids; the nested repository "/fork/n"`},
+		"no repository": {fork: `mkdir m n o o/.git; seq 1000 | tr -d '\n' >m/.git; echo .. >n/.git; echo 1 | tee m/f n/f o/f`},
 		"skipped": {
 			fork: `git update-index --assume-unchanged a; echo 12 >a`, leftOut: `any change of "/fork/a", which the index tells git to skip`,
 		},

@@ -11,6 +11,7 @@ import (
 	"fmt"
 	"io"
 	"path"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -103,6 +104,34 @@ func openWorkTree(ctx context.Context, fs FS, top string) (*repo, error) {
 	}
 	return r, nil
 }
+
+// isRepository reports whether top, whose entry .git is given, is a working tree. Git takes a directory
+// with any other .git for an ordinary one.
+func isRepository(ctx context.Context, fs FS, top string, dotGit Entry) (bool, error) {
+	if !dotGit.isDir() {
+		if dotGit.Size > maxGitFile {
+			return false, nil
+		}
+		if text, err := readFile(ctx, fs, path.Join(top, ".git")); err != nil || !gitFile.Match(text) {
+			return false, err
+		}
+	}
+	r, err := openWorkTree(ctx, fs, top)
+	switch {
+	case err == nil:
+		r.close()
+	case isMissing(err):
+		return false, nil
+	case !errs.Is(err, errs.Invalid): // a damaged or unsupported repository is one too
+		return false, err
+	}
+	return true, nil
+}
+
+// A file .git names the git directory of a linked working tree or a submodule.
+var gitFile = regexp.MustCompile(`^gitdir: [^\n\x00]+\n?$`)
+
+const maxGitFile = 4096
 
 // setting returns a value of the configuration in lower case, and "true" or "false" for all spellings of those.
 func (r *repo) setting(section, key string) string {

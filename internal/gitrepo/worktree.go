@@ -184,10 +184,9 @@ func (w *workTree) scanDir(ctx context.Context, rules dirRules) error {
 	}
 	for _, e := range entries {
 		if e.Name == ".git" && rules.dir != "" && !w.tracksBelow(rules.dir) {
-			if nested, err := openWorkTree(ctx, w.fs, path.Join(w.top, rules.dir)); !isMissing(err) {
-				if nested != nil {
-					nested.close()
-				}
+			if nested, err := isRepository(ctx, w.fs, path.Join(w.top, rules.dir), e); err != nil {
+				return err
+			} else if nested {
 				w.notes.add(fmt.Sprintf("the nested repository %q", path.Join(w.top, rules.dir)))
 				return nil
 			}
