@@ -305,7 +305,8 @@ func (g *groupChecker) reportLeaks(ctx context.Context, server chunk.ServerID, u
 		// The cluster may have deleted it after it was listed.
 		if g.ask(ctx, server, func(ctx context.Context, c *chunkclient.Client) error { return g.exists(ctx, c, b.ID) }) == nil {
 			g.leaked.Add(b.Len)
-			f := Finding{Kind: LeakedBlock, Detail: fmt.Sprintf("block %v of %d bytes on chunk server %d", b.ID, b.Len, server)}
+			f := Finding{Kind: LeakedBlock, Detail: fmt.Sprintf("block %v of %d bytes on chunk server %d, stored for drive %d by session %d of group %d",
+				b.ID, b.Len, server, b.Owner.Drive, b.Owner.Session, b.Owner.Group)}
 			if err == nil {
 				err = g.reportRepairable(f, action{Block: b.ID, Server: server})
 			}
