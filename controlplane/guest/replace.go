@@ -60,7 +60,7 @@ func overwrite(path, source string) error {
 		return err
 	}
 	_, err = io.Copy(out, in)
-	return cmp.Or(err, out.Close())
+	return errors.Join(err, out.Close())
 }
 
 // copyXattrs gives target the ACL and the user attributes of source.
