@@ -157,7 +157,9 @@ func (s *moveService) settle(ctx context.Context, h *host) error {
 		}
 	}
 	if err == nil && (move.Phase == state.MoveLeft || move.Phase == state.MoveDiscarding) {
-		err = purge(ctx, h, &move)
+		if err = purge(ctx, h, &move); err == nil {
+			err = purgeFreed(ctx, h, &move)
+		}
 	}
 	if err == nil {
 		err = advance(h, &move, state.NoMove)
@@ -229,6 +231,24 @@ func purge(ctx context.Context, h *host, move *state.DriveMove) (err error) {
 		}
 	}
 	return err
+}
+
+// purgeFreed takes the family's freed blocks, which purge leaves, off the group's queue.
+func purgeFreed(ctx context.Context, h *host, move *state.DriveMove) error {
+	for after := (tree.FreedKey{}); ctx.Err() == nil; {
+		var op *state.ForgetFreed
+		err := h.view(func(v kv.View) (err error) {
+			op, after, err = move.NextFreedPurge(v, after)
+			return err
+		})
+		if err == nil && len(op.Keys) > 0 {
+			_, err = h.submit(h.tasks, op)
+		}
+		if err != nil || after == (tree.FreedKey{}) {
+			return err
+		}
+	}
+	return contextError("drive.move", ctx)
 }
 
 // takeOver commits op, which puts the parked records to use, and gives the core the sessions among them. The

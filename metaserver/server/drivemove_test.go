@@ -44,8 +44,10 @@ func newMovingWorldWithGroups(t *testing.T, groups uint32) *movingWorld {
 	return w
 }
 
-func (w *movingWorld) move(to uint32) error {
-	return w.mc.Leader(w.ctx, 1, meta.CallMoveDrive, &meta.MoveDriveCall{Group: 1, To: to, Drive: w.d.ID}, new(meta.MoveDriveReply))
+func (w *movingWorld) move(to uint32) error { return w.moveFrom(1, to) }
+
+func (w *movingWorld) moveFrom(from, to uint32) error {
+	return w.mc.Leader(w.ctx, from, meta.CallMoveDrive, &meta.MoveDriveCall{Group: from, To: to, Drive: w.d.ID}, new(meta.MoveDriveReply))
 }
 
 // resume returns the first answer of a group to the guest's Resume.
@@ -152,11 +154,16 @@ func TestMoveIsRefused(t *testing.T) {
 	}
 }
 
-// interrupt takes a move as far as a phase of the source, with all records copied.
+// interrupt takes a move from group 1 to group 2 as far as a phase of the source, with all records copied.
 func (w *movingWorld) interrupt(phase state.MovePhase) *state.DriveMove {
 	w.t.Helper()
-	h := w.srv.replicas.get(1)
-	x := &transfer{moveService: w.srv.moves, h: h, request: &meta.MoveDriveCall{Group: 1, To: 2, Drive: w.d.ID}, watch: h.group.Watch(nil, maxUnread)}
+	return w.interruptFrom(1, 2, phase)
+}
+
+func (w *movingWorld) interruptFrom(from, to uint32, phase state.MovePhase) *state.DriveMove {
+	w.t.Helper()
+	h := w.srv.replicas.get(from)
+	x := &transfer{moveService: w.srv.moves, h: h, request: &meta.MoveDriveCall{Group: from, To: to, Drive: w.d.ID}, watch: h.group.Watch(nil, maxUnread)}
 	defer x.watch.Close()
 	x.term, _ = h.group.IsLeading()
 	err := x.begin(w.ctx)
@@ -462,14 +469,7 @@ func TestMoveDuringCompactionLeaksNothing(t *testing.T) {
 				ID: 1, Group: group, Writes: &h.writes, Stores: w.srv.chunks, Interval: 10 * time.Millisecond, Clock: clock.Real{}, Log: w.srv.cfg.Log,
 			})).Run(ctx)
 			must(h.submit(w.ctx, &state.ReserveBlocks{})) // as the compactor's next round does
-			for _, id := range []uint32{1, 2} {
-				worker := must(w.srv.replicas.get(id).workerWithMap(w.ctx, true))
-				worker.FreeGrace = -time.Hour
-				deleter := maintenance.NewDeleter(worker)
-				if err := deleter.Delete(w.ctx, must(deleter.Next())); err != nil {
-					t.Fatal(err)
-				}
-			}
+			w.deleteGarbage(1, 2)
 			w.wantOwner(2)
 			if status := must(w.stores[1].Status(w.ctx)); status.Blocks != 0 {
 				t.Errorf("%d blocks are left", status.Blocks)

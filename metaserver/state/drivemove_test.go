@@ -209,6 +209,12 @@ func (r *handoverRun) purge(w *world) {
 		}
 		w.commit(op)
 	}
+	for after, more := (tree.FreedKey{}), true; more && err == nil; more = after != (tree.FreedKey{}) {
+		var op *ForgetFreed
+		if op, after, err = move.NextFreedPurge(w.view(), after); err == nil {
+			w.commit(op)
+		}
+	}
 	if err != nil {
 		w.t.Fatal(err)
 	}

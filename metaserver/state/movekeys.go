@@ -254,7 +254,7 @@ func (s memberSet) write(tx kv.Tx, st tree.Stamp, key, val []byte) error {
 		return tree.ReplaceBlock(tx, st, id, nil)
 	}
 	_, rec, _, err := tree.DecodeBlock(key, val)
-	if err != nil || exists && !own && rec.State == tree.BlockFreed { // a freed block whose record an earlier move has left here
+	if err != nil || exists && !own && rec.State == tree.BlockFreed { // a leader of release 0.6 or older has not purged it after an earlier move
 		return err
 	} else if exists && !own {
 		return errs.E("", errs.Exist, fmt.Sprintf("the group has another block with the id %s", id), nil).WithHint("choose another group")

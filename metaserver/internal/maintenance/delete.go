@@ -49,16 +49,20 @@ func (g Garbage) Empty() bool { return len(g.freed) == 0 && len(g.closed) == 0 }
 // the newest chunk server, whose blocks would be forgotten instead of deleted.
 func (d *Deleter) Next() (g Garbage, err error) {
 	before := d.m.Cluster.OldestHold(d.m.Clock.Now()).Add(-d.m.FreeGrace).UnixNano()
+	var page []tree.FreedBlock
 	err = d.m.Read(func(v kv.View) (err error) {
-		if g.freed, err = tree.FreedBlocks(v, d.freed, before, freeBatch); err != nil {
+		if page, err = tree.FreedBlocks(v, d.freed, before, freeBatch); err != nil {
+			return err
+		}
+		if g.freed, err = state.WithoutArriving(v, page); err != nil {
 			return err
 		}
 		g.closed, err = state.Closed(v, d.closed, SweepBatch)
 		return err
 	})
 	d.freed, d.closed = tree.FreedKey{}, 0 // begin again, unless there is more
-	if len(g.freed) == freeBatch {
-		d.freed = g.freed[len(g.freed)-1].Key
+	if len(page) == freeBatch {
+		d.freed = page[len(page)-1].Key
 	}
 	if len(g.closed) == SweepBatch {
 		d.closed = g.closed[len(g.closed)-1].ID
