@@ -66,7 +66,7 @@ func Dial(ctx context.Context, c Config) (*FS, error) {
 	if err != nil {
 		return nil, interrupted(ctx, err)
 	}
-	tree := pathfs.New(client, pathfs.Options{FollowLinks: true, Subtree: claims.Path})
+	tree := pathfs.New(client, pathfs.Options{FollowLinks: true, Subtree: claims.Path, InheritXattrs: true})
 	return &FS{context.Background(), client, tree, new(atomic.Bool)}, nil
 }
 
@@ -88,7 +88,7 @@ func (f *FS) Close() error {
 // appears only when it is complete, but the directories stay after a failure. A new file has its
 // directory's owner and mode 0644.
 //
-// An old file is replaced as by a rename, and passes on its owner, mode and ACL. Programs that have
+// An old file is replaced as by a rename, and passes on its owner, mode, ACL and "user." attributes. Programs that have
 // it open, and its other hard links, keep the old content. A symbolic link is itself replaced.
 func (f *FS) WriteFile(name string, content io.Reader) error {
 	return f.do("write", name, func(t *pathfs.Tree) error {

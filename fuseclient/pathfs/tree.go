@@ -51,7 +51,8 @@ type Options struct {
 
 	// Inherit says which access rules a replacement takes from the old file.
 	Inherit Inheritance
-	// InheritXattrs also gives a replacement the old file's "user." attributes (MCP).
+	// InheritXattrs also gives a replacement the old file's "user." attributes (all but S3, where they
+	// are the metadata that a put replaces, and file restore).
 	InheritXattrs bool
 	// Resumable makes Install derive its temporary name from the final name, so that the next run
 	// removes what a killed run has left (file restore).

@@ -34,7 +34,7 @@ type Drive struct {
 
 // Tree returns the drive's files with the options of `cp`. The caller releases it.
 func (d Drive) Tree() *pathfs.Tree {
-	o := pathfs.Options{Inherit: pathfs.InheritACL, FollowLinks: d.followLinks, Subtree: d.Subtree}
+	o := pathfs.Options{Inherit: pathfs.InheritACL, InheritXattrs: true, FollowLinks: d.followLinks, Subtree: d.Subtree}
 	if d.User.UID != 0 {
 		o.Owner = &d.User
 	}

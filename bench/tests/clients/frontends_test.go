@@ -2,10 +2,13 @@ package clients
 
 import (
 	"encoding/json"
+	"encoding/xml"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/http"
+	"path"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -25,7 +28,7 @@ type behaviour struct {
 	call  string // "write PATH", which writes "new"; "rename FROM TO"; or "remove PATH"
 	check string // a script, run there after the call
 	// want is the output of check, after "refused" if the call fails. differs has the
-	// released exceptions, by the names of the front ends.
+	// released exceptions, by the names of the front ends. "s3" includes its other routes, such as "s3-copy".
 	want    string
 	differs map[string]string
 }
@@ -38,19 +41,23 @@ const (
 
 var behaviours = []behaviour{
 	{"a new file", "", "write f", showF, "644 1000:100 new",
-		map[string]string{"s3 mcp": "666 1000:100 new", "cp": "640 1000:100 new", "restore": "640 5:6 new"}},
+		map[string]string{"s3 mcp": "666 1000:100 new", "cp archive": "640 1000:100 new", "restore": "640 5:6 new"}},
 	{"missing parents", "", "write a/b/f", "test ! -e a || stat -c '%a %u:%g' a/b", "755 1000:100",
 		map[string]string{"s3 mcp": "777 1000:100", "restore": "750 5:6"}},
 	{"a replacement", oldFile, "write f", showF + showAll, "604 7:8 new f:f",
-		map[string]string{"cp": "640 7:8 new f:f", "restore": "640 5:6 new f:f"}},
+		map[string]string{"cp archive": "640 7:8 new f:f", "restore": "640 5:6 new f:f"}},
+	{"a program stays executable", oldFile + "chmod 755 f", "write f", showF, "755 7:8 new",
+		map[string]string{"cp archive": "640 7:8 new", "restore": "640 5:6 new"}},
 	{"a hard link keeps the old content", oldFile + "ln f g", "write f", "cat g f", "old new", nil},
 	{"an ACL stays", oldFile + "setfacl --set u::rw,u:2001:rw,g::-,m::rw,o::- f", "write f", showF + "getfacl -cn f",
 		"660 7:8 new user::rw- user:2001:rw- group::--- mask::rw- other::---", nil},
 	{"a new file gets the default ACL", "setfacl -d -m u:2001:r .", "write f", "getfacl -cn f | grep 2001 || :", "user:2001:r--",
 		map[string]string{"restore": ""}},
 	{"a replacement does not", oldFile + "setfacl -d -m u:2001:r .", "write f", "cat f; getfacl -cs f", "new", nil},
-	{"user attributes", oldFile + "setfattr -n user.k -v kept f", "write f", "getfattr --only-values -d f", "",
-		map[string]string{"mcp": "kept"}},
+	{"user attributes", oldFile + "setfattr -n user.k -v kept f", "write f", "cat f; getfattr --only-values -d f", "new kept",
+		map[string]string{"s3 restore": "new"}},
+	{"user attributes of a read-only file", oldFile + "setfattr -n user.k -v kept f; chmod 444 f", "write f", "getfattr --only-values -d f", "kept",
+		map[string]string{"s3 restore": ""}},
 	{"a locked file", oldFile + "mkfifo held free; flock f sh -c 'echo >held; cat free' >/dev/null 2>&1 & cat held", "write f",
 		"echo >free; cat f; rm held free; " + showAll, "new f:f", map[string]string{"mcp": "refused old f:f"}},
 	{"a directory is not replaced", "mkdir f; touch f/g", "write f", showAll, "refused f/g:f f:d",
@@ -60,7 +67,7 @@ var behaviours = []behaviour{
 		map[string]string{"go mcp": "d/f:f d:d link:l"}},
 	{"a path through an absolute link", "mkdir d; ln -s $PWD/d link", "write link/f", showAll, "refused d:d link:l", nil},
 	{"a link's target is not written", oldFile + "ln -s f link", "write link", "cat f link", "old new",
-		map[string]string{"mcp": "new new", "cp": "refused old old"}},
+		map[string]string{"mcp": "new new", "cp stdin": "refused old old"}},
 	{"a path with ..", "mkdir d", "write d/../f", showAll, "refused d:d", nil},
 
 	{"a rename", "mkdir d; touch d/f", "rename d e", showAll, "e/f:f e:d", nil},
@@ -116,6 +123,7 @@ func (b behaviour) run(t *testing.T, name string, front frontEnd, mount, dir str
 		got = slices.Insert(got, 0, "refused")
 	}
 	want := b.want
+	name, _, _ = strings.Cut(name, "-")
 	for names, other := range b.differs {
 		if slices.Contains(strings.Fields(names), name) {
 			want = other
@@ -189,6 +197,21 @@ func frontEnds(t *testing.T, c *cluster.Cluster, mount string) map[string]frontE
 	}
 	drive := dialDrive(t, c)
 	return map[string]frontEnd{
+		"s3-parts": {"write": func(p ...string) error { return putInParts(t, s3, bucket+p[0]) }},
+		"s3-copy": {"write": func(p ...string) error {
+			_, _, err := respond(t, s3, "PUT", bucket+p[0], "", http.Header{"X-Amz-Copy-Source": {path.Base(bucket) + "/from/f"}})
+			return err
+		}},
+		"archive": {"write": func(p ...string) error {
+			return exchange(t, admin, "PUT", url+"/archive?path=/", shellIn(t, c.Root, "tar -cP --transform 's,.*,"+p[0]+",' source"))
+		}},
+		"stdin": {"write": func(p ...string) error {
+			const script = `echo new | "$0" cp - "demo:/$1" --data "$2"`
+			if r := cluster.Exec(t.Context(), c.Root, time.Minute, nil, "sh", "-c", script, c.Bin(), p[0], c.Data); r.Code != 0 {
+				return errors.New(r.Stderr)
+			}
+			return nil
+		}},
 		"go": {
 			"write":  func(p ...string) error { return drive.WriteFile(p[0], strings.NewReader("new\n")) },
 			"rename": func(p ...string) error { return drive.Rename(p[0], p[1]) },
@@ -223,22 +246,48 @@ func frontEnds(t *testing.T, c *cluster.Cluster, mount string) map[string]frontE
 	}
 }
 
-// exchange returns the answer to a request that is refused. A failure of the server fails the test.
-func exchange(t *testing.T, client *http.Client, method, url, body string) error {
-	req, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
+// putInParts writes "new" with a multipart upload of S3.
+func putInParts(t *testing.T, client *http.Client, url string) error {
+	text, _, err := respond(t, client, "POST", url+"?uploads", "", nil)
 	if err != nil {
 		return err
 	}
-	res, err := client.Do(req)
+	var upload struct {
+		ID string `xml:"UploadId"`
+	}
+	must(t, xml.Unmarshal(text, &upload))
+	url += "?uploadId=" + upload.ID
+	_, header, err := respond(t, client, "PUT", url+"&partNumber=1", "new\n", nil)
 	if err != nil {
 		return err
+	}
+	const parts = "<CompleteMultipartUpload><Part><PartNumber>1</PartNumber><ETag>%s</ETag></Part></CompleteMultipartUpload>"
+	return exchange(t, client, "POST", url, fmt.Sprintf(parts, header.Get("ETag")))
+}
+
+// exchange returns the answer to a request that is refused. A failure of the server fails the test.
+func exchange(t *testing.T, client *http.Client, method, url, body string) error {
+	_, _, err := respond(t, client, method, url, body, nil)
+	return err
+}
+
+// respond is exchange with the headers of the request, and the body and headers of the response.
+func respond(t *testing.T, client *http.Client, method, url, body string, header http.Header) ([]byte, http.Header, error) {
+	req, err := http.NewRequestWithContext(t.Context(), method, url, strings.NewReader(body))
+	if err != nil {
+		return nil, nil, err
+	}
+	maps.Copy(req.Header, header)
+	res, err := client.Do(req)
+	if err != nil {
+		return nil, nil, err
 	}
 	defer res.Body.Close()
 	text, err := io.ReadAll(res.Body)
 	if res.StatusCode >= 500 {
 		t.Errorf("%s %s: %s %s", method, url, res.Status, text)
 	} else if res.StatusCode >= 300 {
-		return fmt.Errorf("%s %s", res.Status, text)
+		err = fmt.Errorf("%s %s", res.Status, text)
 	}
-	return err
+	return text, res.Header, err
 }

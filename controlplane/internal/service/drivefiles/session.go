@@ -45,7 +45,7 @@ func (s *Service) openDrive(ctx context.Context, req *api.Request, mode meta.Mou
 	r.client, err = fuseclient.Open(ctx, fuseclient.Config{
 		Link: s.Link, Token: token, Drive: d.Name, Mode: mode, Dir: s.SessionName, MaxDirty: uploadBuffer, Log: slog.New(slog.DiscardHandler),
 	})
-	r.Tree = pathfs.New(r.client, pathfs.Options{})
+	r.Tree = pathfs.New(r.client, pathfs.Options{InheritXattrs: true})
 	return r, path.Clean("/" + name), err
 }
 
