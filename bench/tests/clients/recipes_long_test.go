@@ -52,3 +52,29 @@ func TestRecipes(t *testing.T) {
 		})
 	}
 }
+
+// The examples of docs/guide/ssh.md run as written, except that the server's packages come through standard input.
+func TestSSHRecipe(t *testing.T) {
+	cluster.Need(t, "ssh", "curl")
+	packages := installed(t, "testdata/sshd/packages.txt", func(dir string) [][]string {
+		return [][]string{{"mkdir", "partial"}, {"touch", "status"}, { // with all that they depend on
+			"xargs", "-a", "packages.txt", "apt-get", "install", "-qq", "--download-only", "--no-install-recommends",
+			"-o", "Dir::State::status=" + dir + "/status", "-o", "Dir::Cache=" + dir, "-o", "Dir::Cache::archives=" + dir,
+		}}
+	})
+	bin, err := cluster.Build(t.TempDir())
+	must(t, err)
+	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0"}})
+	images(t, bin, c.Data)
+	c.Up()
+	c.WaitFor("healthy")
+	script := strings.NewReplacer(
+		"agentdrive sandbox exec dev 'apt-get update", "(cd "+packages+"; tar -c *.deb) | agentdrive sandbox exec dev 'tar -xC /tmp",
+		"openssh-server'", "--allow-downgrades /tmp/*.deb'",
+	).Replace(examples(t, "docs/guide/ssh.md", "## Editors"))
+	env := []string{"AGENTDRIVE_DATA=" + c.Data, "PATH=" + filepath.Dir(bin) + ":" + os.Getenv("PATH"), "SSH_AUTH_SOCK="}
+	r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, env, "bash", "-exc", script)
+	if r.Code != 0 || !strings.Contains(r.Stdout, "logged in as root\n") || !strings.Contains(r.Stdout, "served from the sandbox\n") {
+		t.Error(r)
+	}
+}
