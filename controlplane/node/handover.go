@@ -37,6 +37,9 @@ type Work struct {
 	Spare bool `json:",omitempty"`
 }
 
+// BaseHome is the working directory of the base images, and root's HOME in them.
+const BaseHome = "/blaxel"
+
 // MountedPath is the route of the sandbox API that takes a Mounted.
 const MountedPath = "/entrypoint/mounted"
 

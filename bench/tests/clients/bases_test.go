@@ -5,6 +5,8 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+
+	"agentdrive/bench/cluster"
 )
 
 // buildOnBase deploys a sandbox, and expects so many stored copies of busybox afterwards.
@@ -43,6 +45,22 @@ func (s *buildSite) shareBases(t *testing.T) {
 	wantOutput(t, s.Cluster, "two", "cat /*.own /all; echo saved >>/all; rm /bin/wget", "two one two")
 	do(t, s.Cluster, "sandbox", "fork", "two", "copy")
 	wantOutput(t, s.Cluster, "copy", "cat /*.own /all; ls /bin | grep -e wget -e tail", "two one two saved tail")
+}
+
+// baseHome checks the home directory of the base images, for root and for another user.
+func baseHome(t *testing.T, c *cluster.Cluster) {
+	do(t, c, "sandbox", "create", "home", "--memory", "256")
+	wantOutput(t, c, "home", "pwd; echo ~; ls -A", "/blaxel /blaxel")
+	for _, step := range []struct{ setup, want string }{
+		{"useradd -m app", "/home/app"},
+		{"chown app /blaxel", "/blaxel"}, // as Dockerfiles for the reference do
+	} {
+		do(t, c, "sandbox", "exec", "home", step.setup)
+		if got := do(t, c, "sandbox", "exec", "home", "--user", "app", "touch ~/file && echo ~"); got != step.want+"\n" {
+			t.Errorf("after %s, the home is %q, want %s", step.setup, got, step.want)
+		}
+	}
+	do(t, c, "sandbox", "delete", "home")
 }
 
 func TestImagesShareBases(t *testing.T) {

@@ -122,6 +122,7 @@ func (p installation) commonCases(t *testing.T) {
 			"drive-tools":      driveTools,
 			"drive-nodemon":    nodemon.seesAllChanges,
 			"volume-refusals":  volumeRefusals,
+			"base-home":        baseHome,
 			"volume-race":      volumeRace,
 			"volume-templates": volumeTemplates,
 			"volume-redeploy":  redeploy,

@@ -7,10 +7,12 @@ import (
 	"os"
 	"os/exec"
 	"os/user"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 
+	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
 
@@ -113,10 +115,21 @@ func (u *User) environment() []string {
 		return nil
 	}
 	env := []string{"USER=" + u.Name, "LOGNAME=" + u.Name}
-	if home := os.Getenv("HOME"); home == "" || home == "/root" { // the default; otherwise the image or sandbox chose it
+	home := os.Getenv("HOME")
+	if home == "" || home == "/root" || home == node.BaseHome && !u.MayWrite(home) { // otherwise the image or sandbox chose it
 		env = append(env, "HOME="+u.Home)
 	}
 	return env
+}
+
+// MayWrite reports whether the mode of a directory lets u create files in it.
+func (u *User) MayWrite(dir string) bool {
+	var stat syscall.Stat_t
+	if u.UID == 0 || syscall.Stat(dir, &stat) != nil { // root can make a missing one
+		return u.UID == 0
+	}
+	inGroup := stat.Gid == u.GID || slices.Contains(u.Groups, stat.Gid)
+	return stat.Uid == u.UID || inGroup && stat.Mode&0o020 != 0 || stat.Mode&0o002 != 0
 }
 
 // own makes a pipe the user's, so that a command can open /dev/stdout.

@@ -38,7 +38,8 @@ func generateDockerfile(files *sourceFiles, hasEntrypoint bool) (string, error) 
 	if js && err == nil {
 		base, err = "blaxel/node", r.addNode(files)
 	}
-	steps := slices.Concat([]string{"FROM " + base, "WORKDIR /blaxel"}, r.before, []string{"COPY . ."}, r.after)
+	// With the base's HOME, tools would keep their caches in the project, and take its dotfiles for the user's.
+	steps := slices.Concat([]string{"FROM " + base, "WORKDIR /blaxel", "ENV HOME=/root"}, r.before, []string{"COPY . ."}, r.after)
 	if r.command != nil && !hasEntrypoint {
 		steps = append(steps, "CMD "+execForm(r.command...))
 	}

@@ -34,7 +34,7 @@ var recipes = []recipe{
 		refs: []string{"blaxel/py-app:latest"}, packages: []string{
 			"ca-certificates", "curl", "git", "procps", "ripgrep", "python3", "python3-pip", "python3-venv", "python-is-python3",
 		},
-		hook: findPlatform,
+		hook: `mkdir -m 755 "$1"` + node.BaseHome + " && " + findPlatform,
 	},
 	{refs: []string{"blaxel/base-image:latest", "blaxel/node:latest"}, hook: installNode},
 }
@@ -59,8 +59,11 @@ EOF`
 // environment.
 var pip = []node.Env{{Name: "PIP_BREAK_SYSTEM_PACKAGES", Value: "1"}}
 
-// baseEnvironment adds what commands of agents take for granted: "source", and text in UTF-8.
-var baseEnvironment = append([]node.Env{{Name: "SHELL", Value: "/bin/bash"}, {Name: "LANG", Value: "C.UTF-8"}}, pip...)
+// baseConfig adds what commands of agents take for granted: "source", text in UTF-8, and the reference's home directory.
+var baseConfig = node.Image{
+	WorkingDir: node.BaseHome,
+	Env:        append([]node.Env{{Name: "SHELL", Value: "/bin/bash"}, {Name: "LANG", Value: "C.UTF-8"}, {Name: "HOME", Value: node.BaseHome}}, pip...),
+}
 
 // BuildBase makes the platform's own images (blaxel/base-image, blaxel/py-app,
 // blaxel/node) from the Debian packages that this host's apt can get. Those that
@@ -102,7 +105,7 @@ func (s *Store) BuildBaseFrom(ctx context.Context, mirrors Mirrors, progress Pro
 		return nil, err
 	}
 	for i, refs := range lacking {
-		made, err := s.fromTar(ctx, node.Image{Env: baseEnvironment}, refs, work, tree(i))
+		made, err := s.fromTar(ctx, baseConfig, refs, work, tree(i))
 		if err != nil {
 			return nil, err
 		}

@@ -30,7 +30,6 @@ type template struct {
 var templates = map[string]template{
 	"blaxel/jupyter-server:latest": {
 		recipes: []recipe{recipes[0], {packages: []string{"python3-ipykernel", "python3-jupyter-client", "python3-matplotlib", "python3-pandas"}}},
-		setup:   "mkdir /blaxel",
 		image: node.Image{
 			Command: []string{"python3", "/usr/local/lib/interpreter.py"}, WorkingDir: "/blaxel",
 			Env: []node.Env{{Name: "SANDBOX_READY_PORT", Value: "8888"}, {Name: "PYDEVD_DISABLE_FILE_VALIDATION", Value: "1"}},
