@@ -11,6 +11,9 @@ import (
 	"agentdrive/internal/errs"
 )
 
+// XattrUnclaimed is on the root directory of a volume from a template, until a sandbox has mounted it for writing.
+const XattrUnclaimed = "user.agentdrive.unclaimed"
+
 const (
 	maxImages      = 4 // of one template version
 	abandonedAfter = 24 * time.Hour

@@ -29,6 +29,7 @@ func Run(ctx context.Context, cfg Config) error {
 	if err != nil {
 		return cfg.refuse(err)
 	}
+	h.claimVolumes()
 	listeners, err := listen(cfg)
 	if err != nil {
 		return err

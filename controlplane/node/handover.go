@@ -26,6 +26,8 @@ type Work struct {
 	// Mounts are paths at which drives will be mounted. Command starts after that, so
 	// that it does not write to the folders beneath.
 	Mounts []string
+	// Volumes are the paths of the writable volumes. The new ones go to the sandbox's user.
+	Volumes []string `json:",omitempty"`
 	// StdioMCP is as in Spec.
 	StdioMCP bool `json:",omitempty"`
 	// GVisor means that the process inherits no socket and cannot see mounts being

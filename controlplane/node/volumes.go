@@ -1,10 +1,15 @@
 package node
 
 import (
+	"errors"
 	"fmt"
+	"io"
+	"io/fs"
+	"os"
 	"path"
 	"slices"
 	"strings"
+	"syscall"
 
 	"agentdrive/internal/errs"
 	"agentdrive/volumes"
@@ -22,6 +27,51 @@ type VolumeMount struct {
 	// machine. The agent fills it in.
 	Source string `json:"-"`
 }
+
+// WritableVolumes returns the value of Work.Volumes.
+func (s Spec) WritableVolumes() (paths []string) {
+	for _, m := range s.Volumes {
+		if !m.ReadOnly && m.MountPath != "/" {
+			paths = append(paths, m.MountPath)
+		}
+	}
+	return paths
+}
+
+// MatchImage gives a new volume, mounted at dir, the owner and mode of the directory that it is going to cover
+// in the sandbox's root, as Docker does. Both paths must show IDs in the same way. If that fails, the volume
+// remains root's, which is no reason to stop the sandbox.
+func (m VolumeMount) MatchImage(dir, root string) {
+	if m.ReadOnly || m.MountPath == "/" {
+		return
+	}
+	image, err := os.OpenRoot(root) // its symbolic links must not lead to the host
+	if err != nil {
+		return
+	}
+	defer image.Close()
+	top, topErr := image.Stat(".")
+	covered, coveredErr := image.Stat("." + m.MountPath)
+	volume, err := os.Open(dir)
+	if err != nil {
+		return
+	}
+	defer volume.Close()
+	now, err := volume.Stat()
+	if errors.Join(topErr, coveredErr, err) != nil || !covered.IsDir() {
+		return
+	}
+	owner := func(info fs.FileInfo) *syscall.Stat_t { return info.Sys().(*syscall.Stat_t) }
+	if _, err := volume.Readdirnames(1); err != io.EOF || now.Mode() != NewVolumeMode || owner(now).Uid != owner(top).Uid {
+		return
+	}
+	if volume.Chown(int(owner(covered).Uid), int(owner(covered).Gid)) == nil {
+		_ = volume.Chmod(covered.Mode())
+	}
+}
+
+// NewVolumeMode is that of the root directory of a new volume, which is also empty and belongs to root.
+const NewVolumeMode = fs.ModeDir | 0o755
 
 // RootVolume is the name of the ephemeral volume, mounted at /, that holds a
 // sandbox's own files. Unlike other ephemeral volumes it survives a restart. CheckVolumes

@@ -86,7 +86,22 @@ func (e *ext4) format(ctx context.Context, blank bool) error {
 }
 
 func (e *ext4) mkfs() error {
-	_, err := run("mkfs.ext4", append(MkfsOptions(), e.device)...)
+	if _, err := run("mkfs.ext4", append(MkfsOptions(), e.device)...); err != nil {
+		return err
+	}
+	return RemoveLostFound(e.device)
+}
+
+// RemoveLostFound removes an empty lost+found from a filesystem that is not mounted. Programs such as
+// initdb refuse a directory with any entry, and e2fsck creates that one again when it needs it.
+func RemoveLostFound(device string) error {
+	_, err := run("debugfs", "-w", "-R", "rmdir /lost+found", device) // succeeds, and changes nothing, if it has entries
+	return err
+}
+
+// SetRootXattr gives the root of a filesystem that is not mounted an extended attribute.
+func SetRootXattr(device, name string) error {
+	_, err := run("debugfs", "-w", "-R", "ea_set / "+name+" 1", device)
 	return err
 }
 

@@ -14,7 +14,7 @@ func TestReadOnlyAttachWritesNothing(t *testing.T) {
 	f := newFixture(t)
 	readOnly := Request{Dir: f.dir, ReadOnly: true}
 	f.attach(readOnly)
-	if names := f.sh(`ls "$0"`, f.dir); names != "lost+found\n" {
+	if names := f.sh(`ls "$0"`, f.dir); names != "" {
 		t.Errorf("a blank volume shows %q", names)
 	}
 	f.detach(Clean, "")
@@ -47,6 +47,33 @@ func (f *fixture) wantSize(mib uint64, whyNot string) {
 	if grown != (whyNot == "") || grown != (why == "") || !strings.Contains(why, whyNot) {
 		f.Fatalf("%d blocks, because of %q; want %q", fs.Blocks, why, whyNot)
 	}
+}
+
+// e2fsck, which runs before a filesystem grows offline, creates a missing lost+found.
+func TestLostFoundIsOnlyWhereItWas(t *testing.T) {
+	f := newFixture(t)
+	f.mount()
+	for i, step := range []struct{ script, want string }{
+		{":", "."},
+		{"mkdir lost+found", ". ./lost+found"},
+		{"touch lost+found/#12", ". ./lost+found ./lost+found/#12"},
+	} {
+		f.sh(`cd "$0"; `+step.script, f.dir)
+		f.detach(Clean, "")
+		_, err := f.catalog.Update(f.ctx, disk, uint64(i+2)*64<<20, nil)
+		f.check(err)
+		f.mount()
+		if got := f.sh(`cd "$0"; find . | xargs`, f.dir); got != step.want+"\n" {
+			t.Errorf("after %q and a resize: %q, want %q", step.script, got, step.want)
+		}
+	}
+	f.detach(Clean, "")
+	device := f.attach(Request{}).Device
+	f.check(RemoveLostFound(device))
+	if got := f.sh(`e2fsck -fn "$0" && debugfs -R 'ls lost+found' "$0"`, device); !strings.Contains(got, "#12") {
+		t.Errorf("a recovered file is gone: %s", got)
+	}
+	f.detach(Clean, "")
 }
 
 func TestFailedResizeIsFinishedByTheNextAttach(t *testing.T) {

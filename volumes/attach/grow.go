@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os/exec"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -99,8 +100,17 @@ func (e *ext4) grow(ctx context.Context) error {
 }
 
 func (e *ext4) growOffline(ctx context.Context) error {
+	lookup, err := run("debugfs", "-R", "imap /lost+found", e.device)
+	if err != nil {
+		return err
+	}
 	if _, err := run("e2fsck", "-f", "-p", e.device); err != nil && exitCode(err) != errorsCorrected {
 		return errs.E("", errs.IO, "", err).WithHint("attach the volume with --read-only to copy its files, or with --raw to run e2fsck")
+	}
+	if !strings.Contains(lookup, "located at block") { // so e2fsck has just created it
+		if err := RemoveLostFound(e.device); err != nil {
+			return err
+		}
 	}
 	return e.fillDevice(ctx)
 }

@@ -50,7 +50,7 @@ func makeImage(ctx context.Context, image *os.File, tree string, size uint64, v 
 	}
 	switch out, err := cmd.CombinedOutput(); {
 	case err == nil:
-		return nil
+		return errors.Join(attach.RemoveLostFound(image.Name()), attach.SetRootXattr(image.Name(), volumes.XattrUnclaimed))
 	case ctx.Err() != nil:
 		return errs.E("mkfs.ext4", errs.Timeout, "", ctx.Err())
 	case cmd.Process == nil:

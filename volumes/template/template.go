@@ -101,8 +101,9 @@ func (b Builder) CreateVolume(ctx context.Context, ref volumes.Ref, m volumes.Me
 		return nil, errs.E("", errs.Invalid, "volume template "+name+" has no default size", nil).WithHint("give the volume a size")
 	}
 	image := volumes.Image{Version: v, Build: func(d *volumes.Disk) (string, error) { return b.fill(ctx, d, v) }}
+	image.Variant = "mounted-2" // the images of earlier releases have lost+found, and lack volumes.XattrUnclaimed
 	if !mayMount() {
-		image.Variant = "unmounted"
+		image.Variant = "unmounted-2"
 	}
 	created, lost, err := b.Catalog.Templates().Instantiate(ctx, image, ref, m, spec)
 	if err == nil && lost != "" && b.Warnings != nil {

@@ -136,6 +136,7 @@ func (p installation) commonCases(t *testing.T) {
 	p.start(t, "nested", nested)
 	p.start(t, "kill", p.kill)
 	p.start(t, "second-control-plane", secondControlPlane)
+	p.start(t, "volume-new", newVolumes) // volume-templates must not see its template
 	p.start(t, "volume-recovery", volumeRecovery)
 }
 

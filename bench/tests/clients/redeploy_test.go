@@ -77,6 +77,6 @@ func volumeTemplates(t *testing.T, c *cluster.Cluster) {
 	refuses(t, c, "not found", "volume", "template", "get", "seed")
 
 	do(t, c, "sandbox", "create", "seeded", "--memory", "256", "--volume", "seed-old=/old:ro", "--volume", "seed-new=/new")
-	wantOutput(t, c, "seeded", "cd /old; ./link; find . | sort; uniq -c /new/big", "one . ./bin ./bin/run ./link ./lost+found 2097152 two")
+	wantOutput(t, c, "seeded", "cd /old; ./link; find . | sort; uniq -c /new/big", "one . ./bin ./bin/run ./link 2097152 two")
 	do(t, c, "sandbox", "delete", "seeded")
 }

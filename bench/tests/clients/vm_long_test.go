@@ -35,6 +35,8 @@ func TestVMAgents(t *testing.T) { agentsAndFunctions(t, newVMCluster(t)) }
 
 func TestVMJobs(t *testing.T) { jobCommands(t, newVMCluster(t)) }
 
+func TestVMNewVolumes(t *testing.T) { newVolumes(t, newVMCluster(t)) }
+
 func TestVMSavedWithoutLoss(t *testing.T) { savedWithoutLoss(t, newVMCluster(t)) }
 
 // vmHost looks at the virtual machines of a cluster from outside.

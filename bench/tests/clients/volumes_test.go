@@ -51,6 +51,29 @@ func volumeRefusals(t *testing.T, c *cluster.Cluster) {
 	wantHolder(t, c, "far", "")
 }
 
+// newVolumes checks who gets a new volume, and that one in use stays as it is.
+func newVolumes(t *testing.T, c *cluster.Cluster) {
+	b := bl{t: t, env: read[map[string]string](t, c, "env")}
+	for _, name := range []string{"new-plain", "new-inner", "new-mail", "new-used"} {
+		do(t, c, "volume", "create", name, "--size", "8M")
+	}
+	do(t, c, "volume", "template", "push", "new-seed", projectDir(t, map[string]string{"src/file": "seed"}), "--default-size", "8M")
+	for _, name := range []string{"new-seeded", "new-seen"} {
+		do(t, c, "volume", "create", name, "--template", "new-seed")
+	}
+	b.ask("DELETE", b.env["BL_API_URL"]+"/volume_templates/new-seed", "", nil)
+
+	do(t, c, strings.Fields("sandbox create new-root --memory 256 --timeout 5m --volume new-used=/used --volume new-seen=/seen")...)
+	wantOutput(t, c, "new-root", "stat -c %u:%g:%a /used; ls -A /used /seen; touch /used/file", "0:0:755 /seen: src /used:")
+	do(t, c, "sandbox", "delete", "new-root")
+
+	do(t, c, strings.Fields(`sandbox create new-user --memory 256 --timeout 5m -e BL_SANDBOX_USER=1234:56 --volume new-plain=/data --volume new-inner=/data/a/b
+		--volume new-mail=/var/mail --volume new-used=/used --volume new-seeded=/seeded --volume new-seen=/seen`)...)
+	wantOutput(t, c, "new-user", "chmod 700 /data /data/a/b && touch /data/f /seeded/f && echo ed >>/seeded/src/file && cat /seeded/src/file", "seeded")
+	wantOutput(t, c, "new-user", "stat -c %u:%g:%a /var/mail; stat -c %u /used /used/file /seen /seen/src/file", "0:8:2775 0 0 0 0")
+	do(t, c, "sandbox", "delete", "new-user")
+}
+
 func volumeRace(t *testing.T, c *cluster.Cluster) {
 	names := []string{"race-a", "race-b"}
 	for _, name := range names {

@@ -65,7 +65,7 @@ func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 	c := cluster.Start(t, cluster.Options{Bin: binary, Nodes: 3})
 	v := newVolume(t, c, "db", "1GiB")
 	daemon := v.attach(v.dir).Pid
-	p := postgres{t: t, bin: installed[0], home: c.Root + "/pg", data: v.dir + "/data"}
+	p := postgres{t: t, bin: installed[0], home: c.Root + "/pg", data: v.dir}
 	check(t, os.Chmod(filepath.Dir(c.Root), 0o755))
 	must(t, "/", "install", "-d", "-o", "postgres", p.home, p.data)
 	t.Cleanup(func() {

@@ -54,7 +54,7 @@ func volumeTemplate(t *testing.T, v *testVolume) {
 	for _, version := range []string{"directory", "archive"} {
 		v.do("delete")
 		v.do("create", "--template", "files:"+version)
-		compare(`find * ! -name lost+found -printf '%p %M %U:%G %n %T@ %l\n' | sort; getfattr -hd -m - * shared/* closed/*`)
+		compare(`find * -printf '%p %M %U:%G %n %T@ %l\n' | sort; getfattr -hd -m - * shared/* closed/*`)
 		check(t, os.RemoveAll(source+"/socket")) // tar leaves it out
 	}
 	// An index is what makes the cost of adding a name independent of the others.

@@ -218,7 +218,7 @@ func (r podRuntime) boot(ctx context.Context, p *pod, s node.Spec, img stored) (
 				{Name: "PATH", Value: "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, {Name: "HOME", Value: "/root"},
 				{Name: "HOSTNAME", Value: s.Name}, {Name: "PYTHONPATH", Value: path.Join(node.InsideDir, node.PythonDir)},
 			}, r.Env, img.Env, s.Env),
-			Work:  node.Work{Command: img.Command, User: img.User, Mounts: s.Mounts, StdioMCP: s.StdioMCP, GVisor: p.gvisor},
+			Work:  node.Work{Command: img.Command, User: img.User, Mounts: s.Mounts, Volumes: s.WritableVolumes(), StdioMCP: s.StdioMCP, GVisor: p.gvisor},
 			Grace: s.Grace,
 		}
 		if p.vm {

@@ -83,6 +83,7 @@ func (trees volumeTrees) addTo(s *specs.Spec, dir string, userns *os.File) error
 		if err := unix.MoveMount(t.fd, "", unix.AT_FDCWD, source, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 			return fmt.Errorf("mount volume %s: %w", t.Name, err)
 		}
+		t.MatchImage(source, s.Root.Path)
 		options := []string{"bind", "nosuid", "nodev"}
 		if t.ReadOnly {
 			options = append(options, "ro")

@@ -259,7 +259,7 @@ func (a *Agent) attach(ctx context.Context, r Request, pid int) error {
 	defer space.Close()
 	slices.SortFunc(mounts, func(a, b node.VolumeMount) int { return strings.Compare(a.MountPath, b.MountPath) })
 	for _, m := range slices.DeleteFunc(mounts, isRoot) {
-		if err := inject(ctx, space, m); err != nil {
+		if err := inject(ctx, space, pid, m); err != nil {
 			return errs.E("", errs.Other, "cannot mount volume "+m.Name, err)
 		}
 	}
@@ -267,7 +267,7 @@ func (a *Agent) attach(ctx context.Context, r Request, pid int) error {
 }
 
 // inject clones a volume's mount into a pod, unless it is there.
-func inject(ctx context.Context, space *nsmount.Space, m node.VolumeMount) error {
+func inject(ctx context.Context, space *nsmount.Space, pid int, m node.VolumeMount) error {
 	tree, err := unix.OpenTree(unix.AT_FDCWD, m.Source, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC)
 	if err != nil {
 		return err
@@ -288,5 +288,6 @@ func inject(ctx context.Context, space *nsmount.Space, m node.VolumeMount) error
 	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &attr); err != nil {
 		return err
 	}
+	m.MatchImage(fmt.Sprint("/proc/self/fd/", tree), fmt.Sprint("/proc/", pid, "/root"))
 	return space.Attach(ctx, tree, nsmount.Place{Path: m.MountPath})
 }

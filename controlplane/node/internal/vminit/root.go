@@ -73,7 +73,13 @@ func (m *machine) mountDisks() error {
 	if err := m.mountVolumes(); err != nil {
 		return err
 	}
-	return mountRoot(m.boot)
+	if err := mountRoot(m.boot); err != nil {
+		return err
+	}
+	for i, v := range m.boot.Volumes {
+		v.MatchImage(fmt.Sprint("/volumes/", i), rootDir)
+	}
+	return nil
 }
 
 // setIdentity writes what differs between sandboxes of one image.
