@@ -19,6 +19,8 @@ type Users struct {
 	// Inside creates the file system within the namespace even if the kernel
 	// supports id-mapped FUSE mounts. Kernels before 6.12 always do so.
 	Inside bool
+	// CanMount means that programs in the namespace may make mounts of their own.
+	CanMount bool
 }
 
 // MapsIDs reports whether this kernel can map the ids of a FUSE mount (Linux
@@ -40,7 +42,7 @@ func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
 	if err != nil {
 		return nil, err
 	}
-	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), detached: true, done: make(chan struct{})}
+	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), detached: true, nesting: u.CanMount, done: make(chan struct{})}
 	m.inside = u.Namespace >= 0 && (u.Inside || !MapsIDs())
 	m.idmap = u.Namespace >= 0 && !m.inside
 	cfg.Events = cfg.Events && !m.inside // see startEvents

@@ -26,6 +26,7 @@ type Mount struct {
 	dev      string // device number as in mountinfo, such as "0:57"
 	direct   bool   // mounted by mount(2), not by fusermount3
 	detached bool   // made by NewDetached: the process that attached it unmounts it
+	nesting  bool   // see Users.CanMount
 	idmap    bool   // asks for FUSE_ALLOW_IDMAP
 	inside   bool   // made within another user namespace
 	proto    Protocol

@@ -37,6 +37,7 @@ type Successor interface {
 type savedMount struct {
 	Dev                          string
 	Direct, Loose, IDMap, Inside bool
+	Nesting                      bool   `json:",omitempty"`
 	Init                         []byte // the kernel's first request
 }
 
@@ -60,7 +61,7 @@ func (m *Mount) handToKeeper(init []byte) error {
 	if err := c.dev.Keep(scope); err != nil {
 		return err
 	}
-	return keeper.Save(scope, keptMount, savedMount{m.dev, m.direct, m.detached, m.idmap, m.inside, init})
+	return keeper.Save(scope, keptMount, savedMount{m.dev, m.direct, m.detached, m.idmap, m.inside, m.nesting, init})
 }
 
 func (m *Mount) openSaved() error {
@@ -87,7 +88,7 @@ func TakeOver(b Successor, cfg Config) (*Detached, error) {
 	}
 	m := &Mount{
 		cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), done: make(chan struct{}),
-		dev: s.Dev, direct: s.Direct, detached: s.Loose, idmap: s.IDMap, inside: s.Inside,
+		dev: s.Dev, direct: s.Direct, detached: s.Loose, idmap: s.IDMap, inside: s.Inside, nesting: s.Nesting,
 	}
 	dev, err := fusetransport.TakeOver(cfg.Holder, m.transportConfig())
 	if err != nil {
@@ -266,10 +267,6 @@ func (m *Mount) isFoundByScan(h *Hold) bool { return h.label == "" && m.usersCan
 
 // adoptNestedMounts finds the mounts inside this one again, then releases the previous daemon's Holds for them.
 func (m *Mount) adoptNestedMounts() {
-	n := &m.conn.nested
-	n.mu.Lock()
-	n.known, n.holds = map[mountKey]uint32{}, map[mountKey]*Hold{}
-	n.mu.Unlock()
 	m.conn.watchNestedMounts(m.dev)
 	for _, h := range m.conn.holds.inherited {
 		if m.isFoundByScan(h) {

@@ -158,7 +158,8 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 	if m.client, err = openOrMake(ctx, d.clientConfig(m, r.Token)); err != nil {
 		return nil, err
 	}
-	m.tree, err = kernel.NewDetached(m.client, d.kernelConfig(m), kernel.Users{Namespace: space.Users(), Inside: d.cfg.Inside})
+	users := kernel.Users{Namespace: space.Users(), Inside: d.cfg.Inside, CanMount: procfs.MayHaveCapability(r.PID, unix.CAP_SYS_ADMIN)}
+	m.tree, err = kernel.NewDetached(m.client, d.kernelConfig(m), users)
 	if err != nil {
 		return nil, errors.Join(err, closeUnused(m.client))
 	}

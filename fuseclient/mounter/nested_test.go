@@ -83,6 +83,32 @@ func TestInsideStays(t *testing.T) {
 	}
 }
 
+// A nested sandbox's own mounts inside a drive survive the changes of other sandboxes.
+// As in bubblewrap, they may be the only thing that hides or protects a directory.
+func TestOwnMountsStay(t *testing.T) {
+	need.Linux(t, 6, 12)
+	need.Time(t)
+	box, other := nstest.Start(t), nstest.Start(t)
+	c := newCluster(t)
+	d := c.daemon("idmap")
+	mustMount(t, d, c.request(other, "o", "demo", "/", "/mnt/work"))
+	mustMount(t, d, c.request(box, "s", "demo", "/", "/mnt/work"))
+	box.Must("mkdir -p /mnt/work/a/data; touch /mnt/work/a/secret")
+	box.Must("mount -t tmpfs tmpfs /mnt/work/a/data; touch /mnt/work/a/data/f; echo mask >/mnt/mask; mount --bind /mnt/mask /mnt/work/a/secret")
+	for _, change := range []string{
+		"touch a/beside a/data/beneath", "echo new >a/next; mv a/next a/secret", "rm -r a/data", "mkdir a/data", "mv a b; mkdir a",
+		"for i in $(seq 300); do touch a/$i; done", "rm -r a b",
+	} {
+		box.Must("ls -lR /mnt/work; touch /mnt/work/mine; : ")
+		other.Must("cd /mnt/work && " + change)
+		if got, _ := box.Run("ls -l /mnt/work >/dev/null; ls /mnt/work/a/data; cat /mnt/work/a/secret"); got != "f\nmask" {
+			t.Fatalf("after %q: %q", change, got)
+		}
+	}
+	box.Must("umount /mnt/work/a/data /mnt/work/a/secret")
+	box.Must("timeout 60 sh -c 'while [ -e /mnt/work/a ]; do sleep 0.05; done'")
+}
+
 // A missing mount point in a read-only drive gives an error that says so.
 func TestInsideReadOnly(t *testing.T) {
 	need.Linux(t, 6, 12)

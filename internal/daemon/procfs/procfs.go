@@ -111,6 +111,16 @@ func Runs(pid int) bool {
 	return count > 1 || fields[state] != "Z" && fields[state] != "X"
 }
 
+// MayHaveCapability reports whether a process or its descendants can get a capability, such as unix.CAP_SYS_ADMIN,
+// in its user namespace. The answer for a process that cannot be read is true.
+func MayHaveCapability(pid int, capability uint) bool {
+	status, _ := os.ReadFile(fmt.Sprintf("/proc/%d/status", pid))
+	_, rest, _ := strings.Cut(string(status), "\nCapBnd:\t")
+	hex, _, _ := strings.Cut(rest, "\n")
+	bounding, err := strconv.ParseUint(hex, 16, 64)
+	return err != nil || bounding&(1<<capability) != 0
+}
+
 // User is a process that uses a file or directory.
 type User struct {
 	Pid  int
