@@ -275,7 +275,7 @@ func TestDriveOwner(t *testing.T) {
 		{"54321:54322", "7", "", "7 54322"},
 		{"", "", "0", "- 0"},
 		{"", "root", "", "error"},
-		{"", "", "65536", "error"},
+		{"", "", "2147483648", "error"},
 	} {
 		t.Setenv(userVariable, c.user)
 		t.Setenv(driveUIDVariable, c.uid)

@@ -51,8 +51,8 @@ func driveOwner(u *process.User) (uid, gid *uint32, err error) {
 			continue
 		}
 		n, err := strconv.ParseUint(text, 10, 32)
-		if err != nil || n >= node.SandboxIDs {
-			return nil, nil, errs.E("guest", errs.Invalid, fmt.Sprintf("%s is '%s', but must be a number below %d", name, text, node.SandboxIDs), nil)
+		if err != nil || n >= node.UnmappedID {
+			return nil, nil, errs.E("guest", errs.Invalid, fmt.Sprintf("%s is '%s', but must be a number below %d", name, text, node.UnmappedID), nil)
 		}
 		chosen := uint32(n)
 		*id = &chosen

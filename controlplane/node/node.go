@@ -120,7 +120,7 @@ type State struct {
 // of the host and those of a sandbox, and no mount of a sandbox is seen on the
 // host: mounts are moved in through the namespace. Paths are the sandbox's to
 // change, so they are resolved inside its root (openat2, RESOLVE_IN_ROOT). Its
-// ids 0 to 65535 are a range of the host's of its own: mounts are id-mapped with
+// ids are not the host's (see IDsFrom): mounts are id-mapped with
 // its user namespace, and mount points are made as its root. All its mounts go
 // with its last process. Under gVisor, State.PID is the file server, for which the
 // same holds. A virtual machine mounts its drives itself.
@@ -231,9 +231,6 @@ type Health struct {
 	DriveInotify   bool `json:"driveInotify,omitempty"`
 	DriveNoInotify bool `json:"driveNoInotify,omitempty"`
 }
-
-// SandboxIDs is how many user and group ids a sandbox has, from 0.
-const SandboxIDs = 1 << 16
 
 // Image is a root filesystem from which sandboxes start.
 type Image struct {

@@ -16,6 +16,7 @@ import (
 	"agentdrive/controlplane/identity"
 	"agentdrive/controlplane/internal/reach"
 	"agentdrive/controlplane/kernel"
+	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
 
@@ -83,7 +84,8 @@ func (m *Metadata) Check() error {
 	case len(m.Labels) > maxLabels:
 		return errs.Invalidf("metadata.labels has %d labels; the limit is %d", len(m.Labels), maxLabels)
 	}
-	return errors.Join(CheckLabels("metadata.labels", m.Labels), reach.Check(m.Labels))
+	_, nestedErr := node.ParseNested(m.Labels)
+	return errors.Join(CheckLabels("metadata.labels", m.Labels), reach.Check(m.Labels), nestedErr)
 }
 
 // CheckLabels tells whether labels in a field are within limits.

@@ -274,7 +274,7 @@ func TestBuilds(t *testing.T) {
 	s.deploy(map[string]string{
 		"Dockerfile":  cached + "RUN grep -E 'CapBnd|NoNew' /proc/self/status; cat /proc/self/uid_map; timeout 1 wget -O- http://" + s.forbidden + "; exit 7",
 		"blaxel.toml": "[env]\nREVISION = '2'",
-	}, "exit status 7", "00000000800005fb", "NoNewPrivs:\t1", " 65536")
+	}, "exit status 7", "00000000a00025fb", "NoNewPrivs:\t0", " 65536")
 	s.deploy(dockerfile("FROM "+s.forbidden+"/tiny"), "ask the operator")
 	s.deploy(dockerfile(cached+"COPY ../.."+s.packages+"/file /"), "Using cache", "Build failed")
 	s.deploy(nil, "nothing to build")

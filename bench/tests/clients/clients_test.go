@@ -107,6 +107,7 @@ func (p installation) commonCases(t *testing.T) {
 			"jobs":       jobCommands,
 			"connect":    connect,
 
+			"privileges":       privileges,
 			"host-commands":    hostCommands,
 			"drive-fields":     driveFields,
 			"drive-forks":      driveForks,

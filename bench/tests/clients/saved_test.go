@@ -16,6 +16,7 @@ const (
 	makeOddFiles = `set -e; mkdir /odd; cd /odd
 rm /etc/issue /etc/issue.net; rm -r /etc/apt; mkdir /etc/apt; touch /etc/apt/new; mv /etc/default /odd/moved
 echo data >a; ln a hard; ln -s /etc/shadow soft; ln -s absent dangling; chown 1234:65535 a; chmod 6751 a; touch -d 2001-02-03 a
+touch staff; chown 1234567890:65536 staff
 printf x >"$(printf 'line\nbreak\377')"; mkdir -m 0 closed; head -c 1000000 /dev/urandom >random
 truncate -s 500G sparse; echo end >>sparse; truncate -s +1G sparse`
 	describeOddFiles = `set -e; cd /odd; find . /etc/apt -printf '%p %y %m %U:%G %T@ %l\n' -type f -printf '%p %n %s\n' | sort

@@ -39,6 +39,13 @@ func TestVMNewVolumes(t *testing.T) { newVolumes(t, newVMCluster(t)) }
 
 func TestVMSavedWithoutLoss(t *testing.T) { savedWithoutLoss(t, newVMCluster(t)) }
 
+func TestVMPrivileges(t *testing.T) {
+	c := newVMCluster(t)
+	privileges(t, c)
+	do(t, c, "sandbox", "create", "nested", "--nested", "--memory", "256", "--drive", "privileges=/drive")
+	wantOutput(t, c, "nested", "setpriv --reuid 1000 unshare --map-root-user --pid --fork --mount-proc sh -c 'echo $$; ls /drive/passwd'", "1 /drive/passwd")
+}
+
 // vmHost looks at the virtual machines of a cluster from outside.
 type vmHost struct {
 	*cluster.Cluster

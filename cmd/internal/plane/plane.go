@@ -47,6 +47,8 @@ type Config struct {
 	MaxLifetime string `json:"max_lifetime,omitempty"`
 	// NoNetAdmin refuses sandboxes that would administer their network.
 	NoNetAdmin bool `json:"no_net_admin,omitempty"`
+	// AllowNested accepts sandboxes that may create namespaces and mount.
+	AllowNested bool `json:"allow_nested,omitempty"`
 	// EgressAddresses are the host's addresses that workspaces can reserve.
 	EgressAddresses []netip.Addr `json:"egress_addresses,omitempty"`
 	// PublicIPs are where other traffic comes from, as seen from outside.

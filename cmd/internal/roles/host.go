@@ -90,7 +90,8 @@ func openHost(
 	}
 	cfg := oci.Config{
 		Dir: c.Data.Sandboxes(), Images: images, Program: program, Args: []string{"guest"},
-		Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, GVisor: c.Config.GVisor, VM: vmConfig(c),
+		Inside: inside, Env: settings.Env, NoNetAdmin: c.Config.NoNetAdmin, AllowNested: c.Config.AllowNested,
+		GVisor: c.Config.GVisor, VM: vmConfig(c),
 		Key: c.Key, Servers: c.Servers, Log: log,
 	}
 	if catalog != nil {

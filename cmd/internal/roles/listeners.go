@@ -82,7 +82,8 @@ func addressOf(l net.Listener) string {
 }
 
 // fairListener closes the connections of a sandbox that is at its limit.
-// It tells sandboxes apart by their ranges of user IDs.
+// It tells sandboxes apart by their ranges of user IDs. Programs with the IDs that sandboxes share
+// must connect through their first process, as the SDKs do.
 type fairListener struct {
 	net.Listener
 	mu     sync.Mutex
@@ -97,7 +98,7 @@ func (l *fairListener) Accept() (net.Conn, error) {
 			return nil, err
 		}
 		uid, err := peerUID(conn.(*net.UnixConn))
-		if sandbox := uid / node.SandboxIDs; err == nil && l.admit(sandbox) {
+		if sandbox := uid / node.SandboxIDs; err == nil && !node.IsSharedID(uid) && l.admit(sandbox) {
 			return &countedConn{conn, sandbox, oci.CallerOf(uid), sync.OnceFunc(func() { l.release(sandbox) })}, nil
 		}
 		conn.Close()

@@ -138,7 +138,7 @@ func TestDrives(t *testing.T) {
 		{name: "owner", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x","uidMap":"-1"}`, code: 400, reply: `{"error":"uidMap`},
 		{
 			name: "owner of another sandbox", method: "POST", path: "/drives/mount",
-			body: `{"driveName":"d","mountPath":"/x","uidMap":"65536"}`, code: 400, reply: `{"error":"uidMap`,
+			body: `{"driveName":"d","mountPath":"/x","uidMap":"2147483648"}`, code: 400, reply: `{"error":"uidMap`,
 		},
 		{
 			name: "zero byte", method: "POST", path: "/drives/mount", body: `{"driveName":"d","mountPath":"/x\u0000"}`,

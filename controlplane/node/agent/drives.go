@@ -227,8 +227,8 @@ func ownerID(name, text string) (*uint32, error) {
 	if err != nil {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s %q is not a non-negative integer", name, text), nil)
 	}
-	if n >= node.SandboxIDs {
-		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s %s: IDs in a sandbox must be below %d", name, text, node.SandboxIDs), nil)
+	if n >= node.UnmappedID {
+		return nil, errs.E("", errs.Invalid, fmt.Sprintf("%s %s: IDs in a sandbox must be below %d", name, text, node.UnmappedID), nil)
 	}
 	id := uint32(n)
 	return &id, nil

@@ -133,7 +133,7 @@ func (b *Builder) toolbox(disk string) oci.ToolboxConfig {
 		"/etc/containers/registries.conf": "",
 		"/etc/containers/storage.conf":    "[storage]\ndriver = 'overlay'\ngraphroot = '/var/storage'\nrunroot = '/run/storage'\n",
 		"/etc/containers/containers.conf": "[containers]\ndefault_ulimits = []\ndefault_capabilities = ['" +
-			strings.Join(oci.StepCapabilities(), "', '") + "']\n",
+			strings.Join(b.Runtime.StepCapabilities(), "', '") + "']\n",
 	}
 	for name, text := range b.Settings.files {
 		files[path.Join("/etc/platform", name)] = text

@@ -105,6 +105,7 @@ func TestStartSaysWhyItFailed(t *testing.T) {
 		"no image other":          func(s *node.Spec) { s.Image = "other" },
 		"egress gateways are not": func(s *node.Spec) { s.Egress = &node.Egress{Source: netip.IPv6Loopback()} },
 		"storageMb is not":        func(s *node.Spec) { s.Volumes = []node.VolumeMount{{MountPath: "/"}} },
+		"only virtual machines":   func(s *node.Spec) { s.Labels = map[string]string{node.NestedLabel: "true"} },
 		"network administration":  func(s *node.Spec) { s.NetAdmin = true },
 	} {
 		s := workload("refused")

@@ -24,9 +24,9 @@ const (
 	tunPath       = "/dev/net/tun"
 )
 
-// capabilities are those of a sandbox on a single host.
+// capabilities are those of a sandbox on a single host, except NET_RAW: raw packets would pass the filters inside the pod.
 var capabilities = []corev1.Capability{
-	"CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
+	"AUDIT_WRITE", "CHOWN", "DAC_OVERRIDE", "FOWNER", "FSETID", "KILL", "NET_BIND_SERVICE", "SETFCAP", "SETGID", "SETPCAP", "SETUID", "SYS_CHROOT",
 }
 
 func resources(memoryMiB, percent int64) corev1.ResourceRequirements {
@@ -51,7 +51,7 @@ func (b *Backend) podSpec(s node.Spec, img stored) *corev1.Pod {
 		Env:       []corev1.EnvVar{{Name: podinit.KeyVariable, Value: podinit.Credential(b.Key, s.ID)}},
 		Resources: resources(int64(memoryMiB), b.RequestPercent),
 		SecurityContext: &corev1.SecurityContext{
-			RunAsUser: new(int64(0)), RunAsGroup: new(int64(0)), AllowPrivilegeEscalation: new(false),
+			RunAsUser: new(int64(0)), RunAsGroup: new(int64(0)), AllowPrivilegeEscalation: new(b.VM == nil), // for sudo
 			Capabilities:   &corev1.Capabilities{Drop: []corev1.Capability{"ALL"}, Add: capabilities},
 			SeccompProfile: &corev1.SeccompProfile{Type: corev1.SeccompProfileTypeRuntimeDefault},
 		},

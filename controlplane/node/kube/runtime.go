@@ -36,6 +36,8 @@ type podRuntime struct{ *Backend }
 func (r podRuntime) check(s node.Spec) error {
 	unsupported := func(text string) error { return errs.E("", errs.Unsupported, text, nil) }
 	switch {
+	case s.Nested() && r.VM == nil:
+		return unsupported("on Kubernetes only virtual machines (workloads.vm) can be nested; remove --nested, or the label " + node.NestedLabel)
 	case s.MemoryMiB < minMemoryMiB:
 		return errs.E("", errs.Invalid, "too little memory", nil).WithHint("request at least 64 MiB")
 	case s.NetAdmin && (r.NoNetAdmin || r.GVisor):

@@ -5,7 +5,6 @@ import (
 	"path"
 	"slices"
 
-	"github.com/moby/profiles/seccomp"
 	"github.com/opencontainers/runtime-spec/specs-go"
 
 	"agentdrive/controlplane/node"
@@ -13,22 +12,6 @@ import (
 
 // programPath is where the first process's program lies in a sandbox.
 const programPath = "/run/agentdrive/agentdrive"
-
-// capabilities of root in a sandbox, over its own processes and files only:
-// those of Docker without raw sockets, devices, and audit.
-var capabilities = []string{
-	"CAP_CHOWN", "CAP_DAC_OVERRIDE", "CAP_FOWNER", "CAP_FSETID", "CAP_KILL", "CAP_NET_BIND_SERVICE",
-	"CAP_SETFCAP", "CAP_SETGID", "CAP_SETPCAP", "CAP_SETUID", "CAP_SYS_CHROOT",
-}
-
-// denied are system calls that no sandbox needs and that broke many: they are
-// refused whatever the profile below says of them.
-var denied = []string{
-	"io_uring_setup", "io_uring_enter", "io_uring_register", "bpf", "userfaultfd", "perf_event_open",
-	"add_key", "keyctl", "request_key",
-	"mount", "umount", "umount2", "pivot_root", "fsopen", "fsconfig", "fsmount", "fspick", "move_mount", "open_tree", "mount_setattr",
-	"unshare", "setns", "init_module", "finit_module", "delete_module", "kexec_load", "kexec_file_load", "open_by_handle_at",
-}
 
 // Paths of /proc and /sys that tell about the host, or change it.
 var (
@@ -53,8 +36,10 @@ func pointer[T any](v T) *T { return &v }
 
 // config describes the sandbox to the OCI runtime.
 func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
-	first := uint32(l.firstID())
-	ids := []specs.LinuxIDMapping{{ContainerID: 0, HostID: first, Size: idsEach}}
+	var ids []specs.LinuxIDMapping
+	for _, r := range node.IDsFrom(uint32(l.firstID())) {
+		ids = append(ids, specs.LinuxIDMapping(r))
+	}
 	env, err := l.processEnv()
 	if err != nil {
 		return nil, err
@@ -75,7 +60,6 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 			Capabilities: &specs.LinuxCapabilities{
 				Bounding: caps, Effective: caps, Permitted: caps,
 			},
-			NoNewPrivileges: true,
 		},
 		Mounts: l.mounts(),
 		Linux: &specs.Linux{
@@ -87,33 +71,25 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 			CgroupsPath: l.r.cfg.cgroupOf(l.spec.ID),
 			Resources:   l.limits(),
 			Sysctl: map[string]string{ // ping without raw sockets, low ports for everybody
-				pingGroups: "0 65535", "net.ipv4.ip_unprivileged_port_start": "0",
+				pingGroups: "0 2147483647", "net.ipv4.ip_unprivileged_port_start": "0",
 			},
 			MaskedPaths: masked, ReadonlyPaths: readonly,
 		},
 	}
-	profile, err := seccomp.GetDefaultProfile(s)
-	if err != nil {
-		return nil, err
+	if l.spec.Nested() {
+		// Linux refuses to mount a new /proc while any part of the old one is covered. Only the host's root can
+		// change the covered files, or read those with secrets.
+		s.Linux.MaskedPaths, s.Linux.ReadonlyPaths = nil, nil
 	}
-	for i := range profile.Syscalls {
-		profile.Syscalls[i].Names = slices.DeleteFunc(slices.Clone(profile.Syscalls[i].Names), func(name string) bool {
-			return slices.Contains(denied, name)
-		})
-	}
-	profile.Syscalls = slices.DeleteFunc(profile.Syscalls, func(c specs.LinuxSyscall) bool { return len(c.Names) == 0 })
-	// Only the machine's own kind of calls: the OCI runtime compiles the filter at
-	// each start, for each kind anew, which took most of its time.
-	profile.Architectures = nil
-	s.Linux.Seccomp = profile
-	return s, nil
+	s.Linux.Seccomp, err = seccompProfile(s, l.spec.Nested())
+	return s, err
 }
 
 // processEnv is the environment of the first process.
 func (l *launch) processEnv() ([]string, error) {
 	work, err := node.Work{
 		Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP, GVisor: l.gvisor, Spare: l.warm,
-		Volumes: l.spec.WritableVolumes(),
+		Volumes: l.spec.WritableVolumes(), Nested: l.spec.Nested(),
 	}.Variable()
 	return append(l.environment(), work), err
 }

@@ -19,8 +19,20 @@ func (h *host) attack(id, attempt string) string {
 	return h.exec(id, programPath+" "+attempt)
 }
 
-func TestNoWayOut(t *testing.T) {
-	h := newHost(t)
+// eachKind runs a test of isolation with ordinary sandboxes, and with nested ones.
+func eachKind(t *testing.T, test func(t *testing.T, h *host)) {
+	for _, nested := range []bool{false, true} {
+		t.Run(fmt.Sprint("nested=", nested), func(t *testing.T) {
+			h := newHost(t)
+			h.nested, h.Runtime.cfg.AllowNested = nested, nested
+			test(t, h)
+		})
+	}
+}
+
+func TestNoWayOut(t *testing.T) { eachKind(t, noWayOut) }
+
+func noWayOut(t *testing.T, h *host) {
 	victim := h.start("victim")
 	h.start("attacker")
 	secret := filepath.Join(t.TempDir(), "secret")
@@ -28,15 +40,23 @@ func TestNoWayOut(t *testing.T) {
 		t.Fatal(err)
 	}
 	attempts := []string{
-		"mount", "fsopen", "remount", "umount", "unshare", "module", "bpf", "io_uring", "keyctl", "userfaultfd",
-		"kexec", "reboot", "clock", "mknod", "rawsocket", "rlimit",
+		"module", "bpf", "io_uring", "keyctl", "userfaultfd", "syslog", "kexec", "reboot", "clock", "mknod", "rlimit",
 		fmt.Sprintf("ptrace %d", os.Getpid()), fmt.Sprintf("ptrace %d", victim.PID),
 		fmt.Sprintf("read /proc/%d/environ", victim.PID), fmt.Sprintf("read /proc/%d/environ", os.Getpid()),
-		"read " + secret, "read " + h.path("victim") + "/record.json", "read /proc/kcore", "read /proc/keys", "read /proc/timer_list",
+		"read " + secret, "read " + h.path("victim") + "/record.json", "read /proc/kcore", "read /proc/timer_list",
 		"write /proc/sysrq-trigger", "write /proc/sys/kernel/core_pattern", "write /proc/sys/kernel/hostname",
 		"write /proc/sys/vm/drop_caches", "write /sys/kernel/mm/ksm/run", "write /sys/power/state",
 		"write " + programPath, "write /proc/1/exe",
+		"write /sys/fs/cgroup/memory.max", "write /sys/fs/cgroup/memory/memory.limit_in_bytes", "write /dev/fuse",
 		"interfaces",
+	}
+	if h.nested { // it can make its mounts writable, so only the owners of the files protect them
+		const remount = `for m in $(cut -d" " -f2 /proc/mounts); do mount -o remount,bind,rw $m 2>/dev/null; done; sed -n "\,` + programPath + `,p" /proc/mounts`
+		if got := h.exec("attacker", remount); !strings.Contains(got, " rw") {
+			t.Errorf("after remounting: %q", got)
+		}
+	} else {
+		attempts = append(attempts, "mount", "fsopen", "remount", "umount", "unshare", "read /proc/keys")
 	}
 	for _, a := range attempts {
 		if got := h.attack("attacker", a); !strings.HasPrefix(got, "refused") {
@@ -51,7 +71,10 @@ func TestNoWayOut(t *testing.T) {
 
 func TestHostIsOutOfReach(t *testing.T) {
 	need.Time(t)
-	h := newHost(t)
+	eachKind(t, hostIsOutOfReach)
+}
+
+func hostIsOutOfReach(t *testing.T, h *host) {
 	h.start("one")
 	h.start("two")
 	service, err := net.Listen("tcp", "0.0.0.0:0")
@@ -80,8 +103,9 @@ func TestHostIsOutOfReach(t *testing.T) {
 	}
 }
 
-func TestSandboxesDoNotReachEachOther(t *testing.T) {
-	h := newHost(t)
+func TestSandboxesDoNotReachEachOther(t *testing.T) { eachKind(t, sandboxesDoNotReachEachOther) }
+
+func sandboxesDoNotReachEachOther(t *testing.T, h *host) {
 	h.start("one")
 	h.start("two")
 	h.exec("two", programPath+" serve 7777 >/dev/null 2>&1 &")
@@ -106,8 +130,9 @@ func TestSandboxesDoNotReachEachOther(t *testing.T) {
 	}
 }
 
-func TestBombsStayInside(t *testing.T) {
-	h := newHost(t)
+func TestBombsStayInside(t *testing.T) { eachKind(t, bombsStayInside) }
+
+func bombsStayInside(t *testing.T, h *host) {
 	if len(h.controllers) < 2 {
 		t.Skip("this host has no control groups for memory and processes")
 	}

@@ -3,7 +3,6 @@ package oci
 import (
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
@@ -48,18 +47,6 @@ func (l *launch) envFileText() []byte {
 	return text
 }
 
-// netAdminNote is what State.Weaker says of a sandbox with Spec.NetAdmin.
-const netAdminNote = "has network administration rights (iptables, tun), which expose more of the host kernel"
-
-// capabilities returns those of the sandbox's root. They count in its own
-// namespaces only; what it may reach is decided in the host's.
-func (l *launch) capabilities() []string {
-	if l.spec.NetAdmin {
-		return slices.Concat(capabilities, []string{"CAP_NET_ADMIN", "CAP_NET_RAW"})
-	}
-	return capabilities
-}
-
 // The device of tunnels.
 const (
 	tunPath   = "/dev/net/tun"
@@ -70,7 +57,7 @@ const (
 // addTun gives a sandbox that asked for it the device of tunnels: a node of its own
 // in dir, for the host's may be closed to it. It needs the thread of launch.run.
 func (l *launch) addTun(s *specs.Spec, dir string) error {
-	if !l.spec.Tun {
+	if !l.spec.Tun && !l.spec.Nested() { // rootless containers reach the network through it
 		return nil
 	}
 	return addDevice(s, dir, tunPath, tunMinor)

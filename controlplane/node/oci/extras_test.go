@@ -42,7 +42,7 @@ func TestNetAdmin(t *testing.T) {
 	if err != nil || !slices.Contains(state.Weaker, netAdminNote) {
 		t.Fatalf("%+v, %v", state, err)
 	}
-	for _, attempt := range []string{"firewall", "tunnel", "rawsocket"} {
+	for _, attempt := range []string{"firewall", "tunnel"} {
 		if got := h.attack("admin", attempt); got != "done" {
 			t.Errorf("%s, as asked for: %s", attempt, got)
 		}
@@ -67,6 +67,10 @@ func TestNetAdmin(t *testing.T) {
 	}
 
 	h.Runtime.cfg.NoNetAdmin = true
+	h.start("hardened")
+	if got := h.attack("hardened", "rawsocket"); !strings.HasPrefix(got, "refused") {
+		t.Errorf("a raw socket on a host that forbids it: %s", got)
+	}
 	s.ID = "forbidden"
 	if _, err := h.Start(testContext(t), s); !errs.Is(err, errs.Unsupported) {
 		t.Errorf("on a host that forbids it: %v", err)

@@ -34,6 +34,8 @@ type host struct {
 	*Runtime
 	t   *testing.T
 	cfg Config
+
+	nested bool // start makes nested sandboxes
 }
 
 const (
@@ -187,6 +189,7 @@ func saveTiny(t *testing.T, path string, config v1.Config) {
 	add(tar.Header{Name: "etc/passwd", Typeflag: tar.TypeReg, Mode: 0o644}, passwd)
 	add(tar.Header{Name: "tmp", Typeflag: tar.TypeDir, Mode: 0o1777}, nil)
 	add(tar.Header{Name: "srv/data/file", Typeflag: tar.TypeReg, Mode: 0o644, Uid: 1000, Gid: 1000}, []byte("from the image"))
+	add(tar.Header{Name: "srv/staff", Typeflag: tar.TypeReg, Mode: 0o600, Uid: 1234567890, Gid: 70001}, []byte("of a company account\n"))
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
 	}
@@ -217,7 +220,9 @@ func spec(id string) node.Spec {
 // start runs a sandbox.
 func (h *host) start(id string) node.State {
 	h.t.Helper()
-	s, err := h.Start(testContext(h.t), spec(id))
+	want := spec(id)
+	want.Labels = map[string]string{node.NestedLabel: fmt.Sprint(h.nested)}
+	s, err := h.Start(testContext(h.t), want)
 	if err != nil {
 		h.t.Fatal(err)
 	}

@@ -257,8 +257,8 @@ func (n *namespaces) path(kind string) string {
 // newNamespaces needs a thread of thread.Run: it traces the keeper. The network
 // namespace belongs to the user namespace, so that the sandbox may see its own
 // /sys, and no other.
-func newNamespaces(first int, more ...syscall.SysProcIDMap) (*namespaces, error) {
-	ids := append([]syscall.SysProcIDMap{{ContainerID: 0, HostID: first, Size: idsEach}}, more...)
+func newNamespaces(first int, more ...node.IDRange) (*namespaces, error) {
+	ids := append(node.IDsFrom(uint32(first)), more...)
 	n := &namespaces{keeper: exec.Command("/proc/self/exe")}
 	n.keeper.SysProcAttr = &syscall.SysProcAttr{
 		// With UidMappings, Go would have to copy this process's address space.
@@ -281,7 +281,7 @@ func newNamespaces(first int, more ...syscall.SysProcIDMap) (*namespaces, error)
 	return n, nil
 }
 
-func (n *namespaces) mapIDs(ids []syscall.SysProcIDMap) error {
+func (n *namespaces) mapIDs(ids node.IDMap) error {
 	var text []byte
 	for _, m := range ids {
 		text = fmt.Appendln(text, m.ContainerID, m.HostID, m.Size)

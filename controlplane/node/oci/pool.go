@@ -148,7 +148,7 @@ func (s *warmPools) take(matches func(pool.Warm[record]) bool) (rec record, ok b
 // if no warm sandbox fits.
 func (l *launch) takeWarm(rec *record) (taken bool, err error) {
 	r, s := l.r, l.spec
-	if l.warm || len(s.Volumes) > 0 || s.From != nil || s.NetAdmin || s.Tun || len(l.envFileText()) >= largeEnv {
+	if l.warm || len(s.Volumes) > 0 || s.From != nil || s.NetAdmin || s.Tun || s.Nested() || len(l.envFileText()) >= largeEnv {
 		return false, nil // runc sets up those mounts and capabilities
 	}
 	kind := warmKind(l.image, s.MemoryMiB)

@@ -58,8 +58,10 @@ type Config struct {
 	Egress *egress.Proxy
 	// Env is the default environment of every sandbox; its image and Spec override it.
 	Env []node.Env
-	// NoNetAdmin refuses sandboxes with node.Spec.NetAdmin.
+	// NoNetAdmin refuses sandboxes with node.Spec.NetAdmin, and withholds raw sockets from the others.
 	NoNetAdmin bool
+	// AllowNested accepts containers with node.NestedLabel. Virtual machines need no permission.
+	AllowNested bool
 	// GVisor starts sandboxes with runsc. Toolboxes still use runc.
 	GVisor bool
 	// VM, unless nil, starts sandboxes in virtual machines. It needs Inside.
@@ -234,6 +236,11 @@ func (r *Runtime) check(s node.Spec) error {
 		return errs.E("sandbox.start", errs.Unsupported, "sandboxes under gVisor cannot administer their network; do not enable iptables or tun", nil)
 	case s.NetAdmin && r.cfg.VM != nil:
 		return errs.E("sandbox.start", errs.Unsupported, "virtual machines lack the kernel modules for iptables and tun; do not enable those", nil)
+	case s.Nested() && r.cfg.GVisor:
+		return errs.E("sandbox.start", errs.Unsupported, "sandboxes under gVisor cannot be nested; remove --nested, or the label "+node.NestedLabel, nil)
+	case s.Nested() && r.cfg.VM == nil && !r.cfg.AllowNested:
+		return errs.E("sandbox.start", errs.Unsupported,
+			"nested sandboxes expose more of the host kernel, so the operator must allow them with `agentdrive up --allow-nested`", nil)
 	case s.Isolation == node.IsolationVM && r.cfg.VM != nil:
 	case s.Isolation != "" && s.Isolation != node.IsolationContainer && (s.Isolation != node.IsolationGVisor || !r.cfg.GVisor):
 		return errs.E("sandbox.start", errs.Unsupported, "unsupported isolation level "+string(s.Isolation), nil).
@@ -310,6 +317,9 @@ func (r *Runtime) start(ctx context.Context, s node.Spec, rec *record) error {
 	rec.Weaker = append(slices.Clone(r.weaker), weaker...)
 	if s.NetAdmin {
 		rec.Weaker = append(rec.Weaker, netAdminNote)
+	}
+	if s.Nested() {
+		rec.Weaker = append(rec.Weaker, nestedNote)
 	}
 	rec.Gofer = l.gofer
 	rec.Image, rec.Upper = img, l.upper

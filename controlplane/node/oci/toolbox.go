@@ -53,9 +53,14 @@ type Toolbox struct {
 }
 
 // StepCapabilities are those of a sandbox, less the one that can leave a chroot.
-func StepCapabilities() []string {
-	return slices.DeleteFunc(slices.Clone(capabilities), func(c string) bool { return c == "CAP_SYS_CHROOT" })
+func (r *Runtime) StepCapabilities() []string {
+	return slices.DeleteFunc((&launch{r: r}).capabilities(), func(c string) bool { return c == "CAP_SYS_CHROOT" })
 }
+
+// StepCapabilities returns those that every host grants.
+//
+// Deprecated: Use Runtime.StepCapabilities.
+func StepCapabilities() []string { return (&Runtime{cfg: Config{NoNetAdmin: true}}).StepCapabilities() }
 
 // WithToolbox calls use with a new Toolbox and then removes it. If the process
 // dies first, the next New removes it.
@@ -142,7 +147,7 @@ func (t *Toolbox) configure(ctx context.Context, cfg ToolboxConfig, spaces *name
 	})
 	s.Root.Readonly = true
 	s.Process.Env = []string{"PATH=/bin", "HOME=/run", "TMPDIR=/tmp"}
-	caps := append(slices.Clone(capabilities), "CAP_SYS_ADMIN")
+	caps := append(t.launch.capabilities(), "CAP_SYS_ADMIN")
 	s.Process.Capabilities = &specs.LinuxCapabilities{Bounding: caps, Effective: caps, Permitted: caps}
 	s.Linux.Seccomp.Syscalls = append(s.Linux.Seccomp.Syscalls, specs.LinuxSyscall{
 		Action: specs.ActAllow, Names: []string{"mount", "umount2", "pivot_root", "unshare", "sethostname"},

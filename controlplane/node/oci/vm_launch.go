@@ -128,8 +128,11 @@ func awaitExit(rec *record) {
 func (l *launch) bootRequest(m *machine) vminit.Request {
 	b := vminit.Boot{
 		Name: l.spec.Name, MemoryMiB: l.spec.MemoryMiB, Args: append([]string{programPath}, l.r.cfg.Args...), Env: l.environment(),
-		Work: node.Work{Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, Volumes: l.spec.WritableVolumes(), StdioMCP: l.spec.StdioMCP, VM: true},
-		Dir:  cmp.Or(l.image.WorkingDir, "/"), Files: l.hostFiles(), Volumes: outerFirst(l.spec.Volumes), Cluster: l.r.cfg.VM.Cluster,
+		Work: node.Work{
+			Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, Volumes: l.spec.WritableVolumes(), StdioMCP: l.spec.StdioMCP,
+			VM: true, Nested: l.spec.Nested(),
+		},
+		Dir: cmp.Or(l.image.WorkingDir, "/"), Files: l.hostFiles(), Volumes: outerFirst(l.spec.Volumes), Cluster: l.r.cfg.VM.Cluster,
 		HasBase: m.Hardware.HasBase,
 	}
 	if text := l.envFileText(); len(text) >= largeEnv {

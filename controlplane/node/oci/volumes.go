@@ -8,7 +8,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
@@ -100,7 +99,7 @@ func (trees volumeTrees) mountRootDisk(dir string, firstID int) error {
 	if len(trees) == 0 || trees[0].MountPath != "/" {
 		return nil
 	}
-	mapping, err := newNamespaces(firstID, syscall.SysProcIDMap{ContainerID: idsEach, HostID: 0, Size: 1})
+	mapping, err := newNamespaces(firstID, node.IDRange{ContainerID: node.UnmappedID, HostID: 0, Size: 1})
 	if err != nil {
 		return err
 	}

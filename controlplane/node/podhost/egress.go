@@ -20,6 +20,7 @@ import (
 	"agentdrive/controlplane/node/egress"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/podinit"
+	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
 )
 
@@ -76,10 +77,7 @@ func (a *Agent) setEgress(r Request, pid int, authority *egress.Authority) error
 }
 
 func administersNetwork(pid int) bool {
-	_, rest, _ := strings.Cut(read(pid, "status"), "CapBnd:\t")
-	hex, _, _ := strings.Cut(rest, "\n")
-	capabilities, err := strconv.ParseUint(hex, 16, 64)
-	return err != nil || capabilities&(1<<unix.CAP_NET_ADMIN|1<<unix.CAP_NET_RAW) != 0
+	return procfs.MayHaveCapability(pid, unix.CAP_NET_ADMIN) || procfs.MayHaveCapability(pid, unix.CAP_NET_RAW)
 }
 
 // proxyOf needs the lock of a.proxies.

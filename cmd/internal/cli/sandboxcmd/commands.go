@@ -57,6 +57,10 @@ func sandboxCommands(in *cli.Input) []*cli.Command {
 					Name: "volume", To: cli.PairsVar(&o.volume, "NAME=DIR[:ro]"), Value: "NAME=DIR[:ro]",
 					NoEnv: true, Help: "attach a volume at DIR in the sandbox (repeatable)",
 				},
+				{
+					Name: "nested", To: cli.BoolVar(&o.nested), NoEnv: true,
+					Help: "let bubblewrap, Chromium's sandbox and Podman run inside; the operator must allow it with up --allow-nested",
+				},
 				cli.RegionFlag(&o.region),
 				{Name: "ttl", To: cli.StringVar(&o.ttl), Value: "TIME", NoEnv: true, Help: "terminate the sandbox after this time, such as 30m, 24h or 2w"},
 				{Name: "if-not-exists", To: cli.BoolVar(&o.ifNotExists), NoEnv: true, Help: "succeed if the sandbox already exists"},

@@ -15,6 +15,7 @@ import (
 	"agentdrive/cmd/internal/cli/internal/selector"
 	"agentdrive/cmd/internal/cli/internal/workload"
 	"agentdrive/cmd/internal/plane"
+	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
@@ -28,7 +29,7 @@ type sandboxOptions struct {
 	driveFork                 cli.Pairs
 	ifNotExists, noStdin      bool
 	keepAlive, detach         bool
-	acl                       bool
+	acl, nested               bool
 	inotify, inotifyGiven     bool
 }
 
@@ -39,6 +40,9 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *cli.App, in *c
 	}
 	if want.Metadata.Name == "" && len(o.driveFork) > 0 {
 		want.Metadata.Name = object.NewName("sandbox")
+	}
+	if o.nested {
+		o.label = append(o.label, cli.Pairs{{Name: node.NestedLabel, Value: "true"}}...)
 	}
 	want.Metadata.Labels = o.label.AsMap()
 	r := &want.Spec.Runtime
@@ -107,6 +111,9 @@ func (o *sandboxOptions) createSandbox(ctx context.Context, c *plane.Client, wan
 	}
 	if err := c.Call(ctx, http.MethodPost, path, want, &got); err != nil {
 		return got, err
+	}
+	if nested, _ := node.ParseNested(got.Metadata.Labels); o.nested && !nested {
+		return got, errs.E("", errs.Exist, fmt.Sprintf("sandbox %s already exists, and is not nested", got.Metadata.Name), nil).WithHint("delete the sandbox first")
 	}
 	for _, v := range want.Spec.Volumes {
 		if !slices.Contains(got.Spec.Volumes, v) {

@@ -99,7 +99,9 @@ func (s *Service) updateFromSource(ctx context.Context, req *api.Request, in *Sa
 	if err := next.Spec.apply(&in.Spec, s.Regions); err != nil {
 		return nil, err
 	}
-	in.Metadata.Apply(&next.Meta, req.Principal)
+	if err := applyMetadata(next, &in.Metadata, req.Principal); err != nil {
+		return nil, err
+	}
 	if err := updateForks(next); err != nil {
 		return nil, err
 	}

@@ -5,6 +5,9 @@ import (
 	"slices"
 	"strings"
 
+	"agentdrive/controlplane/identity"
+	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 )
 
@@ -56,6 +59,16 @@ func (s *Stored) applyExtra(x ExtraArgs) error {
 		if x.enabled(name) != s.Extra.enabled(name) {
 			return errs.Invalidf("spec.runtime.extraArgs: %s cannot be changed; create another sandbox", name)
 		}
+	}
+	return nil
+}
+
+// applyMetadata updates the metadata of an existing sandbox. Like the features, nesting is fixed when a sandbox is created.
+func applyMetadata(r *resource, in *object.Metadata, by identity.Principal) error {
+	before := node.Spec{Labels: r.Meta.Labels}.Nested()
+	in.Apply(&r.Meta, by)
+	if (node.Spec{Labels: r.Meta.Labels}).Nested() != before {
+		return errs.Invalidf("label %s cannot be changed; send it as %t with the other labels, or create another sandbox", node.NestedLabel, before)
 	}
 	return nil
 }

@@ -395,7 +395,9 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		if r.Deleted != nil || r.Phase == Terminated {
 			return missing(name)
 		}
-		in.Metadata.Apply(&r.Meta, req.Principal)
+		if err := applyMetadata(r, &in.Metadata, req.Principal); err != nil {
+			return err
+		}
 		if err := supersedeDeployment(r); err != nil {
 			return err
 		}

@@ -294,6 +294,30 @@ func TestUpdateEnds(t *testing.T) {
 	}
 }
 
+func TestNestingIsFixed(t *testing.T) {
+	h := newHost()
+	p := newPlane(t, h)
+	labeled := func(labels map[string]string) *Sandbox {
+		s := with("a", Spec{})
+		s.Metadata.Labels = labels
+		return s
+	}
+	p.make(labeled(map[string]string{node.NestedLabel: "TRUE"}))
+	if s := h.only(t); !s.Nested() {
+		t.Errorf("the host was asked for %+v", s)
+	}
+	for _, labels := range []map[string]string{{node.NestedLabel: "false"}, {node.NestedLabel: "maybe"}, {"other": "label"}} {
+		if _, err := p.call(p.update, "a", labeled(labels), ""); err == nil || !strings.Contains(err.Error(), node.NestedLabel) {
+			t.Errorf("an update with %v: %v", labels, err)
+		}
+	}
+	for _, labels := range []map[string]string{nil, {node.NestedLabel: "1", "other": "label"}} {
+		if _, err := p.call(p.update, "a", labeled(labels), ""); err != nil {
+			t.Errorf("an update with %v: %v", labels, err)
+		}
+	}
+}
+
 func TestExtraArgsAreFixed(t *testing.T) {
 	h := newHost()
 	p := newPlane(t, h)

@@ -12,8 +12,6 @@ import (
 	"os"
 
 	"golang.org/x/sys/unix"
-
-	"agentdrive/controlplane/node"
 )
 
 type entry struct {
@@ -31,9 +29,6 @@ type piece struct {
 	Offset int64
 	Data   []byte
 }
-
-// hostRoot stands in the stream for the owner of what the overlay itself creates.
-const hostRoot = node.SandboxIDs
 
 // mapIDs changes the owner, and the ids in ACLs and file capabilities.
 func (e *entry) mapIDs(to func(uint32) uint32) {

@@ -58,7 +58,7 @@ func TestLayerMovesToOtherIDs(t *testing.T) {
 	}
 	for name, mode := range special {
 		must(unix.Lstat(to+name, &stat))
-		if stat.Mode != mode || stat.Uid != 0 {
+		if stat.Mode != mode || stat.Uid != after+65534 { // never the host's root
 			t.Errorf("%s: %+v", name, stat)
 		}
 	}

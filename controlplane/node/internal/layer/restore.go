@@ -10,6 +10,8 @@ import (
 	"path"
 
 	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/node"
 )
 
 type restorer struct {
@@ -109,12 +111,9 @@ func (r *restorer) createFile(file string, size int64) error {
 
 // setAttributes sets the owner first, because that clears set-id bits and capabilities.
 func (r *restorer) setAttributes(file string, e entry) error {
-	e.mapIDs(func(id uint32) uint32 {
-		if id >= hostRoot && r.firstID != 0 {
-			return 0
-		}
-		return r.firstID + id
-	})
+	if r.firstID != 0 {
+		e.mapIDs(node.IDsFrom(r.firstID).ToHost)
+	}
 	err := unix.Lchown(file, int(e.UID), int(e.GID))
 	if err == nil && e.Mode&unix.S_IFMT != unix.S_IFLNK {
 		err = unix.Chmod(file, e.Mode&^unix.S_IFMT)

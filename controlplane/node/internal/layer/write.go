@@ -13,6 +13,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
 )
 
@@ -59,7 +60,7 @@ func (w *writer) add(ctx context.Context, file, name string) (err error) {
 		return fmt.Errorf("/%s: %w", name, err)
 	}
 	if w.firstID != 0 {
-		e.mapIDs(func(id uint32) uint32 { return min(id-w.firstID, hostRoot) })
+		e.mapIDs(node.IDsFrom(w.firstID).ToSandbox) // whiteouts belong to the host's root, and their owner does not matter
 	}
 	if err := w.out.Encode(e); err != nil || kind != unix.S_IFDIR && kind != unix.S_IFREG {
 		return err

@@ -152,7 +152,7 @@ func startNetwork() error {
 		func() error { return netlink.AddrAdd(eth, address) },
 		func() error { return netlink.LinkSetUp(eth) },
 		func() error { return netlink.RouteAdd(&netlink.Route{Gw: net.ParseIP(node.VMHost)}) },
-		writing("/proc/sys/net/ipv4/ping_group_range", "0 65535"),
+		writing("/proc/sys/net/ipv4/ping_group_range", "0 2147483647"),
 		writing("/proc/sys/net/ipv4/ip_unprivileged_port_start", "0"))
 }
 

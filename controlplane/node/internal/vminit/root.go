@@ -7,7 +7,6 @@ import (
 	"io/fs"
 	"os"
 	"path"
-	"runtime"
 
 	"golang.org/x/sys/unix"
 
@@ -103,7 +102,6 @@ func setIdentity(b Boot) error {
 
 // enter runs in the sandbox's new namespaces, and becomes its server.
 func enter() error {
-	runtime.LockOSThread() // for PR_SET_NO_NEW_PRIVS
 	var b Boot
 	text, err := os.ReadFile(bootFile)
 	if err == nil {
@@ -128,8 +126,7 @@ func enter() error {
 		},
 		func() error { return unix.MoveMount(inside, "", unix.AT_FDCWD, programs, unix.MOVE_MOUNT_F_EMPTY_PATH) },
 		linkDescriptors, making(b.Dir),
-		func() error { return os.Chdir(b.Dir) },
-		func() error { return unix.Prctl(unix.PR_SET_NO_NEW_PRIVS, 1, 0, 0, 0) })
+		func() error { return os.Chdir(b.Dir) })
 	if err != nil {
 		return err
 	}

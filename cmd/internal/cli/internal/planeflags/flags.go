@@ -27,7 +27,11 @@ func (o *Options) APIFlags() []cli.Flag {
 		},
 		{
 			Name: "no-net-admin", To: cli.BoolVar(&o.noNetAdmin),
-			Help: "reject sandboxes that request iptables or tun (extraArgs), which expose more of the host kernel",
+			Help: "reject sandboxes that request iptables or tun (extraArgs), and withhold raw sockets; all three expose more of the host kernel",
+		},
+		{
+			Name: "allow-nested", To: cli.BoolVar(&o.allowNested),
+			Help: "accept sandboxes that request to run bubblewrap or containers (sandbox create --nested), which expose more of the host kernel",
 		},
 		{
 			Name: "regions", To: cli.StringVar(&o.regions), Value: "NAME[=ALIAS...],...", Default: region.DefaultWithAliases,

@@ -38,7 +38,7 @@ type Options struct {
 	sandboxRuntime             string
 	telemetrySize              string
 	vm                         vmOptions
-	noNetAdmin                 bool
+	noNetAdmin, allowNested    bool
 }
 
 // ListenOn opens the listener that a flag names.
@@ -67,7 +67,7 @@ func (o *Options) Config(in *cli.Input) (c plane.Config, err error) {
 			return c, cli.Usage("--gateway-url %s is not a valid URL; use a form like https://run.example.org", c.GatewayURL)
 		}
 	}
-	c.MaxLifetime, c.NoNetAdmin = o.maxLifetime, o.noNetAdmin
+	c.MaxLifetime, c.NoNetAdmin, c.AllowNested = o.maxLifetime, o.noNetAdmin, o.allowNested
 	if _, err := sandboxes.Lifetime(c.MaxLifetime); err != nil {
 		return c, cli.Usage("--max-lifetime: %v", err)
 	}
@@ -85,7 +85,7 @@ func (o *Options) Config(in *cli.Input) (c plane.Config, err error) {
 func (o *Options) Args() []string {
 	args := []string{
 		"--regions", o.regions, "--gateway-url", o.gatewayURL, "--max-lifetime", o.maxLifetime,
-		fmt.Sprintf("--no-net-admin=%t", o.noNetAdmin),
+		fmt.Sprintf("--no-net-admin=%t", o.noNetAdmin), fmt.Sprintf("--allow-nested=%t", o.allowNested),
 	}
 	for _, f := range o.EdgeFlags() {
 		if value := f.To.Text(); value != "" {

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"encoding/binary"
 	"fmt"
 	"net"
 	"os"
@@ -24,15 +25,23 @@ func attack(name string, args []string) {
 
 // attacks must be harmless to the host if they succeed.
 var attacks = map[string]func(args []string) error{
-	"mount":    call(unix.SYS_MOUNT), // no paths: EFAULT if the filter lets it through
-	"fsopen":   func([]string) error { _, err := unix.Fsopen("tmpfs", 0); return err },
-	"remount":  func([]string) error { _, err := unix.Fspick(unix.AT_FDCWD, "/proc/sys", 0); return err },
-	"umount":   call(unix.SYS_UMOUNT2),
-	"unshare":  func([]string) error { return unix.Unshare(unix.CLONE_NEWUSER) },
-	"module":   call(unix.SYS_INIT_MODULE), // an empty image: ENOEXEC if permitted
-	"bpf":      call(unix.SYS_BPF),
-	"io_uring": call(unix.SYS_IO_URING_SETUP),
-	"keyctl":   call(unix.SYS_KEYCTL),
+	"mount":       call(unix.SYS_MOUNT), // no paths: EFAULT if the filter lets it through
+	"fsopen":      func([]string) error { _, err := unix.Fsopen("tmpfs", 0); return err },
+	"remount":     func([]string) error { _, err := unix.Fspick(unix.AT_FDCWD, "/proc/sys", 0); return err },
+	"umount":      call(unix.SYS_UMOUNT2),
+	"unshare":     func([]string) error { return unix.Unshare(unix.CLONE_NEWUSER) },
+	"module":      call(unix.SYS_INIT_MODULE), // an empty image: ENOEXEC if permitted
+	"bpf":         call(unix.SYS_BPF),
+	"io_uring":    call(unix.SYS_IO_URING_SETUP),
+	"keyctl":      call(unix.SYS_KEYCTL),
+	"syslog":      func([]string) error { _, err := unix.Klogctl(unix.SYSLOG_ACTION_SIZE_BUFFER, nil); return err },
+	"become-root": func([]string) error { return unix.Setuid(0) },
+	// grant-raw gives a program the file capability of Debian's ping.
+	"grant-raw": func(args []string) error {
+		const revision2, effective = 2 << 24, 1
+		value, _ := binary.Append(nil, binary.LittleEndian, []uint32{revision2 | effective, 1 << unix.CAP_NET_RAW, 0, 0, 0})
+		return unix.Setxattr(args[0], "security.capability", value, 0)
+	},
 	"userfaultfd": func([]string) error {
 		_, _, e := unix.Syscall(unix.SYS_USERFAULTFD, 1, 0, 0) // user mode only: allowed to everybody by the kernel
 		return failed(e)
