@@ -94,7 +94,7 @@ func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 	var attached attach.Attachment
 	r := c.RunApart("victim", append([]string{"volume", "attach", v.name, victim.dir, "--json"}, victim.flags...)...)
 	check(t, json.Unmarshal([]byte(r.Stdout), &attached))
-	p.data = victim.dir + "/data"
+	p.data = victim.dir
 	server = p.start()
 	p.expect(committed)
 	committed = p.benchUntil(c, func(func()) {
@@ -104,7 +104,7 @@ func TestPostgresOnVolumeSurvivesKills(t *testing.T) {
 		c.KillWithHolder(attached.Pid)
 	})
 	awaitReaped(c, server)
-	p.data = v.dir + "/data"
+	p.data = v.dir
 	p.start()
 	p.expect(committed)
 }
