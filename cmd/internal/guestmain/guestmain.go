@@ -16,6 +16,7 @@ import (
 	"agentdrive/cmd/internal/release"
 	"agentdrive/controlplane/guest"
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/builder/buildstep"
 	"agentdrive/internal/errs"
 )
 
@@ -27,10 +28,15 @@ const (
 )
 
 // Selected reports whether a process with this command line must call Main.
-func Selected(args []string) bool { return len(args) == 2 && args[1] == "guest" }
+func Selected(args []string) bool { return len(args) == 2 && args[1] == "guest" || isBuildStep(args) }
+
+func isBuildStep(args []string) bool { return len(args) > 2 && args[1] == buildstep.Command }
 
 // Main returns the exit code of the process. An empty version stands for that of the release.
 func Main(version string) int {
+	if isBuildStep(os.Args) {
+		return buildstep.Main(os.Args[2], os.Args[3:])
+	}
 	runtime.MemProfileRate = 0 // guests are not profiled, and sampling costs memory in every sandbox
 	if err := Run(context.Background(), cmp.Or(version, release.Version()), os.Stderr); err != nil {
 		fmt.Fprintln(os.Stderr, "agentdrive:", err)

@@ -161,6 +161,7 @@ type Command struct {
 	Args, Env      []string
 	Stdout, Stderr io.Writer
 	Files          []*os.File // become descriptors 3 and up
+	Program        string     // if set, the one of ToolboxConfig.Files that Config.Program replaces
 }
 
 // Run runs c in a new container; none of its processes outlive it. Call it only
@@ -170,6 +171,10 @@ func (t *Toolbox) Run(ctx context.Context, c Command) error {
 	spec, process := *t.spec, *t.spec.Process
 	process.Args, process.Env = c.Args, slices.Concat(process.Env, c.Env)
 	spec.Process = &process
+	if c.Program != "" {
+		program := specs.Mount{Destination: c.Program, Type: "bind", Source: r.cfg.Program, Options: []string{"bind", "ro", "nosuid", "nodev"}}
+		spec.Mounts = append(slices.Clone(spec.Mounts), program)
+	}
 	text, err := json.Marshal(spec)
 	if err != nil {
 		return err
