@@ -33,9 +33,9 @@ var sandboxAPIImage = regexp.MustCompile(`^[^/]+/blaxel-ai/sandbox([:@].*)?$`)
 
 const sandboxAPIScript = "#!/bin/sh\n# The sandbox's init process serves the API.\nexec sleep 2147483647\n"
 
-// loadBase puts the image ref into the layer cache and returns its name there.
+// loadBase puts the image ref into the layer cache and returns its name there, with its configuration.
 // Images on this host take precedence over registries.
-func (j *job) loadBase(ctx context.Context, ref string) (string, error) {
+func (j *job) loadBase(ctx context.Context, ref string) (string, v1.Config, error) {
 	for _, name := range node.ImageCandidates(j.Workspace, ref) {
 		// FROM python must not mean a sandbox that happens to be named python.
 		if name == node.PrivateImage(j.Workspace, "sandbox/"+ref) {
@@ -45,7 +45,7 @@ func (j *job) loadBase(ctx context.Context, ref string) (string, error) {
 			if err := j.fetch(ctx, name); errs.Is(err, errs.NotExist) {
 				continue
 			} else if err != nil {
-				return "", err
+				return "", v1.Config{}, err
 			}
 		}
 		img, file, err := j.images.Find(name)
@@ -53,38 +53,53 @@ func (j *job) loadBase(ctx context.Context, ref string) (string, error) {
 			continue
 		}
 		if err != nil {
-			return "", err
+			return "", v1.Config{}, err
 		}
 		config := v1.Config{Cmd: img.Command, WorkingDir: img.WorkingDir, User: img.User}
 		for _, e := range img.Env {
 			config.Env = append(config.Env, e.Name+"="+e.Value)
 		}
 		j.stored[cacheName(fmt.Sprint(img))] = file
-		return j.load(ctx, ref, fmt.Sprint(img), func(l layout.Path) error {
+		return j.load(ctx, ref, fmt.Sprint(img), config, func(l layout.Path) error {
 			return appendFlatImage(l, config, func(w io.Writer) error { return image.Export(ctx, file, w) })
 		})
 	}
 	if strings.HasPrefix(ref, "blaxel/") || strings.HasPrefix(ref, "sandbox/") {
-		return "", fmt.Errorf("no image %s on this host; base images are made by `agentdrive image build-base`", ref)
+		return "", v1.Config{}, fmt.Errorf("no image %s on this host; base images are made by `agentdrive image build-base`", ref)
 	}
 	if sandboxAPIImage.MatchString(ref) {
-		return j.load(ctx, ref, sandboxAPIScript, func(l layout.Path) error { return appendFlatImage(l, v1.Config{}, writeSandboxAPI) })
+		return j.load(ctx, ref, sandboxAPIScript, v1.Config{}, func(l layout.Path) error { return appendFlatImage(l, v1.Config{}, writeSandboxAPI) })
 	}
 	transport := j.settings.Transport()
 	defer transport.CloseIdleConnections()
 	transport.Proxy, transport.DialContext = nil, network.TenantDialer(j.settings.allow).DialContext
 	img, err := image.Registries{Transport: transport, Keychain: j.project.logins}.Open(ctx, ref)
 	if err != nil {
-		return "", err
+		return "", v1.Config{}, err
 	}
 	digest, err := img.Digest()
 	if err != nil {
-		return "", err
+		return "", v1.Config{}, err
 	}
-	return j.load(ctx, ref, digest.String(), func(l layout.Path) error { return l.AppendImage(img) })
+	file, err := img.ConfigFile()
+	if err != nil {
+		return "", v1.Config{}, err
+	}
+	version := digest.String()
+	// The translation runs the triggers, and buildah would discard changes to the volumes.
+	if plain := file.Config; len(plain.OnBuild)+len(plain.Volumes) > 0 {
+		plain.OnBuild, plain.Volumes, version = nil, nil, version+" plain"
+		if img, err = mutate.Config(img, plain); err != nil {
+			return "", v1.Config{}, err
+		}
+	}
+	return j.load(ctx, ref, version, file.Config, func(l layout.Path) error { return l.AppendImage(img) })
 }
 
-const cachePrefix = "localhost/base:"
+const (
+	cachePrefix = "localhost/base:"
+	defaultPath = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
+)
 
 func cacheName(version string) string {
 	return fmt.Sprintf("%s%.12x", cachePrefix, sha256.Sum256([]byte(version)))
@@ -126,12 +141,12 @@ func (j *job) baseFile(ctx context.Context, newFile string) (file, key string, e
 	return newFile, key, err
 }
 
-// load has buildah unpack the layout that write fills, unless that version is cached.
-func (j *job) load(ctx context.Context, ref, version string, write func(layout.Path) error) (string, error) {
+// load has buildah unpack the layout that write fills, unless that version is cached. It passes config on.
+func (j *job) load(ctx context.Context, ref, version string, config v1.Config, write func(layout.Path) error) (string, v1.Config, error) {
 	name := cacheName(version)
 	fmt.Fprintf(j.Log, "Using %s as %s\n", ref, name)
 	if slices.Contains(j.cached, name) {
-		return name, nil
+		return name, config, nil
 	}
 	dir := filepath.Join(j.box.Input, "base")
 	defer os.RemoveAll(dir)
@@ -143,10 +158,10 @@ func (j *job) load(ctx context.Context, ref, version string, write func(layout.P
 		_, err = j.script(ctx, nil, `id=$(buildah pull --quiet oci:/input/base); buildah tag "$id" "$1"`, name)
 	}
 	if err != nil {
-		return "", fmt.Errorf("load %s: %w", ref, err)
+		return "", config, fmt.Errorf("load %s: %w", ref, err)
 	}
 	j.cached = append(j.cached, name)
-	return name, nil
+	return name, config, nil
 }
 
 func writeSandboxAPI(w io.Writer) error {
@@ -178,7 +193,7 @@ func appendFlatImage(l layout.Path, config v1.Config, writeTar func(io.Writer) e
 		return err
 	}
 	if !slices.ContainsFunc(config.Env, func(e string) bool { return strings.HasPrefix(e, "PATH=") }) {
-		config.Env = append(config.Env, "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin")
+		config.Env = append(config.Env, "PATH="+defaultPath)
 	}
 	img, err := mutate.ConfigFile(empty.Image, &v1.ConfigFile{OS: "linux", Architecture: runtime.GOARCH, Config: config, RootFS: v1.RootFS{Type: "layers"}})
 	if err == nil {

@@ -23,6 +23,7 @@ import (
 	v1 "github.com/google/go-containerregistry/pkg/v1"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/builder/buildstep"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/internal/toolchain"
 	"agentdrive/controlplane/node/oci"
@@ -48,6 +49,7 @@ const (
 	resultName = "localhost/result"
 	keptTags   = 5 // of each image, besides latest and those in use
 	maxOutput  = 4 << 20
+	helperFile = "/etc/platform/" + buildstep.Command // in the toolbox
 )
 
 // Build implements node.Builder.
@@ -125,7 +127,7 @@ func (b *Builder) RemoveImage(workspace, ref string) error {
 func (b *Builder) toolbox(disk string) oci.ToolboxConfig {
 	files := map[string]string{
 		"/etc/passwd": "root:x:0:0::/run:/bin/sh\n", "/etc/group": "root:x:0:\n",
-		systemBundle: b.Settings.files[bundleName],
+		systemBundle: b.Settings.files[bundleName], helperFile: "",
 		// buildah may load only the layouts that we prepare, and pulls nothing itself.
 		"/etc/containers/policy.json": `{"default": [{"type": "reject"}], "transports": {
 			"oci": {"/input/base": [{"type": "insecureAcceptAnything"}]},
@@ -215,32 +217,36 @@ func (j *job) build(ctx context.Context) (err error) {
 		return fmt.Errorf("open the layer cache: %w", err)
 	}
 	j.cached = strings.Fields(string(names))
-	heredocs := heredocFiles{}
-	dockerfile, err := rewriteDockerfile(j.project.dockerfile, j.project.args, j.settings.Env, heredocs, func(ref string) (string, error) {
-		return j.loadBase(ctx, ref)
-	})
+	source, err := os.OpenRoot(filepath.Join(j.box.Input, "context"))
 	if err != nil {
+		return err
+	}
+	defer source.Close()
+	t := &translation{args: j.project.args, env: j.settings.Env, context: source.FS(), log: j.Log}
+	t.load = func(ref string) (string, v1.Config, error) { return j.loadBase(ctx, ref) }
+	if err := t.translate(j.project.dockerfile); err != nil {
 		return projectError{err}
 	}
-	j.base = finalBase(dockerfile)
-	if err := os.WriteFile(filepath.Join(j.box.Input, "Dockerfile"), []byte(dockerfile), 0o644); err != nil {
+	j.base = t.base
+	if err := os.WriteFile(filepath.Join(j.box.Input, "Dockerfile"), []byte(t.out.String()), 0o644); err != nil {
 		return err
 	}
 	args := []string{
 		"buildah", "build", "--layers", "--force-rm", "--pull=never", "--format=docker", "--tag=" + resultName,
 		"--security-opt=seccomp=" + oci.ToolboxSeccomp, "--cap-drop=CAP_SYS_CHROOT",
-		"--volume=/etc/platform:" + node.InsideDir + ":ro", "--file=/input/Dockerfile",
+		"--volume=/etc/platform:" + node.InsideDir + ":ro", "--file=/input/Dockerfile", "--ignorefile=/dev/null",
 	}
-	if len(heredocs) > 0 {
-		if err := heredocs.write(filepath.Join(j.box.Input, "heredocs")); err != nil {
+	if len(t.files) > 0 {
+		if err := t.files.write(filepath.Join(j.box.Input, "heredocs")); err != nil {
 			return projectError{err}
 		}
 		args = append(args, "--build-context="+heredocContext+"=/input/heredocs")
 	}
-	for name, value := range j.project.args {
+	for name, value := range t.buildArgs {
 		args = append(args, "--build-arg="+name+"="+value)
 	}
-	if err := j.box.Run(ctx, oci.Command{Args: append(args, "/input/context"), Env: buildahEnv, Stdout: j.Log, Stderr: j.Log}); err != nil {
+	env := append([]string{"TMPDIR=" + oci.ToolboxState + "/tmp"}, buildahEnv...) // so that cache mounts last as long as the layers
+	if err := j.box.Run(ctx, oci.Command{Args: append(args, "/input/context"), Env: env, Stdout: j.Log, Stderr: j.Log, Program: helperFile}); err != nil {
 		return projectError{fmt.Errorf("a build step failed: %w; see the build log", err)}
 	}
 	return nil
@@ -275,7 +281,7 @@ func (j *job) export(ctx context.Context, name, file string) (*v1.ConfigFile, er
 		container=$(buildah from --pull=never "$1" 3>&-)
 		root=$(buildah mount "$container" 3>&-)
 		ulimit -f "$2"
-		mkfs.erofs --quiet /proc/self/fd/3 "$root" >&2
+		mkfs.erofs --quiet --exclude-path=`+buildstep.Dir[1:]+` /proc/self/fd/3 "$root" >&2
 		buildah inspect --type=image --format='{{.Config}}' "$1" 3>&-`, name)
 	if err != nil {
 		return nil, err

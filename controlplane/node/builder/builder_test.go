@@ -5,65 +5,14 @@ import (
 	"bytes"
 	"errors"
 	"fmt"
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
 	"testing/fstest"
-
-	"github.com/moby/buildkit/frontend/dockerfile/parser"
 )
-
-func bracket(ref string) (string, error) { return "<" + ref + ">", nil }
-
-var rewrites = map[string]string{
-	"from a as B\nFROM b\nFROM scratch":                           "FROM <a> as B\nFROM b\nFROM scratch",
-	"# FROM x \\\nFROM --platform=$P \\\n# why\n  a":              "# FROM x \\\nFROM <a>",
-	"ARG V=1 N=\"py\"\nFROM $N:${V}${S:--slim}":                   "ARG V=1 N=\"py\"\nFROM <py:2-slim>",
-	"FROM a\nCOPY --from=0 x y\nCOPY --chown=1 --from=c from=d y": "FROM <a>\nCOPY --from=0 x y\nCOPY --chown=1 --from=<c> from=d y",
-	"FROM a\nRUN --mount=from=c,target=/c ls":                     "FROM <a>\nRUN --mount=from=<c>,target=/c ls",
-	"FROM a\nRUN echo select \\\nfrom table":                      "FROM <a>\nRUN echo select \\\nfrom table",
-
-	"FROM a\nCOPY --link --from=c x y\nADD --link=true x y": "FROM <a>\nCOPY --from=<c> x y\nADD x y",
-	"FROM a\nRUN python3 << 'E'\nfrom os\nE":                "FROM <a>\n" + `RUN ["/bin/sh","-c","python3 << 'E'\nfrom os\nE\n"]`,
-	"FROM a\nSHELL [\"bash\",\"-c\"]\nRUN <<-E\n\tls\nE":    "FROM <a>\nSHELL [\"bash\",\"-c\"]\n" + `RUN ["bash","-c","ls\n"]`,
-}
-
-func TestRefusedHeredocs(t *testing.T) {
-	for step, want := range map[string]string{
-		"RUN <<E\nls": "unterminated", "COPY <<E /f\n$HOME\nE": "line 2", "COPY x <<E /d/\nE": "only heredocs", "COPY <<../E /f\n../E": "not a file name",
-	} {
-		if _, err := rewriteDockerfile("FROM a\n"+step, nil, nil, heredocFiles{}, bracket); !strings.Contains(fmt.Sprint(err), want) {
-			t.Errorf("%q: %v", step, err)
-		}
-	}
-}
-
-func TestRewriteDockerfile(t *testing.T) {
-	for text, want := range rewrites {
-		if got, err := rewriteDockerfile(text, map[string]string{"V": "2"}, nil, heredocFiles{}, bracket); err != nil || got != want+"\n" {
-			t.Errorf("%q: got %q, %v", text, got, err)
-		}
-	}
-}
-
-func FuzzRewriteDockerfile(f *testing.F) {
-	for text := range rewrites {
-		f.Add(text)
-	}
-	f.Fuzz(func(t *testing.T, text string) {
-		got, err := rewriteDockerfile("FROM a\n"+text, nil, nil, heredocFiles{}, bracket)
-		plain := !strings.Contains(strings.ToLower(text), "from") && !strings.ContainsAny(text, `\-<`)
-		if _, invalid := parser.Parse(strings.NewReader("FROM a\n" + text)); invalid != nil {
-			if err == nil {
-				t.Errorf("accepted despite %v", invalid)
-			}
-		} else if err != nil && !strings.Contains(text, "<") || plain && got != "FROM <a>\n"+text+"\n" {
-			t.Errorf("got %q, %v", got, err)
-		}
-	})
-}
 
 func TestDetect(t *testing.T) {
 	for _, c := range []struct{ file, text, want string }{
@@ -134,16 +83,6 @@ func TestInvalidSettings(t *testing.T) {
 	}
 }
 
-func TestFinalBase(t *testing.T) {
-	for text, want := range map[string]string{
-		"FROM @a\nFROM @b": "@b", "FROM @a AS One\nFROM @b\nFROM one AS two\nFROM two": "@a", "FROM @a\nFROM scratch": "",
-	} {
-		if got := finalBase(strings.ReplaceAll(text, "@", cachePrefix)); got != strings.ReplaceAll(want, "@", cachePrefix) {
-			t.Errorf("%q: got %q, want %q", text, got, want)
-		}
-	}
-}
-
 func TestBuildLeavesOutDataDirectories(t *testing.T) {
 	var source, log bytes.Buffer
 	z := zip.NewWriter(&source)
@@ -156,5 +95,26 @@ func TestBuildLeavesOutDataDirectories(t *testing.T) {
 	left, _ := filepath.Glob(dir + "/context/a/*")
 	if err != nil || len(left) != 1 || filepath.Base(left[0]) != "main" || !strings.Contains(log.String(), `"a/data" belongs to a data directory`) {
 		t.Errorf("%v; left: %q; log: %s", err, left, &log)
+	}
+}
+
+func TestRemoveIgnored(t *testing.T) {
+	for text, want := range map[string]string{
+		"":                   ". a a/b a/b/x.go a/y z",
+		"# z\n ./a/b/ \n":    ". a a/y z",
+		"*\n!**/*.go":        ". a a/b a/b/x.go",
+		"/a\n!/a/y\n**/none": ". a a/y z",
+	} {
+		dir := t.TempDir()
+		root, err := os.OpenRoot(dir)
+		if err != nil {
+			t.Fatal(err)
+		}
+		var left []string
+		err = errors.Join(os.CopyFS(dir, fstest.MapFS{"a/b/x.go": {}, "a/y": {}, "z": {}}), removeIgnored(t.Context(), root, text),
+			fs.WalkDir(root.FS(), ".", func(name string, _ fs.DirEntry, err error) error { left = append(left, name); return err }), root.Close())
+		if got := strings.Join(left, " "); err != nil || got != want {
+			t.Errorf("%q: left %q, %v", text, got, err)
+		}
 	}
 }

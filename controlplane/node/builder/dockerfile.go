@@ -4,117 +4,281 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
-	"os"
-	"regexp"
+	"io"
+	"io/fs"
+	"maps"
+	"path"
+	"runtime"
+	"slices"
 	"strconv"
 	"strings"
 
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/moby/buildkit/frontend/dockerfile/instructions"
 	"github.com/moby/buildkit/frontend/dockerfile/parser"
 
 	"agentdrive/controlplane/node"
 )
 
-var (
-	argLine     = regexp.MustCompile(`(?i)^ARG\s+(.*)`)
-	fromLine    = regexp.MustCompile(`(?i)^FROM\s+(?:--platform=\S+\s+)?(\S+)(\s+AS\s+(\S+))?$`)
-	flagsOfLine = regexp.MustCompile(`(?i)^(ADD|COPY|RUN)(\s+--\S+)+`)
-	linkFlag    = regexp.MustCompile(`\s+--link(=\S+)?\b`) // only a hint for the cache of BuildKit
-	fromFlag    = regexp.MustCompile(`\bfrom=[^\s,]+`)
-)
+// translation evaluates a Dockerfile as BuildKit does, and writes one that gives the same result in buildah 1.28.
+// It is not a security boundary: buildah cannot pull, so an image that it misses is not found.
+type translation struct {
+	args    map[string]string
+	env     []node.Env // set in each stage
+	context fs.FS
+	log     io.Writer
+	load    func(ref string) (name string, config v1.Config, err error)
 
-// maxExpansion bounds the value of a variable in an image name.
-const maxExpansion = 512
+	// The results.
+	out       strings.Builder
+	files     heredocFiles
+	buildArgs map[string]string // values that stay out of the log
+	base      string            // the loaded image from which the last stage descends, or ""
 
-// rewriteDockerfile replaces each image in FROM, COPY --from and RUN --mount by
-// what load returns for it, and sets env in each stage. It is not a security
-// boundary: buildah cannot pull, so an image that it misses is not found.
-// It also replaces heredocs, and adds the files that they need to files.
-func rewriteDockerfile(text string, args map[string]string, env []node.Env, files heredocFiles, load func(ref string) (string, error)) (string, error) {
+	expander
+	globals map[string]string
+	stages  []*stage
+	written int // stages in out
+}
+
+// stage is a build stage. Its state is that after the instructions translated so far.
+type stage struct {
+	*translation
+	steps   []*parser.Node // the first is FROM
+	earlier []*stage
+	alias   string // from AS
+	name    string // in the result; "" until the stage is translated
+	lines   []string
+
+	image     string            // the loaded image from which it descends
+	imageEnv  map[string]string // from ENV and the base
+	variables map[string]string // also from ARG
+	dir, user string
+	shell     []string
+	triggers  []string // from ONBUILD
+	dirIsDue  bool     // buildah creates WORKDIR only in the next RUN or COPY, for the user at that time
+}
+
+// lineError is a refusal that already names its line.
+type lineError struct{ error }
+
+func atLine(step *parser.Node, err error) error {
+	if _, named := errors.AsType[lineError](err); err == nil || named {
+		return err
+	}
+	return lineError{fmt.Errorf("line %d of the Dockerfile: %w", step.StartLine, err)}
+}
+
+// translate leaves out the stages that the last one does not need.
+func (t *translation) translate(text string) error {
 	parsed, err := parser.Parse(strings.NewReader(text))
-	if err != nil {
-		return "", fmt.Errorf("cannot parse the Dockerfile: %w", err)
+	if located, ok := errors.AsType[*parser.LocationError](err); ok && len(located.Locations) > 0 && len(located.Locations[0]) > 0 {
+		return atLine(&parser.Node{StartLine: max(1, located.Locations[0][0].Start.Line)}, err)
+	} else if err != nil {
+		return fmt.Errorf("cannot parse the Dockerfile: %w", err)
 	}
-	lines, done := strings.SplitAfter(text+"\n", "\n"), 0
-	stage, shells := "", map[string][]string{} // the SHELL of each stage
-	var out strings.Builder
-	var failed error
-	variables, stages, count := map[string]string{}, map[string]bool{"scratch": true, heredocContext: true}, 0
-	resolve := func(word string) string {
-		ref := expand(word, variables)
-		if failed == nil && !stages[strings.ToLower(ref)] {
-			ref, failed = load(ref)
-		}
-		return ref
-	}
+	t.escape, t.files, t.buildArgs, t.globals = parsed.EscapeToken, heredocFiles{}, map[string]string{}, t.platformArgs()
 	for _, step := range parsed.AST.Children {
-		out.WriteString(strings.Join(lines[done:step.StartLine-1], ""))
-		source, line := strings.Join(lines[step.StartLine-1:step.EndLine], ""), strings.TrimSpace(step.Original)
-		done = step.EndLine
-		if len(step.Heredocs) > 0 {
-			if line, err = files.replace(step, shells[stage]); err != nil {
-				return "", fmt.Errorf("line %d of the Dockerfile: %w", step.StartLine, err)
+		if strings.EqualFold(step.Value, "FROM") {
+			t.stages = append(t.stages, &stage{translation: t, earlier: t.stages})
+			if words := arguments(step); len(words) == 3 && strings.EqualFold(words[1], "AS") {
+				t.stages[len(t.stages)-1].alias, step.Next.Next = strings.ToLower(words[2]), nil // buildah allows more names than BuildKit
 			}
-			source = line + "\n"
 		}
-		if m := argLine.FindStringSubmatch(line); m != nil && count == 0 {
-			for word := range strings.FieldsSeq(m[1]) {
-				name, value, _ := strings.Cut(word, "=")
-				variables[name] = cmp.Or(args[name], expand(value, variables))
-			}
-		} else if m := fromLine.FindStringSubmatch(line); m != nil {
-			source = "FROM " + resolve(m[1]) + m[2] + "\n" + envInstruction(env)
-			stages[strings.ToLower(m[3])], stages[strconv.Itoa(count)] = true, true
-			count++
-			stage = strings.ToLower(m[3])
-			shells[stage] = shells[strings.ToLower(m[1])]
-		} else if strings.EqualFold(step.Value, "SHELL") {
-			shells[stage] = arguments(step)
-		} else if flags := flagsOfLine.FindString(line); flags != "" {
-			source = fromFlag.ReplaceAllStringFunc(linkFlag.ReplaceAllString(flags, ""), func(flag string) string {
-				return "from=" + resolve(strings.TrimPrefix(flag, "from="))
-			}) + line[len(flags):] + "\n"
-		}
-		out.WriteString(source)
-	}
-	if count == 0 {
-		return "", errors.New("the Dockerfile has no valid FROM instruction")
-	}
-	return out.String() + strings.Join(lines[done:], ""), failed
-}
-
-// finalBase returns the image from which the last stage of a rewritten Dockerfile descends, or "" for scratch.
-func finalBase(dockerfile string) (base string) {
-	stages := map[string]string{}
-	for line := range strings.Lines(dockerfile) {
-		if m := fromLine.FindStringSubmatch(strings.TrimSpace(line)); m != nil {
-			if base = m[1]; !strings.HasPrefix(base, cachePrefix) {
-				base = stages[strings.ToLower(base)]
-			}
-			stages[strings.ToLower(m[3])] = base
+		if len(t.stages) > 0 {
+			last := t.stages[len(t.stages)-1]
+			last.steps = append(last.steps, step)
+		} else if err := t.globalArg(step); err != nil {
+			return atLine(step, err)
 		}
 	}
-	return base
+	if len(t.stages) == 0 {
+		return errors.New("the Dockerfile has no valid FROM instruction")
+	}
+	last := t.stages[len(t.stages)-1]
+	err = last.translateOnce()
+	t.base = last.image
+	if len(last.triggers) > 0 {
+		fmt.Fprintln(t.log, "Warning: the image does not keep ONBUILD; repeat those instructions in Dockerfiles that start from it")
+	}
+	return err
 }
 
-// expand substitutes $NAME, ${NAME} and ${NAME:-default}.
-func expand(word string, variables map[string]string) string {
-	left := maxExpansion
-	return os.Expand(strings.Trim(word, `"'`), func(expression string) string {
-		name, fallback, _ := strings.Cut(expression, ":-")
-		value := cmp.Or(variables[name], fallback)
-		value = value[:min(len(value), left)]
-		left -= len(value)
-		return value
-	})
+// addStage writes a stage to the result and returns its name.
+func (t *translation) addStage(alias, base string, lines ...string) string {
+	name := fmt.Sprintf("%s-%d", cmp.Or(alias, "stage"), t.written)
+	t.written++
+	fmt.Fprintf(&t.out, "FROM %s AS %s\n", base, name)
+	for _, line := range lines {
+		t.out.WriteString(line + "\n")
+	}
+	return name
 }
 
-func envInstruction(env []node.Env) string {
-	if len(env) == 0 {
-		return ""
+func (s *stage) translateOnce() error {
+	if s.name != "" {
+		return nil
 	}
-	line := "ENV"
-	for _, e := range env {
-		line += fmt.Sprintf(" %s=%q", e.Name, e.Value)
+	base, err := s.from(s.steps[0])
+	if err != nil {
+		return atLine(s.steps[0], err)
 	}
-	return line + "\n"
+	for _, step := range s.steps[1:] {
+		if err := s.instruction(step); err != nil {
+			return atLine(step, err)
+		}
+	}
+	s.createDir()
+	s.name = s.addStage(s.alias, base, s.lines...)
+	return nil
+}
+
+// resolve returns an earlier stage, or a stage without steps that stands for an image.
+func (s *stage) resolve(word string) (*stage, error) {
+	ref, err := s.expand(word, s.globals)
+	if err != nil || ref == "" {
+		return nil, cmp.Or(err, fmt.Errorf("%s is empty; give its ARG a value before the first FROM", word))
+	}
+	if err := s.spend(len(s.earlier)); err != nil {
+		return nil, err
+	}
+	for i, other := range slices.Backward(s.earlier) {
+		if other.alias == strings.ToLower(ref) || ref == strconv.Itoa(i) {
+			return other, other.translateOnce()
+		}
+	}
+	base := &stage{name: ref, imageEnv: map[string]string{"PATH": defaultPath}}
+	if ref != "scratch" {
+		name, config, err := s.load(ref)
+		if err != nil {
+			return nil, err
+		}
+		base.name, base.image, base.dir, base.user, base.shell, base.triggers = name, name, config.WorkingDir, config.User, config.Shell, config.OnBuild
+		for _, e := range config.Env {
+			name, value, _ := strings.Cut(e, "=")
+			base.imageEnv[name] = value
+		}
+	}
+	base.variables = base.imageEnv
+	return base, nil
+}
+
+// from starts the stage and returns the name of its base.
+func (s *stage) from(step *parser.Node) (string, error) {
+	parsed, err := instructions.ParseInstruction(step)
+	from, ok := parsed.(*instructions.Stage)
+	if err != nil || !ok {
+		return "", err
+	}
+	if platform, _ := s.expand(from.Platform, s.globals); platform != "" && !slices.Contains(strings.Split(platform, "/"), runtime.GOARCH) {
+		fmt.Fprintf(s.log, "Warning: line %d of the Dockerfile asks for %s, but the server builds for linux/%s\n", step.StartLine, platform, runtime.GOARCH)
+	}
+	base, err := s.resolve(from.BaseName)
+	if err != nil {
+		return "", err
+	}
+	s.image, s.dir, s.user, s.shell = base.image, path.Join("/", base.dir), base.user, base.shell
+	s.imageEnv, s.variables = maps.Clone(base.imageEnv), maps.Clone(base.variables)
+	if err := s.inheritVariables(); err != nil {
+		return "", err
+	}
+	for _, trigger := range base.triggers {
+		parsed, err := parser.Parse(strings.NewReader(trigger))
+		if err == nil {
+			err = s.instruction(parsed.AST.Children[0])
+		}
+		if err != nil {
+			return "", fmt.Errorf("ONBUILD %.80s: %w", trigger, err)
+		}
+	}
+	return base.name, nil
+}
+
+func (s *stage) instruction(step *parser.Node) error {
+	if err := s.spend(len(step.Original)); err != nil {
+		return err
+	}
+	switch strings.ToUpper(step.Value) {
+	case "RUN":
+		return s.run(step)
+	case "COPY", "ADD":
+		return s.copy(step)
+	}
+	command, err := instructions.ParseCommand(step)
+	if err != nil {
+		return err
+	}
+	switch c := command.(type) {
+	case *instructions.ArgCommand:
+		return s.arg(c)
+	case *instructions.EnvCommand:
+		err = c.Expand(s.word)
+		s.setEnv(c.Env)
+	case *instructions.WorkdirCommand:
+		err = c.Expand(s.word)
+		s.createDir()
+		s.dir, s.dirIsDue = s.absolute(c.Path), true
+		s.emit("WORKDIR", s.literal(s.dir))
+	case *instructions.UserCommand:
+		err = c.Expand(s.word)
+		s.createDir()
+		s.user = numericRoot(c.User)
+		s.emit("USER", s.literal(cmp.Or(s.user, "0")))
+	case *instructions.VolumeCommand: // buildah would discard later changes to it
+		err = c.Expand(s.word)
+		s.asRoot(helper("mkdir", c.Volumes...))
+	case *instructions.ShellCommand:
+		s.shell = c.Shell
+	case *instructions.CmdCommand:
+		s.emit("CMD", execForm(s.commandLine(c.ShellDependantCmdLine)...))
+	case *instructions.EntrypointCommand:
+		s.emit("ENTRYPOINT", execForm(s.commandLine(c.ShellDependantCmdLine)...))
+	case *instructions.OnbuildCommand:
+		s.triggers = append(s.triggers, c.Expression)
+	} // A node.Image has no place for EXPOSE, HEALTHCHECK, LABEL, MAINTAINER and STOPSIGNAL.
+	return err
+}
+
+func (s *stage) emit(words ...string) { s.lines = append(s.lines, strings.Join(words, " ")) }
+
+func (s *stage) absolute(name string) string {
+	if path.IsAbs(name) {
+		return path.Clean(name)
+	}
+	return path.Join(s.dir, name)
+}
+
+// numericRoot replaces root in USER[:GROUP] by 0, because Docker needs no /etc/passwd for it.
+func numericRoot(owner string) string {
+	names := strings.Split(owner, ":")
+	for i, name := range names {
+		if name == "root" {
+			names[i] = "0"
+		}
+	}
+	return strings.Join(names, ":")
+}
+
+func (s *stage) isRoot() bool {
+	name, _, _ := strings.Cut(s.user, ":")
+	return name == "" || name == "0" || name == "root"
+}
+
+// createDir has buildah create the working directory now, if that is still to do.
+func (s *stage) createDir() {
+	if s.dirIsDue {
+		s.dirIsDue = false
+		s.emit("RUN", execForm(helper("mkdir")...))
+	}
+}
+
+func (s *stage) asRoot(command []string) {
+	if s.isRoot() {
+		s.dirIsDue = false
+	} else {
+		s.createDir()
+		s.emit("USER 0:0")
+		defer s.emit("USER", s.literal(s.user))
+	}
+	s.emit("RUN", execForm(command...))
 }

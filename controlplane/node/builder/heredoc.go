@@ -2,15 +2,13 @@ package builder
 
 import (
 	"crypto/sha256"
-	"encoding/json"
-	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strings"
 
+	"github.com/moby/buildkit/frontend/dockerfile/instructions"
 	"github.com/moby/buildkit/frontend/dockerfile/parser"
 )
 
@@ -39,76 +37,29 @@ func (f heredocFiles) write(dir string) error {
 	return nil
 }
 
-// replace returns the same step without heredocs, which buildah lacks before version 1.33.
-func (f heredocFiles) replace(step *parser.Node, shell []string) (_ string, err error) {
-	var args []string
-	head := slices.Concat([]string{"RUN"}, step.Flags)
-	switch strings.ToUpper(step.Value) {
-	case "RUN":
-		if shell == nil {
-			shell = []string{"/bin/sh", "-c"}
-		}
-		args = slices.Concat(shell, heredocScript(step))
-	case "COPY", "ADD":
-		head = slices.Concat([]string{"COPY", "--from=" + heredocContext}, step.Flags)
-		args, err = f.copyArguments(step)
-	default:
-		err = fmt.Errorf("%s cannot have a heredoc; put the text into a file", step.Value)
-	}
-	var line strings.Builder
-	list := json.NewEncoder(&line)
-	list.SetEscapeHTML(false) // the log shows the step
-	_ = list.Encode(args)     // strings always encode
-	return strings.Join(head, " ") + " " + strings.TrimSpace(line.String()), err
-}
-
 // runProgram runs its first argument, which starts with #!, as a file.
 const runProgram = `f=/tmp/.heredoc; printf %s "$1" >$f && read -r line <$f && ${line#??} $f && rm -f $f`
 
-// heredocScript returns the arguments for the shell of a RUN step.
-func heredocScript(step *parser.Node) []string {
-	script := strings.Join(arguments(step), " ")
+// heredocScript returns the arguments for the shell of a RUN step. buildah has no heredocs before version 1.33.
+func heredocScript(c instructions.ShellDependantCmdLine) []string {
+	script := strings.Join(c.CmdLine, " ")
 	if !onlyHeredoc.MatchString(script) { // the shell reads the heredocs
-		for _, doc := range step.Heredocs {
-			script += "\n" + doc.Content + doc.Name
+		for _, doc := range c.Files {
+			script += "\n" + doc.Data + doc.Name
 		}
 		return []string{script + "\n"}
 	}
-	script = content(step.Heredocs[0])
+	script = c.Files[0].Data
+	if c.Files[0].Chomp {
+		script = parser.ChompHeredocContent(script)
+	}
 	if strings.HasPrefix(script, "#!") {
 		return []string{runProgram, "sh", script}
 	}
 	return []string{script}
 }
 
-var (
-	onlyHeredoc = regexp.MustCompile(`^<<-?\s*\S+$`)
-	expansion   = regexp.MustCompile(`\$[\w{]|\\\$`)
-)
-
-func (f heredocFiles) copyArguments(step *parser.Node) (args []string, _ error) {
-	words := slices.DeleteFunc(arguments(step), func(word string) bool { return word == "<<" || word == "<<-" })
-	if len(words) != len(step.Heredocs)+1 {
-		return nil, errors.New("give only heredocs and a destination; copy other files in a step of their own")
-	}
-	for _, doc := range step.Heredocs {
-		if doc.Expand && expansion.MatchString(doc.Content) {
-			return nil, fmt.Errorf("a copied heredoc cannot expand variables; write <<'%[1]s' to keep the text as it is, or RUN cat >FILE <<%[1]s", doc.Name)
-		}
-		if !filepath.IsLocal(doc.Name) {
-			return nil, fmt.Errorf("the heredoc's name %.40q is not a file name", doc.Name)
-		}
-		args = append(args, f.add(doc.Name, content(doc)))
-	}
-	return append(args, words[len(words)-1]), nil
-}
-
-func content(doc parser.Heredoc) string {
-	if doc.Chomp {
-		return parser.ChompHeredocContent(doc.Content)
-	}
-	return doc.Content
-}
+var onlyHeredoc = regexp.MustCompile(`^<<-?\s*\S+$`)
 
 func arguments(step *parser.Node) (words []string) {
 	for word := step.Next; word != nil; word = word.Next {

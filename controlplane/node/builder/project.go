@@ -16,6 +16,8 @@ import (
 
 	"github.com/google/go-containerregistry/pkg/authn"
 	"github.com/google/go-containerregistry/pkg/name"
+	"github.com/moby/patternmatcher"
+	"github.com/moby/patternmatcher/ignorefile"
 	"golang.org/x/text/encoding/unicode"
 	"golang.org/x/text/transform"
 
@@ -38,6 +40,7 @@ type project struct {
 	command    string // replaces the image's command unless empty
 	args       map[string]string
 	logins     logins
+	ignored    string // the text of .dockerignore
 }
 
 // unpackProject extracts source into the new directory dir. It removes the files
@@ -64,7 +67,36 @@ func unpackProject(ctx context.Context, source, dir string, log io.Writer) (*pro
 	}
 	defer root.Close()
 	p, err := readProject(root.FS())
+	if err == nil {
+		err = removeIgnored(ctx, root, p.ignored)
+	}
 	return p, errors.Join(err, root.RemoveAll(loginsFile), root.RemoveAll(argsFile))
+}
+
+// removeIgnored applies a .dockerignore. buildah reads some patterns differently, and does not apply them to mounts.
+func removeIgnored(ctx context.Context, root *os.Root, text string) error {
+	patterns, err := ignorefile.ReadAll(strings.NewReader(text))
+	matcher, invalid := patternmatcher.New(patterns)
+	if err := errors.Join(err, invalid); err != nil {
+		return fmt.Errorf(".dockerignore: %w", err)
+	}
+	var dirs []string // that an exception may keep
+	err = fs.WalkDir(root.FS(), ".", func(name string, e fs.DirEntry, err error) error {
+		if err != nil || name == "." {
+			return err
+		}
+		if ignored, err := matcher.MatchesOrParentMatches(name); !ignored {
+			return errors.Join(err, ctx.Err())
+		} else if !e.IsDir() {
+			return errors.Join(root.Remove(name), ctx.Err())
+		}
+		dirs = append(dirs, name)
+		return ctx.Err()
+	})
+	for _, dir := range slices.Backward(dirs) {
+		_ = root.Remove(dir) // fails unless it is empty
+	}
+	return err
 }
 
 // removeDataDirs is for the sources of clients that upload a data directory, such as bl.
@@ -86,7 +118,9 @@ func readProject(root fs.FS) (*project, error) {
 	if err != nil {
 		return nil, err
 	}
-	p := &project{dockerfile: files.text(files.first("Dockerfile", "dockerfile", "Containerfile")), command: m.Entrypoint.Prod, args: map[string]string{}}
+	dockerfile := files.first("Dockerfile", "dockerfile", "Containerfile")
+	p := &project{dockerfile: files.text(dockerfile), command: m.Entrypoint.Prod, args: map[string]string{}}
+	p.ignored = files.text(files.first(dockerfile+".dockerignore", ".dockerignore", ".containerignore"))
 	maps.Copy(p.args, m.Build.Args)
 	// bl writes the values unquoted, so this is not dotenv syntax.
 	for line := range strings.Lines(files.text(argsFile)) {

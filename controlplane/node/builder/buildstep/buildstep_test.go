@@ -30,7 +30,8 @@ func TestSelection(t *testing.T) {
 					return err
 				}
 				info, err := e.Info()
-				if got = append(got, strings.TrimLeft(name, "0")); err == nil && info.Mode()&0o100 != 0 {
+				got = append(got, strings.TrimLeft(name, "0"))
+				if err == nil && info.Mode()&0o100 != 0 {
 					got = append(got, "executable")
 				}
 				return err
