@@ -9,6 +9,8 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -35,6 +37,9 @@ func Run(ctx context.Context, cfg Config) error {
 		return cfg.refuse(err)
 	}
 	h.claimVolumes()
+	if cfg.Listen, err = cfg.insideAddress(os.Getenv(portVariable)); err != nil {
+		return cfg.refuse(err)
+	}
 	listeners, err := listen(cfg)
 	if err != nil {
 		return err
@@ -105,6 +110,27 @@ func (h *Handler) forward(ctx context.Context) {
 			}
 		}
 	}
+}
+
+// portVariable moves the API away from its port inside the sandbox, for a workload that needs that port.
+const portVariable = "SANDBOX_API_PORT"
+
+// insideAddress returns c.Listen with the chosen port, or "" if the port is 0.
+func (c Config) insideAddress(chosen string) (string, error) {
+	host, usual, _ := net.SplitHostPort(c.Listen)
+	if chosen = strings.TrimSpace(chosen); chosen == "" || chosen == usual || c.Listen == "" {
+		return c.Listen, nil
+	}
+	port, err := strconv.ParseUint(chosen, 10, 16)
+	switch {
+	case err != nil:
+		return "", errs.Invalidf("%s is %.40q, but must be a port, or 0 for none", portVariable, chosen)
+	case c.Listener == nil:
+		return "", errs.Invalidf("under gVisor the host reaches the sandbox's API on port %s; remove %s", usual, portVariable)
+	case port == 0:
+		return "", nil
+	}
+	return net.JoinHostPort(host, chosen), nil
 }
 
 // listen opens the configured addresses, all or none.

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"agentdrive/internal/errs"
 	"agentdrive/internal/testing/need"
 )
 
@@ -122,5 +123,22 @@ func TestRunRefuses(t *testing.T) {
 		if err := Run(t.Context(), cfg); err == nil {
 			t.Errorf("%+v: no error", cfg)
 		}
+	}
+}
+
+func TestInsideAddress(t *testing.T) {
+	cfg := Config{Listen: "127.0.0.1:8080", Listener: new(net.UnixListener)}
+	for chosen, want := range map[string]string{"": "127.0.0.1:8080", " 9090 ": "127.0.0.1:9090", "0": "", "65536": "error", "http": "error"} {
+		got, err := cfg.insideAddress(chosen)
+		if errs.Is(err, errs.Invalid) {
+			got = "error"
+		}
+		if got != want {
+			t.Errorf("%q: got %q, %v; want %q", chosen, got, err, want)
+		}
+	}
+	cfg.Listener = nil
+	if _, err := cfg.insideAddress("0"); !errs.Is(err, errs.Invalid) {
+		t.Errorf("without another way to the API: %v", err)
 	}
 }
