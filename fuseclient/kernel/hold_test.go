@@ -28,7 +28,7 @@ func nest(t *testing.T, s *fixture) (h *Hold, sub, point meta.Ino) {
 	must(t, err)
 	shell(t, "mount -t tmpfs nested "+s.path("sub/point"))
 	t.Cleanup(func() {
-		if countNested(t) > 0 {
+		if countNested(t, s) > 0 {
 			shell(t, "umount -l "+s.path("sub/point"))
 		}
 	})
@@ -46,13 +46,13 @@ func shell(t *testing.T, command string) string {
 	return strings.TrimSpace(string(out))
 }
 
-// countNested counts the mounts of nest.
-func countNested(t *testing.T) (n int) {
+// countNested counts the mounts of nest in a fixture. Other processes may be running the same tests.
+func countNested(t *testing.T, s *fixture) (n int) {
 	t.Helper()
 	all, err := procfs.Mounts()
 	must(t, err)
 	for _, m := range all {
-		if m.Source == "nested" {
+		if m.Source == "nested" && strings.HasPrefix(m.Dir, s.m.Dir()+"/") {
 			n++
 		}
 	}
@@ -100,7 +100,7 @@ func TestHold(t *testing.T) {
 				// Listings return directories too.
 				shell(t, "ls -l "+s.path(".")+" "+s.path("sub")+" && mountpoint -q "+s.path(p))
 			}
-			if n := countNested(t); n != 1 {
+			if n := countNested(t, s); n != 1 {
 				t.Fatalf("%d mounts", n)
 			}
 			shell(t, "umount "+s.path("sub/point"))
