@@ -65,6 +65,9 @@ func (f *fileSystem) Open(_ <-chan struct{}, in *fuse.OpenIn, out *fuse.OpenOut)
 		return st
 	}
 	if in.Flags&syscall.O_ACCMODE != syscall.O_RDONLY {
+		if st := f.checkNotReplaced(&in.InHeader); !st.Ok() {
+			return st
+		}
 		if st := f.checkNotRunning(&in.InHeader); !st.Ok() {
 			return st
 		}

@@ -10,7 +10,10 @@ import (
 	"strings"
 	"sync"
 	"sync/atomic"
+	"syscall"
 	"time"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/internal/errs"
@@ -347,6 +350,20 @@ func (t *holdTable) inodes() (inodes []uint64) {
 		inodes = append(inodes, uint64(x.attr.Ino))
 	}
 	return inodes
+}
+
+// checkNotReplaced is called before the request's inode is opened for writing. A file with a mount on it keeps its
+// name here after another mount has replaced or removed it, but what is written to it would be lost.
+func (f *fileSystem) checkNotReplaced(h *fuse.InHeader) fuse.Status {
+	ino := f.ino(h.NodeId)
+	if holds := f.conn.holds; !holds.nonEmpty.Load() || !slices.Contains(holds.inodes(), uint64(ino)) {
+		return fuse.OK
+	}
+	r, _, err := do[*meta.AttrResult](f, h, &meta.GetAttr{Ino: ino})
+	if err == nil && r.Attr.Nlink == 0 {
+		return fuse.Status(syscall.ESTALE)
+	}
+	return status(err)
 }
 
 // holdsDir reports whether a directory is on the kernel's path to a nested mount.

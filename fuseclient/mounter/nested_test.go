@@ -2,6 +2,7 @@ package mounter_test
 
 import (
 	"context"
+	"strings"
 	"testing"
 	"time"
 
@@ -104,6 +105,10 @@ func TestOwnMountsStay(t *testing.T) {
 		if got, _ := box.Run("ls -l /mnt/work >/dev/null; ls /mnt/work/a/data; cat /mnt/work/a/secret"); got != "f\nmask" {
 			t.Fatalf("after %q: %q", change, got)
 		}
+	}
+	// A bind mount without its submounts shows the covered file, as the rest of a sandbox sees it beside bubblewrap.
+	if got, _ := box.Run("mkdir /mnt/view; mount --bind /mnt/work /mnt/view; echo lost >>/mnt/view/a/secret"); !strings.Contains(got, "Stale file handle") {
+		t.Errorf("a write to the file that was replaced: %q", got)
 	}
 	box.Must("umount /mnt/work/a/data /mnt/work/a/secret")
 	box.Must("timeout 60 sh -c 'while [ -e /mnt/work/a ]; do sleep 0.05; done'")
