@@ -175,8 +175,10 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 		r.Phase = Deployed
 		return err
 	}
-	if r.Phase == Failed && r.Status.Build == r.Spec.Build {
-		return nil // trying the same again changes nothing
+	// Trying the same again changes nothing, unless the operator has restarted the control plane with other settings.
+	mayBeMended := !r.Status.FailedRestart.IsZero() && r.Status.FailedRestart.Before(s.began)
+	if r.Phase == Failed && r.Status.Build == r.Spec.Build && !mayBeMended {
+		return nil
 	}
 	if r.Status.Instance == 0 && r.Phase == Failed { // only a deploying sandbox may mount its forks
 		r.Phase = Deploying
@@ -247,7 +249,11 @@ func (s *Service) start(ctx context.Context, r *resource, n int) error {
 	case errors.Is(sctx.Err(), context.Canceled):
 		return err // it is deleted, or the process stops and the next goes on
 	case r.Status.Instance == 0 || hopeless(err):
-		return s.fail(ctx, r, err)
+		failed := s.fail(ctx, r, err)
+		if n == r.Status.Instance {
+			r.Status.FailedRestart = time.Now().UTC()
+		}
+		return failed
 	default:
 		return err
 	}
@@ -291,6 +297,7 @@ func (s *Service) fail(ctx context.Context, r *resource, cause error) error {
 	}
 	r.Phase = Failed
 	r.Status.Build, r.Status.Reason, r.Status.Cause = r.Spec.Build, cause.Error(), errs.KindOf(cause)
+	r.Status.FailedRestart = time.Time{}
 	r.Note(kernel.Event{Type: "deployment", Status: Failed, Message: r.Status.Reason})
 	return nil
 }

@@ -93,3 +93,24 @@ func TestRestartOfTheHost(t *testing.T) {
 		t.Errorf("%d run after %d starts", h.count(), h.starts)
 	}
 }
+
+// An operator starts the host with a setting that refuses a sandbox, and then corrects that.
+func TestRestartAfterARefusal(t *testing.T) {
+	h := newHost()
+	p := newPlane(t, h)
+	p.make(named("s1"))
+	id := h.only(t).ID
+	p.stop()
+	clear(h.runs)
+	clear(h.states)
+	h.starting = func(context.Context, node.Spec) error { return errs.E("", errs.Unsupported, "not allowed", nil) }
+	p.start(h)
+	until(t, "it has failed", func() bool { return p.see("s1").Status == Failed })
+	p.stop()
+	h.starting = nil
+	p.start(h)
+	until(t, "it runs", func() bool { return p.see("s1").Status == Deployed })
+	if got := h.only(t).ID; got != id {
+		t.Errorf("instance %s runs, which lacks the files of %s", got, id)
+	}
+}

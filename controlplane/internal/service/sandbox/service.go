@@ -246,6 +246,9 @@ func (s *Service) place(ctx context.Context, r *resource, reuse bool) (*resource
 		return nil, err
 	case old.Deleted != nil:
 		return nil, s.gone(ctx, old)
+	case old.Phase == Failed && reuse && !old.Status.FailedRestart.IsZero() && old.Spec.StorageMiB != 0:
+		return nil, errs.E("", old.Status.Cause, "the sandbox still has its files, but failed to restart: "+old.Status.Reason, nil).
+			WithHint("the control plane tries again when it is restarted; to start without the files, delete the sandbox")
 	case old.Phase == Failed && reuse:
 		return nil, s.end(ctx, old)
 	case old.Phase == Terminated:

@@ -77,6 +77,8 @@ type State struct {
 	Ended  time.Time         `json:"ended,omitzero"`   // when a policy ended it
 	Reason string            `json:"reason,omitempty"` // why it failed
 	Cause  errs.Kind         `json:"cause,omitempty"`  // the same, for programs
+	// FailedRestart is when that instance could not be started again. Its files are still there.
+	FailedRestart time.Time `json:"failedRestart,omitzero"`
 }
 
 type resource = kernel.Resource[Stored, State]
