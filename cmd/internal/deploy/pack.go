@@ -176,7 +176,7 @@ func readIgnoreFile(dir string, defaults []string) (*patternmatcher.PatternMatch
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
-	patterns := slices.Concat([]string{ignoreFile, ".env", ".env.*"}, defaults)
+	patterns := slices.Concat([]string{ignoreFile, ".env", ".env.*", "!.env.example"}, defaults)
 	for line := range bytes.Lines(text) {
 		parsed, err := ignorefile.ReadAll(bytes.NewReader(line))
 		if err != nil {

@@ -18,6 +18,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"syscall"
 	"time"
 
 	v1 "github.com/google/go-containerregistry/pkg/v1"
@@ -231,9 +232,15 @@ func (j *job) build(ctx context.Context) (err error) {
 	if err := os.WriteFile(filepath.Join(j.box.Input, "Dockerfile"), []byte(t.out.String()), 0o644); err != nil {
 		return err
 	}
+	var files syscall.Rlimit
+	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &files); err != nil {
+		return err
+	}
 	args := []string{
 		"buildah", "build", "--layers", "--force-rm", "--pull=never", "--format=docker", "--tag=" + resultName,
 		"--security-opt=seccomp=" + oci.ToolboxSeccomp, "--cap-drop=CAP_SYS_CHROOT",
+		fmt.Sprintf("--ulimit=nofile=%d:%[1]d", files.Max), // instead of 1,024
+		"--uts=host", // the toolbox's name is in /etc/hosts
 		"--volume=/etc/platform:" + node.InsideDir + ":ro", "--file=/input/Dockerfile", "--ignorefile=/dev/null",
 	}
 	if len(t.files) > 0 {

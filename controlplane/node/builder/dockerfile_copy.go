@@ -24,6 +24,7 @@ import (
 var (
 	httpSource = regexp.MustCompile(`^https?://`)
 	gitSource  = regexp.MustCompile(`^(git://|ssh://|git@[\w.-]+:|https?://[^?#]*\.git([?#]|$))`)
+	tarSource  = regexp.MustCompile(`\.(tar|tar\.(gz|bz2|xz|zst)|tgz|tbz2?|txz)$`)
 	sha256Sum  = regexp.MustCompile(`^sha256:[0-9a-f]{64}$`)
 )
 
@@ -55,6 +56,7 @@ func (s *stage) copy(step *parser.Node) error {
 func (s *stage) add(c *instructions.AddCommand) error {
 	local := instructions.CopyCommand{SourcesAndDest: c.SourcesAndDest, Chown: c.Chown, Chmod: c.Chmod, ExcludePatterns: c.ExcludePatterns}
 	local.SourcePaths = nil
+	unpacks := c.Unpack == nil || *c.Unpack
 	if len(c.SourcePaths) > 1 {
 		local.DestPath = strings.TrimSuffix(c.DestPath, "/") + "/"
 	}
@@ -67,6 +69,9 @@ func (s *stage) add(c *instructions.AddCommand) error {
 			return errors.New("ADD cannot clone a repository; use RUN git clone")
 		case c.Checksum != "" && (!sha256Sum.MatchString(c.Checksum) || !httpSource.MatchString(source) || len(c.SourcePaths) > 1):
 			return errors.New("--checksum needs one URL and a value sha256:HEX; check other files in a RUN step")
+		case !httpSource.MatchString(source) && unpacks && c.Chown != "" && tarSource.MatchString(source): // buildah keeps an archive's owners
+			unpacked := s.addStage("", "scratch", "ADD "+s.copyArguments(relative(source), "/in/"))
+			s.emitCopy("COPY", append(flags, "--from="+unpacked), "/in", local.DestPath)
 		case !httpSource.MatchString(source):
 			local.SourcePaths = append(local.SourcePaths, source)
 		case c.Unpack != nil && *c.Unpack:
@@ -78,7 +83,7 @@ func (s *stage) add(c *instructions.AddCommand) error {
 			s.emitCopy("ADD", flags, source, local.DestPath)
 		}
 	}
-	if c.Unpack != nil && !*c.Unpack {
+	if !unpacks {
 		return s.copyLocal("COPY", local)
 	}
 	return s.copyLocal("ADD", local)
@@ -136,10 +141,16 @@ func (s *stage) copyLocal(keyword string, c instructions.CopyCommand) error {
 			return err
 		}
 		base, steps, selection.Root = other.name, []string{"USER 0:0"}, "/"
-		// buildah fails if no pattern has a match.
-		selects = selects || selection.Optional && !slices.ContainsFunc(sources, func(source string) bool { return !buildstep.IsPattern(source) })
-	} else if !selects && !slices.ContainsFunc(sources, s.mayExist) {
-		return nil
+		selects = selects || slices.ContainsFunc(sources, buildstep.IsPattern) // buildah fails without a match, and misreads some
+	} else if !selects {
+		matches := s.matches(sources)
+		if len(matches) == 0 {
+			return nil
+		}
+		misread := slices.IndexFunc(matches, buildstep.IsMisread)
+		if selects = misread >= 0 && keyword == "COPY"; !selects && misread >= 0 && !slices.Contains(sources, matches[misread]) {
+			return fmt.Errorf("ADD cannot copy %s through a pattern; use COPY", matches[misread])
+		}
 	}
 	if selects {
 		text, _ := json.Marshal(selection) // strings always encode
@@ -152,16 +163,18 @@ func (s *stage) copyLocal(keyword string, c instructions.CopyCommand) error {
 	return nil
 }
 
-// mayExist is false for a pattern that has no match in the context. It reads only one directory.
-func (s *stage) mayExist(source string) bool {
-	if !buildstep.IsPattern(source) || buildstep.IsPattern(path.Dir(source)) {
-		return true
+// matches returns what the sources match in the context. It reads only one directory for each, so a pattern in a directory's name stands for itself.
+func (s *stage) matches(sources []string) (all []string) {
+	for _, source := range sources {
+		found := []string{source}
+		if buildstep.IsPattern(source) && !buildstep.IsPattern(path.Dir(source)) && s.spend(16<<10) == nil { // the next instruction reports an excess
+			if names, err := fs.Glob(s.context, source); err == nil {
+				found = names
+			}
+		}
+		all = append(all, found...)
 	}
-	if s.spend(16<<10) != nil { // the next instruction reports it
-		return true
-	}
-	matches, err := fs.Glob(s.context, source)
-	return err != nil || len(matches) > 0
+	return all
 }
 
 func (s *stage) copyHeredocs(c instructions.CopyCommand, flags []string) error {

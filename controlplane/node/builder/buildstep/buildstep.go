@@ -11,12 +11,17 @@ import (
 	"io"
 	"os"
 	"os/exec"
+	"os/user"
 	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
+
+	"agentdrive/controlplane/node"
 )
 
 const (
@@ -66,6 +71,9 @@ func run(env, args []string) error {
 			return err
 		}
 	}
+	if err := chooseHome(); err != nil {
+		return err
+	}
 	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Stdout, cmd.Stderr = struct{ io.Writer }{os.Stdout}, struct{ io.Writer }{os.Stderr}
 	cmd.WaitDelay = time.Second // a process in the background may keep the pipes
@@ -73,6 +81,31 @@ func run(env, args []string) error {
 		return err
 	}
 	return nil
+}
+
+// chooseHome gives a user who cannot write to the HOME of the base images their own home, as a sandbox does.
+func chooseHome() error {
+	if os.Getenv("HOME") != node.BaseHome || unix.Access(node.BaseHome, unix.W_OK) == nil {
+		return nil
+	}
+	account, err := user.LookupId(strconv.Itoa(os.Getuid()))
+	if err != nil {
+		return nil // a number without an account has no home
+	}
+	return os.Setenv("HOME", account.HomeDir)
+}
+
+// makeParents creates a directory and its parents, with the owner of the nearest one that exists. Docker removes
+// them after the step. Here they stay, so root's /home/app/.cache would keep app from creating another cache.
+func makeParents(dir string) error {
+	var parent unix.Stat_t
+	if _, err := os.Stat(dir); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	if err := errors.Join(makeParents(filepath.Dir(dir)), unix.Stat(filepath.Dir(dir), &parent), os.Mkdir(dir, 0o755)); err != nil {
+		return err
+	}
+	return os.Chown(dir, int(parent.Uid), int(parent.Gid))
 }
 
 // Link returns the path that leads to the nth target of the action "link", or to a path below it.
@@ -88,7 +121,7 @@ func link(targets []string) error {
 		name := Link(n, target)
 		if _, err := os.Stat(target); err != nil {
 			name, target = filepath.Dir(name), filepath.Dir(target)
-			if err := os.MkdirAll(target, 0o755); err != nil {
+			if err := makeParents(target); err != nil {
 				return err
 			}
 		}

@@ -82,15 +82,34 @@ func (s Selection) link(out string) error {
 		for _, match := range matches {
 			count++
 			dir := filepath.Join(out, fmt.Sprintf("%06d", count))
-			if err := os.MkdirAll(dir, 0o755); err != nil {
+			to := filepath.Join(dir, safeName(match))
+			if filepath.Dir(to) != dir && !s.Optional {
+				return fmt.Errorf("COPY cannot rename %s; end the destination with /", filepath.Base(match))
+			}
+			if err := os.MkdirAll(filepath.Dir(to), 0o755); err != nil {
 				return err
 			}
-			if err := s.linkTree(match, filepath.Join(dir, strings.Replace(filepath.Base(match), "/", "root", 1)), include); err != nil {
+			if err := s.linkTree(match, to, include); err != nil {
 				return err
 			}
 		}
 	}
 	return nil
+}
+
+// IsMisread reports whether buildah cannot copy a match of a pattern, such as [id].js, because it takes the match for a pattern again.
+func IsMisread(match string) bool { return IsPattern(match) || strings.Contains(match, `\`) }
+
+// safeName returns the path for a match below its directory in Selected. COPY takes the contents of a directory, so the name of that is free.
+func safeName(match string) string {
+	name := filepath.Base(match)
+	if name != "/" && !IsMisread(name) {
+		return name
+	}
+	if info, err := os.Stat(match); err == nil && info.IsDir() {
+		return "contents"
+	}
+	return filepath.Join("contents", name)
 }
 
 func (s Selection) linkTree(match, to, include string) error {
