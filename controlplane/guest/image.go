@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"os"
@@ -32,8 +33,12 @@ const (
 // chooses otherwise.
 func workUser(image string) (*process.User, error) {
 	name := os.Getenv(userVariable)
-	if name == "" && os.Getenv(enabledVariable) == "true" {
-		name = image
+	switch enabled := os.Getenv(enabledVariable); strings.ToLower(strings.TrimSpace(enabled)) {
+	case "true", "1", "yes", "on":
+		name = cmp.Or(name, image)
+	case "", "false", "0", "no", "off":
+	default:
+		return nil, errs.Invalidf("%s is %.40q, but must be true or false", enabledVariable, enabled)
 	}
 	return process.FindUser(name)
 }

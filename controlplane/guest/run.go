@@ -27,11 +27,6 @@ import (
 func Run(ctx context.Context, cfg Config) error {
 	ctx, stop := signal.NotifyContext(ctx, unix.SIGTERM, unix.SIGINT)
 	defer stop()
-	if cfg.Work.Nested { // Podman keeps a mount namespace alive, which must see later mounts of drives
-		if err := unix.Mount("", "/", "", unix.MS_REC|unix.MS_SHARED, ""); err != nil {
-			return errs.E("guest.nested", errs.IO, "share the mounts with nested containers", err)
-		}
-	}
 	h, err := NewHandler(cfg)
 	if err != nil {
 		return cfg.refuse(err)

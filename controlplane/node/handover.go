@@ -35,8 +35,6 @@ type Work struct {
 	GVisor bool `json:",omitempty"`
 	// VM means that the platform is at VMAPI and VMGateway.
 	VM bool `json:",omitempty"`
-	// Nested is as in Spec.
-	Nested bool `json:",omitempty"`
 	// Spare means that the sandbox is warm, and waits in a Pool: see guest.AwaitWork.
 	Spare bool `json:",omitempty"`
 }

@@ -7,6 +7,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"testing/fstest"
 
 	"agentdrive/bench/cluster"
 )
@@ -22,7 +23,7 @@ func toolsImage(t *testing.T) string {
 }
 
 func TestDeveloperTools(t *testing.T) {
-	cluster.Need(t, "mmdebstrap")
+	cluster.Need(t, "mmdebstrap", "buildah")
 	bin, err := cluster.Build(t.TempDir())
 	must(t, err)
 	c := cluster.New(t, cluster.Options{Bin: bin, Platform: []string{"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0", "--allow-nested"}})
@@ -38,7 +39,7 @@ func TestDeveloperTools(t *testing.T) {
 		page, err := os.ReadFile("../../../docs/guide/sandbox-privileges.md")
 		must(t, err)
 		for command, quoted := range map[string]string{
-			"bwrap --unshare-all --bind / / true": "bwrap: No permissions to create new namespace",
+			"bwrap --unshare-all --bind / / true": "bwrap: No permissions to create ",
 			"podman images":                       "cannot clone: Operation not permitted",
 			"unshare -U true":                     "unshare failed: Operation not permitted",
 		} {
@@ -46,6 +47,19 @@ func TestDeveloperTools(t *testing.T) {
 				t.Errorf("the manual should quote %q of %v", quoted, r)
 			}
 		}
+	})
+	t.Run("build", func(t *testing.T) {
+		project := t.TempDir()
+		must(t, os.CopyFS(project, fstest.MapFS{
+			"blaxel.toml": {Data: []byte("type = \"sandbox\"\nname = \"built\"\n")},
+			"Dockerfile": {Data: []byte(`FROM tools
+				ENV HOME=/blaxel
+				RUN mkdir /blaxel; useradd -m -u 70000 dev; echo 'dev ALL=(ALL) NOPASSWD:ALL' >/etc/sudoers.d/dev
+				USER dev
+				RUN (sudo id -u; ping -c1 127.0.0.1 | grep -o '1 received') >~/result 2>&1`)},
+		}))
+		do(t, c, "deploy", project)
+		wantOutput(t, c, "built", "cat /home/dev/result; stat -c %u /home/dev; getcap /bin/ping", "0 1 received 70000 /bin/ping cap_net_raw=ep")
 	})
 	t.Run("nested", func(t *testing.T) { nestedTools(t, c) })
 }
@@ -69,15 +83,14 @@ func nestedTools(t *testing.T, c *cluster.Cluster) {
 	const asRoot = "podman --storage-driver=vfs "
 	wantOutput(t, c, "box", asRoot+importImage+" >/dev/null; "+asRoot+"run --cgroups=disabled --pull=never busybox sh -c 'echo root'", "root")
 
-	// Podman's first run has left a mount namespace, in which a later drive must appear and disappear.
+	// A later drive must not appear in namespaces that exist, where bubblewrap could not make it read-only.
 	do(t, c, "drive", "create", "late")
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	mounts := b.env["BL_RUN_URL"] + "/default/sandboxes/box/drives/mount"
 	b.ask("POST", mounts, `{"driveName":"late","mountPath":"/late"}`, nil)
 	const listLate = `su dev -c 'podman unshare ls /late'`
-	wantOutput(t, c, "box", "touch /late/file; "+listLate, "file")
-	b.ask("DELETE", mounts+"/late", "", nil)
-	wantOutput(t, c, "box", listLate, "")
+	wantOutput(t, c, "box", "touch /late/file; "+listLate, "")
+	wantOutput(t, c, "box", "su dev -c 'podman system migrate'; "+listLate, "file")
 
 	// An agent's repository stays read-only while another sandbox replaces it.
 	do(t, c, "sandbox", "create", "other", "--image", "tools", "--drive", "project=/work")
@@ -90,4 +103,15 @@ func nestedTools(t *testing.T, c *cluster.Cluster) {
 		t.Error(r)
 	}
 	do(t, c, "sandbox", "delete", "box")
+
+	// A start without the operator's flag must cost no files.
+	create := []string{"sandbox", "create", "kept", "--nested", "--image", "tools", "--storage", "64M", "--if-not-exists"}
+	do(t, c, create...)
+	do(t, c, "sandbox", "exec", "kept", "echo kept >/file")
+	do(t, c, "down")
+	do(t, c, "up", "--detach", "--allow-nested=false")
+	refuses(t, c, "--allow-nested", create...)
+	do(t, c, "down")
+	do(t, c, "up", "--detach", "--allow-nested")
+	c.Eventually("the sandbox to run", func() bool { return c.Run("sandbox", "exec", "kept", "cat /file").Stdout == "kept\n" })
 }

@@ -59,7 +59,8 @@ func FindUser(text string) (*User, error) {
 	}
 	id, err := strconv.ParseUint(group, 10, 31)
 	if err != nil {
-		return nil, unknown(text, err)
+		return nil, errs.E("process.user", errs.NotExist, fmt.Sprintf("the image has no group '%s'", group), nil).
+			WithHint("add it to the image's /etc/group, or use a GID below 2147483648")
 	}
 	u.GID, u.Groups = uint32(id), nil // as Docker: who names a group gets no other
 	return u, nil
@@ -67,7 +68,7 @@ func FindUser(text string) (*User, error) {
 
 func unknown(text string, err error) error {
 	return errs.E("process.user", errs.NotExist, fmt.Sprintf("the image has no user '%s'", text), err).
-		WithHint("add it to the image's /etc/passwd, or use a numeric UID")
+		WithHint("add it to the image's /etc/passwd, or use a UID below 2147483648")
 }
 
 // fill takes over what the system knows of a user.

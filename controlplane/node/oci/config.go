@@ -89,7 +89,7 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 func (l *launch) processEnv() ([]string, error) {
 	work, err := node.Work{
 		Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, StdioMCP: l.spec.StdioMCP, GVisor: l.gvisor, Spare: l.warm,
-		Volumes: l.spec.WritableVolumes(), Nested: l.spec.Nested(),
+		Volumes: l.spec.WritableVolumes(),
 	}.Variable()
 	return append(l.environment(), work), err
 }

@@ -130,7 +130,7 @@ func (l *launch) bootRequest(m *machine) vminit.Request {
 		Name: l.spec.Name, MemoryMiB: l.spec.MemoryMiB, Args: append([]string{programPath}, l.r.cfg.Args...), Env: l.environment(),
 		Work: node.Work{
 			Command: l.image.Command, User: l.image.User, Mounts: l.spec.Mounts, Volumes: l.spec.WritableVolumes(), StdioMCP: l.spec.StdioMCP,
-			VM: true, Nested: l.spec.Nested(),
+			VM: true,
 		},
 		Dir: cmp.Or(l.image.WorkingDir, "/"), Files: l.hostFiles(), Volumes: outerFirst(l.spec.Volumes), Cluster: l.r.cfg.VM.Cluster,
 		HasBase: m.Hardware.HasBase,
