@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net"
+	"os"
 	"path/filepath"
 
 	"github.com/google/go-containerregistry/pkg/authn"
@@ -64,12 +65,16 @@ func openPods(ctx context.Context, c ControlPlane, settings *builder.Settings, c
 	h.builds = build.Config{Dir: filepath.Join(string(c.Dir), "builds"), Concurrency: settings.Concurrency, Timeout: settings.Timeout}
 	if config.Registry != "" {
 		h.builds.Builder = backend.Builder(func() (*builder.Builder, error) {
+			program, err := os.Executable() // it also runs inside build steps
+			if err != nil {
+				return nil, err
+			}
 			images, err := image.Open(c.Data.Images())
 			if err == nil {
 				h.network, err = network.Open(network.Config{Owner: string(c.Data), Allow: settings.FirewallExceptions()})
 			}
 			if err == nil {
-				h.runtime, err = oci.New(ctx, oci.Config{Dir: c.Data.Sandboxes(), Images: images, Network: h.network})
+				h.runtime, err = oci.New(ctx, oci.Config{Dir: c.Data.Sandboxes(), Images: images, Network: h.network, Program: program})
 			}
 			return &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}, err
 		})
