@@ -104,6 +104,15 @@ func nestedTools(t *testing.T, c *cluster.Cluster) {
 	}
 	do(t, c, "sandbox", "delete", "box")
 
+	// Its root can remount, but cannot write to what is read-only.
+	do(t, c, "drive", "snapshot", "project", "v1")
+	do(t, c, "volume", "create", "shelf", "--size", "16M")
+	do(t, c, "sandbox", "create", "writer", "--image", "tools", "--volume", "shelf=/volume")
+	do(t, c, "sandbox", "delete", "writer")
+	do(t, c, "sandbox", "create", "reader", "--nested", "--image", "tools", "--drive", "project@v1=/drive", "--volume", "shelf=/volume:ro")
+	wantOutput(t, c, "reader", "for d in /drive /volume; do mount -o remount,bind,rw $d; touch $d/new || echo refused; done", "refused refused")
+	do(t, c, "sandbox", "delete", "reader")
+
 	// A start without the operator's flag must cost no files.
 	create := []string{"sandbox", "create", "kept", "--nested", "--image", "tools", "--storage", "64M", "--if-not-exists"}
 	do(t, c, create...)
