@@ -13,6 +13,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -25,6 +26,7 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/network"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/testing/need"
 	"agentdrive/internal/testing/testnet"
 )
@@ -53,12 +55,42 @@ func testContext(t *testing.T) context.Context {
 	return ctx
 }
 
+// turn is held while any test of this process has a host.
+var turn struct {
+	sync.Mutex
+	users int
+	lock  *os.File
+}
+
+// takeTurn waits for the tests of other processes. They give their sandboxes the same IDs, and so the same
+// cgroups, whose removal kills all processes inside.
+func takeTurn(t *testing.T) {
+	t.Helper()
+	turn.Lock()
+	defer turn.Unlock()
+	if turn.users == 0 {
+		var err error
+		if turn.lock, err = lockfile.Block(cgroupRoot, os.O_RDONLY); err != nil {
+			t.Fatal(err)
+		}
+	}
+	turn.users++
+	t.Cleanup(func() {
+		turn.Lock()
+		defer turn.Unlock()
+		if turn.users--; turn.users == 0 {
+			turn.lock.Close()
+		}
+	})
+}
+
 func newHost(t *testing.T) *host {
 	t.Helper()
 	testnet.Need(t)
 	need.Cgroups(t)
 	need.Loop(t)
 	need.Programs(t, "runc", "busybox", "mkfs.ext4", "mkfs.erofs")
+	takeTurn(t)
 	dir := t.TempDir()
 	inside, images := shared(t)
 	net, err := network.Open(network.Config{Owner: dir})
