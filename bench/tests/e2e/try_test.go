@@ -13,6 +13,7 @@ import (
 const tryShell = `set -exo pipefail
 says() { local out; out=$(agentdrive "${@:2}" 2>&1); [[ $out == *$1* ]]; }
 fails() { local code=0 out; out=$(agentdrive "${@:3}" 2>&1) || code=$?; [[ $code == $1 && $out == *$2* ]]; }
+cat /proc/mounts >/tmp/mounts-before # the host may have drives of its own
 git config --global user.name Ada; git config --global user.email ada@example.org
 mkdir -p ~/shop/{src,lib,node_modules/deep/er} ~/elsewhere; cd ~/shop; git init -q
 printf '%s\n' .venv node_modules .env __pycache__ '*.log' >.gitignore; echo secret >.env; echo 1 >node_modules/deep/er/version
@@ -98,7 +99,7 @@ agentdrive try true; says mine ls shop:/; agentdrive drive get shop-mine
 git worktree add -q ~/tree; (cd ~/tree; fails 6 'main checkout' try true)
 (cd ~; fails 6 'would be all of' try true)
 (cd ~/elsewhere; says 'A /new*no git repository' try touch new; test ! -e new; fails 6 'on no branch' try --remove)
-test -z "$(grep fuse.agentdrive /proc/mounts)"
+test -z "$(grep fuse.agentdrive /proc/mounts | grep -vxFf /tmp/mounts-before)"
 agentdrive down`
 
 const tryWithAccount = `
