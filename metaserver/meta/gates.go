@@ -106,6 +106,7 @@ const (
 	GateDrafts            = ClusterV7 // uploads without a temporary name
 	GateConditionalWrites = ClusterV7 // a Write with a Condition
 	GateGitPrograms       = ClusterV7 // merges name and leave out git's hooks
+	GateFastForward       = ClusterV7 // MergeOptions.FastForward
 	GateAppendDropsCaps   = ClusterV7 // an append-only mount may remove file capabilities
 	GateSettings          = ClusterV7 // one command for all Settings
 )

@@ -30,6 +30,10 @@ type MergeOptions struct {
 	Gitignore bool     `json:",omitempty"` // also leave out what their .gitignore files name
 	// ExcludeGitPrograms also leaves out the changes that can make git run a program. It needs ClusterV7.
 	ExcludeGitPrograms bool `json:",omitempty"`
+
+	// FastForward makes the parent exactly the fork, as a rollback would, but for what is left out.
+	// It fails with errs.Exist if anything else has changed the parent. It needs ClusterV7.
+	FastForward bool `json:",omitempty"`
 }
 
 // MergeMarkers is the Conflict.Resolution of a file that got conflict markers.
@@ -66,6 +70,8 @@ func (o *MergeOptions) Normalize() error {
 		return invalid("the path for a side is empty", "name a file or directory")
 	case o.Markers && (!o.Update || o.WholeFiles):
 		return invalid("conflict markers need an update that merges by lines", "update the fork, without the option for whole files")
+	case o.FastForward && (o.Update || o.WholeFiles || o.StrategyOption != "" || len(o.Ours)+len(o.Theirs) > 0):
+		return invalid("a fast-forward is no update, and has no conflicts to decide", "give only a path and exclusions")
 	case o.Update && o.Path != "":
 		return invalid("an update cannot be limited to a path", "leave out the path, or exclude others by pattern")
 	}

@@ -104,6 +104,11 @@ func (c *Client) MergeWith(ctx context.Context, fork string, call meta.MergeCall
 			return r, err
 		}
 	}
+	if call.Options != nil && call.Options.FastForward {
+		if err := c.needVersion(ctx, meta.GateFastForward, "a fast-forward"); err != nil {
+			return r, err
+		}
+	}
 	d, err := c.findLiveDrive(ctx, fork)
 	if err == nil {
 		call.Group, call.Drive, call.Request, call.Author, call.Actor = d.Group, d.ID, cmp.Or(call.Request, rand.Uint64()), Author(ctx), Actor(ctx)
