@@ -71,10 +71,7 @@ func (c *Conn) Poll(gate *spin.Gate, limit time.Duration) {
 // WriteBuffers writes all buffers with few system calls. It changes the list.
 func (c *Conn) WriteBuffers(buffers net.Buffers) (err error) {
 	if _, secured := c.Conn.(*tls.Conn); secured {
-		return c.socket.gather(func() error {
-			_, err := buffers.WriteTo(c.Conn)
-			return err
-		})
+		return c.socket.gather(func() error { return writeRecords(c.Conn, buffers) })
 	}
 	if conn, ok := c.socket.Conn.(*blockingConn); ok {
 		_, err = conn.writeBuffers(buffers)
@@ -84,7 +81,25 @@ func (c *Conn) WriteBuffers(buffers net.Buffers) (err error) {
 	return err
 }
 
-// gatherSize is how much of a frame's TLS records, which have 16 KiB each, is written at once.
+// recordSize is the most data in a TLS record.
+const recordSize = 16 << 10
+
+var recordWriters = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, recordSize) }}
+
+// writeRecords joins small buffers. TLS makes a record of each write, and a read returns at most
+// one record, so the peer would not see that several frames have arrived together.
+func writeRecords(secured net.Conn, buffers net.Buffers) error {
+	w := recordWriters.Get().(*bufio.Writer)
+	defer recordWriters.Put(w)
+	w.Reset(secured)
+	defer w.Reset(nil)
+	if _, err := buffers.WriteTo(w); err != nil {
+		return err
+	}
+	return w.Flush()
+}
+
+// gatherSize is how much of a frame's TLS records is written at once.
 const gatherSize = 256 << 10
 
 var gatherBuffers = sync.Pool{New: func() any { return new([gatherSize]byte) }}

@@ -15,26 +15,55 @@ import (
 	"agentdrive/internal/rpc"
 )
 
+const readBuffer = 16 << 10
+
+func connect(t *testing.T, secured bool) (from, to *Conn) {
+	a, b := pair(t)
+	client, errClient := a.toPolled()
+	server, errServer := b.toPolled()
+	if errClient != nil || errServer != nil {
+		t.Fatal(errClient, errServer)
+	}
+	if secured {
+		web := httptest.NewTLSServer(nil) // for its certificate
+		web.Close()
+		client, server = tls.Client(&rpc.Socket{Conn: client}, &tls.Config{InsecureSkipVerify: true}), tls.Server(&rpc.Socket{Conn: server}, web.TLS)
+		served := make(chan error)
+		go func() { served <- server.(*tls.Conn).Handshake() }()
+		if err := errors.Join(client.(*tls.Conn).Handshake(), <-served); err != nil {
+			t.Fatal(err)
+		}
+	}
+	from, to = New(client, readBuffer), New(server, readBuffer)
+	t.Cleanup(func() {
+		from.Close()
+		to.Close()
+	})
+	return from, to
+}
+
+// A server answers requests together only if one read gives it all of them.
+func TestSmallBuffersArriveInOneRead(t *testing.T) {
+	const requests, size = 8, 120
+	for _, secured := range []bool{false, true} {
+		from, to := connect(t, secured)
+		var batch net.Buffers
+		for range requests {
+			batch = append(batch, make([]byte, size))
+		}
+		if err := from.WriteBuffers(batch); err != nil {
+			t.Fatal(err)
+		}
+		if _, err := to.In.Peek(1); err != nil || to.In.Buffered() != requests*size {
+			t.Errorf("TLS %v: the first read has %d of %d requests: %v", secured, to.In.Buffered()/size, requests, err)
+		}
+	}
+}
+
 // The bytes are the same whether or not a connection is detached, also after a read has timed out.
 func TestDetachAndAttach(t *testing.T) {
-	web := httptest.NewTLSServer(nil) // for its certificate
-	web.Close()
 	for _, secured := range []bool{false, true} {
-		a, b := pair(t)
-		client, errClient := a.toPolled()
-		server, errServer := b.toPolled()
-		if errClient != nil || errServer != nil {
-			t.Fatal(errClient, errServer)
-		}
-		if secured {
-			client, server = tls.Client(&rpc.Socket{Conn: client}, &tls.Config{InsecureSkipVerify: true}), tls.Server(&rpc.Socket{Conn: server}, web.TLS)
-			served := make(chan error)
-			go func() { served <- server.(*tls.Conn).Handshake() }()
-			if err := errors.Join(client.(*tls.Conn).Handshake(), <-served); err != nil {
-				t.Fatal(err)
-			}
-		}
-		from, to := New(client, 4096), New(server, 4096)
+		from, to := connect(t, secured)
 		transfer := func(size int) {
 			want, got := make([]byte, size), make([]byte, size)
 			rand.Read(want)
@@ -62,6 +91,5 @@ func TestDetachAndAttach(t *testing.T) {
 		if _, err := to.In.Peek(1); err != io.EOF {
 			t.Errorf("TLS %v: after Close: %v", secured, err)
 		}
-		to.Close()
 	}
 }
