@@ -13,7 +13,8 @@
 // A stream's pages that were fetched ahead leave the cache as soon as they have been read.
 //
 // A short read of a large page fetches only its own range, until the page has missed
-// several times. ReadScattered also limits the bytes that random reads fetch in vain.
+// several times. ReadScattered also limits the bytes that random reads fetch in vain, and
+// loads a page at its first miss while reads are close together.
 //
 // This package is not a supported API.
 package cache
@@ -55,8 +56,6 @@ type entry struct {
 	// A page that was fetched ahead is part of a lent buffer, and stays until so many bytes have been read.
 	lent   *lentBuffer
 	unread int
-	// Hits earn credit for ReadScattered until Cache.asked exceeds this value.
-	earnsUntil int64
 }
 
 // flight is a fetch in flight.
@@ -77,14 +76,17 @@ type Cache struct {
 	passes  int64                     // such pages so far
 	flights map[pageKey]*flight
 	missed  map[pageKey]int // short reads of pages that are not loaded
-	debt    int             // see ReadScattered; negative for credit
-	asked   int64           // bytes of all hits and scattered reads
+	debt    int             // see ReadScattered
+	recent  recentMisses
 }
 
 // New makes a cache of at most max bytes. With a negative max, reads fetch exactly
 // their range and nothing is kept.
 func New(max int64) *Cache {
-	return &Cache{max: max, pages: map[pageKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{}, missed: map[pageKey]int{}}
+	return &Cache{
+		max: max, pages: map[pageKey]*list.Element{}, flights: map[pageKey]*flight{}, passed: map[pageKey]int64{},
+		missed: map[pageKey]int{}, recent: newRecentMisses(max),
+	}
 }
 
 // Read fills dst with the bytes at off of a block of blockLen bytes;
@@ -177,7 +179,8 @@ func (c *Cache) take(id chunk.BlockID, off uint32, n int) ([]byte, *lentBuffer) 
 	}
 	c.lru.MoveToFront(element)
 	e := element.Value.(*entry)
-	c.noteHitLocked(e, n)
+	c.repayLocked(n, n)
+	c.recent.noteUse(k, n)
 	if e.lent != nil {
 		e.lent.users.Add(1)
 		if e.unread -= n; e.unread <= 0 {

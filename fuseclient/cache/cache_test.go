@@ -316,25 +316,68 @@ func TestPagesOfTwoStreamsStay(t *testing.T) {
 	}
 }
 
-// A filesystem on a volume stores the files of a directory side by side, and grep -r reads them in another order.
-func TestNearbyScatteredReadsLoadPages(t *testing.T) {
-	const blocks, directory, file = 16, 4 * PageSize, 8 << 10
-	c, rng, dst := New(1<<30), rand.New(rand.NewPCG(1, 13)), make([]byte, file)
-	var fetches, fetched atomic.Int64
+// scatteredReader counts the requests and bytes of reads from a file of whole blocks.
+type scatteredReader struct {
+	t                       *testing.T
+	cache                   *Cache
+	asked, fetches, fetched atomic.Int64
+}
+
+func (r *scatteredReader) read(at, n int) {
+	r.asked.Add(int64(n))
 	fetch := func(_ context.Context, _ chunk.BlockID, _ uint32, dst []byte) error {
-		fetches.Add(1)
-		fetched.Add(int64(len(dst)))
+		r.fetches.Add(1)
+		r.fetched.Add(int64(len(dst)))
 		return nil
 	}
-	for _, d := range rng.Perm(blocks * chunk.MaxBlock / directory) {
+	id := chunk.BlockID{byte(at / chunk.MaxBlock)}
+	if err := r.cache.ReadScattered(r.t.Context(), id, chunk.MaxBlock, uint32(at%chunk.MaxBlock), make([]byte, n), fetch); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// readTree reads like grep -r on a volume: the files of a directory are side by side, and are read in another order.
+func (r *scatteredReader) readTree(rng *rand.Rand, size, directory, file int) {
+	for _, d := range rng.Perm(size / directory) {
 		for _, f := range rng.Perm(directory / file) {
-			at := d*directory + f*file
-			if err := c.ReadScattered(t.Context(), chunk.BlockID{byte(at / chunk.MaxBlock)}, chunk.MaxBlock, uint32(at%chunk.MaxBlock), dst, fetch); err != nil {
-				t.Fatal(err)
-			}
+			r.read(d*directory+f*file, file)
 		}
 	}
-	if size := int64(blocks * chunk.MaxBlock); fetches.Load() > size/file/6 || fetched.Load() > size*6/5 {
-		t.Errorf("%d fetches of %d KiB for %d files of %d KiB", fetches.Load(), fetched.Load()>>10, size/file, size>>10)
+}
+
+func TestNearbyScatteredReadsLoadPages(t *testing.T) {
+	const size, file = 64 << 20, 8 << 10
+	for _, directory := range []int{PageSize / 2, PageSize, 4 * PageSize, 16 * PageSize} {
+		r := &scatteredReader{t: t, cache: New(size)}
+		r.readTree(rand.New(rand.NewPCG(1, 13)), size, directory, file)
+		if r.fetches.Load() > 2*size/PageSize || r.fetched.Load() > size*9/8 {
+			t.Errorf("directories of %d KiB: %d fetches of %d KiB for %d files of %d KiB", directory>>10, r.fetches.Load(), r.fetched.Load()>>10, size/file, size>>10)
+		}
+	}
+}
+
+func TestRandomReadsFetchLittleMoreThanTheyAskFor(t *testing.T) {
+	const size, tree, length = 256 << 20, 16 << 20, 4 << 10
+	for _, c := range []struct {
+		name              string
+		cache, from, span int
+		afterTree         bool
+		allowance         int64
+	}{
+		{name: "large file", cache: 32 << 20, span: size, allowance: maxDebt},
+		{name: "small file that exceeds the cache", cache: 1 << 20, span: 4 << 20, allowance: maxDebt},
+		{name: "after a tree", cache: 32 << 20, from: tree, span: size, afterTree: true, allowance: 6 << 20},
+	} {
+		r, rng := &scatteredReader{t: t, cache: New(int64(c.cache))}, rand.New(rand.NewPCG(1, 15))
+		if c.afterTree {
+			(&scatteredReader{t: t, cache: r.cache}).readTree(rng, tree, 4*PageSize, 2*length)
+		}
+		const reads = 10000
+		for range reads {
+			r.read(c.from+rng.IntN(c.span/length)*length, length)
+		}
+		if r.fetches.Load() > reads || r.fetched.Load() > r.asked.Load()*9/8+c.allowance {
+			t.Errorf("%s: %d fetches of %d KiB for %d reads of %d KiB", c.name, r.fetches.Load(), r.fetched.Load()>>10, reads, r.asked.Load()>>10)
+		}
 	}
 }

@@ -10,12 +10,10 @@ import (
 // Each read repays an eighth of its length, and a hit also repays the bytes that it has saved. So random reads
 // fetch about an eighth more than they ask for, and a file that fits the cache is loaded ever faster as hits grow.
 //
-// Some reads are out of order but close together, such as those of grep -r in the small files of a volume. They need
-// more open bets than maxDebt allows. So a hit soon after a bet repays its bytes again, and can earn credit.
+// Reads that are out of order but close together need no such budget: see recentMisses.
 const (
 	extraDivisor = 8
 	maxDebt      = 2 * PageSize
-	nearby       = 8 * PageSize // a hit is soon if fewer bytes were read since the bet; also the largest credit
 )
 
 // ReadScattered is Read for a random access to a large file.
@@ -26,40 +24,32 @@ func (c *Cache) ReadScattered(ctx context.Context, id chunk.BlockID, blockLen, o
 	if dst, off = c.copyPrefix(id, off, dst); len(dst) == 0 {
 		return nil
 	}
-	wanted := c.max > 0 && !c.bypass(id, blockLen, off, len(dst))
-	if !c.mayLoadPages(id, blockLen, off, len(dst), wanted) {
+	if c.max <= 0 || !c.mayLoadPages(id, blockLen, off, len(dst), !c.bypass(id, blockLen, off, len(dst))) {
 		return fetch(ctx, id, off, dst)
 	}
-	defer c.noteBet(id, off, len(dst))
 	return c.readPages(ctx, id, blockLen, off, dst, fetch)
 }
 
-// noteBet marks the pages that were loaded for a range.
-func (c *Cache) noteBet(id chunk.BlockID, off uint32, n int) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	for k := (pageKey{id, off / PageSize}); k.index*PageSize < off+uint32(n); k.index++ {
-		if element := c.pages[k]; element != nil {
-			element.Value.(*entry).earnsUntil = c.asked + nearby
-		}
-	}
-}
-
-// mayLoadPages counts a miss, and takes on the debt for its pages if they are wanted and the limit allows that.
+// mayLoadPages counts a miss, and reports whether to load its pages: if recent reads were close together,
+// or if the pages are wanted and the limit allows their debt.
 func (c *Cache) mayLoadPages(id chunk.BlockID, blockLen, off uint32, n int, wanted bool) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.noteReadLocked(n, 0)
-	extra, end := 0, off+uint32(n)
+	c.repayLocked(n, 0)
+	extra, end, dense := 0, off+uint32(n), c.recent.isDense()
 	for k := (pageKey{id, off / PageSize}); k.index*PageSize < end; k.index++ {
-		if lo, hi := k.index*PageSize, min((k.index+1)*PageSize, blockLen); !c.hasLocked(k) && (lo < off || end < hi) {
-			extra += int(max(lo, off) - lo + hi - min(hi, end))
+		if !c.hasLocked(k) {
+			lo, hi := k.index*PageSize, min((k.index+1)*PageSize, blockLen)
+			asked := int(min(hi, end) - max(lo, off))
+			rest := int(hi-lo) - asked
+			c.recent.noteMiss(k, asked, rest)
+			extra += rest
 		}
 	}
-	if !wanted || c.debt+extra > maxDebt {
+	if !dense && (!wanted || c.debt+extra > maxDebt) {
 		return false
 	}
-	c.debt += extra
+	c.debt = min(c.debt+extra, maxDebt)
 	return true
 }
 
@@ -67,19 +57,10 @@ func (c *Cache) mayLoadPages(id chunk.BlockID, blockLen, off uint32, n int, want
 func (c *Cache) NoteHit(n int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.noteReadLocked(n, n)
+	c.repayLocked(n, n)
 }
 
-// noteHitLocked counts a read of n bytes from a cached page.
-func (c *Cache) noteHitLocked(e *entry, n int) {
-	c.noteReadLocked(n, n)
-	if c.asked <= e.earnsUntil {
-		c.debt = max(c.debt-n, -nearby)
-	}
-}
-
-// noteReadLocked counts a read of n bytes, of which saved did not have to be fetched. It earns no credit.
-func (c *Cache) noteReadLocked(n, saved int) {
-	c.asked += int64(n)
-	c.debt -= min(saved+n/extraDivisor, max(c.debt, 0))
+// repayLocked counts a read of n bytes, of which saved did not have to be fetched.
+func (c *Cache) repayLocked(n, saved int) {
+	c.debt = max(c.debt-saved-n/extraDivisor, 0)
 }
