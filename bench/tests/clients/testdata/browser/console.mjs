@@ -11,6 +11,7 @@ const rows = () => texts("tbody td:first-child");
 
 const start = ["start", async () => {
   await open("/");
+  await page.evaluate("localStorage.setItem('agentdrive.allPages', true)"); // earlier parts decide which pages are in use
   await logIn();
   await see("Servers");
 }];
@@ -34,7 +35,31 @@ const storage = [
     await page.reload();
     await see("Healthy");
   }],
+  ["menu", async () => {
+    const menu = (...optional) => {
+      const wanted = ["Cluster", "Drives", "Volumes", "Sandboxes", ...optional, "API keys"].join();
+      return until(`the menu ${wanted}`, async () => (await texts("aside a")).join() === wanted);
+    };
+    await menu();
+    await open("/policies");
+    await menu("Policies");
+    await click("New token limit");
+    await submit({ name: "first", total: "500" });
+    await closed();
+    await open("/drives");
+    await see("Drives", "h1");
+    await menu("Policies");
+    await page.reload();
+    await menu("Policies");
+    await api("DELETE", "/policies/first");
+    await click("Show all pages");
+    await page.reload();
+    await menu("Agents", "Functions", "Jobs", "Models", "Policies", "Metrics", "Traces");
+    await click("Hide unused pages");
+    await menu();
+  }],
   ["empty-pages", async () => {
+    await click("Show all pages");
     for (const title of ["Volumes", "Sandboxes", "Agents", "Functions", "Jobs", "Models", "Policies", "Traces"]) {
       await click(title, "aside");
       await see(`No ${title.toLowerCase()} yet`);
@@ -766,7 +791,7 @@ const sandboxes = [
 
 const named = (wanted) => [...storage, ...compute].find(([name]) => name === wanted);
 const plot = ["plot", () => page.waitForSelector(".plot canvas")];
-const short = [named("login"), plot, ...["empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "snapshots", "merge-options", "history", "review", "locks", "volume-life", "sandbox", "keys-and-roles"].map(named)];
+const short = [named("login"), plot, ...["menu", "empty-pages", "link-of-bl", "hostile-names", "change-files", "drive-life", "snapshots", "merge-options", "history", "review", "locks", "volume-life", "sandbox", "keys-and-roles"].map(named)];
 
 // Each case of compute is a part of its own, because builds are slow.
 const cases = { short, storage, story, directory, sandboxes }[part] ?? [start, named(part)];

@@ -1,10 +1,11 @@
-// The login, the navigation and the table of pages.
+// The login, the layout and the table of pages.
 
 import { render } from "preact";
 import { useEffect, useErrorBoundary, useRef, useState } from "preact/hooks";
 import { api, login } from "./api.js";
 import { Field, useSubmit } from "./dialog.js";
 import { useEvent, useQuery, useRoute } from "./hooks.js";
+import { Navigation } from "./navigation.js";
 import { Cluster } from "./pages/cluster.js";
 import { Deployments } from "./pages/deployments.js";
 import { Drives } from "./pages/drives.js";
@@ -16,7 +17,7 @@ import { Metrics } from "./pages/requests.js";
 import { Sandboxes } from "./pages/sandboxes.js";
 import { Traces } from "./pages/traces.js";
 import { Volumes } from "./pages/volumes.js";
-import { Alert, Empty, Icon, Loaded, Page, html } from "./ui.js";
+import { Alert, Empty, Loaded, Page, html } from "./ui.js";
 
 const sections = {
   Storage: { cluster: ["Cluster", Cluster], drives: ["Drives", Drives], volumes: ["Volumes", Volumes] },
@@ -98,11 +99,7 @@ function Shell(account) {
     <div class="shell">
       <aside class=${menu ? "open" : ""}>
         <div class="row"><${Brand} /><button class="menu" aria-expanded=${menu} onClick=${() => setMenu(!menu)}>Menu</button></div>
-        <nav aria-label="Pages">${Object.entries(sections).map(([section, entries]) => html`
-          <h2>${section}</h2>
-          ${Object.entries(entries).map(([id, [title]]) => (id !== "cluster" || me?.operator) && html`
-            <a href="#/${id}" aria-current=${id === kinds ? "page" : undefined}><${Icon} name=${id} />${title}</a>`)}`)}
-        </nav>
+        <${Navigation} sections=${sections} current=${kinds} operator=${me?.operator} />
         <${Account} me=${me} ...${account} />
       </aside>
       <main class="stack" tabindex="-1" ref=${main}>
