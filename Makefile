@@ -54,8 +54,8 @@ up: ## start the demo cluster in $(DATA), mount it below $(MNT)
 down: ## stop the demo cluster and remove it (KEEP=1 keeps $(DATA))
 	@DATA="$(DATA)" MNT="$(MNT)" scripts/down
 
-lint: ## formatting, vet, staticcheck, modules, generated files, alert rules, the linters of sdk
-	@scripts/install promtool node npm python3-venv
+lint: ## formatting, vet, staticcheck, modules, generated files, alert rules, workflows, the linters of sdk
+	@scripts/install promtool actionlint node npm python3-venv
 	@scripts/check
 
 check: lint ## make lint, and the tests of import rules, compatibility and macOS
@@ -100,7 +100,7 @@ test-long: ## test-long-local, test-vm, test-kubernetes, test-kubernetes-v2, tes
 	@if [ -n "$$TLC_JAR" ]; then scripts/install java && scripts/model; else echo "test-long: the TLA+ model was NOT checked; set TLC_JAR (bench/tla/README.md)"; fi
 
 test-long-local: console ## the tests that are too slow for `make test-all`, except those of test-vm and test-kubernetes
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 ssh weed caddy podman actionlint standard-kernel $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 ssh weed caddy podman standard-kernel $(KUBERNETES_PROGRAMS)
 	@EXCEPT='$(VM_TESTS)|$(KUBERNETES_TESTS)|$(KUBERNETES_V2_TESTS)' scripts/test-long
 
 test-vm-mounts: ## the unit tests of mounts, in a QEMU guest with Linux 6.1
