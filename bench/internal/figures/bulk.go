@@ -56,12 +56,6 @@ func (p bulkPair) delayTable(title string) table {
 
 var bulk = section{
 	name: "bulk", commands: []*command{bulkDrive.run, bulkTLS.run, bulkVolume.run},
-	readme: &table{"One file of 256 MiB", bulkRows, []column{
-		values("Drive", bulkDrive.ofTarget("")),
-		values("Floor", bulkDrive.ofFloor("")),
-		values("Drive with TLS", bulkTLS.ofTarget("")),
-		values("Floor with TLS", bulkTLS.ofFloor("")),
-	}},
 	tables: []table{bulkDrive.costTable("Drive"), bulkTLS.costTable("Drive with TLS"), bulkVolume.costTable("Volume")},
 }
 

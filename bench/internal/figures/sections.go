@@ -271,11 +271,6 @@ var startsRun = &command{
 
 var starts = section{
 	name: "starts", commands: []*command{startsRun},
-	readme: &table{"Until the result of a first command", []row{
-		{"a new sandbox with a fork", "create to first command, with a fork"},
-		{"the same from a pool", "from a pool to first command, with a fork"},
-		{"a sandbox in standby", "a command that resumes from standby"},
-	}, []column{values("ms", on(startsRun, "drive3"))}},
 	tables: []table{{"Measurement", []row{
 		{"From the creation to the result of the first command, ms", "create to first command"},
 		{"The same with a fork, ms", "create to first command, with a fork"},
@@ -292,11 +287,6 @@ var forksRun = &command{name: "forks", setUp: startsRun.setUp, line: startsRun.l
 
 var forks = section{
 	name: "forks", commands: []*command{forksRun},
-	readme: &table{"Outside the sandbox", []row{
-		{"memory in the host's mount daemon", "memory in the daemon"},
-		{"the same after two minutes of standby", "memory in the daemon after long standby"},
-		{"bytes from the metadata servers", "bytes from the metadata servers"},
-	}, []column{values("MiB", on(forksRun, "drive3"))}},
 	tables: []table{{"Measurement", []row{
 		{"Each further sandbox: memory in the mount daemon, MiB", "memory in the daemon"},
 		{"The same after two minutes of standby, MiB", "memory in the daemon after long standby"},
@@ -393,7 +383,6 @@ var snapshotColumns = []column{values("10", on(snapshotRun, "10")), values("10,0
 
 var snapshots = section{
 	name: "snapshots", commands: []*command{snapshotRun},
-	readme: &table{"Files in the drive", []row{{"fork, ms", "fork"}, {"diff of 10 changed files, ms", "diff of 10 files"}}, snapshotColumns},
 	tables: []table{{"Files in the drive", []row{
 		{"snapshot, ms", "snapshot"},
 		{"fork, ms", "fork"},

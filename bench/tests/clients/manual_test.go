@@ -12,13 +12,16 @@ import (
 	"agentdrive/internal/testing/testnet"
 )
 
-// examples returns the sh blocks of a page as one script, up to the text end.
+// examples returns the sh blocks of a page as one script, up to the text end unless that is empty.
 func examples(t *testing.T, page, end string) string {
 	text, err := os.ReadFile("../../../" + page)
 	if err != nil {
 		t.Fatal(err)
 	}
-	before, _, _ := strings.Cut(string(text), end)
+	before := string(text)
+	if end != "" {
+		before, _, _ = strings.Cut(before, end)
+	}
 	var script strings.Builder
 	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(before, -1) {
 		script.WriteString(block[1])
@@ -45,12 +48,15 @@ func TestManual(t *testing.T) {
 		name string
 		want []string
 	}{
-		{"README.md", []string{"\nhello\nhello\n", " hello\n+red\n", " hello\n+green\n", " hello\n+blue\n", "\nhello\ngreen\n"}},
+		{"README.md", []string{"\nhello\nhello\n"}},
 		{"docs/guide/snapshots.md", []string{"\nM /notes\n", "\n+second draft\n", "\nsecond draft\n", "\nfirst draft\n"}},
 		{"docs/guide/volumes.md", []string{"2.0 GiB"}},
-		{"docs/guide/getting-started.md", []string{"\nshared\n", "the sandbox reads: written on", "written in a sandbox\n", "still writable\n"}},
+		{"docs/guide/getting-started.md", []string{
+			" hello\n+red\n", " hello\n+green\n", " hello\n+blue\n", "\nhello\ngreen\n",
+			"\nshared\n", "the sandbox reads: written on", "written in a sandbox\n", "still writable\n",
+		}},
 	} {
-		r := cluster.Exec(t.Context(), c.Root, installLimit+casesLimit, env, "bash", "-exc", examples(t, page.name, "## Three hosts"))
+		r := cluster.Exec(t.Context(), c.Root, installLimit+casesLimit, env, "bash", "-exc", examples(t, page.name, ""))
 		for _, want := range page.want {
 			if r.Code != 0 || !strings.Contains(r.Stdout, want) {
 				t.Fatalf("%s: want %q: %v", page.name, want, r)

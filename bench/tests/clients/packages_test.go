@@ -61,11 +61,21 @@ func (s packageSite) pythonPackage(t *testing.T) {
 	t.Run("example", func(t *testing.T) {
 		checkExample(t, run(t, s.clone+"/docs/examples/fork-and-merge", fromPath, "python main.py"))
 	})
+	t.Run("readme", func(t *testing.T) {
+		project := t.TempDir()
+		must(t, os.WriteFile(project+"/attempts.py", []byte(firstPythonProgram(t, "README.md")), 0o644))
+		shellIn(t, project, commitAll)
+		output := run(t, project, fromPath, "python attempts.py")
+		_, branch, _ := strings.Cut(output, "\ngit merge ")
+		if !strings.Contains(output, "\n+green\n") || strings.Contains(output, "\n+red\n") || branch == "" {
+			t.Fatalf("want the patch and the branch of the green attempt:\n%s", output)
+		}
+		if got := shellIn(t, project, "git merge -q "+branch+"cat color"); got != "green\n" {
+			t.Errorf("after the merge: %q", got)
+		}
+	})
 	t.Run("three-attempts", func(t *testing.T) {
-		guide, err := os.ReadFile("../../../docs/guide/python-and-typescript.md")
-		must(t, err)
-		_, program, _ := strings.Cut(string(guide), "```python\n")
-		program, _, _ = strings.Cut(program, "```")
+		program := firstPythonProgram(t, "docs/guide/python-and-typescript.md")
 		if lines := strings.Count(program, "\n"); lines > 15 {
 			t.Errorf("the program has %d lines", lines)
 		}
@@ -78,6 +88,14 @@ func (s packageSite) pythonPackage(t *testing.T) {
 			t.Errorf("after the merge: %s", got)
 		}
 	})
+}
+
+func firstPythonProgram(t *testing.T, page string) string {
+	text, err := os.ReadFile("../../../" + page)
+	must(t, err)
+	_, program, _ := strings.Cut(string(text), "```python\n")
+	program, _, _ = strings.Cut(program, "```")
+	return program
 }
 
 // projectWithPackages returns a repository whose Python environment has an editable install, and an interpreter that no sandbox has.

@@ -108,13 +108,13 @@ func shellExamples(t *testing.T, file, heading string) (blocks []string) {
 	return blocks
 }
 
-// The README's commands form a cluster. Two of its hosts unpack Go's source tree
+// The manual's commands form a cluster. Two of its hosts unpack Go's source tree
 // while all servers are killed, and one host comes back with an empty disk.
 func TestThreeHostsSurviveOutage(t *testing.T) {
 	cluster.Need(t, "ip", "nsenter")
-	examples := shellExamples(t, "../../../README.md", "Three hosts")
+	examples := shellExamples(t, "../../../docs/operations/cluster.md", "Three hosts")
 	if len(examples) != 3 {
-		t.Fatalf("the README has %d examples for three hosts, want key, servers and mount", len(examples))
+		t.Fatalf("the manual has %d examples for three hosts, want key, servers and mount", len(examples))
 	}
 	makeKey, startServers, mount := examples[0], examples[1], examples[2]
 	exports := strings.Join(regexp.MustCompile(`(?m)^export .*\n`).FindAllString(mount, -1), "")
