@@ -80,6 +80,9 @@ func (s *mergeService) merge(ctx context.Context, q *meta.MergeCall) (*meta.Merg
 	if o.StrategyOption != "" && h.clusterVersion() < meta.GateStrategyOption {
 		return nil, errOldCluster("a strategy option needs", meta.GateStrategyOption)
 	}
+	if o.FastForward && h.clusterVersion() < meta.GateFastForward {
+		return nil, errOldCluster("a fast-forward needs", meta.GateFastForward)
+	}
 	var source, target state.DriveState
 	err = h.view(func(v kv.View) (err error) {
 		if _, target, err = state.ForkMerge(v, q.Drive); err == nil {

@@ -297,7 +297,10 @@ func (x *Merge) advance(m *Machine, tx kv.Tx, st tree.Stamp) (size int, _ error)
 		size += patchWork(k, val)
 	}
 	if x.Committed {
-		err = x.applyPage(m, tx, st, &d, &page)
+		endsFastForward := st.Version >= meta.GateFastForward && page.takeFastForward()
+		if err = x.applyPage(m, tx, st, &d, &page); err == nil && endsFastForward {
+			err = x.keepTarget(tx, st, &d)
+		}
 	} else if ranges := page.takeNewFiles(); ranges != nil {
 		size, err = patchPageBytes, d.Space().DiscardNewFiles(tx, st, ranges)
 	}

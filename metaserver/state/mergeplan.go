@@ -67,6 +67,9 @@ func (x *Merge) StageIf(
 	if err == nil {
 		err = x.addDetails(v, page, plan.Summary)
 	}
+	if o.FastForward {
+		page.Records = append(page.Records, Pair{Key: keyPatchFastForward()})
+	}
 	if err == nil {
 		page.Commit, page.Receipt = true, x.receipt(plan.Summary)
 		err = submit(page)

@@ -42,6 +42,13 @@ func UpdateBase(v kv.View, version Space, fork *layers.Layer) (layers.Point, err
 	return version.MergeBase(v, &layers.Layer{ID: fork.Base.Layer, Base: fork.Base})
 }
 
+// SetUpdateBase gives a fork the mark of an update from a pin of its parent, and changes no file.
+func (s Space) SetUpdateBase(tx kv.Tx, st Stamp, parent layers.Point) error {
+	return s.ApplyPatch(tx, st, func(yield func(key, val []byte) bool) {
+		yield(s.mergeMarkKey(parent.Layer), encode(&record.MergeMark{Point: parent}))
+	})
+}
+
 // base completes m.Base with the mark that has made it the base, if there is such a mark.
 // A mark is held by the drive that received the state: by Theirs if Base is a state of Ours, and otherwise by Ours.
 func (m Merge) base(v kv.View) (planner.Base, error) {

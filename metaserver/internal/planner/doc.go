@@ -14,6 +14,8 @@
 //	restore    the drive                           the drive   the drive, with one path from the past
 //	undo       the past, with the changes to undo  the drive   the past, without these changes
 //
+// A fast-forward is a rollback of the parent to its fork (fastforward.go).
+//
 // A side is a stored version with an overlay in memory (side.go, overlay.go). The overlay lets
 // the planner hide excluded names, and build the two sides of an undo, which no stored version
 // has. "File" means an inode of any type, and "number" means its inode number on one side.

@@ -61,6 +61,7 @@ func checkOptions(in *input) {
 type mergeFilter struct {
 	in       *input
 	excluder *excluder
+	ours     *pathCache
 	renamed  map[meta.Ino]*diffAt // the base's path of each directory that theirs has renamed, by their number
 	moving   map[meta.Ino]bool    // the same directories, by the number in the base
 	aligned  *alignment
@@ -69,7 +70,10 @@ type mergeFilter struct {
 
 // leaveOut hides the changes that the options leave out. The caller must compare the sides again.
 func leaveOut(in *input, theirs *pathDiff, aligned *alignment) leftOut {
-	f := &mergeFilter{in: in, excluder: newExcluder(in, "/"), renamed: map[meta.Ino]*diffAt{}, moving: map[meta.Ino]bool{}, aligned: aligned}
+	f := &mergeFilter{
+		in: in, excluder: newExcluder(in, "/"), ours: newPathCache(in.ours),
+		renamed: map[meta.Ino]*diffAt{}, moving: map[meta.Ino]bool{}, aligned: aligned,
+	}
 	in.hidden = map[string]bool{}
 	if !in.isPartial() {
 		for _, d := range findDepartures(theirs).list {
@@ -91,7 +95,7 @@ func leaveOut(in *input, theirs *pathDiff, aligned *alignment) leftOut {
 	f.keepNested()
 	f.checkAligned()
 	mark := &record.MergeMark{Point: in.theirs.Point, LeftOut: f.result.names}
-	if !in.isPartial() && len(wire.Marshal(nil, record.LeftOutVersion, mark)) > maxLeftOutBytes {
+	if !in.isPartial() && !in.options.FastForward && len(wire.Marshal(nil, record.LeftOutVersion, mark)) > maxLeftOutBytes {
 		in.store.fail(errs.E("", errs.TooBig, fmt.Sprintf("the merge would leave out %d paths, which is too many to record", f.result.count), nil).
 			WithHint("exclude their directories instead"))
 	}
@@ -104,7 +108,7 @@ func (f *mergeFilter) visit(path string, d *pathDiff, ours *File, gitignore igno
 	if d == nil || len(d.children) == 0 {
 		return
 	}
-	if in.mergesContents() {
+	if in.mergesContents() || in.options.FastForward {
 		f.excluder.units.read(in, in.ours, path, ours)
 		f.excluder.units.read(in, in.theirs, path, d.new)
 	}
@@ -124,7 +128,7 @@ func (f *mergeFilter) visit(path string, d *pathDiff, ours *File, gitignore igno
 			continue
 		}
 		switch excluded, inUnit := dir.decide(child.name, at, child); {
-		case !child.any((*pathDiff).changesState):
+		case !child.any((*pathDiff).changesState) && !in.options.FastForward: // which also leaves out times and hard links
 		case excluded:
 			hidden = append(hidden, child)
 		case !selected && inUnit:
@@ -155,7 +159,7 @@ func (f *mergeFilter) visit(path string, d *pathDiff, ours *File, gitignore igno
 func (f *mergeFilter) descend(path string, d *pathDiff, ourDir *File, gitignore ignore.Rules) {
 	ours := f.in.ours.find(ourDir, d.name)
 	if from := f.renamed[d.new.Ino]; from != nil {
-		ours = newPathCache(f.in.ours).resolve(from.path)
+		ours = f.ours.resolve(from.path)
 		d = compareFiles(f.in.base, f.in.theirs, d.name, from.old, d.new)
 	}
 	f.visit(path, d, ours, gitignore)
@@ -165,6 +169,9 @@ func (f *mergeFilter) hide(path string, dir, child *pathDiff) {
 	f.in.hidden[path] = true
 	if child.any((*pathDiff).changesState) {
 		f.result.count++
+	}
+	if f.carryAlong(path, dir, child) {
+		return
 	}
 	if dir.new == nil {
 		f.in.base.overlay.set(dir.old.Ino, child.name, 0)

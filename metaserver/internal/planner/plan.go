@@ -51,8 +51,8 @@ type Plan struct {
 	// GitLocks are our lock files in the git repositories that the merge changes. RemovedGitLocks
 	// are the lock files that theirs has removed, and which the merge removes too.
 	GitLocks, RemovedGitLocks []meta.ReplacedFile
-	// Mark makes theirs the base of the next merge. It is nil if the base must stay:
-	// after an undo, and after a merge that is limited to a path.
+	// Mark makes theirs the base of the next merge. It is nil after an undo, a fast-forward,
+	// and a merge that is limited to a path.
 	Mark *record.MergeMark
 
 	in        *input
@@ -82,11 +82,18 @@ type input struct {
 // Otherwise each path gets the whole file of one side.
 func (in *input) mergesContents() bool { return !in.options.WholeFiles && !in.rollback }
 
-// namesPrograms is true for a merge and an update. The other operations only bring back what the drive has had.
-func (in *input) namesPrograms() bool { return in.undo == nil && !in.rollback }
+// namesPrograms is true for a merge, an update and a fast-forward. The other operations only bring back what the drive has had.
+func (in *input) namesPrograms() bool {
+	return in.undo == nil && !in.rollback || in.options.FastForward
+}
 
 // isPartial reports whether the merge is limited to a path.
 func (in *input) isPartial() bool { return in.options.Path != "" && in.options.Path != "/" }
+
+// writesMark reports whether theirs becomes the base of the next merge.
+func (in *input) writesMark() bool {
+	return !in.isPartial() && in.undo == nil && !in.options.FastForward
+}
 
 // isCrossed reports whether a file of the base comes from the target's layer, so that theirs
 // holds only a copy of it. For example, the parent creates /f, an update copies /f into the fork,
@@ -105,6 +112,12 @@ func (m Merge) Plan(family Family) (*Plan, error) {
 	st := &store{family: family}
 	if m.Undo != nil {
 		return planUndo(m.Undo, st.side(m.Ours), m.Options)
+	}
+	if m.Options.FastForward {
+		var err error
+		if m, err = m.asRollback(family); err != nil {
+			return nil, err
+		}
 	}
 	in := &input{
 		store: st, base: m.Base.side(st), ours: st.side(m.Ours), theirs: st.side(m.Theirs),
@@ -148,7 +161,7 @@ func planSides(in *input, earlier *conflictLog) (*Plan, error) {
 	p.Summary.Conflicts, p.Summary.ConflictCount, p.Summary.Resolved = conflicts.listed, conflicts.count, conflicts.resolved
 	p.Summary.LeftOut = changes.leftOut.count
 	p.Summary.GitPrograms, p.Summary.LeftOutGitPrograms = listedPaths(decisions.programs), listedPaths(changes.leftOut.programs)
-	if !in.isPartial() && in.undo == nil {
+	if in.writesMark() {
 		p.Mark = &record.MergeMark{Point: in.theirs.Point, LeftOut: changes.leftOut.names, SpentPushes: changes.spentPushes}
 	}
 	return p, nil

@@ -307,6 +307,8 @@ func (w *mergeWorld) playMerge(words []string) meta.MergeReply {
 		switch name, value, _ := strings.Cut(word, "="); name {
 		case "whole":
 			o.WholeFiles = true
+		case "forward":
+			o.FastForward = true
 		case "markers":
 			o.Markers = true
 		case "gitignore":
