@@ -69,6 +69,11 @@ func (t *Tree) Rename(ctx context.Context, from, to string, existing Existing) e
 	return target.explain(err)
 }
 
+// Move gives a file or directory a name that is free. Both directories must exist.
+func (t *Tree) Move(ctx context.Context, from, to Place) error {
+	return t.Do(ctx, renaming(from.Dir.Ino, from.Name, to, Exclusive))
+}
+
 // Install has build create a file of any type under a temporary name, and then renames the file to p.
 // It is for the files that cannot be drafts, such as links and directories. It does not sync.
 func (t *Tree) Install(ctx context.Context, p Place, existing Existing, build func(temp Place) (meta.Ino, error)) (a meta.Attr, _ error) {

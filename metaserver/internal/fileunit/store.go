@@ -67,6 +67,11 @@ var stores = []Store{
 	{"chroma.sqlite3", names(uuid), sqliteMagic, names(`chroma\.sqlite3(-wal|-journal|-shm)?|` + uuid + `/`)}, // Chroma
 }
 
+// IsMarker reports whether a store is recognized by a name.
+func IsMarker(name string) bool {
+	return slices.ContainsFunc(stores, func(s Store) bool { return s.marker == name })
+}
+
 // FindStore returns the store that keeps its files in dir, or nil.
 func FindStore(dir Dir) *Store {
 	for i, s := range stores {
