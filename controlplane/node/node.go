@@ -37,7 +37,8 @@ type Spec struct {
 	// Volumes are mounted before the image's command starts. If one fails, the
 	// agent lists the sandbox as Failed, and Start restarts it.
 	Volumes []VolumeMount
-	Holder  string // names the workload to its volumes, such as "sandbox:web"
+	Overlay *Overlay `json:"-"` // may be nil; only an OverlayAgent accepts it
+	Holder  string   // names the workload to its volumes, such as "sandbox:web"
 	// Isolation asks for at least this; "" takes the strongest the host has.
 	Isolation Isolation
 	// NetAdmin lets the sandbox's root administer its own network: packet filter,

@@ -99,14 +99,19 @@ func CheckVolumes(workspace string, mounts []VolumeMount) error {
 	return nil
 }
 
-func (m VolumeMount) problem(others []VolumeMount) string {
+// HidesSystemFiles reports whether storage that is mounted at a clean path would keep a sandbox from working.
+func HidesSystemFiles(mountPath string) bool {
 	overlaps := func(dir string) bool {
-		return strings.HasPrefix(m.MountPath+"/", dir+"/") || strings.HasPrefix(dir, m.MountPath+"/")
+		return strings.HasPrefix(mountPath+"/", dir+"/") || strings.HasPrefix(dir, mountPath+"/")
 	}
+	return mountPath == "/" || mountPath == "/etc" || slices.ContainsFunc([]string{"/proc", "/sys", "/dev", path.Dir(InsideDir)}, overlaps)
+}
+
+func (m VolumeMount) problem(others []VolumeMount) string {
 	switch {
 	case !path.IsAbs(m.MountPath) || len(m.MountPath) > maxMountPath || strings.ContainsRune(m.MountPath, 0):
 		return fmt.Sprintf("mountPath %.60q must be an absolute path of at most %d bytes, such as /data", m.MountPath, maxMountPath)
-	case m.MountPath == "/" || m.MountPath == "/etc" || slices.ContainsFunc([]string{"/proc", "/sys", "/dev", path.Dir(InsideDir)}, overlaps):
+	case HidesSystemFiles(m.MountPath):
 		return fmt.Sprintf("mountPath %q would hide system files; choose another, such as /data", m.MountPath)
 	case m.EphemeralMiB != 0 && m.Name == RootVolume:
 		return "this name is reserved; choose another"

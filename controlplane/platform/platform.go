@@ -149,13 +149,15 @@ func New(c Config, agent func(Host) (node.Agent, error)) (*Platform, error) {
 	if c.LocalWorkloads {
 		p.memory = capacity.ThisHost
 	}
+	backend := &workload.Host{Agent: host}
 	p.runner = &workload.Runner{
-		Backend: &workload.Host{Agent: host}, Environment: p.environment, Forks: ownForks{drive.OwnForks{Drives: p.drives}},
-		Records: kernel.NewCollection[workload.Spec, struct{}](c.Records, "instance"),
+		Backend: backend, Environment: p.environment, Forks: ownForks{drive.OwnForks{Drives: p.drives}},
+		Records: kernel.NewCollection[workload.Spec, struct{}](c.Records, "instance"), Overlays: overlays{drive.NewOverlays(p.drives, c.Records, host)},
 	}
+	backend.BeforeDelete = p.runner.CommitAtEnd
 	p.sandboxes = sandbox.New(sandbox.Config{
 		Resources: kernel.NewCollection[sandbox.Stored, sandbox.State](c.Records, "sandbox"),
-		Agent:     host, Regions: c.Regions, Gateway: p.gatewayURL, Longest: c.MaxLifetime, Forks: p.runner.Forks, Memory: p.memory,
+		Agent:     host, Regions: c.Regions, Gateway: p.gatewayURL, Longest: c.MaxLifetime, Forks: p.runner.Forks, Overlays: p.runner.Overlays, Memory: p.memory,
 		Environment: func(r sandbox.Running) ([]node.Env, error) { return p.environment(sandboxIdentity(r)) },
 		Relabeled: func(ctx context.Context, r sandbox.Running, before map[string]string) error {
 			return p.drives.Relabeled(ctx, driveUser(sandboxIdentity(r)), before)

@@ -3,6 +3,7 @@ package platform
 import (
 	"context"
 
+	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/internal/service/drive"
 	"agentdrive/controlplane/internal/service/sandbox"
@@ -60,4 +61,23 @@ func (f ownForks) Create(ctx context.Context, owner workload.Identity, set ownfo
 
 func (f ownForks) End(ctx context.Context, owner workload.Identity, set ownfork.Set) error {
 	return f.OwnForks.End(ctx, driveUser(owner), set)
+}
+
+// overlays implements workload.Overlays.
+type overlays struct{ *drive.Overlays }
+
+func (o overlays) Check(ctx context.Context, who workload.Identity, want ownfork.Overlay) error {
+	return o.Overlays.Check(ctx, driveUser(who), want)
+}
+
+func (o overlays) Start(ctx context.Context, owner string, who workload.Identity, want ownfork.Overlay, start func(*node.Overlay) error) error {
+	return o.Overlays.Start(ctx, owner, driveUser(who), want, start)
+}
+
+func (o overlays) Commit(ctx context.Context, req *api.Request, owner string, who workload.Identity, s node.Spec, in ownfork.Commit) (ownfork.Committed, error) {
+	return o.Overlays.Commit(ctx, req, owner, driveUser(who), s, in)
+}
+
+func (o overlays) CommitAtEnd(ctx context.Context, owner string, who workload.Identity, s node.Spec, want ownfork.Overlay, labels map[string]string) error {
+	return o.Overlays.CommitAtEnd(ctx, owner, driveUser(who), s, want, labels)
 }

@@ -44,8 +44,8 @@ func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
 	}
 	m := &Mount{cfg: cfg, log: cfg.Logger.With("mount", cfg.Dir), detached: true, nesting: u.CanMount, done: make(chan struct{})}
 	m.inside = u.Namespace >= 0 && (u.Inside || !MapsIDs())
-	m.idmap = u.Namespace >= 0 && !m.inside
-	cfg.Events = cfg.Events && !m.inside // see startEvents
+	m.idmap = u.Namespace >= 0 && !m.inside || cfg.Lower && MapsIDs() // each overlay maps a copy of its lower layer
+	cfg.Events = cfg.Events && !m.inside                              // see startEvents
 	var dev, tree int
 	if m.inside {
 		dev, tree, err = fusemount.NewTreeInside(cfg.mountOptions(), u.Namespace)
@@ -62,7 +62,7 @@ func NewDetached(b Backend, cfg Config, u Users) (*Detached, error) {
 	if err := m.serve(b, dev); err != nil {
 		return nil, errors.Join(err, d.Drop())
 	}
-	if m.idmap {
+	if m.idmap && !cfg.Lower {
 		if err := fusemount.MapIDs(tree, u.Namespace); err != nil {
 			return nil, errors.Join(err, d.Drop()) // ends the workers
 		}

@@ -28,7 +28,7 @@ type fileSystem struct {
 	fuse.RawFileSystem // answers ENOSYS to what is not implemented here
 	backend            Backend
 	conn               *conn
-	acl, locks         bool // as in Config
+	acl, locks, lower  bool // as in Config
 	contended          contendedDirs
 	contendedFiles     contendedInodes
 	appends            splitAppends

@@ -3,6 +3,8 @@
 package kernel
 
 import (
+	"strings"
+
 	"github.com/hanwen/go-fuse/v2/fuse"
 
 	"agentdrive/metaserver/meta"
@@ -12,7 +14,9 @@ import (
 // the mode in step and to apply default ACLs.
 
 // hidesXattr reports whether name is an ACL on a mount that would not enforce it.
-func (f *fileSystem) hidesXattr(name string) bool { return !f.acl && meta.IsACL(name) }
+func (f *fileSystem) hidesXattr(name string) bool {
+	return !f.acl && meta.IsACL(name) || f.lower && strings.HasPrefix(name, "trusted.overlay.")
+}
 
 // withUmask passes the umask to the servers with a Make. The kernel applies it
 // itself only without Config.ACL.

@@ -106,6 +106,12 @@ type Config struct {
 	// Sandbox has the only processes that may be killed for holding shared pages. It may be nil.
 	Sandbox ProcessSet
 
+	// Lower means that the mount is a lower layer of overlays. It hides the extended attributes that overlayfs would obey.
+	Lower bool
+	// NoXattrs is for a snapshot in which no file has an extended attribute. The kernel then stops asking for them,
+	// which overlayfs otherwise does once for each file in each overlay.
+	NoXattrs bool
+
 	// Helper mounts through fusermount3 even where mount(2) is allowed.
 	Helper bool
 	Logger *slog.Logger // default slog.Default()

@@ -100,7 +100,7 @@ func (m *Mount) newConn(dev *fusetransport.Conn, b Backend) *fileSystem {
 	}
 	return &fileSystem{
 		appends:       splitAppends{maxWrite: m.cfg.MaxWrite},
-		RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn, acl: m.cfg.ACL, locks: m.cfg.Locks,
+		RawFileSystem: fuse.NewDefaultRawFileSystem(), backend: b, conn: m.conn, acl: m.cfg.ACL, locks: m.cfg.Locks, lower: m.cfg.Lower,
 	}
 }
 
@@ -196,7 +196,7 @@ func (m *Mount) negotiate(fs *fileSystem, buf []byte) ([]byte, error) {
 	}
 	var served fuse.RawFileSystem = fs
 	if isSnapshot(fs.backend) {
-		served = snapshotFS{fs, m.proto.Flags&fuse.CAP_NO_OPENDIR_SUPPORT != 0, new(openBudget)}
+		served = snapshotFS{fs, m.proto.Flags&fuse.CAP_NO_OPENDIR_SUPPORT != 0, m.cfg.NoXattrs, new(openBudget)}
 	} else if pages := m.conn.self.content; pages != nil {
 		served = contentFS{fs, pages}
 	}

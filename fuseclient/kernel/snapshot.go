@@ -38,6 +38,7 @@ func (c Config) forBackend(b Backend) Config {
 type snapshotFS struct {
 	*fileSystem
 	noOpenDir bool // the kernel can do so for directories (Linux 5.1)
+	noXattrs  bool // see Config
 	budget    *openBudget
 }
 
@@ -81,6 +82,22 @@ func (f snapshotFS) Open(cancel <-chan struct{}, in *fuse.OpenIn, out *fuse.Open
 	}
 	out.OpenFlags = fuse.FOPEN_KEEP_CACHE
 	return f.fileSystem.Open(cancel, in, out)
+}
+
+// GetXAttr implements fuse.RawFileSystem.
+func (f snapshotFS) GetXAttr(cancel <-chan struct{}, h *fuse.InHeader, name string, dest []byte) (uint32, fuse.Status) {
+	if f.noXattrs {
+		return 0, fuse.ENOSYS
+	}
+	return f.fileSystem.GetXAttr(cancel, h, name, dest)
+}
+
+// ListXAttr implements fuse.RawFileSystem.
+func (f snapshotFS) ListXAttr(cancel <-chan struct{}, h *fuse.InHeader, dest []byte) (uint32, fuse.Status) {
+	if f.noXattrs {
+		return 0, fuse.OK // ENOSYS would make `cp -a` and `rsync -X` report that attributes are not supported
+	}
+	return f.fileSystem.ListXAttr(cancel, h, dest)
 }
 
 // Flush implements fuse.RawFileSystem.

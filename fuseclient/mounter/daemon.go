@@ -159,6 +159,12 @@ func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (a
 			return nil, err
 		}
 		return d.mount(ctx, r)
+	case "lower":
+		r, err := daemon.Args[Request](op, args)
+		if err != nil {
+			return nil, err
+		}
+		return nil, d.mountLower(ctx, r)
 	case "unmount", "block", "release":
 		p, err := daemon.Args[mountRef](op, args)
 		if err != nil {
@@ -215,7 +221,7 @@ func (d *server) list() []Status {
 	out := []Status{}
 	for _, m := range all {
 		s := Status{Mount: m.Mount, State: Mounted, Daemon: os.Getpid(), Session: uint64(m.client.CurrentSession())}
-		s.ReadOnly = m.client.Mode() == meta.ReadOnly
+		s.ReadOnly, s.Over = m.client.Mode() == meta.ReadOnly, m.client.Over()
 		if state, why := m.client.State(); state != core.StateReady {
 			s.State, s.Why = Waiting, why
 		}

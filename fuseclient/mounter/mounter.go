@@ -37,6 +37,9 @@ type Mount struct {
 	// where it is not. NoInotify turns the events off.
 	Inotify   bool `json:"inotify,omitempty"`
 	NoInotify bool `json:"no_inotify,omitempty"`
+	// Lower and NoXattrs are as in kernel.Config; see Client.MountLower.
+	Lower    bool `json:"lower,omitempty"`
+	NoXattrs bool `json:"no_xattrs,omitempty"`
 }
 
 // Request asks for a Mount.
@@ -69,6 +72,8 @@ type Status struct {
 	DirtyBytes int64  `json:"dirty_bytes"` // written, not yet published
 	// ReadOnly: the session cannot write. That of an imported drive cannot, whatever Mode is.
 	ReadOnly bool `json:"read_only,omitempty"`
+	// Over: the session has ended for good, for example because its token was revoked.
+	Over bool `json:"over,omitempty"`
 }
 
 // mountRef names a sandbox, or a mount in it.

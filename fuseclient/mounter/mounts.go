@@ -41,7 +41,13 @@ type mount struct {
 	disowned     atomic.Bool // see Client.Disown
 }
 
-func (m *Mount) label() string { return m.Sandbox + ":" + m.At }
+// Label names the mount on its host.
+func (m *Mount) Label() string {
+	if m.Lower {
+		return "overlays"
+	}
+	return m.Sandbox + ":" + m.At
+}
 
 func (d *server) serves(device string) bool {
 	d.mu.Lock()
@@ -142,7 +148,7 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 		return nil, errs.E("drive.mount", errs.Invalid, "inotify in a sandbox needs Linux 6.12 or later", nil).WithHint("mount without it, and let the application poll")
 	}
 	m := &mount{
-		Mount: r.Mount, events: !r.NoInotify, name: r.label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text()),
+		Mount: r.Mount, events: !r.NoInotify, name: r.Label(), space: space.ID(), closed: make(chan struct{}), scope: d.cfg.Holder.Scope(mountScope + rand.Text()),
 		workspace: r.Workspace,
 		cgroup:    procfs.CgroupOf(r.PID),
 		container: containerOf(r.PID),
@@ -153,7 +159,7 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 		}
 	}()
 	if k, _, err := capability.Parse(r.Token); err == nil && k.Labels[meta.LabelWorkload] != "" {
-		m.name = meta.MountName(k.Labels[meta.LabelWorkload], meta.ClientInfo{Dir: m.label()})
+		m.name = meta.MountName(k.Labels[meta.LabelWorkload], meta.ClientInfo{Dir: m.Label()})
 	}
 	if m.client, err = openOrMake(ctx, d.clientConfig(m, r.Token)); err != nil {
 		return nil, err
@@ -168,7 +174,7 @@ func (d *server) open(ctx context.Context, r Request, space *nsmount.Space) (_ *
 
 func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 	return fuseclient.Config{
-		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, WriteLog: true, Dir: m.label(), Meter: d.meter, MaxDirty: d.cfg.Guest.Buffer,
+		Link: d.link, Token: token, Drive: m.Drive, Path: m.Path, Mode: m.Mode, WriteLog: true, Dir: m.Label(), Meter: d.meter, MaxDirty: d.cfg.Guest.Buffer,
 		Log: d.cfg.Log.With("sandbox", m.Sandbox, "mount", m.name), Sessions: fuseclient.SessionFiles{Dir: file(d.cfg.Dir, "sessions")}, Holder: m.scope,
 	}
 }
@@ -178,7 +184,7 @@ func (d *server) kernelConfig(m *mount) kernel.Config {
 		Dir: m.name, Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
 		Locks: true, ACL: m.ACL, Events: m.events, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
-		SharedPages: d.pages, Workspace: m.workspace, Sandbox: m.container,
+		SharedPages: d.pages, Workspace: m.workspace, Sandbox: m.container, Lower: m.Lower, NoXattrs: m.NoXattrs,
 	}
 }
 

@@ -56,7 +56,7 @@ func (d *server) takeOver(ctx context.Context) (err error) {
 			scope.Drop("")
 			continue
 		}
-		m := &mount{Mount: s.Mount, space: s.Space, cgroup: s.Cgroup, closed: make(chan struct{}), scope: scope, name: cmp.Or(s.Name, s.Mount.label())}
+		m := &mount{Mount: s.Mount, space: s.Space, cgroup: s.Cgroup, closed: make(chan struct{}), scope: scope, name: cmp.Or(s.Name, s.Mount.Label())}
 		m.events, m.workspace, m.container = s.RaisesEvents || s.Mount.Inotify, s.Workspace, s.Container
 		all, leaving[m] = append(all, m), s.Leaving
 	}

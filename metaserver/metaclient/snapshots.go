@@ -40,6 +40,15 @@ func (c *Client) DeleteSnapshot(ctx context.Context, drive, name string, force b
 	return c.Leader(ctx, d.Group, meta.CallDeleteSnapshot, &call, &meta.Empty{})
 }
 
+// InspectSnapshot is meta.CallInspectSnapshot.
+func (c *Client) InspectSnapshot(ctx context.Context, drive, name string, xattrs bool) (r meta.InspectSnapshotReply, err error) {
+	d, err := c.findLiveDrive(ctx, drive)
+	if err == nil {
+		err = c.Leader(ctx, d.Group, meta.CallInspectSnapshot, &meta.InspectSnapshotCall{Group: d.Group, Drive: d.ID, Name: name, Xattrs: xattrs}, &r)
+	}
+	return r, err
+}
+
 // History returns the snapshots and relatives of a drive. For usage, see meta.HistoryCall.
 func (c *Client) History(ctx context.Context, drive string, usage bool) (h meta.DriveHistory, err error) {
 	d, err := c.findLiveDrive(ctx, drive)

@@ -150,6 +150,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 		meta.CallStatObjects:      handle(mirrors.statObjects),
 		meta.CallCreateSnapshot:   handle(s.snapshots.create),
 		meta.CallDeleteSnapshot:   handle(s.snapshots.delete),
+		meta.CallInspectSnapshot:  handle(s.snapshots.inspect),
 		meta.CallForkStates:       handle(s.snapshots.forkStates),
 		meta.CallDescendants:      handle(s.snapshots.descendants),
 		meta.CallDriveHistory:     handle(s.snapshots.family),

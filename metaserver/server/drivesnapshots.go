@@ -60,6 +60,26 @@ func (s *snapshotService) delete(ctx context.Context, q *meta.SnapshotCall) (*me
 	return s.replicas.inGroup(ctx, q.Group, &state.DeleteSnapshot{Drive: q.Drive, Name: q.Name, Force: q.Force, Reader: snapshot.Reader})
 }
 
+func (s *snapshotService) inspect(ctx context.Context, q *meta.InspectSnapshotCall) (*meta.InspectSnapshotReply, error) {
+	reply := new(meta.InspectSnapshotReply)
+	return reply, s.replicas.confirmed(ctx, q.Group)(func(v kv.View) error {
+		_, found, err := state.FindSnapshot(v, q.Drive, q.Name)
+		if err != nil {
+			return err
+		}
+		all, err := state.Snapshots(v, q.Drive)
+		for _, other := range all {
+			if other.At == found.At && other.Name != found.Name {
+				reply.Same = append(reply.Same, other.Name)
+			}
+		}
+		if err == nil && q.Xattrs {
+			reply.HasXattrs, err = found.Space().HasXattrs(snapshot.Cancelable(ctx, v))
+		}
+		return err
+	})
+}
+
 // readers lists the read-only drives that exist for the snapshots of a drive.
 func (s *snapshotService) readers(ctx context.Context, group uint32, drive meta.DriveID) (readers []meta.DriveID, err error) {
 	err = s.replicas.confirmed(ctx, group)(func(v kv.View) error {

@@ -179,3 +179,14 @@ func (s Space) listXattr(v kv.View, x *meta.ListXattr) (meta.Result, error) {
 	}
 	return &meta.NamesResult{Names: names}, err
 }
+
+// HasXattrs reports whether any inode has an extended attribute.
+func (s Space) HasXattrs(v kv.View) (found bool, err error) {
+	err = scanPrefix(s.view(v), key(prefixInode, uint64(s.Layer)), func(k, val []byte) error {
+		var n inode
+		err := decode(k, val, &n)
+		found = found || n.Xattrs
+		return err
+	})
+	return found, err
+}

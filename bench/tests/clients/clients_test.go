@@ -112,6 +112,10 @@ func (p installation) commonCases(t *testing.T) {
 			"drive-fields":     driveFields,
 			"drive-forks":      driveForks,
 			"own-forks":        ownForks,
+			"overlay-commits":  overlayCommits,
+			"overlay-bases":    overlayBases,
+			"overlay-saved":    overlaySnapshots,
+			"overlay-end":      overlayCommitsAtEnd,
 			"sandbox-sdks":     savedBySDKs,
 			"sandbox-files":    savedFiles,
 			"sandbox-storage":  savedStorage,
@@ -137,6 +141,7 @@ func (p installation) commonCases(t *testing.T) {
 	p.start(t, "nested", nested)
 	p.start(t, "kill", p.kill)
 	p.start(t, "second-control-plane", secondControlPlane)
+	p.start(t, "overlay-recovery", overlayRecovery)
 	p.start(t, "volume-new", newVolumes) // volume-templates must not see its template
 	p.start(t, "volume-recovery", volumeRecovery)
 }

@@ -75,6 +75,7 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 		t.Error(got)
 	}
 	t.Run("forks", func(t *testing.T) { taskForks(t, c) })
+	t.Run("overlays", func(t *testing.T) { taskOverlays(t, c) })
 	t.Run("drive-trigger", func(t *testing.T) { driveTrigger(t, c) })
 	t.Run("stdio-function", func(t *testing.T) { stdioFunction(t, c) })
 	t.Run("streaming-agent", func(t *testing.T) { streamingAgent(t, c) })

@@ -16,6 +16,7 @@ var notOnKubernetes = map[string]string{
 	"host-commands":        "`image list`, `status` and `s3-key` show the images, sandboxes and endpoint of the host that they run on",
 	"agent-recovery":       "it reads the log lines of the moment before a crash, which another replica does not have",
 	"nested":               "it signals the daemons of a single host, and restarts that with `down` and `up`",
+	"overlay-recovery":     "it signals the daemons of a single host, and restarts that with `down` and `up`",
 	"volume-recovery":      "it reads the files of a single host's daemons, and restarts that with `down` and `up`",
 	"second-control-plane": "it is about a control plane without --peer-listen; the chart's replicas have that",
 

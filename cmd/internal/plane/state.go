@@ -146,3 +146,6 @@ func (d Dir) Empty(ctx context.Context) error { return ctl.Call(ctx, d.Socket(),
 
 // Resume makes those that Empty has ended anew.
 func (d Dir) Resume(ctx context.Context) error { return ctl.Call(ctx, d.Socket(), OpResume, nil, nil) }
+
+// OverlayMode is the Drive.Mode of an overlay.
+const OverlayMode = "overlay"

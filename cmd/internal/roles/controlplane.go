@@ -225,6 +225,9 @@ func (c control) state(ctx context.Context) (plane.State, error) {
 		if err != nil && !errs.Is(err, errs.NotExist) {
 			return st, err
 		}
+		if o := r.Sandbox.Overlay; o != nil {
+			s.Drives = append(s.Drives, plane.Drive{Drive: o.From, Path: o.DrivePath, Mount: o.MountPath, Mode: plane.OverlayMode})
+		}
 		for _, m := range mounts {
 			s.Drives = append(s.Drives, plane.Drive{Drive: m.Drive, Path: m.DrivePath, Mount: m.MountPath, Mode: m.Mode.String()})
 		}

@@ -25,10 +25,13 @@ import (
 	"agentdrive/controlplane/node/kube"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/oci"
+	"agentdrive/controlplane/node/overlays"
 	"agentdrive/controlplane/platform"
+	"agentdrive/fuseclient"
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/guestfile"
+	"agentdrive/internal/rpc"
 	"agentdrive/metaserver/health"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -40,6 +43,8 @@ import (
 type host struct {
 	node.Agent
 	node.SavingAgent
+	node.OverlayAgent
+	link    *fuseclient.Link // for commits; nil unless sandboxes run on this host
 	off     string
 	local   *agent.Agent     // Agent, unless sandboxes are off
 	network *network.Network // nil: there is none
@@ -119,7 +124,8 @@ func openHost(
 	h.runtime, err = oci.New(ctx, cfg)
 	if errs.Is(err, errs.Unsupported) {
 		log.Warn("sandboxes are unavailable on this host", "why", err)
-		h.SavingAgent = agent.New(nil, nil, images) // refuses to save, but releases images
+		refusing := agent.New(nil, nil, images) // still releases images
+		h.SavingAgent, h.OverlayAgent = refusing, refusing
 		h.Agent, h.off = platform.Off{Why: err.Error(), Hint: errs.HintOf(err)}, err.Error()
 		h.noRuntime = func(ctx context.Context) *health.Problem {
 			return runtimeProblem(ctx, err, cfg.GVisor || cfg.VM != nil, images)
@@ -129,15 +135,7 @@ func openHost(
 	if err != nil {
 		return nil, err
 	}
-	keyFile, err := filepath.Abs(cmp.Or(c.KeyFile, c.Data.KeyFile()))
-	if err != nil {
-		return nil, errors.Join(err, h.runtime.Close())
-	}
-	h.mounter = &oci.Mounter{Client: withMemory(MounterWithKey(c.Data, c.Servers, keyFile), c.Config.MountMemory), Runtime: h.runtime, Servers: c.Servers, Key: c.Key, Log: log}
-	h.drives, err = nodedrives.New(nodedrives.Config{
-		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: h.mounter, Sandboxes: h.runtime,
-		Granter: granter, Log: log, Event: event,
-	})
+	layers, err := h.openMounts(c, granter, event)
 	if err != nil {
 		return nil, errors.Join(err, h.runtime.Close())
 	}
@@ -148,15 +146,50 @@ func openHost(
 	}
 	a := agent.New(h.runtime, h.drives, images)
 	a.UseVolumes(&disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: log, Raw: cfg.VM != nil})
+	a.UseOverlays(layers)
 	a.UseStandby(c.Config.StandbyAfter, log)
 	if cfg.VM != nil {
 		a.UseHibernation(c.Config.VM.HibernateAfter)
 	} else if c.Config.StandbyAfter > 0 && !h.runtime.CanFreeze() {
 		log.Warn("standby is unavailable because this host has no cgroup v2; sandboxes keep running")
 	}
-	h.Agent, h.SavingAgent, h.local = a, a, a
+	h.Agent, h.SavingAgent, h.OverlayAgent, h.local = a, a, a, a
 	h.builds.Builder = &builder.Builder{Dir: filepath.Join(c.Data.Images(), "cache"), Images: images, Runtime: h.runtime, Settings: settings}
 	return h, nil
+}
+
+// openMounts sets up the drives of this host's sandboxes, and returns their overlays.
+func (h *host) openMounts(c ControlPlane, granter node.Granter, event func(s node.Spec, text string)) (agent.Overlays, error) {
+	keyFile, err := filepath.Abs(cmp.Or(c.KeyFile, c.Data.KeyFile()))
+	if err != nil {
+		return nil, err
+	}
+	h.mounter = &oci.Mounter{Client: withMemory(MounterWithKey(c.Data, c.Servers, keyFile), c.Config.MountMemory), Runtime: h.runtime, Servers: c.Servers, Key: c.Key, Log: h.log}
+	h.drives, err = nodedrives.New(nodedrives.Config{
+		Dir: filepath.Join(c.Data.Sandboxes(), "drives"), Mounter: h.mounter, Sandboxes: h.runtime,
+		Granter: granter, Log: h.log, Event: event,
+	})
+	if err != nil {
+		return nil, err
+	}
+	m := &overlays.Manager{Mounter: h.mounter.Client}
+	if m.Dir, err = overlayDir(c.Data); err != nil {
+		return nil, err
+	}
+	if c.Key != nil { // a host that only ends its sandboxes has no key
+		m.Link, err = fuseclient.NewLink(fuseclient.LinkConfig{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Cache: 16 << 20, Log: h.log})
+	}
+	h.link = m.Link
+	return &agent.LocalOverlays{OverlayRuntime: h.runtime, Manager: m}, err
+}
+
+// overlayDir returns overlays.Manager.Dir.
+func overlayDir(d cluster.Dir) (string, error) {
+	dir, err := filepath.Abs(string(d))
+	if err == nil {
+		dir, err = filepath.EvalSymlinks(dir)
+	}
+	return filepath.Join(dir, "overlays"), err
 }
 
 // runtimeProblem returns nil for a host that is meant only for drives: its operator has neither chosen a runtime nor added an image.
@@ -286,6 +319,9 @@ func (h *host) close() error {
 	running = slices.DeleteFunc(running, func(s node.State) bool { return h.runtime.Hibernation(s.ID) != nil })
 	if err == nil && len(running) == 0 && h.network != nil {
 		err = h.network.Close()
+	}
+	if h.link != nil {
+		err = errors.Join(err, h.link.Close())
 	}
 	return errors.Join(err, h.runtime.Close())
 }

@@ -1,4 +1,4 @@
-// Package ownfork describes the forks of drives that belong to one sandbox or job task.
+// Package ownfork describes the forks of drives, and the overlay, that belong to one sandbox or job task.
 //
 // The owner stores a Set before any fork exists, and each name has a random part. So whatever a
 // crash interrupts, the owner can find its forks by name. A fork's record names its owner, so the owner never
@@ -45,6 +45,8 @@ type ForkMount struct {
 type Set struct {
 	Mounts []ForkMount   `json:"mounts,omitempty"`
 	Keep   time.Duration `json:"keep,omitempty"` // after the owner's end
+
+	Overlay Overlay `json:"overlay,omitzero"`
 }
 
 // Parse reads what a new workload asks for, and names the forks after the owner.
@@ -57,12 +59,21 @@ func Parse(owner string, labels map[string]string, env []node.Env) (s Set, err e
 		names[m.From] = cmp.Or(names[m.From], newName(m.From, owner))
 		s.Mounts[i].Name = names[m.From]
 	}
+	if s.Overlay, err = s.Overlay.updated(labels, env, true); err != nil {
+		return s, err
+	}
+	s.Overlay = s.Overlay.ForCopy(owner)
+	for _, m := range s.Mounts {
+		if s.Overlay.Exists() && isWithin(s.Overlay.MountPath, m.MountPath) {
+			return s, errs.Invalidf("the fork at %s would hide the overlay at %s; mount the fork elsewhere", m.MountPath, s.Overlay.MountPath)
+		}
+	}
 	return s.withKeep(labels, env)
 }
 
 // ImageDefaults returns the variables of an image that apply to a workload: those that none of its labels replaces.
 func ImageDefaults(image []node.Env, labels map[string]string) (env []node.Env) {
-	for _, label := range []string{forkLabel, keepLabel} {
+	for _, label := range append([]string{forkLabel, keepLabel}, overlayLabels...) {
 		if _, replaced := labels[label]; !replaced {
 			value, _ := setting(label, nil, image) // nothing can contradict it
 			env = append(env, node.Env{Name: variable(label), Value: value})
@@ -71,7 +82,7 @@ func ImageDefaults(image []node.Env, labels map[string]string) (env []node.Env) 
 	return env
 }
 
-// Updated returns s after a change of the owner's labels or variables. Only Keep can change, and what is left out stays.
+// Updated returns s after a change of the owner's labels or variables. Only what happens at its end can change, and what is left out stays.
 func (s Set) Updated(labels map[string]string, env []node.Env) (Set, error) {
 	mounts, err := parseMounts(labels, env)
 	if err != nil {
@@ -83,6 +94,9 @@ func (s Set) Updated(labels map[string]string, env []node.Env) (Set, error) {
 	}
 	if len(mounts) > 0 && !slices.EqualFunc(mounts, s.Mounts, same) {
 		return s, errs.Invalidf("%s can only be set when a sandbox is created; create another sandbox, or fork the drive and mount the fork", forkLabel)
+	}
+	if s.Overlay, err = s.Overlay.updated(labels, env, false); err != nil {
+		return s, err
 	}
 	return s.withKeep(labels, env)
 }
@@ -114,19 +128,24 @@ func (s Set) Drives() (drives []manifest.Drive) {
 
 // IsSetting reports whether a label or variable is one that this package reads.
 func IsSetting(name string) bool {
+	return IsForkSetting(name) || slices.ContainsFunc(overlayLabels, func(label string) bool { return name == label || name == variable(label) })
+}
+
+// IsForkSetting is IsSetting without those of an overlay.
+func IsForkSetting(name string) bool {
 	return slices.Contains([]string{forkLabel, keepLabel, variable(forkLabel), variable(keepLabel)}, name)
 }
 
 func variable(label string) string { return strings.ToUpper(strings.ReplaceAll(label, "-", "_")) }
 
-// setting returns the value of a label or of its variable. keepLabel overrides its variable, because only a label can change without a restart.
+// setting returns the value of a label or of its variable. The labels that can change override their variables, because only a label can change without a restart.
 func setting(label string, labels map[string]string, env []node.Env) (value string, _ error) {
 	for _, e := range env {
 		if e.Name == variable(label) {
 			value = e.Value
 		}
 	}
-	if label == forkLabel && value != "" && labels[label] != "" && value != labels[label] {
+	if (label == forkLabel || label == node.OverlayLabel) && value != "" && labels[label] != "" && value != labels[label] {
 		return "", errs.Invalidf("the label %s and the variable %s differ; remove one of them", label, variable(label))
 	}
 	return cmp.Or(labels[label], value), nil

@@ -19,7 +19,10 @@ import (
 
 // Host is the Backend that runs each instance as a sandbox on one host.
 type Host struct {
-	Agent  node.Agent
+	Agent node.Agent
+	// BeforeDelete, unless nil, is called after the grace period of Stop. Its error ends Stop.
+	BeforeDelete func(ctx context.Context, id string) error
+
 	states StateCache
 }
 
@@ -109,6 +112,11 @@ func (h *Host) Stop(ctx context.Context, id string, grace time.Duration) error {
 				break // Delete kills what remains
 			}
 			time.Sleep(20 * time.Millisecond)
+		}
+	}
+	if h.BeforeDelete != nil {
+		if err := h.BeforeDelete(ctx, id); err != nil {
+			return err
 		}
 	}
 	return h.Agent.Delete(ctx, id)

@@ -20,6 +20,7 @@ type Runner struct {
 	// Environment returns the platform's variables, including a credential.
 	Environment func(Identity) ([]node.Env, error)
 	Forks       Forks
+	Overlays    Overlays
 }
 
 type record = kernel.Resource[Spec, struct{}]
@@ -46,7 +47,7 @@ func (r *Runner) Start(ctx context.Context, s Spec) error {
 		}
 		s.Drives = slices.Concat(s.Drives, s.Forks.Drives())
 	}
-	return r.Backend.Start(ctx, s)
+	return r.startWithOverlay(ctx, s)
 }
 
 func isOTLP(e node.Env) bool { return strings.HasPrefix(e.Name, "OTEL_EXPORTER_OTLP_") }
@@ -64,6 +65,11 @@ func (r *Runner) Stop(ctx context.Context, id string, grace time.Duration) error
 	}
 	if len(rec.Spec.Forks.Mounts) > 0 {
 		if err := r.Forks.End(ctx, rec.Spec.Identity, rec.Spec.Forks); err != nil {
+			return err
+		}
+	}
+	if rec.Spec.Forks.Overlay.Exists() {
+		if err := r.Overlays.Release(ctx, rec.Spec.Workspace, id); err != nil {
 			return err
 		}
 	}

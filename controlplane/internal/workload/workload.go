@@ -44,7 +44,8 @@ type Spec struct {
 	StdioMCP  bool               `json:"stdioMcp,omitempty"` // as in node.Spec
 	// Forks are created, mounted and ended by a Runner. They get ForkLabels besides those of the instance.
 	Forks      ownfork.Set       `json:"forks,omitzero"`
-	ForkLabels map[string]string `json:"-"`
+	ForkLabels map[string]string `json:"forkLabels,omitempty"`
+	Overlay    *node.Overlay     `json:"-"` // that of Forks, filled in by a Runner
 }
 
 // Forks manages the forks that belong to workloads. Each method can be repeated.
@@ -63,7 +64,7 @@ const StopGrace = 10 * time.Second
 func (s Spec) NodeSpec() node.Spec {
 	spec := node.Spec{
 		ID: s.ID, Workspace: s.Workspace, Name: s.Name, Region: s.Region, Labels: s.Labels, Holder: s.Holder(),
-		Image: s.Image, MemoryMiB: s.MemoryMiB, Env: s.Env, Volumes: s.Volumes, StdioMCP: s.StdioMCP, Grace: StopGrace,
+		Image: s.Image, MemoryMiB: s.MemoryMiB, Env: s.Env, Volumes: s.Volumes, StdioMCP: s.StdioMCP, Grace: StopGrace, Overlay: s.Overlay,
 	}
 	for _, d := range s.Drives {
 		spec.Mounts = append(spec.Mounts, d.MountPath)

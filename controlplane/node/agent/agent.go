@@ -5,6 +5,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -44,6 +45,7 @@ type Agent struct {
 	mounted broadcast.Signal // notified when drives were mounted or unmounted
 	standby *standby
 
+	overlays Overlays      // nil if the host has none
 	machines node.Machines // nil if the runtime has none
 }
 
@@ -67,6 +69,11 @@ func (a *Agent) Follow(f Feeds) { a.feeds = f }
 // files but with its drives. A sandbox in which a drive lacks that should be
 // there has not started: it would write to the folder beneath.
 func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
+	if s.Overlay != nil && len(a.overlayFailures(ctx, s.ID)) > 0 { // an overlay cannot change its layers
+		if err := a.Suspend(ctx, s.ID); err != nil {
+			return node.State{}, err
+		}
+	}
 	var err error
 	if s.Volumes, err = a.attachVolumes(ctx, s); err != nil {
 		return node.State{}, err
@@ -78,12 +85,15 @@ func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 	s.Mounts = append(remembered, s.Mounts...)
 	admitted := make(chan error, 1)
 	go func() { admitted <- a.drives.Admit(s) }()
-	st, err := a.runtime.Start(ctx, s)
-	if err == nil && st.Phase == node.Failed { // it ran before, and has ended
-		if err = a.deleteSandbox(ctx, s.ID); err == nil {
-			st, err = a.runtime.Start(ctx, s)
+	st, err := a.startWithOverlay(ctx, s, func(s node.Spec) (node.State, error) {
+		st, err := a.runtime.Start(ctx, s)
+		if err == nil && st.Phase == node.Failed { // it ran before, and has ended
+			if err = a.deleteSandbox(ctx, s.ID); err == nil {
+				st, err = a.runtime.Start(ctx, s)
+			}
 		}
-	}
+		return st, err
+	})
 	if err := errors.Join(err, <-admitted); err != nil {
 		return st, err
 	}
@@ -108,15 +118,18 @@ func (a *Agent) Start(ctx context.Context, s node.Spec) (node.State, error) {
 // Delete implements node.Agent. It fails and deletes nothing while what the
 // sandbox has written cannot be brought to its drives.
 func (a *Agent) Delete(ctx context.Context, id string) error {
-	return a.end(ctx, id, a.drives.Release, a.volumes.Release)
+	return a.end(ctx, id, a.drives.Release, Overlays.Release, a.volumes.Release)
 }
 
 // Suspend implements node.Agent; it fails as Delete does.
 func (a *Agent) Suspend(ctx context.Context, id string) error {
-	return a.end(ctx, id, a.drives.Suspend, a.volumes.Suspend)
+	return a.end(ctx, id, a.drives.Suspend, Overlays.Suspend, a.volumes.Suspend)
 }
 
-func (a *Agent) end(ctx context.Context, id string, unmount, detach func(context.Context, string) error) error {
+// ending is a step of Delete or Suspend.
+type ending = func(ctx context.Context, id string) error
+
+func (a *Agent) end(ctx context.Context, id string, unmount ending, endOverlay func(Overlays, context.Context, string) error, detach ending) error {
 	if err := a.disallowStandby(id); err != nil {
 		return err
 	}
@@ -127,6 +140,9 @@ func (a *Agent) end(ctx context.Context, id string, unmount, detach func(context
 		return err
 	}
 	err := unmount(ctx, id) // what files that were still open had
+	if a.overlays != nil {
+		err = errors.Join(err, endOverlay(a.overlays, ctx, id))
+	}
 	return errors.Join(err, detach(ctx, id))
 }
 
@@ -141,6 +157,13 @@ func (a *Agent) deleteSandbox(ctx context.Context, id string) error {
 // List implements node.Agent.
 func (a *Agent) List(ctx context.Context) ([]node.State, error) {
 	states, err := a.runtime.List(ctx)
+	var ids []string
+	for _, st := range states {
+		if st.Phase == node.Running {
+			ids = append(ids, st.ID)
+		}
+	}
+	overlays := a.overlayFailures(ctx, ids...)
 	for i, st := range states {
 		if st.Phase != node.Running || st.Isolation == node.IsolationVM && st.PID == 0 { // a hibernated one survives its attachments
 			continue
@@ -148,7 +171,7 @@ func (a *Agent) List(ctx context.Context) ([]node.State, error) {
 		if st.Isolation == node.IsolationVM {
 			go a.maintainGuest(ctx, st.ID) // a guest must not hold up the list
 		}
-		if failure := a.volumes.Check(ctx, st.ID); failure != "" {
+		if failure := cmp.Or(a.volumes.Check(ctx, st.ID), overlays[st.ID]); failure != "" {
 			states[i].Phase, states[i].Reason = node.Failed, failure
 		}
 	}

@@ -7,7 +7,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -16,6 +15,7 @@ import (
 
 	"agentdrive/controlplane/node/image"
 	"agentdrive/controlplane/node/internal/layer"
+	"agentdrive/controlplane/node/internal/loop"
 	"agentdrive/controlplane/node/internal/thread"
 	"agentdrive/internal/daemon/procfs"
 	"agentdrive/internal/errs"
@@ -232,7 +232,7 @@ func (l *lowers) close() error {
 
 // mountErofs mounts an image file; kernels before 6.12 need a loop device for
 // it, which goes away with the mount.
-func mountErofs(file, point string) (loop bool, err error) {
+func mountErofs(file, point string) (usesLoop bool, err error) {
 	err = unix.Mount(file, point, "erofs", unix.MS_RDONLY, "")
 	if !errors.Is(err, unix.ENOTBLK) {
 		return false, err
@@ -240,49 +240,18 @@ func mountErofs(file, point string) (loop bool, err error) {
 	return true, mountLoop(file, point)
 }
 
-// loopTries bounds races with others for the same free device.
-const loopTries = 64
-
 func mountLoop(file, point string) error {
 	image, err := os.Open(file)
 	if err != nil {
 		return err
 	}
 	defer image.Close()
-	device, err := attachLoop(image, unix.LO_FLAGS_READ_ONLY)
+	device, err := loop.Attach(image, unix.LO_FLAGS_READ_ONLY)
 	if err != nil {
 		return err
 	}
 	defer device.Close()
 	return unix.Mount(device.Name(), point, "erofs", unix.MS_RDONLY, "")
-}
-
-// attachLoop returns a loop device that detaches once it is closed and unmounted.
-func attachLoop(image *os.File, flags uint32) (*os.File, error) {
-	control, err := os.OpenFile("/dev/loop-control", os.O_RDWR, 0)
-	if err != nil {
-		return nil, err
-	}
-	defer control.Close()
-	for range loopTries {
-		n, err := unix.IoctlRetInt(int(control.Fd()), unix.LOOP_CTL_GET_FREE)
-		if err != nil {
-			return nil, err
-		}
-		device, err := os.OpenFile("/dev/loop"+strconv.Itoa(n), os.O_RDWR, 0)
-		if err != nil {
-			return nil, err
-		}
-		config := unix.LoopConfig{Fd: uint32(image.Fd())}
-		config.Info.Flags = flags | unix.LO_FLAGS_AUTOCLEAR
-		if err = unix.IoctlLoopConfigure(int(device.Fd()), &config); err == nil {
-			return device, nil
-		}
-		if err := errors.Join(err, device.Close()); !errors.Is(err, unix.EBUSY) {
-			return nil, err
-		}
-	}
-	return nil, errors.New("no free loop device")
 }
 
 // mountRoot puts a sandbox's root together below stage, in the thread's own

@@ -13,6 +13,7 @@ import (
 	"github.com/opencontainers/runtime-spec/specs-go"
 	"golang.org/x/sys/unix"
 
+	"agentdrive/controlplane/node/internal/loop"
 	"agentdrive/internal/retry"
 )
 
@@ -35,7 +36,7 @@ func attachDisk(ctx context.Context, file string) (*os.File, error) {
 	for {
 		err := unix.Flock(int(image.Fd()), unix.LOCK_EX|unix.LOCK_NB)
 		if err == nil {
-			return attachLoop(image, 0)
+			return loop.Attach(image, 0)
 		}
 		if !errors.Is(err, unix.EWOULDBLOCK) {
 			return nil, err

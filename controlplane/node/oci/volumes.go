@@ -93,13 +93,17 @@ func (trees volumeTrees) addTo(s *specs.Spec, dir string, userns *os.File) error
 	return nil
 }
 
-// mountRootDisk mounts the volume for /, if there is one, at dir. Its ids are mapped
-// as for other volumes, and so is the host's root, as whom the overlay writes.
+// newLayerNamespaces maps the ids of a sandbox, and also the host's root, as whom an overlay writes to its layers.
+func newLayerNamespaces(firstID int) (*namespaces, error) {
+	return newNamespaces(firstID, node.IDRange{ContainerID: node.UnmappedID, HostID: 0, Size: 1})
+}
+
+// mountRootDisk mounts the volume for /, if there is one, at dir.
 func (trees volumeTrees) mountRootDisk(dir string, firstID int) error {
 	if len(trees) == 0 || trees[0].MountPath != "/" {
 		return nil
 	}
-	mapping, err := newNamespaces(firstID, node.IDRange{ContainerID: node.UnmappedID, HostID: 0, Size: 1})
+	mapping, err := newLayerNamespaces(firstID)
 	if err != nil {
 		return err
 	}

@@ -247,6 +247,9 @@ func printPlane(b *strings.Builder, st plane.State) {
 	for _, s := range st.Sandboxes {
 		var drives []string
 		for _, d := range s.Drives {
+			if d.Mode == plane.OverlayMode {
+				d.Drive = "an overlay of " + d.Drive
+			}
 			drives = append(drives, d.Drive+" at "+d.Mount)
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", s.Name, s.State, s.Isolation, strings.Join(drives, ", "))

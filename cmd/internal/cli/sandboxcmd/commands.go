@@ -21,7 +21,7 @@ func sandboxCommands(in *cli.Input) []*cli.Command {
 		{
 			Name: "sandbox create", Run: o.runSandboxCreate, Summary: "create a sandbox and wait until it is ready",
 			Args: []cli.Arg{{Name: "NAME", Optional: true, Help: "name of the sandbox (default: generated)"}},
-			Flags: []cli.Flag{
+			Flags: slices.Concat([]cli.Flag{
 				in.DataFlag(),
 				{Name: "image", To: cli.StringVar(&o.image), Value: "NAME", NoEnv: true, Help: "image to run (default: blaxel/base-image:latest)"},
 				{
@@ -48,6 +48,7 @@ func sandboxCommands(in *cli.Input) []*cli.Command {
 					Name: "drive-fork", To: cli.PairsVar(&o.driveFork, "DRIVE[/PATH]=DIR"), Value: "DRIVE[/PATH]=DIR", NoEnv: true,
 					Help: "like --drive, but mount a new fork of DRIVE or DRIVE@SNAPSHOT, which is named DRIVE-NAME and outlives the sandbox (repeatable)",
 				},
+			}, o.overlay.flags(), []cli.Flag{
 				{Name: "acl", To: cli.BoolVar(&o.acl), NoEnv: true, Help: "store and enforce POSIX ACLs on these drives"},
 				{
 					Name: "inotify", To: cli.BoolVar(&o.inotify), Given: &o.inotifyGiven, NoEnv: true,
@@ -65,16 +66,18 @@ func sandboxCommands(in *cli.Input) []*cli.Command {
 				{Name: "ttl", To: cli.StringVar(&o.ttl), Value: "TIME", NoEnv: true, Help: "terminate the sandbox after this time, such as 30m, 24h or 2w"},
 				{Name: "if-not-exists", To: cli.BoolVar(&o.ifNotExists), NoEnv: true, Help: "succeed if the sandbox already exists"},
 				timeout,
-			},
+			}),
 			Examples: []cli.Example{
 				{Line: "agentdrive sandbox create s1 --memory 512 --label env=dev"},
 				{Line: "agentdrive sandbox create s1 --drive demo=/mnt/demo --if-not-exists", Does: "with the whole drive demo"},
 				{Line: "agentdrive sandbox create s1 --drive-fork demo=/work", Does: "with its own copy, the drive demo-s1"},
 				{Line: "agentdrive sandbox create s1 --label agentdrive-fork=demo=/work", Does: "with a copy that ends with the sandbox"},
+				{Line: "agentdrive sandbox create s1 --drive-overlay demo@v1=/work", Does: "with private changes above a snapshot"},
 			},
 		},
 		{Name: "sandbox list", Run: runSandboxList, Summary: "list sandboxes", Flags: []cli.Flag{in.DataFlag(), timeout}},
 		o.execCommand(in, name[0]),
+		commitCommand(in),
 		{
 			Name: "sandbox connect", Run: o.runSandboxConnect, Summary: "open an interactive shell in a sandbox", Args: name,
 			Help: `Exits with the shell's exit code. If the connection is lost, the shell keeps running for 10
@@ -91,8 +94,11 @@ minutes, and --session reconnects to it.`,
 			Name: "sandbox delete", Run: o.runSandboxDelete, Summary: "delete sandboxes and all their data",
 			Args: []cli.Arg{{Name: "NAME", Optional: true, Many: true, Help: "name of a sandbox"}},
 			Help: `A sandbox's drives and persistent volumes are flushed first and keep their data, but the forks of its label
-agentdrive-fork end with it. Its snapshots stay; NAME@SNAPSHOT deletes one.`,
-			Flags: []cli.Flag{in.DataFlag(), selector.Flag(&o.label, "sandboxes"), timeout},
+agentdrive-fork end with it, and so do the uncommitted changes of its overlay. Its snapshots stay; NAME@SNAPSHOT deletes one.`,
+			Flags: []cli.Flag{
+				in.DataFlag(), selector.Flag(&o.label, "sandboxes"), timeout,
+				{Name: "discard-overlay", To: cli.BoolVar(&o.discardOverlay), NoEnv: true, Help: "skip the commit that the label agentdrive-overlay-commit asks for"},
+			},
 		},
 	}
 }

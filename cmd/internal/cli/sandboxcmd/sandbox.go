@@ -1,6 +1,7 @@
 package sandboxcmd
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net/http"
@@ -31,6 +32,8 @@ type sandboxOptions struct {
 	keepAlive, detach         bool
 	acl, nested               bool
 	inotify, inotifyGiven     bool
+	overlay                   overlayOptions
+	discardOverlay            bool
 }
 
 func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *cli.App, in *cli.Input) error {
@@ -44,7 +47,11 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *cli.App, in *c
 	if o.nested {
 		o.label = append(o.label, cli.Pairs{{Name: node.NestedLabel, Value: "true"}}...)
 	}
-	want.Metadata.Labels = o.label.AsMap()
+	overlay, err := o.overlay.labels()
+	if err != nil {
+		return err
+	}
+	want.Metadata.Labels = append(o.label, overlay...).AsMap()
 	r := &want.Spec.Runtime
 	r.Image, r.Memory, r.TTL = o.image, o.memory, o.ttl
 	r.StorageMB = o.storage
@@ -84,10 +91,15 @@ func (o *sandboxOptions) runSandboxCreate(ctx context.Context, a *cli.App, in *c
 				}
 			}
 		}
+		commitTo := cmp.Or(got.Overlay, new(workload.Overlay)).CommitTo
+		if commitTo != "" {
+			a.Note("drive %s will get this sandbox's changes when the sandbox ends", commitTo)
+		}
 		return a.Result(struct {
 			workload.Info
-			Forks []workload.DriveFork `json:"forks,omitempty"`
-		}{got.Info(), forks}, "%s", got.Metadata.Name)
+			Forks    []workload.DriveFork `json:"forks,omitempty"`
+			CommitTo string               `json:"commit_to,omitempty"`
+		}{got.Info(), forks, commitTo}, "%s", got.Metadata.Name)
 	})
 }
 
@@ -121,7 +133,7 @@ func (o *sandboxOptions) createSandbox(ctx context.Context, c *plane.Client, wan
 				WithHint("volumes are attached at creation; delete the sandbox first")
 		}
 	}
-	return got, nil
+	return got, checkOverlay(want, &got)
 }
 
 // volumeMounts reads --volume.
@@ -172,15 +184,19 @@ func (o *sandboxOptions) runSandboxDelete(ctx context.Context, a *cli.App, in *c
 		if strings.Contains(name, "@") {
 			return deleteSandboxSnapshot(ctx, c, name)
 		}
-		return deleteSandbox(ctx, c, name)
+		return o.deleteSandbox(ctx, a, c, name)
 	})
 }
 
 // deleteSandbox returns when the sandbox is gone. The API also answers with success while it is still deleting.
-func deleteSandbox(ctx context.Context, c *plane.Client, name string) error {
+func (o *sandboxOptions) deleteSandbox(ctx context.Context, a *cli.App, c *plane.Client, name string) error {
 	path := "/sandboxes/" + url.PathEscape(name)
 	var deleted workload.Resource
-	if err := c.Call(ctx, http.MethodDelete, path, nil, &deleted); err != nil {
+	query := ""
+	if o.discardOverlay {
+		query = "?discardOverlay=true"
+	}
+	if err := c.Call(ctx, http.MethodDelete, path+query, nil, &deleted); err != nil {
 		return err
 	}
 	for why := ""; ; _ = retry.Sleep(ctx, 250*time.Millisecond) {
@@ -190,6 +206,7 @@ func deleteSandbox(ctx context.Context, c *plane.Client, name string) error {
 		}
 		switch err := c.Call(ctx, http.MethodGet, path, nil, &now); {
 		case errs.Is(err, errs.NotExist), err == nil && now.Metadata.CreatedAt != deleted.Metadata.CreatedAt:
+			tellOverlayEnd(a, deleted)
 			return nil
 		case ctx.Err() != nil:
 			return errs.E("", errs.Timeout, "sandbox "+name+" is still being deleted"+why, nil).WithHint("the deletion continues; check `agentdrive sandbox list`")

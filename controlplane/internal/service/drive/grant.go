@@ -3,6 +3,7 @@ package drive
 import (
 	"cmp"
 	"context"
+	"errors"
 	"maps"
 	"reflect"
 	"time"
@@ -133,7 +134,7 @@ func (s *Service) withdraw(ctx context.Context, r *resource) error {
 		}
 	}
 	s.pruneRevocations(ctx, r)
-	return s.withdrawFromAccounts(ctx, r)
+	return errors.Join(s.overlays.withdraw(ctx, r, running...), s.withdrawFromAccounts(ctx, r))
 }
 
 // Relabeled revokes a workload's tokens for each drive on which its new labels allow less than
@@ -148,7 +149,7 @@ func (s *Service) Relabeled(ctx context.Context, w Workload, before map[string]s
 	return s.Drives.Each(ctx, w.Workspace, func(r *resource) error {
 		if allowLess(r.Spec.Permissions) {
 			defer s.pruneRevocations(ctx, r)
-			return s.Tokens.Revoke(ctx, s.info(r), w.ID)
+			return errors.Join(s.Tokens.Revoke(ctx, s.info(r), w.ID), s.overlays.withdraw(ctx, r, w))
 		}
 		return nil
 	})

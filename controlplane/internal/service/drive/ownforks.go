@@ -50,11 +50,7 @@ func (f OwnForks) Create(ctx context.Context, w Workload, set ownfork.Set, more 
 	if err := f.Check(ctx, w, set); err != nil {
 		return err
 	}
-	labels := map[string]string{}
-	maps.Copy(labels, w.Labels)
-	maps.DeleteFunc(labels, func(name, _ string) bool { return ownfork.IsSetting(name) })
-	maps.Copy(labels, more)
-	labels["agentdrive-"+w.Type] = w.Name
+	labels := forkLabels(w, more)
 	// A canceled call could still create its fork after End has looked for it.
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit)
 	defer cancel()
@@ -64,6 +60,15 @@ func (f OwnForks) Create(ctx context.Context, w Workload, set ownfork.Set, more 
 		}
 	}
 	return nil
+}
+
+func forkLabels(w Workload, more map[string]string) map[string]string {
+	labels := map[string]string{}
+	maps.Copy(labels, w.Labels)
+	maps.DeleteFunc(labels, func(name, _ string) bool { return ownfork.IsSetting(name) })
+	maps.Copy(labels, more)
+	labels["agentdrive-"+w.Type] = w.Name
+	return labels
 }
 
 // creator is the CreatedBy of a workload's own forks.

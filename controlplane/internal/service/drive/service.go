@@ -48,7 +48,8 @@ type Service struct {
 	rules   knownRules
 	forking keylock.Locks[string] // by cluster name, the planned forks that are being made
 
-	merges keyedMerges
+	merges   keyedMerges
+	overlays *Overlays // set by NewOverlays
 }
 
 // Issuer signs tokens that name a drive; identity.Directory does.

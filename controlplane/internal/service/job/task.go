@@ -118,6 +118,11 @@ func (t *supervisor) attempt(ctx context.Context) {
 		t.run.fetched[t.index].Store(false)
 		forks, err := t.run.svc.planForks(&t.run.execution.Spec, t.index)
 		t.Forks = forks.Mounts
+		if o := forks.Overlay; o.AtEnd != "" {
+			t.Forks = append(slices.Clip(t.Forks), o.ForkMount)
+		} else if o.Exists() {
+			t.log("agentdrive: changes in " + o.MountPath + " are discarded when the task ends; to keep them, set the label " + node.OverlayCommitLabel)
+		}
 		if !t.save(ctx) {
 			return
 		}

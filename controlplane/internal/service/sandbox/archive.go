@@ -62,6 +62,9 @@ func (s *Snapshots) archive(ctx context.Context, req *api.Request) (any, error) 
 		if err == nil {
 			err = checkRunning(r)
 		}
+		if err == nil && r.Spec.Forks.Overlay.AtEnd != "" {
+			err = errs.Invalidf("an archived sandbox could not commit its overlay when it ends; set the label %s to false first", node.OverlayCommitLabel)
+		}
 		if err == nil {
 			err = supersedeDeployment(r)
 		}

@@ -27,7 +27,10 @@ func identityOf(r *resource, n int) workload.Identity {
 // planForks names and checks the forks of drives that a new sandbox or its image asks for.
 func (s *Service) planForks(ctx context.Context, r *resource, image node.Image) (err error) {
 	env := append(ownfork.ImageDefaults(image.Env, r.Meta.Labels), r.Spec.variables()...)
-	if r.Spec.Forks, err = ownfork.Parse(r.Name, r.Meta.Labels, env); err != nil || len(r.Spec.Forks.Mounts) == 0 {
+	if r.Spec.Forks, err = ownfork.Parse(r.Name, r.Meta.Labels, env); err != nil {
+		return err
+	}
+	if err := s.checkOverlay(ctx, r); err != nil || len(r.Spec.Forks.Mounts) == 0 {
 		return err
 	}
 	if s.Forks == nil {
@@ -52,6 +55,9 @@ func (s *Service) planBuiltForks(ctx context.Context, r *resource, next *Stored,
 	if len(next.Forks.Mounts) == 0 { // otherwise the client knows their names already
 		next.Forks.Mounts = built.Spec.Forks.Mounts
 	}
+	if !next.Forks.Overlay.Exists() {
+		next.Forks.Overlay = built.Spec.Forks.Overlay
+	}
 	return err
 }
 
@@ -62,23 +68,23 @@ func updateForks(r *resource) (err error) {
 
 // disownForks is for the copy of a sandbox, whose end must not delete the forks of its source.
 func disownForks(r *resource) {
-	r.Spec.Forks = ownfork.Set{}
-	r.Spec.Envs = slices.DeleteFunc(slices.Clone(r.Spec.Envs), func(e Env) bool { return ownfork.IsSetting(e.Name) })
-	maps.DeleteFunc(r.Meta.Labels, func(name, _ string) bool { return ownfork.IsSetting(name) })
+	r.Spec.Forks = ownfork.Set{Overlay: r.Spec.Forks.Overlay.ForCopy(r.Name)}
+	r.Spec.Envs = slices.DeleteFunc(slices.Clone(r.Spec.Envs), func(e Env) bool { return ownfork.IsForkSetting(e.Name) })
+	maps.DeleteFunc(r.Meta.Labels, func(name, _ string) bool { return ownfork.IsForkSetting(name) })
 }
 
 // startWithForks starts an instance, and meanwhile creates the forks for the first. Later instances inherit the mounts.
 func (s *Service) startWithForks(ctx context.Context, r *resource, spec node.Spec) (node.State, error) {
 	forks := r.Spec.Forks
-	if len(forks.Mounts) == 0 || r.Status.Instance > 0 {
-		return s.Agent.Start(ctx, spec)
+	if len(forks.Mounts) == 0 && !forks.Overlay.Exists() || r.Status.Instance > 0 {
+		return s.startInstance(ctx, r, spec, nil)
 	}
 	for _, m := range forks.Mounts {
 		spec.Mounts = append(spec.Mounts, m.MountPath)
 	}
 	created := make(chan error, 1)
 	go func() { created <- s.Forks.Create(ctx, identityOf(r, 1), forks, nil) }()
-	st, err := s.Agent.Start(ctx, spec)
+	st, err := s.startInstance(ctx, r, spec, nil)
 	if err := errors.Join(err, <-created); err != nil {
 		return st, err
 	}

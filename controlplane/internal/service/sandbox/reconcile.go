@@ -142,10 +142,13 @@ func (s *Service) stop(ctx context.Context, r *resource, end func(context.Contex
 
 // erase deletes r's instances, its forks of drives, and the saved state that only r needs.
 func (s *Service) erase(ctx context.Context, r *resource) error {
+	if err := s.settleOverlay(ctx, r); err != nil {
+		return err
+	}
 	if err := s.stop(ctx, r, s.Agent.Delete); err != nil {
 		return err
 	}
-	if err := s.endForks(ctx, r); err != nil || !awaitsRestore(r) {
+	if err := errors.Join(s.endForks(ctx, r), s.releaseOverlay(ctx, r)); err != nil || !awaitsRestore(r) {
 		return err
 	}
 	if err := s.snapshots.discardStorage(ctx, r); err != nil {
@@ -191,6 +194,8 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 		what := "recreated without its files: "
 		if again && r.Spec.StorageMiB != 0 {
 			what = "restarted with its files: "
+		} else if r.Spec.Forks.Overlay.Exists() {
+			what = "recreated without its files, except those of its overlay: "
 		}
 		r.Note(kernel.Event{Type: "recreation", Status: Deploying, Message: what + why})
 		if err := s.Resources.Save(ctx, r); err != nil {

@@ -191,7 +191,7 @@ func (s *Snapshots) launch(ctx context.Context, r *resource) (st node.State, err
 		what = "the saved state"
 	}
 	r.Note(kernel.Event{Type: "restore", Status: Deploying, Message: "starting from " + what + " of sandbox " + snap.Spec.Source})
-	if st, err = s.sandboxes.Agent.Start(ctx, spec); err == nil && r.Status.Undo != "" {
+	if st, err = s.startFrom(ctx, r, snap, spec); err == nil && r.Status.Undo != "" {
 		if err := s.pruneUndos(ctx, snap); err != nil {
 			r.Note(kernel.Event{Type: "error", Message: "cannot delete the snapshot of an earlier restore: " + api.PublicText(err)})
 		}

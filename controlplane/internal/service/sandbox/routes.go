@@ -5,6 +5,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/deploy"
+	"agentdrive/controlplane/internal/ownfork"
 	"agentdrive/controlplane/internal/upload"
 )
 
@@ -43,6 +44,12 @@ func (s *Service) Routes() []api.Route {
 		{
 			Method: http.MethodDelete, Path: "/sandboxes/{sandboxName}", ID: "DeleteSandbox",
 			Doc: "Delete a sandbox and everything in it, at once.", Reply: Sandbox{}, Do: s.delete,
+			Query: []api.Param{{Name: "discardOverlay", Enum: boolean, Doc: "true: without the commit that the label agentdrive-overlay-commit asks for"}},
+		},
+		{
+			Method: http.MethodPost, Path: "/sandboxes/{sandboxName}/commit", ID: "CommitSandbox",
+			Doc:  "Write the changes of a sandbox's overlay into a fork of its base, atomically. A fork that somebody else has changed gives status 409.",
+			Body: ownfork.Commit{}, Reply: ownfork.Committed{}, Do: s.commit,
 		},
 	}
 }

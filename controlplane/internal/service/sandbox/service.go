@@ -2,12 +2,14 @@
 package sandbox
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
 	"net/http"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"agentdrive/controlplane/api"
@@ -46,8 +48,10 @@ type Config struct {
 	// Gateways assigns egress addresses; nil refuses them.
 	Gateways Gateways
 	// Forks makes the forks of drives that sandboxes ask for; nil refuses them.
-	Forks  workload.Forks
-	Memory capacity.Gauge // of the host
+	Forks workload.Forks
+	// Overlays is the same for overlays.
+	Overlays workload.Overlays
+	Memory   capacity.Gauge // of the host
 	// Ended are called, perhaps repeatedly, with the UID of a sandbox that was deleted
 	// or has expired. They remove what belongs to it.
 	Ended []func(ctx context.Context, uid string) error
@@ -77,7 +81,8 @@ type Running struct {
 	Name      string
 	Region    string
 	Labels    map[string]string
-	Isolation node.Isolation // of the instance that started last
+	Isolation node.Isolation  // of the instance that started last
+	Overlay   *SandboxOverlay // may be nil
 }
 
 const (
@@ -246,7 +251,7 @@ func (s *Service) place(ctx context.Context, r *resource, reuse bool) (*resource
 		return nil, err
 	case old.Deleted != nil:
 		return nil, s.gone(ctx, old)
-	case old.Phase == Failed && reuse && !old.Status.FailedRestart.IsZero() && old.Spec.StorageMiB != 0:
+	case old.Phase == Failed && reuse && !old.Status.FailedRestart.IsZero() && (old.Spec.StorageMiB != 0 || old.Spec.Forks.Overlay.Exists()):
 		return nil, errs.E("", old.Status.Cause, "the sandbox still has its files, but failed to restart: "+old.Status.Reason, nil).
 			WithHint("the control plane tries again when it is restarted; to start without the files, delete the sandbox")
 	case old.Phase == Failed && reuse:
@@ -404,7 +409,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		if err := supersedeDeployment(r); err != nil {
 			return err
 		}
-		before, irreplaceable := r.Spec, checkReplaceable(r)
+		before, irreplaceable := r.Spec, cmp.Or(checkReplaceable(r), checkKeepsOverlay(r))
 		if err := r.Spec.apply(&in.Spec, s.Regions); err != nil {
 			return err
 		}
@@ -443,12 +448,21 @@ func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, deleteLimit)
 	defer cancel()
+	if strings.EqualFold(req.Query.Get("discardOverlay"), "true") {
+		if r, err = s.cancelCommit(ctx, r); err != nil {
+			return nil, err
+		}
+	}
+	discarded := s.discardsChanges(ctx, r)
 	err = s.end(ctx, r)
 	if err != nil && !errs.Is(err, errs.Timeout) && !errs.Is(err, errs.Canceled) {
 		return nil, err
 	}
 	out := s.render(r, s.Gateway(req.Base), false)
 	out.Status, out.State, out.ExpiresIn = Deleting, "", nil
+	if discarded {
+		out.Overlay.Discarded = true
+	}
 	return out, nil
 }
 
@@ -493,5 +507,8 @@ func mayRun(r *resource) []Running {
 
 // running describes the nth instance of r.
 func running(r *resource, n int) Running {
-	return Running{ID: instance(r, n), Workspace: r.Workspace, Name: r.Name, Region: r.Spec.Region, Labels: r.Meta.Labels, Isolation: r.Status.Isolation}
+	return Running{
+		ID: instance(r, n), Workspace: r.Workspace, Name: r.Name, Region: r.Spec.Region, Labels: r.Meta.Labels, Isolation: r.Status.Isolation,
+		Overlay: renderOverlay(r.Spec.Forks.Overlay),
+	}
 }

@@ -146,12 +146,16 @@ func (s *Snapshots) take(ctx context.Context, r *resource, snap *snapshot) (err 
 		return err
 	}
 	spec, id := &snap.Spec, instance(r, r.Status.Instance)
+	var overlayBytes int64
 	spec.Bytes, err = s.store.Write(ctx, spec.ID, func(w io.Writer) (err error) {
 		var unfrozen string
 		spec.Saved, err = s.agent.Save(ctx, id, w, r.Spec.Archive.active(), func() error {
 			mounts, err := s.agent.DriveMounts(ctx, id)
 			if err != nil || !reflect.DeepEqual(mounts, spec.Mounts) {
 				return errs.E("", errs.Busy, "the drives of sandbox "+r.Name+" were mounted or unmounted meanwhile", err).WithHint("try again")
+			}
+			if overlayBytes, err = s.captureOverlay(ctx, snap, id); err != nil {
+				return err
 			}
 			unfrozen, err = s.captureStorage(ctx, snap, id)
 			return err
@@ -167,7 +171,7 @@ func (s *Snapshots) take(ctx context.Context, r *resource, snap *snapshot) (err 
 	if err != nil {
 		return err
 	}
-	spec.Ready = true
+	spec.Ready, spec.Bytes = true, spec.Bytes+overlayBytes
 	_, err = s.Records.Update(ctx, snap.Workspace, snap.Name, func(now *snapshot) error {
 		if now.UID != snap.UID || now.Deleted != nil {
 			return errs.E("", errs.Busy, "the snapshot was deleted while it was taken", nil)
@@ -223,7 +227,7 @@ func (s *Snapshots) Reconcile(ctx context.Context, snap *snapshot) (time.Time, e
 	if s.agent == nil || s.store.Catalog == nil {
 		return time.Time{}, s.checkSupported()
 	}
-	return time.Time{}, errors.Join(s.deleteStorage(ctx, snap), s.agent.ReleaseImage(snap.Spec.imageOwner()))
+	return time.Time{}, errors.Join(s.deleteStorage(ctx, snap), s.deleteOverlay(ctx, snap), s.agent.ReleaseImage(snap.Spec.imageOwner()))
 }
 
 func ignoreNotExist(err error) error {

@@ -149,6 +149,7 @@ func (s *Service) render(r *resource, gateway string, secrets bool) Sandbox {
 			TTL: r.Spec.TTL, Expires: r.Spec.Expires, ExtraArgs: r.Spec.Extra, Generation: generation,
 		}},
 		Status: publicStatus(r), Events: object.Events(r.Events), Archive: r.Spec.Archive.public(), Forks: r.Spec.Forks.Mounts,
+		Overlay: renderOverlay(r.Spec.Forks.Overlay),
 	}
 	out.Spec.Enabled = new(true) // bl sends a missing one back as false
 	if len(r.Spec.Policies) > 0 || r.Spec.Retention != "" {

@@ -79,6 +79,7 @@ type State struct {
 	Cause  errs.Kind         `json:"cause,omitempty"`  // the same, for programs
 	// FailedRestart is when that instance could not be started again. Its files are still there.
 	FailedRestart time.Time `json:"failedRestart,omitzero"`
+	Committed     bool      `json:"committed,omitempty"` // the commit at its end is done
 }
 
 type resource = kernel.Resource[Stored, State]
@@ -93,6 +94,7 @@ type Sandbox struct {
 	ExpiresIn  *int                `json:"expiresIn,omitempty" readOnly:"true" doc:"Seconds until a policy ends it"`
 	Archive    *SandboxArchive     `json:"archive,omitempty" readOnly:"true"`
 	Forks      []ownfork.ForkMount `json:"forks,omitempty" readOnly:"true" doc:"The forks of drives that the label agentdrive-fork has asked for"`
+	Overlay    *SandboxOverlay     `json:"overlay,omitempty" readOnly:"true" doc:"The overlay that the label agentdrive-overlay has asked for"`
 	Events     []object.Event      `json:"events,omitempty" readOnly:"true"`
 }
 

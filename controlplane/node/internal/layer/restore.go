@@ -128,3 +128,22 @@ func (r *restorer) setAttributes(file string, e entry) error {
 	}
 	return unix.UtimesNanoAt(unix.AT_FDCWD, file, []unix.Timespec{e.Atime, e.Mtime}, unix.AT_SYMLINK_NOFOLLOW)
 }
+
+// CopyEmpty creates the directory to, with the attributes of the directory from and none of its files.
+func CopyEmpty(from, to string) error {
+	var stat unix.Stat_t
+	if err := unix.Stat(from, &stat); err != nil {
+		return &os.PathError{Op: "stat", Path: from, Err: err}
+	}
+	xattrs, err := (&writer{buffer: make([]byte, maxXattrBytes)}).xattrs(from + "/.")
+	if err != nil {
+		return err
+	}
+	if err := os.Mkdir(to, 0o700); err != nil {
+		return err
+	}
+	return new(restorer).setAttributes(to, entry{Mode: stat.Mode, UID: stat.Uid, GID: stat.Gid, Atime: stat.Atim, Mtime: stat.Mtim, Xattrs: xattrs})
+}
+
+// maxXattrBytes is Linux's limit for a value, and for a list of names.
+const maxXattrBytes = 64 << 10

@@ -32,7 +32,7 @@ func sandboxMounts(ctx context.Context, d cluster.Dir) ([]admin.Mount, error) {
 			m.Mode = meta.ReadOnly
 		}
 		out = append(out, admin.Mount{
-			Drive: m.Drive, Path: m.Path, Dir: m.Sandbox + ":" + m.At, Pid: m.Daemon, Session: m.Session,
+			Drive: m.Drive, Path: m.Path, Dir: m.Label(), Pid: m.Daemon, Session: m.Session,
 			Mode: m.Mode.String(), State: m.State, Why: m.Why,
 		})
 	}

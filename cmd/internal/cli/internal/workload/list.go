@@ -38,7 +38,15 @@ type Resource struct {
 	Status    string         `json:"status,omitempty"`
 	ExpiresIn *int           `json:"expiresIn,omitempty"` // seconds
 	Forks     []DriveFork    `json:"forks,omitempty"`
+	Overlay   *Overlay       `json:"overlay,omitempty"`
 	Events    []object.Event `json:"events,omitempty"`
+}
+
+// Overlay is the overlay of a sandbox.
+type Overlay struct {
+	MountPath string `json:"mountPath"`
+	CommitTo  string `json:"commitTo,omitempty"`  // the fork that gets the changes when the sandbox ends
+	Discarded bool   `json:"discarded,omitempty"` // by a deletion
 }
 
 // Variable is an environment variable of a workload.
