@@ -103,8 +103,8 @@ func (f *forks) recordIdle(row string) {
 }
 
 // usage counts a process that has exited as nothing.
-func (f *forks) usage() (u clusterUsage) {
-	for _, p := range markedProcesses(f.cluster.data) {
+func (s *starts) usage() (u clusterUsage) {
+	for _, p := range markedProcesses(s.cluster.data) {
 		stat, _ := p.Stat()
 		u.seconds += stat.CPUTime()
 		switch args, _ := p.CmdLine(); {

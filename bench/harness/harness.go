@@ -63,6 +63,8 @@ type Config struct {
 	Starts string
 	// Forks, with Starts, measures so many sandboxes that read their forks instead.
 	Forks int
+	// Overlays, with Starts, measures the workday and commits in sandboxes with overlays instead.
+	Overlays bool
 
 	Progress func(message string)
 }
@@ -87,6 +89,9 @@ func (c *Config) validate() error {
 	}
 	if c.Forks != 0 && (c.Starts == "" || c.Forks < 2) {
 		return usage("use for example --starts DIR --forks 20", "--forks needs --starts, and at least 2 sandboxes")
+	}
+	if c.Overlays && (c.Starts == "" || c.Forks != 0 || len(c.Targets) != 1) {
+		return usage("use --starts DIR --overlays", "--overlays needs --starts, and takes one target and no --forks")
 	}
 	if c.LinkRate != 0 {
 		if err := c.validateLinkRate(); err != nil {
@@ -189,10 +194,13 @@ func Run(ctx context.Context, cfg Config) (report *Report, err error) {
 		cfg.Progress("cleaning up")
 		err = errors.Join(err, env.close())
 	}()
+	r.sources = &sources{dir: filepath.Join(env.dir, "sources"), cfg: &cfg, files: cfg.Files}
+	if cfg.Overlays {
+		return r.report, r.measureOverlays(ctx, env)
+	}
 	if cfg.Starts != "" {
 		return r.report, r.measureStarts(ctx, env)
 	}
-	r.sources = &sources{dir: filepath.Join(env.dir, "sources"), cfg: &cfg, files: cfg.Files}
 	if cfg.LinkRate != 0 {
 		return r.report, r.measureLaptop(ctx, env)
 	}

@@ -110,8 +110,12 @@ func (s *starts) startCluster(e *environment) error {
 	if err != nil {
 		return err
 	}
-	up := []string{"up", "--detach", "--nodes", "3", "--standby-after", "3s"}
-	if s.hasPool = s.cfg.Forks == 0 && bytes.Contains(help, []byte("--pools")); s.hasPool {
+	standby := "3s"
+	if s.cfg.Overlays {
+		standby = "1h" // the workday's steps are not to include a resume
+	}
+	up := []string{"up", "--detach", "--nodes", "3", "--standby-after", standby}
+	if s.hasPool = s.cfg.Forks == 0 && !s.cfg.Overlays && bytes.Contains(help, []byte("--pools")); s.hasPool {
 		up = append(up, "--pools", fmt.Sprintf("%s=%dx%d", startsImage, singleStarts, pooledMiB))
 	}
 	if bytes.Contains(help, []byte("--mount-memory")) {

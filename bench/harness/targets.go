@@ -66,6 +66,7 @@ type target struct {
 	cluster     *cluster      // of a built-in drive
 	floor       *floorCluster // of a floor
 	remount     func() error  // nil if the caches cannot be emptied
+	flushInside func() error  // of a target inside a sandbox; optional
 	caveat      string        // what a reader of the fresh-mount results should know
 	processMark string        // path that identifies the serving processes
 	volatile    bool          // fsync does nothing
@@ -74,6 +75,9 @@ type target struct {
 }
 
 func (t *target) flush() error {
+	if t.flushInside != nil {
+		return t.flushInside()
+	}
 	if t.dir == "" { // it is inside sandboxes
 		return nil
 	}

@@ -21,7 +21,7 @@ func workday(t *trial) {
 	}
 	t.unpackWorkspace(t.dir)
 	t.remount()
-	day := &agentDay{trial: t}
+	day := onHost(t)
 	day.work()
 	if len(t.target.peers) > 0 {
 		t.useMounts(2)
@@ -31,8 +31,8 @@ func workday(t *trial) {
 }
 
 // unpackWorkspace also updates git's index, which would otherwise make the first status read every file.
-func (t *trial) unpackWorkspace(dir string) {
-	t.do(t.command("tar", "-xf", t.sources.path(workspaceArchive), "--no-same-owner", "-C", dir))
+func (t *trial) unpackWorkspace(dir string, tarFlags ...string) {
+	t.do(t.command(append([]string{"tar", "-xf", t.sources.path(workspaceArchive), "--no-same-owner", "-C", dir}, tarFlags...)...))
 	t.do(t.command("sleep", "1")) // git rereads every file that is not older than the index, by whole seconds
 	t.do(t.command("git", "-C", dir, "status", "--short"))
 }
@@ -65,7 +65,7 @@ func workdayInFork(t *trial) (err error) {
 	inFork, target := *t, *t.target
 	inFork.target, inFork.dir, target.dir = &target, dir, dir
 	inFork.settle()
-	day := &agentDay{trial: &inFork}
+	day := onHost(&inFork)
 	day.work()
 	other := dir + "-other"
 	day.do(func() error { return mount(other) })
@@ -93,7 +93,21 @@ func createWorkspaceDrive(t *trial, dir string) error {
 // agentDay is a trial whose steps also count how often the mount waits for a server.
 type agentDay struct {
 	*trial
-	steps []dayStep
+	output func(args ...string) ([]byte, error) // runs a program in the workspace
+	steps  []dayStep
+}
+
+// onHost returns a day whose programs run on the host, in the trial's directory.
+func onHost(t *trial) *agentDay {
+	return &agentDay{trial: t, output: func(args ...string) ([]byte, error) { return output(t.ctx, t.dir, nil, args...) }}
+}
+
+// command returns a step that runs a program in the workspace.
+func (d *agentDay) command(args ...string) func() error {
+	return func() error {
+		_, err := d.output(args...)
+		return err
+	}
 }
 
 // dayStep is a measurement of one step, or the sum of several.
@@ -146,7 +160,7 @@ func (d *agentDay) work() {
 }
 
 func (d *agentDay) checkStatus() error {
-	out, err := output(d.ctx, d.dir, nil, "git", "status", "--short")
+	out, err := d.output("git", "status", "--short")
 	if err == nil && len(out) > 0 {
 		err = fmt.Errorf("git status reports changes in a clean workspace: %.200s", out)
 	}

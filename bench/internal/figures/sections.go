@@ -2,7 +2,7 @@ package main
 
 // sections are in the order of their importance, because a run may be interrupted.
 var sections = []section{
-	bulk, bulkDelay, sharedPages, largeTrees, largerTrees, buckets, workday, starts, forks, fleet, team, events, chains, oneMount,
+	bulk, bulkDelay, sharedPages, largeTrees, largerTrees, buckets, workday, overlays, starts, forks, fleet, team, events, chains, oneMount,
 	delay, slowLinks, guest, sharing, sqliteWAL, fairness, snapshots, historyCost,
 }
 
@@ -94,13 +94,7 @@ var (
 		{"`rm -rf node_modules`", "rm -rf node_modules"},
 		{"`npm ci`", "npm ci"},
 	}
-)
-
-var workday = section{
-	name: "workday", commands: []*command{workdayRun},
-	plot:   &plot{"An agent's commands, in seconds (shorter is better)", workdayHeadlines, [2]string{"local ext4", "fork"}, workdayExt4, workdayFork},
-	readme: &table{"Command", workdayHeadlines, []column{values("Local ext4, s", workdayExt4), values("Fork, s", workdayFork)}},
-	tables: []table{{"Step", []row{
+	workdaySteps = []row{
 		{"`git status`, first", "git status, first"},
 		{"`git status`, again", "git status, again"},
 		{"`rg`, first", "rg, first"},
@@ -119,8 +113,14 @@ var workday = section{
 		{"`rm -rf node_modules`", "rm -rf node_modules"},
 		{"**all 16 steps above**", "these 16 steps together"},
 		{"`npm ci`", "npm ci"},
-		{"link 1,000 files from another mount's store", "link from another mount's store"},
-	}, []column{
+	}
+)
+
+var workday = section{
+	name: "workday", commands: []*command{workdayRun},
+	plot:   &plot{"An agent's commands, in seconds (shorter is better)", workdayHeadlines, [2]string{"local ext4", "fork"}, workdayExt4, workdayFork},
+	readme: &table{"Command", workdayHeadlines, []column{values("Local ext4, s", workdayExt4), values("Fork, s", workdayFork)}},
+	tables: []table{{"Step", append(workdaySteps, row{"link 1,000 files from another mount's store", "link from another mount's store"}), []column{
 		values("ext4, s", workdayExt4),
 		values("FUSE limit, s", workdayLimit),
 		values("Fork, s", workdayFork),

@@ -125,9 +125,15 @@ func (c Client) Unmount(ctx context.Context, url, dir string) error {
 
 // Run runs a shell command in the sandbox at url. The command must succeed.
 func (c Client) Run(ctx context.Context, url, command string) error {
+	_, err := c.Output(ctx, url, command)
+	return err
+}
+
+// Output is Run, and returns the command's standard output.
+func (c Client) Output(ctx context.Context, url, command string) (string, error) {
 	var done struct {
-		Status, Logs string
-		ExitCode     int
+		Status, Logs, Stdout string
+		ExitCode             int
 	}
 	name := strings.ToLower(rand.Text())
 	in := map[string]any{"name": name, "command": command, "waitForCompletion": true}
@@ -140,10 +146,10 @@ func (c Client) Run(ctx context.Context, url, command string) error {
 		err = c.call(ctx, http.MethodGet, url+"/process/"+name, nil, &done)
 	}
 	if err != nil {
-		return err
+		return "", err
 	}
 	if done.Status != "completed" || done.ExitCode != 0 {
-		return fmt.Errorf("%s with exit code %d: %s", done.Status, done.ExitCode, done.Logs)
+		return "", fmt.Errorf("%s with exit code %d: %s", done.Status, done.ExitCode, done.Logs)
 	}
-	return nil
+	return done.Stdout, nil
 }

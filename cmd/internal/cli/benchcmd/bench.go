@@ -30,7 +30,7 @@ type benchOptions struct {
 	runs, files, forks, linkRate            int
 	size                                    *uint64
 	duration, delay                         time.Duration
-	quick, sandboxes                        bool
+	quick, sandboxes, overlays              bool
 
 	workloadsGiven, runsGiven, filesGiven, durationGiven bool
 	treeGiven                                            bool
@@ -75,6 +75,7 @@ func Commands(in *cli.Input) []*cli.Command {
 		{Name: "sandboxes", To: cli.BoolVar(&o.sandboxes), Help: "instead of the workloads, measure sandboxes that share a drive, on the platform of \"agentdrive env\""},
 		{Name: "starts", To: cli.StringVar(&o.starts), Value: "DIR", Help: "instead of the workloads, measure short-lived sandboxes on a new cluster, with the images of this data directory"},
 		{Name: "forks", To: cli.IntVar(&o.forks), Value: "N", Help: "with --starts, measure instead what it costs that N sandboxes each read a fork of one project"},
+		{Name: "overlays", To: cli.BoolVar(&o.overlays), Help: "with --starts, measure instead the workday and commits in sandboxes with overlays"},
 		{Name: "link-rate", To: cli.IntVar(&o.linkRate), Value: "MBIT", Help: "measure cp and a mount with an API key over a link of so many Mbit/s; takes --delay, --size, --files and the workloads bulk and tree"},
 		{Name: "scratch", To: cli.StringVar(&o.scratch), Value: "DIR", Help: "where to put disk images and other temporary files (default: $TMPDIR or /tmp)"},
 		{Name: "html", To: cli.StringVar(&o.html), Value: "FILE", Help: "also write a report with charts"},
@@ -152,7 +153,7 @@ func (o *benchOptions) benchConfig() (cfg harness.Config, err error) {
 		}
 	}
 	cfg = harness.Config{
-		Scratch: o.scratch, Starts: o.starts, Forks: o.forks, LinkRate: o.linkRate, Tree: o.tree,
+		Scratch: o.scratch, Starts: o.starts, Forks: o.forks, Overlays: o.overlays, LinkRate: o.linkRate, Tree: o.tree,
 		Targets: cli.LowerWords(o.targets), Workloads: cli.LowerWords(o.workloads),
 		Runs: o.runs, Files: o.files, FileSize: *cmp.Or(o.size, &size), Duration: o.duration, Sandboxes: o.sandboxes, Delay: o.delay,
 	}
