@@ -4,7 +4,18 @@ from pathlib import Path
 import pytest
 from conftest import exists
 
-from agentdrive import AsyncDrive, AsyncSandbox, Client, CommandError, Drive, MergeConflictError, NotFoundError, Sandbox
+from agentdrive import (
+    AsyncDrive,
+    AsyncOverlay,
+    AsyncSandbox,
+    Client,
+    CommandError,
+    Drive,
+    MergeConflictError,
+    NotFoundError,
+    Overlay,
+    Sandbox,
+)
 
 
 def test_review_merge_and_undo(drive: Drive, repository: Path) -> None:
@@ -57,7 +68,7 @@ def test_clean_up_after_an_exception() -> None:
 
 
 def test_async_form(repository: Path) -> None:
-    for plain, form in ((Drive, AsyncDrive), (Sandbox, AsyncSandbox)):
+    for plain, form in ((Drive, AsyncDrive), (Sandbox, AsyncSandbox), (Overlay, AsyncOverlay)):
         assert {name for name in dir(plain) if name[0] != "_"} <= set(dir(form))
 
     async def main() -> str:

@@ -6,6 +6,7 @@ import { type Branch, type BranchOptions, BranchUpdate } from "./branch.js";
 import { Client } from "./client.js";
 import { download } from "./download.js";
 import { ConflictError, NotFoundError } from "./errors.js";
+import { Overlay, type OverlayOptions } from "./overlay.js";
 import { Resource, temporaryLabel, uniqueName } from "./resource.js";
 import type { Change, CommandResult, LogEntry, MergeResult, Transfer } from "./results.js";
 import { type RunOptions, Sandbox, type SandboxOptions } from "./sandbox.js";
@@ -78,10 +79,14 @@ export class Drive extends Resource {
 
   /** Creates a fork with a unique name. It is deleted when it is closed, or else after `ttl`. */
   fork(prefix = this.name, { ttl = "7d" } = {}): Promise<Drive> {
+    return this.#newFork(prefix, (targetName) => this.client.call("POST", `${this.url}/fork`, { body: { targetName, ttl, labels: temporaryLabel } }));
+  }
+
+  #newFork(prefix: string, create: (name: string) => Promise<unknown>): Promise<Drive> {
     const fork = new Drive(this.client, uniqueName(prefix));
     fork.mountPath = this.mountPath;
     return fork.createTemporary(this, async () => {
-      await this.client.call("POST", `${this.url}/fork`, { body: { targetName: fork.name, ttl, labels: temporaryLabel } });
+      await create(fork.name);
       await fork.keepHistory("7d");
     });
   }
@@ -122,6 +127,11 @@ export class Drive extends Resource {
   /** Starts a sandbox with the drive mounted. */
   sandbox(options: SandboxOptions = {}): Promise<Sandbox> {
     return Sandbox.start(this, options.path ?? this.mountPath, options);
+  }
+
+  /** Starts a sandbox whose changes to the drive stay on the host until a commit. */
+  overlay(options: OverlayOptions = {}): Promise<Overlay> {
+    return Overlay.over(this, options, (prefix, create) => this.#newFork(prefix, create));
   }
 
   /** Runs one command in a new sandbox of the default image. */

@@ -7,6 +7,8 @@ export { Client } from "./client.js";
 export { Drive } from "./drive.js";
 export type { DiffOptions, LogOptions, MergeOptions, UndoOptions } from "./drive.js";
 export * from "./errors.js";
+export { Overlay } from "./overlay.js";
+export type { CommitOptions, OverlayOptions } from "./overlay.js";
 export type * from "./results.js";
 export { Sandbox } from "./sandbox.js";
 export type { RunOptions, SandboxOptions } from "./sandbox.js";

@@ -35,7 +35,7 @@ export abstract class Resource implements AsyncDisposable {
     await Promise.allSettled([this.#creation]); // Promise.all fails while other creations are still under way
     const outcomes = await Promise.allSettled([...this.#owned].map((resource) => resource.close()));
     if (this.isTemporary) {
-      await this.client.call("DELETE", this.url).catch((error: unknown) => {
+      await this.remove().catch((error: unknown) => {
         if (!(error instanceof NotFoundError)) throw error;
       });
       this.isTemporary = false;
@@ -43,6 +43,10 @@ export abstract class Resource implements AsyncDisposable {
     }
     const failed = outcomes.find((outcome) => outcome.status === "rejected");
     if (failed) throw failed.reason;
+  }
+
+  protected async remove(): Promise<void> {
+    await this.client.call("DELETE", this.url);
   }
 
   /** Runs the creation of a temporary resource. Even a failed request may have created it. */

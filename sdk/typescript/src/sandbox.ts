@@ -29,6 +29,13 @@ export interface RunOptions {
   check?: boolean;
 }
 
+export interface SandboxReply {
+  metadata: { name: string; workspace: string; url: string };
+  overlay?: { commitTo?: string; discarded?: boolean };
+}
+
+type Labels = Record<string, string | undefined>;
+
 interface Process {
   status: string;
   completedAt: string;
@@ -39,18 +46,23 @@ interface Process {
 export class Sandbox extends Resource {
   #api = "";
 
-  private constructor(drive: Resource, readonly path: string) {
+  protected constructor(drive: Resource, readonly path: string) {
     super(drive.client, "sandboxes", uniqueName(drive.name));
   }
 
-  static start(drive: Resource, path: string, { image, memory }: SandboxOptions): Promise<Sandbox> {
-    const sandbox = new Sandbox(drive, posix.resolve("/", path)), client = drive.client;
+  static start(drive: Resource, path: string, options: SandboxOptions): Promise<Sandbox> {
+    const sandbox = new Sandbox(drive, posix.resolve("/", path)), body = { driveName: drive.name, mountPath: sandbox.path };
+    return sandbox.create(drive, options, {}, () => drive.client.call("POST", `${sandbox.#api}/drives/mount`, { body }));
+  }
+
+  /** Creates the sandbox. `attach` then makes sure that it has the drive. */
+  protected create(drive: Resource, { image, memory }: SandboxOptions, labels: Labels, attach: (created: SandboxReply) => unknown): Promise<this> {
     const lifecycle = { expirationPolicies: [{ type: "ttl-idle", value: "24h", action: "delete" }] };
-    const body = { metadata: { name: sandbox.name, labels: temporaryLabel }, spec: { runtime: { image, memory }, lifecycle } };
-    return sandbox.createTemporary(drive, async () => {
-      const created = await client.call<{ metadata: { name: string; workspace: string; url: string } }>("POST", `${client.url}/sandboxes`, { body });
-      sandbox.#api = client.sandboxURL(created.metadata);
-      await client.call("POST", `${sandbox.#api}/drives/mount`, { body: { driveName: drive.name, mountPath: sandbox.path } });
+    const body = { metadata: { name: this.name, labels: { ...temporaryLabel, ...labels } }, spec: { runtime: { image, memory }, lifecycle } };
+    return this.createTemporary(drive, async () => {
+      const created = await this.client.call<SandboxReply>("POST", `${this.client.url}/sandboxes`, { body });
+      this.#api = this.client.sandboxURL(created.metadata);
+      await attach(created);
     });
   }
 

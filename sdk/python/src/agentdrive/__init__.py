@@ -1,6 +1,6 @@
 """Upload, fork, run, review and merge with Agent Drive. The manual is docs/guide/python-and-typescript.md."""
 
-from ._async import AsyncDrive, AsyncSandbox
+from ._async import AsyncDrive, AsyncOverlay, AsyncSandbox
 from ._branch import Branch
 from ._client import Client
 from ._drive import Drive
@@ -14,6 +14,7 @@ from ._errors import (
     NotFoundError,
     UnreachableError,
 )
+from ._overlay import Overlay
 from ._results import Change, CommandResult, Conflict, LogEntry, MergeResult, Transfer
 from ._sandbox import Sandbox
 
@@ -21,6 +22,7 @@ __all__ = [
     "APIError",
     "AgentDriveError",
     "AsyncDrive",
+    "AsyncOverlay",
     "AsyncSandbox",
     "Branch",
     "BranchError",
@@ -35,6 +37,7 @@ __all__ = [
     "MergeConflictError",
     "MergeResult",
     "NotFoundError",
+    "Overlay",
     "Sandbox",
     "Transfer",
     "UnreachableError",

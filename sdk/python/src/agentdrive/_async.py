@@ -4,7 +4,7 @@ import asyncio
 import contextvars
 import functools
 import threading
-from collections.abc import Callable, Coroutine
+from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from typing import Concatenate, Generic, ParamSpec, Self, TypeVar
@@ -12,6 +12,7 @@ from typing import Concatenate, Generic, ParamSpec, Self, TypeVar
 from ._cancel import cancelled
 from ._client import Client
 from ._drive import Drive
+from ._overlay import AtEnd, Overlay
 from ._resource import Resource
 from ._sandbox import Sandbox
 
@@ -70,6 +71,35 @@ class AsyncSandbox(_Async[Sandbox]):
     write = _threaded(Sandbox.write)
 
 
+class AsyncOverlay(AsyncSandbox):
+    """The async form of Overlay."""
+
+    plain: Overlay
+
+    @property
+    def commit_to(self) -> str | None:
+        return self.plain.commit_to
+
+    async def commit(
+        self,
+        prefix: str = "",
+        *,
+        path: str | None = None,
+        gitignore: bool = False,
+        exclude: Sequence[str] = (),
+        git_programs: bool = True,
+    ) -> "AsyncDrive":
+        def commit() -> AsyncDrive:  # a plain Drive would be closed after a cancellation, with its earlier commits
+            return AsyncDrive(
+                self.plain.commit(prefix, path=path, gitignore=gitignore, exclude=exclude, git_programs=git_programs)
+            )
+
+        return await _in_thread(commit)
+
+    async def discard(self) -> None:
+        await _in_thread(self.plain.discard)
+
+
 class AsyncDrive(_Async[Drive]):
     """The async form of Drive."""
 
@@ -88,6 +118,21 @@ class AsyncDrive(_Async[Drive]):
         self, *, path: str | None = None, image: str | None = None, memory: int | None = None
     ) -> AsyncSandbox:
         return AsyncSandbox(await _in_thread(lambda: self.plain.sandbox(path=path, image=image, memory=memory)))
+
+    async def overlay(
+        self,
+        *,
+        path: str | None = None,
+        image: str | None = None,
+        memory: int | None = None,
+        snapshot: str | None = None,
+        size: str | None = None,
+        warm: bool = False,
+        commit_at_end: AtEnd | None = None,
+        ttl: str = "7d",
+    ) -> AsyncOverlay:
+        start = functools.partial(self.plain.overlay, path=path, image=image, memory=memory, snapshot=snapshot)
+        return AsyncOverlay(await _in_thread(lambda: start(size=size, warm=warm, commit_at_end=commit_at_end, ttl=ttl)))
 
     keep = _threaded(Drive.keep)
     delete = _threaded(Drive.delete)

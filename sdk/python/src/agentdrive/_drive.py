@@ -1,7 +1,8 @@
 """Drives and their forks."""
 
 import os
-from collections.abc import Iterator, Mapping, Sequence
+import posixpath
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
@@ -11,7 +12,8 @@ from ._branch import Branch, BranchUpdate
 from ._client import Client, Query
 from ._download import extract
 from ._errors import ConflictError, NotFoundError
-from ._json import Fields, Json
+from ._json import Fields, Json, listed
+from ._overlay import AtEnd, Overlay
 from ._resource import TEMPORARY, Resource, unique_name
 from ._results import Change, CommandResult, LogEntry, MergeResult, Transfer
 from ._sandbox import Sandbox
@@ -56,18 +58,28 @@ class Drive(Resource):
                 drive._create({})
         return drive
 
+    def _exists(self) -> bool:
+        with suppress(NotFoundError):
+            self.client.call("GET", self._url)
+            return True
+        return False
+
     def _create(self, labels: Mapping[str, str]) -> None:
         self.client.call("POST", f"{self.client.url}/drives", body={"metadata": {"name": self.name, "labels": labels}})
         self.keep_history("7d")
 
     def fork(self, prefix: str = "", *, ttl: str = "7d") -> Self:
         """Creates a fork with a unique name. It is deleted when it is closed, or else after `ttl`."""
+        body: dict[str, Json] = {"ttl": ttl, "labels": TEMPORARY}
+        return self._new_fork(
+            prefix, lambda name: self.client.call("POST", f"{self._url}/fork", body={**body, "targetName": name})
+        )
+
+    def _new_fork(self, prefix: str, create: Callable[[str], object]) -> Self:
         fork = type(self)(self.client, unique_name(prefix or self.name))
         fork.mount_path = self.mount_path
         with fork._creating(self):
-            self.client.call(
-                "POST", f"{self._url}/fork", body={"targetName": fork.name, "ttl": ttl, "labels": TEMPORARY}
-            )
+            create(fork.name)
             fork.keep_history("7d")
         return fork
 
@@ -103,7 +115,7 @@ class Drive(Resource):
         `exclude` has paths below the directory. Without `force`, a .git that the drive already has is a ConflictError.
         """
         root = Path(directory).resolve()
-        archive = Archive(root, _listed(exclude), gitignore)
+        archive = Archive(root, listed(exclude), gitignore)
         reply = self.client.call(
             "PUT", f"{self._url}/archive", query={"path": path, "force": force}, body=archive.chunks()
         )
@@ -121,7 +133,34 @@ class Drive(Resource):
 
     def sandbox(self, *, path: str | None = None, image: str | None = None, memory: int | None = None) -> Sandbox:
         """Starts a sandbox with the drive at `path`, by default `mount_path`. `memory` is in MiB."""
-        return Sandbox(self.client, self, path or self.mount_path, {"image": image, "memory": memory})
+        return Sandbox(self.client, self, path or self.mount_path, {"image": image, "memory": memory}, {})
+
+    def overlay(
+        self,
+        *,
+        path: str | None = None,
+        image: str | None = None,
+        memory: int | None = None,
+        snapshot: str | None = None,
+        size: str | None = None,
+        warm: bool = False,
+        commit_at_end: AtEnd | None = None,
+        ttl: str = "7d",
+    ) -> Overlay:
+        """Starts a sandbox whose changes to the drive, or to its `snapshot`, stay on the host until a commit.
+
+        `size` limits the changes, such as "20GiB". `ttl` is the lifetime of the forks of all commits.
+        """
+        path = posixpath.join("/", path or self.mount_path)
+        labels = {
+            "agentdrive-overlay": f"{self.name}@{snapshot}={path}" if snapshot else f"{self.name}={path}",
+            "agentdrive-overlay-warm": str(warm).lower(),
+            "agentdrive-overlay-commit": commit_at_end or "false",
+            "agentdrive-overlay-keep": ttl,
+        }
+        if size:
+            labels["agentdrive-overlay-size"] = size
+        return Overlay(self, path, {"image": image, "memory": memory}, labels, ttl)
 
     def run(
         self, command: str, *, env: Mapping[str, str] | None = None, timeout: float | None = None, check: bool = True
@@ -132,12 +171,12 @@ class Drive(Resource):
 
     def diff(self, *, path: str | None = None, gitignore: bool = False, exclude: Sequence[str] = ()) -> list[Change]:
         """Lists what a fork has changed since it was made or last merged. `exclude` has lines of a .gitignore."""
-        query: Query = {"path": path, "gitignore": gitignore, "exclude": _listed(exclude)}
+        query: Query = {"path": path, "gitignore": gitignore, "exclude": listed(exclude)}
         return [Change.parse(change) for change in self._pages("diff", "changes", query)]
 
     def patch(self, *, path: str | None = None, gitignore: bool = False, exclude: Sequence[str] = ()) -> str:
         """Returns the changes of `diff` as a patch. Bytes that are not UTF-8 are replaced."""
-        query: Query = {"path": path, "gitignore": gitignore, "exclude": _listed(exclude)}
+        query: Query = {"path": path, "gitignore": gitignore, "exclude": listed(exclude)}
         with self.client.stream("GET", f"{self._url}/diff.patch", query=query) as response:
             return response.read().decode(errors="replace")
 
@@ -159,7 +198,7 @@ class Drive(Resource):
             "prefer": prefer,
             "path": path,
             "gitignore": gitignore,
-            "exclude": _listed(exclude),
+            "exclude": listed(exclude),
             "excludeGitPrograms": not git_programs,
             "dryRun": dry_run,
         }
@@ -205,8 +244,3 @@ class Drive(Resource):
 
 def _author(by: str | Named | None) -> str | None:
     return by if by is None or isinstance(by, str) else f"merge/{by.name}"
-
-
-def _listed(values: Sequence[str]) -> list[str]:
-    """A string is a sequence too, but nobody means its letters."""
-    return [values] if isinstance(values, str) else list(values)

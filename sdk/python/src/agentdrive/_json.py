@@ -38,3 +38,8 @@ class Fields:
     def _items(self, name: str) -> list[object]:
         value = self._values.get(name)
         return value if isinstance(value, list) else []
+
+
+def listed(values: Sequence[str]) -> list[str]:
+    """A string is a sequence too, but nobody means its letters."""
+    return [values] if isinstance(values, str) else list(values)

@@ -55,11 +55,14 @@ class Resource:
         if not self._temporary:
             return
         with suppress(NotFoundError):
-            self.client.call("DELETE", self._url)
+            self._delete()
         self._temporary = False
         if self._owner and not self._owned:
             self._owner._owned.remove(self)
             self._owner = None
+
+    def _delete(self) -> None:
+        self.client.call("DELETE", self._url)
 
     @contextmanager
     def _creating(self, owner: "Resource | None") -> Iterator[None]:

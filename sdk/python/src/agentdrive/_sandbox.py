@@ -21,16 +21,21 @@ _OUTAGE_SECONDS = 120
 class Sandbox(Resource):
     """A sandbox with a drive mounted at `path`. Get one from `Drive.sandbox`."""
 
-    def __init__(self, client: Client, drive: Resource, path: str, runtime: Mapping[str, Json]) -> None:
+    def __init__(
+        self, client: Client, drive: Resource, path: str, runtime: Mapping[str, Json], labels: Mapping[str, str]
+    ) -> None:
         super().__init__(client, "sandboxes", unique_name(drive.name))
         self.path = posixpath.join("/", path)
         lifecycle: Json = {"expirationPolicies": [{"type": "ttl-idle", "value": "24h", "action": "delete"}]}
         spec: Json = {"runtime": runtime, "lifecycle": lifecycle}
         with self._creating(drive):
-            body: dict[str, Json] = {"metadata": {"name": self.name, "labels": TEMPORARY}, "spec": spec}
+            body: dict[str, Json] = {"metadata": {"name": self.name, "labels": {**TEMPORARY, **labels}}, "spec": spec}
             created = client.call("POST", f"{client.url}/sandboxes", body=body)
             self._api = client.sandbox_url(created.child("metadata"))
-            client.call("POST", f"{self._api}/drives/mount", body={"driveName": drive.name, "mountPath": self.path})
+            self._attach(drive.name, created)
+
+    def _attach(self, drive: str, created: Fields) -> None:
+        self.client.call("POST", f"{self._api}/drives/mount", body={"driveName": drive, "mountPath": self.path})
 
     def run(
         self,
