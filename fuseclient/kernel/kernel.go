@@ -107,6 +107,7 @@ type Config struct {
 	Sandbox ProcessSet
 
 	// Lower means that the mount is a lower layer of overlays. It hides the extended attributes that overlayfs would obey.
+	// A Detached mount must then be attached at Dir.
 	Lower bool
 	// NoXattrs is for a snapshot in which no file has an extended attribute. The kernel then stops asking for them,
 	// which overlayfs otherwise does once for each file in each overlay.

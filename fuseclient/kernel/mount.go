@@ -95,7 +95,7 @@ func (m *Mount) newConn(dev *fusetransport.Conn, b Backend) *fileSystem {
 	if content, ok := b.(contentBackend); ok {
 		m.conn.self.content = content.pages
 	}
-	if !m.detached {
+	if !m.detached || m.cfg.Lower {
 		m.conn.self.dir = m.cfg.Dir
 	}
 	return &fileSystem{

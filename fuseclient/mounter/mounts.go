@@ -180,8 +180,12 @@ func (d *server) clientConfig(m *mount, token string) fuseclient.Config {
 }
 
 func (d *server) kernelConfig(m *mount) kernel.Config {
+	dir := m.name
+	if m.Lower {
+		dir = m.At
+	}
 	return kernel.Config{
-		Dir: m.name, Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
+		Dir: dir, Root: m.client.Root().Ino, Source: "agentdrive:" + m.Drive, Mode: m.Mode, AllowOther: true,
 		RootUID: m.UID, RootGID: m.GID, Logger: d.cfg.Log.With("sandbox", m.Sandbox), Metrics: d.cfg.Metrics,
 		Locks: true, ACL: m.ACL, Events: m.events, Sparing: true, Spin: kernel.DefaultSpin, Holder: m.scope,
 		SharedPages: d.pages, Workspace: m.workspace, Sandbox: m.container, Lower: m.Lower, NoXattrs: m.NoXattrs,

@@ -83,6 +83,7 @@ func (x *Moved) Wire(c *wire.Coder) { wire.Uint(c, &x.Dir) }
 // PathOf reads the names that lead from the directory Top to the directory Dir. It
 // recalls no lease, so it may miss a rename in another session's log. Result:
 // *NamesResult, or errs.NotExist if Dir is not below Top.
+// Since release 0.7, Dir may be any file.
 type PathOf struct{ Top, Dir Ino }
 
 // Kind implements Op.

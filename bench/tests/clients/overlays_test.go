@@ -12,7 +12,7 @@ import (
 )
 
 // describeTree prints all that a commit must keep of the files below the current directory.
-const describeTree = `{ find . -printf '%p %y %m %U:%G %T@ %l\n'; find . ! -type d -printf '%p %n %s\n'; find . -type f -exec md5sum {} +; } | sort`
+const describeTree = `all=$(find . -printf '%p %y %m %U:%G %T@ %l\n' ! -type d -printf '%p %n %s\n' -type f -exec md5sum {} +); echo "$all" | sort`
 
 // overlayProject is a drive with the snapshot v1, and a sandbox of the same name that has mounted the drive at /app.
 type overlayProject struct {
@@ -101,7 +101,7 @@ func overlayCommits(t *testing.T, c *cluster.Cluster) {
 	p.want(try, "echo more >>link; cat src/a; stat -c %u:%g private; stat -c %i src/a .gitignore | awk '$1 < 2^53' | wc -l", "one more 1000:1001 2")
 	p.run(try, "mv src/deep moved; mkdir deps; echo x >deps/x; chmod 600 .gitignore; ln -s moved/b symlink")
 	p.want(p.name, "cat src/a; ls", "one link private src")
-	refuses(t, c, "not found", "drive", "get", try)
+	refuses(t, c, "no drive", "drive", "get", try)
 	refuses(t, c, "already exists", "sandbox", "commit", try, "--as", p.name)
 
 	do(t, c, "sandbox", "commit", try, "--gitignore")
@@ -152,7 +152,7 @@ func overlayBases(t *testing.T, c *cluster.Cluster) {
 	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	p.run(second, "echo kept >mine; touch /old")
 	permit := func(path string) {
-		b.ask("PUT", b.env["BL_API_URL"]+"/drives/"+p.name, `{"spec": {"permissions": [{"labels": {"suite": "atlas"}, "mode": "read", "path": "`+path+`"}]}}`, nil)
+		b.ask("PUT", b.env["BL_API_URL"]+"/drives/"+p.name, `{"metadata": {}, "spec": {"permissions": [{"labels": {"suite": "atlas"}, "mode": "read", "path": "`+path+`"}]}}`, nil)
 	}
 	permit("/src")
 	if r := c.Run("sandbox", "exec", second, "cat /app/link", "--timeout", "1s"); r.Code == 0 {
@@ -189,7 +189,7 @@ func overlaySnapshots(t *testing.T, c *cluster.Cluster) {
 		p.run(try, "echo bad >src/a")
 		do(t, c, "sandbox", "archive", try)
 		do(t, c, "sandbox", "unarchive", try)
-		p.want(try, "cat link", "bad")
+		p.want(try, "cat link; cat link", "bad bad") // the second use revalidates what the first has found by a file handle
 		p.commit(try)
 		do(t, c, "sandbox", "restore", try, "good")
 		refuses(t, c, "already exists", "sandbox", "commit", try)
@@ -229,10 +229,10 @@ func overlayCommitsAtEnd(t *testing.T, c *cluster.Cluster) {
 	fork = create("draft-large")
 	p.run("draft-large", "head -c 4M /dev/urandom >large")
 	refuses(t, c, "quota", "sandbox", "commit", "draft-large")
-	refuses(t, c, "not found", "drive", "get", "draft-large")
-	refuses(t, c, "still being deleted", "sandbox", "delete", "draft-large", "--timeout", "2s")
+	refuses(t, c, "no drive", "drive", "get", "draft-large")
+	refuses(t, c, "--discard-overlay", "sandbox", "delete", "draft-large")
 	p.wantDiscarded("draft-large", true, "--discard-overlay")
-	refuses(t, c, "not found", "drive", "get", fork)
+	refuses(t, c, "no drive", "drive", "get", fork)
 }
 
 // taskOverlays needs the job "script".

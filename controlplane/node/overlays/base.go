@@ -114,9 +114,6 @@ func (m *Manager) unlinkBase(ctx context.Context, id string) error {
 	if err := unmount(dir); err != nil {
 		return err
 	}
-	if err := os.Remove(dir); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
 	ctx, cancel := context.WithTimeout(ctx, releaseLimit)
 	defer cancel()
 	_ = m.Mounter.Release(ctx, nameOf(dir), 0) // so that the snapshot can be deleted at once

@@ -80,6 +80,9 @@ func mountImage(ctx context.Context, name, point string) error {
 		return err
 	}
 	defer image.Close()
+	if err := unmount(point); err != nil { // an earlier call may have been interrupted
+		return err
+	}
 	// The loop device keeps the lock. A second mount beside a lazily unmounted one would corrupt the file system.
 	ctx, cancel := context.WithTimeout(ctx, lockLimit)
 	defer cancel()

@@ -150,10 +150,14 @@ func isMounted(point string) bool {
 	return unix.Statx(unix.AT_FDCWD, point, unix.AT_STATX_DONT_SYNC, 0, &stat) == nil && stat.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
 }
 
-// unmount does nothing where nothing is mounted.
+// unmount does nothing where nothing is mounted. It removes the mount point, which also ends the copies
+// of the mount in other namespaces. Any program that has unshared its mounts meanwhile has such a copy.
 func unmount(point string) error {
 	err := unix.Unmount(point, unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
-	if err == nil || errors.Is(err, unix.EINVAL) || errors.Is(err, unix.ENOENT) {
+	if err == nil || errors.Is(err, unix.EINVAL) {
+		err = unix.Rmdir(point)
+	}
+	if err == nil || errors.Is(err, unix.ENOENT) {
 		return nil
 	}
 	return &fs.PathError{Op: "unmount", Path: point, Err: err}

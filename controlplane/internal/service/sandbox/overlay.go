@@ -2,6 +2,8 @@ package sandbox
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"io"
 	"time"
 
@@ -128,6 +130,26 @@ func (s *Service) cancelCommit(ctx context.Context, r *resource) (*resource, err
 	})
 }
 
+func errCommitRefused(r *resource) error {
+	return errs.E("", errs.Busy, "sandbox "+r.Name+" cannot end, because its overlay cannot be committed: "+r.Status.CommitRefused, nil).
+		WithHint("the commit is retried; to give up the changes, run: agentdrive sandbox delete " + r.Name + " --discard-overlay")
+}
+
+// endOrExplain is end, but does not wait for a commit that was refused.
+func (s *Service) endOrExplain(ctx context.Context, r *resource) error {
+	marked, err := s.markDeleted(ctx, r)
+	if err != nil {
+		return ignoreNotExist(err)
+	}
+	now, err := s.Resources.WaitFrom(ctx, marked, func(now *resource) bool {
+		return now.UID != r.UID || now.Status.CommitRefused != "" && !now.Status.Committed && now.Spec.Forks.Overlay.AtEnd != ""
+	})
+	if err != nil || now.UID != r.UID {
+		return ignoreNotExist(err)
+	}
+	return errCommitRefused(now)
+}
+
 // settleOverlay comes before the end of r. It makes the commit that r has asked for, or notes that changes are lost.
 func (s *Service) settleOverlay(ctx context.Context, r *resource) error {
 	o := r.Spec.Forks.Overlay
@@ -141,10 +163,14 @@ func (s *Service) settleOverlay(ctx context.Context, r *resource) error {
 	limited, cancel := context.WithTimeout(ctx, copyLimit)
 	defer cancel()
 	event := kernel.Event{Type: "commit", Message: "committed the overlay to drive " + o.Name}
-	if err := s.Overlays.CommitAtEnd(limited, r.UID, identityOf(r, r.Status.Instance), overlayInstance(r), o, nil); errs.Is(err, errs.NotExist) {
+	switch err := s.Overlays.CommitAtEnd(limited, r.UID, identityOf(r, r.Status.Instance), overlayInstance(r), o, nil); {
+	case errs.Is(err, errs.NotExist):
 		event = kernel.Event{Type: "warning", Message: "the overlay was not committed: " + api.PublicText(err)}
-	} else if err != nil {
-		return errs.E("", errs.KindOf(err), "cannot commit the overlay (to discard it: agentdrive sandbox delete "+r.Name+" --discard-overlay)", err)
+	case errs.Is(err, errs.Quota), errs.Is(err, errs.NoSpace), errs.Is(err, errs.Exist), errs.Is(err, errs.Invalid):
+		r.Status.CommitRefused = api.PublicText(err)
+		return errors.Join(errCommitRefused(r), s.Resources.Save(ctx, r))
+	case err != nil:
+		return fmt.Errorf("cannot commit the overlay: %w", err)
 	}
 	r.Note(event)
 	r.Status.Committed = true

@@ -232,6 +232,8 @@ func (s *Service) lacks(ctx context.Context, r *resource) (why string, again boo
 		return "it was no longer running, for example after a host restart", true, nil
 	case st.Phase == node.Failed:
 		return "it had stopped: " + st.Reason, true, nil
+	case r.Phase != Deployed && r.Spec.Forks.Overlay.Exists(): // it may run without its overlay
+		return "its last start had not finished", true, nil
 	}
 	return "", false, nil
 }

@@ -311,7 +311,15 @@ func (s *Service) discard(r *resource) error {
 
 // end deletes r and waits until it is gone.
 func (s *Service) end(ctx context.Context, r *resource) error {
-	marked, err := s.Resources.Update(ctx, r.Workspace, r.Name, func(now *resource) error {
+	marked, err := s.markDeleted(ctx, r)
+	if err != nil {
+		return ignoreNotExist(err)
+	}
+	return s.gone(ctx, marked)
+}
+
+func (s *Service) markDeleted(ctx context.Context, r *resource) (*resource, error) {
+	return s.Resources.Update(ctx, r.Workspace, r.Name, func(now *resource) error {
 		if now.UID != r.UID {
 			return errs.E("sandbox.delete", errs.NotExist, r.Name, nil)
 		}
@@ -321,13 +329,6 @@ func (s *Service) end(ctx context.Context, r *resource) error {
 		}
 		return nil
 	})
-	if errs.Is(err, errs.NotExist) {
-		return nil
-	}
-	if err != nil {
-		return err
-	}
-	return s.gone(ctx, marked)
 }
 
 // gone waits until the name of r does not stand for r any more.
@@ -454,7 +455,7 @@ func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 		}
 	}
 	discarded := s.discardsChanges(ctx, r)
-	err = s.end(ctx, r)
+	err = s.endOrExplain(ctx, r)
 	if err != nil && !errs.Is(err, errs.Timeout) && !errs.Is(err, errs.Canceled) {
 		return nil, err
 	}

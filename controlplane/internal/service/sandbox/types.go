@@ -80,6 +80,8 @@ type State struct {
 	// FailedRestart is when that instance could not be started again. Its files are still there.
 	FailedRestart time.Time `json:"failedRestart,omitzero"`
 	Committed     bool      `json:"committed,omitempty"` // the commit at its end is done
+	// CommitRefused says why that commit cannot succeed until somebody acts.
+	CommitRefused string `json:"commitRefused,omitempty"`
 }
 
 type resource = kernel.Resource[Stored, State]
