@@ -7,6 +7,7 @@ import (
 	"crypto/sha256"
 	"encoding/hex"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"os"
@@ -40,7 +41,7 @@ func TestMain(m *testing.M) {
 
 // fixture is an overlay on a snapshot of the drive "parent", with the forks "fork" and "stage".
 type fixture struct {
-	*testing.T
+	testing.TB
 	cfg     fuseclient.Config
 	admin   *metaclient.Client
 	job     Job
@@ -49,11 +50,11 @@ type fixture struct {
 }
 
 // newFixture has build write the base into a mount of the subtree root.
-func newFixture(t *testing.T, root string, build func(f *fixture, dir string)) *fixture {
+func newFixture(t testing.TB, root string, build func(f *fixture, dir string)) *fixture {
 	need.FUSE(t)
 	need.Admin(t)
 	need.Users(t)
-	f := &fixture{T: t, job: Job{Layer: t.TempDir(), Root: root}, overlay: t.TempDir()}
+	f := &fixture{TB: t, job: Job{Layer: t.TempDir(), Root: root}, overlay: t.TempDir()}
 	f.startCluster()
 	f.ok(f.admin.Leader(t.Context(), 0, meta.CallCreate, &meta.DriveCall{Name: "parent"}, new(meta.DriveInfo)))
 	f.inMount("parent", func(dir string) { build(f, dir) })
@@ -129,7 +130,30 @@ func (f *fixture) mountOverlay() {
 func (f *fixture) write(dir, name, text string) {
 	f.Helper()
 	f.ok(os.MkdirAll(filepath.Dir(dir+"/"+name), 0o755))
-	f.ok(os.WriteFile(dir+"/"+name, []byte(text), 0o644))
+	file, err := openFile(dir+"/"+name, os.O_WRONLY|os.O_CREATE|os.O_TRUNC)
+	f.ok(err)
+	defer file.Close()
+	_, err = file.WriteString(text)
+	f.ok(err)
+}
+
+// openFile is os.OpenFile without polling the file, which can deadlock in a mount that this process serves.
+func openFile(path string, flags int) (*os.File, error) {
+	fd, err := unix.Open(path, flags|unix.O_NOFOLLOW|unix.O_CLOEXEC, 0o644)
+	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), path), nil
+}
+
+func (f *fixture) digest(path string) string {
+	file, err := openFile(path, os.O_RDONLY)
+	f.ok(err)
+	defer file.Close()
+	hash := sha256.New()
+	size, err := io.Copy(hash, file)
+	f.ok(err)
+	return fmt.Sprintf("%d %.8x", size, hash.Sum(nil))
 }
 
 func (f *fixture) fold(ctx context.Context, o meta.MergeOptions) (Result, error) {
@@ -188,9 +212,7 @@ func (f *fixture) read(dir string) map[string]state {
 		case unix.S_IFLNK:
 			s.content, err = os.Readlink(file)
 		case unix.S_IFREG:
-			var data []byte
-			data, err = os.ReadFile(file)
-			s.content = fmt.Sprintf("%d %.8x", len(data), sha256.Sum256(data))
+			s.content = f.digest(file)
 		default:
 			s.content = fmt.Sprint(st.Rdev)
 		}

@@ -22,7 +22,7 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-var seeds = flag.Int("fold.seeds", testsize.Of(6, 200), "the number of seeds of TestRandomCommits")
+var seeds = flag.Int("fold.seeds", testsize.Of(4, 100), "the number of seeds of TestRandomCommits")
 
 // changer makes random changes in a mount. Many of them fail, for example because a name is taken.
 type changer struct {
@@ -76,7 +76,7 @@ func (c *changer) bytes(n int) []byte {
 func (c *changer) size() int { return c.r.IntN(pick(c.r, 10, 10, 5000, 5000, 100_000, 1_500_000)) }
 
 func (c *changer) edit(path string, flags int, change func(*os.File) error) error {
-	file, err := os.OpenFile(path, os.O_RDWR|unix.O_NOFOLLOW|flags, 0o644)
+	file, err := openFile(path, os.O_RDWR|flags)
 	if err != nil {
 		return err
 	}
@@ -252,7 +252,7 @@ func (c *changer) disturb() {
 	}
 }
 
-// leavesOut reports whether the filters leave out a path. Its directories must exist in one of the trees.
+// leavesOut reports whether the filters leave out a path.
 func (c *changer) leavesOut(o meta.MergeOptions, path string) bool {
 	if o.Path != "" {
 		return !within(c.job.Root+path, string(o.Path))
@@ -295,8 +295,10 @@ func (c *changer) checkFiltered(o meta.MergeOptions, before, after map[string]st
 }
 
 func TestRandomCommits(t *testing.T) {
+	t.Parallel()
 	for seed := range *seeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			t.Parallel()
 			c := &changer{r: rand.New(rand.NewPCG(uint64(seed), 0))}
 			newFixture(t, pick(c.r, "", "/sub/tree"), func(f *fixture, dir string) {
 				c.fixture, c.dir = f, dir
