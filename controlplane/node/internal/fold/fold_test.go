@@ -139,7 +139,8 @@ func TestStoresThroughMapping(t *testing.T) {
 	f.ok(err)
 	f.ok(file.Close())
 	for _, isMapped := range []bool{true, true, false} {
-		if mapping[0]++; !isMapped {
+		mapping[0]++
+		if !isMapped {
 			f.ok(unix.Munmap(mapping))
 		}
 		awaitTick()

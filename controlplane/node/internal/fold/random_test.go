@@ -265,7 +265,8 @@ func (c *changer) checkFiltered(o meta.MergeOptions, before, after map[string]st
 	unlinked := func(tree map[string]state) map[string]state {
 		taken := map[string]state{}
 		for path, s := range tree {
-			if s.firstName = ""; !c.leavesOut(o, path) {
+			s.firstName = ""
+			if !c.leavesOut(o, path) {
 				taken[path] = s
 			}
 		}
