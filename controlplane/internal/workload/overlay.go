@@ -2,6 +2,7 @@ package workload
 
 import (
 	"context"
+	"errors"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/ownfork"
@@ -33,14 +34,20 @@ func (r *Runner) startWithOverlay(ctx context.Context, s Spec) error {
 	})
 }
 
+// ErrNotCommitted is the result of a Runner.Stop that has removed an instance without the commit that it had asked for.
+var ErrNotCommitted = errors.New("the overlay was not committed, because its changes or its drive no longer exist")
+
 // CommitAtEnd makes the commit that an instance has asked for, if any. It is for Host.BeforeDelete.
 func (r *Runner) CommitAtEnd(ctx context.Context, id string) error {
 	rec, err := r.Records.Get(ctx, scope, id)
 	if err == nil && rec.Spec.Forks.Overlay.AtEnd != "" {
 		s := rec.Spec
-		err = r.Overlays.CommitAtEnd(ctx, id, s.Identity, s.NodeSpec(), s.Forks.Overlay, s.ForkLabels)
+		if err = r.Overlays.CommitAtEnd(ctx, id, s.Identity, s.NodeSpec(), s.Forks.Overlay, s.ForkLabels); err == nil {
+			s.Forks.Overlay.AtEnd = ""
+			err = r.Records.SetSpec(ctx, scope, id, s)
+		}
 	}
-	if errs.Is(err, errs.NotExist) { // it has never started, or an earlier call has committed
+	if errs.Is(err, errs.NotExist) { // Stop goes on, and returns ErrNotCommitted
 		return nil
 	}
 	return err

@@ -73,7 +73,10 @@ func (r *Runner) Stop(ctx context.Context, id string, grace time.Duration) error
 			return err
 		}
 	}
-	return r.Records.Remove(ctx, rec)
+	if err := r.Records.Remove(ctx, rec); err != nil || rec.Spec.Forks.Overlay.AtEnd == "" {
+		return err
+	}
+	return ErrNotCommitted
 }
 
 // Find returns errs.NotExist unless the instance may be running.

@@ -3,6 +3,7 @@ package job
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -198,12 +199,16 @@ func (t *supervisor) start(ctx context.Context, forks ownfork.Set) (err error) {
 	return t.run.svc.Runner.Start(ctx, spec)
 }
 
-// stop fails a successful attempt if the storage refuses its buffered writes.
+// stop fails a successful attempt if the storage refuses its buffered writes, or its overlay was lost.
 func (t *supervisor) stop(ctx context.Context) error {
 	err := t.run.svc.Runner.Stop(ctx, t.Instance, stopGrace)
-	if t.Outcome == succeeded && (errs.Is(err, errs.NoSpace) || errs.Is(err, errs.Quota)) {
+	lost := errors.Is(err, workload.ErrNotCommitted)
+	if t.Outcome == succeeded && (lost || errs.Is(err, errs.NoSpace) || errs.Is(err, errs.Quota)) {
 		t.Outcome, t.Message = failed, fmt.Sprintf("cannot store the task's files: %.600v", err)
 		t.save(ctx)
+	}
+	if lost {
+		return nil
 	}
 	return err
 }
