@@ -18,7 +18,7 @@ const (
 )
 
 // Overlay shows a snapshot of a drive in a sandbox, and keeps the sandbox's changes in a private layer above it.
-// The layer is on the sandbox's RootVolume, or else on the host's disk. It lasts until the sandbox is deleted.
+// The layer is on the sandbox's RootVolume, or else on the host's disk. It lasts until the sandbox is deleted, but see KeepsLayers.
 type Overlay struct {
 	Base      OverlayBase
 	MountPath string
@@ -65,6 +65,8 @@ type Folded struct {
 type OverlayAgent interface {
 	// CheckOverlays says why no sandbox can have an overlay here.
 	CheckOverlays() error
+	// KeepsLayers reports whether a layer on the host's disk outlasts a restart of its sandbox.
+	KeepsLayers() bool
 	// FoldOverlay pauses the sandbox meanwhile, if it runs. It needs only the ID and the volumes of s.
 	// errs.NotExist: the sandbox has no layer.
 	FoldOverlay(ctx context.Context, s Spec, f Fold) (Folded, error)

@@ -68,6 +68,8 @@ type installation struct {
 	crash      func(*testing.T)  // ends the control plane with SIGKILL
 	tasks      int               // of a job that must outlast the start of a crash; at least 20
 	exceptions map[string]string // why it cannot run a case, by the name of that
+
+	losesLayers bool // the changes of an overlay end with a restart, unless the sandbox has storage
 }
 
 type commonCase = func(*testing.T, *cluster.Cluster)
@@ -113,7 +115,7 @@ func (p installation) commonCases(t *testing.T) {
 			"drive-forks":      driveForks,
 			"own-forks":        ownForks,
 			"overlay-commits":  overlayCommits,
-			"overlay-bases":    overlayBases,
+			"overlay-bases":    p.overlayBases,
 			"overlay-saved":    overlaySnapshots,
 			"overlay-end":      overlayCommitsAtEnd,
 			"sandbox-sdks":     savedBySDKs,

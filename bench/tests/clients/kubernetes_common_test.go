@@ -32,7 +32,7 @@ var notOnKubernetes = map[string]string{
 func singleHostCases(t *testing.T, k *kube, bin string) {
 	p := installation{
 		client: func(t *testing.T) *cluster.Cluster { return k.client(t, bin) }, // so that a failure ends only its case
-		crash:  k.killLeader, tasks: 24, exceptions: notOnKubernetes,
+		crash:  k.killLeader, tasks: 24, exceptions: notOnKubernetes, losesLayers: true,
 	}
 	p.commonCases(t)
 	t.Run("examples", func(t *testing.T) {

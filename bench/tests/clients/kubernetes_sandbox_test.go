@@ -17,6 +17,8 @@ import (
 const (
 	kubeSiteIP = siteIP
 
+	fullPool = `kubectl -n ad-workloads get pods -l 'agentdrive/pool,!agentdrive/name' --field-selector status.phase=Running -o name | wc -l | grep -x 3`
+
 	startCounting = `setsid sh -c 'while sleep 0.1; do echo >>/count; done' >/dev/null 2>&1 & until test -e /count; do sleep 0.1; done`
 	awaitCounting = `n=$(wc -l </count); until [ $(wc -l </count) -gt $n ]; do sleep 0.1; done`
 )
@@ -33,6 +35,11 @@ func (k *kube) serveSite(t *testing.T) {
 
 func (k *kube) restartNodeAgents(t *testing.T) {
 	k.sh(t, `kubectl -n storage delete pod -l app.kubernetes.io/component=node; kubectl -n storage rollout status daemonset/ad-node --timeout=3m`)
+}
+
+func (k *kube) restartMounters(t *testing.T) {
+	k.sh(t, `kubectl -n storage delete pod -l app.kubernetes.io/component=mounter
+		kubectl -n storage wait daemonset/ad-mounter --for=jsonpath='{.status.numberReady}'=2 --timeout=3m`)
 }
 
 // onNode runs a script in the pod of a node's agent, which sees the node's files in /proc/1/root.
@@ -63,13 +70,12 @@ func podEgress(t *testing.T, k *kube, c *cluster.Cluster) {
 
 // warmPool uses the pool of values.yaml more often than it has pods.
 func warmPool(t *testing.T, k *kube, c *cluster.Cluster) {
-	const free = `kubectl -n ad-workloads get pods -l 'agentdrive/pool,!agentdrive/name' --field-selector status.phase=Running -o name | wc -l | grep -x 3`
 	do(t, c, "drive", "create", "warm")
 	do(t, c, "volume", "create", "warm", "--size", "32M")
 	var pods []string
 	var create, both []time.Duration
 	for i := range 5 {
-		k.until(t, free)
+		k.until(t, fullPool)
 		name := fmt.Sprint("warm", i)
 		took := cases(t, c, append(withScript(javascript(t), "pool.mjs"), name))
 		create, both = append(create, took["create"]), append(both, took["create"]+took["mount"])

@@ -57,6 +57,7 @@ func TestKubernetes(t *testing.T) {
 	t.Run("common", func(t *testing.T) { singleHostCases(t, k, bin) })
 	t.Run("egress", func(t *testing.T) { podEgress(t, k, c) })
 	t.Run("pool", func(t *testing.T) { warmPool(t, k, c) })
+	t.Run("overlays", func(t *testing.T) { podOverlays(t, k, c) })
 	t.Run("restarts", func(t *testing.T) { restarts(t, k, c) })
 	t.Run("takeover", func(t *testing.T) { takeover(t, k, c) })
 	t.Run("logs", func(t *testing.T) { logsSurvive(t, k, c) })
@@ -280,9 +281,7 @@ func sandboxPods(t *testing.T, k *kube, c *cluster.Cluster) {
 	wantOutput(t, c, "near", "echo $SECRET >/mnt/d/f; sync /mnt/d/f; cat /mnt/d/f", "not-in-the-pod")
 
 	const recovered = `"$1" sandbox exec near 'cat /mnt/d/f' | grep not-in-the-pod`
-	k.sh(t,
-		`kubectl -n storage delete pod -l app.kubernetes.io/component=mounter; `+
-			`kubectl -n storage wait daemonset/ad-mounter --for=jsonpath='{.status.numberReady}'=2 --timeout=3m`)
+	k.restartMounters(t)
 	k.until(t, recovered, c.Bin())
 	k.sh(t, `kubectl -n ad-workloads delete pod -l agentdrive/name=near`)
 	k.until(t, recovered, c.Bin())

@@ -95,6 +95,21 @@ func (p overlayProject) awaitRestart(sandbox string) {
 	p.c.Eventually("the restart of "+sandbox, func() bool { return p.c.Run("sandbox", "exec", sandbox, "test ! -e /old -a -e /app/src").Code == 0 })
 }
 
+// permit lets the project's sandboxes only read a path of its drive.
+func (p overlayProject) permit(path string) {
+	b := bl{t: p.T, env: read[map[string]string](p, p.c, "env")}
+	b.ask("PUT", b.env["BL_API_URL"]+"/drives/"+p.name,
+		`{"metadata": {}, "spec": {"permissions": [{"labels": {"suite": "`+p.name+`"}, "mode": "read", "path": "`+path+`"}]}}`, nil)
+}
+
+// hasLostChanges reports whether an event of a sandbox says so.
+func (p overlayProject) hasLostChanges(sandbox string) bool {
+	b := bl{t: p.T, env: read[map[string]string](p, p.c, "env")}
+	var found struct{ Events json.RawMessage }
+	b.ask("GET", b.env["BL_API_URL"]+"/sandboxes/"+sandbox, "", &found)
+	return strings.Contains(string(found.Events), "changes of its overlay were lost")
+}
+
 func overlayCommits(t *testing.T, c *cluster.Cluster) {
 	p := newOverlayProject(t, c, "ledger")
 	try := p.start("try", "@v1")
@@ -135,7 +150,7 @@ func overlayCommits(t *testing.T, c *cluster.Cluster) {
 	refuses(t, c, "has no overlay", "sandbox", "commit", p.name)
 }
 
-func overlayBases(t *testing.T, c *cluster.Cluster) {
+func (in installation) overlayBases(t *testing.T, c *cluster.Cluster) {
 	p := newOverlayProject(t, c, "atlas")
 	first, second := p.start("first", ""), p.start("second", "", "--overlay-warm", "--overlay-size", "32M")
 	p.wantBases(1)
@@ -149,12 +164,8 @@ func overlayBases(t *testing.T, c *cluster.Cluster) {
 	p.wantDiscarded(third, false)
 	p.wantBases(1)
 
-	b := bl{t: t, env: read[map[string]string](t, c, "env")}
 	p.run(second, "echo kept >mine; touch /old")
-	permit := func(path string) {
-		b.ask("PUT", b.env["BL_API_URL"]+"/drives/"+p.name, `{"metadata": {}, "spec": {"permissions": [{"labels": {"suite": "atlas"}, "mode": "read", "path": "`+path+`"}]}}`, nil)
-	}
-	permit("/src")
+	p.permit("/src")
 	if r := c.Run("sandbox", "exec", second, "cat /app/link", "--timeout", "1s"); r.Code == 0 {
 		t.Error("the overlay outlasts its permission: ", r)
 	}
@@ -171,9 +182,16 @@ func overlayBases(t *testing.T, c *cluster.Cluster) {
 	} {
 		refuses(t, c, message, p.create("atlas-doomed", args...)...)
 	}
-	permit("/")
+	p.permit("/")
 	p.awaitRestart(second)
-	p.want(second, "cat mine", "kept")
+	if in.losesLayers {
+		p.want(second, "ls", "link private src")
+	} else {
+		p.want(second, "cat mine", "kept")
+	}
+	if said := p.hasLostChanges(second); said != in.losesLayers {
+		t.Errorf("an event says that the changes were lost: %v", said)
+	}
 	do(t, c, "sandbox", "delete", second, "atlas-reader")
 	p.wantBases(0)
 }

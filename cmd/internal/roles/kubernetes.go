@@ -19,8 +19,10 @@ import (
 	"agentdrive/controlplane/node/kube"
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/oci"
+	"agentdrive/controlplane/node/overlays"
 	"agentdrive/controlplane/node/podhost"
 	"agentdrive/controlplane/platform"
+	"agentdrive/fuseclient"
 	"agentdrive/internal/rpc"
 	"agentdrive/volumes"
 )
@@ -39,6 +41,8 @@ var (
 	_ node.Locator = podAgent{}
 	_ node.Waker   = podAgent{}
 )
+
+var _ node.OverlayAgent = podAgent{}
 
 // podAgentWithRules also takes network rules, which are refused otherwise.
 type podAgentWithRules struct {
@@ -123,6 +127,15 @@ func (r Runner) NodeAgent(ctx context.Context, c NodeAgent) (err error) {
 		Mounter: MounterWithKey(c.Data, c.Cluster.Servers, c.KeyFile), Log: c.Log, Authority: proxy.Authority, Roots: proxy.Roots,
 		Disks: &disks.Manager{Dir: filepath.Join(attached.Dir, "workloads"), Host: attached, Log: c.Log},
 	}
+	a.Overlays = &overlays.Manager{Mounter: a.Mounter}
+	if a.Overlays.Dir, err = overlayDir(c.Data); err != nil {
+		return err
+	}
+	a.Overlays.Link, err = fuseclient.NewLink(fuseclient.LinkConfig{Servers: c.Cluster.Servers, Network: rpc.TCP{}, Key: c.Cluster.Key, Cache: 16 << 20, Log: c.Log})
+	if err != nil {
+		return err
+	}
+	defer a.Overlays.Link.Close()
 	attached.Daemon.Launcher, a.Mounter.Daemon.Launcher = c.Launcher, c.Launcher
 	if a.Machines, err = openMachines(ctx, c, settings, catalog, a.Mounter); err != nil {
 		return err

@@ -39,6 +39,9 @@ func (a *Agent) CheckOverlays() error {
 	return a.overlays.CheckOverlays()
 }
 
+// KeepsLayers implements node.OverlayAgent.
+func (a *Agent) KeepsLayers() bool { return a.overlays != nil && a.overlays.KeepsLayers() }
+
 // FoldOverlay implements node.OverlayAgent.
 func (a *Agent) FoldOverlay(ctx context.Context, s node.Spec, f node.Fold) (_ node.Folded, err error) {
 	if err := a.CheckOverlays(); err != nil {
@@ -130,6 +133,9 @@ func (l *LocalOverlays) locked(ctx context.Context, id string, do func() error) 
 	defer unlock()
 	return do()
 }
+
+// KeepsLayers implements Overlays.
+func (*LocalOverlays) KeepsLayers() bool { return true }
 
 // Prepare implements Overlays.
 func (l *LocalOverlays) Prepare(ctx context.Context, s node.Spec) error {

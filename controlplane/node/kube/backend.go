@@ -20,6 +20,7 @@ import (
 	"agentdrive/controlplane/node/podinit"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/keylock"
 	"agentdrive/internal/retry"
 	"agentdrive/internal/trust"
 	"agentdrive/volumes"
@@ -58,10 +59,12 @@ type Backend struct {
 	hibernations *hibernations
 	starting     sync.Map // IDs whose Start is in flight
 	mounted      sync.Map // ID -> the *pod in which drives were last mounted
+	// moving, by ID, keeps a workload's volumes and overlay where they are during a fold. It is taken first.
+	moving keylock.Locks[string]
 	// These are by pod UID.
 	frozen       sync.Map // pods that may be frozen
 	freezerLocks sync.Map // -> *sync.Mutex; see lockFreezer
-	saving       sync.Map // true during a Save; false after it, until the pod is thawed
+	saving       sync.Map // true during a Save or a fold; false after it, until the pod is thawed
 	rules        sync.Map // -> *podRules
 	flushed      sync.Map // evicted machines whose last flush has begun
 
@@ -124,6 +127,7 @@ func connect(ctx context.Context, c Config, config *rest.Config) (_ *Backend, er
 	})
 	b.Agent = agent.New(podRuntime{b}, b.Drives, b.catalog)
 	b.UseVolumes(remoteVolumes{b})
+	b.UseOverlays(remoteOverlays{b})
 	if c.VM != nil {
 		b.UseHibernation(c.VM.delay)
 	}

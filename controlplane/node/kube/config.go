@@ -3,7 +3,7 @@
 //
 //	control plane -> API server   create, watch and delete pods
 //	              -> pod          boot (package podinit), then the sandbox API
-//	              -> node agent   drives, volumes, network rules, standby, saved files and virtual machines (package podhost)
+//	              -> node agent   drives, overlays, volumes, network rules, standby, saved files and virtual machines (package podhost)
 //
 // Only the leader uses it. A workload is one pod that is never restarted, and is
 // gone only when Kubernetes says so; nothing is force-deleted.

@@ -53,6 +53,7 @@ type pod struct {
 	waiting       string // why it does not run yet
 	stuck         bool   // waiting is a failure
 	gvisor, vm    bool
+	overlay       bool
 	deleted       bool
 	graceEnds     time.Time // an evicted pod counts as running until then
 }
@@ -66,7 +67,7 @@ func summarize(p *corev1.Pod) *pod {
 	s := &pod{
 		id: p.Labels[idLabel], key: p.Labels[idLabel], pool: p.Labels[poolLabel], uid: string(p.UID), image: p.Spec.Containers[0].Image,
 		node: p.Spec.NodeName, hostIP: p.Status.HostIP, ip: p.Status.PodIP, gvisor: p.Labels[gvisorLabel] == "true",
-		version: p.ResourceVersion, deleted: p.DeletionTimestamp != nil, vm: p.Labels[vmLabel] == "true",
+		version: p.ResourceVersion, deleted: p.DeletionTimestamp != nil, vm: p.Labels[vmLabel] == "true", overlay: p.Labels[overlayLabel] == "true",
 	}
 	for _, c := range p.Status.Conditions {
 		if c.Type == corev1.PodScheduled && c.Status == corev1.ConditionFalse {

@@ -130,5 +130,9 @@ func kindOf(s node.Spec) string {
 
 // labelsOf returns the labels that are for operators and their policies.
 func labelsOf(s node.Spec) map[string]string {
-	return map[string]string{"agentdrive/workspace": s.Workspace, "agentdrive/kind": kindOf(s), "agentdrive/name": s.Name}
+	labels := map[string]string{"agentdrive/workspace": s.Workspace, "agentdrive/kind": kindOf(s), "agentdrive/name": s.Name}
+	if s.Overlay != nil {
+		labels[overlayLabel] = "true"
+	}
+	return labels
 }

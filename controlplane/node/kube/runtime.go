@@ -186,6 +186,11 @@ func (r podRuntime) prepare(ctx context.Context, p *pod, s node.Spec) (weaker []
 			return nil, err
 		}
 	}
+	unlock, err := r.moving.Lock(ctx, s.ID)
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
 	if err := r.placeVolumes(ctx, p, s); err != nil {
 		return nil, err
 	}
@@ -197,7 +202,10 @@ func (r podRuntime) prepare(ctx context.Context, p *pod, s node.Spec) (weaker []
 	if err != nil {
 		return nil, err
 	}
-	return append(weaker, unsaved...), r.attachVolumes(ctx, p, s)
+	if err := r.attachVolumes(ctx, p, s); err != nil {
+		return nil, err
+	}
+	return append(weaker, unsaved...), r.mountOverlay(ctx, p, s)
 }
 
 // boot confirms the term after the pod exists, so the next leader will find the pod.
@@ -319,9 +327,10 @@ func (r podRuntime) removePod(ctx context.Context, id string) error {
 		return err
 	}
 	r.endMachine(ctx, p)
-	if p, err = r.pods.await(ctx, p, func(*pod) bool { return false }); err != nil {
+	if p, err := r.pods.await(ctx, p, func(*pod) bool { return false }); err != nil {
 		return errs.E("", errs.Timeout, fmt.Sprintf("pod %s%s is still terminating on node %s", podPrefix, p.key, p.node), err)
 	}
+	r.endOverlay(ctx, p)
 	return r.pools.release(ctx, id)
 }
 

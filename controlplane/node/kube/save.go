@@ -19,9 +19,9 @@ var _ node.Saver = podRuntime{}
 
 func isRootVolume(m node.VolumeMount) bool { return m.MountPath == "/" }
 
-func needsOwnRoot(s node.Spec) bool {
-	return s.From != nil || slices.ContainsFunc(s.Volumes, isRootVolume)
-}
+func hasRootVolume(s node.Spec) bool { return slices.ContainsFunc(s.Volumes, isRootVolume) }
+
+func needsOwnRoot(s node.Spec) bool { return s.From != nil || hasRootVolume(s) }
 
 func (b *Backend) getsOwnRoot(s node.Spec) bool {
 	return b.hasOwnRoots() && (kindOf(s) == sandboxKind || needsOwnRoot(s))
@@ -33,7 +33,7 @@ func (b *Backend) replaceRoot(ctx context.Context, p *pod, s node.Spec) (weaker 
 		return nil, nil
 	}
 	r := b.about(p)
-	r.Volumes, r.Root.Restore = volumesOf(s), s.From != nil && !slices.ContainsFunc(s.Volumes, isRootVolume)
+	r.Volumes, r.Root.Restore = volumesOf(s), s.From != nil && !hasRootVolume(s)
 	if p.pool != "" {
 		r.Root.Hostname = strings.ToLower(s.Name)
 	}

@@ -103,18 +103,28 @@ const (
 
 func (v remoteVolumes) Suspend(ctx context.Context, id string) error {
 	if v.hibernations.has(id) {
-		return v.detach(ctx, id, keepAll)
+		return v.end(ctx, id, keepAll)
 	}
-	return v.detach(ctx, id, keepRoot)
+	return v.end(ctx, id, keepRoot)
 }
 
 func (v remoteVolumes) Reset(ctx context.Context, id string) error {
-	return v.detach(ctx, id, keepRoot)
+	return v.end(ctx, id, keepRoot)
 }
 func (v remoteVolumes) Release(ctx context.Context, id string) error {
-	return v.detach(ctx, id, keepNone)
+	return v.end(ctx, id, keepNone)
 }
 
+func (v remoteVolumes) end(ctx context.Context, id string, keep keeping) error {
+	unlock, err := v.moving.Lock(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return v.detach(ctx, id, keep)
+}
+
+// detach needs the workload's lock in Backend.moving.
 func (v remoteVolumes) detach(ctx context.Context, id string, keep keeping) error {
 	record, err := v.placements.Get(ctx, scope, id)
 	if errs.Is(err, errs.NotExist) {
@@ -153,7 +163,7 @@ func (v remoteVolumes) detach(ctx context.Context, id string, keep keeping) erro
 	if len(kept) == 0 {
 		return v.placements.Remove(ctx, record)
 	}
-	return v.placements.SetSpec(ctx, scope, id, placement{Volumes: podhost.Volumes{Workspace: p.Workspace, Mounts: kept}})
+	return v.placements.SetSpec(ctx, scope, id, placement{HostIP: p.HostIP, Volumes: podhost.Volumes{Workspace: p.Workspace, Mounts: kept}})
 }
 
 // reserve keeps others from the persistent volumes that a workload is about to release.

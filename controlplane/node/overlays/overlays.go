@@ -45,6 +45,15 @@ func (m *Manager) path(id string, names ...string) string {
 	return filepath.Join(m.Dir, "sandboxes", id, filepath.Join(names...))
 }
 
+// IDs returns the sandboxes that have not been released, as far as Dir can be read.
+func (m *Manager) IDs() (ids []string) {
+	entries, _ := os.ReadDir(m.path(""))
+	for _, e := range entries {
+		ids = append(ids, e.Name())
+	}
+	return ids
+}
+
 // Prepare mounts the base and the layer of a sandbox on the host. volume is the mount point of its node.RootVolume, or "".
 func (m *Manager) Prepare(ctx context.Context, id string, o node.Overlay, volume string) error {
 	if err := os.MkdirAll(m.path(id), 0o700); err != nil {

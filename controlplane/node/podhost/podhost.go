@@ -1,5 +1,5 @@
 // Package podhost is the agent of a Kubernetes node. As the control plane's leader asks, it mounts
-// drives and volumes into the running pods of workloads, filters their traffic, freezes them, saves their files
+// drives, overlays and volumes into the running pods of workloads, filters their traffic, freezes them, saves their files
 // and runs their virtual machines.
 //
 // This package is not a supported API.
@@ -14,6 +14,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"regexp"
@@ -28,10 +29,12 @@ import (
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/node/disks"
 	"agentdrive/controlplane/node/egress"
+	"agentdrive/controlplane/node/overlays"
 	"agentdrive/fuseclient/mounter"
 	"agentdrive/fuseclient/nsmount"
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/keylock"
 )
 
 // Operations. Each takes a Request; the first four are those of mounter.Client.
@@ -65,6 +68,7 @@ type Request struct {
 	Root      Root            `json:",omitzero"`
 	Egress    Egress          `json:",omitzero"`
 	Machine   Machine         `json:",omitzero"`
+	Overlay   Overlay         `json:",omitzero"`
 }
 
 // Volumes are those of one workload.
@@ -79,7 +83,7 @@ type Volumes struct {
 type Status struct {
 	Host    string            // as in volumes.Holder
 	Daemon  int               // PID of the mount daemon; if it changes, all mounts have died
-	Failure map[string]string // by pod UID: why one of its volumes or its machine has failed
+	Failure map[string]string // by pod UID: why one of its volumes, its overlay or its machine has failed
 	Started int64             `json:",omitempty"` // identifies the agent's process; if it changes, all network rules must be sent again
 	// Hibernated are the pods whose machines have saved their memory and ended.
 	Hibernated []string `json:",omitempty"`
@@ -87,9 +91,10 @@ type Status struct {
 
 // Agent answers requests.
 type Agent struct {
-	Mounter *mounter.Client
-	Disks   *disks.Manager // its workload IDs are pod UIDs
-	Log     *slog.Logger
+	Mounter  *mounter.Client
+	Disks    *disks.Manager    // its workload IDs are pod UIDs
+	Overlays *overlays.Manager // likewise
+	Log      *slog.Logger
 	// Authority and Roots are as in egress.Proxy. Without them network rules are refused.
 	Authority *egress.Authority
 	Roots     *x509.CertPool
@@ -98,6 +103,7 @@ type Agent struct {
 	started   int64
 	proxies   proxies
 	detaching singleflight.Group
+	layers    keylock.Locks[string] // by pod; see withLayer
 	mu        sync.Mutex
 	term      uint64
 }
@@ -120,11 +126,11 @@ func (a *Agent) Serve(ctx context.Context, l net.Listener) error {
 	}
 }
 
-// sweep releases the volumes of pods that ended while the control plane could not
+// sweep releases the volumes and overlays of pods that ended while the control plane could not
 // reach this node.
 func (a *Agent) sweep(ctx context.Context) {
 	pods, err := a.podsWithVolumes()
-	for _, pod := range pods {
+	for _, pod := range append(pods, a.Overlays.IDs()...) {
 		if running, findErr := podRuns(pod); findErr != nil || running {
 			err = errors.Join(err, findErr)
 		} else {
@@ -132,7 +138,7 @@ func (a *Agent) sweep(ctx context.Context) {
 		}
 	}
 	if err != nil && ctx.Err() == nil {
-		a.Log.Warn("cannot release the volumes of pods that have ended; will retry", "err", err)
+		a.Log.Warn("cannot release the volumes or overlays of pods that have ended; will retry", "err", err)
 	}
 }
 
@@ -150,7 +156,9 @@ func (a *Agent) podsWithVolumes() (pods []string, err error) {
 }
 
 func (a *Agent) detach(ctx context.Context, pod string) error {
-	_, err, _ := a.detaching.Do(pod, func() (any, error) { return nil, a.Disks.Release(ctx, pod) })
+	_, err, _ := a.detaching.Do(pod, func() (any, error) {
+		return nil, errors.Join(a.endOverlay(ctx, pod), a.Disks.Release(ctx, pod))
+	})
 	return err
 }
 
@@ -179,6 +187,12 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 		return a.status(ctx)
 	case OpDetach:
 		return nil, a.detach(ctx, r.Pod)
+	case OpEndOverlay:
+		return nil, a.endOverlay(ctx, r.Pod)
+	case OpOverlayChanged:
+		return a.Overlays.Changed(r.Pod, r.Overlay.Since), nil
+	case OpSaveOverlay:
+		return nil, a.saveOverlay(ctx, r)
 	}
 	d := r.Drive
 	find := firstProcess
@@ -200,6 +214,8 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 		return nil, a.Mounter.Release(ctx, d.Sandbox, d.PID)
 	case op == OpShield:
 		return nil, shield(d.PID, r.OpenPorts)
+	case op == OpFoldOverlay:
+		return a.foldOverlay(ctx, container{r, d.PID})
 	case op == OpThaw && (d.PID == 0 || r.GVisor):
 		return nil, nil
 	case d.PID == 0:
@@ -219,6 +235,8 @@ func (a *Agent) answer(ctx context.Context, op string, args json.RawMessage) (_ 
 		return a.started, a.setEgress(r, d.PID, a.Authority)
 	case op == OpRoot:
 		return nil, a.replaceRoot(ctx, r, d.PID)
+	case op == OpOverlay:
+		return nil, a.mountOverlay(ctx, container{r, d.PID})
 	}
 	return container{r, d.PID}.answer(ctx, op)
 }
@@ -233,6 +251,7 @@ func (a *Agent) status(ctx context.Context) (st Status, err error) {
 	}
 	pods, err := a.podsWithVolumes()
 	st.Failure, st.Started = map[string]string{}, a.started
+	maps.Copy(st.Failure, a.Overlays.Failures(ctx, a.Overlays.IDs()...))
 	for _, pod := range pods {
 		if failure := a.Disks.Check(ctx, pod); failure != "" {
 			st.Failure[pod] = failure

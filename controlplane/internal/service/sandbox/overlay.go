@@ -64,6 +64,14 @@ func checkKeepsOverlay(r *resource) error {
 	return nil
 }
 
+// describeRecreation begins the event for the restart of a sandbox that has an overlay and no storage.
+func (s *Service) describeRecreation() string {
+	if host, ok := s.Agent.(node.OverlayAgent); ok && host.KeepsLayers() {
+		return "recreated without its files, except those of its overlay: "
+	}
+	return "recreated without its files, and the uncommitted changes of its overlay were lost: "
+}
+
 // startInstance starts the instance of r that spec describes. restore is as in node.Overlay.
 func (s *Service) startInstance(
 	ctx context.Context, r *resource, spec node.Spec, restore func(context.Context, func(io.Reader) error) error,

@@ -195,7 +195,7 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 		if again && r.Spec.StorageMiB != 0 {
 			what = "restarted with its files: "
 		} else if r.Spec.Forks.Overlay.Exists() {
-			what = "recreated without its files, except those of its overlay: "
+			what = s.describeRecreation()
 		}
 		r.Note(kernel.Event{Type: "recreation", Status: Deploying, Message: what + why})
 		if err := s.Resources.Save(ctx, r); err != nil {
