@@ -209,7 +209,7 @@ func overlaySnapshots(t *testing.T, c *cluster.Cluster) {
 		do(t, c, "sandbox", "unarchive", try)
 		p.want(try, "cat link; cat link", "bad bad") // the second use revalidates what the first has found by a file handle
 		p.commit(try)
-		do(t, c, "sandbox", "restore", try, "good")
+		do(t, c, "sandbox", "restore", try+"@good")
 		refuses(t, c, "already exists", "sandbox", "commit", try)
 		p.commit(try, "--as", try+"-restored")
 		do(t, c, "sandbox", "delete", try)
@@ -274,7 +274,24 @@ func taskOverlays(t *testing.T, c *cluster.Cluster) {
 	if len(forks) != 2 || !strings.HasPrefix(forks[1], "A /own") {
 		t.Error(forks)
 	}
+
+	do(t, c, "drive", "set", p.name, "--max-bytes", "1MiB")
+	tooLarge := strings.Replace(string(request), "mkdir /app/own", "head -c 4M /dev/urandom | dd of=/app/large", 1)
+	if r := c.Run("run", "job", "script", "--data", tooLarge); r.Code == 0 || !strings.Contains(r.Stdout+r.Stderr, "the overlay was not committed") {
+		t.Error(r)
+	}
 	p.wantBases(0)
+}
+
+// baseDaemon returns the process that serves the bases of overlays.
+func baseDaemon(t *testing.T, c *cluster.Cluster) int {
+	for _, m := range read[cluster.Status](t, c, "status").Mounts {
+		if m.Dir == "overlays" {
+			return m.Pid
+		}
+	}
+	t.Fatal("status shows no base")
+	return 0
 }
 
 // overlayRecovery signals the daemons of a single host, and restarts that host.
@@ -290,22 +307,13 @@ func overlayRecovery(t *testing.T, c *cluster.Cluster) {
 		must(t, syscall.Kill(pid, syscall.SIGKILL))
 		c.Gone(pid)
 	}
-	mountDaemon := func() int {
-		for _, m := range read[cluster.Status](t, c, "status").Mounts {
-			if m.Dir == "overlays" {
-				return m.Pid
-			}
-		}
-		t.Fatal("status shows no base")
-		return 0
-	}
 	each("echo 1 >>link; touch /old")
 	kill(read[cluster.Status](t, c, "status").ControlPlane.Pid)
 	each("echo 2 >>link; test -e /old")
-	kill(mountDaemon())
+	kill(baseDaemon(t, c))
 	each("cat src/deep/b >>link; test -e /old")
 
-	c.KillWithHolder(mountDaemon())
+	c.KillWithHolder(baseDaemon(t, c))
 	p.awaitRestart(sandboxes[0])
 	p.run(sandboxes[0], "touch /old")
 	do(t, c, "down")

@@ -3,6 +3,7 @@ package workload
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/ownfork"
@@ -38,6 +39,7 @@ func (r *Runner) startWithOverlay(ctx context.Context, s Spec) error {
 var ErrNotCommitted = errors.New("the overlay was not committed, because its changes or its drive no longer exist")
 
 // CommitAtEnd makes the commit that an instance has asked for, if any. It is for Host.BeforeDelete.
+// Nobody can tell a task to give up its changes, so a commit that exceeds a quota fails once, and is not tried again.
 func (r *Runner) CommitAtEnd(ctx context.Context, id string) error {
 	rec, err := r.Records.Get(ctx, scope, id)
 	if err == nil && rec.Spec.Forks.Overlay.AtEnd != "" {
@@ -49,6 +51,10 @@ func (r *Runner) CommitAtEnd(ctx context.Context, id string) error {
 	}
 	if errs.Is(err, errs.NotExist) { // Stop goes on, and returns ErrNotCommitted
 		return nil
+	}
+	if errs.Is(err, errs.Quota) {
+		rec.Spec.Forks.Overlay.AtEnd = ""
+		return errors.Join(fmt.Errorf("the overlay was not committed: %w", err), r.Records.SetSpec(ctx, scope, id, rec.Spec))
 	}
 	return err
 }

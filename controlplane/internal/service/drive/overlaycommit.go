@@ -89,7 +89,7 @@ func (o *Overlays) commit(
 	}
 	isFirst := c.rec.Spec.Target.ID == 0
 	if out, err = c.advance(ctx, fork, s, node.Fold{Base: base, Last: authorize == nil}); err != nil && isFirst {
-		err = cmp.Or(err, c.discard(ctx, fork))
+		_ = c.discard(ctx, fork) // otherwise the next commit continues with that fork
 	}
 	out.Fork, out.Created = fork.Name, isFirst
 	return out, err
@@ -172,9 +172,14 @@ func (c *commit) advance(ctx context.Context, fork *resource, s node.Spec, fold 
 }
 
 // discard takes back a first commit that has failed, so that nobody takes its empty fork for the result.
+// A fork with changes stays: the commit may have succeeded after all, or somebody else has written to the fork.
 func (c *commit) discard(ctx context.Context, fork *resource) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit)
 	defer cancel()
+	states, err := c.drives.Meta.ForkStates(ctx, []meta.DriveInfo{c.drives.info(fork)})
+	if err != nil || states[fork.Status.Drive] != meta.ForkUnchanged {
+		return err
+	}
 	if err := errors.Join(c.deleteStage(ctx, c.rec.Spec.Target), c.drives.removeExactly(ctx, fork)); err != nil {
 		return err
 	}

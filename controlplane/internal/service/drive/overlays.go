@@ -18,8 +18,8 @@ import (
 	"agentdrive/metaserver/meta"
 )
 
-// Overlays keeps the bases of overlays, and commits their changes; see DESIGN.md. An owner is the unique ID of
-// a sandbox, a job's task, or a sandbox's snapshot. Each method can be repeated.
+// Overlays keeps the bases of overlays, and commits their changes; see controlplane/node/overlays/DESIGN.md.
+// An owner is the unique ID of a sandbox, a job's task, or a sandbox's snapshot. Each method can be repeated.
 type Overlays struct {
 	drives  *Service
 	records *kernel.Collection[overlay, struct{}] // by owner
