@@ -90,6 +90,9 @@ func TestHarborGuide(t *testing.T) {
 		t.Error(r)
 	}
 	wantNoAttemptsLeft(t, c)
+	if snapshots := do(t, c, "drive", "snapshots", "project"); strings.Contains(snapshots, "overlay-") {
+		t.Errorf("left behind:\n%s", snapshots)
+	}
 }
 
 func TestThousandCycles(t *testing.T) {
