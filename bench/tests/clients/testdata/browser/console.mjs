@@ -599,6 +599,11 @@ const compute = [
     await click("Delete");
     await submit();
     await see("No sandboxes yet");
+    await cli("sandbox", "create", "attempt", "--memory", "256", "--drive-overlay", "work=/app");
+    await page.reload();
+    await click("attempt");
+    await see("work at /app", "dd");
+    await cli("sandbox", "delete", "attempt");
   }],
   ["agent", async () => {
     await cli("volume", "create", "counter", "--size", "64MiB");

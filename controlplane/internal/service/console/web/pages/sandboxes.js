@@ -151,6 +151,7 @@ const Overview = ({ sandbox: s, sandbox: { spec } }) => html`
   <${Details} of=${s} facts=${{
     Image: code(spec.runtime?.image), Memory: mebibytes(spec.runtime?.memory), Region: spec.region, URL: code(s.metadata.url),
     "Root volume": spec.runtime?.storageMb > 0 && mebibytes(spec.runtime.storageMb), ...storageFacts(spec),
+    Overlay: s.overlay && html`${driveLink(s.overlay.from)} at ${code(s.overlay.mountPath)}`,
     "Allowed domains": chips(spec.network?.allowedDomains), "Forbidden domains": chips(spec.network?.forbiddenDomains),
     "Last used": html`<${Time} value=${s.lastUsedAt} />`, Expires: s.expiresIn >= 0 && `in ${duration(s.expiresIn * 1000)}`,
   }} />
@@ -164,9 +165,11 @@ const columns = [
   column.labels, column.created,
 ];
 
+const deletionText = "Its processes end, and its files outside drives and volumes are lost. So are the uncommitted changes of an overlay, unless it commits at its end.";
+
 export const Sandboxes = ({ name, tab, item }) => name
   ? html`
-    <${Detail} kind="sandbox" kinds="sandboxes" name=${name} tab=${tab} deletion=${{ text: "Its processes end, and its files outside drives and volumes are lost." }}
+    <${Detail} kind="sandbox" kinds="sandboxes" name=${name} tab=${tab} deletion=${{ text: deletionText }}
       tabs=${(sandbox) => ({
         Overview: () => html`<${Overview} sandbox=${sandbox} />`,
         Terminal: () => html`<${Terminal} sandbox=${name} />`,
