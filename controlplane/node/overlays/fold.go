@@ -45,6 +45,9 @@ func (m *Manager) Fold(ctx context.Context, id, volume string, f node.Fold) (out
 	if job.Layer, err = os.Readlink(m.path(id, layerLink)); err != nil {
 		return out, err
 	}
+	if err := commitJournal(job.Layer); err != nil {
+		return out, err
+	}
 	if job.Base, err = m.openSession(ctx, f.Base, f.Base.Token, meta.ReadOnly); err != nil {
 		return out, err
 	}
@@ -56,6 +59,20 @@ func (m *Manager) Fold(ctx context.Context, id, volume string, f node.Fold) (out
 	result, err := fold.Run(ctx, job)
 	out.At, out.Skipped, out.OpenForWriting = time.Unix(now.Unix()).UTC(), result.Skipped, result.OpenForWriting
 	return out, errors.Join(err, m.checkDisk(id))
+}
+
+// commitJournal makes all names and attributes on the ext4 of a directory durable, so that no power cut puts
+// a layer behind its staging fork. Unlike syncfs, it does not wait for the contents of a new node_modules.
+func commitJournal(name string) error {
+	dir, err := os.Open(name)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	if err := dir.Chmod(0o700); err != nil { // joins the running transaction
+		return err
+	}
+	return dir.Sync()
 }
 
 func (m *Manager) openSession(ctx context.Context, b node.OverlayBase, token string, mode meta.MountMode) (*fuseclient.Client, error) {

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"agentdrive/controlplane/node"
+	"agentdrive/controlplane/node/internal/fold"
 	"agentdrive/controlplane/node/internal/layer"
 	"agentdrive/internal/errs"
 )
@@ -35,7 +36,9 @@ func (m *Manager) createLayer(ctx context.Context, id string, o node.Overlay) er
 	if err != nil {
 		return err
 	}
-	if _, err := os.Stat(dir); !errors.Is(err, fs.ErrNotExist) {
+	if _, err := os.Stat(dir); err == nil {
+		return fold.Forget(dir) // a crash may have lost contents, but kept their times
+	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	next := dir + ".new"

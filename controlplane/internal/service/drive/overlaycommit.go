@@ -155,7 +155,7 @@ func (c *commit) advance(ctx context.Context, fork *resource, s node.Spec, fold 
 	} else if err != nil {
 		return out, err
 	}
-	out = ownfork.Committed{Added: reply.Added, Modified: reply.Modified, Removed: reply.Removed, LeftOut: reply.LeftOut + uint64(folded.Skipped), Warning: reply.Warning}
+	out = ownfork.Committed{Added: reply.Added, Modified: reply.Modified, Removed: reply.Removed, LeftOut: max(reply.LeftOut, uint64(folded.Skipped)), Warning: reply.Warning}
 	isFirst := target.ID == 0
 	target.ID, target.Layer, target.CompleteAt = fork.Status.Drive, folded.Layer, folded.At
 	if out.LeftOut > 0 || c.Path != "" || folded.OpenForWriting {

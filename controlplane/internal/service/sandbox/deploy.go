@@ -93,7 +93,7 @@ func (s *Service) updateFromSource(ctx context.Context, req *api.Request, in *Sa
 	if next.Deleted != nil || next.Phase == Terminated {
 		return nil, missing(name)
 	}
-	if err := cmp.Or(checkReplaceable(next), checkKeepsOverlay(next)); err != nil {
+	if err := checkRecreatable(next); err != nil {
 		return nil, err
 	}
 	if err := next.Spec.apply(&in.Spec, s.Regions); err != nil {

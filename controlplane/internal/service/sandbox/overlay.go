@@ -55,13 +55,13 @@ func (s *Service) checkOverlay(ctx context.Context, r *resource) error {
 	return s.Overlays.Check(ctx, identityOf(r, 1), o)
 }
 
-// checkKeepsOverlay refuses a change that needs a new instance, which would lose the changes of the overlay.
-func checkKeepsOverlay(r *resource) error {
+// checkRecreatable is checkReplaceable for an update, whose new instance would also lose the changes of an overlay.
+func checkRecreatable(r *resource) error {
 	if o := r.Spec.Forks.Overlay; o.Exists() && r.Status.Instance > 0 {
 		return errs.E("", errs.Busy, "this would recreate sandbox "+r.Name+" without the changes of its overlay at "+o.MountPath, nil).
 			WithHint("commit them, and create another sandbox with an overlay of that fork")
 	}
-	return nil
+	return checkReplaceable(r)
 }
 
 // describeRecreation begins the event for the restart of a sandbox that has an overlay and no storage.

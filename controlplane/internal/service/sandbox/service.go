@@ -2,7 +2,6 @@
 package sandbox
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -410,7 +409,7 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		if err := supersedeDeployment(r); err != nil {
 			return err
 		}
-		before, irreplaceable := r.Spec, cmp.Or(checkReplaceable(r), checkKeepsOverlay(r))
+		before, irreplaceable := r.Spec, checkRecreatable(r)
 		if err := r.Spec.apply(&in.Spec, s.Regions); err != nil {
 			return err
 		}

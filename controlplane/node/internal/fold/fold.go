@@ -22,6 +22,8 @@ package fold
 
 import (
 	"context"
+	"os"
+	"path/filepath"
 
 	"agentdrive/fuseclient"
 )
@@ -50,3 +52,8 @@ type Result struct {
 // Run makes the stage equal to what the overlay shows, and returns when that is durable.
 // After a failure the stage is in between, and Run can be repeated.
 func Run(ctx context.Context, j Job) (Result, error) { return run(ctx, j) }
+
+const stampsName = "stamps"
+
+// Forget makes the next fold of a layer compare all its files with the stage.
+func Forget(layer string) error { return os.RemoveAll(filepath.Join(layer, stampsName)) }

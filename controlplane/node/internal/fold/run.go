@@ -25,7 +25,7 @@ func run(ctx context.Context, j Job) (Result, error) {
 		return Result{}, err
 	}
 	defer layer.Close()
-	stampsPath := filepath.Join(j.Layer, "stamps")
+	stampsPath := filepath.Join(j.Layer, stampsName)
 	known := loadStamps(stampsPath, j.Stage.DriveID())
 	upper, err := scan(ctx, layer, j.Base.RootIno(), known, newFilter(j, base))
 	if err != nil {
