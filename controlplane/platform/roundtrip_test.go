@@ -11,6 +11,8 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"testing"
 
 	"agentdrive/internal/testing/testsize"
@@ -245,6 +247,34 @@ func TestApplyingPrintedFileAwaitsNoUpload(t *testing.T) {
 		}
 		if !awaitsUpload(bl, "") || !awaitsUpload("Blaxel/Go 0.25.0", zeros) {
 			t.Errorf("%s: a deployment got no upload URL", url)
+		}
+	}
+}
+
+// A second build of the same name cancels the first, so only the creation that succeeds may begin a build.
+func TestConcurrentCreationsBeginOneBuild(t *testing.T) {
+	s := newFullSite(t)
+	for _, url := range []string{"/sandboxes", "/agents", "/jobs"} {
+		for round := range 10 {
+			var requests sync.WaitGroup
+			var created, builds atomic.Int32
+			for range 8 {
+				requests.Go(func() {
+					w := s.try("POST", url+"?upload=true", fmt.Sprintf(`{"metadata": {"name": "a%d"}, "spec": {}}`, round))
+					if w.Code == http.StatusOK {
+						created.Add(1)
+					} else if w.Code != http.StatusConflict {
+						t.Errorf("%s: %d %s", url, w.Code, w.Body)
+					}
+					if w.Header().Get("X-Blaxel-Upload-Url") != "" {
+						builds.Add(1)
+					}
+				})
+			}
+			requests.Wait()
+			if created.Load() != 1 || builds.Load() != 1 {
+				t.Fatalf("%s: %d creations have begun %d builds", url, created.Load(), builds.Load())
+			}
 		}
 	}
 }

@@ -3,6 +3,7 @@ package tree
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"agentdrive/internal/errs"
@@ -79,4 +80,28 @@ func TestLocate(t *testing.T) {
 	if places, err := w.space.Locate(w.tx, sub, []meta.Ino{sub}); err != nil || !slices.Equal(places, []Place{Inside}) {
 		t.Errorf("a subtree is at %v of itself, %v", places, err)
 	}
+}
+
+func TestPathOfFile(t *testing.T) {
+	w := newWorld(t)
+	outside, top := w.make(meta.RootIno, "outside", dir).Ino, w.make(meta.RootIno, "top", dir).Ino
+	sub, f := w.make(top, "sub", dir).Ino, w.make(outside, "f", file).Ino
+	want := func(top meta.Ino, want string) {
+		t.Helper()
+		res, err := w.space.Read(w.tx, &meta.PathOf{Top: top, Dir: f})
+		got := ""
+		if err == nil {
+			got = strings.Join(res.(*meta.NamesResult).Names, "/")
+		}
+		if got != want || want == "" && !errs.Is(err, errs.NotExist) {
+			t.Errorf("got %q, %v; want %q", got, err, want)
+		}
+	}
+	want(meta.RootIno, "outside/f")
+	want(top, "")
+	w.do(&meta.Link{Ino: f, Parent: sub, Name: "link"})
+	want(top, "sub/link")
+	want(outside, "f")
+	w.do(&meta.Unlink{Parent: outside, Name: "f"})
+	want(meta.RootIno, "top/sub/link")
 }

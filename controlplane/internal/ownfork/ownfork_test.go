@@ -56,3 +56,31 @@ func TestImageDefaults(t *testing.T) {
 		}
 	}
 }
+
+func TestOverlay(t *testing.T) {
+	labels := map[string]string{node.OverlayLabel: " a@v1/sub=/app/ ", node.OverlaySizeLabel: "2gib", node.OverlayCommitLabel: "True\r\n"}
+	s, err := Parse("s", labels, []node.Env{{Name: "AGENTDRIVE_OVERLAY_KEEP", Value: "2d"}, {Name: "AGENTDRIVE_OVERLAY_WARM", Value: "1"}})
+	want := Overlay{ForkMount: ForkMount{s.Overlay.Name, "a@v1", "/sub", "/app"}, SizeMiB: 2048, Warm: true, AtEnd: CommitAll, Keep: 48 * time.Hour}
+	if err != nil || s.Overlay != want || !strings.HasPrefix(want.Name, "a-s-") {
+		t.Fatalf("%+v, %v", s, err)
+	}
+	labels[node.OverlayCommitLabel], want.AtEnd = "false", ""
+	if got, err := s.Updated(labels, nil); err != nil || got.Overlay != want {
+		t.Errorf("%+v, %v", got, err)
+	}
+	for label, value := range map[string]string{node.OverlayLabel: "b=/app", node.OverlaySizeLabel: "1GiB"} {
+		if _, err := s.Updated(map[string]string{label: value}, nil); !errs.Is(err, errs.Invalid) {
+			t.Errorf("a change of %s: %v", label, err)
+		}
+	}
+	for _, bad := range [][2]string{
+		{node.OverlayLabel, ""}, {node.OverlayLabel, "a"}, {node.OverlayLabel, "a=/a,b=/b"}, {node.OverlayLabel, "a=/etc"}, {node.OverlaySizeLabel, "100"},
+		{node.OverlayWarmLabel, "hot"}, {node.OverlayCommitLabel, "my-fork"}, {node.OverlayKeepLabel, "soon"}, {forkLabel, "b=/work"},
+	} {
+		labels := map[string]string{node.OverlayLabel: "a=/work/app", node.OverlayWarmLabel: "true"}
+		labels[bad[0]] = bad[1]
+		if _, err := Parse("s", labels, nil); !errs.Is(err, errs.Invalid) {
+			t.Errorf("%q: %v", bad, err)
+		}
+	}
+}

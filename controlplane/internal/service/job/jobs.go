@@ -187,7 +187,12 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	if err := object.CheckName(kind, r.Name); err != nil {
 		return nil, err
 	}
-	_, err := s.jobs.Get(ctx, r.Workspace, r.Name)
+	unlock, err := s.creating.Lock(ctx, [2]string{r.Workspace, r.Name})
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	_, err = s.jobs.Get(ctx, r.Workspace, r.Name)
 	if !errs.Is(err, errs.NotExist) {
 		return nil, cmp.Or[error](err, errs.E("", errs.Exist, "job "+r.Name+" already exists", nil))
 	}

@@ -14,6 +14,7 @@ import (
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/region"
+	"agentdrive/internal/keylock"
 	"agentdrive/internal/manifest"
 	"agentdrive/metaserver/meta"
 )
@@ -62,6 +63,8 @@ type Service struct {
 	slots      chan struct{}
 	workers    sync.WaitGroup
 	admission  sync.Mutex // orders new executions and the deletion of their job
+	// creating orders the creations of jobs by workspace and name. The build of a second would cancel that of the first.
+	creating keylock.Locks[[2]string]
 
 	mu   sync.Mutex
 	runs map[string]*run          // by execution UID

@@ -61,6 +61,11 @@ func (s *Service) beginBuild(ctx context.Context, req *api.Request, r *resource)
 
 // createFromSource stores r, which starts once its image is built.
 func (s *Service) createFromSource(ctx context.Context, req *api.Request, r *resource) error {
+	unlock, err := s.creating.Lock(ctx, [2]string{r.Workspace, r.Name})
+	if err != nil {
+		return err
+	}
+	defer unlock()
 	old, err := s.current(ctx, r.Workspace, r.Name)
 	switch {
 	case errs.Is(err, errs.NotExist):

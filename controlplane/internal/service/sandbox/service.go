@@ -21,6 +21,7 @@ import (
 	"agentdrive/controlplane/object"
 	"agentdrive/controlplane/region"
 	"agentdrive/internal/errs"
+	"agentdrive/internal/keylock"
 )
 
 // Config of a Service.
@@ -66,6 +67,8 @@ type Service struct {
 	uses  uses
 	look  workload.StateCache
 	live  *live
+	// creating orders the creations from source by workspace and name. The build of a second would cancel that of the first.
+	creating keylock.Locks[[2]string]
 
 	snapshots *Snapshots // set by NewSnapshots
 }

@@ -72,7 +72,12 @@ func (s *Service) create(ctx context.Context, req *api.Request) (any, error) {
 	if err := object.CheckName(s.Kind, r.Name); err != nil {
 		return nil, err
 	}
-	_, err := s.resources.Get(ctx, r.Workspace, r.Name)
+	unlock, err := s.creating.Lock(ctx, [2]string{r.Workspace, r.Name})
+	if err != nil {
+		return nil, err
+	}
+	defer unlock()
+	_, err = s.resources.Get(ctx, r.Workspace, r.Name)
 	if err == nil {
 		return nil, errs.E("", errs.Exist, s.Kind+" "+r.Name+" already exists", nil)
 	} else if !errs.Is(err, errs.NotExist) {

@@ -18,6 +18,7 @@ import (
 	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/node"
 	"agentdrive/controlplane/region"
+	"agentdrive/internal/keylock"
 )
 
 // Config configures a Service.
@@ -56,6 +57,8 @@ type Service struct {
 	queue       *queue
 	aliases     aliasCache
 	supervisors sync.WaitGroup
+	// creating orders the creations by workspace and name. The build of a second would cancel that of the first.
+	creating keylock.Locks[[2]string]
 
 	mu    sync.RWMutex
 	pools map[poolKey]*pool
