@@ -108,6 +108,7 @@ const (
 	GateGitPrograms       = ClusterV7 // merges name and leave out git's hooks
 	GateFastForward       = ClusterV7 // MergeOptions.FastForward
 	GateAppendDropsCaps   = ClusterV7 // an append-only mount may remove file capabilities
+	GatePartialMergeStubs = ClusterV7 // a fork leaves a stub after a merge without a mark
 	GateOverlays          = ClusterV7 // records of sandboxes and tasks with an overlay
 	GateSettings          = ClusterV7 // one command for all Settings
 )

@@ -134,3 +134,37 @@ func TestCloneOutlivesTheForksThatWroteIt(t *testing.T) {
 	h.deleteDrive(target)
 	h.deleteAll()
 }
+
+// A merge that writes no mark must still leave the fork's blocks readable.
+func TestMergedBlocksOutliveTheirFork(t *testing.T) {
+	for name, options := range map[string]meta.MergeOptions{
+		"all": {}, "path": {Path: "/lent"}, "exclude": {Exclude: []string{"other"}}, "fast-forward": {FastForward: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			h := newScenario(t, 0, map[string]int{})
+			h.do(&RaiseVersion{Version: meta.ClusterV7})
+			parent := h.drives[0]
+			fork, _ := h.forkWithFile(2, parent.id)
+			h.do(&BeginMerge{Drive: parent.id, ID: 1, From: meta.Version{Drive: fork.id}})
+			m, _, err := MergeInto(h.view(), parent.id)
+			h.must(err)
+			o := wholeFiles("")
+			o.MergeOptions = options
+			_, err = m.StageIf(h.view(), o, h.now(), nil, func(page *StagePatch) error { h.do(page); return nil })
+			h.must(err)
+			for o := h.internal(&AdvanceMerge{parent.id, 1}); o.Err != nil; o = h.internal(&AdvanceMerge{parent.id, 1}) {
+				wantKind(t, o, errs.Again)
+			}
+			parent.files, _ = h.read(h.space(parent))
+			h.deleteDrive(fork)
+			h.collectAll()
+			extents, err := Read(h.view(), parent.id, &meta.ReadMap{Ino: h.ino(parent, "/lent"), Len: 100})
+			h.must(err)
+			writers, err := ForeignBlocks(h.view(), parent.id, []*meta.MapResult{extents.(*meta.MapResult)})
+			if got := slices.Collect(maps.Values(writers)); err != nil || !slices.Equal(got, []meta.DriveID{fork.id}) {
+				t.Errorf("the blocks are of the drives %v, %v", got, err)
+			}
+			h.deleteAll()
+		})
+	}
+}

@@ -76,7 +76,12 @@ func (x *Merge) keepSource(tx kv.Tx, version meta.ClusterVersion) error {
 	}
 	if mark, err := markOf(d.Space()); err != nil {
 		return err
-	} else if version >= meta.GateMergeOptions && mark != x.Source { // the merge was limited to a path, and wrote no mark
+	} else if version >= meta.GateMergeOptions && mark != x.Source { // a merge of one path, a fast-forward or an undo writes no mark
+		if version >= meta.GatePartialMergeStubs && source.Base.Layer == own.ID { // no pin in Merged will keep a stub for the fork's blocks
+			if err := layers.Lend(tx, source.ID); err != nil {
+				return err
+			}
+		}
 		return layers.Release(tx, x.Source)
 	}
 	needed := map[layers.Point]bool{}
