@@ -19,6 +19,7 @@ var apiCalls = []struct {
 	{command(`drive (log)`), "GET /v0/drives/NAME/$1"},
 	{command(`drive (fork)`), "POST /v0/drives/NAME/$1"},
 	{command(`drive delete`), "DELETE /v0/drives/NAME"},
+	{command(`drive (snapshots) [\w-]+`), "GET /v0/drives/NAME/$1"},
 	{command(`volume list`), "GET /v0/volumes"},
 	{command(`volume template list`), "GET /v0/volume_templates"},
 	{command(`volume snapshots [\w-]+`), "GET /v0/volumes/NAME/snapshots"},

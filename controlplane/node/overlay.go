@@ -79,5 +79,5 @@ type OverlayAgent interface {
 // NoOverlays returns the refusal of a host that has no overlays.
 func NoOverlays(why string) error {
 	return errs.E("", errs.Unsupported, "this host has no overlays, because "+why, nil).
-		WithHint("use a fork instead: --drive-fork, or the label agentdrive-fork")
+		WithHint("use a fork instead, for example with the label agentdrive-fork")
 }

@@ -114,7 +114,7 @@ func overlayCommits(t *testing.T, c *cluster.Cluster) {
 	p := newOverlayProject(t, c, "ledger")
 	try := p.start("try", "@v1")
 	p.want(try, "echo more >>link; cat src/a; stat -c %u:%g private; stat -c %i src/a .gitignore | awk '$1 < 2^53' | wc -l", "one more 1000:1001 2")
-	p.run(try, "mv src/deep moved; mkdir deps; echo x >deps/x; chmod 600 .gitignore; ln -s moved/b symlink")
+	p.run(try, "mv src/deep moved; mkdir deps; echo x >deps/x; chmod 600 .gitignore; ln -s moved/b symlink; seq 100000 >large")
 	p.want(p.name, "cat src/a; ls", "one link private src")
 	refuses(t, c, "no drive", "drive", "get", try)
 	refuses(t, c, "already exists", "sandbox", "commit", try, "--as", p.name)
@@ -128,6 +128,7 @@ func overlayCommits(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "drive", "merge", try)
 	p.want(p.name, "cat link moved/b", "one more two parent")
 	p.run(try, "rm -r deps; echo later >new")
+	refuses(t, c, "typo", "sandbox", "commit", try, "--as", try+"-2", "--path", "/typo")
 	p.commit(try)
 
 	p.inDrive(try, "echo theirs >foreign")
@@ -138,6 +139,7 @@ func overlayCommits(t *testing.T, c *cluster.Cluster) {
 	}
 	p.commit(try, "--as", try+"-2")
 	p.wantDiscarded(try, false)
+	do(t, c, "drive", "delete", try)
 
 	subtree := p.start("subtree", "@v1/src")
 	p.want(subtree, "echo three >c; ls", "a c deep")
@@ -147,6 +149,11 @@ func overlayCommits(t *testing.T, c *cluster.Cluster) {
 	}
 	p.run(subtree, "rm c")
 	p.wantDiscarded(subtree, true)
+	for _, drive := range []string{p.name, try + "-2"} { // their blocks were written by staging forks that are gone
+		if got := p.inDrive(drive, "seq 100000 | cmp - large && echo same"); got != "same\n" {
+			t.Error(got)
+		}
+	}
 	refuses(t, c, "has no overlay", "sandbox", "commit", p.name)
 }
 
@@ -184,6 +191,7 @@ func (in installation) overlayBases(t *testing.T, c *cluster.Cluster) {
 	} {
 		refuses(t, c, message, p.create("atlas-doomed", args...)...)
 	}
+	c.Eventually("the failure of "+second, func() bool { return strings.Contains(do(t, c, "sandbox", "list"), "FAILED") })
 	p.permit("/")
 	p.awaitRestart(second)
 	if in.losesLayers {
@@ -253,6 +261,18 @@ func overlayCommitsAtEnd(t *testing.T, c *cluster.Cluster) {
 	refuses(t, c, "--discard-overlay", "sandbox", "delete", "draft-large")
 	p.wantDiscarded("draft-large", true, "--discard-overlay")
 	refuses(t, c, "no drive", "drive", "get", fork)
+
+	fork = create("draft-ignored")
+	p.run("draft-ignored", "head -c 4M /dev/urandom >deps; echo new >new")
+	p.wantDiscarded("draft-ignored", false)
+	if diff := do(t, c, "drive", "diff", fork); diff != "A /new\n" {
+		t.Error(diff)
+	}
+
+	orphan := p.start("orphan", "@v1", "--label", "agentdrive-overlay-commit=all")
+	p.run(orphan, "echo new >new")
+	do(t, c, "drive", "delete", p.name+"@v1", "--force")
+	p.wantDiscarded(orphan, true)
 }
 
 // taskOverlays needs the job "script".

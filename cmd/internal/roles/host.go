@@ -44,7 +44,7 @@ type host struct {
 	node.Agent
 	node.SavingAgent
 	node.OverlayAgent
-	link    *fuseclient.Link // for commits; nil unless sandboxes run on this host
+	layers  *overlays.Manager // nil unless sandboxes run on this host
 	off     string
 	local   *agent.Agent     // Agent, unless sandboxes are off
 	network *network.Network // nil: there is none
@@ -179,7 +179,7 @@ func (h *host) openMounts(c ControlPlane, granter node.Granter, event func(s nod
 	if c.Key != nil { // a host that only ends its sandboxes has no key
 		m.Link, err = fuseclient.NewLink(fuseclient.LinkConfig{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Cache: 16 << 20, Log: h.log})
 	}
-	h.link = m.Link
+	h.layers = m
 	return &agent.LocalOverlays{OverlayRuntime: h.runtime, Manager: m}, err
 }
 
@@ -317,11 +317,14 @@ func (h *host) close() error {
 	}
 	running, err := h.runtime.List(context.Background())
 	running = slices.DeleteFunc(running, func(s node.State) bool { return h.runtime.Hibernation(s.ID) != nil })
-	if err == nil && len(running) == 0 && h.network != nil {
-		err = h.network.Close()
+	if err == nil && len(running) == 0 {
+		err = h.layers.SuspendAll(context.Background())
+		if h.network != nil {
+			err = errors.Join(err, h.network.Close())
+		}
 	}
-	if h.link != nil {
-		err = errors.Join(err, h.link.Close())
+	if h.layers.Link != nil {
+		err = errors.Join(err, h.layers.Link.Close())
 	}
 	return errors.Join(err, h.runtime.Close())
 }
@@ -393,8 +396,10 @@ func copyProgram(from, to string) error {
 
 // EndSandboxes ends the sandboxes that a control plane left behind.
 func (r Runner) EndSandboxes(ctx context.Context, d cluster.Dir) (err error) {
-	if left, err := filepath.Glob(filepath.Join(d.Sandboxes(), "sandboxes", "*")); err != nil || len(left) == 0 {
-		return err
+	sandboxes, _ := os.ReadDir(filepath.Join(d.Sandboxes(), "sandboxes")) // a host may never have had any
+	bases, _ := os.ReadDir(filepath.Join(string(d), "overlays", "bases"))
+	if len(sandboxes)+len(bases) == 0 {
+		return nil
 	}
 	config, err := cluster.Load(d)
 	if err != nil && !errs.Is(err, errs.NotExist) { // a control plane's own directory has no cluster

@@ -2,6 +2,7 @@ package ownfork
 
 import (
 	"cmp"
+	"errors"
 	"strconv"
 	"strings"
 	"time"
@@ -86,7 +87,10 @@ func (o *Overlay) set(label, text string) (err error) {
 		if strings.Count(text, "=") > 1 && strings.Contains(text, ",") {
 			return errs.Invalidf("a workload can have one overlay; use %s for further drives", forkLabel)
 		}
-		if o.ForkMount, err = parseMount(text); err == nil && node.HidesSystemFiles(o.MountPath) {
+		o.ForkMount, err = parseMount(text)
+		if errors.Is(err, errMountForm) || strings.HasSuffix(text, ":ro") || strings.HasSuffix(text, ":rw") {
+			err = errs.Invalidf("write DRIVE[@SNAPSHOT][/PATH]=/DIR, such as project=/app")
+		} else if err == nil && node.HidesSystemFiles(o.MountPath) {
 			err = errs.Invalidf("%s would hide system files; choose another directory, such as /app", o.MountPath)
 		}
 	case node.OverlaySizeLabel:

@@ -171,12 +171,14 @@ func parseMounts(labels map[string]string, env []node.Env) (mounts []ForkMount, 
 	return mounts, nil
 }
 
+var errMountForm = errors.New("write DRIVE[@SNAPSHOT][/PATH]=/DIR, such as project=/work, with commas between several")
+
 func parseMount(entry string) (ForkMount, error) {
 	source, dir, _ := strings.Cut(entry, "=")
 	from, subtree, _ := strings.Cut(source, "/")
 	m := ForkMount{From: from, DrivePath: path.Clean("/" + subtree), MountPath: path.Clean(dir)}
 	if !path.IsAbs(dir) || m.MountPath == "/" || strings.Contains(dir, "=") {
-		return m, errors.New("write DRIVE[@SNAPSHOT][/PATH]=/DIR, such as project=/work, with commas between several")
+		return m, errMountForm
 	}
 	drive, snapshot, atSnapshot := meta.SplitSnapshot(from)
 	if err := meta.CheckDriveName(drive); err != nil || !atSnapshot {

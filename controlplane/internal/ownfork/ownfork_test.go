@@ -74,7 +74,8 @@ func TestOverlay(t *testing.T) {
 		}
 	}
 	for _, bad := range [][2]string{
-		{node.OverlayLabel, ""}, {node.OverlayLabel, "a"}, {node.OverlayLabel, "a=/a,b=/b"}, {node.OverlayLabel, "a=/etc"}, {node.OverlaySizeLabel, "100"},
+		{node.OverlayLabel, ""}, {node.OverlayLabel, "a"}, {node.OverlayLabel, "a=/a,b=/b"}, {node.OverlayLabel, "a=/etc"}, {node.OverlayLabel, "a=/app:ro"},
+		{node.OverlaySizeLabel, "100"},
 		{node.OverlayWarmLabel, "hot"}, {node.OverlayCommitLabel, "my-fork"}, {node.OverlayKeepLabel, "soon"}, {forkLabel, "b=/work"},
 	} {
 		labels := map[string]string{node.OverlayLabel: "a=/work/app", node.OverlayWarmLabel: "true"}

@@ -18,6 +18,7 @@ type Overlays interface {
 	Commit(ctx context.Context, req *api.Request, owner string, who Identity, s node.Spec, in ownfork.Commit) (ownfork.Committed, error)
 	CommitAtEnd(ctx context.Context, owner string, who Identity, s node.Spec, o ownfork.Overlay, labels map[string]string) error
 	Uncommitted(ctx context.Context, workspace, owner, instance string) bool
+	HasFork(ctx context.Context, workspace, name string) bool
 	Share(ctx context.Context, workspace, from, to string) error
 	Release(ctx context.Context, workspace, owner string) error
 }
@@ -39,7 +40,7 @@ func (r *Runner) startWithOverlay(ctx context.Context, s Spec) error {
 var ErrNotCommitted = errors.New("the overlay was not committed, because its changes or its drive no longer exist")
 
 // CommitAtEnd makes the commit that an instance has asked for, if any. It is for Host.BeforeDelete.
-// Nobody can tell a task to give up its changes, so a commit that exceeds a quota fails once, and is not tried again.
+// Nobody can tell a task to give up its changes, so a commit that exceeds a quota or a permission fails once, and is not tried again.
 func (r *Runner) CommitAtEnd(ctx context.Context, id string) error {
 	rec, err := r.Records.Get(ctx, scope, id)
 	if err == nil && rec.Spec.Forks.Overlay.AtEnd != "" {
@@ -52,7 +53,7 @@ func (r *Runner) CommitAtEnd(ctx context.Context, id string) error {
 	if errs.Is(err, errs.NotExist) { // Stop goes on, and returns ErrNotCommitted
 		return nil
 	}
-	if errs.Is(err, errs.Quota) {
+	if errs.Is(err, errs.Quota) || errs.Is(err, errs.Access) {
 		rec.Spec.Forks.Overlay.AtEnd = ""
 		return errors.Join(fmt.Errorf("the overlay was not committed: %w", err), r.Records.SetSpec(ctx, scope, id, rec.Spec))
 	}

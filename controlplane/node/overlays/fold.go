@@ -35,7 +35,7 @@ func (m *Manager) Fold(ctx context.Context, id, volume string, f node.Fold) (out
 		return out, err
 	}
 	if f.Layer != "" && f.Layer != out.Layer {
-		return out, errs.E("", errs.NotExist, "the overlay has lost its changes since the last commit", nil).WithHint("commit to a new fork, with --as")
+		return out, errs.E("", errs.NotExist, "the overlay has lost its changes since the last commit", nil).WithHint("commit to a new fork (--as)")
 	}
 	var now unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_REALTIME_COARSE, &now); err != nil {

@@ -203,6 +203,14 @@ func (m *Manager) Suspend(ctx context.Context, id string) error {
 	return errors.Join(unmount(m.path(id, mappedBase)), unmount(m.path(id, mappedLayer)), m.closeLayer(id), m.releaseBase(ctx, id))
 }
 
+// SuspendAll is for a host on which no sandbox runs. It also finds the mounts of interrupted starts.
+func (m *Manager) SuspendAll(ctx context.Context) (err error) {
+	for _, id := range m.IDs() {
+		err = errors.Join(err, m.Suspend(ctx, id))
+	}
+	return err
+}
+
 // Release is Suspend that also deletes a layer on the host's disk.
 func (m *Manager) Release(ctx context.Context, id string) error {
 	m.abandonDisk(id)

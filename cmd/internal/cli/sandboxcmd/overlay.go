@@ -133,10 +133,11 @@ func (o *commitOptions) run(ctx context.Context, a *cli.App, in *cli.Input) erro
 }
 
 // tellOverlayEnd says what has become of the overlay of a sandbox that was deleted.
-func tellOverlayEnd(a *cli.App, deleted workload.Resource) {
+func tellOverlayEnd(ctx context.Context, a *cli.App, c *plane.Client, deleted workload.Resource) {
 	switch o, name := deleted.Overlay, deleted.Metadata.Name; {
 	case o == nil:
-	case o.Discarded: // also with --json
+	// The reply to the deletion may have come before the commit.
+	case o.Discarded, o.CommitTo != "" && errs.Is(c.Call(ctx, http.MethodGet, "/drives/"+o.CommitTo, nil, nil), errs.NotExist): // also with --json
 		fmt.Fprintf(a.Stderr, "warning: discarded the uncommitted changes of sandbox %s in %s\n", name, o.MountPath)
 	case o.CommitTo != "":
 		a.Note("sandbox %s has committed its changes in %s to drive %s", name, o.MountPath, o.CommitTo)

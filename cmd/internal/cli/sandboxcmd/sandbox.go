@@ -206,7 +206,7 @@ func (o *sandboxOptions) deleteSandbox(ctx context.Context, a *cli.App, c *plane
 		}
 		switch err := c.Call(ctx, http.MethodGet, path, nil, &now); {
 		case errs.Is(err, errs.NotExist), err == nil && now.Metadata.CreatedAt != deleted.Metadata.CreatedAt:
-			tellOverlayEnd(a, deleted)
+			tellOverlayEnd(ctx, a, c, deleted)
 			return nil
 		case ctx.Err() != nil:
 			return errs.E("", errs.Timeout, "sandbox "+name+" is still being deleted"+why, nil).WithHint("the deletion continues; check `agentdrive sandbox list`")

@@ -17,10 +17,10 @@ import (
 	"agentdrive/metaserver/metaclient"
 )
 
-// commitTarget is the fork of an overlay's last commit.
+// commitTarget is a fork to which an overlay is committed.
 type commitTarget struct {
 	Name string       `json:"name"`
-	ID   meta.DriveID `json:"id,omitempty"` // 0 until a commit has reached its last step
+	ID   meta.DriveID `json:"id,omitempty"` // 0 until a commit has succeeded
 	// Stage is the hidden fork of that fork into which the host writes.
 	Stage string `json:"stage"`
 	Layer string `json:"layer,omitempty"` // see node.Fold
@@ -35,11 +35,12 @@ type commit struct {
 	rec      *overlayRecord
 	parent   *resource
 	workload Workload
+	target   *commitTarget // in rec
 }
 
 // Commit writes the changes of an instance's overlay into a fork, for the caller of a request.
 func (o *Overlays) Commit(ctx context.Context, req *api.Request, owner string, w Workload, s node.Spec, in ownfork.Commit) (ownfork.Committed, error) {
-	return o.commit(asCaller(ctx, req), owner, w, s, in, func(parent *resource) error { return o.drives.authorize(ctx, req, parent, toFork) })
+	return o.commit(asCaller(ctx, req), owner, w, s, in, false, func(parent *resource) error { return o.drives.authorize(ctx, req, parent, toFork) })
 }
 
 // CommitAtEnd makes the commit that a workload has asked for with a label, and leaves the workload paused.
@@ -49,13 +50,15 @@ func (o *Overlays) CommitAtEnd(ctx context.Context, owner string, w Workload, s 
 	if want.Keep > 0 {
 		in.TTL = want.Keep.String()
 	}
-	_, err := o.commit(metaclient.WithAuthor(ctx, creator(w)), owner, w, s, in, nil)
+	_, err := o.commit(metaclient.WithAuthor(ctx, creator(w)), owner, w, s, in, true, func(parent *resource) error {
+		_, err := o.drives.accessOf(w, parent, access{path: want.DrivePath, mode: meta.ReadWrite})
+		return err
+	})
 	return err
 }
 
-// commit is the last of its owner if authorize is nil.
 func (o *Overlays) commit(
-	ctx context.Context, owner string, w Workload, s node.Spec, in ownfork.Commit, authorize func(parent *resource) error,
+	ctx context.Context, owner string, w Workload, s node.Spec, in ownfork.Commit, last bool, authorize func(parent *resource) error,
 ) (out ownfork.Committed, err error) {
 	_, err = expiryAfter(in.TTL)
 	if err := errors.Join(err, (&object.Metadata{Labels: in.Labels}).Check()); err != nil {
@@ -73,7 +76,7 @@ func (o *Overlays) commit(
 	if c.rec, err = o.records.Get(ctx, w.Workspace, owner); err != nil {
 		return out, err
 	}
-	if c.parent, err = o.driveOf(ctx, c.rec); err == nil && authorize != nil {
+	if c.parent, err = o.driveOf(ctx, c.rec); err == nil {
 		err = authorize(c.parent)
 	}
 	if err != nil {
@@ -87,8 +90,8 @@ func (o *Overlays) commit(
 	if err != nil {
 		return out, err
 	}
-	isFirst := c.rec.Spec.Target.ID == 0
-	if out, err = c.advance(ctx, fork, s, node.Fold{Base: base, Last: authorize == nil}); err != nil && isFirst {
+	isFirst := c.target.ID == 0
+	if out, err = c.advance(ctx, fork, s, node.Fold{Base: base, Last: last}); err != nil && isFirst {
 		_ = c.discard(ctx, fork) // otherwise the next commit continues with that fork
 	}
 	out.Fork, out.Created = fork.Name, isFirst
@@ -100,24 +103,29 @@ func committer(w Workload) string { return "overlay/" + creator(w) }
 
 // openFork returns the fork of the last commit if that is asked for and still exists. Otherwise it creates a fork.
 func (c *commit) openFork(ctx context.Context) (*resource, error) {
-	target, w := &c.rec.Spec.Target, c.workload
-	name := cmp.Or(c.As, target.Name, w.Name)
-	fork, err := c.drives.get(ctx, w.Workspace, name)
-	if err == nil && name == target.Name && (fork.Status.Drive == target.ID || target.ID == 0 && fork.Meta.CreatedBy == committer(w)) {
+	last, next, w := &c.rec.Spec.Target, &c.rec.Spec.Next, c.workload
+	name := cmp.Or(c.As, last.Name, next.Name, w.Name)
+	c.target = next
+	switch fork, err := c.drives.get(ctx, w.Workspace, name); {
+	case err != nil:
+	case fork.Status.Drive == last.ID:
+		c.target = last
 		return fork, nil
-	} else if err == nil {
+	case name == next.Name && fork.Meta.CreatedBy == committer(w):
+		return fork, nil
+	default:
 		return nil, errs.E("", errs.Exist, "drive "+name+" already exists, and is not the fork of this sandbox's last commit", nil).
-			WithHint("choose another name with --as")
+			WithHint("choose another name for the fork (--as)")
 	}
 	if err := c.drives.checkFreeName(ctx, w.Workspace, name); err != nil {
 		return nil, err
 	}
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), forkLimit)
 	defer cancel()
-	if err := c.deleteStage(ctx, *target); err != nil {
+	if err := c.deleteStages(ctx, *next); err != nil {
 		return nil, err
 	}
-	*target = commitTarget{Name: name, Stage: meta.HiddenDrive(kernel.NewUID())}
+	*next = commitTarget{Name: name, Stage: meta.HiddenDrive(kernel.NewUID())}
 	if err := c.store(ctx, c.rec); err != nil {
 		return nil, err
 	}
@@ -130,7 +138,7 @@ func (c *commit) openFork(ctx context.Context) (*resource, error) {
 
 // advance folds the overlay into the stage, which is not atomic, and then makes the fork equal to the stage, which is.
 func (c *commit) advance(ctx context.Context, fork *resource, s node.Spec, fold node.Fold) (out ownfork.Committed, err error) {
-	target := &c.rec.Spec.Target
+	target := c.target
 	stage, err := c.drives.Cluster.Find(ctx, target.Stage)
 	if errs.Is(err, errs.NotExist) && target.ID == 0 {
 		stage, err = c.drives.Meta.Fork(context.WithoutCancel(ctx), c.drives.info(fork).Name, target.Stage)
@@ -143,6 +151,12 @@ func (c *commit) advance(ctx context.Context, fork *resource, s node.Spec, fold 
 	}
 	fold.Layer, fold.Path, fold.Exclude, fold.Gitignore = target.Layer, c.Path, c.Exclude, c.Gitignore
 	folded, err := c.host.FoldOverlay(ctx, s, fold)
+	if errs.Is(err, errs.Quota) { // the stage also gets files that the filters leave out, so only the fork's present quota counts
+		if err = c.drives.Meta.Leader(ctx, stage.Group, meta.CallSetQuota,
+			&meta.QuotaCall{Group: stage.Group, Drive: stage.ID, MaxBytes: new(uint64), MaxFiles: new(uint64)}, &meta.Empty{}); err == nil {
+			folded, err = c.host.FoldOverlay(ctx, s, fold)
+		}
+	}
 	if err != nil {
 		return out, err
 	}
@@ -151,7 +165,7 @@ func (c *commit) advance(ctx context.Context, fork *resource, s node.Spec, fold 
 	}})
 	if errs.Is(err, errs.Exist) {
 		return out, errs.E("", errs.Exist, "somebody else has changed drive "+fork.Name+" since the last commit, so nothing was committed", nil).
-			WithHint("commit to a new fork, with --as")
+			WithHint("commit to a new fork (--as)")
 	} else if err != nil {
 		return out, err
 	}
@@ -160,6 +174,12 @@ func (c *commit) advance(ctx context.Context, fork *resource, s node.Spec, fold 
 	target.ID, target.Layer, target.CompleteAt = fork.Status.Drive, folded.Layer, folded.At
 	if out.LeftOut > 0 || c.Path != "" || folded.OpenForWriting {
 		target.CompleteAt = time.Time{}
+	}
+	if isFirst {
+		if err := c.deleteStages(ctx, c.rec.Spec.Target); err != nil {
+			return out, err
+		}
+		c.rec.Spec.Target, c.rec.Spec.Next = *target, commitTarget{}
 	}
 	if err := c.store(ctx, c.rec); err != nil || isFirst || c.TTL == "" && len(c.Labels) == 0 {
 		return out, err
@@ -180,16 +200,18 @@ func (c *commit) discard(ctx context.Context, fork *resource) error {
 	if err != nil || states[fork.Status.Drive] != meta.ForkUnchanged {
 		return err
 	}
-	if err := errors.Join(c.deleteStage(ctx, c.rec.Spec.Target), c.drives.removeExactly(ctx, fork)); err != nil {
+	if err := errors.Join(c.deleteStages(ctx, c.rec.Spec.Next), c.drives.removeExactly(ctx, fork)); err != nil {
 		return err
 	}
-	c.rec.Spec.Target = commitTarget{}
+	c.rec.Spec.Next = commitTarget{}
 	return c.store(ctx, c.rec)
 }
 
-func (o *Overlays) deleteStage(ctx context.Context, t commitTarget) error {
-	if t.Stage == "" {
-		return nil
+func (o *Overlays) deleteStages(ctx context.Context, targets ...commitTarget) (err error) {
+	for _, t := range targets {
+		if t.Stage != "" {
+			err = errors.Join(err, ignoreNotExist(o.drives.Cluster.Delete(ctx, t.Stage)))
+		}
 	}
-	return ignoreNotExist(o.drives.Cluster.Delete(ctx, t.Stage))
+	return err
 }

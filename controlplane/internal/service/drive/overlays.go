@@ -35,8 +35,10 @@ type overlay struct {
 	Base      overlayBase `json:"base"`
 	DrivePath string      `json:"drivePath"`
 	// Workload is the ID of the instance that started last.
-	Workload string       `json:"workload,omitempty"`
-	Target   commitTarget `json:"target,omitzero"`
+	Workload string `json:"workload,omitempty"`
+	// Target is the fork of the last commit. Next is a new fork, which takes its place once a commit to it has succeeded.
+	Target commitTarget `json:"target,omitzero"`
+	Next   commitTarget `json:"next,omitzero"`
 }
 
 type overlayBase struct {
@@ -97,7 +99,7 @@ func cannotOverlay(from string, err error) error {
 	} else if kind == errs.NotExist {
 		kind = errs.Invalid
 	}
-	return errs.E("", kind, "cannot make an overlay of "+from+": "+api.PublicText(err), nil).WithHint(errs.HintOf(err))
+	return errs.E("", kind, "cannot make an overlay of "+from+": "+api.PublicMessage(err), nil).WithHint(errs.HintOf(err))
 }
 
 // Start calls start with the overlay of a workload. The owner's first start chooses the base.
@@ -262,7 +264,7 @@ func (o *Overlays) Share(ctx context.Context, workspace, from, to string) error 
 	}
 	defer unlock()
 	if old, err := o.records.Get(ctx, workspace, to); err == nil {
-		if err := o.deleteStage(ctx, old.Spec.Target); err != nil {
+		if err := o.deleteStages(ctx, old.Spec.Target, old.Spec.Next); err != nil {
 			return err
 		}
 	} else if !errs.Is(err, errs.NotExist) {
@@ -286,7 +288,7 @@ func (o *Overlays) Release(ctx context.Context, workspace, owner string) error {
 }
 
 func (o *Overlays) release(ctx context.Context, rec *overlayRecord) error {
-	if err := o.deleteStage(ctx, rec.Spec.Target); err != nil {
+	if err := o.deleteStages(ctx, rec.Spec.Target, rec.Spec.Next); err != nil {
 		return err
 	}
 	base := rec.Spec.Base
@@ -328,6 +330,12 @@ func (o *Overlays) withdraw(ctx context.Context, r *resource, workloads ...Workl
 		}
 		return o.agent.Suspend(ctx, rec.Spec.Workload)
 	})
+}
+
+// HasFork reports false only if no drive has the name.
+func (o *Overlays) HasFork(ctx context.Context, workspace, name string) bool {
+	_, err := o.drives.get(ctx, workspace, name)
+	return !errs.Is(err, errs.NotExist)
 }
 
 // Uncommitted reports whether the overlay of an instance may have changes that its last commit lacks.

@@ -203,7 +203,7 @@ func (t *supervisor) start(ctx context.Context, forks ownfork.Set) (err error) {
 func (t *supervisor) stop(ctx context.Context) error {
 	err := t.run.svc.Runner.Stop(ctx, t.Instance, stopGrace)
 	lost := errors.Is(err, workload.ErrNotCommitted)
-	if t.Outcome == succeeded && (lost || errs.Is(err, errs.NoSpace) || errs.Is(err, errs.Quota)) {
+	if t.Outcome == succeeded && (lost || errs.Is(err, errs.NoSpace) || errs.Is(err, errs.Quota) || errs.Is(err, errs.Access)) {
 		t.Outcome, t.Message = failed, fmt.Sprintf("cannot store the task's files: %.600v", err)
 		t.save(ctx)
 	}

@@ -127,6 +127,29 @@ func (s *Service) discardsChanges(ctx context.Context, r *resource) bool {
 	return r.Phase == Archived || s.Overlays.Uncommitted(ctx, r.Workspace, r.UID, instance(r, r.Status.Instance))
 }
 
+// explainEnd completes the reply to a deletion. discarded is the result of discardsChanges before the deletion.
+func (s *Service) explainEnd(ctx context.Context, r *resource, out *SandboxOverlay, discarded, ended bool) {
+	if out == nil {
+		return
+	}
+	out.Discarded = discarded
+	if ended && out.CommitTo != "" && !s.Overlays.HasFork(ctx, r.Workspace, out.CommitTo) { // its base or its layer was gone
+		out.CommitTo, out.Discarded = "", r.Status.Instance > 0 && r.Phase != Terminated
+	}
+}
+
+// deniedOverlay returns errs.Access if a sandbox that has run may no longer read its overlay.
+func (s *Service) deniedOverlay(ctx context.Context, r *resource) error {
+	o := r.Spec.Forks.Overlay
+	o.AtEnd = ""
+	if o.Exists() && r.Status.Instance > 0 {
+		if err := s.Overlays.Check(ctx, identityOf(r, r.Status.Instance), o); errs.Is(err, errs.Access) {
+			return err
+		}
+	}
+	return nil
+}
+
 // cancelCommit lets a sandbox end although the commit at its end keeps failing.
 func (s *Service) cancelCommit(ctx context.Context, r *resource) (*resource, error) {
 	return s.Resources.Update(ctx, r.Workspace, r.Name, func(now *resource) error {
@@ -140,7 +163,7 @@ func (s *Service) cancelCommit(ctx context.Context, r *resource) (*resource, err
 
 func errCommitRefused(r *resource) error {
 	return errs.E("", errs.Busy, "sandbox "+r.Name+" cannot end, because its overlay cannot be committed: "+r.Status.CommitRefused, nil).
-		WithHint("the commit is retried; to give up the changes, run: agentdrive sandbox delete " + r.Name + " --discard-overlay")
+		WithHint("the commit is retried; to give up the changes, delete the sandbox with discardOverlay=true (--discard-overlay)")
 }
 
 // endOrExplain is end, but does not wait for a commit that was refused.
@@ -174,8 +197,8 @@ func (s *Service) settleOverlay(ctx context.Context, r *resource) error {
 	switch err := s.Overlays.CommitAtEnd(limited, r.UID, identityOf(r, r.Status.Instance), overlayInstance(r), o, nil); {
 	case errs.Is(err, errs.NotExist):
 		event = kernel.Event{Type: "warning", Message: "the overlay was not committed: " + api.PublicText(err)}
-	case errs.Is(err, errs.Quota), errs.Is(err, errs.NoSpace), errs.Is(err, errs.Exist), errs.Is(err, errs.Invalid):
-		r.Status.CommitRefused = api.PublicText(err)
+	case errs.Is(err, errs.Access), errs.Is(err, errs.Quota), errs.Is(err, errs.NoSpace), errs.Is(err, errs.Exist), errs.Is(err, errs.Invalid):
+		r.Status.CommitRefused = api.PublicMessage(err)
 		return errors.Join(errCommitRefused(r), s.Resources.Save(ctx, r))
 	case err != nil:
 		return fmt.Errorf("cannot commit the overlay: %w", err)

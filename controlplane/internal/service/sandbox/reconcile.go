@@ -178,8 +178,15 @@ func (s *Service) run(ctx context.Context, r *resource) error {
 		r.Phase = Deployed
 		return err
 	}
-	// Trying the same again changes nothing, unless the operator has restarted the control plane with other settings.
-	mayBeMended := !r.Status.FailedRestart.IsZero() && r.Status.FailedRestart.Before(s.began)
+	if denied := s.deniedOverlay(ctx, r); denied != nil && r.Phase == Failed {
+		return nil
+	} else if denied != nil {
+		err := s.fail(ctx, r, denied)
+		r.Status.FailedRestart = time.Now().UTC()
+		return err
+	}
+	// Trying the same again changes nothing, unless the operator has restarted the control plane with other settings, or a permission is back.
+	mayBeMended := !r.Status.FailedRestart.IsZero() && (r.Status.FailedRestart.Before(s.began) || r.Status.Cause == errs.Access)
 	if r.Phase == Failed && r.Status.Build == r.Spec.Build && !mayBeMended {
 		return nil
 	}
@@ -228,6 +235,8 @@ func (s *Service) lacks(ctx context.Context, r *resource) (why string, again boo
 	st, ok := there[instance(r, r.Status.Instance)]
 	noteOOMKills(r, st.OOMKills)
 	switch {
+	case !ok && r.Phase == Failed && r.Status.Cause == errs.Access:
+		return "it had lost a permission", true, nil
 	case !ok:
 		return "it was no longer running, for example after a host restart", true, nil
 	case st.Phase == node.Failed:

@@ -419,6 +419,11 @@ func (s *Service) update(ctx context.Context, req *api.Request) (any, error) {
 		if err := updateForks(r); err != nil {
 			return err
 		}
+		if before.Forks.Overlay.AtEnd == "" && r.Spec.Forks.Overlay.AtEnd != "" {
+			if err := s.checkOverlay(ctx, r); err != nil {
+				return err
+			}
+		}
 		if err := s.updateNetwork(r, req); err != nil || r.Spec.Build == before.Build {
 			return err
 		}
@@ -463,9 +468,7 @@ func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 	}
 	out := s.render(r, s.Gateway(req.Base), false)
 	out.Status, out.State, out.ExpiresIn = Deleting, "", nil
-	if discarded {
-		out.Overlay.Discarded = true
-	}
+	s.explainEnd(ctx, r, out.Overlay, discarded, err == nil)
 	return out, nil
 }
 
