@@ -317,13 +317,14 @@ func (h *host) close() error {
 	}
 	running, err := h.runtime.List(context.Background())
 	running = slices.DeleteFunc(running, func(s node.State) bool { return h.runtime.Hibernation(s.ID) != nil })
-	if err == nil && len(running) == 0 {
-		err = h.layers.SuspendAll(context.Background())
-		if h.network != nil {
-			err = errors.Join(err, h.network.Close())
-		}
+	isIdle := err == nil && len(running) == 0
+	if isIdle && h.network != nil {
+		err = h.network.Close()
 	}
-	if h.layers.Link != nil {
+	if isIdle && h.layers != nil {
+		err = errors.Join(err, h.layers.SuspendAll(context.Background()))
+	}
+	if h.layers != nil && h.layers.Link != nil {
 		err = errors.Join(err, h.layers.Link.Close())
 	}
 	return errors.Join(err, h.runtime.Close())
