@@ -36,6 +36,7 @@ type Kind string
 // Kinds of findings. All but OverQuota are problems.
 const (
 	Metadata     Kind = "metadata"      // records contradict each other
+	MissingStub  Kind = "missing-stub"  // files have blocks of a deleted fork that left no record
 	DamagedFile  Kind = "damaged-file"  // some of its data has no intact copy
 	DamagedBase  Kind = "damaged-base"  // the same, in an earlier state that only forks keep
 	VanishedFile Kind = "vanished-file" // an imported bucket no longer serves its version
@@ -162,6 +163,7 @@ type groupChecker struct {
 	*checker
 	id           uint32
 	view         kv.View
+	repaired     kv.View         // view with the stubs that a repair restores; not for concurrent use
 	trees        []fileTree      // of drives and snapshots
 	buckets      map[string]bool // in use
 	inconsistent bool            // the block table cannot be trusted to tell what is unused
@@ -176,6 +178,9 @@ type fileTree struct {
 func (g *groupChecker) run(ctx context.Context) error {
 	drives, err := state.GroupDrives(g.view)
 	if err != nil {
+		return err
+	}
+	if err := g.checkStubs(ctx); err != nil {
 		return err
 	}
 	for _, d := range drives {
@@ -316,7 +321,7 @@ func (g *groupChecker) checkSnapshots(ctx context.Context, d state.DriveState) e
 func (g *groupChecker) checkTree(files fileTree) error {
 	findings := g.newFileFindings(files, Metadata)
 	var failed error
-	err := files.CheckUsing(g.view, g.sort, func(ino meta.Ino, problem string) {
+	err := files.CheckUsing(g.repaired, g.sort, func(ino meta.Ino, problem string) {
 		g.inconsistent = true
 		if ino == 0 {
 			g.report(Finding{Kind: Metadata, Drive: files.name, Detail: problem})

@@ -13,24 +13,30 @@ import (
 	"agentdrive/chunkserver/chunkclient"
 	"agentdrive/metaserver/internal/snapshot"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
-// action repairs one copy of a block, or lists a drive again.
+// action repairs one copy of a block, lists a drive again, or restores a stub.
 type action struct {
 	Block  chunk.BlockID
 	Server chunk.ServerID
 	Source chunk.ServerID // to copy it from; 0 deletes it
 
-	Group  uint32 `json:",omitempty"` // set to rebuild the server's shard, or with Bucket or Drive
+	Group  uint32 `json:",omitempty"` // set to rebuild the server's shard, or with Bucket, Drive or Stub
 	Bucket string `json:",omitempty"` // has the object to delete
 
 	Drive meta.DriveID `json:",omitempty"`
 	Name  string       `json:",omitempty"` // for the drive
+
+	Stub *state.RestoreStub `json:",omitempty"`
 }
 
 func (a action) deletes() bool { return a.Bucket != "" || a.Group == 0 && a.Source == 0 }
 
 func (a action) String() string {
+	if a.Stub != nil {
+		return fmt.Sprintf("restore the record, for drive %d", a.Stub.Writer)
+	}
 	if a.Drive != 0 {
 		return fmt.Sprintf("list it as the drive %s, without its permissions", a.Name)
 	}
@@ -44,6 +50,9 @@ func (a action) String() string {
 }
 
 func (a action) subject() string {
+	if a.Stub != nil {
+		return fmt.Sprintf("layer %d of group %d", a.Stub.Layer, a.Group)
+	}
 	if a.Drive != 0 {
 		return "drive " + a.Name
 	}
@@ -51,6 +60,9 @@ func (a action) subject() string {
 }
 
 func (a action) apply(ctx context.Context, cluster *snapshot.Cluster) error {
+	if a.Stub != nil {
+		return cluster.Call(ctx, a.Group, snapshot.CallStub, &snapshot.StubCall{Group: a.Group, RestoreStub: *a.Stub}, &meta.Empty{})
+	}
 	if a.Drive != 0 {
 		return cluster.Call(ctx, 0, snapshot.CallRelist, &meta.GroupDriveCall{Group: a.Group, Drive: a.Drive, Name: a.Name}, &meta.Empty{})
 	}

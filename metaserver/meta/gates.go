@@ -111,4 +111,5 @@ const (
 	GatePartialMergeStubs = ClusterV7 // a fork leaves a stub after a merge without a mark
 	GateOverlays          = ClusterV7 // records of sandboxes and tasks with an overlay
 	GateSettings          = ClusterV7 // one command for all Settings
+	GateStubRepair        = ClusterV7 // fsck restores the stub of a deleted fork
 )

@@ -93,6 +93,7 @@ func (s *Server) contentCalls(records *recordService) map[string]rpc.UnaryHandle
 		snapshot.CallRead:     handle(backups.readSnapshot),
 		snapshot.CallBlocks:   handle(backups.inspectBlocks),
 		snapshot.CallImport:   handle(backups.importBackup),
+		snapshot.CallStub:     handle(backups.restoreStub),
 		meta.CallRecords:      handle(records.list),
 		meta.CallPutRecord:    handle(records.put),
 		meta.CallDeleteRecord: handle(records.delete),

@@ -237,3 +237,7 @@ func (s *backupService) importBackup(ctx context.Context, q *snapshot.ImportCall
 	progress, err := read(s.replicas.confirmed(ctx, q.Group), state.ReadRestoreProgress)
 	return &snapshot.ImportReply{Version: h.clusterVersion(), RestoreProgress: progress}, err
 }
+
+func (s *backupService) restoreStub(ctx context.Context, q *snapshot.StubCall) (*meta.Empty, error) {
+	return s.replicas.inGroup(ctx, q.Group, &q.RestoreStub)
+}

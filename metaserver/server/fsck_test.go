@@ -6,8 +6,10 @@ import (
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/fsck"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/state"
 )
 
 // fsck runs a check in tiny batches and compares its findings, as "KIND DRIVE PATH".
@@ -76,5 +78,49 @@ func TestFsck(t *testing.T) {
 	w.call(1, meta.CallSetQuota, &meta.QuotaCall{Group: 1, Drive: drive.ID, MaxFiles: &one}, &meta.Empty{})
 	if s := w.fsck(false, "over-quota demo", "unchecked"); s.Problems != 1 {
 		t.Errorf("with a server down: %+v", s)
+	}
+}
+
+// Up to cluster version 6, a fork of which only one path was merged leaves no stub.
+func TestFsckRestoresAStub(t *testing.T) {
+	w := newWorld(t)
+	w.srv.cfg.MaxClusterVersion = meta.ClusterV6
+	parent, h := w.drive("demo"), w.srv.replicas.get(1)
+	fork := must(w.mc.Fork(w.ctx, "demo", "fork"))
+	inFork := w.open(fork)
+	block := inFork.publish(inFork.file("merged"), chunk.BlockID{1}, 1, 2, 3)
+	w.call(1, meta.CallMerge, &meta.MergeCall{Group: 1, Drive: fork.ID, Options: &meta.MergeOptions{Path: meta.RawPath("/merged")}}, new(meta.MergeReply))
+	w.call(0, meta.CallDelete, &meta.DriveCall{Name: "fork", Force: true}, &meta.Empty{})
+	for done := false; !done; {
+		done = must(h.submit(w.ctx, &state.Reclaim{Budget: 1000})).(*meta.BytesResult).Data[0] == 1
+	}
+	se := w.open(parent)
+	file := se.do(&meta.Lookup{Parent: meta.RootIno, Name: "merged"}).(*meta.EntryResult).Attr.Ino
+	wantError(t, se.try(&meta.ReadMap{Ino: file, Len: 100}), errs.Corrupt, "has no record")
+	must(w.mc.CreateSnapshot(w.ctx, "demo", "s", ""))
+
+	_, err := fsck.Run(w.ctx, w.admin(), fsck.Options{Repair: true, Progress: func(uint64) {}, Found: func(fsck.Finding) {}, Repairing: func(fsck.Summary) {}})
+	wantError(t, err, errs.Version, "needs cluster version 7")
+	w.srv.cfg.MaxClusterVersion = meta.MaxClusterVersion
+	if err := w.srv.upgrader.raise(w.ctx, h); err != nil {
+		t.Fatal(err)
+	}
+
+	// Without a copy of a block, nobody knows the fork.
+	for server := chunk.ServerID(1); server <= 3; server++ {
+		w.lose(block.ID, server)
+	}
+	w.fsck(true, "damaged-file demo /merged", "damaged-file demo@s /merged", "metadata demo /merged", "metadata demo@s /merged", "missing-stub demo")
+	inFork.put(block.ID, 1, 2, 3)
+
+	if s := w.fsck(true, "missing-stub demo"); s.Problems != 1 || s.Repaired != 1 {
+		t.Errorf("the repair: %+v", s)
+	}
+	w.fsck(false)
+	ref := mapOf(se, file).Blocks[0]
+	grant := se.welcome.Grant
+	grant.Proof = ref.Proof
+	if data, err := chunk.Get(w.ctx, must(w.srv.chunks.Client(1)), grant, ref.ID, 0, 5); err != nil || string(data) != "block" {
+		t.Errorf("read %q, %v", data, err)
 	}
 }

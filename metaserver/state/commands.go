@@ -111,6 +111,7 @@ var commands = map[uint8]command{
 	200: {new(DropStubs), meta.GateForks, duringRestore, noBarrier},
 	201: {new(ExpireRetained), meta.GateRetainedFiles, never, noBarrier},
 	202: {new(SetLayout), meta.GateGroupLayout, never, noBarrier},
+	203: {new(RestoreStub), meta.GateStubRepair, duringRestore, noBarrier},
 	207: {new(Flatten), meta.GateDeepForks, onFullDisk | duringRestore, noBarrier},
 	208: {new(DropShortcut), meta.GateDeepForks, duringRestore, noBarrier},
 	210: {new(BeginImport), meta.GateImports, duringRestore, noBarrier},

@@ -35,7 +35,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 	meta.ClusterV4: {"AdvanceMove", "BeginMove", "CarryTokens", "ExpireHistory", "FreezeMove", "ListMoved", "NoteDepartures", "PurgeMove", "ReceiveMove", "RevokeAll", "SetHistory"},
 	meta.ClusterV5: {"BeginImport", "Detach", "DropShortcut", "FinishImport", "Flatten", "GiveUp", "LimitHistory", "PutObjects", "ReserveForDrive"},
 	meta.ClusterV6: {"RecordPushed", "SealHistory", "SetCopying", "SetService", "SetSharedPages"},
-	meta.ClusterV7: {"SetSettings"},
+	meta.ClusterV7: {"RestoreStub", "SetSettings"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }
@@ -94,7 +94,7 @@ func TestCommandsRefusedDuringARestore(t *testing.T) {
 		AdvanceMerge BeginMerge CarryTokens CompleteDirQuota CreateDrive CreateFork CreateSnapshot DeleteSnapshot
 		DropShortcut DropStubs ExpireHistory Flatten FlushDrive InitFork Prune PutRecord RelistDrive Relocate ReserveCredit RetireBearers RevokeAll
 		RevokeSerials SetDirQuota SetHistory LimitHistory SetLimits SetPacking SetSchedule StagePatch BeginMove ReceiveMove
-		BeginImport PutObjects FinishImport Detach SetService SetCopying RecordPushed SealHistory SetSharedPages SetSettings
+		BeginImport PutObjects FinishImport Detach SetService SetCopying RecordPushed SealHistory SetSharedPages SetSettings RestoreStub
 	`)
 	wantCommands(t, want, func(op Internal) bool {
 		w := newWorld(t, 1)

@@ -95,7 +95,7 @@ func FuzzDecoders(f *testing.F) {
 		new(MergeReceipt),
 		new(mergeDetails),
 		new(mergeReceipts),
-		new(DropStubs),
+		new(DropStubs), new(RestoreStub),
 		new(AdvanceMerge),
 		new(UnpinOrphans),
 		new(DriveMove), new(BeginMove), new(ReceiveMove), new(FreezeMove), new(AdvanceMove), new(PurgeMove), new(ListMoved), new(Residence), new(Handover),

@@ -22,6 +22,24 @@ func EachValue(v kv.View, prefix byte, fn func(key, val []byte) error) error {
 	return cmp.Or(Each(v, []byte{prefix}, []byte{prefix + 1}, visit), Each(v, []byte{prefixUndo}, []byte{prefixUndo + 1}, visit))
 }
 
+// EachValueOf is EachValue for one key. It skips the values that the key's layer reads from its base.
+func EachValueOf(v kv.View, key []byte, fn func(val []byte) error) error {
+	if !isVersioned(key) {
+		return nil
+	}
+	visit := func(key, val []byte) error {
+		if rec := storedRecord(pair{key, val}); len(rec.value) > 0 {
+			return fn(rec.value)
+		}
+		return nil
+	}
+	if err := Each(v, key, append(bytes.Clone(key), 0), visit); err != nil {
+		return err
+	}
+	id, name := layerOf(key), nameOf(key)
+	return Each(v, undoKey(id, name, 0), undoKey(id, name, Head), visit)
+}
+
 // Check verifies the pins, undo tables and shortcuts of a group. held has a pin for each reference of the caller.
 func Check(v kv.View, held []Point, report func(problem string)) error {
 	all, err := All(v)

@@ -147,8 +147,7 @@ func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 		}
 	}
 	if len(l.Merged) > 0 || l.Lent {
-		(&Layer{ID: l.ID, Root: l.Root, Origin: l.Origin, Retired: true}).save(c.tx)
-		c.tx.Set(forkKey(Point{Layer: l.Root}, l.ID), []byte{})
+		PutStub(c.tx, l.ID, l.Root, l.Origin)
 	} else {
 		c.tx.Delete(layerKey(prefixLayer, l.ID))
 		c.forget(c.tx, l.Drive)
@@ -162,6 +161,12 @@ func (c *collector) removeLayer(l *Layer, from []byte) ([]byte, error) {
 
 // IsStub reports whether only the record of the layer is left: see Layer.Merged and Lend.
 func (x *Layer) IsStub() bool { return x.Depth == 0 && x.ID != x.Root }
+
+// PutStub stores the record of a layer as a stub, and lists it in the family of root.
+func PutStub(tx kv.Tx, id, root meta.LayerID, drive Origin) {
+	(&Layer{ID: id, Root: root, Origin: drive, Retired: true}).save(tx)
+	tx.Set(forkKey(Point{Layer: root}, id), []byte{})
+}
 
 // DropStub deletes the record of a layer, if it is a stub.
 func DropStub(tx kv.Tx, id meta.LayerID, forget Forget) error {

@@ -12,7 +12,7 @@ import (
 	"agentdrive/metaserver/tree"
 )
 
-// Calls of meta.AdminService. Only CallImport and CallRelist change replicated state.
+// Calls of meta.AdminService. Only CallImport, CallRelist and CallStub change replicated state.
 const (
 	CallHold   = "HoldBlocks"    // HoldCall -> meta.Empty; any server
 	CallOpen   = "OpenSnapshot"  // OpenCall -> OpenReply; leader of the group
@@ -20,6 +20,7 @@ const (
 	CallBlocks = "InspectBlocks" // BlocksCall -> BlocksReply; leader of the group
 	CallImport = "Import"        // ImportCall -> ImportReply; leader of the group
 	CallRelist = "RelistDrive"   // meta.GroupDriveCall -> meta.Empty; leader of group 0
+	CallStub   = "RestoreStub"   // StubCall -> meta.Empty; leader of the group
 )
 
 // HoldTTL is how long a hold and its snapshots outlive their last renewal.
@@ -90,4 +91,10 @@ type ImportCall struct {
 type ImportReply struct {
 	state.RestoreProgress
 	Version meta.ClusterVersion // of the group; 0 from servers that know only meta.ClusterV2
+}
+
+// StubCall restores the stub of a deleted fork. It needs meta.GateStubRepair.
+type StubCall struct {
+	Group uint32
+	state.RestoreStub
 }

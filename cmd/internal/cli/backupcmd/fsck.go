@@ -30,7 +30,7 @@ remains.
 With --json, each finding is a line of JSON, and the last line is the summary.`,
 		Flags: maintenanceFlags(in,
 			cli.Flag{Name: "quick", To: cli.BoolVar(&o.quick), Help: "check that copies exist, without reading them"},
-			cli.Flag{Name: "repair", To: cli.BoolVar(&o.repair), Help: "after printing the plan, replace bad copies, delete leaked blocks and list forgotten drives again"},
+			cli.Flag{Name: "repair", To: cli.BoolVar(&o.repair), Help: "after printing the plan, replace bad copies, delete leaked blocks, restore missing stubs and list forgotten drives again"},
 			cli.Flag{
 				Name: "allow-mass-delete", To: cli.BoolVar(&o.allowMassDelete), NoEnv: true,
 				Help: "with --repair, delete leaked blocks even if they are more than 5% of the stored data",
