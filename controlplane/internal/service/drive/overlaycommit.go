@@ -28,19 +28,22 @@ type commitTarget struct {
 	CompleteAt time.Time `json:"completeAt,omitzero"`
 }
 
-// commit is one attempt to commit an overlay. Its owner is locked.
+// commit is one attempt to commit an overlay.
 type commit struct {
 	*Overlays
 	ownfork.Commit
 	rec      *overlayRecord
 	parent   *resource
 	workload Workload
+	instance node.Spec
+	last     bool          // see node.Fold
 	target   *commitTarget // in rec
 }
 
 // Commit writes the changes of an instance's overlay into a fork, for the caller of a request.
 func (o *Overlays) Commit(ctx context.Context, req *api.Request, owner string, w Workload, s node.Spec, in ownfork.Commit) (ownfork.Committed, error) {
-	return o.commit(asCaller(ctx, req), owner, w, s, in, false, func(parent *resource) error { return o.drives.authorize(ctx, req, parent, toFork) })
+	c := commit{Overlays: o, Commit: in, workload: w, instance: s}
+	return c.run(asCaller(ctx, req), owner, func(parent *resource) error { return o.drives.authorize(ctx, req, parent, toFork) })
 }
 
 // CommitAtEnd makes the commit that a workload has asked for with a label, and leaves the workload paused.
@@ -50,39 +53,37 @@ func (o *Overlays) CommitAtEnd(ctx context.Context, owner string, w Workload, s 
 	if want.Keep > 0 {
 		in.TTL = want.Keep.String()
 	}
-	_, err := o.commit(metaclient.WithAuthor(ctx, creator(w)), owner, w, s, in, true, func(parent *resource) error {
+	c := commit{Overlays: o, Commit: in, workload: w, instance: s, last: true}
+	_, err := c.run(metaclient.WithAuthor(ctx, creator(w)), owner, func(parent *resource) error {
 		_, err := o.drives.accessOf(w, parent, access{path: want.DrivePath, mode: meta.ReadWrite})
 		return err
 	})
 	return err
 }
 
-func (o *Overlays) commit(
-	ctx context.Context, owner string, w Workload, s node.Spec, in ownfork.Commit, last bool, authorize func(parent *resource) error,
-) (out ownfork.Committed, err error) {
-	_, err = expiryAfter(in.TTL)
-	if err := errors.Join(err, (&object.Metadata{Labels: in.Labels}).Check()); err != nil {
+func (c *commit) run(ctx context.Context, owner string, authorize func(parent *resource) error) (out ownfork.Committed, err error) {
+	_, err = expiryAfter(c.TTL)
+	if err := errors.Join(err, (&object.Metadata{Labels: c.Labels}).Check()); err != nil {
 		return out, err
 	}
-	if o.host == nil {
+	if c.host == nil {
 		return out, node.NoOverlays("it cannot run such sandboxes")
 	}
-	unlock, err := o.owners.Lock(ctx, owner)
+	unlock, err := c.owners.Lock(ctx, owner)
 	if err != nil {
 		return out, err
 	}
 	defer unlock()
-	c := commit{Overlays: o, Commit: in, workload: w}
-	if c.rec, err = o.records.Get(ctx, w.Workspace, owner); err != nil {
+	if c.rec, err = c.records.Get(ctx, c.workload.Workspace, owner); err != nil {
 		return out, err
 	}
-	if c.parent, err = o.driveOf(ctx, c.rec); err == nil {
+	if c.parent, err = c.driveOf(ctx, c.rec); err == nil {
 		err = authorize(c.parent)
 	}
 	if err != nil {
 		return out, err
 	}
-	base, err := o.grant(ctx, c.parent, c.rec.Spec)
+	base, err := c.grant(ctx, c.parent, c.rec.Spec)
 	if err != nil {
 		return out, err
 	}
@@ -91,7 +92,7 @@ func (o *Overlays) commit(
 		return out, err
 	}
 	isFirst := c.target.ID == 0
-	if out, err = c.advance(ctx, fork, s, node.Fold{Base: base, Last: last}); err != nil && isFirst {
+	if out, err = c.advance(ctx, fork, node.Fold{Base: base, Last: c.last}); err != nil && isFirst {
 		_ = c.discard(ctx, fork) // otherwise the next commit continues with that fork
 	}
 	out.Fork, out.Created = fork.Name, isFirst
@@ -137,7 +138,7 @@ func (c *commit) openFork(ctx context.Context) (*resource, error) {
 }
 
 // advance folds the overlay into the stage, which is not atomic, and then makes the fork equal to the stage, which is.
-func (c *commit) advance(ctx context.Context, fork *resource, s node.Spec, fold node.Fold) (out ownfork.Committed, err error) {
+func (c *commit) advance(ctx context.Context, fork *resource, fold node.Fold) (out ownfork.Committed, err error) {
 	target := c.target
 	stage, err := c.drives.Cluster.Find(ctx, target.Stage)
 	if errs.Is(err, errs.NotExist) && target.ID == 0 {
@@ -150,11 +151,11 @@ func (c *commit) advance(ctx context.Context, fork *resource, s node.Spec, fold 
 		return out, err
 	}
 	fold.Layer, fold.Path, fold.Exclude, fold.Gitignore = target.Layer, c.Path, c.Exclude, c.Gitignore
-	folded, err := c.host.FoldOverlay(ctx, s, fold)
+	folded, err := c.host.FoldOverlay(ctx, c.instance, fold)
 	if errs.Is(err, errs.Quota) { // the stage also gets files that the filters leave out, so only the fork's present quota counts
 		if err = c.drives.Meta.Leader(ctx, stage.Group, meta.CallSetQuota,
 			&meta.QuotaCall{Group: stage.Group, Drive: stage.ID, MaxBytes: new(uint64), MaxFiles: new(uint64)}, &meta.Empty{}); err == nil {
-			folded, err = c.host.FoldOverlay(ctx, s, fold)
+			folded, err = c.host.FoldOverlay(ctx, c.instance, fold)
 		}
 	}
 	if err != nil {
