@@ -24,8 +24,15 @@ func (h *host) execAs(id, user, command string) string {
 
 func TestProgramsGetTheirPrivileges(t *testing.T) {
 	h := newHost(t)
-	h.start("box")
-	h.exec("box", "cd /tmp; busybox cp "+programPath+" plain; busybox cp plain sudo; busybox cp plain ping; busybox chmod 4755 sudo; ./plain grant-raw ping")
+	s := spec("box")
+	s.MemoryMiB = 512 // half of it holds three copies of the program
+	if _, err := h.Start(testContext(t), s); err != nil {
+		t.Fatal(err)
+	}
+	setUp := "cd /tmp; busybox cp " + programPath + " plain; busybox cp plain sudo; busybox cp plain ping; busybox chmod 4755 sudo; ./plain grant-raw ping"
+	if got := h.exec("box", setUp); !strings.HasPrefix(got, "done") {
+		t.Fatal(got)
+	}
 	for command, want := range map[string]string{
 		"plain become-root": "refused", "sudo become-root": "done",
 		"plain rawsocket": "refused", "ping rawsocket": "done", "ping become-root": "refused",
