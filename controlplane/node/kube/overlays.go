@@ -1,7 +1,6 @@
 package kube
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -166,7 +165,7 @@ func (o remoteOverlays) foldWithoutPod(ctx context.Context, lastIP string, s nod
 		return out, err
 	}
 	err = o.callNode(ctx, ip, podhost.OpFoldOverlay, r, &out)
-	return out, cmp.Or(err, volumes.detach(ctx, s.ID, keepRoot))
+	return out, errors.Join(err, volumes.detach(ctx, s.ID, keepRoot))
 }
 
 // anyNode returns the first node that answers, of the preferred one and those that this leader has called.
