@@ -51,7 +51,7 @@ func TestManual(t *testing.T) {
 		{"README.md", []string{"\nhello\nhello\n"}},
 		{"docs/guide/snapshots.md", []string{"\nM /notes\n", "\n+second draft\n", "\nsecond draft\n", "\nfirst draft\n"}},
 		{"docs/guide/volumes.md", []string{"2.0 GiB"}},
-		{"docs/guide/overlays.md", []string{"committed to drive try-1: 0 added, 1 modified", "\n+better draft\n"}},
+		{"docs/guide/overlays.md", []string{"committed to drive attempt: 0 added, 1 modified", "\n+better draft\n"}},
 		{"docs/guide/getting-started.md", []string{
 			" hello\n+red\n", " hello\n+green\n", " hello\n+blue\n", "\nhello\ngreen\n",
 			"\nshared\n", "the sandbox reads: written on", "written in a sandbox\n", "still writable\n",
