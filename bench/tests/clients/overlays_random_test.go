@@ -63,7 +63,7 @@ func TestOverlayKills(t *testing.T) {
 		}[round%3]()
 		committed := make(chan cluster.Result)
 		go func() { committed <- c.Run("sandbox", "commit", try) }()
-		time.Sleep(time.Duration(r.IntN(300)) * time.Millisecond)
+		time.Sleep(time.Duration(r.IntN(300)) * time.Millisecond) // chooses the moment of the kill; the checks hold for any moment
 		must(t, syscall.Kill(victim, syscall.SIGKILL))
 		result := <-committed
 		c.Gone(victim)
