@@ -52,7 +52,11 @@ func (s *Service) checkOverlay(ctx context.Context, r *resource) error {
 			return errs.Invalidf("the overlay at %s would hide volume %s; mount the volume elsewhere", o.MountPath, v.Name)
 		}
 	}
-	return s.Overlays.Check(ctx, identityOf(r, 1), o)
+	err := s.Overlays.Check(ctx, identityOf(r, 1), o)
+	if errs.Is(err, errs.Unsupported) { // the reply to a creation has no hint, and this one suggests a fork
+		return errs.E("", errs.Unsupported, api.PublicText(err), nil)
+	}
+	return err
 }
 
 // checkRecreatable is checkReplaceable for an update, whose new instance would also lose the changes of an overlay.
