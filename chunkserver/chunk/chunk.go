@@ -90,10 +90,12 @@ type Info struct {
 // Status describes a store.
 type Status struct {
 	Blocks   uint64 // live blocks
-	Live     uint64 // bytes of live blocks
+	Live     uint64 // bytes of live blocks, after compression
 	Used     uint64 // bytes of segments on disk
 	Free     uint64 // bytes that new blocks may take, reserve deducted
 	ReadOnly bool   // out of space or of working disks: puts are refused
+	// Saved is how many bytes more the live blocks would take without compression. A remote store reports it by a call of its own.
+	Saved uint64
 }
 
 // NearlyFull reports whether less than a tenth of the store's space is free.

@@ -135,7 +135,7 @@ func TestCompactionRaces(t *testing.T) {
 	it, _ := s.find(b.ID)
 	move := func() *request {
 		r := newRequest(reqMove)
-		r.block, r.from = b, it.at
+		r.moved, r.from = putReq(b).stored(), it.at
 		return r
 	}
 	reqs := []*request{deleteReq(b.ID), move()}
@@ -272,7 +272,8 @@ func churn(t *testing.T, s *Store, w *world, mu *sync.Mutex, rng *rand.Rand, k u
 			_ = w.note([]chunk.BlockID{id}, absent, err)
 			mu.Unlock()
 		} else {
-			b := chunktest.Block(w.next+k<<20+i, 1+rng.IntN(60<<10))
+			s.CompressUpTo(s.LogEnd(), nil)
+			b := eitherBlock(w.next+k<<20+i, 1+rng.IntN(60<<10))
 			err = s.Put(t.Context(), chunktest.Grant(), b)
 			mu.Lock()
 			w.blocks[b.ID] = b

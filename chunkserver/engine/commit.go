@@ -98,9 +98,10 @@ func (b *batch) add(r *request) (full bool, err error) {
 }
 
 func (b *batch) addBlock(r *request) (full bool, err error) {
-	id := r.block.ID
+	block := r.stored()
+	id := block.id
 	if first := b.puts[id]; first != nil { // nobody moves what is being put
-		if r.kind == reqMove || sameBlock(&first.block, &r.block) {
+		if r.kind == reqMove || sameBlock(first.stored().record, block.record) {
 			b.waiters = append(b.waiters, r)
 			return false, nil
 		}
@@ -115,14 +116,13 @@ func (b *batch) addBlock(r *request) (full bool, err error) {
 	if r.kind == reqPut && stored && !(r.replace && it.at == r.from) {
 		return false, b.duplicate(r, it)
 	}
-	size := recordSize(uint32(len(r.block.Data)))
-	if full, err := b.reserve(size, 1, claimOf(r)); full || err != nil {
+	if full, err := b.reserve(block.size(), 1, claimOf(r)); full || err != nil {
 		return full, err
 	}
-	rec := record{kind: kindBlock, id: id, owner: r.block.Owner, length: uint32(len(r.block.Data)), sums: r.block.Sums}
-	e := entry{kind: kindBlock, id: id, off: uint32(b.end / sector), length: rec.length, owner: rec.owner}
-	b.write(rec, r.block.Data)
-	pageSums{&b.s.sums, b.seg, item{at: location{off: e.off}, length: e.length}}.store(0, r.pages)
+	block.offset = b.end
+	e := block.entry()
+	b.write(block.record, block.data)
+	pageSums{&b.s.sums, b.seg, item{at: location{off: e.off}, length: e.length, sectors: e.sectors}}.store(0, block.pages)
 	b.entries = append(b.entries, e)
 	b.puts[id] = r
 	delete(b.dels, id)
@@ -181,8 +181,8 @@ func (b *batch) addTombstone(r *request) (full bool, err error) {
 	return false, nil
 }
 
-func sameBlock(a, b *chunk.Block) bool {
-	return len(a.Data) == len(b.Data) && slices.Equal(a.Sums, b.Sums)
+func sameBlock(a, b record) bool {
+	return a.length == b.length && slices.Equal(a.sums, b.sums)
 }
 
 // reserve makes sure that the batch has a segment with enough free space, taking a new
@@ -220,7 +220,7 @@ func (b *batch) write(rec record, data []byte) {
 	b.out.add(rec.encode())
 	b.out.add(data)
 	b.out.pad(sector)
-	b.end += recordSize(rec.length)
+	b.end += rec.size()
 }
 
 // finish syncs the batch, shows it to readers and answers its requests.
@@ -251,6 +251,7 @@ func (b *batch) publish() {
 	b.seg.end = b.end
 	s.mu.Lock()
 	s.batches++
+	s.logEnd = LogPosition{b.seg.seq, b.end}
 	for _, e := range b.entries {
 		s.apply(b.seg, e)
 	}

@@ -64,7 +64,7 @@ func (s *Store) batchCount() uint64 {
 }
 
 // maintain does one round: free segments ahead of need, and one segment
-// compacted. again says that there may be more to do at once.
+// compacted or else compressed. again says that there may be more to do at once.
 func (s *Store) maintain(ctx context.Context) (again bool, err error) {
 	if ctx.Err() != nil || s.failure() != nil {
 		return false, nil
@@ -72,7 +72,8 @@ func (s *Store) maintain(ctx context.Context) (again bool, err error) {
 	refillErr := s.refill() // compaction is what helps against a full disk
 	g := s.candidate()
 	if g == nil {
-		return false, refillErr
+		again, err = s.compressNext(ctx)
+		return again, errors.Join(refillErr, err)
 	}
 	freed, err := s.compact(ctx, g)
 	return freed, errors.Join(refillErr, err)
@@ -133,7 +134,7 @@ func (s *Store) compact(ctx context.Context, g *segment) (freed bool, err error)
 	written := int64(1) // 0 means not counted
 	for _, e := range entries {
 		if e.kind == kindBlock {
-			written += recordSize(e.length)
+			written += e.size()
 		}
 	}
 	s.mu.Lock()
@@ -144,7 +145,12 @@ func (s *Store) compact(ctx context.Context, g *segment) (freed bool, err error)
 	if !worth {
 		return true, nil // counted now, so the next round picks another
 	}
-	if err := s.moveBlocks(ctx, g, entries); err != nil {
+	return s.evacuate(ctx, g, entries, needed)
+}
+
+// evacuate moves the live blocks and the needed tombstones of g, and frees it.
+func (s *Store) evacuate(ctx context.Context, g *segment, entries []entry, needed []chunk.BlockID) (freed bool, err error) {
+	if err := s.moveBlocks(ctx, g, entries, s.readBlock); err != nil {
 		return false, err
 	}
 	for len(needed) > 0 {
@@ -209,8 +215,8 @@ func (s *Store) neededTombstones(g *segment, entries []entry) []chunk.BlockID {
 }
 
 // moveBlocks appends the live blocks of g to the active segment, within the
-// budget for background work.
-func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) error {
+// budget for background work. load returns what to write for a block, or ok=false to leave it.
+func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry, load func(item) (b storedBlock, ok bool, err error)) error {
 	var wait []*request
 	held, resumed := int64(0), time.Now()
 	settle := func() error {
@@ -220,7 +226,7 @@ func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) err
 			if first == nil {
 				first = err
 			}
-			r.buffer.Free()
+			r.moved.buffer.Free()
 		}
 		wait = wait[:0]
 		if first == nil {
@@ -234,25 +240,27 @@ func (s *Store) moveBlocks(ctx context.Context, g *segment, entries []entry) err
 		if e.kind != kindBlock || !ok || it.at != (location{g.num, e.off}) {
 			continue
 		}
-		b, ok, err := s.readBlock(it)
+		b, ok, err := load(it)
+		if err != nil || !ok {
+			b.buffer.Free()
+		}
 		if errs.Is(err, errs.Corrupt) {
 			s.mu.Lock()
-			g.damaged = true // readRecord has reported it
+			g.damaged = true // the read has reported it
 			s.mu.Unlock()
 		}
 		if err != nil {
 			return errors.Join(err, settle())
 		}
-		if !ok {
-			continue
+		if ok {
+			r := newRequest(reqMove)
+			r.moved, r.from = b, it.at
+			if !s.queue.push(r) {
+				return errors.Join(errClosed("engine.compact"), settle())
+			}
+			wait = append(wait, r)
 		}
-		r := newRequest(reqMove)
-		r.block, r.pages, r.buffer, r.from = b.Block, b.pages, b.buffer, it.at
-		if !s.queue.push(r) {
-			return errors.Join(errClosed("engine.compact"), settle())
-		}
-		wait = append(wait, r)
-		if held += recordSize(e.length); held >= moveBytes {
+		if held += e.size(); held >= moveBytes {
 			if err := settle(); err != nil {
 				return err
 			}
@@ -277,9 +285,13 @@ func (s *Store) rest(ctx context.Context, n int64, worked time.Duration) error {
 // isSpaceShort reports whether puts will be refused before the store has grown by a tenth.
 func (s *Store) isSpaceShort() bool {
 	obtainable, _, err := s.space()
+	return err == nil && s.isShort(obtainable)
+}
+
+func (s *Store) isShort(obtainable int64) bool {
 	s.mu.RLock()
 	defer s.mu.RUnlock()
-	return err == nil && obtainable <= spareSegments+int64(len(s.segs))/10
+	return obtainable <= spareSegments+int64(len(s.segs))/10
 }
 
 // free makes a segment without needed records durably free. Until its header

@@ -100,6 +100,7 @@ func (w *world) step() error {
 		ids := live[:1+w.rng.IntN(min(len(live), 8))]
 		return w.note(ids, absent, w.s.Delete(ctx, g, ids))
 	case k < 19:
+		w.s.CompressUpTo(w.s.LogEnd(), nil)
 		_, err := w.s.maintain(ctx)
 		return err
 	default:
@@ -111,7 +112,7 @@ func (w *world) step() error {
 }
 
 func (w *world) newBlock() chunk.Block {
-	b := chunktest.Block(w.next, 1+w.rng.IntN(1<<uint(1+w.rng.IntN(16))))
+	b := eitherBlock(w.next, 1+w.rng.IntN(1<<uint(1+w.rng.IntN(17))))
 	w.next++
 	w.blocks[b.ID] = b
 	return b
@@ -176,7 +177,7 @@ func (w *world) check() {
 		w.fatalf("damage reported: %+v", d)
 	}
 	ctx, g := w.t.Context(), chunktest.Grant()
-	count := 0
+	count, size := 0, 0
 	for id, f := range w.model {
 		b := w.blocks[id]
 		got, err := chunk.Get(ctx, w.s, g, id, 0, uint32(len(b.Data)))
@@ -192,12 +193,12 @@ func (w *world) check() {
 		}
 		w.model[id] = absent
 		if err == nil {
-			count++
+			count, size = count+1, size+len(got)
 			w.model[id] = present
 		}
 	}
-	if st, err := w.s.Status(ctx); err != nil || st.Blocks != uint64(count) {
-		w.fatalf("status %+v, %v; want %d blocks", st, err, count)
+	if st, err := w.s.Status(ctx); err != nil || st.Blocks != uint64(count) || st.Live+st.Saved != uint64(size) {
+		w.fatalf("status %+v, %v; want %d blocks of %d bytes", st, err, count, size)
 	}
 	w.checkCounters()
 }
@@ -221,7 +222,7 @@ func (w *world) checkCounters() {
 				continue
 			}
 			if it, ok := s.find(e.id); ok && it.at == (location{num, e.off}) {
-				live += recordSize(e.length)
+				live += e.size()
 			} else {
 				stale[e.id]++
 			}

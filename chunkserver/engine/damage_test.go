@@ -248,8 +248,8 @@ func TestMisdirectedWrite(t *testing.T) {
 // A store of a newer format is refused, whatever part tells.
 func TestNewerFormat(t *testing.T) {
 	for name, change := range map[string]func(f disk.File) error{
-		"header": func(f disk.File) error { return bumpVersion(f, 0) },
-		"record": func(f disk.File) error { return bumpVersion(f, blockAt(3)) },
+		"header": func(f disk.File) error { return setVersion(f, 0, formatVersion+1) },
+		"record": func(f disk.File) error { return setVersion(f, blockAt(3), compressedVersion+1) },
 	} {
 		t.Run(name, func(t *testing.T) {
 			fs, _ := filled(t, false)
@@ -283,13 +283,13 @@ func TestNewerFormat(t *testing.T) {
 
 func be32(v uint32) []byte { return []byte{byte(v >> 24), byte(v >> 16), byte(v >> 8), byte(v)} }
 
-// bumpVersion rewrites the sector at off as a newer format would.
-func bumpVersion(f disk.File, off int64) error {
+// setVersion rewrites the sector at off as a newer format would.
+func setVersion(f disk.File, off int64, version uint8) error {
 	b := make([]byte, sector)
 	if err := readFull(f, b, off); err != nil {
 		return err
 	}
-	b[4] = formatVersion + 1
+	b[4] = version
 	copy(b[recCRC:], be32(crc(b[:recCRC])))
 	_, err := f.WriteAt(b, off)
 	return err

@@ -8,7 +8,7 @@ import (
 
 // Every layout of this package; internal/testing/arch checks that none is missing.
 func FuzzDecoders(f *testing.F) {
-	wiretest.Fuzz(f, 1,
+	wiretest.Fuzz(f, compressedVersion,
 		new(footer),
 	)
 }

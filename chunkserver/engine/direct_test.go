@@ -11,6 +11,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunktest"
@@ -108,6 +109,14 @@ func TestDirectIOOnEachKindOfDisk(t *testing.T) {
 			if got := s.align.get(); got != align {
 				t.Errorf("the store uses the alignment %d", got)
 			}
+			text := mixedBlock(100, 1<<20+1)
+			chunktest.MustPut(t, s, text)
+			for s.CompressUpTo(s.LogEnd(), nil); statusOf(t, s).Saved == 0; {
+				time.Sleep(time.Millisecond)
+			}
+			s.CompressUpTo(LogPosition{}, nil)
+			wantRanges(t, s, text, rng)
+			blocks = append(blocks, text)
 			if align == 0 {
 				return
 			}

@@ -6,6 +6,7 @@
 //	LOCK          held while a process has the store open
 //	STORE         identity: cluster, server, format version
 //	SCRUB         optional JSON: position of the scrub
+//	COMPRESSION   optional JSON: the segment that compression has reached
 //	DAMAGE        optional: the records that failed to read
 //	TORN          optional, only in write-logs/: ids that were cut after crashes
 //	seg-00000001  segment files of Config.SegmentBytes, numbered from 1
@@ -37,6 +38,9 @@
 // of data and a CRC32C of itself (see record). A block record brings a block.
 // A tombstone record, whose data are ids, takes away all earlier records of
 // these blocks. The last record of a block in log order is the valid one.
+//
+// A block record of version 2 holds compressed data (see frames). Only CompressUpTo
+// leads to such records. A footer that lists one has version 2 as well.
 //
 // One batch is written at a time and synced before the next begins. So a
 // record whose batch began at b proves that everything before b was on stable

@@ -1,8 +1,10 @@
 package engine
 
 import (
+	"cmp"
 	"encoding/binary"
 	"fmt"
+	"slices"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/errs"
@@ -17,7 +19,7 @@ const (
 	stateFree = 1
 	stateData = 2
 
-	// A footer entry takes at most 62 bytes encoded.
+	// A footer entry takes at most 64 bytes encoded.
 	footerEntryMax = 64
 )
 
@@ -110,7 +112,7 @@ func checkSector(op string, b []byte, magic uint32) error {
 		return errs.E(op, errs.Corrupt, "checksum wrong", nil)
 	}
 	if b[4] > formatVersion {
-		return errVersion(op, b[4])
+		return errVersion(op, b[4], formatVersion)
 	}
 	if b[4] == 0 {
 		return errs.E(op, errs.Corrupt, "version 0", nil)
@@ -136,12 +138,19 @@ func allZero(b []byte) bool {
 // entry is one line of a footer: a block, or one id of a tombstone record.
 // Entries stand in log order.
 type entry struct {
-	kind   uint8
-	id     chunk.BlockID
-	off    uint32 // of the record, in sectors
-	length uint32 // bytes of data; 0 in a tombstone
-	owner  chunk.Owner
+	kind    uint8
+	id      chunk.BlockID
+	off     uint32 // of the record, in sectors
+	length  uint32 // bytes of plain data; 0 in a tombstone
+	owner   chunk.Owner
+	sectors uint16 // of compressed data; 0 if the record is plain
 }
+
+// storedBytes is what the data of a block takes, given its entry's fields.
+func storedBytes(length uint32, sectors uint16) uint32 { return cmp.Or(uint32(sectors)*sector, length) }
+
+// size is the space of a block's record.
+func (e *entry) size() int64 { return recordSize(storedBytes(e.length, e.sectors)) }
 
 func (e *entry) wire(c *wire.Coder) {
 	c.U8(&e.kind)
@@ -158,6 +167,12 @@ func (e *entry) wire(c *wire.Coder) {
 	if c.Decoding() && (e.length == 0 || e.length > chunk.MaxBlock) {
 		c.Fail("block of %d bytes", e.length)
 	}
+	if c.Version() >= compressedVersion {
+		wire.Uint(c, &e.sectors)
+	}
+	if c.Decoding() && e.sectors != 0 && e.size() >= recordSize(e.length) {
+		c.Fail("block of %d bytes in %d sectors", e.length, e.sectors)
+	}
 }
 
 // footer is the index of a segment's records.
@@ -168,6 +183,16 @@ func (f *footer) Wire(c *wire.Coder) {
 	wire.List(c, &f.entries, func(c *wire.Coder, e *entry) { e.wire(c) })
 }
 
+// version is the lowest that can hold the entries, so that older releases can open a store without compressed blocks.
+func (f *footer) version() uint8 {
+	if slices.ContainsFunc(f.entries, func(e entry) bool { return e.sectors != 0 }) {
+		return compressedVersion
+	}
+	return formatVersion
+}
+
+func (f *footer) encode() []byte { return wire.Marshal(nil, f.version(), f) }
+
 // footerSpace is the space, in bytes, that the footer body and the trailer of
 // n entries need at most.
 func footerSpace(n int) int64 { return alignUp(16+footerEntryMax*int64(n), page) + page }
@@ -176,18 +201,21 @@ func footerSpace(n int) int64 { return alignUp(16+footerEntryMax*int64(n), page)
 // lie inside the data, in ascending order.
 func decodeFooter(b []byte, end int64) ([]entry, error) {
 	var f footer
-	if err := wire.Unmarshal(b, formatVersion, &f); err != nil {
+	if err := wire.Unmarshal(b, compressedVersion, &f); err != nil {
 		return nil, errs.E("segment.footer", errs.Other, "", err)
+	}
+	if b[0] != f.version() {
+		return nil, errs.E("segment.footer", errs.Corrupt, "the version does not match the entries", nil)
 	}
 	at := int64(dataStart)
 	for i, e := range f.entries {
 		off := int64(e.off) * sector
-		if off < at || off+recordSize(e.length) > end {
+		if off < at || off+e.size() > end {
 			return nil, errs.E("segment.footer", errs.Corrupt, fmt.Sprintf("entry %d lies at %d", i, off), nil)
 		}
 		at = off
 		if e.kind == kindBlock {
-			at += recordSize(e.length)
+			at += e.size()
 		}
 	}
 	return f.entries, nil

@@ -6,7 +6,6 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/chunktest"
-	"agentdrive/internal/wire"
 )
 
 func sampleRecords() []record {
@@ -14,6 +13,7 @@ func sampleRecords() []record {
 	data := tombstoneData([]chunk.BlockID{{1}, {2}})
 	return []record{
 		{kind: kindBlock, nonce: 1, offset: dataStart, batch: dataStart, id: b.ID, owner: b.Owner, length: uint32(len(b.Data)), sums: b.Sums},
+		{kind: kindBlock, offset: dataStart, batch: dataStart, id: b.ID, length: uint32(len(b.Data)), sums: b.Sums, frames: frames{[]uint16{900, 0}, 7}},
 		{kind: kindTombstone, nonce: 1<<64 - 1, offset: dataStart + page + sector, batch: dataStart + page, length: uint32(len(data)), sums: chunk.Sums(data)},
 	}
 }
@@ -82,19 +82,20 @@ func FuzzFooter(f *testing.F) {
 	for _, entries := range [][]entry{nil,
 		{{kind: kindBlock, id: chunk.BlockID{1}, off: dataStart / sector, length: 100, owner: chunk.Owner{Group: 1}},
 			{kind: kindTombstone, id: chunk.BlockID{1}, off: dataStart/sector + 2}},
+		{{kind: kindBlock, id: chunk.BlockID{1}, off: dataStart / sector, length: chunk.MaxBlock, sectors: 3}},
 	} {
-		f.Add(wire.Marshal(nil, formatVersion, &footer{entries}))
+		f.Add((&footer{entries}).encode())
 	}
 	f.Fuzz(func(t *testing.T, b []byte) {
 		entries, err := decodeFooter(b, minSegment)
 		if err != nil {
 			return
 		}
-		if got := wire.Marshal(nil, formatVersion, &footer{entries}); !bytes.Equal(got, b) {
+		if got := (&footer{entries}).encode(); !bytes.Equal(got, b) {
 			t.Fatalf("%x decodes and encodes to %x", b, got)
 		}
 		for _, e := range entries {
-			if int64(e.off)*sector+recordSize(e.length) > minSegment {
+			if int64(e.off)*sector+e.size() > minSegment {
 				t.Fatalf("entry %+v lies outside", e)
 			}
 		}
@@ -118,13 +119,13 @@ func FuzzIdentity(f *testing.F) {
 // An entry takes no more space than the segment reserves for it.
 func TestFooterSpace(t *testing.T) {
 	const big = 1<<64 - 1
-	e := entry{kind: kindBlock, off: 1<<32 - 1, length: chunk.MaxBlock, owner: chunk.Owner{Group: 1<<32 - 1, Drive: big, Session: big, Epoch: big}}
+	e := entry{kind: kindBlock, off: 1<<32 - 1, length: chunk.MaxBlock, sectors: chunk.MaxBlock/sector - 1, owner: chunk.Owner{Group: 1<<32 - 1, Drive: big, Session: big, Epoch: big}}
 	for _, n := range []int{0, 1, 1000} {
 		f := footer{make([]entry, n)}
 		for i := range f.entries {
 			f.entries[i] = e
 		}
-		if got := int64(len(wire.Marshal(nil, formatVersion, &f))); alignUp(got, page)+page > footerSpace(n) {
+		if got := int64(len(f.encode())); alignUp(got, page)+page > footerSpace(n) {
 			t.Errorf("%d entries take %d bytes, room is %d", n, got, footerSpace(n))
 		}
 	}

@@ -57,6 +57,7 @@ func Open(cfg Config) (*Store, error) {
 	if err := s.loadScrubState(); err != nil {
 		cfg.Log.Warn("cannot read the scrub's state; it starts over", "file", path.Join(cfg.Dir, scrubStateName), "err", err)
 	}
+	s.loadProgress()
 	ctx, stop := context.WithCancel(context.Background())
 	s.stop = stop
 	if !cfg.manual {

@@ -34,9 +34,9 @@ func (p pageSums) stored(off, sum uint32) uint32 {
 	return joinPage(uint32(p.seg.nonce)^uint32((p.start()+int64(off))/sector), sum)
 }
 
-// worthKeeping reports whether the block is large enough to gain from page checksums.
+// worthKeeping reports whether the block is plain, and large enough to gain from page checksums.
 func (p pageSums) worthKeeping() bool {
-	return p.it.length >= chunk.SumStride && !p.files.cfg.shortLived
+	return p.it.sectors == 0 && p.it.length >= chunk.SumStride && !p.files.cfg.shortLived
 }
 
 // store notes the CRCs of verified pages, from the page at off on. A failure only slows reads down.

@@ -6,7 +6,6 @@ import (
 	"sync/atomic"
 
 	"agentdrive/chunkserver/chunk"
-	"agentdrive/internal/iobuf"
 )
 
 type reqKind uint8
@@ -14,7 +13,7 @@ type reqKind uint8
 const (
 	reqPut    reqKind = iota // block; replace: only if the index still says from
 	reqDelete                // ids
-	reqMove                  // compaction: block, only if the index still says from
+	reqMove                  // compaction and compression: moved, only if the index still says from
 	reqForget                // compaction: tombstones of ids, written again
 )
 
@@ -22,9 +21,9 @@ const (
 // unless the request was withdrawn.
 type request struct {
 	kind    reqKind
-	block   chunk.Block
-	pages   []uint32      // the CRCs of the block's whole pages
-	buffer  *iobuf.Buffer // of a moved block
+	block   chunk.Block // of a put
+	pages   []uint32    // the CRCs of the block's whole pages
+	moved   storedBlock
 	ids     []chunk.BlockID
 	replace bool
 	from    location
@@ -39,6 +38,15 @@ const (
 )
 
 func newRequest(kind reqKind) *request { return &request{kind: kind, done: make(chan error, 1)} }
+
+// stored returns what a put or a move writes.
+func (r *request) stored() storedBlock {
+	if r.kind == reqMove {
+		return r.moved
+	}
+	b := &r.block
+	return storedBlock{record: record{kind: kindBlock, id: b.ID, owner: b.Owner, length: uint32(len(b.Data)), sums: b.Sums}, data: b.Data, pages: r.pages}
+}
 
 // take claims the request for the committer; false if it was withdrawn.
 func (r *request) take() bool { return r.state.CompareAndSwap(stateQueued, stateTaken) }

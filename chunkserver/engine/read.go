@@ -35,7 +35,13 @@ func (s *Store) Read(ctx context.Context, g chunk.Grant, id chunk.BlockID, off u
 	sums, strides := pageSums{&s.sums, seg, it}, widen(dst, off, chunk.SumStride, it.length)
 	defer strides.finish(dst, off)
 	// An intact copy in the page cache must not clear the damage that the scrub has found on the disk.
-	direct := sums.worthKeeping() && (!s.recent.repeats(id, strides.lo, len(strides.data)) || s.isUnreadable(id))
+	direct := s.isLarge(it) && (!s.recent.repeats(id, strides.lo, len(strides.data)) || s.isUnreadable(id))
+	if it.sectors != 0 {
+		if err := s.readFrames(seg, it, strides.lo, strides.data, direct); err != nil {
+			return errs.E(op, errs.Other, "", err)
+		}
+		return nil
+	}
 	_, pages, err := s.readRecord(seg, it, strides.lo, strides.data, direct)
 	if err != nil {
 		return errs.E(op, errs.Other, "", err)
@@ -96,53 +102,67 @@ func (s *Store) unpin(g *segment) { g.readers.Add(-1) }
 
 // readRecord reads the header of a block, and into data what the block has from
 // lo on, and verifies both. lo is a stride boundary, as is the end of data if it
-// is not that of the block. What fails is reported. The caller has pinned the
-// segment. pages are the CRCs of the data's whole pages.
+// is not that of the block. Of a compressed block it can only read all sectors, undecoded.
+// What fails is reported. The caller has pinned the segment. pages are the CRCs of the data's whole pages.
 func (s *Store) readRecord(g *segment, it item, lo uint32, data []byte, direct bool) (_ record, pages []uint32, _ error) {
-	at := int64(it.at.off) * sector
+	at := it.at.offset()
 	head := make([]byte, sector)
 	reads := []segmentRead{{seg: g, off: at, dst: head, direct: direct}, {seg: g, off: at + sector + int64(lo), dst: data, direct: direct}}
 	s.readSegments(reads)
-	if err := cmp.Or(reads[0].err, reads[1].err); err != nil {
-		err = errs.E("segment.read", errs.IO, fmt.Sprintf("%s: offset %d: block %s", g.name, at, it.id), err)
-		s.markUnreadable(it)
-		return record{}, nil, err
-	}
-	rec, err := decodeRecord(head)
-	switch {
-	case err != nil:
-	case rec.kind != kindBlock || rec.id != it.id || rec.length != it.length || rec.nonce != g.nonce || rec.offset != at:
-		err = errs.E("segment.read", errs.Corrupt, "unexpected record at this offset", nil)
-	default:
-		first := int(lo / chunk.SumStride)
-		sums := rec.sums[first:][:chunk.Strides(uint32(len(data)))]
-		var bad int
-		if pages, bad = verifyStrides(data, sums); bad >= 0 {
-			err = errs.E("segment.read", errs.Corrupt, fmt.Sprintf("data checksum %d wrong", first+bad), nil)
-		}
-	}
+	rec, err := s.checkHeader(g, it, head, cmp.Or(reads[0].err, reads[1].err))
 	if err != nil {
-		err = errs.E("segment.read", errs.Corrupt, fmt.Sprintf("%s: offset %d: block %s", g.name, at, it.id), err)
-		s.report(Damage{File: g.name, Offset: at, ID: it.id, Err: err})
-		s.markUnreadable(it)
 		return record{}, nil, err
 	}
-	if len(data) == int(it.length) {
+	if pages, err = rec.verify(lo, data); err != nil {
+		return record{}, nil, s.noteCorrupt(g, it, err)
+	}
+	if len(data) == int(it.stored()) {
 		s.markReadable(it.id)
 	}
 	return rec, pages, nil
 }
 
-// loadedBlock is a verified block in lent memory.
-type loadedBlock struct {
-	chunk.Block
-	pages  []uint32
-	buffer *iobuf.Buffer // may be nil
+// checkHeader takes the result of reading a block's header. What fails is reported.
+func (s *Store) checkHeader(g *segment, it item, head []byte, readErr error) (record, error) {
+	if readErr != nil {
+		return record{}, s.noteReadError(g, it, readErr)
+	}
+	rec, err := decodeRecord(head)
+	if err == nil && (rec.kind != kindBlock || rec.id != it.id || rec.length != it.length || rec.entry().sectors != it.sectors ||
+		rec.nonce != g.nonce || rec.offset != it.at.offset()) {
+		err = errs.E("segment.read", errs.Corrupt, "unexpected record at this offset", nil)
+	}
+	return rec, s.noteCorrupt(g, it, err)
+}
+
+// noteReadError records that the disk has failed to read a block.
+func (s *Store) noteReadError(g *segment, it item, cause error) error {
+	s.markUnreadable(it)
+	return errs.E("segment.read", errs.IO, fmt.Sprintf("%s: offset %d: block %s", g.name, it.at.offset(), it.id), cause)
+}
+
+// noteCorrupt reports a block that has failed a check. It does nothing for a nil cause.
+func (s *Store) noteCorrupt(g *segment, it item, cause error) error {
+	if cause == nil {
+		return nil
+	}
+	err := errs.E("segment.read", errs.Corrupt, fmt.Sprintf("%s: offset %d: block %s", g.name, it.at.offset(), it.id), cause)
+	s.report(Damage{File: g.name, Offset: it.at.offset(), ID: it.id, Err: err})
+	s.markUnreadable(it)
+	return err
+}
+
+// storedBlock is a verified block in the form that it has on disk.
+type storedBlock struct {
+	record
+	data   []byte
+	pages  []uint32      // the CRCs of the whole pages of plain data
+	buffer *iobuf.Buffer // lent memory; may be nil
 }
 
 // readBlock reads and verifies a whole block if it still lies where it says;
 // ok=false if it has moved or gone.
-func (s *Store) readBlock(it item) (b loadedBlock, ok bool, err error) {
+func (s *Store) readBlock(it item) (b storedBlock, ok bool, err error) {
 	now, g, err := s.pin("segment.read", it.id)
 	if errs.Is(err, errs.NotExist) {
 		return b, false, nil
@@ -154,14 +174,12 @@ func (s *Store) readBlock(it item) (b loadedBlock, ok bool, err error) {
 	if now.at != it.at {
 		return b, false, nil
 	}
-	b.buffer = iobuf.Get(int(now.length))
-	rec, pages, err := s.readRecord(g, now, 0, b.buffer.Bytes, pageSums{&s.sums, g, now}.worthKeeping())
-	if err != nil {
-		return b, true, err
-	}
-	b.Block, b.pages = chunk.Block{ID: rec.id, Owner: rec.owner, Sums: rec.sums, Data: b.buffer.Bytes}, pages
-	return b, true, nil
+	b, err = s.readStored(g, now, s.isLarge(now))
+	return b, true, err
 }
+
+// isLarge reports whether a block is worth direct I/O.
+func (s *Store) isLarge(it item) bool { return it.length >= chunk.SumStride && !s.cfg.shortLived }
 
 // compare tells whether the stored block it is intact and has b's content;
 // kind errs.Corrupt when it is not intact. A block that went away meanwhile
@@ -175,5 +193,11 @@ func (s *Store) compare(it item, b *chunk.Block) (bool, error) {
 	if !ok {
 		return false, errs.E("chunk.put", errs.Corrupt, fmt.Sprintf("block %s was removed", it.id), nil)
 	}
-	return slices.Equal(stored.Data, b.Data), nil
+	if !stored.isCompressed() {
+		return slices.Equal(stored.data, b.Data), nil
+	}
+	plain := iobuf.Get(int(stored.length))
+	defer plain.Free()
+	err = decodeFrames(plain.Bytes, stored.data, stored.frames.sizes, stored.sums)
+	return err == nil && slices.Equal(plain.Bytes, b.Data), err
 }

@@ -14,15 +14,19 @@ const (
 	page   = 4096 // batches start at its multiples: no write touches a synced page
 
 	formatVersion = 1
-	recordMagic   = 0x41444252 // "ADBR"
+	// compressedVersion is that of a compressed record, and of a footer that lists one.
+	compressedVersion = 2
+	recordMagic       = 0x41444252 // "ADBR"
 
 	kindBlock     = 1
 	kindTombstone = 2
 
 	// Offsets in a record header. The checksum stands where every version
 	// keeps it, so that a newer record is told from a damaged one.
-	recSums = 80
-	recCRC  = sector - 4
+	recSums     = 80
+	recFrames   = 336
+	recFrameSum = 464
+	recCRC      = sector - 4
 )
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
@@ -39,6 +43,10 @@ func alignUp(n, to int64) int64 { return (n + to - 1) / to * to }
 //	48 owner: group u32, drive u64, session u64, epoch u64
 //	76 length u32  80 checksums, 64 x u32, unused ones zero
 //	336 zero      508 CRC32C of bytes 0 to 508
+//
+// Version 2 is a compressed block. Its length and checksums are those of the plain bytes, and it adds:
+//
+//	336 sizes of the frames, 64 x u16, unused ones zero   464 CRC32C of the frames
 type record struct {
 	kind   uint8
 	nonce  uint64 // of the segment's generation
@@ -46,8 +54,48 @@ type record struct {
 	batch  int64  // offset at which the record's batch began
 	id     chunk.BlockID
 	owner  chunk.Owner
-	length uint32 // bytes of data
+	length uint32 // bytes of plain data
 	sums   []uint32
+	frames frames
+}
+
+func (r *record) isCompressed() bool { return r.frames.sizes != nil }
+
+// storedLength is the number of bytes that follow the header.
+func (r *record) storedLength() uint32 {
+	if r.isCompressed() {
+		return r.frames.offset(len(r.frames.sizes), r.length)
+	}
+	return r.length
+}
+
+// size is the space of the record.
+func (r *record) size() int64 { return recordSize(r.storedLength()) }
+
+// entry returns the footer's line for a block record.
+func (r *record) entry() entry {
+	e := entry{kind: kindBlock, id: r.id, off: uint32(r.offset / sector), length: r.length, owner: r.owner}
+	if r.isCompressed() {
+		e.sectors = uint16(r.size()/sector - 1)
+	}
+	return e
+}
+
+// verify checks the record's data from lo on, and returns the CRCs of its whole pages if it is plain.
+// Compressed data can only be checked as a whole.
+func (r *record) verify(lo uint32, data []byte) (pages []uint32, err error) {
+	if r.isCompressed() {
+		if crc(data[:r.storedLength()]) != r.frames.sum {
+			err = errs.E("", errs.Corrupt, "checksum of the frames wrong", nil)
+		}
+		return nil, err
+	}
+	first := int(lo / chunk.SumStride)
+	pages, bad := verifyStrides(data, r.sums[first:][:chunk.Strides(uint32(len(data)))])
+	if bad >= 0 {
+		err = errs.E("", errs.Corrupt, fmt.Sprintf("data checksum %d wrong", first+bad), nil)
+	}
+	return pages, err
 }
 
 // size is the space of a record with that much data.
@@ -69,6 +117,13 @@ func (r *record) encode() []byte {
 	be.PutUint32(b[76:], r.length)
 	for i, s := range r.sums {
 		be.PutUint32(b[recSums+4*i:], s)
+	}
+	if r.isCompressed() {
+		b[4] = compressedVersion
+		for i, size := range r.frames.sizes {
+			be.PutUint16(b[recFrames+2*i:], size)
+		}
+		be.PutUint32(b[recFrameSum:], r.frames.sum)
 	}
 	be.PutUint32(b[recCRC:], crc(b[:recCRC]))
 	return b
@@ -100,8 +155,8 @@ func decodeRecord(b []byte) (record, error) {
 	if be.Uint32(b[recCRC:]) != crc(b[:recCRC]) {
 		return bad("header fails its checksum")
 	}
-	if b[4] > formatVersion {
-		return record{}, errVersion("record.decode", b[4])
+	if b[4] > compressedVersion {
+		return record{}, errVersion("record.decode", b[4], compressedVersion)
 	}
 	r := record{
 		kind:   b[5],
@@ -129,16 +184,25 @@ func decodeRecord(b []byte) (record, error) {
 	for i := range r.sums {
 		r.sums[i] = be.Uint32(b[recSums+4*i:])
 	}
-	for _, z := range b[recSums+4*n : recCRC] {
-		if z != 0 {
-			return bad("bytes after the checksums are not zero")
+	unused := b[recFrames:recCRC]
+	if b[4] == compressedVersion {
+		r.frames = frames{make([]uint16, n), be.Uint32(b[recFrameSum:])}
+		for i := range n {
+			r.frames.sizes[i] = be.Uint16(b[recFrames+2*i:])
 		}
+		if r.kind != kindBlock || r.size() >= recordSize(r.length) || !allZero(b[recFrames+2*n:recFrameSum]) {
+			return bad("malformed frames")
+		}
+		unused = b[recFrameSum+4 : recCRC]
+	}
+	if !allZero(b[recSums+4*n:recFrames]) || !allZero(unused) {
+		return bad("bytes after the checksums are not zero")
 	}
 	return r, nil
 }
 
-func errVersion(op string, v uint8) error {
-	return errs.E(op, errs.Version, fmt.Sprintf("written in format %d, this program knows up to %d", v, formatVersion), nil).
+func errVersion(op string, v, known uint8) error {
+	return errs.E(op, errs.Version, fmt.Sprintf("written in format %d, this program knows up to %d", v, known), nil).
 		WithHint("upgrade this program to the version that wrote the store")
 }
 

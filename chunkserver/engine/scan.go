@@ -69,18 +69,18 @@ func (sc *scanner) run() error {
 		}
 		open = -1
 		f := finding{rec: rec}
-		data, err := sc.at(pos+sector, int64(rec.length))
+		data, err := sc.at(pos+sector, int64(rec.storedLength()))
 		if err != nil {
 			return err
 		}
-		if i := chunk.BadStride(data, rec.sums); i >= 0 {
-			f.err = errs.E("segment.scan", errs.Corrupt, fmt.Sprintf("%s: offset %d: data checksum %d wrong", sc.seg.name, pos, i), nil)
+		if _, err := rec.verify(0, data); err != nil {
+			f.err = errs.E("segment.scan", errs.Corrupt, fmt.Sprintf("%s: offset %d", sc.seg.name, pos), err)
 		} else if rec.kind == kindTombstone {
 			f.ids = tombstoneIDs(data)
 		}
 		sc.found = append(sc.found, f)
 		sc.proven = max(sc.proven, rec.batch)
-		pos += recordSize(rec.length)
+		pos += rec.size()
 	}
 	return nil
 }
@@ -95,7 +95,7 @@ func (sc *scanner) header(b []byte, pos int64) (record, bool, error) {
 	if errs.Is(err, errs.Version) {
 		return record{}, false, errs.E("segment.scan", errs.Other, fmt.Sprintf("%s: offset %d", sc.seg.name, pos), err)
 	}
-	ok := err == nil && rec.nonce == sc.seg.nonce && rec.offset == pos && pos+recordSize(rec.length) <= sc.limit
+	ok := err == nil && rec.nonce == sc.seg.nonce && rec.offset == pos && pos+rec.size() <= sc.limit
 	return rec, ok, nil
 }
 
@@ -150,7 +150,7 @@ func (sc *scanner) result(proven int64) loaded {
 			l.cut, l.torn = append(l.cut, f.rec.offset), append(l.torn, f.rec.id)
 			continue
 		}
-		l.end = f.rec.offset + recordSize(f.rec.length)
+		l.end = f.rec.offset + f.rec.size()
 		if f.err != nil {
 			l.damage = append(l.damage, Damage{File: sc.seg.name, Offset: f.rec.offset, ID: f.rec.id, Err: f.err})
 		}
@@ -162,7 +162,7 @@ func (sc *scanner) result(proven int64) loaded {
 func (f *finding) entries() []entry {
 	off := uint32(f.rec.offset / sector)
 	if f.rec.kind == kindBlock {
-		return []entry{{kind: kindBlock, id: f.rec.id, off: off, length: f.rec.length, owner: f.rec.owner}}
+		return []entry{f.rec.entry()}
 	}
 	entries := make([]entry, len(f.ids))
 	for i, id := range f.ids {

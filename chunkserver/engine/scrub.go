@@ -96,7 +96,7 @@ func (s *Store) scrubOne(g *segment, e entry, r *ScrubReport) {
 	if !still {
 		return
 	}
-	r.Checked += recordSize(e.length)
+	r.Checked += recordSize(it.stored())
 	if err != nil {
 		r.Bad = append(r.Bad, Damage{File: g.name, Offset: int64(e.off) * sector, ID: e.id, Err: err})
 	}

@@ -11,7 +11,6 @@ import (
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/wire"
 )
 
 // segment is one segment file. num, file, name and size never change; nonce
@@ -136,7 +135,7 @@ func maxRecord(size int64) int64 { return size - dataStart - footerSpace(1) - pa
 
 // seal writes footer and trailer and syncs. All records must be synced.
 func (g *segment) seal() error {
-	body := wire.Marshal(nil, formatVersion, &footer{g.entries})
+	body := (&footer{g.entries}).encode()
 	off := alignUp(g.end, page)
 	t := trailer{nonce: g.nonce, end: g.end, footer: off, length: uint32(len(body)), sum: crc(body)}
 	// Whole pages: a partial one would be read first.

@@ -6,6 +6,7 @@ import (
 	"path"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/tidwall/btree"
 
@@ -38,6 +39,9 @@ type Store struct {
 	align  alignment
 	recent recentReads
 
+	goal  atomic.Pointer[compressionGoal]
+	tried LogPosition // compression has passed all before; belongs to maintenance
+
 	queue queue // rank 3 inside
 
 	// commitMu makes its holder the committer, which owns the next two fields.
@@ -45,19 +49,21 @@ type Store struct {
 	active   *segment   // nil until the first record
 	nextSeq  uint64
 
-	mu      sync.RWMutex // rank 4, never held during I/O; guards everything below
-	index   *btree.BTreeG[item]
-	owners  owners
-	segs    map[uint32]*segment // data segments by number
-	pool    []*segment          // free segments
-	stale   map[chunk.BlockID]uint32
-	live    uint64 // bytes of live blocks
-	damage  []Damage
-	lost    int   // entries of damage with Lost set
-	failed  error // set once the active segment cannot be trusted
-	low     bool  // puts were refused for want of space; asked again each time
-	freeGen uint64
-	batches uint64 // committed since Open
+	mu         sync.RWMutex // rank 4, never held during I/O; guards everything below
+	index      *btree.BTreeG[item]
+	owners     owners
+	segs       map[uint32]*segment // data segments by number
+	pool       []*segment          // free segments
+	stale      map[chunk.BlockID]uint32
+	live       uint64 // bytes of live blocks, as they are stored
+	savedBytes uint64 // by compressing them
+	logEnd     LogPosition
+	damage     []Damage
+	lost       int   // entries of damage with Lost set
+	failed     error // set once the active segment cannot be trusted
+	low        bool  // puts were refused for want of space; asked again each time
+	freeGen    uint64
+	batches    uint64 // committed since Open
 
 	unreadable map[chunk.BlockID]bool // indexed blocks that failed to read
 
@@ -85,14 +91,19 @@ type location struct {
 	off uint32 // sectors
 }
 
-// item is one block in the index: 32 bytes, so that a million blocks take
-// some 40 MB.
+func (l location) offset() int64 { return int64(l.off) * sector }
+
+// item is one block in the index: 36 bytes, so that a million blocks take
+// some 45 MB.
 type item struct {
-	id     chunk.BlockID
-	at     location
-	length uint32
-	owner  uint32 // in owners
+	id      chunk.BlockID
+	at      location
+	length  uint32
+	owner   uint32 // in owners
+	sectors uint16 // see entry
 }
+
+func (it item) stored() uint32 { return storedBytes(it.length, it.sectors) }
 
 func lessItem(a, b item) bool { return string(a.id[:]) < string(b.id[:]) }
 
@@ -134,12 +145,13 @@ func (o *owners) drop(n uint32) {
 
 // insert makes e the valid record of its block. Caller holds mu.
 func (s *Store) insert(g *segment, e entry) {
-	it := item{id: e.id, at: location{g.num, e.off}, length: e.length, owner: s.owners.take(e.owner)}
+	it := item{id: e.id, at: location{g.num, e.off}, length: e.length, owner: s.owners.take(e.owner), sectors: e.sectors}
 	if old, had := s.index.Set(it); had {
 		s.discard(old)
 	}
-	g.live += recordSize(e.length)
-	s.live += uint64(e.length)
+	g.live += e.size()
+	s.live += uint64(it.stored())
+	s.savedBytes += uint64(it.length - it.stored())
 }
 
 // remove takes a block out of the index, its record becoming stale. Caller
@@ -154,8 +166,9 @@ func (s *Store) remove(id chunk.BlockID) {
 func (s *Store) discard(old item) {
 	s.stale[old.id]++
 	delete(s.unreadable, old.id)
-	s.segs[old.at.seg].live -= recordSize(old.length)
-	s.live -= uint64(old.length)
+	s.segs[old.at.seg].live -= recordSize(old.stored())
+	s.live -= uint64(old.stored())
+	s.savedBytes -= uint64(old.length - old.stored())
 	s.owners.drop(old.owner)
 }
 
@@ -296,7 +309,7 @@ func (s *Store) Status(ctx context.Context) (chunk.Status, error) {
 	size := s.cfg.SegmentBytes
 	segments := s.obtainable(u)
 	st := chunk.Status{
-		Blocks: uint64(s.index.Len()), Live: s.live,
+		Blocks: uint64(s.index.Len()), Live: s.live, Saved: s.savedBytes,
 		Free: uint64(max(0, segments-spareSegments) * size),
 		// With just the spares left the active segment may still take a block, until
 		// one was refused.
