@@ -206,6 +206,16 @@ func (c *Client) Status(ctx context.Context) (chunk.Status, error) {
 	return reply.Status, err
 }
 
+// Saved returns chunk.Status.Saved, which Status leaves out. It is 0 for a server up to release 0.6.
+func (c *Client) Saved(ctx context.Context) (uint64, error) {
+	var reply chunkrpc.SavedReply
+	err := c.call(ctx, chunkrpc.Saved, &chunkrpc.Empty{}, &reply)
+	if errs.Is(err, errs.Unsupported) {
+		return 0, nil
+	}
+	return reply.Bytes, err
+}
+
 // Pull has the server fetch blocks from the server at address from and store
 // them; the results stand in the order of ids. The grant needs the rights to
 // read and to write. Blocks that it already has intact are not fetched.

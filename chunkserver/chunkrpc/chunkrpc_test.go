@@ -31,6 +31,7 @@ func samples() []wire.Message {
 		&ListRequest{Grant: g, Owned: true, Owner: g.Owner, Limit: 10},
 		&ListReply{Infos: []chunk.Info{{ID: ids[0], Owner: g.Owner, Len: 3}}},
 		&StatusReply{chunk.Status{Blocks: 1, Live: 2, Used: 3, Free: 4, ReadOnly: true}},
+		&SavedReply{Bytes: 5},
 		&HealthRequest{Grant: g},
 		&HealthReply{chunk.Health{Incarnation: 7, Damaged: ids, Failure: "EIO"}},
 		&ServiceRequest{Grant: g, Source: chunk.Source{Location: "s3://user"}, Service: chunk.Service{Profile: "p"}, Implied: true},

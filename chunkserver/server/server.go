@@ -142,8 +142,8 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard), chunkrpc.Decrypts: method(s.decrypts),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects), chunkrpc.CheckSource: method(s.checkSource),
-		chunkrpc.CheckService: method(s.checkService),
-		chunkrpc.Slices:       method(s.slices), chunkrpc.Report: method(s.report), chunkrpc.Owners: method(s.owners),
+		chunkrpc.CheckService: method(s.checkService), chunkrpc.Saved: method(s.saved),
+		chunkrpc.Slices: method(s.slices), chunkrpc.Report: method(s.report), chunkrpc.Owners: method(s.owners),
 	})
 }
 
@@ -255,6 +255,11 @@ func (s *Server) status(ctx context.Context, _ *chunkrpc.Empty) (wire.Message, e
 		return nil, err
 	}
 	return &chunkrpc.StatusReply{Status: st}, nil
+}
+
+func (s *Server) saved(ctx context.Context, _ *chunkrpc.Empty) (wire.Message, error) {
+	st, err := s.store.Status(ctx)
+	return &chunkrpc.SavedReply{Bytes: st.Saved}, err
 }
 
 func (s *Server) health(ctx context.Context, req *chunkrpc.HealthRequest) (wire.Message, error) {

@@ -188,6 +188,9 @@ func (s *ChunkState) load(ctx context.Context, grant chunk.Grant, key *trust.Key
 	}
 	status, err := c.Status(ctx)
 	if err == nil {
+		status.Saved, err = c.Saved(ctx)
+	}
+	if err == nil {
 		s.Status = &status
 	}
 	return err

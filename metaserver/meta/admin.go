@@ -106,6 +106,8 @@ type MapReply struct {
 	Inactive []InactiveServer `json:",omitempty"`
 	// DownAfter is how long a chunk server may be down before it is out.
 	DownAfter time.Duration `json:",omitempty"`
+	// CompressAfter is the operator's setting, or 0. See Compression.
+	CompressAfter time.Duration `json:",omitempty"`
 	// CopiesRaised is when Copies went from 1 to 3, in Unix nanoseconds.
 	CopiesRaised int64 `json:",omitempty"`
 	// Unchanged: Version is MapCall.Known, and only MetaServers and ClusterVersion,

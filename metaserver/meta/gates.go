@@ -111,5 +111,6 @@ const (
 	GatePartialMergeStubs = ClusterV7 // a fork leaves a stub after a merge without a mark
 	GateOverlays          = ClusterV7 // records of sandboxes and tasks with an overlay
 	GateSettings          = ClusterV7 // one command for all Settings
+	GateCompression       = ClusterV7 // chunk servers compress blocks
 	GateStubRepair        = ClusterV7 // fsck restores the stub of a deleted fork
 )

@@ -97,6 +97,8 @@ type RemoveCall struct {
 type PolicyCall struct {
 	Copies    int           `json:",omitempty"`
 	DownAfter time.Duration `json:",omitempty"`
+	// CompressAfter needs GateCompression. Older servers ignore it.
+	CompressAfter time.Duration `json:",omitempty"`
 
 	// These change the GroupLayout, and need ClusterV3.
 	MetadataReplicas int    `json:",omitempty"`

@@ -107,6 +107,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 	merges, histories := &mergeService{replicas: s.replicas, snapshots: s.snapshots}, &historyService{s.replicas}
 	mirrors := &mirrorService{replicas: s.replicas}
 	return map[string]rpc.UnaryHandler{
+		meta.CallHiddenDrives:     handle(s.drives.listHidden),
 		meta.CallDrives:           handle(s.drives.list),
 		meta.CallFindDrive:        handle(s.drives.find),
 		meta.CallCreate:           handle(s.drives.create),

@@ -183,12 +183,18 @@ func (b *balancer) setPolicy(ctx context.Context, q *meta.PolicyCall) (*meta.Emp
 	if q.Copies < 0 || q.Copies > 3 || q.DownAfter < 0 {
 		return nil, errs.E("", errs.Invalid, fmt.Sprintf("invalid settings: %d copies, down after %v", q.Copies, q.DownAfter), nil)
 	}
+	if q.CompressAfter != 0 && !meta.IsValidCompressAfter(q.CompressAfter) {
+		return nil, errs.Invalidf("invalid setting: compress after %v", q.CompressAfter)
+	}
 	if q.ChangesLayout() {
 		b.awaitVersion(ctx, meta.GateGroupLayout)
 	}
 	view, err := b.replicas.membershipView(ctx)
 	if err == nil && q.ChangesLayout() {
 		err = checkLayoutSettings(q, view)
+	}
+	if err == nil && q.CompressAfter != 0 {
+		_, err = b.replicas.inGroup(ctx, 0, &state.SetCompression{After: int64(q.CompressAfter)})
 	}
 	if err == nil {
 		_, err = b.replicas.inGroup(ctx, 0, &state.SetPolicy{Copies: uint32(q.Copies), DownAfter: uint64(q.DownAfter)})

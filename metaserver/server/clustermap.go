@@ -55,6 +55,7 @@ func (r *replicaSet) mapFrom(v kv.View) (*meta.MapReply, error) {
 	}
 	reply.MetaServers, reply.Inactive = r.metaServers(), membership.Inactive
 	reply.CopiesRaised = int64(membership.CopiesRaised)
+	reply.CompressAfter = time.Duration(membership.CompressAfter)
 	reply.DownAfter = cmp.Or(time.Duration(membership.DownAfter), meta.DefaultDownAfter)
 	for _, c := range m.Servers {
 		reply.ChunkServers = append(reply.ChunkServers, meta.ServerInfo{ID: c.ID, Address: c.Address, Host: c.Host, Rack: c.Rack, Zone: c.Zone})

@@ -43,6 +43,11 @@ func (s *driveService) list(ctx context.Context, q *meta.DrivesCall) (*meta.Driv
 	return r, err
 }
 
+func (s *driveService) listHidden(ctx context.Context, _ *meta.Empty) (*meta.HiddenDrivesReply, error) {
+	ids, err := read(s.replicas.confirmed(ctx, 0), state.HiddenDrives)
+	return &meta.HiddenDrivesReply{IDs: ids}, err
+}
+
 func (s *driveService) find(ctx context.Context, q *meta.DriveCall) (*meta.DriveInfo, error) {
 	if drive, snapshot, ok := meta.SplitSnapshot(q.Name); ok {
 		return s.findSnapshotDrive(ctx, drive, snapshot)

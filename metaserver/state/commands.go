@@ -87,6 +87,7 @@ var commands = map[uint8]command{
 	166: {new(RemoveRecord), meta.ClusterV1, never, noBarrier},
 	167: {new(SetServerState), meta.GateMembership, never, noBarrier},
 	168: {new(SetPolicy), meta.GateMembership, never, noBarrier},
+	169: {new(SetCompression), meta.GateCompression, never, noBarrier},
 	170: {new(SetTiers), meta.GateTiers, never, noBarrier},
 	171: {new(ConvertBlocks), meta.GateTiers, never, noBarrier},
 	172: {new(ForgetObjects), meta.GateTiers, never, noBarrier},

@@ -35,7 +35,7 @@ var commandsByVersion = map[meta.ClusterVersion][]string{
 	meta.ClusterV4: {"AdvanceMove", "BeginMove", "CarryTokens", "ExpireHistory", "FreezeMove", "ListMoved", "NoteDepartures", "PurgeMove", "ReceiveMove", "RevokeAll", "SetHistory"},
 	meta.ClusterV5: {"BeginImport", "Detach", "DropShortcut", "FinishImport", "Flatten", "GiveUp", "LimitHistory", "PutObjects", "ReserveForDrive"},
 	meta.ClusterV6: {"RecordPushed", "SealHistory", "SetCopying", "SetService", "SetSharedPages"},
-	meta.ClusterV7: {"RestoreStub", "SetSettings"},
+	meta.ClusterV7: {"RestoreStub", "SetCompression", "SetSettings"},
 }
 
 func nameOf(op Internal) string { return reflect.TypeOf(op).Elem().Name() }

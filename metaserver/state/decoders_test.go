@@ -66,7 +66,7 @@ func FuzzDecoders(f *testing.F) {
 		new(MoveBlocks),
 		new(ForgetSurplus),
 		new(SetTiers),
-		new(SetPacking), new(SetSharedPages), new(SetSettings),
+		new(SetPacking), new(SetSharedPages), new(SetSettings), new(SetCompression),
 		new(SetDirQuota), new(CompleteDirQuota), new(ReserveCredit), new(CreditChange),
 		new(PruneEpochs), new(RevokeSerials), new(RetireBearers), new(bearerCutoffs), new(SkipDriveIDs), new(RelistDrive), new(Recovered),
 		new(ConvertBlocks),

@@ -165,6 +165,7 @@ func writeAndApply(t *testing.T) string {
 	w.wantClosed(meta.ClusterV6)
 	w.apply(&RaiseVersion{Version: meta.ClusterV7})
 	w.apply(&SetSettings{1, metatest.ChangeAllSettings()})
+	w.apply(&SetCompression{After: -1})
 	w.apply(&RestoreStub{Layer: 1, Writer: 1})
 	w.requireAllKinds()
 	if w.done < w.ops/10 {

@@ -55,8 +55,9 @@ func keySingleCopyEpochs() []byte { return append(prefix(spaceCounter), "single-
 
 // Membership is the part of the cluster map that cluster version 2 added.
 type Membership struct {
-	Inactive  []meta.InactiveServer
-	DownAfter uint64 // nanoseconds; 0: the default
+	Inactive      []meta.InactiveServer
+	DownAfter     uint64 // nanoseconds; 0: the default
+	CompressAfter uint64 // see SetCompression
 	// SingleCopyEpochs is the last placement epoch before copies went from 1 to 3.
 	SingleCopyEpochs uint64
 	CopiesRaised     uint64 // when that was, in Unix nanoseconds
@@ -65,6 +66,9 @@ type Membership struct {
 // ReadMembership reads the states of servers and the cluster settings.
 func ReadMembership(v kv.View) (m Membership, err error) {
 	if m.DownAfter, err = loadCounter(v, keyDownAfter()); err != nil {
+		return m, err
+	}
+	if m.CompressAfter, err = loadCounter(v, keyCompressAfter()); err != nil {
 		return m, err
 	}
 	if m.SingleCopyEpochs, err = loadCounter(v, keySingleCopyEpochs()); err != nil {

@@ -31,6 +31,8 @@ var chaosWorkloads = map[string]string{
 		test "$(git rev-list --count HEAD)" = $1; git fsck; git diff --quiet HEAD; sleep 1`,
 	"sqlite": `sqlite3 rows.db "create table if not exists t(n, v); insert into t values($1, randomblob(50000))"
 		test "$(sqlite3 $OTHER/rows.db 'select count(*) from t; pragma quick_check' | xargs)" = "$1 ok"; sleep 0.2`,
+	// The other mount reads each file for the first time when it is old enough to be compressed.
+	"text": `f=text$(($1 % 20)); [ $1 -le 20 ] || seq $(($1 - 20)) 100000 | cmp - $OTHER/$f; seq $1 100000 >$f; sync $f; sleep 1`,
 	// It forks the drive under all that load, and then merges into the fork and rolls it back.
 	"forks": `seq $1 50000 >numbers; ad drive snapshot demo s$1; ad drive fork demo@s$1 work$1; rm numbers; cd ..
 		ad drive snapshot work$1 s; ad drive fork work$1 try$1; ad mount work$1 work; ad mount try$1 try
@@ -49,7 +51,7 @@ const chaosFunctions = `ad() { $PROGRAM "$@" $ADMIN --timeout 5m; }
 const chaosHost = "192.0.2.1"
 
 // chaos injects one fault at a time into three metadata servers and four chunk
-// servers, whose drive is erasure coded.
+// servers, whose drive is erasure coded and compressed.
 type chaos struct {
 	*growing
 	t       *testing.T
@@ -86,6 +88,8 @@ func newChaos(t *testing.T, seed uint64, scale time.Duration, newDisk func(dir s
 	c.peers = c.members[cluster.Meta]
 	c.each(func(role string, id int) { c.launch(role, id) })
 	c.c.Eventually("all servers", func() bool { return strings.Count(c.c.Run(c.admin("server", "list")...).Stdout, " up ") == 7 })
+	c.do("status", "--wait")
+	c.do("cluster", "set", "--compress-after", "1s")
 	c.do("status", "--wait")
 	c.do("drive", "create", "demo")
 	c.do("drive", "set", "demo", "--erasure", "2+2", "--cold-after", "3s")

@@ -85,14 +85,14 @@ func measureSpace(t *testing.T, c *cluster.Cluster) spaceUse {
 	var status struct {
 		Servers []struct {
 			Role  string
-			Space struct{ Live float64 }
+			Space struct{ Live, Saved float64 }
 		}
 	}
 	noError(t, json.Unmarshal([]byte(c.Run("status", "--json").Stdout), &status))
 	use := spaceUse{segments: allocatedMiB(c.Data + "/chunkserver-1"), metadata: allocatedMiB(c.Data + "/metaserver-1/group-1")}
 	for _, s := range status.Servers {
 		if s.Role == cluster.Chunk {
-			use.blocks = max(use.blocks, s.Space.Live/(1<<20))
+			use.blocks = max(use.blocks, (s.Space.Live+s.Space.Saved)/(1<<20))
 		}
 	}
 	return use

@@ -71,8 +71,13 @@ func newRandomRun(t *testing.T, c *cluster.Cluster, seed uint64) *randomRun {
 	r := &randomRun{Rand: rand.New(rand.NewPCG(seed, 0)), t: t, c: c, plain: t.TempDir()}
 	r.interruptions = interruptions[:2]
 	r.shortages = slices.Repeat([]shortage{(*randomRun).tightQuota}, 3) // each hits another write
+	r.do("cluster", "set", "--compress-after", "1s")
+	c.WaitFor("healthy")
 	r.do("drive", "create", "first")
 	r.drive = r.open("first", t.TempDir())
+	for _, dir := range []string{r.drive.plain, r.drive.mounts[0]} { // whatever the seed writes, something compresses
+		write(t, filepath.Join(dir, "text"), strings.Repeat("a line of text\n", 20000))
+	}
 	for _, zone := range zones {
 		must(t, "", "mkdir", filepath.Join(r.drive.plain, zone), filepath.Join(r.drive.mounts[0], zone))
 		r.turn(r.drive, 0, zone)
@@ -94,9 +99,15 @@ func (r *randomRun) run(actions []randomAction, rounds int) {
 			r.aimNextFault(r.drive, false)()
 		}
 	}
+	awaitCompression(r.c)
 	r.checkNewMount(r.drive.name, r.drive.plain)
 	r.c.WaitFor("healthy")
 	r.do("fsck")
+}
+
+// awaitCompression waits until the cluster stores a compressed block.
+func awaitCompression(c *cluster.Cluster) {
+	c.Eventually("compression", func() bool { return strings.Contains(c.Run("status").Stdout, "compression saves") })
 }
 
 func choose[T any](r *randomRun, list []T) T { return list[r.IntN(len(list))] }

@@ -14,18 +14,18 @@ import (
 	"agentdrive/bench/cluster"
 )
 
-// storedBytes sums the live bytes of the chunk servers that answer.
+// storedBytes sums the live bytes of the chunk servers that answer, before compression.
 func (g *growing) storedBytes() (sum uint64) {
 	var list struct {
 		Servers []struct {
 			Role  string
-			Space struct{ Live uint64 }
+			Space struct{ Live, Saved uint64 }
 		}
 	}
 	noError(g.t, json.Unmarshal([]byte(g.do("server", "list", "--json")), &list))
 	for _, s := range list.Servers {
 		if s.Role == cluster.Chunk {
-			sum += s.Space.Live
+			sum += s.Space.Live + s.Space.Saved
 		}
 	}
 	return sum

@@ -30,6 +30,8 @@ func (c *Client) SetPolicy(ctx context.Context, call meta.PolicyCall) error {
 		return err
 	} else if call.ChangesLayout() && m.ClusterVersion < meta.GateGroupLayout {
 		return errs.E("", errs.Version, "placing drive groups needs cluster version 3", nil).WithHint("upgrade and start all metadata servers")
+	} else if call.CompressAfter != 0 && m.ClusterVersion < meta.GateCompression {
+		return errs.E("", errs.Version, "compression needs cluster version 7", nil).WithHint("upgrade and start all metadata servers")
 	}
 	return c.mc.Leader(ctx, 0, meta.CallSetPolicy, &call, &meta.Empty{})
 }

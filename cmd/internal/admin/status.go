@@ -28,6 +28,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		Servers: servers(v), Drives: drives(v), Mounts: mounts(v),
 		Copies: v.Map.Copies, DownAfterSeconds: uint64(v.Map.DownAfter.Seconds()), Rebalance: rebalance(v),
 	}
+	st.CompressAfterSeconds = uint64(v.Map.Compression().Seconds())
 	st.DriveGroups = DriveGroups{Count: v.Map.Groups, Replicas: len(v.Meta), Size: meta.DefaultGroupSize}
 	if l := v.Map.Layout; l != nil {
 		st.DriveGroups.Replicas, st.DriveGroups.Size = min(int(l.Replicas), len(v.Meta)), l.GroupSize
@@ -52,6 +53,13 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	return st, nil
 }
 
+func spaceOf(disk *meta.DiskUse) *Space {
+	if disk == nil {
+		return nil
+	}
+	return &Space{Used: disk.Used, Live: disk.Live, Free: disk.Free}
+}
+
 func servers(v *health.View) []Server {
 	list := []Server{}
 	for _, s := range v.Meta {
@@ -59,7 +67,7 @@ func servers(v *health.View) []Server {
 		srv.Membership = v.MetaMembership(s.ID)
 		if s.Reply != nil {
 			srv.State, srv.Pid, srv.Version = StateUp, s.Reply.PID, s.Reply.Version
-			srv.Space, srv.Domain = (*Space)(s.Reply.Disk), s.Reply.Domain
+			srv.Space, srv.Domain = spaceOf(s.Reply.Disk), s.Reply.Domain
 			for _, g := range s.Reply.Groups {
 				leads := g.State == "leader"
 				srv.Groups = append(srv.Groups, Group{ID: g.Group, Leader: leads})
@@ -75,7 +83,7 @@ func servers(v *health.View) []Server {
 		srv.Membership, srv.Domain = string(v.Map.StateOf(meta.ChunkRef(info.ID))), path.Join(info.Zone, info.Rack, info.Host)
 		if s.Status != nil {
 			srv.State = StateUp
-			srv.Space = &Space{Used: s.Status.Used, Live: s.Status.Live, Free: s.Status.Free}
+			srv.Space = &Space{Used: s.Status.Used, Live: s.Status.Live, Free: s.Status.Free, Saved: s.Status.Saved}
 		}
 		if s.Report != nil {
 			srv.Version = s.Report.Version

@@ -37,6 +37,8 @@ type Status struct {
 	Rebalance        Rebalance   `json:"rebalance"`
 	DriveGroups      DriveGroups `json:"drive_groups,omitzero"`
 
+	CompressAfterSeconds uint64 `json:"compress_after_seconds"` // 0: chunk servers do not compress
+
 	// CutHistories has a warning for each drive whose history has lost changes early. No remedy brings those back, so the cluster can be healthy.
 	CutHistories map[string]string `json:"cut_histories,omitempty"`
 
@@ -60,6 +62,8 @@ type Space struct {
 	Used uint64 `json:"used"` // allocated on disk
 	Live uint64 `json:"live"` // the part of Used that holds current data
 	Free uint64 `json:"free"` // available for new data, without the reserve
+
+	Saved uint64 `json:"saved,omitempty"` // how much larger Live would be without compression
 }
 
 // Server is one server of a Status.

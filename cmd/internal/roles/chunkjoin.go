@@ -97,8 +97,10 @@ func (m *chunkMember) checkOldCluster(ctx context.Context, call *meta.RegisterCa
 
 // watch reports why a server that registered at a map version must stop: it has been
 // removed, another has taken over its ID, or the metadata is of another cluster incarnation now.
+// Until then it passes the cluster's setting for compression on to the store.
 func (m *chunkMember) watch(registered uint64) <-chan error {
 	ended, ref := make(chan error, 1), meta.ChunkRef(chunk.ServerID(m.config.ID))
+	compression := compressionSchedule{store: m.store, hidden: m.hiddenDrives}
 	m.mc.WatchMap(func(ctx context.Context, view *meta.MapReply) {
 		err := m.followClusterIncarnation(ctx)
 		if view.StateOf(ref) == meta.ServerRemoved {
@@ -115,6 +117,9 @@ func (m *chunkMember) watch(registered uint64) <-chan error {
 		}
 		if err != nil && len(ended) == 0 {
 			ended <- err
+		}
+		if err := compression.advance(ctx, view.Compression(), time.Now()); err != nil {
+			m.log.Debug("compression waits for the list of volumes", "err", err)
 		}
 	})
 	return ended

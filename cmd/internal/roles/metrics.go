@@ -78,7 +78,8 @@ func registerStore(reg *obs.Registry, store *engine.Store, watchdog *disk.Watchd
 		})
 	}
 	gauge("agentdrive_store_blocks", "Blocks stored", func(s chunk.Status) float64 { return float64(s.Blocks) })
-	gauge("agentdrive_store_live_bytes", "Total size of stored blocks", func(s chunk.Status) float64 { return float64(s.Live) })
+	gauge("agentdrive_store_live_bytes", "Total size of stored blocks, after compression", func(s chunk.Status) float64 { return float64(s.Live) })
+	gauge("agentdrive_store_saved_bytes", "Bytes by which compression has shrunk the stored blocks", func(s chunk.Status) float64 { return float64(s.Saved) })
 	gauge("agentdrive_store_used_bytes", "Bytes of segments on disk", func(s chunk.Status) float64 { return float64(s.Used) })
 	gauge("agentdrive_store_free_bytes", "Space available for new blocks", func(s chunk.Status) float64 { return float64(s.Free) })
 	gauge("agentdrive_store_full", "1 if the store is full and rejects new blocks", func(s chunk.Status) float64 {

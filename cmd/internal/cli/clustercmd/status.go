@@ -16,6 +16,7 @@ import (
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cli/internal/display"
 	"agentdrive/cmd/internal/cli/internal/survey"
+	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/pathprobe"
@@ -200,13 +201,20 @@ func printStatus(a *cli.App, st *admin.Status) error {
 
 func printSpace(w *tabwriter.Writer, servers []admin.Server) {
 	header := "\nDISK\tUSED\tLIVE\tFREE\n"
+	var live, saved uint64 // on chunk servers
 	for _, s := range servers {
 		if s.Space != nil {
 			fmt.Fprintf(w, "%s%s-%d\t%s\t%s\t%s\n", header, s.Role, s.ID, display.Size(s.Space.Used), display.Size(s.Space.Live), display.Size(s.Space.Free))
 			header = ""
+			if s.Role == cluster.Chunkserver {
+				live, saved = live+s.Space.Live, saved+s.Space.Saved
+			}
 		}
 	}
 	w.Flush()
+	if saved > 0 {
+		fmt.Fprintf(w, "compression saves %s: the chunk servers store %s as %s\n", display.Size(saved), display.Size(live+saved), display.Size(live))
+	}
 }
 
 // printPlane writes what runs beside the servers.

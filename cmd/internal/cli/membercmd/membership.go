@@ -20,6 +20,7 @@ import (
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/retry"
+	"agentdrive/internal/units"
 	"agentdrive/metaserver/meta"
 )
 
@@ -27,6 +28,7 @@ type membershipOptions struct {
 	cancel, force bool
 	copies        int
 	downAfter     time.Duration
+	compressAfter time.Duration
 
 	replicas, groups int
 	groupSize        *uint64
@@ -80,7 +82,7 @@ refused. If the command is interrupted, draining goes on; run it again to finish
 		Flags:    flags(wait),
 		Examples: []cli.Example{{Line: "agentdrive server resign metaserver-2"}},
 	}, {
-		Name: "cluster set", Run: o.runClusterSet, Summary: "change the replication settings of the cluster",
+		Name: "cluster set", Run: o.runClusterSet, Summary: "change the replication and storage settings of the cluster",
 		Flags: flags(
 			cli.Flag{
 				Name: "copies", To: cli.IntVar(&o.copies), Given: &o.copiesGiven, Value: "N", NoEnv: true,
@@ -89,6 +91,10 @@ refused. If the command is interrupted, draining goes on; run it again to finish
 			cli.Flag{
 				Name: "down-after", To: cli.DurationVar(&o.downAfter), Given: &o.downAfterGiven, Value: "TIME", NoEnv: true,
 				Help: "how long a server may be down before its blocks or drive groups are copied elsewhere (initially 10m)",
+			},
+			cli.Flag{
+				Name: "compress-after", To: cli.NewValue(cli.Duration, &o.compressAfter, parseCompressAfter), Value: "TIME", NoEnv: true,
+				Help: "age at which chunk servers compress the blocks of drives, or none (initially 30s)",
 			},
 			cli.Flag{
 				Name: "metadata-replicas", To: cli.IntVar(&o.replicas), Given: &o.replicasGiven, Value: "N", NoEnv: true,
@@ -259,8 +265,19 @@ func awaitRemoval(ctx context.Context, a *cli.App, c cli.Cluster, call meta.Remo
 		WithHint("the work goes on in the background; run this command again to finish")
 }
 
+func parseCompressAfter(where, text string) (time.Duration, string, error) {
+	if strings.EqualFold(text, "none") {
+		return meta.NeverCompress, text, nil
+	}
+	age, err := units.ParseDuration(text)
+	if err != nil || age < 0 || !meta.IsValidCompressAfter(age) {
+		return 0, "", cli.Usage("%s is %q, but must be a time from 1s to 24h, or none", where, text)
+	}
+	return age, text, nil
+}
+
 func (o *membershipOptions) runClusterSet(ctx context.Context, a *cli.App, in *cli.Input) error {
-	call := meta.PolicyCall{Copies: o.copies, DownAfter: o.downAfter, MetadataReplicas: o.replicas, Groups: o.groups}
+	call := meta.PolicyCall{Copies: o.copies, DownAfter: o.downAfter, CompressAfter: o.compressAfter, MetadataReplicas: o.replicas, Groups: o.groups}
 	if o.groupSize != nil {
 		call.GroupSize = *o.groupSize
 	}
