@@ -144,7 +144,7 @@ func TestWalkPrefetchesWithoutRecalling(t *testing.T) {
 
 func TestRandomLookupsPrefetchLittle(t *testing.T) {
 	need.Time(t)
-	const dirs, files, lookups = 60, 400, 200
+	const dirs, files, lookups = 100, 400, 1000
 	c, m := newModelTree(t, meta.ClusterV5)
 	maker := c.open("filler", "demo", "/large")
 	for i := range dirs {
@@ -160,8 +160,23 @@ func TestRandomLookupsPrefetchLittle(t *testing.T) {
 	for range lookups {
 		m.lookup(reader, m.lookup(reader, reader.Root().Ino, fmt.Sprint(m.rng.IntN(dirs))).Ino, fmt.Sprint(m.rng.IntN(files)))
 	}
-	if n := reader.Stats().ReadLeases; n > dirs*files/2 {
-		t.Errorf("%d lookups fetched %d of %d files", lookups, n, dirs*files)
+	// Beyond a start, the client may fetch 32 entries for each round trip that it has saved.
+	stats := reader.Stats()
+	saved := max(dirs+lookups-int(stats.Waits), 0)
+	t.Logf("%d waits, %d leases", stats.Waits, stats.ReadLeases)
+	if stats.ReadLeases > 12_000+32*saved {
+		t.Errorf("%d lookups fetched %d of %d files, which saved %d round trips", lookups, stats.ReadLeases, dirs*files, saved)
+	}
+
+	before := reader.Stats().Waits
+	for i := range dirs {
+		dir := m.lookup(reader, reader.Root().Ino, fmt.Sprint(i)).Ino
+		for j := range files {
+			m.lookup(reader, dir, fmt.Sprint(j))
+		}
+	}
+	if n := reader.Stats().Waits - before; n > dirs {
+		t.Errorf("after random lookups, a walk of %d directories waits %d times", dirs, n)
 	}
 }
 

@@ -153,7 +153,7 @@ func (p *prefetcher) cachePage(f *fetch, page *meta.TreePage, granted map[meta.I
 	}
 	c.cache.cacheDirPage(o, &meta.ReadDir{Dir: page.Dir, Cookie: page.Cookie}, &page.Page)
 	for i := range page.Page.Entries {
-		c.pins.pinFromReply(page.Page.Entries[i].Attr.Ino, false)
+		c.pins.pinFromReply(&page.Page.Entries[i].Attr, false)
 	}
 	for _, l := range page.Links {
 		if n := c.leases.nodeOf(l.Ino); c.leases.canRead(n) { // a target never changes
@@ -175,6 +175,9 @@ func (p *prefetcher) cachePage(f *fetch, page *meta.TreePage, granted map[meta.I
 // charge takes the cost of an entry from the allowance of each mode in which it was fetched. A large
 // directory can cost more than the allowance of the mode for which it was fetched, and leaves a debt.
 func (p *prefetcher) charge(f *fetch, a *meta.Attr) {
+	if f.payer == listNames {
+		p.loss++
+	}
 	for _, mode := range listModes {
 		if !f.mode.covers(mode) {
 			continue

@@ -8,7 +8,8 @@ import "agentdrive/metaserver/meta"
 //   - Fetch what is nearest first: the directory in which a request missed the cache, then the
 //     directories below it, then those below its parent, and so on (frontier.go).
 //   - Spend in proportion to the gain. A miss earns about what its round trip cost, and the first use
-//     of something that was prefetched earns four times what that cost.
+//     of something that was prefetched earns four times what that cost. While fetches of names have cost much
+//     more than the round trips that they saved, as with random access to a huge tree, lookups earn nothing.
 //
 // For example, reading one file five directories deep misses six times, and lists only directories on its path.
 // `git status` uses all that it gets, so each fetch is four times as large as the one before. After
@@ -24,6 +25,7 @@ const (
 	fetchAheadFrom = 512           // from this allowance on, a fetch does not wait for a miss
 	maxFetch       = 2048
 	maxAllowance   = 2 * maxFetch
+	maxLoss        = 2 * maxAllowance // see prefetcher.loss
 
 	// allowanceHalfLife keeps occasional misses, which cost an application little, from adding up to a fetch.
 	allowanceHalfLife = Time(500e6)
@@ -59,6 +61,7 @@ type prefetcher struct {
 	lead      [listWrite + 1]int // by mode: what was fetched since the last miss, and is still unused
 	spread    [listWrite + 1]int // by mode: the directories with recent first misses
 	usesOwed  [listWrite + 1]int // by mode: what uses must be worth before the next boost
+	loss      int                // the names that were fetched, less a miss for each that was used
 	contested bool               // other mounts hold what was fetched last, so fetches recall leases
 	current   meta.Ino           // the directory that was used last
 	history   map[meta.Ino]*dirHistory
@@ -82,6 +85,7 @@ type dirHistory struct {
 type miss struct {
 	dir   meta.Ino
 	mode  listMode
+	lists bool        // the request reads the directory, and so needs all of its names
 	retry func() bool // answers the request if the cache now can
 	fail  func()      // has the servers answer it
 }
@@ -90,7 +94,7 @@ type miss struct {
 func (p *prefetcher) ready() bool {
 	c := p.c
 	if c.now-p.usedAt > p.idleLimit() || len(p.history) > maxHistory {
-		p.contested, p.history = false, nil
+		p.contested, p.history, p.loss = false, nil, 0
 		clear(p.usesOwed[:])
 	}
 	if halvings := c.now/allowanceHalfLife - p.usedAt/allowanceHalfLife; halvings > 0 {
@@ -116,6 +120,9 @@ func (p *prefetcher) historyOf(dir meta.Ino) *dirHistory {
 	}
 	return p.history[dir]
 }
+
+// isLosing reports whether lookups have stopped earning. Each use of a fetched name brings that state closer to its end.
+func (p *prefetcher) isLosing(mode listMode) bool { return mode == listNames && p.loss > maxLoss }
 
 func (p *prefetcher) earn(mode listMode, entries int) {
 	p.allowance[mode] = min(p.allowance[mode]+entries, maxAllowance)
@@ -146,7 +153,12 @@ func (p *prefetcher) noteUse(n *node, mode listMode) {
 		h.used |= mode
 		worth += p.c.cfg.MissEarns
 	}
-	p.earn(mode, useEarnsFactor*worth)
+	if mode == listNames {
+		p.loss = max(p.loss-p.c.cfg.MissEarns, 0)
+	}
+	if !p.isLosing(mode) {
+		p.earn(mode, useEarnsFactor*worth)
+	}
 	p.usesOwed[mode] = max(p.usesOwed[mode]-worth, 0)
 }
 
@@ -157,7 +169,7 @@ func (p *prefetcher) onMiss(m miss) bool {
 		return false
 	}
 	p.current, p.lead[m.mode] = m.dir, 0
-	p.countMiss(m)
+	p.countMiss(m, dir)
 	f := p.fetch
 	fetching := f != nil && f.mode.covers(m.mode)
 	switch {
@@ -177,14 +189,21 @@ func (p *prefetcher) onMiss(m miss) bool {
 // countMiss adds what a miss earns. A program that misses in many directories in quick succession, as pnpm
 // does in its store, would take long to earn a large fetch. So it gets the largest allowance at once. It gets
 // that boost again only after it has used some of what was fetched, which random access to a huge tree does not.
-func (p *prefetcher) countMiss(m miss) {
+func (p *prefetcher) countMiss(m miss, dir *node) {
+	h := p.historyOf(m.dir)
+	h.misses++
+	if p.isLosing(m.mode) && !m.lists {
+		p.allowance[m.mode] = 0
+		if paid := (h.misses - missesAgain) * p.c.cfg.MissEarns; paid >= int(dir.attr.Size) { // the program has settled in one directory
+			p.allowance[m.mode] = minFetch
+		}
+		return
+	}
 	if p.recalls(m.mode) {
 		p.earn(m.mode, p.c.cfg.MissEarns/recallDivisor)
 	} else {
 		p.earn(m.mode, p.c.cfg.MissEarns)
 	}
-	h := p.historyOf(m.dir)
-	h.misses++
 	if h.missed.covers(m.mode) || p.usesOwed[m.mode] > 0 {
 		return
 	}
@@ -275,7 +294,7 @@ func (p *prefetcher) observeRead(r *request, body meta.Op) bool {
 		return false
 	}
 	return !r.done && p.onMiss(miss{
-		dir: dir, mode: listNames,
+		dir: dir, mode: listNames, lists: body.Kind() == meta.KindReadDir,
 		retry: func() bool { return r.done || p.c.cache.readLocal(r, body) },
 		fail:  func() { p.c.callServer(r, body) },
 	})
