@@ -60,7 +60,8 @@ func (s *separateServers) start(role string, id int, flags ...string) error {
 		return err
 	}
 	defer log.Close()
-	cmd.Stderr, cmd.SysProcAttr.Pdeathsig = log, syscall.SIGKILL
+	cmd.Stderr = log
+	cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Setsid: true} // as `up` starts its servers
 	if err = cmd.Start(); err == nil {
 		s.running = append(s.running, cmd)
 	}

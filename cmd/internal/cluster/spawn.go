@@ -59,7 +59,9 @@ func (s *spawner) start(exe string, args []string, out io.Writer) (*exec.Cmd, er
 	cmd.ExtraFiles = append([]*os.File{s.r}, s.more...)
 	cmd.SysProcAttr = &syscall.SysProcAttr{
 		Pdeathsig: syscall.SIGKILL,
-		Setpgid:   true, // Ctrl-C reaches the supervisor only, which stops in order
+		// Ctrl-C reaches the supervisor only, which stops in order. Linux also shares the processors
+		// between sessions, so each server gets as much as a mount daemon.
+		Setsid: true,
 	}
 	done := make(chan error)
 	s.work <- func() { done <- cmd.Start() }
