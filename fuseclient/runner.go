@@ -433,7 +433,7 @@ func (r *runner) runStream(ctx context.Context, st *stream, ef core.Connect) err
 		}
 	}
 	ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderKeepsProofs, "1", meta.HeaderAccessLeases, "1",
-		meta.HeaderContendedFiles, "1", meta.HeaderDrive, fmt.Sprint(r.drive.Load()))
+		meta.HeaderContendedFiles, "1", meta.HeaderBlanketLease, "1", meta.HeaderDrive, fmt.Sprint(r.drive.Load()))
 	if r.actor != "" {
 		ctx = metadata.AppendToOutgoingContext(ctx, meta.HeaderActor, r.actor)
 	}

@@ -368,6 +368,7 @@ func (c *client) sent(f meta.Frame) {
 
 // received tells the oracle of a frame that reaches the core.
 func (c *client) received(f meta.Frame) {
+	c.w.oracle.stats.blanketStats.count(f)
 	switch f := f.(type) {
 	case *meta.Welcome:
 		c.session, c.epoch = f.Session, f.Epoch

@@ -10,7 +10,7 @@ import (
 	client_core "agentdrive/fuseclient/core"
 )
 
-// firstDatabaseSeed and all later seeds have the workload of databases.
+// The seeds from firstDatabaseSeed to firstBlanketSeed have the workload of databases.
 const firstDatabaseSeed = 1_000_000_000_000
 
 var databaseWork = []weighted{{commitStep, 12}, {queryStep, 5}, {checkpointStep, 1}, {disconnectStep, 2}}

@@ -12,6 +12,7 @@ type features struct {
 	oldVersion  meta.ClusterVersion // of the cluster; 0 is the newest
 	oldClients  bool                // each daemon uses some version up to the cluster's
 	solo        bool                // the first client is mostly the only mount: see takesLeases
+	blanket     bool                // an only mount gets the blanket lease after a few leases (rules S15 and C17)
 	writeLogs   bool                // rules S11 and C12
 	prefetch    bool                // clients prefetch eagerly, and some have small caches
 	largeBlocks bool                // several files share a block
@@ -26,7 +27,7 @@ type features struct {
 type feature struct {
 	name  string
 	on    *bool
-	oneIn int                 // of the random plans has it
+	oneIn int                 // of the random plans has it; 0 if only some seeds do
 	since meta.ClusterVersion // the first that supports it
 }
 
@@ -38,6 +39,7 @@ func (p *Plan) switches() []feature {
 		{"rollbacks", &p.rollbacks, 4, meta.GateForks},
 		{"old-clients", &p.oldClients, 8, meta.ClusterV1 + 1},
 		{"solo", &p.solo, 4, meta.ClusterV1},
+		{"blanket", &p.blanket, 0, meta.GateBlanketLease},
 		{"write-logs", &p.writeLogs, 2, meta.GateMountWriteLogs},
 		{"prefetch", &p.prefetch, 2, meta.ClusterV1},
 		{"large-blocks", &p.largeBlocks, 8, meta.ClusterV1},
@@ -56,7 +58,7 @@ func (p *Plan) drawFeatures() {
 	p.Leases = p.rand("leases").IntN(4) > 0
 	p.Slow = p.rand("slow").IntN(3) == 0
 	for _, f := range p.switches() {
-		*f.on = p.rand(f.name).IntN(f.oneIn) == 0 && p.version() >= f.since
+		*f.on = f.oneIn > 0 && p.rand(f.name).IntN(f.oneIn) == 0 && p.version() >= f.since
 	}
 }
 

@@ -35,6 +35,7 @@ var likelyPlans = map[string]string{
 	"leases false":   "read-unconfirmed S3-no-confirm lead-before-barrier propose-across-terms",
 	"slow true":      "log-before-reply",
 	"with liar":      "U-any-proof U-earlier-wins U-writer-wins U-no-wait U-unverified U-no-names",
+	"with blanket":   "S15-no-recall S15-no-pin",
 	"with solo":      "C14-no-report",
 	"with rollbacks": "S8-no-recall",
 	"with subtrees":  "S5-any-subtree",
@@ -48,6 +49,8 @@ var likelyPlans = map[string]string{
 // table_test.go). They move with the cores and the generator: a rule whose seed
 // has moved away is looked for in others.
 var knownSeeds = map[string]uint64{
+	"S15-no-recall": 2000000000001,
+	"S15-no-pin": 2000000000001,
 	"read-unconfirmed":        540,
 	"lead-before-barrier":     800,
 	"lose-committed":          1,

@@ -56,7 +56,7 @@ func (l *liar) act() {
 	l.w.after(span(l.rng, 1*ms, 80*ms), l.act)
 	g := l.w.raft.leaderTerm
 	switch {
-	case g == nil || g.node.coreTerm != g:
+	case g == nil || g.node.coreTerm != g || l.w.now < l.w.plan.liarStart():
 	case l.stream == 0 || l.term != g || l.welcomed && l.rng.IntN(40) == 0:
 		l.connect(g)
 	case l.welcomed && !l.session.doomed:

@@ -72,6 +72,7 @@ func (n *node) boot() {
 		cfg.MaxLeases = 2 + rng.IntN(8)
 		cfg.MaxGroupLeases = 2 * cfg.MaxLeases * rng.IntN(2)
 	}
+	cfg.BlanketAfter = 1 + n.w.rand("blanket after").IntN(4)
 	n.core, n.ended = core.New(cfg), nil
 	n.core.Step(core.Time(n.w.now), core.VersionCommitted{Version: n.w.plan.version()})
 	n.conns, n.submits = map[core.StreamID]*conn{}, map[core.Token]func(error){}
@@ -450,7 +451,7 @@ func (n *node) accept(k *conn) {
 	n.conns[k.server] = k
 	n.post(core.StreamOpened{
 		Stream: k.server, Peer: k.client.name, KeepsProofs: true, AccessLeases: n.w.plan.accessLeases(),
-		ContendedFiles: true, Keyless: k.client.keyless,
+		BlanketLease: n.w.plan.blanket, ContendedFiles: true, Keyless: k.client.keyless,
 	})
 }
 

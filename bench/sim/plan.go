@@ -166,10 +166,13 @@ func NewPlan(seed uint64) *Plan {
 	rng := p.rand("steps")
 	p.Clients = 2 + rng.IntN(3)
 	p.workload = workloadShares[rng.IntN(len(workloadShares))]
-	if seed >= firstDatabaseSeed {
+	if seed >= firstDatabaseSeed && seed < firstBlanketSeed {
 		p.workload = "databases"
 	}
 	workloads[p.workload](p, rng)
+	if seed >= firstBlanketSeed {
+		p.useBlanketLease(rng)
+	}
 	if p.readOnly {
 		p.addReadOnlyMount(rng)
 	}

@@ -74,7 +74,7 @@ func (w *world) script() {
 func (w *world) pinsAgree() bool {
 	term := w.raft.leaderTerm
 	return term == nil || !slices.ContainsFunc(w.clients, func(c *client) bool {
-		return !c.kernel.closing && len(term.node.core.Pins(c.session)) != c.core.Stats().Pins
+		return !c.kernel.closing && len(term.node.core.Pins(c.session)) != len(c.core.CountedPins())
 	})
 }
 
@@ -335,6 +335,12 @@ func (w *world) checkPins(none bool) {
 			if c.kernel.refs[p.Ino] == nil && !w.leases {
 				w.fail("the leader counts %d pins of %s on inode %d, its kernel none", p.Count, c.name, p.Ino)
 			}
+		}
+		if g.node.core.Lease(c.session, meta.EveryInode) > meta.LeaseNone {
+			if counted := c.core.CountedPins(); !slices.Equal(pins, counted) {
+				w.fail("under the blanket lease the leader counts the pins %v of %s, and its client %v", pins, c.name, counted)
+			}
+			continue
 		}
 		if len(pins) != held {
 			w.fail("the leader counts %d inodes pinned by %s, its client %d, its kernel %d", len(pins), c.name, held, known)

@@ -68,6 +68,8 @@ func notice(t *testing.T, rule Rule) (*Plan, *Failure) {
 	first := *firstFlag
 	if slices.Contains(strings.Fields(likelyPlans["# databases"]), rule.String()) {
 		first += firstDatabaseSeed
+	} else if slices.Contains(strings.Fields(likelyPlans["with blanket"]), rule.String()) {
+		first += firstBlanketSeed
 	}
 	for seed, left := first, cmp.Or(*countFlag, 600); left > 0; seed++ {
 		if p := NewPlan(seed); mayNotice(p, rule) {

@@ -129,18 +129,19 @@ type Stats struct {
 	Recalls                    int // frames
 	replayed                   int // frames of write logs
 	driveLeases                int
-	lockLeases                 int
-	movedDirs                  int // to another parent, by log records
-	departures                 int // of inodes from mounted subtrees
-	rolledBack                 int // contents that a kernel had cached
-	commits, recoveries        int // of databases
-	refusedWritebacks          int
-	repeatedWritebacks         int
-	sharedHits                 int
-	treePages, treeMaps        int
-	Crowded                    int // leases asked back from sessions that had too many
-	Postponed                  int // recalls that waited for the end of a time slice
-	Prefetches, ListedMaps     int // speculative listings; extent maps that came with listings
+	blanketStats
+	lockLeases             int
+	movedDirs              int // to another parent, by log records
+	departures             int // of inodes from mounted subtrees
+	rolledBack             int // contents that a kernel had cached
+	commits, recoveries    int // of databases
+	refusedWritebacks      int
+	repeatedWritebacks     int
+	sharedHits             int
+	treePages, treeMaps    int
+	Crowded                int // leases asked back from sessions that had too many
+	Postponed              int // recalls that waited for the end of a time slice
+	Prefetches, ListedMaps int // speculative listings; extent maps that came with listings
 }
 
 // Run carries out a plan under a rule. out, if not nil, receives the trace.
@@ -298,6 +299,9 @@ func (a *Stats) add(b Stats) {
 	a.Recalls += b.Recalls
 	a.replayed += b.replayed
 	a.driveLeases += b.driveLeases
+	a.blanketLeases += b.blanketLeases
+	a.blanketPins += b.blanketPins
+	a.blanketRecalls += b.blanketRecalls
 	a.lockLeases += b.lockLeases
 	a.movedDirs += b.movedDirs
 	a.treePages += b.treePages

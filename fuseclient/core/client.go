@@ -20,7 +20,7 @@ const (
 	maxDelay          = Time(1e9)   // longest back-off before an operation is retried
 	quotaDelay        = Time(640e6) // time for the servers to free the quota of unpinned inodes
 	maxReconnectDelay = Time(250e6) // longest reconnect back-off, except for outageDelay; short, to find a new leader quickly
-	silenceTimeout    = Time(1e9)   // silence before a stream with unanswered frames is probed
+	maxRenewals       = 24          // unanswered renewals, beyond which even a stream with other frames is abandoned
 	welcomeTimeout    = Time(1e9)   // first wait for Welcome; doubles with each attempt
 	welcomePeriods    = 2           // longest wait for Welcome, in RenewEvery periods
 )
@@ -50,6 +50,7 @@ type Client struct {
 	writeLog writeLog
 	leases   leases
 	drive    driveLease
+	blanket  blanketLease
 	pins     pins
 	credit   credit
 	cache    inodeCache
@@ -91,7 +92,7 @@ func New(cfg Config) *Client {
 	c.ses.c, c.ops.c, c.log.c, c.leases.c, c.pins.c, c.credit.c = c, c, c, c, c, c
 	c.cache.c, c.cache.absent.c, c.prefetch.c, c.inval.c, c.watch.c, c.slicer.c = c, c, c, c, c, c
 	c.reads = readPlanner{c: c, maps: newMapCache(c)}
-	c.wb, c.writeLog.c, c.drive.c = newWriteBack(c), c, c
+	c.wb, c.writeLog.c, c.drive.c, c.blanket.c = newWriteBack(c), c, c, c
 	c.locks = fileLocks{c: c, table: locks.New()}
 	c.databases.c = c
 	c.ses.nonce = cfg.Open.Nonce

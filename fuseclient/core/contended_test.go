@@ -50,7 +50,7 @@ func TestAccessLeaseAnswersOnlyPermissionChecks(t *testing.T) {
 func TestChangeOfContendedFileAsksForNoLease(t *testing.T) {
 	for wait, want := range map[Time]meta.OpKind{0: meta.KindSetAttr, refusalBackoff: meta.KindAcquire} {
 		h := withCredit(t)
-		h.c.pins.pinFromReply(10, true)
+		h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 		h.request(&meta.GetAttr{Ino: 10})
 		h.replyWithGrants(h.op().ID, &meta.AttrResult{Attr: regular(10, 8, 3)}, []meta.Grant{{Ino: 10}})
 		h.advance(wait)

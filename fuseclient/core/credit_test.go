@@ -60,7 +60,7 @@ func TestCreditUnderAQuota(t *testing.T) {
 // A subtree mount has 100 bytes of credit. It buffers a write only if that is sure to fit.
 func TestWritesThatCreditDoesNotCover(t *testing.T) {
 	recall := func(h *harness, ino meta.Ino) {
-		h.c.pins.pinFromReply(ino, true)
+		h.c.pins.pinFromReply(&meta.Attr{Ino: ino}, true)
 		h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: ino, Mode: meta.RecallRelease}}})
 	}
 	const plain, linked = 10, 11
@@ -129,7 +129,7 @@ func TestMappedPagesStayWithinTheQuota(t *testing.T) {
 	h := withLeases(t)
 	h.frame(&meta.Credited{Return: true})
 	h.step(OpenFile{Ino: 10})
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.hold(meta.LeaseWrite, regular(10, 4096, 1))
 	h.out = nil
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})

@@ -14,7 +14,7 @@ func TestDamageReachesEveryReader(t *testing.T) {
 	const main, log, index = 10, 11, 12
 	h := contended(t)
 	for _, ino := range []meta.Ino{main, log, index} {
-		h.c.pins.pinFromReply(ino, true)
+		h.c.pins.pinFromReply(&meta.Attr{Ino: ino}, true)
 		h.step(OpenFile{Ino: ino})
 	}
 	h.step(Database{Main: main, Log: log, Index: index})

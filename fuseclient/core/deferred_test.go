@@ -13,7 +13,7 @@ import (
 func withDeferredWrite(t *testing.T, data []byte) (h *harness, w *meta.OpFrame) {
 	h = withCredit(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.hold(meta.LeaseRead, regular(10, 100, 1))
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
 	pages := one(h, take[Invalidate](h), "invalidations")
@@ -87,7 +87,7 @@ func TestSyncWaitsForDeferredWrites(t *testing.T) {
 func TestLossInClosedFileIsReported(t *testing.T) {
 	lose := func(t *testing.T) *harness {
 		h := withCredit(t)
-		h.c.pins.pinFromReply(10, true)
+		h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 		h.hold(meta.LeaseWrite, regular(10, 0, 1))
 		h.step(OpenFile{Ino: 10})
 		h.write(10, 0, 10)
@@ -121,7 +121,7 @@ func TestLossInClosedFileIsReported(t *testing.T) {
 // the kernel has forgotten. No later event would release it.
 func TestLeaseGrantedWithLastUnlockIsReleased(t *testing.T) {
 	h := withCredit(t)
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.hold(meta.LeaseRead, regular(10, 0, 1))
 	h.c.leases.nodeOf(10).unlinked = true
 	h.c.locks.set(meta.FileLock{Ino: 10, Owner: 1, Kind: meta.LockExcl, End: 9}, false)

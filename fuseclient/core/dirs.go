@@ -277,7 +277,7 @@ func (ic *inodeCache) lookupLocal(r *request, o *meta.Lookup) (done bool) {
 	pn, _ := ic.c.pins.table.Get(ino)
 	var attr meta.Attr
 	switch {
-	case n == nil || pn.replies == 0:
+	case n == nil || !pn.isHeld():
 		return false
 	case ic.c.leases.canRead(n) && n.attrValid:
 		attr = ic.c.wb.withLocalWrites(n.attr)
@@ -310,7 +310,7 @@ func (ic *inodeCache) lookupHeld(r *request, o *meta.Lookup) (done bool) {
 	n := ic.c.leases.nodeOf(ino)
 	pn, _ := ic.c.pins.table.Get(ino)
 	if ino == 0 || !ic.c.leases.canRead(n) || !n.readExtra().heldName.matches(k, ic.c.now) || n.recalls > 0 ||
-		!n.attrValid || pn.replies == 0 {
+		!n.attrValid || !pn.isHeld() {
 		return false
 	}
 	ic.c.leases.touchNode(n)
@@ -399,7 +399,7 @@ func (ic *inodeCache) listLocal(d *directory, o *meta.ReadDir) (res *meta.DirRes
 		} else if o.Plus {
 			child := ic.c.leases.nodeOf(e.ino)
 			p, _ := ic.c.pins.table.Get(e.ino)
-			gap = !ic.c.leases.canRead(child) || !child.attrValid || p.replies == 0
+			gap = !ic.c.leases.canRead(child) || !child.attrValid || !p.isHeld()
 		}
 		if gap {
 			cut()

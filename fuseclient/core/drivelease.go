@@ -17,6 +17,8 @@ type driveLease struct {
 
 	grantedBy meta.OpID        // the last operation whose reply granted it; 0 while it is not held
 	proof     *meta.LeaseProof // outlives the lease, like the upgrades that it proves
+
+	unreported []meta.Ino // upgrades under the blanket lease: see reportUpgrades
 }
 
 // declare tells the leader that the mount understands the drive lease.
@@ -45,7 +47,27 @@ func (dl *driveLease) upgrade(n *node) {
 	}
 	if n.attrValid && n.recalls == 0 && !n.draining && dl.c.leases.usableLease(n) == meta.LeaseRead {
 		n.lease, n.upgraded = meta.LeaseWrite, true
+		if dl.c.blanket.held {
+			dl.unreported = append(dl.unreported, n.ino)
+		}
 		dl.c.credit.refill()
+	}
+}
+
+// reportUpgrades precedes the records that use upgrades. Under the blanket lease, the leader has no other way to
+// know which inodes a removal may change, and so which results of this session's reads it must not grant.
+func (dl *driveLease) reportUpgrades() {
+	inos := slices.DeleteFunc(dl.unreported, func(ino meta.Ino) bool {
+		n := dl.c.leases.nodeOf(ino)
+		return n == nil || !n.upgraded || n.lease != meta.LeaseWrite
+	})
+	dl.unreported = nil
+	dl.report(inos)
+}
+
+func (dl *driveLease) report(upgraded []meta.Ino) {
+	for batch := range slices.Chunk(upgraded, pinsPerReclaim) {
+		dl.c.send(&meta.Upgraded{Inos: batch})
 	}
 }
 
@@ -63,10 +85,8 @@ func (dl *driveLease) onRecall(f *meta.Recall) {
 		n.upgraded = false
 		return true
 	})
-	for batch := range slices.Chunk(inos, pinsPerReclaim) {
-		dl.c.send(&meta.Upgraded{Inos: batch})
-	}
+	dl.report(inos)
 }
 
 // streamDown ends the drive lease. The next Reclaim declares the upgraded leases as write leases.
-func (dl *driveLease) streamDown() { dl.declared, dl.grantedBy = false, 0 }
+func (dl *driveLease) streamDown() { dl.declared, dl.grantedBy, dl.unreported = false, 0, nil }

@@ -26,10 +26,22 @@ func (fl *fileLocks) onAskUse(f *meta.AskUse) {
 			c.wb.reportAfterPublish(answer)
 		case f.ID&meta.AskUnpublished != 0:
 			c.wb.reportUnpublished(answer)
+		case f.ID&meta.AskPinned != 0:
+			c.pins.reportPinned(answer)
 		default:
 			fl.reportLocked(answer)
 		}
 	})
+}
+
+func (pt *pins) reportPinned(answer ReportUse) {
+	for _, ino := range answer.Files {
+		if _, pinned := pt.table.Get(ino); pinned {
+			answer.Report.Uses = append(answer.Report.Uses, meta.FileUse{Ino: ino, Kind: meta.UseLocked})
+		}
+	}
+	answer.Files = nil
+	pt.c.emit(answer)
 }
 
 func (fl *fileLocks) reportLocked(answer ReportUse) {

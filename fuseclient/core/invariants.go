@@ -41,7 +41,7 @@ func (c *Client) CheckInvariants() error {
 		return true
 	})
 	c.pins.table.Scan(func(_ meta.Ino, p pin) bool {
-		if p.replies == 0 {
+		if !p.isHeld() {
 			bad = "pin without a reply"
 		}
 		return true
@@ -193,4 +193,15 @@ func (c *Client) checkLog() string {
 		return "stalled operations are miscounted"
 	}
 	return ""
+}
+
+// CountedPins returns the pins that the leader should have on record, by ascending inode. It is for simulators.
+func (c *Client) CountedPins() (counted []meta.Pin) {
+	c.pins.table.Scan(func(ino meta.Ino, p pin) bool {
+		if p.replies > 0 {
+			counted = append(counted, meta.Pin{Ino: ino, Count: p.replies})
+		}
+		return true
+	})
+	return counted
 }

@@ -226,6 +226,12 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 		return
 	}
 	for _, g := range grants {
+		if g.Ino == meta.EveryInode {
+			for _, ino := range lt.table.Keys() {
+				lt.c.cache.dropStaleAttr(ino)
+			}
+			continue
+		}
 		if g.Kind == meta.LeaseNone {
 			lt.c.cache.dropStaleAttr(g.Ino)
 			continue
@@ -454,6 +460,7 @@ func (lt *leases) dropAll() {
 	var all []*node
 	lt.table.Scan(func(_ meta.Ino, n *node) bool { all = append(all, n); return true })
 	lt.recalls, lt.c.drive.grantedBy, lt.c.drive.proof = nil, 0, nil
+	lt.c.blanket = blanketLease{c: lt.c}
 	for _, n := range all {
 		n.proof = nil
 		n.lastSeq, n.createSeq, n.recalls, n.recallLimit, n.changedAfter, n.releasedAfter = 0, 0, 0, meta.LeaseWrite, 0, 0

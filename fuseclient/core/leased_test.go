@@ -390,7 +390,7 @@ func TestSmallFilesShareABlock(t *testing.T) {
 func TestRecallTakesDirtyPages(t *testing.T) {
 	h := withCredit(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.write(10, 0, 10)
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
@@ -413,7 +413,7 @@ func TestRecallTakesDirtyPages(t *testing.T) {
 func TestRecallUnderReadLease(t *testing.T) {
 	h := withCredit(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.hold(meta.LeaseRead, regular(10, 0, 1))
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})
 	v := one(h, take[Invalidate](h), "invalidations")

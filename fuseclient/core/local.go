@@ -276,7 +276,7 @@ func (c *Client) resolveName(r *request, lookup *meta.Lookup, fn func()) {
 		c.cache.recent.update(body, res, err)
 		c.cache.cacheReadResult(o, res, err)
 		if e, ok := res.(*meta.EntryResult); ok {
-			c.pins.pinFromReply(e.Attr.Ino, false)
+			c.pins.pinFromReply(&e.Attr, false)
 		}
 		r.op = nil
 		if !r.done {

@@ -46,7 +46,7 @@ func (c *Client) makeLocal(r *request, o *meta.Make, dir *node, mode uint32) {
 
 	op := *o
 	op.Ino = ino
-	c.pins.table.Set(ino, pin{kernel: 1, replies: 1})
+	c.pins.table.Set(ino, pin{kernel: 1, replies: 1, isFile: !n.attr.IsDir()})
 	rec := &record{timestamp: now, op: &op}
 	c.logLocalOp(rec, dir, n)
 	n.createSeq = rec.seq

@@ -14,7 +14,7 @@ func flockOf(kind meta.LockKind) *meta.SetLock {
 func TestLeaseGoesBackWithTheLock(t *testing.T) {
 	h := withCredit(t)
 	h.step(ClusterVersion{meta.ClusterV3})
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.step(OpenFile{Ino: 10})
 	lock := h.request(flockOf(meta.LockExcl))
 	h.replyWithGrants(h.op().ID, mapOf(regular(10, 8, 3), pattern(0, 8)), []meta.Grant{{Ino: 10, Kind: meta.LeaseWrite}})

@@ -234,6 +234,7 @@ func (lg *opLog) sendFrame() bool {
 		return false
 	}
 	lg.noteFlight(size)
+	lg.c.drive.reportUpgrades()
 	lg.c.send(f)
 	return true
 }

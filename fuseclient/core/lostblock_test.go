@@ -65,7 +65,7 @@ func TestRollbackKeepsSharedBlock(t *testing.T) {
 func TestLostBlockOfUnknownSize(t *testing.T) {
 	h := withCredit(t)
 	h.step(OpenFile{Ino: 10})
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.request(&meta.GetXattr{Ino: 10, Name: "user.x"})
 	h.replyWithGrants(h.op().ID, &meta.BytesResult{}, writeGrants(10)) // a write lease without attributes
 	h.frame(&meta.Recall{ID: 5, Items: []meta.RecallItem{{Ino: 10, Mode: meta.RecallRelease}}})

@@ -256,7 +256,7 @@ func (oq *ops) quotaMayFree(o *op, err *errs.Error) bool {
 	waits := false
 	oq.c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
 		p, _ := oq.c.pins.table.Get(ino)
-		waits = n.unlinked && p.kernel == 0 && p.replies > 0
+		waits = n.unlinked && p.kernel == 0 && p.isHeld()
 		return !waits
 	})
 	return waits

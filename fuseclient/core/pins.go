@@ -20,7 +20,12 @@ const (
 type pin struct {
 	kernel  uint64
 	replies uint32
+	implied bool // a reply under the blanket lease has returned the inode, and was not counted
+	isFile  bool // the inode is known not to be a directory
 }
+
+// isHeld reports whether the servers keep the inode for this session.
+func (p pin) isHeld() bool { return p.replies > 0 || p.implied }
 
 // pins is the table of inodes that the servers must keep for this session, even
 // if they are unlinked.
@@ -41,9 +46,15 @@ type pins struct {
 
 // pinFromReply counts an entry reply from the server. delivered says whether it
 // reaches the kernel.
-func (pt *pins) pinFromReply(ino meta.Ino, delivered bool) {
+func (pt *pins) pinFromReply(a *meta.Attr, delivered bool) {
+	ino := a.Ino
 	p, _ := pt.table.Get(ino)
-	p.replies++
+	p.isFile = !a.IsDir()
+	if pt.c.blanket.confirmed {
+		p.implied = true
+	} else {
+		p.replies++
+	}
 	if delivered {
 		p.kernel++
 	}
@@ -152,7 +163,11 @@ func (pt *pins) streamDown() {
 // stream. The server's pin counts restart from exactly these values.
 func (pt *pins) reclaim() {
 	pt.declared = true
+	pt.recount()
 	frame := &meta.Reclaim{}
+	if pt.c.blanket.held {
+		frame.Leases = append(frame.Leases, meta.Grant{Ino: meta.EveryInode, Kind: meta.LeaseRead})
+	}
 	pt.table.Scan(func(ino meta.Ino, p pin) bool {
 		if len(frame.Pins) == pinsPerReclaim {
 			pt.c.send(frame)
@@ -174,6 +189,28 @@ func (pt *pins) reclaim() {
 	frame.Held = pt.c.credit.outstanding()
 	frame.Last = true
 	pt.c.send(frame)
+}
+
+// recount makes all pins implied if the Reclaim claims the blanket lease, and otherwise counts the implied ones.
+func (pt *pins) recount() {
+	var changed []meta.Ino
+	held := pt.c.blanket.held
+	pt.table.Scan(func(ino meta.Ino, p pin) bool {
+		if held && p.replies > pt.resentMakes(ino) || !held && p.implied {
+			changed = append(changed, ino)
+		}
+		return true
+	})
+	for _, ino := range changed {
+		p, _ := pt.table.Get(ino)
+		p.implied = held
+		if held {
+			p.replies = pt.resentMakes(ino)
+		} else {
+			p.replies++
+		}
+		pt.table.Set(ino, p)
+	}
 }
 
 // reclaimInNewSession follows the Welcome of a new session. The first session
@@ -202,10 +239,7 @@ func (pt *pins) resentMakes(ino meta.Ino) uint32 {
 // applied.
 func (pt *pins) reclaimLeases(frame *meta.Reclaim) *meta.Reclaim {
 	pt.c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
-		kind := n.lease
-		if n.lastSeq > pt.c.log.acked {
-			kind = meta.LeaseWrite
-		}
+		kind := pt.c.blanket.claimOn(n)
 		if kind == meta.LeaseNone {
 			return true
 		}

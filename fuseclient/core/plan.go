@@ -117,7 +117,7 @@ func (c *Client) planLink(p *plan, o *meta.Link) {
 	if !ok {
 		return
 	}
-	if pn, _ := c.pins.table.Get(o.Ino); pn.replies == 0 {
+	if pn, _ := c.pins.table.Get(o.Ino); !pn.isHeld() {
 		p.atServer = true // the answer would create a kernel reference without a pin
 		return
 	}

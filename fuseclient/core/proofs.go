@@ -7,9 +7,12 @@ import "agentdrive/metaserver/meta"
 func (ses *session) onProofs(f *meta.LeaseProofs) {
 	ses.proofStream = ses.stream
 	for i := range f.Proofs {
-		if p := &f.Proofs[i]; p.Ino == meta.WholeDrive {
+		switch p := &f.Proofs[i]; p.Ino {
+		case meta.WholeDrive:
 			ses.c.drive.proof = p
-		} else {
+		case meta.EveryInode:
+			ses.c.blanket.proof = p
+		default:
 			ses.c.leases.ensureNode(p.Ino).proof = p
 		}
 	}
@@ -21,8 +24,10 @@ func (ses *session) presentProofs() {
 		return
 	}
 	frame := &meta.LeaseProofs{}
-	if p := ses.c.drive.proof; p != nil {
-		frame.Proofs = append(frame.Proofs, *p)
+	for _, p := range []*meta.LeaseProof{ses.c.drive.proof, ses.c.blanket.proof} {
+		if p != nil {
+			frame.Proofs = append(frame.Proofs, *p)
+		}
 	}
 	sendAbove := func(entries int) {
 		if len(frame.Proofs)+len(frame.LocalLocks) > entries {
@@ -31,7 +36,7 @@ func (ses *session) presentProofs() {
 		}
 	}
 	ses.c.leases.table.Scan(func(ino meta.Ino, n *node) bool {
-		if n.proof != nil {
+		if n.proof != nil && ses.c.blanket.claimOn(n) > meta.LeaseNone {
 			frame.Proofs = append(frame.Proofs, *n.proof)
 		}
 		if n.localLocks || n.readExtra().locks.reports > 0 {

@@ -10,7 +10,7 @@ import (
 // the previous one.
 func lostPages(t *testing.T) (h *harness, lost []Invalidate) {
 	h = withCredit(t)
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.step(OpenFile{Ino: 10})
 	h.hold(meta.LeaseRead, regular(10, 100, 1))
 	h.evict()

@@ -101,17 +101,22 @@ func (lt *leases) evict() {
 }
 
 // dropIdle forgets the idle leases before a Reclaim. A new leader must check each claimed lease before
-// it serves the session, and hundreds of idle mounts would delay it by seconds.
+// it serves the session, and hundreds of idle mounts would delay it by seconds. Under the blanket lease,
+// a read lease needs no claim, so the mount keeps its cache.
 func (lt *leases) dropIdle() {
+	kept := meta.LeaseNone
+	if lt.c.blanket.held {
+		kept = meta.LeaseRead
+	}
 	var idle []*node
 	for n := lt.lru.first; n != lt.lru.active; n = n.next {
-		if lt.mayRelease(n) && !lt.c.keepsIdleLease(n.ino) {
+		if n.lease > kept && lt.mayRelease(n) && !lt.c.keepsIdleLease(n.ino) {
 			idle = append(idle, n)
 		}
 	}
 	for _, n := range idle {
 		n.releasedAfter = lt.c.ops.lastID
-		lt.downgrade(n, meta.LeaseNone)
+		lt.downgrade(n, kept)
 	}
 }
 

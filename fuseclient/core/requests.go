@@ -369,7 +369,7 @@ func (c *Client) preferCachedAttr(a meta.Attr) meta.Attr {
 func (c *Client) acceptResult(res meta.Result, delivered bool) meta.Result {
 	switch x := res.(type) {
 	case *meta.EntryResult:
-		c.pins.pinFromReply(x.Attr.Ino, delivered)
+		c.pins.pinFromReply(&x.Attr, delivered)
 		y := *x
 		y.Attr = c.wb.withLocalWrites(c.preferCachedAttr(x.Attr))
 		return &y
@@ -384,7 +384,7 @@ func (c *Client) acceptResult(res meta.Result, delivered bool) meta.Result {
 		y := *x
 		y.Entries = append([]meta.DirEntry(nil), x.Entries...)
 		for i := range y.Entries {
-			c.pins.pinFromReply(y.Entries[i].Attr.Ino, delivered)
+			c.pins.pinFromReply(&y.Entries[i].Attr, delivered)
 			y.Entries[i].Attr = c.wb.withLocalWrites(c.preferCachedAttr(y.Entries[i].Attr))
 		}
 		return &y

@@ -112,13 +112,18 @@ func (ses *session) resetBackoff() {
 	ses.backoff, ses.welcomeWait = ses.c.cfg.RetryAfter, min(welcomeTimeout, welcomePeriods*ses.c.cfg.RenewEvery)
 }
 
-// dropStream ends the use of the current stream.
-func (ses *session) dropStream(err *errs.Error, hint string) {
-	ses.renewals = nil
+// leaveStream ends the use of the current stream.
+func (ses *session) leaveStream() {
+	ses.renewals, ses.c.blanket.confirmed = nil, false
 	ses.c.abandonRecalls()
 	ses.c.ops.streamDown()
 	ses.c.pins.streamDown()
 	ses.c.watch.streamDown()
+}
+
+// dropStream replaces a stream that has failed.
+func (ses *session) dropStream(err *errs.Error, hint string) {
+	ses.leaveStream()
 	ses.c.emitNotice(StateConnecting, err, "operations wait for the metadata servers")
 	ses.reconnect(hint)
 }
@@ -166,8 +171,12 @@ func (c *Client) handleFrame(ev FrameIn) {
 	case *meta.LogAck:
 		c.log.onAck(f)
 	case *meta.Recall:
-		c.drive.onRecall(f)
-		c.slicer.onRecall(f)
+		if !c.blanket.onRecall(f) {
+			c.drive.onRecall(f)
+			c.slicer.onRecall(f)
+		}
+	case *meta.Blanket:
+		c.blanket.onBlanket(f)
 	case *meta.Credited:
 		c.credit.onCredited(f)
 	case *meta.Nameless:
@@ -267,10 +276,8 @@ func (ses *session) onRenewed(f *meta.Renewed) {
 	}
 }
 
-// runTimers renews the session and abandons silent streams. The server answers
-// Renew ahead of everything else, so a Renew that is unanswered for a whole
-// period means that the stream is dead. So does a missing Welcome, but a loaded
-// server may be slow to send one, so that timeout grows with each attempt.
+// runTimers renews the session and abandons silent streams. A missing Welcome also means that the
+// stream is dead, but a loaded server may be slow to send one, so that timeout grows with each attempt.
 func (ses *session) runTimers() {
 	welcomeOverdue := ses.phase == phaseOpening && ses.c.now >= ses.helloAt+ses.welcomeWait
 	if welcomeOverdue {
@@ -278,12 +285,11 @@ func (ses *session) runTimers() {
 	}
 	switch {
 	case welcomeOverdue,
-		ses.phase == phaseReady && ses.isRenewOverdue(),
-		ses.phase == phaseReady && ses.silence() >= ses.silenceLimit()+ses.silenceLimit()/2:
+		ses.phase == phaseReady && (ses.silence() >= ses.silenceLimit() || len(ses.renewals) > maxRenewals):
 		ses.c.emit(Disconnect{Stream: ses.stream})
 		ses.dropStream(errs.E("stream", errs.Timeout, "server does not answer", nil), "")
 	case ses.phase == phaseReady &&
-		(ses.c.now >= ses.renewAt || ses.silence() >= ses.silenceLimit() && len(ses.renewals) == 0):
+		(ses.c.now >= ses.renewAt || ses.silence() >= ses.probeAfter() && len(ses.renewals) == 0):
 		ses.renew()
 	}
 	if ses.id != 0 && ses.phase != phaseEnded && !ses.expiryWarned && ses.c.now > ses.validUntil {
@@ -293,15 +299,15 @@ func (ses *session) runTimers() {
 	}
 }
 
-// silenceLimit returns how long a stream with outstanding replies may be silent
-// before it is probed with a Renew. After half as long again it is abandoned,
-// so that a paused leader does not block a client that a new leader could
-// serve.
+// probeAfter returns how long a stream with outstanding replies may be silent before it is probed with a Renew: 1 s.
+func (ses *session) probeAfter() Time { return ses.renewEvery() / 5 }
+
+// silenceLimit returns how long such a stream may be silent before it is abandoned: 5 to 6.25 s, by
+// session, so that mounts do not all reconnect at once. That still leaves time to save the session.
+// A shorter limit would only add to the load of a slow leader. If the leader has failed, another
+// server names its successor, and the adapter ends the stream at once.
 func (ses *session) silenceLimit() Time {
-	if ses.c.cfg.Tunnel {
-		return tunnelSilence
-	}
-	return min(silenceTimeout, ses.renewEvery())
+	return ses.renewEvery() + ses.renewEvery()*Time(ses.id%16)/60
 }
 
 // silence returns how long the stream has been silent while a reply was
@@ -337,12 +343,12 @@ func (ses *session) timers(want func(Time)) {
 		want(ses.helloAt + ses.welcomeWait)
 	case phaseReady:
 		want(ses.renewAt)
-		if s := ses; s.awaitingSince != 0 {
-			t := max(s.lastFrameAt, s.awaitingSince) + ses.silenceLimit()
-			if ses.silence() >= ses.silenceLimit() {
-				t += ses.silenceLimit() / 2
+		if ses.awaitingSince != 0 {
+			wait := ses.silenceLimit()
+			if len(ses.renewals) == 0 {
+				wait = ses.probeAfter()
 			}
-			want(t)
+			want(max(ses.lastFrameAt, ses.awaitingSince) + wait)
 		}
 	}
 	if ses.id != 0 && !ses.expiryWarned && ses.phase != phaseEnded {

@@ -99,7 +99,7 @@ func TestRenewAndSilence(t *testing.T) {
 	if got, want := h.c.ses.validUntil, Time(1e9+5e9+15e9); got != want {
 		t.Fatalf("valid until %d, want %d", got, want)
 	}
-	h.advance(5e9) // unanswered for a period: the stream is given up
+	h.advance(h.c.ses.silenceLimit()) // unanswered for a period: the stream is given up
 	one(h, take[Disconnect](h), "disconnects")
 	one(h, take[Connect](h), "connects")
 	take[Notice](h)
@@ -364,7 +364,7 @@ func TestShutdownReportsLostData(t *testing.T) {
 }
 
 // While an operation is unanswered, a silent stream is probed after a second
-// and abandoned half a second later. Idle streams are left alone.
+// and abandoned after more than five. Idle streams are left alone.
 func TestSilentLeader(t *testing.T) {
 	h := ready(t)
 	h.advance(3e9)
@@ -373,13 +373,16 @@ func TestSilentLeader(t *testing.T) {
 	}
 	h.request(&meta.GetAttr{Ino: 1})
 	o := h.op()
-	h.advance(silenceTimeout)
+	h.advance(1e9)
 	r := one(h, frames[*meta.Renew](h), "renewals")
-	h.advance(silenceTimeout / 4)
+	h.advance(3.9e9)
+	if len(take[Disconnect](h)) > 0 {
+		t.Fatal("the client left a leader that is only slow")
+	}
 	h.frame(&meta.Renewed{Seq: r.Seq}) // alive, the operation just takes long
-	h.advance(silenceTimeout)
+	h.advance(1e9)
 	one(h, frames[*meta.Renew](h), "renewals")
-	h.advance(silenceTimeout / 2)
+	h.advance(5.25e9)
 	one(h, take[Disconnect](h), "disconnects")
 	h.streamUp()
 	h.welcome(77)
@@ -391,7 +394,7 @@ func TestSilentLeader(t *testing.T) {
 	// A wait for a lock does not trigger a probe.
 	h.request(&meta.SetLock{Wait: true})
 	h.out = nil
-	h.advance(3 * silenceTimeout / 2)
+	h.advance(1.5e9)
 	if n := len(frames[*meta.Renew](h)); n > 0 {
 		t.Fatal("a wait for a lock caused a probe")
 	}

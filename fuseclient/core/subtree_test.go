@@ -73,7 +73,7 @@ func TestUnlinkedFileMayBeOutside(t *testing.T) {
 // The servers would refuse the write's log record, and end the session.
 func TestRecallBuffersNoWriteOutsideSubtree(t *testing.T) {
 	h := withCredit(t)
-	h.c.pins.pinFromReply(10, true)
+	h.c.pins.pinFromReply(&meta.Attr{Ino: 10}, true)
 	h.hold(meta.LeaseWrite, regular(10, 0, 1))
 	h.step(OpenFile{Ino: 10})
 	h.write(10, 0, 1)

@@ -10,7 +10,6 @@ const (
 	// minTunnelBuffer holds two of the kernel's largest writes.
 	minTunnelBuffer = 5 << 19
 	tunnelStallAge  = Time(5e9)
-	tunnelSilence   = Time(4e9)
 
 	tunnelPrefetchIdle = Time(60e9)
 )
@@ -71,10 +70,4 @@ func (ses *session) onProgress(ev StreamProgress) {
 	if ev.Stream == ses.stream {
 		ses.lastFrameAt = ses.c.now
 	}
-}
-
-// isRenewOverdue gives a tunnel longer, because Renewed may be behind long replies. The server still gets each Renew.
-func (ses *session) isRenewOverdue() bool {
-	const tunnelRenewals = 24
-	return ses.c.now >= ses.renewAt && len(ses.renewals) > 0 && (!ses.c.cfg.Tunnel || len(ses.renewals) > tunnelRenewals)
 }

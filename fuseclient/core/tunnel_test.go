@@ -62,7 +62,7 @@ func TestTunnelKeepsAStreamOnlyWhileBytesArrive(t *testing.T) {
 	if h.c.ses.stream != stream || len(h.c.ses.renewals) < 5 {
 		t.Fatalf("behind a long reply: stream %d, and %d renewals", h.c.ses.stream, len(h.c.ses.renewals))
 	}
-	h.advance(2 * tunnelSilence)
+	h.advance(h.c.ses.silenceLimit())
 	if h.c.ses.stream == stream {
 		t.Error("a silent stream is kept")
 	}

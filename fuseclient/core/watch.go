@@ -76,9 +76,22 @@ func (w *watcher) streamUp() {
 	for part := range slices.Chunk(inos, pinsPerReclaim) {
 		w.c.send(&meta.Watch{Files: part})
 	}
-	if w.c.pins.table.Len() > 0 { // renames may have been missed
+	if w.mayHaveMissedMoves() {
 		w.c.emit(Moved{})
 	}
+}
+
+// mayHaveMissedMoves reports whether another session may have renamed a directory that the kernel
+// knows, while there was no stream. Such a rename first recalls the directory's lease.
+func (w *watcher) mayHaveMissedMoves() (missed bool) {
+	w.c.pins.table.Scan(func(ino meta.Ino, p pin) bool {
+		if p.kernel > 0 && !p.isFile {
+			n := w.c.leases.nodeOf(ino)
+			missed = n == nil || n.lease == meta.LeaseNone || n.dir != nil && w.c.inval.hasInheritedEntries(n.dir)
+		}
+		return !missed
+	})
+	return missed
 }
 
 // streamDown ends the waits: their announcements ended with the stream.

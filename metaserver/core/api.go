@@ -48,6 +48,7 @@ type StreamOpened struct {
 	KeepsProofs    bool // see meta.HeaderKeepsProofs
 	AccessLeases   bool // see meta.HeaderAccessLeases
 	ContendedFiles bool // see meta.HeaderContendedFiles
+	BlanketLease   bool // see meta.HeaderBlanketLease
 	Keyless        bool // the client has not proved the cluster key, so its session is untrusted
 
 	Drive meta.DriveID // from meta.HeaderDrive, or 0
@@ -314,6 +315,8 @@ type Config struct {
 	// MaxGroupLeases is how many leases all sessions may hold together before the leader recalls those of
 	// quiet sessions. The default is 2 Mi.
 	MaxGroupLeases int
+	// BlanketAfter is how many leases a drive's only mount takes before it gets the blanket lease. The default is 1,024.
+	BlanketAfter int
 
 	// Break disables one rule, for tests that must notice: see Breaks. It is empty in
 	// production.

@@ -163,7 +163,8 @@ func (k *barrierKeeper) await(barriers []barrier, then func()) {
 	}
 }
 
-// takeLeasesOn returns the recalls for a set, and empties it. One round is enough, because nothing is granted.
+// takeLeasesOn returns the next batch of recalls for a set, and removes what they cover from the set.
+// Nothing has to be recalled twice, because nothing is granted.
 func (d *drive) takeLeasesOn(set *TouchSet) (targets []recallTarget) {
 	if set == nil {
 		return nil
@@ -174,19 +175,19 @@ func (d *drive) takeLeasesOn(set *TouchSet) (targets []recallTarget) {
 		}
 	}
 	named := map[meta.Ino]bool{}
-	for _, n := range set.Names {
+	for ; len(set.Names) > 0 && len(targets) < barrierBatch; set.Names = set.Names[1:] {
+		n := set.Names[0]
 		add(n.Dir, meta.RecallNames, n.Name)
 		named[n.Dir] = true
 	}
-	for _, dir := range set.Dirs {
-		if !named[dir] {
+	for ; len(set.Dirs) > 0 && len(targets) < barrierBatch; set.Dirs = set.Dirs[1:] {
+		if dir := set.Dirs[0]; !named[dir] {
 			add(dir, meta.RecallAttr)
 		}
 	}
-	for _, ino := range set.Inos {
-		add(ino, meta.RecallRelease)
+	for ; len(set.Inos) > 0 && len(targets) < barrierBatch; set.Inos = set.Inos[1:] {
+		add(set.Inos[0], meta.RecallRelease)
 	}
-	*set = TouchSet{}
 	return targets
 }
 

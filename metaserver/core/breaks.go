@@ -16,6 +16,8 @@ type breaks struct {
 	grantDespiteOther   bool // S7-grant-despite-holder: a write lease is granted beside read leases
 	driveBesideOthers   bool // S12-beside-others: the drive lease is granted beside other mounts
 	driveUnsettled      bool // S12-unsettled: it is granted during a mutation, recall or downgrade
+	noImpliedLease      bool // S15-no-recall: the blanket lease implies no lease
+	noImpliedPin        bool // S15-no-pin: it implies no pin on an orphan
 	staleGrant          bool // G-stale-grant: stale results are granted
 	noQuery             bool // R-no-query: reads do not make writers flush
 	staleAccess         bool // A-stale-grant: an access lease is granted while the mode changes
@@ -37,7 +39,7 @@ var Breaks = []string{
 	"S6-log-no-pin", "S7-grant-despite-holder", "G-stale-grant", "R-no-query",
 	"U-any-proof", "U-earlier-wins", "U-writer-wins", "U-no-wait", "U-unverified", "U-no-names", "U-early-ack",
 	"A-stale-grant", "A-no-recall", "A-stale-absence", "A-keep-absence",
-	"S5-any-subtree", "S5-any-term", "S12-beside-others", "S12-unsettled",
+	"S5-any-subtree", "S5-any-term", "S12-beside-others", "S12-unsettled", "S15-no-recall", "S15-no-pin",
 }
 
 func parseBreak(name string) breaks {
@@ -55,6 +57,8 @@ func parseBreak(name string) breaks {
 		grantDespiteOther:   name == "S7-grant-despite-holder",
 		driveBesideOthers:   name == "S12-beside-others",
 		driveUnsettled:      name == "S12-unsettled",
+		noImpliedLease:      name == "S15-no-recall",
+		noImpliedPin:        name == "S15-no-pin",
 		staleGrant:          name == "G-stale-grant",
 		noQuery:             name == "R-no-query",
 		staleAccess:         name == "A-stale-grant",

@@ -18,11 +18,13 @@ import (
 // that was allocated to the session, because the log that the mount is about to send may create it.
 
 // unverifiedClaims returns, ascending, the inodes on which a session claims a lease
-// or lock, and has neither according to this leader.
+// or lock, and has neither according to this leader. When the blanket lease ends, that is every
+// claimed lease, because the session could have reported the upgrade of any number.
 func (se *session) unverifiedClaims() []meta.Ino {
 	var inos []meta.Ino
+	listing := se.isListingLeases()
 	for _, g := range se.claims.leases {
-		if g.Kind > meta.LeaseNone && !se.hasLease(g.Ino) {
+		if g.Kind > meta.LeaseNone && (listing || !se.hasLease(g.Ino)) {
 			inos = append(inos, g.Ino)
 		}
 	}
@@ -70,13 +72,16 @@ func (se *session) dropUnverifiedClaims(c *claimCheck) {
 		inherited := (place == state.Inside || deleted) && !se.leasesKnown && !d.changes.stampedSince(g.Ino, c.token)
 		// A log can create an inode only below a directory on which the session has a write lease.
 		unreachable := place == state.Nowhere && se.untrusted && se.leasesKnown && se.leases.writes == 0
-		return unreachable || !owned && !inherited
+		implied := place == state.Inside && se.hasBlanket()
+		return unreachable || !owned && !inherited && !implied
 	})
 	checksTable := se.untrusted && se.leasesKnown
 	for i := range se.claims.leases {
 		g := &se.claims.leases[i]
 		if checksTable && se.hasLease(g.Ino) {
 			g.Kind = min(g.Kind, se.leaseKind(g.Ino))
+		} else if place, _ := c.locate(g.Ino); checksTable && place == state.Inside { // only the blanket lease covers it
+			g.Kind = meta.LeaseRead
 		}
 		if !se.mayWriteLocally() {
 			g.Kind = meta.LeaseRead

@@ -22,7 +22,7 @@ import (
 
 // soleHolder returns the session that may be upgrading its leases, or nil.
 func (t *leaseTable) soleHolder() *session {
-	if held := t.on(meta.WholeDrive); len(held) > 0 && held[0].logKind == meta.LeaseWrite {
+	if held := t.recorded(meta.WholeDrive); len(held) > 0 && held[0].logKind == meta.LeaseWrite {
 		return held[0].holder
 	}
 	return nil
@@ -44,7 +44,12 @@ func (se *session) mayBeWriting(ino meta.Ino) bool {
 	return l != nil && l.possibleKind() == meta.LeaseWrite
 }
 
-// mayGetDriveLease reports whether the session is the only one on its drive that takes leases, and
+// isOnlyMount reports whether no other session on the drive takes leases.
+func (se *session) isOnlyMount() bool {
+	return !slices.ContainsFunc(se.drive.sessions, func(other *session) bool { return other != se && other.Leases })
+}
+
+// mayGetDriveLease reports whether the session is the only mount of its drive, and
 // nothing is in progress that relies on its leases staying as they are. A mutation with latches may
 // have made its recalls already, and an unfinished downgrade would undo a later upgrade.
 func (se *session) mayGetDriveLease() bool {
@@ -52,8 +57,7 @@ func (se *session) mayGetDriveLease() bool {
 	if !se.mayGetLeases() || se.stream == nil || !se.stream.takesDriveLease || d.reclaims.awaitsAny() {
 		return false
 	}
-	isOtherMount := func(other *session) bool { return other != se && other.Leases }
-	if slices.ContainsFunc(d.sessions, isOtherMount) && !d.breaks.driveBesideOthers {
+	if !se.isOnlyMount() && !d.breaks.driveBesideOthers {
 		return false
 	}
 	settled := len(d.latches.byKey) == 0 && len(se.recalls.pending) == 0 && se.leases.downgrading == 0
@@ -70,8 +74,8 @@ func (g *grantBuilder) grantDriveLease() {
 // upgrade records that the session has turned its read lease on an inode into a write lease. It does
 // nothing unless the drive lease allows that.
 func (se *session) upgrade(ino meta.Ino) {
-	l := se.lease(ino)
-	if l != nil && l.logKind == meta.LeaseRead && !l.accessOnly && se.holdsDrive() && se.isOnlyUser(ino) {
+	l := se.possibleLease(ino)
+	if l != nil && ino != meta.EveryInode && l.logKind == meta.LeaseRead && !l.accessOnly && se.holdsDrive() && se.isOnlyUser(ino) {
 		se.drive.leases.raise(se, ino, meta.LeaseWrite)
 	}
 }

@@ -26,7 +26,7 @@ func (st *stream) confirmForgotten(records []meta.LogRecord) []meta.LogRecord {
 	records = slices.Clone(records)
 	for i := range records {
 		r := &records[i]
-		if r.Forgotten != 0 && (!pinsAreFinal || slices.ContainsFunc(others, func(other *session) bool { return other.pins.has(r.Forgotten) })) {
+		if r.Forgotten != 0 && (!pinsAreFinal || slices.ContainsFunc(others, func(other *session) bool { return other.mayPin(r.Forgotten) })) {
 			r.Forgotten = 0
 		}
 	}

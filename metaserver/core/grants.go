@@ -159,7 +159,7 @@ func removesOneName(op meta.Op) bool {
 // its cached data but keeps the lease.
 func appendInvalidations(grants []meta.Grant, se *session, changed []meta.Ino) []meta.Grant {
 	for _, ino := range changed {
-		if se.hasLease(ino) && !slices.ContainsFunc(grants, func(g meta.Grant) bool { return g.Ino == ino }) {
+		if se.possibleLease(ino) != nil && !slices.ContainsFunc(grants, func(g meta.Grant) bool { return g.Ino == ino }) {
 			grants = append(grants, meta.Grant{Ino: ino, Kind: meta.LeaseNone})
 		}
 	}
@@ -167,7 +167,7 @@ func appendInvalidations(grants []meta.Grant, se *session, changed []meta.Ino) [
 }
 
 // invalidationsOfRecordedReply is appendInvalidations for a repeated mutation, whose TouchSet
-// is no longer known. A rename may have replaced any inode.
+// is no longer known. A rename may have replaced any inode. Under the blanket lease, the list includes meta.EveryInode.
 func invalidationsOfRecordedReply(se *session, op meta.Op, o *meta.Outcome) (grants []meta.Grant) {
 	if res, ok := o.Result.(*meta.AttrResult); ok && removesOneName(op) {
 		return appendInvalidations(nil, se, []meta.Ino{res.Attr.Ino})
@@ -243,7 +243,9 @@ func (g *grantBuilder) grant(ino meta.Ino, kind meta.LeaseKind) {
 	case others == meta.LeaseRead && !d.breaks.grantDespiteOther:
 		kind = meta.LeaseRead
 	}
-	d.leases.raise(se, ino, kind)
+	if kind > meta.LeaseRead || se.impliedLease(ino) == nil {
+		d.leases.raise(se, ino, kind)
+	}
 	d.stats.Grants[kind]++
 	g.grants = append(g.grants, meta.Grant{Ino: ino, Kind: kind})
 }
@@ -274,7 +276,7 @@ func (g *grantBuilder) grantAccess(op meta.Op, attr *meta.Attr) {
 		return
 	}
 	changing := d.latches.isLatchedItself(attr.Ino) || d.changes.changedItselfSince(attr.Ino, g.asOf)
-	if l := se.lease(attr.Ino); l != nil && !l.accessOnly || changing && !d.breaks.staleAccess {
+	if l := se.possibleLease(attr.Ino); l != nil && !l.accessOnly || changing && !d.breaks.staleAccess {
 		g.countRefusal()
 		return
 	}
@@ -311,12 +313,14 @@ func (g *grantBuilder) grantListedEntries(dir meta.Ino, o *meta.Outcome, dirLeas
 
 // grantEntries grants the entries of a lookup or listing. With a write lease on the
 // directory, the session also gets write leases on the entries that no other session holds.
+// The holder of the blanket lease upgrades them itself, and needs one in advance only for a
+// directory whose names its kernel would not cache otherwise.
 func (g *grantBuilder) grantEntries(o *meta.Outcome, dirLease meta.LeaseKind) {
 	forEachEntry(o, func(a *meta.Attr) {
 		switch {
 		case !g.inodeIsCurrent(a.Ino):
 			g.countRefusal()
-		case dirLease == meta.LeaseWrite:
+		case dirLease == meta.LeaseWrite && (!g.se.hasBlanket() || a.IsDir() && !g.se.sharesDirectories()):
 			g.grantUncontended(a.Ino, g.se.bestLease(a.Ino))
 		default:
 			g.grantUncontended(a.Ino, meta.LeaseRead)

@@ -12,8 +12,8 @@ type FindUsers struct {
 	Token Token
 	Drive meta.DriveID
 	Files []meta.Ino // ascending
-	// Pinning asks no mount, and counts each that pins a file as meta.UseLocked. It is for
-	// lock files, which git does not keep open.
+	// Pinning counts each mount that pins a file as meta.UseLocked. It is for lock files, which
+	// git does not keep open. Only the holder of the blanket lease has to be asked.
 	Pinning bool
 	// Sessions, unless it is nil, limits the question to these. Those of them that cannot answer it are left out.
 	// Session 0 stands for all.
@@ -56,7 +56,12 @@ type inquiry struct {
 	after []Token
 }
 
-func (q *inquiry) id() uint64 { return uint64(q.Token) | q.Flags }
+func (q *inquiry) id() uint64 {
+	if q.Pinning {
+		return uint64(q.Token) | meta.AskPinned
+	}
+	return uint64(q.Token) | q.Flags
+}
 
 func (q *inquiry) publishes() bool { return q.Flags&meta.AskAfterPublish != 0 }
 
@@ -121,10 +126,10 @@ func (in *inquirer) advance() {
 func (in *inquirer) settle(q *inquiry, x *question) bool {
 	se := x.se
 	if se.reclaimed && (x.askedOn == nil || se.stream != nil && se.stream != x.askedOn) {
-		if x.files = se.pins.among(q.Files); len(x.files) == 0 && !q.publishes() {
+		if x.files = se.mayPinAmong(q.Files); len(x.files) == 0 && !q.publishes() {
 			return true
 		}
-		if q.Pinning {
+		if q.Pinning && !se.hasBlanket() {
 			for _, ino := range x.files {
 				q.users = append(q.users, FileUser{meta.FileUse{Ino: ino, Kind: meta.UseLocked}, se.Client, se.Token, se.ID})
 			}
@@ -219,8 +224,12 @@ func (in *inquirer) fail(err error) {
 	in.active = nil
 }
 
-// among returns those of the ascending inodes that the session's kernel may refer to.
-func (p *sessionPins) among(inos []meta.Ino) (pinned []meta.Ino) {
+// mayPinAmong returns those of the ascending inodes that the session's kernel may refer to.
+func (se *session) mayPinAmong(inos []meta.Ino) (pinned []meta.Ino) {
+	if se.hasBlanket() {
+		return inos
+	}
+	p := &se.pins
 	if len(inos) < len(p.counts) {
 		return slices.DeleteFunc(slices.Clone(inos), func(ino meta.Ino) bool { return p.counts[ino] == 0 })
 	}

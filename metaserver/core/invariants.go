@@ -81,6 +81,11 @@ func (se *session) checkRecalls() error {
 }
 
 func (t *leaseTable) check() error {
+	for _, l := range t.recorded(meta.EveryInode) {
+		if t.hasOtherWriters(l.holder) && !t.breaks.noImpliedLease {
+			return fmt.Errorf("session %d has the blanket lease beside another's write lease", l.holder.ID)
+		}
+	}
 	for ino, n := range t.inodes {
 		if len(n.leases) == 0 {
 			return fmt.Errorf("inode %d is in the lease table without a lease", ino)

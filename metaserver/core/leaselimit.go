@@ -66,7 +66,7 @@ func (se *session) oldestLeases(n int, kind meta.LeaseKind) []recallTarget {
 			continue
 		}
 		ages.list = append(ages.list, x)
-		if l.kind <= kind && !l.draining && !se.recalls.isRevoking(x.ino) {
+		if l.kind <= kind && x.ino != meta.EveryInode && !l.draining && !se.recalls.isRevoking(x.ino) {
 			targets = append(targets, recallTarget{holder: se, ino: x.ino, mode: meta.RecallRelease})
 		}
 	}

@@ -51,6 +51,8 @@ type sessionLeases struct {
 	writes int // how many are write leases
 	ages   leaseAges
 
+	noBlanketUntil Time // see blanketPauseTTLs
+
 	downgrading int // leases that a Release lowers to read leases once the log is applied
 
 	// The access lease on one directory may also cover the absence of some names.
@@ -111,8 +113,19 @@ func (t *leaseTable) setAbsent(se *session, dir meta.Ino, names []string) {
 	}
 }
 
-// on returns the leases on an inode, by ascending session id.
+// on returns the leases on an inode, including one that the blanket lease implies.
 func (t *leaseTable) on(ino meta.Ino) []lease {
+	held := t.recorded(ino)
+	for _, blanket := range t.recorded(meta.EveryInode) {
+		if l := blanket.holder.impliedLease(ino); l != nil && !t.breaks.noImpliedLease {
+			held = append(slices.Clip(held), *l)
+		}
+	}
+	return held
+}
+
+// recorded returns the leases that the table has on an inode, by ascending session id.
+func (t *leaseTable) recorded(ino meta.Ino) []lease {
 	if n := t.inodes[ino]; n != nil {
 		return n.leases
 	}

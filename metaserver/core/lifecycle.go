@@ -113,6 +113,7 @@ func (l *sessionLifecycle) openApplied(p *proposal, o meta.Outcome) deferredFram
 	if se.Leases && !se.holdsDrive() {
 		l.recalls.recallDriveLease(se.drive)
 	}
+	l.recalls.recallBlanketIfShared(se.drive)
 	if (p.opener.keyless || se.untrusted) && se.drive.sessionsOf(se.Token.ID) > maxTokenSessions {
 		l.sessions.close(se)
 		if !p.opener.closed {
@@ -284,6 +285,7 @@ func (l *sessionLifecycle) onRenew(st *stream, f *meta.Renew) {
 		st.session.deadline = l.now + l.sessionLifetime()
 		l.replyAcks.flush(st.session)
 		l.send(st, &meta.Renewed{Seq: f.Seq, Grant: st.session.blockGrant()})
+		l.offerBlanket(st)
 	})
 }
 

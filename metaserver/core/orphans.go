@@ -79,7 +79,8 @@ func (t *orphanTracker) inherit(orphans []Orphan) {
 	for _, o := range orphans {
 		if o.Resolved && len(o.Pins) > 0 {
 			key := inodeKey{o.Drive, o.Ino}
-			t.pins[key], t.lastNames[key] = o.Pins, lastNameOf(&o)
+			// An orphan can be resolved twice. A new holder of the blanket lease is then added at the end.
+			t.pins[key], t.lastNames[key] = slices.Sorted(slices.Values(o.Pins)), lastNameOf(&o)
 		}
 	}
 }
@@ -216,7 +217,7 @@ func (t *orphanTracker) allPinsKnown(drive meta.DriveID) bool {
 // pinningSessions returns the sessions that pin an inode, ascending.
 func (t *orphanTracker) pinningSessions(key inodeKey) (ids []meta.SessionID) {
 	for _, se := range t.sessionsOf(key.drive) {
-		if se.pins.has(key.ino) {
+		if se.mayPin(key.ino) {
 			ids = append(ids, se.ID)
 		}
 	}
@@ -227,6 +228,11 @@ func (t *orphanTracker) pinningSessions(key inodeKey) (ids []meta.SessionID) {
 // released while the entry was in flight.
 func (t *orphanTracker) orphansResolved(op *state.ResolveOrphans) {
 	t.inFlight -= len(op.Orphans)
+	for _, se := range t.sessionsOf(op.Drive) {
+		if se.reclaimed && se.hasBlanket() {
+			t.pinUnderBlanket(se, orphansPinnedBy(op, se.ID))
+		}
+	}
 	for _, o := range op.Orphans {
 		key := inodeKey{op.Drive, o.Ino}
 		delete(t.discovered, key)
@@ -247,6 +253,15 @@ func (t *orphanTracker) orphansResolved(op *state.ResolveOrphans) {
 		t.pins[key] = pinning
 		t.scheduleNotice(key)
 	}
+}
+
+func orphansPinnedBy(op *state.ResolveOrphans, id meta.SessionID) (inos []meta.Ino) {
+	for _, o := range op.Orphans {
+		if slices.Contains(o.Pins, id) {
+			inos = append(inos, o.Ino)
+		}
+	}
+	return inos
 }
 
 // resolveFailed lets the next scan find the orphans again.
@@ -317,6 +332,9 @@ func (t *orphanTracker) reconcilePins(se *session) {
 		}
 	}
 	slices.Sort(stored)
+	if se.hasBlanket() {
+		t.pinUnderBlanket(se, stored)
+	}
 	for _, ino := range stored {
 		if se.pins.has(ino) {
 			t.scheduleNotice(inodeKey{se.Drive, ino})

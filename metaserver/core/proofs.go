@@ -59,7 +59,7 @@ func (e *env) sendProofs(st *stream, grants []meta.Grant) {
 	p.seq++
 	var proofs []meta.LeaseProof
 	for _, g := range grants {
-		if g.Kind > meta.LeaseNone && !se.drive.reclaims.mayBeContested(g) {
+		if g.Kind > meta.LeaseNone && se.impliedLease(g.Ino) == nil && !se.drive.reclaims.mayBeContested(g) {
 			x := meta.LeaseProof{Ino: g.Ino, Term: p.term, Seq: p.seq}
 			x.Code = p.code(se.ID, g.Kind, &x)
 			proofs = append(proofs, x)
@@ -79,8 +79,8 @@ var (
 	unprovenByLabel = grantOrder{0, 0}
 	// unproven may be the true claim of an older client.
 	unproven = grantOrder{0, 1}
-	// byUpgrade is the claim of a session that has held the drive lease. All other sessions were opened
-	// after that, so whatever they were granted or have created came later.
+	// byUpgrade is the claim of a session that has held the drive lease, or the read claim of one that has held the blanket
+	// lease. All other sessions were opened after that, so whatever they were granted or have created came later.
 	byUpgrade = grantOrder{0, 2}
 	// byCreation needs no proof, since the inode's number was allocated to the session.
 	byCreation = grantOrder{0, 3}
@@ -99,7 +99,7 @@ func (se *session) orderOf(g meta.Grant) grantOrder {
 		return grantOrder{x.Term, x.Seq}
 	case se.ownsNumber(g.Ino):
 		return byCreation
-	case se.provesDriveLease():
+	case se.proves(meta.Grant{Ino: meta.WholeDrive, Kind: meta.LeaseWrite}), g.Kind == meta.LeaseRead && se.proves(blanketLease):
 		return byUpgrade
 	case se.Token.Untrusted():
 		return unprovenByLabel
@@ -107,9 +107,9 @@ func (se *session) orderOf(g meta.Grant) grantOrder {
 	return unproven
 }
 
-func (se *session) provesDriveLease() bool {
-	x, presented := se.claims.proofs[meta.WholeDrive]
-	return presented && se.drive.prover.provenKind(se.ID, &x) == meta.LeaseWrite
+func (se *session) proves(g meta.Grant) bool {
+	x, presented := se.claims.proofs[g.Ino]
+	return presented && se.drive.prover.provenKind(se.ID, &x) == g.Kind
 }
 
 // couldLoseClaims reports whether a modified client could take a lease that is granted now from the

@@ -94,13 +94,15 @@ func (r *request) needsFlush(ino meta.Ino) bool {
 // flushTarget returns the recall that makes the writer of an inode flush. The writer keeps
 // its lease (Query), unless the caller wants a downgrade or the inode was read recently.
 func (d *drive) flushTarget(ino meta.Ino, downgrade bool) recallTarget {
-	n := d.leases.inodes[ino]
 	t := recallTarget{ino: ino, mode: meta.RecallQuery}
-	if downgrade || n.lastFlush != 0 && d.now-n.lastFlush <= d.rereadWindow() {
+	if n := d.leases.inodes[ino]; n != nil { // an implied lease has no record
+		downgrade = downgrade || n.lastFlush != 0 && d.now-n.lastFlush <= d.rereadWindow()
+		n.lastFlush = max(d.now, 1)
+	}
+	if downgrade {
 		t.mode = meta.RecallDowngrade
 	}
-	n.lastFlush = max(d.now, 1)
-	for _, l := range n.leases {
+	for _, l := range d.leases.on(ino) {
 		if l.possibleKind() == meta.LeaseWrite {
 			t.holder = l.holder
 			break

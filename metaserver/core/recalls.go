@@ -293,6 +293,10 @@ func (rc *recaller) onAck(st *stream, f *meta.Ack) {
 		return
 	}
 	r := holder.recalls.pending[i]
+	if slices.ContainsFunc(r.items, func(it *recallItem) bool { return it.ino == meta.EveryInode }) {
+		rc.streams.evict(st, protocolError("only a Reclaim returns the blanket lease"))
+		return
+	}
 	r.acked, r.ackedSeq, r.released = true, holder.endOfLog(f.LogSeq), f.Less
 	for _, it := range r.items {
 		holder.restrictLog(it.ino, r.keptLease(it))
@@ -328,7 +332,7 @@ func (rc *recaller) resend(holder *session) {
 		rc.extend(holder, r) // the holder could not answer while it was disconnected
 		var needed []*recallItem
 		for _, it := range r.items {
-			l := holder.lease(it.ino)
+			l := holder.possibleLease(it.ino)
 			onlyForWriters := it.mode == meta.RecallQuery || it.mode == meta.RecallDowngrade
 			if l == nil || onlyForWriters && l.kind != meta.LeaseWrite {
 				holder.recalls.finishItem(it, &rc.ready)
@@ -371,8 +375,12 @@ func (rc *recaller) onRelease(st *stream, f *meta.Release) {
 		rc.streams.evict(st, protocolError("lease released after log records that were never received"))
 		return
 	}
+	// An implied lease can be granted again at once, and the Release must not take that grant.
+	released := slices.DeleteFunc(slices.Clone(f.Leases), func(g meta.Grant) bool {
+		return g.Ino == meta.EveryInode || holder.impliedLease(g.Ino) != nil
+	})
 	downgrades := 0
-	for _, g := range f.Leases {
+	for _, g := range released {
 		holder.restrictLog(g.Ino, g.Kind)
 		if g.Kind == meta.LeaseRead {
 			downgrades++
@@ -381,7 +389,7 @@ func (rc *recaller) onRelease(st *stream, f *meta.Release) {
 	holder.leases.downgrading += downgrades
 	holder.afterLogApplied(holder.endOfLog(f.LogSeq), func() {
 		holder.leases.downgrading -= downgrades
-		for _, g := range f.Leases {
+		for _, g := range released {
 			holder.drive.leases.lower(holder, g.Ino, g.Kind)
 		}
 	})

@@ -20,6 +20,7 @@ type sessionClaims struct {
 	proofs     map[meta.Ino]meta.LeaseProof
 	localLocks []meta.Ino
 	rejected   []meta.Grant // were in leases
+	blanket    bool         // the blanket lease is claimed, and is not in leases
 }
 
 func (c *sessionClaims) addProofs(f *meta.LeaseProofs) {
@@ -77,6 +78,9 @@ func (c *claimCheck) claimOn(ino meta.Ino) meta.LeaseKind {
 	if place, _ := c.locate(ino); place == state.Outside {
 		return meta.LeaseNone // such a claim will be dropped
 	}
+	if c.stream.session.claims.blanket {
+		return max(c.byInode[ino], meta.LeaseRead)
+	}
 	return c.byInode[ino]
 }
 
@@ -130,13 +134,24 @@ func (rc *reclaimer) onReclaim(st *stream, f *meta.Reclaim) {
 		if g.Ino == meta.WholeDrive { // it ends with its stream
 			continue
 		}
+		if g.Ino == meta.EveryInode {
+			se.claims.blanket = true
+			continue
+		}
 		if g.Kind == meta.LeaseWrite {
 			se.upgrade(g.Ino)
 		}
 		se.claims.leases = append(se.claims.leases, g)
 	}
 	se.claims.locks = append(se.claims.locks, f.Locks...)
-	if !f.Last || se.closing {
+	if !f.Last { // on a slow link, renewals and reports of progress wait behind a long list
+		se.deadline = rc.now + rc.sessionLifetime()
+		for _, r := range se.recalls.pending {
+			rc.recalls.extend(se, r)
+		}
+		return
+	}
+	if se.closing || rc.refusesBlanketClaim(st) {
 		return
 	}
 	if !se.confined() && !se.untrusted {
@@ -254,6 +269,11 @@ func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
 	}
 	claims := se.claims
 	se.claims = sessionClaims{}
+	if claims.blanket {
+		claims.leases = append(claims.leases, blanketLease)
+	} else if se.hasBlanket() {
+		se.leases.noBlanketUntil = rc.now + blanketPauseTTLs*rc.cfg.TTL
+	}
 	if ino, ok := se.installLeases(claims.leases); !ok {
 		rc.sessions.evict(se, fmt.Sprintf("it claims inode %d, which another session holds", ino))
 		return
@@ -277,8 +297,12 @@ func (rc *reclaimer) finishReclaim(st *stream, last *meta.Reclaim) {
 	se.ops.recorded, se.log.names = nil, nil
 	se.reclaimed = true
 	rc.sendProofs(st, newlyProven)
+	if claims.blanket {
+		rc.send(st, &meta.Blanket{})
+	}
 	rc.orphans.reconcilePins(se)
 	rc.recalls.resend(se)
+	rc.recalls.recallBlanketIfShared(se.drive) // a mount may have opened its session during the check
 	if se.dirCredit.returning || se.creditDue != 0 {
 		rc.send(st, &meta.Credited{Return: true})
 	}

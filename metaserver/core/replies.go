@@ -33,10 +33,13 @@ func (ops *sessionOps) unwanted(wanted []meta.OpID) []meta.OpID {
 
 // sendReply answers an operation, and pins the inodes that the reply returns by name.
 func (e *env) sendReply(st *stream, id meta.OpID, o meta.Outcome, grants []meta.Grant) {
-	if _, sorted := o.Result.(*meta.SortedResult); !sorted {
-		forEachEntry(&o, func(a *meta.Attr) { st.session.pins.counts[a.Ino]++ })
+	se := st.session
+	_, sorted := o.Result.(*meta.SortedResult)
+	if covered := se.reclaimed && se.hasBlanket(); !sorted && !covered {
+		forEachEntry(&o, func(a *meta.Attr) { se.pins.counts[a.Ino]++ })
 	}
 	e.send(st, &meta.Reply{ID: id, Outcome: o, Grants: grants})
+	e.offerBlanket(st)
 }
 
 // forEachEntry calls fn with the attributes of each directory entry in an outcome.

@@ -108,6 +108,9 @@ func New(cfg Config) *Server {
 	if cfg.MaxLeases == 0 {
 		cfg.MaxLeases = 2 << 20
 	}
+	if cfg.BlanketAfter == 0 {
+		cfg.BlanketAfter = 1024
+	}
 	if cfg.MaxGroupLeases == 0 {
 		cfg.MaxGroupLeases = 2 << 20
 	}

@@ -21,6 +21,7 @@ type Stats struct {
 
 	Sessions uint64 // open sessions
 	Holders  uint64 // leases
+	Blankets uint64 // sessions with the blanket lease
 	Pending  uint64 // recalls that have not completed
 }
 
@@ -30,6 +31,9 @@ func (s *Server) Stats() Stats {
 	stats.Sessions = uint64(len(s.sessions.all))
 	for _, se := range s.sessions.all {
 		stats.Holders += uint64(len(se.leases.inodes))
+		if se.hasBlanket() {
+			stats.Blankets++
+		}
 		stats.Pending += uint64(len(se.recalls.pending))
 	}
 	return stats

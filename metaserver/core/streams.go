@@ -28,6 +28,7 @@ type stream struct {
 	keepsProofs    bool           // see meta.HeaderKeepsProofs
 	accessLeases   bool           // see meta.HeaderAccessLeases
 	contendedFiles bool           // see meta.HeaderContendedFiles
+	takesBlanket   bool           // see meta.HeaderBlanketLease
 	keyless        bool           // see StreamOpened
 	resumes        meta.SessionID // of its Resume
 	greeted        bool           // an Open or Resume has been received
@@ -87,7 +88,7 @@ type streamTable struct {
 func (t *streamTable) add(ev StreamOpened) {
 	t.byID[ev.Stream] = &stream{
 		id: ev.Stream, refreshesMaps: ev.RefreshesMaps, reportsUse: ev.ReportsUse, keepsProofs: ev.KeepsProofs, keyless: ev.Keyless,
-		accessLeases: ev.AccessLeases, contendedFiles: ev.ContendedFiles,
+		accessLeases: ev.AccessLeases, contendedFiles: ev.ContendedFiles, takesBlanket: ev.BlanketLease,
 		reportsLocks: ev.ReportsLocks, drive: ev.Drive, answered: map[meta.OpID]bool{},
 	}
 }

@@ -42,10 +42,10 @@ func (s *Server) TakeEndedTerm() *EndedTerm {
 	return ended
 }
 
-// LeasesOf returns false if the leader did not know the session's leases, or was ending the session.
+// LeasesOf returns false if the leader did not know all of the session's leases, or was ending the session.
 func (t *EndedTerm) LeasesOf(id meta.SessionID) (HeldLeases, bool) {
 	se := t.sessions[id]
-	if se == nil || se.isAwaited() || se.closing {
+	if se == nil || se.isAwaited() || se.hasBlanket() || se.closing {
 		return HeldLeases{}, false
 	}
 	held := HeldLeases{

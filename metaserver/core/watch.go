@@ -276,7 +276,7 @@ func (ws *watchers) awaitNotice(w *sizeWatch, waiting *[]*waiter, writer *waiter
 func (ws *watchers) announceMove(mover *session, from, to meta.Ino, name string) {
 	d := mover.drive
 	mayPinIt := func(se *session) bool {
-		return se != mover && se.stream != nil && se.stream.watches != nil && (se.Root == from || se.pins.has(from))
+		return se != mover && se.stream != nil && se.stream.watches != nil && (se.Root == from || se.mayPin(from))
 	}
 	if !slices.ContainsFunc(d.sessions, mayPinIt) {
 		return
@@ -288,7 +288,7 @@ func (ws *watchers) announceMove(mover *session, from, to meta.Ino, name string)
 			return
 		}
 		for _, se := range d.sessions {
-			if mayPinIt(se) && se.pins.has(e.Attr.Ino) {
+			if mayPinIt(se) && se.mayPin(e.Attr.Ino) {
 				st := se.stream
 				ws.readFor(st, &meta.GetAttr{Ino: e.Attr.Ino}, func(res meta.Result) {
 					if _, inSubtree := res.(*meta.AttrResult); inSubtree {

@@ -178,7 +178,7 @@ func (w *world) open(st StreamID, change ...func(*meta.Open)) {
 	for _, fn := range change {
 		fn(f)
 	}
-	w.step(StreamOpened{Stream: st, KeepsProofs: w.keepsProofs, AccessLeases: w.accessLeases, ContendedFiles: w.accessLeases})
+	w.step(StreamOpened{Stream: st, KeepsProofs: w.keepsProofs, AccessLeases: w.accessLeases, ContendedFiles: w.accessLeases, BlanketLease: true})
 	w.frame(st, f)
 	w.ids[st] = take[*meta.Welcome](w, st).Session
 }

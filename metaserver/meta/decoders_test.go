@@ -57,6 +57,7 @@ func FuzzDecoders(f *testing.F) {
 		new(LogWindow),
 		new(Syncs),
 		new(TurnWanted),
+		new(Blanket),
 		new(LongAppend),
 		new(Lookup),
 		new(Make),

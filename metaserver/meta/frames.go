@@ -60,6 +60,7 @@ const (
 	FramePosition    FrameKind = 90 // with HeaderPosition
 	FrameAskLocks    FrameKind = 91 // with HeaderReportsLocks
 	FrameTurnWanted  FrameKind = 92 // to the holder of a TurnLock
+	FrameBlanket     FrameKind = 93 // with HeaderBlanketLease
 )
 
 // In both directions.
@@ -121,6 +122,8 @@ func newFrame(k FrameKind) Frame {
 		return new(TimeSlices)
 	case FrameLogWindow:
 		return new(LogWindow)
+	case FrameBlanket:
+		return new(Blanket)
 	case FrameTurnWanted:
 		return new(TurnWanted)
 	case FrameSyncs:

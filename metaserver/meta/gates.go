@@ -112,5 +112,6 @@ const (
 	GateOverlays          = ClusterV7 // records of sandboxes and tasks with an overlay
 	GateSettings          = ClusterV7 // one command for all Settings
 	GateCompression       = ClusterV7 // chunk servers compress blocks
+	GateBlanketLease      = ClusterV7 // the blanket lease
 	GateStubRepair        = ClusterV7 // fsck restores the stub of a deleted fork
 )

@@ -82,6 +82,9 @@ const (
 	AskAfterPublish uint64 = 1 << 62
 )
 
+// AskPinned is a flag in AskUse.ID for the holder of the blanket lease. It reports each file that it pins as UseLocked.
+const AskPinned uint64 = 1 << 61
+
 // FrameKind implements Frame.
 func (*AskUse) FrameKind() FrameKind { return FrameAskUse }
 

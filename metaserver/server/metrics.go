@@ -17,6 +17,7 @@ type metrics struct {
 	handOver *obs.Histogram
 	counters []counted
 	leases   *obs.Gauge
+	blankets *obs.Gauge
 	pending  *obs.Gauge
 	sessions *obs.Gauge
 
@@ -41,6 +42,7 @@ func newMetrics(r *obs.Registry, group uint32) *metrics {
 	m := &metrics{
 		handOver: r.Histogram("agentdrive_meta_handover_seconds", "Time from sending a lease recall until it completes", obs.LatencyBounds(), g),
 		leases:   r.Gauge("agentdrive_meta_leases", "Leases held by sessions", g),
+		blankets: r.Gauge("agentdrive_meta_blanket_leases", "Mounts that have one lease for all files that they read", g),
 		pending:  r.Gauge("agentdrive_meta_recalls_pending", "Lease recalls that have not completed", g),
 		sessions: r.Gauge("agentdrive_meta_sessions", "Open sessions", g),
 	}
@@ -83,6 +85,7 @@ func (m *metrics) publish(c *core.Server, now int64) {
 		m.counters[i].to.Add(m.counters[i].read(&st) - m.counters[i].read(&m.last))
 	}
 	m.leases.Set(int64(st.Holders))
+	m.blankets.Set(int64(st.Blankets))
 	m.pending.Set(int64(st.Pending))
 	m.sessions.Set(int64(st.Sessions))
 	m.last, m.at = st, now

@@ -179,6 +179,7 @@ func (s *streamSet) serve(fs rpc.FrameStream) error {
 		Stream: st.id, Peer: st.peer, RefreshesMaps: refreshes, ReportsUse: hasHeader(meta.HeaderReportsUse),
 		AccessLeases: hasHeader(meta.HeaderAccessLeases), KeepsProofs: hasHeader(meta.HeaderKeepsProofs), Keyless: !rpc.HoldsKey(fs.Context()),
 		Drive: clientDrive(fs.Context()), ReportsLocks: hasHeader(meta.HeaderReportsLocks), ContendedFiles: hasHeader(meta.HeaderContendedFiles),
+		BlanketLease: hasHeader(meta.HeaderBlanketLease),
 	})
 	defer func() {
 		st.out.close()
