@@ -34,17 +34,17 @@ func (f *files) list(in listArgs) (listing, error) {
 	if err != nil {
 		return listing{}, err
 	}
-	page, err := pathfs.SortedPage(f.Entries(f.ctx, dir.Ino), byName, in.After, maxEntries+1)
 	out := listing{Entries: []entry{}}
 	var room budget
-	for i, e := range page {
-		if i == maxEntries || !room.take(len(e.Name)) {
-			out.Truncated = fmt.Sprintf("there are more entries; continue with after %q", page[i-1].Name)
+	for e, err := range f.Sorted(f.ctx, dir.Ino, meta.ByName, in.After, maxEntries+1) {
+		if err != nil {
+			return listing{}, err
+		}
+		if n := len(out.Entries); n == maxEntries || !room.take(len(e.Name)) {
+			out.Truncated = fmt.Sprintf("there are more entries; continue with after %q", out.Entries[n-1].Name)
 			break
 		}
 		out.Entries = append(out.Entries, entry{e.Name, pathfs.TypeName(e.Attr.Mode), e.Attr.Size})
 	}
-	return out, err
+	return out, nil
 }
-
-func byName(e meta.DirEntry) string { return e.Name }

@@ -161,24 +161,46 @@ func (w *walker) walk(ctx context.Context, dir meta.Attr, below string, rules ig
 	if len(below) > meta.MaxPath {
 		return errs.Invalidf("%.300q has paths longer than 4096 bytes; skip it with excludeDirs", below)
 	}
-	for after := ""; ; {
-		page, err := pathfs.SortedPage(w.files.Names(ctx, dir.Ino), byName, after, walkPage)
-		if err == nil && after == "" && (len(page) == walkPage || slices.ContainsFunc(page, func(e meta.DirEntry) bool { return e.Name == gitignore })) {
-			rules, err = w.withRulesOf(dir, path.Join(w.scope.Dir, below), rules)
+	// A small directory is listed by its names, which the session can cache and fetch ahead.
+	var names []meta.DirEntry
+	var err error
+	for e, listErr := range w.files.Names(ctx, dir.Ino) {
+		if names, err = append(names, e), listErr; len(names) == walkPage {
+			break
 		}
-		if err != nil && !pathfs.IsGone(err) {
-			return err
-		}
-		for _, e := range page {
+	}
+	isLarge := len(names) == walkPage
+	if err == nil && (isLarge || slices.ContainsFunc(names, func(e meta.DirEntry) bool { return e.Name == gitignore })) {
+		rules, err = w.withRulesOf(dir, path.Join(w.scope.Dir, below), rules)
+	}
+	if err != nil {
+		return unlessGone(err)
+	}
+	if isLarge {
+		for e, err := range w.files.Sorted(ctx, dir.Ino, meta.ByName, "", walkPage) {
+			if err != nil {
+				return unlessGone(err)
+			}
 			if err := w.walkEntry(ctx, dir, e, path.Join(below, e.Name), rules); err != nil {
 				return err
 			}
 		}
-		if len(page) < walkPage {
-			return nil
-		}
-		after = page[walkPage-1].Name
+		return nil
 	}
+	slices.SortFunc(names, func(a, b meta.DirEntry) int { return strings.Compare(a.Name, b.Name) })
+	for _, e := range names {
+		if err := w.walkEntry(ctx, dir, e, path.Join(below, e.Name), rules); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func unlessGone(err error) error {
+	if pathfs.IsGone(err) {
+		return nil
+	}
+	return err
 }
 
 func (w *walker) walkEntry(ctx context.Context, dir meta.Attr, e meta.DirEntry, below string, rules ignore.Rules) error {

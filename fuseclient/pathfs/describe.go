@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"iter"
+	"math"
 	"slices"
 	"strings"
 
@@ -62,8 +63,8 @@ func LinkError(name, target string) error {
 		WithHint("links on a drive are not followed; give the path of the target")
 }
 
-// SortedPage returns the n entries that have the least keys greater than after, in order. The servers list a
-// directory in hash order, so it reads all entries, but its memory does not grow with the directory.
+// SortedPage returns the n entries that have the least keys greater than after, in order.
+// It reads all entries, but its memory does not grow with the directory.
 func SortedPage(all iter.Seq2[meta.DirEntry, error], key func(meta.DirEntry) string, after string, n int) (page []meta.DirEntry, _ error) {
 	trim := func() {
 		slices.SortFunc(page, func(a, b meta.DirEntry) int { return strings.Compare(key(a), key(b)) })
@@ -82,4 +83,41 @@ func SortedPage(all iter.Seq2[meta.DirEntry, error], key func(meta.DirEntry) str
 	}
 	trim()
 	return page, nil
+}
+
+// Sorted iterates over the entries of a directory whose keys are greater than after, in order and with all attributes.
+// The cost grows with the entries that the loop takes, of which the caller expects first. The entries are not held,
+// and lack the changes that this session has not synced.
+func (s *Scope) Sorted(ctx context.Context, dir meta.Ino, order meta.ListOrder, after string, first int) iter.Seq2[meta.DirEntry, error] {
+	return func(yield func(meta.DirEntry, error) bool) {
+		for after, n, more := after, first, true; more; n = min(8*n, math.MaxInt32) {
+			var page []meta.DirEntry
+			var err error
+			if page, more, err = s.sortedAfter(ctx, dir, order, after, n); err != nil {
+				yield(meta.DirEntry{}, err)
+				return
+			}
+			for _, e := range page {
+				if after = order.Key(e.Name, e.Attr.Mode); !yield(e, nil) {
+					return
+				}
+			}
+		}
+	}
+}
+
+// sortedAfter returns up to n entries.
+func (s *Scope) sortedAfter(ctx context.Context, dir meta.Ino, order meta.ListOrder, after string, n int) (page []meta.DirEntry, more bool, err error) {
+	if s.client.ClusterVersion() < meta.GateListOrders {
+		page, err = SortedPage(s.Entries(ctx, dir), func(e meta.DirEntry) string { return order.Key(e.Name, e.Attr.Mode) }, after, n)
+		return page, len(page) == n, err
+	}
+	res, err := Call[*meta.SortedResult](ctx, s, &meta.ListSorted{Dir: dir, Order: order, From: after + "\x00", Limit: uint32(n)})
+	if err != nil {
+		return nil, false, err
+	}
+	for _, e := range res.Entries {
+		page = append(page, meta.DirEntry{Name: e.Name, Attr: e.Attr})
+	}
+	return page, !res.EOF, nil
 }

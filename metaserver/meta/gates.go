@@ -106,6 +106,8 @@ const (
 	GateDrafts            = ClusterV7 // uploads without a temporary name
 	GateConditionalWrites = ClusterV7 // a Write with a Condition
 	GateGitPrograms       = ClusterV7 // merges name and leave out git's hooks
+	GateListOrders        = ClusterV7 // ListSorted.Order
+	GateGarbageReports    = ClusterV7 // StatFSResult.Garbage
 	GateFastForward       = ClusterV7 // MergeOptions.FastForward
 	GateAppendDropsCaps   = ClusterV7 // an append-only mount may remove file capabilities
 	GatePartialMergeStubs = ClusterV7 // a fork leaves a stub after a merge without a mark

@@ -32,6 +32,7 @@ type sortedDirs struct {
 type sortedDir struct {
 	layer meta.LayerID
 	ino   meta.Ino
+	order meta.ListOrder
 	size  uint64 // guarded by sortedDirs.mu
 	watch *store.Watch
 	idle  *time.Timer
@@ -48,7 +49,7 @@ func (c *sortedDirs) list(group *consensus.Group, v kv.View, ef core.Read, op *m
 	if op.Retained || !dir.IsDir() || dir.Size <= meta.MaxSortedPage {
 		return space.Read(v, op)
 	}
-	return c.use(group, space, dir).page(ef, op)
+	return c.use(group, space, dir, op.Order).page(ef, op)
 }
 
 // listedDir checks that the session may read the directory.
@@ -65,11 +66,11 @@ func listedDir(v kv.View, ef core.Read, op *meta.ListSorted) (tree.Space, *meta.
 }
 
 // use finds or adds a directory, and evicts those that exceed the bounds.
-func (c *sortedDirs) use(group *consensus.Group, space tree.Space, dir *meta.Attr) *sortedDir {
+func (c *sortedDirs) use(group *consensus.Group, space tree.Space, dir *meta.Attr, order meta.ListOrder) *sortedDir {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	d := &sortedDir{layer: space.Layer, ino: dir.Ino}
-	if i := slices.IndexFunc(c.recent, func(x *sortedDir) bool { return x.layer == d.layer && x.ino == d.ino }); i >= 0 {
+	d := &sortedDir{layer: space.Layer, ino: dir.Ino, order: order}
+	if i := slices.IndexFunc(c.recent, func(x *sortedDir) bool { return x.layer == d.layer && x.ino == d.ino && x.order == order }); i >= 0 {
 		d = c.recent[i]
 		d.idle.Reset(sortedDirIdle)
 		c.recent = slices.Delete(c.recent, i, i+1)
@@ -115,7 +116,7 @@ func (d *sortedDir) page(ef core.Read, op *meta.ListSorted) (meta.Result, error)
 	case complete && d.names != nil:
 		err = d.names.Update(v, written)
 	default:
-		d.names, err = space.SortDir(v, d.ino)
+		d.names, err = space.SortDirBy(v, d.ino, d.order)
 	}
 	if err != nil {
 		d.names = nil

@@ -14,15 +14,22 @@ import (
 // wantSorted compares the pages of the root directory with its sorted ReadDir.
 func (se *session) wantSorted() {
 	se.w.t.Helper()
+	for _, order := range []meta.ListOrder{meta.DirsFirst, meta.ByName, meta.ByPath} {
+		se.wantOrder(order)
+	}
+}
+
+func (se *session) wantOrder(order meta.ListOrder) {
+	se.w.t.Helper()
 	var got, want []string
 	for _, e := range se.do(&meta.ReadDir{Dir: meta.RootIno}).(*meta.DirResult).Entries {
-		want = append(want, fmt.Sprint(meta.SortKey(e.Name, e.Attr.Mode), "\x00", e.Attr.Ino))
+		want = append(want, fmt.Sprint(order.Key(e.Name, e.Attr.Mode), "\x00", e.Attr.Ino))
 	}
 	slices.Sort(want)
-	for op, eof := (meta.ListSorted{Dir: meta.RootIno, Limit: 400}), false; !eof; {
+	for op, eof := (meta.ListSorted{Dir: meta.RootIno, Limit: 400, Order: order}), false; !eof; {
 		page := se.do(&op).(*meta.SortedResult)
 		for _, e := range page.Entries {
-			op.From = meta.SortKey(e.Name, e.Attr.Mode) + "\x00"
+			op.From = order.Key(e.Name, e.Attr.Mode) + "\x00"
 			got = append(got, fmt.Sprint(op.From, e.Attr.Ino))
 		}
 		eof = page.EOF
@@ -84,7 +91,7 @@ func testSortedDirs(t *testing.T, w *world) {
 	var c sortedDirs
 	defer func() { c.evictFromLocked(0) }()
 	use := func(ino meta.Ino, names uint64) *sortedDir {
-		return c.use(w.srv.replicas.get(1).group, tree.Space{Layer: 1}, &meta.Attr{Ino: ino, Size: names})
+		return c.use(w.srv.replicas.get(1).group, tree.Space{Layer: 1}, &meta.Attr{Ino: ino, Size: names}, meta.ByPath)
 	}
 	first, second := use(1, 10), use(2, 10)
 	for ino := range meta.Ino(maxSortedDirs - 1) {

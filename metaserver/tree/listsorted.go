@@ -17,11 +17,12 @@ import (
 // sortedXattrBytes of extended attributes end a page.
 const sortedXattrBytes = 1 << 20
 
-// SortedDir has the names of a directory in the order of meta.SortKey. The store has them in
+// SortedDir has the names of a directory in one meta.ListOrder. The store has them in
 // the order of their hashes. Not safe for concurrent use.
 type SortedDir struct {
 	space Space
 	dir   meta.Ino
+	order meta.ListOrder
 	keys  btree.Map[string, meta.Ino]
 }
 
@@ -30,8 +31,16 @@ func (s Space) EntryPrefix(dir meta.Ino) []byte {
 	return key(prefixEntry, uint64(s.Layer), uint64(dir))
 }
 
-// SortDir reads all names of a directory.
+// SortDir is SortDirBy for meta.ByPath.
 func (s Space) SortDir(v kv.View, dir meta.Ino) (*SortedDir, error) {
+	return s.SortDirBy(v, dir, meta.ByPath)
+}
+
+// SortDirBy reads all names of a directory.
+func (s Space) SortDirBy(v kv.View, dir meta.Ino, order meta.ListOrder) (*SortedDir, error) {
+	if order > meta.DirsFirst {
+		return nil, fail("tree.list", errs.Invalid, "order %d", order)
+	}
 	v = s.view(v)
 	if _, err := s.dir(v, dir); err != nil {
 		return nil, err
@@ -43,14 +52,14 @@ func (s Space) SortDir(v kv.View, dir meta.Ino) (*SortedDir, error) {
 	var keys []item
 	prefix := s.EntryPrefix(dir)
 	err := scanRecords(v, prefix, kv.PrefixEnd(prefix), func(k []byte, e *entry) bool {
-		keys = append(keys, item{meta.SortKey(entryName(k), e.Type), e.Ino})
+		keys = append(keys, item{order.Key(entryName(k), e.Type), e.Ino})
 		return true
 	})
 	if err != nil {
 		return nil, err
 	}
 	slices.SortFunc(keys, func(a, b item) int { return strings.Compare(a.key, b.key) })
-	d := &SortedDir{space: s, dir: dir}
+	d := &SortedDir{space: s, dir: dir, order: order}
 	for _, k := range keys {
 		d.keys.Load(k.key, k.ino)
 	}
@@ -66,10 +75,10 @@ func (d *SortedDir) Update(v kv.View, written []string) error {
 		if err != nil {
 			return err
 		}
-		d.keys.Delete(meta.SortKey(name, meta.ModeRegular))
-		d.keys.Delete(meta.SortKey(name, meta.ModeDir))
+		d.keys.Delete(d.order.Key(name, meta.ModeRegular))
+		d.keys.Delete(d.order.Key(name, meta.ModeDir))
 		if exists {
-			d.keys.Set(meta.SortKey(name, e.Type), e.Ino)
+			d.keys.Set(d.order.Key(name, e.Type), e.Ino)
 		}
 	}
 	return nil
@@ -91,7 +100,7 @@ func (d *SortedDir) Page(v kv.View, x *meta.ListSorted) (_ meta.Result, err erro
 			return false
 		}
 		var e meta.SortedEntry
-		e, err = d.load(v, ino, strings.TrimSuffix(k, "/"), x.Xattr)
+		e, err = d.load(v, ino, d.order.Name(k), x.Xattr)
 		res.Entries, size = append(res.Entries, e), size+len(e.Xattr)
 		return err == nil
 	})
@@ -125,7 +134,7 @@ func (s Space) listSorted(v kv.View, x *meta.ListSorted) (meta.Result, error) {
 	if x.Retained {
 		return s.listRetained(v, x)
 	}
-	d, err := s.SortDir(v, x.Dir)
+	d, err := s.SortDirBy(v, x.Dir, x.Order)
 	if err != nil {
 		return nil, err
 	}

@@ -1,12 +1,10 @@
 package filecmd
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"path"
-	"slices"
 	"strings"
 	"text/tabwriter"
 	"time"
@@ -56,10 +54,16 @@ func (o *lsOptions) run(ctx context.Context, a *cli.App, in *cli.Input) error {
 		return err
 	}
 	c.Dir = "(ls)"
-	var files []listedFile
-	err = a.WithSession(ctx, c, func(client *fuseclient.Client) (err error) {
-		files, err = listPath(ctx, transfer.Drive{Client: client, Subtree: c.Path}, name)
+	files := []listedFile{}
+	add := func(f listedFile) (err error) {
+		if files = append(files, f); len(files) == meta.MaxSortedPage && !a.JSON {
+			err = o.print(a, files)
+			files = files[:0]
+		}
 		return err
+	}
+	err = a.WithSession(ctx, c, func(client *fuseclient.Client) error {
+		return listPath(ctx, transfer.Drive{Client: client, Subtree: c.Path}, name, add)
 	})
 	if err != nil {
 		return a.Explain(in, err)
@@ -67,6 +71,10 @@ func (o *lsOptions) run(ctx context.Context, a *cli.App, in *cli.Input) error {
 	if a.JSON {
 		return a.Result(files, "")
 	}
+	return o.print(a, files)
+}
+
+func (o *lsOptions) print(a *cli.App, files []listedFile) error {
 	var text strings.Builder
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	for _, f := range files {
@@ -84,29 +92,35 @@ func (o *lsOptions) run(ctx context.Context, a *cli.App, in *cli.Input) error {
 	return errors.Join(w.Flush(), a.Print(text.String()))
 }
 
-func listPath(ctx context.Context, d transfer.Drive, name string) ([]listedFile, error) {
+// listPath calls add for a file, or for each entry of a directory in order.
+func listPath(ctx context.Context, d transfer.Drive, name string, add func(listedFile) error) error {
 	s := d.Tree()
 	attr, err := d.Resolve(ctx, s, name)
 	if err != nil {
-		return nil, err
+		return err
 	}
 	if !attr.IsDir() {
 		f, err := describeFile(ctx, s, path.Base(name), attr)
-		return []listedFile{f}, err
-	}
-	files := []listedFile{}
-	for e, err := range s.Entries(ctx, attr.Ino) {
 		if err != nil {
-			return nil, err
+			return err
+		}
+		return add(f)
+	}
+	for e, err := range s.Sorted(ctx, attr.Ino, meta.ByName, "", meta.MaxSortedPage) {
+		if err != nil {
+			return err
 		}
 		f, err := describeFile(ctx, s, e.Name, e.Attr)
-		if err != nil {
-			return nil, err
+		if err == nil {
+			err = add(f)
+		} else if pathfs.IsGone(err) { // a link that was removed since it was listed
+			continue
 		}
-		files = append(files, f)
+		if err != nil {
+			return err
+		}
 	}
-	slices.SortFunc(files, func(a, b listedFile) int { return cmp.Compare(a.Name, b.Name) })
-	return files, nil
+	return nil
 }
 
 func describeFile(ctx context.Context, s *pathfs.Tree, name string, a meta.Attr) (f listedFile, err error) {

@@ -63,14 +63,10 @@ func number(q url.Values, name string, fallback, least, most uint64) (uint64, er
 }
 
 // sortKey puts directories first. A cursor is the key of the last entry of a page.
-func sortKey(e meta.DirEntry) string {
-	if e.Attr.IsDir() {
-		return "d" + e.Name
-	}
-	return "f" + e.Name
-}
+func sortKey(e meta.DirEntry) string { return meta.DirsFirst.Key(e.Name, e.Attr.Mode) }
 
 // selectPage returns one page of the wanted entries, and a Listing that lacks only their descriptions.
+// It reads the whole directory, because the Listing counts the wanted entries.
 func selectPage(all iter.Seq2[meta.DirEntry, error], wanted func(meta.DirEntry) bool, after string, limit int) (page []meta.DirEntry, l Listing, err error) {
 	page, err = pathfs.SortedPage(func(yield func(meta.DirEntry, error) bool) {
 		for e, err := range all {
@@ -83,10 +79,31 @@ func selectPage(all iter.Seq2[meta.DirEntry, error], wanted func(meta.DirEntry) 
 			}
 		}
 	}, sortKey, after, limit+1)
-	if len(page) > limit {
-		page, l.NextCursor = page[:limit], base64.RawURLEncoding.EncodeToString([]byte(sortKey(page[limit-1])))
-	}
+	page, l.NextCursor = cutPage(page, limit)
 	return page, l, err
+}
+
+// wholePage is selectPage for all entries, at the cost of the page.
+func (r driveSession) wholePage(ctx context.Context, dir meta.Attr, after string, limit int) (page []meta.DirEntry, l Listing, _ error) {
+	for e, err := range r.Sorted(ctx, dir.Ino, meta.DirsFirst, after, limit+1) {
+		if err != nil {
+			return nil, l, err
+		}
+		if page = append(page, e); len(page) > limit {
+			break
+		}
+	}
+	l.Total = int(dir.Size)
+	page, l.NextCursor = cutPage(page, limit)
+	return page, l, nil
+}
+
+// cutPage returns the first entries, and a cursor if there are more.
+func cutPage(entries []meta.DirEntry, limit int) (page []meta.DirEntry, cursor string) {
+	if len(entries) <= limit {
+		return entries, ""
+	}
+	return entries[:limit], base64.RawURLEncoding.EncodeToString([]byte(sortKey(entries[limit-1])))
 }
 
 func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) {
@@ -113,10 +130,15 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 	if err != nil {
 		return nil, err
 	}
-	filter := strings.ToLower(req.Query.Get("q"))
-	page, listing, err := selectPage(r.Names(ctx, dir.Ino), func(e meta.DirEntry) bool {
-		return strings.Contains(strings.ToLower(e.Name), filter) && (step == "" || e.Name == step && e.Attr.IsDir())
-	}, string(after), int(limit))
+	var page []meta.DirEntry
+	var listing Listing
+	if filter := strings.ToLower(req.Query.Get("q")); filter == "" && step == "" {
+		page, listing, err = r.wholePage(ctx, dir, string(after), int(limit))
+	} else {
+		page, listing, err = selectPage(r.Names(ctx, dir.Ino), func(e meta.DirEntry) bool {
+			return strings.Contains(strings.ToLower(e.Name), filter) && (step == "" || e.Name == step && e.Attr.IsDir())
+		}, string(after), int(limit))
+	}
 	if err == nil {
 		listing.Entries, err = r.describeAll(ctx, dir.Ino, page)
 	}
