@@ -38,6 +38,7 @@ type mergeCost struct {
 	plan, apply         cost
 	planTime, applyTime time.Duration
 	blockReads          int
+	planKeys            int // see keyCounter
 	largestStep         int // the most keys that one AdvanceMerge has written
 	reply               meta.MergeReply
 }
@@ -165,14 +166,14 @@ func (w *largeTreeWorld) merge(from meta.Version, o tree.MergeOptions) (c mergeC
 	begin, start := BeginMerge{Drive: 1, ID: 1, From: from}, processorTime(w.tb)
 	unused := func([]meta.ReplacedFile) error { return nil }
 	w.view(func(v kv.View) {
-		_, err := PredictMerge(costView{v, &c.plan}, begin, o, w.now(), unused)
+		_, err := PredictMerge(costView{keyCounter{v, &c.planKeys}, &c.plan}, begin, o, w.now(), unused)
 		w.must(err)
 	})
 	w.apply(Item{Internal: &begin})
 	o.Last.Confirm(nil)
 	var pages []*StagePatch
 	w.view(func(v kv.View) {
-		v = costView{v, &c.plan}
+		v = costView{keyCounter{v, &c.planKeys}, &c.plan}
 		m, _, err := MergeInto(v, begin.Drive)
 		w.must(err)
 		effects, err := NewMergeEffects(v, begin.Drive)

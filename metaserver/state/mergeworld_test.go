@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"path"
 	"reflect"
+	"slices"
 	"strings"
 	"testing"
 
@@ -222,14 +223,22 @@ func (w *mergeWorld) playMerge(words []string) meta.MergeReply {
 	return w.mergeInto("P", o)
 }
 
+// collect frees what deleted drives have left, and checks the remaining records.
+func (w *mergeWorld) collect() {
+	for w.do(&Reclaim{Budget: 500}).(*meta.BytesResult).Data[0] != 1 {
+	}
+	w.prune()
+	w.must(tree.CheckBlocks(w.view(), w.problem))
+	w.must(CheckFamilies(w.view(), w.problem))
+}
+
 // deleteDrives checks that no pin and no block outlives them.
 func (w *mergeWorld) deleteDrives() {
 	for _, name := range []string{"P", "F"} {
-		w.deleteDrive(w.drives[name])
-		for w.do(&Reclaim{Budget: 500}).(*meta.BytesResult).Data[0] != 1 {
+		if slices.Contains(w.scenario.drives, w.drives[name]) {
+			w.deleteDrive(w.drives[name])
 		}
-		w.prune()
-		w.must(CheckFamilies(w.view(), w.problem))
+		w.collect()
 	}
 	w.must(layers.EachValue(w.view(), 'E', func(key, _ []byte) error { return fmt.Errorf("the extent %q is left", key) }))
 }
@@ -248,7 +257,9 @@ func TestMergesInBothDirections(t *testing.T) {
 			}
 			change := func(name string, steps int) {
 				for d := read(name); steps > 0; steps-- {
-					w.changeFiles(d)
+					if w.changeFiles(d); w.r.IntN(4) == 0 {
+						w.rewrite(d, pick(w.r, d.files.paths()))
+					}
 				}
 			}
 			change("P", 60)
@@ -283,6 +294,10 @@ func TestMergesInBothDirections(t *testing.T) {
 					}
 				}
 			}
+			files := read("P").files
+			w.deleteDrive(w.drives["F"])
+			w.collect()
+			w.wantFiles(w.space(w.drives["P"]), files)
 			w.deleteDrives()
 		})
 	}

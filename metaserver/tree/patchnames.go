@@ -100,9 +100,9 @@ func (p *patchNames) changes() (list []NameChange, _ error) {
 		case e.Old == nil:
 			c.Op = meta.Created
 		case e.Old != n: // another inode replaces the file, which counts as a write
-		case n.Source == nil || planner.SameState(n.Old, n.Source):
+		case n.Source == nil || !n.ChangesContent() && planner.SameAttributes(n.Old, n.Source):
 			continue
-		case planner.SameContent(n.Old, n.Source):
+		case !n.ChangesContent():
 			c.Op = meta.AttrsSet
 		}
 		c.Path = p.after(e.At)

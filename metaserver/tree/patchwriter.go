@@ -115,6 +115,8 @@ func (w *patchWriter) writeInode(p *planner.Inode) {
 		copyAttributes(&n, &p.Source.Inode)
 		if p.Source.IsUnwritten() {
 			w.writeData(&n, p.Source.Data)
+		} else if p.KeepsData {
+			n.Written = p.Source.Stamp()
 		} else if n.IsRegular() && (p.Old == nil || !planner.SameContent(p.Old, p.Source)) {
 			w.copyContent(&n, &p.Source.Inode, w.family.version(p.SourceAt))
 		}
@@ -185,8 +187,8 @@ func copyAttributes(n, source *inode) {
 }
 
 // copyContent gives n the extents of source, which the version holder stores. It copies no data: both
-// files then name the same blocks. It reads a page of extents at a time, to bound the memory. New extents
-// get a new version, as after a write, so that mounts and compaction discard what they have read.
+// files then name the same blocks. If it must walk all extents, it reads a page at a time, to bound the memory.
+// New extents get a new version, as after a write, so that mounts and compaction discard what they have read.
 func (w *patchWriter) copyContent(n, source *inode, holder *version) {
 	old := *n
 	if n.Content == 0 {
@@ -195,6 +197,12 @@ func (w *patchWriter) copyContent(n, source *inode, holder *version) {
 	}
 	n.DataVersion++
 	n.Written, n.Trim, n.Extents, n.Bytes = source.Stamp(), trim{}, 0, 0
+	changed, err := diffExtents(w.ours, &old, holder, source)
+	if w.fail(err); changed != nil {
+		w.replaceExtents(n, trim{}, changed.ours, changed.theirs)
+		n.Extents, n.Bytes = source.Extents, source.Bytes
+		return
+	}
 	for from := uint64(0); from < meta.MaxSize && w.err == nil; {
 		theirs, more, theirsErr := holder.collect(holder.v, source, from, maxCut, func(*extent) bool { return true })
 		to := uint64(meta.MaxSize)

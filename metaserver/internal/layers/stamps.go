@@ -1,6 +1,7 @@
 package layers
 
 import (
+	"bytes"
 	"encoding/binary"
 	"fmt"
 	"slices"
@@ -143,15 +144,15 @@ func namesIn(key, page []byte) (names []listedName, _ error) {
 	return names, nil
 }
 
-// eachListed lists the names of one first byte in the pages of a pin.
-func (x *Layer) eachListed(store kv.View, prefix byte, pin Pin, fn func(name []byte) error) error {
-	if !mayStamp(prefix) {
+// eachListed lists the names that start with prefix in the pages of a pin.
+func (x *Layer) eachListed(store kv.View, prefix []byte, pin Pin, fn func(name []byte) error) error {
+	if !mayStamp(prefix[0]) {
 		return nil
 	}
 	return Each(store, pageKey(x.ID, pin), indexKey(x.ID, pin, []byte{pageName + 1}), func(key, page []byte) error {
 		names, err := namesIn(key, page)
 		for i := 0; i < len(names) && err == nil; i++ {
-			if names[i].name[0] == prefix {
+			if bytes.HasPrefix(names[i].name, prefix) {
 				err = fn(names[i].name)
 			}
 		}

@@ -75,15 +75,14 @@ func combineAttributes(v versions, winner meta.MergeSide) *File {
 	case winner == "":
 		return nil
 	}
-	result := *v.theirs
-	result.Original, result.Btime = v.ours.id().ino, v.ours.Btime
+	result := withIdentityOf(v.theirs, v.ours)
 	if winner == meta.MergeOurs {
 		result.Mode, result.UID, result.GID, result.AllXattrs = v.ours.Mode, v.ours.UID, v.ours.GID, v.ours.AllXattrs
 	}
 	if result.Mode&(meta.ModeSetuid|meta.ModeSetgid) != 0 {
 		return nil // nobody has given that privilege to the combined content
 	}
-	return &result
+	return result
 }
 
 // combineContents gives the merged content to result, which starts with their content. It returns nil for a conflict.

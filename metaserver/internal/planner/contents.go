@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/sha256"
 	"errors"
+	"slices"
 
 	"agentdrive/metaserver/internal/fileunit"
 	"agentdrive/metaserver/internal/record"
@@ -41,11 +42,15 @@ type Contents struct {
 	headers    map[contentID]string
 	digests    map[contentID][sha256.Size]byte
 	kept, read uint64 // bytes
+	rewrites   rewrites
 }
 
 // NewContents returns a Contents that has read nothing yet.
 func NewContents(blocks BlockReader) *Contents {
-	return &Contents{blocks: newBlockCache(blocks), files: map[contentID][]byte{}, headers: map[contentID]string{}, digests: map[contentID][sha256.Size]byte{}}
+	return &Contents{
+		blocks: newBlockCache(blocks), files: map[contentID][]byte{}, headers: map[contentID]string{}, digests: map[contentID][sha256.Size]byte{},
+		rewrites: rewrites{same: map[[2]contentID]bool{}},
+	}
 }
 
 type contentID struct {
@@ -161,38 +166,55 @@ func (c *Contents) digest(s side, f *File) (sum [sha256.Size]byte, ok bool) {
 // dst must be zeroed, because holes are skipped.
 func (c *Contents) readAt(s side, f *File, off uint64, dst []byte) bool {
 	c.read += uint64(len(dst))
+	err := c.readPieces(s.piecesOf(f, Range{off, off + uint64(len(dst))}), dst)
+	if !errors.Is(err, ErrVanished) {
+		s.store.fail(err)
+	}
+	return err == nil && !s.store.failed()
+}
+
+// piece is the part of an extent that lies within a range. Its offset counts from the start of that range.
+type piece struct {
+	meta.Extent
+	block meta.BlockRef
+}
+
+// piecesOf returns where a range of a stored file has its data.
+func (s side) piecesOf(f *File, r Range) (pieces []piece) {
 	_, version, ino := s.locate(f.Ino)
-	for at, end := off, off+uint64(len(dst)); at < end && !s.store.failed(); {
-		m, err := version.ReadMap(&meta.ReadMap{Ino: ino, Off: at, Len: end - at})
+	for at := r.From; at < r.To && !s.store.failed(); {
+		m, err := version.ReadMap(&meta.ReadMap{Ino: ino, Off: at, Len: r.To - at})
 		if err != nil {
 			s.store.fail(err)
-			return false
+			return nil
 		}
 		for _, e := range m.Extents {
-			if lo, hi := max(e.Off, at), min(e.Off+uint64(e.Len), end); lo < hi && !s.store.failed() {
-				err := c.readExtent(m, e, uint32(lo-e.Off), dst[lo-off:hi-off])
-				if errors.Is(err, ErrVanished) {
-					return false
-				}
-				s.store.fail(err)
+			lo, hi := max(e.Off, at), min(e.Off+uint64(e.Len), r.To)
+			if lo >= hi {
+				continue
 			}
+			p := piece{Extent: e}
+			if p.Off, p.Len = lo-r.From, uint32(hi-lo); e.Kind == meta.ExtentInline {
+				p.Inline = e.Inline[lo-e.Off:][:p.Len]
+			} else {
+				p.BlockOff += uint32(lo - e.Off)
+				p.block = m.Blocks[slices.IndexFunc(m.Blocks, func(b meta.BlockRef) bool { return b.ID == e.Block })]
+			}
+			pieces = append(pieces, p)
 		}
 		at = m.Covered
 	}
-	return !s.store.failed()
+	return pieces
 }
 
-// readExtent fills dst with the bytes of e, after the first skip bytes.
-func (c *Contents) readExtent(m *meta.MapResult, e meta.Extent, skip uint32, dst []byte) error {
-	if e.Kind == meta.ExtentInline {
-		copy(dst, e.Inline[skip:])
-		return nil
-	}
-	var block meta.BlockRef
-	for _, b := range m.Blocks {
-		if b.ID == e.Block {
-			block = b
+// readPieces leaves the holes in dst as they are.
+func (c *Contents) readPieces(pieces []piece, dst []byte) error {
+	for _, p := range pieces {
+		if p.Kind == meta.ExtentInline {
+			copy(dst[p.Off:], p.Inline)
+		} else if err := c.blocks.ReadBlock(p.block, p.BlockOff, dst[p.Off:][:p.Len]); err != nil {
+			return err
 		}
 	}
-	return c.blocks.ReadBlock(block, e.BlockOff+skip, dst)
+	return nil
 }

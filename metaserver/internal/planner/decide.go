@@ -18,7 +18,8 @@ import (
 //  6. Both sides have changed a file, and the changes can be combined (combine.go).
 //  7. Otherwise the path gets the file of the side that has changed it, or it is a conflict (conflicts.go).
 //
-// A second pass then reunites the names of files with hard links (links.go).
+// A second pass then reunites the names of files with hard links (links.go), and a third finds the files
+// that theirs has rewritten with the same bytes (rewritten.go).
 // The results are collected in decisions.go.
 
 // maxAttempts is how often the merge is decided with fewer and fewer renames, before it follows none.

@@ -69,6 +69,13 @@ func (f *File) id() fileID { return fileID{cmp.Or(f.Original, f.Ino), f.Btime, f
 
 func sameFile(a, b *File) bool { return a != nil && b != nil && a.id() == b.id() }
 
+// withIdentityOf returns a copy of f that is a version of the file other.
+func withIdentityOf(f, other *File) *File {
+	result := *f
+	result.Original, result.Btime = other.id().ino, other.Btime
+	return &result
+}
+
 // SameContent compares types, link targets, devices, and the bytes of regular files. It compares
 // bytes by their stamps and reads nothing, so two files that were written separately always differ.
 func SameContent(a, b *File) bool {

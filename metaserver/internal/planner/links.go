@@ -17,8 +17,9 @@ import (
 
 // counterpart is our inode for one of their files. All names that the file gets lead to that inode.
 type counterpart struct {
-	ours     *File
-	oursWins bool // our inode keeps its state, and only gains names
+	ours      *File
+	oursWins  bool // our inode keeps its state, and only gains names
+	sameBytes bool // our inode keeps its data; see rewritten.go
 }
 
 // linkMatcher finds the counterparts of the files that a merge takes.

@@ -49,6 +49,31 @@ func TestMergeContents(t *testing.T) {
 	})
 }
 
+// A kept file must not look changed to the next merge, nor take an inode that a rename needs.
+func TestMergeOfRewrittenFiles(t *testing.T) {
+	const reinstall = "F rm d/b; F rm d; F put d/b 678; "
+	runMergeCases(t, []mergeCase{
+		{reinstall + "F chmod d/b; merge", "", "a=12345 d/b*=678"},
+		{reinstall + "merge; F rm d/b; F rm d; merge whole", "", "a=12345"},
+		{reinstall + "merge; F put d/b 679; merge whole", "", "a=12345 d/b=679"},
+		{reinstall + "merge; F mv d/b c; P put d/b 1; merge", "", "a=12345 c=1"},
+		{reinstall + "merge; F ln d/b c; merge; P put c 1", "", "a=12345 c=1 d/b=1"},
+		{reinstall + "P snapshot; merge; F put d/b 1; merge; P rollback", "", "a=12345 d/b=678"},
+		{"F mv a c; F put a 12345; merge; P put c 1", "", "a=12345 c=1 d/b=678"},
+		{"F mv a c; F put a 12345; merge forward; P put c 1", "", "a=12345 c=1 d/b=678"},
+		{"F mv d e; F put d/b 678; P put d/n 1; merge theirs; P put e/b 2", "", "a=12345 d/b=678 d/n=1 e/b=2"},
+		{"P ln a c; update; F save a 12345; merge; P put a 1", "", "a=1 c=12345 d/b=678"},
+	})
+}
+
+func TestRewrittenOutputStaysNewerThanItsSource(t *testing.T) {
+	w := newMergeWorld(t)
+	w.play("P put a.c 1; P put a.o 2; fork; F put a.c 3; F save a.o 2; merge")
+	if files := w.read(w.drives["P"]); files["/a.o"].Mtime <= files["/a.c"].Mtime {
+		t.Errorf("the output has the time %d, and its source %d", files["/a.o"].Mtime, files["/a.c"].Mtime)
+	}
+}
+
 func TestMergeFollowsRenames(t *testing.T) {
 	runMergeCases(t, []mergeCase{
 		{"P mv a c; F put a 1; merge; F put a 2; merge", "", "c=2 d/b=678"},

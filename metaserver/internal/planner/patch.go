@@ -44,6 +44,8 @@ type Inode struct {
 	Source *File // the file whose attributes and content the inode takes; nil if it keeps its own
 	// SourceAt is the version that stores the extents of Source.
 	SourceAt layers.Point
+	// KeepsData is set if Old already has the bytes of Source. The inode then takes only their stamp (see rewritten.go).
+	KeepsData bool
 
 	Links Links // after the patch; empty for an orphan
 	Last  Place // the name that it gained or lost last
@@ -58,6 +60,11 @@ type Inode struct {
 
 // Result returns the file whose state the inode has after the patch.
 func (n *Inode) Result() *File { return cmp.Or(n.Source, n.Old) }
+
+// ChangesContent reports whether an inode that ours has gets other content.
+func (n *Inode) ChangesContent() bool {
+	return n.Source != nil && !n.KeepsData && !SameContent(n.Old, n.Source)
+}
 
 // Links counts the names of an inode by directory, in the order of the directories.
 type Links []Link
@@ -107,7 +114,7 @@ func (p *Patch) ReplacedFiles() (files []meta.ReplacedFile) {
 	listed := map[meta.Ino]bool{}
 	for _, t := range p.touched {
 		n := t.Inode
-		inPlace := n.Source != nil && !SameContent(n.Old, n.Source)
+		inPlace := n.ChangesContent()
 		// The entry alone does not tell, because the path also changes if a directory above is renamed.
 		keepsName := t.Entry != nil && t.New == n && t.newPath == t.path
 		if (inPlace || !keepsName) && !listed[n.Ino] {
@@ -276,7 +283,9 @@ func (b *patchBuilder) add(dir *Inode, name, path string, theirs *File) {
 	}
 	n := b.inodeFor(theirs)
 	b.bySource.Set(theirs.Ino, n)
-	if !b.decided.counterparts[theirs.Ino].oursWins {
+	if c := b.decided.counterparts[theirs.Ino]; c.sameBytes {
+		n.Source, n.KeepsData = withIdentityOf(theirs, c.ours), true
+	} else if !c.oursWins {
 		n.Source = theirs
 	}
 	b.relink(dir, n, name, path, +1)

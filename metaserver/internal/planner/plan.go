@@ -146,6 +146,7 @@ func planSides(in *input, earlier *conflictLog) (*Plan, error) {
 	changes := compareSides(in)
 	renames := pairRenames(in, changes)
 	decisions, conflicts := decide(in, changes.theirs, renames, earlier)
+	keepRewritten(in, decisions)
 	if in.options.ExcludeGitPrograms && len(decisions.programs) > 0 { // for example, theirs has won a conflict with its whole repository
 		in.store.fail(errs.E("", errs.Invalid, fmt.Sprintf("%q can make git run a program, but cannot be left out alone", decisions.programs[0]), nil).
 			WithHint("exclude its whole repository, or review the change and merge it"))

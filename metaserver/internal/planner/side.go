@@ -20,7 +20,12 @@ type Family interface {
 	// EachChange calls fn for each inode that may differ between two versions, in no order and
 	// perhaps repeatedly. If an entry of a directory may differ, name is that entry, and otherwise "".
 	EachChange(old, new layers.Point, fn func(ino meta.Ino, name string) error) error
+	// ChangedRanges returns the parts in which two stored files of one size may differ, in order. It reads no data.
+	ChangedRanges(ours layers.Point, a *record.Inode, theirs layers.Point, b *record.Inode) ([]Range, error)
 }
+
+// Range is the bytes of a file from From to below To.
+type Range struct{ From, To uint64 }
 
 // Version reads the records of a live drive or of a pin.
 type Version interface {
