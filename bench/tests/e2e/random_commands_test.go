@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"maps"
+	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -16,6 +17,8 @@ var randomActions = []randomAction{
 	{"roll back", (*randomRun).rollBack},
 	{"diff and delete a snapshot", (*randomRun).diffSnapshot},
 	{"merge and update", (*randomRun).mergeFork},
+	{"merge one path", (*randomRun).mergePath},
+	{"merge a reinstall", (*randomRun).mergeReinstall},
 	{"resolve a conflict", (*randomRun).resolveConflict},
 	{"copy between relatives", (*randomRun).copyBetweenRelatives},
 	{"make a git branch", (*randomRun).branchFork},
@@ -185,6 +188,47 @@ func (r *randomRun) mergeFork(d *randomDrive) {
 		}
 	}
 	r.discard(fork)
+}
+
+// mergePath takes one zone of a fork, and deletes the fork. The drive must keep the data, and a move must take it along.
+func (r *randomRun) mergePath(d *randomDrive) {
+	fork, zone := r.forkOf(d), shuffled(r, zones)
+	for i, z := range zone {
+		r.turn(fork, i, z)
+	}
+	large := zone[0] + r.newName("/large")
+	text := strings.Repeat(large, 20_000) // too much to be inline
+	write(r.t, fork.plain+large, text)
+	write(r.t, fork.mounts[0]+large, text)
+	r.doUnderFault(d, "drive", "merge", fork.name, "--path", zone[0])
+	r.discard(fork)
+	r.expect(d, zone[0], fork.plain)
+	r.moveDrive(d)
+	r.checkNewMount(d.name, d.plain)
+	r.c.WaitFor("healthy")
+	r.do("fsck")
+}
+
+// mergeReinstall merges a fork that has written the files of a zone again, and then deletes the fork.
+func (r *randomRun) mergeReinstall(d *randomDrive) {
+	fork, zone := r.forkOf(d), choose(r, zones)
+	entries := readTree(r.t, fork.plain+zone)
+	for _, name := range slices.Sorted(maps.Keys(entries)) {
+		if e := entries[name]; e.Mode.IsRegular() && e.Links == 1 {
+			p := fork.mounts[0] + zone + name
+			if r.IntN(2) == 0 {
+				noError(r.t, writeWith(p, os.O_TRUNC, 0, []byte(read(r.t, p))))
+			} else {
+				must(r.t, "", "cp", "-a", "--reflink=never", "--remove-destination", fork.plain+zone+name, p)
+			}
+		}
+	}
+	r.check(fork)
+	r.turn(fork, 1, zone)
+	r.doUnderFault(d, "drive", "merge", fork.name)
+	r.discard(fork)
+	r.expect(d, zone, fork.plain)
+	r.checkNewMount(d.name, d.plain)
 }
 
 // resolveConflict also undoes the merge.
