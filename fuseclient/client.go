@@ -187,6 +187,7 @@ func open(ctx context.Context, cfg Config, link *Link, a *credentials, previous 
 	cfg.MaxDirty = cmp.Or(cfg.MaxDirty, defaultMaxDirty)
 	cfg.WriteLog = cfg.WriteLog && data.relay.tunnel == nil // each record would cross the link once for each copy, and save no round trip
 	r.memory.maxDirty = cfg.MaxDirty
+	r.garbage = newGarbagePacer(r.askSpace)
 	r.buffers = blockbuf.Pool{Limit: (cfg.MaxDirty + streamWindow) / blockbuf.Size, Reserve: r.reserveBufferLocked}
 	contents, err := r.openJournal(cfg.Holder)
 	if err != nil {

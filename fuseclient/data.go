@@ -76,7 +76,7 @@ func (d *dataPath) refresh(ctx context.Context) error {
 // put stores a block on a write quorum. The caller must then call
 // deliverLateAcks. A stuck write starts over when the cluster's chunk servers
 // change.
-func (d *dataPath) put(ctx context.Context, grants blockio.GrantSource, ef core.PutBlock, sending *sync.WaitGroup) (blockio.Ack, error) {
+func (d *dataPath) put(ctx context.Context, grants blockio.GrantSource, ef core.PutBlock, sending *sync.WaitGroup, garbage *garbagePacer) (blockio.Ack, error) {
 	b := chunk.Block{ID: ef.ID, Owner: ef.Owner, Sums: chunk.Sums(ef.Data), Data: ef.Data}
 	for began := time.Now(); ; {
 		b.Reserve = d.useReserve.Load()
@@ -100,7 +100,7 @@ func (d *dataPath) put(ctx context.Context, grants blockio.GrantSource, ef core.
 		if err != nil && ctx.Err() == nil && (d.currentMap().Epoch() != p.Epoch || errors.Is(err, blockrelay.ErrUnsupported)) {
 			continue
 		}
-		if b.Reserve && errs.Is(err, errs.NoSpace) && awaitReserve(ctx, began) {
+		if errs.Is(err, errs.NoSpace) && (b.Reserve || garbage.expectsSpace(ctx)) && awaitReserve(ctx, began) {
 			continue
 		}
 		if err != nil && !errs.Is(err, errs.NoSpace) {

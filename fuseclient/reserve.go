@@ -12,7 +12,7 @@ import (
 )
 
 const (
-	// reserveTimeout is how long a write waits when even the reserve is full. What
+	// reserveTimeout is how long a write waits for garbage, or when even the reserve is full. What
 	// was deleted before it is freed within that time.
 	reserveTimeout = time.Minute
 	reserveRetry   = time.Second

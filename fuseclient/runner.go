@@ -31,6 +31,7 @@ type runner struct {
 	grants     *blockGrants
 	prefetcher blockPrefetcher
 	readAhead  readAhead
+	garbage    *garbagePacer
 	meter      *Meter
 	writeLog   mountLog
 	actor      string        // see meta.HeaderActor

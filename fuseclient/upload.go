@@ -109,7 +109,8 @@ func (r *runner) putBlock(ef core.PutBlock, sending *sync.WaitGroup) {
 			return g, err
 		}
 	}
-	ack, err := r.data.put(r.ctx, grants, ef, sending)
+	r.garbage.await(r.ctx, len(ef.Data))
+	ack, err := r.data.put(r.ctx, grants, ef, sending, r.garbage)
 	if err != nil {
 		r.data.deliverLateAcks(ef.ID, 0, nil)
 		r.step(core.BlockFailed{Token: ef.Token, Err: err})

@@ -155,6 +155,10 @@ func (c *Client) dispatch(r *request) {
 		c.answer(r, nil, c.ses.err)
 		return
 	}
+	if _, ok := r.args.(GetSpace); ok {
+		c.getSpace(r)
+		return
+	}
 	if c.shutdown != nil {
 		c.answer(r, nil, errs.E("request", errs.Expired, "the mount is shutting down", nil))
 		return

@@ -240,6 +240,8 @@ type StatFSResult struct {
 	Bytes, Files       uint64 // used
 	MaxBytes, MaxFiles uint64 // quota
 	FreeBytes          uint64 // of content that the cluster's disks still take
+	// Garbage is the size of the blocks that the drive's Raft group has freed so recently that they may still take space.
+	Garbage uint64
 
 	// DirQuotas says that the drive has directory quotas. It is for the leader, and is not sent.
 	DirQuotas bool
@@ -255,7 +257,13 @@ func (x *StatFSResult) Wire(c *wire.Coder) {
 	c.U64(&x.MaxBytes)
 	c.U64(&x.MaxFiles)
 	c.U64(&x.FreeBytes)
+	if has(c, GateGarbageReports) {
+		c.U64(&x.Garbage)
+	}
 }
+
+// MinGarbage is the least StatFSResult.Garbage that is worth waiting for. Chunk servers reuse space in segments of that size.
+const MinGarbage = 64 << 20
 
 // MapResult is a part of a file's extent map with the blocks it names.
 type MapResult struct {

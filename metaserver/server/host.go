@@ -97,6 +97,7 @@ func newHost(ctx context.Context, id uint32, g *consensus.Group, cfg *Config, cl
 	h.gate = newGate(h.replica, h.streams, h.mail, cfg.TTL)
 	h.gate.registerMetrics(cfg.Metrics)
 	h.reader = &coreReader{replica: h.replica, guard: h.guard, orphans: orphanFinder{group: h, oldest: map[meta.LayerID]uint64{}}}
+	h.reader.garbage.keep = cfg.FreeGrace * 3 / 2 // chunk servers need some time after the deletion
 	h.moves.running = make(chan struct{}, 1)
 	h.feed = feed{group: h}
 	h.merger = merger{group: h, ctx: ctx, clock: cfg.Clock, tell: func(ev core.Event) { h.mail.put(ev) }}

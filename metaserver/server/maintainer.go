@@ -95,14 +95,19 @@ func (m *maintainer) checkSlices(ctx context.Context) error {
 const spacePasses = 10
 
 // measure asks the chunk servers for their free space. One that does not
-// answer has none: nothing can be written there.
+// answer has none: nothing can be written there. While there is much garbage, it measures
+// in each pass, because mounts then pace their writes by the result.
 func (m *maintainer) measure(ctx context.Context) error {
-	if m.passes++; m.passes%spacePasses != 1 {
+	m.passes++
+	isDue := m.passes%spacePasses == 1
+	if !isDue && m.h.reader.garbage.bytes(m.Clock.Now()) < meta.MinGarbage {
 		return nil
 	}
 	var sum uint64
 	nearlyFull := &fullDisks{chunks: map[chunk.ServerID]uint64{}, cluster: m.Map}
-	defer func() { m.nearlyFull.Store(nearlyFull) }()
+	if isDue {
+		defer m.nearlyFull.Store(nearlyFull)
+	}
 	for _, c := range m.Map.ChunkServers {
 		if m.Map.StateOf(meta.ChunkRef(c.ID)) != meta.ServerActive {
 			continue
@@ -112,7 +117,7 @@ func (m *maintainer) measure(ctx context.Context) error {
 			if err == nil && !st.ReadOnly {
 				sum += st.Free
 			}
-			if err == nil {
+			if err == nil && isDue {
 				trend := m.trends[c.ID]
 				if trend.Add(m.Clock.Mono(), st) {
 					nearlyFull.chunks[c.ID] = st.Used

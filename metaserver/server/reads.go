@@ -20,7 +20,8 @@ type coreReader struct {
 	sorted  sortedDirs
 	orphans orphanFinder
 	// free is how many bytes files may still take, by the newest measurement; 0: there was none yet.
-	free atomic.Uint64
+	free    atomic.Uint64
+	garbage recentGarbage
 }
 
 // view stops the replica if fn meets damage, or a record that does not decode.
@@ -37,6 +38,10 @@ func (r *coreReader) read(ef core.Read) meta.Outcome {
 			res, err = r.sorted.list(r.replica.group, v, ef, op)
 		} else if res, err = state.ReadIn(v, ef.Drive, ef.Subtree, ef.Op); err == nil {
 			err = r.guard.proveBlocks(v, ef, res)
+		}
+		if st, ok := res.(*meta.StatFSResult); ok && err == nil {
+			err = r.garbage.update(v)
+			st.Garbage = r.garbage.bytes(r.replica.clock.Now())
 		}
 		return err
 	})

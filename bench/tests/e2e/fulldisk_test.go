@@ -13,6 +13,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/testing/need"
@@ -180,7 +181,60 @@ func TestFullDisk(t *testing.T) {
 	c.Run("down") // reports the refused write
 	c.Run("down")
 	c.Up()
-	must(t, c.Mount("demo", "d"), "rm", "blocks")
+	last := c.Mount("demo", "d")
+
+	// A write waits for the space that a truncation is about to free.
+	noError(t, os.Truncate(last+"/blocks", 1))
+	must(t, "/", "sync", last+"/blocks")
+	if _, err := appendSynced(last+"/after", 4<<20, 1); err != nil {
+		t.Errorf("a write after the truncation: %v", err)
+	}
+	must(t, last, "rm", "blocks")
+}
+
+// rewriteSynced writes a file of 8 MiB again and again, and returns its last content.
+func rewriteSynced(name string, times int) (data []byte, err error) {
+	f, err := os.Create(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	data = make([]byte, 8<<20)
+	for range times {
+		rand.Read(data)
+		if _, err := f.WriteAt(data, 0); err != nil {
+			return nil, err
+		}
+		if err := f.Sync(); err != nil {
+			return nil, err
+		}
+	}
+	return data, nil
+}
+
+// A loop writes more than the chunk server can take, which is about 400 MiB. Neither it nor the writer of another drive may be refused.
+func TestRewritingOneFileOnASmallDisk(t *testing.T) {
+	c, _ := upOnSmallDisk(t, "1G")
+	c.Do("drive", "create", "other")
+	loop, other := c.Mount("demo", "a"), c.Mount("other", "b")
+	var last []byte
+	done := make(chan error, 1)
+	go func() {
+		var err error
+		last, err = rewriteSynced(loop+"/file", 68)
+		done <- err
+	}()
+	for tick := time.Tick(time.Second); len(done) == 0; <-tick {
+		for _, piece := range []int{1000, 100_000} { // for the metadata, and for a block
+			if _, err := appendSynced(other+"/log", piece, 1); err != nil {
+				t.Errorf("an append of %d bytes: %v", piece, err)
+			}
+		}
+	}
+	noError(t, <-done)
+	if read(t, c.Mount("demo", "c")+"/file") != string(last) {
+		t.Error("the file lacks its last content")
+	}
 }
 
 // Small commits fit into the metadata, but the index of the log needs a block.
