@@ -59,7 +59,8 @@ func TestBlocksDoNotWaitForEver(t *testing.T) {
 		for range 10 {
 			wg.Go(func() { p.await(t.Context(), 1<<20) })
 		}
-		if wg.Wait(); time.Since(began) != reserveTimeout {
+		wg.Wait()
+		if time.Since(began) != reserveTimeout {
 			t.Errorf("the blocks have waited for %v", time.Since(began))
 		}
 	})

@@ -98,7 +98,8 @@ func (s *Scope) Sorted(ctx context.Context, dir meta.Ino, order meta.ListOrder, 
 				return
 			}
 			for _, e := range page {
-				if after = order.Key(e.Name, e.Attr.Mode); !yield(e, nil) {
+				after = order.Key(e.Name, e.Attr.Mode)
+				if !yield(e, nil) {
 					return
 				}
 			}

@@ -257,7 +257,8 @@ func TestMergesInBothDirections(t *testing.T) {
 			}
 			change := func(name string, steps int) {
 				for d := read(name); steps > 0; steps-- {
-					if w.changeFiles(d); w.r.IntN(4) == 0 {
+					w.changeFiles(d)
+					if w.r.IntN(4) == 0 {
 						w.rewrite(d, pick(w.r, d.files.paths()))
 					}
 				}

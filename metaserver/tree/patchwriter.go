@@ -198,7 +198,8 @@ func (w *patchWriter) copyContent(n, source *inode, holder *version) {
 	n.DataVersion++
 	n.Written, n.Trim, n.Extents, n.Bytes = source.Stamp(), trim{}, 0, 0
 	changed, err := diffExtents(w.ours, &old, holder, source)
-	if w.fail(err); changed != nil {
+	w.fail(err)
+	if changed != nil {
 		w.replaceExtents(n, trim{}, changed.ours, changed.theirs)
 		n.Extents, n.Bytes = source.Extents, source.Bytes
 		return

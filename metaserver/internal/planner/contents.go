@@ -194,7 +194,8 @@ func (s side) piecesOf(f *File, r Range) (pieces []piece) {
 				continue
 			}
 			p := piece{Extent: e}
-			if p.Off, p.Len = lo-r.From, uint32(hi-lo); e.Kind == meta.ExtentInline {
+			p.Off, p.Len = lo-r.From, uint32(hi-lo)
+			if e.Kind == meta.ExtentInline {
 				p.Inline = e.Inline[lo-e.Off:][:p.Len]
 			} else {
 				p.BlockOff += uint32(lo - e.Off)
