@@ -132,7 +132,9 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 	}
 	var page []meta.DirEntry
 	var listing Listing
-	if filter := strings.ToLower(req.Query.Get("q")); filter == "" && step == "" {
+	filter := strings.ToLower(req.Query.Get("q"))
+	isWhole := filter == "" && step == ""
+	if isWhole {
 		page, listing, err = r.wholePage(ctx, dir, string(after), int(limit))
 	} else {
 		page, listing, err = selectPage(r.Names(ctx, dir.Ino), func(e meta.DirEntry) bool {
@@ -140,19 +142,26 @@ func (s *Service) listFiles(ctx context.Context, req *api.Request) (any, error) 
 		}, string(after), int(limit))
 	}
 	if err == nil {
-		listing.Entries, err = r.describeAll(ctx, dir.Ino, page)
+		listing.Entries, err = r.describeAll(ctx, dir.Ino, page, isWhole)
 	}
 	return listing, err
 }
 
-// describeAll omits the names that were removed since they were listed.
-func (r driveSession) describeAll(ctx context.Context, dir meta.Ino, page []meta.DirEntry) ([]Entry, error) {
+// describeAll omits the names that were removed since they were listed. It looks up no name
+// if the page has the attributes, because many lookups make a session list the whole directory.
+func (r driveSession) describeAll(ctx context.Context, dir meta.Ino, page []meta.DirEntry, hasAttrs bool) ([]Entry, error) {
 	entries := make([]Entry, len(page))
 	var lookups errgroup.Group
 	lookups.SetLimit(16)
 	for i, e := range page {
 		lookups.Go(func() (err error) {
-			if entries[i], err = r.describe(ctx, dir, e.Name); errs.Is(err, errs.NotExist) {
+			if !hasAttrs {
+				e.Attr, err = r.Lookup(ctx, dir, e.Name)
+			}
+			if err == nil {
+				entries[i], err = r.describe(ctx, e.Name, e.Attr)
+			}
+			if pathfs.IsGone(err) {
 				return nil
 			}
 			return err
@@ -162,11 +171,7 @@ func (r driveSession) describeAll(ctx context.Context, dir meta.Ino, page []meta
 	return slices.DeleteFunc(entries, func(e Entry) bool { return e.Name == "" }), err
 }
 
-func (r driveSession) describe(ctx context.Context, dir meta.Ino, name string) (Entry, error) {
-	a, err := r.Lookup(ctx, dir, name)
-	if err != nil {
-		return Entry{}, err
-	}
+func (r driveSession) describe(ctx context.Context, name string, a meta.Attr) (_ Entry, err error) {
 	e := Entry{
 		Name: name, EscapedName: strings.ReplaceAll(url.QueryEscape(name), "+", "%20"), Type: pathfs.TypeName(a.Mode), Size: a.Size,
 		Mode: fmt.Sprintf("%04o", a.Mode&meta.ModePerm), UID: a.UID, GID: a.GID, Modified: time.Unix(0, a.Mtime).UTC(),

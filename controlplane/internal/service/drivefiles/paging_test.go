@@ -91,7 +91,7 @@ func TestPageCostsWhatItReturns(t *testing.T) {
 	var page Listing
 	for range 3 {
 		before := counted.received.Load()
-		reply := client.Do("GET", "/v0/drives/d/files?limit=3&cursor="+page.NextCursor, nil)
+		reply := client.Do("GET", "/v0/drives/d/files?limit=100&cursor="+page.NextCursor, nil)
 		page = Listing{}
 		ok(json.Unmarshal(reply.Body, &page))
 		for _, e := range page.Entries {
@@ -101,7 +101,7 @@ func TestPageCostsWhatItReturns(t *testing.T) {
 			t.Fatalf("after receiving %d bytes: %s", n, reply.Body)
 		}
 	}
-	if !slices.Equal(got, want[:9]) {
+	if !slices.Equal(got, want[:300]) {
 		t.Errorf("the pages have %q", got)
 	}
 }
