@@ -144,7 +144,7 @@ func (l *Link) Warm(ctx context.Context) error {
 	}
 	for group := range uint32(m.Groups) + 1 {
 		ask(func() error {
-			return l.client.Leader(ctx, group, meta.CallGroup, &meta.GroupCall{Group: group}, new(meta.GroupReply))
+			return l.client.Leader(ctx, group, meta.CallGroup, &meta.GroupCall{Group: group, Brief: true, Paged: true}, new(meta.GroupReply))
 		})
 	}
 	for _, s := range m.ChunkServers {

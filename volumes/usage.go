@@ -6,6 +6,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
+	"agentdrive/metaserver/metaclient"
 )
 
 // Usage returns the bytes stored in each volume, by UID.
@@ -61,7 +62,7 @@ func (c *Catalog) Reports(ctx context.Context, volumes ...*Volume) (Reports, err
 		} else if err != nil {
 			return nil, err
 		}
-		return c.reportsIn(ctx, drive.Group)
+		return c.reportsIn(ctx, meta.GroupCall{Brief: true, Only: []meta.DriveID{drive.ID}}, drive.Group)
 	}
 	return c.allReports(ctx)
 }
@@ -71,11 +72,15 @@ func (c *Catalog) allReports(ctx context.Context) (Reports, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.reportsIn(ctx, m.DriveGroups()...)
+	return c.reportsIn(ctx, meta.GroupCall{Hidden: true}, m.DriveGroups()...)
 }
 
-func (c *Catalog) reportsIn(ctx context.Context, ids ...uint32) (Reports, error) {
-	groups, err := c.meta.Groups(ctx, ids)
+func (c *Catalog) reportsIn(ctx context.Context, call meta.GroupCall, ids ...uint32) (Reports, error) {
+	groups, err := metaclient.AskGroups(ctx, c.meta, ids, func(ctx context.Context, group uint32) (*meta.GroupReply, error) {
+		own := call
+		own.Group = group
+		return c.meta.Group(ctx, own)
+	})
 	reports := Reports{}
 	for _, g := range groups {
 		sessions, logs := map[meta.DriveID]meta.SessionID{}, map[string]meta.WriteLogInfo{}

@@ -58,7 +58,8 @@ func (v *View) buckets() (list []string) {
 }
 
 // bucketsOf is buckets for one group. The empty name stands for erasure coding.
-func bucketsOf(g *meta.GroupReply) (list []string) {
+func bucketsOf(g *meta.GroupReply) []string {
+	list := slices.Clone(g.Buckets)
 	for _, d := range g.Drives {
 		if d.Tiers != nil {
 			list = append(append(list, d.Tiers.Buckets...), d.Tiers.Policy.Bucket)

@@ -93,11 +93,7 @@ func (p *problems) addMetaServer(v *View, s MetaState) {
 func (p *problems) addGroup(v *View, g GroupView) {
 	p.addPlacement(v, g)
 	if g.Reply == nil {
-		servers := "the metaservers"
-		if placed := v.Map.Layout.Of(g.Group).Servers; len(placed) > 0 {
-			servers += fmt.Sprint(" ", placed)
-		}
-		p.add(fmt.Sprintf("group %d has no leader", g.Group), "a majority of "+servers+" must be running, with their data and free disk space; if they are lost for good, run `agentdrive cluster recover`")
+		p.addSilentGroup(v, g.Group)
 		return
 	}
 	if !v.followersKnown(g.Group) {
@@ -115,6 +111,56 @@ func (p *problems) addGroup(v *View, g GroupView) {
 		p.add(fmt.Sprintf("%s has not reconnected since group %d changed its leader; the files that it may have cached wait", mount, g.Group),
 			"resume that mount or restore its network; otherwise its session expires within 17 s")
 	}
+}
+
+// addSilentGroup says that a group has no leader only if the servers' answers rule out that it is merely slow.
+func (p *problems) addSilentGroup(v *View, group uint32) {
+	servers := "the metaservers"
+	if placed := v.Map.Layout.Of(group).Servers; len(placed) > 0 {
+		servers += fmt.Sprint(" ", placed)
+	}
+	switch leader, possible := v.leaderOf(group); {
+	case leader != 0:
+		p.add(fmt.Sprintf("metaserver %d leads group %d, but is slow to report on it", leader, group), "check its load and its log, and ask again")
+	case possible:
+		p.add(fmt.Sprintf("group %d does not answer in time", group), "check the load and the network of "+servers+"; a majority of them must be running")
+	default:
+		p.add(fmt.Sprintf("group %d has no leader", group), "a majority of "+servers+" must be running, with their data and free disk space; if they are lost for good, run `agentdrive cluster recover`")
+	}
+}
+
+// leaderOf returns the server that leads a group by its own word and that of a majority, or 0.
+// A leader is possible if the servers that were too late to answer could complete such a majority.
+func (v *View) leaderOf(group uint32) (leader uint32, possible bool) {
+	voters := v.votersOf(group)
+	isLate := func(id uint32) bool {
+		return slices.ContainsFunc(v.Meta, func(s MetaState) bool { return s.ID == id && s.Late })
+	}
+	for _, candidate := range voters {
+		following, late := 0, 0
+		for _, id := range voters {
+			if g := v.replicaOf(id, group); g != nil && g.Leader == candidate {
+				following++
+			} else if isLate(id) {
+				late++
+			}
+		}
+		own := v.replicaOf(candidate, group)
+		leads := own != nil && own.State == "leader"
+		if leads && following > len(voters)/2 {
+			return candidate, true
+		}
+		possible = possible || (leads || isLate(candidate)) && following+late > len(voters)/2
+	}
+	return 0, possible
+}
+
+// hasAllLeaders reports whether each group is known to have a leader.
+func (v *View) hasAllLeaders() bool {
+	return !slices.ContainsFunc(v.Groups, func(g GroupView) bool {
+		leader, _ := v.leaderOf(g.Group)
+		return g.Reply == nil && leader == 0
+	})
 }
 
 func (p *problems) addFailingJobs(g *meta.GroupReply) {
@@ -294,8 +340,7 @@ func (v *View) writable() (live, need int) {
 // accept writes.
 func (v *View) Serving() bool {
 	live, need := v.writable()
-	leaderless := slices.ContainsFunc(v.Groups, func(g GroupView) bool { return g.Reply == nil })
-	return !leaderless && len(v.Chunks) >= v.Map.Copies && live >= need
+	return v.hasAllLeaders() && len(v.Chunks) >= v.Map.Copies && live >= need
 }
 
 // OutOfSpace reports whether the cluster would be serving if its chunk servers had space.
@@ -307,8 +352,7 @@ func (v *View) OutOfSpace() bool {
 			live++
 		}
 	}
-	leaderless := slices.ContainsFunc(v.Groups, func(g GroupView) bool { return g.Reply == nil })
-	return !v.Serving() && !leaderless && len(v.Chunks) >= v.Map.Copies && live >= need
+	return !v.Serving() && v.hasAllLeaders() && len(v.Chunks) >= v.Map.Copies && live >= need
 }
 
 // Problem is one reason why a cluster is not healthy.

@@ -137,3 +137,37 @@ func TestVersionRisesOnlyOnceAllServersSupportIt(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyALostLeaderIsReportedAsLost(t *testing.T) {
+	leader, follower := meta.GroupState{Group: 1, State: "leader", Leader: 1}, meta.GroupState{Group: 1, State: "follower", Leader: 1}
+	answers := func(g meta.GroupState) MetaState {
+		return MetaState{Reply: &meta.ServerReply{Groups: []meta.GroupState{g}}}
+	}
+	late, down, candidate := MetaState{Late: true}, MetaState{}, answers(meta.GroupState{Group: 1, State: "candidate"})
+	for i, c := range []struct {
+		servers []MetaState
+		cause   string
+	}{
+		{[]MetaState{answers(leader), answers(follower), down}, "is slow to report"},
+		{[]MetaState{answers(leader), late, down}, "does not answer in time"},
+		{[]MetaState{late, answers(follower), answers(follower)}, "does not answer in time"},
+		{[]MetaState{late, late, late}, "does not answer in time"},
+		{[]MetaState{answers(leader), down, down}, "has no leader"},
+		{[]MetaState{down, answers(follower), answers(follower)}, "has no leader"},
+		{[]MetaState{late, candidate, candidate}, "has no leader"},
+	} {
+		v := healthyView()
+		v.Meta, v.Groups[0].Reply = c.servers, nil
+		for i := range v.Meta {
+			v.Meta[i].ID = uint32(i + 1)
+		}
+		var p problems
+		p.addGroup(v, v.Groups[0])
+		if len(p) != 1 || !strings.Contains(p[0].Cause, c.cause) || strings.Contains(p[0].Remedy, "recover") != (c.cause == "has no leader") {
+			t.Errorf("case %d: %v, want %q", i, p, c.cause)
+		}
+		if v.Serving() != (i == 0) {
+			t.Errorf("case %d: serving is %v", i, v.Serving())
+		}
+	}
+}

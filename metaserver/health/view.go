@@ -23,6 +23,9 @@ import (
 // askTimeout bounds each question of a status.
 const askTimeout = 2 * time.Second
 
+// listTimeout is how long Look waits for the lists of drives, from its start.
+const listTimeout = 5 * time.Second
+
 // View is the cluster as far as it answers.
 type View struct {
 	Map    *meta.MapReply
@@ -32,6 +35,8 @@ type View struct {
 	Drives []meta.DriveInfo
 	// DrivesErr says why Drives is unknown.
 	DrivesErr error
+	// ListsLate: Drives, or those of a group, have not arrived in time. That is no problem of the cluster.
+	ListsLate bool
 	// Outdated: the leader has a newer Map.
 	Outdated bool
 }
@@ -42,6 +47,7 @@ type MetaState struct {
 	Address string
 	Reply   *meta.ServerReply // nil: no answer
 	Err     error
+	Late    bool // the time was up, so the server may only be slow
 }
 
 // ChunkState is one chunk server's answer.
@@ -63,8 +69,52 @@ type GroupView struct {
 	Err   error
 }
 
-// Look asks every server of the cluster at once.
+// Check asks every server of the cluster at once. It lists no drives.
+func Check(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, error) {
+	return look(ctx, mc, key, func(*View) {})
+}
+
+// Look is Check with the lists of drives and of their operations.
 func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, error) {
+	listing, cancel := context.WithTimeout(ctx, listTimeout)
+	defer cancel()
+	return look(ctx, mc, key, func(v *View) { v.addLists(listing, mc) })
+}
+
+// addLists asks the groups that have answered for their drives.
+func (v *View) addLists(ctx context.Context, mc *metaclient.Client) {
+	var wg sync.WaitGroup
+	failures := make([]error, len(v.Groups)+1)
+	for i, g := range v.Groups {
+		if g.Reply == nil {
+			continue
+		}
+		wg.Go(func() {
+			var full *meta.GroupReply
+			if full, failures[i] = mc.Group(ctx, meta.GroupCall{Group: g.Group, Audit: true}); failures[i] == nil {
+				g.Reply.Drives, g.Reply.Operations, g.Reply.UnlistedDrives = full.Drives, full.Operations, full.UnlistedDrives
+			}
+		})
+	}
+	if v.Groups[0].Reply != nil && !v.Map.Unconfirmed { // otherwise it has none, and the call would wait
+		v.Drives, failures[len(v.Groups)] = mc.Drives(ctx)
+	}
+	wg.Wait()
+	if err := errors.Join(failures...); err != nil && isOver(ctx) {
+		v.ListsLate = true
+	} else {
+		v.DrivesErr = err
+	}
+}
+
+// isOver reports whether the time of ctx is up. A call can fail by its deadline just before ctx does.
+func isOver(ctx context.Context) bool {
+	deadline, limited := ctx.Deadline()
+	return limited && !time.Now().Before(deadline)
+}
+
+// look calls extend when the servers have answered, before it checks the buckets.
+func look(ctx context.Context, mc *metaclient.Client, key *trust.Key, extend func(*View)) (*View, error) {
 	m, err := mc.Map(ctx)
 	if err != nil {
 		return nil, err
@@ -89,7 +139,7 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 		ask(func(ctx context.Context) {
 			r := new(meta.ServerReply)
 			err := mc.At(ctx, s.Address, meta.CallServer, &meta.Empty{}, r)
-			v.Meta[i] = MetaState{ID: uint32(s.ID), Address: s.Address, Err: err}
+			v.Meta[i] = MetaState{ID: uint32(s.ID), Address: s.Address, Err: err, Late: err != nil && isOver(ctx)}
 			if err == nil {
 				v.Meta[i].Reply = r
 			}
@@ -103,17 +153,15 @@ func Look(ctx context.Context, mc *metaclient.Client, key *trust.Key) (*View, er
 	}
 	for g := range v.Groups {
 		ask(func(ctx context.Context) {
-			r, err := mc.Group(ctx, meta.GroupCall{Group: uint32(g), Audit: true})
+			r, err := mc.Group(ctx, meta.GroupCall{Group: uint32(g), Audit: true, Brief: true})
 			v.Groups[g] = GroupView{Group: uint32(g), Reply: r, Err: err}
 		})
-	}
-	if !m.Unconfirmed { // otherwise it has none, and the call would wait
-		ask(func(ctx context.Context) { v.Drives, v.DrivesErr = mc.Drives(ctx) })
 	}
 	// The first map may come from a follower that has not applied the last change.
 	var fresh meta.MapReply
 	ask(func(ctx context.Context) { _ = mc.Leader(ctx, 0, meta.CallMap, &meta.MapCall{Fresh: true}, &fresh) })
 	wg.Wait()
+	extend(v)
 	v.awaitCopies(ctx, mc)
 	v.checkBuckets(ctx, cluster, key)
 	v.Outdated = fresh.Version > m.Version || fresh.Version > 0 && len(fresh.MetaServers) != len(m.MetaServers)
@@ -135,7 +183,7 @@ func (v *View) awaitCopies(ctx context.Context, mc *metaclient.Client) {
 		}
 		wg.Go(func() {
 			var later meta.GroupReply
-			call := meta.GroupCall{Group: g.Group, AwaitCopies: true, Paged: true}
+			call := meta.GroupCall{Group: g.Group, AwaitCopies: true, Brief: true, Paged: true}
 			if mc.Leader(ctx, g.Group, meta.CallGroup, &call, &later) == nil && later.Repair.Blocks == 0 {
 				g.Reply.Repair, g.Reply.RepairTargets = meta.RepairUse{}, nil
 			}

@@ -168,6 +168,11 @@ type GroupCall struct {
 	Group uint32
 	// Drive asks only for that drive's entry in GroupReply.Drives. An older server answers in full.
 	Drive DriveID `json:",omitempty"`
+	// Brief leaves out what needs all drives: GroupReply.Operations, UnlistedDrives, and the Drives other than
+	// those in Only. Hidden lists only the drives of volumes. A server before release 0.7 ignores all three.
+	Brief  bool      `json:",omitempty"`
+	Only   []DriveID `json:",omitempty"`
+	Hidden bool      `json:",omitempty"`
 	// Audit asks for GroupReply.Audit, and starts a pending audit at once.
 	Audit bool `json:",omitempty"`
 	// AwaitCopies waits up to CopyPatience for the missing copies of new blocks. If all
@@ -277,6 +282,7 @@ type GroupReply struct {
 	Operations []Operation  `json:",omitempty"` // with Audit
 	Failing    []FailingJob `json:",omitempty"` // with Audit
 	Imports    []string     `json:",omitempty"` // with Audit: one location in each bucket from which drives read
+	Buckets    []string     `json:",omitempty"` // with Audit: those of the S3 tier at the last count of blocks
 	// Services, with Audit, has the buckets whose service is recorded. Imports leaves those out.
 	Services []ImportedBucket `json:",omitempty"`
 	// CutHistories has, with Audit, a warning for each drive whose history has lost changes early, by the drive's name.

@@ -7,6 +7,7 @@ import (
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/keylock"
+	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 )
@@ -31,15 +32,14 @@ func driveInfo(d state.Drive) meta.DriveInfo {
 
 func (s *driveService) list(ctx context.Context, q *meta.DrivesCall) (*meta.DrivesReply, error) {
 	r := &meta.DrivesReply{Drives: []meta.DriveInfo{}}
-	list, err := read(s.replicas.confirmed(ctx, 0), state.Drives)
-	for _, d := range list {
-		if !d.Deleting && d.Name > q.After && !meta.IsHiddenDrive(d.Name) {
-			r.Drives = append(r.Drives, driveInfo(d))
-		}
-	}
-	if err == nil && q.Paged {
-		r.Drives, r.More, err = firstPage(r.Drives)
-	}
+	err := s.replicas.confirmed(ctx, 0)(func(v kv.View) error {
+		return state.EachDrive(v, q.After, func(d *state.Drive) bool {
+			if r.More = q.Paged && len(r.Drives) == pageDrives; !r.More && isListed(d) {
+				r.Drives = append(r.Drives, driveInfo(*d))
+			}
+			return !r.More
+		})
+	})
 	return r, err
 }
 
@@ -47,6 +47,8 @@ func (s *driveService) listHidden(ctx context.Context, _ *meta.Empty) (*meta.Hid
 	ids, err := read(s.replicas.confirmed(ctx, 0), state.HiddenDrives)
 	return &meta.HiddenDrivesReply{IDs: ids}, err
 }
+
+func isListed(d *state.Drive) bool { return !d.Deleting && !meta.IsHiddenDrive(d.Name) }
 
 func (s *driveService) find(ctx context.Context, q *meta.DriveCall) (*meta.DriveInfo, error) {
 	if drive, snapshot, ok := meta.SplitSnapshot(q.Name); ok {

@@ -191,7 +191,7 @@ func (m *metaMembers) dropRemoved(ctx context.Context, h *host) error {
 		// A leader that is leaving hands over first: it loses sight of the other groups.
 		for id := uint32(1); h.id == 0 && member.ID != m.cfg.ID && id <= uint32(view.Groups); id++ {
 			var g meta.GroupReply
-			err := m.router.callGroup(ctx, id, meta.CallGroup, &meta.GroupCall{Group: id, Paged: true}, &g)
+			err := m.router.callGroup(ctx, id, meta.CallGroup, &meta.GroupCall{Group: id, Brief: true, Paged: true}, &g)
 			if err != nil || slices.Contains(g.Voters, member.ID) || slices.Contains(g.Learners, member.ID) {
 				return err
 			}

@@ -32,9 +32,12 @@ type statusService struct {
 // pageBytes bounds the encoded size of one list in a paged reply.
 const pageBytes = 1 << 20
 
+// pageDrives bounds the drives that are read for a paged reply.
+const pageDrives = 4096
+
 // firstPage returns the items that fit in pageBytes, at least one, and whether
 // others follow.
-func firstPage[T meta.DriveInfo | meta.DriveUse | meta.DriveActivity | meta.SessionInfo | meta.PathChange | meta.LockedFile](items []T) (page []T, more bool, err error) {
+func firstPage[T meta.DriveUse | meta.DriveActivity | meta.SessionInfo | meta.PathChange | meta.LockedFile](items []T) (page []T, more bool, err error) {
 	size := 0
 	for i := range items {
 		b, err := json.Marshal(items[i])
@@ -52,23 +55,17 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 	r := &meta.GroupReply{Group: q.Group, Drives: []meta.DriveUse{}, Sessions: []meta.SessionInfo{}}
 	if q.Drive != 0 {
 		return r, s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) error {
-			d, err := state.LoadDrive(v, q.Drive)
-			if errs.Is(err, errs.NotExist) {
-				return nil
-			} else if err != nil {
+			if err := fillDrives(r, v, &meta.GroupCall{Brief: true, Only: []meta.DriveID{q.Drive}}); err != nil {
 				return err
 			}
-			if err := fillDrives(r, v, []state.DriveState{d}); err != nil {
-				return err
-			}
-			h.usage.describe(r.Drives)
-			return h.loops.Tierer.Describe(v, r.Drives)
+			return h.addMeasurements(v, r.Drives)
 		})
 	}
 	// The audit report is read before the state, so that the repair list has
 	// everything that the audit found.
 	if h := s.replicas.get(q.Group); h != nil && h.loops != nil && q.Audit {
 		h.loops.Report(r)
+		r.Buckets = h.loops.Tierer.Buckets()
 	}
 	if q.Group == 0 {
 		r.Refused, r.UnlistedGroup, r.LostDrives = s.refusals.all(), s.balancer.unlistedGroup(), s.checker.lostNames()
@@ -95,8 +92,10 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 		if q.Audit && q.AfterDrive == 0 {
 			r.Failing = h.env.Failures.Report()
 			r.Failing = r.Failing[:min(len(r.Failing), maxOperations)]
-			if r.Operations, err = operations(v); err != nil {
-				return err
+			if !q.Brief {
+				if r.Operations, err = operations(v); err != nil {
+					return err
+				}
 			}
 			if err = fillImports(r, v); err != nil {
 				return err
@@ -119,10 +118,9 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 		if r.Awaited, err = describeSessions(v, awaited); err != nil {
 			return err
 		}
-		h.usage.describe(r.Drives)
-		return h.loops.Tierer.Describe(v, r.Drives)
+		return h.addMeasurements(v, r.Drives)
 	})
-	if h := s.replicas.get(q.Group); err == nil && h != nil && q.Group != 0 && q.Audit && q.AfterDrive == 0 {
+	if h := s.replicas.get(q.Group); err == nil && h != nil && q.Group != 0 && q.Audit && !q.Brief && q.AfterDrive == 0 {
 		r.UnlistedDrives, err = read(s.replicas.root.view, func(root kv.View) (int, error) { // first, because a group drops a drive before group 0 does
 			return read(h.view, func(v kv.View) (int, error) { return countUnlisted(root, v, q.Group) })
 		})
@@ -135,8 +133,17 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 		return nil, err
 	}
 	r.Sessions, moreSessions, err = firstPage(r.Sessions)
-	r.More = moreDrives || moreSessions
+	r.More = r.More || moreDrives || moreSessions
 	return r, err
+}
+
+// addMeasurements adds what background maintenance has found out about drives.
+func (h *host) addMeasurements(v kv.View, drives []meta.DriveUse) error {
+	if len(drives) == 0 {
+		return nil
+	}
+	h.usage.describe(drives)
+	return h.loops.Tierer.Describe(v, drives)
 }
 
 // describeSessions names the mounts of the first sessions that still exist.
@@ -193,12 +200,7 @@ func fillLostObjects(r *meta.ObjectReport, v kv.View, lost state.SetLostObjects)
 }
 
 func fillGroup(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
-	drives, err := state.GroupDrives(v)
-	if err != nil {
-		return err
-	}
-	drives = slices.DeleteFunc(drives, func(d state.DriveState) bool { return d.ID <= q.AfterDrive })
-	if err := fillDrives(r, v, drives); err != nil {
+	if err := fillDrives(r, v, q); err != nil {
 		return err
 	}
 	sessions, err := state.Sessions(v)
@@ -317,23 +319,46 @@ func (s *statusService) activity(ctx context.Context, q *meta.ActivityCall) (*me
 	return r, err
 }
 
-func fillDrives(r *meta.GroupReply, v kv.View, drives []state.DriveState) error {
-	limits, err := state.AllLimits(v)
+// selectDrives returns the drives that a call asks for, by id, and whether another page follows.
+func selectDrives(v kv.View, q *meta.GroupCall) (drives []state.DriveState, more bool, _ error) {
+	if !q.Brief {
+		err := state.EachGroupDrive(v, q.AfterDrive, func(d *state.DriveState) bool {
+			if more = q.Paged && len(drives) == pageDrives; !more && (!q.Hidden || meta.IsHiddenDrive(d.Name)) {
+				drives = append(drives, *d)
+			}
+			return !more
+		})
+		return drives, more, err
+	}
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(q.Only))) {
+		if d, err := state.LoadDrive(v, id); err == nil && id > q.AfterDrive {
+			drives = append(drives, d)
+		} else if err != nil && !errs.Is(err, errs.NotExist) {
+			return nil, false, err
+		}
+	}
+	return drives, false, nil
+}
+
+func fillDrives(r *meta.GroupReply, v kv.View, q *meta.GroupCall) error {
+	drives, more, err := selectDrives(v, q)
 	if err != nil {
 		return err
 	}
+	r.More = more
 	for _, d := range drives {
 		bytes, files, err := d.Space().Stats(v)
 		if err != nil {
 			return err
 		}
+		limits, limitsErr := state.LimitsOf(v, d.ID)
 		settings, err := state.SettingsOf(v, d.ID)
-		if err != nil {
+		if err := errors.Join(limitsErr, err); err != nil {
 			return err
 		}
 		r.Drives = append(r.Drives, meta.DriveUse{
 			ID: d.ID, Name: d.Name, Bytes: bytes, Files: files, MaxBytes: d.MaxBytes, MaxFiles: d.MaxFiles, Dropping: d.Dropped,
-			Limits: limits[d.ID], Settings: settings, PackAfter: (*time.Duration)(settings.PackAfter), SharedPages: settings.SharedPages,
+			Limits: limits, Settings: settings, PackAfter: (*time.Duration)(settings.PackAfter), SharedPages: settings.SharedPages,
 		})
 	}
 	return nil

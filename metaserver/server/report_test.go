@@ -12,7 +12,7 @@ import (
 
 func TestFirstPageHasAtLeastOneItem(t *testing.T) {
 	for size, want := range map[int]int{10: 3, pageBytes * 2 / 5: 2, 2 * pageBytes: 1} {
-		page, more, err := firstPage(slices.Repeat([]meta.DriveInfo{{Name: strings.Repeat("x", size)}}, 3))
+		page, more, err := firstPage(slices.Repeat([]meta.DriveUse{{Name: strings.Repeat("x", size)}}, 3))
 		if err != nil || len(page) != want || more != (want < 3) {
 			t.Errorf("names of %d bytes: %d items, more %v, %v", size, len(page), more, err)
 		}

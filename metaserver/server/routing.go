@@ -111,10 +111,10 @@ func (r *router) members(ctx context.Context, group uint32) (*membersReply, erro
 	return reply, r.callGroup(ctx, group, callMembers, &meta.GroupCall{Group: group}, reply)
 }
 
-// audit asks the leader of a group for the first page of its report, with the findings of maintenance.
+// audit asks the leader of a group for its brief report, with the findings of maintenance.
 func (r *router) audit(ctx context.Context, group uint32) (*meta.GroupReply, error) {
 	reply := new(meta.GroupReply)
-	return reply, r.callGroup(ctx, group, meta.CallGroup, &meta.GroupCall{Group: group, Audit: true, Paged: true}, reply)
+	return reply, r.callGroup(ctx, group, meta.CallGroup, &meta.GroupCall{Group: group, Audit: true, Brief: true, Paged: true}, reply)
 }
 
 // freshMap asks the leader of group 0 for the cluster map.

@@ -244,6 +244,11 @@ func Drives(v kv.View) ([]Drive, error) {
 	return list, err
 }
 
+// EachDrive calls fn for the drives of the cluster whose names sort after after, until it returns false.
+func EachDrive(v kv.View, after string, fn func(*Drive) bool) error {
+	return scanRange(v, append(keyDriveName(after), 0), kv.PrefixEnd(prefix(spaceDriveName)), fn)
+}
+
 // FindDrive reads a drive by name; errs.NotExist if there is none.
 func FindDrive(v kv.View, name string) (Drive, error) {
 	var d Drive
@@ -348,6 +353,9 @@ func (x *CreateDrive) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, e
 }
 
 func leastUsedGroup(v kv.View, groups uint32) (uint32, error) {
+	if groups == 1 {
+		return 1, nil
+	}
 	drives, err := Drives(v)
 	if err != nil {
 		return 0, err

@@ -178,6 +178,11 @@ func GroupDrives(v kv.View) ([]DriveState, error) {
 	return list, err
 }
 
+// EachGroupDrive calls fn for the drives of GroupDrives whose ids are above after, until it returns false.
+func EachGroupDrive(v kv.View, after meta.DriveID, fn func(*DriveState) bool) error {
+	return scanRange(v, append(keyDrive(after), 0), kv.PrefixEnd(prefix(spaceDrive)), fn)
+}
+
 // InitDrive makes a drive's root in its group; idempotent.
 type InitDrive struct {
 	Drive meta.DriveID

@@ -22,6 +22,36 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if err != nil {
 		return Status{}, err
 	}
+	st := c.summarize(v)
+	all, reports, err := inventory(ctx, c.mc, v)
+	st.HoldingsErr = err
+	if err == nil {
+		st.addVolumes(all, reports, time.Now())
+	}
+	st.judge()
+	return st, nil
+}
+
+// Health implements cli.Cluster.
+func (c *Client) Health(ctx context.Context) (Status, error) {
+	v, err := health.Check(ctx, c.mc, c.key)
+	if err != nil {
+		return Status{}, err
+	}
+	st := c.summarize(v)
+	st.judge()
+	return st, nil
+}
+
+// judge fills in what follows from the problems.
+func (st *Status) judge() {
+	for _, p := range st.Problems {
+		st.Degraded = append(st.Degraded, p.Cause)
+	}
+	st.Healthy = len(st.Problems) == 0
+}
+
+func (c *Client) summarize(v *health.View) Status {
 	st := Status{
 		Version: c.version, Cluster: v.Map.Cluster, ClusterVersion: uint32(max(v.Map.ClusterVersion, meta.ClusterV1)),
 		Problems: v.Problems(), Serving: v.Serving(), OutOfSpace: v.OutOfSpace(), VersionRising: v.VersionRising(),
@@ -34,15 +64,7 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 		st.DriveGroups.Replicas, st.DriveGroups.Size = min(int(l.Replicas), len(v.Meta)), l.GroupSize
 	}
 	st.Operations, st.CutHistories = driveOperations(v), cutHistories(v)
-	all, reports, err := inventory(ctx, c.mc, v)
-	st.HoldingsErr = err
-	if err == nil {
-		st.addVolumes(all, reports, time.Now())
-	}
-	for _, p := range st.Problems {
-		st.Degraded = append(st.Degraded, p.Cause)
-	}
-	st.Healthy = len(st.Problems) == 0
+	st.DrivesIncomplete, st.Replayed = v.ListsLate, replayed(v)
 	for _, g := range v.Groups {
 		if g.Reply != nil {
 			st.Repair.Blocks += g.Reply.Repair.Blocks
@@ -50,7 +72,24 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 			st.VolumesConverting = st.VolumesConverting || slices.ContainsFunc(g.Reply.Drives, isConvertingVolume)
 		}
 	}
-	return st, nil
+	return st
+}
+
+// replayed sums the log positions that the replicas have applied, if one of them has more of its log to apply.
+func replayed(v *health.View) (sum uint64) {
+	behind := false
+	for _, s := range v.Meta {
+		if s.Reply == nil {
+			continue
+		}
+		for _, g := range s.Reply.Groups {
+			sum, behind = sum+g.Applied, behind || g.Applied < g.Last
+		}
+	}
+	if !behind {
+		return 0
+	}
+	return sum
 }
 
 func spaceOf(disk *meta.DiskUse) *Space {
@@ -163,7 +202,7 @@ const holdingsTimeout = 2 * time.Second
 // inventory returns the volumes. It does not wait for a group that has no leader.
 func inventory(ctx context.Context, mc *metaclient.Client, v *health.View) ([]*volumes.Volume, volumes.Reports, error) {
 	if slices.ContainsFunc(v.Groups, func(g health.GroupView) bool { return g.Reply == nil }) {
-		return nil, nil, errs.E("", errs.Unavailable, "a group has no leader", nil)
+		return nil, nil, errs.E("", errs.Unavailable, "a group does not answer", nil)
 	}
 	if v.Map.ClusterVersion < meta.GateVolumes || v.Map.Unconfirmed { // it cannot have volumes
 		return nil, nil, nil

@@ -26,6 +26,9 @@ type Status struct {
 	Mounts   []Mount  `json:"mounts"`
 	Repair   Repair   `json:"repair"`
 
+	// DrivesIncomplete: the servers were too slow to list the drives, their sizes or their operations.
+	DrivesIncomplete bool `json:"drives_incomplete,omitempty"`
+
 	// OutOfSpace: it is not Serving, but only because the chunk servers are full.
 	OutOfSpace bool `json:"out_of_space"`
 
@@ -53,6 +56,8 @@ type Status struct {
 	VolumesConverting bool `json:"-"`
 	// VersionRising is set while features that all servers support would still be refused.
 	VersionRising bool `json:"-"`
+	// Replayed grows while metadata servers work off their logs, and is 0 if they have nothing left.
+	Replayed uint64 `json:"-"`
 
 	plane.State
 }

@@ -35,6 +35,8 @@ type Cluster interface {
 	// are listed as StateDown. errs.Unavailable: none answers. Pids and mounts
 	// of this host may be left out.
 	Status(ctx context.Context) (admin.Status, error)
+	// Health is Status without drives and volumes.
+	Health(ctx context.Context) (admin.Status, error)
 	// Close frees the connections.
 	Close() error
 }

@@ -236,10 +236,16 @@ func (s *Supervisor) Run(ctx context.Context, ready func()) (err error) {
 // to a signal or a request to stop.
 type failed struct{ error }
 
+// ErrProgressing is what Options.Up returns if its time is up while the servers make progress. It is then called again.
+var ErrProgressing = errors.New("the servers are still starting")
+
 func (s *Supervisor) awaitReady(ctx context.Context, fail func(error), ready func()) {
-	rctx, cancel := context.WithTimeout(ctx, s.opt.ReadyTimeout)
-	defer cancel()
-	err := s.opt.Up(rctx, s.config)
+	err := ErrProgressing
+	for errors.Is(err, ErrProgressing) && ctx.Err() == nil {
+		rctx, cancel := context.WithTimeout(ctx, s.opt.ReadyTimeout)
+		err = s.opt.Up(rctx, s.config)
+		cancel()
+	}
 	switch {
 	case ctx.Err() != nil:
 	case err != nil:

@@ -228,3 +228,22 @@ func TestStartThatNeverServes(t *testing.T) {
 	}
 	wantKind(t, s.Run(context.Background(), func() { t.Error("ready") }), errs.Timeout)
 }
+
+func TestStartThatMakesProgressGetsMoreTime(t *testing.T) {
+	opt, calls := options(t.TempDir(), 1), 0
+	opt.Up = func(context.Context, cluster.Config) error {
+		if calls++; calls < 3 {
+			return cluster.ErrProgressing
+		}
+		return nil
+	}
+	s, err := cluster.Open(t.Context(), opt)
+	if err != nil {
+		t.Fatal(err)
+	}
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	if err := s.Run(ctx, stop); err != nil || calls != 3 {
+		t.Errorf("after %d calls: %v", calls, err)
+	}
+}

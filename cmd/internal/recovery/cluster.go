@@ -168,7 +168,7 @@ func (c Cluster) Apply(ctx context.Context, s *Survey, p *Plan) error {
 		}
 	}
 	for group := range uint32(s.Servers[p.root].Map.Groups + 1) {
-		if err := c.Meta.Leader(ctx, group, meta.CallGroup, &meta.GroupCall{Group: group, Paged: true}, new(meta.GroupReply)); err != nil {
+		if err := c.Meta.Leader(ctx, group, meta.CallGroup, &meta.GroupCall{Group: group, Brief: true, Paged: true}, new(meta.GroupReply)); err != nil {
 			return err
 		}
 	}
@@ -189,7 +189,7 @@ func (c Cluster) awaitReplays(ctx context.Context, g *Group) error {
 		if err := retry.Sleep(ctx, pollPause); err != nil {
 			return err
 		}
-		if err := c.Meta.Leader(ctx, g.Group, meta.CallGroup, &meta.GroupCall{Group: g.Group, Paged: true}, &reply); err != nil {
+		if err := c.Meta.Leader(ctx, g.Group, meta.CallGroup, &meta.GroupCall{Group: g.Group, Brief: true, Paged: true}, &reply); err != nil {
 			return err
 		}
 		pending, g.LostWrites, g.WaitingLogs = false, reply.LostWriteLogs, nil

@@ -80,6 +80,19 @@ func (t *Tierer) Report() map[meta.LayerID]meta.TierUse {
 	return nil
 }
 
+// Buckets returns the buckets that had blocks, or were in a policy, at the last count.
+func (t *Tierer) Buckets() []string {
+	found := map[string]bool{}
+	for _, use := range t.Report() {
+		found[use.Policy.Bucket] = true
+		for _, bucket := range use.Buckets {
+			found[bucket] = true
+		}
+	}
+	delete(found, "")
+	return slices.Sorted(maps.Keys(found))
+}
+
 // Describe adds the policies and counts to a list of drives.
 func (t *Tierer) Describe(v kv.View, list []meta.DriveUse) error {
 	drives, err := state.TieredDrives(v)

@@ -127,7 +127,7 @@ func reached(st *admin.Status, want string) bool {
 	if want == "serving" {
 		return st.Serving
 	}
-	converting := st.VolumesConverting || slices.ContainsFunc(st.Drives, func(d admin.Drive) bool { return !d.Tiers.Settled() })
+	converting := st.DrivesIncomplete || st.VolumesConverting || slices.ContainsFunc(st.Drives, func(d admin.Drive) bool { return !d.Tiers.Settled() })
 	return st.Healthy && !st.VersionRising && (want != "balanced" || !st.Rebalance.Pending() && !converting)
 }
 
@@ -160,6 +160,9 @@ func printStatus(a *cli.App, st *admin.Status) error {
 	}
 	for _, drive := range slices.Sorted(maps.Keys(st.CutHistories)) {
 		fmt.Fprintf(&b, "  warning: drive %s: %s\n", drive, st.CutHistories[drive])
+	}
+	if st.DrivesIncomplete {
+		b.WriteString("  the drives were not all listed in time; `agentdrive drive list` waits longer\n")
 	}
 	printOperations(&b, st.Operations)
 	w := tabwriter.NewWriter(&b, 0, 8, 2, ' ', 0)

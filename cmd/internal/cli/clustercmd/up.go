@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cli/internal/display"
 	"agentdrive/cmd/internal/cli/internal/meter"
@@ -92,7 +93,7 @@ creation. The servers exit when "up" does, even on kill -9, and the next "up" re
 			{Name: "no-respawn", To: cli.BoolVar(&o.noRespawn), Help: "do not restart servers that exit"},
 		}, o.APIFlags(), []cli.Flag{
 			{Name: "no-controlplane", To: cli.BoolVar(&o.noControlplane), Help: "run storage only, without the API or sandboxes"},
-			in.TimeoutFlag("the cluster to start"), in.LogLevelFlag(), in.ReadyFlag(),
+			in.TimeoutFlag("the cluster to start, or to make progress"), in.LogLevelFlag(), in.ReadyFlag(),
 		}, o.EdgeFlags()),
 		Examples: []cli.Example{
 			{Line: "agentdrive up", Does: "one process, one copy, in ./data"},
@@ -143,9 +144,14 @@ func (o *upOptions) supervise(ctx context.Context, a *cli.App, in *cli.Input, d 
 		ReadyTimeout: in.Timeout, LogLevel: in.LogLevel,
 		Run: a.Deps.Run, Args: serverArgs, Hope: cli.Restartable, Log: a.Stderr,
 		Up: func(ctx context.Context, c cluster.Config) error {
-			err := awaitServing(ctx, a, d, c)
-			if err == nil && !o.noControlplane {
-				err = plane.In(d).Await(ctx)
+			began := time.Now()
+			if err := awaitServing(ctx, a, d, c); err != nil || o.noControlplane {
+				return err
+			}
+			tookMost := time.Since(began) > in.Timeout/2 && time.Since(began) > 2*settle
+			err := plane.In(d).Await(ctx)
+			if err != nil && ctx.Err() != nil && tookMost { // the control plane could not start before the servers
+				return cluster.ErrProgressing
 			}
 			return err
 		},
@@ -237,13 +243,13 @@ func (o *upOptions) startDetached(ctx context.Context, a *cli.App, in *cli.Input
 	if err := d.Make(); err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, in.Timeout+settle)
+	limited, cancel := context.WithTimeout(ctx, in.Timeout+settle)
 	defer cancel()
 	if _, held, err := lockfile.Held(d.Lock()); err != nil {
 		return err
 	} else if held {
-		if st, err := cluster.Ask(ctx, d); err == nil {
-			return o.runningAlready(ctx, a, in, d, nodes, st)
+		if st, err := cluster.Ask(limited, d); err == nil {
+			return o.runningAlready(limited, a, in, d, nodes, st)
 		}
 	}
 	args := []string{
@@ -260,7 +266,7 @@ func (o *upOptions) startDetached(ctx context.Context, a *cli.App, in *cli.Input
 	args = append(args, "--api", o.API, "--gateway", o.Gateway, "--no-controlplane="+strconv.FormatBool(o.noControlplane))
 	args = append(args, o.Args()...)
 	progress := meter.Wait(a, d, "starting")
-	pid, err := background.Start(ctx, background.Spec{Args: args, Log: d.LogOf("up")})
+	pid, err := background.Start(ctx, background.Spec{Args: args, Log: d.LogOf("up")}) // it applies --timeout itself
 	progress()
 	if err != nil {
 		return err
@@ -302,12 +308,18 @@ func awaitServing(ctx context.Context, a *cli.App, d cluster.Dir, c cluster.Conf
 	defer tick.Stop()
 	var serving time.Time
 	var last error
+	var seen admin.Status // at the last look that was not cut off
+	var progressed bool
 	const logsHint = "check `agentdrive logs`, or raise --timeout"
 	reported, hint := time.Now(), logsHint
 	for {
 		lctx, cancel := context.WithTimeout(ctx, survey.Limit)
-		st, err := client.Status(lctx)
+		st, err := client.Health(lctx)
 		cancel()
+		if err == nil && ctx.Err() == nil {
+			progressed = progressed || seen.Replayed != 0 && st.Replayed > seen.Replayed
+			seen = st
+		}
 		switch {
 		case err == nil && st.Healthy && st.ClusterVersion < uint32(meta.MaxClusterVersion):
 			last = errs.E("", errs.Timeout, fmt.Sprintf("the cluster version is still %d", st.ClusterVersion), nil)
@@ -333,6 +345,11 @@ func awaitServing(ctx context.Context, a *cli.App, d cluster.Dir, c cluster.Conf
 		}
 		select {
 		case <-ctx.Done():
+			if seen.Serving && !seen.Healthy { // it was only given time to settle
+				return nil
+			} else if progressed {
+				return cluster.ErrProgressing
+			}
 			return errs.E("up", errs.Timeout, "timed out waiting for the cluster to start", last).WithHint(hint)
 		case <-tick.C:
 		}

@@ -96,6 +96,8 @@ func fakeDeps() cli.Deps {
 // connections.
 type listening []string
 
+func (l listening) Health(ctx context.Context) (admin.Status, error) { return l.Status(ctx) }
+
 func (l listening) Status(context.Context) (admin.Status, error) {
 	st := admin.Status{Version: "test", ClusterVersion: uint32(meta.MaxClusterVersion), Healthy: true, Serving: true}
 	for i, addr := range l {
@@ -169,6 +171,8 @@ type memory struct {
 	looked int
 	cutOff *admin.Status // what a hanging look returns in place of an error
 }
+
+func (m *memory) Health(ctx context.Context) (admin.Status, error) { return m.Status(ctx) }
 
 func (m *memory) Status(ctx context.Context) (admin.Status, error) {
 	if m.looked++; m.looks > 0 && m.looked > m.looks {

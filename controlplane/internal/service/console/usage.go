@@ -2,6 +2,7 @@ package console
 
 import (
 	"context"
+	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -57,8 +58,8 @@ type groupUsage struct {
 	mounts map[meta.SessionID]meta.Activity
 }
 
-func (s *Service) groupUsage(ctx context.Context, group uint32) (*groupUsage, error) {
-	reply, err := s.Storage.Meta.Group(ctx, meta.GroupCall{Group: group})
+func (s *Service) groupUsage(ctx context.Context, group uint32, only ...meta.DriveID) (*groupUsage, error) {
+	reply, err := s.Storage.Meta.Group(ctx, meta.GroupCall{Group: group, Brief: true, Only: only})
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +102,7 @@ func (s *Service) getUsage(ctx context.Context, req *api.Request) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	g, err := s.groupUsage(ctx, d.Group)
+	g, err := s.groupUsage(ctx, d.Group, d.ID)
 	if err != nil {
 		return nil, err
 	}
@@ -134,7 +135,7 @@ func (s *Service) listUsage(ctx context.Context, req *api.Request) (any, error) 
 	recent := s.traffic.recent(ctx, s.Storage.Meta)
 	recent = recent[max(0, len(recent)-1):]
 	var drives []meta.DriveInfo
-	var ids []uint32
+	byGroup := map[uint32][]meta.DriveID{}
 	for _, name := range names {
 		d, err := s.FindDrive(ctx, req.Workspace, name)
 		if errs.Is(err, errs.NotExist) {
@@ -143,9 +144,11 @@ func (s *Service) listUsage(ctx context.Context, req *api.Request) (any, error) 
 			return nil, err
 		}
 		d.Name = name
-		drives, ids = append(drives, d), append(ids, d.Group)
+		drives, byGroup[d.Group] = append(drives, d), append(byGroup[d.Group], d.ID)
 	}
-	groups, err := metaclient.AskGroups(ctx, s.Storage.Meta, ids, s.groupUsage)
+	groups, err := metaclient.AskGroups(ctx, s.Storage.Meta, slices.Collect(maps.Keys(byGroup)), func(ctx context.Context, group uint32) (*groupUsage, error) {
+		return s.groupUsage(ctx, group, byGroup[group]...)
+	})
 	if err != nil && len(groups) == 0 {
 		return nil, err
 	}
