@@ -18,6 +18,7 @@ const (
 	CallLeader       = "Leader"       // LeaderCall -> LeaderReply; any server, as far as it knows
 	CallRegister     = "Register"     // RegisterCall -> MapReply; leader of group 0
 	CallDrives       = "Drives"       // DrivesCall -> DrivesReply; leader of group 0
+	CallDriveChanges = "DriveChanges" // DrivesPosition -> DriveChangesReply; leader of group 0
 	CallFindDrive    = "FindDrive"    // DriveCall -> DriveInfo; leader of group 0
 	CallCreate       = "Create"       // DriveCall -> DriveInfo; leader of group 0
 	CallDelete       = "Delete"       // DriveCall -> Empty; leader of group 0
@@ -219,6 +220,21 @@ type DrivesCall struct {
 type DrivesReply struct {
 	Drives []DriveInfo
 	More   bool `json:",omitempty"` // the list was shortened
+}
+
+// DrivesPosition is a state of the list of drives. Only the leader that has named it knows what has changed since.
+type DrivesPosition struct {
+	Process     string
+	Term, Index uint64
+}
+
+// DriveChangesReply brings a copy of the list of drives from one position to the present.
+type DriveChangesReply struct {
+	Position DrivesPosition
+	// Known is false if the caller must list all drives. It can then go on from Position.
+	Known   bool
+	Drives  []DriveInfo `json:",omitempty"`
+	Deleted []string    `json:",omitempty"` // names
 }
 
 // ServerReply is a metadata server's view of itself.

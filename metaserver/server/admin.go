@@ -109,6 +109,7 @@ func (s *Server) driveCalls(sessions *sessionService) map[string]rpc.UnaryHandle
 	return map[string]rpc.UnaryHandler{
 		meta.CallHiddenDrives:     handle(s.drives.listHidden),
 		meta.CallDrives:           handle(s.drives.list),
+		meta.CallDriveChanges:     handle(s.drives.changes),
 		meta.CallFindDrive:        handle(s.drives.find),
 		meta.CallCreate:           handle(s.drives.create),
 		meta.CallDelete:           handle(s.drives.delete),

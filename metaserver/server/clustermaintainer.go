@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"slices"
 	"time"
 
 	"agentdrive/internal/errs"
@@ -19,7 +20,9 @@ type clusterMaintainer struct {
 	incarnation *incarnationKeeper
 	drives      *driveService
 
-	passes uint64
+	passes     uint64
+	seen       meta.DrivesPosition // of the last pass
+	unfinished []string            // names of the drives that it has left for the next
 }
 
 // pass gives a new cluster its record, and completes creations and
@@ -27,11 +30,9 @@ type clusterMaintainer struct {
 func (m *clusterMaintainer) pass(ctx context.Context) error {
 	var current state.ClusterMap
 	var formed bool
-	drives, err := read(m.replicas.root.view, func(v kv.View) (_ []state.Drive, err error) {
-		if current, formed, err = state.ReadMap(v); err != nil {
-			return nil, err
-		}
-		return state.Drives(v)
+	err := m.replicas.root.view(func(v kv.View) (err error) {
+		current, formed, err = state.ReadMap(v)
+		return err
 	})
 	if err != nil {
 		return err
@@ -48,10 +49,46 @@ func (m *clusterMaintainer) pass(ctx context.Context) error {
 		}})
 		return err
 	}
-	all := []error{m.addGroups(ctx, current.Cluster.Groups), m.pruneEpochs(ctx)}
-	silent := map[uint32]bool{} // groups; each of their drives would cost another timeout
-	present := m.drives.checker.beginPass(drives)
+	return errors.Join(m.addGroups(ctx, current.Cluster.Groups), m.pruneEpochs(ctx), m.finishDrives(ctx))
+}
+
+// dueDrives returns the drives that have changed since the last pass or were left by it, or else all drives.
+func (m *clusterMaintainer) dueDrives() ([]state.Drive, error) {
+	drives, now, known, err := changedDrives(m.replicas.root, m.seen)
+	if err != nil {
+		return nil, err
+	}
 	for _, d := range drives {
+		m.unfinished = append(m.unfinished, d.Name)
+	}
+	if known {
+		drives, err = readBy(m.replicas.root.view, findDrives, slices.Compact(slices.Sorted(slices.Values(m.unfinished))))
+	} else {
+		drives, err = read(m.replicas.root.view, state.Drives)
+	}
+	if err == nil {
+		m.seen, m.unfinished = now, nil
+	}
+	return slices.DeleteFunc(drives, func(d state.Drive) bool { return d.ID == 0 }), err
+}
+
+func (m *clusterMaintainer) finishDrives(ctx context.Context) error {
+	present, anew := m.drives.checker.beginPass()
+	if anew {
+		m.seen = meta.DrivesPosition{}
+	}
+	drives, err := m.dueDrives()
+	if err != nil {
+		return err
+	}
+	m.drives.checker.keepLost(drives)
+	var all []error
+	silent := map[uint32]bool{} // groups; each of their drives would cost another timeout
+	for _, d := range drives {
+		if !d.Deleting && present[d.ID] {
+			continue
+		}
+		m.unfinished = append(m.unfinished, d.Name) // until a pass finds it present or gone
 		if silent[d.Group] {
 			continue
 		}
@@ -61,7 +98,7 @@ func (m *clusterMaintainer) pass(ctx context.Context) error {
 			if !errs.Is(err, errs.Busy) { // whoever asked has taken the mark off, or will
 				all = append(all, err)
 			}
-		} else if !present[d.ID] {
+		} else {
 			err := m.drives.complete(ctx, driveInfo(d))
 			present[d.ID] = err == nil
 			if err != error(errLostDrive) { // status reports that

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -96,10 +97,10 @@ func (s *snapshotService) readers(ctx context.Context, group uint32, drive meta.
 
 func (s *snapshotService) family(ctx context.Context, q *meta.HistoryCall) (*meta.DriveHistory, error) {
 	var reply meta.DriveHistory
-	err := s.replicas.confirmed(ctx, q.Group)(func(v kv.View) (err error) {
+	err := s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) (err error) {
 		reply, err = state.History(v, q.Drive, q.Usage)
 		if err == nil && q.Usage {
-			err = addUsage(snapshot.Cancelable(ctx, v), q.Drive, &reply)
+			err = h.addUsage(snapshot.Cancelable(ctx, v), q.Drive, &reply)
 		}
 		return err
 	})
@@ -123,7 +124,7 @@ func (s *snapshotService) setSchedule(ctx context.Context, q *meta.ScheduleCall)
 }
 
 // addUsage adds a new measurement to the reply about a drive's family.
-func addUsage(v kv.View, id meta.DriveID, reply *meta.DriveHistory) error {
+func (h *host) addUsage(v kv.View, id meta.DriveID, reply *meta.DriveHistory) error {
 	d, err := state.LoadDrive(v, id)
 	if err != nil {
 		return err
@@ -134,6 +135,12 @@ func addUsage(v kv.View, id meta.DriveID, reply *meta.DriveHistory) error {
 		return err
 	}
 	reply.Space, reply.FamilyS3, reply.SnapshotFrees = new(family.Drives[id]), family.S3, map[string]uint64{}
+	for _, a := range slices.Concat([]meta.Ancestor{{ID: id}}, reply.Ancestors) { // a new fork has not been measured yet
+		if whole := h.usage.familyOf(a.ID); whole != nil && family.Partial {
+			reply.FamilyS3 = whole.S3
+			break
+		}
+	}
 	if reply.Timeline != nil {
 		reply.Timeline.DataBytes = family.Snapshots[meta.Version{Drive: id, Snapshot: usage.History}]
 	}

@@ -12,9 +12,11 @@ import (
 
 const (
 	flattenPage = 512 // names in one Raft entry
-	// surveyRest is how many times the duration of a survey passes before the next. Each fork
-	// starts a survey, which reads the records of all layers.
+	// surveyRest is how many times the duration of a survey passes before the next. If a group has
+	// a deep layer, each fork starts a survey, which reads the records of all layers.
 	surveyRest = 10
+	// shallowTrust is how long old layers are assumed to be shallow. A move can bring one with a low id.
+	shallowTrust = 10 * time.Minute
 )
 
 // flattener keeps reads short in the long chains of forks of one group: see layers.Shortcut.
@@ -24,6 +26,24 @@ type flattener struct {
 	background *background
 	surveyed   uint64                    // the index of the state at the last complete pass
 	settled    map[layers.Candidate]bool // those that were found to need no more work
+
+	unseen     meta.LayerID // the layers below it are not deep
+	trustUntil int64        // monotonic time
+}
+
+// hasDeepLayer reads only the layers that are new, as long as it finds none.
+func (f *flattener) hasDeepLayer(v kv.View) (bool, error) {
+	if now := f.background.clock.Mono(); now >= f.trustUntil {
+		f.unseen, f.trustUntil = 0, now+int64(shallowTrust)
+	}
+	list, err := layers.From(v, f.unseen)
+	for _, l := range list {
+		if l.IsDeep() {
+			return true, err
+		}
+		f.unseen = l.ID + 1
+	}
+	return false, err
 }
 
 // pass builds the shortcuts that are missing, and drops those that no drive uses any more.
@@ -33,8 +53,11 @@ func (f *flattener) pass() error {
 	index, began := f.surveyed, f.background.clock.Mono()
 	err := f.group.viewAt(func(v kv.View, applied uint64) error {
 		version, err := state.ClusterVersion(v)
-		if err == nil && applied != f.surveyed && version >= meta.GateDeepForks {
-			index = applied
+		if err != nil || applied == f.surveyed || version < meta.GateDeepForks {
+			return err
+		}
+		deep, err := f.hasDeepLayer(v)
+		if index = applied; deep && err == nil {
 			candidates, unused, err = layers.SurveyShortcuts(v)
 		}
 		return err

@@ -84,7 +84,7 @@ func (s *Server) openReplica(id uint32, bootstrap []consensus.Peer) (*host, erro
 		return nil, errs.E("metaserver.open", errs.Other, fmt.Sprintf("group %d", id), errors.Join(err, stream.Close()))
 	}
 	h := newHost(s.background.ctx, id, g, &cfg, s.maintenanceCluster(), s.chunks)
-	h.machine, h.changes = machine, changes
+	h.machine, h.changes, h.reader.orphans.machine = machine, changes, machine
 	return h, nil
 }
 

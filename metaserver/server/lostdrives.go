@@ -35,17 +35,23 @@ type driveChecker struct {
 
 // beginPass returns the set of drives that are known to be in their groups. Only the caller may add to the set.
 // It starts empty in each term, and after a group has gone back.
-func (c *driveChecker) beginPass(listed []state.Drive) (present map[meta.DriveID]bool) {
+func (c *driveChecker) beginPass() (present map[meta.DriveID]bool, anew bool) {
 	term, _ := c.replicas.root.group.IsLeading()
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if anew = term != c.term || c.stale || c.present == nil; anew {
+		c.term, c.stale, c.present = term, false, map[meta.DriveID]bool{}
+	}
+	return c.present, anew
+}
+
+// keepLost forgets the lost drives that are not among the listed ones.
+func (c *driveChecker) keepLost(listed []state.Drive) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	maps.DeleteFunc(c.lost, func(id meta.DriveID, _ string) bool {
 		return !slices.ContainsFunc(listed, func(d state.Drive) bool { return d.ID == id })
 	})
-	if term != c.term || c.stale || c.present == nil {
-		c.term, c.stale, c.present = term, false, map[meta.DriveID]bool{}
-	}
-	return c.present
 }
 
 // recheck serves callRecheckDrives.

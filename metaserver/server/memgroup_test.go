@@ -19,6 +19,8 @@ type memGroup struct {
 	t       *testing.T
 	clock   *fakeclock.Fake
 	store   *kv.Mem
+	machine *state.Machine
+	reads   int // keys that entries and views have read
 	applied uint64
 	session meta.SessionID
 	epoch   uint64
@@ -34,7 +36,7 @@ type memGroup struct {
 const memDrive meta.DriveID = 1
 
 func newMemGroup(t *testing.T) *memGroup {
-	g := &memGroup{t: t, clock: fakeclock.New(time.Now()), store: kv.NewMem(), confirm: func() error { return nil }}
+	g := &memGroup{t: t, clock: fakeclock.New(time.Now()), store: kv.NewMem(), machine: state.NewMachine(1), confirm: func() error { return nil }}
 	g.commit(&state.RaiseVersion{Version: meta.MaxClusterVersion})
 	g.commit(&state.InitDrive{Drive: memDrive, Name: "demo"})
 	g.commit(&state.OpenSession{Open: meta.Open{Nonce: [16]byte{1}, Capability: meta.Capability{Drive: memDrive, Path: "/"}}})
@@ -54,7 +56,7 @@ func (g *memGroup) apply(it state.Item) (meta.Result, error) {
 	tx := g.store.Begin()
 	g.applied++
 	entry := &state.Entry{Now: g.clock.Now().UnixNano() + int64(g.applied), Items: []state.Item{it}}
-	out := must((&state.Machine{Group: 1}).ApplyChecked(tx, g.applied, 1, state.EncodeEntry(nil, entry)))
+	out := must(g.machine.ApplyChecked(countedTx{tx, &g.reads}, g.applied, 1, state.EncodeEntry(nil, entry)))
 	tx.Commit()
 	return must(state.DecodeOutcomes(out)).List[0].Unpack()
 }
@@ -104,7 +106,9 @@ func (g *memGroup) confirmTerm(context.Context, uint64) error { return g.confirm
 
 func (g *memGroup) view(fn func(kv.View) error) error { return fn(g.store.View()) }
 
-func (g *memGroup) viewAt(fn func(kv.View, uint64) error) error { return fn(g.store.View(), g.applied) }
+func (g *memGroup) viewAt(fn func(kv.View, uint64) error) error {
+	return fn(countedView{g.store.View(), &g.reads}, g.applied)
+}
 
 func (g *memGroup) poll(_ context.Context, look func() (bool, error)) error {
 	for ; ; g.waiting = g.waiting[1:] {

@@ -16,7 +16,8 @@ const orphanPage = 1024
 // orphanFinder reads the orphans whose pins are not known. It looks at all orphans once, and
 // then begins where the oldest was: the store keeps traces of those that went for long.
 type orphanFinder struct {
-	group stateMachine
+	group   stateMachine
+	machine *state.Machine // whose notes say where to look
 
 	mu sync.Mutex // guards oldest; leaf
 	// oldest has the Raft index before which a drive has no unresolved orphan any more. It goes by
@@ -26,7 +27,20 @@ type orphanFinder struct {
 
 func (f *orphanFinder) unresolved() (list []core.Orphan, err error) {
 	err = f.group.viewAt(func(v kv.View, applied uint64) (err error) {
-		list, err = listOrphans(v, func(d *state.DriveState) ([]tree.Orphan, error) { return f.unresolvedIn(v, applied+1, d) })
+		notes := f.machine.OrphanNotes()
+		drives, err := f.machine.DrivesOf(v, notes.Take(applied))
+		if err == nil {
+			list, err = orphansIn(drives, func(d *state.DriveState) ([]tree.Orphan, error) {
+				found, err := f.unresolvedIn(v, applied+1, d)
+				if len(found) > 0 { // until they are resolved
+					notes.Note(d.Layer, 0)
+				}
+				return found, err
+			})
+		}
+		if err != nil {
+			notes.Note(tree.AnyLayer, 0)
+		}
 		return err
 	})
 	return list, err

@@ -12,7 +12,7 @@ import (
 
 func TestOrphansAreFoundUntilResolved(t *testing.T) {
 	g := newMemGroup(t)
-	finder := &orphanFinder{group: g, oldest: map[meta.LayerID]uint64{}}
+	finder := &orphanFinder{group: g, machine: g.machine, oldest: map[meta.LayerID]uint64{}}
 	var want []meta.Ino
 	check := func() {
 		t.Helper()
@@ -39,7 +39,7 @@ func TestOrphansAreFoundUntilResolved(t *testing.T) {
 func TestManyOrphansAreFoundInParts(t *testing.T) {
 	need.Time(t)
 	g := newMemGroup(t)
-	finder := &orphanFinder{group: g, oldest: map[meta.LayerID]uint64{}}
+	finder := &orphanFinder{group: g, machine: g.machine, oldest: map[meta.LayerID]uint64{}}
 	for _, search := range []string{"first", "later"} {
 		for range core.MaxFoundOrphans + 1 {
 			g.file("f")

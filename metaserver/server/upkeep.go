@@ -22,7 +22,7 @@ const (
 type usageMeter struct {
 	group stateMachine
 	clock clock.Clock
-	last  atomic.Pointer[map[meta.DriveID]meta.SpaceUse]
+	last  atomic.Pointer[map[meta.DriveID]*usage.Family]
 
 	measured  uint64 // index of the state
 	notBefore int64  // monotonic time
@@ -44,13 +44,19 @@ func (m *usageMeter) pass(ctx context.Context) error {
 	})
 }
 
+// familyOf returns the last measurement of a drive's family, or nil.
+func (m *usageMeter) familyOf(id meta.DriveID) *usage.Family {
+	if measured := m.last.Load(); measured != nil {
+		return (*measured)[id]
+	}
+	return nil
+}
+
 // describe adds the last measurement to a list of drives.
 func (m *usageMeter) describe(drives []meta.DriveUse) {
-	if measured := m.last.Load(); measured != nil {
-		for i, d := range drives {
-			if use, ok := (*measured)[d.ID]; ok {
-				drives[i].Space = &use
-			}
+	for i, d := range drives {
+		if family := m.familyOf(d.ID); family != nil {
+			drives[i].Space = new(family.Drives[d.ID])
 		}
 	}
 }

@@ -150,17 +150,16 @@ func familyOf(v kv.View, id meta.LayerID) (root meta.LayerID, err error) {
 }
 
 // hasOlderRelative reports whether a living drive of a layer's family is older than it.
-func hasOlderRelative(v kv.View, l *layers.Layer) (bool, error) {
-	drives, err := GroupDrives(v)
-	for _, d := range drives {
-		if d.Dropped || d.Layer < l.Root || d.Layer >= l.ID {
-			continue
+func hasOlderRelative(v kv.View, l *layers.Layer) (found bool, err error) {
+	scanErr := EachGroupDrive(v, 0, func(d *DriveState) bool {
+		if !d.Dropped && d.Layer >= l.Root && d.Layer < l.ID {
+			var root meta.LayerID
+			root, err = familyOf(v, d.Layer)
+			found = err == nil && root == l.Root
 		}
-		if root, err := familyOf(v, d.Layer); err != nil || root == l.Root {
-			return err == nil, err
-		}
-	}
-	return false, err
+		return !found && err == nil
+	})
+	return found, cmp.Or(err, scanErr)
 }
 
 // BlockOwner says to whom the blocks of a layer belong. They may outlive their drive.

@@ -28,6 +28,7 @@ import (
 type Machine struct {
 	Group  uint32
 	cache  *history.Cache
+	drives *driveCache // or nil
 	recent *recent.Log // or nil
 
 	// These are set in the copy that applies one entry.
@@ -36,8 +37,10 @@ type Machine struct {
 	recording *recording
 }
 
-// NewMachine returns a Machine for one replica. It has a cache, on which no result depends.
-func NewMachine(group uint32) *Machine { return &Machine{Group: group, cache: new(history.Cache)} }
+// NewMachine returns a Machine for one replica. It has caches, on which no result depends.
+func NewMachine(group uint32) *Machine {
+	return &Machine{Group: group, cache: new(history.Cache), drives: &driveCache{byLayer: map[meta.LayerID]meta.DriveID{}}}
+}
 
 // NewReplicaMachine is NewMachine for a replica that records its changes, for ReadEvents.
 func NewReplicaMachine(group uint32, changes *recent.Log) *Machine {
@@ -80,8 +83,8 @@ func (m *Machine) ApplyChecked(tx kv.Tx, index, term uint64, cmd []byte) ([]byte
 	if err != nil {
 		return nil, cmp.Or(Unreadable(err), err)
 	}
-	m = &Machine{Group: m.Group, recent: m.recent, version: version, recording: newRecording(e.Now, m.cache)}
-	st := tree.Stamp{Index: index, Now: e.Now, Version: version}
+	m = &Machine{Group: m.Group, drives: m.drives, recent: m.recent, version: version, recording: newRecording(e.Now, m.cache)}
+	st := tree.Stamp{Index: index, Now: e.Now, Version: version, Orphans: m.OrphanNotes()}
 	out := Outcomes{List: make([]meta.Outcome, len(e.Items))}
 	for i := range e.Items {
 		it := &e.Items[i]
@@ -195,7 +198,7 @@ func (x *InitDrive) Wire(c *wire.Coder) {
 	c.String(&x.Name)
 }
 
-func (x *InitDrive) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
+func (x *InitDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	if _, err := LoadDrive(tx, x.Drive); !errs.Is(err, errs.NotExist) {
 		return nil, err // there already, or unreadable
 	}
@@ -212,6 +215,7 @@ func (x *InitDrive) apply(_ *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 	}
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)
+	m.drives.noteDrive(&d)
 	return nil, nil
 }
 
@@ -279,6 +283,7 @@ func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 		return nil, err
 	}
 	d.Dropped, d.Feed = true, false
+	m.drives.noteDrive(&d)
 	store(tx, keyDrive(d.ID), &d)
 	return nil, nil
 }

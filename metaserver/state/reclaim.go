@@ -47,12 +47,9 @@ func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool,
 	if err != nil || len(queued) == 0 {
 		return true, err
 	}
-	drives, err := GroupDrives(tx)
+	drives, err := m.DrivesOf(tx, queued)
 	left, dropped := budget, false
 	for _, d := range drives {
-		if !queued[d.Layer] {
-			continue
-		}
 		_, merging, mergeErr := MergeInto(tx, d.ID)
 		if err := cmp.Or(err, mergeErr); err != nil {
 			return false, err
@@ -74,6 +71,7 @@ func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool,
 		}
 		if d.Dropped {
 			tx.Delete(keyDrive(d.ID))
+			m.drives.forgetDrive(&d)
 			if m.version < meta.GateBatchedDrops {
 				return false, nil
 			}

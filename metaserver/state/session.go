@@ -517,7 +517,7 @@ func (m *Machine) execute(tx kv.Tx, s *Session, d *sessionDrive, op meta.Op, app
 // it already: it is not held against the quota (its credit was), and must not
 // be put off.
 func (m *Machine) executeLogged(tx kv.Tx, index uint64, s *Session, drive *sessionDrive, rec *meta.LogRecord, check *logChecker) error {
-	st := tree.Stamp{Index: index, Now: rec.Now, Version: m.version}
+	st := tree.Stamp{Index: index, Now: rec.Now, Version: m.version, Orphans: m.OrphanNotes()}
 	_, err := m.execute(tx, s, drive, rec.Op, func(d *DriveState, in tree.Space) (meta.Result, error) {
 		in.Forgotten = rec.Forgotten
 		return check.execute(tx, st, d, in, rec.Op)

@@ -140,7 +140,7 @@ func (u *unit) applyPatch(records iter.Seq2[[]byte, []byte]) error {
 			err = decode(k, val, &o)
 			o.Since = u.st.Index
 			val = encode(&o)
-			u.set(u.unresolvedKey(o.Since, meta.Ino(keyInt(k, 1))), []byte{recordVersion})
+			u.markUnresolved(o.Since, meta.Ino(keyInt(k, 1)))
 		}
 		if err != nil {
 			return err

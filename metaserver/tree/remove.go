@@ -85,7 +85,7 @@ func (u *unit) unlinked(n, dir *node, name string) error {
 			}
 		}
 		u.set(u.orphanKey(n.Ino), encode(&o))
-		u.set(u.unresolvedKey(o.Since, n.Ino), []byte{recordVersion})
+		u.markUnresolved(o.Since, n.Ino)
 		return nil
 	case 1:
 		return u.lastParent(n, dir.Ino)

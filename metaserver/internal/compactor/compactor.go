@@ -73,6 +73,7 @@ type Compactor struct {
 	confined bool // subtree mounts read only their own ranges of a block
 
 	counted    uint64 // index of a state without uncounted quotas
+	nextCount  int64  // monotonic time
 	surveyed   uint64 // index of the state at the last survey
 	nextSurvey int64  // monotonic time
 }

@@ -8,13 +8,17 @@ import (
 	"agentdrive/metaserver/state"
 )
 
+// quotaRest is how many times the duration of a search for quotas passes before the next. It reads every drive.
+const quotaRest = 100
+
 // countQuotas completes the directory quotas whose trees were too large to count when they were
 // set, or whose count was cut off by an election, a fork or a backup. It runs here because it is
 // paced like a scan.
 func (c *Compactor) countQuotas(ctx context.Context) error {
 	uncounted := map[meta.DriveID][]meta.Ino{}
 	err := c.cfg.Group.View(func(v kv.View, index uint64) (err error) {
-		if index == c.counted {
+		began := c.cfg.Clock.Mono()
+		if index == c.counted || began < c.nextCount {
 			return nil
 		}
 		for id, d := range c.drives {
@@ -22,7 +26,7 @@ func (c *Compactor) countQuotas(ctx context.Context) error {
 				return err
 			}
 		}
-		c.counted = index
+		c.counted, c.nextCount = index, began+quotaRest*(c.cfg.Clock.Mono()-began)
 		return nil
 	})
 	for id, dirs := range uncounted {

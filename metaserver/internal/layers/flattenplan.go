@@ -40,13 +40,16 @@ func SurveyShortcuts(v kv.View) (candidates []Candidate, unused []meta.LayerID, 
 		} else {
 			used[l.Base.Layer] = true
 		}
-		if l.Depth > 2 { // it has two bases besides the root
+		if l.IsDeep() {
 			candidates = append(candidates, Candidate{l.ID, forked[l.ID]})
 		}
 	}
 	slices.Reverse(candidates)
 	return candidates, unused, err
 }
+
+// IsDeep reports whether a layer has two bases besides the root. Only then can it have a shortcut.
+func (x *Layer) IsDeep() bool { return x.Depth > 2 }
 
 // Plan returns the argument to for the candidate's next Flatten, or 0 if the candidate needs none.
 //

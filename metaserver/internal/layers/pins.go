@@ -3,6 +3,7 @@ package layers
 import (
 	"cmp"
 	"fmt"
+	"slices"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -128,6 +129,24 @@ func Forks(v kv.View, id meta.LayerID) (list []*Layer, err error) {
 		return err
 	})
 	return list, err
+}
+
+// Subtree lists a layer, its forks, their forks and so on, oldest first. It returns nil if there are more than limit.
+func Subtree(v kv.View, top meta.LayerID, limit int) (list []Layer, _ error) {
+	ids := []meta.LayerID{top}
+	for i := 0; i < len(ids); i++ {
+		l, getErr := Get(v, ids[i])
+		forks, err := firstPairs(v, pointKey(prefixFork, ids[i], 1), layerKey(prefixFork, ids[i]+1), limit)
+		if err := cmp.Or(getErr, err); err != nil || len(ids)+len(forks) > limit {
+			return nil, err
+		}
+		for _, fork := range forks {
+			ids = append(ids, meta.LayerID(lastInt(fork.key)))
+		}
+		list = append(list, *l)
+	}
+	slices.SortFunc(list, func(a, b Layer) int { return cmp.Compare(a.ID, b.ID) })
+	return list, nil
 }
 
 // AddMerged adds a pin to Layer.Merged, and takes over one reference to it. It releases the

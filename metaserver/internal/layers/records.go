@@ -268,8 +268,11 @@ func Get(v kv.View, id meta.LayerID) (*Layer, error) {
 }
 
 // All lists the records of a group's layers, oldest first.
-func All(v kv.View) (list []Layer, err error) {
-	err = Each(v, []byte{prefixLayer}, []byte{prefixLayer + 1}, func(_, val []byte) error {
+func All(v kv.View) ([]Layer, error) { return From(v, 0) }
+
+// From is All for the layers from an id on.
+func From(v kv.View, first meta.LayerID) (list []Layer, err error) {
+	err = Each(v, layerKey(prefixLayer, first), []byte{prefixLayer + 1}, func(_, val []byte) error {
 		list = append(list, Layer{})
 		return wire.Unmarshal(val, lentVersion, &list[len(list)-1])
 	})

@@ -5,6 +5,7 @@ package usage
 import (
 	"cmp"
 	"maps"
+	"math"
 	"slices"
 
 	"agentdrive/chunkserver/chunk"
@@ -24,25 +25,34 @@ type Family struct {
 	Drives    map[meta.DriveID]meta.SpaceUse
 	Snapshots map[meta.Version]uint64 // what deleting each frees
 	S3        map[string]uint64       // by bucket
+	// Partial: only what one fork and its descendants have written and share with nobody else is counted.
+	Partial bool
 
 	histories map[meta.DriveID]*HistorySpace
 }
 
+// smallFamily is the most layers of a family that Of reads for the sake of one fork.
+const smallFamily = 64
+
 // Of measures the family of a layer, by reading all its extents. It returns nil for a plain drive.
+// For a fork in a large family it reads only that fork and its descendants, and the result is Partial.
 func Of(v kv.View, id meta.LayerID) (*Family, error) {
 	own, err := layers.Find(v, id)
 	if own == nil || err != nil {
 		return nil, err
 	}
-	all, err := layers.All(v)
+	members, err := layers.Subtree(v, own.Root, smallFamily)
+	if members == nil && err == nil {
+		members, err = layers.Subtree(v, id, math.MaxInt)
+	}
 	if err != nil {
 		return nil, err
 	}
-	return measure(v, slices.DeleteFunc(all, func(l layers.Layer) bool { return l.Root != own.Root }))
+	return measure(v, members)
 }
 
-// OfAll measures all drives of a group that are not plain.
-func OfAll(v kv.View) (map[meta.DriveID]meta.SpaceUse, error) {
+// OfAll measures all drives of a group that are not plain, and returns the family of each.
+func OfAll(v kv.View) (map[meta.DriveID]*Family, error) {
 	all, err := layers.All(v)
 	if err != nil {
 		return nil, err
@@ -51,13 +61,15 @@ func OfAll(v kv.View) (map[meta.DriveID]meta.SpaceUse, error) {
 	for _, l := range all {
 		families[l.Root] = append(families[l.Root], l)
 	}
-	drives := map[meta.DriveID]meta.SpaceUse{}
+	drives := map[meta.DriveID]*Family{}
 	for _, members := range families { // the order does not matter
 		f, err := measure(v, members)
 		if err != nil {
 			return nil, err
 		}
-		maps.Copy(drives, f.Drives)
+		for id := range f.Drives {
+			drives[id] = f
+		}
 	}
 	return drives, nil
 }
@@ -84,15 +96,17 @@ type piece struct {
 	holder  holder
 	current bool         // the head of a living drive has it
 	keptBy  meta.DriveID // otherwise, for whom it counts as kept
+	bytes   uint64       // of its extents
 }
 
-// measure takes the layers of one family, oldest first.
+// measure takes the layers of one family, or of one fork with its descendants, oldest first.
 func measure(v kv.View, family []layers.Layer) (*Family, error) {
 	byLayer, err := readHolders(v, family)
 	if err != nil {
 		return nil, err
 	}
 	f := &Family{Drives: map[meta.DriveID]meta.SpaceUse{}, Snapshots: map[meta.Version]uint64{}, S3: map[string]uint64{}, histories: map[meta.DriveID]*HistorySpace{}}
+	f.Partial = family[0].Depth > 0
 	var oldest meta.DriveID
 	for _, l := range slices.Backward(family) {
 		if byLayer[l.ID].living {
@@ -107,7 +121,7 @@ func measure(v kv.View, family []layers.Layer) (*Family, error) {
 		}
 		err := tree.Space{Layer: l.ID}.EachStoredExtent(v, func(id chunk.BlockID, bytes uint64, span layers.Span) {
 			p := blocks[id]
-			p = piece{p.holder.and(t.holderOf(span)), p.current || t.living && span.Until == layers.Head, keptBy}
+			p = piece{p.holder.and(t.holderOf(span)), p.current || t.living && span.Until == layers.Head, keptBy, p.bytes + bytes}
 			if id == (chunk.BlockID{}) {
 				f.add(p, bytes)
 				f.addToHistory(p.holder, bytes, nil)
@@ -123,6 +137,9 @@ func measure(v kv.View, family []layers.Layer) (*Family, error) {
 		rec, _, err := tree.Block(v, id)
 		if err != nil {
 			return nil, err
+		}
+		if f.Partial && p.bytes != rec.Live { // another relative has extents in it
+			continue
 		}
 		f.add(p, uint64(rec.Len))
 		f.addToHistory(p.holder, uint64(rec.Len), &rec)
