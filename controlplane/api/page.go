@@ -40,6 +40,21 @@ var pageParams = []Param{
 	{Name: "anchor", Doc: "end: the last page", Enum: []string{"end"}},
 }
 
+// LabelParam is for the lists that select by label.
+var LabelParam = Param{Name: "label", Doc: "Only those with this label, as NAME=VALUE; if repeated, with all of them"}
+
+func readLabels(given []string) (map[string]string, error) {
+	labels := map[string]string{}
+	for _, label := range given {
+		name, value, found := strings.Cut(label, "=")
+		if earlier, repeated := labels[name]; !found || repeated && earlier != value {
+			return nil, invalid("query parameter label: NAME=VALUE is expected, with one value for each name")
+		}
+		labels[name] = value
+	}
+	return labels, nil
+}
+
 func invalid(message string) error { return errs.E("", errs.Invalid, message, nil) }
 
 // checkParams checks the values of parameters and writes them as declared.
@@ -91,6 +106,11 @@ func readQuery(workspace string, query url.Values, params []Param) (kernel.Query
 			q.Phases = strings.Split(strings.ToUpper(value), ",")
 		case p.Name == "externalId":
 			q.ExternalID = value
+		case p.Name == LabelParam.Name:
+			var err error
+			if q.Labels, err = readLabels(query[p.Name]); err != nil {
+				return q, err
+			}
 		}
 	}
 	if text := query.Get("cursor"); text != "" {

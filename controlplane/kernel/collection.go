@@ -17,12 +17,14 @@ import (
 type Collection[S, T any] struct {
 	records Records
 	kind    string
+	keys    func(*Resource[S, T]) Keys // or nil
+	indexes *indexes
 }
 
 // NewCollection returns the resources of kind, a word such as drive, stored
 // under kind/WORKSPACE/NAME.
 func NewCollection[S, T any](records Records, kind string) *Collection[S, T] {
-	return &Collection[S, T]{records: records, kind: kind}
+	return &Collection[S, T]{records: records, kind: kind, indexes: new(indexes)}
 }
 
 // Create stores a new resource of which Workspace, Name, Meta, Spec and, where

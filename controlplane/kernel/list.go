@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 	"time"
 )
 
@@ -30,12 +29,17 @@ type Query struct {
 	// Parents has the parent of each resource that has one, by the resource's name. A resource
 	// is then listed below its parent, and Order applies among siblings.
 	Parents map[string]Position
+	// Nested is like Parents, but takes the parents from Keys, and so need not read all resources.
+	Nested bool
+	// Among limits the list to the resources with one of these terms, of which none may have two; nil: all.
+	Among []string
 
 	// Text must be part of the name, the display name, or a label's key or
 	// value; lower case.
 	Text       string
 	Phases     []string // one of these; nil: any
 	ExternalID string
+	Labels     map[string]string // all of these
 }
 
 // Position is a place in a list, whatever the order and whether the resource
@@ -52,53 +56,64 @@ type Page[S, T any] struct {
 	Next *Position
 	// Total counts all that the list can show, whatever the query filters.
 	Total int
+	// Parents has the name of each item's parent, by the item's name: see Keys.
+	Parents map[string]string
 }
 
-// List returns a page of the resources of a workspace that keep says yes to
-// (nil: all). Its memory is that of a page, however many there are.
+// List returns a page of the resources of a workspace that keep says yes to (nil: all). The first call reads all
+// records into an index, and later ones only the changes. keep is asked about every resource, so prefer Query.Among.
 func (c *Collection[S, T]) List(ctx context.Context, workspace string, q Query, keep func(*Resource[S, T]) bool) (Page[S, T], error) {
 	if q.Limit <= 0 {
 		q.Limit = 50
 	}
-	order := q.compare()
-	if len(q.Parents) > 0 {
-		amongSiblings := order
-		order = func(a, b Position) int { return slices.CompareFunc(q.ancestry(a), q.ancestry(b), amongSiblings) }
-	}
-	if q.FromEnd {
-		forward := order
-		order = func(a, b Position) int { return forward(b, a) }
-	}
-	var page Page[S, T]
-	byOrder := func(a, b *Resource[S, T]) int { return order(a.position(), b.position()) }
-	err := c.Each(ctx, workspace, func(r *Resource[S, T]) error {
-		if keep != nil && !keep(r) {
-			return nil
+	page := Page[S, T]{Parents: map[string]string{}}
+	var entries []*entry
+	err := c.withIndex(ctx, workspace, func(x *index) error {
+		s := x.selection(q)
+		refused, err := c.refusedBy(keep, x, s.Among)
+		page.Total = x.count(s.Among) - len(refused)
+		entries = s.collect(q.Limit+1, func(e *entry) bool { return !refused[e] }) // one more tells whether there is more
+		for _, e := range entries {
+			if parent := x.parentOf(e); parent != nil {
+				page.Parents[e.Name] = parent.Name
+			}
 		}
-		page.Total++
-		if q.Behind != nil && order(r.position(), *q.Behind) <= 0 || !matches(q, r) {
-			return nil
-		}
-		at, _ := slices.BinarySearchFunc(page.Items, r, byOrder)
-		if at <= q.Limit { // one more than wanted tells whether there is more
-			page.Items = slices.Insert(page.Items, at, r)
-			page.Items = page.Items[:min(len(page.Items), q.Limit+1)]
-		}
-		return nil
+		return err
 	})
-	if err != nil {
-		return Page[S, T]{}, err
+	if err == nil {
+		page.Items, err = c.decodeAll(entries[:min(len(entries), q.Limit)])
 	}
-	more := len(page.Items) > q.Limit
-	page.Items = page.Items[:min(len(page.Items), q.Limit)]
 	switch {
+	case err != nil:
+		return Page[S, T]{}, err
 	case q.FromEnd:
 		slices.Reverse(page.Items)
-	case more:
-		last := page.Items[q.Limit-1].position()
-		page.Next = &last
+	case len(entries) > q.Limit:
+		page.Next = new(entries[q.Limit-1].Position)
 	}
 	return page, nil
+}
+
+func (c *Collection[S, T]) refusedBy(keep func(*Resource[S, T]) bool, x *index, terms []string) (map[*entry]bool, error) {
+	refused := map[*entry]bool{}
+	for i := 0; keep != nil && i < len(terms); i++ {
+		for e := range x.walk(terms[i], NameUp, nil) {
+			if r, err := c.decode(e.record); err != nil {
+				return nil, err
+			} else if !keep(r) {
+				refused[e] = true
+			}
+		}
+	}
+	return refused, nil
+}
+
+// prefix starts the keys of a workspace, "" for all workspaces.
+func (c *Collection[S, T]) prefix(workspace string) string {
+	if workspace == "" {
+		return c.kind + "/"
+	}
+	return c.key(workspace, "")
 }
 
 // Each calls f for every resource of a workspace, "" for all workspaces, by
@@ -156,23 +171,4 @@ func (q Query) compare() func(a, b Position) int {
 	default:
 		return func(a, b Position) int { return byTime(b, a) }
 	}
-}
-
-func matches[S, T any](q Query, r *Resource[S, T]) bool {
-	if q.ExternalID != "" && r.Meta.ExternalID != q.ExternalID {
-		return false
-	}
-	if q.Phases != nil && !slices.Contains(q.Phases, r.Phase) {
-		return false
-	}
-	has := func(s string) bool { return strings.Contains(strings.ToLower(s), q.Text) }
-	if has(r.Name) || has(r.Meta.DisplayName) {
-		return true
-	}
-	for k, v := range r.Meta.Labels {
-		if has(k) || has(v) {
-			return true
-		}
-	}
-	return false
 }

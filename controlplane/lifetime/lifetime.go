@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"agentdrive/controlplane/kernel"
+	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 )
 
@@ -46,4 +47,15 @@ func Read(ctx context.Context, records kernel.Records, prefix string) (map[meta.
 		all[r.Status.Drive] = Of(r.Meta, r.Spec.Expires, r.Spec.Kept)
 		return nil
 	})
+}
+
+// ReadOne is Read for one name.
+func ReadOne(ctx context.Context, records kernel.Records, workspace, name string) (map[meta.DriveID]Lifetime, error) {
+	r, err := kernel.NewCollection[spec, status](records, "drive").Get(ctx, workspace, name)
+	if errs.Is(err, errs.NotExist) {
+		return nil, nil
+	} else if err != nil {
+		return nil, err
+	}
+	return map[meta.DriveID]Lifetime{r.Status.Drive: Of(r.Meta, r.Spec.Expires, r.Spec.Kept)}, nil
 }

@@ -38,7 +38,9 @@ const (
 )
 
 // LifetimesCall asks about the drives whose names start with Prefix.
-type LifetimesCall struct{ Prefix string }
+type LifetimesCall struct {
+	Prefix string // the name of the only drive that is needed, or empty
+}
 
 // Request is one call.
 type Request struct {

@@ -43,6 +43,16 @@ func (s Servers) List(ctx context.Context) ([]meta.DriveInfo, error) {
 	return s.Client.Drives(ctx)
 }
 
+// changeSource is a Cluster that can tell what has changed in its list.
+type changeSource interface {
+	changes(ctx context.Context, since meta.DrivesPosition) (meta.DriveChangesReply, error)
+}
+
+func (s Servers) changes(ctx context.Context, since meta.DrivesPosition) (r meta.DriveChangesReply, err error) {
+	err = s.Client.Leader(ctx, 0, meta.CallDriveChanges, &since, &r)
+	return r, err
+}
+
 // Delete implements Cluster.
 func (s Servers) Delete(ctx context.Context, name string) error {
 	return s.Client.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: name, Force: true}, &meta.Empty{})

@@ -221,7 +221,7 @@ func TestTheClusterDecidesWhatExists(t *testing.T) {
 	if _, err := f.cluster.Ensure(ctx, "by-hand"); err != nil {
 		t.Fatal(err)
 	}
-	if err := f.sync(ctx, "default", 0); err != nil {
+	if err := f.sync(ctx, "default", ""); err != nil {
 		t.Fatal(err)
 	}
 	if r, err := f.Drives.Get(ctx, "default", "by-hand"); err != nil || len(r.Spec.Permissions) != 0 || r.Status.Drive != 2 {
@@ -415,7 +415,7 @@ func TestDrivesCreatedInTheClusterAreListed(t *testing.T) {
 		}
 	}
 	for workspace, name := range want {
-		if err := f.sync(t.Context(), workspace, 0); err != nil {
+		if err := f.sync(t.Context(), workspace, ""); err != nil {
 			t.Fatal(err)
 		}
 		page, err := f.Drives.List(t.Context(), workspace, kernel.Query{Limit: 10}, nil)
@@ -461,7 +461,7 @@ func TestDoubleHyphenNamesBelongToOneWorkspace(t *testing.T) {
 func TestLostDriveCanBeDeleted(t *testing.T) {
 	f := setup(t)
 	f.cluster.drives["lost"], f.cluster.lost = meta.DriveInfo{ID: 9, Name: "lost", Group: 1}, "lost"
-	if err := f.sync(t.Context(), f.Workspace, 0); err != nil {
+	if err := f.sync(t.Context(), f.Workspace, ""); err != nil {
 		t.Errorf("a listing fails: %v", err)
 	}
 	if _, err := f.call(f.delete, f.Workspace, "lost", nil); err != nil || len(f.cluster.drives) > 0 {

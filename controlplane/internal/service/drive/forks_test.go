@@ -63,6 +63,7 @@ func TestForks(t *testing.T) {
 	t.Run("name race", func(t *testing.T) { newFamily(t, s).nameRace() })
 	t.Run("no listing", func(t *testing.T) { newFamily(t, s).withoutListing(records) })
 	t.Run("interrupted fork", func(t *testing.T) { newFamily(t, s).interruptedFork(records) })
+	t.Run("changes", func(t *testing.T) { newFamily(t, s).listReadsOnlyChanges(records) })
 	reconcile(t, s)
 	t.Run("inheritance", func(t *testing.T) { newFamily(t, s).inheritance() })
 	t.Run("permissions", func(t *testing.T) { newFamily(t, s).permissions() })

@@ -1,9 +1,11 @@
 package drive
 
 import (
+	"context"
 	"encoding/json"
 	"fmt"
 	"maps"
+	"slices"
 	"time"
 
 	"agentdrive/controlplane/api/apitest"
@@ -54,5 +56,48 @@ func (f family) ageOfAdoptedDrive() {
 	f.must(err)
 	if created := time.Unix(0, d.Created); !r.Meta.CreatedAt.Equal(created) {
 		f.Errorf("the drive was created at %v, but its resource says %v", created, r.Meta.CreatedAt)
+	}
+}
+
+// countedCluster counts the lists of all drives.
+type countedCluster struct {
+	Servers
+	lists int
+}
+
+func (c *countedCluster) List(ctx context.Context) ([]meta.DriveInfo, error) {
+	c.lists++
+	return c.Servers.List(ctx)
+}
+
+func (f family) listReadsOnlyChanges(records *countedLists) {
+	want := func(query string, names ...string) {
+		f.Helper()
+		var page struct{ Data []Drive }
+		f.must(json.Unmarshal(f.ask(apitest.Admin, "GET ?limit=20&sort=name:asc&"+query, 200, ""), &page))
+		if !slices.EqualFunc(page.Data, names, func(d Drive, name string) bool { return d.Metadata.Name == name }) {
+			f.Errorf("%s: got %+v, want %v", query, page.Data, names)
+		}
+	}
+	f.ok(`POST / {"metadata":{"name":"delta","labels":{"run":"a=1"}}}`, "")
+	want("q=delta", "delta")
+	cluster, before := &countedCluster{Servers: Servers{f.Meta}}, records.listed.Load()
+	f.Cluster = cluster
+	defer func() { f.Cluster = cluster.Servers }()
+
+	f.forkInCluster("delta", "delta-1")
+	f.forkInCluster("delta", "delta-2")
+	want("q=delta&group=forks", "delta", "delta-1", "delta-2")
+	late, err := f.Drives.Get(f.Context(), "w", "delta-1")
+	f.must(err)
+	f.must(f.Cluster.Delete(f.Context(), "delta-1"))
+	want("q=delta", "delta", "delta-2")
+	f.must(f.Drives.Create(f.Context(), late)) // by a request that has found the drive just before its deletion
+	want("q=delta", "delta", "delta-2")
+	want("label=run=a%3D1", "delta")
+	want("label=run=a%3D1&label=other=2")
+	f.ask(apitest.Admin, "GET ?label=run", 400, "NAME=VALUE")
+	if listed := records.listed.Load() - before; listed != 0 || cluster.lists != 0 {
+		f.Errorf("%d records were listed, and all drives %d times", listed, cluster.lists)
 	}
 }

@@ -62,6 +62,7 @@ const overlayBearer = "overlays"
 // NewOverlays adds overlays to a service that does not run yet.
 func NewOverlays(s *Service, records kernel.Records, agent node.Agent) *Overlays {
 	s.overlays = &Overlays{drives: s, records: kernel.NewCollection[overlay, struct{}](records, "overlay"), agent: agent}
+	s.overlays.records.IndexBy(overlayKeys)
 	s.overlays.host, _ = agent.(node.OverlayAgent)
 	return s.overlays
 }
@@ -195,10 +196,6 @@ func (o *Overlays) chooseBase(ctx context.Context, owner string, w Workload, wan
 		return nil, err
 	}
 	defer unlock()
-	inUse, err := o.basesInUse(ctx, w.Workspace, r.Status.Drive, owner)
-	if err != nil {
-		return nil, err
-	}
 	rec := &overlayRecord{Workspace: w.Workspace, Name: owner, Spec: overlay{DrivePath: want.DrivePath, Workload: w.ID}}
 	base, drive := &rec.Spec.Base, o.drives.info(r).Name
 	*base = overlayBase{Drive: name, DriveID: r.Status.Drive, Snapshot: snapshot, Automatic: !named}
@@ -207,7 +204,7 @@ func (o *Overlays) chooseBase(ctx context.Context, owner string, w Workload, wan
 		if err := o.records.Create(ctx, rec); err != nil {
 			return nil, err
 		}
-		if base.Snapshot, err = o.presentState(ctx, drive, base.Snapshot, inUse); err != nil {
+		if base.Snapshot, err = o.presentState(ctx, drive, rec); err != nil {
 			return nil, err
 		}
 	}
@@ -215,8 +212,10 @@ func (o *Overlays) chooseBase(ctx context.Context, owner string, w Workload, wan
 	if err != nil {
 		return nil, err
 	}
-	if i := slices.IndexFunc(inUse, func(b overlayBase) bool { return b.SnapshotID == d.ID }); i >= 0 {
-		*base = inUse[i]
+	if shared, err := o.baseInUse(ctx, rec, snapshotIDTerm(r.Status.Drive, d.ID)); err != nil {
+		return nil, err
+	} else if shared != nil {
+		*base = *shared
 		return rec, o.store(ctx, rec)
 	}
 	found, err := o.drives.Meta.InspectSnapshot(ctx, drive, base.Snapshot, true)
@@ -228,28 +227,55 @@ func (o *Overlays) chooseBase(ctx context.Context, owner string, w Workload, wan
 }
 
 // presentState returns a snapshot with all that was written to a drive so far: one that is in use if the
-// drive has not changed since, and otherwise a new one with the given name.
-func (o *Overlays) presentState(ctx context.Context, drive, name string, inUse []overlayBase) (string, error) {
+// drive has not changed since, and otherwise a new one with the name in rec.
+func (o *Overlays) presentState(ctx context.Context, drive string, rec *overlayRecord) (string, error) {
+	name := rec.Spec.Base.Snapshot
 	if _, err := o.drives.Meta.CreateSnapshot(ctx, drive, name, "the base of overlays"); err != nil {
 		return "", err
 	}
 	found, err := o.drives.Meta.InspectSnapshot(ctx, drive, name, false)
-	for _, b := range inUse {
-		if b.Automatic && b.SnapshotID != 0 && slices.Contains(found.Same, b.Snapshot) {
-			return b.Snapshot, o.drives.Meta.DeleteSnapshot(ctx, drive, name, false)
-		}
+	if err != nil {
+		return name, err
 	}
-	return name, err
+	var terms []string
+	for _, same := range found.Same {
+		terms = append(terms, automaticTerm(rec.Spec.Base.DriveID, same))
+	}
+	shared, err := o.baseInUse(ctx, rec, terms...)
+	if shared == nil {
+		return name, err
+	}
+	return shared.Snapshot, o.drives.Meta.DeleteSnapshot(ctx, drive, name, false)
 }
 
-func (o *Overlays) basesInUse(ctx context.Context, workspace string, drive meta.DriveID, exceptOwner string) (bases []overlayBase, err error) {
-	err = o.records.Each(ctx, workspace, func(rec *overlayRecord) error {
-		if rec.Spec.Base.DriveID == drive && rec.Name != exceptOwner {
-			bases = append(bases, rec.Spec.Base)
+func snapshotTerm(drive meta.DriveID, snapshot string) string {
+	return fmt.Sprint(uint64(drive), "@", snapshot)
+}
+func snapshotIDTerm(drive, snapshot meta.DriveID) string {
+	return idTerm(drive) + " " + idTerm(snapshot)
+}
+func automaticTerm(drive meta.DriveID, snapshot string) string {
+	return "automatic " + snapshotTerm(drive, snapshot)
+}
+
+func overlayKeys(rec *overlayRecord) kernel.Keys {
+	b := rec.Spec.Base
+	terms := []string{snapshotTerm(b.DriveID, b.Snapshot), snapshotIDTerm(b.DriveID, b.SnapshotID)}
+	if b.Automatic && b.SnapshotID != 0 {
+		terms = append(terms, automaticTerm(b.DriveID, b.Snapshot))
+	}
+	return kernel.Keys{Terms: terms}
+}
+
+// baseInUse returns the base of another owner's record that has one of the terms, or nil.
+func (o *Overlays) baseInUse(ctx context.Context, own *overlayRecord, terms ...string) (*overlayBase, error) {
+	found, err := o.records.Find(ctx, own.Workspace, 2, terms...)
+	for _, rec := range found {
+		if rec.Name != own.Name {
+			return &rec.Spec.Base, nil
 		}
-		return nil
-	})
-	return bases, err
+	}
+	return nil, err
 }
 
 // Share gives the owner to the base of the owner from, which must not be released meanwhile. If to has a record, it forgets its last commit.
@@ -300,8 +326,8 @@ func (o *Overlays) release(ctx context.Context, rec *overlayRecord) error {
 		return err
 	}
 	defer unlock()
-	others, err := o.basesInUse(ctx, rec.Workspace, base.DriveID, rec.Name)
-	if err == nil && !slices.ContainsFunc(others, func(b overlayBase) bool { return b.Snapshot == base.Snapshot }) {
+	other, err := o.baseInUse(ctx, rec, snapshotTerm(base.DriveID, base.Snapshot))
+	if err == nil && other == nil {
 		err = ignoreNotExist(o.drives.Meta.DeleteSnapshot(ctx, o.drives.ClusterName(rec.Workspace, base.Drive), base.Snapshot, true))
 	}
 	if err != nil && !isLost(err) {

@@ -87,7 +87,7 @@ func (s *Service) adoptDescendants(ctx context.Context, r *resource) ([]*resourc
 	}
 	records, unseen, err := s.descendants(ctx, r)
 	if errs.Is(err, errs.Unsupported) {
-		if err = s.sync(ctx, r.Workspace, r.Status.Drive); err == nil {
+		if err = s.sync(ctx, r.Workspace, s.info(r).Name); err == nil {
 			err = s.Drives.Each(ctx, r.Workspace, func(r *resource) error { records = append(records, r); return nil })
 		}
 	}

@@ -45,7 +45,7 @@ func (c relay) ownDrives(ctx context.Context) (own []meta.DriveInfo, _ error) {
 }
 
 func (c relay) listDrives(ctx context.Context, _ *meta.DrivesCall) (reply meta.DrivesReply, err error) {
-	if err = c.sync(ctx, c.req.Workspace, 0); err == nil {
+	if err = c.sync(ctx, c.req.Workspace, ""); err == nil {
 		reply.Drives, err = c.ownDrives(ctx)
 	}
 	return reply, err
@@ -110,8 +110,15 @@ func publicUsage(all []meta.DriveUse, ids map[meta.DriveID]bool) (reply meta.Gro
 
 // forkStates leaves out the drives of other workspaces. Like a drive's size, its state is part of the workspace's list.
 func (c relay) forkStates(ctx context.Context, call *meta.ForkStatesCall) (reply meta.ForkStatesReply, _ error) {
-	names, err := c.namesByID(ctx, c.req.Workspace)
-	call.Drives = slices.DeleteFunc(call.Drives, func(id meta.DriveID) bool { return names[id] == "" })
+	var terms []string
+	for _, id := range call.Drives {
+		terms = append(terms, idTerm(id))
+	}
+	own, err := c.indexed().Find(ctx, c.req.Workspace, 1, terms...)
+	call.Drives = nil
+	for _, r := range own {
+		call.Drives = append(call.Drives, r.Status.Drive)
+	}
 	if err == nil && len(call.Drives) > 0 {
 		err = c.Meta.Leader(ctx, call.Group, c.method, call, &reply)
 	}
@@ -120,7 +127,14 @@ func (c relay) forkStates(ctx context.Context, call *meta.ForkStatesCall) (reply
 
 func (c relay) lifetimes(ctx context.Context, call *remote.LifetimesCall) (map[meta.DriveID]lifetime.Lifetime, error) {
 	all := map[meta.DriveID]lifetime.Lifetime{}
-	return all, c.Drives.EachWithPrefix(ctx, c.req.Workspace+"/"+call.Prefix, func(r *resource) error {
+	if call.Prefix != "" {
+		r, err := c.Drives.Get(ctx, c.req.Workspace, call.Prefix)
+		if err == nil {
+			all[r.Status.Drive] = lifetimeOf(r)
+		}
+		return all, ignoreNotExist(err)
+	}
+	return all, c.Drives.Each(ctx, c.req.Workspace, func(r *resource) error {
 		all[r.Status.Drive] = lifetimeOf(r)
 		return nil
 	})

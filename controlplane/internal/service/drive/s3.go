@@ -63,7 +63,7 @@ func (s *Service) OpenBucket(ctx context.Context, who S3Caller, name string) (Bu
 
 // Buckets lists the drives that a caller may use.
 func (s *Service) Buckets(ctx context.Context, who S3Caller) (list []BucketAccess, _ error) {
-	if err := s.sync(ctx, who.Workspace, 0); err != nil {
+	if err := s.sync(ctx, who.Workspace, ""); err != nil {
 		return nil, err
 	}
 	err := s.Drives.Each(ctx, who.Workspace, func(r *resource) error {

@@ -6,6 +6,7 @@ import (
 	"cmp"
 	"context"
 	"net/http"
+	"sync"
 	"time"
 
 	"agentdrive/controlplane/api"
@@ -47,6 +48,10 @@ type Service struct {
 	pruned  recentDrives
 	rules   knownRules
 	forking keylock.Locks[string] // by cluster name, the planned forks that are being made
+
+	indexing   sync.Once
+	copies     sync.Map              // workspace -> *clusterDrives
+	refreshing keylock.Locks[string] // by workspace
 
 	merges   keyedMerges
 	overlays *Overlays // set by NewOverlays

@@ -80,6 +80,7 @@ func (s *Service) driveRoutes() []api.Route {
 			Doc: "List the drives of the workspace.", Reply: Drive{}, Paged: api.Pages, Do: s.list,
 			Query: []api.Param{
 				{Name: "externalId", Doc: "Only drives with this external id"},
+				api.LabelParam,
 				{Name: "status", Doc: "Only drives with one of these statuses"},
 				{Name: "group", Doc: "List each fork below its parent; sort then applies among the forks of one drive", Enum: []string{"forks"}},
 			}},

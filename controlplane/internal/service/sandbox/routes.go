@@ -18,6 +18,7 @@ func (s *Service) Routes() []api.Route {
 			Doc: "List the sandboxes of the workspace.", Reply: Sandbox{}, Paged: api.Pages, Do: s.list,
 			Query: []api.Param{
 				{Name: "showTerminated", Enum: boolean, Doc: "true: also those that a policy ended"},
+				api.LabelParam,
 				{Name: "externalId", Doc: "Only sandboxes with this external id"},
 				{
 					Name: "status", Doc: "Only sandboxes with one of these statuses", Many: true, Enum: []string{

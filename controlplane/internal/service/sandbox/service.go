@@ -74,7 +74,12 @@ type Service struct {
 }
 
 // New returns the service; a kernel.Loop must run for its resources.
-func New(c Config) *Service { return &Service{Config: c, began: time.Now(), live: newLive()} }
+func New(c Config) *Service {
+	if c.Resources != nil {
+		c.Resources.IndexBy(keysOf)
+	}
+	return &Service{Config: c, began: time.Now(), live: newLive()}
+}
 
 // Running is a sandbox as others need to know it.
 type Running struct {
@@ -477,10 +482,10 @@ func (s *Service) delete(ctx context.Context, req *api.Request) (any, error) {
 // drives before the sandbox's record names that instance, so the list has to include it in advance.
 func (s *Service) Running(ctx context.Context, workspace string) ([]Running, error) {
 	var list []Running
-	err := s.Resources.Each(ctx, workspace, func(r *resource) error {
+	found, err := s.Resources.Find(ctx, workspace, 0, runningTerm)
+	for _, r := range found {
 		list = append(list, mayRun(r)...)
-		return nil
-	})
+	}
 	return list, err
 }
 

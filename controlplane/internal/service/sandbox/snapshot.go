@@ -59,6 +59,7 @@ func NewSnapshots(s *Service, records kernel.Records, catalog *volumes.Catalog, 
 		Records:   kernel.NewCollection[snapshotSpec, struct{}](records, "sandbox-snapshot"),
 		sandboxes: s, store: statestore.Store{Catalog: catalog}, drives: drives, holds: map[string]int{},
 	}
+	s.snapshots.Records.IndexBy(snapshotKeys)
 	s.snapshots.agent, _ = s.Agent.(node.SavingAgent)
 	return s.snapshots
 }
@@ -206,12 +207,8 @@ func (s *Snapshots) Reconcile(ctx context.Context, snap *snapshot) (time.Time, e
 	if s.held(snap) { // first, because a holder stores its reference before it lets go
 		return now.Add(drainPoll), nil
 	}
-	needed := false
-	err := s.sandboxes.Resources.Each(ctx, snap.Workspace, func(r *resource) error {
-		needed = needed || awaitsRestore(r) && r.Spec.From.Record == snap.Name
-		return nil
-	})
-	if needed || err != nil {
+	restoring, err := s.sandboxes.Resources.Find(ctx, snap.Workspace, 1, restoreTerm(snap.Name))
+	if len(restoring) > 0 || err != nil {
 		age := now.Sub(*cmp.Or(snap.Deleted, &snap.Meta.UpdatedAt))
 		return now.Add(min(max(age, drainPoll), time.Hour)), err
 	}

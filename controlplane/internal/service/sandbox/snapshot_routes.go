@@ -9,6 +9,7 @@ import (
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/workload"
+	"agentdrive/controlplane/kernel"
 	"agentdrive/controlplane/object"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
@@ -139,20 +140,39 @@ func (s *Snapshots) visible(snap *snapshot) bool {
 	return !snap.Spec.Internal && snap.Deleted == nil && (snap.Spec.Ready || s.held(snap))
 }
 
-// all lists the snapshots of a sandbox, or with "" those of the workspace.
-func (s *Snapshots) all(ctx context.Context, workspace, sourceUID string) (list []*snapshot, err error) {
-	err = s.Records.Each(ctx, workspace, func(snap *snapshot) error {
-		if s.visible(snap) && (sourceUID == "" || sourceUID == snap.Spec.SourceUID) {
-			list = append(list, snap)
-		}
-		return nil
-	})
-	return list, err
+// Terms of the snapshots that may be visible. One that is not ready also has its record's name as a term.
+const (
+	readyTerm   = "/ready"
+	unreadyTerm = "/unready"
+)
+
+func sourceTerm(uid string) string   { return "/source " + uid }
+func keyTerm(idOrName string) string { return "/key " + idOrName }
+
+func snapshotKeys(snap *snapshot) kernel.Keys {
+	if snap.Spec.Internal || snap.Deleted != nil {
+		return kernel.Keys{}
+	}
+	terms := []string{sourceTerm(snap.Spec.SourceUID), keyTerm(snap.Spec.ID), keyTerm(snap.Meta.DisplayName)}
+	if snap.Spec.Ready {
+		return kernel.Keys{Terms: append(terms, readyTerm)}
+	}
+	return kernel.Keys{Terms: append(terms, unreadyTerm, snap.Name)}
 }
 
-// find takes an ID, or else a name.
+// all lists the visible snapshots that have a term.
+func (s *Snapshots) all(ctx context.Context, workspace, term string) ([]*snapshot, error) {
+	list, err := s.Records.Find(ctx, workspace, 0, term)
+	return slices.DeleteFunc(list, func(snap *snapshot) bool { return !s.visible(snap) }), err
+}
+
+// find takes an ID, or else a name. It looks among the snapshots of a sandbox, or with "" those of the workspace.
 func (s *Snapshots) find(ctx context.Context, workspace, sourceUID, key string) (*snapshot, error) {
-	list, err := s.all(ctx, workspace, sourceUID)
+	term := keyTerm(key)
+	if sourceUID != "" {
+		term = sourceTerm(sourceUID)
+	}
+	list, err := s.all(ctx, workspace, term)
 	if err != nil {
 		return nil, err
 	}
@@ -228,15 +248,28 @@ func (s *Snapshots) read(ctx context.Context, req *api.Request) (any, error) {
 }
 
 func (s *Snapshots) list(ctx context.Context, req *api.Request) (any, error) {
-	page, err := s.Records.List(ctx, req.Workspace, req.List, s.visible)
+	unready, err := s.all(ctx, req.Workspace, unreadyTerm)
 	if err != nil {
 		return nil, err
 	}
+	query := req.List
+	query.Among = []string{readyTerm}
+	for _, snap := range unready {
+		query.Among = append(query.Among, snap.Name)
+	}
+	page, err := s.Records.List(ctx, req.Workspace, query, nil)
+	if err != nil {
+		return nil, err
+	}
+	var terms []string
+	for _, snap := range page.Items {
+		terms = append(terms, aliveUIDTerm(snap.Spec.SourceUID))
+	}
+	sources, err := s.sandboxes.Resources.Find(ctx, req.Workspace, 1, terms...)
 	alive := map[string]bool{}
-	err = s.sandboxes.Resources.Each(ctx, req.Workspace, func(r *resource) error {
-		alive[r.UID] = r.Deleted == nil && r.Phase != Terminated
-		return nil
-	})
+	for _, r := range sources {
+		alive[r.UID] = true
+	}
 	return api.ListOf(page, func(snap *snapshot) SandboxSnapshot { return renderSnapshot(snap, !alive[snap.Spec.SourceUID]) }), err
 }
 
@@ -245,7 +278,7 @@ func (s *Snapshots) listOfSandbox(ctx context.Context, req *api.Request) (any, e
 	if err != nil {
 		return nil, err
 	}
-	list, err := s.all(ctx, req.Workspace, uid)
+	list, err := s.all(ctx, req.Workspace, sourceTerm(uid))
 	slices.SortFunc(list, func(a, b *snapshot) int { return a.Meta.CreatedAt.Compare(b.Meta.CreatedAt) })
 	out := make([]SandboxSnapshot, len(list))
 	for i, snap := range list {

@@ -35,13 +35,10 @@ func (s *Service) checkVolumes(ctx context.Context, r *resource) error {
 // VolumeUser returns the holder name of the sandbox that uses a volume, or "". A
 // sandbox keeps its volumes while it restarts or is archived, although they are detached then.
 func (s *Service) VolumeUser(ctx context.Context, workspace, volume string) (holder string, err error) {
-	matches := func(m node.VolumeMount) bool { return m.Name == volume && m.EphemeralMiB == 0 }
-	err = s.Resources.Each(ctx, workspace, func(r *resource) error {
-		if r.Status.Instance > 0 && (len(mayRun(r)) > 0 || r.Phase == Archived) && slices.ContainsFunc(r.Spec.Volumes, matches) {
-			holder = holderName(r)
-		}
-		return nil
-	})
+	users, err := s.Resources.Find(ctx, workspace, 1, volumeTerm(volume))
+	if len(users) > 0 {
+		holder = holderName(users[0])
+	}
 	return holder, err
 }
 

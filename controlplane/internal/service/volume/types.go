@@ -39,6 +39,7 @@ func (s *Service) Routes() []api.Route {
 	return append([]api.Route{
 		{Method: http.MethodGet, Path: "/volumes", ID: "ListVolumes", Doc: "List the volumes of the workspace.", Reply: Volume{}, Paged: api.Pages, Do: s.list,
 			Query: []api.Param{
+				api.LabelParam,
 				{Name: "externalId", Doc: "Only volumes with this external ID"},
 				{Name: "status", Doc: "Only volumes with one of these statuses"},
 			}},

@@ -32,13 +32,21 @@ func Flag(p *cli.Pairs, plural string) cli.Flag {
 }
 
 // ListAll reads all pages of a list of the API.
-func ListAll[T any](ctx context.Context, c *plane.Client, plural string) (all []T, _ error) {
+func ListAll[T any](ctx context.Context, c *plane.Client, plural string) ([]T, error) {
+	return listMatching[T](ctx, c, plural, nil)
+}
+
+func listMatching[T any](ctx context.Context, c *plane.Client, plural string, labels cli.Pairs) (all []T, _ error) {
+	path := "/" + plural + "?limit=200&sort=name:asc"
+	for _, label := range labels {
+		path += "&label=" + url.QueryEscape(label.Name+"="+label.Value)
+	}
 	for cursor := ""; ; {
 		var page struct {
 			Data []T
 			Meta struct{ NextCursor string }
 		}
-		if err := c.Call(ctx, http.MethodGet, "/"+plural+"?limit=200&sort=name:asc&cursor="+url.QueryEscape(cursor), nil, &page); err != nil {
+		if err := c.Call(ctx, http.MethodGet, path+"&cursor="+url.QueryEscape(cursor), nil, &page); err != nil {
 			return nil, err
 		}
 		all = append(all, page.Data...)
@@ -72,7 +80,11 @@ func Names(ctx context.Context, a *cli.App, in *cli.Input, plural string, labels
 		return nil, err
 	}
 	err = a.WithPlane(ctx, in, func(ctx context.Context, c *plane.Client) error {
-		all, err := ListAll[struct{ Metadata object.Metadata }](ctx, c, plural)
+		type labeled struct{ Metadata object.Metadata }
+		all, err := listMatching[labeled](ctx, c, plural, labels)
+		if err != nil && ctx.Err() == nil { // a control plane before release 0.7 refuses the parameter
+			all, err = ListAll[labeled](ctx, c, plural)
+		}
 		for _, r := range all {
 			if hasLabels(r.Metadata.Labels, labels) {
 				names = append(names, r.Metadata.Name)
