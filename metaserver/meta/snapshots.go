@@ -102,7 +102,7 @@ type SnapshotInfo struct {
 type HistoryCall struct {
 	Group uint32
 	Drive DriveID
-	// Usage asks for OwnBytes and the fields after it, which reads the extents of the drive's family.
+	// Usage asks for OwnBytes and the fields after it, which reads the extents of the drive's family, or in a large one of its descendants.
 	Usage bool `json:",omitempty"`
 }
 
