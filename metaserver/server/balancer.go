@@ -31,6 +31,7 @@ type balancer struct {
 
 	surveyed  atomic.Pointer[layout.Cluster] // nil unless this server leads group 0
 	downSince map[uint32]time.Time           // by server; owned by pass
+	drives    driveCounter
 }
 
 func (b *balancer) pass(ctx context.Context) error {
@@ -243,11 +244,11 @@ func (b *balancer) survey(ctx context.Context, view *meta.MapReply) layout.Clust
 // withDrives returns the groups of a survey with their drives added to the loads.
 func (b *balancer) withDrives(surveyed map[uint32]layout.Group) (map[uint32]layout.Group, error) {
 	groups := maps.Clone(surveyed)
-	drives, err := read(b.replicas.root.view, state.Drives)
-	for _, d := range drives {
-		if g, ok := groups[d.Group]; ok {
-			g.Load += layout.DriveBytes
-			groups[d.Group] = g
+	counts, err := b.drives.count(b.replicas.root)
+	for id, n := range counts {
+		if g, ok := groups[id]; ok {
+			g.Load += n * layout.DriveBytes
+			groups[id] = g
 		}
 	}
 	return groups, err

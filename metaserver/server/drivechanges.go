@@ -3,6 +3,8 @@ package server
 import (
 	"context"
 	"crypto/rand"
+	"maps"
+	"sync"
 
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
@@ -17,10 +19,11 @@ var processID = rand.Text()
 // A name without a drive gets a record that is Deleting. If the changes are not known, it returns only that position.
 func changedDrives(root *host, after meta.DrivesPosition) (drives []state.Drive, now meta.DrivesPosition, known bool, err error) {
 	now.Process = processID
-	now.Term, _ = root.group.IsLeading()
+	term, leads := root.group.IsLeading()
+	now.Term = term
 	err = root.viewAt(func(v kv.View, applied uint64) error {
 		var names []string
-		if now.Index = applied; after.Process == now.Process && after.Term == now.Term {
+		if now.Index = applied; leads && after.Process == now.Process && after.Term == now.Term {
 			names, known = root.machine.ChangedNames(after.Index)
 		}
 		if known {
@@ -60,4 +63,37 @@ func (s *driveService) changes(ctx context.Context, after *meta.DrivesPosition) 
 		}
 	}
 	return r, err
+}
+
+// driveCounter counts the drives of each group, from the changes of their names. The zero value is ready.
+type driveCounter struct {
+	mu      sync.Mutex // guards the rest; held while group 0 is read
+	seen    meta.DrivesPosition
+	groupOf map[string]uint32
+	counts  map[uint32]uint64
+}
+
+func (c *driveCounter) count(root *host) (map[uint32]uint64, error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	drives, now, known, err := changedDrives(root, c.seen)
+	if err == nil && !known {
+		c.seen, c.groupOf, c.counts = meta.DrivesPosition{}, map[string]uint32{}, map[uint32]uint64{}
+		drives, err = read(root.view, state.Drives)
+	}
+	if err != nil {
+		return nil, err
+	}
+	for _, d := range drives {
+		if group, counted := c.groupOf[d.Name]; counted {
+			c.counts[group]--
+			delete(c.groupOf, d.Name)
+		}
+		if d.ID != 0 {
+			c.counts[d.Group]++
+			c.groupOf[d.Name] = d.Group
+		}
+	}
+	c.seen = now
+	return maps.Clone(c.counts), nil
 }

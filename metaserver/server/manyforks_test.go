@@ -138,11 +138,16 @@ func TestSpaceOfAForkInALargeFamily(t *testing.T) {
 func TestDriveChanges(t *testing.T) {
 	w, _ := newFamilyWorld(t)
 	var r meta.DriveChangesReply
+	var counter driveCounter
 	ask := func(known bool, names, deleted []string) {
 		t.Helper()
 		after := r.Position
 		r = meta.DriveChangesReply{}
 		w.call(0, meta.CallDriveChanges, &after, &r)
+		counts, err := counter.count(w.srv.replicas.root)
+		if all := must(read(w.srv.replicas.root.view, state.Drives)); err != nil || counts[1] != uint64(len(all)) {
+			t.Errorf("counted %v of %d drives: %v", counts, len(all), err)
+		}
 		hasName := func(d meta.DriveInfo, name string) bool { return d.Name == name }
 		if r.Known != known || !slices.EqualFunc(r.Drives, names, hasName) || !slices.Equal(r.Deleted, deleted) {
 			t.Errorf("got %+v, want %v, %v and %v", r, known, names, deleted)

@@ -12,7 +12,7 @@ import (
 
 func testCoreReader(t *testing.T, w *world) {
 	d, h := w.drive("read"), w.srv.replicas.get(1)
-	se, r := w.open(d), &coreReader{replica: h.replica, guard: h.guard}
+	se, r := w.open(d), &coreReader{replica: h.replica, guard: h.guard, orphans: orphanFinder{machine: h.machine}}
 	file := se.file("f")
 	dir := se.do(&meta.Make{Parent: meta.RootIno, Name: "d", Mode: meta.ModeDir | 0o755}).(*meta.EntryResult).Attr.Ino
 	execute := func(subtree meta.Ino, op meta.Op) (meta.Result, error) {

@@ -72,6 +72,7 @@ type Compactor struct {
 	drives   map[meta.DriveID]*drive
 	confined bool // subtree mounts read only their own ranges of a block
 
+	loaded     uint64 // index of the state that drives is of
 	counted    uint64 // index of a state without uncounted quotas
 	nextCount  int64  // monotonic time
 	surveyed   uint64 // index of the state at the last survey
@@ -146,7 +147,11 @@ func (c *Compactor) round(ctx context.Context) error {
 }
 
 func (c *Compactor) loadDrives(rescan map[meta.DriveID]bool, createdIn map[meta.DriveID]uint64) error {
-	return c.cfg.Group.View(func(v kv.View, _ uint64) error {
+	return c.cfg.Group.View(func(v kv.View, index uint64) error {
+		if c.drives != nil && index == c.loaded && len(rescan) == 0 {
+			return nil
+		}
+		c.loaded = index // after a failure, Run begins like a new leader
 		list, err := state.GroupDrives(v)
 		packAges, agesErr := state.PackAges(v)
 		confined, confinedErr := state.BlocksConfined(v)
