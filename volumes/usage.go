@@ -72,7 +72,12 @@ func (c *Catalog) allReports(ctx context.Context) (Reports, error) {
 	if err != nil {
 		return nil, err
 	}
-	return c.reportsIn(ctx, meta.GroupCall{Hidden: true}, m.DriveGroups()...)
+	var hidden meta.HiddenDrivesReply
+	err = c.meta.Leader(ctx, 0, meta.CallHiddenDrives, &meta.Empty{}, &hidden)
+	if err != nil && !errs.Is(err, errs.Unsupported) { // servers before release 0.7 report on all drives
+		return nil, err
+	}
+	return c.reportsIn(ctx, meta.GroupCall{Brief: err == nil, Only: hidden.IDs}, m.DriveGroups()...)
 }
 
 func (c *Catalog) reportsIn(ctx context.Context, call meta.GroupCall, ids ...uint32) (Reports, error) {

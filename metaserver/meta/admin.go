@@ -170,10 +170,9 @@ type GroupCall struct {
 	// Drive asks only for that drive's entry in GroupReply.Drives. An older server answers in full.
 	Drive DriveID `json:",omitempty"`
 	// Brief leaves out what needs all drives: GroupReply.Operations, UnlistedDrives, and the Drives other than
-	// those in Only. Hidden lists only the drives of volumes. A server before release 0.7 ignores all three.
-	Brief  bool      `json:",omitempty"`
-	Only   []DriveID `json:",omitempty"`
-	Hidden bool      `json:",omitempty"`
+	// those in Only. A server before release 0.7 ignores both.
+	Brief bool      `json:",omitempty"`
+	Only  []DriveID `json:",omitempty"`
 	// Audit asks for GroupReply.Audit, and starts a pending audit at once.
 	Audit bool `json:",omitempty"`
 	// AwaitCopies waits up to CopyPatience for the missing copies of new blocks. If all

@@ -55,6 +55,9 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 	r := &meta.GroupReply{Group: q.Group, Drives: []meta.DriveUse{}, Sessions: []meta.SessionInfo{}}
 	if q.Drive != 0 {
 		return r, s.replicas.leading(ctx, q.Group, func(h *host, v kv.View) error {
+			if _, err := state.LoadDrive(v, q.Drive); err != nil && !errs.Is(err, errs.NotExist) { // the caller follows a move
+				return err
+			}
 			if err := fillDrives(r, v, &meta.GroupCall{Brief: true, Only: []meta.DriveID{q.Drive}}); err != nil {
 				return err
 			}
@@ -323,7 +326,7 @@ func (s *statusService) activity(ctx context.Context, q *meta.ActivityCall) (*me
 func selectDrives(v kv.View, q *meta.GroupCall) (drives []state.DriveState, more bool, _ error) {
 	if !q.Brief {
 		err := state.EachGroupDrive(v, q.AfterDrive, func(d *state.DriveState) bool {
-			if more = q.Paged && len(drives) == pageDrives; !more && (!q.Hidden || meta.IsHiddenDrive(d.Name)) {
+			if more = q.Paged && len(drives) == pageDrives; !more {
 				drives = append(drives, *d)
 			}
 			return !more
@@ -331,9 +334,13 @@ func selectDrives(v kv.View, q *meta.GroupCall) (drives []state.DriveState, more
 		return drives, more, err
 	}
 	for _, id := range slices.Compact(slices.Sorted(slices.Values(q.Only))) {
-		if d, err := state.LoadDrive(v, id); err == nil && id > q.AfterDrive {
-			drives = append(drives, d)
-		} else if err != nil && !errs.Is(err, errs.NotExist) {
+		err := state.EachGroupDrive(v, id-1, func(d *state.DriveState) bool { // LoadDrive fails for one that has moved away
+			if d.ID == id && id > q.AfterDrive {
+				drives = append(drives, *d)
+			}
+			return false
+		})
+		if err != nil {
 			return nil, false, err
 		}
 	}
