@@ -45,7 +45,7 @@ func TestUntrustedSessions(t *testing.T) {
 // An older leader does not compare copies.
 func TestContentIDsBeforeVersion4(t *testing.T) {
 	w := newWorld(t)
-	old := &memGroup{t: t, clock: w.clock, store: kv.NewMem()}
+	old := &memGroup{t: t, clock: w.clock, store: kv.NewMem(), machine: state.NewMachine(1)}
 	old.commit(&state.RaiseVersion{Version: meta.ClusterV3})
 	g, salt := chunk.Grant{Owner: chunk.Owner{Drive: 1, Session: 1}, Rights: chunk.RightWrite | chunk.ContentIDsOnly}, [16]byte{1}
 	old.guard().sign(&g, w.clock.Now().UnixNano(), false)
