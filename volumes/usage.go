@@ -62,7 +62,7 @@ func (c *Catalog) Reports(ctx context.Context, volumes ...*Volume) (Reports, err
 		} else if err != nil {
 			return nil, err
 		}
-		return c.reportsIn(ctx, meta.GroupCall{Brief: true, Only: []meta.DriveID{drive.ID}}, drive.Group)
+		return c.reportsIn(ctx, meta.GroupCall{Brief: true, Only: &[]meta.DriveID{drive.ID}}, drive.Group)
 	}
 	return c.allReports(ctx)
 }
@@ -77,7 +77,7 @@ func (c *Catalog) allReports(ctx context.Context) (Reports, error) {
 	if err != nil && !errs.Is(err, errs.Unsupported) { // servers before release 0.7 report on all drives
 		return nil, err
 	}
-	return c.reportsIn(ctx, meta.GroupCall{Brief: err == nil, Only: hidden.IDs}, m.DriveGroups()...)
+	return c.reportsIn(ctx, meta.GroupCall{Brief: err == nil, Only: &hidden.IDs}, m.DriveGroups()...)
 }
 
 func (c *Catalog) reportsIn(ctx context.Context, call meta.GroupCall, ids ...uint32) (Reports, error) {

@@ -17,7 +17,7 @@ import (
 type Collection[S, T any] struct {
 	records Records
 	kind    string
-	keys    func(*Resource[S, T]) Keys // or nil
+	keys    *func(*Resource[S, T]) Keys // or nil; a pointer keeps the type comparable
 	indexes *indexes
 }
 

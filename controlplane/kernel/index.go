@@ -168,7 +168,7 @@ func (all *indexes) keep(workspace string, x *index) {
 }
 
 // IndexBy sets the keys of the resources. Call it before the first List or Find.
-func (c *Collection[S, T]) IndexBy(keys func(*Resource[S, T]) Keys) { c.keys = keys }
+func (c *Collection[S, T]) IndexBy(keys func(*Resource[S, T]) Keys) { c.keys = &keys }
 
 // withIndex calls use with an index that has all changes made before the call.
 func (c *Collection[S, T]) withIndex(ctx context.Context, workspace string, use func(*index) error) error {
@@ -232,7 +232,7 @@ func (c *Collection[S, T]) catchUp(ctx context.Context, x *index, workspace stri
 func (c *Collection[S, T]) enter(x *index, r *Resource[S, T]) {
 	var keys Keys
 	if c.keys != nil {
-		keys = c.keys(r)
+		keys = (*c.keys)(r)
 	}
 	x.set(r.record.Key, newEntry(r.record, r.position(), r.Phase, &r.Meta, keys))
 }

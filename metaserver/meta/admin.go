@@ -171,8 +171,8 @@ type GroupCall struct {
 	Drive DriveID `json:",omitempty"`
 	// Brief leaves out what needs all drives: GroupReply.Operations, UnlistedDrives, and the Drives other than
 	// those in Only. A server before release 0.7 ignores both.
-	Brief bool      `json:",omitempty"`
-	Only  []DriveID `json:",omitempty"`
+	Brief bool       `json:",omitempty"`
+	Only  *[]DriveID `json:",omitempty"` // a pointer keeps the type comparable
 	// Audit asks for GroupReply.Audit, and starts a pending audit at once.
 	Audit bool `json:",omitempty"`
 	// AwaitCopies waits up to CopyPatience for the missing copies of new blocks. If all

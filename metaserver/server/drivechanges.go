@@ -23,7 +23,8 @@ func changedDrives(root *host, after meta.DrivesPosition) (drives []state.Drive,
 	now.Term = term
 	err = root.viewAt(func(v kv.View, applied uint64) error {
 		var names []string
-		if now.Index = applied; leads && after.Process == now.Process && after.Term == now.Term {
+		now.Index = applied
+		if leads && after.Process == now.Process && after.Term == now.Term {
 			names, known = root.machine.ChangedNames(after.Index)
 		}
 		if known {

@@ -57,7 +57,8 @@ func (f *flattener) pass() error {
 			return err
 		}
 		deep, err := f.hasDeepLayer(v)
-		if index = applied; deep && err == nil {
+		index = applied
+		if deep && err == nil {
 			candidates, unused, err = layers.SurveyShortcuts(v)
 		}
 		return err

@@ -76,7 +76,7 @@ func readsBesideForks(t *testing.T, forks meta.DriveID) map[string]int {
 		count("flatten", flattener.pass)
 		count("usage", view(func(v kv.View) error { _, err := usage.Of(v, must(state.LoadDrive(v, id)).Layer); return err }))
 		count("report", view(func(v kv.View) error {
-			return fillGroup(new(meta.GroupReply), v, &meta.GroupCall{Brief: true, Only: []meta.DriveID{id}})
+			return fillGroup(new(meta.GroupReply), v, &meta.GroupCall{Brief: true, Only: &[]meta.DriveID{id}})
 		}))
 		g.file("gone")
 		g.do(&meta.Unlink{Parent: meta.RootIno, Name: "gone"})

@@ -39,7 +39,7 @@ func (f *orphanFinder) unresolved() (list []core.Orphan, err error) {
 			})
 		}
 		if err != nil {
-			notes.Note(tree.AnyLayer, 0)
+			notes.Note(state.AnyLayer, 0)
 		}
 		return err
 	})

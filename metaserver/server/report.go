@@ -58,7 +58,7 @@ func (s *statusService) groupState(ctx context.Context, q *meta.GroupCall) (*met
 			if _, err := state.LoadDrive(v, q.Drive); err != nil && !errs.Is(err, errs.NotExist) { // the caller follows a move
 				return err
 			}
-			if err := fillDrives(r, v, &meta.GroupCall{Brief: true, Only: []meta.DriveID{q.Drive}}); err != nil {
+			if err := fillDrives(r, v, &meta.GroupCall{Brief: true, Only: &[]meta.DriveID{q.Drive}}); err != nil {
 				return err
 			}
 			return h.addMeasurements(v, r.Drives)
@@ -333,7 +333,10 @@ func selectDrives(v kv.View, q *meta.GroupCall) (drives []state.DriveState, more
 		})
 		return drives, more, err
 	}
-	for _, id := range slices.Compact(slices.Sorted(slices.Values(q.Only))) {
+	if q.Only == nil {
+		return nil, false, nil
+	}
+	for _, id := range slices.Compact(slices.Sorted(slices.Values(*q.Only))) {
 		err := state.EachGroupDrive(v, id-1, func(d *state.DriveState) bool { // LoadDrive fails for one that has moved away
 			if d.ID == id && id > q.AfterDrive {
 				drives = append(drives, *d)

@@ -8,7 +8,6 @@ import (
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/meta"
-	"agentdrive/metaserver/tree"
 )
 
 // rememberedNames is at least how many changes of drive names a replica remembers.
@@ -16,7 +15,7 @@ const rememberedNames = 10_000
 
 // driveCache saves a replica from reading all drives. It is only in memory, and no result of an entry depends on it.
 type driveCache struct {
-	orphans tree.OrphanNotes
+	orphans OrphanNotes
 
 	mu      sync.Mutex                    // guards the rest; leaf
 	byLayer map[meta.LayerID]meta.DriveID // hints, which are checked against the state
@@ -49,9 +48,9 @@ func (c *driveCache) noteCommand(index uint64, op Internal) {
 		c.names, c.forgot = nil, max(c.forgot, index)
 	case *Import:
 		c.names, c.forgot = nil, max(c.forgot, index)
-		c.orphans.Note(tree.AnyLayer, index)
+		c.orphans.Note(AnyLayer, index)
 	case *ReceiveMove, *AdvanceMove:
-		c.orphans.Note(tree.AnyLayer, index)
+		c.orphans.Note(AnyLayer, index)
 	}
 	if len(c.names) > 2*rememberedNames {
 		for _, old := range c.names[:rememberedNames] {
@@ -77,16 +76,16 @@ func (m *Machine) ChangedNames(since uint64) (names []string, known bool) {
 }
 
 // OrphanNotes has the layers in which this replica has made orphans.
-func (m *Machine) OrphanNotes() *tree.OrphanNotes {
+func (m *Machine) OrphanNotes() *OrphanNotes {
 	if m.drives == nil {
 		return nil
 	}
 	return &m.drives.orphans
 }
 
-// DrivesOf returns the drives that have these layers, by id; with tree.AnyLayer, all.
+// DrivesOf returns the drives that have these layers, by id; with AnyLayer, all.
 func (m *Machine) DrivesOf(v kv.View, layers map[meta.LayerID]bool) ([]DriveState, error) {
-	if layers[tree.AnyLayer] {
+	if layers[AnyLayer] {
 		return GroupDrives(v)
 	}
 	return m.drives.drivesOf(v, layers)

@@ -316,3 +316,16 @@ func (s Space) unpin(tx kv.Tx, st Stamp, session meta.SessionID, ino meta.Ino) e
 	}
 	return u.commit()
 }
+
+// OrphanNoter learns in which layers the entry at a Raft index has made unresolved orphans.
+type OrphanNoter interface {
+	Note(layer meta.LayerID, index uint64)
+}
+
+// markUnresolved lists an orphan whose pins are not known.
+func (u *unit) markUnresolved(since uint64, ino meta.Ino) {
+	u.set(u.unresolvedKey(since, ino), []byte{recordVersion})
+	if u.st.Orphans != nil {
+		u.st.Orphans.Note(u.Layer, u.st.Index)
+	}
+}

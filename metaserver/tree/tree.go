@@ -62,7 +62,7 @@ type Stamp struct {
 	Now   int64  // nanoseconds since the Unix epoch
 
 	Version meta.ClusterVersion // under whose rules the entry is applied
-	Orphans *OrphanNotes        // or nil
+	Orphans OrphanNoter         // or nil
 }
 
 // maxCut bounds the extents that one operation removes or cuts itself; more

@@ -59,7 +59,7 @@ type groupUsage struct {
 }
 
 func (s *Service) groupUsage(ctx context.Context, group uint32, only ...meta.DriveID) (*groupUsage, error) {
-	reply, err := s.Storage.Meta.Group(ctx, meta.GroupCall{Group: group, Brief: true, Only: only})
+	reply, err := s.Storage.Meta.Group(ctx, meta.GroupCall{Group: group, Brief: true, Only: &only})
 	if err != nil {
 		return nil, err
 	}

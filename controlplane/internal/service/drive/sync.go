@@ -111,7 +111,8 @@ func (s *Service) refresh(ctx context.Context, workspace string, c *clusterDrive
 		return ours || shortenedForm.MatchString(name)
 	}
 	for _, name := range changes.Deleted {
-		if delete(c.byName, name); mayBeOurs(name) {
+		delete(c.byName, name)
+		if mayBeOurs(name) {
 			c.unchecked[name] = c.refreshes
 		}
 	}
@@ -140,7 +141,8 @@ func (s *Service) misfits(ctx context.Context, workspace string, c *clusterDrive
 	recorded := map[string]bool{}
 	for _, r := range records {
 		full := s.ClusterName(workspace, r.Name)
-		if recorded[full] = true; r.Status.Drive == 0 || c.find(full).ID != r.Status.Drive {
+		recorded[full] = true
+		if r.Status.Drive == 0 || c.find(full).ID != r.Status.Drive {
 			odd = append(odd, r.Name)
 		} else {
 			c.checked(full, unchecked[full])

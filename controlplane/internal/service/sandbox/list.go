@@ -48,7 +48,8 @@ func (s *Service) list(ctx context.Context, req *api.Request) (any, error) {
 	for _, status := range query.Phases {
 		query.Among = append(query.Among, statusTerm(status))
 	}
-	if query.Phases = nil; query.Among == nil && req.Query.Get("showTerminated") != "true" {
+	query.Phases = nil
+	if query.Among == nil && req.Query.Get("showTerminated") != "true" {
 		query.Among = []string{listedTerm}
 	}
 	page, err := s.Resources.List(ctx, req.Workspace, query, nil)

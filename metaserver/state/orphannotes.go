@@ -1,4 +1,4 @@
-package tree
+package state
 
 import (
 	"maps"
@@ -40,10 +40,4 @@ func (n *OrphanNotes) Take(applied uint64) map[meta.LayerID]bool {
 	}
 	maps.DeleteFunc(n.noted, func(_ meta.LayerID, index uint64) bool { return index <= applied })
 	return layers
-}
-
-// markUnresolved lists an orphan whose pins are not known.
-func (u *unit) markUnresolved(since uint64, ino meta.Ino) {
-	u.set(u.unresolvedKey(since, ino), []byte{recordVersion})
-	u.st.Orphans.Note(u.Layer, u.st.Index)
 }
