@@ -5,12 +5,15 @@ import (
 	"encoding/json"
 	"flag"
 	"fmt"
+	"io"
 	"log/slog"
 	"math/rand/v2"
 	"net"
+	"net/http"
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"testing"
 	"time"
@@ -41,11 +44,10 @@ type capacityBench struct {
 	mounted []string
 }
 
-// BenchmarkCapacity grows a cluster of three nodes to a tenth of the full size and then to
-// all of it, and finally adds three metadata servers.
-func BenchmarkCapacity(b *testing.B) {
+// newCapacityBench starts a cluster of three nodes.
+func newCapacityBench(b *testing.B, title string, columns ...string) *capacityBench {
 	ctx, stop := signal.NotifyContext(b.Context(), os.Interrupt)
-	defer stop()
+	b.Cleanup(stop)
 	cfg := &Config{Runs: 1, Duration: 10 * time.Second}
 	env := newBenchEnvironment(b, cfg)
 	servers, err := env.startSeparate("cluster", 3, freeAddresses(b, 9), nil, nil)
@@ -55,7 +57,14 @@ func BenchmarkCapacity(b *testing.B) {
 	must(b, err)
 	r := &runner{cfg: cfg, report: newReport(cfg)}
 	c := &capacityBench{trial: &trial{runner: r, ctx: ctx, target: &target{}, dir: filepath.Join(env.dir, "mounts")}, servers: servers, key: key}
-	c.table = r.report.addTable("Capacity", []string{"a tenth", "full"})
+	c.table, c.column = r.report.addTable(title, columns), columns[0]
+	return c
+}
+
+// BenchmarkCapacity grows a cluster to a tenth of the full size and then to all of it, and
+// finally adds three metadata servers.
+func BenchmarkCapacity(b *testing.B) {
+	c := newCapacityBench(b, "Capacity", "a tenth", "full")
 	for _, size := range []struct {
 		column  string
 		divisor int
@@ -67,7 +76,7 @@ func BenchmarkCapacity(b *testing.B) {
 		c.operate()
 	}
 	c.addServers()
-	fmt.Print(r.report.Markdown())
+	fmt.Print(c.report.Markdown())
 	must(b, c.err)
 }
 
@@ -186,8 +195,10 @@ func (c *capacityBench) useMounts(n int) {
 	c.value("idle servers and mounts", "CPUs", idle.CPU/idle.Value)
 	_, s := c.concurrently(c.writers(1)...)
 	c.value("create + write 4 KiB + fsync, one mount", "ops/s", s.Value)
+	terms := c.metricSum("agentdrive_raft_term")
 	_, s = c.concurrently(c.writers(n)...)
 	c.value("create + write 4 KiB + fsync, all mounts", "ops/s", s.Value)
+	c.value("elections meanwhile", "count", (c.metricSum("agentdrive_raft_term")-terms)/3)
 	c.value("memory of a mount", "MiB", residentMiB(c.dir)/float64(n))
 	c.serverMemory(testcluster.Meta, "")
 	c.serverMemory(testcluster.Chunk, "")
@@ -207,6 +218,27 @@ func (c *capacityBench) useMounts(n int) {
 		return c.repeat(n, func(i int) error { return writeSynced(filepath.Join(c.mounted[i], c.column)) })()
 	}).Value)
 	c.serverMemory(testcluster.Meta, " after that")
+}
+
+// metricSum adds up a metric over all groups of the first three metadata servers.
+func (c *capacityBench) metricSum(name string) (sum float64) {
+	addresses := strings.Split(c.servers.peers(), ",")
+	c.do(c.repeat(len(addresses), func(i int) error {
+		reply, err := http.Get("http://" + addresses[i] + "/metrics")
+		if err != nil {
+			return err
+		}
+		defer reply.Body.Close()
+		text, err := io.ReadAll(reply.Body)
+		for line := range strings.Lines(string(text)) {
+			if fields := strings.Fields(line); strings.HasPrefix(line, name+"{") {
+				value, parseErr := strconv.ParseFloat(fields[len(fields)-1], 64)
+				sum, err = sum+value, cmp.Or(err, parseErr)
+			}
+		}
+		return err
+	}))
+	return sum
 }
 
 func (c *capacityBench) serverMemory(role, when string) {
