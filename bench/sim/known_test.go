@@ -49,8 +49,8 @@ var likelyPlans = map[string]string{
 // table_test.go). They move with the cores and the generator: a rule whose seed
 // has moved away is looked for in others.
 var knownSeeds = map[string]uint64{
-	"S15-no-recall": 2000000000001,
-	"S15-no-pin": 2000000000001,
+	"S15-no-recall":           2000000000001,
+	"S15-no-pin":              2000000000001,
 	"read-unconfirmed":        540,
 	"lead-before-barrier":     800,
 	"lose-committed":          1,
