@@ -5,6 +5,7 @@ import (
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/internal/drivehints"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -39,7 +40,7 @@ func (f *orphanFinder) unresolved() (list []core.Orphan, err error) {
 			})
 		}
 		if err != nil {
-			notes.Note(state.AnyLayer, 0)
+			notes.Note(drivehints.AnyLayer, 0)
 		}
 		return err
 	})

@@ -8,6 +8,7 @@ import (
 
 	"agentdrive/internal/kv"
 	"agentdrive/metaserver/core"
+	"agentdrive/metaserver/internal/drivehints"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/state"
 	"agentdrive/metaserver/tree"
@@ -121,7 +122,7 @@ func (r *coreReader) findOrphans() core.Event {
 
 // becameLeader reads the state that a new leader's core starts from.
 func (r *coreReader) becameLeader(term uint64) (core.BecameLeader, error) {
-	r.orphans.machine.OrphanNotes().Note(state.AnyLayer, 0) // it has not applied what came in a snapshot, or before a restart
+	r.orphans.machine.OrphanNotes().Note(drivehints.AnyLayer, 0) // it has not applied what came in a snapshot, or before a restart
 	ev := core.BecameLeader{Term: term}
 	copy(ev.ProofKey[:], r.guard.key.LastingCode("lease proofs", fmt.Append(nil, r.guard.id)))
 	err := r.view(func(v kv.View) (err error) {

@@ -213,7 +213,7 @@ func (m *Machine) applyInternal(tx kv.Tx, st tree.Stamp, op Internal) (meta.Resu
 			return nil, err
 		}
 	}
-	m.drives.noteCommand(st.Index, op)
+	m.noteCommand(st.Index, op)
 	res, err := op.apply(m, tx, st)
 	if res == nil {
 		res = &meta.EmptyResult{}

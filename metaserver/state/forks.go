@@ -101,7 +101,7 @@ func (x *InitFork) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, erro
 	}
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)
-	m.drives.noteDrive(&d)
+	m.drives.NoteDrive(d.Layer, d.ID)
 	origin := layers.Origin{Drive: d.ID, Name: d.Name, Snapshot: x.From.Snapshot, Forked: st.Now}
 	return nil, cmp.Or(inheritRecords(tx, parent.ID, d.ID), layers.Fork(tx, base, d.Layer, origin), d.Space().InitFork(tx, st))
 }

@@ -17,6 +17,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/kv"
 	"agentdrive/internal/wire"
+	"agentdrive/metaserver/internal/drivehints"
 	"agentdrive/metaserver/internal/history"
 	"agentdrive/metaserver/internal/layers"
 	"agentdrive/metaserver/internal/recent"
@@ -28,8 +29,8 @@ import (
 type Machine struct {
 	Group  uint32
 	cache  *history.Cache
-	drives *driveCache // or nil
-	recent *recent.Log // or nil
+	drives *drivehints.Hints // or nil
+	recent *recent.Log       // or nil
 
 	// These are set in the copy that applies one entry.
 	version   meta.ClusterVersion
@@ -39,7 +40,7 @@ type Machine struct {
 
 // NewMachine returns a Machine for one replica. It has caches, on which no result depends.
 func NewMachine(group uint32) *Machine {
-	return &Machine{Group: group, cache: new(history.Cache), drives: &driveCache{byLayer: map[meta.LayerID]meta.DriveID{}}}
+	return &Machine{Group: group, cache: new(history.Cache), drives: new(drivehints.Hints)}
 }
 
 // NewReplicaMachine is NewMachine for a replica that records its changes, for ReadEvents.
@@ -215,7 +216,7 @@ func (x *InitDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 	}
 	storeCounter(tx, keyLastLayer(), last+1)
 	store(tx, keyDrive(d.ID), &d)
-	m.drives.noteDrive(&d)
+	m.drives.NoteDrive(d.Layer, d.ID)
 	return nil, nil
 }
 
@@ -283,7 +284,7 @@ func (x *DropDrive) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, err
 		return nil, err
 	}
 	d.Dropped, d.Feed = true, false
-	m.drives.noteDrive(&d)
+	m.drives.NoteDrive(d.Layer, d.ID)
 	store(tx, keyDrive(d.ID), &d)
 	return nil, nil
 }

@@ -71,7 +71,7 @@ func (m *Machine) reclaimDrives(tx kv.Tx, st tree.Stamp, budget int) (done bool,
 		}
 		if d.Dropped {
 			tx.Delete(keyDrive(d.ID))
-			m.drives.forgetDrive(&d)
+			m.drives.ForgetDrive(d.Layer)
 			if m.version < meta.GateBatchedDrops {
 				return false, nil
 			}
