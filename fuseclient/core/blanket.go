@@ -15,15 +15,13 @@ type blanketLease struct {
 	held      bool
 	confirmed bool             // on the current stream, whose replies therefore add no pins
 	proof     *meta.LeaseProof // outlives the lease, like the read leases that it proves
+
+	leftRecords bool // the leader has granted the lease on this stream, and still records the earlier leases and pins
 }
 
 // onBlanket takes the lease, and the pins that the leader has counted on orphans.
 func (b *blanketLease) onBlanket(f *meta.Blanket) {
-	if !b.held && b.c.pins.table.Len() > pinsPerReclaim {
-		b.held = true
-		b.reconnect() // the Reclaim frees the leader's records of what the mount has read so far
-		return
-	}
+	b.leftRecords = b.leftRecords || !b.held
 	b.held, b.confirmed = true, true
 	for _, ino := range f.Orphans {
 		p, _ := b.c.pins.table.Get(ino)
@@ -32,6 +30,15 @@ func (b *blanketLease) onBlanket(f *meta.Blanket) {
 		b.c.pins.unpinIfUnused(ino)
 	}
 }
+
+// onRenewed frees the leader's records from before the lease with a Reclaim, at a moment when nothing waits for the stream.
+func (b *blanketLease) onRenewed() {
+	if c := b.c; b.leftRecords && c.reqs.Len() == 0 && c.ops.inFlight.Len() == 0 && c.log.acked == c.log.last && !c.ses.closeSent {
+		b.reconnect()
+	}
+}
+
+func (b *blanketLease) streamDown() { b.confirmed, b.leftRecords = false, false }
 
 // onRecall reports whether the recall asks for the blanket lease. If so, the client reconnects at once, and
 // its Reclaim lists all leases and pins. The leader then repeats the recalls that it still needs.

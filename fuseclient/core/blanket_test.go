@@ -26,6 +26,25 @@ func TestBlanketLeaseKeepsAnIdleCacheWithoutClaims(t *testing.T) {
 	h.wantResult(h.request(&meta.Lookup{Parent: 1, Name: "f"}))
 }
 
+func TestNewBlanketLeaseReconnectsOnceWhenIdle(t *testing.T) {
+	h := underBlanket(t)
+	h.request(&meta.GetAttr{Ino: 11})
+	h.frame(&meta.Renewed{})
+	if len(take[Disconnect](h)) > 0 {
+		t.Fatal("the client interrupted a request")
+	}
+	h.reply(h.op().ID, attrOf(11, 0, 1))
+	h.frame(&meta.Renewed{})
+	one(h, take[Disconnect](h), "disconnects")
+	h.streamUp()
+	h.welcome(77)
+	h.frame(&meta.Blanket{})
+	h.frame(&meta.Renewed{})
+	if len(take[Disconnect](h)) > 0 {
+		t.Error("the client reconnected again")
+	}
+}
+
 func TestRecallOfTheBlanketLeaseListsEverything(t *testing.T) {
 	h := underBlanket(t)
 	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: meta.EveryInode, Mode: meta.RecallRelease}}})

@@ -114,7 +114,8 @@ func (ses *session) resetBackoff() {
 
 // leaveStream ends the use of the current stream.
 func (ses *session) leaveStream() {
-	ses.renewals, ses.c.blanket.confirmed = nil, false
+	ses.renewals = nil
+	ses.c.blanket.streamDown()
 	ses.c.abandonRecalls()
 	ses.c.ops.streamDown()
 	ses.c.pins.streamDown()
@@ -168,6 +169,7 @@ func (c *Client) handleFrame(ev FrameIn) {
 		c.ops.onReply(f)
 	case *meta.Renewed:
 		c.ses.onRenewed(f)
+		c.blanket.onRenewed()
 	case *meta.LogAck:
 		c.log.onAck(f)
 	case *meta.Recall:
