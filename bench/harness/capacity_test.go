@@ -231,7 +231,8 @@ func (c *capacityBench) metricSum(name string) (sum float64) {
 		defer reply.Body.Close()
 		text, err := io.ReadAll(reply.Body)
 		for line := range strings.Lines(string(text)) {
-			if fields := strings.Fields(line); strings.HasPrefix(line, name+"{") {
+			if strings.HasPrefix(line, name+"{") {
+				fields := strings.Fields(line)
 				value, parseErr := strconv.ParseFloat(fields[len(fields)-1], 64)
 				sum, err = sum+value, cmp.Or(err, parseErr)
 			}

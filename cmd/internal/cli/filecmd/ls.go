@@ -4,10 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/url"
 	"path"
 	"strings"
 	"text/tabwriter"
 	"time"
+	"unicode/utf8"
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cli/internal/display"
@@ -25,7 +27,8 @@ func lsCommand(in *cli.Input) *cli.Command {
 	return &cli.Command{
 		Name: "ls", Run: o.run, Summary: "list a directory of a drive, without a mount",
 		Help: `Prints all names in order, with a slash after directories. Names with control characters are quoted.
-The size of a directory is its number of entries. Symbolic links are not followed.`,
+The size of a directory is its number of entries. Symbolic links are not followed.
+In JSON, a name that is not UTF-8 also has the percent-encoded escaped_name.`,
 		Args: []cli.Arg{{Name: "DRIVE:/PATH", Help: "directory or file; DRIVE may be DRIVE@SNAPSHOT"}},
 		Flags: append(drivepath.Flags(in),
 			cli.Flag{Name: "long", Short: "l", To: cli.BoolVar(&o.long), NoEnv: true, Help: "also print mode, owner, size, time and link target"}),
@@ -43,6 +46,8 @@ type listedFile struct {
 	GID      uint32    `json:"gid"`
 	Modified time.Time `json:"modified"`
 	Target   string    `json:"target,omitempty"`
+
+	EscapedName string `json:"escaped_name,omitempty"` // percent-encoded, if Name is not UTF-8
 }
 
 func (o *lsOptions) run(ctx context.Context, a *cli.App, in *cli.Input) error {
@@ -127,6 +132,9 @@ func describeFile(ctx context.Context, s *pathfs.Tree, name string, a meta.Attr)
 	f = listedFile{
 		Name: name, Type: pathfs.TypeName(a.Mode), Size: a.Size,
 		Mode: fmt.Sprintf("%04o", a.Mode&meta.ModePerm), UID: a.UID, GID: a.GID, Modified: time.Unix(0, a.Mtime).UTC(),
+	}
+	if !utf8.ValidString(name) {
+		f.EscapedName = url.PathEscape(name)
 	}
 	f.Target, err = s.Target(ctx, a)
 	return f, err
