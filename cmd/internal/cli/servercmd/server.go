@@ -14,6 +14,7 @@ import (
 
 	"agentdrive/cmd/internal/cli"
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/procs"
 )
 
 // abandonedExit is the exit code of a server whose supervisor was killed.
@@ -55,6 +56,7 @@ hosts (TLS).`,
 }
 
 func (o *serverOptions) runMetaserver(ctx context.Context, a *cli.App, in *cli.Input) error {
+	procs.RaiseSessionPriority() // a starved server misses heartbeats
 	c, err := o.serverConfig(a, in, cluster.Metaserver)
 	if err != nil {
 		return err
