@@ -136,7 +136,9 @@ func (b *Builder) toolbox(disk string) oci.ToolboxConfig {
 		"/etc/containers/registries.conf": "",
 		"/etc/containers/storage.conf":    "[storage]\ndriver = 'overlay'\ngraphroot = '/var/storage'\nrunroot = '/run/storage'\n",
 		"/etc/containers/containers.conf": "[containers]\ndefault_ulimits = []\ndefault_capabilities = ['" +
-			strings.Join(b.Runtime.StepCapabilities(), "', '") + "']\n",
+			strings.Join(b.Runtime.StepCapabilities(), "', '") + "']\n[engine]\nhelper_binaries_dir = ['/helpers']\n",
+		// Where buildah lacks CNI, as in Debian 13, it insists on this program. It never runs it, because steps use the toolbox's network.
+		"/helpers/netavark": "#!/bin/sh\nexit 1\n",
 	}
 	for name, text := range b.Settings.files {
 		files[path.Join("/etc/platform", name)] = text
@@ -190,8 +192,11 @@ type job struct {
 	written  uint64            // bytes of the EROFS files, which are outside the build's disk
 }
 
-// buildahEnv tells buildah that it already is root of a user namespace.
-var buildahEnv = []string{"_CONTAINERS_USERNS_CONFIGURED=done", "BUILDAH_ISOLATION=chroot", "CONTAINERS_STORAGE_CONF=/etc/containers/storage.conf"}
+// buildahEnv tells buildah that it already is root of a user namespace, and to confine steps
+// with chroot alone, as it did up to Debian 12: its pivot_root loses their root in the toolbox.
+var buildahEnv = []string{
+	"_CONTAINERS_USERNS_CONFIGURED=done", "BUILDAH_ISOLATION=chroot", "BUILDAH_NOPIVOT=true", "CONTAINERS_STORAGE_CONF=/etc/containers/storage.conf",
+}
 
 // script runs a constant shell script with arguments and returns its output.
 func (j *job) script(ctx context.Context, files []*os.File, text string, args ...string) ([]byte, error) {

@@ -35,7 +35,7 @@ const toolboxPrefix = "toolbox-"
 // ToolboxConfig describes a Toolbox.
 type ToolboxConfig struct {
 	Programs  []string          // host programs, which appear in /bin
-	Files     map[string]string // content by path relative to the root
+	Files     map[string]string // content by path relative to the root; scripts that start with #! are executable
 	Disk      string            // an ext4 image that holds everything writable
 	MemoryMiB int
 }

@@ -85,7 +85,11 @@ func mountToolbox(device string, userns *os.File) (*os.File, error) {
 
 func writeToolboxFile(name, text string) error {
 	name = filepath.Join(toolboxRoot, name)
-	return errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(text), 0o644))
+	mode := os.FileMode(0o644)
+	if strings.HasPrefix(text, "#!") {
+		mode = 0o755
+	}
+	return errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, []byte(text), mode))
 }
 
 // programMounts returns read-only mounts of host programs and their shared libraries.
@@ -104,6 +108,13 @@ func programMounts(ctx context.Context, programs []string) ([]specs.Mount, error
 		for word := range strings.FieldsSeq(string(libraries)) {
 			if filepath.IsAbs(word) {
 				sources[word] = word
+			}
+			// glibc loads this library only when a thread exits, so ldd does not list it.
+			if dir, isLibc := strings.CutSuffix(word, "/libc.so.6"); isLibc {
+				unwinder := dir + "/libgcc_s.so.1"
+				if _, err := os.Stat(unwinder); err == nil {
+					sources[unwinder] = unwinder
+				}
 			}
 		}
 	}
