@@ -72,7 +72,7 @@ func makeDir(cfg Config) error {
 	// The parent always: a process that died here may have made the directory
 	// without syncing its name.
 	dir := path.Clean(cfg.Dir)
-	parents := []string{path.Dir(dir)}
+	parents := []string{dir + "/.."} // dir may be a link
 	for dir = path.Dir(dir); dir != path.Dir(dir); dir = path.Dir(dir) {
 		_, err := cfg.FS.Stat(dir)
 		if err == nil {

@@ -96,7 +96,7 @@ func (s *Store) setLow(low bool) {
 
 func (s *Store) errNoSpace() error {
 	s.setLow(true)
-	return errs.E("chunk.put", errs.NoSpace, fmt.Sprintf("%s: disk full: only the reserve is left", s.cfg.Dir), nil).
+	return errs.E("chunk.put", errs.NoSpace, fmt.Sprintf("chunk server %d: disk full: only the reserve is left", s.cfg.Server), nil).
 		WithHint("delete data, or add a chunk server or a larger disk")
 }
 

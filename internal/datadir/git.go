@@ -55,9 +55,10 @@ func hide(dir string, whole bool) (notice string, _ error) {
 		return "", err
 	}
 	_, err = f.WriteString(text)
+	dir = resolve(dir) // it may be a Pin's
 	if err = errors.Join(err, f.Close()); err != nil || !atOrAbove(dir, func(dir string) bool { return has(dir, ".git") }) {
 		return "", err
 	}
 	return fmt.Sprintf("in %s, git now ignores Agent Drive's keys, controlplane and %s; if you keep your own files there, edit %s",
-		dir, strings.Join(names, ", "), file), nil
+		dir, strings.Join(names, ", "), filepath.Join(dir, ".gitignore")), nil
 }

@@ -38,7 +38,11 @@ func LogWriter(out io.Writer) (w io.Writer) {
 }
 
 func guardLog(out io.Writer, dropped func(records int)) io.Writer {
-	if _, mayHang := out.(*os.File); !mayHang {
+	final := out
+	if filter, ok := out.(interface{ Unwrap() io.Writer }); ok {
+		final = filter.Unwrap()
+	}
+	if _, mayHang := final.(*os.File); !mayHang {
 		return out
 	}
 	return &logWriter{out: out, dropped: dropped}

@@ -21,7 +21,7 @@ import (
 func (s *Supervisor) runInside(ctx context.Context, fail func(error)) {
 	var wg sync.WaitGroup
 	for _, v := range s.servers {
-		logf, err := OpenLog(s.dir.LogOf(v.Name()))
+		logf, err := OpenLog(s.own.LogOf(v.Name()))
 		if err != nil {
 			fail(err)
 			break
@@ -98,12 +98,15 @@ type process struct {
 // process refuses to start before the cluster ever served: trying again would
 // change nothing.
 func (s *Supervisor) keep(ctx context.Context, sp *spawner, p process) error {
-	logf, err := OpenLog(s.dir.LogOf(p.name))
+	logf, err := OpenLog(s.own.LogOf(p.name))
 	if err != nil {
 		return err
 	}
 	defer logf.Close()
 	for {
+		if err := s.pin.Check(); err != nil {
+			return err
+		}
 		out := &lastLines{next: logf}
 		cmd, err := sp.start(s.exe, p.args, out)
 		if err != nil {

@@ -18,6 +18,7 @@ import (
 	"agentdrive/internal/daemon/ctl"
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/daemon/procfs"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
 )
@@ -74,7 +75,9 @@ const besidePause = 200 * time.Millisecond
 // Supervisor runs the servers of one data directory.
 type Supervisor struct {
 	opt    Options
-	dir    Dir
+	dir    Dir // for other processes and for messages
+	own    Dir // the same, for this process's writes: pin.Stable
+	pin    *datadir.Pin
 	config Config
 	exe    string
 	log    *log.Logger
@@ -129,18 +132,24 @@ func Open(ctx context.Context, opt Options) (*Supervisor, error) {
 	if err := d.Make(); err != nil {
 		return nil, err
 	}
+	pin, err := datadir.NewPin(opt.Data)
+	if err != nil {
+		return nil, err
+	}
 	lock, err := lockDir(ctx, d)
 	if err != nil {
+		pin.Close()
 		return nil, err
 	}
-	config, err := loadOrCreate(d, opt.Nodes, opt.Groups)
+	config, err := loadOrCreate(Dir(pin.Stable), opt.Nodes, opt.Groups)
 	if err != nil {
 		lock.Close()
-		return nil, err
+		pin.Close()
+		return nil, pin.Explain(err)
 	}
 	s := &Supervisor{
-		opt: opt, dir: d, config: config, exe: exe, lock: lock,
-		log:   log.New(obs.LogWriter(opt.Log), "up: ", log.LstdFlags|log.Lmsgprefix),
+		opt: opt, dir: d, own: Dir(pin.Stable), pin: pin, config: config, exe: exe, lock: lock,
+		log:   log.New(pin.Log(obs.LogWriter(opt.Log)), "up: ", log.LstdFlags|log.Lmsgprefix),
 		ready: make(chan struct{}),
 	}
 	for _, e := range config.Servers {
@@ -191,28 +200,30 @@ func (s *Supervisor) Config() Config { return s.config }
 func (s *Supervisor) Accompany(b Beside) { s.beside = append(s.beside, b) }
 
 // Close gives up a Supervisor that was not Run.
-func (s *Supervisor) Close() error { return s.lock.Close() }
+func (s *Supervisor) Close() error { return errors.Join(s.lock.Close(), s.pin.Close()) }
 
 // Run starts the servers, calls ready once the cluster serves, and returns
 // after ctx ended or somebody asked to stop, with all servers gone. It returns
 // an error if the cluster did not come to serve or, with one node, if a server
-// failed.
+// failed, or if the path of the data directory has come to lead elsewhere.
 func (s *Supervisor) Run(ctx context.Context, ready func()) (err error) {
 	defer func() {
-		if cerr := s.lock.Close(); err == nil && cerr != nil {
+		err = s.pin.Explain(err)
+		if cerr := s.Close(); err == nil && cerr != nil {
 			err = errs.E("cluster.run", errs.IO, "", cerr)
 		}
 	}()
 	ctx, stop := context.WithCancelCause(ctx)
 	defer stop(nil)
 	fail := func(err error) { stop(failed{err}) }
-	control, err := ctl.Listen(s.dir.Socket(), s.handler(ctx, stop))
+	go s.pin.Watch(ctx, fail)
+	control, err := ctl.Listen(s.own.Socket(), s.handler(ctx, stop))
 	if err != nil {
 		return err
 	}
 	defer func() {
 		control.Close()
-		os.Remove(s.dir.Socket())
+		os.Remove(s.own.Socket())
 	}()
 
 	var wg sync.WaitGroup
@@ -329,9 +340,9 @@ func (s *Supervisor) setPid(v *server, pid int, last string) {
 func (s *Supervisor) notePid(name string, pid int) {
 	var err error
 	if pid == 0 {
-		err = os.Remove(s.dir.pidFile(name))
+		err = os.Remove(s.own.pidFile(name))
 	} else {
-		err = os.WriteFile(s.dir.pidFile(name), []byte(fmt.Sprintln(pid)), 0o600)
+		err = os.WriteFile(s.own.pidFile(name), []byte(fmt.Sprintln(pid)), 0o600)
 	}
 	if err != nil { // the file is for people only
 		s.log.Printf("pid file of %s: %v", name, err)

@@ -16,12 +16,14 @@ import (
 
 // ControlPlane says how to run one.
 type ControlPlane struct {
-	Data    cluster.Dir
-	Dir     plane.Dir // in Data
-	Config  plane.Config
-	Servers []string // metaservers of the cluster
-	Key     *trust.Key
-	KeyFile string // of Key, for volume daemons
+	Data cluster.Dir
+	Dir  plane.Dir // in Data
+	// StableDir is Dir for the files that only this process opens; see datadir.Pin.
+	StableDir string
+	Config    plane.Config
+	Servers   []string // metaservers of the cluster
+	Key       *trust.Key
+	KeyFile   string // of Key, for volume daemons
 	// API and Gateway are where it answers; they are closed at its end.
 	API, Gateway net.Listener
 	// APITLS and GatewayTLS are optional, and do not speak TLS yet.

@@ -77,7 +77,7 @@ func (r Runner) ControlPlane(ctx context.Context, c ControlPlane) (err error) {
 	watching, stopWatching := context.WithCancel(ctx)
 	defer stopWatching()
 	watchdog := new(disk.Watchdog)
-	go watchdog.Run(watching, string(c.Dir), log)
+	go watchdog.Run(watching, c.StableDir, log)
 	election.Stalled = watchdog.Hung
 	s3 := planeS3{config: s3gateway.Config{Servers: c.Servers, Network: rpc.TCP{}, Key: c.Key, Log: log}}
 	defer func() { err = errors.Join(err, s3.close()) }()
@@ -134,9 +134,9 @@ func (r Runner) lead(ctx context.Context, c ControlPlane, mc *metaclient.Client,
 		Drives: drive.Servers{Client: mc}, Tokens: signer{c.Key, mc}, Workspace: plane.Workspace, Regions: regions,
 		Gateway: c.Gateway.Addr().String(), GatewayURL: c.Config.GatewayURL, VirtualMachines: c.Config.VM != nil || c.Kubernetes != nil && c.Kubernetes.VM != nil,
 		MaxLifetime: longest, Version: r.Version, Log: log, Metrics: metrics, S3: s3.start,
-		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(string(c.Dir), "workload-logs"),
+		SecretKey: string(c.Key.StorageKey()), WorkloadLogs: filepath.Join(c.StableDir, "workload-logs"),
 		Mounts: Mounter(c.Data, c.Servers).Metrics, AllowCallbacks: settings.Allowed(),
-		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(string(c.Dir), "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
+		RootCAs: settings.Transport().TLSClientConfig.RootCAs, TelemetryDir: filepath.Join(c.StableDir, "telemetry"), TelemetryLimit: c.Config.TelemetryBytes,
 		EgressAddresses: c.Config.EgressAddresses, PublicIPs: c.Config.PublicIPs, MirrorLogs: c.Kubernetes != nil,
 		PreviewDomains: c.Config.PreviewDomains, GatewayTLS: addressOf(c.GatewayTLS), Console: console, SandboxWorkers: workers,
 		CommandWait: c.Config.CommandWait, LocalWorkloads: c.Kubernetes == nil,

@@ -18,6 +18,7 @@ import (
 	"agentdrive/chunkserver/engine"
 	chunkserver "agentdrive/chunkserver/server"
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/disk"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
@@ -37,8 +38,31 @@ type Runner struct {
 	Guest string
 }
 
-// Run is a cluster.RunFunc.
+// Run is a cluster.RunFunc. The server reaches its files through a datadir.Pin, and
+// stops when the path of its directory leads elsewhere.
 func (r Runner) Run(ctx context.Context, c cluster.ServerConfig) error {
+	if err := os.MkdirAll(c.Data, 0o755); err != nil {
+		return errs.E("server.run", errs.IO, c.Data, err)
+	}
+	pin, err := datadir.NewPin(c.Data)
+	if err != nil {
+		return err
+	}
+	defer pin.Close()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	lost := make(chan error, 1)
+	go pin.Watch(ctx, func(err error) { lost <- err; stop() })
+	c.Data, c.Log = pin.Stable, pin.Log(cmp.Or[io.Writer](c.Log, os.Stderr))
+	err = pin.Explain(r.run(ctx, c))
+	select {
+	case err = <-lost:
+	default:
+	}
+	return err
+}
+
+func (r Runner) run(ctx context.Context, c cluster.ServerConfig) error {
 	log, err := logger(c.Log, c.LogFormat, c.LogLevel)
 	if err != nil {
 		return err

@@ -69,7 +69,8 @@ func upCommand(in *cli.Input) *cli.Command {
 	return &cli.Command{
 		Name: "up", Run: o.runUp, Daemon: true, NewData: true, Summary: "start a cluster on this machine",
 		Help: `Starts the cluster in the data directory, creating it on first use, and prints "ready" once it
-is serving. Runs until SIGTERM or Ctrl-C, or in the background with --detach.
+is serving. Runs until SIGTERM or Ctrl-C, or in the background with --detach. As a systemd service, it keeps
+waiting for a slow start after --timeout.
 
 By default there is one node and ONE copy of all data, so losing the disk loses the data. With --nodes 3, three
 metadata servers and three chunk servers run as separate processes, and the cluster tolerates the loss of one of
@@ -144,13 +145,9 @@ func (o *upOptions) supervise(ctx context.Context, a *cli.App, in *cli.Input, d 
 		ReadyTimeout: in.Timeout, LogLevel: in.LogLevel,
 		Run: a.Deps.Run, Args: serverArgs, Hope: cli.Restartable, Log: a.Stderr,
 		Up: func(ctx context.Context, c cluster.Config) error {
-			began := time.Now()
-			if err := awaitServing(ctx, a, d, c); err != nil || o.noControlplane {
-				return err
-			}
-			tookMost := time.Since(began) > in.Timeout/2 && time.Since(began) > 2*settle
-			err := plane.In(d).Await(ctx)
-			if err != nil && ctx.Err() != nil && tookMost { // the control plane could not start before the servers
+			err := o.awaitStarted(ctx, a, in, d, c)
+			if err != nil && ctx.Err() == context.DeadlineExceeded && isService(in) {
+				a.Note("still starting: %v", err) // systemd would only start everything again
 				return cluster.ErrProgressing
 			}
 			return err
@@ -183,6 +180,25 @@ func (o *upOptions) supervise(ctx context.Context, a *cli.App, in *cli.Input, d 
 		}
 		notify.Ready()
 	})
+}
+
+// awaitStarted waits for the servers, and then for the control plane.
+func (o *upOptions) awaitStarted(ctx context.Context, a *cli.App, in *cli.Input, d cluster.Dir, c cluster.Config) error {
+	began := time.Now()
+	if err := awaitServing(ctx, a, d, c); err != nil || o.noControlplane {
+		return err
+	}
+	tookMost := time.Since(began) > in.Timeout/2 && time.Since(began) > 2*settle
+	err := plane.In(d).Await(ctx)
+	if err != nil && ctx.Err() != nil && tookMost { // the control plane could not start before the servers
+		return cluster.ErrProgressing
+	}
+	return err
+}
+
+// isService reports whether systemd has started this very process. Its other variables also reach the shells below a service.
+func isService(in *cli.Input) bool {
+	return in.Variable("SYSTEMD_EXEC_PID") == strconv.Itoa(os.Getpid())
 }
 
 // sayReady prints the line that scripts wait for.

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"agentdrive/cmd/internal/cli"
+	"agentdrive/internal/daemon/keeper"
 	"agentdrive/internal/obs"
 )
 
@@ -45,6 +46,9 @@ func run(ctx context.Context, a *cli.App, args []string) error {
 		}
 	}
 	if c.Daemon {
+		if !keeper.Inherited() { // a keeper replaces every daemon, and those of earlier releases never give up on one that a signal ends
+			crashWithSignal()
+		}
 		if stop, err := obs.ServeProfiles(); err != nil {
 			a.Note("agentdrive: warning: profiling is unavailable: %v", err)
 		} else {

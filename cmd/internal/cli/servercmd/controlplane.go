@@ -16,6 +16,7 @@ import (
 	"agentdrive/cmd/internal/roles"
 	"agentdrive/controlplane/node/kube"
 	"agentdrive/internal/daemon/background"
+	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 )
 
@@ -98,7 +99,36 @@ func (o *controlplaneOptions) runControlplane(ctx context.Context, a *cli.App, i
 			return err
 		}
 	}
-	return a.Deps.ControlPlane(ctx, c)
+	return runPinned(ctx, a, c)
+}
+
+// runPinned ends this process as soon as the path of its directory leads elsewhere. Unlike the storage servers, the control
+// plane shares its paths with runc and the daemons, so it cannot use stable ones throughout, and an orderly stop would write there.
+func runPinned(ctx context.Context, a *cli.App, c roles.ControlPlane) error {
+	if err := os.MkdirAll(string(c.Dir), 0o700); err != nil {
+		return errs.E("controlplane", errs.IO, "", err)
+	}
+	pin, err := datadir.NewPin(string(c.Dir))
+	if err != nil {
+		return err
+	}
+	defer pin.Close()
+	exit := func(err error) {
+		cli.PrintError(a.Stderr, err, a.JSON)
+		os.Exit(cli.ExitFailed)
+	}
+	watching, stopWatching := context.WithCancel(context.WithoutCancel(ctx))
+	defer stopWatching()
+	go pin.Watch(watching, exit)
+	running, stop := context.WithCancel(watching)
+	defer context.AfterFunc(ctx, func() {
+		if err := pin.Check(); err != nil { // `up` may have noticed it first
+			exit(err)
+		}
+		stop()
+	})()
+	c.StableDir, c.Log = pin.Stable, pin.Log(c.Log)
+	return pin.Explain(a.Deps.ControlPlane(running, c))
 }
 
 // inherit takes over a listener of the supervisor, or opens one.
