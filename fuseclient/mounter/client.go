@@ -82,7 +82,7 @@ func (c *Client) Unmount(ctx context.Context, sandbox string, pid int, at string
 	if err := c.Start(ctx); err != nil {
 		return err // a daemon is also needed to remove a dead daemon's mounts
 	}
-	return c.call(ctx, "unmount", mountRef{sandbox, pid, at}, nil)
+	return c.call(ctx, "unmount", mountRef{Sandbox: sandbox, PID: pid, At: at}, nil)
 }
 
 // Block puts a placeholder that fails every call, like a dead daemon's mount,
@@ -93,7 +93,7 @@ func (c *Client) Block(ctx context.Context, sandbox string, pid int, at string) 
 	if err := c.Start(ctx); err != nil {
 		return err
 	}
-	return c.call(ctx, "block", mountRef{sandbox, pid, at}, nil)
+	return c.call(ctx, "block", mountRef{Sandbox: sandbox, PID: pid, At: at}, nil)
 }
 
 // Release is Unmount for all mounts of a sandbox. If the sandbox's process has

@@ -153,7 +153,7 @@ func Serve(ctx context.Context, cfg Config, ready func()) error {
 
 func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (any, error) {
 	switch op {
-	case "mount":
+	case "mount", "mount-on-host": // older daemons do not know the second
 		r, err := daemon.Args[Request](op, args)
 		if err != nil {
 			return nil, err
@@ -165,12 +165,12 @@ func (d *server) handle(ctx context.Context, op string, args json.RawMessage) (a
 			return nil, err
 		}
 		return nil, d.mountLower(ctx, r)
-	case "unmount", "block", "release":
+	case "unmount", "block", "release", "flush":
 		p, err := daemon.Args[mountRef](op, args)
 		if err != nil {
 			return nil, err
 		}
-		do := map[string]func(context.Context, mountRef) error{"unmount": d.unmount, "block": d.block, "release": d.release}[op]
+		do := map[string]func(context.Context, mountRef) error{"unmount": d.unmount, "block": d.block, "release": d.release, "flush": d.flushAt}[op]
 		return nil, do(ctx, p)
 	case "quiesce", "disown", "resume":
 		force, err := daemon.Args[bool](op, args)

@@ -40,6 +40,8 @@ type Mount struct {
 	// Lower and NoXattrs are as in kernel.Config; see Client.MountLower.
 	Lower    bool `json:"lower,omitempty"`
 	NoXattrs bool `json:"no_xattrs,omitempty"`
+	// OnHost is set by Client.MountOnHost.
+	OnHost bool `json:"on_host,omitempty"`
 }
 
 // Request asks for a Mount.
@@ -81,6 +83,7 @@ type mountRef struct {
 	Sandbox string `json:"sandbox"`
 	PID     int    `json:"pid"`
 	At      string `json:"at,omitempty"`
+	OnHost  bool   `json:"on_host,omitempty"` // in place of PID
 }
 
 // stopRequest asks the daemon to exit.

@@ -45,6 +45,8 @@ type mount struct {
 func (m *Mount) Label() string {
 	if m.Lower {
 		return "overlays"
+	} else if m.OnHost {
+		return m.Sandbox
 	}
 	return m.Sandbox + ":" + m.At
 }
@@ -93,7 +95,7 @@ func (d *server) mount(ctx context.Context, r Request) (existed bool, err error)
 	if m := d.mountAt(b, r.At); m != nil && m.disowned.Load() {
 		return true, d.claim(ctx, m, r)
 	}
-	space, err := d.openNamespace(r.PID)
+	space, err := d.openNamespace(mountRef{PID: r.PID, OnHost: r.OnHost})
 	if err != nil {
 		return false, err
 	}
@@ -348,7 +350,7 @@ func (d *server) flushAndDetach(ctx context.Context, b *sandboxMounts, p mountRe
 // detach unmounts m and any dead daemon's mounts at a path. m is nil if this
 // daemon has mounted nothing there.
 func (d *server) detach(ctx context.Context, b *sandboxMounts, m *mount, p mountRef) (err error) {
-	space, err := d.openNamespace(p.PID)
+	space, err := d.openNamespace(p)
 	if err != nil {
 		return err
 	}
@@ -381,7 +383,7 @@ func (d *server) block(ctx context.Context, p mountRef) (err error) {
 	if m := d.mountAt(b, p.At); m != nil && m.disowned.Load() {
 		return m.tree.Abort()
 	}
-	space, err := d.openNamespace(p.PID)
+	space, err := d.openNamespace(p)
 	if err != nil {
 		return err
 	}
@@ -423,7 +425,7 @@ func (d *server) release(ctx context.Context, p mountRef) error {
 		return err
 	}
 	defer unlock()
-	space, err := d.openNamespace(p.PID)
+	space, err := d.openNamespace(p)
 	if errs.Is(err, errs.NotExist) {
 		return d.awaitSessionsClosed(ctx, b, p.Sandbox)
 	}
@@ -439,7 +441,7 @@ func (d *server) release(ctx context.Context, p mountRef) error {
 			failed = append(failed, err)
 			continue
 		}
-		if err := d.detach(ctx, b, m, mountRef{p.Sandbox, p.PID, m.At}); err != nil {
+		if err := d.detach(ctx, b, m, mountRef{Sandbox: p.Sandbox, PID: p.PID, At: m.At}); err != nil {
 			// A program can hide a mount by moving a directory above it. That
 			// must not keep the sandbox alive, and the mount ends with the
 			// sandbox anyway.

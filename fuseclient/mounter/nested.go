@@ -26,12 +26,15 @@ type nestedPoint struct {
 }
 
 // openNamespace opens the mount namespace of a sandbox's first process.
-func (d *server) openNamespace(pid int) (*nsmount.Space, error) {
+func (d *server) openNamespace(p mountRef) (*nsmount.Space, error) {
+	if p.OnHost {
+		return nsmount.OpenHost(nsmount.Inside{Served: d.serves})
+	}
 	in := nsmount.Inside{Served: d.serves, Helper: d.cfg.Helper}
 	if d.cfg.Inside || !kernel.MapsIDs() && d.cfg.Guest.Cluster == nil {
 		in.Helper = nil // only the sandbox's users may enter its drives
 	}
-	return nsmount.Open(pid, in)
+	return nsmount.Open(p.PID, in)
 }
 
 // attachment is a tree to be attached: that of m, or a placeholder that fails

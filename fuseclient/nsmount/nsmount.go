@@ -45,18 +45,23 @@ type Space struct {
 
 // Open returns the space of a process. errs.NotExist: it does not run;
 // errs.Invalid: it sees the mounts of this process, which are not to be changed.
-func Open(pid int, in Inside) (*Space, error) {
+func Open(pid int, in Inside) (*Space, error) { return open(pid, in, false) }
+
+// OpenHost returns the space of this process.
+func OpenHost(in Inside) (*Space, error) { return open(os.Getpid(), in, true) }
+
+func open(pid int, in Inside, host bool) (*Space, error) {
 	if in.Served == nil {
 		in.Served = func(string) bool { return false }
 	}
 	s := &Space{pid: pid, mounts: -1, users: -1, at: -1, inside: in}
-	if err := s.open(); err != nil {
+	if err := s.open(host); err != nil {
 		return nil, errors.Join(err, s.Close())
 	}
 	return s, nil
 }
 
-func (s *Space) open() error {
+func (s *Space) open(host bool) error {
 	proc := "/proc/" + strconv.Itoa(s.pid)
 	for _, f := range []struct {
 		fd    *int
@@ -77,7 +82,7 @@ func (s *Space) open() error {
 	if s.id, err = inode(s.mounts); err != nil {
 		return err
 	}
-	if theirs, err := another("mnt", s.mounts); err != nil || !theirs {
+	if theirs, err := another("mnt", s.mounts); err != nil || !theirs && !host {
 		return errors.Join(err, errs.E("nsmount.open", errs.Invalid, fmt.Sprintf("process %d has no separate mount namespace", s.pid), nil))
 	}
 	if s.own, err = another("user", s.users); err != nil {
