@@ -9,6 +9,7 @@ import (
 	"agentdrive/cmd/internal/cli/backupcmd"
 	"agentdrive/cmd/internal/cli/benchcmd"
 	"agentdrive/cmd/internal/cli/clustercmd"
+	"agentdrive/cmd/internal/cli/dockercmd"
 	"agentdrive/cmd/internal/cli/drivecmd"
 	"agentdrive/cmd/internal/cli/filecmd"
 	"agentdrive/cmd/internal/cli/jobcmd"
@@ -43,6 +44,7 @@ func buildSections(in *cli.Input) []section {
 		{"Benchmarks", benchcmd.Commands(in)},
 		{"Membership", membercmd.Commands(in)},
 		{"Servers", servercmd.Commands(in)},
+		{"Docker", dockercmd.Commands(in)},
 		{"Kubernetes", kubecmd.Commands(in)},
 	}
 }
