@@ -100,7 +100,7 @@ test-long: ## test-long-local, test-vm, test-kubernetes, test-kubernetes-v2, tes
 	@if [ -n "$$TLC_JAR" ]; then scripts/install java && scripts/model; else echo "test-long: the TLA+ model was NOT checked; set TLC_JAR (bench/tla/README.md)"; fi
 
 test-long-local: console ## the tests that are too slow for `make test-all`, except those of test-vm and test-kubernetes
-	@scripts/install $(TEST_PROGRAMS) pgbench pip3 ssh weed caddy podman standard-kernel $(KUBERNETES_PROGRAMS)
+	@scripts/install $(TEST_PROGRAMS) pgbench pip3 ssh weed caddy podman docker-debian docker-compose standard-kernel $(KUBERNETES_PROGRAMS)
 	@EXCEPT='$(VM_TESTS)|$(KUBERNETES_TESTS)|$(KUBERNETES_V2_TESTS)' scripts/test-long
 
 test-vm-mounts: ## the unit tests of mounts, in a QEMU guest with Linux 6.1

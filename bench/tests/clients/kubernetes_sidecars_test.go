@@ -145,8 +145,10 @@ func (s sidecars) create(claim corev1.PersistentVolumeClaim, class storagev1.Sto
 	var pv corev1.PersistentVolume
 	pv.Name, pv.Annotations = "pvc-"+string(claim.UID), map[string]string{provisionedBy: class.Provisioner}
 	var source *csi.VolumeContentSource
-	if claim.Spec.DataSource != nil {
-		source = s.snapshot(claim.Namespace, claim.Spec.DataSource.Name)
+	if from := claim.Spec.DataSource; from != nil && from.Kind == "PersistentVolumeClaim" {
+		source = s.sourceClaim(claim.Namespace, from.Name)
+	} else if from != nil {
+		source = s.snapshot(claim.Namespace, from.Name)
 	}
 	created, err := s.driver.CreateVolume(s.ctx, &csi.CreateVolumeRequest{
 		Name: pv.Name, Parameters: class.Parameters, VolumeContentSource: source,
@@ -168,6 +170,17 @@ func (s sidecars) create(claim corev1.PersistentVolumeClaim, class storagev1.Sto
 	}
 	body, _ := json.Marshal(pv) // API objects always encode
 	s.call(http.MethodPost, volumesPath, string(body), nil)
+}
+
+// sourceClaim returns an empty id, which the driver refuses, until the claim is bound.
+func (s sidecars) sourceClaim(namespace, name string) *csi.VolumeContentSource {
+	var claim corev1.PersistentVolumeClaim
+	s.call(http.MethodGet, "/api/v1/namespaces/"+namespace+"/persistentvolumeclaims/"+name, "", &claim)
+	source := new(csi.VolumeContentSource_VolumeSource)
+	if pv := s.volume(claim.Spec.VolumeName); pv != nil && claim.Status.Phase == corev1.ClaimBound {
+		source.VolumeId = pv.Spec.CSI.VolumeHandle
+	}
+	return &csi.VolumeContentSource{Type: &csi.VolumeContentSource_Volume{Volume: source}}
 }
 
 // snapshot returns an empty id, which the driver refuses, until the VolumeSnapshot has been taken.

@@ -51,6 +51,7 @@ func TestKubernetes(t *testing.T) {
 	t.Run("csi-block", func(t *testing.T) { csiBlock(t, k) })
 	t.Run("csi-drive-snapshot", func(t *testing.T) { csiSnapshot(t, k, "agentdrive-drive") })
 	t.Run("csi-volume-snapshot", func(t *testing.T) { csiSnapshot(t, k, "agentdrive-volume") })
+	t.Run("csi-guide", func(t *testing.T) { csiGuide(t, k) })
 	t.Run("pods", func(t *testing.T) { sandboxPods(t, k, c) })
 	t.Run("own-node", func(t *testing.T) { ownNode(t, c) })
 	t.Run("drain", func(t *testing.T) { drain(t, k, c) })

@@ -8,6 +8,7 @@ import (
 	"debug/elf"
 	"debug/macho"
 	"encoding/binary"
+	"log"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -20,6 +21,9 @@ import (
 
 func TestMain(m *testing.M) {
 	testnet.Isolate()
+	if err := testnet.IsolateMounts(); err != nil {
+		log.Fatal(err)
+	}
 	m.Run()
 }
 
