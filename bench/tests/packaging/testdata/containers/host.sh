@@ -27,6 +27,24 @@ cgroup_manager = "cgroupfs"
 events_logger = "none"
 CONF
 
+# For --privileged, Docker 20.10 asks for every capability, and fails on a host that lacks one. This runc leaves that one out.
+if [[ $(setpriv --dump | grep 'bounding set') != *sys_resource* ]]; then
+  mkdir -p wrappers
+  cat >wrappers/runc <<RUNC
+#!/bin/sh
+for arg; do
+  case \$previous in
+  --bundle) sed -i 's/"CAP_SYS_RESOURCE",//g' "\$arg/config.json" ;;
+  --process) sed -i 's/"CAP_SYS_RESOURCE",//g' "\$arg" ;;
+  esac
+  previous=\$arg
+done
+exec $(command -v runc) "\$@"
+RUNC
+  chmod +x wrappers/runc
+  PATH=$PWD/wrappers:$PATH
+fi
+
 # The limit only detects a hang.
 eventually() {
   local end=$((SECONDS + 120))
