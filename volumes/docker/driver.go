@@ -108,9 +108,6 @@ func (d *driver) findDrive(ctx context.Context, name string) (info meta.DriveInf
 	if d.Meta != nil {
 		err = d.Meta.Leader(ctx, 0, meta.CallFindDrive, &meta.DriveCall{Name: name}, &info)
 	}
-	if errs.Is(err, errs.NotExist) && errs.HintOf(err) == "" {
-		err = errs.E("", errs.NotExist, "", err).WithHint("see `agentdrive drive list`")
-	}
 	return info, err
 }
 

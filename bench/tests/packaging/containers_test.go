@@ -94,8 +94,11 @@ func removeCgroups(t *testing.T, name string) {
 
 func TestDockerVolumes(t *testing.T) {
 	bin := buildForContainers(t)
-	for _, boots := range [][]string{{"volumes"}, {"crashes", "reboot"}, {"keyless"}} {
+	for _, boots := range [][]string{{"volumes"}, {"crashes", "reboot"}, {"takeover"}, {"keyless"}, {"podman"}} {
 		t.Run(boots[0], func(t *testing.T) {
+			if boots[0] == "takeover" {
+				need.Linux(t, 6, 9)
+			}
 			h := newContainerHost(t, bin)
 			for _, script := range boots {
 				h.boot(read(t, "testdata/containers/"+script+".sh"))

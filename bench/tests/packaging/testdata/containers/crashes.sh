@@ -20,8 +20,6 @@ for signal in TERM KILL; do
   still_writes
 done
 fails 'stop the other driver' agentdrive docker-driver
-agentdrive reload
-still_writes
 
 : A container ends while Docker is dead, so its Unmount is lost.
 docker run -d --name lost -v orphan:/app busybox sleep 1000
