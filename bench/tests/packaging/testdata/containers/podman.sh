@@ -29,6 +29,6 @@ is second podman exec first cat /app/notes
 podman rm -f -t 0 first
 fork=$(podman volume inspect try_1 --format '{{.Status.drive}}')
 is second agentdrive cat "$fork:/notes"
-podman volume rm --all
+podman volume prune -f
 fails 'no drive' agentdrive drive get "$fork"
 is '' eval 'findmnt -rn -t fuse.agentdrive || true'

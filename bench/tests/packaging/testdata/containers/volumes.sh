@@ -58,6 +58,7 @@ eventually 'test "$(docker volume ls -q | wc -l)" = 6'
 is kept agentdrive cat "$(agentdrive drive list | grep -o '^project-[-a-z0-9]*'):/notes"
 
 : A fork stays while somebody else has it mounted.
+docker volume prune -f
 agentdrive mount try-1 review
 fails 'delete --force try-1' docker volume rm try-1
 agentdrive umount review
