@@ -110,15 +110,21 @@ func open(cfg Config, servers []netip.AddrPort) (*Network, error) {
 		return nil, errNoFirewall(err)
 	}
 	_ = n.setDockerException(true) // Check shows whether the host needs it
-	const forwarding = "/proc/sys/net/ipv4/ip_forward"
-	before, err := os.ReadFile(forwarding)
-	if n.forwards = strings.TrimSpace(string(before)) != "1"; err == nil && n.forwards {
-		err = os.WriteFile(forwarding, []byte("1"), 0)
-	}
-	if err != nil {
+	var err error
+	if n.forwards, err = enableForwarding(); err != nil {
 		return nil, errs.E("network.open", errs.Unsupported, "cannot enable IP forwarding", errors.Join(err, n.Close()))
 	}
 	return n, nil
+}
+
+// enableForwarding reports whether the host's IPv4 forwarding was off.
+func enableForwarding() (wasOff bool, _ error) {
+	const file = "/proc/sys/net/ipv4/ip_forward"
+	before, err := os.ReadFile(file)
+	if err != nil || strings.TrimSpace(string(before)) == "1" {
+		return false, err
+	}
+	return true, os.WriteFile(file, []byte("1"), 0)
 }
 
 func errNoFirewall(cause error) error {
@@ -176,11 +182,12 @@ func (n *Network) connect(name string, slot int, ns *os.File) error {
 	}
 	defer inside.Close()
 	veth := &netlink.Veth{LinkAttrs: netlink.NewLinkAttrs(), PeerName: "eth0", PeerNamespace: netlink.NsFd(int(ns.Fd()))}
-	veth.Name = name
+	// udev replaces an address that the kernel has chosen, and the sandbox would then send to the old one.
+	veth.Name, veth.HardwareAddr = name, append(net.HardwareAddr{0x02, 0xad}, host.AsSlice()...)
 	if err := netlink.LinkAdd(veth); err != nil {
 		return fmt.Errorf("add link: %w", err)
 	}
-	// No IPv6 on the link, and no packet with another sender's address.
+	// No IPv6 on the link, and no packet with another sender's address. The firewall enforces both too, in case sysctl resets these.
 	for file, value := range map[string]string{"ipv6/conf/" + name + "/disable_ipv6": "1", "ipv4/conf/" + name + "/rp_filter": "1"} {
 		err := os.WriteFile(filepath.Join("/proc/sys/net", file), []byte(value), 0)
 		if err != nil && !errors.Is(err, os.ErrNotExist) { // a host without IPv6

@@ -20,7 +20,8 @@ import (
 const recheckInterval = 5 * time.Second
 
 // Watch reinstalls the firewall whenever another program removes rules from it,
-// as a reload of nftables.service does. It returns when ctx ends.
+// as a reload of nftables.service does. It also turns forwarding on again, which
+// `sysctl --system` turns off on some hosts. It returns when ctx ends.
 func (n *Network) Watch(ctx context.Context, log *slog.Logger) {
 	for {
 		err := n.watch(ctx, log)
@@ -46,6 +47,9 @@ func (n *Network) watch(ctx context.Context, log *slog.Logger) error {
 		}
 		if reinstalled {
 			log.Warn("another program removed or changed the sandbox firewall; reinstalled it", "table", n.table().Name)
+		}
+		if wasOff, err := enableForwarding(); wasOff {
+			log.Warn("another program turned IPv4 forwarding off; turning it on again", "err", err)
 		}
 		_ = n.setDockerException(true) // Docker may have started since; Check shows whether the host needs it
 		n.probed.Store(false)

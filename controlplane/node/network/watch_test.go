@@ -5,6 +5,8 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"os"
+	"os/exec"
 	"testing"
 	"time"
 
@@ -86,5 +88,56 @@ func TestFirewallIsReinstalled(t *testing.T) {
 	must(server.SetDeadline(time.Now().Add(200 * time.Millisecond)))
 	if _, err := server.Read(make([]byte, 1)); err == nil {
 		t.Error("the sandbox still reaches the host")
+	}
+}
+
+func TestForwardingIsRestored(t *testing.T) {
+	need.Network(t)
+	ownHost(t)
+	hostNS, err := netns.Get()
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer hostNS.Close()
+	n, err := Open(Config{Owner: t.TempDir()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	const file = "/proc/sys/net/ipv4/ip_forward"
+	if err := os.WriteFile(file, []byte("0"), 0); err != nil {
+		t.Fatal(err)
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	stopped := make(chan error)
+	go func() {
+		stopped <- within(t, hostNS, func() error { n.Watch(ctx, slog.New(slog.DiscardHandler)); return nil })
+	}()
+	defer func() { cancel(); <-stopped }()
+	for deadline := time.Now().Add(time.Minute); ; time.Sleep(time.Millisecond) {
+		if value, _ := os.ReadFile(file); string(value) == "1\n" {
+			return
+		} else if time.Now().After(deadline) {
+			t.Fatalf("ip_forward is still %q", value)
+		}
+	}
+}
+
+// udev leaves a link alone if its creator has chosen the address.
+func TestLinksHaveAChosenAddress(t *testing.T) {
+	need.Network(t)
+	need.Programs(t, "unshare", "mount")
+	ownHost(t)
+	n, err := Open(Config{Owner: t.TempDir()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer n.Close()
+	if err := n.Attach(0, newNamespace(t)); err != nil {
+		t.Fatal(err)
+	}
+	const script, chosen = `mount -t sysfs -o ro sysfs "$0" && cat "$0/class/net/$1/addr_assign_type"`, "3\n" // NET_ADDR_SET
+	if out, err := exec.Command("unshare", "--mount", "sh", "-c", script, t.TempDir(), n.device(0)).CombinedOutput(); string(out) != chosen {
+		t.Errorf("addr_assign_type is %q: %v", out, err)
 	}
 }
