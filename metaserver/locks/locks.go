@@ -144,7 +144,8 @@ func (h *heldLock) toFileLock(ino meta.Ino) meta.FileLock {
 	return meta.FileLock{Ino: ino, Flock: h.owner.Flock, Owner: h.owner.ID, Kind: h.kind, Start: h.start, End: h.end, PID: h.pid}
 }
 
-// Get returns a lock of another owner that conflicts with l.
+// Get returns a lock of another owner that conflicts with l. A lock of another session has no PID,
+// because that number may belong to an unrelated process on the host that asks.
 func (t *Table) Get(s meta.SessionID, l meta.FileLock) (meta.FileLock, bool) {
 	l = normalize(l)
 	f := t.files[l.Ino]
@@ -152,7 +153,11 @@ func (t *Table) Get(s meta.SessionID, l meta.FileLock) (meta.FileLock, bool) {
 		return meta.FileLock{}, false
 	}
 	if h := f.findConflict(ownerOf(s, &l), &l); h != nil {
-		return h.toFileLock(l.Ino), true
+		conflict := h.toFileLock(l.Ino)
+		if h.owner.Session != s {
+			conflict.PID = 0
+		}
+		return conflict, true
 	}
 	return meta.FileLock{}, false
 }

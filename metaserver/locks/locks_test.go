@@ -238,3 +238,14 @@ func TestAgainstBytes(t *testing.T) {
 		}
 	}
 }
+
+func TestOnlyItsOwnSessionSeesAHoldersPID(t *testing.T) {
+	tb, held := New(), lock(5, 9, meta.LockExcl, 0, 99)
+	held.PID = 500
+	tb.Set(1, held, false)
+	for session, want := range map[meta.SessionID]uint32{1: 500, 2: 0} {
+		if got, found := tb.Get(session, lock(5, 10, meta.LockShared, 0, 0)); !found || got.PID != want {
+			t.Errorf("session %d is told of %+v", session, got)
+		}
+	}
+}

@@ -54,7 +54,8 @@ func mountHelper(cfg Options) (int, error) {
 	err = errors.Join(cmd.Run(), remote.Close())
 	if err != nil {
 		refused := errs.E(op, errs.Permission, helperText(stderr), err).
-			WithHint("`agentdrive doctor` lists what this host lacks; a container needs --device /dev/fuse --cap-add SYS_ADMIN")
+			WithHint("`agentdrive doctor` lists what this host lacks; a container needs --device /dev/fuse --cap-add SYS_ADMIN; " +
+				"on Ubuntu, the AppArmor profile fusermount3 allows mounts only below your home directory, /mnt, /media, /tmp and /run/user")
 		return -1, errors.Join(refused, unix.Close(pair[0]))
 	}
 	fd, err := receiveFD(pair[0])
