@@ -3,12 +3,10 @@
 package kernel
 
 import (
-	"encoding/binary"
 	"os"
 	"strings"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sys/unix"
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/internal/fusemount"
@@ -34,11 +32,11 @@ func CheckSharedPages() error {
 	}
 	defer isolated.Close(tree)
 	defer isolated.Close(dev)
-	init := make([]byte, 16<<10)
-	if _, err := unix.Read(dev, init); err != nil {
-		return os.NewSyscallError("read", err)
+	_, flags, err := readInit(dev)
+	if err != nil {
+		return err
 	}
-	if uint64(binary.NativeEndian.Uint32(init[inHeaderBytes+16:]))<<32&fuse.CAP_PASSTHROUGH == 0 {
+	if flags&fuse.CAP_PASSTHROUGH == 0 {
 		return errs.E("", errs.Unsupported, "Linux was built without CONFIG_FUSE_PASSTHROUGH", nil)
 	}
 	return nil

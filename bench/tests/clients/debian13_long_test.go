@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -34,9 +35,15 @@ func TestBuildWithTheToolsOfDebian13(t *testing.T) {
 		exec unshare --mount sh -ec 'mount --bind -o ro %s /usr; PATH=/usr/bin:/usr/sbin exec %s "$@"' sh "$@"`, usr, program)
 	s.must(os.WriteFile(s.Bin(), []byte(wrapper), 0o755))
 	s.start()
+	if report := s.Do("doctor"); !strings.Contains(report, "runc created one") {
+		t.Errorf("doctor cannot create a sandbox:\n%s", report)
+	}
 
 	const dockerfile = "FROM tiny AS first\nRUN echo made >/made && ls / >/root-of-step\nFROM tiny\nCOPY --from=first /made /root-of-step /\n"
-	s.deploy(map[string]string{"Dockerfile": dockerfile}, "app deployed")
+	r := s.Run("deploy", projectDir(t, map[string]string{"Dockerfile": dockerfile, "blaxel.toml": "type = 'sandbox'\nname = 'app'"}))
+	if r.Code != 0 || strings.Contains(r.Stdout+r.Stderr, "userns") {
+		t.Fatalf("want a build without runc's warning about ID mappings: %v", r)
+	}
 	s.expect("cat /made; grep -c -x -e input -e helpers /root-of-step || true", "made\n0")
 	s.deploy(map[string]string{"Dockerfile": dockerfile + "RUN ! wget -T 2 -O- http://" + s.forbidden + " && rm /made"}, "Using cache", "app deployed")
 	s.expect("ls /made 2>/dev/null || echo removed", "removed")

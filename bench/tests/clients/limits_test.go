@@ -8,6 +8,7 @@ import (
 	"testing"
 
 	"agentdrive/bench/cluster"
+	"agentdrive/internal/testing/need"
 )
 
 // hostLimits covers what a sandbox may take from its host.
@@ -56,6 +57,33 @@ func TestMissingRunc(t *testing.T) {
 		agentdrive image import empty image.tar --data "$data"
 		agentdrive status --data "$data"`
 	if r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, nil, "bash", "-ec", script, bin); r.Code != 7 || !strings.Contains(r.Stdout, "no sandbox can start") {
+		t.Error(r)
+	}
+}
+
+// An image on tmpfs needs a loop device on every kernel, and this host has none until the script uncovers them.
+func TestHostCannotMountImages(t *testing.T) {
+	cluster.Need(t, "runc", "unshare", "mount")
+	need.Loop(t)
+	need.Cgroups(t)
+	bin, err := cluster.Build(t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	const script = `mkdir data; mount -t tmpfs data data; mount --bind /dev/null /dev/loop-control
+		trap '"$0" down --force' EXIT
+		fails() { ! "$0" "$@" >said 2>&1 && grep 'modprobe loop' said || { cat said; false; }; }
+		"$0" up --detach --api 127.0.0.1:0 --gateway 127.0.0.1:0 --timeout 5m
+		"$0" status --wait
+		echo '{"os":"linux","rootfs":{"type":"layers"}}' >config.json; echo '[{"Config":"config.json"}]' >manifest.json; tar -cf image.tar *.json
+		"$0" image import empty image.tar
+		fails status
+		fails sandbox create box --image empty
+		"$0" doctor >said || true; grep -A 1 '^warning *sandboxes: .*EROFS' said | grep 'modprobe loop'
+		umount /dev/loop-control
+		"$0" status --wait`
+	r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, []string{"AGENTDRIVE_DATA=data"}, "unshare", "--mount", "bash", "-exc", script, bin)
+	if r.Code != 0 {
 		t.Error(r)
 	}
 }

@@ -3,6 +3,8 @@
 package doctor
 
 import (
+	"cmp"
+	"context"
 	"fmt"
 	"io/fs"
 	"os"
@@ -17,6 +19,7 @@ import (
 	"agentdrive/controlplane/node/network"
 	"agentdrive/controlplane/node/oci"
 	"agentdrive/fuseclient/kernel"
+	"agentdrive/internal/errs"
 )
 
 // States of a Finding.
@@ -41,6 +44,7 @@ type Feature struct {
 	Since string `json:"since"` // first kernel version
 	For   string `json:"for"`   // what it serves
 	Here  bool   `json:"here"`
+	Tried bool   `json:"tried"` // otherwise Here is inferred from the kernel's version
 }
 
 // Report is the result of an examination.
@@ -68,6 +72,10 @@ type Host struct {
 	NoAdmin  bool                                     // CAP_SYS_ADMIN is out of reach, even for a setuid program
 	Sys      fs.FS                                    // root of the filesystem, for /proc and /sys
 	OpenFUSE func() error                             // opens /dev/fuse and closes it
+	Mount    func() (kernel.Offer, error)             // mounts as this user's drives are mounted
+	Sandbox  func() (usesLoop bool, _ error)          // creates a sandbox from an image where the data is
+	Loop     func() error                             // attaches a loop device
+	Run      func(name string, args ...string) error  // runs a program
 	Find     func(name string) (path string, _ bool)  // looks for a program
 	Free     func() (free, total uint64, _ error)     // bytes where the data is
 	UserConf string                                   // content of /etc/fuse.conf
@@ -104,6 +112,10 @@ func ThisHost(data string) Host {
 			return p, err == nil
 		},
 		Free:    func() (uint64, uint64, error) { return freeAt(nearestExisting(data)) },
+		Mount:   kernel.CheckMount,
+		Sandbox: func() (bool, error) { return oci.CheckSandbox(context.Background(), nearestExisting(data)) },
+		Loop:    oci.CheckLoop,
+		Run:     func(name string, args ...string) error { return exec.Command(name, args...).Run() },
 		Share:   kernel.CheckSharedPages,
 		Resolve: network.CheckNameServers,
 		Connect: network.CheckHost,
@@ -155,15 +167,30 @@ func Examine(h Host) Report {
 		add("/dev/fuse", Missing, err.Error(), "load the module (modprobe fuse), or give the container the device: --device /dev/fuse --cap-add SYS_ADMIN")
 	}
 	h.fusermount(add)
+	var offer *kernel.Offer
+	if r.Missing() == 0 { // otherwise the cause is known
+		offer = h.mount(add)
+	}
 	h.pages(add)
 	h.disk(add)
 	h.mappings(add)
-	h.sandboxes(add)
-	r.Features = h.features(major, minor)
+	fromFiles := h.sandboxes(add)
+	r.Features = features(major, minor, offer, fromFiles)
 	return r
 }
 
 type adder func(name, state, detail, todo string)
+
+// mount returns nil if it fails.
+func (h Host) mount(add adder) *kernel.Offer {
+	offer, err := h.Mount()
+	if err != nil {
+		add("mounts", Missing, err.Error(), cmp.Or(errs.HintOf(err), "let this user mount FUSE; a container also needs --security-opt apparmor=unconfined"))
+		return nil
+	}
+	add("mounts", OK, "a trial mount worked", "")
+	return &offer
+}
 
 func (h Host) fusermount(add adder) {
 	path, found := h.Find("fusermount3")
@@ -244,8 +271,8 @@ func (h Host) mappings(add adder) {
 		fmt.Sprintf("sysctl vm.max_map_count=%d", ample))
 }
 
-// features is the kernel table of docs/reference/consistency.md, for this host.
-func (h Host) features(major, minor int) []Feature {
+// features is the kernel table of docs/reference/consistency.md, for this host. offer and fromFiles are nil if they could not be tried.
+func features(major, minor int, offer *kernel.Offer, fromFiles *bool) []Feature {
 	table := []Feature{
 		{Name: "RESEND", Since: "6.9", For: "a mount outlives its daemon"},
 		{Name: "EROFS from files", Since: "6.12", For: "images as read-only layers"},
@@ -255,6 +282,15 @@ func (h Host) features(major, minor int) []Feature {
 	for i := range table {
 		a, b := version(table[i].Since)
 		table[i].Here = atLeast(major, minor, a, b)
+	}
+	found := func(f *Feature, here bool) { f.Here, f.Tried = here, true }
+	if offer != nil {
+		found(&table[0], offer.Resend)
+		found(&table[2], offer.MapsIDs)
+		found(&table[3], offer.IncEpoch)
+	}
+	if fromFiles != nil {
+		found(&table[1], *fromFiles)
 	}
 	if !table[0].Here {
 		table[0].For += "; without it, drives are mounted again and open files fail"

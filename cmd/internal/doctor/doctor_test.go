@@ -5,6 +5,8 @@ import (
 	"strings"
 	"testing"
 	"testing/fstest"
+
+	"agentdrive/fuseclient/kernel"
 )
 
 // healthy is a host with everything.
@@ -21,6 +23,10 @@ func healthy() Host {
 		Execute:  func() error { return nil },
 		Share:    func() error { return nil },
 		OpenFUSE: func() error { return nil },
+		Mount:    func() (kernel.Offer, error) { return kernel.Offer{Resend: true, MapsIDs: true, IncEpoch: true}, nil },
+		Sandbox:  func() (bool, error) { return false, nil },
+		Loop:     func() error { return nil },
+		Run:      func(string, ...string) error { return nil },
 		Find:     func(string) (string, bool) { return "/usr/bin/fusermount3", true },
 		Free:     func() (uint64, uint64, error) { return 100 << 30, 200 << 30, nil },
 	}
@@ -63,6 +69,10 @@ func TestFindings(t *testing.T) {
 		{"dead name server", func(h *Host) {
 			h.Resolve = func() (string, bool, error) { return "", true, errors.New("refused") }
 		}, "name servers", Warn, 0},
+		{"mount refused", func(h *Host) { h.Mount = refusedMount }, "mounts", Missing, 1},
+		{"no EROFS", func(h *Host) { h.Sandbox = func() (bool, error) { return false, errors.New("no such device") } }, "sandboxes", Warn, 0},
+		{"no loop devices", func(h *Host) { h.Loop = func() error { return errors.New("no such file") } }, "loop devices", Warn, 0},
+		{"no buildah", func(h *Host) { h.Run = func(string, ...string) error { return errors.New("not found") } }, "buildah", Note, 0},
 		{"no runc", func(h *Host) { h.Find = none }, "runc", Warn, 0},
 		{"no cgroups", func(h *Host) { h.Sys = fstest.MapFS{} }, "cgroups", Warn, 0},
 		{"no memory controller", func(h *Host) {
@@ -93,6 +103,19 @@ func TestFindings(t *testing.T) {
 
 func none(string) (string, bool) { return "", false }
 
+func refusedMount() (kernel.Offer, error) { return kernel.Offer{}, errors.New("permission denied") }
+
+func TestFeaturesAreTried(t *testing.T) {
+	h := healthy()
+	h.Mount = func() (kernel.Offer, error) { return kernel.Offer{}, nil }
+	h.Sandbox = func() (bool, error) { return true, nil }
+	for _, f := range Examine(h).Features {
+		if f.Here || !f.Tried {
+			t.Errorf("%+v", f)
+		}
+	}
+}
+
 func TestFeaturesByKernel(t *testing.T) {
 	for release, want := range map[string]string{
 		"6.1.0-30-amd64": "", "6.9.1": "RESEND", "6.12": "RESEND,EROFS from files,FUSE idmapping",
@@ -101,7 +124,7 @@ func TestFeaturesByKernel(t *testing.T) {
 		"strange": "",
 	} {
 		h := healthy()
-		h.Release = release
+		h.Release, h.Root, h.Mount = release, false, refusedMount // nothing can be tried
 		var got []string
 		for _, f := range Examine(h).Features {
 			if f.Here {

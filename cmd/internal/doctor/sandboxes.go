@@ -9,11 +9,12 @@ import (
 	"agentdrive/internal/errs"
 )
 
-// sandboxes reports nothing as Missing, because drives work without them.
-func (h Host) sandboxes(add adder) {
+// sandboxes reports nothing as Missing, because drives work without them. It returns
+// whether it has mounted an image without a loop device, or nil if it may not try.
+func (h Host) sandboxes(add adder) (fromFiles *bool) {
 	if !h.Root || h.NoAdmin {
-		add("sandboxes", Note, "not checked; they need root with CAP_SYS_ADMIN", "")
-		return
+		add("sandboxes", Note, "not checked; they need root with CAP_SYS_ADMIN, and Linux 5.19 or newer", "")
+		return nil
 	}
 	if path, found := h.Find("runc"); found {
 		add("runc", OK, path, "")
@@ -21,6 +22,13 @@ func (h Host) sandboxes(add adder) {
 		add("runc", Warn, "not found; sandboxes cannot run", "apt-get install runc")
 	}
 	h.cgroups(add)
+	usesLoop, err := h.Sandbox()
+	if err != nil {
+		add("sandboxes", Warn, "none can start: "+err.Error(), cmp.Or(errs.HintOf(err), "sandboxes need Linux 5.19 or newer; a container needs --privileged"))
+	} else {
+		add("sandboxes", OK, "runc created one from an empty image", "")
+	}
+	h.builds(add)
 	if err := h.Share(); err != nil {
 		add("shared pages", Note, "each sandbox keeps its own copy of large files in memory: "+err.Error(),
 			"use Linux 6.12 or newer with CONFIG_FUSE_PASSTHROUGH, outside a user namespace")
@@ -44,6 +52,28 @@ func (h Host) sandboxes(add adder) {
 		add("name servers", OK, how, "")
 	default:
 		add("name servers", Note, how+"; no query was sent", "")
+	}
+	return new(err == nil && !usesLoop)
+}
+
+// builds tries what building images and attaching volumes need besides sandboxes.
+func (h Host) builds(add adder) {
+	if err := h.Loop(); err != nil {
+		add("loop devices", Warn, "volumes and builds cannot work: "+err.Error(), "run `modprobe loop`, or start the container with --privileged")
+	} else {
+		add("loop devices", OK, "one was attached", "")
+	}
+	for _, p := range []struct{ program, flag, without, pkg string }{
+		{"mkfs.ext4", "-V", "volumes and `deploy`", "e2fsprogs"},
+		{"buildah", "--version", "`deploy`", "buildah"},
+		{"mkfs.erofs", "--help", "`deploy`", "erofs-utils"},
+		{"mmdebstrap", "--version", "`image build-base`", "mmdebstrap"},
+	} {
+		if err := h.Run(p.program, p.flag); err != nil {
+			add(p.program, Note, p.without+" cannot work: "+err.Error(), "install the package "+p.pkg)
+		} else {
+			add(p.program, OK, "runs", "")
+		}
 	}
 }
 

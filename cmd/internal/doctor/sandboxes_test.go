@@ -77,6 +77,32 @@ func TestProgramsAreProbed(t *testing.T) {
 	wantFinding(t, probe(unix.MS_RDONLY), "programs", Warn, "on a read-only disk")
 }
 
+func TestMountsAreProbed(t *testing.T) {
+	need.FUSE(t)
+	h := healthy()
+	h.Mount = ThisHost("").Mount
+	wantFinding(t, h, "mounts", OK, "with FUSE")
+}
+
+func TestSandboxesAreProbed(t *testing.T) {
+	need.Cgroups(t)
+	need.Loop(t)
+	need.Programs(t, "runc")
+	h, data := healthy(), t.TempDir()
+	h.Sandbox, h.Loop = ThisHost(data).Sandbox, ThisHost(data).Loop
+	wantFinding(t, h, "sandboxes", OK, "with runc")
+	wantFinding(t, h, "loop devices", OK, "with loop devices")
+	broken := t.TempDir()
+	if err := os.WriteFile(broken+"/runc", []byte("#!/bin/sh\nexit 1\n"), 0o755); err != nil {
+		t.Fatal(err)
+	}
+	t.Setenv("PATH", broken)
+	wantFinding(t, h, "sandboxes", Warn, "with a runc that fails")
+	if left, err := os.ReadDir(data); len(left) > 0 || err != nil {
+		t.Errorf("%v was left behind: %v", left, err)
+	}
+}
+
 func TestSharedPagesAreProbed(t *testing.T) {
 	h := healthy()
 	wantFinding(t, h, "shared pages", OK, "with passthrough")

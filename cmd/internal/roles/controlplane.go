@@ -211,6 +211,9 @@ func (c control) state(ctx context.Context) (plane.State, error) {
 		st.Node, st.NoRuntime = plane.Part{State: plane.Off, Why: c.h.off}, c.h.noRuntime(ctx)
 		return st, nil
 	}
+	if c.h.noRuntime != nil {
+		st.NoRuntime = c.h.noRuntime(ctx)
+	}
 	st.NoNetwork, st.Pools = c.h.networkProblem(), c.h.poolStates(ctx)
 	running, err := c.p.Running(ctx)
 	if err != nil {

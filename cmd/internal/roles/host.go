@@ -60,7 +60,7 @@ type host struct {
 
 	stopWatch func()                                // stops watching the firewall
 	noNetwork error                                 // why network is nil
-	noRuntime func(context.Context) *health.Problem // set with off
+	noRuntime func(context.Context) *health.Problem // nil if a sandbox can start; not set for pods
 }
 
 // openHost makes the agent of this host. Where the host cannot run sandboxes it
@@ -135,6 +135,12 @@ func openHost(
 	if err != nil {
 		return nil, err
 	}
+	h.noRuntime = func(ctx context.Context) *health.Problem {
+		if err := h.runtime.CheckRoot(ctx); err != nil {
+			return runtimeProblem(ctx, err, cfg.GVisor || cfg.VM != nil, images)
+		}
+		return nil
+	}
 	layers, err := h.openMounts(c, granter, event)
 	if err != nil {
 		return nil, errors.Join(err, h.runtime.Close())
@@ -194,7 +200,7 @@ func overlayDir(d cluster.Dir) (string, error) {
 
 // runtimeProblem returns nil for a host that is meant only for drives: its operator has neither chosen a runtime nor added an image.
 func runtimeProblem(ctx context.Context, why error, chosen bool, images *image.Store) *health.Problem {
-	p := &health.Problem{Cause: "no sandbox can start: " + why.Error(), Remedy: cmp.Or(errs.HintOf(why), "choose another --sandbox-runtime")}
+	p := &health.Problem{Cause: "no sandbox can start: " + why.Error(), Remedy: cmp.Or(errs.HintOf(why), "run `agentdrive doctor`, or choose another --sandbox-runtime")}
 	if chosen {
 		return p
 	}

@@ -66,6 +66,11 @@ func writeErofs(ctx context.Context, name, tmpDir string, in io.Reader) error {
 	return nil
 }
 
+// WriteEmpty writes an image without files.
+func WriteEmpty(ctx context.Context, name string) error {
+	return writeErofs(ctx, name, path.Dir(name), strings.NewReader(""))
+}
+
 // inside makes a name of the archive absolute; ".." cannot leave the root.
 func inside(name string) string { return path.Clean("/" + name) }
 

@@ -76,6 +76,9 @@ func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 			MaskedPaths: masked, ReadonlyPaths: readonly,
 		},
 	}
+	if l.r.runcReadsIDs && !l.gvisor {
+		s.Linux.UIDMappings, s.Linux.GIDMappings = nil, nil
+	}
 	if l.spec.Nested() {
 		// Linux refuses to mount a new /proc while any part of the old one is covered. Only the host's root can
 		// change the covered files, or read those with secrets.

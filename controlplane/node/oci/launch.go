@@ -59,8 +59,7 @@ func (l *launch) run(ctx context.Context) error {
 	unix.Umask(0o022) // of this thread only, since the unshare
 	spaces, err := newNamespaces(l.firstID())
 	if err != nil {
-		return errs.E("sandbox.start", errs.Unsupported, "new user and network namespaces", err).
-			WithHint("the kernel must allow user namespaces")
+		return errNoNamespaces(err)
 	}
 	defer spaces.close()
 	if err := l.connect(spaces); err != nil {
@@ -279,6 +278,11 @@ func newNamespaces(first int, more ...node.IDRange) (*namespaces, error) {
 		return nil, err
 	}
 	return n, nil
+}
+
+func errNoNamespaces(cause error) error {
+	return errs.E("sandbox.start", errs.Unsupported, "new user and network namespaces", cause).
+		WithHint("the kernel must allow user namespaces: see the sysctl user.max_user_namespaces")
 }
 
 func (n *namespaces) mapIDs(ids node.IDMap) error {

@@ -161,8 +161,7 @@ func (l *lowers) useFile(sandbox, digest, file string) (path string, weaker []st
 			return err
 		})
 		if err != nil {
-			return "", nil, errs.E("sandbox.image", errs.Unsupported, "this host cannot mount the image", err).
-				WithHint("sandboxes need a kernel with EROFS, 5.19 or newer")
+			return "", nil, errs.E("sandbox.image", errs.Unsupported, "this host cannot mount the image (EROFS)", err).WithHint(erofsHint(err, l.loop))
 		}
 	}
 	l.users[sandbox] = digest
@@ -170,6 +169,18 @@ func (l *lowers) useFile(sandbox, digest, file string) (path string, weaker []st
 		weaker = []string{"image read through a loop device: kernel older than 6.12"}
 	}
 	return path, weaker, nil
+}
+
+const kernelHint = "sandboxes need Linux 5.19 or newer; on Ubuntu 22.04, install linux-generic-hwe-22.04"
+
+func erofsHint(err error, usesLoop bool) string {
+	switch {
+	case usesLoop:
+		return "this kernel mounts images through loop devices: run `modprobe loop`, or start the container with --privileged"
+	case errors.Is(err, unix.ENODEV):
+		return "run `modprobe erofs` on the host; on Ubuntu's cloud images, first install linux-modules-extra-$(uname -r)"
+	}
+	return kernelHint
 }
 
 // used wants l.mu.
@@ -290,7 +301,10 @@ func mountRoot(lower string, userns *os.File, firstID, memoryMiB int, volumes vo
 			return "", err
 		}
 	}
-	return at("root"), layer.Mount(strings.Join(mapped, ":"), upper, work, at("root"))
+	if err := layer.Mount(strings.Join(mapped, ":"), upper, work, at("root")); err != nil {
+		return "", errs.E("", errs.Other, "", err).WithHint("run `modprobe overlay` on the host; " + kernelHint)
+	}
+	return at("root"), nil
 }
 
 func mountMappedImage(lower, point string, userns *os.File) error {
@@ -304,7 +318,7 @@ func mountMappedImage(lower, point string, userns *os.File) error {
 	defer unix.Close(tree)
 	mapped := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_IDMAP, Userns_fd: uint64(userns.Fd())}
 	if err := unix.MountSetattr(tree, "", unix.AT_EMPTY_PATH, &mapped); err != nil {
-		return fmt.Errorf("map the image's ids (kernel 5.19 or newer): %w", err)
+		return errs.E("", errs.Unsupported, "cannot map the image's ids", err).WithHint(kernelHint)
 	}
 	if err := unix.MoveMount(tree, "", unix.AT_FDCWD, point, unix.MOVE_MOUNT_F_EMPTY_PATH); err != nil {
 		return fmt.Errorf("attach the image: %w", err)

@@ -8,12 +8,12 @@ import (
 	"log/slog"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -79,19 +79,21 @@ const ListenFD = node.ListenFD
 
 // Runtime implements node.Runtime.
 type Runtime struct {
-	cfg         Config
-	runc        string // path
-	runsc       string // path; "" unless cfg.GVisor
-	runscFlags  []string
-	controllers []string // see limits
-	weaker      []string // about this host
-	lock        *os.File
-	lowers      *lowers
-	tokens      *guestTokens
-	warmPools   warmPools
-	rules       sync.Map // virtual machine to its *node.Egress, for Revive
-	clocks      sync.Map // virtual machine to the time of its last SyncClock
-	machineType string   // of new virtual machines
+	cfg          Config
+	runc         string // path
+	runcReadsIDs bool   // see readsIDs
+	runsc        string // path; "" unless cfg.GVisor
+	runscFlags   []string
+	controllers  []string // see limits
+	weaker       []string // about this host
+	lock         *os.File
+	lowers       *lowers
+	tokens       *guestTokens
+	warmPools    warmPools
+	rules        sync.Map    // virtual machine to its *node.Egress, for Revive
+	clocks       sync.Map    // virtual machine to the time of its last SyncClock
+	machineType  string      // of new virtual machines
+	rootMounts   atomic.Bool // CheckRoot has succeeded
 
 	busy keylock.Locks[string] // sandboxes that are being started or deleted
 }
@@ -106,10 +108,9 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 		return nil, errs.E("sandbox.open", errs.Unsupported, "sandboxes need root", nil).
 			WithHint("run as root; drives work without root")
 	}
-	runc, err := exec.LookPath("runc")
-	if err != nil {
-		return nil, errs.E("sandbox.open", errs.Unsupported, "runc is not installed", nil).
-			WithHint("apt-get install runc")
+	r := new(Runtime)
+	if err := r.findRunc(ctx); err != nil {
+		return nil, err
 	}
 	controllers, weaker, err := hostCgroups()
 	if err != nil {
@@ -123,7 +124,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if cfg.Dir, err = filepath.Abs(cfg.Dir); err != nil {
 		return nil, errs.E("sandbox.open", errs.IO, "", err)
 	}
-	r := &Runtime{cfg: cfg, runc: runc, controllers: controllers, weaker: weaker}
+	r.cfg, r.controllers, r.weaker = cfg, controllers, weaker
 	r.warmPools.Runtime = r
 	r.cfg.Log, r.tokens = cmp.Or(cfg.Log, slog.Default()), newGuestTokens(r)
 	if cfg.GVisor {
@@ -140,7 +141,7 @@ func New(ctx context.Context, cfg Config) (*Runtime, error) {
 	if err := unix.Flock(int(r.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); err != nil {
 		return nil, errs.E("sandbox.open", errs.Locked, cfg.Dir+" is in use by another agent", errors.Join(err, r.lock.Close()))
 	}
-	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, runc, r.runsc, cfg.Inside}, []string{filepath.Dir(cfg.Program), cfg.Inside})
+	r.lowers, err = newLowers([]string{cfg.Dir, cfg.Program, r.runc, r.runsc, cfg.Inside}, []string{filepath.Dir(cfg.Program), cfg.Inside})
 	if err == nil && cfg.VM != nil {
 		err = r.writeBootFiles(ctx)
 	}

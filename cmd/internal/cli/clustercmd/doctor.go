@@ -23,7 +23,8 @@ func doctorCommand(in *cli.Input) *cli.Command {
 	o := new(doctorOptions)
 	return &cli.Command{
 		Name: "doctor", Run: o.runDoctor, NewData: true, Summary: "check that this host meets the requirements",
-		Help:  "Checks the kernel, FUSE, disk space and the data directory, and suggests a fix for each problem. Exits with 0 unless a requirement is not met.",
+		Help: `Tries a mount and, as root, a sandbox and its network. Also checks the kernel, disk space and the data directory,
+and suggests a fix for each problem. Exits with 0 unless a requirement of drives is not met.`,
 		Flags: []cli.Flag{in.DataFlag(), planeflags.KernelFlag(&o.kernel)},
 	}
 }
@@ -82,6 +83,9 @@ func reportText(r doctor.Report) string {
 		mark := "no "
 		if k.Here {
 			mark = "yes"
+		}
+		if !k.Tried {
+			k.For += " (not tried: by the kernel's version)"
 		}
 		fmt.Fprintf(&b, "  %s  %-22s since %-5s %s\n", mark, k.Name, k.Since, k.For)
 	}

@@ -313,6 +313,9 @@ func (s *Service) fail(ctx context.Context, r *resource, cause error) error {
 	}
 	r.Phase = Failed
 	r.Status.Build, r.Status.Reason, r.Status.Cause = r.Spec.Build, cause.Error(), errs.KindOf(cause)
+	if hint := errs.HintOf(cause); hint != "" {
+		r.Status.Reason += "; " + hint
+	}
 	r.Status.FailedRestart = time.Time{}
 	r.Note(kernel.Event{Type: "deployment", Status: Failed, Message: r.Status.Reason})
 	return nil
