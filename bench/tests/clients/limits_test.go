@@ -72,14 +72,14 @@ func TestHostCannotMountImages(t *testing.T) {
 	}
 	const script = `mkdir data; mount -t tmpfs data data; mount --bind /dev/null /dev/loop-control
 		trap '"$0" down --force' EXIT
-		fails() { ! "$0" "$@" >said 2>&1 && grep 'modprobe loop' said || { cat said; false; }; }
+		fails() { ! "$0" "$@" >said 2>&1 && grep 'images through loop devices' said || { cat said; false; }; }
 		"$0" up --detach --api 127.0.0.1:0 --gateway 127.0.0.1:0 --timeout 5m
 		"$0" status --wait
 		echo '{"os":"linux","rootfs":{"type":"layers"}}' >config.json; echo '[{"Config":"config.json"}]' >manifest.json; tar -cf image.tar *.json
 		"$0" image import empty image.tar
 		fails status
 		fails sandbox create box --image empty
-		"$0" doctor >said || true; grep -A 1 '^warning *sandboxes: .*EROFS' said | grep 'modprobe loop'
+		"$0" doctor >said || true; grep -A 1 '^warning *sandboxes: .*EROFS' said | grep 'images through loop devices'
 		umount /dev/loop-control
 		"$0" status --wait`
 	r := cluster.Exec(t.Context(), t.TempDir(), casesLimit, []string{"AGENTDRIVE_DATA=data"}, "unshare", "--mount", "bash", "-exc", script, bin)
