@@ -216,6 +216,16 @@ func (c *Client) Saved(ctx context.Context) (uint64, error) {
 	return reply.Bytes, err
 }
 
+// Joined reports whether the server has registered with its cluster since it started. A server up to release 0.6 cannot tell, and counts as joined.
+func (c *Client) Joined(ctx context.Context) (bool, error) {
+	var reply chunkrpc.JoinedReply
+	err := c.call(ctx, chunkrpc.Joined, &chunkrpc.Empty{}, &reply)
+	if errs.Is(err, errs.Unsupported) {
+		return true, nil
+	}
+	return reply.Joined, err
+}
+
 // Pull has the server fetch blocks from the server at address from and store
 // them; the results stand in the order of ids. The grant needs the rights to
 // read and to write. Blocks that it already has intact are not fetched.

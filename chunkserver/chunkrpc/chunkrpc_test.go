@@ -32,6 +32,7 @@ func samples() []wire.Message {
 		&ListReply{Infos: []chunk.Info{{ID: ids[0], Owner: g.Owner, Len: 3}}},
 		&StatusReply{chunk.Status{Blocks: 1, Live: 2, Used: 3, Free: 4, ReadOnly: true}},
 		&SavedReply{Bytes: 5},
+		&JoinedReply{Joined: true},
 		&HealthRequest{Grant: g},
 		&HealthReply{chunk.Health{Incarnation: 7, Damaged: ids, Failure: "EIO"}},
 		&ServiceRequest{Grant: g, Source: chunk.Source{Location: "s3://user"}, Service: chunk.Service{Profile: "p"}, Implied: true},

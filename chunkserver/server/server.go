@@ -52,6 +52,8 @@ type Config struct {
 	// Residence asks a group's leader which groups had a drive before, and whether another has it now.
 	// Without it, drives cannot move.
 	Residence func(ctx context.Context, group uint32, drive uint64) (earlier []uint32, away bool, err error)
+	// Joined reports whether the server has registered with its cluster. Until then, Listed and Residence may fail. nil: it has.
+	Joined func() bool
 
 	Dir     string       // keeps the server's cluster incarnation; "": it is kept in memory
 	Version string       // of the program
@@ -142,7 +144,7 @@ func (s *Server) Register(r grpc.ServiceRegistrar) {
 		chunkrpc.Convert: method(s.convert), chunkrpc.RebuildShard: method(s.rebuildShard), chunkrpc.Decrypts: method(s.decrypts),
 		chunkrpc.CheckBucket: method(s.checkBucket), chunkrpc.PrepareBucket: method(s.prepareBucket),
 		chunkrpc.DeleteObjects: method(s.deleteObjects), chunkrpc.ListObjects: method(s.listObjects), chunkrpc.CheckSource: method(s.checkSource),
-		chunkrpc.CheckService: method(s.checkService), chunkrpc.Saved: method(s.saved),
+		chunkrpc.CheckService: method(s.checkService), chunkrpc.Saved: method(s.saved), chunkrpc.Joined: method(s.joined),
 		chunkrpc.Slices: method(s.slices), chunkrpc.Report: method(s.report), chunkrpc.Owners: method(s.owners),
 	})
 }
@@ -260,6 +262,10 @@ func (s *Server) status(ctx context.Context, _ *chunkrpc.Empty) (wire.Message, e
 func (s *Server) saved(ctx context.Context, _ *chunkrpc.Empty) (wire.Message, error) {
 	st, err := s.store.Status(ctx)
 	return &chunkrpc.SavedReply{Bytes: st.Saved}, err
+}
+
+func (s *Server) joined(context.Context, *chunkrpc.Empty) (wire.Message, error) {
+	return &chunkrpc.JoinedReply{Joined: s.cfg.Joined == nil || s.cfg.Joined()}, nil
 }
 
 func (s *Server) health(ctx context.Context, req *chunkrpc.HealthRequest) (wire.Message, error) {

@@ -280,6 +280,9 @@ func (p *problems) addChunkServer(s ChunkState, state meta.ServerState) {
 		p.add(fmt.Sprintf("chunkserver %d does not answer", s.ID), fmt.Sprintf("start it, or run `agentdrive server remove chunkserver-%d`", s.ID))
 	case s.Status == nil:
 		p.add(fmt.Sprintf("chunkserver %d does not answer", s.ID), startServer)
+	case s.NotJoined:
+		p.add(fmt.Sprintf("chunkserver %d has not joined the cluster since it started", s.ID),
+			"if this lasts, restart it with a current metaserver in --peers, and check that it can reach the metaservers")
 	case s.Health.Failure != "":
 		p.add(fmt.Sprintf("chunkserver %d has a disk error: %s", s.ID, s.Health.Failure), "check the disk, then restart the server")
 	case s.Status.ReadOnly:
@@ -329,7 +332,7 @@ func (p *problems) addCopies(v *View, g *meta.GroupReply) {
 // writable returns how many chunk servers accept writes, and how many must.
 func (v *View) writable() (live, need int) {
 	for _, s := range v.Chunks {
-		if s.Status != nil && !s.Status.ReadOnly && v.Map.StateOf(meta.ChunkRef(chunk.ServerID(s.ID))) == meta.ServerActive {
+		if s.Status != nil && !s.NotJoined && !s.Status.ReadOnly && v.Map.StateOf(meta.ChunkRef(chunk.ServerID(s.ID))) == meta.ServerActive {
 			live++
 		}
 	}

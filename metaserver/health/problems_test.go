@@ -78,6 +78,14 @@ func TestEachFaultHasOneCauseAndARemedy(t *testing.T) {
 	}
 }
 
+func TestChunkServerThatHasNotJoined(t *testing.T) {
+	v := healthyView()
+	v.Chunks[0].NotJoined = true
+	if p := v.Problems(); len(p) == 0 || !strings.Contains(p[0].Cause, "chunkserver 1 has not joined") || !strings.Contains(p[0].Remedy, "--peers") || v.Serving() {
+		t.Errorf("serving: %t, problems: %v", v.Serving(), p)
+	}
+}
+
 // Waiting helps only while the servers that have their data can elect a leader.
 func TestRemedyForEmptiedMetaServers(t *testing.T) {
 	for emptied, remedy := range map[int]string{1: "then wait", 2: "waiting does not help", 3: "then wait"} {

@@ -58,6 +58,8 @@ type ChunkState struct {
 	Health  chunk.Health
 	Report  *chunk.Report // nil if the server is too old to make one
 	Err     error
+	// NotJoined: it answers, but has not reached the metadata servers since it started.
+	NotJoined bool
 	// BucketErrs has the result of reading each bucket in use: those of the S3 tier, and then the imported ones.
 	BucketErrs []error
 }
@@ -234,6 +236,11 @@ func (s *ChunkState) load(ctx context.Context, grant chunk.Grant, key *trust.Key
 			return err
 		}
 	}
+	joined, err := c.Joined(ctx)
+	if err != nil {
+		return err
+	}
+	s.NotJoined = !joined
 	status, err := c.Status(ctx)
 	if err == nil {
 		status.Saved, err = c.Saved(ctx)
