@@ -15,7 +15,7 @@ const header = "# Agent Drive's data directory holds keys, which must stay out o
 // These match what the product puts at the top of a data directory. A project may use the common names too.
 var (
 	privateNames = strings.Fields("cluster.json cluster.key* .cluster.* .settings.json.* identity.json join.json supervisor.lock metaserver-*/ chunkserver-*/ controlplane/")
-	commonNames  = strings.Fields(".gitignore settings.json builds.json cache csi images logs machines mounter mounts run sandboxes volumes")
+	commonNames  = strings.Fields(".gitignore settings.json builds.json cache csi images logs machines members mounter mounts run sandboxes volumes")
 )
 
 // HideFromGit makes git ignore the product's files, through a .gitignore in dir. Call it before you create anything

@@ -5,12 +5,14 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"sync/atomic"
 	"time"
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/chunkserver/engine"
 	chunkserver "agentdrive/chunkserver/server"
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/members"
 	"agentdrive/internal/errs"
 	"agentdrive/metaserver/meta"
 	"agentdrive/metaserver/metaclient"
@@ -21,11 +23,13 @@ import (
 type chunkMember struct {
 	config cluster.ServerConfig
 	mc     *metaclient.Client
+	memory members.Memory
 	server *chunkserver.Server
 	store  *engine.Store
 	log    *slog.Logger
 
 	startedEmpty bool // see meta.RegisterCall
+	joined       atomic.Bool
 }
 
 // run joins the cluster, as long as that takes. It returns when ctx ends or the server
@@ -38,6 +42,7 @@ func (m *chunkMember) run(ctx context.Context) error {
 		switch {
 		case err == nil:
 			m.startedEmpty = false
+			m.joined.Store(true)
 			m.log.Info("joined the cluster")
 			select {
 			case err = <-m.watch(version):
@@ -78,7 +83,14 @@ func (m *chunkMember) register(ctx context.Context) (version uint64, err error) 
 	if err := m.server.SetFormation(joined.Formation); err != nil { // a full disk must not keep it out
 		m.log.Warn("cannot record the cluster incarnation; will retry", "err", err)
 	}
+	m.remember(&joined)
 	return joined.Version, nil
+}
+
+func (m *chunkMember) remember(view *meta.MapReply) {
+	if err := m.memory.Save(view); err != nil {
+		m.log.Debug("cannot record the metadata servers; will retry", "err", err)
+	}
 }
 
 // checkOldCluster makes the check that a leader of an earlier release does not.
@@ -117,6 +129,9 @@ func (m *chunkMember) watch(registered uint64) <-chan error {
 		}
 		if err != nil && len(ended) == 0 {
 			ended <- err
+		}
+		if err == nil {
+			m.remember(view)
 		}
 		if err := compression.advance(ctx, view.Compression(), time.Now()); err != nil {
 			m.log.Debug("compression waits for the list of volumes", "err", err)

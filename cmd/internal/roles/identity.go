@@ -111,6 +111,16 @@ func derivedCluster(peers []cluster.Peer) [16]byte {
 	return [16]byte(h.Sum(nil)[:16])
 }
 
+// ClusterOfPeers returns the ID, in hex, of the cluster that these metadata servers form.
+func ClusterOfPeers(peers []cluster.Peer) string { return hexID(derivedCluster(peers)) }
+
+// ClusterOfDirectory returns the ID, in hex, of the cluster that a server's directory belongs to, or "".
+func ClusterOfDirectory(dir string) string {
+	var id identity
+	_ = atomicfile.ReadJSON("server.claim", filepath.Join(dir, identityName), &id, "") // the server reports a damaged file
+	return id.Cluster
+}
+
 // samePeers refuses the peers of another cluster: a cluster formed by hand has
 // its id from its list of peers. Who names the cluster means it.
 func samePeers(c cluster.ServerConfig) error {
@@ -118,7 +128,8 @@ func samePeers(c cluster.ServerConfig) error {
 		return nil
 	}
 	return errs.E("server.claim", errs.Mismatch, fmt.Sprintf("%s belongs to cluster %x, which was created with different --peers", c.Data, c.Cluster), nil).
-		WithHint(fmt.Sprintf("give it the --peers of its own cluster, or an empty --data directory; "+
+		WithHint(fmt.Sprintf("if metadata servers have been added or removed, add --join; "+
+			"otherwise give it the --peers of its own cluster, or an empty --data directory; "+
 			"if only addresses have changed, start every metadata server with the new --peers and --cluster %x", c.Cluster))
 }
 

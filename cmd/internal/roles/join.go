@@ -15,6 +15,7 @@ import (
 
 	"agentdrive/chunkserver/chunk"
 	"agentdrive/cmd/internal/cluster"
+	"agentdrive/cmd/internal/members"
 	"agentdrive/internal/atomicfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/obs"
@@ -46,14 +47,19 @@ func (r joinRecord) save(c *cluster.ServerConfig) error {
 	return atomicfile.Write(joinFile(c), append(b, '\n'))
 }
 
-func peerClient(c *cluster.ServerConfig, key *trust.Key) (*metaclient.Client, error) {
-	var servers []string
+// peerMemory has the other servers in --peers. A metadata server needs it only until it has joined, because Raft then has the members.
+func peerMemory(c *cluster.ServerConfig, key *trust.Key) members.Memory {
+	m := members.Memory{Data: c.Data, Key: key}
 	for _, p := range c.Peers {
-		if p.Address != c.Address() {
-			servers = append(servers, p.Address)
+		if p.Address != c.Address() || c.Role == cluster.Chunkserver {
+			m.Configured = append(m.Configured, p.Address)
 		}
 	}
-	return metaclient.New(metaclient.Config{Servers: servers, Network: rpc.TCP{}, Key: key})
+	return m
+}
+
+func peerClient(c *cluster.ServerConfig, key *trust.Key) (*metaclient.Client, error) {
+	return metaclient.New(metaclient.Config{Servers: peerMemory(c, key).Configured, Network: rpc.TCP{}, Key: key})
 }
 
 // claimMetaDir claims a metadata server's directory, completes c from it or from
@@ -153,6 +159,9 @@ func beginJoin(ctx context.Context, c *cluster.ServerConfig, log *slog.Logger) e
 	if err := claim(c, func() ([16]byte, error) { return metaclient.Cluster(m.Cluster) }); err != nil {
 		return err
 	}
+	if err := peerMemory(c, nil).Save(m); err != nil {
+		return err
+	}
 	c.Groups = m.Groups
 	return joinRecord{Groups: m.Groups}.save(c)
 }
@@ -186,7 +195,7 @@ func checkFounders(ctx context.Context, c *cluster.ServerConfig) error {
 
 // joinGroups has the leader of each group add this metadata server, group 0 first.
 func joinGroups(ctx context.Context, c *cluster.ServerConfig, key *trust.Key, log *slog.Logger) error {
-	mc, err := peerClient(c, key)
+	mc, err := metaclient.New(metaclient.Config{Servers: peerMemory(c, key).Await(ctx, log), Network: rpc.TCP{}, Key: key})
 	if err != nil {
 		return err
 	}

@@ -205,10 +205,8 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		return err
 	}
 	network := rpc.TCP{}
-	var servers []string
-	for _, p := range c.Peers {
-		servers = append(servers, p.Address)
-	}
+	memory := peerMemory(&c, key)
+	servers := memory.Await(ctx, log)
 	mc, err := metaclient.New(metaclient.Config{Servers: servers, Network: network, Key: key})
 	if err != nil {
 		return err
@@ -257,10 +255,11 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		}
 		return err
 	}
+	member := &chunkMember{config: c, mc: mc, memory: memory, store: store, log: log, startedEmpty: startedEmpty}
 	srv, err := chunkserver.New(withLogs, chunkserver.Config{
 		ID: chunk.ServerID(c.ID), Cluster: c.Cluster, Key: key, Locate: locator(mc), Dial: rpc.Secured{Network: network, Server: key.Public()}.Dial,
 		Transferred: newDriveTraffic(reg).add, Dir: c.Data, Version: r.Version, Log: log, Listed: lister(mc, chunk.ServerID(c.ID)),
-		Residence: residenceFinder(mc), SourceRefused: countRefusals(reg),
+		Residence: residenceFinder(mc), SourceRefused: countRefusals(reg), Joined: member.joined.Load,
 	})
 	if err != nil {
 		return errors.Join(err, mux.Close())
@@ -280,7 +279,7 @@ func (r Runner) chunkserver(ctx context.Context, c cluster.ServerConfig, log *sl
 		log.Warn("other hosts cannot dial a wildcard address; set --advertise", "address", c.Address())
 	}
 
-	member := &chunkMember{config: c, mc: mc, server: srv, store: store, log: log, startedEmpty: startedEmpty}
+	member.server = srv
 	joined := make(chan error, 1)
 	jctx, cancel := context.WithCancel(ctx)
 	var background sync.WaitGroup
