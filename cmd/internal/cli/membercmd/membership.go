@@ -70,7 +70,7 @@ refused. If the command is interrupted, draining goes on; run it again to finish
 			},
 			cli.Flag{Name: "timeout", To: cli.DurationVar(&in.Timeout), Value: "TIME", Default: "24h", Help: "how long to wait for the removal"}),
 		Examples: []cli.Example{{Line: "agentdrive server remove chunkserver-2"}},
-	}, {
+	}, retireCommand(in), {
 		Name: "server lead", Run: runServerLead, Summary: "make a metadata server the leader of every group that it holds",
 		Args:     []cli.Arg{{Name: "SERVER", Help: "a metadata server, such as metaserver-2"}},
 		Flags:    flags(wait),
@@ -228,12 +228,19 @@ func (o *membershipOptions) runServerRemove(ctx context.Context, a *cli.App, in 
 		if o.force && ref.Role != meta.ChunkServer {
 			return cli.Usage("--force applies to chunk servers only").WithHint("a metadata server that is down is removed without it")
 		}
-		if startedByUp(in, ref) {
-			return errs.E("", errs.Refused, ref.String()+" is run by `agentdrive up`, which would start it again", nil).
-				WithHint("only servers that were started with their own command can be removed; a chunk server can still be drained")
+		if err := checkNotStartedByUp(in, ref); err != nil {
+			return err
 		}
 		return awaitRemoval(ctx, a, c, meta.RemoveCall{Server: ref, Force: o.force})
 	})
+}
+
+func checkNotStartedByUp(in *cli.Input, ref meta.ServerRef) error {
+	if !startedByUp(in, ref) {
+		return nil
+	}
+	return errs.E("", errs.Refused, ref.String()+" is run by `agentdrive up`, which would start it again", nil).
+		WithHint("only servers that were started with their own command can be removed; a chunk server can still be drained")
 }
 
 func startedByUp(in *cli.Input, ref meta.ServerRef) bool {
