@@ -136,8 +136,8 @@ func execute(ctx context.Context, dir string, env, args []string, observer io.Wr
 	var stdout, stderr bytes.Buffer
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr = dir, io.MultiWriter(&stdout, observer), &stderr
-	// A command without a cluster must not fall back to the node that the developer's `agentdrive try` has started.
-	cmd.Env = append(append(os.Environ(), "XDG_STATE_HOME="+filepath.Join(os.TempDir(), "agentdrive-test-state")), env...)
+	// A command without a cluster must not fall back to the node that the developer's `agentdrive try` has started, or to the host's cluster.
+	cmd.Env = append(append(os.Environ(), "XDG_STATE_HOME="+filepath.Join(os.TempDir(), "agentdrive-test-state"), "IGNORE_AGENTDRIVE_SETUP=1"), env...)
 	cmd.WaitDelay = 5 * time.Second // a grandchild may hold the pipes
 	err := cmd.Run()
 	r := Result{Args: args, Stdout: stdout.String(), Stderr: stderr.String()}

@@ -3,6 +3,7 @@ package main
 import (
 	"agentdrive/cmd/internal/admin"
 	"agentdrive/cmd/internal/cli"
+	"agentdrive/cmd/internal/hostconfig"
 	"agentdrive/cmd/internal/session"
 	"agentdrive/internal/trust"
 )
@@ -10,7 +11,8 @@ import (
 // deps wires the commands to what they run.
 func deps(version string) cli.Deps {
 	return cli.Deps{
-		Version: version,
+		Version:    version,
+		HostConfig: hostconfig.ForCommands(),
 		Connect: func(servers []string, key *trust.Key) (cli.Cluster, error) {
 			return admin.Connect(version, servers, key)
 		},

@@ -381,8 +381,11 @@ func (c *Client) Any(ctx context.Context, method string, call, reply any) error 
 		return err
 	}
 	return errs.E("metaclient.call", errs.Unavailable, "no metadata server answers", errors.Join(all...)).
-		WithHint("check that the servers are running and can be reached; start a local cluster with: agentdrive up")
+		WithHint(HintNoAnswer)
 }
+
+// HintNoAnswer is the hint of Any when no server answers.
+const HintNoAnswer = "check that the servers are running and can be reached; start a local cluster with: agentdrive up"
 
 // Map fetches the cluster map and learns the metadata servers' addresses.
 func (c *Client) Map(ctx context.Context) (*meta.MapReply, error) {

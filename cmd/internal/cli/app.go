@@ -15,6 +15,7 @@ import (
 	"agentdrive/internal/datadir"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
+	"agentdrive/metaserver/metaclient"
 )
 
 // App is one run of the program.
@@ -92,8 +93,8 @@ func (in *Input) HideFromGit(dir string) error {
 // Servers are the metaservers' addresses: those of --servers, or of the local
 // cluster.
 func Servers(in *Input) ([]string, error) {
-	if list := in.Servers; list != nil {
-		return list, nil
+	if in.Servers != nil {
+		return in.currentServers(), nil
 	}
 	d, err := OperatorDir(in)
 	if err != nil {
@@ -169,6 +170,10 @@ func (a *App) WithCluster(in *Input, f func(Cluster) error) (err error) {
 
 // Explain adds a way out to an error of a local cluster that does not run.
 func (a *App) Explain(in *Input, err error) error {
+	if in.usesHostCluster && errs.HintOf(err) == metaclient.HintNoAnswer {
+		return errs.E("", errs.Other, "", err).
+			WithHint("run `agentdrive setup` to see what this host is waiting for, and `systemctl status 'agentdrive-*'` on the servers' hosts")
+	}
 	if !errs.Is(err, errs.Unavailable) && !errs.Is(err, errs.Timeout) || errs.HintOf(err) != "" {
 		return err
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 
 	"agentdrive/cmd/internal/admin"
+	"agentdrive/cmd/internal/hostconfig"
 	"agentdrive/cmd/internal/session"
 	"agentdrive/fuseclient"
 	"agentdrive/internal/trust"
@@ -14,6 +15,8 @@ import (
 // Deps holds the dependencies of the commands; main supplies it.
 type Deps struct {
 	Version string
+	// HostConfig has the files that `agentdrive setup` writes; "" for none.
+	HostConfig hostconfig.Dir
 	// Connect returns a client of the cluster whose metaservers listen on
 	// servers. It need not reach any of them. key is the cluster's, nil if it is
 	// not known: then the servers refuse most calls.

@@ -25,6 +25,7 @@ type Input struct {
 	TimeoutGiven bool
 	OwnNode      bool // Data is that of the user's own node; see ChooseOwnNode
 
+	usesHostCluster                     bool // see ChooseCluster
 	proxy                               string
 	dataGiven, serversGiven, proxyGiven bool
 

@@ -18,9 +18,12 @@ func (in *Input) StateDir() (string, error) { return in.UserDir("XDG_STATE_HOME"
 
 // selectsCluster reports whether a flag, its variable or ./data names a cluster.
 func (in *Input) selectsCluster() bool {
-	return HasCluster(in.Data) || slices.ContainsFunc(in.Flags, func(f *FlagValue) bool {
-		return slices.Contains([]string{"data", "servers", "proxy", "key", "token-file"}, f.Name) && (f.FromEnv || len(f.Texts) > 0)
-	})
+	return HasCluster(in.Data) || in.Servers != nil || slices.ContainsFunc([]string{"data", "servers", "proxy", "key", "token-file"}, in.isSet)
+}
+
+// isSet reports whether a flag or its variable is given.
+func (in *Input) isSet(flag string) bool {
+	return slices.ContainsFunc(in.Flags, func(f *FlagValue) bool { return f.Name == flag && (f.FromEnv || len(f.Texts) > 0) })
 }
 
 // ChooseOwnNode makes the user's own node the data directory of a command that has no other

@@ -74,6 +74,9 @@ type Config struct {
 	RegionLocations string `json:"region_locations,omitempty"`
 	// TelemetryBytes limits the stored traces, log records and metrics; 0 is the default.
 	TelemetryBytes int64 `json:"telemetry_bytes,omitempty"`
+	// Servers and KeyFile lead commands to the cluster, if that is not in the data directory.
+	Servers []string `json:"servers,omitempty"`
+	KeyFile string   `json:"key_file,omitempty"`
 }
 
 // VM has the settings of virtual machines.

@@ -54,7 +54,7 @@ func reexec() error {
 	if err := netlink.LinkSetUp(&netlink.Device{LinkAttrs: netlink.LinkAttrs{Name: "lo"}}); err != nil {
 		return err
 	}
-	return unix.Exec(self, os.Args, append(os.Environ(), fmt.Sprintf("%s=/proc/%d/ns/net", hostVariable, os.Getppid())))
+	return unix.Exec(self, os.Args, append(os.Environ(), "IGNORE_AGENTDRIVE_SETUP=1", fmt.Sprintf("%s=/proc/%d/ns/net", hostVariable, os.Getppid())))
 }
 
 // Installer returns a command line that runs args with the host's network. It is

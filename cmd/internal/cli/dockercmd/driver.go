@@ -66,6 +66,7 @@ func (o *options) run(ctx context.Context, a *cli.App, in *cli.Input) (err error
 	if c.Log, err = obs.NewLogger(a.Stderr, a.LogFormat(), in.LogLevel); err != nil {
 		return err
 	}
+	cli.AwaitSuccessors(ctx, in)
 	if c.Meta, c.Mounter, err = connect(in, d); err != nil {
 		return err
 	} else if c.Meta != nil {
@@ -91,7 +92,7 @@ func (o *options) run(ctx context.Context, a *cli.App, in *cli.Input) (err error
 	return docker.Serve(ctx, l, c)
 }
 
-// connect sends nothing, so that the driver starts and lists its volumes while the cluster is down.
+// connect waits for no server, so that the driver starts and lists its volumes while the cluster is down.
 func connect(in *cli.Input, d cluster.Dir) (*metaclient.Client, docker.Mounter, error) {
 	var t session.Target
 	if err := cli.Route(in, &t); err != nil {

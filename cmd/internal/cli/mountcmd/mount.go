@@ -67,6 +67,9 @@ func (o *mountOptions) mountConfig(ctx context.Context, in *cli.Input, a *cli.Ap
 	if err := cli.Route(in, &c); err != nil {
 		return d, c, err
 	}
+	if c.Servers != nil && in.Servers != nil {
+		c.Servers = in.Servers // they identify the mount; serveAs finds the current ones
+	}
 	if err := cli.MayMount(ctx, in, &c); err != nil && !keeper.Inherited() { // the keeper has the token
 		return d, c, err
 	}
@@ -143,9 +146,9 @@ func (o *mountOptions) runMount(ctx context.Context, a *cli.App, in *cli.Input) 
 		r := mountd.Registry(d.Mounts())
 		switch {
 		case in.ReadyFD != 0: // the starter has prepared the directory
-			err = mountd.Serve(ctx, r, c.Config, serveAs(a, c), notify.Ready)
+			err = mountd.Serve(ctx, r, c.Config, serveAs(a, in, c), notify.Ready)
 		case o.foreground:
-			err = mountHere(ctx, a, r, c)
+			err = mountHere(ctx, a, in, r, c)
 		default:
 			return o.mountBehind(ctx, a, in, d, c)
 		}
@@ -157,15 +160,20 @@ func (o *mountOptions) runMount(ctx context.Context, a *cli.App, in *cli.Input) 
 }
 
 // serveAs mounts with the credentials of a target.
-func serveAs(a *cli.App, t session.Target) mountd.ServeFunc {
-	return func(ctx context.Context, c mountd.Config) (mountd.Filesystem, error) {
+func serveAs(a *cli.App, in *cli.Input, t session.Target) mountd.ServeFunc {
+	return func(ctx context.Context, c mountd.Config) (_ mountd.Filesystem, err error) {
 		t.Config = c
+		if t.Servers != nil && in.Servers != nil {
+			if t.Servers, err = cli.AwaitServers(ctx, in); err != nil {
+				return nil, err
+			}
+		}
 		return a.Serve(ctx, t)
 	}
 }
 
 // mountHere serves the mount in this process.
-func mountHere(ctx context.Context, a *cli.App, r mountd.Registry, c session.Target) error {
+func mountHere(ctx context.Context, a *cli.App, in *cli.Input, r mountd.Registry, c session.Target) error {
 	already, err := r.Prepare(ctx, c.Config)
 	if err != nil {
 		return err
@@ -173,7 +181,7 @@ func mountHere(ctx context.Context, a *cli.App, r mountd.Registry, c session.Tar
 	if already {
 		return a.Result(map[string]any{"already": true, "dir": c.Dir}, "drive %[2]s is already mounted on %[1]s", c.Dir, c.Drive)
 	}
-	return mountd.Serve(ctx, r, c.Config, serveAs(a, c), func() {
+	return mountd.Serve(ctx, r, c.Config, serveAs(a, in, c), func() {
 		a.Note("drive %s is mounted on %s%s", c.Drive, c.Dir, readOnlyNote(c.Drive, false))
 		forkwarn.CheckMount(ctx, a, c)
 	})

@@ -3,6 +3,7 @@
 package root
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"os"
@@ -80,6 +81,11 @@ func mountHelper(ctx context.Context, a *cli.App, args []string) error {
 		set["data"] = mountcmd.LocalData
 		if set["servers"]+set["proxy"] != "" {
 			set["data"] = mountcmd.ClientData
+		} else if host := a.HostCluster(); host != nil {
+			set["data"], set["servers"] = cmp.Or(host["DATA"], mountcmd.ClientData), host["SERVERS"]
+			if set["key"]+set["token-file"] == "" {
+				set["key"] = host["KEY"]
+			}
 		}
 	}
 	command := []string{"mount"}

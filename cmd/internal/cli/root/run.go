@@ -40,6 +40,11 @@ func run(ctx context.Context, a *cli.App, args []string) error {
 	}
 	a.JSON = in.JSON
 	a.WarnOfTwoClusters(in)
+	if startsOwnCluster := c.NewData && c.Daemon; !startsOwnCluster && in.Data != "" {
+		if err := a.ChooseCluster(in); err != nil {
+			return err
+		}
+	}
 	if !c.NewData {
 		if err := in.ChooseOwnNode(false); err != nil {
 			return err
@@ -55,7 +60,7 @@ func run(ctx context.Context, a *cli.App, args []string) error {
 			defer stop()
 		}
 	}
-	return c.Run(ctx, a, in)
+	return c.RunRemembering(ctx, a, in)
 }
 
 // wantsJSON finds out how to report errors before the command line is parsed.

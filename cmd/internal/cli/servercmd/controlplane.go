@@ -7,6 +7,7 @@ import (
 	"context"
 	"net"
 	"os"
+	"path/filepath"
 	"slices"
 
 	"agentdrive/cmd/internal/cli"
@@ -53,7 +54,7 @@ func (o *controlplaneOptions) runControlplane(ctx context.Context, a *cli.App, i
 	if err != nil {
 		return err
 	}
-	list, err := cli.Servers(in)
+	list, err := cli.AwaitServers(ctx, in)
 	if err != nil {
 		return err
 	}
@@ -95,6 +96,10 @@ func (o *controlplaneOptions) runControlplane(ctx context.Context, a *cli.App, i
 	c.Config = config
 	c.Config.API, c.Config.Gateway = planeflags.Reachable(c.API.Addr().String()), planeflags.Reachable(c.Gateway.Addr().String())
 	if in.ParentFD == 0 { // otherwise `up` has written it
+		c.Config.Servers = in.Servers
+		if c.Config.KeyFile, err = filepath.Abs(c.KeyFile); err != nil {
+			return err
+		}
 		if err := c.Dir.Store(c.Config); err != nil {
 			return err
 		}

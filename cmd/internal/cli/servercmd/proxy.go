@@ -24,7 +24,7 @@ func proxyCommand(in *cli.Input) *cli.Command {
 cluster's current servers and to nothing else. Traffic is encrypted between the guest and each server, which
 checks the token; the proxy cannot read it and adds no rights.
 
-The proxy needs the cluster key, or any token of the cluster, only to recognize the servers. It keeps no state:
+The proxy needs the cluster key, or any token of the cluster, only to recognize the servers. It keeps no sessions:
 mounts reconnect after a restart. Access to a Unix socket is limited to the proxy's user and group.`,
 		Flags: []cli.Flag{
 			{Name: "listen", To: cli.StringVar(&o.listen), Value: "ADDRESS", Help: "HOST:PORT, unix:PATH or vsock:PORT"},
@@ -51,7 +51,7 @@ func (o *proxyOptions) runProxy(ctx context.Context, a *cli.App, in *cli.Input) 
 	if c.MaxConnections == 0 {
 		return cli.Usage("--max-connections must be at least 1")
 	}
-	if c.Servers, err = cli.Servers(in); err != nil {
+	if c.Servers, err = cli.AwaitServers(ctx, in); err != nil {
 		return err
 	}
 	if c.Cluster, err = clusterIdentity(in); err != nil {

@@ -33,7 +33,7 @@ func (o *s3Options) runS3(ctx context.Context, a *cli.App, in *cli.Input) (err e
 	if (o.TLSCert == "") != (o.TLSKey == "") {
 		return cli.Usage("TLS needs both --tls-cert and --tls-key")
 	}
-	if o.Servers, err = cli.Servers(in); err != nil {
+	if o.Servers, err = cli.AwaitServers(ctx, in); err != nil {
 		return err
 	}
 	if o.Key, err = cli.ClusterKey(in); err != nil {

@@ -77,7 +77,7 @@ func Look(ctx context.Context, a *cli.App, in *cli.Input) (*admin.Status, error)
 	} else if err != nil {
 		return nil, err
 	} else {
-		st.State = planeBesideServers(lctx, d)
+		st.State = planeBesideServers(lctx, d, in.Servers)
 	}
 	if err != nil {
 		st.Version, st.Healthy, st.Serving = a.Version, false, false
@@ -101,9 +101,10 @@ func Look(ctx context.Context, a *cli.App, in *cli.Input) (*admin.Status, error)
 }
 
 // planeBesideServers is the control plane's state for --servers. One that runs in a data directory without a cluster uses such servers.
-func planeBesideServers(ctx context.Context, d cluster.Dir) plane.State {
+func planeBesideServers(ctx context.Context, d cluster.Dir, servers []string) plane.State {
 	if _, err := cluster.Load(d); errs.Is(err, errs.NotExist) {
-		if st := plane.In(d).Look(ctx); st.ControlPlane.State == plane.Up {
+		config, _ := plane.In(d).Load() // it is empty if no control plane has run here
+		if st := plane.In(d).Look(ctx); st.ControlPlane.State == plane.Up || slices.Equal(config.Servers, servers) {
 			return st
 		}
 	}
