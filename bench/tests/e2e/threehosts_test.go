@@ -89,8 +89,9 @@ func (h *testHost) must(script string) {
 	}
 }
 
-// startServers runs a script that leaves background jobs, and records them.
+// startServers runs a script with its servers as background jobs, and records them.
 func (h *testHost) startServers(script string) {
+	script = regexp.MustCompile(`(?m)^agentdrive .*`).ReplaceAllString(script, "$0 &")
 	h.must("exec >>servers.log 2>&1\n" + script + "jobs -p >servers.pid")
 }
 
@@ -112,7 +113,7 @@ func shellExamples(t *testing.T, file, heading string) (blocks []string) {
 // while all servers are killed, and one host comes back with an empty disk.
 func TestThreeHostsSurviveOutage(t *testing.T) {
 	cluster.Need(t, "ip", "nsenter")
-	examples := shellExamples(t, "../../../docs/operations/cluster.md", "Three hosts")
+	examples := shellExamples(t, "../../../docs/operations/cluster.md", "Without systemd")
 	if len(examples) != 3 {
 		t.Fatalf("the manual has %d examples for three hosts, want key, servers and mount", len(examples))
 	}

@@ -7,5 +7,5 @@ import "agentdrive/cmd/internal/cli"
 
 // Commands returns the commands of this group, with their flags bound to in.
 func Commands(in *cli.Input) []*cli.Command {
-	return []*cli.Command{upCommand(in), downCommand(in), statusCommand(in), topCommand(in), logsCommand(in), doctorCommand(in)}
+	return []*cli.Command{upCommand(in), downCommand(in), setupCommand(in), statusCommand(in), topCommand(in), logsCommand(in), doctorCommand(in)}
 }
