@@ -58,7 +58,8 @@ func followReadme(t *testing.T, hosts map[int]*systemdHost) {
 	hosts[1].expect(setup, 0, "waiting for 10.0.0.3\n")
 	hosts[3].expect(setup, 0, "the cluster is serving")
 	hosts[1].expect(use, 0, "^healthy")
-	hosts[1].must("head -c 5M /dev/urandom | tee /mnt/work/file | sha256sum >/mnt/work/sum; agentdrive umount /mnt/work; test ! -e data")
+	hosts[1].must("head -c 5M /dev/urandom | tee /mnt/work/file | sha256sum >/mnt/work/sum; test ! -e data")
+	hosts[1].must("agentdrive down; mountpoint /mnt/work; agentdrive umount /mnt/work")
 	hosts[1].refuses(setup, 0, "^the cluster is serving")
 
 	hosts[3].must("agentdrive setup --controlplane" + patiently)

@@ -29,6 +29,8 @@ type Command struct {
 	Daemon   bool // long-running: serves pprof
 	// NewData is for a command that may be the first in a new ./data. It never falls back to the user's own node.
 	NewData bool
+	// NoHostCluster is for a command that must not fall back to the cluster of `agentdrive setup`.
+	NoHostCluster bool
 	// RunsCommand ends the flags at the first argument, since the rest is another program's command line.
 	RunsCommand bool
 	Run         RunFunc

@@ -42,6 +42,9 @@ func (a *App) ChooseCluster(in *Input) error {
 	return nil
 }
 
+// NamesServers reports whether Servers comes from the flag or its variable, and not from ChooseCluster.
+func (in *Input) NamesServers() bool { return in.isSet("servers") }
+
 func (a *App) chooseHostCluster(in *Input) error {
 	host := a.HostCluster()
 	if host == nil {

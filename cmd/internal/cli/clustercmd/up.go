@@ -403,7 +403,7 @@ type stopped struct {
 func downCommand(in *cli.Input) *cli.Command {
 	o := new(downOptions)
 	return &cli.Command{
-		Name: "down", Run: o.runDown, Summary: "stop the cluster on this machine and its mounts",
+		Name: "down", Run: o.runDown, NoHostCluster: true, Summary: "stop the cluster on this machine and its mounts",
 		Help: `Stops all sandboxes, flushes and unmounts the data directory's mounts, then stops the servers.
 Processes that still have files open on a mount are listed and disconnected after the flush. Succeeds if nothing
 is running.

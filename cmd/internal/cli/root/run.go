@@ -40,7 +40,7 @@ func run(ctx context.Context, a *cli.App, args []string) error {
 	}
 	a.JSON = in.JSON
 	a.WarnOfTwoClusters(in)
-	if startsOwnCluster := c.NewData && c.Daemon; !startsOwnCluster && in.Data != "" {
+	if startsOwnCluster := c.NewData && c.Daemon; !startsOwnCluster && !c.NoHostCluster && in.Data != "" {
 		if err := a.ChooseCluster(in); err != nil {
 			return err
 		}

@@ -80,7 +80,7 @@ func (o *s3KeyOptions) findEndpoint(in *cli.Input) (string, error) {
 		}
 		return endpoint, nil
 	}
-	if in.Servers == nil {
+	if !in.NamesServers() {
 		d, err := cli.DataDir(in)
 		if err != nil {
 			return "", err
