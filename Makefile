@@ -107,9 +107,9 @@ test-vm-mounts: ## the unit tests of mounts, in a QEMU guest with Linux 6.1
 	@scripts/install fusermount3 busybox qemu-system-x86_64 guest-kernel
 	@PACKAGES='^fuseclient/(kernel|mountd|mounter|nsmount)' scripts/test guest
 
-test-vm: console test-vm-mounts ## also QEMU guests for proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs
-	@scripts/install $(TEST_PROGRAMS) standard-kernel
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 2h -run '^$(VM_TESTS)$$' ./bench/tests/clients ./bench/tests/e2e ./controlplane/node/oci
+test-vm: console test-vm-mounts ## also QEMU guests for proxy, NBD, pause, snapshots; sandboxes under cgroup v2 and in VMs; the package on Debian 13
+	@scripts/install $(TEST_PROGRAMS) standard-kernel debian-13
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -p 1 -timeout 2h -run '^$(VM_TESTS)$$' ./bench/tests/clients ./bench/tests/e2e ./bench/tests/packaging ./controlplane/node/oci
 
 test-kubernetes: ## the CSI driver and the Helm chart, in a real cluster of two nodes
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS)

@@ -27,6 +27,20 @@ func TestMain(m *testing.M) {
 	m.Run()
 }
 
+func noError(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func mustRun(t *testing.T, dir string, env []string, args ...string) {
+	t.Helper()
+	if r := cluster.Exec(t.Context(), dir, 30*time.Minute, env, args...); r.Code != 0 {
+		t.Fatal(r)
+	}
+}
+
 const firstUse = `
 trap 'agentdrive down' EXIT
 agentdrive up --detach --api 127.0.0.1:0 --gateway 127.0.0.1:0
@@ -64,9 +78,7 @@ func TestInstall(t *testing.T) {
 	cluster.Need(t)
 	run := func(dir string, env []string, args ...string) {
 		t.Helper()
-		if r := cluster.Exec(t.Context(), dir, 30*time.Minute, env, args...); r.Code != 0 {
-			t.Fatal(r)
-		}
+		mustRun(t, dir, env, args...)
 	}
 	dist := t.TempDir()
 	run("../../..", nil, testnet.Installer("make", "package", "VERSION=v1.2.3", "DIST="+dist)...)

@@ -219,7 +219,7 @@ func (h Host) pages(add adder) {
 	const name = "proc/sys/fs/fuse/max_pages_limit"
 	b, err := fs.ReadFile(h.Sys, name)
 	if err != nil {
-		add("request size", Note, "/"+name+" is missing (kernel before 6.12): requests are limited to 1 MiB", "")
+		add("request size", Note, "/"+name+" is missing (kernel before 6.13): requests are limited to 1 MiB", "")
 		return
 	}
 	n, err := strconv.Atoi(strings.TrimSpace(string(b)))
