@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 	"agentdrive/internal/testing/need"
@@ -158,5 +159,25 @@ func TestServersLeaveALateDiskAlone(t *testing.T) {
 			noError(t, s.Process.Signal(syscall.SIGTERM))
 			s.end()
 		})
+	}
+}
+
+func TestStatusNamesAControlPlaneThatIsDown(t *testing.T) {
+	cluster.Need(t)
+	c := cluster.Start(t, cluster.Options{Bin: binary})
+	data := c.Root + "/plane"
+	pid := c.Spawn("plane", "controlplane", "--data", data, "--key", c.Data+"/cluster.key", "--servers", c.Leader().Address,
+		"--api", "127.0.0.1:0", "--gateway", "127.0.0.1:0", "--peer-listen", "127.0.0.1:0")
+	status := func() cluster.Result {
+		return cluster.Exec(t.Context(), c.Root, time.Minute, nil, binary, "status", "--data", data)
+	}
+	c.Eventually("the control plane is up", func() bool {
+		r := status()
+		return r.Code == 0 && strings.Contains(r.Stdout, "control plane: up")
+	})
+	noError(t, syscall.Kill(pid, syscall.SIGKILL))
+	c.Gone(pid)
+	if r := status(); r.Code != 7 || !strings.Contains(r.Stdout, "  - the control plane of this host does not answer") {
+		t.Error(r)
 	}
 }

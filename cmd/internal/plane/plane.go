@@ -99,17 +99,20 @@ func (d Dir) join(name string) string { return filepath.Join(string(d), name) }
 // Socket is the control socket of the process.
 func (d Dir) Socket() string { return d.join("control.sock") }
 
+// ConfigFile exists once a control plane has been started here.
+func (d Dir) ConfigFile() string { return d.join("plane.json") }
+
 // Store writes the configuration.
 func (d Dir) Store(c Config) error {
 	if err := os.MkdirAll(string(d), 0o700); err != nil {
 		return errs.E("controlplane.config", errs.IO, "", err)
 	}
-	return atomicfile.WriteJSON(d.join("plane.json"), c)
+	return atomicfile.WriteJSON(d.ConfigFile(), c)
 }
 
 // Forget removes the configuration: there is no control plane.
 func (d Dir) Forget() error {
-	if err := os.Remove(d.join("plane.json")); err != nil && !errors.Is(err, os.ErrNotExist) {
+	if err := os.Remove(d.ConfigFile()); err != nil && !errors.Is(err, os.ErrNotExist) {
 		return errs.E("controlplane.config", errs.IO, "", err)
 	}
 	return nil
@@ -118,7 +121,7 @@ func (d Dir) Forget() error {
 // Load reads the configuration. errs.NotExist: none was ever started there.
 func (d Dir) Load() (Config, error) {
 	var c Config
-	err := atomicfile.ReadJSON("controlplane", d.join("plane.json"), &c, "`agentdrive up` recreates it")
+	err := atomicfile.ReadJSON("controlplane", d.ConfigFile(), &c, "`agentdrive up` recreates it")
 	if errs.Is(err, errs.NotExist) {
 		return c, errs.E("controlplane", errs.NotExist, "no control plane was started in "+filepath.Dir(string(d)), nil).
 			WithHint("start one with `agentdrive up`, log in to one with `agentdrive login URL`, or select another directory with --data")

@@ -67,24 +67,26 @@ func Look(ctx context.Context, a *cli.App, in *cli.Input) (*admin.Status, error)
 	if err != nil && !errs.Is(err, errs.Unavailable) && !errs.Is(err, errs.Timeout) {
 		return nil, err
 	}
+	pctx, cancelPlane := context.WithTimeout(ctx, Limit) // the servers may have used up their time
+	defer cancelPlane()
 	if in.Servers == nil {
 		config, cerr := cluster.Load(d)
 		if cerr != nil {
 			return nil, cerr
 		}
 		addServers(&st, d, config)
-		st.State = plane.In(d).Look(lctx)
+		st.State = plane.In(d).Look(pctx)
 	} else if err != nil {
 		return nil, err
 	} else {
-		st.State = planeBesideServers(lctx, d, in.Servers)
+		st.State = planeBesideServers(pctx, d, in.Servers)
 	}
 	if err != nil {
 		st.Version, st.Healthy, st.Serving = a.Version, false, false
 		p := health.Problem{Cause: "no metaserver answers", Remedy: "run `agentdrive logs` to see why, and `agentdrive up` to start the cluster"}
 		st.Degraded, st.Problems = append(st.Degraded, p.Cause), append(st.Problems, p)
 	}
-	for _, p := range []*health.Problem{st.NoNetwork, st.NoRuntime, st.HungDisk, ProbeProxy(ctx, &st.ControlPlane)} {
+	for _, p := range []*health.Problem{planeDown(&st, d), st.NoNetwork, st.NoRuntime, st.HungDisk, ProbeProxy(ctx, &st.ControlPlane)} {
 		if p != nil {
 			st.Healthy, st.Degraded, st.Problems = false, append(st.Degraded, p.Cause), append(st.Problems, *p)
 		}
@@ -98,6 +100,18 @@ func Look(ctx context.Context, a *cli.App, in *cli.Input) (*admin.Status, error)
 	st.Degraded, st.Servers, st.Drives, st.Mounts = display.OrEmpty(st.Degraded), display.OrEmpty(st.Servers), display.OrEmpty(st.Drives), display.OrEmpty(st.Mounts)
 	st.Problems = display.OrEmpty(st.Problems)
 	return &st, err
+}
+
+// planeDown returns nil while the servers do not serve, because a control plane cannot start without them.
+func planeDown(st *admin.Status, d cluster.Dir) *health.Problem {
+	if !st.Serving || st.ControlPlane.State != plane.Down {
+		return nil
+	}
+	return &health.Problem{
+		Cause: "the control plane of this host does not answer",
+		Remedy: "unless it is still starting, see why with `agentdrive logs controlplane` or in its unit's journal, and start it again; " +
+			"if this host no longer runs one, remove " + plane.In(d).ConfigFile(),
+	}
 }
 
 // planeBesideServers is the control plane's state for --servers. One that runs in a data directory without a cluster uses such servers.
