@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"agentdrive/internal/atomicfile"
+	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/incarnation"
 	"agentdrive/internal/obs"
@@ -209,8 +210,35 @@ func (m Memory) connect(servers []string) (*metaclient.Client, error) {
 	return metaclient.New(metaclient.Config{Servers: servers, Network: rpc.TCP{}, Key: m.Key, Server: m.Server})
 }
 
-// Follow passes the cluster's map to save, at once and then periodically, until ctx ends.
+// Follow passes the cluster's map to save at once, and then periodically until ctx ends. Hundreds of mounts can
+// share a data directory, so after the first map only the process that holds the record's lock keeps asking.
 func (m Memory) Follow(ctx context.Context, save func(*meta.MapReply)) {
+	var cluster string
+	m.poll(ctx, func(view *meta.MapReply) bool {
+		save(view)
+		cluster = view.Cluster
+		return view.Unconfirmed
+	})
+	for retry.Sleep(ctx, metaclient.MapInterval) == nil {
+		lock, err := m.lock(cluster)
+		if errs.Is(err, errs.Locked) {
+			continue
+		} else if err == nil { // otherwise nothing has been saved yet
+			defer lock.Close()
+		}
+		m.poll(ctx, func(view *meta.MapReply) bool { save(view); return true })
+	}
+}
+
+func (m Memory) lock(cluster string) (*lockfile.Lock, error) {
+	if !slices.Contains(Clusters(m.Data), cluster) {
+		return nil, errs.E("members", errs.NotExist, "the cluster has no record", nil)
+	}
+	return lockfile.Try(filepath.Join(m.Data, dirName, cluster+".lock"))
+}
+
+// poll passes each map to more, until that returns false or ctx ends.
+func (m Memory) poll(ctx context.Context, more func(*meta.MapReply) bool) {
 	mc, err := m.connect(m.Await(ctx, slog.New(slog.DiscardHandler)))
 	if err != nil {
 		return // there are no addresses
@@ -218,10 +246,11 @@ func (m Memory) Follow(ctx context.Context, save func(*meta.MapReply)) {
 	defer mc.Close()
 	for ctx.Err() == nil {
 		asking, cancel := context.WithTimeout(ctx, metaclient.MapInterval)
-		if view, err := mc.Map(asking); err == nil {
-			save(view)
-		}
+		view, err := mc.Map(asking)
 		cancel()
+		if err == nil && !more(view) {
+			return
+		}
 		_ = retry.Sleep(ctx, metaclient.MapInterval) // the loop checks ctx
 	}
 }

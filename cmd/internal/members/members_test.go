@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/incarnation"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/rpcerr"
+	"agentdrive/internal/testing/need"
 	"agentdrive/internal/trust"
 	"agentdrive/metaserver/meta"
 )
@@ -142,4 +143,25 @@ func TestUnconfirmedClusterIsNotSaved(t *testing.T) {
 	}
 	current.view.Store(mapOf(ours, 1, current))
 	expectAwait(t, m, current.address)
+}
+
+func TestOnlyTheHolderOfTheLockKeepsAsking(t *testing.T) {
+	need.Time(t)
+	m, _, current := replaced(t)
+	current.view.Store(mapOf(ours, 1, current))
+	ctx, stop := context.WithCancel(t.Context())
+	defer stop()
+	var held []bool
+	m.Follow(ctx, func(*meta.MapReply) {
+		lock, err := m.lock(ours)
+		if err == nil {
+			lock.Close()
+		}
+		if held = append(held, errs.Is(err, errs.Locked)); len(held) == 2 {
+			stop()
+		}
+	})
+	if !slices.Equal(held, []bool{false, true}) {
+		t.Errorf("the lock was held at the maps: %v", held)
+	}
 }
