@@ -71,7 +71,7 @@ func followReadme(t *testing.T, hosts map[int]*systemdHost) {
 	hosts[1].copyKeyTo(4)
 	hosts[4].expect("agentdrive setup --join 10.0.0.1 --data '/srv/my data'"+patiently, 0, "chunk servers: 4")
 	hosts[4].expect("systemctl show -p RequiresMountsFor agentdrive-chunkserver", 0, "/srv/my data/chunkserver")
-	hosts[4].refuses("agentdrive setup --join 10.0.0.2", 0, "^the cluster is serving")
+	hosts[4].refuses("agentdrive setup --join=10.0.0.2", 0, "^the cluster is serving")
 	hosts[1].expect("agentdrive server retire 10.0.0.1", 0, "removed metaserver-1 and chunkserver-1")
 	hosts[1].eventually(stoppedForGood)
 

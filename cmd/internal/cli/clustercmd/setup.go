@@ -32,7 +32,7 @@ next. The command changes nothing if a check fails, and is safe to repeat.`,
 		Args: []cli.Arg{{Name: "HOST", Optional: true, Help: "with --join, any host of the cluster"}},
 		Flags: []cli.Flag{
 			hostsFlag(&o.Hosts, "hosts", "HOST,...", "all hosts of a new cluster, in any order: one, or at least three"),
-			{Name: "join", To: cli.BoolVar(&o.join), NoEnv: true, Help: "add this host to the running cluster of HOST"},
+			{Name: "join", To: cli.NewValue(cli.Bool, &o.join, o.parseJoin), NoEnv: true, Help: "add this host to the running cluster of HOST"},
 			hostsFlag(&o.self, "address", "HOST", "with --join, this host's name or address (default: the address from which it reaches the cluster)"),
 			{Name: "mount-only", To: cli.BoolVar(&o.MountOnly), NoEnv: true, Help: "start no metadata server and no chunk server on this host"},
 			{Name: "controlplane", To: cli.BoolVar(&o.ControlPlane), NoEnv: true, Help: "also run the control plane and sandboxes on this host"},
@@ -46,6 +46,15 @@ next. The command changes nothing if a check fails, and is safe to repeat.`,
 			{Line: "agentdrive setup --join 10.0.0.1 --mount-only --controlplane", Does: "on a host for sandboxes"},
 		},
 	}
+}
+
+// parseJoin also accepts --join=HOST.
+func (o *setupOptions) parseJoin(where, text string) (join bool, canonical string, err error) {
+	if join, canonical, err = cli.ParseBool(where, text); err != nil {
+		o.Join, err = setup.ParseHosts(where, text)
+		return false, text, err
+	}
+	return join, canonical, nil
 }
 
 func hostsFlag(p *[]setup.Host, name, value, help string) cli.Flag {
