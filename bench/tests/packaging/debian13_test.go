@@ -145,8 +145,8 @@ same /mnt/db/synced volume
 agentdrive fsck
 `
 
-// buildDeb returns the package that a source tree builds.
-func buildDeb(t *testing.T, source, version string) string {
+// buildDebOf returns the package that a source tree builds.
+func buildDebOf(t *testing.T, source, version string) string {
 	dist := t.TempDir()
 	mustRun(t, source, []string{"ARCHES=amd64", "VERSION=" + version, "DIST=" + dist}, testnet.Installer("scripts/package")...)
 	return filepath.Join(dist, "agentdrive_"+version+"_amd64.deb")
@@ -165,7 +165,7 @@ func TestVMDebian13(t *testing.T) {
 	released := t.TempDir()
 	mustRun(t, "../../..", nil, "sh", "-c", `git archive $0 | tar -x -C $1`, release06, released)
 
-	g := newGuest(t, buildDeb(t, released, "0.6.0"), buildDeb(t, "../../..", "1.2.3"))
+	g := newGuest(t, buildDebOf(t, released, "0.6.0"), buildDebOf(t, "../../..", "1.2.3"))
 	step := func(name, script string) {
 		t.Helper()
 		g.run(name, guestPrelude+script)

@@ -28,34 +28,27 @@ type systemdHost struct {
 	container *exec.Cmd // nil while the host is down
 }
 
-func mustRun(t *testing.T, env []string, args ...string) {
-	t.Helper()
-	if r := cluster.Exec(t.Context(), "../../..", 30*time.Minute, env, args...); r.Code != 0 {
-		t.Fatal(r)
-	}
-}
-
 // buildDeb returns a directory that has the .deb for this machine.
 func buildDeb(t *testing.T) string {
 	dist := t.TempDir()
-	mustRun(t, []string{"ARCHES=" + runtime.GOARCH}, testnet.Installer("make", "package", "DIST="+dist)...)
+	mustRun(t, "../../..", []string{"ARCHES=" + runtime.GOARCH}, testnet.Installer("make", "package", "DIST="+dist)...)
 	return dist
 }
 
 // bootHosts returns the hosts 1 to count, by their numbers.
 func bootHosts(t *testing.T, dist string, count int) map[int]*systemdHost {
 	need.Cgroups(t)
-	mustRun(t, nil, testnet.Installer("scripts/install", "debian-12")...)
+	mustRun(t, "../../..", nil, testnet.Installer("scripts/install", "debian-12")...)
 	tree, err := filepath.Abs("../../../bin/tools/debian-12")
 	if err != nil {
 		t.Fatal(err)
 	}
-	mustRun(t, nil, "ip", "link", "add", "hosts", "up", "type", "bridge")
+	mustRun(t, "../../..", nil, "ip", "link", "add", "hosts", "up", "type", "bridge")
 	t.Cleanup(func() { exec.Command("ip", "link", "delete", "hosts").Run() })
 	hosts := map[int]*systemdHost{}
 	for n := 1; n <= count; n++ {
 		h := &systemdHost{t: t, n: n, tree: tree, dir: t.TempDir()}
-		mustRun(t, nil, "sh", "-c", `install -D -t "$1/upper/root" "$0"/*.deb`, dist, h.dir)
+		mustRun(t, "../../..", nil, "sh", "-c", `install -D -t "$1/upper/root" "$0"/*.deb`, dist, h.dir)
 		t.Cleanup(func() { h.end(syscall.SIGKILL) })
 		h.boot()
 		hosts[n] = h
