@@ -122,10 +122,10 @@ echo volume >/mnt/db/unsynced
 
 const afterBoot = `
 systemctl is-system-running --wait || { systemctl --failed; false; }
-healthy
 mountpoint /mnt/demo
 cmp data /mnt/demo/data
 agentdrive volume attach db /mnt/db
+healthy
 cmp data /mnt/db/data
 mkdir -p /mnt/root; mount --bind / /mnt/root
 test -z "$(ls -A /mnt/root/var/lib/agentdrive)"
