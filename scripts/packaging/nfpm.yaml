@@ -8,7 +8,7 @@ maintainer: Agent Drive maintainers
 description: Distributed POSIX filesystem for AI-agent sandboxes
 license: Apache-2.0
 depends: [fuse3]
-recommends: [runc, mmdebstrap, buildah, erofs-utils]
+recommends: [runc, mmdebstrap, buildah, erofs-utils, e2fsprogs]
 contents:
   - {src: bin/agentdrive, dst: /usr/bin/agentdrive}
   - {src: /usr/bin/agentdrive, dst: /usr/sbin/mount.agentdrive, type: symlink}

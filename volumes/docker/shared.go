@@ -39,7 +39,9 @@ func (s SharedDaemon) Mount(ctx context.Context, v *Volume, drive meta.DriveInfo
 	existed, err := s.Client.MountOnHost(ctx, mounter.Mount{
 		Sandbox: v.Label(), At: v.MountPoint, Drive: v.Drive, Path: o.Path, Mode: o.Mode, UID: o.UID, GID: o.GID, ACL: o.ACL, NoInotify: o.NoInotify,
 	}, token)
-	if err != nil {
+	if errs.Is(err, errs.NotExist) && o.Mode == meta.ReadOnly && o.Path != "/" {
+		return false, errs.E("", errs.NotExist, "cannot mount "+o.Path+" of "+v.Drive, err).WithHint("check the option path; a read-only volume does not create it")
+	} else if err != nil {
 		return false, err
 	}
 	if _, visible, err := procfs.MountAt(v.MountPoint); err != nil || visible {

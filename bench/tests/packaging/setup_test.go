@@ -10,6 +10,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"time"
 
 	"agentdrive/bench/cluster"
 )
@@ -17,7 +18,6 @@ import (
 const (
 	installDeb = "apt install -y ./agentdrive_*.deb"
 	patiently  = " --timeout 5m"
-	fstabLine  = "mkdir -p /mnt/work; echo 'work /mnt/work agentdrive _netdev,nofail 0 0' >>/etc/fstab; systemctl daemon-reload"
 
 	// stoppedForGood succeeds when both servers have exited, and systemd does not restart them.
 	stoppedForGood = "systemctl is-failed agentdrive-metaserver; systemctl is-failed agentdrive-chunkserver"
@@ -46,6 +46,17 @@ func readmeSteps(t *testing.T) (install, key, setup, use string) {
 	return strings.ReplaceAll(blocks[0], "amd64", runtime.GOARCH), blocks[1], blocks[2], blocks[3]
 }
 
+// fstabCommands returns those of the manual.
+func fstabCommands(t *testing.T) string {
+	text, err := os.ReadFile("../../../docs/operations/cluster.md")
+	noError(t, err)
+	block := regexp.MustCompile(`(?m)^    mkdir .*/mnt/work.*\n(    .*\n)+`).Find(text)
+	if block == nil {
+		t.Fatal("the manual has no commands for fstab")
+	}
+	return string(block)
+}
+
 func followReadme(t *testing.T, hosts map[int]*systemdHost) {
 	install, key, setup, use := readmeSteps(t)
 	for _, h := range hosts {
@@ -62,6 +73,10 @@ func followReadme(t *testing.T, hosts map[int]*systemdHost) {
 	hosts[1].must("agentdrive down; mountpoint /mnt/work; agentdrive umount /mnt/work")
 	hosts[1].refuses(setup, 0, "^the cluster is serving")
 
+	hosts[1].refuses(strings.Replace(setup, "0.3", "0.4", 1), 6, "10.0.0.3:7001, and not .*10.0.0.4:7001.*first retire it")
+	hosts[1].expect("cd /; setpriv --reuid=65534 agentdrive status", 3, "use sudo")
+	hosts[1].expect("agentdrive doctor | grep -A1 'data directory:'", 0, "for the cluster at 10.0.0.1:7001")
+
 	hosts[3].must("agentdrive setup --controlplane" + patiently)
 	hosts[3].expect("cd /tmp; agentdrive sandbox list; agentdrive status", 0, "control plane: up")
 	hosts[3].expect("rm /etc/agentdrive/client.env; agentdrive drive list --data /var/lib/agentdrive/controlplane", 0, "work")
@@ -75,7 +90,7 @@ func followReadme(t *testing.T, hosts map[int]*systemdHost) {
 	hosts[1].expect("agentdrive server retire 10.0.0.1", 0, "removed metaserver-1 and chunkserver-1")
 	hosts[1].eventually(stoppedForGood)
 
-	hosts[4].must(fstabLine)
+	hosts[4].must(fstabCommands(t))
 	for _, h := range hosts {
 		h.end(powerOff)
 	}
@@ -87,6 +102,8 @@ func followReadme(t *testing.T, hosts map[int]*systemdHost) {
 	hosts[4].must("sha256sum </mnt/work/file | cmp - /mnt/work/sum")
 	hosts[3].expect("agentdrive setup --controlplane"+patiently+"; agentdrive status --wait"+patiently, 0, "control plane: up")
 
+	hosts[1].refuses(setup, 6, "has been retired")
+	hosts[1].expect("agentdrive setup; systemctl is-enabled agentdrive-metaserver || systemctl is-failed agentdrive-chunkserver", 1, "disabled\ninactive")
 	hosts[1].refuses("agentdrive setup --join 10.0.0.2", 6, "has been retired.*rm -r")
 	hosts[1].expect("rm -r /var/lib/agentdrive/*server; agentdrive setup --join 10.0.0.2"+patiently+"; agentdrive server list", 0, `chunkserver-5 +up +active +10.0.0.1:`)
 }
@@ -101,7 +118,7 @@ func growAndReplace(t *testing.T, hosts map[int]*systemdHost) {
 	hosts[1].expect("agentdrive setup --hosts Host1"+patiently+"; agentdrive drive create work", 0, "serving.*copies: 1")
 	hosts[5].must("agentdrive setup --join host1 --mount-only --controlplane" + patiently)
 	hosts[5].must("echo AGENTDRIVE_LISTEN=127.0.0.1:7000 >>/etc/agentdrive/proxy.env; systemctl enable --now agentdrive-proxy")
-	hosts[5].must(fstabLine + "; mount /mnt/work; head -c 5M /dev/urandom | tee /mnt/work/file | sha256sum >/mnt/work/sum; sync /mnt/work/file")
+	hosts[5].must(fstabCommands(t) + "head -c 5M /dev/urandom | tee /mnt/work/file | sha256sum >/mnt/work/sum; sync /mnt/work/file")
 
 	var joining sync.WaitGroup
 	for n, flags := range map[int]string{2: "", 3: " --address host3:7101"} {
@@ -124,7 +141,10 @@ func growAndReplace(t *testing.T, hosts map[int]*systemdHost) {
 	for n := 2; n <= 5; n++ {
 		hosts[n].end(powerOff)
 	}
-	for _, n := range []int{5, 2, 3, 4} {
+	hosts[5].boot()
+	hosts[5].expect("echo stray >/mnt/work/file", 1, "not permitted")
+	time.Sleep(100 * time.Second) // longer than the default timeouts of systemd and of a mount
+	for n := 2; n <= 4; n++ {
 		hosts[n].boot()
 	}
 	hosts[5].eventually("mountpoint /mnt/work")

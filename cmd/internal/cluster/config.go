@@ -145,14 +145,16 @@ func (d Dir) Make() error {
 	return nil
 }
 
+// HintNoCluster is the hint of Load for a directory without a cluster.
+const HintNoCluster = "start one with `agentdrive up`, log in to one with `agentdrive login URL`, or select one with --data or --servers"
+
 // Load reads cluster.json. errs.NotExist: no cluster was ever started there.
 func Load(d Dir) (Config, error) {
 	var c Config
 	const remedy = "restore the file from a backup; it lists the servers and contains no drive data"
 	err := atomicfile.ReadJSON("cluster", d.ConfigFile(), &c, remedy)
 	if errs.Is(err, errs.NotExist) {
-		return c, errs.E("cluster", errs.NotExist, "no cluster in "+string(d), nil).
-			WithHint("start one with `agentdrive up`, log in to one with `agentdrive login URL`, or select one with --data or --servers")
+		return c, errs.E("cluster", errs.NotExist, "no cluster in "+string(d), nil).WithHint(HintNoCluster)
 	}
 	if err != nil {
 		return c, err

@@ -58,7 +58,7 @@ func (s *installer) probe(ctx context.Context, h Host) (cluster string, _ error)
 			"copy the key from that host, and run this command again; all hosts need the same file")
 	} else if err != nil {
 		return "", errs.E("", errs.Unavailable, "no metadata server answers at "+h.metaAddress(), err).
-			WithHint("try again; if another program has that port, name the host as HOST:PORT")
+			WithHint("in HOST:PORT, name the port of the metadata server, which is 7001 by default; if that port is right, try again")
 	}
 	return hello.Cluster, nil
 }

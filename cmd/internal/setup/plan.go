@@ -92,8 +92,21 @@ func (s *installer) planFounder(ctx context.Context) (err error) {
 	}
 	if s.forming = !s.hasFormed(); s.forming { // later, founders may be down or retired
 		_, err = s.missingFounders(ctx)
+	} else if view, down := s.findCluster(ctx); down == nil && s.isRemoved(view) {
+		return s.errRetired()
 	}
 	return err
+}
+
+// isRemoved reports whether the cluster has removed the metadata server that has this host's ID.
+func (s *installer) isRemoved(view *meta.MapReply) bool {
+	return slices.ContainsFunc(view.Inactive, func(server meta.InactiveServer) bool {
+		return server.Role == meta.MetaServer && fmt.Sprint(server.ID) == s.id && server.State == meta.ServerRemoved
+	})
+}
+
+func (s *installer) errRetired() error {
+	return refuse(errs.Refused, "this host has been retired from the cluster", s.startOverHint()+", and then use --join")
 }
 
 // hasFormed relies on the chunk server, which claims its directory only when the cluster has formed.
@@ -126,16 +139,13 @@ func (s *installer) planMember(ctx context.Context) error {
 	if err := s.checkData(); err != nil {
 		return err
 	}
-	isRemoved := func(server meta.InactiveServer) bool {
-		return server.Role == meta.MetaServer && fmt.Sprint(server.ID) == s.id && server.State == meta.ServerRemoved
-	}
-	retired, hasData := slices.ContainsFunc(view.Inactive, isRemoved), roles.ClusterOfDirectory(s.dataOf(metaserver)) != ""
+	retired, hasData := s.isRemoved(view), roles.ClusterOfDirectory(s.dataOf(metaserver)) != ""
 	switch {
 	case s.MountOnly || len(s.Join) == 0 && (s.id == "" || retired):
-		s.id = ""
+		s.id, s.retired = "", retired
 		return nil
 	case retired && (hasData || s.hasFormed()):
-		return refuse(errs.Refused, "this host has been retired from the cluster", s.startOverHint())
+		return s.errRetired()
 	case hasData && s.id == "":
 		return refuse(errs.Refused, s.dataOf(metaserver)+" has the data of a server that "+s.Config.File(metaserver)+" does not describe",
 			"restore that file; or else retire this host with `agentdrive server retire`, and "+s.startOverHint())
@@ -228,11 +238,12 @@ func (s *installer) checkData() error {
 	for _, role := range serverRoles {
 		dir := s.dataOf(role)
 		if owner := roles.ClusterOfDirectory(dir); owner != "" && owner != s.cluster {
-			return refuse(errs.Mismatch, dir+" belongs to another cluster, or to one with another list of hosts",
-				"repeat the command that set up this host, or use --join with a host of that cluster; "+s.startOverHint())
+			known := cmp.Or(s.old[client]["SERVERS"], s.old[metaserver]["PEERS"], "servers that are not recorded here")
+			return refuse(errs.Mismatch, fmt.Sprintf("%s belongs to a cluster with another list of hosts: %s, and not %s", dir, known, strings.Join(s.servers, ",")),
+				"check the addresses, or run `agentdrive setup` without options to stay in that cluster; "+s.leaveHint())
 		}
 		if kept, err := trust.Load(cluster.Dir(dir).KeyFile()); err == nil && !s.key.Replaces(kept) && !s.key.Holds(kept.Public()) {
-			return refuse(errs.Mismatch, dir+" belongs to a cluster with another key than "+s.KeyFile, "put back the key of that cluster; "+s.startOverHint())
+			return refuse(errs.Mismatch, dir+" belongs to a cluster with another key than "+s.KeyFile, "put back the key of that cluster; "+s.leaveHint())
 		}
 	}
 	dir, inUse := s.dataOf(controlplane), s.ControlPlane || s.old[controlplane]["SERVERS"] != ""
@@ -241,6 +252,14 @@ func (s *installer) checkData() error {
 			fmt.Sprintf("run `systemctl disable --now %s`, and move that directory and %s away", unitOf(controlplane), s.Config.File(controlplane)))
 	}
 	return nil
+}
+
+// leaveHint offers no command that deletes data which a cluster may need, because a typo leads here.
+func (s *installer) leaveHint() string {
+	if s.hasFormed() {
+		return "to give this host to another cluster, first retire it from its own (docs/operations/membership.md)"
+	}
+	return s.startOverHint()
 }
 
 func (s *installer) startOverHint() string {

@@ -52,6 +52,7 @@ type installer struct {
 	self    localHost
 	id      string // of this host's servers
 	forming bool   // the cluster may still lack founders
+	retired bool   // the cluster has removed this host's servers
 }
 
 func refuse(kind errs.Kind, text, hint string) error {
@@ -67,7 +68,7 @@ func Run(ctx context.Context, o Options) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	for _, step := range []func(context.Context) error{s.plan, s.checkUnits, s.assignID, s.install} {
+	for _, step := range []func(context.Context) error{s.plan, s.checkUnits, s.assignID, s.disableRetired, s.install} {
 		if err := step(ctx); err != nil {
 			return Result{}, err
 		}
@@ -109,6 +110,20 @@ func (s *installer) setting(file, variable string) string {
 		return value
 	}
 	return s.old[file][variable]
+}
+
+// disableRetired keeps the units of removed servers from failing at every boot.
+func (s *installer) disableRetired(ctx context.Context) error {
+	if !s.retired {
+		return nil
+	}
+	// A chunk server that is still handing over its blocks keeps running.
+	if _, err := systemctl(ctx, "disable", unitOf(metaserver), unitOf(chunkserver)); err != nil {
+		return err
+	}
+	_, _ = systemctl(ctx, "reset-failed", unitOf(metaserver), unitOf(chunkserver)) // fails for a unit that is not loaded any more
+	s.Note("this host has been retired, so its servers' units are disabled; it can still mount drives")
+	return nil
 }
 
 // install writes the configuration, and enables and starts the units.

@@ -35,7 +35,7 @@ func (o *doctorOptions) runDoctor(ctx context.Context, a *cli.App, in *cli.Input
 		return err
 	}
 	report := doctor.Examine(doctor.ThisHost(string(d)))
-	report.Findings = append(report.Findings, o.examineVM(ctx, d), examineData(ctx, d))
+	report.Findings = append(report.Findings, o.examineVM(ctx, d), examineData(ctx, d, in.Servers))
 	if a.JSON {
 		err = a.Result(report, "")
 	} else {
@@ -49,10 +49,13 @@ func (o *doctorOptions) runDoctor(ctx context.Context, a *cli.App, in *cli.Input
 }
 
 // examineData looks at the data directory.
-func examineData(ctx context.Context, d cluster.Dir) doctor.Finding {
+func examineData(ctx context.Context, d cluster.Dir, servers []string) doctor.Finding {
 	f := doctor.Finding{Name: "data directory", State: doctor.OK}
 	c, err := cluster.Load(d)
 	switch {
+	case errs.Is(err, errs.NotExist) && servers != nil:
+		f.Detail = fmt.Sprintf("%s: for the cluster at %s, which was not checked", d, strings.Join(servers, ","))
+		f.State, f.Todo = doctor.Note, "`agentdrive status` checks it"
 	case errs.Is(err, errs.NotExist):
 		f.Detail, f.Todo = fmt.Sprintf("no cluster in %s", d), "create one with `agentdrive up`"
 		f.State = doctor.Note

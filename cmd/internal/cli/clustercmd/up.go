@@ -124,6 +124,9 @@ func (o *upOptions) runUp(ctx context.Context, a *cli.App, in *cli.Input) error 
 		return err
 	}
 	warnAboutRuntime(a, in, d, config)
+	if host := a.HostCluster(); host != nil && !cli.HasCluster(string(d)) {
+		a.Note("agentdrive: warning: this host already uses the cluster at %s; `up` starts a separate one in %s", host["SERVERS"], d)
+	}
 	if err := in.HideFromGit(string(d)); err != nil {
 		a.Note("agentdrive: warning: git may take the keys in %s, because its .gitignore cannot be written: %v", d, err)
 	}
@@ -486,6 +489,9 @@ func (o *downOptions) runDown(ctx context.Context, a *cli.App, in *cli.Input) er
 	}
 	for _, dir := range slices.Sorted(maps.Keys(mounts)) {
 		a.Note("unmounted %s; mount it again after `agentdrive up`", dir)
+	}
+	if a.HostCluster() != nil && !ran {
+		a.Note("`down` leaves the cluster of `agentdrive setup` alone; stop its servers with systemctl")
 	}
 	text := "stopped"
 	if !ran && len(mounts) > 0 {
