@@ -174,9 +174,6 @@ func (a *App) Explain(in *Input, err error) error {
 		return errs.E("", errs.Other, "", err).
 			WithHint("run `agentdrive setup` to see what this host is waiting for, and `systemctl status 'agentdrive-*'` on the servers' hosts")
 	}
-	if errs.HintOf(err) == cluster.HintNoCluster && !in.isSet("data") && a.HostCluster() != nil {
-		return errs.E("", errs.Other, "", err).WithHint("only root can read the key of this host's cluster; use sudo, --token-file or `agentdrive login URL`")
-	}
 	if !errs.Is(err, errs.Unavailable) && !errs.Is(err, errs.Timeout) || errs.HintOf(err) != "" {
 		return err
 	}

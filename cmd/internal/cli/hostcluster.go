@@ -9,6 +9,7 @@ import (
 	"agentdrive/cmd/internal/hostconfig"
 	"agentdrive/cmd/internal/plane"
 	"agentdrive/internal/datadir"
+	"agentdrive/internal/errs"
 )
 
 // HostCluster returns the settings with which `agentdrive setup` has connected this host to a cluster, or nil.
@@ -40,6 +41,14 @@ func (a *App) ChooseCluster(in *Input) error {
 		in.Servers, in.Key = config.Servers, cmp.Or(in.Key, config.KeyFile)
 	}
 	return nil
+}
+
+// ExplainHostCluster tells a user whose command has found no cluster why the host's cluster did not apply.
+func (a *App) ExplainHostCluster(in *Input, err error) error {
+	if errs.HintOf(err) != cluster.HintNoCluster || in.isSet("data") || a.HostCluster() == nil {
+		return err
+	}
+	return errs.E("", errs.Other, "", err).WithHint("only root can read the key of this host's cluster; use sudo, --token-file or `agentdrive login URL`")
 }
 
 // NamesServers reports whether Servers comes from the flag or its variable, and not from ChooseCluster.

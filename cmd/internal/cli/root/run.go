@@ -60,7 +60,7 @@ func run(ctx context.Context, a *cli.App, args []string) error {
 			defer stop()
 		}
 	}
-	return c.RunRemembering(ctx, a, in)
+	return a.ExplainHostCluster(in, c.RunRemembering(ctx, a, in))
 }
 
 // wantsJSON finds out how to report errors before the command line is parsed.
