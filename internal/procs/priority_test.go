@@ -23,7 +23,8 @@ func TestOnlyASessionLeaderRaisesItsPriority(t *testing.T) {
 		t.Errorf("a member of this session has %q, and the session had %q; %v", out, before, err)
 	}
 
-	mayRaise := len(before) > 0 && exec.Command("setsid", "-w", "sh", "-c", "echo -10 >/proc/self/autogroup").Run() == nil
+	// The file is empty in the session of init, so only a trial tells whether the kernel has autogroups.
+	mayRaise := exec.Command("setsid", "-w", "sh", "-c", "echo -10 >/proc/self/autogroup").Run() == nil
 	cmd = exec.Command(cmd.Path, cmd.Args[1:]...)
 	cmd.Env, cmd.SysProcAttr = append(os.Environ(), child+"=1"), &syscall.SysProcAttr{Setsid: true}
 	if out, err := cmd.Output(); err != nil || strings.Contains(string(out), "nice -10") != mayRaise {
