@@ -15,7 +15,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: golang:1.26-bookworm
+      image: golang:1.27-bookworm
       # The tests make mounts, loop devices, namespaces and cgroups, and leave orphans for init to reap.
       options: --privileged --cgroupns=host --init
       volumes:

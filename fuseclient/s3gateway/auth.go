@@ -69,7 +69,7 @@ func (r *request) checkSignature(c fiber.Ctx, streamed bool) (region string, err
 		if scope := strings.Split(c.Query("X-Amz-Credential"), "/"); len(scope) > 2 {
 			region = scope[2]
 		}
-		signed, err = utils.ParsePresignedURIParts(c, region)
+		signed, _, err = utils.ParsePresignedURIParts(c, region)
 	case c.Get("Authorization") == "":
 		err = denied("The request is not signed. Create a key with `agentdrive drive s3-key`.")
 	default:

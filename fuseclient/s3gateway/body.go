@@ -78,6 +78,14 @@ func (r *request) attachBody(c fiber.Ctx, streamed bool) error {
 	return err
 }
 
+// verifyBody compares a body that is not streamed with its signed SHA-256. The signature check leaves that to a reader.
+func verifyBody(c fiber.Ctx) (err error) {
+	if checked, ok := utils.ContextKeyBodyReader.Get(c).(io.Reader); ok {
+		_, err = io.Copy(io.Discard, checked)
+	}
+	return err
+}
+
 // payload is the decoded body of an upload. It has been verified only once Read returns io.EOF.
 type payload struct {
 	raw     *rawBody

@@ -17,7 +17,6 @@ import (
 	"github.com/valyala/fasthttp"
 	"github.com/versity/versitygw/backend"
 	"github.com/versity/versitygw/s3api/controllers"
-	"github.com/versity/versitygw/s3api/middlewares"
 	"github.com/versity/versitygw/s3api/utils"
 	"github.com/versity/versitygw/s3err"
 )
@@ -51,17 +50,14 @@ type requestKey struct{}
 
 func newLibrary() fasthttp.RequestHandler {
 	utils.SetBucketNameValidationStrict(false) // a drive can have a shorter name than a bucket of AWS
-	app := fiber.New(fiber.Config{Immutable: true, CaseSensitive: true})
-	app.Use(controllers.WrapMiddleware(middlewares.DecodeURL, nil, nil))
-	for _, pattern := range []string{"/:bucket/*", "/*"} {
-		app.All(pattern, func(c fiber.Ctx) error {
-			r := c.Locals(requestKey{}).(*request)
-			return controllers.ProcessController(c, func(c fiber.Ctx) (*controllers.Response, error) {
-				res, err := r.execute(c)
-				return cmp.Or(res, &controllers.Response{}), r.s3Error(err)
-			}, "", &controllers.Services{})
-		})
-	}
+	app := fiber.New(fiber.Config{Immutable: true})
+	app.Use(func(c fiber.Ctx) error {
+		r := c.Locals(requestKey{}).(*request)
+		return controllers.ProcessController(&exactPath{Ctx: c}, func(c fiber.Ctx) (*controllers.Response, error) {
+			res, err := r.execute(c)
+			return cmp.Or(res, &controllers.Response{}), r.s3Error(err)
+		}, "", &controllers.Services{})
+	})
 	return app.Handler()
 }
 

@@ -12,7 +12,9 @@ import (
 	"github.com/aws/aws-sdk-go-v2/aws"
 	"github.com/aws/aws-sdk-go-v2/service/s3"
 	"github.com/aws/aws-sdk-go-v2/service/s3/types"
+	"github.com/gofiber/fiber/v3"
 	"github.com/versity/versitygw/backend"
+	"github.com/versity/versitygw/s3api/controllers"
 	"github.com/versity/versitygw/s3response"
 	"golang.org/x/sync/errgroup"
 
@@ -222,6 +224,16 @@ func (r *request) encoding() (types.EncodingType, func(string) *string) {
 func optional(s *string) *string { return backend.GetPtrFromString(*s) }
 
 func theOwner() *types.Owner { return &types.Owner{ID: new(owner), DisplayName: new(owner)} }
+
+// listObjects gives every truncated page a NextMarker. The library removes it from listings without a delimiter.
+func listObjects(library controller, c fiber.Ctx) (*controllers.Response, error) {
+	res, err := library.ListObjects(c)
+	if page, ok := res.Data.(s3response.ListObjectsResult); ok && err == nil && *page.IsTruncated && page.NextMarker == nil {
+		page.NextMarker = page.Contents[len(page.Contents)-1].Key
+		res.Data = page
+	}
+	return res, err
+}
 
 func (r *request) ListObjects(_ context.Context, in *s3.ListObjectsInput) (s3response.ListObjectsResult, error) {
 	encoding, encode := r.encoding()

@@ -143,6 +143,7 @@ func bodies(f *fixture) {
 		f.want("BadDigest", "PUT", "d/k", text, "X-Amz-Checksum-Crc32", "BAAAAA==")
 		f.want("XAmzContentSHA256Mismatch", "PUT", "d/k", text, "X-Amz-Content-Sha256", strings.Repeat("0", 64))
 	}
+	f.want("XAmzContentSHA256Mismatch", "POST", "?delete", "<Delete><Object><Key>d/k</Key></Object></Delete>", "X-Amz-Content-Sha256", strings.Repeat("0", 64))
 	trailer := []string{"X-Amz-Content-Sha256", "STREAMING-UNSIGNED-PAYLOAD-TRAILER", "X-Amz-Trailer", "x-amz-checksum-crc32", "X-Amz-Decoded-Content-Length", "4"}
 	f.want("BadDigest", "PUT", "d/k", "4\r\ndata\r\n0\r\nx-amz-checksum-crc32:AAAAAA==\r\n\r\n", trailer...)
 	f.want("IncompleteBody", "PUT", "d/k", "4\r\ndata", trailer...)
@@ -165,6 +166,7 @@ func bodies(f *fixture) {
 
 func refusals(f *fixture) {
 	f.want("", "PUT", "d/k", "old", "X-Amz-Acl", "private")
+	f.want("", "PUT", "d/%256B", "the key is d/%6B, which is not d/k")
 	for key, code := range map[string]string{
 		"../k": "InvalidArgument", "d/./k": "InvalidArgument", "d//k": "InvalidArgument", "/k": "InvalidArgument", "a%00": "InvalidArgument",
 		"e/": "InvalidArgument", strings.Repeat("x", 256): "KeyTooLongError", strings.Repeat("x/", 512) + "x": "KeyTooLongError",
@@ -288,7 +290,9 @@ func (f *fixture) pages(prefix, delimiter, after string, limit int) (all []strin
 		if !v1.IsTruncated {
 			return all
 		}
-		equal(f, len(page), limit)
+		if equal(f, len(page), limit); f.Failed() {
+			f.FailNow() // the next page may be the same
+		}
 		marker, token = v1.NextMarker, v2.NextContinuationToken
 	}
 }

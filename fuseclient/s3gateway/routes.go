@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"github.com/gofiber/fiber/v3"
+	"github.com/versity/versitygw/auth"
 	"github.com/versity/versitygw/s3api/controllers"
 	"github.com/versity/versitygw/s3api/middlewares"
 )
@@ -39,7 +40,7 @@ var operations = []operation{
 	{"GET bucket", "versioning", "", controller.GetBucketVersioning},
 	{"GET bucket", "uploads", listParameters + "key-marker upload-id-marker max-uploads", controller.ListMultipartUploads},
 	{"GET bucket", "list-type", listParameters + "max-keys continuation-token start-after fetch-owner", controller.ListObjectsV2},
-	{"GET bucket", "", listParameters + "max-keys marker", controller.ListObjects},
+	{"GET bucket", "", listParameters + "max-keys marker", listObjects},
 	{"POST bucket", "delete", "", deleteObjects},
 	{"HEAD object", "", getParameters, controller.HeadObject},
 	{"GET object", "uploadId", "max-parts part-number-marker", controller.ListParts},
@@ -79,11 +80,10 @@ var refusedHeaders = map[string][]string{
 }
 
 func routeOf(c fiber.Ctx) string {
-	_, key, _ := strings.Cut(strings.TrimPrefix(c.Path(), "/"), "/")
 	switch {
 	case c.Path() == "/":
 		return c.Method() + " service"
-	case key == "":
+	case c.Params("key") == "":
 		return c.Method() + " bucket"
 	case c.Method() == http.MethodPut && c.Get("X-Amz-Copy-Source") != "":
 		return "COPY object"
@@ -92,6 +92,9 @@ func routeOf(c fiber.Ctx) string {
 }
 
 func (r *request) execute(c fiber.Ctx) (*controllers.Response, error) {
+	if err := middlewares.DecodeURL(c); err != nil {
+		return nil, err
+	}
 	route := routeOf(c)
 	streamed := route == "PUT object"
 	if err := r.attachBody(c, streamed); err != nil {
@@ -102,6 +105,11 @@ func (r *request) execute(c fiber.Ctx) (*controllers.Response, error) {
 	}
 	if err := r.authenticate(c, streamed); err != nil {
 		return nil, err
+	}
+	if !streamed {
+		if err := verifyBody(c); err != nil {
+			return nil, err
+		}
 	}
 	if c.Get("Origin") != "" && route != "GET service" {
 		if _, err := r.allowOrigin(c, c.Method(), nil); err != nil && !isMissing(err) {
@@ -125,7 +133,8 @@ func (r *request) execute(c fiber.Ctx) (*controllers.Response, error) {
 			return nil, err
 		}
 	}
-	return op.run(controllers.New(r, nil, nil, nil, nil, false, true, "", maxParts), c)
+	c.Request().URI().QueryArgs().Del("encoding-type") // request.encoding applies it, with %20 for the library's ambiguous +
+	return op.run(controllers.New(r, nil, nil, nil, nil, false, true, "", maxParts, auth.ListBucketsScopeOwned), c)
 }
 
 func isRead(c fiber.Ctx) bool { return c.Method() == http.MethodGet || c.Method() == http.MethodHead }

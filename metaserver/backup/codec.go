@@ -81,7 +81,7 @@ func (r *Repository) getBlock(ctx context.Context, c codec, id chunk.BlockID) ([
 }
 
 func (c codec) stream(name string) sio.Config {
-	return sio.Config{Key: c.objectKey(name), MinVersion: sio.Version20, CipherSuites: []byte{sio.AES_256_GCM}}
+	return sio.Config{Key: c.objectKey(name), MinVersion: sio.Version20, CipherSuites: []byte{sio.AES_GCM}}
 }
 
 // putMetadata uploads the snapshot of a group, and returns the SHA-256 of the object.
