@@ -145,7 +145,7 @@ func (c *Cluster) checkLogs() {
 func Mounts(root string) []string {
 	b, _ := os.ReadFile("/proc/self/mounts")
 	var out []string
-	for _, line := range strings.Split(string(b), "\n") {
+	for line := range strings.SplitSeq(string(b), "\n") {
 		if f := strings.Fields(line); len(f) > 1 && strings.HasPrefix(f[1], root+"/") {
 			out = append([]string{f[1]}, out...)
 		}

@@ -80,10 +80,10 @@ var descriptions = map[string]description{
 // paramTypes has the query parameters that are not strings.
 var paramTypes = func() map[string]api.Param {
 	types := map[string]api.Param{}
-	for _, name := range strings.Fields("partNumber maxResults contextLines maxFiles maxBytes timeout tokenLimit") {
+	for name := range strings.FieldsSeq("partNumber maxResults contextLines maxFiles maxBytes timeout tokenLimit") {
 		types[name] = api.Param{Integer: true}
 	}
-	for _, name := range strings.Fields("excludeHidden caseSensitive recursive content download") {
+	for name := range strings.FieldsSeq("excludeHidden caseSensitive recursive content download") {
 		types[name] = api.Param{Enum: []string{"true", "false"}}
 	}
 	return types
@@ -98,7 +98,7 @@ func Routes() (routes []api.Route) {
 			continue
 		}
 		route := api.Route{Method: r.method, Path: strings.NewReplacer("{}", "{id}", "*", "{path}").Replace(r.pattern), ID: d.id, Doc: d.doc, Body: d.body, Reply: d.reply}
-		for _, name := range strings.Fields(routeParams[key]) {
+		for name := range strings.FieldsSeq(routeParams[key]) {
 			param := paramTypes[name]
 			param.Name = name
 			route.Query = append(route.Query, param)

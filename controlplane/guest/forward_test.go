@@ -2,7 +2,6 @@ package guest
 
 import (
 	"bufio"
-	"context"
 	"io"
 	"net"
 	"path/filepath"
@@ -36,8 +35,7 @@ func TestDoor(t *testing.T) {
 		t.Error("a door at a port that is taken")
 	}
 	free.Close()
-	ctx, cancel := context.WithCancel(context.Background())
-	defer cancel()
+	ctx := t.Context()
 	if err := d.open(ctx); err != nil {
 		t.Fatal(err)
 	}

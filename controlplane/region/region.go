@@ -34,7 +34,7 @@ var word = regexp.MustCompile(`^[a-z0-9]+(-[a-z0-9]+)*$`)
 func Parse(text string) (Regions, error) {
 	var r Regions
 	seen := map[string]bool{}
-	for _, place := range strings.Split(text, ",") {
+	for place := range strings.SplitSeq(text, ",") {
 		names := strings.Split(strings.TrimSpace(place), "=")
 		for _, n := range names {
 			if !word.MatchString(n) {

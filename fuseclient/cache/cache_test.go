@@ -74,15 +74,13 @@ func TestPagesAreFetchedOnce(t *testing.T) {
 	c := New(1 << 30)
 	var wg sync.WaitGroup
 	for range 8 {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			for i := range uint32(4) {
 				if err := c.Read(t.Context(), ids[0], 4*PageSize, i*PageSize, make([]byte, PageSize), o.fetch); err != nil {
 					t.Error(err)
 				}
 			}
-		}()
+		})
 	}
 	wg.Wait()
 	for k, n := range o.fetches {

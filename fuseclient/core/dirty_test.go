@@ -147,7 +147,7 @@ func FuzzDirtySet(f *testing.F) {
 }
 
 func TestDirtySetRandom(t *testing.T) {
-	for seed := int64(0); seed < 60; seed++ {
+	for seed := range int64(60) {
 		b := make([]byte, 500)
 		rand.New(rand.NewSource(seed)).Read(b)
 		t.Logf("seed %d", seed)

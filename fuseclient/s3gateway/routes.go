@@ -63,8 +63,8 @@ var conditionalWrites = []string{"PUT object", "COPY object", "POST object uploa
 
 // refusedHeaders maps the prefixes of headers that ask for missing features to their harmless values.
 var refusedHeaders = map[string][]string{
-	"x-amz-acl":                                {"private", "bucket-owner-full-control", "bucket-owner-read"},
-	"x-amz-bucket-object-lock":                 {"false"},
+	"x-amz-acl":                {"private", "bucket-owner-full-control", "bucket-owner-read"},
+	"x-amz-bucket-object-lock": {"false"},
 	"x-amz-copy-source-server-side-encryption": nil,
 	"x-amz-expected-bucket-owner":              {owner},
 	"x-amz-grant-":                             nil,

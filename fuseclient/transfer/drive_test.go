@@ -183,7 +183,7 @@ func owners(f *fixture) {
 	f.cp(&Job{}, "src/old /d/by-root")
 	s := f.other.Tree()
 	defer s.Release()
-	for _, name := range strings.Fields("old piped d d/f link d/by-root") {
+	for name := range strings.FieldsSeq("old piped d d/f link d/by-root") {
 		attr, err := s.Resolve(f.Context(), name)
 		f.ok(err)
 		f.equal(fmt.Sprint(name, attr.UID, attr.GID), fmt.Sprint(name, 1000, 100))

@@ -34,7 +34,7 @@ func TestPatterns(t *testing.T) {
 			t.Fatal(err)
 		}
 		var got []string
-		for _, path := range strings.Fields(paths) {
+		for path := range strings.FieldsSeq(paths) {
 			e := entry{mode: meta.ModeRegular}
 			name, isDir := strings.CutSuffix(path, "/")
 			if isDir {

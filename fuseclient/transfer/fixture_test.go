@@ -106,7 +106,7 @@ func (f *fixture) equal(got, want string) {
 // write creates local files from words like FILE=CONTENT, LINK>TARGET and DIR/.
 func (f *fixture) write(words string) {
 	f.Helper()
-	for _, word := range strings.Fields(words) {
+	for word := range strings.FieldsSeq(words) {
 		name, text, isFile := strings.Cut(word, "=")
 		name, target, isLink := strings.Cut(name, ">")
 		f.ok(os.MkdirAll(filepath.Dir(name), 0o755))

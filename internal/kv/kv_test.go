@@ -113,7 +113,7 @@ func FuzzOverlay(f *testing.F) {
 }
 
 func TestOverlayAgainstModel(t *testing.T) {
-	for seed := uint64(0); seed < 200; seed++ {
+	for seed := range uint64(200) {
 		r := rand.New(rand.NewPCG(seed, 1))
 		ops := make([]byte, 3*400)
 		for i := range ops {

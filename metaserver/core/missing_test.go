@@ -28,17 +28,17 @@ func TestWorkWaitsOnlyForTheSubtreesOfMissingSessions(t *testing.T) {
 			p.elect()
 			p.resume(1, 11)
 			return p, ops{
-					"stat": &meta.GetAttr{Ino: p.own}, "lookup of the root": &meta.Lookup{Parent: 1, Name: "alpha"},
-					"stat of a hard link": &meta.GetAttr{Ino: linked}, "listing": &meta.ReadDir{Dir: p.beta, Limit: 9, Plus: true},
-				}, ops{
-					"create": fileIn(below, "new"), "acquire": wantWrite(p.secret, p.own), "lock": exclusiveLock(p.own),
-					"unlink of a hard link": &meta.Unlink{Parent: p.beta, Name: "linked"},
-					"rename of the root":    &meta.Rename{OldParent: 1, OldName: "alpha", NewParent: 1, NewName: "gamma"},
-				}, ops{
-					"stat elsewhere": &meta.GetAttr{Ino: p.secret}, "create elsewhere": fileIn(p.beta, "new"), "create above": fileIn(1, "new"),
-					"acquire elsewhere": wantWrite(p.beta, p.secret), "lock elsewhere": exclusiveLock(p.secret),
-					"unlink elsewhere": &meta.Unlink{Parent: p.beta, Name: "secret"},
-				}
+				"stat": &meta.GetAttr{Ino: p.own}, "lookup of the root": &meta.Lookup{Parent: 1, Name: "alpha"},
+				"stat of a hard link": &meta.GetAttr{Ino: linked}, "listing": &meta.ReadDir{Dir: p.beta, Limit: 9, Plus: true},
+			}, ops{
+				"create": fileIn(below, "new"), "acquire": wantWrite(p.secret, p.own), "lock": exclusiveLock(p.own),
+				"unlink of a hard link": &meta.Unlink{Parent: p.beta, Name: "linked"},
+				"rename of the root":    &meta.Rename{OldParent: 1, OldName: "alpha", NewParent: 1, NewName: "gamma"},
+			}, ops{
+				"stat elsewhere": &meta.GetAttr{Ino: p.secret}, "create elsewhere": fileIn(p.beta, "new"), "create above": fileIn(1, "new"),
+				"acquire elsewhere": wantWrite(p.beta, p.secret), "lock elsewhere": exclusiveLock(p.secret),
+				"unlink elsewhere": &meta.Unlink{Parent: p.beta, Name: "secret"},
+			}
 		}
 		_, reads, changes, elsewhere := setUp()
 		for _, kind := range []struct {

@@ -371,7 +371,7 @@ func (w *writer) item() Item {
 }
 
 func (w *writer) requireAllKinds() {
-	for k := 0; k < 256; k++ {
+	for k := range 256 {
 		if op := newInternal(uint8(k)); op != nil {
 			w.require(op)
 		}
@@ -433,7 +433,7 @@ func (w *writer) forkAndRollBack() {
 	w.open()
 	from := meta.Version{Drive: w.drives[w.session().Session], Snapshot: "s"}
 	w.apply(&SetSchedule{from.Drive, meta.Schedule{Every: 1e9, Keep: 1}})
-	w.apply(&SetLimits{Drive: from.Drive, Limits: meta.Limits{MaxOps: 5}})
+	w.apply(&SetLimits{Drive: from.Drive, MaxOps: 5})
 	w.apply(&FlushDrive{from.Drive})
 	w.apply(&CreateSnapshot{Drive: from.Drive, Name: from.Snapshot})
 	w.apply(&CreateFork{Name: "fork", Group: 1, From: from})

@@ -287,7 +287,7 @@ func taskOverlays(t *testing.T, c *cluster.Cluster) {
 	if len(forks) != 1 {
 		t.Fatal(forks)
 	}
-	for _, word := range strings.Fields(do(t, c, "drive", "list")) {
+	for word := range strings.FieldsSeq(do(t, c, "drive", "list")) {
 		if strings.HasPrefix(word, "errands-script-0-") {
 			forks = append(forks, do(t, c, "drive", "diff", word))
 			do(t, c, "drive", "delete", word)

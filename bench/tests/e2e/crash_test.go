@@ -43,11 +43,9 @@ func TestClientCrash(t *testing.T) {
 	}
 	var wg sync.WaitGroup
 	for _, v := range victims {
-		wg.Add(1)
-		go func() {
-			defer wg.Done()
+		wg.Go(func() {
 			v.work()
-		}()
+		})
 	}
 	// Die at different depths: in bursts, and while the log drains.
 	for i, v := range victims {

@@ -32,8 +32,6 @@ const pingGroups = "net.ipv4.ping_group_range"
 
 const maxCPUShares = 1 << 18 // the kernel's limit
 
-func pointer[T any](v T) *T { return &v }
-
 // config describes the sandbox to the OCI runtime.
 func (l *launch) config(root string, spaces *namespaces) (*specs.Spec, error) {
 	var ids []specs.LinuxIDMapping
@@ -145,16 +143,16 @@ func (l *launch) limits() *specs.LinuxResources {
 	has := func(controller string) bool { return slices.Contains(l.r.controllers, controller) }
 	out := &specs.LinuxResources{Devices: []specs.LinuxDeviceCgroup{{Allow: false, Access: "rwm"}}}
 	if has("memory") {
-		out.Memory = &specs.LinuxMemory{Limit: pointer(int64(l.spec.MemoryMiB) << 20)}
+		out.Memory = &specs.LinuxMemory{Limit: new(int64(l.spec.MemoryMiB) << 20)}
 		if exists(cgroupRoot+"/cgroup.controllers") || exists(cgroupRoot+"/memory/memory.memsw.limit_in_bytes") {
 			out.Memory.Swap = out.Memory.Limit // of memory and swap together
 		}
 	}
 	if has("pids") {
-		out.Pids = &specs.LinuxPids{Limit: pointer(int64(min(maxProcesses, processesEachMiB*l.spec.MemoryMiB)))}
+		out.Pids = &specs.LinuxPids{Limit: new(int64(min(maxProcesses, processesEachMiB*l.spec.MemoryMiB)))}
 	}
 	if has("cpu") { // when the processors are busy, each gets by its size
-		out.CPU = &specs.LinuxCPU{Shares: pointer(uint64(min(l.spec.MemoryMiB, maxCPUShares)))}
+		out.CPU = &specs.LinuxCPU{Shares: new(uint64(min(l.spec.MemoryMiB, maxCPUShares)))}
 	}
 	return out
 }

@@ -79,7 +79,7 @@ func addDevice(s *specs.Spec, dir, path string, minor uint32) error {
 	}
 	s.Mounts = append(s.Mounts, specs.Mount{Destination: path, Type: "bind", Source: device, Options: []string{"bind", "nosuid", "noexec"}})
 	s.Linux.Resources.Devices = append(s.Linux.Resources.Devices, specs.LinuxDeviceCgroup{
-		Allow: true, Type: "c", Major: pointer[int64](miscMajor), Minor: pointer(int64(minor)), Access: "rw",
+		Allow: true, Type: "c", Major: new(int64(miscMajor)), Minor: new(int64(minor)), Access: "rw",
 	})
 	return nil
 }

@@ -214,7 +214,7 @@ func saveTiny(t *testing.T, path string, config v1.Config) {
 		}
 	}
 	add(tar.Header{Name: "bin/busybox", Typeflag: tar.TypeReg, Mode: 0o755}, program)
-	for _, tool := range strings.Fields("sh cat ls sleep id touch mkdir mv wget hostname ps ping mount dd cut sed sort tail") {
+	for tool := range strings.FieldsSeq("sh cat ls sleep id touch mkdir mv wget hostname ps ping mount dd cut sed sort tail") {
 		add(tar.Header{Name: "bin/" + tool, Typeflag: tar.TypeSymlink, Linkname: "busybox"}, nil)
 	}
 	passwd := []byte("root:x:0:0::/root:/bin/sh\nworker:x:1000:1000::/home/worker:/bin/sh\n")

@@ -45,7 +45,7 @@ func MountsOf(pid string) ([]Mount, error) {
 // Lines it does not understand are left out.
 func ParseMountinfo(text string) []Mount {
 	var out []Mount
-	for _, line := range strings.Split(text, "\n") {
+	for line := range strings.SplitSeq(text, "\n") {
 		before, after, ok := strings.Cut(line, " - ")
 		left, right := strings.Split(before, " "), strings.Split(after, " ") // the source may be empty
 		if !ok || len(left) < 6 || len(right) < 2 || left[4] == "" || right[0] == "" {
@@ -196,7 +196,7 @@ func uses(proc, dir string) bool {
 		}
 	}
 	maps, _ := os.ReadFile(filepath.Join(proc, "maps"))
-	for _, line := range strings.Split(string(maps), "\n") {
+	for line := range strings.SplitSeq(string(maps), "\n") {
 		if i := strings.IndexByte(line, '/'); i >= 0 && below(line[i:]) {
 			return true
 		}

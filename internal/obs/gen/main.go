@@ -79,7 +79,7 @@ func describe(root string) ([]byte, error) {
 	page := bytes.NewBufferString(intro)
 	for _, r := range roles {
 		var list []metric
-		for _, dir := range strings.Fields(r.dirs) {
+		for dir := range strings.FieldsSeq(r.dirs) {
 			list = append(list, found[dir]...)
 			delete(found, dir)
 		}

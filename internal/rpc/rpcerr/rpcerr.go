@@ -135,8 +135,7 @@ func FromStatus(op, peer string, err error) error {
 	if err == nil {
 		return nil
 	}
-	var known *errs.Error
-	if errors.As(err, &known) {
+	if _, ok := errors.AsType[*errs.Error](err); ok {
 		return err
 	}
 	if errors.Is(err, context.Canceled) {

@@ -24,7 +24,7 @@ func TestModelNamesFunctions(t *testing.T) {
 	table, _, _ = strings.Cut(table, "\n\n")
 	actions, functions := modelActions(t), functionsByDir(t)
 	rows := 0
-	for _, row := range strings.Split(table, "\n") {
+	for row := range strings.SplitSeq(table, "\n") {
 		cells := strings.Split(row, "|")
 		if len(cells) != 4 || !strings.Contains(row, "`") {
 			continue

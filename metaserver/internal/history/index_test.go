@@ -70,7 +70,7 @@ func TestIndexAgreesWithAMap(t *testing.T) {
 			model[hash] = slices.Delete(model[hash], i, i+1)
 		}
 	}
-	for freed := uint64(0); freed < segments; freed++ {
+	for freed := range uint64(segments) {
 		if freed%10 == 0 {
 			hash, oldest := pick(), freed*segmentPages+r.Uint64N(segmentPages)
 			newest := oldest + r.Uint64N(segments*segmentPages-oldest)

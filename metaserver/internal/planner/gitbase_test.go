@@ -73,7 +73,7 @@ func TestSharedCommitWithConvertedFiles(t *testing.T) {
 			}
 			afterID := func(text string) string { return text[strings.LastIndex(text, "$")+1:] }
 			merged := w.read(w.drives["P"])
-			for _, p := range strings.Fields("/plain /eol /auto /autocrlf /mode /link " + opaque) {
+			for p := range strings.FieldsSeq("/plain /eol /auto /autocrlf /mode /link " + opaque) {
 				want, err := os.ReadFile(dir + "/want" + p)
 				w.must(err)
 				if got := merged[p].data; !strings.Contains(c.conflicts, p) && afterID(got) != afterID(string(want)) {

@@ -117,7 +117,7 @@ func environment() string {
 func wrap(text string) string {
 	var b strings.Builder
 	col := 0
-	for _, word := range strings.Split(strings.ReplaceAll(text, "\n", " \n "), " ") {
+	for word := range strings.SplitSeq(strings.ReplaceAll(text, "\n", " \n "), " ") {
 		switch {
 		case word == "\n":
 			b.WriteString("\n")

@@ -15,12 +15,10 @@ import (
 func Run(ctx context.Context, a *cli.App, args []string) int {
 	a.JSON = wantsJSON(args, a.Env)
 	err := run(ctx, a, args)
-	var d cli.Degraded
-	if errors.As(err, &d) {
+	if _, ok := errors.AsType[cli.Degraded](err); ok {
 		return cli.ExitDegraded
 	}
-	var e cli.Exited
-	if errors.As(err, &e) {
+	if e, ok := errors.AsType[cli.Exited](err); ok {
 		return int(e)
 	}
 	if err != nil {

@@ -66,7 +66,7 @@ func (o *tokenOptions) parseLabels() (map[string]string, error) {
 		return nil, nil
 	}
 	out := map[string]string{}
-	for _, part := range strings.Split(text, ",") {
+	for part := range strings.SplitSeq(text, ",") {
 		name, value, ok := strings.Cut(strings.TrimSpace(part), "=")
 		if !ok || name == "" {
 			return nil, cli.Usage("--labels contains %q, but each entry must be NAME=VALUE", part)
