@@ -12,6 +12,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"unicode/utf8"
 
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/pathprobe"
@@ -127,7 +128,7 @@ func TestBinary(t *testing.T) {
 		t.Errorf("mode %v, %v", st.Mode(), err)
 	}
 	// As text, what is no character is replaced, wherever it is cut.
-	if status, text := s.do("GET", "/filesystem/x/all.bin", ""); status != 200 || !strings.Contains(text, `\ufffd`) {
+	if status, text := s.do("GET", "/filesystem/x/all.bin", ""); status != 200 || !utf8.ValidString(text) || strings.Count(text, "\ufffd") != 128 {
 		t.Errorf("%d %s", status, text)
 	}
 	body, kind = form(t, "", "permissions", "none")

@@ -290,7 +290,8 @@ func (f *fixture) pages(prefix, delimiter, after string, limit int) (all []strin
 		if !v1.IsTruncated {
 			return all
 		}
-		if equal(f, len(page), limit); f.Failed() {
+		equal(f, len(page), limit)
+		if f.Failed() {
 			f.FailNow() // the next page may be the same
 		}
 		marker, token = v1.NextMarker, v2.NextContinuationToken

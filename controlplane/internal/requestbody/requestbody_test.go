@@ -65,5 +65,8 @@ func TestUnfinishedBodyHasADeadline(t *testing.T) {
 		if err := <-ended; !errors.Is(err, os.ErrDeadlineExceeded) || time.Since(start) != receiveTime {
 			t.Errorf("after %v: %v", time.Since(start), err)
 		}
+		if err := server.Shutdown(t.Context()); err != nil { // net/http lingers before it closes such a connection
+			t.Error(err)
+		}
 	})
 }
