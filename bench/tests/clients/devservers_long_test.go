@@ -3,7 +3,6 @@
 package clients
 
 import (
-	"path/filepath"
 	"testing"
 
 	"agentdrive/bench/cluster"
@@ -26,9 +25,7 @@ var tsc = devServer{
 
 var uvicorn = devServer{
 	name: "uvicorn", directory: "python", extension: ".py",
-	packages: func(t *testing.T) string {
-		return filepath.Join(pythonWith(t, "testdata/uvicorn")[0], "../../lib/python3.11/site-packages")
-	},
+	packages: func(t *testing.T) string { return sandboxPackages(t, "testdata/uvicorn") },
 	project: map[string]string{"main.py": `import pathlib
 print("loaded", [p.read_text() for p in pathlib.Path("src").rglob("*.py")], flush=True)
 async def app(scope, receive, send): pass`},

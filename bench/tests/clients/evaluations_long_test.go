@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"net/http"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync"
 	"syscall"
@@ -17,7 +18,6 @@ import (
 
 	"agentdrive/bench/cluster"
 	"agentdrive/bench/internal/platform"
-	"agentdrive/internal/testing/need"
 )
 
 func evaluationCluster(t *testing.T) *cluster.Cluster {
@@ -50,20 +50,14 @@ func wantNoAttemptsLeft(t *testing.T, c *cluster.Cluster) {
 
 // runHarbor runs a script that has Harbor and a new cluster.
 func runHarbor(t *testing.T, limit time.Duration, script string) (*cluster.Cluster, cluster.Result) {
-	need.Programs(t, "micromamba")
 	c := evaluationCluster(t)
-	harbor := installed(t, "testdata/harbor/requirements.txt", func(dir string) [][]string {
-		return [][]string{
-			{"micromamba", "create", "--quiet", "--yes", "--no-pyc", "--prefix", dir + "/env", "--channel", "conda-forge", "python=3.12", "pip"},
-			{dir + "/env/bin/pip", "install", "--quiet", "--no-compile", "--no-deps", "-r", "requirements.txt"},
-		}
-	})
+	harbor := filepath.Dir(pythonWith(t, "testdata/harbor")[0])
 	dir := t.TempDir()
 	if err := os.Symlink(c.Bin(), dir+"/agentdrive"); err != nil {
 		t.Fatal(err)
 	}
 	env := []string{
-		"AGENTDRIVE_DATA=" + c.Data, "BASE=small", "HOME=" + dir, "PATH=" + dir + ":" + harbor + "/env/bin:" + os.Getenv("PATH"),
+		"AGENTDRIVE_DATA=" + c.Data, "BASE=small", "HOME=" + dir, "PATH=" + dir + ":" + harbor + ":" + os.Getenv("PATH"),
 		"HARBOR_TELEMETRY=0", "LITELLM_LOCAL_MODEL_COST_MAP=True", "PYTHONDONTWRITEBYTECODE=",
 	}
 	return c, cluster.Exec(t.Context(), dir, limit, env, "bash", "-ec", script)

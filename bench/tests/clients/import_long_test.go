@@ -74,7 +74,7 @@ func TestSandboxesForkBucket(t *testing.T) {
 	c.Up()
 	c.WaitFor("healthy")
 	do(t, c, "drive", "create", "tools")
-	onHost("cp", "-r", filepath.Join(script[0], "../../lib/python3.11/site-packages/pyarrow"), script[1], c.Mount("tools", "tools"))
+	onHost("cp", "-r", sandboxPackages(t, "testdata/pyarrow")+"/pyarrow", script[1], c.Mount("tools", "tools"))
 
 	do(t, c, "drive", "import", "data", "s3://datasets/taxi")
 	const sums, maxima = "59999700000 59999900000 60000100000", "599997 599998 599999"

@@ -17,7 +17,10 @@ import (
 	"agentdrive/internal/testing/testnet"
 )
 
-const installLimit = 8 * time.Minute
+const (
+	installLimit  = 8 * time.Minute
+	defaultPython = "3.15" // also in scripts/check-sdk
+)
 
 // cache is where what was downloaded stays between runs, outside the
 // repository.
@@ -49,11 +52,17 @@ func lock(t testing.TB, dir string) *lockfile.Lock {
 // the file pins. A directory that make did not finish is made anew.
 func installed(t *testing.T, pins string, steps func(dir string) [][]string) string {
 	t.Helper()
+	return installedAs(t, filepath.Base(filepath.Dir(pins)), pins, steps)
+}
+
+// installedAs is installed for pins that are installed in several ways, each with its own name.
+func installedAs(t *testing.T, name, pins string, steps func(dir string) [][]string) string {
+	t.Helper()
 	text, err := os.ReadFile(pins)
 	if err != nil {
 		t.Fatal(err)
 	}
-	dir := filepath.Join(cache(t), fmt.Sprintf("%s-%.6x", filepath.Base(filepath.Dir(pins)), sha256.Sum256(text)))
+	dir := filepath.Join(cache(t), fmt.Sprintf("%s-%.6x", name, sha256.Sum256(text)))
 	defer lock(t, dir).Close()
 	whole := filepath.Join(dir, "whole")
 	if _, err := os.Stat(whole); err == nil {
@@ -103,25 +112,41 @@ func python(t *testing.T) []string { return pythonWith(t, "testdata/python") }
 
 // pythonWith returns the command that runs main.py in source, with its packages.
 func pythonWith(t *testing.T, source string) []string {
-	need.Programs(t, "python3")
-	const fits = "3.11 amd64" // what the hashes are of
-	r := cluster.Exec(context.Background(), t.TempDir(), installLimit, nil, "python3", "-c", "import sys; print('%d.%d' % sys.version_info[:2])")
-	if is := strings.TrimSpace(r.Stdout) + " " + runtime.GOARCH; is != fits {
-		t.Fatalf("the pinned packages are for Python %s, but python3 in PATH is %s", fits, is)
-	}
-	dir := installed(t, source+"/requirements.txt", func(dir string) [][]string {
-		env := filepath.Join(dir, "env")
-		return [][]string{
-			{"python3", "-m", "venv", env},
-			{
-				filepath.Join(env, "bin/pip"), "install", "--quiet", "--no-compile",
-				"--require-hashes", "--no-deps", "--only-binary=:all:", "-r", "requirements.txt",
-			},
-		}
+	dir := installed(t, source+"/requirements.txt", func(string) [][]string {
+		return pipSteps(t, pythonVersion(t, source))
 	})
 	programs := t.TempDir()
 	copyTo(t, programs, source)
 	return []string{filepath.Join(dir, "env/bin/python"), filepath.Join(programs, "main.py")}
+}
+
+// pythonVersion returns the version of Python for which the packages in source are pinned.
+// blaxel does not install on the default one, so .python-version names an older one for it.
+func pythonVersion(t *testing.T, source string) string {
+	pins, err := os.ReadFile(source + "/requirements.txt")
+	must(t, err)
+	if !strings.Contains(string(pins), "\nblaxel==") {
+		return defaultPython
+	}
+	version, err := os.ReadFile("../../../.python-version")
+	must(t, err)
+	return strings.TrimSpace(string(version))
+}
+
+// pipSteps make the environment env with a version of Python, and run its pip on requirements.txt.
+// They run outside the repository, so pyenv needs to be told the version.
+func pipSteps(t *testing.T, version string, pipFlags ...string) [][]string {
+	need.Programs(t, "python3")
+	if runtime.GOARCH != "amd64" {
+		t.Fatalf("the Python packages are pinned for amd64, not for %s", runtime.GOARCH)
+	}
+	return [][]string{
+		{"env", "PYENV_VERSION=" + version, "python" + version, "-m", "venv", "env"},
+		append([]string{
+			"env/bin/python", "-m", "pip", "install", "--quiet", "--no-compile",
+			"--require-hashes", "--no-deps", "--only-binary=:all:", "-r", "requirements.txt",
+		}, pipFlags...),
+	}
 }
 
 // images puts the platform's own images into the data directory of a cluster.

@@ -15,7 +15,7 @@ import (
 // the sandboxes of a test reach no registry.
 func TestRecipes(t *testing.T) {
 	cluster.Need(t, "npm")
-	sdk := filepath.Join(pythonWith(t, "testdata/openai")[0], "../../lib/python3.11/site-packages")
+	sdk := sandboxPackages(t, "testdata/openai")
 	tarballs := installed(t, "testdata/pnpm/packages.txt", func(string) [][]string {
 		return [][]string{{"xargs", "-a", "packages.txt", "npm", "pack", "--silent"}}
 	})
