@@ -98,10 +98,11 @@ func firstPythonProgram(t *testing.T, page string) string {
 	return program
 }
 
-// projectWithPackages returns a repository whose Python environment has an editable install, and an interpreter that no sandbox has.
+// projectWithPackages returns a repository whose Python environment has an editable install, and an interpreter at a path that no sandbox has.
+// It is Debian's, because the guide's program needs an environment of the sandbox's version of Python.
 func (s packageSite) projectWithPackages(t *testing.T) string {
 	dir := t.TempDir()
-	shellIn(t, dir, `mkdir -p shop/src shop/node_modules; ln -s "$(realpath `+s.python+`)" python3; cd shop
+	shellIn(t, dir, `mkdir -p shop/src shop/node_modules; ln -s /usr/bin/python3 python3; cd shop
 		../python3 -m venv --without-pip .venv; ln -sf "$PWD/../python3" .venv/bin/python3
 		packages=$(echo .venv/lib/*/site-packages); echo "$PWD/src" >$packages/shop.pth
 		for name in pytest _pytest 'pluggy*' iniconfig packaging pygments py.py; do cp -r `+filepath.Dir(s.python)+`/../lib/*/site-packages/$name $packages; done
@@ -122,7 +123,7 @@ func (s packageSite) typescriptPackage(t *testing.T) {
 		install(t, dir, "npm", "install", "--prefer-offline", "--no-audit", "--no-fund", source)
 		return dir
 	}
-	compile := "tsc --strict --skipLibCheck --module nodenext --target es2022 --types node --typeRoots " + s.modules + "/@types *.ts; "
+	compile := "tsc --strict --skipLibCheck --module nodenext --target es2025 --types node --typeRoots " + s.modules + "/@types *.ts; "
 	run := func(t *testing.T, dir, script string) string {
 		return runWithEnv(t, s.Cluster, dir, s.modules+"/.bin", compile+script)
 	}

@@ -29,7 +29,7 @@ export class Client {
   readonly #account: Account;
 
   /** The default account is that of BL_API_URL and BL_API_KEY, or else the saved login. */
-  constructor(account: Account = accountFromEnvironment()) {
+  constructor(account = accountFromEnvironment()) {
     this.url = apiURL(account.url);
     this.#account = account;
   }

@@ -13,13 +13,10 @@ import { checkUTF8 } from "./upload.js";
 export async function download(open: () => Promise<AsyncIterable<Uint8Array>>, target: string, force: boolean): Promise<Transfer> {
   if (inDataDir(target)) throw new AgentDriveError(`${JSON.stringify(target)} belongs to a data directory of Agent Drive; choose another target`);
   fs.mkdirSync(target, { recursive: true });
-  const staging = new Staging(fs.mkdtempSync(join(target, ".agentdrive-")));
-  try {
-    await staging.receive(await open());
-    for (const [from, to] of [...moves(staging.root, target, force)]) fs.renameSync(from, to);
-  } finally {
-    fs.rmSync(staging.root, { recursive: true });
-  }
+  using temporary = fs.mkdtempDisposableSync(join(target, ".agentdrive-"));
+  const staging = new Staging(temporary.path);
+  await staging.receive(await open());
+  for (const [from, to] of [...moves(staging.root, target, force)]) fs.renameSync(from, to);
   for (const [name, header] of [...staging.directories].reverse()) setAttributes(join(target, name), header);
   return staging.result;
 }

@@ -103,7 +103,7 @@ export class Sandbox extends Resource {
   /** Creates or replaces a file, with its missing directories. */
   async write(path: string, content: Uint8Array | string): Promise<void> {
     const form = new FormData();
-    form.set("file", new Blob([content]));
+    form.set("file", new Blob([Buffer.from(content)]));
     const encoded = new Response(form), contentType = encoded.headers.get("Content-Type") ?? undefined;
     await this.client.call("PUT", this.#fileURL(path), { data: new Uint8Array(await encoded.arrayBuffer()), contentType });
   }

@@ -7,7 +7,7 @@ import threading
 from collections.abc import Callable, Coroutine, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Concatenate, Generic, ParamSpec, Self, TypeVar
+from typing import Concatenate, Self
 
 from ._cancel import cancelled
 from ._client import Client
@@ -16,12 +16,8 @@ from ._overlay import AtEnd, Overlay
 from ._resource import Resource
 from ._sandbox import Sandbox
 
-P = ParamSpec("P")
-R = TypeVar("R")
-Plain = TypeVar("Plain", bound=Resource)
 
-
-async def _in_thread(call: Callable[[], R]) -> R:
+async def _in_thread[R](call: Callable[[], R]) -> R:
     """After a cancellation it waits until the call has stopped, so that nothing is created behind a clean-up."""
     stop, context, executor = threading.Event(), contextvars.copy_context(), ThreadPoolExecutor(1)
     context.run(cancelled.set, stop)
@@ -38,7 +34,7 @@ async def _in_thread(call: Callable[[], R]) -> R:
         raise
 
 
-class _Async(Generic[Plain]):
+class _Async[Plain: Resource]:
     def __init__(self, plain: Plain) -> None:
         self.plain = plain
         self.name = plain.name
@@ -53,7 +49,7 @@ class _Async(Generic[Plain]):
         await _in_thread(self.plain.close)
 
 
-def _threaded(
+def _threaded[Plain: Resource, **P, R](
     method: Callable[Concatenate[Plain, P], R],
 ) -> Callable[Concatenate[_Async[Plain], P], Coroutine[None, None, R]]:
     @functools.wraps(method)
@@ -88,7 +84,7 @@ class AsyncOverlay(AsyncSandbox):
         gitignore: bool = False,
         exclude: Sequence[str] = (),
         git_programs: bool = True,
-    ) -> "AsyncDrive":
+    ) -> AsyncDrive:
         def commit() -> AsyncDrive:  # a plain Drive would be closed after a cancellation, with its earlier commits
             return AsyncDrive(
                 self.plain.commit(prefix, path=path, gitignore=gitignore, exclude=exclude, git_programs=git_programs)

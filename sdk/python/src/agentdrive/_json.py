@@ -1,9 +1,8 @@
 """Typed access to the API's JSON."""
 
 from collections.abc import Mapping, Sequence
-from typing import TypeAlias
 
-Json: TypeAlias = "str | int | float | bool | Sequence[Json] | Mapping[str, Json] | None"
+type Json = str | int | float | bool | Sequence[Json] | Mapping[str, Json] | None
 
 
 class Fields:
@@ -23,10 +22,10 @@ class Fields:
     def flag(self, name: str) -> bool:
         return self._values.get(name) is True
 
-    def child(self, name: str) -> "Fields":
+    def child(self, name: str) -> Fields:
         return Fields(self._values.get(name))
 
-    def children(self, name: str) -> list["Fields"]:
+    def children(self, name: str) -> list[Fields]:
         return [Fields(item) for item in self._items(name)]
 
     def texts(self, name: str) -> list[str]:

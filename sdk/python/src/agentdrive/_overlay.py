@@ -11,7 +11,7 @@ from ._sandbox import Sandbox
 if TYPE_CHECKING:
     from ._drive import Drive
 
-AtEnd = Literal["all", "gitignore"]
+type AtEnd = Literal["all", "gitignore"]
 
 
 class Overlay(Sandbox):
@@ -21,7 +21,7 @@ class Overlay(Sandbox):
     """The name of the fork that gets the changes at the end, if `commit_at_end` asks for one."""
 
     def __init__(
-        self, drive: "Drive", path: str, runtime: Mapping[str, Json], labels: Mapping[str, str], ttl: str
+        self, drive: Drive, path: str, runtime: Mapping[str, Json], labels: Mapping[str, str], ttl: str
     ) -> None:
         self._drive, self._ttl = drive, ttl
         self._fork: Drive | None = None
@@ -42,7 +42,7 @@ class Overlay(Sandbox):
         gitignore: bool = False,
         exclude: Sequence[str] = (),
         git_programs: bool = True,
-    ) -> "Drive":
+    ) -> Drive:
         """Writes the changes into a fork, which is closed with the drive. The filters are those of `Drive.merge`.
 
         A later commit advances that fork, unless the fork was deleted or `prefix` asks for a new one.

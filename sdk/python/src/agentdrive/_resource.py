@@ -65,7 +65,7 @@ class Resource:
         self.client.call("DELETE", self._url)
 
     @contextmanager
-    def _creating(self, owner: "Resource | None") -> Iterator[None]:
+    def _creating(self, owner: Resource | None) -> Iterator[None]:
         """Surrounds the creation of a temporary resource. Even a failed request may have created it."""
         with self._changing:
             self._temporary, self._owner = True, owner
