@@ -269,7 +269,8 @@ func hotReload(t *testing.T, c *cluster.Cluster) {
 	dir := filepath.Dir(program[1])
 	must(t, exec.Command("cp", "testdata/js/cases.mjs", dir).Run())
 	do(t, c, "sandbox", "create", "vite", "--image", "blaxel/node", "--memory", "1024")
-	const install = `tar -chf - node_modules/vite node_modules/*esbuild node_modules/*rollup node_modules/postcss node_modules/nanoid node_modules/picocolors node_modules/source-map-js |
+	const install = `tar -chf - node_modules/vite node_modules/*rolldown node_modules/lightningcss* node_modules/detect-libc node_modules/postcss \
+		node_modules/nanoid node_modules/pico* node_modules/source-map-js node_modules/tinyglobby node_modules/fdir |
 		"$0" sandbox exec vite --data "$1" 'mkdir /app && tar -xoC /app'`
 	if r := cluster.Exec(t.Context(), dir, casesLimit, nil, "sh", "-c", install, c.Bin(), c.Data); r.Code != 0 {
 		t.Fatal(r)
