@@ -40,7 +40,7 @@ var resourceKinds = []resourceKind{
 				{"destinations": ["a.test|c.test"], "body": {"l": "{{SECRET:l}}"}, "secrets": {"l": "2"}}]}}}}`,
 		`{"errors": [], "nodeGeneration": "", "spec": {"network": {"allowedDomains": [], "forbiddenDomains": [], "subnet": "",
 			"egress": {"gateway": "", "mode": "", "policies": []}, "firewall": {"rulesets": []},
-			"proxy": {"allowedDomains": [], "forbiddenDomains": [], "bypass": [], "routing": [{"body": {}, "headers": {}, "secrets": {}}]}}}}`},
+			"proxy": {"allowedDomains": [], "forbiddenDomains": [], "bypass": [], "routing": [{"body": {}, "headers": {}, "secrets": {}, "workspaceSecrets": []}]}}}}`},
 	{"/agents", `{` + sampleMetadata + `, "spec": {` + sampleServing + `, "runtime": {` + sampleRuntime + `, "minScale?": 1, "maxScale?": 3}}}`,
 		`{"spec": {` + zeroDeployment + `, "repository": {"type": "", "url": ""}}}`},
 	{"/agents", `{` + sampleMetadata + `, "spec": {"runtime": {` + sampleRuntime + `},

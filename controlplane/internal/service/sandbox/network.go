@@ -53,6 +53,8 @@ type proxyRoute struct {
 	Headers      map[string]string `json:"headers,omitempty"`
 	Body         map[string]string `json:"body,omitempty"`
 	Secrets      map[string]string `json:"secrets,omitempty"` // encrypted when stored
+	// WorkspaceSecrets must be empty. The Python client sends an empty list with every route.
+	WorkspaceSecrets []any `json:"workspaceSecrets,omitempty"`
 }
 
 // networkState is the stored form of spec.network.
@@ -144,6 +146,9 @@ func parseNetwork(in any) (*network, error) {
 	p := n.proxy()
 	lists := [][]string{n.AllowedDomains, n.ForbiddenDomains, p.AllowedDomains, p.ForbiddenDomains}
 	for _, route := range p.Routing {
+		if len(route.WorkspaceSecrets) > 0 {
+			return nil, api.NotImplemented("workspace secrets", "remove workspaceSecrets from spec.network.proxy.routing, and put the values in the route's secrets")
+		}
 		lists = append(lists, route.Destinations)
 	}
 	for _, list := range lists {

@@ -55,6 +55,7 @@ func TestNetworkRules(t *testing.T) {
 		`{"allowedDomain": ["api.test"]}`:                                                           "allowedDomains",
 		`{"proxy": {"forbidenDomains": ["a.test"]}}`:                                                "forbidenDomains",
 		`{"egress": {"gateway": "g"}}`:                                                              "fixed at creation",
+		`{"proxy": {"routing": [{"destinations": ["a.test"], "workspaceSecrets": [{}]}]}}`:          "workspace secrets",
 		`{"proxy": {"routing": [{"destinations": ["other.test"], "body": {"a": "{{SECRET:k}}"}}]}}`: "not among",
 	} {
 		if err := apply(text, false); !strings.Contains(fmt.Sprint(err), want) {
