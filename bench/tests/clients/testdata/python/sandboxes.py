@@ -112,13 +112,23 @@ def sandboxes(one):
             sandbox = await result if asyncio.iscoroutine(result) else result
             return sandbox.spec.to_dict().get("network")
 
-        network = {"allowedDomains": ["a.test"], "proxy": {"routing": [{"destinations": ["a.test"], "headers": {"A": "1"}}]}}
+        network = {"allowedDomains": ["a.test"], "proxy": {"routing": [{"destinations": ["a.test"], "headers": {"A": "1"}, "workspaceSecrets": []}]}}
         calls = {"update_network": SandboxUpdateNetwork(network=network), "update_lifecycle": None, "update_ttl": None,
-                 "update_metadata": SandboxUpdateMetadata(labels={"a": "b"})}
+                 "update_metadata": SandboxUpdateMetadata(labels={"a": "b"}), "update_envs": {"A": "1"}}
         equal([name for name in dir(client) if name.startswith("update")], sorted(calls), "the update calls")
         for call, value in calls.items():
             equal(await rules_after(call, value), network, f"the rules after {call}")
         equal(await rules_after("update_network", SandboxUpdateNetwork()), None, "the cleared rules")
+
+    async def update_envs():
+        async def values_after(envs, replace=False):
+            sandbox = await SandboxInstance.update_envs("py-brief", envs, replace=replace)
+            await sandbox.wait(interval=100)
+            return (await sandbox.process.exec({"command": 'echo "$A,$B,$HIDDEN"', "wait_for_completion": True})).logs.strip()
+
+        equal(await values_after([{"name": "HIDDEN", "value": "kept", "secret": True}]), "1,,kept", "after an addition")
+        equal(await values_after({"A": None, "B": "2"}), ",2,kept", "after an update that sends the secret's mask")
+        equal(await values_after({}, replace=True), ",,", "after the removal of all")
 
     async def happens():
         await SandboxInstance.update_ttl("py-brief", "1s")
@@ -135,6 +145,7 @@ def sandboxes(one):
         ("expiration/update-lifecycle", update_lifecycle),
         ("network/update", lambda: update_network(SandboxInstance)),
         ("network/update-sync", lambda: update_network(SyncSandboxInstance)),
+        ("envs/update", update_envs),
         ("expiration/happens", happens),
         ("expiration/date-comes", lambda: gone("py-dated")),
     ]
