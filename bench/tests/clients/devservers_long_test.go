@@ -18,7 +18,7 @@ var vite = devServer{
 
 var tsc = devServer{
 	name: "tsc", packages: npmPackages("testdata/vite-tsc"), directory: "node_modules", extension: ".ts",
-	project: map[string]string{"tsconfig.json": `{"include": ["src"], "compilerOptions": {"lib": ["es5"], "outDir": "/tmp/built"}}`},
+	project: map[string]string{"tsconfig.json": `{"include": ["src"], "compilerOptions": {"lib": ["es5"], "rootDir": "src", "outDir": "/tmp/built"}}`},
 	command: "/tools/node_modules/.bin/tsc --watch",
 	report:  `awk '/Starting/ { errors = "" } { errors = errors $0 } /Watching for file changes/ { last = errors } END { print last }' /tmp/output`,
 }
