@@ -81,7 +81,7 @@ async def rules(name, network, checks):
             has(await sh(sandbox, command), want)
         shown = (await SandboxInstance.get(f"py-{name}")).spec.network
         equal(shown.allowed_domains or None, network.get("allowedDomains"), "allowed domains")
-        routes = [{k: v for k, v in r.items() if k != "secrets"} for r in network.get("proxy", {}).get("routing", [])]
+        routes = [{k: v for k, v in r.items() if k != "secrets"} | {"workspaceSecrets": []} for r in network.get("proxy", {}).get("routing", [])]
         equal([r.to_dict() for r in shown.proxy and shown.proxy.routing or []], routes, "the routes")
 
 

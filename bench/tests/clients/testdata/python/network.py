@@ -11,7 +11,7 @@ async def create():
     network = {"allowedDomains": ["api.test"], "proxy": {"routing": [route]}}
     await SandboxInstance.create({"name": "fenced", "image": "blaxel/node", "memory": 512, "network": network})
     [shown] = (await SandboxInstance.get("fenced")).spec.network.proxy.routing
-    equal(shown.to_dict(), {"destinations": ["api.test"], "headers": route["headers"]}, "the route")
+    equal(shown.to_dict(), {"destinations": ["api.test"], "headers": route["headers"], "workspaceSecrets": []}, "the route")
     await SandboxInstance.update_ttl("fenced", "1h")  # sends the rules back without their secrets
 
 
