@@ -26,6 +26,14 @@ jobs:
         with:
           fetch-depth: 0 # the upgrade tests build earlier releases
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version: |
+            3.14
+            3.15
+      - uses: actions/setup-node@v6
+        with:
+          node-version: 26
       - run: git config --system --add safe.directory '*'
       - run: .ci/run
       - uses: actions/upload-artifact@v4
