@@ -24,7 +24,8 @@ const historyTarget = "history3"
 // TargetNames lists the targets that the harness can set up by itself.
 func TargetNames() []string {
 	return []string{
-		"drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3", remoteUntrustedTarget,
+		"drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, compressedTarget,
+		"remote", "remote3", remoteUntrustedTarget,
 		"volume", "volume3", "remotevolume", "remotevolume3", floorTarget, remoteFloorTarget, floorVolumeTarget, roundTripTarget, "limit", "ext4",
 	}
 }
@@ -40,7 +41,7 @@ func kindOf(name string) string {
 
 // hasClusterKey reports whether a built-in target is a drive that is mounted with the cluster key.
 func hasClusterKey(name string) bool {
-	return slices.Contains([]string{"drive", "drive3", historyTarget, "remote", "remote3"}, kindOf(name))
+	return slices.Contains([]string{"drive", "drive3", historyTarget, compressedTarget, "remote", "remote3"}, kindOf(name))
 }
 
 // hasToken reports whether a built-in target is a drive that is mounted with an untrusted token.
@@ -155,7 +156,8 @@ func (e *environment) setUp(ctx context.Context) (targets []*target, err error) 
 		e.cfg.Progress("setting up " + name)
 		t := &target{name: name, dir: filepath.Join(e.dir, name), temporary: true}
 		switch kindOf(name) {
-		case "drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, "remote", "remote3", remoteUntrustedTarget:
+		case "drive", "drive3", "containers", "containers3", untrustedTarget, guestTarget, historyTarget, compressedTarget,
+			"remote", "remote3", remoteUntrustedTarget:
 			err = e.setUpDrive(t)
 		case "volume", "volume3", "remotevolume", "remotevolume3":
 			err = e.setUpVolume(t)
@@ -382,6 +384,13 @@ func (e *environment) setUpDrive(t *target) error {
 	}
 	mount := append(c.mountCommand(t.dir), "--allow-other") // for PostgreSQL
 	t.remount = c.reattach([]string{"umount", t.dir}, mount)
+	if kindOf(t.name) == compressedTarget {
+		if err := c.run("cluster", "set", "--compress-after", "1s"); err != nil {
+			return err
+		}
+		remount := t.remount
+		t.remount = func() error { return errors.Join(t.flush(), c.awaitCompression(), remount()) }
+	}
 	return c.run(mount...)
 }
 
