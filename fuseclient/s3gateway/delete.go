@@ -17,34 +17,30 @@ import (
 	"agentdrive/internal/errs"
 )
 
-const (
-	maxBulkDelete = 1000
-	// parallelDeletes lets the removals of one request share commits.
-	parallelDeletes = 32
-)
+// parallelDeletes lets the removals of one request share commits.
+const parallelDeletes = 32
 
 func (r *request) DeleteObject(_ context.Context, in *s3.DeleteObjectInput) (*s3.DeleteObjectOutput, error) {
 	return &s3.DeleteObjectOutput{}, r.bucket.remove(*in.Key, r.in.Header.Get("If-Match"))
 }
 
-// deleteObjects adds the quiet mode to the library's controller.
+// deleteObjects accepts an empty list of keys, which the library refuses.
 func deleteObjects(library controller, c fiber.Ctx) (*controllers.Response, error) {
-	var options struct{ Quiet bool }
-	if xml.Unmarshal(c.BodyRaw(), &options) != nil {
+	var list struct{ Object []struct{} }
+	if xml.Unmarshal(c.BodyRaw(), &list) != nil {
 		return nil, s3err.GetAPIError(s3err.ErrMalformedXML)
 	}
-	res, err := library.DeleteObjects(c)
-	if result, ok := res.Data.(s3response.DeleteResult); ok && options.Quiet {
-		res.Data = s3response.DeleteResult{Error: result.Error}
+	if len(list.Object) == 0 {
+		return &controllers.Response{Data: s3response.DeleteResult{}}, nil
 	}
-	return res, err
+	return library.DeleteObjects(c)
 }
+
+// StoresDotSegmentKeys leaves such keys to splitKey, so that the other keys of a list are still deleted.
+func (*request) StoresDotSegmentKeys() bool { return true }
 
 func (r *request) DeleteObjects(_ context.Context, in *s3.DeleteObjectsInput) (out s3response.DeleteResult, _ error) {
 	list := in.Delete.Objects
-	if len(list) > maxBulkDelete {
-		return out, s3err.GetAPIError(s3err.ErrMalformedXML)
-	}
 	failures := make([]error, len(list))
 	var group errgroup.Group
 	group.SetLimit(parallelDeletes)
@@ -53,12 +49,8 @@ func (r *request) DeleteObjects(_ context.Context, in *s3.DeleteObjectsInput) (o
 			failures[i] = unsupported("A version, size or time in a delete")
 			continue
 		}
-		etag := aws.ToString(o.ETag)
-		if o.ETag != nil && etag == "" { // it matches nothing, but is a condition
-			etag = `""`
-		}
 		group.Go(func() error {
-			failures[i] = r.s3Error(r.bucket.remove(aws.ToString(o.Key), etag))
+			failures[i] = r.s3Error(r.bucket.remove(aws.ToString(o.Key), aws.ToString(o.ETag)))
 			return r.ctx.Err()
 		})
 	}

@@ -183,6 +183,16 @@ func refusals(f *fixture) {
 	f.want("NotImplemented", "DELETE", "d/k?tagging", "")
 	f.want("NotImplemented", "DELETE", "", "")
 	f.want("MaxMessageLengthExceeded", "POST", "?delete", strings.Repeat(" ", maxXML+1))
+	f.want("InvalidArgument", "PUT", "copy", "", "X-Amz-Copy-Source", name+"/d/../d/k")
+	deleteList := func(objects string) string {
+		result, _ := f.do("POST", "?delete", "<Delete>"+objects+"</Delete>")
+		return result
+	}
+	equal(f, strings.Contains(deleteList(""), "<DeleteResult"), true)
+	equal(f, deleteList(strings.Repeat("<Object><Key>d/k</Key></Object>", 1001)), "MalformedXML")
+	equal(f, strings.Count(deleteList("<Object><Key>d/./k</Key></Object><Object><Key>d/k</Key><ETag></ETag></Object>"), "<Error>"), 2)
+	equal(f, strings.Count(deleteList("<Object><Key>../k</Key></Object><Object><Key>absent</Key></Object>"), "<Deleted>"), 1)
+	equal(f, strings.Count(deleteList("<Quiet>true</Quiet><Object><Key>absent</Key></Object>"), "<Deleted>"), 0)
 	f.want("old", "GET", "d/k", "")
 	equal(f, f.names("/"), "d")
 }
