@@ -43,11 +43,16 @@ func (rp *readPlanner) dropMap(ino meta.Ino) {
 	rp.maps.Drop(ino)
 }
 
-// expireMaps empties the cache: see meta.MapLifetime.
+// expireMaps empties the cache: see meta.MapLifetime. The prefetcher starts over, because it would
+// take each missing map for a sign that its fetches are too large for the cache.
 func (rp *readPlanner) expireMaps() {
 	for _, ino := range rp.maps.Files() {
+		if n := rp.c.leases.nodeOf(ino); n != nil {
+			n.prefetched &^= listMaps
+		}
 		rp.maps.Drop(ino)
 	}
+	rp.c.prefetch.history = nil
 	rp.mapsExpiredAt = rp.c.now
 }
 

@@ -140,3 +140,21 @@ func TestEvictedMapsAreListedAgain(t *testing.T) {
 	h.wantData(h.wantResult(id).(*FilePlan), pattern(0, 100), nil)
 	h.wantData(h.read(14, 0, 100), pattern(0, 100), nil)
 }
+
+// A new stream drops all maps. Unlike an eviction, that is no reason to fetch less.
+func TestExpiredMapsKeepTheAllowance(t *testing.T) {
+	h, id, o := listingFiles(t)
+	h.replyWithGrants(o.ID, filesPage(5), readGrants(1, 10, 11, 12, 13, 14))
+	h.wantResult(id)
+	h.c.prefetch.historyOf(1).listed |= listMaps
+	h.c.prefetch.allowance[listMaps] = expandFrom
+	h.c.reads.expireMaps()
+
+	h.request(ReadFile{Ino: 13, Len: 100})
+	if list, ok := h.op().Op.(*meta.ListDir); !ok || !list.Maps {
+		t.Fatal("the directory is not listed again")
+	}
+	if left := h.c.prefetch.allowance[listMaps]; left < expandFrom {
+		t.Errorf("the allowance has shrunk from %d to %d", expandFrom, left)
+	}
+}
