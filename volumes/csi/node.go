@@ -95,6 +95,16 @@ func (d *driver) NodePublishVolume(ctx context.Context, req *spec.NodePublishVol
 	if err != nil {
 		return nil, err
 	}
+	if req.VolumeCapability.GetAccessMode().GetMode() == spec.VolumeCapability_AccessMode_SINGLE_NODE_SINGLE_WRITER {
+		key := "the single writer of " + req.VolumeId // calls for different targets run at once
+		if err := d.claim(key); err != nil {
+			return nil, err
+		}
+		defer d.busy.Delete(key)
+		if err := d.reserveWriter(req.VolumeId, dir); err != nil {
+			return nil, err
+		}
+	}
 	if t.drive == "" {
 		return &spec.NodePublishVolumeResponse{}, d.publishVolume(ctx, t.volume, dir, gid, req)
 	}
@@ -115,6 +125,9 @@ func (d *driver) NodeUnpublishVolume(ctx context.Context, req *spec.NodeUnpublis
 		return nil, err
 	}
 	if err := unmount(dir); err != nil {
+		return nil, err
+	}
+	if err := d.releaseWriter(req.VolumeId, dir); err != nil {
 		return nil, err
 	}
 	if err := os.Remove(dir); !errors.Is(err, fs.ErrNotExist) {
