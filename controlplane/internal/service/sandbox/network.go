@@ -54,7 +54,7 @@ type proxyRoute struct {
 	Body         map[string]string `json:"body,omitempty"`
 	Secrets      map[string]string `json:"secrets,omitempty"` // encrypted when stored
 	// WorkspaceSecrets must be empty. The Python client sends an empty list with every route.
-	WorkspaceSecrets []any `json:"workspaceSecrets,omitempty"`
+	WorkspaceSecrets []json.RawMessage `json:"workspaceSecrets,omitempty"`
 }
 
 // networkState is the stored form of spec.network.
