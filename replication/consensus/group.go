@@ -288,6 +288,7 @@ func (g *Group) Shutdown() error {
 		g.pending.close(errs.E("consensus.propose", errs.Unavailable, "the group was shut down; the outcome is unknown", nil))
 		g.confirm.close()
 		g.bg.Wait()
+		g.trans.awaitHeartbeats()
 		g.stopErr = errors.Join(err, g.closeFiles())
 	})
 	return g.stopErr

@@ -38,6 +38,7 @@ type durableStore interface {
 type logStore struct {
 	pins     logPins
 	appended broadcast.Signal
+	closing  sync.RWMutex // reads share it, because raft-wal panics if Close overtakes a read
 
 	*wal.WAL
 	meta    types.MetaStore
@@ -95,12 +96,31 @@ func openLog(dir string, seams logSeams, state durableStore, fail func(error), c
 
 // Close closes the log and, which raft-wal leaves to us, its metadata.
 func (l *logStore) Close() error {
+	l.closing.Lock()
+	defer l.closing.Unlock()
 	return errors.Join(l.WAL.Close(), l.meta.Close(), l.files.Close())
+}
+
+// FirstIndex implements raft.LogStore.
+func (l *logStore) FirstIndex() (uint64, error) {
+	l.closing.RLock()
+	defer l.closing.RUnlock()
+	return l.WAL.FirstIndex()
+}
+
+// LastIndex implements raft.LogStore.
+func (l *logStore) LastIndex() (uint64, error) {
+	l.closing.RLock()
+	defer l.closing.RUnlock()
+	return l.WAL.LastIndex()
 }
 
 // logError gives a failure of the log its kind and names the place that was
 // read last.
 func logError(what, dir string, vfs *tracingVFS, err error) error {
+	if errors.Is(err, wal.ErrClosed) {
+		return errs.E("consensus.log", errs.Unavailable, "the group was shut down", nil)
+	}
 	name, off := vfs.last()
 	msg := fmt.Sprintf("%s %s", what, dir)
 	if name != "" {
@@ -189,6 +209,8 @@ func (l *logStore) StoreLogs(logs []*raft.Log) error {
 // GetLog implements raft.LogStore. A checksum that differs is
 // types.ErrCorrupt.
 func (l *logStore) GetLog(index uint64, e *raft.Log) error {
+	l.closing.RLock()
+	defer l.closing.RUnlock()
 	if err := l.WAL.GetLog(index, e); err != nil {
 		return err
 	}

@@ -25,7 +25,8 @@ type transport struct {
 	g        *Group
 	incoming chan raft.RPC
 
-	heartbeatDue sync.Map // time.Time by raft.ServerID
+	heartbeatDue sync.Map     // time.Time by raft.ServerID
+	heartbeats   sync.RWMutex // shared while the library handles a heartbeat
 }
 
 var (
@@ -59,9 +60,18 @@ func (t *transport) receive() {
 func (t *transport) SetHeartbeatHandler(handle func(raft.RPC)) {
 	t.Transport.SetHeartbeatHandler(func(rpc raft.RPC) {
 		if t.admit(rpc) {
+			t.heartbeats.RLock()
+			defer t.heartbeats.RUnlock()
 			handle(rpc)
 		}
 	})
+}
+
+// awaitHeartbeats waits for the heartbeats that began before the library stopped. They run on the
+// network's goroutines, which the library does not wait for, and it panics if it cannot store their term.
+func (t *transport) awaitHeartbeats() {
+	t.heartbeats.Lock()
+	defer t.heartbeats.Unlock()
 }
 
 // admit reports whether the library may see a request, and answers it if not.
