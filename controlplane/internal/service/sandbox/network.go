@@ -1,30 +1,23 @@
 package sandbox
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"regexp"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/net/http/httpguts"
-	"golang.org/x/net/idna"
 
 	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/internal/proxytrust"
 	"agentdrive/controlplane/internal/workload"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/errs"
-	"agentdrive/internal/lazyregexp"
 	"agentdrive/internal/manifest"
 )
-
-const maxNetworkBytes = 48 << 10
 
 // Secrets encrypts the secrets of proxy routes.
 type Secrets interface {
@@ -53,8 +46,6 @@ type proxyRoute struct {
 	Headers      map[string]string `json:"headers,omitempty"`
 	Body         map[string]string `json:"body,omitempty"`
 	Secrets      map[string]string `json:"secrets,omitempty"` // encrypted when stored
-	// WorkspaceSecrets must be empty. The Python client sends an empty list with every route.
-	WorkspaceSecrets []json.RawMessage `json:"workspaceSecrets,omitempty"`
 }
 
 // networkState is the stored form of spec.network.
@@ -113,76 +104,6 @@ func (s *Service) applyNetwork(r *resource, in any, creating bool) error {
 		state.Version++
 	}
 	return nil
-}
-
-func parseNetwork(in any) (*network, error) {
-	var parsed struct {
-		AllowedDomains   []string      `json:"allowedDomains"`
-		ForbiddenDomains []string      `json:"forbiddenDomains"`
-		Proxy            *proxyConfig  `json:"proxy"`
-		Egress           *egressConfig `json:"egress"`
-		Firewall         any           `json:"firewall"`
-		Subnet           string        `json:"subnet"`
-	}
-	text, err := json.Marshal(in)
-	if len(text) > maxNetworkBytes {
-		return nil, errs.Invalidf("spec.network exceeds %d KiB", maxNetworkBytes>>10)
-	}
-	decoder := json.NewDecoder(bytes.NewReader(text))
-	decoder.DisallowUnknownFields() // a misspelled list must not leave the network open
-	if err == nil {
-		err = decoder.Decode(&parsed)
-	}
-	if err != nil {
-		return nil, errs.Invalidf("spec.network: %.300v; expected allowedDomains, forbiddenDomains, proxy {routing, bypass} and egress {gateway}", err)
-	}
-	switch {
-	case !api.IsZero(parsed.Firewall):
-		return nil, api.NotImplemented("firewall rulesets", "remove spec.network.firewall; domain lists are always enforced")
-	case parsed.Subnet != "":
-		return nil, api.NotImplemented("private networks", "remove spec.network.subnet")
-	}
-	n := &network{parsed.AllowedDomains, parsed.ForbiddenDomains, parsed.Proxy, parsed.Egress}
-	p := n.proxy()
-	lists := [][]string{n.AllowedDomains, n.ForbiddenDomains, p.AllowedDomains, p.ForbiddenDomains}
-	for _, route := range p.Routing {
-		if len(route.WorkspaceSecrets) > 0 {
-			return nil, api.NotImplemented("workspace secrets", "remove workspaceSecrets from spec.network.proxy.routing, and put the values in the route's secrets")
-		}
-		lists = append(lists, route.Destinations)
-	}
-	for _, list := range lists {
-		for i := range list {
-			if list[i], err = domainPattern(list[i]); err != nil {
-				return nil, err
-			}
-		}
-	}
-	for i, text := range p.Bypass {
-		// Connections to an address never pass the proxy, so listing one changes nothing.
-		if _, err := netip.ParseAddr(text); err == nil {
-			continue
-		} else if _, err := netip.ParsePrefix(text); err == nil {
-			continue
-		}
-		if p.Bypass[i], err = domainPattern(text); err != nil {
-			return nil, err
-		}
-	}
-	return n, nil
-}
-
-var domainForm = lazyregexp.New(`^([a-z0-9_-]{1,63}\.)*[a-z0-9_-]*[a-z][a-z0-9_-]*$`)
-
-// domainPattern normalizes a pattern of node.Egress.
-func domainPattern(text string) (string, error) {
-	pattern := strings.TrimSuffix(strings.ToLower(strings.TrimSpace(text)), ".")
-	domain := strings.TrimPrefix(pattern, "*.")
-	ascii, err := idna.Punycode.ToASCII(domain)
-	if pattern != "*" && (err != nil || !domainForm().MatchString(ascii)) {
-		return "", errs.Invalidf("spec.network: %.80q is not a domain; use example.com, *.example.com or *, without a scheme, port or path", text)
-	}
-	return strings.TrimSuffix(pattern, domain) + ascii, nil
 }
 
 var (

@@ -2,10 +2,13 @@ package sandbox
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
+	"net/http"
 	"strings"
 	"testing"
 
+	"agentdrive/controlplane/api"
 	"agentdrive/controlplane/node"
 	"agentdrive/internal/manifest"
 )
@@ -55,7 +58,6 @@ func TestNetworkRules(t *testing.T) {
 		`{"allowedDomain": ["api.test"]}`:                                                           "allowedDomains",
 		`{"proxy": {"forbidenDomains": ["a.test"]}}`:                                                "forbidenDomains",
 		`{"egress": {"gateway": "g"}}`:                                                              "fixed at creation",
-		`{"proxy": {"routing": [{"destinations": ["a.test"], "workspaceSecrets": [{}]}]}}`:          "workspace secrets",
 		`{"proxy": {"routing": [{"destinations": ["other.test"], "body": {"a": "{{SECRET:k}}"}}]}}`: "not among",
 	} {
 		if err := apply(text, false); !strings.Contains(fmt.Sprint(err), want) {
@@ -64,5 +66,30 @@ func TestNetworkRules(t *testing.T) {
 	}
 	if err := apply(`{}`, false); err != nil || r.Spec.Network.Rules != nil {
 		t.Errorf("clearing the rules: %+v, %v", r.Spec.Network, err)
+	}
+}
+
+func TestNewerProxyFields(t *testing.T) {
+	parse := func(proxy string) (*network, error) {
+		return parseNetwork(json.RawMessage(`{"proxy": ` + proxy + `}`))
+	}
+	n, err := parse(`{"bypass": ["a.test"], "noProxy": ["B.test"], "passthrough": ["*.c.test"], "name": "", "logging": false, "forced": false,
+		"routing": [{"destinations": ["d.test"], "workspaceSecrets": [], "secretsTtl": {}, "standby": {"enabled": false, "afterSeconds": 1}}]}`)
+	stored, _ := json.Marshal(n)
+	if want := `{"proxy":{"bypass":["a.test","b.test","*.c.test"],"routing":[{"destinations":["d.test"]}]}}`; err != nil || string(stored) != want {
+		t.Errorf("got %s, %v; want %s", stored, err, want)
+	}
+	for proxy, field := range map[string]string{
+		`{"name": "payments"}`:                          "proxy.name",
+		`{"logging": true}`:                             "proxy.logging",
+		`{"forced": true}`:                              "proxy.forced",
+		`{"routing": [{"workspaceSecrets": [{}]}]}`:     "workspaceSecrets",
+		`{"routing": [{"secretsTtl": {"k": "0s"}}]}`:    "secretsTtl",
+		`{"routing": [{"standby": {"enabled": true}}]}`: "standby",
+	} {
+		_, err := parse(proxy)
+		if p, ok := errors.AsType[*api.Problem](err); !ok || p.Status != http.StatusNotImplemented || !strings.Contains(p.Message, field) {
+			t.Errorf("%s: got %v, want 501 with the name %s", proxy, err, field)
+		}
 	}
 }
