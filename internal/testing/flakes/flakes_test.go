@@ -8,12 +8,14 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/need"
 )
 
 func TestPlanRepeatsUnderAllConditions(t *testing.T) {
 	seconds := map[string]float64{"Quick": 0, "Medium": 0.05, "Slow": 3}
 	all := []string{"Quick", "Medium", "Slow", "Skipped"}
-	idle, busy := plan([]*suite{{dir: "go", all: all, seconds: seconds, hasGoroutines: true}, {dir: "pure", all: all, seconds: seconds}}, 50, 4050)
+	idle, busy := plan([]*suite{{dir: "go", all: all, seconds: seconds, concurrent: map[string]bool{"Quick": true, "Medium": true, "Slow": true}}, {dir: "pure", all: all, seconds: seconds}}, 50, 4050)
 	runs, conditions := map[string]int{}, map[string]bool{}
 	for _, j := range slices.Concat(idle, busy) {
 		for _, name := range j.tests {
@@ -70,5 +72,22 @@ func TestParallelSubtestsCountForTheirTest(t *testing.T) {
 	s.noteTimes("--- PASS: TestA (0.00s)\n    --- PASS: TestA/x (3.50s)\n    --- SKIP: TestA/y (0.00s)\n--- SKIP: TestB (0.00s)\n--- PASS: TestC (0.01s)\n")
 	if want := map[string]float64{"TestA": 3.5, "TestC": 0.01}; !maps.Equal(s.seconds, want) {
 		t.Errorf("got %v, want %v", s.seconds, want)
+	}
+}
+
+func TestTracesShowWhichTestsStartGoroutines(t *testing.T) {
+	need.Programs(t, "go")
+	s, err := build(t.Context(), "testdata/sample", t.TempDir())
+	if err != nil {
+		t.Fatal(err)
+	}
+	s.seconds = map[string]float64{}
+	for _, name := range s.all {
+		s.seconds[name] = 0
+	}
+	err = s.findConcurrent(t.Context(), &results{logs: t.TempDir(), failures: map[failedTest]*failure{}})
+	want := map[string]bool{"TestSubtests": false, "TestCollection": false, "TestGoroutine": true, "TestTimer": true}
+	if err != nil || !maps.Equal(s.concurrent, want) {
+		t.Errorf("got %v, %v; want %v", s.concurrent, err, want)
 	}
 }

@@ -2,8 +2,9 @@
 // `make test-flakes` runs it through scripts/test, with the packages as arguments.
 //
 // It builds each package's tests once, and surveys them in one run, which shows how long each test
-// takes and how much of that time the package only waits. It then repeats the tests in new processes,
-// first on an otherwise idle machine and then beside busy loops.
+// takes and how much of that time the package only waits. Execution traces show which quick tests
+// start goroutines. It then repeats the tests in new processes, first on an otherwise idle machine
+// and then beside busy loops.
 package main
 
 import (
@@ -32,7 +33,7 @@ type options struct {
 func main() {
 	o, part := options{tests: regexp.MustCompile("")}, flag.String("part", "1/1", "take only this share of the packages")
 	flag.IntVar(&o.runs, "runs", 50, "how often every test runs")
-	flag.IntVar(&o.quickRuns, "quick-runs", 5000, "how often the quickest tests of packages with goroutines run")
+	flag.IntVar(&o.quickRuns, "quick-runs", 5000, "how often the quickest tests that start goroutines run")
 	flag.TextVar(o.tests, "tests", o.tests, "a regular expression that selects tests")
 	flag.StringVar(&o.work, "work", os.TempDir(), "the directory for the test programs")
 	flag.StringVar(&o.logs, "logs", "bin/flakes", "the directory for the output of failed runs")
@@ -91,11 +92,15 @@ func prepare(ctx context.Context, o options, dirs []string, results *results) (s
 	for _, dir := range dirs {
 		group.Go(func() error {
 			s, err := build(ctx, dir, o.work)
-			if s != nil && s.survey(ctx, o.tests, results) {
-				mu.Lock()
-				defer mu.Unlock()
-				suites = append(suites, s)
+			if s == nil || !s.survey(ctx, o.tests, results) {
+				return err
 			}
+			if o.quickRuns > 0 {
+				err = s.findConcurrent(ctx, results)
+			}
+			mu.Lock()
+			defer mu.Unlock()
+			suites = append(suites, s)
 			return err
 		})
 	}

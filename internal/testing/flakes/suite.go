@@ -22,15 +22,12 @@ const oneProcessor = 8
 
 // suite is the test program of one package.
 type suite struct {
-	dir, program  string
-	all           []string           // the names of its tests
-	seconds       map[string]float64 // of each selected test that this host does not skip
-	load          int64
-	hasGoroutines bool
+	dir, program string
+	all          []string           // the names of its tests
+	seconds      map[string]float64 // of each selected test that this host does not skip
+	load         int64
+	concurrent   map[string]bool // the quick tests that start goroutines
 }
-
-// startsGoroutines also matches the servers of httptest and of the project's own test packages.
-var startsGoroutines = regexp.MustCompile(`\bgo [\w.]+\(|\.Go\(|AfterFunc\(|\b\w+test\.(New|Serve|Start)`)
 
 // build returns nil for a package without tests.
 func build(ctx context.Context, dir, work string) (*suite, error) {
@@ -48,14 +45,6 @@ func build(ctx context.Context, dir, work string) (*suite, error) {
 		return nil, fmt.Errorf("listing the tests of %s: %w", dir, err)
 	}
 	s.all = strings.Fields(string(out))
-	files, _ := filepath.Glob(dir + "/*.go") // the pattern is well-formed
-	for _, file := range files {
-		source, err := os.ReadFile(file)
-		if err != nil {
-			return nil, err
-		}
-		s.hasGoroutines = s.hasGoroutines || startsGoroutines.Match(source)
-	}
 	return s, nil
 }
 
@@ -74,9 +63,9 @@ func (s *suite) survey(ctx context.Context, selected *regexp.Regexp, results *re
 	for _, name := range tests {
 		s.seconds[name] = unknown
 	}
-	output, load := job{suite: s, tests: tests, count: 1, condition: condition{procs: runtime.NumCPU()}, verbose: true}.run(ctx, results)
-	s.noteTimes(output)
-	s.load = load
+	outcome := job{suite: s, tests: tests, count: 1, procs: runtime.NumCPU(), verbose: true}.run(ctx, results)
+	s.noteTimes(outcome.output)
+	s.load = outcome.load
 	return len(s.seconds) > 0
 }
 
@@ -105,6 +94,17 @@ func (s *suite) taking(least, most float64) []string {
 	})
 }
 
+// The tests that start goroutines run far more often if they take at most this long.
+const (
+	quickSeconds  = 0.01
+	mediumSeconds = 0.1 // a tenth as often as the quick tests
+)
+
+// concurrentTaking is taking for the tests that start goroutines.
+func (s *suite) concurrentTaking(least, most float64) []string {
+	return slices.DeleteFunc(s.taking(least, most), func(name string) bool { return !s.concurrent[name] })
+}
+
 // job is one process, which runs each of its tests count times.
 type job struct {
 	condition
@@ -112,6 +112,7 @@ type job struct {
 	tests   []string
 	count   int
 	verbose bool
+	trace   string // the file for an execution trace, if any
 	load    int64
 }
 
@@ -146,23 +147,30 @@ func plan(suites []*suite, runs, quickRuns int) (idle, busy []job) {
 		usual, quick := conditions[round%len(conditions)], quickConditions[round%len(quickConditions)]
 		for _, s := range suites {
 			add(job{suite: s, tests: s.taking(0, unknown), count: min(1, runs-round), condition: usual, load: s.load})
-			if s.hasGoroutines {
-				count := min(batch, quickRuns-round*batch)
-				add(job{suite: s, tests: s.taking(0, 0.01), count: count, condition: quick, load: oneProcessor})
-				add(job{suite: s, tests: s.taking(0.02, 0.1), count: count / 10, condition: quick, load: oneProcessor})
-			}
+			count := min(batch, quickRuns-round*batch)
+			add(job{suite: s, tests: s.concurrentTaking(0, quickSeconds), count: count, condition: quick, load: oneProcessor})
+			add(job{suite: s, tests: s.concurrentTaking(2*quickSeconds, mediumSeconds), count: count / 10, condition: quick, load: oneProcessor})
 		}
 	}
 	return idle, busy
 }
 
-// run returns the job's output, and the share of a processor that the job has used.
-func (j job) run(ctx context.Context, results *results) (output string, load int64) {
+// outcome is how a job has ended.
+type outcome struct {
+	output string
+	failed bool
+	load   int64 // the share of a processor that the job has used
+}
+
+func (j job) run(ctx context.Context, results *results) outcome {
 	seed := rand.Int64()
 	// -test.run would also start the tests that call need.Time.
 	others := slices.DeleteFunc(slices.Clone(j.suite.all), func(name string) bool { return slices.Contains(j.tests, name) })
 	cmd := exec.CommandContext(ctx, j.suite.program, "-test.paniconexit0", "-test.timeout=10m", "-test.skip=^("+strings.Join(others, "|")+")$",
 		fmt.Sprint("-test.shuffle=", seed), fmt.Sprint("-test.count=", j.count), fmt.Sprint("-test.v=", j.verbose), fmt.Sprint("-test.parallel=", runtime.NumCPU()))
+	if j.trace != "" {
+		cmd.Args = append(cmd.Args, "-test.trace="+j.trace)
+	}
 	cmd.Dir, cmd.WaitDelay = j.suite.dir, time.Minute
 	cmd.Env = append(cmd.Environ(), fmt.Sprint("GOMAXPROCS=", j.procs))
 	// In a group of its own, the process is interrupted only after ctx has ended, so that does not count as a crash.
@@ -173,8 +181,9 @@ func (j job) run(ctx context.Context, results *results) (output string, load int
 	if ctx.Err() == nil {
 		results.add(j, seed, string(out), err)
 	}
+	var load int64
 	if used := cmd.ProcessState; used != nil {
 		load = int64(oneProcessor * (used.UserTime() + used.SystemTime()) / time.Since(began))
 	}
-	return string(out), min(load+1, oneProcessor)
+	return outcome{output: string(out), failed: err != nil, load: min(load+1, oneProcessor)}
 }
