@@ -17,7 +17,7 @@ func newToolSite(t *testing.T) *buildSite {
 	need.Programs(t, "python3", "npm", "micromamba")
 	s := newBuildSite(t, `"disk": "16GiB"`)
 	copyTo(t, s.packages, installed(t, "testdata/locks/mirror.py", func(string) [][]string {
-		return [][]string{{"python3", "mirror.py", "download"}}
+		return [][]string{{"python3", "mirror.py", "download", sandboxPython}}
 	}))
 	s.publish("late", "1.0.0")
 	images(t, s.Bin(), s.Data)

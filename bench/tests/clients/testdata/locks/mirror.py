@@ -1,6 +1,6 @@
 """Fills the current directory as a static mirror of PyPI, npm and conda-forge.
 
-    mirror.py download                  gets the package managers and interpreters
+    mirror.py download PYTHON           gets interpreters, and the package managers for that version of Python
     mirror.py publish URL NAME VERSION  adds a package of our own, and writes the indexes
 """
 
@@ -24,11 +24,13 @@ def write(name, text):
     Path(name).write_text(text)
 
 
-def download():
-    def run(command):
-        subprocess.run(command.split(), check=True, env=os.environ | {"CONDA_PKGS_DIRS": os.path.abspath("work/packages")})
+def download(python):
+    def run(command, cache="work/packages"):
+        subprocess.run(command.split(), check=True, env=os.environ | {"CONDA_PKGS_DIRS": os.path.abspath(cache)})
 
-    run("python3 -m pip download --quiet --only-binary=:all: --dest files uv poetry==2.* poetry-plugin-export py-rattler==0.30.*")
+    # pip's --python-version selects the wheels, but not the dependencies that only older versions have.
+    run(f"micromamba create --quiet --yes --prefix ./work/python --channel conda-forge python={python} pip", cache="work/unpublished")
+    run("work/python/bin/python -m pip download --quiet --only-binary=:all: --dest files uv poetry==2.* poetry-plugin-export py-rattler==0.30.*")
     run("npm pack --silent --pack-destination files pnpm@7 pnpm@8 pnpm@10 yarn@1 @yarnpkg/cli-dist@4 bun@1.5.0 @oven/bun-linux-x64@1.5.0")
     run("micromamba create --quiet --yes --prefix ./work/env --channel conda-forge python=3.12 nodejs=24")
     subdirs = defaultdict(lambda: {"packages": {}, "packages.conda": {}})
