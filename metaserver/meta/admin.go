@@ -154,6 +154,8 @@ type DriveCall struct {
 	Force       bool   `json:",omitempty"` // Delete
 	// Only makes Delete leave a later drive of the name alone. Servers before release 0.7 ignore it.
 	Only DriveID `json:",omitempty"`
+	// Request is random, and lets Create recognize a repeated call. It is ignored before GateCreateRequests.
+	Request uint64 `json:",omitempty"`
 }
 
 // GroupDriveCall names a drive inside its group.

@@ -116,4 +116,5 @@ const (
 	GateCompression       = ClusterV7 // chunk servers compress blocks
 	GateBlanketLease      = ClusterV7 // the blanket lease
 	GateStubRepair        = ClusterV7 // fsck restores the stub of a deleted fork
+	GateCreateRequests    = ClusterV7 // a repeated creation of an empty drive is recognized
 )

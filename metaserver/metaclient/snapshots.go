@@ -68,6 +68,16 @@ func (c *Client) SetSchedule(ctx context.Context, drive string, every *time.Dura
 	return c.Leader(ctx, d.Group, meta.CallSetSchedule, &call, &meta.Empty{})
 }
 
+// CreateDrive creates an empty drive. errs.Exist: the name is taken.
+func (c *Client) CreateDrive(ctx context.Context, name string) (d meta.DriveInfo, err error) {
+	call := meta.DriveCall{Name: name}
+	if c.relay == nil { // the control plane repeats its own calls, and that of release 0.6 refuses the field
+		call.Request = rand.Uint64()
+	}
+	err = c.Leader(ctx, 0, meta.CallCreate, &call, &d)
+	return d, err
+}
+
 // Fork creates a drive with the files, quota and tier policy of from, which is DRIVE or DRIVE@SNAPSHOT.
 func (c *Client) Fork(ctx context.Context, from, name string) (d meta.DriveInfo, err error) {
 	err = c.Leader(ctx, 0, meta.CallFork, &meta.ForkCall{From: from, Name: name, Request: rand.Uint64()}, &d)

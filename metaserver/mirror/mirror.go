@@ -73,7 +73,7 @@ func (j *Job) Import(ctx context.Context, location string) (r Result, err error)
 
 // beginImport also accepts an empty drive, which is what a kill right after its creation leaves.
 func (j *Job) beginImport(ctx context.Context, location string) error {
-	err := j.Client.Leader(ctx, 0, meta.CallCreate, &meta.DriveCall{Name: j.Drive}, new(meta.DriveInfo))
+	_, err := j.Client.CreateDrive(ctx, j.Drive)
 	if err == nil {
 		if err = j.Client.BeginImport(ctx, j.Drive, location, j.run); errs.Is(err, errs.Version) {
 			_ = deleteDrive(ctx, j.Client, j.Drive) // the refusal matters more than an empty drive

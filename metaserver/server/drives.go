@@ -98,7 +98,7 @@ func (s *driveService) create(ctx context.Context, q *meta.DriveCall) (*meta.Dri
 	if err := state.CheckDriveName(q.Name); err != nil {
 		return nil, err
 	}
-	d, err := s.changeDrive(ctx, &state.CreateDrive{Name: q.Name, Group: cmp.Or(q.Group, s.balancer.leastLoadedGroup())})
+	d, err := s.reserveName(ctx, q)
 	if err != nil {
 		if !q.IfNotExists || !errs.Is(err, errs.Exist) {
 			return nil, err
@@ -112,6 +112,18 @@ func (s *driveService) create(ctx context.Context, q *meta.DriveCall) (*meta.Dri
 	s.upgrader.tryRaise(ctx, s.replicas.root) // mounts go by the lowest version of all groups
 	info := driveInfo(d)
 	return &info, s.initDriveIn(ctx, info)
+}
+
+// reserveName commits the record of a new drive. A call that a client repeats after an election gets the same drive.
+func (s *driveService) reserveName(ctx context.Context, q *meta.DriveCall) (state.Drive, error) {
+	root, group := s.replicas.root, cmp.Or(q.Group, s.balancer.leastLoadedGroup())
+	if q.Request == 0 || root.clusterVersion() < meta.GateCreateRequests {
+		return s.changeDrive(ctx, &state.CreateDrive{Name: q.Name, Group: group})
+	}
+	if _, err := root.submit(ctx, &state.CreateFork{Name: q.Name, Group: group, Request: q.Request}); err != nil {
+		return state.Drive{}, err
+	}
+	return readBy(root.view, state.FindDrive, q.Name)
 }
 
 // complete is initDriveIn for a drive that may be old.

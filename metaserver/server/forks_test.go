@@ -2,6 +2,7 @@ package server
 
 import (
 	"bytes"
+	"fmt"
 	"testing"
 
 	"agentdrive/chunkserver/chunk"
@@ -98,6 +99,25 @@ func TestAbandonedRollback(t *testing.T) {
 		}
 		w.fsck(false)
 	}
+}
+
+// An election can hide the outcome of a creation, before or after the drive has got its root.
+func TestRepeatedCreationFindsItsOwnDrive(t *testing.T) {
+	w := newCold(t)
+	_, err := w.srv.replicas.root.submit(w.ctx, &state.CreateFork{Name: "interrupted", Request: 7}) // without a choice of group
+	w.must(err)
+	for _, name := range []string{"interrupted", "new"} {
+		var first, second meta.DriveInfo
+		w.call(0, meta.CallCreate, &meta.DriveCall{Name: name, Request: 7}, &first)
+		w.open(first).file("kept")
+		w.call(0, meta.CallCreate, &meta.DriveCall{Name: name, Request: 7}, &second)
+		if err := w.open(second).try(&meta.Lookup{Parent: meta.RootIno, Name: "kept"}); first != second || err != nil {
+			t.Errorf("%s: got %+v, then %+v, in which the lookup gives %v", name, first, second, err)
+		}
+		_, err := w.mc.CreateDrive(w.ctx, name)
+		wantError(t, err, errs.Exist, fmt.Sprintf("exists (id %d)", first.ID))
+	}
+	w.fsck(false)
 }
 
 // A call is repeated when its reply is lost.

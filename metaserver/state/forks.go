@@ -13,7 +13,8 @@ import (
 )
 
 // CreateFork is CreateDrive for a fork; group 0. It is also the stored record, so that an
-// interrupted creation is not completed as an empty drive.
+// interrupted creation is not completed as an empty drive. From meta.GateCreateRequests on,
+// it also creates an empty drive that has a Request; From is then zero.
 type CreateFork struct {
 	Name    string
 	Group   uint32 // of From
@@ -44,7 +45,7 @@ func unflushed(v meta.Version) meta.DriveID {
 
 func keyOrigin(name string) []byte { return append(prefix(spaceOrigin), name...) }
 
-// OriginOf reads how a drive was forked. It is zero for any other drive.
+// OriginOf reads how a drive was forked. Its From is zero for any other drive.
 func OriginOf(v kv.View, name string) (origin CreateFork, err error) {
 	_, err = load(v, keyOrigin(name), &origin)
 	return origin, err
@@ -52,11 +53,15 @@ func OriginOf(v kv.View, name string) (origin CreateFork, err error) {
 
 func (x *CreateFork) apply(m *Machine, tx kv.Tx, st tree.Stamp) (meta.Result, error) {
 	earlier, err := OriginOf(tx, x.Name)
+	isFork := x.From.Drive != 0
+	if !isFork {
+		earlier.Group = x.Group // each attempt chooses the group anew
+	}
 	if err != nil || earlier == *x && x.Request != 0 {
 		return nil, err
 	}
 	_, err = (&CreateDrive{Name: x.Name, Group: x.Group}).apply(m, tx, st)
-	if errs.Is(err, errs.Exist) {
+	if isFork && errs.Is(err, errs.Exist) {
 		return nil, errs.E("", errs.Exist, fmt.Sprintf("drive %q exists", x.Name), nil).WithHint("choose another name for the fork")
 	}
 	if err == nil {

@@ -43,8 +43,7 @@ func (c *Client) Close() error { return c.mc.Close() }
 
 // CreateDrive implements cli.Cluster.
 func (c *Client) CreateDrive(ctx context.Context, name string) (Drive, error) {
-	var info meta.DriveInfo
-	if err := c.mc.Leader(ctx, 0, meta.CallCreate, &meta.DriveCall{Name: name}, &info); err != nil {
+	if _, err := c.mc.CreateDrive(ctx, name); err != nil {
 		return Drive{}, err
 	}
 	return c.Drive(ctx, name)

@@ -128,8 +128,8 @@ func (p *project) createDrive(ctx context.Context) error {
 		if !plain {
 			name += "-" + randomWord()
 		}
-		var d meta.DriveInfo
-		if err := p.mc.Leader(ctx, 0, meta.CallCreate, &meta.DriveCall{Name: name}, &d); errs.Is(err, errs.Exist) {
+		d, err := p.mc.CreateDrive(ctx, name)
+		if errs.Is(err, errs.Exist) {
 			continue
 		} else if err != nil {
 			return err
