@@ -30,16 +30,6 @@ func (c *Client) CreateSnapshot(ctx context.Context, drive, name, note string) (
 	return s, err
 }
 
-// DeleteSnapshot deletes a snapshot, but not its forks. errs.Busy: it is mounted, and force is not set.
-func (c *Client) DeleteSnapshot(ctx context.Context, drive, name string, force bool) error {
-	d, err := c.findLiveDrive(ctx, drive)
-	if err != nil {
-		return err
-	}
-	call := meta.SnapshotCall{Group: d.Group, Drive: d.ID, Name: name, Force: force}
-	return c.Leader(ctx, d.Group, meta.CallDeleteSnapshot, &call, &meta.Empty{})
-}
-
 // InspectSnapshot is meta.CallInspectSnapshot.
 func (c *Client) InspectSnapshot(ctx context.Context, drive, name string, xattrs bool) (r meta.InspectSnapshotReply, err error) {
 	d, err := c.findLiveDrive(ctx, drive)

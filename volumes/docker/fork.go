@@ -75,11 +75,11 @@ func (d *driver) deleteFork(ctx context.Context, v *Volume) error {
 		return errs.E("", errs.Busy, fmt.Sprintf("drive %s has forks, such as %s, which could not be merged without it", v.Drive, forks[0]), nil).
 			WithHint("delete those first, or run `agentdrive drive delete " + v.Drive + "` and then remove the volume")
 	}
-	err = d.Meta.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: v.Drive, Only: info.ID}, &meta.Empty{})
+	err = d.Meta.DeleteDrive(ctx, meta.DriveCall{Name: v.Drive, Only: info.ID})
 	if errs.Is(err, errs.Busy) {
 		return errs.E("", errs.Busy, "", err).WithHint("unmount it there, or run `agentdrive drive delete --force " + v.Drive + "` and then remove the volume")
 	} else if err == nil {
 		d.Log.Info("deleted the fork of a volume", "volume", v.Name, "drive", v.Drive)
 	}
-	return ignoreNotExist(err)
+	return err
 }

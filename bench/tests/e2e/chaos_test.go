@@ -41,10 +41,10 @@ var chaosWorkloads = map[string]string{
 		seq $1 90000 | cmp - try/numbers; $PROGRAM umount try; remove try$1; sleep 2`,
 }
 
-// chaosFunctions precede each script. A deletion that is repeated after a failover finds nothing (exit code 3).
+// chaosFunctions precede each script.
 // An unmount during an outage leaves its session, which keeps the drive busy (exit code 4) until it expires.
 const chaosFunctions = `ad() { $PROGRAM "$@" $ADMIN --timeout 5m; }
-	remove() { for try in $(seq 300); do ad drive delete $1 && return; case $? in 3) return 0;; 4) sleep 1;; *) break;; esac; done; false; }; `
+	remove() { for try in $(seq 300); do ad drive delete $1 && return; [ $? = 4 ] || break; sleep 1; done; false; }; `
 
 // chaosHost is an address in the test's own network namespace. It is not a loopback
 // address, so that servers use TCP and TLS, as between hosts.

@@ -127,5 +127,5 @@ func (c *Client) DeleteDrive(ctx context.Context, name string, force bool) error
 	if drive, snapshot, ok := meta.SplitSnapshot(name); ok {
 		return c.mc.DeleteSnapshot(ctx, drive, snapshot, force)
 	}
-	return c.mc.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: name, Force: force}, &meta.Empty{})
+	return c.mc.DeleteDrive(ctx, meta.DriveCall{Name: name, Force: force})
 }

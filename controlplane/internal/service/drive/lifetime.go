@@ -74,8 +74,7 @@ func (s *Service) removeUnlessHeld(ctx context.Context, r *resource) (held bool,
 
 // removeExactly deletes the drive of r, but not another that has taken its name since r was read.
 func (s *Service) removeExactly(ctx context.Context, r *resource) error {
-	call := &meta.DriveCall{Name: s.info(r).Name, Force: true, Only: r.Status.Drive}
-	if err := s.Meta.Leader(ctx, 0, meta.CallDelete, call, &meta.Empty{}); err != nil && !errs.Is(err, errs.NotExist) {
+	if err := s.Meta.DeleteDrive(ctx, meta.DriveCall{Name: s.info(r).Name, Force: true, Only: r.Status.Drive}); err != nil {
 		return err
 	}
 	return s.forget(ctx, r)

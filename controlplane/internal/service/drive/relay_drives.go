@@ -175,7 +175,7 @@ func (c relay) deleteDrive(ctx context.Context, call *meta.DriveCall) (reply met
 	if call.Only != 0 && call.Only != r.Status.Drive {
 		return reply, nil
 	}
-	if err := c.Meta.Leader(ctx, 0, c.method, &meta.DriveCall{Name: c.info(r).Name, Force: call.Force, Only: r.Status.Drive}, &reply); err != nil {
+	if err := c.Meta.DeleteDrive(ctx, meta.DriveCall{Name: c.info(r).Name, Force: call.Force, Only: r.Status.Drive}); err != nil {
 		return reply, err
 	}
 	return reply, c.forget(ctx, r)
@@ -238,8 +238,13 @@ func (c relay) takeSnapshot(ctx context.Context, call *meta.SnapshotCall) (meta.
 	return forwardIf[meta.SnapshotInfo](ctx, c, toManageSnapshots, call.Drive, &call.Group, call)
 }
 
-func (c relay) dropSnapshot(ctx context.Context, call *meta.SnapshotCall) (meta.Empty, error) {
-	return forwardIf[meta.Empty](ctx, c, toManageSnapshots, call.Drive, &call.Group, call)
+func (c relay) dropSnapshot(ctx context.Context, call *meta.SnapshotCall) (reply meta.Empty, _ error) {
+	r, err := c.byID(ctx, call.Drive, toManageSnapshots)
+	if err != nil {
+		return reply, err
+	}
+	call.Group = r.Status.Group
+	return reply, c.Meta.DeleteSnapshotWith(ctx, *call)
 }
 
 func (c relay) scheduleSnapshots(ctx context.Context, call *meta.ScheduleCall) (meta.Empty, error) {
