@@ -7,7 +7,10 @@ import (
 	"os"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"agentdrive/internal/testing/need"
 )
@@ -27,6 +30,33 @@ func TestPlanRepeatsUnderAllConditions(t *testing.T) {
 	}
 	if got, want := fmt.Sprint(runs), "map[goMedium:455 goQuick:4100 goSlow:50 pureMedium:50 pureQuick:50 pureSlow:50]"; got != want || len(conditions) != 4*len(runs) {
 		t.Errorf("got %s, want %s; conditions: %v", got, want, conditions)
+	}
+}
+
+func TestPoolGrowsWhileProcessesWait(t *testing.T) {
+	for hasRoom, want := range map[bool]int32{false: 2, true: 5} {
+		synctest.Test(t, func(t *testing.T) {
+			p := &pool{least: 2, most: 5, hasRoom: func() (bool, error) { return hasRoom, nil }, ended: make(chan struct{})}
+			var started atomic.Int32
+			time.AfterFunc(time.Minute, func() {
+				if got := started.Load(); got != want {
+					t.Errorf("with room %v, %d processes run at once, want %d", hasRoom, got, want)
+				}
+			})
+			for range 7 {
+				err := p.start(t.Context(), func() {
+					started.Add(1)
+					time.Sleep(time.Hour)
+				})
+				if err != nil {
+					t.Fatal(err)
+				}
+			}
+			p.wait()
+			if got := started.Load(); got != 7 {
+				t.Errorf("%d of 7 processes have run", got)
+			}
+		})
 	}
 }
 

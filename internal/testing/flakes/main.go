@@ -2,9 +2,8 @@
 // `make test-flakes` runs it through scripts/test, with the packages as arguments.
 //
 // It builds each package's tests once, and surveys them in one run, which shows how long each test
-// takes and how much of that time the package only waits. Execution traces show which quick tests
-// start goroutines. It then repeats the tests in new processes, first on an otherwise idle machine
-// and then beside busy loops.
+// takes. Execution traces show which quick tests start goroutines. It then repeats the tests in new
+// processes, first on an otherwise idle machine and then beside busy loops.
 package main
 
 import (
@@ -21,7 +20,6 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
-	"golang.org/x/sync/semaphore"
 )
 
 type options struct {
@@ -73,10 +71,12 @@ func run(ctx context.Context, o options, dirs []string) error {
 	}
 	idle, busy := plan(suites, o.runs, o.quickRuns)
 	processors := runtime.NumCPU()
-	runAll(ctx, "idle", idle, processors, results)
+	err = runAll(ctx, "idle", idle, newPool(processors, 0), results)
 	// Twice as many tests leave the loops a third of the processors instead of half, and are interrupted no less.
-	besideBusyLoops(ctx, processors, func() { runAll(ctx, "beside busy loops", busy, 2*processors, results) })
-	err = results.report(os.Stdout)
+	if err == nil {
+		besideBusyLoops(ctx, processors, func() { err = runAll(ctx, "beside busy loops", busy, newPool(2*processors, processors), results) })
+	}
+	err = errors.Join(err, results.report(os.Stdout))
 	if ctx.Err() != nil {
 		return errors.New("interrupted before all runs were done")
 	}
@@ -110,25 +110,20 @@ func prepare(ctx context.Context, o options, dirs []string, results *results) (s
 	return nil, errors.New("no test of `make test` on this host matches PACKAGES, TESTS and PART")
 }
 
-// runAll runs as many jobs at a time as keep so many processors in use. Jobs that mostly wait thus run side by side.
-func runAll(ctx context.Context, phase string, jobs []job, processors int, results *results) {
-	room := semaphore.NewWeighted(int64(processors) * oneProcessor)
-	var running sync.WaitGroup
+// runAll runs the jobs of a phase, and prints its progress every minute.
+func runAll(ctx context.Context, phase string, jobs []job, processes *pool, results *results) error {
+	defer processes.wait()
 	began, reported := time.Now(), time.Time{}
 	for i, j := range jobs {
-		if room.Acquire(ctx, j.load) != nil {
-			break
+		if err := processes.start(ctx, func() { j.run(ctx, results) }); err != nil {
+			return err
 		}
 		if time.Since(reported) > time.Minute {
 			fmt.Printf("test-flakes: %s: process %d of %d, after %v\n", phase, i+1, len(jobs), time.Since(began).Round(time.Second))
 			reported = time.Now()
 		}
-		running.Go(func() {
-			defer room.Release(j.load)
-			j.run(ctx, results)
-		})
 	}
-	running.Wait()
+	return nil
 }
 
 // besideBusyLoops calls work while n threads spin. They belong to this process, so none can outlive it.

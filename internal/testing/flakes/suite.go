@@ -17,16 +17,12 @@ import (
 	"time"
 )
 
-// oneProcessor is the load of a job that never waits. The least load is 1, so at most that many jobs share a processor.
-const oneProcessor = 8
-
 // suite is the test program of one package.
 type suite struct {
 	dir, program string
 	all          []string           // the names of its tests
 	seconds      map[string]float64 // of each selected test that this host does not skip
-	load         int64
-	concurrent   map[string]bool // the quick tests that start goroutines
+	concurrent   map[string]bool    // the quick tests that start goroutines
 }
 
 // build returns nil for a package without tests.
@@ -65,7 +61,6 @@ func (s *suite) survey(ctx context.Context, selected *regexp.Regexp, results *re
 	}
 	outcome := job{suite: s, tests: tests, count: 1, procs: runtime.NumCPU(), verbose: true}.run(ctx, results)
 	s.noteTimes(outcome.output)
-	s.load = outcome.load
 	return len(s.seconds) > 0
 }
 
@@ -113,7 +108,6 @@ type job struct {
 	count   int
 	verbose bool
 	trace   string // the file for an execution trace, if any
-	load    int64
 }
 
 // batch is how often one process repeats quick tests.
@@ -146,10 +140,10 @@ func plan(suites []*suite, runs, quickRuns int) (idle, busy []job) {
 	for round := range max(runs, (quickRuns+batch-1)/batch) {
 		usual, quick := conditions[round%len(conditions)], quickConditions[round%len(quickConditions)]
 		for _, s := range suites {
-			add(job{suite: s, tests: s.taking(0, unknown), count: min(1, runs-round), condition: usual, load: s.load})
+			add(job{suite: s, tests: s.taking(0, unknown), count: min(1, runs-round), condition: usual})
 			count := min(batch, quickRuns-round*batch)
-			add(job{suite: s, tests: s.concurrentTaking(0, quickSeconds), count: count, condition: quick, load: oneProcessor})
-			add(job{suite: s, tests: s.concurrentTaking(2*quickSeconds, mediumSeconds), count: count / 10, condition: quick, load: oneProcessor})
+			add(job{suite: s, tests: s.concurrentTaking(0, quickSeconds), count: count, condition: quick})
+			add(job{suite: s, tests: s.concurrentTaking(2*quickSeconds, mediumSeconds), count: count / 10, condition: quick})
 		}
 	}
 	return idle, busy
@@ -159,7 +153,6 @@ func plan(suites []*suite, runs, quickRuns int) (idle, busy []job) {
 type outcome struct {
 	output string
 	failed bool
-	load   int64 // the share of a processor that the job has used
 }
 
 func (j job) run(ctx context.Context, results *results) outcome {
@@ -176,14 +169,9 @@ func (j job) run(ctx context.Context, results *results) outcome {
 	// In a group of its own, the process is interrupted only after ctx has ended, so that does not count as a crash.
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
-	began := time.Now()
 	out, err := cmd.CombinedOutput()
 	if ctx.Err() == nil {
 		results.add(j, seed, string(out), err)
 	}
-	var load int64
-	if used := cmd.ProcessState; used != nil {
-		load = int64(oneProcessor * (used.UserTime() + used.SystemTime()) / time.Since(began))
-	}
-	return outcome{output: string(out), failed: err != nil, load: min(load+1, oneProcessor)}
+	return outcome{output: string(out), failed: err != nil}
 }
