@@ -6,6 +6,8 @@ import (
 	"net"
 	"path/filepath"
 	"testing"
+
+	"agentdrive/internal/testing/testnet"
 )
 
 // What a program sends arrives, also its end; the answer comes after that.
@@ -26,7 +28,7 @@ func TestDoor(t *testing.T) {
 			_, _ = c.Write(append(b, " and back\n"...))
 		}
 	}()
-	free, err := net.Listen("tcp", "127.0.0.1:0")
+	free, err := net.Listen("tcp", testnet.ReserveAddress(t))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -11,6 +11,8 @@ import (
 	"os"
 	"strings"
 	"testing"
+
+	"agentdrive/internal/testing/testnet"
 )
 
 // portOf returns the port of a test server as text.
@@ -48,9 +50,7 @@ func TestPortProxy(t *testing.T) {
 		t.Errorf("got %s", text)
 	}
 
-	closed := httptest.NewServer(nil)
-	free := portOf(t, closed)
-	closed.Close()
+	_, free, _ := strings.Cut(testnet.ReserveAddress(t), ":")
 	s.run([]step{
 		{"GET", "/port/8080/health", "", 200, `"status":"ok"`},
 		{"GET", "/port/443/port/8080/health", "", 200, `"status":"ok"`},
@@ -137,10 +137,10 @@ func TestPortMonitor(t *testing.T) {
 func TestWaitForPorts(t *testing.T) {
 	s := newSandbox(t)
 	server := httptest.NewServer(nil)
-	port := portOf(t, server)
-	s.exec(`{"command":"true","waitForPorts":[` + port + `]}`)
-	server.Close()
+	defer server.Close()
+	s.exec(`{"command":"true","waitForPorts":[` + portOf(t, server) + `]}`)
+	_, free, _ := strings.Cut(testnet.ReserveAddress(t), ":")
 	s.run([]step{
-		{"POST", "/process", `{"command":"echo why; exit 3","waitForPorts":[` + port + `]}`, 422, "why"},
+		{"POST", "/process", `{"command":"echo why; exit 3","waitForPorts":[` + free + `]}`, 422, "why"},
 	})
 }

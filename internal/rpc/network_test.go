@@ -16,6 +16,7 @@ import (
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
 	"agentdrive/internal/rpc/memnet"
+	"agentdrive/internal/testing/testnet"
 )
 
 // The conformance suite of rpc.Network: every implementation runs all of it.
@@ -29,13 +30,7 @@ type subject struct {
 func subjects() map[string]func(t *testing.T) subject {
 	return map[string]func(t *testing.T) subject{
 		"tcp": func(t *testing.T) subject {
-			lis, err := net.Listen("tcp", "127.0.0.1:0")
-			if err != nil {
-				t.Fatal(err)
-			}
-			unused := lis.Addr().String()
-			lis.Close()
-			return subject{rpc.TCP{}, rpc.TCP{}, "127.0.0.1:0", unused}
+			return subject{rpc.TCP{}, rpc.TCP{}, testnet.ReserveAddress(t), testnet.ReserveAddress(t)}
 		},
 		"unix": func(t *testing.T) subject {
 			dir := socketDir(t)

@@ -20,6 +20,8 @@ import (
 	"k8s.io/apimachinery/pkg/runtime/serializer"
 	"k8s.io/apimachinery/pkg/types"
 	"k8s.io/apimachinery/pkg/watch"
+
+	"agentdrive/internal/testing/testnet"
 )
 
 const testNamespace = "workloads"
@@ -77,8 +79,8 @@ func newAPIServer(t *testing.T) *apiServer {
 			json.NewEncoder(w).Encode(object)
 		})
 	}
-	s.Server = httptest.NewServer(mux)
-	t.Cleanup(s.Close)
+	s.Server = testnet.NewUnstartedServer(t, mux)
+	s.Start()
 	return s
 }
 
