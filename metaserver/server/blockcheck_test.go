@@ -34,6 +34,8 @@ func (w *world) guest(d meta.DriveInfo, change func(*capability.Claims)) *guest 
 	g.connect(&meta.Open{Nonce: g.nonce, Leases: true, Capability: meta.Capability{Drive: d.ID, Path: "/", Token: w.signed(testKey, w.claims(d, change))}})
 	g.ino = g.file(string('A' + rune(w.lastID)))
 	g.send(&meta.Release{Leases: []meta.Grant{{Ino: meta.RootIno}}})
+	// A Release has no reply. If another session's request overtook it, the server would send a Recall that nobody answers.
+	g.undisturbed("after the release of the root")
 	return g
 }
 
