@@ -484,14 +484,9 @@ func TestMappedPages(t *testing.T) {
 		t.Errorf("the mapping shows %q", got)
 	}
 	<-s.fs.invalidate(nil, core.Inval{Ino: ino})
-	s.set(func(fs *memFS) {
-		if n := fs.inodes[ino]; n.data[0] != 'x' {
-			t.Errorf("what was written through the mapping did not come: %q", n.data[0])
-		}
-		if fs.counts["writeback"] == 0 {
-			t.Error("no WRITE was flagged as writeback")
-		}
-	})
+	// The invalidation postpones a page whose WRITE is still open (C6), so it can finish first.
+	until(t, "a WRITE is flagged as writeback", func() bool { return s.count("writeback") > 0 })
+	s.wantStored(ino, "x"+strings.Repeat("a", 4095))
 	<-s.fs.invalidate(func() { s.fs.inodes[ino].data[1] = 'b' }, core.Inval{Ino: ino})
 	if got := ask(""); got != "b" {
 		t.Errorf("the mapping shows %q after another mount wrote b", got)
