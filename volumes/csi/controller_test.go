@@ -27,9 +27,10 @@ type fixture struct {
 	*testing.T
 	d *driver
 
-	mu   sync.Mutex
-	pvs  map[string]json.RawMessage
-	down bool // the API server fails
+	mu     sync.Mutex
+	pvs    map[string]json.RawMessage
+	down   bool   // the API server fails
+	onList func() // runs before the API server lists the PersistentVolumes
 }
 
 func newFixture(t *testing.T) *fixture {
@@ -55,6 +56,9 @@ func (f *fixture) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if f.down || r.URL.Path != "/api/v1/persistentvolumes" {
 		http.Error(w, "{}", http.StatusForbidden)
 		return
+	}
+	if f.onList != nil {
+		f.onList()
 	}
 	var items []json.RawMessage
 	for _, pv := range f.pvs {
@@ -136,6 +140,22 @@ func (f *fixture) snapshot(name, id string) (string, error) {
 func (f *fixture) remove(id string) error {
 	_, err := f.d.DeleteVolume(f.Context(), &spec.DeleteVolumeRequest{VolumeId: id})
 	return err
+}
+
+func TestDeletionSparesADriveThatTakesTheName(t *testing.T) {
+	f := newFixture(t)
+	f.wantPath("claim", "/a", "", "/a")
+	f.mu.Lock()
+	f.onList = func() {
+		deleted := f.d.Meta.DeleteDrive(f.Context(), meta.DriveCall{Name: "claim"})
+		if _, err := f.d.Meta.CreateDrive(f.Context(), "claim"); deleted != nil || err != nil {
+			f.Error(deleted, err)
+		}
+	}
+	f.mu.Unlock()
+	f.check(f.remove("drive/claim"))
+	_, err := f.d.findDrive(f.Context(), "claim")
+	f.check(err)
 }
 
 func TestCopiesKeepTheSubtree(t *testing.T) {

@@ -81,7 +81,7 @@ func (d *driver) provisioned(ctx context.Context, info meta.DriveInfo, r receipt
 
 // checkProvisioned returns errs.Refused unless t is a handle that CreateVolume returned
 // for the drive that now has its name, and errs.NotExist if there is no such drive.
-// It returns the name's receipt also then.
+// It returns the name's receipt also then. Without an error, the receipt names the drive, even if it has no record.
 func (d *driver) checkProvisioned(ctx context.Context, t target) (receipt, error) {
 	r, err := d.loadReceipt(ctx, t.drive)
 	if err != nil {
@@ -95,6 +95,7 @@ func (d *driver) checkProvisioned(ctx context.Context, t target) (receipt, error
 	if err == nil && (!ours || t.alias) {
 		err = errNotOurs("drive", t.drive)
 	}
+	r.Drive = info.ID
 	return r, err
 }
 
@@ -104,7 +105,7 @@ func (d *driver) deleteDrive(ctx context.Context, t target) error {
 		err = d.kubernetes.checkUnwanted(ctx, t.id())
 	}
 	if err == nil { // refused while the drive is mounted
-		err = d.Meta.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: t.drive}, &meta.Empty{})
+		err = d.Meta.DeleteDrive(ctx, meta.DriveCall{Name: t.drive, Only: r.Drive})
 	}
 	if err = ignoreNotExist(err); err != nil || r.revision == 0 || t.alias {
 		return err

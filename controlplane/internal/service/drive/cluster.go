@@ -55,7 +55,7 @@ func (s Servers) changes(ctx context.Context, since meta.DrivesPosition) (r meta
 
 // Delete implements Cluster.
 func (s Servers) Delete(ctx context.Context, name string) error {
-	return s.Client.Leader(ctx, 0, meta.CallDelete, &meta.DriveCall{Name: name, Force: true}, &meta.Empty{})
+	return s.Client.DeleteDrive(ctx, meta.DriveCall{Name: name, Force: true})
 }
 
 const (
