@@ -33,7 +33,7 @@ const tryWithOwnNode = `
 : A broken edit fails in the fork, and only there.
 fails 1 'M src/cart.py' try sh -c 'echo "total = 0" >src/cart.py; ./check'
 ./check; test -z "$(git status --porcelain)"
-GUIDE
+TRY_GUIDE
 grep -q 'with a test' notes; test "$(git log --format=%s | grep -c 'total\|cart')" = 1
 test "$(git show agentdrive/shop-blue:src/cart.py)" = 'total = 1'
 test "$(agentdrive try --list | wc -l)" = 1
@@ -76,6 +76,14 @@ says '1 change*A .env' try sh -c 'git add -f .env; echo >>check; git checkout ch
 says 'amended, reset or left' try git reset -q --hard HEAD~
 git config --global core.autocrlf input; agentdrive try --name crlf sh -c 'printf "x\r\n" >notes'; git config --global --unset core.autocrlf
 test "$(git cat-file -s agentdrive/shop-crlf:notes)" = 2
+
+: The advice for uncommitted work holds if the command continues that work.
+echo mine >>notes; echo draft >draft; echo draft >scrap
+says 'git stash -u' try --name wip sh -c 'echo more >>notes; echo finished >>draft; rm scrap'
+git stash -qu; git merge -q agentdrive/shop-wip; test "$(tail -qn2 notes draft | xargs)" = 'mine more draft finished'; test ! -e scrap
+
+GIT_GUIDE
+test "$(<report)" = 'all done'
 
 : A fork stays while it has work that the repository lacks.
 git init -q ~/part; git -C ~/part commit -qm first --allow-empty; git -c protocol.file.allow=always submodule -q add ~/part; git commit -qm part
@@ -123,17 +131,22 @@ func runTryScript(t *testing.T, script string) {
 	must(t, "/", "unshare", "--mount", "--pid", "--kill-child", "--mount-proc", "sh", "-c", asNobody, "sh", binary, start, tryShell+script+"\n#SIGNALS:"+string(signals))
 }
 
-// TestTry follows the guide as an ordinary user, who has no cluster.
-func TestTry(t *testing.T) {
-	guide, err := os.ReadFile("../../../docs/guide/try.md")
+// guideCommands returns the shell blocks of a guide.
+func guideCommands(t *testing.T, page string) (commands string) {
+	guide, err := os.ReadFile("../../../docs/guide/" + page)
 	if err != nil {
 		t.Fatal(err)
 	}
-	var commands string
 	for _, block := range regexp.MustCompile("(?ms)^```sh\n(.*?)^```").FindAllSubmatch(guide, -1) {
 		commands += string(block[1])
 	}
-	runTryScript(t, strings.Replace(tryWithOwnNode, "GUIDE", commands, 1))
+	return commands
+}
+
+// TestTry follows the guides as an ordinary user, who has no cluster.
+func TestTry(t *testing.T) {
+	guides := strings.NewReplacer("TRY_GUIDE", guideCommands(t, "try.md"), "GIT_GUIDE", guideCommands(t, "git.md"))
+	runTryScript(t, guides.Replace(tryWithOwnNode))
 }
 
 func TestTryWithAccount(t *testing.T) { runTryScript(t, tryWithAccount) }

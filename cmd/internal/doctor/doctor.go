@@ -5,6 +5,7 @@ package doctor
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"io/fs"
 	"os"
@@ -163,6 +164,8 @@ func Examine(h Host) Report {
 
 	if err := h.OpenFUSE(); err == nil {
 		add("/dev/fuse", OK, "usable", "")
+	} else if errors.Is(err, unix.EACCES) { // a container's device filter gives EPERM
+		add("/dev/fuse", Missing, err.Error(), "let every user open the device, as most distributions do: run `chmod 666 /dev/fuse` as root")
 	} else {
 		add("/dev/fuse", Missing, err.Error(), "load the module (modprobe fuse), or give the container the device: --device /dev/fuse --cap-add SYS_ADMIN")
 	}

@@ -2,7 +2,10 @@ package doctor
 
 import (
 	"errors"
+	"os"
+	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"testing/fstest"
 
@@ -43,6 +46,15 @@ func TestHealthyHost(t *testing.T) {
 		if !f.Here {
 			t.Errorf("%+v", f)
 		}
+	}
+}
+
+func TestFUSEForRootOnly(t *testing.T) {
+	h := healthy()
+	h.OpenFUSE = func() error { return &os.PathError{Op: "open", Path: "/dev/fuse", Err: syscall.EACCES} }
+	findings := Examine(h).Findings
+	if !slices.ContainsFunc(findings, func(f Finding) bool { return f.State == Missing && strings.Contains(f.Todo, "chmod 666 /dev/fuse") }) {
+		t.Errorf("no finding names the device's mode: %+v", findings)
 	}
 }
 

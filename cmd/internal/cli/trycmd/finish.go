@@ -89,7 +89,7 @@ func (f fork) adviseMerge(ctx context.Context, c checkout, result gitbranch.Resu
 	}
 	f.a.Note("agentdrive: to take this work, run `git merge %s`", result.Branch)
 	if c.hasUncommittedWork(ctx) {
-		f.a.Note("agentdrive: commit your own changes and untracked files first; the branch has those that were there before the fork")
+		f.a.Note("agentdrive: first run `git stash -u`; the branch has your uncommitted work from before the fork, and the stash keeps any later edits")
 	}
 }
 

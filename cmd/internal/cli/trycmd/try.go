@@ -146,7 +146,7 @@ func openProject(ctx context.Context, i *installation, c checkout) (*project, er
 func (f fork) create(ctx context.Context, c checkout, includeIgnored bool) error {
 	if c.hasBranch(ctx, f.branch()) {
 		return errs.E("", errs.Exist, fmt.Sprintf("the branch %s is left from an earlier fork of this name", f.branch()), nil).
-			WithHint("choose another --name, or delete the branch with `git branch -d " + f.branch() + "`")
+			WithHint("choose another --name, or delete the branch and any unmerged work on it with `git branch -D " + f.branch() + "`")
 	}
 	if err := f.upload(ctx, c, includeIgnored); err != nil {
 		return err
