@@ -272,13 +272,10 @@ func (c *conn) notify(msg []byte, allowed ...syscall.Errno) bool {
 			continue
 		case errors.Is(err, syscall.ENOENT):
 			return false
-		case c.isDead(), c.dev.Aborted(): // the errno for this differs between kernels
+		case slices.ContainsFunc(allowed, func(a syscall.Errno) bool { return errors.Is(err, a) }):
+			return true
+		case c.isDead(), c.dev.Aborting(): // the errno for this differs between kernels
 			return true // the connection has ended, and its caches with it
-		}
-		for _, a := range allowed {
-			if errors.Is(err, a) {
-				return true
-			}
 		}
 		c.log.Error("fuse: notification refused by the kernel", "bytes", len(msg), "err", err)
 		return true

@@ -218,6 +218,20 @@ func TestUnmountBusy(t *testing.T) {
 	checkBalance(t, fs)
 }
 
+// The kernel refuses notifications a moment before the device shows the connection's end. That is no error to log.
+func TestNotificationsDuringUnmount(t *testing.T) {
+	m := mount(t, newMemFS(), nil)
+	c, started := m.conn, make(chan struct{})
+	c.goNotify(func() {
+		close(started)
+		for !c.isDead() {
+			c.notify(invalInodeMessage(c.node(meta.RootIno), nil))
+		}
+	})
+	<-started
+	must(t, m.Unmount())
+}
+
 // A connection may end just before it is aborted. Its device number is then free, or belongs to a newer mount.
 func TestAbortAfterEnd(t *testing.T) {
 	ended, newer := mount(t, newMemFS(), nil), mount(t, newMemFS(), nil)

@@ -310,7 +310,7 @@ func (c *conn) notifySize(node, size uint64) {
 	parts[1].SetLen(1)
 	_, _, errno := unix.Syscall(unix.SYS_WRITEV, uintptr(c.dev.FD()), uintptr(unsafe.Pointer(&parts)),
 		uintptr(len(parts)))
-	if errno != syscall.EFAULT && errno != syscall.ENOENT && !c.isDead() && !c.dev.Aborted() {
+	if errno != syscall.EFAULT && errno != syscall.ENOENT && !c.isDead() && !c.dev.Aborting() {
 		c.log.Error("fuse: the kernel did not accept a file size update; reads may end early", "node", node, "err", errno)
 	}
 }

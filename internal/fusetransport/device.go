@@ -144,11 +144,11 @@ func (d *device) read(buf []byte) (n, from int, err error) {
 }
 
 // ended reports whether the kernel has ended the connection, which a reader may not
-// have heard yet.
-func (d *device) ended() bool {
-	for {
-		fds := []unix.PollFd{{Fd: int32(d.fd), Events: unix.POLLOUT}}
-		if _, err := unix.Poll(fds, 0); !errors.Is(err, unix.EINTR) {
+// have heard yet. It waits that long for the end.
+func (d *device) ended(wait time.Duration) bool {
+	for deadline := time.Now().Add(wait); ; {
+		fds := []unix.PollFd{{Fd: int32(d.fd)}} // POLLERR is always reported
+		if _, err := unix.Poll(fds, int(max(0, time.Until(deadline).Milliseconds()))); !errors.Is(err, unix.EINTR) {
 			return fds[0].Revents&unix.POLLERR != 0
 		}
 	}

@@ -62,7 +62,7 @@ func (c *Conn) Resend(held *keeper.Scope) error {
 	var msg [16]byte
 	binary.NativeEndian.PutUint32(msg[0:], uint32(len(msg)))
 	binary.NativeEndian.PutUint32(msg[4:], notifyResend)
-	if _, err := unix.Write(c.dev.fd, msg[:]); err != nil && !c.Aborted() {
+	if _, err := unix.Write(c.dev.fd, msg[:]); err != nil && !c.Aborting() {
 		return os.NewSyscallError("FUSE_NOTIFY_RESEND", err)
 	}
 	c.held = held

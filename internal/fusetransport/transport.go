@@ -105,8 +105,12 @@ func (c *Conn) FD() int { return c.dev.fd }
 // Aborted reports whether the kernel has ended the connection, which Handler.Ended
 // may not have reported yet. After Close it reports true.
 func (c *Conn) Aborted() bool {
-	return c.dev.ended() || c.closed.Load() // in this order, because Close frees the descriptor's number
+	return c.dev.ended(0) || c.closed.Load() // in this order, because Close frees the descriptor's number
 }
+
+// Aborting is Aborted for a caller whose notification the kernel has refused. Those refusals begin with
+// the abort, but the device shows its end only later, so Aborting waits up to a second for that.
+func (c *Conn) Aborting() bool { return c.Aborted() || c.dev.ended(time.Second) || c.closed.Load() }
 
 // Stop makes workers leave as soon as they are idle. It returns how many may still
 // be in read(2), which returns only with a request or the end of the connection.
