@@ -129,8 +129,26 @@ func (s packageSite) typescriptPackage(t *testing.T) {
 	}
 	t.Log(run(t, project("git+file://"+s.clone, "/sdk/typescript/test/*"), "node --test --test-concurrency 3 *.test.js"))
 	t.Run("example", func(t *testing.T) {
-		checkExample(t, run(t, project(s.clone+"/sdk/typescript", "/docs/examples/fork-and-merge/main.ts"), "node main.js"))
+		dir := project(s.clone+"/sdk/typescript", "/docs/examples/fork-and-merge/main.ts")
+		checkExample(t, run(t, dir, "node main.js"))
+		s.checkInterrupt(t, dir)
 	})
+}
+
+// checkInterrupt runs the guide's signal handler in a directory that has the TypeScript package.
+func (s packageSite) checkInterrupt(t *testing.T, dir string) {
+	handler := shellIn(t, "../../..", "grep SIGINT docs/guide/python-and-typescript.md")
+	program := `import { Drive } from "agentdrive";
+		await using project = await Drive.temporary("interrupted");` + handler + `
+		const box = await (await project.fork()).sandbox();
+		console.log(box.name);
+		const running = box.run("sleep 600");
+		process.kill(process.pid, "SIGINT");
+		await running;`
+	must(t, os.WriteFile(dir+"/interrupted.mts", []byte(program), 0o644))
+	const script = `if node interrupted.mts >box; then exit 1; fi; test -s box; "$0" drive list >left; "$0" sandbox list >>left
+		if grep -e interrupted- -f box left; then exit 1; fi`
+	runWithEnv(t, s.Cluster, dir, s.modules+"/.bin", script)
 }
 
 func checkExample(t *testing.T, output string) {
