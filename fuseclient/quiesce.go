@@ -2,6 +2,7 @@ package fuseclient
 
 import (
 	"context"
+	"strings"
 
 	"agentdrive/fuseclient/core"
 	"agentdrive/fuseclient/kernel"
@@ -28,7 +29,8 @@ func (c *Client) Resume(ctx context.Context) error {
 		case state.State == core.StateReady:
 			return nil
 		case state.State == core.StateEnded && state.Err != nil:
-			return state.Err
+			hint := strings.TrimPrefix(errs.HintOf(state.Err)+"; then unmount the drive, and mount it again", "; then ")
+			return errs.E("", errs.Other, "the mount has ended", state.Err).WithHint(hint)
 		case state.State == core.StateEnded:
 			return errs.E("resume", errs.Expired, state.Text, nil)
 		}

@@ -30,5 +30,7 @@ func TestQuiescedMountsResumeAfterKeyRotation(t *testing.T) {
 		c.Do("resume", dir)
 		wantText(t, dir, read(t, dir+"/f"), "kept")
 	}
-	wantFailure(t, c.Run("resume", forgotten), "has been rotated")
+	ended := c.Run("resume", forgotten)
+	wantFailure(t, ended, "has been rotated")
+	wantFailure(t, ended, "mount it again")
 }

@@ -111,7 +111,14 @@ func TestSnapshotMount(t *testing.T) {
 			wantFailure(t, c.Run("mount", name, "m/wrong", "--token-file", token), `the token is for "demo"`)
 			wantFailure(t, c.Run("watch", name, "--token-file", token), `agentdrive: the token is for "demo"`)
 		}
-		c.Do("umount", c.Mount("any-name", "alias", "--token-file", token))
+		alias := c.Mount("any-name", "alias", "--token-file", token)
+		for name, warns := range map[string]bool{"any-name": true, "demo": false} {
+			c.Do("umount", alias)
+			if r := c.Run("mount", name, alias, "--token-file", token); r.Code != 0 || strings.Contains(r.Stderr, "warning: the token is not for") != warns {
+				t.Errorf("mounting as %s: %v", name, r)
+			}
+		}
+		c.Do("umount", alias)
 	})
 	t.Run("a rollback restores the root of a subtree mount", func(t *testing.T) {
 		write(t, live+"/pub/file", "kept")
