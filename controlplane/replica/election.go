@@ -40,7 +40,7 @@ type Member struct {
 	Gateway string `json:"gateway,omitempty"`
 }
 
-// Leader is the record of the election.
+// Leader is the record of the election. Its ID is empty before the first term, and after Vacate.
 type Leader struct {
 	Member
 	Term     uint64 `json:"term"`
@@ -143,7 +143,7 @@ func (e *Election) Campaign(ctx context.Context) (*Term, error) {
 		case e.TTL == 0 && l.Member == e.Self: // no write, so that it can restart on a full disk
 			e.observe(l)
 			return &Term{Number: l.Term, election: e, lost: make(chan struct{})}, nil
-		case l.Term == 0 || l.ID == e.Self.ID && l.Site == e.Self.Site || vacant || e.TakeOver:
+		case l.ID == "" || l.ID == e.Self.ID && l.Site == e.Self.Site || vacant || e.TakeOver:
 			next := Leader{Member: e.Self, Term: l.Term + 1, revision: l.revision}
 			if err := e.write(ctx, next); err == nil {
 				e.observe(next)

@@ -2,6 +2,7 @@ package replica
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
@@ -78,6 +79,41 @@ func TestStalledReplicasDoNotLead(t *testing.T) {
 		}
 		if err := <-ended; !errs.Is(err, errs.NotLeader) {
 			t.Errorf("the stalled leader got %v", err)
+		}
+	})
+}
+
+func TestAnySiteLeadsARestoredCluster(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		records := kernel.NewMemory()
+		original := campaign(t, election(records, "a", "a", 0), time.Second)
+		if err := Vacate(t.Context(), records); err != nil {
+			t.Fatal(err)
+		}
+		if next := campaign(t, election(records, "b", "b", 0), time.Millisecond); next == nil || next.Number <= original.Number {
+			t.Fatalf("the term after %d is %+v", original.Number, next)
+		}
+		if campaign(t, election(records, "c", "c", 0), time.Minute) != nil {
+			t.Error("a second site was elected")
+		}
+	})
+}
+
+func TestHandOverElectsOnlyItsReplica(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		records := kernel.NewMemory()
+		old := campaign(t, election(records, "a", "a", 0), time.Second)
+		handed := make(chan error)
+		go func() { handed <- HandOver(t.Context(), records, "b", "b") }()
+		if campaign(t, election(records, "c", "c", 0), time.Minute) != nil || !errs.Is(old.Check(t.Context()), errs.NotLeader) {
+			t.Fatal("another replica leads")
+		}
+		next := campaign(t, election(records, "b", "b", 0), time.Millisecond)
+		if err := <-handed; next == nil || err != nil {
+			t.Fatal(next, err)
+		}
+		if err := errors.Join(HandOver(t.Context(), records, "b", "b"), next.Check(t.Context())); err != nil {
+			t.Errorf("a repeated handover: %v", err)
 		}
 	})
 }

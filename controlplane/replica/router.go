@@ -82,6 +82,9 @@ func (r *Router) Lead(restAPI, gateway http.Handler) {
 	close(r.leading)
 }
 
+const hintTakeOver = "if that host and its sandboxes are gone for good, run `agentdrive setup --controlplane --take-over` on this host, " +
+	"or without systemd restart this control plane with --take-over"
+
 // dialLeader waits out an election. No byte of the request has been sent yet.
 func (r *Router) dialLeader(ctx context.Context, _, _ string) (net.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, leaderWait)
@@ -90,7 +93,7 @@ func (r *Router) dialLeader(ctx context.Context, _, _ string) (net.Conn, error) 
 		l, current := r.election.follow()
 		if l.Term != 0 && l.Address == "" {
 			return nil, errs.E("", errs.NotLeader, "the control plane on "+l.Host+" is the leader", nil).
-				WithHint("send requests there, or start it with --peer-listen")
+				WithHint("send requests there, or start it with --peer-listen; " + hintTakeOver)
 		}
 		if l.Term != 0 && !l.Resigned {
 			attempt, cancel := context.WithTimeout(ctx, dialTimeout)
@@ -104,7 +107,7 @@ func (r *Router) dialLeader(ctx context.Context, _, _ string) (net.Conn, error) 
 		if retry.Sleep(ctx, 50*time.Millisecond) != nil {
 			err := errs.E("", errs.NotLeader, "the control plane's leader on "+l.Host+" does not answer", nil)
 			if l.Site != r.election.Self.Site {
-				err = err.WithHint("start it; if that host and its sandboxes are gone for good, restart this control plane with --take-over")
+				err = err.WithHint("start it; " + hintTakeOver)
 			}
 			return nil, err
 		}

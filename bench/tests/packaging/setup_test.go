@@ -28,6 +28,7 @@ func TestSetup(t *testing.T) {
 	dist := buildDeb(t)
 	t.Run("README", func(t *testing.T) { followReadme(t, bootHosts(t, dist, 4)) })
 	t.Run("Growth", func(t *testing.T) { growAndReplace(t, bootHosts(t, dist, 5)) })
+	t.Run("ControlPlane", func(t *testing.T) { replaceControlPlane(t, bootHosts(t, dist, 3)) })
 	t.Run("Mistakes", func(t *testing.T) { makeMistakes(t, bootHosts(t, dist, 4)) })
 }
 
@@ -155,6 +156,28 @@ func growAndReplace(t *testing.T, hosts map[int]*systemdHost) {
 	hosts[5].eventually("test -S /run/docker/plugins/agentdrive.sock")
 	hosts[1].boot()
 	hosts[1].eventually(stoppedForGood)
+}
+
+// replaceControlPlane moves the control plane from host 1 to host 2, and restores a backup of their cluster on host 3.
+func replaceControlPlane(t *testing.T, hosts map[int]*systemdHost) {
+	for _, h := range hosts {
+		h.must(installDeb)
+	}
+	hosts[1].must("agentdrive key /etc/agentdrive/cluster.key")
+	hosts[1].copyKeyTo(2, 3)
+	hosts[1].must("agentdrive setup --hosts host1" + patiently + "; agentdrive drive create work; agentdrive mount work /mnt/work")
+	hosts[1].expect("agentdrive setup --controlplane"+patiently+"; agentdrive reload", 0, "daemons reloaded: 1")
+	hosts[1].must("systemctl stop agentdrive-controlplane; agentdrive setup" + patiently + "; agentdrive sandbox list")
+
+	hosts[1].must("systemctl disable --now agentdrive-controlplane; agentdrive setup; ! systemctl is-active agentdrive-controlplane")
+	hosts[2].must("agentdrive setup --join host1 --mount-only --controlplane" + patiently)
+	hosts[2].expect("agentdrive sandbox list", 5, "setup --controlplane --take-over")
+	hosts[2].must("agentdrive setup --controlplane --take-over" + patiently)
+	hosts[2].eventually("agentdrive sandbox list")
+
+	hosts[3].must("agentdrive backup /root/backup --servers host1:7001 --key /etc/agentdrive/cluster.key")
+	hosts[3].must("agentdrive setup --hosts host3" + patiently + "; agentdrive restore /root/backup; agentdrive setup --controlplane" + patiently)
+	hosts[3].expect("agentdrive sandbox list; agentdrive drive list", 0, "work")
 }
 
 func makeMistakes(t *testing.T, hosts map[int]*systemdHost) {

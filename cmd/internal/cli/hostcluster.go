@@ -45,10 +45,20 @@ func (a *App) ChooseCluster(in *Input) error {
 
 // ExplainHostCluster tells a user whose command has found no cluster why the host's cluster did not apply.
 func (a *App) ExplainHostCluster(in *Input, err error) error {
-	if errs.HintOf(err) != cluster.HintNoCluster || in.isSet("data") || a.HostCluster() == nil {
+	if errs.HintOf(err) != cluster.HintNoCluster || in.isSet("data") || a.HostCluster() == nil || os.Geteuid() == 0 {
 		return err
 	}
 	return errs.E("", errs.Other, "", err).WithHint("only root can read the key of this host's cluster; use sudo, --token-file or `agentdrive login URL`")
+}
+
+// ClientDir returns the data directory that this host's commands had before it got a control plane,
+// if the command has named none. Otherwise it returns "".
+func (a *App) ClientDir(in *Input) cluster.Dir {
+	data := a.HostCluster()["DATA"]
+	if !in.usesHostCluster || in.isSet("data") || data == in.Data {
+		return ""
+	}
+	return cluster.Dir(data)
 }
 
 // NamesServers reports whether Servers comes from the flag or its variable, and not from ChooseCluster.

@@ -27,6 +27,7 @@ import (
 	"agentdrive/internal/daemon/lockfile"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/rpc"
+	"agentdrive/metaserver/metaclient"
 )
 
 // lockPlane waits briefly, for a process that has just been killed.
@@ -40,7 +41,7 @@ func lockPlane(ctx context.Context, d plane.Dir) (*lockfile.Lock, error) {
 	return lock, err
 }
 
-// replicaID identifies a data directory. The caller holds its lock.
+// replicaID identifies a data directory. Only the holder of its lock may be the first caller.
 func replicaID(d plane.Dir) (string, error) {
 	name := filepath.Join(string(d), "id")
 	b, err := os.ReadFile(name)
@@ -51,6 +52,18 @@ func replicaID(d plane.Dir) (string, error) {
 	return strings.TrimSpace(string(b)), err
 }
 
+// hostSite is the site of a replica whose sandboxes run on its own host.
+func hostSite(id string) string { return "host/" + id }
+
+// TakeOver makes the control plane that runs on this host with the directory d the leader.
+func TakeOver(ctx context.Context, mc *metaclient.Client, d plane.Dir) error {
+	id, err := replicaID(d) // the running control plane has written it
+	if err != nil {
+		return err
+	}
+	return replica.HandOver(ctx, kernel.NewCluster(mc), id, hostSite(id))
+}
+
 func newElection(c ControlPlane, records kernel.Records, log *slog.Logger) (*replica.Election, error) {
 	id, err := replicaID(c.Dir)
 	if err != nil {
@@ -59,7 +72,7 @@ func newElection(c ControlPlane, records kernel.Records, log *slog.Logger) (*rep
 	host, err := os.Hostname()
 	e := &replica.Election{
 		Records: records, TakeOver: c.TakeOver, Log: log,
-		Self: replica.Member{ID: id, Site: "host/" + id, Host: host, Address: addressOf(c.Peer)},
+		Self: replica.Member{ID: id, Site: hostSite(id), Host: host, Address: addressOf(c.Peer)},
 	}
 	if c.Kubernetes != nil {
 		e.Self.Site, e.TTL = "kubernetes/"+c.Kubernetes.Namespace, replica.DefaultTTL

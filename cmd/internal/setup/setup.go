@@ -12,6 +12,8 @@ import (
 
 	"agentdrive/cmd/internal/cluster"
 	"agentdrive/cmd/internal/hostconfig"
+	"agentdrive/cmd/internal/plane"
+	"agentdrive/cmd/internal/roles"
 	"agentdrive/internal/errs"
 	"agentdrive/internal/trust"
 )
@@ -32,6 +34,7 @@ type Options struct {
 	Self   Host   // for Join; default: by the route to the cluster
 
 	MountOnly, ControlPlane bool
+	TakeOver                bool // the control plane replaces the leader on another host
 
 	// These are absolute paths. The default is what the host uses already, or else what the units have.
 	Data, KeyFile string
@@ -68,12 +71,41 @@ func Run(ctx context.Context, o Options) (Result, error) {
 	if err != nil {
 		return Result{}, err
 	}
-	for _, step := range []func(context.Context) error{s.plan, s.checkUnits, s.assignID, s.disableRetired, s.install} {
+	for _, step := range []func(context.Context) error{s.keepControlPlane, s.plan, s.checkUnits, s.assignID, s.disableRetired, s.install} {
 		if err := step(ctx); err != nil {
 			return Result{}, err
 		}
 	}
-	return s.await(ctx)
+	result, err := s.await(ctx)
+	if err == nil && s.TakeOver && result.Serving {
+		err = s.takeOver(ctx)
+	}
+	return result, err
+}
+
+// keepControlPlane lets a run that names no hosts start an enabled control plane again, like the servers.
+func (s *installer) keepControlPlane(ctx context.Context) error {
+	if len(s.Hosts)+len(s.Join) > 0 || s.Data != "" || s.old[controlplane]["SERVERS"] == "" {
+		return nil
+	}
+	state, err := stateOf(ctx, unitOf(controlplane))
+	s.ControlPlane = s.ControlPlane || state.enablement == "enabled" && !state.isActive()
+	return err
+}
+
+func (s *installer) takeOver(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	mc, err := connect(s.servers, s.key)
+	if err != nil {
+		return err
+	}
+	defer mc.Close()
+	if err := roles.TakeOver(ctx, mc, plane.In(cluster.Dir(s.setting(controlplane, "DATA")))); err != nil {
+		return err
+	}
+	s.Note("this host's control plane is the leader")
+	return nil
 }
 
 var allFiles = []string{metaserver, chunkserver, controlplane, client}

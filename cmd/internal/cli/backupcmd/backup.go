@@ -14,7 +14,6 @@ import (
 	"github.com/dustin/go-humanize"
 
 	"agentdrive/cmd/internal/cli"
-	"agentdrive/cmd/internal/cli/internal/catalog"
 	"agentdrive/cmd/internal/cli/internal/display"
 	"agentdrive/cmd/internal/cli/internal/meter"
 	"agentdrive/internal/errs"
@@ -213,8 +212,8 @@ func (o *restoreOptions) runRestore(ctx context.Context, a *cli.App, in *cli.Inp
 	if err != nil {
 		return a.Explain(in, err)
 	}
-	if err := catalog.With(ctx, a, in, func(ctx context.Context, c *volumes.Catalog) error { return c.ReleaseAll(ctx) }); err != nil {
-		return errs.E("", errs.Other, "the data is restored, but some volumes still name their old holders", err).WithHint("attach them with --steal")
+	if err := releaseOriginal(ctx, a, in, cfg); err != nil {
+		return err
 	}
 	if m.BucketBytes > 0 {
 		a.Note("%s; give the chunk servers the credentials to read them", describeBuckets(m))

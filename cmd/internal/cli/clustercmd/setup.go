@@ -36,6 +36,7 @@ next. The command changes nothing if a check fails, and is safe to repeat.`,
 			hostsFlag(&o.self, "address", "HOST", "with --join, this host's name or address (default: the address from which it reaches the cluster)"),
 			{Name: "mount-only", To: cli.BoolVar(&o.MountOnly), NoEnv: true, Help: "start no metadata server and no chunk server on this host"},
 			{Name: "controlplane", To: cli.BoolVar(&o.ControlPlane), NoEnv: true, Help: "also run the control plane and sandboxes on this host"},
+			{Name: "take-over", To: cli.BoolVar(&o.TakeOver), NoEnv: true, Help: "with --controlplane, replace the leader on a host that is gone for good, and start all sandboxes again here"},
 			pathFlag(&o.Data, "data", "DIR", "directory for the data of all units (default: /var/lib/agentdrive)"),
 			pathFlag(&o.KeyFile, "key", "FILE", "cluster key file (default: /etc/agentdrive/cluster.key)"),
 			in.TimeoutFlag("the cluster"),
@@ -90,6 +91,8 @@ func (o *setupOptions) runSetup(ctx context.Context, a *cli.App, in *cli.Input) 
 		return cli.Usage("--hosts and --join are mutually exclusive").WithHint("--hosts creates a cluster, and --join adds this host to one")
 	case len(o.Hosts) == 2 && !o.MountOnly:
 		return cli.Usage("a cluster of two hosts stops if either fails").WithHint("list three hosts, or start with one and add the other with --join")
+	case o.TakeOver && !o.ControlPlane:
+		return cli.Usage("--take-over goes with --controlplane")
 	case o.self != nil && (o.Join == nil || o.MountOnly || len(o.self) > 1):
 		return cli.Usage("--address takes one host, and is for a host that adds its servers with --join").WithHint(cli.SeeHelp("setup"))
 	case o.self != nil:

@@ -125,7 +125,7 @@ func (o *upOptions) runUp(ctx context.Context, a *cli.App, in *cli.Input) error 
 	}
 	warnAboutRuntime(a, in, d, config)
 	if host := a.HostCluster(); host != nil && !cli.HasCluster(string(d)) {
-		a.Note("agentdrive: warning: this host already uses the cluster at %s; `up` starts a separate one in %s", host["SERVERS"], d)
+		a.Note("agentdrive: warning: this host already uses the cluster at %s; `up` starts a separate one in %s, which commands in this directory use until you remove it", host["SERVERS"], d)
 	}
 	if err := in.HideFromGit(string(d)); err != nil {
 		a.Note("agentdrive: warning: git may take the keys in %s, because its .gitignore cannot be written: %v", d, err)

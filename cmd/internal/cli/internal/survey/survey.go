@@ -109,7 +109,7 @@ func planeDown(st *admin.Status, d cluster.Dir) *health.Problem {
 	}
 	return &health.Problem{
 		Cause: "the control plane of this host does not answer",
-		Remedy: "unless it is still starting, see why with `agentdrive logs controlplane` or in its unit's journal, and start it again; " +
+		Remedy: "unless it is still starting, see why with `agentdrive logs controlplane` or under systemd with `journalctl -u agentdrive-controlplane`, and start it again; " +
 			"if this host no longer runs one, remove " + plane.In(d).ConfigFile(),
 	}
 }
