@@ -74,7 +74,7 @@ func CheckNotRestoring(v kv.View) error {
 }
 
 func (x *Import) apply(m *Machine, tx kv.Tx, _ tree.Stamp) (meta.Result, error) {
-	const hint = "restore into a new cluster, started with `agentdrive up --no-controlplane --data NEW`, or with `agentdrive setup` without --controlplane"
+	const hint = "restore into a new cluster, started with `agentdrive up --no-controlplane --data NEW`"
 	if m.version < meta.GateRestore || x.Backup == "" {
 		return nil, errs.E("", errs.Invalid, "an import needs cluster version 2 and the ID of a backup", nil)
 	}

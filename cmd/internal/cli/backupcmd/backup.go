@@ -209,7 +209,9 @@ func (o *restoreOptions) runRestore(ctx context.Context, a *cli.App, in *cli.Inp
 	a.Note("restoring backup %s", m.ID)
 	repository.Progress = meter.Bytes(a, "restored")
 	skipped, err := repository.Restore(ctx, m, cfg, o.skipDamaged)
-	if err != nil {
+	if errs.Is(err, errs.NotEmpty) {
+		return errs.E("", errs.Other, "", err).WithHint(errs.HintOf(err) + ", or with `agentdrive setup` without --controlplane")
+	} else if err != nil {
 		return a.Explain(in, err)
 	}
 	if err := releaseOriginal(ctx, a, in, cfg); err != nil {
