@@ -139,7 +139,12 @@ func (f *fixture) verifyRestore(original *cluster.Cluster) {
 	t := f.t
 	original.Do("up", "--detach")
 	want := apiRecords(t, original)
-	delete(want, "volume/other/logged") // created after the backup
+	delete(want, "volume/other/logged")                          // created after the backup
+	if record, elected := want["controlplane/leader"]; elected { // a restore vacates the leadership, and keeps the term
+		var leader struct{ Term uint64 }
+		f.decode(record, &leader)
+		want["controlplane/leader"] = fmt.Sprintf(`{"id":"","site":"","host":"","term":%d,"resigned":true}`, leader.Term)
+	}
 	original.Eventually("count of the erasure-coded blocks", func() bool {
 		return regexp.MustCompile(`"erasure_bytes":[1-9]`).MatchString(original.Do("drive", "get", "cold", "--json"))
 	})
