@@ -119,10 +119,9 @@ test-kubernetes-v2: ## sandboxes and builds on an emulated node that has only cg
 	@scripts/install $(TEST_PROGRAMS) $(KUBERNETES_PROGRAMS) standard-kernel
 	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 40m -run '^$(KUBERNETES_V2_TESTS)$$' ./bench/tests/clients
 
-# A mount namespace that another program copies from the host's would keep the volume in use.
 chaos: ## seeded faults under load for DURATION (20m); SEED chooses them, FAULTS (a regular expression) limits them
 	@scripts/install fusermount3 git fio sqlite3 mkfs.ext4 minio
-	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 0 -exec 'unshare --mount --propagation private' -run '^TestChaos$$' ./bench/tests/e2e \
+	CGO_ENABLED=0 $(GO) test -tags long -count=1 -v -timeout 0 -run '^TestChaos$$' ./bench/tests/e2e \
 		-chaos.duration $(DURATION) -chaos.seed $(SEED) -chaos.faults '$(FAULTS)'
 
 fuzz: ## every fuzz function for FUZZTIME each

@@ -8,7 +8,6 @@ import (
 	"debug/elf"
 	"debug/macho"
 	"encoding/binary"
-	"log"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -21,9 +20,6 @@ import (
 
 func TestMain(m *testing.M) {
 	testnet.Isolate()
-	if err := testnet.IsolateMounts(); err != nil {
-		log.Fatal(err)
-	}
 	m.Run()
 }
 

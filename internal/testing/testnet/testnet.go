@@ -26,6 +26,7 @@ var errNotIsolated = errors.New("TestMain has not called testnet.Isolate")
 // Isolate executes the test binary again in a new network namespace that has
 // only a loopback device, and returns there. Call it first in TestMain. If the host
 // forbids that, it returns in the host's network, and tests that call Need do not run.
+// It also calls IsolateMounts.
 func Isolate() {
 	errNotIsolated = nil
 	if os.Getenv(hostVariable) == "" {
@@ -45,6 +46,9 @@ func Need(t testing.TB) {
 func reexec() error {
 	self, err := os.Executable()
 	if err != nil {
+		return err
+	}
+	if err := IsolateMounts(); err != nil {
 		return err
 	}
 	runtime.LockOSThread()
