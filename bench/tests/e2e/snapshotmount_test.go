@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -111,11 +112,19 @@ func TestSnapshotMount(t *testing.T) {
 			wantFailure(t, c.Run("mount", name, "m/wrong", "--token-file", token), `the token is for "demo"`)
 			wantFailure(t, c.Run("watch", name, "--token-file", token), `agentdrive: the token is for "demo"`)
 		}
+		c.Do("drive", "set", "demo", "--history", "1h")
+		defer c.Do("drive", "set", "demo", "--history", "0")
 		alias := c.Mount("any-name", "alias", "--token-file", token)
 		for name, warns := range map[string]bool{"any-name": true, "demo": false} {
 			c.Do("umount", alias)
 			if r := c.Run("mount", name, alias, "--token-file", token); r.Code != 0 || strings.Contains(r.Stderr, "warning: the token is not for") != warns {
 				t.Errorf("mounting as %s: %v", name, r)
+			}
+			if r := c.Run("drive", "log", name, "--token-file", token); r.Code != 0 || strings.Contains(r.Stderr, "warning: the token is not for") != warns {
+				t.Errorf("the log as %s: %v", name, r)
+			}
+			if r := cluster.Exec(t.Context(), c.Root, time.Minute, nil, binary, "watch", name, "/missing", "--data", c.Data, "--token-file", token); strings.Contains(r.Stderr, "warning: the token is not for") != warns {
+				t.Errorf("watching as %s: %v", name, r)
 			}
 		}
 		c.Do("umount", alias)

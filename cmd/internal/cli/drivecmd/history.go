@@ -143,6 +143,7 @@ func (o *historyOptions) runLog(ctx context.Context, a *cli.App, in *cli.Input) 
 	if err := cli.Reach(ctx, in, &c); err != nil {
 		return err
 	}
+	a.WarnOfOtherDrive(ctx, c)
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
 	mc, claims, err := session.DialMetadata(ctx, c)

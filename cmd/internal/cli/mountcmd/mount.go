@@ -183,7 +183,7 @@ func mountHere(ctx context.Context, a *cli.App, in *cli.Input, r mountd.Registry
 	}
 	return mountd.Serve(ctx, r, c.Config, serveAs(a, in, c), func() {
 		a.Note("drive %s is mounted on %s%s", c.Drive, c.Dir, readOnlyNote(c.Drive, false))
-		warnOfOtherDrive(ctx, a, c)
+		a.WarnOfOtherDrive(ctx, c)
 		forkwarn.CheckMount(ctx, a, c)
 	})
 }
@@ -260,7 +260,7 @@ func (o *mountOptions) mountBehind(ctx context.Context, a *cli.App, in *cli.Inpu
 	if st.Already {
 		return a.Result(out, "drive %s is already mounted on %s", c.Drive, c.Dir)
 	}
-	warnOfOtherDrive(ctx, a, c)
+	a.WarnOfOtherDrive(ctx, c)
 	if o.checkPaths {
 		forkwarn.CheckMount(ctx, a, c)
 	}

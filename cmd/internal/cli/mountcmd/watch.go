@@ -48,6 +48,7 @@ func (o *watchOptions) runWatch(ctx context.Context, a *cli.App, in *cli.Input) 
 	if err := cli.Reach(ctx, in, &c.Target); err != nil {
 		return err
 	}
+	a.WarnOfOtherDrive(ctx, c.Target)
 	err = a.Watch(ctx, c, func(change meta.Change) error {
 		name := path.Join(c.Path, change.Path)
 		event, author := map[string]string{"op": string(change.Op), "path": name}, ""
