@@ -214,6 +214,7 @@ func makeMistakes(t *testing.T, hosts map[int]*systemdHost) {
 	first.must("echo AGENTDRIVE_LOG_LEVEL=loud >>/etc/agentdrive/metaserver.env")
 	first.expect(setup, 1, `agentdrive-metaserver.service has failed.*"loud"`)
 	first.expect("sed -i s/loud/info/ /etc/agentdrive/metaserver.env; "+setup+patiently, 0, "waiting for")
+	first.expect(setup+" --controlplane --take-over"+patiently, 5, "cannot take over while the cluster waits for 10.0.0.2")
 	first.refuses(setup+",10.0.0.4", 6, "another list of hosts.*rm -r")
 	first.refuses(setup+" --data /srv/other", 6, "leave out --data")
 	second.refuses(setup+",10.0.0.4", 6, "10.0.0.1 was set up with another list")

@@ -8,6 +8,7 @@ import (
 	"cmp"
 	"context"
 	"os"
+	"strings"
 	"time"
 
 	"agentdrive/cmd/internal/cluster"
@@ -77,10 +78,14 @@ func Run(ctx context.Context, o Options) (Result, error) {
 		}
 	}
 	result, err := s.await(ctx)
-	if err == nil && s.TakeOver && result.Serving {
-		err = s.takeOver(ctx)
+	switch {
+	case err != nil || !s.TakeOver:
+		return result, err
+	case !result.Serving:
+		return result, refuse(errs.Unavailable, "this host is set up, but its control plane cannot take over while the cluster waits for "+strings.Join(result.WaitingFor, ", "),
+			"set up those hosts, and then repeat this command")
 	}
-	return result, err
+	return result, s.takeOver(ctx)
 }
 
 // keepControlPlane lets a run that names no hosts start an enabled control plane again, like the servers.
