@@ -2,6 +2,7 @@ package cluster_test
 
 import (
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"net"
@@ -9,6 +10,7 @@ import (
 	"os/exec"
 	"os/signal"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -65,7 +67,7 @@ func runFake(ctx context.Context, c cluster.ServerConfig) error {
 		return err
 	}
 	defer lock.Close()
-	l, err := net.Listen("tcp", c.Listen)
+	l, err := net.Listen("unix", c.Listen)
 	if err != nil {
 		return err
 	}
@@ -77,15 +79,20 @@ func runFake(ctx context.Context, c cluster.ServerConfig) error {
 
 // options of the supervisor under test. All servers must listen to be ready.
 func options(data string, nodes int) cluster.Options {
+	// Another process could take a port before its server starts, so an abstract socket stands for each address.
+	socket := func(address string) string { return fmt.Sprintf("@%x", sha256.Sum256([]byte(data+address))) }
 	return cluster.Options{
 		Data: data, Nodes: nodes, RespawnDelay: 100 * time.Millisecond, Log: os.Stderr,
-		Run: runFake,
+		Run: func(ctx context.Context, c cluster.ServerConfig) error {
+			c.Listen = socket(c.Listen)
+			return runFake(ctx, c)
+		},
 		Args: func(c cluster.ServerConfig) []string {
-			return []string{c.Role, c.Data, c.Listen}
+			return []string{c.Role, c.Data, socket(c.Listen)}
 		},
 		Up: func(ctx context.Context, c cluster.Config) error {
 			for _, e := range c.Servers {
-				if err := dial(ctx, e.Address); err != nil {
+				if err := dial(ctx, socket(e.Address)); err != nil {
 					return err
 				}
 			}
@@ -99,7 +106,7 @@ func dial(ctx context.Context, addr string) error {
 	tick := time.NewTicker(10 * time.Millisecond)
 	defer tick.Stop()
 	for {
-		conn, err := net.Dial("tcp", addr)
+		conn, err := net.Dial("unix", addr)
 		if err == nil {
 			return conn.Close()
 		}
@@ -169,7 +176,27 @@ func startUp(t *testing.T, args ...string) *up {
 		<-u.exited
 		t.Fatalf("up said %q, stderr:\n%s", line[:n], u.out)
 	}
+	// A server can listen before the supervisor has noted its pid, and a signal to pid 0 would hit this process.
+	d := cluster.Dir(args[0])
+	config, err := cluster.Load(d)
+	if err != nil {
+		t.Fatal(err)
+	}
+	eventually(t, "a pid file for each server", func() bool {
+		state := ask(t, d)
+		return !slices.ContainsFunc(config.Servers, func(e cluster.Entry) bool { return !isNoted(state, d.Pid(e)) })
+	})
 	return u
+}
+
+// isNoted reports whether pid is that of a running server, and not from the pid file of an earlier supervisor.
+func isNoted(state cluster.State, pid int) bool {
+	for _, server := range state.Servers {
+		if pid != 0 && server.Pid == pid {
+			return true
+		}
+	}
+	return false
 }
 
 func (u *up) kill9(t *testing.T) {
