@@ -44,7 +44,10 @@ func (p installation) jobRecovery(t *testing.T, c *cluster.Cluster) {
 	do(t, c, "job", "delete", "squares")
 }
 
-func jobCommands(t *testing.T, c *cluster.Cluster) {
+func jobCommands(t *testing.T, c *cluster.Cluster) { jobCommandsWith(t, c, taskOverlays) }
+
+// jobCommandsWith takes the case for overlays, which not every runtime has.
+func jobCommandsWith(t *testing.T, c *cluster.Cluster, overlays func(*testing.T, *cluster.Cluster)) {
 	do(t, c, "deploy", projectDir(t, map[string]string{
 		"Dockerfile": "FROM blaxel/py-app\nCMD eval \"$SCRIPT\"",
 		"blaxel.toml": `type = "job"
@@ -75,7 +78,7 @@ triggers = [{type = "cron", enabled = false, configuration = {schedule = "0 0 * 
 		t.Error(got)
 	}
 	t.Run("forks", func(t *testing.T) { taskForks(t, c) })
-	t.Run("overlays", func(t *testing.T) { taskOverlays(t, c) })
+	t.Run("overlays", func(t *testing.T) { overlays(t, c) })
 	t.Run("drive-trigger", func(t *testing.T) { driveTrigger(t, c) })
 	t.Run("stdio-function", func(t *testing.T) { stdioFunction(t, c) })
 	t.Run("streaming-agent", func(t *testing.T) { streamingAgent(t, c) })

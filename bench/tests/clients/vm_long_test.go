@@ -33,7 +33,12 @@ func TestVMEgress(t *testing.T) {
 
 func TestVMAgents(t *testing.T) { agentsAndFunctions(t, newVMCluster(t)) }
 
-func TestVMJobs(t *testing.T) { jobCommands(t, newVMCluster(t)) }
+func TestVMJobs(t *testing.T) {
+	jobCommandsWith(t, newVMCluster(t), func(t *testing.T, c *cluster.Cluster) {
+		do(t, c, "drive", "create", "errands")
+		refuses(t, c, "this host has no overlays", "run", "job", "script", "--data", `{"tasks": [{}], "env": {"SCRIPT": "true", "AGENTDRIVE_OVERLAY": "errands=/app"}}`)
+	})
+}
 
 func TestVMNewVolumes(t *testing.T) { newVolumes(t, newVMCluster(t)) }
 
