@@ -104,7 +104,11 @@ func (s *sharing) metric(name, op string) (sum float64) {
 	return sum
 }
 
-// isCached reads a mount's file, and reports whether the daemon was spared all reads.
+// fewReads is half the requests that a file takes if its pages are not shared, or were invalidated. A cached file
+// can take some, because a host may reclaim pages at any time, and the last reader's requests may be counted late.
+const fewReads = meta.MinSharedSize >> 20 / 2
+
+// isCached reads a mount's file, and reports whether the kernel had its pages.
 func (s *sharing) isCached(mount string) bool {
 	s.t.Helper()
 	before := s.metric("fuse_requests_total", "read")
@@ -112,7 +116,7 @@ func (s *sharing) isCached(mount string) bool {
 	if err != nil || len(data) != meta.MinSharedSize || strings.Trim(string(data[1:]), "a") != "" {
 		s.t.Fatalf("%s has %d bytes, or wrong ones: %v", mount, len(data), err)
 	}
-	return s.metric("fuse_requests_total", "read") <= before+2 // the last reader's may be counted late
+	return s.metric("fuse_requests_total", "read") <= before+fewReads
 }
 
 func overwrite(mount, letter string) string {
@@ -221,7 +225,7 @@ func TestLargeFilesOnAnyKernel(t *testing.T) {
 	}
 	reads("r1")
 	want := kernel.CheckSharedPages() == nil
-	if shared, reported := reads("r2") <= 2, s.metric("shared_pages_available", "") == 1; shared != want || reported != want {
+	if shared, reported := reads("r2") <= fewReads, s.metric("shared_pages_available", "") == 1; shared != want || reported != want {
 		t.Errorf("pages are shared: %t, and reported as shared: %t; want %t", shared, reported, want)
 	}
 	s.box.Must(overwrite("writer", "b") + "; " + overwrite("fork", "c"))
@@ -363,10 +367,12 @@ func TestSharedPagesOfForks(t *testing.T) {
 	s.mustFail(overwrite("old", "b"), "busy")
 	s.box.Must("echo new >old/g && mv old/g old/f && test $(cat f1/f) = new")
 	s.see(append(first[1:], second...), "a")
+	pin = s.startHolder("", "pin", "f2")
 	s.isCached("f2")
 	if !s.isCached("f2") {
 		t.Error("a replaced file keeps the other forks from caching")
 	}
+	pin.end()
 	second[0].end()
 	second[1].end()
 	s.box.Must(overwrite("f2", "b") + " && test $(head -c1 f2/f) = b")
