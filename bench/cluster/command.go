@@ -37,14 +37,17 @@ func Build(dir string, flags ...string) (string, error) {
 	if built != "" && len(flags) == 0 && os.Link(built, bin) == nil {
 		return bin, nil
 	}
-	build := exec.Command("go", append(append([]string{"build", "-o", bin}, flags...), "agentdrive/cmd/agentdrive")...)
+	args := slices.Concat([]string{"go", "build", "-o", bin}, flags, []string{"agentdrive/cmd/agentdrive"})
 	if len(flags) == 0 {
 		root, err := exec.Command("go", "list", "-m", "-f", "{{.Dir}}", "agentdrive").Output()
 		if err != nil {
 			return "", fmt.Errorf("go list: %w", err)
 		}
-		build = exec.Command(filepath.Join(strings.TrimSpace(string(root)), "scripts", "build"), bin)
-	} else if !slices.Contains(flags, "-race") { // as it ships, and as `make build` has cached it
+		args = []string{filepath.Join(strings.TrimSpace(string(root)), "scripts", "build"), bin}
+	}
+	args = testnet.Installer(args...) // the binary needs modules that the tests do not import
+	build := exec.Command(args[0], args[1:]...)
+	if !slices.Contains(flags, "-race") { // as it ships, and as `make build` has cached it
 		build.Env = append(os.Environ(), "CGO_ENABLED=0")
 	}
 	out, err := build.CombinedOutput()
