@@ -104,11 +104,7 @@ func (s *sharing) metric(name, op string) (sum float64) {
 	return sum
 }
 
-// fewReads is half the requests that a file takes if its pages are not shared, or were invalidated. A cached file
-// can take some, because a host may reclaim pages at any time, and the last reader's requests may be counted late.
-const fewReads = meta.MinSharedSize >> 20 / 2
-
-// isCached reads a mount's file, and reports whether the kernel had its pages.
+// isCached reads a mount's file, and reports whether the daemon was spared all reads.
 func (s *sharing) isCached(mount string) bool {
 	s.t.Helper()
 	before := s.metric("fuse_requests_total", "read")
@@ -116,7 +112,7 @@ func (s *sharing) isCached(mount string) bool {
 	if err != nil || len(data) != meta.MinSharedSize || strings.Trim(string(data[1:]), "a") != "" {
 		s.t.Fatalf("%s has %d bytes, or wrong ones: %v", mount, len(data), err)
 	}
-	return s.metric("fuse_requests_total", "read") <= before+fewReads
+	return s.metric("fuse_requests_total", "read") <= before+2 // the last reader's may be counted late
 }
 
 func overwrite(mount, letter string) string {
@@ -225,7 +221,7 @@ func TestLargeFilesOnAnyKernel(t *testing.T) {
 	}
 	reads("r1")
 	want := kernel.CheckSharedPages() == nil
-	if shared, reported := reads("r2") <= fewReads, s.metric("shared_pages_available", "") == 1; shared != want || reported != want {
+	if shared, reported := reads("r2") <= 2, s.metric("shared_pages_available", "") == 1; shared != want || reported != want {
 		t.Errorf("pages are shared: %t, and reported as shared: %t; want %t", shared, reported, want)
 	}
 	s.box.Must(overwrite("writer", "b") + "; " + overwrite("fork", "c"))
