@@ -194,6 +194,7 @@ func TestRareSeeds(t *testing.T) {
 		"an expired session resumes after a liar's claim":      3039695,
 		"the liar has also asked for its claimed lease again":  3041669,
 		"a stat of a lost chmod returns long after the loss":   700017129,
+		"a release is ready before the downgrade of its lease": 2415632288,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

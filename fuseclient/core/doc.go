@@ -74,6 +74,8 @@
 //
 //   - A reply that was already in flight must not grant the lease again.
 //     leases.applyGrants ignores it by its operation id (node.releasedAfter).
+//   - Recalls are acknowledged in any order, but a release waits for the
+//     invalidation of a downgrade of the same lease (Client.overtakesDowngrade).
 //   - If the stream breaks, Client.abandonRecalls drops the pending recalls.
 //     The leases stay, and the leader repeats the recalls on the next stream.
 //   - If the client cannot reach the leader, it stops using its leases

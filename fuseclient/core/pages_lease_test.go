@@ -70,3 +70,20 @@ func TestPagesReadDuringRecallAreInvalidated(t *testing.T) {
 		t.Errorf("sent %+v, want a ReadMap", op)
 	}
 }
+
+func TestReleaseWaitsForDowngrade(t *testing.T) {
+	h := withCredit(t)
+	h.step(OpenFile{Ino: sharedFile})
+	h.readVia(sharedFile, mapOf(regular(sharedFile, 100, 3), pattern(0, 100)), meta.Grant{Ino: sharedFile, Kind: meta.LeaseWrite})
+	h.frame(&meta.Recall{ID: 1, Items: []meta.RecallItem{{Ino: sharedFile, Mode: meta.RecallDowngrade}}})
+	downgrade := one(h, take[Invalidate](h), "invalidations")
+	h.recallFile(2)
+	h.step(Invalidated{Token: one(h, take[Invalidate](h), "invalidations").Token})
+	if acks := frames[*meta.Ack](h); len(acks) > 0 {
+		t.Fatal("the lease ends while the downgrade invalidates pages")
+	}
+	h.step(Invalidated{Token: downgrade.Token})
+	if acks := frames[*meta.Ack](h); len(acks) != 2 {
+		t.Errorf("acknowledged %+v, want both recalls", acks)
+	}
+}

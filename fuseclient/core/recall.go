@@ -166,7 +166,8 @@ func (c *Client) ackFlushedRecalls() {
 		if rc.invalidated {
 			c.flushForRecall(rc, false)
 		}
-		if rc.invalidated && rc.pendingLocks == 0 && (rc.flushSeq <= c.log.sent || c.breaksRule("ack-before-flush")) {
+		flushed := rc.flushSeq <= c.log.sent || c.breaksRule("ack-before-flush")
+		if rc.invalidated && rc.pendingLocks == 0 && flushed && !c.overtakesDowngrade(rc) {
 			done = append(done, rc)
 		} else {
 			kept = append(kept, rc)
@@ -177,6 +178,17 @@ func (c *Client) ackFlushedRecalls() {
 	for _, rc := range done {
 		c.ackRecall(rc)
 	}
+}
+
+// overtakesDowngrade reports whether rc would end a lease while a downgrade of that lease
+// still invalidates pages. The invalidation may wait for a read, and a read without a lease
+// may wait for another mount, whose own read waits for the downgrade's Ack (C7).
+func (c *Client) overtakesDowngrade(rc *recall) bool {
+	return slices.ContainsFunc(c.leases.recalls, func(other *recall) bool {
+		return !other.invalidated && slices.ContainsFunc(other.items, func(it recallItem) bool {
+			return it.Mode == meta.RecallDowngrade && rc.releases(it.Ino)
+		})
+	})
 }
 
 // ackRecall lowers the recalled leases and sends the Ack. The servers wait for
