@@ -305,27 +305,25 @@ func TestPlans(t *testing.T) {
 func TestShrink(t *testing.T) {
 	const rule = ReclaimNothing
 	bad := func(p *Plan) bool { return Run(p, rule, nil).Failure != nil }
-	for seed := uint64(1); seed <= 3; seed++ {
-		p := NewPlan(seed)
-		if !bad(p) {
-			continue
-		}
-		small := Shrink(p, 5000, bad)
-		if !bad(small) {
-			t.Fatalf("seed %d: the shrunk plan does not fail:\n%v", seed, small)
-		}
-		if len(small.Steps) > 12 {
-			t.Errorf("seed %d: %d of %d steps are left:\n%v", seed, len(small.Steps), len(p.Steps), small)
-		}
-		for i := range small.Steps {
-			q := *small
-			q.Steps = without(small.Steps, i, 1)
-			if bad(&q) {
-				t.Errorf("seed %d: step %d is not needed", seed, i)
-			}
-		}
-		t.Logf("seed %d, from %d steps:\n%v", seed, len(p.Steps), small)
+	p, _ := notice(t, rule)
+	if p == nil {
+		t.Fatalf("no seed notices that %v is broken", rule)
 	}
+	small := Shrink(p, 5000, bad)
+	if !bad(small) {
+		t.Fatalf("seed %d: the shrunk plan does not fail:\n%v", p.Seed, small)
+	}
+	if len(small.Steps) > 12 {
+		t.Errorf("seed %d: %d of %d steps are left:\n%v", p.Seed, len(small.Steps), len(p.Steps), small)
+	}
+	for i := range small.Steps {
+		q := *small
+		q.Steps = without(small.Steps, i, 1)
+		if bad(&q) {
+			t.Errorf("seed %d: step %d is not needed", p.Seed, i)
+		}
+	}
+	t.Logf("seed %d, from %d steps:\n%v", p.Seed, len(p.Steps), small)
 }
 
 // TestNoFaultNoEviction: without faults nobody loses a session.
