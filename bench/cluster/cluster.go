@@ -100,7 +100,7 @@ func (c *Cluster) exec(args ...string) Result {
 		env = append(env, "AGENTDRIVE_NO_CONTROLPLANE=1")
 	}
 	limit := commandLimit
-	if len(args) > 1 && args[1] == "deploy" {
+	if len(args) > 1 && (args[1] == "deploy" || args[1] == "image") {
 		limit = buildLimit
 	}
 	return Exec(context.Background(), c.Root, limit, env, args...)

@@ -22,7 +22,7 @@ import (
 // commandLimit bounds every command; the commands' own --timeout is shorter.
 const commandLimit = 150 * time.Second
 
-// buildLimit bounds a deployment, which unpacks and repacks a whole image.
+// buildLimit bounds `deploy` and `image`, which can unpack and repack a whole image.
 const buildLimit = 10 * time.Minute
 
 // builtVariable names a binary that is up to date. scripts/test sets it, so that
