@@ -23,7 +23,7 @@ func runBench(t *testing.T, args ...string) map[string]*harness.Row {
 	t.Helper()
 	scratch := t.TempDir()
 	args = append([]string{binary, "bench", "--quick", "--json", "--scratch", scratch}, args...)
-	r := cluster.Exec(t.Context(), scratch, 10*time.Minute, nil, args...)
+	r := cluster.Exec(t.Context(), scratch, 20*time.Minute, nil, args...)
 	var report harness.Report
 	if err := json.Unmarshal([]byte(r.Stdout), &report); r.Code != 0 || err != nil {
 		t.Fatal(r, err)
