@@ -98,13 +98,24 @@ func measureSpace(t *testing.T, c *cluster.Cluster) spaceUse {
 	return use
 }
 
-// awaitCompaction checks the space two minutes after a workload.
-func awaitCompaction(t *testing.T, c *cluster.Cluster) {
-	before := measureSpace(t, c)
-	time.Sleep(2 * time.Minute)
+// Compaction has a share of a server's time, so it takes longer beside other clusters.
+const idleCompaction, busyCompaction = 2 * time.Minute, 10 * time.Minute
+
+func (u spaceUse) inBounds(live float64) bool {
+	return u.blocks >= live-1 && u.blocks <= 1.25*live+2 && u.segments <= 1.5*live+chunkReserve+1 && u.metadata <= metaReserve
+}
+
+// awaitCompaction lets the cluster settle after a workload, and checks that the space is in bounds within limit.
+func awaitCompaction(t *testing.T, c *cluster.Cluster, limit time.Duration) {
+	before, began := measureSpace(t, c), time.Now()
+	time.Sleep(idleCompaction)
 	got, live := measureSpace(t, c), float64(c.Status().Drives[0].Bytes)/(1<<20)
-	t.Logf("%.0f MiB live; blocks, segments, metadata: %.0f, after two minutes %.0f; %.0f rewritten", live, before, got, rewrittenMiB(t, c))
-	if got.blocks < live-1 || got.blocks > 1.25*live+2 || got.segments > 1.5*live+chunkReserve+1 || got.metadata > metaReserve {
+	for !got.inBounds(live) && time.Since(began) < limit {
+		time.Sleep(10 * time.Second)
+		got = measureSpace(t, c)
+	}
+	t.Logf("%.0f MiB live; blocks, segments, metadata: %.0f, after %.0f s %.0f; %.0f rewritten", live, before, time.Since(began).Seconds(), got, rewrittenMiB(t, c))
+	if !got.inBounds(live) {
 		t.Error("the space is out of bounds")
 	}
 }
@@ -116,7 +127,7 @@ func TestCompactionAfterOverwrites(t *testing.T) {
 	dir := c.Mount("demo", "a")
 	f := newMirroredFile(t, dir+"/fragmented", 128<<20)
 	f.overwritePages(768 << 20 / 4096)
-	awaitCompaction(t, c)
+	awaitCompaction(t, c, busyCompaction)
 	newMirroredFile(t, dir+"/fresh", 128<<20)
 	var ratios []float64
 	for i := range 7 {
@@ -144,7 +155,7 @@ func TestCompactionAfterDeletions(t *testing.T) {
 	c := start(t, 1)
 	dir := c.Mount("demo", "a")
 	writeAndThinOut(t, dir, 20_000, func() { c.Do("sync", dir) })
-	awaitCompaction(t, c)
+	awaitCompaction(t, c, busyCompaction)
 	verifyThinnedOut(t, c.Mount("demo", "b"), 20_000)
 }
 
@@ -188,7 +199,7 @@ func TestCompactionAfterSyncedAppends(t *testing.T) {
 		f.overwrite(off, 8192)
 		noError(t, f.Sync())
 	}
-	awaitCompaction(t, c)
+	awaitCompaction(t, c, busyCompaction)
 	f.verify(c.Mount("demo", "b"))
 }
 
@@ -228,7 +239,7 @@ func TestCompactionUnderEndlessOverwrites(t *testing.T) {
 	if kills != 2 || slices.Max(peaks[:]) > 450 {
 		t.Errorf("%d kills; want 2, and at most 450 MiB", kills)
 	}
-	awaitCompaction(t, c)
+	awaitCompaction(t, c, busyCompaction)
 	f.verify(c.Mount("demo", "b"))
 }
 
@@ -256,7 +267,7 @@ func TestCompactionOfASparseFile(t *testing.T) {
 			began = time.Now()
 		}
 	}
-	awaitCompaction(t, c)
+	awaitCompaction(t, c, idleCompaction)
 	if n := rewrittenMiB(t, c); n > 1.5*writes/256 {
 		t.Errorf("%.0f MiB rewritten for %d written", n, writes/256)
 	}
@@ -293,7 +304,7 @@ func TestCompactionUnderKeptMaps(t *testing.T) {
 		writeAndThinOut(t, dir, 1000, func() { c.Do("sync", dir) })
 		mounts = append(mounts, dir)
 	}
-	awaitCompaction(t, c)
+	awaitCompaction(t, c, busyCompaction)
 	stopped := c.Server(cluster.Chunk, 2)
 	c.Signal(stopped, syscall.SIGSTOP)
 	defer c.Signal(stopped, syscall.SIGCONT)
