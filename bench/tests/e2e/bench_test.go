@@ -23,6 +23,7 @@ func runBench(t *testing.T, args ...string) map[string]*harness.Row {
 	t.Helper()
 	scratch := t.TempDir()
 	args = append([]string{binary, "bench", "--quick", "--json", "--scratch", scratch}, args...)
+	// Each measurement waits up to 15 s for an idle machine, and needs all of that beside other tests.
 	r := cluster.Exec(t.Context(), scratch, 20*time.Minute, nil, args...)
 	var report harness.Report
 	if err := json.Unmarshal([]byte(r.Stdout), &report); r.Code != 0 || err != nil {
