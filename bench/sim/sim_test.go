@@ -195,6 +195,7 @@ func TestRareSeeds(t *testing.T) {
 		"the liar has also asked for its claimed lease again":  3041669,
 		"a stat of a lost chmod returns long after the loss":   700017129,
 		"a release is ready before the downgrade of its lease": 2415632288,
+		"the last leader reports a liar's unchecked claim":     1070153942,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

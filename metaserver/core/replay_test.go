@@ -110,3 +110,24 @@ func TestReplayAtANewLeaderLeavesOtherLeasesAlone(t *testing.T) {
 		t.Fatalf("got %v, and the other session has lease %v", err, w.leaseOf(1, other))
 	}
 }
+
+// The session whose log is being replayed can resume at the next leader, which must then compare the claims.
+func TestUncheckedClaimsAreNotReportedToTheNextLeader(t *testing.T) {
+	for name, c := range map[string]struct {
+		other    func(*meta.Open)
+		reported bool
+	}{"trusted": {trusted, true}, "untrusted": {untrusted, false}} {
+		t.Run(name, func(t *testing.T) {
+			w := withLiar(t, "", c.other)
+			f := made(t, w.ask(1, mk("f")))
+			w.endAtNewLeader(claim(meta.LeaseWrite, f)...)
+			if got := w.leaseOf(1, f); got != meta.LeaseWrite {
+				t.Fatalf("the claim has left lease %v", got)
+			}
+			w.elect()
+			if _, reported := w.s.TakeEndedTerm().LeasesOf(w.ids[1]); reported != c.reported {
+				t.Errorf("reported: %v, want %v", reported, c.reported)
+			}
+		})
+	}
+}

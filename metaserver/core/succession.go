@@ -43,9 +43,14 @@ func (s *Server) TakeEndedTerm() *EndedTerm {
 }
 
 // LeasesOf returns false if the leader did not know all of the session's leases, or was ending the session.
+// It also does if the session's claims may be false, because they were not compared with those of a session
+// whose log was being replayed. That session can still resume at the next leader: see mayBeContested.
 func (t *EndedTerm) LeasesOf(id meta.SessionID) (HeldLeases, bool) {
 	se := t.sessions[id]
 	if se == nil || se.isAwaited() || se.hasBlanket() || se.closing {
+		return HeldLeases{}, false
+	}
+	if se.untrusted && se.drive.reclaims.replaying > 0 {
 		return HeldLeases{}, false
 	}
 	held := HeldLeases{
