@@ -23,6 +23,7 @@ type lockRequest struct {
 
 	recalled     bool         // a GetLock has had the holder report its locks
 	awaitsHolder bool         // a SetLock is counted in fileLocks.awaitingHolder
+	follower     *lockRequest // the owner's next flock request, which waits until this request stops awaiting the holder
 	ticket       locks.Ticket // of a SetLock that is queued in the table, or 0
 	cancelled    bool
 	noGrant      bool // the reply must not grant a lease
@@ -187,11 +188,12 @@ func (ls *lockServer) setLock(r *lockRequest, wait bool) {
 	ls.answerWithoutLeases(r.stream, r.lock.Ino)
 	f := &r.se.drive.locks
 	// An unlock needs no recall, because it concerns only the session's own locks.
-	if r.lock.Kind != meta.Unlocked && ls.recallLocks(r) {
+	if r.lock.Kind != meta.Unlocked && (r.followEarlierFlock() || ls.recallLocks(r)) {
 		f.beginHolderWait(r)
 		return
 	}
 	f.endHolderWait(r)
+	defer ls.startFollower(r)
 	res := f.table.Set(r.se.ID, r.lock, wait)
 	if l := r.se.lease(r.lock.Ino); res.Verdict == locks.Conflict && l != nil && l.grantsLocks && f.table.RestoreBeside(r.se.ID, r.lock) {
 		res.Verdict = locks.Granted
@@ -214,6 +216,34 @@ func (ls *lockServer) setLock(r *lockRequest, wait bool) {
 	ls.answerWoken(f, res.Woken)
 	if r.se.holdsTooManyLocks() {
 		ls.recalls.sessions.evict(r.se, "it holds too many file locks")
+	}
+}
+
+// followEarlierFlock reports whether an earlier flock request of the same owner waits for a recall, and if so
+// puts r behind that request. Otherwise a shared lock could overtake a request for an exclusive lock, which
+// would then release the shared lock without the client's knowledge.
+func (r *lockRequest) followEarlierFlock() bool {
+	if !r.lock.Flock || r.se.drive.locks.awaitingHolder[r.lock.Ino] == 0 {
+		return false
+	}
+	var latest *lockRequest
+	for _, other := range r.stream.setLocks {
+		sameOwner := other.lock.Flock && other.lock.Ino == r.lock.Ino && other.lock.Owner == r.lock.Owner
+		if sameOwner && other.awaitsHolder && other.id < r.id && (latest == nil || other.id > latest.id) {
+			latest = other
+		}
+	}
+	if latest != nil {
+		latest.follower = r
+	}
+	return latest != nil
+}
+
+// startFollower restarts the request that has waited behind r, if there is one.
+func (ls *lockServer) startFollower(r *lockRequest) {
+	if next := r.follower; next != nil {
+		r.follower = nil
+		ls.confirmer.beforeReply(func() { ls.startLock(next) })
 	}
 }
 
@@ -324,6 +354,7 @@ func (ls *lockServer) onCancelOp(st *stream, cancel *meta.CancelOp) {
 	if r.awaitsHolder || f.dequeue(r) {
 		f.endHolderWait(r)
 		ls.answer(r, lockError(errs.Interrupted))
+		ls.startFollower(r)
 	}
 }
 

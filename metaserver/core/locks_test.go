@@ -78,6 +78,42 @@ func TestLocksAreLeftToTheHolder(t *testing.T) {
 	wantLock(t, take[*meta.Reply](w, 1), 0)
 }
 
+// A flock request in one mode releases the owner's lock in the other mode, so the client relies on their order.
+func TestFlocksOfAnOwnerKeepTheirOrderAcrossARecall(t *testing.T) {
+	flock := func(kind meta.LockKind) *meta.SetLock {
+		return &meta.SetLock{Lock: meta.FileLock{Ino: 7, Flock: true, Owner: 1, Kind: kind, End: meta.LockEOF}, Wait: true}
+	}
+	for name, cancelled := range map[string]bool{"granted": false, "cancelled": true} {
+		t.Run(name, func(t *testing.T) {
+			w, _, _ := two(t, "")
+			wantGrants(t, w.call(1, 1, lockOf(1, false)), "7w")
+			w.op(2, 1, flock(meta.LockExcl))
+
+			// The second request is confirmed after the recall has ended, and before the first request is confirmed again.
+			w.hold = func(ef Effect) bool { _, ok := ef.(Confirm); return ok }
+			w.op(2, 2, flock(meta.LockShared))
+			w.ackLocks(1)
+			var first errs.Kind
+			if cancelled {
+				w.step(Confirmed{Round: w.queue[0].(Confirm).Round})
+				w.queue = w.queue[1:]
+				w.frame(2, &meta.CancelOp{ID: 1})
+				first = errs.Interrupted
+			}
+			w.hold = nil
+			w.run()
+			for i, want := range []errs.Kind{first, 0} {
+				r := take[*meta.Reply](w, 2)
+				if r.ID != meta.OpID(i+1) {
+					t.Fatalf("reply %d, not %d", r.ID, i+1)
+				}
+				wantLock(t, r, want)
+			}
+			w.nothing(2)
+		})
+	}
+}
+
 // A writer that does not manage the locks is not recalled for them.
 func TestLocksBesideAWriter(t *testing.T) {
 	w, _, f := two(t, "")
