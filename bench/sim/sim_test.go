@@ -196,6 +196,8 @@ func TestRareSeeds(t *testing.T) {
 		"a stat of a lost chmod returns long after the loss":   700017129,
 		"a release is ready before the downgrade of its lease": 2415632288,
 		"the last leader reports a liar's unchecked claim":     1070153942,
+		"a flock overtakes an earlier flock of the same owner": 2173099070,
+		"a rename replaces a directory that was prefetched":    2002173089985,
 	} {
 		t.Run(name, func(t *testing.T) {
 			p := NewPlan(seed)

@@ -228,12 +228,12 @@ func (lt *leases) applyGrants(o *op, grants []meta.Grant) {
 	for _, g := range grants {
 		if g.Ino == meta.EveryInode {
 			for _, ino := range lt.table.Keys() {
-				lt.c.cache.dropStaleAttr(ino)
+				lt.markStale(ino)
 			}
 			continue
 		}
 		if g.Kind == meta.LeaseNone {
-			lt.c.cache.dropStaleAttr(g.Ino)
+			lt.markStale(g.Ino)
 			continue
 		}
 		if lt.c.cfg.Strict {

@@ -145,6 +145,15 @@ func (lt *leases) markUnlinked(n *node) {
 	lt.queueReleaseIfUnlinked(n)
 }
 
+// markStale records that a mutation has changed an inode without naming it, and so may have removed its last name.
+// A prefetched inode is unknown to the kernel, so no FORGET would release its lease.
+func (lt *leases) markStale(ino meta.Ino) {
+	lt.c.cache.dropStaleAttr(ino)
+	if n := lt.nodeOf(ino); n != nil {
+		lt.queueReleaseIfUnlinked(n)
+	}
+}
+
 // queueReleaseIfUnlinked queues the lease of an unused, unlinked inode for
 // release. An inode without cached attributes is treated the same way, because
 // a rename may have replaced its last name.
