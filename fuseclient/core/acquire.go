@@ -48,11 +48,12 @@ func (lt *leases) mayRequest(ino meta.Ino) bool {
 // If one of the write leases was refused recently, nothing is requested,
 // because the operation has to go to the servers anyway.
 func (lt *leases) acquire(r *request, wants []meta.Grant, fn func(err error)) {
-	if lt.c.cfg.Strict && slices.ContainsFunc(wants, func(w meta.Grant) bool { return w.Kind == meta.LeaseWrite }) {
+	neverBuffers := lt.c.cfg.Strict || lt.c.cfg.Open.Capability.Mode == meta.ReadOnly
+	if neverBuffers && slices.ContainsFunc(wants, func(w meta.Grant) bool { return w.Kind == meta.LeaseWrite }) {
 		fn(nil) // as after a refusal, the operation goes to the servers
 		return
 	}
-	if lt.c.cfg.NoLeases || lt.c.cfg.Open.Capability.Mode == meta.ReadOnly || lt.c.ses.phase == phaseEnded {
+	if lt.c.cfg.NoLeases || lt.c.ses.phase == phaseEnded {
 		fn(nil)
 		return
 	}

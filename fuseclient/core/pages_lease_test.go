@@ -9,7 +9,15 @@ import (
 // A page cache read whose reply no lease covers requests a lease and is
 // repeated, a bounded number of times. A direct read is not.
 func TestPagesWantALease(t *testing.T) {
-	h := withCredit(t)
+	for _, mode := range []meta.MountMode{meta.ReadWrite, meta.ReadOnly} {
+		t.Run(mode.String(), func(t *testing.T) {
+			testPagesWantALease(t, func(c *Config) { c.Open.Capability.Mode = mode })
+		})
+	}
+}
+
+func testPagesWantALease(t *testing.T, configure func(*Config)) {
+	h := withCredit(t, configure)
 	m := mapOf(regular(10, 100, 3), pattern(0, 100))
 	read := meta.Grant{Ino: 10, Kind: meta.LeaseRead}
 	next := func(k meta.OpKind, res meta.Result, grants ...meta.Grant) {
@@ -28,7 +36,7 @@ func TestPagesWantALease(t *testing.T) {
 	if p := h.wantResult(id).(*FilePlan); !p.Keep {
 		t.Fatal("not kept under the lease that was asked for")
 	}
-	h = withCredit(t)
+	h = withCredit(t, configure)
 	id = h.request(ReadFile{Ino: 10, Len: 10000})
 	next(meta.KindReadMap, m)
 	for range maxLeaseTries {
